@@ -187,11 +187,11 @@ type Alarm struct {
 
 // Answer replies to a Command.
 type Answer struct {
-	ID           uint64
-	OK           bool
-	Unknown      bool // not OK, and yet it may have taken hold
-	Text         string
-	Announcement *Announcement
+	ID           uint64        `json:"ID"`
+	OK           bool          `json:"OK"`
+	Unknown      bool          `json:"Unknown"` // not OK, and yet it may have taken hold
+	Text         string        `json:"Text"`
+	Announcement *Announcement `json:"Announcement"`
 }
 
 func (SaveDurable) effect()        {}

@@ -80,55 +80,56 @@ type PostgresSeen struct{ Postgres Postgres }
 
 // Postgres is what can be seen of one instance.
 type Postgres struct {
-	Exists      bool
-	Incarnation Incarnation // as written inside the data directory
-	Made        Incarnation // of the directory that this agent made last, as its own state says
-	Running     bool
-	Primary     bool // out of recovery
-	Foreign     bool // started by somebody else
-	DoorOpen    bool
-	Upstream    NodeID // a walreceiver streams from it; empty: none
+	Exists      bool        `json:"Exists"`
+	Incarnation Incarnation `json:"Incarnation"` // as written inside the data directory
+	Made        Incarnation `json:"Made"`        // of the directory that this agent made last, as its own state says
+	Running     bool        `json:"Running"`
+	Primary     bool        `json:"Primary"` // out of recovery
+	Foreign     bool        `json:"Foreign"` // started by somebody else
+	DoorOpen    bool        `json:"DoorOpen"`
+	Upstream    NodeID      `json:"Upstream"` // a walreceiver streams from it; empty: none
 	// History ends in the timeline of the last record in WAL (never pg_control's).
-	History []Branch
+	History []Branch `json:"History"`
 	// End is the end of the last whole record that is on disk: flushed by a
 	// primary, received and flushed by a standby. What looks like the beginning of
 	// a record is not counted; pg_waldump decides, not elapsed time.
-	End LSN
+	End LSN `json:"End"`
 	// AtLeast: the disk has not told yet how far WAL goes. What was last seen stands
 	// in the positions, and the directory holds no less, unless it lost something.
-	AtLeast bool
+	AtLeast bool `json:"AtLeast"`
 	// Replayed is what replay has applied, Replayable how far it can ever get
 	// (pg_waldump); below End, replay is broken.
-	Replayed, Replayable LSN
+	Replayed   LSN `json:"Replayed"`
+	Replayable LSN `json:"Replayable"`
 	// Inconsistent: some pages need WAL beyond End, as after a rewind until enough is
 	// received. It cannot be promoted.
-	Inconsistent    bool
-	ControlTimeline Timeline // pg_control's: shown to people, never decides
-	Senders         []Sender
-	Headroom        bool // space to go on as a primary
-	ReloadRejected  bool // pg_file_settings shows an error: reloads apply nothing
-	NeedsClone      bool // upstream no longer has the WAL that we need
-	Slots           []Slot
-	ShutdownBlocked string // who holds up a stop that is under way
-	WaitsCancelled  int    // sessions seen to end a synchronous wait by cancelling, so far
+	Inconsistent    bool     `json:"Inconsistent"`
+	ControlTimeline Timeline `json:"ControlTimeline"` // pg_control's: shown to people, never decides
+	Senders         []Sender `json:"Senders"`
+	Headroom        bool     `json:"Headroom"`       // space to go on as a primary
+	ReloadRejected  bool     `json:"ReloadRejected"` // pg_file_settings shows an error: reloads apply nothing
+	NeedsClone      bool     `json:"NeedsClone"`     // upstream no longer has the WAL that we need
+	Slots           []Slot   `json:"Slots"`
+	ShutdownBlocked string   `json:"ShutdownBlocked"` // who holds up a stop that is under way
+	WaitsCancelled  int      `json:"WaitsCancelled"`  // sessions seen to end a synchronous wait by cancelling, so far
 }
 
 // Sender is one walsender of the local instance: what it calls itself, what it
 // has confirmed. Named is false for names that are no member's.
 type Sender struct {
-	Member    Member
-	Named     bool
-	Streaming bool
-	Flush     LSN
+	Member    Member `json:"Member"`
+	Named     bool   `json:"Named"`
+	Streaming bool   `json:"Streaming"`
+	Flush     LSN    `json:"Flush"`
 }
 
 // Slot is a replication slot on the local instance.
 type Slot struct {
-	Name    string
-	Member  Member // whose it is; zero: none of ours
-	Logical bool
-	Kept    int64 // bytes of WAL held back for it
-	Lost    bool  // invalidated, or recreated with a gap
+	Name    string `json:"Name"`
+	Member  Member `json:"Member"` // whose it is; zero: none of ours
+	Logical bool   `json:"Logical"`
+	Kept    int64  `json:"Kept"` // bytes of WAL held back for it
+	Lost    bool   `json:"Lost"` // invalidated, or recreated with a gap
 }
 
 // Done answers every effect that carries an ID, once and within the life that
@@ -185,27 +186,27 @@ const (
 
 // Command is a person's request, given to any node.
 type Command struct {
-	ID      uint64
-	Kind    CommandKind
-	Node    NodeID
-	Witness bool
-	Reader  bool
-	Mode    Mode
-	K       int
-	Confirm *Announcement // what was announced, given back
+	ID      uint64        `json:"ID"`
+	Kind    CommandKind   `json:"Kind"`
+	Node    NodeID        `json:"Node"`
+	Witness bool          `json:"Witness"`
+	Reader  bool          `json:"Reader"`
+	Mode    Mode          `json:"Mode"`
+	K       int           `json:"K"`
+	Confirm *Announcement `json:"Confirm"` // what was announced, given back
 	// Forwarded is set by an agent that passes a command on: it travels once.
-	Forwarded bool
+	Forwarded bool `json:"Forwarded"`
 }
 
 // Announcement is what FailoverAllowDataLoss may cost: everything beyond LSN on
 // Timeline may be lost, nothing at or below it will be.
 type Announcement struct {
-	Candidate NodeID
-	Timeline  Timeline
-	LSN       LSN
+	Candidate NodeID   `json:"Candidate"`
+	Timeline  Timeline `json:"Timeline"`
+	LSN       LSN      `json:"LSN"`
 	// Known is the highest position that anybody remembers of those who are
 	// missing; the true loss may go beyond it.
-	Known Sighting
+	Known Sighting `json:"Known"`
 }
 
 func (Started) event()      {}

@@ -30,8 +30,8 @@ type LSN uint64
 // Member is one data directory on one node: what S names, and what a standby
 // calls itself towards a primary.
 type Member struct {
-	Node        NodeID
-	Incarnation Incarnation
+	Node        NodeID      `json:"Node"`
+	Incarnation Incarnation `json:"Incarnation"`
 }
 
 // Mode says what a primary does when nobody is left who can confirm a commit.
@@ -47,49 +47,50 @@ const (
 // Branch is one timeline of a history: Timeline began at Fork on the branch
 // before it, and was named in Epoch. A history observed on a disk has no epochs.
 type Branch struct {
-	Epoch    Epoch
-	Timeline Timeline
-	Fork     LSN
+	Epoch    Epoch    `json:"Epoch"`
+	Timeline Timeline `json:"Timeline"`
+	Fork     LSN      `json:"Fork"`
 }
 
 // Degraded says since when, and from which position on, the primary has been alone.
 type Degraded struct {
-	LSN  LSN
-	Wall time.Duration // since 1970, by the primary's wall clock: for people only
+	LSN  LSN           `json:"LSN"`
+	Wall time.Duration `json:"Wall"` // since 1970, by the primary's wall clock: for people only
 }
 
 // Node is what the register says of one node.
 type Node struct {
-	ID         NodeID
-	Voter      uint64 // its id among the voters of the register; 0: not admitted
-	Witness    bool   // votes, holds no data
-	NoFailover bool   // holds data, is never promoted
-	Reader     bool   // holds data, never enters S: nothing waits for it, nothing rests on it
-	Reinit     bool   // a person wants its data directory made anew
-	Rebuild    bool   // its agent wants that too, once it is not needed for k
-	Leaving    bool   // a person wants it out of the cluster
-	Fenced     bool   // a person wants its Postgres down
+	ID         NodeID `json:"ID"`
+	Voter      uint64 `json:"Voter"`      // its id among the voters of the register; 0: not admitted
+	Witness    bool   `json:"Witness"`    // votes, holds no data
+	NoFailover bool   `json:"NoFailover"` // holds data, is never promoted
+	Reader     bool   `json:"Reader"`     // holds data, never enters S: nothing waits for it, nothing rests on it
+	Reinit     bool   `json:"Reinit"`     // a person wants its data directory made anew
+	Rebuild    bool   `json:"Rebuild"`    // its agent wants that too, once it is not needed for k
+	Leaving    bool   `json:"Leaving"`    // a person wants it out of the cluster
+	Fenced     bool   `json:"Fenced"`     // a person wants its Postgres down
 }
 
 // Register is the replicated truth. Every field changes by compare-and-swap on
 // (Epoch, Version) only. Slices in it are never changed in place.
 type Register struct {
-	Version uint64 // grows by one with every write
-	Epoch   Epoch
-	Named   Epoch  // the epoch in which Primary was named; below Epoch: an election is under way
-	Primary Member // the last one named
+	Version uint64 `json:"Version"` // grows by one with every write
+	Epoch   Epoch  `json:"Epoch"`
+	Named   Epoch  `json:"Named"`   // the epoch in which Primary was named; below Epoch: an election is under way
+	Primary Member `json:"Primary"` // the last one named
 	// Timeline is Primary's; LastTimeline the highest ever allocated.
-	Timeline, LastTimeline Timeline
+	Timeline     Timeline `json:"Timeline"`
+	LastTimeline Timeline `json:"LastTimeline"`
 	// S may satisfy a commit, K of it must. Nobody is promoted without n-K+1
 	// recruits out of S; with S empty only Primary may lead.
-	S        []Member
-	K        int
-	WantK    int // what K returns to when enough members are there
-	Mode     Mode
-	Degraded Degraded // set while S is empty
-	Chain    []Branch // the ancestry of Timeline, oldest first
-	Nodes    []Node
-	Paused   bool // no election and no degrading of its own accord
+	S        []Member `json:"S"`
+	K        int      `json:"K"`
+	WantK    int      `json:"WantK"` // what K returns to when enough members are there
+	Mode     Mode     `json:"Mode"`
+	Degraded Degraded `json:"Degraded"` // set while S is empty
+	Chain    []Branch `json:"Chain"`    // the ancestry of Timeline, oldest first
+	Nodes    []Node   `json:"Nodes"`
+	Paused   bool     `json:"Paused"` // no election and no degrading of its own accord
 }
 
 // Proposal is a write to the register, conditional on what it was made from.

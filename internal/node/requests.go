@@ -141,8 +141,8 @@ func (a *asker) propose(ctx context.Context, p quorum.Proposal) quorum.Result {
 }
 
 type answeredProposal struct {
-	Outcome quorum.Outcome
-	Value   quorum.Value
+	Outcome quorum.Outcome `json:"Outcome"`
+	Value   quorum.Value   `json:"Value"`
 }
 
 // serve answers the other agents. Whoever asks has shown a certificate of the

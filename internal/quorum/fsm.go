@@ -78,9 +78,9 @@ func (m *machine) at(ctx context.Context, index uint64) (Value, error) {
 
 // saved is the form of a snapshot.
 type saved struct {
-	Format int
-	Index  uint64
-	Value  Value
+	Format int    `json:"Format"`
+	Index  uint64 `json:"Index"`
+	Value  Value  `json:"Value"`
 }
 
 // Snapshot implements raft.FSM.

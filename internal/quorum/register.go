@@ -12,17 +12,18 @@ import (
 // Value is the content of the register. The zero Value is a register that was
 // never written.
 type Value struct {
-	Epoch   uint64 // only grows
-	Version uint64 // grows by one with every write
-	Data    []byte
+	Epoch   uint64 `json:"Epoch"`   // only grows
+	Version uint64 `json:"Version"` // grows by one with every write
+	Data    []byte `json:"Data"`
 }
 
 // Proposal is a write that is conditional on the epoch and version that it was
 // made from.
 type Proposal struct {
-	Epoch, Version uint64 // what must hold for the write to take hold
-	NextEpoch      uint64 // not below Epoch
-	Data           []byte
+	Epoch     uint64 `json:"Epoch"` // what must hold for the write to take hold
+	Version   uint64 `json:"Version"`
+	NextEpoch uint64 `json:"NextEpoch"` // not below Epoch
+	Data      []byte `json:"Data"`
 }
 
 // Apply is the compare-and-swap: the value after p, and whether p took hold. It

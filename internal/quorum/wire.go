@@ -35,18 +35,18 @@ const (
 )
 
 type request struct {
-	Kind     requestKind
-	Proposal Proposal
-	Within   time.Duration // how long the asker waits
+	Kind     requestKind   `json:"Kind"`
+	Proposal Proposal      `json:"Proposal"`
+	Within   time.Duration `json:"Within"` // how long the asker waits
 }
 
 type response struct {
-	Outcome Outcome
-	Value   Value
-	Voter   uint64 // who answers
-	Term    uint64
-	Error   string
-	Again   bool // nothing was begun: it may be asked again, elsewhere
+	Outcome Outcome `json:"Outcome"`
+	Value   Value   `json:"Value"`
+	Voter   uint64  `json:"Voter"` // who answers
+	Term    uint64  `json:"Term"`
+	Error   string  `json:"Error"`
+	Again   bool    `json:"Again"` // nothing was begun: it may be asked again, elsewhere
 }
 
 // wire is the node's end of all connections: a raft.StreamLayer, and requests

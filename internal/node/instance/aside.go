@@ -31,17 +31,17 @@ const asideTime = "20060102T150405.000000"
 
 // asideNote lies beside WAL that was kept aside, for people.
 type asideNote struct {
-	Why      string
-	Time     time.Time
-	Node     cluster.NodeID
-	Member   cluster.Incarnation
-	Upstream cluster.NodeID
-	Fork     string // the upstream lacks what comes after this
-	End      string // where the WAL ended
-	History  []cluster.Branch
-	Segments []string
-	LeftOut  []string // did not fit within the bounds
-	Read     string
+	Why      string              `json:"Why"`
+	Time     time.Time           `json:"Time"`
+	Node     cluster.NodeID      `json:"Node"`
+	Member   cluster.Incarnation `json:"Member"`
+	Upstream cluster.NodeID      `json:"Upstream"`
+	Fork     string              `json:"Fork"` // the upstream lacks what comes after this
+	End      string              `json:"End"`  // where the WAL ended
+	History  []cluster.Branch    `json:"History"`
+	Segments []string            `json:"Segments"`
+	LeftOut  []string            `json:"LeftOut"` // did not fit within the bounds
+	Read     string              `json:"Read"`
 }
 
 func (i *Instance) asideDir() string { return filepath.Join(i.cfg.StateDir, "aside") }

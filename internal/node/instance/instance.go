@@ -27,7 +27,11 @@ type Endpoint struct {
 
 // Credential is a client certificate that one node's Postgres alone admits for
 // replication. RootPEM verifies that server.
-type Credential struct{ CertPEM, KeyPEM, RootPEM []byte }
+type Credential struct {
+	CertPEM []byte `json:"CertPEM"`
+	KeyPEM  []byte `json:"KeyPEM"`
+	RootPEM []byte `json:"RootPEM"`
+}
 
 // Own is what the user says of the server.
 type Own struct {
