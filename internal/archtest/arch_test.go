@@ -116,13 +116,13 @@ var ambient = map[string][]string{
 var mayLook = map[string]string{
 	"cmd/holdfast":                   "hands them to the command line",
 	"internal/cli":                   "is the command line",
-	"internal/testbin":               "serves tests only",
+	"internal/testutil/testbin":      "serves tests only",
 	"internal/e2e/register/member":   "is the program that the register's drills run",
 	"docs/examples/queue":            "is a program of its own, to be read",
 	"docs/examples/commit":           "is a program of its own, to be read",
 	"internal/lab/place/placetest":   "serves tests only",
 	"internal/disk/fuse":             "hands its environment on to fusermount3",
-	"internal/pgbench/pgtest":        "serves tests only",
+	"internal/testutil/pgtest":       "serves tests only",
 	"internal/lab/place/local/guest": "is the first process of a host, and what it has it gives to the host's programs",
 }
 

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/diagnose"
-	"github.com/holdfast-db/holdfast/internal/pgbench/pgtest"
+	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
 )
 
 func TestDiagnose(t *testing.T) {

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/result"
-	"github.com/holdfast-db/holdfast/internal/result/resulttest"
+	"github.com/holdfast-db/holdfast/internal/testutil/resulttest"
 )
 
 func runReport(ctx context.Context, args ...string) (code int, stdout, stderr string) {

@@ -16,8 +16,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/measure"
-	"github.com/holdfast-db/holdfast/internal/pgbench/pgtest"
-	"github.com/holdfast-db/holdfast/internal/testenv"
+	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // runMeasure runs a command line in this process.

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/testenv"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // startPgbouncer puts pgbouncer in transaction mode in front of a server.

@@ -17,8 +17,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/holdfast-db/holdfast/internal/pgbench/pgtest"
-	"github.com/holdfast-db/holdfast/internal/testenv"
+	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // pair is a primary and its standby, both reached over loopback.

@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/result"
-	"github.com/holdfast-db/holdfast/internal/standstill"
+	"github.com/holdfast-db/holdfast/internal/testutil/standstill"
 )
 
 const shortStudy = `

@@ -12,7 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/place/local"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/result"
-	"github.com/holdfast-db/holdfast/internal/testbin"
+	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 )
 
 // watched is a local place that tells which hosts it handed out.

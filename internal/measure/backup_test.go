@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/pgbench/pgtest"
+	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
 )
 
 // TestBaseBackupMeanwhile: measuring in the data directory, as another user too, spoils no backup.

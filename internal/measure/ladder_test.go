@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast-db/holdfast/internal/testenv"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 var someDay = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)

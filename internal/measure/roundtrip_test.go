@@ -10,7 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/holdfast-db/holdfast/internal/pgbench/pgtest"
+	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
 )
 
 func listen(t *testing.T) net.Listener {

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/pgbench/pgtest"
+	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
 )
 
 // bench is a real server with pgbench's tables.

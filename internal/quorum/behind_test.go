@@ -8,7 +8,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/quorum"
 	"github.com/holdfast-db/holdfast/internal/quorum/quorumtest"
-	"github.com/holdfast-db/holdfast/internal/standstill"
+	"github.com/holdfast-db/holdfast/internal/testutil/standstill"
 )
 
 // TestLeaderLostWhileOneCatchesUp: the follower whose turn is the second cannot

@@ -18,7 +18,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/quorum"
 	"github.com/holdfast-db/holdfast/internal/quorum/quorumtest"
-	"github.com/holdfast-db/holdfast/internal/standstill"
+	"github.com/holdfast-db/holdfast/internal/testutil/standstill"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

@@ -11,7 +11,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/report"
 	"github.com/holdfast-db/holdfast/internal/result"
-	"github.com/holdfast-db/holdfast/internal/result/resulttest"
+	"github.com/holdfast-db/holdfast/internal/testutil/resulttest"
 )
 
 // TestInBrowser opens the page from a file in both schemes and at two widths.

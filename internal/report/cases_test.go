@@ -6,7 +6,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/report"
 	"github.com/holdfast-db/holdfast/internal/result"
-	"github.com/holdfast-db/holdfast/internal/result/resulttest"
+	"github.com/holdfast-db/holdfast/internal/testutil/resulttest"
 )
 
 // TestCaseChaosMeshIssue458: a killed process is no power cut. How real a cut

@@ -17,7 +17,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/report"
 	"github.com/holdfast-db/holdfast/internal/result"
-	"github.com/holdfast-db/holdfast/internal/result/resulttest"
+	"github.com/holdfast-db/holdfast/internal/testutil/resulttest"
 )
 
 func html(t *testing.T, run *result.Run) string {

@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/result"
-	"github.com/holdfast-db/holdfast/internal/result/resulttest"
+	"github.com/holdfast-db/holdfast/internal/testutil/resulttest"
 )
 
 const tiny = `{"schema":1,"study":"quick","seed":1,"started":"2026-03-14T09:26:53Z","command":"holdfast lab run","simulated":true,

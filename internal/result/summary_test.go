@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/result"
-	"github.com/holdfast-db/holdfast/internal/result/resulttest"
+	"github.com/holdfast-db/holdfast/internal/testutil/resulttest"
 )
 
 func cut(setup string, rep int, verdict string, metrics map[string]float64) result.Cell {

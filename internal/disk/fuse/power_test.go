@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/disk/control"
-	"github.com/holdfast-db/holdfast/internal/standstill"
+	"github.com/holdfast-db/holdfast/internal/testutil/standstill"
 )
 
 func TestWhatACutLeaves(t *testing.T) {

@@ -11,7 +11,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/check"
 	"github.com/holdfast-db/holdfast/internal/history"
-	"github.com/holdfast-db/holdfast/internal/standstill"
+	"github.com/holdfast-db/holdfast/internal/testutil/standstill"
 )
 
 // events reads the whole history.

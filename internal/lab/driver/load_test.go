@@ -15,7 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/check"
 	"github.com/holdfast-db/holdfast/internal/history"
 	"github.com/holdfast-db/holdfast/internal/lab/collector"
-	"github.com/holdfast-db/holdfast/internal/standstill"
+	"github.com/holdfast-db/holdfast/internal/testutil/standstill"
 )
 
 const token = "t0ken"

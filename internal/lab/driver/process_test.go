@@ -16,7 +16,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/history"
 	"github.com/holdfast-db/holdfast/internal/lab/collector"
-	"github.com/holdfast-db/holdfast/internal/testbin"
+	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/lab/collector"
-	"github.com/holdfast-db/holdfast/internal/testbin"
+	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 )
 
 // TestSpeed: a driver that has 10,000 writes a second acknowledged takes less

@@ -21,7 +21,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/postgres"
-	"github.com/holdfast-db/holdfast/internal/testenv"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 const clusterName = "test"

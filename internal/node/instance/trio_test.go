@@ -20,7 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres"
-	"github.com/holdfast-db/holdfast/internal/testenv"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // peers are some instances on this machine that know each other.

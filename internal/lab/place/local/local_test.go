@@ -16,7 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/place/local/guest"
 	"github.com/holdfast-db/holdfast/internal/lab/place/placetest"
-	"github.com/holdfast-db/holdfast/internal/testbin"
+	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 )
 
 func TestMain(m *testing.M) {

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/lab/place"
-	"github.com/holdfast-db/holdfast/internal/testbin"
+	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 )
 
 // traces are what a lab could leave: who runs its program or is in its hosts'

@@ -16,7 +16,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/pgbench/pgtest"
+	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
 )
 
 // crashed is a data directory whose server was killed, with WAL since its last
