@@ -116,13 +116,11 @@ var ambient = map[string][]string{
 var mayLook = map[string]string{
 	"cmd/holdfast":                   "hands them to the command line",
 	"internal/cli":                   "is the command line",
-	"internal/testutil/testbin":      "serves tests only",
 	"internal/e2e/register/member":   "is the program that the register's drills run",
 	"docs/examples/queue":            "is a program of its own, to be read",
 	"docs/examples/commit":           "is a program of its own, to be read",
 	"internal/lab/place/placetest":   "serves tests only",
 	"internal/disk/fuse":             "hands its environment on to fusermount3",
-	"internal/testutil/pgtest":       "serves tests only",
 	"internal/lab/place/local/guest": "is the first process of a host, and what it has it gives to the host's programs",
 }
 
@@ -135,7 +133,7 @@ func TestAmbient(t *testing.T) {
 	}
 	for line := range strings.Lines(string(out)) {
 		path, file, ok := strings.Cut(strings.TrimSpace(line), " ")
-		if !ok || mayLook[strings.TrimPrefix(path, module)] != "" {
+		if !ok || within(path, "internal/testutil") || mayLook[strings.TrimPrefix(path, module)] != "" {
 			continue
 		}
 		f, err := parser.ParseFile(token.NewFileSet(), file, nil, 0)

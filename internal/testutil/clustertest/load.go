@@ -1,0 +1,117 @@
+package clustertest
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+// Ack is one acknowledged row of the table ledger.
+type Ack struct {
+	ID int
+	At time.Time
+}
+
+// Load is a client that inserts up to 100 rows a second into whichever node is primary.
+type Load struct {
+	c    *Cluster
+	stop func()
+
+	mu   sync.Mutex
+	acks []Ack
+}
+
+// StartLoad creates the table ledger and starts writing. The load knows the nodes that
+// have been added so far.
+func (c *Cluster) StartLoad() *Load {
+	c.t.Helper()
+	c.Primary().Exec(AppUser, "SET ROLE "+AppUser, "DROP TABLE IF EXISTS public.ledger", "CREATE TABLE public.ledger (id bigint PRIMARY KEY)")
+	ctx, cancel := context.WithCancel(context.Background())
+	var writer sync.WaitGroup
+	l := &Load{c: c, stop: func() { cancel(); writer.Wait() }}
+	nodes := slices.Clone(c.Nodes)
+	writer.Go(func() {
+		for id, i := 1, 0; ctx.Err() == nil; i++ {
+			id = l.write(ctx, nodes[i%len(nodes)], id)
+			time.Sleep(5 * time.Millisecond)
+		}
+	})
+	c.t.Cleanup(l.stop)
+	l.AwaitWrites()
+	return l
+}
+
+// write inserts rows on n until one fails, and returns the next unused id.
+func (l *Load) write(ctx context.Context, n *Node, id int) int {
+	config, err := pgconn.ParseConfig(n.AppDSN() + " target_session_attrs=read-write connect_timeout=2")
+	if err != nil {
+		l.c.t.Error(err)
+		return id
+	}
+	warned := false // a cancelled synchronous wait returns success with a warning
+	config.OnNotice = func(*pgconn.PgConn, *pgconn.Notice) { warned = true }
+	conn, err := pgconn.ConnectConfig(ctx, config)
+	if err != nil {
+		return id
+	}
+	defer func() { _ = conn.Close(ctx) }()
+	for ; ; id++ {
+		if err := conn.Exec(ctx, "INSERT INTO public.ledger VALUES ("+strconv.Itoa(id)+")").Close(); err != nil || warned {
+			return id + 1
+		}
+		l.mu.Lock()
+		l.acks = append(l.acks, Ack{id, time.Now()})
+		l.mu.Unlock()
+		time.Sleep(10 * time.Millisecond)
+	}
+}
+
+// Acks returns the writes acknowledged so far.
+func (l *Load) Acks() []Ack {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.Clone(l.acks)
+}
+
+// AwaitWrites waits until ten more writes are acknowledged.
+func (l *Load) AwaitWrites() {
+	l.c.t.Helper()
+	want := len(l.Acks()) + 10
+	l.c.Eventually("writes", func() error {
+		if len(l.Acks()) < want {
+			return errors.New("the client's writes are not acknowledged")
+		}
+		return nil
+	})
+}
+
+// Verify stops the load and fails the test if the primary lacks an acknowledged write.
+// It returns the longest time between two acknowledgements.
+func (l *Load) Verify() (longestGap time.Duration) {
+	l.c.t.Helper()
+	l.AwaitWrites()
+	l.stop()
+	var ids []string
+	l.c.Eventually("the ledger", func() (err error) {
+		ids, err = l.c.Primary().Query(AppUser, "SELECT id FROM public.ledger")
+		return err
+	})
+	slices.Sort(ids)
+	var lost []int
+	for i, a := range l.acks {
+		if _, found := slices.BinarySearch(ids, strconv.Itoa(a.ID)); !found {
+			lost = append(lost, a.ID)
+		}
+		longestGap = max(longestGap, a.At.Sub(l.acks[max(0, i-1)].At))
+	}
+	if len(lost) > 0 {
+		l.c.t.Errorf("acknowledged writes were lost: %v", lost)
+	}
+	l.c.t.Logf("%d writes acknowledged, %d lost, longest gap %s", len(l.acks), len(lost), longestGap.Round(time.Millisecond))
+	return longestGap
+}

@@ -1,0 +1,199 @@
+package clustertest
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// Node is one member's host.
+type Node struct {
+	Name   string
+	Host   string   // its loopback address
+	Binary string   // used by the next Start and by Run
+	Env    []string // added to the environment of the agent and of commands
+
+	c     *Cluster
+	agent *exec.Cmd
+	done  chan struct{} // closed when the agent has exited
+}
+
+// Dir holds all of the node's files on disk.
+func (n *Node) Dir() string { return filepath.Join(n.c.Dir, n.Name) }
+
+// EtcDir holds node.yaml and the certificates.
+func (n *Node) EtcDir() string { return filepath.Join(n.Dir(), "etc") }
+
+// StateDir is the agent's state directory.
+func (n *Node) StateDir() string { return filepath.Join(n.Dir(), "state") }
+
+// DataDir is PGDATA.
+func (n *Node) DataDir() string { return filepath.Join(n.Dir(), "pg") }
+
+// RunDir holds the sockets.
+func (n *Node) RunDir() string { return filepath.Join(n.c.runDir, n.Name) }
+
+// ConfigFile is the path of node.yaml.
+func (n *Node) ConfigFile() string { return filepath.Join(n.EtcDir(), "node.yaml") }
+
+// LogFile is the agent's log.
+func (n *Node) LogFile() string { return filepath.Join(n.Dir(), "agent.log") }
+
+// Install copies a generated node folder into EtcDir and gives it this node's paths.
+func (n *Node) Install(folder string) {
+	n.c.t.Helper()
+	n.c.must(os.MkdirAll(n.EtcDir(), 0o755))
+	files, err := os.ReadDir(folder)
+	n.c.must(err)
+	for _, f := range files {
+		b, err := os.ReadFile(filepath.Join(folder, f.Name()))
+		n.c.must(err)
+		n.c.must(os.WriteFile(filepath.Join(n.EtcDir(), f.Name()), b, 0o600))
+	}
+	port := ":" + strconv.Itoa(n.c.HTTPPort)
+	n.EditConfig(strings.NewReplacer(nodePlaceholder, n.Name, "127.0.0.1"+port, n.Host+port).Replace)
+}
+
+// EditConfig rewrites node.yaml.
+func (n *Node) EditConfig(edit func(string) string) {
+	n.c.t.Helper()
+	b, err := os.ReadFile(n.ConfigFile())
+	n.c.must(err)
+	n.c.must(os.WriteFile(n.ConfigFile(), []byte(edit(string(b))), 0o600))
+}
+
+// Start starts the agent, under a wrapper command if one is given.
+func (n *Node) Start(wrapper ...string) {
+	n.c.t.Helper()
+	log, err := os.OpenFile(n.LogFile(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	n.c.must(err)
+	defer log.Close()
+	wrapper = append(wrapper, n.Binary, "node", "--config", n.ConfigFile())
+	cmd := exec.CommandContext(context.Background(), wrapper[0], wrapper[1:]...)
+	cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.Env = log, log, "/", append(os.Environ(), n.Env...)
+	n.c.must(cmd.Start())
+	done := make(chan struct{})
+	n.agent, n.done = cmd, done
+	go func() {
+		_ = cmd.Wait()
+		close(done)
+	}()
+}
+
+// Running reports whether the agent runs.
+func (n *Node) Running() bool {
+	select {
+	case <-n.done:
+		return false
+	default:
+		return n.agent != nil
+	}
+}
+
+// StopAgent sends SIGTERM to the agent and waits until it exits.
+func (n *Node) StopAgent() {
+	n.c.t.Helper()
+	n.c.must(n.agent.Process.Signal(syscall.SIGTERM))
+	select {
+	case <-n.done:
+	case <-time.After(Timeout):
+		n.c.t.Fatalf("the agent of %s did not exit", n.Name)
+	}
+}
+
+// Signal signals the agent, its guard and Postgres. It returns the number of processes.
+func (n *Node) Signal(sig syscall.Signal) int {
+	pids := n.processes()
+	for _, pid := range pids {
+		_ = syscall.Kill(pid, sig)
+	}
+	return len(pids)
+}
+
+// processes returns the processes that work in this node's temporary directory.
+func (n *Node) processes() (pids []int) {
+	procs, _ := filepath.Glob("/proc/[0-9]*")
+	for _, proc := range procs {
+		cwd, _ := os.Readlink(proc + "/cwd")
+		args, _ := os.ReadFile(proc + "/cmdline")
+		if strings.HasPrefix(cwd, n.Dir()+"/") || strings.Contains(string(args), n.Dir()+"/") {
+			pid, _ := strconv.Atoi(filepath.Base(proc))
+			pids = append(pids, pid)
+		}
+	}
+	return pids
+}
+
+// Kill ends all of the node's processes at once, as a crash of the host would, except
+// that unflushed data survives and connections are reset.
+func (n *Node) Kill() {
+	n.Signal(syscall.SIGSTOP) // so that none reacts to the death of another
+	n.releaseSharedMemory()
+	for deadline := time.Now().Add(Timeout); n.Signal(syscall.SIGKILL) > 0 || n.Running(); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			n.c.t.Errorf("processes of %s survive SIGKILL", n.Name)
+			return
+		}
+	}
+	_ = os.RemoveAll(n.RunDir())
+}
+
+var sharedMemory = regexp.MustCompile(`(\d+) +(/SYSV|/dev/shm/PostgreSQL\.\d+)`)
+
+// releaseSharedMemory removes the segments that a killed Postgres would leave behind.
+func (n *Node) releaseSharedMemory() {
+	for _, pid := range n.processes() {
+		maps, _ := os.ReadFile(fmt.Sprintf("/proc/%d/maps", pid))
+		for _, m := range sharedMemory.FindAllStringSubmatch(string(maps), -1) {
+			if id, _ := strconv.Atoi(m[1]); m[2] == "/SYSV" {
+				_, _ = unix.SysvShmCtl(id, unix.IPC_RMID, nil)
+			} else {
+				_ = os.Remove(m[2])
+			}
+		}
+	}
+}
+
+// Result is the outcome of a command.
+type Result struct {
+	Stdout, Stderr string
+	Code           int
+}
+
+func (r Result) String() string { return fmt.Sprintf("exit code %d\n%s%s", r.Code, r.Stdout, r.Stderr) }
+
+// Run runs a holdfast command on this node.
+func (n *Node) Run(args ...string) Result {
+	return run(n.Binary, append([]string{"HOLDFAST_CONFIG=" + n.ConfigFile()}, n.Env...), args)
+}
+
+// MustRun is Run for a command that must succeed. It returns the standard output.
+func (n *Node) MustRun(args ...string) string {
+	n.c.t.Helper()
+	r := n.Run(args...)
+	if r.Code != 0 {
+		n.c.t.Fatalf("holdfast %s on %s: %s", strings.Join(args, " "), n.Name, r)
+	}
+	return r.Stdout
+}
+
+func run(binary string, env, args []string) Result {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*Timeout)
+	defer cancel()
+	var stdout, stderr strings.Builder
+	cmd := exec.CommandContext(ctx, binary, args...)
+	cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.Env = &stdout, &stderr, "/", append(os.Environ(), env...)
+	if err := cmd.Run(); cmd.ProcessState == nil {
+		return Result{Stderr: err.Error(), Code: -1}
+	}
+	return Result{stdout.String(), stderr.String(), cmd.ProcessState.ExitCode()}
+}
