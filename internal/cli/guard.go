@@ -14,9 +14,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
-// unguarded is set for nodes whose Postgres somebody else ends, as those of `cluster demo`.
-const unguarded = "HOLDFAST_UNGUARDED"
-
 // newNodeGuardCmd is the process that outlives an agent to fence its Postgres.
 func newNodeGuardCmd(env Env) *cobra.Command {
 	var file string

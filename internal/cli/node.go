@@ -10,7 +10,6 @@ import (
 	"net"
 	"os"
 	"os/user"
-	"path/filepath"
 	"runtime"
 	gc "runtime/debug"
 	"slices"
@@ -18,10 +17,10 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/sdnotify"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/quorum"
 )
@@ -104,7 +103,7 @@ func nodeOptions(ctx context.Context, env Env, c *config.Node) (node.Options, er
 	if err := checkRules(c); err != nil {
 		return o, err
 	}
-	if !inMemory(c.Run) {
+	if !node.InMemory(c.Run) {
 		return o, withCode(exitRefused, c.At("run", fmt.Errorf("%s is not in memory (tmpfs): what is permitted there would outlive a power cut, and a Postgres that somebody starts then would acknowledge commits that nobody else holds. "+
 			"Name a directory below /run, or below /dev/shm where /run is on a disk (as in some containers)", c.Run)))
 	}
@@ -214,19 +213,6 @@ func agentRuns(ctx context.Context, c *config.Node) bool {
 	return err == nil
 }
 
-// inMemory says whether a directory is, or would be, on a file system in memory.
-func inMemory(path string) bool {
-	var sf unix.Statfs_t
-	for unix.Statfs(path, &sf) != nil {
-		if path == filepath.Dir(path) {
-			return false
-		}
-		path = filepath.Dir(path)
-	}
-	const ramfs = 0x858458f6
-	return sf.Type == unix.TMPFS_MAGIC || sf.Type == ramfs
-}
-
 func runNode(ctx context.Context, env Env, c *config.Node, file string, debug bool) error {
 	o, err := nodeOptions(ctx, env, c)
 	if err != nil {
@@ -243,11 +229,9 @@ func runNode(ctx context.Context, env Env, c *config.Node, file string, debug bo
 		level = slog.LevelDebug
 	}
 	o.Log = slog.New(slog.NewTextHandler(env.Stderr, &slog.HandlerOptions{Level: level}))
-	notify, err := newNotifier(ctx, env.Getenv)
-	if err != nil {
-		return err
-	}
-	o.Notify = notify
+	notifier := sdnotify.Start(o.Log)
+	defer notifier.Close()
+	o.Notify = notifier.Notify
 	o.Reread = func(ctx context.Context) (*config.Node, error) {
 		c, err := loadNode(env, file)
 		if err == nil {
@@ -264,7 +248,7 @@ func runNode(ctx context.Context, env Env, c *config.Node, file string, debug bo
 			runtime.GOMAXPROCS(procs)
 		}
 	}
-	if self, _ := c.Self(); !self.Witness && env.Getenv(unguarded) == "" {
+	if self, _ := c.Self(); !self.Witness && env.Getenv(node.UnguardedEnv) == "" {
 		if o.Guard, err = startGuard(o.Exe, file); err != nil {
 			return infraError(err)
 		}

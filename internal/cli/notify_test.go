@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"os/user"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -19,6 +20,9 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/clustergen"
+	"github.com/holdfast-db/holdfast/internal/node/localcluster"
+	"github.com/holdfast-db/holdfast/internal/node/sdnotify"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -38,9 +42,8 @@ func single(t *testing.T) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n := &demoNode{name: "a", dir: dir}
 	t.Cleanup(func() {
-		if err := n.stopPostgres(false); err != nil {
+		if err := localcluster.StopPostgres(filepath.Join(dir, "pg"), false); err != nil {
 			t.Error(err)
 		}
 		_ = os.RemoveAll(dir)
@@ -57,10 +60,9 @@ func single(t *testing.T) string {
 		t.Fatal(err)
 	}
 	m := config.Member{Name: "a", Address: freeAddress(t), Postgres: freeAddress(t)}
-	o := clusterInit{etc: filepath.Join(dir, "etc", "a"), state: filepath.Join(dir, "state"), run: filepath.Join(run, "run"), data: filepath.Join(dir, "pg"), user: "postgres",
-		mode: config.ModePreferred, profile: config.ProfileDefault, k: 1, http_: 1}
-	text := strings.Replace(string(nodeYAML(o, "one", m, []config.Member{m})), "listen: 127.0.0.1:1", "listen: "+freeAddress(t), 1)
-	if err := writeCluster(filepath.Join(dir, "etc"), "one", []config.Member{m}, map[string][]byte{"a": []byte(text)}); err != nil {
+	l := clustergen.Layout{Etc: filepath.Join(dir, "etc", "a"), State: filepath.Join(dir, "state"), Run: filepath.Join(run, "run"), Data: filepath.Join(dir, "pg"), User: "postgres", HTTPPort: testenv.Port(t)}
+	s := clustergen.Spec{Name: "one", Mode: config.ModePreferred, Profile: config.ProfileDefault, K: 1, Nodes: []clustergen.Node{{Member: m, Layout: l}}}
+	if err := s.Write(filepath.Join(dir, "etc")); err != nil {
 		t.Fatal(err)
 	}
 	return filepath.Join(dir, "etc", "a", "node.yaml")
@@ -132,8 +134,9 @@ func TestWatchdog(t *testing.T) {
 	file := single(t)
 	m := newManager(t)
 	const every = 800 * time.Millisecond
-	environ := map[string]string{"NOTIFY_SOCKET": m.path, "WATCHDOG_USEC": fmt.Sprint(every.Microseconds())}
-	env := Env{Stdout: io.Discard, Stderr: io.Discard, Getenv: func(k string) string { return environ[k] }, Version: "test", Root: os.Geteuid() == 0}
+	t.Setenv("NOTIFY_SOCKET", m.path)
+	t.Setenv("WATCHDOG_USEC", fmt.Sprint(every.Microseconds()))
+	env := Env{Stdout: io.Discard, Stderr: io.Discard, Getenv: func(string) string { return "" }, Version: "test", Root: os.Geteuid() == 0}
 	c, err := loadNode(env, file)
 	if err != nil {
 		t.Fatal(err)
@@ -144,13 +147,15 @@ func TestWatchdog(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	if o.Notify, err = newNotifier(ctx, env.Getenv); err != nil {
-		t.Fatal(err)
-	}
+	notifier := sdnotify.Start(slog.Default())
+	o.Notify = notifier.Notify
 	h := stuck{slog.NewTextHandler(io.Discard, nil), &atomic.Bool{}, make(chan struct{})}
 	o.Log = slog.New(h)
 	ended := make(chan error, 1)
-	go func() { ended <- node.Run(ctx, o) }()
+	go func() {
+		defer notifier.Close()
+		ended <- node.Run(ctx, o)
+	}()
 	m.await(t, "READY=1")
 	for range 4 {
 		m.await(t, "WATCHDOG=1")
@@ -206,19 +211,22 @@ func TestNotifierIsNotHeldUp(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close() //nolint:errcheck // a test's
-	notify, err := newNotifier(t.Context(), func(k string) string { return map[string]string{"NOTIFY_SOCKET": path}[k] })
-	if err != nil {
-		t.Fatal(err)
+	t.Setenv("NOTIFY_SOCKET", path)
+	n := sdnotify.Start(slog.New(slog.DiscardHandler))
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		defer n.Close()
+		for range 2000 { // more than the socket and the queue hold
+			n.Notify("STATUS=" + strings.Repeat("x", 1000))
+			runtime.Gosched()
+		}
+	}()
+	select {
+	case <-done:
+	case <-time.After(30 * time.Second):
+		t.Error("a full socket blocks the caller")
 	}
-	began := time.Now()
-	const n = 60 // more than a socket holds
-	for range n {
-		notify("STATUS=" + strings.Repeat("x", 1000))
-	}
-	if took := time.Since(began); took > n*notifyWithin+10*time.Second {
-		t.Errorf("%d notes take %v", n, took)
-	}
-	notify("WATCHDOG=1") // no WATCHDOG_USEC: nobody wants it
 }
 
 // TestUnit: systemd finds nothing wrong with the unit, which starts what `cluster

@@ -1,122 +1,16 @@
 package cli
 
 import (
-	"bytes"
-	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
-	"net"
 	"net/http"
-	"path/filepath"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
-	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node"
 )
-
-// finder is how a command finds the agent on this host.
-type finder struct{ config string }
-
-func (f *finder) flags(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&f.config, "config", "", "a node's configuration (default: $HOLDFAST_CONFIG, then the agent that runs on this host)")
-}
-
-// where is the admin socket to ask.
-func (f *finder) where(env Env) (string, error) {
-	if f.config != "" || env.Getenv("HOLDFAST_CONFIG") != "" {
-		c, err := loadNode(env, f.config)
-		if err != nil {
-			return "", err
-		}
-		return node.AdminSocket(c.Run), nil
-	}
-	found, err := filepath.Glob("/run/holdfast/*/admin.sock")
-	switch {
-	case err != nil:
-		return "", err
-	case len(found) == 1:
-		return found[0], nil
-	case len(found) == 0:
-		configured, _ := filepath.Glob("/etc/holdfast/*/node.yaml")
-		return "", infraError(nobodyRuns(configured))
-	}
-	return "", fmt.Errorf("several agents run on this host (%s): say which with --config FILE", strings.Join(found, ", "))
-}
-
-// nobodyRuns says how to start the agent, whose configuration may be among these.
-func nobodyRuns(configured []string) error {
-	name, file := "NAME", "FILE"
-	if len(configured) == 1 {
-		name, file = filepath.Base(filepath.Dir(configured[0])), configured[0]
-	}
-	return fmt.Errorf("no agent runs on this host: start it with `systemctl start holdfast-node@%s`, or `holdfast node --config %s`. "+
-		"If it runs and its directories are not the usual ones, say --config FILE, or set HOLDFAST_CONFIG", name, file)
-}
-
-// An agent that lives answers within these: a look asks the others for less than a
-// second, and an order may wait for a checkpoint and for the core.
-const orderWithin = time.Minute
-
-var askWithin = 10 * time.Second
-
-// call asks the agent on this host.
-func (f *finder) call(ctx context.Context, env Env, method, path string, in, out any) error {
-	socket, err := f.where(env)
-	if err != nil {
-		return err
-	}
-	var body io.Reader
-	if in != nil {
-		b, err := json.Marshal(in)
-		if err != nil {
-			return err
-		}
-		body = bytes.NewReader(b)
-	}
-	cl := http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		var d net.Dialer
-		return d.DialContext(ctx, "unix", socket)
-	}}}
-	defer cl.CloseIdleConnections()
-	within := askWithin
-	if method != http.MethodGet {
-		within = orderWithin
-	}
-	late, cancel := context.WithTimeout(ctx, within)
-	defer cancel()
-	req, err := http.NewRequestWithContext(late, method, "http://agent"+path, body)
-	if err != nil {
-		return err
-	}
-	resp, err := cl.Do(req)
-	if err != nil {
-		if late.Err() != nil && ctx.Err() == nil {
-			return infraError(fmt.Errorf("the agent at %s took the request and has not answered within %v: it hangs, or its host does", socket, within))
-		}
-		var op *net.OpError
-		if errors.As(err, &op) && op.Op == "dial" {
-			return infraError(fmt.Errorf("no agent answers at %s (%w): is `holdfast node` running, and are you root or its user?", socket, op.Err))
-		}
-		return infraError(err)
-	}
-	defer resp.Body.Close() //nolint:errcheck // read to its end
-	b, err := io.ReadAll(resp.Body)
-	if err != nil {
-		return infraError(err)
-	}
-	if resp.StatusCode == http.StatusUnprocessableEntity {
-		return errors.New(strings.TrimSpace(string(b)))
-	}
-	if resp.StatusCode != http.StatusOK {
-		return infraError(errors.New(strings.TrimSpace(string(b))))
-	}
-	return json.Unmarshal(b, out)
-}
 
 func newStatusCmd(env Env) *cobra.Command {
 	var f finder
@@ -304,19 +198,4 @@ func columns(rows [][]string) string {
 		b.WriteString(strings.TrimRight(line, " ") + "\n")
 	}
 	return b.String()
-}
-
-// order sends one command and prints the answer.
-func order(ctx context.Context, env Env, f *finder, c cluster.Command) (node.Reply, error) {
-	var r node.Reply
-	if err := f.call(ctx, env, http.MethodPost, "/command", c, &r); err != nil {
-		return r, err
-	}
-	switch {
-	case r.Unknown:
-		return r, infraError(errors.New(r.Text))
-	case !r.OK:
-		return r, withCode(exitRefused, errors.New(r.Text))
-	}
-	return r, nil
 }

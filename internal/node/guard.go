@@ -17,6 +17,10 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 )
 
+// UnguardedEnv names the environment variable that disables the guard process. It is
+// for supervisors that stop Postgres themselves, such as `cluster demo`.
+const UnguardedEnv = "HOLDFAST_UNGUARDED"
+
 // This file is a process beside the agent that has nothing to do until the agent is
 // gone. Without one, nobody on the host would fence a primary that the others replace:
 // its clients would go on reading what is old, and wait for commits that never come.

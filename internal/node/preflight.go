@@ -3,7 +3,10 @@ package node
 import (
 	"context"
 	"fmt"
+	"path/filepath"
 	"slices"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
@@ -29,4 +32,17 @@ func firstOf(c *config.Node) string {
 		return ""
 	}
 	return c.Members[i].Name
+}
+
+// InMemory reports whether a directory is, or would be, on a file system in memory.
+func InMemory(path string) bool {
+	var sf unix.Statfs_t
+	for unix.Statfs(path, &sf) != nil {
+		if path == filepath.Dir(path) {
+			return false
+		}
+		path = filepath.Dir(path)
+	}
+	const ramfs = 0x858458f6
+	return sf.Type == unix.TMPFS_MAGIC || sf.Type == ramfs
 }

@@ -1,0 +1,121 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/clustergen"
+)
+
+type clusterInit struct {
+	spec            clustergen.Spec
+	layout          clustergen.Layout
+	nodes           []string
+	out             string
+	port, agentPort int
+}
+
+func newClusterInitCmd(env Env) *cobra.Command {
+	var o clusterInit
+	cmd := &cobra.Command{
+		Use:   "init NAME --node NAME=ADDRESS …",
+		Short: "Generate the configuration and certificates of a new cluster",
+		Long: "Write one directory per node with its node.yaml, certificate and key, then print the steps that\n" +
+			"start the cluster. No host is contacted.\n\n" +
+			"Options after a node's address:\n" +
+			"  zone=ZONE    its failure domain\n" +
+			"  witness      votes in Raft and runs no Postgres\n" +
+			"  reader       a read replica: never synchronous, never promoted automatically\n" +
+			"  priority=N   failover priority; higher wins",
+		Example: "  holdfast cluster init orders --node a=10.0.0.1 --node b=10.0.0.2 --node c=10.0.0.3\n" +
+			"  holdfast cluster init orders --node a=10.0.0.1,zone=fra --node b=10.0.0.2,zone=nbg --node w=10.0.0.3,witness",
+		Args: wantArgs(1, 1),
+		RunE: func(_ *cobra.Command, args []string) error { return runClusterInit(env, o, args[0]) },
+	}
+	f := cmd.Flags()
+	f.StringArrayVar(&o.nodes, "node", nil, "a member: NAME=ADDRESS[,zone=ZONE][,witness][,reader][,priority=N]")
+	f.StringVar(&o.out, "out", "", "output directory (default ./NAME)")
+	f.StringVar(&o.layout.Etc, "etc", "", "configuration directory on each host (default /etc/holdfast/NAME)")
+	f.StringVar(&o.layout.State, "state", "", "agent state directory on each host (default /var/lib/holdfast/NAME)")
+	f.StringVar(&o.layout.Run, "run", "", "runtime directory on each host, on tmpfs (default /run/holdfast/NAME)")
+	f.StringVar(&o.layout.Data, "data", "", "Postgres data directory on each host (default /var/lib/postgresql/holdfast/NAME)")
+	f.StringVar(&o.layout.Bin, "bin", "", "directory of the Postgres binaries on each host (default: detected)")
+	f.StringVar(&o.layout.User, "user", "postgres", "system user that runs Postgres when the agent is root")
+	f.StringVar(&o.spec.Mode, "mode", config.ModePreferred, "with no standby left: preferred (degrade to asynchronous after 10 s) or required (block commits)")
+	f.StringVar(&o.spec.Profile, "profile", config.ProfileDefault, "failure detection timeouts: default, or fast (half as long)")
+	f.IntVar(&o.spec.K, "k", 1, "number of standbys that must flush each commit")
+	f.IntVar(&o.port, "port", 5432, "Postgres port")
+	f.IntVar(&o.agentPort, "agent-port", 7400, "port for traffic between agents")
+	f.IntVar(&o.layout.HTTPPort, "http-port", 7480, "port for health checks and metrics, on 127.0.0.1")
+	f.StringArrayVar(&o.spec.HBA, "hba", []string{"host all all samenet scram-sha-256"}, "pg_hba.conf rule for clients; repeatable, replaces the default")
+	_ = cmd.MarkFlagRequired("node")
+	return cmd
+}
+
+func runClusterInit(env Env, o clusterInit, name string) error {
+	if err := config.CheckClusterName(name); err != nil {
+		return err
+	}
+	o.spec.Name, o.out = name, cmp.Or(o.out, name)
+	l := &o.layout
+	l.Etc = cmp.Or(l.Etc, "/etc/holdfast/"+name)
+	l.State = cmp.Or(l.State, "/var/lib/holdfast/"+name)
+	l.Run = cmp.Or(l.Run, "/run/holdfast/"+name)
+	l.Data = cmp.Or(l.Data, "/var/lib/postgresql/holdfast/"+name)
+	for _, s := range o.nodes {
+		m, err := clustergen.ParseMember(s, o.port, o.agentPort)
+		if err != nil {
+			return err
+		}
+		o.spec.Nodes = append(o.spec.Nodes, clustergen.Node{Member: m, Layout: *l})
+	}
+	if err := o.spec.Write(o.out); errors.Is(err, clustergen.ErrExists) {
+		return withCode(exitRefused, fmt.Errorf("%w and keys are never overwritten: choose another directory with --out", err))
+	} else if err != nil {
+		return err
+	}
+	if len(o.nodes) < 3 {
+		fmt.Fprintln(env.Stderr, "Warning: automatic failover needs at least three members (a witness counts).")
+	}
+	_, err := fmt.Fprint(env.Stdout, initSteps(o))
+	return err
+}
+
+// initSteps explains how to start the generated cluster.
+func initSteps(o clusterInit) string {
+	var b strings.Builder
+	p := func(format string, a ...any) { fmt.Fprintf(&b, format+"\n", a...) }
+	etc := o.layout.Etc
+	p("Created %s with one directory per node and the CA key %s.", o.out, clustergen.CAKeyPath(o.out))
+	p("Keep it safe: you need it to replace a host, and anyone with the CA key can join the cluster.")
+	p("\n1. Install holdfast and PostgreSQL on each host, then copy the node directories:\n")
+	for _, n := range o.spec.Nodes {
+		host, _, _ := net.SplitHostPort(n.Address)
+		scpHost := host
+		if strings.Contains(host, ":") {
+			scpHost = "[" + host + "]"
+		}
+		p("  ssh root@%s mkdir -p %s && scp -r %s/%s/. root@%s:%s/", host, etc, o.out, n.Name, scpHost, etc)
+	}
+	p("\n2. On each host, as root:\n\n  holdfast node --config %s/node.yaml --check", etc)
+	if unit := filepath.Base(etc); etc == "/etc/holdfast/"+unit {
+		p("  systemctl enable --now --no-block holdfast-node@%s\n  # without systemd: holdfast node --config %s/node.yaml", unit, etc)
+	} else {
+		p("  holdfast node --config %s/node.yaml", etc)
+	}
+	p("\n3. The first node runs initdb and the others clone it. Check on any host:\n\n  holdfast status --config %s/node.yaml", etc)
+	p("\nClients may connect by these rules (postgres.hba in each node.yaml):\n\n  %s", strings.Join(o.spec.HBA, "\n  "))
+	if slices.ContainsFunc(o.spec.HBA, func(l string) bool { return slices.Contains(strings.Fields(l), "samenet") }) {
+		p("\nsamenet matches only the hosts' own subnet; other clients get \"no pg_hba.conf entry\". To allow them,\n" +
+			"add a rule such as `hostssl all all 10.1.0.0/16 scram-sha-256` before you copy the directories.")
+	}
+	return b.String()
+}

@@ -1,0 +1,87 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/admin"
+)
+
+// finder is how a command finds the agent on this host.
+type finder struct{ config string }
+
+func (f *finder) flags(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&f.config, "config", "", "a node's configuration (default: $HOLDFAST_CONFIG, then the agent that runs on this host)")
+}
+
+// where is the admin socket to ask.
+func (f *finder) where(env Env) (string, error) {
+	if f.config != "" || env.Getenv("HOLDFAST_CONFIG") != "" {
+		c, err := loadNode(env, f.config)
+		if err != nil {
+			return "", err
+		}
+		return node.AdminSocket(c.Run), nil
+	}
+	found, err := filepath.Glob("/run/holdfast/*/admin.sock")
+	switch {
+	case err != nil:
+		return "", err
+	case len(found) == 1:
+		return found[0], nil
+	case len(found) == 0:
+		configured, _ := filepath.Glob("/etc/holdfast/*/node.yaml")
+		return "", infraError(nobodyRuns(configured))
+	}
+	return "", fmt.Errorf("several agents run on this host (%s): say which with --config FILE", strings.Join(found, ", "))
+}
+
+// nobodyRuns says how to start the agent, whose configuration may be among these.
+func nobodyRuns(configured []string) error {
+	name, file := "NAME", "FILE"
+	if len(configured) == 1 {
+		name, file = filepath.Base(filepath.Dir(configured[0])), configured[0]
+	}
+	return fmt.Errorf("no agent runs on this host: start it with `systemctl start holdfast-node@%s`, or `holdfast node --config %s`. "+
+		"If it runs and its directories are not the usual ones, say --config FILE, or set HOLDFAST_CONFIG", name, file)
+}
+
+// askWithin is a variable so that tests can shorten it.
+var askWithin = admin.DefaultReadTimeout
+
+// call sends a request to the agent on this host.
+func (f *finder) call(ctx context.Context, env Env, method, path string, in, out any) error {
+	socket, err := f.where(env)
+	if err != nil {
+		return err
+	}
+	return adminError(admin.Client{Socket: socket, ReadTimeout: askWithin}.Call(ctx, method, path, in, out))
+}
+
+// order sends an admin command to the agent on this host.
+func order(ctx context.Context, env Env, f *finder, c cluster.Command) (node.Reply, error) {
+	socket, err := f.where(env)
+	if err != nil {
+		return node.Reply{}, err
+	}
+	r, err := admin.Client{Socket: socket}.Command(ctx, c)
+	return r, adminError(err)
+}
+
+// adminError attaches the exit code to an error of the admin client.
+func adminError(err error) error {
+	if _, ok := errors.AsType[*admin.InvalidError](err); ok {
+		return withCode(exitUsage, err)
+	}
+	if _, ok := errors.AsType[*admin.RefusedError](err); ok {
+		return withCode(exitRefused, err)
+	}
+	return infraError(err)
+}

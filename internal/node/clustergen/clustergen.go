@@ -1,0 +1,188 @@
+// Package clustergen generates the configuration and certificates of a new cluster.
+// It runs on workstations too, so it must not import Linux-only packages.
+package clustergen
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/quorum"
+)
+
+// Spec describes a new cluster.
+type Spec struct {
+	Name          string
+	Mode, Profile string
+	K             int      // standbys that must acknowledge a commit
+	HBA           []string // pg_hba.conf rules for clients
+	Nodes         []Node
+}
+
+// Node is a member and the layout of its host.
+type Node struct {
+	config.Member
+	Layout
+}
+
+// Layout holds the settings that may differ between hosts.
+type Layout struct {
+	Etc, State, Run, Data string // directories
+	Bin                   string // Postgres binaries; empty to detect them
+	User                  string // runs Postgres when the agent is root
+	HTTPPort              int
+}
+
+// ErrExists means that the output directory exists. Keys are never overwritten.
+var ErrExists = errors.New("already exists")
+
+// certificateLifetime is long because an outage from a forgotten renewal is a
+// greater risk than an old key that only the cluster's own hosts hold.
+const certificateLifetime = 10 * 365 * 24 * time.Hour
+
+// CAKeyPath returns the path of the CA key that Write saves in out.
+func CAKeyPath(out string) string { return filepath.Join(out, quorum.CAKeyFile) }
+
+// Write creates out with the CA and one directory per node, which holds its
+// node.yaml, certificate and key. On failure it removes what it wrote.
+func (s Spec) Write(out string) (err error) {
+	if _, err := os.Stat(out); err == nil {
+		return fmt.Errorf("%s %w", out, ErrExists)
+	}
+	for _, n := range s.Nodes {
+		if _, err := config.ParseNode(n.Name+"/node.yaml", s.NodeYAML(n)); err != nil {
+			return fmt.Errorf("invalid configuration: %w", err)
+		}
+	}
+	if err := os.MkdirAll(filepath.Dir(filepath.Clean(out)), 0o755); err != nil {
+		return err
+	}
+	if err := os.Mkdir(out, 0o700); err != nil {
+		return fmt.Errorf("create the output directory: %w", err)
+	}
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, os.RemoveAll(out))
+		}
+	}()
+	now := time.Now()
+	ca, err := quorum.NewAuthority(s.Name, now, certificateLifetime)
+	if err != nil {
+		return err
+	}
+	if err := ca.Save(out); err != nil {
+		return err
+	}
+	for _, m := range s.Nodes {
+		dir := filepath.Join(out, m.Name)
+		if err := os.Mkdir(dir, 0o700); err != nil {
+			return err
+		}
+		id, err := ca.Issue(m.Name, now, certificateLifetime)
+		if err != nil {
+			return err
+		}
+		if err := id.Save(dir); err != nil {
+			return err
+		}
+		if err := os.WriteFile(filepath.Join(dir, "node.yaml"), s.NodeYAML(m), 0o600); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// NodeYAML returns the node.yaml of one node.
+func (s Spec) NodeYAML(self Node) []byte {
+	var b strings.Builder
+	p := func(format string, a ...any) { fmt.Fprintf(&b, format+"\n", a...) }
+	p("# Node %s of cluster %s. See docs/reference/configuration.md for all keys.", self.Name, s.Name)
+	p("cluster: %s\nnode: %s", s.Name, self.Name)
+	p("state: %s\nrun: %s\nidentity: %s", self.State, self.Run, self.Etc)
+	p("\n# Each commit waits for k standbys. With no standby left, mode \"preferred\" degrades to\n# asynchronous replication and \"required\" blocks commits.")
+	p("profile: %s\nmode: %s\nk: %d", s.Profile, s.Mode, s.K)
+	quoted := func(address string) string { // YAML reads an unquoted IPv6 address as a list
+		if strings.HasPrefix(address, "[") {
+			return strconv.Quote(address)
+		}
+		return address
+	}
+	p("\n# Must be identical on every node.\nmembers:")
+	for _, m := range s.Nodes {
+		p("  - name: %s\n    address: %s", m.Name, quoted(m.Address))
+		if m.Postgres != "" {
+			p("    postgres: %s", quoted(m.Postgres))
+		}
+		if m.Zone != "" {
+			p("    zone: %s", m.Zone)
+		}
+		if m.Witness {
+			p("    witness: true")
+		}
+		if m.Reader {
+			p("    reader: true")
+		}
+		if m.Priority != 0 {
+			p("    priority: %d", m.Priority)
+		}
+	}
+	if !self.Witness {
+		p("\npostgres:\n  data: %s\n  user: %s", self.Data, self.User)
+		if self.Bin != "" {
+			p("  bin: %s", self.Bin)
+		}
+		p("  # settings:\n  #   shared_buffers: 2GB\n  hba: # pg_hba.conf rules for clients")
+		for _, l := range s.HBA {
+			p("    - %q", l)
+		}
+	}
+	p("\nhttp:\n  listen: 127.0.0.1:%d", self.HTTPPort)
+	return []byte(b.String())
+}
+
+// ParseMember parses NAME=ADDRESS[,zone=ZONE][,witness][,reader][,priority=N].
+func ParseMember(s string, port, agentPort int) (config.Member, error) {
+	parts := strings.Split(s, ",")
+	name, address, ok := strings.Cut(parts[0], "=")
+	if !ok || address == "" {
+		return config.Member{}, fmt.Errorf("--node %s: want NAME=ADDRESS, such as a=10.0.0.1", s)
+	}
+	if host, _, err := net.SplitHostPort(address); err == nil || strings.ContainsAny(address, "[]/") {
+		return config.Member{}, fmt.Errorf("--node %s: give only the host, such as %s=%s; set ports with --agent-port and --port, or per node under members in node.yaml", s, name, cmp.Or(host, strings.Trim(address, "[]")))
+	}
+	if err := config.CheckMemberName(name); err != nil {
+		return config.Member{}, err
+	}
+	m := config.Member{Name: name}
+	for _, p := range parts[1:] {
+		k, v, _ := strings.Cut(p, "=")
+		switch k {
+		case "zone":
+			m.Zone = v
+		case "witness":
+			m.Witness = true
+		case "reader":
+			m.Reader = true
+		case "priority":
+			n, err := strconv.Atoi(v)
+			if err != nil {
+				return m, fmt.Errorf("--node %s: priority=%s is not a number", s, v)
+			}
+			m.Priority = n
+		default:
+			return m, fmt.Errorf("--node %s: unknown option %q: use zone=, witness, reader or priority=", s, p)
+		}
+	}
+	m.Address = net.JoinHostPort(address, strconv.Itoa(agentPort))
+	if !m.Witness {
+		m.Postgres = net.JoinHostPort(address, strconv.Itoa(port))
+	}
+	return m, nil
+}
