@@ -1,10 +1,11 @@
 package cli
 
 import (
+	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
-	"os"
 	"path/filepath"
 	"strings"
 
@@ -14,12 +15,13 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
 func newConfigCmd(env Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "config",
-		Short:   "Check and show a node's configuration",
+		Short:   "Check, show or reload a node's configuration",
 		Example: "  holdfast config check node.yaml\n  holdfast config show",
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
@@ -32,10 +34,10 @@ func newConfigReloadCmd(env Env) *cobra.Command {
 	var f finder
 	cmd := &cobra.Command{
 		Use:   "reload",
-		Short: "Have this host's node go by its settings of Postgres and rules of pg_hba as they are now",
-		Long: "The agent on this host reads its configuration anew. postgres.settings, postgres.hba and postgres.slot_cap\n" +
-			"come into force without a restart: sessions stay. It says what waits for one. An error in the configuration\n" +
-			"changes nothing.",
+		Short: "Apply changes in node.yaml without a restart",
+		Long: "Makes the agent on this host read its node.yaml again. Changes to postgres.settings, postgres.hba\n" +
+			"and postgres.slot_cap apply without closing sessions. Changes that need a restart are listed.\n" +
+			"If the file has an error, nothing changes.",
 		Example: "  holdfast config reload",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -43,12 +45,12 @@ func newConfigReloadCmd(env Env) *cobra.Command {
 			if err := f.call(cmd.Context(), env, http.MethodPost, "/reload", nil, &r); err != nil {
 				return err
 			}
-			fmt.Fprintln(env.Stdout, "Read anew.")
+			fmt.Fprintln(env.Stdout, "Configuration reloaded.")
 			if len(r.Postgres) > 0 {
-				fmt.Fprintf(env.Stdout, "Waiting for a restart of this node's Postgres: %s. (`holdfast restart` for the primary's, `holdfast fence NODE` and `unfence NODE` for a standby's)\n", strings.Join(r.Postgres, ", "))
+				fmt.Fprintf(env.Stdout, "Pending a PostgreSQL restart: %s.\nOn the primary, run `holdfast restart`. On a standby, run `holdfast fence NODE`, then `unfence NODE`.\n", strings.Join(r.Postgres, ", "))
 			}
 			if len(r.Agent) > 0 {
-				fmt.Fprintf(env.Stdout, "Waiting for a restart of this agent: %s.\n", strings.Join(r.Agent, ", "))
+				fmt.Fprintf(env.Stdout, "Pending an agent restart: %s.\n", strings.Join(r.Agent, ", "))
 			}
 			return nil
 		},
@@ -60,13 +62,14 @@ func newConfigReloadCmd(env Env) *cobra.Command {
 func newConfigCheckCmd(env Env) *cobra.Command {
 	return &cobra.Command{
 		Use:   "check FILE",
-		Short: "Say what is wrong in a configuration, on any machine",
-		Long: "Reads the file only: keys, types, values, settings of Postgres and rules of pg_hba that would break the\n" +
-			"promise. `holdfast node --check` looks at the host as well.",
+		Short: "Check a node.yaml for errors",
+		Long: "Checks keys, values, pg_hba rules and settings that would risk data loss. If PostgreSQL is\n" +
+			"installed, its postgres program checks postgres.settings; no server is started or contacted.\n" +
+			"To check the host as well, run `holdfast node --check` on it.",
 		Example: "  holdfast config check /etc/holdfast/orders/node.yaml",
 		Args:    wantArgs(1, 1),
-		RunE: func(_ *cobra.Command, args []string) error {
-			b, err := os.ReadFile(args[0])
+		RunE: func(cmd *cobra.Command, args []string) error {
+			b, err := config.ReadFile(args[0])
 			if err != nil {
 				return fmt.Errorf("read the configuration: %w", err)
 			}
@@ -77,10 +80,42 @@ func newConfigCheckCmd(env Env) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			_, err = fmt.Fprintf(env.Stdout, "%s is good: node %s of cluster %s.\n", args[0], c.Node, c.Cluster)
-			return err
+			return reportSettings(cmd.Context(), env, args[0], c)
 		},
 	}
+}
+
+// reportSettings prints the result for a file that is valid apart from its
+// PostgreSQL settings. The file is called good only if PostgreSQL accepts them.
+func reportSettings(ctx context.Context, env Env, file string, c *config.Node) error {
+	verdict, note := "is good", ""
+	if len(c.Postgres.Settings) > 0 {
+		var check postgres.SettingsCheck
+		bin, err := postgres.BinDirFor(c.Postgres.Bin, c.Postgres.Data)
+		if err == nil {
+			check, err = postgres.CheckSettings(ctx, bin, c.Postgres.User, c.Postgres.Settings)
+		}
+		switch {
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case err != nil:
+			verdict = "is only partly checked"
+			note = fmt.Sprintf("postgres.settings were not checked: %v\nRun this command on the database host to check them.\n", err)
+		case len(check.Rejected) > 0:
+			var errs []error
+			for _, r := range check.Rejected {
+				errs = append(errs, c.At("postgres.settings."+r.Name, fmt.Errorf("PostgreSQL %s rejects it: %s", check.Version, r.Reason)))
+			}
+			return errors.Join(errs...)
+		case len(check.Unchecked) > 0:
+			verdict = "is only partly checked"
+			note = fmt.Sprintf("Extension settings were not checked: %s. PostgreSQL %s accepts the rest.\n", strings.Join(check.Unchecked, ", "), check.Version)
+		default:
+			note = fmt.Sprintf("PostgreSQL %s accepts the settings.\n", check.Version)
+		}
+	}
+	_, err := fmt.Fprintf(env.Stdout, "%s %s: node %s of cluster %s.\n%s", file, verdict, c.Node, c.Cluster, note)
+	return err
 }
 
 func newConfigShowCmd(env Env) *cobra.Command {
@@ -128,7 +163,7 @@ func newConfigShowCmd(env Env) *cobra.Command {
 func checkRules(c *config.Node) error {
 	self, _ := c.Self()
 	for _, p := range instance.CheckSettings(c.Postgres.Settings, self.Reader) {
-		return c.At("postgres.settings."+p.Name, fmt.Errorf("%s: %s. %s", p.Name, p.Why, p.Fix))
+		return c.At("postgres.settings."+p.Name, fmt.Errorf("%s. %s", p.Why, p.Fix))
 	}
 	for i, rule := range c.Postgres.HBA {
 		for _, p := range instance.CheckHBA([]string{rule}) {

@@ -15,14 +15,14 @@ import (
 // Node is the configuration of one node of a cluster: what `holdfast node --config` reads.
 // Everything under Cluster, Members, Mode and K is the same on every node.
 type Node struct {
-	Cluster  string   `yaml:"cluster"`  // the cluster's name, [a-z][a-z0-9-]*, at most 20 bytes
-	Node     string   `yaml:"node"`     // which of Members this is
-	State    string   `yaml:"state"`    // the agent's own directory, outside of Postgres's data directory
-	Run      string   `yaml:"run"`      // a directory in memory (tmpfs): permits, sockets
-	Identity string   `yaml:"identity"` // holds ca.crt, node.crt, node.key (0600)
-	Profile  string   `yaml:"profile"`  // default, or fast: timers half as long
-	Mode     string   `yaml:"mode"`     // preferred (default) or required; read when the cluster is founded
-	K        int      `yaml:"k"`        // how many standbys confirm a commit; read when the cluster is founded; default 1
+	Cluster  string   `yaml:"cluster"`                  // the cluster's name, [a-z][a-z0-9-]*, at most 20 bytes
+	Node     string   `yaml:"node"`                     // which of Members this is
+	State    string   `yaml:"state"`                    // the agent's own directory, outside of Postgres's data directory
+	Run      string   `yaml:"run"`                      // a directory in memory (tmpfs): permits, sockets
+	Identity string   `yaml:"identity"`                 // holds ca.crt, node.crt, node.key (0600)
+	Profile  string   `yaml:"profile" config:"keyword"` // default, or fast: timers half as long
+	Mode     string   `yaml:"mode" config:"keyword"`    // preferred (default) or required; read at bootstrap
+	K        int      `yaml:"k"`                        // how many standbys confirm a commit; read at bootstrap; default 1
 	Members  []Member `yaml:"members"`
 
 	Postgres Postgres `yaml:"postgres"`
@@ -39,7 +39,7 @@ type Member struct {
 	Postgres string `yaml:"postgres"` // host:port of its Postgres; none for a witness
 	Zone     string `yaml:"zone"`     // where it stands; shown
 	Witness  bool   `yaml:"witness"`  // votes, holds no data
-	Reader   bool   `yaml:"reader"`   // holds data, never enters S and is never promoted by itself
+	Reader   bool   `yaml:"reader"`   // holds data, is never synchronous and never promoted automatically
 	Priority int    `yaml:"priority"` // breaks ties between candidates
 }
 
@@ -49,7 +49,7 @@ type Postgres struct {
 	Data     string            `yaml:"data"`     // the data directory
 	User     string            `yaml:"user"`     // the system user that Postgres runs as when the agent is root; default postgres
 	Settings map[string]string `yaml:"settings"` // server settings of the user's own
-	HBA      []string          `yaml:"hba"`      // lines of pg_hba.conf, in force while the door is open
+	HBA      []string          `yaml:"hba"`      // lines of pg_hba.conf, applied while client access is open
 	SlotCap  string            `yaml:"slot_cap"` // how much WAL a slot may hold back; default 10GB
 }
 
@@ -61,8 +61,8 @@ type HTTP struct {
 
 // Timing overrides what the profile says, as Go durations (10s, 500ms).
 type Timing struct {
-	Degrade string `yaml:"degrade"` // preferred: how long commits wait before the primary goes on alone; default 10s
-	Remove  string `yaml:"remove"`  // a silent standby leaves S after this; default 2s
+	Degrade string `yaml:"degrade" config:"duration"` // preferred: how long commits wait before the primary degrades to asynchronous; default 10s
+	Remove  string `yaml:"remove" config:"duration"`  // a silent standby stops being synchronous after this; default 2s
 }
 
 // Profiles, modes and defaults of a node.
@@ -81,30 +81,52 @@ const (
 // ParseNode reads one node's configuration. file appears in errors only.
 func ParseNode(file string, data []byte) (*Node, error) {
 	var n Node
-	src, err := strict(file, data, &n, "the file is empty; `holdfast cluster init` writes one for each node")
+	src, err := decodeFile(file, data, &n, "the file is empty; `holdfast cluster init` writes one for each node")
 	if err != nil {
 		return nil, err
 	}
 	n.source = src
 	setDefault(&n.Profile, ProfileDefault)
 	setDefault(&n.Mode, ModePreferred)
-	setDefault(&n.K, 1)
+	if !src.has("k") || len(n.Members) == 1 { // without standbys, 0 and 1 mean the same
+		setDefault(&n.K, 1)
+	}
+	if on, err := parseBool(n.HTTP.Listen); err == nil && !on {
+		n.HTTP.Listen = httpOff
+	}
+	for name := range n.Postgres.Settings {
+		n.Postgres.Settings[name] = settingText(name, src.values[join("postgres.settings", name)])
+	}
 	setDefault(&n.Postgres.User, "postgres")
 	setDefault(&n.Postgres.SlotCap, "10GB")
 	setDefault(&n.HTTP.Listen, DefaultHTTP)
 	setDefault(&n.Timing.Degrade, "10s")
 	setDefault(&n.Timing.Remove, "2s")
 	if err := n.validate(); err != nil {
-		return nil, src.place(err)
+		return nil, src.locate(err)
 	}
 	return &n, nil
 }
 
-// Differs are the keys, of the outermost, that next gives another value.
+// yamlOnlyNumber matches the notations that PostgreSQL lacks: 10_000, 0o600, 0b11.
+var yamlOnlyNumber = regexp.MustCompile(`^[-+]?(\d+(_\d{3})+(\.\d*)?|0[ob]\d+)$`)
+
+// settingText returns a PostgreSQL setting as typed. Only numbers that PostgreSQL
+// could not read, and the limits that the agent reads itself, become plain decimals.
+func settingText(name string, v *value) string {
+	isLimit := strings.HasPrefix(name, "max_") || name == "reserved_connections"
+	n, ok := parseNumber(v.text)
+	if ok && !v.quoted && !octalLooking.MatchString(v.text) && (isLimit || yamlOnlyNumber.MatchString(v.text)) {
+		return strconv.FormatFloat(n, 'f', -1, 64)
+	}
+	return v.text
+}
+
+// Differs returns the top-level keys that have another value in next.
 func (n *Node) Differs(next *Node) (keys []string) {
 	a, b := reflect.ValueOf(*n), reflect.ValueOf(*next)
 	for i := range a.NumField() {
-		if key := a.Type().Field(i).Tag.Get("yaml"); key != "" && !reflect.DeepEqual(a.Field(i).Interface(), b.Field(i).Interface()) {
+		if key := keyOf(a.Type().Field(i)); key != "" && !reflect.DeepEqual(a.Field(i).Interface(), b.Field(i).Interface()) {
 			keys = append(keys, key)
 		}
 	}
@@ -116,28 +138,30 @@ func (n *Node) At(path string, err error) error {
 	if err == nil || n.source == nil {
 		return err
 	}
-	return n.source.place(at(path, err))
+	return n.source.locate(at(path, err))
 }
 
 var (
-	clusterName = regexp.MustCompile(`^[a-z][a-z0-9-]{0,19}$`)
-	memberName  = regexp.MustCompile(`^[a-z][a-z0-9-]{0,14}$`)
+	nameSyntax = regexp.MustCompile(`^[a-z][a-z0-9-]*$`)
+	notInName  = regexp.MustCompile(`[^a-z0-9]+`)
 )
 
-// CheckClusterName and CheckMemberName are what `cluster init` asks first.
-func CheckClusterName(s string) error {
-	if !clusterName.MatchString(s) {
-		return fmt.Errorf("%q is no name for a cluster: a letter, then letters, digits or -, all lower case, at most 20", s)
-	}
-	return nil
-}
+// CheckClusterName returns an error if s is not a valid cluster name.
+func CheckClusterName(s string) error { return checkName("cluster", s, 20) }
 
-// CheckMemberName says whether a node may be called so.
-func CheckMemberName(s string) error {
-	if !memberName.MatchString(s) {
-		return fmt.Errorf("%q is no name for a node: a letter, then letters, digits or -, all lower case, at most 15", s)
+// CheckMemberName returns an error if s is not a valid node name.
+func CheckMemberName(s string) error { return checkName("node", s, 15) }
+
+func checkName(kind, name string, limit int) error {
+	if nameSyntax.MatchString(name) && len(name) <= limit {
+		return nil
 	}
-	return nil
+	example := strings.Trim(notInName.ReplaceAllString(strings.ToLower(name), "-"), "-")
+	if !nameSyntax.MatchString(example) {
+		example = "db-" + example
+	}
+	example = strings.TrimRight(example[:min(len(example), limit)], "-")
+	return fmt.Errorf("invalid %s name %q: use at most %d lower-case letters, digits and hyphens, starting with a letter, such as %q", kind, clip(name), limit, example)
 }
 
 func (n *Node) validate() error {
@@ -153,14 +177,11 @@ func (n *Node) validate() error {
 		{"identity", n.Identity, "the directory with ca.crt, node.crt and node.key"},
 	} {
 		if !filepath.IsAbs(d.value) {
-			return at(d.key, fmt.Errorf("want an absolute path: %s", d.what))
+			return at(d.key, fmt.Errorf("use an absolute path: %s", d.what))
 		}
 	}
-	if n.Profile != ProfileDefault && n.Profile != ProfileFast {
-		return at("profile", fmt.Errorf("%q is neither default nor fast", n.Profile))
-	}
-	if n.Mode != ModePreferred && n.Mode != ModeRequired {
-		return at("mode", fmt.Errorf("%q is neither preferred nor required", n.Mode))
+	if err := first(oneOf("profile", n.Profile, ProfileDefault, ProfileFast), oneOf("mode", n.Mode, ModePreferred, ModeRequired)); err != nil {
+		return err
 	}
 	if err := n.validateMembers(); err != nil {
 		return err
@@ -173,12 +194,12 @@ func (n *Node) validate() error {
 			return at("http.listen", err)
 		}
 		if host, _, _ := net.SplitHostPort(n.HTTP.Listen); n.HTTP.Token == "" && !isLoopback(host) {
-			return at("http.listen", errors.New("others can reach this address: name a file with a token in http.token, or listen on 127.0.0.1"))
+			return at("http.listen", errors.New("other hosts can reach this address; set http.token to a token file, or listen on 127.0.0.1"))
 		}
 	}
 	for _, d := range []struct{ key, value string }{{"timing.degrade", n.Timing.Degrade}, {"timing.remove", n.Timing.Remove}} {
 		if v, err := time.ParseDuration(d.value); err != nil || v < 100*time.Millisecond || v > time.Hour {
-			return at(d.key, fmt.Errorf("%q is no duration between 100ms and 1h, such as 10s", d.value))
+			return at(d.key, fmt.Errorf("%s is out of range; use a duration between 100ms and 1h", d.value))
 		}
 	}
 	return nil
@@ -191,7 +212,7 @@ func isLoopback(host string) bool {
 
 func (n *Node) validateMembers() error {
 	if len(n.Members) == 0 {
-		return at("members", errors.New("missing: every node of the cluster, this one too"))
+		return at("members", errors.New("missing: list every node of the cluster, including this one"))
 	}
 	seen := map[string]string{}
 	data := 0
@@ -208,13 +229,13 @@ func (n *Node) validateMembers() error {
 				continue
 			}
 			if other := seen[v.value]; other != "" {
-				return at(path+"."+v.key, fmt.Errorf("%s is %s's already", v.value, other))
+				return at(path+"."+v.key, fmt.Errorf("%s is already used by member %s; names and addresses must be unique", v.value, other))
 			}
 			seen[v.value] = m.Name
 		}
 		switch {
 		case m.Witness && (m.Postgres != "" || m.Reader):
-			return at(path+".witness", errors.New("a witness holds no data: it has no Postgres and reads nothing"))
+			return at(path+".witness", errors.New("a witness holds no data; remove its postgres and reader keys"))
 		case !m.Witness:
 			if err := hostPort(m.Postgres); err != nil {
 				return at(path+".postgres", err)
@@ -224,43 +245,59 @@ func (n *Node) validateMembers() error {
 			}
 		}
 	}
+	if n.Node == "" {
+		return at("node", errors.New("missing: this node's name, one of those under members"))
+	}
+	if err := CheckMemberName(n.Node); err != nil {
+		return at("node", err)
+	}
 	self, ok := n.Self()
 	if !ok {
-		return at("node", fmt.Errorf("%q is not among the members", n.Node))
+		return at("node", fmt.Errorf("%q is not among the members; use one of their names", n.Node))
 	}
 	if !self.Witness && n.Postgres.Data == "" {
-		return at("postgres.data", errors.New("missing: where Postgres's data directory is, or is to be"))
+		return at("postgres.data", errors.New("missing: the path of the PostgreSQL data directory"))
 	}
-	if n.K < 1 || n.K >= data && data > 1 {
-		return at("k", fmt.Errorf("%d standbys cannot confirm a commit: %d of the members hold data and may confirm, the primary among them", n.K, data))
+	if n.K < 1 {
+		return at("k", errors.New("at least 1 standby must acknowledge a commit; use 1 or more"))
+	}
+	if n.K >= data && data > 1 {
+		return at("k", fmt.Errorf("%d acknowledgements need %[1]d standbys, but the cluster has %d (witnesses and read replicas do not count); lower k or add members", n.K, data-1))
 	}
 	return nil
 }
 
+// quotedName matches a quoted field of pg_hba.conf, which may hold any character.
+var quotedName = regexp.MustCompile(`"[^"]*"`)
+
 func (n *Node) validatePostgres() error {
 	if d := n.Postgres.Data; d != "" {
 		if !filepath.IsAbs(d) {
-			return at("postgres.data", errors.New("want an absolute path"))
+			return at("postgres.data", errors.New("use an absolute path, such as /var/lib/postgresql/orders"))
 		}
 		for _, o := range []string{n.State, n.Run} {
 			if inside(o, d) || inside(d, o) {
-				return at("postgres.data", fmt.Errorf("%s and %s must not contain one another: what the agent keeps must outlive the data directory", d, o))
+				return at("postgres.data", fmt.Errorf("%s and %s must not contain one another, because a reclone replaces the data directory; use separate directories", d, o))
 			}
 		}
 		for _, o := range []string{n.State, n.Run, n.Identity} {
 			if inside(o, d) || inside(o, d+".holdfast-new") || inside(o, d+".holdfast-old") {
-				return at("postgres.data", fmt.Errorf("%s lies where directories are replaced by copies of the primary's", o))
+				return at("postgres.data", fmt.Errorf("a reclone would delete %s; move it elsewhere", o))
 			}
 		}
 	}
 	if size, err := ParseBytes(n.Postgres.SlotCap); err != nil {
 		return at("postgres.slot_cap", err)
 	} else if size < minSlotCap {
-		return at("postgres.slot_cap", fmt.Errorf("%s is less than a standby needs to come back from a short break without a copy: give 64MB at least", n.Postgres.SlotCap))
+		return at("postgres.slot_cap", fmt.Errorf("%s is too little WAL for a standby to catch up after a short outage; use at least 64MB", n.Postgres.SlotCap))
 	}
 	for i, l := range n.Postgres.HBA {
+		rule, _, _ := strings.Cut(l, "#")
+		if _, err := pastedCharacter(quotedName.ReplaceAllString(rule, "")); err != nil {
+			return at(item("postgres.hba", i), err)
+		}
 		if strings.ContainsAny(l, "\n\r") || len(strings.Fields(l)) < 4 {
-			return at(fmt.Sprintf("postgres.hba[%d]", i), errors.New("want one line of pg_hba.conf, such as: hostssl all all 10.0.0.0/8 scram-sha-256"))
+			return at(fmt.Sprintf("postgres.hba[%d]", i), errors.New("expected one line of pg_hba.conf, such as: hostssl all all 10.0.0.0/8 scram-sha-256"))
 		}
 	}
 	return nil
@@ -274,8 +311,8 @@ func inside(p, dir string) bool {
 func hostPort(s string) error {
 	host, port, err := net.SplitHostPort(s)
 	p, perr := strconv.Atoi(port)
-	if err != nil || host == "" || perr != nil || p < 1 || p > 65535 {
-		return fmt.Errorf("%q is no address: want host:port", s)
+	if err != nil || host == "" || strings.ContainsFunc(host, isInvisible) || perr != nil || p < 1 || p > 65535 {
+		return fmt.Errorf(`invalid address %q; use host:port, such as 10.0.0.1:7400 or "[fd00::1]:7400"`, clip(s))
 	}
 	return nil
 }
@@ -291,24 +328,6 @@ func (n *Node) Member(name string) (Member, bool) {
 		}
 	}
 	return Member{}, false
-}
-
-var units = []struct {
-	suffix string
-	bytes  int64
-}{{"kB", 1 << 10}, {"MB", 1 << 20}, {"GB", 1 << 30}, {"TB", 1 << 40}}
-
-// ParseBytes reads a size as Postgres writes it: 512MB, 10GB.
-func ParseBytes(s string) (int64, error) {
-	for _, u := range units {
-		if d, ok := strings.CutSuffix(s, u.suffix); ok {
-			v, err := strconv.ParseInt(strings.TrimSpace(d), 10, 64)
-			if err == nil && v > 0 && v < 1<<50/u.bytes {
-				return v * u.bytes, nil
-			}
-		}
-	}
-	return 0, fmt.Errorf("%q is no size: want a number and kB, MB, GB or TB", s)
 }
 
 // HTTPOff says whether nothing is to be listened on for load balancers.

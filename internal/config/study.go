@@ -14,8 +14,8 @@ import (
 type Study struct {
 	Name        string       `yaml:"study"`
 	About       string       `yaml:"about"`
-	Place       string       `yaml:"place"`      // "local"
-	Cumulative  bool         `yaml:"cumulative"` // run into a folder that holds a run of it, it adds to that
+	Place       string       `yaml:"place" config:"keyword"` // "local"
+	Cumulative  bool         `yaml:"cumulative"`             // run into a folder that holds a run of it, it adds to that
 	Setups      []Setup      `yaml:"setups"`
 	Experiments []Experiment `yaml:"experiments"`
 
@@ -24,49 +24,49 @@ type Study struct {
 
 // Setup is a database topology on a named disk.
 type Setup struct {
-	Setup  string `yaml:"setup"`
-	Disk   string `yaml:"disk"`   // default local-nvme
-	Volume string `yaml:"volume"` // host-bound (default) or instance
-	Crash  string `yaml:"crash"`  // what a power cut leaves of unflushed data: lose-all (default) or random-sectors
-	AA     bool   `yaml:"aa"`     // deploy it twice, for commit: the noise floor comes from such pairs
-	Twin   bool   `yaml:"-"`      // the second of an A/A pair; set by the planner
+	Setup  string `yaml:"setup" config:"keyword"`
+	Disk   string `yaml:"disk" config:"keyword"`   // default local-nvme
+	Volume string `yaml:"volume" config:"keyword"` // host-bound (default) or instance
+	Crash  string `yaml:"crash" config:"keyword"`  // what a power cut leaves of unflushed data: lose-all (default) or random-sectors
+	AA     bool   `yaml:"aa"`                      // deploy it twice, for commit: the noise floor comes from such pairs
+	Twin   bool   `yaml:"-"`                       // the second of an A/A pair; set by the planner
 }
 
 // Experiment is a measurement or a fault with its load.
 type Experiment struct {
-	Experiment string   `yaml:"experiment"`
-	Setups     []string `yaml:"setups"` // which of the study's setups; all if empty
-	Disks      []string `yaml:"disks"`  // which of their disks; all if empty
-	Repeat     int      `yaml:"repeat"` // default 1
+	Experiment string   `yaml:"experiment" config:"keyword"`
+	Setups     []string `yaml:"setups" config:"keyword"` // which of the study's setups; all if empty
+	Disks      []string `yaml:"disks" config:"keyword"`  // which of their disks; all if empty
+	Repeat     int      `yaml:"repeat" config:"nonzero"` // default 1
 
-	Seconds  float64 `yaml:"seconds"`  // commit, flush step: length; faults: load before the fault
-	Clients  []int   `yaml:"clients"`  // commit: one group of cells each
-	Workload string  `yaml:"workload"` // commit: simple-update (pgbench -N, the default) or tpcb-like
-	Protocol string  `yaml:"protocol"` // commit: simple (default), extended or prepared
-	Scale    int     `yaml:"scale"`    // commit: pgbench's scale factor
-	Via      string  `yaml:"via"`      // commit: socket (default), or tcp from a host of its own
+	Seconds  float64 `yaml:"seconds" config:"seconds"`  // commit, flush step: length; faults: load before the fault
+	Clients  []int   `yaml:"clients"`                   // commit: one group of cells each
+	Workload string  `yaml:"workload" config:"keyword"` // commit: simple-update (pgbench -N, the default) or tpcb-like
+	Protocol string  `yaml:"protocol" config:"keyword"` // commit: simple (default), extended or prepared
+	Scale    int     `yaml:"scale" config:"nonzero"`    // commit: pgbench's scale factor
+	Via      string  `yaml:"via" config:"keyword"`      // commit: socket (default), or tcp from a host of its own
 
 	FlushTimes []float64 `yaml:"flush_times"` // commit: the primary's flushes take so many times as long as the disk's; one group each; default 1
 
-	Memory    int     `yaml:"memory"`      // storage-bound, vacuum, logical-backlog: MB of the server's host; default 256, 128 and 128
-	DataToRAM float64 `yaml:"data_to_ram"` // the same: the table's size by that memory; default 7.5
-	Megabytes int     `yaml:"megabytes"`   // vacuum: dead rows, default a 48th of the table; logical-backlog: WAL, default 100
-	Readers   []int   `yaml:"readers"`     // storage-bound: clients that read single rows beside; one group each; default 0
+	Memory    int     `yaml:"memory" config:"MB"`           // storage-bound, vacuum, logical-backlog: MB of the server's host; default 256, 128 and 128
+	DataToRAM float64 `yaml:"data_to_ram" config:"nonzero"` // the same: the table's size by that memory; default 7.5
+	Megabytes int     `yaml:"megabytes" config:"MB"`        // vacuum: dead rows, default a 48th of the table; logical-backlog: WAL, default 100
+	Readers   []int   `yaml:"readers"`                      // storage-bound: clients that read single rows beside; one group each; default 0
 
-	After   float64 `yaml:"after"`   // faults: seconds of load after the first write came back
-	Writers int     `yaml:"writers"` // faults: writers of the driver
-	Rate    float64 `yaml:"rate"`    // a second over all writers or clients, 0: as fast as it goes. commit: open loop, response times from the schedule
-	Payload int     `yaml:"payload"` // faults: bytes per row
-	LagMs   []int   `yaml:"lag_ms"`  // power-off: standbys cut off that long before the cut; one group each
+	After   float64 `yaml:"after" config:"seconds"`         // faults: seconds of load after the first write came back
+	Writers int     `yaml:"writers" config:"nonzero"`       // faults: writers of the driver
+	Rate    float64 `yaml:"rate"`                           // a second over all writers or clients, 0: as fast as it goes. commit: open loop, response times from the schedule
+	Payload int     `yaml:"payload" config:"bytes,nonzero"` // faults: bytes per row
+	LagMs   []int   `yaml:"lag_ms" config:"ms"`             // power-off: standbys cut off that long before the cut; one group each
 
-	Hold         float64  `yaml:"hold"`           // faults that last: seconds that they do; default 3
-	RepeatInLoad int      `yaml:"repeat_in_load"` // faults: how often one load meets the fault; default 1
-	Reads        float64  `yaml:"reads"`          // faults: share of the driver's turns that read the newest acknowledged write
-	Targets      []string `yaml:"targets"`        // what is struck: see targetsOf; one group each; default the first there
-	Standbys     []int    `yaml:"standbys"`       // lose-standbys: how many; one group each; default 1 and 2
-	Promote      []bool   `yaml:"promote"`        // freeze, partition: whether a standby is promoted meanwhile; one group each; default both
-	Ways         []string `yaml:"ways"`           // partition: both, from-primary, to-primary; one group each; default all
-	Order        []string `yaml:"order"`          // all-off: in which hosts come back: stalest-first, seeded; one group each; default both
+	Hold         float64  `yaml:"hold" config:"seconds,nonzero"`   // faults that last: seconds that they do; default 3
+	RepeatInLoad int      `yaml:"repeat_in_load" config:"nonzero"` // faults: how often one load meets the fault; default 1
+	Reads        float64  `yaml:"reads"`                           // faults: share of the driver's turns that read the newest acknowledged write
+	Targets      []string `yaml:"targets" config:"keyword"`        // what is struck: see targetsOf; one group each; default the first there
+	Standbys     []int    `yaml:"standbys"`                        // lose-standbys: how many; one group each; default 1 and 2
+	Promote      []bool   `yaml:"promote"`                         // freeze, partition: whether a standby is promoted meanwhile; one group each; default both
+	Ways         []string `yaml:"ways" config:"keyword"`           // partition: both, from-primary, to-primary; one group each; default all
+	Order        []string `yaml:"order" config:"keyword"`          // all-off: in which hosts come back: stalest-first, seeded; one group each; default both
 }
 
 // Limits of a study's values; they keep a typing error from filling a disk.
@@ -86,16 +86,42 @@ const (
 // checked by the caller, who knows them. file appears in errors only.
 func ParseStudy(file string, data []byte) (*Study, error) {
 	var s Study
-	src, err := strict(file, data, &s, "the study is empty; `holdfast lab list` names the built-in ones")
+	src, err := decodeFile(file, data, &s, "the study is empty; `holdfast lab list` names the built-in ones")
 	if err != nil {
 		return nil, err
 	}
 	s.source = src
 	s.defaults()
 	if err := s.validate(); err != nil {
-		return nil, src.place(err)
+		return nil, src.locate(err)
 	}
 	return &s, nil
+}
+
+// At adds the position of the value at path in the study's file to err.
+func (s *Study) At(path string, err error) error {
+	if err == nil {
+		return nil
+	}
+	if s.source == nil {
+		return fmt.Errorf("%s: %w", path, err)
+	}
+	return s.source.locate(at(path, err))
+}
+
+// Unused returns an error for the first key of experiment i that is not in used.
+// Keys merged in with << are exempt, so different experiments can share a base.
+func (s *Study) Unused(i int, used []string) error {
+	path := item("experiments", i)
+	if s.source == nil || !s.source.has(path) {
+		return nil
+	}
+	for _, e := range s.source.values[path].entries {
+		if !e.inherited && !slices.Contains(used, e.key.text) {
+			return s.At(join(path, e.key.text), fmt.Errorf("the experiment %s does not use it; it uses %s", s.Experiments[i].Experiment, strings.Join(used, ", ")))
+		}
+	}
+	return nil
 }
 
 func (s *Study) defaults() {
@@ -216,7 +242,7 @@ func (s *Study) validate() error {
 	case s.Name == "":
 		return errors.New("`study:` is missing: give the study a name")
 	case strings.ContainsAny(s.Name, "/\\\x00 \t\n"):
-		return at("study", fmt.Errorf("%q: a name has no slash and no space, since the run folder is named after it", s.Name))
+		return at("study", fmt.Errorf("%q: the name becomes a directory name; remove slashes and spaces", s.Name))
 	case s.Place != "local":
 		return at("place", fmt.Errorf("%q: the only place is `local`", s.Place))
 	case len(s.Setups) == 0:
@@ -227,7 +253,7 @@ func (s *Study) validate() error {
 	if s.Cumulative {
 		for i, e := range s.Experiments {
 			if e.Repeat != s.Experiments[0].Repeat {
-				return at(item("experiments", i)+".repeat", errors.New("a cumulative study repeats all of its experiments as often, so that more of it can be added"))
+				return at(item("experiments", i)+".repeat", errors.New("use the same repeat for every experiment of a cumulative study"))
 			}
 		}
 	}
@@ -238,7 +264,7 @@ func (s *Study) validate() error {
 		}
 		p.AA = false
 		if seen[p] {
-			return at(item("setups", i), fmt.Errorf("%s on %s is there twice; for a pair of equal cells say `aa: true`", p.Setup, p.Disk))
+			return at(item("setups", i), fmt.Errorf("%s on %s is listed twice; to compare a setup with itself, set `aa: true`", p.Setup, p.Disk))
 		}
 		seen[p] = true
 	}
@@ -313,14 +339,14 @@ func (s *Study) validateExperiment(e *Experiment) error {
 // within and oneOf return an error at the key of that name.
 func within(name string, v, lo, hi float64) error {
 	if math.IsNaN(v) || v < lo || v > hi {
-		return at(name, fmt.Errorf("%g is not between %g and %g", v, lo, hi))
+		return at(name, fmt.Errorf("%.10g is not between %.10g and %.10g", v, lo, hi))
 	}
 	return nil
 }
 
 func oneOf(name, v string, allowed ...string) error {
 	if !slices.Contains(allowed, v) {
-		return at(name, fmt.Errorf("%q is none of %s", v, strings.Join(allowed, ", ")))
+		return at(name, fmt.Errorf("invalid value %q; use one of %s", clip(v), strings.Join(allowed, ", ")))
 	}
 	return nil
 }

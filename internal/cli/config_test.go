@@ -1,0 +1,40 @@
+package cli
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/postgres"
+)
+
+func TestConfigCheckAsksPostgres(t *testing.T) {
+	if _, err := postgres.FindBinDir(""); err != nil {
+		t.Skip(err)
+	}
+	const head = "cluster: c\nnode: a\nstate: /s\nrun: /r\nidentity: /i\n" +
+		"members: [{name: a, address: '127.0.0.1:1', postgres: '127.0.0.1:2'}]\npostgres:\n  data: /d\n  settings:\n    "
+	for _, c := range []struct {
+		settings string
+		code     int
+		want     string
+	}{
+		{"shared_buffers: 2GB", exitOK, "is good"},
+		{"shared_bufers: 2GB", exitUsage, `unrecognized configuration parameter "shared_bufers"`},
+		{"shared_buffers: 2gb", exitUsage, "Valid units"},
+		{"work_mem: 1MB\n    jit: maybe", exitUsage, "[11:10] postgres.settings.jit"},
+		{"auto_explain.log_analyze: on", exitOK, "not checked: auto_explain.log_analyze"},
+		{"shared_bufers: 2GB\n  bin: /nonexistent", exitOK, "settings were not checked"},
+	} {
+		file := filepath.Join(t.TempDir(), "node.yaml")
+		if err := os.WriteFile(file, []byte(head+c.settings), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		var out strings.Builder
+		code := Run(t.Context(), Env{Args: []string{"config", "check", file}, Stdout: &out, Stderr: &out, Getenv: func(string) string { return "" }})
+		if got := out.String(); code != c.code || !strings.Contains(got, c.want) || strings.Contains(got, "good") != (c.want == "is good") {
+			t.Errorf("%s: exit %d, want %d and %q:\n%s", c.settings, code, c.code, c.want, got)
+		}
+	}
+}

@@ -1,0 +1,53 @@
+package config
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+
+	"golang.org/x/text/encoding/unicode"
+)
+
+// MaxFileSize is the size limit of a node.yaml or a study, in bytes.
+const MaxFileSize = 1 << 20
+
+// ReadFile reads a node.yaml or a study. It stops at MaxFileSize, so a huge
+// file or an endless pipe is refused at once.
+func ReadFile(name string) ([]byte, error) {
+	f, err := os.Open(name)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	data, err := io.ReadAll(io.LimitReader(f, MaxFileSize+1))
+	if err != nil {
+		return nil, err
+	}
+	if len(data) > MaxFileSize {
+		return nil, tooLarge(name)
+	}
+	return data, nil
+}
+
+func tooLarge(name string) error {
+	return fmt.Errorf("%s: the file is larger than the limit of 1 MB; check that it is the right file", name)
+}
+
+// fileText returns data as UTF-8 with LF line ends and no byte order mark.
+func fileText(name string, data []byte) (string, error) {
+	if len(data) > MaxFileSize {
+		return "", tooLarge(name)
+	}
+	if bytes.HasPrefix(data, []byte{0xff, 0xfe}) || bytes.HasPrefix(data, []byte{0xfe, 0xff}) {
+		var err error
+		if data, err = unicode.UTF16(unicode.LittleEndian, unicode.ExpectBOM).NewDecoder().Bytes(data); err != nil {
+			return "", fmt.Errorf("%s: %w; save the file as UTF-8", name, err)
+		}
+	}
+	if bytes.IndexByte(data, 0) >= 0 {
+		return "", fmt.Errorf("%s: the file contains NUL bytes; save it as UTF-8 text", name)
+	}
+	return strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(strings.TrimPrefix(string(data), "\ufeff")), nil
+}
