@@ -77,7 +77,7 @@ func loadStudy(name string) (*config.Study, error) {
 	data, builtin := lab.Builtin(name)
 	if !builtin {
 		var err error
-		if data, err = os.ReadFile(name); err != nil {
+		if data, err = config.ReadFile(name); err != nil {
 			if errors.Is(err, os.ErrNotExist) {
 				return nil, fmt.Errorf("study %q is neither a file nor one of %s", name, strings.Join(lab.Builtins(), ", "))
 			}
@@ -329,7 +329,7 @@ func printRun(env Env, study *config.Study, out string, run *result.Run, f labRu
 }
 
 func copyFile(w io.Writer, name string) error {
-	data, err := os.ReadFile(name)
+	data, err := config.ReadFile(name)
 	if err != nil {
 		return err
 	}

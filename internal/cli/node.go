@@ -63,7 +63,7 @@ func loadNode(env Env, file string) (*config.Node, error) {
 	if file == "" {
 		return nil, errors.New("which configuration? Say --config FILE, or set HOLDFAST_CONFIG")
 	}
-	b, err := os.ReadFile(file)
+	b, err := config.ReadFile(file)
 	if err != nil {
 		return nil, fmt.Errorf("read the configuration: %w", err)
 	}
