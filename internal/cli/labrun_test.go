@@ -85,7 +85,7 @@ func TestSum(t *testing.T) {
 		}
 	}
 	stalled := faultCell(result.Held, map[string]float64{"lab_stalled_ms": 2500})
-	stalled.Events = []result.Event{{What: result.EventFirstAck}}
+	stalled.Events = []result.Event{{Kind: result.EventFirstAck}}
 	run.Cells = []result.Cell{stalled, faultCell(result.Held, map[string]float64{"outage_ms": 65000, "outage_open": 1, "not_writable": 1}), faultCell(result.Unknown, nil)}
 	got = sumOf(run)
 	for _, want := range []string{"over 2 cells", "1 cells in which writes never came back", "1 cells not timed", "1 cells without a verdict."} {

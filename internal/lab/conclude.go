@@ -198,7 +198,7 @@ func ratio(seed uint64, a, b result.Group, metric string, noise float64, conditi
 		c.Noise = noise
 	}
 	if !stats.Differs(iv, noise) {
-		c.Note = "no difference"
+		c.NoDifference, c.Note = true, "no difference"
 	}
 	return []result.Comparison{c}
 }

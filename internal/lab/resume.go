@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/lab/experiment"
@@ -150,22 +149,15 @@ func Extend(dir string, s *config.Study, env map[string]string) (*result.Run, *c
 	return run, s, nil
 }
 
-// labFailed begins the reason of a cell that has no verdict through no fault of its setup.
-const labFailed = "the lab failed: "
-
-func failed(verdict, why string) bool {
-	return verdict == result.Unknown && strings.HasPrefix(why, labFailed)
-}
-
 // LabFailed says whether a run has cells that can be tried again.
 func LabFailed(run *result.Run) bool {
-	return slices.ContainsFunc(run.Cells, func(c result.Cell) bool { return failed(c.Verdict, c.Why) })
+	return slices.ContainsFunc(run.Cells, func(c result.Cell) bool { return c.LabFailed })
 }
 
 // failedBefore are the attempts at a planned cell in which the lab failed.
 func failedBefore(run *result.Run, number int) []result.Discarded {
 	for _, c := range run.Cells {
-		if c.Planned == number && failed(c.Verdict, c.Why) {
+		if c.Planned == number && c.LabFailed {
 			return append(slices.Clone(c.Discarded), result.Discarded{StartedS: c.StartedS, Why: c.Why})
 		}
 	}
@@ -175,9 +167,9 @@ func failedBefore(run *result.Run, number int) []result.Discarded {
 // clearFailed makes room for the cell that comes in the place of one in which the lab
 // failed, or that was skipped for it.
 func clearFailed(run *result.Run, number int) {
-	run.Cells = slices.DeleteFunc(run.Cells, func(c result.Cell) bool { return c.Planned == number && failed(c.Verdict, c.Why) })
+	run.Cells = slices.DeleteFunc(run.Cells, func(c result.Cell) bool { return c.Planned == number && c.LabFailed })
 	run.Skipped = slices.DeleteFunc(run.Skipped, func(s result.Skipped) bool {
-		return s.Planned == number && failed(result.Unknown, s.Why)
+		return s.Planned == number && s.LabFailed
 	})
 }
 
@@ -186,10 +178,10 @@ func clearFailed(run *result.Run, number int) {
 func done(run *result.Run) map[int]bool {
 	d := map[int]bool{}
 	for _, c := range run.Cells {
-		d[c.Planned] = !failed(c.Verdict, c.Why)
+		d[c.Planned] = !c.LabFailed
 	}
 	for _, s := range run.Skipped {
-		d[s.Planned] = !failed(result.Unknown, s.Why)
+		d[s.Planned] = !s.LabFailed
 	}
 	return d
 }

@@ -141,12 +141,12 @@ func (r *Runner) cell(ctx context.Context, c planned, key, prefix string) string
 	discarded := failedBefore(r.run, c.number)
 	had := len(discarded)
 	if r.failures[c.setup] >= maxFailures {
-		why := fmt.Sprintf("%s%s failed %d times in a row", labFailed, c.setup.Setup, maxFailures)
+		why := fmt.Sprintf("the lab failed: %s failed %d times in a row", c.setup.Setup, maxFailures)
 		if had > 0 {
 			return "not tried again: " + why
 		}
 		clearFailed(r.run, c.number)
-		r.run.Skipped = append(r.run.Skipped, result.Skipped{Cell: c.String(), Why: why, Planned: c.number})
+		r.run.Skipped = append(r.run.Skipped, result.Skipped{Cell: c.String(), Why: why, Planned: c.number, LabFailed: true})
 		return "skipped: " + why
 	}
 	r.trace("cell %s: %s", key, c)
@@ -170,7 +170,7 @@ func (r *Runner) cell(ctx context.Context, c planned, key, prefix string) string
 		r.trace("cell %s failed: %v", key, err)
 		r.failures[c.setup]++
 		r.abandon(ctx, c.setup)
-		cells = []result.Cell{{Metrics: map[string]float64{}, Verdict: result.Unknown, Why: labFailed + err.Error()}}
+		cells = []result.Cell{{Metrics: map[string]float64{}, Verdict: result.Unknown, LabFailed: true, Why: "the lab failed: " + err.Error()}}
 	default:
 		r.failures[c.setup] = 0
 	}

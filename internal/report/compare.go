@@ -64,8 +64,8 @@ func comparisonRows(run *result.Run) []comparisonRow {
 	for _, c := range run.Comparisons {
 		row := comparisonRow{
 			A: c.A, B: c.B, Metric: comparedName(c.Metric), Ratio: ratioText(c.Ratio), Interval: ratioText(c.Lo) + "–" + ratioText(c.Hi),
-			ratio: c,
-			Bar:   interval{Lo: onAxis(c.Lo, reach), Hi: onAxis(c.Hi, reach), At: onAxis(c.Ratio, reach)},
+			ratio: c, Published: c.Published,
+			Bar: interval{Lo: onAxis(c.Lo, reach), Hi: onAxis(c.Hi, reach), At: onAxis(c.Ratio, reach)},
 		}
 		noise := c.Noise // of its own disks, where it was held against that
 		if noise == 0 {
@@ -75,16 +75,8 @@ func comparisonRows(run *result.Run) []comparisonRow {
 		if noise > 0 {
 			row.Noise = &interval{Lo: onAxis(1/(1+noise), reach), Hi: onAxis(1+noise, reach)}
 		}
-		for _, note := range strings.Split(c.Note, "; ") {
-			switch {
-			case note == "":
-			case strings.HasPrefix(note, "published"):
-				row.Published = strings.TrimSpace(strings.TrimPrefix(note, "published"))
-			case note == "no difference" && row.Different: // by the noise of a run that did not keep it
-				row.Reading, row.Different = "no difference beyond the noise", false
-			case note != "no difference":
-				row.Reading += "; " + note
-			}
+		if c.NoDifference && row.Different { // the run did not record the noise it used
+			row.Reading, row.Different = "no difference beyond the noise", false
 		}
 		rows = append(rows, row)
 	}

@@ -65,7 +65,7 @@ func TestOutagesInReports(t *testing.T) {
 		{"one from before outages were measured", result.Cell{Setup: "patroni-fast", Experiment: "switchover", Fault: "switchover",
 			Metrics: metrics{"promoted_ms": 1750, "first_ack_ms": 6, "sustained_ms": 6, "longest_gap_ms": 1419}},
 			[]string{"ook no writes for 1.4 s", "promoted 1.8 s; no writes for 1.4 s"}, []string{"write 6 ms", "sustained 6 ms", "after 6 ms"}},
-		{"a lab that stood still", result.Cell{Setup: "pg-any1", Experiment: "restart", Fault: "restart", Events: []result.Event{{What: "it stops"}, {AtMs: 900, What: result.EventFirstAck}},
+		{"a lab that stood still", result.Cell{Setup: "pg-any1", Experiment: "restart", Fault: "restart", Events: []result.Event{{What: "it stops"}, {AtMs: 900, Kind: result.EventFirstAck}},
 			Metrics: metrics{"lab_stalled_ms": 2500}},
 			[]string{"t was not timed, since the lab itself stood still", "Not timed, since the lab itself stood still for 2.5 s.", "✓ held"}, []string{"no write was acknowledged again", "not seen to write"}},
 		{"a setup that stopped for good", result.Cell{Setup: "pg-any1", Experiment: "disk-full", Fault: "disk-full",

@@ -109,12 +109,7 @@ func strikeOf(c *result.Cell) (result.Event, bool) {
 
 // laterBar is the course of the nth fault in one load, from its events.
 func laterBar(c *result.Cell, n int) (phaseBar, bool) {
-	strike, ok := strikeOf(c)
-	if !ok {
-		return phaseBar{}, false
-	}
-	suffix := fmt.Sprintf(" (fault %d)", n)
-	i := slices.IndexFunc(c.Events, func(e result.Event) bool { return e.What == strike.What+suffix })
+	i := slices.IndexFunc(c.Events, func(e result.Event) bool { return e.Kind == result.EventFault && e.Fault == n })
 	if i < 0 {
 		return phaseBar{}, false
 	}
@@ -124,11 +119,11 @@ func laterBar(c *result.Cell, n int) (phaseBar, bool) {
 		bar.marks = append(bar.marks, namedPhase(0, until-zero))
 	}
 	for _, e := range c.Events {
-		switch strings.TrimSuffix(e.What, suffix) {
-		case e.What: // of another fault
-		case "a standby was promoted":
+		switch {
+		case e.Fault != n:
+		case e.Kind == result.EventPromoted:
 			bar.marks = append(bar.marks, namedPhase(3, e.AtMs-zero))
-		case "first acknowledged write":
+		case e.Kind == result.EventFirstAck:
 			bar.marks, bar.never = append(bar.marks, namedPhase(4, e.AtMs-zero)), false
 		}
 	}
@@ -171,8 +166,6 @@ func (b *phaseBar) draw(s scale, height int) {
 		x0, x1 := s.at(from), s.at(m.ms)
 		if x1 > x0 {
 			fmt.Fprintf(&out, `<rect class="%s" x="%s%%" width="%s%%" height="%d"/>`, m.class, num(100*x0), num(max(0.3, 100*(x1-x0))), height)
-		} else if m.name == "sustained" || m.name == "first acknowledged write" {
-			continue // at once: said in the line below
 		}
 		from = max(from, m.ms)
 	}

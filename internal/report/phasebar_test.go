@@ -13,9 +13,9 @@ func TestPhaseBars(t *testing.T) {
 	c := &result.Cell{Verdict: result.Held, Metrics: map[string]float64{"promoted_ms": 280, "first_ack_ms": 340, "sustained_ms": 340},
 		Events: []result.Event{
 			{AtMs: -1500, UntilMs: 0, What: "standbys cut off"}, {AtMs: 0, UntilMs: 25, What: "power cut"}, {AtMs: 340, What: "first acknowledged write"},
-			{AtMs: 8000, UntilMs: 9500, What: "standbys cut off (fault 2)"}, {AtMs: 9500, UntilMs: 9530, What: "power cut (fault 2)"},
-			{AtMs: 9700, What: "a standby was promoted (fault 2)"}, {AtMs: 10000, What: "first acknowledged write (fault 2)"},
-			{AtMs: 20000, UntilMs: 20010, What: "power cut (fault 3)"},
+			{AtMs: 8000, UntilMs: 9500, What: "standbys cut off (fault 2)"}, {AtMs: 9500, UntilMs: 9530, Kind: result.EventFault, Fault: 2},
+			{AtMs: 9700, Kind: result.EventPromoted, Fault: 2}, {AtMs: 10000, Kind: result.EventFirstAck, Fault: 2},
+			{AtMs: 20000, UntilMs: 20010, Kind: result.EventFault, Fault: 3},
 		}}
 	var lines []string
 	for _, b := range phaseBars(c) {

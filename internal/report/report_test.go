@@ -347,6 +347,7 @@ func TestSizeOfManyFaults(t *testing.T) {
 		}
 		for n := 2; n < 5; n++ {
 			for _, e := range c.Events[:3] {
+				e.Fault = n
 				e.What += fmt.Sprintf(" (fault %d)", n)
 				e.AtMs += float64(n * 9000)
 				e.UntilMs += float64(n * 9000)
@@ -487,7 +488,7 @@ func TestManyRatios(t *testing.T) {
 			run.Comparisons = append(run.Comparisons, result.Comparison{A: fmt.Sprintf("a%d", i), B: "b", Metric: metric, Ratio: 1.5, Lo: 1.4, Hi: 1.6})
 		}
 	}
-	run.Comparisons[1].Note = "no difference; published 3.2 × (elsewhere)"
+	run.Comparisons[1].NoDifference, run.Comparisons[1].Published = true, "3.2 × (elsewhere)"
 	words := visible(html(t, run))
 	for _, want := range []string{"7 further ratios", "a7 against b mean latency", "a0 against b throughput 1.50 1.40–1.60 no difference beyond the noise 3.2 × (elsewhere)"} {
 		if !strings.Contains(words, want) {

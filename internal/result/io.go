@@ -144,6 +144,7 @@ func Decode(data []byte) (*Run, error) {
 	if err := Validate(&run); err != nil {
 		return nil, err
 	}
+	deriveLegacyFields(&run)
 	return &run, nil
 }
 

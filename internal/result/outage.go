@@ -7,10 +7,6 @@ import (
 	"strings"
 )
 
-// EventFirstAck is what the timeline calls the first acknowledged write of those
-// sent after a fault.
-const EventFirstAck = "first acknowledged write"
-
 // Stalled says that the lab itself stood still during the cell: what was counted
 // holds, and nothing that was timed does.
 func (c *Cell) Stalled() bool {
@@ -26,7 +22,7 @@ func (c *Cell) Stopped() bool {
 	}
 	_, timed := c.Metrics["first_ack_ms"]
 	// One that has no times may have the event all the same.
-	return !timed && !slices.ContainsFunc(c.Events, func(e Event) bool { return e.What == EventFirstAck })
+	return !timed && !slices.ContainsFunc(c.Events, func(e Event) bool { return e.Kind == EventFirstAck })
 }
 
 // Outage is for how long, in ms, nothing was acknowledged from the fault on; of

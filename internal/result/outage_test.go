@@ -33,7 +33,7 @@ func TestOutage(t *testing.T) {
 		{"an older cut with lag", result.Cell{Metrics: metrics{"first_ack_ms": 300, "longest_gap_ms": 1801}, Events: before(1500)}, "no writes for 301 ms", false},
 		{"an older one that never wrote again", result.Cell{Metrics: metrics{"longest_gap_ms": 65000}}, "no write came back within 1 min 5 s", false},
 		{"writes first, and then never again", result.Cell{Metrics: metrics{"first_ack_ms": 6, "outage_ms": 65000, "outage_open": 1, "not_writable": 1}}, "no write came back within 1 min 5 s", true},
-		{"a lab that stood still", result.Cell{Metrics: metrics{"lab_stalled_ms": 2500}, Events: []result.Event{{AtMs: 6, What: result.EventFirstAck}}}, "not timed, since the lab itself stood still for 2.5 s", false},
+		{"a lab that stood still", result.Cell{Metrics: metrics{"lab_stalled_ms": 2500}, Events: []result.Event{{AtMs: 6, Kind: result.EventFirstAck}}}, "not timed, since the lab itself stood still for 2.5 s", false},
 		{"one fault after another", result.Cell{Experiment: result.Storm, Series: []result.Second{{T: -2}, {T: -1, Acked: 9}, {T: 0}}, Metrics: metrics{"first_ack_ms": 6, "outage_ms": 21, "again_ms": 21, "longest_gap_ms": 18700}},
 			"while faults struck no writes for up to 18.7 s, and in 50% of the seconds; after the last no writes for 21 ms", false},
 		{"and a setup that stopped", result.Cell{Metrics: metrics{"lab_stalled_ms": 2500, "not_writable": 1}}, "no write came back", false},
@@ -58,7 +58,7 @@ func TestSentencesOfOutages(t *testing.T) {
 		return cut("holdfast", 1, result.Held, m)
 	}
 	stalled := cut("holdfast", 1, result.Held, metrics{"acked": 100, "lost": 0, "lab_stalled_ms": 2500})
-	stalled.Events = []result.Event{{AtMs: 6, What: result.EventFirstAck}}
+	stalled.Events = []result.Event{{AtMs: 6, Kind: result.EventFirstAck}}
 	never := outage(60000, metrics{"outage_open": 1, "not_writable": 1})
 	for _, c := range []struct {
 		cells []result.Cell

@@ -32,6 +32,27 @@ const (
 	EvidencePower         = "power"
 )
 
+// RecoveryMode says who restored service after a fault.
+type RecoveryMode string
+
+// A manual recovery is run by the lab's script right after the fault, so its
+// downtime excludes the time an operator needs to notice and respond.
+const (
+	RecoveryAutomatic RecoveryMode = "automatic"
+	RecoveryManual    RecoveryMode = "manual"
+)
+
+// EventKind identifies the events that programs act on. Other events have none.
+type EventKind string
+
+// Event kinds.
+const (
+	EventFault    EventKind = "fault"     // the fault is injected
+	EventPromoted EventKind = "promoted"  // a standby became the primary
+	EventFirstAck EventKind = "first-ack" // first acknowledgement of a write sent after the fault
+	EventOutage   EventKind = "outage"    // downtime that began after that acknowledgement
+)
+
 // Run is one run.json.
 type Run struct {
 	Schema      int               `json:"schema"`
@@ -79,6 +100,9 @@ type Cell struct {
 	Planned    int                `json:"planned,omitempty"`   // number in the study's plan, from 1; several cells may come of one
 	Seed       uint64             `json:"seed,omitempty"`      // of the cell's own, drawn from the run's and its number
 	Discarded  []Discarded        `json:"discarded,omitempty"` // attempts at this cell that came out invalid, before this one
+
+	RecoveryMode RecoveryMode `json:"recovery_mode,omitempty"` // set whenever Recovery is
+	LabFailed    bool         `json:"lab_failed,omitempty"`    // the lab failed, not the setup; resume retries the cell
 }
 
 // Discarded is an attempt at a cell that must not be used and was repeated.
@@ -122,9 +146,11 @@ type IDRange struct {
 
 // Event marks a moment or a span; time 0 as in Second.
 type Event struct {
-	AtMs    float64 `json:"at_ms"`
-	UntilMs float64 `json:"until_ms,omitempty"`
-	What    string  `json:"what"`
+	AtMs    float64   `json:"at_ms"`
+	UntilMs float64   `json:"until_ms,omitempty"`
+	What    string    `json:"what"` // for people; never match on it
+	Kind    EventKind `json:"kind,omitempty"`
+	Fault   int       `json:"fault,omitempty"` // which fault of the load, from 2; absent for the first
 }
 
 // Noise is the spread of a metric among equal cells: a difference within the
@@ -147,7 +173,10 @@ type Comparison struct {
 	Lo         float64 `json:"lo"`
 	Hi         float64 `json:"hi"`
 	Noise      float64 `json:"noise,omitempty"` // half-width that the ratio was held against
-	Note       string  `json:"note,omitempty"`  // e.g. the published figure beside it
+	Note       string  `json:"note,omitempty"`  // for people; never match on it
+
+	NoDifference bool   `json:"no_difference,omitempty"` // the ratio is not distinguishable from 1
+	Published    string `json:"published,omitempty"`     // a figure measured elsewhere, for reference
 }
 
 // Summary says one thing about one group of cells, in one sentence.
@@ -163,7 +192,8 @@ type Summary struct {
 
 // Skipped is a cell that did not run, and why.
 type Skipped struct {
-	Cell    string `json:"cell"`
-	Why     string `json:"why"`
-	Planned int    `json:"planned,omitempty"`
+	Cell      string `json:"cell"`
+	Why       string `json:"why"`
+	Planned   int    `json:"planned,omitempty"`
+	LabFailed bool   `json:"lab_failed,omitempty"` // as in Cell
 }

@@ -416,15 +416,9 @@ func againClause(g *Group, short bool) string {
 	return strings.Join(parts, "; ")
 }
 
-// ByOperator tells whether any of the cells was brought back by a script that
-// stands for an operator, which holds no time for noticing.
+// ByOperator reports whether any of the cells needed a manual recovery.
 func ByOperator(cells []*Cell) bool {
-	for _, c := range cells {
-		if c.Recovery != "" && !strings.Contains(strings.ToLower(c.Recovery), "automatic") {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(cells, func(c *Cell) bool { return c.RecoveryMode == RecoveryManual })
 }
 
 // because quotes the first reason among the cells with one of the verdicts.

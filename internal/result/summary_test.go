@@ -28,7 +28,7 @@ func TestSentenceOfTwentyCleanCuts(t *testing.T) {
 	var cells []result.Cell
 	for i := range 20 {
 		c := cut("pg-any1", i+1, result.Held, map[string]float64{"acked": 2061, "lost": 0, "first_ack_ms": 1800 + 10*float64(i)})
-		c.Recovery, c.Params["lag_ms"] = "operator's script: promote", 200
+		c.RecoveryMode, c.Params["lag_ms"] = result.RecoveryManual, 200
 		cells = append(cells, c)
 	}
 	s := first(t, cells...)

@@ -75,7 +75,7 @@ func (t *trial) successorOff(ctx context.Context) error {
 		return err
 	}
 	t.span("power of the primary's host cut", began, confirmed)
-	t.span("a standby was promoted", rec.Promoted, time.Time{})
+	t.promoted(rec.Promoted)
 	t.span("power of the new primary's host cut", began2, confirmed2)
 	if _, heals := t.cluster.(setup.Healing); !heals {
 		return t.twoReturn(ctx, []place.Host{second}) // the script knows who was the primary last

@@ -168,7 +168,7 @@ type strike struct {
 type span struct {
 	what        string
 	from, until time.Time
-	firstAck    bool // the first ack after the strike comes here
+	kind        result.EventKind // EventFirstAck takes its time from the history
 	strike      int
 }
 
@@ -178,6 +178,13 @@ func (t *trial) now() *strike { return t.strikes[len(t.strikes)-1] }
 func (t *trial) span(what string, from, until time.Time) {
 	if !from.IsZero() {
 		t.spans = append(t.spans, span{what: what, from: from, until: until, strike: len(t.strikes)})
+	}
+}
+
+// promoted adds a promotion to the timeline, unless at is zero.
+func (t *trial) promoted(at time.Time) {
+	if !at.IsZero() {
+		t.spans = append(t.spans, span{what: "a standby was promoted", kind: result.EventPromoted, from: at, strike: len(t.strikes)})
 	}
 }
 
@@ -279,7 +286,7 @@ func (t *trial) recover(ctx context.Context, how func(context.Context) (setup.Re
 	}
 	t.load.coll.MarkAt(s.recovered.Done, "setup is back")
 	t.env.Trace("%s, %s after the cut", s.recovered.How, s.recovered.Done.Sub(s.began).Round(time.Millisecond))
-	t.span("a standby was promoted", s.recovered.Promoted, time.Time{})
+	t.promoted(s.recovered.Promoted)
 	t.span("the setup is back", s.recovered.Done, time.Time{})
 	return nil
 }
@@ -290,7 +297,7 @@ func (t *trial) writeOn(ctx context.Context) error {
 	if t.gone() {
 		return nil
 	}
-	t.spans = append(t.spans, span{firstAck: true, strike: len(t.strikes)})
+	t.spans = append(t.spans, span{what: "first acknowledged write", kind: result.EventFirstAck, strike: len(t.strikes)})
 	since := time.Now() // not from the fault on: a write may have got through before the setup stopped
 	patience := cmp.Or(t.patience, writableAgain)
 	for time.Since(since) < patience {

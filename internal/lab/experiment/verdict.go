@@ -19,7 +19,9 @@ func (t *trial) judge() (*result.Cell, error) {
 	if err := judgeCell(t.env.Dir, cell, t.beside()); err != nil {
 		return nil, err
 	}
-	cell.Recovery = t.recovery()
+	if cell.Recovery = t.recovery(); cell.Recovery != "" {
+		cell.RecoveryMode = t.recoveryMode()
+	}
 	if err := t.measure(cell); err != nil {
 		return nil, err
 	}
@@ -108,7 +110,7 @@ func withoutTimes(cell *result.Cell, stalled time.Duration) {
 			delete(cell.Metrics, m)
 		}
 	}
-	cell.Events = slices.DeleteFunc(cell.Events, func(e result.Event) bool { return e.What == eventOutage })
+	cell.Events = slices.DeleteFunc(cell.Events, func(e result.Event) bool { return e.Kind == result.EventOutage })
 	cell.Metrics["lab_stalled_ms"] = millis(stalled)
 	cell.Why += fmt.Sprintf(" The lab itself stood still for %.1f s meanwhile (a machine that is too busy, or was suspended), so the cell has no times.", stalled.Seconds())
 }
@@ -195,40 +197,51 @@ func (t *trial) measure(cell *result.Cell) error {
 	return nil
 }
 
-// eventOutage is what the timeline calls an outage that came after a first write.
-const eventOutage = "no write is acknowledged"
-
 func (t *trial) timeline(cell *result.Cell, seen []watched) {
 	zero := t.strikes[0].began
 	for _, s := range t.spans {
-		e := result.Event{What: s.what}
+		e := result.Event{What: s.what, Kind: s.kind}
 		switch {
-		case s.firstAck && s.strike == 1:
+		case s.kind == result.EventFirstAck && s.strike == 1:
 			v, ok := cell.Metrics["first_ack_ms"]
 			if !ok {
 				continue
 			}
-			e.AtMs, e.What = v, result.EventFirstAck
-		case s.firstAck:
+			e.AtMs = v
+		case s.kind == result.EventFirstAck:
 			at := seen[s.strike-1].firstAck
 			if at < 0 {
 				continue
 			}
-			e.AtMs, e.What = millis(at-t.load.coll.Since(zero)), result.EventFirstAck
+			e.AtMs = millis(at - t.load.coll.Since(zero))
 		default:
+			if s.from.Equal(t.strikes[s.strike-1].began) {
+				e.Kind = result.EventFault
+			}
 			e.AtMs = millis(s.from.Sub(zero))
 			if !s.until.IsZero() {
 				e.UntilMs = millis(s.until.Sub(zero))
 			}
 		}
 		if s.strike > 1 {
+			e.Fault = s.strike
 			e.What += fmt.Sprintf(" (fault %d)", s.strike)
 		}
 		cell.Events = append(cell.Events, e)
 	}
 	if again, ended := cell.Metrics["again_ms"]; ended && cell.LateOutage() {
-		cell.Events = append(cell.Events, result.Event{AtMs: again - cell.Metrics["outage_ms"], UntilMs: again, What: eventOutage})
+		cell.Events = append(cell.Events, result.Event{AtMs: again - cell.Metrics["outage_ms"], UntilMs: again, Kind: result.EventOutage, What: "no write is acknowledged"})
 	}
+}
+
+// recoveryMode says who restored service after the first fault.
+func (t *trial) recoveryMode() result.RecoveryMode {
+	s := t.strikes[0]
+	_, heals := t.cluster.(setup.Healing)
+	if !heals && (s.recovered.Operator || s.back.Operator || t.gone()) {
+		return result.RecoveryManual
+	}
+	return result.RecoveryAutomatic
 }
 
 // recovery says how the setup came back from the first strike.

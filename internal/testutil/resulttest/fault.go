@@ -14,7 +14,7 @@ func powerOff(rng *rand.Rand, m model, lagMs, rep int) result.Cell {
 	first := m.firstAckMs * (0.85 + 0.4*rng.Float64())
 	c := result.Cell{
 		Setup: m.setup, Experiment: "power-off", Repetition: rep, Fault: "host-power", Promise: &m.promise,
-		Evidence: result.EvidenceSimulatedDisk, Silent: true, Simulated: true, Verdict: result.Held, Recovery: m.recovery,
+		Evidence: result.EvidenceSimulatedDisk, Silent: true, Simulated: true, Verdict: result.Held, Recovery: m.recovery, RecoveryMode: result.RecoveryManual,
 		Params:   map[string]any{"disk": m.disk, "lag_ms": lagMs, "writers": 4, "rate": 200, "seconds": 10},
 		Versions: map[string]string{"postgres": "15.12"},
 		History:  fmt.Sprintf("histories/%s-%s-%d-%03d.hist", m.setup, m.disk, lagMs, rep),
@@ -49,9 +49,9 @@ func powerOff(rng *rand.Rand, m model, lagMs, rep int) result.Cell {
 		}
 	}
 	c.Events = []result.Event{
-		{AtMs: 0, UntilMs: 2.1, What: "power cut: network, processes, unflushed data"},
+		{AtMs: 0, UntilMs: 2.1, Kind: result.EventFault, What: "power cut: network, processes, unflushed data"},
 		{AtMs: round(first * 0.2), UntilMs: round(first * 0.7), What: "recovery: " + m.recovery},
-		{AtMs: round(first), What: "first acknowledged write"},
+		{AtMs: round(first), Kind: result.EventFirstAck, What: "first acknowledged write"},
 		{AtMs: round(first + 4200), What: "old node rejoined"},
 	}
 	if lagMs > 0 {
