@@ -132,10 +132,10 @@ func (m *machine) device(path string) (DeviceFacts, string) {
 	if unix.Stat(path, &st) != nil {
 		return d, ""
 	}
-	major, minor := unix.Major(st.Dev), unix.Minor(st.Dev)
+	major, minor := measure.DeviceNumber(st.Dev)
 	var src unix.Stat_t
 	if major == 0 && strings.HasPrefix(d.Device, "/dev/") && unix.Stat(d.Device, &src) == nil {
-		major, minor = unix.Major(src.Rdev), unix.Minor(src.Rdev)
+		major, minor = measure.DeviceNumber(src.Rdev)
 	}
 	file := fmt.Sprintf("%s/dev/block/%d:%d/stat", m.sys, major, minor)
 	if _, err := os.Stat(file); major == 0 || err != nil {

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 )
 
@@ -26,15 +27,15 @@ func DiskFacts(path string) map[string]string {
 	if unix.Stat(path, &st) != nil {
 		return f
 	}
-	major, minor := unix.Major(st.Dev), unix.Minor(st.Dev)
-	if m, ok := findMount(fmt.Sprintf("%d:%d", major, minor), path); ok {
+	major, minor := DeviceNumber(st.Dev)
+	if m, ok := findMount(major, minor, path); ok {
 		f["filesystem"], f["mount_point"], f["device"] = m.fstype, m.point, m.source
 		f["mount_options"] = m.options
 		// btrfs, and others with several devices, give files a number that no
 		// block device has: go by the mount's source.
 		var src unix.Stat_t
 		if major == 0 && strings.HasPrefix(m.source, "/dev/") && unix.Stat(m.source, &src) == nil {
-			major, minor = unix.Major(src.Rdev), unix.Minor(src.Rdev)
+			major, minor = DeviceNumber(src.Rdev)
 		}
 	}
 	if major == 0 {
@@ -62,9 +63,13 @@ func DiskFacts(path string) map[string]string {
 
 type mount struct{ point, fstype, source, options string }
 
-// findMount looks path's mount up in /proc/self/mountinfo (proc(5)): of the
-// mounts with the device number, the longest that path lies under.
-func findMount(dev, path string) (best mount, ok bool) {
+// DeviceNumber splits the device of a stat result, whose type varies by platform.
+func DeviceNumber[T int32 | uint32 | uint64](dev T) (major, minor uint32) {
+	return unix.Major(uint64(dev)), unix.Minor(uint64(dev))
+}
+
+// findMount returns the mount of the given device that contains path.
+func findMount(major, minor uint32, path string) (mount, bool) {
 	abs, err := filepath.Abs(path)
 	if err != nil {
 		return mount{}, false
@@ -72,40 +77,28 @@ func findMount(dev, path string) (best mount, ok bool) {
 	if real, err := filepath.EvalSymlinks(abs); err == nil {
 		abs = real
 	}
-	file, err := os.Open("/proc/self/mountinfo")
+	mounts, err := mountinfo.GetMounts(nil)
 	if err != nil {
 		return mount{}, false
 	}
-	defer file.Close()
-	sc := bufio.NewScanner(file)
-	sc.Buffer(nil, 1<<20)
-	for sc.Scan() {
-		m, mdev, valid := parseMount(sc.Text())
-		under := m.point == "/" || abs == m.point || strings.HasPrefix(abs, m.point+"/")
-		// Of equal ones the later is mounted over the earlier.
-		if valid && mdev == dev && under && len(m.point) >= len(best.point) {
-			best, ok = m, true
-		}
-	}
-	return best, ok
+	return mountOf(mounts, major, minor, abs)
 }
 
-func parseMount(line string) (m mount, dev string, ok bool) {
-	left, right, found := strings.Cut(line, " - ")
-	l, r := strings.Fields(left), strings.Fields(right)
-	if !found || len(l) < 6 || len(r) < 2 {
-		return mount{}, "", false
-	}
-	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
-	m = mount{point: unescape.Replace(l[4]), fstype: r[0], source: unescape.Replace(r[1]), options: l[5]}
-	if len(r) > 2 { // the file system's own options, without repeating rw and ro
-		for _, o := range strings.Split(r[2], ",") {
-			if !strings.Contains(","+m.options+",", ","+o+",") {
-				m.options += "," + o
+// mountOf picks the longest mount point above abs. A later mount hides an earlier one.
+func mountOf(mounts []*mountinfo.Info, major, minor uint32, abs string) (best mount, ok bool) {
+	for _, m := range mounts {
+		under := m.Mountpoint == "/" || strings.HasPrefix(abs+"/", m.Mountpoint+"/")
+		if m.Major != int(major) || m.Minor != int(minor) || !under || len(m.Mountpoint) < len(best.point) {
+			continue
+		}
+		best, ok = mount{point: m.Mountpoint, fstype: m.FSType, source: m.Source, options: m.Options}, true
+		for o := range strings.SplitSeq(m.VFSOptions, ",") {
+			if o != "" && !strings.Contains(","+best.options+",", ","+o+",") {
+				best.options += "," + o
 			}
 		}
 	}
-	return m, l[2], true
+	return best, ok
 }
 
 func kernel() string {

@@ -19,7 +19,7 @@ func PageFault() (time.Duration, error) {
 		if err != nil {
 			return 0, err
 		}
-		_ = unix.Madvise(m, unix.MADV_NOHUGEPAGE) // refused where there are none
+		disableHugePages(m)
 		began := time.Now()
 		for at := 0; at < len(m); at += size {
 			m[at] = 1

@@ -183,6 +183,9 @@ var (
 // Report.Started. A step that the file system refuses is in the report as
 // skipped. The report so far is returned along with an error.
 func Disk(ctx context.Context, path string, now time.Time, opts Options) (*Report, error) {
+	if !supported {
+		return nil, errors.New("measuring a disk requires Linux; run this command on the database server")
+	}
 	if opts.For <= 0 {
 		opts.For = time.Second
 	}

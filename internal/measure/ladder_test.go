@@ -387,18 +387,6 @@ func TestCaseDockerForMacIssue668(t *testing.T) {
 	}
 }
 
-func TestMountLines(t *testing.T) {
-	m, dev, ok := parseMount(`36 35 98:0 /mnt1 /mnt\0402 rw,noatime master:1 - ext3 /dev/root rw,errors=continue`)
-	if !ok || dev != "98:0" || m != (mount{"/mnt 2", "ext3", "/dev/root", "rw,noatime,errors=continue"}) {
-		t.Errorf("%v %q %+v", ok, dev, m)
-	}
-	for _, bad := range []string{"", "a - b", "1 2 3 4 5 6 no dash ext4"} {
-		if _, _, ok := parseMount(bad); ok {
-			t.Errorf("%q is taken for a mount", bad)
-		}
-	}
-}
-
 // The ladder runs as any user: the test runs itself again as one without
 // privileges, once where that one may write and once where not.
 func TestUnprivileged(t *testing.T) {

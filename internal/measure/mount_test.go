@@ -3,24 +3,28 @@ package measure
 import (
 	"strings"
 	"testing"
+
+	"github.com/moby/sys/mountinfo"
 )
 
-func TestParseMount(t *testing.T) {
-	m, dev, ok := parseMount(`36 35 98:0 /root /mnt\040two rw,noatime master:1 - ext3 /dev/a\011b rw,errors=continue`)
-	if want := (mount{point: "/mnt two", fstype: "ext3", source: "/dev/a\tb", options: "rw,noatime,errors=continue"}); !ok || dev != "98:0" || m != want {
-		t.Errorf("%+v, %q, %v", m, dev, ok)
+func TestMountOf(t *testing.T) {
+	mounts, err := mountinfo.GetMountsFromReader(strings.NewReader(`1 0 98:0 / / rw - ext4 /dev/root rw
+2 1 98:0 /a /mnt\040two ro - ext4 /dev/root ro
+3 2 98:0 /b /mnt\040two rw,noatime master:1 - ext3 /dev/a\011b rw,errors=continue
+4 1 0:7 / /other rw - tmpfs none rw
+`), nil)
+	if err != nil {
+		t.Fatal(err)
 	}
-}
-
-func FuzzMount(f *testing.F) {
-	f.Add(`36 35 98:0 /mnt1 /mnt2 rw,noatime master:1 - ext3 /dev/root rw,errors=continue`)
-	f.Add(`1 2 0:3 / / rw - overlay overlay rw,lowerdir=/a\040b:/c`)
-	f.Add(`1 2 0:3 / /x rw - fuse.holdfast holdfast`)
-	f.Add(`1 2 3 - 4`)
-	f.Fuzz(func(t *testing.T, line string) {
-		m, dev, ok := parseMount(line)
-		if ok != (dev != "") || ok && (m.point == "" || m.fstype == "" || m.source == "" || m.options == "" || !strings.Contains(line, dev)) {
-			t.Fatalf("%q: %+v, %q, %v", line, m, dev, ok)
+	root := mount{"/", "ext4", "/dev/root", "rw"}
+	for path, want := range map[string]mount{
+		"/mnt two/pg": {"/mnt two", "ext3", "/dev/a\tb", "rw,noatime,errors=continue"}, "/mnt twofold": root, "/other": root,
+	} {
+		if got, ok := mountOf(mounts, 98, 0, path); !ok || got != want {
+			t.Errorf("%s: %+v, want %+v", path, got, want)
 		}
-	})
+	}
+	if got, ok := mountOf(mounts, 1, 1, "/"); ok {
+		t.Errorf("unknown device: %+v", got)
+	}
 }

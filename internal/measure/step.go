@@ -100,7 +100,7 @@ func (w *writer) open(ctx context.Context) error {
 	}
 	flags := unix.O_RDWR | unix.O_CLOEXEC
 	if w.step.Direct {
-		flags |= unix.O_DIRECT
+		flags |= oDirect
 	}
 	if w.step.Call == ODsync {
 		flags |= unix.O_DSYNC
@@ -126,7 +126,7 @@ func (w *writer) fill(ctx context.Context, path string) error {
 	defer f.Close()
 	switch w.step.Pattern {
 	case Fallocated:
-		_, err = retry(func() (int, error) { return 0, unix.Fallocate(int(f.Fd()), 0, 0, segment) })
+		_, err = retry(func() (int, error) { return 0, fallocate(int(f.Fd()), segment) })
 		if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.ENOSYS) {
 			_ = os.Remove(path)
 			return refused{fmt.Sprintf("the file system has no fallocate (%v)", err)}
@@ -202,7 +202,7 @@ func (w *writer) writeAndFlush() error {
 	}
 	switch w.step.Call {
 	case Fdatasync:
-		_, err = retry(func() (int, error) { return 0, unix.Fdatasync(w.fd) })
+		_, err = retry(func() (int, error) { return 0, fdatasync(w.fd) })
 	case Fsync:
 		_, err = retry(func() (int, error) { return 0, unix.Fsync(w.fd) })
 	}
