@@ -59,7 +59,7 @@ func argName(usage string, i int) string {
 }
 
 // errNobody says that there was nobody to answer.
-var errNobody = withCode(exitRefused, errors.New("nothing was done, since nobody said yes: look at `holdfast status`, or say --yes"))
+var errNobody = withCode(exitRefused, errors.New("nothing was done: this command needs confirmation; check `holdfast status`, then add --yes"))
 
 // confirm says what a command is about to cost, and waits for a yes; yes stands for it.
 func confirm(env Env, yes bool, cost string) error {

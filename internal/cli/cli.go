@@ -9,8 +9,8 @@ import (
 	"io"
 	"os"
 
+	"github.com/mattn/go-isatty"
 	"github.com/spf13/cobra"
-	"golang.org/x/sys/unix"
 )
 
 // Env is what a command may know of the process it runs in.
@@ -53,7 +53,8 @@ func newRoot(env Env) *cobra.Command {
 	root := &cobra.Command{
 		Use:           "holdfast",
 		Short:         "Measure, run and prove Postgres on local disks",
-		Long:          "holdfast measures what durability costs on your storage, runs Postgres on local disks so that a dead\nserver costs a second and no data, and proves what a setup loses when the plug is pulled.",
+		Long:          rootHelp,
+		Example:       rootExample,
 		Version:       env.Version,
 		SilenceUsage:  true,
 		SilenceErrors: true,
@@ -64,7 +65,7 @@ func newRoot(env Env) *cobra.Command {
 	}
 	root.AddCommand(
 		newLabCmd(env),
-		newVersionCmd(env),
+		newVersionCmd(env), newReferenceCmd(env),
 		newSimdiskCmd(env),
 		newLabHostCmd(env),
 		newMeasureCmd(env), newLabRoundTripCmd(env),
@@ -75,16 +76,15 @@ func newRoot(env Env) *cobra.Command {
 		newDSNCmd(env), newConfigCmd(env),
 	)
 	root.AddCommand(orderCmds(env)...)
+	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
+		return fmt.Errorf("%w; see `%s --help`", err, cmd.CommandPath())
+	})
+	groupByJob(root)
 	return root
 }
 
-// isTerminal says whether somebody sits at a stream. /dev/null is a character device
-// too, but no terminal.
+// isTerminal reports whether stream is a terminal.
 func isTerminal(stream any) bool {
 	f, ok := stream.(*os.File)
-	if !ok {
-		return false
-	}
-	_, err := unix.IoctlGetTermios(int(f.Fd()), unix.TCGETS)
-	return err == nil
+	return ok && isatty.IsTerminal(f.Fd())
 }

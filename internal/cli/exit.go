@@ -5,15 +5,27 @@ import (
 	"errors"
 )
 
-// Exit codes; of several, broken beats infra.
+// Exit codes; exitCodes explains them.
 const (
-	exitOK          = 0   // done, and every promise held
-	exitUsage       = 1   // wrong usage or config
-	exitInfra       = 2   // the lab or the infrastructure failed, verdict unknown
-	exitBroken      = 3   // a promise was broken, or a backup failed its proof
-	exitRefused     = 4   // a safety check refused
-	exitInterrupted = 130 // interrupted, and cleaned up
+	exitOK          = 0
+	exitUsage       = 1
+	exitInfra       = 2
+	exitBroken      = 3
+	exitRefused     = 4
+	exitInterrupted = 130
 )
+
+var exitCodes = []struct {
+	code    int
+	meaning string
+}{
+	{exitOK, "Success. In the lab, every setup kept its durability promise."},
+	{exitUsage, "Invalid command line or configuration."},
+	{exitInfra, "The host, the network or the lab failed. The result is unknown."},
+	{exitBroken, "A durability promise was broken or a verification failed. Takes precedence over 2 and 130."},
+	{exitRefused, "A safety check refused the operation, or it was not confirmed."},
+	{exitInterrupted, "Interrupted by a signal, after cleaning up."},
+}
 
 // codedError is an error with its exit code.
 type codedError struct {

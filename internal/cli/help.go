@@ -1,0 +1,42 @@
+package cli
+
+import (
+	"slices"
+
+	"github.com/spf13/cobra"
+)
+
+const rootHelp = `holdfast runs PostgreSQL on fast local disks, with quorum replication and automatic failover.
+It also measures what your storage costs each commit, and tests what a setup loses in a power cut.`
+
+const rootExample = `  holdfast demo                                 # compare setups and cut their power
+  holdfast measure disk /var/lib/postgresql     # measure fsync latency
+  holdfast cluster init orders --node a=10.0.0.1 --node b=10.0.0.2 --node c=10.0.0.3`
+
+// jobs groups the top-level commands in --help. A command that is not listed
+// here belongs to the group "run".
+var jobs = []struct {
+	id, title string
+	commands  []string
+}{
+	{"measure", "Measure storage and databases:", []string{"measure", "diagnose"}},
+	{"run", "Run a cluster:", nil},
+	{"prove", "Prove what survives a failure:", []string{"demo", "lab", "simdisk"}},
+	{"other", "Other commands:", []string{"version"}},
+}
+
+func groupByJob(root *cobra.Command) {
+	for _, cmd := range root.Commands() {
+		cmd.GroupID = "run"
+	}
+	for _, job := range jobs {
+		root.AddGroup(&cobra.Group{ID: job.id, Title: job.title})
+		for _, cmd := range root.Commands() {
+			if slices.Contains(job.commands, cmd.Name()) {
+				cmd.GroupID = job.id
+			}
+		}
+	}
+	root.SetHelpCommandGroupID("other")
+	root.SetCompletionCommandGroupID("other")
+}
