@@ -5,8 +5,10 @@ SHELL       := /bin/bash
 VERSION     := $(shell git describe --always --dirty --tags 2>/dev/null || echo dev)
 BIN         := bin/holdfast
 LINT_VERSION := v2.15.0
+NFPM_VERSION := v2.48.0
 export CGO_ENABLED := 0
 
+.PHONY: dist cross docs docs-check
 .PHONY: help build deps deps-test demo test unit lint fuzz bench majors sim soak-sim soak clean
 
 help: ## list the targets
@@ -14,6 +16,23 @@ help: ## list the targets
 
 build: ## build bin/holdfast, one static binary
 	go build -trimpath -ldflags "-s -w -X main.version=$(VERSION)" -o $(BIN) ./cmd/holdfast
+
+ARCH := amd64 arm64
+dist: build .tools/nfpm-$(NFPM_VERSION) ## build tarballs, .deb and .rpm in dist/; ARCH=amd64 for one architecture
+	@VERSION=$(VERSION) scripts/dist .tools/nfpm-$(NFPM_VERSION) $(ARCH)
+
+.tools/nfpm-$(NFPM_VERSION):
+	GOBIN=$(CURDIR)/.tools go install github.com/goreleaser/nfpm/v2/cmd/nfpm@$(NFPM_VERSION)
+	@mv .tools/nfpm $@
+
+cross: ## build the client commands for macOS as bin/holdfast-darwin-arm64
+	GOOS=darwin GOARCH=arm64 go build -trimpath -ldflags "-s -w -X main.version=$(VERSION)" -o $(BIN)-darwin-arm64 ./cmd/holdfast
+
+docs: build ## regenerate docs/reference/cli.md from the help texts
+	$(BIN) reference > docs/reference/cli.md
+
+docs-check: build ## fail if docs/reference/cli.md is out of date
+	@$(BIN) reference | diff -u docs/reference/cli.md - || { echo "docs/reference/cli.md is out of date: run make docs"; exit 1; }
 
 deps: ## install what the lab needs (Debian packages); says what first
 	@scripts/deps
@@ -68,4 +87,4 @@ soak: deps-test build ## the long runs: power-off, replication-modes, failover, 
 
 clean: ## remove what builds and killed runs left
 	@if [ -x $(BIN) ]; then $(BIN) lab clean; fi
-	rm -rf bin
+	rm -rf bin dist

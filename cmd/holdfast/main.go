@@ -5,13 +5,25 @@ import (
 	"context"
 	"os"
 	"os/signal"
+	"runtime/debug"
 	"syscall"
 
 	"github.com/holdfast-db/holdfast/internal/cli"
 )
 
 // version is set by the linker.
-var version = "dev"
+var version string
+
+// buildVersion falls back to the module version, which `go install` records.
+func buildVersion() string {
+	if version != "" {
+		return version
+	}
+	if info, ok := debug.ReadBuildInfo(); ok && info.Main.Version != "" && info.Main.Version != "(devel)" {
+		return info.Main.Version
+	}
+	return "dev"
+}
 
 func main() {
 	// A reader that goes away must not end a run half-way: writes to it fail, and
@@ -28,7 +40,7 @@ func main() {
 		Stdout:  os.Stdout,
 		Stderr:  os.Stderr,
 		Getenv:  os.Getenv,
-		Version: version,
+		Version: buildVersion(),
 		Root:    os.Geteuid() == 0,
 	})
 	stop()

@@ -248,7 +248,7 @@ func TestUnit(t *testing.T) {
 		t.Skip("no systemd-analyze here")
 	}
 	// The program is not installed where the unit has it: one that is there stands in.
-	text := strings.ReplaceAll(string(b), "/usr/local/bin/holdfast", "/bin/true")
+	text := strings.ReplaceAll(string(b), "=holdfast ", "=true ")
 	unit := filepath.Join(t.TempDir(), "holdfast-node@.service")
 	if err := os.WriteFile(unit, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
