@@ -159,6 +159,7 @@ func TestLimits(t *testing.T) {
 	}
 	for text, want := range map[string]string{
 		bomb: "aliases expand", merges: "aliases expand", stairs: "levels deep",
+		`"` + strings.Repeat("\t", 10_000):  "tabs in one line",
 		strings.Repeat("[", 10_000):         "levels deep",
 		strings.Repeat("- ", 10_000):        "levels deep",
 		strings.Repeat("- a\n", maxTokens):  "shorten the file",

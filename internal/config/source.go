@@ -89,6 +89,7 @@ var typingMistakes = []struct {
 	pattern *regexp.Regexp
 	fix     string
 }{
+	{regexp.MustCompile("^(```)"), "this is a Markdown code fence; remove the line"},
 	{regexp.MustCompile(`:\s+(\[[0-9a-fA-F]*:[\w:.%-]*\]:\d+)`), `YAML reads [ as the start of a list; put the IPv6 address in quotes: "$1"`},
 	{regexp.MustCompile(`^ *(\t)\s*\S`), "the line is indented with a tab; indent with spaces"},
 	{regexp.MustCompile(`^[ -]*([a-z_][\w.]*):([^\s:]\S*)\s*$`), "a space is missing after the colon; write `$1: $2`"},
