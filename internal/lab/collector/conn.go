@@ -11,10 +11,9 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/holdfast-db/holdfast/internal/history"
 	"github.com/holdfast-db/holdfast/internal/lab/driver/frame"
+	"github.com/holdfast-db/holdfast/internal/sockopt"
 )
 
 const (
@@ -102,9 +101,7 @@ func noticeSilence(t *net.TCPConn) {
 	const limit = 4 * time.Second
 	_ = t.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 3})
 	if rc, err := t.SyscallConn(); err == nil {
-		_ = rc.Control(func(fd uintptr) {
-			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(limit.Milliseconds()))
-		})
+		_ = sockopt.SetUserTimeout(rc, limit)
 	}
 }
 

@@ -15,9 +15,9 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
-	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/history"
+	"github.com/holdfast-db/holdfast/internal/sockopt"
 )
 
 // A server that answers but cannot be written to.
@@ -75,14 +75,11 @@ func (d *dialer) config(target string) (*pgconn.Config, error) {
 	c.RuntimeParams = map[string]string{"lc_messages": "C", "application_name": "holdfast-driver"}
 	nd := &net.Dialer{
 		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 2},
-		Control: func(network, _ string, rc syscall.RawConn) (err error) {
+		Control: func(network, _ string, rc syscall.RawConn) error {
 			if !strings.HasPrefix(network, "tcp") {
 				return nil
 			}
-			cerr := rc.Control(func(fd uintptr) {
-				err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(d.cfg.WriteTimeoutMs))
-			})
-			return errors.Join(cerr, err)
+			return sockopt.SetUserTimeout(rc, time.Duration(d.cfg.WriteTimeoutMs)*time.Millisecond)
 		},
 	}
 	c.DialFunc = func(ctx context.Context, network, addr string) (net.Conn, error) {
