@@ -1,0 +1,122 @@
+package compat
+
+import (
+	"fmt"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/released"
+	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+// TestStatusAndMetrics repeats the steps that produced the released output.
+func TestStatusAndMetrics(t *testing.T) {
+	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a,zone=x", "b,zone=y", "c,zone=z"}})
+	switchover(c, c.Standbys()[0])
+	primary, standby := c.Primary(), c.Standbys()[0]
+	primary.MustRun("pause")
+	c.Eventually("the released status fields", func() error {
+		status := []byte(standby.MustRun("status", "--json"))
+		if m := missing(t, "output/status.json", status, `\.(role|state|phase|mode|k|paused|promotion_quorum)$`); len(m) > 0 {
+			return fmt.Errorf("status lacks %v", m)
+		}
+		return nil
+	})
+
+	get := func(n *clustertest.Node, path string, want int) string {
+		code, body, err := n.Get(path)
+		if err != nil || code != want {
+			t.Errorf("GET %s on %s: %d, %v; want %d", path, n.Name, code, err, want)
+		}
+		return body
+	}
+	get(primary, "/primary", http.StatusOK)
+	get(primary, "/replica", http.StatusServiceUnavailable)
+	get(standby, "/primary", http.StatusServiceUnavailable)
+	get(standby, "/replica", http.StatusOK)
+	get(standby, "/health", http.StatusOK)
+	metrics := get(primary, "/metrics", http.StatusOK) + get(standby, "/metrics", http.StatusOK)
+	series := regexp.MustCompile(`(?m)(cluster|node)="\w*"| \S+$`).ReplaceAllString(metrics, "$1")
+	released.Keeps(t, "output/metrics.txt", strings.Split(series, "\n"))
+}
+
+// TestRollingUpgrade upgrades a released cluster node by node under load. While versions
+// are mixed, each one is primary once, and the primary crashes once.
+func TestRollingUpgrade(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	current := testbin.Build(t)
+	c := clustertest.Start(t, clustertest.Options{Binary: buildReleased(t)})
+	load := c.StartLoad()
+	upgrade := func(n *clustertest.Node) {
+		const started = "SELECT pg_postmaster_start_time()"
+		before := n.Exec("postgres", started)
+		n.StopAgent()
+		n.Binary = current
+		n.Start()
+		c.AwaitHealthy()
+		load.AwaitWrites()
+		if n.Exec("postgres", started) != before {
+			t.Errorf("the upgrade restarted Postgres on %s", n.Name)
+		}
+	}
+	crashPrimary := func() {
+		n := c.Primary()
+		n.Kill()
+		load.AwaitWrites()
+		n.Start()
+		c.AwaitHealthy()
+	}
+
+	first, second, last := c.Standbys()[0], c.Standbys()[1], c.Primary()
+	upgrade(first)
+	switchover(c, first)
+	crashPrimary() // a released node takes over from an upgraded one
+	switchover(c, last)
+	upgrade(second)
+	crashPrimary() // and the other way round
+	upgrade(last)
+	switchover(c, last)
+	crashPrimary()
+	load.Verify()
+	for _, m := range c.AwaitHealthy().Members {
+		if strings.HasPrefix(m.Version, released.Commit) {
+			t.Errorf("%s still runs %s", m.Node, m.Version)
+		}
+	}
+}
+
+// switchover retries, because a switchover is refused while its target catches up.
+func switchover(c *clustertest.Cluster, to *clustertest.Node) {
+	c.Eventually("a switchover to "+to.Name, func() error {
+		if c.AwaitHealthy().Primary == to.Name {
+			return nil
+		}
+		return fmt.Errorf("%s", to.Run("switchover", to.Name))
+	})
+}
+
+// buildReleased builds the release from git history, with today's Raft version.
+func buildReleased(t *testing.T) string {
+	t.Helper()
+	dir, err := os.MkdirTemp("", "holdfast-released-")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	output(t, exec.Command("bash", "-euo", "pipefail", "-c", `
+		chmod 755 "$1"
+		git -C ../../.. archive "$2" | tar -x -C "$1"
+		cat ../../../go.sum >> "$1/go.sum"
+		cd "$1"
+		go mod edit -dropreplace github.com/hashicorp/go-metrics \
+			-require github.com/hashicorp/raft@v1.7.2 -require github.com/hashicorp/go-metrics@v0.5.4
+		CGO_ENABLED=0 go build -mod=mod -trimpath -ldflags "-X main.version=$2" ./cmd/holdfast`, "bash", dir, released.Commit))
+	return filepath.Join(dir, "holdfast")
+}

@@ -1,0 +1,115 @@
+package node
+
+import (
+	"encoding/json"
+	"path/filepath"
+	"reflect"
+	"strings"
+	"testing"
+
+	"github.com/hashicorp/raft"
+	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/quorum"
+	"github.com/holdfast-db/holdfast/internal/testutil/released"
+)
+
+func TestReleasedFields(t *testing.T) {
+	var s released.Schema
+	for kind, message := range kinds {
+		s.Add(kind, reflect.TypeOf(message()))
+	}
+	s.Add("introduction", reflect.TypeFor[introduction]())
+	s.Add("bootstrap", reflect.TypeFor[founding]())
+	s.Add("state", reflect.TypeFor[content]())
+	s.Add("proposed", reflect.TypeFor[answeredProposal]())
+	s.Add("credential", reflect.TypeFor[instance.Credential]())
+	s.Add("reply", reflect.TypeFor[Reply]())
+	s.Add("local", reflect.TypeFor[Local]())
+	s.Add("status", reflect.TypeFor[Status]())
+	released.Keeps(t, "fields/node.txt", s.Fields)
+	if len(s.Untagged) > 0 {
+		t.Errorf("stored or sent without a JSON tag: %v", s.Untagged)
+	}
+}
+
+// Agents of different versions exchange these constants as numbers.
+func TestReleasedNumbers(t *testing.T) {
+	consecutive(t, 1, cluster.Switchover, cluster.FailoverAllowDataLoss, cluster.Restart, cluster.Pause, cluster.Resume,
+		cluster.Fence, cluster.Unfence, cluster.Reinit, cluster.Join, cluster.Leave, cluster.SetMode, cluster.SetK)
+	consecutive(t, 0, cluster.Preferred, cluster.Required)
+	consecutive(t, 0, cluster.RefusesNone, cluster.RefusesStarting, cluster.RefusesStopping)
+	consecutive(t, 0, quorum.Unknown, quorum.Applied, quorum.Conflict)
+}
+
+func consecutive[T ~uint8](t *testing.T, first T, values ...T) {
+	t.Helper()
+	for i, v := range values {
+		if v != first+T(i) {
+			t.Errorf("%T %d was released as %d", v, v, first+T(i))
+		}
+	}
+}
+
+// The state is node a's, after a switchover from a to b and a pause.
+func TestReleasedNodeState(t *testing.T) {
+	dir := released.Copy(t, "state")
+	p, found, err := openPromise(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := p.close(); err != nil || !found || p.have != 2 {
+		t.Errorf("promised epoch %d (found %v, %v), want 2", p.have, found, err)
+	}
+	var j journal
+	if err := j.load(dir); err != nil || len(j.all) != 1 || j.all[0].From != "a" || j.all[0].To != "b" {
+		t.Errorf("failover history %+v, %v", j.all, err)
+	}
+}
+
+func TestReleasedRaftState(t *testing.T) {
+	dir := released.Copy(t, "state/register")
+	held, err := quorum.Inspect(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := lastProposal(t, dir, held.Last)
+	c, _, err := unpack(quorum.Value{Epoch: p.NextEpoch, Version: p.Version + 1, Data: p.Data})
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := c.State
+	if r.Epoch != 2 || r.Electing() || r.Primary.Node != "b" || r.Timeline != 2 || len(r.Chain) != 2 || !r.Paused ||
+		r.K != 1 || len(r.S) != 2 || r.S[0].Node != "a" || r.S[1].Node != "c" || r.S[0].Incarnation == 0 {
+		t.Errorf("cluster state %+v", r)
+	}
+	if a, _ := r.Node("a"); a.Voter != held.Voter {
+		t.Errorf("a is voter %d in the cluster state and %d on disk", a.Voter, held.Voter)
+	}
+	if want := strings.TrimSpace(string(released.Read(t, "state/system"))); c.System != want {
+		t.Errorf("system identifier %q, want %q", c.System, want)
+	}
+}
+
+func lastProposal(t *testing.T, dir string, index uint64) (p quorum.Proposal) {
+	t.Helper()
+	store, err := raftboltdb.NewBoltStore(filepath.Join(dir, "raft.db"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = store.Close() }()
+	for ; ; index-- {
+		var entry raft.Log
+		if err := store.GetLog(index, &entry); err != nil {
+			t.Fatal(err)
+		}
+		if entry.Type == raft.LogCommand {
+			if err := json.Unmarshal(entry.Data, &p); err != nil {
+				t.Fatal(err)
+			}
+			return p
+		}
+	}
+}

@@ -1,0 +1,103 @@
+# Everything that the lab can do to a primary, its standbys and the network.
+study: faults
+about: every fault, done to one Postgres and to a quorum, and to asynchronous standbys where that teaches something
+setups:
+  - setup: pg-single
+  - setup: pg-any1
+  - setup: pg-async
+experiments:
+  - experiment: power-off
+    setups: [pg-single, pg-any1]
+    repeat: 3
+    seconds: 3
+    after: 4
+    writers: 4
+    rate: 400
+  - experiment: power-off
+    setups: [pg-async]
+    lag_ms: [1500]
+    seconds: 3
+    after: 4
+    writers: 4
+    rate: 400
+  - experiment: power-off
+    setups: [pg-any1]
+    repeat_in_load: 5
+    seconds: 3
+    after: 3
+    writers: 4
+    rate: 400
+  - experiment: host-lost
+    setups: [pg-single, pg-any1]
+    repeat: 3
+    seconds: 3
+    after: 4
+    writers: 4
+    rate: 400
+  - experiment: restart
+    setups: [pg-single, pg-any1]
+    repeat: 3
+    seconds: 3
+    after: 4
+    writers: 4
+    rate: 400
+  - experiment: standby-power-off
+    setups: [pg-any1]
+    repeat: 3
+    seconds: 3
+    after: 4
+    writers: 4
+    rate: 400
+  - experiment: lose-standbys
+    setups: [pg-any1, pg-async]
+    repeat: 2
+    hold: 4
+    seconds: 3
+    after: 4
+    writers: 4
+    rate: 400
+  - experiment: all-off
+    setups: [pg-single, pg-any1]
+    repeat: 3
+    seconds: 3
+    after: 4
+    writers: 4
+    rate: 400
+  - experiment: freeze
+    setups: [pg-single, pg-any1]
+    repeat: 3
+    hold: 4
+    reads: 0.2
+    seconds: 3
+    after: 4
+    writers: 4
+    rate: 400
+  - experiment: freeze
+    setups: [pg-async]
+    promote: [true]
+    hold: 4
+    reads: 0.2
+    seconds: 3
+    after: 4
+    writers: 4
+    rate: 400
+  - experiment: partition
+    setups: [pg-single, pg-any1]
+    repeat: 3
+    hold: 4
+    reads: 0.2
+    seconds: 3
+    after: 4
+    writers: 4
+    rate: 400
+  # The clients beside the old primary are told yes, and it forgets them.
+  - experiment: partition
+    setups: [pg-async]
+    ways: [both]
+    promote: [true]
+    hold: 4
+    reads: 0.2
+    seconds: 3
+    after: 4
+    writers: 4
+    rate: 400
