@@ -1,4 +1,4 @@
-# holdfast: `make help` lists what there is.
+# holdfast: `make help` lists the targets.
 SHELL       := /bin/bash
 .DEFAULT_GOAL := help
 
@@ -7,15 +7,17 @@ BIN         := bin/holdfast
 LINT_VERSION := v2.15.0
 NFPM_VERSION := v2.48.0
 export CGO_ENABLED := 0
+# Builds, lint and tests share compiled packages only if all of them trim paths.
+export GOFLAGS := $(shell go env GOFLAGS) -trimpath
 
 .PHONY: dist cross docs docs-check
-.PHONY: help build deps deps-test demo test unit lint fuzz bench majors sim soak-sim soak clean
+.PHONY: help build deps deps-test demo test test-all unit lint fuzz bench majors sim soak-sim soak clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 build: ## build bin/holdfast, one static binary
-	go build -trimpath -ldflags "-s -w -X main.version=$(VERSION)" -o $(BIN) ./cmd/holdfast
+	go build -ldflags "-s -w -X main.version=$(VERSION)" -o $(BIN) ./cmd/holdfast
 
 ARCH := amd64 arm64
 dist: build .tools/nfpm-$(NFPM_VERSION) ## build tarballs, .deb and .rpm in dist/; ARCH=amd64 for one architecture
@@ -26,7 +28,7 @@ dist: build .tools/nfpm-$(NFPM_VERSION) ## build tarballs, .deb and .rpm in dist
 	@mv .tools/nfpm $@
 
 cross: ## build the client commands for macOS as bin/holdfast-darwin-arm64
-	GOOS=darwin GOARCH=arm64 go build -trimpath -ldflags "-s -w -X main.version=$(VERSION)" -o $(BIN)-darwin-arm64 ./cmd/holdfast
+	GOOS=darwin GOARCH=arm64 go build -ldflags "-s -w -X main.version=$(VERSION)" -o $(BIN)-darwin-arm64 ./cmd/holdfast
 
 docs: build ## regenerate docs/reference/cli.md from the help texts
 	$(BIN) reference > docs/reference/cli.md
@@ -34,18 +36,21 @@ docs: build ## regenerate docs/reference/cli.md from the help texts
 docs-check: build ## fail if docs/reference/cli.md is out of date
 	@$(BIN) reference | diff -u docs/reference/cli.md - || { echo "docs/reference/cli.md is out of date: run make docs"; exit 1; }
 
-deps: ## install what the lab needs (Debian packages); says what first
+deps: ## install the Debian packages that the lab needs
 	@scripts/deps
 
-deps-test: ## install what the tests need besides
+deps-test: ## install the programs that the tests need
 	@scripts/deps test
-	@scripts/majors
 
 demo: deps build ## the main job: measure, pull the plug, write a report (under 5 minutes)
 	@scripts/demo
 
-test: deps-test build lint ## lint and all tests (under 15 minutes on two cores)
+test: deps-test build lint docs-check ## lint and the default suite (under 8 minutes on two cores)
 	@scripts/test
+
+test-all: deps-test build lint docs-check cross sim ## every test at full length, and the rolling upgrade (hours)
+	@scripts/majors
+	@HOLDFAST_LONG=1 scripts/test
 
 unit: ## only the tests that need neither root nor Postgres
 	go test -short ./...
@@ -59,22 +64,23 @@ lint: .tools/golangci-lint-$(LINT_VERSION) ## gofmt, vet, staticcheck and more
 	GOBIN=$(CURDIR)/.tools/build go install github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$(LINT_VERSION)
 	@mv .tools/build/golangci-lint $@ && rmdir .tools/build
 
-fuzz: ## every decoder of outside bytes, FUZZTIME each (default 30s)
+fuzz: ## fuzz every parser for FUZZTIME (default 30s)
 	@scripts/fuzz $${FUZZTIME:-30s}
 
-bench: build ## the disk's speed against a plain file system, and what the load itself costs (a quiet machine)
+bench: build ## benchmark the simulated disk and the load client
 	HOLDFAST_LONG=1 HOLDFAST_BIN=$(CURDIR)/$(BIN) go test -count=1 -timeout 10m -run 'TestSpeed' -v ./internal/lab/driver
 	HOLDFAST_LONG=1 go test -count=1 -timeout 30m -run 'Speed' -v ./internal/disk/...
 
 sim: ## the decision core: 10,000 simulated schedules and every mutation
-	go test -count=1 -timeout 30m ./internal/cluster/sim -run 'TestSim|TestKept|TestMutations' -schedules 10000 -v
+	go test -tags mutations -count=1 -timeout 30m ./internal/cluster/sim -run 'TestSim|TestKept|TestMutations' -schedules 10000 -v
 
-majors: deps-test build ## the node on PostgreSQL 14, 16, 17 and 18, or MAJORS="17 18" (a quarter of an hour for two)
+majors: deps-test build ## test the agent on PostgreSQL 13, 14, 16, 17 and 18, or MAJORS="17 18"
+	@scripts/majors
 	@for v in $(MAJORS); do \
 	  if [ ! -x ".tools/servers/$$v/bin/postgres" ]; then echo "PostgreSQL $$v is missing"; continue; fi; echo "PostgreSQL $$v"; \
-	  HOLDFAST_PG_BINDIR=$(CURDIR)/.tools/servers/$$v/bin go test -count=1 -timeout 20m ./internal/node/instance ./internal/e2e/node || exit 1; done
+	  HOLDFAST_PG_BINDIR=$(CURDIR)/.tools/servers/$$v/bin go test -count=1 -timeout 20m ./internal/node/instance/... ./internal/e2e/node || exit 1; done
 
-MAJORS    ?= 14 16 17 18
+MAJORS    ?= 13 14 16 17 18
 SCHEDULES ?= 1000000
 SEED      ?= 100001
 TALLY     ?=

@@ -17,6 +17,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/result"
 	"github.com/holdfast-db/holdfast/internal/testutil/standstill"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 const shortStudy = `
@@ -384,11 +385,9 @@ experiments: [{experiment: power-off, seconds: 1, after: 1, rate: 200, repeat: 3
 // being deployed, loaded, cut or recovered, leaves nothing behind. Three times
 // here, twenty with HOLDFAST_LONG=1.
 func TestInterruptAnywhere(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	needLab(t)
-	times := 3
-	if os.Getenv("HOLDFAST_LONG") != "" {
-		times = 20
-	}
+	const times = 20
 	rnd := rand.New(rand.NewPCG(uint64(times), 1))
 	for i := range times {
 		b := newBench(t)

@@ -224,9 +224,9 @@ func cutUnderLoad(t *testing.T, d *daemon, p *postgres, first int64, during time
 }
 
 func TestPostgresLosesNothing(t *testing.T) {
-	all := []string{"lose-all", "random-sectors", "torn-write", "posix/lose-all"}
+	all := []string{"lose-all"}
 	if os.Getenv("HOLDFAST_LONG") != "" {
-		all = append(all, "operation-prefix", "posix/random-sectors", "posix/torn-write")
+		all = append(all, "random-sectors", "torn-write", "operation-prefix", "posix/lose-all", "posix/random-sectors", "posix/torn-write")
 	}
 	for _, crash := range all {
 		t.Run(crash, func(t *testing.T) {

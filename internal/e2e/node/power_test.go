@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/lab/place"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // TestPrimaryLosesPower cuts the primary's power under load: another leads within
@@ -127,6 +128,7 @@ func TestRestart(t *testing.T) {
 // takes the power from all three: whoever came back empty once is a voter like any
 // other, and finds the cluster again.
 func TestReplacedHosts(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := newTrio(t, "local-nvme")
 	w := c.write()
 	ctx := context.WithoutCancel(t.Context())

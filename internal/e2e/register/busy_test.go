@@ -14,6 +14,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/quorum"
 	"github.com/holdfast-db/holdfast/internal/testutil/standstill"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // steady watches for some time that nothing happens: the leader and its term
@@ -129,6 +130,9 @@ func TestBusyProcessors(t *testing.T) {
 		{"slow", "cloud-volume", map[string]string{"flush_ms": "25"}, 3 * time.Second, time.Minute},
 	} {
 		t.Run(s.name, func(t *testing.T) {
+			if s.name != "slow" && *busyFor == 0 {
+				testenv.SkipUnlessLong(t)
+			}
 			c := newCluster(t, s.disk, s.changes)
 			for i, d := range c.heartbeats {
 				// A flush that waits for a processor is slow as well: that the others are
