@@ -122,7 +122,7 @@ Things to try (the primary is %[6]s):
   holdfast fence c; holdfast unfence c
 
 Ctrl-C stops the cluster and %[7]s.
-`, renderStatus(s, time.Now()), c.Nodes[0].ConfigFile(), c.PassFile(), alias, filepath.Join(c.Dir, s.Primary), s.Primary, files)
+`, renderStatus(s, time.Now(), false), c.Nodes[0].ConfigFile(), c.PassFile(), alias, filepath.Join(c.Dir, s.Primary), s.Primary, files)
 	return err
 }
 

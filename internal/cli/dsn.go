@@ -20,20 +20,20 @@ func newDSNCmd(env Env) *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "dsn",
-		Short: "Print connection strings that find the primary, for several drivers",
-		Long: "Prints connection strings that name every member which holds data, so that a driver finds the primary\n" +
-			"by itself, also after a failover. They are made from a node's configuration, or from the agent that\n" +
-			"runs on this host; the agent knows who leads, and that one is then named first. No password stands in\n" +
-			"them: drivers of the libpq family read ~/.pgpass or $PGPASSWORD.\n\n" +
-			"docs/clients.md says what a commit without an answer means, and how to retry it.",
+		Short: "Print connection strings for the cluster",
+		Long: "Print multi-host connection strings, with which a driver finds the primary after a failover.\n" +
+			"The members come from the local agent, with the current primary first, or from --config\n" +
+			"if no agent is running. The strings contain no password:\n" +
+			"libpq-based drivers read ~/.pgpass or $PGPASSWORD.\n\n" +
+			"See docs/cluster/clients.md for timeouts and for retrying a commit safely.",
 		Example: "  holdfast dsn\n  psql \"$(holdfast dsn --for libpq --user app --database shop)\"\n  holdfast dsn --config node.yaml --for jdbc --replica",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if form != "" && !slices.Contains(dsn.Forms(), dsn.Form(form)) {
-				return fmt.Errorf("--for %s: there are libpq, pgx, jdbc, psycopg and django", form)
+				return fmt.Errorf("--for %s: use libpq, pgx, jdbc, psycopg or django", form)
 			}
 			if modes := []string{"disable", "allow", "prefer", "require", "verify-ca", "verify-full"}; !slices.Contains(modes, o.SSLMode) {
-				return fmt.Errorf("--sslmode %s: there are %s", o.SSLMode, strings.Join(modes, ", "))
+				return fmt.Errorf("--sslmode %s: use one of %s", o.SSLMode, strings.Join(modes, ", "))
 			}
 			if o.Database == "" {
 				o.Database = o.User
@@ -47,11 +47,11 @@ func newDSNCmd(env Env) *cobra.Command {
 	}
 	f.flags(cmd)
 	fl := cmd.Flags()
-	fl.StringVar(&form, "for", "", "one driver only, and nothing but its string: libpq, pgx, jdbc, psycopg, django")
+	fl.StringVar(&form, "for", "", "print only the string for this driver: libpq, pgx, jdbc, psycopg or django")
 	fl.StringVar(&o.User, "user", "app", "role to log in as")
-	fl.StringVar(&o.Database, "database", "", "database (default: called like the user)")
-	fl.StringVar(&o.SSLMode, "sslmode", "require", "as libpq has it; with verify-full, give certificates of your own")
-	fl.BoolVar(&o.Replica, "replica", false, "for reading: a standby if one answers, else the primary")
+	fl.StringVar(&o.Database, "database", "", "database (default: the user name)")
+	fl.StringVar(&o.SSLMode, "sslmode", "require", "libpq sslmode; verify-full needs your own server certificates")
+	fl.BoolVar(&o.Replica, "replica", false, "prefer a standby, for read-only queries")
 	fl.BoolVar(&asJSON, "json", false, "print JSON")
 	_ = cmd.RegisterFlagCompletionFunc("for", cobra.FixedCompletions([]string{"libpq", "pgx", "jdbc", "psycopg", "django"}, cobra.ShellCompDirectiveNoFileComp))
 	return cmd
@@ -66,7 +66,7 @@ func dsnHosts(cmd *cobra.Command, env Env, f *finder) ([]dsn.Host, error) {
 	if err == nil {
 		for _, m := range s.Members {
 			if m.Postgres != "" {
-				hosts = append(hosts, dsn.Host{Name: m.Node, Address: m.Postgres, Reader: m.Role == "reader", Primary: s.Known && m.Node == s.Primary})
+				hosts = append(hosts, dsn.Host{Name: m.Node, Address: m.Postgres, Reader: m.Role == node.RoleReader, Primary: s.Known && m.Node == s.Primary})
 			}
 		}
 		return hosts, nil
@@ -95,13 +95,12 @@ var dsnTitle = map[dsn.Form]string{
 	dsn.Django:  "Django, in settings.py",
 }
 
-const dsnAdvice = `What to know (docs/clients.md has the reasons, and code that is tested):
-- Hosts are asked one after the other. One that is dead costs libpq 2 s even with connect_timeout=1;
-  tcp_user_timeout, as above, makes that about 1 s. A pool, or a load balancer that asks /primary, costs nothing.
-- A commit that ends in a broken connection, or with the warning "canceling wait for synchronous
-  replication", may or may not be kept. Retry it under a key of its own, in a way that writes: seeing the
-  row is no proof.
-- JDBC's socketTimeout has to be longer than your longest statement.
+const dsnAdvice = `Notes (details and tested code in docs/cluster/clients.md):
+- Drivers try the hosts in order. A dead host adds about 1 s to each new connection. Avoid this with
+  a connection pool, or with a load balancer that checks /primary.
+- A commit has an unknown outcome after a broken connection or the warning "canceling wait for
+  synchronous replication". Retry it with an idempotency key, in a transaction that writes.
+- JDBC's socketTimeout must be longer than your longest statement.
 `
 
 func printDSN(env Env, form string, o dsn.Options, asJSON bool) error {

@@ -18,7 +18,7 @@ import (
 type finder struct{ config string }
 
 func (f *finder) flags(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&f.config, "config", "", "a node's configuration (default: $HOLDFAST_CONFIG, then the agent that runs on this host)")
+	cmd.Flags().StringVar(&f.config, "config", "", "path to node.yaml (default: $HOLDFAST_CONFIG, then the agent running on this host)")
 }
 
 // where is the admin socket to ask.
@@ -40,7 +40,7 @@ func (f *finder) where(env Env) (string, error) {
 		configured, _ := filepath.Glob("/etc/holdfast/*/node.yaml")
 		return "", infraError(nobodyRuns(configured))
 	}
-	return "", fmt.Errorf("several agents run on this host (%s): say which with --config FILE", strings.Join(found, ", "))
+	return "", fmt.Errorf("several agents run on this host (%s): choose one with --config FILE", strings.Join(found, ", "))
 }
 
 // nobodyRuns says how to start the agent, whose configuration may be among these.
@@ -50,7 +50,7 @@ func nobodyRuns(configured []string) error {
 		name, file = filepath.Base(filepath.Dir(configured[0])), configured[0]
 	}
 	return fmt.Errorf("no agent runs on this host: start it with `systemctl start holdfast-node@%s`, or `holdfast node --config %s`. "+
-		"If it runs and its directories are not the usual ones, say --config FILE, or set HOLDFAST_CONFIG", name, file)
+		"If it uses a custom runtime directory, pass --config FILE or set HOLDFAST_CONFIG", name, file)
 }
 
 // askWithin is a variable so that tests can shorten it.

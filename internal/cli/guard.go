@@ -19,7 +19,7 @@ func newNodeGuardCmd(env Env) *cobra.Command {
 	var file string
 	cmd := &cobra.Command{
 		Use:    "node-guard --config FILE",
-		Short:  "Stop this node's Postgres if its agent goes and none comes back",
+		Short:  "Stop the primary's Postgres if its agent stays down",
 		Hidden: true,
 		Args:   cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -37,7 +37,7 @@ func newNodeGuardCmd(env Env) *cobra.Command {
 			return infraError(node.Guard(cmd.Context(), o, env.Stdin))
 		},
 	}
-	cmd.Flags().StringVar(&file, "config", "", "this node's configuration")
+	cmd.Flags().StringVar(&file, "config", "", "path to node.yaml")
 	return cmd
 }
 

@@ -30,10 +30,10 @@ func newNodeCmd(env Env) *cobra.Command {
 	var check, debug bool
 	cmd := &cobra.Command{
 		Use:   "node --config FILE",
-		Short: "Run this host's node of a cluster",
-		Long: "Runs the agent of this host in the foreground: it owns the Postgres of postgres.data, takes part in\n" +
-			"the register, and carries out failovers. When it ends, Postgres goes on running; the next agent takes\n" +
-			"it over. `holdfast cluster init` writes the configuration.",
+		Short: "Run the cluster agent on this host",
+		Long: "Run the agent in the foreground. It manages Postgres in postgres.data, votes in Raft and performs\n" +
+			"failovers. Postgres keeps running across an agent restart, but a primary that can be replaced is\n" +
+			"stopped after 2 s without an agent. Generate the configuration with `holdfast cluster init`.",
 		Example: "  holdfast node --config /etc/holdfast/orders/node.yaml --check\n  holdfast node --config /etc/holdfast/orders/node.yaml",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -50,9 +50,9 @@ func newNodeCmd(env Env) *cobra.Command {
 			return runNode(cmd.Context(), env, c, file, debug)
 		},
 	}
-	cmd.Flags().StringVar(&file, "config", "", "this node's configuration (default: $HOLDFAST_CONFIG)")
-	cmd.Flags().BoolVar(&check, "check", false, "say whether the configuration would do, and touch nothing")
-	cmd.Flags().BoolVar(&debug, "debug", false, "log more")
+	cmd.Flags().StringVar(&file, "config", "", "path to node.yaml (default: $HOLDFAST_CONFIG)")
+	cmd.Flags().BoolVar(&check, "check", false, "check the configuration and this host, then exit without changes")
+	cmd.Flags().BoolVar(&debug, "debug", false, "enable debug logging")
 	return cmd
 }
 
@@ -61,7 +61,7 @@ func loadNode(env Env, file string) (*config.Node, error) {
 		file = env.Getenv("HOLDFAST_CONFIG")
 	}
 	if file == "" {
-		return nil, errors.New("which configuration? Say --config FILE, or set HOLDFAST_CONFIG")
+		return nil, errors.New("no configuration given: use --config FILE or set HOLDFAST_CONFIG")
 	}
 	b, err := config.ReadFile(file)
 	if err != nil {
@@ -75,7 +75,7 @@ func nodeOptions(ctx context.Context, env Env, c *config.Node) (node.Options, er
 	o := node.Options{Config: c, Version: env.Version}
 	id, err := quorum.LoadIdentity(c.Identity)
 	if errors.Is(err, os.ErrNotExist) {
-		err = fmt.Errorf("%w. `holdfast cluster init` made it, in the folder %s: copy all of that folder here", err, c.Node)
+		err = fmt.Errorf("%w. Copy the whole directory %s from the output of `holdfast cluster init` here", err, c.Node)
 	}
 	if err != nil {
 		return o, c.At("identity", err)
@@ -91,7 +91,7 @@ func nodeOptions(ctx context.Context, env Env, c *config.Node) (node.Options, er
 		return o, c.At("http.token", err)
 	}
 	if o.Exe, err = os.Executable(); err != nil {
-		return o, fmt.Errorf("find this program: %w", err)
+		return o, fmt.Errorf("find the holdfast binary: %w", err)
 	}
 	self, _ := c.Self()
 	if self.Witness {
@@ -104,15 +104,15 @@ func nodeOptions(ctx context.Context, env Env, c *config.Node) (node.Options, er
 		return o, err
 	}
 	if !node.InMemory(c.Run) {
-		return o, withCode(exitRefused, c.At("run", fmt.Errorf("%s is not in memory (tmpfs): what is permitted there would outlive a power cut, and a Postgres that somebody starts then would acknowledge commits that nobody else holds. "+
-			"Name a directory below /run, or below /dev/shm where /run is on a disk (as in some containers)", c.Run)))
+		return o, withCode(exitRefused, c.At("run", fmt.Errorf("%s is not in memory (tmpfs): its settings would survive a reboot and could let a former primary acknowledge unreplicated commits. "+
+			"Use a directory under /run, or under /dev/shm if /run is on disk (as in some containers)", c.Run)))
 	}
 	if err := checkReach(ctx, c); err != nil {
 		return o, withCode(exitRefused, err)
 	}
 	if env.Root {
 		if _, err := user.Lookup(c.Postgres.User); err != nil {
-			return o, c.At("postgres.user", fmt.Errorf("no such user on this system: Postgres never runs as root; make it with `adduser --system --group %s`, or name another", c.Postgres.User))
+			return o, c.At("postgres.user", fmt.Errorf("no such user, and Postgres never runs as root: create it with `adduser --system --group %s`, or choose another", c.Postgres.User))
 		}
 		o.OSUser = c.Postgres.User
 	}
@@ -139,7 +139,7 @@ func checkReach(ctx context.Context, c *config.Node) error {
 	for _, m := range c.Members {
 		if here, known := loopback(m.Address); known && !here {
 			return c.At(fmt.Sprintf("members[%d].address", slices.Index(c.Members, self)), fmt.Errorf(
-				"%s is this host alone (its /etc/hosts may say 127.0.1.1), %s of %s is not: give an address that the others reach, on every node", self.Address, m.Address, m.Name))
+				"%s is a loopback address (check /etc/hosts for 127.0.1.1), but %s of %s is not: use an address that the other members can reach, in every node.yaml", self.Address, m.Address, m.Name))
 		}
 	}
 	return nil
@@ -149,11 +149,11 @@ func checkReach(ctx context.Context, c *config.Node) error {
 func checkCertificate(conf *tls.Config, node string, now time.Time) error {
 	leaf := conf.Certificates[0].Leaf
 	if n := leaf.Subject.CommonName; n != node {
-		return fmt.Errorf("the certificate is of node %q, the configuration of %q: copy that node's own folder", n, node)
+		return fmt.Errorf("the certificate is for node %q, but the configuration is for %q: copy this node's own directory", n, node)
 	}
 	_, err := leaf.Verify(x509.VerifyOptions{Roots: conf.RootCAs, CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
 	if err != nil {
-		return fmt.Errorf("the certificate is not valid for this cluster: %w; node.crt and ca.crt come from one run of `holdfast cluster init`", err)
+		return fmt.Errorf("the certificate is not valid for this cluster: %w; node.crt and ca.crt must come from the same `holdfast cluster init`", err)
 	}
 	return nil
 }
@@ -171,7 +171,7 @@ func checkNode(ctx context.Context, env Env, c *config.Node) error {
 	if self.Witness {
 		what = "a witness"
 	}
-	_, err = fmt.Fprintf(env.Stdout, "All is good: node %s of cluster %s, %s, with %d other members.\n", c.Node, c.Cluster, what, len(c.Members)-1)
+	_, err = fmt.Fprintf(env.Stdout, "Checks passed: node %s of cluster %s, %s, with %d other members.\n", c.Node, c.Cluster, what, len(c.Members)-1)
 	return err
 }
 
@@ -194,9 +194,9 @@ func checkPorts(ctx context.Context, c *config.Node) (problems []error) {
 			_ = l.Close()
 			continue
 		case errors.Is(err, syscall.EADDRINUSE):
-			err = fmt.Errorf("%s is in use by another program: stop that (ss -ltnp shows it), or give this node another port (one in members is to be changed on every node)", a)
+			err = fmt.Errorf("%s is in use by another program: stop it (see ss -ltnp) or choose another port; members must match on every node", a)
 		case errors.Is(err, syscall.EADDRNOTAVAIL):
-			err = fmt.Errorf("%s is no address of this host (ip addr shows them): is this another node's folder?", a)
+			err = fmt.Errorf("%s is not an address of this host (see ip addr): is this another node's configuration?", a)
 		}
 		problems = append(problems, c.At(key, err))
 	}
@@ -219,7 +219,7 @@ func runNode(ctx context.Context, env Env, c *config.Node, file string, debug bo
 		return err
 	}
 	if agentRuns(ctx, c) {
-		return withCode(exitRefused, fmt.Errorf("another agent runs here with the runtime directory %s (holdfast status shows it): stop that one first", c.Run))
+		return withCode(exitRefused, fmt.Errorf("another agent is using the runtime directory %s: stop it first", c.Run))
 	}
 	if problems := checkPorts(ctx, c); len(problems) > 0 { // before anything is made
 		return withCode(exitRefused, errors.Join(problems...))

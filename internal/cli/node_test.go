@@ -37,7 +37,7 @@ func TestNoCertificate(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err = nodeOptions(t.Context(), Env{}, c)
-	if err == nil || !strings.Contains(err.Error(), "in the folder b: copy all of that folder") || !strings.Contains(err.Error(), c.Identity+string(os.PathSeparator)) {
+	if err == nil || !strings.Contains(err.Error(), "Copy the whole directory b") || !strings.Contains(err.Error(), c.Identity+string(os.PathSeparator)) {
 		t.Errorf("%v", err)
 	}
 }

@@ -60,25 +60,25 @@ func orderCmds(env Env) []*cobra.Command {
 			cmd.ValidArgsFunction = completeNodes(env, &f)
 		}
 		if costsOf[kind] != nil {
-			cmd.Flags().BoolVar(&yes, "yes", false, "do not ask, where it costs something")
+			cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
 		}
 		return cmd
 	}
 	return []*cobra.Command{
 		newSwitchoverCmd(env), newFailoverCmd(env),
-		simple("restart", "Restart the primary's Postgres, announced: no failover", "The agent announces it, so the others wait instead of electing somebody. For settings that need a restart;\n"+
-			"those with reload take effect when the agent starts.", cluster.Restart, "", restarted),
-		simple("pause", "No election and no degrading until resume", "For work on hosts or network that would look like failures. Everything that runs goes on, and commits still\n"+
-			"wait for standbys; but a primary that dies stays dead, and commits that nobody confirms wait, until `holdfast resume`.", cluster.Pause, "Paused: the cluster changes nothing of its own accord until `holdfast resume`."),
-		simple("resume", "End a pause", "Elections and degrading are possible again, at once.", cluster.Resume, "Resumed."),
-		simple("fence NODE", "Keep a node's Postgres down", "Its agent stops Postgres and keeps it down, through restarts of the agent and the host, until `holdfast unfence`.\n"+
-			"No election follows: with the primary fenced, writes wait until it is unfenced, so hand over first (holdfast switchover).\n"+
-			"At a terminal it asks before it stops the primary's; a script is taken at its word.\n"+
-			"A fenced standby confirms nothing any more, and leaves S after timing.remove.\n"+
-			"To stop a whole cluster fence the primary first, then the standbys; to start it unfence the standbys first.", cluster.Fence, "", fenced),
-		simple("unfence NODE", "End a fence", "Its agent starts Postgres again as whatever it is by then: it follows the primary, rewound if need be.", cluster.Unfence, "No longer fenced."),
-		simple("reinit NODE", "Have a standby's data directory made anew", "For a standby whose data you do not trust. It leaves S first, so nothing is thrown away that a commit may rest on;\n"+
-			"then its directory is copied from the primary under a new incarnation, and it comes back into S by itself.", cluster.Reinit, "It leaves S first, then its directory is copied anew; see `holdfast status`."),
+		simple("restart", "Restart Postgres on the primary without a failover", "Restart Postgres on the primary, for example to apply a setting. The standbys wait instead of\n"+
+			"starting a failover. To restart a standby, fence and unfence it.", cluster.Restart, "", restarted),
+		simple("pause", "Pause automatic failover", "Enter maintenance mode. Replication continues, but until `holdfast resume` a failed primary is not\n"+
+			"replaced, and commits block instead of degrading to asynchronous if no standby is left.", cluster.Pause, "Automatic failover is paused until `holdfast resume`."),
+		simple("resume", "Resume automatic failover", "Leave maintenance mode. If the primary is down, a failover starts immediately.", cluster.Resume, "Resumed automatic failover."),
+		simple("fence NODE", "Stop Postgres on a node and keep it stopped", "Stop Postgres on NODE until `holdfast unfence`, even across agent restarts and reboots.\n\n"+
+			"Fencing the primary stops all writes and causes no failover: run `holdfast switchover` first.\n"+
+			"The command asks for confirmation in that case, but only on a terminal.\n"+
+			"A fenced standby leaves the synchronous standbys after timing.remove.\n\n"+
+			"To stop the whole cluster, fence the primary first. To start it, unfence the standbys first.", cluster.Fence, "", fenced),
+		simple("unfence NODE", "Start Postgres on a fenced node", "Start Postgres on NODE in its current role. A standby is rewound first if it has diverged.", cluster.Unfence, "Unfenced. Follow the startup with `holdfast status`."),
+		simple("reinit NODE", "Rebuild a standby from the primary", "Replace the data directory of NODE with a new clone of the primary. NODE first leaves the\n"+
+			"synchronous standbys, so no acknowledged commit is at risk, and rejoins once it has caught up.", cluster.Reinit, "Rebuild scheduled. Follow its progress with `holdfast status`."),
 	}
 }
 
@@ -97,7 +97,7 @@ func before(ctx context.Context, env Env, f *finder, c *cluster.Command, args []
 		}
 		names = append(names, m.Node)
 	}
-	return s, fmt.Errorf("%s is no member of the cluster %s: there are %s", args[0], s.Cluster, strings.Join(names, ", "))
+	return s, fmt.Errorf("%s is not a member of cluster %s (members: %s)", args[0], s.Cluster, strings.Join(names, ", "))
 }
 
 // costsOf says of an order what it costs as things stand; empty: nothing.
@@ -108,7 +108,7 @@ var costsOf = map[cluster.CommandKind]func(s node.Status, target string) string{
 func unseenPrimary(s node.Status) string {
 	for _, m := range s.Members {
 		if m.Node == s.Primary && !m.Answers {
-			return fmt.Sprintf("The agent of %s, the primary, does not answer. If its Postgres still runs there, nobody stops it, and clients that find it first write what is lost, or hang: stop it first.", m.Node)
+			return fmt.Sprintf("The agent on primary %s is unreachable. If Postgres is still running there, stop it first: its clients could hang or lose writes.", m.Node)
 		}
 	}
 	return ""
@@ -117,7 +117,7 @@ func unseenPrimary(s node.Status) string {
 // resumeCost: the others elect at once, and the agent that would stop the old primary may be gone.
 func resumeCost(s node.Status, _ string) string {
 	if text := unseenPrimary(s); s.Paused && text != "" {
-		return text + "\nAfter `holdfast resume` the others elect another primary."
+		return text + "\nAfter `holdfast resume` the cluster fails over."
 	}
 	return ""
 }
@@ -127,8 +127,8 @@ func fenceCost(s node.Status, target string) string {
 	if s.Primary != target || s.Electing || slices.ContainsFunc(s.Members, func(m node.Member) bool { return m.Node == target && m.Fenced }) {
 		return ""
 	}
-	return fmt.Sprintf("%s is the primary: once it is fenced nobody can write, until `holdfast unfence %[1]s`.\n"+
-		"`holdfast switchover` first keeps the cluster going.", target)
+	return fmt.Sprintf("%s is the primary: fencing it stops all writes until `holdfast unfence %[1]s`.\n"+
+		"Run `holdfast switchover` first to stay available.", target)
 }
 
 // awaitOver waits until over says how an order ended. The agent answers once it is
@@ -136,7 +136,7 @@ func fenceCost(s node.Status, target string) string {
 func awaitOver(ctx context.Context, env Env, f *finder, target string, over func(node.Status, string) (string, error)) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, switchWithin)
 	defer cancel()
-	why := errors.New("the agent does not answer")
+	why := errors.New("the agent is unreachable")
 	for {
 		var s node.Status
 		err := f.call(ctx, env, http.MethodGet, "/status", nil, &s)
@@ -149,7 +149,7 @@ func awaitOver(ctx context.Context, env Env, f *finder, target string, over func
 		}
 		select {
 		case <-ctx.Done():
-			return "", infraError(fmt.Errorf("it was begun and is not over yet: %w; see `holdfast status`", why))
+			return "", infraError(fmt.Errorf("the command is still in progress: %w; see `holdfast status`", why))
 		case <-time.After(50 * time.Millisecond):
 		}
 	}
@@ -158,9 +158,9 @@ func awaitOver(ctx context.Context, env Env, f *finder, target string, over func
 // restarted says when a restart is over: it is answered when Postgres has stopped.
 func restarted(s node.Status, _ string) (string, error) {
 	if s.Open {
-		return fmt.Sprintf("The Postgres of %s was restarted, and takes writes.", s.Primary), nil
+		return fmt.Sprintf("Restarted Postgres on %s. It is accepting writes.", s.Primary), nil
 	}
-	return "", fmt.Errorf("%s is stopped, and takes no writes yet (%s)", s.Primary, strings.Join(s.Waiting, "; "))
+	return "", fmt.Errorf("%s is not accepting writes yet (%s)", s.Primary, strings.Join(s.Waiting, "; "))
 }
 
 // fenced says when a fence is over: it is answered when the register says so.
@@ -169,12 +169,12 @@ func fenced(s node.Status, target string) (string, error) {
 		switch {
 		case m.Node != target:
 		case !m.Answers:
-			return fmt.Sprintf("Fenced in the register. %s does not answer: its Postgres may run until its agent reads that.", target), nil
+			return fmt.Sprintf("Fence recorded, but %s is unreachable: its Postgres may run until its agent reconnects.", target), nil
 		case m.State == node.StateFenced:
-			return "Fenced: its Postgres is down.", nil
+			return "Fenced: Postgres is down.", nil
 		}
 	}
-	return "", fmt.Errorf("the Postgres of %s is not down", target)
+	return "", fmt.Errorf("%s is still running Postgres", target)
 }
 
 // completeNodes offers the members that the agent here knows, or the
@@ -189,7 +189,7 @@ func completeNodes(env Env, f *finder) cobra.CompletionFunc {
 		if err := f.call(cmd.Context(), env, http.MethodGet, "/status", nil, &s); err == nil {
 			for _, m := range s.Members {
 				if m.Postgres != "" {
-					names = append(names, m.Node+"\t"+m.Role+", "+m.State)
+					names = append(names, m.Node+"\t"+m.RoleLabel()+", "+m.State.Label())
 				}
 			}
 		} else if c, err := loadNode(env, f.config); err == nil {
@@ -206,8 +206,8 @@ func completeNodes(env Env, f *finder) cobra.CompletionFunc {
 func newSwitchoverCmd(env Env) *cobra.Command {
 	var f finder
 	cmd := &cobra.Command{
-		Use: "switchover [NODE]", Short: "Hand over to another primary, losing nothing",
-		Long:    "Closes the door, stops the primary cleanly, and has NODE (or the best standby) elected. A failure before\nthe election reopens the old primary.",
+		Use: "switchover [NODE]", Short: "Switch the primary to a standby without data loss",
+		Long:    "Disconnect clients, shut down the primary cleanly and promote NODE (default: the best standby).\nIf a step fails before the election, the old primary resumes.",
 		Example: "  holdfast switchover\n  holdfast switchover b", Args: wantArgs(0, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
@@ -218,7 +218,7 @@ func newSwitchoverCmd(env Env) *cobra.Command {
 			}
 			if _, err := order(ctx, env, &f, c); err != nil {
 				if s.Paused && !s.Open {
-					err = fmt.Errorf("%w. The cluster is paused: after `holdfast resume` it elects another primary by itself", err)
+					err = fmt.Errorf("%w. The cluster is paused: after `holdfast resume` it fails over automatically", err)
 				}
 				return err
 			}
@@ -241,14 +241,14 @@ func awaitSwitch(ctx context.Context, env Env, f *finder, before node.Status) er
 		err := f.call(ctx, env, http.MethodGet, "/status", nil, &s)
 		switch {
 		case err == nil && s.Open && s.Primary != before.Primary:
-			_, err := fmt.Fprintf(env.Stdout, "%s leads now (epoch %d); it was %s.\n", s.Primary, s.Epoch, before.Primary)
+			_, err := fmt.Fprintf(env.Stdout, "Switched over to %s (epoch %d). The previous primary was %s.\n", s.Primary, s.Epoch, before.Primary)
 			return err
 		case err == nil && s.Open && s.Epoch > before.Epoch:
-			return withCode(exitRefused, fmt.Errorf("the switchover did not come about: %s leads again (epoch %d); nothing is lost", s.Primary, s.Epoch))
+			return withCode(exitRefused, fmt.Errorf("switchover failed: %s is still the primary (epoch %d); no data was lost", s.Primary, s.Epoch))
 		}
 		select {
 		case <-ctx.Done():
-			return infraError(errors.New("it is not over yet: see `holdfast status`"))
+			return infraError(errors.New("the command is still in progress: see `holdfast status`"))
 		case <-time.After(50 * time.Millisecond):
 		}
 	}
@@ -258,13 +258,13 @@ func newFailoverCmd(env Env) *cobra.Command {
 	var f finder
 	var allow, yes bool
 	cmd := &cobra.Command{
-		Use: "failover --allow-data-loss [NODE]", Short: "Promote although acknowledged writes may be lost",
-		Long: "A failover that loses nothing happens by itself; `holdfast switchover` is the planned one. This is for the\n" +
-			"rest: too few members are left to be sure. It first says what it may cost, and asks.",
+		Use: "failover --allow-data-loss [NODE]", Short: "Force a failover that may lose acknowledged writes",
+		Long: "Promote a standby when too few synchronous standbys are left for a safe automatic failover. The command\n" +
+			"shows what may be lost and asks for confirmation. For a planned change, use `holdfast switchover`.",
 		Example: "  holdfast failover --allow-data-loss", Args: wantArgs(0, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !allow {
-				return errors.New("a failover that loses nothing happens by itself. If acknowledged writes may be given up, say --allow-data-loss; it asks before it acts")
+				return errors.New("safe failovers are automatic. Use `holdfast switchover` for a planned change, or --allow-data-loss to force a failover")
 			}
 			c := cluster.Command{Kind: cluster.FailoverAllowDataLoss}
 			s, err := before(cmd.Context(), env, &f, &c, args)
@@ -287,8 +287,8 @@ func newFailoverCmd(env Env) *cobra.Command {
 	}
 	cmd.ValidArgsFunction = completeNodes(env, &f)
 	f.flags(cmd)
-	cmd.Flags().BoolVar(&allow, "allow-data-loss", false, "acknowledged writes may be lost")
-	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
+	cmd.Flags().BoolVar(&allow, "allow-data-loss", false, "accept that acknowledged writes may be lost")
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
 	return cmd
 }
 
@@ -301,7 +301,7 @@ func failoverCost(s node.Status, announced string) string {
 	if !s.Open {
 		return announced
 	}
-	return fmt.Sprintf("There is no need for this: %s leads and takes writes, and `holdfast switchover` hands over without losing anything.\n%s", s.Primary, announced)
+	return fmt.Sprintf("Primary %s is accepting writes. Use `holdfast switchover` to replace it without data loss.\n%s", s.Primary, announced)
 }
 
 func forceFailover(ctx context.Context, env Env, f *finder, c cluster.Command, before node.Status) error {
@@ -316,14 +316,14 @@ func forceFailover(ctx context.Context, env Env, f *finder, c cluster.Command, b
 	for {
 		var s node.Status
 		if err := f.call(ctx, env, http.MethodGet, "/status", nil, &s); err == nil && s.Open && s.Epoch >= before.Epoch && s.Primary != before.Primary {
-			_, err := fmt.Fprintf(env.Stdout, "%s leads now (epoch %d).\n", s.Primary, s.Epoch)
+			_, err := fmt.Fprintf(env.Stdout, "Failed over to %s (epoch %d).\n", s.Primary, s.Epoch)
 			return err
 		}
 		select {
 		case err := <-refused:
 			return err
 		case <-ctx.Done():
-			return infraError(errors.New("it is not over yet: see `holdfast status`"))
+			return infraError(errors.New("the command is still in progress: see `holdfast status`"))
 		case <-time.After(100 * time.Millisecond):
 		}
 	}

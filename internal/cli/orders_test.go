@@ -66,7 +66,7 @@ func TestOver(t *testing.T) {
 		t.Errorf("down: %q, %v", said, err)
 	}
 	s.Members[0].Answers = false
-	if said, _ := fenced(s, "b"); !strings.Contains(said, "does not answer") {
+	if said, _ := fenced(s, "b"); !strings.Contains(said, "is unreachable") {
 		t.Errorf("silent: %q", said)
 	}
 }
@@ -166,23 +166,23 @@ func TestOrdersSayWhatTheyCost(t *testing.T) {
 		told   int
 		says   []string
 	}{
-		{"fence a", well, done, script, exitOK, 1, []string{"a is the primary", "nobody can write", "`holdfast switchover` first"}}, // a script means it
+		{"fence a", well, done, script, exitOK, 1, []string{"a is the primary", "stops all writes", "`holdfast switchover` first"}}, // a script means it
 		{"fence a", well, done, nobody, exitOK, 1, []string{"a is the primary"}},
 		{"fence a", well, done, types("no\n"), exitRefused, 0, []string{"Type yes to go on: ", "nothing was done"}},
 		{"fence a", well, done, types("\x04"), exitRefused, 0, []string{"Type yes to go on: ", "nothing was done"}}, // Ctrl-D
 		{"fence a", well, done, types("yes\n"), exitOK, 1, []string{"a is the primary", "Postgres is down"}},
 		{"fence a --yes", well, done, script, exitOK, 1, []string{"a is the primary", "Postgres is down"}},
-		{"fence b", well, done, script, exitOK, 1, []string{"Fenced: its Postgres is down."}},
+		{"fence b", well, done, script, exitOK, 1, []string{"Fenced: Postgres is down."}},
 		{"fence", well, done, script, exitUsage, 0, []string{"NODE is missing, as in: holdfast fence b"}},
 		{"fence a b", well, done, script, exitUsage, 0, []string{`"b" is one argument too many; it is: holdfast fence NODE`}},
-		{"fence zz", well, done, script, exitUsage, 0, []string{"zz is no member of the cluster orders: there are a, b"}},
-		{"switchover zz", well, done, script, exitUsage, 0, []string{"zz is no member of the cluster orders: there are a, b"}},
-		{"resume", unseen, done, script, exitOK, 1, []string{"The agent of a, the primary, does not answer", "stop it first", "Resumed."}},
+		{"fence zz", well, done, script, exitUsage, 0, []string{"zz is not a member of cluster orders (members: a, b)"}},
+		{"switchover zz", well, done, script, exitUsage, 0, []string{"zz is not a member of cluster orders (members: a, b)"}},
+		{"resume", unseen, done, script, exitOK, 1, []string{"The agent on primary a is unreachable", "stop it first", "Resumed"}},
 		{"resume", unseen, done, types("no\n"), exitRefused, 0, []string{"stop it first", "nothing was done"}},
-		{"resume", paused, done, types("no\n"), exitOK, 1, []string{"Resumed."}},
-		{"failover --allow-data-loss", unseen, done, nobody, exitRefused, 1, []string{"If its Postgres still runs there", "may be lost"}},
+		{"resume", paused, done, types("no\n"), exitOK, 1, []string{"Resumed"}},
+		{"failover --allow-data-loss", unseen, done, nobody, exitRefused, 1, []string{"If Postgres is still running there", "may be lost"}},
 		{"switchover b", paused, silent, script, exitInfra, 1, []string{"a does not answer. The cluster is paused: after `holdfast resume`"}},
-		{"failover --allow-data-loss", well, done, nobody, exitRefused, 1, []string{"no need for this: a leads", "`holdfast switchover`", "Everything after 0/1 may be lost.", "nothing was done"}},
+		{"failover --allow-data-loss", well, done, nobody, exitRefused, 1, []string{"Primary a is accepting writes", "`holdfast switchover`", "Everything after 0/1 may be lost.", "nothing was done"}},
 	} {
 		t.Run(c.line, func(t *testing.T) {
 			c.status.Members = append([]node.Member(nil), c.status.Members...)

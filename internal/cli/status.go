@@ -1,23 +1,30 @@
 package cli
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node"
 )
 
 func newStatusCmd(env Env) *cobra.Command {
 	var f finder
-	var asJSON, watch bool
+	var asJSON, watch, verbose bool
 	cmd := &cobra.Command{
-		Use:     "status",
-		Short:   "Show the cluster: who leads, who follows, what is waited for",
+		Use:   "status",
+		Short: "Show cluster members, replication lag and alarms",
+		Long: "Show each member's role, state, timeline (TL) and lag, then alarms and recent primary changes.\n\n" +
+			"FLUSH LAG is WAL that a standby does not have on disk yet; REPLAY LAG is WAL it has not applied.\n" +
+			"--verbose adds each member's LSN, whether it can be promoted without data loss, its Raft role and version.",
 		Example: "  holdfast status\n  holdfast status --watch\n  holdfast status --json | jq .primary",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -32,7 +39,7 @@ func newStatusCmd(env Env) *cobra.Command {
 				case err != nil: // the agent may be about to come back
 					fmt.Fprintln(env.Stderr, err)
 				default:
-					if err := showStatus(env, s, asJSON, watch); err != nil || !watch {
+					if err := showStatus(env, s, asJSON, watch, verbose); err != nil || !watch {
 						return err
 					}
 				}
@@ -46,11 +53,12 @@ func newStatusCmd(env Env) *cobra.Command {
 	}
 	f.flags(cmd)
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
-	cmd.Flags().BoolVar(&watch, "watch", false, "again every second, until interrupted")
+	cmd.Flags().BoolVar(&watch, "watch", false, "refresh every second until interrupted")
+	cmd.Flags().BoolVar(&verbose, "verbose", false, "show more columns and up to ten primary changes")
 	return cmd
 }
 
-func showStatus(env Env, s node.Status, asJSON, again bool) error {
+func showStatus(env Env, s node.Status, asJSON, again, verbose bool) error {
 	if asJSON {
 		enc := json.NewEncoder(env.Stdout)
 		if !again {
@@ -61,104 +69,123 @@ func showStatus(env Env, s node.Status, asJSON, again bool) error {
 	if again && isTerminal(env.Stdout) {
 		fmt.Fprint(env.Stdout, "\x1b[H\x1b[2J")
 	}
-	_, err := fmt.Fprint(env.Stdout, renderStatus(s, time.Now()))
+	_, err := fmt.Fprint(env.Stdout, renderStatus(s, time.Now(), verbose))
 	return err
 }
 
-// renderStatus is the text of a status.
-func renderStatus(s node.Status, now time.Time) string {
-	var b strings.Builder
-	state := "takes writes"
+// renderStatus formats a status for people.
+func renderStatus(s node.Status, now time.Time, verbose bool) string {
+	text := statusSummary(s) + "\n" + memberTable(s.Members, verbose)
+	text += bulletList("Alarms", statusAlarms(s)) + bulletList("Notes", statusNotes(s))
+	changes := s.Failovers
+	if !verbose {
+		changes = changes[:min(len(changes), 3)]
+	}
+	if len(changes) == 0 {
+		return text
+	}
+	rows := [][]string{{"EPOCH", "WHEN", "FROM", "TO", "DETECTED", "ELECTED", "PROMOTED", "WRITABLE"}}
+	for _, f := range changes {
+		rows = append(rows, []string{fmt.Sprint(f.Epoch), now.Sub(f.At).Round(time.Second).String() + " ago", f.From, f.To,
+			msText(f.Detected), msText(f.Named), msText(f.Promoted), msText(f.Opened)})
+	}
+	return text + "\nRecent primary changes (times since the old primary's last heartbeat):\n" + columns(rows)
+}
+
+func statusSummary(s node.Status) string {
+	state := "accepting writes"
 	switch {
 	case !s.Known && s.Majority():
-		state = "takes no writes yet"
+		return fmt.Sprintf("Cluster %s: starting\n", s.Cluster)
 	case !s.Known:
-		state = "unknown: no majority of the register answers"
+		return fmt.Sprintf("Cluster %s: state unknown, no Raft quorum\n", s.Cluster)
 	case s.Electing:
-		state = "an election is under way"
+		state = "failover in progress"
 	case !s.Open:
-		state = "takes no writes"
+		state = "NOT accepting writes"
+	case slices.ContainsFunc(s.Members, func(m node.Member) bool { return m.Node == s.Primary && m.Alarms[cluster.AlarmStalled.String()] != "" }):
+		state = "commits BLOCKED waiting for standbys"
 	case s.Degraded != nil:
-		state = "takes writes, confirmed by the primary alone"
+		state += ", DEGRADED"
 	}
-	fmt.Fprintf(&b, "cluster %s: %s\n", s.Cluster, state)
-	if s.Known {
-		whom := "nobody"
-		if len(s.S) > 0 {
-			whom = fmt.Sprintf("%d of {%s}", s.K, strings.Join(s.S, ", "))
-		}
-		fmt.Fprintf(&b, "epoch %d, timeline %d, mode %s, commits wait for %s", s.Epoch, s.Timeline, s.Mode, whom)
-		if s.Paused {
-			b.WriteString(", paused")
-		}
-		b.WriteString("\n")
+	if s.Paused {
+		state += ", failover paused"
 	}
-	if s.Degraded != nil {
-		if s.Degraded.Since.IsZero() {
-			b.WriteString("alone: no standby has joined yet\n")
-		} else {
-			fmt.Fprintf(&b, "alone since %s, from %s on\n", s.Degraded.Since.UTC().Format(time.RFC3339), s.Degraded.LSN)
-		}
+	replication := fmt.Sprintf("synchronous, commits wait for %d of (%s)", s.K, strings.Join(s.S, ", "))
+	switch d := s.Degraded; {
+	case d == nil:
+	case d.Since.IsZero():
+		replication = "no synchronous standby yet"
+	default:
+		replication = fmt.Sprintf("no synchronous standby since %s (LSN %s)", d.Since.UTC().Format(time.RFC3339), d.LSN)
 	}
-	for _, w := range s.Waiting {
-		fmt.Fprintf(&b, "waiting: %s\n", w)
-	}
-	for _, l := range s.Lowered {
-		fmt.Fprintf(&b, "may lose commits in a failover, by its synchronous_commit: %s\n", l)
-	}
-	b.WriteString("\n")
-	rows := [][]string{{"NODE", "ROLE", "STATE", "IN S", "PROMOTABLE", "TIMELINE", "WAL END", "LAG", "REPLAY LAG", "ZONE", "REGISTER"}}
-	for _, m := range s.Members {
-		lag, replay, inS, may, reg := "", "", "", "", ""
-		if m.LagBytes != nil {
-			lag = byteText(*m.LagBytes)
+	return fmt.Sprintf("Cluster %s: %s (epoch %d, timeline %d)\nReplication: %s; mode %s\n", s.Cluster, state, s.Epoch, s.Timeline, replication, s.Mode)
+}
+
+func memberTable(members []node.Member, verbose bool) string {
+	const defaultColumns = 8
+	rows := [][]string{{"NODE", "HOST", "ROLE", "STATE", "TL", "FLUSH LAG", "REPLAY LAG", "ZONE", "LSN", "PROMOTABLE", "RAFT", "VERSION"}}
+	lag := func(n *int64) string {
+		if n == nil {
+			return ""
 		}
-		if m.Unreplayed != nil {
-			replay = byteText(*m.Unreplayed)
-		}
-		if m.InS {
-			inS = "yes"
+		return byteText(*n)
+	}
+	for _, m := range members {
+		timeline, promotable, raft := "", "", ""
+		if m.Timeline != 0 {
+			timeline = fmt.Sprint(m.Timeline)
 		}
 		if m.Promotable {
-			may = "yes"
-		}
-		if m.Voter {
-			reg = "votes"
+			promotable = "yes"
 		}
 		if m.Leads {
-			reg = "leads"
+			raft = "leader"
+		} else if m.Voter {
+			raft = "voter"
 		}
-		tl := ""
-		if m.Timeline != 0 {
-			tl = fmt.Sprint(m.Timeline)
+		state := m.State.Label()
+		if m.Error != "" && verbose {
+			state += " (" + m.Error + ")"
 		}
-		st := m.State
-		if m.Error != "" {
-			st += " (" + m.Error + ")"
-		}
-		rows = append(rows, []string{m.Node, m.Role, st, inS, may, tl, m.LSN, lag, replay, m.Zone, reg})
+		rows = append(rows, []string{m.Node, cmp.Or(m.Postgres, m.Address), m.RoleLabel(), state, timeline,
+			lag(m.LagBytes), lag(m.Unreplayed), m.Zone, m.LSN, promotable, raft, m.Version})
 	}
-	b.WriteString(columns(rows))
-	alarms := false
+	if !verbose {
+		for i := range rows {
+			rows[i] = rows[i][:defaultColumns]
+		}
+	}
+	return columns(rows)
+}
+
+func statusAlarms(s node.Status) (lines []string) {
 	for _, m := range s.Members {
-		for k, t := range m.Alarms {
-			if !alarms {
-				b.WriteString("\n")
-			}
-			alarms = true
-			fmt.Fprintf(&b, "alarm on %s: %s: %s\n", m.Node, k, t)
+		for _, kind := range slices.Sorted(maps.Keys(m.Alarms)) {
+			lines = append(lines, fmt.Sprintf("%s: %s [%s]", m.Node, m.Alarms[kind], kind))
 		}
 	}
-	if len(s.Failovers) > 0 {
-		b.WriteString("\n")
-		rows := [][]string{{"EPOCH", "WHEN", "FROM", "TO", "DETECTED", "NAMED", "PROMOTED", "WRITES AGAIN"}}
-		for _, f := range s.Failovers {
-			rows = append(rows, []string{fmt.Sprint(f.Epoch), now.Sub(f.At).Round(time.Second).String() + " ago", f.From, f.To,
-				msText(f.Detected), msText(f.Named), msText(f.Promoted), msText(f.Opened)})
+	return lines
+}
+
+func statusNotes(s node.Status) []string {
+	lines := slices.Clone(s.Waiting)
+	for _, m := range s.Members {
+		for _, text := range m.Alarms { // Waiting repeats the alarms that block writes
+			lines = slices.DeleteFunc(lines, func(l string) bool { return l == m.Node+": "+text })
 		}
-		b.WriteString(columns(rows))
 	}
-	return b.String()
+	for _, l := range s.Lowered {
+		lines = append(lines, "synchronous_commit is lowered, so a failover may lose commits: "+l)
+	}
+	return lines
+}
+
+func bulletList(title string, lines []string) string {
+	if len(lines) == 0 {
+		return ""
+	}
+	return "\n" + title + ":\n  - " + strings.Join(lines, "\n  - ") + "\n"
 }
 
 func msText(v *float64) string {

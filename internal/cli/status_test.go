@@ -34,7 +34,8 @@ func TestRenderStatus(t *testing.T) {
 		if err := json.Unmarshal(b, &s); err != nil {
 			t.Fatal(err)
 		}
-		got := renderStatus(s, time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC))
+		now := time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
+		got := renderStatus(s, now, false) + "\n--- with --verbose ---\n" + memberTable(s.Members, true)
 		golden := filepath.Join("testdata", "status", strings.TrimSuffix(filepath.Base(file), ".json")+".txt")
 		if *rewrite {
 			if err := os.MkdirAll(filepath.Dir(golden), 0o755); err != nil {

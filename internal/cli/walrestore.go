@@ -14,7 +14,7 @@ func newWALRestoreCmd(env Env) *cobra.Command {
 	var runDir, stateDir string
 	cmd := &cobra.Command{
 		Use:    "wal-restore FILE TARGET",
-		Short:  "Give Postgres a WAL file that was kept aside, if the cluster's history has it",
+		Short:  "Restore a saved WAL file that belongs to the cluster's timeline history",
 		Hidden: true,
 		Args:   wantArgs(2, 2),
 		RunE: func(_ *cobra.Command, args []string) error {
@@ -28,8 +28,8 @@ func newWALRestoreCmd(env Env) *cobra.Command {
 			return errSilent
 		},
 	}
-	cmd.Flags().StringVar(&runDir, "run-dir", "", "the agent's directory on tmpfs")
-	cmd.Flags().StringVar(&stateDir, "state-dir", "", "the agent's durable state")
+	cmd.Flags().StringVar(&runDir, "run-dir", "", "agent runtime directory")
+	cmd.Flags().StringVar(&stateDir, "state-dir", "", "agent state directory")
 	for _, name := range []string{"run-dir", "state-dir"} {
 		if err := cmd.MarkFlagRequired(name); err != nil {
 			panic(err) // the flag is defined above

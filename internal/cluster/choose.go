@@ -101,7 +101,7 @@ func (m *machine) counts(x Member) bool {
 // choose decides what the reports of the present election allow.
 func (m *machine) choose(reports []Report, hint NodeID) choice {
 	all := m.place(reports, m.reg.Chain)
-	c := choice{why: "too few members of S can be recruited"}
+	c := choice{why: "too few synchronous standbys are available for a safe promotion"}
 	need, possible := m.reg.Quorum()
 	c.need = need
 	if m.is(QuorumOffByOne) {
@@ -118,7 +118,7 @@ func (m *machine) choose(reports []Report, hint NodeID) choice {
 			c.counted++
 		}
 	}
-	m.alarmf(AlarmAmnesiac, len(lost) > 0, "holds less than it had confirmed, by a lying disk or a restored snapshot: ", strings.Join(lost, ", "))
+	m.alarmf(AlarmAmnesiac, len(lost) > 0, "lost flushed WAL (disk ignores fsync, or a snapshot was restored): ", strings.Join(lost, ", "))
 	if r, ok := m.mayRename(all, hint); ok {
 		c.verdict, c.member = rename, r
 		return c
@@ -188,11 +188,11 @@ func (m *machine) best(c choice, chain []Branch, members []holder, hint NodeID) 
 	for _, h := range members { // somebody who could replay it, if it had it
 		if h.Qualified && !h.lost && !h.diverged && h.common > 0 && h.Replayable >= h.End {
 			c.verdict, c.member, c.holder, c.until = catchUp, h.Member, top.Member.Node, top.pos.LSN
-			c.why = "the best candidate lacks WAL that " + string(top.Member.Node) + " holds"
+			c.why = "the best candidate lacks WAL that " + string(top.Member.Node) + " has"
 			return c
 		}
 	}
-	c.verdict, c.why = blocked, "no recruit can replay all that the recruits hold"
+	c.verdict, c.why = blocked, "no candidate can replay all the WAL that the standbys received"
 	return c
 }
 

@@ -12,68 +12,68 @@ func Describe(e Effect) string {
 	case Propose:
 		return fmt.Sprintf("propose: %s", x.Why)
 	case TransferLeadership:
-		return "give the register's leadership to " + orAnybody(x.To)
+		return "transfer Raft leadership to " + orAnybody(x.To)
 	case StartVoter:
 		if x.Fresh {
-			return "start a new voter, with nothing"
+			return "start a new Raft voter with an empty log"
 		}
-		return "start the voter"
+		return "start the Raft voter"
 	case ReplaceVoter:
-		return fmt.Sprintf("change the voters: %d goes, %d comes", x.Old, x.New)
+		return fmt.Sprintf("change Raft voters: remove %d, add %d", x.Old, x.New)
 	case Send:
 		return describeMessage(x)
 	case SavePromise:
-		return fmt.Sprintf("promise on disk: follow nobody below epoch %d", x.Epoch)
+		return fmt.Sprintf("persist minimum epoch %d", x.Epoch)
 	case UnlinkCredential:
-		return "unlink the replication credential"
+		return "remove the replication credential"
 	case StopReceivers:
-		return "end the walreceivers"
+		return "stop WAL receivers"
 	case InspectWAL:
-		return "read what WAL there is"
+		return "inspect local WAL"
 	case SetSSN:
-		return "SSN = " + x.SSN.String()
+		return "synchronous_standby_names = " + x.SSN.String()
 	case SampleLSN:
-		return "L is where WAL ends now"
+		return "record the LSN that standbys must flush"
 	case Canary:
-		return "a canary commit, to be seen waiting"
+		return "verify that a test commit waits for standbys"
 	case OpenDoor:
-		return "open the door to clients"
+		return "enable client access"
 	case CloseDoor:
-		return "close the door to clients"
+		return "disable client access"
 	case StartPrimary:
-		return "start Postgres as the primary it was, door closed"
+		return "start Postgres as primary, client access disabled"
 	case Promote:
-		return fmt.Sprintf("promote to timeline %d, door closed", x.Timeline)
+		return fmt.Sprintf("promote to timeline %d, client access disabled", x.Timeline)
 	case StopPostgres:
 		if x.Immediate {
-			return "stop Postgres immediately"
+			return "stop Postgres (immediate)"
 		}
-		return "stop Postgres, fast, then immediately"
+		return "stop Postgres (fast, then immediate)"
 	case Shutdown:
-		return "checkpoint and stop Postgres cleanly, within bounds"
+		return "checkpoint and shut down Postgres"
 	case WriteRow:
-		return fmt.Sprintf("write the row of epoch %d", x.Epoch)
+		return fmt.Sprintf("write the first commit of epoch %d", x.Epoch)
 	case Follow:
 		return fmt.Sprintf("follow %s in epoch %d", x.Upstream.Node, x.Epoch)
 	case Rewind:
-		return fmt.Sprintf("save what %s lacks aside, and rewind to it", x.Upstream.Node)
+		return fmt.Sprintf("save diverged WAL and rewind to %s", x.Upstream.Node)
 	case Reclone:
-		return fmt.Sprintf("make a new directory from %s, as a new incarnation", x.Upstream.Node)
+		return fmt.Sprintf("clone the data directory from %s", x.Upstream.Node)
 	case FetchWAL:
-		return fmt.Sprintf("fetch WAL from %s, confirming nothing", x.From)
+		return fmt.Sprintf("fetch missing WAL from %s", x.From)
 	case Archive:
 		return fmt.Sprintf("archive WAL under epoch %d", x.Epoch)
 	case EnsureSlot:
-		return "keep a slot for " + string(x.Member.Node)
+		return "ensure a replication slot for " + string(x.Member.Node)
 	case EndSenders:
-		return "end the streams under the name of " + string(x.Member.Node)
+		return "terminate WAL senders for " + string(x.Member.Node)
 	case Alarm:
 		if x.On {
 			return fmt.Sprintf("alarm %s: %s", x.Kind, x.Text)
 		}
-		return fmt.Sprintf("no longer: %s", x.Kind)
+		return fmt.Sprintf("alarm cleared: %s", x.Kind)
 	case Answer:
-		return "answer: " + x.Text
+		return "reply: " + x.Text
 	}
 	return ""
 }
@@ -81,26 +81,26 @@ func Describe(e Effect) string {
 func describeMessage(x Send) string {
 	switch m := x.Message.(type) {
 	case Recruit:
-		return fmt.Sprintf("to %s: recruit for epoch %d", x.To, m.Epoch)
+		return fmt.Sprintf("to %s: detach for the election of epoch %d", x.To, m.Epoch)
 	case Report:
-		what := "recruited"
+		what := "detached"
 		if !m.Qualified {
-			what = "recruited, no candidate"
+			what = "detached (not promotable)"
 		}
 		return fmt.Sprintf("to %s: %s for epoch %d", x.To, what, m.Epoch)
 	case CatchUp:
-		return fmt.Sprintf("to %s: fetch what %s holds", x.To, m.From)
+		return fmt.Sprintf("to %s: fetch missing WAL from %s", x.To, m.From)
 	case Handover:
-		return fmt.Sprintf("to %s: elect %s, I have stopped", x.To, m.Target)
+		return fmt.Sprintf("to %s: primary stopped, elect %s", x.To, m.Target)
 	case JoinVoter:
-		return fmt.Sprintf("to %s: admit my new voter", x.To)
+		return fmt.Sprintf("to %s: request to join Raft", x.To)
 	}
 	return ""
 }
 
 func orAnybody(n NodeID) string {
 	if n == "" {
-		return "anybody"
+		return "any voter"
 	}
 	return string(n)
 }
@@ -109,9 +109,9 @@ func orAnybody(n NodeID) string {
 func (s SSN) String() string {
 	switch {
 	case s.K == 0:
-		return "'' (wait for nobody)"
+		return "'' (asynchronous)"
 	case len(s.Names) == 0:
-		return "ANY 1 (a name that nobody has)"
+		return "ANY 1 (placeholder; commits block)"
 	}
 	var names []string
 	for _, m := range s.Names {

@@ -46,7 +46,7 @@ func (m *machine) electStep() {
 	switch {
 	case m.prop.id != 0 || m.now < m.elect.nextAt:
 	case m.elect.force != nil && m.elect.forceFor == m.reg.Epoch+1:
-		m.bump("a person accepts the loss")
+		m.bump("forced failover")
 	case m.hinted():
 		m.bump("switchover to " + string(m.elect.hint))
 	case m.suspects():
@@ -55,7 +55,7 @@ func (m *machine) electStep() {
 			m.emit(TransferLeadership{}) // a write to the register would hang on this disk too
 			return
 		}
-		m.bump("the primary is suspected")
+		m.bump("start election, primary is unresponsive")
 	default:
 		if m.now-m.elect.named > m.cfg.Timing.Veto {
 			m.elect.tries = 0
@@ -284,7 +284,7 @@ func dropReports(s []Report, drop func(Report) bool) []Report {
 
 func (m *machine) decide() {
 	if len(m.elect.reports) == 0 {
-		m.alarm(AlarmNoPromotion, m.now-m.elect.since > m.cfg.Timing.Retry, "no recruit answers")
+		m.alarm(AlarmNoPromotion, m.now-m.elect.since > m.cfg.Timing.Retry, "restart election, no standby responded")
 		return
 	}
 	c := m.choose(m.elect.reports, m.elect.hint)
@@ -294,7 +294,7 @@ func (m *machine) decide() {
 		next := m.reg
 		next.Epoch++
 		next.Named = next.Epoch
-		m.propose(propName, next, "the last named primary goes on")
+		m.propose(propName, next, "re-elect the previous primary")
 	case name:
 		m.nameX(c)
 	case catchUp:
@@ -329,7 +329,7 @@ func (m *machine) unreported() string {
 		}
 	}
 	if len(names) == 0 {
-		return "nobody who is whole"
+		return "none with intact WAL"
 	}
 	return strings.Join(names, ", ")
 }
@@ -345,7 +345,7 @@ func (m *machine) nameX(c choice) {
 		next.LastTimeline = next.Timeline
 		next.Chain = append(slices.Clone(c.chain), Branch{next.Epoch, next.Timeline, c.fork})
 	}
-	if m.propose(propName, next, "name "+string(c.member.Node)) && m.is(FollowBeforeCommit) {
+	if m.propose(propName, next, "elect "+string(c.member.Node)) && m.is(FollowBeforeCommit) {
 		next.Version++
 		for _, p := range m.cfg.Peers {
 			m.emit(Send{To: p, Message: NamedNotice{next}})
@@ -392,7 +392,7 @@ func (m *machine) nameForced() {
 	tl := chain[best.common-1].Timeline
 	if a := m.elect.force; tl < a.Timeline || tl == a.Timeline && best.pos.LSN < a.LSN {
 		m.mark(MarkForcedRefused)
-		m.answer(m.elect.forceCmd, false, "nobody who answers holds what was announced as safe; ask again for a new announcement")
+		m.answer(m.elect.forceCmd, false, "no reachable node has the WAL that was reported as safe; run the command again for a new estimate")
 		m.elect.force = nil
 		return
 	}
@@ -400,7 +400,7 @@ func (m *machine) nameForced() {
 	m.mark(MarkForced)
 	next.S, next.K = nil, 0
 	next.Degraded = Degraded{LSN: best.pos.LSN, Wall: m.wall}
-	m.propose(propName, next, "name "+string(best.Member.Node)+" although data may be lost")
+	m.propose(propName, next, "elect "+string(best.Member.Node)+" with possible data loss")
 }
 
 // nameUnrecruited is what NoRecruit does: the highest heartbeat is named.
@@ -423,7 +423,7 @@ func (m *machine) nameUnrecruited() {
 	next.LastTimeline++
 	next.Timeline, next.Named, next.Primary = next.LastTimeline, next.Epoch, best.Member
 	next.Chain = append(slices.Clone(m.reg.Chain), Branch{next.Epoch, next.Timeline, best.End})
-	m.propose(propName, next, "name "+string(best.Member.Node)+" from heartbeats")
+	m.propose(propName, next, "elect "+string(best.Member.Node)+" from heartbeats")
 }
 
 // editS is what LeaderEditsS does: silent members leave S by the raft leader's hand.

@@ -32,11 +32,11 @@ func (h handover) announced(now time.Duration) bool { return h.phase != handNone
 // startHand begins a switchover or a restart, if this is a moment for one.
 func (m *machine) startHand(c Command) {
 	if m.lead.phase != leadOpen || m.hand.phase != handNone || m.op.id != 0 {
-		m.answer(c.ID, false, "the primary is not open yet: try again when status shows it as open")
+		m.answer(c.ID, false, "the primary is not accepting writes yet: check `holdfast status` and try again")
 		return
 	}
 	if m.sync.change != changeNone || m.prop.id != 0 {
-		m.answer(c.ID, false, "a change of S is under way: try again in a moment")
+		m.answer(c.ID, false, "the synchronous standbys are changing: try again in a moment")
 		return
 	}
 	target := c.Node
@@ -82,9 +82,9 @@ func (m *machine) unfit(id NodeID) string {
 		return ""
 	}
 	if id == "" {
-		return "no standby has caught up and can be promoted now"
+		return "no caught-up standby can be promoted now"
 	}
-	return string(id) + " is not in S: only a standby that confirms commits can take over"
+	return string(id) + " is not a synchronous standby and cannot be promoted"
 }
 
 func (m *machine) shutdownDone(e Done) {
@@ -93,9 +93,9 @@ func (m *machine) shutdownDone(e Done) {
 	}
 	switch {
 	case !e.OK:
-		m.endHand(false, "the stop took too long: "+e.Why+"; this node goes on as the primary")
+		m.endHand(false, "shutdown timed out: "+e.Why+"; this node remains the primary")
 	case m.hand.restart:
-		m.endHand(true, "stopped; starting again")
+		m.endHand(true, "Postgres stopped and is restarting")
 	default:
 		m.hand.phase, m.hand.end, m.hand.at = handWait, e.LSN, m.now
 	}
@@ -124,7 +124,7 @@ func (m *machine) handStep() {
 		return
 	}
 	if !m.mayLead() {
-		m.answer(m.hand.id, m.reg.Epoch > m.lead.epoch, "the election has begun")
+		m.answer(m.hand.id, m.reg.Epoch > m.lead.epoch, "election started")
 		m.hand = handover{}
 		return
 	}
@@ -132,7 +132,7 @@ func (m *machine) handStep() {
 	switch m.hand.phase {
 	case handStop:
 		if m.op.kind != opShutdown && m.op.kind != opNone {
-			m.endHand(false, "stopped for another reason")
+			m.endHand(false, "Postgres was stopped for another reason")
 		}
 	case handWait:
 		p := m.peer(m.hand.target)
@@ -141,11 +141,11 @@ func (m *machine) handStep() {
 			m.hand.phase, m.hand.at = handSent, m.now
 			m.sendHandover()
 		case late:
-			m.endHand(false, string(m.hand.target)+" did not receive the last record; the old primary goes on")
+			m.endHand(false, string(m.hand.target)+" did not receive the last WAL record; the primary is unchanged")
 		}
 	case handSent:
 		if late {
-			m.endHand(false, "no election began; the old primary goes on")
+			m.endHand(false, "no election started; the primary is unchanged")
 		}
 	}
 }

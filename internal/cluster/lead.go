@@ -16,9 +16,24 @@ const (
 	leadOpen              // clients are let in
 )
 
-var leadNames = [...]string{"off", "settling", "setting SSN", "starting", "writing the epoch row", "confirming", "open"}
+// Phase is an elected primary's progress towards accepting writes. Its values are
+// sent between agents and appear in `status --json`, so they must not change.
+type Phase string
 
-func (p leadPhase) String() string { return leadNames[p] }
+// The phases, in order.
+const (
+	PhaseOff         Phase = "off"
+	PhaseSettling    Phase = "settling"
+	PhaseSettingSync Phase = "setting SSN"
+	PhaseStarting    Phase = "starting"
+	PhaseFirstCommit Phase = "writing the epoch row"
+	PhaseConfirming  Phase = "confirming"
+	PhaseOpen        Phase = "open"
+)
+
+var leadNames = [...]Phase{PhaseOff, PhaseSettling, PhaseSettingSync, PhaseStarting, PhaseFirstCommit, PhaseConfirming, PhaseOpen}
+
+func (p leadPhase) String() string { return string(leadNames[p]) }
 
 type lead struct {
 	phase    leadPhase
@@ -142,7 +157,7 @@ func (m *machine) leadEnd() {
 // nothing older can take hold.
 func (m *machine) settle() {
 	m.mark(MarkSettle)
-	m.propose(propSettle, m.reg, "settle writes of unknown outcome")
+	m.propose(propSettle, m.reg, "resolve pending updates")
 }
 
 // bringUp makes Postgres run as the primary on the register's timeline.
@@ -155,7 +170,7 @@ func (m *machine) bringUp() {
 	}
 	pos, common, diverged := Locate(m.reg.Chain, m.pg.History, m.pg.End)
 	if lastTimeline(m.pg.History) == m.reg.Timeline && (diverged || common != len(m.reg.Chain)) {
-		m.cannotLead("its timeline has the register's number, but not its history")
+		m.cannotLead("the local timeline history differs from the cluster's")
 		return
 	}
 	if outrun(m.seen, m.reg.Timeline, lastTimeline(m.pg.History), m.pg.End) && !m.is(AmnesiacLeads) {
@@ -164,7 +179,7 @@ func (m *machine) bringUp() {
 			m.lead.outrunAt = max(m.now, 1)
 		}
 		if !m.pg.Running || m.now-m.lead.outrunAt > m.cfg.Timing.Suspect {
-			m.cannotLead("more of its timeline was seen than it holds: its disk lost what it had confirmed")
+			m.cannotLead("this node lost flushed WAL: other members have seen a later LSN on its timeline")
 		}
 		return
 	}
@@ -189,7 +204,7 @@ func (m *machine) bringUp() {
 	}
 	fork, ok := m.reg.Fork()
 	if !ok || diverged || common != len(m.reg.Chain)-1 || pos.LSN != fork || m.pg.Running && m.pg.Primary {
-		m.cannotLead("its WAL does not end where the register has the new timeline begin")
+		m.cannotLead("local WAL does not end at the LSN where the new timeline must begin")
 		return
 	}
 	if id := m.begin(opPromote); id != 0 {
@@ -225,7 +240,7 @@ func (m *machine) leadStarted(kind opKind, e Done) {
 		m.lead.tries++
 		m.lead.retryAt = m.now + m.cfg.Timing.Retry
 		if m.lead.tries >= 3 {
-			m.cannotLead("Postgres does not start: " + e.Why)
+			m.cannotLead("cannot start Postgres: " + e.Why)
 		}
 		return
 	}
@@ -234,7 +249,7 @@ func (m *machine) leadStarted(kind opKind, e Done) {
 		fork, _ := m.reg.Fork()
 		n := len(m.pg.History)
 		if lastTimeline(m.pg.History) != m.reg.Timeline || n == 0 || m.pg.History[n-1].Fork != fork {
-			m.cannotLead("it was promoted elsewhere than the register says")
+			m.cannotLead("Postgres was promoted at a different LSN than the cluster state records")
 			m.stop(true)
 			return
 		}

@@ -95,7 +95,7 @@ func (m *machine) fence() {
 	if m.cfg.Witness || !m.pgKnown || !m.pg.Running {
 		return
 	}
-	m.alarm(AlarmForeign, m.pg.Foreign, "Postgres was not started by this agent: mask the distribution's unit")
+	m.alarm(AlarmForeign, m.pg.Foreign, "Postgres was not started by this agent: run `systemctl mask postgresql`")
 	n, member := m.reg.Node(m.cfg.Self)
 	if m.known && !member {
 		m.stop(false) // it has left the cluster

@@ -24,7 +24,7 @@ func (m *machine) command(c Command) {
 			c.Forwarded = true
 			m.emit(Send{To: m.reg.Primary.Node, Message: Ask{c}})
 		default:
-			m.answer(c.ID, false, "there is no primary to hand over from")
+			m.answer(c.ID, false, "the cluster has no primary")
 		}
 	case FailoverAllowDataLoss:
 		m.failover(c)
@@ -50,9 +50,9 @@ func (m *machine) orderStep() {
 		m.answer(c.ID, false, why)
 		return
 	}
-	text := "a person asks"
+	text := "admin command"
 	if c.Kind == rebuildSelf {
-		text = "my directory is to be rebuilt once it is not needed"
+		text = "schedule a rebuild of this standby"
 	}
 	if m.propose(propAdmin, next, text) {
 		m.prop.cmd = c.ID
@@ -86,7 +86,7 @@ func (m *machine) tellRebuilt() bool {
 	next := m.reg
 	next.Nodes = slices.Clone(m.reg.Nodes)
 	next.Nodes[i].Reinit, next.Nodes[i].Rebuild = n.Reinit && !m.rebuilt, false
-	return m.propose(propAdmin, next, "the directory of "+string(m.cfg.Self)+" is good")
+	return m.propose(propAdmin, next, "mark the data directory of "+string(m.cfg.Self)+" as healthy")
 }
 
 func (m *machine) ordered(c Command) (next Register, why string) {
@@ -103,19 +103,19 @@ func (m *machine) ordered(c Command) (next Register, why string) {
 		return next, ""
 	case SetK:
 		if c.K < 1 {
-			return next, "k is at least 1"
+			return next, "k must be at least 1"
 		}
 		next.WantK = c.K
 		return next, ""
 	case Join:
 		if i >= 0 {
-			return next, string(c.Node) + " is in the cluster already"
+			return next, string(c.Node) + " is already a member"
 		}
 		next.Nodes = append(next.Nodes, Node{ID: c.Node, Witness: c.Witness, Reader: c.Reader})
 		return next, ""
 	}
 	if i < 0 {
-		return next, string(c.Node) + " is not in the cluster"
+		return next, string(c.Node) + " is not a member"
 	}
 	switch c.Kind {
 	case rebuildSelf:
@@ -127,7 +127,7 @@ func (m *machine) ordered(c Command) (next Register, why string) {
 			return next, string(c.Node) + " is the primary: switch over first"
 		}
 		if m.reg.Mode == Required && m.neededForK(c.Node) {
-			return next, string(c.Node) + " is needed for k while the mode is required: add a standby, or lower k, first"
+			return next, string(c.Node) + " is needed to acknowledge commits in mode required: another standby must become synchronous first"
 		}
 		if c.Kind == Reinit {
 			next.Nodes[i].Reinit = true
@@ -181,10 +181,10 @@ func (m *machine) adminProposed(id uint64, o Outcome) {
 	case Committed:
 		m.answer(id, true, "done")
 	case Conflict:
-		m.answer(id, false, "something else changed meanwhile: look at status and ask again")
+		m.answer(id, false, "the cluster state changed concurrently: check `holdfast status` and try again")
 	case Unknown:
 		if id != 0 {
-			m.emit(Answer{ID: id, Unknown: true, Text: "the outcome is not known: look at status"})
+			m.emit(Answer{ID: id, Unknown: true, Text: "outcome unknown: check `holdfast status`"})
 		}
 	}
 }
@@ -236,17 +236,17 @@ func (m *machine) announce(c Command) {
 		}
 	}
 	if a.Candidate == "" {
-		m.answer(c.ID, false, "nobody who could be promoted answers")
+		m.answer(c.ID, false, "no promotable node is reachable")
 		return
 	}
 	m.mark(MarkAnnounce)
-	text := fmt.Sprintf("%s would lead. Everything written after %s on timeline %d may be lost.", a.Candidate, lsnText(a.LSN), a.Timeline)
+	text := fmt.Sprintf("%s would become primary. Everything written after %s on timeline %d may be lost.", a.Candidate, lsnText(a.LSN), a.Timeline)
 	if a.Known.Member.Node != "" {
-		text += fmt.Sprintf(" Of those who are missing, %s was last seen at %s on timeline %d; it may have gone further.",
+		text += fmt.Sprintf(" Unreachable node %s was last seen at %s on timeline %d and may have later WAL.",
 			a.Known.Member.Node, lsnText(a.Known.LSN), a.Known.Timeline)
 	}
 	if len(m.reg.S) == 0 {
-		text += fmt.Sprintf(" The primary had been confirming alone since %s.", lsnText(m.reg.Degraded.LSN))
+		text += fmt.Sprintf(" Replication has been asynchronous since %s.", lsnText(m.reg.Degraded.LSN))
 	}
 	m.emit(Answer{ID: c.ID, OK: true, Text: text, Announcement: &a})
 }

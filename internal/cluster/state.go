@@ -242,7 +242,7 @@ type View struct {
 	Leads     bool // raft leader
 	Primary   bool // acts as the named primary
 	Open      bool // holds its door open
-	Phase     string
+	Phase     Phase
 	Promise   Epoch
 	Recruited Epoch // reported to this epoch's election; 0: none
 	Alarms    []AlarmKind
@@ -252,7 +252,7 @@ type View struct {
 // View returns what can be told about s.
 func (s State) View() View {
 	v := View{Register: s.reg, Known: s.known, Leads: s.leader, Primary: s.lead.phase != leadOff,
-		Open: s.lead.phase == leadOpen, Phase: s.lead.phase.String(), Promise: s.promise, Marks: s.marks}
+		Open: s.lead.phase == leadOpen, Phase: leadNames[s.lead.phase], Promise: s.promise, Marks: s.marks}
 	if s.rec.stage == recDone {
 		v.Recruited = s.rec.epoch
 	}

@@ -57,7 +57,7 @@ func Step(s State, ev Event) (State, []Effect) {
 		if m.refuses != e.Refuses {
 			m.refuses, m.refusesAt = e.Refuses, m.now
 		}
-		m.alarm(AlarmDisk, !e.OK || m.pg.Exists && !m.pg.Headroom, "a write on a fresh connection did not come back, or the disk is full")
+		m.alarm(AlarmDisk, !e.OK || m.pg.Exists && !m.pg.Headroom, "a test write timed out, or the disk is full")
 		if to := m.answering(); !e.OK && m.leader && to != "" {
 			m.emit(TransferLeadership{To: to}) // whoever leads needs a disk that answers
 		}

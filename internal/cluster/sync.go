@@ -25,6 +25,10 @@ var changeNames = [...]string{"none", "remove", "raise k", "return", "add", "low
 
 var changeMarks = [...]Mark{MarkChangeGivenUp, MarkRemove, MarkRaise, MarkReturn, MarkAdd, MarkLower, MarkDegrade}
 
+// changeLabels describe the changes in logs.
+var changeLabels = [len(changeNames)]string{"none", "remove a synchronous standby", "raise required acknowledgements",
+	"restore synchronous replication", "add a synchronous standby", "lower required acknowledgements", "clear the synchronous standbys"}
+
 func (c change) String() string { return changeNames[c] }
 
 type syncStage uint8
@@ -236,9 +240,9 @@ func (m *machine) tellStall() {
 		m.sync.short = max(m.now, 1)
 	}
 	if stalled := short && m.now-m.sync.short >= m.cfg.Timing.Heartbeat; stalled != (m.alarms&(1<<AlarmStalled) != 0) {
-		m.alarm(AlarmStalled, stalled, "commits wait for "+SSN{K: m.reg.K, Names: m.others(m.reg.S)}.String())
+		m.alarm(AlarmStalled, stalled, "commits are blocked waiting for "+SSN{K: m.reg.K, Names: m.others(m.reg.S)}.String())
 	}
-	m.alarm(AlarmDegraded, len(m.reg.S) == 0 && m.sync.is(SSN{}), "commits are confirmed by this primary alone")
+	m.alarm(AlarmDegraded, len(m.reg.S) == 0 && m.sync.is(SSN{}), "no synchronous standby: new commits are on the primary only")
 }
 
 // nextChange picks what to do next, if anything.
@@ -465,7 +469,7 @@ func (m *machine) enter(at syncStage) {
 		if m.sync.change == changeDegrade {
 			next.Degraded = Degraded{LSN: m.pg.End, Wall: m.wall}
 		}
-		m.propose(propSync, next, m.sync.change.String())
+		m.propose(propSync, next, changeLabels[m.sync.change])
 	}
 }
 

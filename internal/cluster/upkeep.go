@@ -16,18 +16,18 @@ const cancelsTold = time.Hour
 // upkeep repairs what is ours and tells of what only people can repair.
 func (m *machine) upkeep() {
 	unread := m.now - m.contact - m.cfg.Timing.SelfFence // at rest it is read now and then only
-	m.alarm(AlarmNoRegister, m.known && unread > 8*m.cfg.Timing.Suspect, "the register cannot be read or written: too few of the agents reach one another")
+	m.alarm(AlarmNoRegister, m.known && unread > 8*m.cfg.Timing.Suspect, "no Raft quorum: this agent cannot reach a majority of the members")
 	if m.cfg.Witness || !m.pgKnown || !m.pg.Exists {
 		return
 	}
-	m.alarm(AlarmReloadRejected, m.pg.ReloadRejected, "an error in the settings or the rules: reloads apply nothing; see pg_file_settings and pg_hba_file_rules")
-	m.alarmf(AlarmShutdownBlocked, m.pg.ShutdownBlocked != "", "the stop waits for ", m.pg.ShutdownBlocked)
+	m.alarm(AlarmReloadRejected, m.pg.ReloadRejected, "Postgres rejected a configuration reload: check pg_file_settings and pg_hba_file_rules")
+	m.alarmf(AlarmShutdownBlocked, m.pg.ShutdownBlocked != "", "shutdown is blocked by ", m.pg.ShutdownBlocked)
 	remade := m.op.kind == opRewind || m.op.kind == opReclone
-	m.alarm(AlarmReplayBroken, !m.pg.Primary && !remade && m.pg.Replayable < m.pg.End, "replay cannot go on: this standby is a holder, not a candidate")
+	m.alarm(AlarmReplayBroken, !m.pg.Primary && !remade && m.pg.Replayable < m.pg.End, "WAL replay is stuck: this standby cannot be promoted")
 	if m.pg.WaitsCancelled != m.cancels {
 		m.cancels, m.cancelsAt = m.pg.WaitsCancelled, m.now
 	}
-	m.alarm(AlarmWaitCancelled, m.cancels > 0 && m.now-m.cancelsAt < cancelsTold, "sessions cancelled their synchronous wait: their commits are visible, not confirmed")
+	m.alarm(AlarmWaitCancelled, m.cancels > 0 && m.now-m.cancelsAt < cancelsTold, "sessions cancelled their wait for synchronous replication: their commits are visible but may not be replicated")
 	if m.pg.Running && len(m.pg.Senders) > 0 {
 		m.names()
 	}
@@ -40,10 +40,10 @@ func (m *machine) upkeep() {
 			lost = s.Name
 		}
 		if s.Kept > slotWarning && (m.pg.Primary || s.Member.Incarnation == 0) { // a standby's for members cost it little that it would not keep
-			heavy = s.Name + " holds back " + strconv.FormatInt(s.Kept>>20, 10) + " MB"
+			heavy = s.Name + " retains " + strconv.FormatInt(s.Kept>>20, 10) + " MB"
 		}
 	}
-	m.alarmf(AlarmSlotLost, lost != "", "a logical slot has a gap, its consumer has to start anew: ", lost)
+	m.alarmf(AlarmSlotLost, lost != "", "a logical slot lost WAL; resynchronize its consumer: ", lost)
 	m.alarmf(AlarmSlotHoldsWAL, heavy != "", "slot ", heavy)
 }
 
@@ -59,7 +59,7 @@ func (m *machine) names() {
 			}
 		}
 	}
-	m.alarm(AlarmDuplicateName, twice, "two receivers use one member's name")
+	m.alarm(AlarmDuplicateName, twice, "two replication connections use the same member name")
 }
 
 // keepSlots has a slot for every other member, on members too: whoever is

@@ -75,7 +75,7 @@ func (m *machine) remember(from NodeID, r Remember) {
 	}
 	if r.Index > m.disk.VoterIndex {
 		m.mark(MarkVoterBehind)
-		m.alarm(AlarmVoterBehind, true, "this voter's files are older than what its peers remember; it comes back under a new id")
+		m.alarm(AlarmVoterBehind, true, "this node's Raft log is older than its peers last saw; it will rejoin as a new voter")
 		m.voter.asking, m.voter.joining = false, true
 		return
 	}
@@ -106,7 +106,7 @@ func (m *machine) joinVoter(from NodeID, j JoinVoter) {
 		}
 	}
 	m.mark(MarkVoterJoin)
-	m.propose(propAdmin, next, "admit a new voter for "+string(from))
+	m.propose(propAdmin, next, "add a Raft voter for "+string(from))
 }
 
 // voters compares the committed set of voters to the register's, one change at a time.

@@ -55,7 +55,7 @@ const (
 // String writes the connection string of one form.
 func String(f Form, o Options) (string, error) {
 	if len(o.Hosts) == 0 {
-		return "", fmt.Errorf("a connection string needs a member that holds data")
+		return "", fmt.Errorf("a connection string needs a member that runs Postgres")
 	}
 	if o.SSLMode == "" {
 		o.SSLMode = "require"
@@ -72,7 +72,7 @@ func String(f Form, o Options) (string, error) {
 	case Django:
 		return o.django()
 	}
-	return "", fmt.Errorf("no form %q: there are %s", f, names())
+	return "", fmt.Errorf("unknown driver %q: use one of %s", f, names())
 }
 
 func names() string {

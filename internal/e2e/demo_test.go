@@ -187,7 +187,7 @@ func orders(t *testing.T, b *bench, dir string) {
 		}
 		return o.code == 0
 	})
-	if !strings.Contains(o.stdout, "takes writes") {
+	if !strings.Contains(o.stdout, "accepting writes") {
 		t.Errorf("restart: %+v", o)
 	}
 	must(t, json.Unmarshal([]byte(b.run("status", "--json").stdout), &s))
@@ -201,7 +201,7 @@ func orders(t *testing.T, b *bench, dir string) {
 	down := func() bool { return postmaster(filepath.Join(dir, last)) == 0 }
 	for range 3 {
 		o = b.run("fence", last)
-		late := strings.Contains(o.stdout, "does not answer") // it had no turn for a moment: once more
+		late := strings.Contains(o.stdout, "is unreachable") // it had no turn for a moment: once more
 		if late {
 			b.eventually("what is fenced goes down all the same", down)
 		} else if !down() {
@@ -235,9 +235,9 @@ func twin(t *testing.T, b *bench, dir string, port int) {
 	must(t, os.WriteFile(file, []byte(own), 0o600))
 	patient := b.deadline
 	b.deadline = time.Minute
-	b.run("node", "--config", file).want(t, 4, "another agent that calls itself c")
+	b.run("node", "--config", file).want(t, 4, "another agent named c")
 	b.deadline = patient
-	b.run("node", "--config", filepath.Join(dir, "etc/c/node.yaml")).want(t, 4, "another agent runs here")
+	b.run("node", "--config", filepath.Join(dir, "etc/c/node.yaml")).want(t, 4, "another agent is using")
 	must(t, os.RemoveAll(filepath.Join(dir, "twin")))
 	must(t, os.Remove(file))
 	b.well()

@@ -128,7 +128,7 @@ func TestNodeRefuses(t *testing.T) {
 		"a dangerous setting":   {func(l *layout) { l.edit("  # settings:", "  settings: {fsync: off}\n  # settings:") }, 1, []string{"node.yaml", "fsync", "power cut", "Leave it out"}},
 		"replication in a rule": {func(l *layout) { l.edit("host all all samenet", "host replication all samenet") }, 1, []string{"node.yaml", "certificate"}},
 		"another node's certificate": {func(l *layout) { l.edit("identity: "+l.dir+"/etc/b", "identity: "+l.dir+"/etc/a") }, 1,
-			[]string{"node.yaml", "identity", `of node "a"`}},
+			[]string{"node.yaml", "identity", `for node "a"`}},
 		"another authority": {func(l *layout) {
 			l.run("cluster", "init", "other", "--out", l.dir+"/other", "--node", "a=127.0.0.5", "--node", "b=127.0.0.6").want(l.t, 0)
 			b, err := os.ReadFile(l.dir + "/other/b/ca.crt")
@@ -144,7 +144,7 @@ func TestNodeRefuses(t *testing.T) {
 				l.t.Fatal(err)
 			}
 		}, 1, []string{"node.key", "chmod 0600"}},
-		"permits on a disk":                    {func(l *layout) { l.edit("run: "+l.runDir(), "run: "+l.dir+"/run") }, 4, []string{"node.yaml", "tmpfs", "power cut", "/run"}},
+		"permits on a disk":                    {func(l *layout) { l.edit("run: "+l.runDir(), "run: "+l.dir+"/run") }, 4, []string{"node.yaml", "tmpfs", "reboot", "/run"}},
 		"a token that is missing":              {func(l *layout) { l.edit("http:\n", "http:\n  token: "+l.dir+"/none\n") }, 1, []string{"node.yaml", "http.token", "/none"}},
 		"no such programs":                     {func(l *layout) { l.edit("postgres:\n  data", "postgres:\n  bin: /nonexistent\n  data") }, 1, []string{"node.yaml", "/nonexistent"}},
 		"a data directory of somebody else":    {func(l *layout) { l.dataDir() }, 4, []string{"system identifier", "move it away"}},
@@ -161,7 +161,7 @@ func TestNodeRefuses(t *testing.T) {
 			for _, args := range [][]string{{"--check"}, nil} {
 				o := l.run(append([]string{"node", "--config", l.dir + "/etc/b/node.yaml"}, args...)...)
 				o.want(t, c.code, c.says...)
-				if strings.Contains(o.stdout, "good") {
+				if strings.Contains(o.stdout, "Checks passed") {
 					t.Errorf("it says %s", o.stdout)
 				}
 			}

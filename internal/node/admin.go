@@ -47,13 +47,13 @@ const attendWithin = 100 * time.Millisecond
 // listenAdmin opens the admin socket.
 func (a *agent) listenAdmin() (func(), error) {
 	if err := os.MkdirAll(a.c.Run, 0o755); err != nil {
-		return nil, fmt.Errorf("make the runtime directory: %w", err)
+		return nil, fmt.Errorf("create the runtime directory: %w", err)
 	}
 	path := AdminSocket(a.c.Run)
 	d := net.Dialer{Timeout: time.Second}
 	if c, err := d.DialContext(a.ctx, "unix", path); err == nil {
 		_ = c.Close()
-		return nil, fmt.Errorf("%w: another agent runs with the runtime directory %s", ErrRefused, a.c.Run)
+		return nil, fmt.Errorf("%w: another agent is using the runtime directory %s", ErrRefused, a.c.Run)
 	}
 	_ = os.Remove(path)
 	// Its mode is that of the socket before it has a name: a name in Postgres's user's
@@ -64,7 +64,7 @@ func (a *agent) listenAdmin() (func(), error) {
 	}}
 	l, err := lc.Listen(a.ctx, "unix", path)
 	if err != nil {
-		return nil, fmt.Errorf("listen for people: %w", err)
+		return nil, fmt.Errorf("listen on the admin socket: %w", err)
 	}
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /status", func(w http.ResponseWriter, r *http.Request) { reply(w, a.status(r.Context()), nil) })
@@ -120,7 +120,7 @@ func (a *agent) command(ctx context.Context, c cluster.Command) (Reply, error) {
 			var r Reply
 			err := a.ask.post(ctx, to, pathCommand, c, &r)
 			if _, unheard := errors.AsType[*url.Error](err); unheard {
-				err = fmt.Errorf("%s, which would have to do this, does not answer (%s)", to, shortError(err))
+				err = fmt.Errorf("this command must run on %s, which is unreachable (%s)", to, shortError(err))
 			}
 			return r, err
 		}
@@ -158,9 +158,9 @@ func (a *agent) noAnswer() string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if why, on := a.alarms[cluster.AlarmNoRegister.String()]; on || !a.view.Known {
-		return "no answer: " + cmp.Or(why, "the register was not read yet") + ". The request may be carried out once enough agents are back; see `holdfast status`"
+		return "outcome unknown: " + cmp.Or(why, "the cluster state has not been read yet") + ". The command may still run once a majority of agents is back; see `holdfast status`"
 	}
-	return "no answer yet: the request may still be carried out; see `holdfast status`"
+	return "timed out: the command may still run; see `holdfast status`"
 }
 
 // makeReady does what makes a switchover shorter: a checkpoint, so that the one behind
@@ -172,10 +172,10 @@ func (a *agent) makeReady(ctx context.Context) (why string) {
 	for began := time.Now(); ; began = time.Now() {
 		err := a.inst.Checkpoint(early)
 		if early.Err() != nil && ctx.Err() == nil {
-			return fmt.Sprintf("not begun: checkpoints take long here (%s were not enough), and writes would have to wait for one. It goes on: ask again in a minute, or when less is written", checkpointWithin)
+			return fmt.Sprintf("not started: a checkpoint did not finish within %s, and writes would block during the shutdown checkpoint. Retry in a minute or under less write load", checkpointWithin)
 		}
 		if err != nil {
-			a.log.Info("no checkpoint before the door closes", "err", err)
+			a.log.Info("checkpoint before shutdown failed", "err", err)
 		}
 		if err != nil || time.Since(began) < a.timing.BackupStop/2 { // the one behind the closed door will take as long
 			break
@@ -188,7 +188,7 @@ func (a *agent) makeReady(ctx context.Context) (why string) {
 		all.Go(func() {
 			var none struct{}
 			if err := a.ask.post(soon, id, pathAttend, struct{}{}, &none); err != nil {
-				a.log.Debug("a standby was not asked to attend", "node", id, "err", err)
+				a.log.Debug("cannot notify standby of planned shutdown", "node", id, "err", err)
 			}
 		})
 	}

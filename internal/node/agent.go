@@ -95,7 +95,7 @@ type agent struct {
 }
 
 // errAgain ends a life because the next one finds more on its disk.
-var errAgain = errors.New("begin anew")
+var errAgain = errors.New("reinitialize the agent")
 
 // Run is the agent. It ends when ctx does; Postgres goes on running.
 func Run(ctx context.Context, o Options) error {
@@ -130,7 +130,7 @@ func live(ctx context.Context, o *Options) (err error) {
 		return err
 	}
 	if n := nodeName(conf); n != o.Config.Node {
-		return fmt.Errorf("%w: the certificate in %s is of node %q, the configuration of node %q", ErrRefused, o.Config.Identity, n, o.Config.Node)
+		return fmt.Errorf("%w: the certificate in %s is for node %q, but the configuration is for node %q", ErrRefused, o.Config.Identity, n, o.Config.Node)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer func() {
@@ -206,15 +206,15 @@ func newAgent(o Options) (*agent, error) {
 	}
 	for _, d := range []string{o.Config.State, a.voterDir()} {
 		if err := os.MkdirAll(d, 0o700); err != nil {
-			return nil, fmt.Errorf("make the agent's directory: %w", err)
+			return nil, fmt.Errorf("create the state directory: %w", err)
 		}
 	}
 	var b [8]byte
 	if _, err := crand.Read(b[:]); err != nil {
-		return nil, fmt.Errorf("draw a number: %w", err)
+		return nil, fmt.Errorf("generate a random ID: %w", err)
 	}
 	if err := a.journal.load(o.Config.State); err != nil {
-		a.log.Warn("the failovers of earlier lives cannot be read", "err", err)
+		a.log.Warn("cannot read failover history", "err", err)
 	}
 	a.life = binary.BigEndian.Uint64(b[:])>>24 | 1<<39 // the upper bits number this life's effects
 	return a, nil
@@ -230,11 +230,11 @@ func (a *agent) assemble(m *mux, conf *tls.Config) (err error) {
 	}
 	flush, err := quorum.FlushTime(a.voterDir())
 	if err != nil {
-		return fmt.Errorf("try the disk of %s: %w", a.c.State, err)
+		return fmt.Errorf("probe the disk of %s: %w", a.c.State, err)
 	}
 	wide := timers.Widen(flush)
 	if wide != timers {
-		a.log.Warn("the agent's disk flushes slowly: all timers are widened", "flush", flush, "heartbeat", wide.Heartbeat)
+		a.log.Warn("slow fsync on the state disk; increasing timeouts", "flush", flush, "heartbeat", wide.Heartbeat)
 	}
 	a.timing = timingOf(wide, a.c.Timing)
 	a.timing.Heartbeat = timers.Pulse() // the others expect it, whatever the disk here is like
@@ -247,7 +247,7 @@ func (a *agent) assemble(m *mux, conf *tls.Config) (err error) {
 	a.peers = newPeers(a.self, addresses, conf, a.log, a.tell)
 	a.peers.me = introduction{Life: a.life, Since: a.start.UnixNano()}
 	a.peers.twice = func(by cluster.NodeID) {
-		a.cancel(fmt.Errorf("%w: %s hears another agent that calls itself %s and began earlier: stop that one, or give this host a certificate and a name of its own", ErrRefused, by, a.self))
+		a.cancel(fmt.Errorf("%w: %s reports that another agent named %s is already running: stop it, or give this host its own name and certificate", ErrRefused, by, a.self))
 	}
 	a.reg = &register{
 		cluster: a.c.Cluster, self: a.self, address: addresses, ask: a.ask, tell: a.tell, log: a.log, check: a.checkSystem, refuse: a.otherCluster,
@@ -290,7 +290,7 @@ func (a *agent) disassemble() {
 	a.reg.close()
 	if a.inst != nil {
 		if err := a.inst.Close(); err != nil {
-			a.log.Warn("the instance did not close well", "err", err)
+			a.log.Warn("cannot close the Postgres manager", "err", err)
 		}
 	}
 }
@@ -425,7 +425,7 @@ func knownOnly(e cluster.Event) cluster.Event {
 func drawID() (uint64, error) {
 	var b [8]byte
 	if _, err := crand.Read(b[:]); err != nil {
-		return 0, fmt.Errorf("draw a number: %w", err)
+		return 0, fmt.Errorf("generate a random ID: %w", err)
 	}
 	return binary.BigEndian.Uint64(b[:])>>1 | 1, nil
 }
@@ -471,7 +471,7 @@ func (a *agent) note(e cluster.Event) {
 			a.pg = *x.Postgres
 		}
 		if !x.OK && x.Why != "" && (a.failed == nil || a.failed.id != x.ID) {
-			a.log.Info("that failed", "why", x.Why)
+			a.log.Info("operation failed", "err", x.Why)
 		}
 	case cluster.Received:
 		if hb, ok := x.Message.(cluster.Heartbeat); ok {
@@ -508,7 +508,7 @@ func (a *agent) worthSaying(e cluster.Effect, text string) bool {
 // do begins one effect. Nothing here waits for a disk or for the network.
 func (a *agent) do(e cluster.Effect) {
 	if text := cluster.Describe(e); text != "" && a.worthSaying(e, text) {
-		a.log.Info(text)
+		a.log.Info(text, eventAttr(e))
 	}
 	a.mu.Lock()
 	a.journal.did(e, time.Now())
@@ -531,7 +531,7 @@ func (a *agent) do(e cluster.Effect) {
 		a.work.Go(func() {
 			err := a.savePromise(x.Epoch)
 			if err != nil {
-				a.log.Error("the promise cannot be kept", "err", err)
+				a.log.Error("cannot persist the minimum epoch", "err", err)
 			}
 			a.tell(cluster.Done{ID: x.ID, OK: err == nil})
 		})
@@ -546,11 +546,11 @@ func (a *agent) do(e cluster.Effect) {
 				break
 			}
 			if err := a.inst.SetChain(chain); err != nil { // what a standby may restore goes by it
-				a.log.Error("note the register's history", "err", err)
+				a.log.Error("cannot save timeline history", "err", err)
 			}
 		}
 		if a.inst == nil || !a.inst.Begin(e, a.tell) {
-			a.log.Error("nobody carries this out", "effect", fmt.Sprintf("%T", e))
+			a.log.Error("unhandled effect", "effect", fmt.Sprintf("%T", e))
 		}
 	}
 }

@@ -77,7 +77,7 @@ func TestUnheard(t *testing.T) {
 	a := &agent{self: "b", ask: newAsker("b", []cluster.NodeID{"a", "b"}, map[cluster.NodeID]string{"a": l.Addr().String()}, nil)}
 	a.view.Register.Primary.Node = "a"
 	_, err = a.command(t.Context(), cluster.Command{Kind: cluster.Switchover})
-	if err == nil || err.Error() != "a, which would have to do this, does not answer (connection refused)" {
+	if err == nil || err.Error() != "this command must run on a, which is unreachable (connection refused)" {
 		t.Errorf("%v", err)
 	}
 }

@@ -28,7 +28,7 @@ func (a *agent) begin(ctx context.Context, ca []byte) (cluster.Disk, error) {
 	d.Promise, d.HasPromise = a.promises.have, found
 	held, err := quorum.Inspect(a.voterDir())
 	if errors.Is(err, quorum.ErrDamaged) { // this node comes back under a new voter's id, as with a lost disk
-		a.log.Error("the register's log here cannot be read: it is put aside, and a new voter takes its place", "err", err)
+		a.log.Error("Raft log is unreadable; moving it away and rejoining as a new voter", "err", err)
 		held = quorum.Held{}
 		_, err = quorum.PutAside(a.voterDir())
 	}
@@ -93,9 +93,9 @@ func (a *agent) refuseForeignData() error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("look at the data directory: %w", err)
+		return fmt.Errorf("inspect the data directory: %w", err)
 	}
-	return fmt.Errorf("%w: %s is not empty, and this agent did not make it: move it away, or name another directory in postgres.data; this node then copies the primary's", ErrRefused, a.c.Postgres.Data)
+	return fmt.Errorf("%w: %s is not empty and was not created by this agent: move it away or change postgres.data; this node then clones the primary", ErrRefused, a.c.Postgres.Data)
 }
 
 // founding is what this node says to others who want to found the cluster.
@@ -103,7 +103,7 @@ func (a *agent) founding() (founding, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if !a.looked {
-		return founding{}, errors.New("not looked yet at what is here")
+		return founding{}, errors.New("local state has not been inspected yet")
 	}
 	f := founding{Node: a.c.Node, Voter: a.held.Voter, Last: a.held.VoterIndex, Version: a.view.Register.Version}
 	if n := a.reg.now(); n != nil {
@@ -130,9 +130,9 @@ func (a *agent) found(ctx context.Context, ca []byte) (founded bool, err error) 
 			break
 		}
 		if s := strings.Join(missing, ", "); s != told {
-			a.log.Info("waiting for the other members, to found the cluster or to join it", "missing", s)
-			a.o.Notify("STATUS=waiting for " + s + " to found the cluster")
-			a.begins("a cluster is founded, or found again, once these answer: " + s)
+			a.log.Info("waiting for the other members to bootstrap or join the cluster", "missing", s)
+			a.o.Notify("STATUS=waiting for " + s + " to bootstrap the cluster")
+			a.begins("waiting for these members to bootstrap or rejoin the cluster: " + s)
 			told = s
 		}
 		select {
@@ -154,7 +154,7 @@ func (a *agent) found(ctx context.Context, ca []byte) (founded bool, err error) 
 	a.held.Voter, a.beginning = id, ""
 	a.mu.Unlock()
 	a.reg.take(n, id)
-	a.log.Info("founded the register with the other members", "voter", id)
+	a.log.Info("bootstrapped Raft", "voter", id)
 	return true, nil
 }
 
@@ -174,7 +174,7 @@ func (a *agent) others(ctx context.Context) (missing []string, live bool) {
 		case f.Version > 0:
 			return nil, true
 		case f.Last > 1: // a former life of it voted: whether a cluster lives shows once it has a leader
-			missing = append(missing, m.Name+" (its register has no leader yet)")
+			missing = append(missing, m.Name+" (no Raft leader yet)")
 		}
 	}
 	return missing, false
@@ -198,7 +198,7 @@ func (a *agent) firstWrite(ctx context.Context, ca []byte) (cluster.Incarnation,
 			if err := a.writeFirst(ctx, ca, inc); err == nil {
 				return inc, nil
 			}
-			a.log.Info("the register could not be written yet", "err", err)
+			a.log.Info("cannot write the initial cluster state yet", "err", err)
 		}
 		select {
 		case <-ctx.Done():
@@ -213,13 +213,13 @@ func (a *agent) makeFirst(ctx context.Context) (cluster.Incarnation, error) {
 	if inc := a.inst.Incarnation(); inc != 0 {
 		return inc, nil
 	}
-	a.begins(a.c.Node + " makes the cluster's first data directory, which the others copy then")
+	a.begins(a.c.Node + " is initializing the first data directory; the other nodes will clone it")
 	defer a.begins("")
 	if _, err := os.Stat(filepath.Join(a.c.Postgres.Data, "PG_VERSION")); err == nil {
 		a.log.Info("adopting the data directory", "dir", a.c.Postgres.Data)
 		return a.inst.Adopt(ctx)
 	}
-	a.log.Info("making the first data directory", "dir", a.c.Postgres.Data)
+	a.log.Info("initializing the data directory", "dir", a.c.Postgres.Data)
 	return a.inst.Create(ctx)
 }
 
@@ -249,7 +249,7 @@ func (a *agent) writeFirst(ctx context.Context, ca []byte, inc cluster.Incarnati
 	defer cancel()
 	res := a.reg.put(each, quorum.Proposal{NextEpoch: 1, Data: data})
 	if res.Outcome != quorum.Applied {
-		return errors.Join(fmt.Errorf("the first write is %s", res.Outcome), res.Err)
+		return errors.Join(fmt.Errorf("write the initial cluster state: outcome %s", res.Outcome), res.Err)
 	}
 	return nil
 }
@@ -278,12 +278,12 @@ func (a *agent) checkSystem(system string) {
 	if err != nil || system == "" || have == system {
 		return
 	}
-	a.cancel(fmt.Errorf("%w: %s is of another cluster (system identifier %s, this cluster's is %s): name the right directory, or move it away and this node copies the primary's",
+	a.cancel(fmt.Errorf("%w: %s belongs to another cluster (system identifier %s, expected %s): correct postgres.data, or move it away so that this node clones the primary",
 		ErrRefused, a.c.Postgres.Data, have, system))
 }
 
 // otherCluster ends an agent whose configuration has another name for the cluster than
 // the register: it would be elected, and could not lead.
 func (a *agent) otherCluster(name string) {
-	a.cancel(fmt.Errorf("%w: this cluster is called %q, the configuration says %q: correct `cluster:` there", ErrRefused, name, a.c.Cluster))
+	a.cancel(fmt.Errorf("%w: this cluster is named %q, but the configuration says %q: correct `cluster:` in node.yaml", ErrRefused, name, a.c.Cluster))
 }

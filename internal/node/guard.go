@@ -135,7 +135,7 @@ func agentThere(ctx context.Context, o Options) (there, accepted bool) {
 func lockGuard(run string) (unlock func(), err error) {
 	f, err := openOwn(filepath.Join(run, "guard.lock"))
 	if err != nil {
-		return nil, fmt.Errorf("lock out the guard: %w", err)
+		return nil, fmt.Errorf("take the guard lock: %w", err)
 	}
 	for {
 		if err = unix.Flock(int(f.Fd()), unix.LOCK_EX); !errors.Is(err, unix.EINTR) {
@@ -144,7 +144,7 @@ func lockGuard(run string) (unlock func(), err error) {
 	}
 	if err != nil {
 		_ = f.Close()
-		return nil, fmt.Errorf("lock out the guard: %w", err)
+		return nil, fmt.Errorf("take the guard lock: %w", err)
 	}
 	return func() { _ = f.Close() }, nil
 }
@@ -160,7 +160,7 @@ func openOwn(path string) (f *os.File, err error) {
 				return f, nil
 			}
 			_ = f.Close()
-			err = errors.Join(err, fmt.Errorf("%s is somebody else's", path))
+			err = errors.Join(err, fmt.Errorf("%s is owned by another user", path))
 		}
 		if rmErr := os.RemoveAll(path); rmErr != nil {
 			return nil, errors.Join(err, rmErr)
@@ -196,7 +196,7 @@ func stopAlone(ctx context.Context, o Options) error {
 		err = context.Cause(ctx)
 	}
 	// It has no log of its own: the next agent tells it. A full disk holds nothing up.
-	note := time.Now().UTC().Format(time.RFC3339) + " no agent was there for " + guardPatience.String() + ", and others may lead by now: Postgres was stopped"
+	note := time.Now().UTC().Format(time.RFC3339) + " agent was down for " + guardPatience.String() + " and another node may be primary: Postgres was stopped"
 	return errors.Join(err, i.Close(), os.WriteFile(guardNote(o.Config.State), []byte(note), 0o600))
 }
 

@@ -30,7 +30,7 @@ func (a *agent) listenHTTP() (func(), error) {
 	var lc net.ListenConfig
 	l, err := lc.Listen(a.ctx, "tcp", a.c.HTTP.Listen)
 	if err != nil {
-		return nil, fmt.Errorf("listen for load balancers (http.listen): %w", err)
+		return nil, fmt.Errorf("listen on http.listen: %w", err)
 	}
 	s := &http.Server{Handler: a.public(token), ReadHeaderTimeout: firstByteWithin}
 	a.work.Go(func() { _ = s.Serve(l) })
@@ -44,11 +44,11 @@ func ReadToken(c config.HTTP) (string, error) {
 	}
 	b, err := os.ReadFile(c.Token)
 	if err != nil {
-		return "", fmt.Errorf("read the token for HTTP: %w", err)
+		return "", fmt.Errorf("read the HTTP token: %w", err)
 	}
 	token := strings.TrimSpace(string(b))
 	if len(token) < 16 {
-		return "", fmt.Errorf("the token in %s is too short: 16 characters at least, such as `openssl rand -hex 16` makes", c.Token)
+		return "", fmt.Errorf("the token in %s is too short: use at least 16 characters, for example from `openssl rand -hex 16`", c.Token)
 	}
 	return token, nil
 }
@@ -71,7 +71,7 @@ func (a *agent) public(token string) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			given := strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer ")
 			if token != "" && subtle.ConstantTimeCompare([]byte(given), []byte(token)) != 1 {
-				http.Error(w, "a token is needed: Authorization: Bearer …", http.StatusUnauthorized)
+				http.Error(w, "missing or wrong token: send Authorization: Bearer TOKEN", http.StatusUnauthorized)
 				return
 			}
 			h.ServeHTTP(w, r)
@@ -151,50 +151,50 @@ func newCollector(a *agent) *collector {
 	known := func(f func(Local) float64) func(Local) (float64, bool) {
 		return func(l Local) (float64, bool) { return f(l), l.Known }
 	}
-	add("up", "The agent reads the register.", flag(func(l Local) bool {
+	add("up", "1 if the agent can read the cluster state from Raft.", flag(func(l Local) bool {
 		_, cut := l.Alarms[cluster.AlarmNoRegister.String()]
 		return l.Known && !cut
 	}))
-	add("primary_open", "This node is the primary and takes writes.", flag(func(l Local) bool { return l.Open }))
-	add("register_leader", "This node's voter leads the register.", flag(func(l Local) bool { return l.Leads }))
-	add("paused", "No election, and no degrading, until somebody resumes.", known(func(l Local) float64 {
+	add("primary_open", "1 if this node is the primary and accepts writes.", flag(func(l Local) bool { return l.Open }))
+	add("register_leader", "1 if this node is the Raft leader.", flag(func(l Local) bool { return l.Leads }))
+	add("paused", "1 if automatic failover and degrading to asynchronous replication are paused.", known(func(l Local) float64 {
 		if l.Register.Paused {
 			return 1
 		}
 		return 0
 	}))
-	add("epoch", "The term of leadership.", known(func(l Local) float64 { return float64(l.Register.Epoch) }))
-	add("timeline", "The named primary's timeline.", known(func(l Local) float64 { return float64(l.Register.Timeline) }))
-	add("sync_members", "Members that may confirm a commit; 0: the primary confirms alone.", known(func(l Local) float64 { return float64(len(l.Register.S)) }))
-	add("sync_needed", "How many members must confirm a commit.", known(func(l Local) float64 { return float64(l.Register.K) }))
-	add("degraded", "Commits are confirmed by the primary alone, and there is no automatic failover.", known(func(l Local) float64 {
+	add("epoch", "Current epoch; increases with every primary election.", known(func(l Local) float64 { return float64(l.Register.Epoch) }))
+	add("timeline", "Timeline of the elected primary.", known(func(l Local) float64 { return float64(l.Register.Timeline) }))
+	add("sync_members", "Number of synchronous standbys; 0 means asynchronous replication.", known(func(l Local) float64 { return float64(len(l.Register.S)) }))
+	add("sync_needed", "Number of standby acknowledgements that a commit requires.", known(func(l Local) float64 { return float64(l.Register.K) }))
+	add("degraded", "1 if there is no synchronous standby and therefore no automatic failover.", known(func(l Local) float64 {
 		if len(l.Register.S) == 0 {
 			return 1
 		}
 		return 0
 	}))
-	add("degraded_since_timestamp_seconds", "Since when the primary confirms alone, in seconds since 1970.", func(l Local) (float64, bool) {
+	add("degraded_since_timestamp_seconds", "Unix time at which replication degraded to asynchronous.", func(l Local) (float64, bool) {
 		return l.Register.Degraded.Wall.Seconds(), l.Known && len(l.Register.S) == 0 && l.Register.Degraded.Wall != 0
 	})
-	add("degraded_lsn_bytes", "From which position on the primary confirms alone.", func(l Local) (float64, bool) {
+	add("degraded_lsn_bytes", "LSN at which replication degraded to asynchronous.", func(l Local) (float64, bool) {
 		return float64(l.Register.Degraded.LSN), l.Known && len(l.Register.S) == 0
 	})
-	add("postgres_running", "Postgres runs.", flag(func(l Local) bool { return l.Postgres.Running }))
-	add("wal_end_bytes", "End of the WAL on this node's disk.", func(l Local) (float64, bool) { return float64(l.Postgres.End), l.Postgres.Exists })
-	add("wal_replayed_bytes", "What this standby has replayed.", func(l Local) (float64, bool) {
+	add("postgres_running", "1 if Postgres is running.", flag(func(l Local) bool { return l.Postgres.Running }))
+	add("wal_end_bytes", "LSN of the end of the WAL flushed on this node.", func(l Local) (float64, bool) { return float64(l.Postgres.End), l.Postgres.Exists })
+	add("wal_replayed_bytes", "LSN up to which this standby has replayed WAL.", func(l Local) (float64, bool) {
 		return float64(l.Postgres.Replayed), l.Postgres.Exists && !l.Postgres.Primary
 	})
-	add("slot_wal_bytes", "Most WAL that one slot holds back here.", func(l Local) (float64, bool) {
+	add("slot_wal_bytes", "Largest amount of WAL retained by one replication slot on this node.", func(l Local) (float64, bool) {
 		var most int64
 		for _, s := range l.Postgres.Slots {
 			most = max(most, s.Kept)
 		}
 		return float64(most), l.Postgres.Running
 	})
-	add("lowered_commits", "Roles and databases whose synchronous_commit is lowered: their commits may be lost in a failover.", func(l Local) (float64, bool) {
+	add("lowered_commits", "Number of roles, databases and subscriptions with a lowered synchronous_commit; a failover may lose their commits.", func(l Local) (float64, bool) {
 		return float64(len(l.Lowered)), l.Postgres.Running && l.Postgres.Primary
 	})
-	add("epoch_changes_total", "Changes of epoch that this life of the agent has seen: failovers, switchovers, elections that the former primary won.", func(l Local) (float64, bool) { return float64(l.Seen), true })
+	add("epoch_changes_total", "Epoch changes since the agent started: failovers, switchovers and re-elections of the same primary.", func(l Local) (float64, bool) { return float64(l.Seen), true })
 	return c
 }
 
@@ -215,7 +215,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 			ch <- prometheus.MustNewConstMetric(m.desc, m.kind, v)
 		}
 	}
-	desc := prometheus.NewDesc("holdfast_alarm", "One for each condition that people are told of: 1 while it holds.", alarmLabels,
+	desc := prometheus.NewDesc("holdfast_alarm", "1 while the alarm of this kind is active.", alarmLabels,
 		prometheus.Labels{"cluster": c.a.c.Cluster, "node": c.a.c.Node})
 	for _, k := range cluster.Alarms() {
 		v := 0.0

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
 
@@ -75,11 +76,7 @@ func saveFailovers(dir string, all []Failover) error {
 	if err != nil {
 		return err
 	}
-	next := filepath.Join(dir, journalFile+".new")
-	if err := os.WriteFile(next, b, 0o600); err != nil {
-		return err
-	}
-	return os.Rename(next, filepath.Join(dir, journalFile))
+	return atomicfile.Options{NoSync: true}.Write(filepath.Join(dir, journalFile), b, 0o600)
 }
 
 // keepJournal writes it in the background, since a disk may hang.
@@ -100,7 +97,7 @@ func (a *agent) keepJournal() (done chan struct{}) {
 		defer close(done)
 		defer a.keeping.Unlock()
 		if err := saveFailovers(a.c.State, all); err != nil {
-			a.log.Warn("the last failovers are not kept beyond this life of the agent", "err", err)
+			a.log.Warn("cannot save failover history", "err", err)
 		}
 	}()
 	return done

@@ -86,7 +86,7 @@ func (p *peers) send(to cluster.NodeID, m cluster.Message) {
 	}
 	b, err := encode(m)
 	if err != nil {
-		p.log.Error("a message cannot be sent", "to", to, "err", err)
+		p.log.Error("cannot send message", "to", to, "err", err)
 		return
 	}
 	select {
@@ -118,9 +118,9 @@ func (p *peers) refused(k *link, err error) {
 	var theirs *tls.CertificateVerificationError
 	switch {
 	case errors.As(err, &theirs) && p.seldom("their certificate", string(k.to)):
-		p.log.Error("the certificate of a member is not valid for this cluster: copy its own folder of `holdfast cluster init` to it again", "member", k.to, "address", k.address, "err", err)
+		p.log.Error("peer certificate is not valid for this cluster; reinstall that node's directory from `holdfast cluster init`", "member", k.to, "address", k.address, "err", err)
 	case errors.As(err, &mine) && mine.Op == "remote error" && p.seldom("my certificate", string(k.to)):
-		p.log.Error("a member refuses this node's certificate: copy this node's own folder of `holdfast cluster init` here again", "member", k.to, "address", k.address, "err", err)
+		p.log.Error("peer rejected this node's certificate; reinstall this node's directory from `holdfast cluster init`", "member", k.to, "address", k.address, "err", err)
 	}
 }
 
@@ -130,7 +130,7 @@ func (p *peers) run(k *link) {
 		c, err := dialTLS(p.ctx, k.address, forMessages, p.conf)
 		if err == nil && nodeOf(c.ConnectionState()) != string(k.to) {
 			if p.seldom("another node", string(k.to)) {
-				p.log.Error("another node answers at a member's address", "member", k.to, "answers", nodeOf(c.ConnectionState()), "address", k.address)
+				p.log.Error("unexpected node at peer address", "member", k.to, "answers", nodeOf(c.ConnectionState()), "address", k.address)
 			}
 			_ = c.Close()
 			err = context.DeadlineExceeded
@@ -204,14 +204,14 @@ func (p *peers) receive(raw net.Conn) {
 	cancel()
 	if err != nil {
 		if host, _, _ := net.SplitHostPort(raw.RemoteAddr().String()); p.seldom("refused ", host) {
-			p.log.Warn("a connection without a valid certificate of this cluster was refused", "from", raw.RemoteAddr(), "err", err)
+			p.log.Warn("rejected connection without a valid cluster certificate", "from", raw.RemoteAddr(), "err", err)
 		}
 		return
 	}
 	from := cluster.NodeID(nodeOf(c.ConnectionState()))
 	if p.links[from] == nil {
 		if p.seldom("no member ", string(from)) {
-			p.log.Warn("messages from a node that is no member here", "node", from, "from", raw.RemoteAddr())
+			p.log.Warn("ignoring messages from a non-member", "node", from, "from", raw.RemoteAddr())
 		}
 		return
 	}
@@ -223,7 +223,7 @@ func (p *peers) receive(raw net.Conn) {
 	}
 	l := p.admit(from, who)
 	if l == nil {
-		p.log.Error("two agents use one node's name: the one that began later is refused", "node", from, "at", raw.RemoteAddr())
+		p.log.Error("duplicate node name; rejecting the newer agent", "node", from, "at", raw.RemoteAddr())
 		_ = c.SetWriteDeadline(time.Now().Add(writeUntil))
 		_, _ = c.Write([]byte{nameTwice})
 		return

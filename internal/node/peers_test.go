@@ -134,11 +134,11 @@ func TestCertificateRefused(t *testing.T) {
 	var ofA, ofB logged
 	startLogged(t, "a", good, la, addresses, slog.NewTextHandler(&ofA, nil))
 	startLogged(t, "b", bad, lb, addresses, slog.NewTextHandler(&ofB, nil))
-	for end := time.Now().Add(patience); time.Now().Before(end) && (ofA.count("was refused") == 0 || ofB.count("refuses this node's certificate") == 0 || ofA.count("of a member is not valid") == 0); {
+	for end := time.Now().Add(patience); time.Now().Before(end) && (ofA.count("rejected connection") == 0 || ofB.count("rejected this node's certificate") == 0 || ofA.count("peer certificate is not valid") == 0); {
 		time.Sleep(10 * time.Millisecond)
 	}
 	time.Sleep(5 * redial)
-	if x, y, z := ofA.count("was refused"), ofB.count("refuses this node's certificate"), ofA.count("of a member is not valid"); x != 1 || y != 1 || z != 1 {
+	if x, y, z := ofA.count("rejected connection"), ofB.count("rejected this node's certificate"), ofA.count("peer certificate is not valid"); x != 1 || y != 1 || z != 1 {
 		t.Errorf("a says %d times that it refused, b %d times that it was refused, a %d times that b's is not valid:\n%s\n%s", x, y, z, ofA.text.String(), ofB.text.String())
 	}
 }

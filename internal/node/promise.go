@@ -31,7 +31,7 @@ type promises struct {
 func openPromise(dir string) (_ *promises, found bool, err error) {
 	f, err := os.OpenFile(filepath.Join(dir, promiseFile), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
-		return nil, false, fmt.Errorf("open the promise: %w", err)
+		return nil, false, fmt.Errorf("open the epoch file: %w", err)
 	}
 	p := &promises{f: f}
 	buf := make([]byte, 2*promiseSlot)
@@ -46,11 +46,11 @@ func openPromise(dir string) (_ *promises, found bool, err error) {
 	if !found { // its size first: zeros carry no checksum that fits
 		if _, err := f.WriteAt(make([]byte, 2*promiseSlot), 0); err != nil {
 			_ = f.Close()
-			return nil, false, fmt.Errorf("make room for the promise: %w", err)
+			return nil, false, fmt.Errorf("allocate the epoch file: %w", err)
 		}
 		if err := errors.Join(f.Sync(), syncDir(dir)); err != nil {
 			_ = f.Close()
-			return nil, false, fmt.Errorf("flush the promise: %w", err)
+			return nil, false, fmt.Errorf("flush the epoch file: %w", err)
 		}
 	}
 	return p, found, nil
@@ -63,10 +63,10 @@ func (p *promises) save(e cluster.Epoch) error {
 	binary.BigEndian.PutUint64(b[:], uint64(e))
 	binary.BigEndian.PutUint32(b[8:], crc32.ChecksumIEEE(b[:8]))
 	if _, err := p.f.WriteAt(b[:], p.next*promiseSlot); err != nil {
-		return fmt.Errorf("write the promise: %w", err)
+		return fmt.Errorf("write the epoch file: %w", err)
 	}
 	if err := p.f.Sync(); err != nil {
-		return fmt.Errorf("flush the promise: %w", err)
+		return fmt.Errorf("flush the epoch file: %w", err)
 	}
 	p.have, p.next = e, 1-p.next
 	return nil

@@ -35,10 +35,10 @@ func unpack(v quorum.Value) (c content, ok bool, err error) {
 		return c, false, nil
 	}
 	if err := json.Unmarshal(v.Data, &c); err != nil {
-		return c, false, fmt.Errorf("read the register: %w", err)
+		return c, false, fmt.Errorf("read the cluster state: %w", err)
 	}
 	if c.Format > registerFormat {
-		return c, false, fmt.Errorf("read the register: a newer version of holdfast wrote it (format %d, this one knows %d): upgrade this node", c.Format, registerFormat)
+		return c, false, fmt.Errorf("read the cluster state: written by a newer version of holdfast (format %d, supported %d): upgrade this node", c.Format, registerFormat)
 	}
 	c.State.Version, c.State.Epoch = v.Version, cluster.Epoch(v.Epoch)
 	return c, true, nil
@@ -153,7 +153,7 @@ func (r *register) read(e cluster.ReadRegister) {
 		if v, err := r.value(ctx); err == nil {
 			c, ok, err := unpack(v)
 			if err != nil {
-				r.log.Error("the register cannot be read", "err", err)
+				r.log.Error("cannot read cluster state", "err", err)
 			}
 			if ok && err == nil && c.Cluster != r.cluster {
 				r.refuse(c.Cluster)
@@ -186,7 +186,7 @@ func (r *register) propose(e cluster.Propose) {
 		defer func() { r.tell(done) }()
 		data, err := json.Marshal(content{registerFormat, r.cluster, r.knownSystem(), e.Proposal.Next})
 		if err != nil {
-			r.log.Error("a proposal cannot be encoded", "err", err)
+			r.log.Error("cannot encode cluster state update", "err", err)
 			return
 		}
 		ctx, cancel := context.WithTimeout(r.ctx, r.within)
@@ -196,7 +196,7 @@ func (r *register) propose(e cluster.Propose) {
 		c, ok, err := unpack(res.Value)
 		switch {
 		case res.Outcome == quorum.Unknown || err != nil || !ok:
-			r.log.Info("a write to the register has no known outcome", "why", e.Why, "err", errors.Join(res.Err, err))
+			r.log.Info("outcome of cluster state update is unknown", "why", e.Why, "err", errors.Join(res.Err, err))
 		case res.Outcome == quorum.Applied:
 			done.Outcome, done.Register = cluster.Committed, c.State
 		default:
@@ -221,7 +221,7 @@ func (r *register) transfer(to uint64) {
 		ctx, cancel := context.WithTimeout(r.ctx, 2*r.within)
 		defer cancel()
 		if err := n.Transfer(ctx, to); err != nil {
-			r.log.Info("the register's leadership did not move", "to", to, "err", err)
+			r.log.Info("cannot transfer Raft leadership", "to", to, "err", err)
 		}
 	})
 }
@@ -253,7 +253,7 @@ func (r *register) start(e cluster.StartVoter) {
 				r.take(n, e.Voter)
 				return
 			}
-			r.log.Error("the voter does not start", "voter", e.Voter, "err", err)
+			r.log.Error("cannot start Raft voter", "voter", e.Voter, "err", err)
 			select {
 			case <-r.ctx.Done():
 				return
@@ -278,7 +278,7 @@ func (r *register) replace(e cluster.ReplaceVoter) {
 		if err == nil && e.New != 0 {
 			err = n.AddVoter(ctx, quorum.Voter{ID: e.New, Address: r.address[e.Node]})
 		}
-		r.log.Info("the voters change", "goes", e.Old, "comes", e.New, "of", e.Node, "err", err)
+		r.log.Info("changing Raft membership", "remove", e.Old, "add", e.New, "of", e.Node, "err", err)
 	})
 }
 
@@ -287,7 +287,7 @@ func (r *register) close() {
 	r.work.Wait()
 	if n := r.now(); n != nil {
 		if err := n.Close(); err != nil {
-			r.log.Warn("the voter did not close well", "err", err)
+			r.log.Warn("cannot close Raft voter", "err", err)
 		}
 	}
 }

@@ -18,7 +18,7 @@ type Reload struct {
 }
 
 // errConfig marks a configuration that was not taken: all goes on as before.
-var errConfig = errors.New("the configuration was not taken")
+var errConfig = errors.New("configuration rejected")
 
 // reloaded is the configuration with what was last reloaded of it.
 type reloaded struct {
@@ -40,7 +40,7 @@ func (a *agent) reload(ctx context.Context) (out Reload, err error) {
 	a.reloaded.mu.Lock()
 	defer a.reloaded.mu.Unlock()
 	if a.o.Reread == nil {
-		return out, errors.New("this agent cannot read its configuration anew: restart it")
+		return out, errors.New("this agent cannot reload its configuration: restart it")
 	}
 	next, err := a.o.Reread(ctx)
 	if err != nil {
@@ -53,7 +53,7 @@ func (a *agent) reload(ctx context.Context) (out Reload, err error) {
 	if a.inst != nil {
 		out.Postgres, err = a.inst.Renew(ctx, ownOf(&c))
 	}
-	a.log.Info("the configuration was read anew", "postgres waits for a restart with", strings.Join(out.Postgres, ", "), "the agent with", strings.Join(out.Agent, ", "), "err", err)
+	a.log.Info("configuration reloaded", "pending_postgres_restart", strings.Join(out.Postgres, ", "), "pending_agent_restart", strings.Join(out.Agent, ", "), "err", err)
 	return out, err
 }
 

@@ -27,7 +27,7 @@ func (a *agent) remade(ctx context.Context, id uint64, took time.Duration, err e
 	default:
 		a.failedOnce = true
 		a.failed = &Failure{At: time.Now(), Why: strings.Join(strings.Fields(err.Error()), " "), id: id}
-		a.log.Warn("the directory could not be made from the primary's: it is tried again", "why", err)
+		a.log.Warn("rewind or clone failed; retrying", "why", err)
 	}
 	a.mu.Unlock()
 	if err == nil {

@@ -61,7 +61,7 @@ func newAsker(self cluster.NodeID, order []cluster.NodeID, addresses map[cluster
 				}
 				if n := nodeOf(c.ConnectionState()); n != string(id) {
 					_ = c.Close()
-					return nil, fmt.Errorf("%s answers at the address of %s", n, id)
+					return nil, fmt.Errorf("found node %s at the address of %s", n, id)
 				}
 				return c, nil
 			},
@@ -75,7 +75,7 @@ func newAsker(self cluster.NodeID, order []cluster.NodeID, addresses map[cluster
 func (a *asker) post(ctx context.Context, to cluster.NodeID, path string, in, out any) error {
 	cl := a.clients[to]
 	if cl == nil {
-		return fmt.Errorf("%s is no other member", to)
+		return fmt.Errorf("%s is not a peer of this node", to)
 	}
 	body, err := json.Marshal(in)
 	if err != nil {
@@ -95,12 +95,12 @@ func (a *asker) post(ctx context.Context, to cluster.NodeID, path string, in, ou
 		return err
 	}
 	if resp.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s answers %s: %s", to, resp.Status, bytes.TrimSpace(b))
+		return fmt.Errorf("%s returned %s: %s", to, resp.Status, bytes.TrimSpace(b))
 	}
 	return json.Unmarshal(b, out)
 }
 
-var errNobody = errors.New("no other member answers")
+var errNobody = errors.New("no other member is reachable")
 
 // read reads the register through a peer, which reads after it was asked.
 func (a *asker) read(ctx context.Context) (quorum.Value, error) {
@@ -168,7 +168,7 @@ func (a *agent) serve() http.Handler {
 	handle(pathRead, func(r *http.Request, _ []byte) (any, error) {
 		n := a.reg.now()
 		if n == nil {
-			return nil, errors.New("no voter here yet")
+			return nil, errors.New("Raft has not started on this node")
 		}
 		ctx, cancel := context.WithTimeout(r.Context(), a.reg.within)
 		defer cancel()
@@ -181,7 +181,7 @@ func (a *agent) serve() http.Handler {
 		}
 		n := a.reg.now()
 		if n == nil {
-			return nil, errors.New("no voter here yet")
+			return nil, errors.New("Raft has not started on this node")
 		}
 		ctx, cancel := context.WithTimeout(r.Context(), a.reg.within)
 		defer cancel()

@@ -23,7 +23,7 @@ type Local struct {
 	Register  cluster.Register  `json:"register"`
 	Leads     bool              `json:"leads"` // its voter leads the register
 	Voter     uint64            `json:"voter"`
-	Phase     string            `json:"phase"` // of the primary's way to an open door
+	Phase     cluster.Phase     `json:"phase"` // of the primary's way to an open door
 	Open      bool              `json:"open"`
 	Promise   cluster.Epoch     `json:"promise"`
 	Postgres  cluster.Postgres  `json:"postgres"`
@@ -48,8 +48,8 @@ type Failure struct {
 // Member is one line of a cluster's status.
 type Member struct {
 	Node       string            `json:"node"`
-	Role       string            `json:"role"` // primary, standby, reader, witness
-	State      string            `json:"state"`
+	Role       Role              `json:"role"` // primary, standby, reader, witness
+	State      State             `json:"state"`
 	Zone       string            `json:"zone,omitempty"`
 	Address    string            `json:"address"`
 	Postgres   string            `json:"postgres,omitempty"`
@@ -87,26 +87,26 @@ type Phases struct {
 
 // Status is a cluster as one of its nodes sees it.
 type Status struct {
-	Cluster   string   `json:"cluster"`
-	Asked     string   `json:"asked"` // the node that answers
-	Known     bool     `json:"known"`
-	Epoch     uint64   `json:"epoch"`
-	Primary   string   `json:"primary"` // the last one named
-	Open      bool     `json:"open"`    // it takes writes
-	Phase     string   `json:"phase"`   // of the primary, as it says
-	Electing  bool     `json:"electing"`
-	Timeline  uint32   `json:"timeline"`
-	S         []string `json:"s"` // who may confirm a commit
-	K         int      `json:"k"` // how many of them must
-	WantK     int      `json:"want_k"`
-	Quorum    int      `json:"promotion_quorum"` // how many of S an automatic promotion needs; 0: none is possible
-	Mode      string   `json:"mode"`
-	Paused    bool     `json:"paused"`
-	Degraded  *Alone   `json:"degraded,omitempty"`
-	Waiting   []string `json:"waiting"`           // what is being waited for, in words
-	Lowered   []string `json:"lowered,omitempty"` // roles and databases whose synchronous_commit is lowered: their commits may be lost in a failover
-	Members   []Member `json:"members"`
-	Failovers []Phases `json:"failovers"`
+	Cluster   string        `json:"cluster"`
+	Asked     string        `json:"asked"` // the node that answers
+	Known     bool          `json:"known"`
+	Epoch     uint64        `json:"epoch"`
+	Primary   string        `json:"primary"` // the last one named
+	Open      bool          `json:"open"`    // it takes writes
+	Phase     cluster.Phase `json:"phase"`   // of the primary, as it says
+	Electing  bool          `json:"electing"`
+	Timeline  uint32        `json:"timeline"`
+	S         []string      `json:"s"` // who may confirm a commit
+	K         int           `json:"k"` // how many of them must
+	WantK     int           `json:"want_k"`
+	Quorum    int           `json:"promotion_quorum"` // how many of S an automatic promotion needs; 0: none is possible
+	Mode      string        `json:"mode"`
+	Paused    bool          `json:"paused"`
+	Degraded  *Alone        `json:"degraded,omitempty"`
+	Waiting   []string      `json:"waiting"`           // what is being waited for, in words
+	Lowered   []string      `json:"lowered,omitempty"` // roles and databases whose synchronous_commit is lowered: their commits may be lost in a failover
+	Members   []Member      `json:"members"`
+	Failovers []Phases      `json:"failovers"`
 }
 
 // Alone says since when, and from where on, the primary has been confirming alone.
@@ -163,12 +163,12 @@ func (a *agent) status(ctx context.Context) Status {
 func (a *agent) members() []Member {
 	var out []Member
 	for _, m := range a.c.Members {
-		x := Member{Node: m.Name, Zone: m.Zone, Address: m.Address, Postgres: m.Postgres, Role: "standby"}
+		x := Member{Node: m.Name, Zone: m.Zone, Address: m.Address, Postgres: m.Postgres, Role: RoleStandby}
 		switch {
 		case m.Witness:
-			x.Role = "witness"
+			x.Role = RoleWitness
 		case m.Reader:
-			x.Role = "reader"
+			x.Role = RoleReader
 		}
 		out = append(out, x)
 	}
@@ -220,10 +220,10 @@ func describeMember(m *Member, l *Local, err error, r cluster.Register, end clus
 	n, in := r.Node(cluster.NodeID(m.Node))
 	m.Voter, m.Fenced = in && n.Voter != 0, n.Fenced
 	if m.Node == string(r.Primary.Node) {
-		m.Role = "primary"
+		m.Role = RolePrimary
 	}
 	if l == nil {
-		m.State, m.Error = "does not answer", shortError(err)
+		m.State, m.Error = StateUnreachable, shortError(err)
 		m.InS = slices.ContainsFunc(r.S, func(x cluster.Member) bool { return string(x.Node) == m.Node })
 		return
 	}
@@ -232,14 +232,14 @@ func describeMember(m *Member, l *Local, err error, r cluster.Register, end clus
 	p := l.Postgres
 	m.InS = r.InS(cluster.Member{Node: cluster.NodeID(m.Node), Incarnation: p.Incarnation}) && p.Exists
 	m.State = stateOf(m, l)
-	if m.Role == "witness" || !p.Exists {
+	if m.Role == RoleWitness || !p.Exists {
 		return
 	}
 	if len(p.History) > 0 {
 		m.Timeline = uint32(p.History[len(p.History)-1].Timeline)
 	}
 	m.LSN, m.Follows = lsn(p.End), string(p.Upstream)
-	if m.Role != "primary" {
+	if m.Role != RolePrimary {
 		m.Replayed = lsn(p.Replayed)
 		if end != 0 {
 			lag := max(int64(end)-int64(p.End), 0)
@@ -247,37 +247,34 @@ func describeMember(m *Member, l *Local, err error, r cluster.Register, end clus
 			m.LagBytes, m.Unreplayed = &lag, &unreplayed
 		}
 	}
-	m.Promotable = m.InS && m.Role != "primary" && p.Replayable >= p.End && !n.NoFailover && !n.Fenced && !n.Leaving && len(r.S) > 0
+	m.Promotable = m.InS && m.Role != RolePrimary && p.Replayable >= p.End && !n.NoFailover && !n.Fenced && !n.Leaving && len(r.S) > 0
 }
 
-// StateFenced is the state of a member that is fenced, and whose Postgres is down.
-const StateFenced = "fenced"
-
-func stateOf(m *Member, l *Local) string {
+func stateOf(m *Member, l *Local) State {
 	p := l.Postgres
 	switch {
-	case m.Role == "witness":
-		return "votes"
+	case m.Role == RoleWitness:
+		return StateVoting
 	case l.Copying != nil:
-		return "copying"
+		return StateCloning
 	case m.Fenced && p.Running:
-		return "fenced, and stopping"
+		return StateFencing
 	case m.Fenced:
 		return StateFenced
-	case m.Role == "primary" && l.Open:
-		return "open"
-	case m.Role == "primary" && l.Phase != "off":
-		return l.Phase
+	case m.Role == RolePrimary && l.Open:
+		return StateOpen
+	case m.Role == RolePrimary && l.Phase != cluster.PhaseOff:
+		return State(l.Phase)
 	case !p.Exists:
-		return "no data directory yet"
+		return StateNoData
 	case !p.Running:
-		return "stopped"
+		return StateStopped
 	case p.Primary:
-		return "a primary that is not named"
+		return StateDeposed
 	case p.Upstream != "":
-		return "streaming"
+		return StateStreaming
 	}
-	return "not streaming"
+	return StateNotStreaming
 }
 
 func shortError(err error) string {
@@ -285,7 +282,7 @@ func shortError(err error) string {
 		return ""
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		return "no answer in time"
+		return "timed out"
 	}
 	for {
 		inner := errors.Unwrap(err)
@@ -296,43 +293,43 @@ func shortError(err error) string {
 	}
 }
 
-// phaseWords say what a primary does on its way to an open door.
-var phaseWords = map[string]string{
-	"off":                   "has not begun: its Postgres is down, or the register was not read yet",
-	"settling":              "finds out whether a write to the register took hold",
-	"setting SSN":           "has its Postgres told which standbys commits wait for",
-	"starting":              "its Postgres starts",
-	"writing the epoch row": "writes the first row of its term",
-	"confirming":            "waits for standbys to have the first row of its term on disk",
+// phaseWords explain why a primary is not accepting writes yet.
+var phaseWords = map[cluster.Phase]string{
+	cluster.PhaseOff:         "Postgres is down or the cluster state has not been read",
+	cluster.PhaseSettling:    "resolving a pending cluster state update",
+	cluster.PhaseSettingSync: "setting synchronous_standby_names",
+	cluster.PhaseStarting:    "Postgres is starting",
+	cluster.PhaseFirstCommit: "writing its first commit",
+	cluster.PhaseConfirming:  "waiting for standbys to flush its first commit",
 }
 
 // waiting says what is to happen to a member before it is as it should be.
 func (m Member) waiting(s *Status) string {
 	switch {
 	case m.Fenced:
-		return fmt.Sprintf("is fenced: `holdfast unfence %s` lets it come back", m.Node)
+		return fmt.Sprintf("is fenced: run `holdfast unfence %s` to start it", m.Node)
 	case !m.Answers && m.Node != s.Primary:
 		if m.InS {
-			return "does not answer; it stays in S for as long as its Postgres confirms commits"
+			return "is unreachable; it stays synchronous while its Postgres acknowledges commits"
 		}
-		return "does not answer"
-	case m.Role != "standby" && m.Role != "reader" || !m.Answers || m.InS && m.Follows != "":
+		return "is unreachable"
+	case m.Role != RoleStandby && m.Role != RoleReader || !m.Answers || m.InS && m.Follows != "":
 		return ""
-	case m.State == "streaming" && m.Role == "standby" && !m.InS:
-		return "streams, and confirms commits once it has caught up"
-	case m.State == "streaming":
+	case m.State == StateStreaming && m.Role == RoleStandby && !m.InS:
+		return "is catching up and will then become synchronous"
+	case m.State == StateStreaming:
 		return ""
 	case m.Copying != nil:
-		return "copies the data directory of " + howFar(*m.Copying)
+		return "is cloning from " + howFar(*m.Copying)
 	case m.LSN == "":
-		return "has no data directory yet: it copies the primary's" + m.lastFailure()
+		return "has no data directory yet and will clone the primary" + m.lastFailure()
 	case s.Electing:
 		return ""
 	}
-	if m.State == "not streaming" {
-		return "runs, but streams from nobody"
+	if m.State == StateNotStreaming {
+		return "is running but not streaming"
 	}
-	return "does not stream: it is " + m.State + m.lastFailure()
+	return "is not streaming: " + m.State.Label() + m.lastFailure()
 }
 
 func howFar(c instance.Copy) string {
@@ -346,7 +343,7 @@ func (m Member) lastFailure() string {
 	if m.Failed == nil {
 		return ""
 	}
-	return fmt.Sprintf("; the last attempt to make its directory failed at %s: %s", m.Failed.At.UTC().Format(time.TimeOnly+" MST"), m.Failed.Why)
+	return fmt.Sprintf("; the last rewind or clone failed at %s: %s", m.Failed.At.UTC().Format(time.TimeOnly+" MST"), m.Failed.Why)
 }
 
 // Majority says whether enough members answer for the register to be read and written.
@@ -370,9 +367,9 @@ func (s *Status) beginning(answers []*Local) {
 	switch {
 	case len(s.Waiting) > 0:
 	case s.Majority():
-		s.Waiting = append(s.Waiting, "the register has no leader yet: its voters elect one within seconds")
+		s.Waiting = append(s.Waiting, "Raft is electing a leader; this takes a few seconds")
 	default:
-		s.Waiting = append(s.Waiting, "nobody who answers has read the register: a majority of the voters is missing")
+		s.Waiting = append(s.Waiting, "the cluster state is unavailable: a majority of the members is unreachable")
 	}
 }
 
@@ -384,17 +381,17 @@ func (s *Status) waiting(answers []*Local) {
 		s.beginning(answers)
 		return
 	case s.Electing:
-		say("epoch %d has no primary yet: %d of {%s} are to be recruited", s.Epoch, s.Quorum, strings.Join(s.S, ", "))
+		say("epoch %d has no primary yet: %d of (%s) must report their WAL position", s.Epoch, s.Quorum, strings.Join(s.S, ", "))
 	case !s.Open && s.Phase != "":
-		say("%s leads, and %s", s.Primary, phaseWords[s.Phase])
+		say("primary %s is not ready: %s", s.Primary, phaseWords[s.Phase])
 	case !s.Open:
-		say("the primary %s does not answer", s.Primary)
+		say("primary %s is unreachable", s.Primary)
 	}
 	if !s.Majority() {
-		say("%s reaches no majority of the members: if it is this host that is cut off, the others may go on without it; ask one of them", s.Asked)
+		say("%s cannot reach a majority of the members; if it is partitioned, the others may still be serving: check status there", s.Asked)
 	}
 	if s.Paused {
-		say("paused: no election and no degrading until `holdfast resume`")
+		say("automatic failover and degrading are paused until `holdfast resume`")
 	}
 	for _, m := range s.Members {
 		if t := m.waiting(s); t != "" {
@@ -402,14 +399,14 @@ func (s *Status) waiting(answers []*Local) {
 		}
 	}
 	if s.Degraded != nil {
-		say("commits are confirmed by %s alone: no automatic failover until a standby has caught up", s.Primary)
+		say("%s has no synchronous standby: no automatic failover until one catches up", s.Primary)
 	}
 	for _, l := range answers {
 		if l == nil {
 			continue
 		}
-		for _, k := range []string{"stalled", "no-promotion", "cannot-lead"} {
-			if t, on := l.Alarms[k]; on {
+		for _, k := range []cluster.AlarmKind{cluster.AlarmStalled, cluster.AlarmNoPromotion, cluster.AlarmCannotLead} {
+			if t, on := l.Alarms[k.String()]; on {
 				say("%s: %s", l.Node, t)
 			}
 		}

@@ -116,13 +116,13 @@ var troubles = map[string]func(*looked){
 	},
 	"founding": func(l *looked) {
 		l.unfounded()
-		l.answers[0].Beginning = "a makes the cluster's first data directory, which the others copy then"
+		l.answers[0].Beginning = "a is initializing the first data directory; the other nodes will clone it"
 	},
 	"before-founding": func(l *looked) {
 		l.unfounded()
 		l.silent(2, errRefused)
 		for _, i := range []int{0, 1} {
-			l.answers[i].Beginning = "a cluster is founded, or found again, once these answer: c (connect: connection refused)"
+			l.answers[i].Beginning = "waiting for these members to bootstrap or rejoin the cluster: c (connect: connection refused)"
 		}
 	},
 	"no-leader-yet": func(l *looked) { l.unfounded() },
@@ -141,7 +141,7 @@ var troubles = map[string]func(*looked){
 			r.S, r.K = nil, 0
 			r.Degraded = cluster.Degraded{LSN: 0x5000000, Wall: time.Duration(at.Add(-time.Minute).UnixNano())}
 		})
-		l.answers[0].Alarms = map[string]string{"degraded": "commits are confirmed by this primary alone"}
+		l.answers[0].Alarms = map[string]string{"degraded": "no synchronous standby: new commits are on the primary only"}
 		for _, i := range []int{1, 2} {
 			l.answers[i].Postgres.Running, l.answers[i].Postgres.Upstream = false, ""
 		}
@@ -150,13 +150,13 @@ var troubles = map[string]func(*looked){
 		l.silent(0, asking(errRefused))
 		l.register(func(r *cluster.Register) { r.Epoch = 4 })
 		l.answers[1].Leads = true
-		l.answers[1].Alarms = map[string]string{"no-promotion": "1 of 2 members of S have reported, 2 are needed"}
+		l.answers[1].Alarms = map[string]string{"no-promotion": "too few synchronous standbys are available for a safe promotion; missing: c"}
 	},
 	"confirming": func(l *looked) {
 		l.answers[0].Open, l.answers[0].Phase = false, "confirming"
 	},
 	"stalled": func(l *looked) {
-		l.answers[0].Alarms = map[string]string{"stalled": "commits wait for 1 of b, c"}
+		l.answers[0].Alarms = map[string]string{"stalled": "commits are blocked waiting for ANY 1 (b, c)"}
 	},
 	"no-majority": func(l *looked) {
 		for i := range l.answers {

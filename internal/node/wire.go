@@ -87,7 +87,7 @@ func value(m cluster.Message) cluster.Message {
 func encode(m cluster.Message) ([]byte, error) {
 	kind := kindOf(m)
 	if kind == "" {
-		return nil, fmt.Errorf("a message of type %T does not travel", m)
+		return nil, fmt.Errorf("unsupported message type %T", m)
 	}
 	body, err := json.Marshal(m)
 	if err != nil {
@@ -123,7 +123,7 @@ func (i introduction) encode() ([]byte, error) {
 func decodeIntroduction(r io.Reader) (i introduction, err error) {
 	e, err := open(r)
 	if err == nil && e.Kind != introductionKind {
-		err = fmt.Errorf("a %s where an introduction was due", e.Kind)
+		err = fmt.Errorf("expected a handshake, got %s", e.Kind)
 	}
 	if err == nil {
 		err = json.Unmarshal(e.Body, &i)
@@ -151,7 +151,7 @@ func frame(r io.Reader) ([]byte, error) {
 	}
 	n := binary.BigEndian.Uint32(head[:])
 	if n == 0 || n > maxMessage {
-		return nil, fmt.Errorf("a message of %d bytes: the bound is %d", n, maxMessage)
+		return nil, fmt.Errorf("message of %d bytes exceeds the limit of %d", n, maxMessage)
 	}
 	b := make([]byte, n)
 	if _, err := io.ReadFull(r, b); err != nil {
@@ -183,7 +183,7 @@ func (d *decoder) next() (cluster.Message, error) {
 }
 
 // errUnknownKind is what a newer version may say: it is passed over.
-var errUnknownKind = errors.New("a message of unknown kind")
+var errUnknownKind = errors.New("unknown message kind")
 
 // decode makes a message of one envelope.
 func decode(b []byte) (cluster.Message, error) {

@@ -32,7 +32,7 @@ func (m *machine) Apply(l *raft.Log) any {
 	defer m.mu.Unlock()
 	defer m.movedTo(l.Index)
 	if err != nil { // the same bytes at every voter, so the same refusal
-		return Result{Outcome: Conflict, Value: m.value, Err: fmt.Errorf("decode entry %d of the register's log: %w", l.Index, err)}
+		return Result{Outcome: Conflict, Value: m.value, Err: fmt.Errorf("decode Raft log entry %d: %w", l.Index, err)}
 	}
 	next, ok := m.value.Apply(p)
 	if !ok {
@@ -71,7 +71,7 @@ func (m *machine) at(ctx context.Context, index uint64) (Value, error) {
 		select {
 		case <-moved:
 		case <-ctx.Done():
-			return Value{}, fmt.Errorf("wait for entry %d of the register's log: %w", index, ctx.Err())
+			return Value{}, fmt.Errorf("wait for Raft log entry %d: %w", index, ctx.Err())
 		}
 	}
 }
@@ -94,10 +94,10 @@ func (m *machine) Restore(r io.ReadCloser) error {
 	defer r.Close() //nolint:errcheck // only read
 	var s saved
 	if err := json.NewDecoder(r).Decode(&s); err != nil {
-		return fmt.Errorf("decode the register's snapshot: %w", err)
+		return fmt.Errorf("decode the Raft snapshot: %w", err)
 	}
 	if s.Format != 1 {
-		return fmt.Errorf("the register's snapshot has format %d; this program knows format 1: use the version that wrote it, or a newer one", s.Format)
+		return fmt.Errorf("the Raft snapshot has format %d, but this version supports format 1: upgrade holdfast", s.Format)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -110,7 +110,7 @@ func (m *machine) Restore(r io.ReadCloser) error {
 func (s saved) Persist(sink raft.SnapshotSink) error {
 	if err := json.NewEncoder(sink).Encode(s); err != nil {
 		_ = sink.Cancel()
-		return fmt.Errorf("write the register's snapshot: %w", err)
+		return fmt.Errorf("write the Raft snapshot: %w", err)
 	}
 	return sink.Close()
 }

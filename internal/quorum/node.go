@@ -78,7 +78,7 @@ func Open(o Options) (*Node, error) {
 	n, err := open(o)
 	if err != nil {
 		_ = o.Listener.Close()
-		return nil, fmt.Errorf("start the voter in %s: %w", o.Dir, err)
+		return nil, fmt.Errorf("start the Raft voter in %s: %w", o.Dir, err)
 	}
 	return n, nil
 }
@@ -86,11 +86,11 @@ func Open(o Options) (*Node, error) {
 func (o *Options) complete() error {
 	switch {
 	case o.ID == 0:
-		return errors.New("a voter's id is not 0")
+		return errors.New("the voter ID must not be 0")
 	case o.TLS == nil || o.TLS.ClientAuth != tls.RequireAndVerifyClientCert:
 		return errors.New("the TLS configuration must ask peers for a certificate and verify it")
 	case len(o.Founders) > 0 && !o.Fresh:
-		return errors.New("only a fresh voter can found a cluster")
+		return errors.New("only a fresh voter can bootstrap a cluster")
 	}
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
@@ -107,7 +107,7 @@ func (o *Options) complete() error {
 // files makes Dir hold the files of this voter, but not yet its id.
 func (o *Options) files() error {
 	if err := os.MkdirAll(o.Dir, 0o700); err != nil {
-		return fmt.Errorf("make its directory: %w", err)
+		return fmt.Errorf("create the Raft directory: %w", err)
 	}
 	if o.Fresh {
 		return wipe(o.Dir)
@@ -117,7 +117,7 @@ func (o *Options) files() error {
 		return err
 	}
 	if h.Voter != o.ID {
-		return fmt.Errorf("the files there are not those of voter %d (found %d; 0 is none): it has to come back under a new id", o.ID, h.Voter)
+		return fmt.Errorf("the files do not belong to voter %d (found %d; 0 is none): it must rejoin under a new id", o.ID, h.Voter)
 	}
 	return nil
 }
@@ -140,10 +140,10 @@ func open(o Options) (_ *Node, err error) {
 		leads: make(chan bool, 1), notify: make(chan bool, 8), stirred: make(chan struct{}, 1),
 	}
 	if n.timers != o.Timers {
-		o.Log.Warn("the disk flushes slowly: the register's timers are widened", "flush", o.Flush, "heartbeat", n.timers.Heartbeat)
+		o.Log.Warn("slow fsync; increasing Raft timeouts", "flush", o.Flush, "heartbeat", n.timers.Heartbeat)
 	}
 	if err := n.spare.fill(); err != nil {
-		o.Log.Warn("no space is reserved for the register", "err", err)
+		o.Log.Warn("cannot reserve disk space for Raft", "err", err)
 	}
 	n.closing, n.end = context.WithCancel(context.Background())
 	if n.log, err = openStore(o.Dir, n.spare); err != nil {
@@ -212,7 +212,7 @@ func (n *Node) found(o Options, c *raft.Config, snaps raft.SnapshotStore, t raft
 			all.Servers = append(all.Servers, raft.Server{ID: serverID(v.ID), Address: raft.ServerAddress(v.Address)})
 		}
 		if err := raft.BootstrapCluster(c, n.log, n.log, snaps, t, all); err != nil {
-			return fmt.Errorf("found the cluster: %w", err)
+			return fmt.Errorf("bootstrap the cluster: %w", err)
 		}
 	}
 	return n.spare.spend(func() error { return writeVoter(o.Dir, o.ID) })
@@ -309,7 +309,7 @@ type addresses struct{ *Node }
 func (a addresses) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	at := a.at(voterID(id), "")
 	if at == "" {
-		return "", errors.New("its address is that in the log")
+		return "", errors.New("no configured address; using the one in the Raft log")
 	}
 	return raft.ServerAddress(at), nil
 }

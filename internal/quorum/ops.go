@@ -55,7 +55,7 @@ func (n *Node) serve(ctx context.Context, q request) response {
 	case askTerm:
 		r.Term = n.raft.CurrentTerm()
 	default:
-		r.Error = fmt.Sprintf("request of kind %d: this node is of an older version", q.Kind)
+		r.Error = fmt.Sprintf("unsupported request kind %d: this node runs an older version", q.Kind)
 	}
 	return r
 }
@@ -81,7 +81,7 @@ func (n *Node) Propose(ctx context.Context, p Proposal) Result {
 			return r
 		}
 		if !n.waitRetry(ctx) {
-			return Result{Err: fmt.Errorf("write the register: %w", cmp.Or(r.Err, ctx.Err()))}
+			return Result{Err: fmt.Errorf("write the cluster state: %w", cmp.Or(r.Err, ctx.Err()))}
 		}
 	}
 }
@@ -92,7 +92,7 @@ func (n *Node) propose(ctx context.Context, p Proposal) (r Result, begun bool) {
 	}
 	at, id := n.raft.LeaderWithID()
 	if at == "" || voterID(id) == n.id {
-		return Result{Err: errors.New("no leader is known")}, false
+		return Result{Err: errors.New("no Raft leader")}, false
 	}
 	a, sent, err := n.wire.ask(ctx, n.at(voterID(id), at), request{Kind: askPropose, Proposal: p})
 	if err != nil {
@@ -119,11 +119,11 @@ func (n *Node) proposeHere(ctx context.Context, p Proposal) (r Result, begun boo
 	if err := await(ctx, f); err != nil {
 		begun = !errors.Is(err, raft.ErrNotLeader) && !errors.Is(err, raft.ErrLeadershipTransferInProgress) &&
 			!errors.Is(err, raft.ErrEnqueueTimeout)
-		return Result{Err: fmt.Errorf("write the register: %w", err)}, begun
+		return Result{Err: fmt.Errorf("write the cluster state: %w", err)}, begun
 	}
 	res, ok := f.Response().(Result)
 	if !ok {
-		return Result{Err: fmt.Errorf("write the register: unexpected answer %T", f.Response())}, true
+		return Result{Err: fmt.Errorf("write the cluster state: unexpected response %T", f.Response())}, true
 	}
 	return res, true
 }
@@ -138,7 +138,7 @@ func (n *Node) Read(ctx context.Context) (Value, error) {
 			return v, nil
 		}
 		if !n.waitRetry(ctx) {
-			return Value{}, fmt.Errorf("read the register: %w", err)
+			return Value{}, fmt.Errorf("read the cluster state: %w", err)
 		}
 	}
 }
@@ -151,7 +151,7 @@ func (n *Node) read(ctx context.Context) (Value, error) {
 	defer cancel()
 	at, id := n.raft.LeaderWithID()
 	if at == "" || voterID(id) == n.id {
-		return Value{}, errors.New("no leader is known")
+		return Value{}, errors.New("no Raft leader")
 	}
 	a, _, err := n.wire.ask(ctx, n.at(voterID(id), at), request{Kind: askRead})
 	if err != nil {
@@ -231,7 +231,7 @@ func (n *Node) confirmTerm(ctx context.Context, term uint64) error {
 			}
 			switch {
 			case r.Voter != v.ID:
-				answers <- fmt.Errorf("voter %d answers at %s, where %d should be", r.Voter, v.Address, v.ID)
+				answers <- fmt.Errorf("found voter %d at %s, expected %d", r.Voter, v.Address, v.ID)
 			case r.Term > term:
 				answers <- fmt.Errorf("voter %d is in term %d, this leader in %d", v.ID, r.Term, term)
 			default:
@@ -253,7 +253,7 @@ func (n *Node) confirmTerm(ctx context.Context, term uint64) error {
 			return errors.Join(why, context.Cause(ctx))
 		}
 	}
-	return fmt.Errorf("no majority confirms the leader: %w", why)
+	return fmt.Errorf("verify Raft leadership: %w", why)
 }
 
 // lastWrite finds the newest write to the register at or before commit: other
@@ -304,7 +304,7 @@ func (n *Node) RemoveVoter(ctx context.Context, id uint64) error {
 // Transfer implements Membership.
 func (n *Node) Transfer(ctx context.Context, to uint64) error {
 	if to == 0 {
-		return n.lead(ctx, "hand over the lead", n.raft.LeadershipTransfer())
+		return n.lead(ctx, "transfer leadership", n.raft.LeadershipTransfer())
 	}
 	voters, err := n.Voters(ctx)
 	if err != nil {
@@ -312,11 +312,11 @@ func (n *Node) Transfer(ctx context.Context, to uint64) error {
 	}
 	for _, v := range voters {
 		if v.ID == to {
-			return n.lead(ctx, fmt.Sprintf("hand the lead to voter %d", to),
+			return n.lead(ctx, fmt.Sprintf("transfer leadership to voter %d", to),
 				n.raft.LeadershipTransferToServer(serverID(to), raft.ServerAddress(v.Address)))
 		}
 	}
-	return fmt.Errorf("hand the lead to voter %d: it is no voter", to)
+	return fmt.Errorf("transfer leadership to %d: not a voter", to)
 }
 
 func (n *Node) lead(ctx context.Context, what string, f future) error {

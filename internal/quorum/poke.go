@@ -45,7 +45,7 @@ func (n *Node) refill() {
 	n.work.Go(func() {
 		defer n.refilling.Store(false)
 		if err := n.spare.fill(); err != nil {
-			n.slog.Warn("the register's reserved space is spent", "err", err)
+			n.slog.Warn("disk space reserved for Raft is used up", "err", err)
 		}
 	})
 }
@@ -120,7 +120,7 @@ func (n *Node) greet() {
 			}
 			ctx, cancel := context.WithTimeout(n.closing, tryTime)
 			if _, _, err := n.wire.ask(ctx, v.Address, request{Kind: askTerm}); err != nil {
-				n.slog.Debug("greet a voter", "voter", v.ID, "err", err)
+				n.slog.Debug("cannot contact Raft voter", "voter", v.ID, "err", err)
 			}
 			cancel()
 		}
@@ -154,7 +154,7 @@ func (n *Node) setTimeout(leads bool) {
 		c.ElectionTimeout = max(c.ElectionTimeout, c.HeartbeatTimeout)
 	}
 	if err := n.raft.ReloadConfig(c); err != nil {
-		n.slog.Error("set the register's timer", "err", err)
+		n.slog.Error("cannot set Raft heartbeat timeout", "err", err)
 	}
 }
 
@@ -166,7 +166,7 @@ func (n *Node) poke() {
 	c.ElectionTimeout = max(c.ElectionTimeout, c.HeartbeatTimeout)
 	for _, c := range []raft.ReloadableConfig{c, n.reload} {
 		if err := n.raft.ReloadConfig(c); err != nil {
-			n.slog.Error("poke the register's timer", "err", err)
+			n.slog.Error("cannot trigger Raft election check", "err", err)
 			return
 		}
 	}

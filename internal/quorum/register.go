@@ -86,7 +86,7 @@ type Status struct {
 }
 
 // ErrNotLeader is returned for what only the leader can do.
-var ErrNotLeader = errors.New("this voter does not lead")
+var ErrNotLeader = errors.New("not the Raft leader")
 
 // Register is one node's way to the register. All methods are safe for
 // concurrent use and end when their context does.

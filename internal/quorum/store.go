@@ -18,6 +18,8 @@ import (
 	"go.etcd.io/bbolt"
 	berrors "go.etcd.io/bbolt/errors"
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/atomicfile"
 )
 
 // What stands in the state directory.
@@ -35,7 +37,7 @@ const lockWait = 2 * time.Second
 
 // ErrDamaged is what Inspect says of a log that cannot be read: the voter is lost, as with
 // its disk. PutAside makes the directory one without a voter.
-var ErrDamaged = errors.New("the register's log is damaged")
+var ErrDamaged = errors.New("the Raft log is damaged")
 
 // PutAside moves a damaged log out of the way, for people to look at.
 func PutAside(dir string) (to string, err error) {
@@ -70,7 +72,7 @@ func Inspect(dir string) (h Held, err error) {
 	}
 	bolt, err := raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: &bbolt.Options{Timeout: lockWait, ReadOnly: true, PreLoadFreelist: true}})
 	if err != nil {
-		return Held{}, fmt.Errorf("open the register's log %s: %w", path, orDamaged(err))
+		return Held{}, fmt.Errorf("open the Raft log %s: %w", path, orDamaged(err))
 	}
 	defer bolt.Close() //nolint:errcheck // only read
 	h = Held{Voter: id}
@@ -80,7 +82,7 @@ func Inspect(dir string) (h Held, err error) {
 	}
 	last, err := readLog(bolt, snapshot.Index)
 	if err != nil {
-		return Held{}, fmt.Errorf("read the register's log %s: %w", path, orDamaged(err))
+		return Held{}, fmt.Errorf("read the Raft log %s: %w", path, orDamaged(err))
 	}
 	h.Last, h.Term = last.Index, last.Term
 	if snapshot.Index > h.Last {
@@ -126,11 +128,11 @@ func newestSnapshot(dir string) (raft.SnapshotMeta, error) {
 	}
 	snaps, err := raft.NewFileSnapshotStoreWithLogger(dir, snapshotsKept, hclog.NewNullLogger())
 	if err != nil {
-		return raft.SnapshotMeta{}, fmt.Errorf("open the register's snapshots: %w", err)
+		return raft.SnapshotMeta{}, fmt.Errorf("open Raft snapshots: %w", err)
 	}
 	list, err := snaps.List()
 	if err != nil {
-		return raft.SnapshotMeta{}, fmt.Errorf("list the register's snapshots: %w", err)
+		return raft.SnapshotMeta{}, fmt.Errorf("list Raft snapshots: %w", err)
 	}
 	for _, s := range list { // opened, its checksum is looked at
 		_, content, openErr := snaps.Open(s.ID)
@@ -140,7 +142,7 @@ func newestSnapshot(dir string) (raft.SnapshotMeta, error) {
 		err = errors.Join(err, openErr)
 	}
 	if err != nil {
-		err = fmt.Errorf("open the register's snapshots: %w", orDamaged(err))
+		err = fmt.Errorf("open Raft snapshots: %w", orDamaged(err))
 	}
 	return raft.SnapshotMeta{}, err
 }
@@ -173,19 +175,10 @@ func readVoter(dir string) (uint64, error) {
 
 // writeVoter makes the files of a voter complete.
 func writeVoter(dir string, id uint64) error {
-	tmp := filepath.Join(dir, voterFile+".new")
-	f, err := os.OpenFile(tmp, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
+	if err := atomicfile.Write(filepath.Join(dir, voterFile), fmt.Appendf(nil, "%d\n", id), 0o600); err != nil {
 		return fmt.Errorf("write the voter's id: %w", err)
 	}
-	_, err = fmt.Fprintf(f, "%d\n", id)
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return fmt.Errorf("write the voter's id: %w", err)
-	}
-	if err := os.Rename(tmp, filepath.Join(dir, voterFile)); err != nil {
-		return fmt.Errorf("write the voter's id: %w", err)
-	}
-	return syncDir(dir)
+	return nil
 }
 
 // wipe removes a voter's files: the id first, so that a crash leaves a blank.
@@ -227,7 +220,7 @@ func openStore(dir string, spare *reserve) (*store, error) {
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("open the register's log %s: %w", path, err)
+		return nil, fmt.Errorf("open the Raft log %s: %w", path, err)
 	}
 	return &store{BoltStore: bolt, spare: spare}, nil
 }
@@ -287,7 +280,7 @@ func (r *reserve) fill() error {
 		}
 		if free := int64(fs.Bavail) * fs.Bsize; free < 2*r.bytes-have {
 			_ = os.Remove(r.path)
-			return fmt.Errorf("reserve %d bytes in %s: only %d are free; make room", r.bytes, filepath.Dir(r.path), free)
+			return fmt.Errorf("reserve %d bytes in %s: only %d are free; free some disk space", r.bytes, filepath.Dir(r.path), free)
 		}
 		if err := unix.Fallocate(int(f.Fd()), 0, 0, r.bytes); err != nil {
 			_ = os.Remove(r.path)

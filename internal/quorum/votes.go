@@ -38,7 +38,7 @@ func newVoting(net *raft.NetworkTransport, flush time.Duration) *voting {
 // askSlack is how much longer than it should need a voter is given to look for its leader.
 const askSlack = 30 * time.Millisecond
 
-var errNoCandidate = errors.New("this voter is no candidate any more")
+var errNoCandidate = errors.New("no longer a Raft candidate")
 
 // stagger is how long a candidate of the first rank needs from its pre-vote to
 // its vote: two round trips, and its term and vote on disk.

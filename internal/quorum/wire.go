@@ -205,11 +205,11 @@ func (w *wire) connect(ctx context.Context, address string, kind byte) (net.Conn
 	}
 	if err := t.HandshakeContext(ctx); err != nil {
 		w.drop(c)
-		return nil, fmt.Errorf("secure the connection to %s: %w", address, err)
+		return nil, fmt.Errorf("TLS handshake with %s: %w", address, err)
 	}
 	if _, err := t.Write([]byte{kind}); err != nil {
 		w.drop(c)
-		return nil, fmt.Errorf("greet %s: %w", address, err)
+		return nil, fmt.Errorf("select the protocol with %s: %w", address, err)
 	}
 	_ = c.SetDeadline(time.Time{})
 	return held{t, w, c}, nil
@@ -246,7 +246,7 @@ func (w *wire) ask(ctx context.Context, address string, q request) (r response, 
 				return r, true, nil
 			}
 			if err := c.Close(); err != nil || ctx.Err() != nil {
-				return response{}, true, fmt.Errorf("ask %s: %w", address, errors.Join(ctx.Err(), err))
+				return response{}, true, fmt.Errorf("request to %s: %w", address, errors.Join(ctx.Err(), err))
 			}
 		}
 	}
@@ -257,7 +257,7 @@ func (w *wire) ask(ctx context.Context, address string, q request) (r response, 
 	r, err = w.exchange(ctx, c, q)
 	if err != nil {
 		_ = c.Close()
-		return response{}, true, fmt.Errorf("ask %s: %w", address, err)
+		return response{}, true, fmt.Errorf("request to %s: %w", address, err)
 	}
 	w.keep(address, c)
 	return r, true, nil
@@ -319,7 +319,7 @@ func writeFrame(c io.Writer, v any) error {
 		return fmt.Errorf("encode a message: %w", err)
 	}
 	if len(b) > maxFrame {
-		return fmt.Errorf("a message of %d bytes: the register is meant for kilobytes", len(b))
+		return fmt.Errorf("outgoing message of %d bytes exceeds the size limit", len(b))
 	}
 	_, err = c.Write(append(binary.BigEndian.AppendUint32(make([]byte, 0, 4+len(b)), uint32(len(b))), b...))
 	return err
@@ -332,7 +332,7 @@ func readFrame(c io.Reader, v any) error {
 	}
 	size := binary.BigEndian.Uint32(n[:])
 	if size > maxFrame {
-		return fmt.Errorf("a message of %d bytes: more than a peer sends", size)
+		return fmt.Errorf("incoming message of %d bytes exceeds the size limit", size)
 	}
 	b := make([]byte, size)
 	if _, err := io.ReadFull(c, b); err != nil {

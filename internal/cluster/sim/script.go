@@ -17,7 +17,6 @@ type Script struct {
 	out   strings.Builder
 	last  map[string]bool // what was said since the last command
 	offer *cluster.Announcement
-	slots bool // slots are of interest
 }
 
 // NewScript returns a script without a cluster; its first command makes one.
@@ -47,9 +46,6 @@ func (s *Script) say(format string, a ...any) { fmt.Fprintf(&s.out, format+"\n",
 
 // hear takes a line of the log; what repeats itself within a command is left out.
 func (s *Script) hear(at int64, text string) {
-	if strings.Contains(text, "keep a slot") && !s.slots {
-		return
-	}
 	if s.last[text] {
 		return
 	}
@@ -60,7 +56,11 @@ func (s *Script) hear(at int64, text string) {
 func (s *Script) do(cmd string, args []string) error {
 	switch cmd {
 	case "cluster":
-		return s.cluster(args)
+		if err := s.cluster(args); err != nil {
+			return err
+		}
+		s.w.hideSlots = true
+		return nil
 	case "run":
 		d, err := time.ParseDuration(args[0])
 		if err != nil {
@@ -79,7 +79,7 @@ func (s *Script) do(cmd string, args []string) error {
 		s.check()
 		return nil
 	case "show-slots":
-		s.slots = true
+		s.w.hideSlots = false
 		return nil
 	case "heal":
 		s.w.cut = [8][8]bool{}

@@ -10,6 +10,9 @@ func (n *node) tellStep(ev cluster.Event, effects []cluster.Effect) {
 		}
 	}
 	for _, e := range effects {
+		if _, slot := e.(cluster.EnsureSlot); slot && n.w.hideSlots {
+			continue
+		}
 		if s := cluster.Describe(e); s != "" {
 			n.w.logf("%s: %s", n.id, s)
 		}

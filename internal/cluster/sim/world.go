@@ -139,6 +139,8 @@ type World struct {
 	Log   func(at int64, text string)
 	watch func(cluster.State, cluster.Event)
 	quiet bool // fixed delays, no noise: for scripts
+
+	hideSlots bool // omit EnsureSlot from the log
 }
 
 // node is one host with what is on it.

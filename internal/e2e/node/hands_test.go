@@ -166,7 +166,7 @@ func (c *trio) otherName(i int, leads bool) {
 	c.endAgent(i)
 	c.start(i)
 	var exit *place.ExitError
-	if err := c.procs[i].Wait(); !errors.As(err, &exit) || exit.Code != refused || !strings.Contains(c.logs[i].String(), `this cluster is called "drill", the configuration says "dril"`) {
+	if err := c.procs[i].Wait(); !errors.As(err, &exit) || exit.Code != refused || !strings.Contains(c.logs[i].String(), `this cluster is named "drill", but the configuration says "dril"`) {
 		c.t.Errorf("an agent with another name for the cluster: %v\n%s", err, c.logs[i])
 	}
 	// Each refused agent answers for a moment: that must not spare a former primary.

@@ -44,9 +44,8 @@ func (p *holdfastCluster) run(m *member) string     { return path.Join(m.host.Ru
 func (p *holdfastCluster) etc(m *member) string     { return path.Join(m.host.DataDir(), "etc") }
 func (p *holdfastCluster) conf(m *member) string    { return path.Join(p.etc(m), "node.yaml") }
 
-// missedByHoldfast is what an agent logs when an election has begun: whoever is
-// recruited promises first.
-var missedByHoldfast = regexp.MustCompile(`promise on disk: follow nobody below`)
+// missedByHoldfast matches the attribute that an agent logs when it joins an election.
+var missedByHoldfast = regexp.MustCompile(`\bevent=election\b`)
 
 func (p *holdfastCluster) noticed(line string) bool { return missedByHoldfast.MatchString(line) }
 
