@@ -1,12 +1,11 @@
 package cluster
 
-// Mutation makes the core wrong in one known way. The zero value is the
-// correct core; only tests set another one, to prove that the simulator would
-// notice the mistake. Each names the rule that it breaks.
+// Mutation is a deliberate bug that the simulator must detect. The zero value is
+// the correct core. Mutations take effect only under the build tag "mutations";
+// otherwise the compiler removes their branches.
 type Mutation uint8
 
-// The wrong versions. SAFETY.md lists them; what each leaves out is said in
-// the place where it acts.
+// The mutations. Test for one with machine.is, never with ==.
 const (
 	Correct                   Mutation = iota
 	NamingDropsX                       // S := S∖{X} when X is named
@@ -60,22 +59,3 @@ const (
 	LeavesAnyway                       // a node that leaves takes its vote along while others wait to be let in
 	MutationEnd
 )
-
-var mutationNames = [MutationEnd]string{
-	"correct", "naming-drops-x", "door-before-s", "remove-without-wait", "raise-without-wait", "sample-before-in-force",
-	"row-by-commit", "reload-is-in-force", "cas-without-version", "unknown-means-failed", "retry-on-conflict",
-	"restart-forgets-writes", "leader-edits-s", "widen-before-register", "lower-before-register", "holder-ignored",
-	"choice-by-replay", "choice-by-promise", "choice-by-control-file", "timeline-reused", "stale-report", "reclone-in-s",
-	"incarnation-ignored", "duplicate-names", "report-before-receivers-gone", "credential-kept", "durable-allows",
-	"local-read", "voter-unchecked", "permits-durable", "bump-while-degraded", "follow-before-commit", "no-recruit",
-	"promise-not-synced", "quorum-off-by-one", "priority-first", "degrade-without-register", "return-early",
-	"restart-opens-door", "no-canary", "amnesiac-counted", "in-flight-forgotten", "start-not-stopped", "amnesiac-leads",
-	"own-disk-always", "reader-in-s", "foreign-kept", "stop-hangs", "waits-for-diverged", "leaves-anyway",
-}
-
-func (m Mutation) String() string {
-	if m < MutationEnd {
-		return mutationNames[m]
-	}
-	return "unknown mutation"
-}

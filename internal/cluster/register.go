@@ -106,7 +106,7 @@ func (r Register) Apply(p Proposal, m Mutation) (Register, bool) {
 	if p.ExpectEpoch != r.Epoch || p.Next.Epoch < r.Epoch {
 		return r, false
 	}
-	if p.Expect != r.Version && m != CASWithoutVersion {
+	if p.Expect != r.Version && (!MutationsEnabled || m != CASWithoutVersion) {
 		return r, false
 	}
 	next := p.Next

@@ -159,7 +159,7 @@ func (m *machine) id() uint64 {
 	return m.life<<24 | m.seq
 }
 
-func (m *machine) is(x Mutation) bool { return m.cfg.Mutation == x }
+func (m *machine) is(x Mutation) bool { return MutationsEnabled && m.cfg.Mutation == x }
 
 func (m *machine) self() Member { return Member{m.cfg.Self, m.pg.Incarnation} }
 

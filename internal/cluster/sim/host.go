@@ -268,7 +268,7 @@ func (n *node) powerOff() {
 	n.boot = n.w.uid()
 	p := &n.pg
 	p.truncate(p.durable)
-	if n.w.sch.Mutation != cluster.PermitsDurable {
+	if !cluster.MutationsEnabled || n.w.sch.Mutation != cluster.PermitsDurable {
 		p.permit = permit{}
 	}
 	p.cred = n.credD

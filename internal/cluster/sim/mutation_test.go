@@ -1,7 +1,10 @@
+//go:build mutations
+
 package sim
 
 import (
 	"flag"
+	"slices"
 	"strings"
 	"testing"
 
@@ -65,4 +68,41 @@ func TestMutations(t *testing.T) {
 			t.Errorf("not found in %d schedules: the model is too weak", *within)
 		})
 	}
+}
+
+// TestShrink shrinks a failure of a wrong core to what it needs.
+func TestShrink(t *testing.T) {
+	for seed := uint64(1); seed < 200; seed++ {
+		s := Generate(seed)
+		s.Mutation = cluster.NamingDropsX
+		if Run(s, nil).Broken == "" {
+			continue
+		}
+		small := Shrink(s)
+		if Run(small, nil).Broken == "" {
+			t.Fatal("the shrunk schedule does not fail")
+		}
+		for i := range small.Faults {
+			less := small
+			less.Faults = slices.Delete(slices.Clone(small.Faults), i, i+1)
+			if Run(less, nil).Broken != "" {
+				t.Errorf("fault %d of %d could have gone too", i, len(small.Faults))
+			}
+		}
+		return
+	}
+	t.Fatal("no schedule fails")
+}
+
+func mutation(t *testing.T) cluster.Mutation {
+	if *mutant == "" {
+		return cluster.Correct
+	}
+	for m := cluster.Correct; m < cluster.MutationEnd; m++ {
+		if m.String() == *mutant {
+			return m
+		}
+	}
+	t.Fatalf("there is no mutation %q", *mutant)
+	return 0
 }

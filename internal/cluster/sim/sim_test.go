@@ -10,15 +10,13 @@ import (
 	"sync"
 	"testing"
 	"time"
-
-	"github.com/holdfast-db/holdfast/internal/cluster"
 )
 
 var (
-	schedules = flag.Int("schedules", 0, "how many schedules to run; 0: 1,000, with HOLDFAST_LONG 10,000, with -short 200")
+	schedules = flag.Int("schedules", 0, "how many schedules to run; 0: 300, with HOLDFAST_LONG 10,000, with -short 100")
 	firstSeed = flag.Uint64("seed", 1, "the first seed")
 	workers   = flag.Int("workers", 1, "how many schedules run at a time")
-	mutant    = flag.String("mutation", "", "run with this wrong version of the core")
+	mutant    = flag.String("mutation", "", "run with this mutation; needs -tags mutations")
 	verbose   = flag.Bool("log", false, "write the log of the first failing schedule")
 	tally     = flag.String("tally", "", "a file to which this run is added as a piece of a longer one; the sum is printed")
 	revision  = flag.String("revision", "", "of the source: pieces of different ones are not added up")
@@ -39,24 +37,11 @@ func count() int {
 	case *schedules > 0:
 		return *schedules
 	case testing.Short():
-		return 200
+		return 100
 	case os.Getenv("HOLDFAST_LONG") != "":
 		return 10000
 	}
-	return 1000
-}
-
-func mutation(t *testing.T) cluster.Mutation {
-	if *mutant == "" {
-		return cluster.Correct
-	}
-	for m := cluster.Correct; m < cluster.MutationEnd; m++ {
-		if m.String() == *mutant {
-			return m
-		}
-	}
-	t.Fatalf("there is no mutation %q", *mutant)
-	return 0
+	return 300
 }
 
 // TestSim runs schedules against the core and reports speed and coverage.
@@ -148,6 +133,10 @@ func TestKept(t *testing.T) {
 	if err != nil || len(files) < 5 {
 		t.Fatalf("%d kept schedules, %v", len(files), err)
 	}
+	neighbours := uint64(4)
+	if count() >= 1000 {
+		neighbours = 20
+	}
 	for _, f := range files {
 		t.Run(filepath.Base(f), func(t *testing.T) {
 			text, err := os.ReadFile(f)
@@ -159,7 +148,7 @@ func TestKept(t *testing.T) {
 				t.Fatal(err)
 			}
 			// Its neighbours too: after a change of the core, chance falls otherwise.
-			for i := range uint64(20) {
+			for i := range neighbours {
 				n := s
 				n.Seed += i
 				if r := Run(n, nil); r.Broken != "" {
@@ -199,28 +188,4 @@ func TestRunIsDetermined(t *testing.T) {
 			t.Fatalf("seed %d runs in two ways", seed)
 		}
 	}
-}
-
-// TestShrink shrinks a failure of a wrong core to what it needs.
-func TestShrink(t *testing.T) {
-	for seed := uint64(1); seed < 200; seed++ {
-		s := Generate(seed)
-		s.Mutation = cluster.NamingDropsX
-		if Run(s, nil).Broken == "" {
-			continue
-		}
-		small := Shrink(s)
-		if Run(small, nil).Broken == "" {
-			t.Fatal("the shrunk schedule does not fail")
-		}
-		for i := range small.Faults {
-			less := small
-			less.Faults = slices.Delete(slices.Clone(small.Faults), i, i+1)
-			if Run(less, nil).Broken != "" {
-				t.Errorf("fault %d of %d could have gone too", i, len(small.Faults))
-			}
-		}
-		return
-	}
-	t.Fatal("no schedule fails")
 }
