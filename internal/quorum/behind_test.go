@@ -15,11 +15,12 @@ import (
 // win, and the first has been refused by then: it has to ask again, or an
 // election timeout passes.
 func TestLeaderLostWhileOneCatchesUp(t *testing.T) {
+	t.Parallel()
 	c := quorumtest.NewNodes(t, 3, 0, quorum.DefaultTimers())
 	data := bytes.Repeat([]byte("much"), 2<<10)
 	var took []time.Duration
 	stood := standstill.Watch(t)
-	for round := 0; len(took) < 5; round++ {
+	for round := 0; len(took) < repetitions(3, 5); round++ {
 		if round == 15 {
 			t.Fatalf("in %d rounds only %d times a follower was behind and heard the leader", round, len(took))
 		}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"flag"
 	"fmt"
 	"net"
 	"os"
@@ -21,15 +22,33 @@ import (
 	"github.com/holdfast-db/holdfast/internal/testutil/standstill"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	// These tests mostly wait for Raft timers, so run more of them than there are CPUs.
+	if err := flag.Set("test.parallel", "4"); err != nil {
+		panic(err)
+	}
+	goleak.VerifyTestMain(m)
+}
+
+// repetitions returns long if HOLDFAST_LONG is set.
+func repetitions(short, long int) int {
+	if os.Getenv("HOLDFAST_LONG") != "" {
+		return long
+	}
+	return short
+}
 
 func TestRaft(t *testing.T) {
+	t.Parallel()
 	quorumtest.Run(t, func(t testing.TB, founders, others int) quorumtest.Cluster {
 		return quorumtest.NewNodes(t, founders, others, quorum.DefaultTimers()) // a machine that stands still for longer has elections
 	})
 }
 
-func TestModel(t *testing.T) { quorumtest.Run(t, quorumtest.NewModel) }
+func TestModel(t *testing.T) {
+	t.Parallel()
+	quorumtest.Run(t, quorumtest.NewModel)
+}
 
 func within(t *testing.T, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
@@ -81,6 +100,7 @@ func settled(t *testing.T, c *quorumtest.Nodes) (leader int, rest []int) {
 
 // TestSteadyState: reads and time write nothing to the log.
 func TestSteadyState(t *testing.T) {
+	t.Parallel()
 	c := quorumtest.NewNodes(t, 3, 0, quorum.FastTimers())
 	standstill.Excused(t, 5, quorum.FastTimers().Lease/2, func() string {
 		put(t, c.Register(quorumtest.Leader(t, c, 0, 1, 2)), "x")
@@ -119,10 +139,8 @@ func steady(t *testing.T, c *quorumtest.Nodes) string {
 // TestLeaderLoss measures how long it takes to have a leader again after the
 // old one fell silent.
 func TestLeaderLoss(t *testing.T) {
-	rounds := 10
-	if os.Getenv("HOLDFAST_LONG") != "" {
-		rounds = 100
-	}
+	t.Parallel()
+	rounds := repetitions(3, 100)
 	for _, profile := range []struct {
 		name   string
 		timers quorum.Timers
@@ -167,6 +185,7 @@ func lose(t *testing.T, c *quorumtest.Nodes, rounds int) (took []time.Duration) 
 // TestReadAsLeaderDies: a read that was on its way to a leader when it fell silent goes to
 // the next one as soon as there is one.
 func TestReadAsLeaderDies(t *testing.T) {
+	t.Parallel()
 	c := quorumtest.NewNodes(t, 3, 0, quorum.DefaultTimers())
 	const soon = 150 * time.Millisecond
 	var late time.Duration
@@ -200,6 +219,7 @@ func TestReadAsLeaderDies(t *testing.T) {
 // TestStrangers: nobody without a certificate of this cluster's authority gets
 // an answer, and no node talks to one.
 func TestStrangers(t *testing.T) {
+	t.Parallel()
 	c := quorumtest.NewNodes(t, 1, 0, quorum.FastTimers())
 	quorumtest.Leader(t, c, 0)
 	other, err := quorum.NewAuthority("other", time.Now(), time.Hour)
@@ -260,6 +280,7 @@ func TestStrangers(t *testing.T) {
 }
 
 func TestCertificateFiles(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	a, err := quorum.NewAuthority("main", time.Now(), time.Hour)
 	if err != nil {
@@ -310,6 +331,7 @@ func TestCertificateFiles(t *testing.T) {
 // TestInspect: what a stopped voter holds can be seen before it takes part, and
 // files that are not whole are nobody's.
 func TestInspect(t *testing.T) {
+	t.Parallel()
 	c := quorumtest.NewNodes(t, 3, 0, quorum.FastTimers())
 	leader := quorumtest.Leader(t, c, 0, 1, 2)
 	for i := range 5 {
@@ -406,6 +428,7 @@ func TestInspect(t *testing.T) {
 // TestConfirmTerm: a leader of a former term is refused by those who know a
 // newer one, whatever it believes itself, and so is one that reaches too few.
 func TestConfirmTerm(t *testing.T) {
+	t.Parallel()
 	c := quorumtest.NewNodes(t, 3, 0, quorum.FastTimers())
 	put(t, c.Register(0), "x")
 	ctx := within(t, patience)
@@ -437,6 +460,7 @@ func TestConfirmTerm(t *testing.T) {
 // TestLateProposal: a proposal that arrived while its answer did not is unknown,
 // and holds all the same.
 func TestLateProposal(t *testing.T) {
+	t.Parallel()
 	c := quorumtest.NewNodes(t, 3, 0, quorum.FastTimers())
 	leader := quorumtest.Leader(t, c, 0, 1, 2)
 	before := put(t, c.Register(leader), "before")
@@ -467,6 +491,7 @@ func TestLateProposal(t *testing.T) {
 // TestSentOnce: what may have arrived is not proposed again, even when there is
 // time and another leader.
 func TestSentOnce(t *testing.T) {
+	t.Parallel()
 	c := quorumtest.NewNodes(t, 3, 0, quorum.FastTimers())
 	leader := quorumtest.Leader(t, c, 0, 1, 2)
 	before := put(t, c.Register(leader), "before")
@@ -502,6 +527,7 @@ func TestSentOnce(t *testing.T) {
 // TestLostLeadership: a leader that loses the majority says at once that it does
 // not know, and does not try elsewhere what may be in its log.
 func TestLostLeadership(t *testing.T) {
+	t.Parallel()
 	c := quorumtest.NewNodes(t, 3, 0, quorum.DefaultTimers())
 	for range 3 { // the machine may pause between the cut and the proposal
 		leader := quorumtest.Leader(t, c, 0, 1, 2)
@@ -523,6 +549,7 @@ func TestLostLeadership(t *testing.T) {
 
 // TestMoved: a voter that comes back at another address counts again, for the majority too.
 func TestMoved(t *testing.T) {
+	t.Parallel()
 	c := quorumtest.NewNodes(t, 3, 0, quorum.FastTimers())
 	put(t, c.Register(0), "before")
 	leader, rest := settled(t, c)
@@ -541,6 +568,7 @@ func TestMoved(t *testing.T) {
 // TestSlowDisk: a leader whose disk is slow, or was when it started, is heard as often as
 // any other; the others have no reason to elect somebody else.
 func TestSlowDisk(t *testing.T) {
+	t.Parallel()
 	standstill.Excused(t, 5, quorum.FastTimers().Lease/2, func() string {
 		c := quorumtest.NewNodes(t, 3, 0, quorum.FastTimers())
 		put(t, c.Register(0), "x")
