@@ -278,11 +278,11 @@ func (r *reserve) fill() error {
 		if err := unix.Fstatfs(int(f.Fd()), &fs); err != nil {
 			return fmt.Errorf("reserve space: %w", err)
 		}
-		if free := int64(fs.Bavail) * fs.Bsize; free < 2*r.bytes-have {
+		if free := int64(fs.Bavail) * int64(fs.Bsize); free < 2*r.bytes-have { //nolint:unconvert // Bsize is narrower on darwin
 			_ = os.Remove(r.path)
 			return fmt.Errorf("reserve %d bytes in %s: only %d are free; free some disk space", r.bytes, filepath.Dir(r.path), free)
 		}
-		if err := unix.Fallocate(int(f.Fd()), 0, 0, r.bytes); err != nil {
+		if err := allocate(f, r.bytes); err != nil {
 			_ = os.Remove(r.path)
 			return fmt.Errorf("reserve %d bytes in %s: %w", r.bytes, filepath.Dir(r.path), err)
 		}
