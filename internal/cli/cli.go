@@ -64,7 +64,7 @@ func newRoot(env Env) *cobra.Command {
 		SuggestionsMinimumDistance: 2,
 	}
 	root.AddCommand(
-		newLabCmd(env),
+		newLabCmd(env), newLabDemoCmd(env),
 		newVersionCmd(env), newReferenceCmd(env),
 		newSimdiskCmd(env),
 		newLabHostCmd(env),

@@ -311,21 +311,25 @@ func finishRun(cmd *cobra.Command, env Env, study *config.Study, out string, run
 
 // printRun prints a run that has just ended.
 func printRun(env Env, study *config.Study, out string, run *result.Run, f labRunFlags) error {
-	if f.asJSON {
-		if err := copyFile(env.Stdout, filepath.Join(out, "run.json")); err != nil {
-			return err
-		}
-	} else if err := report.Text(env.Stdout, run, textOptions(env)); err != nil {
+	if err := printAnswer(env, out, run, f); err != nil {
 		return err
 	}
 	if study.Cumulative && !f.asJSON {
 		fmt.Fprintln(env.Stdout, sumOf(run))
 	}
-	fmt.Fprintf(env.Stderr, "report: %s\n", filepath.Join(f.out, "report.html"))
+	fmt.Fprintf(env.Stderr, "full text: holdfast lab report %s\nreport: %s\n", f.out, filepath.Join(f.out, "report.html"))
 	if lab.LabFailed(run) {
 		fmt.Fprintf(env.Stderr, "the lab itself failed in some cells: `holdfast lab resume %s` tries them again\n", f.out)
 	}
 	return nil
+}
+
+// printAnswer prints the short report, or run.json.
+func printAnswer(env Env, out string, run *result.Run, f labRunFlags) error {
+	if f.asJSON {
+		return copyFile(env.Stdout, filepath.Join(out, "run.json"))
+	}
+	return report.Short(env.Stdout, run, textOptions(env))
 }
 
 func copyFile(w io.Writer, name string) error {

@@ -170,7 +170,7 @@ func noises(pairs []pair, groups []result.Group, metric string) []result.Noise {
 func series(pairs []pair, metric string) []stats.Pair {
 	ps := make([]stats.Pair, len(pairs))
 	for i, p := range pairs {
-		ps[i].B, ps[i].A = paired(p.b, p.a, metric)
+		ps[i].B, ps[i].A = result.Paired(&p.b, &p.a, metric)
 	}
 	return ps
 }
@@ -182,7 +182,7 @@ func isReference(g result.Group) bool {
 
 // ratio is a over b by blocks: what a block's cells have in common cancels.
 func ratio(seed uint64, a, b result.Group, metric string, noise float64, conditions string) []result.Comparison {
-	pa, pb := paired(a, b, metric)
+	pa, pb := result.Paired(&a, &b, metric)
 	if len(pa) < 2 {
 		return nil
 	}
@@ -201,21 +201,4 @@ func ratio(seed uint64, a, b result.Group, metric string, noise float64, conditi
 		c.NoDifference, c.Note = true, "no difference"
 	}
 	return []result.Comparison{c}
-}
-
-// paired are the values of repetitions (blocks) that both groups have.
-func paired(a, b result.Group, metric string) (va, vb []float64) {
-	other := map[int]float64{}
-	for _, c := range b.Usable() {
-		if v, ok := c.Metrics[metric]; ok {
-			other[c.Repetition] = v
-		}
-	}
-	for _, c := range a.Usable() {
-		v, ok := c.Metrics[metric]
-		if w, both := other[c.Repetition]; ok && both {
-			va, vb = append(va, v), append(vb, w)
-		}
-	}
-	return va, vb
 }

@@ -36,7 +36,9 @@ type Runner struct {
 	NewPlace    func(context.Context) (place.Place, error)
 	Progress    Progress
 	Now         func() time.Time
-	Resume      *result.Run // a run that goes on, nil for a new one
+	Resume      *result.Run           // a run that goes on, nil for a new one
+	Budget      time.Duration         // start no further repetition after this long; 0 is no limit
+	AfterCell   func(done, total int) // optional
 
 	run      *result.Run
 	log      *os.File
@@ -80,6 +82,9 @@ func (r *Runner) Run(ctx context.Context) (_ *result.Run, err error) {
 		if ctx.Err() != nil {
 			return r.run, context.Cause(ctx)
 		}
+		if r.skipOverBudget(cells, i) {
+			break
+		}
 		prefix := fmt.Sprintf("[%d/%d] %s", c.number, len(cells), c)
 		r.Progress.Live(prefix)
 		text := r.cell(ctx, c, fmt.Sprintf("%04d", c.number), prefix)
@@ -87,6 +92,9 @@ func (r *Runner) Run(ctx context.Context) (_ *result.Run, err error) {
 			return r.run, errors.Join(context.Cause(ctx), r.save()) // a loss that it had found by then counts
 		}
 		r.Progress.Step(prefix + ": " + text)
+		if r.AfterCell != nil {
+			r.AfterCell(c.number, len(cells))
+		}
 		if err := r.save(); err != nil {
 			return r.run, err
 		}

@@ -15,11 +15,12 @@ import (
 type page struct {
 	Study, Command, Seed    string
 	Started, Took           string
-	Interrupted             bool
+	Warnings                []string // what a reader must know before any figure
+	Headline                *headline
 	Cells                   string
 	Kind                    string // "simulated", "real" or "mixed"
 	Empty                   bool
-	Selftest, SelftestEnd   string
+	SelftestEnd             string
 	Tally                   []tally
 	Verdicts                []verdict
 	Attention               []attention
@@ -49,9 +50,12 @@ type page struct {
 	Legend                  []legendEntry // of the strips of ids
 	Environment, Versions   []pair
 	Skipped                 []result.Skipped
-	ByOperator              bool
+	ManualNote              string
 	SimulatedHow, NotProven []string
 }
+
+const manualNote = "For setups without automatic failover, a script stood in for the operator and started immediately. " +
+	"Their times (op+ in tables) exclude the time a person needs to respond, so they are not comparable with an automatic failover."
 
 type pair struct{ Key, Value string }
 
@@ -85,18 +89,32 @@ func (a attention) MoreText() string {
 	return "and " + result.Count(float64(a.More)) + " more like it"
 }
 
-func newPage(run *result.Run) *page {
-	groups := result.Groups(run)
-	ids := newCellIDs(groups)
+// newSummaryPage fills in what the short answer needs.
+func newSummaryPage(run *result.Run, groups []result.Group) *page {
 	p := &page{
-		Study: run.Study, Command: run.Command, Seed: fmt.Sprint(run.Seed), Interrupted: run.Finished == "",
+		Study: run.Study, Command: run.Command, Seed: fmt.Sprint(run.Seed), Headline: newHeadline(run, groups),
 		Cells: cellsText(run), Empty: len(run.Cells) == 0, Skipped: run.Skipped,
 		Kind: kindOf(run),
 	}
 	p.Started, p.Took = when(run)
-	p.Selftest = selftestLine(run)
+	if run.Finished == "" {
+		p.Warnings = append(p.Warnings, "This run did not finish: it was interrupted or is still running. Only completed cells are shown.")
+	}
+	if factsOf(groups).processKill {
+		p.Warnings = append(p.Warnings, "This was a process kill, not a power cut. It tests failover, but unflushed data survives a kill, and peers notice it sooner than a dead host.")
+	}
+	if line := selftestLine(run); line != "" {
+		p.Warnings = append(p.Warnings, line)
+	}
 	p.SelftestEnd = selftestEnd(run)
 	p.verdicts(run, groups)
+	return p
+}
+
+func newPage(run *result.Run) *page {
+	groups := result.Groups(run)
+	ids := newCellIDs(groups)
+	p := newSummaryPage(run, groups)
 	p.attention(groups, ids)
 	p.Overview = newOverview(groups)
 	p.Commits = commitRows(groups)
@@ -128,8 +146,8 @@ func newPage(run *result.Run) *page {
 	p.Legend = fateLegend()
 	p.Environment = environment(run)
 	p.Versions = versions(run)
-	for i := range groups {
-		p.ByOperator = p.ByOperator || result.ByOperator(groups[i].Cells)
+	if factsOf(groups).operator {
+		p.ManualNote = manualNote
 	}
 	p.SimulatedHow = simulatedHow(run, groups)
 	p.NotProven = notProven(run, groups)

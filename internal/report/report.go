@@ -16,6 +16,9 @@ import (
 //go:embed page.gohtml
 var pageTemplate string
 
+//go:embed headline.gohtml
+var headlineTemplate string
+
 //go:embed cell.gohtml
 var cellTemplate string
 
@@ -35,7 +38,7 @@ func render(w io.Writer, name string, data any) error {
 	t := template.New("page").Funcs(template.FuncMap{
 		"css": Style,
 	})
-	for _, text := range []string{pageTemplate, cellTemplate} {
+	for _, text := range []string{pageTemplate, headlineTemplate, cellTemplate} {
 		if _, err := t.Parse(text); err != nil {
 			return fmt.Errorf("parse the report's page: %w", err)
 		}

@@ -53,10 +53,10 @@ func TestPageHasWhatOneDecidesBy(t *testing.T) {
 	words := visible(page)
 	for _, want := range []string{
 		"holdfast run power-off", "14 March 2026, 09:26 UTC", "took 35 min 18 s", "seed 1", run.Command,
-		"Every figure of this run is simulated",
+		"All figures are simulated",
 		"✓ held", "✗ broken", "? unknown", "⊘ invalid", "• measured",
 		"with 0 of 20 losing data, the true rate of lossy power cuts is below 14 % at 95 %",
-		"a script stood in for the operator", "hold no time for a person to notice",
+		"a script stood in for the operator", "exclude the time a person needs to respond",
 		"2.00 1.93–2.07 2.00 × the time 3.66 : 2.23 ms = 1.64 [P]",
 		"no difference beyond the noise of ± 3.1 %", "! lossy pg-async on local-nvme simulated Lost", "! lossy it was kept, since it allows what was lost",
 		"What a commit is made of", "replication: waiting for a standby after that", "The grey band is the noise between equal cells (± 3.1 %)",

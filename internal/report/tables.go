@@ -244,6 +244,11 @@ func newFaultRow(g *result.Group) faultRow {
 		row.LostMs = result.Count(s.Max)
 	}
 	row.Outage, row.Gap = timesValue(g.Outages()), timesValue(g.LongestGaps())
+	for _, v := range []*cellValue{&row.Outage, &row.Gap} {
+		if v.Main != notMeasured && g.WaitsForOperator() && !g.Stopped() {
+			v.Main = "op+" + v.Main // see manualNote
+		}
+	}
 	return row
 }
 

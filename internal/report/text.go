@@ -58,18 +58,8 @@ func (t *text) page(p *page) {
 	if p.Command != "" {
 		t.wrapped("$ ", "  ", p.Command)
 	}
-	if p.Interrupted {
-		t.wrapped("! ", "  ", "This run did not finish: it was interrupted or is still running. What follows holds for the cells that are in.")
-	}
-	switch p.Kind {
-	case "simulated":
-		t.wrapped("~ ", "  ", "Every figure of this run is simulated: Postgres is real, its disks and its hosts are not.")
-	case "mixed":
-		t.wrapped("~ ", "  ", "Some figures of this run are simulated, others real; rows of simulated ones end in ~.")
-	}
-	if p.Selftest != "" {
-		t.wrapped("! ", "  ", p.Selftest)
-	}
+	t.banners(p)
+	t.headline(p)
 	t.verdicts(p)
 	t.overview(p.Overview, severalClients(p.Commits))
 	t.commits(p)
@@ -106,9 +96,9 @@ func (t *text) verdicts(p *page) {
 			}
 		}
 	}
-	if p.ByOperator {
+	if p.ManualNote != "" {
 		t.line("")
-		t.wrapped("", "", "The time without writes counts from the beginning of the fault. Where a setup has no failover of its own, a script stood in for the operator and began at once: these times hold no time for a person to notice.")
+		t.wrapped("", "", p.ManualNote)
 	}
 }
 

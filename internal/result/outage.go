@@ -46,13 +46,9 @@ func (c *Cell) Outage() (ms float64, open, ok bool) {
 // gap may have begun before the fault, when standbys were cut off, say: by how
 // much at most the events tell.
 func (c *Cell) outageFromGaps() (ms float64, ok bool) {
-	before := 0.0
-	for _, e := range c.Events {
-		before = max(before, -e.AtMs)
-	}
 	gap, okGap := c.Metrics["longest_gap_ms"]
 	first, okFirst := c.Metrics["first_ack_ms"]
-	return max(gap-before, first, 0), okGap || okFirst
+	return max(gap-c.leadTime(), first, 0), okGap || okFirst
 }
 
 // shortOutage is what comes by chance, in ms: between two writes of a load that

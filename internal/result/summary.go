@@ -207,7 +207,7 @@ func shortFault(g *Group, first bool) string {
 // primary is gone they are less than a millisecond behind on one machine, and
 // even asynchronous replication hardly loses anything.
 func (g *Group) ShowsLoss() bool {
-	if !slices.Contains([]string{"host-power", "host-lost", "double-failure"}, g.Fault()) {
+	if !slices.Contains([]string{"host-power", "host-lost", "double-failure", FaultNodeKill}, g.Fault()) {
 		return true
 	}
 	lag, _ := Number(g.Params["lag_ms"])

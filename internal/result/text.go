@@ -133,6 +133,8 @@ func FaultNoun(fault, experiment string) (one, many string) {
 		return "freeze", "freezes"
 	case "postgres-kill":
 		return "kill of the server process", "kills of the server process"
+	case FaultNodeKill:
+		return "process kill", "process kills"
 	case "standby-postgres":
 		return "loss of standbys' servers", "losses of standbys' servers"
 	case "double-failure":

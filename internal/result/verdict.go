@@ -6,6 +6,9 @@ import "slices"
 // keeps its promise is the failure.
 const StudySelftest = "selftest"
 
+// StudyDemo is the study that `holdfast demo` runs.
+const StudyDemo = "demo"
+
 // Liars are the setups that promise to lose nothing and cannot keep it.
 func Liars() []string { return []string{"pg-fsync-off", "pg-commit-off", "pg-lying-disk"} }
 

@@ -41,6 +41,11 @@ func survivors(ctx context.Context, m *postgres.Instance, table string, sink fun
 		return err
 	}
 	defer func() { _ = c.Close(context.WithoutCancel(ctx)) }()
+	return ReadLedger(ctx, c, table, sink)
+}
+
+// ReadLedger passes every id in table to sink twice, by sequential scan and by index, in one snapshot.
+func ReadLedger(ctx context.Context, c *pgx.Conn, table string, sink func(Scan, uint64)) error {
 	if _, err := c.Exec(ctx, "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"); err != nil {
 		return err
 	}
@@ -68,6 +73,6 @@ func survivors(ctx context.Context, m *postgres.Instance, table string, sink fun
 			return fmt.Errorf("read survivors by %s: %w", r.scan, err)
 		}
 	}
-	_, err = c.Exec(ctx, "COMMIT")
+	_, err := c.Exec(ctx, "COMMIT")
 	return err
 }

@@ -37,6 +37,7 @@ type Options struct {
 	Profile    string             // timing profile
 	User       string             // runs Postgres when the caller is root; default postgres
 	Program    string             // the holdfast binary; default: this process's
+	BinDir     string             // Postgres binaries; default: detected
 	Environ    []string           // the agents' environment; default: inherited
 	RuntimeDir string             // $XDG_RUNTIME_DIR, preferred to /dev/shm
 	Progress   func(stage string) // called when startup reaches a new stage

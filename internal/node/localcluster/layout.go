@@ -36,7 +36,7 @@ func address(port int) string { return net.JoinHostPort("127.0.0.1", strconv.Ito
 
 // check verifies the host and the directory, and picks a port if none is set.
 func (o *Options) check(ctx context.Context) (err error) {
-	if _, err := postgres.FindBinDir(""); err != nil {
+	if _, err := postgres.FindBinDir(o.BinDir); err != nil {
 		return err
 	}
 	if entries, _ := os.ReadDir(o.Dir); len(entries) > 0 {
@@ -158,7 +158,7 @@ func (c *Cluster) configure() error {
 		s.Nodes = append(s.Nodes, clustergen.Node{
 			Member: config.Member{Name: n.Name, Address: address(port + agentOffset), Postgres: address(port), Zone: "local-" + n.Name},
 			Layout: clustergen.Layout{Etc: filepath.Dir(n.ConfigFile()), State: filepath.Join(n.Dir, "state"), Run: n.runDir(), Data: n.DataDir(),
-				User: c.o.User, HTTPPort: port + httpOffset},
+				Bin: c.o.BinDir, User: c.o.User, HTTPPort: port + httpOffset},
 		})
 	}
 	return s.Write(filepath.Join(c.Dir, "etc"))
