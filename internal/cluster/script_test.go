@@ -79,10 +79,10 @@ func firstDifference(want, got string) string {
 	return "one is longer than the other"
 }
 
-// TestEveryRowHasAScript holds the tables of docs/SAFETY.md against testdata: a
+// TestEveryRowHasAScript holds the tables of testdata/README.md against testdata: a
 // row of theirs without a script, or a script that no row names, is a failure.
 func TestEveryRowHasAScript(t *testing.T) {
-	doc, err := os.ReadFile("../../docs/SAFETY.md")
+	doc, err := os.ReadFile("testdata/README.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -95,7 +95,7 @@ func TestEveryRowHasAScript(t *testing.T) {
 		if strings.HasPrefix(line, "## ") {
 			section = line[3:]
 		}
-		if !strings.HasPrefix(line, "|") || strings.HasPrefix(line, "|--") || !strings.HasPrefix(section, "Table: ") || strings.HasPrefix(line, "| case") {
+		if !strings.HasPrefix(line, "|") || strings.HasPrefix(line, "|--") || strings.HasPrefix(line, "| case") {
 			continue
 		}
 		rows[section]++
@@ -109,7 +109,7 @@ func TestEveryRowHasAScript(t *testing.T) {
 			t.Errorf("the script of %q: %v", line, err)
 		}
 	}
-	for section, n := range map[string]int{"Table: changes of S and k": 6, "Table: cases that must come out right": 21, "Table: what went wrong for others": 23} {
+	for section, n := range map[string]int{"Synchronous standby changes": 6, "Failures": 21, "Failures reported in other projects": 23} {
 		if rows[section] < n {
 			t.Errorf("%q has %d rows, at least %d are expected", section, rows[section], n)
 		}
@@ -117,7 +117,7 @@ func TestEveryRowHasAScript(t *testing.T) {
 	files, _ := filepath.Glob("testdata/*.txt")
 	for _, f := range files {
 		if name := strings.TrimSuffix(filepath.Base(f), ".txt"); !named[name] {
-			t.Errorf("no row of docs/SAFETY.md names %s", f)
+			t.Errorf("no row of testdata/README.md names %s", f)
 		}
 	}
 }

@@ -214,7 +214,7 @@ func run(t *testing.T, name string, args ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// TestRetry runs the programs of docs/clients.md through a cancelled wait and
+// TestRetry runs the programs of docs/cluster/clients.md through a cancelled wait and
 // through the death of the primary: each deposit is kept exactly once, and none
 // is called kept before it is.
 func TestRetry(t *testing.T) {

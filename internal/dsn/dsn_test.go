@@ -60,9 +60,9 @@ func TestPGXReads(t *testing.T) {
 	}
 }
 
-// TestPage: what docs/clients.md shows stands in the programs that TestRetry runs.
+// TestPage: what docs/cluster/clients.md shows stands in the programs that TestRetry runs.
 func TestPage(t *testing.T) {
-	page, err := os.ReadFile("../../docs/clients.md")
+	page, err := os.ReadFile("../../docs/cluster/clients.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -7,7 +7,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 )
 
-// TestNodeReader: a reader may have the settings that docs/node.md gives to readers alone.
+// TestNodeReader: a reader may have the settings that docs/reference/configuration.md gives to readers alone.
 func TestNodeReader(t *testing.T) {
 	for _, reader := range []bool{true, false} {
 		c := &config.Node{Node: "r", Members: []config.Member{{Name: "r", Address: "127.0.0.1:1", Postgres: "127.0.0.1:2", Reader: reader}}}

@@ -8,7 +8,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 )
 
-// TestSurvivor does what docs/node.md says for the day on which two of three hosts are lost
+// TestSurvivor does what docs/cluster/disaster-recovery.md says for the day on which two of three hosts are lost
 // with their disks: the third one's data begin a new cluster, with two blank hosts, or alone
 // until there are some.
 func TestSurvivor(t *testing.T) {
@@ -117,7 +117,7 @@ func survive(t *testing.T, primary, alone, rebooted bool) {
 	}
 }
 
-// TestLeave does what docs/node.md says for going back to a Postgres without the cluster.
+// TestLeave does what docs/cluster/operations.md says for going back to a Postgres without the cluster.
 func TestLeave(t *testing.T) {
 	if !long() {
 		t.Skip("takes half a minute: set HOLDFAST_LONG")
