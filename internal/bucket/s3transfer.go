@@ -1,0 +1,143 @@
+package bucket
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/md5"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/service/s3"
+	"github.com/aws/aws-sdk-go-v2/service/s3/types"
+	"golang.org/x/sync/errgroup"
+)
+
+// An upload holds at most partWorkers+1 parts in memory. S3 allows 10,000
+// parts, which limits an object to 78 GiB.
+const (
+	partSize    = 8 << 20
+	partWorkers = 3
+)
+
+func contentMD5(data []byte) *string {
+	sum := md5.Sum(data)
+	return aws.String(base64.StdEncoding.EncodeToString(sum[:]))
+}
+
+func (b *s3Bucket) Put(ctx context.Context, key string, body io.Reader) error {
+	if err := checkKeys(key); err != nil {
+		return err
+	}
+	first, err := io.ReadAll(io.LimitReader(body, partSize))
+	if err != nil {
+		return err
+	}
+	if len(first) == partSize {
+		return b.explain("write", key, b.putMultipart(ctx, key, first, body))
+	}
+	_, err = b.client.PutObject(ctx, &s3.PutObjectInput{Bucket: &b.name, Key: &key, Body: bytes.NewReader(first), ContentMD5: contentMD5(first)})
+	return b.explain("write", key, err)
+}
+
+func (b *s3Bucket) putMultipart(ctx context.Context, key string, first []byte, rest io.Reader) error {
+	upload, err := b.client.CreateMultipartUpload(ctx, &s3.CreateMultipartUploadInput{Bucket: &b.name, Key: &key})
+	if err != nil {
+		return err
+	}
+	parts, err := b.putParts(ctx, key, upload.UploadId, first, rest)
+	if err == nil {
+		_, err = b.client.CompleteMultipartUpload(ctx, &s3.CompleteMultipartUploadInput{
+			Bucket: &b.name, Key: &key, UploadId: upload.UploadId, MultipartUpload: &types.CompletedMultipartUpload{Parts: parts},
+		})
+	}
+	if err != nil {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
+		defer cancel()
+		_, _ = b.client.AbortMultipartUpload(ctx, &s3.AbortMultipartUploadInput{Bucket: &b.name, Key: &key, UploadId: upload.UploadId})
+	}
+	return err
+}
+
+func (b *s3Bucket) putParts(ctx context.Context, key string, id *string, next []byte, rest io.Reader) ([]types.CompletedPart, error) {
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(partWorkers)
+	var parts []types.CompletedPart
+	var err error
+	for len(next) > 0 && err == nil {
+		data, part := next, types.CompletedPart{PartNumber: aws.Int32(int32(len(parts) + 1)), ETag: new(string)}
+		parts = append(parts, part)
+		g.Go(func() error {
+			out, err := b.client.UploadPart(ctx, &s3.UploadPartInput{
+				Bucket: &b.name, Key: &key, UploadId: id, PartNumber: part.PartNumber, Body: bytes.NewReader(data), ContentMD5: contentMD5(data),
+			})
+			if err == nil {
+				*part.ETag = aws.ToString(out.ETag)
+			}
+			return err
+		})
+		buf := bytes.NewBuffer(make([]byte, 0, partSize+bytes.MinRead))
+		_, err = buf.ReadFrom(io.LimitReader(rest, partSize))
+		next, err = buf.Bytes(), cmp.Or(err, ctx.Err())
+	}
+	return parts, cmp.Or(g.Wait(), err)
+}
+
+func (b *s3Bucket) Get(ctx context.Context, key string) (io.ReadCloser, error) {
+	if err := checkKeys(key); err != nil {
+		return nil, err
+	}
+	out, err := b.client.GetObject(ctx, &s3.GetObjectInput{Bucket: &b.name, Key: &key})
+	if err != nil {
+		return nil, b.explain("read", key, err)
+	}
+	return &download{ctx: ctx, from: b, key: key, etag: out.ETag, body: out.Body}, nil
+}
+
+// download is an object's body. It resumes after a broken connection.
+type download struct {
+	ctx    context.Context
+	from   *s3Bucket
+	key    string
+	etag   *string
+	body   io.ReadCloser
+	offset int64
+}
+
+func (d *download) Read(p []byte) (int, error) {
+	for attempt := 1; ; attempt++ {
+		n, err := d.body.Read(p)
+		d.offset += int64(n)
+		if err == nil || err == io.EOF {
+			return n, err
+		}
+		if attempt < maxAttempts {
+			err = d.resume()
+		}
+		if n > 0 || err != nil {
+			return n, d.from.explain("read", d.key, err)
+		}
+	}
+}
+
+func (d *download) resume() error {
+	_ = d.body.Close()
+	out, err := d.from.client.GetObject(d.ctx, &s3.GetObjectInput{
+		Bucket: &d.from.name, Key: &d.key, Range: aws.String(fmt.Sprintf("bytes=%d-", d.offset)),
+	})
+	if err != nil {
+		return err
+	}
+	if aws.ToString(out.ETag) != aws.ToString(d.etag) || d.offset > 0 && out.ContentRange == nil {
+		_ = out.Body.Close()
+		return errors.New("the object changed during the download")
+	}
+	d.body = out.Body
+	return nil
+}
+
+func (d *download) Close() error { return d.body.Close() }
