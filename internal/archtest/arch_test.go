@@ -62,7 +62,7 @@ var onlyStandard = map[string][]string{
 	"internal/cluster": nil,
 	"internal/disk":    nil, // the pure model; its subpackages are adapters
 	"internal/history": nil,
-	"internal/result":  {"internal/stats"},
+	"internal/result":  {"internal/atomicfile", "internal/stats"},
 	"internal/stats":   nil,
 	"internal/check":   {"internal/history"},
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/holdfast-db/holdfast/internal/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/diagnose"
 	"github.com/holdfast-db/holdfast/internal/diagnose/show"
 )
@@ -151,19 +152,7 @@ func printDiagnosis(env Env, d diagnose.Diagnosis, f diagnoseFlags) error {
 
 // writeHTML replaces the file as a whole: a browser that looks never sees half of it.
 func writeHTML(path string, d diagnose.Diagnosis) error {
-	tmp, err := os.CreateTemp(filepath.Dir(path), ".holdfast-*")
-	if err != nil {
-		return fmt.Errorf("write %s: %w", path, err)
-	}
-	defer func() { _ = os.Remove(tmp.Name()) }()
-	err = errors.Join(show.HTML(tmp, d), tmp.Chmod(0o644), tmp.Close())
-	if err == nil {
-		err = os.Rename(tmp.Name(), path)
-	}
-	if err != nil {
-		return fmt.Errorf("write %s: %w", path, err)
-	}
-	return nil
+	return atomicfile.WriteFunc(path, 0o644, func(w io.Writer) error { return show.HTML(w, d) })
 }
 
 // diagnoseProgress is one line that is written over on a terminal, and one

@@ -21,8 +21,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/sdnotify"
+	"github.com/holdfast-db/holdfast/internal/pki"
 	"github.com/holdfast-db/holdfast/internal/postgres"
-	"github.com/holdfast-db/holdfast/internal/quorum"
 )
 
 func newNodeCmd(env Env) *cobra.Command {
@@ -73,7 +73,7 @@ func loadNode(env Env, file string) (*config.Node, error) {
 // nodeOptions checks what the configuration alone cannot say.
 func nodeOptions(ctx context.Context, env Env, c *config.Node) (node.Options, error) {
 	o := node.Options{Config: c, Version: env.Version}
-	id, err := quorum.LoadIdentity(c.Identity)
+	id, err := pki.LoadIdentity(c.Identity)
 	if errors.Is(err, os.ErrNotExist) {
 		err = fmt.Errorf("%w. Copy the whole directory %s from the output of `holdfast cluster init` here", err, c.Node)
 	}

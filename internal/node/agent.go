@@ -22,6 +22,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/pki"
 	"github.com/holdfast-db/holdfast/internal/pulse"
 	"github.com/holdfast-db/holdfast/internal/quorum"
 )
@@ -121,7 +122,7 @@ func live(ctx context.Context, o *Options) (err error) {
 			err = errors.Join(err, a.promises.close())
 		}
 	}()
-	id, err := quorum.LoadIdentity(o.Config.Identity)
+	id, err := pki.LoadIdentity(o.Config.Identity)
 	if err != nil {
 		return err
 	}

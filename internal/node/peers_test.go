@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/quorum"
+	"github.com/holdfast-db/holdfast/internal/pki"
 	"github.com/holdfast-db/holdfast/internal/testutil/standstill"
 )
 
@@ -25,7 +25,7 @@ type host struct {
 	refused atomic.Bool
 }
 
-func identities(t *testing.T, ca *quorum.Authority, name string) *tls.Config {
+func identities(t *testing.T, ca *pki.Authority, name string) *tls.Config {
 	t.Helper()
 	id, err := ca.Issue(name, time.Now(), time.Hour)
 	if err != nil {
@@ -38,9 +38,9 @@ func identities(t *testing.T, ca *quorum.Authority, name string) *tls.Config {
 	return c
 }
 
-func authority(t *testing.T) *quorum.Authority {
+func authority(t *testing.T) *pki.Authority {
 	t.Helper()
-	ca, err := quorum.NewAuthority("test", time.Now(), time.Hour)
+	ca, err := pki.NewAuthority("test", time.Now(), time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,5 +1,6 @@
 // Package pki creates certificate authorities and issues certificates, with
-// ECDSA P-256 keys in PKCS #8. It reads neither files nor the clock.
+// ECDSA P-256 keys in PKCS #8. It also stores the identities with which agents
+// authenticate each other.
 package pki
 
 import (

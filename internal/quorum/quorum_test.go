@@ -17,6 +17,7 @@ import (
 	"github.com/hashicorp/raft"
 	"go.uber.org/goleak"
 
+	"github.com/holdfast-db/holdfast/internal/pki"
 	"github.com/holdfast-db/holdfast/internal/quorum"
 	"github.com/holdfast-db/holdfast/internal/quorum/quorumtest"
 	"github.com/holdfast-db/holdfast/internal/testutil/standstill"
@@ -222,11 +223,11 @@ func TestStrangers(t *testing.T) {
 	t.Parallel()
 	c := quorumtest.NewNodes(t, 1, 0, quorum.FastTimers())
 	quorumtest.Leader(t, c, 0)
-	other, err := quorum.NewAuthority("other", time.Now(), time.Hour)
+	other, err := pki.NewAuthority("other", time.Now(), time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}
-	config := func(a *quorum.Authority, now time.Time) *tls.Config {
+	config := func(a *pki.Authority, now time.Time) *tls.Config {
 		id, err := a.Issue("stranger", now, time.Hour)
 		if err != nil {
 			t.Fatal(err)
@@ -282,7 +283,7 @@ func TestStrangers(t *testing.T) {
 func TestCertificateFiles(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	a, err := quorum.NewAuthority("main", time.Now(), time.Hour)
+	a, err := pki.NewAuthority("main", time.Now(), time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -292,7 +293,7 @@ func TestCertificateFiles(t *testing.T) {
 	if err := a.Save(dir); err == nil {
 		t.Error("an authority was overwritten")
 	}
-	again, err := quorum.LoadAuthority(dir)
+	again, err := pki.LoadAuthority(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -304,7 +305,7 @@ func TestCertificateFiles(t *testing.T) {
 	if err := id.Save(node); err != nil {
 		t.Fatal(err)
 	}
-	for _, key := range []string{filepath.Join(dir, quorum.CAKeyFile), filepath.Join(node, quorum.NodeKeyFile)} {
+	for _, key := range []string{filepath.Join(dir, pki.CAKeyFile), filepath.Join(node, pki.NodeKeyFile)} {
 		fi, err := os.Stat(key)
 		if err != nil {
 			t.Fatal(err)
@@ -313,17 +314,17 @@ func TestCertificateFiles(t *testing.T) {
 			t.Errorf("%s has mode %04o, want 0600", filepath.Base(key), fi.Mode().Perm())
 		}
 	}
-	got, err := quorum.LoadIdentity(node)
+	got, err := pki.LoadIdentity(node)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := got.TLS(); err != nil {
 		t.Error(err)
 	}
-	if err := os.Chmod(filepath.Join(node, quorum.NodeKeyFile), 0o640); err != nil {
+	if err := os.Chmod(filepath.Join(node, pki.NodeKeyFile), 0o640); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := quorum.LoadIdentity(node); err == nil {
+	if _, err := pki.LoadIdentity(node); err == nil {
 		t.Error("a key that the group may read was taken")
 	}
 }

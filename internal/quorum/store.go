@@ -42,7 +42,7 @@ var ErrDamaged = errors.New("the Raft log is damaged")
 // PutAside moves a damaged log out of the way, for people to look at.
 func PutAside(dir string) (to string, err error) {
 	to = filepath.Join(dir, logFile+".damaged")
-	return to, errors.Join(os.Rename(filepath.Join(dir, logFile), to), syncDir(dir))
+	return to, errors.Join(os.Rename(filepath.Join(dir, logFile), to), atomicfile.SyncDir(dir))
 }
 
 // Held is what a state directory holds.
@@ -187,20 +187,9 @@ func wipe(dir string) error {
 		if err := os.RemoveAll(filepath.Join(dir, name)); err != nil {
 			return fmt.Errorf("remove the former voter's files: %w", err)
 		}
-		if err := syncDir(dir); err != nil {
+		if err := atomicfile.SyncDir(dir); err != nil {
 			return err
 		}
-	}
-	return nil
-}
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return fmt.Errorf("open %s to flush it: %w", dir, err)
-	}
-	if err := errors.Join(d.Sync(), d.Close()); err != nil {
-		return fmt.Errorf("flush %s: %w", dir, err)
 	}
 	return nil
 }

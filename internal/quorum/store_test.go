@@ -14,12 +14,14 @@ import (
 
 	"github.com/hashicorp/raft"
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/pki"
 )
 
 // alone starts a cluster of one in dir.
 func alone(t *testing.T, dir string, fresh bool, spare int64) *Node {
 	t.Helper()
-	ca, err := NewAuthority("t", time.Now(), time.Hour)
+	ca, err := pki.NewAuthority("t", time.Now(), time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -5,10 +5,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"reflect"
 	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/atomicfile"
 )
 
 // Write writes the run to path (a run folder or the file itself) so that a
@@ -21,55 +21,10 @@ func Write(path string, run *Run) error {
 		return err
 	}
 	file := File(path)
-	if err := replace(file, data); err != nil {
-		return fmt.Errorf("write the run to %s: %w", file, err)
+	if err := atomicfile.Write(file, data, 0o644); err != nil {
+		return fmt.Errorf("save the run: %w", err)
 	}
 	return nil
-}
-
-func replace(file string, data []byte) (err error) {
-	dir := filepath.Dir(file)
-	tmp, err := os.CreateTemp(dir, "."+filepath.Base(file)+".*")
-	if err != nil {
-		return err
-	}
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, ignoreMissing(os.Remove(tmp.Name())))
-		}
-	}()
-	_, err = tmp.Write(data)
-	if err == nil {
-		err = tmp.Chmod(0o644)
-	}
-	if err == nil {
-		err = tmp.Sync()
-	}
-	if cerr := tmp.Close(); err == nil {
-		err = cerr
-	}
-	if err != nil {
-		return err
-	}
-	if err := os.Rename(tmp.Name(), file); err != nil {
-		return err
-	}
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	err = d.Sync()
-	if cerr := d.Close(); err == nil {
-		err = cerr
-	}
-	return err
-}
-
-func ignoreMissing(err error) error {
-	if errors.Is(err, os.ErrNotExist) {
-		return nil
-	}
-	return err
 }
 
 // Encode returns the bytes of the run.json: fields in the order of the schema,

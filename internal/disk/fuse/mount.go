@@ -11,6 +11,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 )
 
@@ -89,14 +90,10 @@ func mountable(mountpoint string, root bool) error {
 			return errors.New("fusermount3 is needed to mount without root: apt-get install fuse3, or run as root")
 		}
 	}
-	table, err := os.ReadFile("/proc/self/mounts")
-	if err != nil {
-		return nil
-	}
-	escaped := strings.NewReplacer(" ", `\040`, "\t", `\011`, "\n", `\012`, `\`, `\134`).Replace(mountpoint)
-	for line := range strings.Lines(string(table)) {
-		if f := strings.Fields(line); len(f) > 2 && f[1] == escaped && strings.HasPrefix(f[2], "fuse") {
-			return fmt.Errorf("mount point %s: a %s is mounted there already: umount it first", mountpoint, f[2])
+	mounts, _ := mountinfo.GetMounts(nil) // best effort: without /proc the check is skipped
+	for _, m := range mounts {
+		if m.Mountpoint == mountpoint && strings.HasPrefix(m.FSType, "fuse") {
+			return fmt.Errorf("mount point %s: a %s is mounted there already: umount it first", mountpoint, m.FSType)
 		}
 	}
 	return nil

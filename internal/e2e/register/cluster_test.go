@@ -17,6 +17,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/place/local"
+	"github.com/holdfast-db/holdfast/internal/pki"
 	"github.com/holdfast-db/holdfast/internal/quorum"
 	"github.com/holdfast-db/holdfast/internal/testutil/standstill"
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
@@ -84,7 +85,7 @@ func newCluster(t *testing.T, disk string, changes map[string]string) *cluster {
 	if c.hosts, err = p.Acquire(t.Context(), specs); err != nil {
 		t.Fatal(err)
 	}
-	ca, err := quorum.NewAuthority("drill", time.Now(), 24*time.Hour)
+	ca, err := pki.NewAuthority("drill", time.Now(), 24*time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -97,7 +98,7 @@ func newCluster(t *testing.T, disk string, changes map[string]string) *cluster {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for name, pem := range map[string][]byte{quorum.CACertFile: id.CAPEM, quorum.NodeCertFile: id.CertPEM, quorum.NodeKeyFile: id.KeyPEM} {
+		for name, pem := range map[string][]byte{pki.CACertFile: id.CAPEM, pki.NodeCertFile: id.CertPEM, pki.NodeKeyFile: id.KeyPEM} {
 			if err := h.Put(t.Context(), filepath.Join(h.DataDir(), "identity", name), pem, 0o600); err != nil {
 				t.Fatal(err)
 			}

@@ -18,6 +18,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/pki"
 	"github.com/holdfast-db/holdfast/internal/quorum"
 )
 
@@ -82,7 +83,7 @@ func options(args []string, errs io.Writer) (quorum.Options, error) {
 	if err := f.Parse(args); err != nil {
 		return o, err
 	}
-	id, err := quorum.LoadIdentity(*identity)
+	id, err := pki.LoadIdentity(*identity)
 	if err != nil {
 		return o, err
 	}

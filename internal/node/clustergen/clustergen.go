@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/quorum"
+	"github.com/holdfast-db/holdfast/internal/pki"
 )
 
 // Spec describes a new cluster.
@@ -48,7 +48,7 @@ var ErrExists = errors.New("already exists")
 const certificateLifetime = 10 * 365 * 24 * time.Hour
 
 // CAKeyPath returns the path of the CA key that Write saves in out.
-func CAKeyPath(out string) string { return filepath.Join(out, quorum.CAKeyFile) }
+func CAKeyPath(out string) string { return filepath.Join(out, pki.CAKeyFile) }
 
 // Write creates out with the CA and one directory per node, which holds its
 // node.yaml, certificate and key. On failure it removes what it wrote.
@@ -73,7 +73,7 @@ func (s Spec) Write(out string) (err error) {
 		}
 	}()
 	now := time.Now()
-	ca, err := quorum.NewAuthority(s.Name, now, certificateLifetime)
+	ca, err := pki.NewAuthority(s.Name, now, certificateLifetime)
 	if err != nil {
 		return err
 	}

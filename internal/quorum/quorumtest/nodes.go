@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/pki"
 	"github.com/holdfast-db/holdfast/internal/quorum"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -19,7 +20,7 @@ type Nodes struct {
 	founders []quorum.Voter
 	mu       sync.Mutex // of the addresses, which may change
 	timers   quorum.Timers
-	ca       *quorum.Authority
+	ca       *pki.Authority
 	nodes    []*realNode
 }
 
@@ -34,7 +35,7 @@ type realNode struct {
 
 // NewNodes starts the founders, with these timers.
 func NewNodes(t testing.TB, founders, others int, timers quorum.Timers) *Nodes {
-	ca, err := quorum.NewAuthority("test", time.Now(), time.Hour)
+	ca, err := pki.NewAuthority("test", time.Now(), time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -72,7 +73,7 @@ func listen(address string) (net.Listener, error) {
 }
 
 // Authority admits to this cluster.
-func (c *Nodes) Authority() *quorum.Authority { return c.ca }
+func (c *Nodes) Authority() *pki.Authority { return c.ca }
 
 // Node returns a voter that runs.
 func (c *Nodes) Node(i int) *quorum.Node { return c.nodes[i].node }

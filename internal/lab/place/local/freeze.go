@@ -1,7 +1,6 @@
 package local
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 )
 
@@ -70,7 +70,7 @@ func cgroupParents() []cgroupParent {
 }
 
 // freezingParents are those of a /proc/PID/cgroup and a mountinfo file.
-func freezingParents(own string, mountinfo io.Reader) []cgroupParent {
+func freezingParents(own string, table io.Reader) []cgroupParent {
 	v1path, v2path := "", ""
 	for line := range strings.Lines(own) {
 		fields := strings.SplitN(strings.TrimSuffix(line, "\n"), ":", 3)
@@ -83,18 +83,16 @@ func freezingParents(own string, mountinfo io.Reader) []cgroupParent {
 		}
 	}
 	var v1, v2 []cgroupParent
-	sc := bufio.NewScanner(mountinfo)
-	for sc.Scan() {
-		before, after, _ := strings.Cut(sc.Text(), " - ")
-		left, right := strings.Fields(before), strings.Fields(after)
-		if len(left) < 5 || len(right) < 3 {
-			continue
-		}
+	mounts, err := mountinfo.GetMountsFromReader(table, nil)
+	if err != nil {
+		return nil
+	}
+	for _, m := range mounts {
 		switch {
-		case right[0] == "cgroup2" && v2path != "":
-			v2 = append(v2, cgroupParent{below(left[4], left[3], v2path), true})
-		case right[0] == "cgroup" && hasWord(right[2], "freezer") && v1path != "":
-			v1 = append(v1, cgroupParent{below(left[4], left[3], v1path), false})
+		case m.FSType == "cgroup2" && v2path != "":
+			v2 = append(v2, cgroupParent{below(m.Mountpoint, m.Root, v2path), true})
+		case m.FSType == "cgroup" && hasWord(m.VFSOptions, "freezer") && v1path != "":
+			v1 = append(v1, cgroupParent{below(m.Mountpoint, m.Root, v1path), false})
 		}
 	}
 	return append(v2, v1...)
