@@ -168,7 +168,7 @@ func (a *agent) serve() http.Handler {
 	handle(pathRead, func(r *http.Request, _ []byte) (any, error) {
 		n := a.reg.now()
 		if n == nil {
-			return nil, errors.New("Raft has not started on this node")
+			return nil, errors.New("this node has not started Raft yet")
 		}
 		ctx, cancel := context.WithTimeout(r.Context(), a.reg.within)
 		defer cancel()
@@ -181,7 +181,7 @@ func (a *agent) serve() http.Handler {
 		}
 		n := a.reg.now()
 		if n == nil {
-			return nil, errors.New("Raft has not started on this node")
+			return nil, errors.New("this node has not started Raft yet")
 		}
 		ctx, cancel := context.WithTimeout(r.Context(), a.reg.within)
 		defer cancel()
