@@ -91,6 +91,10 @@ type Register struct {
 	Chain    []Branch `json:"Chain"`    // the ancestry of Timeline, oldest first
 	Nodes    []Node   `json:"Nodes"`
 	Paused   bool     `json:"Paused"` // no election and no degrading of its own accord
+
+	// CommonFormat is the highest state format that every member is known to support.
+	// The fields below need format 1 and must be omitted from JSON while unused.
+	CommonFormat int `json:"CommonFormat,omitempty"`
 }
 
 // Proposal is a write to the register, conditional on what it was made from.

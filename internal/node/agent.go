@@ -63,6 +63,8 @@ type agent struct {
 	ca       []byte            // the authority's certificate
 	founders map[uint64]string // whose voter a founder's id is
 
+	founderFormats map[string]int // what the other members announced during bootstrap
+
 	promises *promises
 	reloaded reloaded
 	saving   sync.Mutex
@@ -182,6 +184,7 @@ func live(ctx context.Context, o *Options) (err error) {
 		return err
 	}
 	a.peers.start(m.lend(forMessages))
+	a.work.Go(func() { a.recordFormat(ctx) })
 	return a.loop(ctx, disk)
 }
 
@@ -246,7 +249,7 @@ func (a *agent) assemble(m *mux, conf *tls.Config) (err error) {
 	}
 	a.ask = newAsker(a.self, order, addresses, conf)
 	a.peers = newPeers(a.self, addresses, conf, a.log, a.tell)
-	a.peers.me = introduction{Life: a.life, Since: a.start.UnixNano()}
+	a.peers.me = introduction{Life: a.life, Since: a.start.UnixNano(), Format: registerFormat}
 	a.peers.twice = func(by cluster.NodeID) {
 		a.cancel(fmt.Errorf("%w: %s reports that another agent named %s is already running: stop it, or give this host its own name and certificate", ErrRefused, by, a.self))
 	}

@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -105,7 +104,7 @@ func (a *agent) founding() (founding, error) {
 	if !a.looked {
 		return founding{}, errors.New("local state has not been inspected yet")
 	}
-	f := founding{Node: a.c.Node, Voter: a.held.Voter, Last: a.held.VoterIndex, Version: a.view.Register.Version}
+	f := founding{Node: a.c.Node, Voter: a.held.Voter, Last: a.held.VoterIndex, Version: a.view.Register.Version, Format: registerFormat}
 	if n := a.reg.now(); n != nil {
 		s := n.Status()
 		f.Version = max(f.Version, s.Value.Version)
@@ -121,6 +120,7 @@ func (a *agent) founding() (founding, error) {
 // empty finds one, and joins under a new id instead: founded is false then.
 func (a *agent) found(ctx context.Context, ca []byte) (founded bool, err error) {
 	told := ""
+	a.founderFormats = map[string]int{}
 	for {
 		missing, live := a.others(ctx)
 		if live {
@@ -175,6 +175,8 @@ func (a *agent) others(ctx context.Context) (missing []string, live bool) {
 			return nil, true
 		case f.Last > 1: // a former life of it voted: whether a cluster lives shows once it has a leader
 			missing = append(missing, m.Name+" (no Raft leader yet)")
+		default:
+			a.founderFormats[m.Name] = f.Format
 		}
 	}
 	return missing, false
@@ -234,14 +236,14 @@ func (a *agent) writeFirst(ctx context.Context, ca []byte, inc cluster.Incarnati
 		chain[i].Epoch = 1
 	}
 	r := cluster.Register{Epoch: 1, Named: 1, Primary: cluster.Member{Node: a.self, Incarnation: inc}, Timeline: last, LastTimeline: last,
-		K: 0, WantK: a.c.K, Chain: chain}
+		K: 0, WantK: a.c.K, Chain: chain, CommonFormat: a.bootstrapFormat(ctx)}
 	if a.c.Mode == config.ModeRequired {
 		r.Mode = cluster.Required
 	}
 	for _, m := range a.c.Members {
 		r.Nodes = append(r.Nodes, cluster.Node{ID: cluster.NodeID(m.Name), Voter: founderID(ca, m.Name), Witness: m.Witness, Reader: m.Reader})
 	}
-	data, err := json.Marshal(content{registerFormat, a.c.Cluster, system, r})
+	data, err := pack(a.c.Cluster, system, r)
 	if err != nil {
 		return err
 	}

@@ -25,10 +25,6 @@ type content struct {
 	State   cluster.Register `json:"register"`
 }
 
-// registerFormat is raised when a version puts something into the register that others
-// must not drop. Who does not know it neither uses such a register nor writes over it.
-const registerFormat = 0
-
 // unpack reads the register; ok is false for one that was never written.
 func unpack(v quorum.Value) (c content, ok bool, err error) {
 	if v.Version == 0 {
@@ -184,7 +180,7 @@ func (r *register) propose(e cluster.Propose) {
 	r.work.Go(func() {
 		done := cluster.ProposeDone{ID: e.ID}
 		defer func() { r.tell(done) }()
-		data, err := json.Marshal(content{registerFormat, r.cluster, r.knownSystem(), e.Proposal.Next})
+		data, err := pack(r.cluster, r.knownSystem(), e.Proposal.Next)
 		if err != nil {
 			r.log.Error("cannot encode cluster state update", "err", err)
 			return

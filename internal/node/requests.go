@@ -37,6 +37,8 @@ type founding struct {
 	Voter   uint64 `json:"voter"`   // 0: it has no voter's files
 	Last    uint64 `json:"last"`    // the last entry in the voter's log; 1 is the founding itself
 	Version uint64 `json:"version"` // of the register, as it knows it; 0: never written
+
+	Format int `json:"format,omitempty"` // see registerFormat
 }
 
 // asker makes requests of the other agents.

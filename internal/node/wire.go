@@ -107,6 +107,8 @@ func encode(m cluster.Message) ([]byte, error) {
 type introduction struct {
 	Life  uint64 `json:"life"`  // of the agent
 	Since int64  `json:"since"` // when that life began, in nanoseconds since 1970 by its clock
+
+	Format int `json:"format,omitempty"` // see registerFormat
 }
 
 const introductionKind = "introduction"

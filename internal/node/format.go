@@ -1,0 +1,194 @@
+package node
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/quorum"
+)
+
+// registerFormat is the highest format of the cluster state that this version
+// understands. See "Adding fields to the cluster state" in DESIGN.md.
+const registerFormat = 1
+
+// formatOf returns the lowest format that can hold r.
+func formatOf(r cluster.Register) int {
+	base := cluster.Register{
+		Version: r.Version, Epoch: r.Epoch, Named: r.Named, Primary: r.Primary, Timeline: r.Timeline, LastTimeline: r.LastTimeline,
+		S: r.S, K: r.K, WantK: r.WantK, Mode: r.Mode, Degraded: r.Degraded, Chain: r.Chain, Nodes: slices.Clone(r.Nodes), Paused: r.Paused,
+		CommonFormat: r.CommonFormat, // an agent that drops it thereby corrects it
+	}
+	for i, n := range r.Nodes {
+		base.Nodes[i] = cluster.Node{ID: n.ID, Voter: n.Voter, Witness: n.Witness, NoFailover: n.NoFailover, Reader: n.Reader,
+			Reinit: n.Reinit, Rebuild: n.Rebuild, Leaving: n.Leaving, Fenced: n.Fenced}
+	}
+	all, err1 := json.Marshal(r)
+	kept, err2 := json.Marshal(base)
+	if err1 == nil && err2 == nil && bytes.Equal(all, kept) {
+		return 0
+	}
+	return 1
+}
+
+// pack encodes the cluster state. It refuses fields that some member would drop.
+func pack(name, system string, r cluster.Register) ([]byte, error) {
+	format := formatOf(r)
+	if format > r.CommonFormat {
+		return nil, fmt.Errorf("the cluster state needs format %d, but not every member supports it", format)
+	}
+	return json.Marshal(content{format, name, system, r})
+}
+
+// formats returns the format that each connected peer announced, and this agent's.
+func (p *peers) formats() map[cluster.NodeID]int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	out := map[cluster.NodeID]int{p.self: registerFormat}
+	for id, l := range p.lives {
+		if l.conns > 0 {
+			out[id] = l.Format
+		}
+	}
+	return out
+}
+
+// commonFormat returns what r.CommonFormat should be, and the members that keep it
+// below this version's. A member that is not connected counts as recorded in r.
+func commonFormat(r cluster.Register, announced map[cluster.NodeID]int) (format int, behind []string) {
+	format = registerFormat
+	for _, n := range r.Nodes {
+		f, connected := announced[n.ID]
+		why := " (older version)"
+		if !connected {
+			f, why = r.CommonFormat, " (unreachable)"
+		}
+		if f < registerFormat && (connected || !n.Leaving) {
+			format, behind = min(format, f), append(behind, string(n.ID)+why)
+		}
+	}
+	if format < r.CommonFormat {
+		format = max(format, formatOf(r)) // fields in use cannot be taken back
+	}
+	return format, behind
+}
+
+// recordFormat keeps CommonFormat current while this node is the Raft leader.
+func (a *agent) recordFormat(ctx context.Context) {
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		a.mu.Lock()
+		v := a.view
+		a.mu.Unlock()
+		if !v.Leads || !v.Open {
+			continue
+		}
+		if f, _ := commonFormat(v.Register, a.peers.formats()); f != v.Register.CommonFormat {
+			_, err := a.updateState(ctx, func(*cluster.Register) error { return nil })
+			a.log.Info("recording the state format that all members support", "format", f, "err", err)
+		}
+	}
+}
+
+// bootstrapFormat returns the format that all initial members support.
+func (a *agent) bootstrapFormat(ctx context.Context) int {
+	format := registerFormat
+	for _, m := range a.c.Members {
+		f, known := a.founderFormats[m.Name]
+		if !known && m.Name != a.c.Node {
+			each, cancel := context.WithTimeout(ctx, 2*time.Second)
+			var answer founding
+			_ = a.ask.post(each, cluster.NodeID(m.Name), pathFounding, struct{}{}, &answer) // no answer counts as format 0
+			cancel()
+			f, known = answer.Format, true
+		}
+		if known {
+			format = min(format, f)
+		}
+	}
+	return format
+}
+
+// updateWithin bounds the retries of updateState.
+const updateWithin = 10 * time.Second
+
+// errRetryUpdate marks a failure of one attempt that the next may not meet.
+var errRetryUpdate = errors.New("cannot update the cluster state")
+
+// updateState applies change to the current cluster state by compare-and-swap and
+// returns the result. change gets a private copy, may run several times and must be
+// idempotent. It must leave the epoch, the primary, the timelines, S and K to the core.
+//
+// The error wraps ErrRefused if the result needs a format that some member lacks.
+// An error from change is returned as it is. After any other, the outcome is unknown.
+func (a *agent) updateState(ctx context.Context, change func(*cluster.Register) error) (cluster.Register, error) {
+	ctx, cancel := context.WithTimeout(ctx, updateWithin)
+	defer cancel()
+	for {
+		r, err := a.tryUpdate(ctx, change)
+		if !errors.Is(err, errRetryUpdate) {
+			return r, err
+		}
+		select {
+		case <-ctx.Done():
+			return r, fmt.Errorf("%w; check `holdfast status` and run the command again", err)
+		case <-time.After(a.timing.Heartbeat):
+		}
+	}
+}
+
+func (a *agent) tryUpdate(ctx context.Context, change func(*cluster.Register) error) (cluster.Register, error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*a.reg.within)
+	defer cancel()
+	v, err := a.reg.value(ctx)
+	if err != nil || v.Version == 0 {
+		return cluster.Register{}, fmt.Errorf("%w: no Raft quorum", errRetryUpdate)
+	}
+	c, _, err := unpack(v)
+	if err != nil {
+		return c.State, err
+	}
+	r := c.State
+	if r.Electing() {
+		return r, fmt.Errorf("%w: an election is in progress", errRetryUpdate)
+	}
+	before, _ := pack(c.Cluster, c.System, r)
+	var behind []string
+	r.CommonFormat, behind = commonFormat(r, a.peers.formats())
+	if err := change(&r); err != nil {
+		return r, err
+	}
+	if formatOf(r) > r.CommonFormat {
+		return r, fmt.Errorf("%w: this needs the current version of holdfast on every member: upgrade and start %s first", ErrRefused, strings.Join(behind, ", "))
+	}
+	data, err := pack(c.Cluster, c.System, r)
+	if err != nil || bytes.Equal(data, before) {
+		return r, err
+	}
+	res := a.reg.put(ctx, quorum.Proposal{Epoch: v.Epoch, Version: v.Version, NextEpoch: v.Epoch, Data: data})
+	if res.Outcome != quorum.Applied {
+		return r, fmt.Errorf("%w: outcome %s", errRetryUpdate, res.Outcome)
+	}
+	r.Version = res.Value.Version
+	return r, nil
+}
+
+// replyOf turns the result of updateState into the reply to an admin command.
+func replyOf(err error) Reply {
+	if err == nil {
+		return Reply{OK: true, Text: "done"}
+	}
+	return Reply{Unknown: !errors.Is(err, ErrRefused), Text: strings.TrimPrefix(err.Error(), ErrRefused.Error()+": ")}
+}
