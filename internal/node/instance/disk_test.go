@@ -14,11 +14,11 @@ import (
 // Taken for one that is gone, it would be copied anew over what may be the only copy.
 func TestDirectoryUnknown(t *testing.T) {
 	type answer struct {
-		v   dirView
+		v   dirStatus
 		err error
 	}
 	answers := make(chan answer)
-	d := onDisk{log: slog.New(slog.DiscardHandler), read: func() (dirView, error) { a := <-answers; return a.v, a.err }}
+	d := dirStatusCache{log: slog.New(slog.DiscardHandler), read: func() (dirStatus, error) { a := <-answers; return a.v, a.err }}
 	look := func(a answer) {
 		ended := d.refresh()
 		answers <- a
@@ -28,7 +28,7 @@ func TestDirectoryUnknown(t *testing.T) {
 	if _, known := d.view(true); known {
 		t.Fatal("a disk that has not answered is believed")
 	}
-	was, next := dirView{exists: true, incarnation: 7}, dirView{exists: true, incarnation: 8}
+	was, next := dirStatus{exists: true, incarnation: 7}, dirStatus{exists: true, incarnation: 8}
 	answers <- answer{v: was}
 	<-first
 	see := func(want cluster.Incarnation) {
@@ -45,7 +45,7 @@ func TestDirectoryUnknown(t *testing.T) {
 	// whoever put it there is told.
 	d.refresh()
 	done := make(chan struct{})
-	go func() { d.anew(t.Context()); close(done) }()
+	go func() { d.awaitFresh(t.Context()); close(done) }()
 	answers <- answer{v: was}
 	select {
 	case <-done:
@@ -63,14 +63,14 @@ func TestSlowDirectory(t *testing.T) {
 	p.begin("a", "b")
 	b := p.all["b"]
 	seen := make(chan cluster.Postgres, 1000)
-	slow := func() (dirView, error) {
-		v, err := b.lookAtDirectory()
-		time.Sleep(4 * diskPatience)
+	slow := func() (dirStatus, error) {
+		v, err := b.data.readStatus()
+		time.Sleep(4 * diskWait)
 		return v, err
 	}
-	b.disk.mu.Lock()
-	b.disk.read = slow
-	b.disk.mu.Unlock()
+	b.data.status.mu.Lock()
+	b.data.status.read = slow
+	b.data.status.mu.Unlock()
 	ctx, stop := context.WithCancel(t.Context())
 	watched := make(chan struct{})
 	go func() { // what is under way when the directory changes
@@ -94,10 +94,10 @@ func TestSlowDirectory(t *testing.T) {
 	p.do("b", func(id uint64) cluster.Effect { return cluster.StopPostgres{ID: id, Immediate: true} })
 
 	// Another life begins on that disk.
-	b.disk.mu.Lock()
-	b.disk.last = dirView{}
-	b.disk.mu.Unlock()
-	if v := b.look(t.Context()); !v.Exists || v.NeedsClone {
+	b.data.status.mu.Lock()
+	b.data.status.last = dirStatus{}
+	b.data.status.mu.Unlock()
+	if v := b.monitor.poll(t.Context()); !v.Exists || v.NeedsClone {
 		t.Errorf("a directory that was not looked at yet is %+v", v)
 	}
 }

@@ -7,7 +7,7 @@ import (
 
 // Probe is one write probe.
 func (i *Instance) Probe(ctx context.Context) bool {
-	ok, _ := i.probe(ctx)
+	ok, _ := i.prober.probe(ctx)
 	return ok
 }
 
@@ -24,9 +24,9 @@ func SetDistribution(glob string) (undo func()) {
 
 // SetLoweredEvery says how often a lowered synchronous_commit is looked for.
 func SetLoweredEvery(d time.Duration) (undo func()) {
-	was := loweredEvery
-	loweredEvery = d
-	return func() { loweredEvery = was }
+	was := auditInterval
+	auditInterval = d
+	return func() { auditInterval = was }
 }
 
 // IncludeLine is that of our settings in postgresql.conf.
@@ -34,12 +34,21 @@ const IncludeLine = includeLine
 
 // KeepOldWAL is what is done before a clone.
 func (i *Instance) KeepOldWAL(ctx context.Context) (whole bool, err error) {
-	err = i.keepOldWAL(ctx, "b")
-	return i.kept.whole, err
+	err = i.rebuilder.saveOldWAL(ctx, "b")
+	return i.rebuilder.saved.complete, err
 }
 
 // Waits says whether the running server's commits are known to wait where SSN says so.
 func (i *Instance) Waits() bool {
-	s := i.current()
-	return s != nil && s.waits.Load()
+	s := i.postmaster.current()
+	return s != nil && s.syncVerified.Load()
+}
+
+// ScratchRoot returns the parent for test data directories: tmpfs if it is large
+// enough, since flushes dominate initdb and base backups, or "" for the default.
+func ScratchRoot() string {
+	if free, err := freeSpace("/dev/shm"); err == nil && free > 4<<30 {
+		return "/dev/shm"
+	}
+	return ""
 }

@@ -70,7 +70,7 @@ func TestFailover(t *testing.T) {
 	if old.Incarnation() != was || directoryIncarnation(old.cfg.DataDir) != was {
 		t.Fatalf("a rewind keeps the incarnation: %d, was %d", directoryIncarnation(old.cfg.DataDir), was)
 	}
-	notes, _ := filepath.Glob(filepath.Join(old.asideDir(), "*", "note.json"))
+	notes, _ := filepath.Glob(filepath.Join(old.walFiles.savedDir(), "*", "note.json"))
 	if len(notes) != 1 {
 		t.Fatalf("what nobody has was not kept aside: %v", notes)
 	}
@@ -145,7 +145,7 @@ func TestSlotOfAFollower(t *testing.T) {
 // listed, and cannot tell what is visible until that has ended.
 func (p *peers) shutIn(standby, primary cluster.NodeID) {
 	p.t.Helper()
-	open, err := p.all[primary].connect(p.t.Context())
+	open, err := p.all[primary].sessions.connect(p.t.Context())
 	if err != nil {
 		p.t.Fatal(err)
 	}
@@ -159,7 +159,7 @@ func (p *peers) shutIn(standby, primary cluster.NodeID) {
 	p.exec(standby, "CHECKPOINT")
 	p.do(standby, func(id uint64) cluster.Effect { return cluster.StopPostgres{ID: id} })
 	p.follow(standby, primary, 1)
-	if c, err := p.all[standby].connect(p.t.Context()); code(err) != startingUp {
+	if c, err := p.all[standby].sessions.connect(p.t.Context()); sqlState(err) != cannotConnectNow {
 		closeConn(c)
 		p.t.Fatalf("it lets somebody in: %v", err)
 	}
@@ -189,9 +189,9 @@ func TestShutIn(t *testing.T) {
 			p.exec("a", "INSERT INTO public.t (v) SELECT 'all' FROM generate_series(1, 1000)")
 			var end string
 			look := func() cluster.Postgres {
-				w := p.all["c"].ready(t.Context())
-				defer p.all["c"].giveBack(w)
-				return p.all["c"].lookWith(t.Context(), w)
+				w := p.all["c"].sessions.acquire(t.Context())
+				defer p.all["c"].sessions.release(w)
+				return p.all["c"].monitor.pollWith(t.Context(), w)
 			}
 			p.until(func() error {
 				end = p.query("a", "SELECT flush_lsn::text FROM pg_stat_replication")
@@ -241,9 +241,9 @@ func TestOutOfReach(t *testing.T) {
 	p.do("a", func(id uint64) cluster.Effect { return cluster.Rewind{ID: id, Upstream: p.member("b")} })
 	killTree(p.all["b"])
 	look := func() cluster.Postgres {
-		w := p.all["a"].ready(t.Context())
-		defer p.all["a"].giveBack(w)
-		return p.all["a"].lookWith(t.Context(), w)
+		w := p.all["a"].sessions.acquire(t.Context())
+		defer p.all["a"].sessions.release(w)
+		return p.all["a"].monitor.pollWith(t.Context(), w)
 	}
 	// What b wrote while its WAL was copied is not in the copy: a moment that cannot be aimed at.
 	const size = 4 << 20
@@ -279,20 +279,20 @@ func TestFollowAnother(t *testing.T) {
 	p := newPeers(t, "a", "b", "c")
 	p.begin("a", "b", "c")
 	p.shutIn("c", "a")
-	if !p.all["c"].onItsWay(t.Context(), p.all["c"].permit.PrimaryConninfo) {
+	if !p.all["c"].follower.isStartingToward(t.Context(), p.all["c"].config.permit.PrimaryConninfo) {
 		t.Error("to follow the same upstream would begin anew")
 	}
 	if err := p.again("c"); err != nil { // and the agent's next life knows what it holds, though nobody is let in
 		t.Fatal(err)
 	}
 	next := p.all["c"]
-	w := next.ready(t.Context())
-	v := next.lookWith(t.Context(), w)
-	next.giveBack(w)
+	w := next.sessions.acquire(t.Context())
+	v := next.monitor.pollWith(t.Context(), w)
+	next.sessions.release(w)
 	if !v.Running || len(v.History) == 0 || v.End == 0 || v.Upstream != "" {
 		t.Errorf("after a restart of the agent it looks %+v", v)
 	}
-	if next.onItsWay(t.Context(), next.permit.PrimaryConninfo) {
+	if next.follower.isStartingToward(t.Context(), next.config.permit.PrimaryConninfo) {
 		t.Error("nobody looks after it in this life, and that is taken for granted")
 	}
 	killTree(p.all["a"])
@@ -302,7 +302,7 @@ func TestFollowAnother(t *testing.T) {
 	p.follow("c", "b", 2)
 	t.Logf("c streams from b after %v", ms(time.Since(at)))
 	p.until(func() error { // that transaction is over
-		c, err := p.all["c"].connect(t.Context())
+		c, err := p.all["c"].sessions.connect(t.Context())
 		if err == nil {
 			closeConn(c)
 		}
@@ -320,7 +320,7 @@ func TestRecruitHardly(t *testing.T) {
 	p.follow("b", "a", 1)
 	b := p.all["b"]
 	p.until(func() error { // a child that was forked just now has no title yet, and may be anybody's
-		if r := b.receivers(); len(r) != 1 {
+		if r := b.postmaster.receivers(); len(r) != 1 {
 			return fmt.Errorf("walreceivers found: %+v", r)
 		}
 		return nil
@@ -333,7 +333,7 @@ func TestRecruitHardly(t *testing.T) {
 		return nil
 	})
 	for { // every connection, those reserved for us too
-		c, err := b.connect(t.Context())
+		c, err := b.sessions.connect(t.Context())
 		if err != nil {
 			break
 		}
@@ -352,11 +352,11 @@ func TestRecruitHardly(t *testing.T) {
 		t.Fatalf("%+v", report)
 	}
 	// Nobody comes back, though the primary lives, and though the permit says otherwise.
-	back := b.conninfo(Endpoint{p.all["a"].cfg.Address, p.all["a"].cfg.Port}, MemberName("trial", p.member("b")), b.credentialPath)
-	if err := b.editPermit(func(g *permit) { g.PrimaryConninfo = back }); err != nil {
+	back := b.peers.streamConninfo(Endpoint{p.all["a"].cfg.Address, p.all["a"].cfg.Port}, MemberName("trial", p.member("b")), b.credentialPath)
+	if err := b.config.editPermit(func(g *permit) { g.PrimaryConninfo = back }); err != nil {
 		t.Fatal(err)
 	}
-	b.hup()
+	b.postmaster.reload()
 	for deadline := time.Now().Add(1500 * time.Millisecond); time.Now().Before(deadline); time.Sleep(3 * time.Millisecond) {
 		if err := p.streams("b", "a"); err == nil {
 			t.Fatal("a walreceiver came back without a credential")
@@ -461,7 +461,7 @@ func TestAbandonedPromotion(t *testing.T) {
 	p := newPeers(t, "a", "b")
 	p.begin("a", "b")
 	b, _ := p.recruit("b")
-	if _, err := p.all["b"].reserve(b.History, 9); err != nil {
+	if _, err := p.all["b"].walFiles.reserveTimelines(b.History, 9); err != nil {
 		t.Fatal(err)
 	}
 	// The running server finds them and takes the newest for its target.
@@ -537,16 +537,16 @@ func TestForesee(t *testing.T) {
 	p := newPeers(t, "a", "b")
 	p.begin("a", "b")
 	b := p.all["b"]
-	held := func() dumped {
-		b.held.mu.Lock()
-		defer b.held.mu.Unlock()
-		return b.held.dumped
+	held := func() walRange {
+		b.walCache.mu.Lock()
+		defer b.walCache.mu.Unlock()
+		return b.walCache.verified
 	}
 	caughtUp := func() (end cluster.LSN) {
 		t.Helper()
 		p.until(func() error {
-			end = p.all["a"].look(t.Context()).End
-			if b.look(t.Context()).End != end {
+			end = p.all["a"].monitor.poll(t.Context()).End
+			if b.monitor.poll(t.Context()).End != end {
 				return errNotYet
 			}
 			return nil
@@ -592,7 +592,7 @@ func TestNeedsClone(t *testing.T) {
 		return cluster.Follow{ID: id, Upstream: p.member("a"), Epoch: 2, Name: p.member("b")}
 	})
 	p.until(func() error {
-		if !p.all["b"].lacksWAL() {
+		if !p.all["b"].upstream.lacksWAL() {
 			return errNotYet
 		}
 		return nil
@@ -653,7 +653,7 @@ func TestRecloneEnded(t *testing.T) {
 		}
 	}
 	var n int
-	if err := p.all["a"].session(t.Context(), func(c *pgx.Conn) error {
+	if err := p.all["a"].sessions.withNew(t.Context(), func(c *pgx.Conn) error {
 		return c.QueryRow(t.Context(), "SELECT count(*) FROM pg_replication_slots").Scan(&n)
 	}); err != nil || n != 1 {
 		t.Fatalf("%d slots at the primary, want the one in use: %v", n, err)
@@ -669,7 +669,7 @@ func TestReadersStay(t *testing.T) {
 	p.exec("a", "CREATE ROLE app LOGIN")
 	p.caughtUp("b", "a")
 	b := p.all["b"]
-	if err := b.setDoor(doorReaders, b.doorNow()); err != nil {
+	if err := b.access.open(accessReadOnly, b.access.ticket()); err != nil {
 		t.Fatal(err)
 	}
 	var c *pgx.Conn
@@ -679,14 +679,14 @@ func TestReadersStay(t *testing.T) {
 	})
 	defer closeConn(c)
 	p.recruit("b")
-	b.freeReplay(t.Context(), b.current().pid) // once more, and waited for
+	b.follower.unblockReplay(t.Context(), b.postmaster.current().PID) // once more, and waited for
 	if _, err := c.Exec(t.Context(), "SELECT 1"); err != nil {
 		t.Fatalf("nothing is left to replay, and a reader was ended: %v", err)
 	}
-	b.mu.Lock()
-	b.seen.End = b.seen.Replayed + 1
-	b.mu.Unlock()
-	b.freeReplay(t.Context(), b.current().pid)
+	b.observed.mu.Lock()
+	b.observed.seen.End = b.observed.seen.Replayed + 1
+	b.observed.mu.Unlock()
+	b.follower.unblockReplay(t.Context(), b.postmaster.current().PID)
 	p.until(func() error {
 		if _, err := c.Exec(t.Context(), "SELECT 1"); err == nil {
 			return errNotYet

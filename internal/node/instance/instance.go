@@ -1,22 +1,21 @@
-// Package instance owns the Postgres of one node: it carries out the effects of
-// the decision core that concern it, and tells what can be seen of it. It
-// decides nothing. DESIGN.md beside this file says why each promise of an
-// effect holds with the real server.
+// Package instance manages the Postgres of one node. It carries out the effects of the
+// decision core and reports observations; it makes no cluster decisions. DESIGN.md explains
+// the parts and their ordering guarantees.
 package instance
 
 import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strconv"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/instance/wal"
 )
 
 // Endpoint is where a node's Postgres listens.
@@ -25,122 +24,86 @@ type Endpoint struct {
 	Port int
 }
 
-// Credential is a client certificate that one node's Postgres alone admits for
-// replication. RootPEM verifies that server.
+// Credential is a client certificate for replication from one node's Postgres. RootPEM
+// verifies that server.
 type Credential struct {
 	CertPEM []byte `json:"CertPEM"`
 	KeyPEM  []byte `json:"KeyPEM"`
 	RootPEM []byte `json:"RootPEM"`
 }
 
-// Own is what the user says of the server.
+// Own is the user's Postgres configuration.
 type Own struct {
 	Settings map[string]string // see CheckSettings
-	HBA      []string          // rules of pg_hba.conf, in force while the door is open; see CheckHBA
-	SlotCap  int64             // most WAL that a slot may hold back, bytes; 0: a default
+	HBA      []string          // pg_hba.conf rules that apply while client access is open; see CheckHBA
+	SlotCap  int64             // maximum WAL that a slot retains, in bytes; 0 selects the default
 }
 
-// Config is constant within a life of the agent, but for Own: see Renew.
+// Config is fixed for the lifetime of the agent. Own is only the initial value; see Renew.
 type Config struct {
 	Cluster string
 	Self    cluster.NodeID
-	BinDir  string // where PostgreSQL's programs are
+	BinDir  string // PostgreSQL binaries
 	DataDir string
-	// StateDir is the agent's durable state beside the data directory: its own
-	// replication CA, the incarnation last made, the server's log, WAL kept aside.
+	// StateDir holds the replication CA, the incarnation, the server log and saved WAL.
 	StateDir string
-	// RunDir is on tmpfs and short, since sockets lie in it: what permits, and
-	// what is gone after a reboot.
+	// RunDir is on tmpfs and holds what must not survive a reboot. It also holds
+	// sockets, so the path must be short.
 	RunDir  string
 	Address string // Postgres listens here, and on a socket in RunDir
 	Port    int
 	// OSUser runs Postgres when the agent is root. Otherwise empty, or the agent's own user.
 	OSUser string
-	Reader bool // never promoted by itself: queries may hold up its replay
+	Reader bool // a read replica: never promoted automatically, so queries may delay replay
 	Own
 	// Peer is where another node's Postgres listens.
 	Peer func(cluster.NodeID) (Endpoint, bool) `json:"-"`
-	// Credential asks a node's agent for what its Postgres admits us with.
+	// Credential requests a replication credential from another node's agent.
 	Credential func(ctx context.Context, of cluster.NodeID) (Credential, error) `json:"-"`
-	// Spare says whether this directory may be removed before another is there: a member
-	// beside the primary has all that was confirmed, or a person gave it up. Nil: no.
+	// Spare reports whether the data directory may be removed before its clone is complete:
+	// another standby has all acknowledged commits, or an operator agreed. Nil means no.
 	Spare func() bool `json:"-"`
-	// Remade hears how a rewind or a clone ended that nobody stopped, before the core does.
+	// Remade receives the outcome of a rewind or clone before the core does, unless it was cancelled.
 	Remade func(ctx context.Context, id uint64, took time.Duration, err error) `json:"-"`
 	Exe    string                                                              // this program, for restore_command
 	Log    *slog.Logger                                                        `json:"-"`
 }
 
-// Instance is the node's Postgres: its directory, its files of permission, and
-// the server that may run on it. Methods may be called from any goroutine,
-// Begin from one.
+// Instance is one node's Postgres. It routes effects to the parts that own the state. Methods
+// are safe for concurrent use, but Begin must be called from one goroutine.
 type Instance struct {
-	cfg          Config
-	log          *slog.Logger
-	user         osUser
-	major, minor int // of the server's programs
-	ca           *authority
-	ctx          context.Context // this life; ends with Close
-	end          context.CancelCauseFunc
-	work         *worker
-	wg           sync.WaitGroup
-	kick         chan struct{} // something changed: look at once
-	disk         onDisk
-	flush        diskProbe
-	fence        fence // a recruit's cut
-	held         holdings
-	spare        spare
-	order        order // of looks and outcomes
-	whole        whole
-	eagerTill    atomic.Int64 // Watch looks all the time until then; nanoseconds since clockZero
-	foreseeing   atomic.Bool
-	upstream     upstreamState
+	*env
+	cancel context.CancelCauseFunc
+	work   *worker
 
-	copies sync.Mutex // held while a copy is made, or the rest of one is removed
-	kept   keptWAL    // before a clone; with copies held
-
-	ownMu  sync.Mutex // guards cfg.Own
-	slotMu sync.Mutex // one slot is made at a time
-	logMu  sync.Mutex // the log is shortened
-	procMu sync.Mutex // a start and a stop do not overlap
-	srv    *server    // the last that was started or found
-
-	mu          sync.Mutex
-	copying     *Copy // see Copying
-	incarnation cluster.Incarnation
-	durSSN      cluster.SSN // of the durable configuration
-	permit      permit
-	door        door
-	doorSeq     uint64 // raised by each closing
-	rulesAt     uint64 // raised when other rules are written
-	rules       rulesView
-	ssnNow      *ssnRun                           // the last that was asked for
-	slots       map[cluster.NodeID]cluster.Member // asked for last
-	wroteAt     time.Time                         // when the last epoch row was, or the end of a recovery
-	loginAt     time.Time                         // when the last probe logged in, with what
-	loginOf     *server
-	answeredAt  time.Time // when a look was last answered
-	ssnDue      time.Time // when an SSN that is not the permitted one is put right
-	blocked     string    // who holds up a stop
-
-	checkpointOf *server // the server that last made a checkpoint for Checkpoint, and when that began
-	checkpointAt time.Time
-
-	lowered   []string // see Lowered; when that was looked at, and of which server
-	loweredAt time.Time
-	loweredOf *server
-
-	cancelled int
-	seen      cluster.Postgres // last look, and at which server
-	seenOf    *server
+	certs      *replicationCA
+	config     *pgConfig
+	observed   *observations
+	serverLog  *serverLog
+	walFiles   *walFiles
+	peers      *peerClient
+	upstream   *upstreamState
+	data       *dataDirectory
+	postmaster *postmaster
+	sessions   *sessions
+	access     *clientAccess
+	walCache   *walCache
+	syncRep    *syncReplication
+	audit      *commitAudit
+	slots      *slotManager
+	lifecycle  *lifecycle
+	follower   *follower
+	promoter   *promoter
+	rebuilder  *rebuilder
+	monitor    *monitor
+	prober     *prober
 }
 
-// errClosed ends what is under way when the agent stops.
-var errClosed = errors.New("the agent stops")
+// errClosed cancels running operations when the agent stops.
+var errClosed = errors.New("agent is stopping")
 
-// New looks at what is there. It changes nothing in the data directory, but for one
-// that it was just about to name its own when an earlier life ended, and takes
-// over a Postgres that an earlier life of the agent left running.
+// New loads the stored state and takes over a Postgres that an earlier agent left running. It
+// changes the data directory only to finish an interrupted bootstrap or clone.
 func New(cfg Config) (*Instance, error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
@@ -150,57 +113,98 @@ func New(cfg Config) (*Instance, error) {
 	}
 	for what, path := range map[string]string{"data_dir": cfg.DataDir, "state_dir": cfg.StateDir, "run_dir": cfg.RunDir, "bin_dir": cfg.BinDir} {
 		if !filepath.IsAbs(path) {
-			return nil, fmt.Errorf("%s is %q: give an absolute path", what, path)
+			return nil, fmt.Errorf("%s is %q: use an absolute path", what, path)
 		}
 	}
 	if n := len(socketPath(cfg.RunDir, cfg.Port)); n > 107 {
-		return nil, fmt.Errorf("run_dir %s: a socket in it would have a path of %d bytes, of at most 107: name a shorter one", cfg.RunDir, n)
+		return nil, fmt.Errorf("run_dir %s: the socket path would be %d bytes and the limit is 107: use a shorter directory", cfg.RunDir, n)
 	}
-	cfg.DataDir = resolved(cfg.DataDir) // as /proc names it
+	cfg.DataDir = resolveSymlinks(cfg.DataDir) // as /proc names it
 	u, err := lookupUser(cfg.OSUser)
 	if err != nil {
 		return nil, err
 	}
-	i := &Instance{cfg: cfg, log: cfg.Log, user: u, durSSN: nobody, slots: map[cluster.NodeID]cluster.Member{}, kick: make(chan struct{}, 1)}
-	i.disk.read, i.disk.log = i.lookAtDirectory, i.log
-	i.ctx, i.end = context.WithCancelCause(context.Background())
-	if err := i.open(); err != nil {
-		i.end(err)
+	i := assemble(cfg, u)
+	if err := i.load(); err != nil {
+		i.cancel(err)
 		return nil, err
 	}
-	if err := i.takeNext(); err != nil {
-		i.end(err)
+	if err := i.data.finishInstall(); err != nil {
+		i.cancel(err)
 		return nil, err
 	}
-	i.work = newWorker(i.ctx, &i.wg)
-	i.find()
-	if i.current() == nil { // it may have ended while no agent was there to see it
-		i.shutDoor()
-		_ = os.Remove(i.placePath())
+	i.wg.Go(i.work.run)
+	i.postmaster.discover()
+	if i.postmaster.current() == nil { // the server may have exited while no agent was running
+		i.access.writeClosed()
+		_ = os.Remove(i.listenConfPath())
 	}
-	if i.current() != nil && i.keepsWAL() { // a life before was ended right before it stopped the server
-		if err := i.editPermit(func(p *permit) { p.KeepWAL = false }); err != nil {
-			i.log.Warn("have the server remove WAL again", "error", err)
+	if i.postmaster.current() != nil && i.config.keepsWAL() { // the previous agent died just before stopping the server
+		if err := i.config.editPermit(func(p *permit) { p.KeepWAL = false }); err != nil {
+			i.log.Warn("cannot reset wal_keep_size", "error", err)
 		}
-		i.hup()
+		i.postmaster.reload()
 	}
 	return i, nil
 }
 
-// resolved is a path without symbolic links, as far as it exists.
-func resolved(path string) string {
+// assemble wires the parts together without I/O or goroutines. Each part depends only on parts
+// above it.
+func assemble(cfg Config, user osUser) *Instance {
+	ctx, cancel := context.WithCancelCause(context.Background())
+	en := &env{cfg: cfg, log: cfg.Log, user: user, ctx: ctx, pollRequests: make(chan struct{}, 1)}
+	i := &Instance{env: en, cancel: cancel, work: newWorker(ctx, &en.wg)}
+	i.certs = &replicationCA{env: en}
+	i.config = &pgConfig{env: en, own: cfg.Own, durSSN: ssnBlockAll}
+	i.observed = &observations{env: en}
+	i.serverLog = &serverLog{env: en}
+	i.walFiles = &walFiles{env: en}
+	i.peers = &peerClient{env: en}
+	i.upstream = &upstreamState{env: en}
+	i.data = &dataDirectory{env: en, config: i.config}
+	i.postmaster = &postmaster{env: en, config: i.config}
+	i.sessions = &sessions{env: en, postmaster: i.postmaster}
+	i.access = &clientAccess{env: en, config: i.config, postmaster: i.postmaster}
+	i.walCache = &walCache{env: en, observed: i.observed, postmaster: i.postmaster}
+	i.syncRep = &syncReplication{env: en, config: i.config, observed: i.observed, postmaster: i.postmaster,
+		sessions: i.sessions, work: i.work}
+	i.audit = &commitAudit{env: en, postmaster: i.postmaster, sessions: i.sessions}
+	i.slots = &slotManager{env: en, config: i.config, postmaster: i.postmaster, sessions: i.sessions,
+		wanted: map[cluster.NodeID]cluster.Member{}}
+	i.lifecycle = &lifecycle{env: en, certs: i.certs, config: i.config, serverLog: i.serverLog,
+		walFiles: i.walFiles, upstream: i.upstream, data: i.data, postmaster: i.postmaster, sessions: i.sessions,
+		access: i.access, walCache: i.walCache}
+	i.follower = &follower{env: en, config: i.config, observed: i.observed, walFiles: i.walFiles, peers: i.peers,
+		upstream: i.upstream, data: i.data, postmaster: i.postmaster, sessions: i.sessions, access: i.access,
+		walCache: i.walCache, lifecycle: i.lifecycle}
+	i.promoter = &promoter{env: en, config: i.config, serverLog: i.serverLog, walFiles: i.walFiles,
+		postmaster: i.postmaster, sessions: i.sessions, walCache: i.walCache, lifecycle: i.lifecycle}
+	i.rebuilder = &rebuilder{env: en, config: i.config, walFiles: i.walFiles, peers: i.peers,
+		upstream: i.upstream, data: i.data, postmaster: i.postmaster, walCache: i.walCache}
+	i.monitor = &monitor{env: en, observed: i.observed, walFiles: i.walFiles, upstream: i.upstream, data: i.data,
+		postmaster: i.postmaster, sessions: i.sessions, access: i.access, walCache: i.walCache, syncRep: i.syncRep,
+		audit: i.audit, slots: i.slots}
+	i.prober = &prober{env: en, observed: i.observed, postmaster: i.postmaster, sessions: i.sessions}
+
+	i.postmaster.onExit = i.access.writeClosed
+	i.data.status.read, i.data.status.log = i.data.readStatus, cfg.Log
+	return i
+}
+
+// resolveSymlinks resolves the symbolic links in the part of path that exists.
+func resolveSymlinks(path string) string {
 	real, err := filepath.EvalSymlinks(path)
 	if err == nil {
 		return real
 	}
 	if parent := filepath.Dir(path); parent != path {
-		return filepath.Join(resolved(parent), filepath.Base(path))
+		return filepath.Join(resolveSymlinks(parent), filepath.Base(path))
 	}
 	return path
 }
 
-// open reads what earlier lives left in the agent's own directories.
-func (i *Instance) open() error {
+// load reads what earlier agent processes left in the state and runtime directories.
+func (i *Instance) load() error {
 	var err error
 	if i.major, i.minor, err = i.version(i.ctx); err != nil {
 		return err
@@ -211,53 +215,113 @@ func (i *Instance) open() error {
 	if err := i.makeDir(i.cfg.RunDir, 0o755); err != nil {
 		return err
 	}
-	if i.ca, err = loadAuthority(i.cfg.StateDir, "holdfast-"+i.cfg.Cluster+"-"+string(i.cfg.Self)+"-authority", time.Now()); err != nil {
+	if err := i.certs.load(); err != nil {
 		return err
 	}
-	if i.incarnation, err = readIncarnation(filepath.Join(i.cfg.StateDir, "incarnation")); err != nil {
+	if err := i.data.load(); err != nil {
 		return err
 	}
-	text, err := os.ReadFile(filepath.Join(i.cfg.RunDir, permitName))
-	if err == nil {
-		i.permit = parsePermit(string(text))
-	} else if !errors.Is(err, fs.ErrNotExist) {
+	if err := i.config.loadPermit(); err != nil {
 		return err
 	}
-	i.door = i.doorFound()
+	i.access.load()
 	return nil
 }
 
-// Incarnation is that of the directory which the agent last made; 0: none.
-func (i *Instance) Incarnation() cluster.Incarnation {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	return i.incarnation
-}
+// closeTimeout bounds how long Close waits for operations on a hung disk.
+const closeTimeout = 5 * time.Second
 
-// closeWithin is how long Close waits for what a hung disk holds up.
-const closeWithin = 5 * time.Second
-
-// Close ends the operations of this life. Postgres keeps running.
+// Close cancels running operations. Postgres keeps running.
 func (i *Instance) Close() error {
-	i.end(errClosed)
-	defer i.spare.drop()
+	i.cancel(errClosed)
+	defer i.sessions.spare.drop()
 	ended := make(chan struct{})
 	go func() { i.wg.Wait(); close(ended) }()
 	select {
 	case <-ended:
 		return nil
-	case <-time.After(closeWithin):
-		return errors.New("an operation on the data directory does not end: its disk hangs")
+	case <-time.After(closeTimeout):
+		return errors.New("an operation on the data directory timed out: the disk may be hung")
 	}
 }
 
-// Attend has Watch look often for a while: something is about to happen.
-func (i *Instance) Attend() { i.eager() }
+// Attend makes Watch poll at its fastest rate for a moment, because a change is expected.
+func (i *Instance) Attend() { i.pollFast() }
 
-// changed has Watch look at once.
-func (i *Instance) changed() {
-	select {
-	case i.kick <- struct{}{}:
-	default:
+// Watch reports observations until ctx ends: a PostgresSeen right after a change and otherwise
+// every 100 ms (200 ms on a primary), and a Probed every 500 ms.
+func (i *Instance) Watch(ctx context.Context, tell func(cluster.Event)) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stop := context.AfterFunc(i.ctx, cancel)
+	defer stop()
+	var wg sync.WaitGroup
+	wg.Go(func() { i.prober.run(ctx, tell) })
+	go i.serverLog.rotateLoop(ctx) // not waited for: its disk may hang
+	go i.rebuilder.cleanUp()
+	i.monitor.run(ctx, tell)
+	wg.Wait()
+}
+
+// Identity returns the system identifier and the timeline history of the data directory.
+func (i *Instance) Identity(context.Context) (system string, history []cluster.Branch, err error) {
+	r, err := wal.Inspect(i.cfg.DataDir, wal.Options{})
+	if err != nil {
+		return "", nil, fmt.Errorf("inspect data directory %s: %w", i.cfg.DataDir, err)
 	}
+	return strconv.FormatUint(r.System, 10), r.History, nil
+}
+
+// Incarnation identifies the data directory that the agent last created, or is 0.
+func (i *Instance) Incarnation() cluster.Incarnation {
+	return i.data.currentIncarnation()
+}
+
+// Create initializes the data directory, which must be missing or empty. A failure leaves it
+// empty.
+func (i *Instance) Create(ctx context.Context) (cluster.Incarnation, error) {
+	return i.data.bootstrap(ctx)
+}
+
+// Adopt takes over an existing, stopped data directory and keeps its unmanaged settings.
+func (i *Instance) Adopt(ctx context.Context) (cluster.Incarnation, error) {
+	return i.data.adopt(ctx)
+}
+
+// SystemIdentifier returns the identifier that all copies of a Postgres cluster share.
+func (i *Instance) SystemIdentifier(ctx context.Context) (string, error) {
+	return i.systemIdentifier(ctx)
+}
+
+// Issue returns a credential that lets node replicate from this Postgres only.
+func (i *Instance) Issue(node cluster.NodeID) (Credential, error) {
+	return i.certs.issueClient(node)
+}
+
+// Checkpoint runs a checkpoint, which shortens a shutdown that follows.
+func (i *Instance) Checkpoint(ctx context.Context) error {
+	return i.lifecycle.checkpoint(ctx)
+}
+
+// SetChain records the cluster's timeline history from a linearizable read. No WAL is restored
+// between a reboot and the first call.
+func (i *Instance) SetChain(chain []cluster.Branch) error {
+	return i.walFiles.setChain(chain)
+}
+
+// Copying returns the progress of the running clone, or nil.
+func (i *Instance) Copying() *Copy {
+	return i.rebuilder.cloneProgress()
+}
+
+// Lowered lists the roles, databases and subscriptions on this primary whose
+// synchronous_commit lets a failover lose commits.
+func (i *Instance) Lowered() []string {
+	return i.audit.findings()
+}
+
+// Foresee verifies a standby's WAL in the background when an election is likely. That is the
+// slowest step of its election report.
+func (i *Instance) Foresee() {
+	i.walCache.verifyAhead()
 }

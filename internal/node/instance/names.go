@@ -9,18 +9,18 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
 
-// maxName is the longest that a cluster's and a node's name may be: with a
-// 16-digit incarnation, an application_name stays within Postgres's 63 bytes.
+// maxName limits cluster and node names, so that application_name fits in 63 bytes with a
+// 16-digit incarnation.
 const maxName = 22
 
 var nameForm = regexp.MustCompile(`^[a-z][a-z0-9-]*$`)
 
-// checkNames refuses names that could not be told apart once they stand in an
-// application_name or a slot's name, where a hyphen becomes an underscore.
+// checkNames refuses names that would be ambiguous in application_name or a slot name, where
+// hyphens become underscores.
 func checkNames(clusterName string, node cluster.NodeID) error {
 	for what, s := range map[string]string{"cluster": clusterName, "node": string(node)} {
 		if !nameForm.MatchString(s) || len(s) > maxName {
-			return fmt.Errorf("name of the %s %q: use small letters, digits and hyphens, a letter first, at most %d of them", what, s, maxName)
+			return fmt.Errorf("invalid %s name %q: start with a letter and use at most %d lowercase letters, digits and hyphens", what, s, maxName)
 		}
 	}
 	return nil
@@ -28,7 +28,7 @@ func checkNames(clusterName string, node cluster.NodeID) error {
 
 func underscored(s string) string { return strings.ReplaceAll(s, "-", "_") }
 
-// MemberName is what a member's stream calls itself (application_name).
+// MemberName returns the application_name of a member's stream.
 func MemberName(clusterName string, m cluster.Member) string {
 	return underscored(clusterName) + "_" + SlotName(m)
 }
@@ -43,9 +43,9 @@ func ParseMember(clusterName, name string) (m cluster.Member, ok bool) {
 	return m, ok && MemberName(clusterName, m) == name
 }
 
-// StrangerName is for streams that are no member's: clones, rewinds, archives.
-// ParseMember refuses it, and no SSN ever lists it.
-func StrangerName(purpose string, node cluster.NodeID) string {
+// ToolName returns the application_name for clones, rewinds and other connections that must
+// never count as a member.
+func ToolName(purpose string, node cluster.NodeID) string {
 	return "holdfast." + purpose + "." + string(node)
 }
 
@@ -70,7 +70,7 @@ func ParseSlot(name string) (m cluster.Member, ok bool) {
 // ssnNobody is a name that no member and no tool ever has.
 const ssnNobody = "holdfast_nobody"
 
-// ssnText is an SSN as synchronous_standby_names has it.
+// ssnText formats an SSN for synchronous_standby_names.
 func ssnText(clusterName string, s cluster.SSN) string {
 	if s.K == 0 {
 		return ""

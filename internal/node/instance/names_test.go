@@ -17,7 +17,7 @@ func TestNames(t *testing.T) {
 		}
 	}
 	for _, name := range []string{"", "walreceiver", "main_a_0", "main_a_01", "main_a_", "main__1", "main_A_1", "other_a_1", "main_a_1_", "main_a-b_1",
-		"main_a_99999999999999999999", ssnNobody, StrangerName("clone", "a")} {
+		"main_a_99999999999999999999", ssnNobody, ToolName("clone", "a")} {
 		if m, ok := ParseMember("main", name); ok {
 			t.Errorf("%q is taken for %v", name, m)
 		}

@@ -5,63 +5,221 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/node/instance/wal"
 )
 
-// CheckDirectory refuses a data directory that no agent of this node made, before
-// anything is touched. mayAdopt: one that no agent made at all may be taken over, if
-// it is fit for that.
+// Refusal is a problem that prevents the node from running on this host. Key is the
+// configuration key concerned.
+type Refusal struct {
+	Key string
+	Err error
+}
+
+// CheckHost checks the server version, settings, pg_hba rules, port, data directory and disk
+// space. It changes nothing.
+func CheckHost(ctx context.Context, cfg Config) []Refusal {
+	var out []Refusal
+	refuse := func(key string, err error) {
+		if err != nil {
+			out = append(out, Refusal{key, err})
+		}
+	}
+	u, err := lookupUser(cfg.OSUser)
+	refuse("postgres.user", err)
+	for _, p := range CheckSettings(cfg.Settings, cfg.Reader) {
+		refuse("postgres.settings."+p.Name, fmt.Errorf("%s. %s", p.Why, p.Fix))
+	}
+	for n, rule := range cfg.HBA {
+		for _, p := range CheckHBA([]string{rule}) {
+			refuse("postgres.hba["+strconv.Itoa(n)+"]", fmt.Errorf("%s. %s", p.Why, p.Fix))
+		}
+	}
+	if real, err := filepath.EvalSymlinks(cfg.DataDir); err == nil {
+		cfg.DataDir = real
+	}
+	en := &env{cfg: cfg, user: u}
+	major, minor, err := en.version(ctx)
+	if err != nil {
+		refuse("postgres.bin", err)
+		return out
+	}
+	refuse("postgres.bin", CheckVersion(major, minor))
+	refuse("postgres.data", checkMajor(cfg.DataDir, cfg.BinDir, major))
+	if !exists(filepath.Join(cfg.DataDir, "PG_VERSION")) && !exists(en.newDir()) && !exists(en.oldDir()) { // leftovers of a clone are removed first
+		refuse("postgres.data", checkFreeSpace(cfg.DataDir))
+	}
+	refuse("postgres.data", en.checkPath())
+	refuse("postgres.data", checkMount(cfg.DataDir))
+	for name, err := range en.validateSettings(ctx) {
+		refuse("postgres.settings."+name, err)
+	}
+	if !slices.ContainsFunc(proc.InDataDir(cfg.DataDir), proc.Process.IsPostmaster) { // otherwise that server may hold the port
+		refuse("members", checkPort(ctx, cfg.Address, cfg.Port))
+	}
+	return out
+}
+
+// checkMount refuses a mount point as a new data directory, because a clone could not be
+// renamed into its place.
+func checkMount(dir string) error {
+	var st unix.Statx_t
+	err := unix.Statx(unix.AT_FDCWD, dir, 0, unix.STATX_TYPE, &st)
+	if err != nil || st.Attributes_mask&st.Attributes&unix.STATX_ATTR_MOUNT_ROOT == 0 || exists(filepath.Join(dir, incarnationName)) {
+		return nil //nolint:nilerr // it will be created
+	}
+	return fmt.Errorf("%s is a mount point: use a subdirectory such as %s", dir, filepath.Join(dir, "data"))
+}
+
+// checkPath refuses a data directory that Postgres's user could not use.
+func (en *env) checkPath() error {
+	if !en.user.switches {
+		return nil
+	}
+	if info, err := os.Stat(en.cfg.DataDir); err == nil && owner(info) != en.user.uid && exists(filepath.Join(en.cfg.DataDir, "PG_VERSION")) {
+		return notOwned(en.cfg.DataDir, info, en.user)
+	}
+	for dir := filepath.Dir(en.cfg.DataDir); dir != "/"; dir = filepath.Dir(dir) {
+		var st syscall.Stat_t
+		if err := syscall.Stat(dir, &st); err != nil {
+			continue // it will be created
+		}
+		may := st.Mode & 0o001
+		switch {
+		case st.Uid == en.user.uid:
+			may = st.Mode & 0o100
+		case st.Gid == en.user.gid || slices.Contains(en.user.groups, st.Gid):
+			may = st.Mode & 0o010
+		}
+		if may == 0 {
+			return fmt.Errorf("user %s cannot traverse %s to reach the data directory: run chmod a+x %s or change postgres.data", en.user.name, dir, dir)
+		}
+	}
+	return nil
+}
+
+func notOwned(dir string, info os.FileInfo, u osUser) error {
+	return fmt.Errorf("%s is owned by user %d, but Postgres runs as %s: change postgres.user or run chown -R %s %s", dir, owner(info), u.name, u.name, dir)
+}
+
+// validateSettings returns the errors that the postgres binary reports for the user's
+// settings.
+func (en *env) validateSettings(ctx context.Context) map[string]error {
+	if len(en.cfg.Settings) == 0 {
+		return nil
+	}
+	dir, err := os.MkdirTemp("", "holdfast-settings-")
+	if err != nil {
+		return nil // Postgres validates them at startup
+	}
+	defer os.RemoveAll(dir) //nolint:errcheck // an empty file
+	if os.Chmod(dir, 0o755) != nil || os.WriteFile(filepath.Join(dir, "postgresql.conf"), nil, 0o644) != nil {
+		return nil
+	}
+	all := []string{"-D", dir, "-C", "port"}
+	for name, value := range en.cfg.Settings {
+		all = append(all, "-c", name+"="+value)
+	}
+	if _, err := en.output(en.command(ctx, "postgres", all...)); err == nil {
+		return nil // the common case takes one run
+	}
+	out := map[string]error{}
+	for name, value := range en.cfg.Settings {
+		if _, err := en.output(en.command(ctx, "postgres", "-D", dir, "-c", name+"="+value, "-C", "port")); err != nil && strings.Contains(err.Error(), "FATAL") {
+			_, why, _ := strings.Cut(err.Error(), "FATAL:")
+			out[name] = fmt.Errorf("rejected by PostgreSQL: %s", strings.TrimSpace(why))
+		}
+	}
+	return out
+}
+
+// checkMajor refuses a data directory of another major version.
+func checkMajor(dir, bin string, major int) error {
+	version, err := os.ReadFile(filepath.Join(dir, "PG_VERSION"))
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	if v := strings.TrimSpace(string(version)); v != strconv.Itoa(major) {
+		return fmt.Errorf("%s was created by PostgreSQL %s, but %s contains version %d: point postgres.bin to version %s", dir, v, bin, major, v)
+	}
+	return nil
+}
+
+// checkPort refuses an address or a port that Postgres could not use.
+func checkPort(ctx context.Context, address string, port int) error {
+	addr := net.JoinHostPort(address, strconv.Itoa(port))
+	l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", addr)
+	switch {
+	case errors.Is(err, syscall.EADDRINUSE):
+		return fmt.Errorf("%s is in use by another program: stop it (find it with ss -ltnp; for the distribution's Postgres run systemctl disable --now postgresql) or choose another port", addr)
+	case errors.Is(err, syscall.EADDRNOTAVAIL):
+		return fmt.Errorf("%s is not an address of this host: choose one from ip addr and update members on every node", address)
+	case err != nil:
+		return fmt.Errorf("listen on %s: %w", addr, err)
+	}
+	return l.Close()
+}
+
+// CheckDirectory refuses a data directory that this node did not create. With mayAdopt it
+// accepts an unmanaged one that can be adopted. It changes nothing.
 func CheckDirectory(ctx context.Context, cfg Config, mayAdopt bool) error {
 	mine, err := readIncarnation(filepath.Join(cfg.StateDir, "incarnation"))
 	if err != nil {
 		return err
 	}
 	if mine != 0 {
-		return sameSystem(cfg)
+		return checkSystemIdentifier(cfg)
 	}
 	dir := cfg.DataDir
 	if !exists(filepath.Join(dir, "PG_VERSION")) {
 		if entries, err := os.ReadDir(dir); err == nil && len(entries) > 0 {
-			return fmt.Errorf("%s is not empty (%s), and no data directory: empty it, or name another one in postgres.data", dir, entries[0].Name())
+			return fmt.Errorf("%s is not empty (%s) and is not a data directory: empty it or change postgres.data", dir, entries[0].Name())
 		}
 		return nil
 	}
 	if real, err := filepath.EvalSymlinks(dir); err == nil {
 		cfg.DataDir = real // as /proc names it
 	}
-	i := &Instance{cfg: cfg}
-	if i.user, err = lookupUser(cfg.OSUser); err != nil {
+	en := &env{cfg: cfg}
+	if en.user, err = lookupUser(cfg.OSUser); err != nil {
 		return err
 	}
 	made, err := readIncarnation(filepath.Join(dir, incarnationName))
 	if err != nil {
 		return err
 	}
-	if next, err := readIncarnation(filepath.Join(cfg.StateDir, nextName)); err != nil || next != 0 && next == made {
-		return err // its making was not ended
+	if next, err := readIncarnation(filepath.Join(cfg.StateDir, pendingIncarnationName)); err != nil || next != 0 && next == made {
+		return err // New finishes the installation
 	}
 	if made == 0 && mayAdopt {
-		if i.major, i.minor, err = i.version(ctx); err != nil {
+		if en.major, en.minor, err = en.version(ctx); err != nil {
 			return err
 		}
-		return i.checkAdopt(ctx, cfg.DataDir)
+		return en.checkAdopt(ctx, cfg.DataDir)
 	}
-	id, err := i.SystemIdentifier(ctx)
+	id, err := en.systemIdentifier(ctx)
 	if err != nil {
 		return err
 	}
-	return fmt.Errorf("%s (system identifier %s) was not made by this agent: move it away, or name another directory in postgres.data; this node then copies the primary's", dir, id)
+	return fmt.Errorf("%s (system identifier %s) was not created by this node: move it away or change postgres.data, and the node will clone the primary", dir, id)
 }
 
-// sameSystem refuses a directory of another cluster in the place of the one that
-// this agent made. One of the same cluster may be anything: a rebuild may have been
-// under way, and the agent finds out.
-func sameSystem(cfg Config) error {
+// checkSystemIdentifier refuses a data directory of another cluster. One of the same cluster
+// passes in any state, since a rebuild may have been interrupted.
+func checkSystemIdentifier(cfg Config) error {
 	b, err := os.ReadFile(filepath.Join(cfg.StateDir, systemName))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -71,7 +229,7 @@ func sameSystem(cfg Config) error {
 	}
 	ctl, err := wal.ReadControl(cfg.DataDir)
 	if want := strings.TrimSpace(string(b)); err == nil && strconv.FormatUint(ctl.System, 10) != want {
-		return fmt.Errorf("%s is of another cluster (system identifier %d; what this agent made there had %s): name the right directory in postgres.data, or move this one away and the node copies the primary's",
+		return fmt.Errorf("%s belongs to another cluster (system identifier %d, expected %s): correct postgres.data, or move the directory away to clone the primary",
 			cfg.DataDir, ctl.System, want)
 	}
 	return nil

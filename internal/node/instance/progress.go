@@ -8,38 +8,37 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
 
-// Copy is how far the copy of another member's data directory is.
+// Copy is the progress of a clone.
 type Copy struct {
 	From  cluster.NodeID `json:"from"`
 	Done  int64          `json:"done_bytes"`
 	Total int64          `json:"total_bytes"` // as pg_basebackup estimates it; 0: not known yet
 }
 
-// Copying tells of a copy that is under way; nil: none is.
-func (i *Instance) Copying() *Copy {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	if i.copying == nil {
+// cloneProgress returns the progress of the running clone, or nil.
+func (rb *rebuilder) cloneProgress() *Copy {
+	rb.mu.Lock()
+	defer rb.mu.Unlock()
+	if rb.copying == nil {
 		return nil
 	}
-	c := *i.copying
+	c := *rb.copying
 	return &c
 }
 
-func (i *Instance) setCopying(c *Copy) {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	i.copying = c
+func (rb *rebuilder) setCloneProgress(c *Copy) {
+	rb.mu.Lock()
+	defer rb.mu.Unlock()
+	rb.copying = c
 }
 
 var progressForm = regexp.MustCompile(`^\s*(\d+)/(\d+) kB \(`)
 
-// progress takes what pg_basebackup says on stderr: how far it is, once a second, and
-// what it complains about.
+// progress splits a tool's stderr into progress reports and other messages.
 type progress struct {
 	tell func(done, total int64)
 	line []byte
-	rest bytes.Buffer // the complaints
+	rest bytes.Buffer // everything except progress lines
 }
 
 func (p *progress) Write(b []byte) (int, error) {
@@ -61,4 +60,4 @@ func (p *progress) Write(b []byte) (int, error) {
 	}
 }
 
-func (p *progress) complaints() string { return p.rest.String() + string(p.line) }
+func (p *progress) messages() string { return p.rest.String() + string(p.line) }

@@ -13,7 +13,7 @@ func TestProgress(t *testing.T) {
 	if done != 12000<<10 || total != 23456<<10 {
 		t.Errorf("%d of %d bytes", done, total)
 	}
-	if got := p.complaints(); got != "waiting for checkpoint\npg_basebackup: error: connection lost" {
+	if got := p.messages(); got != "waiting for checkpoint\npg_basebackup: error: connection lost" {
 		t.Errorf("complaints: %q", got)
 	}
 }

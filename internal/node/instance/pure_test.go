@@ -26,10 +26,10 @@ func TestReceives(t *testing.T) {
 		"postgres: startup recovering 000000010000000000000003":   notReceiver,
 		"postgres: walsender holdfast_replication 127.0.0.1(1) s": notReceiver,
 		"postgres: app app 127.0.0.1(4711) idle":                  notReceiver,
-		"/usr/lib/postgresql/15/bin/postgres -D /data":            unborn,
+		"/usr/lib/postgresql/15/bin/postgres -D /data":            untitled,
 		"": notReceiver,
 	} {
-		if got := receives(title); got != want {
+		if got := classifyReceiver(title); got != want {
 			t.Errorf("%q is %d, want %d", title, got, want)
 		}
 	}
@@ -64,9 +64,9 @@ func TestMayRestore(t *testing.T) {
 
 func TestRestore(t *testing.T) {
 	run, state := t.TempDir(), t.TempDir()
-	i := &Instance{cfg: Config{RunDir: run, StateDir: state}}
+	i := assemble(Config{RunDir: run, StateDir: state}, osUser{})
 	const good, beyond = "000000010000000000000002", "000000010000000000000003"
-	dir := filepath.Join(i.asideDir(), "20260101T000000")
+	dir := filepath.Join(i.walFiles.savedDir(), "20260101T000000")
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -87,7 +87,7 @@ func TestRestore(t *testing.T) {
 		t.Fatal(err)
 	}
 	i.cfg.Exe = "/opt/it's/holdfast"
-	if got, want := i.restoreCommand(), `'/opt/it'\''s/holdfast' wal-restore --run-dir '`+run+`' --state-dir '`+state+`' %f "%p"`; got != want {
+	if got, want := i.walFiles.restoreCommand(), `'/opt/it'\''s/holdfast' wal-restore --run-dir '`+run+`' --state-dir '`+state+`' %f "%p"`; got != want {
 		t.Fatalf("restore_command is %s, want %s", got, want)
 	}
 	if err := Restore(run, state, beyond, target); !errors.Is(err, ErrNotRestored) || exists(target) {
@@ -102,7 +102,7 @@ func TestRestore(t *testing.T) {
 	if err := os.Remove(filepath.Join(dir, good)); err != nil {
 		t.Fatal(err)
 	}
-	if got := i.restoreCommand(); got != "" {
+	if got := i.walFiles.restoreCommand(); got != "" {
 		t.Fatalf("nothing that is kept may be restored, and restore_command is %s", got)
 	}
 	text, err := os.ReadFile(filepath.Join(run, forksName))
@@ -174,12 +174,12 @@ func TestContinues(t *testing.T) {
 // numbers below the new one are taken.
 func TestReserve(t *testing.T) {
 	dir := t.TempDir()
-	i := &Instance{cfg: Config{DataDir: dir}}
+	i := assemble(Config{DataDir: dir}, osUser{})
 	if err := os.Mkdir(filepath.Join(dir, "pg_wal"), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	h := []cluster.Branch{{Timeline: 1}, {Timeline: 3, Fork: 0x100}, {Timeline: 5, Fork: 0x200}}
-	flushed, err := i.reserve(h, 8)
+	flushed, err := i.walFiles.reserveTimelines(h, 8)
 	if err = errors.Join(err, flushed()); err != nil {
 		t.Fatal(err)
 	}
@@ -200,7 +200,7 @@ func TestReserve(t *testing.T) {
 	if exists(filepath.Join(dir, "pg_wal", wal.HistoryName(8))) {
 		t.Error("the new one's own is Postgres's to write")
 	}
-	if err := i.tidyHistories(5, true); err != nil {
+	if err := i.walFiles.removeUnusedHistories(5, true); err != nil {
 		t.Errorf("of a promotion that did not happen: %v", err)
 	}
 	left, _ := filepath.Glob(filepath.Join(dir, "pg_wal", "*"))
@@ -211,7 +211,7 @@ func TestReserve(t *testing.T) {
 
 func TestFence(t *testing.T) {
 	var f fence
-	before := f.pass(t.Context())
+	before := f.token(t.Context())
 	ctx, end := before.join(t.Context())
 	defer end()
 	if err := before.do(func() error { return nil }); err != nil {
@@ -223,13 +223,13 @@ func TestFence(t *testing.T) {
 	case <-time.After(patience):
 		t.Fatal("what was begun before goes on")
 	}
-	if !errors.Is(context.Cause(ctx), errEnded) {
+	if !errors.Is(context.Cause(ctx), errCancelled) {
 		t.Fatalf("ended by %v", context.Cause(ctx))
 	}
-	if err := before.do(func() error { t.Error("it wrote"); return nil }); !errors.Is(err, errEnded) {
+	if err := before.do(func() error { t.Error("it wrote"); return nil }); !errors.Is(err, errCancelled) {
 		t.Fatal(err)
 	}
-	if err := f.pass(t.Context()).do(func() error { return nil }); err != nil {
+	if err := f.token(t.Context()).do(func() error { return nil }); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -237,7 +237,7 @@ func TestFence(t *testing.T) {
 // TestReason: a connection that fails names its cause, not what pgx was told.
 func TestReason(t *testing.T) {
 	_, err := pgx.Connect(t.Context(), "host=/nowhere port=1 user=x dbname=x sslmode=disable")
-	if got := reason(err).Error(); !strings.Contains(got, "no such file") || strings.Contains(got, "nowhere") {
+	if got := connectCause(err).Error(); !strings.Contains(got, "no such file") || strings.Contains(got, "nowhere") {
 		t.Errorf("%v became %q", err, got)
 	}
 }
@@ -251,9 +251,9 @@ func TestConninfo(t *testing.T) {
 // TestAsideBounds: the oldest goes when there is too much, and segments come in
 // the order of their positions.
 func TestAsideBounds(t *testing.T) {
-	i := &Instance{cfg: Config{StateDir: t.TempDir()}}
+	i := assemble(Config{StateDir: t.TempDir()}, osUser{})
 	for _, name := range []string{"1", "2", "3", "4"} {
-		dir := filepath.Join(i.asideDir(), name)
+		dir := filepath.Join(i.walFiles.savedDir(), name)
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			t.Fatal(err)
 		}
@@ -261,14 +261,14 @@ func TestAsideBounds(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := errors.Join(f.Truncate(asideEach), f.Close()); err != nil { // sparse
+		if err := errors.Join(f.Truncate(savedMaxEach), f.Close()); err != nil { // sparse
 			t.Fatal(err)
 		}
 	}
-	if _, err := i.asideRoom(); err != nil {
+	if _, err := i.walFiles.pruneSaved(); err != nil {
 		t.Fatal(err)
 	}
-	if left, _ := os.ReadDir(i.asideDir()); len(left) != 3 || left[0].Name() != "2" {
+	if left, _ := os.ReadDir(i.walFiles.savedDir()); len(left) != 3 || left[0].Name() != "2" {
 		t.Fatalf("left: %v", left)
 	}
 	dir := t.TempDir()
@@ -285,18 +285,18 @@ func TestAsideBounds(t *testing.T) {
 
 // TestOrder: a look that began before an operation ended is not told after it.
 func TestOrder(t *testing.T) {
-	var o order
+	var o eventOrder
 	var told []string
 	say := func(what string) func() { return func() { told = append(told, what) } }
 	early := o.begin()
-	if !o.told(early, say("look")) {
+	if !o.reportPoll(early, say("look")) {
 		t.Error("nothing was newer")
 	}
-	o.newer(say("promoted"))
-	if o.told(early, say("a standby")) {
+	o.reportOutcome(say("promoted"))
+	if o.reportPoll(early, say("a standby")) {
 		t.Error("an older look was told")
 	}
-	if !o.told(o.begin(), say("a primary")) {
+	if !o.reportPoll(o.begin(), say("a primary")) {
 		t.Error("a newer look was not")
 	}
 	if want := []string{"look", "promoted", "a primary"}; !slices.Equal(told, want) {
@@ -307,7 +307,7 @@ func TestOrder(t *testing.T) {
 // TestWhole: a position at a page's border may lie within a record, and counts for
 // nothing that must be held.
 func TestWhole(t *testing.T) {
-	var x whole
+	var x flushTracker
 	s := &server{}
 	b, c := cluster.Member{Node: "b", Incarnation: 1}, cluster.Member{Node: "c", Incarnation: 2}
 	look := func(s *server, flushed, ofB, ofC, end, wantB, wantC cluster.LSN) {
@@ -338,14 +338,14 @@ func TestProbeNext(t *testing.T) {
 		every   time.Duration
 		then    int
 	}{
-		{ok: true, every: probeEvery},
-		{ok: true, hung: 5, every: probeEvery},
-		{ok: true, refuses: cluster.RefusesStarting, took: 900 * time.Millisecond, every: probeSoon},
-		{refuses: cluster.RefusesStopping, every: probeSoon},
-		{took: 10 * time.Millisecond, hung: 3, every: probeEvery},
-		{took: probeTime, hung: 2, every: probeEvery, then: 3},
-		{took: probeTime, hung: 3, every: probeSlow, then: 4},
-		{refuses: cluster.RefusesStarting, took: probeTime, hung: 9, every: probeSlow, then: 10},
+		{ok: true, every: probeInterval},
+		{ok: true, hung: 5, every: probeInterval},
+		{ok: true, refuses: cluster.RefusesStarting, took: 900 * time.Millisecond, every: probeFastInterval},
+		{refuses: cluster.RefusesStopping, every: probeFastInterval},
+		{took: 10 * time.Millisecond, hung: 3, every: probeInterval},
+		{took: probeTimeout, hung: 2, every: probeInterval, then: 3},
+		{took: probeTimeout, hung: 3, every: probeSlowInterval, then: 4},
+		{refuses: cluster.RefusesStarting, took: probeTimeout, hung: 9, every: probeSlowInterval, then: 10},
 	} {
 		every, then := probeNext(c.ok, c.refuses, c.took, c.hung)
 		if every != c.every || then != c.then {

@@ -13,15 +13,11 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/wal"
 )
 
-// This file is restore_command: what a standby may take from elsewhere than its
-// upstream. A segment is refused where the register's history has left its
-// timeline before its end: a standby that replayed it would diverge.
-
+// forksName is the file on tmpfs that holds the cluster's timeline history.
 const forksName = "forks"
 
-// SetChain tells the register's history, as read linearizably. Until it is told,
-// and after a reboot, nothing is restored.
-func (i *Instance) SetChain(chain []cluster.Branch) error {
+// setChain implements Instance.SetChain.
+func (wf *walFiles) setChain(chain []cluster.Branch) error {
 	if len(chain) == 0 {
 		return nil
 	}
@@ -29,11 +25,11 @@ func (i *Instance) SetChain(chain []cluster.Branch) error {
 	for _, x := range chain {
 		fmt.Fprintf(&b, "%d %s\n", x.Timeline, wal.Text(x.Fork))
 	}
-	path := filepath.Join(i.cfg.RunDir, forksName)
+	path := filepath.Join(wf.cfg.RunDir, forksName)
 	if have, err := os.ReadFile(path); err == nil && string(have) == b.String() {
 		return nil
 	}
-	return i.writeVolatile(path, []byte(b.String()))
+	return wf.writeVolatile(path, []byte(b.String()))
 }
 
 // readForks reads what SetChain wrote.
@@ -43,18 +39,31 @@ func readForks(text string) ([]cluster.Branch, error) {
 		var t uint32
 		var at string
 		if _, err := fmt.Sscan(line, &t, &at); err != nil {
-			return nil, fmt.Errorf("the register's forks: %q: %w", line, err)
+			return nil, fmt.Errorf("parse cluster timeline history: %q: %w", line, err)
 		}
 		l, err := wal.ParseLSN(at)
 		if err != nil {
-			return nil, fmt.Errorf("the register's forks: %w", err)
+			return nil, fmt.Errorf("parse cluster timeline history: %w", err)
 		}
 		chain = append(chain, cluster.Branch{Timeline: cluster.Timeline(t), Fork: l})
 	}
 	return chain, nil
 }
 
-// mayRestore says whether a file of WAL lies on the chain as a whole.
+// chain returns the cluster's timeline history, or nil if it is not known yet.
+func (wf *walFiles) chain() ([]cluster.Branch, error) {
+	text, err := os.ReadFile(filepath.Join(wf.cfg.RunDir, forksName))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil // see SetChain
+	}
+	if err != nil {
+		return nil, err
+	}
+	return readForks(string(text))
+}
+
+// mayRestore refuses a WAL file that is not entirely on chain. Replaying it would make the
+// standby diverge.
 func mayRestore(chain []cluster.Branch, name string, size uint64) error {
 	var t uint32
 	if n, err := fmt.Sscanf(name, "%08X.history", &t); n == 1 && err == nil && wal.HistoryName(cluster.Timeline(t)) == name {
@@ -63,33 +72,34 @@ func mayRestore(chain []cluster.Branch, name string, size uint64) error {
 				return nil
 			}
 		}
-		return fmt.Errorf("timeline %d is not in the register's history", t)
+		return fmt.Errorf("timeline %d is not in the cluster's history", t)
 	}
 	s, ok := wal.ParseSegment(name, size)
 	if !ok {
-		return fmt.Errorf("%q is no WAL file that is kept", name)
+		return fmt.Errorf("%q is not a WAL segment or history file", name)
 	}
 	for n, b := range chain {
 		if b.Timeline != s.Timeline {
 			continue
 		}
 		if n+1 < len(chain) && (s.Number+1)*size > uint64(chain[n+1].Fork) {
-			return fmt.Errorf("%s goes beyond %s, where the register's history leaves timeline %d", name, wal.Text(chain[n+1].Fork), b.Timeline)
+			return fmt.Errorf("%s extends past %s, where the cluster left timeline %d", name, wal.Text(chain[n+1].Fork), b.Timeline)
 		}
 		return nil
 	}
-	return fmt.Errorf("timeline %d is not in the register's history", s.Timeline)
+	return fmt.Errorf("timeline %d is not in the cluster's history", s.Timeline)
 }
 
-// ErrNotRestored says that the file is not to be had, or must not be. Postgres goes on without it.
+// ErrNotRestored means that the file is unavailable or must not be replayed. Postgres
+// continues without it.
 var ErrNotRestored = errors.New("not restored")
 
-// Restore puts the WAL file called name to target, if the register's history has
-// it and it was kept aside. It is what Postgres runs as restore_command.
+// Restore implements restore_command. It copies a saved WAL file to target if the cluster's
+// history contains it.
 func Restore(runDir, stateDir, name, target string) error {
 	text, err := os.ReadFile(filepath.Join(runDir, forksName))
 	if err != nil {
-		return fmt.Errorf("%w: the register's history is not known yet", ErrNotRestored)
+		return fmt.Errorf("%w: the cluster's timeline history is not known yet", ErrNotRestored)
 	}
 	chain, err := readForks(string(text))
 	if err != nil {
@@ -116,23 +126,22 @@ func Restore(runDir, stateDir, name, target string) error {
 	return ErrNotRestored
 }
 
-// restoreCommand is the setting. It is empty unless something is kept aside that
-// the register's history has: each look for more WAL, or for a newer timeline,
-// runs it, and that is what a promotion waits for. It runs as Postgres's user,
-// which can read the state directory only if that is the agent's user too.
-func (i *Instance) restoreCommand() string {
-	if i.cfg.Exe == "" || i.user.switches || !i.canRestore() {
+// restoreCommand returns restore_command. It is empty unless saved WAL is usable, because
+// running it slows promotion. It is also empty if the Postgres user cannot read the state
+// directory.
+func (wf *walFiles) restoreCommand() string {
+	if wf.cfg.Exe == "" || wf.user.switches || !wf.canRestore() {
 		return ""
 	}
 	quote := func(s string) string {
 		return "'" + strings.ReplaceAll(strings.ReplaceAll(s, "%", "%%"), "'", `'\''`) + "'"
 	}
-	return fmt.Sprintf(`%s wal-restore --run-dir %s --state-dir %s %%f "%%p"`, quote(i.cfg.Exe), quote(i.cfg.RunDir), quote(i.cfg.StateDir))
+	return fmt.Sprintf(`%s wal-restore --run-dir %s --state-dir %s %%f "%%p"`, quote(wf.cfg.Exe), quote(wf.cfg.RunDir), quote(wf.cfg.StateDir))
 }
 
-// canRestore says whether any segment that is kept aside may be restored.
-func (i *Instance) canRestore() bool {
-	text, err := os.ReadFile(filepath.Join(i.cfg.RunDir, forksName))
+// canRestore reports whether any saved segment may be restored.
+func (wf *walFiles) canRestore() bool {
+	text, err := os.ReadFile(filepath.Join(wf.cfg.RunDir, forksName))
 	if err != nil {
 		return false
 	}
@@ -140,7 +149,7 @@ func (i *Instance) canRestore() bool {
 	if err != nil {
 		return false
 	}
-	kept, err := filepath.Glob(filepath.Join(i.asideDir(), "*", "????????????????????????"))
+	kept, err := filepath.Glob(filepath.Join(wf.savedDir(), "*", "????????????????????????"))
 	if err != nil {
 		return false
 	}

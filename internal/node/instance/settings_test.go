@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 )
 
 func TestCheckSettings(t *testing.T) {
@@ -32,14 +33,14 @@ func TestCheckSettings(t *testing.T) {
 	}
 	// Whatever we manage is refused, with a reason.
 	var ours []string
-	for _, m := range durable("", 0, false) {
+	for _, m := range durableSettings("", 0, false) {
 		ours = append(ours, m.name)
 	}
-	for name := range onCommandLine {
+	for name := range commandLineSettings {
 		ours = append(ours, name)
 	}
 	for _, name := range ours {
-		if _, ok := managedWhy(name); !ok {
+		if _, ok := managedProblem(name); !ok {
 			t.Errorf("%s is managed and would be accepted", name)
 		}
 	}
@@ -101,7 +102,7 @@ func TestConf(t *testing.T) {
 			t.Errorf("%q became %q the second time", c[1], got)
 		}
 	}
-	text, gone := scrubbed("# kept\nwork_mem = '1MB'\nSynchronous_Standby_Names = ''\nfsync='off'\nmax_wal_senders = '2'\nmax_replication_slots = '40'\nwal_level = 'minimal'\n", (&Instance{}).isOurs)
+	text, gone := withoutSettings("# kept\nwork_mem = '1MB'\nSynchronous_Standby_Names = ''\nfsync='off'\nmax_wal_senders = '2'\nmax_replication_slots = '40'\nwal_level = 'minimal'\n", assemble(Config{}, osUser{}).config.conflicts)
 	if text != "# kept\nwork_mem = '1MB'\nmax_replication_slots = '40'\n" || !slices.Equal(gone, []string{ssnSetting, "fsync", "max_wal_senders", "wal_level"}) {
 		t.Errorf("scrubbed to %q, without %v", text, gone)
 	}
@@ -131,17 +132,12 @@ func TestProcessTitles(t *testing.T) {
 		"postgres: walreceiver streaming 0/3000148":                             "",
 		"/usr/lib/postgresql/15/bin/postgres -D /data -c port=5432":             "",
 	} {
-		p := process{title: title}
-		if user, _ := p.clientUser(); user != want {
+		p := proc.Process{Title: title}
+		if user, _ := p.ClientUser(); user != want {
 			t.Errorf("%q serves %q, want %q", title, user, want)
 		}
-		if want := want == "app" || want == "startup"; p.client() != want {
-			t.Errorf("%q: client %v", title, p.client())
-		}
-	}
-	for _, bad := range []string{"", "1 (x", "1 (postgres) Z 1 2", "1 (a b) c) S"} {
-		if _, _, ok := parseStat(1, bad); ok {
-			t.Errorf("%q is read as a process", bad)
+		if want := want == "app" || want == "startup"; isClient(p) != want {
+			t.Errorf("%q: client %v", title, isClient(p))
 		}
 	}
 }
@@ -174,26 +170,42 @@ func TestRecordEnd(t *testing.T) {
 }
 
 func TestSenderProof(t *testing.T) {
-	p := newSenderProof()
-	if !p.take(nil) {
+	p := newSenderBarrier()
+	if !p.update(nil) {
 		t.Error("without senders, all are proved")
 	}
-	p = newSenderProof()
+	p = newSenderBarrier()
 	row := func(pid int32, priority int32, wait string, sent int64) senderRow {
 		return senderRow{pid, priority, wait, sent}
 	}
-	if p.take([]senderRow{row(1, 1, "", 10), row(2, 0, "", 10), row(3, 1, "WalSenderMain", 10)}) {
+	if p.update([]senderRow{row(1, 1, "", 10), row(2, 0, "", 10), row(3, 1, "WalSenderMain", 10)}) {
 		t.Error("a busy sender of SSN is taken for proved")
 	}
-	if p.take([]senderRow{row(1, 1, "", 20), row(4, 1, "", 1)}) {
+	if p.update([]senderRow{row(1, 1, "", 20), row(4, 1, "", 1)}) {
 		t.Error("one move may be of the round that began before the signal")
 	}
-	if !p.take([]senderRow{row(1, 1, "", 30), row(4, 1, "", 1)}) {
+	if !p.update([]senderRow{row(1, 1, "", 30), row(4, 1, "", 1)}) {
 		t.Error("two moves are a whole round, and a new sender read the new settings")
 	}
-	p = newSenderProof()
-	p.take([]senderRow{row(1, 1, "", 10)})
-	if !p.take(nil) {
+	p = newSenderBarrier()
+	p.update([]senderRow{row(1, 1, "", 10)})
+	if !p.update(nil) {
 		t.Error("a sender that is gone releases nobody")
+	}
+}
+
+func TestForcedValuesAreAccepted(t *testing.T) {
+	settings := map[string]string{"fsync": "on", "synchronous_commit": "TRUE", "ssl": "1", "restart_after_crash": "No",
+		"password_encryption": "SCRAM-SHA-256", "wal_sender_timeout": "5s", "wal_level": "Logical"}
+	if p := CheckSettings(settings, false); len(p) > 0 {
+		t.Errorf("refused: %v", p)
+	}
+	conf := assemble(Config{DataDir: t.TempDir(), Own: Own{Settings: settings}}, osUser{}).config.durableText(ssnBlockAll)
+	if settingIn(conf, "wal_level") != "logical" || settingIn(conf, "ssl") != "" {
+		t.Errorf("holdfast.conf:\n%s", conf)
+	}
+	overridden := map[string]string{ssnSetting: "", "listen_addresses": "", "max_slot_wal_keep_size": "0MB", "fsync": "o"}
+	if p := CheckSettings(overridden, false); len(p) != len(overridden) {
+		t.Errorf("refused only %v", p)
 	}
 }

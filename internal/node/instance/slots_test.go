@@ -33,9 +33,9 @@ func TestStandbySlots(t *testing.T) {
 		return nil
 	})
 	p.until(func() error {
-		w := &watcher{}
+		w := &pollSession{}
 		defer w.drop()
-		for _, s := range p.all["b"].lookWith(t.Context(), w).Slots {
+		for _, s := range p.all["b"].monitor.pollWith(t.Context(), w).Slots {
 			if s.Member == other && s.Kept > 0 && s.Kept <= 32<<20 {
 				return nil
 			}

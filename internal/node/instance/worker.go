@@ -8,11 +8,10 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
 
-// errEnded is why a start, promotion, follow, rewind, reclone or fetch of before
-// a StopPostgres does not go on.
-var errEnded = errors.New("ended")
+// errCancelled is the outcome of a long task that StopPostgres or fencing interrupts.
+var errCancelled = errors.New("cancelled")
 
-// task is one effect under way. Both parts are optional.
+// task is one effect in progress. Both steps are optional.
 type task struct {
 	// files runs in the worker: in the order of the effects, complete before the
 	// next one's begins. An error answers the effect.
@@ -21,9 +20,9 @@ type task struct {
 	rest func(ctx context.Context) cluster.Done
 	// long tasks (those that a StopPostgres ends) run one at a time, files too.
 	long  bool
-	id    uint64 // 0: nobody wants an answer
+	id    uint64 // 0 if no answer is wanted
 	tell  func(cluster.Event)
-	order *order
+	order *eventOrder
 }
 
 // worker runs tasks. Long ones belong to a generation; stop begins a new one.
@@ -54,8 +53,6 @@ type generation struct {
 func newWorker(ctx context.Context, wg *sync.WaitGroup) *worker {
 	w := &worker{ctx: ctx, wg: wg, wake: make(chan struct{}, 1), long: make(chan struct{}, 1)}
 	w.gen = w.newGeneration(1)
-	wg.Add(1)
-	go w.run()
 	return w
 }
 
@@ -79,18 +76,17 @@ func (w *worker) add(t task) {
 	}
 }
 
-// stop ends the long tasks so far, queued or running, and returns their generation.
+// stop cancels all queued and running long tasks and returns their generation.
 func (w *worker) stop() *generation {
 	w.mu.Lock()
 	old := w.gen
 	w.gen = w.newGeneration(old.n + 1)
 	w.mu.Unlock()
-	old.end(errEnded)
+	old.end(errCancelled)
 	return old
 }
 
 func (w *worker) run() {
-	defer w.wg.Done()
 	for {
 		w.mu.Lock()
 		var q queued
@@ -113,8 +109,8 @@ func (w *worker) run() {
 	}
 }
 
-// do runs a task's files and begins its rest. A long task first waits for the
-// one before it, which the core begins only after a stop has ended that.
+// do runs a task's files step and starts the rest. A long task first waits for the previous
+// long task.
 func (w *worker) do(q queued) {
 	ctx := w.ctx
 	if q.t.long {
@@ -176,7 +172,7 @@ func (w *worker) rest(ctx context.Context, t task, done func()) {
 	}()
 }
 
-// answer tells the outcome, if anybody asked for it.
+// answer reports the outcome if the effect has an ID.
 func (t task) answer(d cluster.Done) {
 	if t.id == 0 {
 		return
@@ -186,25 +182,25 @@ func (t task) answer(d cluster.Done) {
 		t.tell(d)
 		return
 	}
-	t.order.newer(func() { t.tell(d) })
+	t.order.reportOutcome(func() { t.tell(d) })
 }
 
-// order keeps a look from being told after the outcome of an operation that ended
-// since the look began: a promoted server would be seen as a standby once more.
-type order struct {
+// eventOrder drops a poll result that is older than a reported outcome. Otherwise a promoted
+// server could appear as a standby again.
+type eventOrder struct {
 	mu sync.Mutex
 	n  uint64
 }
 
-// begin is a ticket for a look.
-func (o *order) begin() uint64 {
+// begin returns a ticket for a poll.
+func (o *eventOrder) begin() uint64 {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.n
 }
 
-// told runs tell, unless something newer was told since the ticket.
-func (o *order) told(ticket uint64, tell func()) bool {
+// reportPoll runs tell unless an outcome was reported after the ticket was taken.
+func (o *eventOrder) reportPoll(ticket uint64, tell func()) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if ticket != o.n {
@@ -214,8 +210,8 @@ func (o *order) told(ticket uint64, tell func()) bool {
 	return true
 }
 
-// newer runs tell, and makes void all tickets so far.
-func (o *order) newer(tell func()) {
+// reportOutcome runs tell and invalidates all tickets.
+func (o *eventOrder) reportOutcome(tell func()) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.n++

@@ -38,10 +38,10 @@ type Control struct {
 // ParseControl reads the beginning of pg_control.
 func ParseControl(b []byte) (Control, error) {
 	if len(b) < 148 {
-		return Control{}, fmt.Errorf("pg_control has %d bytes only", len(b))
+		return Control{}, fmt.Errorf("pg_control is too short (%d bytes)", len(b))
 	}
 	if v := order.Uint32(b[8:]); v < 1300 || v >= 1900 {
-		return Control{}, fmt.Errorf("pg_control is of version %d: want one of PostgreSQL 13 to 18", v)
+		return Control{}, fmt.Errorf("unsupported pg_control version %d: expected PostgreSQL 13 to 18", v)
 	}
 	c := Control{
 		System: order.Uint64(b), State: State(order.Uint32(b[16:])), Checkpoint: cluster.LSN(order.Uint64(b[32:])),
@@ -49,7 +49,7 @@ func ParseControl(b []byte) (Control, error) {
 		MinRecovery: cluster.LSN(order.Uint64(b[136:])), MinRecoveryTimeline: cluster.Timeline(order.Uint32(b[144:])),
 	}
 	if c.Timeline == 0 || c.Redo > c.Checkpoint {
-		return Control{}, fmt.Errorf("pg_control makes no sense: checkpoint %s, redo %s, timeline %d", Text(c.Checkpoint), Text(c.Redo), c.Timeline)
+		return Control{}, fmt.Errorf("invalid pg_control: checkpoint %s, redo %s, timeline %d", Text(c.Checkpoint), Text(c.Redo), c.Timeline)
 	}
 	return c, nil
 }

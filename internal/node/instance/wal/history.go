@@ -34,7 +34,7 @@ func ParseHistory(t cluster.Timeline, file []byte) (h []cluster.Branch, reserved
 		}
 		n, err := strconv.ParseUint(f[0], 10, 32)
 		if err != nil {
-			return nil, false, fmt.Errorf("history of timeline %d: %q is no timeline", t, f[0])
+			return nil, false, fmt.Errorf("history of timeline %d: invalid timeline %q", t, f[0])
 		}
 		at, err := ParseLSN(f[1])
 		if err != nil {
@@ -42,7 +42,7 @@ func ParseHistory(t cluster.Timeline, file []byte) (h []cluster.Branch, reserved
 		}
 		b := cluster.Branch{Timeline: cluster.Timeline(n), Fork: fork}
 		if b.Timeline == 0 || b.Timeline >= t || at < fork || len(h) > 0 && b.Timeline <= h[len(h)-1].Timeline {
-			return nil, false, fmt.Errorf("history of timeline %d: %q does not follow what stands before it", t, text)
+			return nil, false, fmt.Errorf("history of timeline %d: entry %q is out of order", t, text)
 		}
 		h, fork = append(h, b), at
 	}

@@ -133,7 +133,7 @@ func Inspect(dataDir string, o Options) (Report, error) {
 
 // ErrGone says that a start would find nothing to replay from: no such file, or no record in it. It
 // is not said of a disk that cannot be read.
-var ErrGone = errors.New("the WAL that a start needs is gone")
+var ErrGone = errors.New("WAL required for startup is missing")
 
 // errEmpty: a history has no record of its last timeline.
 var errEmpty = errors.New("no record of this timeline")
@@ -350,7 +350,7 @@ func (d *dir) form(names []string) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("%s: no segment of this cluster in it", d.path)
+	return fmt.Errorf("%s contains no WAL segment of this cluster", d.path)
 }
 
 // paths returns the histories that the directory may be on, newest first: those

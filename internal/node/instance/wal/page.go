@@ -67,7 +67,7 @@ func parsePage(b []byte) (page, error) {
 			return page{}, fmt.Errorf("WAL blocks of %d bytes: only servers built with %d are supported", p.block, blockSize)
 		}
 		if p.segSize < 1<<20 || p.segSize > 1<<30 || p.segSize&(p.segSize-1) != 0 {
-			return page{}, fmt.Errorf("WAL segments of %d bytes are not possible", p.segSize)
+			return page{}, fmt.Errorf("invalid WAL segment size %d", p.segSize)
 		}
 	}
 	return p, nil
@@ -102,10 +102,10 @@ type header struct {
 func parseHeader(b []byte, at, prev cluster.LSN) (header, error) {
 	h := header{total: order.Uint32(b), prev: cluster.LSN(order.Uint64(b[8:])), info: b[16], rmgr: b[17], crc: order.Uint32(b[20:])}
 	if h.total < headerSize || h.total > maxRecord {
-		return h, fmt.Errorf("record length %d at %s is not possible", h.total, Text(at))
+		return h, fmt.Errorf("invalid record length %d at %s", h.total, Text(at))
 	}
 	if prev != 0 && h.prev != prev || h.prev >= at {
-		return h, fmt.Errorf("record at %s names %s as the one before it", Text(at), Text(h.prev))
+		return h, fmt.Errorf("record at %s has incorrect prev-link %s", Text(at), Text(h.prev))
 	}
 	return h, nil
 }

@@ -21,7 +21,7 @@ const (
 )
 
 // errNoSegment: there is no file for a position, on any timeline of the path.
-var errNoSegment = errors.New("no segment there")
+var errNoSegment = errors.New("segment is missing")
 
 // reader reads WAL along one history, from the files as they are now. Who writes
 // to them meanwhile is noticed by what a record says of itself.
@@ -81,13 +81,13 @@ func (r *reader) block(addr cluster.LSN) ([]byte, page, error) {
 	case p.addr != addr:
 		return nil, p, fmt.Errorf("page at %s was written for %s", Text(addr), Text(p.addr))
 	case p.magic != r.magic:
-		return nil, p, fmt.Errorf("page at %s is of another version", Text(addr))
+		return nil, p, fmt.Errorf("page at %s belongs to another PostgreSQL version", Text(addr))
 	case long != (p.info&hasLongHeader != 0):
 		return nil, p, fmt.Errorf("page at %s has the wrong kind of header", Text(addr))
 	case long && (p.system != r.system || uint64(p.segSize) != r.size):
-		return nil, p, fmt.Errorf("page at %s is of another cluster", Text(addr))
+		return nil, p, fmt.Errorf("page at %s belongs to another cluster", Text(addr))
 	case !r.onPath(p.timeline):
-		return nil, p, fmt.Errorf("page at %s is of timeline %d", Text(addr), p.timeline)
+		return nil, p, fmt.Errorf("page at %s has unexpected timeline %d", Text(addr), p.timeline)
 	}
 	return b, p, nil
 }
@@ -128,7 +128,7 @@ func (r *reader) load(addr cluster.LSN) error {
 	r.chunkAt, r.held = addr, n
 	if n < blockSize {
 		r.held = 0
-		return fmt.Errorf("%s: the file ends before", Text(addr))
+		return fmt.Errorf("%s: unexpected end of file", Text(addr))
 	}
 	return nil
 }
@@ -163,16 +163,16 @@ func (r *reader) record(at, prev cluster.LSN) (record, error) {
 	off := int(at - base)
 	switch {
 	case off == 0 && p.info&firstIsContinued != 0:
-		return record{}, &bad{at: at, why: fmt.Errorf("the page at %s goes on with a record that did not begin", Text(at))}
+		return record{}, &bad{at: at, why: fmt.Errorf("unexpected continuation record on page at %s", Text(at))}
 	case off == 0:
 		off = p.size()
 	case off < p.size() || off&7 != 0:
-		return record{}, &bad{at: at, why: fmt.Errorf("no record can begin at %s", Text(at))}
+		return record{}, &bad{at: at, why: fmt.Errorf("invalid record offset at %s", Text(at))}
 	}
 	start := base + cluster.LSN(off)
 	total := order.Uint32(b[off:])
 	if total < headerSize || total > maxRecord {
-		return record{}, &bad{at: at, why: fmt.Errorf("record length %d at %s is not possible", total, Text(start))}
+		return record{}, &bad{at: at, why: fmt.Errorf("invalid record length %d at %s", total, Text(start))}
 	}
 	return r.body(start, prev, total, b[off:])
 }
@@ -206,20 +206,20 @@ func (r *reader) body(start, prev cluster.LSN, total uint32, rest []byte) (recor
 		b, p, err := r.block(base)
 		switch {
 		case err != nil:
-			fail.why = fmt.Errorf("record at %s does not go on: %w", Text(start), err)
+			fail.why = fmt.Errorf("record at %s is incomplete: %w", Text(start), err)
 			return record{}, fail
 		case p.info&firstOverwrites != 0:
 			fail.overwritten = base
-			fail.why = fmt.Errorf("record at %s was given up", Text(start))
+			fail.why = fmt.Errorf("record at %s was aborted", Text(start))
 			return record{}, fail
 		case p.info&firstIsContinued == 0 || p.rest != total-got:
-			fail.why = fmt.Errorf("record at %s does not go on at %s", Text(start), Text(base))
+			fail.why = fmt.Errorf("record at %s has no continuation at %s", Text(start), Text(base))
 			return record{}, fail
 		}
 		rest = b[p.size():]
 	}
 	if crc32.Update(crc, castagnoli, head[:20]) != h.crc {
-		fail.why = fmt.Errorf("record at %s has a wrong checksum", Text(start))
+		fail.why = fmt.Errorf("record at %s has an incorrect checksum", Text(start))
 		return record{}, fail
 	}
 	if h.rmgr == rmXLOG && h.info&0xF0 == xlogSwitch && uint64(end)%r.size != 0 {

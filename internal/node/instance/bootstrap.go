@@ -1,0 +1,94 @@
+package instance
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+)
+
+// bootstrap implements Instance.Create.
+func (dd *dataDirectory) bootstrap(ctx context.Context) (cluster.Incarnation, error) {
+	dir := dd.cfg.DataDir
+	entries, err := os.ReadDir(dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return 0, err
+	}
+	if exists(filepath.Join(dir, "PG_VERSION")) {
+		return 0, fmt.Errorf("%s already contains a data directory: adopt it or change postgres.data", dir)
+	}
+	if len(entries) > 0 {
+		return 0, fmt.Errorf("%s is not empty (%s): empty it or change postgres.data", dir, entries[0].Name())
+	}
+	if err := checkFreeSpace(filepath.Dir(dir)); err != nil {
+		return 0, err
+	}
+	if err := dd.makeDir(dir, 0o700); err != nil {
+		return 0, err
+	}
+	n, err := dd.initdb(ctx)
+	if err != nil {
+		err = fmt.Errorf("create data directory %s: %w", dir, err)
+		if rmErr := emptyDir(dir); rmErr != nil {
+			return 0, errors.Join(err, rmErr)
+		}
+		return 0, err
+	}
+	return n, nil
+}
+
+func (dd *dataDirectory) initdb(ctx context.Context) (cluster.Incarnation, error) {
+	// Promotion copies the last segment while writes are down, so small segments speed it up.
+	// No role has a password yet; the agent uses peer authentication.
+	args := []string{"-D", dd.cfg.DataDir, "-U", "postgres", "--auth-local=peer", "--auth-host=scram-sha-256", "-k", "-E", "UTF8", "--locale=C", "--wal-segsize=4"}
+	if dd.major >= 14 {
+		args = append(args, "--no-instructions")
+	}
+	_, err := dd.output(dd.command(ctx, "initdb", args...))
+	if err != nil {
+		return 0, err
+	}
+	// initdb scales these with the segment size, which would make checkpoints four times as frequent.
+	path := filepath.Join(dd.cfg.DataDir, "postgresql.conf")
+	conf, err := dd.readAsPostgres(path)
+	if err != nil {
+		return 0, err
+	}
+	if err := dd.writeDurable(path, append(conf, "max_wal_size = 1GB\nmin_wal_size = 80MB\n"...)); err != nil {
+		return 0, err
+	}
+	return dd.manage(ctx)
+}
+
+// manage gives a stopped data directory the durable configuration, the roles and an
+// incarnation.
+func (dd *dataDirectory) manage(ctx context.Context) (cluster.Incarnation, error) {
+	if err := dd.config.write(ssnBlockAll); err != nil {
+		return 0, err
+	}
+	if err := dd.singleUser(ctx, rolesSQL+epochsSQL); err != nil {
+		return 0, fmt.Errorf("create roles: %w", err)
+	}
+	n, err := newIncarnation()
+	if err != nil {
+		return 0, err
+	}
+	return n, dd.saveIncarnation(dd.cfg.DataDir, n)
+}
+
+// rolesSQL creates holdfast's roles, one statement per line. The replication and rewind roles
+// have no password and minimal privileges.
+const rolesSQL = `DO $$BEGIN IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = 'holdfast') THEN CREATE ROLE holdfast SUPERUSER LOGIN; ELSE ALTER ROLE holdfast SUPERUSER LOGIN CONNECTION LIMIT -1; END IF; END$$;
+DO $$BEGIN IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = 'holdfast_replication') THEN CREATE ROLE holdfast_replication REPLICATION LOGIN; END IF; END$$;
+DO $$BEGIN IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = 'holdfast_rewind') THEN CREATE ROLE holdfast_rewind LOGIN; END IF; END$$;
+GRANT EXECUTE ON FUNCTION pg_catalog.pg_ls_dir(text, boolean, boolean) TO holdfast_rewind;
+GRANT EXECUTE ON FUNCTION pg_catalog.pg_stat_file(text, boolean) TO holdfast_rewind;
+GRANT EXECUTE ON FUNCTION pg_catalog.pg_read_binary_file(text) TO holdfast_rewind;
+GRANT EXECUTE ON FUNCTION pg_catalog.pg_read_binary_file(text, bigint, bigint, boolean) TO holdfast_rewind;
+GRANT pg_read_all_stats TO holdfast_rewind;
+DO $$BEGIN IF EXISTS (SELECT FROM pg_roles WHERE rolname = 'pg_checkpoint') THEN GRANT pg_checkpoint TO holdfast_rewind; END IF; END$$;
+`

@@ -1,0 +1,83 @@
+package instance
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// commitAudit finds settings under which a failover can lose commits.
+type commitAudit struct {
+	*env
+	postmaster *postmaster
+	sessions   *sessions
+
+	mu        sync.Mutex
+	lowered   []string
+	loweredAt time.Time
+	loweredOf *server
+}
+
+// loweredSQL lists roles, databases and subscriptions with a weakened synchronous_commit;
+// session settings are not visible. A subscription defaults to off and then confirms changes
+// that the next primary may lack.
+const loweredSQL = `SELECT CASE WHEN setrole <> 0 AND setdatabase <> 0 THEN format('role %s in database %s', coalesce(rolname, setrole::text), coalesce(datname, setdatabase::text))
+		WHEN setrole <> 0 THEN format('role %s', coalesce(rolname, setrole::text))
+		WHEN setdatabase <> 0 THEN format('database %s', coalesce(datname, setdatabase::text)) ELSE 'all roles' END || ': ' || value
+	FROM pg_db_role_setting LEFT JOIN pg_roles r ON r.oid = setrole LEFT JOIN pg_database d ON d.oid = setdatabase,
+		unnest(setconfig) c, split_part(c, '=', 2) value
+	WHERE lower(split_part(c, '=', 1)) = 'synchronous_commit' AND lower(value) NOT IN ('on', 'true', 'yes', '1', 'remote_apply')
+	UNION ALL SELECT format('subscription %s in database %s: %s', subname, datname, subsynccommit) FROM pg_subscription JOIN pg_database d ON d.oid = subdbid
+	WHERE subenabled AND lower(subsynccommit) NOT IN ('on', 'true', 'yes', '1', 'remote_apply') ORDER BY 1`
+
+// auditInterval is long because the settings rarely change.
+var auditInterval = 10 * time.Second
+
+// refreshIfDue runs the audit in the background, because it reads tables and must not block a
+// poll. It skips the first interval of a new primary.
+func (au *commitAudit) refreshIfDue(s *server) {
+	au.mu.Lock()
+	defer au.mu.Unlock()
+	if au.loweredOf != s {
+		au.lowered, au.loweredAt, au.loweredOf = nil, time.Now(), s
+	}
+	if time.Since(au.loweredAt) < auditInterval || au.ctx.Err() != nil {
+		return
+	}
+	au.loweredAt = time.Now()
+	au.wg.Go(func() {
+		ctx, cancel := context.WithTimeout(au.ctx, 2*connectTimeout)
+		defer cancel()
+		var all []string
+		err := au.sessions.withNew(ctx, func(c *pgx.Conn) error {
+			rows, err := c.Query(ctx, loweredSQL)
+			if err != nil {
+				return err
+			}
+			all, err = pgx.CollectRows(rows, pgx.RowTo[string])
+			return err
+		})
+		if err != nil {
+			au.log.Debug("cannot check synchronous_commit overrides", "error", err)
+			return
+		}
+		au.mu.Lock()
+		defer au.mu.Unlock()
+		if au.loweredOf == s {
+			au.lowered = all
+		}
+	})
+}
+
+// findings returns the last result for the running server.
+func (au *commitAudit) findings() []string {
+	s := au.postmaster.current()
+	au.mu.Lock()
+	defer au.mu.Unlock()
+	if s == nil || au.loweredOf != s {
+		return nil
+	}
+	return au.lowered
+}

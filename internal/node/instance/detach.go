@@ -1,0 +1,159 @@
+package instance
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
+)
+
+// unlinkCredential removes the replication credential, so that no new walreceiver can
+// authenticate.
+func (fo *follower) unlinkCredential(context.Context) error {
+	dir := filepath.Join(fo.cfg.RunDir, credentialDir)
+	for _, name := range []string{clientKey, clientCert, serverRoot} {
+		if err := os.Remove(filepath.Join(dir, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("remove replication credential: %w", err)
+		}
+	}
+	if err := atomicfile.SyncDir(dir); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("remove replication credential: %w", err)
+	}
+	return nil
+}
+
+// receiverState classifies a child of the postmaster.
+type receiverState uint8
+
+const (
+	notReceiver receiverState = iota
+	receiver
+	untitled // forked, but has not set its title yet
+)
+
+// classifyReceiver classifies a process title. A child that still has the postmaster's title
+// may become anything.
+func classifyReceiver(title string) receiverState {
+	if !strings.HasPrefix(title, "postgres: ") {
+		if title == "" {
+			return notReceiver // exiting
+		}
+		return untitled
+	}
+	if proc.IsAuxiliary(title, "walreceiver") {
+		return receiver
+	}
+	return notReceiver
+}
+
+// stopReceivers terminates all walreceivers and waits for them to exit. The caller has cleared
+// the upstream. It needs no SQL, since the server may refuse connections.
+func (fo *follower) stopReceivers(ctx context.Context) cluster.Done {
+	// Receivers that start after this snapshot cannot authenticate.
+	left := fo.postmaster.receivers()
+	for _, p := range left {
+		if classifyReceiver(p.Title) == receiver {
+			_ = proc.Signal(p, syscall.SIGTERM) // before the reload, which would keep it busy first
+		}
+	}
+	pm := fo.postmaster.current()
+	if pm != nil {
+		fo.postmaster.wakeReplay() // only the startup process requests new receivers
+		fo.wg.Add(1)
+		go func() { // not waited for: the server may not answer
+			defer fo.wg.Done()
+			fo.unblockReplay(fo.ctx, pm.PID)
+			if sleep(fo.ctx, deferredReloadDelay) == nil {
+				fo.postmaster.reload()
+			}
+		}()
+	}
+	began := time.Now()
+	again := began.Add(sigtermInterval)
+	for len(left) > 0 {
+		now := time.Now()
+		for _, p := range left {
+			if !now.After(again) {
+				break
+			}
+			switch classifyReceiver(proc.Title(p.PID)) {
+			case receiver:
+				_ = proc.Signal(p, syscall.SIGTERM)
+			case untitled: // a silent client can stay untitled for a minute
+				if pm != nil && now.Sub(began) > titleWait && p.Start > pm.Start+startTicks {
+					_ = proc.Signal(p, syscall.SIGTERM)
+				}
+			}
+		}
+		if now.After(again) {
+			again = now.Add(sigtermInterval)
+		}
+		if now.Sub(began) > receiverExitTimeout {
+			// A stopped standby can still take part in the election.
+			fo.log.Warn("walreceiver did not exit, stopping Postgres immediately", "pid", left[0].PID)
+			if pm != nil {
+				_ = proc.Signal(pm.Process, syscall.SIGQUIT)
+			}
+			began = now
+		}
+		if err := sleep(ctx, time.Millisecond); err != nil {
+			return cluster.Done{Why: err.Error()}
+		}
+		left = slices.DeleteFunc(left, func(p proc.Process) bool {
+			return !p.Alive() || classifyReceiver(proc.Title(p.PID)) == notReceiver
+		})
+	}
+	return cluster.Done{OK: true}
+}
+
+// deferredReloadDelay postpones the server-wide reload, which would compete with the promotion
+// for CPU.
+const deferredReloadDelay = 300 * time.Millisecond
+
+// sigtermInterval is the time between signals to a walreceiver.
+const sigtermInterval = 50 * time.Millisecond
+
+// receiverExitTimeout is how long a walreceiver may ignore SIGTERM.
+const receiverExitTimeout = 5 * time.Second
+
+// A child normally sets its title within titleWait. One that starts more than startTicks
+// (1/100 s) after the postmaster cannot be the startup process, which must not be terminated.
+const (
+	titleWait  = 150 * time.Millisecond
+	startTicks = 100
+)
+
+// unblockReplay resumes paused replay and terminates sessions that could block it. Readers
+// stay if nothing is left to replay.
+func (fo *follower) unblockReplay(ctx context.Context, postmaster int) {
+	if last, _ := fo.observed.last(); last.Replayed >= last.End {
+		return
+	}
+	for _, p := range proc.Children(fo.cfg.DataDir, postmaster) {
+		if isClient(p) {
+			_ = proc.Signal(p, syscall.SIGTERM)
+		}
+	}
+	ctx, end := context.WithTimeout(ctx, time.Second)
+	defer end()
+	w := fo.sessions.acquire(ctx)
+	defer fo.sessions.release(w)
+	c, err := fo.sessions.ensureConn(ctx, w)
+	if err != nil {
+		fo.log.Info("cannot resume replay", "error", err)
+		return
+	}
+	if _, err := c.Exec(ctx, "SELECT CASE WHEN pg_is_in_recovery() THEN pg_wal_replay_resume() END"); err != nil {
+		fo.log.Info("cannot resume replay", "error", err)
+	}
+}

@@ -1,0 +1,99 @@
+package instance
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+)
+
+// dirStatusCache reads the status of the data directory in one goroutine that may hang. After
+// a timeout or an error the previous status stands: reporting the directory as missing would
+// trigger a reclone.
+type dirStatusCache struct {
+	read func() (dirStatus, error)
+	log  *slog.Logger
+
+	mu   sync.Mutex
+	last dirStatus
+	busy chan struct{} // closed when the running read ends; nil if none runs
+}
+
+type dirStatus struct {
+	known       bool // read at least once
+	exists      bool
+	incarnation cluster.Incarnation
+	standby     bool
+	headroom    bool
+	free, size  int64 // of the WAL's file system
+}
+
+// diskWait bounds how long a poll waits for the disk.
+const diskWait = 50 * time.Millisecond
+
+// view returns the latest status, refreshing it first if again is set. known is false until
+// the first successful read.
+func (d *dirStatusCache) view(again bool) (v cluster.Postgres, known bool) {
+	if again {
+		select {
+		case <-d.refresh():
+		case <-time.After(diskWait):
+		}
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return cluster.Postgres{Exists: d.last.exists, Incarnation: d.last.incarnation, Headroom: d.last.headroom}, d.last.known
+}
+
+// awaitFresh waits for a read that started after the call, so that a replaced directory is not
+// reported.
+func (d *dirStatusCache) awaitFresh(ctx context.Context) {
+	for range 2 { // the first read may have started before the call
+		select {
+		case <-d.refresh():
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// stopped fills in the role from standby.signal, for a server that cannot be asked.
+func (d *dirStatusCache) stopped(v cluster.Postgres) cluster.Postgres {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	v.Primary = v.Exists && !d.last.standby
+	return v
+}
+
+// walSpace returns the free and total bytes of the WAL file system, or zeros if unknown.
+func (d *dirStatusCache) walSpace() (free, size int64) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.last.free, d.last.size
+}
+
+// refresh starts a read unless one is running. The channel closes when it ends.
+func (d *dirStatusCache) refresh() <-chan struct{} {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.busy != nil {
+		return d.busy
+	}
+	busy := make(chan struct{})
+	d.busy = busy
+	go func() {
+		v, err := d.read()
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		if err == nil {
+			d.last, d.last.known = v, true
+		} else {
+			d.log.Error("cannot read data directory, using last known status", "error", err)
+		}
+		d.busy = nil
+		close(busy)
+	}()
+	return busy
+}

@@ -1,0 +1,183 @@
+// Package hba validates users' pg_hba.conf rules without a server.
+package hba
+
+import (
+	"fmt"
+	"maps"
+	"net"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+var ruleTypes = []string{"local", "host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc"}
+
+// Check returns what is wrong with a rule and how to fix it. Both are empty for a valid rule.
+func Check(line string) (why, fix string) {
+	f, whole := ruleFields(line)
+	switch {
+	case strings.ContainsAny(line, "\n\r"):
+		return "the rule spans several lines", "use one list entry per rule"
+	case !whole:
+		return "a quotation mark is not closed", `close it with "`
+	case len(f) == 0:
+		return "", ""
+	case strings.HasPrefix(f[0], "include"):
+		return "included files cannot be validated", "list the rules directly"
+	case !slices.Contains(ruleTypes, f[0]):
+		return fmt.Sprintf("%q is not a pg_hba.conf connection type", f[0]), "begin with local, host, hostssl or hostnossl"
+	case len(f) < 4:
+		return "the rule has too few fields", "specify type, database, user, address (except for local) and method"
+	}
+	for _, db := range strings.Split(strings.ToLower(f[1]), ",") {
+		if !strings.HasPrefix(db, `"`) && strings.ReplaceAll(db, `"`, "") == "replication" {
+			return "physical replication requires a cluster certificate, because any stream with a member's name could acknowledge commits",
+				"remove the rule; a logical subscriber needs a rule for its database, not for replication"
+		}
+	}
+	if slices.ContainsFunc(strings.Split(f[1]+","+f[2], ","), func(s string) bool { return strings.HasPrefix(s, "@") }) {
+		return "@file references cannot be validated", "list the names directly"
+	}
+	rest := f[3:]
+	here := f[0] == "local"
+	if !here {
+		var bad string
+		if rest, here, bad = ruleAddress(rest); bad != "" {
+			return bad, "use a CIDR address (10.0.0.0/8, 192.168.1.7/32, fd00::/8), a host name, samehost, samenet or all"
+		}
+	}
+	return checkMethod(f[0], rest, here)
+}
+
+// ruleFields splits a rule as Postgres does. Quotes are kept and protect spaces and commas, a
+// comma-separated list is one field, and # starts a comment.
+func ruleFields(line string) (fields []string, whole bool) {
+	var b strings.Builder
+	quoted := false
+	end := func() {
+		if b.Len() > 0 {
+			fields = append(fields, b.String())
+			b.Reset()
+		}
+	}
+	for _, r := range line {
+		switch {
+		case r == '"':
+			quoted = !quoted
+			b.WriteRune(r)
+		case quoted:
+			b.WriteRune(r)
+		case r == '#':
+			end()
+			return fields, true
+		case r == ' ' || r == '\t' || r == '\r' || r == '\n':
+			if !strings.HasSuffix(b.String(), ",") {
+				end()
+			}
+		default:
+			b.WriteRune(r)
+		}
+	}
+	end()
+	return fields, !quoted
+}
+
+var (
+	hostName   = regexp.MustCompile(`^\.?[A-Za-z0-9_]([A-Za-z0-9_.-]*[A-Za-z0-9_])?$`)
+	onlyDigits = regexp.MustCompile(`^[0-9.]+$`)
+)
+
+// ruleAddress consumes the address and optional mask at the start of f. here reports whether
+// only this host matches.
+func ruleAddress(f []string) (rest []string, here bool, bad string) {
+	a := strings.Trim(f[0], `"`)
+	switch {
+	case slices.Contains([]string{"all", "samenet"}, a):
+		return f[1:], false, ""
+	case a == "samehost" || a == "localhost":
+		return f[1:], true, ""
+	case strings.Contains(a, "/"):
+		_, network, err := net.ParseCIDR(a)
+		if err != nil {
+			return nil, false, fmt.Sprintf("%q is not a valid CIDR address", a)
+		}
+		ones, _ := network.Mask.Size()
+		return f[1:], network.IP.IsLoopback() && ones >= 8, ""
+	}
+	ip := net.ParseIP(a)
+	if ip == nil {
+		if !hostName.MatchString(a) || onlyDigits.MatchString(a) {
+			return nil, false, fmt.Sprintf("%q is not a valid address", a)
+		}
+		return f[1:], false, ""
+	}
+	mask := net.ParseIP(field(f, 1))
+	if mask == nil || (mask.To4() == nil) != (ip.To4() == nil) {
+		return nil, false, fmt.Sprintf("%q needs a prefix length or a netmask", a)
+	}
+	bits := mask.To4()
+	if bits == nil {
+		bits = mask.To16()
+	}
+	ones, size := net.IPMask(bits).Size()
+	if size == 0 {
+		return nil, false, fmt.Sprintf("%q is not a valid netmask", f[1])
+	}
+	return f[2:], ip.IsLoopback() && ones >= 8, ""
+}
+
+// methods maps the authentication methods of all supported versions to their options.
+var methods = map[string][]string{
+	"scram-sha-256": nil, "reject": nil, "trust": nil, "md5": nil, "password": nil, "bsd": nil,
+	"cert": {"map"}, "peer": {"map"}, "ident": {"map"}, "gss": {"map", "include_realm", "krb_realm"},
+	"sspi": {"map", "include_realm", "krb_realm", "compat_realm", "upn_username"},
+	"pam":  {"pamservice", "pam_use_hostname"},
+	"ldap": {"ldapserver", "ldapport", "ldapscheme", "ldaptls", "ldapprefix", "ldapsuffix", "ldapbasedn", "ldapbinddn", "ldapbindpasswd",
+		"ldapsearchattribute", "ldapsearchfilter", "ldapurl"},
+	"radius": {"radiusservers", "radiussecrets", "radiusports", "radiusidentifiers"},
+	"oauth":  {"issuer", "scope", "validator", "map", "delegate_ident_mapping"},
+}
+
+const noClientCert = "Postgres trusts only the certificates of cluster members, so no client could log in"
+
+// checkMethod checks a rule's authentication method and options.
+func checkMethod(kind string, f []string, here bool) (why, fix string) {
+	m := strings.Trim(field(f, 0), `"`)
+	options, known := methods[m]
+	switch {
+	case !known:
+		return fmt.Sprintf("%q is not an authentication method", m), "use one of " + strings.Join(slices.Sorted(maps.Keys(methods)), ", ") + "; scram-sha-256 is for passwords"
+	case m == "trust" && !here:
+		return "anyone who can reach the port could log in as any role, including superusers, without a password", "use scram-sha-256; trust is allowed only for this host (127.0.0.1/32, ::1/128, samehost, local)"
+	case m == "peer" && kind != "local":
+		return "peer works over the local socket only", "use type local or method scram-sha-256"
+	case m == "cert":
+		return noClientCert, "use hostssl with scram-sha-256"
+	case (m == "gss" || m == "sspi") && kind == "local":
+		return m + " does not work over the local socket", "use peer or scram-sha-256"
+	}
+	if kind == "hostssl" {
+		options = append(slices.Clone(options), "clientcert", "clientname")
+	}
+	for _, o := range f[1:] {
+		name, _, ok := strings.Cut(strings.Trim(o, `"`), "=")
+		switch {
+		case !ok:
+			return fmt.Sprintf("%q is not an option", o), "only name=value options may follow the method"
+		case !slices.Contains(options, name):
+			return fmt.Sprintf("%s has no option %q here", m, name), "remove the option"
+		case name == "map":
+			return "user name maps are not supported, because holdfast manages pg_ident.conf", "remove the option and name the roles after the external users"
+		case name == "clientcert":
+			return noClientCert, "remove the option; use hostssl with scram-sha-256 for passwords"
+		}
+	}
+	return "", ""
+}
+
+func field(f []string, n int) string {
+	if n < len(f) {
+		return f[n]
+	}
+	return ""
+}

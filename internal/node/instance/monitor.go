@@ -1,0 +1,151 @@
+package instance
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/pulse"
+)
+
+// monitor polls Postgres and passes what it sees to the parts that repair drift.
+type monitor struct {
+	*env
+	observed   *observations
+	walFiles   *walFiles
+	upstream   *upstreamState
+	data       *dataDirectory
+	postmaster *postmaster
+	sessions   *sessions
+	access     *clientAccess
+	walCache   *walCache
+	syncRep    *syncReplication
+	audit      *commitAudit
+	slots      *slotManager
+
+	order   eventOrder
+	flushes flushTracker
+
+	mu         sync.Mutex
+	refusingAt time.Time // last scan by pollRefusing
+	receivedBy *server   // last server that received WAL while refusing connections
+}
+
+const (
+	idleInterval = 100 * time.Millisecond // while nothing changes
+	busyInterval = 25 * time.Millisecond  // after an effect or a change
+	busyPeriod   = 1500 * time.Millisecond
+	fastInterval = 6 * time.Millisecond // while the core waits for a WAL position
+	fastPeriod   = 400 * time.Millisecond
+)
+
+// run polls and reports observations until ctx ends.
+func (mo *monitor) run(ctx context.Context, tell func(cluster.Event)) {
+	w := &pollSession{}
+	defer w.drop()
+	logs := &logTail{path: mo.logPath()}
+	logs.lines() // skip existing lines
+	var told cluster.Postgres
+	var toldAt, busyTill, logsAt time.Time
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-mo.pollRequests:
+			busyTill = time.Now().Add(busyPeriod)
+		case <-timer.C:
+		}
+		w.idle = time.Now().After(busyTill)
+		if w.filesAt != logsAt {
+			logsAt = w.filesAt
+			mo.syncRep.countCancelled(logs)
+		}
+		ticket := mo.order.begin()
+		v := mo.pollWith(ctx, w)
+		if ctx.Err() != nil {
+			return
+		}
+		now := time.Now()
+		fresh := stateChanged(told, v)
+		if fresh {
+			busyTill = now.Add(busyPeriod)
+		}
+		rest := idleInterval
+		if v.Running && v.Primary { // an exit triggers a poll, and standbys report their own positions
+			rest *= 2
+		}
+		every := pulse.Next(now, rest)
+		if now.Before(busyTill) {
+			every = busyInterval
+			fresh = fresh || positionsChanged(told, v)
+		}
+		if int64(now.Sub(clockZero)) < mo.fastPollUntil.Load() {
+			every = fastInterval
+		}
+		if fresh || now.Sub(toldAt) >= idleInterval-busyInterval {
+			if !mo.order.reportPoll(ticket, func() { tell(cluster.PostgresSeen{Postgres: v}) }) {
+				timer.Reset(0)
+				continue
+			}
+			told, toldAt = v, now
+		}
+		timer.Reset(every)
+	}
+}
+
+// stateChanged reports whether anything but positions differs.
+func stateChanged(a, b cluster.Postgres) bool {
+	if a.Exists != b.Exists || a.Incarnation != b.Incarnation || a.Running != b.Running || a.Primary != b.Primary || a.Foreign != b.Foreign ||
+		a.DoorOpen != b.DoorOpen || a.Upstream != b.Upstream || a.Headroom != b.Headroom || a.ReloadRejected != b.ReloadRejected ||
+		a.NeedsClone != b.NeedsClone || a.ShutdownBlocked != b.ShutdownBlocked || a.WaitsCancelled != b.WaitsCancelled ||
+		(a.Replayable < a.End) != (b.Replayable < b.End) {
+		return true
+	}
+	sender := func(x, y cluster.Sender) bool {
+		return x.Member == y.Member && x.Named == y.Named && x.Streaming == y.Streaming
+	}
+	slot := func(x, y cluster.Slot) bool { return x.Name == y.Name && x.Lost == y.Lost }
+	return !slices.Equal(a.History, b.History) || !slices.EqualFunc(a.Senders, b.Senders, sender) || !slices.EqualFunc(a.Slots, b.Slots, slot)
+}
+
+// positionsChanged reports whether a position differs.
+func positionsChanged(a, b cluster.Postgres) bool {
+	flush := func(x, y cluster.Sender) bool { return x.Flush == y.Flush }
+	return a.End != b.End || a.Replayed != b.Replayed || !slices.EqualFunc(a.Senders, b.Senders, flush)
+}
+
+// inspectWAL answers with the flushed and verified WAL of the data directory.
+func (mo *monitor) inspectWAL(ctx context.Context) cluster.Done {
+	w := mo.sessions.acquire(ctx)
+	defer mo.sessions.release(w)
+	seen := mo.pollWith(ctx, w)
+	if seen.Running && seen.Primary {
+		nap(ctx, 25*time.Millisecond) // the core retries until the primary has stopped
+	}
+	if !seen.Exists || seen.Running && seen.Primary {
+		return cluster.Done{OK: true, Postgres: &seen}
+	}
+	s := serverWAL{running: seen.Running}
+	if w.conn != nil {
+		var err error
+		if s, err = queryStandby(ctx, w.conn); err != nil {
+			return cluster.Done{Postgres: &seen, Why: err.Error()}
+		}
+		if s.streaming { // WAL must not grow after an election report
+			return cluster.Done{Postgres: &seen, Why: "a walreceiver is still streaming"}
+		}
+	}
+	rep, err := mo.walCache.scan(ctx, s, scanVerified)
+	if err != nil {
+		return cluster.Done{Postgres: &seen, Why: err.Error()}
+	}
+	applyWALReport(&seen, rep)
+	mo.discountInterruptedRewind(&seen)
+	seen.Replayed = min(seen.Replayed, rep.End)
+	mo.observed.amend(seen) // polls fall back to this while the server refuses connections
+	return cluster.Done{OK: true, Postgres: &seen}
+}

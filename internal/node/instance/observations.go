@@ -1,0 +1,85 @@
+package instance
+
+import (
+	"sync"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+)
+
+// observations holds the latest observation of Postgres, so that parts can read it without
+// depending on the monitor.
+type observations struct {
+	*env
+
+	mu         sync.Mutex
+	seen       cluster.Postgres
+	seenOf     *server
+	wroteAt    time.Time // last epoch row or end of recovery
+	answeredAt time.Time // last answered poll
+}
+
+// withLastWAL fills in the last observed WAL positions of the same directory. They are lower
+// bounds.
+func (ob *observations) withLastWAL(v cluster.Postgres) cluster.Postgres {
+	ob.mu.Lock()
+	defer ob.mu.Unlock()
+	if last := ob.seen; len(v.History) == 0 && last.Exists && last.Incarnation == v.Incarnation {
+		v.History, v.End, v.Replayed, v.Replayable, v.ControlTimeline = last.History, last.End, last.Replayed, last.Replayable, last.ControlTimeline
+		v.NeedsClone = v.NeedsClone || last.NeedsClone
+	}
+	return v
+}
+
+// recordPromotion records and returns the state of a just-promoted server, which is known
+// without querying it.
+func (ob *observations) recordPromotion(s *server, h []cluster.Branch, fork cluster.LSN) cluster.Postgres {
+	ob.mu.Lock()
+	defer ob.mu.Unlock()
+	v := ob.seen
+	v.Exists, v.Running, v.Primary, v.DoorOpen, v.NeedsClone = true, true, true, false, false
+	v.Upstream, v.Senders, v.Foreign = "", nil, s != nil && !s.managed
+	v.History, v.ControlTimeline = h, h[len(h)-1].Timeline
+	v.End, v.Replayed, v.Replayable = fork, fork, fork
+	ob.seen, ob.seenOf = v, s
+	ob.wroteAt = time.Now() // the end of its recovery
+	return v
+}
+
+// last returns the latest observation and its server, which is nil if none was running.
+func (ob *observations) last() (cluster.Postgres, *server) {
+	ob.mu.Lock()
+	defer ob.mu.Unlock()
+	return ob.seen, ob.seenOf
+}
+
+func (ob *observations) record(v cluster.Postgres, s *server) {
+	ob.mu.Lock()
+	defer ob.mu.Unlock()
+	ob.seen, ob.seenOf = v, s
+}
+
+// amend replaces the latest observation with a more exact one of the same server.
+func (ob *observations) amend(v cluster.Postgres) {
+	ob.mu.Lock()
+	defer ob.mu.Unlock()
+	ob.seen = v
+}
+
+func (ob *observations) recordWrite() {
+	ob.mu.Lock()
+	defer ob.mu.Unlock()
+	ob.wroteAt = time.Now()
+}
+
+func (ob *observations) recordAnswer() {
+	ob.mu.Lock()
+	defer ob.mu.Unlock()
+	ob.answeredAt = time.Now()
+}
+
+func (ob *observations) lastActivity() (wroteAt, answeredAt time.Time) {
+	ob.mu.Lock()
+	defer ob.mu.Unlock()
+	return ob.wroteAt, ob.answeredAt
+}

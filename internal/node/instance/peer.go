@@ -1,0 +1,227 @@
+package instance
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/instance/wal"
+)
+
+// peerClient connects to other nodes' Postgres servers.
+type peerClient struct {
+	*env
+}
+
+// tlsConfig verifies the server by its CA alone. No other server has a certificate from that
+// CA.
+func (c Credential) tlsConfig() (*tls.Config, error) {
+	cert, err := tls.X509KeyPair(c.CertPEM, c.KeyPEM)
+	if err != nil {
+		return nil, fmt.Errorf("parse replication credential: %w", err)
+	}
+	roots := x509.NewCertPool()
+	if !roots.AppendCertsFromPEM(c.RootPEM) {
+		return nil, errors.New("the replication credential has no CA certificate")
+	}
+	return &tls.Config{
+		MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{cert}, InsecureSkipVerify: true, // checked below
+		VerifyConnection: func(s tls.ConnectionState) error {
+			if len(s.PeerCertificates) == 0 {
+				return errors.New("the server presented no certificate")
+			}
+			between := x509.NewCertPool()
+			for _, c := range s.PeerCertificates[1:] {
+				between.AddCert(c)
+			}
+			_, err := s.PeerCertificates[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: between})
+			return err
+		},
+	}, nil
+}
+
+// resolve returns a node's Postgres address and a credential for it.
+func (pc *peerClient) resolve(ctx context.Context, node cluster.NodeID) (Endpoint, Credential, error) {
+	at, ok := pc.cfg.Peer(node)
+	if !ok {
+		return at, Credential{}, fmt.Errorf("unknown Postgres address for %s", node)
+	}
+	cred, err := pc.cfg.Credential(ctx, node)
+	if err != nil {
+		return at, cred, fmt.Errorf("get replication credential from %s: %w", node, err)
+	}
+	return at, cred, nil
+}
+
+// dial connects to another node's Postgres as the replication or the rewind role.
+func (pc *peerClient) dial(ctx context.Context, at Endpoint, cred Credential, replication bool) (*pgx.Conn, error) {
+	cfg, err := pgx.ParseConfig("host=/nowhere port=1 sslmode=disable user=x dbname=postgres")
+	if err != nil {
+		return nil, err
+	}
+	if cfg.TLSConfig, err = cred.tlsConfig(); err != nil {
+		return nil, err
+	}
+	cfg.Host, cfg.Port, cfg.Fallbacks, cfg.Password = at.Host, uint16(at.Port), nil, ""
+	cfg.ConnectTimeout = 2 * time.Second
+	cfg.User = roleRewind
+	cfg.RuntimeParams = map[string]string{"application_name": ToolName("agent", pc.cfg.Self), "statement_timeout": "0"}
+	if replication {
+		cfg.User, cfg.RuntimeParams["replication"] = roleReplication, "true"
+		cfg.DefaultQueryExecMode = pgx.QueryExecModeSimpleProtocol
+	}
+	c, err := pgx.ConnectConfig(ctx, cfg)
+	if err != nil {
+		return nil, fmt.Errorf("connect to Postgres at %s:%d: %w", at.Host, at.Port, connectCause(err))
+	}
+	return c, nil
+}
+
+// createSlot creates a physical slot that reserves WAL at once. An existing slot is not an
+// error.
+func (pc *peerClient) createSlot(ctx context.Context, at Endpoint, cred Credential, slot string) error {
+	ctx, end := context.WithTimeout(ctx, 3*time.Second)
+	defer end()
+	c, err := pc.dial(ctx, at, cred, true)
+	if err != nil {
+		return err
+	}
+	defer closeConn(c)
+	_, err = c.Exec(ctx, `CREATE_REPLICATION_SLOT "`+slot+`" PHYSICAL RESERVE_WAL`)
+	if sqlState(err) == "42710" { // duplicate_object
+		return nil
+	}
+	return err
+}
+
+// dropSlot drops a slot. A missing slot is not an error.
+func (pc *peerClient) dropSlot(ctx context.Context, at Endpoint, cred Credential, slot string) error {
+	ctx, end := context.WithTimeout(ctx, 3*time.Second)
+	defer end()
+	c, err := pc.dial(ctx, at, cred, true)
+	if err != nil {
+		return err
+	}
+	defer closeConn(c)
+	_, err = c.Exec(ctx, `DROP_REPLICATION_SLOT "`+slot+`" WAIT`) // a stream that has just ended may still hold it
+	if sqlState(err) == "42704" {
+		return nil
+	}
+	return err
+}
+
+// The files that a walreceiver reads whenever it connects.
+const (
+	credentialDir = "credential"
+	clientCert    = "client.crt"
+	clientKey     = "client.key"
+	serverRoot    = "root.crt"
+)
+
+// writeCredential writes a credential to dir on tmpfs. The key comes last, since the rest is
+// useless without it.
+func (pc *peerClient) writeCredential(dir string, c Credential) error {
+	if err := pc.makeDir(dir, 0o700); err != nil {
+		return err
+	}
+	return errors.Join(pc.writeVolatile(filepath.Join(dir, serverRoot), c.RootPEM),
+		pc.writeVolatile(filepath.Join(dir, clientCert), c.CertPEM),
+		pc.writeVolatile(filepath.Join(dir, clientKey), c.KeyPEM))
+}
+
+// writeToolCredential writes a credential for one run of a tool, where no walreceiver finds
+// it.
+func (pc *peerClient) writeToolCredential(cred Credential, purpose string) (dir string, err error) {
+	dir = filepath.Join(pc.cfg.RunDir, purpose)
+	if err := os.RemoveAll(dir); err != nil {
+		return "", err
+	}
+	return dir, pc.writeCredential(dir, cred)
+}
+
+// streamConninfo returns primary_conninfo for streaming as name.
+func (pc *peerClient) streamConninfo(at Endpoint, name string, file func(string) string) string {
+	return conninfo("host", at.Host, "port", strconv.Itoa(at.Port), "user", roleReplication, "dbname", "replication",
+		"application_name", name, "sslmode", "verify-ca", "sslcert", file(clientCert), "sslkey", file(clientKey),
+		"sslrootcert", file(serverRoot), "gssencmode", "disable", "connect_timeout", "2", "tcp_user_timeout", "3000",
+		"keepalives_idle", "1", "keepalives_interval", "1", "keepalives_count", "3")
+}
+
+// conninfo joins keywords and values as libpq reads them.
+func conninfo(kv ...string) string {
+	var b strings.Builder
+	for n := 0; n+1 < len(kv); n += 2 {
+		if n > 0 {
+			b.WriteByte(' ')
+		}
+		fmt.Fprintf(&b, "%s='%s'", kv[n], strings.ReplaceAll(strings.ReplaceAll(kv[n+1], `\`, `\\`), "'", `\'`))
+	}
+	return b.String()
+}
+
+// toolConninfo returns a tool's connection string. Its application_name never matches a
+// member.
+func (pc *peerClient) toolConninfo(at Endpoint, dir, role, db, purpose string) string {
+	return conninfo("host", at.Host, "port", strconv.Itoa(at.Port), "user", role, "dbname", db,
+		"application_name", ToolName(purpose, pc.cfg.Self), "sslmode", "verify-ca",
+		"sslcert", filepath.Join(dir, clientCert), "sslkey", filepath.Join(dir, clientKey), "sslrootcert", filepath.Join(dir, serverRoot),
+		"gssencmode", "disable", "connect_timeout", "3", "tcp_user_timeout", "10000",
+		"keepalives_idle", "2", "keepalives_interval", "2", "keepalives_count", "4",
+		"options", "-c wal_sender_timeout=60s") // a slow local disk must not abort the copy
+}
+
+// remoteWAL reads another node's pg_wal through its server.
+type remoteWAL struct{ c *pgx.Conn }
+
+func (s remoteWAL) read(ctx context.Context, name string, off, n int64) ([]byte, error) {
+	var b []byte
+	err := s.c.QueryRow(ctx, "SELECT pg_read_binary_file($1, $2, $3, true)", "pg_wal/"+name, off, n).Scan(&b)
+	return b, err
+}
+
+// histories returns the histories of the timelines that have WAL, newest first.
+func (s remoteWAL) histories(ctx context.Context) ([][]cluster.Branch, error) {
+	rows, err := s.c.Query(ctx, "SELECT pg_ls_dir('pg_wal', true, false)")
+	if err != nil {
+		return nil, err
+	}
+	names, err := pgx.CollectRows(rows, pgx.RowTo[string])
+	if err != nil {
+		return nil, err
+	}
+	begun := map[cluster.Timeline]bool{}
+	for _, name := range names {
+		var t uint32
+		if _, err := fmt.Sscanf(name, "%08X", &t); err == nil && len(name) == 24 {
+			begun[cluster.Timeline(t)] = true
+		}
+	}
+	out := [][]cluster.Branch{}
+	for t := range begun {
+		h := []cluster.Branch{{Timeline: t}}
+		if t != 1 {
+			b, err := s.read(ctx, wal.HistoryName(t), 0, 1<<20)
+			if err != nil {
+				return nil, err
+			}
+			var reserved bool
+			if h, reserved, err = wal.ParseHistory(t, b); err != nil || reserved {
+				continue
+			}
+		}
+		out = append(out, h)
+	}
+	slices.SortFunc(out, func(a, b []cluster.Branch) int { return int(b[len(b)-1].Timeline) - int(a[len(a)-1].Timeline) })
+	return out, nil
+}

@@ -1,0 +1,187 @@
+package instance
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
+)
+
+// quit sends SIGQUIT to the running server.
+func (pm *postmaster) quit() {
+	if s := pm.current(); s != nil {
+		pm.signalAll(s, syscall.SIGQUIT)
+	}
+}
+
+// signalAll signals the postmaster and each child. The postmaster writes postmaster.pid before
+// it forwards a signal, which blocks on a hung disk.
+func (pm *postmaster) signalAll(s *server, sig syscall.Signal) {
+	if err := proc.Signal(s.Process, sig); err != nil {
+		pm.log.Error("cannot signal Postgres", "signal", sig, "error", err)
+	}
+	for _, p := range proc.Children(pm.cfg.DataDir, s.PID) {
+		_ = proc.Signal(p, sig)
+	}
+}
+
+// fastStopTimeout is when a fast stop becomes an immediate one.
+const fastStopTimeout = 5 * time.Second
+
+// killAfter is when an immediate stop escalates to SIGKILL, shortly after Postgres does so
+// itself.
+const killAfter = 6 * time.Second
+
+func (pm *postmaster) stop(ctx context.Context, immediate bool, old *generation) error {
+	ended := make(chan struct{})
+	go func() { old.busy.Wait(); close(ended) }()
+	within := fastStopTimeout
+	if immediate {
+		within = 0
+	}
+	if err := pm.terminate(ctx, within); err != nil {
+		return err
+	}
+	select {
+	case <-ended:
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	// Stop anything that a cancelled task started, and wait for orphans.
+	return errors.Join(pm.terminate(ctx, 0), pm.awaitOrphans(ctx))
+}
+
+// keepWAL stops the shutdown checkpoint from removing WAL. A deposed primary needs the last
+// checkpoint before the fork to be rewound.
+func (pm *postmaster) keepWAL(s *server) {
+	if err := pm.config.editPermit(func(p *permit) { p.KeepWAL = true }); err != nil {
+		pm.log.Warn("cannot raise wal_keep_size before stop", "error", err)
+		return
+	}
+	for _, p := range proc.Children(pm.cfg.DataDir, s.PID) {
+		if proc.IsAuxiliary(p.Title, "checkpointer") {
+			_ = proc.Signal(p, syscall.SIGHUP) // directly: a stopping postmaster does not forward SIGHUP
+		}
+	}
+}
+
+// terminate tries a fast stop for the given time, then an immediate one, until the server
+// exits.
+func (pm *postmaster) terminate(ctx context.Context, fast time.Duration) error {
+	s := pm.current()
+	if s == nil {
+		return nil
+	}
+	defer pm.setBlocked("")
+	if fast > 0 {
+		pm.keepWAL(s)
+		if err := proc.Signal(s.Process, syscall.SIGINT); err != nil {
+			return fmt.Errorf("stop Postgres: %w", err)
+		}
+		pm.awaitExit(ctx, s, fast)
+	}
+	began, sig := time.Now(), syscall.SIGQUIT
+	for ctx.Err() == nil {
+		select {
+		case <-s.exited:
+			return nil
+		default:
+		}
+		if time.Since(began) > killAfter {
+			sig = syscall.SIGKILL
+		}
+		pm.signalAll(s, sig)
+		pm.awaitExit(ctx, s, time.Second)
+	}
+	return context.Cause(ctx)
+}
+
+// awaitExit reports whether s exits in time, and meanwhile records which processes block the
+// stop.
+func (pm *postmaster) awaitExit(ctx context.Context, s *server, within time.Duration) bool {
+	deadline, tick := time.NewTimer(within), time.NewTicker(250*time.Millisecond)
+	defer deadline.Stop()
+	defer tick.Stop()
+	for {
+		select {
+		case <-s.exited:
+			return true
+		case <-deadline.C:
+			return false
+		case <-ctx.Done():
+			return false
+		case <-tick.C:
+			pm.setBlocked(describeBlockers(proc.Children(pm.cfg.DataDir, s.PID)))
+		}
+	}
+}
+
+// describeBlockers names the processes that a stop still waits for.
+func describeBlockers(left []proc.Process) string {
+	var names []string
+	for _, p := range left {
+		if what, ok := strings.CutPrefix(p.Title, "postgres: "); ok {
+			names = append(names, fmt.Sprintf("%s (pid %d)", what, p.PID))
+		}
+	}
+	if len(names) == 0 {
+		return "the postmaster"
+	}
+	return strings.Join(names[:min(len(names), 5)], ", ")
+}
+
+func (pm *postmaster) setBlocked(by string) {
+	pm.mu.Lock()
+	changed := (pm.blocked == "") != (by == "")
+	pm.blocked = by
+	pm.mu.Unlock()
+	if changed {
+		pm.pollNow()
+	}
+}
+
+// awaitOrphans waits for the children of a killed postmaster, which prevent a start, and then
+// removes its lock files.
+func (pm *postmaster) awaitOrphans(ctx context.Context) error {
+	began := time.Now()
+	err := waitUntil(ctx, 5*time.Millisecond, func() bool {
+		n := 0
+		for _, p := range proc.InDataDir(pm.cfg.DataDir) {
+			if p.IsChild() && p.PPID == 1 {
+				n++
+				if time.Since(began) > 2*time.Second {
+					_ = proc.Signal(p, syscall.SIGKILL)
+				}
+			}
+		}
+		// A shell command of the old server may have inherited the lock; ignore it after a while.
+		return n == 0 && (!pm.locked() || time.Since(began) > 4*time.Second && os.Remove(pm.lockPath()) == nil)
+	})
+	if err != nil {
+		return err
+	}
+	return pm.removeStaleLocks()
+}
+
+// removeStaleLocks removes a dead server's lock files. Postgres honours them while any process
+// has the recorded PID, which is likely after a reboot.
+func (pm *postmaster) removeStaleLocks() error {
+	if len(proc.InDataDir(pm.cfg.DataDir)) > 0 {
+		return nil // Postgres itself refuses
+	}
+	return errors.Join(remove(filepath.Join(pm.cfg.DataDir, "postmaster.pid")),
+		remove(filepath.Join(pm.cfg.RunDir, fmt.Sprintf(".s.PGSQL.%d.lock", pm.cfg.Port))))
+}
+
+// stopBlockers names the processes that delay a stop, or returns "".
+func (pm *postmaster) stopBlockers() string {
+	pm.mu.Lock()
+	defer pm.mu.Unlock()
+	return pm.blocked
+}

@@ -1,0 +1,207 @@
+// Package proc finds and signals Postgres processes. It reads only /proc, so a hung data disk
+// cannot block it.
+package proc
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// Process identifies a process and holds its title.
+type Process struct {
+	PID, PPID int
+	Start     uint64 // clock ticks since boot; detects PID reuse
+	Title     string // the command line, arguments separated by blanks
+}
+
+// ID is unique among the processes of one boot.
+func (p Process) ID() string { return fmt.Sprintf("%d %d", p.PID, p.Start) }
+
+// Alive reports whether p still exists.
+func (p Process) Alive() bool {
+	q, ok := Read(p.PID)
+	return ok && q.Start == p.Start
+}
+
+// Read returns a live process, without its title. Zombies do not count.
+func Read(pid int) (Process, bool) {
+	p, _, ok := ReadStat(pid)
+	return p, ok
+}
+
+// ReadStat is Read that also returns the command name.
+func ReadStat(pid int) (p Process, name string, ok bool) {
+	data, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
+	if err != nil {
+		return Process{}, "", false
+	}
+	return parseStat(pid, string(data))
+}
+
+// parseStat reads "pid (name) state ppid …"; the name may hold anything.
+func parseStat(pid int, stat string) (p Process, name string, ok bool) {
+	open, last := strings.IndexByte(stat, '('), strings.LastIndexByte(stat, ')')
+	if open < 0 || last < open {
+		return Process{}, "", false
+	}
+	f := strings.Fields(stat[last+1:])
+	const state, ppid, start = 0, 1, 19
+	if len(f) <= start || f[state] == "Z" || f[state] == "X" {
+		return Process{}, "", false
+	}
+	p.PID = pid
+	parent, err1 := strconv.Atoi(f[ppid])
+	began, err2 := strconv.ParseUint(f[start], 10, 64)
+	p.PPID, p.Start = parent, began
+	return p, stat[open+1 : last], err1 == nil && err2 == nil
+}
+
+// InDataDir returns the Postgres processes whose working directory is dir.
+func InDataDir(dir string) []Process {
+	entries, err := os.ReadDir("/proc")
+	if err != nil {
+		return nil
+	}
+	var out []Process
+	for _, e := range entries {
+		pid, err := strconv.Atoi(e.Name())
+		if err != nil {
+			continue
+		}
+		p, name, ok := ReadStat(pid)
+		if !ok || name != "postgres" && name != "postmaster" {
+			continue
+		}
+		if cwd, err := os.Readlink(filepath.Join("/proc", e.Name(), "cwd")); err != nil || cwd != dir {
+			continue
+		}
+		p.Title = Title(pid)
+		out = append(out, p)
+	}
+	return out
+}
+
+// Title returns the command line of a process, or "".
+func Title(pid int) string {
+	data, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline")
+	return strings.TrimSpace(string(bytes.ReplaceAll(data, []byte{0}, []byte{' '})))
+}
+
+// IsAuxiliary reports whether title has the form "postgres: [cluster name: ]what …", with any
+// cluster name.
+func IsAuxiliary(title, what string) bool {
+	return strings.HasPrefix(title, "postgres: ") && strings.Contains(title, ": "+what)
+}
+
+// IsStartup reports whether p replays WAL.
+func (p Process) IsStartup() bool { return IsAuxiliary(p.Title, "startup") }
+
+// IsChild reports whether p has the title of a postmaster's child.
+func (p Process) IsChild() bool { return strings.HasPrefix(p.Title, "postgres: ") }
+
+// IsPostmaster reports whether p is neither a child nor a standalone backend.
+func (p Process) IsPostmaster() bool {
+	for _, arg := range []string{" --single", " --boot", " --check", " -C "} {
+		if strings.Contains(p.Title, arg) {
+			return false
+		}
+	}
+	return p.Title != "" && !p.IsChild()
+}
+
+// Children returns a postmaster's children. It scans /proc if the kernel has no list of
+// children.
+func Children(dir string, postmaster int) []Process {
+	var out []Process
+	path := fmt.Sprintf("/proc/%d/task/%d/children", postmaster, postmaster)
+	if list, err := os.ReadFile(path); err == nil {
+		for _, f := range strings.Fields(string(list)) {
+			pid, err := strconv.Atoi(f)
+			if err != nil {
+				continue
+			}
+			if p, _, ok := ReadStat(pid); ok && p.PPID == postmaster {
+				p.Title = Title(pid)
+				out = append(out, p)
+			}
+		}
+		return out
+	}
+	for _, p := range InDataDir(dir) {
+		if p.PPID == postmaster {
+			out = append(out, p)
+		}
+	}
+	return out
+}
+
+// ClientUser is the role of the client that a child serves; ok is false for
+// Postgres's own helpers. Titles read "postgres: [cluster name:] user database
+// host(port) activity", for walsenders "walsender user [database] host(port)".
+func (p Process) ClientUser() (user string, ok bool) {
+	what, ok := strings.CutPrefix(p.Title, "postgres: ")
+	if !ok {
+		return "", false
+	}
+	f := strings.Fields(what)
+	host := slices.IndexFunc(f, func(s string) bool { return s == "[local]" || strings.HasSuffix(s, ")") && strings.Contains(s, "(") })
+	if host < 0 {
+		return "", false
+	}
+	f = f[:host]
+	for n := len(f) - 1; n >= 0; n-- {
+		if strings.HasSuffix(f[n], ":") {
+			f = f[n+1:]
+			break
+		}
+	}
+	switch {
+	case len(f) > 1 && f[0] == "walsender":
+		return f[1], true
+	case len(f) > 0:
+		return f[0], true
+	}
+	return "", false
+}
+
+// StartMarker returns the value of StartMarkerEnv in p's environment.
+func (p Process) StartMarker() string {
+	data, _ := os.ReadFile("/proc/" + strconv.Itoa(p.PID) + "/environ")
+	for _, kv := range bytes.Split(data, []byte{0}) {
+		if v, ok := bytes.CutPrefix(kv, []byte(StartMarkerEnv+"=")); ok {
+			return string(v)
+		}
+	}
+	return ""
+}
+
+// StartMarkerEnv is the environment variable that identifies a managed start.
+const StartMarkerEnv = "HOLDFAST_START"
+
+// Signal sends sig to p, unless p has exited or its PID was reused.
+func Signal(p Process, sig syscall.Signal) error {
+	// A process that just started has no handler for these signals and would die.
+	for began := time.Now(); (sig == syscall.SIGHUP || sig == syscall.SIGUSR1) && p.Alive() && !Catches(p.PID, sig) && time.Since(began) < time.Second; {
+		time.Sleep(time.Millisecond)
+	}
+	if !p.Alive() {
+		return nil
+	}
+	return syscall.Kill(p.PID, sig)
+}
+
+// Catches reports whether a process has a handler for sig, or true if that is unknown.
+func Catches(pid int, sig syscall.Signal) bool {
+	data, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/status")
+	_, mask, found := strings.Cut(string(data), "SigCgt:")
+	mask, _, _ = strings.Cut(strings.TrimSpace(mask), "\n")
+	bits, parseErr := strconv.ParseUint(mask, 16, 64)
+	return err != nil || !found || parseErr != nil || bits>>(sig-1)&1 != 0
+}

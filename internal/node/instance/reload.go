@@ -1,0 +1,60 @@
+package instance
+
+import (
+	"context"
+	"errors"
+	"syscall"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
+)
+
+// Renew applies user settings and pg_hba rules that passed CheckHost, without ending sessions.
+// It returns the settings that need a restart, if the server accepts connections.
+func (i *Instance) Renew(ctx context.Context, own Own) (waiting []string, err error) {
+	i.config.setUserConfig(own)
+	s := i.postmaster.current()
+	if s == nil {
+		return nil, nil // they apply at the next start
+	}
+	var before time.Time
+	seen := func(c *pgx.Conn) error { return c.QueryRow(ctx, "SELECT pg_conf_load_time()").Scan(&before) }
+	closed := i.sessions.withNew(ctx, seen) != nil
+	done := make(chan error, 1)
+	i.work.add(task{files: func(context.Context) error {
+		done <- i.reloadConfig()
+		return nil
+	}})
+	select {
+	case err = <-done:
+	case <-i.ctx.Done():
+		err = context.Cause(i.ctx)
+	case <-ctx.Done():
+		err = context.Cause(ctx)
+	}
+	if err != nil || closed {
+		return nil, err
+	}
+	for at := before; !at.After(before) && err == nil; err = errors.Join(err, sleep(ctx, 20*time.Millisecond)) {
+		err = i.sessions.withNew(ctx, func(c *pgx.Conn) error { // a new connection has the postmaster's settings
+			return c.QueryRow(ctx, "SELECT pg_conf_load_time(), ARRAY(SELECT name FROM pg_settings WHERE pending_restart ORDER BY name)").Scan(&at, &waiting)
+		})
+	}
+	return waiting, err
+}
+
+// reloadConfig rewrites the configuration and pg_hba.conf and reloads a managed server. The
+// access mode does not change.
+func (i *Instance) reloadConfig() error {
+	if err := i.config.write(i.config.durableSSN()); err != nil {
+		return err
+	}
+	s := i.postmaster.current()
+	if s == nil || !s.managed {
+		return nil
+	}
+	err := i.access.refreshRules()
+	return errors.Join(err, proc.Signal(s.Process, syscall.SIGHUP))
+}

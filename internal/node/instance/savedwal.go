@@ -1,0 +1,199 @@
+package instance
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/instance/wal"
+)
+
+// walFiles manages timeline history files and saved diverged WAL. All its state is in files.
+type walFiles struct {
+	*env
+}
+
+// Limits on saved WAL, in bytes. It is kept for investigation and must not fill the disk.
+const (
+	savedMaxEach  = 1 << 30
+	savedMaxTotal = 4 << 30
+	savedMinFree  = 1 << 30 // left free, or 5% of the file system if that is less
+)
+
+// savedTimeFormat prefixes directory names, so that they sort by age.
+const savedTimeFormat = "20060102T150405.000000"
+
+// savedWALNote is the note.json that describes saved WAL.
+type savedWALNote struct {
+	Why      string              `json:"Why"`
+	Time     time.Time           `json:"Time"`
+	Node     cluster.NodeID      `json:"Node"`
+	Member   cluster.Incarnation `json:"Member"`
+	Upstream cluster.NodeID      `json:"Upstream"`
+	Fork     string              `json:"Fork"` // the upstream lacks what comes after this
+	End      string              `json:"End"`  // where the WAL ended
+	History  []cluster.Branch    `json:"History"`
+	Segments []string            `json:"Segments"`
+	LeftOut  []string            `json:"LeftOut"` // did not fit within the bounds
+	Read     string              `json:"Read"`
+}
+
+func (wf *walFiles) savedDir() string { return filepath.Join(wf.cfg.StateDir, "aside") }
+
+// save durably copies WAL from fork onwards into the state directory, oldest first. It returns
+// the location and whether everything fitted. A non-empty dir resumes an earlier attempt.
+func (wf *walFiles) save(ctx context.Context, n savedWALNote, rep wal.Report, fork cluster.LSN, dir string) (at string, whole bool, err error) {
+	source := filepath.Join(wf.cfg.DataDir, "pg_wal")
+	names, err := segmentsFrom(source, rep.SegSize, fork, rep.End)
+	if err != nil {
+		return dir, false, fmt.Errorf("save WAL: %w", err)
+	}
+	if len(names) == 0 {
+		return dir, true, nil
+	}
+	n.Time, n.Node, n.History = time.Now().UTC(), wf.cfg.Self, rep.History
+	n.Fork, n.End = wal.Text(fork), wal.Text(rep.End)
+	n.Read = fmt.Sprintf("pg_waldump -p . %s", names[0])
+	space, err := wf.pruneSaved()
+	if err != nil {
+		return dir, false, fmt.Errorf("save WAL: %w", err)
+	}
+	missing := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
+		st, err := os.Stat(filepath.Join(dir, name))
+		return dir != "" && err == nil && uint64(st.Size()) == rep.SegSize
+	})
+	fit := min(len(missing), int(space/int64(rep.SegSize)))
+	n.LeftOut = missing[fit:]
+	n.Segments = slices.DeleteFunc(names, func(name string) bool { return slices.Contains(n.LeftOut, name) })
+	if len(n.LeftOut) > 0 {
+		wf.log.Warn("not enough disk space to save all diverged WAL", "kept", len(n.Segments), "skipped", len(n.LeftOut))
+	}
+	if fit == 0 && (len(missing) > 0 || exists(filepath.Join(dir, "note.json"))) {
+		return dir, len(missing) == 0, nil
+	}
+	if dir == "" {
+		dir = filepath.Join(wf.savedDir(), n.Time.Format(savedTimeFormat))
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return dir, false, fmt.Errorf("save WAL: %w", err)
+	}
+	files := slices.Clone(missing[:fit])
+	for _, b := range rep.History {
+		if name := wal.HistoryName(b.Timeline); exists(filepath.Join(source, name)) {
+			files = append(files, name)
+		}
+	}
+	for _, name := range files {
+		if ctx.Err() != nil {
+			return dir, false, context.Cause(ctx)
+		}
+		if err := copyFile(filepath.Join(source, name), filepath.Join(dir, name)); err != nil {
+			return dir, false, fmt.Errorf("save WAL: %w", err)
+		}
+	}
+	text, err := json.MarshalIndent(n, "", "  ")
+	if err != nil {
+		return dir, false, err
+	}
+	if err := writePrivate(filepath.Join(dir, "note.json"), append(text, '\n')); err != nil {
+		return dir, false, fmt.Errorf("save WAL: %w", err)
+	}
+	wf.log.Warn("saved WAL before rebuild", "reason", n.Why, "directory", dir, "from", n.Fork, "to", n.End, "segments", len(n.Segments))
+	return dir, len(n.LeftOut) == 0, errors.Join(atomicfile.SyncDir(dir), atomicfile.SyncDir(wf.savedDir()), atomicfile.SyncDir(wf.cfg.StateDir))
+}
+
+// pruneSaved removes the oldest saved WAL as needed and returns how many bytes may be saved.
+func (wf *walFiles) pruneSaved() (int64, error) {
+	dir := wf.savedDir()
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return 0, err
+	}
+	entries, err := os.ReadDir(dir) // sorted: the oldest first
+	if err != nil {
+		return 0, err
+	}
+	sizes := make([]int64, len(entries))
+	total := int64(0)
+	for n, e := range entries {
+		sizes[n] = treeSize(filepath.Join(dir, e.Name()))
+		total += sizes[n]
+	}
+	for n, e := range entries {
+		if total+savedMaxEach <= savedMaxTotal {
+			break
+		}
+		if err := os.RemoveAll(filepath.Join(dir, e.Name())); err != nil {
+			return 0, err
+		}
+		total -= sizes[n]
+	}
+	free, size, err := diskSpace(dir)
+	if err != nil {
+		return 0, err
+	}
+	stays := min(savedMinFree, size/20) // small disks cannot spare savedMinFree
+	return max(0, min(savedMaxEach, free-stays)), nil
+}
+
+// segmentsFrom lists the segments that hold anything between two positions, by
+// position and then by timeline.
+func segmentsFrom(dir string, size uint64, from, to cluster.LSN) ([]string, error) {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return nil, err
+	}
+	var found []wal.Segment
+	for _, e := range entries {
+		s, ok := wal.ParseSegment(e.Name(), size)
+		if ok && (s.Number+1)*size > uint64(from) && s.Number*size < uint64(to) {
+			found = append(found, s)
+		}
+	}
+	slices.SortFunc(found, func(a, b wal.Segment) int {
+		if a.Number != b.Number {
+			return int(int64(a.Number) - int64(b.Number))
+		}
+		return int(a.Timeline) - int(b.Timeline)
+	})
+	names := make([]string, len(found))
+	for n, s := range found {
+		names[n] = s.Name(size)
+	}
+	return names, nil
+}
+
+// moveToSaved moves files from pg_wal to the saved WAL.
+func (wf *walFiles) moveToSaved(what, from string, names []string) error {
+	if len(names) == 0 {
+		return nil
+	}
+	if _, err := wf.pruneSaved(); err != nil {
+		return err
+	}
+	to := filepath.Join(wf.savedDir(), time.Now().UTC().Format(savedTimeFormat)+"-"+what)
+	if err := os.MkdirAll(to, 0o700); err != nil {
+		return err
+	}
+	for _, name := range names {
+		if err := copyFile(filepath.Join(from, name), filepath.Join(to, name)); err != nil {
+			return fmt.Errorf("save %s: %w", name, err)
+		}
+	}
+	if err := errors.Join(atomicfile.SyncDir(to), atomicfile.SyncDir(wf.savedDir())); err != nil {
+		return err
+	}
+	for _, name := range names {
+		if err := os.Remove(filepath.Join(from, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	return nil
+}

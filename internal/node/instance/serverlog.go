@@ -1,0 +1,130 @@
+package instance
+
+import (
+	"context"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"strings"
+	"sync"
+	"time"
+)
+
+// serverLog rotates and reads the Postgres log. The server appends to the file directly, so
+// logging outlives the agent.
+type serverLog struct {
+	*env
+
+	logMu sync.Mutex // serializes rotation
+}
+
+// maxLog is the size at which the log is rotated.
+var maxLog int64 = 64 << 20
+
+// rotateLoop keeps the log within its bounds while the server runs.
+func (lg *serverLog) rotateLoop(ctx context.Context) {
+	for nap(ctx, rotateInterval); ctx.Err() == nil; nap(ctx, rotateInterval) {
+		if err := lg.rotate(); err != nil {
+			lg.log.Warn("cannot rotate Postgres log", "error", err)
+		}
+	}
+}
+
+const rotateInterval = 5 * time.Second
+
+// rotate copies and truncates a log that has reached maxLog, keeping one old file.
+func (lg *serverLog) rotate() error {
+	lg.logMu.Lock()
+	defer lg.logMu.Unlock()
+	info, err := os.Stat(lg.logPath())
+	if errors.Is(err, fs.ErrNotExist) || err == nil && info.Size() < maxLog {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	in, err := os.Open(lg.logPath())
+	if err != nil {
+		return err
+	}
+	defer in.Close()
+	out, err := os.OpenFile(lg.logPath()+".1", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(out, in)
+	if err = errors.Join(err, out.Close()); err != nil {
+		return errors.Join(err, os.Remove(out.Name())) // discard the partial copy
+	}
+	return os.Truncate(lg.logPath(), 0) // the server uses O_APPEND
+}
+
+// fatalMessage returns the last FATAL or PANIC message of s, or a pointer to the log.
+func (lg *serverLog) fatalMessage(s *server) string {
+	if s.logOffset < 0 {
+		return "see " + lg.logPath()
+	}
+	f, err := os.Open(lg.logPath())
+	if err != nil {
+		return "see " + lg.logPath()
+	}
+	defer f.Close()
+	data, _ := io.ReadAll(io.NewSectionReader(f, s.logOffset, 1<<20))
+	said := ""
+	for line := range strings.Lines(string(data)) {
+		for _, level := range []string{"FATAL:", "PANIC:"} {
+			if at := strings.Index(line, level); at >= 0 {
+				said = strings.TrimSpace(line[at:])
+			}
+		}
+	}
+	if said == "" {
+		return "see " + lg.logPath()
+	}
+	return said
+}
+
+// logTail reads what the server adds to its log.
+type logTail struct {
+	mu   sync.Mutex
+	path string
+	at   int64
+	rest string // incomplete last line
+}
+
+// lines returns what was added since the last call, whole lines only.
+func (t *logTail) lines() []string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	f, err := os.Open(t.path)
+	if err != nil {
+		return nil
+	}
+	defer f.Close()
+	size, err := f.Seek(0, io.SeekEnd)
+	if err != nil || size == t.at {
+		return nil
+	}
+	if size < t.at {
+		t.at, t.rest = 0, "" // it was rotated
+	}
+	const most = 1 << 20 // skip older lines if the log grows faster
+	if size-t.at > most {
+		t.at, t.rest = size-most, ""
+	}
+	data, err := io.ReadAll(io.NewSectionReader(f, t.at, size-t.at))
+	if err != nil {
+		return nil
+	}
+	t.at += int64(len(data))
+	parts := strings.Split(t.rest+string(data), "\n")
+	t.rest = parts[len(parts)-1]
+	return parts[:len(parts)-1]
+}
+
+// waitCancelled reports whether a log line shows a commit that returned without a standby's
+// acknowledgement. A wait that ends with its session returns nothing to the client.
+func waitCancelled(line string) bool {
+	return strings.Contains(line, "WARNING:  canceling wait for synchronous replication")
+}

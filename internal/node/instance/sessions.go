@@ -1,0 +1,162 @@
+package instance
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+)
+
+// sessions opens the agent's connections to the local server.
+type sessions struct {
+	*env
+	postmaster *postmaster
+
+	spare spareSession
+}
+
+// errNotRunning is returned where a running Postgres is needed.
+var errNotRunning = errors.New("postgres is not running")
+
+// connectTimeout bounds a login, which takes long on a busy host.
+const connectTimeout = loginTimeout
+
+// agentConfig is parsed once: pgx looks for a user's own files each time.
+var agentConfig = sync.OnceValues(func() (*pgx.ConnConfig, error) {
+	return pgx.ParseConfig("host=/nowhere port=1 sslmode=disable user=" + roleAgent + " dbname=postgres") // DialFunc supplies the real address
+})
+
+const queryTimeout = 5 * time.Second
+
+// connect opens an agent session. It overrides user defaults so that the session commits
+// locally and has no timeouts.
+func (ss *sessions) connect(ctx context.Context, params ...string) (*pgx.Conn, error) {
+	s := ss.postmaster.current()
+	if s == nil {
+		return nil, errNotRunning
+	}
+	path := socketPath(ss.cfg.RunDir, ss.cfg.Port)
+	if !s.managed {
+		path = socketPath(socketOf(ss.cfg.DataDir)) // read each time: postmaster.pid may have been incomplete at discovery
+	}
+	parsed, err := agentConfig()
+	if err != nil {
+		return nil, err
+	}
+	cfg := parsed.Copy()
+	cfg.Fallbacks, cfg.TLSConfig, cfg.Password = nil, nil, ""
+	cfg.RuntimeParams = map[string]string{"application_name": "holdfast", "synchronous_commit": "local", "search_path": "pg_catalog",
+		"default_transaction_read_only": "off", "statement_timeout": "0", "lock_timeout": "0",
+		"idle_in_transaction_session_timeout": "0", "log_min_duration_statement": "-1", "log_statement": "none", "jit": "off"}
+	if ss.major >= 14 {
+		cfg.RuntimeParams["idle_session_timeout"] = "0"
+	}
+	for n := 0; n+1 < len(params); n += 2 {
+		cfg.RuntimeParams[params[n]] = params[n+1]
+	}
+	cfg.ConnectTimeout = connectTimeout
+	cfg.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return (&net.Dialer{}).DialContext(ctx, "unix", path)
+	}
+	c, err := pgx.ConnectConfig(ctx, cfg)
+	if err != nil {
+		return nil, fmt.Errorf("connect to Postgres at %s: %w", path, connectCause(err))
+	}
+	return c, nil
+}
+
+// connectCause strips pgx's placeholder address from a connection error.
+func connectCause(err error) error {
+	var pg *pgconn.PgError
+	var op *net.OpError
+	switch {
+	case errors.As(err, &pg):
+		return pg
+	case errors.As(err, &op):
+		return op.Err
+	}
+	if inner := errors.Unwrap(err); inner != nil {
+		return inner
+	}
+	return err
+}
+
+// withNew runs fn on a fresh connection.
+func (ss *sessions) withNew(ctx context.Context, fn func(*pgx.Conn) error) error {
+	c, err := ss.connect(ctx)
+	if err != nil {
+		return err
+	}
+	defer closeConn(c)
+	return fn(c)
+}
+
+// closeConn closes c without waiting for a hung server.
+func closeConn(c *pgx.Conn) {
+	ctx, cancel := context.WithTimeout(context.Background(), 200*time.Millisecond)
+	defer cancel()
+	_ = c.Close(ctx)
+}
+
+// exec runs one statement on a fresh connection.
+func (ss *sessions) exec(ctx context.Context, sql string, args ...any) error {
+	return ss.withNew(ctx, func(c *pgx.Conn) error {
+		_, err := c.Exec(ctx, sql, args...)
+		return err
+	})
+}
+
+func socketPath(dir string, port int) string {
+	return filepath.Join(dir, ".s.PGSQL."+strconv.Itoa(port))
+}
+
+// socketOf reads where a server listens from postmaster.pid.
+func socketOf(dir string) (socket string, port int) {
+	data, _ := os.ReadFile(filepath.Join(dir, "postmaster.pid"))
+	lines := strings.Split(string(data), "\n")
+	if len(lines) > 4 {
+		port, _ = strconv.Atoi(strings.TrimSpace(lines[3]))
+		socket = strings.TrimSpace(lines[4])
+	}
+	return socket, port
+}
+
+func sqlState(err error) string {
+	var pg *pgconn.PgError
+	if errors.As(err, &pg) {
+		return pg.Code
+	}
+	return ""
+}
+
+// errNotListening means that the server is running but has no socket.
+var errNotListening = errors.New("the server is not listening")
+
+// cannotConnectNow is the SQLSTATE of a server that is starting, recovering or stopping.
+const cannotConnectNow = "57P03"
+
+// refusal classifies a connection error as starting or stopping, neither of which is a probe
+// failure. It relies on the forced lc_messages = C.
+func refusal(err error) cluster.Refusal {
+	var pg *pgconn.PgError
+	switch {
+	case errors.Is(err, errNotListening):
+		return cluster.RefusesStarting
+	case !errors.As(err, &pg) || pg.Code != cannotConnectNow:
+		return cluster.RefusesNone
+	case strings.Contains(pg.Message, "shutting down"):
+		return cluster.RefusesStopping
+	}
+	return cluster.RefusesStarting
+}

@@ -1,0 +1,317 @@
+package instance
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
+)
+
+// syncReplication changes synchronous_standby_names (SSN), verifies that it is in effect and
+// repairs overrides.
+type syncReplication struct {
+	*env
+	config     *pgConfig
+	observed   *observations
+	postmaster *postmaster
+	sessions   *sessions
+	work       *worker
+
+	mu        sync.Mutex // taken before config.mu
+	change    *ssnChange // the latest
+	repairAt  time.Time  // when to repair an overridden SSN
+	cancelled int        // commits that may have returned unreplicated
+}
+
+var errSuperseded = errors.New("superseded by a later change")
+
+// ssnChange is one change of synchronous_standby_names in progress.
+type ssnChange struct {
+	want          string
+	of            *server // nil while queued
+	cancel        context.CancelCauseFunc
+	ended         chan struct{}
+	done          cluster.Done       // once ended
+	releaseWaiter context.CancelFunc // releases the latest duplicate request
+}
+
+// pendingChange returns the running change to want, or nil. The core repeats slow requests;
+// restarting each time might never finish on a busy server.
+func (sr *syncReplication) pendingChange(want string) *ssnChange {
+	sr.mu.Lock()
+	defer sr.mu.Unlock()
+	r := sr.change
+	if r == nil || r.want != want || r.of != nil && isClosed(r.of.exited) || isClosed(r.ended) {
+		return nil
+	}
+	return r
+}
+
+// setSSN writes the permit, reloads, and answers once the setting is in effect. A different
+// SSN supersedes it.
+func (sr *syncReplication) setSSN(x cluster.SetSSN, tell func(cluster.Event)) task {
+	want := ssnText(sr.cfg.Cluster, x.SSN)
+	if r := sr.pendingChange(want); r != nil {
+		latest, let := context.WithCancel(sr.ctx)
+		sr.mu.Lock()
+		if r.releaseWaiter != nil {
+			r.releaseWaiter() // only the latest request needs an answer
+		}
+		r.releaseWaiter = let
+		sr.mu.Unlock()
+		return task{id: x.ID, rest: func(context.Context) cluster.Done {
+			defer let()
+			select {
+			case <-r.ended:
+				return r.done
+			case <-latest.Done():
+				return cluster.Done{}
+			}
+		}}
+	}
+	within, end := context.WithCancelCause(sr.ctx)
+	run := &ssnChange{want: want, cancel: end, ended: make(chan struct{})}
+	sr.mu.Lock()
+	if sr.change != nil {
+		sr.change.cancel(errSuperseded)
+	}
+	sr.change = run
+	sr.mu.Unlock()
+	t := sr.changeTask(x.ID, run, within, tell)
+	files, rest := t.files, t.rest
+	t.files = func(ctx context.Context) error {
+		err := files(ctx)
+		if err != nil {
+			run.done = cluster.Done{Why: err.Error()}
+			close(run.ended)
+		}
+		return err
+	}
+	t.rest = func(ctx context.Context) cluster.Done {
+		defer close(run.ended)
+		defer end(nil)
+		run.done = rest(ctx)
+		return run.done
+	}
+	return t
+}
+
+// changeTask returns the task that carries out run.
+func (sr *syncReplication) changeTask(id uint64, run *ssnChange, within context.Context, tell func(cluster.Event)) task {
+	want := run.want
+	var s *server
+	return task{id: id,
+		files: func(context.Context) error {
+			if within.Err() != nil {
+				return context.Cause(within)
+			}
+			s = sr.postmaster.current()
+			first := want
+			if s != nil && want == "" {
+				if err := sr.config.clearSyncVerified(s); err != nil {
+					return err
+				}
+			}
+			sr.mu.Lock()
+			run.of = s
+			sr.mu.Unlock()
+			if last, _ := sr.observed.last(); s != nil && !s.syncVerified.Load() && last.Primary && want != "" {
+				first = ssnText(sr.cfg.Cluster, ssnBlockAll) // the checkpointer may not have enabled waiting yet
+			}
+			return sr.permitSSN(within, first)
+		},
+		rest: func(context.Context) cluster.Done {
+			if s != nil {
+				ctx, cancel := untilExit(within, s)
+				defer cancel()
+				err := sr.apply(ctx, within, s, want, func() { tell(cluster.Reloaded{ID: id}) })
+				if err != nil && errors.Is(context.Cause(ctx), errNotRunning) {
+					err = sr.permitSSN(within, want) // applies at the next start
+				}
+				if err != nil {
+					return cluster.Done{Why: err.Error()}
+				}
+			}
+			if within.Err() != nil {
+				return cluster.Done{Why: context.Cause(within).Error()}
+			}
+			return cluster.Done{OK: true}
+		}}
+}
+
+// permitSSN writes ssn into the permit, unless the change was superseded.
+func (sr *syncReplication) permitSSN(within context.Context, ssn string) error {
+	err := sr.config.editPermit(func(p *permit) {
+		if within.Err() == nil {
+			p.HasSSN, p.SSN = true, ssn
+		}
+	})
+	return errors.Join(err, context.Cause(within))
+}
+
+// apply returns once no process of s can release a commit under an older SSN. An unverified
+// primary first blocks all commits until one is seen waiting.
+func (sr *syncReplication) apply(ctx, within context.Context, s *server, want string, reloaded func()) error {
+	none := ssnText(sr.cfg.Cluster, ssnBlockAll)
+	for {
+		ssn := sr.config.wantedSSN()
+		primary, err := sr.reloadTo(ctx, s, ssn, reloaded)
+		if err != nil {
+			return err
+		}
+		waits := s.syncVerified.Load()
+		switch {
+		case ssn == want && (want == "" || !primary || waits):
+			return nil
+		case ssn == none && primary && !waits:
+			if err := sr.canary(ctx); err != nil {
+				return err
+			}
+			if err := sr.config.markSyncVerified(within, s); err != nil {
+				return err
+			}
+			ssn = want
+		case primary && !waits:
+			ssn = none
+		default:
+			ssn = want
+		}
+		if err := sr.permitSSN(within, ssn); err != nil {
+			return err
+		}
+		if ssn == none && want == none && s.syncVerified.Load() {
+			return nil
+		}
+	}
+}
+
+// reloadTo reloads and waits until a new connection shows ssn and no walsender uses older
+// settings. A standby has no waiting commits, so the spare connection suffices there.
+func (sr *syncReplication) reloadTo(ctx context.Context, s *server, ssn string, reloaded func()) (primary bool, err error) {
+	if last, of := sr.observed.last(); of != s || !last.Primary {
+		primary, err = sr.reloadAndWait(ctx, s, ssn, false, reloaded)
+		if err != nil || !primary {
+			return primary, err
+		}
+	}
+	return sr.reloadAndWait(ctx, s, ssn, true, reloaded)
+}
+
+func (sr *syncReplication) reloadAndWait(ctx context.Context, s *server, ssn string, fresh bool, reloaded func()) (primary bool, err error) {
+	ask := sr.sessions.withSpare
+	if fresh {
+		ask = sr.sessions.withNew
+	}
+	before, was, err := loadedAt(ctx, ask, func() bool { return !fresh && exists(filepath.Join(sr.cfg.DataDir, "standby.signal")) })
+	if sqlState(err) == cannotConnectNow {
+		// A standby that refuses connections has no session with old settings.
+		// The SSN is verified after promotion.
+		err := proc.Signal(s.Process, syscall.SIGHUP)
+		reloaded()
+		return false, err
+	}
+	if err != nil {
+		return false, err
+	}
+	if was == "" && s.syncVerified.Load() { // overridden, perhaps while no agent was running
+		if fresh {
+			sr.noteOverride(`""`)
+		}
+		if err := sr.config.clearSyncVerified(s); err != nil {
+			return false, err
+		}
+	}
+	if err := proc.Signal(s.Process, syscall.SIGHUP); err != nil {
+		return false, err
+	}
+	reloaded()
+	due, again, repaired := 300*time.Millisecond, time.Now(), false
+	var proof *senderBarrier
+	err = waitUntil(ctx, 2*time.Millisecond, func() bool {
+		done, overruled := false, ""
+		_ = ask(ctx, func(c *pgx.Conn) error {
+			var at time.Time
+			var shows string
+			if err := c.QueryRow(ctx, "SELECT pg_conf_load_time(), current_setting($1), NOT pg_is_in_recovery()", ssnSetting).Scan(&at, &shows, &primary); err != nil {
+				return err
+			}
+			if at.Equal(before) || shows != ssn {
+				if !at.Equal(before) && primary {
+					overruled = fmt.Sprintf("%q", shows)
+				}
+				return nil
+			}
+			if !primary || !fresh {
+				done = true
+				return nil
+			}
+			if proof == nil {
+				proof = newSenderBarrier()
+			}
+			// This connection started after the reload, so every walsender has been signalled.
+			for ctx.Err() == nil && !done {
+				var err error
+				if done, err = proof.poll(ctx, c); err != nil {
+					return err
+				}
+				if !done {
+					nap(ctx, time.Millisecond)
+				}
+			}
+			return nil
+		})
+		if overruled != "" && !repaired {
+			due = ssnGracePeriod
+		}
+		if !done && time.Since(again) > due {
+			// The reload was rejected or overridden. Repair the files and retry.
+			again, due, repaired = time.Now(), time.Second, true
+			if overruled != "" && s.syncVerified.Load() {
+				sr.noteOverride(overruled)
+				if err := sr.config.clearSyncVerified(s); err != nil {
+					sr.log.Error("cannot mark synchronous replication as unverified", "error", err)
+				}
+			}
+			if err := sr.config.repair(); err != nil {
+				sr.log.Error("cannot repair Postgres configuration", "error", err)
+			}
+			_ = proc.Signal(s.Process, syscall.SIGHUP)
+		}
+		return done
+	})
+	return primary, err
+}
+
+// loadedAt returns the configuration load time and the SSN in effect. It waits for a server
+// that refuses connections, unless mayStay reports true.
+func loadedAt(ctx context.Context, ask func(context.Context, func(*pgx.Conn) error) error, mayStay func() bool) (at time.Time, ssn string, err error) {
+	var last error
+	err = waitUntil(ctx, 5*time.Millisecond, func() bool {
+		last = ask(ctx, func(c *pgx.Conn) error {
+			return c.QueryRow(ctx, "SELECT pg_conf_load_time(), current_setting($1)", ssnSetting).Scan(&at, &ssn)
+		})
+		if sqlState(last) != cannotConnectNow {
+			return last == nil
+		}
+		if mayStay() {
+			return true
+		}
+		nap(ctx, 45*time.Millisecond) // each attempt forks a backend
+		return false
+	})
+	if err == nil {
+		return at, ssn, last
+	}
+	if last != nil {
+		err = fmt.Errorf("%w (last: %v)", err, last)
+	}
+	return at, ssn, err
+}

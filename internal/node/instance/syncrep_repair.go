@@ -1,0 +1,140 @@
+package instance
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"syscall"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
+)
+
+// ssnGracePeriod is how long the monitor's session may lag behind a reload.
+const ssnGracePeriod = 50 * time.Millisecond
+
+// enforce repairs an SSN overridden by ALTER SYSTEM or postgresql.conf. It covers standbys
+// too, since they may be promoted.
+func (sr *syncReplication) enforce(s *server, shown string, primary bool) {
+	sr.mu.Lock()
+	run := sr.change
+	// Check for a running change first: until it ends, the permit may hold an intermediate SSN.
+	changing := run != nil && !isClosed(run.ended)
+	want := sr.config.wantedSSN()
+	calm := changing || shown == want || !s.managed
+	if calm {
+		sr.repairAt = time.Time{}
+	} else if sr.repairAt.IsZero() {
+		sr.repairAt = time.Now().Add(ssnGracePeriod)
+	}
+	late := !calm && time.Now().After(sr.repairAt)
+	if late {
+		sr.repairAt = time.Now().Add(time.Second) // limit the rate: repairs cannot help while reloads are rejected
+	}
+	sr.mu.Unlock()
+	if !late {
+		return
+	}
+	if shown == "" || primary { // on a standby only an empty SSN disables waiting
+		if err := sr.config.clearSyncVerified(s); err != nil {
+			sr.log.Error("cannot mark synchronous replication as unverified", "error", err)
+		}
+	}
+	if primary {
+		sr.noteOverride(fmt.Sprintf("%q", shown))
+		sr.reapply(s, want, run)
+		return
+	}
+	sr.work.add(task{files: func(context.Context) error {
+		err := sr.config.repair()
+		if err != nil {
+			sr.log.Error("cannot repair Postgres configuration", "error", err)
+		}
+		return errors.Join(err, proc.Signal(s.Process, syscall.SIGHUP))
+	}})
+}
+
+// reapply restores an overridden SSN and verifies again that commits wait, since the
+// checkpointer may have seen an empty one. It does nothing if a change newer than last exists.
+func (sr *syncReplication) reapply(s *server, want string, last *ssnChange) {
+	within, end := context.WithCancelCause(sr.ctx)
+	run := &ssnChange{want: want, of: s, cancel: end, ended: make(chan struct{})}
+	sr.mu.Lock()
+	other := sr.change != last
+	if !other {
+		sr.change = run
+	}
+	sr.mu.Unlock()
+	if other {
+		end(nil)
+		return
+	}
+	sr.work.add(task{
+		files: func(context.Context) error {
+			err := sr.config.repair()
+			if err == nil && want != "" {
+				err = sr.permitSSN(within, ssnText(sr.cfg.Cluster, ssnBlockAll))
+			}
+			if err != nil {
+				if !errors.Is(err, errSuperseded) {
+					sr.log.Error("cannot repair Postgres configuration", "error", err)
+				}
+				run.done = cluster.Done{Why: err.Error()}
+				end(nil)
+				close(run.ended) // the next poll or OpenDoor retries
+			}
+			return err
+		},
+		rest: func(context.Context) cluster.Done {
+			defer close(run.ended)
+			defer end(nil)
+			ctx, cancel := untilExit(within, s)
+			defer cancel()
+			err := errNotRunning
+			for err != nil && ctx.Err() == nil { // giving up would leave all commits blocked
+				if err = sr.apply(ctx, within, s, want, func() {}); err != nil {
+					nap(ctx, 200*time.Millisecond)
+				}
+			}
+			switch {
+			case err == nil:
+			case within.Err() == nil:
+				err = sr.permitSSN(within, want) // the server exited; applies at the next start
+			case sr.ctx.Err() != nil && !errors.Is(context.Cause(within), errSuperseded):
+				// The agent is stopping. Unblock commits; the next agent verifies again.
+				err = errors.Join(sr.config.editPermit(func(p *permit) { p.SSN = want }), proc.Signal(s.Process, syscall.SIGHUP))
+			}
+			if run.done = (cluster.Done{OK: err == nil}); err != nil {
+				run.done.Why = err.Error()
+			}
+			return run.done
+		},
+	})
+}
+
+// noteOverride counts an overridden SSN as a cancelled wait: commits may have returned
+// unreplicated.
+func (sr *syncReplication) noteOverride(shown string) {
+	sr.log.Error("synchronous_standby_names was overridden, restoring it; recent commits may not be replicated", "shown", shown)
+	sr.mu.Lock()
+	defer sr.mu.Unlock()
+	sr.cancelled++
+}
+
+// countCancelled counts cancelled waits in the server log. Canary commits are not logged.
+func (sr *syncReplication) countCancelled(t *logTail) {
+	for _, line := range t.lines() {
+		if waitCancelled(line) {
+			sr.mu.Lock()
+			sr.cancelled++
+			sr.mu.Unlock()
+		}
+	}
+}
+
+func (sr *syncReplication) cancelledWaits() int {
+	sr.mu.Lock()
+	defer sr.mu.Unlock()
+	return sr.cancelled
+}

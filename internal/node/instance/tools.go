@@ -1,0 +1,154 @@
+package instance
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// command prepares a PostgreSQL tool to run as the Postgres user. The tool dies with the
+// agent.
+func (en *env) command(ctx context.Context, name string, args ...string) *exec.Cmd {
+	c := exec.CommandContext(ctx, filepath.Join(en.cfg.BinDir, name), args...)
+	c.Dir = "/"
+	c.Env = toolEnv(en.cfg.RunDir)
+	c.SysProcAttr = &syscall.SysProcAttr{Credential: en.user.credential(), Pdeathsig: syscall.SIGKILL, Setpgid: true}
+	c.Cancel = func() error { // kill the group: pg_basebackup and pg_rewind have children
+		if err := syscall.Kill(-c.Process.Pid, syscall.SIGKILL); !errors.Is(err, syscall.ESRCH) {
+			return err
+		}
+		return os.ErrProcessDone
+	}
+	c.WaitDelay = 2 * time.Second
+	return c
+}
+
+func toolEnv(tmp string) []string {
+	env := []string{"LC_ALL=C", "PATH=/usr/bin:/bin"}
+	if tmp != "" {
+		env = append(env, "TMPDIR="+tmp)
+	}
+	return env
+}
+
+// run pins the thread while c runs: Pdeathsig fires when the starting thread exits, and
+// osUser.as ends a thread on every call.
+func run(c *exec.Cmd) error {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	return c.Run()
+}
+
+// output runs c and returns its stdout. An error includes the end of stderr.
+func (en *env) output(c *exec.Cmd) ([]byte, error) {
+	var out, complaint bytes.Buffer
+	c.Stdout, c.Stderr = &out, &complaint
+	if err := run(c); err != nil {
+		return out.Bytes(), toolError(c, err, complaint.String())
+	}
+	return out.Bytes(), nil
+}
+
+func toolError(c *exec.Cmd, err error, complaints string) error {
+	return fmt.Errorf("%s: %w: %s", filepath.Base(c.Path), err, lastLines(complaints, 3))
+}
+
+// logPrefix matches the default log_line_prefix.
+var logPrefix = regexp.MustCompile(`(?m)^\d{4}-\d\d-\d\d [\d:.]+ \S+ \[\d+\] `)
+
+func lastLines(s string, n int) string {
+	lines := strings.Split(strings.TrimSpace(logPrefix.ReplaceAllString(s, "")), "\n")
+	return strings.Join(lines[max(0, len(lines)-n):], "; ")
+}
+
+var versionForm = regexp.MustCompile(`\(PostgreSQL\) (\d+)\.(\d+)`)
+
+// version returns the version of the postgres binary.
+func (en *env) version(ctx context.Context) (major, minor int, err error) {
+	out, err := en.output(en.command(ctx, "postgres", "--version"))
+	if err != nil {
+		return 0, 0, fmt.Errorf("get PostgreSQL version in %s: %w", en.cfg.BinDir, err)
+	}
+	m := versionForm.FindSubmatch(out)
+	if m == nil {
+		return 0, 0, fmt.Errorf("%s/postgres reports version %q: use a release of PostgreSQL 13 to 18", en.cfg.BinDir, strings.TrimSpace(string(out)))
+	}
+	major, _ = strconv.Atoi(string(m[1]))
+	minor, _ = strconv.Atoi(string(m[2]))
+	return major, minor, nil
+}
+
+// singleUser runs statements, one per line, in single-user mode with local commits. It also
+// performs crash recovery.
+func (en *env) singleUser(ctx context.Context, sql string) error {
+	args := []string{"--single", "-D", en.cfg.DataDir}
+	// Keep all WAL: a following pg_rewind needs a checkpoint before the fork.
+	for _, kv := range []string{"exit_on_error=on", keepSetting + "=" + keepAll, "synchronous_commit=local", "log_min_messages=warning", "log_destination=stderr", "logging_collector=off", "fsync=on",
+		"data_directory=" + en.cfg.DataDir, "hba_file=" + filepath.Join(en.cfg.DataDir, "pg_hba.conf"), "ident_file=" + filepath.Join(en.cfg.DataDir, "pg_ident.conf")} {
+		args = append(args, "-c", kv)
+	}
+	c := en.command(ctx, "postgres", append(args, "postgres")...)
+	c.Stdin = strings.NewReader(sql)
+	var complaint bytes.Buffer
+	c.Stderr = &complaint
+	err := run(c)
+	for line := range strings.Lines(complaint.String()) {
+		if strings.Contains(line, "ERROR:") || strings.Contains(line, "FATAL:") {
+			return errors.New(strings.TrimSpace(line))
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("postgres --single: %w: %s", err, lastLines(complaint.String(), 3))
+	}
+	return nil
+}
+
+// effectiveSetting asks postgres -C for a setting, so that includes count.
+func (en *env) effectiveSetting(ctx context.Context, name string) (string, error) {
+	out, err := en.output(en.command(ctx, "postgres", "-D", en.cfg.DataDir, "-c", "data_directory="+en.cfg.DataDir, "-C", name))
+	if err != nil {
+		return "", fmt.Errorf("read the settings of %s: %w", en.cfg.DataDir, err)
+	}
+	return strings.TrimSpace(string(out)), nil
+}
+
+// distributionConfs is where Debian's clusters have their settings.
+var distributionConfs = "/etc/postgresql/*/*/postgresql.conf"
+
+// controlData returns the output of pg_controldata by label.
+func (en *env) controlData(ctx context.Context) (map[string]string, error) {
+	out, err := en.output(en.command(ctx, "pg_controldata", "-D", en.cfg.DataDir))
+	if err != nil {
+		return nil, fmt.Errorf("read the control file of %s: %w", en.cfg.DataDir, err)
+	}
+	data := map[string]string{}
+	for line := range strings.Lines(string(out)) {
+		if k, v, ok := strings.Cut(line, ":"); ok {
+			data[k] = strings.TrimSpace(v)
+		}
+	}
+	return data, nil
+}
+
+// systemIdentifier returns the identifier that initdb assigned.
+func (en *env) systemIdentifier(ctx context.Context) (string, error) {
+	data, err := en.controlData(ctx)
+	if err != nil {
+		return "", err
+	}
+	id := data["Database system identifier"]
+	if id == "" {
+		return "", fmt.Errorf("the control file of %s has no system identifier", en.cfg.DataDir)
+	}
+	return id, nil
+}

@@ -1,0 +1,104 @@
+package instance
+
+import (
+	"context"
+	"sync"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+)
+
+const sendersSQL = `SELECT pid, application_name, usename = 'holdfast_replication', state = 'streaming', coalesce(least(flush_lsn, sent_lsn) - '0/0', 0)::bigint,
+	state = 'streaming' AND coalesce(flush_lsn > sent_lsn, false)
+	FROM pg_stat_replication WHERE usename IS NOT NULL`
+
+// walsender is one row of sendersSQL.
+type walsender struct {
+	pid        int32
+	name       string
+	memberRole bool // connected as roleReplication
+	streaming  bool
+	flush      int64
+	diverged   bool // reports more than it was sent, so it has WAL of another timeline
+}
+
+func scanSender(r pgx.CollectableRow) (x walsender, err error) {
+	err = r.Scan(&x.pid, &x.name, &x.memberRole, &x.streaming, &x.flush, &x.diverged)
+	return x, err
+}
+
+// checkSenders maps walsenders to members. It terminates those that Postgres would wrongly
+// count: a member's name under another role, or a standby with WAL past the fork.
+func (sr *syncReplication) checkSenders(ctx context.Context, c *pgx.Conn, all []walsender) ([]cluster.Sender, error) {
+	var out []cluster.Sender
+	for _, x := range all {
+		s := cluster.Sender{Streaming: x.streaming, Flush: cluster.LSN(x.flush)}
+		if s.Member, s.Named = ParseMember(sr.cfg.Cluster, x.name); s.Named && !x.memberRole {
+			sr.log.Error("terminating walsender of a non-member that uses a member's name", "name", x.name, "pid", x.pid)
+			if _, err := c.Exec(ctx, "SELECT pg_terminate_backend($1)", x.pid); err != nil {
+				return nil, err
+			}
+		}
+		if x.diverged && x.memberRole { // logical subscribers may legitimately be ahead
+			sr.log.Error("terminating walsender of a diverged standby", "name", x.name, "pid", x.pid)
+			if _, err := c.Exec(ctx, "SELECT pg_terminate_backend($1)", x.pid); err != nil {
+				return nil, err
+			}
+			continue
+		}
+		out = append(out, s)
+	}
+	return out, nil
+}
+
+// terminateSenders ends the walsenders under a member's name.
+func (sr *syncReplication) terminateSenders(x cluster.EndSenders) task {
+	return task{rest: func(ctx context.Context) cluster.Done {
+		ctx, cancel := context.WithTimeout(ctx, 2*connectTimeout)
+		defer cancel()
+		err := sr.sessions.exec(ctx, "SELECT pg_terminate_backend(pid) FROM pg_stat_replication WHERE application_name = $1", MemberName(sr.cfg.Cluster, x.Member))
+		if err != nil {
+			sr.log.Error("cannot terminate walsenders", "member", x.Member, "error", err)
+		}
+		sr.pollNow()
+		return cluster.Done{OK: err == nil}
+	}}
+}
+
+// flushTracker rounds flush positions down to record boundaries. A position on a page boundary
+// may be inside a record that is never completed, and a node seen there would later appear to
+// have lost WAL.
+type flushTracker struct {
+	mu      sync.Mutex
+	of      *server
+	flushed cluster.LSN
+	senders map[cluster.Member]cluster.LSN
+}
+
+// end returns the primary's end of WAL and adjusts senders in place: a position on a page
+// boundary keeps its previous value. Senders are sampled later than flushed, so they can raise
+// the result.
+func (x *flushTracker) end(s *server, flushed cluster.LSN, senders []cluster.Sender) cluster.LSN {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if x.of != s {
+		x.of, x.flushed, x.senders = s, 0, map[cluster.Member]cluster.LSN{}
+	}
+	if flushed%pageSize != 0 || x.flushed == 0 {
+		x.flushed = flushed
+	}
+	end := x.flushed
+	for n := range senders {
+		w := &senders[n]
+		if !w.Named || w.Flush == 0 { // no reply yet, and an earlier stream's position may be stale
+			continue
+		}
+		if w.Flush%pageSize != 0 {
+			x.senders[w.Member] = w.Flush
+		}
+		w.Flush = x.senders[w.Member]
+		end = max(end, w.Flush)
+	}
+	return end
+}
