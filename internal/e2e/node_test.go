@@ -125,7 +125,7 @@ func TestNodeRefuses(t *testing.T) {
 		says  []string
 	}{
 		"unknown key":           {func(l *layout) { l.edit("mode:", "moode:") }, 1, []string{"node.yaml", "[11:1]", "moode"}},
-		"a dangerous setting":   {func(l *layout) { l.edit("  # settings:", "  settings: {fsync: off}\n  # settings:") }, 1, []string{"node.yaml", "fsync", "power cut", "Leave it out"}},
+		"a dangerous setting":   {func(l *layout) { l.edit("  # settings:", "  settings: {fsync: off}\n  # settings:") }, 1, []string{"node.yaml", "fsync", "power cut", "Remove the setting"}},
 		"replication in a rule": {func(l *layout) { l.edit("host all all samenet", "host replication all samenet") }, 1, []string{"node.yaml", "certificate"}},
 		"another node's certificate": {func(l *layout) { l.edit("identity: "+l.dir+"/etc/b", "identity: "+l.dir+"/etc/a") }, 1,
 			[]string{"node.yaml", "identity", `for node "a"`}},

@@ -664,7 +664,7 @@ func TestRecloneEnded(t *testing.T) {
 // recruits only follow somebody else. Where replay may have to wait for them, they end.
 func TestReadersStay(t *testing.T) {
 	p := newPeers(t, "a", "b")
-	p.all["b"].cfg.HBA = []string{"local all all trust"}
+	p.all["b"].config.own.HBA = []string{"local all all trust"}
 	p.begin("a", "b")
 	p.exec("a", "CREATE ROLE app LOGIN")
 	p.caughtUp("b", "a")

@@ -10,7 +10,7 @@ import (
 // does not hold back all that comes.
 func TestStandbySlots(t *testing.T) {
 	p := newPeers(t, "a", "b")
-	p.all["b"].cfg.SlotCap = 128 << 20
+	p.all["b"].config.own.SlotCap = 128 << 20
 	p.begin("a", "b")
 	other := cluster.Member{Node: "c", Incarnation: 1<<52 | 3}
 	p.all["b"].Begin(cluster.EnsureSlot{Member: other}, func(cluster.Event) {})
