@@ -28,6 +28,7 @@ func (p *testNode) openDoor(t testing.TB) {
 }
 
 func TestDoor(t *testing.T) {
+	t.Parallel()
 	_, p := startedPrimary(t)
 	p.setSSN(t, cluster.SSN{})
 	if _, err := p.client(t.Context()); err == nil {
@@ -61,6 +62,7 @@ func TestDoor(t *testing.T) {
 // TestDoorExhausted: with every connection in use, the agent sees, probes and
 // closes the door.
 func TestDoorExhausted(t *testing.T) {
+	t.Parallel()
 	_, p := startedPrimary(t, func(c *instance.Config) {
 		c.Settings["max_connections"] = "32"
 		c.HBA = append(c.HBA, "local all all trust")
@@ -117,6 +119,7 @@ func TestLowered(t *testing.T) {
 
 // TestReaderSettings: a reader has his own limits, or Postgres's; nobody else has.
 func TestReaderSettings(t *testing.T) {
+	t.Parallel()
 	for _, reader := range []bool{true, false} {
 		_, p := startedPrimary(t, func(c *instance.Config) { c.Reader = reader; c.Settings["max_standby_archive_delay"] = "7s" })
 		var streaming, archive string
@@ -134,6 +137,7 @@ func TestReaderSettings(t *testing.T) {
 // TestRules: what CheckHBA takes the server takes, and what it says that the server
 // does not take that does not.
 func TestRules(t *testing.T) {
+	t.Parallel()
 	_, p := startedPrimary(t)
 	c := p.agent(t)
 	for n, rule := range append(instance.GoodRules(), instance.BadRules()...) {
@@ -149,6 +153,7 @@ func TestRules(t *testing.T) {
 // TestBadRule: while the server does not take the rules of an open door, the door
 // is not open.
 func TestBadRule(t *testing.T) {
+	t.Parallel()
 	_, p := startedPrimary(t, func(c *instance.Config) { c.HBA = append(c.HBA, "host all all 10.0.0.0/33 scram-sha-256") })
 	p.setSSN(t, cluster.SSN{})
 	p.begin(cluster.OpenDoor{})
@@ -165,6 +170,7 @@ func TestBadRule(t *testing.T) {
 // TestRoles: our roles are let in nowhere but where they belong, whatever the
 // user's rules say, and a credential admits to one node.
 func TestRoles(t *testing.T) {
+	t.Parallel()
 	n, p := startedPrimary(t, func(c *instance.Config) {
 		c.HBA = []string{"local all all trust", "host all all 0.0.0.0/0 trust" /* which CheckHBA refuses */}
 	})
@@ -211,6 +217,7 @@ func TestRoles(t *testing.T) {
 }
 
 func TestSlotsAndSenders(t *testing.T) {
+	t.Parallel()
 	n, p := startedPrimary(t, func(c *instance.Config) { c.SlotCap = 1 << 30 })
 	old := cluster.Member{Node: "b", Incarnation: 1<<52 | 1}
 	for _, m := range []cluster.Member{old, memberB, memberC} {

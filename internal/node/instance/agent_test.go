@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // agentEnv makes the test binary an agent that opens and closes, starts and stops
@@ -52,6 +53,7 @@ func agentMain(config string) int {
 // TestAgentKilled kills the agent at any moment: whatever it left, the next life
 // knows it for its own or for nothing, and can go on with it.
 func TestAgentKilled(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	n := newNodes(t)
 	p := n.node("a")
 	p.create(t)

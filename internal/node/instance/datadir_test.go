@@ -33,6 +33,7 @@ func (p *peers) again(name cluster.NodeID) error {
 // TestMakingGoesOn: whatever ends an agent that is making its directory, the next life
 // has either that directory or the one before, and needs nobody.
 func TestMakingGoesOn(t *testing.T) {
+	t.Parallel()
 	p := newPeers(t, "a", "b")
 	p.begin("a", "b")
 	p.do("b", func(id uint64) cluster.Effect { return cluster.StopPostgres{ID: id} })
@@ -85,6 +86,7 @@ func TestMakingGoesOn(t *testing.T) {
 // TestOtherSystem: a directory of another cluster in the place of the agent's own is
 // refused before anything in it is touched.
 func TestOtherSystem(t *testing.T) {
+	t.Parallel()
 	p := newPeers(t, "a", "b")
 	p.begin("a", "b")
 	other := newPeers(t, "a")
@@ -114,6 +116,7 @@ func TestOtherSystem(t *testing.T) {
 // TestCloneSparesOthers: a directory that a person moved aside beside the data stays,
 // whatever he calls it.
 func TestCloneSparesOthers(t *testing.T) {
+	t.Parallel()
 	p := newPeers(t, "a", "b")
 	p.begin("a", "b")
 	b := p.all["b"]
@@ -144,6 +147,7 @@ func TestCloneSparesOthers(t *testing.T) {
 // TestCloneWithTablespaces: a clone has places of its own for tablespaces, the one after
 // it too, and what the former one had is removed.
 func TestCloneWithTablespaces(t *testing.T) {
+	t.Parallel()
 	p := newPeers(t, "a", "b")
 	p.begin("a")
 	a, b := p.all["a"], p.all["b"]

@@ -59,6 +59,7 @@ func TestDirectoryUnknown(t *testing.T) {
 // TestSlowDirectory: on a disk that takes its time, a node neither takes its
 // directory for gone nor a new one for the old.
 func TestSlowDirectory(t *testing.T) {
+	t.Parallel()
 	p := newPeers(t, "a", "b")
 	p.begin("a", "b")
 	b := p.all["b"]

@@ -14,12 +14,14 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/wal"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // TestFailover plays the whole way: the primary dies under load, both standbys
 // are recruited, one is promoted to a timeline far ahead, the other follows, the
 // old primary is rewound, and a blank directory is cloned.
 func TestFailover(t *testing.T) {
+	t.Parallel()
 	p := newPeers(t, "a", "b", "c")
 	p.begin("a", "b", "c")
 	stop := p.load("a")
@@ -120,6 +122,7 @@ func TestFailover(t *testing.T) {
 // then must not keep the agent from making it: asking in vain, as a walreceiver does,
 // cost a second or two each time.
 func TestSlotOfAFollower(t *testing.T) {
+	t.Parallel()
 	p := newPeers(t, "a", "b", "c")
 	p.begin("a", "b", "c")
 	b, _ := p.recruit("b")
@@ -181,6 +184,7 @@ func (p *peers) caughtUp(standby, primary cluster.NodeID) {
 // only one left. It is known what it holds, its settings are changed, and it is promoted,
 // whether it runs or has just been started.
 func TestShutIn(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	for _, stopped := range []bool{false, true} {
 		t.Run(fmt.Sprintf("stopped %v", stopped), func(t *testing.T) {
 			p := newPeers(t, "a", "c")
@@ -224,6 +228,7 @@ func TestShutIn(t *testing.T) {
 // TestOutOfReach: a directory was rewound, so some of its pages are newer than the WAL that
 // it holds, and the only one that had that WAL is gone. No other one can be followed with it.
 func TestOutOfReach(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	p := newPeers(t, "a", "b", "c")
 	p.begin("a", "b", "c")
 	p.caughtUp("b", "a")
@@ -276,6 +281,7 @@ func TestOutOfReach(t *testing.T) {
 // TestFollowAnother: a standby that was started toward one upstream and lets nobody in yet
 // is given another. It may wait for what only the former one had, so nothing may wait for it.
 func TestFollowAnother(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	p := newPeers(t, "a", "b", "c")
 	p.begin("a", "b", "c")
 	p.shutIn("c", "a")
@@ -313,6 +319,7 @@ func TestFollowAnother(t *testing.T) {
 // TestRecruitHardly recruits standbys that make it hard: one's replay is paused,
 // and all of its connections are in use; the other does not let anybody in yet.
 func TestRecruitHardly(t *testing.T) {
+	t.Parallel()
 	p := newPeers(t, "a", "b")
 	p.begin("a")
 	p.exec("a", "ALTER SYSTEM SET cluster_name = 'somebody''s own: name'") // a copy has it from the start
@@ -379,6 +386,7 @@ func TestRecruitHardly(t *testing.T) {
 // TestFollowAndCut: a Follow that is still waiting when a recruit's cut comes
 // must not hand out the credential afterwards.
 func TestFollowAndCut(t *testing.T) {
+	t.Parallel()
 	p := newPeers(t, "a", "b")
 	p.begin("a", "b")
 	asked, let := make(chan struct{}), make(chan struct{})
@@ -413,6 +421,7 @@ func TestFollowAndCut(t *testing.T) {
 // TestFetch: a recruit that holds less gets the rest from one that holds more,
 // whose primary is gone, and is then promoted. Nobody streams for it.
 func TestFetch(t *testing.T) {
+	t.Parallel()
 	for _, down := range []bool{false, true} {
 		t.Run(fmt.Sprintf("down=%v", down), func(t *testing.T) {
 			p := newPeers(t, "a", "b", "c")
@@ -458,6 +467,7 @@ func TestFetch(t *testing.T) {
 // TestAbandonedPromotion: what a promotion reserved, and did not use, is in
 // nobody's way.
 func TestAbandonedPromotion(t *testing.T) {
+	t.Parallel()
 	p := newPeers(t, "a", "b")
 	p.begin("a", "b")
 	b, _ := p.recruit("b")
@@ -483,6 +493,7 @@ func TestAbandonedPromotion(t *testing.T) {
 // TestUnfinishedPromotion: a promotion that ended before its first record left a
 // history file, and copies of WAL. The next one leaves from where that one did.
 func TestUnfinishedPromotion(t *testing.T) {
+	t.Parallel()
 	for _, running := range []bool{false, true} {
 		t.Run(fmt.Sprintf("running=%v", running), func(t *testing.T) { unfinishedPromotion(t, running) })
 	}
@@ -534,6 +545,7 @@ func unfinishedPromotion(t *testing.T, running bool) {
 // TestForesee: what a standby holds was read by pg_waldump before a recruit's report
 // asks for it, if it was foreseen; what came later is read then.
 func TestForesee(t *testing.T) {
+	t.Parallel()
 	p := newPeers(t, "a", "b")
 	p.begin("a", "b")
 	b := p.all["b"]
@@ -572,6 +584,7 @@ func TestForesee(t *testing.T) {
 
 // TestNeedsClone: an upstream that no longer has the WAL is noticed.
 func TestNeedsClone(t *testing.T) {
+	t.Parallel()
 	p := newPeers(t, "a", "b")
 	p.begin("a", "b")
 	p.do("b", func(id uint64) cluster.Effect { return cluster.StopPostgres{ID: id, Immediate: true} })
@@ -606,6 +619,7 @@ func TestNeedsClone(t *testing.T) {
 
 // TestCloneAnywhere: a standby makes the directories above its own as the first node does.
 func TestCloneAnywhere(t *testing.T) {
+	t.Parallel()
 	p := newPeers(t, "a", "b")
 	b := p.all["b"]
 	b.cfg.DataDir = filepath.Join(filepath.Dir(b.cfg.DataDir), "not", "there", "yet")
@@ -618,6 +632,7 @@ func TestCloneAnywhere(t *testing.T) {
 // TestRecloneEnded: a clone that a stop ends leaves the old directory, and
 // nothing that the next attempt minds.
 func TestRecloneEnded(t *testing.T) {
+	t.Parallel()
 	p := newPeers(t, "a", "b")
 	p.begin("a", "b")
 	p.exec("a", "INSERT INTO public.t (v) SELECT repeat('x', 7000) FROM generate_series(1, 6000)")
@@ -663,6 +678,7 @@ func TestRecloneEnded(t *testing.T) {
 // TestReadersStay: a recruit that has replayed all keeps its readers' sessions; most
 // recruits only follow somebody else. Where replay may have to wait for them, they end.
 func TestReadersStay(t *testing.T) {
+	t.Parallel()
 	p := newPeers(t, "a", "b")
 	p.all["b"].config.own.HBA = []string{"local all all trust"}
 	p.begin("a", "b")

@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/testutil/standstill"
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // disk mounts a simulated disk and returns its mount point and what sets it.
@@ -60,6 +61,7 @@ func (n *nodes) disk() (mnt string, set func(kv string)) {
 // TestHungDisk: a disk that does not answer is found by the probe, and holds up
 // neither the looks, nor the door, nor SIGQUIT, nor Begin.
 func TestHungDisk(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	n := newNodes(t)
 	mnt, set := n.disk()
 	p := n.node("a", func(c *instance.Config) {

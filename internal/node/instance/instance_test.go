@@ -3,6 +3,7 @@ package instance_test
 import (
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"log/slog"
 	"os"
@@ -146,6 +147,8 @@ func TestMain(m *testing.M) {
 	if config := os.Getenv(agentEnv); config != "" {
 		os.Exit(agentMain(config))
 	}
+	// These tests mostly wait for Postgres, so the CPU count is a poor default. -parallel overrides this.
+	_ = flag.Set("test.parallel", "4")
 	code := m.Run()
 	if templateDir != "" {
 		_ = os.RemoveAll(templateDir)

@@ -23,6 +23,7 @@ import (
 )
 
 func TestCreateStartStop(t *testing.T) {
+	t.Parallel()
 	p := newNodes(t).node("a")
 	inc, err := p.Create(t.Context())
 	must(t, err)
@@ -66,6 +67,7 @@ func TestCreateStartStop(t *testing.T) {
 
 // TestProbedWhileStarting: a server that is started or stopped is no sick disk.
 func TestProbedWhileStarting(t *testing.T) {
+	t.Parallel()
 	n := newNodes(t)
 	p := n.node("a")
 	p.create(t)
@@ -104,6 +106,7 @@ func TestProbedWhileStarting(t *testing.T) {
 // TestFoundedAnywhere: directories above the data directory that are missing are made
 // so that Postgres's user gets through, and probing leaves an empty one empty.
 func TestFoundedAnywhere(t *testing.T) {
+	t.Parallel()
 	n := newNodes(t)
 	p := n.node("a")
 	must(t, p.Close())
@@ -142,6 +145,7 @@ func TestFoundedAnywhere(t *testing.T) {
 
 // TestDenial: what stands on disk rejects clients and has commits wait, whoever starts Postgres.
 func TestDenial(t *testing.T) {
+	t.Parallel()
 	n := newNodes(t)
 	p := n.node("a")
 	p.create(t)
@@ -192,6 +196,7 @@ func TestDenial(t *testing.T) {
 
 // TestTakeover: the agent's death leaves Postgres running, and the next life has it.
 func TestTakeover(t *testing.T) {
+	t.Parallel()
 	p := newNodes(t).node("a")
 	p.create(t)
 	d := p.startPrimary(t)
@@ -220,6 +225,7 @@ func TestTakeover(t *testing.T) {
 // TestTakeoverOtherRules: an agent that comes back with other rules or settings, the
 // user's or those of another version, has them in force and ends nobody's session.
 func TestTakeoverOtherRules(t *testing.T) {
+	t.Parallel()
 	_, p := startedPrimary(t)
 	p.setSSN(t, cluster.SSN{})
 	p.exec(t, "CREATE ROLE app LOGIN")
@@ -263,6 +269,7 @@ func TestTakeoverOtherRules(t *testing.T) {
 // TestRenew: other rules and settings of the user's come into force without a restart,
 // sessions stay, and what waits for one is told.
 func TestRenew(t *testing.T) {
+	t.Parallel()
 	_, p := startedPrimary(t)
 	p.setSSN(t, cluster.SSN{})
 	p.exec(t, "CREATE ROLE app LOGIN")
@@ -294,6 +301,7 @@ func TestRenew(t *testing.T) {
 // TestKilled: the door is closed behind a Postgres that died, and what its
 // postmaster left does not keep the next start from working.
 func TestKilled(t *testing.T) {
+	t.Parallel()
 	p := newNodes(t).node("a")
 	p.create(t)
 	p.watch(t)
@@ -318,6 +326,7 @@ func TestKilled(t *testing.T) {
 
 // TestStopEndsStart: a stop ends a start that is under way, and nothing comes after it.
 func TestStopEndsStart(t *testing.T) {
+	t.Parallel()
 	p := newNodes(t).node("a")
 	p.create(t)
 	p.watch(t)
@@ -341,6 +350,7 @@ func TestStopEndsStart(t *testing.T) {
 
 // TestShutdown: it carries the end of the shutdown checkpoint, which is where WAL ends.
 func TestShutdown(t *testing.T) {
+	t.Parallel()
 	p := newNodes(t).node("a")
 	p.create(t)
 	p.watch(t)
@@ -365,6 +375,7 @@ func TestShutdown(t *testing.T) {
 // TestShutdownBlocked: a stop that is held up says by whom, and a bound that is
 // over leaves no false yes.
 func TestShutdownBlocked(t *testing.T) {
+	t.Parallel()
 	p := newNodes(t).node("a")
 	p.create(t)
 	p.watch(t)
@@ -392,6 +403,7 @@ func TestShutdownBlocked(t *testing.T) {
 
 // TestStartFails: the answer says what the server said.
 func TestStartFails(t *testing.T) {
+	t.Parallel()
 	p := newNodes(t).node("a", func(c *instance.Config) { c.Settings["shared_buffers"] = "nonsense" })
 	p.create(t)
 	d := p.do(t, func(id uint64) cluster.Effect { return cluster.StartPrimary{ID: id} })

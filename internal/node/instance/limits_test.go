@@ -11,11 +11,13 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // TestProbeFull: a server that takes no further session, not even the agent's, serves those
 // that it has. That is no reason to take its place.
 func TestProbeFull(t *testing.T) {
+	t.Parallel()
 	p := newPeers(t, "a")
 	p.begin("a")
 	a := p.all["a"]
@@ -41,6 +43,7 @@ func TestProbeFull(t *testing.T) {
 // TestSilentClient: somebody connected to a standby and says nothing. Until he does, his
 // process might become a walreceiver as well, but nobody is to wait for him.
 func TestSilentClient(t *testing.T) {
+	t.Parallel()
 	p := newPeers(t, "a", "b")
 	p.begin("a", "b")
 	b := p.all["b"]
@@ -78,6 +81,7 @@ func TestSilentClient(t *testing.T) {
 
 // TestMakeRoom: a primary's disk runs full, and a member that is away has it keep WAL.
 func TestMakeRoom(t *testing.T) {
+	t.Parallel()
 	p := newPeers(t, "a")
 	p.begin("a")
 	away := cluster.Member{Node: "b", Incarnation: 7}
@@ -106,6 +110,7 @@ func TestMakeRoom(t *testing.T) {
 // made checkpoints by the time that it is rewound. Each removes WAL from before the fork,
 // which the rewind needs, or the start after it.
 func TestRewindAfterCheckpoints(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	t.Run("killed", func(t *testing.T) { rewindAfterCheckpoints(t, func(p *peers) { killTree(p.all["a"]) }) })
 	t.Run("stopped", func(t *testing.T) {
 		rewindAfterCheckpoints(t, func(p *peers) {

@@ -15,6 +15,7 @@ import (
 // directories of that user. An agent that runs as root neither writes, nor gives away,
 // nor reads aloud what they point to.
 func TestLinksOfPostgresUser(t *testing.T) {
+	t.Parallel()
 	if os.Geteuid() != 0 {
 		t.Skip("only an agent that runs as root has more rights than Postgres")
 	}

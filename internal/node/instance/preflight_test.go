@@ -22,6 +22,7 @@ func tree(t testing.TB, dir string) string {
 
 // TestCheck: what is wrong is named, with what to do, and nothing is touched.
 func TestCheck(t *testing.T) {
+	t.Parallel()
 	n := newNodes(t)
 	p := n.node("a")
 	if errs := instance.CheckHost(t.Context(), p.cfg); len(errs) > 0 {
@@ -95,6 +96,7 @@ func TestCheck(t *testing.T) {
 }
 
 func TestFullDisk(t *testing.T) {
+	t.Parallel()
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: it mounts a small file system")
 	}
@@ -175,6 +177,7 @@ func TestAdoptElsewhere(t *testing.T) {
 // TestAdoptSlots: a directory with logical slots, and more of them than the cluster
 // itself needs, starts as it did before, wherever its settings stand.
 func TestAdoptSlots(t *testing.T) {
+	t.Parallel()
 	n := newNodes(t)
 	p := n.node("a")
 	n.initdb(t, p)
@@ -216,6 +219,7 @@ func (n *nodes) initdb(t *testing.T, p *testNode) {
 }
 
 func TestAdopt(t *testing.T) {
+	t.Parallel()
 	n := newNodes(t)
 	p := n.node("a")
 	out, err := n.asPostgres("initdb", "-D", p.cfg.DataDir, "-U", "owner", "-A", "trust", "--no-instructions").CombinedOutput()

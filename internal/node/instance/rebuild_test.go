@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // TestOldFirst: a directory goes before its successor is there only if nobody may come
@@ -81,6 +82,7 @@ func diverged(t *testing.T) *peers {
 // TestRewindFails: a rewind that fails before it changed anything is tried again; one
 // that fails later leaves a directory that has to be cloned.
 func TestRewindFails(t *testing.T) {
+	t.Parallel()
 	p := diverged(t)
 	a := p.all["a"]
 	rewind := func(id uint64) cluster.Effect { return cluster.Rewind{ID: id, Upstream: p.member("b")} }
@@ -122,6 +124,7 @@ func TestRewindFails(t *testing.T) {
 // TestRecoveryBeforeRewind: while a directory is only recovered for its rewind, an agent
 // that ends leaves one that is as good as before.
 func TestRecoveryBeforeRewind(t *testing.T) {
+	t.Parallel()
 	p := diverged(t)
 	a := p.all["a"]
 	recovers := func() bool {
@@ -157,6 +160,7 @@ func TestRecoveryBeforeRewind(t *testing.T) {
 // TestCloneTidies: slots that clones of this node's left are dropped, others stay; and a
 // clone that this node's programs could not run is refused before it is made.
 func TestCloneTidies(t *testing.T) {
+	t.Parallel()
 	p := newPeers(t, "a", "b")
 	p.begin("a")
 	b := p.all["b"]
@@ -183,6 +187,7 @@ func TestCloneTidies(t *testing.T) {
 // TestTidy: the next life removes what a clone left that was killed, but never the only
 // thing that is there.
 func TestTidy(t *testing.T) {
+	t.Parallel()
 	p := newPeers(t, "a")
 	a := p.all["a"]
 	for _, dir := range []string{a.newDir(), a.oldDir()} {
@@ -228,6 +233,7 @@ func TestStartsWithFullLog(t *testing.T) {
 // TestStartLacksWAL: a standby that needs WAL to become consistent, which its upstream has
 // no more, does not wait for it for ever: it has to be cloned.
 func TestStartLacksWAL(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	keep := func(string) error { return nil }
 	blank := func(path string) error { return os.WriteFile(path, make([]byte, 4<<20), 0o600) }
 	for name, lose := range map[string][2]func(segment string) error{ // up to the last checkpoint's, and later ones
@@ -294,6 +300,7 @@ func startLacks(t *testing.T, early, late func(segment string) error) {
 // segment, is admitted by Postgres, which counts its position as a confirmation. It is kept
 // from streaming whether it runs or not, and its stream is ended should it come about.
 func TestAstrayDoesNotStream(t *testing.T) {
+	t.Parallel()
 	p := newPeers(t, "a", "b", "c")
 	p.begin("a", "b", "c")
 	write := func(v string, has cluster.NodeID) {

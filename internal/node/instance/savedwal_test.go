@@ -12,6 +12,7 @@ import (
 
 // TestKeptOnceThereIsRoom: WAL that found no room before a clone is kept by the next attempt.
 func TestKeptOnceThereIsRoom(t *testing.T) {
+	t.Parallel()
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: mounts a small disk")
 	}

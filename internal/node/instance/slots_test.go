@@ -9,6 +9,7 @@ import (
 // TestStandbySlots: a standby's slot for another member keeps some WAL for it, and
 // does not hold back all that comes.
 func TestStandbySlots(t *testing.T) {
+	t.Parallel()
 	p := newPeers(t, "a", "b")
 	p.all["b"].config.own.SlotCap = 128 << 20
 	p.begin("a", "b")

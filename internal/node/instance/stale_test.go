@@ -12,6 +12,7 @@ import (
 // TestStaleLock: after a loss of power, the number in the lock file of the server
 // that ran then belongs to somebody else, and must not keep Postgres down.
 func TestStaleLock(t *testing.T) {
+	t.Parallel()
 	p := newNodes(t).node("a")
 	p.create(t)
 	p.watch(t)

@@ -118,6 +118,7 @@ func startedPrimary(t *testing.T, change ...func(*instance.Config)) (*nodes, *te
 }
 
 func TestSSN(t *testing.T) {
+	t.Parallel()
 	n, p := startedPrimary(t)
 	if commits(t, p, 200*time.Millisecond) {
 		t.Error("a commit was acknowledged before anybody was permitted to confirm it")
@@ -154,6 +155,7 @@ func TestSSN(t *testing.T) {
 // TestReloadsAreQuiet: a change of the synchronous names warns of no restart that is
 // pending, whatever the files on disk say of where the server listens.
 func TestReloadsAreQuiet(t *testing.T) {
+	t.Parallel()
 	n := newNodes(t)
 	p := n.node("a")
 	p.create(t)
@@ -187,6 +189,7 @@ func TestReloadsAreQuiet(t *testing.T) {
 // TestSSNFrozenSender: a walsender that cannot come by its check for a reload
 // must not release anybody by the older SSN afterwards, once Done was said.
 func TestSSNFrozenSender(t *testing.T) {
+	t.Parallel()
 	n, p := startedPrimary(t)
 	n.receive(p, memberB)
 	p.streams(t, memberB)
@@ -214,6 +217,7 @@ func TestSSNFrozenSender(t *testing.T) {
 // TestSSNInForce changes SSN to and fro under load: after each Done for a member
 // that does not answer, nothing may be acknowledged by the one that does.
 func TestSSNInForce(t *testing.T) {
+	t.Parallel()
 	n, p := startedPrimary(t)
 	n.receive(p, memberB)
 	p.streams(t, memberB)
@@ -251,6 +255,7 @@ func TestSSNInForce(t *testing.T) {
 
 // TestSSNSuperseded: each is answered, and the last one holds.
 func TestSSNSuperseded(t *testing.T) {
+	t.Parallel()
 	_, p := startedPrimary(t)
 	var ids []uint64
 	for n := range 8 {
@@ -277,6 +282,7 @@ func TestSSNSuperseded(t *testing.T) {
 // TestSSNOverruled: ALTER SYSTEM and a line at the end of the user's file are put
 // right; an error in it is reported and keeps SetSSN from being done.
 func TestSSNOverruled(t *testing.T) {
+	t.Parallel()
 	_, p := startedPrimary(t)
 	p.setSSN(t, any1(memberB))
 	p.exec(t, "ALTER SYSTEM SET synchronous_standby_names = ''")
@@ -331,6 +337,7 @@ func TestSSNOverruled(t *testing.T) {
 // TestSSNOverruledMeanwhile: an SSN that is on its way while reloads apply nothing comes into
 // force however often the file is written anew without our include.
 func TestSSNOverruledMeanwhile(t *testing.T) {
+	t.Parallel()
 	_, p := startedPrimary(t)
 	p.setSSN(t, any1(memberB))
 	conf := filepath.Join(p.cfg.DataDir, "postgresql.conf")
@@ -356,6 +363,7 @@ func TestSSNOverruledMeanwhile(t *testing.T) {
 // TestKnownToWait: that commits wait is known from a proof on, over a restart of the agent, and
 // no longer once an empty SSN was in force, whoever had it be empty.
 func TestKnownToWait(t *testing.T) {
+	t.Parallel()
 	_, p := startedPrimary(t)
 	for _, c := range []struct {
 		ssn   cluster.SSN
@@ -383,6 +391,7 @@ func TestKnownToWait(t *testing.T) {
 }
 
 func TestCanary(t *testing.T) {
+	t.Parallel()
 	_, p := startedPrimary(t)
 	p.setSSN(t, cluster.SSN{})
 	canary := func(id uint64) cluster.Effect { return cluster.Canary{ID: id} }
@@ -411,6 +420,7 @@ func TestCanary(t *testing.T) {
 }
 
 func TestSampleAndRow(t *testing.T) {
+	t.Parallel()
 	_, p := startedPrimary(t)
 	var before int64
 	must(t, p.ask(t, "SELECT (pg_current_wal_insert_lsn() - '0/0')::bigint", &before))
