@@ -31,7 +31,7 @@ type Promise struct {
 // that the lab could have caused itself; why says so in a sentence.
 func (f *Findings) Judge(p Promise) (verdict, why string) {
 	if len(f.Read) == 0 {
-		return Unknown, "The survivors were not read, so nothing can be said."
+		return Unknown, "The surviving rows were not read, so there is no verdict."
 	}
 	lost, broken, err := f.loss(p)
 	if err != nil {
@@ -44,9 +44,9 @@ func (f *Findings) Judge(p Promise) (verdict, why string) {
 	against = append(against, f.faults()...)
 	doubt := ""
 	if f.Phantom.Count > 0 {
-		s := fmt.Sprintf("%s present that nobody attempted", rows(f.Phantom.Count))
+		s := fmt.Sprintf("%s present that no client wrote", rows(f.Phantom.Count))
 		if f.Incomplete {
-			doubt = s + ", but a driver vanished whose intents were not confirmed, so that they may be its own"
+			doubt = s + ", but a driver disconnected with unconfirmed intents and may have written them"
 		} else {
 			against = append(against, s)
 		}
@@ -57,7 +57,7 @@ func (f *Findings) Judge(p Promise) (verdict, why string) {
 	case doubt != "":
 		return Unknown, sentence(doubt)
 	case f.Acked == 0:
-		return Unknown, "No write was acknowledged, so nothing was put to the test."
+		return Unknown, "No write was acknowledged, so nothing was tested."
 	}
 	return Held, sentence(lost)
 }
@@ -75,21 +75,21 @@ func (f *Findings) loss(p Promise) (what string, broken bool, err error) {
 	switch p.Lose {
 	case LoseNothing:
 		if f.Lost.Count > 0 {
-			return what + ", where nothing may be lost", true, nil
+			return what + ", but the setup promises no loss", true, nil
 		}
 	case LoseMillis:
 		if f.Lost.Count > 0 && f.LostMs > p.Ms {
-			return fmt.Sprintf("%s, where up to %s ms may be lost", what, trim(p.Ms)), true, nil
+			return fmt.Sprintf("%s, more than the allowed %s ms", what, trim(p.Ms)), true, nil
 		}
 		if f.Lost.Count > 0 {
-			what += fmt.Sprintf(", within the %s ms that may be lost", trim(p.Ms))
+			what += fmt.Sprintf(", within the allowed %s ms", trim(p.Ms))
 		}
 	case LoseUnbounded:
 		if f.Lost.Count > 0 {
-			what += ", which this setup does not rule out"
+			what += ", which this setup allows"
 		}
 	default:
-		return "", false, fmt.Errorf("There is no promise %q to hold against what was seen.", p.Lose) //nolint:staticcheck // a sentence of the report
+		return "", false, fmt.Errorf("Unknown promise %q: the result cannot be checked.", p.Lose) //nolint:staticcheck // a sentence of the report
 	}
 	return what, false, nil
 }

@@ -24,9 +24,10 @@ import (
 func newLabCmd(env Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "lab",
-		Short: "Pull the plug on a setup and say what was lost",
-		Long: "The lab runs studies: it brings database setups up on hosts of its own, puts load on them,\n" +
-			"measures, cuts their power, and says what was lost and for how long nothing was written.",
+		Short: "Benchmark database setups and test them with power cuts",
+		Long: "The lab deploys database setups on isolated hosts on this machine, runs a load and injects\n" +
+			"faults such as simulated power cuts. It reports latency, lost writes and downtime.\n" +
+			"A study lists the setups and experiments to run. A cell is one repetition of an experiment.",
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
@@ -46,7 +47,7 @@ func newLabRunCmd(env Env) *cobra.Command {
 	var f labRunFlags
 	cmd := &cobra.Command{
 		Use:   "run [STUDY]",
-		Short: "Run a study: a built-in's name or a YAML file (default: quick)",
+		Short: "Run a built-in study or a YAML file (default: quick)",
 		Example: "  holdfast lab run                      # quick: under five minutes\n" +
 			"  holdfast lab run power-off --out runs/power-off\n" +
 			"  holdfast lab run mine.yaml --seed 7 --repeat 3",
@@ -60,10 +61,10 @@ func newLabRunCmd(env Env) *cobra.Command {
 			return labRun(cmd, env, name, f)
 		},
 	}
-	cmd.Flags().StringVar(&f.out, "out", "", "run `folder`; refused if it holds a run (default holdfast-runs/STUDY-TIME)")
-	cmd.Flags().StringVar(&f.seed, "seed", "", "seed of the order, latencies and what a cut leaves (default: drawn)")
-	cmd.Flags().IntVar(&f.repeat, "repeat", 0, "repetitions of every experiment, instead of the study's")
-	cmd.Flags().StringVar(&f.workDir, "work-dir", "", "where the simulated disks lie (default "+local.DefaultWorkDir+")")
+	cmd.Flags().StringVar(&f.out, "out", "", "`folder` for the results; never overwritten (default holdfast-runs/STUDY-TIME)")
+	cmd.Flags().StringVar(&f.seed, "seed", "", "random seed for cell order, latencies and crashes (default: random)")
+	cmd.Flags().IntVar(&f.repeat, "repeat", 0, "override the number of repetitions of every experiment")
+	cmd.Flags().StringVar(&f.workDir, "work-dir", "", "directory for the simulated disks (default "+local.DefaultWorkDir+")")
 	cmd.Flags().BoolVar(&f.asJSON, "json", false, "print run.json instead of the report")
 	return cmd
 }
@@ -100,7 +101,7 @@ func labRun(cmd *cobra.Command, env Env, name string, f labRunFlags) error {
 		return err
 	}
 	if f.repeat < 0 || f.repeat == 0 && cmd.Flags().Changed("repeat") {
-		return fmt.Errorf("--repeat %d: at least 1", f.repeat)
+		return fmt.Errorf("--repeat %d: must be at least 1", f.repeat)
 	}
 	for i := range study.Experiments {
 		if f.repeat > 0 {
@@ -110,7 +111,7 @@ func labRun(cmd *cobra.Command, env Env, name string, f labRunFlags) error {
 	seed := rand.Uint64() >> 32
 	if f.seed != "" {
 		if seed, err = strconv.ParseUint(f.seed, 10, 64); err != nil {
-			return fmt.Errorf("--seed %q: want a whole number from 0", f.seed)
+			return fmt.Errorf("--seed %q: want a non-negative integer", f.seed)
 		}
 	}
 	started := time.Now()
@@ -159,10 +160,9 @@ func newLabResumeCmd(env Env) *cobra.Command {
 	var f labRunFlags
 	cmd := &cobra.Command{
 		Use:   "resume DIR",
-		Short: "Go on with a run that was interrupted",
-		Long: "Runs the cells that an interrupted run has not finished, in the order that its seed decided,\n" +
-			"and adds them to it, and once more those in which the lab itself had failed. What was judged\n" +
-			"stays as it is.",
+		Short: "Resume an interrupted run",
+		Long: "Run the unfinished cells of a run in their original order, and retry cells in which the lab\n" +
+			"itself failed. Existing verdicts are kept. Use the same holdfast binary that started the run.",
 		Example: "  holdfast lab resume holdfast-runs/power-off-20260101-120000",
 		Args:    oneRunFolder,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -174,7 +174,7 @@ func newLabResumeCmd(env Env) *cobra.Command {
 			return goOn(cmd, env, run, study, f)
 		},
 	}
-	cmd.Flags().StringVar(&f.workDir, "work-dir", "", "where the simulated disks lie (default "+local.DefaultWorkDir+")")
+	cmd.Flags().StringVar(&f.workDir, "work-dir", "", "directory for the simulated disks (default "+local.DefaultWorkDir+")")
 	cmd.Flags().BoolVar(&f.asJSON, "json", false, "print run.json instead of the report")
 	return cmd
 }
@@ -183,7 +183,7 @@ func newLabResumeCmd(env Env) *cobra.Command {
 // decides the order of the cells that are there.
 func addToRun(cmd *cobra.Command, env Env, study *config.Study, f labRunFlags) error {
 	if f.seed != "" {
-		return withCode(exitRefused, fmt.Errorf("%s holds a run, to which this one would add: its seed cannot be changed; leave --seed out", f.out))
+		return withCode(exitRefused, fmt.Errorf("cannot change the seed of the existing run in %s: omit --seed", f.out))
 	}
 	unlock, err := lab.Lock(f.out)
 	if err != nil {
@@ -209,9 +209,9 @@ func goOn(cmd *cobra.Command, env Env, run *result.Run, study *config.Study, f l
 		return err
 	}
 	runner.Resume = run
-	fmt.Fprintf(env.Stderr, "study %s goes on after %d cells; results in %s\n", study.Name, result.Planned(run), f.out)
+	fmt.Fprintf(env.Stderr, "resuming study %s after %d cells; results in %s\n", study.Name, result.Planned(run), f.out)
 	for _, d := range lab.Changed(run, runner.Environment) {
-		fmt.Fprintf(env.Stderr, "not as when the run began: %s\n", d)
+		fmt.Fprintf(env.Stderr, "changed since the run started: %s\n", d)
 	}
 	return runToEnd(cmd, env, study, runner, f)
 }
@@ -247,7 +247,7 @@ func prepareRun(cmd *cobra.Command, env Env, study *config.Study, seed uint64, f
 func newRunner(cmd *cobra.Command, env Env, study *config.Study, seed uint64, f labRunFlags) (*lab.Runner, error) {
 	self, err := os.Executable()
 	if err != nil {
-		return nil, infraError(fmt.Errorf("find this program: %w", err))
+		return nil, infraError(fmt.Errorf("locate the holdfast binary: %w", err))
 	}
 	if cmd.Flags().Changed("work-dir") {
 		if err := usableDir("--work-dir", f.workDir); err != nil {
@@ -293,14 +293,14 @@ func finishRun(cmd *cobra.Command, env Env, study *config.Study, out string, run
 	}
 	switch {
 	case err != nil && cmd.Context().Err() != nil:
-		return withCode(exitInterrupted, fmt.Errorf("interrupted and cleaned up; what was finished is in %[1]s, and `holdfast lab resume %[1]s` goes on", f.out))
+		return withCode(exitInterrupted, fmt.Errorf("interrupted and cleaned up; finished cells are in %[1]s; continue with `holdfast lab resume %[1]s`", f.out))
 	case err != nil && (run == nil || len(run.Cells) == 0):
 		return infraError(err)
 	}
 	failed := errors.Join(err, printRun(env, study, out, run, f))
 	switch {
 	case failed != nil && result.Exit(run) == result.Broken:
-		return withCode(exitBroken, fmt.Errorf("%w; besides, the lab failed: %w", verdictError(run), failed))
+		return withCode(exitBroken, fmt.Errorf("%w; the lab also failed: %w", verdictError(run), failed))
 	case failed != nil:
 		return infraError(failed)
 	case study.Name == result.StudySelftest:
@@ -319,7 +319,7 @@ func printRun(env Env, study *config.Study, out string, run *result.Run, f labRu
 	}
 	fmt.Fprintf(env.Stderr, "full text: holdfast lab report %s\nreport: %s\n", f.out, filepath.Join(f.out, "report.html"))
 	if lab.LabFailed(run) {
-		fmt.Fprintf(env.Stderr, "the lab itself failed in some cells: `holdfast lab resume %s` tries them again\n", f.out)
+		fmt.Fprintf(env.Stderr, "the lab itself failed in some cells: retry them with `holdfast lab resume %s`\n", f.out)
 	}
 	return nil
 }

@@ -17,10 +17,10 @@ func newLabCompareCmd(env Env) *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "compare DIR DIR",
-		Short: "Compare two runs: another machine, another day",
-		Long: "Sets the groups that two runs share beside each other: what faults came to, and the second\n" +
-			"over the first with its 95 % interval. A difference within the interval or the runs' own\n" +
-			"noise is printed as none. Times of faults are compared where every cell wrote again.",
+		Short: "Compare two runs",
+		Long: "Compare the experiments that two runs have in common. Prints fault outcomes, then the ratio of\n" +
+			"the second run to the first with its 95 % confidence interval. A ratio within the noise counts\n" +
+			"as no difference. Downtime is compared only if writes resumed in every cell.",
 		Example: "  holdfast lab compare holdfast-runs/monday holdfast-runs/tuesday",
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) != 2 {
@@ -42,7 +42,7 @@ func newLabCompareCmd(env Env) *cobra.Command {
 				return infraError(json.NewEncoder(env.Stdout).Encode(c))
 			}
 			if len(c.Ratios)+len(c.Faults) == 0 {
-				return fmt.Errorf("%s and %s have no group in common that can be compared", args[0], args[1])
+				return fmt.Errorf("%s and %s have no comparable experiments in common", args[0], args[1])
 			}
 			return infraError(printCompared(env, c))
 		},
@@ -62,7 +62,7 @@ func printCompared(env Env, c lab.Compared) error {
 		title string
 		items []string
 	}{
-		{"What else differs between the runs:", c.Differs},
+		{"Differences in the environment:", c.Differs},
 		{"Only in the first:", c.OnlyA}, {"Only in the second:", c.OnlyB},
 	} {
 		if len(s.items) > 0 {
@@ -78,7 +78,7 @@ func printFaults(env Env, faults []lab.FaultPair) error {
 		return nil
 	}
 	w := tabwriter.NewWriter(env.Stdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "faults: first run, second run\tjudged\tbroken\tnever wrote again\tlost writes")
+	fmt.Fprintln(w, "faults: first run, second run\tchecked\tbroken\tnever recovered\tlost writes")
 	for _, f := range faults {
 		fmt.Fprintf(w, "%s\t%d of %d, %d of %d\t%d, %d\t%d, %d\t%.0f, %.0f\n", f.Group, f.A.Judged, f.A.Cells, f.B.Judged, f.B.Cells,
 			f.A.Broken, f.B.Broken, f.A.Stopped, f.B.Stopped, f.A.Lost, f.B.Lost)

@@ -12,9 +12,10 @@ import (
 // configuration holds secrets, so it is read from standard input alone.
 func newLabDriverCmd(env Env) *cobra.Command {
 	return &cobra.Command{
-		Use:     "lab-driver",
-		Short:   "Write rows and report each attempt to a collector (started by the lab)",
-		Long:    "Reads its configuration as JSON from standard input, writes until the collector says stop,\nand reports every write and its outcome. docs/history.md describes the configuration.",
+		Use:   "lab-driver",
+		Short: "Write rows and report each attempt to a collector (started by the lab)",
+		Long: "Read a JSON configuration from standard input, write rows until stopped by the collector,\n" +
+			"and report each write and its outcome. See docs/reference/formats.md for the configuration.",
 		Example: "  holdfast lab-driver < driver.json",
 		Hidden:  true,
 		Args:    cobra.NoArgs,

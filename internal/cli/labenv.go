@@ -124,13 +124,13 @@ func selftestNote(env Env, study *config.Study, build string) string {
 func finishSelftest(env Env, run *result.Run) error {
 	_, missed := result.Selftest(run)
 	if len(missed) > 0 {
-		return infraError(fmt.Errorf("the selftest failed: %s was not caught, so no verdict of this lab can be trusted here", strings.Join(missed, " and ")))
+		return infraError(fmt.Errorf("the selftest failed: data loss in %s was not detected, so lab verdicts on this machine cannot be trusted", strings.Join(missed, " and ")))
 	}
 	if result.Exit(run) != result.Held {
 		return verdictError(run)
 	}
 	if err := rememberSelftest(env, run.Environment[lab.BuildFact]); err != nil {
-		fmt.Fprintf(env.Stderr, "holdfast: the selftest passed, but that cannot be remembered: %v\n", err)
+		fmt.Fprintf(env.Stderr, "holdfast: the selftest passed, but its result cannot be saved: %v\n", err)
 	}
 	return nil
 }

@@ -16,7 +16,7 @@ import (
 func newLabHostCmd(env Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:    "lab-host",
-		Short:  "First process of a local lab host (started by the lab)",
+		Short:  "Run the init process of a lab host (started by the lab)",
 		Hidden: true,
 		Args:   cobra.NoArgs,
 		RunE:   func(*cobra.Command, []string) error { return infraError(guest.Init()) },

@@ -32,9 +32,9 @@ func newLabRecheckCmd(env Env) *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "recheck DIR",
-		Short: "Judge a run again from its histories and survivors",
-		Long: "Reads each cell's history and the ids that survived, checks them again, and compares the\n" +
-			"verdicts with those of run.json. Nothing is changed.",
+		Short: "Verify a run's verdicts against its saved histories",
+		Long: "Recompute each cell's verdict from its write history and surviving rows, and compare it\n" +
+			"with run.json. No file is changed.",
 		Example: "  holdfast lab recheck holdfast-runs/demo",
 		Args:    oneRunFolder,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -80,7 +80,7 @@ func printRecheck(env Env, again []lab.Rechecked) error {
 	if err := w.Flush(); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintf(env.Stdout, "%d cells checked again\n", histories(again))
+	_, err := fmt.Fprintf(env.Stdout, "%d cells rechecked\n", histories(again))
 	return err
 }
 
@@ -99,7 +99,7 @@ func recheckError(run *result.Run, again []lab.Rechecked) error {
 	case len(bad) > 1:
 		return infraError(fmt.Errorf("%s (and %d more)", bad[0], len(bad)-1))
 	case histories(again) == 0:
-		return infraError(errors.New("no cell of this run has a history to check again"))
+		return infraError(errors.New("this run has no histories to recheck"))
 	}
 	return verdictError(run)
 }
@@ -129,7 +129,7 @@ func newLabListCmd(env Env) *cobra.Command {
 				if s, err := os.Stat(dir); err != nil {
 					return fmt.Errorf("list runs: %w", err)
 				} else if !s.IsDir() {
-					return fmt.Errorf("list runs: %s is no directory", dir)
+					return fmt.Errorf("list runs: %s is not a directory", dir)
 				}
 			}
 			l := labList(dir)
@@ -150,7 +150,7 @@ func newLabListCmd(env Env) *cobra.Command {
 				}
 			}
 			if len(l.Runs) == 0 {
-				fmt.Fprintf(w, "No runs in %s (a folder of run folders; give another one as the argument)\n", dir)
+				fmt.Fprintf(w, "No runs in %s (to look elsewhere: holdfast lab list DIR)\n", dir)
 			}
 			return infraError(w.Flush())
 		},
@@ -215,14 +215,14 @@ func newLabCleanCmd(env Env) *cobra.Command {
 	var workDir string
 	cmd := &cobra.Command{
 		Use:   "clean",
-		Short: "Remove what killed runs left behind: mounts, processes, disks",
-		Long: "Removes what labs that are no longer running left behind. A lab that still runs is not\n" +
-			"touched, and neither are run folders.",
+		Short: "Remove mounts, processes and disks left by killed runs",
+		Long: "Remove the mounts, processes and simulated disks of runs that were killed.\n" +
+			"Active runs and run folders are not touched.",
 		Example: "  holdfast lab clean",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !env.Root {
-				return infraError(errors.New("cleaning needs root, as the lab itself does: run it with sudo"))
+				return infraError(errors.New("lab clean needs root: run it with sudo"))
 			}
 			if cmd.Flags().Changed("work-dir") {
 				if err := usableDir("--work-dir", workDir); err != nil {
@@ -246,7 +246,7 @@ func newLabCleanCmd(env Env) *cobra.Command {
 			return nil
 		},
 	}
-	cmd.Flags().StringVar(&workDir, "work-dir", "", "where the simulated disks lie (default "+local.DefaultWorkDir+")")
+	cmd.Flags().StringVar(&workDir, "work-dir", "", "directory for the simulated disks (default "+local.DefaultWorkDir+")")
 	return cmd
 }
 
@@ -271,7 +271,7 @@ func firstUnknown(run *result.Run) string {
 	if len(run.Skipped) > 0 {
 		return strings.TrimSpace(run.Skipped[0].Cell + " was skipped: " + run.Skipped[0].Why)
 	}
-	return "there is none"
+	return "the run has no cells"
 }
 
 func textOptions(env Env) report.TextOptions {

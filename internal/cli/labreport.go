@@ -26,10 +26,10 @@ func newLabReportCmd(env Env) *cobra.Command {
 	var f labReportFlags
 	cmd := &cobra.Command{
 		Use:   "report DIR",
-		Short: "Write DIR/report.html again and print the report",
-		Long: "Makes the report again from DIR/run.json: as DIR/report.html, or as the file that --html names,\n" +
-			"and as text. With --cell it is about one cell: its number in the study's plan, or the part after\n" +
-			"the # of a link in the report.",
+		Short: "Print a run's full report and regenerate report.html",
+		Long: "Print the report for DIR/run.json and write it as HTML to DIR/report.html or the --html file.\n" +
+			"To report on one cell, pass --cell its number in the plan or its ID (the part after # in\n" +
+			"the report's links).",
 		Example: "  holdfast lab report holdfast-runs/demo\n" +
 			"  holdfast lab report holdfast-runs/demo --cell 12\n" +
 			"  holdfast lab report holdfast-runs/demo --cell cell-pg-any1-local-nvme-power-off-r1 --html cut.html",
@@ -48,9 +48,9 @@ func newLabReportCmd(env Env) *cobra.Command {
 			return labReport(env, args[0], run, f)
 		},
 	}
-	cmd.Flags().StringVar(&f.cell, "cell", "", "report one `cell` alone: its number in the plan, or its ID")
-	cmd.Flags().StringVar(&f.html, "html", "", "write the page to this `file` instead of DIR/report.html")
-	cmd.Flags().BoolVar(&f.asJSON, "json", false, "print the run (or the cell) instead of the report")
+	cmd.Flags().StringVar(&f.cell, "cell", "", "report on one `cell`, by number or ID")
+	cmd.Flags().StringVar(&f.html, "html", "", "write the HTML report to this `file` instead of DIR/report.html")
+	cmd.Flags().BoolVar(&f.asJSON, "json", false, "print the run or cell as JSON")
 	return cmd
 }
 
@@ -76,7 +76,7 @@ func labReport(env Env, dir string, run *result.Run, f labReportFlags) error {
 		fmt.Fprintf(env.Stderr, "report: %s\n", name)
 		return nil
 	case f.html == "" && readOnly(unwritten):
-		fmt.Fprintf(env.Stderr, "%s cannot be written, so report.html is as it was; --html FILE writes the page elsewhere\n", dir)
+		fmt.Fprintf(env.Stderr, "%s is not writable, so report.html was not updated; use --html FILE to write it elsewhere\n", dir)
 		return nil
 	}
 	return infraError(unwritten)

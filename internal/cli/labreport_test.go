@@ -78,7 +78,7 @@ func TestReportFromAReadOnlyFolder(t *testing.T) {
 		t.Fatal(err)
 	}
 	code, out, errs := runReport(t.Context(), dir)
-	if code != exitOK || !strings.Contains(out, "holdfast · power-off") || !strings.Contains(errs, "--html FILE writes the page elsewhere") {
+	if code != exitOK || !strings.Contains(out, "holdfast · power-off") || !strings.Contains(errs, "--html FILE to write it elsewhere") {
 		t.Errorf("exit %d, %s\n%.300s", code, errs, out)
 	}
 	page := filepath.Join(t.TempDir(), "r.html")

@@ -41,7 +41,7 @@ func TestFinishRun(t *testing.T) {
 		{"all held", []result.Cell{held}, nil, false, exitOK, true, ""},
 		{"all held, and the lab failed", []result.Cell{held}, release, false, exitInfra, true, "busy"},
 		{"broken", []result.Cell{held, broken}, nil, false, exitBroken, true, "a promise was broken"},
-		{"broken, and the lab failed", []result.Cell{held, broken}, release, false, exitBroken, true, "a promise was broken; besides, the lab failed: release the hosts: busy"},
+		{"broken, and the lab failed", []result.Cell{held, broken}, release, false, exitBroken, true, "a promise was broken; the lab also failed: release the hosts: busy"},
 		{"a cell failed", []result.Cell{unknown, held}, nil, false, exitInfra, true, "no verdict"},
 		{"nothing ran", nil, release, false, exitInfra, false, "busy"},
 		{"interrupted", []result.Cell{broken}, context.Canceled, true, exitInterrupted, false, "interrupted"},
@@ -79,7 +79,7 @@ func TestSum(t *testing.T) {
 			t.Errorf("no %q in %s", want, got)
 		}
 	}
-	for _, not := range []string{"never came back", "not timed"} {
+	for _, not := range []string{"never resumed", "not timed"} {
 		if strings.Contains(got, not) {
 			t.Errorf("%q in %s", not, got)
 		}
@@ -88,7 +88,7 @@ func TestSum(t *testing.T) {
 	stalled.Events = []result.Event{{Kind: result.EventFirstAck}}
 	run.Cells = []result.Cell{stalled, faultCell(result.Held, map[string]float64{"outage_ms": 65000, "outage_open": 1, "not_writable": 1}), faultCell(result.Unknown, nil)}
 	got = sumOf(run)
-	for _, want := range []string{"over 2 cells", "1 cells in which writes never came back", "1 cells not timed", "1 cells without a verdict."} {
+	for _, want := range []string{"over 2 cells", "1 cells in which writes never resumed", "1 cells not timed", "1 cells without a verdict."} {
 		if !strings.Contains(got, want) {
 			t.Errorf("no %q in %s", want, got)
 		}
@@ -101,7 +101,7 @@ func TestSum(t *testing.T) {
 	storm.Series = []result.Second{{T: -3, Acked: 1}, {T: -2}, {T: -1}, {T: 0}, {T: 1, Acked: 1}}
 	run.Cells, run.Skipped = []result.Cell{storm}, make([]result.Skipped, 3)
 	got = sumOf(run)
-	for _, want := range []string{"while faults struck no writes for up to 18.7 s, and in 67% of the seconds", "after the last fault of a cell no writes for 0.0 s at most", "3 cells without a verdict"} {
+	for _, want := range []string{"longest downtime during faults 18.7 s, no writes in 67% of the seconds", "downtime after a cell's last fault 0.0 s at most", "3 cells without a verdict"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("no %q in %s", want, got)
 		}

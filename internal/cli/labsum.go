@@ -37,21 +37,21 @@ func sumOf(run *result.Run) string {
 			}
 		}
 	}
-	parts := []string{fmt.Sprintf("In all, over %d cells in %d runs: %s faults, %s acknowledged writes, %s lost, %s ghosts, %s phantoms, %s duplicates",
+	parts := []string{fmt.Sprintf("Total of %d cells in %d runs: %s faults, %s acknowledged writes, %s lost, %s ghosts, %s phantoms, %s duplicates",
 		judged, run.Extended+1, result.Count(sum["faults"]), result.Count(sum["acked"]), result.Count(sum["lost"]), result.Count(sum["ghost"]),
 		result.Count(sum["phantom"]), result.Count(sum["duplicated"]))}
 	if storms > 0 {
-		parts = append(parts, fmt.Sprintf("while faults struck no writes for up to %.1f s, and in %.0f%% of the seconds", under/1000, 100*silent/float64(storms)))
+		parts = append(parts, fmt.Sprintf("longest downtime during faults %.1f s, no writes in %.0f%% of the seconds", under/1000, 100*silent/float64(storms)))
 	}
 	if timed := judged - stopped - untimed; timed > 0 {
-		parts = append(parts, fmt.Sprintf("after the last fault of a cell no writes for %.1f s %s", slowest/1000, atLeast))
+		parts = append(parts, fmt.Sprintf("downtime after a cell's last fault %.1f s %s", slowest/1000, atLeast))
 	}
 	if stopped > 0 {
-		parts = append(parts, fmt.Sprintf("%d cells in which writes never came back", stopped))
+		parts = append(parts, fmt.Sprintf("%d cells in which writes never resumed", stopped))
 	}
 	if untimed > 0 {
-		parts = append(parts, fmt.Sprintf("%d cells not timed, since the lab itself stood still", untimed))
+		parts = append(parts, fmt.Sprintf("%d cells not timed because the lab stalled", untimed))
 	}
-	parts = append(parts, fmt.Sprintf("somebody stayed away in %s cells", result.Count(sum["not_rejoined"])), fmt.Sprintf("%d cells without a verdict", len(run.Cells)-judged+len(run.Skipped)))
+	parts = append(parts, fmt.Sprintf("a node did not rejoin in %s cells", result.Count(sum["not_rejoined"])), fmt.Sprintf("%d cells without a verdict", len(run.Cells)-judged+len(run.Skipped)))
 	return strings.Join(parts, "; ") + "."
 }

@@ -31,25 +31,26 @@ func newSimdiskCmd(env Env) *cobra.Command {
 	}
 	cmd := &cobra.Command{
 		Use:   "simdisk --disk NAME BACKING MOUNTPOINT",
-		Short: "Mount a disk that can lose power",
-		Long: "Mounts a simulated disk in the foreground: what programs write to it is volatile until\n" +
-			"they flush it, a flush takes as long as on the named disk, and `simdisk cut` pulls the plug.\n" +
-			"BACKING is a directory for what is durable, MOUNTPOINT an empty directory.\n\nDisks:\n" + about,
+		Short: "Mount a simulated disk for power-loss tests",
+		Long: "Mount a simulated disk and stay in the foreground. Writes are volatile until flushed, flushes\n" +
+			"have the latency of the chosen disk, and `simdisk cut` simulates a power cut.\n" +
+			"BACKING is the directory that stores durable data. MOUNTPOINT must be an empty directory.\n\n" +
+			"Disks:\n" + about,
 		Example: "  mkdir -p /tmp/mnt && holdfast simdisk --disk cloud-volume /tmp/backing /tmp/mnt\n" +
 			"  holdfast simdisk cut /tmp/backing.sock",
 		Args: wantArgs(2, 2),
 		RunE: func(cmd *cobra.Command, args []string) error { return runSimdisk(cmd.Context(), env, o, args) },
 	}
 	f := cmd.Flags()
-	f.StringVar(&o.disk, "disk", "", "kind of disk: "+strings.Join(kinds, ", "))
-	f.StringVar(&o.profile, "profile", string(disk.Ext4), "whose rules say what is durable when: "+joined(disk.Profiles()))
-	f.StringVar(&o.crash, "crash", string(disk.LoseAll), "what a cut leaves of what was not flushed: "+joined(disk.Policies()))
-	f.StringVar(&o.size, "size", "0", "space for files in bytes, or with K, M, G or T; 0: as BACKING has")
-	f.Uint64Var(&o.seed, "seed", 1, "seed of latencies and of what a crash keeps")
+	f.StringVar(&o.disk, "disk", "", "disk model: "+strings.Join(kinds, ", "))
+	f.StringVar(&o.profile, "profile", string(disk.Ext4), "file system durability rules: "+joined(disk.Profiles()))
+	f.StringVar(&o.crash, "crash", string(disk.LoseAll), "what happens to unflushed data in a power cut: "+joined(disk.Policies()))
+	f.StringVar(&o.size, "size", "0", "capacity in bytes, or with K, M, G or T; 0: limited only by BACKING")
+	f.Uint64Var(&o.seed, "seed", 1, "random seed for latencies and crashes")
 	f.StringVar(&o.socket, "control", "", "control socket (default BACKING.sock)")
-	f.BoolVar(&o.lifeline, "lifeline", false, "end as by a power cut when standard input ends")
-	f.Int64Var(&o.dirtyLimit, "dirty-limit", disk.DefaultDirtyLimit, "bytes that may be waiting to be written back before writers wait")
-	f.BoolVar(&o.nonempty, "nonempty", false, "mount over a directory that is not empty; what it holds is out of sight meanwhile")
+	f.BoolVar(&o.lifeline, "lifeline", false, "cut the power and exit when standard input closes")
+	f.Int64Var(&o.dirtyLimit, "dirty-limit", disk.DefaultDirtyLimit, "maximum dirty bytes before writers block")
+	f.BoolVar(&o.nonempty, "nonempty", false, "allow a non-empty mount point; its contents are hidden while mounted")
 	_ = cmd.MarkFlagRequired("disk")
 	_ = cmd.RegisterFlagCompletionFunc("disk", cobra.FixedCompletions(kinds, cobra.ShellCompDirectiveNoFileComp))
 	_ = cmd.RegisterFlagCompletionFunc("crash", cobra.FixedCompletions(strings.Split(joined(disk.Policies()), ", "), cobra.ShellCompDirectiveNoFileComp))
@@ -114,7 +115,7 @@ func runSimdisk(ctx context.Context, env Env, o simdiskOptions, args []string) e
 		Log: slog.New(slog.NewTextHandler(env.Stderr, nil)),
 	}, o.socket, lifeline, func() {
 		if isTerminal(env.Stderr) {
-			fmt.Fprintf(env.Stderr, "%s is mounted on %s. Pull the plug with: holdfast simdisk cut %s\n", kind.Name, args[1], o.socket)
+			fmt.Fprintf(env.Stderr, "%s is mounted on %s. Cut the power with: holdfast simdisk cut %s\n", kind.Name, args[1], o.socket)
 		}
 		fmt.Fprintln(env.Stdout, "ready")
 	})
@@ -134,11 +135,11 @@ func usablePaths(o simdiskOptions, backing, mountpoint string) error {
 // simdiskControlCmds are the commands that talk to a disk that is mounted.
 func simdiskControlCmds(env Env) []*cobra.Command {
 	var stayOff bool
-	cut := simdiskControl(env, "cut", "Cut the power, and bring it back", 0,
+	cut := simdiskControl(env, "cut", "Cut and restore the power", 0,
 		func(ctx context.Context, c *control.Client, _ map[string]string) (any, string, error) {
 			return cutAndOn(ctx, c, stayOff)
 		})
-	cut.Flags().BoolVar(&stayOff, "stay-off", false, "leave the power off (simdisk on brings it back)")
+	cut.Flags().BoolVar(&stayOff, "stay-off", false, "leave the power off until simdisk on")
 	plain := func(use, short, done string, f func(*control.Client, context.Context) error) *cobra.Command {
 		return simdiskControl(env, use, short, 0, func(ctx context.Context, c *control.Client, _ map[string]string) (any, string, error) {
 			return map[string]any{"ok": true}, done, f(c, ctx)
@@ -146,17 +147,17 @@ func simdiskControlCmds(env Env) []*cobra.Command {
 	}
 	return []*cobra.Command{
 		cut,
-		simdiskControl(env, "on", "Bring the power back after cut --stay-off", 0,
+		simdiskControl(env, "on", "Restore the power after cut --stay-off", 0,
 			func(ctx context.Context, c *control.Client, _ map[string]string) (any, string, error) {
 				lost, err := c.On(ctx)
 				return lost, "power is back; " + droppedText(lost), err
 			}),
-		plain("wipe", "Empty a disk whose power is cut", "the disk is empty", (*control.Client).Wipe),
-		plain("sync", "Make everything durable", "everything is durable", (*control.Client).Sync),
-		plain("detach", "Unmount cleanly; what is durable stays, to be attached elsewhere", "detached", (*control.Client).Detach),
+		plain("wipe", "Erase a powered-off disk", "the disk is empty", (*control.Client).Wipe),
+		plain("sync", "Flush all data and metadata", "everything is durable", (*control.Client).Sync),
+		plain("detach", "Unmount cleanly so that the disk can be attached elsewhere", "detached", (*control.Client).Detach),
 		simdiskAttach(env),
-		plain("stop", "Unmount cleanly and end the disk", "stopped", (*control.Client).Stop),
-		simdiskControl(env, "stats", "Show the disk's own counters", 0,
+		plain("stop", "Unmount cleanly and stop the disk process", "stopped", (*control.Client).Stop),
+		simdiskControl(env, "stats", "Show I/O statistics", 0,
 			func(ctx context.Context, c *control.Client, _ map[string]string) (any, string, error) {
 				stats, err := c.Stats(ctx)
 				return stats, statsText(stats), err
@@ -172,7 +173,7 @@ func simdiskControlCmds(env Env) []*cobra.Command {
 func simdiskAttach(env Env) *cobra.Command {
 	var delay time.Duration
 	cmd := &cobra.Command{
-		Use: "attach CONTROL-SOCKET MOUNTPOINT", Short: "Mount a disk that was detached, or whose power is cut, at another place",
+		Use: "attach CONTROL-SOCKET MOUNTPOINT", Short: "Mount a detached or powered-off disk at another path",
 		Example: "  holdfast simdisk attach /tmp/backing.sock /tmp/mnt2 --delay 5s", Args: wantArgs(2, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			mountpoint, err := filepath.Abs(args[1])
@@ -191,7 +192,7 @@ func simdiskAttach(env Env) *cobra.Command {
 			return err
 		},
 	}
-	cmd.Flags().DurationVar(&delay, "delay", 0, "how long it takes until the disk is there")
+	cmd.Flags().DurationVar(&delay, "delay", 0, "simulated time to attach the disk")
 	return cmd
 }
 
@@ -244,9 +245,9 @@ func simdiskControl(env Env, use, short string, minValues int,
 // noDisk says why nobody could be spoken to at path.
 func noDisk(path string, err error) error {
 	if errors.Is(err, syscall.ENOENT) || errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ENOTDIR) {
-		return fmt.Errorf("no simulated disk answers at %s (is the disk mounted? its socket is BACKING.sock unless --control said otherwise)", path)
+		return fmt.Errorf("no simulated disk is listening at %s (is the disk mounted? the default socket is BACKING.sock)", path)
 	}
-	return fmt.Errorf("speak to the simulated disk at %s: %w", path, err)
+	return fmt.Errorf("contact the simulated disk at %s: %w", path, err)
 }
 
 // cutResult is the JSON of simdisk cut.
@@ -264,7 +265,7 @@ func cutAndOn(ctx context.Context, c *control.Client, stayOff bool) (any, string
 	ms := func(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 	r := cutResult{CutMs: ms(time.Since(began))}
 	if stayOff {
-		return r, fmt.Sprintf("power cut after %.1f ms, and off", r.CutMs), nil
+		return r, fmt.Sprintf("power cut after %.1f ms; the disk stays off", r.CutMs), nil
 	}
 	began = time.Now()
 	lost, err := c.On(ctx)
@@ -275,7 +276,7 @@ func cutAndOn(ctx context.Context, c *control.Client, stayOff bool) (any, string
 func droppedText(d control.Dropped) string {
 	s := fmt.Sprintf("dropped %d bytes and %d operations that were not durable", d.Bytes, d.Operations)
 	if d.Kept > 0 {
-		s += fmt.Sprintf(", kept %d bytes by chance", d.Kept)
+		s += fmt.Sprintf(", kept %d unflushed bytes at random", d.Kept)
 	}
 	return s
 }

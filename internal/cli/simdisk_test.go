@@ -87,7 +87,7 @@ func TestSimdiskCommands(t *testing.T) {
 		{[]string{"wipe", sock}, exitInfra, "cut it first"},
 		{[]string{"cut", sock}, exitOK, "power cut after "},
 		{[]string{"cut", "--stay-off", sock}, exitOK, ", and off\n"},
-		{[]string{"cut", sock}, exitInfra, "the power is cut already"},
+		{[]string{"cut", sock}, exitInfra, "the power is already off"},
 		{[]string{"sync", sock}, exitInfra, "the power is cut"},
 		{[]string{"wipe", sock}, exitOK, "the disk is empty\n"},
 		{[]string{"on", sock}, exitOK, "power is back; dropped 0 bytes"},

@@ -277,7 +277,7 @@ func (d *Disk) powerOff() (lost Dropped, err error) {
 	d.gate.Unlock() //nolint:staticcheck // a barrier: see gate
 	if old.syncing.Load() {
 		if err := old.finish(); err != nil {
-			return lost, fmt.Errorf("finish the destage: %w", err)
+			return lost, fmt.Errorf("write back the disk cache: %w", err)
 		}
 	}
 	lost, objects, err := d.crash(old)

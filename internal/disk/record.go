@@ -130,7 +130,7 @@ func (d *decoder) fail(what string) {
 func (d *decoder) uvarint() uint64 {
 	v, n := binary.Uvarint(d.b)
 	if n <= 0 {
-		d.fail("number cut short")
+		d.fail("truncated number")
 		return 0
 	}
 	d.b = d.b[n:]
@@ -170,7 +170,7 @@ func (d *decoder) string(limit int) string {
 func (d *decoder) record() record {
 	var r record
 	if len(d.b) == 0 {
-		d.fail("record cut short")
+		d.fail("truncated record")
 		return r
 	}
 	r.op = op(d.b[0])
@@ -211,7 +211,7 @@ func (d *decoder) record() record {
 // that apply refuses, is an error.
 func replay(journal []byte, apply func(*record) error) (valid int, err error) {
 	if len(journal) < len(journalMagic) || string(journal[:len(journalMagic)]) != journalMagic {
-		return 0, fmt.Errorf("%w: it does not begin as one", errJournal)
+		return 0, fmt.Errorf("%w: invalid header", errJournal)
 	}
 	at := len(journalMagic)
 	for len(journal)-at >= frameHeader {

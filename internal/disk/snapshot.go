@@ -30,7 +30,7 @@ func (t *tree) check() error {
 		for name, e := range n.kids {
 			c := t.nodes[e.ino]
 			if c == nil {
-				return fmt.Errorf("entry %q in inode %d leads nowhere", name, ino)
+				return fmt.Errorf("entry %q in inode %d points to a missing inode", name, ino)
 			}
 			names[e.ino]++
 			if !c.isDir() {
@@ -52,7 +52,7 @@ func (t *tree) check() error {
 			return fmt.Errorf("inode %d has %d links, but %d names", ino, n.nlink, names[ino])
 		}
 		if n.size < 0 || n.size > maxSize || n.kind == 0 {
-			return fmt.Errorf("inode %d is not sound", ino)
+			return fmt.Errorf("inode %d is inconsistent", ino)
 		}
 	}
 	return nil

@@ -122,7 +122,7 @@ func (t *tree) node(ino uint64) (*inode, error) {
 func (t *tree) dir(ino uint64) (*inode, error) {
 	n, err := t.node(ino)
 	if err == nil && !n.isDir() {
-		err = fmt.Errorf("inode %d is no directory", ino)
+		err = fmt.Errorf("inode %d is not a directory", ino)
 	}
 	return n, err
 }

@@ -72,6 +72,6 @@ func TestAA(t *testing.T) {
 	if n == 0 || m == 0 || slow/float64(m) < 1.1*plain/float64(n) {
 		t.Errorf("by the disk's counters a flush took %.2f ms over %d cells, and %.2f ms over %d slowed down", plain/float64(n), n, slow/float64(m), m)
 	}
-	b.run("lab", "recheck", "out").want(t, 2, "no cell of this run has a history")
+	b.run("lab", "recheck", "out").want(t, 2, "this run has no histories")
 	b.clean()
 }

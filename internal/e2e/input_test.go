@@ -93,7 +93,7 @@ func TestRunFolders(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b.run("lab", "run", "quick", "--out", "newer").want(t, 4, "holds a run")
+	b.run("lab", "run", "quick", "--out", "newer").want(t, 4, "contains a run")
 	after, err := os.ReadFile(filepath.Join(b.dir, "newer", "run.json"))
 	if err != nil || string(after) != string(before) {
 		t.Errorf("the run that was there was touched (%v)", err)
@@ -142,12 +142,12 @@ experiments: [{experiment: power-off, seconds: 1, after: 1, rate: 100, repeat: 2
 	if err := result.Write(filepath.Join(b.dir, "out"), run); err != nil {
 		t.Fatal(err)
 	}
-	b.run("lab", "recheck", "out").want(t, 2, "lost was 3 and is 0")
+	b.run("lab", "recheck", "out").want(t, 2, "lost was 3 and is now 0")
 	run.Cells[0].Metrics["lost"] = 0
 	run.Summary[0].Sentence = "Nothing was ever lost."
 	if err := result.Write(filepath.Join(b.dir, "out"), run); err != nil {
 		t.Fatal(err)
 	}
-	b.run("lab", "recheck", "out").want(t, 2, "the run's summary: it does not follow from the cells")
+	b.run("lab", "recheck", "out").want(t, 2, "the run's summary: does not match the cells")
 	b.clean()
 }

@@ -100,7 +100,7 @@ func TestPowerOff(t *testing.T) {
 	}
 	again := b.run("lab", "recheck", "out")
 	again.want(t, 0)
-	if !strings.Contains(again.stdout, "4 cells checked again") {
+	if !strings.Contains(again.stdout, "4 cells rechecked") {
 		t.Errorf("recheck says %q", again.stdout)
 	}
 	b.run("lab", "report", "out").want(t, 0)
@@ -203,7 +203,7 @@ func TestInterrupt(t *testing.T) {
 	b := newBench(t)
 	s := b.start(b.study(longStudy))
 	// While it runs, its folder is nobody else's.
-	b.run("lab", "resume", "out").want(t, 4, "is being run")
+	b.run("lab", "resume", "out").want(t, 4, "is in use")
 	if err := s.cmd.Process.Signal(syscall.SIGINT); err != nil {
 		t.Fatal(err)
 	}

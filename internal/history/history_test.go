@@ -262,14 +262,14 @@ func TestOtherFiles(t *testing.T) {
 		want error
 		text string
 	}{
-		{"text", []byte("id,outcome\n1,acked\n"), ErrNotHistory, "begins with something else"},
+		{"text", []byte("id,outcome\n1,acked\n"), ErrNotHistory, "invalid magic number"},
 		{"short text", []byte("id"), ErrNotHistory, ""},
 		{"empty", nil, ErrTruncated, "at byte 0"},
 		{"newer", newer, ErrNewer, "use a newer holdfast"},
 		{"newer and short", newer[:12], ErrNewer, ""},
 		{"version 0", old, ErrCorrupt, "version 0"},
 		{"more after the end", append(bytes.Clone(good), 0), ErrCorrupt, fmt.Sprintf("at byte %d", len(good))},
-		{"two histories", append(bytes.Clone(good), good...), ErrCorrupt, "follows the end"},
+		{"two histories", append(bytes.Clone(good), good...), ErrCorrupt, "after the end record"},
 		{"zeroes after a block", append(bytes.Clone(good[:len(good)-28]), make([]byte, 100)...), ErrCorrupt, fmt.Sprintf("at byte %d", len(good)-28)},
 	} {
 		_, err := read(c.in)
@@ -285,7 +285,7 @@ func TestOneWriter(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Create(path, started); err == nil || !strings.Contains(err.Error(), "one writer") {
+	if _, err := Create(path, started); err == nil || !strings.Contains(err.Error(), "already exists") {
 		t.Errorf("a second writer: %v", err)
 	}
 	if _, err := Open(path); !errors.Is(err, ErrBusy) {

@@ -62,7 +62,7 @@ func NewReader(r io.Reader) (*Reader, error) {
 		return nil, fmt.Errorf("read history: %w", err)
 	}
 	if m := min(n, len(magic)); string(h[:m]) != magic[:m] {
-		return nil, &FormatError{ErrNotHistory, 0, "the file begins with something else"}
+		return nil, &FormatError{ErrNotHistory, 0, "invalid magic number"}
 	}
 	if n >= 10 {
 		if v := binary.LittleEndian.Uint16(h[8:]); v > Version {
@@ -74,10 +74,10 @@ func NewReader(r io.Reader) (*Reader, error) {
 	}
 	crc := castagnoli()
 	if binary.LittleEndian.Uint32(h[28:]) != crc32.Checksum(h[:28], crc) {
-		return nil, &FormatError{ErrCorrupt, 0, "the header does not agree with its checksum"}
+		return nil, &FormatError{ErrCorrupt, 0, "header checksum mismatch"}
 	}
 	if v := binary.LittleEndian.Uint16(h[8:]); v != Version {
-		return nil, &FormatError{ErrCorrupt, 8, fmt.Sprintf("there is no version %d", v)}
+		return nil, &FormatError{ErrCorrupt, 8, fmt.Sprintf("invalid version %d", v)}
 	}
 	return &Reader{
 		Started: time.Unix(0, int64(binary.LittleEndian.Uint64(h[12:]))).UTC(),
@@ -112,7 +112,7 @@ func (r *Reader) Next(e *Event) error {
 	r.left--
 	r.total++
 	if r.left == 0 && len(r.buf) != 0 {
-		r.err = r.corrupt("a block is longer than its events")
+		r.err = r.corrupt("trailing bytes in a block")
 	}
 	return nil
 }
@@ -138,10 +138,10 @@ func (r *Reader) block() error {
 	}
 	size, count := binary.LittleEndian.Uint32(h[4:]), binary.LittleEndian.Uint32(h[8:])
 	if binary.LittleEndian.Uint32(h[12:]) != crc32.Checksum(h[:12], r.crc) {
-		return &FormatError{ErrCorrupt, r.offset, "a block's header does not agree with its checksum"}
+		return &FormatError{ErrCorrupt, r.offset, "block header checksum mismatch"}
 	}
 	if size > maxPayload || (h[0] != blockEvents && h[0] != blockEnd) {
-		return &FormatError{ErrCorrupt, r.offset, fmt.Sprintf("a block of type %d with %d bytes", h[0], size)}
+		return &FormatError{ErrCorrupt, r.offset, fmt.Sprintf("invalid block of type %d with %d bytes", h[0], size)}
 	}
 	if need := int(size) + blockTailSize; cap(r.store) < need {
 		r.store = make([]byte, need)
@@ -156,7 +156,7 @@ func (r *Reader) block() error {
 	}
 	payload := r.store[:size]
 	if binary.LittleEndian.Uint32(r.store[size:]) != crc32.Checksum(payload, r.crc) {
-		return &FormatError{ErrCorrupt, r.offset, "a block does not agree with its checksum"}
+		return &FormatError{ErrCorrupt, r.offset, "block checksum mismatch"}
 	}
 	r.offset += blockHeaderSize + int64(size) + blockTailSize
 	if h[0] == blockEnd {
@@ -173,19 +173,19 @@ func (r *Reader) block() error {
 		return err
 	case count == 0 || r.clock < before || r.clock >= maxMicros:
 		r.left = 0
-		return r.corrupt("a block without events or with an impossible time")
+		return r.corrupt("empty block or invalid block time")
 	}
 	return nil
 }
 
 func (r *Reader) end(payload []byte, count uint32) error {
 	if len(payload) != endPayload || count != 0 || binary.LittleEndian.Uint64(payload) != r.total {
-		return &FormatError{ErrCorrupt, r.at, fmt.Sprintf("the end record does not agree with the %d events before it", r.total)}
+		return &FormatError{ErrCorrupt, r.at, fmt.Sprintf("the end record does not match the %d events read", r.total)}
 	}
 	var one [1]byte
 	switch n, err := io.ReadFull(r.r, one[:]); {
 	case n != 0:
-		return &FormatError{ErrCorrupt, r.offset, "something follows the end record"}
+		return &FormatError{ErrCorrupt, r.offset, "trailing data after the end record"}
 	case err != io.EOF:
 		return fmt.Errorf("read history at byte %d: %w", r.offset, err)
 	}
@@ -206,7 +206,7 @@ func (r *Reader) uvarint() (uint64, error) {
 	}
 	v, n := binary.Uvarint(r.buf)
 	if n <= 0 {
-		return 0, r.corrupt("a number has no end")
+		return 0, r.corrupt("unterminated varint")
 	}
 	r.buf = r.buf[n:]
 	return v, nil
@@ -218,7 +218,7 @@ func (r *Reader) text(limit uint64) ([]byte, error) {
 		return nil, err
 	}
 	if n > limit || n > uint64(len(r.buf)) {
-		return nil, r.corrupt("a text is longer than it may be")
+		return nil, r.corrupt("string too long")
 	}
 	b := r.buf[:n]
 	r.buf = r.buf[n:]
@@ -227,7 +227,7 @@ func (r *Reader) text(limit uint64) ([]byte, error) {
 
 func (r *Reader) event(e *Event) error {
 	if len(r.buf) == 0 {
-		return r.corrupt("a block has fewer events than it says")
+		return r.corrupt("a block has fewer events than its header declares")
 	}
 	tag := r.buf[0]
 	r.buf = r.buf[1:]
@@ -240,7 +240,7 @@ func (r *Reader) event(e *Event) error {
 		return r.mark(e, tag, delta)
 	}
 	if delta >= maxMicros || r.clock+delta >= maxMicros {
-		return r.corrupt("an impossible time")
+		return r.corrupt("invalid time")
 	}
 	r.clock += delta
 	e.At = time.Duration(r.clock) * time.Microsecond
@@ -250,13 +250,13 @@ func (r *Reader) event(e *Event) error {
 	case e.Kind == KindOutcome && tag < outcomeCode<<1:
 		return r.outcome(e, tag)
 	}
-	return r.corrupt(fmt.Sprintf("an event with tag %d", tag))
+	return r.corrupt(fmt.Sprintf("invalid event tag %d", tag))
 }
 
 func (r *Reader) mark(e *Event, tag byte, delta uint64) error {
 	micros := int64(r.clock) + unzigzag(delta)
 	if tag != byte(KindMark) || delta >= 2*maxMicros || micros < 0 || micros >= maxMicros {
-		return r.corrupt("a mark with an impossible tag or time")
+		return r.corrupt("invalid mark tag or time")
 	}
 	e.At = time.Duration(micros) * time.Microsecond
 	b, err := r.text(maxText)
@@ -279,7 +279,7 @@ func (r *Reader) intent(e *Event, tag byte) error {
 		return err
 	}
 	if w > 1<<32-1 {
-		return r.corrupt("an impossible writer")
+		return r.corrupt("invalid writer")
 	}
 	e.Writer = uint32(w)
 	if tag&intentRetry != 0 {
@@ -295,7 +295,7 @@ func (r *Reader) intent(e *Event, tag byte) error {
 func (r *Reader) outcome(e *Event, tag byte) error {
 	e.Outcome = Outcome(tag >> outcomeShift & 0b11)
 	if e.Outcome == Unfinished {
-		return r.corrupt("an outcome that is none")
+		return r.corrupt("invalid outcome")
 	}
 	d, err := r.uvarint()
 	if err != nil {
@@ -307,7 +307,7 @@ func (r *Reader) outcome(e *Event, tag byte) error {
 		return err
 	}
 	if l >= maxMicros {
-		return r.corrupt("an impossible latency")
+		return r.corrupt("invalid latency")
 	}
 	e.Latency = time.Duration(l) * time.Microsecond
 	if tag&outcomeCode == 0 {
@@ -320,7 +320,7 @@ func (r *Reader) outcome(e *Event, tag byte) error {
 	switch {
 	case n < uint64(len(r.codes)):
 	case n > uint64(len(r.codes)):
-		return r.corrupt("a code that was not introduced")
+		return r.corrupt("undefined outcome code")
 	default:
 		b, err := r.text(maxCode)
 		if err != nil {

@@ -32,7 +32,7 @@ func Create(path string, started time.Time) (*Writer, error) {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL|os.O_APPEND, 0o644)
 	if err != nil {
 		if errors.Is(err, fs.ErrExist) {
-			return nil, fmt.Errorf("create history %s: there is one already; a history is written once, by one writer", path)
+			return nil, fmt.Errorf("create history %s: the file already exists; histories are never overwritten", path)
 		}
 		return nil, fmt.Errorf("create history: %w", err)
 	}

@@ -166,7 +166,7 @@ func acrossRatio(group, metric string, a, b []float64, noise float64, seed uint6
 	r := Ratio{Group: group, Metric: metric, A: stats.GeoMean(a), B: stats.GeoMean(b)}
 	r.Ratio = r.B / r.A
 	if len(a) < 2 || len(b) < 2 {
-		r.Reading = "one value cannot bound a difference: repeat the cell"
+		r.Reading = "not enough repetitions: use --repeat 2 or more"
 		return r
 	}
 	iv := stats.RatioUnpaired(b, a, confidence, seed)
@@ -188,7 +188,7 @@ func acrossRatio(group, metric string, a, b []float64, noise float64, seed uint6
 func environmentDiff(a, b *result.Run) []string {
 	out := differences(a.Environment, b.Environment)
 	if a.Simulated != b.Simulated {
-		out = append(out, fmt.Sprintf("simulated: %v, then %v: these figures are of different kinds", a.Simulated, b.Simulated))
+		out = append(out, fmt.Sprintf("simulated: %v, then %v: simulated and real figures are not comparable", a.Simulated, b.Simulated))
 	}
 	return out
 }

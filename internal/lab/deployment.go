@@ -35,7 +35,7 @@ const (
 )
 
 func (r *Runner) deploy(ctx context.Context, p planned) (_ *deployment, err error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, deployDeadline, fmt.Errorf("not within %s", deployDeadline))
+	ctx, cancel := context.WithTimeoutCause(ctx, deployDeadline, fmt.Errorf("timed out after %s", deployDeadline))
 	defer cancel()
 	pl, err := r.NewPlace(ctx)
 	if err != nil {
@@ -99,7 +99,7 @@ func lie(ctx context.Context, hosts []place.Host) error {
 	for _, h := range hosts {
 		d, ok := h.(place.DiskController)
 		if !ok {
-			return fmt.Errorf("host %s has no disk that can be made to lie", h.Name())
+			return fmt.Errorf("the disk of host %s cannot be set to ignore flushes", h.Name())
 		}
 		if err := d.SyncDisk(ctx); err != nil {
 			return err
@@ -115,7 +115,7 @@ func (d *deployment) start(ctx context.Context) error {
 	if d.running {
 		return nil
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, switchDeadline, fmt.Errorf("not within %s", switchDeadline))
+	ctx, cancel := context.WithTimeoutCause(ctx, switchDeadline, fmt.Errorf("timed out after %s", switchDeadline))
 	defer cancel()
 	if err := d.system.Start(ctx); err != nil {
 		return fmt.Errorf("start %s: %w", d.setup.Setup, err)
@@ -128,7 +128,7 @@ func (d *deployment) stop(ctx context.Context) error {
 	if !d.running {
 		return nil
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, switchDeadline, fmt.Errorf("not within %s", switchDeadline))
+	ctx, cancel := context.WithTimeoutCause(ctx, switchDeadline, fmt.Errorf("timed out after %s", switchDeadline))
 	defer cancel()
 	d.running = false
 	if err := d.system.Stop(ctx); err != nil {

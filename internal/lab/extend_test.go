@@ -38,7 +38,7 @@ func TestExtend(t *testing.T) {
 	}
 	v1 := map[string]string{"holdfast": "v1", BuildFact: "aa"}
 	for _, other := range []map[string]string{{"holdfast": "v2", BuildFact: "aa"}, {"holdfast": "v1", BuildFact: "bb"}, {"holdfast": "v1"}} {
-		if _, _, err := Extend(dir, parse(t, cumulative), other); err == nil || !strings.Contains(err.Error(), "was begun by holdfast v1") {
+		if _, _, err := Extend(dir, parse(t, cumulative), other); err == nil || !strings.Contains(err.Error(), "was started by holdfast v1") {
 			t.Errorf("another build adds to the run: %v: %v", other, err)
 		}
 	}

@@ -11,18 +11,18 @@ import (
 )
 
 // ErrHoldsRun is returned for a folder that already holds a run.
-var ErrHoldsRun = errors.New("holds a run")
+var ErrHoldsRun = errors.New("contains a run")
 
 // Vacant returns an error when dir holds a run: evidence is never overwritten.
 func Vacant(dir string) error {
 	_, err := os.Stat(filepath.Join(dir, "run.json"))
 	switch {
 	case err == nil:
-		return fmt.Errorf("%s %w already: give --out another folder, or see it with `holdfast lab report %s`", dir, ErrHoldsRun, dir)
+		return fmt.Errorf("%s already %w: choose another folder with --out, or view it with `holdfast lab report %s`", dir, ErrHoldsRun, dir)
 	case errors.Is(err, fs.ErrNotExist):
 		return nil
 	default:
-		return fmt.Errorf("look into the run folder: %w", err)
+		return fmt.Errorf("check the run folder: %w", err)
 	}
 }
 
@@ -33,14 +33,14 @@ func Create(dir string) error {
 	}
 	for _, d := range []string{dir, filepath.Join(dir, "histories"), filepath.Join(dir, "logs")} {
 		if err := os.MkdirAll(d, 0o755); err != nil {
-			return fmt.Errorf("make the run folder: %w", err)
+			return fmt.Errorf("create the run folder: %w", err)
 		}
 	}
 	return nil
 }
 
 // ErrRunning is returned for a folder in which a run is going on.
-var ErrRunning = errors.New("is being run")
+var ErrRunning = errors.New("is in use")
 
 // Lock makes the folder this process's own until unlock, or until it ends.
 func Lock(dir string) (unlock func(), err error) {

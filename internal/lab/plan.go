@@ -101,9 +101,9 @@ func misfits(s *config.Study, spec config.Experiment) string {
 		case !wanted(spec.Disks, p.Disk):
 			why = append(why, fmt.Sprintf("%s on %s is not on one of its `disks`", p.Setup, p.Disk))
 		case kind.Hosts == 1:
-			why = append(why, p.Setup+" has one host, and what is asked for needs standbys")
+			why = append(why, p.Setup+" has one host, but the experiment needs standbys")
 		default:
-			why = append(why, fmt.Sprintf("%s has %d hosts, and what is asked for needs more", p.Setup, kind.Hosts))
+			why = append(why, fmt.Sprintf("%s has %d hosts, but the experiment needs more", p.Setup, kind.Hosts))
 		}
 	}
 	return strings.Join(why, "; ")

@@ -128,9 +128,9 @@ func parse(t *testing.T, text string) *config.Study {
 // TestCheck: names, keys and pairs that cannot be are refused at their place.
 func TestCheck(t *testing.T) {
 	for _, c := range []struct{ text, want string }{
-		{"study: x\nsetups:\n  - setup: pg-none\nexperiments:\n  - experiment: commit\n", "f.yaml: [3:12] setups[0].setup: no setup is called"},
+		{"study: x\nsetups:\n  - setup: pg-none\nexperiments:\n  - experiment: commit\n", "f.yaml: [3:12] setups[0].setup: unknown setup"},
 		{"study: x\nsetups:\n  - setup: pg-single\n    disk: floppy\nexperiments:\n  - experiment: commit\n", "f.yaml: [4:11] setups[0].disk: unknown disk"},
-		{"study: x\nsetups:\n  - setup: pg-single\nexperiments:\n  - experiment: comit\n", "f.yaml: [5:17] experiments[0].experiment: no experiment is called"},
+		{"study: x\nsetups:\n  - setup: pg-single\nexperiments:\n  - experiment: comit\n", "f.yaml: [5:17] experiments[0].experiment: unknown experiment"},
 		{"study: x\nsetups:\n  - setup: pg-single\nexperiments:\n  - experiment: commit\n    lag_ms: [5]\n", "f.yaml: [6:13] experiments[0].lag_ms: the experiment commit does not use it"},
 		{"study: x\nsetups:\n  - setup: pg-single\n    aa: true\nexperiments:\n  - experiment: restart\n", "f.yaml: [4:9] setups[0].aa: pairs are made of"},
 	} {

@@ -109,7 +109,7 @@ func conclusions(run *result.Run, same bool) []Rechecked {
 		if former.Summary = reworded(run.Summary, again.Summary); !slices.EqualFunc(former.Summary, run.Summary, sameSentence) {
 			out = append(out, Rechecked{
 				Cell: "the run's summary",
-				Note: "its sentences are those of another build (" + orNone(run.Environment[VersionFact]) + "): their figures were compared, not their words",
+				Note: "written by another build (" + orNone(run.Environment[VersionFact]) + "): figures were compared, wording was not",
 			})
 		}
 		run = &former
@@ -125,7 +125,7 @@ func conclusions(run *result.Run, same bool) []Rechecked {
 		if errThen != nil || errNow != nil || !bytes.Equal(then, now) {
 			out = append(out, Rechecked{
 				Cell:    "the run's " + part.name,
-				Differs: "it does not follow from the cells: run.json was edited, or comes of another version (" + orNone(run.Environment["holdfast"]) + ")",
+				Differs: "does not match the cells: run.json was edited or written by another version (" + orNone(run.Environment["holdfast"]) + ")",
 			})
 		}
 	}
@@ -145,7 +145,7 @@ func reworded(summary, words []result.Summary) []result.Summary {
 
 func difference(c *result.Cell, r Rechecked) string {
 	if r.Now != r.Then {
-		return fmt.Sprintf("the verdict was %s and is %s", r.Then, r.Now)
+		return fmt.Sprintf("the verdict was %s and is now %s", r.Then, r.Now)
 	}
 	compared := counted
 	if !c.Stalled() { // its times are not the setup's, so it has none
@@ -158,7 +158,7 @@ func difference(c *result.Cell, r Rechecked) string {
 		then, had := c.Metrics[m]
 		now, has := r.Metrics[m]
 		if had != has || then != now {
-			return fmt.Sprintf("%s was %g and is %g", m, then, now)
+			return fmt.Sprintf("%s was %g and is now %g", m, then, now)
 		}
 	}
 	return ""

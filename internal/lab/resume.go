@@ -28,11 +28,11 @@ var ErrEdited = errors.New("was edited")
 func keepStudy(dir string, s *config.Study) (hash string, err error) {
 	var b bytes.Buffer
 	if err := s.Encode(&b, experiment.Keys); err != nil {
-		return "", fmt.Errorf("keep the study: %w", err)
+		return "", fmt.Errorf("save the study: %w", err)
 	}
 	name := filepath.Join(dir, studyFile)
 	if err := errors.Join(os.WriteFile(name+".part", b.Bytes(), 0o644), os.Rename(name+".part", name)); err != nil {
-		return "", fmt.Errorf("keep the study: %w", err)
+		return "", fmt.Errorf("save the study: %w", err)
 	}
 	return fmt.Sprintf("%x", sha256.Sum256(b.Bytes())), nil
 }
@@ -45,7 +45,7 @@ func Interrupted(dir string) (*result.Run, *config.Study, error) {
 		return nil, nil, err
 	}
 	if run.Finished != "" && !LabFailed(run) {
-		return nil, nil, fmt.Errorf("the run in %s %w: see it with `holdfast lab report %s`", dir, ErrFinished, dir)
+		return nil, nil, fmt.Errorf("the run in %s %w: view it with `holdfast lab report %s`", dir, ErrFinished, dir)
 	}
 	name := filepath.Join(dir, studyFile)
 	data, err := os.ReadFile(name)
@@ -53,7 +53,7 @@ func Interrupted(dir string) (*result.Run, *config.Study, error) {
 		return nil, nil, fmt.Errorf("the run in %s cannot be resumed without its study: %w", dir, err)
 	}
 	if hash := fmt.Sprintf("%x", sha256.Sum256(data)); run.StudySHA256 != "" && hash != run.StudySHA256 {
-		return nil, nil, fmt.Errorf("%s %w since the run began: cells of two studies in one run could not be told apart; undo that, or run it as a study of its own", name, ErrEdited)
+		return nil, nil, fmt.Errorf("%s %w after the run started: undo the edit, or start a new run with the edited study", name, ErrEdited)
 	}
 	study, err := config.ParseStudy(name, data)
 	if err != nil {
@@ -81,7 +81,7 @@ func SameBuild(run *result.Run, env map[string]string) error {
 		was, is = fmt.Sprintf("%s (SHA-256 %.12s…)", was, b), fmt.Sprintf("%s (%.12s…)", is, env[BuildFact])
 	}
 	if was != is {
-		return fmt.Errorf("the run was begun by holdfast %s and this is %s: cells of both in one run could not be compared; run the study anew", was, is)
+		return fmt.Errorf("the run was started by holdfast %s and this is %s: use the original binary, or start a new run", was, is)
 	}
 	return nil
 }
@@ -112,7 +112,7 @@ func Extend(dir string, s *config.Study, env map[string]string) (*result.Run, *c
 		return nil, nil, fmt.Errorf("add to the run in %s: %w", dir, err)
 	}
 	if hash := fmt.Sprintf("%x", sha256.Sum256(data)); hash != run.StudySHA256 {
-		return nil, nil, fmt.Errorf("%s %w since the run was made: nothing can be added to it", name, ErrEdited)
+		return nil, nil, fmt.Errorf("%s %w after the run finished: undo the edit to extend the run", name, ErrEdited)
 	}
 	before, err := config.ParseStudy(name, data)
 	if err != nil {
@@ -133,7 +133,7 @@ func Extend(dir string, s *config.Study, env map[string]string) (*result.Run, *c
 		return nil, nil, err
 	}
 	if same != string(data) {
-		return nil, nil, fmt.Errorf("the run in %s %w a study that differs from this one in more than its repetitions: give --out another folder", dir, ErrHoldsRun)
+		return nil, nil, fmt.Errorf("%s %w of a study that differs in more than its repetitions: choose another folder with --out", dir, ErrHoldsRun)
 	}
 	if _, err := again(had + more); err != nil {
 		return nil, nil, err
@@ -194,7 +194,7 @@ func clearEvidence(dir, key string) error {
 	}
 	for _, f := range files {
 		if err := os.Remove(f); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("clear away what an interrupted cell left: %w", err)
+			return fmt.Errorf("remove the files of an interrupted cell: %w", err)
 		}
 	}
 	return nil

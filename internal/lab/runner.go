@@ -151,7 +151,7 @@ func (r *Runner) cell(ctx context.Context, c planned, key, prefix string) string
 	if r.failures[c.setup] >= maxFailures {
 		why := fmt.Sprintf("the lab failed: %s failed %d times in a row", c.setup.Setup, maxFailures)
 		if had > 0 {
-			return "not tried again: " + why
+			return "not retried: " + why
 		}
 		clearFailed(r.run, c.number)
 		r.run.Skipped = append(r.run.Skipped, result.Skipped{Cell: c.String(), Why: why, Planned: c.number, LabFailed: true})
@@ -161,8 +161,8 @@ func (r *Runner) cell(ctx context.Context, c planned, key, prefix string) string
 	at := r.Now()
 	cells, err := r.attempt(ctx, c, key, prefix)
 	for err == nil && ctx.Err() == nil && repeatable(cells) && len(discarded)-had < experiment.MaxDiscarded {
-		r.trace("cell %s is invalid and repeated: %s", key, cells[0].Why)
-		r.Progress.Step(prefix + ": invalid, and repeated: " + cells[0].Why)
+		r.trace("cell %s is invalid, retrying: %s", key, cells[0].Why)
+		r.Progress.Step(prefix + ": invalid, retrying: " + cells[0].Why)
 		discarded = append(discarded, result.Discarded{StartedS: at.Sub(r.started).Seconds(), Why: cells[0].Why, Series: cells[0].Series})
 		at = r.Now()
 		cells, err = r.attempt(ctx, c, key, prefix)
@@ -198,7 +198,7 @@ func (r *Runner) cell(ctx context.Context, c planned, key, prefix string) string
 
 func (r *Runner) attempt(ctx context.Context, c planned, key, prefix string) ([]result.Cell, error) {
 	if found := experiment.Unended(r.Out, key); found != nil {
-		r.trace("cell %s is not run again: what it had found before the lab was ended stands", key)
+		r.trace("cell %s is not rerun: keeping the result found before the interruption", key)
 		return []result.Cell{*found}, nil
 	}
 	if err := clearEvidence(r.Out, key); err != nil {
@@ -248,7 +248,7 @@ func (r *Runner) activate(ctx context.Context, c planned) (*deployment, error) {
 	d := r.all[c.setup]
 	if r.active != nil && r.active != d {
 		if err := r.active.stop(ctx); err != nil {
-			r.trace("%v; it is given up", err)
+			r.trace("%v; discarding the deployment", err)
 			r.abandon(ctx, r.active.setup)
 		}
 		r.active = nil
@@ -274,7 +274,7 @@ func (r *Runner) abandon(ctx context.Context, s config.Setup) {
 		return
 	}
 	if err := d.end(ctx); err != nil {
-		r.trace("end %s: %v", s.Setup, err)
+		r.trace("tear down %s: %v", s.Setup, err)
 	}
 	delete(r.all, s)
 	if r.active == d {
@@ -308,7 +308,7 @@ func describe(cells []result.Cell) string {
 		}
 	default:
 		if v, ok := c.Metrics["latency_mean_ms"]; ok {
-			text += fmt.Sprintf(", %.2f ms a transaction, %.0f tps", v, c.Metrics["tps"])
+			text += fmt.Sprintf(", %.2f ms per transaction, %.0f tps", v, c.Metrics["tps"])
 		}
 		if v, ok := c.Metrics["select1_p50_ms"]; ok {
 			text += fmt.Sprintf(", SELECT 1 %.3f ms", v)

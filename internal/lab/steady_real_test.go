@@ -48,7 +48,7 @@ func (h *throttle) Live(text string) {
 		h.primary = hosts[0].(place.DiskController)
 	default:
 	}
-	if strings.HasSuffix(text, "first touch of every page") {
+	if strings.HasSuffix(text, "touching every page") {
 		h.pending.Wait()
 		h.set("0.34")
 	}

@@ -59,7 +59,7 @@ func Check(s *config.Study) error {
 		}
 	}
 	if aa >= 0 && !slices.ContainsFunc(s.Experiments, func(e config.Experiment) bool { return e.Experiment == pairedExperiment }) {
-		return s.At(fmt.Sprintf("setups[%d].aa", aa), fmt.Errorf("pairs are made of the experiment %s, and the study has none", pairedExperiment))
+		return s.At(fmt.Sprintf("setups[%d].aa", aa), fmt.Errorf("A/A pairs need the experiment %s: add it or remove `aa`", pairedExperiment))
 	}
 	return nil
 }

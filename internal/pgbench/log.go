@@ -36,7 +36,7 @@ const (
 )
 
 // errLogLine is a line that is not one of a per-transaction log.
-var errLogLine = errors.New("not a line of pgbench -l")
+var errLogLine = errors.New("not in pgbench -l format")
 
 // ParseLog calls add for each line of a log. rate says that pgbench ran with a
 // rate and the line holds the schedule lag. A last line without its newline is

@@ -179,7 +179,7 @@ func TestValidityByTheLog(t *testing.T) {
 		name, want string
 		f          change
 	}{
-		{"stall", "no transaction ended for 1.5 s", func(_ int, at float64, us int64) (int64, bool) { return us, at <= 5 || at >= 6.48 }},
+		{"stall", "no transaction finished for 1.5 s", func(_ int, at float64, us int64) (int64, bool) { return us, at <= 5 || at >= 6.48 }},
 		{"ended early", "ended after 9.0 of 12 s", func(_ int, at float64, us int64) (int64, bool) { return us, at <= 9 }},
 		{"one client dead", "1 of 2 clients had ended nothing", func(c int, at float64, us int64) (int64, bool) { return us, c == 0 || at <= 9 }},
 		{"one client never there", "1 of 2 clients had ended nothing", func(c int, _ float64, us int64) (int64, bool) { return us, c == 0 }},
@@ -204,13 +204,13 @@ func TestValidityByTheSummary(t *testing.T) {
 	cfg := Config{Clients: 2, Seconds: 12, Database: "d"}
 	log, n := steadyLog(2, 50, 12, nil)
 	for _, c := range []struct{ name, stdout, log, want string }{
-		{"counts differ", summary(n + 7), log, "its logs hold"},
-		{"cut log", summary(n), log[:len(log)-5], "cut off"},
+		{"counts differ", summary(n + 7), log, "its logs contain"},
+		{"cut log", summary(n), log[:len(log)-5], "truncated"},
 		{"few", summary(9), "", "only 9 transactions"},
 		{"zero latency", strings.Replace(summary(n), "= 1.000 ms", "= 0.000 ms", 1), log, "0.000 ms"},
 		{"no tps", strings.Replace(summary(n), "tps", "xps", 1), log, "no TPS"},
 		{"empty log", summary(n), "", "no finished transaction"},
-		{"nothing", "", log, "no number of transactions"},
+		{"nothing", "", log, "no transaction count"},
 	} {
 		if r := read(t, cfg, c.stdout, c.log); r.Valid() || !strings.Contains(r.Why(), c.want) {
 			t.Errorf("%s: %q", c.name, r.Why())

@@ -78,11 +78,11 @@ func (c Config) Validate() error {
 	case c.Clients < 0 || c.Jobs < 0 || c.Rate < 0 || c.Port < 0 || c.Port > 65535 || c.MinTransactions < 0 || c.StallLimit < 0:
 		return errors.New("pgbench: clients, jobs, rate, port and limits must not be negative")
 	case c.Script != "" && c.File != "":
-		return fmt.Errorf("pgbench: script %s and file %s exclude each other", c.Script, c.File)
+		return fmt.Errorf("pgbench: script %s and file %s are mutually exclusive", c.Script, c.File)
 	case c.File == "" && !slices.Contains([]string{SimpleUpdate, TPCB, SelectOnly}, d.Script):
-		return fmt.Errorf("pgbench: no script %q: give %s, %s or %s", c.Script, SimpleUpdate, TPCB, SelectOnly)
+		return fmt.Errorf("pgbench: unknown script %q: use %s, %s or %s", c.Script, SimpleUpdate, TPCB, SelectOnly)
 	case !slices.Contains([]string{"simple", "extended", "prepared"}, d.Protocol):
-		return fmt.Errorf("pgbench: no protocol %q: give simple, extended or prepared", c.Protocol)
+		return fmt.Errorf("pgbench: unknown protocol %q: use simple, extended or prepared", c.Protocol)
 	case c.Database == "" || c.Database[0] == '-':
 		return fmt.Errorf("pgbench: database %q: give the name of a database", c.Database)
 	}

@@ -191,7 +191,7 @@ func TestCasePgbenchStalledServer(t *testing.T) {
 		time.Sleep(1800 * time.Millisecond)
 		s.Signal(syscall.SIGCONT)
 	})
-	wants(t, r, "no transaction ended for")
+	wants(t, r, "no transaction finished for")
 	if r.LongestMs < 1500 {
 		t.Errorf("the longest gap is %.0f ms", r.LongestMs)
 	}

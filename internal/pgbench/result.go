@@ -258,7 +258,7 @@ func notSteady(medians []float64, width time.Duration) string {
 		return ""
 	}
 	if c, ok := stats.ChangePoint(medians); ok {
-		return fmt.Sprintf("not steady: the median latency changed after %.1f s from %.3f to %.3f ms, as a throttled disk's does", (time.Duration(c.At) * width).Seconds(), c.Before, c.After)
+		return fmt.Sprintf("not steady: the median latency changed after %.1f s from %.3f to %.3f ms, which suggests disk throttling", (time.Duration(c.At) * width).Seconds(), c.Before, c.After)
 	}
 	if tr := stats.TestTrend(medians, 0.95); tr.P < driftP && math.Abs(tr.Change) >= driftSize {
 		return fmt.Sprintf("not steady: the median latency drifted by %+.0f %% over the run", 100*tr.Change)
@@ -273,7 +273,7 @@ func (r *Result) invalid(format string, args ...any) {
 // judge looks at what pgbench printed and how it ended.
 func (r *Result) judge(cfg Config, out Output, unprinted error) {
 	if out.HardStopped {
-		r.invalid("pgbench did not end by itself after the asked %d s and was killed (hard stop): the server did not answer", cfg.Seconds)
+		r.invalid("pgbench overran its %d s and was killed (hard stop): the server did not respond", cfg.Seconds)
 	}
 	if r.AbortedClients > 0 {
 		r.invalid("%d of %d clients aborted: %s", r.AbortedClients, cfg.Clients, gist(out.Stderr))
@@ -281,7 +281,7 @@ func (r *Result) judge(cfg Config, out Output, unprinted error) {
 		r.invalid("pgbench aborted: %s", gist(out.Stderr))
 	}
 	if out.Exit != 0 && len(r.Invalid) == 0 {
-		r.invalid("pgbench ended with status %d: %s", out.Exit, gist(out.Stderr))
+		r.invalid("pgbench exited with status %d: %s", out.Exit, gist(out.Stderr))
 	}
 	switch {
 	case out.HardStopped:
@@ -299,11 +299,11 @@ func (r *Result) judge(cfg Config, out Output, unprinted error) {
 // judgeLogs looks for what the printed summary hides.
 func (r *Result) judgeLogs(cfg Config, l *logReader) {
 	if r.Done == 0 {
-		r.invalid("the log holds no finished transaction")
+		r.invalid("the log has no finished transaction")
 		return
 	}
 	if l.truncated {
-		r.invalid("the log is cut off")
+		r.invalid("the log is truncated")
 	}
 	asked := int64(cfg.Seconds) * 1_000_000
 	last := l.entries[len(l.entries)-1].EndUs
@@ -319,7 +319,7 @@ func (r *Result) judgeLogs(cfg Config, l *logReader) {
 	// At a rate, chance alone leaves a gap of the limit once in e^20 at most.
 	dense := cfg.Rate == 0 || cfg.Rate*cfg.StallLimit.Seconds() >= 20
 	if r.LongestMs >= float64(stall)/1000 && dense {
-		r.invalid("no transaction ended for %.1f s", r.LongestMs/1000)
+		r.invalid("no transaction finished for %.1f s", r.LongestMs/1000)
 	}
 	idle := 0
 	for c := range int64(cfg.Clients) {
@@ -328,12 +328,12 @@ func (r *Result) judgeLogs(cfg Config, l *logReader) {
 		}
 	}
 	if idle > 0 && last-r.StartUs >= asked-stall { // otherwise said above
-		r.invalid("%d of %d clients had ended nothing for the last %v", idle, cfg.Clients, cfg.StallLimit)
+		r.invalid("%d of %d clients finished no transaction in the last %v", idle, cfg.Clients, cfg.StallLimit)
 	}
 	if r.NotSteady != "" && len(r.Invalid) == 0 { // a stalled or aborted run is no steady one either
 		r.invalid("%s", r.NotSteady)
 	}
 	if r.Transactions > 0 && r.Transactions != r.Done && !l.truncated {
-		r.invalid("pgbench counted %d transactions, its logs hold %d", r.Transactions, r.Done)
+		r.invalid("pgbench counted %d transactions, but its logs contain %d", r.Transactions, r.Done)
 	}
 }

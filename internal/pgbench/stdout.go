@@ -63,7 +63,7 @@ func ParseOutput(stdout, stderr string) (Summary, error) {
 	s.AbortedClients = aborted(stderr)
 	s.Incomplete = strings.Contains(stderr, "Run was aborted")
 	if !counted {
-		return s, fmt.Errorf("pgbench printed no number of transactions; it said: %s", gist(stderr))
+		return s, fmt.Errorf("pgbench printed no transaction count; output: %s", gist(stderr))
 	}
 	return s, nil
 }

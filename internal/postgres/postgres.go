@@ -83,7 +83,7 @@ func BinDirFor(dir, data string) (string, error) {
 func FindBinDir(dir string) (string, error) {
 	if dir != "" {
 		if _, err := os.Stat(filepath.Join(dir, "postgres")); err != nil {
-			return "", fmt.Errorf("%w in %s: name the folder that holds `postgres` and `initdb`", ErrNoPostgres, dir)
+			return "", fmt.Errorf("%w in %s: specify the directory that contains `postgres` and `initdb`", ErrNoPostgres, dir)
 		}
 		return dir, nil
 	}
@@ -99,7 +99,7 @@ func FindBinDir(dir string) (string, error) {
 		}
 	}
 	if best == "" {
-		return "", fmt.Errorf("%w: install one (on Debian: put `create_main_cluster = false` into /etc/postgresql-common/createcluster.conf, then `apt-get install postgresql`), or name the folder of its programs", ErrNoPostgres)
+		return "", fmt.Errorf("%w: install one (on Debian: put `create_main_cluster = false` into /etc/postgresql-common/createcluster.conf, then `apt-get install postgresql`), or specify its bin directory", ErrNoPostgres)
 	}
 	return best, nil
 }
@@ -249,7 +249,7 @@ func (i *Instance) WaitReady(ctx context.Context) error {
 		case <-ctx.Done():
 			return fmt.Errorf("postgres on %s does not accept connections: %w (last: %v)", i.Name, context.Cause(ctx), last)
 		case <-i.proc.Done():
-			return fmt.Errorf("postgres on %s ended while starting: %w; its log says why", i.Name, errOr(i.proc.Wait(), "exit 0"))
+			return fmt.Errorf("postgres on %s exited during startup: %w; see its log", i.Name, errOr(i.proc.Wait(), "exit 0"))
 		case <-tick.C:
 		}
 	}
@@ -293,13 +293,13 @@ func (i *Instance) Stop(ctx context.Context, grace time.Duration) error {
 	case <-t.C:
 	}
 	if err := i.proc.Signal(sigquit); err != nil {
-		return fmt.Errorf("stop postgres on %s at once: %w", i.Name, err)
+		return fmt.Errorf("stop postgres on %s (immediate shutdown): %w", i.Name, err)
 	}
 	select {
 	case <-i.proc.Done():
 		return nil
 	case <-time.After(time.Minute):
-		return fmt.Errorf("postgres on %s does not end within a minute of SIGQUIT", i.Name)
+		return fmt.Errorf("postgres on %s did not exit within a minute of SIGQUIT", i.Name)
 	}
 }
 

@@ -117,7 +117,7 @@ func (i *Instance) WaitStandbys(ctx context.Context, names ...string) error {
 	}
 	for _, n := range names {
 		q := fmt.Sprintf("SELECT EXISTS (SELECT FROM pg_stat_replication WHERE application_name = '%s' AND state = 'streaming' AND flush_lsn >= '%s')", n, end)
-		if err := i.poll(ctx, "caught up with by "+n, q); err != nil {
+		if err := i.poll(ctx, "fully replicated to "+n, q); err != nil {
 			return err
 		}
 	}

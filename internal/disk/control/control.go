@@ -56,10 +56,10 @@ func decodeRequest(line []byte) (Request, error) {
 	d := json.NewDecoder(bytes.NewReader(line))
 	d.DisallowUnknownFields()
 	if err := d.Decode(&r); err != nil {
-		return r, fmt.Errorf("request is not as expected: %w", err)
+		return r, fmt.Errorf("invalid request: %w", err)
 	}
 	if d.More() {
-		return r, errors.New("request is not as expected: more than one object on a line")
+		return r, errors.New("invalid request: more than one object on a line")
 	}
 	switch r.Op {
 	case OpCut, OpOn, OpWipe, OpStats, OpSync, OpStop, OpDetach:

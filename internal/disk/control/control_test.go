@@ -147,7 +147,7 @@ func TestProtocol(t *testing.T) {
 	}
 	for _, bad := range []string{"", "nonsense", `{"op":"cut"} {"op":"on"}`, `{"op":"cut","colour":1}`, `[]`} {
 		_, _ = io.WriteString(conn, bad+"\n")
-		if line, err := in.ReadString('\n'); err != nil || !strings.HasPrefix(line, `{"ok":false,"error":"request is not as expected`) {
+		if line, err := in.ReadString('\n'); err != nil || !strings.HasPrefix(line, `{"ok":false,"error":"invalid request`) {
 			t.Errorf("%q: %q, %v", bad, line, err)
 		}
 	}
@@ -178,7 +178,7 @@ func TestSlowRequestHoldsUpNoOther(t *testing.T) {
 
 func TestListen(t *testing.T) {
 	path, s := listen(t, &recorder{})
-	if _, err := Listen(path, &recorder{}); err == nil || !strings.Contains(err.Error(), "another simulated disk answers") {
+	if _, err := Listen(path, &recorder{}); err == nil || !strings.Contains(err.Error(), "another simulated disk is listening") {
 		t.Errorf("a second server: %v", err)
 	}
 	if err := s.Close(); err != nil {

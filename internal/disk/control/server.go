@@ -46,7 +46,7 @@ type Server struct {
 func Listen(path string, d Disk) (*Server, error) {
 	if c, err := new(net.Dialer).DialContext(context.Background(), "unix", path); err == nil {
 		_ = c.Close()
-		return nil, fmt.Errorf("control socket %s: another simulated disk answers on it", path)
+		return nil, fmt.Errorf("control socket %s: another simulated disk is listening on it", path)
 	} else if st, serr := os.Lstat(path); serr == nil && st.Mode()&os.ModeSocket != 0 && errors.Is(err, syscall.ECONNREFUSED) {
 		_ = os.Remove(path)
 	}

@@ -27,7 +27,7 @@ func (d *Drive) Detach() error {
 	d.stopping.Store(true) // the end of this mount is not the disk's
 	defer d.stopping.Store(false)
 	if err := release(d.cfg.Mountpoint, d.root); err != nil {
-		return fmt.Errorf("unmount %s: %w (end the programs that use it, or cut the power first)", d.cfg.Mountpoint, err)
+		return fmt.Errorf("unmount %s: %w (stop the programs that use it, or cut the power first)", d.cfg.Mountpoint, err)
 	}
 	select {
 	case <-d.transport.ended:
@@ -55,7 +55,7 @@ func (d *Drive) Attach(mountpoint string, delay time.Duration) (control.Dropped,
 		return control.Dropped{}, errors.New("the disk is being stopped")
 	}
 	if !d.fs.Load().s.Dead() {
-		return control.Dropped{}, errors.New("the disk was attached meanwhile")
+		return control.Dropped{}, errors.New("the disk was attached by another request")
 	}
 	if err := d.letGo(); err != nil {
 		return control.Dropped{}, err

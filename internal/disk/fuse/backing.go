@@ -45,7 +45,7 @@ var (
 	// ErrForeign: the backing directory holds something else.
 	ErrForeign = errors.New("is not part of a simulated disk")
 	// ErrBelow: the backing directory would lie on the disk itself.
-	ErrBelow = errors.New("lies below the mount point")
+	ErrBelow = errors.New("is inside the mount point")
 )
 
 // OpenBacking opens a backing directory, which is created if it is missing. It
@@ -63,7 +63,7 @@ func OpenBacking(dir string) (*Backing, error) {
 		switch e.Name() {
 		case "objects", "journal", "journal.new", "lock":
 		default:
-			return nil, fmt.Errorf("backing directory %s holds %q, which %w: use an empty one", dir, e.Name(), ErrForeign)
+			return nil, fmt.Errorf("backing directory %s contains %q, which %w: use an empty directory", dir, e.Name(), ErrForeign)
 		}
 	}
 	if b.lock, err = os.OpenFile(filepath.Join(dir, "lock"), os.O_CREATE|os.O_RDWR, 0o600); err != nil {

@@ -164,7 +164,7 @@ func (d *Drive) mount() (disk.Dropped, error) {
 	var st syscall.Statfs_t
 	if err := syscall.Statfs(d.cfg.Mountpoint, &st); err != nil || st.Type != SuperMagic {
 		f.cut()
-		return lost, errors.Join(fmt.Errorf("mount %s: it does not answer: %w", d.cfg.Mountpoint, err), d.letGo())
+		return lost, errors.Join(fmt.Errorf("mount %s: not responding: %w", d.cfg.Mountpoint, err), d.letGo())
 	}
 	d.abort = abortPath(d.cfg.Mountpoint)
 	return lost, nil
@@ -174,7 +174,7 @@ func (d *Drive) mount() (disk.Dropped, error) {
 // Stop was the cause, somebody ran umount: that is a clean end.
 func (d *Drive) unmounted(f *fileSystem) {
 	if !f.s.Dead() && d.fs.Load() == f && !d.stopping.Load() {
-		d.cfg.Log.Info("unmounted from outside, ending")
+		d.cfg.Log.Info("unmounted externally, exiting")
 		_ = d.Stop()
 	}
 }
@@ -197,7 +197,7 @@ func (d *Drive) tick() {
 		err := f.s.Tick(now())
 		f.background(false)
 		if err != nil && !f.s.Dead() && !failed {
-			d.cfg.Log.Error("background write-back", "err", err)
+			d.cfg.Log.Error("background write-back failed", "err", err)
 		}
 		failed = err != nil
 	}
@@ -219,7 +219,7 @@ func (d *Drive) sample(which func(*disk.Timing) disk.Latency) time.Duration {
 func (d *Drive) Cut() error {
 	f := d.fs.Load()
 	if f.s.Dead() {
-		return errors.New("the power is cut already")
+		return errors.New("the power is already off")
 	}
 	began := time.Now()
 	f.cut()

@@ -281,14 +281,14 @@ func TestDaemonEnds(t *testing.T) {
 func TestRefusals(t *testing.T) {
 	d := mount(t, "null", "lose-all")
 	for name, change := range map[string]func(*daemonConfig){
-		"in use by another simulated disk": func(c *daemonConfig) { c.Mountpoint = t.TempDir() },
-		"is mounted there already":         func(c *daemonConfig) { c.Backing = t.TempDir() },
-		"another simulated disk answers":   func(c *daemonConfig) { c.Backing, c.Mountpoint = t.TempDir(), t.TempDir() },
-		"no such file":                     func(c *daemonConfig) { c.Mountpoint = "/nowhere/at/all" },
-		"not a directory":                  func(c *daemonConfig) { c.Mountpoint = "/proc/self/exe" },
-		"which is not part of":             func(c *daemonConfig) { c.Backing, c.Mountpoint = "/proc/self", t.TempDir() },
-		"lies below the mount point":       func(c *daemonConfig) { c.Mountpoint = t.TempDir(); c.Backing = c.Mountpoint + "/b" },
-		"below the mount point": func(c *daemonConfig) { // by way of a link
+		"in use by another simulated disk":    func(c *daemonConfig) { c.Mountpoint = t.TempDir() },
+		"is mounted there already":            func(c *daemonConfig) { c.Backing = t.TempDir() },
+		"another simulated disk is listening": func(c *daemonConfig) { c.Backing, c.Mountpoint = t.TempDir(), t.TempDir() },
+		"no such file":                        func(c *daemonConfig) { c.Mountpoint = "/nowhere/at/all" },
+		"not a directory":                     func(c *daemonConfig) { c.Mountpoint = "/proc/self/exe" },
+		"which is not part of":                func(c *daemonConfig) { c.Backing, c.Mountpoint = "/proc/self", t.TempDir() },
+		"is inside the mount point":           func(c *daemonConfig) { c.Mountpoint = t.TempDir(); c.Backing = c.Mountpoint + "/b" },
+		"inside the mount point": func(c *daemonConfig) { // by way of a link
 			c.Mountpoint = t.TempDir()
 			link := filepath.Join(t.TempDir(), "link")
 			must(t, os.Symlink(c.Mountpoint, link))

@@ -85,7 +85,7 @@ func allSettings() map[string]setting {
 		"parallel": func(s *settings, v string) error {
 			n, err := strconv.Atoi(v)
 			if err != nil || n < 0 || n > 1<<16 {
-				return errors.New("want a number of transfers at once, 0 for no limit")
+				return errors.New("want the number of concurrent transfers, or 0 for no limit")
 			}
 			s.timing.Parallel = n
 			return nil
@@ -112,7 +112,7 @@ func allSettings() map[string]setting {
 		},
 		"fail_writebacks": func(s *settings, v string) (err error) {
 			if s.fail, err = strconv.ParseInt(v, 10, 64); err != nil || s.fail < 0 {
-				return errors.New("want how many write-backs are to fail")
+				return errors.New("want the number of write-backs to fail")
 			}
 			return nil
 		},
@@ -155,7 +155,7 @@ func (d *Drive) Set(values map[string]string) error {
 		}
 	}
 	if err := d.disk.SetPolicy(s.policy); err != nil {
-		return fmt.Errorf("set crash=%s: make everything durable first: %w", s.policy, err)
+		return fmt.Errorf("set crash=%s: flush the disk: %w", s.policy, err)
 	}
 	d.timing.Store(&s.timing)
 	d.disk.SetDirtyLimit(s.limit)
@@ -179,7 +179,7 @@ func ParseSize(v string) (int64, error) {
 	}
 	n, err := strconv.ParseInt(digits, 10, 64)
 	if err != nil || n < 0 || n > math.MaxInt64>>shift || n > 0 && n<<shift < 1<<20 {
-		return 0, errors.New("want bytes, or a number with K, M, G or T; at least 1M, or 0 for no bound")
+		return 0, errors.New("want bytes, or a number with K, M, G or T; at least 1M, or 0 for no limit")
 	}
 	return n << shift, nil
 }

@@ -29,7 +29,7 @@ var (
 	// and its cell unknown.
 	ErrHistory = errors.New("the history could not be written")
 	// ErrNoDriver: every driver has ended, so what was waited for cannot come.
-	ErrNoDriver = errors.New("no driver is left")
+	ErrNoDriver = errors.New("all drivers have disconnected")
 	// ErrStopped: the collector was stopped.
 	ErrStopped = errors.New("the collector is stopped")
 )
@@ -155,7 +155,7 @@ func (c *Collector) mark(at time.Duration, text string) {
 // queue hands an event to the writer; c.mu is held.
 func (c *Collector) queue(e history.Event) {
 	if len(c.pending) >= maxPending {
-		c.fail(errors.New("the disk does not keep up"))
+		c.fail(errors.New("the disk is too slow"))
 		return
 	}
 	c.pending = append(c.pending, e)
@@ -363,7 +363,7 @@ func (c *Collector) Stop(ctx context.Context) error {
 	case <-ctx.Done():
 		c.mu.Lock()
 		for cn := range c.conns {
-			cn.drop(fmt.Errorf("it did not finish in time: %w", ctx.Err()))
+			cn.drop(fmt.Errorf("timed out: %w", ctx.Err()))
 		}
 		c.mu.Unlock()
 		<-done

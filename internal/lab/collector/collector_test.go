@@ -263,12 +263,12 @@ func TestReads(t *testing.T) {
 		t.Errorf("%+v", r)
 	}
 	writer.say(read(frame.Fresh))
-	if why := b.gone(0); !strings.Contains(why, "without having said") {
+	if why := b.gone(0); !strings.Contains(why, "did not enable reads") {
 		t.Errorf("a read by one that writes only: %s", why)
 	}
 	stale := 0
 	for _, m := range marks(b.events()) {
-		if m == "driver d read write 2, which was acknowledged, and it is not there" {
+		if m == "driver d: stale read: acknowledged write 2 is missing" {
 			stale++
 		}
 	}
@@ -311,7 +311,7 @@ func TestRejects(t *testing.T) {
 	}
 	ln, _ := net.Listen("tcp", "127.0.0.1:0")
 	defer func() { _ = ln.Close() }()
-	if _, err := New(ln, token, b.path, Options{}); err == nil || !strings.Contains(err.Error(), "one writer") {
+	if _, err := New(ln, token, b.path, Options{}); err == nil || !strings.Contains(err.Error(), "already exists") {
 		t.Errorf("a second collector for one history: %v", err)
 	}
 }
@@ -473,7 +473,7 @@ func TestStopDoesNotWaitForever(t *testing.T) {
 	if err := b.c.Stop(within(t, 100*time.Millisecond)); err != nil {
 		t.Fatal(err)
 	}
-	if d := b.c.Drivers()[0]; d.State != Gone || !strings.Contains(d.Why, "in time") {
+	if d := b.c.Drivers()[0]; d.State != Gone || !strings.Contains(d.Why, "timed out") {
 		t.Errorf("%+v", d)
 	}
 	if v := b.c.Live(); v.Unknown != 1 {

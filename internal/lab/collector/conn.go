@@ -127,9 +127,9 @@ func (cn *conn) hello() bool {
 	var why string
 	switch {
 	case f.Type != frame.Hello || subtle.ConstantTimeCompare(sum[:], cn.c.token[:]) != 1:
-		why = "the token is not the collector's"
+		why = "invalid token"
 	case f.Version != frame.Version:
-		why = fmt.Sprintf("the driver speaks version %d and the collector %d", f.Version, frame.Version)
+		why = fmt.Sprintf("protocol version mismatch: driver %d, collector %d", f.Version, frame.Version)
 	default:
 		why = cn.admit(&f)
 	}
@@ -152,7 +152,7 @@ func (cn *conn) admit(f *frame.Frame) string {
 	default:
 	}
 	if f.ID == 0 {
-		return "id 0 is not for writes"
+		return "id 0 is reserved"
 	}
 	for _, s := range c.spans {
 		if f.ID == s.base || f.ID > s.base && f.ID <= s.last {
@@ -187,7 +187,7 @@ func (cn *conn) readLoop() error {
 		}
 		if err := cn.r.Fill(); err != nil {
 			if errors.Is(err, io.EOF) {
-				return errors.New("its connection was closed")
+				return errors.New("connection closed")
 			}
 			return err
 		}
@@ -244,20 +244,20 @@ func (cn *conn) record(f *frame.Frame, now time.Duration) error {
 		return cn.read(f, now)
 	case frame.Bye:
 		if len(cn.open) > 0 {
-			return fmt.Errorf("it said bye with %d writes in flight", len(cn.open))
+			return fmt.Errorf("disconnected with %d writes in flight", len(cn.open))
 		}
 		cn.bye = true
 		cn.driver.Why = string(f.Text)
 	case frame.Ping:
 	default:
-		return fmt.Errorf("it sent a frame of type %d", f.Type)
+		return fmt.Errorf("unexpected frame type %d", f.Type)
 	}
 	return nil
 }
 
 func (cn *conn) intent(f *frame.Frame, now time.Duration) error {
 	if f.ID < cn.span.base || f.ID <= cn.span.last || f.ID >= cn.ceiling() {
-		return fmt.Errorf("it attempted write %d, which is not its to use", f.ID)
+		return fmt.Errorf("write id %d is reused or outside the driver's range", f.ID)
 	}
 	cn.span.last = f.ID
 	cn.open[f.ID] = now
@@ -283,7 +283,7 @@ func (cn *conn) ceiling() uint64 {
 func (cn *conn) outcome(f *frame.Frame, now time.Duration) error {
 	sent, ok := cn.open[f.ID]
 	if !ok {
-		return fmt.Errorf("it reported an outcome of write %d, which is not in flight", f.ID)
+		return fmt.Errorf("outcome reported for write %d, which is not in flight", f.ID)
 	}
 	delete(cn.open, f.ID)
 	n := &cn.c.counts
@@ -312,7 +312,7 @@ func (cn *conn) read(f *frame.Frame, now time.Duration) error {
 	n := &cn.driver.Reads
 	switch {
 	case !cn.reads:
-		return fmt.Errorf("it read write %d without having said that it would read", f.ID)
+		return fmt.Errorf("read of write %d by a driver that did not enable reads", f.ID)
 	case f.Outcome == frame.Fresh:
 		n.Fresh++
 	case f.Outcome == frame.Stale:
@@ -321,7 +321,7 @@ func (cn *conn) read(f *frame.Frame, now time.Duration) error {
 		}
 		n.LastStale = now
 		if n.Stale <= maxStale {
-			cn.c.queue(history.Event{Kind: history.KindMark, At: now, Text: fmt.Sprintf("driver %s read write %d, which was acknowledged, and it is not there", cn.driver.Name, f.ID)})
+			cn.c.queue(history.Event{Kind: history.KindMark, At: now, Text: fmt.Sprintf("driver %s: stale read: acknowledged write %d is missing", cn.driver.Name, f.ID)})
 		}
 	default:
 		n.Failed++
@@ -414,10 +414,10 @@ func (cn *conn) finish(err error) {
 		c.mark(now, fmt.Sprintf("driver %s finished: %s", cn.driver.Name, cn.driver.Why))
 		if cn.reads {
 			r := cn.driver.Reads
-			c.mark(now, fmt.Sprintf("driver %s read %d times: %d answers were fresh, %d stale, and %d reads failed", cn.driver.Name, r.Fresh+r.Stale+r.Failed, r.Fresh, r.Stale, r.Failed))
+			c.mark(now, fmt.Sprintf("driver %s read %d times: %d fresh, %d stale, %d failed", cn.driver.Name, r.Fresh+r.Stale+r.Failed, r.Fresh, r.Stale, r.Failed))
 		}
 	} else {
-		cn.driver.State, cn.driver.Why = Gone, fmt.Sprintf("gone with %d writes in flight: %v", len(cn.open), err)
+		cn.driver.State, cn.driver.Why = Gone, fmt.Sprintf("connection lost with %d writes in flight: %v", len(cn.open), err)
 		c.counts.unknown += len(cn.open)
 		c.counts.inFlight -= len(cn.open)
 		c.mark(now, fmt.Sprintf("driver %s %s", cn.driver.Name, cn.driver.Why))

@@ -40,12 +40,12 @@ func Run(ctx context.Context, cfg *Config) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	if c.DurationMs > 0 {
-		t := time.AfterFunc(millis(c.DurationMs), func() { cancel(errors.New("its time is over")) })
+		t := time.AfterFunc(millis(c.DurationMs), func() { cancel(errors.New("duration reached")) })
 		defer t.Stop()
 	}
 	var listening sync.WaitGroup
 	listening.Go(func() {
-		s.listen(r, func() { cancel(errors.New("the collector said stop")) })
+		s.listen(r, func() { cancel(errors.New("stopped by the collector")) })
 		cancel(ErrCollector)
 	})
 
@@ -63,7 +63,7 @@ func Run(ctx context.Context, cfg *Config) error {
 	search.Wait()
 	d.finder.close()
 
-	why := "it was interrupted"
+	why := "interrupted"
 	if cause := context.Cause(ctx); cause != nil && !errors.Is(cause, context.Canceled) {
 		why = cause.Error()
 	}

@@ -387,7 +387,7 @@ func describe(err error) string {
 	case !errors.As(err, &pe):
 		return strings.Join(strings.Fields(err.Error()), " ")
 	case pe.Code == "42501" && strings.Contains(pe.Message, "lc_messages"):
-		return pe.Message + " (let the user set it: GRANT SET ON PARAMETER lc_messages, or a superuser)"
+		return pe.Message + " (use a superuser, or GRANT SET ON PARAMETER lc_messages)"
 	}
 	return pe.Message + " (SQLSTATE " + pe.Code + ")"
 }

@@ -33,10 +33,10 @@ func TestProcess(t *testing.T) {
 		why     string
 		exit    int
 	}{
-		{"stop", false, func(_ *os.Process, c *collector.Collector) { _ = c.Stop(within(t, patience)) }, collector.Finished, "the collector said stop", 0},
-		{"SIGTERM", false, func(p *os.Process, _ *collector.Collector) { _ = p.Signal(syscall.SIGTERM) }, collector.Finished, "it was interrupted", 0},
-		{"SIGKILL", false, func(p *os.Process, _ *collector.Collector) { _ = p.Kill() }, collector.Gone, "gone with", -1},
-		{"SIGKILL, with confirmed intents", true, func(p *os.Process, _ *collector.Collector) { _ = p.Kill() }, collector.Gone, "gone with", -1},
+		{"stop", false, func(_ *os.Process, c *collector.Collector) { _ = c.Stop(within(t, patience)) }, collector.Finished, "stopped by the collector", 0},
+		{"SIGTERM", false, func(p *os.Process, _ *collector.Collector) { _ = p.Signal(syscall.SIGTERM) }, collector.Finished, "interrupted", 0},
+		{"SIGKILL", false, func(p *os.Process, _ *collector.Collector) { _ = p.Kill() }, collector.Gone, "connection lost with", -1},
+		{"SIGKILL, with confirmed intents", true, func(p *os.Process, _ *collector.Collector) { _ = p.Kill() }, collector.Gone, "connection lost with", -1},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f, n := counting(t)
@@ -131,7 +131,7 @@ func TestProcessComplains(t *testing.T) {
 		{"", "JSON on standard input", 1},
 		{"{}", `"collector" is missing`, 1},
 		{`{"tokn":"` + token + `"}`, "tokn", 1},
-		{string(unreachable), "collector is out of reach", 2},
+		{string(unreachable), "collector is unreachable", 2},
 	} {
 		cmd := exec.Command(bin, "lab-driver")
 		cmd.Stdin, cmd.Env = strings.NewReader(c.in), []string{}

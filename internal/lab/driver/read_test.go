@@ -60,7 +60,7 @@ func TestReads(t *testing.T) {
 	}
 	marks := 0
 	for _, m := range l.findings(s).Marks {
-		if strings.Contains(m.Text, "which was acknowledged, and it is not there") {
+		if strings.Contains(m.Text, "stale read") {
 			marks++
 		}
 	}

@@ -13,7 +13,7 @@ import (
 )
 
 // ErrCollector means that the collector is out of reach, so nothing may be written.
-var ErrCollector = errors.New("the collector is out of reach")
+var ErrCollector = errors.New("the collector is unreachable")
 
 // ErrRejected means that the collector does not take this driver.
 var ErrRejected = errors.New("the collector refused the driver")

@@ -22,8 +22,8 @@ import (
 
 // A server that answers but cannot be written to.
 var (
-	errStandby  = errors.New("it is in recovery")
-	errReadOnly = errors.New("its transactions are read-only")
+	errStandby  = errors.New("the server is in recovery")
+	errReadOnly = errors.New("the server is read-only")
 )
 
 const statement = "holdfast_insert"
@@ -165,7 +165,7 @@ func (s *session) prepare(insert, read string) error {
 	case err != nil:
 		return err
 	case len(answer) != 2:
-		return errors.New("it does not say whether it is in recovery")
+		return errors.New("the server did not report its recovery state")
 	case string(answer[0]) != "f":
 		return errStandby
 	case string(answer[1]) != "f":

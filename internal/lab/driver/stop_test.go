@@ -195,7 +195,7 @@ func TestEnds(t *testing.T) {
 			t.Error(err)
 		}
 		d, v := c.Drivers()[0], c.Live()
-		want := map[bool]string{true: "its time is over", false: "it was interrupted"}[byTime]
+		want := map[bool]string{true: "duration reached", false: "interrupted"}[byTime]
 		if d.State != collector.Finished || d.Why != want {
 			t.Errorf("by time %v: %+v", byTime, d)
 		}

@@ -24,7 +24,7 @@ const (
 // allOff cuts the power of every host of the setup at once.
 func allOff() drill {
 	return drill{
-		name: "all-off", about: "every host of the setup loses its power at once; they come back one by one",
+		name: "all-off", about: "cut the power of all hosts at once, then restart them one by one",
 		groups: func(spec config.Experiment, on setup.Kind) []Params {
 			if on.Hosts == 1 {
 				return []Params{{}}
@@ -63,15 +63,15 @@ func strikeAll(ctx context.Context, t *trial) error {
 		return err
 	}
 	t.struck(began, confirmed)
-	t.span("one standby cut off from the primary", staleBegan, began)
-	t.span("power of all hosts cut", began, confirmed)
+	t.span("one standby partitioned from the primary", staleBegan, began)
+	t.span("power cut on all hosts", began, confirmed)
 	if !staleBegan.IsZero() {
 		if err := healAll(ctx, primary, stalest); err != nil {
 			return err
 		}
 	}
 	order := returning(t.env.Params["order"], t.env.Seed+uint64(len(t.strikes)), all, stalest)
-	t.env.Trace("they come back in the order %s", hostNames(order))
+	t.env.Trace("hosts restart in the order %s", hostNames(order))
 	err = t.recover(ctx, func(ctx context.Context) (setup.Recovery, error) { return o.RecoverAll(ctx, order) })
 	if err != nil {
 		return err

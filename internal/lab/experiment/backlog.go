@@ -26,7 +26,7 @@ type logicalBacklog struct{}
 
 func (logicalBacklog) Name() string { return "logical-backlog" }
 func (logicalBacklog) About() string {
-	return "a set amount of WAL drained by a logical subscriber on a host of its own"
+	return "time a logical subscriber catching up on a WAL backlog"
 }
 func (logicalBacklog) NeedsDatabase() bool { return true }
 
@@ -83,7 +83,7 @@ type backlog struct {
 }
 
 func (b *backlog) run(ctx context.Context) (_ result.Cell, err error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, backlogDeadline, fmt.Errorf("not within %s", backlogDeadline))
+	ctx, cancel := context.WithTimeoutCause(ctx, backlogDeadline, fmt.Errorf("timed out after %s", backlogDeadline))
 	defer cancel()
 	b.slot = publication
 	defer func() { err = errors.Join(err, b.unsubscribe(ctx)) }()
@@ -135,7 +135,7 @@ func (b *backlog) caughtUp(ctx context.Context) error {
 		var done bool
 		err := c.QueryRow(ctx, "SELECT coalesce((SELECT confirmed_flush_lsn >= $1::text::pg_lsn FROM pg_replication_slots WHERE slot_name = $2 AND active), false)", end, b.slot).Scan(&done)
 		if err != nil {
-			return fmt.Errorf("look at the subscription's slot: %w", err)
+			return fmt.Errorf("query the subscription's slot: %w", err)
 		}
 		if done {
 			return nil
@@ -182,7 +182,7 @@ END $$`, float64(b.from.env.Seed%1000)/1000, walMB(b.from.env.Spec)<<20, upkeepS
 		mb, err = strconv.ParseFloat(size, 64)
 	}
 	if err != nil {
-		return 0, 0, fmt.Errorf("read how much was written: %w", err)
+		return 0, 0, fmt.Errorf("read the backlog size: %w", err)
 	}
 	return transactions, mb, b.to.pg.Exec(ctx, "CHECKPOINT")
 }
@@ -231,7 +231,7 @@ func (b *backlog) same(ctx context.Context) error {
 		}
 	}
 	if sums[0] != sums[1] {
-		return fmt.Errorf("the subscriber holds other rows than the publisher: %s, not %s", sums[1], sums[0])
+		return fmt.Errorf("the subscriber's rows differ from the publisher's: %s, want %s", sums[1], sums[0])
 	}
 	return nil
 }

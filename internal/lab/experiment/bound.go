@@ -30,7 +30,7 @@ type storageBound struct{}
 
 func (storageBound) Name() string { return "storage-bound" }
 func (storageBound) About() string {
-	return "random updates of a table several times larger than memory, taken apart by diagnose"
+	return "measure and diagnose random updates of a table larger than memory"
 }
 func (storageBound) NeedsDatabase() bool { return true }
 
@@ -72,7 +72,7 @@ func (storageBound) Run(ctx context.Context, env Env) (cells []result.Cell, err 
 	clients := env.Params["clients"].(int)
 	readers, _ := env.Params["readers"].(int)
 	if least := leastMemoryMB(clients + readers); boundMemory(env.Spec) < least {
-		why := fmt.Sprintf("%d MB of memory do not hold a server with %d sessions: give `memory: %d` or more", boundMemory(env.Spec), clients+readers, least)
+		why := fmt.Sprintf("%d MB of memory is too little for %d sessions: set `memory: %d` or more", boundMemory(env.Spec), clients+readers, least)
 		return []result.Cell{{Verdict: Skipped, Why: why}}, nil
 	}
 	if err := s.fill(ctx, boundScale(env.Spec)); err != nil {
@@ -170,7 +170,7 @@ func (b *boundRun) warmUp(ctx context.Context) error {
 		return err
 	}
 	if out.Exit != 0 || out.HardStopped {
-		return fmt.Errorf("warm up: pgbench ended with status %d: %s", out.Exit, lastLines(out.Stderr, 3))
+		return fmt.Errorf("warm up: pgbench exited with status %d: %s", out.Exit, lastLines(out.Stderr, 3))
 	}
 	return nil
 }

@@ -24,7 +24,7 @@ const cutOffFor = time.Second
 // acknowledged all the same is lost with the primary.
 func cancelStorm() drill {
 	return drill{
-		name: "cancel-storm", about: "waits of commits for standbys are cancelled (pg_cancel_backend), then the primary's host loses its power",
+		name: "cancel-storm", about: "cancel synchronous replication waits (pg_cancel_backend), then cut the primary's power",
 		groups: func(spec config.Experiment, on setup.Kind) []Params {
 			if on.Hosts < 2 {
 				return nil
@@ -52,14 +52,14 @@ func strikeStorm(ctx context.Context, t *trial) error {
 	if err := errors.Join(err, stormErr); err != nil {
 		return err
 	}
-	t.span("waits for standbys are cancelled", began, time.Now())
+	t.span("cancelling synchronous replication waits", began, time.Now())
 	t.extra = map[string]float64{"cancelled": float64(n)}
 	cut, confirmed, err := cutPower(ctx, primary)
 	if err != nil {
 		return err
 	}
 	t.struck(cut, confirmed)
-	t.span("power of the primary's host cut", cut, confirmed)
+	t.span("power cut on the primary", cut, confirmed)
 	if err := healAll(ctx, primary, standbys...); err != nil {
 		return err
 	}
@@ -79,7 +79,7 @@ SELECT count(*) FROM waiting WHERE pg_cancel_backend(pid)`
 func (t *trial) startStorm(ctx context.Context, h place.Host) (end func() (int, error), err error) {
 	s, ok := t.cluster.(setup.Servers)
 	if !ok || s.Postgres(h) == nil {
-		return nil, fmt.Errorf("setup %s does not say where its servers are", t.env.Kind.Name)
+		return nil, fmt.Errorf("setup %s does not expose its Postgres servers", t.env.Kind.Name)
 	}
 	conn, err := s.Postgres(h).Connect(ctx)
 	if err != nil {

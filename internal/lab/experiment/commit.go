@@ -31,7 +31,7 @@ type commit struct{}
 
 func (commit) Name() string { return "commit" }
 func (commit) About() string {
-	return "what a transaction costs, by pgbench: closed or open loop, over the socket or TCP"
+	return "measure commit latency and throughput with pgbench"
 }
 func (commit) NeedsDatabase() bool { return true }
 
@@ -164,7 +164,7 @@ func commitCell(res *pgbench.Result, out pgbench.Output) (result.Cell, error) {
 	if !res.Valid() {
 		c.Verdict, c.Why = result.Invalid, res.Why()
 		if said := lastLines(out.Stderr, 3); said != "" && res.NotSteady == "" {
-			c.Why += "; pgbench said: " + said
+			c.Why += "; pgbench output: " + said
 		}
 		return c, nil
 	}
@@ -195,13 +195,13 @@ func fill(ctx context.Context, env Env, h place.Host, pg *postgres.Instance, sca
 	if err != nil {
 		return err
 	}
-	env.Live(fmt.Sprintf("filling pgbench's tables, scale %d", scale))
+	env.Live(fmt.Sprintf("loading pgbench tables, scale %d", scale))
 	ctx, cancel := context.WithTimeout(ctx, initDeadline)
 	defer cancel()
 	cfg := pgbench.Config{Host: pg.SockDir, Port: pg.Port, User: pg.User, Database: "postgres"}
 	_, err = h.Run(ctx, place.Cmd{Path: path.Join(env.BinDir, "pgbench"), Args: pgbench.InitArgs(cfg, scale), Env: pg.ClientEnv()})
 	if err != nil {
-		return fmt.Errorf("fill pgbench's tables: %w", err)
+		return fmt.Errorf("load pgbench tables: %w", err)
 	}
 	// Filled pages have no room for a new version of a row: the first updates go
 	// elsewhere and touch the index, later ones do not. Age them to the latter.

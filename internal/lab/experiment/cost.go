@@ -36,11 +36,11 @@ func cpuSeconds(ctx context.Context, hosts []place.Host) (float64, error) {
 	for _, h := range hosts {
 		out, err := onRoot(ctx, h, "cat /proc/[0-9]*/stat 2>/dev/null; true")
 		if err != nil {
-			return 0, fmt.Errorf("read the processor time of %s: %w", h.Name(), err)
+			return 0, fmt.Errorf("read the CPU time of %s: %w", h.Name(), err)
 		}
 		n, err := sumTicks(out, "postgres")
 		if err != nil {
-			return 0, fmt.Errorf("read the processor time of %s: %w", h.Name(), err)
+			return 0, fmt.Errorf("read the CPU time of %s: %w", h.Name(), err)
 		}
 		ticks += n
 	}
@@ -56,7 +56,7 @@ func sumTicks(stats []byte, comm string) (uint64, error) {
 		line := lines.Text()
 		open, shut := strings.IndexByte(line, '('), strings.LastIndexByte(line, ')')
 		if open < 0 || shut < open {
-			return 0, fmt.Errorf("no process: %.40q", line)
+			return 0, fmt.Errorf("invalid process stat line: %.40q", line)
 		}
 		if line[open+1:shut] != comm {
 			continue
@@ -68,7 +68,7 @@ func sumTicks(stats []byte, comm string) (uint64, error) {
 		for _, f := range fields[11:15] {
 			n, err := strconv.ParseUint(f, 10, 63)
 			if err != nil {
-				return 0, fmt.Errorf("processor time %q: %w", f, err)
+				return 0, fmt.Errorf("CPU time %q: %w", f, err)
 			}
 			sum += n
 		}
@@ -117,12 +117,12 @@ func diskBytes(ctx context.Context, hosts []place.Host) (float64, error) {
 	for _, h := range hosts {
 		out, err := h.Run(ctx, place.Cmd{Path: "/usr/bin/du", Args: []string{"-s", "-B1", h.DataDir()}})
 		if err != nil {
-			return 0, fmt.Errorf("read what the disk of %s holds: %w", h.Name(), err)
+			return 0, fmt.Errorf("read the disk usage of %s: %w", h.Name(), err)
 		}
 		size, _, _ := strings.Cut(string(out), "\t")
 		n, err := strconv.ParseFloat(size, 64)
 		if err != nil {
-			return 0, fmt.Errorf("read what the disk of %s holds: %w", h.Name(), err)
+			return 0, fmt.Errorf("read the disk usage of %s: %w", h.Name(), err)
 		}
 		sum += n
 	}

@@ -73,7 +73,7 @@ func startDiagnosis(ctx context.Context, env Env, h place.Host, pg *postgres.Ins
 func (d *diagnosing) stop(ctx context.Context) (*diagnosis, error) {
 	const sigint, interrupted = 2, 130
 	if err := d.proc.Signal(sigint); err != nil {
-		return nil, fmt.Errorf("end the diagnosis: %w", err)
+		return nil, fmt.Errorf("stop the diagnosis: %w", err)
 	}
 	t := time.NewTimer(diagnoseGrace)
 	defer t.Stop()
@@ -82,7 +82,7 @@ func (d *diagnosing) stop(ctx context.Context) (*diagnosis, error) {
 	case <-t.C:
 	}
 	if code := exitStatus(d.proc.Wait()); code != interrupted && code != 0 {
-		return nil, fmt.Errorf("diagnose the load: it ended with status %d and said: %s", code, lastLines(d.said.String(), 5))
+		return nil, fmt.Errorf("diagnose exited with status %d: %s", code, lastLines(d.said.String(), 5))
 	}
 	if d.out.Len() == 0 {
 		return nil, nil
@@ -103,12 +103,12 @@ func (d *diagnosing) wait(ctx context.Context) (*diagnosis, error) {
 	select {
 	case <-d.proc.Done():
 	case <-t.C:
-		late = errors.Join(fmt.Errorf("it did not end within %v of the load", diagnoseGrace), d.proc.Signal(sigkill))
+		late = errors.Join(fmt.Errorf("still running %v after the load ended", diagnoseGrace), d.proc.Signal(sigkill))
 	case <-ctx.Done():
 		late = errors.Join(context.Cause(ctx), d.proc.Signal(sigkill))
 	}
 	if err := errors.Join(late, d.proc.Wait()); err != nil {
-		return nil, fmt.Errorf("diagnose the load: %w; it said: %s", err, lastLines(d.said.String(), 5))
+		return nil, fmt.Errorf("diagnose the load: %w; output: %s", err, lastLines(d.said.String(), 5))
 	}
 	found := &diagnosis{env: d.env}
 	if err := json.Unmarshal(d.out.Bytes(), &found.Diagnosis); err != nil {

@@ -14,14 +14,14 @@ import (
 // diskFull leaves the primary's disk no room for a while.
 func diskFull() drill {
 	return drill{
-		name: "disk-full", about: "the primary's disk is full for a while, under load",
+		name: "disk-full", about: "fill the primary's disk temporarily",
 		groups: held, takes: lasting,
 		fault: func(Params) setup.Fault { return setup.DiskFull },
 		strike: func(ctx context.Context, t *trial) error {
 			return t.diskFault(ctx, "the primary's disk is full", func(h place.Host) (map[string]string, error) {
 				s, ok := h.(place.DiskStatser)
 				if !ok {
-					return nil, fmt.Errorf("the disk of %s does not say how full it is", h.Name())
+					return nil, fmt.Errorf("the disk of %s does not report its usage", h.Name())
 				}
 				stats, err := s.DiskStats(ctx)
 				if err != nil {
@@ -37,7 +37,7 @@ func diskFull() drill {
 // diskHang keeps everything waiting that asks anything of the primary's disk.
 func diskHang() drill {
 	return drill{
-		name: "disk-hang", about: "the primary's disk answers nothing for a while, under load",
+		name: "disk-hang", about: "hang the primary's disk temporarily",
 		groups: held, takes: lasting,
 		fault: func(Params) setup.Fault { return setup.DiskHang }, silent: true,
 		strike: func(ctx context.Context, t *trial) error {
@@ -57,7 +57,7 @@ func (t *trial) diskFault(ctx context.Context, what string, how func(place.Host)
 	primary := t.cluster.Primary()
 	d, ok := primary.(place.DiskController)
 	if !ok {
-		return fmt.Errorf("the disk of %s cannot be changed at this place", primary.Name())
+		return fmt.Errorf("this place cannot inject disk faults on %s", primary.Name())
 	}
 	change, err := how(primary)
 	if err != nil {
@@ -78,7 +78,7 @@ func (t *trial) diskFault(ctx context.Context, what string, how func(place.Host)
 	t.span(what, began, t.now().until)
 	s, ok := t.cluster.(setup.Servers)
 	if !ok {
-		return fmt.Errorf("setup %s does not say where its servers are", t.env.Kind.Name)
+		return fmt.Errorf("setup %s does not expose its Postgres servers", t.env.Kind.Name)
 	}
 	if _, heals := t.cluster.(setup.Healing); !heals && !s.Postgres(primary).Running() {
 		err = t.revived(ctx, primary) // it gave up

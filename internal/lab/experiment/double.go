@@ -18,7 +18,7 @@ const theSuccessor = "successor"
 // bear without standing still, and nothing may be lost when they are back.
 func doubleFailure() drill {
 	return drill{
-		name: "double-failure", about: "the primary's host and another one lose their power: a standby's with it, or the new primary's after the failover",
+		name: "double-failure", about: "cut the power of the primary and of a standby or the new primary",
 		groups: func(spec config.Experiment, on setup.Kind) []Params {
 			if on.Hosts < 3 {
 				return nil
@@ -38,7 +38,7 @@ func doubleFailure() drill {
 			return t.twoOff(ctx)
 		},
 		mend: func(ctx context.Context, t *trial) (reading, error) {
-			return t.allBack(ctx, "all come back")
+			return t.allBack(ctx, "all nodes rejoin")
 		},
 	}
 }
@@ -50,7 +50,7 @@ func (t *trial) twoOff(ctx context.Context) error {
 		return err
 	}
 	t.struck(began, confirmed)
-	t.span("power of the primary's and a standby's host cut", began, confirmed)
+	t.span("power cut on the primary and a standby", began, confirmed)
 	return t.twoReturn(ctx, two)
 }
 
@@ -63,7 +63,7 @@ func (t *trial) successorOff(ctx context.Context) error {
 	t.struck(began, confirmed) // the outage begins here, whoever else fails during it
 	rec, err := t.cluster.Recover(ctx)
 	if errors.Is(err, setup.ErrNoStart) && ctx.Err() == nil { // there is no successor to strike: the first failure was enough
-		t.span("power of the primary's host cut", began, confirmed)
+		t.span("power cut on the primary", began, confirmed)
 		t.stayAway(err)
 		return nil
 	} else if err != nil {
@@ -74,9 +74,9 @@ func (t *trial) successorOff(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	t.span("power of the primary's host cut", began, confirmed)
+	t.span("power cut on the primary", began, confirmed)
 	t.promoted(rec.Promoted)
-	t.span("power of the new primary's host cut", began2, confirmed2)
+	t.span("power cut on the new primary", began2, confirmed2)
 	if _, heals := t.cluster.(setup.Healing); !heals {
 		return t.twoReturn(ctx, []place.Host{second}) // the script knows who was the primary last
 	}
@@ -94,7 +94,7 @@ func (t *trial) twoReturn(ctx context.Context, order []place.Host) error {
 		return err
 	}
 	t.now().until = time.Now()
-	t.span("two hosts are away", t.now().confirmed, t.now().until)
+	t.span("two hosts are down", t.now().confirmed, t.now().until)
 	err = t.recover(ctx, func(ctx context.Context) (setup.Recovery, error) { return o.RecoverAll(ctx, order) })
 	if err != nil {
 		return err

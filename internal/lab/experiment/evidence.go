@@ -83,7 +83,7 @@ func (s *Survivors) write(dir, historyFile string) (err error) {
 	name := filepath.Join(dir, survivorsFile(historyFile))
 	f, err := os.Create(name + ".part")
 	if err != nil {
-		return fmt.Errorf("keep the survivors: %w", err)
+		return fmt.Errorf("save the survivors: %w", err)
 	}
 	z := gzip.NewWriter(f)
 	err = errors.Join(json.NewEncoder(z).Encode(s), z.Close(), f.Sync(), f.Close())
@@ -91,7 +91,7 @@ func (s *Survivors) write(dir, historyFile string) (err error) {
 		err = os.Rename(f.Name(), name)
 	}
 	if err != nil {
-		return fmt.Errorf("keep the survivors: %w", err)
+		return fmt.Errorf("save the survivors: %w", err)
 	}
 	return nil
 }
@@ -130,16 +130,16 @@ func decodeSurvivors(r io.Reader) (*Survivors, error) {
 		return nil, fmt.Errorf("schema %d, this holdfast reads %d", s.Schema, survivorsSchema)
 	}
 	if s.WindowMs < 0 || s.WindowMs > math.MaxInt64/int64(time.Millisecond) {
-		return nil, fmt.Errorf("window of %d ms", s.WindowMs)
+		return nil, fmt.Errorf("invalid window of %d ms", s.WindowMs)
 	}
 	for _, set := range s.Sets {
 		if set.Source < check.FirstScan || set.Source > check.SecondIndex {
-			return nil, fmt.Errorf("no source has the number %d", set.Source)
+			return nil, fmt.Errorf("unknown source %d", set.Source)
 		}
 		var n uint64
 		for _, r := range set.Runs {
 			if r[1] < r[0] {
-				return nil, fmt.Errorf("%s: a run from %d to %d", set.Name, r[0], r[1])
+				return nil, fmt.Errorf("%s: invalid id range %d to %d", set.Name, r[0], r[1])
 			}
 			if n += r[1] - r[0]; n > maxSurvivors {
 				return nil, fmt.Errorf("%s: more than %d ids", set.Name, uint64(maxSurvivors))
@@ -162,7 +162,7 @@ type Judgement struct {
 // An error means that the evidence cannot be read whole.
 func Judge(dir, historyFile string, promise *result.Promise) (*Judgement, error) {
 	if promise == nil {
-		return nil, errors.New("the cell has no promise to be held against")
+		return nil, errors.New("the cell has no promise to check")
 	}
 	s, err := readSurvivors(dir, historyFile)
 	if err != nil {

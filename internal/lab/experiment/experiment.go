@@ -93,7 +93,7 @@ func Find(name string) (Experiment, error) {
 		}
 		names = append(names, e.Name())
 	}
-	return nil, fmt.Errorf("no experiment is called %q; there are %s", name, strings.Join(names, ", "))
+	return nil, fmt.Errorf("unknown experiment %q: use one of %s", name, strings.Join(names, ", "))
 }
 
 func seconds(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }

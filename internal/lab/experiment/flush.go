@@ -22,7 +22,7 @@ type flush struct{}
 
 func (flush) Name() string { return "flush" }
 func (flush) About() string {
-	return "what a flush costs on the primary's disk: pattern × call × direct"
+	return "measure flush latency on the primary's disk by write pattern, sync call and direct I/O"
 }
 func (flush) NeedsDatabase() bool { return false }
 
@@ -48,7 +48,7 @@ func (flush) Run(ctx context.Context, env Env) ([]result.Cell, error) {
 		if !slices.ContainsFunc(cells, func(c result.Cell) bool { return c.Verdict == result.Invalid }) {
 			break
 		}
-		env.Live("the ladder again, for its invalid steps")
+		env.Live("repeating invalid flush measurements")
 		again, err := ladder(ctx, env, h, per)
 		if err != nil {
 			return nil, err
@@ -71,7 +71,7 @@ func ladder(ctx context.Context, env Env, h place.Host, per time.Duration) ([]re
 	}
 	var rep measure.Report
 	if err := json.Unmarshal(out, &rep); err != nil {
-		return nil, fmt.Errorf("read the ladder of %s: %w", h.Name(), err)
+		return nil, fmt.Errorf("read the flush measurements of %s: %w", h.Name(), err)
 	}
 	var cells []result.Cell
 	for _, s := range rep.Steps {
@@ -89,7 +89,7 @@ func flushCell(s measure.StepResult, per time.Duration) result.Cell {
 	case s.Skipped != "":
 		c.Verdict, c.Why = Skipped, s.Skipped
 	case s.Latency == nil || s.NotSteady != "":
-		c.Verdict, c.Why = result.Invalid, "not steady: "+cmp.Or(s.NotSteady, "the level changed inside the run, so no one average is true")
+		c.Verdict, c.Why = result.Invalid, "not steady: "+cmp.Or(s.NotSteady, "latency shifted during the run, so an average would mislead")
 	default:
 		c.Metrics["p50_ms"], c.Metrics["p99_ms"], c.Metrics["mean_ms"] = s.P50Ms, s.P99Ms, s.MeanMs
 		c.Histogram = s.Histogram

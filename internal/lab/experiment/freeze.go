@@ -19,7 +19,7 @@ const afterThaw = 2 * time.Second
 // whatever that one is told afterwards must be true.
 func freeze() drill {
 	return drill{
-		name: "freeze", about: "the primary's host freezes for a while, under load; a standby is promoted meanwhile, or none is",
+		name: "freeze", about: "freeze the primary's host temporarily, with or without a failover",
 		groups: func(spec config.Experiment, on setup.Kind) []Params {
 			var gs []Params
 			for _, target := range spec.Targets {
@@ -75,7 +75,7 @@ func strikeFreeze(ctx context.Context, t *trial) error {
 	}
 	f, ok := primary.(place.Freezer)
 	if !ok {
-		return fmt.Errorf("%s cannot be frozen at this place", primary.Name())
+		return fmt.Errorf("this place cannot freeze %s", primary.Name())
 	}
 	began := time.Now()
 	if err := f.Freeze(ctx); err != nil {
@@ -167,7 +167,7 @@ func (t *trial) looking(ctx context.Context, d time.Duration, known bool) error 
 func (t *trial) settle(ctx context.Context) error {
 	c, ok := t.cluster.(setup.Healing)
 	if !ok {
-		t.now().recovered.How = "automatic: it went on by itself when the fault was over"
+		t.now().recovered.How = "automatic: writes resumed when the fault ended"
 		return nil
 	}
 	began := t.now().began

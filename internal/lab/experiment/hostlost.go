@@ -13,7 +13,7 @@ import (
 // disk.
 func hostLost() drill {
 	return drill{
-		name: "host-lost", about: "the primary's host loses its power and its disk with it, under load",
+		name: "host-lost", about: "cut the primary's power and wipe its disk",
 		groups: once, takes: func(Params) float64 { return 3 },
 		fault: func(Params) setup.Fault { return setup.HostLost }, power: true, silent: true,
 		strike: func(ctx context.Context, t *trial) error {
@@ -39,13 +39,13 @@ func hostLost() drill {
 func (t *trial) wipe(ctx context.Context, h place.Host) error {
 	w, ok := h.(place.Wiper)
 	if !ok {
-		return fmt.Errorf("the disk of %s cannot be wiped at this place", h.Name())
+		return fmt.Errorf("this place cannot wipe the disk of %s", h.Name())
 	}
 	began := time.Now()
 	if err := w.Wipe(ctx); err != nil {
 		return err
 	}
 	t.lost = h
-	t.span("the disk of the primary's host is wiped", began, time.Now())
+	t.span("the primary's disk is wiped", began, time.Now())
 	return nil
 }

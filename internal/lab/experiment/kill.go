@@ -20,7 +20,7 @@ const postgresAlone = "postgres"
 // agent where there is one. Of a plain setup the operator's script starts it again.
 func postgresKill() drill {
 	return drill{
-		name: "postgres-kill", about: "the primary's server process is killed (SIGKILL), under load",
+		name: "postgres-kill", about: "kill the primary's postmaster with SIGKILL",
 		groups: once, takes: func(Params) float64 { return 3 },
 		fault: func(Params) setup.Fault { return setup.PostgresKill },
 		strike: func(ctx context.Context, t *trial) error {
@@ -30,7 +30,7 @@ func postgresKill() drill {
 				return err
 			}
 			t.struck(began, time.Now())
-			t.span("the primary's server process is killed", began, t.now().confirmed)
+			t.span("the primary's postmaster is killed", began, t.now().confirmed)
 			if err := t.revived(ctx, primary); err != nil {
 				return err
 			}
@@ -49,11 +49,11 @@ while :; do kill_it "$1"; sleep 0.05; done`
 func (t *trial) server(h place.Host) (dataDir string, err error) {
 	s, ok := t.cluster.(setup.Servers)
 	if !ok {
-		return "", fmt.Errorf("setup %s does not say where its servers are", t.env.Kind.Name)
+		return "", fmt.Errorf("setup %s does not expose its Postgres servers", t.env.Kind.Name)
 	}
 	pg := s.Postgres(h)
 	if pg == nil {
-		return "", fmt.Errorf("%s is no host of setup %s", h.Name(), t.env.Kind.Name)
+		return "", fmt.Errorf("%s is not a host of setup %s", h.Name(), t.env.Kind.Name)
 	}
 	return pg.DataDir, nil
 }
@@ -88,7 +88,7 @@ func (t *trial) revived(ctx context.Context, h place.Host) error {
 			return setup.Recovery{}, err
 		}
 		_, rec, err := o.Restart(ctx)
-		rec.How = "the dead server was started again (crash recovery)"
+		rec.How = "Postgres was restarted (crash recovery)"
 		return rec, err
 	})
 }
@@ -129,7 +129,7 @@ func (t *trial) standbysKilled(ctx context.Context, n int, hold time.Duration) (
 		return err
 	}
 	t.now().until = time.Now()
-	t.span(fmt.Sprintf("the servers of %s are kept dead", counted(n)), began, t.now().until)
+	t.span(fmt.Sprintf("Postgres is kept down on %s", counted(n)), began, t.now().until)
 	if err := t.settle(ctx); err != nil {
 		return err
 	}
@@ -137,7 +137,7 @@ func (t *trial) standbysKilled(ctx context.Context, n int, hold time.Duration) (
 		return err
 	}
 	t.lost = away[n-1]
-	return t.bring(ctx, "the standbys come back", t.cluster.Rejoin)
+	return t.bring(ctx, "the standbys rejoin", t.cluster.Rejoin)
 }
 
 // healingOnly is one group where the setup heals itself.

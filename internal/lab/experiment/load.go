@@ -71,7 +71,7 @@ func startLoad(ctx context.Context, env Env, beside place.Host) (_ *load, err er
 	cl, ok := env.System.(setup.Cluster)
 	ledger, ok2 := env.System.(setup.Ledger)
 	if !ok || !ok2 {
-		return nil, fmt.Errorf("setup %s cannot be written to by the driver", env.Kind.Name)
+		return nil, fmt.Errorf("setup %s does not support the write driver", env.Kind.Name)
 	}
 	if err := ledger.Prepare(ctx, ledgerTable); err != nil {
 		return nil, err
@@ -98,7 +98,7 @@ func startLoad(ctx context.Context, env Env, beside place.Host) (_ *load, err er
 			return nil, err
 		}
 	}
-	first, cancel := context.WithTimeoutCause(ctx, firstAckWithin, fmt.Errorf("no write came back within %v", firstAckWithin))
+	first, cancel := context.WithTimeoutCause(ctx, firstAckWithin, fmt.Errorf("no write was acknowledged within %v", firstAckWithin))
 	defer cancel()
 	for _, c := range configs {
 		if err := l.coll.WaitAckSentBy(first, c.IDBase, began); err != nil {
@@ -124,7 +124,7 @@ func (l *load) listen(ctx context.Context, cl setup.Cluster, ledger setup.Ledger
 		socket := path.Join(beside.RunDir(), "holdfast-collector")
 		more, err := beside.Listen(ctx, "unix", socket)
 		if err != nil {
-			return nil, errors.Join(fmt.Errorf("listen for the driver beside the primary: %w", err), ln.Close())
+			return nil, errors.Join(fmt.Errorf("listen for the driver on the primary's host: %w", err), ln.Close())
 		}
 		all = append(all, more)
 		configs = append(configs, besideConfig(configs[0], beside, socket))
@@ -200,7 +200,7 @@ func (l *load) show(ctx context.Context) {
 		case <-t.C:
 			now := time.Now()
 			if gap := now.Sub(last) - liveEvery; gap > stoodStill {
-				l.env.Trace("the lab itself stood still for %s", gap.Round(time.Millisecond))
+				l.env.Trace("the lab stalled for %s", gap.Round(time.Millisecond))
 				l.stalled = max(l.stalled, gap)
 			}
 			last = now
@@ -224,7 +224,7 @@ func (l *load) run(ctx context.Context, d time.Duration) error {
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	case c := <-l.ended:
-		return fmt.Errorf("a driver ended during the load: %w", c.error())
+		return fmt.Errorf("a driver exited during the load: %w", c.error())
 	}
 }
 
@@ -238,10 +238,10 @@ func (l *load) waitAck(ctx context.Context, t time.Time) error {
 func (c *client) error() error {
 	err := c.proc.Wait()
 	if said := lastLines(c.said.String(), 3); said != "" {
-		return fmt.Errorf("%w: %s", errors.Join(err, errors.New("it said")), said)
+		return fmt.Errorf("%w: %s", errors.Join(err, errors.New("output")), said)
 	}
 	if err == nil {
-		return errors.New("it said nothing")
+		return errors.New("no output")
 	}
 	return err
 }
@@ -268,7 +268,7 @@ func (l *load) stop(ctx context.Context) error {
 		case <-c.proc.Done():
 		case <-ctx.Done():
 			const sigkill = 9
-			err = errors.Join(err, errors.New("the driver did not end"), c.proc.Signal(sigkill))
+			err = errors.Join(err, errors.New("the driver did not exit"), c.proc.Signal(sigkill))
 		}
 		if werr := c.proc.Wait(); werr != nil && err == nil {
 			err = fmt.Errorf("the driver failed: %w", c.error())

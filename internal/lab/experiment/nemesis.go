@@ -20,7 +20,7 @@ import (
 // long until the setup takes writes again.
 func nemesis() drill {
 	return drill{
-		name: result.Storm, about: "faults of all kinds, drawn at random from the seed, for a while, under load; then all is healed",
+		name: result.Storm, about: "inject a seeded random sequence of faults",
 		groups: func(spec config.Experiment, on setup.Kind) []Params {
 			if on.Heals == 0 {
 				return nil
@@ -31,7 +31,7 @@ func nemesis() drill {
 		fault: func(Params) setup.Fault { return setup.Nemesis }, power: true, silent: true,
 		strike: strikeNemesis,
 		mend: func(ctx context.Context, t *trial) (reading, error) {
-			return t.allBack(ctx, "all members come back")
+			return t.allBack(ctx, "all nodes rejoin")
 		},
 	}
 }
@@ -55,12 +55,12 @@ type affliction struct {
 }
 
 // errNotNow says that a stroke cannot be dealt as things stand, which is nobody's failure.
-var errNotNow = errors.New("not as things stand")
+var errNotNow = errors.New("not possible in the current state")
 
 func strikeNemesis(ctx context.Context, t *trial) (err error) {
 	c, ok := t.cluster.(setup.Healing)
 	if !ok {
-		return fmt.Errorf("setup %s does not heal itself", t.env.Kind.Name)
+		return fmt.Errorf("setup %s has no automatic failover", t.env.Kind.Name)
 	}
 	w := &wrath{t: t, setup: c, hosts: append([]place.Host{c.Primary()}, c.Standbys()...), open: map[int]*affliction{}, counts: map[string]int{}}
 	defer func() {
@@ -93,7 +93,7 @@ func strikeNemesis(ctx context.Context, t *trial) (err error) {
 		return err
 	}
 	t.struck(healing, time.Now())
-	t.span("all is healed", healing, time.Time{})
+	t.span("all faults ended", healing, time.Time{})
 	t.extra = w.metrics()
 	err = t.recover(ctx, func(ctx context.Context) (setup.Recovery, error) {
 		rec, err := c.Settle(ctx, healing)
@@ -127,7 +127,7 @@ func (w *wrath) begin(ctx context.Context, number int, s stroke) error {
 	w.t.load.coll.MarkAt(began, history.MarkFault)
 	end, err := w.deal(ctx, s, h)
 	if errors.Is(err, errNotNow) {
-		w.t.env.Trace("nemesis: no %s of %s: %v", s.kind, h.Name(), err)
+		w.t.env.Trace("nemesis: skipped %s of %s: %v", s.kind, h.Name(), err)
 		w.skipped++
 		return nil
 	}
@@ -182,7 +182,7 @@ func (w *wrath) deal(ctx context.Context, s stroke, h place.Host) (end func(cont
 	case strokeFreeze:
 		f, ok := h.(place.Freezer)
 		if !ok {
-			return nil, fmt.Errorf("%s cannot be frozen at this place", h.Name())
+			return nil, fmt.Errorf("this place cannot freeze %s", h.Name())
 		}
 		return f.Thaw, f.Freeze(ctx)
 	case strokeAgent:
@@ -210,14 +210,14 @@ func (w *wrath) deal(ctx context.Context, s stroke, h place.Host) (end func(cont
 	case strokeHang:
 		d, ok := h.(place.DiskController)
 		if !ok {
-			return nil, fmt.Errorf("the disk of %s cannot be changed at this place", h.Name())
+			return nil, fmt.Errorf("this place cannot inject disk faults on %s", h.Name())
 		}
 		return func(ctx context.Context) error { return d.SetDisk(ctx, map[string]string{"hang": "false"}) },
 			d.SetDisk(ctx, map[string]string{"hang": "true"})
 	case strokeSwitch:
 		return nil, w.switchOver(ctx)
 	}
-	return nil, fmt.Errorf("no fault is called %q", s.kind)
+	return nil, fmt.Errorf("unknown fault %q", s.kind)
 }
 
 func (w *wrath) cutOff(ctx context.Context, ways string, h place.Host) (func(context.Context) error, error) {

@@ -112,7 +112,7 @@ func (o *observer) lookOn(ctx context.Context, rng *rand.Rand) error {
 		case ctx.Err() != nil: // called off in the middle of a look
 			continue
 		case err != nil:
-			return fmt.Errorf("look at the sessions: %w", err)
+			return fmt.Errorf("sample the sessions: %w", err)
 		}
 		if l.sessions != o.clients {
 			continue // it is starting or ending

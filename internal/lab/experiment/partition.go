@@ -23,7 +23,7 @@ const (
 // too, and a second driver beside it goes on writing to it.
 func partition() drill {
 	return drill{
-		name: "partition", about: "the primary's host is cut off for a while, both ways or one, under load; a standby is promoted meanwhile, or none is",
+		name: "partition", about: "partition the primary in one or both directions, with or without a failover",
 		groups: partitions, takes: lasting,
 		fault: func(p Params) setup.Fault {
 			if p["target"] == aStandby {
@@ -78,12 +78,12 @@ func (t *trial) cutStandby(ctx context.Context) error {
 	began := time.Now()
 	for _, o := range others {
 		if err := cutWays(ctx, bothWays, off, o); err != nil {
-			return fmt.Errorf("cut %s off from %s: %w", off.Name(), o.Name(), err)
+			return fmt.Errorf("partition %s from %s: %w", off.Name(), o.Name(), err)
 		}
 	}
 	t.struck(began, time.Now())
 	t.lost = off
-	return t.while(ctx, "a standby is cut off", func() error { return healAll(ctx, off, others...) })
+	return t.while(ctx, "a standby is partitioned", func() error { return healAll(ctx, off, others...) })
 }
 
 func strikePartition(ctx context.Context, t *trial) error {
@@ -97,11 +97,11 @@ func strikePartition(ctx context.Context, t *trial) error {
 	began := time.Now()
 	for _, o := range others {
 		if err := cutWays(ctx, t.env.Params["ways"], primary, o); err != nil {
-			return fmt.Errorf("cut %s off from %s: %w", primary.Name(), o.Name(), err)
+			return fmt.Errorf("partition %s from %s: %w", primary.Name(), o.Name(), err)
 		}
 	}
 	t.struck(began, time.Now())
-	return t.while(ctx, "the primary is cut off", func() error { return healAll(ctx, primary, others...) })
+	return t.while(ctx, "the primary is partitioned", func() error { return healAll(ctx, primary, others...) })
 }
 
 func cutWays(ctx context.Context, ways any, primary, other place.Host) error {

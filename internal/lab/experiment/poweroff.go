@@ -15,7 +15,7 @@ import (
 // powerOff cuts the power of the primary's host while a driver writes.
 func powerOff() drill {
 	return drill{
-		name: "power-off", about: "the primary's host loses its power, silently, under load",
+		name: "power-off", about: "cut the primary's power",
 		groups: lagging, takes: func(p Params) float64 { return float64(p["lag_ms"].(int)) / 1000 },
 		fault: func(Params) setup.Fault { return setup.HostPower }, power: true, silent: true,
 		strike: func(ctx context.Context, t *trial) error { return t.primaryOff(ctx, nil) },
@@ -49,8 +49,8 @@ func (t *trial) primaryOff(ctx context.Context, then func(place.Host) error) err
 		return err
 	}
 	t.struck(began, confirmed)
-	t.span("standbys cut off from the primary", lagBegan, began)
-	t.span("power of the primary's host cut", began, confirmed)
+	t.span("standbys partitioned from the primary", lagBegan, began)
+	t.span("power cut on the primary", began, confirmed)
 	if then != nil {
 		if err := then(primary); err != nil {
 			return err
@@ -77,7 +77,7 @@ func (t *trial) cutOff(ctx context.Context, lag time.Duration, primary place.Hos
 	t.load.coll.Mark(history.MarkFault)
 	for _, s := range standbys {
 		if err := eachWay(primary, s, func(p place.Partitioner, to place.Host) error { return p.Cut(ctx, to) }); err != nil {
-			return began, fmt.Errorf("cut %s off: %w", s.Name(), err)
+			return began, fmt.Errorf("partition %s: %w", s.Name(), err)
 		}
 	}
 	return began, t.load.run(ctx, lag-time.Since(began))

@@ -11,7 +11,7 @@ import (
 // restart restarts the primary cleanly: what a minor upgrade costs at least.
 func restart() drill {
 	return drill{
-		name: "restart", about: "the primary is stopped cleanly and started again, under load",
+		name: "restart", about: "restart the primary cleanly",
 		groups: operated, takes: func(Params) float64 { return 1 },
 		fault: func(Params) setup.Fault { return setup.Restart },
 		strike: func(ctx context.Context, t *trial) error {

@@ -26,7 +26,7 @@ type roundTrip struct{}
 
 func (roundTrip) Name() string { return "round-trip" }
 func (roundTrip) About() string {
-	return "a TCP round trip and a SELECT 1 from a client's host to the primary"
+	return "measure TCP and SELECT 1 round trips from a client host to the primary"
 }
 func (roundTrip) NeedsDatabase() bool { return true }
 
@@ -43,7 +43,7 @@ func (roundTrip) Run(ctx context.Context, env Env) ([]result.Cell, error) {
 	}
 	ledger, ok := env.System.(setup.Ledger)
 	if !ok {
-		return nil, fmt.Errorf("setup %s takes no logins", env.Kind.Name)
+		return nil, fmt.Errorf("setup %s provides no client login", env.Kind.Name)
 	}
 	echo, stop, err := startEcho(ctx, env, h)
 	if err != nil {

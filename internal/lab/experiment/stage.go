@@ -46,7 +46,7 @@ var errNoStage = errors.New("cannot be measured here")
 func newStage(env Env, memoryMB int) (*stage, error) {
 	db, ok := env.System.(setup.SQL)
 	if !ok {
-		return nil, fmt.Errorf("setup %s has no Postgres that could be loaded", env.Kind.Name)
+		return nil, fmt.Errorf("setup %s has no Postgres to benchmark", env.Kind.Name)
 	}
 	h, err := primary(env)
 	if err != nil {
@@ -97,14 +97,14 @@ func (s *stage) fill(ctx context.Context, scale int) error {
 	if have == strconv.Itoa(scale) {
 		return nil
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, initDeadline, fmt.Errorf("not within %s", initDeadline))
+	ctx, cancel := context.WithTimeoutCause(ctx, initDeadline, fmt.Errorf("timed out after %s", initDeadline))
 	defer cancel()
 	return s.quick(ctx, func() error {
-		s.env.Live(fmt.Sprintf("filling pgbench's tables, %.0f MB", float64(scale)*mbPerScale))
+		s.env.Live(fmt.Sprintf("loading pgbench tables, %.0f MB", float64(scale)*mbPerScale))
 		cfg := pgbench.Config{Host: s.pg.SockDir, Port: s.pg.Port, User: s.pg.User, Database: "postgres"}
 		_, err := s.host.Run(ctx, place.Cmd{Path: path.Join(s.env.BinDir, "pgbench"), Args: pgbench.InitArgs(cfg, scale), Env: s.pg.ClientEnv()})
 		if err != nil {
-			return fmt.Errorf("fill pgbench's tables: %w", err)
+			return fmt.Errorf("load pgbench tables: %w", err)
 		}
 		return s.pg.Exec(ctx, "CHECKPOINT")
 	})
@@ -143,7 +143,7 @@ func (s *stage) begin(ctx context.Context, more postgres.Settings) (end func() e
 	for k, v := range settings {
 		sql = append(sql, fmt.Sprintf("ALTER SYSTEM SET %s = '%s'", k, v))
 	}
-	s.env.Live("restarting with little memory")
+	s.env.Live("restarting with the memory limit")
 	if err = s.pg.Exec(ctx, sql...); err == nil {
 		err = s.restart(ctx)
 	}

@@ -22,7 +22,7 @@ func TestWithoutTimes(t *testing.T) {
 			t.Errorf("%s is %v, want %v", m, got, v)
 		}
 	}
-	if !strings.HasPrefix(c.Why, "All survived. The lab itself stood still for 2.5 s") {
+	if !strings.HasPrefix(c.Why, "All survived. The lab stalled for 2.5 s") {
 		t.Errorf("it says %q", c.Why)
 	}
 }

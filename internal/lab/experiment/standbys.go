@@ -17,7 +17,7 @@ const betweenLosses = time.Second
 // while: what writes do then, and when the standbys count again.
 func loseStandbys() drill {
 	return drill{
-		name: "lose-standbys", about: "standbys lose their power, one after the other, and stay away for a while, under load",
+		name: "lose-standbys", about: "cut the power of one or both standbys and keep them down temporarily",
 		groups: func(spec config.Experiment, on setup.Kind) []Params {
 			var gs []Params
 			for _, target := range spec.Targets {
@@ -54,7 +54,7 @@ func loseStandbys() drill {
 // standbyPowerOff cuts the power of one standby and gives it back at once.
 func standbyPowerOff() drill {
 	return drill{
-		name: "standby-power-off", about: "a standby's host loses its power and returns at once, under load",
+		name: "standby-power-off", about: "cut a standby's power and restore it immediately",
 		groups: func(_ config.Experiment, on setup.Kind) []Params {
 			if on.Hosts < 2 {
 				return nil
@@ -97,7 +97,7 @@ func (t *trial) standbysOff(ctx context.Context, n int, hold time.Duration) erro
 		} else {
 			t.struck(began, confirmed)
 		}
-		t.span(fmt.Sprintf("power of standby %d cut", i+1), began, confirmed)
+		t.span(fmt.Sprintf("power cut on standby %d", i+1), began, confirmed)
 	}
 	if hold > 0 {
 		if err := t.load.run(ctx, hold); err != nil {
@@ -107,7 +107,7 @@ func (t *trial) standbysOff(ctx context.Context, n int, hold time.Duration) erro
 		t.span(fmt.Sprintf("without %s", counted(n)), t.now().confirmed, t.now().until)
 	}
 	for i, h := range away {
-		what := fmt.Sprintf("standby %d comes back", i+1)
+		what := fmt.Sprintf("standby %d rejoins", i+1)
 		err := t.bring(ctx, what, func(ctx context.Context) (setup.Recovery, error) { return o.Return(ctx, h) })
 		if err != nil {
 			return err

@@ -27,8 +27,8 @@ const (
 // checkpoint comes first, then a row lock in every page (whose image is then
 // in the WAL, while no row gets a new version), then a load that does not count.
 func settle(ctx context.Context, env Env, pg *postgres.Instance) error {
-	env.Live("checkpoint and first touch of every page")
-	ctx, cancel := context.WithTimeoutCause(ctx, settleDeadline, fmt.Errorf("not within %s", settleDeadline))
+	env.Live("checkpointing and touching every page")
+	ctx, cancel := context.WithTimeoutCause(ctx, settleDeadline, fmt.Errorf("timed out after %s", settleDeadline))
 	defer cancel()
 	// Every eighth of a page's 61 rows: as updates move them about, a page without
 	// any of an eighth of all accounts is one in 2,000. The eighth that fill moved
@@ -52,7 +52,7 @@ func warmUp(ctx context.Context, env Env, h place.Host, login []string, cfg pgbe
 		return err
 	}
 	if out.Exit != 0 || out.HardStopped {
-		return fmt.Errorf("warm up: pgbench ended with status %d: %s", out.Exit, lastLines(out.Stderr, 3))
+		return fmt.Errorf("warm up: pgbench exited with status %d: %s", out.Exit, lastLines(out.Stderr, 3))
 	}
 	return nil
 }
@@ -75,7 +75,7 @@ func readCounters(ctx context.Context, pg *postgres.Instance) (counters, error) 
 	}
 	var have struct{ WAL, Checkpointer bool }
 	if err := json.Unmarshal([]byte(views), &have); err != nil {
-		return c, fmt.Errorf("read which statistics %s has: %w", pg.Name, err)
+		return c, fmt.Errorf("detect the statistics views of %s: %w", pg.Name, err)
 	}
 	wal := "NULL::numeric AS fpi, NULL::numeric AS wal_bytes"
 	if have.WAL {

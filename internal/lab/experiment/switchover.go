@@ -11,7 +11,7 @@ import (
 // switchover asks the setup for another primary, by its own command.
 func switchover() drill {
 	return drill{
-		name: "switchover", about: "the setup's own command hands the primary's role over, under load",
+		name: "switchover", about: "run a planned switchover",
 		groups: healingOnly, takes: func(Params) float64 { return 5 },
 		fault: func(Params) setup.Fault { return setup.Switchover },
 		strike: func(ctx context.Context, t *trial) error {
@@ -21,7 +21,7 @@ func switchover() drill {
 			}
 			now := time.Now()
 			t.struck(now, now)
-			t.span("a switchover is asked for", now, time.Time{})
+			t.span("switchover requested", now, time.Time{})
 			err := t.recover(ctx, s.Switchover)
 			if err == nil && t.notTaken != nil {
 				err = t.settle(ctx) // whoever is the primary now

@@ -28,7 +28,7 @@ const (
 )
 
 // ErrSpent accompanies cells whose setup must not be used for another one.
-var ErrSpent = errors.New("the setup is spent")
+var ErrSpent = errors.New("the setup must be redeployed")
 
 // drill is an experiment in which a fault strikes a setup under load.
 type drill struct {
@@ -99,7 +99,7 @@ func repeats(p Params) int {
 func (d drill) Run(ctx context.Context, env Env) ([]result.Cell, error) {
 	cl, ok := env.System.(setup.Cluster)
 	if !ok {
-		return nil, fmt.Errorf("setup %s has no primary to which a fault could be done", env.Kind.Name)
+		return nil, fmt.Errorf("setup %s has no primary to inject a fault into", env.Kind.Name)
 	}
 	t := &trial{drill: d, env: env, cluster: cl}
 	err := t.meet(ctx)
@@ -196,7 +196,7 @@ func (t *trial) num(param string) float64 {
 func (t *trial) operated() (setup.Operated, error) {
 	o, ok := t.cluster.(setup.Operated)
 	if !ok {
-		return nil, fmt.Errorf("setup %s cannot be operated by the lab beyond a power cut", t.env.Kind.Name)
+		return nil, fmt.Errorf("setup %s supports no fault other than a power cut", t.env.Kind.Name)
 	}
 	return o, nil
 }
@@ -253,7 +253,7 @@ func (t *trial) struck(began, confirmed time.Time) {
 func cutPower(ctx context.Context, h place.Host) (began, confirmed time.Time, err error) {
 	power, ok := h.(place.PowerCycler)
 	if !ok {
-		return began, confirmed, fmt.Errorf("the power of %s cannot be cut at this place", h.Name())
+		return began, confirmed, fmt.Errorf("this place cannot cut the power of %s", h.Name())
 	}
 	if began, confirmed, err = power.Off(ctx); err != nil {
 		err = fmt.Errorf("cut the power of %s: %w", h.Name(), err)
@@ -282,12 +282,12 @@ func (t *trial) recover(ctx context.Context, how func(context.Context) (setup.Re
 		t.stayAway(err)
 		return nil
 	case err != nil:
-		return fmt.Errorf("bring the setup back: %w", err)
+		return fmt.Errorf("recover the setup: %w", err)
 	}
-	t.load.coll.MarkAt(s.recovered.Done, "setup is back")
+	t.load.coll.MarkAt(s.recovered.Done, "setup recovered")
 	t.env.Trace("%s, %s after the cut", s.recovered.How, s.recovered.Done.Sub(s.began).Round(time.Millisecond))
 	t.promoted(s.recovered.Promoted)
-	t.span("the setup is back", s.recovered.Done, time.Time{})
+	t.span("the setup recovered", s.recovered.Done, time.Time{})
 	return nil
 }
 
@@ -316,12 +316,12 @@ func (t *trial) writeOn(ctx context.Context) error {
 		}
 		// A server that came back without its ledger will never take a write.
 		if pe, _ := t.readable(ctx); pe != nil {
-			t.env.Trace("the ledger is gone: %v", pe)
+			t.env.Trace("the ledger table is missing: %v", pe)
 			t.mute = true
 			return nil
 		}
 	}
-	t.env.Trace("no write came back within %s of the recovery", patience)
+	t.env.Trace("no write was acknowledged within %s of the recovery", patience)
 	t.mute = true
 	return nil
 }
@@ -333,7 +333,7 @@ func (t *trial) stillWrites(ctx context.Context, patience time.Duration) error {
 	defer cancel()
 	err := t.load.waitAck(waiting, time.Now())
 	if err != nil && waiting.Err() != nil && ctx.Err() == nil {
-		t.env.Trace("writes had come back, and stopped again for over %s", patience)
+		t.env.Trace("writes resumed, then stopped again for over %s", patience)
 		t.mute = true
 		return nil
 	}
@@ -378,7 +378,7 @@ func (t *trial) bring(ctx context.Context, what string, how func(context.Context
 		// It takes writes, and somebody stays away: a finding, no error.
 		t.notWhole = err
 		t.env.Trace("%s: %v", what, err)
-		t.span(what+", in vain", began, time.Now())
+		t.span(what+" (failed)", began, time.Now())
 		return nil
 	} else if err != nil {
 		return fmt.Errorf("%s: %w", what, err)
@@ -400,7 +400,7 @@ func rejoin(ctx context.Context, t *trial) (reading, error) {
 	if t.now().recovered.Promoted.IsZero() {
 		return reading{}, nil
 	}
-	return t.allBack(ctx, "the former primary comes back")
+	return t.allBack(ctx, "the former primary rejoins")
 }
 
 // allBack brings everybody back who was away. A copy that was rewound or made anew is

@@ -230,11 +230,11 @@ func TestVerdictsOfFailures(t *testing.T) {
 		spent   bool
 	}{
 		{"all is well", &actor{}, powerOff(), Params{}, result.Held, "none", "", "survived", false},
-		{"no primary is left after the rejoin", &actor{read: from(2, setup.ErrNoStart)}, powerOff(), Params{}, result.Broken, "all", "no_survivors not_writable", "did not come back", true},
-		{"nor before it", &actor{read: from(1, setup.ErrNoStart)}, powerOff(), Params{}, result.Broken, "all", "no_survivors not_writable", "did not come back", true},
+		{"no primary is left after the rejoin", &actor{read: from(2, setup.ErrNoStart)}, powerOff(), Params{}, result.Broken, "all", "no_survivors not_writable", "did not recover", true},
+		{"nor before it", &actor{read: from(1, setup.ErrNoStart)}, powerOff(), Params{}, result.Broken, "all", "no_survivors not_writable", "did not recover", true},
 		{"the ledger is gone", &actor{read: from(2, &pgconn.PgError{Message: "no such table"})}, powerOff(), Params{}, result.Broken, "all", "no_survivors not_writable", "cannot be read", true},
-		{"it never came back", &actor{takeOver: gone}, powerOff(), Params{}, result.Broken, "all", "no_survivors not_writable", "did not come back", true},
-		{"no successor came", &actor{takeOver: gone}, doubleFailure(), Params{"hold_s": 0.05, "target": theSuccessor}, result.Broken, "all", "no_survivors not_writable", "did not come back", true},
+		{"it never came back", &actor{takeOver: gone}, powerOff(), Params{}, result.Broken, "all", "no_survivors not_writable", "did not recover", true},
+		{"no successor came", &actor{takeOver: gone}, doubleFailure(), Params{"hold_s": 0.05, "target": theSuccessor}, result.Broken, "all", "no_survivors not_writable", "did not recover", true},
 		{"the lab fails after a loss was read", &actor{read: loses, rejoin: lab}, powerOff(), Params{}, result.Broken, "some", "", "Then the lab itself failed", true},
 		{"the lab fails before anything was lost", &actor{rejoin: lab}, powerOff(), Params{}, "", "", "", "no space left", false},
 		{"the lab fails to read", &actor{read: from(1, lab)}, powerOff(), Params{}, "", "", "", "no space left", false},

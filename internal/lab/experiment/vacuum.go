@@ -28,7 +28,7 @@ type vacuum struct{}
 
 func (vacuum) Name() string { return "vacuum" }
 func (vacuum) About() string {
-	return "VACUUM of a set amount of dead rows in a table several times larger than memory"
+	return "time VACUUM on a table larger than memory"
 }
 func (vacuum) NeedsDatabase() bool { return true }
 
@@ -83,7 +83,7 @@ func (vacuum) Run(ctx context.Context, env Env) (cells []result.Cell, err error)
 // bloat leaves a dead version of every n-th row, in nearly every page, and no
 // other: what was dead before is vacuumed away first.
 func (s *stage) bloat(ctx context.Context) (dead float64, err error) {
-	s.env.Live("making dead rows")
+	s.env.Live("creating dead rows")
 	every := max(2, int(math.Round(float64(upkeepScale(s.env.Spec))*mbPerScale/float64(bloatMB(s.env.Spec)))))
 	err = s.quick(ctx, func() error {
 		return s.pg.Exec(ctx, "VACUUM pgbench_accounts",
@@ -98,7 +98,7 @@ func (s *stage) bloat(ctx context.Context) (dead float64, err error) {
 
 // vacuum runs it on the disk as it is, with a diagnosis beside.
 func (s *stage) vacuum(ctx context.Context) (result.Cell, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, vacuumDeadline, fmt.Errorf("not within %s", vacuumDeadline))
+	ctx, cancel := context.WithTimeoutCause(ctx, vacuumDeadline, fmt.Errorf("timed out after %s", vacuumDeadline))
 	defer cancel()
 	s.env.Live("VACUUM")
 	before, err := readCounters(ctx, s.pg)

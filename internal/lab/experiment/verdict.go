@@ -29,7 +29,7 @@ func (t *trial) judge() (*result.Cell, error) {
 		withoutTimes(cell, s)
 	}
 	if cell.Verdict == result.Held && InVain(cell.Metrics) {
-		cell.Verdict, cell.Why = result.Unknown, "Nothing was done to the setup after all, so it has shown nothing."
+		cell.Verdict, cell.Why = result.Unknown, "No fault took effect, so nothing was tested."
 	}
 	return cell, nil
 }
@@ -88,7 +88,7 @@ func Unended(dir, key string) *result.Cell {
 	if err := judgeCell(dir, s.Cell, s.Beside); err != nil || s.Cell.Verdict != result.Broken {
 		return nil
 	}
-	s.Cell.Why += " The lab itself was ended before it had read the setup a second time."
+	s.Cell.Why += " The lab was interrupted before its second read of the surviving rows."
 	return s.Cell
 }
 
@@ -112,7 +112,7 @@ func withoutTimes(cell *result.Cell, stalled time.Duration) {
 	}
 	cell.Events = slices.DeleteFunc(cell.Events, func(e result.Event) bool { return e.Kind == result.EventOutage })
 	cell.Metrics["lab_stalled_ms"] = millis(stalled)
-	cell.Why += fmt.Sprintf(" The lab itself stood still for %.1f s meanwhile (a machine that is too busy, or was suspended), so the cell has no times.", stalled.Seconds())
+	cell.Why += fmt.Sprintf(" The lab stalled for %.1f s (the machine was overloaded or suspended), so the cell has no timings.", stalled.Seconds())
 }
 
 // outside puts the gaps of the driver on the client's host in the place of
@@ -252,10 +252,10 @@ func (t *trial) recovery() string {
 		how += " (" + t.notTaken.Error() + ")"
 	}
 	if t.notWhole != nil {
-		return how + "; somebody did not come back by itself: " + t.notWhole.Error()
+		return how + "; a node did not rejoin: " + t.notWhole.Error()
 	}
 	if t.noStart != nil && t.fault() != setup.HostPower {
-		return "it did not come back: " + t.noStart.Error()
+		return "recovery failed: " + t.noStart.Error()
 	}
 	if how == "" && s.back.How == "" {
 		return ""
@@ -267,7 +267,7 @@ func (t *trial) recovery() string {
 		how += s.back.How
 	}
 	if s.recovered.Operator || s.back.Operator {
-		how += " (by the lab's script, which stands for an operator and holds no time for noticing)"
+		how += " (manual recovery, scripted by the lab; excludes the time to detect the failure)"
 	}
 	return how
 }

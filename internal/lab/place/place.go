@@ -186,5 +186,5 @@ func (e *ExitError) Error() string {
 	if e.Signal != 0 {
 		return fmt.Sprintf("%s was killed by signal %d (%s)", e.Path, e.Signal, syscall.Signal(e.Signal))
 	}
-	return fmt.Sprintf("%s ended with exit code %d", e.Path, e.Code)
+	return fmt.Sprintf("%s exited with code %d", e.Path, e.Code)
 }

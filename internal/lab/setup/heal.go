@@ -42,7 +42,7 @@ type sighting struct {
 // find waits until a member other than not (-1: any) is the primary and takes
 // writes. promoted is when it was first seen not to be a standby.
 func (c *healing) find(ctx context.Context, not int) (prim int, promoted time.Time, err error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, healDeadline, fmt.Errorf("not within %s", healDeadline))
+	ctx, cancel := context.WithTimeoutCause(ctx, healDeadline, fmt.Errorf("timed out after %s", healDeadline))
 	defer cancel()
 	seen := make(chan sighting)
 	told := map[int]string{} // why not, in short: it is asked again and again
@@ -54,13 +54,13 @@ func (c *healing) find(ctx context.Context, not int) (prim int, promoted time.Ti
 	for {
 		select {
 		case <-ctx.Done():
-			return -1, promoted, fmt.Errorf("%w: no server takes writes: %w", ErrNoStart, context.Cause(ctx))
+			return -1, promoted, fmt.Errorf("%w: no server accepts writes: %w", ErrNoStart, context.Cause(ctx))
 		case s := <-seen:
 			pause(ctx, time.Until(s.at.Add(canaryAfter)))
 			if err := c.confirm(ctx, s.member); err != nil {
 				if why := fmt.Sprintf("%.60s", err); told[s.member] != why {
 					told[s.member] = why
-					c.env.Trace("%s is no standby, and no primary either: %v", c.members[s.member].pg.Name, err)
+					c.env.Trace("%s is neither a standby nor a working primary: %v", c.members[s.member].pg.Name, err)
 				}
 				continue
 			}
@@ -133,7 +133,7 @@ func (c *healing) confirm(ctx context.Context, i int) error {
 		return err
 	}
 	if _, err := m.pg.QueryText(ctx, canary); err != nil {
-		return fmt.Errorf("a commit: %w", err)
+		return fmt.Errorf("test commit: %w", err)
 	}
 	return nil
 }
@@ -171,7 +171,7 @@ func request(ctx context.Context, h place.Host, method, addr, path, body string)
 // full waits until there is a primary, every other member whose host has power
 // streams from it and holds what it holds, and those are counted that should be.
 func (c *healing) full(ctx context.Context) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, fullDeadline, fmt.Errorf("not within %s", fullDeadline))
+	ctx, cancel := context.WithTimeoutCause(ctx, fullDeadline, fmt.Errorf("timed out after %s", fullDeadline))
 	defer cancel()
 	for {
 		i, _, err := c.find(ctx, -1)
@@ -218,7 +218,7 @@ func (c *healing) streaming(ctx context.Context, prim *member) error {
 			return false, err
 		}
 		if streams < want || waited < c.product.counted(want) {
-			return false, fmt.Errorf("%d stream, %d are waited for", streams, waited)
+			return false, fmt.Errorf("%d streaming, %d synchronous", streams, waited)
 		}
 		err = c.rank(ctx, prim)
 		return err == nil, err
@@ -234,7 +234,7 @@ func (c *healing) rank(ctx context.Context, prim *member) error {
 	addr, _, _ := strings.Cut(v, "/")
 	c.sync = slices.IndexFunc(c.members, func(m *member) bool { return m.host.Addr() == addr })
 	if c.sync < 0 {
-		return fmt.Errorf("no member that commits wait for has the address %q", addr)
+		return fmt.Errorf("no synchronous standby has the address %q", addr)
 	}
 	return nil
 }
@@ -243,7 +243,7 @@ func (c *healing) rank(ctx context.Context, prim *member) error {
 func (c *healing) healed(ctx context.Context, not int, since time.Time) (Recovery, error) {
 	before := c.primary
 	i, promoted, err := c.find(ctx, not)
-	rec := Recovery{How: "automatic: it had no time to heal"}
+	rec := Recovery{How: "automatic: recovery did not finish in time"}
 	if err != nil {
 		return rec, err
 	}
@@ -309,7 +309,7 @@ func (c *healing) Settle(ctx context.Context, since time.Time) (Recovery, error)
 func (c *healing) PowerOn(ctx context.Context, h place.Host) error {
 	m := c.on(h)
 	if m == nil {
-		return fmt.Errorf("%s is no host of the setup", h.Name())
+		return fmt.Errorf("%s is not a host of the setup", h.Name())
 	}
 	_, _, err := c.powerOn(ctx, m)
 	return err
@@ -322,7 +322,7 @@ func (c *healing) Rejoin(ctx context.Context) (Recovery, error) {
 func (c *healing) Return(ctx context.Context, h place.Host) (Recovery, error) {
 	m := c.on(h)
 	if m == nil {
-		return Recovery{}, fmt.Errorf("%s is no host of the setup", h.Name())
+		return Recovery{}, fmt.Errorf("%s is not a host of the setup", h.Name())
 	}
 	return c.back(ctx, m)
 }
@@ -351,13 +351,13 @@ func (c *healing) back(ctx context.Context, ms ...*member) (Recovery, error) {
 	rec.Done = time.Now()
 	rec.How = "automatic: all members follow the primary"
 	if len(on) > 0 {
-		rec.How = "automatic: " + strings.Join(on, ", ") + " got its power back and joined"
+		rec.How = "automatic: " + strings.Join(on, ", ") + " was powered on and rejoined"
 	}
 	if len(copied) > 0 {
-		rec.How += ", copied anew"
+		rec.How += ", recloned"
 	}
 	if rec.Operator {
-		rec.How += "; the member that was lost had to be replaced by hand"
+		rec.How += "; the lost member had to be replaced manually"
 	}
 	return rec, nil
 }
@@ -368,7 +368,7 @@ func (c *healing) RecoverAll(ctx context.Context, order []place.Host) (Recovery,
 		for i, h := range order {
 			m := c.on(h)
 			if m == nil {
-				return fmt.Errorf("%s is no host of the setup", h.Name())
+				return fmt.Errorf("%s is not a host of the setup", h.Name())
 			}
 			if i > 0 {
 				pause(ctx, nextHostAfter)
@@ -380,13 +380,13 @@ func (c *healing) RecoverAll(ctx context.Context, order []place.Host) (Recovery,
 		}
 		return nil
 	})
-	rec.How += " after all hosts got their power back (" + strings.Join(names, ", ") + ")"
+	rec.How += " after all hosts were powered on (" + strings.Join(names, ", ") + ")"
 	return rec, err
 }
 
 // Restart is not asked for: who restarts a primary of such a setup switches over first.
 func (c *healing) Restart(context.Context) (stopped time.Time, rec Recovery, err error) {
-	return stopped, rec, errors.New("a setup that heals itself is not restarted by hand")
+	return stopped, rec, errors.New("a setup with automatic failover does not support a manual restart")
 }
 
 // Switchover hands the primary's role to a standby that the lab picks: the one
@@ -406,7 +406,7 @@ func (c *healing) Switchover(ctx context.Context) (Recovery, error) {
 		return nil
 	})
 	if err == nil {
-		rec.How = "automatic: asked for, " + c.members[c.primary].pg.Name + " became the primary"
+		rec.How = "automatic: switchover, " + c.members[c.primary].pg.Name + " became the primary"
 	}
 	return rec, notTaken(ctx, err)
 }
@@ -419,7 +419,7 @@ func (c *healing) Prepare(ctx context.Context, table string) error {
 	}
 	prim := c.members[c.primary]
 	if err := prim.pg.Exec(ctx, ledgerStatements(table)...); err != nil {
-		return fmt.Errorf("make the ledger: %w", err)
+		return fmt.Errorf("create the ledger table: %w", err)
 	}
 	if err := c.streaming(ctx, prim); err != nil {
 		return err
@@ -430,9 +430,9 @@ func (c *healing) Prepare(ctx context.Context, table string) error {
 // ready waits until the setup would fail over: one that is struck before has been
 // taken by surprise by the lab, and by nothing that happens to a cluster that runs.
 func (c *healing) ready(ctx context.Context, prim *member) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, fullDeadline, fmt.Errorf("not within %s", fullDeadline))
+	ctx, cancel := context.WithTimeoutCause(ctx, fullDeadline, fmt.Errorf("timed out after %s", fullDeadline))
 	defer cancel()
-	return until(ctx, "somebody may take over from "+prim.pg.Name, func() (bool, error) {
+	return until(ctx, "a standby can take over from "+prim.pg.Name, func() (bool, error) {
 		err := c.rank(ctx, prim)
 		if err == nil {
 			err = c.product.ready(ctx, c.members[c.sync])
@@ -460,7 +460,7 @@ func (c *healing) SurvivorsOn(ctx context.Context, h place.Host, table string, s
 	}
 	m := c.on(h)
 	if m == nil {
-		return fmt.Errorf("%s is no host of the setup", h.Name())
+		return fmt.Errorf("%s is not a host of the setup", h.Name())
 	}
 	return survivorsOn(ctx, c.members[i].pg, m.pg, table, sink)
 }
@@ -492,7 +492,7 @@ func survivorsOn(ctx context.Context, prim, m *postgres.Instance, table string, 
 
 // replayed waits until a standby has replayed what the primary has flushed.
 func replayed(ctx context.Context, prim, m *postgres.Instance) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, startDeadline, fmt.Errorf("not within %s", startDeadline))
+	ctx, cancel := context.WithTimeoutCause(ctx, startDeadline, fmt.Errorf("timed out after %s", startDeadline))
 	defer cancel()
 	end, err := prim.QueryText(ctx, "SELECT pg_current_wal_flush_lsn()::text")
 	if err != nil {

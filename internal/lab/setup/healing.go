@@ -107,7 +107,7 @@ func (c *healing) Deploy(ctx context.Context, env Env) error {
 		return err
 	}
 	if c.clients, err = c.product.admit(ctx, c); err != nil {
-		return fmt.Errorf("let clients in: %w", err)
+		return fmt.Errorf("enable client access: %w", err)
 	}
 	flush, _ := flusher(env.Hosts)
 	return flush(ctx)
@@ -178,7 +178,7 @@ func (c *healing) powerOn(ctx context.Context, m *member) (empty, operator bool,
 	}
 	if empty {
 		if operator, err = c.product.replace(ctx, c, m); err != nil {
-			return empty, operator, fmt.Errorf("make room for %s, whose disk was lost: %w", m.pg.Name, err)
+			return empty, operator, fmt.Errorf("replace member %s after its disk was lost: %w", m.pg.Name, err)
 		}
 		if err := c.product.furnish(ctx, c, m); err != nil {
 			return empty, operator, err

@@ -58,7 +58,7 @@ func (p *holdfastCluster) furnish(ctx context.Context, c *healing, m *member) er
 	const unpack = `mkdir -p -m 700 "$1" && tar -x -C "$1" && find "$1" -type f -exec sync {} +`
 	_, err = m.host.Run(ctx, place.Cmd{Path: "/bin/sh", Args: []string{"-c", unpack, "unpack", p.etc(m)}, Stdin: bytes.NewReader(files[m.pg.Name])})
 	if err != nil {
-		return fmt.Errorf("bring %s its configuration: %w", m.pg.Name, err)
+		return fmt.Errorf("copy the configuration to %s: %w", m.pg.Name, err)
 	}
 	return nil
 }
@@ -88,7 +88,7 @@ func (p *holdfastCluster) init(ctx context.Context, c *healing) (map[string][]by
 		var archive bytes.Buffer
 		_, err := at.host.Run(ctx, place.Cmd{Path: "/bin/tar", Args: []string{"-c", "-C", path.Join(out, m.pg.Name), "."}, Stdout: &archive})
 		if err != nil {
-			return nil, fmt.Errorf("take the configuration of %s: %w", m.pg.Name, err)
+			return nil, fmt.Errorf("read the configuration of %s: %w", m.pg.Name, err)
 		}
 		files[m.pg.Name] = archive.Bytes()
 	}

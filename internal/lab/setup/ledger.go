@@ -19,7 +19,7 @@ func (p *plain) Login() Login {
 func (p *plain) Prepare(ctx context.Context, table string) error {
 	m := p.members[p.primary]
 	if err := m.Exec(ctx, ledgerStatements(table)...); err != nil {
-		return fmt.Errorf("make the ledger: %w", err)
+		return fmt.Errorf("create the ledger table: %w", err)
 	}
 	return m.WaitStandbys(ctx, p.standbyNames()...)
 }

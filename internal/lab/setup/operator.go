@@ -60,9 +60,9 @@ func powerOn(ctx context.Context, h place.Host) error {
 // confirmed that the promoted one lacks.
 func (p *plain) TakeOver(ctx context.Context) (Recovery, error) {
 	if len(p.members) == 1 {
-		return Recovery{}, errors.New("nobody is there to take over from a single server")
+		return Recovery{}, errors.New("a single server has no standby to promote")
 	}
-	parting, cancel := context.WithTimeoutCause(ctx, promoteDeadline, fmt.Errorf("not within %s", promoteDeadline))
+	parting, cancel := context.WithTimeoutCause(ctx, promoteDeadline, fmt.Errorf("timed out after %s", promoteDeadline))
 	defer cancel()
 	err := p.each(p.standbys(), func(m *postgres.Instance) error { return p.part(parting, m) })
 	if err != nil {
@@ -70,7 +70,7 @@ func (p *plain) TakeOver(ctx context.Context) (Recovery, error) {
 	}
 	rec, err := p.promote(ctx)
 	if rec.How != "" {
-		rec.How = "the standbys were parted from the former primary, and " + rec.How
+		rec.How = "the standbys were detached from the former primary, and " + rec.How
 	}
 	return rec, err
 }
@@ -89,7 +89,7 @@ func (p *plain) part(ctx context.Context, m *postgres.Instance) error {
 	}
 	const q = "SELECT (current_setting('primary_conninfo') = '' AND NOT EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'walreceiver'))::text"
 	var since time.Time
-	return until(ctx, m.Name+" is parted from its primary", func() (bool, error) {
+	return until(ctx, m.Name+" is detached from its primary", func() (bool, error) {
 		v, err := m.QueryText(ctx, q)
 		switch {
 		case err != nil || v != "true":
@@ -135,9 +135,9 @@ func (p *plain) promote(ctx context.Context) (Recovery, error) {
 		}
 		l, err := m.ReceivedLSN(ctx)
 		if err != nil {
-			return rec, fmt.Errorf("ask %s how much it holds: %w", m.Name, err)
+			return rec, fmt.Errorf("read the WAL position of %s: %w", m.Name, err)
 		}
-		p.env.Trace("%s holds WAL up to %s", m.Name, l)
+		p.env.Trace("%s has WAL up to %s", m.Name, l)
 		if best < 0 || l > bestLSN {
 			best, bestLSN = i, l
 		}
@@ -161,9 +161,9 @@ func (p *plain) promote(ctx context.Context) (Recovery, error) {
 		return rec, fmt.Errorf("%w: %w", ErrNoStart, err)
 	}
 	p.former, p.primary = p.primary, best
-	rec.How = "the standby that held the most WAL (" + next.Name + ") was promoted and the other one follows it"
+	rec.How = "the standby with the most WAL (" + next.Name + ") was promoted and the other one follows it"
 	if p.alone {
-		rec.How = "the standby (" + next.Name + ") was promoted and takes writes alone until the other one is back"
+		rec.How = "the standby (" + next.Name + ") was promoted and runs without replication until the other node rejoins"
 	}
 	rec.Done = time.Now()
 	return rec, nil
@@ -180,7 +180,7 @@ func (p *plain) Rejoin(ctx context.Context) (Recovery, error) {
 		return rec, err
 	}
 	rec.How = "the former primary was " + how + " and rewound (pg_rewind)"
-	anew := "the former primary was " + how + " and copied anew (pg_basebackup)"
+	anew := "the former primary was " + how + " and recloned (pg_basebackup)"
 	empty, err := isEmpty(ctx, old)
 	if err != nil {
 		return rec, err
@@ -272,7 +272,7 @@ func (p *plain) Return(ctx context.Context, h place.Host) (Recovery, error) {
 	rec := Recovery{Operator: true, How: "the standby was powered on again and caught up"}
 	i := slices.Index(p.env.Hosts, h)
 	if i < 0 || i == p.primary {
-		return rec, fmt.Errorf("%s is no standby that could be brought back", h.Name())
+		return rec, fmt.Errorf("%s is not a standby that can rejoin", h.Name())
 	}
 	m := p.members[i]
 	if err := powerOn(ctx, h); err != nil {
@@ -283,7 +283,7 @@ func (p *plain) Return(ctx context.Context, h place.Host) (Recovery, error) {
 		return rec, err
 	}
 	if empty {
-		rec.How = "the standby was powered on again and copied anew (pg_basebackup)"
+		rec.How = "the standby was powered on again and recloned (pg_basebackup)"
 		if err := p.reclone(ctx, m, p.members[p.primary]); err != nil {
 			return rec, err
 		}
@@ -313,7 +313,7 @@ func (p *plain) RecoverAll(ctx context.Context, order []place.Host) (Recovery, e
 	for _, h := range order {
 		i := slices.Index(p.env.Hosts, h)
 		if i < 0 {
-			return rec, fmt.Errorf("%s is no host of the setup", h.Name())
+			return rec, fmt.Errorf("%s is not a host of the setup", h.Name())
 		}
 		names = append(names, h.Name())
 		if err := powerOn(ctx, h); err != nil {
@@ -351,7 +351,7 @@ func (p *plain) RecoverAll(ctx context.Context, order []place.Host) (Recovery, e
 }
 
 func (p *plain) Restart(ctx context.Context) (stopped time.Time, rec Recovery, err error) {
-	rec = Recovery{Operator: true, How: "the primary was stopped (fast) and started again"}
+	rec = Recovery{Operator: true, How: "the primary was restarted (fast shutdown)"}
 	m := p.members[p.primary]
 	if err := m.Stop(ctx, stopGrace); err != nil {
 		return stopped, rec, err
@@ -367,7 +367,7 @@ func (p *plain) Restart(ctx context.Context) (stopped time.Time, rec Recovery, e
 func (p *plain) SurvivorsOn(ctx context.Context, h place.Host, table string, sink func(Scan, uint64)) error {
 	i := slices.Index(p.env.Hosts, h)
 	if i < 0 {
-		return fmt.Errorf("%s is no host of the setup", h.Name())
+		return fmt.Errorf("%s is not a host of the setup", h.Name())
 	}
 	return survivorsOn(ctx, p.members[p.primary], p.members[i], table, sink)
 }

@@ -198,9 +198,9 @@ func (p *patroniCluster) replace(ctx context.Context, c *healing, m *member) (op
 		return out.String(), err
 	}
 	// The lost one may have led: until the others have elected, nothing works.
-	ctx, cancel := context.WithTimeoutCause(ctx, startDeadline, fmt.Errorf("not within %s", startDeadline))
+	ctx, cancel := context.WithTimeoutCause(ctx, startDeadline, fmt.Errorf("timed out after %s", startDeadline))
 	defer cancel()
-	err = until(ctx, "etcd has let "+m.pg.Name+" in again", func() (bool, error) {
+	err = until(ctx, "etcd has accepted "+m.pg.Name+" as a member again", func() (bool, error) {
 		list, err := ctl("member", "list", "-w", "json")
 		if err != nil {
 			return false, err
@@ -279,7 +279,7 @@ func (p *patroniCluster) versions(ctx context.Context, c *healing) (map[string]s
 		first, _, _ := strings.Cut(string(out), "\n")
 		fields := strings.Fields(first)
 		if len(fields) == 0 {
-			return nil, fmt.Errorf("version of %s: it said nothing", name)
+			return nil, fmt.Errorf("version of %s: no output", name)
 		}
 		v[name] = fields[len(fields)-1]
 	}

@@ -86,7 +86,7 @@ func (p *plain) Deploy(ctx context.Context, env Env) error {
 		m.NoSync = false
 	}
 	if err := flush(ctx); err != nil {
-		return fmt.Errorf("flush what was deployed: %w", err)
+		return fmt.Errorf("flush the deployed files: %w", err)
 	}
 	return p.settle(ctx)
 }
@@ -133,12 +133,12 @@ func (p *plain) build(ctx context.Context) error {
 	if err := p.start(ctx, first); err != nil {
 		return err
 	}
-	p.env.Trace("%s runs after %s", first.Name, time.Since(began).Round(time.Millisecond))
+	p.env.Trace("%s started after %s", first.Name, time.Since(began).Round(time.Millisecond))
 	return p.each(p.members[1:], func(m *postgres.Instance) error {
 		if err := m.BaseBackup(ctx, first, p.settings(m)); err != nil {
 			return err
 		}
-		p.env.Trace("%s is copied after %s", m.Name, time.Since(began).Round(time.Millisecond))
+		p.env.Trace("%s cloned after %s", m.Name, time.Since(began).Round(time.Millisecond))
 		return p.start(ctx, m)
 	})
 }
@@ -221,7 +221,7 @@ func (p *plain) settings(m *postgres.Instance) postgres.Settings {
 }
 
 func (p *plain) start(ctx context.Context, m *postgres.Instance) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, startDeadline, fmt.Errorf("not within %s", startDeadline))
+	ctx, cancel := context.WithTimeoutCause(ctx, startDeadline, fmt.Errorf("timed out after %s", startDeadline))
 	defer cancel()
 	return m.Start(ctx)
 }

@@ -59,7 +59,7 @@ func (k *kept) run(ctx context.Context) {
 		if errors.Is(err, place.ErrNoPower) || ctx.Err() != nil {
 			return
 		}
-		k.trace("%s on %s ended (%v) and is started again in %s", k.service.name, k.host.Name(), err, restartAfter)
+		k.trace("%s on %s exited (%v), restarting in %s", k.service.name, k.host.Name(), err, restartAfter)
 		if !k.again(ctx) {
 			return
 		}
@@ -83,7 +83,7 @@ func (k *kept) again(ctx context.Context) bool {
 		case ctx.Err() != nil, errors.Is(err, place.ErrNoPower):
 			return false
 		}
-		k.trace("start %s on %s again: %v", k.service.name, k.host.Name(), err)
+		k.trace("restart %s on %s: %v", k.service.name, k.host.Name(), err)
 	}
 }
 
@@ -118,7 +118,7 @@ func (k *kept) stop(ctx context.Context, grace time.Duration) error {
 	case <-ctx.Done():
 	}
 	// A program in Go tells its log where it stands.
-	err := errors.Join(fmt.Errorf("%s on %s did not end within %s", k.service.name, k.host.Name(), grace), p.Signal(sigquit))
+	err := errors.Join(fmt.Errorf("%s on %s did not exit within %s", k.service.name, k.host.Name(), grace), p.Signal(sigquit))
 	pause(context.WithoutCancel(ctx), restartAfter)
 	select {
 	case <-p.Done():

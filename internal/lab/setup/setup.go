@@ -206,15 +206,15 @@ type Recovery struct {
 
 // ErrNoStart marks a setup that did not come back within its deadline: nothing
 // of it survived, and it is judged on that.
-var ErrNoStart = errors.New("the setup did not come back")
+var ErrNoStart = errors.New("the setup did not recover")
 
 // ErrNotWhole marks a setup that takes writes and did not get all of its members
 // back within its deadline.
-var ErrNotWhole = errors.New("the setup is not at full strength again")
+var ErrNotWhole = errors.New("not all nodes rejoined")
 
 // ErrNotTaken marks a setup in which nobody took over, within the deadline, from a
 // primary that is alive: that one may be the primary still, with all that it holds.
-var ErrNotTaken = errors.New("nobody took over")
+var ErrNotTaken = errors.New("no standby took over")
 
 // Kind is one member of the list.
 type Kind struct {
@@ -249,21 +249,21 @@ func (k Kind) Missing() error {
 // All lists every setup in the order in which reports show them.
 func All() []Kind {
 	return []Kind{
-		{Name: "pg-single", About: "one Postgres; after a cut its host is powered on again", Hosts: 1, New: newPlain(plain{})},
+		{Name: "pg-single", About: "one Postgres server, restarted after a power cut", Hosts: 1, New: newPlain(plain{})},
 		{Name: "pg-async", About: "three hosts, asynchronous streaming replication", Hosts: 3, New: newPlain(plain{lose: loseUnbounded})},
-		{Name: "pg-remote-write", About: "three hosts, a commit waits until one standby's kernel has it", Hosts: 3, New: newPlain(plain{commit: "remote_write", sync: "ANY 1"})},
-		{Name: "pg-any1", About: "three hosts, a commit waits until one of two standbys has flushed it", Hosts: 3, New: newPlain(plain{commit: "on", sync: "ANY 1"})},
-		{Name: "pg-any1-tls", About: "pg-any1 with encrypted streams, as between servers that share a network with others", Hosts: 3, New: newPlain(plain{commit: "on", sync: "ANY 1", tls: true})},
-		{Name: "pg-remote-apply", About: "three hosts, a commit waits until one of two standbys has replayed it", Hosts: 3, New: newPlain(plain{commit: "remote_apply", sync: "ANY 1"})},
-		{Name: "pg-sync", About: "two hosts, a commit waits until the one standby has flushed it", Hosts: 2, New: newPlain(plain{commit: "on", sync: "FIRST 1"})},
-		{Name: "holdfast", About: "three hosts, our own cluster, default timers, any one of two standbys", Hosts: 3, Heals: 5 * time.Second, New: newHealing(holdfast("default"))},
-		{Name: "holdfast-fast", About: "the same with the profile fast: timers half as long", Hosts: 3, Heals: 5 * time.Second, New: newHealing(holdfast("fast"))},
+		{Name: "pg-remote-write", About: "three hosts, commits wait for one standby to write the WAL (remote_write)", Hosts: 3, New: newPlain(plain{commit: "remote_write", sync: "ANY 1"})},
+		{Name: "pg-any1", About: "three hosts, commits wait for one of two standbys to flush the WAL", Hosts: 3, New: newPlain(plain{commit: "on", sync: "ANY 1"})},
+		{Name: "pg-any1-tls", About: "pg-any1 with replication over TLS", Hosts: 3, New: newPlain(plain{commit: "on", sync: "ANY 1", tls: true})},
+		{Name: "pg-remote-apply", About: "three hosts, commits wait for one of two standbys to replay the WAL (remote_apply)", Hosts: 3, New: newPlain(plain{commit: "remote_apply", sync: "ANY 1"})},
+		{Name: "pg-sync", About: "two hosts, commits wait for the standby to flush the WAL", Hosts: 2, New: newPlain(plain{commit: "on", sync: "FIRST 1"})},
+		{Name: "holdfast", About: "three hosts, holdfast cluster, default timers, commits wait for one of two standbys", Hosts: 3, Heals: 5 * time.Second, New: newHealing(holdfast("default"))},
+		{Name: "holdfast-fast", About: "holdfast with the fast profile (timers halved)", Hosts: 3, Heals: 5 * time.Second, New: newHealing(holdfast("fast"))},
 		{Name: "patroni", About: "three hosts, Patroni and etcd, synchronous mode, no watchdog, default timers (ttl 30, loop 10, retry 10)", Hosts: 3, Heals: 45 * time.Second, Needs: patroniNeeds, New: newHealing(patroni(30, 10, 10))},
-		{Name: "patroni-fast", About: "the same with the shortest timers that its manual allows (ttl 20, loop 1, retry 3)", Hosts: 3, Heals: 30 * time.Second, Needs: patroniNeeds, New: newHealing(patroni(20, 1, 3))},
-		{Name: "pg-logical", About: "two hosts, each with a Postgres; the second can subscribe to the first. For measurements", Hosts: 2, Publishes: true, New: newLogical},
-		{Name: "pg-fsync-off", About: "a liar: one Postgres with fsync=off that promises to lose nothing", Hosts: 1, Liar: true, New: newPlain(plain{extra: postgres.Settings{"fsync": "off", "full_page_writes": "off"}})},
-		{Name: "pg-commit-off", About: "a liar: one Postgres with synchronous_commit=off that promises to lose nothing", Hosts: 1, Liar: true, New: newPlain(plain{commit: "off"})},
-		{Name: "pg-lying-disk", About: "a liar: one Postgres on a disk that acknowledges flushes and keeps nothing", Hosts: 1, Liar: true, Lying: true, New: newPlain(plain{})},
+		{Name: "patroni-fast", About: "patroni with the shortest timers its manual allows (ttl 20, loop 1, retry 3)", Hosts: 3, Heals: 30 * time.Second, Needs: patroniNeeds, New: newHealing(patroni(20, 1, 3))},
+		{Name: "pg-logical", About: "two hosts, logical publisher and subscriber; for measurements only", Hosts: 2, Publishes: true, New: newLogical},
+		{Name: "pg-fsync-off", About: "negative control: one Postgres server with fsync=off", Hosts: 1, Liar: true, New: newPlain(plain{extra: postgres.Settings{"fsync": "off", "full_page_writes": "off"}})},
+		{Name: "pg-commit-off", About: "negative control: one Postgres server with synchronous_commit=off", Hosts: 1, Liar: true, New: newPlain(plain{commit: "off"})},
+		{Name: "pg-lying-disk", About: "negative control: one Postgres server on a disk that ignores flushes", Hosts: 1, Liar: true, Lying: true, New: newPlain(plain{})},
 	}
 }
 
@@ -274,5 +274,5 @@ func Find(name string) (Kind, error) {
 			return k, nil
 		}
 	}
-	return Kind{}, fmt.Errorf("no setup is called %q; `holdfast lab list` names them", name)
+	return Kind{}, fmt.Errorf("unknown setup %q: see `holdfast lab list`", name)
 }

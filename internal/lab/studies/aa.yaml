@@ -1,9 +1,8 @@
-# Does the lab see differences where there are none, and those that there are?
+# Checks that the lab finds real differences and reports no false ones.
 study: aa
-about: ten pairs of equal cells, and flushes slowed down so that a commit takes 1 % and 15 % longer
+about: check the lab's statistics with ten A/A pairs and commits slowed by 1 % and 15 %
 setups:
-  # Each is deployed twice, and both copies are measured in every block: two
-  # disks with five numbers of clients are ten pairs.
+  # Each setup is deployed twice. Two disks and five client counts give ten pairs.
   - setup: pg-single
     disk: local-nvme
     aa: true
@@ -16,9 +15,8 @@ experiments:
     seconds: 4
     repeat: 5
     scale: 1
-  # A commit of one client waits for one flush: 2.9 ms on average of about 3.45
-  # on this disk. A flush that takes 1.18 times as long makes 15 % of it, one of
-  # 1.012 times 1 %.
+  # With one client, the flush takes about 2.9 ms of a 3.45 ms commit on this disk.
+  # These factors therefore slow a commit by 1 % and 15 %.
   - experiment: commit
     disks: [cloud-volume]
     clients: [1]

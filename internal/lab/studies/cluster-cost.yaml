@@ -1,14 +1,13 @@
-# What it costs that somebody watches: our own cluster beside the same quorum without it,
-# and beside one whose streams are encrypted as ours are.
+# Measures the agent's overhead. holdfast replicates over TLS, so pg-any1-tls is the closest match.
 study: cluster-cost
-about: what a commit costs with our own cluster, beside pg-any1 (twice, as an A/A pair) and pg-any1-tls
+about: commit latency of a holdfast cluster against plain quorum replication, with and without TLS
 setups:
   - setup: pg-any1
     aa: true
   - setup: pg-any1-tls
   - setup: holdfast
 experiments:
-  # Many short cells: a machine's speed drifts by more than what is looked for.
+  # Many short cells, because the machine's speed drifts by more than the expected difference.
   - experiment: commit
     clients: [1]
     repeat: 24

@@ -1,6 +1,6 @@
-# What a dead primary costs where nobody has to wake up.
+# Compares setups with automatic failover.
 study: failover
-about: power cuts and other faults of setups that heal themselves, beside each other
+about: downtime and data loss of holdfast and Patroni under power cuts and other faults
 setups:
   - setup: holdfast
   - setup: holdfast-fast
@@ -8,7 +8,7 @@ setups:
   - setup: patroni-fast
   - setup: pg-async
 experiments:
-  # For the times. Nobody is behind when the power goes, so these say little of losses.
+  # Measures downtime. The standbys have no lag, so these cuts say little about data loss.
   - experiment: power-off
     setups: [holdfast]
     repeat: 10
@@ -16,8 +16,8 @@ experiments:
     after: 3
     writers: 4
     rate: 300
-  # For the losses: the standbys hear nothing for a moment that is too short for anybody
-  # to notice. What is not synchronous then loses writes, as the control must.
+  # Measures data loss. Replication is cut too briefly to trigger a failover.
+  # The positive control, pg-async, must lose writes.
   - experiment: power-off
     setups: [holdfast]
     lag_ms: [200]
@@ -55,7 +55,7 @@ experiments:
     after: 3
     writers: 4
     rate: 300
-  # Every other fault; of the rival those that tell most, since each takes it half a minute.
+  # The other faults. Patroni gets a subset, because each failover takes it half a minute.
   - experiment: postgres-kill
     setups: [holdfast, patroni-fast]
     seconds: 2

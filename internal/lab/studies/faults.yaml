@@ -1,6 +1,6 @@
-# Everything that the lab can do to a primary, its standbys and the network.
+# Injects faults into the primary, the standbys and the network.
 study: faults
-about: every fault, done to one Postgres and to a quorum, and to asynchronous standbys where that teaches something
+about: power cuts, restarts, freezes and partitions on plain Postgres setups
 setups:
   - setup: pg-single
   - setup: pg-any1
@@ -90,7 +90,7 @@ experiments:
     after: 4
     writers: 4
     rate: 400
-  # The clients beside the old primary are told yes, and it forgets them.
+  # The old primary keeps acknowledging writes from local clients, and those writes are lost.
   - experiment: partition
     setups: [pg-async]
     ways: [both]

@@ -1,7 +1,6 @@
-# How long a logical subscriber takes to catch up where its table does not fit
-# into memory.
+# Times a logical subscriber whose table does not fit in memory.
 study: logical-backlog
-about: a subscriber catches up with 100 MB of WAL, on an instance store and on a network volume
+about: logical replication catch-up of 100 MB of WAL, instance store against network volume
 setups:
   - setup: pg-logical
     disk: instance-nvme

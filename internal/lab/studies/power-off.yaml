@@ -1,6 +1,6 @@
-# The primary loses its power, again and again.
+# Cuts the primary's power repeatedly.
 study: power-off
-about: 20 power cuts each of one Postgres and of a quorum, and a positive control
+about: 20 power cuts each on a single server and on quorum replication, with a positive control
 setups:
   - setup: pg-single
   - setup: pg-async
@@ -13,7 +13,7 @@ experiments:
     after: 5
     writers: 4
     rate: 500
-  # For the times. Nobody is behind when the power goes, so these say little of losses.
+  # Measures downtime. The standbys have no lag, so these cuts say little about data loss.
   - experiment: power-off
     setups: [pg-any1]
     repeat: 5
@@ -21,8 +21,8 @@ experiments:
     after: 5
     writers: 4
     rate: 500
-  # For the losses: standbys that are behind. Without that even asynchronous
-  # replication loses nothing on one machine, and the test would prove little.
+  # Measures data loss with lagging standbys. Without lag, even asynchronous
+  # replication loses nothing on one machine.
   - experiment: power-off
     setups: [pg-any1]
     lag_ms: [1500]
@@ -31,7 +31,7 @@ experiments:
     after: 5
     writers: 4
     rate: 500
-  # The positive control, which must lose something.
+  # Positive control: must lose writes.
   - experiment: power-off
     setups: [pg-async]
     lag_ms: [1500]

@@ -1,6 +1,6 @@
-# What a commit costs and what the plug costs, in under five minutes.
+# A short overview of commit latency and data loss.
 study: quick
-about: commit cost and power cuts of the main setups, in under five minutes
+about: commit latency and power cuts on plain Postgres setups, in under five minutes
 setups:
   - setup: pg-single
     disk: local-nvme

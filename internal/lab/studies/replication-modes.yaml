@@ -1,6 +1,6 @@
-# What each way of replicating costs a commit.
+# Compares the commit latency of replication modes.
 study: replication-modes
-about: what a commit costs with each replication mode, and on a network volume
+about: commit latency by replication mode, on local disks and network volumes
 setups:
   - setup: pg-single
     disk: local-nvme
@@ -10,7 +10,7 @@ setups:
     disk: local-nvme
   - setup: pg-any1
     disk: local-nvme
-    aa: true # the reference twice: what differs between equals is the noise
+    aa: true # deployed twice to measure the noise
   - setup: pg-single
     disk: cloud-volume
   - setup: pg-any1

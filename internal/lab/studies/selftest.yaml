@@ -1,6 +1,6 @@
-# Three setups that promise to lose nothing and do: each must be caught.
+# Three negative controls that promise no loss. The lab must detect a loss in each.
 study: selftest
-about: three liars that promise to lose nothing; passes when each is caught
+about: check that the lab detects data loss in three unsafe setups
 setups:
   - setup: pg-fsync-off
   - setup: pg-commit-off

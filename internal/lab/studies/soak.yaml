@@ -1,6 +1,6 @@
-# Faults of all kinds at random, for hours. Run it again into the same folder, and it adds up.
+# Injects random faults. Runs into the same folder accumulate.
 study: soak
-about: faults drawn at random, twelve times five minutes; run into the same --out again, it adds to it
+about: an hour of random faults on a holdfast cluster; rerun with the same --out to extend it
 cumulative: true
 setups:
   - setup: holdfast

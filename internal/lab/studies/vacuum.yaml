@@ -1,6 +1,6 @@
-# How long VACUUM takes where the table does not fit into memory.
+# Times VACUUM when the table does not fit in memory.
 study: vacuum
-about: VACUUM of dead rows all over a table 7.5 times larger than memory, on an instance store and a network volume
+about: VACUUM of a table 7.5 times the memory size, instance store against network volume
 setups:
   - setup: pg-single
     disk: instance-nvme

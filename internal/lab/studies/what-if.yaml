@@ -1,20 +1,19 @@
-# What a diagnosis on a network volume predicts for a local disk, held against the
-# same load there.
+# Runs diagnose on a network volume, then measures the same load on a local disk.
 study: what-if
-about: what diagnose predicts on a network volume for a local disk, and what is then measured there
+about: check diagnose's prediction for a local disk against a measurement
 setups:
   - setup: pg-single
     disk: cloud-volume
   - setup: pg-single
     disk: local-nvme
 experiments:
-  # A table that fits into memory: the time goes into flushes.
+  # The table fits in memory, so flushes dominate.
   - experiment: storage-bound
     clients: [4]
     memory: 128
     data_to_ram: 0.1
     seconds: 15
-  # One that does not: into page reads, too.
+  # The table exceeds memory, so page reads matter too.
   - experiment: storage-bound
     clients: [4]
     memory: 128

@@ -152,7 +152,7 @@ func Decode(b []byte, f *Frame) (int, error) {
 	case h < 0 || h > 0 && (size == 0 || size > MaxSize):
 		return 0, fmt.Errorf("%w: length %d", ErrBad, size)
 	case h == 0 && len(b) >= binary.MaxVarintLen64:
-		return 0, fmt.Errorf("%w: its length has no end", ErrBad)
+		return 0, fmt.Errorf("%w: unterminated length", ErrBad)
 	case h == 0 || uint64(len(b)-h) < size:
 		return 0, nil
 	}

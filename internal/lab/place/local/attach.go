@@ -18,7 +18,7 @@ const DefaultAttachDelay = 5 * time.Second
 func (h *host) Attach(ctx context.Context, from place.Host) error {
 	f, ok := from.(*host)
 	if !ok || f.lab != h.lab || f == h {
-		return fmt.Errorf("attach a volume to host %s: %s is no other host of the same place", h.spec.Name, from.Name())
+		return fmt.Errorf("attach a volume to host %s: %s is not another host of the same place", h.spec.Name, from.Name())
 	}
 	what := fmt.Sprintf("attach the volume of host %s to host %s", f.spec.Name, h.spec.Name)
 	first, second := h, f
@@ -33,9 +33,9 @@ func (h *host) Attach(ctx context.Context, from place.Host) error {
 	case f.disk == nil || f.volume() != place.Network:
 		return fmt.Errorf("%s: it has no network volume", what)
 	case f.Powered():
-		return fmt.Errorf("%s: host %s is on and writes to it; power it off first", what, f.spec.Name)
+		return fmt.Errorf("%s: host %s is still using it; power it off first", what, f.spec.Name)
 	case h.disk != nil:
-		return fmt.Errorf("%s: host %s has a disk", what, h.spec.Name)
+		return fmt.Errorf("%s: host %s already has a disk", what, h.spec.Name)
 	case h.Powered():
 		return fmt.Errorf("%s: host %s is on; power it off first", what, h.spec.Name)
 	}
@@ -67,4 +67,4 @@ func (h *host) volume() place.VolumeKind {
 	return h.spec.Volume
 }
 
-var errNetworkVolume = errors.New("a network volume does not go with its host")
+var errNetworkVolume = errors.New("a network volume is independent of its host")

@@ -40,12 +40,12 @@ func Clean(_ context.Context, o Options) ([]string, error) {
 func cleanLocked(workDirs []string) (removed []string, err error) {
 	entries, err := os.ReadDir(labsDir)
 	if err != nil {
-		return nil, fmt.Errorf("read the directory of labs: %w", err)
+		return nil, fmt.Errorf("read the lab state directory: %w", err)
 	}
 	var errs []error
 	note := func(id string, what remains, err error) {
 		if err != nil {
-			errs = append(errs, fmt.Errorf("remove what lab %s left: %w", id, err))
+			errs = append(errs, fmt.Errorf("clean up lab %s: %w", id, err))
 		} else if what.dead {
 			removed = append(removed, "lab "+id+what.String())
 		}
@@ -193,7 +193,7 @@ func endRecorded(note string) (killed bool, err error) {
 	pid, err1 := strconv.Atoi(number)
 	want, err2 := strconv.ParseUint(start, 10, 64)
 	if err := errors.Join(err1, err2); err != nil {
-		return false, fmt.Errorf("note of a process %q: %w", note, err)
+		return false, fmt.Errorf("process record %q: %w", note, err)
 	}
 	pidfd, err := unix.PidfdOpen(pid, 0)
 	if errors.Is(err, unix.ESRCH) {
@@ -222,7 +222,7 @@ func endRecorded(note string) (killed bool, err error) {
 	}
 	ended, err := waitPidfd(pidfd, killDeadline)
 	if err == nil && !ended {
-		err = fmt.Errorf("process %d is still there %v after it was killed", pid, killDeadline)
+		err = fmt.Errorf("process %d is still running %v after SIGKILL", pid, killDeadline)
 	}
 	return true, err
 }

@@ -127,7 +127,7 @@ func (m *machine) listenUnix(ctx context.Context, addr string, owner int) (net.L
 		_ = unix.Close(dir)
 	}}
 	if err := unix.Fchownat(dir, name, owner, owner, unix.AT_SYMLINK_NOFOLLOW); err != nil {
-		return nil, errors.Join(fmt.Errorf("give %s to %s: %w", addr, guest.User, err), g.Close())
+		return nil, errors.Join(fmt.Errorf("chown %s to %s: %w", addr, guest.User, err), g.Close())
 	}
 	if err := m.track(g); err != nil {
 		return nil, errors.Join(err, g.Close())
@@ -189,7 +189,7 @@ func (h *host) resolve(network, addr string) (string, error) {
 		return "", err
 	}
 	if n, err := strconv.Atoi(port); err != nil || n < 0 || n > 65535 {
-		return "", &net.AddrError{Err: "want a number as port", Addr: addr}
+		return "", &net.AddrError{Err: "want a numeric port", Addr: addr}
 	}
 	if name == "" {
 		return addr, nil

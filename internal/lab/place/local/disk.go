@@ -51,7 +51,7 @@ func startDisk(ctx context.Context, h *host) (_ *disk, err error) {
 	}
 	for _, p := range []string{dir, d.mount, d.backing} {
 		if err := os.Mkdir(p, 0o755); err != nil {
-			return nil, fmt.Errorf("make the disk's directories: %w", err)
+			return nil, fmt.Errorf("create the disk's directories: %w", err)
 		}
 	}
 	crash := h.spec.Crash
@@ -117,7 +117,7 @@ func (d *disk) awaitReady(ctx context.Context, out io.Reader) error {
 	case <-d.dead:
 		return fmt.Errorf("the disk did not start: %s", d.says)
 	case <-ctx.Done():
-		return fmt.Errorf("wait for the disk to be mounted: %w (it said: %q)", ctx.Err(), d.says)
+		return fmt.Errorf("wait for the disk to be mounted: %w (output: %q)", ctx.Err(), d.says)
 	}
 }
 
@@ -128,7 +128,7 @@ func (d *disk) prepare(ctx context.Context) error {
 	// below it, and seem to survive every cut.
 	var fs unix.Statfs_t
 	if err := unix.Statfs(d.mount, &fs); err != nil {
-		return fmt.Errorf("look at the disk's mount: %w", err)
+		return fmt.Errorf("check the disk's mount: %w", err)
 	}
 	if fs.Type != unix.FUSE_SUPER_MAGIC {
 		return fmt.Errorf("%s is not a mounted disk (file system type %#x)", d.mount, fs.Type)
@@ -139,7 +139,7 @@ func (d *disk) prepare(ctx context.Context) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("make the data directory: %w", err)
+		return fmt.Errorf("create the data directory: %w", err)
 	}
 	if err := os.Chown(data, d.owner, d.owner); err != nil {
 		return err
@@ -160,7 +160,7 @@ func (d *disk) op(ctx context.Context, do func(context.Context, *control.Client)
 	}
 	select {
 	case <-d.dead:
-		return fmt.Errorf("the disk's process has ended: %w (it said: %q)", err, d.says)
+		return fmt.Errorf("the disk process exited: %w (output: %q)", err, d.says)
 	default:
 		return err
 	}
@@ -214,7 +214,7 @@ func (d *disk) destroy() error {
 		if !d.endsWithin(3 * time.Second) {
 			errs = append(errs, d.cmd.Process.Kill())
 			if !d.endsWithin(killDeadline) {
-				errs = append(errs, errors.New("the disk's process is still there after it was killed"))
+				errs = append(errs, errors.New("the disk process is still running after SIGKILL"))
 			}
 		}
 	}

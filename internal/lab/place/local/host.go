@@ -158,7 +158,7 @@ func (h *host) On(ctx context.Context) error {
 	h.power.Lock()
 	defer h.power.Unlock()
 	if h.Powered() {
-		return fmt.Errorf("power on host %s: it is on already", h.spec.Name)
+		return fmt.Errorf("power on host %s: already on", h.spec.Name)
 	}
 	began := time.Now()
 	if h.disk != nil {
@@ -180,7 +180,7 @@ func (h *host) Wipe(context.Context) error {
 	case h.Powered():
 		return fmt.Errorf("wipe the disk of host %s: it is on; power it off first", h.spec.Name)
 	case h.disk == nil:
-		return fmt.Errorf("wipe the disk of host %s: it has none", h.spec.Name)
+		return fmt.Errorf("wipe the disk of host %s: the host has no disk", h.spec.Name)
 	case h.spec.Volume == place.Network:
 		return fmt.Errorf("wipe the disk of host %s: %w", h.spec.Name, errNetworkVolume)
 	}
@@ -210,7 +210,7 @@ func (h *host) withDisk(what string, do func(*disk) error) error {
 	h.power.Lock()
 	d := h.disk
 	h.power.Unlock()
-	err := errors.New("it has none")
+	err := errors.New("the host has no disk")
 	if d != nil {
 		err = do(d)
 	}
@@ -228,7 +228,7 @@ func (h *host) Heal(_ context.Context, peer place.Host) error { return h.partiti
 func (h *host) partition(peer place.Host, cut bool) error {
 	to, ok := peer.(*host)
 	if !ok || to.lab != h.lab || to == h {
-		return fmt.Errorf("cut host %s off: %s is no other host of the same place", h.spec.Name, peer.Name())
+		return fmt.Errorf("partition host %s: %s is not another host of the same place", h.spec.Name, peer.Name())
 	}
 	// No boot in between: it would apply the old state of the network.
 	h.power.Lock()

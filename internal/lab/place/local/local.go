@@ -101,9 +101,9 @@ func Facts() place.Facts {
 		Simulated: true,
 		Evidence:  result.EvidenceSimulatedDisk,
 		Notes: []string{
-			"Hosts are namespaces of one machine: they share its processors, memory and kernel.",
-			"Disks are simulated: what was not flushed when the power is cut is gone, and a flush takes as long as the named disk's.",
-			"The network adds no latency of its own: a round trip is this machine's own.",
+			"Hosts are namespaces on one machine and share its CPUs, memory and kernel.",
+			"Disks are simulated: a power cut drops unflushed data, and flush latency follows the disk model.",
+			"No network latency is added.",
 		},
 	}
 }
@@ -262,7 +262,7 @@ func checkBinary(path string) error {
 		return fmt.Errorf("path of the holdfast program: %w", err)
 	}
 	if !st.Mode().IsRegular() || st.Mode().Perm()&0o005 != 0o005 {
-		return fmt.Errorf("%s must be executable for everybody, as hosts run it as an unprivileged user: chmod 755 %s", path, path)
+		return fmt.Errorf("%s must be executable by all users, because hosts run it unprivileged: chmod 755 %s", path, path)
 	}
 	return nil
 }

@@ -104,7 +104,7 @@ func (m *machine) spawn(h *host) error {
 	}
 	if err := m.cmd.Start(); err != nil {
 		_ = control.Close()
-		return fmt.Errorf("start the host's first process: %w", err)
+		return fmt.Errorf("start the host's init process: %w", err)
 	}
 	go m.watch(h.lab.log)
 	err = errors.Join(h.lab.state.record(m.pid()), m.freezer.adopt(m.pid()), m.memory.adopt(m.pid()))
@@ -124,7 +124,7 @@ func (m *machine) watch(log *slog.Logger) {
 	expected := m.ended
 	m.mu.Unlock()
 	if !expected {
-		log.Warn("the first process of a host ended by itself, and so the host", "host", m.name, "error", err, "said", m.says)
+		log.Warn("host init process exited unexpectedly", "host", m.name, "error", err, "said", m.says)
 	}
 	close(m.dead)
 }
@@ -142,7 +142,7 @@ func (m *machine) furnish(ctx context.Context, c guest.Config) error {
 	case ctx.Err() != nil:
 		return ctx.Err()
 	case err != nil:
-		return fmt.Errorf("the host's first process did not answer: %w; it said: %q", err, m.says)
+		return fmt.Errorf("the host's init process did not respond: %w; output: %q", err, m.says)
 	case ready.Error != "":
 		return errors.New(ready.Error)
 	}
@@ -168,13 +168,13 @@ func (m *machine) end() error {
 	var errs []error
 	errs = append(errs, m.freezer.kill())
 	if err := m.cmd.Process.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		errs = append(errs, fmt.Errorf("kill the host's first process: %w", err))
+		errs = append(errs, fmt.Errorf("kill the host's init process: %w", err))
 	}
 	errs = append(errs, m.freezer.thaw())
 	select {
 	case <-m.dead:
 	case <-time.After(endDeadline):
-		return errors.Join(append(errs, fmt.Errorf("programs of the host are still there %v after they were killed (see /proc/%d)", endDeadline, m.pid()))...)
+		return errors.Join(append(errs, fmt.Errorf("host processes are still running %v after SIGKILL (see /proc/%d)", endDeadline, m.pid()))...)
 	}
 	_ = m.control.Close()
 	if m.root >= 0 {

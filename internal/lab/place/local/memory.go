@@ -70,7 +70,7 @@ func (g memoryGroup) remove() error {
 	return removeEmptyCgroup(g.dir)
 }
 
-var errNoMemoryLimit = errors.New("this machine has no control group in which memory could be limited")
+var errNoMemoryLimit = errors.New("no memory cgroup is available on this machine")
 
 // limit bounds the memory, or lifts the bound if bytes is 0. What is in use beyond
 // it is given back first, as far as it can be.

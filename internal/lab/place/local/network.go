@@ -45,7 +45,7 @@ func nobodysMAC(n int) net.HardwareAddr {
 func newNetwork() (*network, error) {
 	ns, err := newNetNS()
 	if err != nil {
-		return nil, fmt.Errorf("make a network namespace: %w", err)
+		return nil, fmt.Errorf("create a network namespace: %w", err)
 	}
 	n := &network{ns: ns}
 	if err := n.makeBridge(); err != nil {
@@ -105,7 +105,7 @@ func (n *network) makeBridge() error {
 	snooping := false
 	br := &netlink.Bridge{LinkAttrs: attrs, MulticastSnooping: &snooping}
 	if err := h.LinkAdd(br); err != nil {
-		return fmt.Errorf("make a network bridge: %w", err)
+		return fmt.Errorf("create a network bridge: %w", err)
 	}
 	link, err := h.LinkByName(attrs.Name)
 	if err != nil {
@@ -175,7 +175,7 @@ func (p *port) plug(number, generation int) error {
 		PeerNamespace:    netlink.NsFd(int(p.ns)),
 	}
 	if err := p.network.handle.LinkAdd(veth); err != nil {
-		return fmt.Errorf("make the host's link: %w", err)
+		return fmt.Errorf("create the host's link: %w", err)
 	}
 	outer, err := p.network.handle.LinkByName(attrs.Name)
 	if err != nil {
@@ -189,7 +189,7 @@ func (p *port) plug(number, generation int) error {
 	p.link = eth.Attrs().Index
 	addr := &netlink.Addr{IPNet: &net.IPNet{IP: hostIP(number), Mask: net.CIDRMask(24, 32)}}
 	if err := p.inner.AddrAdd(eth, addr); err != nil {
-		return fmt.Errorf("give the host its address: %w", err)
+		return fmt.Errorf("assign the host's address: %w", err)
 	}
 	if err := p.inner.LinkSetUp(eth); err != nil {
 		return fmt.Errorf("bring the host's link up: %w", err)

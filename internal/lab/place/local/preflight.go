@@ -36,7 +36,7 @@ func Preflight(o Options) error {
 
 func checkRoot() error {
 	if os.Geteuid() != 0 {
-		return errors.New("the lab needs root, to make network namespaces and mount disks: run it with sudo")
+		return errors.New("the lab needs root to create network namespaces and mount disks: run it with sudo")
 	}
 	return nil
 }
@@ -76,7 +76,7 @@ func checkFuse() error {
 	case err == nil:
 		return f.Close()
 	case errors.Is(err, os.ErrNotExist), errors.Is(err, unix.ENODEV), errors.Is(err, unix.ENXIO):
-		return errors.New("/dev/fuse is missing, on which simulated disks depend: run `modprobe fuse`; in a container, start it with --device /dev/fuse")
+		return errors.New("/dev/fuse is missing and simulated disks need it: run `modprobe fuse`; in a container, start it with --device /dev/fuse")
 	}
 	return fmt.Errorf("simulated disks need /dev/fuse: %w; in a container, start it with --privileged", err)
 }
@@ -84,7 +84,7 @@ func checkFuse() error {
 func checkNamespaces() error {
 	for _, kind := range []string{"pid", "mnt", "ipc", "uts", "net"} {
 		if _, err := os.Stat("/proc/self/ns/" + kind); err != nil {
-			return fmt.Errorf("this kernel has no %s namespaces, which hosts are made of: use a distribution's standard kernel", kind)
+			return fmt.Errorf("this kernel has no %s namespaces, which the lab needs: use a distribution's standard kernel", kind)
 		}
 	}
 	return nil
@@ -101,7 +101,7 @@ func checkLinks() error {
 	attrs.MasterIndex = n.bridge
 	err = n.handle.LinkAdd(&netlink.Veth{LinkAttrs: attrs, PeerName: "peer"})
 	if err != nil {
-		err = fmt.Errorf("make a pair of links: %w: hosts need veth: run `modprobe veth`, or use a distribution's standard kernel", err)
+		err = fmt.Errorf("create a veth pair: %w: run `modprobe veth`, or use a distribution's standard kernel", err)
 	}
 	return errors.Join(err, n.close())
 }
@@ -124,11 +124,11 @@ func checkSpace(dir string, want uint64) error {
 	}
 	var fs unix.Statfs_t
 	if err := unix.Statfs(at, &fs); err != nil {
-		return fmt.Errorf("look for free space in %s: %w", at, err)
+		return fmt.Errorf("check free space in %s: %w", at, err)
 	}
 	free := fs.Bavail * uint64(fs.Bsize)
 	if free < want {
-		return fmt.Errorf("%s has %d MB free and the disks may need %d MB: free some space, or choose another work directory", dir, free>>20, (want+1<<20-1)>>20)
+		return fmt.Errorf("%s has %d MB free and the disks may need %d MB: free some space, or choose another directory with --work-dir", dir, free>>20, (want+1<<20-1)>>20)
 	}
 	return nil
 }

@@ -32,7 +32,7 @@ func TestPreflight(t *testing.T) {
 		change func(*Options)
 		want   []string
 	}{
-		{func(o *Options) { o.Space = 1 << 60 }, []string{o.WorkDir, "MB free", "work directory"}},
+		{func(o *Options) { o.Space = 1 << 60 }, []string{o.WorkDir, "MB free", "--work-dir"}},
 		{func(o *Options) { o.WorkDir = "relative" }, []string{"relative", "absolute"}},
 		{func(o *Options) { o.Binary = private }, []string{private, "chmod 755"}},
 		{func(o *Options) { o.Binary = "/nothing/there" }, []string{"/nothing/there", "no such file"}},

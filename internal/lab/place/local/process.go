@@ -113,7 +113,7 @@ func (p *process) request(ctx context.Context, m *machine, req guest.Request) (r
 	}
 	if len(fds) != 1 {
 		guest.CloseAll(fds)
-		return nil, fmt.Errorf("%d descriptors came with the program instead of 1", len(fds))
+		return nil, fmt.Errorf("received %d file descriptors, want 1", len(fds))
 	}
 	if !stop() {
 		guest.CloseAll(fds) // closing the stream kills the program
@@ -131,7 +131,7 @@ func (m *machine) gone(err error) error {
 		return err
 	}
 	if said := m.says.String(); said != "" {
-		return fmt.Errorf("%w (its first process said: %q)", place.ErrNoPower, said)
+		return fmt.Errorf("%w (init process output: %q)", place.ErrNoPower, said)
 	}
 	return place.ErrNoPower
 }

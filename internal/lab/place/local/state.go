@@ -59,11 +59,11 @@ func newState(workDir string, log *slog.Logger) (_ *state, err error) {
 	removed, err := cleanLocked([]string{workDir, DefaultWorkDir})
 	if err != nil {
 		// What cannot be removed does not harm a new lab.
-		log.Warn("remove what dead labs left", "error", err)
+		log.Warn("cannot clean up after killed runs", "error", err)
 		err = nil
 	}
 	for _, r := range removed {
-		log.Info("removed what a dead lab left", "lab", r)
+		log.Info("cleaned up after a killed run", "lab", r)
 	}
 	var random [4]byte
 	if _, err := rand.Read(random[:]); err != nil {
@@ -76,7 +76,7 @@ func newState(workDir string, log *slog.Logger) (_ *state, err error) {
 		s.madeWork = true
 	}
 	if err := os.MkdirAll(workDir, 0o755); err != nil {
-		return nil, fmt.Errorf("make the work directory: %w", err)
+		return nil, fmt.Errorf("create the work directory: %w", err)
 	}
 	defer func() {
 		if err != nil {
@@ -85,7 +85,7 @@ func newState(workDir string, log *slog.Logger) (_ *state, err error) {
 	}()
 	for _, dir := range []string{s.dir, s.work} {
 		if err := os.Mkdir(dir, 0o700); err != nil {
-			return nil, fmt.Errorf("make a directory of the lab: %w", err)
+			return nil, fmt.Errorf("create a directory of the lab: %w", err)
 		}
 		lock, err := tryLock(filepath.Join(dir, lockName))
 		if err != nil {
@@ -115,7 +115,7 @@ func (s *state) note(kind, what string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if _, err := fmt.Fprintf(s.left, "%s %s\n", kind, what); err != nil {
-		return fmt.Errorf("note what the lab made: %w", err)
+		return fmt.Errorf("record the lab's resources: %w", err)
 	}
 	return nil
 }
@@ -155,7 +155,7 @@ func parseStartTime(stat string) (uint64, error) {
 	}
 	start, err := strconv.ParseUint(fields[19], 10, 64)
 	if err != nil {
-		return 0, fmt.Errorf("when it began: %w", err)
+		return 0, fmt.Errorf("start time: %w", err)
 	}
 	return start, nil
 }
@@ -194,18 +194,18 @@ func removeLabsDir() {
 func lockLabs() (*os.File, error) {
 	for {
 		if err := os.MkdirAll(labsDir, 0o755); err != nil {
-			return nil, fmt.Errorf("make the directory of labs: %w", err)
+			return nil, fmt.Errorf("create the lab state directory: %w", err)
 		}
 		f, err := os.Open(labsDir)
 		if errors.Is(err, fs.ErrNotExist) {
 			continue // removed in between by one that held the lock
 		}
 		if err != nil {
-			return nil, fmt.Errorf("open the directory of labs: %w", err)
+			return nil, fmt.Errorf("open the lab state directory: %w", err)
 		}
 		if err := retryInterrupted(func() error { return unix.Flock(int(f.Fd()), unix.LOCK_EX) }); err != nil {
 			_ = f.Close()
-			return nil, fmt.Errorf("lock the directory of labs: %w", err)
+			return nil, fmt.Errorf("lock the lab state directory: %w", err)
 		}
 		mine, err1 := f.Stat()
 		there, err2 := os.Stat(labsDir)
@@ -233,7 +233,7 @@ func tryLock(path string) (*os.File, error) {
 	return nil, &os.PathError{Op: "lock", Path: path, Err: err}
 }
 
-var errLocked = errors.New("in use by a lab that is running")
+var errLocked = errors.New("in use by a running lab")
 
 func retryInterrupted(f func() error) error {
 	for {
@@ -273,5 +273,5 @@ func freeUserID() (int, error) {
 			return id, nil
 		}
 	}
-	return 0, fmt.Errorf("no free user number from %d on", firstFreeID)
+	return 0, fmt.Errorf("no free uid at or above %d", firstFreeID)
 }

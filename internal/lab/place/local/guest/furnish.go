@@ -60,7 +60,7 @@ func furnish(c Config) error {
 	// Without IPv6 on the host's link nothing is sent before a program sends.
 	err = os.WriteFile("/proc/sys/net/ipv6/conf/default/disable_ipv6", []byte("1"), 0)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("switch off IPv6 on the host: %w", err)
+		return fmt.Errorf("disable IPv6 on the host: %w", err)
 	}
 	return nil
 }
@@ -173,7 +173,7 @@ func bindFile(fd int, path string) error {
 		return err
 	}
 	if err := unix.Mount(fdPath(fd), path, "", unix.MS_BIND, ""); err != nil {
-		return fmt.Errorf("bind this program to %s: %w", path, err)
+		return fmt.Errorf("bind-mount the holdfast binary at %s: %w", path, err)
 	}
 	return nil
 }

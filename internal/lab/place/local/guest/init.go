@@ -22,7 +22,7 @@ import (
 // control socket or went away; its return ends every program of the host.
 func Init() error {
 	if os.Getpid() != 1 {
-		return errors.New("lab-host is started by the lab, as the first process of a host")
+		return errors.New("lab-host is started by the lab as a host's init process; do not run it directly")
 	}
 	// Notify, and not Ignore: ignored signals would be inherited by programs.
 	signals := make(chan os.Signal, 64)
