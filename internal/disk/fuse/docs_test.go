@@ -25,12 +25,12 @@ func fenced(t *testing.T, page, heading, language string) string {
 	return block
 }
 
-// TestPageTestYourOwn runs what docs/simdisk.md tells its readers to run, and
+// TestPageTestYourOwn runs what docs/lab/simdisk.md tells its readers to run, and
 // compares with what it says that they will see.
 func TestPageTestYourOwn(t *testing.T) {
 	needRoot(t)
 	const root = "../../.."
-	b, err := os.ReadFile(root + "/docs/simdisk.md")
+	b, err := os.ReadFile(root + "/docs/lab/simdisk.md")
 	must(t, err)
 	page, heading := string(b), "## Test your own"
 	program, err := os.ReadFile(root + "/docs/examples/queue/main.go")
