@@ -344,7 +344,7 @@ func TestJudge(t *testing.T) {
 		{"nothing acked", Findings{Refused: 5}, Promise{Lose: LoseNothing}, Unknown, "nothing was tested"},
 		{"nothing acked, but a ghost", Findings{Refused: 5, Ghost: ids(1)}, Promise{Lose: LoseNothing}, Broken, "refused"},
 		{"everything at once", Findings{Acked: 9, Lost: ids(1), Ghost: ids(1), Duplicated: ids(1)}, Promise{Lose: LoseNothing}, Broken, "; 1 row present although the write was refused; 1 row present more than once."},
-		{"no such promise", Findings{Acked: 9}, Promise{Lose: "some"}, Unknown, `no promise "some"`},
+		{"no such promise", Findings{Acked: 9}, Promise{Lose: "some"}, Unknown, `Unknown promise "some"`},
 	} {
 		c.f.Read = read
 		v, why := c.f.Judge(c.p)

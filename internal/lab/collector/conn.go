@@ -257,7 +257,7 @@ func (cn *conn) record(f *frame.Frame, now time.Duration) error {
 
 func (cn *conn) intent(f *frame.Frame, now time.Duration) error {
 	if f.ID < cn.span.base || f.ID <= cn.span.last || f.ID >= cn.ceiling() {
-		return fmt.Errorf("write id %d is reused or outside the driver's range", f.ID)
+		return fmt.Errorf("write %d has a reused or out-of-range id", f.ID)
 	}
 	cn.span.last = f.ID
 	cn.open[f.ID] = now
@@ -417,7 +417,7 @@ func (cn *conn) finish(err error) {
 			c.mark(now, fmt.Sprintf("driver %s read %d times: %d fresh, %d stale, %d failed", cn.driver.Name, r.Fresh+r.Stale+r.Failed, r.Fresh, r.Stale, r.Failed))
 		}
 	} else {
-		cn.driver.State, cn.driver.Why = Gone, fmt.Sprintf("connection lost with %d writes in flight: %v", len(cn.open), err)
+		cn.driver.State, cn.driver.Why = Gone, fmt.Sprintf("dropped with %d writes in flight: %v", len(cn.open), err)
 		c.counts.unknown += len(cn.open)
 		c.counts.inFlight -= len(cn.open)
 		c.mark(now, fmt.Sprintf("driver %s %s", cn.driver.Name, cn.driver.Why))

@@ -35,8 +35,8 @@ func TestProcess(t *testing.T) {
 	}{
 		{"stop", false, func(_ *os.Process, c *collector.Collector) { _ = c.Stop(within(t, patience)) }, collector.Finished, "stopped by the collector", 0},
 		{"SIGTERM", false, func(p *os.Process, _ *collector.Collector) { _ = p.Signal(syscall.SIGTERM) }, collector.Finished, "interrupted", 0},
-		{"SIGKILL", false, func(p *os.Process, _ *collector.Collector) { _ = p.Kill() }, collector.Gone, "connection lost with", -1},
-		{"SIGKILL, with confirmed intents", true, func(p *os.Process, _ *collector.Collector) { _ = p.Kill() }, collector.Gone, "connection lost with", -1},
+		{"SIGKILL", false, func(p *os.Process, _ *collector.Collector) { _ = p.Kill() }, collector.Gone, "dropped with", -1},
+		{"SIGKILL, with confirmed intents", true, func(p *os.Process, _ *collector.Collector) { _ = p.Kill() }, collector.Gone, "dropped with", -1},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f, n := counting(t)
