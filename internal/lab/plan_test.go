@@ -132,7 +132,7 @@ func TestCheck(t *testing.T) {
 		{"study: x\nsetups:\n  - setup: pg-single\n    disk: floppy\nexperiments:\n  - experiment: commit\n", "f.yaml: [4:11] setups[0].disk: unknown disk"},
 		{"study: x\nsetups:\n  - setup: pg-single\nexperiments:\n  - experiment: comit\n", "f.yaml: [5:17] experiments[0].experiment: unknown experiment"},
 		{"study: x\nsetups:\n  - setup: pg-single\nexperiments:\n  - experiment: commit\n    lag_ms: [5]\n", "f.yaml: [6:13] experiments[0].lag_ms: the experiment commit does not use it"},
-		{"study: x\nsetups:\n  - setup: pg-single\n    aa: true\nexperiments:\n  - experiment: restart\n", "f.yaml: [4:9] setups[0].aa: pairs are made of"},
+		{"study: x\nsetups:\n  - setup: pg-single\n    aa: true\nexperiments:\n  - experiment: restart\n", "f.yaml: [4:9] setups[0].aa: A/A pairs need"},
 	} {
 		if err := Check(parse(t, c.text)); err == nil || !strings.HasPrefix(err.Error(), c.want) {
 			t.Errorf("want %q, have: %v", c.want, err)

@@ -181,8 +181,8 @@ func TestValidityByTheLog(t *testing.T) {
 	}{
 		{"stall", "no transaction finished for 1.5 s", func(_ int, at float64, us int64) (int64, bool) { return us, at <= 5 || at >= 6.48 }},
 		{"ended early", "ended after 9.0 of 12 s", func(_ int, at float64, us int64) (int64, bool) { return us, at <= 9 }},
-		{"one client dead", "1 of 2 clients had ended nothing", func(c int, at float64, us int64) (int64, bool) { return us, c == 0 || at <= 9 }},
-		{"one client never there", "1 of 2 clients had ended nothing", func(c int, _ float64, us int64) (int64, bool) { return us, c == 0 }},
+		{"one client dead", "1 of 2 clients finished no transaction", func(c int, at float64, us int64) (int64, bool) { return us, c == 0 || at <= 9 }},
+		{"one client never there", "1 of 2 clients finished no transaction", func(c int, _ float64, us int64) (int64, bool) { return us, c == 0 }},
 	} {
 		log, n := steadyLog(2, 50, 12, c.f)
 		if r := read(t, cfg, summary(n), log); !strings.Contains(r.Why(), c.want) || r.Valid() {
