@@ -12,7 +12,7 @@ import (
 // TestCaseChaosMeshIssue458: a killed process is no power cut. How real a cut
 // was is printed, and what a weak one does not prove.
 func TestCaseChaosMeshIssue458(t *testing.T) {
-	const weak = "Durability, where the evidence is only a killed process"
+	const weak = "A process kill does not test durability"
 	for evidence, warned := range map[string]bool{result.EvidenceProcessKill: true, result.EvidenceSimulatedDisk: false} {
 		run := resulttest.Sample(5, 2)
 		for i := range run.Cells {

@@ -44,7 +44,7 @@ func FindCell(run *result.Run, name string) (*result.Cell, string, error) {
 	if len(names) > shown {
 		rest = fmt.Sprintf(" and %d more", len(names)-shown)
 	}
-	return nil, "", fmt.Errorf("cell %d of the plan came to %d measurements: name one, as %s%s", number, len(names), strings.Join(names[:min(shown, len(names))], ", "), rest)
+	return nil, "", fmt.Errorf("cell %d has %d measurements: choose one of %s%s", number, len(names), strings.Join(names[:min(shown, len(names))], ", "), rest)
 }
 
 // cellPage is everything about one cell.
@@ -90,7 +90,7 @@ func newCellPage(run *result.Run, c *result.Cell, id string) *cellPage {
 		f := newFaultGroup(g, cellIDs{g.Cells[0]: id}, "", false)
 		p.Fault, p.Chart, p.Courses, p.Evidence = &f.Cells[0], f.Chart, f.Courses, f.Evidence
 		if f.Courses != nil {
-			f.Courses.Caption = "Its course."
+			f.Courses.Caption = "Timeline."
 		}
 		p.PhaseLegend, p.Legend = phaseLegend([]faultGroup{f}), fateLegend()
 		p.CCDFs = faultCCDFs(groups)
@@ -104,7 +104,7 @@ func newCellPage(run *result.Run, c *result.Cell, id string) *cellPage {
 	p.DiskCharts = diskCharts(groups)
 	p.Environment, p.Versions = environment(run), versions(&one)
 	p.SimulatedHow, p.NotProven = simulatedHow(&one, groups), notProven(&one, groups)
-	p.NotProven = slices.Insert(p.NotProven, 0, "Anything that takes more than one repetition to know. This is one cell of a run; how it compares and how far it is from the others stands in the run’s own report.")
+	p.NotProven = slices.Insert(p.NotProven, 0, "This is a single repetition. See the report of the whole run for variance and comparisons.")
 	return p
 }
 
@@ -137,10 +137,10 @@ func (t *text) cell(p *cellPage) {
 		t.wrapped("  ", "  ", p.Why)
 	}
 	if p.Promise != "" {
-		t.wrapped("  ", "  ", "promises to lose: "+p.Promise)
+		t.wrapped("  ", "  ", "allowed loss: "+p.Promise)
 	}
 	if p.Courses != nil {
-		t.heading("Its course")
+		t.heading("Timeline")
 		for _, b := range p.Courses.Rows {
 			t.wrapped("  ", "    ", b.Label+": "+b.Line)
 		}
@@ -148,7 +148,7 @@ func (t *text) cell(p *cellPage) {
 	if p.Fault != nil {
 		t.pairs("Events", eventPairs(p.Fault.Events))
 		if len(p.Fault.Fates) > 0 {
-			t.heading("Ids")
+			t.heading("Writes")
 			t.wrapped("  ", "    ", strings.Join(p.Fault.Fates, " · "))
 		}
 	}
@@ -157,7 +157,7 @@ func (t *text) cell(p *cellPage) {
 	t.pairs("Parameters", p.Params)
 	t.pairs("Versions", p.Versions)
 	t.list("What is simulated", p.SimulatedHow)
-	t.list("What this does not prove", p.NotProven)
+	t.list("Limitations", p.NotProven)
 }
 
 func eventPairs(events []eventLine) []pair {

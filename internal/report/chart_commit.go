@@ -30,7 +30,7 @@ func commitsBy(groups []result.Group) (clients []float64, by map[float64][]*resu
 // dotPlot shows the mean latency of every repetition, a row for each group.
 type dotPlot struct {
 	Title string
-	Noise []string // between equal cells, each of the widths that the disks have
+	Noise []string // between identical repetitions, each of the widths that the disks have
 	Axis  template.HTML
 	Rows  []dotRow
 }

@@ -170,7 +170,7 @@ type ladderCell struct {
 	P50, P99, Mean string
 	Bar            float64  // length in rem, barRem for the ladder's slowest p50
 	IDs            []string // anchors of its repetitions
-	Bad            badge    // set when the figure must not be used
+	Bad            badge    // set when the figure discarded as invalid
 }
 
 func ladders(groups []result.Group, ids cellIDs) []ladder {

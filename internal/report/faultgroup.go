@@ -29,13 +29,14 @@ type faultGroup struct {
 // faultCell is one repetition.
 type faultCell struct {
 	badge
-	ID, Title, Why string
-	Chart, Strip   template.HTML
-	Bars           []phaseBar
-	Fates          []string
-	Line           string
-	Events         []eventLine
-	More           []pair
+	Recovery, History string
+	ID, Title, Why    string
+	Chart, Strip      template.HTML
+	Bars              []phaseBar
+	Fates             []string
+	Line              string
+	Events            []eventLine
+	More              []pair
 }
 
 type eventLine struct{ At, What string }
@@ -111,14 +112,14 @@ func newFaultGroup(g *result.Group, ids cellIDs, sentence string, brief bool) fa
 	}
 	f.Recovery = sorted(recoveries)
 	if n := len(f.Recovery); n > maxRecoveries {
-		f.Recovery = append(f.Recovery[:maxRecoveries], fmt.Sprintf("and %d more ways, each in its cell", n-maxRecoveries))
+		f.Recovery = append(f.Recovery[:maxRecoveries], fmt.Sprintf("and %d more, listed per cell", n-maxRecoveries))
 	}
 	f.Evidence = strings.Join(sorted(evidence), "; ")
 	return f
 }
 
 func newFaultCell(c *result.Cell, id string, s span, charted bool, course scale, brief bool) faultCell {
-	f := faultCell{badge: cellBadge(c, true), ID: id, Title: fmt.Sprintf("repetition %d", c.Repetition), Why: reasonOf(c, true)}
+	f := faultCell{badge: cellBadge(c, true), ID: id, Title: fmt.Sprintf("repetition %d", c.Repetition), Why: reasonOf(c, true), Recovery: c.Recovery, History: c.History}
 	if charted {
 		ticks := 20
 		if brief && c.Verdict == result.Held {
@@ -163,7 +164,7 @@ func newFaultCell(c *result.Cell, id string, s span, charted bool, course scale,
 		}
 	}
 	if c.Recovery != "" && (!brief || c.Verdict != result.Held) {
-		f.More = append(f.More, pair{"brought back by", c.Recovery})
+		f.More = append(f.More, pair{"recovery", c.Recovery})
 	}
 	if c.History != "" {
 		f.More = append(f.More, pair{"history", c.History})

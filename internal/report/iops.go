@@ -93,7 +93,7 @@ func newDiskChart(name, kind string, groups []*result.Group) diskChart {
 		y := num(p.yPixel(limit))
 		fmt.Fprintf(&p.over, `<line class="limit" x2="100%%" y1="%s" y2="%s"/><text class="limitt" x="100%%" y="%s" dy="-.4em">cap %s</text>`, y, y, y, esc(d.Cap))
 	}
-	d.Chart = svg(p.html("Operations of the disk " + name + " a second"))
+	d.Chart = svg(p.html("IOPS of the disk " + name))
 	return d
 }
 

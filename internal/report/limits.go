@@ -103,13 +103,13 @@ func simulatedHow(run *result.Run, groups []result.Group) []string {
 		return nil
 	}
 	lines := []string{
-		"The disks. Each is a file system of ours that keeps what was flushed and forgets the rest when the power is cut, and that makes every flush take as long as on the disk it is named after. The figures here are those of Postgres on such a disk, not of the disk itself.",
-		"The hosts. Each is a network namespace on one machine with processes, memory and an address of its own. They share its processors, its kernel and its clock.",
+		"Disks: a FUSE file system keeps flushed data, drops the rest on a power cut, and adds the flush latency of the disk it models. The figures describe Postgres on that model, not real hardware.",
+		"Hosts: each has its own namespaces, processes and address. All share this machine's CPUs, kernel and clock.",
 	}
 	if f.faults {
-		lines = append(lines, "The power cut. First the network goes silent, then every process is killed, then what was not flushed is dropped.")
+		lines = append(lines, "Power cuts: the lab disconnects the host's network, kills its processes, then drops unflushed data.")
 	}
-	return append(lines, "The network is the machine's own. Its round trip is that of loopback unless the environment above says otherwise, so a commit that waits for a standby waits less than it would between servers.")
+	return append(lines, "Network: round trips take loopback time unless the environment says otherwise. Synchronous replication is slower between real servers.")
 }
 
 // notProven is what a reader must not conclude.
@@ -118,41 +118,41 @@ func notProven(run *result.Run, groups []result.Group) []string {
 	var lines []string
 	if f.simulated {
 		lines = append(lines,
-			"That a disk of this name keeps its promises. A simulated disk loses exactly what was not flushed; a real one may lie about its cache, tear a sector or reorder writes in a way that was not simulated.",
-			"That absolute times hold elsewhere. Compare setups within this run; measure your own disk with “holdfast measure disk” before you expect its figures.")
+			"Real disks can fail in ways that were not simulated: they may ignore flushes, tear sectors or reorder writes.",
+			"Absolute times will differ on your hardware. Compare setups within this run, and measure your own disk with “holdfast measure disk”.")
 	}
-	lines = append(lines, "That it holds on other machines. This was one machine, one kernel and one version of each program, named above.")
+	lines = append(lines, "The run covers one machine, one kernel and one version of each program.")
 	if f.faults {
 		if f.cleanCuts > 0 {
-			lines = append(lines, fmt.Sprintf("That nothing is ever lost. Zero of %s lossy cuts bound the true rate to below %s (95 %%, exact binomial, cuts taken as independent and alike); a rarer loss would most likely not have shown.",
+			lines = append(lines, fmt.Sprintf("Rare losses can go undetected. With 0 of %s faults losing data, the probability of loss is below %s (95 %% confidence, exact binomial, assuming independent and identical trials).",
 				result.Count(float64(f.cleanCuts)), result.PercentUp(result.UpperBound(0, f.cleanCuts))))
 		}
 		if len(f.neverBehind) > 0 {
-			lines = append(lines, fmt.Sprintf("That replication loses nothing when the power goes, of %s. No standby was behind in any of these power cuts, and then even asynchronous replication hardly loses anything on one machine. A study puts them behind with lag_ms.",
+			lines = append(lines, fmt.Sprintf("The power cuts do not show that replication is safe for %s. No standby was behind, and without lag even asynchronous replication rarely loses a write. Set lag_ms in the study to add lag.",
 				strings.Join(f.neverBehind, ", ")))
 		}
-		lines = append(lines, "Anything about faults that were not injected: a corrupt sector, a slow disk, two failures at once, a wrong command typed at night.")
+		lines = append(lines, "Only the listed faults were tested. Others, such as corrupt sectors or operator errors, may have different results.")
 		if f.loud {
-			lines = append(lines, "How fast a silent death is noticed. Some faults of this run were not silent: processes that are killed say goodbye to their peers, a server without power does not.")
+			lines = append(lines, "Some faults were not silent. A killed process closes its connections, so peers detect it sooner than a host that loses power.")
 		}
 		if f.processKill {
-			lines = append(lines, "Durability, where the evidence is only a killed process: the kernel still writes what the program had handed over.")
+			lines = append(lines, "A process kill does not test durability: the kernel still writes unflushed data to disk.")
 		}
 	}
 	if v := patroniVersions(run); v != "" {
-		lines = append(lines, fmt.Sprintf("What Patroni does with a watchdog, which its manual names as the guard against an agent that hangs or is not run: there is none on these hosts. Nor what another version does; this was Patroni %s.", v))
+		lines = append(lines, fmt.Sprintf("Patroni ran without a watchdog, which its manual recommends as protection against a hung or stopped agent. Other versions may differ; this was Patroni %s.", v))
 	}
 	if f.operator {
-		lines = append(lines, "How long a person needs. A script stood in for the operator and began at once; the time to notice, to log in and to decide is not in any figure here.")
+		lines = append(lines, "Manual recovery times exclude the time to notice the failure, log in and decide. A script started each recovery immediately.")
 	}
 	if len(run.Changed) > 0 {
-		lines = append(lines, "That all cells ran under the same conditions. When the run went on, these had changed: "+strings.Join(run.Changed, "; ")+".")
+		lines = append(lines, "The environment changed before the run was resumed: "+strings.Join(run.Changed, "; ")+".")
 	}
 	if run.Finished == "" {
-		lines = append(lines, "Anything about the cells that did not run: this run did not finish.")
+		lines = append(lines, "This run did not finish, so some cells are missing.")
 	}
 	if len(run.Skipped) > 0 {
-		lines = append(lines, fmt.Sprintf("Anything about the cells that were skipped (%d, listed above).", len(run.Skipped)))
+		lines = append(lines, fmt.Sprintf("Some cells were skipped (%d, listed above).", len(run.Skipped)))
 	}
 	return lines
 }

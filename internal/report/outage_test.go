@@ -61,18 +61,18 @@ func TestOutagesInReports(t *testing.T) {
 	}{
 		{"a switchover", result.Cell{Setup: "patroni-fast", Experiment: "switchover", Fault: "switchover",
 			Metrics: metrics{"detected_ms": 97, "promoted_ms": 1750, "first_ack_ms": 6, "sustained_ms": 6, "outage_ms": 1419, "again_ms": 2080, "longest_gap_ms": 1419}},
-			[]string{"ook no writes for 1.4 s", "noticed 97 ms → promoted 1.8 s → writes again 2.1 s; no writes for 1.4 s", "✓ held"}, []string{"write 6 ms", "sustained 6 ms", "after 6 ms"}},
+			[]string{"as down for 1.4 s", "detected 97 ms → promoted 1.8 s → writes resumed 2.1 s; no writes for 1.4 s", "✓ held"}, []string{"write 6 ms", "sustained 6 ms", "after 6 ms"}},
 		{"one from before outages were measured", result.Cell{Setup: "patroni-fast", Experiment: "switchover", Fault: "switchover",
 			Metrics: metrics{"promoted_ms": 1750, "first_ack_ms": 6, "sustained_ms": 6, "longest_gap_ms": 1419}},
-			[]string{"ook no writes for 1.4 s", "promoted 1.8 s; no writes for 1.4 s"}, []string{"write 6 ms", "sustained 6 ms", "after 6 ms"}},
+			[]string{"as down for 1.4 s", "promoted 1.8 s; no writes for 1.4 s"}, []string{"write 6 ms", "sustained 6 ms", "after 6 ms"}},
 		{"a lab that stood still", result.Cell{Setup: "pg-any1", Experiment: "restart", Fault: "restart", Events: []result.Event{{What: "it stops"}, {AtMs: 900, Kind: result.EventFirstAck}},
 			Metrics: metrics{"lab_stalled_ms": 2500}},
-			[]string{"t was not timed, since the lab itself stood still", "Not timed, since the lab itself stood still for 2.5 s.", "✓ held"}, []string{"no write was acknowledged again", "not seen to write"}},
+			[]string{"t was not timed because the lab stalled", "Not timed because the lab stalled for 2.5 s.", "✓ held"}, []string{"writes did not resume", "did not resume"}},
 		{"a setup that stopped for good", result.Cell{Setup: "pg-any1", Experiment: "disk-full", Fault: "disk-full",
 			Metrics: metrics{"first_ack_ms": 6, "outage_ms": 65000, "outage_open": 1, "longest_gap_ms": 65000, "longest_gap_open": 1, "not_writable": 1}},
-			[]string{"■ stopped", "not seen to write again", "≥ 65,000", "No write came back within 1 min 5 s."}, []string{"✓ held pg-any1"}},
+			[]string{"■ stopped", "did not resume writes", "≥ 65,000", "Writes did not resume within 1 min 5 s."}, []string{"✓ held pg-any1"}},
 		{"nobody took over", result.Cell{Setup: "patroni-fast", Experiment: "freeze", Fault: "freeze", Metrics: metrics{"first_ack_ms": 121000, "outage_ms": 121000, "not_taken_over": 1}},
-			[]string{"n 1 of 1 nobody took over before the lab lost patience", "Nobody took over before the lab lost patience."}, []string{"no write was acknowledged again"}},
+			[]string{"n 1 of 1 no failover happened before the timeout", "No failover happened before the timeout."}, []string{"writes did not resume"}},
 	} {
 		text, page := told(t, faultRun(c.cell))
 		for where, s := range map[string]string{"text": text, "page": page} {
@@ -111,9 +111,9 @@ func TestComparisonOfMixes(t *testing.T) {
 		want, timed string
 	}{
 		{"one kind", []result.Cell{cut("holdfast", 900), cut("patroni", 33000)}, "900, 33,000", ""},
-		{"one has other faults too", []result.Cell{cut("holdfast", 900), cell("holdfast", "disk-full", 0, 10), cell("holdfast", "restart", 0, 20), cut("patroni", 33000)}, "900, 33,000", "plain power cuts alone"},
-		{"lagging standbys are another kind", []result.Cell{cut("holdfast", 900), cell("holdfast", "host-power", 200, 700), cut("patroni", 33000)}, "900, 33,000", "plain power cuts alone"},
-		{"one has no power cut", []result.Cell{cut("holdfast", 900), cell("patroni", "restart", 0, 20)}, "900, by fault", "plain power cuts alone"},
+		{"one has other faults too", []result.Cell{cut("holdfast", 900), cell("holdfast", "disk-full", 0, 10), cell("holdfast", "restart", 0, 20), cut("patroni", 33000)}, "900, 33,000", "power cuts without replication lag"},
+		{"lagging standbys are another kind", []result.Cell{cut("holdfast", 900), cell("holdfast", "host-power", 200, 700), cut("patroni", 33000)}, "900, 33,000", "power cuts without replication lag"},
+		{"one has no power cut", []result.Cell{cut("holdfast", 900), cell("patroni", "restart", 0, 20)}, "900, by fault", "power cuts without replication lag"},
 		{"nobody has", []result.Cell{cell("holdfast", "freeze", 0, 10), cell("patroni", "restart", 0, 20)}, "by fault, by fault", ""},
 	} {
 		if got, timed := outages(c.cells...); got != c.want || timed != c.timed {
@@ -134,11 +134,11 @@ func TestLimitsOfFaults(t *testing.T) {
 		cells     []result.Cell
 		want, not string
 	}{
-		{"never behind", []result.Cell{cut("holdfast", 0), cut("pg-single", 0)}, "when the power goes, of holdfast. No standby was behind", "Patroni"},
-		{"behind once", []result.Cell{cut("holdfast", 0), cut("holdfast", 200)}, "Zero of 1 lossy cuts", "No standby was behind"},
-		{"no bound at all", []result.Cell{cut("holdfast", 0)}, "No standby was behind", "lossy cuts bound"},
-		{"a rival", []result.Cell{rival}, "What Patroni does with a watchdog", "lossy cuts bound"},
-		{"its version", []result.Cell{rival}, "this was Patroni 3.0.2", "lossy cuts bound"},
+		{"never behind", []result.Cell{cut("holdfast", 0), cut("pg-single", 0)}, "is safe for holdfast. No standby was behind", "Patroni"},
+		{"behind once", []result.Cell{cut("holdfast", 0), cut("holdfast", 200)}, "With 0 of 1 faults losing data", "No standby was behind"},
+		{"no bound at all", []result.Cell{cut("holdfast", 0)}, "No standby was behind", "faults losing data"},
+		{"a rival", []result.Cell{rival}, "Patroni ran without a watchdog", "faults losing data"},
+		{"its version", []result.Cell{rival}, "this was Patroni 3.0.2", "faults losing data"},
 	} {
 		run := faultRun(c.cells...)
 		got := strings.Join(notProven(run, result.Groups(run)), "\n")
@@ -148,7 +148,7 @@ func TestLimitsOfFaults(t *testing.T) {
 	}
 	run := faultRun(cut("holdfast", 0))
 	run.Changed = []string{"kernel: 6.1, then 6.18"}
-	if got := strings.Join(notProven(run, result.Groups(run)), "\n"); !strings.Contains(got, "these had changed: kernel: 6.1, then 6.18.") {
+	if got := strings.Join(notProven(run, result.Groups(run)), "\n"); !strings.Contains(got, "was resumed: kernel: 6.1, then 6.18.") {
 		t.Errorf("a change of the environment is not told:\n%s", got)
 	}
 }

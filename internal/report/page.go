@@ -204,11 +204,11 @@ func selftestLine(run *result.Run) string {
 		return ""
 	}
 	caught, missed := result.Selftest(run)
-	text := fmt.Sprintf("Self-test: %d of %d liars caught.", len(caught), len(caught)+len(missed))
+	text := fmt.Sprintf("Self-test: %d of %d negative controls detected.", len(caught), len(caught)+len(missed))
 	if len(missed) == 0 {
-		return text + " Each of them promises to lose nothing and cannot keep it, so “broken” is what the lab has to find here."
+		return text + " These setups lose data on purpose, so “broken” is the expected verdict."
 	}
-	return text + " Missed: " + strings.Join(missed, ", ") + ". A lab that misses a liar cannot be trusted with an honest setup: no verdict counts until this is explained."
+	return text + " Missed: " + strings.Join(missed, ", ") + ". Do not trust any verdict from this machine until you find the cause."
 }
 
 // selftestEnd is what a self-test comes to, "" for other studies.
@@ -218,9 +218,9 @@ func selftestEnd(run *result.Run) string {
 	}
 	caught, missed := result.Selftest(run)
 	if len(missed) == 0 {
-		return fmt.Sprintf("Self-test passed: all %d liars caught.", len(caught))
+		return fmt.Sprintf("Self-test passed: all %d negative controls detected.", len(caught))
 	}
-	return fmt.Sprintf("Self-test FAILED: %d of %d liars caught.", len(caught), len(caught)+len(missed))
+	return fmt.Sprintf("Self-test FAILED: %d of %d negative controls detected.", len(caught), len(caught)+len(missed))
 }
 
 // verdicts fills the sentences that the run carries, or those that it would carry.

@@ -85,7 +85,7 @@ func newPartsChart(title string, groups []*result.Group) (partsChart, bool) {
 	for i, m := range made {
 		g := shown[i]
 		row := partsRow{Label: onWithSpecials(g), Setup: g.Setup, Disk: diskAndSpecials(g), Mark: mark(g.Simulated), Track: partsTrack(axis, ticks, m),
-			Whole: partValue(m.Whole), Locks: cellValue{Main: "in rest"}, DiskFlush: cellValue{Main: "–"}, N: m.N}
+			Whole: partValue(m.Whole), Locks: cellValue{Main: "in other"}, DiskFlush: cellValue{Main: "–"}, N: m.N}
 		for _, p := range m.Parts {
 			v := partValue(p)
 			switch p.Name {
@@ -98,7 +98,7 @@ func newPartsChart(title string, groups []*result.Group) (partsChart, bool) {
 			case result.PartRest:
 				row.Rest = v
 				if p.Ms < 0 {
-					c.Notes = append(c.Notes, fmt.Sprintf("%s: the parts come to %s ms more than the whole, which is the error of the sampling.", row.Label, result.Figure(-p.Ms)))
+					c.Notes = append(c.Notes, fmt.Sprintf("%s: the components exceed the total by %s ms because of sampling error.", row.Label, result.Figure(-p.Ms)))
 				}
 			}
 		}
@@ -213,10 +213,10 @@ func partsLegend(charts []partsChart) []legendEntry {
 	var out []legendEntry
 	locks := slices.ContainsFunc(charts, func(c partsChart) bool { return c.Locks })
 	for _, p := range []struct{ name, text string }{
-		{result.PartFlush, "flush: waiting for the primary's own WAL to be on its disk, for its turn in a group too"},
-		{result.PartReplication, "replication: waiting for a standby after that"},
+		{result.PartFlush, "flush: waiting for the primary's WAL flush, including group commit"},
+		{result.PartReplication, "replication: waiting for a standby to acknowledge"},
 		{result.PartLocks, "row locks: waiting for other transactions"},
-		{result.PartRest, "rest: processor, pages, client and its round trips"},
+		{result.PartRest, "other: CPU, page I/O, client and round trips"},
 	} {
 		if p.name == result.PartLocks && !locks {
 			continue

@@ -23,14 +23,14 @@ type phaseBar struct {
 	Line  string
 
 	marks  []phaseMark
-	never  bool    // no write was acknowledged again
+	never  bool    // writes did not resume
 	outage float64 // that began after a first write had got through, in ms; else 0
 }
 
 // phaseNames are the phases in the order of the legend.
 func phaseNames() []phaseMark {
 	return []phaseMark{
-		{"cut", "f0", 0}, {"noticed", "f1", 0}, {"fault over", "f2", 0}, {"promoted", "f3", 0},
+		{"cut", "f0", 0}, {"detected", "f1", 0}, {"fault over", "f2", 0}, {"promoted", "f3", 0},
 		{"first acknowledged write", "f4", 0}, {"sustained", "f5", 0},
 	}
 }
@@ -91,7 +91,7 @@ func firstMarks(c *result.Cell) []phaseMark {
 	}
 	if v, ok := c.Metrics["again_ms"]; late && ok {
 		again := namedPhase(phaseFirstAck, v)
-		again.name = "writes again"
+		again.name = "writes resumed"
 		marks = append(marks, again)
 	}
 	return marks
@@ -136,7 +136,7 @@ func phaseLine(b phaseBar) string {
 		parts = append(parts, m.name+" "+result.Duration(m.ms))
 	}
 	if b.never {
-		parts = append(parts, "no write was acknowledged again")
+		parts = append(parts, "writes did not resume")
 	}
 	line := strings.Join(parts, " → ")
 	if b.outage > 0 {
@@ -203,9 +203,9 @@ func newCourses(g *result.Group) (*courses, scale) {
 		return nil, s
 	}
 	slices.SortStableFunc(all, func(a, b phaseBar) int { return cmp.Compare(a.end(), b.end()) })
-	f := &courses{Caption: "The course of each fault, from the quickest to the slowest."}
+	f := &courses{Caption: "Timeline of each fault, from the fastest recovery to the slowest."}
 	if n := len(all); n > maxCourses {
-		f.Caption = fmt.Sprintf("The course of %d of the %d faults, evenly from the quickest to the slowest.", maxCourses, n)
+		f.Caption = fmt.Sprintf("Timelines of %d of the %d faults, sampled evenly from the fastest recovery to the slowest.", maxCourses, n)
 		var some []phaseBar
 		for i := range maxCourses {
 			some = append(some, all[i*(n-1)/(maxCourses-1)])
@@ -257,8 +257,8 @@ func phaseLegend(groups []faultGroup) []legendEntry {
 			}
 		}
 	}
-	text := map[string]string{"f0": "until the cut was complete", "f1": "until it was noticed", "f2": "until the fault was over", "f3": "until a standby was promoted",
-		"f4": "until a write was acknowledged again", "f5": "until writes were sustained again"}
+	text := map[string]string{"f0": "until the cut was complete", "f1": "until it was detected", "f2": "until the fault was over", "f3": "until a standby was promoted",
+		"f4": "until a write was acknowledged again", "f5": "until throughput recovered"}
 	var out []legendEntry
 	add := func(class, words string) {
 		out = append(out, legendEntry{svg(fmt.Sprintf(`<svg class="key" width="22" height="12" aria-hidden="true"><rect class="%s" width="22" height="12"/></svg>`, class)), words})
@@ -269,7 +269,7 @@ func phaseLegend(groups []faultGroup) []legendEntry {
 		}
 	}
 	if never {
-		add("never", "no write was acknowledged again")
+		add("never", "writes did not resume")
 	}
 	return out
 }

@@ -24,7 +24,7 @@ func TestPhaseBars(t *testing.T) {
 	want := []string{
 		"cut 25 ms → promoted 280 ms → first acknowledged write 340 ms → sustained 340 ms",
 		"cut 30 ms → promoted 200 ms → first acknowledged write 500 ms",
-		"cut 10 ms → no write was acknowledged again",
+		"cut 10 ms → writes did not resume",
 	}
 	if strings.Join(lines, "\n") != strings.Join(want, "\n") {
 		t.Errorf("%q, want %q", lines, want)
@@ -67,7 +67,7 @@ func TestFindCell(t *testing.T) {
 		}
 	}
 	for name, want := range map[string]string{
-		"1": "came to 2 measurements: name one, as cell-pg-single-d-flush-patterna-r1, cell-", "7": "no cell 7", "0": "no cell 0", "nonsense": `no cell "nonsense"`, "": `no cell ""`,
+		"1": "has 2 measurements: name one, as cell-pg-single-d-flush-patterna-r1, cell-", "7": "no cell 7", "0": "no cell 0", "nonsense": `no cell "nonsense"`, "": `no cell ""`,
 	} {
 		if _, _, err := FindCell(run, name); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v", name, err)

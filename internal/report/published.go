@@ -2,9 +2,6 @@ package report
 
 import (
 	"fmt"
-	"strconv"
-	"strings"
-	"unicode"
 
 	"github.com/holdfast-db/holdfast/internal/result"
 )
@@ -15,10 +12,10 @@ type source struct{ Ref, Title, Machine string }
 func sources() []source {
 	return []source{{
 		"P", "“Postgres with CloudNativePG on Hetzner Cloud and Kubernetes” (2026)",
-		"three cpx32 servers (4 shared vCPUs, 8 GB, local NVMe; network volume of 10 GB), PostgreSQL 18.6, CloudNativePG 1.29.1; pgbench -N, scale 50, 60 s a cell",
+		"three cpx32 servers (4 shared vCPUs, 8 GB, local NVMe; network volume of 10 GB), PostgreSQL 18.6, CloudNativePG 1.29.1; pgbench -N, scale 50, 60 s per measurement",
 	}, {
 		"S", "“SQLite with Litestream on Hetzner Cloud” (2026)",
-		"three cpx32 servers, Ubuntu 24.04, SQLite 3.45.1, Litestream v0.5.17, rqlite v10.6.0; one row a transaction, WAL mode",
+		"three cpx32 servers, Ubuntu 24.04, SQLite 3.45.1, Litestream v0.5.17, rqlite v10.6.0; one row per transaction, WAL mode",
 	}, {
 		"N", "“Postgres Isn’t Slow. Your Storage Is.” (POSETTE 2026, recaps)",
 		"m6id.4xlarge (16 vCPUs, 64 GiB, 16 GiB of shared_buffers), instance-store NVMe against a baseline gp3 volume (3,000 IOPS); pgbench_accounts of 482 GiB, 64 clients, five minutes of random updates",
@@ -120,26 +117,8 @@ func publishedRatio(c result.Comparison) (text, ref string) {
 	return "", ""
 }
 
-// is tells whether a comparison's side, in whatever words, names this setup,
-// disk and number of clients. One that names no clients is taken as one client.
-func (s side) is(text string) bool {
-	tokens := strings.FieldsFunc(text, func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) && r != '-' })
-	setup, disk, clients := false, false, 1
-	for i, t := range tokens {
-		switch t {
-		case s.setup:
-			setup = true
-		case s.disk:
-			disk = true
-		case "client", "clients", "c":
-			for _, j := range []int{i - 1, i + 1} {
-				if j >= 0 && j < len(tokens) {
-					if n, err := strconv.Atoi(tokens[j]); err == nil {
-						clients = n
-					}
-				}
-			}
-		}
-	}
-	return setup && disk && clients == s.clients
+// is reports whether id, the A or B of a comparison, identifies this side.
+func (s side) is(id string) bool {
+	params := map[string]any{"disk": s.disk, "clients": s.clients}
+	return id == result.On(s.setup, params)+", "+result.Conditions(params)
 }

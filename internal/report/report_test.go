@@ -55,20 +55,20 @@ func TestPageHasWhatOneDecidesBy(t *testing.T) {
 		"holdfast run power-off", "14 March 2026, 09:26 UTC", "took 35 min 18 s", "seed 1", run.Command,
 		"All figures are simulated",
 		"✓ held", "✗ broken", "? unknown", "⊘ invalid", "• measured",
-		"with 0 of 20 losing data, the true rate of lossy power cuts is below 14 % at 95 %",
+		"the probability of loss per power cut is below 14 % at 95 % confidence",
 		"a script stood in for the operator", "exclude the time a person needs to respond",
 		"2.00 1.93–2.07 2.00 × the time 3.66 : 2.23 ms = 1.64 [P]",
-		"no difference beyond the noise of ± 3.1 %", "! lossy pg-async on local-nvme simulated Lost", "! lossy it was kept, since it allows what was lost",
-		"What a commit is made of", "replication: waiting for a standby after that", "The grey band is the noise between equal cells (± 3.1 %)",
-		"cut 2.10 ms → noticed", "Its cap is 3,000 a second: the line.", "cap 3,000", "What a setup costs besides time",
-		"Published figures, measured elsewhere by others", "“Postgres with CloudNativePG on Hetzner Cloud and Kubernetes” (2026)",
+		"no difference beyond the noise of ± 3.1 %", "! lossy pg-async on local-nvme simulated Lost", "! lossy it lost writes, within what its promise allows",
+		"Commit latency breakdown", "replication: waiting for a standby to acknowledge", "The grey band is the noise between identical repetitions (± 3.1 %)",
+		"cut 2.10 ms → detected", "The dashed line is the cap of 3,000 IOPS.", "cap 3,000", "Resource usage",
+		"Results published by others", "“Postgres with CloudNativePG on Hetzner Cloud and Kubernetes” (2026)",
 		"the collector's disk was full (write history: no space left on device)",
 		"latency changed regime at 11 s",
-		"p99.9 ms", "Acknowledged writes per second", "LOST (acknowledged, not there)",
-		"standbys cut off 1.5 s before", "Brought back by: operator's script: promote the most advanced standby",
+		"p99.9 ms", "Acknowledged writes per second", "LOST (acknowledged, missing)",
+		"standbys cut off 1.5 s before", "Recovery: operator's script: promote the most advanced standby",
 		"Evidence: simulated-disk, silent", "postgres 15.12 pg-single, pg-async, pg-remote-write, pg-any1, pg-fsync-off",
 		"pg-any1 on local-nvme, power-off, repetition 21 the run's time was up",
-		"What is simulated", "What this does not prove", "Zero of 20 lossy cuts bound the true rate to below 14 %",
+		"What is simulated", "Limitations", "With 0 of 20 faults losing data, the probability of loss is below 14 %",
 		"zero-filled buffered",
 	} {
 		if !strings.Contains(words, want) {
@@ -208,11 +208,11 @@ func selftest() *result.Run {
 
 func TestRunsInEveryState(t *testing.T) {
 	for name, want := range map[string]string{
-		"empty":       "No cell has finished, so there is nothing to judge.",
+		"empty":       "No cell has finished, so there are no results.",
 		"interrupted": "did not finish",
 		"failed":      "the lab failed: no space",
 		"mixed":       "Some figures of this run are simulated, others",
-		"selftest":    "Self-test: 3 of 3 liars caught.",
+		"selftest":    "Self-test: 3 of 3 negative controls detected.",
 		"damaged":     "pg-any1",
 		"odd":         "18446744073709551615",
 	} {
@@ -228,15 +228,15 @@ func TestRunsInEveryState(t *testing.T) {
 		lines := strings.Split(strings.TrimSpace(text(t, run, report.TextOptions{})), "\n")
 		return lines[len(lines)-1]
 	}
-	if got := lastLine(selftest()); got != "Self-test passed: all 3 liars caught." {
+	if got := lastLine(selftest()); got != "Self-test passed: all 3 negative controls detected." {
 		t.Errorf("a self-test ends with %q", got)
 	}
 	missed := selftest()
 	missed.Cells[1].Verdict = result.Held
-	if got := visible(html(t, missed)); !strings.Contains(got, "2 of 3 liars caught. Missed: pg-commit-off.") {
+	if got := visible(html(t, missed)); !strings.Contains(got, "2 of 3 negative controls detected. Missed: pg-commit-off.") {
 		t.Error("a missed liar is not said to be missed")
 	}
-	if got := lastLine(missed); got != "Self-test FAILED: 2 of 3 liars caught." {
+	if got := lastLine(missed); got != "Self-test FAILED: 2 of 3 negative controls detected." {
 		t.Errorf("a self-test that failed ends with %q", got)
 	}
 }
@@ -420,7 +420,7 @@ func TestTextFitsItsWidth(t *testing.T) {
 	if got := text(t, run, report.TextOptions{Width: 500}); got != text(t, run, report.TextOptions{}) {
 		t.Error("a wide terminal gets other lines than one of 100 columns")
 	}
-	if want := "pg-single on local-nvme, pg-single on cloud-volume, pg-fsync-off on local-nvme: brought back by operator's script"; !strings.Contains(strings.Join(strings.Fields(plain), " "), want) {
+	if want := "pg-single on local-nvme, pg-single on cloud-volume, pg-fsync-off on local-nvme: recovery: operator's script"; !strings.Contains(strings.Join(strings.Fields(plain), " "), want) {
 		t.Errorf("the text does not say %q", want)
 	}
 	lines := strings.Split(strings.TrimRight(text(t, run, report.TextOptions{}), "\n"), "\n")

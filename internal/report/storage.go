@@ -112,7 +112,7 @@ func newStorageSection(run *result.Run, groups []result.Group) *storageSection {
 func loadOf(g *result.Group) string {
 	var parts []string
 	for _, p := range []struct{ param, format string }{
-		{"clients", "%s clients"}, {"readers", "%s readers beside"}, {"megabytes", "%s MB"},
+		{"clients", "%s clients"}, {"readers", "%s concurrent readers"}, {"megabytes", "%s MB"},
 		{"data_to_ram", "data %s × memory"}, {"memory_mb", "memory %s MB"},
 	} {
 		if v := result.ParamText(g.Params[p.param]); v != "" {
@@ -233,7 +233,7 @@ func storageRatios(groups []*result.Group, seed uint64) []storageRatio {
 	ra, okA := fast.Spread("page_read_sessions_pct")
 	rb, okB := slow.Spread("page_read_sessions_pct")
 	if okA && okB {
-		out = append(out, storageRatio{"sessions that read a page, instance-nvme and gp3-3000, " + loadOf(fast),
+		out = append(out, storageRatio{"sessions waiting for a page read, instance-nvme and gp3-3000, " + loadOf(fast),
 			fmt.Sprintf("%s %% and %s %%", result.Figure(ra.Median), result.Figure(rb.Median)), "14 % (9 of 64) and 45 % (29 of 64)", "N"})
 	}
 	return out
@@ -254,13 +254,13 @@ func storageNotes(run *result.Run, groups []*result.Group) []string {
 	for _, g := range groups {
 		busy, ok := g.Spread("busy_pct")
 		if g.Experiment == boundExperiment && ok && busy.Median >= 85 {
-			notes = append(notes, fmt.Sprintf("On %s, %s, this machine’s %s processors were %s %% busy, with server, clients and the simulated disk on them: there they are the limit, not the disk. The published machines had 16 for the server and its clients alone.",
+			notes = append(notes, fmt.Sprintf("On %s, %s, this machine’s %s CPUs were %s %% busy with the server, clients and simulated disk, so CPU was the bottleneck. The published results used 16 CPUs for the server and clients.",
 				result.DiskLabel(g.Params), loadOf(g), cmp.Or(run.Environment["cores"], "few"), result.Figure(busy.Median)))
 		}
 		limit, capped := g.Spread("disk_iops_cap")
 		iops, have := g.Spread("disk_iops")
 		if g.Experiment == boundExperiment && capped && have && iops.Median >= 0.85*limit.Median {
-			notes = append(notes, fmt.Sprintf("On %s, %s, the disk did %s operations a second of the %s that it is sold with: it is the limit.",
+			notes = append(notes, fmt.Sprintf("On %s, %s, the disk ran at %s of its %s provisioned IOPS, so it was the bottleneck.",
 				result.DiskLabel(g.Params), loadOf(g), result.Count(iops.Median), result.Count(limit.Median)))
 		}
 	}
@@ -293,12 +293,12 @@ func signedPercent(v float64) string {
 
 func storageLegend() []legendEntry {
 	words := map[string]string{
-		result.PartReads:  "page reads: waiting for pages that neither PostgreSQL nor the kernel had",
-		result.PartFlush:  "flush: waiting for WAL to be on the disk, for one’s turn in a group too",
-		result.PartWrites: "data writes: sessions that wrote pages themselves to make room",
-		result.PartLocks:  "locks, of rows and within the server",
-		result.PartCPU:    "processor: on one, or waiting for one",
-		result.PartClient: "client, round trips, and what was not named",
+		result.PartReads:  "page reads: waiting for pages in neither shared buffers nor the page cache",
+		result.PartFlush:  "flush: waiting for the WAL flush, including group commit",
+		result.PartWrites: "data writes: backends writing dirty pages to free buffers",
+		result.PartLocks:  "locks: row locks and lightweight locks",
+		result.PartCPU:    "CPU: running or waiting to run",
+		result.PartClient: "client, round trips, and unexplained time",
 	}
 	var out []legendEntry
 	for _, p := range storageParts() {
@@ -314,7 +314,7 @@ func (t *text) storage(s *storageSection) {
 	}
 	for _, c := range s.Charts {
 		rows := [][]string{}
-		headers := []string{"disk", "tps", "whole", "reads", "flush", "writes", "locks", "cpu", "client", "named", "reading"}
+		headers := []string{"disk", "tps", "total", "reads", "flush", "writes", "locks", "cpu", "client", "expl.", "reading"}
 		if c.Readers {
 			headers = append(headers, "p95")
 		}
@@ -329,20 +329,20 @@ func (t *text) storage(s *storageSection) {
 			}
 			rows = append(rows, row)
 		}
-		t.table("Storage-bound, "+c.Title+": what a transaction is made of (ms; named: the share of the latency that diagnose explained; reading: sessions that read a page; p95: of the readers)", headers, rows, 1)
+		t.table("Storage-bound, "+c.Title+": latency breakdown (ms; expl.: share of latency explained by diagnose; reading: sessions waiting for a page read; p95: reader latency)", headers, rows, 1)
 	}
 	rows := [][]string{}
 	for _, r := range s.Upkeep {
 		rows = append(rows, []string{r.What, r.Disk + tilde(r.Mark), r.Size, both(r.Took), fmt.Sprint(r.N)})
 	}
-	t.table("VACUUM and logical backlog (medians and ranges)", []string{"what", "disk", "of", "seconds", "runs"}, rows, 3)
+	t.table("VACUUM and logical backlog (medians and ranges)", []string{"task", "disk", "size", "seconds", "runs"}, rows, 3)
 	rows = rows[:0]
 	for _, r := range s.WhatIf {
 		rows = append(rows, []string{r.From + " → " + r.To + tilde(r.Mark), r.Load, r.Predicted, r.Measured, r.Off})
 	}
-	t.table("What-if: predicted by a diagnosis on the first disk, and measured on the second (ms)", []string{"disks", "load", "predicted", "measured", "off"}, rows, 2)
+	t.table("What-if: predicted by a diagnosis on the first disk, and measured on the second (ms)", []string{"disks", "load", "predicted", "measured", "error"}, rows, 2)
 	if len(s.Ratios) > 0 {
-		t.heading("Disks beside each other, and what was published of such (other machines, real disks)")
+		t.heading("Disk comparison, with published results (other machines, real disks)")
 		for _, r := range s.Ratios {
 			t.wrapped("  ", "    ", r.What+": "+r.Ours+"; published: "+r.Published+" ["+r.Ref+"]")
 		}

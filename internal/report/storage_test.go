@@ -38,7 +38,7 @@ func storageRun() *result.Run {
 // reason for a difference, and what was predicted.
 func TestStorage(t *testing.T) {
 	run := storageRun()
-	for i, want := range []string{"4,000 random updates a second, 16.0 ms each, at 64 clients", "1,000 random updates"} {
+	for i, want := range []string{"4,000 random updates per second, 16.0 ms each, at 64 clients", "1,000 random updates"} {
 		if s := result.Summarise(&result.Run{Cells: run.Cells[i : i+1]})[0].Sentence; !strings.Contains(s, want) {
 			t.Errorf("the sentence lacks %q: %s", want, s)
 		}
@@ -57,7 +57,7 @@ func TestStorage(t *testing.T) {
 		"4,000 : 1,000 TPS = 4.00 (one repetition: no interval); published: 16,030 : 1,734 TPS = 9.24 [N]",
 		"14.1 % and 49.2 %; published: 14 % (9 of 64) and 45 % (29 of 64) [N]",
 		"published: 366 : 964 s = 0.38 [N]", "published: 139 : 238 s = 0.58 [N]", "2 blocks)",
-		"2 processors were 97", "2,950 operations a second of the 3,000",
+		"2 CPUs were 97", "2,950 of its 3,000 provisioned IOPS",
 		"gp3-3000 → instance-nvme ~", "17.6 16.0 +10 %",
 		"[N] “Postgres Isn’t Slow. Your Storage Is.”",
 	} {

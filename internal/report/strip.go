@@ -18,11 +18,11 @@ const (
 	fateNone fate = iota
 	fateKept
 	fateRefused
-	fateAbsent    // outcome unknown, not there
-	fateRecovered // outcome unknown, there
+	fateAbsent    // outcome unknown, missing
+	fateRecovered // outcome unknown, present
 	fateGhost     // refused, yet there
 	fatePhantom   // never attempted, yet there
-	fateLost      // acknowledged, not there
+	fateLost      // acknowledged, missing
 	fates
 )
 
@@ -48,7 +48,7 @@ func fateOf(r result.IDRange) fate {
 
 // fateNames are the words of the legend and of the counts, by fate.
 func fateNames() [fates]string {
-	return [fates]string{"", "acknowledged, there", "refused", "unknown, not there", "unknown, there", "ghost (refused, yet there)", "phantom (never sent, yet there)", "LOST (acknowledged, not there)"}
+	return [fates]string{"", "acknowledged, present", "refused", "unknown, missing", "unknown, present", "ghost (refused but present)", "phantom (never sent but present)", "LOST (acknowledged, missing)"}
 }
 
 // idStrip draws the ids of one cell from first to last. A fate differs from the

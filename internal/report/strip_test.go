@@ -34,7 +34,7 @@ func TestStripOfTwoDrivers(t *testing.T) {
 	if kept < 224 || kept > 226 || kept+lost != 300 {
 		t.Errorf("%d columns are kept and %d lost, want 225 and 75", kept, lost)
 	}
-	if all := strings.Join(words, "; "); !strings.Contains(all, "500 LOST") || !strings.Contains(all, "1,500 acknowledged, there") {
+	if all := strings.Join(words, "; "); !strings.Contains(all, "500 LOST") || !strings.Contains(all, "1,500 acknowledged, present") {
 		t.Errorf("it says %q", all)
 	}
 }

@@ -155,7 +155,7 @@ func (o *overview) nameFaults(faults []*result.Group) {
 // every setup met one kind of fault, else those of plain power cuts. A median over
 // a mix tells of the mix, and no two setups need have met the same one.
 func alikeFaults(groups []result.Group) (timed func(*result.Group) bool, which string) {
-	const plain = "power cut"
+	plain, _ := result.FaultNoun("host-power", "")
 	kind := func(g *result.Group) string {
 		one, _ := result.FaultNoun(g.Fault(), g.Experiment)
 		return strings.TrimSuffix(one+", "+result.Conditions(g.Params), ", ")
@@ -170,7 +170,7 @@ func alikeFaults(groups []result.Group) (timed func(*result.Group) bool, which s
 	case len(kinds) < 2:
 		return func(*result.Group) bool { return true }, ""
 	case kinds[plain]:
-		which = "plain power cuts alone"
+		which = "power cuts without replication lag"
 	}
 	return func(g *result.Group) bool { return kind(g) == plain }, which
 }

@@ -76,14 +76,14 @@ func (t *text) page(p *page) {
 	t.published(p)
 	t.environment(p)
 	t.list("What is simulated", p.SimulatedHow)
-	t.list("What this does not prove", p.NotProven)
+	t.list("Limitations", p.NotProven)
 	t.tally(p)
 }
 
 func (t *text) verdicts(p *page) {
 	t.heading("Verdicts")
 	if p.Empty {
-		t.wrapped("", "", "No cell has finished, so there is nothing to judge.")
+		t.wrapped("", "", "No cell has finished, so there are no results.")
 	}
 	for _, v := range p.Verdicts {
 		// The badge stands alone in its column, so that verdicts line up.
@@ -155,7 +155,7 @@ func (t *text) overview(o overview, severalClients bool) {
 				rows = append(rows, []string{r.Setup, r.Disk + tilde(r.Mark), both(r.Mean), r.P50.Main, r.P99.Main, r.TPS.Main, fmt.Sprint(r.CommitRuns)})
 			}
 		}
-		t.table("Commit, "+o.Clients+" (medians of the runs; the mean with its range)",
+		t.table("Commit, "+o.Clients+" (medians over repetitions; range in parentheses)",
 			[]string{"setup", "disk", "mean ms", "p50 ms", "p99 ms", "tps", "runs"}, rows, 2)
 	}
 	if o.HasFault {
@@ -165,12 +165,12 @@ func (t *text) overview(o overview, severalClients bool) {
 				rows = append(rows, []string{r.Setup, r.Disk + tilde(r.Mark), r.Cuts, r.Acked, r.Lost, r.LostMs, r.Outage.Main, r.Promise, r.Symbol + " " + r.Word})
 			}
 		}
-		times := "outage: for how long no write was acknowledged"
+		times := "down: time from the fault until writes resumed"
 		if o.Timed != "" {
-			times += ", of " + o.Timed
+			times += ", for " + o.Timed
 		}
-		t.table(o.Fault+" (all of a setup; "+times+"; promise: what it may lose)",
-			[]string{"setup", "disk", "judged", "acked", "lost", "lost ms", "outage ms", "promise", "verdict"}, rows, 2, 7, 8)
+		t.table(o.Fault+" (totals per setup; "+times+"; promise: what it may lose)",
+			[]string{"setup", "disk", "faults", "acked", "lost", "lost ms", "down ms", "promise", "verdict"}, rows, 2, 7, 8)
 	}
 }
 
@@ -185,7 +185,7 @@ func (t *text) commits(p *page) {
 		rows = append(rows, []string{r.Setup, r.Disk + tilde(r.Mark), r.Clients, both(r.Mean), r.P50.Main, r.P99.Main, r.TPS.Main, r.Runs})
 	}
 	if severalClients(p.Commits) {
-		t.table("Commit (medians of the runs; the mean with its range)", []string{"setup", "disk", "clients", "mean ms", "p50 ms", "p99 ms", "tps", "runs"}, rows, 2)
+		t.table("Commit (medians over repetitions; range in parentheses)", []string{"setup", "disk", "clients", "mean ms", "p50 ms", "p99 ms", "tps", "runs"}, rows, 2)
 	}
 }
 
@@ -209,8 +209,8 @@ func (t *text) faults(p *page) {
 		rows = append(rows, []string{r.Setup, r.Disk + tilde(r.Mark), name, r.Cuts, r.Lost, r.Unknown + " (" + r.Recovered + ")", r.Refused,
 			r.Ghost + "/" + r.Phantom + "/" + r.Twice, r.Gap.Main})
 	}
-	t.table("Faults, by group (ghosts, phantoms, written twice: g/p/t)",
-		[]string{"setup", "disk", "fault", "judged", "lost", "unkn. (there)", "refused", "g/p/t", "gap ms"}, rows, 3)
+	t.table("Faults, by group (g/p/d: refused but present, never sent but present, duplicated)",
+		[]string{"setup", "disk", "fault", "faults", "lost", "unkn. (kept)", "refused", "g/p/d", "gap ms"}, rows, 3)
 	t.courses(p)
 	t.recoveries(p)
 }
@@ -235,7 +235,7 @@ func (t *text) recoveries(p *page) {
 		}
 	}
 	for _, way := range ways {
-		t.wrapped("", "  ", strings.Join(setups[way], ", ")+": brought back by "+way)
+		t.wrapped("", "  ", strings.Join(setups[way], ", ")+": recovery: "+way)
 	}
 }
 
@@ -252,7 +252,7 @@ func (t *text) comparisons(p *page) {
 		}
 		rows = append(rows, row)
 	}
-	headers := []string{"A ÷ B", "metric", "ratio", "interval", "reading"}
+	headers := []string{"A ÷ B", "metric", "ratio", "interval", "result"}
 	if p.MainComparisons.Published {
 		headers = append(headers, "published*")
 	}
@@ -264,7 +264,7 @@ func (t *text) comparisons(p *page) {
 		t.wrapped("* ", "  ", "measured elsewhere by others; see below")
 	}
 	for _, n := range p.Noise {
-		t.wrapped("", "", "Noise between equal cells: "+n+".")
+		t.wrapped("", "", "Noise between identical repetitions: "+n+".")
 	}
 }
 
@@ -278,7 +278,7 @@ func published(c comparisonRow) string {
 
 func (t *text) ladders(p *page) {
 	for _, l := range p.Ladders {
-		title := "Flush ladder, " + l.Title + tilde(l.Mark)
+		title := "Flush latency, " + l.Title + tilde(l.Mark)
 		if l.Where != "" {
 			title += " " + l.Where
 		}
@@ -328,7 +328,7 @@ func (t *text) attention(p *page) {
 	if len(p.Attention) == 0 {
 		return
 	}
-	t.heading("Cells to look at, and why")
+	t.heading("Cells that need attention")
 	for _, a := range p.Attention {
 		words := a.Title + ": " + a.Why
 		if more := a.MoreText(); more != "" {
@@ -348,7 +348,7 @@ func (t *text) published(p *page) {
 	if len(p.Sources) == 0 {
 		return
 	}
-	t.heading("Published, measured elsewhere by others: other machines, real disks")
+	t.heading("Published results (other machines, real disks)")
 	for _, r := range p.Published {
 		t.wrapped("  ", "    ", r.What+": "+r.Value+" ["+r.Ref+"]")
 	}

@@ -8,7 +8,7 @@ import (
 // parts are what commits are made of: means with their 95 % intervals.
 func (t *text) parts(charts []partsChart) {
 	for _, c := range charts {
-		headers := []string{"setup", "disk", "whole", "flush", "replication", "rest", "1 flush"}
+		headers := []string{"setup", "disk", "total", "flush", "replication", "other", "1 flush"}
 		if c.Locks {
 			headers = slices.Insert(headers, 5, "row locks")
 		}
@@ -20,7 +20,7 @@ func (t *text) parts(charts []partsChart) {
 			}
 			rows = append(rows, row)
 		}
-		t.table("What a commit is made of, "+c.Title+" (ms; means and their 95 % intervals, from what sessions waited for; rest: the difference; 1 flush: by the disk's own clock)", headers, rows, 2)
+		t.table("Commit latency breakdown, "+c.Title+" (ms; means with 95 % intervals, from sampled wait events; 1 flush: as timed by the disk)", headers, rows, 2)
 		for _, n := range c.Notes {
 			t.wrapped("", "", n)
 		}
@@ -38,8 +38,8 @@ func (t *text) disks(charts []diskChart) {
 			rows = append(rows, []string{c.Disk + tilde(c.Mark), l.Label, l.Mean, l.Most, limit, l.Flushes})
 		}
 	}
-	t.table("Operations of the primary's disk a second, by its own counters",
-		[]string{"disk", "on it", "mean", "highest", "cap", "flushes asked for"}, rows, 2)
+	t.table("IOPS of the primary's disk, from its counters",
+		[]string{"disk", "setup", "mean", "peak", "cap", "flush requests"}, rows, 2)
 }
 
 func (t *text) costs(p *page) {
@@ -47,14 +47,14 @@ func (t *text) costs(p *page) {
 	for _, r := range p.Costs {
 		rows = append(rows, []string{r.Setup, r.Disk + tilde(r.Mark), r.Clients, r.CPU.Main, r.Memory.Main, r.Space.Main})
 	}
-	t.table("What a setup costs besides time (PostgreSQL on all its hosts, no agents; medians)",
+	t.table("Resource usage (PostgreSQL on all its hosts, no agents; medians)",
 		[]string{"setup", "disk", "clients", "CPU s/1,000", "memory MB", "on disk MB"}, rows, 2)
 	rows = [][]string{}
 	for _, r := range p.OpenLoops {
 		rows = append(rows, []string{r.Setup, r.Disk + tilde(r.Mark), r.Clients, r.Rate, both(r.Response), r.Response99.Main, both(r.Service), r.Service99.Main})
 	}
-	t.table("On a schedule (response from when a transaction was due, service from when it began)",
-		[]string{"setup", "disk", "clients", "due/s", "response ms", "p99", "service ms", "p99"}, rows, 2)
+	t.table("Open-loop load (response time includes queueing; service time does not)",
+		[]string{"setup", "disk", "clients", "rate/s", "response ms", "p99", "service ms", "p99"}, rows, 2)
 }
 
 // courses says of each fault group how its quickest and its slowest fault went.

@@ -24,7 +24,7 @@ const (
 	PartFlush       = "flush"
 	PartReplication = "replication"
 	PartLocks       = "row locks"
-	PartRest        = "rest"
+	PartRest        = "other"
 )
 
 // Composition is what the transactions of a group are made of.

@@ -32,7 +32,7 @@ func TestFaultsInWords(t *testing.T) {
 		all = append(all, s.Sentence)
 	}
 	text := strings.Join(all, "\n")
-	for _, want := range []string{"both ways, a standby promoted meanwhile", "to the primary only", "2 standbys", "the stalest host back first", "5 in one load"} {
+	for _, want := range []string{"both ways, a standby promoted during it", "to the primary only", "2 standbys", "most lagged host restarted first", "5 per repetition"} {
 		if !seen[want] || !strings.Contains(text, "("+want+")") {
 			t.Errorf("%q is missing in\n%s\nor among %v", want, text, seen)
 		}
@@ -57,7 +57,7 @@ func TestManyFaults(t *testing.T) {
 	}
 	add("partition", 7)
 	s := Summarise(run)[0].Sentence
-	for _, want := range []string{"lost nothing in 5 faults of 4 kinds (500 acknowledged writes), and wrote again each time", "lost 7 of 100 acknowledged writes in 1 of 1 partition"} {
+	for _, want := range []string{"lost nothing in 5 faults of 4 kinds (500 acknowledged writes), and recovered each time", "lost 7 of 100 acknowledged writes in 1 of 1 partition"} {
 		if !strings.Contains(s, want) {
 			t.Errorf("%q is missing in %q", want, s)
 		}

@@ -79,7 +79,7 @@ func Read(path string) (*Run, error) {
 	file := File(path)
 	f, err := os.Open(file)
 	if errors.Is(err, fs.ErrNotExist) && file != path {
-		return nil, fmt.Errorf("%s holds no %s, so it is not the folder of a run: %w", path, FileName, fs.ErrNotExist)
+		return nil, fmt.Errorf("%s has no %s; give the directory of a run: %w", path, FileName, fs.ErrNotExist)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("open the run: %w", err)
@@ -90,7 +90,7 @@ func Read(path string) (*Run, error) {
 		return nil, fmt.Errorf("read the run: %w", err)
 	}
 	if len(data) > MaxBytes {
-		return nil, fmt.Errorf("read the run: %s is over %d MiB, no run is that large", file, MaxBytes>>20)
+		return nil, fmt.Errorf("read the run: %s exceeds the limit of %d MiB", file, MaxBytes>>20)
 	}
 	run, err := Decode(data)
 	return run, withPath(err, file)
@@ -117,7 +117,7 @@ func withPath(err error, file string) error {
 func Decode(data []byte) (*Run, error) {
 	data = bytes.TrimPrefix(data, []byte("\xef\xbb\xbf"))
 	if len(bytes.TrimSpace(data)) == 0 {
-		return nil, formatError(data, 0, "the file is empty; the run did not get as far as its first result")
+		return nil, formatError(data, 0, "the file is empty; the run ended before its first result")
 	}
 	// The schema comes first: the rest of a newer one may well not fit our types.
 	var head struct {
@@ -128,11 +128,11 @@ func Decode(data []byte) (*Run, error) {
 	}
 	switch {
 	case head.Schema == nil:
-		return nil, formatError(data, 0, `there is no "schema": this is not the result of a run`)
+		return nil, formatError(data, 0, `no "schema" field: this is not a holdfast run`)
 	case *head.Schema > Schema:
 		return nil, &SchemaError{Schema: *head.Schema, Supported: Schema}
 	case *head.Schema < 1:
-		return nil, formatError(data, 0, fmt.Sprintf("schema %d never existed", *head.Schema))
+		return nil, formatError(data, 0, fmt.Sprintf("schema %d is invalid", *head.Schema))
 	}
 	var run Run
 	if err := json.Unmarshal(data, &run); err != nil {
@@ -166,7 +166,7 @@ func rejectNulls(data []byte) error {
 			for _, name := range sortedKeys(e.Metrics) {
 				if e.Metrics[name] == nil {
 					return &ValidationError{Where: fmt.Sprintf("%s[%d].metrics.%s", list, i, name),
-						Problem: "is null: what was not measured must be absent"}
+						Problem: "is null: omit a metric that was not measured"}
 				}
 			}
 		}
@@ -186,9 +186,9 @@ func explain(data []byte, err error) error {
 	case errors.As(err, &syntax):
 		return formatError(data, syntax.Offset-1, "this is not JSON: "+syntax.Error())
 	case errors.As(err, &typ):
-		what := "a " + typ.Value + " does not belong here"
+		what := "unexpected " + typ.Value
 		if typ.Field != "" {
-			what = fmt.Sprintf("%q is a %s where %s belongs", typ.Field, typ.Value, describe(typ.Type))
+			what = fmt.Sprintf("%q is a %s, expected %s", typ.Field, typ.Value, describe(typ.Type))
 		}
 		return formatError(data, typ.Offset-1, what)
 	default:

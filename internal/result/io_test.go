@@ -147,19 +147,19 @@ func TestWriteCleansUp(t *testing.T) {
 func TestReadSaysWhatIsWrong(t *testing.T) {
 	tests := []struct{ name, data, want string }{
 		{"newer", `{"schema":2,"cells":"other"}`, "has schema 2, this holdfast reads up to 1: use a newer holdfast"},
-		{"no schema", `{"study":"x"}`, `there is no "schema"`},
-		{"schema 0", `{"schema":0}`, "schema 0 never existed"},
+		{"no schema", `{"study":"x"}`, `no "schema" field`},
+		{"schema 0", `{"schema":0}`, "schema 0 is invalid"},
 		{"empty", "", "the file is empty"},
 		{"truncated", tiny[:200], "run.json is truncated: it ends at byte 200 (line 2)"},
 		{"not JSON", "{\n \"schema\": 1,\n oops}", "line 3, column 2): this is not JSON"},
 		{"trailing", tiny + "}", "this is not JSON"},
-		{"a list", "[]", "a array does not belong here"},
-		{"wrong type", strings.Replace(tiny, `"tps":1`, `"tps":"fast"`, 1), `is a string where a number belongs`},
+		{"a list", "[]", "unexpected array"},
+		{"wrong type", strings.Replace(tiny, `"tps":1`, `"tps":"fast"`, 1), `is a string, expected a number`},
 		{"negative seed", strings.Replace(tiny, `"seed":1`, `"seed":-1`, 1), "a whole number of at least 0"},
-		{"null metric", strings.Replace(tiny, `"tps":1`, `"tps":null`, 1), "cells[0].metrics.tps is null: what was not measured must be absent"},
+		{"null metric", strings.Replace(tiny, `"tps":1`, `"tps":null`, 1), "cells[0].metrics.tps is null: omit a metric that was not measured"},
 		{"unknown verdict", strings.Replace(tiny, `"held"`, `"fine"`, 1), `cells[0].verdict (pg-single commit) is "fine"`},
 		{"negative count", strings.Replace(tiny, `"tps":1`, `"lost":-4`, 1), "is -4: a count cannot be negative"},
-		{"huge number", strings.Replace(tiny, `"tps":1`, `"tps":1e999`, 1), `where a number belongs`},
+		{"huge number", strings.Replace(tiny, `"tps":1`, `"tps":1e999`, 1), `expected a number`},
 		{"bad time", strings.Replace(tiny, `2026-03-14T09:26:53Z`, `yesterday`, 1), `started is "yesterday"`},
 	}
 	for _, tt := range tests {

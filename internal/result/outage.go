@@ -91,7 +91,7 @@ func (c *Cell) UnderFaults() (ms, silent float64, ok bool) {
 func (c *Cell) OutageText() string {
 	text := c.outageText()
 	if ms, silent, ok := c.UnderFaults(); ok && text != "" {
-		text = fmt.Sprintf("while faults struck no writes for up to %s, and in %.0f%% of the seconds; after the last %s", Duration(ms), 100*silent, text)
+		text = fmt.Sprintf("during the faults, no writes for up to %s, and in %.0f%% of the seconds; after the last fault, %s", Duration(ms), 100*silent, text)
 	}
 	return text
 }
@@ -100,11 +100,11 @@ func (c *Cell) outageText() string {
 	ms, open, ok := c.Outage()
 	switch {
 	case c.Stopped() && ok:
-		return "no write came back within " + Duration(ms)
+		return "writes did not resume within " + Duration(ms)
 	case c.Stopped():
-		return "no write came back"
+		return "writes did not resume"
 	case c.Stalled():
-		return "not timed, since the lab itself stood still for " + Duration(c.Metrics["lab_stalled_ms"])
+		return "not timed because the lab stalled for " + Duration(c.Metrics["lab_stalled_ms"])
 	case !ok:
 		return ""
 	case open:
@@ -118,16 +118,16 @@ func (c *Cell) outageText() string {
 func (c *Cell) Reservations() string {
 	var parts []string
 	if c.Metrics["no_survivors"] > 0 {
-		parts = append(parts, "no server was left that could be read")
+		parts = append(parts, "no server was readable")
 	}
 	if c.Metrics["not_taken_over"] > 0 {
-		parts = append(parts, "nobody took over before the lab lost patience")
+		parts = append(parts, "no failover happened before the timeout")
 	}
 	if c.Stopped() || c.Stalled() {
 		parts = append(parts, c.OutageText())
 	}
 	if c.Metrics["not_rejoined"] > 0 {
-		parts = append(parts, "somebody did not come back")
+		parts = append(parts, "a node did not rejoin")
 	}
 	return strings.Join(parts, "; ")
 }

@@ -31,12 +31,12 @@ func TestOutage(t *testing.T) {
 		{"an older power cut", result.Cell{Metrics: metrics{"first_ack_ms": 477.8, "longest_gap_ms": 479.4}}, "no writes for 479 ms", false},
 		{"an older full disk", result.Cell{Metrics: metrics{"first_ack_ms": 5.6, "longest_gap_ms": 4484.7}}, "no writes for 4.5 s", true},
 		{"an older cut with lag", result.Cell{Metrics: metrics{"first_ack_ms": 300, "longest_gap_ms": 1801}, Events: before(1500)}, "no writes for 301 ms", false},
-		{"an older one that never wrote again", result.Cell{Metrics: metrics{"longest_gap_ms": 65000}}, "no write came back within 1 min 5 s", false},
-		{"writes first, and then never again", result.Cell{Metrics: metrics{"first_ack_ms": 6, "outage_ms": 65000, "outage_open": 1, "not_writable": 1}}, "no write came back within 1 min 5 s", true},
-		{"a lab that stood still", result.Cell{Metrics: metrics{"lab_stalled_ms": 2500}, Events: []result.Event{{AtMs: 6, Kind: result.EventFirstAck}}}, "not timed, since the lab itself stood still for 2.5 s", false},
+		{"an older one that never wrote again", result.Cell{Metrics: metrics{"longest_gap_ms": 65000}}, "writes did not resume within 1 min 5 s", false},
+		{"writes first, and then never again", result.Cell{Metrics: metrics{"first_ack_ms": 6, "outage_ms": 65000, "outage_open": 1, "not_writable": 1}}, "writes did not resume within 1 min 5 s", true},
+		{"a lab that stood still", result.Cell{Metrics: metrics{"lab_stalled_ms": 2500}, Events: []result.Event{{AtMs: 6, Kind: result.EventFirstAck}}}, "not timed because the lab stalled for 2.5 s", false},
 		{"one fault after another", result.Cell{Experiment: result.Storm, Series: []result.Second{{T: -2}, {T: -1, Acked: 9}, {T: 0}}, Metrics: metrics{"first_ack_ms": 6, "outage_ms": 21, "again_ms": 21, "longest_gap_ms": 18700}},
-			"while faults struck no writes for up to 18.7 s, and in 50% of the seconds; after the last no writes for 21 ms", false},
-		{"and a setup that stopped", result.Cell{Metrics: metrics{"lab_stalled_ms": 2500, "not_writable": 1}}, "no write came back", false},
+			"during the faults, no writes for up to 18.7 s, and in 50% of the seconds; after the last fault, no writes for 21 ms", false},
+		{"and a setup that stopped", result.Cell{Metrics: metrics{"lab_stalled_ms": 2500, "not_writable": 1}}, "writes did not resume", false},
 	} {
 		if got := c.cell.OutageText(); got != c.want {
 			t.Errorf("%s: %q, want %q", c.name, got, c.want)
@@ -65,14 +65,14 @@ func TestSentencesOfOutages(t *testing.T) {
 		want  string
 		not   string
 	}{
-		{[]result.Cell{outage(1400, nil)}, "took no writes for 1.4 s.", "6 ms"},
-		{[]result.Cell{outage(1400, nil), outage(1500, nil), never}, "took no writes for 1.5 s at the median (1.4 s to ≥ 1 min); in 1 of 3 it was not seen to write again", "6 ms"},
-		{[]result.Cell{outage(1400, nil), never, never}, "took no writes for ≥ 1 min at the median (1.4 s to ≥ 1 min); in 2 of 3", ""},
-		{[]result.Cell{never}, "was not seen to write again", "took"},
-		{[]result.Cell{outage(1400, nil), stalled}, "took no writes for 1.4 s; in 1 of 2 it was not timed, since the lab itself stood still", "not seen"},
-		{[]result.Cell{stalled}, "in 1 of 1 it was not timed, since the lab itself stood still", "not seen"},
-		{[]result.Cell{outage(130000, metrics{"not_taken_over": 1})}, "in 1 of 1 nobody took over before the lab lost patience; took no writes for 2 min 10 s", ""},
-		{[]result.Cell{outage(900, metrics{"not_rejoined": 1})}, "in 1 of 1 somebody did not come back", ""},
+		{[]result.Cell{outage(1400, nil)}, "was down for 1.4 s.", "6 ms"},
+		{[]result.Cell{outage(1400, nil), outage(1500, nil), never}, "was down for 1.5 s at the median (1.4 s to ≥ 1 min); in 1 of 3 it did not resume writes", "6 ms"},
+		{[]result.Cell{outage(1400, nil), never, never}, "was down for ≥ 1 min at the median (1.4 s to ≥ 1 min); in 2 of 3", ""},
+		{[]result.Cell{never}, "did not resume writes", "took"},
+		{[]result.Cell{outage(1400, nil), stalled}, "was down for 1.4 s; in 1 of 2 it was not timed because the lab stalled", "not seen"},
+		{[]result.Cell{stalled}, "in 1 of 1 it was not timed because the lab stalled", "not seen"},
+		{[]result.Cell{outage(130000, metrics{"not_taken_over": 1})}, "in 1 of 1 no failover happened before the timeout; was down for 2 min 10 s", ""},
+		{[]result.Cell{outage(900, metrics{"not_rejoined": 1})}, "in 1 of 1 a node did not rejoin", ""},
 	} {
 		sums := result.Summarise(&result.Run{Schema: 1, Cells: c.cells})
 		got := sums[len(sums)-1].Sentence // of the group

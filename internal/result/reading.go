@@ -23,7 +23,7 @@ func Reading(ratio, lo, hi, noise float64) (text string, different bool) {
 	case holdsOne && reach <= smallMargin:
 		return "no difference beyond ± " + margin(reach), false
 	case holdsOne:
-		return fmt.Sprintf("not enough repetitions: %s to %s fits", moreOrLess(lo), moreOrLess(hi)), false
+		return fmt.Sprintf("not enough repetitions: could be %s to %s", moreOrLess(lo), moreOrLess(hi)), false
 	case noise > 0 && math.Abs(math.Log(ratio)) <= math.Log1p(noise):
 		return "no difference beyond the noise of ± " + margin(noise), false
 	}

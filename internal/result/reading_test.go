@@ -14,14 +14,14 @@ func TestReading(t *testing.T) {
 		{1.01, 0.95, 1.07, 0.08, "no difference beyond the noise of ± 8 %"},
 		{1.01, 0.98, 1.031, 0.02, "no difference beyond ± 3.1 %"},
 		{1.01, 0.98, 1.031, 0, "no difference beyond ± 3.1 %"},
-		{1.14, 0.98, 1.34, 0.123, "not enough repetitions: 2 % less to 34 % more fits"},
-		{1.9, 0.4, 8.8, 0.1, "not enough repetitions: 60 % less to 8.80 times as much fits"},
+		{1.14, 0.98, 1.34, 0.123, "not enough repetitions: could be 2 % less to 34 % more"},
+		{1.9, 0.4, 8.8, 0.1, "not enough repetitions: could be 60 % less to 8.80 times as much"},
 		{1.06, 1.01, 1.12, 0.123, "no difference beyond the noise of ± 13 %"},
 		{0.92, 0.88, 0.97, 0.1, "no difference beyond the noise of ± 10 %"},
 		{1.5, 1.4, 1.6, 0.1, ""},
 		{0.5, 0.4, 0.6, 0, ""},
-		{1, 0, 1, 0, "not enough repetitions: a tenth or less to the same fits"},
-		{1.4, 0.01, 8419, 0.2, "not enough repetitions: a tenth or less to ten times or more fits"},
+		{1, 0, 1, 0, "not enough repetitions: could be a tenth or less to the same"},
+		{1.4, 0.01, 8419, 0.2, "not enough repetitions: could be a tenth or less to ten times or more"},
 	} {
 		got, different := Reading(tt.ratio, tt.lo, tt.hi, tt.noise)
 		if got != tt.want || different != (tt.want == "") {

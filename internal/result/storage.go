@@ -45,7 +45,7 @@ func RatioOf(a, b *Group, metric string, seed uint64) (r Ratio, ok bool) {
 const (
 	PartReads  = "page reads"
 	PartWrites = "data writes"
-	PartCPU    = "processor"
+	PartCPU    = "CPU"
 	PartClient = "client and others"
 )
 
@@ -112,12 +112,12 @@ func storageClause(g *Group) string {
 		if !ok || !ok2 {
 			return ""
 		}
-		text := Count(tps.Median) + " random updates a second, " + Figure(ms.Median) + " ms each"
+		text := Count(tps.Median) + " random updates per second, " + Figure(ms.Median) + " ms each"
 		if n, ok := Number(g.Params["clients"]); ok {
 			text += ", at " + plural(int(n), "client", "clients")
 		}
 		if n, ok := Number(g.Params["readers"]); ok && n > 0 {
-			text += " with " + plural(int(n), "reader", "readers") + " beside"
+			text += " with " + plural(int(n), "reader", "readers") + " in parallel"
 		}
 		return text + runs(tps.N)
 	case "vacuum":

@@ -177,7 +177,7 @@ func faultClauses(groups []*Group) []string {
 	if well == 0 {
 		return clauses
 	}
-	text := fmt.Sprintf("lost nothing in %s of %s (%s acknowledged writes), and wrote again each time", plural(well, "fault", "faults"),
+	text := fmt.Sprintf("lost nothing in %s of %s (%s acknowledged writes), and recovered each time", plural(well, "fault", "faults"),
 		plural(len(kinds), "kind", "kinds"), Count(acked))
 	return append([]string{text}, clauses...)
 }
@@ -195,9 +195,9 @@ func shortFault(g *Group, first bool) string {
 		return faultClause(g, true)
 	}
 	acked, _ := g.Spread("acked")
-	text := fmt.Sprintf("lost nothing in %s either (%s acknowledged writes", faultsText(g, len(usable)), Count(acked.Sum))
+	text := fmt.Sprintf("lost nothing in %s (%s acknowledged writes", faultsText(g, len(usable)), Count(acked.Sum))
 	if g.ShowsLoss() {
-		text += "; the rate is below " + PercentUp(UpperBound(0, len(usable)))
+		text += "; the probability of loss is below " + PercentUp(UpperBound(0, len(usable)))
 	}
 	return text + ")"
 }
@@ -219,7 +219,7 @@ func faultsText(g *Group, n int) string {
 	one, many := FaultNoun(g.Fault(), g.Experiment)
 	text := plural(n, one, many)
 	if ms, ok := Number(g.Params["lag_ms"]); ok && ms > 0 {
-		text += " with the standbys cut off " + Duration(ms) + " before"
+		text += " with replication cut " + Duration(ms) + " earlier"
 	}
 	how := faultConditions(g.Params)
 	if g.Extra != "" {
@@ -242,9 +242,9 @@ func faultClause(g *Group, short bool) string {
 	}
 	if len(usable) == 0 {
 		if len(g.Cells) == 1 {
-			return "the only " + one + " could not be judged" + why
+			return "the only " + one + " gave no result" + why
 		}
-		return fmt.Sprintf("none of %s could be judged%s", plural(len(g.Cells), one, many), why)
+		return fmt.Sprintf("none of %s gave a result%s", plural(len(g.Cells), one, many), why)
 	}
 	faults := faultsText(g, len(usable))
 	lossy := 0
@@ -258,9 +258,9 @@ func faultClause(g *Group, short bool) string {
 	var parts []string
 	switch {
 	case !counted:
-		parts = append(parts, "no loss could be counted in "+faults)
+		parts = append(parts, "lost writes were not counted in "+faults)
 	case lossy == 0:
-		parts = append(parts, fmt.Sprintf("lost nothing in %s (%s acknowledged writes; %s)", faults, Count(acked.Sum), boundText(g, many)))
+		parts = append(parts, fmt.Sprintf("lost nothing in %s (%s acknowledged writes; %s)", faults, Count(acked.Sum), boundText(g, one)))
 	default:
 		parts = append(parts, lossClause(g, faults, lossy, acked.Sum, lost.Sum))
 	}
@@ -268,18 +268,18 @@ func faultClause(g *Group, short bool) string {
 	parts = append(parts, stayedAway(g)...)
 	parts = append(parts, againClause(g, short))
 	if n := len(g.Cells) - len(usable); n > 0 {
-		parts = append(parts, fmt.Sprintf("%s could not be judged%s", plural(n, "further "+one, "further "+many), why))
+		parts = append(parts, fmt.Sprintf("%s gave no result%s", plural(n, "further "+one, "further "+many), why))
 	}
 	return strings.Join(parts, "; ")
 }
 
 // boundText is what follows from faults of which none was lossy.
-func boundText(g *Group, many string) string {
+func boundText(g *Group, one string) string {
 	n := len(g.Usable())
 	if !g.ShowsLoss() {
-		return "the standbys were not behind, so that asynchronous replication would hardly have lost any either"
+		return "the standbys had no lag, so asynchronous replication might have lost nothing too"
 	}
-	return fmt.Sprintf("with 0 of %d losing data, the true rate of lossy %s is below %s at 95 %%", n, many, PercentUp(UpperBound(0, n)))
+	return fmt.Sprintf("the probability of loss per %s is below %s at 95 %% confidence", one, PercentUp(UpperBound(0, n)))
 }
 
 func lossClause(g *Group, faults string, lossy int, acked, lost float64) string {
@@ -287,11 +287,11 @@ func lossClause(g *Group, faults string, lossy int, acked, lost float64) string 
 	text := fmt.Sprintf("lost %s of %s acknowledged writes in %d of %s", Count(lost), Count(acked), lossy, faults)
 	var detail []string
 	if ms, ok := g.Spread("lost_ms"); ok {
-		detail = append(detail, "at worst those of the last "+Duration(ms.Max))
+		detail = append(detail, "at worst the last "+Duration(ms.Max))
 	}
 	if lossy < n {
 		lo, hi := rateInterval(lossy, n)
-		detail = append(detail, fmt.Sprintf("the true rate of lossy ones is between %s and %s at 95 %%", percentDown(lo), PercentUp(hi)))
+		detail = append(detail, fmt.Sprintf("the probability of loss is between %s and %s at 95 %% confidence", percentDown(lo), PercentUp(hi)))
 	}
 	if len(detail) > 0 {
 		text += " (" + strings.Join(detail, "; ") + ")"
@@ -303,7 +303,7 @@ func lossClause(g *Group, faults string, lossy int, acked, lost float64) string 
 	case g.brokenCells() > 0:
 		return text + ", which breaks its promise to lose " + p.words()
 	case p.Lose == LoseUnbounded:
-		return text + ", which it may: it promises no bound"
+		return text + ", as expected: it promises no limit"
 	default:
 		return text + ", which its promise allows (" + p.words() + ")"
 	}
@@ -326,7 +326,7 @@ func (p *Promise) words() string {
 	case LoseMillis:
 		return "at most " + Duration(p.Ms)
 	default:
-		return "without bound"
+		return "any amount"
 	}
 }
 
@@ -340,7 +340,7 @@ func (p *Promise) Words() string {
 	case p.Lose == LoseMillis:
 		return "≤ " + Duration(p.Ms)
 	default:
-		return "no bound"
+		return "no limit"
 	}
 }
 
@@ -350,9 +350,9 @@ func anomalies(g *Group) []string {
 	var parts []string
 	explained := false
 	for _, a := range []struct{ metric, one, many string }{
-		{"ghost", "write that it had refused is there (a ghost)", "writes that it had refused are there (ghosts)"},
-		{"phantom", "write that nobody attempted is there (a phantom)", "writes that nobody attempted are there (phantoms)"},
-		{"duplicated", "write is there twice", "writes are there twice"},
+		{"ghost", "refused write is present (a ghost)", "refused writes are present (ghosts)"},
+		{"phantom", "write that was never sent is present (a phantom)", "writes that were never sent are present (phantoms)"},
+		{"duplicated", "write is duplicated", "writes are duplicated"},
 	} {
 		if s, ok := g.Spread(a.metric); ok && s.Sum > 0 {
 			explained = true
@@ -363,7 +363,7 @@ func anomalies(g *Group) []string {
 		explained = true
 	}
 	if n := g.count(func(c *Cell) bool { return c.Metrics["no_survivors"] > 0 }); n > 0 {
-		parts = append(parts, g.inOf(n)+" no server was left that could be read, which counts as a loss of all")
+		parts = append(parts, g.inOf(n)+" no server was readable, which counts as total loss")
 	}
 	if n := g.brokenCells(); n > 0 && !explained {
 		parts = append(parts, fmt.Sprintf("broken in %d of %d%s", n, len(g.Usable()), because(g, Broken)))
@@ -376,7 +376,7 @@ func anomalies(g *Group) []string {
 func stayedAway(g *Group) []string {
 	var parts []string
 	for _, a := range []struct{ metric, what string }{
-		{"not_taken_over", "nobody took over before the lab lost patience"}, {"not_rejoined", "somebody did not come back"},
+		{"not_taken_over", "no failover happened before the timeout"}, {"not_rejoined", "a node did not rejoin"},
 	} {
 		if n := g.count(func(c *Cell) bool { return c.Metrics[a.metric] > 0 }); n > 0 {
 			parts = append(parts, g.inOf(n)+" "+a.what)
@@ -391,27 +391,27 @@ func againClause(g *Group, short bool) string {
 	usable := len(g.Usable())
 	stopped := g.count((*Cell).Stopped)
 	if stopped == usable {
-		return "was not seen to write again"
+		return "did not resume writes"
 	}
 	var parts []string
 	if all, ok := g.Outages(); ok {
-		text := "took no writes for " + all.Text(all.Median, Duration)
+		text := "was down for " + all.Text(all.Median, Duration)
 		if all.N > 1 {
 			text += " at the median"
 			if lo, hi := all.Text(all.Min, Duration), all.Text(all.Max, Duration); lo != hi && !short {
 				text += " (" + lo + " to " + hi + ")"
 			}
 		}
-		if ByOperator(g.Cells) && !short {
-			text += ", with a script in the operator's place"
+		if g.WaitsForOperator() {
+			text += ", plus the operator's response time"
 		}
 		parts = append(parts, text)
 	}
 	if stopped > 0 {
-		parts = append(parts, g.inOf(stopped)+" it was not seen to write again")
+		parts = append(parts, g.inOf(stopped)+" it did not resume writes")
 	}
 	if n := g.count(func(c *Cell) bool { return c.Stalled() && !c.Stopped() }); n > 0 {
-		parts = append(parts, g.inOf(n)+" it was not timed, since the lab itself stood still")
+		parts = append(parts, g.inOf(n)+" it was not timed because the lab stalled")
 	}
 	return strings.Join(parts, "; ")
 }

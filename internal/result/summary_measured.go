@@ -57,7 +57,7 @@ func unusable(groups []*Group, what string, short bool) string {
 		text = fmt.Sprintf("%d%s failed", failed, of)
 	}
 	if invalid > 0 {
-		text = join(text, fmt.Sprintf("%d%s must not be used", invalid, of))
+		text = join(text, fmt.Sprintf("%d%s discarded as invalid", invalid, of))
 	}
 	for _, g := range groups {
 		if why := because(g, Unknown, Invalid); text != "" && why != "" && !short {
@@ -84,7 +84,7 @@ func flushClause(groups []*Group, short bool) string {
 			text += " (" + c + ")"
 		}
 	case ok:
-		text = fmt.Sprintf("a flush takes %s to %s ms at the median, depending on how one writes and syncs (%d ways)",
+		text = fmt.Sprintf("a flush takes %s to %s ms (median), depending on the write pattern and sync call (%d combinations)",
 			Figure(s.Min), Figure(s.Max), s.N)
 	}
 	return join(text, unusable(groups, "flush measurement", short))
@@ -108,11 +108,11 @@ func roundTripClause(g *Group) string {
 func otherClause(g *Group) string {
 	usable := g.Usable()
 	if len(usable) == 0 {
-		return fmt.Sprintf("%s gave no usable figure%s", g.Experiment, because(g, Unknown, Invalid))
+		return fmt.Sprintf("%s gave no valid result%s", g.Experiment, because(g, Unknown, Invalid))
 	}
 	text := cmp.Or(storageClause(g), fmt.Sprintf("%s ran %s", g.Experiment, plural(len(usable), "time", "times")))
 	if n := len(g.Cells) - len(usable); n > 0 {
-		text += fmt.Sprintf(", and %s without a usable figure", plural(n, "time", "times"))
+		text += fmt.Sprintf(", and %s without a valid result", plural(n, "time", "times"))
 	}
 	return text
 }

@@ -32,13 +32,13 @@ func TestSentenceOfTwentyCleanCuts(t *testing.T) {
 		cells = append(cells, c)
 	}
 	s := first(t, cells...)
-	want := "pg-any1 on local-nvme: lost nothing in 20 power cuts with the standbys cut off 200 ms before (41,220 acknowledged writes; with 0 of 20 losing data, " +
-		"the true rate of lossy power cuts is below 14 % at 95 %); took no writes for 1.9 s at the median."
+	want := "pg-any1 on local-nvme: lost nothing in 20 power cuts with replication cut 200 ms earlier (41,220 acknowledged writes; with 0 of 20 losing data, " +
+		"the true rate of lossy power cuts is below 14 % at 95 %); was down for 1.9 s at the median."
 	if s.Sentence != want {
 		t.Errorf("got  %s\nwant %s", s.Sentence, want)
 	}
 	group := result.Summarise(&result.Run{Schema: 1, Cells: cells})[1].Sentence
-	if !strings.HasSuffix(group, "at the median (1.8 s to 2 s), with a script in the operator's place.") {
+	if !strings.HasSuffix(group, "at the median (1.8 s to 2 s), plus the operator's response time.") {
 		t.Error(group)
 	}
 	if s.Verdict != result.Held || s.Cells != 20 || s.Metrics["acked"] != 41220 {
@@ -52,8 +52,8 @@ func TestSentencesSayWhatHappened(t *testing.T) {
 	failed := cut("pg-fsync-off", 3, result.Unknown, nil)
 	failed.Why = "the driver\ndied"
 	s := first(t, broken, held, failed)
-	for _, want := range []string{"lost 13 of 200 acknowledged writes in 1 of 2 power cuts", "at worst those of the last 65 ms", "breaks its promise to lose nothing",
-		"between 1.2 % and 99 % at 95 %", "in 1 of 2 it was not seen to write again", "1 further power cut could not be judged"} {
+	for _, want := range []string{"lost 13 of 200 acknowledged writes in 1 of 2 power cuts", "at worst the last 65 ms", "breaks its promise to lose nothing",
+		"between 1.2 % and 99 % at 95 %", "in 1 of 2 it did not resume writes", "1 further power cut gave no result"} {
 		if !strings.Contains(s.Sentence, want) {
 			t.Errorf("no %q in\n%s", want, s.Sentence)
 		}
@@ -65,7 +65,7 @@ func TestSentencesSayWhatHappened(t *testing.T) {
 	allowed := cut("pg-async", 1, result.Held, map[string]float64{"acked": 900, "lost": 317, "lost_ms": 1585, "first_ack_ms": 700})
 	allowed.Promise = &result.Promise{Lose: result.LoseUnbounded}
 	allowed.Params["lag_ms"] = 1500
-	if s := first(t, allowed); !strings.Contains(s.Sentence, "standbys cut off 1.5 s before") || !strings.Contains(s.Sentence, "which it may: it promises no bound") {
+	if s := first(t, allowed); !strings.Contains(s.Sentence, "standbys cut off 1.5 s before") || !strings.Contains(s.Sentence, "as expected: it promises no limit") {
 		t.Error(s.Sentence)
 	}
 	bounded := allowed
@@ -75,17 +75,17 @@ func TestSentencesSayWhatHappened(t *testing.T) {
 	}
 
 	ghost := cut("pg-any1", 1, result.Broken, map[string]float64{"acked": 10, "lost": 0, "ghost": 2, "phantom": 1, "duplicated": 1, "first_ack_ms": 5})
-	for _, want := range []string{"2 writes that it had refused are there (ghosts)", "1 write that nobody attempted is there (a phantom)", "1 write is there twice"} {
+	for _, want := range []string{"2 refused writes are present (ghosts)", "1 write that was never sent is present (a phantom)", "1 write is duplicated"} {
 		if s := first(t, ghost); !strings.Contains(s.Sentence, want) {
 			t.Errorf("no %q in\n%s", want, s.Sentence)
 		}
 	}
 	stuck := cut("pg-any1", 1, result.Broken, map[string]float64{"acked": 10, "lost": 0})
 	stuck.Why = "did not start within 60 s"
-	if s := first(t, stuck); !strings.Contains(s.Sentence, "broken in 1 of 1 (did not start within 60 s)") || !strings.Contains(s.Sentence, "was not seen to write again") {
+	if s := first(t, stuck); !strings.Contains(s.Sentence, "broken in 1 of 1 (did not start within 60 s)") || !strings.Contains(s.Sentence, "did not resume writes") {
 		t.Error(s.Sentence)
 	}
-	if s := first(t, failed); !strings.Contains(s.Sentence, "the only power cut could not be judged") {
+	if s := first(t, failed); !strings.Contains(s.Sentence, "the only power cut gave no result") {
 		t.Error(s.Sentence)
 	}
 }
@@ -96,7 +96,7 @@ func TestMeasurementsInSentences(t *testing.T) {
 			Metrics: map[string]float64{"latency_mean_ms": ms}}
 	}
 	s := first(t, cell(2.2, result.Held), cell(2.3, result.Held), cell(90, result.Invalid))
-	if !strings.Contains(s.Sentence, "a commit takes 2.25 ms at 1 client") || !strings.Contains(s.Sentence, "1 of 3 commit measurements must not be used") {
+	if !strings.Contains(s.Sentence, "a commit takes 2.25 ms at 1 client") || !strings.Contains(s.Sentence, "1 of 3 commit measurements discarded as invalid") {
 		t.Error(s.Sentence)
 	}
 	if s.Verdict != result.Invalid {

@@ -85,25 +85,25 @@ func faultConditions(params map[string]any) []string {
 	}
 	switch ParamText(params["target"]) {
 	case "agent":
-		parts = append(parts, "the agent alone")
+		parts = append(parts, "agent only")
 	case "standby":
 		parts = append(parts, "a standby")
 	case "postgres":
-		parts = append(parts, "their servers alone")
+		parts = append(parts, "Postgres only")
 	case "successor":
 		parts = append(parts, "the new primary after the failover")
 	}
 	if p, ok := params["promote"].(bool); ok && p {
-		parts = append(parts, "a standby promoted meanwhile")
+		parts = append(parts, "a standby promoted during it")
 	}
 	switch ParamText(params["order"]) {
 	case "stalest-first":
-		parts = append(parts, "the stalest host back first")
+		parts = append(parts, "most lagged host restarted first")
 	case "seeded":
-		parts = append(parts, "hosts back in a drawn order")
+		parts = append(parts, "hosts restarted in random order")
 	}
 	if n, ok := Number(params["repeat_in_load"]); ok && n > 1 {
-		parts = append(parts, ParamText(params["repeat_in_load"])+" in one load")
+		parts = append(parts, ParamText(params["repeat_in_load"])+" per repetition")
 	}
 	return parts
 }
@@ -132,21 +132,21 @@ func FaultNoun(fault, experiment string) (one, many string) {
 	case "freeze":
 		return "freeze", "freezes"
 	case "postgres-kill":
-		return "kill of the server process", "kills of the server process"
+		return "Postgres crash", "Postgres crashes"
 	case FaultNodeKill:
 		return "process kill", "process kills"
 	case "standby-postgres":
-		return "loss of standbys' servers", "losses of standbys' servers"
+		return "standby Postgres outage", "standby Postgres outages"
 	case "double-failure":
 		return "double failure", "double failures"
 	case "disk-full":
 		return "full disk", "full disks"
 	case "disk-hang":
-		return "hanging disk", "hanging disks"
+		return "hung disk", "hung disks"
 	case "switchover":
 		return "switchover", "switchovers"
 	case "cancel-storm":
-		return "storm of cancelled waits", "storms of cancelled waits"
+		return "burst of cancelled commits", "bursts of cancelled commits"
 	case "nemesis":
 		return "series of random faults", "series of random faults"
 	case "":

@@ -40,7 +40,7 @@ func Validate(run *Run) error {
 			continue
 		}
 		if _, err := time.Parse(time.RFC3339Nano, t.value); err != nil {
-			return invalid(t.name, "is %q: a time as RFC 3339 (2026-01-31T12:00:00Z) belongs there", t.value)
+			return invalid(t.name, "is %q: expected an RFC 3339 time such as 2026-01-31T12:00:00Z", t.value)
 		}
 	}
 	for i := range run.Cells {
@@ -52,15 +52,15 @@ func Validate(run *Run) error {
 	}
 	for i, n := range run.Noise {
 		if bad(n.HalfWidth) || n.HalfWidth < 0 {
-			return invalid(fmt.Sprintf("noise[%d].half_width", i), "is %v: a fraction of at least 0 belongs there", n.HalfWidth)
+			return invalid(fmt.Sprintf("noise[%d].half_width", i), "is %v: expected a non-negative fraction", n.HalfWidth)
 		}
 	}
 	for i, c := range run.Comparisons {
 		if bad(c.Ratio) || bad(c.Lo) || bad(c.Hi) || c.Ratio < 0 || c.Lo < 0 {
-			return invalid(fmt.Sprintf("comparisons[%d]", i), "is %v (%v to %v): finite ratios of at least 0 belong there", c.Ratio, c.Lo, c.Hi)
+			return invalid(fmt.Sprintf("comparisons[%d]", i), "is %v (%v to %v): expected finite, non-negative ratios", c.Ratio, c.Lo, c.Hi)
 		}
 		if c.Lo > c.Hi {
-			return invalid(fmt.Sprintf("comparisons[%d]", i), "has an interval from %v to %v, which is upside down", c.Lo, c.Hi)
+			return invalid(fmt.Sprintf("comparisons[%d]", i), "has an interval from %v to %v, which is reversed", c.Lo, c.Hi)
 		}
 	}
 	for i := range run.Summary {
@@ -85,20 +85,20 @@ func validateCell(c *Cell) *ValidationError {
 		return invalid(".repetition", "is %d: a count cannot be negative", c.Repetition)
 	}
 	if bad(c.StartedS) || c.StartedS < 0 {
-		return invalid(".started_s", "is %v: seconds of at least 0 belong there", c.StartedS)
+		return invalid(".started_s", "is %v: expected a non-negative number of seconds", c.StartedS)
 	}
 	if p := c.Promise; p != nil {
 		if p.Lose != LoseNothing && p.Lose != LoseMillis && p.Lose != LoseUnbounded {
-			return invalid(".promise.lose", "is %q: one of %s, %s, %s belongs there", p.Lose, LoseNothing, LoseMillis, LoseUnbounded)
+			return invalid(".promise.lose", "is %q: expected one of %s, %s, %s", p.Lose, LoseNothing, LoseMillis, LoseUnbounded)
 		}
 		if bad(p.Ms) || p.Ms < 0 {
-			return invalid(".promise.ms", "is %v: milliseconds of at least 0 belong there", p.Ms)
+			return invalid(".promise.ms", "is %v: expected a non-negative number of milliseconds", p.Ms)
 		}
 	}
 	switch c.Evidence {
 	case "", EvidenceProcessKill, EvidenceSimulatedDisk, EvidenceVM, EvidencePower:
 	default:
-		return invalid(".evidence", "is %q, which is no kind of evidence", c.Evidence)
+		return invalid(".evidence", "is %q, which is not a known evidence level", c.Evidence)
 	}
 	return cmp.Or(validateVerdict(c.Verdict), validateMetrics(c.Metrics), validateParams(c.Params),
 		validateSeries(c.Series), validateDisk(c.DiskSeries), validateIDs(c.IDs), validateEvents(c.Events))
@@ -109,7 +109,7 @@ func validateVerdict(v string) *ValidationError {
 	case Held, Broken, Unknown, Invalid:
 		return nil
 	}
-	return invalid(".verdict", "is %q: one of %s, %s, %s, %s belongs there", v, Held, Broken, Unknown, Invalid)
+	return invalid(".verdict", "is %q: expected one of %s, %s, %s, %s", v, Held, Broken, Unknown, Invalid)
 }
 
 // countMetrics are whole things, which one cannot have fewer than none of.
@@ -124,7 +124,7 @@ func validateMetrics(metrics map[string]float64) *ValidationError {
 		case name == "":
 			return invalid(".metrics", "has a metric without a name")
 		case bad(v):
-			return invalid(where, "is %v: what was not measured must be absent", v)
+			return invalid(where, "is %v: omit a metric that was not measured", v)
 		case v < 0 && slices.Contains(countMetrics, name):
 			return invalid(where, "is %v: a count cannot be negative", v)
 		case v < 0 && (strings.HasPrefix(name, "latency_") || name == "tps"):
@@ -166,7 +166,7 @@ func validateParam(value any) *ValidationError {
 	case map[string]any:
 		return validateParams(v)
 	default:
-		return invalid("", "is a Go %T: a string, a number, true, false or a list of those belongs there", value)
+		return invalid("", "is a Go %T: expected a string, a number, true, false or a list of those", value)
 	}
 	return nil
 }
@@ -203,12 +203,12 @@ func validateIDs(ids []IDRange) *ValidationError {
 	for i, r := range ids {
 		where := fmt.Sprintf(".ids[%d]", i)
 		if r.From > r.To {
-			return invalid(where, "goes from %d to %d, which is upside down", r.From, r.To)
+			return invalid(where, "goes from %d to %d, which is reversed", r.From, r.To)
 		}
 		switch r.Outcome {
 		case OutcomeAcked, OutcomeRefused, OutcomeUnknown, OutcomeNeverAttempted:
 		default:
-			return invalid(where+".outcome", "is %q: one of acked, refused, unknown, never-attempted belongs there", r.Outcome)
+			return invalid(where+".outcome", "is %q: expected one of acked, refused, unknown, never-attempted", r.Outcome)
 		}
 	}
 	return nil

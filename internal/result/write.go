@@ -32,7 +32,7 @@ func Write(path string, run *Run) error {
 // compared by line and one cell taken out with grep.
 func Encode(run *Run) ([]byte, error) {
 	if run == nil {
-		return nil, errors.New("encode the run: there is none")
+		return nil, errors.New("encode the run: it is nil")
 	}
 	if err := Validate(run); err != nil {
 		return nil, err
