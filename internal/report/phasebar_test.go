@@ -45,7 +45,7 @@ func TestPartsSayWhenTheyExceedTheWhole(t *testing.T) {
 	run := &result.Run{Cells: []result.Cell{{Setup: "pg-single", Experiment: "commit", Verdict: result.Held, Params: map[string]any{"disk": "d", "clients": 1},
 		Metrics: map[string]float64{"latency_mean_ms": 1, "commit_flush_ms": 0.9, "replication_ms": 0.3, "wait_samples": 60}}}}
 	charts := partsCharts(result.Groups(run))
-	if len(charts) != 1 || len(charts[0].Notes) != 1 || !strings.Contains(charts[0].Notes[0], "0.20 ms more than the whole") || charts[0].Rows[0].Rest.Main != "−0.20" {
+	if len(charts) != 1 || len(charts[0].Notes) != 1 || !strings.Contains(charts[0].Notes[0], "exceed the total by 0.20 ms") || charts[0].Rows[0].Rest.Main != "−0.20" {
 		t.Errorf("%+v", charts)
 	}
 	delete(run.Cells[0].Metrics, "commit_flush_ms")
@@ -67,7 +67,7 @@ func TestFindCell(t *testing.T) {
 		}
 	}
 	for name, want := range map[string]string{
-		"1": "has 2 measurements: name one, as cell-pg-single-d-flush-patterna-r1, cell-", "7": "no cell 7", "0": "no cell 0", "nonsense": `no cell "nonsense"`, "": `no cell ""`,
+		"1": "has 2 measurements: choose one of cell-pg-single-d-flush-patterna-r1, cell-", "7": "no cell 7", "0": "no cell 0", "nonsense": `no cell "nonsense"`, "": `no cell ""`,
 	} {
 		if _, _, err := FindCell(run, name); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v", name, err)

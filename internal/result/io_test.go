@@ -185,7 +185,7 @@ func TestReadSaysWhatIsWrong(t *testing.T) {
 	if _, err := result.Decode([]byte(`{"schema":9}`)); !errors.As(err, &se) || se.Schema != 9 || se.Supported != result.Schema {
 		t.Errorf("a newer schema gives %v", err)
 	}
-	if _, err := result.Read(t.TempDir()); !errors.Is(err, fs.ErrNotExist) || !strings.Contains(err.Error(), "not the folder of a run") {
+	if _, err := result.Read(t.TempDir()); !errors.Is(err, fs.ErrNotExist) || !strings.Contains(err.Error(), "has no run.json") {
 		t.Errorf("an empty folder gives %v", err)
 	}
 }

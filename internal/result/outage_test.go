@@ -98,7 +98,7 @@ func TestBoundNeedsLag(t *testing.T) {
 		cell.Fault, cell.Params["lag_ms"] = c.fault, c.lag
 		name := fmt.Sprintf("%s, %s, lag %d", c.setup, c.fault, c.lag)
 		s := first(t, cell).Sentence
-		if strings.Contains(s, "the true rate") != c.bound || strings.Contains(s, "asynchronous replication would hardly have lost any either") == c.bound {
+		if strings.Contains(s, "the probability of loss") != c.bound || strings.Contains(s, "asynchronous replication might have lost nothing too") == c.bound {
 			t.Errorf("%s: %s", name, s)
 		}
 	}

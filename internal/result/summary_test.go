@@ -32,8 +32,8 @@ func TestSentenceOfTwentyCleanCuts(t *testing.T) {
 		cells = append(cells, c)
 	}
 	s := first(t, cells...)
-	want := "pg-any1 on local-nvme: lost nothing in 20 power cuts with replication cut 200 ms earlier (41,220 acknowledged writes; with 0 of 20 losing data, " +
-		"the true rate of lossy power cuts is below 14 % at 95 %); was down for 1.9 s at the median."
+	want := "pg-any1 on local-nvme: lost nothing in 20 power cuts with replication cut 200 ms earlier (41,220 acknowledged writes; " +
+		"the probability of loss per power cut is below 14 % at 95 % confidence); was down for 1.9 s at the median, plus the operator's response time."
 	if s.Sentence != want {
 		t.Errorf("got  %s\nwant %s", s.Sentence, want)
 	}
@@ -65,7 +65,7 @@ func TestSentencesSayWhatHappened(t *testing.T) {
 	allowed := cut("pg-async", 1, result.Held, map[string]float64{"acked": 900, "lost": 317, "lost_ms": 1585, "first_ack_ms": 700})
 	allowed.Promise = &result.Promise{Lose: result.LoseUnbounded}
 	allowed.Params["lag_ms"] = 1500
-	if s := first(t, allowed); !strings.Contains(s.Sentence, "standbys cut off 1.5 s before") || !strings.Contains(s.Sentence, "as expected: it promises no limit") {
+	if s := first(t, allowed); !strings.Contains(s.Sentence, "replication cut 1.5 s earlier") || !strings.Contains(s.Sentence, "as expected: it promises no limit") {
 		t.Error(s.Sentence)
 	}
 	bounded := allowed
