@@ -12,7 +12,7 @@ import (
 
 // Budget is the time after which the demo starts no further round of repetitions.
 // It leaves room for the round in progress to end within four minutes.
-const Budget = 190 * time.Second
+const Budget = 185 * time.Second
 
 // NewDir creates a run directory under parent, or a temporary one if parent is not writable.
 func NewDir(parent string, now time.Time) (string, error) {

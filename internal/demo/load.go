@@ -34,6 +34,23 @@ type load struct {
 	done      chan error // the driver's result
 }
 
+// authorizeDriver makes the client role a superuser. The driver sets lc_messages,
+// which cannot be granted separately before PostgreSQL 15.
+func authorizeDriver(ctx context.Context, c *localcluster.Cluster) error {
+	ctx, cancel := context.WithTimeout(ctx, killTimeout)
+	defer cancel()
+	primary, err := c.Primary(ctx)
+	if err != nil {
+		return err
+	}
+	conn, err := pgx.Connect(ctx, primary.SuperuserDSN())
+	if err != nil {
+		return err
+	}
+	_, err = conn.Exec(ctx, "ALTER ROLE "+localcluster.Role+" SUPERUSER")
+	return errors.Join(err, conn.Close(ctx))
+}
+
 // startLoad recreates the table and logs every write to historyFile. The caller must call stop.
 func startLoad(ctx context.Context, c *localcluster.Cluster, dir, historyFile string) (*load, error) {
 	err := onPrimary(ctx, c, func(conn *pgx.Conn) error {

@@ -46,6 +46,9 @@ func (p *ProcessKill) Run(ctx context.Context) (_ *result.Run, err error) {
 		return nil, fmt.Errorf("start the local cluster: %w", err)
 	}
 	defer func() { err = errors.Join(err, c.Stop()) }()
+	if err := authorizeDriver(ctx, c); err != nil {
+		return nil, fmt.Errorf("authorize the write load: %w", err)
+	}
 	for n := 1; n <= kills && err == nil; n++ {
 		p.Progress.Live(fmt.Sprintf("killing the primary under load (%d of %d)", n, kills))
 		cell := &result.Cell{

@@ -19,7 +19,7 @@ func TestBudgetSkipsWholeRepetitionsAndNoFaultOfTheDemo(t *testing.T) {
 		t.Fatal(err)
 	}
 	// Each cell takes one second.
-	for budget, want := range map[time.Duration]int{0: 0, time.Second: 9, 19 * time.Second: 3, time.Hour: 0} {
+	for budget, want := range map[time.Duration]int{0: 0, time.Second: 15, 19 * time.Second: 9, time.Hour: 0} {
 		i := 0
 		r := &Runner{Budget: budget, run: &result.Run{}, started: time.Unix(0, 0), Now: func() time.Time { return time.Unix(int64(i), 0) }}
 		for i < len(cells) && !r.skipOverBudget(cells, i) {

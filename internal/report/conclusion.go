@@ -88,8 +88,9 @@ func (h *headline) latencySentence(run *result.Run, subject *headlineRow) string
 		return "Comparing commit latency needs more repetitions"
 	}
 	noise := result.NoiseOf(run.Noise, "commit", metric, "")
-	if reading, different := result.Reading(iv.Point, iv.Lo, iv.Hi, noise); !different {
-		return fmt.Sprintf("Commit latency of %s against %s: %s", b.name, a.name, reading)
+	if _, different := result.Reading(iv.Point, iv.Lo, iv.Hi, noise); !different {
+		return fmt.Sprintf("The difference in commit latency between %s and %s is within this run's noise (ratio %s, 95 %% confidence interval %s–%s)",
+			b.name, a.name, ratioText(iv.Point), ratioText(iv.Lo), ratioText(iv.Hi))
 	}
 	if iv.Point < 1 {
 		a, b, iv.Point, iv.Lo, iv.Hi = b, a, 1/iv.Point, 1/iv.Hi, 1/iv.Lo

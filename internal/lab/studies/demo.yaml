@@ -11,7 +11,7 @@ experiments:
   - experiment: commit
     clients: [1]
     seconds: 2
-    repeat: 6
+    repeat: 8
     scale: 1
   # Standbys on one machine have almost no lag, so a plain power cut would lose nothing.
   # Both replicated setups therefore have replication cut 200 ms before the power.
