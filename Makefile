@@ -42,7 +42,7 @@ deps: ## install the Debian packages that the lab needs
 deps-test: ## install the programs that the tests need
 	@scripts/deps test
 
-demo: deps build ## the main job: measure, pull the plug, write a report (under 5 minutes)
+demo: deps build ## compare three setups through a power cut (about 3 minutes)
 	@scripts/demo
 
 test: deps-test build lint docs-check ## lint and the default suite (under 8 minutes on two cores)
