@@ -59,7 +59,8 @@ func checkClusterDemoFlags(env Env, o localcluster.Options) error {
 }
 
 func runClusterDemo(ctx context.Context, env Env, o localcluster.Options) error {
-	if _, err := postgres.FindBinDir(""); err != nil {
+	o.BinDir = env.Getenv("HOLDFAST_PG_BINDIR")
+	if _, err := postgres.FindBinDir(o.BinDir); err != nil {
 		return infraError(err)
 	}
 	if err := checkClusterDemoFlags(env, o); err != nil {

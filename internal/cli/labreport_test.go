@@ -33,7 +33,7 @@ func TestReportOfACell(t *testing.T) {
 	page := filepath.Join(dir, "cell.html")
 	const id = "cell-pg-any1-local-nvme-power-off-r2"
 	code, out, errs := runReport(t.Context(), dir, "--cell", id, "--html", page)
-	if code != exitOK || !strings.Contains(out, id) || !strings.Contains(out, "Its course") || errs != "report: "+page+"\n" {
+	if code != exitOK || !strings.Contains(out, id) || !strings.Contains(out, "Timeline") || errs != "report: "+page+"\n" {
 		t.Errorf("exit %d, %s\n%s", code, errs, out)
 	}
 	data, err := os.ReadFile(page)

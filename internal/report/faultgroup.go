@@ -12,6 +12,7 @@ import (
 // and phases, and every cell.
 type faultGroup struct {
 	badge
+	Scripted                  bool
 	ID, Title, Mark, Sentence string
 	Base                      string // setup and disk
 	Top                       string // of the charts' height
@@ -83,7 +84,7 @@ func faultGroups(run *result.Run, groups []result.Group, ids cellIDs) []faultGro
 func newFaultGroup(g *result.Group, ids cellIDs, sentence string, brief bool) faultGroup {
 	one, _ := result.FaultNoun(g.Fault(), g.Experiment)
 	f := faultGroup{badge: groupBadge(g), ID: groupID(g), Title: result.On(g.Setup, g.Params) + ": " + one,
-		Mark: mark(g.Simulated), Base: result.On(g.Setup, g.Params), Sentence: sentence, Phases: phases(g), Open: len(g.Cells) <= openUpTo && !brief, Fault: one}
+		Mark: mark(g.Simulated), Base: result.On(g.Setup, g.Params), Sentence: sentence, Phases: phases(g), Open: len(g.Cells) <= openUpTo && !brief, Fault: one, Scripted: g.WaitsForOperator()}
 	if c := g.Conditions(); c != "" {
 		f.Title += ", " + c
 	}

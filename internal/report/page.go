@@ -101,7 +101,7 @@ func newSummaryPage(run *result.Run, groups []result.Group) *page {
 		p.Warnings = append(p.Warnings, "This run did not finish: it was interrupted or is still running. Only completed cells are shown.")
 	}
 	if factsOf(groups).processKill {
-		p.Warnings = append(p.Warnings, "This was a process kill, not a power cut. It tests failover, but unflushed data survives a kill, and peers notice it sooner than a dead host.")
+		p.Warnings = append(p.Warnings, "This was a process kill, not a power cut. It tests failover, but unflushed data survives a kill, and peers may notice it sooner than a dead host.")
 	}
 	if line := selftestLine(run); line != "" {
 		p.Warnings = append(p.Warnings, line)

@@ -394,7 +394,7 @@ func againClause(g *Group, short bool) string {
 		return "did not resume writes"
 	}
 	var parts []string
-	if all, ok := g.Outages(); ok {
+	if all, ok := g.Downtimes(); ok {
 		text := "was down for " + all.Text(all.Median, Duration)
 		if all.N > 1 {
 			text += " at the median"
