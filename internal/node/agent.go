@@ -21,6 +21,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/pki"
 	"github.com/holdfast-db/holdfast/internal/pulse"
@@ -65,6 +66,7 @@ type agent struct {
 
 	founderFormats map[string]int // what the other members announced during bootstrap
 
+	board    *alarm.Board // alarms raised outside the core
 	promises *promises
 	reloaded reloaded
 	saving   sync.Mutex
@@ -198,7 +200,7 @@ func nodeName(c *tls.Config) string {
 func newAgent(o Options) (*agent, error) {
 	member, _ := o.Config.Self()
 	a := &agent{
-		o: o, c: o.Config, self: cluster.NodeID(o.Config.Node), member: member, log: o.Log, start: time.Now(),
+		o: o, c: o.Config, self: cluster.NodeID(o.Config.Node), member: member, log: o.Log, start: time.Now(), board: alarm.NewBoard(o.Log),
 		events: make(chan cluster.Event, 1024), heard: map[cluster.NodeID]cluster.Heartbeat{}, heardAt: map[cluster.NodeID]time.Time{},
 		alarms: map[string]string{}, fading: map[string]time.Time{}, credentials: map[cluster.NodeID]instance.Credential{}, answers: map[uint64]chan cluster.Answer{}, said: map[string]time.Time{}, journal: journal{self: cluster.NodeID(o.Config.Node)},
 	}
@@ -309,7 +311,7 @@ func (a *agent) instanceConfig() instance.Config {
 			h, p := splitAddress(m.Postgres)
 			return instance.Endpoint{Host: h, Port: p}, ok && !m.Witness
 		},
-		Credential: a.credential, Spare: a.spare, Remade: a.remade, Exe: a.o.Exe, Log: a.log,
+		Credential: a.credential, Spare: a.spare, Remade: a.remade, Exe: a.o.Exe, Log: a.log, Alarms: a.board,
 	}
 }
 

@@ -29,7 +29,7 @@ const faded = time.Hour
 
 // alarmed is what people are told of now; with mu held.
 func (a *agent) alarmed() map[string]string {
-	out := map[string]string{}
+	out := a.board.Active()
 	for k, text := range a.alarms {
 		if at, fades := a.fading[k]; fades && time.Since(at) > faded {
 			delete(a.alarms, k)

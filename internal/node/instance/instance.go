@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance/wal"
 )
 
@@ -67,6 +68,8 @@ type Config struct {
 	Remade func(ctx context.Context, id uint64, took time.Duration, err error) `json:"-"`
 	Exe    string                                                              // this program, for restore_command
 	Log    *slog.Logger                                                        `json:"-"`
+	// Alarms receives the alarms that the parts raise. It may be nil.
+	Alarms *alarm.Board `json:"-"`
 }
 
 // Instance is one node's Postgres. It routes effects to the parts that own the state. Methods

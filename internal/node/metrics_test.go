@@ -1,0 +1,34 @@
+package node
+
+import (
+	"bytes"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
+)
+
+var alarmExample = alarm.Define("example")
+
+func TestAlarmReachesMetricsAndLog(t *testing.T) {
+	var log bytes.Buffer
+	a := &agent{c: &config.Node{Cluster: "c", Node: "n"}, board: alarm.NewBoard(slog.New(slog.NewTextHandler(&log, nil)))}
+	for _, step := range []struct{ text, value string }{{"", "0"}, {"first", "1"}, {"second", "1"}, {"", "0"}} {
+		a.board.Set(alarmExample, step.text)
+		if got := a.local().Alarms["example"]; got != step.text {
+			t.Errorf("status shows %q, want %q", got, step.text)
+		}
+		w := httptest.NewRecorder()
+		a.public("").ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", nil))
+		if want := `holdfast_alarm{cluster="c",kind="example",node="n"} ` + step.value; !strings.Contains(w.Body.String(), want) {
+			t.Errorf("no %s in\n%s", want, w.Body)
+		}
+	}
+	if strings.Count(log.String(), "\n") != 2 {
+		t.Errorf("want one line for raising and one for clearing:\n%s", &log)
+	}
+}
