@@ -72,7 +72,7 @@ bench: build ## benchmark the simulated disk and the load client
 	HOLDFAST_LONG=1 go test -count=1 -timeout 30m -run 'Speed' -v ./internal/disk/...
 
 sim: ## the decision core: 10,000 simulated schedules and every mutation
-	go test -tags mutations -count=1 -timeout 30m ./internal/cluster/sim -run 'TestSim|TestKept|TestMutations' -schedules 10000 -v
+	go test -tags mutations -count=1 -timeout 30m ./internal/cluster/sim -run 'TestSim|TestKept|TestMutations|TestShrink' -schedules 10000 -v
 
 majors: deps-test build ## test the agent on PostgreSQL 13, 14, 16, 17 and 18, or MAJORS="17 18"
 	@scripts/majors

@@ -6,12 +6,12 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"syscall"
 
 	"github.com/spf13/cobra"
 
+	"github.com/holdfast-db/holdfast/internal/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/lab"
 	"github.com/holdfast-db/holdfast/internal/report"
 	"github.com/holdfast-db/holdfast/internal/result"
@@ -110,17 +110,5 @@ func labReportCell(env Env, run *result.Run, f labReportFlags) error {
 
 // writePage replaces a page as a whole, so that no reader finds half of one.
 func writePage(name string, write func(io.Writer) error) error {
-	f, err := os.CreateTemp(filepath.Dir(name), ".report-*")
-	if err != nil {
-		return fmt.Errorf("write the report: %w", err)
-	}
-	defer func() { _ = os.Remove(f.Name()) }()
-	if err := write(f); err != nil {
-		_ = f.Close()
-		return fmt.Errorf("write the report: %w", err)
-	}
-	if err := errors.Join(f.Chmod(0o644), f.Close()); err != nil {
-		return fmt.Errorf("write the report: %w", err)
-	}
-	return os.Rename(f.Name(), name)
+	return atomicfile.WriteFunc(name, 0o644, write)
 }

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/holdfast-db/holdfast/internal/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/lab/experiment"
 	"github.com/holdfast-db/holdfast/internal/result"
@@ -31,7 +32,7 @@ func keepStudy(dir string, s *config.Study) (hash string, err error) {
 		return "", fmt.Errorf("save the study: %w", err)
 	}
 	name := filepath.Join(dir, studyFile)
-	if err := errors.Join(os.WriteFile(name+".part", b.Bytes(), 0o644), os.Rename(name+".part", name)); err != nil {
+	if err := atomicfile.Write(name, b.Bytes(), 0o644); err != nil {
 		return "", fmt.Errorf("save the study: %w", err)
 	}
 	return fmt.Sprintf("%x", sha256.Sum256(b.Bytes())), nil

@@ -15,6 +15,7 @@ import (
 
 	"github.com/HdrHistogram/hdrhistogram-go"
 
+	"github.com/holdfast-db/holdfast/internal/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/check"
 	"github.com/holdfast-db/holdfast/internal/history"
 	"github.com/holdfast-db/holdfast/internal/result"
@@ -81,15 +82,10 @@ func survivorsFile(historyFile string) string { return historyFile + ".survivors
 func (s *Survivors) write(dir, historyFile string) (err error) {
 	s.Schema = survivorsSchema
 	name := filepath.Join(dir, survivorsFile(historyFile))
-	f, err := os.Create(name + ".part")
-	if err != nil {
-		return fmt.Errorf("save the survivors: %w", err)
-	}
-	z := gzip.NewWriter(f)
-	err = errors.Join(json.NewEncoder(z).Encode(s), z.Close(), f.Sync(), f.Close())
-	if err == nil {
-		err = os.Rename(f.Name(), name)
-	}
+	err = atomicfile.WriteFunc(name, 0o644, func(w io.Writer) error {
+		z := gzip.NewWriter(w)
+		return errors.Join(json.NewEncoder(z).Encode(s), z.Close())
+	})
 	if err != nil {
 		return fmt.Errorf("save the survivors: %w", err)
 	}

@@ -1,7 +1,6 @@
 package local
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 )
 
@@ -116,7 +116,7 @@ func memoryParents() []string {
 }
 
 // boundingParents are those of a /proc/PID/cgroup and a mountinfo file.
-func boundingParents(own string, mountinfo io.Reader) []string {
+func boundingParents(own string, table io.Reader) []string {
 	const controller = "memory"
 	path := ""
 	for line := range strings.Lines(own) {
@@ -126,12 +126,13 @@ func boundingParents(own string, mountinfo io.Reader) []string {
 		}
 	}
 	var parents []string
-	sc := bufio.NewScanner(mountinfo)
-	for sc.Scan() {
-		before, after, _ := strings.Cut(sc.Text(), " - ")
-		left, right := strings.Fields(before), strings.Fields(after)
-		if len(left) >= 5 && len(right) >= 3 && right[0] == "cgroup" && hasWord(right[2], controller) && path != "" {
-			parents = append(parents, below(left[4], left[3], path))
+	mounts, err := mountinfo.GetMountsFromReader(table, nil)
+	if err != nil {
+		return nil
+	}
+	for _, m := range mounts {
+		if m.FSType == "cgroup" && hasWord(m.VFSOptions, controller) && path != "" {
+			parents = append(parents, below(m.Mountpoint, m.Root, path))
 		}
 	}
 	return parents

@@ -1,14 +1,14 @@
 package guest
 
 import (
-	"bufio"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
-	"strings"
+	"slices"
 
+	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 )
 
@@ -100,25 +100,13 @@ func detachDisks(own string) error {
 
 // DiskMounts returns the mount points of simulated disks in a mountinfo file,
 // the latest first.
-func DiskMounts(mountinfo io.Reader) ([]string, error) {
+func DiskMounts(table io.Reader) ([]string, error) {
 	var points []string
-	sc := bufio.NewScanner(mountinfo)
-	for sc.Scan() {
-		before, after, ok := strings.Cut(sc.Text(), " - ")
-		if !ok || !strings.HasPrefix(after, FSType+" ") {
-			continue
-		}
-		if fields := strings.Fields(before); len(fields) > 4 {
-			points = append([]string{unescapeMount(fields[4])}, points...)
-		}
+	mounts, err := mountinfo.GetMountsFromReader(table, mountinfo.FSTypeFilter(FSType))
+	for _, m := range slices.Backward(mounts) {
+		points = append(points, m.Mountpoint)
 	}
-	return points, sc.Err()
-}
-
-// unescapeMount undoes mountinfo's octal escapes of space, tab, newline and
-// backslash.
-func unescapeMount(s string) string {
-	return strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`).Replace(s)
+	return points, err
 }
 
 func coverSystemDirs() error {
