@@ -15,34 +15,33 @@ import (
 	"github.com/holdfast-db/holdfast/internal/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/diagnose"
 	"github.com/holdfast-db/holdfast/internal/diagnose/show"
+	"github.com/holdfast-db/holdfast/internal/termtext"
 )
 
 // diagnoseFlags are what the command line asks for.
 type diagnoseFlags struct {
-	length, interval time.Duration
-	asJSON, watch    bool
-	html             string
+	length, interval       time.Duration
+	asJSON, watch, verbose bool
+	html                   string
 }
 
 func newDiagnoseCmd(env Env) *cobra.Command {
 	var f diagnoseFlags
 	cmd := &cobra.Command{
 		Use:   "diagnose [DSN]",
-		Short: "Where a Postgres transaction's time goes, and whether storage is to blame",
-		Long: `Samples a running PostgreSQL (13 to 18) over one read-only connection, takes its mean
-transaction apart (page reads, commit flush, locks, processors, client, …), and says in two
-sentences what the bottleneck is and what it is not. Nothing is changed or restarted.
+		Short: "Find the bottleneck of a running Postgres server",
+		Long: `Sample a running PostgreSQL server (13 to 18) over one read-only connection. Report where
+transactions spend their time, whether storage is the bottleneck, and what to do next.
 
-DSN is what psql takes: a URL, keywords and values, the name of a database, or nothing for the
-environment's (PGHOST, PGSERVICE, ~/.pgpass, …). A role with pg_monitor sees everything; with
-less, it says what is missing. On the server's own machine it looks at processors and devices too.
-See docs/diagnose.md.`,
+DSN is a URL, a keyword/value string or a database name, as in psql. Without it, PGHOST,
+PGSERVICE and the other libpq settings apply. Use a role with pg_monitor. Run on the database
+host to include CPU and device metrics.`,
 		Example: `  holdfast diagnose
   holdfast diagnose "host=db1 user=monitor dbname=app" --for 60s --html db1.html
   holdfast diagnose service=production --json > db1.json`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) > 1 {
-				return fmt.Errorf("give one DSN, in quotes if it has blanks, as in: holdfast diagnose %q", "host=db1 user=monitor")
+				return fmt.Errorf("give one DSN, in quotes if it contains spaces, as in: holdfast diagnose %q", "host=db1 user=monitor")
 			}
 			return nil
 		},
@@ -57,20 +56,21 @@ See docs/diagnose.md.`,
 			return runDiagnose(cmd.Context(), env, dsn, f)
 		},
 	}
-	cmd.Flags().DurationVar(&f.length, "for", 30*time.Second, "how long to look")
-	cmd.Flags().DurationVar(&f.interval, "interval", 50*time.Millisecond, "from sample to sample; widened where it would cost over 1 % of a core")
+	cmd.Flags().DurationVar(&f.length, "for", 30*time.Second, "how long to sample")
+	cmd.Flags().DurationVar(&f.interval, "interval", 50*time.Millisecond, "time between samples; raised to stay under 1% of a CPU")
 	cmd.Flags().BoolVar(&f.asJSON, "json", false, "print JSON")
-	cmd.Flags().StringVar(&f.html, "html", "", "write one HTML file, too")
-	cmd.Flags().BoolVar(&f.watch, "watch", false, "again and again, until interrupted; with --json one line each")
+	cmd.Flags().StringVar(&f.html, "html", "", "also write an HTML report to this file")
+	cmd.Flags().BoolVar(&f.watch, "watch", false, "repeat until interrupted; with --json, print one line per report")
+	cmd.Flags().BoolVarP(&f.verbose, "verbose", "v", false, "print the full report: waits, statements, rates and host metrics")
 	return cmd
 }
 
 func (f diagnoseFlags) check() error {
 	switch {
 	case f.length < time.Second || f.length > time.Hour:
-		return fmt.Errorf("--for %v: give a time from 1s to 1h", f.length)
+		return fmt.Errorf("--for %v: use a duration from 1s to 1h", f.length)
 	case f.interval < time.Millisecond || f.interval > f.length/10:
-		return fmt.Errorf("--interval %v: give a time from 1ms to a tenth of --for", f.interval)
+		return fmt.Errorf("--interval %v: use a duration from 1ms to a tenth of --for", f.interval)
 	}
 	if f.html == "" {
 		return nil
@@ -108,7 +108,7 @@ func diagnoseOnce(ctx context.Context, env Env, dsn string, f diagnoseFlags) err
 		return infraError(err)
 	}
 	if i := d.Interrupted; i != nil && !i.Alive && !f.watch {
-		return infraError(fmt.Errorf("after %.1f s: %s; the diagnosis is of what was seen until then", i.AtS, i.Text))
+		return infraError(fmt.Errorf("after %.1f s: %s; the report covers the time until then", i.AtS, i.Text))
 	}
 	return ctx.Err()
 }
@@ -127,7 +127,7 @@ func diagnoseError(err error) error {
 
 func printDiagnosis(env Env, d diagnose.Diagnosis, f diagnoseFlags) error {
 	if f.html != "" {
-		if err := writeHTML(f.html, d); err != nil {
+		if err := atomicfile.WriteFunc(f.html, 0o644, func(w io.Writer) error { return show.HTML(w, d) }); err != nil {
 			return err
 		}
 	}
@@ -141,18 +141,17 @@ func printDiagnosis(env Env, d diagnose.Diagnosis, f diagnoseFlags) error {
 	if f.watch && isTerminal(env.Stdout) {
 		fmt.Fprint(env.Stdout, "\x1b[H\x1b[2J")
 	}
-	if err := show.Text(env.Stdout, d); err != nil {
+	render := show.Summary
+	if f.verbose {
+		render = show.Text
+	}
+	if err := render(env.Stdout, d); err != nil {
 		return err
 	}
 	if f.html != "" {
-		fmt.Fprintf(env.Stdout, "\nwritten: %s\n", f.html)
+		fmt.Fprintln(env.Stdout, "HTML report:", termtext.Tail(f.html, termtext.Width-len("HTML report: ")))
 	}
 	return nil
-}
-
-// writeHTML replaces the file as a whole: a browser that looks never sees half of it.
-func writeHTML(path string, d diagnose.Diagnosis) error {
-	return atomicfile.WriteFunc(path, 0o644, func(w io.Writer) error { return show.HTML(w, d) })
 }
 
 // diagnoseProgress is one line that is written over on a terminal, and one
@@ -179,7 +178,7 @@ func (p *diagnoseProgress) step(done, total time.Duration, samples int) {
 		return
 	}
 	p.last, p.shown = done, p.terminal
-	line := fmt.Sprintf("looking: %.0f of %.0f s, %d samples", done.Seconds(), total.Seconds(), samples)
+	line := fmt.Sprintf("sampling: %.0f of %.0f s, %d samples", done.Seconds(), total.Seconds(), samples)
 	if p.terminal {
 		fmt.Fprintf(p.w, "\r\x1b[K%s", line)
 		return

@@ -35,19 +35,19 @@ func TestDiagnose(t *testing.T) {
 	if d.Schema != diagnose.Schema || d.Verdict.Cause != diagnose.CauseIdle || len(d.Symptoms) != 5 || d.Sampling.Samples < 10 {
 		t.Errorf("%s", out)
 	}
-	if html, err := os.ReadFile(page); err != nil || !strings.Contains(string(html), "Five symptoms") {
+	if html, err := os.ReadFile(page); err != nil || !strings.Contains(string(html), "Symptoms") {
 		t.Errorf("%v", err)
 	}
-	if left, _ := filepath.Glob(filepath.Join(filepath.Dir(page), ".holdfast-*")); len(left) != 0 {
+	if left, _ := filepath.Glob(filepath.Join(filepath.Dir(page), "*")); len(left) != 1 {
 		t.Errorf("left behind: %v", left)
 	}
 	for ; ; length *= 2 { // what sufficed before may not do so again
-		code, out, errs = runMeasure(t.Context(), "", "diagnose", s.DSN(), "--for", length.String())
+		code, out, errs = runMeasure(t.Context(), "", "diagnose", s.DSN(), "--for", length.String(), "--verbose")
 		if code != exitOK || strings.Contains(out, "Verdict: idle") || length > 20*time.Second {
 			break
 		}
 	}
-	for _, want := range []string{"Verdict: idle", "Five symptoms", "Its own cost", "clock source"} {
+	for _, want := range []string{"Verdict: idle", "Symptoms", "Sampling overhead", "clock source"} {
 		if code != exitOK || !strings.Contains(out, want) {
 			t.Errorf("exit %d, %s: no %q in\n%s", code, errs, want, out)
 		}
@@ -77,7 +77,7 @@ func TestDiagnose(t *testing.T) {
 			break
 		}
 	}
-	if code != exitInterrupted || !strings.Contains(out, "stopped before its time") {
+	if code != exitInterrupted || !strings.Contains(out, "sampling was interrupted") {
 		t.Errorf("exit %d\n%s", code, out)
 	}
 }
@@ -90,8 +90,8 @@ func TestDiagnoseRefusals(t *testing.T) {
 		say  string
 	}{
 		{[]string{"a", "b"}, exitUsage, "give one DSN, in quotes"},
-		{[]string{"postgres://mona:geheimnis@h:port/"}, exitUsage, "connection settings are not usable"},
-		{[]string{"host=/nowhere user=x password=geheimnis"}, exitInfra, "nobody listens there"},
+		{[]string{"postgres://mona:geheimnis@h:port/"}, exitUsage, "invalid connection settings"},
+		{[]string{"host=/nowhere user=x password=geheimnis"}, exitInfra, "no server is listening"},
 		{[]string{"host=/nowhere", "--for", "0s"}, exitUsage, "from 1s to 1h"},
 		{[]string{"host=/nowhere", "--for", "2h"}, exitUsage, "from 1s to 1h"},
 		{[]string{"host=/nowhere", "--interval", "0"}, exitUsage, "--interval"},
@@ -116,7 +116,7 @@ func TestDiagnoseServerDies(t *testing.T) {
 		time.AfterFunc(after, s.Kill)
 		code, out, errs = runMeasure(t.Context(), "", "diagnose", s.DSN(), "--for", (2 * after).String(), "--interval", "20ms")
 	}
-	if code != exitInfra || !strings.Contains(out, "died") || !strings.Contains(errs, "died") && !strings.Contains(errs, "nobody listens") {
+	if code != exitInfra || !strings.Contains(out, "died") || !strings.Contains(errs, "died") && !strings.Contains(errs, "no server is listening") {
 		t.Errorf("exit %d\n%s\n%s", code, out, errs)
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strconv"
 	"strings"
 	"time"
 
@@ -17,7 +16,7 @@ import (
 func newMeasureCmd(env Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "measure",
-		Short: "Measure what storage costs",
+		Short: "Measure storage latency",
 		Args:  cobra.NoArgs,
 		RunE:  func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
@@ -27,18 +26,18 @@ func newMeasureCmd(env Env) *cobra.Command {
 
 func newMeasureDiskCmd(env Env) *cobra.Command {
 	var (
-		asJSON  bool
-		perStep time.Duration
-		only    string
+		asJSON, verbose bool
+		perStep         time.Duration
+		only            string
 	)
 	cmd := &cobra.Command{
 		Use:   "disk PATH",
-		Short: "Measure what a flush costs in a directory: the flush ladder",
-		Long: `Writes blocks of 8 KiB into a directory of its own under PATH and makes each durable
-before the next: four patterns (` + strings.Join(measure.Patterns(), ", ") + `) by three calls
-(` + strings.Join(measure.Calls(), ", ") + `), through the page cache and past it (O_DIRECT). The whole
-ladder takes about 30 s and 64 MiB, and removes what it wrote. A step that the file
-system refuses is skipped with the reason. See docs/measure.md for the JSON.`,
+		Short: "Measure the flush latency of a disk",
+		Long: `Measure how long it takes to write 8 KiB and flush it to disk, as every commit must.
+
+The command runs 24 tests: four write patterns (` + strings.Join(measure.Patterns(), ", ") + `)
+with three sync calls (` + strings.Join(measure.Calls(), ", ") + `), buffered and with O_DIRECT. It takes about
+30 seconds, needs 64 MiB in the directory PATH, and removes its files afterwards.`,
 		Example: `  holdfast measure disk /var/lib/postgresql
   holdfast measure disk . --only zero-filled/fdatasync --for 10s
   holdfast measure disk /mnt/volume --json > volume.json`,
@@ -54,7 +53,7 @@ system refuses is skipped with the reason. See docs/measure.md for the JSON.`,
 				return withCode(exitUsage, fmt.Errorf("--only: %w", err))
 			}
 			if perStep < 10*time.Millisecond || perStep > time.Hour {
-				return withCode(exitUsage, fmt.Errorf("--for %v: give a time per step from 10ms to 1h", perStep))
+				return withCode(exitUsage, fmt.Errorf("--for %v: use a duration from 10ms to 1h", perStep))
 			}
 			p := newStepProgress(env.Stderr, perStep)
 			p.silent = asJSON && !p.terminal // a program that takes both streams as one still finds JSON
@@ -68,12 +67,13 @@ system refuses is skipped with the reason. See docs/measure.md for the JSON.`,
 				enc.SetIndent("", "  ")
 				return infraError(enc.Encode(rep))
 			}
-			return infraError(printLadder(env.Stdout, rep))
+			return infraError(printDiskReport(env.Stdout, rep, verbose))
 		},
 	}
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
-	cmd.Flags().DurationVar(&perStep, "for", time.Second, "measured time per step; from 1s on, changes and drifts inside a step are looked for")
-	cmd.Flags().StringVar(&only, "only", "", "PATTERN[/CALL[/buffered|direct]], several with commas; * matches any")
+	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false, "print every test and the published reference figures")
+	cmd.Flags().DurationVar(&perStep, "for", time.Second, "duration of each test; 1s or more also detects throttling")
+	cmd.Flags().StringVar(&only, "only", "", "run only PATTERN[/CALL[/buffered|direct]] (comma-separated; * matches any)")
 	return cmd
 }
 
@@ -120,70 +120,5 @@ func (p *stepProgress) step(done, total int, s measure.Step) {
 func (p *stepProgress) end() {
 	if p.shown {
 		fmt.Fprint(p.w, "\r\x1b[K")
-	}
-}
-
-// factOrder is the order in which facts are read.
-var factOrder = [...]struct{ key, label string }{
-	{"filesystem", "file system"}, {"mount_point", "mounted at"}, {"mount_options", "mount options"}, {"device", "device"},
-	{"model", "model"}, {"write_cache", "write cache"}, {"fua", "FUA"}, {"rotational", "rotational"}, {"kernel", "kernel"}, {"cpu", "CPU"},
-}
-
-func printLadder(w io.Writer, r *measure.Report) error {
-	var b strings.Builder
-	fmt.Fprintf(&b, "Flush ladder of %s: write %d KiB and make it durable, %v per step\n\n", r.Path, r.Block/1024,
-		time.Duration(r.ForS*float64(time.Second)))
-	for _, f := range factOrder {
-		fmt.Fprintf(&b, "  %-14s %s\n", f.label, r.Facts[f.key])
-	}
-	fmt.Fprintf(&b, "\n%-12s %-10s %-9s %9s %9s %9s %9s %8s\n", "pattern", "call", "cache", "p50 ms", "p99 ms", "mean ms", "max ms", "flushes")
-	for _, s := range r.Steps {
-		printStep(&b, s)
-	}
-	printComparison(&b, r)
-	fmt.Fprintf(&b, "\nHonesty: %s. %s\n", r.Verdict.Word, r.Verdict.Text)
-	_, err := io.WriteString(w, b.String())
-	return err
-}
-
-func printStep(b *strings.Builder, s measure.StepResult) {
-	how := "buffered"
-	if s.Direct {
-		how = "direct"
-	}
-	name := fmt.Sprintf("%-12s %-10s %-9s", s.Pattern, s.Call, how)
-	row := func(l measure.Latency, n int64) string {
-		return fmt.Sprintf(" %9.3f %9.3f %9.3f %9.3f %8d", l.P50Ms, l.P99Ms, l.MeanMs, l.MaxMs, n)
-	}
-	switch {
-	case s.Skipped != "":
-		fmt.Fprintf(b, "%s skipped: %s\n", name, s.Skipped)
-	case s.Latency != nil:
-		fmt.Fprintf(b, "%s%s\n", name, row(*s.Latency, s.Count))
-	}
-	for i, g := range s.Regimes {
-		if i > 0 {
-			name = fmt.Sprintf("%-33s", "")
-		}
-		fmt.Fprintf(b, "%s%s  from %.1f to %.1f s\n", name, row(g.Latency, g.Count), g.FromS, g.ToS)
-	}
-	for _, note := range []string{s.NotSteady, s.Suspicious} {
-		if note != "" {
-			fmt.Fprintf(b, "%12s ^ %s\n", "", note)
-		}
-	}
-}
-
-func printComparison(b *strings.Builder, r *measure.Report) {
-	if r.Headline == nil {
-		return
-	}
-	fmt.Fprintf(b, "\nA WAL flush here (zero-filled, fdatasync, buffered; p50): %.3f ms\n", *r.Headline)
-	for _, c := range r.Compare {
-		fmt.Fprintf(b, "  %-13s %5s ms   here %.2f times that   (%s)\n", c.Name, strconv.FormatFloat(c.FlushMs, 'f', -1, 64), c.Times, c.Source)
-	}
-	fmt.Fprintf(b, "\nPublished, on other machines and by other tools:\n")
-	for _, p := range measure.PublishedFlushes() {
-		fmt.Fprintf(b, "  %-38s %-13s %s\n", p.What, p.Figure, p.Source)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"charm.land/lipgloss/v2"
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/measure"
@@ -41,11 +42,11 @@ func TestMeasureDisk(t *testing.T) {
 	if len(rep.Steps) != 8 || steady && rep.Headline == nil { // of a disk that is not, nothing is said
 		t.Errorf("%+v", rep)
 	}
-	code, out, errs = runMeasure(t.Context(), "", "measure", "disk", dir, "--for", "110ms")
+	code, out, errs = runMeasure(t.Context(), "", "measure", "disk", dir, "--for", "110ms", "--verbose")
 	if code != exitOK {
 		t.Fatalf("exit %d, %s", code, errs)
 	}
-	for _, want := range []string{"zero-filled  fdatasync  buffered", "file system", "local-nvme     0.34 ms", "cloud-volume    2.7 ms", "Published, on other machines", "POSETTE 2026", "Honesty: "} {
+	for _, want := range []string{"zero-filled  fdatasync  buffered", "file system", "Published measurements", "POSETTE 2026", "Durability: "} {
 		if !strings.Contains(out, want) {
 			t.Errorf("the table lacks %q:\n%s", want, out)
 		}
@@ -155,6 +156,32 @@ func TestLabRoundTrip(t *testing.T) {
 		code, out, errs := runMeasure(t.Context(), c.stdin, "lab-roundtrip")
 		if code != c.code || !strings.Contains(errs, c.say) || strings.Contains(out+errs, "sekret") {
 			t.Errorf("%s: exit %d, %q, %q", c.stdin, code, out, errs)
+		}
+	}
+}
+
+func TestMeasureDiskFitsOneScreen(t *testing.T) {
+	long := strings.Repeat("長い/path\n", 200)
+	latency := measure.Latency{P50Ms: 2.7, P99Ms: 31000}
+	for answer, step := range map[string]measure.StepResult{
+		"WAL flush latency: 2.700 ms":     {Count: 9, Latency: &latency, Suspicious: long},
+		"WAL flush latency is unstable (": {Count: 9, Latency: &latency, NotSteady: long},
+		"WAL flush latency is unstable:":  {Count: 9, Regimes: make([]measure.Regime, 2), NotSteady: long},
+		"Flush latency was not measured":  {Skipped: long},
+	} {
+		r := measure.Report{Path: long, Facts: map[string]string{}, Verdict: measure.Verdict{Text: long},
+			Compare: []measure.Compared{{Name: "local-nvme", FlushMs: 0.34, Times: 7.94}, {Name: "cloud-volume"}}}
+		for _, f := range factOrder {
+			r.Facts[f.key] = long
+		}
+		for _, step.Step = range measure.Steps() {
+			r.Steps = append(r.Steps, step)
+		}
+		var b strings.Builder
+		err := printDiskReport(&b, &r, false)
+		out := b.String()
+		if width, height := lipgloss.Size(out); err != nil || width > 100 || height > 25 || !strings.HasPrefix(out, answer) || !strings.Contains(out, "7.94 times the local-nvme") {
+			t.Errorf("%v, %d lines of %d columns:\n%s", err, height, width, out)
 		}
 	}
 }

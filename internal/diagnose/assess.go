@@ -58,6 +58,7 @@ type assessor struct {
 	longIn   map[string]int // of them by part, summed
 	check    []bool
 	hazard   []hazard
+	also     string // secondary findings, appended to the verdict
 }
 
 // look is a kind of session: how often it was seen, and in each sample.
@@ -91,7 +92,7 @@ func (a *assessor) window() {
 	for i := 1; i < len(t); i++ {
 		if t[i].Xacts < t[i-1].Xacts || t[i].Reads < t[i-1].Reads || t[i].Hits < t[i-1].Hits {
 			a.span = 0 // statistics were reset: sums from before and after do not go together
-			a.d.Missing = append(a.d.Missing, "rates: the server's statistics were reset meanwhile")
+			a.d.Missing = append(a.d.Missing, "rates: the server's statistics were reset during sampling")
 		}
 	}
 	if a.span <= 0 {

@@ -88,25 +88,25 @@ func TestVerdict(t *testing.T) {
 		storage string
 		say     string
 	}{
-		{"flush", newScene(1000, 0, flushing).counter("pg_stat_wal", "wal_sync", 7000), CauseFlush, Yes, "at 2.86 ms a flush"},
+		{"flush", newScene(1000, 0, flushing).counter("pg_stat_wal", "wal_sync", 7000), CauseFlush, Yes, "at 2.86 ms per flush"},
 		{"flush of a local disk", newScene(8000, 0, always(client(2, "active", "LWLock", "WALWrite"), client(1, "active", "IO", "WalSync"), client(1, "active", "", ""))).
 			counter("pg_stat_wal", "wal_sync", 60000), CauseNone, No, "no bottleneck"},
 		{"flush by O_DSYNC", newScene(1000, 0, always(client(6, "active", "LWLock", "WALWrite"), client(1, "active", "IO", "WALWrite"))).
-			counter("pg_stat_wal", "wal_write", 7000).counter("pg_stat_wal", "wal_sync", 0).setting("wal_sync_method", "open_datasync"), CauseFlush, Yes, "at 2.86 ms a flush"},
-		{"reads", newScene(500, 4000, always(client(8, "active", "IO", "DataFileRead"), client(1, "active", "", ""))), CauseReads, Yes, "2.00 ms a page"},
+			counter("pg_stat_wal", "wal_write", 7000).counter("pg_stat_wal", "wal_sync", 0).setting("wal_sync_method", "open_datasync"), CauseFlush, Yes, "at 2.86 ms per flush"},
+		{"reads", newScene(500, 4000, always(client(8, "active", "IO", "DataFileRead"), client(1, "active", "", ""))), CauseReads, Yes, "2.00 ms per page"},
 		{"many quick reads", newScene(500, 90000, always(client(8, "active", "IO", "DataFileRead"), client(1, "active", "", ""))), CauseReads, CantTell, "a few slow ones"},
 		{"reads bounded by latency", varied(newScene(500, 0, vary), 400, 2000), CauseReads, Yes, "Transactions wait for pages"},
 		{"reads bounded by rate", varied(newScene(500, 0, vary), 1000, 1010), CauseIOPS, Yes, "while between 2.0 and 10.0 sessions waited"},
-		{"level reads in a queue", newScene(1700, 3000, always(client(29, "active", "IO", "DataFileRead"), client(10, "active", "LWLock", "WALWrite"))), CauseIOPS, Yes, "a queue, no device's latency"},
+		{"level reads in a queue", newScene(1700, 3000, always(client(29, "active", "IO", "DataFileRead"), client(10, "active", "LWLock", "WALWrite"))), CauseIOPS, Yes, "indicates queueing"},
 		{"replication", newScene(300, 0, always(client(7, "active", "IPC", "SyncRep"), client(1, "active", "IO", "WALSync"))), CauseReplication, No, "synchronous standby"},
-		{"row locks", newScene(300, 0, always(client(14, "active", "Lock", "transactionid"), client(1, "active", "", ""))), CauseRowLocks, No, "rows that others hold"},
+		{"row locks", newScene(300, 0, always(client(14, "active", "Lock", "transactionid"), client(1, "active", "", ""))), CauseRowLocks, No, "wait for locks"},
 		{"row locks behind flushes", newScene(300, 0, always(client(14, "active", "Lock", "tuple"), client(3, "active", "IO", "WALSync"))), CauseRowLocks, Yes, "mostly wait for storage"},
 		{"lightweight locks", newScene(300, 0, always(client(14, "active", "LWLock", "LockManager"), client(2, "active", "", ""))), CauseOtherLocks, No, "LWLock:LockManager"},
 		{"extending a table", newScene(300, 0, always(client(14, "active", "Lock", "extend"), client(2, "active", "", ""))), CauseOtherLocks, No, "Lock:extend"},
-		{"cpu", newScene(3000, 0, always(client(9, "active", "", ""))).onHost(4), CauseCPU, No, "wanted one of 4.00 processors"},
-		{"cpu to spare", newScene(3000, 0, always(client(2, "active", "", ""))).onHost(16), CauseCPUWork, No, "processors were not short"},
+		{"cpu", newScene(3000, 0, always(client(9, "active", "", ""))).onHost(4), CauseCPU, No, "competed for 4 CPUs"},
+		{"cpu to spare", newScene(3000, 0, always(client(2, "active", "", ""))).onHost(16), CauseCPUWork, No, "no sign of CPU saturation"},
 		{"cpu, seen from elsewhere", newScene(3000, 0, always(client(2, "active", "", ""))), CauseCPUWork, No, ""},
-		{"client", newScene(200, 0, always(client(1, "active", "", ""), thinking)), CauseClient, No, "of 10.0 sessions that ran something lately, 1.00 were in a statement"},
+		{"client", newScene(200, 0, always(client(1, "active", "", ""), thinking)), CauseClient, No, "of 10.0 recently used sessions, 1.00 were active"},
 		{"client in its transaction", newScene(200, 0, always(client(1, "active", "", ""), Group{Backend: clientBackend, State: "idle in transaction", Idle: IdleBrief, N: 9})), CauseClient, No, "waits for its clients"},
 		{"no thinking", newScene(3000, 0, always(client(6, "active", "", ""), quickIdle)).onHost(4), CauseCPU, No, ""},
 		{"data writes", newScene(100, 0, always(client(5, "active", "IO", "DataFileExtend"), client(1, "active", "", ""))), CauseWrites, CantTell, "write data files themselves"},
@@ -114,10 +114,10 @@ func TestVerdict(t *testing.T) {
 		{"checkpoints", newScene(600, 0, storm).counter("pg_stat_bgwriter", "checkpoints_req", 6).counter("pg_stat_bgwriter", "checkpoints_timed", 0).counter("pg_stat_wal", "wal_fpi", 15000),
 			CauseCheckpoints, Yes, "6 were forced"},
 		{"checkpoints of 17", newScene(600, 0, storm).counter("pg_stat_checkpointer", "num_requested", 6).counter("pg_stat_checkpointer", "num_timed", 0).counter("pg_stat_wal", "wal_fpi", 15000),
-			CauseCheckpoints, Yes, "1.25 full pages a transaction"},
+			CauseCheckpoints, Yes, "1.25 full-page images per transaction"},
 		{"idle", newScene(0, 0, always(Group{Backend: clientBackend, State: idleFor, N: 5})), CauseIdle, No, "nothing to diagnose"},
 		{"something else", newScene(100, 0, always(client(5, "active", "Extension", "Extension"))), CauseUnknown, CantTell, "Extension:Extension"},
-		{"few that wait long", newScene(2, 0, always(client(1, "active", "IO", "DataFileRead"), thinking)), CauseReads, CantTell, "how long one read takes is not known"},
+		{"few that wait long", newScene(2, 0, always(client(1, "active", "IO", "DataFileRead"), thinking)), CauseReads, CantTell, "Read latency is unknown"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			d := Assess(c.s.e)
@@ -419,7 +419,7 @@ func TestHazards(t *testing.T) {
 		name, cause, say string
 		s                *scene
 	}{
-		{"slot nobody reads", CauseSlot, `"old" holds 419 MB of WAL back and nobody reads it; it grows by 10.5 MB a second`, slot(base(), "old", false, 200<<20, 400<<20, "physical")},
+		{"slot nobody reads", CauseSlot, `"old" retains 419 MB of WAL and is inactive; it grows by 10.5 MB/s`, slot(base(), "old", false, 200<<20, 400<<20, "physical")},
 		{"slot with a slow reader", CauseSlot, "does not keep up", slot(base(), "sub", true, 100<<20, 400<<20, "logical")},
 		{"slot in use", CauseClient, "", slot(base(), "ok", true, 4<<20, 4<<20, "logical")},
 		{"idle in transaction", CauseVacuum, "pid 42, user app", holder(base(), idle)},
@@ -429,7 +429,7 @@ func TestHazards(t *testing.T) {
 			s := holder(base(), Row{})
 			return s.at(s.e.End, "pg_prepared_xacts", Row{"gid": "x", "prepared": "2026-01-01"})
 		}()},
-		{"behind a bottleneck", CauseFlush, "Besides: the replication slot", slot(newScene(300, 0, always(client(8, "active", "IO", "WALSync"))), "old", false, 200<<20, 400<<20, "physical")},
+		{"behind a bottleneck", CauseFlush, "Also: the replication slot", slot(newScene(300, 0, always(client(8, "active", "IO", "WALSync"))), "old", false, 200<<20, 400<<20, "physical")},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			d := Assess(c.s.e)
@@ -700,7 +700,7 @@ func TestPlateau(t *testing.T) {
 	}
 	flat := func(v float64) func(int) float64 { return func(i int) float64 { return v + v*0.005*float64(i%3) } }
 	wild := func(v float64) func(int) float64 { return func(i int) float64 { return v + v*0.4*float64(i%4) } }
-	if p := device(flat(3000), wild(24), flat(20)); !strings.Contains(p, "operations a second") || !strings.Contains(p, "a cap") {
+	if p := device(flat(3000), wild(24), flat(20)); !strings.Contains(p, "IOPS") || !strings.Contains(p, "a cap") {
 		t.Errorf("operations: %q", p)
 	}
 	if p := device(wild(900), flat(125), flat(20)); !strings.Contains(p, "MB/s") {

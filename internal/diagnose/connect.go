@@ -135,7 +135,7 @@ func (s *session) close() {
 // ConnectError is a login that did not come about, in words for a user.
 type ConnectError struct {
 	Address string
-	What    string // "refuses", "unreachable", "hangs", "starting", "not postgres"
+	What    Failure
 	text    string
 	err     error
 }
@@ -150,7 +150,7 @@ func connectError(cfg *pgx.ConnConfig, err error) *ConnectError {
 	return &ConnectError{Address: addr, What: what, text: fmt.Sprintf("connect to %s as %s: %s", addr, cfg.User, say), err: err}
 }
 
-func explain(cfg *pgx.ConnConfig, err error) (what, say string) {
+func explain(cfg *pgx.ConnConfig, err error) (what Failure, say string) {
 	var pe *pgconn.PgError
 	if errors.As(err, &pe) {
 		return explainRefusal(cfg, pe)
@@ -158,50 +158,50 @@ func explain(cfg *pgx.ConnConfig, err error) (what, say string) {
 	var parse *pgconn.ParseConfigError
 	switch {
 	case errors.As(err, &parse):
-		return "refuses", redact(err.Error(), "")
+		return Refuses, redact(err.Error(), "")
 	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, syscall.ENOENT):
-		return "unreachable", "nobody listens there: is the server up, and are host and port right?"
+		return Unreachable, "no server is listening; check that Postgres is running and that the host and port are correct"
 	case isTimeout(err):
-		return "hangs", "no answer in time: the server hangs, or the network to it is cut"
+		return Hangs, "timed out; check the server and the network"
 	case errors.Is(err, syscall.ENETUNREACH), errors.Is(err, syscall.EHOSTUNREACH):
-		return "unreachable", "there is no route to that host"
+		return Unreachable, "no route to host"
 	}
 	var dns *net.DNSError
 	if errors.As(err, &dns) {
-		return "unreachable", fmt.Sprintf("the name %q does not resolve", dns.Name)
+		return Unreachable, fmt.Sprintf("the name %q does not resolve", dns.Name)
 	}
-	return "unreachable", lastLine(redact(err.Error(), ""))
+	return Unreachable, lastLine(redact(err.Error(), ""))
 }
 
-func explainRefusal(cfg *pgx.ConnConfig, pe *pgconn.PgError) (what, say string) {
+func explainRefusal(cfg *pgx.ConnConfig, pe *pgconn.PgError) (what Failure, say string) {
 	said := fmt.Sprintf("the server says %q", redact(pe.Message, ""))
 	switch {
 	case cfg.Database == "pgbouncer" && (pe.Code == "08P01" || strings.HasPrefix(pe.Code, "0A")):
-		return "not postgres", "that is pgbouncer's own console: name a database behind it"
+		return NotPostgres, "this is the PgBouncer admin console; specify an application database"
 	case pe.Code == "28000" && strings.Contains(pe.Message, "pg_hba.conf"):
-		return "refuses", said + ": pg_hba.conf has no rule that lets this user in from here"
+		return Refuses, said + ": add a pg_hba.conf rule for this user and address"
 	case pe.Code == "28000" && strings.Contains(pe.Message, "not permitted to log in"):
-		return "refuses", said + ": ALTER ROLE … LOGIN, or name another user"
+		return Refuses, said + ": run ALTER ROLE … LOGIN, or use another role"
 	case pe.Code == "28000" && strings.Contains(pe.Message, "does not exist"):
-		return "refuses", said + ": name a role that exists (user=…)"
+		return Refuses, said + ": specify an existing role (user=…)"
 	case pe.Code == "28P01" || pe.Code == "28000":
-		hint := "is the password right (PGPASSWORD, ~/.pgpass or the DSN)?"
+		hint := "check the password (PGPASSWORD, ~/.pgpass or the DSN)"
 		if cfg.Password == "" {
-			hint = "give a password by PGPASSWORD or ~/.pgpass, or look at pg_hba.conf"
+			hint = "set a password in PGPASSWORD or ~/.pgpass, or check pg_hba.conf"
 		}
-		return "refuses", said + ": " + hint
+		return Refuses, said + ": " + hint
 	case pe.Code == "53300":
-		return "refuses", said + ": all connections are taken; a role with pg_use_reserved_connections (16) or a superuser has some kept for it"
+		return Refuses, said + ": all connections are taken; use a superuser or a role with pg_use_reserved_connections (16+)"
 	case pe.Code == "57P03":
-		return "starting", said + ": it is starting, stopping or recovering; try again shortly"
+		return Starting, said + ": it is starting, stopping or recovering; try again shortly"
 	case pe.Code == "3D000":
-		return "refuses", said + ": name a database that exists, for instance postgres"
+		return Refuses, said + ": specify an existing database, such as postgres"
 	case strings.Contains(pe.Message, "server login") || strings.Contains(pe.Message, "cannot connect to server") || strings.Contains(pe.Message, "query_wait_timeout"):
-		return "unreachable", said + ": the pooler is there, but the server behind it is not"
+		return Unreachable, said + ": the pooler cannot reach Postgres"
 	case pe.Code == "08P01" && strings.Contains(pe.Message, "unsupported startup parameter"):
-		return "refuses", said + ": a pooler stands in between and does not pass it on; leave it out of the DSN"
+		return Refuses, said + ": the pooler rejects this parameter; remove it from the DSN"
 	}
-	return "refuses", said + " (SQLSTATE " + pe.Code + ")"
+	return Refuses, said + " (SQLSTATE " + pe.Code + ")"
 }
 
 func isTimeout(err error) bool {

@@ -7,12 +7,15 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // TestOwnCost: with 64 sessions at work, sampling takes less than 1 % of one
 // core, of the server's and of its own together. The figure is held against the
 // kernel's for the whole of another process that runs nothing else.
 func TestOwnCost(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	if os.Getenv(costEnv) != "" {
 		t.Skip("this is the other process")
 	}
@@ -79,6 +82,7 @@ func TestOwnCostHelper(t *testing.T) {
 // help, and gives no verdict about sessions that it cannot see; with it, and
 // no more, everything is there.
 func TestPlainUser(t *testing.T) {
+	t.Parallel()
 	s := newServer(t, debianBin(t), "", "fsync=off", "shared_preload_libraries=pg_stat_statements")
 	s.pgbenchTables(1)
 	s.exec("CREATE ROLE plain LOGIN", "CREATE ROLE monitor LOGIN", "GRANT pg_monitor TO monitor", "CREATE EXTENSION pg_stat_statements")

@@ -24,16 +24,16 @@ func (a *assessor) crossCheck() {
 	}
 	if _, timeMs, _, timed := a.walFlushes(); timed {
 		a.compare(CommitFlush, perTx(timeMs), 1000*a.underWay("io:walsync")/a.tps, "wal_sync_time",
-			"the leaders of group commits only; followers wait in a lock that has no clock")
+			"covers group commit leaders only; the lock wait of the others is not timed")
 	}
 	if h := a.d.Host; h != nil && h.ServerCPUMs != nil {
 		if p := a.part(CPU); p != nil && p.Ms != nil {
 			c := &Counter{Ms: *h.ServerCPUMs, Seen: *p.Ms, Source: "processor time of the server's processes",
 				Agrees: *h.ServerCPUMs <= *p.Ms*(1.25+2/math.Sqrt(float64(max(p.Samples, 1))))+0.05}
 			if wait := *p.Ms - *h.ServerCPUMs; wait > 0.1**p.Ms {
-				c.Note = fmt.Sprintf("the rest, %s ms, is waiting for a processor", figure(wait))
+				c.Note = fmt.Sprintf("the remaining %s ms is spent waiting for a CPU", figure(wait))
 			} else if !c.Agrees {
-				c.Note = "the server's other processes and the beginnings of sessions count here too"
+				c.Note = "includes background processes and connection startup"
 			}
 			p.Counter = c
 		}
@@ -56,7 +56,7 @@ func (a *assessor) compare(part string, counter, seen float64, source, note stri
 	tolerance := max(0.2, noise)*max(counter, seen) + 0.01
 	c := &Counter{Ms: round(counter, 4), Seen: round(seen, 4), Source: source, Agrees: math.Abs(counter-seen) <= tolerance, Note: note}
 	if !c.Agrees && c.Note == "" {
-		c.Note = "they disagree: trust the counter for the sum, the samples for who waited"
+		c.Note = "the counter is more accurate for the total; the samples show which sessions waited"
 	}
 	p.Counter = c
 }
@@ -209,12 +209,12 @@ func (a *assessor) plateau() string {
 		v    []float64
 		unit string
 		from float64
-	}{{ops, "operations a second", 50}, {mb, "MB/s", 10}} {
+	}{{ops, "IOPS", 50}, {mb, "MB/s", 10}} {
 		v := slices.Clone(s.v)
 		slices.Sort(v)
 		lo, mid, hi := v[len(v)/10], v[len(v)/2], v[len(v)*9/10]
 		if mid >= s.from && (hi-lo)/mid <= 0.06 {
-			return fmt.Sprintf("level at %.0f %s while requests queued (%.1f on average): a cap", mid, s.unit, depth[len(depth)/2])
+			return fmt.Sprintf("constant %.0f %s at queue depth %.1f, which indicates a cap", mid, s.unit, depth[len(depth)/2])
 		}
 	}
 	return ""

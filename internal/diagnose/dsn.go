@@ -14,7 +14,7 @@ import (
 )
 
 // ErrDSN marks an error in what was given to connect with.
-var ErrDSN = errors.New("the connection settings are not usable")
+var ErrDSN = errors.New("invalid connection settings")
 
 // applicationName is what others see of us in pg_stat_activity.
 const applicationName = "holdfast diagnose"
@@ -42,7 +42,7 @@ func parseDSN(dsn string, getenv func(string) string) (cfg *pgx.ConnConfig, warn
 		strict, err := pgx.ParseConfig(withKey(used, "passfile", os.DevNull))
 		if err == nil && strict.Password != cfg.Password {
 			cfg = strict
-			warnings = append(warnings, fmt.Sprintf("the password file %s is readable by others and was ignored, as psql does: chmod 0600 it", file))
+			warnings = append(warnings, fmt.Sprintf("ignored password file %s because others can read it; run chmod 0600 on it", file))
 		}
 	}
 	if addr := cfg.RuntimeParams["hostaddr"]; addr != "" {

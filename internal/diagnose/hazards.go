@@ -50,25 +50,25 @@ func (a *assessor) slots() {
 		grown := held - was
 		active, _ := r.Num("active")
 		grows := grown >= 1<<20 && grown >= 0.3*deref(a.d.Rates.WALBytesPerS)*a.fullSpan()
-		who := "nobody reads it"
+		who := "is inactive"
 		if active == 1 {
-			who = "its reader does not keep up"
+			who = "its consumer does not keep up"
 		}
 		if active == 1 && !grows || active == 0 && !grows && (held < 1<<24 || standby) {
 			continue
 		}
 		h := hazard{cause: CauseSlot, level: Warning, name: "slot holding WAL", grows: grows, severe: held > limit || active == 0}
-		h.text = fmt.Sprintf("The replication slot %q holds %s of WAL back and %s", r.Text("slot_name"), size(held), who)
+		h.text = fmt.Sprintf("The replication slot %q retains %s of WAL and %s", r.Text("slot_name"), size(held), who)
 		if grows && a.fullSpan() > 0 {
-			h.text += fmt.Sprintf("; it grows by %s a second", size(grown/a.fullSpan()))
+			h.text += fmt.Sprintf("; it grows by %s/s", size(grown/a.fullSpan()))
 		}
 		if active == 0 {
 			h.level = Danger
 		}
-		h.advice = fmt.Sprintf("Bring its reader back, or SELECT pg_drop_replication_slot('%s'); max_slot_wal_keep_size bounds what a slot may hold.", r.Text("slot_name"))
+		h.advice = fmt.Sprintf("Restart its consumer, or run SELECT pg_drop_replication_slot('%s'). Set max_slot_wal_keep_size to limit retained WAL.", r.Text("slot_name"))
 		if standby { // many managers keep the members' slots on each of them
 			h.level, h.severe = Warning, held > limit
-			h.advice = "Do not drop it before you know who made it: on a standby it may be kept for a failover. max_slot_wal_keep_size bounds what a slot may hold."
+			h.advice = "Find the slot's owner before dropping it: a standby may keep it for failover. Set max_slot_wal_keep_size to limit retained WAL."
 		}
 		a.hazard = append(a.hazard, h)
 	}
@@ -121,21 +121,21 @@ func (a *assessor) holders() {
 			who += ", " + app
 		}
 		what := fmt.Sprintf("A session idle in transaction for %s (%s)", seconds(inState), who)
-		advice := fmt.Sprintf("End it (SELECT pg_terminate_backend(%.0f)), find why the program leaves its transaction open, and set idle_in_transaction_session_timeout.", mustNum(r, "pid"))
+		advice := fmt.Sprintf("Run SELECT pg_terminate_backend(%.0f), fix the application that leaves it open, and set idle_in_transaction_session_timeout.", mustNum(r, "pid"))
 		if !idle {
 			what = fmt.Sprintf("A statement that has run for %s (%s)", seconds(inTx), who)
-			advice = "Let long statements run on a standby, or bound them by statement_timeout."
+			advice = "Run long queries on a standby, or set statement_timeout."
 		}
-		offer(max(x, y), idle || inTx > 600, what+" holds vacuum back: no row that died since can be removed"+deadText(dead, grown), advice)
+		offer(max(x, y), idle || inTx > 600, what+" prevents vacuum from removing dead rows"+deadText(dead, grown), advice)
 	}
 	for _, r := range a.e.End.Views["pg_prepared_xacts"] {
 		offer(10*oldTransaction, true, fmt.Sprintf("The prepared transaction %q, open since %s, holds vacuum back", r.Text("gid"), r.Text("prepared")),
-			"COMMIT PREPARED or ROLLBACK PREPARED it.")
+			"Finish it with COMMIT PREPARED or ROLLBACK PREPARED.")
 	}
 	for _, r := range a.e.End.Views["slots"] {
 		age, ok := r.Num("xmin_age")
 		if active, _ := r.Num("active"); ok && active == 0 && a.e.Server.Role != "standby" {
-			offer(age/20, true, fmt.Sprintf("The replication slot %q, which nobody reads, holds vacuum back by %.0f transactions", r.Text("slot_name"), age), "Drop the slot, or bring its reader back.")
+			offer(age/20, true, fmt.Sprintf("The inactive replication slot %q holds vacuum back by %.0f transactions", r.Text("slot_name"), age), "Drop the slot or restart its consumer.")
 		}
 	}
 	if worst.cause != "" && (dead >= 500 || grown > 0 || worst.severe && oldest > 1e6) {

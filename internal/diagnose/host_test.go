@@ -81,6 +81,7 @@ func TestStat(t *testing.T) {
 // TestFindMachine: a server is on this machine when its session's process is
 // one of Postgres's here; the same number of somebody else's is not.
 func TestFindMachine(t *testing.T) {
+	t.Parallel()
 	unixAddr := &net.UnixAddr{Name: "/x", Net: "unix"}
 	if m := findMachine(unixAddr, identity{pid: os.Getpid()}); m != nil {
 		t.Error("this test is no server")

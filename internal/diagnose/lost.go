@@ -46,24 +46,24 @@ func (c *collector) resume(ctx context.Context, s *session, before identity, los
 	back := c.at().Seconds() - lost.AtS
 	switch {
 	case now.system != before.system && now.system != "" && before.system != "":
-		lost.What = "failed over"
+		lost.What = FailedOver
 		lost.Text = fmt.Sprintf("after %.1f s the same address leads to another database cluster (system identifier %s instead of %s)", back, now.system, before.system)
 	case before.recovery && !now.recovery:
-		lost.What = "failed over"
+		lost.What = FailedOver
 		lost.Text = fmt.Sprintf("the standby was promoted and is a primary on timeline %s now; it answered again after %.1f s", now.timeline, back)
 	case !before.recovery && now.recovery:
-		lost.What = "failed over"
+		lost.What = FailedOver
 		lost.Text = fmt.Sprintf("the address leads to a standby now, after %.1f s: the primary is elsewhere", back)
 	case now.timeline != before.timeline && now.timeline != "" && before.timeline != "",
 		now.addr != before.addr && !now.started.Equal(before.started):
-		lost.What = "failed over"
+		lost.What = FailedOver
 		lost.Text = fmt.Sprintf("another server answers as primary on timeline %s (before: %s), after %.1f s", now.timeline, before.timeline, back)
 	case !now.started.Equal(before.started):
-		lost.What = "restarted"
-		lost.Text = fmt.Sprintf("the server restarted (%s) and answered again after %.1f s; its counters may have begun anew", lastWords(cause), back)
+		lost.What = Restarted
+		lost.Text = fmt.Sprintf("the server restarted (%s) and answered again after %.1f s; its statistics may have been reset", lastWords(cause), back)
 	case now.worker != nil && before.worker != nil && !now.worker.Equal(*before.worker):
-		lost.What = "restarted"
-		lost.Text = fmt.Sprintf("one of the server's processes crashed, and it recovered and answered again after %.1f s; its counters begin anew: look into its log", back)
+		lost.What = Restarted
+		lost.Text = fmt.Sprintf("a server process crashed and recovery took %.1f s; statistics were reset; check the server log", back)
 	default:
 		return c.carryOn(ctx, lost, cause, back)
 	}
@@ -72,11 +72,11 @@ func (c *collector) resume(ctx context.Context, s *session, before identity, los
 
 // carryOn goes on with the same server: only the connection was lost.
 func (c *collector) carryOn(ctx context.Context, lost *Interrupted, cause error, back float64) bool {
-	lost.What = "connection lost"
-	lost.Text = fmt.Sprintf("the connection was lost (%s) and made again after %.1f s; the server itself went on", lastWords(cause), back)
+	lost.What = ConnectionLost
+	lost.Text = fmt.Sprintf("the connection was lost (%s) and restored after %.1f s; the server kept running", lastWords(cause), back)
 	if isTimeout(cause) {
-		lost.What = "hangs"
-		lost.Text = fmt.Sprintf("the server did not answer for %.1f s and then went on", back+c.opts.deadline.Seconds())
+		lost.What = Hangs
+		lost.Text = fmt.Sprintf("the server did not answer for %.1f s and then resumed", back+c.opts.deadline.Seconds())
 	}
 	if c.m != nil && !c.s.id.pooler {
 		// Another backend: its processor time counts from its own beginning.
@@ -100,25 +100,25 @@ func (c *collector) carryOn(ctx context.Context, lost *Interrupted, cause error,
 }
 
 // gone puts a server that did not come back into words.
-func (c *collector) gone(last error, hung bool, cause error) (what, text string) {
+func (c *collector) gone(last error, hung bool, cause error) (what Failure, text string) {
 	reason, say := explain(c.cfg, last)
 	after := c.at().Seconds() - c.ev.Lost.AtS
 	switch reason {
-	case "hangs":
+	case Hangs:
 		if hung {
-			return "hangs", fmt.Sprintf("the server does not answer and takes no new connection either (for %.0f s): it hangs, or the network to it is cut", after+c.opts.deadline.Seconds())
+			return Hangs, fmt.Sprintf("the server has not answered queries or new connections for %.0f s; check the server and the network", after+c.opts.deadline.Seconds())
 		}
-		return "hangs", fmt.Sprintf("the connection broke (%s), and for %.0f s no new one was answered: the machine hangs, or the network to it is cut", lastWords(cause), after)
-	case "unreachable":
+		return Hangs, fmt.Sprintf("the connection broke (%s) and new connections timed out for %.0f s; check the host and the network", lastWords(cause), after)
+	case Unreachable:
 		if hung && c.s.id.pooler {
-			return "hangs", "nothing comes through the pooler any more: " + say
+			return Hangs, "the pooler stopped responding: " + say
 		}
-	case "starting":
-		return "restarted", fmt.Sprintf("the server went down (%s) and is not back after %.0f s: %s", lastWords(cause), after, say)
-	case "refuses", "not postgres":
-		return "refuses", fmt.Sprintf("the connection was lost (%s), and a new login is refused: %s", lastWords(cause), say)
+	case Starting:
+		return Restarted, fmt.Sprintf("the server went down (%s) and is not back after %.0f s: %s", lastWords(cause), after, say)
+	case Refuses, NotPostgres:
+		return Refuses, fmt.Sprintf("the connection was lost (%s), and a new login is refused: %s", lastWords(cause), say)
 	}
-	return "died", fmt.Sprintf("the server died (%s) and is not back after %.0f s: %s", lastWords(cause), after, say)
+	return Died, fmt.Sprintf("the server died (%s) and is not back after %.0f s: %s", lastWords(cause), after, say)
 }
 
 // lastWords are what the server said when the connection ended.
@@ -128,7 +128,7 @@ func lastWords(err error) string {
 	case errors.As(err, &pe):
 		return redact(pe.Message, "")
 	case isTimeout(err):
-		return "no answer in time"
+		return "timed out"
 	}
-	return "it closed the connection without a word"
+	return "connection closed unexpectedly"
 }

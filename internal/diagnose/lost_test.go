@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // during runs a diagnosis and, when it has taken so many samples, something else. On a
@@ -59,7 +61,7 @@ func happens(dsn string, length time.Duration, samples int, what func()) (_ Diag
 const untilBack = 30 * time.Second
 
 // wantLost checks what the diagnosis says of the server's fate.
-func wantLost(t *testing.T, d Diagnosis, err error, what string, alive bool, say string) {
+func wantLost(t *testing.T, d Diagnosis, err error, what Failure, alive bool, say string) {
 	t.Helper()
 	if err != nil {
 		t.Fatalf("%v", err)
@@ -77,11 +79,12 @@ func wantLost(t *testing.T, d Diagnosis, err error, what string, alive bool, say
 }
 
 func TestServerLost(t *testing.T) {
+	t.Parallel()
 	s := newServer(t, debianBin(t), "", "fsync=off")
 	t.Run("dies", func(t *testing.T) {
 		s.t = t
 		d, err := during(t, s.dsn(), 2*time.Second, 20, s.kill)
-		wantLost(t, d, err, "died", false, "nobody listens there")
+		wantLost(t, d, err, "died", false, "no server is listening")
 		s.start()
 	})
 	t.Run("restarts", func(t *testing.T) {
@@ -98,16 +101,17 @@ func TestServerLost(t *testing.T) {
 		s.t = t
 		d, err := during(t, s.dsn(), 2500*time.Millisecond, 20, func() { s.signal(syscall.SIGSTOP) })
 		s.signal(syscall.SIGCONT)
-		wantLost(t, d, err, "hangs", false, "takes no new connection either")
+		wantLost(t, d, err, "hangs", false, "or new connections")
 	})
 	t.Run("hangs and goes on", func(t *testing.T) {
+		testenv.SkipUnlessLong(t)
 		s.t = t
 		d, err := during(t, s.dsn(), 4500*time.Millisecond, 20, func() {
 			s.signal(syscall.SIGSTOP)
 			time.Sleep(1500 * time.Millisecond) // the hang itself
 			s.signal(syscall.SIGCONT)
 		})
-		wantLost(t, d, err, "hangs", true, "then went on")
+		wantLost(t, d, err, "hangs", true, "then resumed")
 		if d.Seconds < 3.5 {
 			t.Errorf("sampling ended after %.1f s: the server was the same", d.Seconds)
 		}
@@ -115,12 +119,13 @@ func TestServerLost(t *testing.T) {
 	t.Run("connection lost", func(t *testing.T) {
 		s.t = t
 		d, err := during(t, s.dsn(), 2*time.Second, 20, s.terminate)
-		wantLost(t, d, err, "connection lost", true, "the server itself went on")
+		wantLost(t, d, err, "connection lost", true, "the server kept running")
 		if d.Seconds < 1.5 || d.Rates.TPS == nil {
 			t.Errorf("sampling ended after %.1f s: %+v", d.Seconds, d.Rates)
 		}
 	})
 	t.Run("refuses", func(t *testing.T) {
+		testenv.SkipUnlessLong(t)
 		s.t = t
 		s.exec("CREATE ROLE watcher LOGIN", "GRANT pg_monitor TO watcher")
 		d, err := during(t, strings.Replace(s.dsn(), "user=postgres", "user=watcher", 1), 2*time.Second, 20, func() {
@@ -130,9 +135,10 @@ func TestServerLost(t *testing.T) {
 		wantLost(t, d, err, "refuses", false, "not permitted to log in")
 	})
 	t.Run("too early", func(t *testing.T) {
+		testenv.SkipUnlessLong(t)
 		s.t = t
 		_, err := during(t, s.dsn(), 2*time.Second, 2, s.kill)
-		if !errors.Is(err, ErrLost) || !strings.Contains(err.Error(), "nobody listens") {
+		if !errors.Is(err, ErrLost) || !strings.Contains(err.Error(), "no server is listening") {
 			t.Errorf("%v", err)
 		}
 		s.start()
@@ -145,7 +151,7 @@ func TestServerLost(t *testing.T) {
 				cancel()
 			}
 		}})
-		wantLost(t, d, err, "stopped", true, "before its time")
+		wantLost(t, d, err, "stopped", true, "interrupted")
 	})
 }
 
@@ -180,6 +186,7 @@ func newStandby(t testing.TB, s *server, settings ...string) *server {
 // TestStandby: a standby is called one, reads on it are diagnosed, its
 // promotion is noticed, and so is an address that leads to another server.
 func TestStandby(t *testing.T) {
+	t.Parallel()
 	a := newServer(t, debianBin(t), "", "fsync=off")
 	a.pgbenchTables(1)
 	b := newStandby(t, a)
@@ -205,6 +212,7 @@ func TestStandby(t *testing.T) {
 		wantLost(t, d, err, "failed over", true, "another server answers as primary on timeline 2")
 	})
 	t.Run("is promoted under our feet", func(t *testing.T) {
+		testenv.SkipUnlessLong(t)
 		b.t = t
 		c := newStandby(t, b)
 		d, err := during(t, c.dsn(), untilBack, 30, func() { c.exec("SELECT pg_promote()") })
@@ -216,6 +224,7 @@ func TestStandby(t *testing.T) {
 }
 
 func TestLoginRefused(t *testing.T) {
+	t.Parallel()
 	s := newServer(t, debianBin(t), "", "fsync=off", "max_connections=6", "superuser_reserved_connections=3")
 	hba := filepath.Join(s.data, "pg_hba.conf")
 	check(t, os.WriteFile(hba, []byte("local all postgres trust\nlocal all mona trust\nlocal all paula scram-sha-256\n"), 0o644))
@@ -224,12 +233,12 @@ func TestLoginRefused(t *testing.T) {
 		return strings.Replace(s.dsn(), "user=postgres", "user="+user, 1) + more
 	}
 	for _, c := range []struct{ name, dsn, what, say string }{
-		{"no server", "host=/nowhere user=x", "unreachable", "nobody listens there"},
-		{"refused port", "host=127.0.0.1 port=1 user=x sslmode=disable", "unreachable", "nobody listens there"},
-		{"no such database", strings.Replace(s.dsn(), "dbname=postgres", "dbname=nowhere", 1), "refuses", "name a database that exists"},
+		{"no server", "host=/nowhere user=x", "unreachable", "no server is listening"},
+		{"refused port", "host=127.0.0.1 port=1 user=x sslmode=disable", "unreachable", "no server is listening"},
+		{"no such database", strings.Replace(s.dsn(), "dbname=postgres", "dbname=nowhere", 1), "refuses", "specify an existing database"},
 		{"no such user", as("nobody", ""), "refuses", "pg_hba.conf"},
 		{"no rule", as("rosa", ""), "refuses", "pg_hba.conf"},
-		{"wrong password", as("paula", " password=falschheit"), "refuses", "is the password right"},
+		{"wrong password", as("paula", " password=falschheit"), "refuses", "check the password"},
 		{"no password", as("paula", " passfile=/dev/null"), "refuses", "password"},
 		// No name has so long a part: that is known without asking a server, which may be slow.
 		{"unresolvable", "host=" + strings.Repeat("x", 64) + ".invalid user=x", "unreachable", "does not resolve"},
@@ -241,7 +250,7 @@ func TestLoginRefused(t *testing.T) {
 				t.Fatalf("%v", err)
 			}
 			t.Log(err)
-			if ce.What != c.what || !strings.Contains(err.Error(), c.say) {
+			if string(ce.What) != c.what || !strings.Contains(err.Error(), c.say) {
 				t.Errorf("%s: %v, want %s and %q", ce.What, err, c.what, c.say)
 			}
 			if strings.Contains(err.Error(), "falschheit") || strings.Contains(err.Error(), "geheimnis") {
@@ -278,12 +287,14 @@ func TestLoginRefused(t *testing.T) {
 
 // TestSlowStatement: a server that answers, but takes long for one of its statistics, does not hang.
 func TestSlowStatement(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	t.Parallel()
 	s := newServer(t, debianBin(t), "")
 	s.exec("SET allow_system_table_mods = on", `CREATE OR REPLACE VIEW pg_catalog.pg_stat_archiver AS
  SELECT archived_count, last_archived_wal, last_archived_time, failed_count, last_failed_wal, last_failed_time, stats_reset, pg_sleep(30) IS NULL AS slow
  FROM pg_stat_get_archiver()`)
 	d, err := Run(context.Background(), Options{DSN: s.dsn(), For: 2 * time.Second, Interval: 20 * time.Millisecond, Seed: 1, Getenv: os.Getenv, share: 0.1, deadline: 2 * time.Second})
-	if err != nil || d.Interrupted != nil || !strings.Contains(strings.Join(d.Missing, "\n"), "pg_stat_archiver: reading it took the server over 1.6s") {
+	if err != nil || d.Interrupted != nil || !strings.Contains(strings.Join(d.Missing, "\n"), "pg_stat_archiver: query timed out after 1.6s") {
 		t.Errorf("%v, %+v, missing %q", err, d.Interrupted, d.Missing)
 	}
 }

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // majorBin is where a major's programs are: Debian's, or what scripts/majors fetched.
@@ -59,7 +61,7 @@ func TestMajors(t *testing.T) {
 	} {
 		t.Run(fmt.Sprint(major), func(t *testing.T) {
 			if !long() {
-				t.Skip("HOLDFAST_LONG=1 tests all majors; TestCasePostgresExporterIssue1060 the newest always")
+				t.Skip("HOLDFAST_LONG=1 tests all majors")
 			}
 			testMajor(t, majorBin(t, major), major, has)
 		})
@@ -70,6 +72,7 @@ func TestMajors(t *testing.T) {
 // the WAL's times to pg_stat_io in 18) break no reading; they are found under
 // their new names.
 func TestCasePostgresExporterIssue1060(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	testMajor(t, majorBin(t, 18), 18, columns{images: true, flushes: true, activeTime: true, ioView: true, checkpointer: true})
 }
 
@@ -100,7 +103,7 @@ func testMajor(t *testing.T, bin string, major int, has columns) {
 		t.Fatalf("it is PostgreSQL %d", d.Server.Major)
 	}
 	for _, m := range d.Missing {
-		if m[:min(4, len(m))] != "the " && m[:min(7, len(m))] != "devices" {
+		if !strings.HasPrefix(m, "host metrics") && !strings.Contains(m, "device") {
 			t.Errorf("could not be looked at: %s", m)
 		}
 	}

@@ -61,6 +61,7 @@ pidfile = %s/pid
 }
 
 func TestThroughPgbouncer(t *testing.T) {
+	t.Parallel()
 	s := newServer(t, debianBin(t), "", "fsync=off")
 	s.pgbenchTables(1)
 	dsn := startPgbouncer(t, s)
@@ -95,11 +96,12 @@ func TestThroughPgbouncer(t *testing.T) {
 	t.Run("console", func(t *testing.T) {
 		_, err := Run(context.Background(), Options{DSN: strings.Replace(dsn, "dbname=postgres", "dbname=pgbouncer", 1), For: time.Second, Getenv: os.Getenv})
 		var ce *ConnectError
-		if !errors.As(err, &ce) || !strings.Contains(err.Error(), "pgbouncer's own console") {
+		if !errors.As(err, &ce) || !strings.Contains(err.Error(), "PgBouncer admin console") {
 			t.Errorf("%v", err)
 		}
 	})
 	t.Run("server dies", func(t *testing.T) {
+		testenv.SkipUnlessLong(t)
 		s.t = t
 		d, err := during(t, dsn, 3*time.Second, 20, s.kill)
 		check(t, err)

@@ -191,7 +191,7 @@ func (s *session) read(ctx context.Context, c catalog, at time.Duration, first b
 func (s *session) refusal(what string, err error) string {
 	var pe *pgconn.PgError
 	if tookTooLong(err) {
-		return fmt.Sprintf("%s: reading it took the server over %v", what, s.patience())
+		return fmt.Sprintf("%s: query timed out after %v", what, s.patience())
 	}
 	if errors.As(err, &pe) {
 		return fmt.Sprintf("%s: %s", what, redact(pe.Message, ""))

@@ -297,8 +297,25 @@ type Trap struct {
 
 // Interrupted says what happened to the server while it was sampled.
 type Interrupted struct {
-	What  string  `json:"what"` // "died", "restarted", "failed over", "hangs", "refuses", "connection lost", "stopped"
+	What  Failure `json:"what"`
 	AtS   float64 `json:"at_s"`
 	Text  string  `json:"text"`
 	Alive bool    `json:"alive"` // it answered again before the end
 }
+
+// Failure classifies a failed login or an interrupted run.
+type Failure string
+
+// The values appear in JSON, except the last three, which only a login reports.
+const (
+	Died           Failure = "died"
+	Restarted      Failure = "restarted"
+	FailedOver     Failure = "failed over"
+	Hangs          Failure = "hangs"
+	Refuses        Failure = "refuses"
+	ConnectionLost Failure = "connection lost"
+	Stopped        Failure = "stopped"
+	Unreachable    Failure = "unreachable"
+	Starting       Failure = "starting"
+	NotPostgres    Failure = "not postgres"
+)

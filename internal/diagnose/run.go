@@ -31,7 +31,7 @@ const costShare = 0.0095
 const fewestSamples = 10
 
 // ErrLost says that the server was lost before enough was seen.
-var ErrLost = errors.New("the server was lost before enough was seen for a diagnosis")
+var ErrLost = errors.New("lost the server before collecting enough samples")
 
 // Run samples a server and judges what it saw. When ctx ends first, or the
 // server is lost, the diagnosis is of what was seen until then, and its
@@ -223,25 +223,25 @@ func (c *collector) lacks() []string {
 	var out []string
 	id := c.s.id
 	if !id.allStats {
-		out = append(out, fmt.Sprintf("the sessions of other users: the role %s sees its own only. GRANT pg_monitor TO %s", id.user, id.user))
+		out = append(out, fmt.Sprintf("other users' sessions: role %s sees only its own. Run GRANT pg_monitor TO %s", id.user, id.user))
 	}
 	if c.cat.statements == "" {
 		out = append(out, fmt.Sprintf("statements: pg_stat_statements is not installed in the database %s", id.db))
 	} else if len(c.cat.columns) == 0 {
-		out = append(out, "statements: pg_stat_statements is there but cannot be read (is it in shared_preload_libraries?)")
+		out = append(out, "statements: cannot read pg_stat_statements; check shared_preload_libraries")
 	}
 	switch {
 	case c.m == nil && id.pooler:
-		out = append(out, "the server's machine: a pooler stands in between, and no server process is to be seen here")
+		out = append(out, "host metrics: no Postgres process is visible behind the pooler")
 	case c.m == nil:
-		out = append(out, "the server's machine: it is not this one, or its processes are in a container; run this there for processors and devices")
+		out = append(out, "host metrics: Postgres is on another host or in a container; run diagnose there for CPU and device figures")
 	case c.m.data.Path == "":
-		out = append(out, "devices: where the data lies is not to be seen; grant pg_monitor, or run as the server's user")
+		out = append(out, "devices: the data directory is unknown; grant pg_monitor, or run as the Postgres OS user")
 	case c.m.same == nil:
-		out = append(out, "the WAL's device: the data directory may not be looked into; run as the server's user or root")
+		out = append(out, "WAL device: cannot read the data directory; run as the Postgres OS user or root")
 	}
 	if id.pooler {
-		out = append(out, "clients that wait for the pooler: only sessions on the server are to be seen, so clients may wait longer than said here")
+		out = append(out, "clients that wait for the pooler: their queueing time is not included")
 	}
 	return out
 }

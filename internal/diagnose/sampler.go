@@ -48,12 +48,12 @@ func (c *collector) loop(ctx context.Context) error {
 	}
 	for err != nil {
 		if ctx.Err() != nil {
-			c.ev.Lost = &Interrupted{What: "stopped", AtS: c.at().Seconds(), Alive: true, Text: "the diagnosis was stopped before its time"}
+			c.ev.Lost = &Interrupted{What: Stopped, AtS: c.at().Seconds(), Alive: true, Text: "sampling was interrupted"}
 			c.finish(context.WithoutCancel(ctx), queries)
 			return ctx.Err()
 		}
 		if errors.Is(err, errPromoted) {
-			c.ev.Lost = &Interrupted{What: "failed over", AtS: c.at().Seconds(), Alive: true,
+			c.ev.Lost = &Interrupted{What: FailedOver, AtS: c.at().Seconds(), Alive: true,
 				Text: "this standby was promoted and is the primary now; sessions stayed connected"}
 			break
 		}

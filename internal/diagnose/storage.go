@@ -195,11 +195,11 @@ func (a *assessor) limit() {
 		switch {
 		case slope < 0.4:
 			s.Limit = "rate"
-			s.LimitWhy = fmt.Sprintf("reads stayed near %.0f a second while between %.1f and %.1f sessions waited for one",
+			s.LimitWhy = fmt.Sprintf("reads stayed near %.0f/s while between %.1f and %.1f sessions waited",
 				stats.Median(rate), stats.Quantile(waiting, 0.1), stats.Quantile(waiting, 0.9))
 		case slope > 0.6:
 			s.Limit = "latency"
-			s.LimitWhy = fmt.Sprintf("reads a second grew with the sessions that waited for one (from %.0f to %.0f a second)", stats.Quantile(rate, 0.1), stats.Quantile(rate, 0.9))
+			s.LimitWhy = fmt.Sprintf("the read rate rose from %.0f/s to %.0f/s as more sessions waited", stats.Quantile(rate, 0.1), stats.Quantile(rate, 0.9))
 		}
 		return
 	}
@@ -208,7 +208,7 @@ func (a *assessor) limit() {
 	level := stats.StdDev(rate) / stats.Mean(rate)
 	if level <= 0.05 && *s.ReadMs >= queueMs && stats.Mean(waiting) >= 4 {
 		s.Limit = "rate"
-		s.LimitWhy = fmt.Sprintf("reads stayed level at %.0f a second (± %.0f %%) while %.0f sessions waited: %s ms each is a queue, no device's latency",
+		s.LimitWhy = fmt.Sprintf("reads stayed at %.0f/s (± %.0f %%) while %.0f sessions waited, and %s ms per read indicates queueing",
 			stats.Mean(rate), 100*level, stats.Mean(waiting), figure(*s.ReadMs))
 	}
 }
@@ -267,7 +267,7 @@ func (a *assessor) regime() {
 	}
 	s := &a.d.Storage
 	s.RegimeAtS = ptr(round(secs[c.At].from, 1))
-	s.RegimeText = fmt.Sprintf("at %.0f s reads fell from %.0f to %.0f a second while as many sessions waited for them: burst credits used up, or a throttle", *s.RegimeAtS, c.Before, c.After)
+	s.RegimeText = fmt.Sprintf("at %.0f s reads fell from %.0f/s to %.0f/s under the same demand, which suggests exhausted burst credits or throttling", *s.RegimeAtS, c.Before, c.After)
 }
 
 // series is the course by seconds.

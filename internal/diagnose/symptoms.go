@@ -28,11 +28,11 @@ func (a *assessor) ingestion() (answer, why string) {
 	r, s := &a.d.Rates, &a.d.Storage
 	switch {
 	case a.e.Server.Role == "standby":
-		return No, "this is a standby: nothing is written to it but by replication"
+		return No, "a standby accepts no client writes"
 	case len(a.d.Breakdown) == 0 || !a.busy():
-		return CantTell, "too few transactions ended to speak of a mean one"
+		return CantTell, "too few transactions completed"
 	case r.WALBytesPerTx != nil && *r.WALBytesPerTx < 20 && a.share(CommitFlush) < 0.01:
-		return CantTell, fmt.Sprintf("hardly anything was written (%s of WAL a transaction)", size(*r.WALBytesPerTx))
+		return CantTell, fmt.Sprintf("almost no writes (%s of WAL per transaction)", size(*r.WALBytesPerTx))
 	}
 	share := a.share(CommitFlush, OtherWAL, DataWrites, PageReads)
 	text := fmt.Sprintf("%.0f %% of a writing transaction waits for storage", 100*share)
@@ -61,10 +61,10 @@ func (a *assessor) readLatency() (answer, why string) {
 		}
 	}
 	if len(each) < 8 {
-		return CantTell, "too few pages were read from storage to speak of their latency"
+		return CantTell, "too few page reads"
 	}
 	mid, high := stats.Median(each), stats.Quantile(each, 0.95)
-	text := fmt.Sprintf("a page read took %s ms in the median second and %s in the slowest twentieth", figure(mid), figure(high))
+	text := fmt.Sprintf("read latency per second: median %s ms, p95 %s ms", figure(mid), figure(high))
 	if a.d.Storage.RegimeText != "" {
 		return Yes, text + "; " + a.d.Storage.RegimeText
 	}
@@ -101,14 +101,14 @@ func (a *assessor) vacuum() (answer, why string) {
 		case age > 1.2*freeze:
 			return Yes, fmt.Sprintf("%s is %s transactions old, past autovacuum_freeze_max_age", r.Text("table"), count(age))
 		case dead > 3*(base+factor*live) && dead > 10000:
-			return Yes, fmt.Sprintf("%s has %s dead rows beside %s live ones, three times what calls autovacuum", r.Text("table"), count(dead), count(live))
+			return Yes, fmt.Sprintf("%s has %s dead and %s live rows, over three times the autovacuum threshold", r.Text("table"), count(dead), count(live))
 		}
 	}
 	workers := float64(a.vacuums) / float64(max(len(a.e.Samples), 1))
 	if limit := a.number("autovacuum_max_workers", 3); workers >= 0.95*limit {
 		return Yes, fmt.Sprintf("all %.0f autovacuum workers were busy all the time", limit)
 	}
-	return No, fmt.Sprintf("no table of the database %s is past what calls autovacuum by three times (%.1f workers busy)", a.e.Server.Database, workers)
+	return No, fmt.Sprintf("no table in database %s exceeds three times the autovacuum threshold (%.1f workers busy)", a.e.Server.Database, workers)
 }
 
 func (a *assessor) number(setting string, byDefault float64) float64 {
@@ -130,15 +130,15 @@ func (a *assessor) checkpoints() (answer, why string) {
 	all, forced := deref(a.d.Rates.Checkpoints), deref(a.d.Rates.CheckpointsForced)
 	switch {
 	case without > 0 && slower >= 0.3:
-		return Yes, fmt.Sprintf("%.0f transactions a second while one was under way, %.0f otherwise", with, without)
+		return Yes, fmt.Sprintf("%.0f tps during checkpoints, %.0f tps otherwise", with, without)
 	case forced >= 2:
-		return Yes, fmt.Sprintf("%.0f were forced by the volume of WAL within %.0f s: max_wal_size is too small", forced, a.fullSpan())
+		return Yes, fmt.Sprintf("WAL volume forced %.0f checkpoints in %.0f s; raise max_wal_size", forced, a.fullSpan())
 	case without > 0:
-		return No, fmt.Sprintf("%.0f transactions a second while one was under way, %.0f otherwise", with, without)
+		return No, fmt.Sprintf("%.0f tps during checkpoints, %.0f tps otherwise", with, without)
 	case ran:
-		return CantTell, fmt.Sprintf("one was under way (%.0f began), with too little time without one beside it to compare", all)
+		return CantTell, fmt.Sprintf("too little time with and without a checkpoint to compare (%.0f started)", all)
 	}
-	return CantTell, fmt.Sprintf("none ran in these %.0f s; look for longer than checkpoint_timeout (%s s)", a.d.Seconds, a.e.setting("checkpoint_timeout"))
+	return CantTell, fmt.Sprintf("no checkpoint in %.0f s; sample for longer than checkpoint_timeout (%s s)", a.d.Seconds, a.e.setting("checkpoint_timeout"))
 }
 
 func (a *assessor) logical() (answer, why string) {
@@ -174,5 +174,5 @@ func (a *assessor) logical() (answer, why string) {
 	if n == 0 {
 		return No, "there is no logical replication from this server"
 	}
-	return No, fmt.Sprintf("the furthest of %d slots, %q, is %s behind", n, name, size(worst))
+	return No, fmt.Sprintf("the slowest of %d slots, %q, is %s behind", n, name, size(worst))
 }

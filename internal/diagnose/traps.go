@@ -21,7 +21,7 @@ func (a *assessor) traps() {
 	}
 	set := a.e.setting
 	if set("fsync") == "off" {
-		add("fsync", Danger, "fsync is off: a crash of the machine can destroy the whole database, and nothing here says what a commit would cost with it on")
+		add("fsync", Danger, "fsync is off: a host crash can corrupt the database, and commit times exclude flushes")
 	}
 	switch v := set("synchronous_commit"); v {
 	case "off", "local", "remote_write":
@@ -37,40 +37,40 @@ func (a *assessor) traps() {
 		case slices.Contains(tornFree, fs):
 			add("full_page_writes", Notice, "full_page_writes is off, which %s allows", fs)
 		case fs == "":
-			add("full_page_writes", Danger, "full_page_writes is off: unless the file system writes pages whole (ZFS, btrfs), a crash of the machine can tear them for good")
+			add("full_page_writes", Danger, "full_page_writes is off: a host crash can leave torn pages, except on ZFS or btrfs")
 		default:
-			add("full_page_writes", Danger, "full_page_writes is off on %s, which can tear a page in a crash of the machine: that page is then lost", fs)
+			add("full_page_writes", Danger, "full_page_writes is off on %s: a host crash can leave unrecoverable torn pages", fs)
 		}
 	}
 	if set("data_checksums") == "off" {
-		add("data_checksums", Warning, "data checksums are off: a disk that returns wrong pages is not noticed (pg_checksums --enable, with the server stopped)")
+		add("data_checksums", Warning, "data checksums are off: corruption goes undetected (pg_checksums --enable, offline)")
 	}
 	if h := a.d.Host; h != nil && h.SameDevice != nil && *h.SameDevice && h.Data != nil && (h.Data.Plateau != "" || a.d.Storage.Limit == "rate") {
-		add("one throttled device", Warning, "data and WAL share one device that is at its cap: page reads take operations from commits")
+		add("one throttled device", Warning, "data and WAL share a throttled device: page reads compete with commits")
 	}
 	for _, h := range a.hazard {
 		add(h.name, h.level, "%s", h.text)
 	}
 	if set("track_io_timing") == "off" {
-		add("track_io_timing", Notice, "track_io_timing is off: times of reads come from sampled waits here, and pg_stat_statements has none for I/O")
+		add("track_io_timing", Notice, "track_io_timing is off: read latency is estimated from samples, and pg_stat_statements has no I/O times")
 	}
 	if set("track_activities") == "off" {
-		add("track_activities", Warning, "track_activities is off: sessions do not say what they do, and nothing can be sampled")
+		add("track_activities", Warning, "track_activities is off: session states cannot be sampled")
 	}
 	a.clock(add)
 	if set("autovacuum") == "off" {
-		add("autovacuum", Danger, "autovacuum is off: dead rows pile up, and in the end the server refuses writes")
+		add("autovacuum", Danger, "autovacuum is off: dead rows accumulate and tables bloat")
 	}
 }
 
 func syncText(v string) string {
 	switch v {
 	case "off":
-		return "a commit is confirmed before it is on disk, and a crash loses the last ones"
+		return "a crash can lose the latest acknowledged commits"
 	case "local":
-		return "no standby is waited for"
+		return "commits do not wait for a standby"
 	}
-	return "a standby confirms before it has flushed, and if both crash a commit can be lost"
+	return "standbys acknowledge before flushing, so a commit can be lost if both hosts crash"
 }
 
 // loweredFor names the roles and databases that commit with less than the rest.

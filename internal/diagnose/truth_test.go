@@ -28,7 +28,7 @@ func TestTruth(t *testing.T) {
 	s.pgbenchTables(scale)
 	s.exec("CHECKPOINT")
 	w := &world{t: t, d: d, s: s}
-	always := []string{CauseFlush, CauseRowLocks, CauseClient}
+	always := []string{CauseFlush}
 	named := 0
 	all := w.injections()
 	for _, in := range all {

@@ -21,8 +21,8 @@ const busyCores = 0.75
 // partWords are the parts as a verdict calls them.
 var partWords = map[string]string{
 	PageReads: "page reads", CommitFlush: "commit flushes", OtherWAL: "other WAL work", DataWrites: "data writes and checkpoints",
-	Replication: "synchronous replication", RowLocks: "row locks", OtherLocks: "lightweight locks", CPU: "the processors", Client: "the client",
-	Unexplained: "waits of other kinds",
+	Replication: "synchronous replication", RowLocks: "row locks", OtherLocks: "lightweight locks", CPU: "CPU", Client: "the client",
+	Unexplained: "other waits",
 }
 
 // verdict names one cause.
@@ -31,22 +31,23 @@ func (a *assessor) verdict() {
 	v.Storage = CantTell
 	switch {
 	case len(a.e.Samples) < fewestSamples:
-		a.say(CauseUnknown, "Too little was seen for a verdict.", "Sample for longer, with --for.")
+		a.say(CauseUnknown, "There are too few samples for a diagnosis.", "Sample for longer with --for.")
 		return
 	case a.e.Partial && a.hidden():
-		a.say(CauseUnknown, "The sessions of other users are hidden from this role, so nothing can be said about where their time goes.", fmt.Sprintf("GRANT pg_monitor TO %s.", a.e.Server.User))
+		a.say(CauseUnknown, "This role cannot see other users' sessions, so their waits are unknown.", fmt.Sprintf("GRANT pg_monitor TO %s.", a.e.Server.User))
 		return
 	case a.active.n+a.inTx.n+a.long.n == 0, a.active.mean()+a.inTx.mean() < 0.02 && !a.busy():
 		v.Storage = No
-		a.say(CauseIdle, fmt.Sprintf("There was nothing to diagnose: %.0f sessions were connected, and hardly ever did one run anything.", a.sessions.mean()),
-			"Run it while the server is slow.")
+		a.say(CauseIdle, fmt.Sprintf("The server is idle (%.0f client sessions), so there is nothing to diagnose.", a.sessions.mean()),
+			"Run diagnose again while the server is slow.")
 		a.override(CauseIdle)
 		return
 	}
 	a.judge()
 	cause := v.Cause
 	a.override(cause)
-	v.Sentences[1] += a.besides(v.Cause == cause)
+	long := a.besides(v.Cause == cause)
+	v.Sentences[1] += a.also + long
 	a.d.Verdict.NotCause = a.notCause()
 }
 
@@ -70,7 +71,7 @@ func (a *assessor) of(names ...string) string {
 	if !known || a.d.Ms == nil {
 		return fmt.Sprintf("%.0f %% of the time", 100*a.share(names...))
 	}
-	return fmt.Sprintf("%s of the %s ms that a transaction takes (%.0f %%)", figure(ms), figure(*a.d.Ms), 100*a.share(names...))
+	return fmt.Sprintf("%s of %s ms per transaction (%.0f %%)", figure(ms), figure(*a.d.Ms), 100*a.share(names...))
 }
 
 // judge looks for the bottleneck: the largest part of the time in the server,
@@ -97,30 +98,23 @@ func (a *assessor) judge() {
 	case DataWrites:
 		a.d.Verdict.Storage = a.writesSlow()
 		a.say(CauseWrites, fmt.Sprintf("Backends write data files themselves: %s.", a.of(DataWrites)),
-			"Look for bulk loads and temporary files (work_mem), give shared_buffers more room, and let the background writer do more.")
+			"Check for bulk loads and temporary files (work_mem). Consider raising shared_buffers and bgwriter_lru_maxpages.")
 	case Replication:
 		a.d.Verdict.Storage = a.besideStorage()
-		a.say(CauseReplication, fmt.Sprintf("Commits wait for a synchronous standby: %s, beyond the %s ms for the flush here.", a.of(Replication), a.partMs(CommitFlush)),
+		a.say(CauseReplication, fmt.Sprintf("Commits wait for a synchronous standby: %s.", a.of(Replication)),
 			a.standbyAdvice())
 	case RowLocks:
 		a.locked()
 	case OtherLocks:
 		a.d.Verdict.Storage = a.besideStorage()
-		a.say(CauseOtherLocks, fmt.Sprintf("Backends wait for locks on the server's own structures: %s, most in %s.", a.of(OtherLocks), a.topWait(OtherLocks)),
-			"Fewer concurrent sessions (a pooler) help most; the event's name says which structure it is.")
+		a.say(CauseOtherLocks, fmt.Sprintf("Backends wait for internal locks: %s, mostly in %s.", a.of(OtherLocks), a.topWait(OtherLocks)),
+			"Reduce concurrent sessions with a connection pooler. The wait event names the contended structure.")
 	case CPU:
 		a.processors()
 	default:
-		a.say(CauseUnknown, fmt.Sprintf("Sessions wait for something that is no usual bottleneck: %s, most in %s.", a.of(Unexplained), a.topWait(Unexplained)),
-			"Look the wait event up in the documentation of pg_stat_activity.")
+		a.say(CauseUnknown, fmt.Sprintf("Sessions spend %s in unclassified waits, mostly %s.", a.of(Unexplained), a.topWait(Unexplained)),
+			"Look up the wait event in the pg_stat_activity documentation.")
 	}
-}
-
-func (a *assessor) partMs(name string) string {
-	if p := a.part(name); p != nil && p.Ms != nil {
-		return figure(*p.Ms)
-	}
-	return "unknown"
 }
 
 // topWait is the most frequent event of a part.
@@ -152,19 +146,19 @@ func (a *assessor) clientBound() bool {
 		return false // few ask, and those wait long
 	}
 	a.d.Verdict.Storage = No
-	text := fmt.Sprintf("The server waits for its clients: of %s sessions that ran something lately, %s were in a statement at any time",
+	text := fmt.Sprintf("The server waits for its clients: of %s recently used sessions, %s were active on average",
 		figure(a.working.mean()+a.inTx.mean()), figure(server))
 	if a.busy() && a.d.ServerMs != nil {
-		text += fmt.Sprintf("; a transaction takes %s ms in the server and then %s ms of its client's time pass", figure(*a.d.ServerMs), figure(1000*client/a.tps))
+		text += fmt.Sprintf(". Each transaction spends %s ms in the server and %s ms in the client", figure(*a.d.ServerMs), figure(1000*client/a.tps))
 	}
 	// Idle sessions may be a pool's spare ones, whose clients wait for an answer elsewhere.
 	if share, slow := a.onStorage(Client, RowLocks, OtherLocks); share >= 0.5 && slow != No {
 		a.d.Verdict.Storage = CantTell
-		text += fmt.Sprintf("; in the server most of it is storage (%s), so a quicker disk helps where somebody waits for the answer", a.of(PageReads, CommitFlush, OtherWAL, DataWrites))
+		text += fmt.Sprintf(". Storage takes %s, so a faster disk may still cut response times", a.of(PageReads, CommitFlush, OtherWAL, DataWrites))
 	}
-	advice := "Look at the program: its own work between statements, the number of its connections, and round trips (batch statements, or move the client closer)."
+	advice := "Check the application: time between statements, connection count and round trips. Batch statements or move the client closer."
 	if a.inTx.mean() > idle {
-		advice = "Look at the program: it thinks with its transaction open. Do that work before BEGIN or after COMMIT."
+		advice = "The application pauses inside open transactions. Move that work before BEGIN or after COMMIT."
 	}
 	a.say(CauseClient, text+".", advice)
 	return true
@@ -192,12 +186,12 @@ func (a *assessor) checkpointStorm(largest string) bool {
 	if largest == Replication || largest == RowLocks || largest == CPU && slow < 0.3 && images < 1 {
 		return false
 	}
-	text := fmt.Sprintf("Checkpoints chase each other: %.0f were forced by the volume of WAL in %.0f s, and one was under way for %.0f %% of the time", forced, span, 100*part)
+	text := fmt.Sprintf("Checkpoints are too frequent: %.0f were forced by WAL volume in %.0f s, and they ran %.0f %% of the time", forced, span, 100*part)
 	if images > 0 {
-		text += fmt.Sprintf("; each makes changed pages go into the WAL whole again (%s full pages a transaction)", figure(images))
+		text += fmt.Sprintf(". They cause %s full-page images per transaction", figure(images))
 	}
 	a.d.Verdict.Storage = Yes
-	a.say(CauseCheckpoints, text+".", fmt.Sprintf("Raise max_wal_size (now %s) until checkpoints come by checkpoint_timeout, leave checkpoint_completion_target at 0.9, and try wal_compression.",
+	a.say(CauseCheckpoints, text+".", fmt.Sprintf("Raise max_wal_size (now %s) until checkpoint_timeout triggers the checkpoints. Keep checkpoint_completion_target at 0.9 and try wal_compression.",
 		size(a.megabytes("max_wal_size", 1024))))
 	return true
 }
@@ -227,37 +221,37 @@ func (a *assessor) checkpointSlowdown() (slower, with, without float64) {
 func (a *assessor) capped() {
 	s := &a.d.Storage
 	a.d.Verdict.Storage = Yes
-	text := fmt.Sprintf("The disk is at its cap of operations: %s, and page reads are %s", s.LimitWhy, a.of(PageReads))
-	a.say(CauseIOPS, text+".", "Buy operations or move to a disk without a cap; until then, more memory for caching or fewer pages a transaction (indexes, fillfactor) are what reduces reads.")
+	text := fmt.Sprintf("The disk is at its IOPS limit: %s. Page reads take %s", s.LimitWhy, a.of(PageReads))
+	a.say(CauseIOPS, text+".", "Provision more IOPS or move to a local disk. To reduce reads, add memory or touch fewer pages (indexes, fillfactor).")
 }
 
 func (a *assessor) slowReads() {
 	s := &a.d.Storage
 	text := fmt.Sprintf("Transactions wait for pages to be read: %s", a.of(PageReads))
 	if s.ReadMs != nil && a.d.Rates.ReadsPerTx != nil {
-		text += fmt.Sprintf(", at %s pages a transaction and %s ms a page", figure(*a.d.Rates.ReadsPerTx), figure(*s.ReadMs))
+		text += fmt.Sprintf(", at %s pages per transaction and %s ms per page", figure(*a.d.Rates.ReadsPerTx), figure(*s.ReadMs))
 	}
 	a.d.Verdict.Storage = a.readsSlow()
-	advice := "A disk that reads faster, or more memory: the hit ratio of the buffers says how much is missing."
+	advice := "Use a disk with faster reads, or add memory to raise the cache hit ratio."
 	switch device, _, _ := a.deviceReads(); {
 	case a.d.Verdict.Storage == No:
-		text += "; that is many reads rather than slow ones"
-		advice = "More memory, or statements that touch fewer pages (indexes); a faster disk changes little."
+		text += ". The reads are fast but numerous"
+		advice = "Add memory, or add indexes so that queries read fewer pages. A faster disk would change little."
 	case a.d.Verdict.Storage == CantTell && s.ReadMs != nil:
-		text += "; these may be many quick ones, or a few slow ones among those from the kernel's cache"
-		advice = "Measure the disk (holdfast measure disk, in a directory on it). More memory helps either way."
+		text += ". That mean could hide a few slow ones among page cache hits"
+		advice = "Run holdfast measure disk on the data disk. More memory helps either way."
 		if a.e.Host == nil {
-			advice = "Run it on the server's machine, where the disk's own counters tell the two apart. More memory helps either way."
+			advice = "Run diagnose on the database host to read the device counters. More memory helps either way."
 		}
 	case a.d.Verdict.Storage == CantTell:
-		text += "; how long one read takes is not known"
-		advice = "Sample for longer, with --for, or measure the disk: holdfast measure disk, in a directory on it."
+		text += ". Read latency is unknown"
+		advice = "Sample for longer with --for, or run holdfast measure disk on the database disk."
 	case s.ReadMs == nil:
-		text += fmt.Sprintf("; the disk takes %s ms for one", figure(deref(device)))
+		text += fmt.Sprintf(". The device takes %s ms per read", figure(deref(device)))
 	case *s.ReadMs < slowReadMs && device != nil:
-		text += fmt.Sprintf("; most come from the kernel's cache, and those from the disk take %s ms", figure(*device))
+		text += fmt.Sprintf(". Most hit the page cache; device reads take %s ms", figure(*device))
 	case s.Limit == "":
-		advice += " Whether operations are capped or each is slow cannot be told, since about the same number waited all the time."
+		advice += " The load was too constant to distinguish an IOPS limit from high latency."
 	}
 	a.say(CauseReads, text+".", advice)
 }
@@ -266,32 +260,32 @@ func (a *assessor) slowFlush() {
 	s := &a.d.Storage
 	text := fmt.Sprintf("Commits wait for their WAL to be flushed: %s", a.of(CommitFlush, OtherWAL))
 	if s.FlushMs != nil {
-		text += fmt.Sprintf(", at %s ms a flush", figure(*s.FlushMs))
+		text += fmt.Sprintf(", at %s ms per flush", figure(*s.FlushMs))
 	}
 	a.d.Verdict.Storage = a.flushSlow()
 	switch a.d.Verdict.Storage {
 	case No:
-		a.say(CauseNone, text+"; that is what a local flash disk takes, and there is no bottleneck.",
-			"Nothing is wrong here. To go further, commit more at a time.")
+		a.say(CauseNone, text+". That is normal for a local SSD, so there is no bottleneck.",
+			"No action is needed. For more throughput, batch more work into each commit.")
 	case CantTell:
 		if s.FlushMs != nil {
-			a.say(CauseFlush, text+"; that is quick, and yet commits queue for it.", "Fewer commits at a time (a pooler, several statements a transaction) help whatever the reason; look whether processors are short.")
+			a.say(CauseFlush, text+". Flushes are fast, but commits queue for them.", "Reduce concurrent commits with a pooler or larger transactions, and check for CPU saturation.")
 			return
 		}
-		a.say(CauseFlush, text+"; how long one flush takes is not known.", "Sample for longer, with --for, or measure the disk: holdfast measure disk, in a directory on it.")
+		a.say(CauseFlush, text+". Flush latency is unknown.", "Sample for longer with --for, or run holdfast measure disk on the database disk.")
 	default:
-		a.say(CauseFlush, text+".", "A disk with a quicker flush (a local NVMe disk takes about 0.35 ms), or fewer commits: several statements a transaction, synchronous_commit=off for what may be lost.")
+		a.say(CauseFlush, text+".", "Use a disk with faster flushes (local NVMe: about 0.35 ms), batch commits, or set synchronous_commit=off for data you can afford to lose.")
 	}
 }
 
 func (a *assessor) locked() {
 	a.d.Verdict.Storage = No
-	text := fmt.Sprintf("Transactions wait for rows that others hold: %s, most in %s", a.of(RowLocks), a.topWait(RowLocks))
+	text := fmt.Sprintf("Transactions wait for locks: %s, mostly in %s", a.of(RowLocks), a.topWait(RowLocks))
 	if share, slow := a.onStorage(RowLocks, OtherLocks); share >= 0.5 && slow != No {
 		a.d.Verdict.Storage = slow
-		text += "; those that hold them mostly wait for storage"
+		text += ". The lock holders mostly wait for storage"
 	}
-	a.say(CauseRowLocks, text+".", "Find the rows that many change (counters, queues, balances), change them last in the transaction, and keep transactions short.")
+	a.say(CauseRowLocks, text+".", "Find the hot rows (counters, queues, balances), update them last, and keep transactions short.")
 }
 
 func (a *assessor) standbyAdvice() string {
@@ -307,9 +301,9 @@ func (a *assessor) standbyAdvice() string {
 			}
 		}
 	}
-	advice := "Look at the standby's disk and the round trip to it; a quorum of two candidates (ANY 1) waits for the faster one."
+	advice := "Check the standby's disk and network latency. With two standbys and ANY 1, commits wait only for the faster one."
 	if lag > 0 {
-		advice = fmt.Sprintf("The standby %q confirms after %s ms: look", worst.Text("application_name"), figure(1000*lag)) + strings.TrimPrefix(advice, "Look")
+		advice = fmt.Sprintf("Standby %q acknowledges after %s ms. %s", worst.Text("application_name"), figure(1000*lag), advice)
 	}
 	return advice
 }
@@ -322,23 +316,23 @@ func (a *assessor) processors() {
 	why := ""
 	switch {
 	case h != nil && deref(h.Throttled) >= 5:
-		why = fmt.Sprintf("the control group held its processes back for %.0f %% of the time", *h.Throttled)
+		why = fmt.Sprintf("its cgroup was throttled %.0f %% of the time", *h.Throttled)
 	case h != nil && on >= busyCores*a.cores():
-		why = fmt.Sprintf("%s sessions on average wanted one of %s processors", figure(on), figure(a.cores()))
+		why = fmt.Sprintf("%s sessions on average competed for %.3g CPUs", figure(on), a.cores())
 	case h != nil && deref(h.StealPercent) >= 10:
-		why = fmt.Sprintf("the hypervisor gave %.0f %% of the processors' time to others", *h.StealPercent)
+		why = fmt.Sprintf("CPU steal was %.0f %%", *h.StealPercent)
 	case h != nil && deref(h.PSICPU) >= 40 && deref(h.BusyPercent) >= 85:
-		why = fmt.Sprintf("other programs on the machine keep it %.0f %% busy", *h.BusyPercent)
+		why = fmt.Sprintf("other programs keep the host %.0f %% busy", *h.BusyPercent)
 	case h == nil && on >= 16:
-		why = fmt.Sprintf("%s sessions on average wanted a processor, more than most machines have (how many this one has is not to be seen from here)", figure(on))
+		why = fmt.Sprintf("%s sessions on average needed a CPU (the host's CPU count is not visible remotely)", figure(on))
 	}
 	if why != "" {
-		a.say(CauseCPU, fmt.Sprintf("The processors are the bottleneck: %s is on or waiting for a processor, and %s.", a.of(CPU), why),
-			"More processors, fewer concurrent sessions (a pooler), or cheaper statements: pg_stat_statements by total_exec_time says which.")
+		a.say(CauseCPU, fmt.Sprintf("The CPUs are saturated: running or waiting to run takes %s, and %s.", a.of(CPU), why),
+			"Add CPUs, reduce concurrent sessions, or tune the queries with the highest total_exec_time in pg_stat_statements.")
 		return
 	}
-	a.say(CauseCPUWork, fmt.Sprintf("The time is the statements' own work on a processor: %s, and processors were not short.", a.of(CPU)),
-		"Nothing to gain from another disk: look at the statements' plans.")
+	a.say(CauseCPUWork, fmt.Sprintf("Query execution on the CPU takes %s, with no sign of CPU saturation.", a.of(CPU)),
+		"Check the query plans. A faster disk would not help.")
 }
 
 // onCPU are the sessions that want a processor, those in long statements included.
@@ -369,11 +363,10 @@ func (a *assessor) besides(time bool) string {
 		slow = a.writesSlow()
 	}
 	if time && v.Storage == No && slow != No {
-		was := strings.TrimSuffix(a.second(v.Cause), ".")
 		v.Storage = CantTell
-		v.Sentences[1] = strings.TrimSuffix(a.second(v.Cause), ".") + strings.TrimPrefix(v.Sentences[1], was)
+		v.Sentences[1] = a.second(v.Cause)
 	}
-	return fmt.Sprintf(" Besides, %s transactions on average had run for over ten seconds, and spent %.0f %% of their time on %s: these figures are not about them.",
+	return fmt.Sprintf(" Excluded from these figures: %s transactions on average had run for over ten seconds and spent %.0f %% of their time on %s.",
 		figure(a.long.mean()), 100*float64(a.longIn[most])/float64(a.long.n), partWords[most])
 }
 
@@ -397,36 +390,26 @@ func (a *assessor) say(cause, sentence, advice string) {
 func (a *assessor) second(cause string) string {
 	text := a.blame(cause)
 	if a.e.Server.Role == "standby" {
-		text = strings.TrimSuffix(text, ".") + ". This is a standby: what commits cost is to be seen on its primary."
+		text = strings.TrimSuffix(text, ".") + ". This is a standby; diagnose the primary for commit latency."
 	}
 	return text
 }
 
 func (a *assessor) blame(cause string) string {
-	not := a.notCause()
-	list := ""
-	if len(not) > 0 {
-		list = "it is not " + enumerate(not[:min(3, len(not))])
+	ruledOut := ""
+	if not := a.notCause(); len(not) > 0 && cause != CauseIdle {
+		ruledOut = " Ruled out: " + strings.Join(not[:min(3, len(not))], ", ") + "."
 	}
 	switch a.d.Verdict.Storage {
 	case Yes:
 		if slices.Contains([]string{CauseRowLocks, CauseReplication, CauseOtherLocks}, cause) {
-			return "Storage is to blame too: a quicker disk would shorten this."
+			return "Storage contributes: a faster disk would shorten these waits."
 		}
-		if list == "" {
-			return "Storage is to blame."
-		}
-		return "Storage is to blame; " + list + "."
+		return "Storage is the bottleneck." + ruledOut
 	case No:
-		if cause == CauseIdle {
-			return "Storage is not to blame."
-		}
-		if list == "" {
-			return "Storage is not to blame."
-		}
-		return "Storage is not to blame; " + list + "."
+		return "Storage is not the bottleneck." + ruledOut
 	}
-	return "Whether storage is to blame cannot be told."
+	return "The measurements do not show whether storage is a bottleneck."
 }
 
 // notCause are the parts that hardly matter, those that one would suspect first.
@@ -468,10 +451,10 @@ func (a *assessor) override(cause string) {
 		}
 		was := v.Sentences[0]
 		v.Cause, v.Advice, v.Storage = h.cause, h.advice, No
-		v.Sentences = []string{h.text + ".", "Storage is not to blame, and transactions are not slow for it yet: " + lowerFirst(strings.TrimSuffix(was, ".")) + "."}
+		v.Sentences = []string{h.text + ".", "Storage is not the bottleneck, and this does not slow transactions yet: " + lowerFirst(strings.TrimSuffix(was, ".")) + "."}
 		return
 	}
-	v.Sentences[1] = strings.TrimSuffix(v.Sentences[1], ".") + ". Besides: " + lowerFirst(h.text) + "."
+	a.also += " Also: " + lowerFirst(h.text) + "."
 }
 
 func lowerFirst(s string) string {
@@ -479,16 +462,6 @@ func lowerFirst(s string) string {
 		return s
 	}
 	return strings.ToLower(s[:1]) + s[1:]
-}
-
-func enumerate(v []string) string {
-	switch len(v) {
-	case 0:
-		return ""
-	case 1:
-		return v[0]
-	}
-	return strings.Join(v[:len(v)-1], ", ") + " or " + v[len(v)-1]
 }
 
 func median(v []float64) float64 {

@@ -84,10 +84,10 @@ func (p Prediction) sentence() string {
 	text := fmt.Sprintf("With %s (%s), a transaction would take about %s ms instead of %s: %s times as fast",
 		strings.Join(with, " and "), p.Disk, figure(p.Ms), figure(p.FromMs), figure(p.Times))
 	if p.BoundBy == "cpu" {
-		text += ", and the processors would be the next limit"
+		text += ", and CPU would be the next limit"
 	}
 	if p.MoreIOPS != nil && *p.MoreIOPS > 0 {
-		text += fmt.Sprintf("; that takes about %s more read operations a second", count(*p.MoreIOPS))
+		text += fmt.Sprintf(". This needs about %s more read IOPS", count(*p.MoreIOPS))
 	}
 	return text + "."
 }

@@ -97,7 +97,7 @@ func Select(only string) ([]Step, error) {
 			}
 		}
 		if !matched && len(taken) == before {
-			return nil, fmt.Errorf("no step %q: give PATTERN[/CALL[/buffered|direct]] with a pattern of %s and a call of %s",
+			return nil, fmt.Errorf("unknown test %q: use PATTERN[/CALL[/buffered|direct]] with a pattern of %s and a call of %s",
 				sel, strings.Join(Patterns(), ", "), strings.Join(Calls(), ", "))
 		}
 	}
@@ -172,10 +172,10 @@ var (
 	// ErrPath: the path is not a directory that can be written to.
 	ErrPath = errors.New("not a writable directory")
 	// ErrSpace: too little room to measure.
-	ErrSpace = errors.New("too little free space")
+	ErrSpace = errors.New("not enough free space")
 	// ErrStuck: a flush has not come back long after it should have; the file
 	// system cannot be waited for.
-	ErrStuck = errors.New("the file system does not answer")
+	ErrStuck = errors.New("the file system is not responding")
 )
 
 // Disk runs the ladder in a directory of its own under path and removes it
@@ -217,10 +217,10 @@ func Disk(ctx context.Context, path string, now time.Time, opts Options) (*Repor
 	}
 	rep.conclude()
 	if stuck { // removing would hang as well
-		return rep, fmt.Errorf("%w; remove %s when it answers again", err, place.dir)
+		return rep, fmt.Errorf("%w; remove %s once it responds", err, place.dir)
 	}
 	if cerr := place.remove(); cerr != nil && err == nil && !errors.Is(cerr, fs.ErrNotExist) {
-		err = fmt.Errorf("remove what was written for measuring: %w", cerr)
+		err = fmt.Errorf("remove test files: %w", cerr)
 	}
 	return rep, err
 }
@@ -235,4 +235,18 @@ func (r *Report) conclude() {
 		}
 	}
 	r.Verdict = judge(r.Steps, r.Facts)
+}
+
+// MainStep returns the step that matches a Postgres WAL flush or, without it, the
+// first measured step. Its Count is 0 if nothing was measured.
+func (r *Report) MainStep() (step StepResult, isWAL bool) {
+	for _, s := range r.Steps {
+		if s.Step == walStep && s.Count > 0 {
+			return s, true
+		}
+		if step.Count == 0 {
+			step = s
+		}
+	}
+	return step, false
 }

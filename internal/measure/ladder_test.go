@@ -146,6 +146,7 @@ func TestFullFiles(t *testing.T) {
 }
 
 func TestWhatTheFileSystemRefusesIsSkipped(t *testing.T) {
+	t.Parallel()
 	dir := mountWhims(t, &whims{noDirect: true, noFallocate: true})
 	rep, err := Disk(t.Context(), dir, someDay, Options{For: 10 * time.Millisecond})
 	if err != nil {
@@ -180,6 +181,7 @@ func TestWhatTheFileSystemRefusesIsSkipped(t *testing.T) {
 // flush of known length is measured as such, by every call and pattern, in a
 // distribution of its own, and each block is flushed once.
 func TestCaseSysbenchIssue208(t *testing.T) {
+	t.Parallel()
 	w := &whims{}
 	dir := mountWhims(t, w)
 	for _, only := range []string{"zero-filled/fdatasync/buffered", "append/fsync/buffered", "same-block/o_dsync/buffered", "fallocated/o_dsync/direct"} {
@@ -208,6 +210,7 @@ func TestCaseSysbenchIssue208(t *testing.T) {
 
 // TestCaseBurstCredits: what changes its level within a step has no average.
 func TestCaseBurstCredits(t *testing.T) {
+	t.Parallel()
 	w := &whims{}
 	dir := mountWhims(t, w)
 	steps, _ := Select("zero-filled/fdatasync/buffered")
@@ -243,6 +246,7 @@ func TestInterruptCleansUp(t *testing.T) {
 }
 
 func TestAFlushThatHangsDoesNotHangTheLadder(t *testing.T) {
+	t.Parallel()
 	w := &whims{hang: make(chan struct{})}
 	dir := mountWhims(t, w)
 	t.Cleanup(func() { close(w.hang) }) // before the unmount, which would wait

@@ -105,7 +105,7 @@ func (r *recorder) result(s Step) (StepResult, error) {
 		split := time.Duration(r.wins[c.At-1].at+1) * r.width
 		var err error
 		res.Regimes, err = r.regimes(c.At, split)
-		res.NotSteady = fmt.Sprintf("the level changed after %.1f s from %.3f to %.3f ms (throttling, burst credits or another load): no single average is true",
+		res.NotSteady = fmt.Sprintf("latency changed after %.1f s from %.3f to %.3f ms (throttling, burst credits or other load)",
 			split.Seconds(), c.Before/1e6, c.After/1e6)
 		return res, err
 	}
@@ -143,7 +143,7 @@ func (r *recorder) bursts() string {
 	if n < burstLeast || held < burstShare*all {
 		return ""
 	}
-	return fmt.Sprintf("%.0f %% of the time went into %d flushes of %.0f ms on average, between quick ones: a throttle that lets bursts through, or another load; the median is not what a flush costs",
+	return fmt.Sprintf("%.0f %% of the time went to %d flushes of %.0f ms on average (throttling or other load), so the median understates the cost",
 		100*held/all, n, held/float64(n)/1e6)
 }
 

@@ -58,7 +58,7 @@ func RoundTrip(ctx context.Context, dial DialFunc, opts RoundTripOptions) (Round
 			return err
 		}
 		if in[0] != n || in[echoBytes-1] != n {
-			return errors.New("the peer did not send back what it got: it is no echo peer")
+			return errors.New("unexpected reply: the peer is not an echo server")
 		}
 		return nil
 	})
@@ -84,7 +84,7 @@ func SelectOne(ctx context.Context, config *pgconn.Config, opts RoundTripOptions
 	res, err := pace(ctx, opts, func() error {
 		rs, err := conn.Exec(ctx, "SELECT 1").ReadAll()
 		if err == nil && (len(rs) != 1 || len(rs[0].Rows) != 1) {
-			err = errors.New("no row came back")
+			err = errors.New("no row returned")
 		}
 		return err
 	})

@@ -90,7 +90,7 @@ func TestRoundTripToPeersThatDoNotEcho(t *testing.T) {
 		if name == "silent" && !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("silent: %v", err)
 		}
-		if name == "greets" && !strings.Contains(err.Error(), "no echo peer") {
+		if name == "greets" && !strings.Contains(err.Error(), "not an echo server") {
 			t.Errorf("greets: %v", err)
 		}
 	}

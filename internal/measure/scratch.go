@@ -34,13 +34,13 @@ func openScratch(path string) (*scratch, error) {
 	}
 	var fsst unix.Statfs_t
 	if err := unix.Statfs(path, &fsst); err != nil {
-		return nil, fmt.Errorf("ask %s for its free space: %w", path, err)
+		return nil, fmt.Errorf("check free space in %s: %w", path, err)
 	}
 	removeStale(path)
 	// Bavail is 0 on file systems that do not count (some FUSE and network
 	// ones), which then also say that they have no blocks at all.
 	if free := fsst.Bavail * uint64(fsst.Bsize); fsst.Blocks > 0 && free < needFree {
-		return nil, fmt.Errorf("%w: %s has %d MiB free, the ladder needs %d; free some, or measure another directory of the same disk",
+		return nil, fmt.Errorf("%w: %s has %d MiB free and the test needs %d; free some space and retry",
 			ErrSpace, path, free>>20, needFree>>20)
 	}
 	for range 5 {
@@ -49,7 +49,7 @@ func openScratch(path string) (*scratch, error) {
 			return s, err
 		}
 	}
-	return nil, fmt.Errorf("another run keeps removing our directory in %s; try again when it has ended", path)
+	return nil, fmt.Errorf("another measurement is using %s; retry when it has finished", path)
 }
 
 // lockedDir makes and locks a directory. Both are nil when another run, which
@@ -57,7 +57,7 @@ func openScratch(path string) (*scratch, error) {
 func lockedDir(path string) (*scratch, error) {
 	dir, err := os.MkdirTemp(path, scratchPrefix)
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w; give a directory that you may write to", ErrPath, err)
+		return nil, fmt.Errorf("%w: %w; choose a writable directory", ErrPath, err)
 	}
 	lock, err := os.Open(dir)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -47,7 +47,7 @@ func runStep(ctx context.Context, dir string, s Step, d time.Duration) (StepResu
 	case a := <-done:
 		return a.r, a.err
 	case <-limit.C:
-		return StepResult{}, fmt.Errorf("%w: no flush came back for %v", ErrStuck, stuckFor)
+		return StepResult{}, fmt.Errorf("%w: no flush completed for %v", ErrStuck, stuckFor)
 	case <-ctx.Done():
 	}
 	limit.Reset(stuckStop)
@@ -55,7 +55,7 @@ func runStep(ctx context.Context, dir string, s Step, d time.Duration) (StepResu
 	case a := <-done:
 		return a.r, a.err
 	case <-limit.C:
-		return StepResult{}, fmt.Errorf("%w: interrupted, and no flush came back for %v", ErrStuck, stuckStop)
+		return StepResult{}, fmt.Errorf("%w: interrupted, and no flush completed for %v", ErrStuck, stuckStop)
 	}
 }
 
@@ -109,7 +109,7 @@ func (w *writer) open(ctx context.Context) error {
 	if err != nil {
 		_ = os.Remove(path)
 		if w.step.Direct && errors.Is(err, unix.EINVAL) {
-			return refused{"the file system refuses O_DIRECT (EINVAL)"}
+			return refused{"the file system does not support O_DIRECT (EINVAL)"}
 		}
 		return fmt.Errorf("open %s: %w", path, err)
 	}
@@ -129,7 +129,7 @@ func (w *writer) fill(ctx context.Context, path string) error {
 		_, err = retry(func() (int, error) { return 0, fallocate(int(f.Fd()), segment) })
 		if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.ENOSYS) {
 			_ = os.Remove(path)
-			return refused{fmt.Sprintf("the file system has no fallocate (%v)", err)}
+			return refused{fmt.Sprintf("the file system does not support fallocate (%v)", err)}
 		}
 	case ZeroFilled:
 		err = zeros(ctx, f, segment)
@@ -194,7 +194,7 @@ func (w *writer) writeAndFlush() error {
 	n, err := retry(func() (int, error) { return unix.Pwrite(w.fd, w.buf, w.off) })
 	switch {
 	case err != nil && w.step.Direct && errors.Is(err, unix.EINVAL):
-		return refused{"the file system refuses O_DIRECT writes of 8 KiB (EINVAL)"}
+		return refused{"the file system does not support O_DIRECT writes of 8 KiB (EINVAL)"}
 	case err != nil:
 		return fmt.Errorf("write %s at %d: %w", w.path, w.off, err)
 	case n != Block:

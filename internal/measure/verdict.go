@@ -42,7 +42,7 @@ func suspicion(r StepResult, facts map[string]string) string {
 	if r.Latency == nil || r.P50Ms >= suspectMs || kind(facts["filesystem"]) != "disk" {
 		return ""
 	}
-	return fmt.Sprintf("half of the flushes took less than %.0f µs", 1000*max(r.P50Ms, 0.001))
+	return fmt.Sprintf("the median flush took only %.0f µs", 1000*max(r.P50Ms, 0.001))
 }
 
 // noBarrier says whether the file system was told not to flush the disk's cache, and the
@@ -57,7 +57,7 @@ func noBarrier(facts map[string]string) bool {
 }
 
 func judge(steps []StepResult, facts map[string]string) Verdict {
-	const cut = "Only a power cut can prove that a flush is kept; this measurement cannot."
+	const cut = "Only a power cut test can prove that flushed data survives."
 	fs := facts["filesystem"]
 	var quick []string
 	measured := 0
@@ -73,28 +73,27 @@ func judge(steps []StepResult, facts map[string]string) Verdict {
 	case measured == 0:
 		return Verdict{Nothing, "No step was measured. " + cut}
 	case kind(fs) == Memory:
-		return Verdict{Memory, fs + " is memory: a flush does nothing, and everything in it is gone with the machine's power."}
+		return Verdict{Memory, fs + " is in memory: flushes do nothing, and all data is lost on power failure."}
 	case fs == "fuse.holdfast":
-		return Verdict{Elsewhere, "This is holdfast's simulated disk " + facts["device"] + ": the figures are set, and hold the way to its daemon and back (near 0.1 ms). " +
-			"Whether it keeps a flush was set as well; holdfast simdisk cut shows it."}
+		return Verdict{Elsewhere, "This is holdfast's simulated disk " + facts["device"] + ": latencies are configured and include FUSE overhead (about 0.1 ms). " +
+			"Test its durability with holdfast simdisk cut."}
 	case kind(fs) == Elsewhere && strings.HasPrefix(fs, "fuse"):
-		return Verdict{Elsewhere, fs + " is a FUSE file system: its daemon decides what a flush does, and the figures hold the way to it and back. " + cut}
+		return Verdict{Elsewhere, fs + " is a FUSE file system: durability depends on its daemon, and latencies include FUSE overhead. " + cut}
 	case kind(fs) == Elsewhere:
-		return Verdict{Elsewhere, fs + " answers from another machine or from the hypervisor: what it keeps is that side's promise. " + cut}
+		return Verdict{Elsewhere, fs + " is served by another host or the hypervisor, which determines durability. " + cut}
 	case noBarrier(facts):
-		return Verdict{Suspicious, fmt.Sprintf("%s is mounted without barriers (%s): a flush does not make the disk empty its cache, and what it was told is kept can be gone after a power cut, unless a battery or capacitor keeps the cache. %s",
-			facts["mount_point"], facts["mount_options"], cut)}
+		return Verdict{Suspicious, "The file system is mounted without write barriers. Unless the disk cache has power-loss protection, a power failure can lose flushed data. " + cut}
 	case len(quick) > 0:
-		why := "a cache that ignores flushes, or one that a battery or capacitor keeps"
+		why := "the disk cache ignores flushes or has power-loss protection"
 		if c := facts["write_cache"]; c != NA && c != "" {
 			why += fmt.Sprintf(" (the kernel sees %q, fua %s)", c, facts["fua"])
 		}
 		return Verdict{Suspicious, fmt.Sprintf("%d of %d steps took under %.0f µs at the median (%s): %s. %s",
 			len(quick), measured, 1000*suspectMs, strings.Join(quick[:min(3, len(quick))], ", "), why, cut)}
 	}
-	text := "No flush was faster than a disk can be. " + cut
+	text := "Flush times are plausible for a real disk. " + cut
 	if fs == "overlay" || fs == NA {
-		text = "The disk beneath is not visible from here (" + fs + "). " + text
+		text = "The underlying device is not visible (" + fs + "). " + text
 	}
 	return Verdict{Unproven, text}
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/diagnose"
 	"github.com/holdfast-db/holdfast/internal/report"
+	"github.com/holdfast-db/holdfast/internal/termtext"
 )
 
 //go:embed page.gohtml
@@ -92,7 +93,7 @@ func HTML(w io.Writer, d diagnose.Diagnosis) error {
 }
 
 func newPage(d diagnose.Diagnosis) page {
-	p := page{D: d, Title: "PostgreSQL at " + clean(d.Server.Address), Started: d.Started, Seconds: trim(d.Seconds), Blame: answerOf(d.Verdict.Storage), Rates: Rates(d)}
+	p := page{D: d, Title: "PostgreSQL at " + termtext.Clean(d.Server.Address), Started: d.Started, Seconds: trim(d.Seconds), Blame: answerOf(d.Verdict.Storage), Rates: Rates(d)}
 	if t, err := time.Parse(time.RFC3339, d.Started); err == nil {
 		p.Started = t.UTC().Format("2 January 2006, 15:04 UTC")
 	}
@@ -124,7 +125,7 @@ func newPage(d diagnose.Diagnosis) page {
 		p.Waits = append(p.Waits, waitRow{w.Event, number(w.Sessions), fmt.Sprintf("%.1f %%", 100*w.Share), labels[w.Part]})
 	}
 	for _, s := range d.Statements {
-		p.Statements = append(p.Statements, statementRow{short(clean(s.Query), 200), number(s.IOMs), number(s.MeanMs), number(s.Reads), fmt.Sprintf("%.0f", s.Calls)})
+		p.Statements = append(p.Statements, statementRow{short(termtext.Clean(s.Query), 200), number(s.IOMs), number(s.MeanMs), number(s.Reads), fmt.Sprintf("%.0f", s.Calls)})
 	}
 	if d.Host != nil {
 		p.Machine = Machine(d.Host)
@@ -173,7 +174,7 @@ func chart(d diagnose.Diagnosis) template.HTML {
 	begin, end := d.Series[0].T, d.Series[len(tps)-1].T
 	x := func(t float64) float64 { return 1000 * (t - begin) / max(end-begin, 1e-9) }
 	var b strings.Builder
-	b.WriteString(`<div class="plot"><svg width="100%" height="180" role="img" aria-label="Transactions a second">`)
+	b.WriteString(`<div class="plot"><svg width="100%" height="180" role="img" aria-label="Transactions per second">`)
 	fmt.Fprintf(&b, `<text class="ty" x="-8" y="10">%s</text><text class="ty" x="-8" y="180">0</text><line class="grid" x2="100%%" y1="180" y2="180"/><line class="grid" x2="100%%"/>`, template.HTMLEscapeString(number(top)))
 	fmt.Fprintf(&b, `<text x="0" y="198">%.0f s</text><text class="ty" x="100%%" y="198">%.0f s</text>`, begin, end)
 	b.WriteString(`<svg width="100%" height="180" viewBox="0 0 1000 180" preserveAspectRatio="none">`)

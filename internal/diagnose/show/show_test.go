@@ -10,6 +10,8 @@ import (
 	"testing"
 	"unicode/utf8"
 
+	"charm.land/lipgloss/v2"
+
 	"github.com/holdfast-db/holdfast/internal/diagnose"
 	"github.com/holdfast-db/holdfast/internal/diagnose/show"
 )
@@ -55,7 +57,7 @@ func TestBothSayTheSame(t *testing.T) {
 	txt, html := flat(text(t, d)), flat(page(t, d))
 	for _, want := range []string{
 		"slow flush", d.Verdict.Sentences[0], d.Verdict.Sentences[1], d.Verdict.Advice, d.WhatIf[0].Sentence, "commit flush", "other lightweight locks", "unexplained",
-		"slow ingestion", "logical replication lag", "can't tell", "LWLock:WALWrite", "one WAL flush", "of one core", "fuse.holdfast", d.Traps[0].Text, "simulated",
+		"slow ingestion", "logical replication lag", "can't tell", "LWLock:WALWrite", "WAL flush latency", "of one CPU", "fuse.holdfast", d.Traps[0].Text, "simulated",
 	} {
 		unescaped := strings.NewReplacer("&#39;", "'", "&#34;", `"`, "&lt;", "<", "&gt;", ">", "&amp;", "&").Replace(html)
 		if !strings.Contains(txt, want) {
@@ -127,5 +129,36 @@ func TestInterrupted(t *testing.T) {
 		if !strings.Contains(s, "died") || !strings.Contains(s, "nobody listens there") {
 			t.Errorf("%.200s", s)
 		}
+	}
+}
+
+func TestSummaryFitsOneScreen(t *testing.T) {
+	check := func(d diagnose.Diagnosis, wants ...string) {
+		t.Helper()
+		var b strings.Builder
+		err := show.Summary(&b, d)
+		out := b.String()
+		if width, height := lipgloss.Size(out); err != nil || width > 100 || height > 24 || !strings.HasPrefix(out, "Verdict: ") || strings.Contains(out, "\x1b") {
+			t.Errorf("%v, %d lines of %d columns:\n%s", err, height, width, out)
+		}
+		for _, want := range wants {
+			if !strings.Contains(out, want) {
+				t.Errorf("no %q in\n%s", want, out)
+			}
+		}
+	}
+	check(diagnose.Diagnosis{})
+	check(full(t), "slow flush", "commit flush", "Estimate:", "simulated")
+	for _, word := range []string{"x", "some words ", "数据库", "a-b -\n\x1b[2J\t"} {
+		d, long := full(t), strings.Repeat(word, 900)
+		d.Server.Address, d.Server.Database, d.Verdict.Advice, d.WhatIf[0].Sentence = long, long, long, long
+		d.Verdict.Sentences, d.Interrupted = []string{long, long}, &diagnose.Interrupted{What: diagnose.Died, Text: long}
+		for range 40 {
+			d.Traps = append(d.Traps, diagnose.Trap{Level: diagnose.Warning, Text: long})
+			d.Statements = append(d.Statements, diagnose.Statement{Query: long})
+			d.Missing = append(d.Missing, long)
+		}
+		d.Traps = append(d.Traps, diagnose.Trap{Level: diagnose.Danger, Text: "fsync is off"})
+		check(d, "Next step:", "died", "simulated", "fsync is off", "more findings", "--verbose")
 	}
 }

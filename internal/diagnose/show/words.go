@@ -3,20 +3,20 @@ package show
 import (
 	"fmt"
 	"strings"
-	"unicode"
 	"unicode/utf8"
 
 	"github.com/holdfast-db/holdfast/internal/diagnose"
+	"github.com/holdfast-db/holdfast/internal/termtext"
 )
 
 // Pair is a fact with its value in words.
 type Pair struct{ Name, Value string }
 
 // width is what a terminal has at least.
-const width = 100
+const width = termtext.Width
 
 // wrap breaks a line at words, with the rest indented by two more.
-func wrap(s, indent string) string { return wrapTo(s, indent, width) }
+func wrap(s, indent string) string { return wrapTo(termtext.Clean(s), indent, width) }
 
 func wrapTo(s, indent string, width int) string {
 	var lines []string
@@ -29,19 +29,6 @@ func wrapTo(s, indent string, width int) string {
 		line += word
 	}
 	return strings.Join(append(lines, strings.TrimRight(line, " ")), "\n")
-}
-
-// clean takes control characters out of what a server said.
-func clean(s string) string {
-	return strings.Map(func(r rune) rune {
-		if r == '\n' || r == '\t' || r == '\r' {
-			return ' '
-		}
-		if !unicode.IsPrint(r) {
-			return -1
-		}
-		return r
-	}, s)
 }
 
 func short(s string, n int) string {
@@ -104,23 +91,23 @@ func Rates(d diagnose.Diagnosis) []Pair {
 		return number(*p) + " ms (" + from + ")"
 	}
 	out := []Pair{
-		{"transactions a second", opt(r.TPS)},
-		{"sessions", fmt.Sprintf("%s, in a statement %s, idle in transaction %s", opt(r.Sessions), opt(r.Active), opt(r.IdleInTransaction))},
-		{"found in the buffers", of(r.HitRatio, percent)},
-		{"page reads", fmt.Sprintf("%s a second, %s a transaction", opt(r.ReadsPerS), opt(r.ReadsPerTx))},
-		{"one page read", source(s.ReadMs, s.ReadSource)},
-		{"one WAL flush", source(s.FlushMs, s.FlushSource)},
-		{"WAL a transaction", of(r.WALBytesPerTx, bytes)},
-		{"full-page images a transaction", opt(r.FullPageImagesPerTx)},
-		{"checkpoints", fmt.Sprintf("%s, of these forced by WAL %s", opt(r.Checkpoints), opt(r.CheckpointsForced))},
-		{"statements a transaction", opt(r.StatementsPerTx)},
-		{"a round trip from here", of(r.RoundTripMs, func(v float64) string { return fmt.Sprintf("%.3f ms", v) })},
+		{"transactions per second", opt(r.TPS)},
+		{"sessions", fmt.Sprintf("%s (active %s, idle in transaction %s)", opt(r.Sessions), opt(r.Active), opt(r.IdleInTransaction))},
+		{"buffer hit ratio", of(r.HitRatio, percent)},
+		{"page reads", fmt.Sprintf("%s per second, %s per transaction", opt(r.ReadsPerS), opt(r.ReadsPerTx))},
+		{"page read latency", source(s.ReadMs, s.ReadSource)},
+		{"WAL flush latency", source(s.FlushMs, s.FlushSource)},
+		{"WAL per transaction", of(r.WALBytesPerTx, bytes)},
+		{"full-page images per transaction", opt(r.FullPageImagesPerTx)},
+		{"checkpoints", fmt.Sprintf("%s (requested: %s)", opt(r.Checkpoints), opt(r.CheckpointsForced))},
+		{"statements per transaction", opt(r.StatementsPerTx)},
+		{"round trip (SELECT 1)", of(r.RoundTripMs, func(v float64) string { return fmt.Sprintf("%.3f ms", v) })},
 	}
 	if s.LimitWhy != "" {
-		out = append(out, Pair{"reads are bounded by their " + s.Limit, s.LimitWhy})
+		out = append(out, Pair{"reads limited by " + s.Limit, s.LimitWhy})
 	}
 	if s.RegimeText != "" {
-		out = append(out, Pair{"a change", s.RegimeText})
+		out = append(out, Pair{"read rate change", s.RegimeText})
 	}
 	return out
 }
@@ -134,8 +121,8 @@ func Machine(h *diagnose.Host) []Pair {
 		return fmt.Sprintf("%.1f %%", *p)
 	}
 	out := []Pair{
-		{"processors", fmt.Sprintf("%d, %s busy, steal %s, waiting for I/O %s", h.Cores, pc(h.BusyPercent), pc(h.StealPercent), pc(h.IOWait))},
-		{"processor seconds", fmt.Sprintf("%s in all, %s of the server (%s ms a transaction)", opt(h.CPUSeconds), opt(h.ServerCPU), opt(h.ServerCPUMs))},
+		{"CPUs", fmt.Sprintf("%d, %s busy, steal %s, iowait %s", h.Cores, pc(h.BusyPercent), pc(h.StealPercent), pc(h.IOWait))},
+		{"CPU seconds", fmt.Sprintf("%s total, %s in Postgres (%s ms per transaction)", opt(h.CPUSeconds), opt(h.ServerCPU), opt(h.ServerCPUMs))},
 		{"pressure (PSI, some)", fmt.Sprintf("CPU %s, I/O %s, memory %s", pc(h.PSICPU), pc(h.PSIIO), pc(h.PSIMemory))},
 	}
 	if h.CPULimit != nil || h.MemoryLimit != nil || h.Throttled != nil && *h.Throttled > 0 {
@@ -147,7 +134,7 @@ func Machine(h *diagnose.Host) []Pair {
 		if h.MemoryLimit != nil {
 			memory = bytes(*h.MemoryLimit)
 		}
-		out = append(out, Pair{"control group", fmt.Sprintf("limit %s, memory %s, held back %s", limit, memory, pc(h.Throttled))})
+		out = append(out, Pair{"cgroup", fmt.Sprintf("limit %s, memory %s, throttled %s", limit, memory, pc(h.Throttled))})
 	}
 	for _, d := range []struct {
 		name string
@@ -162,7 +149,7 @@ func Machine(h *diagnose.Host) []Pair {
 		}
 		out = append(out, Pair{name, fmt.Sprintf("%s on %s (%s)", d.d.FileSystem, d.d.Device, d.d.Options)})
 		if d.d.IOPS != nil {
-			out = append(out, Pair{"", fmt.Sprintf("%s operations a second, %s MB/s, %.0f %% busy, queue %s; read %s, write %s, flush %s ms",
+			out = append(out, Pair{"", fmt.Sprintf("%s IOPS, %s MB/s, %.0f %% busy, queue %s; read %s, write %s, flush %s ms",
 				number(*d.d.IOPS), opt(d.d.MBps), 100**d.d.Util, opt(d.d.Queue), opt(d.d.ReadMs), opt(d.d.WriteMs), opt(d.d.FlushMs))})
 		}
 		if d.d.Plateau != "" {
