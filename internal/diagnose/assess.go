@@ -24,6 +24,7 @@ func Assess(e Evidence) Diagnosis {
 	a.d.Statements = statements(a.e)
 	a.series()
 	a.cost()
+	a.blockers()
 	a.hazards()
 	a.traps()
 	a.symptoms()
@@ -59,6 +60,10 @@ type assessor struct {
 	check    []bool
 	hazard   []hazard
 	also     string // secondary findings, appended to the verdict
+
+	exactTPS  bool    // tps comes from transaction start times
+	uncounted bool    // pg_stat_database misses many of the transactions
+	blocked   float64 // mean sessions waiting for a Blocker
 }
 
 // look is a kind of session: how often it was seen, and in each sample.
@@ -100,6 +105,7 @@ func (a *assessor) window() {
 	}
 	first, last := t[0], t[len(t)-1]
 	a.tps = max(last.Xacts-first.Xacts-float64(last.OwnXacts-first.OwnXacts), 0) / a.span
+	a.refineTPS()
 	a.d.Rates.TPS = ptr(round(a.tps, 3))
 }
 
@@ -259,7 +265,7 @@ func (a *assessor) fullSpan() float64 {
 }
 
 // busy says whether transactions ended often enough to speak of a mean one.
-func (a *assessor) busy() bool { return a.tps*a.span >= 20 && a.tps >= 0.5 }
+func (a *assessor) busy() bool { return a.exactTPS || a.tps*a.span >= 20 && a.tps >= 0.5 }
 
 // statementCalls is nil where statements are not counted, or many were
 // evicted between the readings.
@@ -284,7 +290,7 @@ func (a *assessor) perSecond() {
 		r.Deadlocks = ptr(v)
 	}
 	if v, ok := a.e.delta("pg_stat_database", nil, "xact_rollback"); ok {
-		r.CommitsRefused = ptr(round(v/span, 3))
+		r.CommitsRefused = ptr(round(max(v-float64(a.e.OwnRollbacks), 0)/span, 3))
 	}
 }
 

@@ -33,7 +33,7 @@ func newScene(tps, reads float64, see func(i int) []Group) *scene {
 		s.e.Ticks = append(s.e.Ticks, Tick{At: time.Duration(i) * time.Second, OwnXacts: 11 * i, Xacts: 1000 + t*(tps+11), Reads: t * reads, Hits: t * 9 * reads, LSN: ptr(t * tps * 300)})
 	}
 	s.e.Begin = &Snapshot{Views: map[string][]Row{}}
-	s.e.End = &Snapshot{At: 20 * time.Second, Views: map[string][]Row{}}
+	s.e.End = &Snapshot{At: 20 * time.Second, Views: map[string][]Row{"slots": {}}}
 	return s
 }
 
@@ -593,6 +593,7 @@ func TestAnyEvidence(t *testing.T) {
 // TestPartOf: the names of versions lead to the same parts.
 func TestPartOf(t *testing.T) {
 	for _, c := range []struct{ typ, event, part string }{
+		{"IO", "XactSync", CommitFlush},
 		{"IO", "WALSync", CommitFlush}, {"IO", "WalSync", CommitFlush}, {"LWLock", "WALWrite", CommitFlush}, {"LWLock", "WALWriteLock", CommitFlush}, {"IO", "WalWrite", CommitFlush},
 		{"IO", "DataFileRead", PageReads}, {"IO", "AioIoCompletion", PageReads}, {"LWLock", "BufferIO", PageReads}, {"IPC", "BufferIO", PageReads}, {"IO", "SLRURead", PageReads}, {"IO", "SlruRead", PageReads},
 		{"LWLock", "WALInsert", OtherWAL}, {"IO", "WALInitWrite", OtherWAL}, {"IO", "WalInitSync", OtherWAL}, {"LWLock", "WALBufMapping", OtherWAL},

@@ -5,10 +5,10 @@ import "math"
 // How slow the disk is, as one of Yes, No and CantTell: a disk is neither blamed
 // nor cleared for what was not measured.
 
-// flushSlow says whether commits wait for a slow flush. Where none was timed, the time
+// flushLooksSlow says whether commits wait for a slow flush. Where none was timed, the time
 // that transactions wait for theirs tells of one that is much slower or quicker than that:
 // whoever comes late to a group commit waits for two, and for a processor.
-func (a *assessor) flushSlow() string {
+func (a *assessor) flushLooksSlow() string {
 	s, waits := &a.d.Storage, 0.0
 	if p := a.part(CommitFlush); p != nil {
 		waits = deref(p.Ms)
@@ -52,10 +52,10 @@ func (a *assessor) deviceReads() (ms *float64, underWay float64, known bool) {
 	return a.d.Host.Data.ReadMs, (e.ReadMs - b.ReadMs) / 1000 / (e.At - b.At).Seconds(), true
 }
 
-// readsSlow says whether sessions wait for a disk that reads slowly. A mean below
+// readsLookSlow says whether sessions wait for a disk that reads slowly. A mean below
 // that is no proof of a quick one: most pages may come from the kernel's cache,
 // and the time go into the few that do not. Only the device knows.
-func (a *assessor) readsSlow() string {
+func (a *assessor) readsLookSlow() string {
 	s := &a.d.Storage
 	if deref(s.ReadMs) >= slowReadMs {
 		return Yes

@@ -19,7 +19,7 @@ var (
 		"datafileread", "datafileprefetch", "slruread", "relationmapread", "bufferio",
 		"aioiocompletion", "aioiouringexecution", "aioiouringsubmit", // 18
 	}
-	flushEvents = []string{"walsync", "walwrite", "walsyncmethodassign"}
+	flushEvents = []string{"walsync", "walwrite", "walsyncmethodassign", "xactsync"} // XactSync: Aurora
 	writeEvents = []string{
 		"datafilewrite", "datafileflush", "datafileextend", "datafilesync", "datafileimmediatesync", "datafiletruncate",
 		"slruwrite", "slruflushsync", "slrusync", "buffileread", "buffilewrite", "buffiletruncate",

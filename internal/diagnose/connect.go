@@ -35,10 +35,7 @@ type identity struct {
 }
 
 const identityQuery = `SELECT pg_backend_pid(), current_setting('server_version_num')::int, current_setting('server_version'),
- pg_is_in_recovery(), pg_postmaster_start_time(), coalesce(host(inet_server_addr()), ''), current_user::text, current_database()::text,
- pg_has_role(current_user, 'pg_read_all_stats', 'USAGE'),
- CASE WHEN pg_has_role(current_user, 'pg_read_all_settings', 'USAGE') THEN current_setting('data_directory') ELSE '' END,
- (SELECT min(backend_start) FROM pg_catalog.pg_stat_get_activity(NULL) WHERE backend_type = 'checkpointer')`
+ pg_is_in_recovery(), current_user::text, current_database()::text, pg_has_role(current_user, 'pg_read_all_stats', 'USAGE')`
 
 // After a promotion the control file has the former timeline until the first
 // checkpoint has ended; the WAL has the new one at once.
@@ -50,8 +47,10 @@ const systemQuery = `SELECT s.system_identifier::text, CASE WHEN pg_is_in_recove
 type session struct {
 	conn     *pgx.Conn
 	id       identity
-	deadline time.Duration // of one statement
-	xacts    int           // statements sent, each a transaction
+	deadline time.Duration     // of one statement
+	xacts    int               // statements sent, each a transaction
+	failed   int               // of those, the ones that rolled back
+	prepared map[string]string // statement names by SQL
 	spent    time.Duration
 }
 
@@ -62,7 +61,7 @@ func open(ctx context.Context, cfg *pgx.ConnConfig, deadline time.Duration) (*se
 	if err != nil {
 		return nil, err
 	}
-	s := &session{conn: conn, deadline: deadline}
+	s := &session{conn: conn, deadline: deadline, prepared: map[string]string{}}
 	if err := s.identify(ctx); err != nil {
 		s.close()
 		return nil, err
@@ -75,7 +74,7 @@ func open(ctx context.Context, cfg *pgx.ConnConfig, deadline time.Duration) (*se
 		"SET default_transaction_read_only = on", fmt.Sprintf("SET statement_timeout = %d", s.patience().Milliseconds()), "SET lock_timeout = '1s'", "SET jit = off",
 		"SET max_parallel_workers_per_gather = 0",
 	} {
-		if err := s.exec(ctx, sql); err != nil {
+		if err := s.exec(ctx, sql); ignoreRefusal(err) != nil {
 			s.close()
 			return nil, err
 		}
@@ -92,7 +91,7 @@ func (s *session) identify(ctx context.Context) error {
 	var num int
 	i := &s.id
 	begin := time.Now()
-	err := s.conn.QueryRow(ctx, identityQuery).Scan(&i.pid, &num, &i.version, &i.recovery, &i.started, &i.addr, &i.user, &i.db, &i.allStats, &i.directory, &i.worker)
+	err := s.conn.QueryRow(ctx, ownMarker+identityQuery).Scan(&i.pid, &num, &i.version, &i.recovery, &i.user, &i.db, &i.allStats)
 	if err != nil {
 		return err
 	}
@@ -101,15 +100,43 @@ func (s *session) identify(ctx context.Context) error {
 	i.version, _, _ = strings.Cut(i.version, " ")
 	// A pooler makes up the process id that it sends at login.
 	i.pooler = uint32(i.pid) != s.conn.PgConn().PID()
-	begin = time.Now()
-	if err := s.conn.QueryRow(ctx, systemQuery).Scan(&i.system, &i.timeline); err != nil {
-		var pe *pgconn.PgError
-		if !errors.As(err, &pe) {
+	// A managed service may deny any of these.
+	for _, q := range []struct {
+		sql  string
+		into []any
+	}{
+		{systemQuery, []any{&i.system, &i.timeline}},
+		{"SELECT pg_postmaster_start_time()", []any{&i.started}},
+		{"SELECT coalesce(host(inet_server_addr()), '')", []any{&i.addr}},
+		{"SELECT CASE WHEN pg_has_role(current_user, 'pg_read_all_settings', 'USAGE') THEN current_setting('data_directory') ELSE '' END", []any{&i.directory}},
+		{"SELECT min(backend_start) FROM pg_catalog.pg_stat_get_activity(NULL) WHERE backend_type = 'checkpointer'", []any{&i.worker}},
+	} {
+		begin = time.Now()
+		if err := s.conn.QueryRow(ctx, ownMarker+q.sql).Scan(q.into...); ignoreRefusal(err) != nil {
 			return err
+		} else if err != nil {
+			s.failed++
 		}
+		s.count(begin)
 	}
-	s.count(begin)
 	return nil
+}
+
+// prepare returns the name of a repeated query, preparing it on first use, which halves
+// its cost. A pooler would lose prepared statements, so there the name is empty.
+func (s *session) prepare(ctx context.Context, sql string) (string, error) {
+	if name, ok := s.prepared[sql]; ok || s.id.pooler {
+		return name, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.deadline)
+	defer cancel()
+	name := "hf_" + strconv.Itoa(len(s.prepared))
+	if _, err := s.conn.PgConn().Prepare(ctx, name, sql, nil); err != nil {
+		return "", err
+	}
+	s.xacts++
+	s.prepared[sql] = name
+	return name, nil
 }
 
 func (s *session) count(begin time.Time) {

@@ -38,7 +38,7 @@ func (a *assessor) crossCheck() {
 			p.Counter = c
 		}
 	}
-	if v, ok := a.e.delta("pg_stat_database", nil, "active_time"); ok {
+	if v, ok := a.e.delta("pg_stat_database", nil, "active_time"); ok && !a.uncounted {
 		own := ms(a.e.OwnQuery) // our own session is active while it asks
 		a.d.CounterMs = ptr(round(perTx(max(v-own, 0)), 4))
 	}
@@ -71,7 +71,7 @@ type statementDelta struct {
 // statementDeltas are the statements that did the most I/O between the
 // readings: by time where it is kept, by pages read where not, by time of execution else.
 func statementDeltas(e *Evidence, most int) []statementDelta {
-	if e.Begin == nil || e.End == nil {
+	if e.Begin == nil || e.End == nil || e.Begin.Views["pg_stat_statements"] == nil {
 		return nil
 	}
 	before := map[string]Row{}

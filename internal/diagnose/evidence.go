@@ -24,6 +24,11 @@ type Evidence struct {
 	OwnCPU   time.Duration // of our backend and of this program, while sampling; 0 if unknown
 	OwnQuery time.Duration // sum of what our queries took
 	OwnXacts int           // transactions of ours between Begin and End
+
+	OwnRollbacks  int              // our failed queries
+	SamplesDenied bool             // the server refuses the sampling query
+	Progress      map[int]Progress // by pid, under light load
+	Blockers      [][]Blocker      // one list per second
 }
 
 // Sample is one look at the sessions.
@@ -166,7 +171,11 @@ type HostCounters struct {
 	PSICPU, PSIIO, PSIMemory *float64 // seconds in which somebody waited
 	Throttled                *float64 // seconds for which the server's cgroup was held
 	Data, WAL                *DeviceCounters
+	RunQueue                 map[int]RunQueue // of the server's processes, by pid
 }
+
+// RunQueue is a process's total wait for a CPU and the number of times it got one.
+type RunQueue struct{ WaitNs, Runs int64 }
 
 // DeviceFacts say what a path lies on.
 type DeviceFacts struct{ Path, Device, FileSystem, Options string }

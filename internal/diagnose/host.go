@@ -260,7 +260,8 @@ func (m *machine) counters(at time.Duration) HostCounters {
 	if data, err := os.ReadFile(m.cpuStat); m.cpuStat != "" && err == nil {
 		c.Throttled = parseThrottled(string(data))
 	}
-	c.Server = m.serverCPU()
+	c.RunQueue = map[int]RunQueue{}
+	c.Server = m.serverCPU(c.RunQueue)
 	return c
 }
 
@@ -313,7 +314,8 @@ func parseThrottled(text string) *float64 {
 
 // serverCPU adds up the postmaster, its living children, and those that it
 // has buried, which the kernel adds to the postmaster's own account.
-func (m *machine) serverCPU() *float64 {
+// It also records the run queue counters of the living children in queues.
+func (m *machine) serverCPU(queues map[int]RunQueue) *float64 {
 	top, ok := m.stat(m.postmaster)
 	if !ok {
 		return nil
@@ -330,6 +332,11 @@ func (m *machine) serverCPU() *float64 {
 		}
 		if s, ok := m.stat(pid); ok && s.parent == m.postmaster {
 			total += s.self + s.children
+			var q RunQueue
+			data, _ := os.ReadFile(filepath.Join(m.proc, d.Name(), "schedstat"))
+			if _, err := fmt.Sscan(string(data), new(int64), &q.WaitNs, &q.Runs); err == nil {
+				queues[pid] = q
+			}
 		}
 	}
 	return &total

@@ -25,7 +25,7 @@ func (c *collector) recover(ctx context.Context, cause error) bool {
 		cancel()
 		if err == nil {
 			lost.Alive = true
-			return c.resume(ctx, s, before, lost, cause)
+			return c.resume(s, before, lost, cause)
 		}
 		last = err
 		// Twice at least: the first may have waited while this program itself stood still.
@@ -38,7 +38,7 @@ func (c *collector) recover(ctx context.Context, cause error) bool {
 }
 
 // resume compares who answers now with who answered before.
-func (c *collector) resume(ctx context.Context, s *session, before identity, lost *Interrupted, cause error) bool {
+func (c *collector) resume(s *session, before identity, lost *Interrupted, cause error) bool {
 	now := s.id
 	xacts, spent := c.s.xacts, c.s.spent
 	c.s = s
@@ -65,13 +65,13 @@ func (c *collector) resume(ctx context.Context, s *session, before identity, los
 		lost.What = Restarted
 		lost.Text = fmt.Sprintf("a server process crashed and recovery took %.1f s; statistics were reset; check the server log", back)
 	default:
-		return c.carryOn(ctx, lost, cause, back)
+		return c.carryOn(lost, cause, back)
 	}
 	return false
 }
 
 // carryOn goes on with the same server: only the connection was lost.
-func (c *collector) carryOn(ctx context.Context, lost *Interrupted, cause error, back float64) bool {
+func (c *collector) carryOn(lost *Interrupted, cause error, back float64) bool {
 	lost.What = ConnectionLost
 	lost.Text = fmt.Sprintf("the connection was lost (%s) and restored after %.1f s; the server kept running", lastWords(cause), back)
 	if isTimeout(cause) {
@@ -87,13 +87,6 @@ func (c *collector) carryOn(ctx context.Context, lost *Interrupted, cause error,
 		c.m.backend = c.s.id.pid
 		if now, ok := c.m.ownCPU(); ok {
 			c.cpuLoop = now - spent
-		}
-	}
-	if c.sampleSQL != sampleQuery {
-		if err := c.prepareStatements(ctx); err != nil {
-			lost.Alive = false
-			lost.What, lost.Text = c.gone(err, isTimeout(err), err)
-			return false
 		}
 	}
 	return true

@@ -98,6 +98,7 @@ func TestServerLost(t *testing.T) {
 		wantLost(t, d, err, "restarted", true, "crashed")
 	})
 	t.Run("hangs", func(t *testing.T) {
+		testenv.SkipUnlessLong(t)
 		s.t = t
 		d, err := during(t, s.dsn(), 2500*time.Millisecond, 20, func() { s.signal(syscall.SIGSTOP) })
 		s.signal(syscall.SIGCONT)
@@ -175,7 +176,7 @@ func newStandby(t testing.TB, s *server, settings ...string) *server {
 	t.Helper()
 	b := prepareServer(t, s.bin, "", append([]string{"hot_standby=on", fmt.Sprintf("primary_conninfo=host=%s user=postgres application_name=standby", s.run)}, settings...)...)
 	check(t, os.Remove(b.data))
-	if out, err := s.command("pg_basebackup", "-D", b.data, "-c", "fast", "-X", "stream").CombinedOutput(); err != nil {
+	if out, err := s.command("pg_basebackup", "-D", b.data, "-c", "fast", "-X", "stream", "--no-sync").CombinedOutput(); err != nil {
 		t.Fatalf("pg_basebackup: %v\n%s", err, out)
 	}
 	check(t, os.WriteFile(filepath.Join(b.data, "standby.signal"), nil, 0o644))
@@ -189,7 +190,7 @@ func TestStandby(t *testing.T) {
 	t.Parallel()
 	a := newServer(t, debianBin(t), "", "fsync=off")
 	a.pgbenchTables(1)
-	b := newStandby(t, a)
+	b := newStandby(t, a, "fsync=off")
 	t.Run("reads", func(t *testing.T) {
 		b.t = t
 		end := b.load("-S", "-c", "2")

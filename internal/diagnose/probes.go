@@ -1,6 +1,7 @@
 package diagnose
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -65,6 +66,7 @@ func probes() []probe {
  'last_autovacuum', t.last_autovacuum, 'autovacuums', t.autovacuum_count, 'vacuums', t.vacuum_count, 'xid_age', age(c.relfrozenxid), 'tuples', c.reltuples,
  'options', array_to_string(c.reloptions, ' '))::text
  FROM pg_catalog.pg_stat_user_tables t JOIN pg_catalog.pg_class c ON c.oid = t.relid ORDER BY t.n_dead_tup DESC NULLS LAST LIMIT 20`},
+		{name: "temporary files", sql: `SELECT jsonb_build_object('bytes', sum(size))::text FROM pg_catalog.pg_ls_tmpdir()`},
 		{name: "tablespaces", once: true, sql: `SELECT jsonb_build_object('name', spcname)::text FROM pg_catalog.pg_tablespace WHERE oid >= 16384`},
 		{name: "databases", once: true, sql: `SELECT jsonb_build_object('database', datname, 'xid_age', age(datfrozenxid))::text FROM pg_catalog.pg_database WHERE datallowconn`},
 	}
@@ -126,7 +128,7 @@ func (s *session) statementColumns(ctx context.Context, schema string) ([]string
 // ignoreRefusal keeps only errors after which the connection is of no use.
 func ignoreRefusal(err error) error {
 	var pe *pgconn.PgError
-	if errors.As(err, &pe) && pe.Severity != "FATAL" && pe.Severity != "PANIC" {
+	if errors.As(err, &pe) && cmp.Or(pe.SeverityUnlocalized, pe.Severity) == "ERROR" {
 		return nil
 	}
 	return err
@@ -136,14 +138,6 @@ func ignoreRefusal(err error) error {
 func tookTooLong(err error) bool {
 	var pe *pgconn.PgError
 	return errors.As(err, &pe) && pe.Code == "57014"
-}
-
-// ignoreSlow keeps only errors other than that: the server answers, if slowly.
-func ignoreSlow(err error) error {
-	if tookTooLong(err) {
-		return nil
-	}
-	return err
 }
 
 func (s *session) strings(ctx context.Context, sql string) ([]string, error) {
@@ -165,13 +159,15 @@ func (s *session) read(ctx context.Context, c catalog, at time.Duration, first b
 			continue
 		}
 		rows, err := s.rows(ctx, p.sql)
+		if err != nil && ignoreRefusal(err) == nil && strings.Contains(p.sql, currentLSN) {
+			missing = append(missing, s.refusal(p.name+" (lag in bytes)", err))
+			rows, err = s.rows(ctx, strings.ReplaceAll(p.sql, currentLSN, "NULL::pg_lsn"))
+		}
 		if err != nil {
 			if err := ignoreRefusal(err); err != nil {
 				return nil, nil, fmt.Errorf("read %s: %w", p.name, err)
 			}
-			if first {
-				missing = append(missing, s.refusal(p.name, err))
-			}
+			missing = append(missing, s.refusal(p.name, err))
 			continue
 		}
 		snap.Views[p.name] = rows
@@ -183,6 +179,8 @@ func (s *session) read(ctx context.Context, c catalog, at time.Duration, first b
 		}
 		if err == nil {
 			snap.Views["pg_stat_statements"] = rows
+		} else {
+			missing = append(missing, s.refusal("pg_stat_statements", err))
 		}
 	}
 	return snap, missing, nil
@@ -200,8 +198,9 @@ func (s *session) refusal(what string, err error) string {
 }
 
 func (s *session) rows(ctx context.Context, sql string) ([]Row, error) {
-	texts, err := s.strings(ctx, sql)
+	texts, err := s.strings(ctx, ownMarker+sql)
 	if err != nil {
+		s.failed++
 		return nil, err
 	}
 	rows := make([]Row, 0, len(texts))
@@ -235,7 +234,7 @@ func statementsQuery(c catalog) string {
 		".pg_stat_statements(false) s ORDER BY s.calls DESC LIMIT 5000"
 }
 
-// texts are the texts of statements by their id.
+// texts returns the raw texts of the given statements and of our own, by query id.
 func (s *session) texts(ctx context.Context, c catalog, ids []string) (map[string]string, error) {
 	out := map[string]string{}
 	if len(ids) == 0 || c.statements == "" {
@@ -247,12 +246,12 @@ func (s *session) texts(ctx context.Context, c catalog, ids []string) (map[strin
 		}
 	}
 	rows, err := s.rows(ctx, "SELECT jsonb_build_object('id', queryid::text, 'query', left(min(query), 300))::text FROM "+c.statements+
-		".pg_stat_statements(true) WHERE queryid IN ("+strings.Join(ids, ",")+") GROUP BY queryid")
+		".pg_stat_statements(true) WHERE queryid IN ("+strings.Join(ids, ",")+") OR starts_with(query, '"+ownMarker+"') GROUP BY queryid")
 	if err != nil {
-		return out, ignoreRefusal(err)
+		return out, err
 	}
 	for _, r := range rows {
-		out[r.Text("id")] = withoutLiterals(r.Text("query"))
+		out[r.Text("id")] = r.Text("query")
 	}
 	return out, nil
 }

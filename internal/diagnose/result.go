@@ -28,6 +28,7 @@ type Diagnosis struct {
 	Storage    Storage     `json:"storage"`
 	Waits      []Wait      `json:"waits,omitempty"`      // the most frequent first
 	Statements []Statement `json:"statements,omitempty"` // the most time in I/O first
+	Blockers   []Blocker   `json:"blockers,omitempty"`   // the worst first, at most five
 	Host       *Host       `json:"host,omitempty"`       // absent when the server is not on this machine
 	Series     []Second    `json:"series,omitempty"`     // one element a second
 
@@ -150,6 +151,15 @@ type Wait struct {
 	Sessions float64  `json:"sessions"`
 	Share    float64  `json:"share"` // of the active ones
 	Ms       *float64 `json:"ms,omitempty"`
+}
+
+// Blocker is a session at the head of a lock queue.
+type Blocker struct {
+	PID     int     `json:"pid"` // 0 for a prepared transaction
+	User    string  `json:"user,omitempty"`
+	State   string  `json:"state"`
+	AgeS    float64 `json:"age_s,omitempty"` // of its transaction or, outside one, of its state
+	Waiters []int   `json:"waiters"`         // pids that wait for it, directly or behind others
 }
 
 // Statement is of pg_stat_statements.

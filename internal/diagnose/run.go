@@ -75,6 +75,7 @@ func Collect(ctx context.Context, opts Options) (Evidence, error) {
 	}
 	c := &collector{cfg: cfg, opts: opts, s: s, rng: rand.New(rand.NewPCG(opts.Seed, 0x646961676e6f7365)), pause: opts.Interval}
 	c.ev.Missing = warnings
+	c.denied, c.ev.Progress = map[string]bool{}, map[int]Progress{}
 	defer func() { c.s.close() }()
 	if err := c.collect(ctx); err != nil {
 		return Evidence{}, err
@@ -95,10 +96,9 @@ type collector struct {
 
 	beganAt   time.Time // when the reading at the beginning was
 	pause     time.Duration
-	sampleSQL string
-	tickSQL   string
-	cpuBefore time.Duration // ownCPU before everything
-	cpuLoop   time.Duration // and when the loop began
+	denied    map[string]bool // probes that the server refuses
+	cpuBefore time.Duration   // ownCPU before everything
+	cpuLoop   time.Duration   // and when the loop began
 	cpuKnown  bool
 	upfront   time.Duration // what the reading at the beginning cost
 	nextTick  time.Duration
@@ -138,14 +138,12 @@ func (c *collector) failure(ctx context.Context, err error) error {
 	return connectError(c.cfg, err)
 }
 
-// prepare reads what must be known before the first sample. With a direct
-// connection the two statements of the loop are prepared: that halves their
-// cost. A pooler would lose them.
+// prepare reads what must be known before the first sample.
 func (c *collector) prepare(ctx context.Context) error {
 	c.cpuBefore, c.cpuKnown = c.m.ownCPU()
 	spent := c.s.spent
 	var err error
-	if c.cat, err = c.s.catalog(ctx); err != nil {
+	if c.cat, err = c.s.catalog(ctx); c.tolerate("statistics views", err) != nil {
 		return err
 	}
 	if c.ev.PingMs, err = c.ping(ctx); err != nil {
@@ -153,12 +151,6 @@ func (c *collector) prepare(ctx context.Context) error {
 	}
 	if c.ev.ClockNs, err = c.clock(ctx); err != nil {
 		return err
-	}
-	c.sampleSQL, c.tickSQL = sampleQuery, tickQuery
-	if !c.s.id.pooler {
-		if err := c.prepareStatements(ctx); err != nil {
-			return err
-		}
 	}
 	c.beganAt = time.Now()
 	begin, missing, err := c.s.read(ctx, c.cat, 0, true)
@@ -170,20 +162,11 @@ func (c *collector) prepare(ctx context.Context) error {
 	c.ev.Missing = append(c.ev.Missing, c.lacks()...)
 	c.ev.OwnXacts -= c.s.xacts // counted from here on
 	c.upfront = c.s.spent - spent
-	return nil
-}
-
-func (c *collector) prepareStatements(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, c.opts.deadline)
-	defer cancel()
-	for name, sql := range map[string]string{"hf_sample": sampleQuery, "hf_tick": tickQuery} {
-		if _, err := c.s.conn.Prepare(ctx, name, sql); err != nil {
-			return err
-		}
-		c.s.xacts++
+	// Preparing is a transaction too, and must not fall between a flush and its reading.
+	if _, err := c.poll(ctx, counterProbe); err != nil {
+		return err
 	}
-	c.sampleSQL, c.tickSQL = "hf_sample", "hf_tick"
-	return nil
+	return c.settle(ctx)
 }
 
 // ping is the least of a few round trips: what the network and the protocol take.

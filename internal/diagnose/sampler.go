@@ -5,7 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -15,16 +17,12 @@ import (
 
 // sampleQuery counts sessions that do the same, without our own. The function
 // below pg_stat_activity spares two joins.
-const sampleQuery = `SELECT coalesce(backend_type, ''), coalesce(state, ''), coalesce(wait_event_type, ''), coalesce(wait_event, ''),
+const sampleQuery = ownMarker + `SELECT coalesce(backend_type, ''), coalesce(state, ''), coalesce(wait_event_type, ''), coalesce(wait_event, ''),
  CASE WHEN state LIKE 'idle%' AND state_change < now() - interval '10 s' THEN 0 WHEN xact_start < now() - interval '10 s' THEN 3
  WHEN coalesce(state, '') NOT LIKE 'idle%' THEN CASE WHEN xact_start < now() - interval '1 s' THEN 4 ELSE 0 END
  WHEN state_change < now() - interval '10 ms' THEN 1 ELSE 2 END,
  count(*)::int4
 FROM pg_catalog.pg_stat_get_activity(NULL) WHERE pid <> pg_backend_pid() GROUP BY 1, 2, 3, 4, 5`
-
-const tickQuery = `SELECT sum(xact_commit + xact_rollback)::float8, sum(blks_read)::float8, sum(blks_hit)::float8, sum(blk_read_time)::float8,
- CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_wal_lsn_diff(pg_current_wal_lsn(), '0/0')::float8 END
-FROM pg_catalog.pg_stat_database`
 
 // errPromoted ends the evidence: what comes is another role's.
 var errPromoted = errors.New("the standby was promoted")
@@ -71,17 +69,22 @@ func (c *collector) finish(ctx context.Context, queries time.Duration) {
 	if c.m != nil {
 		c.ev.Host.End = c.m.counters(c.at())
 	}
+	if c.settle(ctx) != nil {
+		return
+	}
 	if err := c.tick(ctx); err != nil && !errors.Is(err, errPromoted) {
 		return
 	}
 	// Twice what was spent before the loop comes to what both ends cost.
 	at := c.at()
 	c.ev.OwnXacts += c.s.xacts
-	end, _, err := c.s.read(ctx, c.cat, at, false)
+	c.ev.OwnRollbacks += c.s.failed
+	end, missing, err := c.s.read(ctx, c.cat, at, false)
 	if err != nil {
 		return
 	}
 	c.ev.End = end
+	c.noteMissing(missing...)
 	c.addTexts(ctx)
 	if now, ok := c.m.ownCPU(); ok && c.cpuKnown && now > c.cpuLoop {
 		c.ev.OwnCPU = c.upfront + now - c.cpuLoop
@@ -129,9 +132,13 @@ func sleep(ctx context.Context, d time.Duration) error {
 }
 
 func (c *collector) sample(ctx context.Context) error {
+	const name = "session activity"
+	if c.ev.SamplesDenied = c.denied[name]; c.ev.SamplesDenied {
+		return nil
+	}
 	begin := time.Now()
 	s := Sample{}
-	err := c.s.each(ctx, c.sampleSQL, func(v [][]byte) error {
+	err := c.s.each(ctx, sampleQuery, func(v [][]byte) error {
 		idle, err1 := strconv.Atoi(string(v[4]))
 		n, err2 := strconv.Atoi(string(v[5]))
 		if err1 != nil || err2 != nil {
@@ -142,10 +149,10 @@ func (c *collector) sample(ctx context.Context) error {
 		})
 		return nil
 	})
-	if err != nil {
-		return ignoreSlow(err)
-	}
 	c.s.count(begin)
+	if err != nil {
+		return c.tolerate(name, err)
+	}
 	s.Took = time.Since(begin)
 	s.At = begin.Add(s.Took / 2).Sub(c.start)
 	c.ev.Samples = append(c.ev.Samples, s)
@@ -169,6 +176,10 @@ func (c *collector) intern(b []byte) string {
 // its rows as text. It is called every few ms: a deadline of the connection
 // costs a tenth of what a context with a watcher of its own does.
 func (s *session) each(ctx context.Context, sql string, row func([][]byte) error) error {
+	name, err := s.prepare(ctx, sql)
+	if err != nil {
+		return err
+	}
 	pg := s.conn.PgConn()
 	if err := pg.Conn().SetDeadline(time.Now().Add(s.deadline)); err != nil {
 		return err
@@ -184,7 +195,7 @@ func (s *session) each(ctx context.Context, sql string, row func([][]byte) error
 		}
 		r = m.ResultReader()
 	} else {
-		r = pg.ExecPrepared(context.Background(), sql, nil, nil, nil)
+		r = pg.ExecPrepared(context.Background(), name, nil, nil, nil)
 	}
 	var bad error
 	for r.NextRow() {
@@ -192,38 +203,12 @@ func (s *session) each(ctx context.Context, sql string, row func([][]byte) error
 			bad = row(r.Values())
 		}
 	}
-	_, err := r.Close()
+	_, err = r.Close()
 	// After an error too: the connection may go on.
 	if err := cmp.Or(err, pg.Conn().SetDeadline(time.Time{})); err != nil {
 		return err
 	}
 	return bad
-}
-
-func (c *collector) tick(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, c.opts.deadline)
-	defer cancel()
-	begin := time.Now()
-	t := Tick{OwnXacts: c.s.xacts}
-	var readMs *float64
-	if err := c.s.conn.QueryRow(ctx, c.tickSQL).Scan(&t.Xacts, &t.Reads, &t.Hits, &readMs, &t.LSN); err != nil {
-		c.nextTick = c.at() + tickEvery
-		return ignoreSlow(err)
-	}
-	c.s.count(begin)
-	if readMs != nil {
-		t.ReadMs = *readMs
-	}
-	t.At = begin.Add(time.Since(begin) / 2).Sub(c.start)
-	if c.m != nil {
-		t.Device = deviceCounters(c.m.dataStat, t.At)
-	}
-	c.ev.Ticks = append(c.ev.Ticks, t)
-	c.nextTick = t.At + tickEvery
-	if c.s.id.recovery && t.LSN != nil {
-		return errPromoted
-	}
-	return nil
 }
 
 // adapt widens the pause so that all of it together stays below its share of
@@ -268,19 +253,29 @@ func deref(p *float64) float64 {
 	return *p
 }
 
-// addTexts looks up the texts of the statements that will be shown.
+// addTexts drops our own statements and looks up the texts of those that will be shown.
 func (c *collector) addTexts(ctx context.Context) {
+	const view, ownAtMost = "pg_stat_statements", 100
 	var ids []string
-	for _, s := range statementDeltas(&c.ev, statementsShown) {
-		ids = append(ids, s.id)
+	for _, s := range statementDeltas(&c.ev, statementsShown+ownAtMost) {
+		if s.id != "" { // hidden from this role
+			ids = append(ids, s.id)
+		}
 	}
 	texts, err := c.s.texts(ctx, c.cat, ids)
 	if err != nil {
+		c.noteMissing(c.s.refusal(view, err))
+		delete(c.ev.End.Views, view)
 		return
 	}
-	for _, r := range c.ev.End.Views["pg_stat_statements"] {
+	for _, snap := range []*Snapshot{c.ev.Begin, c.ev.End} {
+		if rows, ok := snap.Views[view]; ok {
+			snap.Views[view] = slices.DeleteFunc(rows, func(r Row) bool { return strings.HasPrefix(texts[r.Text("queryid")], ownMarker) })
+		}
+	}
+	for _, r := range c.ev.End.Views[view] {
 		if t, ok := texts[r.Text("queryid")]; ok {
-			r["query"] = t
+			r["query"] = withoutLiterals(t)
 		}
 	}
 }

@@ -281,6 +281,9 @@ func (a *assessor) series() {
 		case s.waiting > 0:
 			out.ReadMs = ptr(round(1000*s.waiting/s.reads, 3))
 		}
+		if a.uncounted {
+			out.TPS = nil
+		}
 		a.d.Series = append(a.d.Series, out)
 	}
 }

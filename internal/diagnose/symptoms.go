@@ -146,7 +146,7 @@ func (a *assessor) logical() (answer, why string) {
 	if last == nil {
 		last = a.e.Begin
 	}
-	if last == nil {
+	if last == nil || last.Views["slots"] == nil {
 		return CantTell, "the slots could not be read"
 	}
 	before := map[string]float64{}
@@ -155,11 +155,15 @@ func (a *assessor) logical() (answer, why string) {
 			before[r.Text("slot_name")], _ = r.Num("behind")
 		}
 	}
-	n := 0
+	n, unknown := 0, false
 	worst, name := 0.0, ""
 	for _, r := range last.Views["slots"] {
 		behind, ok := r.Num("behind")
-		if r.Text("slot_type") != "logical" || !ok || a.e.Server.Role == "standby" && kept(r) {
+		if r.Text("slot_type") != "logical" || a.e.Server.Role == "standby" && kept(r) {
+			continue
+		}
+		if !ok {
+			unknown = true
 			continue
 		}
 		n++
@@ -170,6 +174,9 @@ func (a *assessor) logical() (answer, why string) {
 		if behind >= worst {
 			worst, name = behind, r.Text("slot_name")
 		}
+	}
+	if unknown {
+		return CantTell, "the lag of a logical slot could not be read"
 	}
 	if n == 0 {
 		return No, "there is no logical replication from this server"

@@ -19,6 +19,12 @@ func (a *assessor) traps() {
 	add := func(name, level, text string, args ...any) {
 		a.d.Traps = append(a.d.Traps, Trap{Name: name, Level: level, Text: fmt.Sprintf(text, args...)})
 	}
+	for _, b := range a.d.Blockers {
+		add("blocking session", Warning, "%s", b.describe())
+	}
+	if text, _ := a.spill(); text != "" {
+		add("temporary files", Warning, "%s: check work_mem", text)
+	}
 	set := a.e.setting
 	if set("fsync") == "off" {
 		add("fsync", Danger, "fsync is off: a host crash can corrupt the database, and commit times exclude flushes")

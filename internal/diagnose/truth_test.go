@@ -17,6 +17,9 @@ import (
 // TestTruth injects one bottleneck at a time into a real Postgres on a
 // simulated disk: the verdict has to name it.
 func TestTruth(t *testing.T) {
+	if !long() { // the full table needs the CPUs to itself
+		t.Parallel()
+	}
 	stood := standstill.Watch(t)
 	d := mountDisk(t)
 	s := newServer(t, debianBin(t), d.mnt, "max_wal_size=8GB", "checkpoint_timeout=1h", "wal_level=logical", "autovacuum_naptime=1h",
@@ -136,7 +139,7 @@ func (w *world) disk(values map[string]string) {
 }
 
 func (w *world) slowFlush() {
-	w.disk(map[string]string{"flush_ms": "6"})
+	w.disk(map[string]string{"flush_ms": "30"}) // more than CPU pressure on a busy test host can explain
 	w.s.load("-N", "-c", "8")
 }
 

@@ -30,6 +30,9 @@ func (a *assessor) verdict() {
 	v := &a.d.Verdict
 	v.Storage = CantTell
 	switch {
+	case a.e.SamplesDenied && len(a.e.Samples) < fewestSamples:
+		a.say(CauseUnknown, "The server denies access to session activity, so waits are unknown.", "Use a role that can read pg_stat_activity.")
+		return
 	case len(a.e.Samples) < fewestSamples:
 		a.say(CauseUnknown, "There are too few samples for a diagnosis.", "Sample for longer with --for.")
 		return
@@ -44,6 +47,8 @@ func (a *assessor) verdict() {
 		return
 	}
 	a.judge()
+	a.pressureVerdict()
+	a.spillVerdict()
 	cause := v.Cause
 	a.override(cause)
 	long := a.besides(v.Cause == cause)
@@ -77,7 +82,7 @@ func (a *assessor) of(names ...string) string {
 // judge looks for the bottleneck: the largest part of the time in the server,
 // and what is behind it.
 func (a *assessor) judge() {
-	if a.clientBound() {
+	if a.blockedVerdict() || a.clientBound() {
 		return
 	}
 	groups := [][]string{{PageReads}, {CommitFlush, OtherWAL}, {DataWrites}, {Replication}, {RowLocks}, {OtherLocks}, {CPU}, {Unexplained}}
@@ -332,7 +337,7 @@ func (a *assessor) processors() {
 		return
 	}
 	a.say(CauseCPUWork, fmt.Sprintf("Query execution on the CPU takes %s, with no sign of CPU saturation.", a.of(CPU)),
-		"Check the query plans. A faster disk would not help.")
+		"Check the query plans.")
 }
 
 // onCPU are the sessions that want a processor, those in long statements included.
@@ -419,7 +424,7 @@ func (a *assessor) notCause() []string {
 	beside := v.Storage != No && (v.Cause == CauseRowLocks || v.Cause == CauseClient) // small beside the queue, and yet what makes it
 	for _, n := range []string{CommitFlush, PageReads, CPU, RowLocks, DataWrites, Replication, OtherLocks} {
 		p := a.part(n)
-		if p == nil || p.Share >= 0.15 || beside && slices.Contains([]string{CommitFlush, PageReads, DataWrites}, n) {
+		if p == nil || p.Share >= 0.15 || n == CPU && a.cpuPressure() != "" || beside && slices.Contains([]string{CommitFlush, PageReads, DataWrites}, n) {
 			continue
 		}
 		if p.Ms != nil {

@@ -144,6 +144,9 @@ func residence(n int, cores, demand, delay float64) float64 {
 }
 
 func (a *assessor) whatIf() {
+	if a.cpuPressure() != "" && a.d.Verdict.Storage != Yes {
+		return // the measured latencies are not the disk's
+	}
 	if p, ok := Predict(a.d, LocalNVMe()); ok && p.Times >= 1.05 {
 		a.d.WhatIf = append(a.d.WhatIf, p)
 	}

@@ -69,8 +69,8 @@ func breakdown(b *strings.Builder, d diagnose.Diagnosis) {
 }
 
 func agreement(a, c float64) string {
-	if diff := (a - c) / max(c, 1e-9); diff > 0.2 || diff < -0.2 {
-		return fmt.Sprintf(": they disagree by %.0f %%", 100*diff)
+	if min(a, c) < 0.8*max(a, c) {
+		return " (they differ; active_time omits unfinished transactions)"
 	}
 	return ""
 }

@@ -100,6 +100,7 @@ func Rates(d diagnose.Diagnosis) []Pair {
 		{"WAL per transaction", of(r.WALBytesPerTx, bytes)},
 		{"full-page images per transaction", opt(r.FullPageImagesPerTx)},
 		{"checkpoints", fmt.Sprintf("%s (requested: %s)", opt(r.Checkpoints), opt(r.CheckpointsForced))},
+		{"temporary files per second", of(r.TempBytesPerS, bytes)},
 		{"statements per transaction", opt(r.StatementsPerTx)},
 		{"round trip (SELECT 1)", of(r.RoundTripMs, func(v float64) string { return fmt.Sprintf("%.3f ms", v) })},
 	}
