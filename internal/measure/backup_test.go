@@ -13,6 +13,7 @@ import (
 
 // TestBaseBackupMeanwhile: measuring in the data directory, as another user too, spoils no backup.
 func TestBaseBackupMeanwhile(t *testing.T) {
+	t.Parallel()
 	s := pgtest.Start(t)
 	data := filepath.Join(s.Socket, "data")
 	ctx, cancel := context.WithCancel(context.Background())

@@ -37,6 +37,7 @@ func leftovers(t *testing.T, dir string, keep ...string) {
 }
 
 func TestLadderOnARealDisk(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	asked := 0
 	rep, err := Disk(t.Context(), dir, someDay, Options{For: 30 * time.Millisecond, Progress: func(done, total int, _ Step) {
@@ -146,7 +147,6 @@ func TestFullFiles(t *testing.T) {
 }
 
 func TestWhatTheFileSystemRefusesIsSkipped(t *testing.T) {
-	t.Parallel()
 	dir := mountWhims(t, &whims{noDirect: true, noFallocate: true})
 	rep, err := Disk(t.Context(), dir, someDay, Options{For: 10 * time.Millisecond})
 	if err != nil {
@@ -181,7 +181,6 @@ func TestWhatTheFileSystemRefusesIsSkipped(t *testing.T) {
 // flush of known length is measured as such, by every call and pattern, in a
 // distribution of its own, and each block is flushed once.
 func TestCaseSysbenchIssue208(t *testing.T) {
-	t.Parallel()
 	w := &whims{}
 	dir := mountWhims(t, w)
 	for _, only := range []string{"zero-filled/fdatasync/buffered", "append/fsync/buffered", "same-block/o_dsync/buffered", "fallocated/o_dsync/direct"} {
@@ -210,7 +209,7 @@ func TestCaseSysbenchIssue208(t *testing.T) {
 
 // TestCaseBurstCredits: what changes its level within a step has no average.
 func TestCaseBurstCredits(t *testing.T) {
-	t.Parallel()
+	testenv.SkipUnlessLong(t)
 	w := &whims{}
 	dir := mountWhims(t, w)
 	steps, _ := Select("zero-filled/fdatasync/buffered")
@@ -246,7 +245,7 @@ func TestInterruptCleansUp(t *testing.T) {
 }
 
 func TestAFlushThatHangsDoesNotHangTheLadder(t *testing.T) {
-	t.Parallel()
+	testenv.SkipUnlessLong(t)
 	w := &whims{hang: make(chan struct{})}
 	dir := mountWhims(t, w)
 	t.Cleanup(func() { close(w.hang) }) // before the unmount, which would wait

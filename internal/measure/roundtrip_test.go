@@ -97,6 +97,7 @@ func TestRoundTripToPeersThatDoNotEcho(t *testing.T) {
 }
 
 func TestSelectOne(t *testing.T) {
+	t.Parallel()
 	s := pgtest.Start(t, "fsync=off")
 	cfg, err := pgconn.ParseConfig(s.DSN())
 	if err != nil {
