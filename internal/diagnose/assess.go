@@ -106,6 +106,11 @@ func (a *assessor) window() {
 	first, last := t[0], t[len(t)-1]
 	a.tps = max(last.Xacts-first.Xacts-float64(last.OwnXacts-first.OwnXacts), 0) / a.span
 	a.refineTPS()
+	if !a.uncounted && !a.exactTPS && a.countersStalled() {
+		a.tps, a.uncounted = 0, true
+		a.d.Missing = append(a.d.Missing, "transaction rate: Postgres delays counting transactions that touch no table")
+		return
+	}
 	a.d.Rates.TPS = ptr(round(a.tps, 3))
 }
 

@@ -181,3 +181,11 @@ func TestBurstDoesNotOverrideCounters(t *testing.T) {
 		t.Errorf("%v tps, want 30", tps)
 	}
 }
+
+func TestStalledCountersGiveNoRate(t *testing.T) {
+	s := newScene(0, 0, always(client(1, "active", "", ""), Group{Backend: clientBackend, State: idleFor, Idle: IdleBrief, N: 1}))
+	s.e.Ticks[0].Xacts -= 900 // only the first second was reported
+	if d := Assess(s.e); d.Rates.TPS != nil || d.Ms != nil || len(d.Missing) != 1 {
+		t.Errorf("%v tps, %v ms, %q", deref(d.Rates.TPS), deref(d.Ms), d.Missing)
+	}
+}

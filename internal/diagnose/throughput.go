@@ -22,7 +22,10 @@ const lightLoadTPS = 200
 func (c *collector) readProgress(ctx context.Context) error {
 	t := c.ev.Ticks
 	// Behind a pooler, our own transactions would advance other sessions' numbers.
-	if c.s.id.pooler || len(t) == 0 || t[len(t)-1].Xacts-t[0].Xacts-float64(t[len(t)-1].OwnXacts-t[0].OwnXacts) > lightLoadTPS*c.at().Seconds() {
+	if c.s.id.pooler || len(t) == 0 {
+		return nil
+	}
+	if p, q := t[max(len(t)-2, 0)], t[len(t)-1]; counted(p, q) > lightLoadTPS*(q.At-p.At).Seconds() {
 		return nil
 	}
 	rows, err := c.poll(ctx, progressProbe)
@@ -88,4 +91,26 @@ func (a *assessor) refineTPS() {
 	if a.uncounted || a.exactTPS {
 		a.tps = total
 	}
+}
+
+// counted is the number of client transactions that the server counted between two ticks.
+func counted(p, q Tick) float64 { return q.Xacts - p.Xacts - float64(q.OwnXacts-p.OwnXacts) }
+
+// countersStalled reports whether, in at least half of the seconds, the counters stood
+// still although the samples saw transactions end.
+func (a *assessor) countersStalled() bool {
+	ended := func(g Group) bool { return g.Backend == clientBackend && g.State == "idle" && g.Idle == IdleBrief }
+	t, samples, stalled := a.e.Ticks, a.e.Samples, 0
+	for i := 1; i < len(t); i++ {
+		seen := 0
+		for ; len(samples) > 0 && samples[0].At < t[i].At; samples = samples[1:] {
+			if slices.ContainsFunc(samples[0].Groups, ended) {
+				seen++
+			}
+		}
+		if seen >= 2 && counted(t[i-1], t[i]) <= 0 {
+			stalled++
+		}
+	}
+	return stalled >= max(2, len(t)/2)
 }
