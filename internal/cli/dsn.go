@@ -1,3 +1,5 @@
+//go:build linux
+
 package cli
 
 import (
@@ -11,6 +13,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/dsn"
 	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/membership"
 )
 
 func newDSNCmd(env Env) *cobra.Command {
@@ -78,7 +81,11 @@ func dsnHosts(cmd *cobra.Command, env Env, f *finder) ([]dsn.Host, error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, m := range c.Members {
+	roster, err := membership.Load(c)
+	if err != nil {
+		fmt.Fprintf(env.Stderr, "Warning: using the members in node.yaml, which may be outdated (%v).\n", err)
+	}
+	for _, m := range roster.Members() {
 		if !m.Witness {
 			hosts = append(hosts, dsn.Host{Name: m.Name, Address: m.Postgres, Reader: m.Reader})
 		}

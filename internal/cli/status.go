@@ -1,3 +1,5 @@
+//go:build linux
+
 package cli
 
 import (
@@ -101,6 +103,8 @@ func statusSummary(s node.Status) string {
 		return fmt.Sprintf("Cluster %s: state unknown, no Raft quorum\n", s.Cluster)
 	case s.Electing:
 		state = "failover in progress"
+	case s.Stopped():
+		state = "STOPPED"
 	case !s.Open:
 		state = "NOT accepting writes"
 	case slices.ContainsFunc(s.Members, func(m node.Member) bool { return m.Node == s.Primary && m.Alarms[cluster.AlarmStalled.String()] != "" }):

@@ -69,6 +69,8 @@ type Node struct {
 	Rebuild    bool   `json:"Rebuild"`    // its agent wants that too, once it is not needed for k
 	Leaving    bool   `json:"Leaving"`    // a person wants it out of the cluster
 	Fenced     bool   `json:"Fenced"`     // a person wants its Postgres down
+
+	KeepFenced bool `json:"KeepFenced,omitempty"` // fenced before `cluster stop`, so `cluster start` skips it
 }
 
 // Register is the replicated truth. Every field changes by compare-and-swap on
@@ -95,6 +97,8 @@ type Register struct {
 	// CommonFormat is the highest state format that every member is known to support.
 	// The fields below need format 1 and must be omitted from JSON while unused.
 	CommonFormat int `json:"CommonFormat,omitempty"`
+
+	Membership Membership `json:"Membership,omitzero"`
 }
 
 // Proposal is a write to the register, conditional on what it was made from.

@@ -8,7 +8,7 @@ import (
 // Config is constant within a life of the agent.
 type Config struct {
 	Self     NodeID
-	Peers    []NodeID // every other node
+	Peers    []NodeID // every other node, until a PeersChanged
 	Witness  bool
 	Priority int // breaks ties only
 	Timing   Timing

@@ -37,6 +37,8 @@ func Step(s State, ev Event) (State, []Effect) {
 		}
 	case Voters:
 		m.voters(e.IDs)
+	case PeersChanged:
+		m.setPeers(e.Peers)
 	case Received:
 		m.peers = slices.Clone(m.peers)
 		m.received(e.From, e.Message)

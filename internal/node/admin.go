@@ -81,6 +81,7 @@ func (a *agent) listenAdmin() (func(), error) {
 		out, err := a.reload(ctx)
 		reply(w, out, err)
 	})
+	mux.HandleFunc("POST "+PathCluster, a.serveCluster)
 	mux.HandleFunc("POST /command", func(w http.ResponseWriter, r *http.Request) {
 		var c cluster.Command
 		b, err := io.ReadAll(io.LimitReader(r.Body, maxBody))
@@ -184,7 +185,7 @@ func (a *agent) makeReady(ctx context.Context) (why string) {
 	soon, cancel := context.WithTimeout(ctx, attendWithin)
 	defer cancel()
 	var all sync.WaitGroup
-	for _, id := range a.ask.order {
+	for _, id := range a.ask.peers() {
 		all.Go(func() {
 			var none struct{}
 			if err := a.ask.post(soon, id, pathAttend, struct{}{}, &none); err != nil {

@@ -23,6 +23,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/membership"
 	"github.com/holdfast-db/holdfast/internal/pki"
 	"github.com/holdfast-db/holdfast/internal/pulse"
 	"github.com/holdfast-db/holdfast/internal/quorum"
@@ -66,7 +67,11 @@ type agent struct {
 
 	founderFormats map[string]int // what the other members announced during bootstrap
 
-	board    *alarm.Board // alarms raised outside the core
+	board      *alarm.Board       // alarms raised outside the core
+	memberID   string             // from this node's certificate
+	roster     *membership.Roster // the current members; c.Members may be outdated
+	rosterWake chan struct{}
+
 	promises *promises
 	reloaded reloaded
 	saving   sync.Mutex
@@ -108,7 +113,10 @@ func Run(ctx context.Context, o Options) error {
 		return err
 	}
 	for {
-		if err := live(ctx, &o); !errors.Is(err, errAgain) {
+		switch err := live(ctx, &o); {
+		case errors.Is(err, errRemoved):
+			return stopRemoved(ctx, o)
+		case !errors.Is(err, errAgain):
 			return err
 		}
 	}
@@ -137,6 +145,9 @@ func live(ctx context.Context, o *Options) (err error) {
 	if n := nodeName(conf); n != o.Config.Node {
 		return fmt.Errorf("%w: the certificate in %s is for node %q, but the configuration is for node %q", ErrRefused, o.Config.Identity, n, o.Config.Node)
 	}
+	if a.memberID = id.MemberID(); !a.roster.Current().Admits(a.ownHost().Identity) {
+		return errRemoved
+	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer func() {
 		cancel(nil)
@@ -158,7 +169,7 @@ func live(ctx context.Context, o *Options) (err error) {
 		a.disassemble()
 	}()
 
-	requests := &http.Server{Handler: a.serve(), TLSConfig: conf, ReadHeaderTimeout: firstByteWithin, ErrorLog: slog.NewLogLogger(a.log.Handler(), slog.LevelDebug)}
+	requests := &http.Server{Handler: a.membersOnly(a.serve()), TLSConfig: conf, ReadHeaderTimeout: firstByteWithin, ErrorLog: slog.NewLogLogger(a.log.Handler(), slog.LevelDebug)}
 	a.work.Go(func() { _ = requests.Serve(tls.NewListener(m.lend(forRequests), conf)) })
 	defer requests.Close() //nolint:errcheck // at the end of this life
 	closeAdmin, err := a.listenAdmin()
@@ -187,6 +198,7 @@ func live(ctx context.Context, o *Options) (err error) {
 	}
 	a.peers.start(m.lend(forMessages))
 	a.work.Go(func() { a.recordFormat(ctx) })
+	a.work.Go(func() { a.followMembership(ctx) })
 	return a.loop(ctx, disk)
 }
 
@@ -215,6 +227,7 @@ func newAgent(o Options) (*agent, error) {
 			return nil, fmt.Errorf("create the state directory: %w", err)
 		}
 	}
+	a.loadRoster()
 	var b [8]byte
 	if _, err := crand.Read(b[:]); err != nil {
 		return nil, fmt.Errorf("generate a random ID: %w", err)
@@ -244,19 +257,16 @@ func (a *agent) assemble(m *mux, conf *tls.Config) (err error) {
 	}
 	a.timing = timingOf(wide, a.c.Timing)
 	a.timing.Heartbeat = timers.Pulse() // the others expect it, whatever the disk here is like
-	addresses, order := map[cluster.NodeID]string{}, []cluster.NodeID{}
-	for _, x := range a.c.Members {
-		addresses[cluster.NodeID(x.Name)] = x.Address
-		order = append(order, cluster.NodeID(x.Name))
-	}
+	order, addresses := a.peersOf(a.roster.Current())
 	a.ask = newAsker(a.self, order, addresses, conf)
 	a.peers = newPeers(a.self, addresses, conf, a.log, a.tell)
+	a.ask.isMember, a.peers.isMember = a.isMember, a.isMember
 	a.peers.me = introduction{Life: a.life, Since: a.start.UnixNano(), Format: registerFormat}
 	a.peers.twice = func(by cluster.NodeID) {
 		a.cancel(fmt.Errorf("%w: %s reports that another agent named %s is already running: stop it, or give this host its own name and certificate", ErrRefused, by, a.self))
 	}
 	a.reg = &register{
-		cluster: a.c.Cluster, self: a.self, address: addresses, ask: a.ask, tell: a.tell, log: a.log, check: a.checkSystem, refuse: a.otherCluster,
+		cluster: a.c.Cluster, self: a.self, address: a.addressOf, ask: a.ask, tell: a.tell, log: a.log, check: a.checkSystem, refuse: a.otherCluster,
 		poll: wide.Heartbeat, within: 2 * wide.Election,
 		open: func(voter uint64, fresh bool, founders []quorum.Voter) (*quorum.Node, error) {
 			if fresh { // from now on its absence means that something was lost
@@ -266,7 +276,7 @@ func (a *agent) assemble(m *mux, conf *tls.Config) (err error) {
 			}
 			return quorum.Open(quorum.Options{
 				Dir: a.voterDir(), ID: voter, Fresh: fresh, Founders: founders, Address: a.member.Address, AddressOf: a.voterAddress, Listener: m.lend(forRegister),
-				Dial: registerDial, TLS: conf, Timers: timers, Flush: flush, Reserve: quorum.DefaultReserve, Log: a.log,
+				Dial: registerDial, IsMember: a.isMember, TLS: conf, Timers: timers, Flush: flush, Reserve: quorum.DefaultReserve, Log: a.log,
 			})
 		},
 	}
@@ -276,19 +286,6 @@ func (a *agent) assemble(m *mux, conf *tls.Config) (err error) {
 	}
 	a.inst, err = instance.New(a.instanceConfig())
 	return err
-}
-
-// voterAddress is where the configuration has a voter's node; empty: it is nobody's.
-func (a *agent) voterAddress(voter uint64) string {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	for _, m := range a.c.Members {
-		id := cluster.NodeID(m.Name)
-		if n, _ := a.view.Register.Node(id); n.Voter == voter || a.heard[id].Voter == voter || a.founders[voter] == m.Name {
-			return m.Address
-		}
-	}
-	return ""
 }
 
 func (a *agent) disassemble() {
@@ -307,11 +304,11 @@ func (a *agent) instanceConfig() instance.Config {
 		Cluster: a.c.Cluster, Self: a.self, BinDir: a.o.BinDir, DataDir: a.c.Postgres.Data, StateDir: a.c.State, RunDir: a.c.Run,
 		Address: host, Port: port, OSUser: a.o.OSUser, Reader: a.member.Reader, Own: ownOf(a.c),
 		Peer: func(id cluster.NodeID) (instance.Endpoint, bool) {
-			m, ok := a.c.Member(string(id))
+			m, ok := a.roster.Current().Host(id)
 			h, p := splitAddress(m.Postgres)
 			return instance.Endpoint{Host: h, Port: p}, ok && !m.Witness
 		},
-		Credential: a.credential, Spare: a.spare, Remade: a.remade, Exe: a.o.Exe, Log: a.log, Alarms: a.board,
+		MemberIDs: a.memberIDs, Credential: a.credential, Spare: a.spare, Remade: a.remade, Exe: a.o.Exe, Log: a.log, Alarms: a.board,
 	}
 }
 
@@ -345,11 +342,7 @@ func (a *agent) tell(e cluster.Event) {
 // loop is the core's one goroutine.
 func (a *agent) loop(ctx context.Context, disk cluster.Disk) error {
 	cfg := cluster.Config{Self: a.self, Witness: a.member.Witness, Priority: a.member.Priority, Timing: a.timing}
-	for _, m := range a.c.Members {
-		if m.Name != a.c.Node {
-			cfg.Peers = append(cfg.Peers, cluster.NodeID(m.Name))
-		}
-	}
+	cfg.Peers, _ = a.peersOf(a.roster.Current())
 	s := cluster.New(cfg)
 	fresh, err := drawID()
 	if err != nil {
@@ -453,6 +446,9 @@ func (a *agent) step(s cluster.State, e cluster.Event) cluster.State {
 	a.journal.see(before, v, time.Now())
 	a.mu.Unlock()
 	a.tellGuard(v)
+	if v.Register.Membership.After(before.Register.Membership) {
+		a.wakeRoster()
+	}
 	if v.Register.Version != before.Register.Version || v.Phase != before.Phase || v.Leads != before.Leads || v.Recruited != before.Recruited {
 		a.stir()
 	}
@@ -530,7 +526,9 @@ func (a *agent) do(e cluster.Effect) {
 	case cluster.StartVoter:
 		a.reg.start(x)
 	case cluster.ReplaceVoter:
-		a.reg.replace(x)
+		if !a.voterStarting(x) {
+			a.reg.replace(x)
+		}
 	case cluster.Send:
 		a.peers.send(x.To, x.Message)
 	case cluster.SavePromise:

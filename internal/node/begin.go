@@ -25,6 +25,9 @@ func (a *agent) begin(ctx context.Context, ca []byte) (cluster.Disk, error) {
 		return d, err
 	}
 	d.Promise, d.HasPromise = a.promises.have, found
+	if err := a.recoverCluster(ctx, d.Promise); err != nil {
+		return d, err
+	}
 	held, err := quorum.Inspect(a.voterDir())
 	if errors.Is(err, quorum.ErrDamaged) { // this node comes back under a new voter's id, as with a lost disk
 		a.log.Error("Raft log is unreadable; moving it away and rejoining as a new voter", "err", err)
@@ -47,6 +50,9 @@ func (a *agent) begin(ctx context.Context, ca []byte) (cluster.Disk, error) {
 	a.held, a.looked = d, true
 	a.mu.Unlock()
 	defer a.begins("")
+	if a.memberID != "" {
+		return d, a.join(ctx, d)
+	}
 	if d.HasVoter && d.HasPromise {
 		return d, nil
 	}
@@ -72,7 +78,7 @@ func (a *agent) begin(ctx context.Context, ca []byte) (cluster.Disk, error) {
 
 // first says whether this node makes the cluster's first data directory.
 func (a *agent) first() bool {
-	return firstOf(a.c) == a.c.Node
+	return firstOf(a.c) == a.c.Node && a.memberID == "" && a.roster.Current().Version == 0
 }
 
 // begins notes for status what this node does before there is a register to read.
@@ -121,9 +127,13 @@ func (a *agent) founding() (founding, error) {
 func (a *agent) found(ctx context.Context, ca []byte) (founded bool, err error) {
 	told := ""
 	a.founderFormats = map[string]int{}
-	for {
+	for a.awaitContact(ctx); ; {
+		a.exchangeWithSilent(ctx)
 		missing, live := a.others(ctx)
-		if live {
+		if ctx.Err() != nil {
+			return false, context.Cause(ctx)
+		}
+		if live || a.roster.Current().Version > 0 {
 			return false, nil
 		}
 		if len(missing) == 0 {

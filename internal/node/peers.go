@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"log/slog"
 	"net"
@@ -19,7 +20,6 @@ type peers struct {
 	self  cluster.NodeID
 	conf  *tls.Config
 	log   *slog.Logger
-	links map[cluster.NodeID]*link
 	tell  func(cluster.Event)
 	me    introduction
 	twice func(by cluster.NodeID) // a peer hears another agent of our name
@@ -27,7 +27,10 @@ type peers struct {
 	end   context.CancelFunc
 	work  sync.WaitGroup
 
+	isMember func(*x509.Certificate) bool // nil admits every name in links
+
 	mu     sync.Mutex
+	links  map[cluster.NodeID]*link
 	open   map[net.Conn]bool
 	listen net.Listener
 	lives  map[cluster.NodeID]*life // whom messages are taken from
@@ -38,6 +41,8 @@ type link struct {
 	to      cluster.NodeID
 	address string
 	queue   chan []byte
+	ctx     context.Context // ends when the peer leaves or moves
+	end     context.CancelFunc
 }
 
 const (
@@ -52,19 +57,47 @@ func newPeers(self cluster.NodeID, addresses map[cluster.NodeID]string, conf *tl
 	p := &peers{self: self, conf: conf, log: log, links: map[cluster.NodeID]*link{}, tell: tell, twice: func(cluster.NodeID) {},
 		open: map[net.Conn]bool{}, said: map[string]time.Time{}, lives: map[cluster.NodeID]*life{}}
 	p.ctx, p.end = context.WithCancel(context.Background())
-	for id, a := range addresses {
-		if id != self {
-			p.links[id] = &link{to: id, address: a, queue: make(chan []byte, queued)}
+	p.setPeers(addresses)
+	return p
+}
+
+// setPeers connects to new peers and disconnects from former ones.
+func (p *peers) setPeers(addresses map[cluster.NodeID]string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for id, k := range p.links {
+		if addresses[id] != k.address {
+			k.end()
+			delete(p.links, id)
 		}
 	}
-	return p
+	for id, address := range addresses {
+		if id == p.self || p.links[id] != nil || p.ctx.Err() != nil {
+			continue
+		}
+		k := &link{to: id, address: address, queue: make(chan []byte, queued)}
+		k.ctx, k.end = context.WithCancel(p.ctx)
+		if p.links[id] = k; p.listen != nil {
+			p.work.Go(func() { p.run(k) })
+		}
+	}
+}
+
+func (p *peers) link(to cluster.NodeID) *link {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.links[to]
+}
+
+func (p *peers) admits(cert *x509.Certificate) bool {
+	return p.link(cluster.NodeID(cert.Subject.CommonName)) != nil && (p.isMember == nil || p.isMember(cert))
 }
 
 // start sends and receives from here on.
 func (p *peers) start(l net.Listener) {
 	p.mu.Lock()
+	defer p.mu.Unlock()
 	p.listen = l
-	p.mu.Unlock()
 	for _, k := range p.links {
 		p.work.Go(func() { p.run(k) })
 	}
@@ -80,7 +113,7 @@ func (p *peers) start(l net.Listener) {
 }
 
 func (p *peers) send(to cluster.NodeID, m cluster.Message) {
-	k := p.links[to]
+	k := p.link(to)
 	if k == nil {
 		return
 	}
@@ -126,9 +159,9 @@ func (p *peers) refused(k *link, err error) {
 
 // run keeps one connection to a peer, and drops what comes while there is none.
 func (p *peers) run(k *link) {
-	for p.ctx.Err() == nil {
-		c, err := dialTLS(p.ctx, k.address, forMessages, p.conf)
-		if err == nil && nodeOf(c.ConnectionState()) != string(k.to) {
+	for k.ctx.Err() == nil {
+		c, err := dialTLS(k.ctx, k.address, forMessages, p.conf)
+		if err == nil && (nodeOf(c.ConnectionState()) != string(k.to) || !p.admits(c.ConnectionState().PeerCertificates[0])) {
 			if p.seldom("another node", string(k.to)) {
 				p.log.Error("unexpected node at peer address", "member", k.to, "answers", nodeOf(c.ConnectionState()), "address", k.address)
 			}
@@ -143,7 +176,7 @@ func (p *peers) run(k *link) {
 			p.refused(k, err)
 		}
 		select {
-		case <-p.ctx.Done():
+		case <-k.ctx.Done():
 		case <-time.After(redial):
 		}
 	}
@@ -189,7 +222,7 @@ func (p *peers) pump(k *link, c *tls.Conn) {
 			}
 		case <-gone:
 			return
-		case <-p.ctx.Done():
+		case <-k.ctx.Done():
 			return
 		}
 	}
@@ -209,7 +242,8 @@ func (p *peers) receive(raw net.Conn) {
 		return
 	}
 	from := cluster.NodeID(nodeOf(c.ConnectionState()))
-	if p.links[from] == nil {
+	cert := c.ConnectionState().PeerCertificates[0]
+	if !p.admits(cert) {
 		if p.seldom("no member ", string(from)) {
 			p.log.Warn("ignoring messages from a non-member", "node", from, "from", raw.RemoteAddr())
 		}
@@ -234,7 +268,7 @@ func (p *peers) receive(raw net.Conn) {
 		_ = c.SetReadDeadline(time.Now().Add(readUntil))
 		m, err := in.next()
 		newer := errors.Is(err, errUnknownKind)
-		if err != nil && !newer || !p.heard(l) {
+		if err != nil && !newer || !p.admits(cert) || !p.heard(l) {
 			return
 		}
 		if newer {

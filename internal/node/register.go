@@ -54,7 +54,7 @@ func founderID(ca []byte, node string) uint64 {
 type register struct {
 	cluster string
 	self    cluster.NodeID
-	address map[cluster.NodeID]string
+	address func(cluster.NodeID) string
 	open    func(voter uint64, fresh bool, founders []quorum.Voter) (*quorum.Node, error)
 	ask     *asker
 	tell    func(cluster.Event)
@@ -272,7 +272,7 @@ func (r *register) replace(e cluster.ReplaceVoter) {
 			err = n.RemoveVoter(ctx, e.Old)
 		}
 		if err == nil && e.New != 0 {
-			err = n.AddVoter(ctx, quorum.Voter{ID: e.New, Address: r.address[e.Node]})
+			err = n.AddVoter(ctx, quorum.Voter{ID: e.New, Address: r.address(e.Node)})
 		}
 		r.log.Info("changing Raft membership", "remove", e.Old, "add", e.New, "of", e.Node, "err", err)
 	})

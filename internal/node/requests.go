@@ -4,16 +4,19 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
+	"sync"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/membership"
 	"github.com/holdfast-db/holdfast/internal/quorum"
 )
 
@@ -43,42 +46,87 @@ type founding struct {
 
 // asker makes requests of the other agents.
 type asker struct {
-	self    cluster.NodeID
-	order   []cluster.NodeID // whom to ask first
+	self     cluster.NodeID
+	conf     *tls.Config
+	isMember func(*x509.Certificate) bool // nil admits all
+
+	mu      sync.Mutex
+	names   []cluster.NodeID // whom to ask first
 	clients map[cluster.NodeID]*http.Client
 }
 
 func newAsker(self cluster.NodeID, order []cluster.NodeID, addresses map[cluster.NodeID]string, conf *tls.Config) *asker {
-	a := &asker{self: self, clients: map[cluster.NodeID]*http.Client{}}
-	for _, id := range order {
-		if id == self {
-			continue
-		}
-		a.order = append(a.order, id)
-		a.clients[id] = &http.Client{Transport: &http.Transport{
-			DialTLSContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-				c, err := dialTLS(ctx, addresses[id], forRequests, conf)
-				if err != nil {
-					return nil, err
-				}
-				if n := nodeOf(c.ConnectionState()); n != string(id) {
-					_ = c.Close()
-					return nil, fmt.Errorf("found node %s at the address of %s", n, id)
-				}
-				return c, nil
-			},
-			MaxIdleConnsPerHost: 2, IdleConnTimeout: time.Minute,
-		}}
-	}
+	a := &asker{self: self, conf: conf}
+	a.setPeers(order, addresses)
 	return a
+}
+
+func (a *asker) setPeers(order []cluster.NodeID, addresses map[cluster.NodeID]string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, cl := range a.clients {
+		cl.CloseIdleConnections()
+	}
+	a.names, a.clients = nil, map[cluster.NodeID]*http.Client{}
+	for _, id := range order {
+		if id != a.self {
+			a.names, a.clients[id] = append(a.names, id), a.client(id, addresses[id], a.admits)
+		}
+	}
+}
+
+func (a *asker) admits(cert *x509.Certificate) bool { return a.isMember == nil || a.isMember(cert) }
+
+// peers returns the other members.
+func (a *asker) peers() []cluster.NodeID {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.names
+}
+
+func (a *asker) client(id cluster.NodeID, address string, accept func(*x509.Certificate) bool) *http.Client {
+	return &http.Client{Transport: &http.Transport{
+		DialTLSContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			c, err := dialTLS(ctx, address, forRequests, a.conf)
+			if err != nil {
+				return nil, err
+			}
+			switch s := c.ConnectionState(); {
+			case nodeOf(s) != string(id):
+				err = fmt.Errorf("found node %s at the address of %s", nodeOf(s), id)
+			case !accept(s.PeerCertificates[0]):
+				err = fmt.Errorf("the agent at the address of %s has the certificate of a non-member", id)
+			default:
+				return c, nil
+			}
+			_ = c.Close()
+			return nil, err
+		},
+		MaxIdleConnsPerHost: 2, IdleConnTimeout: time.Minute,
+	}}
+}
+
+// postOnce is post for a host that need not be a peer.
+func (a *asker) postOnce(ctx context.Context, h cluster.Host, within time.Duration, path string, in, out any) error {
+	ctx, cancel := context.WithTimeout(ctx, within)
+	defer cancel()
+	cl := a.client(h.Name, h.Address, func(cert *x509.Certificate) bool { return membership.IdentityOf(cert) == h.Identity })
+	defer cl.CloseIdleConnections()
+	return postWith(ctx, cl, h.Name, path, in, out)
 }
 
 // post sends in and decodes the answer into out.
 func (a *asker) post(ctx context.Context, to cluster.NodeID, path string, in, out any) error {
+	a.mu.Lock()
 	cl := a.clients[to]
+	a.mu.Unlock()
 	if cl == nil {
 		return fmt.Errorf("%s is not a peer of this node", to)
 	}
+	return postWith(ctx, cl, to, path, in, out)
+}
+
+func postWith(ctx context.Context, cl *http.Client, to cluster.NodeID, path string, in, out any) error {
 	body, err := json.Marshal(in)
 	if err != nil {
 		return err
@@ -107,7 +155,7 @@ var errNobody = errors.New("no other member is reachable")
 // read reads the register through a peer, which reads after it was asked.
 func (a *asker) read(ctx context.Context) (quorum.Value, error) {
 	err := errNobody
-	for _, id := range a.order {
+	for _, id := range a.peers() {
 		each, cancel := context.WithTimeout(ctx, peerRead)
 		var v quorum.Value
 		e := a.post(each, id, pathRead, struct{}{}, &v)
@@ -125,7 +173,7 @@ const peerRead = 400 * time.Millisecond
 
 // propose asks one peer only: a second might do what the first already did.
 func (a *asker) propose(ctx context.Context, p quorum.Proposal) quorum.Result {
-	for _, id := range a.order {
+	for _, id := range a.peers() {
 		var v quorum.Value
 		each, cancel := context.WithTimeout(ctx, peerRead)
 		err := a.post(each, id, pathRead, struct{}{}, &v)
@@ -167,6 +215,8 @@ func (a *agent) serve() http.Handler {
 		})
 	}
 	handle(pathFounding, func(*http.Request, []byte) (any, error) { return a.founding() })
+	handle(pathMembers, fromPeer(a.serveRoster))
+	handle(pathJoin, fromPeer(a.serveJoin))
 	handle(pathRead, func(r *http.Request, _ []byte) (any, error) {
 		n := a.reg.now()
 		if n == nil {
@@ -211,6 +261,17 @@ func (a *agent) serve() http.Handler {
 		return a.inst.Issue(cluster.NodeID(nodeOf(*r.TLS)))
 	})
 	return mux
+}
+
+// fromPeer adapts a handler that needs the sender's identity.
+func fromPeer[In, Out any](serve func(context.Context, cluster.Identity, In) Out) func(*http.Request, []byte) (any, error) {
+	return func(r *http.Request, body []byte) (any, error) {
+		var in In
+		if err := json.Unmarshal(body, &in); err != nil {
+			return nil, err
+		}
+		return serve(r.Context(), membership.IdentityOf(r.TLS.PeerCertificates[0]), in), nil
+	}
 }
 
 // credential is what this node needs to stream from of: fresh from there, or as

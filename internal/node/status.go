@@ -66,6 +66,7 @@ type Member struct {
 	Unreplayed *int64            `json:"replay_bytes,omitempty"` // of the primary's WAL, not shown to its readers
 	Follows    string            `json:"follows,omitempty"`
 	Fenced     bool              `json:"fenced,omitempty"`
+	Leaving    bool              `json:"leaving,omitempty"`
 	Version    string            `json:"version,omitempty"`
 	Alarms     map[string]string `json:"alarms,omitempty"`
 	Failed     *Failure          `json:"failed,omitempty"`  // its last attempt to make its directory from the primary's
@@ -106,6 +107,7 @@ type Status struct {
 	Waiting   []string      `json:"waiting"`           // what is being waited for, in words
 	Lowered   []string      `json:"lowered,omitempty"` // roles and databases whose synchronous_commit is lowered: their commits may be lost in a failover
 	Members   []Member      `json:"members"`
+	Removed   []string      `json:"removed,omitempty"` // former members
 	Failovers []Phases      `json:"failovers"`
 }
 
@@ -142,28 +144,31 @@ const askWithin = 700 * time.Millisecond
 func (a *agent) status(ctx context.Context) Status {
 	ctx, cancel := context.WithTimeout(ctx, askWithin)
 	defer cancel()
-	answers := make([]*Local, len(a.c.Members))
-	errs := make([]error, len(a.c.Members))
+	roster := a.roster.Current()
+	answers := make([]*Local, len(roster.Hosts))
+	errs := make([]error, len(roster.Hosts))
 	var all sync.WaitGroup
-	for i, m := range a.c.Members {
+	for i, m := range roster.Hosts {
 		all.Go(func() {
 			var l Local
-			if m.Name == a.c.Node {
+			if m.Name == a.self {
 				l = a.local()
-			} else if errs[i] = a.ask.post(ctx, cluster.NodeID(m.Name), pathStatus, struct{}{}, &l); errs[i] != nil {
+			} else if errs[i] = a.ask.post(ctx, m.Name, pathStatus, struct{}{}, &l); errs[i] != nil {
 				return
 			}
 			answers[i] = &l
 		})
 	}
 	all.Wait()
-	return assemble(a.c.Cluster, a.c.Node, a.members(), answers, errs)
+	s := assemble(a.c.Cluster, a.c.Node, statusMembers(roster), answers, errs)
+	s.Removed = removedNames(roster)
+	return s
 }
 
-func (a *agent) members() []Member {
+func statusMembers(roster cluster.Membership) []Member {
 	var out []Member
-	for _, m := range a.c.Members {
-		x := Member{Node: m.Name, Zone: m.Zone, Address: m.Address, Postgres: m.Postgres, Role: RoleStandby}
+	for _, m := range roster.Hosts {
+		x := Member{Node: string(m.Name), Zone: m.Zone, Address: m.Address, Postgres: m.Postgres, Role: RoleStandby}
 		switch {
 		case m.Witness:
 			x.Role = RoleWitness
@@ -219,6 +224,8 @@ func assemble(name, asked string, members []Member, answers []*Local, errs []err
 func describeMember(m *Member, l *Local, err error, r cluster.Register, end cluster.LSN) {
 	n, in := r.Node(cluster.NodeID(m.Node))
 	m.Voter, m.Fenced = in && n.Voter != 0, n.Fenced
+	_, listed := r.Membership.Host(cluster.NodeID(m.Node))
+	m.Leaving = n.Leaving || listed && !in
 	if m.Node == string(r.Primary.Node) {
 		m.Role = RolePrimary
 	}
@@ -306,6 +313,8 @@ var phaseWords = map[cluster.Phase]string{
 // waiting says what is to happen to a member before it is as it should be.
 func (m Member) waiting(s *Status) string {
 	switch {
+	case m.Leaving:
+		return "is leaving the cluster"
 	case m.Fenced:
 		return fmt.Sprintf("is fenced: run `holdfast unfence %s` to start it", m.Node)
 	case !m.Answers && m.Node != s.Primary:
@@ -379,6 +388,9 @@ func (s *Status) waiting(answers []*Local) {
 	switch {
 	case !s.Known:
 		s.beginning(answers)
+		return
+	case s.Stopped() && s.Majority():
+		say("Postgres is fenced on every member: run `holdfast cluster start`")
 		return
 	case s.Electing:
 		say("epoch %d has no primary yet: %d of (%s) must report their WAL position", s.Epoch, s.Quorum, strings.Join(s.S, ", "))

@@ -67,9 +67,24 @@ func LoadAuthority(dir string) (*Authority, error) {
 // Identity is a node's certificate and key, with the cluster's CA certificate.
 type Identity struct{ CAPEM, CertPEM, KeyPEM []byte }
 
-// Issue creates the identity of a node.
+// Issue creates the identity of an initial member.
 func (a *Authority) Issue(node string, now time.Time, valid time.Duration) (Identity, error) {
-	pair, err := a.CA.Issue(Request{CommonName: node, Hosts: []string{serverName}, Server: true, Client: true,
+	return a.IssueMember(node, "", now, valid)
+}
+
+// MemberID returns the ID given to IssueMember. It is empty for an initial member.
+func (i Identity) MemberID() string {
+	pair, err := tls.X509KeyPair(i.CertPEM, i.KeyPEM)
+	if err != nil {
+		return ""
+	}
+	return pair.Leaf.Subject.SerialNumber
+}
+
+// IssueMember creates an identity whose ID tells it from earlier members of the same name.
+// A renewed certificate must keep the ID.
+func (a *Authority) IssueMember(node, id string, now time.Time, valid time.Duration) (Identity, error) {
+	pair, err := a.CA.Issue(Request{CommonName: node, MemberID: id, Hosts: []string{serverName}, Server: true, Client: true,
 		NotBefore: now.Add(-clockSkew), NotAfter: now.Add(valid)})
 	if err != nil {
 		return Identity{}, err

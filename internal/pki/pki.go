@@ -23,6 +23,7 @@ type KeyPair struct{ CertPEM, KeyPEM []byte }
 // Request describes a certificate. Backdate NotBefore to allow for clock skew.
 type Request struct {
 	CommonName          string
+	MemberID            string   // stored as the subject's serial number
 	Hosts               []string // IP addresses and DNS names
 	Server, Client      bool     // the TLS roles that it may be used for
 	NotBefore, NotAfter time.Time
@@ -70,7 +71,7 @@ func SelfSigned(r Request) (KeyPair, error) { return sign(r.template(), nil) }
 // template leaves the serial number unset, so that crypto/x509 draws a random one.
 func (r Request) template() *x509.Certificate {
 	t := &x509.Certificate{
-		Subject:   pkix.Name{CommonName: r.CommonName},
+		Subject:   pkix.Name{CommonName: r.CommonName, SerialNumber: r.MemberID},
 		NotBefore: r.NotBefore,
 		NotAfter:  r.NotAfter,
 		KeyUsage:  x509.KeyUsageDigitalSignature,

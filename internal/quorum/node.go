@@ -3,6 +3,7 @@ package quorum
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -42,6 +43,8 @@ type Options struct {
 	Flush     time.Duration // what a flush takes in Dir; 0: it is measured
 	Reserve   int64         // bytes kept for when the disk is full; 0: none
 	Log       *slog.Logger
+	// IsMember reports whether a verified peer may take part now. Nil admits all.
+	IsMember func(*x509.Certificate) bool
 }
 
 // Node is a voter: a Register over hashicorp/raft.
@@ -182,6 +185,7 @@ func (n *Node) startRaft(o Options) error {
 		HeartbeatTimeout: c.HeartbeatTimeout, ElectionTimeout: c.ElectionTimeout,
 	}
 	n.wire = newWire(o.Listener, o.TLS, o.Dial)
+	n.wire.isMember = o.IsMember
 	net := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream: advertised{n.wire, o.Address}, MaxPool: pooled, Timeout: max(2*n.timers.Election, time.Second), Logger: logger,
 		ServerAddressProvider: addresses{n},

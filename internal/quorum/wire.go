@@ -3,6 +3,7 @@ package quorum
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
@@ -59,6 +60,8 @@ type wire struct {
 	raft   chan net.Conn
 	ctx    context.Context
 	cancel context.CancelFunc
+
+	isMember func(*x509.Certificate) bool // see Options
 
 	mu   sync.Mutex
 	open map[net.Conn]bool
@@ -133,12 +136,12 @@ func (w *wire) admit(c net.Conn) {
 	switch kind[0] {
 	case forRaft:
 		select {
-		case w.raft <- held{t, w, c}:
+		case w.raft <- held{w.membersOnly(t), w, c}:
 		case <-w.ctx.Done():
 			w.drop(c)
 		}
 	case forRequest:
-		w.answer(t)
+		w.answer(w.membersOnly(t))
 		w.drop(c)
 	default:
 		w.drop(c)
@@ -147,7 +150,7 @@ func (w *wire) admit(c net.Conn) {
 
 // held is a connection that is forgotten when it is closed.
 type held struct {
-	*tls.Conn
+	net.Conn
 	w   *wire
 	raw net.Conn
 }
@@ -212,7 +215,7 @@ func (w *wire) connect(ctx context.Context, address string, kind byte) (net.Conn
 		return nil, fmt.Errorf("select the protocol with %s: %w", address, err)
 	}
 	_ = c.SetDeadline(time.Time{})
-	return held{t, w, c}, nil
+	return held{w.membersOnly(t), w, c}, nil
 }
 
 // Close ends all connections and waits for their handlers.

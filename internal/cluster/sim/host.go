@@ -9,11 +9,8 @@ import (
 
 func (n *node) config() cluster.Config {
 	c := cluster.Config{Self: n.id, Witness: n.witness, Priority: n.i, Timing: Timing(), Mutation: n.w.sch.Mutation}
-	for _, o := range n.w.nodes {
-		if o != n {
-			c.Peers = append(c.Peers, o.id)
-		}
-	}
+	n.peers = n.currentPeers()
+	c.Peers = n.peers
 	return c
 }
 

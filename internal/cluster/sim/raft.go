@@ -400,6 +400,7 @@ func (w *World) tellVoters() {
 			n.tell(1, func() { n.deliver(cluster.Voters{IDs: ids}) })
 		}
 	}
+	w.tellPeers()
 	w.after(1000, w.tellVoters)
 }
 

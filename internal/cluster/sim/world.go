@@ -145,6 +145,8 @@ type World struct {
 
 // node is one host with what is on it.
 type node struct {
+	peers []cluster.NodeID // as its agent was last told
+
 	w       *World
 	i       int
 	id      cluster.NodeID

@@ -65,7 +65,7 @@ func (rc *replicationCA) issueClient(node cluster.NodeID) (Credential, error) {
 	if err := checkNames(rc.cfg.Cluster, node); err != nil {
 		return Credential{}, err
 	}
-	r := certRequest(peerPrefix + string(node))
+	r := certRequest(peerCertName(node, rc.memberIDs()[node]))
 	r.Client = true
 	pair, err := rc.ca.Issue(r)
 	if err != nil {

@@ -193,7 +193,9 @@ func (cf *pgConfig) identText() string {
 		fmt.Fprintf(&b, "%s %q %s\n", identMap, u, roleAgent)
 	}
 	for _, role := range []string{roleReplication, roleRewind} {
-		fmt.Fprintf(&b, "%s /^%s[a-z0-9-]+$ %s\n", identMap, peerPrefix, role)
+		for _, peer := range cf.admittedPeers() {
+			fmt.Fprintf(&b, "%s %s %s\n", identMap, peer, role)
+		}
 	}
 	return b.String()
 }

@@ -59,6 +59,8 @@ type Config struct {
 	Own
 	// Peer is where another node's Postgres listens.
 	Peer func(cluster.NodeID) (Endpoint, bool) `json:"-"`
+	// MemberIDs returns the members that may replicate, with their IDs. Nil admits every initial member.
+	MemberIDs func() map[cluster.NodeID]string `json:"-"`
 	// Credential requests a replication credential from another node's agent.
 	Credential func(ctx context.Context, of cluster.NodeID) (Credential, error) `json:"-"`
 	// Spare reports whether the data directory may be removed before its clone is complete:

@@ -1,0 +1,188 @@
+//go:build linux
+
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/admin"
+)
+
+// onAgent makes cmd call run with the local agent's client and print the result.
+func onAgent(env Env, cmd *cobra.Command, run func(ctx context.Context, c admin.Client, args []string) (string, error)) *cobra.Command {
+	var f finder
+	f.flags(cmd)
+	if cmd.Args == nil {
+		cmd.Args = cobra.NoArgs
+	} else {
+		cmd.ValidArgsFunction = completeNodes(env, &f)
+	}
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		socket, err := f.where(env)
+		if err != nil {
+			return err
+		}
+		text, err := run(cmd.Context(), admin.Client{Socket: socket, ReadTimeout: askWithin}, args)
+		switch {
+		case err == nil:
+			_, err = fmt.Fprintln(env.Stdout, text)
+		case cmd.Context().Err() != nil:
+			err = withCode(exitInterrupted, errors.New("interrupted: run the command again to finish it"))
+		}
+		return err
+	}
+	return cmd
+}
+
+// confirmStep runs a check and asks for confirmation if it returns a warning.
+func confirmStep(ctx context.Context, env Env, c admin.Client, q node.ClusterRequest, yes bool) error {
+	warning, err := c.Step(ctx, q)
+	if err != nil || warning == "" {
+		return adminError(err)
+	}
+	return confirm(env, yes, warning)
+}
+
+func memberNames(s node.Status, match func(node.Member) bool) (names []string) {
+	for _, m := range s.Members {
+		if match(m) {
+			names = append(names, m.Node)
+		}
+	}
+	return names
+}
+
+func newClusterLeaveCmd(env Env) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "leave NODE", Short: "Remove a member from a running cluster",
+		Long: "Remove NODE, whether it is running or dead. A primary switches over first. The node's certificates\n" +
+			"are revoked, its replication slots are dropped, and its Postgres and agent stop. Its files stay.\n\n" +
+			"The command asks for confirmation if only two members or no synchronous standby would remain.",
+		Example: "  holdfast cluster leave a", Args: wantArgs(1, 1),
+	}
+	yes := cmd.Flags().Bool("yes", false, "do not ask for confirmation")
+	return onAgent(env, cmd, func(ctx context.Context, c admin.Client, args []string) (string, error) {
+		name := args[0]
+		s, err := c.Status(ctx)
+		switch all := memberNames(s, func(node.Member) bool { return true }); {
+		case err != nil:
+			return "", adminError(err)
+		case slices.Contains(s.Removed, name):
+			return name + " has already left the cluster.", nil
+		case !slices.Contains(all, name):
+			return "", fmt.Errorf("%s is not a member of cluster %s (members: %s)", name, s.Cluster, strings.Join(all, ", "))
+		}
+		if err := confirmStep(ctx, env, c, node.ClusterRequest{Step: node.StepCheckLeave, Node: cluster.NodeID(name)}, *yes); err != nil {
+			return "", err
+		}
+		err = c.Leave(ctx, name, func(line string) { fmt.Fprintln(env.Stdout, line) })
+		return fmt.Sprintf("Removed %s and revoked its certificates. On its host, run `systemctl disable --now holdfast-node@%s`.", name, s.Cluster), adminError(err)
+	})
+}
+
+func newClusterSetCmd(env Env) *cobra.Command {
+	var q node.ClusterRequest
+	cmd := &cobra.Command{
+		Use: "set [--mode MODE] [--k N]", Short: "Change the replication mode or the number of acknowledgements",
+		Long: "Change synchronous replication for the whole cluster, without a restart. The values in node.yaml\n" +
+			"apply only at bootstrap. A change that would block commits is refused.",
+		Example: "  holdfast cluster set --k 2\n  holdfast cluster set --mode required",
+	}
+	mode := cmd.Flags().String("mode", "", "with too few standbys: preferred (degrade) or required (block commits)")
+	cmd.Flags().IntVar(&q.K, "k", 0, "number of standbys that must flush each commit")
+	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
+		if cmd.Flags().Changed("mode") {
+			m, ok := map[string]cluster.Mode{config.ModePreferred: cluster.Preferred, config.ModeRequired: cluster.Required}[strings.ToLower(*mode)]
+			if !ok {
+				return fmt.Errorf("--mode %s: use preferred or required", *mode)
+			}
+			q.Mode = &m
+		}
+		switch {
+		case cmd.Flags().Changed("k") && q.K < 1:
+			return fmt.Errorf("--k %d: use 1 or more", q.K)
+		case q == node.ClusterRequest{}:
+			return errors.New("nothing to change: give --mode or --k; `holdfast status` shows the current values")
+		}
+		return nil
+	}
+	return onAgent(env, cmd, func(ctx context.Context, c admin.Client, _ []string) (string, error) {
+		s, err := c.SetReplication(ctx, q)
+		text := fmt.Sprintf("Mode is %s and k is %d.", s.Mode, s.WantK)
+		if s.K < s.WantK {
+			text += fmt.Sprintf(" Only %d standbys are synchronous now; see `holdfast status`.", len(s.S))
+		}
+		return text, adminError(err)
+	})
+}
+
+func newClusterStopCmd(env Env) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "stop", Short: "Stop Postgres on all members",
+		Long: "Shut down the primary and then the standbys, without a failover. They stay down until `holdfast cluster\n" +
+			"start`, even across reboots. The agents keep running. The command asks for confirmation on a terminal.",
+		Example: "  holdfast cluster stop",
+	}
+	yes := cmd.Flags().Bool("yes", false, "do not ask for confirmation")
+	return onAgent(env, cmd, func(ctx context.Context, c admin.Client, _ []string) (string, error) {
+		if !*yes && isTerminal(env.Stdin) {
+			if err := confirm(env, false, "This disconnects all clients and stops Postgres on every member."); err != nil {
+				return "", err
+			}
+		}
+		s, err := c.StopCluster(ctx)
+		text := fmt.Sprintf("Stopped cluster %s. Start it with `holdfast cluster start`.", s.Cluster)
+		if away := memberNames(s, func(m node.Member) bool { return m.Fenced && !m.Answers }); len(away) > 0 {
+			text += "\nUnreachable, so Postgres may run until the agent reconnects: " + strings.Join(away, ", ") + "."
+		}
+		return text, adminError(err)
+	})
+}
+
+func newClusterStartCmd(env Env) *cobra.Command {
+	return onAgent(env, &cobra.Command{
+		Use: "start", Short: "Start Postgres on all members after `cluster stop`",
+		Long: "Start the standbys and then the primary, and wait until it accepts writes. The agents must be running.\n" +
+			"A standby that was fenced before `holdfast cluster stop` stays fenced.",
+		Example: "  holdfast cluster start",
+	}, func(ctx context.Context, c admin.Client, _ []string) (string, error) {
+		s, err := c.StartCluster(ctx)
+		text := fmt.Sprintf("Cluster %s is accepting writes on %s.", s.Cluster, s.Primary)
+		for _, name := range memberNames(s, func(m node.Member) bool { return m.Fenced }) {
+			text += fmt.Sprintf("\n%s stays fenced until `holdfast unfence %[1]s`.", name)
+		}
+		return text, adminError(err)
+	})
+}
+
+func newClusterRecoverCmd(env Env) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "recover", Short: "Restart the cluster from this node after losing a majority",
+		Long: "Make this node the primary and only member, when a majority of the hosts is lost for good. Run it on\n" +
+			"the survivor, with its agent running. The command shows what may be lost and asks for confirmation.\n" +
+			"All other members are removed; add new ones with `holdfast cluster join`.",
+		Example: "  holdfast cluster recover",
+	}
+	yes := cmd.Flags().Bool("yes", false, "do not ask for confirmation")
+	return onAgent(env, cmd, func(ctx context.Context, c admin.Client, _ []string) (string, error) {
+		if err := confirmStep(ctx, env, c, node.ClusterRequest{Step: node.StepCheckRecover}, *yes); err != nil {
+			return "", err
+		}
+		s, err := c.Recover(ctx)
+		state := "It is accepting writes without a standby"
+		if !s.Open {
+			state = "In mode required it rejects clients until it has standbys, or until `holdfast cluster set --mode preferred`"
+		}
+		return fmt.Sprintf("Recovered cluster %s on %s (timeline %d). %s.\nAdd members with `holdfast cluster join`, and give clients the new `holdfast dsn`.",
+			s.Cluster, s.Primary, s.Timeline, state), adminError(err)
+	})
+}

@@ -1,0 +1,73 @@
+package cluster
+
+import "slices"
+
+// Identity is what an agent's certificate says about its holder.
+type Identity struct {
+	Name NodeID `json:"Name"`
+	// ID tells successive members of one name apart. It is empty for the initial members.
+	ID string `json:"ID,omitempty"`
+}
+
+// Host is a member and its addresses.
+type Host struct {
+	Identity `json:"Identity"`
+	Address  string `json:"Address"`
+	Postgres string `json:"Postgres,omitempty"`
+	Zone     string `json:"Zone,omitempty"`
+	Witness  bool   `json:"Witness,omitempty"`
+	Reader   bool   `json:"Reader,omitempty"`
+	Priority int    `json:"Priority,omitempty"`
+}
+
+// Membership lists the hosts that agents talk to. The core only carries it along.
+// Hosts includes every entry of Register.Nodes, and a node that has left until its
+// Raft voter is gone.
+type Membership struct {
+	Generation uint64     `json:"Generation,omitempty"` // counts recoveries from one survivor
+	Version    uint64     `json:"Version"`              // counts changes; while 0, node.yaml lists the members
+	Hosts      []Host     `json:"Hosts"`
+	Removed    []Identity `json:"Removed,omitempty"` // never admitted again
+}
+
+// Host returns the member of that name.
+func (m Membership) Host(name NodeID) (Host, bool) {
+	i := slices.IndexFunc(m.Hosts, func(h Host) bool { return h.Name == name })
+	if i < 0 {
+		return Host{}, false
+	}
+	return m.Hosts[i], true
+}
+
+// Admits reports whether id is a member. node.yaml lists names only.
+func (m Membership) Admits(id Identity) bool {
+	h, ok := m.Host(id.Name)
+	return ok && (m.Version == 0 || h.ID == id.ID)
+}
+
+// After reports whether m supersedes old.
+func (m Membership) After(old Membership) bool {
+	return m.Generation > old.Generation || m.Generation == old.Generation && m.Version > old.Version
+}
+
+// PeersChanged replaces Config.Peers. It may arrive before or after the cluster
+// state that caused it.
+type PeersChanged struct{ Peers []NodeID }
+
+func (PeersChanged) event() {}
+
+// setPeers keeps what is known about the peers that stay.
+func (m *machine) setPeers(ids []NodeID) {
+	peers := make([]peer, len(ids))
+	for i, id := range ids {
+		peers[i].id = id
+		if p := m.peer(id); p != nil {
+			peers[i] = *p
+		}
+	}
+	m.cfg.Peers, m.peers = ids, peers
+	m.voter.heard = slices.DeleteFunc(slices.Clone(m.voter.heard), func(id NodeID) bool { return !slices.Contains(ids, id) })
+	if m.voter.asking && len(ids) == 0 {
+		m.startVoter(m.disk.Voter, false)
+	}
+}

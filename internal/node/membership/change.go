@@ -1,0 +1,213 @@
+package membership
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+)
+
+// Every error of the functions in this file is a refusal that names the next step.
+
+// Record moves the member list from node.yaml into the cluster state, once.
+func Record(r *cluster.Register, static cluster.Membership) error {
+	if r.Membership.Version > 0 {
+		return nil
+	}
+	for _, n := range r.Nodes {
+		h, ok := static.Host(n.ID)
+		if !ok {
+			return fmt.Errorf("member %s is missing from node.yaml: add it under members and restart the agent", n.ID)
+		}
+		h.Witness, h.Reader = n.Witness, n.Reader
+		r.Membership.Hosts = append(r.Membership.Hosts, h)
+	}
+	r.Membership.Version = 1
+	return nil
+}
+
+// Join adds h, or updates its addresses, zone and priority if it is a member already.
+// The core then gives it a Raft voter, clones the primary and makes it synchronous.
+func Join(r *cluster.Register, h cluster.Host) error {
+	m := &r.Membership
+	if slices.Contains(m.Removed, h.Identity) {
+		return NotMember(h.Name)
+	}
+	for _, o := range m.Hosts {
+		switch {
+		case o.Identity == h.Identity:
+		case o.Name == h.Name:
+			return fmt.Errorf("the cluster already has a member named %s: run `holdfast cluster leave %[1]s` first, or choose another name", h.Name)
+		case o.Address == h.Address || h.Postgres != "" && o.Postgres == h.Postgres:
+			return fmt.Errorf("member %s has the same address: run `holdfast cluster leave %[1]s` first, or choose other ports", o.Name)
+		}
+	}
+	i := slices.IndexFunc(m.Hosts, func(o cluster.Host) bool { return o.Identity == h.Identity })
+	switch {
+	case i < 0:
+		m.Hosts = append(m.Hosts, h)
+		r.Nodes = append(r.Nodes, cluster.Node{ID: h.Name, Witness: h.Witness, Reader: h.Reader})
+	case m.Hosts[i] == h:
+		return nil
+	case m.Hosts[i].Witness != h.Witness || m.Hosts[i].Reader != h.Reader:
+		return fmt.Errorf("a member cannot change its role: run `holdfast cluster leave %s` and join it again", h.Name)
+	default:
+		m.Hosts[i] = h
+	}
+	m.Version++
+	return nil
+}
+
+// NotMember explains what to do with a host that was removed.
+func NotMember(name cluster.NodeID) error {
+	return fmt.Errorf("%s was removed from the cluster: disable its service. To use this host again, move its state and data directories away "+
+		"and install a new certificate from `holdfast cluster join --replace`", name)
+}
+
+// CheckLeave refuses a removal that would stop writes. reachable lists the members whose agents answer.
+func CheckLeave(r cluster.Register, name cluster.NodeID, reachable []cluster.NodeID) error {
+	voters, up, candidates := 0, 0, 0
+	for _, n := range r.Nodes {
+		if n.ID == name || n.Leaving {
+			continue
+		}
+		voters++
+		if n.Voter != 0 && slices.Contains(reachable, n.ID) {
+			up++
+		}
+		if !n.Witness && !n.Reader {
+			candidates++
+		}
+	}
+	primary, _ := r.Node(r.Primary.Node)
+	left := len(syncGroup(r, name)) - 1 // one of them is, or becomes, the primary
+	needed := slices.Contains(syncGroup(r, ""), name)
+	switch {
+	case candidates == 0:
+		return fmt.Errorf("%s is the last member that can be primary: add another with `holdfast cluster join` first", name)
+	case 2*up <= voters:
+		return fmt.Errorf("only %d of the %d remaining members are reachable voters, which is no Raft majority: start or remove the unreachable members first", up, voters)
+	case primary.Fenced:
+		return errors.New("the primary is stopped: run `holdfast cluster start` first")
+	case !slices.Contains(reachable, primary.ID):
+		return fmt.Errorf("primary %s is unreachable: wait for the failover, or see `holdfast status`", primary.ID)
+	case left < 0:
+		return fmt.Errorf("no synchronous standby can take over from %s: wait until `holdfast status` shows one", name)
+	case needed && left < r.WantK && r.WantK > 1:
+		return fmt.Errorf("commits wait for %d standbys and %d would remain: add a member, or run `holdfast cluster set --k %d` first", r.WantK, left, max(1, left))
+	case needed && left < r.WantK && r.Mode == cluster.Required:
+		return errors.New("no synchronous standby would remain, which blocks commits in mode required: add a member, or run `holdfast cluster set --mode preferred` first")
+	}
+	return nil
+}
+
+// syncGroup returns the primary and the synchronous standbys, except for those that are leaving.
+func syncGroup(r cluster.Register, except cluster.NodeID) (names []cluster.NodeID) {
+	for _, n := range r.Nodes {
+		inS := slices.ContainsFunc(r.S, func(m cluster.Member) bool { return m.Node == n.ID })
+		if n.ID != except && (n.ID == r.Primary.Node || inS && !n.Leaving) {
+			names = append(names, n.ID)
+		}
+	}
+	return names
+}
+
+// LeaveWarning says what protection a removal gives up, if any.
+func LeaveWarning(r cluster.Register, name cluster.NodeID) string {
+	switch n, ok := r.Node(name); {
+	case !ok || n.Leaving:
+	case len(syncGroup(r, name)) == 1 && len(syncGroup(r, "")) > 1:
+		return fmt.Sprintf("Without %s there is no synchronous standby: new commits will be on one host only.", name)
+	case len(r.Nodes) == 3:
+		return fmt.Sprintf("Without %s two members remain: the loss of either stops writes until it returns.", name)
+	}
+	return ""
+}
+
+// MarkLeaving starts a removal. The core takes the node out of the synchronous standbys,
+// Register.Nodes and Raft, in that order.
+func MarkLeaving(r *cluster.Register, name cluster.NodeID) {
+	for i := range r.Nodes {
+		if r.Nodes[i].ID == name {
+			r.Nodes[i].Leaving = true
+		}
+	}
+}
+
+// Revoke ends the removals that the core has finished. It waits until Raft has no former
+// voters: until then their votes may be needed to remove them.
+func Revoke(r *cluster.Register, raftVoters []uint64) {
+	for _, id := range raftVoters {
+		if !slices.ContainsFunc(r.Nodes, func(n cluster.Node) bool { return n.Voter == id }) {
+			return
+		}
+	}
+	m := &r.Membership
+	m.Hosts = slices.DeleteFunc(m.Hosts, func(h cluster.Host) bool {
+		_, stays := r.Node(h.Name)
+		if !stays {
+			m.Removed = append(m.Removed, h.Identity)
+			m.Version++
+		}
+		return !stays
+	})
+}
+
+// SetReplication changes the mode and the number of acknowledgements that the primary aims for.
+func SetReplication(r *cluster.Register, mode cluster.Mode, k int) error {
+	standbys := -1
+	for _, n := range r.Nodes {
+		if !n.Witness && !n.Reader && !n.Leaving {
+			standbys++
+		}
+	}
+	synchronous := len(syncGroup(*r, "")) - 1
+	switch {
+	case k < 1:
+		return errors.New("k must be at least 1")
+	case k > r.WantK && k > standbys:
+		return fmt.Errorf("k = %d needs %[1]d standbys and the cluster has %d (witnesses and read replicas do not count): add members with `holdfast cluster join` first", k, standbys)
+	case mode == cluster.Required && (mode != r.Mode || k > r.WantK) && k > synchronous:
+		return fmt.Errorf("mode required with k = %d would block commits, because %d standbys are synchronous: add members or wait for them to catch up", k, synchronous)
+	}
+	r.Mode, r.WantK = mode, k
+	return nil
+}
+
+// StopPrimary is the first step of `cluster stop`. If the standbys went first, the primary
+// would degrade to asynchronous. Standbys that are fenced already stay so after a start.
+func StopPrimary(r *cluster.Register) {
+	if primary, _ := r.Node(r.Primary.Node); primary.Fenced {
+		return
+	}
+	for i := range r.Nodes {
+		n := &r.Nodes[i]
+		n.KeepFenced = n.Fenced
+		n.Fenced = n.Fenced || n.ID == r.Primary.Node
+	}
+}
+
+// StopStandbys is the second step of `cluster stop`.
+func StopStandbys(r *cluster.Register) {
+	for i, n := range r.Nodes {
+		r.Nodes[i].Fenced = !n.Witness
+	}
+}
+
+// StartStandbys is the first step of `cluster start`.
+func StartStandbys(r *cluster.Register) {
+	if primary, _ := r.Node(r.Primary.Node); !primary.Fenced {
+		return
+	}
+	for i, n := range r.Nodes {
+		r.Nodes[i].Fenced = n.Fenced && (n.KeepFenced || n.ID == r.Primary.Node)
+	}
+}
+
+// StartPrimary is the second step of `cluster start`.
+func StartPrimary(r *cluster.Register) {
+	for i, n := range r.Nodes {
+		r.Nodes[i].Fenced, r.Nodes[i].KeepFenced = n.Fenced && n.ID != r.Primary.Node, false
+	}
+}

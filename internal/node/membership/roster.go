@@ -1,0 +1,116 @@
+// Package membership decides changes to a cluster's members and keeps a node's copy of
+// the member list. The changes are pure functions on a private copy of the cluster state.
+package membership
+
+import (
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+
+	"github.com/holdfast-db/holdfast/internal/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/config"
+)
+
+const (
+	rosterFile   = "members.json"
+	rosterFormat = 1
+)
+
+type storedRoster struct {
+	Format     int                `json:"format"`
+	Membership cluster.Membership `json:"membership"`
+}
+
+// Roster is the newest membership that a node knows. It is stored outside Raft, because
+// an agent needs its peers before it can read the cluster state.
+type Roster struct {
+	path    string
+	current atomic.Pointer[cluster.Membership]
+
+	mu      sync.Mutex // serializes changes; readers never wait for the disk
+	unsaved bool
+}
+
+// Load returns the roster in the state directory, or that of node.yaml if there is none.
+// After an error the result is still usable and has the members of node.yaml.
+func Load(c *config.Node) (*Roster, error) {
+	r := &Roster{path: filepath.Join(c.State, rosterFile)}
+	var static cluster.Membership
+	for _, m := range c.Members {
+		static.Hosts = append(static.Hosts, HostOf(m, ""))
+	}
+	r.current.Store(&static)
+	b, err := os.ReadFile(r.path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return r, nil
+	}
+	var s storedRoster
+	if err == nil {
+		err = json.Unmarshal(b, &s)
+	}
+	if err == nil && s.Format != rosterFormat {
+		err = fmt.Errorf("unsupported format %d", s.Format)
+	}
+	if err != nil {
+		return r, fmt.Errorf("read %s: %w", r.path, err)
+	}
+	r.current.Store(&s.Membership)
+	return r, nil
+}
+
+// Current returns the membership. The caller must not modify its slices.
+func (r *Roster) Current() cluster.Membership { return *r.current.Load() }
+
+// Members returns the current members in the form of node.yaml.
+func (r *Roster) Members() []config.Member {
+	var out []config.Member
+	for _, h := range r.Current().Hosts {
+		out = append(out, config.Member{Name: string(h.Name), Address: h.Address, Postgres: h.Postgres, Zone: h.Zone,
+			Witness: h.Witness, Reader: h.Reader, Priority: h.Priority})
+	}
+	return out
+}
+
+// Adopt stores m and calls changed if m is newer. It takes effect even if the disk is
+// full; every later call then retries the write.
+func (r *Roster) Adopt(m cluster.Membership, changed func(cluster.Membership)) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !m.After(r.Current()) {
+		if r.unsaved {
+			return r.save(r.Current())
+		}
+		return nil
+	}
+	err := r.save(m)
+	r.current.Store(&m)
+	changed(m)
+	return err
+}
+
+func (r *Roster) save(m cluster.Membership) error {
+	b, err := json.MarshalIndent(storedRoster{rosterFormat, m}, "", "  ")
+	if err == nil {
+		err = atomicfile.Write(r.path, b, 0o600)
+	}
+	r.unsaved = err != nil
+	return err
+}
+
+// HostOf converts an entry of node.yaml.
+func HostOf(m config.Member, id string) cluster.Host {
+	return cluster.Host{Identity: cluster.Identity{Name: cluster.NodeID(m.Name), ID: id}, Address: m.Address, Postgres: m.Postgres,
+		Zone: m.Zone, Witness: m.Witness, Reader: m.Reader, Priority: m.Priority}
+}
+
+// IdentityOf returns the member that an agent certificate names.
+func IdentityOf(cert *x509.Certificate) cluster.Identity {
+	return cluster.Identity{Name: cluster.NodeID(cert.Subject.CommonName), ID: cert.Subject.SerialNumber}
+}
