@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net/http"
 	"path/filepath"
 	"strings"
 
@@ -13,8 +12,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
@@ -27,35 +24,6 @@ func newConfigCmd(env Env) *cobra.Command {
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newConfigCheckCmd(env), newConfigShowCmd(env), newConfigReloadCmd(env))
-	return cmd
-}
-
-func newConfigReloadCmd(env Env) *cobra.Command {
-	var f finder
-	cmd := &cobra.Command{
-		Use:   "reload",
-		Short: "Apply changes in node.yaml without a restart",
-		Long: "Makes the agent on this host read its node.yaml again. Changes to postgres.settings, postgres.hba\n" +
-			"and postgres.slot_cap apply without closing sessions. Changes that need a restart are listed.\n" +
-			"If the file has an error, nothing changes.",
-		Example: "  holdfast config reload",
-		Args:    cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			var r node.Reload
-			if err := f.call(cmd.Context(), env, http.MethodPost, "/reload", nil, &r); err != nil {
-				return err
-			}
-			fmt.Fprintln(env.Stdout, "Configuration reloaded.")
-			if len(r.Postgres) > 0 {
-				fmt.Fprintf(env.Stdout, "Pending a PostgreSQL restart: %s.\nOn the primary, run `holdfast restart`. On a standby, run `holdfast fence NODE`, then `unfence NODE`.\n", strings.Join(r.Postgres, ", "))
-			}
-			if len(r.Agent) > 0 {
-				fmt.Fprintf(env.Stdout, "Pending an agent restart: %s.\n", strings.Join(r.Agent, ", "))
-			}
-			return nil
-		},
-	}
-	f.flags(cmd)
 	return cmd
 }
 
@@ -74,10 +42,14 @@ func newConfigCheckCmd(env Env) *cobra.Command {
 				return fmt.Errorf("read the configuration: %w", err)
 			}
 			c, err := config.ParseNode(args[0], b)
-			if err == nil {
-				err = checkRules(c)
-			}
 			if err != nil {
+				return err
+			}
+			if err := checkRules(c); errors.Is(err, errors.ErrUnsupported) {
+				_, err = fmt.Fprintf(env.Stdout, "%s is only partly checked: node %s of cluster %s.\n"+
+					"postgres.settings and postgres.hba were not checked. Run this command on Linux to check them.\n", args[0], c.Node, c.Cluster)
+				return err
+			} else if err != nil {
 				return err
 			}
 			return reportSettings(cmd.Context(), env, args[0], c)
@@ -119,7 +91,7 @@ func reportSettings(ctx context.Context, env Env, file string, c *config.Node) e
 }
 
 func newConfigShowCmd(env Env) *cobra.Command {
-	var f finder
+	var file string
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:     "show",
@@ -127,12 +99,12 @@ func newConfigShowCmd(env Env) *cobra.Command {
 		Example: "  holdfast config show --config /etc/holdfast/orders/node.yaml",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
-			if f.config == "" && env.Getenv("HOLDFAST_CONFIG") == "" {
+			if file == "" && env.Getenv("HOLDFAST_CONFIG") == "" {
 				if found, _ := filepath.Glob("/etc/holdfast/*/node.yaml"); len(found) == 1 {
-					f.config = found[0]
+					file = found[0]
 				}
 			}
-			c, err := loadNode(env, f.config)
+			c, err := loadNode(env, file)
 			if err != nil {
 				return err
 			}
@@ -154,21 +126,21 @@ func newConfigShowCmd(env Env) *cobra.Command {
 			return err
 		},
 	}
-	cmd.Flags().StringVar(&f.config, "config", "", "a node's configuration (default: $HOLDFAST_CONFIG, then the only one in /etc/holdfast)")
+	cmd.Flags().StringVar(&file, "config", "", "a node's configuration (default: $HOLDFAST_CONFIG, then the only one in /etc/holdfast)")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
 }
 
-// checkRules refuses settings and rules that would break the promise.
-func checkRules(c *config.Node) error {
-	self, _ := c.Self()
-	for _, p := range instance.CheckSettings(c.Postgres.Settings, self.Reader) {
-		return c.At("postgres.settings."+p.Name, fmt.Errorf("%s. %s", p.Why, p.Fix))
+func loadNode(env Env, file string) (*config.Node, error) {
+	if file == "" {
+		file = env.Getenv("HOLDFAST_CONFIG")
 	}
-	for i, rule := range c.Postgres.HBA {
-		for _, p := range instance.CheckHBA([]string{rule}) {
-			return c.At(fmt.Sprintf("postgres.hba[%d]", i), fmt.Errorf("%s: %s", p.Why, p.Fix))
-		}
+	if file == "" {
+		return nil, errors.New("no configuration given: use --config FILE or set HOLDFAST_CONFIG")
 	}
-	return nil
+	b, err := config.ReadFile(file)
+	if err != nil {
+		return nil, fmt.Errorf("read the configuration: %w", err)
+	}
+	return config.ParseNode(file, b)
 }

@@ -21,6 +21,8 @@ func TestConfigCheckAsksPostgres(t *testing.T) {
 		want     string
 	}{
 		{"shared_buffers: 2GB", exitOK, "is good"},
+		{"fsync: on\n    synchronous_commit: On\n    full_page_writes: true", exitOK, "is good"},
+		{"fsync: off", exitUsage, "postgres.settings.fsync"},
 		{"shared_bufers: 2GB", exitUsage, `unrecognized configuration parameter "shared_bufers"`},
 		{"shared_buffers: 2gb", exitUsage, "Valid units"},
 		{"work_mem: 1MB\n    jit: maybe", exitUsage, "[11:10] postgres.settings.jit"},

@@ -1,13 +1,12 @@
+//go:build linux
+
 package cli
 
 import (
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"os"
 	"os/exec"
@@ -26,26 +25,6 @@ import (
 
 func newLocalPlace(opt local.Options) func(context.Context) (place.Place, error) {
 	return func(context.Context) (place.Place, error) { return local.New(opt) }
-}
-
-// build says which program this is: its version, and the SHA-256 of its file, which
-// is left out where that cannot be read.
-func build(env Env) map[string]string {
-	b := map[string]string{lab.VersionFact: env.Version}
-	self, err := os.Executable()
-	if err != nil {
-		return b
-	}
-	f, err := os.Open(self)
-	if err != nil {
-		return b
-	}
-	defer func() { _ = f.Close() }()
-	h := sha256.New()
-	if _, err := io.Copy(h, f); err == nil {
-		b[lab.BuildFact] = hex.EncodeToString(h.Sum(nil))
-	}
-	return b
 }
 
 // environment is what the numbers of a run rest on.

@@ -1,3 +1,5 @@
+//go:build linux
+
 package cli
 
 import (
@@ -54,20 +56,6 @@ func newNodeCmd(env Env) *cobra.Command {
 	cmd.Flags().BoolVar(&check, "check", false, "check the configuration and this host, then exit without changes")
 	cmd.Flags().BoolVar(&debug, "debug", false, "enable debug logging")
 	return cmd
-}
-
-func loadNode(env Env, file string) (*config.Node, error) {
-	if file == "" {
-		file = env.Getenv("HOLDFAST_CONFIG")
-	}
-	if file == "" {
-		return nil, errors.New("no configuration given: use --config FILE or set HOLDFAST_CONFIG")
-	}
-	b, err := config.ReadFile(file)
-	if err != nil {
-		return nil, fmt.Errorf("read the configuration: %w", err)
-	}
-	return config.ParseNode(file, b)
 }
 
 // nodeOptions checks what the configuration alone cannot say.
