@@ -1,0 +1,56 @@
+package cli
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+)
+
+func newConfigReloadCmd(env Env) *cobra.Command {
+	var f finder
+	cmd := &cobra.Command{
+		Use:   "reload",
+		Short: "Apply changes in node.yaml without a restart",
+		Long: "Makes the agent on this host read its node.yaml again. Changes to postgres.settings, postgres.hba\n" +
+			"and postgres.slot_cap apply without closing sessions. Changes that need a restart are listed.\n" +
+			"If the file has an error, nothing changes.",
+		Example: "  holdfast config reload",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			var r node.Reload
+			if err := f.call(cmd.Context(), env, http.MethodPost, "/reload", nil, &r); err != nil {
+				return err
+			}
+			fmt.Fprintln(env.Stdout, "Configuration reloaded.")
+			if len(r.Postgres) > 0 {
+				fmt.Fprintf(env.Stdout, "Pending a PostgreSQL restart: %s.\nOn the primary, run `holdfast restart`. On a standby, run `holdfast fence NODE`, then `unfence NODE`.\n", strings.Join(r.Postgres, ", "))
+			}
+			if len(r.Agent) > 0 {
+				fmt.Fprintf(env.Stdout, "Pending an agent restart: %s.\n", strings.Join(r.Agent, ", "))
+			}
+			return nil
+		},
+	}
+	f.flags(cmd)
+	return cmd
+}
+
+// checkRules refuses settings and rules that would break the promise.
+func checkRules(c *config.Node) error {
+	self, _ := c.Self()
+	for _, p := range instance.CheckSettings(c.Postgres.Settings, self.Reader) {
+		return c.At("postgres.settings."+p.Name, fmt.Errorf("%s. %s", p.Why, p.Fix))
+	}
+	for i, rule := range c.Postgres.HBA {
+		for _, p := range instance.CheckHBA([]string{rule}) {
+			return c.At(fmt.Sprintf("postgres.hba[%d]", i), fmt.Errorf("%s: %s", p.Why, p.Fix))
+		}
+	}
+	return nil
+}

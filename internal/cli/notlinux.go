@@ -1,0 +1,60 @@
+//go:build !linux
+
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"runtime"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/config"
+)
+
+// linuxOnly stands in for a command that needs Linux system calls or a local agent.
+// A command that does not compile in `make cross` gets a linux build tag and a line here.
+func linuxOnly(name string) *cobra.Command {
+	return &cobra.Command{
+		Use:                name,
+		Short:              "(Linux only)",
+		DisableFlagParsing: true,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return fmt.Errorf("`%s` needs Linux, and this is %s; run it on a Linux server or in a Linux VM", cmd.CommandPath(), runtime.GOOS)
+		},
+	}
+}
+
+func hiddenLinuxOnly(name string) *cobra.Command {
+	cmd := linuxOnly(name)
+	cmd.Hidden = true
+	return cmd
+}
+
+func newClusterDemoCmd(Env) *cobra.Command    { return linuxOnly("demo") }
+func newClusterRecoverCmd(Env) *cobra.Command { return linuxOnly("recover") }
+func newClusterStartCmd(Env) *cobra.Command   { return linuxOnly("start") }
+func newClusterStopCmd(Env) *cobra.Command    { return linuxOnly("stop") }
+func newClusterSetCmd(Env) *cobra.Command     { return linuxOnly("set") }
+func newClusterLeaveCmd(Env) *cobra.Command   { return linuxOnly("leave") }
+func newConfigReloadCmd(Env) *cobra.Command   { return linuxOnly("reload") }
+func newLabDemoCmd(Env) *cobra.Command        { return linuxOnly("demo") }
+func newDSNCmd(Env) *cobra.Command            { return linuxOnly("dsn") }
+func newLabCleanCmd(Env) *cobra.Command       { return linuxOnly("clean") }
+func newLabResumeCmd(Env) *cobra.Command      { return linuxOnly("resume") }
+func newLabRunCmd(Env) *cobra.Command         { return linuxOnly("run") }
+func newNodeCmd(Env) *cobra.Command           { return linuxOnly("node") }
+func newSimdiskCmd(Env) *cobra.Command        { return linuxOnly("simdisk") }
+func newStatusCmd(Env) *cobra.Command         { return linuxOnly("status") }
+func newLabHostCmd(Env) *cobra.Command        { return hiddenLinuxOnly("lab-host") }
+func newNodeGuardCmd(Env) *cobra.Command      { return hiddenLinuxOnly("node-guard") }
+func newWALRestoreCmd(Env) *cobra.Command     { return hiddenLinuxOnly("wal-restore") }
+
+func orderCmds(Env) (cmds []*cobra.Command) {
+	for _, name := range []string{"switchover", "failover", "pause", "resume", "fence", "unfence", "reinit", "restart"} {
+		cmds = append(cmds, linuxOnly(name))
+	}
+	return cmds
+}
+
+func checkRules(*config.Node) error { return errors.ErrUnsupported }
