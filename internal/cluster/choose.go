@@ -58,7 +58,7 @@ func (m *machine) place(reports []Report, chain []Branch) []holder {
 		}
 		was := sighting(m.seen, r.Member)
 		for _, o := range reports {
-			if s := sighting(o.Seen, r.Member); was.Timeline < s.Timeline || was.Timeline == s.Timeline && was.LSN < s.LSN {
+			if s := sighting(o.Seen, r.Member); was.Timeline < s.Timeline && !m.unallocated(s) || was.Timeline == s.Timeline && was.LSN < s.LSN {
 				was = s
 			}
 		}

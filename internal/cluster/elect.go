@@ -88,7 +88,7 @@ func (m *machine) suspects() bool {
 		m.elect.vetoAt = 0
 		return false
 	}
-	if m.vetoed() {
+	if m.vetoed() || m.backingOff() {
 		return false
 	}
 	need, _ := m.reg.Quorum()
@@ -358,7 +358,10 @@ func (m *machine) named(x Member, chain []Branch, fork LSN) Register {
 	for _, r := range m.elect.reports {
 		next.LastTimeline = max(next.LastTimeline, lastTimeline(r.History))
 	}
-	next.LastTimeline++
+	for _, p := range m.peers { // a standby that was promoted by hand may not have reported
+		next.LastTimeline = max(next.LastTimeline, p.hb.Timeline)
+	}
+	next.LastTimeline = max(next.LastTimeline, lastTimeline(m.pg.History)) + 1
 	next.Timeline, next.Named, next.Primary = next.LastTimeline, next.Epoch, x
 	next.Chain = append(slices.Clone(chain), Branch{next.Epoch, next.Timeline, fork})
 	return next

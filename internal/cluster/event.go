@@ -112,6 +112,12 @@ type Postgres struct {
 	Slots           []Slot   `json:"Slots"`
 	ShutdownBlocked string   `json:"ShutdownBlocked"` // who holds up a stop that is under way
 	WaitsCancelled  int      `json:"WaitsCancelled"`  // sessions seen to end a synchronous wait by cancelling, so far
+
+	// DiskFull means that writes to tables fail, or are about to, for lack of space or inodes.
+	DiskFull bool `json:"DiskFull,omitempty"`
+	// Problem says why a failover that involves this standby may fail or be slow.
+	Problem      string      `json:"Problem,omitempty"`
+	NeedsRestart RestartNeed `json:"NeedsRestart,omitempty"`
 }
 
 // Sender is one walsender of the local instance: what it calls itself, what it

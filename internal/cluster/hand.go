@@ -76,6 +76,8 @@ func (m *machine) unfit(id NodeID) string {
 		switch {
 		case p == nil || !m.fresh(id) || !p.hb.Qualified:
 			return string(id) + " cannot be promoted now"
+		case p.hb.Problem != "":
+			return string(id) + " cannot be promoted now: " + p.hb.Problem
 		case !l.ok || m.now-l.near > m.cfg.Timing.Suspect:
 			return string(id) + " has not caught up"
 		}

@@ -20,6 +20,10 @@ type Heartbeat struct {
 	Voter      uint64     `json:"Voter"`
 	VoterIndex uint64     `json:"VoterIndex"` // last entry in the voter's log
 	Seen       []Sighting `json:"Seen"`
+
+	Problem      string      `json:"Problem,omitempty"` // see Postgres
+	NotStreaming bool        `json:"NotStreaming,omitempty"`
+	Restart      RestartTurn `json:"Restart,omitempty"`
 }
 
 // Sighting is a position that a member was seen to hold on disk. It is kept in
@@ -51,7 +55,7 @@ type Report struct {
 	Promised        Epoch      `json:"Promised"` // the promise before this one
 	Qualified       bool       `json:"Qualified"`
 	Headroom        bool       `json:"Headroom"`
-	Unwanted        bool       `json:"Unwanted"` // to be rebuilt or to leave: promoted only if nobody else will do
+	Unwanted        bool       `json:"Unwanted"` // to be rebuilt, leaving, failed as primary or with a Problem: promoted only if nobody else will do
 	Priority        int        `json:"Priority"`
 	Able            bool       `json:"Able"`    // the last named primary: stopped for the epoch only, can go on
 	Present         bool       `json:"Present"` // the last named primary: its directory is whole

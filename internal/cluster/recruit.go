@@ -128,7 +128,7 @@ func (m *machine) makeReport() {
 		Replayed: m.pg.Replayed, Replayable: m.pg.Replayable, ControlTimeline: m.pg.ControlTimeline,
 		Promised: m.rec.before, Qualified: m.qualified(), Headroom: m.pg.Headroom, Priority: m.cfg.Priority, Seen: m.seen}
 	n, _ := m.reg.Node(m.cfg.Self)
-	m.rec.report.Unwanted = n.Reinit || n.Rebuild || n.Leaving
+	m.rec.report.Unwanted = n.Reinit || n.Rebuild || n.Leaving || m.pg.Problem != "" || m.rec.former && m.lead.broken != 0
 	if m.rec.former {
 		whole := m.qualified() && m.now >= m.lead.broken
 		m.rec.report.Able, m.rec.report.Present = whole && m.rec.wasWell, whole

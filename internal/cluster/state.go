@@ -69,6 +69,9 @@ type State struct {
 	follow    following
 	rec       recruiting
 	elect     election
+	streak    electionStreak
+	restart   standbyRestart
+	spaceAt   time.Duration // when no disk was full last
 	hand      handover
 	startBy   time.Duration // until then our Postgres starts by announcement, and nobody need take over
 	voter     voting
@@ -192,7 +195,7 @@ func New(cfg Config) State {
 
 // sees remembers the highest position of a member.
 func (m *machine) sees(s Sighting) {
-	if s.Member.Incarnation == 0 {
+	if s.Member.Incarnation == 0 || m.unallocated(s) {
 		return
 	}
 	for i, old := range m.seen {

@@ -169,6 +169,7 @@ func (m *machine) learn(r Register) {
 	m.reg, m.known = r, true
 	m.hears(r.Epoch)
 	m.version = max(m.version, r.Version)
+	m.forgetUnallocated()
 }
 
 // hears notes that an epoch exists. That is final, wherever it was heard.
@@ -238,7 +239,9 @@ func (m *machine) reconcile() {
 	m.recruitRetry()
 	m.leadStep()
 	m.syncStep()
+	m.restartStandby()
 	m.followStep()
+	m.countElections()
 	m.electStep()
 	m.handStep()
 	m.orderStep()
@@ -292,11 +295,16 @@ func (m *machine) received(from NodeID, msg Message) {
 	}
 }
 
-func (m *machine) sendHeartbeats() {
-	hb := Heartbeat{Epoch: m.heard, Version: m.reg.Version, Member: m.self(), Leading: m.lead.phase != leadOff,
+func (m *machine) ownHeartbeat() Heartbeat {
+	return Heartbeat{Epoch: m.heard, Version: m.reg.Version, Member: m.self(), Leading: m.lead.phase != leadOff,
 		Healthy: m.healthy(), Starting: m.starting(), Disk: m.probeOK && m.pg.Headroom, Timeline: lastTimeline(m.pg.History), End: m.pg.End,
 		Qualified: m.qualified(), Broken: m.pg.Exists && m.pg.Replayable < m.pg.End, Fetching: m.op.kind == opReclone || m.op.kind == opRewind,
-		Voter: m.voter.id, VoterIndex: m.voter.index, Seen: m.seen}
+		Voter: m.voter.id, VoterIndex: m.voter.index, Seen: m.seen,
+		Problem: m.pg.Problem, NotStreaming: m.pg.Exists && !m.pg.Primary && m.pg.Upstream == "", Restart: m.restart.turn}
+}
+
+func (m *machine) sendHeartbeats() {
+	hb := m.ownHeartbeat()
 	for _, p := range m.cfg.Peers {
 		m.emit(Send{To: p, Message: hb})
 	}
@@ -307,7 +315,7 @@ func (m *machine) healthy() bool {
 	if m.cfg.Witness {
 		return true
 	}
-	if !m.probeOK || m.now < m.lead.broken {
+	if !m.probeOK || m.now < m.lead.broken || m.yieldsForSpace() {
 		return false
 	}
 	return m.pg.Running || m.announced()
@@ -375,6 +383,9 @@ func (m *machine) observe(pg Postgres) {
 		m.refuses = RefusesNone
 	case m.pgKnown && !m.pg.Running: // until a probe has told otherwise
 		m.refuses, m.refusesAt = RefusesStarting, m.now
+	}
+	if !m.pg.DiskFull {
+		m.spaceAt = m.now
 	}
 	m.pg, m.pgKnown = pg, true
 	if pg.Made != 0 { // told each time: the answer to a Reclone may come when nobody waits for it any more

@@ -107,6 +107,10 @@ func (w *World) applyProcess(f Fault, n, primary *node) {
 	case "kill-primary":
 		primary.halt()
 	default:
+		if w.applyDBA(f.What, n) {
+			w.after(f.For, func() { n.dba = dbaState{} })
+			return
+		}
 		w.applyDisk(f, n, primary)
 	}
 }

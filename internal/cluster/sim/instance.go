@@ -216,7 +216,7 @@ func (n *node) startPrimary(x cluster.StartPrimary) {
 	}
 	n.longOp(x.ID, n.recovery(0.2), func() cluster.Done {
 		p.starting = false
-		if !p.exists || n.diskFull {
+		if !p.exists || n.diskFull || n.dba.cannotStart {
 			return n.withLook(false, "it cannot start")
 		}
 		n.halt()
@@ -232,7 +232,7 @@ func (n *node) promote(x cluster.Promote) {
 		p.permit.door, p.permit.up = false, upstream{}
 	}
 	n.longOp(x.ID, n.w.rnd.between(20, 80), func() cluster.Done {
-		if !p.exists || n.diskFull {
+		if !p.exists || n.diskFull || n.dba.cannotStart {
 			return n.withLook(false, "it cannot start")
 		}
 		if p.running && p.primary {
@@ -300,7 +300,7 @@ func (n *node) follow(x cluster.Follow) {
 	}
 	n.longOp(x.ID, n.recovery(0.05), func() cluster.Done {
 		p.starting = false
-		if !p.exists || p.running && p.primary || n.diskFull {
+		if !p.exists || p.running && p.primary || n.diskFull || n.dba.cannotStart {
 			return n.withLook(false, "it cannot start")
 		}
 		if !p.running {

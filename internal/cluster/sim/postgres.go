@@ -54,6 +54,7 @@ type postgres struct {
 	blocked   string
 	loads     uint64
 	cancels   int
+	restart   cluster.RestartNeed
 }
 
 // permit is the file in the runtime directory.
@@ -153,9 +154,13 @@ func (n *node) look() cluster.Postgres {
 	}
 	v := cluster.Postgres{Exists: true, Incarnation: p.inc, Made: n.disk.Incarnation, Running: p.running || p.starting, Primary: p.running && p.primary || !p.running && p.primaryD,
 		Foreign: p.foreign, DoorOpen: p.door, History: hist, End: cluster.LSN(end), Replayed: cluster.LSN(min(p.replayed, end)),
-		Replayable: cluster.LSN(p.replayable(end)), ControlTimeline: p.controlTL, Headroom: !n.diskFull,
+		Replayable: cluster.LSN(p.replayable(end)), ControlTimeline: p.controlTL,
+		Headroom: !n.diskFull && !n.dba.dataFull, DiskFull: n.diskFull || n.dba.dataFull, NeedsRestart: p.restart,
 		ReloadRejected: n.rejectLoad, NeedsClone: p.noClone, ShutdownBlocked: p.blocked, WaitsCancelled: p.cancels,
 		Slots: slices.Clone(p.slots)}
+	if p.restart == cluster.RestartRequired {
+		v.Problem = "a limit is below the primary's"
+	}
 	for _, r := range p.recv {
 		if r.streaming && !r.dead && !r.backup {
 			v.Upstream = n.w.nodes[r.up.to].id
@@ -176,7 +181,7 @@ func (n *node) look() cluster.Postgres {
 func (n *node) launch(primary bool) {
 	p := &n.pg
 	n.w.nextUID++
-	p.instance = n.w.nextUID
+	p.instance, p.restart = n.w.nextUID, cluster.RestartNone
 	p.running, p.primary, p.foreign, p.starting, p.stopping = true, primary, false, false, false
 	p.recv, p.senders, p.waiting, p.canaryID = nil, nil, nil, 0
 	p.pmSSN, p.upstream, p.door = p.durSSN, upstream{}, false

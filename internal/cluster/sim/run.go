@@ -140,6 +140,7 @@ func (w *World) repair() {
 	w.cut = [8][8]bool{}
 	for _, n := range w.nodes {
 		n.diskFull, n.diskHung, n.diskSlow, n.rejectLoad = false, false, false, false
+		n.dba = dbaState{}
 		n.rate, n.deaf, n.pg.lagging, n.pg.blocked = 1, 0, false, ""
 		n.dieNext, n.lateNext = false, false // who was to die over a write of its own may never have had one
 		n.powerOn(50)

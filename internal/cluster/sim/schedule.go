@@ -137,6 +137,9 @@ func Generate(seed uint64) Schedule {
 			at += r.between(800, 7000)
 		}
 	}
+	if family > 2 && r.chance(0.25) {
+		s.Faults = append(s.Faults, Fault{At: r.between(1500, 20000), What: dbaFaults[r.n(len(dbaFaults))], Node: r.n(s.Nodes), For: r.between(3000, 12000)})
+	}
 	return s
 }
 

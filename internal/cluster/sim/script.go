@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
@@ -75,6 +76,12 @@ func (s *Script) do(cmd string, args []string) error {
 	case "status":
 		s.status()
 		return nil
+	case "ready":
+		n, err := s.node(args[0])
+		if err == nil {
+			s.say("%s", cmp.Or(n.st.FailoverObstacle(), "ready"))
+		}
+		return err
 	case "check":
 		s.check()
 		return nil
@@ -85,6 +92,7 @@ func (s *Script) do(cmd string, args []string) error {
 		s.w.cut = [8][8]bool{}
 		for _, n := range s.w.nodes {
 			n.diskFull, n.diskHung, n.diskSlow, n.rejectLoad = false, false, false, false
+			n.dba = dbaState{}
 			n.busy = 0
 			n.pg.lagging, n.pg.blocked = false, ""
 			s.w.unfreeze(n)
@@ -421,7 +429,9 @@ func (s *Script) lesser(what string, n, o *node) error {
 		q.senders = append(q.senders, x)
 		n.backupStream(o, x)
 	default:
-		return fmt.Errorf("there is no such fault")
+		if !s.w.applyDBA(what, n) {
+			return fmt.Errorf("there is no such fault")
+		}
 	}
 	return nil
 }

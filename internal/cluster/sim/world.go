@@ -161,6 +161,7 @@ type node struct {
 	held        []item // what waits for a thaw
 	diskHung    bool
 	diskSlow    bool
+	dba         dbaState
 	diskFull    bool
 	rejectLoad  bool
 	busy        ms // by which its processes are late to read settings

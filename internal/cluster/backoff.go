@@ -1,0 +1,34 @@
+package cluster
+
+import "time"
+
+// maxElectionDelay bounds the pause between failing elections.
+const maxElectionDelay = 16 * time.Second
+
+// electionStreak counts the elections since a primary last worked. Every node counts, because
+// Raft leadership moves between them.
+type electionStreak struct {
+	count int
+	named Epoch         // of the last one
+	at    time.Duration // when this node learned of it
+}
+
+func (m *machine) countElections() {
+	switch e := &m.streak; {
+	case e.named == 0:
+		e.named = m.reg.Named
+	case e.named != m.reg.Named:
+		*e = electionStreak{e.count + 1, m.reg.Named, m.now}
+	case e.count > 0 && m.now-e.at > m.cfg.Timing.Veto && !m.reg.Electing() && !m.reg.InS(m.reg.Primary):
+		if hb, ok := m.latest(m.reg.Primary.Node); ok && hb.Leading && hb.Healthy && !hb.Starting {
+			e.count = 0
+		}
+	}
+}
+
+// backingOff reports whether the next automatic election has to wait. The pause doubles from the
+// second failed election on. A primary whose agent is silent is replaced without one.
+func (m *machine) backingOff() bool {
+	delay := min(m.cfg.Timing.Retry<<min(m.streak.count, 8), maxElectionDelay)
+	return m.streak.count >= 2 && m.now-m.streak.at < delay && m.fresh(m.reg.Primary.Node)
+}

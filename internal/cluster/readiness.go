@@ -1,0 +1,126 @@
+package cluster
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+)
+
+// FailoverObstacle says why writes would not resume automatically if the primary's host failed
+// now, or returns "". It judges from the latest heartbeats, and no election depends on it.
+func (s State) FailoverObstacle() string {
+	m := &machine{State: s}
+	primary, _ := m.reg.Node(m.reg.Primary.Node)
+	switch {
+	case !m.known:
+		return "the cluster state has not been read"
+	case m.reg.Electing():
+		return "an election is in progress"
+	case m.reg.Paused:
+		return "automatic failover is paused until `holdfast resume`"
+	case primary.Fenced:
+		return "the primary is fenced"
+	case len(m.reg.S) == 0:
+		return "there is no synchronous standby"
+	case m.reg.InS(m.reg.Primary):
+		return "the new primary is not accepting writes yet"
+	}
+	return cmp.Or(m.raftObstacle(), m.standbyObstacle(), m.commitObstacle())
+}
+
+// latest returns a node's current heartbeat, and false if its agent is silent.
+func (m *machine) latest(id NodeID) (Heartbeat, bool) {
+	switch {
+	case id == m.cfg.Self:
+		return m.ownHeartbeat(), true
+	case m.fresh(id):
+		return m.peer(id).hb, true
+	}
+	return Heartbeat{}, false
+}
+
+// raftObstacle requires a Raft majority without the primary.
+func (m *machine) raftObstacle() string {
+	voters, left := 0, 0
+	var causes []string
+	for _, n := range m.reg.Nodes {
+		if n.Voter == 0 {
+			continue
+		}
+		voters++
+		switch hb, ok := m.latest(n.ID); {
+		case n.ID == m.reg.Primary.Node:
+		case !ok:
+			causes = append(causes, "the agent on "+string(n.ID)+" is unreachable")
+		case hb.Voter != n.Voter:
+			causes = append(causes, string(n.ID)+" is not voting")
+		default:
+			left++
+		}
+	}
+	if 2*left > voters {
+		return ""
+	}
+	return "no Raft majority without the primary: " + cmp.Or(strings.Join(causes, ", "), "add a member or a witness")
+}
+
+// standbyObstacle requires a promotion quorum with a candidate. One standby with a problem is an
+// obstacle even beside a healthy one, because the election goes to whichever has the most WAL.
+func (m *machine) standbyObstacle() string {
+	var missing, problems []string
+	candidates := 0
+	for _, s := range m.reg.S {
+		hb, ok := m.latest(s.Node)
+		if !ok || hb.Member != s {
+			missing = append(missing, string(s.Node))
+		} else if problem := m.standbyProblem(hb); problem != "" {
+			problems = append(problems, string(s.Node)+": "+problem)
+		} else if hb.Qualified {
+			candidates++
+		}
+	}
+	switch need, _ := m.reg.Quorum(); {
+	case len(m.reg.S)-len(missing) < need:
+		return fmt.Sprintf("an election needs %d of %d synchronous standbys; unavailable: %s", need, len(m.reg.S), strings.Join(missing, ", "))
+	case len(problems) > 0:
+		return strings.Join(problems, "; ")
+	case candidates == 0:
+		return "no synchronous standby can be promoted"
+	}
+	return ""
+}
+
+func (m *machine) standbyProblem(hb Heartbeat) string {
+	switch {
+	case hb.Problem != "":
+		return hb.Problem
+	case hb.Broken:
+		return "WAL replay is stuck"
+	case !hb.Disk:
+		return "the disk is full or a test write failed"
+	case !hb.Healthy:
+		return "Postgres is not running"
+	case hb.Starting:
+		return "Postgres is starting"
+	case hb.NotStreaming:
+		return "not streaming from the primary"
+	case hb.Timeline != m.reg.Timeline:
+		return "not on the primary's timeline"
+	}
+	return ""
+}
+
+// commitObstacle requires that the next primary has standbys to acknowledge its commits, unless it
+// may degrade.
+func (m *machine) commitObstacle() string {
+	left := -1 // one is promoted
+	for _, s := range m.reg.S {
+		if m.fresh(s.Node) {
+			left++
+		}
+	}
+	if m.reg.Mode != Required || left >= m.reg.K {
+		return ""
+	}
+	return fmt.Sprintf("commits would block in mode required: the next primary would have %d of %d synchronous standbys", left, m.reg.K)
+}
