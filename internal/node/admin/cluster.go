@@ -103,14 +103,16 @@ func (c Client) retryRefused(ctx context.Context, try func(node.Status) error) (
 
 func (c Client) switchAway(ctx context.Context, from string) (node.Status, error) {
 	var epoch uint64
+	start := time.Now()
 	if err := c.retryRefused(ctx, func(s node.Status) error {
 		if s.Primary != from {
 			return nil
 		}
 		// Prefer the newest member: when hosts are replaced, the older ones leave next.
+		// If it does not catch up, the primary chooses.
 		cmd := cluster.Command{Kind: cluster.Switchover}
 		for _, m := range s.Members {
-			if m.Promotable {
+			if m.Promotable && time.Since(start) < settleTime/3 {
 				cmd.Node = cluster.NodeID(m.Node)
 			}
 		}

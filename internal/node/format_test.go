@@ -1,0 +1,45 @@
+package node
+
+import (
+	"encoding/json"
+	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+)
+
+func TestFormatRisesOnlyWhenUsed(t *testing.T) {
+	for want, r := range []cluster.Register{
+		{CommonFormat: 1, Paused: true, Nodes: []cluster.Node{{ID: "a", Fenced: true}}},
+		{CommonFormat: 1, Nodes: []cluster.Node{{ID: "a", KeepFenced: true}}},
+	} {
+		var c content
+		if b, err := pack("test", "1", r); err != nil || json.Unmarshal(b, &c) != nil || c.Format != want {
+			t.Errorf("want format %d: %s, %v", want, b, err)
+		}
+	}
+	if _, err := pack("test", "1", cluster.Register{Membership: cluster.Membership{Version: 1}}); err == nil {
+		t.Error("wrote a field that a member may drop")
+	}
+}
+
+func TestCommonFormat(t *testing.T) {
+	type formats = map[cluster.NodeID]int
+	for what, c := range map[string]struct {
+		recorded  int
+		node      cluster.Node
+		announced formats
+		want      int
+	}{
+		"upgraded":                {0, cluster.Node{ID: "b"}, formats{"b": 1}, 1},
+		"old":                     {0, cluster.Node{ID: "b"}, formats{"b": 0}, 0},
+		"died before the upgrade": {0, cluster.Node{ID: "b"}, nil, 0},
+		"dead and leaving":        {0, cluster.Node{ID: "b", Leaving: true}, nil, 1},
+		"died after the upgrade":  {1, cluster.Node{ID: "b"}, nil, 1},
+		"downgraded":              {1, cluster.Node{ID: "b"}, formats{"b": 0}, 0},
+		"downgraded too late":     {1, cluster.Node{ID: "b", KeepFenced: true}, formats{"b": 0}, 1},
+	} {
+		if got, _ := commonFormat(cluster.Register{CommonFormat: c.recorded, Nodes: []cluster.Node{c.node}}, c.announced); got != c.want {
+			t.Errorf("%s: format %d, want %d", what, got, c.want)
+		}
+	}
+}
