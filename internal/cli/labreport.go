@@ -110,5 +110,8 @@ func labReportCell(env Env, run *result.Run, f labReportFlags) error {
 
 // writePage replaces a page as a whole, so that no reader finds half of one.
 func writePage(name string, write func(io.Writer) error) error {
-	return atomicfile.WriteFunc(name, 0o644, write)
+	if err := atomicfile.WriteFunc(name, 0o644, write); err != nil {
+		return fmt.Errorf("write the report: %w", err)
+	}
+	return nil
 }

@@ -86,7 +86,7 @@ func TestSimdiskCommands(t *testing.T) {
 		{[]string{"on", sock}, exitInfra, "the power is on"},
 		{[]string{"wipe", sock}, exitInfra, "cut it first"},
 		{[]string{"cut", sock}, exitOK, "power cut after "},
-		{[]string{"cut", "--stay-off", sock}, exitOK, ", and off\n"},
+		{[]string{"cut", "--stay-off", sock}, exitOK, "the disk stays off\n"},
 		{[]string{"cut", sock}, exitInfra, "the power is already off"},
 		{[]string{"sync", sock}, exitInfra, "the power is cut"},
 		{[]string{"wipe", sock}, exitOK, "the disk is empty\n"},

@@ -37,7 +37,7 @@ func TestWALRestore(t *testing.T) {
 	if code, said := restore("000000010000000000000005"); code != 1 || said != "" {
 		t.Fatalf("what is not there: %d, %q", code, said)
 	}
-	if code, said := restore("000000010000000000000002"); code != 1 || !strings.Contains(said, "leaves timeline 1") {
+	if code, said := restore("000000010000000000000002"); code != 1 || !strings.Contains(said, "left timeline 1") {
 		t.Fatalf("beyond the fork: %d, %q", code, said)
 	}
 	if _, err := os.Stat(target); err == nil {

@@ -149,9 +149,9 @@ func TestNodeRefuses(t *testing.T) {
 		"no such programs":                     {func(l *layout) { l.edit("postgres:\n  data", "postgres:\n  bin: /nonexistent\n  data") }, 1, []string{"node.yaml", "/nonexistent"}},
 		"a data directory of somebody else":    {func(l *layout) { l.dataDir() }, 4, []string{"system identifier", "move it away"}},
 		"a directory with something else":      {func(l *layout) { must(l.t, os.MkdirAll(l.dir+"/pg/mine", 0o755)) }, 4, []string{"not empty", "mine"}},
-		"a data directory of another major":    {func(l *layout) { must(l.t, os.WriteFile(l.dataDir()+"/PG_VERSION", []byte("9\n"), 0o644)) }, 4, []string{"node.yaml", "is of PostgreSQL 9", "postgres.bin"}},
+		"a data directory of another major":    {func(l *layout) { must(l.t, os.WriteFile(l.dataDir()+"/PG_VERSION", []byte("9\n"), 0o644)) }, 4, []string{"node.yaml", "was created by PostgreSQL 9", "postgres.bin"}},
 		"Postgres's port in use":               {func(l *layout) { l.occupy("postgres: 127.0.0.3:") }, 4, []string{"in use by another program"}},
-		"an address that this host has not":    {func(l *layout) { l.edit("postgres: 127.0.0.3:", "postgres: 192.0.2.1:") }, 4, []string{"192.0.2.1 is no address of this host"}},
+		"an address that this host has not":    {func(l *layout) { l.edit("postgres: 127.0.0.3:", "postgres: 192.0.2.1:") }, 4, []string{"192.0.2.1 is not an address of this host"}},
 		"a server that is older than its race": {func(l *layout) { l.oldServer() }, 4, []string{"PostgreSQL 15.12", "15.13"}},
 	} {
 		t.Run(name, func(t *testing.T) {
