@@ -20,7 +20,6 @@ import (
 //	keyword                 a string that is read in any case and stored in lower case
 //	duration                a string that is stored in a form time.ParseDuration reads
 //	seconds, ms, MB, bytes  the unit of a number; the file may give another unit
-//	nonzero                 0 is refused, because the default would replace it
 func decodeFile[T any](name string, data []byte, dst *T, ifEmpty string) (*source, error) {
 	text, err := fileText(name, data)
 	if err != nil {
@@ -182,8 +181,6 @@ func decodeNumber(v *value, dst reflect.Value, options []string) error {
 	switch {
 	case err != nil:
 		return err
-	case n == 0 && slices.Contains(options, "nonzero"):
-		return errors.New("must be greater than 0; remove the key to use the default")
 	case dst.CanFloat():
 		dst.SetFloat(n)
 	case n != math.Trunc(n) && unit != "":

@@ -37,36 +37,36 @@ type Experiment struct {
 	Experiment string   `yaml:"experiment" config:"keyword"`
 	Setups     []string `yaml:"setups" config:"keyword"` // which of the study's setups; all if empty
 	Disks      []string `yaml:"disks" config:"keyword"`  // which of their disks; all if empty
-	Repeat     int      `yaml:"repeat" config:"nonzero"` // default 1
+	Repeat     int      `yaml:"repeat"`                  // default 1
 
 	Seconds  float64 `yaml:"seconds" config:"seconds"`  // commit, flush step: length; faults: load before the fault
 	Clients  []int   `yaml:"clients"`                   // commit: one group of cells each
 	Workload string  `yaml:"workload" config:"keyword"` // commit: simple-update (pgbench -N, the default) or tpcb-like
 	Protocol string  `yaml:"protocol" config:"keyword"` // commit: simple (default), extended or prepared
-	Scale    int     `yaml:"scale" config:"nonzero"`    // commit: pgbench's scale factor
+	Scale    int     `yaml:"scale"`                     // commit: pgbench's scale factor
 	Via      string  `yaml:"via" config:"keyword"`      // commit: socket (default), or tcp from a host of its own
 
 	FlushTimes []float64 `yaml:"flush_times"` // commit: the primary's flushes take so many times as long as the disk's; one group each; default 1
 
-	Memory    int     `yaml:"memory" config:"MB"`           // storage-bound, vacuum, logical-backlog: MB of the server's host; default 256, 128 and 128
-	DataToRAM float64 `yaml:"data_to_ram" config:"nonzero"` // the same: the table's size by that memory; default 7.5
-	Megabytes int     `yaml:"megabytes" config:"MB"`        // vacuum: dead rows, default a 48th of the table; logical-backlog: WAL, default 100
-	Readers   []int   `yaml:"readers"`                      // storage-bound: clients that read single rows beside; one group each; default 0
+	Memory    int     `yaml:"memory" config:"MB"`    // storage-bound, vacuum, logical-backlog: MB of the server's host; default 256, 128 and 128
+	DataToRAM float64 `yaml:"data_to_ram"`           // the same: the table's size by that memory; default 7.5
+	Megabytes int     `yaml:"megabytes" config:"MB"` // vacuum: dead rows, default a 48th of the table; logical-backlog: WAL, default 100
+	Readers   []int   `yaml:"readers"`               // storage-bound: clients that read single rows beside; one group each; default 0
 
-	After   float64 `yaml:"after" config:"seconds"`         // faults: seconds of load after the first write came back
-	Writers int     `yaml:"writers" config:"nonzero"`       // faults: writers of the driver
-	Rate    float64 `yaml:"rate"`                           // a second over all writers or clients, 0: as fast as it goes. commit: open loop, response times from the schedule
-	Payload int     `yaml:"payload" config:"bytes,nonzero"` // faults: bytes per row
-	LagMs   []int   `yaml:"lag_ms" config:"ms"`             // power-off: standbys cut off that long before the cut; one group each
+	After   float64 `yaml:"after" config:"seconds"` // faults: seconds of load after the first write came back
+	Writers int     `yaml:"writers"`                // faults: writers of the driver
+	Rate    float64 `yaml:"rate"`                   // a second over all writers or clients, 0: as fast as it goes. commit: open loop, response times from the schedule
+	Payload int     `yaml:"payload" config:"bytes"` // faults: bytes per row
+	LagMs   []int   `yaml:"lag_ms" config:"ms"`     // power-off: standbys cut off that long before the cut; one group each
 
-	Hold         float64  `yaml:"hold" config:"seconds,nonzero"`   // faults that last: seconds that they do; default 3
-	RepeatInLoad int      `yaml:"repeat_in_load" config:"nonzero"` // faults: how often one load meets the fault; default 1
-	Reads        float64  `yaml:"reads"`                           // faults: share of the driver's turns that read the newest acknowledged write
-	Targets      []string `yaml:"targets" config:"keyword"`        // what is struck: see targetsOf; one group each; default the first there
-	Standbys     []int    `yaml:"standbys"`                        // lose-standbys: how many; one group each; default 1 and 2
-	Promote      []bool   `yaml:"promote"`                         // freeze, partition: whether a standby is promoted meanwhile; one group each; default both
-	Ways         []string `yaml:"ways" config:"keyword"`           // partition: both, from-primary, to-primary; one group each; default all
-	Order        []string `yaml:"order" config:"keyword"`          // all-off: in which hosts come back: stalest-first, seeded; one group each; default both
+	Hold         float64  `yaml:"hold" config:"seconds"`    // faults that last: seconds that they do; default 3
+	RepeatInLoad int      `yaml:"repeat_in_load"`           // faults: how often one load meets the fault; default 1
+	Reads        float64  `yaml:"reads"`                    // faults: share of the driver's turns that read the newest acknowledged write
+	Targets      []string `yaml:"targets" config:"keyword"` // what is struck: see targetsOf; one group each; default the first there
+	Standbys     []int    `yaml:"standbys"`                 // lose-standbys: how many; one group each; default 1 and 2
+	Promote      []bool   `yaml:"promote"`                  // freeze, partition: whether a standby is promoted meanwhile; one group each; default both
+	Ways         []string `yaml:"ways" config:"keyword"`    // partition: both, from-primary, to-primary; one group each; default all
+	Order        []string `yaml:"order" config:"keyword"`   // all-off: in which hosts come back: stalest-first, seeded; one group each; default both
 }
 
 // Limits of a study's values; they keep a typing error from filling a disk.

@@ -56,7 +56,6 @@ func TestParseStudyErrors(t *testing.T) {
 		"an item of a list is placed":       {strings.Replace(good, "1500", "-1", 1), "[11:17] experiments[0].lag_ms[1]: -1"},
 		"a filter is placed":                {good + "    disks: [floppy]\n", "[12:13] experiments[0].disks[0]"},
 		"what is left out is placed":        {"study: x\nsetups: [{setup: pg-single}]\nexperiments:\n  - repeat: 2\n", "[4:5] experiments[0]: `experiment:` is missing"},
-		"zero is not the default":           {good + "    writers: 0\n", "writers: must be greater than 0"},
 		"fraction in a list":                {good + "    clients: [1, 2.5]\n", "clients[1]: 2.5 is not a whole number"},
 		"fraction of the unit":              {good + "    megabytes: 1500kB\n", "not a whole number of MB"},
 		"list without brackets":             {good + "    clients: 1, 8\n", "such as [1, 8]"},
