@@ -29,7 +29,7 @@ func newDSNCmd(env Env) *cobra.Command {
 			"if no agent is running. The strings contain no password:\n" +
 			"libpq-based drivers read ~/.pgpass or $PGPASSWORD.\n\n" +
 			"See docs/cluster/clients.md for timeouts and for retrying a commit safely.",
-		Example: "  holdfast dsn\n  psql \"$(holdfast dsn --for libpq --user app --database shop)\"\n  holdfast dsn --config node.yaml --for jdbc --replica",
+		Example: "  holdfast dsn\n  holdfast dsn --for django --fast-failover\n  psql \"$(holdfast dsn --for libpq --user app --database shop)\"\n  holdfast dsn --config node.yaml --for jdbc --replica",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if form != "" && !slices.Contains(dsn.Forms(), dsn.Form(form)) {
@@ -55,6 +55,7 @@ func newDSNCmd(env Env) *cobra.Command {
 	fl.StringVar(&o.Database, "database", "", "database (default: the user name)")
 	fl.StringVar(&o.SSLMode, "sslmode", "require", "libpq sslmode; verify-full needs your own server certificates")
 	fl.BoolVar(&o.Replica, "replica", false, "prefer a standby, for read-only queries")
+	fl.BoolVar(&o.FastFailover, "fast-failover", false, "detect a dead host quickly; for short transactions, not for COPY, pg_restore or long JDBC statements")
 	fl.BoolVar(&asJSON, "json", false, "print JSON")
 	_ = cmd.RegisterFlagCompletionFunc("for", cobra.FixedCompletions([]string{"libpq", "pgx", "jdbc", "psycopg", "django"}, cobra.ShellCompDirectiveNoFileComp))
 	return cmd
@@ -103,11 +104,18 @@ var dsnTitle = map[dsn.Form]string{
 }
 
 const dsnAdvice = `Notes (details and tested code in docs/cluster/clients.md):
-- Drivers try the hosts in order. A dead host adds about 1 s to each new connection. Avoid this with
+- Drivers try the hosts in order. A dead host adds 1 to 2 s to each new connection. Avoid this with
   a connection pool, or with a load balancer that checks /primary.
 - A commit has an unknown outcome after a broken connection or the warning "canceling wait for
   synchronous replication". Retry it with an idempotency key, in a transaction that writes.
-- JDBC's socketTimeout must be longer than your longest statement.
+`
+
+const dsnDefaultAdvice = `- These strings are safe for COPY, pg_restore and long queries, but a statement sent to a host that
+  lost power can hang for 15 minutes or more. Give applications the strings from --fast-failover.
+`
+
+const dsnFastAdvice = `- These strings end a large COPY that waits for 1 s, and a JDBC statement that runs for 30 s.
+  Leave out --fast-failover for bulk loads, pg_restore and migrations.
 `
 
 func printDSN(env Env, form string, o dsn.Options, asJSON bool) error {
@@ -137,7 +145,11 @@ func printDSN(env Env, form string, o dsn.Options, asJSON bool) error {
 	for _, f := range forms {
 		fmt.Fprintf(&b, "%s:\n\n  %s\n\n", dsnTitle[f], strings.ReplaceAll(all[f], "\n", "\n  "))
 	}
-	b.WriteString(dsnAdvice)
+	if o.FastFailover {
+		b.WriteString(dsnAdvice + dsnFastAdvice)
+	} else {
+		b.WriteString(dsnAdvice + dsnDefaultAdvice)
+	}
 	_, err := fmt.Fprint(env.Stdout, b.String())
 	return err
 }

@@ -26,6 +26,9 @@ type Options struct {
 	SSLMode  string // as libpq has it; empty: require
 	// Replica asks for a standby, if there is one that answers, instead of the primary.
 	Replica bool
+	// FastFailover adds timeouts that detect a dead host quickly. They also end a COPY
+	// that the server does not read for a second, and JDBC statements longer than 30 s.
+	FastFailover bool
 }
 
 // Form is one driver's way to write it.
@@ -43,15 +46,6 @@ const (
 // Forms are all of them, in the order in which they are shown.
 func Forms() []Form { return []Form{Libpq, PGX, JDBC, Psycopg, Django} }
 
-// Timeouts, in the units that the drivers take.
-const (
-	connectSeconds = 2    // libpq below 17 takes 1 for 2
-	tcpUserMillis  = 1000 // also bounds what a dead host costs when connecting
-	idleSeconds    = 5    // keepalives begin
-	pgxSeconds     = 1
-	socketSeconds  = 30
-)
-
 // String writes the connection string of one form.
 func String(f Form, o Options) (string, error) {
 	if len(o.Hosts) == 0 {
@@ -64,9 +58,9 @@ func String(f Form, o Options) (string, error) {
 	slices.SortStableFunc(o.Hosts, func(a, b Host) int { return a.rank(o.Replica) - b.rank(o.Replica) })
 	switch f {
 	case Libpq, Psycopg:
-		return o.url("postgresql", append(o.attrs(), libpqTimeouts()...)), nil
+		return o.url("postgresql", append(o.attrs(), o.libpqTimeouts()...)), nil
 	case PGX:
-		return o.url("postgres", append(o.attrs(), pair{"connect_timeout", fmt.Sprint(pgxSeconds)})), nil
+		return o.url("postgres", append(o.attrs(), pair{"connect_timeout", o.connectSeconds()})), nil
 	case JDBC:
 		return o.jdbc(), nil
 	case Django:
@@ -110,14 +104,22 @@ func (o Options) attrs() []pair {
 	return []pair{{"target_session_attrs", want}, {"sslmode", o.SSLMode}}
 }
 
-func libpqTimeouts() []pair {
-	return []pair{
-		{"connect_timeout", fmt.Sprint(connectSeconds)},
-		{"tcp_user_timeout", fmt.Sprint(tcpUserMillis)},
-		{"keepalives_idle", fmt.Sprint(idleSeconds)},
-		{"keepalives_interval", "1"},
-		{"keepalives_count", "3"},
+// connectSeconds is the time that pgx and JDBC give each host.
+func (o Options) connectSeconds() string {
+	if o.FastFailover {
+		return "1"
 	}
+	return "2"
+}
+
+// libpqTimeouts leaves out tcp_user_timeout by default, because Linux applies it to a live
+// server that is not reading, too. The kernel answers keepalives however busy Postgres is.
+func (o Options) libpqTimeouts() []pair {
+	connect := pair{"connect_timeout", "2"} // the minimum before libpq 17
+	if o.FastFailover {
+		return []pair{connect, {"tcp_user_timeout", "1000"}, {"keepalives_idle", "5"}, {"keepalives_interval", "1"}, {"keepalives_count", "3"}}
+	}
+	return []pair{connect, {"keepalives_idle", "2"}, {"keepalives_interval", "1"}, {"keepalives_count", "6"}}
 }
 
 func query(pairs []pair) string {
@@ -145,10 +147,14 @@ func (o Options) jdbc() string {
 	if o.Replica {
 		want = "preferSecondary"
 	}
-	return "jdbc:postgresql://" + o.addresses() + "/" + url.PathEscape(o.Database) + "?" + query([]pair{
-		{"user", o.User}, {"targetServerType", want}, {"sslmode", o.SSLMode}, {"connectTimeout", fmt.Sprint(pgxSeconds)},
-		{"hostRecheckSeconds", "1"}, {"socketTimeout", fmt.Sprint(socketSeconds)}, {"tcpKeepAlive", "true"},
-	})
+	pairs := []pair{
+		{"user", o.User}, {"targetServerType", want}, {"sslmode", o.SSLMode}, {"connectTimeout", o.connectSeconds()},
+		{"hostRecheckSeconds", "1"}, {"tcpKeepAlive", "true"},
+	}
+	if o.FastFailover {
+		pairs = append(pairs, pair{"socketTimeout", "30"})
+	}
+	return "jdbc:postgresql://" + o.addresses() + "/" + url.PathEscape(o.Database) + "?" + query(pairs)
 }
 
 // django is the entry of DATABASES. Host and port are lists here too.
@@ -175,7 +181,7 @@ func (o Options) django() (string, error) {
 	line(2, "CONN_MAX_AGE", "600")
 	line(2, "CONN_HEALTH_CHECKS", "True")
 	b.WriteString("        \"OPTIONS\": {\n")
-	for _, p := range append(o.attrs(), libpqTimeouts()...) {
+	for _, p := range append(o.attrs(), o.libpqTimeouts()...) {
 		v := p.value
 		if strings.Trim(v, "0123456789") != "" {
 			v = quote(v)

@@ -116,7 +116,7 @@ func (c *Cluster) Primary(ctx context.Context) (*Node, error) {
 // DSN returns a multi-host pgx connection string for Role. It includes the
 // password, so it must not be logged or passed as an argument.
 func (c *Cluster) DSN() (string, error) {
-	o := dsn.Options{User: Role, Database: Role}
+	o := dsn.Options{User: Role, Database: Role, FastFailover: true}
 	for _, n := range c.Nodes {
 		o.Hosts = append(o.Hosts, dsn.Host{Name: n.Name, Address: n.Address})
 	}
