@@ -50,7 +50,7 @@ func newClusterInitCmd(env Env) *cobra.Command {
 	f.StringVar(&o.layout.Bin, "bin", "", "directory of the Postgres binaries on each host (default: detected)")
 	f.StringVar(&o.layout.User, "user", "postgres", "system user that runs Postgres when the agent is root")
 	f.StringVar(&o.spec.Mode, "mode", config.ModePreferred, "with no standby left: preferred (degrade to asynchronous after 10 s) or required (block commits)")
-	f.StringVar(&o.spec.Profile, "profile", config.ProfileDefault, "failure detection timeouts: default, or fast (half as long)")
+	f.StringVar(&o.spec.Profile, "profile", config.ProfileDefault, "failure detection timeouts: default, fast (half as long) or patient (tolerates a 3 s pause of a host)")
 	f.IntVar(&o.spec.K, "k", 1, "number of standbys that must flush each commit")
 	f.IntVar(&o.port, "port", 5432, "Postgres port")
 	f.IntVar(&o.agentPort, "agent-port", 7400, "port for traffic between agents")

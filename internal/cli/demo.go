@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/user"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -36,15 +37,15 @@ func newClusterDemoCmd(env Env) *cobra.Command {
 	f.StringVar(&o.Dir, "dir", "", "directory for the cluster (default: a new temporary directory)")
 	f.BoolVar(&o.Keep, "keep", false, "keep the files after Ctrl-C")
 	f.IntVar(&o.Port, "port", 15432, "Postgres port of the first node; up to 22 ports above it are used too")
-	f.StringVar(&o.Profile, "profile", config.ProfileDefault, "failure detection timeouts: default, or fast (half as long)")
+	f.StringVar(&o.Profile, "profile", config.ProfileDefault, "failure detection timeouts: default, fast (half as long) or patient (tolerates a 3 s pause of a host)")
 	f.StringVar(&o.User, "user", "postgres", "system user that runs Postgres when started as root")
-	_ = cmd.RegisterFlagCompletionFunc("profile", cobra.FixedCompletions([]string{config.ProfileDefault, config.ProfileFast}, cobra.ShellCompDirectiveNoFileComp))
+	_ = cmd.RegisterFlagCompletionFunc("profile", cobra.FixedCompletions(config.Profiles(), cobra.ShellCompDirectiveNoFileComp))
 	return cmd
 }
 
 func checkClusterDemoFlags(env Env, o localcluster.Options) error {
-	if o.Profile != config.ProfileDefault && o.Profile != config.ProfileFast {
-		return fmt.Errorf("--profile %s: the profiles are default and fast", o.Profile)
+	if !slices.Contains(config.Profiles(), o.Profile) {
+		return fmt.Errorf("--profile %s: the profiles are default, fast and patient", o.Profile)
 	}
 	if highest := 65535 - localcluster.PortSpan; o.Port < 1024 || o.Port > highest {
 		return fmt.Errorf("--port %d: use a port from 1024 to %d", o.Port, highest)

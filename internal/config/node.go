@@ -20,7 +20,7 @@ type Node struct {
 	State    string   `yaml:"state"`                    // the agent's own directory, outside of Postgres's data directory
 	Run      string   `yaml:"run"`                      // a directory in memory (tmpfs): permits, sockets
 	Identity string   `yaml:"identity"`                 // holds ca.crt, node.crt, node.key (0600)
-	Profile  string   `yaml:"profile" config:"keyword"` // default, or fast: timers half as long
+	Profile  string   `yaml:"profile" config:"keyword"` // failure detection timers: one of Profiles
 	Mode     string   `yaml:"mode" config:"keyword"`    // preferred (default) or required; read at bootstrap
 	K        int      `yaml:"k"`                        // how many standbys confirm a commit; read at bootstrap; default 1
 	Members  []Member `yaml:"members"`
@@ -69,6 +69,7 @@ type Timing struct {
 const (
 	ProfileDefault = "default"
 	ProfileFast    = "fast"
+	ProfilePatient = "patient"
 	ModePreferred  = "preferred"
 	ModeRequired   = "required"
 
@@ -77,6 +78,9 @@ const (
 
 	minSlotCap = 64 << 20
 )
+
+// Profiles returns the valid values of Node.Profile.
+func Profiles() []string { return []string{ProfileDefault, ProfileFast, ProfilePatient} }
 
 // ParseNode reads one node's configuration. file appears in errors only.
 func ParseNode(file string, data []byte) (*Node, error) {
@@ -180,7 +184,7 @@ func (n *Node) validate() error {
 			return at(d.key, fmt.Errorf("use an absolute path: %s", d.what))
 		}
 	}
-	if err := first(oneOf("profile", n.Profile, ProfileDefault, ProfileFast), oneOf("mode", n.Mode, ModePreferred, ModeRequired)); err != nil {
+	if err := first(oneOf("profile", n.Profile, Profiles()...), oneOf("mode", n.Mode, ModePreferred, ModeRequired)); err != nil {
 		return err
 	}
 	if err := n.validateMembers(); err != nil {

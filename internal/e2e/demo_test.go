@@ -254,7 +254,7 @@ func TestDemoRefuses(t *testing.T) {
 	port := strconv.Itoa(freePorts(t))
 	b.run("cluster", "demo", "--dir", full, "--port", port).want(t, 4, "not empty")
 	b.run("cluster", "demo", "--port", "80").want(t, 1, "--port 80")
-	b.run("cluster", "demo", "--profile", "slow", "--port", port).want(t, 1, "default and fast")
+	b.run("cluster", "demo", "--profile", "slow", "--port", port).want(t, 1, "default, fast and patient")
 	if os.Geteuid() == 0 {
 		b.run("cluster", "demo", "--user", "root", "--port", port).want(t, 1, "never runs as root")
 	}

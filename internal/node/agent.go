@@ -243,10 +243,7 @@ func (a *agent) voterDir() string { return filepath.Join(a.c.State, "register") 
 
 // assemble makes the parts, without anything having effect yet.
 func (a *agent) assemble(m *mux, conf *tls.Config) (err error) {
-	timers := quorum.DefaultTimers()
-	if a.c.Profile == config.ProfileFast {
-		timers = quorum.FastTimers()
-	}
+	timers := profileOf(a.c).raftTimers()
 	flush, err := quorum.FlushTime(a.voterDir())
 	if err != nil {
 		return fmt.Errorf("probe the disk of %s: %w", a.c.State, err)
@@ -255,8 +252,7 @@ func (a *agent) assemble(m *mux, conf *tls.Config) (err error) {
 	if wide != timers {
 		a.log.Warn("slow fsync on the state disk; increasing timeouts", "flush", flush, "heartbeat", wide.Heartbeat)
 	}
-	a.timing = timingOf(wide, a.c.Timing)
-	a.timing.Heartbeat = timers.Pulse() // the others expect it, whatever the disk here is like
+	a.timing = profileOf(a.c).timing(flush, a.c.Timing)
 	order, addresses := a.peersOf(a.roster.Current())
 	a.ask = newAsker(a.self, order, addresses, conf)
 	a.peers = newPeers(a.self, addresses, conf, a.log, a.tell)
@@ -267,7 +263,7 @@ func (a *agent) assemble(m *mux, conf *tls.Config) (err error) {
 	}
 	a.reg = &register{
 		cluster: a.c.Cluster, self: a.self, address: a.addressOf, ask: a.ask, tell: a.tell, log: a.log, check: a.checkSystem, refuse: a.otherCluster,
-		poll: wide.Heartbeat, within: 2 * wide.Election,
+		poll: a.timing.Retry, within: 2 * wide.Election,
 		open: func(voter uint64, fresh bool, founders []quorum.Voter) (*quorum.Node, error) {
 			if fresh { // from now on its absence means that something was lost
 				if err := a.savePromise(0); err != nil {
@@ -302,7 +298,7 @@ func (a *agent) instanceConfig() instance.Config {
 	host, port := splitAddress(a.member.Postgres)
 	return instance.Config{
 		Cluster: a.c.Cluster, Self: a.self, BinDir: a.o.BinDir, DataDir: a.c.Postgres.Data, StateDir: a.c.State, RunDir: a.c.Run,
-		Address: host, Port: port, OSUser: a.o.OSUser, Reader: a.member.Reader, Own: ownOf(a.c),
+		Address: host, Port: port, OSUser: a.o.OSUser, Reader: a.member.Reader, Own: ownOf(a.c), Patience: profileOf(a.c).patience,
 		Peer: func(id cluster.NodeID) (instance.Endpoint, bool) {
 			m, ok := a.roster.Current().Host(id)
 			h, p := splitAddress(m.Postgres)
@@ -319,17 +315,6 @@ func splitAddress(s string) (string, int) {
 	}
 	p, _ := strconv.Atoi(port) // was checked
 	return host, p
-}
-
-// timingOf derives the core's times from the register's.
-func timingOf(t quorum.Timers, c config.Timing) cluster.Timing {
-	degrade, _ := time.ParseDuration(c.Degrade) // were checked
-	remove, _ := time.ParseDuration(c.Remove)
-	return cluster.Timing{
-		Heartbeat: t.Pulse(), Suspect: t.Heartbeat, Veto: 4 * t.Heartbeat, Grace: 2 * t.Heartbeat,
-		SelfFence: 4 * t.Election, Remove: max(remove, 2*t.Heartbeat), Steady: 2 * t.Heartbeat,
-		Degrade: max(degrade, 2*t.Heartbeat), Retry: t.Heartbeat, Handover: 10 * t.Heartbeat, BackupStop: 6 * t.Heartbeat,
-	}
 }
 
 func (a *agent) tell(e cluster.Event) {

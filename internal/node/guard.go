@@ -77,7 +77,7 @@ func Guard(ctx context.Context, o Options, orders io.Reader) error {
 				return nil
 			}
 		case there: // perhaps it comes only to be refused, again and again
-		case away < guardPatience:
+		case away < profileOf(o.Config).guardTimeout():
 			away += passed
 		default:
 			acted, err := actAlone(ctx, o)
@@ -196,7 +196,7 @@ func stopAlone(ctx context.Context, o Options) error {
 		err = context.Cause(ctx)
 	}
 	// It has no log of its own: the next agent tells it. A full disk holds nothing up.
-	note := time.Now().UTC().Format(time.RFC3339) + " agent was down for " + guardPatience.String() + " and another node may be primary: Postgres was stopped"
+	note := time.Now().UTC().Format(time.RFC3339) + " agent was down for " + profileOf(o.Config).guardTimeout().String() + " and another node may be primary: Postgres was stopped"
 	return errors.Join(err, i.Close(), os.WriteFile(guardNote(o.Config.State), []byte(note), 0o600))
 }
 

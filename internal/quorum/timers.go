@@ -20,6 +20,12 @@ func FastTimers() Timers {
 	return Timers{Heartbeat: 250 * time.Millisecond, Election: 250 * time.Millisecond, Lease: 125 * time.Millisecond}
 }
 
+// Extend returns timers that tolerate a silence that is longer by d.
+func (t Timers) Extend(d time.Duration) Timers {
+	t.Heartbeat, t.Election, t.Lease = t.Heartbeat+d, t.Election+d, t.Lease+d
+	return t
+}
+
 // An election flushes about a dozen times in a row (term and vote at two
 // voters, then the first entry, two flushes each). The timeout has room for
 // these at three times their usual length.
@@ -42,7 +48,8 @@ func (t Timers) Widen(flush time.Duration) Timers {
 }
 
 // Pulse is the beat at which a leader is heard, and agents do what they do regularly.
-func (t Timers) Pulse() time.Duration { return t.Heartbeat / 5 }
+// It does not grow beyond the default's, so that members with different profiles get along.
+func (t Timers) Pulse() time.Duration { return min(t.Heartbeat, DefaultTimers().Heartbeat) / 5 }
 
 const (
 	pokeEvery  = 10 * time.Millisecond

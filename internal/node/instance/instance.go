@@ -56,6 +56,8 @@ type Config struct {
 	// OSUser runs Postgres when the agent is root. Otherwise empty, or the agent's own user.
 	OSUser string
 	Reader bool // a read replica: never promoted automatically, so queries may delay replay
+	// Patience is added to the timeouts of the health probe and of replication connections.
+	Patience time.Duration
 	Own
 	// Peer is where another node's Postgres listens.
 	Peer func(cluster.NodeID) (Endpoint, bool) `json:"-"`

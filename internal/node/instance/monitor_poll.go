@@ -108,6 +108,7 @@ func (mo *monitor) queryServer(ctx context.Context, w *pollSession, s *server, v
 		return err
 	}
 	mo.observed.recordAnswer()
+	mo.observed.progress.record(max(cluster.LSN(a.flushed), a.standby.replayed), time.Now())
 	v.Primary = a.primary
 	if time.Since(w.detailsAt) > time.Second || w.details.of != s {
 		if err := mo.pollDetails(ctx, w, s, v.Primary); err != nil {

@@ -11,6 +11,7 @@ import (
 // depending on the monitor.
 type observations struct {
 	*env
+	progress walProgress
 
 	mu         sync.Mutex
 	seen       cluster.Postgres

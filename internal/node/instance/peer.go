@@ -150,12 +150,15 @@ func (pc *peerClient) writeToolCredential(cred Credential, purpose string) (dir 
 	return dir, pc.writeCredential(dir, cred)
 }
 
-// streamConninfo returns primary_conninfo for streaming as name.
+// streamConninfo returns primary_conninfo for streaming as name. The cluster's short timeouts are
+// set here, because the server-wide ones also apply to subscriptions and logical consumers.
+// TCP timeouts stand in for wal_receiver_timeout, which cannot be set per connection.
 func (pc *peerClient) streamConninfo(at Endpoint, name string, file func(string) string) string {
+	millis := func(d time.Duration) string { return strconv.FormatInt((d + pc.cfg.Patience).Milliseconds(), 10) }
 	return conninfo("host", at.Host, "port", strconv.Itoa(at.Port), "user", roleReplication, "dbname", "replication",
 		"application_name", name, "sslmode", "verify-ca", "sslcert", file(clientCert), "sslkey", file(clientKey),
-		"sslrootcert", file(serverRoot), "gssencmode", "disable", "connect_timeout", "2", "tcp_user_timeout", "3000",
-		"keepalives_idle", "1", "keepalives_interval", "1", "keepalives_count", "3")
+		"sslrootcert", file(serverRoot), "gssencmode", "disable", "connect_timeout", "2", "tcp_user_timeout", millis(3*time.Second),
+		"keepalives_idle", "1", "keepalives_interval", "1", "keepalives_count", "3", "options", "-c wal_sender_timeout="+millis(5*time.Second))
 }
 
 // conninfo joins keywords and values as libpq reads them.

@@ -41,13 +41,15 @@ type prober struct {
 // run probes until ctx ends. It slows down when probes hang, so that they do not exhaust
 // connections.
 func (pb *prober) run(ctx context.Context, tell func(cluster.Event)) {
-	hung := 0
+	hung, judge := 0, probeJudge{patience: pb.cfg.Patience}
 	for {
-		began := time.Now()
+		began, activity := time.Now(), pb.postmasterActivity()
 		ok, refuses := pb.probe(ctx)
 		if ctx.Err() != nil {
 			return
 		}
+		ok = judge.healthy(probeOutcome{ok: ok, began: began, ended: time.Now(),
+			walAdvanced: pb.observed.progress.since(began), accepting: ok || pb.postmasterActivity() != activity})
 		tell(cluster.Probed{OK: ok, Refuses: refuses})
 		var every time.Duration
 		every, hung = probeNext(ok, refuses, time.Since(began), hung)

@@ -31,8 +31,8 @@ func managedProblem(name string) (Problem, bool) {
 	case "synchronous_commit":
 		p.Why = "holdfast fixes the server default at on; with a lower level a failover could lose any acknowledged commit"
 		p.Fix = "Remove the setting; choose another level, such as remote_apply, with SET or ALTER ROLE"
-	case "primary_conninfo", "primary_slot_name", "recovery_target_timeline", "hot_standby", "wal_receiver_timeout", "wal_receiver_status_interval",
-		"wal_retrieve_retry_interval", "wal_sender_timeout", "wal_log_hints", "recovery_target", "recovery_target_lsn", "recovery_target_name", "recovery_target_time",
+	case "primary_conninfo", "primary_slot_name", "recovery_target_timeline", "hot_standby", "wal_receiver_status_interval",
+		"wal_retrieve_retry_interval", "wal_log_hints", "recovery_target", "recovery_target_lsn", "recovery_target_name", "recovery_target_time",
 		"recovery_target_xid", "recovery_end_command", "archive_cleanup_command":
 		p.Why = "holdfast manages replication and recovery"
 	case "restore_command", "archive_mode", "archive_command", "archive_library":
