@@ -100,6 +100,8 @@ func (a *agent) adopt(m cluster.Membership) error {
 }
 
 func (a *agent) endAsRemoved() {
+	a.log.Warn("this node was removed from the cluster; stopping")
+	a.peers.setPeers(nil)
 	a.mu.Lock()
 	v := a.view
 	a.mu.Unlock()

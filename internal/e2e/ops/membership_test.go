@@ -91,7 +91,7 @@ func certificateProbes(t *testing.T, c *clustertest.Cluster, n *clustertest.Node
 	t.Helper()
 	id, err := pki.LoadIdentity(n.EtcDir())
 	conf, confErr := id.TLS()
-	replication, parseErr := pgconn.ParseConfig(replicationDSN(n.Exec("postgres", "SHOW primary_conninfo")))
+	replication, parseErr := replicationConfig(n.Exec("postgres", "SHOW primary_conninfo"))
 	if err := errors.Join(err, confErr, parseErr); err != nil {
 		t.Fatal(err)
 	}
@@ -126,15 +126,20 @@ func certificateProbes(t *testing.T, c *clustertest.Cluster, n *clustertest.Node
 	}
 }
 
-// replicationDSN keeps the address, role and client certificate of a primary_conninfo.
-func replicationDSN(conninfo string) string {
-	dsn := "replication=true sslmode=require"
+// replicationConfig connects like a primary_conninfo, with a copy of its client certificate.
+func replicationConfig(conninfo string) (*pgconn.Config, error) {
+	v := map[string]string{}
 	for field := range strings.FieldsSeq(conninfo) {
-		if key, _, _ := strings.Cut(field, "="); slices.Contains([]string{"host", "port", "user", "sslcert", "sslkey"}, key) {
-			dsn += " " + field
-		}
+		key, value, _ := strings.Cut(field, "=")
+		v[key] = strings.Trim(value, "'")
 	}
-	return dsn
+	config, err := pgconn.ParseConfig(fmt.Sprintf("host=%s port=%s user=%s replication=true sslmode=require", v["host"], v["port"], v["user"]))
+	if err != nil {
+		return nil, err
+	}
+	cert, err := tls.LoadX509KeyPair(v["sslcert"], v["sslkey"])
+	config.TLSConfig.Certificates = []tls.Certificate{cert}
+	return config, err
 }
 
 func TestRemoveDeadMemberAndReuseItsName(t *testing.T) {
