@@ -58,9 +58,7 @@ func TestDirectory(t *testing.T) {
 func TestVersitygw(t *testing.T) { testS3(t, s3test.Start(t)) }
 
 func TestGarage(t *testing.T) {
-	if os.Getenv("HOLDFAST_LONG") == "" {
-		t.Skip("set HOLDFAST_LONG=1")
-	}
+	testenv.SkipUnlessLong(t)
 	testS3(t, s3test.StartGarage(t))
 }
 

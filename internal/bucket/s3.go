@@ -142,7 +142,8 @@ func (b *s3Bucket) explain(verb, key string, err error) error {
 			return fmt.Errorf("%s: %w: check its name and the endpoint, or create it", b.URL(), ErrNoBucket)
 		case code == "PermanentRedirect" || code == "AuthorizationHeaderMalformed":
 			err = fmt.Errorf("check the region: %w", api)
-		case code != "RequestTimeTooSkewed" && response != nil && response.HTTPStatusCode() == http.StatusForbidden:
+		case code == "XAdminUserNotFound", // versitygw, for an unknown key
+			code != "RequestTimeTooSkewed" && response != nil && response.HTTPStatusCode() == http.StatusForbidden:
 			err = fmt.Errorf("%w (%s): check the S3 credentials and the bucket's policy", ErrDenied, code)
 		default:
 			err = api
