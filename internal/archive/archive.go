@@ -1,0 +1,144 @@
+// Package archive reads and writes one cluster's backups and WAL in a bucket,
+// in barman-cloud's layout. DESIGN.md explains the rules, and
+// docs/reference/archive-format.md the objects.
+package archive
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+
+	"filippo.io/age"
+
+	"github.com/holdfast-db/holdfast/internal/bucket"
+)
+
+// Options locates an archive. node.yaml and the command line both fill it.
+type Options struct {
+	bucket.Options `yaml:",inline"`
+
+	// AgeRecipients are age public keys. With any, WAL and tars are encrypted.
+	AgeRecipients []string `yaml:"age_recipients,omitempty"`
+	// AgeIdentityFile holds the private keys. Only reading data needs it.
+	AgeIdentityFile string `yaml:"age_identity_file,omitempty"`
+}
+
+// Validate checks the options without any I/O.
+func (o Options) Validate() error {
+	_, err := o.recipients()
+	return cmp.Or(o.Options.Validate(), err)
+}
+
+func (o Options) recipients() ([]age.Recipient, error) {
+	if len(o.AgeRecipients) == 0 {
+		return nil, nil
+	}
+	parsed, err := age.ParseRecipients(strings.NewReader(strings.Join(o.AgeRecipients, "\n")))
+	if err != nil { // not quoted: it may be a private key
+		return nil, errors.New("invalid age recipient: use the public key (age1...) that age-keygen prints")
+	}
+	return parsed, nil
+}
+
+// Archive is the part of a bucket under URL/CLUSTER. It is safe for concurrent use.
+type Archive struct {
+	Cluster string
+	Bucket  bucket.Bucket
+
+	recipients []age.Recipient
+	identities []age.Identity
+}
+
+// Open returns the archive of the named cluster under o.URL. It sends no request.
+func Open(ctx context.Context, o Options, name string) (*Archive, error) {
+	b, err := bucket.Open(ctx, o.Options)
+	if err != nil {
+		return nil, err
+	}
+	a := &Archive{Cluster: name, Bucket: bucket.Sub(b, name)}
+	if a.recipients, err = o.recipients(); err != nil {
+		return nil, err
+	}
+	if o.AgeIdentityFile != "" {
+		keys, err := os.ReadFile(o.AgeIdentityFile)
+		if err != nil {
+			return nil, fmt.Errorf("read the age identity: %w", err)
+		}
+		if a.identities, err = age.ParseIdentities(bytes.NewReader(keys)); err != nil {
+			return nil, fmt.Errorf("%s is not an age identity file: use the file that age-keygen wrote", o.AgeIdentityFile)
+		}
+	}
+	return a, nil
+}
+
+// OpenURL is Open for an o.URL that ends in the cluster's name.
+func OpenURL(ctx context.Context, o Options) (*Archive, error) {
+	parent, name, err := o.Split()
+	if err != nil {
+		return nil, err
+	}
+	if name == "" {
+		return nil, fmt.Errorf("%s names no cluster: add the cluster's name, as in s3://bucket/prefix/shop", o.URL)
+	}
+	o.Options = parent
+	return Open(ctx, o, name)
+}
+
+// URL is URL/CLUSTER.
+func (a *Archive) URL() string { return a.Bucket.URL() }
+
+// Errors that callers tell apart with errors.Is.
+var (
+	ErrNoArchive    = errors.New("no archive found")
+	ErrNoBackup     = errors.New("no usable base backup")
+	ErrOtherCluster = errors.New("the archive belongs to another cluster")
+	ErrEncrypted    = errors.New("the archive is encrypted")
+)
+
+// DamageError names an object that is missing or corrupt. A request that fails
+// is never a DamageError.
+type DamageError struct {
+	Key    string `json:"key"` // relative to URL/CLUSTER
+	Reason string `json:"reason"`
+}
+
+func (e *DamageError) Error() string { return "archive object " + e.Key + " is " + e.Reason }
+
+const reasonMissing = "missing"
+
+// Is makes a missing object match bucket.ErrNotFound.
+func (e *DamageError) Is(target error) bool {
+	return target == bucket.ErrNotFound && e.Reason == reasonMissing
+}
+
+// IsDamage reports whether err wraps a DamageError.
+func IsDamage(err error) bool { return errors.As(err, new(*DamageError)) }
+
+func missing(key string) *DamageError { return &DamageError{key, reasonMissing} }
+
+// Corrupt returns the error for an object with invalid contents.
+func Corrupt(key string, cause error) *DamageError {
+	return &DamageError{key, "corrupt: " + cause.Error()}
+}
+
+// Progress reports how far a long operation is. Total is an estimate in bytes,
+// or 0 if unknown.
+type Progress struct {
+	Phase string `json:"phase"`
+	Done  int64  `json:"done_bytes"`
+	Total int64  `json:"total_bytes"`
+}
+
+// ProgressFunc receives progress often, and possibly from several goroutines.
+type ProgressFunc func(Progress)
+
+// Report calls f unless it is nil.
+func (f ProgressFunc) Report(phase string, done, total int64) {
+	if f != nil {
+		f(Progress{phase, done, total})
+	}
+}

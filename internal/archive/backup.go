@@ -1,0 +1,163 @@
+package archive
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+	"github.com/holdfast-db/holdfast/internal/bucket"
+)
+
+const (
+	baseDir   = "base/"
+	extrasDir = "holdfast/backups/"
+	idFormat  = "20060102T150405"
+
+	// Under baseDir/ID.
+	infoName = "/backup.info"
+	pinName  = "/annotations/keep"
+	// Under extrasDir/ID.
+	startedName      = "/started-"
+	filesName        = "/files.json"
+	doneName         = "/done"
+	verificationName = "/verification.json"
+)
+
+// ManifestName is PostgreSQL's list of a backup's files, which pg_verifybackup reads.
+const ManifestName = "backup_manifest"
+
+// Pin exempts a backup from retention. The values are barman-cloud-backup-keep's.
+type Pin string
+
+const (
+	PinNone       Pin = ""
+	PinStandalone Pin = "standalone" // with the WAL that makes it consistent
+	PinFull       Pin = "full"       // with all later WAL
+)
+
+// Backup is a finished base backup.
+type Backup struct {
+	ID string `json:"id"`
+	Info
+	StoredSize   int64         `json:"stored_bytes"`
+	Pin          Pin           `json:"pin,omitempty"`
+	Verification *Verification `json:"verification,omitempty"` // the latest
+	// Damage is what a listing reveals. Info may be empty if it is set.
+	Damage *DamageError `json:"damage,omitempty"`
+	Files  []File       `json:"-"`
+
+	objects []bucket.Object
+}
+
+// Verification is the result of verifying a backup.
+type Verification struct {
+	Backup  string         `json:"backup"`
+	Time    time.Time      `json:"time"`
+	Seconds float64        `json:"seconds"`
+	OK      bool           `json:"ok"`
+	EndLSN  xlog.LSN       `json:"end_lsn,omitempty"` // of the replay
+	Passed  []string       `json:"passed,omitempty"`  // names of checks
+	Skipped []string       `json:"skipped,omitempty"` // checks, with the reason
+	Damage  []*DamageError `json:"damage,omitempty"`
+	Failure string         `json:"failure,omitempty"` // of a check other than checksums
+}
+
+var tarName = regexp.MustCompile(`^(data|\d{1,10})(?:_\d+)?\.tar$`)
+
+// TarName returns the name of a tablespace's nth tar, counted from 0. OID 0 is
+// the data directory.
+func TarName(oid uint32, n int) string {
+	name := "data"
+	if oid != 0 {
+		name = fmt.Sprint(oid)
+	}
+	if n > 0 {
+		name += fmt.Sprintf("_%04d", n)
+	}
+	return name + ".tar"
+}
+
+// Name is the file's name without suffixes for compression and encryption.
+func (f File) Name() string {
+	name, _ := splitKey(f.Key)
+	return name
+}
+
+// Tar reports whether f is a tar, and of which tablespace.
+func (f File) Tar() (oid uint32, ok bool) {
+	m := tarName.FindStringSubmatch(f.Name())
+	if m == nil {
+		return 0, false
+	}
+	n, _ := strconv.ParseUint(m[1], 10, 32) // 0 for "data"
+	return uint32(n), true
+}
+
+// BeginBackup reserves a backup ID, normally now in UTC. A process keeps an ID
+// only if its own marker is the only object there, so two never share one.
+func (a *Archive) BeginBackup(ctx context.Context, now time.Time) (string, error) {
+	for ; ; now = now.Add(time.Second) {
+		id := now.UTC().Format(idFormat)
+		marker := extrasDir + id + startedName + rand.Text()
+		if err := a.putMarker(ctx, marker); err != nil {
+			return "", err
+		}
+		objects, err := a.listBackups(ctx, id+"/")
+		if err != nil || len(objects[id]) <= 1 {
+			return id, err
+		}
+		_ = a.Bucket.Delete(ctx, marker) // a leftover marker is harmless
+	}
+}
+
+// FinishBackup makes a backup visible. Its files and WAL must be stored.
+func (a *Archive) FinishBackup(ctx context.Context, b Backup) error {
+	text := b.format(a.Cluster)
+	info := File{baseDir + b.ID + infoName, int64(len(text)), checksum(text)}
+	if err := putJSON(ctx, a, extrasDir+b.ID+filesName, append(slices.Clip(b.Files), info)); err != nil {
+		return err
+	}
+	if err := a.Bucket.Put(ctx, info.Key, bytes.NewReader(text)); err != nil {
+		return err
+	}
+	return a.putMarker(ctx, extrasDir+b.ID+doneName)
+}
+
+// DeleteBackup deletes a backup. An interruption leaves it intact or unfinished.
+func (a *Archive) DeleteBackup(ctx context.Context, id string) error {
+	for _, key := range []string{extrasDir + id + doneName, baseDir + id + infoName} {
+		if err := a.Bucket.Delete(ctx, key); err != nil {
+			return err
+		}
+	}
+	objects, err := a.listBackups(ctx, id+"/")
+	if err != nil {
+		return err
+	}
+	return a.Bucket.Delete(ctx, keysOf(objects[id])...)
+}
+
+// SetPin pins or unpins a backup.
+func (a *Archive) SetPin(ctx context.Context, id string, pin Pin) error {
+	if pin == PinNone {
+		return a.Bucket.Delete(ctx, baseDir+id+pinName)
+	}
+	return a.Bucket.Put(ctx, baseDir+id+pinName, strings.NewReader(string(pin)))
+}
+
+// PutVerification records a backup's latest verification.
+func (a *Archive) PutVerification(ctx context.Context, v Verification) error {
+	return putJSON(ctx, a, extrasDir+v.Backup+verificationName, v)
+}
+
+// DeleteVerification marks a backup as not verified.
+func (a *Archive) DeleteVerification(ctx context.Context, id string) error {
+	return a.Bucket.Delete(ctx, extrasDir+id+verificationName)
+}

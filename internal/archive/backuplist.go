@@ -1,0 +1,152 @@
+package archive
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/holdfast-db/holdfast/internal/bucket"
+)
+
+// listBackups returns objects by backup ID. The extras come first, so that a
+// backup that finishes meanwhile never looks done without its backup.info.
+func (a *Archive) listBackups(ctx context.Context, prefix string) (map[string][]bucket.Object, error) {
+	byID := map[string][]bucket.Object{}
+	for _, dir := range []string{extrasDir, baseDir} {
+		objects, err := a.Bucket.List(ctx, dir+prefix, "")
+		if err != nil {
+			return nil, err
+		}
+		for _, o := range objects {
+			id, _, _ := strings.Cut(strings.TrimPrefix(o.Key, dir), "/")
+			if _, err := time.Parse(idFormat, id); err == nil {
+				byID[id] = append(byID[id], o)
+			}
+		}
+	}
+	return byID, nil
+}
+
+// loadBackups returns the backups, oldest first.
+func (a *Archive) loadBackups(ctx context.Context) (finished, unfinished []Backup, err error) {
+	byID, err := a.listBackups(ctx, "")
+	if err != nil {
+		return nil, nil, err
+	}
+	all, errs := make([]Backup, len(byID)), make([]error, len(byID))
+	var g errgroup.Group
+	g.SetLimit(8)
+	for i, id := range slices.Sorted(maps.Keys(byID)) {
+		all[i] = Backup{ID: id, objects: byID[id], StoredSize: sizeOf(byID[id])}
+		g.Go(func() error { errs[i] = all[i].load(ctx, a); return nil })
+	}
+	_ = g.Wait()
+	for i, b := range all {
+		switch err := errs[i]; {
+		case err == nil || errors.As(err, &b.Damage):
+			finished = append(finished, b)
+		case errors.Is(err, errUnfinished):
+			unfinished = append(unfinished, b)
+		default:
+			return nil, nil, err
+		}
+	}
+	return finished, unfinished, nil
+}
+
+func sizeOf(objects []bucket.Object) (size int64) {
+	for _, o := range objects {
+		size += o.Size
+	}
+	return size
+}
+
+func (b *Backup) load(ctx context.Context, a *Archive) error {
+	base, extras := baseDir+b.ID, extrasDir+b.ID
+	sizes := map[string]int64{}
+	for _, o := range b.objects {
+		sizes[o.Key] = o.Size
+		if _, ok := (File{Key: o.Key}).Tar(); ok {
+			b.Files = append(b.Files, File{Key: o.Key, Size: o.Size})
+		}
+	}
+	has := func(key string) bool { _, ok := sizes[key]; return ok }
+	if !has(base+infoName) && (!has(extras+doneName) || len(b.Files) == 0) { // or deleted by barman
+		return errUnfinished
+	}
+	err := b.loadAnnotations(ctx, a, has)
+	if err == nil && (has(extras+filesName) || has(extras+doneName)) {
+		b.Files, err = getJSON[[]File](ctx, a, extras+filesName)
+	}
+	if err != nil {
+		return err
+	}
+	info := File{Key: base + infoName}
+	if i := slices.IndexFunc(b.Files, func(f File) bool { return f.Key == info.Key }); i >= 0 {
+		info = b.Files[i]
+	}
+	text, err := a.readDocument(ctx, info)
+	if err != nil {
+		return err
+	}
+	parsed, err := parseInfo(text)
+	if errors.Is(err, errUnfinished) {
+		return err
+	} else if err != nil {
+		return Corrupt(info.Key, err)
+	}
+	b.Info = parsed
+	return b.checkListing(sizes)
+}
+
+func (b *Backup) loadAnnotations(ctx context.Context, a *Archive, has func(key string) bool) error {
+	if key := baseDir + b.ID + pinName; has(key) {
+		text, err := a.readDocument(ctx, File{Key: key})
+		if err != nil {
+			return err
+		}
+		if b.Pin = Pin(bytes.TrimSpace(text)); b.Pin != PinStandalone {
+			b.Pin = PinFull
+		}
+	}
+	if key := extrasDir + b.ID + verificationName; has(key) {
+		v, err := getJSON[Verification](ctx, a, key)
+		if err == nil {
+			b.Verification = &v
+		} else if !IsDamage(err) { // a damaged record counts as none
+			return err
+		}
+	}
+	return nil
+}
+
+// checkListing finds files that are missing or have the wrong size.
+func (b *Backup) checkListing(sizes map[string]int64) error {
+	tars, names := map[uint32]int{}, map[string]bool{}
+	for _, f := range b.Files {
+		if size, ok := sizes[f.Key]; !ok {
+			return missing(f.Key)
+		} else if size != f.Size {
+			return Corrupt(f.Key, fmt.Errorf("%d bytes instead of %d", size, f.Size))
+		}
+		if oid, ok := f.Tar(); ok {
+			tars[oid]++
+			names[f.Name()] = true
+		}
+	}
+	for _, t := range append([]Tablespace{{}}, b.Tablespaces...) {
+		for n := range max(tars[t.OID], 1) {
+			if name := TarName(t.OID, n); !names[name] {
+				return missing(baseDir + b.ID + "/" + name)
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,230 @@
+// Package basebackup streams a base backup from a primary or a standby into an
+// archive, without a local copy.
+package basebackup
+
+import (
+	"archive/tar"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"runtime"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+)
+
+// Options configures one backup.
+type Options struct {
+	// Server is an ordinary connection to any database, as a superuser or a role
+	// with REPLICATION. It needs no "replication" line in pg_hba.conf.
+	Server *pgconn.Config
+	// SwitchWAL runs pg_switch_wal() on the primary. A backup from a standby
+	// needs it to get its last segment archived. It is retried on failure.
+	SwitchWAL func(context.Context) error
+	Owner     string // see archive.Identity
+
+	Jobs             int           // CPUs that compress; default: all, up to 4
+	SpreadCheckpoint bool          // start later, with less I/O
+	PartSize         int64         // start a new tar after this many bytes; default 128 MB
+	WALTimeout       time.Duration // how long to wait for the backup's WAL; default 10 minutes
+	Progress         archive.ProgressFunc
+}
+
+// Create takes a backup. It returns once the backup and the WAL that makes it
+// consistent are stored. After a failure it deletes what it uploaded.
+func Create(ctx context.Context, a *archive.Archive, o Options) (archive.Backup, error) {
+	o.Jobs = cmp.Or(o.Jobs, min(runtime.GOMAXPROCS(0), 4))
+	o.PartSize = cmp.Or(o.PartSize, 128<<20)
+	o.WALTimeout = cmp.Or(o.WALTimeout, 10*time.Minute)
+	server, err := connect(ctx, o.Server)
+	if err != nil {
+		return archive.Backup{}, fmt.Errorf("connect for a base backup: %w", err)
+	}
+	defer server.close()
+	j := &job{Options: o, archive: a, server: server}
+	j.identity = archive.Identity{SystemID: server.systemID, SegmentSize: server.segmentSize, Owner: o.Owner}
+	if _, err := a.Claim(ctx, j.identity); err != nil {
+		return archive.Backup{}, err
+	}
+	j.backup.Info = archive.Info{SystemID: server.systemID, SegmentSize: server.segmentSize, Version: server.version, BeginTime: now()}
+	if j.backup.ID, err = a.BeginBackup(ctx, j.backup.BeginTime); err != nil {
+		return archive.Backup{}, err
+	}
+	if err := j.run(ctx); err != nil {
+		server.close()
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
+		defer cancel()
+		_ = a.DeleteBackup(ctx, j.backup.ID) // prune deletes what remains
+		return archive.Backup{}, fmt.Errorf("base backup %s: %w", j.backup.ID, err)
+	}
+	return j.backup, nil
+}
+
+// now rounds up to the precision with which ranges are printed.
+func now() time.Time { return time.Now().UTC().Add(time.Millisecond).Truncate(time.Millisecond) }
+
+type job struct {
+	Options
+	archive  *archive.Archive
+	identity archive.Identity
+	server   *session
+	backup   archive.Backup
+	estimate int64
+}
+
+func (j *job) run(ctx context.Context) (err error) {
+	b := &j.backup
+	j.Progress.Report("waiting for a checkpoint", 0, 0)
+	if b.BeginLSN, b.Timeline, err = j.server.start("holdfast "+b.ID, !j.SpreadCheckpoint); err != nil {
+		return err
+	}
+	spaces, estimate, err := j.server.tablespaces()
+	if err != nil {
+		return err
+	}
+	j.estimate = estimate
+	for _, t := range spaces {
+		if t.OID != 0 {
+			b.Tablespaces = append(b.Tablespaces, t)
+		}
+		if err := j.uploadTablespace(ctx, t.OID); err != nil {
+			return err
+		}
+	}
+	if err := j.server.nextFile(); err != nil {
+		return err
+	}
+	if err := j.upload(ctx, archive.ManifestName, func(w io.Writer) error { _, err := io.Copy(w, j.server); return err }); err != nil {
+		return err
+	}
+	if b.EndLSN, b.EndTimeline, err = j.server.finish(); err != nil {
+		return err
+	}
+	j.server.close()
+	b.EndTime = now()
+	if err := j.awaitWAL(ctx); err != nil {
+		return err
+	}
+	return j.archive.FinishBackup(ctx, *b)
+}
+
+func (j *job) upload(ctx context.Context, name string, write func(io.Writer) error) error {
+	f, err := j.archive.PutBackupFile(ctx, j.backup.ID, name, j.Jobs, write)
+	j.backup.Files = append(j.backup.Files, f)
+	j.backup.StoredSize += f.Size
+	return err
+}
+
+// uploadTablespace splits the server's tar at file boundaries, so that a restore
+// can extract the parts in parallel.
+func (j *job) uploadTablespace(ctx context.Context, oid uint32) error {
+	if err := j.server.nextFile(); err != nil {
+		return err
+	}
+	in, buf := tar.NewReader(j.server), make([]byte, 64<<10)
+	header, readErr := in.Next()
+	for part := 0; part == 0 || readErr == nil; part++ {
+		err := j.upload(ctx, archive.TarName(oid, part), func(w io.Writer) error {
+			out := tar.NewWriter(w)
+			for size := int64(0); readErr == nil && (size == 0 || size+header.Size <= j.PartSize); header, readErr = in.Next() {
+				if err := j.copyEntry(out, header, in, buf); err != nil {
+					return err
+				}
+				size += header.Size
+			}
+			return out.Close()
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if !errors.Is(readErr, io.EOF) {
+		return readErr
+	}
+	_, err := io.Copy(io.Discard, j.server)
+	return err
+}
+
+func (j *job) copyEntry(out *tar.Writer, header *tar.Header, in io.Reader, buf []byte) error {
+	// A restore links tablespaces itself, and decides whether it is a standby.
+	if header.Typeflag == tar.TypeSymlink || header.Name == "standby.signal" {
+		return nil
+	}
+	header.Format = tar.FormatUnknown
+	if err := out.WriteHeader(header); err != nil {
+		return err
+	}
+	for {
+		n, err := in.Read(buf)
+		if _, err := out.Write(buf[:n]); err != nil {
+			return err
+		}
+		if header.Name == "backup_label" {
+			j.backup.Label += string(buf[:n])
+		}
+		j.backup.Size += int64(n)
+		j.Progress.Report("copying data", j.backup.Size, max(j.estimate, j.backup.Size))
+		if errors.Is(err, io.EOF) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+	}
+}
+
+// awaitWAL waits for complete segments, because barman cannot read tails.
+func (j *job) awaitWAL(ctx context.Context) error {
+	j.Progress.Report("waiting for WAL to be archived", 0, 0)
+	ctx, cancel := context.WithTimeoutCause(ctx, j.WALTimeout,
+		fmt.Errorf("WAL up to %s was not archived within %s: check WAL archiving with `holdfast status`", j.backup.EndLSN, j.WALTimeout))
+	defer cancel()
+	needSwitch := j.server.standby && j.SwitchWAL != nil
+	for delay := 20 * time.Millisecond; ; delay = min(delay*5/4, 2*time.Second) {
+		var switchErr error
+		if needSwitch {
+			switchErr = j.SwitchWAL(ctx)
+			needSwitch = switchErr != nil
+		}
+		stored, err := j.walIsStored(ctx)
+		if stored || errors.Is(err, ErrUnrecoverable) {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return errors.Join(context.Cause(ctx), switchErr, err)
+		case <-time.After(delay):
+		}
+	}
+}
+
+// ErrUnrecoverable means that the archive will never have this backup's WAL.
+// Another backup, after a checkpoint on the primary, can succeed.
+var ErrUnrecoverable = errors.New("the backup cannot be recovered")
+
+func (j *job) walIsStored(ctx context.Context) (bool, error) {
+	b := j.backup
+	x, err := j.archive.ListWAL(ctx, j.identity, xlog.SegmentAt(b.Timeline, b.BeginLSN, xlog.LSN(b.SegmentSize)))
+	if err != nil || x.LatestTimeline() < b.EndTimeline {
+		return false, err
+	}
+	h, err := j.archive.ReadHistory(ctx, x.LatestTimeline())
+	if err != nil {
+		return false, err
+	}
+	if !b.On(h) {
+		return false, fmt.Errorf("%w: timeline %d in the archive forked off before its end; take another", ErrUnrecoverable, h.Timeline())
+	}
+	w := x.Stream(h)
+	if w.HasSegments(b.BeginLSN, b.EndLSN) {
+		return true, nil
+	}
+	if w.LastArchived().End >= b.EndLSN {
+		return false, fmt.Errorf("%w: the archive lacks WAL between %s and %s; run CHECKPOINT on the primary and take another", ErrUnrecoverable, b.BeginLSN, b.EndLSN)
+	}
+	return false, nil
+}

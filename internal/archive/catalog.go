@@ -1,0 +1,160 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+)
+
+// Catalog is a snapshot of an archive: its backups and its WAL along one timeline.
+type Catalog struct {
+	Backups []Backup // oldest first
+	WAL     *Stream
+
+	unfinished []Backup
+}
+
+// Load lists the archive along a timeline; 0 is the latest that has WAL. It
+// needs no private key. It costs two requests per 1,000 segments and up to
+// four per backup.
+func (a *Archive) Load(ctx context.Context, timeline xlog.Timeline) (*Catalog, error) {
+	id, err := a.ReadIdentity(ctx)
+	if err != nil {
+		return nil, err
+	}
+	c := &Catalog{}
+	if c.Backups, c.unfinished, err = a.loadBackups(ctx); err != nil {
+		return nil, err
+	}
+	x, err := a.ListWAL(ctx, id, xlog.Segment{})
+	if err != nil {
+		return nil, err
+	}
+	if err := x.addPartial(ctx); err != nil {
+		return nil, err
+	}
+	if c.WAL, err = x.follow(ctx, cmp.Or(timeline, x.LatestTimeline())); err != nil {
+		return nil, err
+	}
+	for _, b := range c.Backups {
+		if c.OnTimeline(b) && b.Files[0].SHA256 != "" { // holdfast finishes a backup only after its WAL
+			c.WAL.End = max(c.WAL.End, b.EndLSN)
+		}
+	}
+	return c, nil
+}
+
+func (x *Index) follow(ctx context.Context, t xlog.Timeline) (*Stream, error) {
+	latest := x.LatestTimeline()
+	if t > latest {
+		return nil, fmt.Errorf("%w on timeline %d: the archive's latest timeline is %d", ErrNoBackup, t, latest)
+	}
+	h, err := x.archive.ReadHistory(ctx, t)
+	if err != nil {
+		return nil, err
+	}
+	w := x.Stream(h)
+	if t == latest {
+		return w, nil
+	}
+	// The end of an old timeline may survive only in its child's first segment.
+	if h, err = x.archive.ReadHistory(ctx, latest); err != nil && !IsDamage(err) {
+		return nil, err
+	}
+	if h.End(t) >= max(w.End, 1) {
+		w = x.Stream(h)
+		w.End = h.End(t)
+	}
+	return w, nil
+}
+
+// Backup returns the backup with this ID.
+func (c *Catalog) Backup(id string) (Backup, error) {
+	for _, b := range c.Backups {
+		if b.ID == id {
+			return b, nil
+		}
+	}
+	return Backup{}, fmt.Errorf("%w with ID %q: `holdfast backup list` shows the IDs", ErrNoBackup, id)
+}
+
+// OnTimeline reports whether b is a backup of this database that precedes the
+// catalog's timeline.
+func (c *Catalog) OnTimeline(b Backup) bool {
+	return len(b.Files) > 0 && b.SystemID == c.WAL.Identity.SystemID && b.On(c.WAL.History.Before(c.WAL.End))
+}
+
+// Timeline is the timeline that the catalog follows.
+func (c *Catalog) Timeline() xlog.Timeline { return c.WAL.History.Before(c.WAL.End).Timeline() }
+
+// Restorable reports whether the listing shows all that b needs to become consistent.
+func (c *Catalog) Restorable(b Backup) bool {
+	if b.Damage != nil || !c.OnTimeline(b) {
+		return false
+	}
+	end, _ := c.WAL.Reach(b.BeginLSN)
+	return end >= b.EndLSN
+}
+
+func (c *Catalog) healthy(b Backup) bool {
+	return c.Restorable(b) && (b.Verification == nil || b.Verification.OK)
+}
+
+// NeedsBackup reports whether no healthy backup leads to the end of the WAL:
+// at first, after a gap or a failed verification, or after a failover that
+// abandoned the backups' timeline.
+func (c *Catalog) NeedsBackup() bool {
+	return !slices.ContainsFunc(c.Backups, func(b Backup) bool { return c.healthy(b) && len(c.WAL.Gaps(b.BeginLSN)) == 0 })
+}
+
+// Range is a span in which every point can be restored.
+type Range struct {
+	From    time.Time `json:"from"`
+	To      time.Time `json:"to"`
+	FromLSN xlog.LSN  `json:"from_lsn"`
+	ToLSN   xlog.LSN  `json:"to_lsn"`
+}
+
+// TimeFormat is how messages print times. Restore targets accept it.
+const TimeFormat = "2006-01-02 15:04:05.000 -07:00"
+
+// Format prints the range in a time zone, rounded inwards.
+func (r Range) Format(zone *time.Location) string {
+	from := r.From.Add(time.Millisecond - 1)
+	return fmt.Sprintf("%s to %s (LSN %s to %s)", from.In(zone).Format(TimeFormat), later(from, r.To).In(zone).Format(TimeFormat), r.FromLSN, r.ToLSN)
+}
+
+// Ranges returns the restorable ranges, oldest first.
+func (c *Catalog) Ranges() []Range {
+	ranges := []Range{}
+	for _, b := range c.Backups {
+		if !c.Restorable(b) {
+			continue
+		}
+		end, until := c.WAL.Reach(b.BeginLSN)
+		if n := len(ranges); n == 0 || ranges[n-1].ToLSN != end {
+			ranges = append(ranges, Range{From: b.EndTime, FromLSN: b.EndLSN, ToLSN: end})
+		}
+		ranges[len(ranges)-1].To = later(until, b.EndTime)
+	}
+	return ranges
+}
+
+// Gaps returns the gaps in the WAL that retention keeps.
+func (c *Catalog) Gaps() []Gap {
+	for _, b := range c.Backups {
+		if c.OnTimeline(b) && !c.standsAlone(b) {
+			return c.WAL.Gaps(b.BeginLSN)
+		}
+	}
+	return nil
+}
+
+// standsAlone reports whether retention may have deleted the WAL after b.
+func (c *Catalog) standsAlone(b Backup) bool {
+	return b.Pin == PinStandalone && b.ID != c.Backups[len(c.Backups)-1].ID
+}

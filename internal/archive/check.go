@@ -1,0 +1,97 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"io"
+	"maps"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+)
+
+// Check downloads the given backups, and the WAL from the oldest of them on, and
+// returns every object that is missing or corrupt. An error means that it could
+// not find out.
+func (a *Archive) Check(ctx context.Context, c *Catalog, backups []Backup, jobs int, progress ProgressFunc) ([]*DamageError, error) {
+	var mu sync.Mutex
+	var done int64
+	found := map[string]*DamageError{}
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(jobs)
+	check := func(size int64, read func() error) {
+		g.Go(func() error {
+			err := read()
+			mu.Lock()
+			defer mu.Unlock()
+			done += size
+			progress.Report("checking objects", done, 0)
+			if d, ok := errors.AsType[*DamageError](err); ok {
+				found[d.Key], err = d, nil
+			}
+			return err
+		})
+	}
+	from, native := c.WAL.End, false
+	for _, b := range backups {
+		for _, d := range c.listedDamage(b) {
+			check(0, func() error { return d })
+		}
+		for _, f := range b.Files {
+			native = native || f.SHA256 != ""
+			check(f.Size, func() error { return a.Read(ctx, f, func(io.Reader) error { return nil }) })
+		}
+		if c.OnTimeline(b) {
+			from = min(from, b.BeginLSN)
+		}
+	}
+	for s, e := range c.WAL.segments {
+		if end, _ := e.stored(s); end > max(from, s.Start) && s == c.WAL.Segment(s.Start) {
+			check(sizeOf(e.objects), func() error { _, err := c.WAL.ReadSegment(ctx, s, end); return err })
+		}
+	}
+	for t := c.Timeline(); t > 1; t-- {
+		if _, listed := c.WAL.histories[t]; listed || native {
+			check(0, func() error { _, err := a.ReadHistory(ctx, t); return err })
+		}
+	}
+	if native {
+		check(0, func() error { _, err := getJSON[Identity](ctx, a, identityKey); return err })
+	}
+	if err := g.Wait(); err != nil {
+		return nil, err
+	}
+	return slices.SortedFunc(maps.Values(found), func(a, b *DamageError) int { return strings.Compare(a.Key, b.Key) }), nil
+}
+
+// listedDamage returns what b needs and the listing lacks. A recorded gap is
+// accepted once a later backup exists.
+func (c *Catalog) listedDamage(b Backup) (damage []*DamageError) {
+	if b.Damage != nil {
+		damage = append(damage, b.Damage)
+	}
+	if !c.OnTimeline(b) {
+		return damage
+	}
+	for _, g := range c.WAL.Gaps(b.BeginLSN) {
+		if g.Start >= b.EndLSN && (g.Recorded && g.Start < c.Backups[len(c.Backups)-1].BeginLSN || c.standsAlone(b)) {
+			break
+		}
+		damage = append(damage, g.Damage())
+	}
+	return damage
+}
+
+// Needs reports whether a restore from b to the end of the WAL reads this key.
+func (c *Catalog) Needs(b Backup, key string) bool {
+	name := path.Base(key)
+	if s, ok := xlog.ParseSegment(name[:min(len(name), segmentNameLength)], c.WAL.Identity.segmentSize()); ok {
+		return s.End > b.BeginLSN
+	}
+	return path.Base(path.Dir(key)) == b.ID
+}

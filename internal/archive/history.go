@@ -1,0 +1,56 @@
+package archive
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+
+	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+)
+
+func historyKey(t xlog.Timeline) string { return walDir + xlog.HistoryName(t) }
+
+// ReadHistory returns the ancestry of timeline t.
+func (a *Archive) ReadHistory(ctx context.Context, t xlog.Timeline) (xlog.History, error) {
+	if t == 1 {
+		return xlog.ParseHistory(t, nil)
+	}
+	objects, err := a.Bucket.List(ctx, historyKey(t), "")
+	if err != nil {
+		return nil, err
+	}
+	if len(objects) == 0 {
+		return nil, missing(historyKey(t) + gzipSuffix)
+	}
+	file, err := a.readDocument(ctx, File{Key: objects[0].Key})
+	if err != nil {
+		return nil, err
+	}
+	h, err := xlog.ParseHistory(t, file)
+	if err != nil {
+		return nil, Corrupt(objects[0].Key, err)
+	}
+	return h, nil
+}
+
+// PutHistory stores the history file of every timeline above done up to h's. The
+// newest goes first, so that PostgreSQL never takes a placeholder for the latest.
+func (a *Archive) PutHistory(ctx context.Context, h xlog.History, done xlog.Timeline) error {
+	for t := h.Timeline(); t > 1 && (t > done || t == h.Timeline()); t-- {
+		have, err := a.ReadHistory(ctx, t)
+		skipped, placeholder := h.End(t) == 0, len(have) == 1
+		switch {
+		case IsDamage(err):
+		case err != nil:
+			return err
+		case skipped || bytes.Equal(have.File(t), h.File(t)):
+			continue
+		case !placeholder:
+			return fmt.Errorf("%s: part of %w (another server archived a different timeline %d): stop that server's archiving and delete %s%08X*, or use another archive URL", a.URL(), ErrOtherCluster, t, walDir, uint32(t))
+		}
+		if err := a.putCompressed(ctx, historyKey(t)+gzipSuffix, h.File(t)); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,109 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+	"github.com/holdfast-db/holdfast/internal/bucket"
+)
+
+const identityKey = "holdfast/identity.json"
+
+// Identity says whose archive this is.
+type Identity struct {
+	SystemID    uint64 `json:"system_id,string"`
+	SegmentSize uint64 `json:"wal_segment_bytes"`
+	// Owner tells a cluster from its restored copies, which keep the system
+	// identifier. It is compared only when both sides have one.
+	Owner     string `json:"owner,omitempty"`
+	Encrypted bool   `json:"encrypted"` // set by Claim
+}
+
+func (id Identity) segmentSize() xlog.LSN { return xlog.LSN(id.SegmentSize) }
+
+// ReadIdentity returns the archive's identity. For an archive that barman wrote
+// it comes from the newest backup or segment. An empty prefix is ErrNoArchive.
+func (a *Archive) ReadIdentity(ctx context.Context) (Identity, error) {
+	id, _, err := a.readIdentity(ctx)
+	return id, err
+}
+
+func (a *Archive) readIdentity(ctx context.Context) (id Identity, stored bool, err error) {
+	id, err = getJSON[Identity](ctx, a, identityKey)
+	if stored = !errors.Is(err, bucket.ErrNotFound); !stored {
+		id, err = a.inferIdentity(ctx)
+	}
+	if err == nil && !xlog.ValidSegmentSize(id.SegmentSize) {
+		err = Corrupt(identityKey, errors.New("invalid WAL segment size"))
+	}
+	if stored && IsDamage(err) {
+		err = fmt.Errorf("%w; delete it, and holdfast takes the identity from the backups", err)
+	}
+	return id, stored, err
+}
+
+func (a *Archive) inferIdentity(ctx context.Context) (id Identity, err error) {
+	backups, _, err := a.loadBackups(ctx)
+	if err != nil {
+		return id, err
+	}
+	for _, b := range slices.Backward(backups) {
+		if b.Damage == nil {
+			return Identity{SystemID: b.SystemID, SegmentSize: b.SegmentSize, Encrypted: strings.HasSuffix(b.Files[0].Key, ageSuffix)}, nil
+		}
+	}
+	objects, err := a.Bucket.List(ctx, walDir, "")
+	if err != nil {
+		return id, err
+	}
+	for _, o := range slices.Backward(objects) {
+		if name, _ := splitKey(o.Key); len(name) == segmentNameLength && !strings.HasSuffix(o.Key, ageSuffix) {
+			var header struct {
+				_           [24]byte
+				SystemID    uint64
+				SegmentSize uint32
+			}
+			err := a.Read(ctx, File{Key: o.Key}, func(r io.Reader) error { return binary.Read(r, binary.LittleEndian, &header) })
+			return Identity{SystemID: header.SystemID, SegmentSize: uint64(header.SegmentSize)}, err
+		}
+	}
+	return id, fmt.Errorf("%w at %s: check the URL, which must end in the cluster's name", ErrNoArchive, a.URL())
+}
+
+// Claim checks that the archive is empty or belongs to id, and records id.
+// Every writer calls it first. Normally it costs one GET. It reports whether it
+// had to create the record.
+func (a *Archive) Claim(ctx context.Context, id Identity) (created bool, err error) {
+	id.Encrypted = len(a.recipients) > 0
+	return a.claim(ctx, id)
+}
+
+func (a *Archive) claim(ctx context.Context, id Identity) (created bool, err error) {
+	const advice = "use another archive URL or cluster name"
+	if id.SystemID == 0 || !xlog.ValidSegmentSize(id.SegmentSize) {
+		return false, fmt.Errorf("invalid archive identity %+v", id)
+	}
+	have, stored, err := a.readIdentity(ctx)
+	id.Owner = cmp.Or(id.Owner, have.Owner)
+	switch {
+	case errors.Is(err, ErrNoArchive):
+	case err != nil:
+		return false, err
+	case have.SystemID != id.SystemID:
+		return false, fmt.Errorf("%s: %w (system identifier %d, not %d): %s", a.URL(), ErrOtherCluster, have.SystemID, id.SystemID, advice)
+	case have.SegmentSize != id.SegmentSize || have.Owner != "" && have.Owner != id.Owner:
+		return false, fmt.Errorf("%s: %w (another copy of this database): %s", a.URL(), ErrOtherCluster, advice)
+	case have.Encrypted && !id.Encrypted:
+		return false, fmt.Errorf("%s: %w, but no age recipient is configured: set age_recipients, or %s", a.URL(), ErrEncrypted, advice)
+	case stored && have == id:
+		return false, nil
+	}
+	return !stored, putJSON(ctx, a, identityKey, id)
+}

@@ -1,0 +1,252 @@
+package archive
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"compress/bzip2"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"hash"
+	"io"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"filippo.io/age"
+	"github.com/klauspost/compress/gzip"
+	"github.com/klauspost/compress/snappy"
+	"github.com/klauspost/compress/zstd"
+	"github.com/klauspost/pgzip"
+
+	"github.com/holdfast-db/holdfast/internal/bucket"
+)
+
+const (
+	gzipSuffix  = ".gz"
+	ageSuffix   = ".age"
+	maxDocument = 16 << 20 // bytes of a metadata object
+)
+
+var errChecksum = errors.New("checksum mismatch")
+
+func checksum(data []byte) string {
+	sum := sha256.Sum256(data)
+	return hex.EncodeToString(sum[:])
+}
+
+// dataSuffix ends the key of every object that holds database contents.
+func (a *Archive) dataSuffix() string {
+	if len(a.recipients) > 0 {
+		return gzipSuffix + ageSuffix
+	}
+	return gzipSuffix
+}
+
+// splitKey returns a key's file name without the suffixes for compression and
+// encryption, and the former suffix.
+func splitKey(key string) (name, compression string) {
+	name = strings.TrimSuffix(path.Base(key), ageSuffix)
+	if ext := path.Ext(name); slices.Contains([]string{gzipSuffix, ".bz2", ".snappy", ".zst", ".lz4", ".xz"}, ext) {
+		return strings.TrimSuffix(name, ext), ext
+	}
+	return name, ""
+}
+
+type nopCloser struct{ io.Writer }
+
+func (nopCloser) Close() error { return nil }
+
+func (a *Archive) encrypt(key string, w io.Writer) (io.WriteCloser, error) {
+	if !strings.HasSuffix(key, ageSuffix) {
+		return nopCloser{w}, nil
+	}
+	return age.Encrypt(w, a.recipients...)
+}
+
+var compressors = sync.Pool{New: func() any {
+	w, _ := gzip.NewWriterLevel(nil, gzip.BestSpeed) // the level is valid
+	return w
+}}
+
+// putCompressed stores data with gzip, and encrypted if the key says so.
+func (a *Archive) putCompressed(ctx context.Context, key string, data []byte) error {
+	var body bytes.Buffer
+	encrypted, err := a.encrypt(key, &body)
+	if err != nil {
+		return err
+	}
+	w := compressors.Get().(*gzip.Writer)
+	w.Reset(encrypted)
+	_, err = w.Write(data)
+	err = cmp.Or(err, w.Close(), encrypted.Close())
+	w.Reset(io.Discard)
+	compressors.Put(w)
+	if err != nil {
+		return err
+	}
+	return a.Bucket.Put(ctx, key, &body)
+}
+
+// File is a stored part of a base backup.
+type File struct {
+	Key    string `json:"key"`
+	Size   int64  `json:"bytes"`
+	SHA256 string `json:"sha256,omitempty"` // of the stored bytes; unknown for barman's backups
+}
+
+// meter counts and hashes a stream and remembers why it failed.
+type meter struct {
+	r    io.Reader
+	sum  hash.Hash
+	size int64
+	err  error
+}
+
+func (m *meter) Read(p []byte) (int, error) {
+	n, err := m.r.Read(p)
+	m.sum.Write(p[:n])
+	m.size += int64(n)
+	if err != nil && err != io.EOF {
+		m.err = err
+	}
+	return n, err
+}
+
+func (m *meter) file(key string) File { return File{key, m.size, hex.EncodeToString(m.sum.Sum(nil))} }
+
+// PutBackupFile streams what write produces into a file of backup id: a tar or
+// ManifestName. It compresses on up to jobs CPUs into a single gzip member,
+// because barman misreads concatenated members.
+func (a *Archive) PutBackupFile(ctx context.Context, id, name string, jobs int, write func(io.Writer) error) (File, error) {
+	key := baseDir + id + "/" + name + a.dataSuffix()
+	if name == ManifestName {
+		key = extrasDir + id + "/" + name + a.dataSuffix()
+	}
+	r, w := io.Pipe()
+	body := &meter{r: r, sum: sha256.New()}
+	stored := make(chan error, 1)
+	go func() {
+		err := a.Bucket.Put(ctx, key, body)
+		r.CloseWithError(err)
+		stored <- err
+	}()
+	err := a.compressStream(key, w, jobs, write)
+	w.CloseWithError(err)
+	err = cmp.Or(err, <-stored)
+	return body.file(key), err
+}
+
+func (a *Archive) compressStream(key string, w io.Writer, jobs int, write func(io.Writer) error) error {
+	encrypted, err := a.encrypt(key, w)
+	if err != nil {
+		return err
+	}
+	// pgzip leaks a goroutine if its output fails, so the error goes around it.
+	var failed atomic.Pointer[error]
+	z, _ := pgzip.NewWriterLevel(writerFunc(func(p []byte) (int, error) {
+		if _, err := encrypted.Write(p); err != nil {
+			failed.CompareAndSwap(nil, &err)
+		}
+		return len(p), nil
+	}), pgzip.BestSpeed)
+	if err := z.SetConcurrency(1<<20, jobs); err != nil {
+		return err
+	}
+	err = write(writerFunc(func(p []byte) (int, error) {
+		if err := failed.Load(); err != nil {
+			return 0, *err
+		}
+		return z.Write(p)
+	}))
+	if err = cmp.Or(err, z.Close(), encrypted.Close()); failed.Load() != nil {
+		return *failed.Load()
+	}
+	return err
+}
+
+type writerFunc func([]byte) (int, error)
+
+func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
+
+type readerFunc func([]byte) (int, error)
+
+func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
+
+// Read passes the decrypted and decompressed contents of f to read, then checks
+// the whole object. What read saw is trustworthy only if Read returns nil.
+func (a *Archive) Read(ctx context.Context, f File, read func(io.Reader) error) error {
+	body, err := a.Bucket.Get(ctx, f.Key)
+	if errors.Is(err, bucket.ErrNotFound) {
+		return missing(f.Key)
+	} else if err != nil {
+		return err
+	}
+	defer func() { _ = body.Close() }()
+	stored := &meter{r: body, sum: sha256.New()}
+	err = a.decode(ctx, f.Key, bufio.NewReaderSize(stored, 64<<10), read)
+	if f.SHA256 != "" && (err == nil || errors.Is(err, ErrEncrypted) && len(a.identities) > 0) {
+		_, _ = io.Copy(io.Discard, stored) // stored.err keeps the error
+		if stored.file(f.Key) != f {
+			err = Corrupt(f.Key, errChecksum)
+		}
+	}
+	return cmp.Or(ctx.Err(), stored.err, err)
+}
+
+func (a *Archive) decode(ctx context.Context, key string, r io.Reader, read func(io.Reader) error) (err error) {
+	if strings.HasSuffix(key, ageSuffix) {
+		if len(a.identities) == 0 {
+			return fmt.Errorf("%w: give the private key with --age-identity-file", ErrEncrypted)
+		}
+		if r, err = age.Decrypt(r, a.identities...); errors.As(err, new(*age.NoIdentityMatchError)) {
+			return fmt.Errorf("%w, and no key in the age identity file opens %s", ErrEncrypted, key)
+		} else if err != nil {
+			return Corrupt(key, err)
+		}
+	}
+	if r, err = decompress(key, r); err != nil {
+		return err
+	}
+	contents := readerFunc(func(p []byte) (int, error) {
+		if err := ctx.Err(); err != nil {
+			return 0, err
+		}
+		n, err := r.Read(p)
+		if err != nil && err != io.EOF {
+			return 0, Corrupt(key, err)
+		}
+		return n, err
+	})
+	if err := read(contents); err != nil {
+		return err
+	}
+	_, err = io.Copy(io.Discard, contents)
+	return err
+}
+
+func decompress(key string, r io.Reader) (io.Reader, error) {
+	switch _, compression := splitKey(key); compression {
+	case "":
+		return r, nil
+	case gzipSuffix:
+		z, err := gzip.NewReader(r)
+		if err != nil {
+			return nil, Corrupt(key, err)
+		}
+		return z, nil
+	case ".bz2":
+		return bzip2.NewReader(r), nil
+	case ".snappy":
+		return snappy.NewReader(r), nil
+	case ".zst":
+		return zstd.NewReader(r, zstd.WithDecoderConcurrency(1)) // starts no goroutine
+	default:
+		return nil, fmt.Errorf("%s: %s compression is not supported: restore this archive with barman-cloud-restore", key, compression)
+	}
+}

@@ -1,0 +1,101 @@
+package archive
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+	"github.com/holdfast-db/holdfast/internal/bucket"
+)
+
+// Retention says which backups to keep. A backup stays if either rule needs it.
+// The zero value keeps every backup.
+type Retention struct {
+	Backups int           // keep this many of the newest healthy backups
+	Window  time.Duration // keep every point of this period restorable
+}
+
+// abandonedAfter is how long an unfinished backup may go without a new object.
+const abandonedAfter = 24 * time.Hour
+
+// PrunePlan is what a prune deletes.
+type PrunePlan struct {
+	Keep     []string `json:"kept_backups"`
+	Delete   []string `json:"deleted_backups"` // including abandoned uploads
+	Segments int      `json:"deleted_wal_segments"`
+	Bytes    int64    `json:"deleted_bytes"`
+
+	walKeys []string
+}
+
+// PlanPrune applies r to the catalog of the latest timeline. It does no I/O.
+func (c *Catalog) PlanPrune(r Retention, now time.Time) (PrunePlan, error) {
+	p := PrunePlan{Keep: []string{}, Delete: []string{}}
+	first := c.oldestRetained(r, now)
+	var pinned []Backup
+	keepFrom := xlog.LSN(math.MaxUint64)
+	if !slices.ContainsFunc(c.Backups, c.healthy) {
+		keepFrom = 0
+	}
+	for i, b := range c.Backups {
+		switch {
+		case b.Damage == nil && b.SystemID != c.WAL.Identity.SystemID:
+			return PrunePlan{}, fmt.Errorf("backup %s has system identifier %d, so part of %w: give each cluster its own prefix before pruning", b.ID, b.SystemID, ErrOtherCluster)
+		case i < first && b.Pin == PinNone:
+			p.Delete, p.Bytes = append(p.Delete, b.ID), p.Bytes+b.StoredSize
+			continue
+		case b.EndLSN == 0 && i > first: // unreadable, but an older backup keeps its WAL
+		case i < first && b.Pin == PinStandalone && b.EndLSN != 0:
+			pinned = append(pinned, b)
+		default:
+			keepFrom = min(keepFrom, b.BeginLSN)
+		}
+		p.Keep = append(p.Keep, b.ID)
+	}
+	for _, b := range c.unfinished {
+		if !slices.ContainsFunc(b.objects, func(o bucket.Object) bool { return now.Sub(o.Modified) < abandonedAfter }) {
+			p.Delete, p.Bytes = append(p.Delete, b.ID), p.Bytes+b.StoredSize
+		} else if first < len(c.Backups) && b.ID < c.Backups[first].ID {
+			keepFrom = 0 // it may still be running, and began before every retained backup
+		}
+	}
+	for _, s := range c.WAL.sorted() {
+		if s.End > keepFrom || slices.ContainsFunc(pinned, func(b Backup) bool { return s.End > b.BeginLSN && s.Start <= b.EndLSN }) {
+			continue
+		}
+		objects := c.WAL.segments[s].objects
+		p.Segments, p.Bytes, p.walKeys = p.Segments+1, p.Bytes+sizeOf(objects), append(p.walKeys, keysOf(objects)...)
+	}
+	return p, nil
+}
+
+// oldestRetained returns the index of the oldest backup that r needs.
+func (c *Catalog) oldestRetained(r Retention, now time.Time) int {
+	if r.Backups <= 0 && r.Window <= 0 {
+		return 0
+	}
+	count := 0
+	for i, b := range slices.Backward(c.Backups) {
+		if !c.healthy(b) {
+			continue
+		}
+		if count++; count >= r.Backups && (r.Window <= 0 || !b.EndTime.After(now.Add(-r.Window))) {
+			return i
+		}
+	}
+	return 0
+}
+
+// Prune carries out a plan. Backups go before their WAL, so an interruption
+// never leaves a backup that cannot be restored.
+func (a *Archive) Prune(ctx context.Context, p PrunePlan) error {
+	for _, id := range p.Delete {
+		if err := a.DeleteBackup(ctx, id); err != nil {
+			return err
+		}
+	}
+	return a.Bucket.Delete(ctx, p.walKeys...)
+}

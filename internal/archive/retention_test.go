@@ -1,0 +1,84 @@
+package archive
+
+import (
+	"errors"
+	"maps"
+	"slices"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+	"github.com/holdfast-db/holdfast/internal/bucket"
+)
+
+const testSegment = 1 << 20
+
+// syntheticCatalog has one segment per hour, and a two-segment backup at each start.
+func syntheticCatalog(starts []int) *Catalog {
+	x := newIndex(nil, Identity{SystemID: 1, SegmentSize: testSegment})
+	for n := range xlog.LSN(40) {
+		x.addFile(bucket.Object{Key: walDir + segmentPath(xlog.SegmentAt(1, n*testSegment, testSegment))})
+	}
+	c := &Catalog{WAL: x.Stream(xlog.History{{Timeline: 1}})}
+	for _, n := range starts {
+		begin := xlog.LSN(n*testSegment + 40)
+		c.Backups = append(c.Backups, Backup{ID: hour(n).Format(idFormat), Files: []File{{}}, Info: Info{
+			SystemID: 1, Timeline: 1, EndTimeline: 1, BeginLSN: begin, EndLSN: begin + testSegment, EndTime: hour(n),
+		}})
+	}
+	return c
+}
+
+func hour(n int) time.Time { return time.Date(2026, 1, 1, n, 0, 0, 0, time.UTC) }
+
+func TestRetentionKeepsWhatKeptBackupsNeed(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		starts := rapid.SliceOfNDistinct(rapid.IntRange(1, 38), 0, 8, rapid.ID).Draw(t, "starts")
+		slices.Sort(starts)
+		c := syntheticCatalog(starts)
+		for i := range c.Backups {
+			c.Backups[i].Pin = rapid.SampledFrom([]Pin{PinNone, PinNone, PinNone, PinStandalone, PinFull}).Draw(t, "pin")
+			c.Backups[i].Verification = rapid.SampledFrom([]*Verification{nil, {OK: true}, {}}).Draw(t, "verification")
+		}
+		r := Retention{rapid.IntRange(0, 3).Draw(t, "backups"), time.Duration(rapid.IntRange(0, 30).Draw(t, "hours")) * time.Hour}
+		p, err := c.PlanPrune(r, hour(40))
+		if err != nil {
+			t.Fatal(err)
+		}
+		maps.DeleteFunc(c.WAL.segments, func(_ xlog.Segment, e entry) bool { return slices.Contains(p.walKeys, e.key) })
+		newer, covered := 0, false
+		for _, b := range slices.Backward(c.Backups) {
+			needed := r == Retention{} || newer < max(r.Backups, 1) || !covered
+			kept := slices.Contains(p.Keep, b.ID)
+			if kept != (needed || b.Pin != PinNone) || kept == slices.Contains(p.Delete, b.ID) {
+				t.Fatalf("backup %s: %+v", b.ID, p)
+			}
+			if kept && !c.Restorable(b) || (needed || b.Pin == PinFull) && len(c.WAL.Gaps(b.BeginLSN)) > 0 {
+				t.Fatalf("backup %s lost WAL", b.ID)
+			}
+			if c.healthy(b) {
+				newer, covered = newer+1, hour(40).Sub(b.EndTime) >= r.Window
+			}
+		}
+	})
+}
+
+func TestPruneRefusesBackupsOfTwoSystems(t *testing.T) {
+	c := syntheticCatalog([]int{10, 20})
+	c.Backups[1].SystemID = 2 // as after pg_upgrade
+	if _, err := c.PlanPrune(Retention{Backups: 1}, hour(40)); !errors.Is(err, ErrOtherCluster) {
+		t.Error(err)
+	}
+}
+
+func TestPruneSparesARunningBackup(t *testing.T) {
+	c := syntheticCatalog([]int{20})
+	c.unfinished = []Backup{{ID: hour(10).Format(idFormat), objects: []bucket.Object{{Modified: hour(30)}}}}
+	for now, want := range map[int][2]int{40: {0, 0}, 60: {1, 20}} {
+		if p, err := c.PlanPrune(Retention{Backups: 1}, hour(now)); err != nil || [2]int{len(p.Delete), p.Segments} != want {
+			t.Errorf("at hour %d: %+v, %v", now, p, err)
+		}
+	}
+}

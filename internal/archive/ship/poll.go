@@ -1,0 +1,113 @@
+package ship
+
+import (
+	"context"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+)
+
+const (
+	maxPending    = 4096 // bounds the marks kept during an outage
+	sourceTimeout = 5 * time.Second
+)
+
+// poll decides every interval how much WAL is due. It never waits for the bucket.
+func (s *Shipper) poll(ctx context.Context, dir walDir) {
+	p := poller{Shipper: s, activity: activity{dir: dir}}
+	tick := time.NewTicker(s.cfg.Interval)
+	defer tick.Stop()
+	for {
+		p.tick(ctx)
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		case durable := <-s.flush:
+			p.observe(durable)
+			p.schedule()
+		}
+	}
+}
+
+type poller struct {
+	*Shipper
+	activity   activity
+	durable    xlog.LSN
+	scheduled  mark
+	unfinished time.Time // when a client first wrote to the current segment
+}
+
+func (p *poller) tick(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, sourceTimeout)
+	defer cancel()
+	durable, err := p.cfg.Source.DurableLSN(ctx)
+	p.update(func(st *Status) {
+		if st.SourceErr = err; err == nil {
+			st.Durable, p.answered = durable, time.Now()
+		}
+	})
+	switch {
+	case err != nil:
+		return
+	case p.observe(durable):
+		p.schedule()
+	case p.activity.switchedTo > p.scheduled.lsn && p.activity.switchedTo <= p.durable:
+	case time.Since(p.scheduled.seen) < p.cfg.IdleInterval:
+		return
+	}
+	// During an outage a switch would only use up the room for retained WAL.
+	if !p.unfinished.IsZero() && time.Since(p.unfinished) >= p.cfg.SwitchAfter && p.Status().Err == nil {
+		p.unfinished = time.Now()
+		if err = p.cfg.Source.SwitchWAL(ctx); err == nil {
+			p.scheduled.seen = time.Now()
+			return
+		}
+		p.cfg.Log.Warn("cannot switch the WAL segment", "error", err)
+	}
+	p.scheduleIdle()
+}
+
+// observe reads new WAL and reports whether a client wrote any of it.
+func (p *poller) observe(durable xlog.LSN) (busy bool) {
+	// A timeline enters the archive only once the quorum holds some of it.
+	if durable <= max(p.durable, p.activity.dir.history.Fork()) {
+		return false
+	}
+	segment := durable.Floor(p.size)
+	if segment > p.durable {
+		p.unfinished = time.Time{}
+	}
+	p.activity.advance(durable)
+	if p.unfinished.IsZero() && p.activity.lastWrite > segment {
+		p.unfinished = time.Now()
+	}
+	busy, p.durable = p.activity.lastWrite > p.durable, durable
+	return busy
+}
+
+func (p *poller) schedule() { p.setTarget(mark{p.durable, time.Now(), p.activity.lastCommit}) }
+
+// scheduleIdle asks for a finished segment or a tail but not both, which keeps
+// an idle server at two PUTs per idle interval.
+func (p *poller) scheduleIdle() {
+	if segment := p.durable.Floor(p.size); segment > p.scheduled.lsn {
+		p.setTarget(mark{lsn: segment, seen: time.Now()})
+	} else {
+		p.schedule()
+	}
+}
+
+func (p *poller) setTarget(m mark) {
+	if m.lsn <= p.scheduled.lsn {
+		return
+	}
+	p.scheduled = m
+	p.update(func(*Status) {
+		if p.target = m; len(p.pending) < maxPending {
+			p.pending = append(p.pending, m)
+		} else {
+			p.pending[maxPending-1].lsn = m.lsn
+		}
+	})
+}

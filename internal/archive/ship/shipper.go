@@ -1,0 +1,201 @@
+// Package ship streams a primary's WAL from pg_wal into an archive.
+// ../DESIGN.md says how the agent drives it.
+package ship
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+)
+
+// Source is the primary whose WAL is shipped. Its methods must honour ctx.
+type Source interface {
+	// DurableLSN returns the end of the WAL that is flushed locally and that the
+	// commit quorum holds in the shipper's epoch. It is called every interval.
+	DurableLSN(ctx context.Context) (xlog.LSN, error)
+	// SwitchWAL runs pg_switch_wal().
+	SwitchWAL(ctx context.Context) error
+}
+
+// Config describes one primary in one epoch.
+type Config struct {
+	Archive  *archive.Archive
+	Source   Source
+	Identity archive.Identity
+	WALDir   string // pg_wal, with the history file of Timeline
+	Timeline xlog.Timeline
+	Epoch    uint64
+
+	Interval     time.Duration // between tail uploads; default 250 ms
+	IdleInterval time.Duration // the same while no client writes; default 1 minute
+	// SwitchAfter is how long a client's write may stay in an unfinished
+	// segment, where barman's tools cannot see it. The default is 5 minutes.
+	SwitchAfter time.Duration
+	Log         *slog.Logger
+}
+
+// Status is a shipper's state. Positions are 0 until they are known.
+type Status struct {
+	Durable xlog.LSN // the source's latest answer
+	Stored  xlog.LSN // the archive has the WAL up to here, apart from Gaps
+	// Archived is the end of the stored complete segments. Every member that may
+	// become primary must keep its WAL from here on.
+	Archived xlog.LSN
+	// Lag is the age of the oldest write that waits for upload. While the source
+	// does not answer, it is at least the time since its last answer.
+	Lag        time.Duration
+	LastUpload time.Time
+	Gaps       []archive.Gap // found by this shipper; each calls for a new base backup
+
+	Err          error // why uploads fail, or nil
+	FailingSince time.Time
+	SourceErr    error // of the latest call of DurableLSN
+}
+
+// Shipper uploads the WAL of one primary in one epoch.
+type Shipper struct {
+	cfg   Config
+	size  xlog.LSN // of a segment
+	flush chan xlog.LSN
+
+	mu       sync.Mutex
+	changed  chan struct{} // closed and replaced by update
+	status   Status
+	answered time.Time // when the source last did
+	target   mark      // upload up to here
+	pending  []mark    // targets that are not stored yet
+	failedAt xlog.LSN  // the target when the last error happened
+}
+
+// mark is a position that is due for upload.
+type mark struct {
+	lsn        xlog.LSN
+	seen       time.Time
+	lastCommit time.Time
+}
+
+// New returns a shipper that has not started.
+func New(cfg Config) *Shipper {
+	cfg.Interval = cmp.Or(cfg.Interval, 250*time.Millisecond)
+	cfg.IdleInterval = cmp.Or(cfg.IdleInterval, time.Minute)
+	cfg.SwitchAfter = cmp.Or(cfg.SwitchAfter, 5*time.Minute)
+	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
+	return &Shipper{cfg: cfg, size: xlog.LSN(cfg.Identity.SegmentSize), flush: make(chan xlog.LSN), changed: make(chan struct{}), answered: time.Now()}
+}
+
+// Run ships WAL until ctx ends, then returns nil. It retries every failure of
+// the bucket or the source, and returns an error only if it cannot start.
+func (s *Shipper) Run(ctx context.Context) error {
+	dir, err := openWALDir(s.cfg)
+	if err != nil {
+		s.fail(err)
+		return err
+	}
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { s.poll(ctx, dir) })
+	for delay := minRetry; ; delay = min(2*delay, maxRetry) {
+		err := s.upload(ctx, dir)
+		if ctx.Err() == nil && s.fail(err) {
+			delay = minRetry
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(delay):
+		}
+	}
+}
+
+// Flush uploads the WAL up to durable now and waits until it is stored. The
+// commit quorum must hold that WAL. PostgreSQL need not be running.
+func (s *Shipper) Flush(ctx context.Context, durable xlog.LSN) error {
+	select {
+	case s.flush <- durable:
+	case <-ctx.Done():
+	}
+	if _, _, err := s.await(ctx, func(st Status, _ mark) bool { return st.Stored >= durable }); err != nil {
+		return errors.Join(err, s.Status().Err)
+	}
+	return nil
+}
+
+// Status returns the current state without waiting for any I/O.
+func (s *Shipper) Status() Status {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	st := s.status
+	st.Gaps = slices.Clone(st.Gaps)
+	if len(s.pending) > 0 {
+		st.Lag = time.Since(s.pending[0].seen)
+	}
+	if st.SourceErr != nil {
+		st.Lag = max(st.Lag, time.Since(s.answered))
+	}
+	return st
+}
+
+// update runs change with s.mu held and wakes every await.
+func (s *Shipper) update(change func(*Status)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	change(&s.status)
+	for len(s.pending) > 0 && s.pending[0].lsn <= s.status.Stored {
+		s.pending = s.pending[1:]
+	}
+	close(s.changed)
+	s.changed = make(chan struct{})
+}
+
+func (s *Shipper) await(ctx context.Context, ready func(Status, mark) bool) (Status, mark, error) {
+	for ctx.Err() == nil {
+		s.mu.Lock()
+		st, target, changed := s.status, s.target, s.changed
+		s.mu.Unlock()
+		if ready(st, target) {
+			return st, target, nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+	return Status{}, mark{}, ctx.Err()
+}
+
+// fail records an error and reports whether it begins an outage.
+func (s *Shipper) fail(err error) (first bool) {
+	s.update(func(st *Status) {
+		if first = st.Err == nil; first {
+			st.FailingSince = time.Now()
+		}
+		st.Err, s.failedAt = err, s.target.lsn
+	})
+	if first {
+		s.cfg.Log.Warn("cannot archive WAL", "error", err)
+	}
+	return first
+}
+
+// advance records progress. An outage ends once all that was due at its last
+// error is stored, so that a bucket that only allows reads stays in error.
+func (s *Shipper) advance(change func(*Status)) {
+	var recovered bool
+	s.update(func(st *Status) {
+		change(st)
+		st.Stored = max(st.Stored, st.Archived)
+		if recovered = st.Err != nil && st.Stored >= s.failedAt && st.Archived >= s.failedAt.Floor(s.size); recovered {
+			st.Err, st.FailingSince = nil, time.Time{}
+		}
+	})
+	if recovered {
+		s.cfg.Log.Info("WAL archiving resumed")
+	}
+}

@@ -1,0 +1,248 @@
+package ship
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+)
+
+const (
+	minRetry = 50 * time.Millisecond
+	maxRetry = 2 * time.Second
+	// Together these bound how long a silent bucket goes unnoticed.
+	checkInterval = 5 * time.Second
+	checkTimeout  = 5 * time.Second
+
+	batchBytes   = 32 << 20
+	cleanupDelay = time.Second
+)
+
+// upload works until the first error. Each call learns from the bucket where to
+// resume, so a retry, a restart and a failover are the same case.
+func (s *Shipper) upload(ctx context.Context, dir walDir) error {
+	if _, err := s.claim(ctx); err != nil {
+		return err
+	}
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error { return s.checkBucket(ctx) })
+	g.Go(func() error {
+		if err := s.resume(ctx, dir); err != nil {
+			return err
+		}
+		g.Go(func() error { return s.uploadSegments(ctx, dir) })
+		g.Go(func() error { return s.deleteTails(ctx, dir) })
+		return s.uploadTails(ctx, dir)
+	})
+	return g.Wait()
+}
+
+// claim reports a slow answer as a failure but keeps waiting, so that a
+// saturated link does not abort the uploads that saturate it.
+func (s *Shipper) claim(ctx context.Context) (created bool, err error) {
+	slow := time.AfterFunc(checkTimeout, func() { s.fail(fmt.Errorf("%s did not answer within %s", s.cfg.Archive.URL(), checkTimeout)) })
+	defer slow.Stop()
+	return s.cfg.Archive.Claim(ctx, s.cfg.Identity)
+}
+
+// checkBucket notices an outage, or an emptied bucket, without writing.
+func (s *Shipper) checkBucket(ctx context.Context) error {
+	for {
+		if err := sleep(ctx, checkInterval); err != nil {
+			return err
+		}
+		if created, err := s.claim(ctx); err != nil {
+			return err
+		} else if created {
+			return fmt.Errorf("the archive at %s was deleted: starting it again", s.cfg.Archive.URL())
+		}
+		s.advance(func(*Status) {})
+	}
+}
+
+func sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+	return ctx.Err()
+}
+
+// resume finds where the archive ends along this primary's history, and stores
+// the history files before any WAL that needs them.
+func (s *Shipper) resume(ctx context.Context, dir walDir) error {
+	_, target, err := s.await(ctx, func(_ Status, target mark) bool { return target.lsn > 0 })
+	if err != nil {
+		return err
+	}
+	oldest, err := dir.oldest(target.lsn)
+	if err != nil {
+		return err
+	}
+	var w *archive.Stream
+	var last xlog.Segment
+	for _, from := range []xlog.Segment{dir.segment(oldest - 1), {}} { // the short listing usually suffices
+		x, err := s.cfg.Archive.ListWAL(ctx, s.cfg.Identity, from)
+		if err != nil {
+			return err
+		}
+		w = x.Stream(dir.history)
+		if last = w.LastArchived(); last.End != 0 {
+			break
+		}
+	}
+	if latest := w.LatestTimeline(); latest > s.cfg.Timeline {
+		return fmt.Errorf("%w: it has timeline %d, and this server is on timeline %d", ErrSuperseded, latest, s.cfg.Timeline)
+	}
+	if err := checkEnd(ctx, w, dir); err != nil {
+		return err
+	}
+	if err := s.cfg.Archive.PutHistory(ctx, dir.history, last.Timeline); err != nil {
+		return err
+	}
+	next := cmp.Or(last.End, min(oldest, cmp.Or(w.End.Floor(s.size), oldest)))
+	if next < oldest {
+		if err := s.bridge(ctx, w, next, oldest); err != nil {
+			return err
+		}
+		next = oldest
+	}
+	stored, _ := w.Reach(next)
+	s.advance(func(st *Status) { st.Archived, st.Stored = next, stored })
+	return nil
+}
+
+// ErrSuperseded means that this server was deposed, or rolled back to an
+// earlier state. The shipper then writes nothing.
+var ErrSuperseded = errors.New("the archive has WAL that this server does not")
+
+// checkEnd compares the end of this timeline in the archive with pg_wal. They
+// differ if the server lost flushed WAL, as after a disk snapshot is restored.
+func checkEnd(ctx context.Context, w *archive.Stream, dir walDir) error {
+	if w.End <= dir.history.Fork() {
+		return nil
+	}
+	segment := w.Segment(w.End - 1)
+	local, err := dir.read(segment.Start, w.End)
+	if errors.Is(err, fs.ErrNotExist) && dir.hasAfter(segment) {
+		return nil
+	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err == nil {
+		stored, err := w.ReadSegment(ctx, segment, w.End)
+		if err != nil || bytes.Equal(stored, local) {
+			return ignoreUnreadable(err)
+		}
+	}
+	return fmt.Errorf("%w, in segment %s: restore from the archive, or use another archive URL", ErrSuperseded, segment.Name())
+}
+
+func ignoreUnreadable(err error) error {
+	if archive.IsDamage(err) || errors.Is(err, archive.ErrEncrypted) {
+		return nil
+	}
+	return err
+}
+
+// bridge deals with unarchived segments that pg_wal no longer has. It rebuilds
+// those that tails cover, and records the rest as a gap.
+func (s *Shipper) bridge(ctx context.Context, w *archive.Stream, from, to xlog.LSN) error {
+	reach, _ := w.Reach(from)
+	err := w.Walk(ctx, from, min(reach, to).Floor(s.size), func(segment xlog.Segment, data []byte) error {
+		return s.cfg.Archive.PutSegments(ctx, []archive.SegmentData{{Segment: segment, Data: data}})
+	})
+	if ignoreUnreadable(err) != nil { // unreadable tails stay in place for a restore
+		return err
+	}
+	gap := archive.Gap{Start: reach, End: to, Key: w.Key(reach), Recorded: true}
+	if reach >= to || slices.Contains(s.Status().Gaps, gap) {
+		return nil
+	}
+	if err := s.cfg.Archive.PutGap(ctx, w.Segment(reach), to); err != nil {
+		return err
+	}
+	s.cfg.Log.Error("WAL was removed before it was archived; a new base backup is needed", "from", reach, "to", to)
+	s.update(func(st *Status) { st.Gaps = append(st.Gaps, gap) })
+	return nil
+}
+
+func (s *Shipper) uploadSegments(ctx context.Context, dir walDir) error {
+	// The first goes alone: it may follow a gap or start the archive, where a
+	// reader could not tell an interrupted batch from lost segments.
+	for limit := 1; ; limit = min(archive.MaxBatch, max(1, int(batchBytes/s.size))) {
+		st, target, err := s.await(ctx, func(st Status, target mark) bool { return st.Archived+s.size <= target.lsn })
+		if err != nil {
+			return err
+		}
+		var batch []archive.SegmentData
+		end := st.Archived
+		for ; end+s.size <= target.lsn && len(batch) < limit; end += s.size {
+			data, err := dir.read(end, end+s.size)
+			if err != nil {
+				return err
+			}
+			batch = append(batch, archive.SegmentData{Segment: dir.segment(end), Data: data})
+		}
+		if err := s.cfg.Archive.PutSegments(ctx, batch); err != nil {
+			return err
+		}
+		s.advance(func(st *Status) { st.Archived, st.LastUpload = end, time.Now() })
+	}
+}
+
+// tailIsDue reports whether a tail is the quickest way forward. Otherwise the
+// target ends a segment or lies beyond a whole one, and segments are.
+func (s *Shipper) tailIsDue(st Status, target mark) bool {
+	segment := target.lsn.Floor(s.size)
+	return st.Stored < target.lsn && target.lsn > segment && st.Stored+s.size > segment
+}
+
+// uploadTails uploads one object at a time, so that losing the host never
+// leaves a hole between tails.
+func (s *Shipper) uploadTails(ctx context.Context, dir walDir) error {
+	for {
+		st, target, err := s.await(ctx, s.tailIsDue)
+		if err != nil {
+			return err
+		}
+		segment := dir.segment(st.Stored)
+		if target.lsn > segment.End {
+			target = mark{lsn: segment.End}
+		}
+		data, err := dir.read(st.Stored, target.lsn)
+		if err != nil {
+			return err
+		}
+		if err := s.cfg.Archive.PutTail(ctx, segment, s.cfg.Epoch, st.Stored, data, target.lastCommit); err != nil {
+			return err
+		}
+		s.advance(func(st *Status) { st.Stored, st.LastUpload = max(st.Stored, target.lsn), time.Now() })
+	}
+}
+
+// deleteTails cleans up after stored segments. A bucket that forbids deletion
+// still archives.
+func (s *Shipper) deleteTails(ctx context.Context, dir walDir) error {
+	var cleaned xlog.LSN
+	for failing := false; ; {
+		st, _, err := s.await(ctx, func(st Status, _ mark) bool { return st.Archived > cleaned })
+		if err = cmp.Or(err, sleep(ctx, cleanupDelay)); err != nil { // a last tail may be on its way
+			return err
+		}
+		err = s.cfg.Archive.DeleteTails(ctx, s.cfg.Identity, dir.history)
+		if err != nil && !failing && ctx.Err() == nil {
+			s.cfg.Log.Warn("cannot delete WAL tail objects", "error", err)
+		}
+		cleaned, failing = st.Archived, err != nil
+	}
+}

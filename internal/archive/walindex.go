@@ -1,0 +1,240 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+	"github.com/holdfast-db/holdfast/internal/bucket"
+)
+
+// Index is a listing of an archive's WAL on all timelines.
+type Index struct {
+	Identity Identity
+
+	archive   *Archive
+	segments  map[xlog.Segment]entry
+	histories map[xlog.Timeline]bucket.Object
+}
+
+// entry is what the archive has of one segment.
+type entry struct {
+	objects    []bucket.Object // all of them
+	key        string          // of the complete segment
+	partial    string          // key of a .partial file that barman stored
+	sha256     string
+	lastCommit time.Time // from the checksum's key
+	modified   time.Time
+	tails      []tail
+	gapEnd     xlog.LSN // of a recorded gap that starts here
+}
+
+type tail struct {
+	key        string
+	start, end xlog.LSN
+	lastCommit time.Time
+}
+
+// confirmed reports whether holdfast had stored all earlier WAL, or recorded a
+// gap, when it wrote to this segment.
+func (e entry) confirmed() bool { return e.sha256 != "" || len(e.tails) > 0 }
+
+func (e entry) hasWAL() bool { return e.confirmed() || e.key != "" }
+
+// stored returns where the unbroken run of bytes from the start of s ends, and
+// the time that it reaches.
+func (e entry) stored(s xlog.Segment) (end xlog.LSN, until time.Time) {
+	if e.key != "" && e.sha256 == "" {
+		return s.End, e.modified.UTC()
+	} else if e.key != "" {
+		return s.End, e.lastCommit
+	}
+	end = s.Start
+	for _, t := range e.tails {
+		if t.start <= end {
+			end, until = max(end, t.end), later(until, t.lastCommit)
+		}
+	}
+	return end, until
+}
+
+// reached returns the last position of s that is known to have been archived.
+func (e entry) reached(s xlog.Segment) (end xlog.LSN) {
+	if e.key != "" || e.sha256 != "" {
+		return s.End
+	}
+	for _, t := range e.tails {
+		end = max(end, t.end)
+	}
+	return end
+}
+
+func newIndex(a *Archive, id Identity) *Index {
+	return &Index{Identity: id, archive: a, segments: map[xlog.Segment]entry{}, histories: map[xlog.Timeline]bucket.Object{}}
+}
+
+// ListWAL lists the WAL from segment from on, including all later timelines. The
+// zero Segment lists everything.
+//
+// The order of the listings makes the result consistent while a primary writes:
+// a tail is deleted only after its checksum is stored, which follows its segment.
+func (a *Archive) ListWAL(ctx context.Context, id Identity, from xlog.Segment) (*Index, error) {
+	x := newIndex(a, id)
+	var after string
+	if from.End != 0 {
+		after = segmentPath(from)
+		after = after[:len(after)-1] // include an uncompressed from
+	}
+	// A listing can miss an object that is written while it runs and still show
+	// a later one. So the first only fixes the end.
+	tails, err := a.Bucket.List(ctx, tailDir, "")
+	if err == nil && len(tails) > 0 {
+		err = x.list(ctx, tailDir, "", func(o bucket.Object) {
+			if o.Key <= tails[len(tails)-1].Key {
+				x.addTail(o)
+			}
+		})
+	}
+	if err == nil {
+		err = x.list(ctx, checksumDir, after, x.addChecksum)
+	}
+	if err == nil {
+		err = x.list(ctx, walDir, after, x.addFile)
+	}
+	if err != nil {
+		return nil, err
+	}
+	for _, e := range x.segments {
+		slices.SortStableFunc(e.tails, func(a, b tail) int { return cmp.Compare(a.start, b.start) })
+	}
+	x.dropInterruptedBatch()
+	return x, x.list(ctx, gapDir, "", x.addGap)
+}
+
+func (x *Index) list(ctx context.Context, dir, after string, add func(bucket.Object)) error {
+	if after != "" {
+		after = dir + after
+	}
+	objects, err := x.archive.Bucket.List(ctx, dir, after)
+	for _, o := range objects {
+		add(o)
+	}
+	return err
+}
+
+// add files an object under the segment whose name its own starts with.
+func (x *Index) add(o bucket.Object, parse func(s xlog.Segment, e *entry, rest string)) {
+	name, _ := splitKey(o.Key)
+	if s, ok := xlog.ParseSegment(name[:min(len(name), segmentNameLength)], x.Identity.segmentSize()); ok && s.Timeline > 0 && s.End > s.Start {
+		e := x.segments[s]
+		e.objects = append(e.objects, o)
+		parse(s, &e, name[segmentNameLength:])
+		x.segments[s] = e
+	}
+}
+
+func (x *Index) addTail(o bucket.Object) {
+	x.add(o, func(s xlog.Segment, e *entry, rest string) {
+		var epoch uint64
+		var start, end xlog.LSN
+		var micros int64
+		if _, err := fmt.Sscanf(rest, tailFields, &epoch, &start, &end, &micros); err == nil && start < end && end <= s.Size() {
+			e.tails = append(e.tails, tail{o.Key, s.Start + start, s.Start + end, fromMicros(micros)})
+		}
+	})
+}
+
+func (x *Index) addChecksum(o bucket.Object) {
+	x.add(o, func(_ xlog.Segment, e *entry, rest string) {
+		var micros int64
+		if _, err := fmt.Sscanf(rest, checksumFields, &micros, &e.sha256); err == nil {
+			e.lastCommit = fromMicros(micros)
+		}
+	})
+}
+
+func (x *Index) addGap(o bucket.Object) {
+	x.add(o, func(_ xlog.Segment, e *entry, rest string) { _, _ = fmt.Sscanf(rest, gapFields, &e.gapEnd) })
+}
+
+func (x *Index) addFile(o bucket.Object) {
+	if name, _ := splitKey(o.Key); strings.HasSuffix(name, ".history") {
+		if t, err := strconv.ParseUint(strings.TrimSuffix(name, ".history"), 16, 32); err == nil {
+			x.histories[xlog.Timeline(t)] = o
+		}
+		return
+	}
+	x.add(o, func(_ xlog.Segment, e *entry, rest string) {
+		switch rest {
+		case "":
+			e.key, e.modified = o.Key, o.Modified
+		case ".partial":
+			e.partial = o.Key
+		}
+	})
+}
+
+// sorted returns the listed segments in the order of their names.
+func (x *Index) sorted() []xlog.Segment {
+	return slices.SortedFunc(maps.Keys(x.segments), xlog.Segment.Compare)
+}
+
+// dropInterruptedBatch forgets the newest segments if they overtook one whose
+// upload has not finished.
+func (x *Index) dropInterruptedBatch() {
+	all := slices.DeleteFunc(x.sorted(), func(s xlog.Segment) bool { return !x.segments[s].hasWAL() })
+	if !slices.ContainsFunc(all, func(s xlog.Segment) bool { return x.segments[s].confirmed() }) {
+		return // barman's archive
+	}
+	for i := len(all) - 1; i > len(all)-MaxBatch && !x.segments[all[i]].confirmed(); i-- {
+		if end, _ := x.segments[all[i-1]].stored(all[i-1]); end < all[i].Start {
+			for _, s := range all[i:] {
+				delete(x.segments, s)
+			}
+		}
+	}
+}
+
+// addPartial treats the valid records of a final .partial file as a tail.
+func (x *Index) addPartial(ctx context.Context) error {
+	all := x.sorted()
+	if len(all) == 0 {
+		return nil
+	}
+	s := all[len(all)-1]
+	e := x.segments[s]
+	if e.partial == "" || e.hasWAL() {
+		return nil
+	}
+	data := make([]byte, s.Size())
+	if err := x.archive.readInto(ctx, e.partial, data); err != nil {
+		return err
+	}
+	t := tail{e.partial, s.Start, s.Start, SegmentData{s, data}.lastCommit()}
+	_ = xlog.NewScanner(s.Start, s.Size()).Scan(data, func(r xlog.Record) { t.end = r.End }) // ends at the padding
+	e.tails = []tail{t}
+	x.segments[s] = e
+	return nil
+}
+
+// LatestTimeline is the highest timeline that has WAL, and at least 1.
+func (x *Index) LatestTimeline() xlog.Timeline {
+	latest := xlog.Timeline(1)
+	for s, e := range x.segments {
+		if e.hasWAL() {
+			latest = max(latest, s.Timeline)
+		}
+	}
+	return latest
+}
+
+// HighestTimeline is the highest timeline number in use, with or without WAL.
+func (x *Index) HighestTimeline() xlog.Timeline {
+	return slices.Max(append(slices.Collect(maps.Keys(x.histories)), x.LatestTimeline()))
+}
