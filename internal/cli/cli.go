@@ -70,6 +70,7 @@ func newRoot(env Env) *cobra.Command {
 		newLabHostCmd(env),
 		newMeasureCmd(env), newLabRoundTripCmd(env),
 		newDiagnoseCmd(env),
+		newBackupCmd(env), newRestoreCmd(env), newBranchCmd(env),
 		newLabDriverCmd(env),
 		newWALRestoreCmd(env), newNodeGuardCmd(env),
 		newNodeCmd(env), newClusterCmd(env), newStatusCmd(env),

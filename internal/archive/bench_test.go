@@ -1,0 +1,241 @@
+package archive_test
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"encoding/pem"
+	"fmt"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
+	"github.com/holdfast-db/holdfast/internal/archive/ship"
+	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
+	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
+)
+
+const childEnv = "HOLDFAST_BENCH_BACKUP"
+
+// childBackup is the job of a child process, whose memory can be measured alone.
+type childBackup struct {
+	Options archive.Options
+	DSN     string
+}
+
+func TestMain(m *testing.M) {
+	if os.Getenv(childEnv) == "" {
+		os.Exit(m.Run())
+	}
+	var job childBackup
+	jobErr := json.Unmarshal([]byte(os.Getenv(childEnv)), &job)
+	a, openErr := archive.Open(context.Background(), job.Options, "shop")
+	source, err := pgconn.ParseConfig(job.DSN)
+	if err = cmp.Or(jobErr, openErr, err); err == nil {
+		_, err = basebackup.Create(context.Background(), a, basebackup.Options{Server: source, Jobs: 2})
+	}
+	if err != nil {
+		fmt.Println(err)
+		os.Exit(1)
+	}
+}
+
+// BenchmarkBackupRestore backs up and restores one pgbench database with three
+// tools, two jobs each, through TLS to one versitygw. A backup ends when its WAL
+// is archived, a restore when the promoted server answers. Memory is the peak
+// proportional set size of the tool's processes without PostgreSQL's.
+//
+//	HOLDFAST_BENCH_MB=1024 go test ./internal/archive -run '^$' -bench BackupRestore -benchtime 1x -timeout 1h
+func BenchmarkBackupRestore(b *testing.B) {
+	megabytes, err := strconv.Atoi(cmp.Or(os.Getenv("HOLDFAST_BENCH_MB"), "100"))
+	check(b, err)
+	s, gateway := newSiteWith(b, os.Getenv("HOLDFAST_PG_BINDIR"), b.TempDir()), s3test.Start(b)
+	backend, _ := url.Parse(gateway.Endpoint)
+	front := httptest.NewTLSServer(httputil.NewSingleHostReverseProxy(backend)) // pgBackRest requires TLS
+	b.Cleanup(front.Close)
+	ca, data, scale := s.newPath(), s.newPath(), max(1, megabytes/15)
+	check(b, os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: front.Certificate().Raw}), 0o644))
+	s.run("initdb", "-D", data, "-U", "postgres", "-A", "trust", "-k", "-N", "--wal-segsize=4")
+	s.configure(data, "archive_mode=on", "archive_command='true'", "autovacuum=off", "max_wal_size=1GB")
+	p := s.start(data)
+	s.run("pgbench", "-i", "-q", "-s", strconv.Itoa(scale), p.dsn())
+	for _, tool := range []struct {
+		name    string
+		prepare func(*server, *s3test.Server) contender
+	}{{"holdfast", benchHoldfast}, {"pgbackrest", benchPgBackRest}, {"barman-cloud", benchBarman}} {
+		b.Run(tool.name, func(b *testing.B) {
+			s.t = b
+			o := gateway.Options(rand.Text())
+			o.Endpoint, o.CAFile = front.URL, ca
+			s.use(archive.Options{Options: o})
+			p.archiveWith("true")
+			compete(b, s, tool.prepare(p, gateway), scale)
+		})
+	}
+}
+
+// contender is one tool's commands.
+type contender struct {
+	backup  func() *exec.Cmd
+	restore func(dir string) *exec.Cmd
+	start   func(dir string) *server
+}
+
+func compete(b *testing.B, s *site, c contender, scale int) {
+	sums := map[string]float64{"ns/op": 0}
+	for b.Loop() {
+		unix.Sync()
+		began := time.Now()
+		sums["backup-peak-MB"] += peakMemory(b, c.backup())
+		sums["backup-s"] += time.Since(began).Seconds()
+		unix.Sync()
+		began, dir := time.Now(), s.newPath()
+		sums["restore-peak-MB"] += peakMemory(b, c.restore(dir))
+		r := c.start(dir)
+		sums["restore-s"] += time.Since(began).Seconds()
+		equal(b, "rows", r.sql("SELECT count(*) FROM pgbench_accounts"), strconv.Itoa(scale*100000))
+		r.kill()
+		check(b, os.RemoveAll(dir))
+	}
+	objects, err := s.store.Bucket.List(b.Context(), "", "")
+	check(b, err)
+	for _, o := range objects {
+		sums["stored-MB"] += float64(o.Size) / (1 << 20)
+	}
+	for unit, sum := range sums {
+		b.ReportMetric(sum/float64(b.N), unit)
+	}
+}
+
+func (p *server) archiveWith(command string) {
+	p.sql("ALTER SYSTEM SET archive_command = '"+command+"'", "SELECT pg_reload_conf()", "CHECKPOINT")
+}
+
+func (s *site) shellCommand(command string) *exec.Cmd {
+	return s.install.Command(s.t.Context(), "/", "/bin/sh", "-c", command)
+}
+
+func benchHoldfast(p *server, _ *s3test.Server) contender {
+	program, o := testbin.Build(p.t), p.options
+	p.sql("ALTER SYSTEM SET wal_keep_size = '64MB'", "SELECT pg_reload_conf()")
+	p.startShipping(ship.Config{Interval: 250 * time.Millisecond})
+	check(p.t, p.shipper.Flush(p.t.Context(), p.lsn()))
+	job, err := json.Marshal(childBackup{o, p.dsn()})
+	check(p.t, err)
+	return contender{
+		backup: func() *exec.Cmd {
+			cmd := exec.Command(os.Args[0])
+			cmd.Env = append(os.Environ(), childEnv+"="+string(job))
+			return cmd
+		},
+		restore: func(dir string) *exec.Cmd {
+			return exec.Command(program, "restore", "--from", p.store.URL(), "--to", dir, "--jobs", "2", "--endpoint", o.Endpoint, "--ca-file", o.CAFile, "--credentials-file", o.CredentialsFile)
+		},
+		start: p.start,
+	}
+}
+
+const pgBackRestConf = `[global]
+repo1-type=s3
+repo1-path=%s
+repo1-s3-bucket=` + s3test.Bucket + `
+repo1-s3-region=` + s3test.Region + `
+repo1-s3-key=` + s3test.AccessKey + `
+repo1-s3-key-secret=` + s3test.SecretKey + `
+repo1-s3-endpoint=%s
+repo1-s3-uri-style=path
+repo1-storage-verify-tls=n
+repo1-bundle=y
+compress-type=zst
+process-max=2
+start-fast=y
+log-level-file=off
+lock-path=%s
+spool-path=%[3]s
+[shop]
+pg1-path=%s
+pg1-socket-path=%s
+pg1-user=postgres
+`
+
+func benchPgBackRest(p *server, _ *s3test.Server) contender {
+	if _, err := exec.LookPath("pgbackrest"); err != nil {
+		p.t.Skip("needs pgbackrest")
+	}
+	conf := p.newPath()
+	check(p.t, os.WriteFile(conf, fmt.Appendf(nil, pgBackRestConf, strings.TrimPrefix(p.store.URL(), "s3://"+s3test.Bucket), p.options.Endpoint, p.mkdir(), p.data, p.socket), 0o644))
+	command := "pgbackrest --stanza=shop --config=" + conf
+	p.shell(command + " stanza-create")
+	p.archiveWith(command + " archive-push %p")
+	return contender{
+		backup:  func() *exec.Cmd { return p.shellCommand(command + " --type=full backup") },
+		restore: func(dir string) *exec.Cmd { return p.shellCommand(command + " --pg1-path=" + dir + " restore") },
+		start:   func(dir string) *server { return p.recoverWith(dir, command+" --pg1-path="+dir+" archive-get ") },
+	}
+}
+
+func benchBarman(p *server, gateway *s3test.Server) contender {
+	p.archiveWith(barman(p.site, gateway, "wal-archive --gzip") + "%p")
+	const awaitWAL = `; while ls %s/pg_wal/archive_status | grep -q ready; do sleep 0.05; done`
+	return contender{
+		backup: func() *exec.Cmd {
+			return p.shellCommand("set -e; " + barman(p.site, gateway, "backup --gzip --jobs 2 --immediate-checkpoint -U postgres -h "+p.socket) + fmt.Sprintf(awaitWAL, p.data))
+		},
+		restore: func(dir string) *exec.Cmd {
+			backups := p.catalog().Backups
+			return p.shellCommand(barman(p.site, gateway, "restore") + backups[len(backups)-1].ID + " " + dir)
+		},
+		start: func(dir string) *server { return p.recoverWith(dir, barman(p.site, gateway, "wal-restore")) },
+	}
+}
+
+// peakMemory runs cmd and samples its memory, in MB.
+func peakMemory(t testing.TB, cmd *exec.Cmd) (peak float64) {
+	var out bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &out, &out
+	cmd.SysProcAttr = cmp.Or(cmd.SysProcAttr, &unix.SysProcAttr{Setpgid: true})
+	check(t, cmd.Start())
+	done := make(chan error)
+	go func() { done <- cmd.Wait() }()
+	for {
+		select {
+		case err := <-done:
+			if err != nil {
+				t.Fatalf("%v\n%s", err, &out)
+			}
+			return peak
+		case <-time.After(50 * time.Millisecond):
+			peak = max(peak, groupMemory(cmd.Process.Pid)/1024)
+		}
+	}
+}
+
+// groupMemory sums a process group. holdfast starts PostgreSQL in another.
+func groupMemory(group int) (kilobytes float64) {
+	entries, _ := os.ReadDir("/proc")
+	for _, e := range entries {
+		pid, _ := strconv.Atoi(e.Name())
+		if g, err := unix.Getpgid(pid); err == nil && g == group {
+			var size float64
+			rollup, _ := os.ReadFile("/proc/" + e.Name() + "/smaps_rollup")
+			_, pss, _ := strings.Cut(string(rollup), "\nPss:")
+			_, _ = fmt.Sscan(pss, &size)
+			kilobytes += size
+		}
+	}
+	return kilobytes
+}

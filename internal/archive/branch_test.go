@@ -1,0 +1,74 @@
+package archive_test
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"strconv"
+	"testing"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/holdfast-db/holdfast/internal/archive/branch"
+	"github.com/holdfast-db/holdfast/internal/archive/ship"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+func TestTablespacesAndBranch(t *testing.T) {
+	t.Parallel()
+	testTablespacesAndBranch(t, newSite(t))
+}
+
+// The source keeps running on the same host, and nothing may touch its files.
+func testTablespacesAndBranch(t *testing.T, s *site) {
+	p := s.initdb("archive_mode=on", "archive_command='true'").startShipping(ship.Config{})
+	s.configure(p.data, "data_directory = '"+p.data+"'", "include_dir 'absent.d'")
+	p.sql(`CREATE TABLESPACE "früh's" LOCATION '`+s.mkdir()+"'", `ALTER TABLE ledger SET TABLESPACE "früh's"`,
+		"CREATE SUBSCRIPTION feed CONNECTION 'host="+s.mkdir()+"' PUBLICATION p WITH (connect = false)", "ALTER SUBSCRIPTION feed ENABLE")
+	p.backup(p)
+	late := s.mkdir()
+	p.sql("CREATE TABLESPACE late LOCATION '"+late+"'", "CREATE TABLE recent TABLESPACE late AS SELECT 42")
+	p.write("a")
+	p.shipped()
+	p.stopShipping()
+	p.sql("DROP TABLE recent", "DROP TABLESPACE late")
+	if testenv.Long() {
+		s.verify(0, "passed")
+		moved := s.newPath()
+		r := s.restored("--tablespace", "früh's="+moved)
+		equal(t, "location", r.sql("SELECT pg_tablespace_location(reltablespace) FROM pg_class WHERE relname = 'ledger'"), moved)
+		r.kill()
+	}
+
+	objects := fmt.Sprint(s.keys(""))
+	var b branch.Branch
+	port := strconv.Itoa(testenv.Port(t))
+	t.Cleanup(func() { _ = branch.Store(s.dir+"/branches").Drop(context.Background(), "trial") })
+	s.holdfast(1, "no restore point", "branch", "create", "trial", "--to-name", "none")
+	check(t, json.Unmarshal([]byte(s.holdfast(0, "running", "branch", "create", "trial", "--port", port, "--json")), &b))
+	s.holdfast(4, "already exists", "branch", "create", "trial")
+	s.holdfast(1, "not available", "branch", "create", "other", "--port", port)
+	s.holdfast(1, "branch name", "branch", "drop", "..")
+	s.run("pg_ctl", "-D", b.Dir, "stop")
+	s.holdfast(0, "stopped", "branch", "list")
+	s.holdfast(0, "psql", "branch", "start", "trial")
+	equal(t, "table in the late tablespace", s.run("psql", b.DSN, "-XAtc", "TABLE recent"), "42\n")
+
+	conn, err := pgconn.Connect(t.Context(), b.DSN)
+	check(t, err)
+	trial := &server{site: s, conn: conn}
+	trial.write("b")
+	equal(t, "branch", trial.ledger(), "ab")
+	equal(t, "archive_mode", trial.sql("SELECT pg_switch_wal()", "CHECKPOINT", "SHOW archive_mode"), "off")
+	equal(t, "subscription is attached", trial.sql("SELECT subenabled OR subslotname IS NOT NULL FROM pg_subscription"), "f")
+	equal(t, "tablespaces in the branch", trial.sql("SELECT count(*) FROM pg_tablespace WHERE pg_tablespace_location(oid) LIKE '%/branches/trial/%'"), "2")
+	s.holdfast(0, "Dropped", "branch", "drop", "trial")
+	if _, err := trial.query("SELECT 1"); err == nil {
+		t.Error("the dropped branch still answers")
+	}
+	check(t, cmp.Or(os.Remove(s.dir+"/branches"), os.Remove(late))) // both are empty
+	equal(t, "source", p.ledger(), "a")
+	equal(t, "archive", fmt.Sprint(s.keys("")), objects)
+}

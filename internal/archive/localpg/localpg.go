@@ -1,0 +1,137 @@
+// Package localpg runs PostgreSQL's programs on a restored data directory, never
+// as root and never with the caller's environment.
+package localpg
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"os/user"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// Install is a set of server programs and the user who runs them.
+type Install struct {
+	BinDir string
+	User   string
+
+	credential *syscall.Credential // nil unless this process is root
+}
+
+// binDirs are where Debian, the PGDG RPMs, Alpine and Homebrew put a major version.
+var binDirs = []string{
+	"/usr/lib/postgresql/%d/bin", "/usr/pgsql-%d/bin", "/usr/libexec/postgresql%d",
+	"/opt/homebrew/opt/postgresql@%d/bin", "/usr/local/opt/postgresql@%d/bin",
+}
+
+// Find locates a major version, in binDir if that is set; major 0 accepts any.
+// Root runs the programs as osUser, by default postgres.
+func Find(ctx context.Context, binDir string, major int, osUser string) (Install, error) {
+	in, err := forUser(cmp.Or(osUser, "postgres"))
+	if err != nil {
+		return in, err
+	}
+	candidates := []string{binDir}
+	if binDir == "" {
+		candidates = nil
+		for _, pattern := range binDirs {
+			candidates = append(candidates, fmt.Sprintf(pattern, major))
+		}
+		if program, err := exec.LookPath("postgres"); err == nil {
+			candidates = append(candidates, filepath.Dir(program))
+		}
+	}
+	for _, dir := range candidates {
+		if in.BinDir, err = filepath.Abs(dir); err != nil {
+			return in, err
+		}
+		var found int
+		version, err := Output(in.Command(ctx, "/", "postgres", "--version"))
+		_, _ = fmt.Sscanf(version, "postgres (PostgreSQL) %d", &found)
+		switch {
+		case err == nil && (found == major || major == 0):
+			return in, nil
+		case binDir != "" && err != nil:
+			return in, fmt.Errorf("user %s cannot run PostgreSQL in %s: %w", in.User, binDir, err)
+		case binDir != "":
+			return in, fmt.Errorf("the backup needs PostgreSQL %d, but %s has version %d", major, binDir, found)
+		}
+	}
+	return in, fmt.Errorf("the backup needs PostgreSQL %[1]d: install it (apt-get install postgresql-%[1]d), or name its programs' directory with --pg-bin", major)
+}
+
+func forUser(name string) (Install, error) {
+	if uid := os.Geteuid(); uid != 0 {
+		in := Install{User: strconv.Itoa(uid)}
+		if u, err := user.LookupId(in.User); err == nil {
+			in.User = u.Username
+		}
+		return in, nil
+	}
+	u, err := user.Lookup(name)
+	if err != nil || u.Uid == "0" {
+		return Install{}, fmt.Errorf("PostgreSQL cannot run as %q: name an existing unprivileged user with --user", name)
+	}
+	c := &syscall.Credential{}
+	_, err = fmt.Sscan(u.Uid+" "+u.Gid, &c.Uid, &c.Gid)
+	return Install{User: name, credential: c}, err
+}
+
+// Chown gives a file to the user.
+func (in Install) Chown(root *os.Root, name string) error {
+	if in.credential == nil {
+		return nil
+	}
+	return root.Lchown(name, int(in.credential.Uid), int(in.credential.Gid))
+}
+
+// CanWrite reports whether the user can reach dir and write to it.
+func (in Install) CanWrite(ctx context.Context, dir string) bool {
+	return in.Command(ctx, "/", "/bin/sh", "-c", `test -w "$0"`, dir).Run() == nil
+}
+
+// Command prepares a program of BinDir, or one with an absolute path, to run in
+// dir. It gets SIGQUIT, PostgreSQL's immediate shutdown, when ctx ends.
+func (in Install) Command(ctx context.Context, dir, program string, args ...string) *exec.Cmd {
+	if !filepath.IsAbs(program) {
+		program = filepath.Join(in.BinDir, program)
+	}
+	cmd := exec.CommandContext(ctx, program, args...)
+	cmd.Dir, cmd.Env = dir, []string{"LC_ALL=C", "PATH=/usr/bin:/bin"}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: in.credential, Setpgid: true}
+	quitWithParent(cmd.SysProcAttr)
+	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGQUIT) }
+	cmd.WaitDelay = 10 * time.Second
+	return cmd
+}
+
+// Output runs cmd and returns the end of its output, which an error also quotes.
+func Output(cmd *exec.Cmd) (string, error) {
+	var out tailBuffer
+	cmd.Stdout, cmd.Stderr = &out, &out
+	if err := cmd.Run(); err != nil {
+		return string(out), fmt.Errorf("%s: %w%s", filepath.Base(cmd.Path), err, Excerpt(string(out)))
+	}
+	return string(out), nil
+}
+
+// Excerpt returns the last lines of a log, each indented on a new line.
+func Excerpt(log string) string {
+	lines := strings.Split(strings.TrimSpace(log), "\n")
+	return strings.TrimRight("\n  "+strings.Join(lines[max(0, len(lines)-10):], "\n  "), "\n ")
+}
+
+// tailBuffer keeps the last 16 kB written to it.
+type tailBuffer []byte
+
+func (b *tailBuffer) Write(p []byte) (int, error) {
+	*b = append(*b, p...)
+	*b = (*b)[max(0, len(*b)-16<<10):]
+	return len(p), nil
+}

@@ -1,0 +1,7 @@
+package localpg
+
+import (
+	"syscall"
+)
+
+func quitWithParent(attr *syscall.SysProcAttr) { attr.Pdeathsig = syscall.SIGQUIT }

@@ -1,0 +1,131 @@
+package localpg
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// isolation keeps a temporary server from reaching anything outside its data
+// directory and from changing data by itself. Without worker processes neither
+// subscriptions nor schedulers such as pg_cron run.
+var isolation = []string{
+	"listen_addresses=", "port=5432", "ssl=off", "archive_mode=off", "synchronous_standby_names=",
+	"max_worker_processes=0", "max_logical_replication_workers=0", "autovacuum=off", "restart_after_crash=off",
+	"shared_buffers=128MB", "huge_pages=off", "default_transaction_read_only=off",
+	"logging_collector=off", "log_destination=stderr", "log_min_messages=warning", "log_line_prefix=", "lc_messages=C",
+}
+
+func serverArgs(dataDir string, settings ...string) []string {
+	args := []string{"-D", dataDir}
+	for _, s := range slices.Concat(isolation, settings) {
+		args = append(args, "-c", s)
+	}
+	return args
+}
+
+// SingleUser runs statements, one per line, as the bootstrap superuser on a
+// stopped data directory.
+func (in Install) SingleUser(ctx context.Context, dataDir, sql string) (out string, err error) {
+	args := serverArgs(dataDir, "exit_on_error=on", "search_path=pg_catalog")
+	for _, database := range []string{"template1", "postgres"} { // either may have been dropped
+		cmd := in.Command(ctx, dataDir, "postgres", slices.Concat([]string{"--single"}, args, []string{database})...)
+		cmd.Stdin = strings.NewReader(sql + "\n")
+		if out, err = Output(cmd); err == nil {
+			break
+		}
+	}
+	return out, err
+}
+
+// Server is a temporary server. It trusts connections on its socket, which only
+// its user and root can reach.
+type Server struct {
+	SocketDir string
+
+	dataDir string
+	cmd     *exec.Cmd
+	done    chan struct{}
+	log     tailBuffer // read after done
+	err     error
+}
+
+// Start starts an isolated server with extra settings ("name=value"). The caller
+// must call Stop or Kill.
+func (in Install) Start(ctx context.Context, dataDir string, settings ...string) (*Server, error) {
+	sockets, err := os.MkdirTemp("/tmp", "holdfast-pg-") // TMPDIR may be too long for a socket
+	if err != nil {
+		return nil, err
+	}
+	hba := filepath.Join(sockets, "pg_hba.conf")
+	s := &Server{SocketDir: sockets, dataDir: dataDir, done: make(chan struct{})}
+	s.cmd = in.Command(ctx, dataDir, "postgres", serverArgs(dataDir, append([]string{"unix_socket_directories=" + sockets, "unix_socket_group=", "hba_file=" + hba}, settings...)...)...)
+	s.cmd.Stdout, s.cmd.Stderr = &s.log, &s.log
+	root, err := os.OpenRoot(sockets)
+	if err == nil {
+		err = cmp.Or(os.WriteFile(hba, []byte("local all all trust\n"), 0o600), in.Chown(root, "pg_hba.conf"), in.Chown(root, "."), root.Close())
+	}
+	if err == nil {
+		err = s.cmd.Start()
+	}
+	if err != nil {
+		return nil, errors.Join(err, os.RemoveAll(sockets))
+	}
+	go func() {
+		s.err = s.cmd.Wait()
+		_ = os.RemoveAll(sockets)
+		close(s.done)
+	}()
+	return s, nil
+}
+
+// AwaitReady waits until the server accepts connections. With hot_standby off,
+// that is after the end of recovery.
+func (s *Server) AwaitReady() error {
+	const statusLine = 7
+	for {
+		text, _ := os.ReadFile(filepath.Join(s.dataDir, "postmaster.pid"))
+		if lines := strings.Split(string(text), "\n"); len(lines) > statusLine && strings.TrimSpace(lines[statusLine]) == "ready" {
+			return nil
+		}
+		select {
+		case <-s.done:
+			return s.failure()
+		case <-time.After(10 * time.Millisecond):
+		}
+	}
+}
+
+func (s *Server) failure() error { return fmt.Errorf("PostgreSQL stopped:%s", Excerpt(string(s.log))) }
+
+// Stop shuts the server down cleanly.
+func (s *Server) Stop() error {
+	_ = s.cmd.Process.Signal(syscall.SIGINT)
+	if <-s.done; s.err != nil {
+		return s.failure()
+	}
+	return nil
+}
+
+// Kill ends the server at once, if it still runs.
+func (s *Server) Kill() {
+	_ = s.cmd.Process.Signal(syscall.SIGQUIT)
+	<-s.done
+}
+
+// Starved reports whether a stopped server had run out of disk space or memory.
+func (s *Server) Starved() bool {
+	<-s.done
+	return starvation.Match(s.log)
+}
+
+var starvation = regexp.MustCompile(`No space left on device|quota exceeded|out of memory|terminated by signal 9`)

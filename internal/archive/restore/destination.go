@@ -1,0 +1,184 @@
+package restore
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+
+	"golang.org/x/sync/errgroup"
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/atomicfile"
+)
+
+// Errors for a directory that cannot take the restore, and for invalid options.
+var (
+	ErrNotEmpty = errors.New("is not empty")
+	ErrNoSpace  = errors.New("not enough disk space")
+	ErrInvalid  = errors.New("invalid option")
+)
+
+const (
+	// workDir is in each destination while a restore runs. Creating it is the
+	// lock against a second restore.
+	workDir   = "holdfast-restore"
+	lostFound = "lost+found"
+)
+
+// destination is a directory that a restore fills.
+type destination struct {
+	*os.Root
+	created []string // it and its parents, innermost first
+	before  fs.FileInfo
+}
+
+func checkEmpty(dir string) error {
+	entries, err := os.ReadDir(dir)
+	switch {
+	case dir == "":
+		return fmt.Errorf("%w: no target directory", ErrInvalid)
+	case errors.Is(err, fs.ErrNotExist):
+		return nil
+	case errors.Is(err, syscall.ENOTDIR):
+		return fmt.Errorf("%w: %s is not a directory", ErrInvalid, dir)
+	case slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() == workDir }):
+		return fmt.Errorf("%s %w: a restore is running there or was killed; if it was killed, delete the directory's contents", dir, ErrNotEmpty)
+	case slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() != lostFound }):
+		return fmt.Errorf("%s %w: choose a new or empty directory", dir, ErrNotEmpty)
+	}
+	return err
+}
+
+func checkSpace(dir string, need int64) error {
+	var st unix.Statfs_t
+	if err := unix.Statfs(dir, &st); err != nil {
+		return fmt.Errorf("check the free space of %s: %w", dir, err)
+	}
+	if free := int64(st.Bavail * uint64(st.Bsize)); free < need {
+		return fmt.Errorf("%w in %s: the restore needs %d MB, and %d MB are free", ErrNoSpace, dir, need>>20+1, free>>20)
+	}
+	return nil
+}
+
+// claimDir takes an empty directory for a tablespace, or for OID 0 the data.
+func (j *job) claimDir(ctx context.Context, oid uint32, dir string) (err error) {
+	if err := checkEmpty(dir); err != nil {
+		return err
+	}
+	d := &destination{}
+	for p := dir; ; p = filepath.Dir(p) {
+		if _, err := os.Lstat(p); !errors.Is(err, fs.ErrNotExist) {
+			break
+		}
+		d.created = append(d.created, p)
+	}
+	if err = os.MkdirAll(dir, 0o755); err == nil {
+		d.before, err = os.Stat(dir)
+	}
+	if err == nil {
+		d.Root, err = os.OpenRoot(dir)
+	}
+	if err == nil {
+		if err = d.Mkdir(workDir, 0o700); err != nil {
+			err = cmp.Or(checkEmpty(dir), fmt.Errorf("write to %s: %w", dir, err), d.Close())
+		}
+	}
+	if err != nil {
+		d.removeCreated()
+		return err
+	}
+	j.dirs[oid] = d
+	if err := cmp.Or(d.Chmod(".", 0o700), j.install.Chown(d.Root, ".")); err != nil {
+		return fmt.Errorf("make %s private to user %s: %w", dir, j.install.User, err)
+	}
+	if !j.install.CanWrite(ctx, dir) {
+		return cmp.Or(ctx.Err(), fmt.Errorf("%w: user %s cannot reach %s: choose a directory whose parents that user may enter", ErrInvalid, j.install.User, dir))
+	}
+	return nil
+}
+
+func (d *destination) removeCreated() {
+	for _, dir := range d.created {
+		_ = os.Remove(dir) // fails if something else is in it by now
+	}
+}
+
+// walk visits every entry of the destination, itself included.
+func (d *destination) walk(visit func(name string, e fs.DirEntry) error) error {
+	return fs.WalkDir(d.FS(), ".", func(name string, e fs.DirEntry, err error) error {
+		if name == lostFound {
+			return fs.SkipDir
+		} else if err != nil {
+			return err
+		}
+		return visit(name, e)
+	})
+}
+
+// commit flushes every file and then removes the work directories.
+func (j *job) commit(ctx context.Context) error {
+	j.Progress.Report("flushing to disk", 0, 0)
+	for _, d := range j.dirs {
+		var g errgroup.Group
+		g.SetLimit(16)
+		err := d.walk(func(name string, e fs.DirEntry) error {
+			if e.IsDir() || e.Type().IsRegular() {
+				g.Go(func() error { return d.flush(name) })
+			}
+			return ctx.Err()
+		})
+		if err = cmp.Or(g.Wait(), err); err != nil {
+			return err
+		}
+		err = cmp.Or(d.RemoveAll(workDir), d.flush("."))
+		for _, dir := range d.created {
+			err = cmp.Or(err, atomicfile.SyncDir(filepath.Dir(dir)))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (d *destination) flush(name string) error {
+	f, err := d.Open(name)
+	if err != nil {
+		return err
+	}
+	return cmp.Or(f.Sync(), f.Close())
+}
+
+// rollBack returns every destination to its state before the restore.
+func (j *job) rollBack() (err error) {
+	for _, d := range j.dirs {
+		entries, readErr := fs.ReadDir(d.FS(), ".")
+		err = errors.Join(err, readErr)
+		for _, e := range entries {
+			if e.Name() != lostFound {
+				err = errors.Join(err, d.RemoveAll(e.Name()))
+			}
+		}
+		if st, ok := d.before.Sys().(*syscall.Stat_t); ok {
+			_ = cmp.Or(d.Chmod(".", d.before.Mode()), d.Lchown(".", int(st.Uid), int(st.Gid))) // fails only where the change did
+		}
+	}
+	for range 2 { // one may have created another's parent
+		for _, d := range j.dirs {
+			d.removeCreated()
+		}
+	}
+	return err
+}
+
+func (j *job) close() {
+	for _, d := range j.dirs {
+		_ = d.Close()
+	}
+}

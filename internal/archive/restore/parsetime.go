@@ -1,0 +1,131 @@
+package restore
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+var (
+	relativeTime = regexp.MustCompile(`^(?:-(.+)|(.+) ago)$`)
+	durationPart = regexp.MustCompile(`^ ?(\d{1,6}(?:\.\d+)?|an? ) ?([a-z]+)`)
+	absoluteTime = regexp.MustCompile(`(?i)^(today|yesterday|\d{4}[-/]\d\d?[-/]\d\d?)?(?:(?:^|[ t_]| at )(\d\d?:\d\d)(:\d\d(?:[.,]\d+)?)?(?: ?([ap]m)\b)?)? ?([a-z+-].*)?$`)
+	zoneOffset   = regexp.MustCompile(`^([+-])(\d\d?)(?::?([0-5]\d))?(?: [A-Z]{3,5})?$`)
+)
+
+// ParseTime reads a time as people type it: "2026-03-01 14:30", RFC 3339, psql's
+// output, "14:30", "yesterday 9:00 pm" or "10 minutes ago". A time without a zone
+// is in now's. The result carries the zone that was used.
+func ParseTime(text string, now time.Time) (time.Time, error) {
+	text = strings.Join(strings.Fields(text), " ")
+	invalid := fmt.Errorf(`invalid time %q: write it like "2026-03-01 14:30:00", "14:30 UTC" or "10 minutes ago"`, text)
+	if m := relativeTime.FindStringSubmatch(strings.ToLower(text)); m != nil {
+		if d, ok := parseDuration(m[1] + m[2]); ok {
+			return now.Add(-d), nil
+		}
+		return time.Time{}, invalid
+	}
+	if t, err := time.Parse(time.UnixDate, text); err == nil { // as date(1) prints it
+		text = t.Format(time.DateTime + " MST")
+	}
+	m := absoluteTime.FindStringSubmatch(text)
+	if m == nil || m[1]+m[2] == "" {
+		return time.Time{}, invalid
+	}
+	zone, err := parseZone(m[5], now)
+	if err != nil {
+		return time.Time{}, err
+	}
+	date, layout := strings.ReplaceAll(strings.ToLower(m[1]), "/", "-"), "2006-1-2 15:04:05"
+	switch date {
+	case "", "today":
+		date = now.In(zone).Format(time.DateOnly)
+	case "yesterday":
+		date = now.In(zone).AddDate(0, 0, -1).Format(time.DateOnly)
+	}
+	if m[4] != "" {
+		layout = "2006-1-2 3:04:05pm"
+	}
+	wall, err := time.Parse(layout, date+" "+cmp.Or(m[2], "00:00")+cmp.Or(m[3], ":00")+strings.ToLower(m[4]))
+	if err != nil || wall.Year() < 1970 {
+		return time.Time{}, invalid
+	}
+	return inZone(wall, zone)
+}
+
+// inZone refuses a wall-clock time that daylight saving skips or repeats.
+func inZone(wall time.Time, zone *time.Location) (time.Time, error) {
+	var matches []time.Time
+	for _, days := range []int{-1, 1} {
+		_, offset := wall.AddDate(0, 0, days).In(zone).Zone()
+		t := wall.Add(-time.Duration(offset) * time.Second).In(zone)
+		if _, actual := t.Zone(); actual == offset && !slices.ContainsFunc(matches, t.Equal) {
+			matches = append(matches, t)
+		}
+	}
+	if len(matches) != 1 {
+		return time.Time{}, fmt.Errorf("%s is ambiguous because the clocks changed then: add an offset such as +01:00", wall.Format(time.DateTime))
+	}
+	return matches[0], nil
+}
+
+func parseZone(name string, now time.Time) (*time.Location, error) {
+	switch strings.ToUpper(name) {
+	case "":
+		return now.Location(), nil
+	case "Z", "UTC", "GMT":
+		return time.UTC, nil
+	}
+	if m := zoneOffset.FindStringSubmatch(name); m != nil {
+		if d, err := time.ParseDuration(m[1] + m[2] + "h" + cmp.Or(m[3], "0") + "m"); err == nil && d.Abs() <= 15*time.Hour {
+			return time.FixedZone("", int(d.Seconds())), nil
+		}
+	}
+	if zone, err := time.LoadLocation(name); err == nil && strings.Contains(name, "/") {
+		return zone, nil
+	}
+	for months := range 12 { // abbreviations are ambiguous, except this host's own
+		if local, offset := now.AddDate(0, -months, 0).Zone(); strings.EqualFold(local, name) {
+			return time.FixedZone(local, offset), nil
+		}
+	}
+	return nil, fmt.Errorf("unknown time zone %q: use UTC, an offset such as +02:00, or a name such as Europe/Berlin", name)
+}
+
+var durationUnits = map[time.Duration][]string{
+	time.Second:        {"s", "sec", "secs", "second", "seconds"},
+	time.Minute:        {"m", "min", "mins", "minute", "minutes"},
+	time.Hour:          {"h", "hr", "hrs", "hour", "hours"},
+	24 * time.Hour:     {"d", "day", "days"},
+	7 * 24 * time.Hour: {"w", "week", "weeks"},
+}
+
+func parseDuration(text string) (time.Duration, bool) {
+	var total float64
+	for text != "" {
+		m := durationPart.FindStringSubmatch(text)
+		if m == nil {
+			return 0, false
+		}
+		count, err := strconv.ParseFloat(m[1], 64)
+		if err != nil { // "a" or "an"
+			count = 1
+		}
+		var unit time.Duration
+		for d, names := range durationUnits {
+			if slices.Contains(names, m[2]) {
+				unit = d
+			}
+		}
+		if unit == 0 {
+			return 0, false
+		}
+		total, text = total+count*float64(unit), text[len(m[0]):]
+	}
+	return time.Duration(total), total < math.MaxInt64
+}

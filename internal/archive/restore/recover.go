@@ -1,0 +1,79 @@
+package restore
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+)
+
+// ErrRecovery means that PostgreSQL could not replay intact objects.
+var ErrRecovery = errors.New("recovery failed")
+
+// recover replays the WAL, promotes, and stops the server.
+func (j *job) recover(ctx context.Context) error {
+	if err := cmp.Or(j.removeSourceState(), j.configure(ctx), j.writeFile("recovery.signal", nil)); err != nil {
+		return err
+	}
+	settings := []string{
+		"restore_command=" + restoreCommand, fmt.Sprint("recovery_target_timeline=", uint32(j.history.Timeline())),
+		"hot_standby=off", "wal_recycle=off", "wal_keep_size=0", "log_checkpoints=off",
+		"fsync=off", // commit flushes everything once
+		"allow_in_place_tablespaces=on",
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	feed, err := startFeed(ctx, j, cancel)
+	if err != nil {
+		return err
+	}
+	defer feed.close()
+	server, err := j.install.Start(ctx, j.Dir, settings...)
+	if err != nil {
+		return cmp.Or(context.Cause(ctx), err)
+	}
+	if err = server.AwaitReady(); err == nil {
+		err = server.Stop()
+	}
+	feed.close()
+	switch {
+	case ctx.Err() != nil:
+		return context.Cause(ctx)
+	case err != nil && server.Starved():
+		return fmt.Errorf("recovery ran out of disk space or memory: %w", err)
+	case err != nil && feed.requested == 0:
+		return fmt.Errorf("%w\nInstall what it lacks, or override a setting with --set NAME=VALUE", err)
+	case err != nil:
+		return fmt.Errorf("%w: %w", ErrRecovery, err)
+	}
+	if err := j.checkEnd(feed); err != nil {
+		return err
+	}
+	for _, oid := range feed.tablespaces {
+		if err := j.moveOut(ctx, oid); err != nil {
+			return err
+		}
+	}
+	return j.data.RemoveAll("backup_label.old")
+}
+
+// checkEnd proves that PostgreSQL replayed the last record. It treats any WAL
+// that it cannot read as the end, and promotes without an error.
+func (j *job) checkEnd(f *feed) error {
+	timeline := j.stream.HighestTimeline() + 1
+	file, err := j.data.ReadFile("pg_wal/" + xlog.HistoryName(timeline))
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrRecovery, err)
+	}
+	h, err := xlog.ParseHistory(timeline, file)
+	if err != nil {
+		return err
+	}
+	if !f.complete || h.Fork() < f.lastRecord {
+		return fmt.Errorf("%w: replay ended at %s, before %s (see %s)", ErrRecovery, h.Fork(), j.stop, j.stream.Key(h.Fork()))
+	}
+	j.result.EndLSN, j.result.Timeline, j.result.LastCommit = h.Fork(), timeline, f.lastCommit
+	return nil
+}

@@ -1,0 +1,172 @@
+// Package restore makes data directories from an archive: a recovered primary,
+// the seed of a standby, or a scratch copy that proves a backup.
+package restore
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+	"syscall"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/localpg"
+	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+	"github.com/holdfast-db/holdfast/internal/postgres"
+)
+
+// Options configures a restore. Only Dir is required.
+type Options struct {
+	Dir      string // missing or empty
+	Target   Target
+	Backup   string        // ID; default: the newest that precedes the target
+	Timeline xlog.Timeline // default: the latest
+
+	// Tablespaces maps a tablespace's name or OID to its directory. The others go
+	// to TablespacePrefix + OID, by default Dir + "-tablespace-". A tablespace
+	// never returns to its original path unless it is named here.
+	Tablespaces      map[string]string
+	TablespacePrefix string
+	Settings         map[string]string // for postgresql.auto.conf
+
+	BinDir   string // default: found by the backup's major version
+	OSUser   string // who owns the result when root restores; default postgres
+	Jobs     int    // tars extracted in parallel; default: the CPUs, from 2 to 8
+	Progress archive.ProgressFunc
+}
+
+func (o Options) jobs() int { return cmp.Or(max(o.Jobs, 0), min(max(runtime.GOMAXPROCS(0), 2), 8)) }
+
+// Result describes a restored data directory.
+type Result struct {
+	Dir         string               `json:"directory"`
+	Backup      string               `json:"backup"`
+	EndLSN      xlog.LSN             `json:"end_lsn"`
+	Timeline    xlog.Timeline        `json:"timeline"`              // on which the directory continues
+	LastCommit  time.Time            `json:"last_commit,omitzero"`  // zero if none followed the backup's start
+	Tablespaces []archive.Tablespace `json:"tablespaces,omitempty"` // with their new locations
+	BinDir      string               `json:"postgres_bin"`
+	OSUser      string               `json:"os_user"`
+	Notes       []string             `json:"notes,omitempty"` // changes that the user should know of
+}
+
+// Run restores to o.Target. It leaves a recovered, cleanly stopped and flushed
+// primary, on a timeline that the archive does not use, with archiving and
+// replication settings removed. A cluster can adopt that directory.
+//
+// Run only reads the archive. After an error the target is as it was before.
+func Run(ctx context.Context, a *archive.Archive, o Options) (Result, error) {
+	return execute(ctx, a, o, (*job).recover)
+}
+
+// Seed prepares o.Dir as pg_basebackup would for a standby: the backup with its
+// configuration unchanged, standby.signal, and in pg_wal the archived segments
+// since. The standby must stream from Result.EndLSN on. o.Target is ignored.
+func Seed(ctx context.Context, a *archive.Archive, o Options) (Result, error) {
+	o.Target = Target{}
+	return execute(ctx, a, o, (*job).fillWAL)
+}
+
+func execute(ctx context.Context, a *archive.Archive, o Options, finish func(*job, context.Context) error) (Result, error) {
+	if err := cmp.Or(checkSettings(o.Settings), checkEmpty(o.Dir)); err != nil {
+		return Result{}, err
+	}
+	c, err := a.Load(ctx, o.Timeline)
+	if err != nil {
+		return Result{}, err
+	}
+	j, err := newJob(ctx, a, c, o)
+	if err != nil {
+		return Result{}, err
+	}
+	defer j.close()
+	if err = j.extract(ctx); err == nil {
+		err = finish(j, ctx)
+	}
+	if err == nil {
+		err = j.commit(ctx)
+	}
+	if errors.Is(err, syscall.ENOSPC) {
+		err = fmt.Errorf("the disk of %s is full: free some space or choose another directory (%w)", j.Dir, err)
+	}
+	if err != nil {
+		return Result{}, errors.Join(err, j.rollBack())
+	}
+	return j.result, nil
+}
+
+// job is one restore in progress.
+type job struct {
+	Options
+	plan
+	archive *archive.Archive
+	stream  *archive.Stream
+	history xlog.History // up to the stop
+	install localpg.Install
+
+	dirs   map[uint32]*destination // by tablespace OID
+	data   *os.Root                // dirs[0]
+	result Result
+}
+
+func newJob(ctx context.Context, a *archive.Archive, c *archive.Catalog, o Options) (j *job, err error) {
+	if o.Dir, err = filepath.Abs(o.Dir); err != nil {
+		return nil, err
+	}
+	o.TablespacePrefix = cmp.Or(o.TablespacePrefix, o.Dir+"-tablespace-")
+	j = &job{Options: o, archive: a, stream: c.WAL, dirs: map[uint32]*destination{}}
+	if j.plan, err = makePlan(ctx, c, o); err != nil {
+		return nil, err
+	}
+	major := j.backup.Major()
+	if major < postgres.MinMajor || major > postgres.MaxMajor {
+		return nil, fmt.Errorf("backup %s is of PostgreSQL %d, and holdfast restores %d to %d: use barman-cloud-restore", j.backup.ID, major, postgres.MinMajor, postgres.MaxMajor)
+	}
+	if j.install, err = localpg.Find(ctx, o.BinDir, major, o.OSUser); err != nil {
+		return nil, err
+	}
+	j.history = c.WAL.History.Before(j.stop)
+	j.result = Result{Dir: o.Dir, Backup: j.backup.ID, BinDir: j.install.BinDir, OSUser: j.install.User}
+	return j, nil
+}
+
+func (j *job) writeFile(name string, data []byte) error {
+	return cmp.Or(j.data.WriteFile(name, data, 0o600), j.install.Chown(j.data, name))
+}
+
+func (j *job) note(format string, args ...any) {
+	j.result.Notes = append(j.result.Notes, fmt.Sprintf(format, args...))
+}
+
+// fillWAL finishes a seed.
+func (j *job) fillWAL(ctx context.Context) error {
+	start, end := j.backup.BeginLSN, j.stream.Segment(j.stop).Start
+	h := j.history.Before(end)
+	j.result.EndLSN, j.result.Timeline = end, h.Timeline()
+	if err := checkSpace(j.Dir, int64(end-start)); err != nil {
+		return err
+	}
+	for t := h.Timeline(); t > 1; t-- {
+		if err := j.writeFile("pg_wal/"+xlog.HistoryName(t), h.File(t)); err != nil {
+			return err
+		}
+	}
+	err := j.stream.Walk(ctx, start, end, func(s xlog.Segment, data []byte) error {
+		j.Progress.Report("fetching WAL", int64(s.End-start), int64(end-start))
+		return cmp.Or(j.writeFile("pg_wal/"+s.Name(), data), j.writeFile("pg_wal/archive_status/"+s.Name()+".done", nil))
+	})
+	return cmp.Or(err, j.removeSourceState(), j.writeFile("standby.signal", nil))
+}
+
+// removeSourceState removes what describes the server that was backed up. Its
+// tablespace_map would make PostgreSQL link to the original directories.
+func (j *job) removeSourceState() (err error) {
+	for _, name := range []string{"holdfast.incarnation", "tablespace_map", "standby.signal", "recovery.signal", "postmaster.pid", "postmaster.opts"} {
+		err = cmp.Or(err, j.data.RemoveAll(name))
+	}
+	return err
+}

@@ -1,0 +1,65 @@
+package restore
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"path/filepath"
+	"slices"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/localpg"
+)
+
+func tablespaceLink(oid uint32) string { return fmt.Sprint("pg_tblspc/", oid) }
+
+// claimTablespaces prepares a directory for each tablespace of the backup.
+func (j *job) claimTablespaces(ctx context.Context) error {
+	unused := maps.Clone(j.Tablespaces)
+	for _, t := range j.backup.Tablespaces {
+		oid := fmt.Sprint(t.OID)
+		dir, err := filepath.Abs(cmp.Or(j.Tablespaces[t.Name], j.Tablespaces[oid], j.TablespacePrefix+oid))
+		if err == nil {
+			err = j.claimDir(ctx, t.OID, dir)
+		}
+		if err != nil {
+			return fmt.Errorf("tablespace %s: %w", t.Name, err)
+		}
+		delete(unused, t.Name)
+		delete(unused, oid)
+		t.Location = dir
+		j.result.Tablespaces = append(j.result.Tablespaces, t)
+	}
+	if len(unused) > 0 {
+		return fmt.Errorf("%w: backup %s has no tablespace %q", ErrInvalid, j.backup.ID, slices.Sorted(maps.Keys(unused))[0])
+	}
+	return nil
+}
+
+func (j *job) linkTablespace(t archive.Tablespace) error {
+	link := tablespaceLink(t.OID)
+	_ = j.data.Remove(link) // the empty directory of an in-place tablespace
+	return cmp.Or(j.data.Symlink(t.Location, link), j.install.Chown(j.data, link))
+}
+
+// moveOut gives a directory of its own to a tablespace that replay created
+// inside pg_tblspc.
+func (j *job) moveOut(ctx context.Context, oid uint32) error {
+	link := tablespaceLink(oid)
+	if info, err := j.data.Lstat(link); errors.Is(err, fs.ErrNotExist) || err == nil && !info.IsDir() {
+		return nil // dropped again, or already in the backup
+	}
+	t := archive.Tablespace{Name: fmt.Sprint(oid), OID: oid, Location: fmt.Sprint(j.TablespacePrefix, oid)}
+	if err := j.claimDir(ctx, oid, t.Location); err != nil {
+		return fmt.Errorf("tablespace %d: %w", oid, err)
+	}
+	// mv also works across file systems.
+	if _, err := localpg.Output(j.install.Command(ctx, j.Dir, "/bin/sh", "-c", `mv -- "$0"/* "$1"`, link, t.Location)); err != nil {
+		return fmt.Errorf("move tablespace %d: %w", oid, err)
+	}
+	j.result.Tablespaces = append(j.result.Tablespaces, t)
+	return j.linkTablespace(t)
+}

@@ -1,0 +1,219 @@
+package restore
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/localpg"
+)
+
+// VerifyOptions configures Verify.
+type VerifyOptions struct {
+	// Options.Dir is where the scratch copy goes; default /var/tmp.
+	// Options.Backup limits all checks to that backup and the WAL after it.
+	// Targets and tablespace locations are ignored.
+	Options
+	ChecksumsOnly bool // read every object, but restore nothing
+}
+
+// ErrNotRecorded comes with a valid result that could not be stored, as with
+// read-only credentials.
+var ErrNotRecorded = errors.New("the result was not recorded in the archive")
+
+// errCheckFailed marks a check that ran and found a fault.
+var errCheckFailed = errors.New("check failed")
+
+// Verify reads every backup and the WAL, then restores the newest backup to
+// scratch space, checks it, and records the result in the archive.
+//
+// A fault in the archive is a result that is not OK. Any error other than
+// ErrNotRecorded means that there is no verdict.
+func Verify(ctx context.Context, a *archive.Archive, o VerifyOptions) (archive.Verification, error) {
+	v := &verifier{VerifyOptions: o, archive: a, result: archive.Verification{Time: time.Now().UTC()}}
+	r := &v.result
+	err := v.run(ctx)
+	if d, ok := errors.AsType[*archive.DamageError](err); ok {
+		r.Damage = append(r.Damage, d)
+	} else if errors.Is(err, ErrRecovery) || errors.Is(err, errCheckFailed) {
+		r.Failure = err.Error()
+	} else if err != nil && len(r.Damage) == 0 {
+		return *r, err
+	}
+	r.OK, r.Seconds = len(r.Damage) == 0 && r.Failure == "", time.Since(r.Time).Seconds()
+	if ctx.Err() != nil {
+		return *r, ctx.Err()
+	}
+	if err := v.record(ctx); err != nil {
+		return *r, fmt.Errorf("%w: %w", ErrNotRecorded, err)
+	}
+	return *r, nil
+}
+
+type verifier struct {
+	VerifyOptions
+	archive  *archive.Archive
+	catalog  *archive.Catalog
+	backups  []archive.Backup // whose objects are checked
+	restored bool
+	result   archive.Verification
+}
+
+func (v *verifier) run(ctx context.Context) (err error) {
+	if err := checkSettings(v.Settings); err != nil {
+		return err
+	}
+	if v.catalog, err = v.archive.Load(ctx, v.Timeline); err != nil {
+		return err
+	}
+	b, err := v.chooseBackups()
+	if err != nil {
+		return err
+	}
+	v.result.Backup = b.ID
+	if v.result.Damage, err = v.archive.Check(ctx, v.catalog, v.backups, v.jobs(), v.Progress); err != nil {
+		return err
+	}
+	if len(v.result.Damage) == 0 {
+		v.pass("checksums")
+	}
+	if v.ChecksumsOnly || len(v.damageOf(b)) > 0 {
+		return nil
+	}
+	err = v.trialRestore(ctx, b)
+	v.restored = err == nil
+	return err
+}
+
+// chooseBackups sets v.backups and returns the one to restore.
+func (v *verifier) chooseBackups() (archive.Backup, error) {
+	if v.Backup != "" {
+		b, err := v.catalog.Backup(v.Backup)
+		v.backups = []archive.Backup{b}
+		return b, err
+	}
+	v.backups = v.catalog.Backups
+	for i, b := range slices.Backward(v.backups) {
+		if b.Damage != nil || v.catalog.OnTimeline(b) || i == 0 {
+			return b, nil
+		}
+	}
+	return archive.Backup{}, errNoBackups
+}
+
+func (v *verifier) pass(check string) { v.result.Passed = append(v.result.Passed, check) }
+func (v *verifier) skip(why string)   { v.result.Skipped = append(v.result.Skipped, why) }
+
+func (v *verifier) damageOf(b archive.Backup) []*archive.DamageError {
+	return slices.DeleteFunc(slices.Clone(v.result.Damage), func(d *archive.DamageError) bool { return !v.catalog.Needs(b, d.Key) })
+}
+
+// record stores a failure for each backup that a fault affects, and a success
+// only for one that was restored.
+func (v *verifier) record(ctx context.Context) (err error) {
+	for _, b := range v.backups {
+		r := archive.Verification{Backup: b.ID, Time: v.result.Time}
+		if b.ID == v.result.Backup {
+			r = v.result
+			r.OK = v.restored
+		}
+		if r.Damage = v.damageOf(b); r.OK || len(r.Damage) > 0 || r.Failure != "" {
+			err = cmp.Or(err, v.archive.PutVerification(ctx, r))
+		} else if b.Verification != nil && len(b.Verification.Damage) > 0 { // repaired since
+			err = cmp.Or(err, v.archive.DeleteVerification(ctx, b.ID))
+		}
+	}
+	return err
+}
+
+func (v *verifier) trialRestore(ctx context.Context, b archive.Backup) (err error) {
+	o := v.Options
+	end, _ := v.catalog.WAL.Reach(b.BeginLSN)
+	if end < v.catalog.WAL.End {
+		v.skip(fmt.Sprintf("replay after %s: the archive has a gap there", end))
+	}
+	o.Backup, o.Target, o.Tablespaces, o.TablespacePrefix = b.ID, Target{LSN: end}, nil, ""
+	o.Dir = filepath.Join(cmp.Or(o.Dir, "/var/tmp"), "holdfast-verify-"+rand.Text()[:8], "data")
+	j, err := newJob(ctx, v.archive, v.catalog, o)
+	if err != nil {
+		return err
+	}
+	defer j.close()
+	defer func() { err = errors.Join(err, j.rollBack()) }()
+	if err := j.extract(ctx); err != nil {
+		return err
+	}
+	if err := v.verifyBackup(ctx, j); err != nil {
+		return err
+	}
+	if err := j.recover(ctx); err != nil {
+		return err
+	}
+	v.pass("replay")
+	v.result.EndLSN = j.result.EndLSN
+	return v.amcheck(ctx, j)
+}
+
+// runCheck runs a program that exits with faultCode when it finds a fault.
+func (v *verifier) runCheck(cmd *exec.Cmd, faultCode int) error {
+	name := filepath.Base(cmd.Path)
+	v.Progress.Report("running "+name, 0, 0)
+	_, err := localpg.Output(cmd)
+	if err == nil {
+		v.pass(name)
+	} else if cmd.ProcessState.ExitCode() == faultCode {
+		return fmt.Errorf("%w: %w", errCheckFailed, err)
+	}
+	return err
+}
+
+func (v *verifier) verifyBackup(ctx context.Context, j *job) error {
+	const manifest = workDir + "/" + archive.ManifestName
+	i := slices.IndexFunc(j.backup.Files, func(f archive.File) bool { return f.Name() == archive.ManifestName })
+	if i < 0 {
+		v.skip("pg_verifybackup: barman's backups have no manifest")
+		return nil
+	}
+	out, err := j.data.Create(manifest)
+	if err != nil {
+		return err
+	}
+	err = v.archive.Read(ctx, j.backup.Files[i], func(r io.Reader) error { _, err := io.Copy(out, r); return err })
+	if err = cmp.Or(err, out.Close(), j.install.Chown(j.data, manifest)); err != nil {
+		return err
+	}
+	return v.runCheck(j.install.Command(ctx, j.Dir, "pg_verifybackup", "--no-parse-wal", "--ignore", workDir, "--manifest-path", manifest, "."), 1)
+}
+
+func (v *verifier) amcheck(ctx context.Context, j *job) error {
+	if j.backup.Major() < 14 {
+		v.skip("pg_amcheck: needs PostgreSQL 14 or later")
+		return nil
+	}
+	role := "verify_" + strings.ToLower(rand.Text())
+	if _, err := j.install.SingleUser(ctx, j.Dir, "CREATE ROLE "+role+" SUPERUSER LOGIN"); err != nil {
+		return err
+	}
+	server, err := j.install.Start(ctx, j.Dir, "fsync=off")
+	if err != nil {
+		return err
+	}
+	defer server.Kill()
+	if err := server.AwaitReady(); err != nil {
+		return err
+	}
+	cmd := j.install.Command(ctx, j.Dir, "pg_amcheck", "--all", "--install-missing", "--jobs", strconv.Itoa(j.jobs()), "-h", server.SocketDir, "-p", "5432", "-U", role)
+	// Replica mode keeps event triggers from firing on CREATE EXTENSION.
+	cmd.Env = append(cmd.Env, "PGOPTIONS=-c statement_timeout=0 -c default_transaction_read_only=off -c session_replication_role=replica")
+	return v.runCheck(cmd, 2)
+}

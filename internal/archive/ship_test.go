@@ -1,0 +1,177 @@
+package archive_test
+
+import (
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
+	"github.com/holdfast-db/holdfast/internal/archive/ship"
+	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+	"github.com/holdfast-db/holdfast/internal/bucket/buckettest"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+func TestShipping(t *testing.T) {
+	t.Parallel()
+	p := newSite(t).initdb().startShipping(ship.Config{})
+	p.backup(p)
+	for _, step := range []func(*testing.T, *server){probesUploadNothing, segmentSwitchesOnTimer, outageIsCaughtUp, lostWALIsReported, deposedPrimaryDoesNoHarm} {
+		step(t, p)
+	}
+}
+
+func (p *server) probe() {
+	p.sql("SELECT pg_logical_emit_message(true, 'holdfast', 'probe')")
+	end := p.lsn()
+	eventually(p.t, "the shipper sees the probe", func() bool { return p.shipper.Status().Durable >= end })
+}
+
+func probesUploadNothing(t *testing.T, p *server) {
+	p.write("a")
+	p.shipped()
+	before := p.shipper.Status().LastUpload
+	for range 5 {
+		p.sql("CHECKPOINT")
+		p.probe()
+	}
+	equal(t, "last upload while idle", p.shipper.Status().LastUpload, before)
+	equal(t, "lag while idle", p.shipper.Status().Lag, 0)
+	check(t, p.shipper.Flush(t.Context(), p.lsn()))
+	equal(t, "end after a flush", p.catalog().WAL.End >= p.shipper.Status().Durable, true)
+}
+
+func segmentSwitchesOnTimer(t *testing.T, p *server) {
+	p.stopShipping()
+	end := p.lsn()
+	p.startShipping(ship.Config{SwitchAfter: 50 * time.Millisecond, IdleInterval: 50 * time.Millisecond})
+	eventually(t, "the segment is stored", func() bool { return p.shipper.Status().Archived > end })
+	for range 3 {
+		p.probe()
+		p.shipped()
+	}
+	p.stopShipping()
+	equal(t, "segments switched", (p.lsn()-end.Floor(1<<20))>>20, 1)
+	p.startShipping(ship.Config{})
+}
+
+func outageIsCaughtUp(t *testing.T, p *server) {
+	// Later segments of the batch get through.
+	stuck := xlog.SegmentAt(1, p.lsn()+1<<20, 1<<20)
+	p.fail(buckettest.OpPut, stuck.Name())
+	p.fill(5000)
+	p.write("b")
+	eventually(t, "the outage shows", func() bool { st := p.shipper.Status(); return errors.Is(st.Err, errOutage) && st.Lag > 0 })
+	equal(t, "gaps after an interrupted batch", len(p.catalog().Gaps()), 0)
+
+	objects := len(p.keys("base/"))
+	if _, err := p.tryBackup(basebackup.Options{WALTimeout: 50 * time.Millisecond}); err == nil || !strings.Contains(err.Error(), "was not archived") {
+		t.Errorf("backup without its WAL: %v", err)
+	}
+	equal(t, "objects after a failed backup", len(p.keys("base/")), objects)
+	p.faults.SetHook(nil)
+	p.shipped()
+	check(t, p.shipper.Status().Err)
+	equal(t, "needs a backup", p.catalog().NeedsBackup(), false)
+}
+
+func lostWALIsReported(t *testing.T, p *server) {
+	p.fail(buckettest.OpPut, "")
+	p.sql("ALTER SYSTEM SET wal_keep_size = 0", "SELECT pg_reload_conf()")
+	p.fill(3000)
+	p.sql("CHECKPOINT", "ALTER SYSTEM RESET wal_keep_size", "SELECT pg_reload_conf()")
+	p.write("c")
+	p.faults.SetHook(nil)
+	p.shipped()
+	gaps := p.shipper.Status().Gaps
+	if len(gaps) != 1 || !slices.Equal(gaps, p.catalog().Gaps()) || !p.catalog().NeedsBackup() {
+		t.Fatalf("the shipper has gaps %v, the archive %v", gaps, p.catalog().Gaps())
+	}
+	p.restoreFails(3, "--to-lsn "+gaps[0].Start.String())
+	p.verify(3, gaps[0].Key, "--checksums-only")
+	p.restores("ab", "--to-lsn", gaps[0].Start.String())
+	p.backup(p)
+	p.verify(0, "match", "--checksums-only")
+	equal(t, "ranges", len(p.catalog().Ranges()), 2)
+	equal(t, "needs a backup", p.catalog().NeedsBackup(), false)
+}
+
+func deposedPrimaryDoesNoHarm(t *testing.T, old *server) {
+	p := old.seedStandby()
+	old.write("d")
+	old.shipped()
+	old.quorum.Store(uint64(old.lsn()))
+	p.catchUp(old)
+	p.promote()
+	old.write("X")
+	p.startShipping(ship.Config{}).write("e")
+	p.shipped()
+	equal(t, "shipped beyond the quorum", old.shipper.Status().Stored > xlog.LSN(old.quorum.Load()), false)
+	old.quorum.Store(0) // as if it had degraded to asynchronous
+	old.fill(2000)
+	old.shipped()
+	old.stopShipping()
+	old.startShipping(ship.Config{})
+	eventually(t, "the old primary gives up", func() bool { return errors.Is(old.shipper.Status().Err, ship.ErrSuperseded) })
+	p.restores("abcde")
+}
+
+func TestRolledBackPrimaryIsRefused(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := newSite(t)
+	p, snapshot := s.initdb(), s.newPath()
+	s.run("pg_basebackup", "-d", p.dsn(), "-D", snapshot, "-c", "fast")
+	p.startShipping(ship.Config{}).write("a")
+	p.shipped()
+	p.stopShipping()
+	back := s.start(snapshot)
+	back.fill(100)
+	back.startShipping(ship.Config{})
+	eventually(t, "the shipper refuses", func() bool { return errors.Is(back.shipper.Status().Err, ship.ErrSuperseded) })
+}
+
+// Each round kills the primary with uploads in flight and requests failing.
+func TestRandomFailovers(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := newSite(t)
+	p := s.initdb("wal_keep_size=32MB").startShipping(ship.Config{})
+	first := p.backup(p)
+	points := map[xlog.LSN]string{}
+	random := func(n int) int { return int(crc32.ChecksumIEEE([]byte(strconv.Itoa(n))) >> 4) }
+	var requests atomic.Int64
+	for round := range 50 {
+		next := p.seedStandby()
+		s.faults.SetHook(func(buckettest.Op, string) error {
+			if random(int(requests.Add(1)))%10 == 0 {
+				return errOutage
+			}
+			return nil
+		})
+		p.fill(random(round) % 50 * (random(-round) % 50))
+		p.write(fmt.Sprint(round, " "))
+		if round%7 == 0 {
+			points[p.lsn()] = p.ledger()
+		}
+		next.catchUp(p)
+		p.stopShipping()
+		p.kill()
+		check(t, os.RemoveAll(p.data))
+		s.faults.SetHook(nil)
+		equal(t, "gaps", len(s.catalog().Gaps()), 0)
+		next.promote()
+		if p = next.startShipping(ship.Config{}); round%10 == 9 {
+			p.backup(p)
+		}
+	}
+	for lsn, want := range points {
+		s.restores(want, "--to-lsn", lsn.String())
+	}
+	s.restores(p.ledger(), "--backup", first.ID)
+}

@@ -1,0 +1,136 @@
+package cli
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/url"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/branch"
+	"github.com/holdfast-db/holdfast/internal/archive/restore"
+	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+	"github.com/holdfast-db/holdfast/internal/bucket"
+)
+
+// archiveFlags locates an archive.
+type archiveFlags struct {
+	options   archive.Options
+	pathStyle bool
+}
+
+func (f *archiveFlags) register(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&f.options.URL, "from", "", "the archive, as `URL/CLUSTER`: s3://bucket/prefix/shop or file:///backups/shop")
+	f.registerAccess(cmd, "")
+	cmd.Flags().StringVar(&f.options.AgeIdentityFile, "age-identity-file", "", "`file` with the private key of an encrypted archive")
+}
+
+// registerAccess adds the flags of bucket.Options other than the URL.
+func (f *archiveFlags) registerAccess(cmd *cobra.Command, prefix string) {
+	flags, o := cmd.Flags(), &f.options
+	flags.StringVar(&o.Endpoint, prefix+"endpoint", "", "`URL` of the S3 server (default: $AWS_ENDPOINT_URL, then AWS)")
+	flags.StringVar(&o.Region, prefix+"region", "", "S3 `region` (default: $AWS_REGION, then us-east-1)")
+	flags.BoolFunc(prefix+"path-style", "put the bucket's name in the request path (default: true with an endpoint)", func(value string) (err error) {
+		o.PathStyle = &f.pathStyle
+		f.pathStyle, err = strconv.ParseBool(value)
+		return err
+	})
+	flags.StringVar(&o.CAFile, prefix+"ca-file", "", "PEM `file` with the CA of the S3 server")
+	flags.StringVar(&o.CredentialsFile, prefix+"credentials-file", "", "AWS credentials `file` (default: the environment, ~/.aws, then the instance role)")
+	flags.StringVar(&o.Profile, prefix+"aws-profile", "", "`name` of the profile in the AWS credentials file")
+}
+
+func (f *archiveFlags) open(ctx context.Context) (*archive.Archive, error) {
+	o := f.options
+	if o.URL == "" {
+		return nil, errors.New("name the archive with --from URL/CLUSTER, as in --from s3://bucket/prefix/shop")
+	}
+	if strings.HasPrefix(o.URL, "/") || strings.HasPrefix(o.URL, ".") {
+		dir, err := filepath.Abs(o.URL)
+		if err != nil {
+			return nil, err
+		}
+		o.URL = (&url.URL{Scheme: "file", Path: dir}).String()
+	}
+	return archive.OpenURL(ctx, o)
+}
+
+// load opens the archive and lists it along a timeline; 0 is the latest.
+func (f *archiveFlags) load(ctx context.Context, timeline xlog.Timeline) (*archive.Archive, *archive.Catalog, error) {
+	a, err := f.open(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	c, err := a.Load(ctx, timeline)
+	return a, c, archiveError(err)
+}
+
+// archiveError gives an error of the archive packages its exit code.
+func archiveError(err error) error {
+	is := func(targets ...error) bool {
+		return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
+	}
+	switch {
+	case archive.IsDamage(err), is(restore.ErrRecovery):
+		return withCode(exitBroken, err)
+	case is(archive.ErrOtherCluster, restore.ErrNotEmpty, restore.ErrNoSpace, branch.ErrExists):
+		return withCode(exitRefused, err)
+	case is(bucket.ErrDenied, bucket.ErrNoBucket, archive.ErrNoArchive, archive.ErrNoBackup, archive.ErrEncrypted,
+		restore.ErrUnreachable, restore.ErrInvalid, branch.ErrNotFound):
+		return withCode(exitUsage, err)
+	}
+	return infraError(err)
+}
+
+// archiveProgress shows a changing line on a terminal. Elsewhere it prints a
+// line after two seconds, and then every ten.
+func archiveProgress(env Env) (report archive.ProgressFunc, done func()) {
+	line := newProgress(env.Stderr)
+	var mu sync.Mutex
+	next := time.Now().Add(2 * time.Second)
+	return func(p archive.Progress) {
+		text := p.Phase
+		if p.Total > 0 {
+			text += fmt.Sprintf(": %s of %s (%d%%)", storageSize(p.Done), storageSize(p.Total), 100*p.Done/p.Total)
+		} else if p.Done > 0 {
+			text += ": " + storageSize(p.Done)
+		}
+		line.Live(text)
+		mu.Lock()
+		defer mu.Unlock()
+		if !line.terminal && time.Now().After(next) {
+			next = time.Now().Add(10 * time.Second)
+			line.Step(text)
+		}
+	}, line.done
+}
+
+func storageSize(n int64) string {
+	size, unit := float64(n)/1024, 0
+	for ; size >= 1024 && unit < 3; unit++ {
+		size /= 1024
+	}
+	return fmt.Sprintf("%.1f %cB", size, "kMGT"[unit])
+}
+
+// printResult prints value as JSON, or through text.
+func printResult[T any](env Env, asJSON bool, value T, text func(io.Writer, T)) error {
+	if !asJSON {
+		text(env.Stdout, value)
+		return nil
+	}
+	out := json.NewEncoder(env.Stdout)
+	out.SetIndent("", "  ")
+	out.SetEscapeHTML(false)
+	return out.Encode(value)
+}

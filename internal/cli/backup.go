@@ -1,0 +1,158 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"text/tabwriter"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+)
+
+func newBackupCmd(env Env) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:     "backup",
+		Short:   "List, verify and prune backups",
+		Example: "  holdfast backup list --from s3://backups/pg/shop\n  holdfast backup verify --from s3://backups/pg/shop",
+		Args:    knownCommand,
+		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+	}
+	cmd.AddCommand(newBackupListCmd(env), newBackupVerifyCmd(env), newBackupPruneCmd(env), newBackupPinCmd(env), newBackupCopyCmd(env))
+	return cmd
+}
+
+// backupListing is the JSON of `backup list`.
+type backupListing struct {
+	Archive string `json:"archive"`
+	archive.Identity
+	Timeline    xlog.Timeline   `json:"timeline"`
+	EndLSN      xlog.LSN        `json:"end_lsn"`
+	NeedsBackup bool            `json:"needs_backup"`
+	Ranges      []archive.Range `json:"ranges"`
+	Gaps        []archive.Gap   `json:"gaps"`
+	Backups     []listedBackup  `json:"backups"`
+}
+
+type listedBackup struct {
+	archive.Backup
+	Restorable bool `json:"restorable"`
+	OnTimeline bool `json:"on_timeline"`
+}
+
+func newBackupListCmd(env Env) *cobra.Command {
+	var from archiveFlags
+	var timeline xlog.Timeline
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use:     "list",
+		Short:   "List the backups and the time ranges that can be restored",
+		Example: "  holdfast backup list --from s3://backups/pg/shop",
+		Args:    wantArgs(0, 0),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			a, c, err := from.load(cmd.Context(), timeline)
+			if err != nil {
+				return err
+			}
+			l := backupListing{
+				Archive: a.URL(), Identity: c.WAL.Identity, Timeline: c.Timeline(), EndLSN: c.WAL.End, NeedsBackup: c.NeedsBackup(),
+				Ranges: c.Ranges(), Gaps: append([]archive.Gap{}, c.Gaps()...), Backups: []listedBackup{},
+			}
+			for _, b := range c.Backups {
+				l.Backups = append(l.Backups, listedBackup{b, c.Restorable(b), c.OnTimeline(b)})
+			}
+			return printResult(env, asJSON, l, printBackups)
+		},
+	}
+	from.register(cmd)
+	timelineFlag(cmd, &timeline)
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
+	return cmd
+}
+
+func printBackups(w io.Writer, l backupListing) {
+	for _, r := range l.Ranges {
+		fmt.Fprintln(w, "Restorable:", r.Format(time.Local))
+	}
+	for _, g := range l.Gaps {
+		fmt.Fprintf(w, "Gap from LSN %s to %s: %v\n", g.Start, g.End, g.Damage())
+	}
+	if l.NeedsBackup {
+		fmt.Fprintln(w, "No healthy backup leads to the latest commit. Take one with `holdfast backup create`.")
+	}
+	if len(l.Backups) == 0 {
+		return
+	}
+	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(table, "\nBACKUP\tFINISHED\tTIMELINE\tDATABASE\tSTORED\tSTATUS")
+	for _, b := range l.Backups {
+		finished, size, status := "-", "-", b.status()
+		if !b.EndTime.IsZero() {
+			finished = b.EndTime.Local().Format(time.DateTime + " MST")
+		}
+		if b.Size > 0 {
+			size = storageSize(b.Size)
+		}
+		if b.Pin != archive.PinNone {
+			status += ", pinned"
+		}
+		fmt.Fprintf(table, "%s\t%s\t%d\t%s\t%s\t%s\n", b.ID, finished, b.Timeline, size, storageSize(b.StoredSize), status)
+	}
+	_ = table.Flush()
+}
+
+func (b listedBackup) status() string {
+	switch v := b.Verification; {
+	case b.Damage != nil:
+		return "DAMAGED: " + b.Damage.Key + " is " + b.Damage.Reason
+	case !b.OnTimeline:
+		return "on another timeline"
+	case !b.Restorable:
+		return "WAL MISSING"
+	case v == nil:
+		return "not verified"
+	case v.OK:
+		return "verified " + v.Time.Local().Format(time.DateTime)
+	default:
+		return "FAILED verification " + v.Time.Local().Format(time.DateTime)
+	}
+}
+
+func newBackupCopyCmd(env Env) *cobra.Command {
+	var from, to archiveFlags
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use:     "copy --to URL/CLUSTER",
+		Short:   "Copy an archive to another bucket",
+		Long:    "Copy the backups and WAL that the destination lacks. The cluster can keep running.\nRun it again to update the copy. Backups deleted from the source stay in the copy.",
+		Example: "  holdfast backup copy --from s3://backups/pg/shop --to file:///mnt/offsite/shop",
+		Args:    wantArgs(0, 0),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if to.options.URL == "" {
+				return errors.New("name the destination with --to URL/CLUSTER")
+			}
+			src, srcErr := from.open(cmd.Context())
+			dst, err := to.open(cmd.Context())
+			if err = cmp.Or(srcErr, err); err != nil {
+				return err
+			}
+			show, done := archiveProgress(env)
+			copied, err := archive.Copy(cmd.Context(), dst, src, show)
+			if done(); err != nil {
+				return archiveError(err)
+			}
+			return printResult(env, asJSON, copied, func(w io.Writer, r archive.CopyResult) {
+				fmt.Fprintf(w, "Copied %d objects (%s). %s has WAL up to LSN %s.\n", r.Objects, storageSize(r.Bytes), dst.URL(), r.EndLSN)
+			})
+		},
+	}
+	from.register(cmd)
+	cmd.Flags().StringVar(&to.options.URL, "to", "", "the destination, as `URL/CLUSTER`")
+	to.registerAccess(cmd, "to-")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
+	return cmd
+}

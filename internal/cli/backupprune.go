@@ -1,0 +1,92 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/config"
+)
+
+func newBackupPruneCmd(env Env) *cobra.Command {
+	var from archiveFlags
+	var keep archive.Retention
+	var dryRun, asJSON bool
+	cmd := &cobra.Command{
+		Use:   "prune",
+		Short: "Delete old backups and the WAL that only they need",
+		Long: `Delete the backups that neither --keep nor --keep-for needs, and the WAL before the oldest kept backup.
+The newest healthy backup and pinned backups always stay. Damaged backups do not count as kept.`,
+		Example: "  holdfast backup prune --from s3://backups/pg/shop --keep-for 14d --keep 2 --dry-run",
+		Args:    wantArgs(0, 0),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if keep.Backups < 0 || keep.Window < 0 || keep == (archive.Retention{}) {
+				return errors.New("say what to keep: --keep N for at least one backup, --keep-for 14d, or both")
+			}
+			a, c, err := from.load(cmd.Context(), 0)
+			if err != nil {
+				return err
+			}
+			plan, err := c.PlanPrune(keep, time.Now())
+			verb := "Would delete"
+			if err == nil && !dryRun {
+				verb, err = "Deleted", a.Prune(cmd.Context(), plan)
+			}
+			if err != nil {
+				return archiveError(err)
+			}
+			return printResult(env, asJSON, plan, func(w io.Writer, p archive.PrunePlan) {
+				fmt.Fprintf(w, "%s %s.\n  Backups: %s\n  WAL segments: %d\nKept: %s\n", verb, storageSize(p.Bytes),
+					cmp.Or(strings.Join(p.Delete, ", "), "none"), p.Segments, cmp.Or(strings.Join(p.Keep, ", "), "none"))
+			})
+		},
+	}
+	from.register(cmd)
+	cmd.Flags().IntVar(&keep.Backups, "keep", 0, "keep at least this `number` of backups")
+	cmd.Flags().Func("keep-for", "keep every point of this `period` restorable, such as 14d", func(text string) (err error) {
+		keep.Window, err = config.ParseDuration(text)
+		return err
+	})
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "show what would be deleted")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
+	return cmd
+}
+
+func newBackupPinCmd(env Env) *cobra.Command {
+	var from archiveFlags
+	var release bool
+	cmd := &cobra.Command{
+		Use:     "pin BACKUP",
+		Short:   "Exempt a backup from retention",
+		Long:    "Keep a backup, and the WAL that makes it consistent, until the pin is released.",
+		Example: "  holdfast backup pin 20260301T020000 --from s3://backups/pg/shop",
+		Args:    wantArgs(1, 1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			a, c, err := from.load(cmd.Context(), 0)
+			if err != nil {
+				return err
+			}
+			b, err := c.Backup(args[0])
+			pin, verb := cmp.Or(b.Pin, archive.PinStandalone), "Pinned"
+			if release {
+				pin, verb = archive.PinNone, "Released"
+			}
+			if err == nil {
+				err = a.SetPin(cmd.Context(), b.ID, pin)
+			}
+			if err == nil {
+				fmt.Fprintf(env.Stdout, "%s backup %s.\n", verb, b.ID)
+			}
+			return archiveError(err)
+		},
+	}
+	from.register(cmd)
+	cmd.Flags().BoolVar(&release, "release", false, "remove the pin")
+	return cmd
+}

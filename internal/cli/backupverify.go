@@ -1,0 +1,84 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/restore"
+)
+
+func newBackupVerifyCmd(env Env) *cobra.Command {
+	var from archiveFlags
+	var recovery recoveryFlags
+	var checksumsOnly, asJSON bool
+	cmd := &cobra.Command{
+		Use:   "verify [BACKUP]",
+		Short: "Prove that a backup restores",
+		Long: `Check the checksums of all backups and WAL. Then restore the newest backup to scratch space,
+run pg_verifybackup, replay the WAL, run pg_amcheck, and record the result in the archive.
+With a backup ID, check and restore only that backup and the WAL after it.
+
+Exit code 3 means that a check failed. Exit code 2 means that a check could not run.`,
+		Example: "  holdfast backup verify --from s3://backups/pg/shop\n  holdfast backup verify --from s3://backups/pg/shop --checksums-only",
+		Args:    wantArgs(0, 1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			a, err := from.open(cmd.Context())
+			if err != nil {
+				return err
+			}
+			o := restore.VerifyOptions{Options: recovery.options, ChecksumsOnly: checksumsOnly}
+			if len(args) > 0 {
+				o.Backup = args[0]
+			}
+			var done func()
+			o.Progress, done = archiveProgress(env)
+			v, err := restore.Verify(cmd.Context(), a, o)
+			if done(); errors.Is(err, restore.ErrNotRecorded) {
+				fmt.Fprintln(env.Stderr, "warning:", err)
+			} else if err != nil {
+				return archiveError(err)
+			}
+			if err := printResult(env, asJSON, v, printVerification); v.OK {
+				return err
+			}
+			return withCode(exitBroken, errSilent)
+		},
+	}
+	from.register(cmd)
+	recovery.register(cmd, env)
+	cmd.Flags().StringVar(&recovery.options.Dir, "scratch", "/var/tmp", "`directory` with room for a copy of the database")
+	cmd.Flags().BoolVar(&checksumsOnly, "checksums-only", false, "read every object, but restore nothing")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
+	return cmd
+}
+
+func printVerification(w io.Writer, v archive.Verification) {
+	switch {
+	case !v.OK:
+		fmt.Fprintln(w, "Verification FAILED.")
+	case v.EndLSN == 0:
+		fmt.Fprintln(w, "All checksums match. No restore was tried.")
+	default:
+		fmt.Fprintf(w, "Verification passed in %.1f s.\n", v.Seconds)
+	}
+	for _, d := range v.Damage {
+		fmt.Fprintf(w, "  %s is %s\n", d.Key, d.Reason)
+	}
+	if v.Failure != "" {
+		fmt.Fprintln(w, v.Failure)
+	}
+	if v.EndLSN != 0 {
+		fmt.Fprintf(w, "Restored backup %s up to LSN %s. Passed: %s.\n", v.Backup, v.EndLSN, strings.Join(v.Passed, ", "))
+	}
+	for _, why := range v.Skipped {
+		fmt.Fprintf(w, "Skipped %s.\n", why)
+	}
+	if len(v.Damage) > 0 {
+		fmt.Fprintln(w, "Replace these objects from a copy, or take a new backup with `holdfast backup create`.")
+	}
+}

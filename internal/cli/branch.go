@@ -1,0 +1,147 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"path/filepath"
+	"text/tabwriter"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/archive/branch"
+)
+
+// branchFlags are shared by the subcommands of `branch`.
+type branchFlags struct {
+	env    Env
+	dir    string
+	asJSON bool
+}
+
+func (f *branchFlags) store() branch.Store {
+	fallback := "/var/lib/holdfast-branches"
+	if !f.env.Root {
+		fallback = filepath.Join(cmp.Or(f.env.Getenv("XDG_DATA_HOME"), filepath.Join(f.env.Getenv("HOME"), ".local/share")), "holdfast/branches")
+	}
+	return branch.Store(cmp.Or(f.dir, f.env.Getenv("HOLDFAST_BRANCHES"), fallback))
+}
+
+func newBranchCmd(env Env) *cobra.Command {
+	f := &branchFlags{env: env}
+	cmd := &cobra.Command{
+		Use:   "branch",
+		Short: "Run writable copies of a database from its archive",
+		Long: `A branch is a full copy of the database that runs on another port of this host.
+It never writes to the archive, and its subscriptions are disabled.
+
+Branches live in --dir, $HOLDFAST_BRANCHES, /var/lib/holdfast-branches for root,
+or ~/.local/share/holdfast/branches.`,
+		Example: "  holdfast branch create trial --from s3://backups/pg/shop\n  holdfast branch drop trial",
+		Args:    knownCommand,
+		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+	}
+	cmd.PersistentFlags().StringVar(&f.dir, "dir", "", "`directory` that holds the branches")
+	for _, sub := range []*cobra.Command{f.createCmd(), f.listCmd(), f.startCmd()} {
+		sub.Flags().BoolVar(&f.asJSON, "json", false, "print JSON")
+		cmd.AddCommand(sub)
+	}
+	cmd.AddCommand(f.dropCmd())
+	return cmd
+}
+
+func (f *branchFlags) createCmd() *cobra.Command {
+	var from archiveFlags
+	var recovery recoveryFlags
+	var port uint16
+	cmd := &cobra.Command{
+		Use:     "create NAME",
+		Short:   "Restore a copy of the database and start it",
+		Example: `  holdfast branch create before-drop --from s3://backups/pg/shop --to-time "10 minutes ago"`,
+		Args:    wantArgs(1, 1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			a, err := from.open(cmd.Context())
+			if err != nil {
+				return err
+			}
+			o := recovery.options
+			announceTarget(f.env, a, o.Target)
+			var done func()
+			o.Progress, done = archiveProgress(f.env)
+			b, err := f.store().Create(cmd.Context(), a, args[0], int(port), o)
+			if done(); err != nil {
+				return archiveError(err)
+			}
+			return printResult(f.env, f.asJSON, b, printBranch)
+		},
+	}
+	from.register(cmd)
+	recovery.register(cmd, f.env)
+	recovery.registerTarget(cmd)
+	cmd.Flags().Uint16Var(&port, "port", 0, "`port` on 127.0.0.1 (default: the first free one from 5500)")
+	return cmd
+}
+
+func printBranch(w io.Writer, b branch.Branch) {
+	fmt.Fprintf(w, "Branch %s is running on 127.0.0.1:%d. Roles have the same passwords as in the source.\n", b.Name, b.Port)
+	fmt.Fprintf(w, "Last commit from the source: %s\n\nConnect as the superuser:\n  psql %s\n", lastCommitText(b.Result), shellWord(b.DSN))
+}
+
+func (f *branchFlags) listCmd() *cobra.Command {
+	return &cobra.Command{
+		Use:     "list",
+		Short:   "List the branches on this host",
+		Example: "  holdfast branch list",
+		Args:    wantArgs(0, 0),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			all, err := f.store().List(cmd.Context())
+			if err != nil {
+				return archiveError(err)
+			}
+			return printResult(f.env, f.asJSON, all, func(w io.Writer, all []branch.Branch) {
+				if len(all) == 0 {
+					fmt.Fprintf(w, "No branches in %s. Create one with `holdfast branch create`.\n", f.store())
+					return
+				}
+				table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+				fmt.Fprintln(table, "NAME\tSTATE\tPORT\tLAST SOURCE COMMIT\tSOURCE")
+				for _, b := range all {
+					fmt.Fprintf(table, "%s\t%s\t%d\t%s\t%s\n", b.Name, b.State, b.Port, lastCommitText(b.Result), b.Source)
+				}
+				_ = table.Flush()
+			})
+		},
+	}
+}
+
+func (f *branchFlags) startCmd() *cobra.Command {
+	return &cobra.Command{
+		Use:     "start NAME",
+		Short:   "Start a stopped branch, as after a reboot",
+		Example: "  holdfast branch start trial",
+		Args:    wantArgs(1, 1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			b, err := f.store().Start(cmd.Context(), args[0])
+			if err != nil {
+				return archiveError(err)
+			}
+			return printResult(f.env, f.asJSON, b, printBranch)
+		},
+	}
+}
+
+func (f *branchFlags) dropCmd() *cobra.Command {
+	return &cobra.Command{
+		Use:     "drop NAME",
+		Short:   "Stop a branch and delete its data",
+		Example: "  holdfast branch drop trial",
+		Args:    wantArgs(1, 1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			err := f.store().Drop(cmd.Context(), args[0])
+			if err == nil {
+				fmt.Fprintf(f.env.Stdout, "Dropped branch %s.\n", args[0])
+			}
+			return archiveError(err)
+		},
+	}
+}

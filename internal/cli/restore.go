@@ -1,0 +1,170 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/restore"
+	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+)
+
+// recoveryFlags are the flags of every command that recovers a backup.
+type recoveryFlags struct {
+	options restore.Options
+}
+
+func (f *recoveryFlags) register(cmd *cobra.Command, env Env) {
+	flags, o := cmd.Flags(), &f.options
+	o.BinDir = env.Getenv("HOLDFAST_PG_BINDIR")
+	flags.StringVar(&o.Backup, "backup", "", "`ID` of the base backup (default: the newest that fits)")
+	timelineFlag(cmd, &o.Timeline)
+	flags.Func("pg-bin", "`directory` of PostgreSQL's programs (default: found by the backup's version)", func(dir string) error { o.BinDir = dir; return nil })
+	flags.StringVar(&o.OSUser, "user", "postgres", "system `user` that runs PostgreSQL when you are root")
+	flags.IntVarP(&o.Jobs, "jobs", "j", 0, "parallel downloads (default: the number of CPUs, from 2 to 8)")
+	o.Settings = pairsFlag(cmd, "set", "override a PostgreSQL setting, as `NAME=VALUE`; repeatable")
+}
+
+func timelineFlag(cmd *cobra.Command, t *xlog.Timeline) {
+	cmd.Flags().Uint32Var((*uint32)(t), "timeline", 0, "`number` of the timeline to follow (default: the latest)")
+}
+
+// pairsFlag adds a repeatable NAME=VALUE flag whose values may contain commas.
+func pairsFlag(cmd *cobra.Command, name, usage string) map[string]string {
+	pairs := map[string]string{}
+	cmd.Flags().Func(name, usage, func(text string) error {
+		key, value, ok := strings.Cut(text, "=")
+		if !ok {
+			return errors.New("it needs an equals sign")
+		}
+		pairs[strings.TrimSpace(key)] = strings.TrimSpace(value)
+		return nil
+	})
+	return pairs
+}
+
+// registerTarget adds the target flags. An empty value, as from an unset shell
+// variable, is an error and never means the latest commit.
+func (f *recoveryFlags) registerTarget(cmd *cobra.Command) {
+	add := func(name, usage, hint string, parse func(string) (restore.Target, error)) {
+		cmd.Flags().Func(name, usage, func(text string) (err error) {
+			if f.options.Target != (restore.Target{}) {
+				return errors.New("give only one of --to-time, --to-lsn, --to-name and --before-xid")
+			}
+			if f.options.Target, err = parse(text); hint != "" && (err != nil || f.options.Target == restore.Target{}) {
+				return errors.New(hint)
+			}
+			return err
+		})
+	}
+	add("to-time", "restore the commits up to this `time`: \"2026-03-01 14:30\", \"14:30 UTC\", \"10 minutes ago\"", "", func(s string) (restore.Target, error) {
+		t, err := restore.ParseTime(s, time.Now())
+		return restore.Target{Time: t}, err
+	})
+	add("to-lsn", "restore the WAL before this `LSN`", "write an LSN like 0/3000148", func(s string) (restore.Target, error) {
+		lsn, err := xlog.ParseLSN(strings.TrimSpace(s))
+		return restore.Target{LSN: lsn}, err
+	})
+	add("to-name", "restore up to the `name` given to pg_create_restore_point()", "the name is empty", func(s string) (restore.Target, error) {
+		return restore.Target{Name: s}, nil
+	})
+	add("before-xid", "restore up to just before the commit of this transaction `ID`", "write a transaction ID like 7421", func(s string) (restore.Target, error) {
+		xid, err := strconv.ParseUint(strings.TrimSpace(s), 10, 64)
+		return restore.Target{BeforeXID: uint32(xid)}, err // WAL has no epoch
+	})
+}
+
+// announceTarget says how the target was understood, before a long wait.
+func announceTarget(env Env, a *archive.Archive, t restore.Target) {
+	text := t.String()
+	if zone, offset := t.Time.Zone(); offset != 0 {
+		text += fmt.Sprintf(" (time zone %s; %s UTC)", cmp.Or(zone, "as given"), t.Time.UTC().Format(time.DateTime))
+	} else if !t.Time.IsZero() {
+		text += " (time zone UTC)"
+	}
+	fmt.Fprintf(env.Stderr, "Restoring %s to %s\n", a.URL(), text)
+}
+
+func newRestoreCmd(env Env) *cobra.Command {
+	var from archiveFlags
+	var recovery recoveryFlags
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use:   "restore --from URL/CLUSTER --to DIR",
+		Short: "Restore a database from its archive, to any point in time",
+		Long: `Restore a base backup and replay WAL, by default up to the latest archived commit.
+The result is a recovered, stopped data directory that pg_ctl starts.
+
+The command needs read access to the archive and PostgreSQL of the same major version.
+It needs no running cluster and changes none. If it fails, it removes what it wrote.`,
+		Example: `  holdfast restore --from s3://backups/pg/shop --to /srv/restored
+  holdfast restore --from file:///backups/shop --to /srv/restored --to-time "10 minutes ago"`,
+		Args: wantArgs(0, 0),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			o := recovery.options
+			if o.Dir == "" {
+				return errors.New("name a new or empty directory with --to DIR")
+			}
+			a, err := from.open(cmd.Context())
+			if err != nil {
+				return err
+			}
+			announceTarget(env, a, o.Target)
+			var done func()
+			o.Progress, done = archiveProgress(env)
+			restored, err := restore.Run(cmd.Context(), a, o)
+			if done(); err != nil {
+				return archiveError(err)
+			}
+			return printResult(env, asJSON, restored, func(w io.Writer, r restore.Result) { printRestored(w, r, env.Root) })
+		},
+	}
+	from.register(cmd)
+	recovery.register(cmd, env)
+	recovery.registerTarget(cmd)
+	cmd.Flags().StringVar(&recovery.options.Dir, "to", "", "new or empty data `directory`")
+	recovery.options.Tablespaces = pairsFlag(cmd, "tablespace", "where a tablespace goes, as `NAME=DIR`; repeatable (default: beside the data directory)")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
+	return cmd
+}
+
+func printRestored(w io.Writer, r restore.Result, root bool) {
+	fmt.Fprintf(w, "Restored %s from backup %s.\nLast commit: %s (LSN %s, new timeline %d)\n", r.Dir, r.Backup, lastCommitText(r), r.EndLSN, r.Timeline)
+	for _, t := range r.Tablespaces {
+		fmt.Fprintf(w, "Tablespace %s is in %s.\n", t.Name, t.Location)
+	}
+	for _, note := range r.Notes {
+		fmt.Fprintln(w, note)
+	}
+	command := fmt.Sprintf("%s -D %s -o '-p 5433' start", shellWord(filepath.Join(r.BinDir, "pg_ctl")), shellWord(r.Dir))
+	if root {
+		command = "runuser -u " + shellWord(r.OSUser) + " -- " + command
+	}
+	fmt.Fprintf(w, "\nStart it on a free port:\n  %s\n", command)
+}
+
+func lastCommitText(r restore.Result) string {
+	if r.LastCommit.IsZero() {
+		return "before the backup"
+	}
+	return r.LastCommit.Local().Format(archive.TimeFormat)
+}
+
+var plainWord = regexp.MustCompile(`^[\w./-]+$`)
+
+// shellWord quotes s for a command that the user can paste.
+func shellWord(s string) string {
+	if plainWord.MatchString(s) {
+		return s
+	}
+	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
+}
