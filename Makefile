@@ -6,6 +6,8 @@ VERSION     := $(shell git describe --always --dirty --tags 2>/dev/null || echo 
 BIN         := bin/holdfast
 LINT_VERSION := v2.15.0
 NFPM_VERSION := v2.48.0
+# internal/testutil/s3test names this version too.
+VERSITYGW_VERSION := v1.8.0
 export CGO_ENABLED := 0
 # Builds, lint and tests share compiled packages only if all of them trim paths.
 export GOFLAGS := $(shell go env GOFLAGS) -trimpath
@@ -39,8 +41,15 @@ docs-check: build ## fail if docs/reference/cli.md is out of date
 deps: ## install the Debian packages that the lab needs
 	@scripts/deps
 
-deps-test: ## install the programs that the tests need
+deps-test: .tools/versitygw-$(VERSITYGW_VERSION) ## install the programs that the tests need
 	@scripts/deps test
+
+.tools/versitygw-$(VERSITYGW_VERSION):
+	GOBIN=$(CURDIR)/.tools go install github.com/versity/versitygw/cmd/versitygw@$(VERSITYGW_VERSION)
+	@mv .tools/versitygw $@
+
+.tools/garage/bin/garage:
+	@micromamba create -y -q -p $(CURDIR)/.tools/garage --override-channels -c conda-forge garage || echo "cannot install Garage: its tests will be skipped"
 
 demo: deps build ## compare three setups through a power cut (about 3 minutes)
 	@scripts/demo
@@ -48,7 +57,7 @@ demo: deps build ## compare three setups through a power cut (about 3 minutes)
 test: deps-test build lint docs-check ## lint and the default suite (under 8 minutes on two cores)
 	@scripts/test
 
-test-all: deps-test build lint docs-check cross sim ## every test at full length, and the rolling upgrade (hours)
+test-all: deps-test .tools/garage/bin/garage build lint docs-check cross sim ## every test at full length, and the rolling upgrade (hours)
 	@scripts/majors
 	@HOLDFAST_LONG=1 scripts/test
 
