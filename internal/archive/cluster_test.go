@@ -26,7 +26,7 @@ func TestArchiveOfAnAgentsServer(t *testing.T) {
 	check(t, err)
 	_, err = basebackup.Create(t.Context(), s.store, basebackup.Options{Server: standby, SwitchWAL: p.SwitchWAL, WALTimeout: 30 * time.Second})
 	check(t, err)
-	p.sql("CREATE TABLE ledger (id serial, entry text)")
+	p.sql("CREATE TABLE public.ledger (id serial, entry text)")
 	p.write("a")
 	check(t, p.shipper.Flush(t.Context(), p.lsn()))
 	eventually(t, "probes go by without an upload", func() bool { st := p.shipper.Status(); return st.Durable > st.Stored+500 })

@@ -122,7 +122,7 @@ func TestWeRestoreBarmansArchive(t *testing.T) {
 	push := barman(s, gateway, "wal-archive --bzip2")
 	p := s.initdb("archive_mode=on", "archive_command='"+push+"%p'")
 	p.sql("CREATE TABLESPACE extra LOCATION '"+s.mkdir()+"'", "ALTER TABLE ledger SET TABLESPACE extra")
-	s.shell(barman(s, gateway, "backup --gzip --immediate-checkpoint --max-archive-size 10M -U postgres -h "+p.socket))
+	s.shell(barman(s, gateway, "backup --gzip --immediate-checkpoint --max-archive-size 10MB -U postgres -h "+p.socket))
 	p.write("a")
 	afterA := p.sql("SELECT clock_timestamp()")
 	p.write("b")

@@ -131,6 +131,12 @@ func (j *job) uploadTablespace(ctx context.Context, oid uint32) error {
 	for part := 0; part == 0 || readErr == nil; part++ {
 		err := j.upload(ctx, archive.TarName(oid, part), func(w io.Writer) error {
 			out := tar.NewWriter(w)
+			if part == 0 && readErr == nil { // barman takes the directory's mode and owner from this entry
+				top := &tar.Header{Name: "./", Typeflag: tar.TypeDir, Mode: 0o700, Uid: header.Uid, Gid: header.Gid, Uname: header.Uname, Gname: header.Gname, ModTime: header.ModTime}
+				if err := out.WriteHeader(top); err != nil {
+					return err
+				}
+			}
 			for size := int64(0); readErr == nil && (size == 0 || size+header.Size <= j.PartSize); header, readErr = in.Next() {
 				if err := j.copyEntry(out, header, in, buf); err != nil {
 					return err

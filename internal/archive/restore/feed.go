@@ -45,7 +45,7 @@ type feed struct {
 	tablespaces []uint32 // created after the backup began
 }
 
-// startFeed calls fail on any error, and then never answers PostgreSQL again.
+// startFeed calls fail on any error, which must cancel ctx. That aborts recovery.
 func startFeed(ctx context.Context, j *job, fail func(error)) (f *feed, err error) {
 	f = &feed{job: j, ready: make(chan xlog.LSN, spoolBytes/j.backup.SegmentSize)}
 	if _, err := localpg.Output(j.install.Command(ctx, j.Dir, "/bin/sh", "-c", "mkfifo -m 600 "+requestPipe+" "+replyPipe)); err != nil {
@@ -59,6 +59,7 @@ func startFeed(ctx context.Context, j *job, fail func(error)) (f *feed, err erro
 		return nil, errors.Join(err, f.requests.Close())
 	}
 	ctx, f.cancel = context.WithCancel(ctx)
+	context.AfterFunc(ctx, func() { _, _ = f.replies.WriteString("200\n") })
 	for _, run := range []func(context.Context) error{f.download, f.serve} {
 		f.wg.Go(func() {
 			if err := run(ctx); err != nil && ctx.Err() == nil {

@@ -154,7 +154,7 @@ func tool(t testing.TB, name string) string {
 			return program
 		}
 	}
-	t.Skipf("needs .tools/%s: run make deps-test", name)
+	t.Skipf("needs .tools/%s: make deps-test installs versitygw, make test-all also Garage", name)
 	return ""
 }
 
