@@ -19,7 +19,7 @@ type clusterInit struct {
 	spec            clustergen.Spec
 	layout          clustergen.Layout
 	nodes           []string
-	out             string
+	out, memory     string
 	port, agentPort int
 }
 
@@ -35,7 +35,7 @@ func newClusterInitCmd(env Env) *cobra.Command {
 			"  witness      votes in Raft and runs no Postgres\n" +
 			"  reader       a read replica: never synchronous, never promoted automatically\n" +
 			"  priority=N   failover priority; higher wins",
-		Example: "  holdfast cluster init orders --node a=10.0.0.1 --node b=10.0.0.2 --node c=10.0.0.3\n" +
+		Example: "  holdfast cluster init orders --memory 16GB --node a=10.0.0.1 --node b=10.0.0.2 --node c=10.0.0.3\n" +
 			"  holdfast cluster init orders --node a=10.0.0.1,zone=fra --node b=10.0.0.2,zone=nbg --node w=10.0.0.3,witness",
 		Args: wantArgs(1, 1),
 		RunE: func(_ *cobra.Command, args []string) error { return runClusterInit(env, o, args[0]) },
@@ -55,7 +55,8 @@ func newClusterInitCmd(env Env) *cobra.Command {
 	f.IntVar(&o.port, "port", 5432, "Postgres port")
 	f.IntVar(&o.agentPort, "agent-port", 7400, "port for traffic between agents")
 	f.IntVar(&o.layout.HTTPPort, "http-port", 7480, "port for health checks and metrics, on 127.0.0.1")
-	f.StringArrayVar(&o.spec.HBA, "hba", []string{"host all all samenet scram-sha-256"}, "pg_hba.conf rule for clients; repeatable, replaces the default")
+	f.StringArrayVar(&o.spec.HBA, "hba", nil, "pg_hba.conf rule for clients; repeatable (default: password logins from the members' subnet and private network)")
+	f.StringVar(&o.memory, "memory", "", "RAM of each host, such as 16GB, to size shared_buffers and other memory settings")
 	_ = cmd.MarkFlagRequired("node")
 	return cmd
 }
@@ -76,6 +77,15 @@ func runClusterInit(env Env, o clusterInit, name string) error {
 			return err
 		}
 		o.spec.Nodes = append(o.spec.Nodes, clustergen.Node{Member: m, Layout: *l})
+	}
+	if o.spec.HBA == nil {
+		o.spec.HBA = clustergen.DefaultHBA(o.spec.Nodes)
+	}
+	if o.memory != "" {
+		var err error
+		if o.spec.Settings, err = clustergen.MemorySettings(o.memory); err != nil {
+			return fmt.Errorf("--memory: %w", err)
+		}
 	}
 	if err := o.spec.Write(o.out); errors.Is(err, clustergen.ErrExists) {
 		return withCode(exitRefused, fmt.Errorf("%w and keys are never overwritten: choose another directory with --out", err))
@@ -114,8 +124,11 @@ func initSteps(o clusterInit) string {
 	p("\n3. The first node runs initdb and the others clone it. Check on any host:\n\n  holdfast status --config %s/node.yaml", etc)
 	p("\nClients may connect by these rules (postgres.hba in each node.yaml):\n\n  %s", strings.Join(o.spec.HBA, "\n  "))
 	if slices.ContainsFunc(o.spec.HBA, func(l string) bool { return slices.Contains(strings.Fields(l), "samenet") }) {
-		p("\nsamenet matches only the hosts' own subnet; other clients get \"no pg_hba.conf entry\". To allow them,\n" +
-			"add a rule such as `hostssl all all 10.1.0.0/16 scram-sha-256` before you copy the directories.")
+		p("\nOther clients get \"no pg_hba.conf entry\". To allow them,\n" +
+			"add a rule such as `hostssl all all 203.0.113.7/32 scram-sha-256` before you copy the directories.")
+	}
+	if o.memory == "" {
+		p("\nWithout --memory, Postgres keeps its small default memory settings (shared_buffers = 128MB).")
 	}
 	return b.String()
 }

@@ -127,8 +127,12 @@ type Instance struct {
 // Settings are server settings, name to value, written in sorted order.
 type Settings map[string]string
 
+// CType is the LC_CTYPE of new databases, in clusters and in the lab. LC_COLLATE stays C:
+// it sorts UTF-8 by code point too, is faster, and does not depend on the C library's version.
+const CType = "C.UTF-8"
+
 // Init makes a new, empty data directory with checksums, scram on every
-// connection and the C locale.
+// connection and the locale of a holdfast cluster.
 func (i *Instance) Init(ctx context.Context, s Settings) error {
 	if err := i.writePassFile(ctx); err != nil {
 		return err
@@ -141,7 +145,7 @@ func (i *Instance) Init(ctx context.Context, s Settings) error {
 	}
 	_, err := i.Run(ctx, Command{
 		Path: i.prog("initdb"),
-		Args: append([]string{"-D", i.DataDir, "-U", i.User, "--pwfile=" + pw, "-A", "scram-sha-256", "-k", "-E", "UTF8", "--locale=C", "--no-instructions"}, i.noSync()...),
+		Args: append([]string{"-D", i.DataDir, "-U", i.User, "--pwfile=" + pw, "-A", "scram-sha-256", "-k", "-E", "UTF8", "--locale=C", "--lc-ctype=" + CType, "--no-instructions"}, i.noSync()...),
 	})
 	_, rmErr := i.Run(context.WithoutCancel(ctx), Command{Path: "/bin/rm", Args: []string{"-f", pw}})
 	if err := errors.Join(err, rmErr); err != nil {

@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/lab/place"
+	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
 // Debian's programs; patroni is a Python script.
@@ -109,7 +110,7 @@ func (p *patroniCluster) config(c *healing, m *member) object {
 					"parameters": rivalSettings(),
 				},
 			},
-			"initdb": []any{object{"encoding": "UTF8"}, object{"locale": "C"}, "data-checksums"},
+			"initdb": []any{object{"encoding": "UTF8"}, object{"locale": "C"}, object{"lc-ctype": postgres.CType}, "data-checksums"},
 		},
 		"postgresql": object{
 			"listen": at(m.pg.Port), "connect_address": at(m.pg.Port),

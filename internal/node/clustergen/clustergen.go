@@ -6,9 +6,11 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -21,8 +23,9 @@ import (
 type Spec struct {
 	Name          string
 	Mode, Profile string
-	K             int      // standbys that must acknowledge a commit
-	HBA           []string // pg_hba.conf rules for clients
+	K             int               // standbys that must acknowledge a commit
+	HBA           []string          // pg_hba.conf rules for clients
+	Settings      map[string]string // of Postgres, on every data node
 	Nodes         []Node
 }
 
@@ -138,7 +141,15 @@ func (s Spec) NodeYAML(self Node) []byte {
 		if self.Bin != "" {
 			p("  bin: %s", self.Bin)
 		}
-		p("  # settings:\n  #   shared_buffers: 2GB\n  hba: # pg_hba.conf rules for clients")
+		if len(s.Settings) == 0 {
+			p("  # settings:\n  #   shared_buffers: 2GB")
+		} else {
+			p("  settings: # for this host; `holdfast config set` overrides them")
+		}
+		for _, name := range slices.Sorted(maps.Keys(s.Settings)) {
+			p("    %s: %q", name, s.Settings[name])
+		}
+		p("  hba: # pg_hba.conf rules for clients")
 		for _, l := range s.HBA {
 			p("    - %q", l)
 		}

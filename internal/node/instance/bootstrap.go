@@ -7,8 +7,10 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
 // bootstrap implements Instance.Create.
@@ -42,23 +44,17 @@ func (dd *dataDirectory) bootstrap(ctx context.Context) (cluster.Incarnation, er
 }
 
 func (dd *dataDirectory) initdb(ctx context.Context) (cluster.Incarnation, error) {
-	// Promotion copies the last segment while writes are down, so small segments speed it up.
 	// No role has a password yet; the agent uses peer authentication.
-	args := []string{"-D", dd.cfg.DataDir, "-U", "postgres", "--auth-local=peer", "--auth-host=scram-sha-256", "-k", "-E", "UTF8", "--locale=C", "--wal-segsize=4"}
+	args := []string{"-D", dd.cfg.DataDir, "-U", "postgres", "--auth-local=peer", "--auth-host=scram-sha-256", "-k", "-E", "UTF8", "--locale=C"}
 	if dd.major >= 14 {
 		args = append(args, "--no-instructions")
 	}
-	_, err := dd.output(dd.command(ctx, "initdb", args...))
-	if err != nil {
-		return 0, err
+	_, err := dd.output(dd.command(ctx, "initdb", append(args, "--lc-ctype="+postgres.CType)...))
+	if err != nil && strings.Contains(err.Error(), "locale name") { // initdb has no distinct exit code
+		dd.log.Warn("locale is not installed; lower(), upper() and ILIKE will handle only ASCII", "locale", postgres.CType)
+		_, err = dd.output(dd.command(ctx, "initdb", args...))
 	}
-	// initdb scales these with the segment size, which would make checkpoints four times as frequent.
-	path := filepath.Join(dd.cfg.DataDir, "postgresql.conf")
-	conf, err := dd.readAsPostgres(path)
 	if err != nil {
-		return 0, err
-	}
-	if err := dd.writeDurable(path, append(conf, "max_wal_size = 1GB\nmin_wal_size = 80MB\n"...)); err != nil {
 		return 0, err
 	}
 	return dd.manage(ctx)

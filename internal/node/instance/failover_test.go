@@ -242,7 +242,7 @@ func TestOutOfReach(t *testing.T) {
 	c, _ := p.recruit("c")
 	p.exec("a", "INSERT INTO public.t (v) VALUES ('nobody has this')")
 	killTree(p.all["a"])
-	p.exec("b", "INSERT INTO public.t (v) SELECT repeat('b alone has this', 100) FROM generate_series(1, 10000)")
+	p.exec("b", "INSERT INTO public.t (v) SELECT repeat('b alone has this', 100) FROM generate_series(1, 30000)")
 	p.do("a", func(id uint64) cluster.Effect { return cluster.Rewind{ID: id, Upstream: p.member("b")} })
 	killTree(p.all["b"])
 	look := func() cluster.Postgres {
@@ -251,7 +251,7 @@ func TestOutOfReach(t *testing.T) {
 		return p.all["a"].monitor.pollWith(t.Context(), w)
 	}
 	// What b wrote while its WAL was copied is not in the copy: a moment that cannot be aimed at.
-	const size = 4 << 20
+	const size = 16 << 20
 	last := uint64(look().End) / size
 	for n := last - 1; n <= last; n++ {
 		if err := os.Remove(filepath.Join(p.all["a"].cfg.DataDir, "pg_wal", wal.Segment{Timeline: 2, Number: n}.Name(size))); err != nil {

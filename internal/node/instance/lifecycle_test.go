@@ -42,9 +42,10 @@ func TestCreateStartStop(t *testing.T) {
 	if d := p.do(t, func(id uint64) cluster.Effect { return cluster.StartPrimary{ID: id} }); d.OK {
 		t.Error("started twice")
 	}
-	var most string
-	if must(t, p.ask(t, "SHOW max_wal_size", &most)); most != "1GB" {
-		t.Errorf("a checkpoint comes after at most %s of WAL: small segments make it less", most)
+	var defaults string
+	const query = "SELECT concat_ws(' ', current_setting('wal_segment_size'), current_setting('max_wal_size'), lower('ÄЖ'), 'É' ILIKE 'é')"
+	if must(t, p.ask(t, query, &defaults)); defaults != "16MB 1GB äж t" {
+		t.Errorf("segment size, max_wal_size and case folding of a new cluster: %s", defaults)
 	}
 	p.begin(cluster.OpenDoor{})
 	p.looks(t, "an open door", func(v cluster.Postgres) bool { return v.DoorOpen })

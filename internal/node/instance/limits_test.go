@@ -129,7 +129,7 @@ func rewindAfterCheckpoints(t *testing.T, end func(*peers)) {
 		}
 		return nil
 	})
-	segments := func(on cluster.NodeID) { // some of 4 MB
+	segments := func(on cluster.NodeID) { // about 20 MB of WAL
 		p.exec(on, "INSERT INTO public.t (v) SELECT repeat(md5(i::text), 60) FROM generate_series(1, 10000) i")
 	}
 	segments("a")

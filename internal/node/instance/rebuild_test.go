@@ -235,7 +235,7 @@ func TestStartsWithFullLog(t *testing.T) {
 func TestStartLacksWAL(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	keep := func(string) error { return nil }
-	blank := func(path string) error { return os.WriteFile(path, make([]byte, 4<<20), 0o600) }
+	blank := func(path string) error { return os.WriteFile(path, make([]byte, 16<<20), 0o600) }
 	for name, lose := range map[string][2]func(segment string) error{ // up to the last checkpoint's, and later ones
 		"what makes it consistent": {keep, os.Remove},
 		"its checkpoint":           {os.Remove, keep},

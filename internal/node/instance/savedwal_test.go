@@ -37,7 +37,7 @@ func TestKeptOnceThereIsRoom(t *testing.T) {
 	if whole, err := p.KeepOldWAL(t.Context()); err != nil || whole || notes() != 0 {
 		t.Errorf("%d directories on a full disk, all in them: %v (%v)", notes(), whole, err)
 	}
-	must(t, os.Truncate(full, 114<<20))
+	must(t, os.Truncate(full, 100<<20))
 	if whole, err := p.KeepOldWAL(t.Context()); err != nil || whole || notes() != 1 {
 		t.Errorf("%d directories with room for a part, all in them: %v (%v)", notes(), whole, err)
 	}
