@@ -26,6 +26,7 @@ func TestStandbySlots(t *testing.T) {
 		p.exec("a", "INSERT INTO public.t (v) VALUES ('x')")
 		p.exec("a", "SELECT pg_switch_wal()")
 	}
+	p.exec("a", "CHECKPOINT")
 	end := p.query("a", "SELECT pg_current_wal_flush_lsn()::text")
 	p.until(func() error {
 		if p.query("b", "SELECT (pg_last_wal_replay_lsn() >= '"+end+"')::text") != "true" {
@@ -33,6 +34,7 @@ func TestStandbySlots(t *testing.T) {
 		}
 		return nil
 	})
+	p.exec("b", "CHECKPOINT") // a slot is never advanced past the redo point
 	p.until(func() error {
 		w := &pollSession{}
 		defer w.drop()
