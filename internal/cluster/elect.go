@@ -248,7 +248,7 @@ func (m *machine) sendRecruits() {
 			continue
 		}
 		inS := slices.ContainsFunc(m.reg.S, func(s Member) bool { return s.Node == n.ID })
-		if !inS && n.ID != m.reg.Primary.Node && m.elect.force == nil {
+		if !inS && n.ID != m.reg.Primary.Node && m.elect.force == nil && !m.neededAfterElection(n.ID) {
 			continue
 		}
 		if n.ID == m.cfg.Self {
@@ -287,7 +287,10 @@ func (m *machine) decide() {
 		m.alarm(AlarmNoPromotion, m.now-m.elect.since > m.cfg.Timing.Retry, "restart election, no standby responded")
 		return
 	}
-	c := m.choose(m.elect.reports, m.elect.hint)
+	c, wait := m.coverSpares(m.choose(m.elect.reports, m.elect.hint))
+	if wait {
+		return
+	}
 	m.mark([...]Mark{MarkTooFew, MarkName, MarkRename, MarkCatchUp, MarkBlocked}[c.verdict])
 	switch c.verdict {
 	case rename:

@@ -113,6 +113,8 @@ type Postgres struct {
 	ShutdownBlocked string   `json:"ShutdownBlocked"` // who holds up a stop that is under way
 	WaitsCancelled  int      `json:"WaitsCancelled"`  // sessions seen to end a synchronous wait by cancelling, so far
 
+	// SendersUnknown means that Senders is empty because the server did not answer.
+	SendersUnknown bool `json:"SendersUnknown,omitempty"`
 	// DiskFull means that writes to tables fail, or are about to, for lack of space or inodes.
 	DiskFull bool `json:"DiskFull,omitempty"`
 	// Problem says why a failover that involves this standby may fail or be slow.
@@ -127,6 +129,9 @@ type Sender struct {
 	Named     bool   `json:"Named"`
 	Streaming bool   `json:"Streaming"`
 	Flush     LSN    `json:"Flush"`
+	// Received may be unflushed or inside a record, so it only shows progress. Flush stops
+	// at record boundaries, and can stand still throughout a bulk load.
+	Received LSN `json:"Received,omitempty"`
 }
 
 // Slot is a replication slot on the local instance.
@@ -183,7 +188,7 @@ const (
 	Fence   // Node
 	Unfence // Node
 	Reinit  // Node
-	Join    // Node; Witness, Reader
+	Join    // Node; Witness, Reader, Zone
 	Leave   // Node
 	SetMode
 	SetK
@@ -197,6 +202,7 @@ type Command struct {
 	Node    NodeID        `json:"Node"`
 	Witness bool          `json:"Witness"`
 	Reader  bool          `json:"Reader"`
+	Zone    string        `json:"Zone,omitempty"`
 	Mode    Mode          `json:"Mode"`
 	K       int           `json:"K"`
 	Confirm *Announcement `json:"Confirm"` // what was announced, given back

@@ -86,6 +86,9 @@ func (m *machine) unfit(id NodeID) string {
 	if id == "" {
 		return "no caught-up standby can be promoted now"
 	}
+	if m.reg.SameZoneSpare(id) {
+		return string(id) + " is in the primary's zone and therefore not synchronous: switch over to another zone first, then to " + string(id)
+	}
 	return string(id) + " is not a synchronous standby and cannot be promoted"
 }
 

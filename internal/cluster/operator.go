@@ -111,7 +111,7 @@ func (m *machine) ordered(c Command) (next Register, why string) {
 		if i >= 0 {
 			return next, string(c.Node) + " is already a member"
 		}
-		next.Nodes = append(next.Nodes, Node{ID: c.Node, Witness: c.Witness, Reader: c.Reader})
+		next.Nodes = append(next.Nodes, Node{ID: c.Node, Witness: c.Witness, Reader: c.Reader, Zone: c.Zone})
 		return next, ""
 	}
 	if i < 0 {

@@ -113,11 +113,10 @@ func (m *machine) standbyProblem(hb Heartbeat) string {
 // commitObstacle requires that the next primary has standbys to acknowledge its commits, unless it
 // may degrade.
 func (m *machine) commitObstacle() string {
-	left := -1 // one is promoted
-	for _, s := range m.reg.S {
-		if m.fresh(s.Node) {
-			left++
-		}
+	survivors := without(append(m.spareStandbys(), m.reg.S...), func(s Member) bool { return !m.fresh(s.Node) })
+	left := len(survivors) - 1 // one is promoted
+	if m.reg.Mode == Required && left >= m.reg.K && m.reg.SpansZones() && m.reg.inOneZone(survivors) {
+		return "commits would block in mode required: the next primary would have no standby in another zone"
 	}
 	if m.reg.Mode != Required || left >= m.reg.K {
 		return ""

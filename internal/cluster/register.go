@@ -70,7 +70,8 @@ type Node struct {
 	Leaving    bool   `json:"Leaving"`    // a person wants it out of the cluster
 	Fenced     bool   `json:"Fenced"`     // a person wants its Postgres down
 
-	KeepFenced bool `json:"KeepFenced,omitempty"` // fenced before `cluster stop`, so `cluster start` skips it
+	KeepFenced bool   `json:"KeepFenced,omitempty"` // fenced before `cluster stop`, so `cluster start` skips it
+	Zone       string `json:"Zone,omitempty"`       // set while Register.CrossZone is
 }
 
 // Register is the replicated truth. Every field changes by compare-and-swap on
@@ -99,6 +100,9 @@ type Register struct {
 	CommonFormat int `json:"CommonFormat,omitempty"`
 
 	Membership Membership `json:"Membership,omitzero"`
+
+	// CrossZone makes commits wait for a standby outside the primary's zone.
+	CrossZone bool `json:"CrossZone,omitempty"`
 }
 
 // Proposal is a write to the register, conditional on what it was made from.

@@ -62,17 +62,6 @@ type syncing struct {
 	links   []link
 }
 
-// link is how one standby's stream has been doing.
-type link struct {
-	member Member
-	ok     bool
-	since  time.Duration // since when it is ok, or not
-	flush  LSN
-	moved  time.Duration // when flush last moved or had nothing to do
-	near   time.Duration // when it last held all that we had at the look before
-	twice  bool
-}
-
 func (s *syncing) is(x SSN) bool {
 	return s.set && s.ssn.K == x.K && slices.Equal(s.ssn.Names, x.Names)
 }
@@ -86,7 +75,7 @@ func (m *machine) steady() SSN {
 		}
 		return SSN{}
 	}
-	return SSN{K: m.reg.K, Names: m.others(m.reg.S)}
+	return m.ssnFor(m.reg.S, m.reg.K)
 }
 
 func (m *machine) others(s []Member) []Member {
@@ -110,96 +99,6 @@ func (m *machine) ssnInForce(id uint64) {
 	if id == m.sync.ssnID && id != 0 {
 		m.sync.inForce = true
 	}
-}
-
-// linksSeen judges every stream. A standby that is connected but whose flush
-// stands still behind ours is as good as gone; two streams under one name are
-// nobody's.
-func (m *machine) linksSeen() {
-	if !m.pg.Primary || !m.pg.Running {
-		return
-	}
-	links := slices.Clone(m.sync.links)
-	for i := range links {
-		links[i].twice = false
-	}
-	for _, s := range m.pg.Senders {
-		if !s.Named {
-			continue
-		}
-		i := slices.IndexFunc(links, func(l link) bool { return l.member == s.Member })
-		if i < 0 {
-			links = append(links, link{member: s.Member, since: m.now, moved: m.now})
-		}
-	}
-	for i := range links {
-		l := &links[i]
-		n, ok := 0, false
-		for _, s := range m.pg.Senders {
-			if s.Named && s.Member == l.member {
-				n++
-				ok = s.Streaming
-				if s.Flush != l.flush || s.Flush >= m.pg.End {
-					l.moved = m.now
-				}
-				if s.Flush >= min(m.sync.end, m.pg.End) {
-					l.near = m.now
-				}
-				l.flush = s.Flush
-			}
-		}
-		l.twice = n > 1
-		ok = ok && n == 1 && m.now-l.moved <= m.cfg.Timing.Suspect
-		if ok != l.ok {
-			l.ok, l.since = ok, m.now
-		}
-		if n == 0 {
-			l.flush = 0
-		}
-	}
-	m.sync.links, m.sync.end = links, m.pg.End
-}
-
-func (m *machine) link(x Member) link {
-	for _, l := range m.sync.links {
-		if l.member == x {
-			return l
-		}
-	}
-	return link{member: x}
-}
-
-// flushed counts the members of s that have confirmed l, ourselves included
-// where s names us: then our own disk holds it.
-func (m *machine) flushed(s []Member, l LSN) int {
-	n := 0
-	if m.is(OwnDiskAlways) && !slices.Contains(s, m.self()) && m.pg.End >= l {
-		n++
-	}
-	for _, x := range s {
-		if x == m.self() {
-			if m.pg.End >= l {
-				n++
-			}
-			continue
-		}
-		k := m.link(x)
-		if k.ok && !k.twice && k.flush >= l {
-			n++
-		}
-	}
-	return n
-}
-
-// okay counts the members of s, other than ourselves, that can confirm now.
-func (m *machine) okay(s []Member) int {
-	n := 0
-	for _, x := range m.others(s) {
-		if m.link(x).ok {
-			n++
-		}
-	}
-	return n
 }
 
 func (m *machine) syncStep() {
@@ -233,14 +132,14 @@ func (m *machine) syncStep() {
 
 // tellStall keeps the time for which too few members confirm, and says so.
 func (m *machine) tellStall() {
-	short := len(m.reg.S) > 0 && m.okay(m.reg.S) < m.reg.K
+	short := len(m.reg.S) > 0 && m.okay(m.steady().Names) < m.reg.K
 	if !short {
 		m.sync.short = 0
 	} else if m.sync.short == 0 {
 		m.sync.short = max(m.now, 1)
 	}
 	if stalled := short && m.now-m.sync.short >= m.cfg.Timing.Heartbeat; stalled != (m.alarms&(1<<AlarmStalled) != 0) {
-		m.alarm(AlarmStalled, stalled, "commits are blocked waiting for "+SSN{K: m.reg.K, Names: m.others(m.reg.S)}.String())
+		m.alarm(AlarmStalled, stalled, "commits are blocked waiting for "+m.steady().String())
 	}
 	m.alarm(AlarmDegraded, len(m.reg.S) == 0 && m.sync.is(SSN{}), "no synchronous standby: new commits are on the primary only")
 }
@@ -254,7 +153,7 @@ func (m *machine) nextChange() {
 	stay := m.staying()
 	left, wanted := m.letGo()
 	switch {
-	case len(stay) < len(m.reg.S) && (m.okay(stay) >= m.reg.K || slices.Contains(stay, m.self()) && m.flushed(stay, m.pg.End) >= m.reg.K):
+	case len(stay) < len(m.reg.S) && (m.enough(stay) || slices.Contains(stay, m.self()) && m.flushed(stay, m.pg.End) >= m.reg.K):
 		m.start(changeRemove, stageSSN, stay, m.reg.K)
 	case m.considerAdd():
 	case m.reg.WantK >= 1 && m.reg.K > m.reg.WantK:
@@ -263,8 +162,8 @@ func (m *machine) nextChange() {
 		m.start(changeRaise, stageSSN, m.reg.S, m.reg.K+1)
 	case wanted:
 		m.goShort(left)
-	case m.sync.short != 0 && m.mayGoShort():
-		m.goShort(m.okay(m.reg.S))
+	case m.sync.short != 0 && m.mayGoShort() && m.worthWaitingFor() < m.reg.K:
+		m.goShort(m.worthWaitingFor())
 	case m.leftAlone():
 		m.start(changeDegrade, stagePropose, nil, 0)
 	}
@@ -298,12 +197,13 @@ func (m *machine) goShort(n int) {
 // While our door is still closed, silence need not last.
 func (m *machine) staying() []Member {
 	stay := without(m.reg.S, m.gone)
-	if rest := without(stay, func(x Member) bool { return m.wantedOut(x) || m.brokenReplay(x) || m.toRebuild(x) }); m.okay(rest) >= m.reg.K {
+	if rest := without(stay, func(x Member) bool { return m.wantedOut(x) || m.brokenReplay(x) || m.toRebuild(x) }); m.enough(rest) {
 		stay = rest
 	}
+	stay = m.withoutZoneSurplus(stay)
 	if m.reg.InS(m.self()) {
 		rest := m.others(stay)
-		if m.okay(rest) >= m.reg.K && (m.lead.byCommit || m.flushed(rest, m.lead.row) >= m.reg.K) {
+		if m.enough(rest) && (m.lead.byCommit || m.flushed(rest, m.lead.row) >= m.reg.K) {
 			return rest
 		}
 		if m.now-m.lead.upAt < m.cfg.Timing.Remove {
@@ -325,7 +225,7 @@ func (m *machine) gone(x Member) bool {
 		return true
 	}
 	l := m.link(x)
-	return !l.ok && (m.reg.InS(m.self()) || m.now-l.since >= m.cfg.Timing.Remove)
+	return !l.ok && !m.advancing(l, m.cfg.Timing.Remove) && (m.reg.InS(m.self()) || m.now-l.since >= m.cfg.Timing.Remove)
 }
 
 // wantedOut says whether a person wants a member rebuilt or gone.
@@ -359,7 +259,7 @@ func (m *machine) letGo() (left int, ok bool) {
 // considerAdd enters the first standby that has streamed steadily and caught up.
 func (m *machine) considerAdd() bool {
 	for _, l := range m.sync.links {
-		if !m.reg.InS(l.member) && m.steadily(l) && l.flush >= m.pg.End {
+		if !m.reg.InS(l.member) && m.steadily(l) && m.admissible(l) {
 			m.start(changeAdd, stagePropose, with(m.reg.S, l.member), m.reg.K)
 			return true
 		}
@@ -402,11 +302,11 @@ func (m *machine) considerReturn() {
 	}
 	var s []Member
 	for _, l := range m.sync.links {
-		if m.steadily(l) && (l.flush >= m.pg.End || m.is(ReturnEarly)) {
+		if m.steadily(l) && (m.caughtUp(l) || m.is(ReturnEarly)) {
 			s = with(s, l.member)
 		}
 	}
-	if len(s) == 0 || m.reg.Mode == Required && len(s) < m.reg.WantK {
+	if len(s) == 0 || m.reg.Mode == Required && (len(s) < m.reg.WantK || m.reg.SpansZones() && len(m.remote(s)) == 0) {
 		return
 	}
 	k := max(1, min(m.reg.WantK, len(s)))
@@ -444,7 +344,7 @@ func (m *machine) enter(at syncStage) {
 		m.sync.id = m.id()
 		m.emit(Canary{ID: m.sync.id})
 	case stageSSN:
-		x := SSN{K: m.sync.k, Names: m.others(m.sync.s)}
+		x := m.ssnFor(m.sync.s, m.sync.k)
 		if m.sync.is(x) && m.sync.inForce {
 			m.enter(stageSample)
 			return

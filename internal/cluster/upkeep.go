@@ -68,7 +68,7 @@ func (m *machine) keepSlots() {
 	if m.now-m.slotsAt > m.cfg.Timing.Retry {
 		m.slots, m.slotsAt = nil, m.now // whatever is not there by now is asked for again
 	}
-	for _, s := range append(slices.Clip(m.reg.S), m.reg.Primary) {
+	for _, s := range append(append(m.spareStandbys(), m.reg.S...), m.reg.Primary) {
 		if s.Node == m.cfg.Self || s.Incarnation == 0 {
 			continue
 		}

@@ -43,6 +43,13 @@ func (w *World) apply(f Fault) {
 				w.cut[primary.i][n.i] = false
 			})
 		}
+	case "power-zone":
+		for _, x := range []*node{primary, n}[f.To%2].wholeZone() {
+			w.off(x, f.For)
+		}
+	case "bulk-load", "catch-up":
+		n.startLoad(f.What)
+		w.after(f.For, func() { n.load = loadState{} })
 	case "power-all":
 		for _, x := range w.nodes {
 			w.off(x, w.rnd.between(100, int(f.For)+200))
@@ -222,7 +229,7 @@ func (w *World) person(f Fault, n *node) {
 			give(cluster.Command{Kind: cluster.Leave, Node: n.id})
 		}
 	case "join":
-		give(cluster.Command{Kind: cluster.Join, Node: n.id})
+		give(cluster.Command{Kind: cluster.Join, Node: n.id, Zone: n.zone()})
 	case "force":
 		w.force()
 	}

@@ -169,8 +169,7 @@ func (n *node) look() cluster.Postgres {
 	if p.running && p.primary {
 		for _, s := range p.senders {
 			if !s.dead {
-				v.Senders = append(v.Senders, cluster.Sender{Member: s.name, Named: s.name.Incarnation != 0,
-					Streaming: true, Flush: cluster.LSN(s.flush)})
+				v.Senders = append(v.Senders, n.w.nodes[s.from].load.show(s))
 			}
 		}
 	}

@@ -27,7 +27,7 @@ func NewWorld(s Schedule) *World {
 	w.truth.liars = map[cluster.Member]bool{}
 	w.truth.spent = 1
 	w.truth.rest = map[proposal][]cluster.Report{}
-	reg := cluster.Register{Version: 1, Epoch: 1, Named: 1, Timeline: 1, LastTimeline: 1, K: s.K, WantK: s.K, Mode: s.Mode,
+	reg := cluster.Register{Version: 1, Epoch: 1, Named: 1, Timeline: 1, LastTimeline: 1, K: s.K, WantK: s.K, Mode: s.Mode, CrossZone: s.Zones != "",
 		Chain: []cluster.Branch{{Epoch: 1, Timeline: 1}}}
 	var voters []uint64
 	base := []rec{{1, 1, false}, {1, 2, false}, {1, 3, false}}
@@ -46,7 +46,7 @@ func NewWorld(s Schedule) *World {
 		id := uint64(i + 1)
 		voters = append(voters, id)
 		n.disk = cluster.Disk{HasPromise: true, HasVoter: true, Voter: id, Promise: 1}
-		reg.Nodes = append(reg.Nodes, cluster.Node{ID: n.id, Voter: id, Witness: n.witness, Reader: n.reader})
+		reg.Nodes = append(reg.Nodes, cluster.Node{ID: n.id, Voter: id, Witness: n.witness, Reader: n.reader, Zone: n.zone()})
 		if !n.witness {
 			inc := cluster.Incarnation(i + 1)
 			n.disk.Incarnation = inc
@@ -123,6 +123,7 @@ func Run(s Schedule, log func(at int64, text string)) Result {
 		if w.broken == "" && w.truth.first < 3 && w.canWrite() {
 			w.fail("no write is accepted although faults are over: %s", w.why())
 		}
+		w.checkZonesRestored()
 	}
 	w.Cover.Steps = w.steps
 	return Result{Broken: w.broken, At: w.now, Cover: w.Cover}
@@ -140,7 +141,7 @@ func (w *World) repair() {
 	w.cut = [8][8]bool{}
 	for _, n := range w.nodes {
 		n.diskFull, n.diskHung, n.diskSlow, n.rejectLoad = false, false, false, false
-		n.dba = dbaState{}
+		n.dba, n.load = dbaState{}, loadState{}
 		n.rate, n.deaf, n.pg.lagging, n.pg.blocked = 1, 0, false, ""
 		n.dieNext, n.lateNext = false, false // who was to die over a write of its own may never have had one
 		n.powerOn(50)

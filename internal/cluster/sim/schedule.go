@@ -21,6 +21,7 @@ type Schedule struct {
 	CrashBetween float64 // an agent dies between two effects of one step
 	Absent       bool    // the last node is blank and not yet in the cluster
 	Reader       bool    // the last node holds data and never enters S
+	Zones        string  // one letter per node; turns cross-zone commits on
 	Faults       []Fault
 	Mutation     cluster.Mutation // not part of the text
 
@@ -140,6 +141,8 @@ func Generate(seed uint64) Schedule {
 	if family > 2 && r.chance(0.25) {
 		s.Faults = append(s.Faults, Fault{At: r.between(1500, 20000), What: dbaFaults[r.n(len(dbaFaults))], Node: r.n(s.Nodes), For: r.between(3000, 12000)})
 	}
+	s.addZones(&r, family > 2)
+	s.addLoad(&r)
 	return s
 }
 
@@ -148,6 +151,9 @@ func (s Schedule) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "cluster seed=%d nodes=%d witness=%t k=%d required=%t loss=%g twice=%g slow=%g crash=%g absent=%t reader=%t\n",
 		s.Seed, s.Nodes, s.Witness, s.K, s.Mode == cluster.Required, s.Loss, s.Twice, s.Slow, s.CrashBetween, s.Absent, s.Reader)
+	if s.Zones != "" {
+		fmt.Fprintf(&b, "zones %s\n", s.Zones)
+	}
 	for _, f := range s.Faults {
 		fmt.Fprintf(&b, "fault at=%d what=%s node=%d to=%d for=%d\n", f.At, f.What, f.Node, f.To, f.For)
 	}
@@ -173,6 +179,8 @@ func Parse(text string) (Schedule, error) {
 			if required {
 				s.Mode = cluster.Required
 			}
+		case strings.HasPrefix(t, "zones "):
+			s.Zones = strings.TrimPrefix(t, "zones ")
 		case strings.HasPrefix(t, "fault "):
 			var f Fault
 			_, err = fmt.Sscanf(t, "fault at=%d what=%s node=%d to=%d for=%d", &f.At, &f.What, &f.Node, &f.To, &f.For)

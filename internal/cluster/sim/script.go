@@ -92,7 +92,7 @@ func (s *Script) do(cmd string, args []string) error {
 		s.w.cut = [8][8]bool{}
 		for _, n := range s.w.nodes {
 			n.diskFull, n.diskHung, n.diskSlow, n.rejectLoad = false, false, false, false
-			n.dba = dbaState{}
+			n.dba, n.load = dbaState{}, loadState{}
 			n.busy = 0
 			n.pg.lagging, n.pg.blocked = false, ""
 			s.w.unfreeze(n)
@@ -119,6 +119,8 @@ func (s *Script) cluster(args []string) error {
 			sch.Witness, err = true, nil
 		case "required":
 			sch.Mode, err = cluster.Required, nil
+		case "zones":
+			sch.Zones, err = v, nil
 		case "absent":
 			sch.Absent, err = true, nil
 		case "reader":
@@ -305,6 +307,8 @@ func (s *Script) person(args []string) error {
 	}
 	c.Kind = kind
 	switch args[1] {
+	case "join":
+		c.Zone = s.w.find(c.Node).zone()
 	case "required":
 		c.Mode = cluster.Required
 	case "k":
@@ -345,6 +349,12 @@ func (s *Script) fault(what string, args []string) error {
 	case "power-off":
 		n.powerOff()
 		s.w.promises()
+	case "power-zone":
+		for _, x := range n.wholeZone() {
+			x.powerOff()
+		}
+	case "bulk-load", "catch-up":
+		n.startLoad(what)
 	case "power-on":
 		n.powerOn(50)
 	case "wipe":

@@ -53,6 +53,7 @@ func (w *World) acked(n *node, lsn int, uid uint64) {
 	a := ack{lsn, n.pg.wal[lsn-1].tl, uid}
 	w.truth.acks = append(w.truth.acks, a)
 	w.Cover.Acked++
+	w.checkAckLeftZone(n, lsn)
 	if w.calm {
 		w.truth.first++
 	}

@@ -183,6 +183,7 @@ type node struct {
 	allowed   cluster.Epoch       // of the last Follow
 	allowedTo int
 
+	load   loadState
 	pg     postgres
 	voter  voter
 	report lastReport

@@ -66,7 +66,7 @@ func (mo *monitor) pollRunning(ctx context.Context, w *pollSession, s *server, v
 	}
 	if of == s {
 		last.Running, last.Foreign, last.Incarnation, last.Headroom = true, v.Foreign, v.Incarnation, v.Headroom
-		last.Senders = nil // no acknowledgements are known
+		last.Senders, last.SendersUnknown = nil, last.Primary
 		return last
 	}
 	// This server has never answered, so use the data directory.

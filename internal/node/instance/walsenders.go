@@ -10,7 +10,7 @@ import (
 )
 
 const sendersSQL = `SELECT pid, application_name, usename = 'holdfast_replication', state = 'streaming', coalesce(least(flush_lsn, sent_lsn) - '0/0', 0)::bigint,
-	state = 'streaming' AND coalesce(flush_lsn > sent_lsn, false)
+	state = 'streaming' AND coalesce(flush_lsn > sent_lsn, false), coalesce(least(coalesce(write_lsn, '0/0'), sent_lsn) - '0/0', 0)::bigint
 	FROM pg_stat_replication WHERE usename IS NOT NULL`
 
 // walsender is one row of sendersSQL.
@@ -20,11 +20,12 @@ type walsender struct {
 	memberRole bool // connected as roleReplication
 	streaming  bool
 	flush      int64
+	written    int64
 	diverged   bool // reports more than it was sent, so it has WAL of another timeline
 }
 
 func scanSender(r pgx.CollectableRow) (x walsender, err error) {
-	err = r.Scan(&x.pid, &x.name, &x.memberRole, &x.streaming, &x.flush, &x.diverged)
+	err = r.Scan(&x.pid, &x.name, &x.memberRole, &x.streaming, &x.flush, &x.diverged, &x.written)
 	return x, err
 }
 
@@ -33,7 +34,7 @@ func scanSender(r pgx.CollectableRow) (x walsender, err error) {
 func (sr *syncReplication) checkSenders(ctx context.Context, c *pgx.Conn, all []walsender) ([]cluster.Sender, error) {
 	var out []cluster.Sender
 	for _, x := range all {
-		s := cluster.Sender{Streaming: x.streaming, Flush: cluster.LSN(x.flush)}
+		s := cluster.Sender{Streaming: x.streaming, Flush: cluster.LSN(x.flush), Received: cluster.LSN(x.written)}
 		if s.Member, s.Named = ParseMember(sr.cfg.Cluster, x.name); s.Named && !x.memberRole {
 			sr.log.Error("terminating walsender of a non-member that uses a member's name", "name", x.name, "pid", x.pid)
 			if _, err := c.Exec(ctx, "SELECT pg_terminate_backend($1)", x.pid); err != nil {

@@ -1,0 +1,145 @@
+package cluster
+
+import (
+	"slices"
+	"time"
+)
+
+// link is how one standby's stream has been doing.
+type link struct {
+	member Member
+	ok     bool
+	since  time.Duration // since when it is ok, or not
+	flush  LSN
+	moved  time.Duration // when flush last moved or had nothing to do
+	near   time.Duration // when it last held all that we had at the look before
+	twice  bool
+
+	received LSN           // the highest Sender.Received, so that WAL sent again is no progress
+	advanced time.Duration // when that last grew
+	behind   time.Duration // when it was last not near
+}
+
+// linksSeen judges every stream. A standby that is connected but that
+// stands still behind us is as good as gone; two streams under one name are
+// nobody's.
+func (m *machine) linksSeen() {
+	if !m.pg.Primary || !m.pg.Running {
+		return
+	}
+	links := slices.Clone(m.sync.links)
+	for i := range links {
+		links[i].twice = false
+	}
+	for _, s := range m.pg.Senders {
+		if !s.Named {
+			continue
+		}
+		i := slices.IndexFunc(links, func(l link) bool { return l.member == s.Member })
+		if i < 0 {
+			links = append(links, link{member: s.Member, since: m.now, moved: m.now})
+		}
+	}
+	for i := range links {
+		l := &links[i]
+		n, ok := 0, false
+		for _, s := range m.pg.Senders {
+			if s.Named && s.Member == l.member {
+				n++
+				ok = s.Streaming
+				if s.Received > l.received && l.received != 0 {
+					l.moved, l.advanced = m.now, m.now
+				}
+				l.received = max(l.received, s.Received)
+				if s.Flush != l.flush || s.Flush >= m.pg.End {
+					l.moved = m.now
+				}
+				if s.Flush >= min(m.sync.end, m.pg.End) {
+					l.near = m.now
+				} else {
+					l.behind = m.now
+				}
+				l.flush = s.Flush
+			}
+		}
+		if m.pg.SendersUnknown { // our own server is too busy to say, so the standby's agent decides
+			if hb, alive := m.latest(l.member.Node); alive && hb.Member == l.member && hb.Healthy && !hb.NotStreaming {
+				l.advanced = m.now
+			}
+		}
+		l.twice = n > 1
+		ok = ok && n == 1 && m.now-l.moved <= m.cfg.Timing.Suspect
+		if ok != l.ok {
+			l.ok, l.since = ok, m.now
+		}
+		if n == 0 {
+			l.flush = 0
+		}
+	}
+	m.sync.links, m.sync.end = links, m.pg.End
+}
+
+func (m *machine) link(x Member) link {
+	for _, l := range m.sync.links {
+		if l.member == x {
+			return l
+		}
+	}
+	return link{member: x}
+}
+
+// flushed counts the members of s that have confirmed l, ourselves included
+// where s names us: then our own disk holds it.
+func (m *machine) flushed(s []Member, l LSN) int {
+	n := 0
+	if m.is(OwnDiskAlways) && !slices.Contains(s, m.self()) && m.pg.End >= l {
+		n++
+	}
+	for _, x := range s {
+		if x == m.self() {
+			if m.pg.End >= l {
+				n++
+			}
+			continue
+		}
+		k := m.link(x)
+		if k.ok && !k.twice && k.flush >= l {
+			n++
+		}
+	}
+	return n
+}
+
+// okay counts the members of s, other than ourselves, that can confirm now.
+func (m *machine) okay(s []Member) int {
+	n := 0
+	for _, x := range m.others(s) {
+		if m.link(x).ok {
+			n++
+		}
+	}
+	return n
+}
+
+// advancing reports whether a standby has received new WAL within d. One that is catching up
+// after a reconnect cannot acknowledge commits yet, but is not stuck.
+func (m *machine) advancing(l link, d time.Duration) bool {
+	return l.advanced != 0 && m.now-l.advanced < d && !l.twice
+}
+
+// worthWaitingFor counts the standbys in S that acknowledge commits or are on their way to it.
+func (m *machine) worthWaitingFor() int {
+	n := 0
+	for _, x := range m.others(m.reg.S) {
+		if l := m.link(x); l.ok || m.advancing(l, m.cfg.Timing.Degrade) {
+			n++
+		}
+	}
+	return n
+}
+
+// caughtUp reports whether a standby may become synchronous. Under constant writes it is
+// never exactly at the end of WAL, so staying within one poll of it counts too.
+func (m *machine) caughtUp(l link) bool {
+	return l.flush >= m.pg.End || m.now-max(l.behind, l.since) >= 2*m.cfg.Timing.Steady
+}
