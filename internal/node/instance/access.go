@@ -66,11 +66,13 @@ func hbaText(d accessMode, user []string, alone bool) string {
 	var b strings.Builder
 	b.WriteString(hbaHeader(d))
 	fmt.Fprintf(&b, "local all %s peer map=%s\n", roleAgent, identMap)
+	fmt.Fprintf(&b, "local all %s peer map=%s\n", roleRescue, identMap)
 	if !alone {
 		fmt.Fprintf(&b, "hostssl replication %s all cert map=%s\n", roleReplication, identMap)
 		fmt.Fprintf(&b, "hostssl postgres %s all cert map=%s\n", roleRewind, identMap)
+		fmt.Fprintf(&b, "hostssl postgres %s all cert map=%s\n", roleReplication, identMap) // slot synchronization
 	}
-	ours := strings.Join([]string{roleAgent, roleReplication, roleRewind}, ",")
+	ours := strings.Join([]string{roleAgent, roleReplication, roleRewind, roleRescue}, ",")
 	for _, how := range []string{"local %s %s reject\n", "host %s %s all reject\n"} {
 		fmt.Fprintf(&b, how, "replication", "all")
 		fmt.Fprintf(&b, how, "all", ours)
@@ -256,6 +258,7 @@ func (ac *clientAccess) refreshRules() error {
 	if err != nil || string(text) != hbaText(ac.mode, ac.config.userConfig().HBA, false) {
 		err = ac.writeLocked(ac.mode)
 		ac.rulesVersion++
+		err = errors.Join(err, ac.writeVolatile(ac.identPath(), []byte(ac.config.identText()))) // an upgrade may add roles
 	}
 	return err
 }

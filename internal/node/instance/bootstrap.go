@@ -66,7 +66,7 @@ func (dd *dataDirectory) manage(ctx context.Context) (cluster.Incarnation, error
 	if err := dd.config.write(ssnBlockAll); err != nil {
 		return 0, err
 	}
-	if err := dd.singleUser(ctx, rolesSQL+epochsSQL); err != nil {
+	if err := dd.singleUser(ctx, rolesSQL); err != nil {
 		return 0, fmt.Errorf("create roles: %w", err)
 	}
 	n, err := newIncarnation()
@@ -81,6 +81,7 @@ func (dd *dataDirectory) manage(ctx context.Context) (cluster.Incarnation, error
 const rolesSQL = `DO $$BEGIN IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = 'holdfast') THEN CREATE ROLE holdfast SUPERUSER LOGIN; ELSE ALTER ROLE holdfast SUPERUSER LOGIN CONNECTION LIMIT -1; END IF; END$$;
 DO $$BEGIN IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = 'holdfast_replication') THEN CREATE ROLE holdfast_replication REPLICATION LOGIN; END IF; END$$;
 DO $$BEGIN IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = 'holdfast_rewind') THEN CREATE ROLE holdfast_rewind LOGIN; END IF; END$$;
+DO $$BEGIN IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = 'holdfast_rescue') THEN CREATE ROLE holdfast_rescue SUPERUSER LOGIN; END IF; END$$;
 GRANT EXECUTE ON FUNCTION pg_catalog.pg_ls_dir(text, boolean, boolean) TO holdfast_rewind;
 GRANT EXECUTE ON FUNCTION pg_catalog.pg_stat_file(text, boolean) TO holdfast_rewind;
 GRANT EXECUTE ON FUNCTION pg_catalog.pg_read_binary_file(text) TO holdfast_rewind;

@@ -70,8 +70,8 @@ func durableSettings(ssn string, slotCap int64, reader bool) []managedSetting {
 		{name: "archive_mode", value: "off"},
 		{name: "listen_addresses"}, // managed starts set it on the command line
 	}
-	if !reader { // a read replica is never promoted, so its replay may lag
-		all = append(all, managedSetting{name: "max_standby_streaming_delay", value: "200ms"}, managedSetting{name: "max_standby_archive_delay", value: "200ms"},
+	if !reader { // a read replica is never promoted, so its replay may lag; see also conflictResolver
+		all = append(all, managedSetting{name: "max_standby_streaming_delay", value: "10s"}, managedSetting{name: "max_standby_archive_delay", value: "200ms"},
 			managedSetting{name: "recovery_min_apply_delay", value: "0"})
 	}
 	return all
@@ -136,6 +136,9 @@ func (cf *pgConfig) durableText(ssn cluster.SSN) string {
 			fmt.Fprintf(&b, "%s = %s\n", name, quoteValue(value))
 		}
 	}
+	if name := "hot_standby_feedback"; !cf.cfg.Reader && own.Settings[name] == "" && cf.fromPostgresqlConf(name) == "" {
+		fmt.Fprintf(&b, "%s = on\n", name) // a default: without it, row cleanup cancels queries on standbys
+	}
 	wal := "replica"
 	if given, ok := own.Settings["wal_level"]; strings.EqualFold(given, "logical") || !ok && cf.fromPostgresqlConf("wal_level") == "logical" {
 		wal = "logical"
@@ -189,6 +192,7 @@ func (cf *pgConfig) identText() string {
 	b.WriteString("# Written by holdfast: changes here are lost.\n")
 	for _, u := range []string{"root", cf.user.name} {
 		fmt.Fprintf(&b, "%s %q %s\n", identMap, u, roleAgent)
+		fmt.Fprintf(&b, "%s %q %s\n", identMap, u, roleRescue)
 	}
 	for _, role := range []string{roleReplication, roleRewind} {
 		for _, peer := range cf.admittedPeers() {

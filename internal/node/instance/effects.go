@@ -113,7 +113,7 @@ func (i *Instance) startPrimary(id uint64) task {
 	return task{id: id, long: true,
 		files: i.lifecycle.preparePrimary,
 		rest: func(ctx context.Context) cluster.Done {
-			err := i.lifecycle.start(ctx)
+			err := i.lifecycle.startPrimary(ctx)
 			return i.doneWithPoll(ctx, err)
 		}}
 }

@@ -190,7 +190,7 @@ func assemble(cfg Config, user osUser) *Instance {
 		upstream: i.upstream, data: i.data, postmaster: i.postmaster, walCache: i.walCache}
 	i.monitor = &monitor{env: en, observed: i.observed, walFiles: i.walFiles, upstream: i.upstream, data: i.data,
 		postmaster: i.postmaster, sessions: i.sessions, access: i.access, walCache: i.walCache, syncRep: i.syncRep,
-		audit: i.audit, slots: i.slots}
+		audit: i.audit, slots: i.slots, conflicts: &conflictResolver{env: en, postmaster: i.postmaster}}
 	i.prober = &prober{env: en, observed: i.observed, postmaster: i.postmaster, sessions: i.sessions}
 
 	i.postmaster.onExit = i.access.writeClosed
@@ -264,6 +264,7 @@ func (i *Instance) Watch(ctx context.Context, tell func(cluster.Event)) {
 	defer stop()
 	var wg sync.WaitGroup
 	wg.Go(func() { i.prober.run(ctx, tell) })
+	wg.Go(func() { newMaintainer(i).run(ctx) })
 	go i.serverLog.rotateLoop(ctx) // not waited for: its disk may hang
 	go i.rebuilder.cleanUp()
 	i.monitor.run(ctx, tell)

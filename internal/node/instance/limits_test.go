@@ -25,7 +25,7 @@ func TestProbeFull(t *testing.T) {
 	for {
 		c, err := a.sessions.connect(t.Context())
 		if err != nil {
-			if !isResourceLimit(sqlState(err)) {
+			if sqlState(err) != "53300" {
 				t.Fatal(err)
 			}
 			break
@@ -84,7 +84,7 @@ func TestMakeRoom(t *testing.T) {
 	t.Parallel()
 	p := newPeers(t, "a")
 	p.begin("a")
-	away := cluster.Member{Node: "b", Incarnation: 7}
+	away := cluster.Member{Node: "b", Incarnation: 1<<52 | 7}
 	slots := []cluster.Slot{{Name: SlotName(away), Member: away, Kept: 300 << 20}, {Name: "somebody's", Kept: 1 << 40}}
 	err := p.all["a"].sessions.withNew(t.Context(), func(c *pgx.Conn) error {
 		if err := createMemberSlot(t.Context(), c, away); err != nil {

@@ -24,6 +24,7 @@ type monitor struct {
 	syncRep    *syncReplication
 	audit      *commitAudit
 	slots      *slotManager
+	conflicts  *conflictResolver
 
 	order   eventOrder
 	flushes flushTracker

@@ -124,6 +124,7 @@ func (mo *monitor) queryServer(ctx context.Context, w *pollSession, s *server, v
 	mo.access.enforce(s, v.Primary, a.clients)
 	mo.syncRep.enforce(s, a.ssn, v.Primary)
 	if !v.Primary {
+		mo.conflicts.resolve(ctx, w.conn, a.standby.serverWAL)
 		return mo.pollStandby(ctx, a.standby, v)
 	}
 	if v.Senders, err = mo.syncRep.checkSenders(ctx, w.conn, a.senders); err != nil {

@@ -39,7 +39,7 @@ func ParseMember(clusterName, name string) (m cluster.Member, ok bool) {
 	if !ok {
 		return cluster.Member{}, false
 	}
-	m, ok = ParseSlot(rest)
+	m, ok = splitIncarnation(rest)
 	return m, ok && MemberName(clusterName, m) == name
 }
 
@@ -52,8 +52,14 @@ func ToolName(purpose string, node cluster.NodeID) string {
 // SlotName is cluster.SlotName in the letters that Postgres allows.
 func SlotName(m cluster.Member) string { return underscored(cluster.SlotName(m)) }
 
-// ParseSlot is the reverse of SlotName.
+// ParseSlot is the reverse of SlotName. Incarnations have exactly 53 bits, which tells members'
+// slots from users' slots such as barman_1.
 func ParseSlot(name string) (m cluster.Member, ok bool) {
+	m, ok = splitIncarnation(name)
+	return m, ok && m.Incarnation>>52 == 1
+}
+
+func splitIncarnation(name string) (m cluster.Member, ok bool) {
 	at := strings.LastIndexByte(name, '_')
 	if at < 1 {
 		return cluster.Member{}, false

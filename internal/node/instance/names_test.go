@@ -7,7 +7,7 @@ import (
 )
 
 func TestNames(t *testing.T) {
-	for _, m := range []cluster.Member{{Node: "a", Incarnation: 1}, {Node: "db-1", Incarnation: 1<<53 - 1}, {Node: "db-1-2", Incarnation: 7}} {
+	for _, m := range []cluster.Member{{Node: "a", Incarnation: 1 << 52}, {Node: "db-1", Incarnation: 1<<53 - 1}, {Node: "db-1-2", Incarnation: 1<<52 | 7}} {
 		name := MemberName("main-east", m)
 		if got, ok := ParseMember("main-east", name); !ok || got != m {
 			t.Errorf("%s is %v, %v; want %v", name, got, ok, m)

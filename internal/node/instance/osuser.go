@@ -11,6 +11,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 )
 
 // osUser is the system user that Postgres and its tools run as.
@@ -49,6 +51,11 @@ func lookupUser(name string) (osUser, error) {
 		return osUser{}, fmt.Errorf("the agent runs as user %d and cannot start Postgres as %s: start it as root or as %s", self, name, name)
 	}
 	out := osUser{name: name, uid: uint32(uid), gid: uint32(gid), switches: self == 0}
+	if out.switches {
+		if err := proc.Supervise(out.uid, out.gid); err != nil {
+			return out, err
+		}
+	}
 	ids, err := u.GroupIds()
 	if err != nil {
 		return out, nil //nolint:nilerr // use only the primary group

@@ -76,12 +76,18 @@ func (pc *peerClient) dial(ctx context.Context, at Endpoint, cred Credential, re
 	cfg.Host, cfg.Port, cfg.Fallbacks, cfg.Password = at.Host, uint16(at.Port), nil, ""
 	cfg.ConnectTimeout = 2 * time.Second
 	cfg.User = roleRewind
-	cfg.RuntimeParams = map[string]string{"application_name": ToolName("agent", pc.cfg.Self), "statement_timeout": "0"}
+	cfg.RuntimeParams = peerSettings(pc.major)
+	cfg.RuntimeParams["application_name"] = ToolName("agent", pc.cfg.Self)
 	if replication {
 		cfg.User, cfg.RuntimeParams["replication"] = roleReplication, "true"
 		cfg.DefaultQueryExecMode = pgx.QueryExecModeSimpleProtocol
 	}
 	c, err := pgx.ConnectConfig(ctx, cfg)
+	if sqlState(err) == "42704" { // an older server lacks a setting; connect so that planClone can name its version
+		delete(cfg.RuntimeParams, "idle_session_timeout")
+		delete(cfg.RuntimeParams, "transaction_timeout")
+		c, err = pgx.ConnectConfig(ctx, cfg)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("connect to Postgres at %s:%d: %w", at.Host, at.Port, connectCause(err))
 	}
@@ -155,7 +161,7 @@ func (pc *peerClient) writeToolCredential(cred Credential, purpose string) (dir 
 // TCP timeouts stand in for wal_receiver_timeout, which cannot be set per connection.
 func (pc *peerClient) streamConninfo(at Endpoint, name string, file func(string) string) string {
 	millis := func(d time.Duration) string { return strconv.FormatInt((d + pc.cfg.Patience).Milliseconds(), 10) }
-	return conninfo("host", at.Host, "port", strconv.Itoa(at.Port), "user", roleReplication, "dbname", "replication",
+	return conninfo("host", at.Host, "port", strconv.Itoa(at.Port), "user", roleReplication, "dbname", pc.streamDatabase(),
 		"application_name", name, "sslmode", "verify-ca", "sslcert", file(clientCert), "sslkey", file(clientKey),
 		"sslrootcert", file(serverRoot), "gssencmode", "disable", "connect_timeout", "2", "tcp_user_timeout", millis(3*time.Second),
 		"keepalives_idle", "1", "keepalives_interval", "1", "keepalives_count", "3", "options", "-c wal_sender_timeout="+millis(5*time.Second))
@@ -181,7 +187,7 @@ func (pc *peerClient) toolConninfo(at Endpoint, dir, role, db, purpose string) s
 		"sslcert", filepath.Join(dir, clientCert), "sslkey", filepath.Join(dir, clientKey), "sslrootcert", filepath.Join(dir, serverRoot),
 		"gssencmode", "disable", "connect_timeout", "3", "tcp_user_timeout", "10000",
 		"keepalives_idle", "2", "keepalives_interval", "2", "keepalives_count", "4",
-		"options", "-c wal_sender_timeout=60s") // a slow local disk must not abort the copy
+		"options", toolOptions(pc.major)+" -c wal_sender_timeout=60s") // a slow local disk must not abort the copy
 }
 
 // remoteWAL reads another node's pg_wal through its server.

@@ -19,6 +19,7 @@ type permit struct {
 	PrimarySlot     string
 	RestoreCommand  string
 	KeepWAL         bool // keep WAL through the shutdown checkpoint, for a rewind
+	SlotSync        slotSync
 }
 
 const (
@@ -33,10 +34,14 @@ func (p permit) text() string {
 	if p.HasSSN {
 		fmt.Fprintf(&b, "%s = %s\n", ssnSetting, quoteValue(p.SSN))
 	}
-	for _, kv := range [][2]string{{"primary_conninfo", p.PrimaryConninfo}, {"primary_slot_name", p.PrimarySlot}, {"restore_command", p.RestoreCommand}} {
+	for _, kv := range [][2]string{{"primary_conninfo", p.PrimaryConninfo}, {"primary_slot_name", p.PrimarySlot}, {"restore_command", p.RestoreCommand},
+		{"synchronized_standby_slots", p.SlotSync.WaitFor}} {
 		if kv[1] != "" {
 			fmt.Fprintf(&b, "%s = %s\n", kv[0], quoteValue(kv[1]))
 		}
+	}
+	if p.SlotSync.Enabled {
+		b.WriteString("sync_replication_slots = 'on'\n")
 	}
 	if p.KeepWAL {
 		fmt.Fprintf(&b, "%s = %s\n", keepSetting, quoteValue(keepAll))
@@ -62,6 +67,10 @@ func parsePermit(text string) permit {
 			p.PrimarySlot = value
 		case "restore_command":
 			p.RestoreCommand = value
+		case "synchronized_standby_slots":
+			p.SlotSync.WaitFor = value
+		case "sync_replication_slots":
+			p.SlotSync.Enabled = true
 		case keepSetting:
 			p.KeepWAL = true
 		}

@@ -53,7 +53,7 @@ const pollSQL = `SELECT NOT pg_is_in_recovery(),
 	CASE WHEN pg_is_in_recovery() THEN 0 ELSE (pg_current_wal_flush_lsn() - '0/0')::bigint END,
 	CASE WHEN pg_is_in_recovery() THEN '' ELSE pg_walfile_name(pg_current_wal_insert_lsn()) END,
 	current_setting('synchronous_standby_names'),
-	CASE WHEN $1 THEN (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend' AND usename NOT IN ('holdfast', 'holdfast_rewind')) ELSE 0 END`
+	CASE WHEN $1 THEN (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend' AND usename NOT IN ('holdfast', 'holdfast_rescue', 'holdfast_replication', 'holdfast_rewind')) ELSE 0 END`
 
 // pollResult holds the query results of one poll.
 type pollResult struct {

@@ -127,9 +127,10 @@ func (pm *postmaster) launch(ctx context.Context) (started *server, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("start %s: %w", path, err)
 	}
-	p, ok := proc.Read(pid)
-	if !ok {
-		p = proc.Process{PID: pid}
+	p, err := identifyChild(pid)
+	if err != nil {
+		_ = unix.Close(pidfd)
+		return nil, err
 	}
 	s := &server{Process: p, managed: true, exited: make(chan struct{}), logOffset: at}
 	if ssn != "" && ssn == pm.config.wantedSSN() { // an SSN set at startup needs no verification
@@ -351,5 +352,5 @@ func (pm *postmaster) receivers() []proc.Process {
 // isClient reports whether p serves a role that client access controls.
 func isClient(p proc.Process) bool {
 	user, ok := p.ClientUser()
-	return ok && user != roleAgent && user != roleReplication && user != roleRewind
+	return ok && user != roleAgent && user != roleRescue && user != roleReplication && user != roleRewind
 }

@@ -166,14 +166,17 @@ func (pm *postmaster) awaitOrphans(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return pm.removeStaleLocks()
+	return pm.removeStaleLocks(ctx)
 }
 
 // removeStaleLocks removes a dead server's lock files. Postgres honours them while any process
 // has the recorded PID, which is likely after a reboot.
-func (pm *postmaster) removeStaleLocks() error {
+func (pm *postmaster) removeStaleLocks(ctx context.Context) error {
 	if len(proc.InDataDir(pm.cfg.DataDir)) > 0 {
 		return nil // Postgres itself refuses
+	}
+	if stale, err := pm.pidFileIsStale(ctx); !stale {
+		return err
 	}
 	return errors.Join(remove(filepath.Join(pm.cfg.DataDir, "postmaster.pid")),
 		remove(filepath.Join(pm.cfg.RunDir, fmt.Sprintf(".s.PGSQL.%d.lock", pm.cfg.Port))))

@@ -165,33 +165,25 @@ func (pb *prober) writeOnSpare(ctx context.Context, s *server) (answered, wrote 
 	return err == nil, wrote
 }
 
+// probeFresh probes on a new connection. An SQL error shows a live server, and the next primary
+// would have the same catalog and load, so then only the disk is tested.
 func (pb *prober) probeFresh(ctx context.Context) (bool, cluster.Refusal) {
-	for {
+	for began := time.Now(); ; nap(ctx, 30*time.Millisecond) {
 		ok, err := pb.probeOnce(ctx)
 		if err == nil || ok {
 			return ok, refusal(err)
 		}
 		pb.log.Debug("probe failed", "error", err)
-		if s := pb.postmaster.current(); s != nil && isResourceLimit(sqlState(err)) {
-			if answered, wrote := pb.writeOnSpare(ctx, s); answered {
-				return wrote || pb.flush.within(ctx, pb.cfg.DataDir, pb.user), cluster.RefusesNone
-			}
-			if nap(ctx, 100*time.Millisecond); ctx.Err() == nil {
-				continue // a connection may become free
-			}
-		}
-		if c := sqlState(err); c != "" && !strings.HasPrefix(c, "57") || ctx.Err() != nil {
+		code, s := sqlState(err), pb.postmaster.current()
+		if isStorageError(code) || ctx.Err() != nil {
 			return false, cluster.RefusesNone
 		}
-		nap(ctx, 30*time.Millisecond)
+		if code == "" || s == nil || strings.HasPrefix(code, "57") && time.Since(began) < probeTimeout {
+			continue // the session was terminated, perhaps by a shutdown
+		}
+		_, wrote := pb.writeOnSpare(ctx, s)
+		return wrote || ctx.Err() == nil && pb.flush.within(ctx, pb.cfg.DataDir, pb.user), cluster.RefusesNone
 	}
-}
-
-// isResourceLimit reports whether an SQLSTATE means that a limit such as max_connections was
-// reached. A failover would end working sessions and only move the load.
-func isResourceLimit(code string) bool {
-	const diskFull = "53100"
-	return strings.HasPrefix(code, "53") && code != diskFull || strings.HasPrefix(code, "54")
 }
 
 const probeSQL = `SELECT CASE WHEN pg_is_in_recovery() THEN false ELSE pg_logical_emit_message(true, 'holdfast', 'probe') IS NOT NULL END`

@@ -180,6 +180,7 @@ func (pr *promoter) endRecovery(ctx context.Context, w *pollSession) error {
 	for asked := (time.Time{}); ; {
 		if time.Since(asked) > time.Second { // a starting server removes the file
 			asked = time.Now()
+			pr.postmaster.stopSlotSync(s)
 			err := pr.user.as(func() error {
 				f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
 				if err != nil {

@@ -114,9 +114,7 @@ func (rb *rebuilder) removeLeftovers() error {
 
 // killOrphanedBackups kills pg_basebackup's WAL streamer, which outlives a killed agent.
 func (rb *rebuilder) killOrphanedBackups() {
-	all, _ := filepath.Glob("/proc/[0-9]*")
-	for _, dir := range all {
-		pid, _ := strconv.Atoi(filepath.Base(dir))
+	for _, pid := range proc.PIDs() {
 		if p, name, ok := proc.ReadStat(pid); ok && name == "pg_basebackup" && strings.Contains(proc.Title(pid)+" ", " "+rb.newDir()+" ") {
 			_ = proc.Signal(p, syscall.SIGKILL)
 		}

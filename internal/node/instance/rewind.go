@@ -64,10 +64,18 @@ func (rb *rebuilder) rewindTo(ctx context.Context, upstream cluster.NodeID) erro
 			return err
 		}
 	}
+	held := rb.holdWAL(rep, pos.LSN)
+	defer held.close()
 	if err := rb.runRewind(ctx, at, cred, rep); err != nil {
 		return err
 	}
+	if err := rb.restoreWAL(held, rep.SegSize); err != nil {
+		rb.log.Warn("cannot restore WAL that pg_rewind deleted", "error", err)
+	}
 	after, err := rb.walCache.scanRewound(ctx)
+	if errors.Is(err, wal.ErrGone) {
+		rb.upstream.setLacksWAL(true) // only a clone helps
+	}
 	if err != nil {
 		return err
 	}

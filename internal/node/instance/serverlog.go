@@ -126,5 +126,6 @@ func (t *logTail) lines() []string {
 // waitCancelled reports whether a log line shows a commit that returned without a standby's
 // acknowledgement. A wait that ends with its session returns nothing to the client.
 func waitCancelled(line string) bool {
-	return strings.Contains(line, "WARNING:  canceling wait for synchronous replication")
+	const message = "canceling wait for synchronous replication"
+	return strings.Contains(line, "WARNING:  "+message) || strings.Contains(line, "WARNING:  01000: "+message) // log_error_verbosity = verbose
 }

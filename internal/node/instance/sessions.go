@@ -23,7 +23,8 @@ type sessions struct {
 	*env
 	postmaster *postmaster
 
-	spare spareSession
+	spare  spareSession
+	logins loginState
 }
 
 // errNotRunning is returned where a running Postgres is needed.
@@ -39,9 +40,8 @@ var agentConfig = sync.OnceValues(func() (*pgx.ConnConfig, error) {
 
 const queryTimeout = 5 * time.Second
 
-// connect opens an agent session. It overrides user defaults so that the session commits
-// locally and has no timeouts.
-func (ss *sessions) connect(ctx context.Context, params ...string) (*pgx.Conn, error) {
+// dial opens one session; see connect.
+func (ss *sessions) dial(ctx context.Context, l login, params []string) (*pgx.Conn, error) {
 	s := ss.postmaster.current()
 	if s == nil {
 		return nil, errNotRunning
@@ -56,12 +56,7 @@ func (ss *sessions) connect(ctx context.Context, params ...string) (*pgx.Conn, e
 	}
 	cfg := parsed.Copy()
 	cfg.Fallbacks, cfg.TLSConfig, cfg.Password = nil, nil, ""
-	cfg.RuntimeParams = map[string]string{"application_name": "holdfast", "synchronous_commit": "local", "search_path": "pg_catalog",
-		"default_transaction_read_only": "off", "statement_timeout": "0", "lock_timeout": "0",
-		"idle_in_transaction_session_timeout": "0", "log_min_duration_statement": "-1", "log_statement": "none", "jit": "off"}
-	if ss.major >= 14 {
-		cfg.RuntimeParams["idle_session_timeout"] = "0"
-	}
+	cfg.User, cfg.Database, cfg.RuntimeParams = l.role, l.database, agentSettings(ss.major)
 	for n := 0; n+1 < len(params); n += 2 {
 		cfg.RuntimeParams[params[n]] = params[n+1]
 	}

@@ -141,7 +141,7 @@ func (ss *sessions) offerSpare(ctx context.Context, c *pgx.Conn, s *server) {
 	ss.spare.drop()
 	for _, sql := range []string{pollSQL, standbySQL, sendersSQL, epochRowSQL, flushedSQL} {
 		if _, err := c.Prepare(ctx, sql, sql); err != nil {
-			break // the epochs table does not exist yet
+			break
 		}
 	}
 	ss.release(&pollSession{conn: c, of: s})

@@ -58,7 +58,7 @@ func (lc *lifecycle) cleanShutdown(ctx context.Context, bound time.Duration, too
 			_, err := c.Exec(within, "CHECKPOINT")
 			return err
 		})
-		if err != nil {
+		if err != nil && !lockedOut(err) { // a restart is the way out of a lockout
 			return 0, fmt.Errorf("checkpoint before shutdown: %w", err)
 		}
 		took.lap("checkpoint")

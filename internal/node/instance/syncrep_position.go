@@ -2,7 +2,6 @@ package instance
 
 import (
 	"context"
-	"errors"
 	"fmt"
 
 	"github.com/jackc/pgx/v5"
@@ -33,20 +32,15 @@ func (sr *syncReplication) sampleLSN(id uint64) task {
 }
 
 // writeEpochRow commits the epoch row locally and answers with a position at or after that
-// commit.
+// commit. The row is a WAL message, because users could lock, drop or publish a table.
 func (sr *syncReplication) writeEpochRow(x cluster.WriteRow) task {
 	return task{id: x.ID, rest: func(ctx context.Context) cluster.Done {
 		ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 		defer cancel()
 		var at int64
 		err := sr.sessions.withSpare(ctx, func(c *pgx.Conn) error {
-			if _, err := c.Exec(ctx, epochRowSQL, int64(x.Epoch), string(sr.cfg.Self)); err != nil {
-				if _, err2 := c.Exec(ctx, epochsSQL); err2 != nil {
-					return errors.Join(err, err2)
-				}
-				if _, err := c.Exec(ctx, epochRowSQL, int64(x.Epoch), string(sr.cfg.Self)); err != nil {
-					return err
-				}
+			if _, err := c.Exec(ctx, epochRowSQL, fmt.Sprintf("epoch %d on %s", x.Epoch, sr.cfg.Self)); err != nil {
+				return err
 			}
 			return c.QueryRow(ctx, flushedSQL).Scan(&at)
 		})
@@ -60,12 +54,6 @@ func (sr *syncReplication) writeEpochRow(x cluster.WriteRow) task {
 }
 
 const (
-	epochRowSQL = `INSERT INTO holdfast.epochs (epoch, node) VALUES ($1, $2)
-	ON CONFLICT (epoch) DO UPDATE SET node = excluded.node, at = clock_timestamp()`
-	flushedSQL = "SELECT (pg_current_wal_flush_lsn() - '0/0')::bigint"
+	epochRowSQL = "SELECT pg_logical_emit_message(true, 'holdfast', $1::text)"
+	flushedSQL  = "SELECT (pg_current_wal_flush_lsn() - '0/0')::bigint"
 )
-
-// epochsSQL creates the epochs table. Single-user mode needs one statement per line.
-const epochsSQL = `CREATE SCHEMA IF NOT EXISTS holdfast AUTHORIZATION holdfast;
-CREATE TABLE IF NOT EXISTS holdfast.epochs (epoch bigint PRIMARY KEY, node text NOT NULL, at timestamptz NOT NULL DEFAULT clock_timestamp());
-`

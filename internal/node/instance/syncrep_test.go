@@ -438,10 +438,10 @@ func TestSampleAndRow(t *testing.T) {
 		l = row
 	}
 	p.looks(t, "the row on disk", func(v cluster.Postgres) bool { return v.End >= l })
-	var rows int
-	must(t, p.ask(t, "SELECT count(*) FROM holdfast.epochs WHERE epoch = 7 AND node = 'a'", &rows))
-	if rows != 1 {
-		t.Errorf("%d rows", rows)
+	var written bool
+	must(t, p.ask(t, "SELECT bool_or(position('epoch 7 on a' IN pg_read_binary_file('pg_wal/' || name)) > 0) FROM pg_ls_waldir()", &written))
+	if !written {
+		t.Error("the epoch row is not in the WAL")
 	}
 	p.stop(t, true)
 	for _, e := range []func(id uint64) cluster.Effect{

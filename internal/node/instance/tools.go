@@ -88,16 +88,16 @@ func (en *env) version(ctx context.Context) (major, minor int, err error) {
 	return major, minor, nil
 }
 
-// singleUser runs statements, one per line, in single-user mode with local commits. It also
+// singleUserIn runs statements, one per line, in single-user mode with local commits. It also
 // performs crash recovery.
-func (en *env) singleUser(ctx context.Context, sql string) error {
-	args := []string{"--single", "-D", en.cfg.DataDir}
+func (en *env) singleUserIn(ctx context.Context, database, sql string) error {
+	args := append([]string{"--single", "-D", en.cfg.DataDir}, singleUserOptions(en.major)...)
 	// Keep all WAL: a following pg_rewind needs a checkpoint before the fork.
-	for _, kv := range []string{"exit_on_error=on", keepSetting + "=" + keepAll, "synchronous_commit=local", "log_min_messages=warning", "log_destination=stderr", "logging_collector=off", "fsync=on",
+	for _, kv := range []string{"exit_on_error=on", keepSetting + "=" + keepAll, "log_min_messages=warning", "log_destination=stderr", "logging_collector=off", "fsync=on",
 		"data_directory=" + en.cfg.DataDir, "hba_file=" + filepath.Join(en.cfg.DataDir, "pg_hba.conf"), "ident_file=" + filepath.Join(en.cfg.DataDir, "pg_ident.conf")} {
 		args = append(args, "-c", kv)
 	}
-	c := en.command(ctx, "postgres", append(args, "postgres")...)
+	c := en.command(ctx, "postgres", append(args, database)...)
 	c.Stdin = strings.NewReader(sql)
 	var complaint bytes.Buffer
 	c.Stderr = &complaint

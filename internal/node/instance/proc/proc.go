@@ -4,9 +4,9 @@ package proc
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -38,7 +38,7 @@ func Read(pid int) (Process, bool) {
 
 // ReadStat is Read that also returns the command name.
 func ReadStat(pid int) (p Process, name string, ok bool) {
-	data, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
+	data, err := entry(os.ReadFile, pid, "stat")
 	if err != nil {
 		return Process{}, "", false
 	}
@@ -65,32 +65,41 @@ func parseStat(pid int, stat string) (p Process, name string, ok bool) {
 
 // InDataDir returns the Postgres processes whose working directory is dir.
 func InDataDir(dir string) []Process {
-	entries, err := os.ReadDir("/proc")
-	if err != nil {
-		return nil
-	}
 	var out []Process
-	for _, e := range entries {
-		pid, err := strconv.Atoi(e.Name())
-		if err != nil {
-			continue
+	for _, pid := range PIDs() {
+		if p, name, ok := ReadStat(pid); ok && isPostgres(name) && p.worksIn(dir) {
+			p.Title = Title(pid)
+			out = append(out, p)
 		}
-		p, name, ok := ReadStat(pid)
-		if !ok || name != "postgres" && name != "postmaster" {
-			continue
-		}
-		if cwd, err := os.Readlink(filepath.Join("/proc", e.Name(), "cwd")); err != nil || cwd != dir {
-			continue
-		}
-		p.Title = Title(pid)
-		out = append(out, p)
 	}
 	return out
 }
 
+func isPostgres(name string) bool { return name == "postgres" || name == "postmaster" }
+
+// worksIn falls back to the postmaster's command line if the working directory is unreadable.
+func (p Process) worksIn(dir string) bool {
+	cwd, err := entry(os.Readlink, p.PID, "cwd")
+	if !errors.Is(err, os.ErrPermission) {
+		return cwd == dir
+	}
+	if p.Title = Title(p.PID); p.IsChild() {
+		p.Title = Title(p.PPID)
+	}
+	return strings.Contains(p.Title+" ", " -D "+dir+" ") && sameMounts(p.PID)
+}
+
+// sameMounts reports whether paths mean the same to a process as to this one. In a container,
+// an unrelated server may have the same command line.
+func sameMounts(pid int) bool {
+	theirs, err := entry(os.ReadFile, pid, "mountinfo")
+	ours, _ := os.ReadFile("/proc/self/mountinfo")
+	return err == nil && bytes.Equal(theirs, ours)
+}
+
 // Title returns the command line of a process, or "".
 func Title(pid int) string {
-	data, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline")
+	data, _ := entry(os.ReadFile, pid, "cmdline")
 	return strings.TrimSpace(string(bytes.ReplaceAll(data, []byte{0}, []byte{' '})))
 }
 
@@ -120,8 +129,7 @@ func (p Process) IsPostmaster() bool {
 // children.
 func Children(dir string, postmaster int) []Process {
 	var out []Process
-	path := fmt.Sprintf("/proc/%d/task/%d/children", postmaster, postmaster)
-	if list, err := os.ReadFile(path); err == nil {
+	if list, err := entry(os.ReadFile, postmaster, fmt.Sprintf("task/%d/children", postmaster)); err == nil {
 		for _, f := range strings.Fields(string(list)) {
 			pid, err := strconv.Atoi(f)
 			if err != nil {
@@ -173,7 +181,7 @@ func (p Process) ClientUser() (user string, ok bool) {
 
 // StartMarker returns the value of StartMarkerEnv in p's environment.
 func (p Process) StartMarker() string {
-	data, _ := os.ReadFile("/proc/" + strconv.Itoa(p.PID) + "/environ")
+	data, _ := entry(os.ReadFile, p.PID, "environ")
 	for _, kv := range bytes.Split(data, []byte{0}) {
 		if v, ok := bytes.CutPrefix(kv, []byte(StartMarkerEnv+"=")); ok {
 			return string(v)
@@ -199,7 +207,7 @@ func Signal(p Process, sig syscall.Signal) error {
 
 // Catches reports whether a process has a handler for sig, or true if that is unknown.
 func Catches(pid int, sig syscall.Signal) bool {
-	data, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/status")
+	data, err := entry(os.ReadFile, pid, "status")
 	_, mask, found := strings.Cut(string(data), "SigCgt:")
 	mask, _, _ = strings.Cut(strings.TrimSpace(mask), "\n")
 	bits, parseErr := strconv.ParseUint(mask, 16, 64)

@@ -63,9 +63,9 @@ func ReadControl(dataDir string) (Control, error) {
 	return ParseControl(b)
 }
 
-// parseLabel returns where a restored backup begins to replay, and on which timeline. A
+// ParseLabel returns where a restored backup begins to replay, and on which timeline. A
 // label of pg_rewind's has that in the name of the first segment only.
-func parseLabel(b string) (at cluster.LSN, t cluster.Timeline, ok bool) {
+func ParseLabel(b string) (at cluster.LSN, t cluster.Timeline, ok bool) {
 	for line := range strings.Lines(b) {
 		if rest, found := strings.CutPrefix(line, "START WAL LOCATION: "); found {
 			text, file, _ := strings.Cut(rest, " ")

@@ -98,7 +98,7 @@ func Inspect(dataDir string, o Options) (Report, error) {
 	}
 	redo, base := ctl.Redo, ctl.Timeline
 	if label, err := os.ReadFile(filepath.Join(dataDir, "backup_label")); err == nil {
-		if at, t, ok := parseLabel(string(label)); ok && at <= redo {
+		if at, t, ok := ParseLabel(string(label)); ok && at <= redo {
 			redo, base = at, t
 		}
 	} else if !errors.Is(err, os.ErrNotExist) {

@@ -177,7 +177,7 @@ func FuzzControl(f *testing.F) {
 		if c, err := ParseControl(b); err == nil && (c.Timeline == 0 || c.Redo > c.Checkpoint) {
 			t.Fatalf("%+v", c)
 		}
-		if _, tl, ok := parseLabel(label); ok && tl == 0 {
+		if _, tl, ok := ParseLabel(label); ok && tl == 0 {
 			t.Fatalf("%q", label)
 		}
 	})
@@ -187,7 +187,7 @@ func FuzzControl(f *testing.F) {
 func TestLabel(t *testing.T) {
 	const begin = "START WAL LOCATION: 0/1000028 (file 000000030000000000000004)\nCHECKPOINT LOCATION: 0/1000060\n"
 	for _, label := range []string{begin, begin + "START TIMELINE: 3\n"} {
-		if at, tl, ok := parseLabel(label); at != 0x1000028 || tl != 3 || !ok {
+		if at, tl, ok := ParseLabel(label); at != 0x1000028 || tl != 3 || !ok {
 			t.Errorf("%q: %s of timeline %d, %v", label, Text(at), tl, ok)
 		}
 	}

@@ -1,0 +1,222 @@
+package instance
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/instance/catalog"
+	"github.com/holdfast-db/holdfast/internal/pulse"
+)
+
+var alarmAgentSQL = alarm.Define("agent-sql")
+
+const (
+	maintainInterval = time.Second
+	maintainTimeout  = time.Minute // CREATE DATABASE may wait for a checkpoint
+	sqlAlarmAfter    = 5 * time.Second
+)
+
+// maintainer undoes users' changes to what the cluster needs, and looks after slots. It reads
+// tables and may block, so it has its own goroutine and session, and no failover waits for it.
+type maintainer struct {
+	*env
+	config     *pgConfig
+	observed   *observations
+	postmaster *postmaster
+	sessions   *sessions
+
+	catalog      catalog.Repairer
+	logical      logicalSlots
+	xmins        xminReleaser
+	conn         *pgx.Conn
+	login        login // of conn
+	system       string
+	loadedAt     time.Time // of the configuration that was last checked
+	evictUntil   time.Time
+	failingSince time.Time
+}
+
+func newMaintainer(i *Instance) *maintainer {
+	return &maintainer{env: i.env, config: i.config, observed: i.observed, postmaster: i.postmaster, sessions: i.sessions,
+		catalog: catalog.Repairer{Log: i.log},
+		logical: logicalSlots{env: i.env, config: i.config, postmaster: i.postmaster},
+		xmins:   xminReleaser{env: i.env, certs: i.certs, peers: i.peers}}
+}
+
+func (mt *maintainer) run(ctx context.Context) {
+	defer mt.disconnect()
+	for sleep(ctx, pulse.Next(time.Now(), maintainInterval)) == nil {
+		if s := mt.postmaster.current(); s == nil || !s.managed {
+			mt.disconnect()
+			mt.logical.report(nil, nil, nil)
+			mt.report(nil)
+			continue
+		}
+		if wroteAt, _ := mt.observed.lastActivity(); time.Since(wroteAt) < probeInterval {
+			nap(ctx, probeInterval) // leave the CPU to clients that reconnect to a new primary
+		}
+		err := mt.round(ctx)
+		if mt.conn != nil && mt.conn.IsClosed() { // users terminated the session
+			err = mt.round(ctx)
+		}
+		mt.report(err)
+	}
+}
+
+// report raises an alarm if rounds keep failing. A server that is down or hung is the probe's subject.
+func (mt *maintainer) report(err error) {
+	text := ""
+	if err != nil {
+		mt.log.Debug("maintenance failed", "error", err)
+	}
+	switch code := sqlState(err); {
+	case code == "" || code == cannotConnectNow:
+		mt.failingSince = time.Time{}
+	case mt.failingSince.IsZero():
+		mt.failingSince = time.Now()
+	case time.Since(mt.failingSince) > sqlAlarmAfter:
+		first, _, _ := strings.Cut(err.Error(), "\n")
+		text = "Postgres refuses the agent's SQL, so a failover or rebuild may fail: " + first
+	}
+	mt.cfg.Alarms.Set(alarmAgentSQL, text)
+}
+
+// serverFacts describes the server at the start of a round.
+type serverFacts struct {
+	system       string
+	primary      bool
+	timeline     uint32 // being written or received; 0 without a stream
+	canSyncSlots bool
+}
+
+// factsSQL also lists fallback databases. Their names are ASCII, to be valid in every encoding.
+const factsSQL = `SELECT NOT pg_is_in_recovery(),
+	CASE WHEN pg_is_in_recovery() THEN coalesce((SELECT received_tli FROM pg_stat_wal_receiver WHERE status = 'streaming'), 0)
+		ELSE ('x' || left(pg_walfile_name(pg_current_wal_insert_lsn()), 8))::bit(32)::int END,
+	current_setting('wal_level') = 'logical' AND current_setting('hot_standby_feedback')::bool, pg_conf_load_time(),
+	ARRAY(SELECT datname::text FROM pg_database WHERE datallowconn AND datname NOT IN ('postgres', 'template1') AND datname ~ '^[ -~]+$' ORDER BY oid LIMIT 3)`
+
+func (mt *maintainer) round(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, maintainTimeout)
+	defer cancel()
+	if err := mt.connect(ctx); err != nil {
+		return err
+	}
+	f := serverFacts{system: mt.system}
+	var loadedAt time.Time
+	var databases []string
+	if err := mt.conn.QueryRow(ctx, factsSQL).Scan(&f.primary, &f.timeline, &f.canSyncSlots, &loadedAt, &databases); err != nil {
+		return err
+	}
+	mt.sessions.logins.setDatabases(databases)
+	errs := []error{mt.evict(ctx)}
+	if f.primary {
+		errs = append(errs, mt.catalog.Repair(ctx, mt.conn))
+	}
+	errs = append(errs, mt.resetOverrides(ctx, loadedAt), mt.maintainSlots(ctx, f))
+	if mt.sessions.logins.current() != defaultLogin {
+		if c, err := mt.sessions.connectAs(ctx, defaultLogin); err == nil {
+			errs = append(errs, mt.adopt(ctx, c), mt.evict(ctx))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func (mt *maintainer) maintainSlots(ctx context.Context, f serverFacts) error {
+	slots, err := listMemberSlots(ctx, mt.conn)
+	if err != nil {
+		return err
+	}
+	return errors.Join(mt.logical.maintain(ctx, mt.conn, f, slots), mt.xmins.maintain(ctx, slots, f.primary))
+}
+
+// connect moves the session to the current login. It keeps a live session if no login works,
+// since that is then the only way to repair one.
+func (mt *maintainer) connect(ctx context.Context) error {
+	if mt.conn != nil && mt.conn.IsClosed() {
+		mt.disconnect()
+	}
+	if mt.conn != nil && mt.login == mt.sessions.logins.current() {
+		return nil
+	}
+	c, err := mt.sessions.connect(ctx)
+	if err == nil {
+		err = mt.adopt(ctx, c)
+	}
+	if mt.conn != nil {
+		return nil
+	}
+	return err
+}
+
+// adopt makes c the session. It acts as the bootstrap superuser, who cannot be dropped, so it
+// keeps its privileges when both of the agent's roles lose theirs.
+func (mt *maintainer) adopt(ctx context.Context, c *pgx.Conn) error {
+	err := c.QueryRow(ctx, `SELECT system_identifier::text, (SELECT set_config('role', rolname, false) FROM pg_authid WHERE oid = 10 AND rolsuper)
+		FROM pg_control_system()`).Scan(&mt.system, nil)
+	if err != nil {
+		closeConn(c)
+		return err
+	}
+	mt.disconnect()
+	l := login{c.Config().User, c.Config().Database}
+	if l != mt.login && (l != defaultLogin || mt.login != login{}) {
+		mt.log.Warn("agent sessions changed their login", "role", l.role, "database", l.database)
+	}
+	mt.conn, mt.login, mt.evictUntil = c, l, time.Now().Add(5*maintainInterval)
+	return nil
+}
+
+func (mt *maintainer) disconnect() {
+	if mt.conn != nil {
+		closeConn(mt.conn)
+		mt.conn = nil
+	}
+}
+
+// evict ends the cluster's idle sessions under an earlier login, for some rounds after a change.
+// They would make DROP DATABASE fail, or CREATE DATABASE if they are in its template.
+func (mt *maintainer) evict(ctx context.Context) error {
+	if time.Now().After(mt.evictUntil) {
+		return nil
+	}
+	var ended int
+	err := mt.conn.QueryRow(ctx, `SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity
+		WHERE backend_type = 'client backend' AND state = 'idle' AND datname <> current_database()
+		AND (application_name = $1 AND usename IN ($2, $3) OR usename = $4)`, agentApplication, roleAgent, roleRescue, roleReplication).Scan(&ended)
+	if ended > 0 {
+		mt.sessions.spare.drop()
+	}
+	return err
+}
+
+// resetOverrides undoes ALTER SYSTEM on managed settings after a reload. syncReplication repairs
+// the SSN itself, because it has to know about the override.
+func (mt *maintainer) resetOverrides(ctx context.Context, loadedAt time.Time) error {
+	if loadedAt.Equal(mt.loadedAt) {
+		return nil
+	}
+	rows, _ := mt.conn.Query(ctx, `SELECT lower(name), setting FROM pg_file_settings WHERE sourcefile LIKE '%/postgresql.auto.conf' AND applied`)
+	settings, err := pgx.CollectRows(rows, pgx.RowToStructByPos[struct{ Name, Value string }])
+	if err != nil {
+		return err
+	}
+	for _, s := range settings {
+		if s.Name == ssnSetting || !mt.config.conflicts(s.Name, s.Value) {
+			continue
+		}
+		if _, err := mt.conn.Exec(ctx, "ALTER SYSTEM RESET "+pgx.Identifier{s.Name}.Sanitize()); err != nil {
+			return fmt.Errorf("reset managed setting %s: %w", s.Name, err)
+		}
+		mt.log.Warn("removed managed settings from postgresql.auto.conf", "settings", s.Name)
+		mt.postmaster.reload()
+	}
+	mt.loadedAt = loadedAt
+	return nil
+}

@@ -1,0 +1,153 @@
+package instance
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/instance/logical"
+	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
+)
+
+var (
+	alarmSlotMissing  = alarm.Define("slot-missing")
+	alarmSlotStale    = alarm.Define("slot-stale")
+	alarmSlotUnsynced = alarm.Define("slot-unsynced")
+)
+
+// slotSyncMajor is the first version that synchronizes logical slots to standbys.
+const slotSyncMajor = 17
+
+// slotSyncPatience covers Postgres's longest pause between synchronizations, 30 s, several times.
+const slotSyncPatience = 2 * time.Minute
+
+// logicalSlots configures slot synchronization and reports slots that a failover loses. Only
+// the maintainer's goroutine uses it.
+type logicalSlots struct {
+	*env
+	config     *pgConfig
+	postmaster *postmaster
+
+	unsyncedSince time.Time
+}
+
+// maintain runs one round.
+func (ls *logicalSlots) maintain(ctx context.Context, c *pgx.Conn, f serverFacts, physical []memberSlot) error {
+	inv, err := logical.Load(ctx, c, f.system)
+	if err != nil {
+		return err
+	}
+	slots, err := logical.Slots(ctx, c, ls.major)
+	if err != nil {
+		return err
+	}
+	now := time.Now()
+	var lost, superseded, stale, unsynced []string
+	switch {
+	case f.primary:
+		next := inv.Next(f.timeline, slots, now)
+		if inv.Differs(next) {
+			err = logical.Save(ctx, c, next)
+		}
+		inv = next
+		lost = inv.RecentlyLost(now)
+	case f.timeline == inv.Timeline: // the inventory is the current primary's
+		superseded, stale = inv.Leftovers(slots)
+		if len(superseded) > 0 {
+			ls.log.Info("replacing failover slots with synchronized copies from the primary", "slots", superseded)
+			_, err = c.Exec(ctx, "SELECT pg_drop_replication_slot(s) FROM unnest($1::text[]) s WHERE pg_is_in_recovery()", superseded)
+		}
+		unsynced = inv.Unsynced(slots)
+	}
+	if len(unsynced) == 0 || ls.cfg.Reader || ls.unsyncedSince.IsZero() {
+		ls.unsyncedSince = now
+	}
+	if now.Sub(ls.unsyncedSince) < slotSyncPatience {
+		unsynced = nil
+	}
+	ls.report(lost, stale, unsynced)
+	// Copies of dropped slots count too, because only synchronization can remove them.
+	inUse := len(inv.Failover) > 0 || slices.ContainsFunc(slots, func(s logical.Slot) bool { return s.Failover })
+	return errors.Join(err, ls.configure(inUse && ls.major >= slotSyncMajor && (f.primary || !ls.cfg.Reader), f, physical))
+}
+
+func (ls *logicalSlots) report(lost, stale, unsynced []string) {
+	set := func(kind alarm.Kind, names []string, problem, advice string) {
+		text := ""
+		if len(names) > 0 {
+			text = problem + ": " + strings.Join(names, ", ") + "; " + advice
+		}
+		ls.cfg.Alarms.Set(kind, text)
+	}
+	set(alarmSlotMissing, lost, "logical slots were lost when the primary changed", "recreate them and resynchronize their consumers")
+	set(alarmSlotStale, stale, "logical slots on this former primary retain WAL and hold back catalog vacuum", "drop them here with pg_drop_replication_slot")
+	set(alarmSlotUnsynced, unsynced, "a failover to this standby would lose logical slots", "they need a running consumer, and wal_level = logical and hot_standby_feedback = on here")
+}
+
+// slotSync holds the permit's settings for slot synchronization.
+type slotSync struct {
+	Enabled bool   // sync_replication_slots
+	WaitFor string // synchronized_standby_slots
+}
+
+// configure makes consumers of failover slots wait for the synchronous standbys, so that none
+// gets ahead of the next primary. Postgres waits for every listed slot, so the list follows the
+// SSN, which a dead standby leaves. A standby lists all members, to be safe when it is promoted.
+func (ls *logicalSlots) configure(inUse bool, f serverFacts, physical []memberSlot) error {
+	var want slotSync
+	if inUse {
+		ssn := ls.config.wantedSSN()
+		var all, waitFor []string // only existing slots: some minor versions reject others
+		for _, s := range physical {
+			all = append(all, s.name)
+			if strings.Contains(ssn, `"`+MemberName(ls.cfg.Cluster, s.member)+`"`) {
+				waitFor = append(waitFor, s.name)
+			}
+		}
+		if !f.primary || ssn != "" && len(waitFor) == 0 {
+			waitFor = all
+		}
+		want = slotSync{Enabled: f.canSyncSlots && !f.primary, WaitFor: strings.Join(waitFor, ",")}
+	}
+	if want == ls.config.slotSync() {
+		return nil
+	}
+	if err := ls.config.editPermit(func(p *permit) { p.SlotSync = want }); err != nil {
+		return err
+	}
+	ls.postmaster.reload()
+	return nil
+}
+
+func (cf *pgConfig) slotSync() slotSync {
+	cf.mu.Lock()
+	defer cf.mu.Unlock()
+	return cf.permit.SlotSync
+}
+
+// streamDatabase returns the dbname of primary_conninfo. Only slot synchronization uses it.
+func (en *env) streamDatabase() string {
+	if en.major >= slotSyncMajor {
+		return defaultLogin.database
+	}
+	return "replication"
+}
+
+// stopSlotSync ends the slot synchronization worker. A promotion waits for it, and it may be
+// waiting for the dead primary.
+func (pm *postmaster) stopSlotSync(s *server) {
+	if !pm.config.slotSync().Enabled {
+		return
+	}
+	for _, p := range proc.Children(pm.cfg.DataDir, s.PID) {
+		if proc.IsAuxiliary(p.Title, "slotsync worker") {
+			_ = proc.Signal(p, syscall.SIGTERM)
+		}
+	}
+}
