@@ -18,12 +18,12 @@ import (
 func newConfigCmd(env Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "config",
-		Short:   "Check, show or reload a node's configuration",
-		Example: "  holdfast config check node.yaml\n  holdfast config show",
+		Short:   "Change Postgres settings, or check and reload node.yaml",
+		Example: "  holdfast config set work_mem=16MB\n  holdfast config check node.yaml\n  holdfast config show",
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newConfigCheckCmd(env), newConfigShowCmd(env), newConfigReloadCmd(env))
+	cmd.AddCommand(newConfigCheckCmd(env), newConfigShowCmd(env), newConfigReloadCmd(env), newConfigSetCmd(env), newConfigUnsetCmd(env), newConfigListCmd(env))
 	return cmd
 }
 

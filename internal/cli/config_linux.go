@@ -29,7 +29,7 @@ func newConfigReloadCmd(env Env) *cobra.Command {
 			}
 			fmt.Fprintln(env.Stdout, "Configuration reloaded.")
 			if len(r.Postgres) > 0 {
-				fmt.Fprintf(env.Stdout, "Pending a PostgreSQL restart: %s.\nOn the primary, run `holdfast restart`. On a standby, run `holdfast fence NODE`, then `unfence NODE`.\n", strings.Join(r.Postgres, ", "))
+				fmt.Fprintf(env.Stdout, "Pending a PostgreSQL restart: %s.\nRun `holdfast restart --rolling --pending`.\n", strings.Join(r.Postgres, ", "))
 			}
 			if len(r.Agent) > 0 {
 				fmt.Fprintf(env.Stdout, "Pending an agent restart: %s.\n", strings.Join(r.Agent, ", "))

@@ -25,22 +25,31 @@ func newNodeGuardCmd(env Env) *cobra.Command {
 		Hidden: true,
 		Args:   cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			c, err := loadNode(env, file)
+			o, err := stopOptions(env, file)
 			if err != nil {
 				return err
-			}
-			o := node.Options{Config: c, Version: env.Version, Log: slog.New(slog.DiscardHandler)}
-			if o.BinDir, err = postgres.BinDirFor(c.Postgres.Bin, c.Postgres.Data); err != nil {
-				return err
-			}
-			if env.Root {
-				o.OSUser = c.Postgres.User
 			}
 			return infraError(node.Guard(cmd.Context(), o, env.Stdin))
 		},
 	}
 	cmd.Flags().StringVar(&file, "config", "", "path to node.yaml")
 	return cmd
+}
+
+// stopOptions returns what is needed to stop Postgres, without the checks of a start.
+func stopOptions(env Env, file string) (node.Options, error) {
+	c, err := loadNode(env, file)
+	if err != nil {
+		return node.Options{}, err
+	}
+	o := node.Options{Config: c, Version: env.Version, Log: slog.New(slog.DiscardHandler)}
+	if env.Root {
+		o.OSUser = c.Postgres.User
+	}
+	if self, _ := c.Self(); !self.Witness {
+		o.BinDir, err = postgres.BinDirFor(c.Postgres.Bin, c.Postgres.Data)
+	}
+	return o, err
 }
 
 // startGuard starts it; what it returns tells it whether Postgres has to be stopped

@@ -55,6 +55,7 @@ func newNodeCmd(env Env) *cobra.Command {
 	cmd.Flags().StringVar(&file, "config", "", "path to node.yaml (default: $HOLDFAST_CONFIG)")
 	cmd.Flags().BoolVar(&check, "check", false, "check the configuration and this host, then exit without changes")
 	cmd.Flags().BoolVar(&debug, "debug", false, "enable debug logging")
+	cmd.AddCommand(newNodeStopCmd(env))
 	return cmd
 }
 

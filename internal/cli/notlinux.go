@@ -38,6 +38,9 @@ func newClusterStopCmd(Env) *cobra.Command    { return linuxOnly("stop") }
 func newClusterSetCmd(Env) *cobra.Command     { return linuxOnly("set") }
 func newClusterLeaveCmd(Env) *cobra.Command   { return linuxOnly("leave") }
 func newConfigReloadCmd(Env) *cobra.Command   { return linuxOnly("reload") }
+func newConfigSetCmd(Env) *cobra.Command      { return linuxOnly("set") }
+func newConfigUnsetCmd(Env) *cobra.Command    { return linuxOnly("unset") }
+func newConfigListCmd(Env) *cobra.Command     { return linuxOnly("list") }
 func newLabDemoCmd(Env) *cobra.Command        { return linuxOnly("demo") }
 func newDSNCmd(Env) *cobra.Command            { return linuxOnly("dsn") }
 func newLabCleanCmd(Env) *cobra.Command       { return linuxOnly("clean") }

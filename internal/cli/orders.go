@@ -68,8 +68,8 @@ func orderCmds(env Env) []*cobra.Command {
 	}
 	return []*cobra.Command{
 		newSwitchoverCmd(env), newFailoverCmd(env),
-		simple("restart", "Restart Postgres on the primary without a failover", "Restart Postgres on the primary, for example to apply a setting. The standbys wait instead of\n"+
-			"starting a failover. To restart a standby, fence and unfence it.", cluster.Restart, "", restarted),
+		withRolling(env, simple("restart", "Restart Postgres on the primary, or on all members in turn", "Restart Postgres on the primary, for example to apply a setting. The standbys wait instead of\n"+
+			"starting a failover.", cluster.Restart, "", restarted)),
 		simple("pause", "Pause automatic failover", "Enter maintenance mode. Replication continues, but until `holdfast resume` a failed primary is not\n"+
 			"replaced, and commits block instead of degrading to asynchronous if no standby is left.", cluster.Pause, "Automatic failover is paused until `holdfast resume`."),
 		simple("resume", "Resume automatic failover", "Leave maintenance mode. If the primary is down, a failover starts immediately.", cluster.Resume, "Resumed automatic failover."),

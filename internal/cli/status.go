@@ -179,6 +179,11 @@ func statusNotes(s node.Status) []string {
 			lines = slices.DeleteFunc(lines, func(l string) bool { return l == m.Node+": "+text })
 		}
 	}
+	var notes settingsNotes
+	for _, m := range s.Members {
+		notes.add(m.Node, m.SettingsStatus)
+	}
+	lines = append(lines, notes.lines()...)
 	for _, l := range s.Lowered {
 		lines = append(lines, "synchronous_commit is lowered, so a failover may lose commits: "+l)
 	}

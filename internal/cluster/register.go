@@ -100,6 +100,7 @@ type Register struct {
 	CommonFormat int `json:"CommonFormat,omitempty"`
 
 	Membership Membership `json:"Membership,omitzero"`
+	Settings   Settings   `json:"Settings,omitzero"`
 
 	// CrossZone makes commits wait for a standby outside the primary's zone.
 	CrossZone bool `json:"CrossZone,omitempty"`

@@ -82,6 +82,8 @@ func (a *agent) listenAdmin() (func(), error) {
 		reply(w, out, err)
 	})
 	mux.HandleFunc("POST "+PathCluster, a.serveCluster)
+	mux.HandleFunc("POST "+PathSettings, fromAdmin(a.serveSettings))
+	mux.HandleFunc("POST "+PathMember, fromAdmin(a.onMember))
 	mux.HandleFunc("POST /command", func(w http.ResponseWriter, r *http.Request) {
 		var c cluster.Command
 		b, err := io.ReadAll(io.LimitReader(r.Body, maxBody))

@@ -431,6 +431,9 @@ func (a *agent) step(s cluster.State, e cluster.Event) cluster.State {
 	a.journal.see(before, v, time.Now())
 	a.mu.Unlock()
 	a.tellGuard(v)
+	if a.inst != nil && v.Known && (!before.Known || v.Register.Version != before.Register.Version) {
+		a.inst.SetClusterSettings(v.Register.Settings) // before an effect can start Postgres
+	}
 	if v.Register.Membership.After(before.Register.Membership) {
 		a.wakeRoster()
 	}

@@ -216,6 +216,7 @@ func (a *agent) serve() http.Handler {
 	}
 	handle(pathFounding, func(*http.Request, []byte) (any, error) { return a.founding() })
 	handle(pathMembers, fromPeer(a.serveRoster))
+	handle(PathMember, fromPeer(a.serveMember))
 	handle(pathJoin, fromPeer(a.serveJoin))
 	handle(pathRead, func(r *http.Request, _ []byte) (any, error) {
 		n := a.reg.now()

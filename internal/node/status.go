@@ -34,6 +34,8 @@ type Local struct {
 	Beginning string            `json:"beginning,omitempty"` // what it does before there is a register to read, in words
 	Failed    *Failure          `json:"failed,omitempty"`    // see Member
 	Copying   *instance.Copy    `json:"copying,omitempty"`   // likewise
+
+	Settings instance.SettingsStatus `json:"settings,omitzero"`
 }
 
 // Failure is the last attempt to copy or to rewind a data directory, where that
@@ -71,6 +73,8 @@ type Member struct {
 	Alarms     map[string]string `json:"alarms,omitempty"`
 	Failed     *Failure          `json:"failed,omitempty"`  // its last attempt to make its directory from the primary's
 	Copying    *instance.Copy    `json:"copying,omitempty"` // the copy that is under way
+
+	instance.SettingsStatus
 }
 
 // Phases are a failover's, in milliseconds since the former primary was last
@@ -122,15 +126,17 @@ func lsn(l cluster.LSN) string { return postgres.LSN(l).String() }
 // local is what this agent says of itself.
 func (a *agent) local() Local {
 	var lowered []string
+	var settings instance.SettingsStatus
 	var copying *instance.Copy
 	if a.inst != nil {
 		lowered, copying = a.inst.Lowered(), a.inst.Copying()
+		settings = a.inst.SettingsStatus()
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	l := Local{Node: a.self, Version: a.o.Version, Since: a.start, Known: a.view.Known, Register: a.view.Register, Leads: a.view.Leads,
 		Phase: a.view.Phase, Open: a.view.Open, Promise: a.view.Promise, Postgres: a.pg, Alarms: a.alarmed(),
-		Failovers: slices.Clone(a.journal.all), Seen: a.journal.seen, Lowered: lowered, Beginning: a.beginning, Failed: a.failed, Copying: copying}
+		Failovers: slices.Clone(a.journal.all), Seen: a.journal.seen, Lowered: lowered, Beginning: a.beginning, Failed: a.failed, Copying: copying, Settings: settings}
 	if n, ok := a.view.Register.Node(a.self); ok {
 		l.Voter = n.Voter
 	}
@@ -235,7 +241,7 @@ func describeMember(m *Member, l *Local, err error, r cluster.Register, end clus
 		return
 	}
 	m.Answers, m.Leads, m.Version, m.Alarms = true, l.Leads, l.Version, l.Alarms
-	m.Failed, m.Copying = l.Failed, l.Copying
+	m.Failed, m.Copying, m.SettingsStatus = l.Failed, l.Copying, l.Settings
 	p := l.Postgres
 	m.InS = r.InS(cluster.Member{Node: cluster.NodeID(m.Node), Incarnation: p.Incarnation}) && p.Exists
 	m.State = stateOf(m, l)

@@ -47,20 +47,19 @@ func CheckSettings(ctx context.Context, binDir, osUser string, settings map[stri
 		cmd.Dir, cmd.Env, cmd.SysProcAttr = "/", []string{"LC_ALL=C"}, attr
 		return cmd.Output()
 	}
-	version, err := run()
-	if err != nil {
-		return check, fmt.Errorf("run postgres in %s: %w", binDir, err)
-	}
-	check.Version, _, _ = strings.Cut(strings.TrimSpace(string(version)), " ")
-	var names []string
-	for _, name := range slices.Sorted(maps.Keys(settings)) {
-		if strings.Contains(name, ".") || strings.HasSuffix(name, "_preload_libraries") {
-			check.Unchecked = append(check.Unchecked, name)
-		} else {
-			names = append(names, name)
+	names := slices.Sorted(maps.Keys(settings))
+	version, together := run(names...) // the common case takes one run, which keeps an agent's start short
+	if together != nil {
+		if version, err = run(); err != nil {
+			return check, fmt.Errorf("run postgres in %s: %w", binDir, err)
 		}
 	}
-	_, together := run(names...)
+	check.Version, _, _ = strings.Cut(strings.TrimSpace(string(version)), " ")
+	for _, name := range names {
+		if strings.Contains(name, ".") || strings.HasSuffix(name, "_preload_libraries") {
+			check.Unchecked = append(check.Unchecked, name)
+		}
+	}
 	if together == nil {
 		return check, nil
 	}

@@ -103,6 +103,8 @@ func (c Client) Call(ctx context.Context, method, path string, in, out any) erro
 		return err
 	case resp.StatusCode == http.StatusUnprocessableEntity:
 		return &InvalidError{strings.TrimSpace(string(b))}
+	case resp.StatusCode == http.StatusNotFound:
+		return &RefusedError{"the running agent is too old for this command: restart it with the current version of holdfast"}
 	case resp.StatusCode != http.StatusOK:
 		return errors.New(strings.TrimSpace(string(b)))
 	default:

@@ -21,7 +21,9 @@ type pgConfig struct {
 	*env
 
 	ownMu sync.Mutex
-	own   Own
+	own   Own // from node.yaml
+
+	shared clusterSettings
 
 	mu     sync.Mutex // held across writes to tmpfs, never to the data directory
 	permit permit
@@ -113,7 +115,7 @@ var commandLineSettings = map[string]func(*env) string{
 	"data_directory":          func(en *env) string { return en.cfg.DataDir },
 }
 
-func (cf *pgConfig) userConfig() Own {
+func (cf *pgConfig) nodeConfig() Own {
 	cf.ownMu.Lock()
 	defer cf.ownMu.Unlock()
 	return cf.own
@@ -130,7 +132,7 @@ func (cf *pgConfig) walSyncMethod() string {
 func (cf *pgConfig) durableText(ssn cluster.SSN) string {
 	own := cf.userConfig()
 	var b strings.Builder
-	b.WriteString("# Written by holdfast: changes here are lost. Your own settings belong into postgresql.conf or the node's file.\n")
+	b.WriteString("# Written by holdfast: changes here are lost. Use `holdfast config set` or node.yaml.\n")
 	for _, name := range slices.Sorted(maps.Keys(own.Settings)) {
 		if value := own.Settings[name]; !isForcedValue(name, value, cf.cfg.Reader) {
 			fmt.Fprintf(&b, "%s = %s\n", name, quoteValue(value))

@@ -96,6 +96,7 @@ type Instance struct {
 	access     *clientAccess
 	walCache   *walCache
 	syncRep    *syncReplication
+	settings   *settingsReporter
 	audit      *commitAudit
 	slots      *slotManager
 	lifecycle  *lifecycle
@@ -175,6 +176,7 @@ func assemble(cfg Config, user osUser) *Instance {
 	i.walCache = &walCache{env: en, observed: i.observed, postmaster: i.postmaster}
 	i.syncRep = &syncReplication{env: en, config: i.config, observed: i.observed, postmaster: i.postmaster,
 		sessions: i.sessions, work: i.work}
+	i.settings = &settingsReporter{env: en, config: i.config, postmaster: i.postmaster, sessions: i.sessions}
 	i.audit = &commitAudit{env: en, postmaster: i.postmaster, sessions: i.sessions}
 	i.slots = &slotManager{env: en, config: i.config, postmaster: i.postmaster, sessions: i.sessions,
 		wanted: map[cluster.NodeID]cluster.Member{}}
@@ -231,6 +233,7 @@ func (i *Instance) load() error {
 	if err := i.config.loadPermit(); err != nil {
 		return err
 	}
+	i.config.shared.load(i.env)
 	i.access.load()
 	return nil
 }
@@ -266,6 +269,7 @@ func (i *Instance) Watch(ctx context.Context, tell func(cluster.Event)) {
 	wg.Go(func() { i.prober.run(ctx, tell) })
 	wg.Go(func() { newMaintainer(i).run(ctx) })
 	go i.serverLog.rotateLoop(ctx) // not waited for: its disk may hang
+	go i.watchSettings(ctx)
 	go i.rebuilder.cleanUp()
 	i.monitor.run(ctx, tell)
 	wg.Wait()

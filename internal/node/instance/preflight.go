@@ -17,6 +17,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/node/instance/wal"
+	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
 // Refusal is a problem that prevents the node from running on this host. Key is the
@@ -61,8 +62,9 @@ func CheckHost(ctx context.Context, cfg Config) []Refusal {
 	}
 	refuse("postgres.data", en.checkPath())
 	refuse("postgres.data", checkMount(cfg.DataDir))
-	for name, err := range en.validateSettings(ctx) {
-		refuse("postgres.settings."+name, err)
+	rejected, _ := en.rejectedSettings(ctx, cfg.Settings) // otherwise Postgres validates them at startup
+	for _, r := range rejected {
+		refuse("postgres.settings."+r.Name, fmt.Errorf("rejected by PostgreSQL: %s", r.Reason))
 	}
 	if !slices.ContainsFunc(proc.InDataDir(cfg.DataDir), proc.Process.IsPostmaster) { // otherwise that server may hold the port
 		refuse("members", checkPort(ctx, cfg.Address, cfg.Port))
@@ -112,35 +114,13 @@ func notOwned(dir string, info os.FileInfo, u osUser) error {
 	return fmt.Errorf("%s is owned by user %d, but Postgres runs as %s: change postgres.user or run chown -R %s %s", dir, owner(info), u.name, u.name, dir)
 }
 
-// validateSettings returns the errors that the postgres binary reports for the user's
-// settings.
-func (en *env) validateSettings(ctx context.Context) map[string]error {
-	if len(en.cfg.Settings) == 0 {
-		return nil
+// rejectedSettings returns the settings that the postgres binary cannot parse.
+func (en *env) rejectedSettings(ctx context.Context, settings map[string]string) ([]postgres.RejectedSetting, error) {
+	if len(settings) == 0 {
+		return nil, nil
 	}
-	dir, err := os.MkdirTemp("", "holdfast-settings-")
-	if err != nil {
-		return nil // Postgres validates them at startup
-	}
-	defer os.RemoveAll(dir) //nolint:errcheck // an empty file
-	if os.Chmod(dir, 0o755) != nil || os.WriteFile(filepath.Join(dir, "postgresql.conf"), nil, 0o644) != nil {
-		return nil
-	}
-	all := []string{"-D", dir, "-C", "port"}
-	for name, value := range en.cfg.Settings {
-		all = append(all, "-c", name+"="+value)
-	}
-	if _, err := en.output(en.command(ctx, "postgres", all...)); err == nil {
-		return nil // the common case takes one run
-	}
-	out := map[string]error{}
-	for name, value := range en.cfg.Settings {
-		if _, err := en.output(en.command(ctx, "postgres", "-D", dir, "-c", name+"="+value, "-C", "port")); err != nil && strings.Contains(err.Error(), "FATAL") {
-			_, why, _ := strings.Cut(err.Error(), "FATAL:")
-			out[name] = fmt.Errorf("rejected by PostgreSQL: %s", strings.TrimSpace(why))
-		}
-	}
-	return out
+	check, err := postgres.CheckSettings(ctx, en.cfg.BinDir, en.user.name, settings)
+	return check.Rejected, err
 }
 
 // checkMajor refuses a data directory of another major version.

@@ -39,10 +39,10 @@ func (i *Instance) Renew(ctx context.Context, own Own) (waiting []string, err er
 	}
 	for at := before; !at.After(before) && err == nil; err = errors.Join(err, sleep(ctx, 20*time.Millisecond)) {
 		err = i.sessions.withNew(ctx, func(c *pgx.Conn) error { // a new connection has the postmaster's settings
-			return c.QueryRow(ctx, "SELECT pg_conf_load_time(), ARRAY(SELECT name FROM pg_settings WHERE pending_restart ORDER BY name)").Scan(&at, &waiting)
+			return c.QueryRow(ctx, "SELECT pg_conf_load_time()").Scan(&at)
 		})
 	}
-	return waiting, err
+	return i.settings.report(ctx).PendingRestart, err
 }
 
 // reloadConfig rewrites the configuration and pg_hba.conf and reloads a managed server. The

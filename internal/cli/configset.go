@@ -1,0 +1,194 @@
+//go:build linux
+
+package cli
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/admin"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/pgsettings"
+)
+
+func newConfigSetCmd(env Env) *cobra.Command {
+	var first bool
+	cmd := &cobra.Command{
+		Use:   "set [NAME=VALUE …] [--hba RULE]",
+		Short: "Set Postgres settings or add pg_hba rules on all members",
+		Long: "Postgres validates the change on every reachable member; if one objects, nothing changes. Then all\n" +
+			"members reload. Those that are down or join later apply it when they connect.\n\n" +
+			"Cluster-wide settings override node.yaml and postgresql.conf, but not ALTER SYSTEM.\n" +
+			"Cluster-wide rules come before those in node.yaml.",
+		Example: "  holdfast config set work_mem=16MB max_connections=300\n  holdfast config set --hba 'hostssl app app 10.1.0.0/16 scram-sha-256'",
+	}
+	cmd.Flags().BoolVar(&first, "first", false, "put the rules before the existing ones; the first match wins")
+	return withSettingsChange(env, cmd, func(args, rules []string) (pgsettings.Change, error) { return pgsettings.ParseSet(args, rules, first) })
+}
+
+func newConfigUnsetCmd(env Env) *cobra.Command {
+	return withSettingsChange(env, &cobra.Command{
+		Use:     "unset [NAME …] [--hba RULE]",
+		Short:   "Remove cluster-wide Postgres settings or pg_hba rules",
+		Long:    "Remove what `holdfast config set` added. Each member returns to the value in its node.yaml, or to the default.",
+		Example: "  holdfast config unset work_mem\n  holdfast config unset --hba 'hostssl app app 10.1.0.0/16 scram-sha-256'",
+	}, pgsettings.ParseUnset)
+}
+
+func withSettingsChange(env Env, cmd *cobra.Command, parse func(args, rules []string) (pgsettings.Change, error)) *cobra.Command {
+	var f finder
+	var q node.SettingsRequest
+	var rules []string
+	f.flags(cmd)
+	cmd.Flags().StringArrayVar(&rules, "hba", nil, "a line of pg_hba.conf; repeatable")
+	cmd.Flags().BoolVar(&q.DryRun, "dry-run", false, "validate the change without applying it")
+	cmd.Args = cobra.ArbitraryArgs
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		change, err := parse(args, rules)
+		if err != nil {
+			return err
+		}
+		q.Change = &change
+		r, err := requestSettings(cmd.Context(), env, &f, q)
+		if err == nil {
+			_, err = fmt.Fprint(env.Stdout, renderSettingsChange(q, r)+memberSettingsNotes(r.Members))
+		}
+		return err
+	}
+	return cmd
+}
+
+func newConfigListCmd(env Env) *cobra.Command {
+	var f finder
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use:     "list",
+		Short:   "List the Postgres settings and pg_hba rules of all members",
+		Long:    "List what ALTER SYSTEM, `holdfast config set` and node.yaml configure, in order of precedence.",
+		Example: "  holdfast config list\n  holdfast config list --json | jq .settings",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			r, err := requestSettings(cmd.Context(), env, &f, node.SettingsRequest{})
+			if err != nil {
+				return err
+			}
+			if asJSON {
+				enc := json.NewEncoder(env.Stdout)
+				enc.SetIndent("", "  ")
+				return enc.Encode(r.SettingsList)
+			}
+			_, err = fmt.Fprint(env.Stdout, renderSettings(r.SettingsList))
+			return err
+		},
+	}
+	f.flags(cmd)
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON, including passwords in rules")
+	return cmd
+}
+
+func requestSettings(ctx context.Context, env Env, f *finder, q node.SettingsRequest) (node.SettingsReply, error) {
+	socket, err := f.where(env)
+	if err != nil {
+		return node.SettingsReply{}, err
+	}
+	r, err := admin.Client{Socket: socket}.Settings(ctx, q)
+	return r, adminError(err)
+}
+
+func renderSettingsChange(q node.SettingsRequest, r node.SettingsReply) string {
+	if !r.Changed {
+		return "Already set; nothing changed.\n"
+	}
+	text := "Changed cluster-wide:\n"
+	if q.DryRun {
+		text = "Valid, but not applied (--dry-run):\n"
+	}
+	value := func(settings map[string]string, name string) string {
+		if v, ok := settings[name]; ok {
+			return cmp.Or(v, "''")
+		}
+		return "(unset)"
+	}
+	for _, name := range append(slices.Sorted(maps.Keys(q.Change.Set)), q.Change.Unset...) {
+		text += fmt.Sprintf("  %s: %s -> %s\n", name, value(r.Previous, name), value(r.Settings, name))
+	}
+	for _, rule := range q.Change.AddHBA {
+		text += "  + " + pgsettings.Redact(rule) + "\n"
+	}
+	for _, rule := range q.Change.RemoveHBA {
+		text += "  - " + pgsettings.Redact(rule) + "\n"
+	}
+	return text
+}
+
+// memberRows is a table whose last column lists the members that a row applies to.
+type memberRows [][]string
+
+func (t *memberRows) add(member string, cells ...string) {
+	for _, row := range *t {
+		if slices.Equal(row[:len(cells)], cells) {
+			row[len(cells)] += ", " + member
+			return
+		}
+	}
+	*t = append(*t, append(cells, member))
+}
+
+func renderSettings(l node.SettingsList) string {
+	settings, rules := memberRows{{"SETTING", "VALUE", "SOURCE", "MEMBERS"}}, memberRows{{"PG_HBA RULE", "SOURCE", "MEMBERS"}}
+	add := func(member, source string, values map[string]string, hba []string) {
+		for name, value := range values {
+			settings.add(member, name, cmp.Or(value, "''"), source)
+		}
+		for _, rule := range hba {
+			rules.add(member, pgsettings.Redact(rule), source)
+		}
+	}
+	for _, m := range l.Members {
+		add(m.Node, "ALTER SYSTEM", m.AlterSystem, nil)
+	}
+	add("all", "config set", l.Settings, l.HBA)
+	for _, m := range l.Members {
+		add(m.Node, "node.yaml", m.Settings, m.HBA)
+	}
+	slices.SortStableFunc(settings[1:], func(a, b []string) int { return cmp.Compare(a[0], b[0]) })
+	return columns(settings) + "\n" + columns(rules) + "\nOn each member, the first row that applies wins.\n" + memberSettingsNotes(l.Members)
+}
+
+func memberSettingsNotes(members []node.MemberReply) string {
+	var notes settingsNotes
+	var errs []string
+	for _, m := range members {
+		if notes.add(m.Node, m.SettingsStatus); m.Error != "" {
+			errs = append(errs, m.Node+": "+m.Error)
+		}
+	}
+	return bulletList("Notes", append(errs, notes.lines()...))
+}
+
+// settingsNotes groups members with the same pending or overridden settings.
+type settingsNotes struct{ rows memberRows }
+
+func (n *settingsNotes) add(member string, s instance.SettingsStatus) {
+	if pending := s.Pending(); len(pending) > 0 {
+		n.rows.add(member, "pending restart for "+strings.Join(pending, ", "), "run `holdfast restart --rolling`")
+	}
+	for _, name := range s.Overridden {
+		n.rows.add(member, "ALTER SYSTEM overrides the cluster-wide "+name, "run `ALTER SYSTEM RESET "+name+"` and `holdfast config reload` there")
+	}
+}
+
+func (n *settingsNotes) lines() (lines []string) {
+	for _, row := range n.rows {
+		lines = append(lines, row[0]+" on "+row[2]+": "+row[1])
+	}
+	return lines
+}

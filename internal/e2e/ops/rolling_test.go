@@ -1,0 +1,99 @@
+package ops
+
+import (
+	"bufio"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+func TestRollingRestartRaisesAndLowersLimits(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := clustertest.Start(t, clustertest.Options{})
+	c.Node("a").MustRun("config", "set", "max_connections=60", "max_locks_per_transaction=128")
+	c.AwaitHealthy()
+	load := c.StartLoad()
+	expectOutput(t, c.Node("b"), 0, "max_connections must be lowered on the primary first", "restart", "--rolling")
+	expectSetting(t, "max_connections", "60", c.Nodes...)
+	expectSetting(t, "max_locks_per_transaction", "128", c.Nodes...)
+	load.Verify()
+
+	c.Node("a").MustRun("config", "unset", "max_locks_per_transaction")
+	expectOutput(t, c.Node("b"), 0, "complete", "restart", "--rolling", "--pending")
+	expectSetting(t, "max_locks_per_transaction", "64", c.Nodes...)
+}
+
+func TestRollingRestartStops(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := clustertest.Start(t, withMemory)
+	a, b := c.Node("a"), c.Node("b")
+	load := c.StartLoad()
+	others := func() string { return startTime(a) + startTime(c.Node("c")) }
+	before := others()
+
+	const good, bad = `shared_buffers: "64MB"`, "shared_buffers: 7TB\n    huge_pages: on" // parses, but cannot be allocated
+	b.EditConfig(strings.NewReplacer(good, bad).Replace)
+	b.MustRun("config", "reload")
+	expectOutput(t, a, 2, "Not restarted: c, a.\nTo undo", "restart", "--rolling", "--timeout=5s")
+	b.EditConfig(strings.NewReplacer(bad, good).Replace)
+	b.MustRun("config", "reload")
+	c.AwaitHealthy()
+
+	cmd := exec.CommandContext(t.Context(), a.Binary, "restart", "--rolling", "--config", a.ConfigFile())
+	out, err := cmd.StdoutPipe()
+	if err == nil {
+		err = cmd.Start()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	for lines := bufio.NewScanner(out); lines.Scan(); {
+		if strings.Contains(lines.Text(), "b is running") {
+			_ = cmd.Process.Kill()
+		}
+	}
+	if err := cmd.Wait(); cmd.ProcessState.Exited() {
+		t.Errorf("the restart was not interrupted: %v", err)
+	}
+	if c.AwaitHealthy(); others() != before {
+		t.Error("members after the failed or interrupted one were restarted")
+	}
+	load.Verify()
+}
+
+func TestRollingMinorUpgrade(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	older := os.Getenv("HOLDFAST_PG_OLDER_BINDIR")
+	if older == "" {
+		t.Skip("set HOLDFAST_PG_OLDER_BINDIR to an older minor version of the PostgreSQL under test")
+	}
+	c := clustertest.New(t, clustertest.Options{})
+	bin := filepath.Join(c.Dir, "bin")
+	install := func(from string) {
+		_ = os.Remove(bin)
+		if err := os.Symlink(from, bin); err != nil {
+			t.Fatal(err)
+		}
+	}
+	install(older)
+	for _, n := range c.Nodes {
+		n.EditConfig(strings.NewReplacer(c.BinDir, bin).Replace)
+	}
+	c.Bootstrap()
+	load, a := c.StartLoad(), c.Node("a")
+	before := a.Exec("postgres", "SHOW server_version_num")
+	install(c.BinDir)
+	expectOutput(t, a, 0, "pending restart for PostgreSQL", "config", "list")
+	expectOutput(t, a, 0, "Switching over", "restart", "--rolling", "--pending")
+	load.Verify()
+	for _, n := range c.Nodes {
+		if now := n.Exec("postgres", "SHOW server_version_num"); now <= before {
+			t.Errorf("%s runs %s after an upgrade from %s", n.Name, now, before)
+		}
+	}
+}

@@ -1,0 +1,133 @@
+package ops
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+// expectOutput runs a command that must exit with code and print text.
+func expectOutput(t *testing.T, n *clustertest.Node, code int, text string, args ...string) string {
+	t.Helper()
+	r := n.Run(args...)
+	if t.Logf("%q: %s", args, r); r.Code != code || !strings.Contains(r.Stdout+r.Stderr, text) {
+		t.Errorf("want exit code %d and %q", code, text)
+	}
+	return r.Stdout + r.Stderr
+}
+
+func expectSetting(t *testing.T, name, want string, nodes ...*clustertest.Node) {
+	t.Helper()
+	for _, n := range nodes {
+		if got := n.Exec("postgres", "SHOW "+name); got != want {
+			t.Errorf("%s on %s is %q, want %q", name, n.Name, got, want)
+		}
+	}
+}
+
+// setLocally adds a line to the settings in the node.yaml of a cluster created with --memory.
+func setLocally(n *clustertest.Node, line string) {
+	n.EditConfig(strings.NewReplacer("    work_mem:", "    "+line+"\n    work_mem:").Replace)
+}
+
+var withMemory = clustertest.Options{InitFlags: []string{"--memory", "256MB"}}
+
+func TestConfigSetAndRollingRestart(t *testing.T) {
+	c := clustertest.Start(t, withMemory)
+	b := c.Node("b")
+	expectSetting(t, "shared_buffers", "64MB", c.Nodes...)
+	expectOutput(t, b, 1, "on a, b, c: invalid value", "config", "set", "work_mem=x")
+	expectOutput(t, b, 1, "power cut", "config", "set", "fsync=off")
+	const pending = "pending restart for max_connections, shared_buffers on a, b, c"
+	expectOutput(t, b, 0, pending, "config", "set", "work_mem=9MB", "max_connections=120", "shared_buffers=32MB")
+	expectSetting(t, "work_mem", "9MB", c.Nodes...)
+	expectOutput(t, b, 0, pending, "status")
+
+	c.AwaitHealthy()
+	load := c.StartLoad()
+	expectOutput(t, b, 0, "Switching over", "restart", "--rolling")
+	load.Verify()
+	expectSetting(t, "max_connections", "120", c.Nodes...)
+	expectOutput(t, b, 0, "No restart is pending", "restart", "--rolling", "--pending")
+}
+
+func TestConfigValidation(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}})
+	a := c.Node("a")
+	for text, args := range map[string][]string{
+		"unrecognized":        {"include=/dev/null"},
+		"would not start":     {"shared_preload_libraries=missing"},
+		"nobody could log in": {"session_preload_libraries=missing"},
+		"cipher":              {"ssl_ciphers=none"},
+		"extension rejects":   {"shared_preload_libraries=plpgsql", "plpgsql.variable_conflict=x"},
+		"=***: ":              {"--hba", "host all all 127.0.0.1/32 ldap ldapbindpasswd=test-only"},
+		"without a password":  {"--hba", "host all all all trust"},
+	} {
+		expectOutput(t, a, 1, text, append([]string{"config", "set"}, args...)...)
+	}
+	expectOutput(t, a, 0, "not applied", "config", "set", "--dry-run", "work_mem=9MB")
+	expectOutput(t, a, 0, `"settings": {}`, "config", "list", "--json")
+
+	const awkward = `it's \ "#ü" `
+	expectOutput(t, a, 0, "pending restart for max_files_per_process on", "config", "set", "app.note="+awkward, "max_files_per_process=900")
+	expectSetting(t, "app.note", awkward, a)
+	if out := a.MustRun("config", "unset", "max_files_per_process"); strings.Contains(out, "pending") {
+		t.Errorf("a reverted change is still pending: %s", out)
+	}
+	expectOutput(t, a, 0, "in place", "restart", "--rolling")
+}
+
+func TestConfigReachesEveryMember(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := clustertest.Start(t, withMemory)
+	a, b, down := c.Node("a"), c.Node("b"), c.Node("c")
+	down.Kill()
+
+	setLocally(b, "dynamic_library_path: "+b.EtcDir()) // b alone lacks the libraries
+	b.MustRun("config", "reload")
+	expectOutput(t, a, 1, "on b: Postgres would not start", "config", "set", "shared_preload_libraries=plpgsql")
+
+	const rule = "hostssl app app all reject"
+	expectOutput(t, a, 0, "c: unreachable", "config", "set", "work_mem=9MB", "--hba", rule)
+	expectOutput(t, a, 4, "c is unreachable", "restart", "--rolling", "--timeout=1s")
+	wipeHost(t, down)
+	down.Start()
+	c.AwaitHealthy()
+	expectSetting(t, "work_mem", "9MB", c.Nodes...)
+	expectLogins := func(want string) {
+		t.Helper()
+		for _, n := range c.Nodes {
+			conn, err := pgconn.Connect(t.Context(), n.AppDSN())
+			if err == nil {
+				err = conn.Close(t.Context())
+			}
+			if !strings.Contains(fmt.Sprint(err), want) {
+				t.Errorf("login on %s: got %v, want %s", n.Name, err, want)
+			}
+		}
+	}
+	expectLogins("pg_hba.conf rejects")
+
+	b.StopAgent()
+	b.Start()
+	c.AwaitHealthy()
+	log, _ := os.ReadFile(filepath.Join(b.StateDir(), "postgres.log"))
+	if n := strings.Count(string(log), `"work_mem" changed`); n != 1 {
+		t.Errorf("work_mem changed %d times: an agent restart must not revert it", n)
+	}
+
+	b.Exec("postgres", "ALTER SYSTEM SET work_mem = '7MB'")
+	expectOutput(t, a, 0, "ALTER SYSTEM overrides the cluster-wide work_mem on b", "config", "list")
+	expectOutput(t, b, 0, "9MB -> (unset)", "config", "unset", "work_mem", "--hba", rule)
+	expectSetting(t, "work_mem", "4MB", a, down)
+	expectSetting(t, "work_mem", "7MB", b)
+	expectLogins("<nil>")
+}

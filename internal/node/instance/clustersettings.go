@@ -1,0 +1,106 @@
+package instance
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/pgsettings"
+)
+
+// clusterSettings is this node's copy of the cluster-wide settings. It is cached on disk,
+// because a restarted agent reloads Postgres before it has read the cluster state.
+type clusterSettings struct {
+	mu      sync.Mutex
+	current cluster.Settings
+	unsaved bool // the cache or the configuration files may be behind
+}
+
+type settingsCache struct {
+	Format   int              `json:"format"`
+	Settings cluster.Settings `json:"settings"`
+}
+
+func (en *env) settingsCachePath() string {
+	return filepath.Join(en.cfg.StateDir, "cluster-settings.json")
+}
+
+func (cs *clusterSettings) load(en *env) {
+	var cache settingsCache
+	b, err := os.ReadFile(en.settingsCachePath())
+	if err == nil {
+		err = json.Unmarshal(b, &cache)
+	}
+	if err == nil {
+		cs.current = cache.Settings
+	} else if !errors.Is(err, fs.ErrNotExist) {
+		en.log.Warn("cannot read cached cluster-wide settings; waiting for the cluster state", "error", err)
+	}
+}
+
+func (cs *clusterSettings) get() (s cluster.Settings, unsaved bool) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	return cs.current, cs.unsaved
+}
+
+func (cs *clusterSettings) set(s cluster.Settings) (changed bool) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	if changed = !pgsettings.Equal(cs.current, s); changed {
+		cs.current, cs.unsaved = s, true
+	}
+	return changed
+}
+
+func (cs *clusterSettings) markSaved(s cluster.Settings) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	cs.unsaved = !pgsettings.Equal(cs.current, s)
+}
+
+// with adds the cluster-wide settings and rules, which take precedence.
+func (o Own) with(s cluster.Settings) Own {
+	if s.Revision > 0 {
+		o.Settings, o.HBA = pgsettings.Merge(o.Settings, s.Values), slices.Concat(s.HBA, o.HBA)
+	}
+	return o
+}
+
+// userConfig returns node.yaml's configuration merged with the cluster-wide one.
+func (cf *pgConfig) userConfig() Own {
+	s, _ := cf.shared.get()
+	return cf.nodeConfig().with(s)
+}
+
+// SetClusterSettings makes every later start use s and queues a reload. It does not block.
+func (i *Instance) SetClusterSettings(s cluster.Settings) {
+	if i.config.shared.set(s) {
+		i.work.add(task{files: i.saveClusterSettings})
+	}
+}
+
+// saveClusterSettings runs on the worker. After a failure watchSettings queues it again.
+func (i *Instance) saveClusterSettings(context.Context) error {
+	s, _ := i.config.shared.get()
+	b, err := json.Marshal(settingsCache{Format: 1, Settings: s})
+	if err == nil {
+		err = writePrivate(i.settingsCachePath(), b)
+	}
+	if i.postmaster.current() != nil {
+		err = errors.Join(err, i.reloadConfig())
+	}
+	if err != nil {
+		i.log.Error("cannot apply cluster-wide settings", "revision", s.Revision, "error", err)
+		return nil
+	}
+	i.config.shared.markSaved(s)
+	i.log.Info("applied cluster-wide settings", "revision", s.Revision)
+	return nil
+}

@@ -1,0 +1,209 @@
+package instance
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// SettingsStatus is what `status` shows of a running server's configuration.
+type SettingsStatus struct {
+	PostgresVersion string   `json:"postgres_version,omitempty"`
+	PendingVersion  string   `json:"pending_postgres_version,omitempty"` // installed, if it differs
+	PendingRestart  []string `json:"pending_restart,omitempty"`
+	Overridden      []string `json:"overridden_settings,omitempty"` // cluster-wide, but ALTER SYSTEM wins
+}
+
+// Pending lists the settings and the version that wait for a restart.
+func (s SettingsStatus) Pending() []string {
+	if s.PendingVersion != "" {
+		return append([]string{"PostgreSQL " + s.PendingVersion}, s.PendingRestart...)
+	}
+	return s.PendingRestart
+}
+
+// SettingsReport describes a node's configuration. Started is zero if Postgres does not answer.
+type SettingsReport struct {
+	SettingsStatus
+	Started     time.Time         `json:"started,omitzero"`
+	Lowering    []string          `json:"lowering,omitempty"` // limits that a restart will lower
+	Settings    map[string]string `json:"settings,omitempty"` // from node.yaml
+	HBA         []string          `json:"hba,omitempty"`      // from node.yaml
+	AlterSystem map[string]string `json:"alter_system,omitempty"`
+}
+
+// settingsReporter compares the running server with its configuration and the installed binary.
+type settingsReporter struct {
+	*env
+	config     *pgConfig
+	postmaster *postmaster
+	sessions   *sessions
+
+	mu        sync.Mutex
+	last      SettingsStatus
+	lastOf    *server
+	binary    os.FileInfo
+	installed string // version of binary
+}
+
+const settingsInterval = 10 * time.Second
+
+// watchSettings notices changes made outside holdfast, such as a package upgrade.
+func (i *Instance) watchSettings(ctx context.Context) {
+	for sleep(ctx, settingsInterval) == nil {
+		if _, unsaved := i.config.shared.get(); unsaved {
+			i.work.add(task{files: i.saveClusterSettings})
+		}
+		i.settings.report(ctx)
+	}
+}
+
+// SettingsStatus returns the last result for the running server. It does not block.
+func (i *Instance) SettingsStatus() SettingsStatus {
+	s := i.postmaster.current()
+	i.settings.mu.Lock()
+	defer i.settings.mu.Unlock()
+	if s != i.settings.lastOf {
+		return SettingsStatus{}
+	}
+	return i.settings.last
+}
+
+// ReportSettings waits until the cluster-wide settings have reached revision, then queries Postgres.
+func (i *Instance) ReportSettings(ctx context.Context, revision uint64) (SettingsReport, error) {
+	limited, cancel := context.WithTimeout(ctx, 2*queryTimeout)
+	defer cancel()
+	err := waitUntil(limited, 20*time.Millisecond, func() bool {
+		s, unsaved := i.config.shared.get()
+		return revision == 0 || s.Revision >= revision && !unsaved
+	})
+	return i.settings.report(ctx), err
+}
+
+// limitLabels maps the settings that must not be lower on a standby to their labels in pg_controldata.
+var limitLabels = map[string]string{
+	"max_connections": "max_connections setting", "max_worker_processes": "max_worker_processes setting",
+	"max_wal_senders": "max_wal_senders setting", "max_prepared_transactions": "max_prepared_xacts setting",
+	"max_locks_per_transaction": "max_locks_per_xact setting",
+}
+
+// settingsSQL ignores pending_restart for a setting that was added and removed again, since
+// Postgres never clears the flag then.
+const settingsSQL = `WITH f AS MATERIALIZED (SELECT DISTINCT ON (lower(name)) lower(name) AS name, setting
+		FROM pg_file_settings WHERE name IS NOT NULL ORDER BY lower(name), seqno DESC)
+	SELECT s.name, s.setting, coalesce(f.setting, s.boot_val, ''),
+		pending_restart AND (f.name IS NOT NULL OR source = 'configuration file'), pg_is_in_recovery(), pg_postmaster_start_time()
+	FROM pg_settings s LEFT JOIN f USING (name)
+	WHERE pending_restart OR s.name LIKE 'max%' OR s.name IN ('server_version', 'wal_sync_method') ORDER BY 1`
+
+type settingRow struct {
+	Name, Running, Configured string
+	Pending, Standby          bool
+	Started                   time.Time
+}
+
+func (sr *settingsReporter) report(ctx context.Context) SettingsReport {
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
+	s, r := sr.postmaster.current(), sr.fromFiles()
+	var all []settingRow
+	err := sr.sessions.withNew(ctx, func(c *pgx.Conn) error {
+		rows, err := c.Query(ctx, settingsSQL)
+		if err == nil {
+			all, err = pgx.CollectRows(rows, pgx.RowToStructByPos[settingRow])
+		}
+		return err
+	})
+	if err != nil {
+		sr.log.Debug("cannot check for a pending restart", "error", err)
+		return r
+	}
+	for _, row := range all {
+		switch {
+		case row.Name == "server_version":
+			r.Started = row.Started
+			r.PostgresVersion, _, _ = strings.Cut(row.Running, " ")
+		case row.Name == "wal_sync_method":
+			row.Pending = !strings.EqualFold(row.Running, sr.config.walSyncMethod())
+		case limitLabels[row.Name] != "":
+			change := sr.limitChange(ctx, row)
+			if row.Pending = change != 0; change < 0 {
+				r.Lowering = append(r.Lowering, row.Name)
+			}
+		}
+		if _, forced := commandLineSettings[row.Name]; row.Pending && !forced {
+			r.PendingRestart = append(r.PendingRestart, row.Name)
+		}
+	}
+	if v := sr.installedVersion(ctx); !strings.HasPrefix(r.PostgresVersion+"-", v+"-") { // vendors add suffixes
+		r.PendingVersion = v
+	}
+	sr.mu.Lock()
+	defer sr.mu.Unlock()
+	sr.last, sr.lastOf = r.SettingsStatus, s
+	return r
+}
+
+func (sr *settingsReporter) fromFiles() SettingsReport {
+	own := sr.config.nodeConfig()
+	r := SettingsReport{Settings: own.Settings, HBA: own.HBA, AlterSystem: map[string]string{}}
+	auto, _ := sr.readAsPostgres(filepath.Join(sr.cfg.DataDir, "postgresql.auto.conf")) // optional
+	for line := range strings.Lines(string(auto)) {
+		if name, value := parseSetting(line); name != "" {
+			r.AlterSystem[name] = value
+		}
+	}
+	shared, _ := sr.config.shared.get()
+	for name, value := range shared.Values {
+		if other, ok := r.AlterSystem[name]; ok && other != value {
+			r.Overridden = append(r.Overridden, name)
+		}
+	}
+	slices.Sort(r.Overridden)
+	return r
+}
+
+// limitChange returns by how much a restart would change a limit. A standby never starts
+// below its primary's value.
+func (sr *settingsReporter) limitChange(ctx context.Context, row settingRow) int64 {
+	running, _ := strconv.ParseInt(row.Running, 10, 64)
+	next, err := strconv.ParseInt(strings.TrimSpace(row.Configured), 0, 64)
+	if err != nil {
+		return 0
+	}
+	if row.Standby && next < running {
+		control, _ := sr.controlData(ctx)
+		primary, _ := strconv.ParseInt(control[limitLabels[row.Name]], 10, 64)
+		next = max(next, primary)
+	}
+	return next - running
+}
+
+// installedVersion returns the version of the postgres binary, or "" if it is unknown.
+func (sr *settingsReporter) installedVersion(ctx context.Context) string {
+	info, err := os.Stat(filepath.Join(sr.cfg.BinDir, "postgres"))
+	if err != nil {
+		return ""
+	}
+	sr.mu.Lock()
+	known, version := sr.binary, sr.installed
+	sr.mu.Unlock()
+	if os.SameFile(known, info) && known.ModTime().Equal(info.ModTime()) {
+		return version
+	}
+	major, minor, err := sr.version(ctx)
+	if err != nil {
+		return ""
+	}
+	sr.mu.Lock()
+	defer sr.mu.Unlock()
+	sr.binary, sr.installed = info, strconv.Itoa(major)+"."+strconv.Itoa(minor)
+	return sr.installed
+}

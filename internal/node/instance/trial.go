@@ -1,0 +1,198 @@
+package instance
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/pgsettings"
+)
+
+// TrySettings returns this host's objections to next as the cluster-wide settings. It leaves
+// the running server alone. An error means that the check could not be made.
+func (i *Instance) TrySettings(ctx context.Context, next cluster.Settings) (problems []string, err error) {
+	for _, p := range append(CheckSettings(next.Values, false), CheckHBA(next.HBA)...) {
+		p.Name = pgsettings.Redact(p.Name)
+		problems = append(problems, p.String())
+	}
+	for _, name := range []string{"pre_auth_delay", "post_auth_delay", "transaction_read_only", "transaction_isolation"} {
+		if _, ok := next.Values[name]; ok {
+			problems = append(problems, name+": it would disrupt the agent's connections on every member. "+fixRemove)
+		}
+	}
+	if len(problems) > 0 {
+		return problems, nil
+	}
+	own := i.config.nodeConfig().with(next)
+	rejected, err := i.rejectedSettings(ctx, own.Settings)
+	for _, r := range rejected {
+		problems = append(problems, r.Reason)
+	}
+	if err != nil || len(problems) > 0 || !i.needsTrial(ctx, own) {
+		return problems, err
+	}
+	if !exists(commandLineSettings["ssl_key_file"](i.env)) { // no start since the host booted
+		if err := i.certs.writeServerFiles(); err != nil {
+			return nil, err
+		}
+	}
+	return trialServer{env: i.env, own: own}.run(ctx)
+}
+
+// needsTrial reports whether next changes more than numbers, booleans and enums that a reload
+// applies. Parsing validates those completely.
+func (i *Instance) needsTrial(ctx context.Context, next Own) bool {
+	now := i.config.userConfig()
+	var changed []string
+	for name := range pgsettings.Merge(now.Settings, next.Settings) {
+		_, had := now.Settings[name]
+		if !had || now.Settings[name] != next.Settings[name] {
+			changed = append(changed, name)
+		}
+	}
+	var simple int
+	err := i.sessions.withNew(ctx, func(c *pgx.Conn) error {
+		return c.QueryRow(ctx, `SELECT count(*) FROM pg_settings WHERE name = ANY($1)
+			AND vartype <> 'string' AND context <> 'postmaster' AND name !~ '^ssl|[.]'`, changed).Scan(&simple)
+	})
+	return err != nil || simple < len(changed) || slices.ContainsFunc(next.HBA, func(rule string) bool { return !slices.Contains(now.HBA, rule) })
+}
+
+// trialServer is a temporary, empty Postgres on a private Unix socket. Only a real start and
+// login load libraries, allocate shared memory, set up TLS and parse pg_hba.conf.
+type trialServer struct {
+	*env
+	own Own
+	dir string
+}
+
+// trialRule admits the agent. Only root and the Postgres user can reach the socket.
+const trialRule = "local all " + roleAgent + " trust\n"
+
+func (t trialServer) run(ctx context.Context) (problems []string, err error) {
+	err = t.user.as(func() (err error) {
+		t.dir, err = os.MkdirTemp("", "holdfast-trial-")
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = t.user.as(func() error { return os.RemoveAll(t.dir) }) }()
+	if _, err := t.output(t.command(ctx, "initdb", "-D", t.dir, "-U", roleAgent, "-A", "reject", "-E", "UTF8", "--locale=C", "--no-sync")); err != nil {
+		return nil, err
+	}
+	if err := errors.Join(t.write("postgresql.conf", t.configuration()), t.write("pg_hba.conf", trialRule)); err != nil {
+		return nil, err
+	}
+	running, stop := context.WithCancel(ctx)
+	defer stop()
+	var log bytes.Buffer
+	cmd := t.command(running, "postgres", "-D", t.dir)
+	cmd.Stderr, cmd.SysProcAttr.Pdeathsig = &log, syscall.SIGQUIT // SIGKILL would leak shared memory
+	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGQUIT) }
+	runtime.LockOSThread() // for Pdeathsig
+	defer runtime.UnlockOSThread()
+	if err := cmd.Start(); err != nil {
+		return nil, err
+	}
+	// If the settings exhaust memory, the kernel must kill this server and not the real one.
+	_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", cmd.Process.Pid), []byte("1000"), 0)
+	exited := make(chan error, 1)
+	go func() { exited <- cmd.Wait(); stop() }()
+	problems, err = t.inspect(running)
+	died := running.Err() != nil && ctx.Err() == nil
+	stop()
+	if exit := <-exited; died {
+		return []string{"Postgres would not start: " + cmp.Or(startError(log.String()), fmt.Sprint(exit))}, nil
+	}
+	return problems, err
+}
+
+var fatalLine = regexp.MustCompile(`(?m)^(?:FATAL|PANIC|DETAIL|HINT):  (.*?)\.?$`)
+
+func startError(log string) string {
+	var parts []string
+	for _, m := range fatalLine.FindAllStringSubmatch(log, 3) {
+		parts = append(parts, m[1])
+	}
+	return strings.Join(parts, ". ")
+}
+
+func (t trialServer) write(name, text string) error {
+	return t.user.as(func() error { return os.WriteFile(filepath.Join(t.dir, name), []byte(text), 0o600) })
+}
+
+func (t trialServer) configuration() string {
+	settings := pgsettings.Merge(t.own.Settings, map[string]string{
+		"listen_addresses": "", "port": "5432", "unix_socket_directories": t.dir, "log_line_prefix": "", "fsync": "off",
+		"max_worker_processes": "0", // extensions' workers could act on the outside world
+	})
+	for _, name := range []string{"ssl", "ssl_ca_file", "ssl_cert_file", "ssl_key_file"} {
+		settings[name] = commandLineSettings[name](t.env)
+	}
+	delete(settings, "stats_temp_directory") // it would be shared with the real server
+	// The real server may hold the reserved memory that its successor will get.
+	if pages := vmSetting("nr_hugepages"); pages != "" && pages != "0" || vmSetting("overcommit_memory") == "2" {
+		settings["huge_pages"], settings["shared_buffers"] = "off", "16MB"
+	}
+	var b strings.Builder
+	for _, name := range slices.Sorted(maps.Keys(settings)) {
+		fmt.Fprintf(&b, "%s = %s\n", name, quoteValue(settings[name]))
+	}
+	return b.String()
+}
+
+func vmSetting(name string) string {
+	b, _ := os.ReadFile("/proc/sys/vm/" + name)
+	return strings.TrimSpace(string(b))
+}
+
+// trialSQL checks only extensions' settings: others may name objects that the empty server lacks.
+const trialSQL = `SELECT format('the extension rejects %s = %L: check the name and the value', name, setting)
+		FROM pg_file_settings WHERE error IS NOT NULL AND name LIKE '%.%'
+	UNION ALL SELECT format('%s: %s', ($1::text[])[line_number], coalesce(error, 'invalid rule'))
+		FROM pg_hba_file_rules WHERE error IS NOT NULL OR type IS NULL`
+
+func (t trialServer) inspect(ctx context.Context) ([]string, error) {
+	cfg, err := pgx.ParseConfig("port=5432 sslmode=disable dbname=postgres statement_timeout=0 user=" + roleAgent + " host=" + quoteValue(t.dir))
+	if err != nil {
+		return nil, err
+	}
+	var c *pgx.Conn
+	if timeout := waitUntil(ctx, 25*time.Millisecond, func() bool {
+		c, err = pgx.ConnectConfig(ctx, cfg)
+		return err == nil || sqlState(err) != "" && sqlState(err) != cannotConnectNow
+	}); timeout != nil {
+		return nil, timeout
+	}
+	if err != nil {
+		return []string{fmt.Sprintf("nobody could log in: %v", connectCause(err))}, nil
+	}
+	defer closeConn(c)
+	if err := t.write("pg_hba.conf", strings.Join(t.own.HBA, "\n")+"\n"); err != nil { // parsed by the view, never loaded
+		return nil, err
+	}
+	var labels []string
+	for _, rule := range t.own.HBA {
+		labels = append(labels, pgsettings.Redact(rule))
+	}
+	rows, err := c.Query(ctx, trialSQL, labels)
+	if err != nil {
+		return nil, err
+	}
+	return pgx.CollectRows(rows, pgx.RowTo[string])
+}

@@ -1,0 +1,103 @@
+package maintenance
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/admin"
+)
+
+// The sum of these must stay below TimeoutStopSec in the systemd unit.
+const (
+	handOverWithin  = 40 * time.Second
+	agentExitWithin = 10 * time.Second
+	fastStopWithin  = time.Minute
+)
+
+// StopNode prepares this host for a shutdown: it switches over if it can, then stops the agent
+// and Postgres. The agent goes first, because it would restart Postgres.
+func StopNode(ctx context.Context, o node.Options, progress io.Writer) error {
+	if _, err := os.Stat(o.Config.Run); errors.Is(err, fs.ErrNotExist) {
+		return nil // nothing has run since the host booted
+	}
+	agent := admin.Client{Socket: node.AdminSocket(o.Config.Run)}
+	switch pidfd, err := openAgent(ctx, agent.Socket); {
+	case errors.Is(err, fs.ErrNotExist), errors.Is(err, unix.ECONNREFUSED):
+	case err != nil:
+		return fmt.Errorf("find the agent: %w; run this command as root or as the agent's user", err)
+	default:
+		defer func() { _ = unix.Close(pidfd) }()
+		if err := handOver(ctx, agent, progress); ctx.Err() != nil {
+			return ctx.Err()
+		} else if err != nil {
+			fmt.Fprintf(progress, "Stopping without a switchover: %v.\n", err)
+		}
+		if err := terminate(pidfd); err != nil {
+			return fmt.Errorf("stop the agent: %w", err)
+		}
+	}
+	if self, _ := o.Config.Self(); self.Witness {
+		return nil
+	}
+	return node.StopPostgres(context.WithoutCancel(ctx), o, fastStopWithin)
+}
+
+func handOver(ctx context.Context, agent admin.Client, progress io.Writer) error {
+	ctx, cancel := context.WithTimeout(ctx, handOverWithin)
+	defer cancel()
+	s, err := agent.Status(ctx)
+	if err != nil || s.Primary != s.Asked {
+		return err
+	}
+	if !canSwitchOver(s) {
+		return errors.New("no standby can be promoted")
+	}
+	primary, err := switchOver(ctx, agent, s, 3*settleWithin)
+	if err == nil {
+		fmt.Fprintf(progress, "Switched over to %s.\n", primary)
+	}
+	return err
+}
+
+// openAgent returns a pidfd of the process that listens on socket.
+func openAgent(ctx context.Context, socket string) (int, error) {
+	conn, err := (&net.Dialer{}).DialUnix(ctx, "unix", nil, &net.UnixAddr{Net: "unix", Name: socket})
+	if err != nil {
+		return 0, err
+	}
+	defer func() { _ = conn.Close() }()
+	raw, err := conn.SyscallConn()
+	if err != nil {
+		return 0, err
+	}
+	var peer *unix.Ucred
+	controlErr := raw.Control(func(fd uintptr) { peer, err = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED) })
+	if err := errors.Join(controlErr, err); err != nil {
+		return 0, err
+	}
+	return unix.PidfdOpen(int(peer.Pid), 0)
+}
+
+// terminate sends SIGTERM, then SIGKILL, and waits for the process to exit.
+func terminate(pidfd int) error {
+	for _, signal := range []unix.Signal{unix.SIGTERM, unix.SIGKILL} {
+		if err := unix.PidfdSendSignal(pidfd, signal, nil, 0); err != nil && !errors.Is(err, unix.ESRCH) {
+			return err
+		}
+		for deadline := time.Now().Add(agentExitWithin / 2); time.Now().Before(deadline); {
+			if n, _ := unix.Poll([]unix.PollFd{{Fd: int32(pidfd), Events: unix.POLLIN}}, 100); n > 0 {
+				return nil
+			}
+		}
+	}
+	return errors.New("the process does not exit")
+}

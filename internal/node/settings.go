@@ -1,0 +1,138 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/pgsettings"
+)
+
+// PathSettings takes a SettingsRequest on the admin socket.
+const PathSettings = "/settings"
+
+// SettingsRequest changes the cluster-wide settings, or lists them if Change is nil.
+type SettingsRequest struct {
+	Change *pgsettings.Change `json:"change,omitempty"`
+	DryRun bool               `json:"dry_run,omitempty"`
+}
+
+// SettingsList is the cluster-wide configuration and that of each member with a Postgres.
+type SettingsList struct {
+	Settings map[string]string `json:"settings"`
+	HBA      []string          `json:"hba"`
+	Members  []MemberReply     `json:"members"`
+}
+
+// SettingsReply answers a SettingsRequest.
+type SettingsReply struct {
+	Reply
+	SettingsList
+	Invalid  bool              `json:"invalid,omitempty"` // the change itself is wrong
+	Changed  bool              `json:"changed,omitempty"`
+	Previous map[string]string `json:"previous,omitempty"`
+}
+
+func (a *agent) serveSettings(ctx context.Context, q SettingsRequest) (out SettingsReply) {
+	s := a.status(ctx)
+	a.mu.Lock()
+	before, known := a.view.Register.Settings, a.view.Known
+	a.mu.Unlock()
+	after := before
+	var err error
+	switch {
+	case !known || q.Change != nil && !s.Majority():
+		err = refusal(errors.New("the cluster state is unavailable: start a majority of the agents"))
+	case q.Change != nil:
+		before, after, err = a.changeSettings(ctx, s, q)
+	}
+	if out.Reply, out.Invalid = replyOf(err), errors.Is(err, errConfig); err != nil {
+		return out
+	}
+	out.Changed, out.Previous = after.Revision != before.Revision, before.Values
+	out.Settings, out.HBA = pgsettings.Merge(after.Values, nil), append([]string{}, after.HBA...)
+	report := MemberRequest{Op: OpReport}
+	if !q.DryRun {
+		report.Settings.Revision = after.Revision
+	}
+	out.Members = a.onDataMembers(ctx, s, report)
+	return out
+}
+
+// changeSettings validates a change on the reachable members and stores exactly what they accepted.
+func (a *agent) changeSettings(ctx context.Context, s Status, q SettingsRequest) (before, after cluster.Settings, err error) {
+	r, err := a.updateState(ctx, func(*cluster.Register) error { return nil }) // a linearizable read
+	if err != nil {
+		return before, after, err
+	}
+	before = r.Settings
+	if after, err = q.Change.Apply(before); err != nil {
+		return before, after, fmt.Errorf("%w: %w", errConfig, err)
+	}
+	if after.Revision == before.Revision {
+		return before, after, nil
+	}
+	if err := a.trySettings(ctx, s, after); err != nil || q.DryRun {
+		return before, after, err
+	}
+	_, err = a.updateState(ctx, func(r *cluster.Register) error {
+		if !pgsettings.Equal(r.Settings, before) && !pgsettings.Equal(r.Settings, after) {
+			return refusal(errors.New("the settings were changed concurrently: check `holdfast config list` and run the command again"))
+		}
+		r.Settings = after
+		return nil
+	})
+	return before, after, err
+}
+
+func (a *agent) trySettings(ctx context.Context, s Status, next cluster.Settings) error {
+	s.Members = slices.DeleteFunc(slices.Clone(s.Members), func(m Member) bool { return !m.Answers })
+	replies := a.onDataMembers(ctx, s, MemberRequest{Op: OpTrySettings, Settings: next})
+	if len(replies) == 0 {
+		return refusal(errors.New("no member with Postgres is reachable to validate the change"))
+	}
+	nodes := map[string][]string{} // by problem
+	for _, r := range replies {
+		if r.Error != "" {
+			return refusal(fmt.Errorf("nothing was changed, because %s cannot validate the change: %s", r.Node, r.Error))
+		}
+		for _, p := range r.Problems {
+			nodes[p] = append(nodes[p], r.Node)
+		}
+	}
+	if len(nodes) == 0 {
+		return nil
+	}
+	var b strings.Builder
+	for _, p := range slices.Sorted(maps.Keys(nodes)) {
+		fmt.Fprintf(&b, "\n  on %s: %s", strings.Join(nodes[p], ", "), p)
+	}
+	return fmt.Errorf("%w, and nothing was changed:%s", errConfig, b.String())
+}
+
+// onDataMembers runs q concurrently on all members but witnesses.
+func (a *agent) onDataMembers(ctx context.Context, s Status, q MemberRequest) []MemberReply {
+	members := slices.DeleteFunc(slices.Clone(s.Members), func(m Member) bool { return m.Role == RoleWitness })
+	replies := make([]MemberReply, len(members))
+	var all sync.WaitGroup
+	for i, m := range members {
+		if !m.Answers {
+			replies[i] = MemberReply{Node: m.Node, Error: "unreachable and not checked; it applies the cluster-wide settings when it returns"}
+			continue
+		}
+		all.Go(func() {
+			replies[i] = a.onMember(ctx, MemberRequest{Node: cluster.NodeID(m.Node), Op: q.Op, Settings: q.Settings})
+		})
+	}
+	all.Wait()
+	return replies
+}
+
+func settingsMetrics(_ *agent, l Local, m metrics) {
+	m.flag("pending_restart", "1 if a setting or an installed PostgreSQL version waits for a restart.", len(l.Settings.Pending()) > 0)
+}
