@@ -7,6 +7,7 @@ import (
 	"net"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -52,6 +53,7 @@ func newClusterInitCmd(env Env) *cobra.Command {
 	f.StringVar(&o.spec.Mode, "mode", config.ModePreferred, "with no standby left: preferred (degrade to asynchronous after 10 s) or required (block commits)")
 	f.StringVar(&o.spec.Profile, "profile", config.ProfileDefault, "failure detection timeouts: default, fast (half as long) or patient (tolerates a 3 s pause of a host)")
 	f.IntVar(&o.spec.K, "k", 1, "number of standbys that must flush each commit")
+	crossZoneFlag(cmd, &o.spec.CrossZone, " (default true if the members have zones)")
 	f.IntVar(&o.port, "port", 5432, "Postgres port")
 	f.IntVar(&o.agentPort, "agent-port", 7400, "port for traffic between agents")
 	f.IntVar(&o.layout.HTTPPort, "http-port", 7480, "port for health checks and metrics, on 127.0.0.1")
@@ -59,6 +61,18 @@ func newClusterInitCmd(env Env) *cobra.Command {
 	f.StringVar(&o.memory, "memory", "", "RAM of each host, such as 16GB, to size shared_buffers and other memory settings")
 	_ = cmd.MarkFlagRequired("node")
 	return cmd
+}
+
+// crossZoneFlag adds --cross-zone. *value stays nil unless the flag is given.
+func crossZoneFlag(cmd *cobra.Command, value **bool, note string) {
+	cmd.Flags().BoolFunc("cross-zone", "make commits wait for a standby outside the primary's zone"+note, func(s string) error {
+		on, err := strconv.ParseBool(s)
+		if err != nil {
+			return errors.New("use true or false")
+		}
+		*value = &on
+		return nil
+	})
 }
 
 func runClusterInit(env Env, o clusterInit, name string) error {

@@ -92,13 +92,14 @@ func newClusterLeaveCmd(env Env) *cobra.Command {
 func newClusterSetCmd(env Env) *cobra.Command {
 	var q node.ClusterRequest
 	cmd := &cobra.Command{
-		Use: "set [--mode MODE] [--k N]", Short: "Change the replication mode or the number of acknowledgements",
+		Use: "set [--mode MODE] [--k N] [--cross-zone]", Short: "Change the replication mode or the number of acknowledgements",
 		Long: "Change synchronous replication for the whole cluster, without a restart. The values in node.yaml\n" +
 			"apply only at bootstrap. A change that would block commits is refused.",
-		Example: "  holdfast cluster set --k 2\n  holdfast cluster set --mode required",
+		Example: "  holdfast cluster set --k 2\n  holdfast cluster set --mode required\n  holdfast cluster set --cross-zone",
 	}
 	mode := cmd.Flags().String("mode", "", "with too few standbys: preferred (degrade) or required (block commits)")
 	cmd.Flags().IntVar(&q.K, "k", 0, "number of standbys that must flush each commit")
+	crossZoneFlag(cmd, &q.CrossZone, "; --cross-zone=false turns it off")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		if cmd.Flags().Changed("mode") {
 			m, ok := map[string]cluster.Mode{config.ModePreferred: cluster.Preferred, config.ModeRequired: cluster.Required}[strings.ToLower(*mode)]
@@ -111,13 +112,18 @@ func newClusterSetCmd(env Env) *cobra.Command {
 		case cmd.Flags().Changed("k") && q.K < 1:
 			return fmt.Errorf("--k %d: use 1 or more", q.K)
 		case q == node.ClusterRequest{}:
-			return errors.New("nothing to change: give --mode or --k; `holdfast status` shows the current values")
+			return errors.New("nothing to change: give --mode, --k or --cross-zone; `holdfast status` shows the current values")
 		}
 		return nil
 	}
 	return onAgent(env, cmd, func(ctx context.Context, c admin.Client, _ []string) (string, error) {
 		s, err := c.SetReplication(ctx, q)
 		text := fmt.Sprintf("Mode is %s and k is %d.", s.Mode, s.WantK)
+		if zones := s.ZoneSummary(); zones != "" {
+			text += " Zones: " + zones + "."
+		} else if q.CrossZone != nil {
+			text += " Cross-zone commits are off."
+		}
 		if s.K < s.WantK {
 			text += fmt.Sprintf(" Only %d standbys are synchronous now; see `holdfast status`.", len(s.S))
 		}

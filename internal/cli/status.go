@@ -77,7 +77,11 @@ func showStatus(env Env, s node.Status, asJSON, again, verbose bool) error {
 
 // renderStatus formats a status for people.
 func renderStatus(s node.Status, now time.Time, verbose bool) string {
-	text := statusSummary(s) + "\n" + memberTable(s.Members, verbose)
+	text := statusSummary(s)
+	if zones := s.ZoneSummary(); zones != "" {
+		text += "Zones: " + zones + "\n"
+	}
+	text += "\n" + memberTable(s.Members, verbose)
 	text += bulletList("Alarms", statusAlarms(s)) + bulletList("Notes", statusNotes(s))
 	changes := s.Failovers
 	if !verbose {

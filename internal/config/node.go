@@ -25,6 +25,10 @@ type Node struct {
 	K        int      `yaml:"k"`                        // how many standbys confirm a commit; read at bootstrap; default 1
 	Members  []Member `yaml:"members"`
 
+	// CrossZone makes commits wait for a standby outside the primary's zone. It is read at
+	// bootstrap, and defaults to true if every promotable member has a zone.
+	CrossZone bool `yaml:"cross_zone"`
+
 	Postgres Postgres `yaml:"postgres"`
 	HTTP     HTTP     `yaml:"http"`
 	Timing   Timing   `yaml:"timing"`
@@ -37,7 +41,7 @@ type Member struct {
 	Name     string `yaml:"name"`     // [a-z][a-z0-9-]*, at most 15 bytes
 	Address  string `yaml:"address"`  // host:port of the agent
 	Postgres string `yaml:"postgres"` // host:port of its Postgres; none for a witness
-	Zone     string `yaml:"zone"`     // where it stands; shown
+	Zone     string `yaml:"zone"`     // its failure domain
 	Witness  bool   `yaml:"witness"`  // votes, holds no data
 	Reader   bool   `yaml:"reader"`   // holds data, is never synchronous and never promoted automatically
 	Priority int    `yaml:"priority"` // breaks ties between candidates
@@ -94,6 +98,9 @@ func ParseNode(file string, data []byte) (*Node, error) {
 	setDefault(&n.Mode, ModePreferred)
 	if !src.has("k") || len(n.Members) == 1 { // without standbys, 0 and 1 mean the same
 		setDefault(&n.K, 1)
+	}
+	if !src.has("cross_zone") {
+		n.CrossZone = n.hasZones()
 	}
 	if on, err := parseBool(n.HTTP.Listen); err == nil && !on {
 		n.HTTP.Listen = httpOff
@@ -190,6 +197,9 @@ func (n *Node) validate() error {
 	if err := n.validateMembers(); err != nil {
 		return err
 	}
+	if n.CrossZone && !n.hasZones() {
+		return at("cross_zone", errors.New("give every member except witnesses and read replicas a zone, or set this to false"))
+	}
 	if err := n.validatePostgres(); err != nil {
 		return err
 	}
@@ -207,6 +217,15 @@ func (n *Node) validate() error {
 		}
 	}
 	return nil
+}
+
+func (n *Node) hasZones() bool {
+	for _, m := range n.Members {
+		if m.Zone == "" && !m.Witness && !m.Reader {
+			return false
+		}
+	}
+	return true
 }
 
 func isLoopback(host string) bool {

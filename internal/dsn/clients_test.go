@@ -168,20 +168,7 @@ func TestDriversFindThePrimary(t *testing.T) {
 				"with connection.cursor() as c:\n    c.execute('"+recovering+"')\n    print(c.fetchone()[0])\n")
 		}},
 		{"jdbc", JDBC, func(t *testing.T, dsn string) string {
-			const jar = "/usr/share/java/postgresql.jar"
-			if _, err := os.Stat(jar); err != nil {
-				t.Skip("no " + jar + ": apt-get install libpostgresql-jdbc-java")
-			}
-			if _, err := exec.LookPath("java"); err != nil {
-				t.Skip("no java: apt-get install default-jdk-headless")
-			}
-			src := filepath.Join(t.TempDir(), "Ask.java")
-			text := `class Ask { public static void main(String[] a) throws Exception { try (var c = java.sql.DriverManager.getConnection(a[0]);
-				var r = c.createStatement().executeQuery("` + recovering + `")) { r.next(); System.out.println(r.getBoolean(1)); } } }`
-			if err := os.WriteFile(src, []byte(text), 0o600); err != nil {
-				t.Fatal(err)
-			}
-			return run(t, "java", "-cp", jar, src, dsn)
+			return runJDBC(t, `var r = c.createStatement().executeQuery("`+recovering+`"); r.next(); System.out.println(r.getBoolean(1));`, dsn)
 		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -242,6 +229,7 @@ func retry(t *testing.T, form Form, program ...string) {
 		return p.ask(0, "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'") == "1"
 	})
 	o := p.options()
+	o.FastFailover = true
 	o.Hosts[2].Primary = true // as the agent knows; psycopg 3.1 would give up at the frozen standby otherwise
 	s, err := String(form, o)
 	if err != nil {

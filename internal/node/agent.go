@@ -439,6 +439,7 @@ func (a *agent) step(s cluster.State, e cluster.Event) cluster.State {
 	}
 	if v.Register.Version != before.Register.Version || v.Phase != before.Phase || v.Leads != before.Leads || v.Recruited != before.Recruited {
 		a.stir()
+		a.checkZones(v)
 	}
 	for _, x := range effects {
 		a.do(x)

@@ -253,6 +253,9 @@ func (a *agent) writeFirst(ctx context.Context, ca []byte, inc cluster.Incarnati
 	for _, m := range a.c.Members {
 		r.Nodes = append(r.Nodes, cluster.Node{ID: cluster.NodeID(m.Name), Voter: founderID(ca, m.Name), Witness: m.Witness, Reader: m.Reader})
 	}
+	if err := a.bootstrapZones(&r); err != nil {
+		return err
+	}
 	data, err := pack(a.c.Cluster, system, r)
 	if err != nil {
 		return err

@@ -40,8 +40,9 @@ type ClusterRequest struct {
 	Node cluster.NodeID `json:"node,omitempty"` // the member that leaves
 
 	// For StepSet. Absent values stay as they are.
-	Mode *cluster.Mode `json:"mode,omitempty"`
-	K    int           `json:"k,omitempty"`
+	Mode      *cluster.Mode `json:"mode,omitempty"`
+	K         int           `json:"k,omitempty"`
+	CrossZone *bool         `json:"cross_zone,omitempty"`
 }
 
 var fenceSteps = map[ClusterStep]func(*cluster.Register){
@@ -76,7 +77,12 @@ func (a *agent) clusterStep(ctx context.Context, q ClusterRequest) (string, erro
 		return a.leave(ctx, s, q)
 	case q.Step == StepSet:
 		change = func(r *cluster.Register) error {
-			return refusal(membership.SetReplication(r, *cmp.Or(q.Mode, &r.Mode), cmp.Or(q.K, r.WantK)))
+			before := *r
+			err := membership.SetReplication(r, *cmp.Or(q.Mode, &r.Mode), cmp.Or(q.K, r.WantK))
+			if err == nil && q.CrossZone != nil {
+				err = membership.SetCrossZone(r, *q.CrossZone, a.roster.Current())
+			}
+			return refusal(cmp.Or(err, membership.CheckZoneRequirement(before, *r)))
 		}
 	case fenceSteps[q.Step] != nil:
 		change = func(r *cluster.Register) error { fenceSteps[q.Step](r); return nil }

@@ -63,6 +63,8 @@ func (m Member) RoleLabel() string {
 		return "read replica"
 	case m.Role == RoleStandby && m.InS:
 		return "sync standby"
+	case m.SameZone:
+		return "standby (same zone)"
 	}
 	return string(m.Role)
 }

@@ -58,6 +58,7 @@ type Member struct {
 	Answers    bool              `json:"answers"`
 	Error      string            `json:"error,omitempty"`
 	InS        bool              `json:"in_s"`
+	SameZone   bool              `json:"same_zone,omitempty"` // not synchronous, because it shares the primary's zone
 	Voter      bool              `json:"voter"`
 	Leads      bool              `json:"leads_register"`
 	Promotable bool              `json:"promotable"` // as things stand, it may be named without loss
@@ -106,6 +107,7 @@ type Status struct {
 	WantK     int           `json:"want_k"`
 	Quorum    int           `json:"promotion_quorum"` // how many of S an automatic promotion needs; 0: none is possible
 	Mode      string        `json:"mode"`
+	CrossZone CrossZone     `json:"cross_zone,omitempty"`
 	Paused    bool          `json:"paused"`
 	Degraded  *Alone        `json:"degraded,omitempty"`
 	Waiting   []string      `json:"waiting"`           // what is being waited for, in words
@@ -222,6 +224,7 @@ func assemble(name, asked string, members []Member, answers []*Local, errs []err
 		describeMember(&members[i], answers[i], errs[i], r, end)
 	}
 	s.Members = members
+	s.describeZones(r)
 	s.waiting(answers)
 	s.Failovers = phases(answers)
 	return s
@@ -330,7 +333,7 @@ func (m Member) waiting(s *Status) string {
 		return "is unreachable"
 	case m.Role != RoleStandby && m.Role != RoleReader || !m.Answers || m.InS && m.Follows != "":
 		return ""
-	case m.State == StateStreaming && m.Role == RoleStandby && !m.InS:
+	case m.State == StateStreaming && m.Role == RoleStandby && !m.InS && !m.SameZone:
 		return "is catching up and will then become synchronous"
 	case m.State == StateStreaming:
 		return ""

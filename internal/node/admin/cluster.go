@@ -136,7 +136,8 @@ func (c Client) SetReplication(ctx context.Context, q node.ClusterRequest) (node
 		return node.Status{}, err
 	}
 	return c.awaitStatus(ctx, stepTimeout, "the primary to apply it", func(s node.Status) bool {
-		return !s.Open || s.K == s.WantK || len(s.S) < s.WantK
+		spare := anyMember(s, func(m node.Member) bool { return m.SameZone && m.State == node.StateStreaming })
+		return !s.Open || s.K == s.WantK || len(s.S) < s.WantK && !spare
 	})
 }
 

@@ -24,6 +24,7 @@ type Spec struct {
 	Name          string
 	Mode, Profile string
 	K             int               // standbys that must acknowledge a commit
+	CrossZone     *bool             // nil: on if the members have zones
 	HBA           []string          // pg_hba.conf rules for clients
 	Settings      map[string]string // of Postgres, on every data node
 	Nodes         []Node
@@ -111,6 +112,9 @@ func (s Spec) NodeYAML(self Node) []byte {
 	p("state: %s\nrun: %s\nidentity: %s", self.State, self.Run, self.Etc)
 	p("\n# Each commit waits for k standbys. With no standby left, mode \"preferred\" degrades to\n# asynchronous replication and \"required\" blocks commits.")
 	p("profile: %s\nmode: %s\nk: %d", s.Profile, s.Mode, s.K)
+	if s.CrossZone != nil {
+		p("cross_zone: %t", *s.CrossZone)
+	}
 	quoted := func(address string) string { // YAML reads an unquoted IPv6 address as a list
 		if strings.HasPrefix(address, "[") {
 			return strconv.Quote(address)

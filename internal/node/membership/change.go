@@ -56,7 +56,7 @@ func Join(r *cluster.Register, h cluster.Host) error {
 		m.Hosts[i] = h
 	}
 	m.Version++
-	return nil
+	return recordZone(r, h)
 }
 
 // NotMember explains what to do with a host that was removed.
@@ -98,15 +98,18 @@ func CheckLeave(r cluster.Register, name cluster.NodeID, reachable []cluster.Nod
 		return fmt.Errorf("commits wait for %d standbys and %d would remain: add a member, or run `holdfast cluster set --k %d` first", r.WantK, left, max(1, left))
 	case needed && left < r.WantK && r.Mode == cluster.Required:
 		return errors.New("no synchronous standby would remain, which blocks commits in mode required: add a member, or run `holdfast cluster set --mode preferred` first")
+	case r.Mode == cluster.Required && leavesOneZone(r, name):
+		return fmt.Errorf("only one zone would remain, and mode required waits for a second: add a member in another zone, or %s first", fixCrossZone)
 	}
 	return nil
 }
 
-// syncGroup returns the primary and the synchronous standbys, except for those that are leaving.
+// syncGroup returns the primary and the standbys that are synchronous, or would be but for
+// their zone, except for those that are leaving.
 func syncGroup(r cluster.Register, except cluster.NodeID) (names []cluster.NodeID) {
 	for _, n := range r.Nodes {
 		inS := slices.ContainsFunc(r.S, func(m cluster.Member) bool { return m.Node == n.ID })
-		if n.ID != except && (n.ID == r.Primary.Node || inS && !n.Leaving) {
+		if n.ID != except && (n.ID == r.Primary.Node || (inS || r.SameZoneSpare(n.ID)) && !n.Leaving) {
 			names = append(names, n.ID)
 		}
 	}
@@ -119,6 +122,8 @@ func LeaveWarning(r cluster.Register, name cluster.NodeID) string {
 	case !ok || n.Leaving:
 	case len(syncGroup(r, name)) == 1 && len(syncGroup(r, "")) > 1:
 		return fmt.Sprintf("Without %s there is no synchronous standby: new commits will be on one host only.", name)
+	case leavesOneZone(r, name) && len(r.Nodes) > 3:
+		return fmt.Sprintf("Without %s one zone remains: commits will not survive its loss.", name)
 	case len(r.Nodes) == 3:
 		return fmt.Sprintf("Without %s two members remain: the loss of either stops writes until it returns.", name)
 	}

@@ -63,12 +63,12 @@ func (c *Cluster) Await(what string, ok func(node.Status) bool) (s node.Status) 
 }
 
 // AwaitHealthy waits until the primary accepts writes, every member answers and votes,
-// and every standby streams synchronously.
+// and every standby streams, synchronously unless its zone keeps it from that.
 func (c *Cluster) AwaitHealthy() node.Status {
 	c.t.Helper()
 	return c.Await("a healthy cluster", func(s node.Status) bool {
 		for _, m := range s.Members {
-			if !m.Answers || !m.Voter || m.Role == "standby" && (!m.InS || m.Follows != s.Primary || m.Timeline != s.Timeline) {
+			if !m.Answers || !m.Voter || m.Role == "standby" && (!m.InS && !m.SameZone || m.Follows != s.Primary || m.Timeline != s.Timeline) {
 				return false
 			}
 		}
