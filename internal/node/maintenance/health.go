@@ -47,7 +47,7 @@ func checkHealth(s node.Status, lsn postgres.LSN) error {
 		case m.State != node.StateStreaming:
 			problem = "is " + m.State.Label()
 		case m.Role == node.RoleReader:
-		case !m.InS || m.Follows != s.Primary || replayed < lsn:
+		case !m.InS && !m.SameZone || m.Follows != s.Primary || replayed < lsn:
 			problem = "has not caught up"
 		}
 		if problem != "" {
