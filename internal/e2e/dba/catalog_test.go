@@ -103,6 +103,7 @@ func TestRoleChanges(t *testing.T) {
 		{"ALTER ROLE holdfast NOSUPERUSER CONNECTION LIMIT 0", terminateAgent},
 		{"ALTER ROLE holdfast NOSUPERUSER NOLOGIN; DROP ROLE holdfast_rescue"},
 		{"ALTER ROLE holdfast RENAME TO renamed", terminateAgent},
+		{"DROP ROLE holdfast"},
 		{"ALTER ROLE holdfast_replication NOREPLICATION NOLOGIN", terminateStreams},
 		{"DROP ROLE holdfast_replication"},
 		{"DROP OWNED BY holdfast_rewind; DROP ROLE holdfast_rewind", "REVOKE ALL ON DATABASE postgres FROM PUBLIC", "REVOKE ALL ON pg_database, pg_tablespace FROM PUBLIC"},
@@ -117,6 +118,7 @@ func TestRoleChanges(t *testing.T) {
 		s.requireUndisturbed()
 	}
 	for _, n := range s.Standbys() {
+		s.awaitTrue(n, "SELECT count(*) <= 1 FROM pg_stat_activity WHERE backend_type = 'client backend' AND usename IS NULL") // the maintainer has another role set
 		n.Exec("app", "SELECT count(pg_drop_replication_slot(slot_name)) FROM pg_replication_slots")
 		s.awaitTrue(n, "SELECT count(*) = 2 FROM pg_replication_slots")
 	}

@@ -19,6 +19,7 @@ var alarmAgentSQL = alarm.Define("agent-sql")
 const (
 	maintainInterval = time.Second
 	maintainTimeout  = time.Minute // CREATE DATABASE may wait for a checkpoint
+	evictPeriod      = 5 * time.Second
 	sqlAlarmAfter    = 5 * time.Second
 )
 
@@ -37,6 +38,7 @@ type maintainer struct {
 	conn         *pgx.Conn
 	login        login // of conn
 	system       string
+	roleOIDs     string    // of the agent's roles
 	loadedAt     time.Time // of the configuration that was last checked
 	evictUntil   time.Time
 	failingSince time.Time
@@ -100,6 +102,7 @@ const factsSQL = `SELECT NOT pg_is_in_recovery(),
 	CASE WHEN pg_is_in_recovery() THEN coalesce((SELECT received_tli FROM pg_stat_wal_receiver WHERE status = 'streaming'), 0)
 		ELSE ('x' || left(pg_walfile_name(pg_current_wal_insert_lsn()), 8))::bit(32)::int END,
 	current_setting('wal_level') = 'logical' AND current_setting('hot_standby_feedback')::bool, pg_conf_load_time(),
+	concat(to_regrole('holdfast')::oid, ' ', to_regrole('holdfast_rescue')::oid),
 	ARRAY(SELECT datname::text FROM pg_database WHERE datallowconn AND datname NOT IN ('postgres', 'template1') AND datname ~ '^[ -~]+$' ORDER BY oid LIMIT 3)`
 
 func (mt *maintainer) round(ctx context.Context) error {
@@ -111,10 +114,14 @@ func (mt *maintainer) round(ctx context.Context) error {
 	f := serverFacts{system: mt.system}
 	var loadedAt time.Time
 	var databases []string
-	if err := mt.conn.QueryRow(ctx, factsSQL).Scan(&f.primary, &f.timeline, &f.canSyncSlots, &loadedAt, &databases); err != nil {
+	var roleOIDs string
+	if err := mt.conn.QueryRow(ctx, factsSQL).Scan(&f.primary, &f.timeline, &f.canSyncSlots, &loadedAt, &roleOIDs, &databases); err != nil {
 		return err
 	}
 	mt.sessions.logins.setDatabases(databases)
+	if roleOIDs != mt.roleOIDs {
+		mt.roleOIDs, mt.evictUntil = roleOIDs, time.Now().Add(evictPeriod)
+	}
 	errs := []error{mt.evict(ctx)}
 	if f.primary {
 		errs = append(errs, mt.catalog.Repair(ctx, mt.conn))
@@ -169,7 +176,7 @@ func (mt *maintainer) adopt(ctx context.Context, c *pgx.Conn) error {
 	if l != mt.login && (l != defaultLogin || mt.login != login{}) {
 		mt.log.Warn("agent sessions changed their login", "role", l.role, "database", l.database)
 	}
-	mt.conn, mt.login, mt.evictUntil = c, l, time.Now().Add(5*maintainInterval)
+	mt.conn, mt.login, mt.evictUntil = c, l, time.Now().Add(evictPeriod)
 	return nil
 }
 
@@ -181,15 +188,16 @@ func (mt *maintainer) disconnect() {
 }
 
 // evict ends the cluster's idle sessions under an earlier login, for some rounds after a change.
-// They would make DROP DATABASE fail, or CREATE DATABASE if they are in its template.
+// They would make DROP DATABASE fail, or CREATE DATABASE if they are in its template. Those
+// of a dropped role still answer, but without privileges.
 func (mt *maintainer) evict(ctx context.Context) error {
 	if time.Now().After(mt.evictUntil) {
 		return nil
 	}
 	var ended int
 	err := mt.conn.QueryRow(ctx, `SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity
-		WHERE backend_type = 'client backend' AND state = 'idle' AND datname <> current_database()
-		AND (application_name = $1 AND usename IN ($2, $3) OR usename = $4)`, agentApplication, roleAgent, roleRescue, roleReplication).Scan(&ended)
+		WHERE backend_type = 'client backend' AND state = 'idle' AND (application_name = $1 AND usename IS NULL
+			OR datname <> current_database() AND (application_name = $1 AND usename IN ($2, $3) OR usename = $4))`, agentApplication, roleAgent, roleRescue, roleReplication).Scan(&ended)
 	if ended > 0 {
 		mt.sessions.spare.drop()
 	}

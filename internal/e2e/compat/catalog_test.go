@@ -1,0 +1,36 @@
+package compat
+
+import (
+	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+// TestRepairForReleasedAgents has an upgraded primary restore the role and database that
+// released standbys need, and then fails over to one of them.
+func TestRepairForReleasedAgents(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := clustertest.Start(t, clustertest.Options{Binary: buildReleased(t)})
+	load, n := c.StartLoad(), c.Standbys()[0]
+	n.StopAgent()
+	n.Binary = testbin.Build(t)
+	n.Start()
+	switchover(c, n)
+	await := func(on *clustertest.Node, query string) {
+		c.Eventually(query, func() error { _, err := on.Query("postgres", query); return err })
+	}
+	await(n, "SELECT 'holdfast_rescue'::regrole, 1 / (current_schema() = 'public')::int, count(*) FROM holdfast.epochs")
+	epoch := c.AwaitHealthy().Epoch
+
+	n.Exec(clustertest.AppUser, "ALTER ROLE holdfast NOLOGIN", "DROP DATABASE postgres WITH (FORCE)")
+	for _, member := range c.Nodes {
+		await(member, "SELECT 1 / (to_regnamespace('holdfast') IS NULL)::int")
+	}
+	if now := c.AwaitHealthy().Epoch; now != epoch {
+		t.Errorf("the epoch went from %d to %d", epoch, now)
+	}
+	n.Kill()
+	load.Verify()
+}
