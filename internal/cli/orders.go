@@ -3,6 +3,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,11 +30,13 @@ func orderCmds(env Env) []*cobra.Command {
 		var yes bool
 		cmd := &cobra.Command{Use: use, Short: short, Long: long, Example: example, Args: args, RunE: func(cmd *cobra.Command, args []string) error {
 			c := cluster.Command{Kind: kind}
-			if costs := costsOf[kind]; needsNode || costs != nil {
+			var target string
+			if costs := costsOf[kind]; needsNode || costs != nil || kind == cluster.Restart {
 				s, err := before(cmd.Context(), env, &f, &c, args)
 				if err != nil {
 					return err
 				}
+				target = cmp.Or(string(c.Node), s.Primary)
 				cost := ""
 				if costs != nil {
 					cost = costs(s, string(c.Node))
@@ -50,7 +53,7 @@ func orderCmds(env Env) []*cobra.Command {
 			said := done
 			for _, over := range await {
 				var err error
-				if said, err = awaitOver(cmd.Context(), env, &f, string(c.Node), over); err != nil {
+				if said, err = awaitOver(cmd.Context(), env, &f, target, over); err != nil {
 					return err
 				}
 			}
@@ -149,6 +152,9 @@ func awaitOver(ctx context.Context, env Env, f *finder, target string, over func
 		if said != "" {
 			return said, nil
 		}
+		if errors.Is(why, errRestartFailed) {
+			return "", infraError(why)
+		}
 		select {
 		case <-ctx.Done():
 			return "", infraError(fmt.Errorf("the command is still in progress: %w; see `holdfast status`", why))
@@ -157,8 +163,13 @@ func awaitOver(ctx context.Context, env Env, f *finder, target string, over func
 	}
 }
 
+var errRestartFailed = errors.New("restart failed")
+
 // restarted says when a restart is over: it is answered when Postgres has stopped.
-func restarted(s node.Status, _ string) (string, error) {
+func restarted(s node.Status, primary string) (string, error) {
+	if err := s.CheckNoFailover(primary); s.Open && err != nil {
+		return "", fmt.Errorf("%w: %w", errRestartFailed, err)
+	}
 	if s.Open {
 		return fmt.Sprintf("Restarted Postgres on %s. It is accepting writes.", s.Primary), nil
 	}

@@ -52,14 +52,14 @@ func TestOrdersHelp(t *testing.T) {
 // TestOver: an order is over when what it says is so.
 func TestOver(t *testing.T) {
 	s := node.Status{Primary: "a", Waiting: []string{"a leads, and its Postgres starts"}, Members: []node.Member{{Node: "b", Answers: true, State: "fenced, and stopping"}}}
-	if said, err := restarted(s, ""); said != "" || err == nil || !strings.Contains(err.Error(), "its Postgres starts") {
+	if said, err := restarted(s, "a"); said != "" || err == nil || !strings.Contains(err.Error(), "its Postgres starts") {
 		t.Errorf("stopped: %q, %v", said, err)
 	}
 	if said, err := fenced(s, "b"); said != "" || err == nil {
 		t.Errorf("stopping: %q, %v", said, err)
 	}
 	s.Open, s.Members[0].State = true, node.StateFenced
-	if said, err := restarted(s, ""); said == "" || err != nil {
+	if said, err := restarted(s, "a"); said == "" || err != nil {
 		t.Errorf("open again: %q, %v", said, err)
 	}
 	if said, err := fenced(s, "b"); said == "" || err != nil {

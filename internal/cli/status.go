@@ -77,7 +77,7 @@ func showStatus(env Env, s node.Status, asJSON, again, verbose bool) error {
 
 // renderStatus formats a status for people.
 func renderStatus(s node.Status, now time.Time, verbose bool) string {
-	text := statusSummary(s)
+	text := statusSummary(s) + failoverLine(s)
 	if zones := s.ZoneSummary(); zones != "" {
 		text += "Zones: " + zones + "\n"
 	}
@@ -130,6 +130,17 @@ func statusSummary(s node.Status) string {
 	return fmt.Sprintf("Cluster %s: %s (epoch %d, timeline %d)\nReplication: %s; mode %s\n", s.Cluster, state, s.Epoch, s.Timeline, replication, s.Mode)
 }
 
+// failoverLine is empty for an agent that does not report readiness.
+func failoverLine(s node.Status) string {
+	switch {
+	case s.FailoverReady:
+		return "Failover: ready\n"
+	case s.Known && s.FailoverReason != "":
+		return "Failover: NOT READY, " + s.FailoverReason + "\n"
+	}
+	return ""
+}
+
 func memberTable(members []node.Member, verbose bool) string {
 	const defaultColumns = 8
 	rows := [][]string{{"NODE", "HOST", "ROLE", "STATE", "TL", "FLUSH LAG", "REPLAY LAG", "ZONE", "LSN", "PROMOTABLE", "RAFT", "VERSION"}}
@@ -170,7 +181,11 @@ func memberTable(members []node.Member, verbose bool) string {
 func statusAlarms(s node.Status) (lines []string) {
 	for _, m := range s.Members {
 		for _, kind := range slices.Sorted(maps.Keys(m.Alarms)) {
-			lines = append(lines, fmt.Sprintf("%s: %s [%s]", m.Node, m.Alarms[kind], kind))
+			text := m.Alarms[kind]
+			if kind == node.AlarmFailoverNotReady.String() {
+				text = strings.TrimSuffix(text, ": "+s.FailoverReason) // shown in the summary
+			}
+			lines = append(lines, fmt.Sprintf("%s: %s [%s]", m.Node, text, kind))
 		}
 	}
 	return lines

@@ -140,6 +140,11 @@ func (a *agent) command(ctx context.Context, c cluster.Command) (Reply, error) {
 		a.mu.Unlock()
 	}()
 	c.Forwarded = true // it is where it can be carried out
+	if a.inst != nil && c.Kind == cluster.Restart {
+		if err := a.inst.CheckRestart(ctx); err != nil {
+			return Reply{Text: fmt.Sprintf("Postgres on %s was not restarted: %v", a.self, err)}, nil
+		}
+	}
 	if a.inst != nil && (c.Kind == cluster.Switchover || c.Kind == cluster.Restart) {
 		if why := a.makeReady(ctx); why != "" {
 			return Reply{Text: why}, nil

@@ -72,18 +72,19 @@ type agent struct {
 	roster     *membership.Roster // the current members; c.Members may be outdated
 	rosterWake chan struct{}
 
-	promises *promises
-	reloaded reloaded
-	saving   sync.Mutex
-	keeping  sync.Mutex         // the journal is written
-	inst     *instance.Instance // nil on a witness
-	reg      *register
-	peers    *peers
-	ask      *asker
-	events   chan cluster.Event
-	ctx      context.Context
-	cancel   context.CancelCauseFunc
-	work     sync.WaitGroup
+	readiness readiness
+	promises  *promises
+	reloaded  reloaded
+	saving    sync.Mutex
+	keeping   sync.Mutex         // the journal is written
+	inst      *instance.Instance // nil on a witness
+	reg       *register
+	peers     *peers
+	ask       *asker
+	events    chan cluster.Event
+	ctx       context.Context
+	cancel    context.CancelCauseFunc
+	work      sync.WaitGroup
 
 	mu          sync.Mutex
 	held        cluster.Disk // as found at the start
@@ -379,6 +380,7 @@ func (a *agent) loop(ctx context.Context, disk cluster.Disk) error {
 			beat.Reset(pulse.Next(time.Now(), a.timing.Heartbeat))
 			s = a.step(s, a.tick())
 			a.foresee()
+			a.readiness.update(s, a.board)
 			a.rest()
 			if a.calm { // a failover needs the disk for itself
 				a.keepJournal()

@@ -84,7 +84,7 @@ func (a *agent) runMemberOp(ctx context.Context, q MemberRequest) (r MemberReply
 	case OpTrySettings:
 		r.Problems, err = a.inst.TrySettings(ctx, q.Settings)
 	case OpCheckRestart:
-		err = a.inst.CheckBinary(ctx)
+		err = errors.Join(a.inst.CheckBinary(ctx), a.inst.CheckRestart(ctx))
 	case OpCheckpoint:
 		err = a.inst.Checkpoint(ctx)
 	case OpRestartStandby:

@@ -115,6 +115,9 @@ type Status struct {
 	Members   []Member      `json:"members"`
 	Removed   []string      `json:"removed,omitempty"` // former members
 	Failovers []Phases      `json:"failovers"`
+
+	FailoverReady  bool   `json:"failover_ready"`                  // writes would resume automatically after the loss of the primary
+	FailoverReason string `json:"failover_ready_reason,omitempty"` // why not
 }
 
 // Alone says since when, and from where on, the primary has been confirming alone.
@@ -169,6 +172,7 @@ func (a *agent) status(ctx context.Context) Status {
 	}
 	all.Wait()
 	s := assemble(a.c.Cluster, a.c.Node, statusMembers(roster), answers, errs)
+	s.FailoverReady, s.FailoverReason = a.readiness.verdict()
 	s.Removed = removedNames(roster)
 	return s
 }
@@ -263,7 +267,7 @@ func describeMember(m *Member, l *Local, err error, r cluster.Register, end clus
 			m.LagBytes, m.Unreplayed = &lag, &unreplayed
 		}
 	}
-	m.Promotable = m.InS && m.Role != RolePrimary && p.Replayable >= p.End && !n.NoFailover && !n.Fenced && !n.Leaving && len(r.S) > 0
+	m.Promotable = m.InS && m.Role != RolePrimary && p.Replayable >= p.End && !n.NoFailover && !n.Fenced && !n.Leaving && len(r.S) > 0 && p.Problem == ""
 }
 
 func stateOf(m *Member, l *Local) State {

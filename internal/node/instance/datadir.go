@@ -131,7 +131,7 @@ func (dd *dataDirectory) signalStandby() error {
 }
 
 func (dd *dataDirectory) readStatus() (dirStatus, error) {
-	v := dirStatus{headroom: dd.hasHeadroom()}
+	v := dirStatus{shortage: dd.diskShortage()}
 	v.free, v.size, _ = diskSpace(filepath.Join(dd.cfg.DataDir, "pg_wal"))
 	var err error
 	if v.exists, err = checkExists(filepath.Join(dd.cfg.DataDir, "PG_VERSION")); err != nil || !v.exists {

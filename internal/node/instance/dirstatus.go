@@ -26,7 +26,7 @@ type dirStatus struct {
 	exists      bool
 	incarnation cluster.Incarnation
 	standby     bool
-	headroom    bool
+	shortage    shortage
 	free, size  int64 // of the WAL's file system
 }
 
@@ -44,7 +44,7 @@ func (d *dirStatusCache) view(again bool) (v cluster.Postgres, known bool) {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return cluster.Postgres{Exists: d.last.exists, Incarnation: d.last.incarnation, Headroom: d.last.headroom}, d.last.known
+	return cluster.Postgres{Exists: d.last.exists, Incarnation: d.last.incarnation, Headroom: d.last.known && d.last.shortage.text == ""}, d.last.known
 }
 
 // awaitFresh waits for a read that started after the call, so that a replaced directory is not
@@ -65,6 +65,12 @@ func (d *dirStatusCache) stopped(v cluster.Postgres) cluster.Postgres {
 	defer d.mu.Unlock()
 	v.Primary = v.Exists && !d.last.standby
 	return v
+}
+
+func (d *dirStatusCache) shortage() shortage {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.last.shortage
 }
 
 // walSpace returns the free and total bytes of the WAL file system, or zeros if unknown.

@@ -5,10 +5,15 @@ import (
 	"path/filepath"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/node/instance/dircheck"
 )
 
 // minFreeSpace is the free space that a primary needs on the data and WAL file systems.
 const minFreeSpace = 128 << 20
+
+// minFreeInodes is the same for inodes.
+const minFreeInodes = 256
 
 // bootstrapSpace is the additional space that a new data directory needs.
 const bootstrapSpace = 128 << 20
@@ -46,12 +51,40 @@ func checkFreeSpace(path string) error {
 	return nil
 }
 
-// hasHeadroom reports whether there is enough free space to run as a primary.
-func (en *env) hasHeadroom() bool {
-	for _, path := range []string{en.cfg.DataDir, filepath.Join(en.cfg.DataDir, "pg_wal")} {
-		if free, err := freeSpace(path); err == nil && free < minFreeSpace {
-			return false
+// shortage describes a file system that is running out of space or inodes. The zero value is none.
+type shortage struct {
+	text string
+	full bool // writes fail, or are about to
+}
+
+// diskShortage returns the worst shortage of the data directory, the WAL and the tablespaces.
+func (en *env) diskShortage() (worst shortage) {
+	paths := []string{en.cfg.DataDir, filepath.Join(en.cfg.DataDir, "pg_wal")}
+	for i, path := range append(paths, dircheck.Tablespaces(en.cfg.DataDir)...) {
+		var st unix.Statfs_t
+		if unix.Statfs(path, &st) != nil {
+			continue
+		}
+		if s := shortageOf(st, i >= len(paths)); s.text != "" && (worst.text == "" || s.full && !worst.full) {
+			worst = shortage{"the disk of " + resolveSymlinks(path) + " has " + s.text + " free", s.full}
 		}
 	}
-	return true
+	return worst
+}
+
+// shortageOf judges one file system. A tablespace may be small on purpose.
+func shortageOf(st unix.Statfs_t, tablespace bool) shortage {
+	free, reserve := int64(st.Bavail)*st.Bsize, int64(minFreeSpace)
+	if tablespace {
+		reserve = min(reserve, int64(st.Blocks)*st.Bsize/10)
+	}
+	inodeReserve := min(minFreeInodes, st.Files/10) // 0 where inodes are allocated dynamically
+	full := free < reserve/8
+	switch {
+	case st.Ffree < inodeReserve && !full:
+		return shortage{fmt.Sprintf("%d inodes", st.Ffree), st.Ffree <= inodeReserve/8}
+	case free < reserve:
+		return shortage{fmt.Sprintf("%d MB", free>>20), full}
+	}
+	return shortage{}
 }

@@ -87,6 +87,7 @@ func (fo *follower) follow(ctx context.Context, p fenceToken, x cluster.Follow) 
 	fo.supervise(p, x, at, cred, func() { lacking(errLacksWAL) })
 	s := fo.postmaster.current()
 	if s == nil {
+		fo.lifecycle.failures.pause(ctx)
 		fo.awaitUpstream(ctx, at, cred, SlotName(x.Name))
 		took.lap("upstream")
 		if err := fo.lifecycle.startStandby(ctx, fo.walFiles.checkNotDiverged); err != nil {

@@ -103,6 +103,7 @@ type Instance struct {
 	follower   *follower
 	promoter   *promoter
 	rebuilder  *rebuilder
+	checker    *checker
 	monitor    *monitor
 	prober     *prober
 }
@@ -180,7 +181,8 @@ func assemble(cfg Config, user osUser) *Instance {
 	i.audit = &commitAudit{env: en, postmaster: i.postmaster, sessions: i.sessions}
 	i.slots = &slotManager{env: en, config: i.config, postmaster: i.postmaster, sessions: i.sessions,
 		wanted: map[cluster.NodeID]cluster.Member{}}
-	i.lifecycle = &lifecycle{env: en, certs: i.certs, config: i.config, serverLog: i.serverLog,
+	failures := &startFailures{env: en, serverLog: i.serverLog}
+	i.lifecycle = &lifecycle{env: en, failures: failures, certs: i.certs, config: i.config, serverLog: i.serverLog,
 		walFiles: i.walFiles, upstream: i.upstream, data: i.data, postmaster: i.postmaster, sessions: i.sessions,
 		access: i.access, walCache: i.walCache}
 	i.follower = &follower{env: en, config: i.config, observed: i.observed, walFiles: i.walFiles, peers: i.peers,
@@ -190,7 +192,9 @@ func assemble(cfg Config, user osUser) *Instance {
 		postmaster: i.postmaster, sessions: i.sessions, walCache: i.walCache, lifecycle: i.lifecycle}
 	i.rebuilder = &rebuilder{env: en, config: i.config, walFiles: i.walFiles, peers: i.peers,
 		upstream: i.upstream, data: i.data, postmaster: i.postmaster, walCache: i.walCache}
-	i.monitor = &monitor{env: en, observed: i.observed, walFiles: i.walFiles, upstream: i.upstream, data: i.data,
+	i.checker = &checker{env: en, config: i.config, observed: i.observed, data: i.data, postmaster: i.postmaster,
+		sessions: i.sessions, failures: failures, work: i.work}
+	i.monitor = &monitor{env: en, checker: i.checker, observed: i.observed, walFiles: i.walFiles, upstream: i.upstream, data: i.data,
 		postmaster: i.postmaster, sessions: i.sessions, access: i.access, walCache: i.walCache, syncRep: i.syncRep,
 		audit: i.audit, slots: i.slots, conflicts: &conflictResolver{env: en, postmaster: i.postmaster}}
 	i.prober = &prober{env: en, observed: i.observed, postmaster: i.postmaster, sessions: i.sessions}
@@ -270,6 +274,7 @@ func (i *Instance) Watch(ctx context.Context, tell func(cluster.Event)) {
 	wg.Go(func() { newMaintainer(i).run(ctx) })
 	go i.serverLog.rotateLoop(ctx) // not waited for: its disk may hang
 	go i.watchSettings(ctx)
+	go i.checker.run(ctx) // likewise
 	go i.rebuilder.cleanUp()
 	i.monitor.run(ctx, tell)
 	wg.Wait()

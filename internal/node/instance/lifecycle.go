@@ -18,6 +18,7 @@ import (
 // lifecycle runs the start and clean shutdown sequences.
 type lifecycle struct {
 	*env
+	failures   *startFailures
 	certs      *replicationCA
 	config     *pgConfig
 	serverLog  *serverLog
@@ -36,7 +37,8 @@ type lifecycle struct {
 
 // prepare writes the files for a managed start: durable configuration, closed client access
 // and TLS certificates.
-func (lc *lifecycle) prepare(ctx context.Context) error {
+func (lc *lifecycle) prepare(ctx context.Context) (err error) {
+	defer func() { lc.failures.recordError(ctx, err) }()
 	if !exists(filepath.Join(lc.cfg.DataDir, "PG_VERSION")) {
 		return fmt.Errorf("%s is not a Postgres data directory", lc.cfg.DataDir)
 	}
@@ -70,7 +72,7 @@ func (lc *lifecycle) start(ctx context.Context) error {
 	if err := lc.postmaster.awaitOrphans(ctx); err != nil {
 		return err
 	}
-	s, err := lc.postmaster.launch(ctx)
+	s, err := lc.launch(ctx)
 	if err != nil {
 		return err
 	}
@@ -80,6 +82,17 @@ func (lc *lifecycle) start(ctx context.Context) error {
 		return err
 	}
 	return nil
+}
+
+// launch forks Postgres and records its error if it does not stay up.
+func (lc *lifecycle) launch(ctx context.Context) (*server, error) {
+	s, err := lc.postmaster.launch(ctx)
+	if err != nil {
+		lc.failures.recordError(ctx, err)
+		return nil, err
+	}
+	lc.failures.watch(s)
+	return s, nil
 }
 
 // awaitReady waits until s answers or exits.
@@ -140,6 +153,7 @@ func (lc *lifecycle) launchStandby(ctx context.Context, fits func(wal.Report) er
 		lc.upstream.setLacksWAL(true)
 	}
 	if err != nil {
+		lc.failures.recordError(ctx, err)
 		return nil, err
 	}
 	if err := fits(rep); err != nil {
@@ -148,7 +162,7 @@ func (lc *lifecycle) launchStandby(ctx context.Context, fits func(wal.Report) er
 	if err := lc.walFiles.removeUnusedHistories(rep.History[len(rep.History)-1].Timeline, false); err != nil {
 		return nil, err
 	}
-	s, err := lc.postmaster.launch(ctx)
+	s, err := lc.launch(ctx)
 	if err == nil {
 		lc.pollNow()
 	}

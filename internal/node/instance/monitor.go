@@ -13,6 +13,7 @@ import (
 // monitor polls Postgres and passes what it sees to the parts that repair drift.
 type monitor struct {
 	*env
+	checker    *checker
 	observed   *observations
 	walFiles   *walFiles
 	upstream   *upstreamState

@@ -43,6 +43,8 @@ type server struct {
 	exited       chan struct{}
 	logOffset    int64       // log size at its start; -1 if unknown
 	syncVerified atomic.Bool // commits are known to wait for the standbys in the SSN
+
+	limits atomic.Pointer[serverLimits] // nil until known
 }
 
 // current returns the running server, or nil.
@@ -70,6 +72,7 @@ func (pm *postmaster) currentLocked() *server {
 // not touched under procMu.
 func (pm *postmaster) launch(ctx context.Context) (started *server, err error) {
 	walSync := pm.config.walSyncMethod() // reads the data directory, so call it before locking
+	limits := pm.startLimits()           // likewise
 	ssn := pm.config.wantedSSN()
 	pm.procMu.Lock()
 	defer pm.procMu.Unlock()
@@ -117,6 +120,7 @@ func (pm *postmaster) launch(ctx context.Context) (started *server, err error) {
 		args = append(args, "-c", name+"="+value(pm.env))
 	}
 	args = append(args, "-c", "wal_sync_method="+walSync)
+	args = append(args, limits.args()...)
 	pidfd := -1
 	pid, err := syscall.ForkExec(path, args, &syscall.ProcAttr{
 		// The postmaster inherits the agent's OOM protection, but its backends must not.
@@ -133,6 +137,7 @@ func (pm *postmaster) launch(ctx context.Context) (started *server, err error) {
 		return nil, err
 	}
 	s := &server{Process: p, managed: true, exited: make(chan struct{}), logOffset: at}
+	s.limits.Store(limits)
 	if ssn != "" && ssn == pm.config.wantedSSN() { // an SSN set at startup needs no verification
 		if err := pm.config.markSyncVerified(pm.ctx, s); err != nil {
 			pm.log.Warn("cannot mark synchronous replication as verified", "error", err)

@@ -31,8 +31,22 @@ type promoter struct {
 // replayStallTimeout is how long replay may stand still before a promotion gives up.
 const replayStallTimeout = 30 * time.Second
 
-// promote replays to fork, starts timeline t and returns the new history.
+// promote replays to fork, starts timeline t and returns the new history. If the old primary raised
+// a limit just before it failed, the standby restarts with the new value first.
 func (pr *promoter) promote(ctx context.Context, w *pollSession, t cluster.Timeline, fork cluster.LSN) ([]cluster.Branch, error) {
+	if !pr.postmaster.limitsTooLow() {
+		if h, err := pr.promoteOnce(ctx, w, t, fork); err == nil || !pr.postmaster.limitsTooLow() {
+			return h, err
+		}
+	}
+	pr.log.Info("restarting Postgres with the previous primary's limits before promotion")
+	if err := pr.postmaster.terminate(ctx, 0); err != nil {
+		return nil, err
+	}
+	return pr.promoteOnce(ctx, w, t, fork)
+}
+
+func (pr *promoter) promoteOnce(ctx context.Context, w *pollSession, t cluster.Timeline, fork cluster.LSN) ([]cluster.Branch, error) {
 	took := stopwatch{last: time.Now()}
 	defer func() { pr.log.Info("promotion timings", took.args()...) }()
 	if pr.postmaster.current() == nil {
@@ -78,6 +92,9 @@ func (pr *promoter) promote(ctx context.Context, w *pollSession, t cluster.Timel
 	flushed, err := pr.walFiles.reserveTimelines(rep.History, t)
 	took.lap("reserve")
 	if err != nil {
+		return nil, err
+	}
+	if err := pr.lifecycle.data.signalStandby(); err != nil { // Postgres exits if it cannot remove the file
 		return nil, err
 	}
 	if err := pr.endRecovery(ctx, w); err != nil {

@@ -1,11 +1,13 @@
 package instance
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
 	"io/fs"
 	"os"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -62,27 +64,25 @@ func (lg *serverLog) rotate() error {
 
 // fatalMessage returns the last FATAL or PANIC message of s, or a pointer to the log.
 func (lg *serverLog) fatalMessage(s *server) string {
-	if s.logOffset < 0 {
-		return "see " + lg.logPath()
-	}
+	log, _ := lg.tail(s)
+	return cmp.Or(fatalIn(log, strconv.Itoa(s.PID)), "see "+lg.logPath())
+}
+
+// tail returns the end of what s has logged, and whether that is all of it.
+func (lg *serverLog) tail(s *server) (log string, whole bool) {
+	const most = 64 << 10
 	f, err := os.Open(lg.logPath())
 	if err != nil {
-		return "see " + lg.logPath()
+		return "", false
 	}
 	defer f.Close()
-	data, _ := io.ReadAll(io.NewSectionReader(f, s.logOffset, 1<<20))
-	said := ""
-	for line := range strings.Lines(string(data)) {
-		for _, level := range []string{"FATAL:", "PANIC:"} {
-			if at := strings.Index(line, level); at >= 0 {
-				said = strings.TrimSpace(line[at:])
-			}
-		}
+	size, err := f.Seek(0, io.SeekEnd)
+	if err != nil || s.logOffset < 0 || size < s.logOffset {
+		return "", false
 	}
-	if said == "" {
-		return "see " + lg.logPath()
-	}
-	return said
+	from := max(s.logOffset, size-most)
+	data, _ := io.ReadAll(io.NewSectionReader(f, from, most))
+	return string(data), from == s.logOffset
 }
 
 // logTail reads what the server adds to its log.

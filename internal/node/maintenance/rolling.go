@@ -129,7 +129,7 @@ func (r RollingRestart) restart(ctx context.Context, m node.MemberReply) (node.S
 		_, err = r.Agent.OnMember(ctx, m.Node, node.OpRestartStandby)
 	case reason != "":
 		r.say("Restarting primary %s in place, because %s.", m.Node, reason)
-		err = command(ctx, r.Agent, s, cluster.Restart)
+		err = r.restartInPlace(ctx, s)
 	default:
 		r.say("Switching over from %s, which restarts as a standby.", m.Node)
 		_, err = switchOver(ctx, r.Agent, s, r.Timeout)
@@ -144,6 +144,24 @@ func (r RollingRestart) restart(ctx context.Context, m node.MemberReply) (node.S
 		return s, err
 	}
 	return r.awaitHealthy(ctx, r.Timeout)
+}
+
+// restartInPlace restarts the primary, and fails if another node takes over meanwhile.
+func (r RollingRestart) restartInPlace(ctx context.Context, before node.Status) error {
+	if err := command(ctx, r.Agent, before, cluster.Restart); err != nil {
+		return err
+	}
+	var now node.Status
+	err := await(ctx, r.Timeout, func() (err error) {
+		if now, err = r.Agent.Status(ctx); err == nil && !now.Open {
+			err = fmt.Errorf("%s is not accepting writes%s", now.Primary, alarms(member(now, now.Primary)))
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return now.CheckNoFailover(before.Primary)
 }
 
 // inPlaceReason returns why a switchover cannot restart the primary m, or "".

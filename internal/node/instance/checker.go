@@ -1,0 +1,250 @@
+package instance
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path/filepath"
+	"runtime"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/instance/dircheck"
+	"github.com/holdfast-db/holdfast/internal/node/instance/wal"
+	"github.com/holdfast-db/holdfast/internal/pulse"
+)
+
+var (
+	alarmConfigInvalid   = alarm.Define("config-invalid")
+	alarmDataDirectory   = alarm.Define("data-directory")
+	alarmReplayStalled   = alarm.Define("replay-stalled")
+	alarmLimitsInherited = alarm.Define("limits-inherited")
+)
+
+const (
+	checkInterval = time.Second
+	// slowCheckInterval is the minimum time between scans of all files, and between runs of
+	// postgres on a configuration that is invalid and unchanged.
+	slowCheckInterval = 5 * time.Second
+	// maxReplayDelay is how long received WAL may wait for replay before a failover counts as slow.
+	maxReplayDelay = 30 * time.Second
+)
+
+// checker looks for what a running Postgres tolerates, but its next start, promotion or rewind
+// would not. It has its own goroutine, so a poll never waits for it.
+type checker struct {
+	*env
+	config     *pgConfig
+	observed   *observations
+	data       *dataDirectory
+	postmaster *postmaster
+	sessions   *sessions
+	failures   *startFailures
+	work       *worker
+
+	// Used only by run.
+	parsed struct {
+		digest string
+		at     time.Time
+		err    error
+	}
+	scanned struct {
+		finding dircheck.Finding
+		next    time.Time
+	}
+	received struct { // the oldest sampled position that is not replayed
+		lsn cluster.LSN
+		at  time.Time
+	}
+
+	mu   sync.Mutex
+	last checkResult
+}
+
+type checkResult struct {
+	files   string  // a problem that outlasts a restart
+	of      *server // the rest applies to this server only
+	replay  string
+	restart cluster.RestartNeed
+}
+
+// annotate adds the latest result to an observation of s.
+func (ck *checker) annotate(v *cluster.Postgres, s *server) {
+	ck.mu.Lock()
+	r := ck.last
+	ck.mu.Unlock()
+	v.Problem, v.NeedsRestart = r.files, cluster.RestartNone
+	if s == nil {
+		v.Problem = cmp.Or(ck.failures.last(), r.files)
+	} else if s == r.of && !v.Primary {
+		v.Problem, v.NeedsRestart = cmp.Or(r.files, r.replay), r.restart
+	}
+}
+
+func (ck *checker) run(ctx context.Context) {
+	var r checkResult
+	for sleep(ctx, pulse.Next(time.Now(), checkInterval)) == nil {
+		r = ck.check(ctx, r)
+		ck.mu.Lock()
+		ck.last = r
+		ck.mu.Unlock()
+	}
+}
+
+func (ck *checker) check(ctx context.Context, previous checkResult) (r checkResult) {
+	var invalid, edited, inherited string
+	var files dircheck.Finding
+	if ck.hasUsableData() {
+		seen, s := ck.observed.last()
+		conf := ck.readConfFiles(nil)
+		invalid, edited, files = errorText(ck.checkConfig(ctx, conf, seen)), errorText(ck.checkEditedHBA()), ck.scan()
+		if _, answeredAt := ck.observed.lastActivity(); s != nil && time.Since(answeredAt) < checkInterval {
+			if r.of = s; previous.of == s && ck.postmaster.current() == s {
+				ck.failures.clear()
+			} else {
+				ck.received.lsn = 0
+			}
+			if limits := ck.limitsOf(ctx, s); limits != nil && seen.Primary {
+				inherited = limits.lostAtRestart(conf.limits())
+			} else if limits != nil {
+				r.restart, r.replay = ck.checkStandby(ctx, limits, seen)
+			}
+		}
+	}
+	if r.files = invalid; files.Severity >= dircheck.BreaksCopy {
+		r.files = files.Text
+	}
+	r.files = cmp.Or(r.files, ck.cfg.Alarms.Active()[alarmAgentSQL.String()])
+	if invalid != "" || files.Severity == dircheck.BreaksServer {
+		r.restart = cluster.RestartNone // it would not come back, and it still acknowledges commits
+	}
+	if ctx.Err() == nil {
+		ck.cfg.Alarms.Set(alarmConfigInvalid, cmp.Or(invalid, edited))
+		ck.cfg.Alarms.Set(alarmDataDirectory, cmp.Or(ck.data.status.shortage().text, files.Text))
+		ck.cfg.Alarms.Set(alarmReplayStalled, r.replay)
+		ck.cfg.Alarms.Set(alarmLimitsInherited, inherited)
+	}
+	return r
+}
+
+func errorText(err error) string {
+	if err == nil {
+		return ""
+	}
+	return err.Error()
+}
+
+func (ck *checker) checkConfig(ctx context.Context, conf *confFiles, seen cluster.Postgres) error {
+	p := &ck.parsed
+	if digest := string(conf.digest.Sum(nil)); digest != p.digest || p.err != nil && time.Since(p.at) > slowCheckInterval {
+		p.digest, p.at, p.err = digest, time.Now(), ck.parseConfig(ctx)
+	}
+	err := cmp.Or(p.err, ck.checkValues(conf))
+	if err == nil && seen.ReloadRejected {
+		return ck.rejectedRule(ctx)
+	}
+	return err
+}
+
+// rejectedRule returns the first error that a running server finds in its pg_hba.conf.
+func (ck *checker) rejectedRule(ctx context.Context) error {
+	var text string
+	if !ck.query(ctx, "SELECT 'line ' || line_number || ': ' || error FROM pg_hba_file_rules WHERE error IS NOT NULL LIMIT 1", nil, &text) {
+		return nil
+	}
+	return fmt.Errorf("%s, %s: correct postgres.hba and run `holdfast config reload`", ck.hbaPath(), text)
+}
+
+// query reads one row and reports whether it could.
+func (ck *checker) query(ctx context.Context, sql string, args []any, dest ...any) bool {
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
+	return ck.sessions.withSpare(ctx, func(c *pgx.Conn) error { return c.QueryRow(ctx, sql, args...).Scan(dest...) }) == nil
+}
+
+// scan checks the top of the data directory, and all of it as often as 0.2% of a CPU allows.
+func (ck *checker) scan() dircheck.Finding {
+	top := ck.scanData(false)
+	if top.Severity < dircheck.BreaksCopy && time.Now().After(ck.scanned.next) {
+		ck.scanned.finding, ck.scanned.next = dircheck.Finding{}, time.Now().Add(slowCheckInterval)
+		_ = ck.user.as(func() error {
+			used := threadTime(func() { ck.scanned.finding = dircheck.Scan(ck.cfg.DataDir, true) })
+			ck.scanned.next = time.Now().Add(max(slowCheckInterval, 500*used))
+			return nil
+		})
+	}
+	return top.Worse(ck.scanned.finding)
+}
+
+// threadTime returns the CPU time that fn uses, which unlike elapsed time ignores a busy host.
+func threadTime(fn func()) time.Duration {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	var before, after unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &before)
+	fn()
+	_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &after)
+	return time.Duration(after.Nano() - before.Nano())
+}
+
+// limitsOf returns the limits of s, or nil. It asks a server that an earlier agent process started.
+func (ck *checker) limitsOf(ctx context.Context, s *server) *serverLimits {
+	if l := s.limits.Load(); l != nil {
+		return l
+	}
+	l := &serverLimits{}
+	for i, name := range wal.LimitNames {
+		if !ck.query(ctx, "SELECT setting::int, source = 'command line' FROM pg_settings WHERE name = $1", []any{name}, &l.values[i], &l.inherited[i]) {
+			return nil
+		}
+	}
+	s.limits.Store(l)
+	return l
+}
+
+// checkStandby says whether a standby needs a restart, and why its replay is stalled.
+func (ck *checker) checkStandby(ctx context.Context, limits *serverLimits, seen cluster.Postgres) (need cluster.RestartNeed, stalled string) {
+	if !exists(filepath.Join(ck.cfg.DataDir, "standby.signal")) {
+		ck.work.add(task{files: ck.restoreSignal})
+	}
+	if primary, err := wal.ReadLimits(ck.cfg.DataDir); err == nil {
+		need, stalled = limits.restartNeed(primary)
+	}
+	if need == cluster.RestartRequired || ck.cfg.Reader { // a read replica may lag on purpose
+		return need, stalled
+	}
+	if seen.Replayed >= ck.received.lsn {
+		ck.received.lsn, ck.received.at = seen.End, time.Now()
+		return need, ""
+	}
+	var paused, delayed bool
+	ck.query(ctx, "SELECT pg_is_in_recovery() AND pg_is_wal_replay_paused(), current_setting('recovery_min_apply_delay') <> '0'", nil, &paused, &delayed)
+	switch {
+	case paused:
+		stalled = "WAL replay is paused: run SELECT pg_wal_replay_resume() on this standby"
+	case delayed:
+		stalled = "recovery_min_apply_delay delays WAL replay: it is allowed only on a read replica"
+		ck.work.add(task{files: func(context.Context) error {
+			defer ck.postmaster.reload()
+			return ck.config.repair()
+		}})
+	case time.Since(ck.received.at) > maxReplayDelay:
+		stalled = fmt.Sprintf("WAL replay is more than %s behind, and a promotion would wait for it", maxReplayDelay)
+	}
+	return cluster.RestartNone, stalled
+}
+
+// restoreSignal recreates standby.signal on a running standby. It runs in the worker, where a
+// promotion clears the upstream before Postgres removes the file.
+func (ck *checker) restoreSignal(context.Context) error {
+	if ck.config.primaryConninfo() == "" || ck.postmaster.current() == nil {
+		return nil
+	}
+	ck.log.Warn("standby.signal was removed, recreating it")
+	return ck.data.signalStandby()
+}

@@ -1,0 +1,127 @@
+package instance
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/node/instance/dircheck"
+	"github.com/holdfast-db/holdfast/internal/node/instance/hba"
+)
+
+// CheckFiles reports errors in the configuration files and the permissions of a data directory that
+// the agent manages. They do not keep the agent from starting, since its vote is needed.
+func CheckFiles(ctx context.Context, cfg Config) error {
+	u, err := lookupUser(cfg.OSUser)
+	en := &env{cfg: cfg, user: u}
+	if err != nil || !en.hasUsableData() {
+		return err
+	}
+	settings := map[string]string{}
+	maps.Copy(settings, cfg.Settings)
+	return en.checkFiles(ctx, settings, dircheck.BreaksCopy)
+}
+
+// CheckRestart says why Postgres should not be restarted, or returns nil.
+func (i *Instance) CheckRestart(ctx context.Context) error {
+	return cmp.Or(i.checkFiles(ctx, nil, dircheck.BreaksServer), i.checker.rejectedRule(ctx))
+}
+
+func (en *env) checkFiles(ctx context.Context, settings map[string]string, least dircheck.Severity) error {
+	if f := en.scanData(true); f.Severity >= least {
+		return errors.New(f.Text)
+	}
+	return cmp.Or(en.parseConfig(ctx), en.checkValues(en.readConfFiles(settings)), en.checkEditedHBA())
+}
+
+func (en *env) hasUsableData() bool {
+	return exists(filepath.Join(en.cfg.DataDir, incarnationName)) && !en.rewindInterrupted()
+}
+
+func (en *env) scanData(deep bool) (f dircheck.Finding) {
+	_ = en.user.as(func() error {
+		f = dircheck.Scan(en.cfg.DataDir, deep)
+		return nil
+	})
+	return f
+}
+
+// parseConfig has Postgres read its configuration files as it does at a start.
+func (en *env) parseConfig(ctx context.Context) error {
+	c := en.command(ctx, "postgres", "-C", "port", "-D", en.cfg.DataDir, "-c", "data_directory="+en.cfg.DataDir,
+		"-c", "log_line_prefix=", "-c", "log_min_messages=warning", "-c", "log_destination=stderr", "-c", "lc_messages=C")
+	var stderr strings.Builder
+	c.Stderr = &stderr
+	if err := run(c); err != nil {
+		return errors.New(cmp.Or(fatalIn(stderr.String(), ""), lastLines(stderr.String(), 3), err.Error()))
+	}
+	return nil
+}
+
+// checkValues finds settings that parse, but fail a start or every login.
+func (en *env) checkValues(c *confFiles) error {
+	if n, reserved := c.integer("max_connections", 100), reservedConnections+c.integer("reserved_connections", 0); n <= reserved {
+		return fmt.Errorf("max_connections is %d, but %d connections are reserved: raise it", n, reserved)
+	}
+	for _, setting := range []string{"shared_preload_libraries", "session_preload_libraries"} {
+		for name := range strings.SplitSeq(c.values[setting], ",") {
+			if name = strings.Trim(name, "\" \t"); name != "" && en.libraryMissing(name, c.values["dynamic_library_path"]) {
+				return fmt.Errorf("%s names %q, which is not installed: install it or remove it from the setting", setting, name)
+			}
+		}
+		if list := c.values[setting]; strings.Count(list, `"`) == 2 && strings.Contains(strings.Split(list, `"`)[1], ",") {
+			return fmt.Errorf("%s names the single library %s: in ALTER SYSTEM, quote each name separately", setting, list)
+		}
+	}
+	return nil
+}
+
+// libraryDirs are the places of $libdir relative to the installation prefix. pg_config, which
+// knows, is often not installed.
+var libraryDirs = []string{"lib", "lib/postgresql", "lib64", "lib64/pgsql", "lib64/postgresql"}
+
+// libraryMissing searches as Postgres does. It reports false if $libdir is unknown.
+func (en *env) libraryMissing(name, searchPath string) bool {
+	prefix := filepath.Dir(filepath.Dir(resolveSymlinks(filepath.Join(en.cfg.BinDir, "postgres"))))
+	i := slices.IndexFunc(libraryDirs, func(dir string) bool { return exists(filepath.Join(prefix, dir, "plpgsql.so")) })
+	if i < 0 {
+		return false
+	}
+	candidates := []string{name}
+	for dir := range strings.SplitSeq(cmp.Or(searchPath, "$libdir"), ":") {
+		candidates = append(candidates, dir+"/"+name)
+	}
+	for _, path := range candidates {
+		if path = strings.Replace(path, "$libdir", filepath.Join(prefix, libraryDirs[i]), 1); !filepath.IsAbs(path) {
+			path = filepath.Join(en.cfg.DataDir, path)
+		}
+		for _, suffix := range []string{"", ".so"} {
+			if info, err := os.Stat(path + suffix); err == nil && !info.IsDir() {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// checkEditedHBA finds invalid rules that someone added to the generated pg_hba.conf files.
+func (en *env) checkEditedHBA() error {
+	for _, path := range []string{en.hbaPath(), filepath.Join(en.cfg.DataDir, "pg_hba.conf")} {
+		text, _ := en.readAsPostgres(path)
+		for n, line := range strings.Split(string(text), "\n") {
+			if strings.Contains(line, "map="+identMap) || strings.HasSuffix(line, " reject") {
+				continue // generated, and not allowed as a user's rule
+			}
+			if why, _ := hba.Check(line); why != "" {
+				return fmt.Errorf("%s, line %d: %s. holdfast generates this file: put rules in postgres.hba and run `holdfast config reload`", path, n+1, why)
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,85 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+)
+
+// AlarmFailoverNotReady is raised on the primary and the Raft leader while a failover would fail.
+var AlarmFailoverNotReady = alarm.Define("failover-not-ready")
+
+// notReadyAlarmAfter keeps a switchover or an agent restart from raising the alarm.
+const notReadyAlarmAfter = 5 * time.Second
+
+// readiness holds the core's latest verdict on whether a failover would work.
+type readiness struct {
+	obstacle atomic.Pointer[string]
+	since    time.Time // of the current obstacle; used only by the event loop
+}
+
+// update runs at every tick of the event loop.
+func (r *readiness) update(s cluster.State, board *alarm.Board) {
+	obstacle, v := s.FailoverObstacle(), s.View()
+	r.obstacle.Store(&obstacle)
+	text := ""
+	switch {
+	case obstacle == "" || !hasStandbys(v.Register):
+		r.since = time.Time{}
+	case r.since.IsZero():
+		r.since = time.Now()
+	case time.Since(r.since) >= notReadyAlarmAfter && (v.Primary || v.Leads):
+		text = "automatic failover is not ready: " + obstacle
+	}
+	board.Set(AlarmFailoverNotReady, text)
+}
+
+func (r *readiness) verdict() (ready bool, reason string) {
+	if p := r.obstacle.Load(); p != nil {
+		return *p == "", *p
+	}
+	return false, "the agent is starting"
+}
+
+// hasStandbys reports whether the cluster is meant to fail over at all.
+func hasStandbys(r cluster.Register) bool {
+	for _, n := range r.Nodes {
+		if !n.Witness && !n.Reader && n.ID != r.Primary.Node {
+			return true
+		}
+	}
+	return false
+}
+
+func readinessMetrics(a *agent, _ Local, m metrics) {
+	ready, _ := a.readiness.verdict()
+	m.flag("failover_ready", "1 if writes would resume automatically after the loss of the primary; `holdfast status` gives the reason for 0.", ready)
+}
+
+// CheckFiles reports errors in the data directory's configuration files and permissions.
+func CheckFiles(ctx context.Context, o Options) error {
+	c := o.Config
+	if self, _ := c.Self(); self.Witness {
+		return nil
+	}
+	return instance.CheckFiles(ctx, instance.Config{BinDir: o.BinDir, DataDir: c.Postgres.Data, StateDir: c.State, RunDir: c.Run, OSUser: o.OSUser, Own: ownOf(c)})
+}
+
+// CheckNoFailover returns an error if the node that was restarted as primary has been replaced.
+func (s *Status) CheckNoFailover(restarted string) error {
+	if s.Primary == restarted {
+		return nil
+	}
+	cause := "See `holdfast status`"
+	for _, m := range s.Members {
+		if text := m.Alarms[instance.AlarmStartFailed.String()]; m.Node == restarted && text != "" {
+			cause = text
+		}
+	}
+	return fmt.Errorf("%s did not come back, and the cluster failed over to %s. %s", restarted, s.Primary, cause)
+}
