@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/archive/xlog"
@@ -135,6 +136,37 @@ func TestRolledBackPrimaryIsRefused(t *testing.T) {
 	back.fill(100)
 	back.startShipping(ship.Config{})
 	eventually(t, "the shipper refuses", func() bool { return errors.Is(back.shipper.Status().Err, ship.ErrSuperseded) })
+}
+
+// Backups, restores and copies run beside pgbench, and the primary crashes and
+// restarts on its timeline.
+func TestUnderLoad(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	const balanced = "SELECT (SELECT sum(abalance) FROM pgbench_accounts) = (SELECT coalesce(sum(delta), 0) FROM pgbench_history)"
+	s, second := newSite(t), newSite(t)
+	p := s.initdb().startShipping(ship.Config{})
+	s.run("pgbench", "-i", "-q", p.dsn())
+	for range 3 {
+		load := s.install.Command(t.Context(), "/", "pgbench", "-n", "-c", "2", "-R", "500", "-T", "120", p.dsn())
+		check(t, load.Start())
+		p.backup(p)
+		_, err := archive.Copy(t.Context(), second.store, s.store, nil)
+		check(t, err)
+		for _, r := range []*server{s.restored(), second.restored()} {
+			equal(t, "accounts match the history", r.sql(balanced), "t")
+			r.kill()
+			check(t, os.RemoveAll(r.data))
+		}
+		p.sql("SELECT pg_logical_emit_message(false, 'test', repeat('x', 3000000))") // the crash may cut it
+		p.shipped()
+		p.kill()
+		p.stopShipping()
+		_ = load.Wait()
+		p = s.start(p.data).startShipping(ship.Config{})
+	}
+	p.shipped()
+	const rows = "SELECT count(*) FROM pgbench_history"
+	equal(t, "transactions", s.restored("--backup", s.catalog().Backups[0].ID).sql(rows), p.sql(rows))
 }
 
 // Each round kills the primary with uploads in flight and requests failing.

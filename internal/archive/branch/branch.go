@@ -77,8 +77,11 @@ func (s Store) Create(ctx context.Context, a *archive.Archive, name string, port
 	if err != nil {
 		return b, err
 	}
-	if err := os.MkdirAll(string(s), 0o755); err != nil {
-		return b, err
+	if _, err := os.Stat(string(s)); err != nil {
+		// Whatever the umask, PostgreSQL's user must get through.
+		if err := cmp.Or(os.MkdirAll(string(s), 0o755), os.Chmod(string(s), 0o755)); err != nil {
+			return b, err
+		}
 	}
 	if err := os.Mkdir(dir, 0o755); errors.Is(err, fs.ErrExist) {
 		return b, fmt.Errorf("branch %s %w: choose another name, or run `holdfast branch drop %[1]s`", name, ErrExists)
@@ -87,7 +90,7 @@ func (s Store) Create(ctx context.Context, a *archive.Archive, name string, port
 	}
 	b = Branch{Format: recordFormat, Name: name, Source: a.URL(), Created: time.Now().UTC(), Port: port, State: Incomplete}
 	b.Dir = filepath.Join(dir, "data")
-	if err = s.reservePort(ctx, &b); err == nil {
+	if err = cmp.Or(os.Chmod(dir, 0o755), s.reservePort(ctx, &b)); err == nil {
 		err = b.populate(ctx, a, o)
 	}
 	if err == nil {

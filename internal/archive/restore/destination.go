@@ -78,7 +78,11 @@ func (j *job) claimDir(ctx context.Context, oid uint32, dir string) (err error) 
 		}
 		d.created = append(d.created, p)
 	}
-	if err = os.MkdirAll(dir, 0o755); err == nil {
+	err = os.MkdirAll(dir, 0o755)
+	for _, p := range d.created {
+		err = cmp.Or(err, os.Chmod(p, 0o755)) // whatever the umask, PostgreSQL's user must get through
+	}
+	if err == nil {
 		d.before, err = os.Stat(dir)
 	}
 	if err == nil {
