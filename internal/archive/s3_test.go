@@ -33,6 +33,7 @@ func TestEncryptedArchiveOnS3(t *testing.T) {
 	s.use(archive.Options{Options: gateway.Options("pg"), AgeRecipients: []string{key.Recipient().String()}})
 	s.restoreFails(1, "no archive found")
 	p := s.initdb().startShipping(ship.Config{Identity: archive.Identity{Owner: "first"}})
+	p.shipped() // the backup names no owner, so the shipper must claim the archive first
 	p.backup(p)
 	if testenv.Long() {
 		gateway.Stop()
