@@ -68,7 +68,7 @@ func BenchmarkBackupRestore(b *testing.B) {
 	b.Cleanup(front.Close)
 	ca, data, scale := s.newPath(), s.newPath(), max(1, megabytes/15)
 	check(b, os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: front.Certificate().Raw}), 0o644))
-	s.run("initdb", "-D", data, "-U", "postgres", "-A", "trust", "-k", "-N", "--wal-segsize=4")
+	s.run("initdb", "-D", data, "-U", "postgres", "-A", "trust", "-k", "-N")
 	s.configure(data, "archive_mode=on", "archive_command='true'", "autovacuum=off", "max_wal_size=1GB")
 	p := s.start(data)
 	s.run("pgbench", "-i", "-q", "-s", strconv.Itoa(scale), p.dsn())

@@ -23,7 +23,7 @@ func (a *Archive) Check(ctx context.Context, c *Catalog, backups []Backup, jobs 
 	var done int64
 	found := map[string]*DamageError{}
 	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(jobs)
+	g.SetLimit(min(jobs, 1+int(2*readAhead/c.WAL.Identity.SegmentSize)))
 	check := func(size int64, read func() error) {
 		g.Go(func() error {
 			err := read()

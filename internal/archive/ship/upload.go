@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"runtime/debug"
 	"slices"
 	"time"
 
@@ -244,5 +245,8 @@ func (s *Shipper) deleteTails(ctx context.Context, dir walDir) error {
 			s.cfg.Log.Warn("cannot delete WAL tail objects", "error", err)
 		}
 		cleaned, failing = st.Archived, err != nil
+		if s.Status().Archived == cleaned {
+			debug.FreeOSMemory() // segment buffers would stay resident in an idle agent for minutes
+		}
 	}
 }
