@@ -13,7 +13,9 @@ import (
 
 func TestConfiguredLimits(t *testing.T) {
 	dir := t.TempDir()
-	must(t, os.Mkdir(filepath.Join(dir, "conf.d"), 0o700))
+	if err := os.Mkdir(filepath.Join(dir, "conf.d"), 0o700); err != nil {
+		t.Fatal(err)
+	}
 	for name, text := range map[string]string{
 		"postgresql.conf":      "max_connections = 50\n#max_worker_processes = 1\ninclude_dir 'conf.d'\n" + includeLine,
 		"conf.d/1.conf":        "MAX_CONNECTIONS 0x40 # comment\r\nmax_locks_per_transaction=70\r\n",
@@ -21,7 +23,9 @@ func TestConfiguredLimits(t *testing.T) {
 		durableName:            "max_wal_senders = 16",
 		"postgresql.auto.conf": "max_locks_per_transaction = '128'\ninclude 'postgresql.auto.conf'",
 	} {
-		must(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
 	}
 	en := &env{cfg: Config{DataDir: dir}}
 	if got, want := en.readConfFiles(nil).limits(), (wal.Limits{64, 8, 16, 0, 128}); got != want {
