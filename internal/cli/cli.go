@@ -74,7 +74,7 @@ func newRoot(env Env) *cobra.Command {
 		newLabDriverCmd(env),
 		newWALRestoreCmd(env), newNodeGuardCmd(env),
 		newNodeCmd(env), newClusterCmd(env), newStatusCmd(env),
-		newDSNCmd(env), newConfigCmd(env),
+		newDSNCmd(env), newConfigCmd(env), newCertCmd(env),
 	)
 	root.AddCommand(orderCmds(env)...)
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {

@@ -3,6 +3,7 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"log/slog"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 )
@@ -43,6 +45,7 @@ func stopOptions(env Env, file string) (node.Options, error) {
 		return node.Options{}, err
 	}
 	o := node.Options{Config: c, Version: env.Version, Log: slog.New(slog.DiscardHandler)}
+	o.Reread = func(context.Context) (*config.Node, error) { return loadNode(env, file) }
 	if env.Root {
 		o.OSUser = c.Postgres.User
 	}

@@ -141,6 +141,9 @@ func checkCertificate(conf *tls.Config, node string, now time.Time) error {
 		return fmt.Errorf("the certificate is for node %q, but the configuration is for %q: copy this node's own directory", n, node)
 	}
 	_, err := leaf.Verify(x509.VerifyOptions{Roots: conf.RootCAs, CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
+	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
+		return fmt.Errorf("%w: check this host's clock, or run `holdfast cert renew DIR` on the machine with the CA key", err)
+	}
 	if err != nil {
 		return fmt.Errorf("the certificate is not valid for this cluster: %w; node.crt and ca.crt must come from the same `holdfast cluster init`", err)
 	}
@@ -152,7 +155,7 @@ func checkNode(ctx context.Context, env Env, c *config.Node) error {
 	if err != nil {
 		return err
 	}
-	if problems := append(checkPorts(ctx, c), node.CheckDirectory(ctx, o), node.CheckFiles(ctx, o)); errors.Join(problems...) != nil {
+	if problems := append(checkPorts(ctx, c), node.CheckHostServices(c), node.CheckDirectory(ctx, o), node.CheckFiles(ctx, o)); errors.Join(problems...) != nil {
 		return withCode(exitRefused, errors.Join(problems...))
 	}
 	self, _ := c.Self()

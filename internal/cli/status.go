@@ -82,6 +82,10 @@ func renderStatus(s node.Status, now time.Time, verbose bool) string {
 		text += "Zones: " + zones + "\n"
 	}
 	text += "\n" + memberTable(s.Members, verbose)
+	text += diskTable(s.Members)
+	if verbose {
+		text += certificateTable(s.Members)
+	}
 	text += bulletList("Alarms", statusAlarms(s)) + bulletList("Notes", statusNotes(s))
 	changes := s.Failovers
 	if !verbose {

@@ -32,6 +32,7 @@ type Node struct {
 	Postgres Postgres `yaml:"postgres"`
 	HTTP     HTTP     `yaml:"http"`
 	Timing   Timing   `yaml:"timing"`
+	Hooks    Hooks    `yaml:"hooks"`
 
 	source *source
 }
@@ -55,6 +56,7 @@ type Postgres struct {
 	Settings map[string]string `yaml:"settings"` // server settings of the user's own
 	HBA      []string          `yaml:"hba"`      // lines of pg_hba.conf, applied while client access is open
 	SlotCap  string            `yaml:"slot_cap"` // how much WAL a slot may hold back; default 10GB
+	TLS      ServerTLS         `yaml:"tls"`
 }
 
 // HTTP is where load balancers and monitoring ask.
@@ -200,7 +202,7 @@ func (n *Node) validate() error {
 	if n.CrossZone && !n.hasZones() {
 		return at("cross_zone", errors.New("give every member except witnesses and read replicas a zone, or set this to false"))
 	}
-	if err := n.validatePostgres(); err != nil {
+	if err := first(n.validatePostgres(), n.Postgres.TLS.validate(n.Postgres.Data), n.Hooks.validate()); err != nil {
 		return err
 	}
 	if n.HTTP.Listen != httpOff {

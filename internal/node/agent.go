@@ -22,8 +22,10 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/diskusage"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/membership"
+	"github.com/holdfast-db/holdfast/internal/node/rolehook"
 	"github.com/holdfast-db/holdfast/internal/pki"
 	"github.com/holdfast-db/holdfast/internal/pulse"
 	"github.com/holdfast-db/holdfast/internal/quorum"
@@ -71,6 +73,10 @@ type agent struct {
 	memberID   string             // from this node's certificate
 	roster     *membership.Roster // the current members; c.Members may be outdated
 	rosterWake chan struct{}
+
+	certs *certificates
+	disks *diskusage.Monitor
+	hook  *rolehook.Runner
 
 	readiness readiness
 	promises  *promises
@@ -139,10 +145,11 @@ func live(ctx context.Context, o *Options) (err error) {
 	if err != nil {
 		return err
 	}
-	conf, err := id.TLS()
+	identity, err := pki.NewLiveIdentity(o.Config.Identity, id)
 	if err != nil {
 		return err
 	}
+	conf := identity.TLS()
 	if n := nodeName(conf); n != o.Config.Node {
 		return fmt.Errorf("%w: the certificate in %s is for node %q, but the configuration is for node %q", ErrRefused, o.Config.Identity, n, o.Config.Node)
 	}
@@ -169,8 +176,9 @@ func live(ctx context.Context, o *Options) (err error) {
 		cancel(nil)
 		a.disassemble()
 	}()
+	a.startHostServices(ctx, identity)
 
-	requests := &http.Server{Handler: a.membersOnly(a.serve()), TLSConfig: conf, ReadHeaderTimeout: firstByteWithin, ErrorLog: slog.NewLogLogger(a.log.Handler(), slog.LevelDebug)}
+	requests := &http.Server{Handler: a.withRenewal(a.membersOnly(a.serve())), TLSConfig: conf, ReadHeaderTimeout: firstByteWithin, ErrorLog: slog.NewLogLogger(a.log.Handler(), slog.LevelDebug)}
 	a.work.Go(func() { _ = requests.Serve(tls.NewListener(m.lend(forRequests), conf)) })
 	defer requests.Close() //nolint:errcheck // at the end of this life
 	closeAdmin, err := a.listenAdmin()
@@ -189,11 +197,11 @@ func live(ctx context.Context, o *Options) (err error) {
 	}
 	defer closeHTTP()
 
-	a.ca, a.founders = id.CAPEM, map[uint64]string{}
+	a.ca, a.founders = pki.OriginalCA(id.CAPEM), map[uint64]string{}
 	for _, m := range a.c.Members {
 		a.founders[founderID(a.ca, m.Name)] = m.Name
 	}
-	disk, err := a.begin(ctx, id.CAPEM)
+	disk, err := a.begin(ctx, a.ca)
 	if err != nil {
 		return err
 	}
@@ -433,6 +441,7 @@ func (a *agent) step(s cluster.State, e cluster.Event) cluster.State {
 	a.journal.see(before, v, time.Now())
 	a.mu.Unlock()
 	a.tellGuard(v)
+	a.observeRole(v)
 	if a.inst != nil && v.Known && (!before.Known || v.Register.Version != before.Register.Version) {
 		a.inst.SetClusterSettings(v.Register.Settings) // before an effect can start Postgres
 	}

@@ -106,7 +106,7 @@ func actAlone(ctx context.Context, o Options) (acted bool, err error) {
 	if there, _ := agentThere(ctx, o); there {
 		return false, nil
 	}
-	return true, stopAlone(ctx, o)
+	return true, errors.Join(stopAlone(ctx, o), runGuardHook(ctx, o))
 }
 
 // agentThere says whether an agent answers, and whether it has read the register: then it

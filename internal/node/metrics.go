@@ -15,6 +15,9 @@ var metricSources = []func(*agent, Local, metrics){
 	clusterMetrics,
 	postgresMetrics,
 	readinessMetrics,
+	diskMetrics,
+	certificateMetrics,
+	hookMetrics,
 	zoneMetrics,
 	settingsMetrics,
 }

@@ -46,7 +46,11 @@ func (a *agent) reload(ctx context.Context) (out Reload, err error) {
 	if err != nil {
 		return out, fmt.Errorf("%w: %w", errConfig, err)
 	}
+	if err := a.reloadHostServices(next); err != nil {
+		return out, fmt.Errorf("%w: %w", errConfig, err)
+	}
 	c := *a.c
+	c.Postgres.TLS, c.Hooks = next.Postgres.TLS, next.Hooks
 	c.Postgres.Settings, c.Postgres.HBA, c.Postgres.SlotCap = next.Postgres.Settings, next.Postgres.HBA, next.Postgres.SlotCap
 	out.Agent = c.Differs(next)
 	a.reloaded.last = &c

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/diskusage"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 )
@@ -34,6 +35,9 @@ type Local struct {
 	Beginning string            `json:"beginning,omitempty"` // what it does before there is a register to read, in words
 	Failed    *Failure          `json:"failed,omitempty"`    // see Member
 	Copying   *instance.Copy    `json:"copying,omitempty"`   // likewise
+
+	Disks        []diskusage.Volume `json:"disks,omitempty"`
+	Certificates []Certificate      `json:"certificates,omitempty"`
 
 	Settings instance.SettingsStatus `json:"settings,omitzero"`
 }
@@ -74,6 +78,9 @@ type Member struct {
 	Alarms     map[string]string `json:"alarms,omitempty"`
 	Failed     *Failure          `json:"failed,omitempty"`  // its last attempt to make its directory from the primary's
 	Copying    *instance.Copy    `json:"copying,omitempty"` // the copy that is under way
+
+	Disks        []diskusage.Volume `json:"disks,omitempty"`
+	Certificates []Certificate      `json:"certificates,omitempty"`
 
 	instance.SettingsStatus
 }
@@ -142,6 +149,7 @@ func (a *agent) local() Local {
 	l := Local{Node: a.self, Version: a.o.Version, Since: a.start, Known: a.view.Known, Register: a.view.Register, Leads: a.view.Leads,
 		Phase: a.view.Phase, Open: a.view.Open, Promise: a.view.Promise, Postgres: a.pg, Alarms: a.alarmed(),
 		Failovers: slices.Clone(a.journal.all), Seen: a.journal.seen, Lowered: lowered, Beginning: a.beginning, Failed: a.failed, Copying: copying, Settings: settings}
+	l.Disks, l.Certificates = a.disks.Volumes(), a.certs.list()
 	if n, ok := a.view.Register.Node(a.self); ok {
 		l.Voter = n.Voter
 	}
@@ -249,6 +257,7 @@ func describeMember(m *Member, l *Local, err error, r cluster.Register, end clus
 	}
 	m.Answers, m.Leads, m.Version, m.Alarms = true, l.Leads, l.Version, l.Alarms
 	m.Failed, m.Copying, m.SettingsStatus = l.Failed, l.Copying, l.Settings
+	m.Disks, m.Certificates = l.Disks, l.Certificates
 	p := l.Postgres
 	m.InS = r.InS(cluster.Member{Node: cluster.NodeID(m.Node), Incarnation: p.Incarnation}) && p.Exists
 	m.State = stateOf(m, l)

@@ -6,6 +6,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/atomicfile"
@@ -19,8 +21,12 @@ import (
 type replicationCA struct {
 	*env
 
-	ca *pki.CA // set once by load
+	ca      atomic.Pointer[pki.CA]
+	server  atomic.Pointer[pki.ServerCertificate] // the user's own, or nil
+	filesMu sync.Mutex                            // held across writes to tmpfs
 }
+
+const replicationCAFile = "replication-ca.crt"
 
 // peerPrefix starts the common name of every peer certificate.
 const peerPrefix = "holdfast-peer-"
@@ -29,7 +35,7 @@ const certYears = 20
 
 // load reads the CA from the state directory, or creates it.
 func (rc *replicationCA) load() error {
-	certPath, keyPath := filepath.Join(rc.cfg.StateDir, "replication-ca.crt"), filepath.Join(rc.cfg.StateDir, "replication-ca.key")
+	certPath, keyPath := filepath.Join(rc.cfg.StateDir, replicationCAFile), filepath.Join(rc.cfg.StateDir, "replication-ca.key")
 	certPEM, certErr := os.ReadFile(certPath)
 	keyPEM, keyErr := os.ReadFile(keyPath)
 	for _, err := range []error{certErr, keyErr} {
@@ -37,22 +43,25 @@ func (rc *replicationCA) load() error {
 			return fmt.Errorf("read replication CA: %w", err)
 		}
 	}
-	var err error
 	if certErr == nil && keyErr == nil {
-		if rc.ca, err = pki.ParseCA(certPEM, keyPEM); err != nil {
+		ca, err := pki.ParseCA(certPEM, keyPEM)
+		if err != nil {
 			return fmt.Errorf("replication CA is damaged (%w): remove replication-ca.* from the state directory to generate a new one", err)
 		}
+		rc.ca.Store(ca)
 		return nil
 	}
 	r := certRequest("holdfast-" + rc.cfg.Cluster + "-" + string(rc.cfg.Self) + "-authority")
-	if rc.ca, err = pki.NewCA(r.CommonName, r.NotBefore, r.NotAfter); err != nil {
+	ca, err := pki.NewCA(r.CommonName, r.NotBefore, r.NotAfter)
+	if err != nil {
 		return err
 	}
+	rc.ca.Store(ca)
 	// The certificate comes last: if it exists, the pair is complete.
-	if err := atomicfile.Write(keyPath, rc.ca.KeyPEM, 0o600); err != nil {
+	if err := atomicfile.Write(keyPath, ca.KeyPEM, 0o600); err != nil {
 		return err
 	}
-	return atomicfile.Write(certPath, rc.ca.CertPEM, 0o600)
+	return atomicfile.Write(certPath, ca.CertPEM, 0o600)
 }
 
 // certRequest backdates the validity by a day to allow for clock skew.
@@ -67,27 +76,9 @@ func (rc *replicationCA) issueClient(node cluster.NodeID) (Credential, error) {
 	}
 	r := certRequest(peerCertName(node, rc.memberIDs()[node]))
 	r.Client = true
-	pair, err := rc.ca.Issue(r)
+	pair, err := rc.ca.Load().Issue(r)
 	if err != nil {
 		return Credential{}, err
 	}
-	return Credential{CertPEM: pair.CertPEM, KeyPEM: pair.KeyPEM, RootPEM: rc.ca.CertPEM}, nil
-}
-
-// writeServerFiles issues a server certificate on tmpfs for each start, so that no base backup
-// contains a key.
-func (rc *replicationCA) writeServerFiles() error {
-	r := certRequest("holdfast-server-" + rc.cfg.Cluster + "-" + string(rc.cfg.Self))
-	r.Server, r.Hosts = true, []string{rc.cfg.Address}
-	pair, err := rc.ca.Issue(r)
-	if err != nil {
-		return err
-	}
-	dir := filepath.Join(rc.cfg.RunDir, "tls")
-	if err := rc.makeDir(dir, 0o700); err != nil {
-		return err
-	}
-	return errors.Join(rc.writeVolatile(filepath.Join(dir, "ca.crt"), rc.ca.CertPEM),
-		rc.writeVolatile(filepath.Join(dir, "server.key"), pair.KeyPEM),
-		rc.writeVolatile(filepath.Join(dir, "server.crt"), pair.CertPEM))
+	return Credential{CertPEM: pair.CertPEM, KeyPEM: pair.KeyPEM, RootPEM: rc.serverRoots()}, nil
 }

@@ -42,7 +42,7 @@ func (fo *follower) follow(ctx context.Context, p fenceToken, x cluster.Follow) 
 		return err
 	}
 	next := fo.peers.streamConninfo(at, MemberName(fo.cfg.Cluster, x.Name), fo.credentialPath)
-	if fo.isStartingToward(ctx, next) {
+	if fo.isStartingToward(ctx, next) && !fo.upstreamRootsChanged(ctx, x.Upstream.Node) {
 		return nil
 	}
 	took := stopwatch{last: time.Now()}

@@ -1,0 +1,51 @@
+//go:build linux
+
+package cli
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/node"
+)
+
+func diskTable(members []node.Member) string {
+	rows := [][]string{{"DISK", "USED", "FREE", "DAYS UNTIL FULL"}}
+	for _, m := range members {
+		for _, v := range m.Disks {
+			days := "measuring"
+			if v.DaysUntilFull != nil {
+				days = fmt.Sprintf("%.1f (+%s a day)", *v.DaysUntilFull, diskSizeText(int64(*v.Growth)))
+			} else if v.Growth != nil {
+				days = "not filling"
+			}
+			rows = append(rows, []string{m.Node + ":" + v.Name, fmt.Sprintf("%.0f%%", v.UsedPercent()), diskSizeText(v.Free), days})
+		}
+	}
+	return optionalTable(rows)
+}
+
+func certificateTable(members []node.Member) string {
+	rows := [][]string{{"CERTIFICATE", "EXPIRES"}}
+	for _, m := range members {
+		for _, c := range m.Certificates {
+			rows = append(rows, []string{m.Node + ":" + string(c.Kind), c.Expires.UTC().Format(time.DateOnly)})
+		}
+	}
+	return optionalTable(rows)
+}
+
+// optionalTable omits a table that has only its header.
+func optionalTable(rows [][]string) string {
+	if len(rows) == 1 {
+		return ""
+	}
+	return "\n" + columns(rows)
+}
+
+func diskSizeText(n int64) string {
+	if n < 10<<30 {
+		return byteText(n)
+	}
+	return fmt.Sprintf("%d GB", n>>30)
+}

@@ -1,0 +1,200 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/certrenew"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/pki"
+)
+
+var (
+	alarmCertExpiry = alarm.Define("cert-expiry")
+	alarmServerCert = alarm.Define("server-cert")
+)
+
+const (
+	certCheckInterval = 10 * time.Second
+	// serverCertMargin is how long before its expiry the user's certificate is withdrawn.
+	// Standbys verify it too, and could not reconnect afterwards.
+	serverCertMargin = time.Minute
+)
+
+// CertificateKind names one of a node's certificates in status and metrics.
+type CertificateKind string
+
+// The kinds of certificate.
+const (
+	CertNode          CertificateKind = "node"
+	CertCA            CertificateKind = "ca"
+	CertReplicationCA CertificateKind = "replication-ca"
+	CertServer        CertificateKind = "server" // from postgres.tls
+)
+
+// Certificate is the expiry of a certificate that an agent has loaded.
+type Certificate struct {
+	Kind    CertificateKind `json:"kind"`
+	Expires time.Time       `json:"expires"`
+}
+
+// certificates keeps the agent's and Postgres's certificates current, and raises their alarms.
+type certificates struct {
+	identity *pki.LiveIdentity
+	inst     *instance.Instance // nil on a witness
+	board    *alarm.Board
+	server   atomic.Pointer[pki.ServerCertificate]
+
+	mu        sync.Mutex
+	serverErr error // why postgres.tls could not be loaded at startup
+}
+
+// loadServerCertificate reads and validates postgres.tls. It returns nil if that is not set.
+func loadServerCertificate(c *config.Node) (*pki.ServerCertificate, error) {
+	files := c.Postgres.TLS
+	if self, _ := c.Self(); files.Cert == "" || self.Witness {
+		return nil, nil
+	}
+	s, err := pki.LoadServerCertificate(files.Cert, files.Key, files.CA, time.Now())
+	return s, c.At("postgres.tls", err)
+}
+
+// newCertificates only raises an alarm for a bad postgres.tls, which must not keep a member down.
+func newCertificates(conf *config.Node, identity *pki.LiveIdentity, inst *instance.Instance, board *alarm.Board) *certificates {
+	server, err := loadServerCertificate(conf)
+	c := &certificates{identity: identity, inst: inst, board: board, serverErr: err}
+	c.server.Store(server)
+	c.check()
+	return c
+}
+
+// reload reads all files again. After an error nothing has changed.
+func (c *certificates) reload(conf *config.Node) error {
+	server, err := loadServerCertificate(conf)
+	if err != nil {
+		return err
+	}
+	if err := c.identity.Reload(); err != nil {
+		return conf.At("identity", err)
+	}
+	c.mu.Lock()
+	c.server.Store(server)
+	c.serverErr = nil
+	c.mu.Unlock()
+	c.check()
+	return nil
+}
+
+func (c *certificates) watch(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(certCheckInterval):
+			c.check()
+		}
+	}
+}
+
+func (c *certificates) check() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.inst != nil {
+		c.board.Set(alarmServerCert, c.updatePostgres())
+	}
+	c.board.Set(alarmCertExpiry, expiryWarning(c.list(), time.Now()))
+}
+
+// updatePostgres returns the text of alarmServerCert. The caller holds c.mu.
+func (c *certificates) updatePostgres() (problem string) {
+	const fallback = "Postgres uses a built-in certificate, which sslmode=verify-full rejects; fix postgres.tls and run `holdfast config reload`: "
+	server := c.server.Load()
+	if c.serverErr != nil {
+		problem = fallback + c.serverErr.Error()
+	} else if server != nil && time.Until(server.NotAfter) < serverCertMargin {
+		server, problem = nil, fallback+"the certificate has expired"
+	}
+	if err := c.inst.UpdateCertificates(server); err != nil {
+		return "cannot update the certificates of Postgres: " + err.Error()
+	}
+	return problem
+}
+
+// list never waits for I/O.
+func (c *certificates) list() []Certificate {
+	if c == nil {
+		return nil
+	}
+	node, ca := c.identity.Expiry()
+	all := []Certificate{{CertNode, node}, {CertCA, ca}}
+	if c.inst != nil {
+		all = append(all, Certificate{CertReplicationCA, c.inst.ReplicationCAExpiry()})
+	}
+	if s := c.server.Load(); s != nil {
+		all = append(all, Certificate{CertServer, s.NotAfter})
+	}
+	return all
+}
+
+func expiryWarning(certs []Certificate, now time.Time) string {
+	var warnings []string
+	for _, c := range certs {
+		days, verb, action := 30, "expires", "run `holdfast cert renew DIR`"
+		switch c.Kind {
+		case CertServer: // ACME clients renew 30 days ahead
+			days, action = 14, "replace the files in postgres.tls and run `holdfast config reload`"
+		case CertReplicationCA:
+			action = "check that the state directory is writable"
+		}
+		if c.Expires.Before(now) {
+			verb = "EXPIRED"
+		}
+		if c.Expires.Before(now.AddDate(0, 0, days)) {
+			warnings = append(warnings, fmt.Sprintf("the %s certificate %s on %s: %s", c.Kind, verb, c.Expires.UTC().Format("2006-01-02 15:04 MST"), action))
+		}
+	}
+	return strings.Join(warnings, "; ")
+}
+
+// withRenewal serves `holdfast cert renew`, whose client is not a member.
+func (a *agent) withRenewal(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != certrenew.Path || nodeOf(*r.TLS) != certrenew.AdminName {
+			next.ServeHTTP(w, r)
+			return
+		}
+		var err error
+		if r.Method == http.MethodPost {
+			err = a.installRenewal(io.LimitReader(r.Body, maxBody))
+		}
+		reply(w, a.roster.Current(), err)
+	})
+}
+
+func (a *agent) installRenewal(body io.Reader) error {
+	var r pki.Renewal
+	if err := json.NewDecoder(body).Decode(&r); err != nil {
+		return err
+	}
+	if err := a.certs.identity.Install(r); err != nil {
+		return err
+	}
+	a.log.Info("certificates renewed")
+	a.certs.check()
+	return nil
+}
+
+func certificateMetrics(_ *agent, l Local, m metrics) {
+	for _, c := range l.Certificates {
+		m.value("certificate_expiry_timestamp_seconds", "Unix time at which the certificate expires.", float64(c.Expires.Unix()), "kind", string(c.Kind))
+	}
+}

@@ -1,0 +1,59 @@
+package node
+
+import (
+	"context"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/rolehook"
+)
+
+// hookStartGrace keeps a restarted agent from reporting its running primary as offline.
+const hookStartGrace = 10 * time.Second
+
+// hookRole returns the role for the hook, or last during a promotion or startup.
+func hookRole(last rolehook.Role, open bool, pg cluster.Postgres, agentAge time.Duration) rolehook.Role {
+	switch {
+	case open && pg.Running:
+		return rolehook.Primary
+	case pg.Running && !pg.Primary && pg.Upstream != "":
+		return rolehook.Replica
+	case last == rolehook.Replica && pg.Running, last == "" && agentAge < hookStartGrace:
+		return last
+	}
+	return rolehook.Offline
+}
+
+// observeRole runs on the event loop after each step.
+func (a *agent) observeRole(v cluster.View) {
+	if a.inst == nil {
+		return
+	}
+	a.mu.Lock()
+	pg := a.pg
+	a.mu.Unlock()
+	a.hook.Observe(hookRole(a.hook.Role(), v.Open, pg, time.Since(a.start)), uint64(v.Register.Epoch))
+}
+
+func hookMetrics(a *agent, _ Local, m metrics) {
+	if a.hook != nil {
+		m.value("hook_failures_total", "Runs of the role-change hook that failed or timed out.", float64(a.hook.Failures()))
+	}
+}
+
+// guardHookTimeout is short because the next agent waits for the guard.
+const guardHookTimeout = 5 * time.Second
+
+// runGuardHook reports a primary that the guard has stopped. If the hook fails, the next agent
+// runs it again.
+func runGuardHook(ctx context.Context, o Options) error {
+	c := o.Config
+	if o.Reread != nil {
+		if latest, err := o.Reread(ctx); err == nil {
+			c = latest
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, guardHookTimeout)
+	defer cancel()
+	return rolehook.Event{Cluster: c.Cluster, Node: c.Node, Role: rolehook.Offline, Previous: rolehook.Primary}.Run(ctx, c.Hooks)
+}
