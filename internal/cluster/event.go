@@ -113,6 +113,8 @@ type Postgres struct {
 	ShutdownBlocked string   `json:"ShutdownBlocked"` // who holds up a stop that is under way
 	WaitsCancelled  int      `json:"WaitsCancelled"`  // sessions seen to end a synchronous wait by cancelling, so far
 
+	// Received is how far a standby's walreceiver has written; see Sender.Received.
+	Received LSN `json:"Received,omitempty"`
 	// SendersUnknown means that Senders is empty because the server did not answer.
 	SendersUnknown bool `json:"SendersUnknown,omitempty"`
 	// DiskFull means that writes to tables fail, or are about to, for lack of space or inodes.

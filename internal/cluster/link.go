@@ -16,7 +16,8 @@ type link struct {
 	twice  bool
 
 	received LSN           // the highest Sender.Received, so that WAL sent again is no progress
-	advanced time.Duration // when that last grew
+	replayed LSN           // likewise
+	advanced time.Duration // when it last made progress
 	behind   time.Duration // when it was last not near
 }
 
@@ -47,10 +48,7 @@ func (m *machine) linksSeen() {
 			if s.Named && s.Member == l.member {
 				n++
 				ok = s.Streaming
-				if s.Received > l.received && l.received != 0 {
-					l.moved, l.advanced = m.now, m.now
-				}
-				l.received = max(l.received, s.Received)
+				l.noteReceived(s.Received, m.now)
 				if s.Flush != l.flush || s.Flush >= m.pg.End {
 					l.moved = m.now
 				}
@@ -62,11 +60,7 @@ func (m *machine) linksSeen() {
 				l.flush = s.Flush
 			}
 		}
-		if m.pg.SendersUnknown { // our own server is too busy to say, so the standby's agent decides
-			if hb, alive := m.latest(l.member.Node); alive && hb.Member == l.member && hb.Healthy && !hb.NotStreaming {
-				l.advanced = m.now
-			}
-		}
+		m.noteHeartbeat(l, n > 0)
 		l.twice = n > 1
 		ok = ok && n == 1 && m.now-l.moved <= m.cfg.Timing.Suspect
 		if ok != l.ok {
@@ -121,7 +115,43 @@ func (m *machine) okay(s []Member) int {
 	return n
 }
 
-// advancing reports whether a standby has received new WAL within d. One that is catching up
+func (l *link) noteReceived(to LSN, now time.Duration) {
+	if to > l.received && l.received != 0 {
+		l.moved, l.advanced = now, now
+	}
+	l.received = max(l.received, to)
+}
+
+// noteHeartbeat adds the progress that only the standby's own agent can see.
+func (m *machine) noteHeartbeat(l *link, connected bool) {
+	hb, alive := m.latest(l.member.Node)
+	if !alive || hb.Member != l.member || hb.Timeline != m.reg.Timeline {
+		return
+	}
+	switch {
+	case connected: // a walreceiver with a backlog replies only once per segment
+		l.noteReceived(hb.Received, m.now)
+	case hb.Healthy && hb.NotStreaming && l.replayed < min(hb.Replayed, l.received):
+		l.advanced = m.now // it reconnects only after it has replayed what it received
+	case m.pg.SendersUnknown && hb.Healthy && !hb.NotStreaming:
+		l.advanced = m.now
+	}
+	l.replayed = max(l.replayed, hb.Replayed)
+}
+
+// flushingBulk reports whether a connected standby is probably in a long fsync, which shows no progress.
+func (m *machine) flushingBulk(l link) bool {
+	const bulk = 1 << 20
+	return l.flush != 0 && l.received > l.flush+bulk && m.advancing(l, m.cfg.Timing.Suspect+2*m.cfg.Timing.Remove)
+}
+
+// merelySlow reports whether commits wait only for long fsyncs, which deserves no alarm.
+func (m *machine) merelySlow() bool {
+	working := without(m.steady().Names, func(x Member) bool { return !m.link(x).ok && !m.flushingBulk(m.link(x)) })
+	return len(working) >= m.reg.K
+}
+
+// advancing reports whether a standby has made progress within d. One that is catching up
 // after a reconnect cannot acknowledge commits yet, but is not stuck.
 func (m *machine) advancing(l link, d time.Duration) bool {
 	return l.advanced != 0 && m.now-l.advanced < d && !l.twice

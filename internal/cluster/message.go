@@ -24,6 +24,8 @@ type Heartbeat struct {
 	Problem      string      `json:"Problem,omitempty"` // see Postgres
 	NotStreaming bool        `json:"NotStreaming,omitempty"`
 	Restart      RestartTurn `json:"Restart,omitempty"`
+	Received     LSN         `json:"Received,omitempty"` // see Postgres
+	Replayed     LSN         `json:"Replayed,omitempty"`
 }
 
 // Sighting is a position that a member was seen to hold on disk. It is kept in

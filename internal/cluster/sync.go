@@ -138,7 +138,7 @@ func (m *machine) tellStall() {
 	} else if m.sync.short == 0 {
 		m.sync.short = max(m.now, 1)
 	}
-	if stalled := short && m.now-m.sync.short >= m.cfg.Timing.Heartbeat; stalled != (m.alarms&(1<<AlarmStalled) != 0) {
+	if stalled := short && m.now-m.sync.short >= m.cfg.Timing.Heartbeat && !m.merelySlow(); stalled != (m.alarms&(1<<AlarmStalled) != 0) {
 		m.alarm(AlarmStalled, stalled, "commits are blocked waiting for "+m.steady().String())
 	}
 	m.alarm(AlarmDegraded, len(m.reg.S) == 0 && m.sync.is(SSN{}), "no synchronous standby: new commits are on the primary only")
@@ -225,7 +225,7 @@ func (m *machine) gone(x Member) bool {
 		return true
 	}
 	l := m.link(x)
-	return !l.ok && !m.advancing(l, m.cfg.Timing.Remove) && (m.reg.InS(m.self()) || m.now-l.since >= m.cfg.Timing.Remove)
+	return !l.ok && !m.advancing(l, m.cfg.Timing.Remove) && !m.flushingBulk(l) && (m.reg.InS(m.self()) || m.now-l.since >= m.cfg.Timing.Remove)
 }
 
 // wantedOut says whether a person wants a member rebuilt or gone.

@@ -163,7 +163,7 @@ func (n *node) look() cluster.Postgres {
 	}
 	for _, r := range p.recv {
 		if r.streaming && !r.dead && !r.backup {
-			v.Upstream = n.w.nodes[r.up.to].id
+			v.Upstream, v.Received = n.w.nodes[r.up.to].id, cluster.LSN(len(p.wal))
 		}
 	}
 	if p.running && p.primary {

@@ -125,13 +125,13 @@ func TestBulkWorkOnSlowStandbyDisks(t *testing.T) {
 	file := filepath.Join(primary.DataDir(), "pgsql_tmp_big")
 	primary.Exec("app", createBig, "COPY public.big TO '"+file+"'", "TRUNCATE public.big")
 	slowStandbyDisks(t, c)
-	for what, sql := range [][]string{
+	for _, sql := range [][]string{
 		{"COPY public.big FROM '" + file + "'"},
 		{"VACUUM FULL public.big"},
 		{`CREATE INDEX big_pad ON public.big (pad COLLATE "C")`, "DROP INDEX public.big_pad"},
 		{"BEGIN", "UPDATE public.big SET id = -id", "SELECT pg_terminate_backend(pid) FROM pg_stat_replication", "COMMIT"}, // the standbys must catch up
 	} {
-		undisturbed(t, c, fmt.Sprintf("%d: %.12s", what, sql[0]), func() { primary.Exec("app", sql...) })
+		undisturbed(t, c, fmt.Sprintf("%.12s", sql[0]), func() { primary.Exec("app", sql...) })
 	}
 }
 

@@ -75,6 +75,7 @@ func TestTwoZones(t *testing.T) {
 func TestLossOfThePrimarysZone(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a,zone=x", "b,zone=x", "c,zone=y", "w,witness"}})
+	c.AddNode("d")
 	c.StartJoin("d,zone=z")
 	awaitZones(c, node.CrossZoneActive, "cd")
 	c.AwaitHealthy()

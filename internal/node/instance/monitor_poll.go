@@ -171,7 +171,7 @@ func (mo *monitor) pollDetails(ctx context.Context, w *pollSession, s *server, p
 func (mo *monitor) pollStandby(ctx context.Context, x standbyRow, v *cluster.Postgres) error {
 	s := x.serverWAL
 	if s.streaming {
-		v.Upstream = mo.upstream.nodeAt(x.host, x.port)
+		v.Upstream, v.Received = mo.upstream.nodeAt(x.host, x.port), cluster.LSN(x.writtenTo)
 	}
 	v.NeedsClone = mo.upstream.lacksWAL() || mo.rewindInterrupted()
 	rep, _, err := mo.walCache.scanWithin(ctx, s, diskWait)

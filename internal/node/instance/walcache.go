@@ -55,19 +55,21 @@ type serverWAL struct {
 }
 
 const standbySQL = `SELECT (coalesce(pg_last_wal_replay_lsn(), '0/0') - '0/0')::bigint, (coalesce(pg_last_wal_receive_lsn(), '0/0') - '0/0')::bigint,
-	pg_is_in_recovery(), r.pid IS NOT NULL, coalesce(r.status = 'streaming', false), coalesce(r.sender_host, ''), coalesce(r.sender_port, 0)
+	pg_is_in_recovery(), r.pid IS NOT NULL, coalesce(r.status = 'streaming', false), coalesce(r.sender_host, ''), coalesce(r.sender_port, 0),
+	coalesce(r.written_lsn - '0/0', 0)::bigint
 	FROM (SELECT) x LEFT JOIN pg_stat_wal_receiver r ON true`
 
 // standbyRow is the row of standbySQL.
 type standbyRow struct {
 	serverWAL
-	host string // the upstream
-	port int
+	host      string // the upstream
+	port      int
+	writtenTo int64 // by the walreceiver, flushed or not
 }
 
 func (x *standbyRow) scan(r pgx.Row) error {
 	var replayed, received int64
-	err := r.Scan(&replayed, &received, &x.recovering, &x.live, &x.streaming, &x.host, &x.port)
+	err := r.Scan(&replayed, &received, &x.recovering, &x.live, &x.streaming, &x.host, &x.port, &x.writtenTo)
 	x.running, x.replayed, x.received = true, cluster.LSN(replayed), cluster.LSN(received)
 	return err
 }
