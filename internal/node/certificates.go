@@ -64,8 +64,7 @@ func loadServerCertificate(c *config.Node) (*pki.ServerCertificate, error) {
 	if self, _ := c.Self(); files.Cert == "" || self.Witness {
 		return nil, nil
 	}
-	s, err := pki.LoadServerCertificate(files.Cert, files.Key, files.CA, time.Now())
-	return s, c.At("postgres.tls", err)
+	return pki.LoadServerCertificate(files.Cert, files.Key, files.CA, time.Now())
 }
 
 // newCertificates only raises an alarm for a bad postgres.tls, which must not keep a member down.
@@ -81,7 +80,7 @@ func newCertificates(conf *config.Node, identity *pki.LiveIdentity, inst *instan
 func (c *certificates) reload(conf *config.Node) error {
 	server, err := loadServerCertificate(conf)
 	if err != nil {
-		return err
+		return conf.At("postgres.tls", err)
 	}
 	if err := c.identity.Reload(); err != nil {
 		return conf.At("identity", err)

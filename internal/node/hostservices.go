@@ -33,7 +33,7 @@ func (a *agent) reloadHostServices(c *config.Node) error {
 // CheckHostServices reports errors in postgres.tls and hooks. They do not keep an agent from starting.
 func CheckHostServices(c *config.Node) error {
 	if _, err := loadServerCertificate(c); err != nil {
-		return err
+		return c.At("postgres.tls", err)
 	}
 	return rolehook.Check(c)
 }
