@@ -31,6 +31,7 @@ contents:
   - {src: README.md, dst: /usr/share/doc/holdfast/README.md}
   - {src: CHANGELOG.md, dst: /usr/share/doc/holdfast/CHANGELOG.md}
   - {src: docs, dst: /usr/share/doc/holdfast/docs, type: tree}
+  - {src: monitoring, dst: /usr/share/holdfast/monitoring, type: tree}
   - {dst: /etc/holdfast, type: dir}
 scripts:
   postinstall: ../reload-units.sh
