@@ -19,7 +19,7 @@ func newConfigReloadCmd(env Env) *cobra.Command {
 		Short: "Apply changes in node.yaml without a restart",
 		Long: "Makes the agent on this host read its node.yaml again. Changes to postgres.settings, postgres.hba\n" +
 			"and postgres.slot_cap apply without closing sessions. Changes that need a restart are listed.\n" +
-			"If the file has an error, nothing changes.",
+			"Hooks and certificates are reloaded too. If the file has an error, nothing changes.",
 		Example: "  holdfast config reload",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
