@@ -174,6 +174,9 @@ func (ck *checker) scan() dircheck.Finding {
 		ck.scanned.finding, ck.scanned.next = dircheck.Finding{}, time.Now().Add(slowCheckInterval)
 		_ = ck.user.as(func() error {
 			used := threadTime(func() { ck.scanned.finding = dircheck.Scan(ck.cfg.DataDir, true) })
+			if ck.scanned.finding.Severity >= dircheck.BreaksCopy {
+				used /= 10 // notice a repair sooner
+			}
 			ck.scanned.next = time.Now().Add(max(slowCheckInterval, 500*used))
 			return nil
 		})
