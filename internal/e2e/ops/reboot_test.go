@@ -90,3 +90,23 @@ func TestHostReboot(t *testing.T) {
 	c.AwaitHealthy()
 	load.Verify()
 }
+
+func TestMaintenanceWithWitness(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}})
+	w := c.Node("w")
+	w.MustRun("config", "set", "work_mem=9MB")
+	expectSetting(t, "work_mem", "9MB", c.Node("a"), c.Node("b"))
+	load := c.StartLoad()
+	expectOutput(t, w, 0, "no spare synchronous standby", "restart", "--rolling")
+	load.Verify()
+
+	load = c.StartLoad()
+	if out := shutDownHost(t, c.Primary()); !strings.Contains(out, "Switched over") {
+		t.Errorf("no switchover: %s", out)
+	}
+	load.Verify()
+	if runExecStop(t, w, "stopping"); w.AwaitExit() != 0 {
+		t.Error("the witness did not stop cleanly")
+	}
+}

@@ -126,6 +126,7 @@ var fatalLine = regexp.MustCompile(`(?m)^(?:FATAL|PANIC|DETAIL|HINT):  (.*?)\.?$
 
 func startError(log string) string {
 	var parts []string
+	log = log[max(0, strings.Index(log, "FATAL:  ")):] // earlier details belong to other messages
 	for _, m := range fatalLine.FindAllStringSubmatch(log, 3) {
 		parts = append(parts, m[1])
 	}

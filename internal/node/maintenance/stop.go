@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"net"
 	"os"
+	"path/filepath"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -29,11 +30,15 @@ func StopNode(ctx context.Context, o node.Options, progress io.Writer) error {
 	if _, err := os.Stat(o.Config.Run); errors.Is(err, fs.ErrNotExist) {
 		return nil // nothing has run since the host booted
 	}
+	var raft unix.Stat_t // root must not take over the files of an unprivileged agent
+	if unix.Lstat(filepath.Join(o.Config.State, "register"), &raft) == nil && int(raft.Uid) != os.Geteuid() {
+		return fmt.Errorf("the agent runs as user %d: run this command as that user", raft.Uid)
+	}
 	agent := admin.Client{Socket: node.AdminSocket(o.Config.Run)}
 	switch pidfd, err := openAgent(ctx, agent.Socket); {
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, unix.ECONNREFUSED):
 	case err != nil:
-		return fmt.Errorf("find the agent: %w; run this command as root or as the agent's user", err)
+		return fmt.Errorf("find the agent: %w", err)
 	default:
 		defer func() { _ = unix.Close(pidfd) }()
 		if err := handOver(ctx, agent, progress); ctx.Err() != nil {
