@@ -50,6 +50,7 @@ func newClusterJoinCmd(env Env) *cobra.Command {
 	f.StringVar(&j.Layout.Data, "data", "", "Postgres data directory on the new host")
 	f.StringVar(&j.Layout.Bin, "bin", "", "directory of the Postgres binaries on the new host")
 	f.StringVar(&j.Layout.User, "user", "", "system user that runs Postgres when the agent is root")
+	f.StringVar(&j.Memory, "memory", "", "RAM of the new host, such as 64GB, to size the memory settings")
 	f.IntVar(&j.Port, "port", 0, "Postgres port")
 	f.IntVar(&j.AgentPort, "agent-port", 0, "port for traffic between agents")
 	f.IntVar(&j.Layout.HTTPPort, "http-port", 0, "port for health checks and metrics, on 127.0.0.1")

@@ -99,6 +99,9 @@ func TestMaintenanceWithWitness(t *testing.T) {
 	expectSetting(t, "work_mem", "9MB", c.Node("a"), c.Node("b"))
 	load := c.StartLoad()
 	expectOutput(t, w, 0, "no spare synchronous standby", "restart", "--rolling")
+	w.MustRun("config", "set", "max_connections=60")
+	expectOutput(t, w, 0, "in place", "restart", "--rolling", "--pending")
+	expectSetting(t, "max_connections", "60", c.Node("a"), c.Node("b"))
 	load.Verify()
 
 	load = c.StartLoad()

@@ -3,6 +3,8 @@ package clustergen
 import (
 	"strings"
 	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/config"
 )
 
 func TestMemorySettings(t *testing.T) {
@@ -15,6 +17,17 @@ func TestMemorySettings(t *testing.T) {
 		if got != want || (err != nil) != (want == "") {
 			t.Errorf("%s: got %q, %v; want %q", ram, got, err, want)
 		}
+	}
+}
+
+func TestJoinResizesMemory(t *testing.T) {
+	template, err := config.ParseNode("node.yaml", []byte(joinTemplate))
+	if err != nil {
+		t.Fatal(err)
+	}
+	c, err := Join{Memory: "64GB"}.configure("b=10.0.0.2", []*config.Node{template})
+	if err != nil || c.Postgres.Settings["shared_buffers"] != "16GB" || c.Postgres.Settings["jit"] != "off" {
+		t.Errorf("got %+v, %v", c, err)
 	}
 }
 

@@ -17,6 +17,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/pgsettings"
 	"github.com/holdfast-db/holdfast/internal/pki"
 )
 
@@ -26,6 +27,7 @@ type Join struct {
 	Dir             string // the output of Spec.Write
 	From            string // the template; default: the newest data member in Dir
 	Replace         bool   // set aside an existing directory of the same name
+	Memory          string // see MemorySettings
 	Layout          Layout
 	Port, AgentPort int
 }
@@ -124,6 +126,13 @@ func (j Join) configure(spec string, known []*config.Node) (*config.Node, error)
 	l, pg := j.Layout, &c.Postgres
 	c.Identity, c.State, c.Run = cmp.Or(l.Etc, c.Identity), cmp.Or(l.State, c.State), cmp.Or(l.Run, c.Run)
 	pg.Data, pg.Bin, pg.User = cmp.Or(l.Data, pg.Data), cmp.Or(l.Bin, pg.Bin), cmp.Or(l.User, pg.User)
+	if j.Memory != "" {
+		sized, err := MemorySettings(j.Memory)
+		if err != nil {
+			return nil, fmt.Errorf("--memory: %w", err)
+		}
+		pg.Settings = pgsettings.Merge(pg.Settings, sized)
+	}
 	if self.Witness {
 		c.Postgres = config.Postgres{}
 	}

@@ -195,19 +195,26 @@ func (r RollingRestart) awaitRestarted(ctx context.Context, before node.MemberRe
 	return nil
 }
 
-// awaitLowered waits for the standbys, which restart by themselves when they replay lower limits.
+// awaitLowered waits for the standbys to take the primary's lower limits. They restart by
+// themselves, unless commits would wait for them.
 func (r RollingRestart) awaitLowered(ctx context.Context) error {
 	s, err := r.awaitHealthy(ctx, r.Timeout)
 	for _, m := range s.Members {
 		if err != nil || m.Role == node.RoleWitness || m.Fenced {
 			continue
 		}
+		ask := m.Role == node.RoleStandby && m.InS && len(s.S) <= s.K
 		err = await(ctx, r.Timeout, func() error {
 			now, err := r.report(ctx, m.Node)
-			if err == nil && len(now.Lowering) > 0 {
-				err = fmt.Errorf("%s has not lowered %s", m.Node, strings.Join(now.Lowering, ", "))
+			if err != nil || len(now.Lowering) == 0 {
+				return err
 			}
-			return err
+			if ask {
+				ask = false
+				_, err = r.restart(ctx, now)
+				return err
+			}
+			return fmt.Errorf("%s has not lowered %s", m.Node, strings.Join(now.Lowering, ", "))
 		})
 	}
 	return err
