@@ -39,7 +39,9 @@ func TestRollingRestartStops(t *testing.T) {
 	const good, bad = `shared_buffers: "64MB"`, "shared_buffers: 7TB\n    huge_pages: on" // parses, but cannot be allocated
 	b.EditConfig(strings.NewReplacer(good, bad).Replace)
 	b.MustRun("config", "reload")
-	expectOutput(t, a, 2, "Not restarted: c, a.\nTo undo", "restart", "--rolling", "--timeout=5s")
+	if out := expectOutput(t, a, 2, "Not restarted: c, a.\nTo undo", "restart", "--rolling", "--timeout=5s"); !strings.Contains(out, "shared memory") {
+		t.Error("the output lacks the error of Postgres")
+	}
 	b.EditConfig(strings.NewReplacer(bad, good).Replace)
 	b.MustRun("config", "reload")
 	c.AwaitHealthy()

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/node/instance/wal"
 )
 
 // SettingsStatus is what `status` shows of a running server's configuration.
@@ -87,13 +89,6 @@ func (i *Instance) ReportSettings(ctx context.Context, revision uint64) (Setting
 	return i.settings.report(ctx), err
 }
 
-// limitLabels maps the settings that must not be lower on a standby to their labels in pg_controldata.
-var limitLabels = map[string]string{
-	"max_connections": "max_connections setting", "max_worker_processes": "max_worker_processes setting",
-	"max_wal_senders": "max_wal_senders setting", "max_prepared_transactions": "max_prepared_xacts setting",
-	"max_locks_per_transaction": "max_locks_per_xact setting",
-}
-
 // settingsSQL ignores pending_restart for a setting that was added and removed again, since
 // Postgres never clears the flag then.
 const settingsSQL = `WITH f AS MATERIALIZED (SELECT DISTINCT ON (lower(name)) lower(name) AS name, setting
@@ -132,8 +127,8 @@ func (sr *settingsReporter) report(ctx context.Context) SettingsReport {
 			r.PostgresVersion, _, _ = strings.Cut(row.Running, " ")
 		case row.Name == "wal_sync_method":
 			row.Pending = !strings.EqualFold(row.Running, sr.config.walSyncMethod())
-		case limitLabels[row.Name] != "":
-			change := sr.limitChange(ctx, row)
+		case slices.Contains(wal.LimitNames[:], row.Name):
+			change := sr.limitChange(row)
 			if row.Pending = change != 0; change < 0 {
 				r.Lowering = append(r.Lowering, row.Name)
 			}
@@ -172,16 +167,15 @@ func (sr *settingsReporter) fromFiles() SettingsReport {
 
 // limitChange returns by how much a restart would change a limit. A standby never starts
 // below its primary's value.
-func (sr *settingsReporter) limitChange(ctx context.Context, row settingRow) int64 {
+func (sr *settingsReporter) limitChange(row settingRow) int64 {
 	running, _ := strconv.ParseInt(row.Running, 10, 64)
 	next, err := strconv.ParseInt(strings.TrimSpace(row.Configured), 0, 64)
 	if err != nil {
 		return 0
 	}
 	if row.Standby && next < running {
-		control, _ := sr.controlData(ctx)
-		primary, _ := strconv.ParseInt(control[limitLabels[row.Name]], 10, 64)
-		next = max(next, primary)
+		primary, _ := wal.ReadLimits(sr.cfg.DataDir)
+		next = max(next, int64(primary[slices.Index(wal.LimitNames[:], row.Name)]))
 	}
 	return next - running
 }
