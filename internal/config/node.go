@@ -98,9 +98,7 @@ func ParseNode(file string, data []byte) (*Node, error) {
 	n.source = src
 	setDefault(&n.Profile, ProfileDefault)
 	setDefault(&n.Mode, ModePreferred)
-	if !src.has("k") || len(n.Members) == 1 { // without standbys, 0 and 1 mean the same
-		setDefault(&n.K, 1)
-	}
+	setDefault(&n.K, 1) // also for "k: 0", which released versions of `cluster init` could write
 	if !src.has("cross_zone") {
 		n.CrossZone = n.hasZones()
 	}

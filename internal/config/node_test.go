@@ -80,7 +80,7 @@ func TestNodeErrors(t *testing.T) {
 		{"no list", "  hba:\n    - hostssl", "  hba:\n    rule: hostssl", "postgres.hba[0]: expected a single value"},
 		{"fraction", "node: b", "node: b\nk: 1.5", "[3:4] k: 1.5 is not a whole number"},
 		{"quoted fraction", "node: b", "node: b\nk: '1.5'", "not a whole number"},
-		{"zero", "node: b", "node: b\nk: 0", "at least 1 standby"},
+		{"negative", "node: b", "node: b\nk: -1", "at least 1 standby"},
 		{"octal", "zone: fra", "priority: 010", "remove the leading zero"},
 		{"no unit", "node: b", "node: b\ntiming: {degrade: 10}", "use a number with ms, s"},
 		{"IPv6", "10.0.0.2:7400", "[::1]:7400", `[12:14] YAML reads [ as the start of a list; put the IPv6 address in quotes: "[::1]:7400"`},
