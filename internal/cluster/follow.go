@@ -61,7 +61,7 @@ func (m *machine) followStep() {
 		}
 		m.mark(MarkRebuildRefused)
 		if m.astray() { // it cannot follow as it is: the primary takes us out of S first
-			if m.reg.Mode == Required && m.reg.K > 1 && m.reg.InS(m.reg.Primary) {
+			if m.reg.Mode == Required && (m.reg.K > 1 || !m.reg.InS(m.reg.Primary)) {
 				m.announceRebuild() // it may wait for our confirmation, and cannot know that none can come
 			}
 			return

@@ -123,6 +123,10 @@ func (m *machine) syncStep() {
 			m.retrySSN()
 			return
 		}
+		if m.reg.CrossZone && !m.settled() {
+			m.settle() // SSN may omit members of S, so even a removal can bring new names into it
+			return
+		}
 		m.nextChange()
 	}
 	if m.sync.change != changeNone {
@@ -169,17 +173,20 @@ func (m *machine) nextChange() {
 	}
 }
 
-// leftAlone says that k can never be reached with S as it is: newly named, behind a
-// closed door, commits have to wait for members whose directories have to be rebuilt
+// leftAlone says that k can never be reached with S as it is:
+// commits have to wait for members whose directories have to be rebuilt
 // first, and those may not be while S names them. We hold all that was acknowledged,
 // so S may be empty meanwhile. Commits go on waiting, for enough others: the mode is
 // required, and preferred has its own way out.
 func (m *machine) leftAlone() bool {
-	if m.reg.Mode != Required || m.reg.Paused || !m.reg.InS(m.self()) || m.now-m.lead.upAt < m.cfg.Timing.Remove || m.is(WaitsForDiverged) {
+	if m.reg.Mode != Required || m.reg.Paused || m.now-m.lead.upAt < m.cfg.Timing.Remove || m.is(WaitsForDiverged) {
 		return false
 	}
-	rest := without(m.reg.S, func(x Member) bool { return m.toRebuild(x) && !m.link(x).ok })
-	return len(rest) < m.reg.K
+	rest := without(m.reg.S, func(x Member) bool {
+		return m.toRebuild(x) && !m.link(x).ok && (m.reg.InS(m.self()) || m.gone(x) && m.fresh(x.Node))
+	})
+	lastRemote := !m.reg.InS(m.self()) && len(m.remote(rest)) == 0 && len(m.remote(m.reg.S)) > 0
+	return len(rest) < m.reg.K || lastRemote
 }
 
 // goShort makes do with n confirmations, fewer than k.
