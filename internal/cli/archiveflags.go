@@ -27,9 +27,13 @@ import (
 type archiveFlags struct {
 	options   archive.Options
 	pathStyle bool
+	config    string
+	env       Env
 }
 
-func (f *archiveFlags) register(cmd *cobra.Command) {
+func (f *archiveFlags) register(cmd *cobra.Command, env Env) {
+	f.env = env
+	cmd.Flags().StringVar(&f.config, "config", "", "node.yaml `file` whose archive to use without --from (default: $HOLDFAST_CONFIG, then this host's)")
 	cmd.Flags().StringVar(&f.options.URL, "from", "", "the archive, as `URL/CLUSTER`: s3://bucket/prefix/shop or file:///backups/shop")
 	f.registerAccess(cmd, "")
 	cmd.Flags().StringVar(&f.options.AgeIdentityFile, "age-identity-file", "", "`file` with the private key of an encrypted archive")
@@ -51,9 +55,9 @@ func (f *archiveFlags) registerAccess(cmd *cobra.Command, prefix string) {
 }
 
 func (f *archiveFlags) open(ctx context.Context) (*archive.Archive, error) {
-	o := f.options
-	if o.URL == "" {
-		return nil, errors.New("name the archive with --from URL/CLUSTER, as in --from s3://bucket/prefix/shop")
+	o, err := f.resolved()
+	if err != nil {
+		return nil, err
 	}
 	if strings.HasPrefix(o.URL, "/") || strings.HasPrefix(o.URL, ".") {
 		dir, err := filepath.Abs(o.URL)

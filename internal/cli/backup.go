@@ -17,12 +17,12 @@ import (
 func newBackupCmd(env Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "backup",
-		Short:   "List, verify and prune backups",
+		Short:   "Create, list, verify and prune backups",
 		Example: "  holdfast backup list --from s3://backups/pg/shop\n  holdfast backup verify --from s3://backups/pg/shop",
 		Args:    knownCommand,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newBackupListCmd(env), newBackupVerifyCmd(env), newBackupPruneCmd(env), newBackupPinCmd(env), newBackupCopyCmd(env))
+	cmd.AddCommand(newBackupCreateCmd(env), newBackupListCmd(env), newBackupVerifyCmd(env), newBackupPruneCmd(env), newBackupPinCmd(env), newBackupCopyCmd(env))
 	return cmd
 }
 
@@ -68,7 +68,7 @@ func newBackupListCmd(env Env) *cobra.Command {
 			return printResult(env, asJSON, l, printBackups)
 		},
 	}
-	from.register(cmd)
+	from.register(cmd, env)
 	timelineFlag(cmd, &timeline)
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
@@ -150,7 +150,7 @@ func newBackupCopyCmd(env Env) *cobra.Command {
 			})
 		},
 	}
-	from.register(cmd)
+	from.register(cmd, env)
 	cmd.Flags().StringVar(&to.options.URL, "to", "", "the destination, as `URL/CLUSTER`")
 	to.registerAccess(cmd, "to-")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")

@@ -22,10 +22,14 @@ func newBackupPruneCmd(env Env) *cobra.Command {
 		Use:   "prune",
 		Short: "Delete old backups and the WAL that only they need",
 		Long: `Delete the backups that neither --keep nor --keep-for needs, and the WAL before the oldest kept backup.
-The newest healthy backup and pinned backups always stay. Damaged backups do not count as kept.`,
+The newest healthy backup and pinned backups always stay. Damaged backups do not count as kept.
+Without --from, the default is the retention in node.yaml.`,
 		Example: "  holdfast backup prune --from s3://backups/pg/shop --keep-for 14d --keep 2 --dry-run",
 		Args:    wantArgs(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if !cmd.Flags().Changed("keep") && !cmd.Flags().Changed("keep-for") {
+				keep = from.retention()
+			}
 			if keep.Backups < 0 || keep.Window < 0 || keep == (archive.Retention{}) {
 				return errors.New("say what to keep: --keep N for at least one backup, --keep-for 14d, or both")
 			}
@@ -47,7 +51,7 @@ The newest healthy backup and pinned backups always stay. Damaged backups do not
 			})
 		},
 	}
-	from.register(cmd)
+	from.register(cmd, env)
 	cmd.Flags().IntVar(&keep.Backups, "keep", 0, "keep at least this `number` of backups")
 	cmd.Flags().Func("keep-for", "keep every point of this `period` restorable, such as 14d", func(text string) (err error) {
 		keep.Window, err = config.ParseDuration(text)
@@ -86,7 +90,7 @@ func newBackupPinCmd(env Env) *cobra.Command {
 			return archiveError(err)
 		},
 	}
-	from.register(cmd)
+	from.register(cmd, env)
 	cmd.Flags().BoolVar(&release, "release", false, "remove the pin")
 	return cmd
 }

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -35,6 +36,7 @@ Exit code 3 means that a check failed. Exit code 2 means that a check could not 
 			if len(args) > 0 {
 				o.Backup = args[0]
 			}
+			o.BinDir = cmp.Or(o.BinDir, from.binDir())
 			var done func()
 			o.Progress, done = archiveProgress(env)
 			v, err := restore.Verify(cmd.Context(), a, o)
@@ -49,7 +51,7 @@ Exit code 3 means that a check failed. Exit code 2 means that a check could not 
 			return withCode(exitBroken, errSilent)
 		},
 	}
-	from.register(cmd)
+	from.register(cmd, env)
 	recovery.register(cmd, env)
 	cmd.Flags().StringVar(&recovery.options.Dir, "scratch", "/var/tmp", "`directory` with room for a copy of the database")
 	cmd.Flags().BoolVar(&checksumsOnly, "checksums-only", false, "read every object, but restore nothing")

@@ -66,6 +66,7 @@ func (f *branchFlags) createCmd() *cobra.Command {
 			}
 			o := recovery.options
 			announceTarget(f.env, a, o.Target)
+			o.BinDir = cmp.Or(o.BinDir, from.binDir())
 			var done func()
 			o.Progress, done = archiveProgress(f.env)
 			b, err := f.store().Create(cmd.Context(), a, args[0], int(port), o)
@@ -75,7 +76,7 @@ func (f *branchFlags) createCmd() *cobra.Command {
 			return printResult(f.env, f.asJSON, b, printBranch)
 		},
 	}
-	from.register(cmd)
+	from.register(cmd, f.env)
 	recovery.register(cmd, f.env)
 	recovery.registerTarget(cmd)
 	cmd.Flags().Uint16Var(&port, "port", 0, "`port` on 127.0.0.1 (default: the first free one from 5500)")

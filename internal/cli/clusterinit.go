@@ -22,6 +22,7 @@ type clusterInit struct {
 	nodes           []string
 	out, memory     string
 	port, agentPort int
+	archives        initArchiveFlags
 }
 
 func newClusterInitCmd(env Env) *cobra.Command {
@@ -36,7 +37,7 @@ func newClusterInitCmd(env Env) *cobra.Command {
 			"  witness      votes in Raft and runs no Postgres\n" +
 			"  reader       a read replica: never synchronous, never promoted automatically\n" +
 			"  priority=N   failover priority; higher wins",
-		Example: "  holdfast cluster init orders --memory 16GB --node a=10.0.0.1 --node b=10.0.0.2 --node c=10.0.0.3\n" +
+		Example: "  holdfast cluster init orders --memory 16GB --archive s3://backups/pg --node a=10.0.0.1 --node b=10.0.0.2 --node c=10.0.0.3\n" +
 			"  holdfast cluster init orders --node a=10.0.0.1,zone=fra --node b=10.0.0.2,zone=nbg --node w=10.0.0.3,witness",
 		Args: wantArgs(1, 1),
 		RunE: func(_ *cobra.Command, args []string) error { return runClusterInit(env, o, args[0]) },
@@ -59,6 +60,7 @@ func newClusterInitCmd(env Env) *cobra.Command {
 	f.IntVar(&o.layout.HTTPPort, "http-port", 7480, "port for health checks and metrics, on 127.0.0.1")
 	f.StringArrayVar(&o.spec.HBA, "hba", nil, "pg_hba.conf rule for clients; repeatable (default: password logins from the members' subnet and private network)")
 	f.StringVar(&o.memory, "memory", "", "RAM of each host, such as 16GB, to size shared_buffers and other memory settings")
+	o.archives.register(cmd)
 	_ = cmd.MarkFlagRequired("node")
 	return cmd
 }
@@ -101,6 +103,9 @@ func runClusterInit(env Env, o clusterInit, name string) error {
 			return fmt.Errorf("--memory: %w", err)
 		}
 	}
+	if err := o.archives.apply(&o.spec); err != nil {
+		return err
+	}
 	if err := o.spec.Write(o.out); errors.Is(err, clustergen.ErrExists) {
 		return withCode(exitRefused, fmt.Errorf("%w and keys are never overwritten: choose another directory with --out", err))
 	} else if err != nil {
@@ -135,7 +140,9 @@ func initSteps(o clusterInit) string {
 	} else {
 		p("  holdfast node --config %s/node.yaml", etc)
 	}
-	p("\n3. The first node runs initdb and the others clone it. Check on any host:\n\n  holdfast status --config %s/node.yaml", etc)
+	p("\n3. The first node %s and the others clone it. Check on any host:\n\n  holdfast status --config %s/node.yaml",
+		firstNodeAction(o.spec, o.archives.recovery.options.Target), etc)
+	p("\n%s", archiveAdvice(o.spec))
 	p("\nClients may connect by these rules (postgres.hba in each node.yaml):\n\n  %s", strings.Join(o.spec.HBA, "\n  "))
 	if slices.ContainsFunc(o.spec.HBA, func(l string) bool { return slices.Contains(strings.Fields(l), "samenet") }) {
 		p("\nOther clients get \"no pg_hba.conf entry\". To allow them,\n" +

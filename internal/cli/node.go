@@ -155,7 +155,7 @@ func checkNode(ctx context.Context, env Env, c *config.Node) error {
 	if err != nil {
 		return err
 	}
-	if problems := append(checkPorts(ctx, c), node.CheckHostServices(c), node.CheckDirectory(ctx, o), node.CheckFiles(ctx, o)); errors.Join(problems...) != nil {
+	if problems := append(checkPorts(ctx, c), node.CheckHostServices(c), node.CheckDirectory(ctx, o), node.CheckArchives(ctx, c), node.CheckFiles(ctx, o)); errors.Join(problems...) != nil {
 		return withCode(exitRefused, errors.Join(problems...))
 	}
 	self, _ := c.Self()

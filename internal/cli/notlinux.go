@@ -31,6 +31,7 @@ func hiddenLinuxOnly(name string) *cobra.Command {
 	return cmd
 }
 
+func newBackupCreateCmd(Env) *cobra.Command   { return linuxOnly("create") }
 func newClusterDemoCmd(Env) *cobra.Command    { return linuxOnly("demo") }
 func newClusterRecoverCmd(Env) *cobra.Command { return linuxOnly("recover") }
 func newClusterStartCmd(Env) *cobra.Command   { return linuxOnly("start") }

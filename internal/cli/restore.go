@@ -119,6 +119,7 @@ It needs no running cluster and changes none. If it fails, it removes what it wr
 				return err
 			}
 			announceTarget(env, a, o.Target)
+			o.BinDir = cmp.Or(o.BinDir, from.binDir())
 			var done func()
 			o.Progress, done = archiveProgress(env)
 			restored, err := restore.Run(cmd.Context(), a, o)
@@ -128,7 +129,7 @@ It needs no running cluster and changes none. If it fails, it removes what it wr
 			return printResult(env, asJSON, restored, func(w io.Writer, r restore.Result) { printRestored(w, r, env.Root) })
 		},
 	}
-	from.register(cmd)
+	from.register(cmd, env)
 	recovery.register(cmd, env)
 	recovery.registerTarget(cmd)
 	cmd.Flags().StringVar(&recovery.options.Dir, "to", "", "new or empty data `directory`")

@@ -77,7 +77,7 @@ func showStatus(env Env, s node.Status, asJSON, again, verbose bool) error {
 
 // renderStatus formats a status for people.
 func renderStatus(s node.Status, now time.Time, verbose bool) string {
-	text := statusSummary(s) + failoverLine(s)
+	text := statusSummary(s) + archiveSummary(s.Archive, now) + failoverLine(s)
 	if zones := s.ZoneSummary(); zones != "" {
 		text += "Zones: " + zones + "\n"
 	}
@@ -86,7 +86,7 @@ func renderStatus(s node.Status, now time.Time, verbose bool) string {
 	if verbose {
 		text += certificateTable(s.Members)
 	}
-	text += bulletList("Alarms", statusAlarms(s)) + bulletList("Notes", statusNotes(s))
+	text += bulletList("Alarms", statusAlarms(s)) + bulletList("Warnings", s.Warnings) + bulletList("Notes", statusNotes(s))
 	changes := s.Failovers
 	if !verbose {
 		changes = changes[:min(len(changes), 3)]

@@ -19,6 +19,7 @@ import (
 //
 //	keyword                 a string that is read in any case and stored in lower case
 //	duration                a string that is stored in a form time.ParseDuration reads
+//	url                     a struct for which a single value sets the field URL
 //	seconds, ms, MB, bytes  the unit of a number; the file may give another unit
 func decodeFile[T any](name string, data []byte, dst *T, ifEmpty string) (*source, error) {
 	text, err := fileText(name, data)
@@ -55,6 +56,9 @@ func (src *source) decode(path string, v *value, dst reflect.Value, options []st
 	case reflect.Slice:
 		return src.decodeList(path, v, dst, options)
 	case reflect.Struct, reflect.Map:
+		if v.kind == scalarValue && slices.Contains(options, "url") {
+			return src.decode(join(path, "url"), v, dst.FieldByName("URL"), nil)
+		}
 		if v.kind != mapValue {
 			return src.explain(at(path, v.pos.errorf("expected `key: value` pairs%s", keysHint(dst.Type()))))
 		}

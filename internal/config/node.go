@@ -34,6 +34,9 @@ type Node struct {
 	Timing   Timing   `yaml:"timing"`
 	Hooks    Hooks    `yaml:"hooks"`
 
+	Archive     Archive     `yaml:"archive" config:"url"`
+	FromArchive FromArchive `yaml:"from_archive" config:"url"` // read at bootstrap
+
 	source *source
 }
 
@@ -56,7 +59,9 @@ type Postgres struct {
 	Settings map[string]string `yaml:"settings"` // server settings of the user's own
 	HBA      []string          `yaml:"hba"`      // lines of pg_hba.conf, applied while client access is open
 	SlotCap  string            `yaml:"slot_cap"` // how much WAL a slot may hold back; default 10GB
-	TLS      ServerTLS         `yaml:"tls"`
+
+	ReplicationPort int       `yaml:"replication_port"` // for external replication clients; 0 is off
+	TLS             ServerTLS `yaml:"tls"`
 }
 
 // HTTP is where load balancers and monitoring ask.
@@ -200,7 +205,7 @@ func (n *Node) validate() error {
 	if n.CrossZone && !n.hasZones() {
 		return at("cross_zone", errors.New("give every member except witnesses and read replicas a zone, or set this to false"))
 	}
-	if err := first(n.validatePostgres(), n.Postgres.TLS.validate(n.Postgres.Data), n.Hooks.validate()); err != nil {
+	if err := first(n.validatePostgres(), n.validateArchive(), n.validateReplicationPort(), n.Postgres.TLS.validate(n.Postgres.Data), n.Hooks.validate()); err != nil {
 		return err
 	}
 	if n.HTTP.Listen != httpOff {

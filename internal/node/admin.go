@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
 )
 
 // AdminSocket is where an agent with this runtime directory is asked by people on
@@ -81,6 +82,7 @@ func (a *agent) listenAdmin() (func(), error) {
 		out, err := a.reload(ctx)
 		reply(w, out, err)
 	})
+	mux.HandleFunc("POST "+backup.Path, a.serveBackupAdmin)
 	mux.HandleFunc("POST "+PathCluster, a.serveCluster)
 	mux.HandleFunc("POST "+PathSettings, fromAdmin(a.serveSettings))
 	mux.HandleFunc("POST "+PathMember, fromAdmin(a.onMember))

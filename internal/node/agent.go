@@ -22,6 +22,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/diskusage"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/membership"
@@ -84,6 +85,7 @@ type agent struct {
 	saving    sync.Mutex
 	keeping   sync.Mutex         // the journal is written
 	inst      *instance.Instance // nil on a witness
+	backups   *backup.Service    // likewise
 	reg       *register
 	peers     *peers
 	ask       *asker
@@ -196,6 +198,9 @@ func live(ctx context.Context, o *Options) (err error) {
 		return err
 	}
 	defer closeHTTP()
+	if err := a.listenReplication(ctx); err != nil {
+		return err
+	}
 
 	a.ca, a.founders = pki.OriginalCA(id.CAPEM), map[uint64]string{}
 	for _, m := range a.c.Members {
@@ -289,8 +294,10 @@ func (a *agent) assemble(m *mux, conf *tls.Config) (err error) {
 	if a.member.Witness {
 		return nil
 	}
-	a.inst, err = instance.New(a.instanceConfig())
-	return err
+	if a.inst, err = instance.New(a.instanceConfig()); err != nil {
+		return err
+	}
+	return a.assembleBackups()
 }
 
 func (a *agent) disassemble() {
@@ -313,7 +320,7 @@ func (a *agent) instanceConfig() instance.Config {
 			h, p := splitAddress(m.Postgres)
 			return instance.Endpoint{Host: h, Port: p}, ok && !m.Witness
 		},
-		MemberIDs: a.memberIDs, Credential: a.credential, Spare: a.spare, Remade: a.remade, Exe: a.o.Exe, Log: a.log, Alarms: a.board,
+		MemberIDs: a.memberIDs, Credential: a.credential, Spare: a.spare, Remade: a.remade, Seed: a.seed, Exe: a.o.Exe, Log: a.log, Alarms: a.board,
 	}
 }
 
@@ -346,6 +353,7 @@ func (a *agent) loop(ctx context.Context, disk cluster.Disk) error {
 	s = a.step(s, cluster.Started{Life: a.life, Disk: disk, Fresh: fresh})
 	if a.inst != nil {
 		a.work.Go(func() { a.inst.Watch(ctx, a.tell) })
+		a.work.Go(func() { a.backups.Run(ctx) })
 		if a.first() {
 			a.work.Go(func() { a.firstLater(ctx, disk.Incarnation) })
 		}
@@ -441,6 +449,9 @@ func (a *agent) step(s cluster.State, e cluster.Event) cluster.State {
 	a.journal.see(before, v, time.Now())
 	a.mu.Unlock()
 	a.tellGuard(v)
+	if v.Open != before.Open && a.backups != nil {
+		a.backups.Wake()
+	}
 	a.observeRole(v)
 	if a.inst != nil && v.Known && (!before.Known || v.Register.Version != before.Register.Version) {
 		a.inst.SetClusterSettings(v.Register.Settings) // before an effect can start Postgres

@@ -227,6 +227,9 @@ func (a *agent) makeFirst(ctx context.Context) (cluster.Incarnation, error) {
 	}
 	a.begins(a.c.Node + " is initializing the first data directory; the other nodes will clone it")
 	defer a.begins("")
+	if err := a.restoreFirst(ctx); err != nil {
+		return 0, err
+	}
 	if _, err := os.Stat(filepath.Join(a.c.Postgres.Data, "PG_VERSION")); err == nil {
 		a.log.Info("adopting the data directory", "dir", a.c.Postgres.Data)
 		return a.inst.Adopt(ctx)

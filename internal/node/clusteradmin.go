@@ -85,6 +85,9 @@ func (a *agent) clusterStep(ctx context.Context, q ClusterRequest) (string, erro
 			return refusal(cmp.Or(err, membership.CheckZoneRequirement(before, *r)))
 		}
 	case fenceSteps[q.Step] != nil:
+		if q.Step == StepStopPrimary {
+			a.flushArchive(ctx, s)
+		}
 		change = func(r *cluster.Register) error { fenceSteps[q.Step](r); return nil }
 	default:
 		return "", refusal(fmt.Errorf("the agent does not support %q: restart it with this version of holdfast", q.Step))

@@ -14,6 +14,7 @@ var metricSources = []func(*agent, Local, metrics){
 	alarmMetrics,
 	clusterMetrics,
 	postgresMetrics,
+	archiveMetrics,
 	readinessMetrics,
 	diskMetrics,
 	certificateMetrics,

@@ -34,7 +34,7 @@ func (a *agent) stir() {
 }
 
 func (a *agent) rest() {
-	if calm := time.Since(a.stirred) > calmAfter; calm != a.calm {
+	if calm := time.Since(a.stirred) > calmAfter && (a.backups == nil || !a.backups.Busy()); calm != a.calm {
 		a.calm = calm
 		a.o.Calm(calm)
 	}

@@ -52,9 +52,11 @@ func (a *agent) reload(ctx context.Context) (out Reload, err error) {
 	c := *a.c
 	c.Postgres.TLS, c.Hooks = next.Postgres.TLS, next.Hooks
 	c.Postgres.Settings, c.Postgres.HBA, c.Postgres.SlotCap = next.Postgres.Settings, next.Postgres.HBA, next.Postgres.SlotCap
+	c.Archive, c.FromArchive = next.Archive, next.FromArchive
 	out.Agent = c.Differs(next)
 	a.reloaded.last = &c
 	if a.inst != nil {
+		a.backups.Configure(c.Archive)
 		out.Postgres, err = a.inst.Renew(ctx, ownOf(&c))
 	}
 	a.log.Info("configuration reloaded", "pending_postgres_restart", strings.Join(out.Postgres, ", "), "pending_agent_restart", strings.Join(out.Agent, ", "), "err", err)

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/membership"
 	"github.com/holdfast-db/holdfast/internal/quorum"
@@ -217,6 +218,7 @@ func (a *agent) serve() http.Handler {
 	handle(pathFounding, func(*http.Request, []byte) (any, error) { return a.founding() })
 	handle(pathMembers, fromPeer(a.serveRoster))
 	handle(PathMember, fromPeer(a.serveMember))
+	handle(backup.Path, fromPeer(a.serveBackup))
 	handle(pathJoin, fromPeer(a.serveJoin))
 	handle(pathRead, func(r *http.Request, _ []byte) (any, error) {
 		n := a.reg.now()

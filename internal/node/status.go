@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/diskusage"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/postgres"
@@ -40,6 +41,8 @@ type Local struct {
 	Certificates []Certificate      `json:"certificates,omitempty"`
 
 	Settings instance.SettingsStatus `json:"settings,omitzero"`
+
+	Archive backup.Status `json:"archive,omitzero"`
 }
 
 // Failure is the last attempt to copy or to rewind a data directory, where that
@@ -125,6 +128,9 @@ type Status struct {
 
 	FailoverReady  bool   `json:"failover_ready"`                  // writes would resume automatically after the loss of the primary
 	FailoverReason string `json:"failover_ready_reason,omitempty"` // why not
+
+	Archive  backup.Status `json:"archive,omitzero"`
+	Warnings []string      `json:"warnings,omitempty"` // risks in the configuration; the cluster may still be healthy
 }
 
 // Alone says since when, and from where on, the primary has been confirming alone.
@@ -137,6 +143,7 @@ func lsn(l cluster.LSN) string { return postgres.LSN(l).String() }
 
 // local is what this agent says of itself.
 func (a *agent) local() Local {
+	archive := a.archiveStatus()
 	var lowered []string
 	var settings instance.SettingsStatus
 	var copying *instance.Copy
@@ -148,7 +155,7 @@ func (a *agent) local() Local {
 	defer a.mu.Unlock()
 	l := Local{Node: a.self, Version: a.o.Version, Since: a.start, Known: a.view.Known, Register: a.view.Register, Leads: a.view.Leads,
 		Phase: a.view.Phase, Open: a.view.Open, Promise: a.view.Promise, Postgres: a.pg, Alarms: a.alarmed(),
-		Failovers: slices.Clone(a.journal.all), Seen: a.journal.seen, Lowered: lowered, Beginning: a.beginning, Failed: a.failed, Copying: copying, Settings: settings}
+		Failovers: slices.Clone(a.journal.all), Seen: a.journal.seen, Lowered: lowered, Beginning: a.beginning, Failed: a.failed, Copying: copying, Archive: archive, Settings: settings}
 	l.Disks, l.Certificates = a.disks.Volumes(), a.certs.list()
 	if n, ok := a.view.Register.Node(a.self); ok {
 		l.Voter = n.Voter
@@ -238,6 +245,7 @@ func assemble(name, asked string, members []Member, answers []*Local, errs []err
 	s.Members = members
 	s.describeZones(r)
 	s.waiting(answers)
+	s.describeArchive(answers)
 	s.Failovers = phases(answers)
 	return s
 }
@@ -364,6 +372,9 @@ func (m Member) waiting(s *Status) string {
 }
 
 func howFar(c instance.Copy) string {
+	if c.Archive {
+		c.From = "the archive"
+	}
 	if c.Total == 0 {
 		return string(c.From)
 	}

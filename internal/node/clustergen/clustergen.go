@@ -28,6 +28,9 @@ type Spec struct {
 	HBA           []string          // pg_hba.conf rules for clients
 	Settings      map[string]string // of Postgres, on every data node
 	Nodes         []Node
+
+	Archive     config.Archive
+	FromArchive config.FromArchive
 }
 
 // Node is a member and the layout of its host.
@@ -157,6 +160,7 @@ func (s Spec) NodeYAML(self Node) []byte {
 		for _, l := range s.HBA {
 			p("    - %q", l)
 		}
+		b.WriteString(s.archiveYAML())
 	}
 	p("\nhttp:\n  listen: 127.0.0.1:%d", self.HTTPPort)
 	return []byte(b.String())

@@ -133,8 +133,9 @@ func (j Join) configure(spec string, known []*config.Node) (*config.Node, error)
 		}
 		pg.Settings = pgsettings.Merge(pg.Settings, sized)
 	}
+	c.FromArchive = config.FromArchive{}
 	if self.Witness {
-		c.Postgres = config.Postgres{}
+		c.Postgres, c.Archive = config.Postgres{}, config.Archive{}
 	}
 	if host, port := splitPort(c.HTTP.Listen); l.HTTPPort != 0 {
 		c.HTTP.Listen = "127.0.0.1:" + strconv.Itoa(l.HTTPPort)
@@ -200,7 +201,7 @@ func withoutEmpty(doc yaml.MapSlice) (out yaml.MapSlice) {
 			}
 			empty = len(v) == 0
 		default:
-			empty = slices.Contains([]any{nil, "", false, uint64(0)}, v)
+			empty = slices.Contains([]any{nil, "", false, uint64(0)}, v) && item.Key != "path_style" // its default is not false
 		}
 		if !empty {
 			out = append(out, item)

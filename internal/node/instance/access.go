@@ -71,6 +71,7 @@ func hbaText(d accessMode, user []string, alone bool) string {
 		fmt.Fprintf(&b, "hostssl replication %s all cert map=%s\n", roleReplication, identMap)
 		fmt.Fprintf(&b, "hostssl postgres %s all cert map=%s\n", roleRewind, identMap)
 		fmt.Fprintf(&b, "hostssl postgres %s all cert map=%s\n", roleReplication, identMap) // slot synchronization
+		b.WriteString(externalRules(d))
 	}
 	ours := strings.Join([]string{roleAgent, roleReplication, roleRewind, roleRescue}, ",")
 	for _, how := range []string{"local %s %s reject\n", "host %s %s all reject\n"} {

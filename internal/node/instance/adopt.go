@@ -139,9 +139,9 @@ func (en *env) checkAdopt(ctx context.Context, dir string) error {
 	}
 	if mode, err := en.effectiveSetting(ctx, "archive_mode"); err != nil {
 		return err
-	} else if mode != "off" {
-		return fmt.Errorf("%s archives WAL (archive_mode = %s), but holdfast turns archiving off, so existing backups would receive no more WAL. "+
-			"To accept that, set archive_mode = off in its configuration", dir, mode)
+	} else if mode != "off" && !hasArchiver(en.cfg.Settings) {
+		return fmt.Errorf("%s archives WAL (archive_mode = %s), but node.yaml does not, so existing backups would receive no more WAL. "+
+			"Put its archive_command in postgres.settings on every node, or set archive_mode = off in its configuration", dir, mode)
 	}
 	return nil
 }

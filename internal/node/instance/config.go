@@ -69,8 +69,8 @@ func durableSettings(ssn string, slotCap int64, reader bool) []managedSetting {
 		{name: "update_process_title", value: "on"},
 		{name: "log_destination", value: "stderr"},
 		{name: "logging_collector", value: "off"},
-		{name: "archive_mode", value: "off"},
-		{name: "listen_addresses"}, // managed starts set it on the command line
+		{name: "archive_mode", value: "off"}, // unless archiverText follows
+		{name: "listen_addresses"},           // managed starts set it on the command line
 	}
 	if !reader { // a read replica is never promoted, so its replay may lag; see also conflictResolver
 		all = append(all, managedSetting{name: "max_standby_streaming_delay", value: "10s"}, managedSetting{name: "max_standby_archive_delay", value: "200ms"},
@@ -160,6 +160,7 @@ func (cf *pgConfig) durableText(ssn cluster.SSN) string {
 			fmt.Fprintf(&b, "%s = %s\n", m.name, quoteValue(m.value))
 		}
 	}
+	b.WriteString(archiverText(own.Settings))
 	for _, name := range []string{permitName, listenConfName} {
 		fmt.Fprintf(&b, "include_if_exists = %s\n", quoteValue(filepath.Join(cf.cfg.RunDir, name)))
 	}

@@ -40,8 +40,7 @@ func (i *Instance) Begin(e cluster.Effect, tell func(cluster.Event)) bool {
 		t = i.slots.ensure(x)
 	case cluster.EndSenders:
 		t = i.syncRep.terminateSenders(x)
-	case cluster.Archive:
-		i.log.Info("WAL archiving is not supported in this version", "epoch", x.Epoch)
+	case cluster.Archive: // the backup package follows the agent's state instead
 		return true
 	case cluster.UnlinkCredential, cluster.StopReceivers, cluster.InspectWAL, cluster.Promote, cluster.Follow,
 		cluster.Rewind, cluster.Reclone, cluster.FetchWAL:

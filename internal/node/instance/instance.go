@@ -72,6 +72,8 @@ type Config struct {
 	Remade func(ctx context.Context, id uint64, took time.Duration, err error) `json:"-"`
 	Exe    string                                                              // this program, for restore_command
 	Log    *slog.Logger                                                        `json:"-"`
+	// Seed provides a new member's data without loading the primary. It may be nil.
+	Seed SeedFunc `json:"-"`
 	// Alarms receives the alarms that the parts raise. It may be nil.
 	Alarms *alarm.Board `json:"-"`
 }

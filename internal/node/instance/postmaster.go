@@ -124,7 +124,7 @@ func (pm *postmaster) launch(ctx context.Context) (started *server, err error) {
 	pidfd := -1
 	pid, err := syscall.ForkExec(path, args, &syscall.ProcAttr{
 		// The postmaster inherits the agent's OOM protection, but its backends must not.
-		Dir: "/", Env: append(toolEnv(pm.cfg.RunDir), proc.StartMarkerEnv+"="+mark, "PG_OOM_ADJUST_FILE=/proc/self/oom_score_adj", "PG_OOM_ADJUST_VALUE=0"),
+		Dir: "/", Env: append(pm.serverEnv(), proc.StartMarkerEnv+"="+mark, "PG_OOM_ADJUST_FILE=/proc/self/oom_score_adj", "PG_OOM_ADJUST_VALUE=0"),
 		Files: []uintptr{null.Fd(), log.Fd(), log.Fd(), lock.Fd()},
 		Sys:   &syscall.SysProcAttr{Setsid: true, Credential: pm.user.credential(), PidFD: &pidfd},
 	})

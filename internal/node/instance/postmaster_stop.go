@@ -81,7 +81,7 @@ func (pm *postmaster) terminate(ctx context.Context, fast time.Duration) error {
 	defer pm.setBlocked("")
 	if fast > 0 {
 		pm.keepWAL(s)
-		if err := proc.Signal(s.Process, syscall.SIGINT); err != nil {
+		if err := pm.beginFastStop(s); err != nil {
 			return fmt.Errorf("stop Postgres: %w", err)
 		}
 		pm.awaitExit(ctx, s, fast)

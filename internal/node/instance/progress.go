@@ -13,6 +13,8 @@ type Copy struct {
 	From  cluster.NodeID `json:"from"`
 	Done  int64          `json:"done_bytes"`
 	Total int64          `json:"total_bytes"` // as pg_basebackup estimates it; 0: not known yet
+
+	Archive bool `json:"archive,omitempty"` // the data comes from the archive, and only later WAL from From
 }
 
 // cloneProgress returns the progress of the running clone, or nil.

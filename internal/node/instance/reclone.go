@@ -95,7 +95,7 @@ func (rb *rebuilder) cloneFrom(ctx context.Context, upstream cluster.NodeID) err
 	}
 	rb.setCloneProgress(&Copy{From: upstream})
 	defer rb.setCloneProgress(nil)
-	if err = rb.baseBackup(ctx, at, cred, upstream, slot); err == nil {
+	if err = rb.fillNewDir(ctx, at, cred, upstream, slot); err == nil {
 		err = rb.installClone(ctx, n)
 	}
 	if err != nil {

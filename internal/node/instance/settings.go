@@ -35,7 +35,10 @@ func managedProblem(name string) (Problem, bool) {
 		"wal_retrieve_retry_interval", "wal_log_hints", "recovery_target", "recovery_target_lsn", "recovery_target_name", "recovery_target_time",
 		"recovery_target_xid", "recovery_end_command", "archive_cleanup_command":
 		p.Why = "holdfast manages replication and recovery"
-	case "restore_command", "archive_mode", "archive_command", "archive_library":
+	case "archive_mode":
+		p.Why = "only the primary archives; after a failover holdfast queues the WAL that the old primary left"
+		p.Fix = "Set it to on or off, or remove it: archive_command turns it on"
+	case "restore_command":
 		p.Why = "holdfast manages WAL retention and restore, so that an abandoned timeline is never replayed"
 	case "restart_after_crash":
 		p.Why = "an automatic restart would expose unacknowledged commits; holdfast restarts Postgres with client access closed"
@@ -87,6 +90,7 @@ func CheckSettings(settings map[string]string, reader bool) []Problem {
 		name, value := strings.ToLower(strings.TrimSpace(given)), settings[given]
 		p, bad := managedProblem(name)
 		bad = bad && (name != given || !isForcedValue(name, value, reader)) && (!reader || !slices.Contains(replicaSettings, name))
+		bad = bad && (name != "archive_mode" || canonicalBool(value) != "on")
 		switch {
 		case bad:
 		case name != given || !validSettingName(name):

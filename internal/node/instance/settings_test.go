@@ -11,12 +11,12 @@ import (
 
 func TestCheckSettings(t *testing.T) {
 	good := map[string]string{"shared_buffers": "1GB", "work_mem": "64MB", "wal_level": "logical", "max_connections": "200", "max_wal_senders": "20",
-		"data_sync_retry": "off", "auto_explain.log_min_duration": "1s"}
+		"archive_command": "true", "archive_mode": "on", "data_sync_retry": "off", "auto_explain.log_min_duration": "1s"}
 	if p := CheckSettings(good, false); len(p) > 0 {
 		t.Errorf("refused: %v", p)
 	}
 	for name, value := range map[string]string{"fsync": "off", "full_page_writes": "off", "synchronous_commit": "off", "synchronous_standby_names": "*",
-		"archive_command": "true", "archive_mode": "on", "restore_command": "cp", "port": "1", "listen_addresses": "*", "hba_file": "x", "ssl": "off",
+		"archive_mode": "always", "restore_command": "cp", "port": "1", "listen_addresses": "*", "hba_file": "x", "ssl": "off",
 		"ssl_key_file": "x", "primary_conninfo": "x", "restart_after_crash": "on", "data_directory": "/", "wal_level": "minimal", "max_connections": "20",
 		"max_wal_senders": "2", "max_replication_slots": "many", "data_sync_retry": "on", "zero_damaged_pages": "on", "FSYNC": "off", "a b": "1",
 		"work_mem": "1\nfsync = off", "max_standby_streaming_delay": "-1", "recovery_min_apply_delay": "1h", "promote_trigger_file": "/tmp/x", "superuser_reserved_connections": "0"} {

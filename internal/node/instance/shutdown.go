@@ -7,13 +7,11 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
@@ -67,7 +65,7 @@ func (lc *lifecycle) cleanShutdown(ctx context.Context, bound time.Duration, too
 		return 0, errors.New("the checkpoint left too little time for the shutdown")
 	}
 	defer lc.postmaster.setBlocked("")
-	if err := proc.Signal(s.Process, syscall.SIGINT); err != nil {
+	if err := lc.postmaster.beginFastStop(s); err != nil {
 		return 0, err
 	}
 	if !lc.postmaster.awaitExit(within, s, time.Until(limit)) {

@@ -141,6 +141,7 @@ func (t trialServer) configuration() string {
 	settings := pgsettings.Merge(t.own.Settings, map[string]string{
 		"listen_addresses": "", "port": "5432", "unix_socket_directories": t.dir, "log_line_prefix": "", "fsync": "off",
 		"max_worker_processes": "0", // extensions' workers could act on the outside world
+		"archive_mode":         "off",
 	})
 	for _, name := range []string{"ssl", "ssl_ca_file", "ssl_cert_file", "ssl_key_file"} {
 		settings[name] = commandLineSettings[name](t.env)

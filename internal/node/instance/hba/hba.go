@@ -32,7 +32,7 @@ func Check(line string) (why, fix string) {
 	for _, db := range strings.Split(strings.ToLower(f[1]), ",") {
 		if !strings.HasPrefix(db, `"`) && strings.ReplaceAll(db, `"`, "") == "replication" {
 			return "physical replication requires a cluster certificate, because any stream with a member's name could acknowledge commits",
-				"remove the rule; a logical subscriber needs a rule for its database, not for replication"
+				"remove the rule; pg_basebackup, pg_receivewal and barman connect to postgres.replication_port, and a logical subscriber needs a rule for its database, not for replication"
 		}
 	}
 	if slices.ContainsFunc(strings.Split(f[1]+","+f[2], ","), func(s string) bool { return strings.HasPrefix(s, "@") }) {

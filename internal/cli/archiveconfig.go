@@ -1,0 +1,70 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/config"
+)
+
+// configured returns the node.yaml that stands in for --from.
+func (f *archiveFlags) configured() (*config.Node, error) {
+	const hint = "name the archive with --from URL/CLUSTER, as in --from s3://bucket/prefix/shop"
+	file := cmp.Or(f.config, f.env.Getenv("HOLDFAST_CONFIG"))
+	if found, _ := filepath.Glob("/etc/holdfast/*/node.yaml"); file == "" && len(found) == 1 {
+		file = found[0]
+	} else if file == "" {
+		return nil, errors.New(hint + ", or give a member's node.yaml with --config")
+	}
+	c, err := loadNode(f.env, file)
+	if err == nil && c.Archive.URL == "" {
+		err = fmt.Errorf("%s has no archive.url: %s", file, hint)
+	}
+	return c, err
+}
+
+// resolved returns the flags, completed from node.yaml if --from is absent or names its archive.
+func (f *archiveFlags) resolved() (archive.Options, error) {
+	o := f.options
+	if f.env.Getenv == nil { // a destination
+		return o, nil
+	}
+	c, err := f.configured()
+	if err != nil {
+		if o.URL != "" && f.config == "" {
+			err = nil
+		}
+		return o, err
+	}
+	a := c.Archive
+	url := strings.TrimRight(a.URL, "/") + "/" + c.Cluster
+	if o.URL != "" && (strings.TrimRight(o.URL, "/") != url || cmp.Or(o.Endpoint, a.Endpoint) != a.Endpoint) {
+		return o, nil
+	}
+	o.URL, o.Endpoint, o.Region, o.PathStyle = url, cmp.Or(o.Endpoint, a.Endpoint), cmp.Or(o.Region, a.Region), cmp.Or(o.PathStyle, a.PathStyle)
+	o.CAFile, o.CredentialsFile, o.Profile = cmp.Or(o.CAFile, a.CAFile), cmp.Or(o.CredentialsFile, a.CredentialsFile), cmp.Or(o.Profile, a.Profile)
+	o.AgeIdentityFile = cmp.Or(o.AgeIdentityFile, a.AgeIdentityFile)
+	return o, nil
+}
+
+// retention returns that of node.yaml, unless --from is given.
+func (f *archiveFlags) retention() archive.Retention {
+	c, err := f.configured()
+	if err != nil || f.options.URL != "" {
+		return archive.Retention{}
+	}
+	p, _ := c.Archive.Policy()
+	return archive.Retention{Backups: p.Keep, Window: p.KeepFor}
+}
+
+// binDir returns postgres.bin of node.yaml, unless --from is given.
+func (f *archiveFlags) binDir() string {
+	if c, err := f.configured(); err == nil && f.options.URL == "" {
+		return c.Postgres.Bin
+	}
+	return ""
+}

@@ -1,0 +1,97 @@
+//go:build linux
+
+package cli
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
+)
+
+// createdBackup is the JSON of `backup create`.
+type createdBackup struct {
+	archive.Backup
+	Node cluster.NodeID `json:"node"`
+}
+
+func newBackupCreateCmd(env Env) *cobra.Command {
+	var f finder
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use:   "create",
+		Short: "Take a base backup now",
+		Long: "Take a base backup from a standby, or from the primary if no standby can, then apply the retention.\n" +
+			"Run it on any member. It returns once the backup can be restored. After Ctrl-C the backup continues.",
+		Example: "  holdfast backup create",
+		Args:    wantArgs(0, 0),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			ctx := cmd.Context()
+			var s node.Status
+			if err := f.call(ctx, env, http.MethodGet, "/status", nil, &s); err != nil {
+				return err
+			} else if s.Open && s.Archive.URL == "" {
+				return backup.ErrNotConfigured
+			}
+			show, done := archiveProgress(env)
+			out, err := backup.Create(ctx, func(req backup.Request) (out backup.Response, err error) {
+				err = f.call(ctx, env, http.MethodPost, backup.Path, req, &out)
+				return out, err
+			}, show)
+			if done(); err != nil {
+				return infraError(err)
+			}
+			return printResult(env, asJSON, createdBackup{*out.Backup, out.Node}, func(w io.Writer, b createdBackup) {
+				fmt.Fprintf(w, "Created backup %s from %s in %.1f s: %s, stored as %s in %s.\n",
+					b.ID, b.Node, b.EndTime.Sub(b.BeginTime).Seconds(), storageSize(b.Size), storageSize(b.StoredSize), s.Archive.URL)
+			})
+		},
+	}
+	f.flags(cmd)
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
+	return cmd
+}
+
+// archiveSummary returns the lines of `status` about the archive.
+func archiveSummary(a backup.Status, now time.Time) string {
+	if a.URL == "" {
+		if a.Command {
+			return "Archive: through archive_command\n"
+		}
+		return ""
+	}
+	ago := func(t time.Time) string {
+		if t.IsZero() {
+			return "never"
+		}
+		return max(now.Sub(t), 0).Round(time.Second).String() + " ago"
+	}
+	text := "Archive: " + a.URL
+	if a.Error != "" {
+		text += ", FAILING"
+	}
+	if a.LagSeconds != nil {
+		text += fmt.Sprintf(", lag %.1f s", *a.LagSeconds)
+	}
+	if a.CopyURL != "" {
+		text += "; last copied " + ago(a.LastCopy)
+	}
+	if a.Backups == 0 {
+		text += "\nBackups: none known yet"
+	} else {
+		text += fmt.Sprintf("\nBackups: %d, newest %s, last verified %s", a.Backups, ago(a.LastBackup), ago(a.LastVerified))
+	}
+	if j := a.Job; j != nil {
+		if text += fmt.Sprintf("; %s running on %s, %s", j.Op, j.Node, j.Phase); j.Total > 0 {
+			text += fmt.Sprintf(" (%d%%)", 100*j.Done/j.Total)
+		}
+	}
+	return text + "\n"
+}

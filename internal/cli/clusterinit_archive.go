@@ -1,0 +1,94 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"net/url"
+	"reflect"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/archive/restore"
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/clustergen"
+)
+
+// initArchiveFlags are the flags of `cluster init` that concern archives.
+type initArchiveFlags struct {
+	to, from archiveFlags
+	location string
+	recovery recoveryFlags
+}
+
+func (f *initArchiveFlags) register(cmd *cobra.Command) {
+	flags := cmd.Flags()
+	flags.Func("archive", "store WAL and backups under `URL`/NAME: s3://bucket/prefix or file:///path", setArchiveURL(&f.to.options.URL))
+	f.to.registerAccess(cmd, "archive-")
+	flags.StringVar(&f.location, "archive-location", "", "`zone` or region of the archive; status warns if members are there too")
+	flags.StringArrayVar(&f.to.options.AgeRecipients, "archive-age-recipient", nil, "encrypt the archive for this age public `key`; repeatable")
+	flags.Func("from-archive", "start with the data of another cluster's archive at `URL/CLUSTER`", setArchiveURL(&f.from.options.URL))
+	f.from.registerAccess(cmd, "from-")
+	flags.StringVar(&f.from.options.AgeIdentityFile, "from-age-identity-file", "", "`file` with the private key, if --from-archive is encrypted")
+	f.recovery.registerTarget(cmd)
+}
+
+// setArchiveURL refuses an empty value, as from an unset shell variable.
+func setArchiveURL(into *string) func(string) error {
+	return func(text string) error {
+		if *into = text; text == "" {
+			return errors.New("use s3://bucket/prefix or file:///path")
+		} else if strings.HasPrefix(text, "/") {
+			*into = (&url.URL{Scheme: "file", Path: text}).String()
+		}
+		return nil
+	}
+}
+
+func (f *initArchiveFlags) apply(s *clustergen.Spec) error {
+	to, from, target := f.to.options, f.from.options, f.recovery.options.Target
+	s.Archive = config.Archive{Options: to.Options, Location: f.location, AgeRecipients: to.AgeRecipients}
+	s.FromArchive = config.FromArchive{Options: from.Options, AgeIdentityFile: from.AgeIdentityFile, ToName: target.Name, BeforeXID: int64(target.BeforeXID)}
+	if !target.Time.IsZero() {
+		s.FromArchive.ToTime = target.Time.Format(time.RFC3339Nano)
+	} else if target.LSN != 0 {
+		s.FromArchive.ToLSN = target.LSN.String()
+	}
+	switch {
+	case to.URL == "" && !reflect.ValueOf(s.Archive).IsZero():
+		return errors.New("the --archive-* flags need --archive URL")
+	case from.URL == "" && s.FromArchive != config.FromArchive{}:
+		return errors.New("a restore target and the --from-* flags need --from-archive URL/CLUSTER")
+	}
+	if err := to.Validate(); to.URL != "" && err != nil {
+		return fmt.Errorf("--archive: %w", err)
+	}
+	if err := from.Validate(); from.URL != "" && err != nil {
+		return fmt.Errorf("--from-archive: %w", err)
+	}
+	return nil
+}
+
+// archiveAdvice says what the hosts need for the archive.
+func archiveAdvice(s clustergen.Spec) string {
+	a := s.Archive
+	text := fmt.Sprintf("WAL and backups go to %s/%s.", strings.TrimRight(a.URL, "/"), s.Name)
+	switch {
+	case a.URL == "":
+		return "Without --archive, the cluster has no backups. You can add archive.url to each node.yaml later."
+	case a.Directory() != "":
+		return text + " Mount the same shared directory on every host."
+	case a.CredentialsFile != "":
+		return text + " Put " + a.CredentialsFile + " on every host."
+	}
+	return text + " Every agent needs AWS credentials: set archive.credentials_file, or use an instance role."
+}
+
+// firstNodeAction says how the first data directory is made.
+func firstNodeAction(s clustergen.Spec, target restore.Target) string {
+	if s.FromArchive.URL == "" {
+		return "runs initdb"
+	}
+	return fmt.Sprintf("restores %s to %s,", s.FromArchive.URL, target)
+}

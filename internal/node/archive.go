@@ -1,0 +1,184 @@
+package node
+
+import (
+	"context"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/json"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/instance/wal"
+	"github.com/holdfast-db/holdfast/internal/pki"
+)
+
+// archiveOwner identifies a cluster by its CA's public key. A restored copy has another.
+func archiveOwner(c *config.Node) (string, error) {
+	id, err := pki.LoadIdentity(c.Identity)
+	if err != nil {
+		return "", err
+	}
+	block, _ := pem.Decode(id.CAPEM)
+	if block == nil {
+		return "", errors.New("ca.crt holds no certificate")
+	}
+	ca, err := x509.ParseCertificate(block.Bytes)
+	if err != nil {
+		return "", err
+	}
+	return fmt.Sprintf("%.16x", sha256.Sum256(ca.RawSubjectPublicKeyInfo)), nil
+}
+
+// CheckArchives reads the archives that c names. The agent starts without this check, because a
+// bucket outage must not keep the database down.
+func CheckArchives(ctx context.Context, c *config.Node) error {
+	owner, err := archiveOwner(c)
+	if self, _ := c.Self(); err != nil || self.Witness {
+		return err
+	}
+	control, noData := wal.ReadControl(c.Postgres.Data)
+	if noData != nil && firstOf(c) == c.Node {
+		err = c.At("from_archive", backup.CheckSource(ctx, c.FromArchive))
+	}
+	return errors.Join(err, backup.Check(ctx, c, owner, control.System))
+}
+
+func (a *agent) assembleBackups() error {
+	owner, err := archiveOwner(a.c)
+	a.backups = backup.New(backup.Options{
+		Cluster: a.c.Cluster, Self: a.self, Owner: owner, DataDir: a.inst.DataDir(), StateDir: a.c.State, BinDir: a.o.BinDir, OSUser: a.o.OSUser,
+		Postgres: a.inst, State: a.backupState, Send: a.sendBackup, Alarms: a.board, Log: a.log,
+	}, a.c.Archive)
+	return err
+}
+
+func (a *agent) backupState() backup.State {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return backup.State{Register: a.view.Register, Open: a.view.Open, Postgres: a.pg}
+}
+
+func (a *agent) sendBackup(ctx context.Context, to cluster.NodeID, req backup.Request) (out backup.Response, err error) {
+	if to == a.self {
+		return a.serveBackup(ctx, cluster.Identity{}, req), nil
+	}
+	err = a.ask.post(ctx, to, backup.Path, req, &out)
+	return out, err
+}
+
+func (a *agent) serveBackup(ctx context.Context, _ cluster.Identity, req backup.Request) backup.Response {
+	if a.backups == nil {
+		return backup.Response{Error: "a witness has no Postgres"}
+	}
+	return a.backups.Serve(ctx, req)
+}
+
+func (a *agent) askPrimaryBackup(ctx context.Context, req backup.Request) (backup.Response, error) {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	out, err := a.sendBackup(ctx, a.backupState().Register.Primary.Node, req)
+	if err != nil {
+		err = fmt.Errorf("the primary is unreachable or needs an upgrade (%s): see `holdfast status`", shortError(err))
+	}
+	return out, err
+}
+
+// serveBackupAdmin forwards `backup create` to the primary.
+func (a *agent) serveBackupAdmin(w http.ResponseWriter, r *http.Request) {
+	var req backup.Request
+	if err := json.NewDecoder(io.LimitReader(r.Body, maxBody)).Decode(&req); err != nil {
+		reply(w, nil, err)
+		return
+	}
+	out, err := a.askPrimaryBackup(r.Context(), req)
+	reply(w, out, err)
+}
+
+// flushArchive uploads the latest commits before the cluster stops. If it fails, they are
+// uploaded after the next start.
+func (a *agent) flushArchive(ctx context.Context, s Status) {
+	if s.Open && s.Archive.URL != "" {
+		_, _ = a.askPrimaryBackup(ctx, backup.Request{Op: backup.OpFlush})
+	}
+}
+
+func (a *agent) seed(ctx context.Context, dir, tablespacePrefix string, progress func(done, total int64)) (cluster.LSN, error) {
+	return a.backups.Seed(ctx, dir, tablespacePrefix, progress)
+}
+
+// restoreFirst creates the first data directory from from_archive, if that is set.
+func (a *agent) restoreFirst(ctx context.Context) error {
+	from := a.c.FromArchive
+	if _, err := os.Stat(filepath.Join(a.c.Postgres.Data, "PG_VERSION")); err == nil || from.URL == "" {
+		return nil
+	}
+	err := a.backups.RestoreFirst(ctx, from, a.inst.TablespacePrefix(), func(p archive.Progress) {
+		a.begins(fmt.Sprintf("%s is restoring %s: %s, %d of %d MB", a.self, from.URL, p.Phase, p.Done>>20, p.Total>>20))
+	})
+	return a.c.At("from_archive", err)
+}
+
+func (a *agent) archiveStatus() backup.Status {
+	if a.backups == nil {
+		return backup.Status{}
+	}
+	return a.backups.Status()
+}
+
+// describeArchive takes the archive's status from the primary, or else from a member that has one.
+func (s *Status) describeArchive(answers []*Local) {
+	var members []backup.Member
+	var job *backup.Job
+	answered, final := false, false
+	for i, m := range s.Members {
+		if m.Role == RoleWitness {
+			continue
+		}
+		x := backup.Member{Name: m.Node, Zone: m.Zone}
+		if l := answers[i]; l != nil {
+			x.Status, answered = &l.Archive, true
+			if m.Role == RolePrimary || !final && s.Archive == (backup.Status{}) {
+				s.Archive, final = l.Archive, m.Role == RolePrimary
+			}
+			if l.Archive.Job != nil {
+				job = l.Archive.Job
+			}
+		}
+		members = append(members, x)
+	}
+	if s.Archive.Job = job; s.Known && answered {
+		s.Warnings = append(s.Warnings, backup.Warnings(s.Archive, members)...)
+	}
+}
+
+func archiveMetrics(_ *agent, l Local, m metrics) {
+	st := l.Archive
+	m.flag("archive_enabled", "1 if this node has archive.url or an archive_command.", st.URL != "" || st.Command)
+	if st.URL == "" {
+		return
+	}
+	m.flag("backup_running", "1 while this node takes a base backup.", st.Job != nil && st.Job.Op == backup.OpBackup)
+	if st.LagSeconds == nil {
+		return
+	}
+	unix := func(t time.Time) float64 { return float64(max(t.Unix(), 0)) }
+	m.value("archive_lag_seconds", "Age of the oldest write that is not in the archive yet.", *st.LagSeconds)
+	m.value("archive_lag_bytes", "WAL that the commit quorum holds and the archive does not.", float64(st.LagBytes))
+	m.value("archive_gaps", "Number of gaps in the retained WAL.", float64(st.Gaps))
+	m.value("backups", "Number of restorable base backups.", float64(st.Backups))
+	m.value("backup_last_timestamp_seconds", "Unix time at which the newest base backup finished; 0 if there is none.", unix(st.LastBackup))
+	m.value("backup_last_verified_timestamp_seconds", "Unix time of the last successful verification; 0 if there is none.", unix(st.LastVerified))
+	if st.CopyURL != "" {
+		m.value("archive_copy_timestamp_seconds", "Unix time up to which archive.copy_to is complete; 0 before the first copy.", unix(st.LastCopy))
+	}
+}

@@ -1,0 +1,130 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+	"runtime/debug"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
+	"github.com/holdfast-db/holdfast/internal/archive/restore"
+)
+
+// replayWait is how far behind a standby may be and still take the backup.
+const replayWait = time.Minute
+
+// jobCPUs leaves half of a large host to Postgres.
+func jobCPUs() int { return min(max(runtime.NumCPU()/2, 2), 4) }
+
+// beginJob marks this node as busy until done is called.
+func (s *Service) beginJob(op Op) (progress archive.ProgressFunc, done func(), err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.job != nil {
+		return nil, nil, fmt.Errorf("%s is still running a %s job", s.Self, s.job.Op)
+	}
+	s.job = &Job{op, s.Self, archive.Progress{Phase: "starting"}}
+	set := func(job *Job) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if s.job != nil {
+			s.job = job
+		}
+	}
+	return func(p archive.Progress) { set(&Job{op, s.Self, p}) }, func() { set(nil); debug.FreeOSMemory() }, nil
+}
+
+// work runs a job for the primary.
+func (s *Service) work(ctx context.Context, c *settings, req Request) (Response, error) {
+	out := Response{Node: s.Self}
+	progress, done, err := s.beginJob(req.Op)
+	if err != nil {
+		return out, err
+	}
+	defer done()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go func() { // a dead primary does not close its connection
+		defer cancel()
+		for epoch := s.State().Register.Epoch; wait(ctx, tickInterval, nil); {
+			if s.State().Register.Epoch != epoch {
+				return
+			}
+		}
+	}()
+	a, _, err := s.openShared(ctx, c, req)
+	if err != nil {
+		return out, err
+	}
+	if req.Op == OpVerify {
+		out.Verification, err = s.verify(ctx, a, c.policy.VerifyDir, req.Backup, progress)
+	} else {
+		out.Backup, err = s.baseBackup(ctx, a, req.Checkpoint, progress)
+	}
+	return out, err
+}
+
+// openShared opens the archive and checks that it is the one that the primary writes. A
+// directory with the same path may be local to each host.
+func (s *Service) openShared(ctx context.Context, c *settings, req Request) (*archive.Archive, *archive.Catalog, error) {
+	if url := clusterURL(c.URL, s.Cluster); url != req.URL {
+		return nil, nil, fmt.Errorf("%s has the archive %q, and the primary has %q", s.Self, url, req.URL)
+	}
+	a, err := s.open(ctx, ArchiveOptions(c.Archive))
+	if err != nil {
+		return nil, nil, err
+	}
+	catalog, err := a.Load(ctx, 0)
+	if errors.Is(err, archive.ErrNoArchive) || err == nil && (catalog.WAL.End < req.Stored || catalog.WAL.Identity.Owner != s.Owner) {
+		err = fmt.Errorf("%s does not see the primary's WAL in %s: every member must reach the same storage", s.Self, a.URL())
+	}
+	return a, catalog, err
+}
+
+func (s *Service) baseBackup(ctx context.Context, a *archive.Archive, checkpoint int64, progress archive.ProgressFunc) (*archive.Backup, error) {
+	o := basebackup.Options{Owner: s.Owner, Jobs: jobCPUs(), Progress: progress, SwitchWAL: func(ctx context.Context) error {
+		_, err := s.call(ctx, s.State().Register.Primary.Node, Request{Op: OpSwitch})
+		return err
+	}}
+	err := s.withConn(ctx, func(c *pgx.Conn) error {
+		o.Server = &c.Config().Config
+		for began := time.Now(); time.Since(began) < replayWait; wait(ctx, 50*time.Millisecond, nil) {
+			var replayed bool
+			err := c.QueryRow(ctx, "SELECT NOT pg_is_in_recovery() OR pg_last_wal_replay_lsn() - '0/0' > $1::bigint", checkpoint).Scan(&replayed)
+			if err != nil || replayed {
+				return err
+			}
+		}
+		return fmt.Errorf("%s did not replay the primary's checkpoint within %s", s.Self, replayWait)
+	})
+	if err != nil {
+		return nil, err
+	}
+	b, err := basebackup.Create(ctx, a, o)
+	return &b, err
+}
+
+func (s *Service) verify(ctx context.Context, a *archive.Archive, dir, id string, progress archive.ProgressFunc) (*archive.Verification, error) {
+	// The name is fixed so that the next run removes what a killed agent left.
+	scratch := filepath.Join(dir, fmt.Sprintf("holdfast-verify-%.8s-%s", s.Owner, s.Self))
+	if err := cmp.Or(os.RemoveAll(scratch), os.Mkdir(scratch, 0o755)); err != nil {
+		return nil, fmt.Errorf("archive.verify_dir: %w", err)
+	}
+	defer func() { _ = os.RemoveAll(scratch) }()
+	if err := os.Chmod(scratch, 0o755); err != nil { // for the Postgres user, whatever the umask
+		return nil, err
+	}
+	v, err := restore.Verify(ctx, a, restore.VerifyOptions{Options: restore.Options{
+		Dir: scratch, Backup: id, BinDir: s.BinDir, OSUser: s.OSUser, Jobs: jobCPUs(), Progress: progress,
+		Settings: map[string]string{"shared_buffers": "128MB", "huge_pages": "off"}, // it runs beside the real server
+	}})
+	return &v, err
+}

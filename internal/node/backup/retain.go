@@ -1,0 +1,207 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"os"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+	"github.com/holdfast-db/holdfast/internal/cluster"
+)
+
+// Nothing streams from these slots. They only keep WAL that is not archived yet.
+const (
+	archiveSlot = "holdfast_archive"
+	commandSlot = "holdfast_archive_command"
+)
+
+const (
+	retainTimeout = 30 * time.Second
+	// Below this much free space, or 5 %, a slot may hold no more than is free.
+	lowSpace = 1 << 30
+)
+
+// retainWAL keeps the slots at the positions that the primary has archived. Without an archive
+// it does no I/O.
+func (s *Service) retainWAL(ctx context.Context) {
+	builtIn, users := &slot{Service: s, name: archiveSlot}, &slot{Service: s, name: commandSlot}
+	command := &commandWatcher{Service: s, slot: users}
+	for wait(ctx, tickInterval, nil) {
+		ctx, cancel := context.WithTimeout(ctx, retainTimeout)
+		state := s.State()
+		s.learnPositions(ctx, state)
+		s.Alarms.Set(alarmCommand, command.check(ctx, state))
+		st := s.Status()
+		released := builtIn.maintain(ctx, state.Postgres, st.URL != "", st.ArchivedLSN)
+		if _, t := s.current(); released && t != nil && t.shipping().Err != nil {
+			t.report(alarmGap, errors.New("unarchived WAL exceeded postgres.slot_cap or the free disk space and was released; a new base backup starts when archiving resumes"))
+		}
+		users.maintain(ctx, state.Postgres, st.Command, st.CommandLSN)
+		cancel()
+	}
+}
+
+func (s *Service) learnPositions(ctx context.Context, state State) {
+	own, primary := s.Status(), state.Register.Primary.Node
+	if primary == s.Self {
+		s.share(func(x *Shared) { x.ArchivedLSN = own.ArchivedLSN }) // outlives the term
+		return
+	}
+	if own.URL == "" && !own.Command || state.Register.Electing() {
+		return
+	}
+	theirs, err := s.statusOf(ctx, primary)
+	if err != nil {
+		return
+	}
+	s.share(func(x *Shared) {
+		command := cmp.Or(theirs.CommandLSN, x.CommandLSN)
+		if theirs.URL == own.URL && theirs.ArchivedLSN != 0 {
+			*x = theirs.Shared
+		}
+		x.CommandLSN = command
+	})
+}
+
+// slot maintains one retention slot. Only retainWAL's goroutine uses it.
+type slot struct {
+	*Service
+	name string
+
+	settled   xlog.LSN // the target that needs no more work
+	retryAt   time.Time
+	lastError string
+}
+
+// maintain creates, moves or drops the slot. It reports whether held WAL had to be released.
+func (sl *slot) maintain(ctx context.Context, pg cluster.Postgres, wanted bool, target xlog.LSN) (released bool) {
+	i := slices.IndexFunc(pg.Slots, func(x cluster.Slot) bool { return x.Name == sl.name })
+	if !pg.Running || pg.Foreign {
+		sl.settled = 0 // a crash can set the slot back
+		return false
+	}
+	if !wanted && i < 0 || time.Now().Before(sl.retryAt) {
+		return false
+	}
+	released = wanted && i >= 0 && (pg.Slots[i].Lost || sl.fillsDisk(pg.Slots[i].Kept))
+	if wanted && i >= 0 && !released && target == sl.settled {
+		return false
+	}
+	c, err := sl.Postgres.Connect(ctx)
+	if err != nil {
+		return false // the agent reports a server that does not answer
+	}
+	defer closeConn(c)
+	switch {
+	case !wanted:
+		err = sl.drop(ctx, c)
+	case released:
+		sl.Log.Error("releasing unarchived WAL: it exceeds postgres.slot_cap or the free disk space", "slot", sl.name)
+		if err = sl.drop(ctx, c); err == nil && !pg.Slots[i].Lost {
+			_, err = c.Exec(ctx, "CHECKPOINT") // removes the WAL
+		}
+		err = cmp.Or(err, sl.move(ctx, c, 0))
+		sl.settled, sl.retryAt = target, time.Now().Add(3*tickInterval) // pg.Slots is polled
+	default:
+		err = sl.move(ctx, c, target)
+	}
+	if err != nil && err.Error() != sl.lastError {
+		sl.lastError = err.Error()
+		sl.Log.Warn("cannot maintain the slot for unarchived WAL", "slot", sl.name, "error", err)
+	}
+	return released
+}
+
+func (sl *slot) fillsDisk(kept int64) bool {
+	var fs syscall.Statfs_t
+	if kept < 64<<20 || syscall.Statfs(sl.walDir(), &fs) != nil {
+		return false
+	}
+	free, size := fs.Bavail*uint64(fs.Bsize), fs.Blocks*uint64(fs.Bsize)
+	return free < max(lowSpace, size/20) && uint64(kept) > free
+}
+
+func (sl *slot) drop(ctx context.Context, c *pgx.Conn) error {
+	_, err := c.Exec(ctx, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1", sl.name)
+	return err
+}
+
+// position creates the slot if needed, and returns where it stands and the segment size.
+func (sl *slot) position(ctx context.Context, c *pgx.Conn) (at, size xlog.LSN, err error) {
+	_, err = c.Exec(ctx, "SELECT pg_create_physical_replication_slot($1, true) WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1)", sl.name)
+	if err == nil {
+		err = c.QueryRow(ctx, "SELECT coalesce(restart_lsn - '0/0', 0)::bigint, "+segmentSizeSQL+" FROM pg_replication_slots WHERE slot_name = $1", sl.name).Scan(&at, &size)
+	}
+	return at, size, err
+}
+
+func (sl *slot) move(ctx context.Context, c *pgx.Conn, target xlog.LSN) error {
+	at, size, err := sl.position(ctx, c)
+	reached := true
+	switch {
+	case err != nil || target == 0:
+	case at < target: // a standby stops at its replay position
+		err = c.QueryRow(ctx, "SELECT end_lsn >= $2::text::pg_lsn FROM pg_replication_slot_advance($1, $2::text::pg_lsn)", sl.name, target.String()).Scan(&reached)
+	case at.Floor(size) > target && sl.hasSegment(target, size):
+		err = sl.moveBack(ctx, &c.Config().Config, target)
+	}
+	if err == nil && reached {
+		sl.settled = target
+	}
+	return err
+}
+
+func (sl *slot) hasSegment(lsn, size xlog.LSN) bool {
+	entries, _ := os.ReadDir(sl.walDir())
+	return slices.ContainsFunc(entries, func(e os.DirEntry) bool {
+		segment, ok := xlog.ParseSegment(e.Name(), size)
+		return ok && segment.Start == lsn.Floor(size)
+	})
+}
+
+// moveBack sets the slot to an earlier position, which only a stream's feedback can do.
+// pg_rewind deletes slots, and a new one starts at the last checkpoint.
+func (sl *slot) moveBack(ctx context.Context, server *pgconn.Config, target xlog.LSN) error {
+	server.RuntimeParams["replication"] = "database"
+	server.RuntimeParams["application_name"] = "holdfast.retain" // never a synchronous standby's name
+	c, err := pgconn.ConnectConfig(ctx, server)
+	if err != nil {
+		return err
+	}
+	defer closeConn(c)
+	system, err := c.Exec(ctx, "IDENTIFY_SYSTEM").ReadAll()
+	if err != nil {
+		return err
+	}
+	f := c.Frontend()
+	f.Send(&pgproto3.Query{String: "START_REPLICATION SLOT " + sl.name + " PHYSICAL " + string(system[0].Rows[0][2])})
+	for {
+		if err := f.Flush(); err != nil {
+			return err
+		}
+		message, err := c.ReceiveMessage(ctx)
+		if err != nil {
+			return err
+		}
+		switch m := message.(type) {
+		case *pgproto3.CopyBothResponse:
+			update := [34]byte{'r'} // then written, flushed and applied LSN, time, and a flag
+			binary.BigEndian.PutUint64(update[9:], uint64(target))
+			f.Send(&pgproto3.CopyData{Data: update[:]})
+			f.Send(&pgproto3.CopyDone{})
+		case *pgproto3.ErrorResponse:
+			return pgconn.ErrorResponseToPgError(m)
+		case *pgproto3.ReadyForQuery:
+			return nil
+		}
+	}
+}

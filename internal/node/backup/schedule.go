@@ -1,0 +1,246 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/ship"
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/config"
+)
+
+const (
+	catalogMaxAge = 15 * time.Minute // picks up what users did to the archive
+	standbyWait   = 30 * time.Second // before a new primary takes a backup itself
+	workerSilence = 15 * time.Second
+)
+
+// scheduler runs the primary's jobs, one at a time. It derives what is due from the archive,
+// so a new primary continues the schedule.
+type scheduler struct {
+	*term
+	archive *archive.Archive
+
+	loadedAt    time.Time // zero when the fields below are stale
+	gapsSeen    int
+	needsBackup bool
+	nextBackup  time.Time // zero: never
+	lastVerify  time.Time
+
+	loadRetry, backupRetry, verifyRetry backoff
+}
+
+// backoff spaces out the attempts after a failure.
+type backoff struct {
+	delay time.Duration
+	until time.Time
+}
+
+func (b *backoff) ready() bool { return time.Now().After(b.until) }
+
+func (b *backoff) record(failed bool) {
+	if b.delay = min(max(2*b.delay, 5*time.Second), time.Hour); !failed {
+		b.delay = 0
+	}
+	b.until = time.Now().Add(b.delay)
+}
+
+func caughtUp(st ship.Status) bool { return st.Err == nil && !st.LastUpload.IsZero() }
+
+func (sc *scheduler) run(ctx context.Context) {
+	for wait(ctx, tickInterval, sc.requests.wake) {
+		st := sc.shipping()
+		if !caughtUp(st) {
+			sc.loadedAt = time.Time{}
+			if why := failure(st, time.Now()); why != "" {
+				sc.requests.finish(sc.requests.waiting(), Response{Error: "WAL archiving is failing: " + why})
+			}
+			continue
+		}
+		if (time.Since(sc.loadedAt) > catalogMaxAge || len(st.Gaps) != sc.gapsSeen) && sc.loadRetry.ready() {
+			sc.gapsSeen = len(st.Gaps)
+			sc.load(ctx)
+		}
+		now, every := time.Now(), sc.settings.policy.VerifyEvery
+		switch tickets := sc.requests.waiting(); {
+		case len(tickets) > 0:
+			sc.requests.finish(tickets, sc.backUp(ctx))
+		case sc.loadedAt.IsZero() || sc.awaitsStandby():
+		case !sc.needsBackup && every > 0 && now.Sub(sc.lastVerify) >= every && sc.verifyRetry.ready():
+			sc.verify(ctx)
+			fallthrough // so that neither job starves the other
+		default:
+			if (sc.needsBackup || !sc.nextBackup.IsZero() && now.After(sc.nextBackup)) && sc.backupRetry.ready() {
+				sc.backUp(ctx)
+			}
+		}
+	}
+}
+
+// nextBackup returns when the backup after one that began at last is due, or zero for never.
+func nextBackup(p config.ArchivePolicy, last time.Time) time.Time {
+	switch {
+	case p.BackupEvery == 0 || last.IsZero():
+		return time.Time{}
+	case p.BackupAt == nil:
+		return last.Add(p.BackupEvery)
+	}
+	// The margin keeps a standby's slow clock from causing a second backup.
+	margin := min(time.Minute, p.BackupEvery/10)
+	return last.Add(margin - *p.BackupAt).Truncate(p.BackupEvery).Add(p.BackupEvery + *p.BackupAt)
+}
+
+// load reads the catalog and updates the schedule, the status and the alarms.
+func (sc *scheduler) load(ctx context.Context) {
+	c, err := sc.archive.Load(ctx, 0)
+	if sc.loadRetry.record(err != nil); err != nil {
+		sc.loadedAt = time.Time{}
+		sc.report(alarmBackup, fmt.Errorf("cannot list the backups: %w", err))
+		return
+	}
+	if sc.backupRetry.delay == 0 {
+		sc.report(alarmBackup, nil)
+	}
+	gaps := c.Gaps()
+	sum := Summary{Gaps: len(gaps)}
+	var latest archive.Verification
+	for _, b := range c.Backups {
+		if c.Restorable(b) {
+			sum.Backups++
+			sum.LastBackupID, sum.LastBackup, sum.NextBackup = b.ID, b.EndTime, nextBackup(sc.settings.policy, b.BeginTime)
+		}
+		if v := b.Verification; v != nil && !v.Time.Before(latest.Time) {
+			if latest = *v; v.OK {
+				sum.LastVerified = v.Time
+			}
+		}
+	}
+	if ranges := c.Ranges(); len(ranges) > 0 {
+		sum.RestorableFrom = ranges[len(ranges)-1].From
+	}
+	sc.service.share(func(x *Shared) { // the verified backup may have been pruned
+		sum.LastVerified = later(sum.LastVerified, x.LastVerified)
+		x.Summary = sum
+	})
+	if latest.Time.After(sc.lastVerify) {
+		sc.report(alarmVerify, verificationError(latest))
+	}
+	sc.loadedAt, sc.nextBackup, sc.lastVerify = time.Now(), sum.NextBackup, later(sc.lastVerify, latest.Time)
+	sc.needsBackup = c.NeedsBackup() || !latest.OK && latest.Backup == sum.LastBackupID
+	if n := len(gaps); n > 0 && sc.needsBackup {
+		err = fmt.Errorf("the archive lacks WAL from %s to %s; later commits can be restored once the new base backup finishes", gaps[n-1].Start, gaps[n-1].End)
+	}
+	sc.report(alarmGap, err)
+}
+
+func later(a, b time.Time) time.Time {
+	if b.After(a) {
+		return b
+	}
+	return a
+}
+
+func verificationError(v archive.Verification) error {
+	switch {
+	case v.OK:
+		return nil
+	case len(v.Damage) > 0:
+		v.Failure = v.Damage[0].Error()
+	}
+	return fmt.Errorf("backup %s failed verification: %s; see `holdfast backup verify`", v.Backup, v.Failure)
+}
+
+func (sc *scheduler) backUp(ctx context.Context) (out Response) {
+	req := Request{Op: OpBackup}
+	// A standby's backup starts at the last checkpoint, which must be inside the archive.
+	err := sc.service.withConn(ctx, func(c *pgx.Conn) error {
+		if _, err := c.Exec(ctx, "CHECKPOINT"); err != nil {
+			return err
+		}
+		return c.QueryRow(ctx, "SELECT (checkpoint_lsn - '0/0')::bigint FROM pg_control_checkpoint()").Scan(&req.Checkpoint)
+	})
+	if err == nil {
+		out, err = sc.delegate(ctx, req)
+	}
+	if err != nil {
+		sc.backupRetry.record(true)
+		sc.report(alarmBackup, fmt.Errorf("the base backup failed: %w", err))
+		return Response{Error: err.Error()}
+	}
+	sc.service.Log.Info("base backup finished", "backup", out.Backup.ID, "node", out.Node, "stored_mb", out.Backup.StoredSize>>20)
+	sc.report(alarmBackup, nil)
+	sc.prune(ctx, sc.archive)
+	sc.load(ctx)
+	sc.backupRetry.record(sc.needsBackup) // never loop on backups that do not help
+	notify(sc.copyNow)
+	return out
+}
+
+func (sc *scheduler) verify(ctx context.Context) {
+	out, err := sc.delegate(ctx, Request{Op: OpVerify, Backup: sc.service.Status().LastBackupID})
+	if sc.verifyRetry.record(err != nil); err != nil {
+		sc.report(alarmVerify, fmt.Errorf("the scheduled verification could not run: %w", err))
+		return
+	}
+	sc.service.Log.Info("backup verification finished", "backup", out.Verification.Backup, "node", out.Node, "ok", out.Verification.OK)
+	sc.lastVerify = time.Now()
+	sc.report(alarmVerify, verificationError(*out.Verification))
+	sc.load(ctx)
+}
+
+// standbys returns the streaming members that may run a job. Read replicas may delay replay,
+// so they do not.
+func standbys(s State) (nodes []cluster.NodeID) {
+	for _, x := range s.Postgres.Senders {
+		if n, ok := s.Register.Node(x.Member.Node); ok && x.Named && x.Streaming && !n.Reader && !n.Leaving {
+			nodes = append(nodes, n.ID)
+		}
+	}
+	return nodes
+}
+
+func (sc *scheduler) awaitsStandby() bool {
+	s := sc.service.State()
+	return time.Since(sc.began) < standbyWait && len(standbys(s)) == 0 &&
+		slices.ContainsFunc(s.Register.Nodes, func(n cluster.Node) bool { return n.ID != sc.service.Self && !n.Witness && !n.Reader })
+}
+
+// delegate tries a job on each standby, and then on the primary.
+func (sc *scheduler) delegate(ctx context.Context, req Request) (out Response, err error) {
+	s := sc.service
+	req.URL, req.Stored = s.Status().URL, sc.shipping().Stored
+	for _, node := range append(standbys(s.State()), s.Self) {
+		s.Log.Info("starting archive job", "job", req.Op, "node", node)
+		if out, err = sc.runOn(ctx, node, req); err == nil || ctx.Err() != nil {
+			break
+		}
+		s.Log.Warn("archive job failed", "job", req.Op, "node", node, "error", err)
+	}
+	return out, err
+}
+
+// runOn runs a job on one member, follows its progress, and gives up if the member goes silent.
+func (sc *scheduler) runOn(ctx context.Context, node cluster.NodeID, req Request) (Response, error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	go func() {
+		defer sc.requests.setJob(nil)
+		for heard := time.Now(); wait(ctx, tickInterval/2, nil); {
+			if st, err := sc.service.statusOf(ctx, node); err == nil {
+				heard = time.Now()
+				sc.requests.setJob(st.Job)
+			} else if time.Since(heard) > workerSilence {
+				cancel(errors.New(string(node) + " stopped answering"))
+			}
+		}
+	}()
+	out, err := sc.service.call(ctx, node, req)
+	return out, cmp.Or(context.Cause(ctx), err)
+}

@@ -1,0 +1,138 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/restore"
+	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+	"github.com/holdfast-db/holdfast/internal/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/config"
+)
+
+const (
+	seedListTimeout = 30 * time.Second
+	// A clone is quicker than replaying more WAL than this and than the backup's size.
+	maxSeedWAL = 2 << 30
+)
+
+// Seed fills dir for a new standby and returns the position from which it must stream. It
+// returns 0 and no error if the cluster has no backup.
+func (s *Service) Seed(ctx context.Context, dir, tablespacePrefix string, progress func(done, total int64)) (cluster.LSN, error) {
+	c, _ := s.current()
+	if c.URL == "" {
+		return 0, nil
+	}
+	primary, err := s.statusOf(ctx, s.State().Register.Primary.Node)
+	if err != nil || primary.Backups == 0 {
+		return 0, err
+	}
+	if primary.Error != "" {
+		return 0, errors.New("WAL archiving is failing")
+	}
+	report, done, err := s.beginJob(opSeed)
+	if err != nil {
+		return 0, err
+	}
+	defer done()
+	listing, cancel := context.WithTimeout(ctx, seedListTimeout)
+	defer cancel()
+	a, catalog, err := s.openShared(listing, c, Request{URL: primary.URL, Stored: primary.StoredLSN})
+	if err != nil {
+		return 0, err
+	}
+	b, err := catalog.Backup(primary.LastBackupID)
+	if err != nil {
+		return 0, err
+	}
+	if wal := int64(catalog.WAL.End - b.BeginLSN); wal > max(maxSeedWAL, b.Size) {
+		return 0, fmt.Errorf("%d MB of WAL follow the last backup", wal>>20)
+	}
+	r, err := restore.Seed(ctx, a, restore.Options{Dir: dir, Backup: b.ID, Timeline: s.State().Register.Timeline, TablespacePrefix: tablespacePrefix,
+		BinDir: s.BinDir, OSUser: s.OSUser, Jobs: jobCPUs(), Progress: func(p archive.Progress) { report(p); progress(p.Done, p.Total) }})
+	return cluster.LSN(r.EndLSN), err
+}
+
+// SourceOptions converts the from_archive section of node.yaml.
+func SourceOptions(c config.FromArchive) (o archive.Options, t restore.Target, err error) {
+	o = archive.Options{Options: c.Options, AgeIdentityFile: c.AgeIdentityFile}
+	t = restore.Target{Name: c.ToName, BeforeXID: uint32(c.BeforeXID & math.MaxUint32)}
+	given := slices.DeleteFunc([]bool{c.ToTime != "", c.ToLSN != "", c.ToName != "", c.BeforeXID != 0}, func(set bool) bool { return !set })
+	switch {
+	case len(given) > 1:
+		err = errors.New("set only one of to_time, to_lsn, to_name and before_xid")
+	case c.BeforeXID < 0:
+		err = errors.New("before_xid is negative: write a transaction ID like 7421")
+	case c.ToTime != "":
+		t.Time, err = restore.ParseTime(c.ToTime, time.Now())
+	case c.ToLSN != "":
+		if t.LSN, err = xlog.ParseLSN(c.ToLSN); t.LSN == 0 {
+			err = errors.New("invalid to_lsn: write an LSN like 0/3000148")
+		}
+	}
+	return o, t, err
+}
+
+// RestoreFirst restores the first data directory of a new cluster. The directory appears only
+// when it is complete, so an interrupted restore starts over.
+func (s *Service) RestoreFirst(ctx context.Context, c config.FromArchive, tablespacePrefix string, progress archive.ProgressFunc) error {
+	o, target, err := SourceOptions(c)
+	if err != nil {
+		return err
+	}
+	a, err := archive.OpenURL(ctx, o)
+	if err != nil {
+		return err
+	}
+	// This fails early on a directory that the result could not replace.
+	if err := os.Remove(s.DataDir); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return fmt.Errorf("%w: postgres.data must be empty and not a mount point", err)
+	}
+	work := s.DataDir + ".holdfast-restore"
+	leftovers, _ := filepath.Glob(tablespacePrefix + "*")
+	for _, dir := range append(leftovers, work) {
+		if err := os.RemoveAll(dir); err != nil {
+			return err
+		}
+	}
+	_, done, err := s.beginJob(opSeed)
+	if err != nil {
+		return err
+	}
+	defer done()
+	s.Log.Info("restoring the data directory", "archive", a.URL(), "target", target.String())
+	r, err := restore.Run(ctx, a, restore.Options{Dir: work, Target: target, TablespacePrefix: tablespacePrefix, BinDir: s.BinDir, OSUser: s.OSUser, Progress: progress})
+	if err != nil {
+		return err
+	}
+	s.Log.Info("restored the data directory", "backup", r.Backup, "lsn", r.EndLSN, "last_commit", r.LastCommit)
+	if err := os.Rename(work, s.DataDir); err != nil {
+		return err
+	}
+	return atomicfile.SyncDir(filepath.Dir(s.DataDir))
+}
+
+// CheckSource checks that from_archive names an archive with a backup.
+func CheckSource(ctx context.Context, c config.FromArchive) error {
+	o, _, err := SourceOptions(c)
+	if err != nil || o.URL == "" {
+		return err
+	}
+	a, err := archive.OpenURL(ctx, o)
+	if err != nil {
+		return err
+	}
+	catalog, err := a.Load(ctx, 0)
+	if err == nil && len(catalog.Ranges()) == 0 {
+		err = fmt.Errorf("%w in %s", archive.ErrNoBackup, a.URL())
+	}
+	return err
+}

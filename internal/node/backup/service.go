@@ -1,0 +1,186 @@
+// Package backup is the agent's side of archiving. It ships the primary's WAL, holds
+// unarchived WAL on every member, and schedules backups. See DESIGN.md.
+package backup
+
+import (
+	"context"
+	"log/slog"
+	"path/filepath"
+	"reflect"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
+)
+
+var (
+	alarmArchive = alarm.Define("archive-failing")
+	alarmGap     = alarm.Define("archive-gap")
+	alarmCopy    = alarm.Define("archive-copy-failing")
+	alarmBackup  = alarm.Define("backup-failed")
+	alarmVerify  = alarm.Define("backup-verify-failed")
+	alarmCommand = alarm.Define("archive-command-failing")
+)
+
+// Postgres is the local server.
+type Postgres interface {
+	Connect(context.Context) (*pgx.Conn, error)
+	// QuorumLSN returns the end of the WAL that every later primary will have, or 0.
+	QuorumLSN(context.Context, *pgx.Conn, cluster.Register) (cluster.LSN, error)
+	HasArchiveCommand() bool
+	// QueueForArchiver hands a file in pg_wal to the user's archive_command.
+	QueueForArchiver(name string) error
+}
+
+// State is the agent's latest knowledge.
+type State struct {
+	Register cluster.Register
+	Open     bool // this node is the primary, and the quorum has confirmed its epoch
+	Postgres cluster.Postgres
+}
+
+// Options connect a Service to its agent.
+type Options struct {
+	Cluster           string
+	Self              cluster.NodeID
+	Owner             string // see archive.Identity
+	DataDir, StateDir string
+	BinDir, OSUser    string
+
+	Postgres Postgres
+	State    func() State
+	// Send delivers a request to a member's Serve, which may be this one's.
+	Send   func(context.Context, cluster.NodeID, Request) (Response, error)
+	Alarms *alarm.Board
+	Log    *slog.Logger
+}
+
+// Service runs on every member that holds data. Its methods are safe for concurrent use.
+type Service struct {
+	Options
+	wake chan struct{}
+
+	mu       sync.Mutex
+	settings *settings // replaced, never changed
+	term     *term     // nil unless this node archives
+	shared   Shared
+	job      *Job // running on this node
+}
+
+// New returns a service that has not started.
+func New(o Options, c config.Archive) *Service {
+	return &Service{Options: o, wake: make(chan struct{}, 1), settings: newSettings(c)}
+}
+
+// Configure applies a reloaded configuration. A change cancels a running backup.
+func (s *Service) Configure(c config.Archive) {
+	next := newSettings(c)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if next.URL != s.settings.URL {
+		s.shared = Shared{CommandLSN: s.shared.CommandLSN}
+	}
+	if !reflect.DeepEqual(next, s.settings) {
+		s.settings = next
+	}
+	s.Wake()
+}
+
+// Wake reports that State.Open may have changed. It never blocks.
+func (s *Service) Wake() { notify(s.wake) }
+
+const tickInterval = time.Second
+
+// Run works until ctx ends. It does not wait for its goroutines, because a network file
+// system can hang.
+func (s *Service) Run(ctx context.Context) {
+	go s.retainWAL(ctx)
+	for ok := true; ok; ok = wait(ctx, tickInterval, s.wake) {
+		s.reconcile(ctx)
+		s.raiseAlarms()
+	}
+}
+
+// reconcile keeps one term running while this node is the primary. It does no I/O.
+func (s *Service) reconcile(ctx context.Context) {
+	state := s.State()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if t := s.term; t != nil && (!t.matches(state) || t.settings != s.settings) {
+		t.cancel(errTermEnded)
+		s.term = nil
+	}
+	if s.term == nil && state.Open && s.settings.URL != "" {
+		s.term = newTerm(ctx, s, s.settings, state.Register)
+		go s.term.run()
+	}
+}
+
+func (s *Service) raiseAlarms() {
+	var texts map[alarm.Kind]string
+	if _, t := s.current(); t != nil {
+		texts = t.alarms()
+	}
+	for _, kind := range []alarm.Kind{alarmArchive, alarmGap, alarmCopy, alarmBackup, alarmVerify} {
+		s.Alarms.Set(kind, texts[kind])
+	}
+}
+
+func (s *Service) current() (*settings, *term) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.settings, s.term
+}
+
+// share changes what the primary tells the other members.
+func (s *Service) share(change func(*Shared)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	change(&s.shared)
+}
+
+// Busy reports whether a job runs here.
+func (s *Service) Busy() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.job != nil
+}
+
+func (s *Service) walDir() string { return filepath.Join(s.DataDir, "pg_wal") }
+
+// withConn runs fn on a new session.
+func (s *Service) withConn(ctx context.Context, fn func(*pgx.Conn) error) error {
+	c, err := s.Postgres.Connect(ctx)
+	if err != nil {
+		return err
+	}
+	defer closeConn(c.PgConn())
+	return fn(c)
+}
+
+func closeConn(c interface{ Close(context.Context) error }) {
+	ctx, cancel := context.WithTimeout(context.Background(), 200*time.Millisecond)
+	defer cancel()
+	_ = c.Close(ctx)
+}
+
+func notify(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// wait sleeps for d or until wake fires, and reports whether ctx is still live.
+func wait(ctx context.Context, d time.Duration, wake <-chan struct{}) bool {
+	select {
+	case <-ctx.Done():
+	case <-wake:
+	case <-time.After(d):
+	}
+	return ctx.Err() == nil
+}

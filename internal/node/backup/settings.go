@@ -1,0 +1,92 @@
+package backup
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/config"
+)
+
+// settings is one version of the configuration.
+type settings struct {
+	config.Archive
+	policy config.ArchivePolicy
+	files  [][sha256.Size]byte // so that a reload notices new credentials
+}
+
+func newSettings(c config.Archive) *settings {
+	s := &settings{Archive: c}
+	s.policy, _ = c.Policy()
+	for _, path := range []string{c.CredentialsFile, c.CAFile} {
+		data, _ := os.ReadFile(path) // opening the archive reports the error
+		s.files = append(s.files, sha256.Sum256(data))
+	}
+	return s
+}
+
+// ArchiveOptions converts the archive section of node.yaml.
+func ArchiveOptions(c config.Archive) archive.Options {
+	return archive.Options{Options: c.Options, AgeRecipients: c.AgeRecipients, AgeIdentityFile: c.AgeIdentityFile}
+}
+
+func clusterURL(url, name string) string {
+	if url == "" {
+		return ""
+	}
+	return strings.TrimRight(url, "/") + "/" + name
+}
+
+// open opens an archive for writing. It creates a directory archive only on first use:
+// later, a missing directory means an unmounted volume.
+func (s *Service) open(ctx context.Context, o archive.Options) (*archive.Archive, error) {
+	dir := o.Directory()
+	marker := filepath.Join(s.StateDir, fmt.Sprintf("archive-%.8x", sha256.Sum256([]byte(dir))))
+	if _, err := os.Stat(marker); err != nil && dir != "" {
+		if err := os.MkdirAll(dir, 0o755); err != nil {
+			return nil, fmt.Errorf("create the archive directory: %w", err)
+		}
+		if err := atomicfile.Write(marker, []byte(dir+"\n"), 0o600); err != nil {
+			return nil, err
+		}
+	}
+	return archive.Open(ctx, o, s.Cluster)
+}
+
+func sameFileSystem(a, b string) bool {
+	var x, y syscall.Stat_t
+	return syscall.Stat(a, &x) == nil && syscall.Stat(b, &y) == nil && x.Dev == y.Dev
+}
+
+// Check reads the archives that c names, and changes nothing. system is the data directory's
+// identifier, or 0 if there is none yet.
+func Check(ctx context.Context, c *config.Node, owner string, system uint64) error {
+	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
+	defer cancel()
+	check := func(o archive.Options) error {
+		if o.URL == "" {
+			return nil
+		}
+		a, err := archive.Open(ctx, o, c.Cluster)
+		if _, missing := os.Stat(o.Directory()); err != nil || o.Directory() != "" && errors.Is(missing, os.ErrNotExist) {
+			return err
+		}
+		id, err := a.ReadIdentity(ctx)
+		switch {
+		case errors.Is(err, archive.ErrNoArchive):
+			return nil
+		case err == nil && (id.Owner != "" && id.Owner != owner || system != 0 && id.SystemID != system):
+			return fmt.Errorf("%s: %w: use another URL or cluster name", a.URL(), archive.ErrOtherCluster)
+		}
+		return err
+	}
+	return errors.Join(c.At("archive.url", check(ArchiveOptions(c.Archive))), c.At("archive.copy_to", check(archive.Options{Options: c.Archive.CopyTo.Options})))
+}

@@ -1,0 +1,116 @@
+package backup
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+	"github.com/holdfast-db/holdfast/internal/cluster"
+)
+
+// Status describes archiving as one member sees it. The zero value means no archiving.
+type Status struct {
+	URL          string `json:"url,omitempty"` // URL/CLUSTER
+	Location     string `json:"location,omitempty"`
+	CopyURL      string `json:"copy_url,omitempty"`
+	CopyLocation string `json:"copy_location,omitempty"`
+	Command      bool   `json:"archive_command,omitempty"` // the user has one
+	Shared
+	Job *Job `json:"job,omitempty"`
+
+	// Only the primary sets these.
+	LagSeconds *float64  `json:"lag_seconds,omitempty"` // age of the oldest write that waits for upload
+	LagBytes   int64     `json:"lag_bytes,omitempty"`
+	StoredLSN  xlog.LSN  `json:"stored_lsn,omitempty"`
+	LastUpload time.Time `json:"last_upload,omitzero"`
+	Error      string    `json:"error,omitempty"`
+	OnDataDisk bool      `json:"on_data_disk,omitempty"`
+}
+
+// Shared is what standbys copy from the primary, so that a successor knows it during an outage.
+type Shared struct {
+	// Members hold WAL from these positions on. 0 means unknown.
+	ArchivedLSN xlog.LSN `json:"archived_lsn,omitempty"`
+	CommandLSN  xlog.LSN `json:"archive_command_lsn,omitempty"`
+
+	LastCopy time.Time `json:"last_copy,omitzero"` // the copy has all that was archived before
+	Summary
+}
+
+// Summary describes the restorable backups.
+type Summary struct {
+	Backups        int       `json:"backups,omitempty"`
+	LastBackupID   string    `json:"last_backup_id,omitempty"`
+	LastBackup     time.Time `json:"last_backup,omitzero"`
+	NextBackup     time.Time `json:"next_backup,omitzero"`
+	LastVerified   time.Time `json:"last_verified,omitzero"`
+	RestorableFrom time.Time `json:"restorable_from,omitzero"` // the start of the newest range
+	Gaps           int       `json:"gaps,omitempty"`
+}
+
+// Job is a running backup, verification or seed.
+type Job struct {
+	Op   Op             `json:"kind"`
+	Node cluster.NodeID `json:"node"`
+	archive.Progress
+}
+
+// Status returns the current state without any I/O.
+func (s *Service) Status() Status {
+	s.mu.Lock()
+	c, t := s.settings, s.term
+	st := Status{
+		URL: clusterURL(c.URL, s.Cluster), Location: cmp.Or(c.Location, c.Region), Shared: s.shared, Job: s.job,
+		CopyURL: clusterURL(c.CopyTo.URL, s.Cluster), CopyLocation: cmp.Or(c.CopyTo.Location, c.CopyTo.Region),
+	}
+	s.mu.Unlock()
+	st.Command = s.Postgres.HasArchiveCommand()
+	if t != nil {
+		t.describe(&st)
+	}
+	return st
+}
+
+// Member is a data member, for Warnings.
+type Member struct {
+	Name, Zone string
+	Status     *Status // nil if it is unreachable
+}
+
+// Warnings returns the risks in how a cluster archives. st is the cluster's status.
+func Warnings(st Status, members []Member) (warnings []string) {
+	var differing, near []string
+	copyIsNear := st.CopyURL == ""
+	for _, m := range members {
+		if m.Status != nil && (m.Status.URL != st.URL || m.Status.Command != st.Command) {
+			differing = append(differing, m.Name)
+		}
+		if inLocation(m.Zone, st.Location) {
+			near = append(near, m.Name)
+		}
+		copyIsNear = copyIsNear || inLocation(m.Zone, st.CopyLocation)
+	}
+	switch {
+	case st.URL == "" && !st.Command:
+		warnings = append(warnings, "no archive, so there are no backups: set archive.url in node.yaml on every member")
+	case !copyIsNear:
+	case len(near) > 0:
+		warnings = append(warnings, fmt.Sprintf("the archive is in the same location (%s) as %s: move it, or set archive.copy_to", st.Location, strings.Join(near, ", ")))
+	case st.OnDataDisk:
+		warnings = append(warnings, "the archive is on the primary's data disk: move it to another location, or set archive.copy_to")
+	}
+	if len(differing) > 0 {
+		warnings = append(warnings, "archive.url or archive_command differs on "+strings.Join(differing, ", ")+": a failover would interrupt archiving")
+	}
+	return warnings
+}
+
+// inLocation reports whether a zone is location or a part of it, as with fsn1-dc14 in fsn1
+// and eu-west-1a in eu-west-1.
+func inLocation(zone, location string) bool {
+	rest, ok := strings.CutPrefix(strings.ToLower(zone), strings.ToLower(location))
+	return ok && location != "" && (rest == "" || rest[0] == '-' || len(rest) == 1 && rest[0] >= 'a')
+}

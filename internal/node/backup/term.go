@@ -1,0 +1,214 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/ship"
+	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
+)
+
+const (
+	startDelay   = 200 * time.Millisecond // lets clients reconnect first after a failover
+	errorGrace   = 2 * time.Second        // one failed request raises no alarm
+	maxLag       = 10 * time.Second
+	flushTimeout = 2 * time.Second
+)
+
+var errTermEnded = errors.New("the primary or its archive settings changed")
+
+// term is the primary's work in one epoch with one configuration.
+type term struct {
+	service  *Service
+	settings *settings
+	epoch    cluster.Epoch
+	timeline cluster.Timeline
+	began    time.Time
+	ctx      context.Context
+	cancel   context.CancelCauseFunc
+
+	requests requestQueue
+	copyNow  chan struct{}
+
+	mu         sync.Mutex
+	shipper    *ship.Shipper // nil until the archive is open
+	startErr   error
+	onDataDisk bool
+	problems   map[alarm.Kind]string
+}
+
+func newTerm(ctx context.Context, s *Service, c *settings, r cluster.Register) *term {
+	t := &term{service: s, settings: c, epoch: r.Epoch, timeline: r.Timeline, began: time.Now(),
+		copyNow: make(chan struct{}, 1), problems: map[alarm.Kind]string{}}
+	t.requests.wake = make(chan struct{}, 1)
+	t.ctx, t.cancel = context.WithCancelCause(ctx)
+	return t
+}
+
+func (t *term) matches(s State) bool {
+	return s.Open && s.Register.Epoch == t.epoch && s.Register.Timeline == t.timeline
+}
+
+func (t *term) run() {
+	for delay := startDelay; wait(t.ctx, delay, nil); delay = tickInterval {
+		err := t.archive()
+		t.mu.Lock()
+		t.shipper, t.startErr = nil, err
+		t.mu.Unlock()
+	}
+}
+
+// archive runs until the term ends. It returns an error if it cannot start.
+func (t *term) archive() error {
+	ctx, cancel := context.WithCancel(t.ctx)
+	defer cancel()
+	s := t.service
+	a, err := s.open(ctx, ArchiveOptions(t.settings.Archive))
+	if err != nil {
+		return err
+	}
+	id := archive.Identity{Owner: s.Owner}
+	var system int64
+	err = s.withConn(ctx, func(c *pgx.Conn) error {
+		return c.QueryRow(ctx, "SELECT system_identifier, "+segmentSizeSQL+" FROM pg_control_system()").Scan(&system, &id.SegmentSize)
+	})
+	if err != nil {
+		return err
+	}
+	id.SystemID = uint64(system)
+	src := &source{term: t}
+	defer src.close()
+	shipper := ship.New(ship.Config{Archive: a, Source: src, Identity: id, WALDir: s.walDir(),
+		Timeline: t.timeline, Epoch: uint64(t.epoch), Interval: t.settings.policy.Interval, Log: s.Log})
+	onDataDisk := sameFileSystem(t.settings.Directory(), s.DataDir)
+	t.mu.Lock()
+	t.shipper, t.onDataDisk = shipper, onDataDisk
+	t.mu.Unlock()
+	s.Log.Info("archiving WAL", "archive", a.URL(), "epoch", t.epoch, "timeline", t.timeline)
+	go (&scheduler{term: t, archive: a}).run(ctx)
+	if t.settings.CopyTo.URL != "" {
+		go t.keepCopy(ctx, a)
+	}
+	return shipper.Run(ctx)
+}
+
+const segmentSizeSQL = "pg_size_bytes(current_setting('wal_segment_size'))"
+
+func (t *term) shipping() ship.Status {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.shipper == nil {
+		return ship.Status{Err: t.startErr, FailingSince: t.began, Lag: time.Since(t.began)}
+	}
+	return t.shipper.Status()
+}
+
+// failure says why WAL does not reach the archive, or returns "".
+func failure(st ship.Status, now time.Time) string {
+	switch {
+	case st.Err != nil && now.Sub(st.FailingSince) >= errorGrace:
+		return st.Err.Error()
+	case st.Lag < maxLag:
+		return ""
+	case st.SourceErr != nil:
+		return st.SourceErr.Error()
+	}
+	return fmt.Sprintf("uploads are %s behind", st.Lag.Round(time.Second))
+}
+
+func (t *term) describe(out *Status) {
+	st := t.shipping()
+	out.ArchivedLSN = cmp.Or(st.Archived, out.ArchivedLSN)
+	out.LagSeconds, out.StoredLSN, out.LastUpload, out.Error = new(st.Lag.Seconds()), st.Stored, st.LastUpload, failure(st, time.Now())
+	if stored := cmp.Or(st.Stored, out.ArchivedLSN); stored != 0 && stored < st.Durable {
+		out.LagBytes = int64(st.Durable - stored)
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	out.OnDataDisk = t.onDataDisk
+}
+
+// report sets the text of an alarm, or clears it for a nil error.
+func (t *term) report(kind alarm.Kind, err error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if delete(t.problems, kind); err != nil {
+		t.problems[kind] = err.Error()
+	}
+	t.service.Wake()
+}
+
+func (t *term) alarms() map[alarm.Kind]string {
+	why := failure(t.shipping(), time.Now())
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	texts := maps.Clone(t.problems)
+	if why != "" {
+		texts[alarmArchive] = "cannot archive WAL (it is held up to postgres.slot_cap): " + why
+	}
+	return texts
+}
+
+// flush uploads every commit so far.
+func (t *term) flush(ctx context.Context) error {
+	t.mu.Lock()
+	shipper := t.shipper
+	t.mu.Unlock()
+	src := &source{term: t}
+	defer src.close()
+	durable, err := src.DurableLSN(ctx)
+	if err != nil || shipper == nil {
+		return err
+	}
+	return shipper.Flush(ctx, durable)
+}
+
+// source implements ship.Source for one goroutine.
+type source struct {
+	term *term
+	conn *pgx.Conn
+}
+
+func (x *source) DurableLSN(ctx context.Context) (_ xlog.LSN, err error) {
+	s := x.term.service
+	if x.conn == nil {
+		if x.conn, err = s.Postgres.Connect(ctx); err != nil {
+			return 0, err
+		}
+	}
+	state := s.State()
+	if !x.term.matches(state) {
+		return 0, errTermEnded
+	}
+	lsn, err := s.Postgres.QuorumLSN(ctx, x.conn, state.Register)
+	if err != nil {
+		x.close()
+	}
+	return xlog.LSN(lsn), err
+}
+
+func (x *source) SwitchWAL(ctx context.Context) error { return x.term.service.switchWAL(ctx) }
+
+func (x *source) close() {
+	if x.conn != nil {
+		closeConn(x.conn)
+		x.conn = nil
+	}
+}
+
+func (s *Service) switchWAL(ctx context.Context) error {
+	return s.withConn(ctx, func(c *pgx.Conn) error {
+		_, err := c.Exec(ctx, "SELECT pg_switch_wal()")
+		return err
+	})
+}

@@ -1,0 +1,64 @@
+package instance
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+)
+
+// Connect opens an agent session, which the caller must close.
+func (i *Instance) Connect(ctx context.Context) (*pgx.Conn, error) { return i.sessions.connect(ctx) }
+
+// QuorumLSN returns the end of this primary's WAL that the commit quorum has flushed, or 0
+// without a quorum. The quorum must have confirmed r's epoch.
+func (i *Instance) QuorumLSN(ctx context.Context, c *pgx.Conn, r cluster.Register) (cluster.LSN, error) {
+	var local int64
+	var file, ssn string
+	var senders []walsender
+	b := &pgx.Batch{}
+	b.Queue(sendersSQL).Query(func(rows pgx.Rows) (err error) {
+		senders, err = pgx.CollectRows(rows, scanSender)
+		return err
+	})
+	b.Queue(flushedSQL + ", pg_walfile_name(pg_current_wal_insert_lsn())").QueryRow(func(row pgx.Row) error { return row.Scan(&local, &file) })
+	// The SSN is read last. If it is the old one, the positions precede the LSN that a change waits for.
+	b.Queue("SELECT current_setting('synchronous_standby_names')").QueryRow(func(row pgx.Row) error { return row.Scan(&ssn) })
+	if err := c.SendBatch(ctx, b).Close(); err != nil {
+		return 0, err
+	}
+	if !strings.HasPrefix(file, fmt.Sprintf("%08X", uint32(r.Timeline))) {
+		return 0, fmt.Errorf("the server writes segment %s, which is not on timeline %d", file, r.Timeline)
+	}
+	return quorumLSN(i.cfg.Cluster, r, ssn, cluster.LSN(local), senders), nil
+}
+
+// quorumLSN satisfies both the SSN and the cluster state, which differ during a change.
+func quorumLSN(clusterName string, r cluster.Register, ssn string, local cluster.LSN, senders []walsender) cluster.LSN {
+	if ssn == "" && len(r.S) == 0 {
+		return local
+	}
+	var k int
+	if _, err := fmt.Sscanf(ssn, "ANY %d", &k); err != nil {
+		return 0
+	}
+	flushed := map[cluster.Member]cluster.LSN{}
+	for _, x := range senders {
+		m, named := ParseMember(clusterName, x.name)
+		if !named || !x.memberRole || !x.streaming || x.diverged || !strings.Contains(ssn, `"`+x.name+`"`) || len(r.S) > 0 && !r.InS(m) {
+			continue
+		}
+		if other, twice := flushed[m]; !twice || cluster.LSN(x.flush) < other {
+			flushed[m] = cluster.LSN(x.flush)
+		}
+	}
+	if k = max(k, r.K, 1); len(flushed) < k {
+		return 0
+	}
+	return min(local, slices.Sorted(maps.Values(flushed))[len(flushed)-k])
+}

@@ -1,0 +1,64 @@
+package instance
+
+import (
+	"context"
+	"errors"
+	"strconv"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+)
+
+// SeedFunc fills dir from a backup, as pg_basebackup would, and returns where its WAL ends. It
+// returns 0 and no error if there is no backup.
+type SeedFunc func(ctx context.Context, dir, tablespacePrefix string, progress func(done, total int64)) (cluster.LSN, error)
+
+// DataDir returns the data directory, with symbolic links resolved.
+func (i *Instance) DataDir() string { return i.cfg.DataDir }
+
+// TablespacePrefix starts the path of every tablespace that the agent places.
+func (i *Instance) TablespacePrefix() string { return i.cfg.DataDir + tablespaceSuffix }
+
+// fillNewDir seeds newDir from the archive, or else takes a base backup. Only a member's first
+// directory is seeded, so a seed that turns out unusable is replaced by a clone.
+func (rb *rebuilder) fillNewDir(ctx context.Context, at Endpoint, cred Credential, upstream cluster.NodeID, slot string) error {
+	if rb.cfg.Seed != nil && rb.data.currentIncarnation() == 0 {
+		seeded, err := rb.seed(ctx, at, cred, upstream, slot)
+		if seeded {
+			rb.log.Info("seeded the data directory from the archive")
+			return nil
+		}
+		if err != nil {
+			rb.log.Warn("cannot seed from the archive, cloning the primary instead", "error", err)
+			if err := errors.Join(rb.removeLeftovers(), rb.removeUnusedTablespaces()); err != nil {
+				return err
+			}
+		}
+	}
+	return rb.baseBackup(ctx, at, cred, upstream, slot)
+}
+
+func (rb *rebuilder) seed(ctx context.Context, at Endpoint, cred Credential, upstream cluster.NodeID, slot string) (bool, error) {
+	if err := rb.makeDir(rb.newDir(), 0o700); err != nil {
+		return false, err
+	}
+	prefix := rb.cfg.DataDir + tablespaceSuffix + strconv.FormatInt(time.Now().UnixNano(), 36) + "-"
+	end, err := rb.cfg.Seed(ctx, rb.newDir(), prefix, func(done, total int64) {
+		rb.setCloneProgress(&Copy{From: upstream, Archive: true, Done: done, Total: total})
+	})
+	if err != nil || end == 0 {
+		return false, err
+	}
+	c, err := rb.peers.dial(ctx, at, cred, false)
+	if err != nil {
+		return false, err
+	}
+	defer closeConn(c)
+	var kept bool
+	err = c.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1 AND wal_status <> 'lost'
+		AND restart_lsn - '0/0' < $2::bigint + pg_size_bytes(current_setting('wal_segment_size')))`, slot, int64(end)).Scan(&kept)
+	if err == nil && !kept {
+		err = errors.New("the primary does not keep the WAL that follows the archive's")
+	}
+	return kept, err
+}
