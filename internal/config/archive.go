@@ -6,8 +6,11 @@ import (
 	"fmt"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
 	"time"
+
+	"filippo.io/age"
 
 	"github.com/holdfast-db/holdfast/internal/bucket"
 )
@@ -66,9 +69,6 @@ type ArchivePolicy struct {
 func (a Archive) Policy() (ArchivePolicy, error) {
 	const year = 365 * 24 * time.Hour
 	p := ArchivePolicy{Keep: a.Keep, VerifyDir: cmp.Or(a.VerifyDir, "/var/tmp")}
-	if a.Keep < 0 {
-		return p, at("archive.keep", errors.New("use a number of backups, 1 or more"))
-	}
 	if strings.EqualFold(a.KeepFor, "forever") {
 		p.Keep, a.KeepFor = 0, ""
 	} else if a.Keep == 0 && a.KeepFor == "" {
@@ -121,6 +121,10 @@ func (n *Node) validateArchive() error {
 	switch p, _ := a.Policy(); {
 	case err != nil || a.URL == "":
 		return err
+	case a.Keep < 1 && n.source.has("archive.keep"):
+		return at("archive.keep", errors.New("use 1 or more backups; to keep all, set keep_for: forever"))
+	case slices.ContainsFunc(a.AgeRecipients, invalidRecipient):
+		return at("archive.age_recipients", errors.New("use the public key (age1...) that age-keygen prints"))
 	case same(a.CopyTo.Options, ""):
 		return at("archive.copy_to", errors.New("this is the archive itself; use another bucket"))
 	case same(from.Options, "/"+n.Cluster):
@@ -152,6 +156,11 @@ func (n *Node) validateReplicationPort() error {
 		return at("postgres.replication_port", errors.New("use a port that neither Postgres nor the agent uses, such as 5433"))
 	}
 	return nil
+}
+
+func invalidRecipient(key string) bool {
+	_, err := age.ParseRecipients(strings.NewReader(key))
+	return err != nil
 }
 
 func absolute(key, path string) error {

@@ -1,0 +1,54 @@
+package config
+
+import (
+	"strings"
+	"testing"
+	"time"
+)
+
+const nodeWithoutArchive = `cluster: shop
+node: a
+state: /state
+run: /run/shop
+identity: /etc/shop
+members: [{name: a, address: "10.0.0.1:7400", postgres: "10.0.0.1:5432"}]
+postgres: {data: /data}
+`
+
+func TestArchiveRetention(t *testing.T) {
+	for text, want := range map[string][2]int{ // backups, days
+		"s3://b": {2, 14},
+		"{url: s3://b, keep: 5, copy_to: s3://c}":   {5, 0},
+		"{url: s3://b, keep_for: 30 days}":          {0, 30},
+		"{url: s3://b, keep: 5, keep_for: Forever}": {0, 0},
+	} {
+		n, err := ParseNode("node.yaml", []byte(nodeWithoutArchive+"archive: "+text))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if p, _ := n.Archive.Policy(); n.Archive.URL != "s3://b" || [2]int{p.Keep, int(p.KeepFor / (24 * time.Hour))} != want {
+			t.Errorf("%s: %+v", text, p)
+		}
+	}
+}
+
+func TestInvalidArchive(t *testing.T) {
+	for text, want := range map[string]string{
+		"{region: x}":                         "missing",
+		"gs://b":                              "s3://bucket/prefix",
+		"file:///data/backups":                "would delete",
+		"{url: s3://b, interval: 250}":        "archive.interval",
+		"{url: s3://b, keep_for: off}":        "forever",
+		"{url: s3://b, keep: -1}":             "archive.keep",
+		"{url: s3://b, keep: 0}":              "archive.keep",
+		"{url: s3://b, backup_at: '25:00'}":   "02:30",
+		"{url: s3://b, credentials_file: x}":  "absolute path",
+		"{url: s3://b, copy_to: s3://b/}":     "the archive itself",
+		"{url: s3://b, age_recipients: age1}": "age-keygen",
+		"s3://b\nfrom_archive: s3://b/shop":   "cannot write to the archive that it restores",
+	} {
+		if _, err := ParseNode("node.yaml", []byte(nodeWithoutArchive+"archive: "+text)); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got %v, want %q", text, err, want)
+		}
+	}
+}

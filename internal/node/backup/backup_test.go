@@ -1,0 +1,67 @@
+package backup
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+	"github.com/holdfast-db/holdfast/internal/config"
+)
+
+func TestNextBackup(t *testing.T) {
+	for _, c := range []struct{ every, at, last, want string }{
+		{"", "", "2026-03-04 15:10:00", "2026-03-05 15:10:00"},
+		{"", "02:30", "2026-03-04 01:00:00", "2026-03-04 02:30:00"},
+		{"", "02:30", "2026-03-04 02:30:01", "2026-03-05 02:30:00"},
+		{"", "02:30", "2026-03-04 02:29:55", "2026-03-05 02:30:00"}, // a standby's slow clock
+		{"6h", "20:00", "2026-03-04 03:00:00", "2026-03-04 08:00:00"},
+		{"7d", "2:00", "2026-03-04 03:00:00", "2026-03-09 02:00:00"}, // a Monday
+		{"off", "", "2026-03-04 03:00:00", "0001-01-01 00:00:00"},
+	} {
+		p, err := config.Archive{BackupEvery: c.every, BackupAt: c.at}.Policy()
+		last, _ := time.Parse(time.DateTime, c.last)
+		if got := nextBackup(p, last).Format(time.DateTime); err != nil || got != c.want {
+			t.Errorf("%+v: got %s, %v", c, got, err)
+		}
+	}
+}
+
+func TestBacklogIncludesSkippedTimelines(t *testing.T) {
+	const size = 16 << 20
+	h := xlog.History{{Timeline: 1}, {Timeline: 2, Fork: 3*size + 100}, {Timeline: 4, Fork: 5*size + 100}}
+	for from, want := range map[xlog.LSN][]string{
+		2 * size: {"00000002.history", "00000003.history", "000000010000000000000002", "000000020000000000000003", "000000020000000000000004"},
+		5 * size: {"00000003.history"},
+		6 * size: nil,
+	} {
+		if got := backlog(h, from, size); !slices.Equal(got, want) {
+			t.Errorf("from %s: got %v, want %v", from, got, want)
+		}
+	}
+}
+
+func TestWarnings(t *testing.T) {
+	for _, c := range []struct {
+		st         Status
+		zone, want string
+	}{
+		{Status{}, "", "no archive"},
+		{Status{Command: true}, "", ""},
+		{Status{URL: "u"}, "", ""},
+		{Status{URL: "u", Location: "FSN1"}, "fsn1-dc14", "same location"},
+		{Status{URL: "u", Location: "eu-west-1"}, "eu-west-1a", "same location"},
+		{Status{URL: "u", Location: "dc1"}, "dc12", ""},
+		{Status{URL: "u", Location: "fsn1", CopyURL: "v", CopyLocation: "hel1"}, "fsn1", ""},
+		{Status{URL: "u", Location: "fsn1", CopyURL: "v", CopyLocation: "fsn1"}, "fsn1", "same location"},
+	} {
+		got := strings.Join(Warnings(c.st, []Member{{"a", c.zone, &c.st}, {"down", "", nil}}), "\n")
+		if !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
+			t.Errorf("%+v: got %q", c, got)
+		}
+	}
+	if got := Warnings(Status{URL: "u"}, []Member{{Name: "b", Status: &Status{}}}); len(got) != 1 || !strings.Contains(got[0], "differs on b") {
+		t.Errorf("a member without the archive: %q", got)
+	}
+}
