@@ -112,10 +112,11 @@ func (en *env) libraryMissing(name, searchPath string) bool {
 
 // checkEditedHBA finds invalid rules that someone added to the generated pg_hba.conf files.
 func (en *env) checkEditedHBA() error {
+	generated := hbaText(accessOpen, nil, false)
 	for _, path := range []string{en.hbaPath(), filepath.Join(en.cfg.DataDir, "pg_hba.conf")} {
 		text, _ := en.readAsPostgres(path)
 		for n, line := range strings.Split(string(text), "\n") {
-			if strings.Contains(line, "map="+identMap) || strings.HasSuffix(line, " reject") {
+			if strings.Contains(generated, "\n"+line+"\n") || strings.Contains(line, "map="+identMap) || strings.HasSuffix(line, " reject") {
 				continue // generated, and not allowed as a user's rule
 			}
 			if why, _ := hba.Check(line); why != "" {
