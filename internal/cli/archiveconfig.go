@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"path/filepath"
@@ -49,6 +50,15 @@ func (f *archiveFlags) resolved() (archive.Options, error) {
 	o.CAFile, o.CredentialsFile, o.Profile = cmp.Or(o.CAFile, a.CAFile), cmp.Or(o.CredentialsFile, a.CredentialsFile), cmp.Or(o.Profile, a.Profile)
 	o.AgeIdentityFile = cmp.Or(o.AgeIdentityFile, a.AgeIdentityFile)
 	return o, nil
+}
+
+// openCurrent is open for a restore. On a member it first brings the archive up to date.
+func (f *archiveFlags) openCurrent(ctx context.Context) (*archive.Archive, error) {
+	a, err := f.open(ctx)
+	if c, noConfig := f.configured(); err == nil && noConfig == nil && c.Cluster == a.Cluster {
+		flushArchive(ctx, c)
+	}
+	return a, err
 }
 
 // retention returns that of node.yaml, unless --from is given.

@@ -3,6 +3,7 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"net/http"
@@ -12,7 +13,9 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 )
 
@@ -57,6 +60,14 @@ func newBackupCreateCmd(env Env) *cobra.Command {
 	f.flags(cmd)
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
+}
+
+// flushArchive asks a running cluster to archive its latest commits. The cluster may be down,
+// so a failure is no error.
+func flushArchive(ctx context.Context, c *config.Node) {
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+	defer cancel()
+	_ = admin.Client{Socket: node.AdminSocket(c.Run)}.Call(ctx, http.MethodPost, backup.Path, backup.Request{Op: backup.OpFlush}, &backup.Response{})
 }
 
 // archiveSummary returns the lines of `status` about the archive.

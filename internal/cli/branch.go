@@ -60,7 +60,7 @@ func (f *branchFlags) createCmd() *cobra.Command {
 		Example: `  holdfast branch create before-drop --from s3://backups/pg/shop --to-time "10 minutes ago"`,
 		Args:    wantArgs(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			a, err := from.open(cmd.Context())
+			a, err := from.openCurrent(cmd.Context())
 			if err != nil {
 				return err
 			}

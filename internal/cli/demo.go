@@ -22,7 +22,7 @@ import (
 )
 
 func newClusterDemoCmd(env Env) *cobra.Command {
-	var o localcluster.Options
+	o := localcluster.Options{Archive: true}
 	cmd := &cobra.Command{
 		Use:   "demo",
 		Short: "Run a three-node cluster on this machine",
@@ -124,6 +124,8 @@ Things to try (the primary is %[6]s):
   holdfast switchover
   # Stop Postgres on one node and start it again.
   holdfast fence c; holdfast unfence c
+  # Show the times that the archive can restore.
+  holdfast backup list
 
 Ctrl-C stops the cluster and %[7]s.
 `, renderStatus(s, time.Now(), false), c.Nodes[0].ConfigFile(), c.PassFile(), alias, filepath.Join(c.Dir, s.Primary), s.Primary, files)

@@ -3,6 +3,7 @@
 package cli
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"runtime"
@@ -60,5 +61,7 @@ func orderCmds(Env) (cmds []*cobra.Command) {
 	}
 	return cmds
 }
+
+func flushArchive(context.Context, *config.Node) {}
 
 func checkRules(*config.Node) error { return errors.ErrUnsupported }

@@ -114,7 +114,7 @@ It needs no running cluster and changes none. If it fails, it removes what it wr
 			if o.Dir == "" {
 				return errors.New("name a new or empty directory with --to DIR")
 			}
-			a, err := from.open(cmd.Context())
+			a, err := from.openCurrent(cmd.Context())
 			if err != nil {
 				return err
 			}

@@ -1,7 +1,6 @@
 package config
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"path/filepath"
@@ -23,7 +22,7 @@ type Archive struct {
 	AgeRecipients   []string `yaml:"age_recipients,omitempty"`
 	AgeIdentityFile string   `yaml:"age_identity_file,omitempty"`
 
-	// Policy parses these and fills in the defaults.
+	// Policy parses these.
 	Interval    string `yaml:"interval,omitempty"`
 	BackupEvery string `yaml:"backup_every,omitempty"`
 	BackupAt    string `yaml:"backup_at,omitempty"`
@@ -65,14 +64,26 @@ type ArchivePolicy struct {
 	KeepFor                  time.Duration
 }
 
+func (a *Archive) setDefaults() {
+	setDefault(&a.Interval, "250ms")
+	setDefault(&a.BackupEvery, "24h")
+	setDefault(&a.VerifyEvery, "off")
+	setDefault(&a.VerifyDir, "/var/tmp")
+	if a.Keep == 0 && a.KeepFor == "" {
+		a.Keep, a.KeepFor = 2, "14d"
+	}
+	if a.CopyTo.URL != "" {
+		setDefault(&a.CopyTo.Interval, "1min")
+	}
+}
+
 // Policy returns the schedule and retention. It cannot fail for a parsed file.
 func (a Archive) Policy() (ArchivePolicy, error) {
 	const year = 365 * 24 * time.Hour
-	p := ArchivePolicy{Keep: a.Keep, VerifyDir: cmp.Or(a.VerifyDir, "/var/tmp")}
+	a.setDefaults()
+	p := ArchivePolicy{Keep: a.Keep, VerifyDir: a.VerifyDir}
 	if strings.EqualFold(a.KeepFor, "forever") {
 		p.Keep, a.KeepFor = 0, ""
-	} else if a.Keep == 0 && a.KeepFor == "" {
-		p.Keep, a.KeepFor = 2, "14d"
 	}
 	for _, f := range []struct {
 		key, text   string
@@ -81,9 +92,9 @@ func (a Archive) Policy() (ArchivePolicy, error) {
 		optional    bool
 		advice      string
 	}{
-		{"interval", cmp.Or(a.Interval, "250ms"), &p.Interval, 10 * time.Millisecond, time.Minute, false, "10ms to 1min"},
-		{"copy_to.interval", cmp.Or(a.CopyTo.Interval, "1min"), &p.CopyInterval, time.Second, 24 * time.Hour, false, "1s to 24h"},
-		{"backup_every", cmp.Or(a.BackupEvery, "24h"), &p.BackupEvery, time.Second, year, true, "1s to 365d, or off"},
+		{"interval", a.Interval, &p.Interval, 10 * time.Millisecond, time.Minute, false, "10ms to 1min"},
+		{"copy_to.interval", a.CopyTo.Interval, &p.CopyInterval, time.Second, 24 * time.Hour, false, "1s to 24h"},
+		{"backup_every", a.BackupEvery, &p.BackupEvery, time.Second, year, true, "1s to 365d, or off"},
 		{"verify_every", a.VerifyEvery, &p.VerifyEvery, time.Second, year, true, "1s to 365d, or off"},
 		{"keep_for", a.KeepFor, &p.KeepFor, time.Second, 100 * year, false, "a period such as 14d, or forever"},
 	} {

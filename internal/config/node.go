@@ -34,8 +34,8 @@ type Node struct {
 	Timing   Timing   `yaml:"timing"`
 	Hooks    Hooks    `yaml:"hooks"`
 
-	Archive     Archive     `yaml:"archive" config:"url"`
-	FromArchive FromArchive `yaml:"from_archive" config:"url"` // read at bootstrap
+	Archive     Archive     `yaml:"archive,omitempty" config:"url"`
+	FromArchive FromArchive `yaml:"from_archive,omitempty" config:"url"` // read at bootstrap
 
 	source *source
 }
@@ -60,7 +60,7 @@ type Postgres struct {
 	HBA      []string          `yaml:"hba"`      // lines of pg_hba.conf, applied while client access is open
 	SlotCap  string            `yaml:"slot_cap"` // how much WAL a slot may hold back; default 10GB
 
-	ReplicationPort int       `yaml:"replication_port"` // for external replication clients; 0 is off
+	ReplicationPort int       `yaml:"replication_port,omitempty"` // for external replication clients; 0 is off
 	TLS             ServerTLS `yaml:"tls"`
 }
 
@@ -120,6 +120,9 @@ func ParseNode(file string, data []byte) (*Node, error) {
 	setDefault(&n.Timing.Remove, "2s")
 	if err := n.validate(); err != nil {
 		return nil, src.locate(err)
+	}
+	if n.Archive.URL != "" {
+		n.Archive.setDefaults()
 	}
 	return &n, nil
 }

@@ -43,14 +43,14 @@ groups:
           summary: "{{ $labels.cluster }} has no synchronous standby. Losing the primary would lose commits."
 
       - alert: HoldfastCriticalAlarm
-        expr: holdfast_alarm{kind=~"stalled|no-register|no-promotion|cannot-lead|amnesiac|disk|duplicate-name|hook-failed|server-cert"} == 1
+        expr: holdfast_alarm{kind=~"stalled|no-register|no-promotion|cannot-lead|amnesiac|disk|duplicate-name|hook-failed|server-cert|archive-failing|archive-gap|archive-command-failing"} == 1
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.cluster }}/{{ $labels.node }} has the alarm {{ $labels.kind }}. Run `holdfast status`."
 
       - alert: HoldfastAlarm
-        expr: holdfast_alarm{kind!~"stalled|no-register|no-promotion|cannot-lead|amnesiac|disk|duplicate-name|hook-failed|server-cert|degraded|failover-not-ready"} == 1
+        expr: holdfast_alarm{kind!~"stalled|no-register|no-promotion|cannot-lead|amnesiac|disk|duplicate-name|hook-failed|server-cert|archive-failing|archive-gap|archive-command-failing|degraded|failover-not-ready"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:

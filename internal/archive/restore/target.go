@@ -177,7 +177,7 @@ func (p *planner) locateTime(ctx context.Context) (stop xlog.LSN, err error) {
 	case len(gaps) > 0:
 		return 0, p.gapError(b, gaps[0])
 	}
-	return 0, p.unreachable("the archive has no commit after that time (omit the target to restore the latest commit)")
+	return 0, p.unreachable("the archive has no commit after that time (omit the target to restore the latest commit; if the cluster is running, retry in a minute)")
 }
 
 // locateRecord searches the WAL after each backup, newest first.

@@ -48,7 +48,7 @@ func TestArchiveAddedToRunningCluster(t *testing.T) {
 	c.Primary().Kill()
 	load.Verify()
 	c.awaitArchived()
-	c.checkRestore(load.Acks())
+	c.checkRestore(load.Acks(), "--to-time", time.Now().Format(time.RFC3339Nano)) // after the last write
 }
 
 func TestBucketOutage(t *testing.T) {

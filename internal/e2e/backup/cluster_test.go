@@ -116,7 +116,7 @@ func (c fixture) failOver() (old *clustertest.Node) {
 // checkRestore checks that a branch has the acknowledged writes.
 func (c fixture) checkRestore(acks []clustertest.Ack, flags ...string) {
 	c.t.Helper()
-	n := c.Nodes[0]
+	n := c.Primary()
 	dir := "--dir=" + filepath.Join(n.Dir(), "branches")
 	var b branch.Branch
 	c.must(json.Unmarshal([]byte(n.MustRun(append([]string{"branch", "create", "check", "--json", dir}, flags...)...)), &b))

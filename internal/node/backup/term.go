@@ -159,14 +159,21 @@ func (t *term) alarms() map[alarm.Kind]string {
 	return texts
 }
 
-// flush uploads every commit so far.
+// flush uploads every commit so far. It adds one, which proves to a restore that the archive
+// covers the present time.
 func (t *term) flush(ctx context.Context) error {
 	t.mu.Lock()
 	shipper := t.shipper
 	t.mu.Unlock()
 	src := &source{term: t}
 	defer src.close()
-	durable, err := src.DurableLSN(ctx)
+	var marker, durable xlog.LSN
+	err := t.service.withConn(ctx, func(c *pgx.Conn) error {
+		return c.QueryRow(ctx, "SELECT (pg_logical_emit_message(true, 'holdfast', '') - '0/0')::bigint").Scan(&marker)
+	})
+	for ; err == nil && durable <= marker; wait(ctx, 5*time.Millisecond, nil) {
+		durable, err = src.DurableLSN(ctx)
+	}
 	if err != nil || shipper == nil {
 		return err
 	}

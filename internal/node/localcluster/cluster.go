@@ -33,6 +33,7 @@ const (
 type Options struct {
 	Dir        string             // default: a new temporary directory; one left by Keep is resumed
 	Keep       bool               // Stop keeps Dir
+	Archive    bool               // a new cluster archives to Dir/archive
 	Port       int                // first of PortSpan ports; default: a free range
 	Profile    string             // timing profile
 	User       string             // runs Postgres when the caller is root; default postgres
@@ -86,6 +87,9 @@ func Start(ctx context.Context, o Options) (_ *Cluster, err error) {
 	if err := c.ensureRole(ctx); err != nil {
 		return nil, fmt.Errorf("create the client role: %w", err)
 	}
+	if err := c.awaitBackup(ctx); err != nil {
+		return nil, err
+	}
 	return c, nil
 }
 
@@ -125,6 +129,19 @@ func (c *Cluster) DSN() (string, error) {
 		return "", err
 	}
 	return s + "&password=" + c.Password, nil
+}
+
+// ArchiveDir returns the directory of the archive, if Options.Archive is set.
+func (c *Cluster) ArchiveDir() string { return filepath.Join(c.Dir, "archive") }
+
+// awaitBackup waits for the first backup, so that every later write can be restored.
+func (c *Cluster) awaitBackup(ctx context.Context) error {
+	for deadline := time.Now().Add(readyTimeout); time.Now().Before(deadline) && ctx.Err() == nil; time.Sleep(pollInterval) {
+		if s, err := c.Status(ctx); err == nil && (s.Archive.URL == "" || s.Archive.Backups > 0) {
+			return nil
+		}
+	}
+	return cmp.Or(context.Cause(ctx), errors.New("the first backup did not finish: run `holdfast cluster demo --keep` and read each node's agent.log"))
 }
 
 // PassFile returns the path of a PGPASSFILE for Role.

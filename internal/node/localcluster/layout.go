@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"net/url"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -76,7 +77,7 @@ func (c *Cluster) prepare() error {
 		return err
 	}
 	marker := filepath.Join(c.Dir, markerFile)
-	c.created = append(c.created, marker, filepath.Join(c.Dir, "etc"), c.PassFile())
+	c.created = append(c.created, marker, filepath.Join(c.Dir, "etc"), c.PassFile(), c.ArchiveDir())
 	kept, err := os.ReadFile(marker)
 	resumed := err == nil
 	if resumed {
@@ -160,6 +161,9 @@ func (c *Cluster) configure() error {
 			Layout: clustergen.Layout{Etc: filepath.Dir(n.ConfigFile()), State: filepath.Join(n.Dir, "state"), Run: n.runDir(), Data: n.DataDir(),
 				Bin: c.o.BinDir, User: c.o.User, HTTPPort: port + httpOffset},
 		})
+	}
+	if c.o.Archive {
+		s.Archive.URL = (&url.URL{Scheme: "file", Path: c.ArchiveDir()}).String()
 	}
 	return s.Write(filepath.Join(c.Dir, "etc"))
 }
