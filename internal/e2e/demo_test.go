@@ -139,6 +139,8 @@ func TestDemo(t *testing.T) {
 		t.Errorf("of the first row there are %q, %v", rows, err)
 	}
 	b.run("cluster", "demo", "--dir", dir, "--port", strconv.Itoa(port)).want(t, 4, "in use")
+	b.well()
+	undoDropTable(t, b, port+7)
 	twin(t, b, dir, port)
 	orders(t, b, dir)
 	if err := cmd.Process.Signal(syscall.SIGINT); err != nil {
