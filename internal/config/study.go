@@ -67,6 +67,7 @@ type Experiment struct {
 	Promote      []bool   `yaml:"promote"`                  // freeze, partition: whether a standby is promoted meanwhile; one group each; default both
 	Ways         []string `yaml:"ways" config:"keyword"`    // partition: both, from-primary, to-primary; one group each; default all
 	Order        []string `yaml:"order" config:"keyword"`   // all-off: in which hosts come back: stalest-first, seeded; one group each; default both
+	DBA          bool     `yaml:"dba,omitempty"`            // nemesis: add a DBA's actions, on setups that support them
 }
 
 // Limits of a study's values; they keep a typing error from filling a disk.

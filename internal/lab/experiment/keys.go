@@ -30,5 +30,5 @@ var drillKeys = map[string][]string{
 	"disk-full":      {"hold"},
 	"disk-hang":      {"hold"},
 	"cancel-storm":   {"hold"},
-	"nemesis":        {"hold"},
+	"nemesis":        {"hold", "dba"},
 }

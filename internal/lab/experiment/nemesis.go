@@ -25,7 +25,13 @@ func nemesis() drill {
 			if on.Heals == 0 {
 				return nil
 			}
-			return held(spec, on)
+			groups := held(spec, on)
+			if spec.DBA {
+				if s, ok := on.New().(setup.Administered); ok && len(s.DBAActions()) > 0 {
+					groups[0]["dba"] = true
+				}
+			}
+			return groups
 		},
 		takes: lasting,
 		fault: func(Params) setup.Fault { return setup.Nemesis }, power: true, silent: true,
@@ -69,6 +75,12 @@ func strikeNemesis(ctx context.Context, t *trial) (err error) {
 		}
 	}()
 	plan := planNemesis(t.env.Seed, seconds(t.num("hold_s")), len(w.hosts), seconds(t.num("heals_s")))
+	dbaCtx, abortDBA := context.WithCancel(ctx)
+	admin := startDBA(dbaCtx, t)
+	defer func() {
+		abortDBA()
+		<-admin.done
+	}()
 	began := time.Now()
 	for _, m := range moments(plan) {
 		if wait := m.at - time.Since(began); wait > 0 {
@@ -89,18 +101,20 @@ func strikeNemesis(ctx context.Context, t *trial) (err error) {
 		}
 	}
 	healing := time.Now()
+	admin.stop()
 	if err := w.healAll(ctx); err != nil {
 		return err
 	}
 	t.struck(healing, time.Now())
 	t.span("all faults ended", healing, time.Time{})
-	t.extra = w.metrics()
 	err = t.recover(ctx, func(ctx context.Context) (setup.Recovery, error) {
 		rec, err := c.Settle(ctx, healing)
 		// Who is the primary may have become it long before all was healed.
 		rec.Promoted, rec.Detected = time.Time{}, time.Time{}
 		return rec, err
 	})
+	admin.report(w)
+	t.extra = w.metrics()
 	if err != nil {
 		return err
 	}

@@ -6,6 +6,9 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
 // TestPlanNemesis: every plan ends in time, never has more than two faults at
@@ -74,5 +77,34 @@ func TestPlanNemesisIsVaried(t *testing.T) {
 	}
 	if roles[0] < n/3 || roles[0] > 2*n/3 || over < n/20 || n < 300 {
 		t.Errorf("%d faults in an hour, %d at the primary, %d overlapping", n, roles[0], over)
+	}
+}
+
+func TestPlanDBA(t *testing.T) {
+	actions := []string{"a", "b", "c"}
+	draw := func(seed uint64) []dbaTurn { return planDBA(seed, actions, time.Minute, 5*time.Second) }
+	if !slices.Equal(draw(1), draw(1)) || slices.Equal(draw(1), draw(2)) {
+		t.Error("the plan is not a function of the seed")
+	}
+	for round := range slices.Chunk(draw(1), len(actions)) {
+		for _, action := range actions {
+			if !slices.ContainsFunc(round, func(turn dbaTurn) bool { return turn.action == action }) {
+				t.Errorf("round %v lacks %s", round, action)
+			}
+		}
+	}
+}
+
+func TestDBAOnlyWhereAskedAndSupported(t *testing.T) {
+	for _, name := range []string{"holdfast", "patroni"} {
+		kind, err := setup.Find(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, asked := range []bool{false, true} {
+			if _, got := nemesis().groups(config.Experiment{DBA: asked}, kind)[0]["dba"]; got != (asked && name == "holdfast") {
+				t.Errorf("%s with dba: %v has a DBA: %v", name, asked, got)
+			}
+		}
 	}
 }

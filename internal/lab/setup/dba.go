@@ -1,0 +1,132 @@
+package setup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/holdfast-db/holdfast/internal/lab/place"
+)
+
+// Administered is a setup that claims to survive the ordinary actions and mistakes of a DBA.
+// Its methods may run while another goroutine injects faults.
+type Administered interface {
+	// DBAActions returns the names of the actions, sorted.
+	DBAActions() []string
+	// DoDBA performs an action and returns the host's name. After an error it may have had effect.
+	DoDBA(ctx context.Context, action string) (host string, err error)
+	// UndoDBA reverts an action wherever it has spread. It can be repeated.
+	UndoDBA(ctx context.Context, action string) error
+}
+
+type dbaStep func(context.Context, *member) error
+
+type dbaAction struct {
+	onStandby     bool
+	do            dbaStep
+	undoOnPrimary dbaStep
+	undoOnAll     dbaStep // a rewind or clone copies files to other hosts
+}
+
+func dbaSQL(statements ...string) dbaStep {
+	return func(ctx context.Context, m *member) error { return m.pg.Exec(ctx, statements...) }
+}
+
+// dbaShell runs a script in the data directory, if there is one.
+func dbaShell(script string) dbaStep {
+	return func(ctx context.Context, m *member) error {
+		_, err := m.host.Run(ctx, place.Cmd{Path: "/bin/sh", Args: []string{"-ec", `[ -d "$0" ] || exit 0; cd "$0"; ` + script, m.pg.DataDir}})
+		return err
+	}
+}
+
+// editConf applies a sed script to postgresql.conf so that a power cut cannot tear the file.
+func editConf(script string) string {
+	return `f=postgresql.conf; cp -p $f ../$f.lab; sed '` + script + `' $f > ../$f.lab; sync ../$f.lab; mv ../$f.lab $f; sync .`
+}
+
+// dbaActions lacks DROP DATABASE postgres, because the ledger is in that database.
+func (p *holdfastCluster) dbaActions() map[string]dbaAction {
+	return map[string]dbaAction{
+		"serializable": {
+			do:            dbaSQL("ALTER ROLE ALL SET default_transaction_isolation = serializable"),
+			undoOnPrimary: dbaSQL("ALTER ROLE ALL RESET default_transaction_isolation", canary),
+		},
+		"kill-sessions": {do: dbaSQL(`SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+			WHERE pid <> pg_backend_pid() AND backend_type IN ('client backend', 'walsender')`)},
+		"bulk-load": {
+			do:            dbaSQL("CREATE TABLE dba_bulk AS SELECT repeat('x', 1000) FROM generate_series(1, 20000)"),
+			undoOnPrimary: dbaSQL("DROP TABLE IF EXISTS dba_bulk", canary),
+		},
+		"user-slot": {
+			do:        dbaSQL("SELECT pg_create_physical_replication_slot('barman_1', true)"),
+			undoOnAll: dbaSQL("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = 'barman_1'"),
+		},
+		"raise-limit":     {do: p.raiseLimit},
+		"promote-standby": {onStandby: true, do: dbaSQL("SELECT pg_promote(false)")},
+		"standby-query":   {onStandby: true, do: dbaSQL("SELECT pg_sleep(2) FROM pg_class LIMIT 1")},
+		"config-typo": {
+			do:        dbaShell(editConf("1i work_mem = x")),
+			undoOnAll: dbaShell("grep -q '^work_mem = x' postgresql.conf || exit 0; " + editConf("/^work_mem = x/d")),
+		},
+		"unreadable-file": {
+			do:        dbaShell("umask 777; cat postgresql.conf > postgresql.conf.bak"),
+			undoOnAll: dbaShell("rm -f postgresql.conf.bak; sync ."),
+		},
+	}
+}
+
+// raiseLimit raises a setting that standbys must match, on the primary only.
+func (p *holdfastCluster) raiseLimit(ctx context.Context, m *member) error {
+	alter, err := m.pg.QueryText(ctx, "SELECT 'ALTER SYSTEM SET max_locks_per_transaction = ' || current_setting('max_locks_per_transaction')::int + 1")
+	if err == nil {
+		err = m.pg.Exec(ctx, alter)
+	}
+	if err == nil {
+		_, err = m.host.Run(ctx, place.Cmd{Path: "holdfast", Args: []string{"restart", "--config", p.conf(m)}})
+	}
+	return err
+}
+
+func (c *healing) dbaActions() map[string]dbaAction {
+	if p, ok := c.product.(*holdfastCluster); ok {
+		return p.dbaActions()
+	}
+	return nil
+}
+
+func (c *healing) DBAActions() []string { return slices.Sorted(maps.Keys(c.dbaActions())) }
+
+func (c *healing) DoDBA(ctx context.Context, action string) (string, error) {
+	a, role := c.dbaActions()[action], "primary"
+	if a.onStandby {
+		role = "replica"
+	}
+	return c.onRole(ctx, role, a.do)
+}
+
+func (c *healing) UndoDBA(ctx context.Context, action string) (err error) {
+	a := c.dbaActions()[action]
+	if a.undoOnPrimary != nil {
+		_, err = c.onRole(ctx, "primary", a.undoOnPrimary)
+	}
+	if a.undoOnAll != nil {
+		err = errors.Join(err, c.each(c.members, func(m *member) error { return a.undoOnAll(ctx, m) }))
+	}
+	return err
+}
+
+// onRole asks the agents for the role, because c.primary belongs to the other goroutine.
+func (c *healing) onRole(ctx context.Context, role string, step dbaStep) (host string, err error) {
+	for _, m := range c.members {
+		limited, cancel := context.WithTimeout(ctx, askDeadline)
+		err := ask(limited, m.host, c.product.health(m), "/"+role)
+		cancel()
+		if err == nil {
+			return m.host.Name(), step(ctx, m)
+		}
+	}
+	return "", fmt.Errorf("no %s answers", role)
+}
