@@ -36,21 +36,30 @@ groups:
           summary: "{{ $labels.cluster }} could not fail over now. `holdfast status` gives the reason."
 
       - alert: HoldfastDegraded
-        expr: max by (cluster) (holdfast_alarm{kind="degraded"}) == 1
+        expr: >-
+          max by (cluster) (holdfast_alarm{kind="degraded"}) == 1
+          unless max by (cluster) (holdfast_alarm{kind="failover-not-ready"}) == 0 # no standby is configured
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.cluster }} has no synchronous standby. Losing the primary would lose commits."
 
+      - alert: HoldfastFewerStandbys
+        expr: min by (cluster) (holdfast_sync_members) < max by (cluster) (max_over_time(holdfast_sync_members[1d]))
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.cluster }} has fewer synchronous standbys than within the last day."
+
       - alert: HoldfastCriticalAlarm
-        expr: holdfast_alarm{kind=~"stalled|no-register|no-promotion|cannot-lead|amnesiac|disk|duplicate-name|hook-failed|server-cert|archive-failing|archive-gap|archive-command-failing"} == 1
+        expr: holdfast_alarm{kind=~"stalled|no-register|no-promotion|cannot-lead|amnesiac|disk|duplicate-name|hook-failed|server-cert|archive-gap|backup-verify-failed"} == 1
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.cluster }}/{{ $labels.node }} has the alarm {{ $labels.kind }}. Run `holdfast status`."
 
       - alert: HoldfastAlarm
-        expr: holdfast_alarm{kind!~"stalled|no-register|no-promotion|cannot-lead|amnesiac|disk|duplicate-name|hook-failed|server-cert|archive-failing|archive-gap|archive-command-failing|degraded|failover-not-ready"} == 1
+        expr: holdfast_alarm{kind!~"stalled|no-register|no-promotion|cannot-lead|amnesiac|disk|duplicate-name|hook-failed|server-cert|archive-gap|backup-verify-failed|degraded|failover-not-ready"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -114,3 +123,24 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The {{ $labels.kind }} certificate of {{ $labels.cluster }}/{{ $labels.node }} expires within a week. Run `holdfast status`."
+
+      - alert: HoldfastArchiveLag
+        expr: max by (cluster) (holdfast_archive_lag_seconds) > 900
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The WAL archive of {{ $labels.cluster }} is more than 15 minutes behind."
+
+      - alert: HoldfastBackupTooOld
+        expr: time() - max by (cluster) (holdfast_backup_last_timestamp_seconds) > 2 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.cluster }} has no base backup from the last two days."
+
+      - alert: HoldfastRestartPending
+        expr: max by (cluster) (holdfast_pending_restart) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.cluster }} has changes that need `holdfast restart --rolling`."

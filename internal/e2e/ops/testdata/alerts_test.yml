@@ -53,6 +53,8 @@ tests:
   - interval: 1m
     input_series:
       - {series: 'holdfast_alarm{cluster="c", node="a", kind="degraded"}', values: 0+0x60 1+0x70}
+      - {series: 'holdfast_alarm{cluster="single", kind="degraded"}', values: 1+0x60 1+0x70}
+      - {series: 'holdfast_alarm{cluster="single", kind="failover-not-ready"}', values: 0+0x60 0+0x70}
     alert_rule_test:
       - {alertname: HoldfastDegraded, eval_time: 61m}
       - alertname: HoldfastDegraded
@@ -60,6 +62,17 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c, severity: critical}
             exp_annotations: {summary: "c has no synchronous standby. Losing the primary would lose commits."}
+
+  - interval: 1m
+    input_series:
+      - {series: 'holdfast_sync_members{cluster="c", node="a"}', values: 2+0x60 1+0x70}
+    alert_rule_test:
+      - {alertname: HoldfastFewerStandbys, eval_time: 61m}
+      - alertname: HoldfastFewerStandbys
+        eval_time: 125m
+        exp_alerts:
+          - exp_labels: {cluster: c, severity: warning}
+            exp_annotations: {summary: "c has fewer synchronous standbys than within the last day."}
 
   - interval: 1m
     input_series:
@@ -178,3 +191,36 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c, node: a, kind: ca, severity: critical}
             exp_annotations: {summary: "The ca certificate of c/a expires within a week. Run `holdfast status`."}
+
+  - interval: 1m
+    input_series:
+      - {series: 'holdfast_archive_lag_seconds{cluster="c", node="a"}', values: 60+0x60 1000+0x70}
+    alert_rule_test:
+      - {alertname: HoldfastArchiveLag, eval_time: 61m}
+      - alertname: HoldfastArchiveLag
+        eval_time: 125m
+        exp_alerts:
+          - exp_labels: {cluster: c, severity: critical}
+            exp_annotations: {summary: "The WAL archive of c is more than 15 minutes behind."}
+
+  - interval: 1m
+    input_series:
+      - {series: 'holdfast_backup_last_timestamp_seconds{cluster="c", node="a"}', values: -169170+0x60 -169170+0x70}
+    alert_rule_test:
+      - {alertname: HoldfastBackupTooOld, eval_time: 61m}
+      - alertname: HoldfastBackupTooOld
+        eval_time: 125m
+        exp_alerts:
+          - exp_labels: {cluster: c, severity: warning}
+            exp_annotations: {summary: "c has no base backup from the last two days."}
+
+  - interval: 1m
+    input_series:
+      - {series: 'holdfast_pending_restart{cluster="c", node="a"}', values: 0+0x60 1+0x70}
+    alert_rule_test:
+      - {alertname: HoldfastRestartPending, eval_time: 61m}
+      - alertname: HoldfastRestartPending
+        eval_time: 125m
+        exp_alerts:
+          - exp_labels: {cluster: c, severity: warning}
+            exp_annotations: {summary: "c has changes that need `holdfast restart --rolling`."}
