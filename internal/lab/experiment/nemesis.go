@@ -46,7 +46,7 @@ func nemesis() drill {
 type wrath struct {
 	t       *trial
 	setup   setup.Healing
-	hosts   []place.Host
+	hosts   []place.Host        // the last known primary first
 	open    map[int]*affliction // by the stroke's number in the plan
 	counts  map[string]int
 	skipped int
@@ -167,8 +167,12 @@ func (w *wrath) begin(ctx context.Context, number int, s stroke) error {
 func (w *wrath) target(ctx context.Context, role int) place.Host {
 	looking, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
 	defer cancel()
-	_, _ = w.setup.Settle(looking, time.Now()) // where nobody is the primary, the last one counts as it
-	all := append([]place.Host{w.setup.Primary()}, w.setup.Standbys()...)
+	all := w.hosts
+	if l, ok := w.setup.(setup.Locator); ok {
+		if i := slices.Index(all, l.CurrentPrimary(looking)); i > 0 { // without a primary, the last one counts
+			all[0], all[i] = all[i], all[0]
+		}
+	}
 	for i := range all {
 		h := all[(role+i)%len(all)]
 		if !w.afflicted(h) {

@@ -1,6 +1,7 @@
 package experiment
 
 import (
+	"context"
 	"slices"
 	"testing"
 	"time"
@@ -8,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
@@ -104,6 +106,31 @@ func TestDBAOnlyWhereAskedAndSupported(t *testing.T) {
 		for _, asked := range []bool{false, true} {
 			if _, got := nemesis().groups(config.Experiment{DBA: asked}, kind)[0]["dba"]; got != (asked && name == "holdfast") {
 				t.Errorf("%s with dba: %v has a DBA: %v", name, asked, got)
+			}
+		}
+	}
+}
+
+type namedHost struct {
+	place.Host
+	id int
+}
+
+type movedPrimary struct {
+	setup.Healing
+	primary place.Host
+}
+
+func (m movedPrimary) CurrentPrimary(context.Context) place.Host { return m.primary }
+
+func TestNemesisTargetsTheCurrentPrimary(t *testing.T) {
+	promoted := namedHost{id: 2}
+	w := &wrath{hosts: []place.Host{namedHost{id: 0}, namedHost{id: 1}, promoted}}
+	for _, reported := range []place.Host{promoted, nil} {
+		w.setup = movedPrimary{primary: reported}
+		for role := range w.hosts {
+			if got := w.target(t.Context(), role); (got == promoted) != (role == 0) {
+				t.Errorf("primary %v: role %d hits %v", reported, role, got)
 			}
 		}
 	}

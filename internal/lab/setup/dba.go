@@ -120,13 +120,8 @@ func (c *healing) UndoDBA(ctx context.Context, action string) (err error) {
 
 // onRole asks the agents for the role, because c.primary belongs to the other goroutine.
 func (c *healing) onRole(ctx context.Context, role string, step dbaStep) (host string, err error) {
-	for _, m := range c.members {
-		limited, cancel := context.WithTimeout(ctx, askDeadline)
-		err := ask(limited, m.host, c.product.health(m), "/"+role)
-		cancel()
-		if err == nil {
-			return m.host.Name(), step(ctx, m)
-		}
+	if m := c.withRole(ctx, role); m != nil {
+		return m.host.Name(), step(ctx, m)
 	}
 	return "", fmt.Errorf("no %s answers", role)
 }
