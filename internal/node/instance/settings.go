@@ -68,6 +68,7 @@ func managedProblem(name string) (Problem, bool) {
 		p.Fix = "Remove the setting; put your rules in postgres.hba"
 	case "ssl", "ssl_ca_file", "ssl_cert_file", "ssl_key_file":
 		p.Why = "replication authenticates with certificates that holdfast manages"
+		p.Fix = "Remove the setting; name your own server certificate in postgres.tls"
 	case "password_encryption":
 		p.Why = "passwords are stored as scram-sha-256"
 	case "data_directory", "config_file", "external_pid_file":
