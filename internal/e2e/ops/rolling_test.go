@@ -26,6 +26,9 @@ func TestRollingRestartRaisesAndLowersLimits(t *testing.T) {
 	c.Node("a").MustRun("config", "unset", "max_locks_per_transaction")
 	expectOutput(t, c.Node("b"), 0, "complete", "restart", "--rolling", "--pending")
 	expectSetting(t, "max_locks_per_transaction", "64", c.Nodes...)
+	if log, _ := os.ReadFile(c.Node("c").LogFile()); strings.Contains(string(log), "reload-rejected") {
+		t.Error("a removed setting that waits for a restart was reported as a rejected reload")
+	}
 }
 
 func TestRollingRestartStops(t *testing.T) {

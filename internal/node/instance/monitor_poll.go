@@ -155,9 +155,10 @@ func (mo *monitor) pollDetails(ctx context.Context, w *pollSession, s *server, p
 	} else {
 		mo.slots.advanceOnStandby(ctx, w.conn, slots)
 	}
-	// "could not be applied" marks a pending restart, which does not reject the reload.
+	// Both excluded errors mark a pending restart, which does not reject the reload.
 	var rejected bool
-	err = w.conn.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_file_settings WHERE error IS NOT NULL AND error <> 'setting could not be applied')
+	err = w.conn.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_file_settings WHERE error IS NOT NULL AND error <> 'setting could not be applied'
+			AND error NOT LIKE '%without restarting the server')
 		OR EXISTS (SELECT FROM pg_hba_file_rules WHERE error IS NOT NULL)`).Scan(&rejected)
 	if err != nil {
 		return err

@@ -195,27 +195,29 @@ func (r RollingRestart) awaitRestarted(ctx context.Context, before node.MemberRe
 	return nil
 }
 
-// awaitLowered waits for the standbys to take the primary's lower limits. They restart by
-// themselves, unless commits would wait for them.
+// awaitLowered gets the standbys down to the primary's lower limits. Those that only inherited
+// the higher ones usually restart by themselves, so each gets a moment for that.
 func (r RollingRestart) awaitLowered(ctx context.Context) error {
 	s, err := r.awaitHealthy(ctx, r.Timeout)
 	for _, m := range s.Members {
 		if err != nil || m.Role == node.RoleWitness || m.Fenced {
 			continue
 		}
-		ask := m.Role == node.RoleStandby && m.InS && len(s.S) <= s.K
-		err = await(ctx, r.Timeout, func() error {
-			now, err := r.report(ctx, m.Node)
-			if err != nil || len(now.Lowering) == 0 {
-				return err
+		var now node.MemberReply
+		began := time.Now()
+		err = await(ctx, r.Timeout+settleWithin, func() (err error) {
+			if now, err = r.report(ctx, m.Node); len(now.Lowering) > 0 && time.Since(began) < settleWithin/2 {
+				return errors.New("no restart yet")
 			}
-			if ask {
-				ask = false
-				_, err = r.restart(ctx, now)
-				return err
-			}
-			return fmt.Errorf("%s has not lowered %s", m.Node, strings.Join(now.Lowering, ", "))
+			return err
 		})
+		switch {
+		case err != nil || len(now.Lowering) == 0:
+		case m.Role == node.RolePrimary:
+			err = fmt.Errorf("%s has not lowered %s", m.Node, strings.Join(now.Lowering, ", "))
+		default:
+			_, err = r.restart(ctx, now)
+		}
 	}
 	return err
 }
