@@ -195,6 +195,7 @@ const (
 	SetMode
 	SetK
 	rebuildSelf // an agent's own wish, never a person's
+	Drain       // the receiving node is about to shut down
 )
 
 // Command is a person's request, given to any node.

@@ -24,6 +24,7 @@ type Heartbeat struct {
 	Problem      string      `json:"Problem,omitempty"` // see Postgres
 	NotStreaming bool        `json:"NotStreaming,omitempty"`
 	Restart      RestartTurn `json:"Restart,omitempty"`
+	Draining     bool        `json:"Draining,omitempty"` // about to shut down
 	Received     LSN         `json:"Received,omitempty"` // see Postgres
 	Replayed     LSN         `json:"Replayed,omitempty"`
 }

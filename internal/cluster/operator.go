@@ -26,6 +26,8 @@ func (m *machine) command(c Command) {
 		default:
 			m.answer(c.ID, false, "the cluster has no primary")
 		}
+	case Drain:
+		m.drain(c)
 	case FailoverAllowDataLoss:
 		m.failover(c)
 	default:

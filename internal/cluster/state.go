@@ -60,17 +60,20 @@ type State struct {
 	refuses   Refusal // as last probed, and since when
 	refusesAt time.Duration
 
-	leader    bool
-	ready     bool // the register was read since leadership began
-	peers     []peer
-	seen      []Sighting
-	lead      lead
-	sync      syncing
-	follow    following
-	rec       recruiting
-	elect     election
-	streak    electionStreak
-	restart   standbyRestart
+	leader  bool
+	ready   bool // the register was read since leadership began
+	peers   []peer
+	seen    []Sighting
+	lead    lead
+	sync    syncing
+	follow  following
+	rec     recruiting
+	elect   election
+	streak  electionStreak
+	restart standbyRestart
+
+	drainUntil time.Duration // see drain
+
 	spaceAt   time.Duration // when no disk was full last
 	hand      handover
 	startBy   time.Duration // until then our Postgres starts by announcement, and nobody need take over

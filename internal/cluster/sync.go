@@ -238,7 +238,7 @@ func (m *machine) gone(x Member) bool {
 // wantedOut says whether a person wants a member rebuilt or gone.
 func (m *machine) wantedOut(x Member) bool {
 	n, _ := m.reg.Node(x.Node)
-	return n.Reinit || n.Leaving
+	return n.Reinit || n.Leaving || m.draining(x)
 }
 
 // toRebuild says whether a member's agent waits for it not to be needed.
@@ -276,7 +276,7 @@ func (m *machine) considerAdd() bool {
 
 func (m *machine) steadily(l link) bool {
 	n, known := m.reg.Node(l.member.Node)
-	if m.brokenReplay(l.member) {
+	if m.brokenReplay(l.member) || m.draining(l.member) {
 		return false
 	}
 	steady := m.cfg.Timing.Steady

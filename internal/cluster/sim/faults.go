@@ -220,6 +220,8 @@ func (w *World) person(f Fault, n *node) {
 	case "fence":
 		give(cluster.Command{Kind: cluster.Fence, Node: n.id})
 		w.after(f.For, func() { give(cluster.Command{Kind: cluster.Unfence, Node: n.id}) })
+	case "drain":
+		give(cluster.Command{Kind: cluster.Drain})
 	case "reinit":
 		give(cluster.Command{Kind: cluster.Reinit, Node: n.id})
 	case "set-k":

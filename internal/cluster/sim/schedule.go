@@ -143,6 +143,10 @@ func Generate(seed uint64) Schedule {
 	}
 	s.addZones(&r, family > 2)
 	s.addLoad(&r)
+	if family > 2 && r.chance(0.2) { // just before another fault
+		next := s.Faults[r.n(len(s.Faults))]
+		s.Faults = append(s.Faults, Fault{At: max(0, next.At-r.between(0, 500)), What: "drain", Node: next.Node, To: next.Node})
+	}
 	return s
 }
 

@@ -298,7 +298,7 @@ func (s *Script) person(args []string) error {
 	s.w.orders++
 	c := cluster.Command{ID: s.w.orders, Node: cluster.NodeID(arg)}
 	kinds := map[string]cluster.CommandKind{"switchover": cluster.Switchover, "restart": cluster.Restart, "pause": cluster.Pause,
-		"resume": cluster.Resume, "fence": cluster.Fence, "unfence": cluster.Unfence, "reinit": cluster.Reinit, "join": cluster.Join,
+		"resume": cluster.Resume, "fence": cluster.Fence, "unfence": cluster.Unfence, "reinit": cluster.Reinit, "drain": cluster.Drain, "join": cluster.Join,
 		"leave": cluster.Leave, "required": cluster.SetMode, "preferred": cluster.SetMode, "k": cluster.SetK,
 		"failover": cluster.FailoverAllowDataLoss, "failover-confirmed": cluster.FailoverAllowDataLoss}
 	kind, ok := kinds[args[1]]

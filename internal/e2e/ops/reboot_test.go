@@ -93,7 +93,11 @@ func TestHostReboot(t *testing.T) {
 
 func TestMaintenanceWithWitness(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}})
+	c := clustertest.New(t, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}})
+	for _, n := range c.Nodes { // a reboot must not wait for this timeout
+		n.EditConfig(func(s string) string { return s + "timing: {degrade: 1h}\n" })
+	}
+	c.Bootstrap()
 	w := c.Node("w")
 	w.MustRun("config", "set", "work_mem=9MB")
 	expectSetting(t, "work_mem", "9MB", c.Node("a"), c.Node("b"))
@@ -105,8 +109,11 @@ func TestMaintenanceWithWitness(t *testing.T) {
 	load.Verify()
 
 	load = c.StartLoad()
-	if out := shutDownHost(t, c.Primary()); !strings.Contains(out, "Switched over") {
-		t.Errorf("no switchover: %s", out)
+	for _, n := range append(c.Standbys(), c.Primary()) {
+		shutDownHost(t, n)
+		load.AwaitWrites()
+		n.Start()
+		c.AwaitHealthy()
 	}
 	load.Verify()
 	if runExecStop(t, w, "stopping"); w.AwaitExit() != 0 {

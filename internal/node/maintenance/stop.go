@@ -13,13 +13,15 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
 )
 
 // The sum of these must stay below TimeoutStopSec in the systemd unit.
 const (
-	handOverWithin  = 40 * time.Second
+	handOverWithin  = 35 * time.Second
+	drainWithin     = 5 * time.Second
 	agentExitWithin = 10 * time.Second
 	fastStopWithin  = time.Minute
 )
@@ -46,6 +48,7 @@ func StopNode(ctx context.Context, o node.Options, progress io.Writer) error {
 		} else if err != nil {
 			fmt.Fprintf(progress, "Stopping without a switchover: %v.\n", err)
 		}
+		drain(ctx, agent)
 		if err := terminate(pidfd); err != nil {
 			return fmt.Errorf("stop the agent: %w", err)
 		}
@@ -66,11 +69,29 @@ func handOver(ctx context.Context, agent admin.Client, progress io.Writer) error
 	if !canSwitchOver(s) {
 		return errors.New("no standby can be promoted")
 	}
+	_, _ = agent.Command(ctx, cluster.Command{Kind: cluster.Drain}) // so that it does not become synchronous afterwards
 	primary, err := switchOver(ctx, agent, s, 3*settleWithin)
 	if err == nil {
 		fmt.Fprintf(progress, "Switched over to %s.\n", primary)
 	}
 	return err
+}
+
+// drain takes this node out of the synchronous standbys, so that commits do not wait for it.
+// If that fails, the primary's timeouts do it later.
+func drain(ctx context.Context, agent admin.Client) {
+	ctx, cancel := context.WithTimeout(ctx, drainWithin)
+	defer cancel()
+	if _, err := agent.Command(ctx, cluster.Command{Kind: cluster.Drain}); err != nil {
+		return
+	}
+	_ = await(ctx, drainWithin, func() error {
+		s, err := agent.Status(ctx)
+		if err == nil && s.Open && member(s, s.Asked).InS {
+			err = errors.New("still synchronous")
+		}
+		return err
+	})
 }
 
 // openAgent returns a pidfd of the process that listens on socket.
