@@ -10,6 +10,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
 )
 
 // configured returns the node.yaml that stands in for --from.
@@ -55,10 +56,17 @@ func (f *archiveFlags) resolved() (archive.Options, error) {
 // openCurrent is open for a restore. On a member it first brings the archive up to date.
 func (f *archiveFlags) openCurrent(ctx context.Context) (*archive.Archive, error) {
 	a, err := f.open(ctx)
-	if c, noConfig := f.configured(); err == nil && noConfig == nil && c.Cluster == a.Cluster {
-		flushArchive(ctx, c)
+	if err == nil {
+		f.tell(ctx, a, backup.OpFlush)
 	}
 	return a, err
+}
+
+// tell sends a request to the archive's cluster, if this host is a member.
+func (f *archiveFlags) tell(ctx context.Context, a *archive.Archive, op backup.Op) {
+	if c, err := f.configured(); err == nil && c.Cluster == a.Cluster {
+		tellPrimary(ctx, c, op)
+	}
 }
 
 // retention returns that of node.yaml, unless --from is given.

@@ -62,12 +62,11 @@ func newBackupCreateCmd(env Env) *cobra.Command {
 	return cmd
 }
 
-// flushArchive asks a running cluster to archive its latest commits. The cluster may be down,
-// so a failure is no error.
-func flushArchive(ctx context.Context, c *config.Node) {
+// tellPrimary sends a request through c's agent. The cluster may be down, so a failure is no error.
+func tellPrimary(ctx context.Context, c *config.Node, op backup.Op) {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
-	_ = admin.Client{Socket: node.AdminSocket(c.Run)}.Call(ctx, http.MethodPost, backup.Path, backup.Request{Op: backup.OpFlush}, &backup.Response{})
+	_ = admin.Client{Socket: node.AdminSocket(c.Run)}.Call(ctx, http.MethodPost, backup.Path, backup.Request{Op: op}, &backup.Response{})
 }
 
 // archiveSummary returns the lines of `status` about the archive.

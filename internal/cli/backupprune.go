@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
 )
 
 func newBackupPruneCmd(env Env) *cobra.Command {
@@ -41,6 +42,7 @@ Without --from, the default is the retention in node.yaml.`,
 			verb := "Would delete"
 			if err == nil && !dryRun {
 				verb, err = "Deleted", a.Prune(cmd.Context(), plan)
+				from.tell(cmd.Context(), a, backup.OpRefresh)
 			}
 			if err != nil {
 				return archiveError(err)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
 )
 
 func newBackupVerifyCmd(env Env) *cobra.Command {
@@ -40,6 +41,7 @@ Exit code 3 means that a check failed. Exit code 2 means that a check could not 
 			var done func()
 			o.Progress, done = archiveProgress(env)
 			v, err := restore.Verify(cmd.Context(), a, o)
+			from.tell(cmd.Context(), a, backup.OpRefresh)
 			if done(); errors.Is(err, restore.ErrNotRecorded) {
 				fmt.Fprintln(env.Stderr, "warning:", err)
 			} else if err != nil {

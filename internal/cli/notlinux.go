@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
 )
 
 // linuxOnly stands in for a command that needs Linux system calls or a local agent.
@@ -62,6 +63,6 @@ func orderCmds(Env) (cmds []*cobra.Command) {
 	return cmds
 }
 
-func flushArchive(context.Context, *config.Node) {}
+func tellPrimary(context.Context, *config.Node, backup.Op) {}
 
 func checkRules(*config.Node) error { return errors.ErrUnsupported }

@@ -45,6 +45,9 @@ func TestArchiveAddedToRunningCluster(t *testing.T) {
 	c.must(err)
 	c.wantText(metrics, "holdfast_archive_lag_seconds{", "holdfast_backup_last_timestamp_seconds{")
 
+	a.MustRun("backup", "prune", "--keep", "1")
+	c.Await("the prune in status", func(s node.Status) bool { return s.Archive.Backups == 1 })
+
 	c.Primary().Kill()
 	load.Verify()
 	c.awaitArchived()

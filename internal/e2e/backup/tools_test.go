@@ -12,6 +12,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -29,15 +31,21 @@ func (c fixture) asPostgres(args ...string) {
 	}
 }
 
+// sharedDir returns a new directory that Postgres can write.
+func (c fixture) sharedDir(name string) string {
+	dir := filepath.Join(c.Dir, name)
+	c.must(os.Mkdir(dir, 0o777))
+	c.must(os.Chmod(dir, 0o777))
+	return dir
+}
+
 func TestPgBackRest(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	if _, err := exec.LookPath("pgbackrest"); err != nil {
 		t.Skip(err)
 	}
 	c := newCluster(t, clustertest.Options{})
-	dir := filepath.Join(c.Dir, "pgbackrest")
-	c.must(os.Mkdir(dir, 0o777))
-	c.must(os.Chmod(dir, 0o777))
+	dir := c.sharedDir("pgbackrest")
 	conf := func(n *clustertest.Node) string { return filepath.Join(dir, n.Name+".conf") }
 	run := func(n *clustertest.Node, args ...string) {
 		c.asPostgres(append([]string{"pgbackrest", "--config=" + conf(n), "--stanza=test"}, args...)...)
@@ -90,6 +98,30 @@ func TestPgBackRest(t *testing.T) {
 	c.asPostgres(filepath.Join(c.BinDir, "pg_ctl"), "start", "-D", a.DataDir(), "-l", dir+"/log", "-o", fmt.Sprintf("-k %s -p %d", dir, c.Port))
 	c.awaitTrue(a, "SELECT NOT pg_is_in_recovery()")
 	c.checkLedger(a.SuperuserDSN("postgres"), load.Acks())
+}
+
+// TestManualsArchiveCommand uses the command that refuses to archive a file twice.
+func TestManualsArchiveCommand(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newCluster(t, clustertest.Options{})
+	c.Bootstrap()
+	dir, a := c.sharedDir("wal"), c.Nodes[0]
+	c.wantText(a.MustRun("config", "set", "archive_command=test ! -f "+dir+"/%f && cp %p "+dir+"/%f"), "restart")
+	c.awaitAlarm("archive-command-failing", true)
+	a.MustRun("restart", "--rolling")
+	c.AwaitHealthy()
+	c.fillSegments(2)
+	a.MustRun("switchover")
+	c.fillSegments(1)
+	end, err := xlog.ParseLSN(c.Primary().Exec("postgres", "SELECT pg_current_wal_lsn()"))
+	c.must(err)
+	c.fillSegments(1)
+	c.Await("an empty queue", func(s node.Status) bool { return s.Archive.CommandLSN >= end })
+	c.awaitAlarm("archive-command-failing", false)
+	if failed := c.Primary().Exec("postgres", "SELECT failed_count FROM pg_stat_archiver"); failed != "0" {
+		t.Errorf("archive_command failed %s times", failed)
+	}
+	t.Log(a.MustRun("status"))
 }
 
 func TestExternalReplicationClients(t *testing.T) {

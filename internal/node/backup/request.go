@@ -24,9 +24,10 @@ const (
 	OpStatus Op = "status"
 
 	// For the primary.
-	OpCreate Op = "create" // ask for a backup or, with a ticket, for its outcome
-	OpSwitch Op = "switch-wal"
-	OpFlush  Op = "flush"
+	OpCreate  Op = "create" // ask for a backup or, with a ticket, for its outcome
+	OpSwitch  Op = "switch-wal"
+	OpFlush   Op = "flush"
+	OpRefresh Op = "refresh" // list the archive again
 
 	// Jobs. The response comes when the job ends.
 	OpBackup Op = "backup"
@@ -75,6 +76,9 @@ func (s *Service) Serve(ctx context.Context, req Request) (out Response) {
 		out = t.requests.poll(req.Ticket)
 	case req.Op == OpSwitch:
 		err = s.switchWAL(ctx)
+	case req.Op == OpRefresh:
+		t.stale.Store(true)
+		notify(t.requests.wake)
 	case req.Op == OpFlush:
 		ctx, cancel := context.WithTimeout(ctx, flushTimeout)
 		defer cancel()

@@ -54,6 +54,7 @@ func (s *Service) learnPositions(ctx context.Context, state State) {
 	own, primary := s.Status(), state.Register.Primary.Node
 	if primary == s.Self {
 		s.share(func(x *Shared) { x.ArchivedLSN = own.ArchivedLSN }) // outlives the term
+		s.abandoned.Store(false)
 		return
 	}
 	if own.URL == "" && !own.Command || state.Register.Electing() {
@@ -63,6 +64,7 @@ func (s *Service) learnPositions(ctx context.Context, state State) {
 	if err != nil {
 		return
 	}
+	s.abandoned.Store(theirs.URL == "" && own.ArchivedLSN != 0)
 	s.share(func(x *Shared) {
 		command := cmp.Or(theirs.CommandLSN, x.CommandLSN)
 		if theirs.URL == own.URL && theirs.ArchivedLSN != 0 {

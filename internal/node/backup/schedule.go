@@ -64,7 +64,7 @@ func (sc *scheduler) run(ctx context.Context) {
 			}
 			continue
 		}
-		if (time.Since(sc.loadedAt) > catalogMaxAge || len(st.Gaps) != sc.gapsSeen) && sc.loadRetry.ready() {
+		if (sc.stale.Swap(false) || time.Since(sc.loadedAt) > catalogMaxAge || len(st.Gaps) != sc.gapsSeen) && sc.loadRetry.ready() {
 			sc.gapsSeen = len(st.Gaps)
 			sc.load(ctx)
 		}

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"reflect"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -62,7 +63,8 @@ type Options struct {
 // Service runs on every member that holds data. Its methods are safe for concurrent use.
 type Service struct {
 	Options
-	wake chan struct{}
+	wake      chan struct{}
+	abandoned atomic.Bool // the archive was in use, and the present primary has none
 
 	mu       sync.Mutex
 	settings *settings // replaced, never changed
@@ -122,8 +124,10 @@ func (s *Service) reconcile(ctx context.Context) {
 
 func (s *Service) raiseAlarms() {
 	var texts map[alarm.Kind]string
-	if _, t := s.current(); t != nil {
+	if c, t := s.current(); t != nil {
 		texts = t.alarms()
+	} else if c.URL != "" && s.abandoned.Load() {
+		texts = map[alarm.Kind]string{alarmArchive: "WAL is no longer archived: the primary's node.yaml has no archive.url"}
 	}
 	for _, kind := range []alarm.Kind{alarmArchive, alarmGap, alarmCopy, alarmBackup, alarmVerify} {
 		s.Alarms.Set(kind, texts[kind])
@@ -143,8 +147,13 @@ func (s *Service) share(change func(*Shared)) {
 	change(&s.shared)
 }
 
-// Busy reports whether a job runs here.
+// Busy reports whether this node needs more than one CPU: a job runs, or uploads fall behind.
 func (s *Service) Busy() bool {
+	if _, t := s.current(); t != nil {
+		if st := t.shipping(); st.Err == nil && st.Lag > time.Second {
+			return true
+		}
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.job != nil

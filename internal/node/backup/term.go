@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -39,6 +40,7 @@ type term struct {
 
 	requests requestQueue
 	copyNow  chan struct{}
+	stale    atomic.Bool // a user has changed the archive
 
 	mu         sync.Mutex
 	shipper    *ship.Shipper // nil until the archive is open
@@ -198,7 +200,7 @@ func (x *source) DurableLSN(ctx context.Context) (_ xlog.LSN, err error) {
 		return 0, errTermEnded
 	}
 	lsn, err := s.Postgres.QuorumLSN(ctx, x.conn, state.Register)
-	if err != nil {
+	if err != nil || x.conn.Config().Database != "postgres" { // a session in template1 blocks CREATE DATABASE
 		x.close()
 	}
 	return xlog.LSN(lsn), err
