@@ -110,6 +110,11 @@ func TestManualsArchiveCommand(t *testing.T) {
 	c.awaitAlarm("archive-command-failing", true)
 	a.MustRun("restart", "--rolling")
 	c.AwaitHealthy()
+	began := c.Primary().Exec("postgres", "SELECT pg_current_wal_lsn()")
+	c.fillSegments(1)
+	for _, n := range c.Nodes { // until then the members hold WAL from different positions
+		c.awaitTrue(n, "SELECT restart_lsn > '"+began+"' FROM pg_replication_slots WHERE slot_name = 'holdfast_archive_command'")
+	}
 	c.fillSegments(2)
 	a.MustRun("switchover")
 	c.fillSegments(1)

@@ -33,7 +33,7 @@ func TestRestoresAfterFaults(t *testing.T) {
 	t.Logf("HOLDFAST_SEED=%d", seed)
 	random := rand.New(rand.NewPCG(seed, 0))
 	dir, err := os.MkdirTemp("/var/tmp", "holdfast-archive-") // the hosts share /var/tmp
-	if err != nil {
+	if err = cmp.Or(err, os.Chmod(dir, 0o777)); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
