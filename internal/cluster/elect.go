@@ -288,7 +288,7 @@ func (m *machine) decide() {
 		return
 	}
 	c, wait := m.coverSpares(m.choose(m.elect.reports, m.elect.hint))
-	if wait {
+	if wait || c.verdict == name && m.awaitsTarget() {
 		return
 	}
 	m.mark([...]Mark{MarkTooFew, MarkName, MarkRename, MarkCatchUp, MarkBlocked}[c.verdict])
@@ -321,6 +321,14 @@ func (m *machine) decide() {
 		c.why += "; missing: " + m.unreported()
 	}
 	m.alarm(AlarmNoPromotion, stuck, c.why)
+}
+
+// awaitsTarget reports whether the target of a switchover is alive and has yet to report.
+// With k above 1 the other standbys form a quorum without it.
+func (m *machine) awaitsTarget() bool {
+	e := m.elect
+	return e.hint != "" && m.fresh(e.hint) && m.now-e.since < m.cfg.Timing.Grace &&
+		!slices.ContainsFunc(e.reports, func(r Report) bool { return r.Member.Node == e.hint })
 }
 
 // unreported names the members of S that have not reported in this election.
