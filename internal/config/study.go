@@ -30,6 +30,9 @@ type Setup struct {
 	Crash  string `yaml:"crash" config:"keyword"`  // what a power cut leaves of unflushed data: lose-all (default) or random-sectors
 	AA     bool   `yaml:"aa"`                      // deploy it twice, for commit: the noise floor comes from such pairs
 	Twin   bool   `yaml:"-"`                       // the second of an A/A pair; set by the planner
+
+	// BucketFor is the experiment for which the setup is deployed with a bucket, if any; set by the planner.
+	BucketFor string `yaml:"-"`
 }
 
 // Experiment is a measurement or a fault with its load.
@@ -48,9 +51,12 @@ type Experiment struct {
 
 	FlushTimes []float64 `yaml:"flush_times"` // commit: the primary's flushes take so many times as long as the disk's; one group each; default 1
 
+	Archive        []bool `yaml:"archive"`                          // commit: whether holdfast archives its WAL; one group each; default false
+	ArchiveTimeout int    `yaml:"archive_timeout" config:"seconds"` // site-loss, bucket-outage: of pgbackrest and barman-cloud; default 60
+
 	Memory    int     `yaml:"memory" config:"MB"`    // storage-bound, vacuum, logical-backlog: MB of the server's host; default 256, 128 and 128
 	DataToRAM float64 `yaml:"data_to_ram"`           // the same: the table's size by that memory; default 7.5
-	Megabytes int     `yaml:"megabytes" config:"MB"` // vacuum: dead rows, default a 48th of the table; logical-backlog: WAL, default 100
+	Megabytes int     `yaml:"megabytes" config:"MB"` // vacuum: dead rows, default a 48th of the table; logical-backlog: WAL, default 100; restore: tables, default 1024
 	Readers   []int   `yaml:"readers"`               // storage-bound: clients that read single rows beside; one group each; default 0
 
 	After   float64 `yaml:"after" config:"seconds"` // faults: seconds of load after the first write came back
@@ -151,6 +157,10 @@ func (s *Study) defaults() {
 				e.Clients = []int{64} // as published
 			}
 		}
+		setDefault(&e.ArchiveTimeout, 60)
+		if len(e.Archive) == 0 {
+			e.Archive = []bool{false}
+		}
 		if len(e.Readers) == 0 {
 			e.Readers = []int{0}
 		}
@@ -176,6 +186,9 @@ var targetsOf = map[string][]string{
 func (e *Experiment) faultDefaults() {
 	if e.Experiment == "nemesis" {
 		setDefault(&e.Hold, 60)
+	}
+	if e.Experiment == "bucket-outage" {
+		setDefault(&e.Hold, 72)
 	}
 	setDefault(&e.Hold, 3)
 	if all := targetsOf[e.Experiment]; len(e.Targets) == 0 && len(all) > 0 {
@@ -213,6 +226,7 @@ func (e *Experiment) validateFault() error {
 		errs = append(errs, oneOf(item("order", i), o, "stalest-first", "seeded"))
 	}
 	return first(append(errs,
+		within("archive_timeout", float64(e.ArchiveTimeout), 1, 3600),
 		within("hold", e.Hold, 0.1, 3600),
 		within("repeat_in_load", float64(e.RepeatInLoad), 1, 1000),
 		within("reads", e.Reads, 0, 0.9),

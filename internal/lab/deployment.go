@@ -53,13 +53,13 @@ func (r *Runner) deploy(ctx context.Context, p planned) (_ *deployment, err erro
 		return nil, fmt.Errorf("get hosts: %w", err)
 	}
 	last := len(hosts) - 1
-	d.hosts, d.client = hosts[:last], hosts[last]
+	d.hosts, d.client = hosts[:p.kind.Hosts], hosts[last]
 	dir := filepath.Join(r.Out, "logs", fmt.Sprintf("%s-%s-%04d", p.setup.Setup, p.setup.Disk, p.number))
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err
 	}
 	logs := map[string]io.Writer{}
-	for _, h := range d.hosts {
+	for _, h := range hosts[:last] {
 		f, err := os.OpenFile(filepath.Join(dir, h.Name()+".log"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
 		if err != nil {
 			return nil, err
@@ -68,6 +68,10 @@ func (r *Runner) deploy(ctx context.Context, p planned) (_ *deployment, err erro
 		logs[h.Name()] = f
 	}
 	env := setup.Env{Hosts: d.hosts, BinDir: r.BinDir, Log: func(h string) io.Writer { return logs[h] }, Trace: r.trace}
+	if p.setup.BucketFor != "" {
+		d.system = p.kind.NewArchiving()
+		env.Archive = setup.ArchiveEnv{Spare: hosts[last-2], Bucket: hosts[last-1], Timeout: time.Duration(p.spec.ArchiveTimeout) * time.Second}
+	}
 	if err := d.system.Deploy(ctx, env); err != nil {
 		return nil, err
 	}
@@ -89,6 +93,9 @@ func hostSpecs(p planned, run uint64) []place.HostSpec {
 			Name: fmt.Sprintf("h%d", i+1), Disk: p.setup.Disk, Volume: place.VolumeKind(p.setup.Volume),
 			Crash: p.setup.Crash, Seed: seedFor(run, p.number, fmt.Sprintf("h%d", i+1)),
 		})
+	}
+	if p.setup.BucketFor != "" {
+		specs = append(specs, place.HostSpec{Name: "spare", Disk: p.setup.Disk, Seed: seedFor(run, p.number, "spare")}, place.HostSpec{Name: "bucket"})
 	}
 	return append(specs, place.HostSpec{Name: "client", Seed: seedFor(run, p.number, "client")})
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/lab/experiment"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
+	"github.com/holdfast-db/holdfast/internal/result"
 )
 
 // deployTime is how long it takes to bring a setup up for the first time, and
@@ -61,6 +62,9 @@ func plan(s *config.Study, seed uint64) ([]planned, error) {
 			}
 			for _, params := range exp.Groups(spec, kind) {
 				g := planned{setup: p, kind: kind, experiment: exp, spec: spec, params: params}
+				if kind.BackupTool || params["archive"] == true || result.IsArchiveExperiment(exp.Name()) {
+					g.setup.BucketFor = exp.Name()
+				}
 				groups = append(groups, g)
 				if p.AA && pairable(exp.Name(), params) {
 					g.setup.Twin = true
@@ -100,6 +104,10 @@ func misfits(s *config.Study, spec config.Experiment) string {
 			why = append(why, fmt.Sprintf("%s on %s is not among its `setups`", p.Setup, p.Disk))
 		case !wanted(spec.Disks, p.Disk):
 			why = append(why, fmt.Sprintf("%s on %s is not on one of its `disks`", p.Setup, p.Disk))
+		case kind.NewArchiving == nil && (result.IsArchiveExperiment(spec.Experiment) || slices.Contains(spec.Archive, true)):
+			why = append(why, p.Setup+" has no archive (use holdfast, pgbackrest or barman-cloud)")
+		case kind.BackupTool:
+			why = append(why, p.Setup+" is for site-loss, bucket-outage, restore and commit")
 		case kind.Hosts == 1:
 			why = append(why, p.Setup+" has one host, but the experiment needs standbys")
 		default:
@@ -172,6 +180,21 @@ func SpaceNeeded(s *config.Study) uint64 {
 			}
 			n += copies * uint64(kind.Hosts) * (bytesPerHost + uint64(scale)*bytesPerScale)
 		}
+	}
+	return n + archiveSpace(s)
+}
+
+// archiveSpace is the space for the deployments with a bucket, each with a spare host.
+func archiveSpace(s *config.Study) (n uint64) {
+	cells, _ := plan(s, 0) // Estimate reports a study that cannot be planned
+	need := map[config.Setup]int{}
+	for _, c := range cells {
+		if scale, ok := c.params["scale"].(int); ok && c.setup.BucketFor != "" {
+			need[c.setup] = max(need[c.setup], (c.kind.Hosts+1)*scale)
+		}
+	}
+	for _, scales := range need {
+		n += bytesPerHost + uint64(scales)*bytesPerScale
 	}
 	return n
 }

@@ -150,7 +150,7 @@ func TestCheck(t *testing.T) {
 func TestKeys(t *testing.T) {
 	for _, e := range experiment.All() {
 		keys := experiment.Keys(e.Name())
-		sized := e.Name() == "vacuum" || e.Name() == "logical-backlog" // take as long as they take
+		sized := e.Name() == "vacuum" || e.Name() == "logical-backlog" || e.Name() == "restore" // take as long as they take
 		for _, k := range []string{"experiment", "setups", "disks", "repeat", "seconds"} {
 			if sized && k == "seconds" {
 				continue

@@ -32,7 +32,7 @@ var counted = []string{"acked", "refused", "unknown", "lost", "lost_ms", "recove
 
 // timed are those about time that every run has, if its cells were timed. The
 // other gaps came later: they must come out the same where outage_ms is there.
-var timed = []string{"baseline_gap_ms", "longest_gap_ms", "first_ack_ms", "sustained_ms"}
+var timed = []string{"baseline_gap_ms", "longest_gap_ms", "first_ack_ms", "sustained_ms", "slowest_commit_ms"}
 
 // Recheck judges every cell of a run that has a history again, from its
 // evidence; of the others it computes the mean latency again from the histogram.
@@ -66,6 +66,10 @@ func Recheck(ctx context.Context, dir string, run *result.Run, env map[string]st
 					r.Damaged, r.Now = err.Error(), ""
 					break
 				}
+			}
+			if err := experiment.AddSlowestCommit(dir, c, r.Metrics); err != nil {
+				r.Damaged, r.Now = err.Error(), ""
+				break
 			}
 			r.Differs = difference(c, r)
 		case c.Experiment == pairedExperiment && c.Histogram != "":

@@ -301,9 +301,16 @@ func describe(cells []result.Cell) string {
 	switch {
 	case c.Verdict == result.Unknown || c.Verdict == result.Invalid:
 		return text + ": " + c.Why
+	case c.Experiment == result.Restore && c.Verdict == result.Held:
+		text += fmt.Sprintf(", backup %s, restore %s", result.Duration(c.Metrics["backup_ms"]), result.Duration(c.Metrics["restore_ms"]))
 	case c.Fault != "":
 		text += fmt.Sprintf(", %.0f acknowledged, %.0f lost", c.Metrics["acked"], c.Metrics["lost"])
-		if outage := c.OutageText(); outage != "" {
+		if ms, ok := c.Metrics["lost_ms"]; ok && c.Experiment == result.SiteLoss {
+			text += " (the last " + result.Duration(ms) + ")"
+		}
+		if ms, ok := c.Metrics["catch_up_ms"]; ok {
+			text += ", the archive caught up in " + result.Duration(ms)
+		} else if outage := c.OutageText(); outage != "" {
 			text += ", " + outage
 		}
 	default:

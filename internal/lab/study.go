@@ -75,5 +75,10 @@ func Installed(s *config.Study) error {
 			return err
 		}
 	}
+	cells, _ := plan(s, 0) // Estimate reports a study that cannot be planned
+	if slices.ContainsFunc(cells, func(c planned) bool { return c.setup.BucketFor != "" }) {
+		_, err := setup.FindS3Server()
+		return err
+	}
 	return nil
 }

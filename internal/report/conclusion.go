@@ -49,7 +49,7 @@ func (h *headline) conclusion(run *result.Run) string {
 	}
 	say(listed("Durability promise BROKEN by %s", broken))
 	say(listed("After at least one fault, writes did not resume on %s", stopped))
-	say(h.latencySentence(run, subject))
+	say(cmp.Or(h.archivingCostSentence(run), h.latencySentence(run, subject)))
 	if subject != nil && subject.faults != nil {
 		say(subject.faultSentence())
 	}

@@ -52,6 +52,7 @@ var demoNames = map[string]struct{ label, name string }{
 
 func newHeadline(run *result.Run, groups []result.Group) *headline {
 	h := &headline{}
+	groups = slices.DeleteFunc(slices.Clone(groups), isArchiveGroup) // they have their own tables
 	clients, _ := fewestClients(groups)
 	timed := timedFaults(groups)
 	keys, byBase := bases(groups)

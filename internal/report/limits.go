@@ -109,6 +109,9 @@ func simulatedHow(run *result.Run, groups []result.Group) []string {
 	if f.faults {
 		lines = append(lines, "Power cuts: the lab disconnects the host's network, kills its processes, then drops unflushed data.")
 	}
+	if slices.ContainsFunc(run.Cells, func(c result.Cell) bool { return c.Versions["versitygw"] != "" }) {
+		lines = append(lines, "Bucket: a real S3 server (versitygw) on this machine, with its objects in memory. A remote bucket adds its upload time to the data loss and limits backup speed.")
+	}
 	return append(lines, "Network: round trips take loopback time unless the environment says otherwise. Synchronous replication is slower between real servers.")
 }
 

@@ -17,6 +17,7 @@ type page struct {
 	Started, Took           string
 	Warnings                []string // what a reader must know before any figure
 	Headline                *headline
+	Archive                 []archiveTable
 	Cells                   string
 	Kind                    string // "simulated", "real" or "mixed"
 	Empty                   bool
@@ -94,7 +95,7 @@ func newSummaryPage(run *result.Run, groups []result.Group) *page {
 	p := &page{
 		Study: run.Study, Command: run.Command, Seed: fmt.Sprint(run.Seed), Headline: newHeadline(run, groups),
 		Cells: cellsText(run), Empty: len(run.Cells) == 0, Skipped: run.Skipped,
-		Kind: kindOf(run),
+		Kind: kindOf(run), Archive: archiveTables(groups),
 	}
 	p.Started, p.Took = when(run)
 	if run.Finished == "" {

@@ -59,6 +59,7 @@ func (t *text) page(p *page) {
 		t.wrapped("$ ", "  ", p.Command)
 	}
 	t.banners(p)
+	t.archive(p)
 	t.headline(p)
 	t.verdicts(p)
 	t.overview(p.Overview, severalClients(p.Commits))

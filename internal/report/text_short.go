@@ -14,8 +14,9 @@ func Short(w io.Writer, run *result.Run, opt TextOptions) error {
 	t := newText(opt)
 	t.line("")
 	t.banners(p)
+	t.archive(p)
 	t.headline(p)
-	p.Verdicts = slices.DeleteFunc(p.Verdicts, func(v verdict) bool { return p.Headline.row(v.Title) != nil })
+	p.Verdicts = slices.DeleteFunc(p.Verdicts, func(v verdict) bool { return p.Headline.row(v.Title) != nil || p.inArchiveTables(v.Title) })
 	if len(p.Verdicts) > 0 || p.Empty {
 		t.verdicts(p)
 	}

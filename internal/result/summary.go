@@ -1,6 +1,7 @@
 package result
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -36,7 +37,7 @@ func sameBase(a, b *Group) bool {
 // BaseParams are the params that say where a setup's data lay.
 func BaseParams(params map[string]any) map[string]any {
 	out := map[string]any{}
-	for _, k := range []string{"disk", "volume", "crash"} {
+	for _, k := range []string{"disk", "volume", "crash", "archive"} {
 		if v, ok := params[k]; ok {
 			out[k] = v
 		}
@@ -61,6 +62,9 @@ func summariseSetup(groups []Group) Summary {
 		case g.IsFault():
 			onFaults = Worse(onFaults, g.Verdict())
 			faults = append(faults, g)
+		case g.Experiment == Restore: // a failed restore is as bad as a lost write
+			onFaults = Worse(onFaults, g.Verdict())
+			clauses = append(clauses, otherClause(g))
 		case g.Experiment == "commit":
 			commits = append(commits, g)
 		case g.Experiment == "flush":
@@ -266,7 +270,7 @@ func faultClause(g *Group, short bool) string {
 	}
 	parts = append(parts, anomalies(g)...)
 	parts = append(parts, stayedAway(g)...)
-	parts = append(parts, againClause(g, short))
+	parts = append(parts, cmp.Or(bucketOutageClause(g), againClause(g, short)))
 	if n := len(g.Cells) - len(usable); n > 0 {
 		parts = append(parts, fmt.Sprintf("%s gave no result%s", plural(n, "further "+one, "further "+many), why))
 	}

@@ -110,7 +110,7 @@ func otherClause(g *Group) string {
 	if len(usable) == 0 {
 		return fmt.Sprintf("%s gave no valid result%s", g.Experiment, because(g, Unknown, Invalid))
 	}
-	text := cmp.Or(storageClause(g), fmt.Sprintf("%s ran %s", g.Experiment, plural(len(usable), "time", "times")))
+	text := cmp.Or(storageClause(g), restoreClause(g), fmt.Sprintf("%s ran %s", g.Experiment, plural(len(usable), "time", "times")))
 	if n := len(g.Cells) - len(usable); n > 0 {
 		text += fmt.Sprintf(", and %s without a valid result", plural(n, "time", "times"))
 	}

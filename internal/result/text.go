@@ -21,6 +21,9 @@ func DiskLabel(params map[string]any) string {
 	if f, ok := Number(params["flush_times"]); ok && f != 1 {
 		label += ", flush × " + strconv.FormatFloat(f, 'f', -1, 64)
 	}
+	if params["archive"] == true {
+		label += ", archiving"
+	}
 	if twin, ok := params["twin"].(bool); ok && twin {
 		label += ", A/A twin"
 	}
@@ -125,6 +128,8 @@ func FaultNoun(fault, experiment string) (one, many string) {
 		return "loss of two hosts", "losses of two hosts"
 	case "site-lost":
 		return "lost site", "lost sites"
+	case BucketOutage:
+		return "bucket outage", "bucket outages"
 	case "partition":
 		return "partition", "partitions"
 	case "standby-partition":

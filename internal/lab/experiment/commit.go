@@ -8,6 +8,7 @@ import (
 	"io"
 	"maps"
 	"path"
+	"slices"
 	"strings"
 	"time"
 
@@ -35,10 +36,18 @@ func (commit) About() string {
 }
 func (commit) NeedsDatabase() bool { return true }
 
-func (commit) Groups(spec config.Experiment, _ setup.Kind) []Params {
+func (commit) Groups(spec config.Experiment, on setup.Kind) []Params {
 	var gs []Params
 	for _, f := range spec.FlushTimes {
-		gs = append(gs, commitGroups(spec, f)...)
+		if on.BackupTool || slices.Contains(spec.Archive, false) || len(spec.Archive) == 0 {
+			gs = append(gs, commitGroups(spec, f)...)
+		}
+		if !on.BackupTool && on.NewArchiving != nil && slices.Contains(spec.Archive, true) {
+			for _, p := range commitGroups(spec, f) {
+				p["archive"] = true
+				gs = append(gs, p)
+			}
+		}
 	}
 	return gs
 }
@@ -87,6 +96,11 @@ func (commit) Run(ctx context.Context, env Env) (cells []result.Cell, err error)
 	}
 	if err := settle(ctx, env, pg); err != nil {
 		return nil, err
+	}
+	if a, ok := env.System.(setup.Archiving); ok { // the preparation's WAL is not part of the load
+		if err := setup.AwaitArchive(ctx, a); err != nil {
+			return nil, err
+		}
 	}
 	normal, err := slowFlush(ctx, h, env.Disk, env.Params)
 	if err != nil {

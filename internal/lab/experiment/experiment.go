@@ -27,7 +27,7 @@ func (p Params) Label() string {
 	var b strings.Builder
 	for _, n := range names {
 		switch n {
-		case "clients", "readers", "flush_times", "lag_ms", "standbys", "order", "ways", "promote", "target":
+		case "clients", "readers", "flush_times", "lag_ms", "standbys", "order", "ways", "promote", "target", "archive":
 			fmt.Fprintf(&b, " %s=%v", n, p[n])
 		}
 	}
@@ -81,7 +81,8 @@ const Skipped = "skipped"
 func All() []Experiment {
 	return []Experiment{flush{}, roundTrip{}, commit{}, storageBound{}, vacuum{}, logicalBacklog{},
 		powerOff(), hostLost(), restart(), standbyPowerOff(), loseStandbys(), allOff(), freeze(), partition(),
-		postgresKill(), doubleFailure(), diskFull(), diskHang(), switchover(), cancelStorm(), nemesis()}
+		postgresKill(), doubleFailure(), diskFull(), diskHang(), switchover(), cancelStorm(), nemesis(),
+		siteLoss(), bucketOutage(), backupRestore{}}
 }
 
 // Find returns the experiment of that name.

@@ -13,7 +13,11 @@ func Keys(name string) []string {
 	case "vacuum", "logical-backlog":
 		return append(keys[:4:4], "memory", "data_to_ram", "megabytes")
 	case "commit":
-		return append(keys, "clients", "workload", "protocol", "scale", "via", "rate", "flush_times")
+		return append(keys, "clients", "workload", "protocol", "scale", "via", "rate", "flush_times", "archive")
+	case "restore":
+		return append(keys[:4:4], "megabytes")
+	case "site-loss", "bucket-outage":
+		return slices.Concat(keys, []string{"after", "writers", "rate", "payload", "archive_timeout"}, drillKeys[name])
 	}
 	keys = append(keys, "after", "writers", "rate", "payload", "repeat_in_load", "reads")
 	return slices.Concat(keys, drillKeys[name])
@@ -31,4 +35,5 @@ var drillKeys = map[string][]string{
 	"disk-hang":      {"hold"},
 	"cancel-storm":   {"hold"},
 	"nemesis":        {"hold", "dba"},
+	"bucket-outage":  {"hold"},
 }

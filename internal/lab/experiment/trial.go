@@ -39,6 +39,8 @@ type drill struct {
 	fault  func(p Params) setup.Fault
 	power  bool // hosts lose their power
 	silent bool // nobody is told: the network goes first
+	// archive is set if the drill ends with a restore, after which the setup is redeployed.
+	archive bool
 	// beside says whether a second driver runs on the primary's host.
 	beside func(p Params) bool
 	// strike does it, brings the setup back to taking writes and lets it write on.
@@ -63,17 +65,20 @@ func (d drill) Groups(spec config.Experiment, on setup.Kind) []Params {
 	if on.Publishes {
 		return nil // its second server is no standby
 	}
+	if on.BackupTool && !d.archive {
+		return nil
+	}
 	gs := d.groups(spec, on)
 	for _, p := range gs {
 		p["seconds"], p["after_s"] = orDefault(spec.Seconds, loadSeconds), orDefault(spec.After, afterSeconds)
 		p["writers"], p["rate"], p["payload_bytes"] = spec.Writers, spec.Rate, spec.Payload
-		if spec.RepeatInLoad > 1 && !d.fault(p).TakesOverLiving() {
+		if spec.RepeatInLoad > 1 && !d.archive && !d.fault(p).TakesOverLiving() {
 			p["repeat_in_load"] = spec.RepeatInLoad
 		}
 		if spec.Reads > 0 {
 			p["reads"] = spec.Reads
 		}
-		if on.Heals > 0 {
+		if on.Heals > 0 && !d.archive {
 			p["heals_s"] = on.Heals.Seconds()
 		}
 	}
@@ -128,7 +133,7 @@ func (t *trial) outcome(failed error) ([]result.Cell, error) {
 		}
 		cell.Why += " Then the lab itself failed: " + failed.Error()
 	}
-	if failed != nil || t.noStart != nil || t.notWhole != nil || t.env.Kind.Liar {
+	if failed != nil || t.noStart != nil || t.notWhole != nil || t.env.Kind.Liar || t.drill.archive {
 		return []result.Cell{*cell}, ErrSpent
 	}
 	return []result.Cell{*cell}, nil

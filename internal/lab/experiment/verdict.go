@@ -73,6 +73,9 @@ func judgeCell(dir string, cell *result.Cell, beside bool) error {
 	for _, s := range series {
 		cell.Series = append(cell.Series, result.Second{T: s.T, Acked: s.Acked, Refused: s.Refused, Unknown: s.Unknown})
 	}
+	if err := AddSlowestCommit(dir, cell, cell.Metrics); err != nil {
+		return err
+	}
 	cell.Histogram, err = latencies(filepath.Join(dir, cell.History))
 	return err
 }

@@ -16,7 +16,8 @@ import (
 // holdfastCluster is our own: one node on each host, run as any other program.
 // All that the lab knows of it is its command line and its HTTP port.
 type holdfastCluster struct {
-	profile string
+	profile   string
+	initFlags []string // added to `cluster init`
 
 	mu    sync.Mutex
 	files map[string][]byte // of each node, by name: an archive of its folder
@@ -77,6 +78,7 @@ func (p *holdfastCluster) init(ctx context.Context, c *healing) (map[string][]by
 		"--data", at.pg.DataDir, "--bin", at.pg.BinDir, "--user", at.host.User(), "--profile", p.profile,
 		"--hba", "host all all all scram-sha-256", "--hba", "local all all scram-sha-256",
 	}
+	args = append(args, p.initFlags...)
 	for _, m := range c.members {
 		args = append(args, "--node", m.pg.Name+"="+m.host.Addr())
 	}
@@ -97,7 +99,7 @@ func (p *holdfastCluster) init(ctx context.Context, c *healing) (map[string][]by
 }
 
 func (p *holdfastCluster) services(_ *healing, m *member) []service {
-	return []service{{"holdfast", place.Cmd{Path: "holdfast", Args: []string{"node", "--config", p.conf(m)}}}}
+	return []service{{"holdfast", place.Cmd{Path: "holdfast", Args: []string{"node", "--config", p.conf(m)}, Env: []string{noMetadataService}}}}
 }
 
 // replace has nothing to do: a blank host is a new member by itself.

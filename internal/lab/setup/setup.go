@@ -27,6 +27,10 @@ const (
 	StandbyPower Fault = "standby-power"
 	// AllPower is the loss of every host at once; all come back with their disks.
 	AllPower Fault = "all-power"
+	// SiteLost is the permanent loss of every host; only the bucket remains.
+	SiteLost Fault = "site-lost"
+	// BucketOutage makes the archive's bucket unreachable for a while.
+	BucketOutage Fault = "bucket-outage"
 	// Restart is a clean restart of the primary.
 	Restart Fault = "restart"
 	// PostgresKill is the death of the primary's server process, its host alive.
@@ -87,6 +91,8 @@ type Env struct {
 	BinDir string                        // of the PostgreSQL programs
 	Log    func(host string) io.Writer   // a host's server log
 	Trace  func(format string, a ...any) // what the setup does, for the lab's log
+
+	Archive ArchiveEnv // for an Archiving setup
 }
 
 // Target is an address that a client may try.
@@ -225,11 +231,16 @@ type Kind struct {
 	Lying bool // its disk acknowledges flushes and keeps nothing
 	// Heals is how long it takes at most to fail over by itself, as its makers
 	// say or as was seen; 0 for a setup that needs an operator. For estimates.
-	Heals time.Duration
-	Needs []string // programs beside PostgreSQL's
+	Heals    time.Duration
+	Needs    []string // programs beside PostgreSQL's
+	Packages string   // Debian's, for Needs
 	// Publishes is set for a Publishing setup.
 	Publishes bool
 	New       func() System
+	// NewArchiving makes the setup as an Archiving one; nil if it cannot archive.
+	NewArchiving func() System
+	// BackupTool is set for a setup that always archives, and takes only the archive's faults.
+	BackupTool bool
 }
 
 // ErrMissing is wrapped by what Missing returns.
@@ -240,7 +251,7 @@ var ErrMissing = errors.New("a program is not installed")
 func (k Kind) Missing() error {
 	for _, p := range k.Needs {
 		if _, err := os.Stat(p); err != nil {
-			return fmt.Errorf("setup %s: %w: %s; `make deps-test` installs it (Debian's packages patroni, etcd-server, etcd-client)", k.Name, ErrMissing, p)
+			return fmt.Errorf("setup %s: %w: %s; `make deps-test` installs it (on Debian: %s)", k.Name, ErrMissing, p, k.Packages)
 		}
 	}
 	return nil
@@ -248,6 +259,7 @@ func (k Kind) Missing() error {
 
 // All lists every setup in the order in which reports show them.
 func All() []Kind {
+	const patroniPackages = "patroni, etcd-server, etcd-client"
 	return []Kind{
 		{Name: "pg-single", About: "one Postgres server, restarted after a power cut", Hosts: 1, New: newPlain(plain{})},
 		{Name: "pg-async", About: "three hosts, asynchronous streaming replication", Hosts: 3, New: newPlain(plain{lose: loseUnbounded})},
@@ -256,10 +268,12 @@ func All() []Kind {
 		{Name: "pg-any1-tls", About: "pg-any1 with replication over TLS", Hosts: 3, New: newPlain(plain{commit: "on", sync: "ANY 1", tls: true})},
 		{Name: "pg-remote-apply", About: "three hosts, commits wait for one of two standbys to replay the WAL (remote_apply)", Hosts: 3, New: newPlain(plain{commit: "remote_apply", sync: "ANY 1"})},
 		{Name: "pg-sync", About: "two hosts, commits wait for the standby to flush the WAL", Hosts: 2, New: newPlain(plain{commit: "on", sync: "FIRST 1"})},
-		{Name: "holdfast", About: "three hosts, holdfast cluster, default timers, commits wait for one of two standbys", Hosts: 3, Heals: 5 * time.Second, New: newHealing(holdfast("default"))},
+		{Name: "holdfast", About: "three hosts, holdfast cluster, default timers, commits wait for one of two standbys", Hosts: 3, Heals: 5 * time.Second, New: newHealing(holdfast("default")), NewArchiving: newHoldfastArchive},
 		{Name: "holdfast-fast", About: "holdfast with the fast profile (timers halved)", Hosts: 3, Heals: 5 * time.Second, New: newHealing(holdfast("fast"))},
-		{Name: "patroni", About: "three hosts, Patroni and etcd, synchronous mode, no watchdog, default timers (ttl 30, loop 10, retry 10)", Hosts: 3, Heals: 45 * time.Second, Needs: patroniNeeds, New: newHealing(patroni(30, 10, 10))},
-		{Name: "patroni-fast", About: "patroni with the shortest timers its manual allows (ttl 20, loop 1, retry 3)", Hosts: 3, Heals: 30 * time.Second, Needs: patroniNeeds, New: newHealing(patroni(20, 1, 3))},
+		{Name: "patroni", About: "three hosts, Patroni and etcd, synchronous mode, no watchdog, default timers (ttl 30, loop 10, retry 10)", Hosts: 3, Heals: 45 * time.Second, Needs: patroniNeeds, Packages: patroniPackages, New: newHealing(patroni(30, 10, 10))},
+		{Name: "patroni-fast", About: "patroni with the shortest timers its manual allows (ttl 20, loop 1, retry 3)", Hosts: 3, Heals: 30 * time.Second, Needs: patroniNeeds, Packages: patroniPackages, New: newHealing(patroni(20, 1, 3))},
+		{Name: "pgbackrest", About: "pg-any1-tls, archived to S3 by pgBackRest (zstd, 2 processes)", Hosts: 3, BackupTool: true, Needs: []string{pgBackRestProgram}, Packages: "pgbackrest", New: newPgBackRest, NewArchiving: newPgBackRest},
+		{Name: "barman-cloud", About: "pg-any1-tls, archived to S3 by barman-cloud (gzip, 2 jobs)", Hosts: 3, BackupTool: true, Needs: barmanNeeds, Packages: "barman-cli-cloud", New: newBarmanCloud, NewArchiving: newBarmanCloud},
 		{Name: "pg-logical", About: "two hosts, logical publisher and subscriber; for measurements only", Hosts: 2, Publishes: true, New: newLogical},
 		{Name: "pg-fsync-off", About: "negative control: one Postgres server with fsync=off", Hosts: 1, Liar: true, New: newPlain(plain{extra: postgres.Settings{"fsync": "off", "full_page_writes": "off"}})},
 		{Name: "pg-commit-off", About: "negative control: one Postgres server with synchronous_commit=off", Hosts: 1, Liar: true, New: newPlain(plain{commit: "off"})},

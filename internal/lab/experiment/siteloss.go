@@ -1,0 +1,86 @@
+package experiment
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/lab/setup"
+	"github.com/holdfast-db/holdfast/internal/result"
+)
+
+// archiveDeploySeconds estimates a deployment with its first backup, and a small restore.
+const archiveDeploySeconds = 10
+
+// siteLoss cuts the power of every host for good, and restores from the bucket on another.
+func siteLoss() drill {
+	return drill{
+		name: result.SiteLoss, about: "lose all hosts, then restore from the bucket alone",
+		groups: archiveGroups, archive: true,
+		takes: func(p Params) float64 {
+			interval, _ := result.Number(p["interval_ms"])
+			return archiveDeploySeconds + interval/2000
+		},
+		fault: func(Params) setup.Fault { return setup.SiteLost }, power: true, silent: true,
+		strike: loseSite,
+	}
+}
+
+// archiveGroups is one group with the setup's upload interval, or none if it has no archive.
+func archiveGroups(spec config.Experiment, on setup.Kind) []Params {
+	switch {
+	case on.NewArchiving == nil:
+		return nil
+	case on.BackupTool:
+		return []Params{{"interval_ms": 1000 * spec.ArchiveTimeout}}
+	}
+	return []Params{{"interval_ms": int(setup.HoldfastArchiveInterval.Milliseconds())}}
+}
+
+func archiveOf(env Env) (setup.Archiving, error) {
+	a, ok := env.System.(setup.Archiving)
+	if !ok {
+		return nil, fmt.Errorf("setup %s has no archive", env.Kind.Name)
+	}
+	return a, nil
+}
+
+func loseSite(ctx context.Context, t *trial) error {
+	a, err := archiveOf(t.env)
+	if err != nil {
+		return err
+	}
+	// The load starts right after an upload. A fixed delay would always hit the same point of the cycle.
+	phase := rand.New(rand.NewPCG(t.env.Seed, 0)).Float64()
+	if err := t.load.run(ctx, seconds(phase*t.num("interval_ms")/1000)); err != nil {
+		return err
+	}
+	began, confirmed, err := cutAll(ctx, hostsOf(t.env))
+	if err != nil {
+		return err
+	}
+	t.struck(began, confirmed)
+	t.span("all hosts lost", began, confirmed)
+	used, err := a.Usage(ctx)
+	if err != nil {
+		return err
+	}
+	t.extra = map[string]float64{
+		"bucket_bytes": float64(used.Bytes), "requests": float64(used.Requests),
+		"requests_per_min": float64(used.Requests) / began.Sub(used.Since).Minutes(),
+	}
+	err = t.recover(ctx, func(ctx context.Context) (setup.Recovery, error) {
+		restored, err := a.Restore(ctx)
+		if err != nil {
+			return setup.Recovery{}, err
+		}
+		t.extra["restore_ms"] = millis(restored.Took)
+		return setup.Recovery{How: "restored from the bucket on a spare host", Operator: true, Done: time.Now()}, nil
+	})
+	if err != nil {
+		return err
+	}
+	return t.writeOn(ctx)
+}
