@@ -81,7 +81,7 @@ func interruptBucket(ctx context.Context, t *trial) error {
 	}
 	began := time.Now()
 	for _, h := range hostsOf(t.env) {
-		if err := eachWay(a.BucketHost(), h, func(p place.Partitioner, to place.Host) error { return p.Cut(ctx, to) }); err != nil {
+		if err := eachWay(a.ArchiveEnv().Bucket, h, func(p place.Partitioner, to place.Host) error { return p.Cut(ctx, to) }); err != nil {
 			return err
 		}
 	}
@@ -95,7 +95,7 @@ func interruptBucket(ctx context.Context, t *trial) error {
 			return err
 		}
 	}
-	if err := healAll(ctx, a.BucketHost(), hostsOf(t.env)...); err != nil {
+	if err := healAll(ctx, a.ArchiveEnv().Bucket, hostsOf(t.env)...); err != nil {
 		return err
 	}
 	t.now().until = time.Now()

@@ -1,12 +1,14 @@
 package experiment
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 	"github.com/holdfast-db/holdfast/internal/result"
 )
@@ -72,8 +74,13 @@ func loseSite(ctx context.Context, t *trial) error {
 		"requests_per_min": float64(used.Requests) / began.Sub(used.Since).Minutes(),
 	}
 	err = t.recover(ctx, func(ctx context.Context) (setup.Recovery, error) {
+		// The driver's connection attempts would slow down a tool that recovers on the public port.
+		spare := a.ArchiveEnv().Spare
+		if err := eachWay(spare, t.env.Client, func(p place.Partitioner, to place.Host) error { return p.Cut(ctx, to) }); err != nil {
+			return setup.Recovery{}, err
+		}
 		restored, err := a.Restore(ctx)
-		if err != nil {
+		if err := cmp.Or(healAll(ctx, spare, t.env.Client), err); err != nil {
 			return setup.Recovery{}, err
 		}
 		t.extra["restore_ms"] = millis(restored.Took)

@@ -24,7 +24,7 @@ type ArchiveEnv struct {
 
 // Archiving is a setup that keeps WAL and backups in a bucket. Deploy leaves a first backup there.
 type Archiving interface {
-	BucketHost() place.Host
+	ArchiveEnv() ArchiveEnv
 	// RequestArchive asks for all WAL so far to be archived. It returns the position to wait for.
 	RequestArchive(ctx context.Context) (postgres.LSN, error)
 	// ArchivedLSN is how far the archive reaches, according to the tool.
@@ -141,7 +141,7 @@ func (a *archiving) s3Clients() []place.Host {
 	return append([]place.Host{a.env.Archive.Spare}, a.env.Hosts...)
 }
 
-func (a *archiving) BucketHost() place.Host { return a.s3.host }
+func (a *archiving) ArchiveEnv() ArchiveEnv { return a.env.Archive }
 
 func (a *archiving) Promise(f Fault) Bound {
 	if f == SiteLost {
