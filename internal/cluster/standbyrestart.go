@@ -72,3 +72,8 @@ func (m *machine) hasTurn() bool {
 		return m.fresh(p.id) && (p.hb.Restart == TurnTaken || p.hb.Restart == TurnWaiting && p.id < m.cfg.Self)
 	})
 }
+
+// stoppingForLimits reports whether such a restart is within the normal time for its restartpoint.
+func (m *machine) stoppingForLimits() bool {
+	return m.restart.turn == TurnTaken && m.now-m.restart.since < m.cfg.Timing.announced()
+}

@@ -21,7 +21,7 @@ func (m *machine) upkeep() {
 		return
 	}
 	m.alarm(AlarmReloadRejected, m.pg.ReloadRejected, "Postgres rejected a configuration reload: check pg_file_settings and pg_hba_file_rules")
-	m.alarmf(AlarmShutdownBlocked, m.pg.ShutdownBlocked != "", "shutdown is blocked by ", m.pg.ShutdownBlocked)
+	m.alarmf(AlarmShutdownBlocked, m.pg.ShutdownBlocked != "" && !m.stoppingForLimits(), "shutdown is blocked by ", m.pg.ShutdownBlocked)
 	remade := m.op.kind == opRewind || m.op.kind == opReclone
 	m.alarm(AlarmReplayBroken, !m.pg.Primary && !remade && m.pg.Replayable < m.pg.End, "WAL replay is stuck: this standby cannot be promoted")
 	if m.pg.WaitsCancelled != m.cancels {

@@ -191,6 +191,7 @@ func (pm *postmaster) lockServer() (*os.File, error) {
 func (pm *postmaster) locked() bool {
 	f, err := pm.lockServer()
 	if err == nil {
+		_ = unix.Flock(int(f.Fd()), unix.LOCK_UN) // a child that was just forked shares the file until its exec
 		f.Close()
 	}
 	return errors.Is(err, errLocked)

@@ -181,6 +181,13 @@ func (rb *rebuilder) planClone(ctx context.Context, at Endpoint, cred Credential
 		return false, err
 	}
 	defer closeConn(c)
+	// The source may have been elected just now, and its promotion would abort the base backup.
+	promoting, cancel := context.WithTimeout(ctx, sourceConnectTimeout)
+	defer cancel()
+	_ = waitUntil(promoting, 20*time.Millisecond, func() (promoted bool) {
+		err := c.QueryRow(ctx, "SELECT NOT pg_is_in_recovery()").Scan(&promoted)
+		return err != nil || promoted
+	})
 	var major int
 	var idle []string
 	if err := c.QueryRow(ctx, `SELECT current_setting('server_version_num')::int / 10000,
