@@ -112,7 +112,7 @@ func (d *download) Read(p []byte) (int, error) {
 	for attempt := 1; ; attempt++ {
 		n, err := d.body.Read(p)
 		d.offset += int64(n)
-		if err == nil || err == io.EOF {
+		if err == nil || err == io.EOF { //nolint:errorlint // only a bare EOF is the end of the object
 			return n, err
 		}
 		if attempt < maxAttempts {

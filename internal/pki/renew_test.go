@@ -19,16 +19,16 @@ func must[T any](v T, err error) T {
 
 func connect(t *testing.T, client, server *tls.Config) error {
 	l := must(tls.Listen("tcp", "127.0.0.1:0", server))
-	defer l.Close()
+	defer func() { _ = l.Close() }()
 	done := make(chan error)
 	go func() {
 		c := must(l.Accept())
-		defer c.Close()
+		defer func() { _ = c.Close() }()
 		_, err := io.WriteString(c, "hello")
 		done <- err
 	}()
 	c := tls.Client(must(new(net.Dialer).DialContext(t.Context(), "tcp", l.Addr().String())), client)
-	defer c.Close()
+	defer func() { _ = c.Close() }()
 	return errors.Join(c.HandshakeContext(t.Context()), <-done)
 }
 

@@ -73,7 +73,7 @@ func delaySyscall(t *testing.T, c *clustertest.Cluster, call string, delay time.
 	}
 	exited := make(chan error, 1)
 	go func() { exited <- cmd.Wait() }()
-	undo = sync.OnceFunc(func() { _ = cmd.Process.Kill(); <-exited })
+	undo = sync.OnceFunc(func() { _ = cmd.Process.Kill(); <-exited }) //nolint:errcheck // it was killed
 	t.Cleanup(undo)
 	c.Eventually("strace to attach", func() error {
 		if len(exited) > 0 {

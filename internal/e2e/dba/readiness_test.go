@@ -157,7 +157,7 @@ func TestInvalidConfiguration(t *testing.T) {
 	for _, c := range []struct{ file, line, want string }{
 		{"postgresql.conf", "work_mem = 'x'", `invalid value for parameter "work_mem"`},
 		{"postgresql.conf", "include 'absent.conf'", "absent.conf"},
-		{"postgresql.auto.conf", "wrok_mem = 1", "wrok_mem"},
+		{"postgresql.auto.conf", "work_memm = 1", "work_memm"},
 		{"postgresql.auto.conf", "max_connections = 5", "connections are reserved"},
 		{"postgresql.auto.conf", "shared_preload_libraries = 'plpgsql, absent'", `"absent", which is not installed`},
 		{"../extra.conf", "this is no setting", "syntax error"},

@@ -52,7 +52,7 @@ func listenerPID(ctx context.Context, path string) (pid int, ok bool) {
 	if err != nil {
 		return 0, false
 	}
-	defer c.Close()
+	defer func() { _ = c.Close() }()
 	if raw, err := c.(*net.UnixConn).SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) {
 			if peer, err := unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil {
