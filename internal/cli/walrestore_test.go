@@ -29,6 +29,9 @@ func TestWALRestore(t *testing.T) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
+	if err := os.WriteFile(filepath.Join(dir, "note.json"), []byte(`{"End": "0/5000000", "History": [{"Timeline": 1}]}`), 0o600); err != nil {
+		t.Fatal(err)
+	}
 	for _, name := range []string{"000000010000000000000001", "000000010000000000000002"} {
 		if err := os.WriteFile(filepath.Join(dir, name), make([]byte, 16<<20), 0o600); err != nil {
 			t.Fatal(err)

@@ -70,6 +70,9 @@ func TestRestore(t *testing.T) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
+	if err := os.WriteFile(filepath.Join(dir, "note.json"), []byte(`{"End": "0/5000000", "History": [{"Timeline": 1}]}`), 0o600); err != nil {
+		t.Fatal(err)
+	}
 	for _, name := range []string{good, beyond} {
 		f, err := os.Create(filepath.Join(dir, name))
 		if err != nil {

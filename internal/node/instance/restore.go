@@ -1,6 +1,7 @@
 package instance
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -90,6 +91,30 @@ func mayRestore(chain []cluster.Branch, name string, size uint64) error {
 	return fmt.Errorf("timeline %d is not in the cluster's history", s.Timeline)
 }
 
+// matchesChain reports whether a saved file has the content that its name has in the cluster. A
+// standby that was promoted by hand used a timeline number that the cluster may allocate later, and
+// the last saved segment is incomplete. Postgres would replace its own, correct file with either.
+func matchesChain(chain []cluster.Branch, path string, size uint64) bool {
+	var note savedWALNote
+	text, err := os.ReadFile(filepath.Join(filepath.Dir(path), "note.json"))
+	if err != nil || json.Unmarshal(text, &note) != nil {
+		return false
+	}
+	end, err := wal.ParseLSN(note.End)
+	if err != nil {
+		return false
+	}
+	pos, common, _ := cluster.Locate(chain, note.History, end)
+	name := filepath.Base(path)
+	return slices.ContainsFunc(chain[:common], func(b cluster.Branch) bool {
+		if strings.HasSuffix(name, ".history") {
+			return name == wal.HistoryName(b.Timeline)
+		}
+		s, ok := wal.ParseSegment(name, size)
+		return ok && s.Timeline == b.Timeline && (s.Number+1)*size <= uint64(pos.LSN)
+	})
+}
+
 // ErrNotRestored means that the file is unavailable or must not be replayed. Postgres
 // continues without it.
 var ErrNotRestored = errors.New("not restored")
@@ -121,7 +146,9 @@ func Restore(runDir, stateDir, name, target string) error {
 		if err := mayRestore(chain, name, uint64(st.Size())); err != nil {
 			return fmt.Errorf("%w: %w", ErrNotRestored, err)
 		}
-		return copyFile(from, target)
+		if matchesChain(chain, from, uint64(st.Size())) {
+			return copyFile(from, target)
+		}
 	}
 	return ErrNotRestored
 }
@@ -155,6 +182,6 @@ func (wf *walFiles) canRestore() bool {
 	}
 	return slices.ContainsFunc(kept, func(path string) bool {
 		st, err := os.Stat(path)
-		return err == nil && mayRestore(chain, filepath.Base(path), uint64(st.Size())) == nil
+		return err == nil && mayRestore(chain, filepath.Base(path), uint64(st.Size())) == nil && matchesChain(chain, path, uint64(st.Size()))
 	})
 }
