@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"filippo.io/age"
+
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
@@ -131,6 +133,11 @@ func TestScheduleRetentionAndCopy(t *testing.T) {
 	a, second := c.Nodes[0], filepath.Join(c.Dir, "copy")
 	c.add("archive", "url: file://"+filepath.Join(c.Dir, "archive"), "backup_every: 4s", "verify_every: 1h", "verify_dir: "+a.Dir(), "keep: 2",
 		"copy_to: {url: 'file://"+second+"', interval: 1s}")
+	key, err := age.GenerateX25519Identity()
+	c.must(err)
+	keyFile := filepath.Join(c.Dir, "age.key")
+	c.must(os.WriteFile(keyFile, []byte(key.String()), 0o600))
+	c.add("archive", "age_recipients: "+key.Recipient().String(), "age_identity_file: "+keyFile)
 	c.Bootstrap()
 	load := c.StartLoad()
 	first := c.awaitBackupAfter("").Archive.LastBackupID
@@ -149,7 +156,7 @@ func TestScheduleRetentionAndCopy(t *testing.T) {
 	a.EditConfig(func(text string) string { before, _, _ := strings.Cut(text, "\narchive:"); return before })
 	c.reload()
 	c.awaitTrue(a, "SELECT count(*) = 0 FROM pg_replication_slots")
-	c.checkRestore(load.Acks(), "--from", filepath.Join(second, clustertest.Name), "--pg-bin", c.BinDir)
+	c.checkRestore(load.Acks(), "--from", filepath.Join(second, clustertest.Name), "--pg-bin", c.BinDir, "--age-identity-file", keyFile)
 }
 
 func TestSeedAndDisasterRecovery(t *testing.T) {

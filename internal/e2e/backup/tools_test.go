@@ -159,7 +159,7 @@ func TestExternalReplicationClients(t *testing.T) {
 		"replication=database dbname=postgres":          "only physical replication",
 		"replication=true user=holdfast_replication":    "only physical replication",
 		direct + "replication=true":                     "client certificate",
-		direct + "replication=database dbname=postgres": "rejects connection",
+		direct + "replication=database dbname=postgres": "pg_hba.conf rejects",
 	} {
 		conn, err := pgconn.Connect(t.Context(), dsn+options)
 		if c.wantText(fmt.Sprint(options, ": ", err), want); err == nil {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
-	"errors"
 	"os"
 	"slices"
 	"syscall"
@@ -42,8 +41,8 @@ func (s *Service) retainWAL(ctx context.Context) {
 		s.Alarms.Set(alarmCommand, command.check(ctx, state))
 		st := s.Status()
 		released := builtIn.maintain(ctx, state.Postgres, st.URL != "", st.ArchivedLSN)
-		if _, t := s.current(); released && t != nil && t.shipping().Err != nil {
-			t.report(alarmGap, errors.New("unarchived WAL exceeded postgres.slot_cap or the free disk space and was released; a new base backup starts when archiving resumes"))
+		if _, t := s.current(); released && t != nil {
+			t.releasedAt.Store(&st.ArchivedLSN)
 		}
 		users.maintain(ctx, state.Postgres, st.Command, st.CommandLSN)
 		cancel()

@@ -38,9 +38,10 @@ type term struct {
 	ctx      context.Context
 	cancel   context.CancelCauseFunc
 
-	requests requestQueue
-	copyNow  chan struct{}
-	stale    atomic.Bool // a user has changed the archive
+	requests   requestQueue
+	copyNow    chan struct{}
+	stale      atomic.Bool              // a user has changed the archive
+	releasedAt atomic.Pointer[xlog.LSN] // the archive's end when the slot gave up its WAL
 
 	mu         sync.Mutex
 	shipper    *ship.Shipper // nil until the archive is open
@@ -151,12 +152,16 @@ func (t *term) report(kind alarm.Kind, err error) {
 }
 
 func (t *term) alarms() map[alarm.Kind]string {
-	why := failure(t.shipping(), time.Now())
+	st := t.shipping()
+	why := failure(st, time.Now())
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	texts := maps.Clone(t.problems)
 	if why != "" {
 		texts[alarmArchive] = "cannot archive WAL (it is held up to postgres.slot_cap): " + why
+		if at := t.releasedAt.Load(); at != nil && st.Archived <= *at {
+			texts[alarmGap] = "unarchived WAL exceeded postgres.slot_cap or the free disk space and was released; a new base backup starts when archiving resumes"
+		}
 	}
 	return texts
 }
