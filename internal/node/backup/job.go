@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"runtime/debug"
+	"syscall"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -60,12 +61,12 @@ func (s *Service) work(ctx context.Context, c *settings, req Request) (Response,
 			}
 		}
 	}()
-	a, _, err := s.openShared(ctx, c, req)
+	a, catalog, err := s.openShared(ctx, c, req)
 	if err != nil {
 		return out, err
 	}
 	if req.Op == OpVerify {
-		out.Verification, err = s.verify(ctx, a, c.policy.VerifyDir, req.Backup, progress)
+		out.Verification, err = s.verify(ctx, a, catalog, c.policy.VerifyDir, req.Backup, progress)
 	} else {
 		out.Backup, err = s.baseBackup(ctx, a, req.Checkpoint, progress)
 	}
@@ -112,7 +113,7 @@ func (s *Service) baseBackup(ctx context.Context, a *archive.Archive, checkpoint
 	return &b, err
 }
 
-func (s *Service) verify(ctx context.Context, a *archive.Archive, dir, id string, progress archive.ProgressFunc) (*archive.Verification, error) {
+func (s *Service) verify(ctx context.Context, a *archive.Archive, catalog *archive.Catalog, dir, id string, progress archive.ProgressFunc) (*archive.Verification, error) {
 	// The name is fixed so that the next run removes what a killed agent left.
 	scratch := filepath.Join(dir, fmt.Sprintf("holdfast-verify-%.8s-%s", s.Owner, s.Self))
 	if err := cmp.Or(os.RemoveAll(scratch), os.Mkdir(scratch, 0o755)); err != nil {
@@ -122,9 +123,37 @@ func (s *Service) verify(ctx context.Context, a *archive.Archive, dir, id string
 	if err := os.Chmod(scratch, 0o755); err != nil { // for the Postgres user, whatever the umask
 		return nil, err
 	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	if sameFileSystem(scratch, s.DataDir) || sameFileSystem(scratch, s.walDir()) {
+		b, _ := catalog.Backup(id) // Verify reports an unknown ID
+		if err := checkScratchSpace(scratch, b.Size); err != nil {
+			return nil, err
+		}
+		go func() { // replay can grow the copy far beyond the backup's size
+			for wait(ctx, 100*time.Millisecond, nil) {
+				if err := checkScratchSpace(scratch, 0); err != nil {
+					cancel(err)
+				}
+			}
+		}()
+	}
 	v, err := restore.Verify(ctx, a, restore.VerifyOptions{Options: restore.Options{
 		Dir: scratch, Backup: id, BinDir: s.BinDir, OSUser: s.OSUser, Jobs: jobCPUs(), Progress: progress,
 		Settings: map[string]string{"shared_buffers": "128MB", "huge_pages": "off"}, // it runs beside the real server
 	}})
-	return &v, err
+	return &v, cmp.Or(context.Cause(ctx), err)
+}
+
+// checkScratchSpace fails if writing need more bytes to dir would leave Postgres short of space.
+func checkScratchSpace(dir string, need int64) error {
+	var fs syscall.Statfs_t
+	if err := syscall.Statfs(dir, &fs); err != nil {
+		return fmt.Errorf("archive.verify_dir: %w", err)
+	}
+	free, size := fs.Bavail*uint64(fs.Bsize), fs.Blocks*uint64(fs.Bsize)
+	if reserve := min(max(lowSpace, size/20), size/4); free < reserve+uint64(need) {
+		return fmt.Errorf("%w: a trial restore would leave Postgres less than %d MB; set archive.verify_dir to another disk", restore.ErrNoSpace, reserve>>20)
+	}
+	return nil
 }
