@@ -15,8 +15,12 @@ var (
 	relativeTime = regexp.MustCompile(`^(?:-(.+)|(.+) ago)$`)
 	durationPart = regexp.MustCompile(`^ ?(\d{1,6}(?:\.\d+)?|an? ) ?([a-z]+)`)
 	absoluteTime = regexp.MustCompile(`(?i)^(today|yesterday|\d{4}[-/]\d\d?[-/]\d\d?)?(?:(?:^|[ t_]| at )(\d\d?:\d\d)(:\d\d(?:[.,]\d+)?)?(?: ?([ap]m)\b)?)? ?([a-z+-].*)?$`)
+	bareHour     = regexp.MustCompile(`(?i)((?:^| )\d\d?)( ?[ap]m\b)`)
 	zoneOffset   = regexp.MustCompile(`^([+-])(\d\d?)(?::?([0-5]\d))?(?: [A-Z]{3,5})?$`)
 )
+
+// dateLayouts are what date(1) prints in the C and English locales, and with -R.
+var dateLayouts = []string{time.UnixDate, "Mon Jan 2 3:04:05 PM MST 2006", "Mon 2 Jan 2006 3:04:05 PM MST", "Mon 2 Jan 15:04:05 MST 2006", time.RFC1123Z}
 
 // ParseTime reads a time as people type it: "2026-03-01 14:30", RFC 3339, psql's
 // output, "14:30", "yesterday 9:00 pm" or "10 minutes ago". A time without a zone
@@ -30,11 +34,17 @@ func ParseTime(text string, now time.Time) (time.Time, error) {
 		}
 		return time.Time{}, invalid
 	}
-	if t, err := time.Parse(time.UnixDate, text); err == nil { // as date(1) prints it
-		text = t.Format(time.DateTime + " MST")
+	if strings.EqualFold(text, "now") {
+		return now, nil
 	}
-	m := absoluteTime.FindStringSubmatch(text)
-	if m == nil || m[1]+m[2] == "" {
+	for _, layout := range dateLayouts {
+		if t, err := time.Parse(layout, text); err == nil {
+			text = t.Format(time.DateTime + " MST")
+		}
+	}
+	m := absoluteTime.FindStringSubmatch(bareHour.ReplaceAllString(text, "${1}:00${2}"))
+	// An offset needs a time of day: "2026-03-01-14:30" does not mean midnight at -14:30.
+	if m == nil || m[1]+m[2] == "" || m[2] == "" && zoneOffset.MatchString(m[5]) {
 		return time.Time{}, invalid
 	}
 	zone, err := parseZone(m[5], now)
