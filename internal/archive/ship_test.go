@@ -112,6 +112,7 @@ func deposedPrimaryDoesNoHarm(t *testing.T, old *server) {
 	p.catchUp(old)
 	p.promote()
 	old.write("X")
+	afterX := old.sql("SELECT clock_timestamp()")
 	p.startShipping(ship.Config{}).write("e")
 	p.shipped()
 	equal(t, "shipped beyond the quorum", old.shipper.Status().Stored > xlog.LSN(old.quorum.Load()), false)
@@ -122,6 +123,7 @@ func deposedPrimaryDoesNoHarm(t *testing.T, old *server) {
 	old.startShipping(ship.Config{})
 	eventually(t, "the old primary gives up", func() bool { return errors.Is(old.shipper.Status().Err, ship.ErrSuperseded) })
 	p.restores("abcde")
+	p.holdfast(0, "To restore them, add --timeline 1", "restore", "--to", p.newPath(), "--to-time", afterX)
 }
 
 func TestRolledBackPrimaryIsRefused(t *testing.T) {

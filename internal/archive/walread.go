@@ -257,6 +257,20 @@ func (w *Stream) Walk(ctx context.Context, start, end xlog.LSN, visit func(xlog.
 	return nil
 }
 
+// LastAbandonedCommit returns the time of the newest commit on an ancestor
+// timeline whose archived WAL runs past the fork, or the zero time.
+func (w *Stream) LastAbandonedCommit(t xlog.Timeline) (last time.Time) {
+	for s, e := range w.segments {
+		if s.Timeline != t || !e.confirmed() {
+			continue
+		}
+		if end, until := e.stored(s); end > w.History.End(t) {
+			last = later(last, until)
+		}
+	}
+	return last
+}
+
 // WrittenByHoldfast reports whether a holdfast primary archived WAL on the
 // stream's newest timeline.
 func (w *Stream) WrittenByHoldfast() bool {

@@ -146,11 +146,18 @@ func printRestored(w io.Writer, r restore.Result, root bool) {
 	for _, note := range r.Notes {
 		fmt.Fprintln(w, note)
 	}
+	printRestoreWarnings(w, r)
 	command := fmt.Sprintf("%s -D %s -o '-p 5433' start", shellWord(filepath.Join(r.BinDir, "pg_ctl")), shellWord(r.Dir))
 	if root {
 		command = "runuser -u " + shellWord(r.OSUser) + " -- " + command
 	}
 	fmt.Fprintf(w, "\nStart it on a free port:\n  %s\n", command)
+}
+
+func printRestoreWarnings(w io.Writer, r restore.Result) {
+	for _, text := range r.Warnings {
+		fmt.Fprintln(w, "Warning:", text)
+	}
 }
 
 func lastCommitText(r restore.Result) string {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/xlog"
 )
 
@@ -56,7 +57,21 @@ func (j *job) recover(ctx context.Context) error {
 			return err
 		}
 	}
+	j.addWarnings()
 	return j.data.RemoveAll("backup_label.old")
+}
+
+// addWarnings says where the archive may hold a better result than this one.
+func (j *job) addWarnings() {
+	if v := j.backup.Verification; v != nil && !v.OK {
+		j.warn("backup %s failed its last verification. Check the data, or choose another with --backup.", j.backup.ID)
+	}
+	for _, ancestor := range j.history[:len(j.history)-1] {
+		last := j.stream.LastAbandonedCommit(ancestor.Timeline)
+		if last.After(j.result.LastCommit) && last.After(j.backup.EndTime) {
+			j.warn("a failover abandoned later commits, up to %s. To restore them, add --timeline %d.", last.Local().Format(archive.TimeFormat), ancestor.Timeline)
+		}
+	}
 }
 
 // checkEnd proves that PostgreSQL replayed the last record. It treats any WAL

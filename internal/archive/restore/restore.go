@@ -51,7 +51,8 @@ type Result struct {
 	Tablespaces []archive.Tablespace `json:"tablespaces,omitempty"` // with their new locations
 	BinDir      string               `json:"postgres_bin"`
 	OSUser      string               `json:"os_user"`
-	Notes       []string             `json:"notes,omitempty"` // changes that the user should know of
+	Notes       []string             `json:"notes,omitempty"`    // changes that the user should know of
+	Warnings    []string             `json:"warnings,omitempty"` // reasons to doubt the data
 }
 
 // Run restores to o.Target. It leaves a recovered, cleanly stopped and flushed
@@ -140,6 +141,10 @@ func (j *job) writeFile(name string, data []byte) error {
 
 func (j *job) note(format string, args ...any) {
 	j.result.Notes = append(j.result.Notes, fmt.Sprintf(format, args...))
+}
+
+func (j *job) warn(format string, args ...any) {
+	j.result.Warnings = append(j.result.Warnings, fmt.Sprintf(format, args...))
 }
 
 // fillWAL finishes a seed.

@@ -161,11 +161,12 @@ func (p *planner) locateTime(ctx context.Context) (stop xlog.LSN, err error) {
 	b := p.backups[i]
 	end, _ := w.Reach(b.BeginLSN)
 	var lastCommit time.Time
+	drops := dropTracker{backup: b}
 	err = p.scan(ctx, min(w.SeekTime(b.BeginLSN, target), end), end, func(r xlog.Record) bool {
 		if t, ok := r.CommitTime(); ok && t.After(lastCommit) {
 			lastCommit = t
 		}
-		stop = p.Target.stopAt(r)
+		stop = drops.stopAt(p.Target, r)
 		return stop == 0
 	})
 	// Only a later commit proves that the archive has every commit up to the target.
@@ -187,8 +188,9 @@ func (p *planner) locateRecord(ctx context.Context) (stop xlog.LSN, err error) {
 	var gapErr error
 	for _, b := range p.backups {
 		end, _ := w.Reach(b.BeginLSN)
+		drops := dropTracker{backup: b}
 		err := p.scan(ctx, b.BeginLSN, min(end, limit), func(r xlog.Record) bool {
-			stop = cmp.Or(p.Target.stopAt(r), stop)
+			stop = cmp.Or(drops.stopAt(p.Target, r), stop)
 			return stop == 0 || p.Target.Name != "" // a name may be used again
 		})
 		if err != nil || stop != 0 {

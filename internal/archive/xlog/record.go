@@ -11,18 +11,24 @@ const (
 	rmXLOG       = 0
 	rmXact       = 1
 	rmCLOG       = 3
+	rmDatabase   = 4
 	rmTablespace = 5
 	rmStandby    = 8
+	rmHeap       = 10
 	rmCommitTS   = 18
 	rmMessage    = 21
 
 	xlogSwitch         = 0x40
 	xlogRestorePoint   = 0x70
+	databaseDrop14     = 0x10
+	databaseDrop       = 0x20
+	heapInPlace        = 0x70
 	tablespaceCreate   = 0x00
 	xactCommit         = 0x00
 	xactCommitPrepared = 0x30
 	xactHasInfo        = 0x80
 
+	magic15            = 0xD110
 	magic17            = 0xD116
 	postgresEpochMicro = 946684800e6 // 2000-01-01 in Unix time
 )
@@ -121,6 +127,36 @@ func (r Record) Commits(xid uint32) bool {
 		}
 	}
 	return has&twoPhase != 0 && c.uint32() == xid
+}
+
+// DropsDatabase reports whether replay of the record deletes a database's files.
+func (r Record) DropsDatabase() bool {
+	if r.magic < magic15 {
+		return r.manager() == rmDatabase && r.kind() == databaseDrop14
+	}
+	return r.manager() == rmDatabase && r.kind() == databaseDrop
+}
+
+// OverwritesDatabaseRow reports whether the record changes a row of pg_database,
+// the only shared catalog that is updated in place. That takes effect without a commit.
+func (r Record) OverwritesDatabaseRow() bool {
+	const hasImage, hasHole, compressed14, compressed, globalTablespace = 0x10, 0x01, 0x02, 0x1C, 1664
+	c := cursor(r.raw[recordHeader:]) // the first block reference (xlogrecord.h)
+	if r.manager() != rmHeap || r.kind() != heapInPlace || len(c) < 9 {
+		return false
+	}
+	flags, image, mask := c[1], c[8], byte(compressed)
+	if r.magic < magic15 {
+		mask = compressed14
+	}
+	c.skip(4)
+	if flags&hasImage != 0 {
+		c.skip(5)
+		if image&hasHole != 0 && image&mask != 0 {
+			c.skip(2)
+		}
+	}
+	return c.uint32() == globalTablespace
 }
 
 // RestorePoint returns the name given to pg_create_restore_point, or "".

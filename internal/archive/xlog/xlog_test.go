@@ -111,6 +111,7 @@ func FuzzScanner(f *testing.F) {
 		_ = NewScanner(0, testSegment).Scan(append(b.data, payload...), func(r Record) {
 			seen++
 			_, _, _ = r.Commits(1), r.RestorePoint(), r.MessagePrefix()
+			_, _ = r.DropsDatabase(), r.OverwritesDatabaseRow()
 			r.InPlaceTablespace(testSegment)
 		})
 		if seen == 0 {
