@@ -130,6 +130,8 @@ func (st story) testTargets(t *testing.T, s *site) {
 func (st story) testInvalidTargets(_ *testing.T, s *site) {
 	s.restoreFails(1, "Restorable: ", "--to-time", "yesterday 12:00")
 	s.restoreFails(1, "time zone JST", "--to-time", "2999-01-01 09:00 Asia/Tokyo")
+	s.restoreFails(1, "in the future", "--to-time", "2999-01-01")
+	s.restoreFails(1, "no commit after", "--to-time", "now")
 	s.restoreFails(1, "ends earlier", "--to-lsn", "F/0")
 	s.restoreFails(1, "before the end of backup", "--to-lsn", st.afterC.String(), "--backup", st.second.ID)
 	s.restoreFails(1, "no restore point", "--to-name", "none")

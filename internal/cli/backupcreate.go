@@ -4,6 +4,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -62,11 +63,16 @@ func newBackupCreateCmd(env Env) *cobra.Command {
 	return cmd
 }
 
-// tellPrimary sends a request through c's agent. The cluster may be down, so a failure is no error.
-func tellPrimary(ctx context.Context, c *config.Node, op backup.Op) {
+// tellPrimary sends a request through c's agent.
+func tellPrimary(ctx context.Context, c *config.Node, op backup.Op) error {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
-	_ = admin.Client{Socket: node.AdminSocket(c.Run)}.Call(ctx, http.MethodPost, backup.Path, backup.Request{Op: op}, &backup.Response{})
+	var out backup.Response
+	err := admin.Client{Socket: node.AdminSocket(c.Run)}.Call(ctx, http.MethodPost, backup.Path, backup.Request{Op: op}, &out)
+	if err == nil && out.Error != "" {
+		return errors.New(out.Error)
+	}
+	return err
 }
 
 // archiveSummary returns the lines of `status` about the archive.

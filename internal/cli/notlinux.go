@@ -63,6 +63,6 @@ func orderCmds(Env) (cmds []*cobra.Command) {
 	return cmds
 }
 
-func tellPrimary(context.Context, *config.Node, backup.Op) {}
+func tellPrimary(context.Context, *config.Node, backup.Op) error { return nil }
 
 func checkRules(*config.Node) error { return errors.ErrUnsupported }

@@ -162,7 +162,7 @@ func (j *job) hostSettings(ctx context.Context, kept map[string]string) (map[str
 	sockets, _, _ := strings.Cut(cmp.Or(kept["unix_socket_directories"], "/var/run/postgresql"), ",")
 	if !j.install.CanWrite(ctx, sockets) {
 		added["unix_socket_directories"] = "/tmp"
-		j.note("The server's Unix socket is in /tmp: connect with psql -h /tmp.")
+		j.note("The server's Unix socket is in /tmp: give psql -h /tmp, and the port with -p.")
 	}
 	control, err := localpg.Output(j.install.Command(ctx, j.Dir, "pg_controldata", "."))
 	if m := preparedLimit.FindStringSubmatch(control); m != nil && kept["max_prepared_transactions"] == "" {

@@ -136,8 +136,12 @@ func (p *planner) tooEarly() string {
 }
 
 func (p *planner) unreachable(why string) error {
+	zone := time.Local
+	if !p.Target.Time.IsZero() {
+		zone = p.Target.Time.Location()
+	}
 	for _, r := range p.catalog.Ranges() {
-		why += "\nRestorable: " + r.Format(p.Target.Time.Location())
+		why += "\nRestorable: " + r.Format(zone)
 	}
 	return fmt.Errorf("%w to %s: %s", ErrUnreachable, p.Target, why)
 }
@@ -175,6 +179,8 @@ func (p *planner) locateTime(ctx context.Context) (stop xlog.LSN, err error) {
 		return stop, err
 	case target.Equal(lastCommit) || target.Equal(b.EndTime):
 		return end, nil
+	case target.After(time.Now()):
+		return 0, p.unreachable("that time is in the future (check the date and the time zone)")
 	case len(gaps) > 0:
 		return 0, p.gapError(b, gaps[0])
 	}

@@ -169,22 +169,38 @@ func (t *term) alarms() map[alarm.Kind]string {
 // flush uploads every commit so far. It adds one, which proves to a restore that the archive
 // covers the present time.
 func (t *term) flush(ctx context.Context) error {
-	t.mu.Lock()
-	shipper := t.shipper
-	t.mu.Unlock()
+	shipper, err := t.awaitShipper(ctx)
+	if err != nil {
+		return err
+	}
 	src := &source{term: t}
 	defer src.close()
 	var marker, durable xlog.LSN
-	err := t.service.withConn(ctx, func(c *pgx.Conn) error {
+	err = t.service.withConn(ctx, func(c *pgx.Conn) error {
 		return c.QueryRow(ctx, "SELECT (pg_logical_emit_message(true, 'holdfast', '') - '0/0')::bigint").Scan(&marker)
 	})
 	for ; err == nil && durable <= marker; wait(ctx, 5*time.Millisecond, nil) {
 		durable, err = src.DurableLSN(ctx)
 	}
-	if err != nil || shipper == nil {
+	if err != nil {
 		return err
 	}
 	return shipper.Flush(ctx, durable)
+}
+
+// awaitShipper waits out the start of a term, and fails if the archive cannot be opened.
+func (t *term) awaitShipper(ctx context.Context) (*ship.Shipper, error) {
+	for {
+		t.mu.Lock()
+		shipper, err := t.shipper, cmp.Or(t.startErr, context.Cause(t.ctx), ctx.Err())
+		t.mu.Unlock()
+		if shipper != nil {
+			return shipper, nil
+		} else if err != nil {
+			return nil, err
+		}
+		wait(ctx, 10*time.Millisecond, nil)
+	}
 }
 
 // source implements ship.Source for one goroutine.
