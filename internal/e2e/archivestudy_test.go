@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -49,7 +50,12 @@ func TestArchiveStudy(t *testing.T) {
 					t.Errorf("%s: %v", c.Experiment, c.Metrics)
 				}
 			}
-			out.want(t, code, "All hosts lost", "caught up without a gap", "Full backup and restore")
+			out.want(t, code)
+			for _, want := range []string{"All hosts lost", "caught up without a gap", "Full backup and restore"} {
+				if !strings.Contains(out.stdout, want) {
+					t.Errorf("the short answer lacks %q", want)
+				}
+			}
 			b.run("lab", "recheck", filepath.Join(b.dir, "out")).want(t, code)
 			b.noSecrets()
 		})

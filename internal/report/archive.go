@@ -46,7 +46,7 @@ func archiveLayouts() []archiveLayout {
 		},
 	}, {
 		experiment: result.BucketOutage, title: "Bucket unreachable", sentence: bucketOutageSentence,
-		note: "Worst values of all runs. Catch-up counts from the end of the outage. Lost writes are those missing from a restore afterwards.",
+		note: "Worst values of all runs. Catch-up counts from the end of the outage. Lost writes are those missing from a restore afterwards. The slowest commit of pgBackRest and barman-cloud includes WAL segment switches.",
 		columns: []archiveColumn{
 			{"outage", paramDuration("hold_s", 1000)}, {"slowest commit", worstOf("slowest_commit_ms", result.Duration)},
 			{"archive lag", worstOf("lag_max_ms", result.Duration)}, {"catch-up", worstOf("catch_up_ms", result.Duration)}, {"writes lost", worstOf("lost", result.Count)},
