@@ -9,7 +9,9 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
 
-const sendersSQL = `SELECT pid, application_name, usename = 'holdfast_replication', state = 'streaming', coalesce(least(flush_lsn, sent_lsn) - '0/0', 0)::bigint,
+// sendersSQL reports 0 until a standby's first reply. Its positions are NULL then, and least()
+// alone would return what was only sent.
+const sendersSQL = `SELECT pid, application_name, usename = 'holdfast_replication', state = 'streaming', coalesce(least(coalesce(flush_lsn, '0/0'), sent_lsn) - '0/0', 0)::bigint,
 	state = 'streaming' AND coalesce(flush_lsn > sent_lsn, false), coalesce(least(coalesce(write_lsn, '0/0'), sent_lsn) - '0/0', 0)::bigint
 	FROM pg_stat_replication WHERE usename IS NOT NULL`
 
