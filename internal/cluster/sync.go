@@ -259,7 +259,8 @@ func (m *machine) letGo() (left int, ok bool) {
 	if m.reg.Mode != Preferred || m.reg.InS(m.self()) || !slices.ContainsFunc(m.reg.S, m.wantedOut) {
 		return 0, false
 	}
-	left = m.okay(without(m.reg.S, m.wantedOut))
+	// A standby that is only busy remains, and is no reason to degrade.
+	left = len(without(m.reg.S, func(x Member) bool { return m.wantedOut(x) || !m.link(x).ok && m.gone(x) }))
 	return left, left < m.reg.K
 }
 
