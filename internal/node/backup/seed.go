@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
@@ -16,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/instance/dircheck"
 )
 
 const (
@@ -97,7 +99,11 @@ func (s *Service) RestoreFirst(ctx context.Context, c config.FromArchive, tables
 		return fmt.Errorf("%w: postgres.data must be empty and not a mount point", err)
 	}
 	work := s.DataDir + ".holdfast-restore"
-	leftovers, _ := filepath.Glob(tablespacePrefix + "*")
+	leftovers, err := dircheck.UnusedTablespaces(s.DataDir, tablespacePrefix)
+	if err != nil {
+		return err
+	}
+	tablespacePrefix += strconv.FormatInt(time.Now().UnixNano(), 36) + "-" // an earlier directory may have the same OIDs
 	for _, dir := range append(leftovers, work) {
 		if err := os.RemoveAll(dir); err != nil {
 			return err

@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -18,6 +17,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/instance/dircheck"
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 )
 
@@ -327,30 +327,11 @@ func (rb *rebuilder) mapTablespaces(ctx context.Context, at Endpoint, cred Crede
 
 const tablespaceSuffix = ".holdfast-tablespace-"
 
-// removeUnusedTablespaces removes cloned tablespaces that the data directory does not
-// reference.
+// removeUnusedTablespaces removes cloned tablespaces that no data directory references.
 func (rb *rebuilder) removeUnusedTablespaces() error {
-	var used []fs.FileInfo // compare inodes, since the paths may contain symbolic links
-	links, err := os.ReadDir(filepath.Join(rb.cfg.DataDir, "pg_tblspc"))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	for _, l := range links {
-		info, err := os.Stat(filepath.Join(rb.cfg.DataDir, "pg_tblspc", l.Name()))
-		if errors.Is(err, fs.ErrNotExist) {
-			continue
-		}
-		if err != nil {
-			return err // it may be in use
-		}
-		used = append(used, info)
-	}
-	all, err := filepath.Glob(rb.cfg.DataDir + tablespaceSuffix + "*")
-	for _, dir := range all {
-		info, statErr := os.Stat(dir)
-		if statErr == nil && !slices.ContainsFunc(used, func(u fs.FileInfo) bool { return os.SameFile(u, info) }) {
-			err = errors.Join(err, os.RemoveAll(dir))
-		}
+	unused, err := dircheck.UnusedTablespaces(rb.cfg.DataDir, rb.cfg.DataDir+tablespaceSuffix)
+	for _, dir := range unused {
+		err = errors.Join(err, os.RemoveAll(dir))
 	}
 	return err
 }
