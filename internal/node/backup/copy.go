@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/cluster"
 )
 
 // keepCopy updates archive.copy_to every interval and after each backup.
@@ -34,8 +35,23 @@ func (t *term) keepCopy(ctx context.Context, src *archive.Archive) {
 	}
 }
 
+// memberKeepingMore returns a reachable member with a longer retention, or "". A member that
+// joined with an outdated node.yaml must not delete backups when it becomes the primary.
+func (s *Service) memberKeepingMore(ctx context.Context) cluster.NodeID {
+	for _, n := range s.State().Register.Nodes {
+		if theirs, err := s.statusOf(ctx, n.ID); err == nil && theirs.keepsMore(s.Status()) {
+			return n.ID
+		}
+	}
+	return ""
+}
+
 // prune applies the retention. A failure is only logged, since some buckets forbid deletion.
 func (t *term) prune(ctx context.Context, a *archive.Archive) {
+	if node := t.service.memberKeepingMore(ctx); node != "" {
+		t.service.Log.Warn("not pruning the archive: another member has a longer retention", "member", node)
+		return
+	}
 	var plan archive.PrunePlan
 	c, err := a.Load(ctx, 0)
 	if err == nil {

@@ -18,6 +18,10 @@ type Status struct {
 	CopyURL      string `json:"copy_url,omitempty"`
 	CopyLocation string `json:"copy_location,omitempty"`
 	Command      bool   `json:"archive_command,omitempty"` // the user has one
+
+	// The retention; both are 0 if nothing is pruned.
+	Keep           int   `json:"keep,omitempty"`
+	KeepForSeconds int64 `json:"keep_for_seconds,omitempty"`
 	Shared
 	Job *Job `json:"job,omitempty"`
 
@@ -67,11 +71,20 @@ func (s *Service) Status() Status {
 		CopyURL: clusterURL(c.CopyTo.URL, s.Cluster), CopyLocation: cmp.Or(c.CopyTo.Location, c.CopyTo.Region),
 	}
 	s.mu.Unlock()
+	if c.URL != "" {
+		st.Keep, st.KeepForSeconds = c.policy.Keep, int64(c.policy.KeepFor.Seconds())
+	}
 	st.Command = s.Postgres.HasArchiveCommand()
 	if t != nil {
 		t.describe(&st)
 	}
 	return st
+}
+
+// keepsMore reports whether st retains something in the same archive that other would prune.
+func (st Status) keepsMore(other Status) bool {
+	forever := func(s Status) bool { return s.Keep == 0 && s.KeepForSeconds == 0 }
+	return st.URL == other.URL && !forever(other) && (forever(st) || st.Keep > other.Keep || st.KeepForSeconds > other.KeepForSeconds)
 }
 
 // Member is a data member, for Warnings.
@@ -82,11 +95,13 @@ type Member struct {
 
 // Warnings returns the risks in how a cluster archives. st is the cluster's status.
 func Warnings(st Status, members []Member) (warnings []string) {
-	var differing, near []string
+	var differing, otherPolicy, near []string
 	copyIsNear := st.CopyURL == ""
 	for _, m := range members {
 		if m.Status != nil && (m.Status.URL != st.URL || m.Status.Command != st.Command) {
 			differing = append(differing, m.Name)
+		} else if m.Status != nil && (m.Status.keepsMore(st) || st.keepsMore(*m.Status) || m.Status.CopyURL != st.CopyURL) {
+			otherPolicy = append(otherPolicy, m.Name)
 		}
 		if inLocation(m.Zone, st.Location) {
 			near = append(near, m.Name)
@@ -104,6 +119,9 @@ func Warnings(st Status, members []Member) (warnings []string) {
 	}
 	if len(differing) > 0 {
 		warnings = append(warnings, "archive.url or archive_command differs on "+strings.Join(differing, ", ")+": a failover would interrupt archiving")
+	}
+	if len(otherPolicy) > 0 {
+		warnings = append(warnings, "archive.keep, keep_for or copy_to differs on "+strings.Join(otherPolicy, ", ")+": make them identical in node.yaml and run `holdfast config reload`")
 	}
 	return warnings
 }
