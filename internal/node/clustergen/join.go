@@ -133,9 +133,9 @@ func (j Join) configure(spec string, known []*config.Node) (*config.Node, error)
 		}
 		pg.Settings = pgsettings.Merge(pg.Settings, sized)
 	}
-	c.FromArchive = config.FromArchive{}
+	c.FromArchive, c.CrossZone = config.FromArchive{}, false // only a bootstrap reads them
 	if self.Witness {
-		c.Postgres, c.Archive = config.Postgres{}, config.Archive{}
+		c.Postgres, c.Archive, c.Hooks = config.Postgres{}, config.Archive{}, config.Hooks{}
 	}
 	if host, port := splitPort(c.HTTP.Listen); l.HTTPPort != 0 {
 		c.HTTP.Listen = "127.0.0.1:" + strconv.Itoa(l.HTTPPort)
@@ -219,7 +219,7 @@ func sameJoin(dir string, c *config.Node) bool {
 	}
 	was, _ := old.Self()
 	self, _ := c.Self()
-	return was == self && !slices.ContainsFunc(old.Differs(c), func(key string) bool { return key != "members" })
+	return was == self && !slices.ContainsFunc(old.Differs(c), func(key string) bool { return key != "members" && key != "cross_zone" })
 }
 
 // installNode creates dir in one step. An existing one moves to .replaced, so no key is lost.

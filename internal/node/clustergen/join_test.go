@@ -5,6 +5,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"reflect"
 	"testing"
 	"time"
 
@@ -18,10 +19,14 @@ state: /state
 run: /run/orders
 identity: /etc/orders
 members:
-  - {name: a, address: "10.0.0.1:7401", postgres: "10.0.0.1:5433"}
+  - {name: a, address: "10.0.0.1:7401", postgres: "10.0.0.1:5433", zone: x}
 postgres:
   data: /data
+  replication_port: 5434
+  tls: {cert: /etc/pg.crt, key: /etc/pg.key}
   settings: {search_path: "", jit: off, log_file_mode: "0640", log_temp_files: 0, log_line_prefix: "%m [%p]: "}
+hooks: {on_role_change: [/bin/move-ip, "on"]}
+archive: {url: "file:///backups", keep_for: forever, backup_at: "02:30", copy_to: "file:///copy"}
 http: {listen: "10.0.0.1:7480", token: /etc/token}
 `
 
@@ -43,6 +48,9 @@ func TestJoin(t *testing.T) {
 		!maps.Equal(c.Postgres.Settings, template.Postgres.Settings) {
 		t.Errorf("configuration %+v", c)
 	}
+	if !reflect.DeepEqual(c.Postgres, template.Postgres) || !reflect.DeepEqual(c.Hooks, template.Hooks) || !reflect.DeepEqual(c.Archive, template.Archive) {
+		t.Errorf("got %+v from the template %+v", c, template)
+	}
 	first := memberID()
 	if _, err := j.Write("b=fd00::2,zone=no"); err != nil || first == "" || memberID() != first {
 		t.Errorf("a repeated join changed ID %q to %q: %v", first, memberID(), err)
@@ -54,7 +62,7 @@ func TestJoin(t *testing.T) {
 	if _, err := j.Write("b=10.0.0.3"); err != nil || memberID() == first {
 		t.Errorf("a replacement kept the ID: %v", err)
 	}
-	if c, err := (Join{Dir: dir}).Write("w=10.0.0.4,witness"); err != nil || len(c.Members) != 3 || c.Postgres.Data != "" {
+	if c, err := (Join{Dir: dir}).Write("w=10.0.0.4,witness"); err != nil || len(c.Members) != 3 || c.Postgres.Data != "" || c.Hooks.OnRoleChange != nil {
 		t.Errorf("witness %+v: %v", c, err)
 	}
 }
