@@ -124,7 +124,7 @@ func Run(ctx context.Context, o Options) error {
 	for {
 		switch err := live(ctx, &o); {
 		case errors.Is(err, errRemoved):
-			return stopRemoved(ctx, o)
+			return stopRemoved(ctx, o, err)
 		case !errors.Is(err, errAgain):
 			return err
 		}
@@ -156,7 +156,7 @@ func live(ctx context.Context, o *Options) (err error) {
 		return fmt.Errorf("%w: the certificate in %s is for node %q, but the configuration is for node %q", ErrRefused, o.Config.Identity, n, o.Config.Node)
 	}
 	if a.memberID = id.MemberID(); !a.roster.Current().Admits(a.ownHost().Identity) {
-		return errRemoved
+		return errRemovedEarlier
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer func() {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/rolehook"
 )
 
 // UnguardedEnv names the environment variable that disables the guard process. It is
@@ -106,7 +107,7 @@ func actAlone(ctx context.Context, o Options) (acted bool, err error) {
 	if there, _ := agentThere(ctx, o); there {
 		return false, nil
 	}
-	return true, errors.Join(stopAlone(ctx, o), runGuardHook(ctx, o))
+	return true, errors.Join(stopAlone(ctx, o), runOfflineHook(ctx, o, rolehook.Primary))
 }
 
 // agentThere says whether an agent answers, and whether it has read the register: then it

@@ -44,9 +44,8 @@ func hookMetrics(a *agent, _ Local, m metrics) {
 // guardHookTimeout is short because the next agent waits for the guard.
 const guardHookTimeout = 5 * time.Second
 
-// runGuardHook reports a primary that the guard has stopped. If the hook fails, the next agent
-// runs it again.
-func runGuardHook(ctx context.Context, o Options) error {
+// runOfflineHook reports a Postgres that was stopped without an agent. previous may be empty.
+func runOfflineHook(ctx context.Context, o Options, previous rolehook.Role) error {
 	c := o.Config
 	if o.Reread != nil {
 		if latest, err := o.Reread(ctx); err == nil {
@@ -55,5 +54,5 @@ func runGuardHook(ctx context.Context, o Options) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, guardHookTimeout)
 	defer cancel()
-	return rolehook.Event{Cluster: c.Cluster, Node: c.Node, Role: rolehook.Offline, Previous: rolehook.Primary}.Run(ctx, c.Hooks)
+	return rolehook.Event{Cluster: c.Cluster, Node: c.Node, Role: rolehook.Offline, Previous: previous}.Run(ctx, c.Hooks)
 }

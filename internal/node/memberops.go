@@ -125,5 +125,5 @@ func StopPostgres(ctx context.Context, o Options, within time.Duration) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(i.StopCleanly(ctx, within), i.Close())
+	return errors.Join(i.StopCleanly(ctx, within), i.Close(), runOfflineHook(ctx, o, ""))
 }

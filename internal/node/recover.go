@@ -125,6 +125,9 @@ func (a *agent) lastKnownState() (r cluster.Register, err error) {
 	if m := a.roster.Current(); !r.Membership.After(m) {
 		r.Membership = m
 	}
+	if s := a.inst.ClusterSettings(); s.Revision > r.Settings.Revision {
+		r.Settings = s
+	}
 	r.CommonFormat = registerFormat
 	return r, err
 }

@@ -32,6 +32,9 @@ const (
 // errRemoved ends the agent of a node that is no longer a member.
 var errRemoved = errors.New("removed from the cluster")
 
+// errRemovedEarlier is errRemoved at a later start.
+var errRemovedEarlier = fmt.Errorf("%w earlier", errRemoved)
+
 // rosterMessage is the request and the response of pathMembers.
 type rosterMessage struct {
 	System     string             `json:"system,omitempty"`
@@ -113,12 +116,15 @@ func (a *agent) endAsRemoved() {
 }
 
 // stopRemoved stops the Postgres of a removed node and returns the agent's last error.
-func stopRemoved(ctx context.Context, o Options) error {
+func stopRemoved(ctx context.Context, o Options, cause error) error {
 	err := refusal(membership.NotMember(cluster.NodeID(o.Config.Node)))
 	if self, _ := o.Config.Self(); self.Witness {
 		return err
 	}
-	return errors.Join(err, stopAlone(ctx, o))
+	if err = errors.Join(err, stopAlone(ctx, o)); errors.Is(cause, errRemovedEarlier) {
+		return err // a supervisor's restarts must not repeat the hook
+	}
+	return errors.Join(err, runOfflineHook(ctx, o, ""))
 }
 
 // refusal wraps a non-nil error in ErrRefused.

@@ -27,6 +27,12 @@ type settingsCache struct {
 	Settings cluster.Settings `json:"settings"`
 }
 
+// ClusterSettings returns the cluster-wide settings that this node last learned.
+func (i *Instance) ClusterSettings() cluster.Settings {
+	s, _ := i.config.shared.get()
+	return s
+}
+
 func (en *env) settingsCachePath() string {
 	return filepath.Join(en.cfg.StateDir, "cluster-settings.json")
 }
