@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -12,7 +13,9 @@ import (
 
 // TestDirectoryUnknown: a disk that hangs or fails says nothing about the directory.
 // Taken for one that is gone, it would be copied anew over what may be the only copy.
-func TestDirectoryUnknown(t *testing.T) {
+func TestDirectoryUnknown(t *testing.T) { synctest.Test(t, testDirectoryUnknown) }
+
+func testDirectoryUnknown(t *testing.T) {
 	type answer struct {
 		v   dirStatus
 		err error
@@ -46,6 +49,7 @@ func TestDirectoryUnknown(t *testing.T) {
 	d.refresh()
 	done := make(chan struct{})
 	go func() { d.awaitFresh(t.Context()); close(done) }()
+	synctest.Wait() // until it waits for the read that is under way
 	answers <- answer{v: was}
 	select {
 	case <-done:
