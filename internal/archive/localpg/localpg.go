@@ -93,7 +93,7 @@ func (in Install) Chown(root *os.Root, name string) error {
 
 // CanWrite reports whether the user can reach dir and write to it.
 func (in Install) CanWrite(ctx context.Context, dir string) bool {
-	return in.Command(ctx, "/", "/bin/sh", "-c", `test -w "$0"`, dir).Run() == nil
+	return runCommand(in.Command(ctx, "/", "/bin/sh", "-c", `test -w "$0"`, dir)) == nil
 }
 
 // Command prepares a program of BinDir, or one with an absolute path, to run in
@@ -115,7 +115,7 @@ func (in Install) Command(ctx context.Context, dir, program string, args ...stri
 func Output(cmd *exec.Cmd) (string, error) {
 	var out tailBuffer
 	cmd.Stdout, cmd.Stderr = &out, &out
-	if err := cmd.Run(); err != nil {
+	if err := runCommand(cmd); err != nil {
 		return string(out), fmt.Errorf("%s: %w%s", filepath.Base(cmd.Path), err, Excerpt(string(out)))
 	}
 	return string(out), nil

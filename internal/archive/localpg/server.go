@@ -75,7 +75,7 @@ func (in Install) Start(ctx context.Context, dataDir string, settings ...string)
 		err = cmp.Or(os.WriteFile(hba, []byte("local all all trust\n"), 0o600), in.Chown(root, "pg_hba.conf"), in.Chown(root, "."), root.Close())
 	}
 	if err == nil {
-		err = s.cmd.Start()
+		err = startCommand(s.cmd)
 	}
 	if err != nil {
 		return nil, errors.Join(err, os.RemoveAll(sockets))
