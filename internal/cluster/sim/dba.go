@@ -1,6 +1,10 @@
 package sim
 
-import "github.com/holdfast-db/holdfast/internal/cluster"
+import (
+	"slices"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+)
 
 // dbaFaults are consequences of ordinary administration that the write probe does not notice.
 var dbaFaults = []string{"raise-limit", "lower-limit", "full-data-disk", "break-start", "promote-standby"}
@@ -46,6 +50,28 @@ func (n *node) promoteByHand() {
 		n.endReceiver(r)
 	}
 	p.primary, p.primaryD, p.upstream, p.noReplay = true, true, upstream{}, 0
-	p.append(rec{tl: n.tl() + 1, uid: n.w.uid()})
+	first := rec{tl: n.tl() + 1, uid: n.w.uid()}
+	p.append(first)
 	p.durable, p.replayed = len(p.wal), len(p.wal)
+	n.w.handPromoted = append(n.w.handPromoted, first.uid)
+}
+
+// handPromotedOn reports whether n still holds a timeline that pg_promote() began, and its number.
+func (n *node) handPromotedOn() (cluster.Timeline, bool) {
+	for _, r := range n.pg.wal {
+		if slices.Contains(n.w.handPromoted, r.uid) {
+			return r.tl, true
+		}
+	}
+	return 0, false
+}
+
+// timelineContested reports whether pg_promote() took the number of the elected node's timeline.
+// The agents cannot tell that from an elected node that lost WAL, so they must wait for an operator.
+func (w *World) timelineContested() bool {
+	r := w.register()
+	return w.find(r.Primary.Node).tl() != r.Timeline && slices.ContainsFunc(w.nodes, func(n *node) bool {
+		tl, ok := n.handPromotedOn()
+		return ok && tl == r.Timeline
+	})
 }

@@ -191,7 +191,7 @@ func (w *World) canWrite() bool {
 			others++
 		}
 	}
-	if r.Mode == cluster.Required && others-1 < max(r.K, r.WantK) {
+	if r.Mode == cluster.Required && others-1 < max(r.K, r.WantK) || w.timelineContested() {
 		return false
 	}
 	// A named primary on whose directory somebody ran Postgres before its promotion no
@@ -210,7 +210,11 @@ func (w *World) canWrite() bool {
 			}
 		}
 	}
-	return ok && need <= 0 && able == len(r.S)
+	candidate := slices.ContainsFunc(r.S, func(m cluster.Member) bool {
+		_, diverged := w.find(m.Node).handPromotedOn()
+		return !diverged
+	})
+	return ok && need <= 0 && able == len(r.S) && candidate
 }
 
 // why describes a cluster that does not move.
