@@ -70,7 +70,8 @@ func (n *node) handPromotedOn() (cluster.Timeline, bool) {
 // The agents cannot tell that from an elected node that lost WAL, so they must wait for an operator.
 func (w *World) timelineContested() bool {
 	r := w.register()
-	return w.find(r.Primary.Node).tl() != r.Timeline && slices.ContainsFunc(w.nodes, func(n *node) bool {
+	elected := w.find(r.Primary.Node)
+	return len(elected.pg.hist) > 0 && elected.tl() != r.Timeline && slices.ContainsFunc(w.nodes, func(n *node) bool {
 		tl, ok := n.handPromotedOn()
 		return ok && tl == r.Timeline
 	})
