@@ -76,7 +76,7 @@ func saveFailovers(dir string, all []Failover) error {
 	if err != nil {
 		return err
 	}
-	return atomicfile.Options{NoSync: true}.Write(filepath.Join(dir, journalFile), b, 0o600)
+	return atomicfile.Write(filepath.Join(dir, journalFile), b, 0o600)
 }
 
 // keepJournal writes it in the background, since a disk may hang.
