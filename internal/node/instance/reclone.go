@@ -176,18 +176,11 @@ type savedWAL struct {
 // planClone checks the source's version and size, and reports whether the old directory must
 // be removed first. It also drops this node's inactive slots there, except keep.
 func (rb *rebuilder) planClone(ctx context.Context, at Endpoint, cred Credential, upstream cluster.NodeID, keep string) (oldFirst bool, err error) {
-	c, err := rb.peers.dial(ctx, at, cred, false)
+	c, err := rb.connectSource(ctx, at, cred, time.Second)
 	if err != nil {
 		return false, err
 	}
 	defer closeConn(c)
-	// The source may have been elected just now, and its promotion would abort the base backup.
-	promoting, cancel := context.WithTimeout(ctx, sourceConnectTimeout)
-	defer cancel()
-	_ = waitUntil(promoting, 20*time.Millisecond, func() (promoted bool) {
-		err := c.QueryRow(ctx, "SELECT NOT pg_is_in_recovery()").Scan(&promoted)
-		return err != nil || promoted
-	})
 	var major int
 	var idle []string
 	if err := c.QueryRow(ctx, `SELECT current_setting('server_version_num')::int / 10000,

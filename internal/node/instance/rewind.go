@@ -113,19 +113,34 @@ const sourceCheckpointTimeout = time.Minute
 // sourceConnectTimeout bounds connection attempts to a busy source.
 const sourceConnectTimeout = 15 * time.Second
 
+// connectSource connects to the source of a rewind or clone, retrying for the given time. A source
+// that was just elected gets time to finish its promotion, which would abort either operation.
+func (rb *rebuilder) connectSource(ctx context.Context, at Endpoint, cred Credential, retry time.Duration) (*pgx.Conn, error) {
+	var c *pgx.Conn
+	var last error
+	deadline := time.Now().Add(retry)
+	err := waitUntil(ctx, 200*time.Millisecond, func() bool {
+		c, last = rb.peers.dial(ctx, at, cred, false)
+		return last == nil || time.Now().After(deadline)
+	})
+	if err := cmp.Or(last, err); err != nil {
+		return nil, err
+	}
+	promoting, cancel := context.WithTimeout(ctx, sourceConnectTimeout)
+	defer cancel()
+	_ = waitUntil(promoting, 20*time.Millisecond, func() (promoted bool) {
+		err := c.QueryRow(ctx, "SELECT NOT pg_is_in_recovery()").Scan(&promoted)
+		return err != nil || promoted
+	})
+	return c, nil
+}
+
 // sourceHistory checkpoints the source, because pg_rewind reads the timeline from pg_control,
 // and returns its history.
 func (rb *rebuilder) sourceHistory(ctx context.Context, at Endpoint, cred Credential) ([]cluster.Branch, error) {
-	// Retry here, because three failed rewinds lead to a reclone.
-	var c *pgx.Conn
-	var last error
-	patient, end := context.WithTimeout(ctx, sourceConnectTimeout)
-	defer end()
-	if err := waitUntil(patient, 200*time.Millisecond, func() bool {
-		c, last = rb.peers.dial(patient, at, cred, false)
-		return last == nil
-	}); err != nil {
-		return nil, cmp.Or(last, err)
+	c, err := rb.connectSource(ctx, at, cred, sourceConnectTimeout) // three failed rewinds lead to a reclone
+	if err != nil {
+		return nil, err
 	}
 	defer closeConn(c)
 	var standby bool
