@@ -2,6 +2,7 @@ package clustertest
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -29,6 +30,9 @@ func (n *Node) Query(database string, statements ...string) (column []string, er
 	defer func() { _ = conn.Close(ctx) }()
 	for _, sql := range statements {
 		results, err := conn.Exec(ctx, sql).ReadAll()
+		for lostCatalogRace(err) {
+			results, err = conn.Exec(ctx, sql).ReadAll()
+		}
 		if err != nil {
 			return nil, fmt.Errorf("%s on %s: %w", sql, n.Name, err)
 		}
@@ -38,6 +42,13 @@ func (n *Node) Query(database string, statements ...string) (column []string, er
 		}
 	}
 	return column, nil
+}
+
+// lostCatalogRace reports whether a statement collided with the agent's repair of the same
+// role or database. Postgres has no SQLSTATE for that.
+func lostCatalogRace(err error) bool {
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && (e.Routine == "simple_heap_update" || e.Routine == "simple_heap_delete")
 }
 
 // Exec is Query for statements that must succeed. It returns the first value, if any.
