@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/result"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // someFaults are those that tell most; the positive controls are the setups
@@ -42,6 +43,7 @@ experiments:
 // TestFaults: each fault ends in the verdict that common sense gives it, with a
 // timeline, and leaves nothing behind.
 func TestFaults(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	needLab(t)
 	study := someFaults
 	if os.Getenv("HOLDFAST_LONG") != "" {

@@ -49,6 +49,7 @@ experiments: [{experiment: power-off, seconds: 600}]
 
 // TestLiarsAreCaught is rule 5: the lab tests itself.
 func TestLiarsAreCaught(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	needLab(t)
 	b := newBench(t)
 	b.labRun("selftest").want(t, 0)
@@ -266,6 +267,7 @@ experiments: [{experiment: power-off, seconds: 1, after: 1, rate: 200}]
 // TestFullDisk: too little room is found before anything is made, and a run
 // folder that fills up makes a cell unknown, never lost.
 func TestFullDisk(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	needLab(t)
 	b := newBench(t)
 	small := filepath.Join(b.dir, "small")

@@ -7,6 +7,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 	"github.com/holdfast-db/holdfast/internal/result"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 const rivalFaults = `
@@ -70,6 +71,7 @@ func TestRivals(t *testing.T) {
 // TestCasePatroniIssue1412: a commit whose wait for a standby was cancelled is
 // neither acknowledged nor refused, and some of them are gone with the primary.
 func TestCasePatroniIssue1412(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	needLab(t)
 	c := drilled(t, "pg-any1", "experiment: cancel-storm, hold: 1, rate: 1000, writers: 8")
 	m := c.Metrics

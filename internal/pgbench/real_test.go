@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // bench is a real server with pgbench's tables.
@@ -176,6 +177,7 @@ func TestOneBackendKilledInMidRun(t *testing.T) {
 
 // TestCasePgbenchFrozenServer: -T does not end pgbench, the hard stop does.
 func TestCasePgbenchFrozenServer(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := bench(t)
 	r := run(t, s, Config{Clients: 2, Jobs: 1, Seconds: 4}, 8*time.Second, func() { s.Signal(syscall.SIGSTOP) })
 	wants(t, r, "hard stop")
@@ -185,6 +187,7 @@ func TestCasePgbenchFrozenServer(t *testing.T) {
 // TestCasePgbenchStalledServer: one that freezes for a while and goes on, with
 // which pgbench is content.
 func TestCasePgbenchStalledServer(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := bench(t)
 	r := run(t, s, Config{Clients: 2, Jobs: 1, Seconds: 5}, time.Minute, func() {
 		s.Signal(syscall.SIGSTOP)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/stats"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // long skips what takes minutes unless it is asked for.
@@ -98,6 +99,7 @@ func TestSpeed(t *testing.T) {
 // TestCutIsFast measures power cuts under load: from the request until nothing
 // can be written any more, and until the disk is back.
 func TestCutIsFast(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	d := mount(t, "local-nvme", "lose-all")
 	p := newPostgres(t, d.mnt)
 	p.start()

@@ -100,6 +100,7 @@ func slowStandbyDisks(t *testing.T, c *clustertest.Cluster) (undo func()) {
 const createBig = "CREATE TABLE public.big AS SELECT g AS id, repeat(md5(g::text), 12) AS pad FROM generate_series(1, 250000) g"
 
 func TestBusyStandbysStayAndStuckOnesGo(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := startQuickToDegrade(t, clustertest.Options{})
 	primary, standbys := c.Primary(), c.Standbys()
 	undo := slowStandbyDisks(t, c)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/lab/place"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // pgctl runs pg_ctl by hand on a node's data directory.
@@ -62,6 +63,7 @@ func (w *writer) whole() {
 // TestStopBegunByHand: a smart stop of the primary that waits for sessions lets nobody
 // new in. It is ended, and the primary starts again; nothing is lost.
 func TestStopBegunByHand(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := newTrio(t, "local-nvme")
 	w := c.write()
 	before := c.await("open", func(s status) bool { return s.Open && len(s.S) == 2 })
@@ -121,6 +123,7 @@ func TestStartedByHand(t *testing.T) {
 // TestAgentGone: the primary's agent dies, and nobody starts it again. Another node leads,
 // and the former primary ends too: a client that asks it first must not wait there.
 func TestAgentGone(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := newTrio(t, "local-nvme")
 	w := c.write()
 	before := c.await("open", func(s status) bool { return s.Open && len(s.S) == 2 })

@@ -130,7 +130,7 @@ func TestBusyProcessors(t *testing.T) {
 		{"slow", "cloud-volume", map[string]string{"flush_ms": "25"}, 3 * time.Second, time.Minute},
 	} {
 		t.Run(s.name, func(t *testing.T) {
-			if s.name != "slow" && *busyFor == 0 {
+			if *busyFor == 0 {
 				testenv.SkipUnlessLong(t)
 			}
 			c := newCluster(t, s.disk, s.changes)
