@@ -3,7 +3,7 @@ package advise
 import (
 	"slices"
 
-	"github.com/holdfast-db/holdfast/internal/published"
+	"github.com/holdfast-db/holdfast/internal/lab/published"
 )
 
 // Disk is the kind of storage under a database.

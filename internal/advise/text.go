@@ -6,7 +6,7 @@ import (
 	"strings"
 	"text/tabwriter"
 
-	"github.com/holdfast-db/holdfast/internal/termtext"
+	"github.com/holdfast-db/holdfast/internal/text/termtext"
 )
 
 func paragraph(text string) string { return termtext.Fit(text, 6) }

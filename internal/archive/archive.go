@@ -14,7 +14,7 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/holdfast-db/holdfast/internal/bucket"
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 )
 
 // Options locates an archive. node.yaml and the command line both fill it.

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
 // Check downloads the given backups, and the WAL from the oldest of them on, and

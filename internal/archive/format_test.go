@@ -11,8 +11,8 @@ import (
 	"github.com/klauspost/compress/snappy"
 	"github.com/klauspost/compress/zstd"
 
-	"github.com/holdfast-db/holdfast/internal/bucket"
-	"github.com/holdfast-db/holdfast/internal/bucket/buckettest"
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/infra/bucket/buckettest"
 )
 
 // These literals are format 1. They must stay readable.

@@ -5,7 +5,7 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
 func historyKey(t xlog.Timeline) string { return walDir + xlog.HistoryName(t) }

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/archive/xlog"
-	"github.com/holdfast-db/holdfast/internal/bucket"
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
 // Retention says which backups to keep. A backup stays if either rule needs it.

@@ -59,23 +59,24 @@ func standard(path string) bool { return !strings.Contains(strings.SplitN(path, 
 
 // onlyStandard import the standard library and what is named beside them.
 var onlyStandard = map[string][]string{
-	"internal/cluster":     nil,
-	"internal/disk":        nil, // the pure model; its subpackages are adapters
-	"internal/lab/history": nil,
-	"internal/lab/result":  {"internal/atomicfile", "internal/stats"},
-	"internal/stats":       nil,
-	"internal/lab/check":   {"internal/lab/history"},
+	"internal/cluster":       nil,
+	"internal/lab/disk":      nil, // the pure model; its subpackages are adapters
+	"internal/lab/history":   nil,
+	"internal/lab/result":    {"internal/sys/atomicfile", "internal/measure/stats"},
+	"internal/measure/stats": nil,
+	"internal/lab/check":     {"internal/lab/history"},
 }
 
-// forbidden names what a subtree must never import.
+// forbidden names what a subtree must never import from outside itself.
 var forbidden = map[string][]string{
-	"internal/lab":           {"internal/cluster", "internal/node", "internal/archive", "internal/sqlite", "internal/cli"},
-	"internal/lab/report":    {"internal/lab/experiment", "internal/lab/setup", "internal/lab/place", "internal/lab/check", "internal/lab/history", "internal/cli"},
-	"internal/disk":          {"internal/lab", "internal/cli"},
-	"internal/config":        {"internal/lab", "internal/cli"},
-	"internal/node/instance": {"internal/quorum", "internal/lab", "internal/cli"},
-	"internal/quorum":        {"internal/cluster", "internal/node", "internal/lab", "internal/cli"},
-	"internal/diagnose":      {"internal/lab", "internal/cli", "internal/cluster", "internal/node", "internal/archive"},
+	"internal/lab":              {"internal/cluster", "internal/node", "internal/archive", "internal/sqlite", "internal/cli"},
+	"internal/lab/report":       {"internal/lab/experiment", "internal/lab/setup", "internal/lab/place", "internal/lab/check", "internal/lab/history", "internal/cli"},
+	"internal/lab/disk":         {"internal/lab", "internal/cli"},
+	"internal/archive":          {"internal/node", "internal/lab", "internal/cli"},
+	"internal/config":           {"internal/lab", "internal/cli"},
+	"internal/node/instance":    {"internal/node/quorum", "internal/lab", "internal/cli"},
+	"internal/node/quorum":      {"internal/cluster", "internal/node", "internal/lab", "internal/cli"},
+	"internal/measure/diagnose": {"internal/lab", "internal/cli", "internal/cluster", "internal/node", "internal/archive"},
 }
 
 func TestImports(t *testing.T) {
@@ -97,7 +98,7 @@ func TestImports(t *testing.T) {
 			}
 			for _, i := range p.Imports {
 				for _, n := range never {
-					if within(i, n) {
+					if within(i, n) && !within(i, dir) {
 						t.Errorf("%s imports %s: nothing in %s may", p.ImportPath, i, dir)
 					}
 				}
@@ -141,7 +142,7 @@ var mayLook = map[string]string{
 	"docs/examples/queue":            "is a program of its own, to be read",
 	"docs/examples/commit":           "is a program of its own, to be read",
 	"internal/lab/place/placetest":   "serves tests only",
-	"internal/disk/fuse":             "hands its environment on to fusermount3",
+	"internal/lab/disk/fuse":         "hands its environment on to fusermount3",
 	"internal/lab/place/local/guest": "is the first process of a host, and what it has it gives to the host's programs",
 }
 

@@ -17,8 +17,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/branch"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
-	"github.com/holdfast-db/holdfast/internal/archive/xlog"
-	"github.com/holdfast-db/holdfast/internal/bucket"
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
 // archiveFlags locates an archive.

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/archive/branch"
-	"github.com/holdfast-db/holdfast/internal/shellword"
+	"github.com/holdfast-db/holdfast/internal/text/shellword"
 )
 
 // branchFlags are shared by the subcommands of `branch`.

@@ -12,10 +12,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/holdfast-db/holdfast/internal/audit"
-	"github.com/holdfast-db/holdfast/internal/audit/kubeaudit"
-	"github.com/holdfast-db/holdfast/internal/drbd"
-	"github.com/holdfast-db/holdfast/internal/kube"
+	"github.com/holdfast-db/holdfast/internal/infra/drbd"
+	"github.com/holdfast-db/holdfast/internal/infra/kube"
+	"github.com/holdfast-db/holdfast/internal/measure/audit"
+	"github.com/holdfast-db/holdfast/internal/measure/audit/kubeaudit"
 )
 
 const checkTimeout = 2 * time.Minute

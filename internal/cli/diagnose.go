@@ -12,10 +12,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/holdfast-db/holdfast/internal/atomicfile"
-	"github.com/holdfast-db/holdfast/internal/diagnose"
-	"github.com/holdfast-db/holdfast/internal/diagnose/show"
-	"github.com/holdfast-db/holdfast/internal/termtext"
+	"github.com/holdfast-db/holdfast/internal/measure/diagnose"
+	"github.com/holdfast-db/holdfast/internal/measure/diagnose/show"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/text/termtext"
 )
 
 // diagnoseFlags are what the command line asks for.

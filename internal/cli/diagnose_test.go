@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/diagnose"
+	"github.com/holdfast-db/holdfast/internal/measure/diagnose"
 	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
 )
 

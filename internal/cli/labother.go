@@ -12,9 +12,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/holdfast-db/holdfast/internal/disk"
 	"github.com/holdfast-db/holdfast/internal/lab"
 	"github.com/holdfast-db/holdfast/internal/lab/catalog"
+	"github.com/holdfast-db/holdfast/internal/lab/disk"
 	"github.com/holdfast-db/holdfast/internal/lab/report"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 )

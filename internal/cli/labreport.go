@@ -11,10 +11,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/holdfast-db/holdfast/internal/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/lab"
 	"github.com/holdfast-db/holdfast/internal/lab/report"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 type labReportFlags struct {

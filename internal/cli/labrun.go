@@ -18,7 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab"
 	"github.com/holdfast-db/holdfast/internal/lab/report"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
-	"github.com/holdfast-db/holdfast/internal/shellword"
+	"github.com/holdfast-db/holdfast/internal/text/shellword"
 )
 
 type labRunFlags struct {

@@ -11,9 +11,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/holdfast-db/holdfast/internal/diagnose"
 	"github.com/holdfast-db/holdfast/internal/measure"
-	"github.com/holdfast-db/holdfast/internal/termtext"
+	"github.com/holdfast-db/holdfast/internal/measure/diagnose"
+	"github.com/holdfast-db/holdfast/internal/text/termtext"
 )
 
 func newMeasureNetworkCmd(env Env) *cobra.Command {

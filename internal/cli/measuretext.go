@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/measure"
-	"github.com/holdfast-db/holdfast/internal/termtext"
+	"github.com/holdfast-db/holdfast/internal/text/termtext"
 )
 
 // factOrder is the order in which facts are read.

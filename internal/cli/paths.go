@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast-db/holdfast/internal/disk/fuse"
+	"github.com/holdfast-db/holdfast/internal/lab/disk/fuse"
 )
 
 // usableMountpoint returns an error unless dir is an empty directory that

@@ -7,11 +7,11 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/holdfast-db/holdfast/internal/diagnose"
-	"github.com/holdfast-db/holdfast/internal/disk/control"
 	"github.com/holdfast-db/holdfast/internal/lab"
+	"github.com/holdfast-db/holdfast/internal/lab/disk/control"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 	"github.com/holdfast-db/holdfast/internal/measure"
+	"github.com/holdfast-db/holdfast/internal/measure/diagnose"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 )
 

@@ -14,8 +14,8 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
-	"github.com/holdfast-db/holdfast/internal/archive/xlog"
-	"github.com/holdfast-db/holdfast/internal/shellword"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/text/shellword"
 )
 
 // recoveryFlags are the flags of every command that recovers a backup.

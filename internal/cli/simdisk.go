@@ -18,9 +18,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/holdfast-db/holdfast/internal/disk"
-	"github.com/holdfast-db/holdfast/internal/disk/control"
-	"github.com/holdfast-db/holdfast/internal/disk/fuse"
+	"github.com/holdfast-db/holdfast/internal/lab/disk"
+	"github.com/holdfast-db/holdfast/internal/lab/disk/control"
+	"github.com/holdfast-db/holdfast/internal/lab/disk/fuse"
 )
 
 func newSimdiskCmd(env Env) *cobra.Command {

@@ -14,7 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/sqlite"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
-	"github.com/holdfast-db/holdfast/internal/termtext"
+	"github.com/holdfast-db/holdfast/internal/text/termtext"
 )
 
 const sqliteTime = "2006-01-02 15:04:05.000 MST"

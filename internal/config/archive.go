@@ -11,7 +11,7 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/holdfast-db/holdfast/internal/bucket"
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 )
 
 // Archive configures WAL archiving and backups. The zero value turns them off.

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/holdfast-db/holdfast/internal/lab/result"
-	"github.com/holdfast-db/holdfast/internal/stats"
+	"github.com/holdfast-db/holdfast/internal/measure/stats"
 )
 
 // Compared is what two runs say of the groups that both have.

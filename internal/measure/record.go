@@ -9,7 +9,7 @@ import (
 
 	"github.com/HdrHistogram/hdrhistogram-go"
 
-	"github.com/holdfast-db/holdfast/internal/stats"
+	"github.com/holdfast-db/holdfast/internal/measure/stats"
 )
 
 const (

@@ -4,8 +4,8 @@ import (
 	"context"
 
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/rolehook"
-	"github.com/holdfast-db/holdfast/internal/pki"
 )
 
 // startHostServices starts the parts that take no part in cluster decisions.

@@ -5,7 +5,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/quorum"
+	"github.com/holdfast-db/holdfast/internal/node/quorum"
 )
 
 // profile is the source of every failure detection timer.

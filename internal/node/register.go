@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/pulse"
-	"github.com/holdfast-db/holdfast/internal/quorum"
+	"github.com/holdfast-db/holdfast/internal/node/quorum"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
 // content is what the register's bytes hold.

@@ -18,7 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/membership"
-	"github.com/holdfast-db/holdfast/internal/quorum"
+	"github.com/holdfast-db/holdfast/internal/node/quorum"
 )
 
 // Requests that agents make of one another, as HTTP over the cluster's TLS.

@@ -17,8 +17,8 @@ import (
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
-	"github.com/holdfast-db/holdfast/internal/archive/localpg"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
+	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
 )
 
 const logName = "branch.log"

@@ -4,7 +4,7 @@ import (
 	"cmp"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
-	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
 // dropTracker keeps replay from ending inside a DROP DATABASE. That command marks

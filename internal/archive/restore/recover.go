@@ -7,7 +7,7 @@ import (
 	"fmt"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
-	"github.com/holdfast-db/holdfast/internal/archive/xlog"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
 // ErrRecovery means that PostgreSQL could not replay intact objects.

@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
-	"github.com/holdfast-db/holdfast/internal/archive/localpg"
-	"github.com/holdfast-db/holdfast/internal/archive/xlog"
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
 // Options configures a restore. Only Dir is required.

@@ -14,7 +14,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/holdfast-db/holdfast/internal/archive/localpg"
+	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
 )
 
 const (

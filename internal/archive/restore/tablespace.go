@@ -11,7 +11,7 @@ import (
 	"slices"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
-	"github.com/holdfast-db/holdfast/internal/archive/localpg"
+	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
 )
 
 func tablespaceLink(oid uint32) string { return fmt.Sprint("pg_tblspc/", oid) }

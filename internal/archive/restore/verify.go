@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
-	"github.com/holdfast-db/holdfast/internal/archive/localpg"
+	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
 )
 
 // VerifyOptions configures Verify.

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/quorum"
-	"github.com/holdfast-db/holdfast/internal/quorum/quorumtest"
+	"github.com/holdfast-db/holdfast/internal/node/quorum"
+	"github.com/holdfast-db/holdfast/internal/node/quorum/quorumtest"
 )
 
 // TestRegisterConforms: the register that the core is played against does what

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/holdfast-db/holdfast/internal/quorum"
+	"github.com/holdfast-db/holdfast/internal/node/quorum"
 )
 
 // ledger knows what clients were told, and finds what contradicts it. What a

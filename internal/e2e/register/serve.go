@@ -1,4 +1,4 @@
-// Package register drills internal/quorum as it runs in a cluster: three
+// Package register drills internal/node/quorum as it runs in a cluster: three
 // processes on three hosts with disks of their own, mTLS between them, power
 // cuts, frozen hosts and busy processors.
 package register
@@ -18,8 +18,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/pki"
-	"github.com/holdfast-db/holdfast/internal/quorum"
+	"github.com/holdfast-db/holdfast/internal/infra/pki"
+	"github.com/holdfast-db/holdfast/internal/node/quorum"
 )
 
 // What a Request asks for.

@@ -13,7 +13,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/lab/driver/frame"
 	"github.com/holdfast-db/holdfast/internal/lab/history"
-	"github.com/holdfast-db/holdfast/internal/sockopt"
+	"github.com/holdfast-db/holdfast/internal/sys/sockopt"
 )
 
 const (

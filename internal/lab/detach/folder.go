@@ -12,7 +12,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/holdfast-db/holdfast/internal/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 const runFile = "run.json"

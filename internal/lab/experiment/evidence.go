@@ -13,10 +13,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/lab/check"
 	"github.com/holdfast-db/holdfast/internal/lab/history"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 // Survivors are the ids that were found, by where they were read: runs of

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/lab/result"
-	"github.com/holdfast-db/holdfast/internal/stats"
+	"github.com/holdfast-db/holdfast/internal/measure/stats"
 )
 
 // conclusion states what the table shows, broken promises first.

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/lab/published"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
-	"github.com/holdfast-db/holdfast/internal/published"
 )
 
 // page is everything that either report shows, in the order in which it shows it.

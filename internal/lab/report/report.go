@@ -11,7 +11,7 @@ import (
 	"io"
 
 	"github.com/holdfast-db/holdfast/internal/lab/result"
-	"github.com/holdfast-db/holdfast/internal/pagestyle"
+	"github.com/holdfast-db/holdfast/internal/text/pagestyle"
 )
 
 //go:embed page.gohtml

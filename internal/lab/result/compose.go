@@ -3,7 +3,7 @@ package result
 import (
 	"math"
 
-	"github.com/holdfast-db/holdfast/internal/stats"
+	"github.com/holdfast-db/holdfast/internal/measure/stats"
 )
 
 const confidence = 0.95

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"math"
 
-	"github.com/holdfast-db/holdfast/internal/stats"
+	"github.com/holdfast-db/holdfast/internal/measure/stats"
 )
 
 // Ratio is how many times as large a metric is in one group as in another, over

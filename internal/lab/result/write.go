@@ -8,7 +8,7 @@ import (
 	"reflect"
 	"strings"
 
-	"github.com/holdfast-db/holdfast/internal/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 // Write writes the run to path (a run folder or the file itself) so that a

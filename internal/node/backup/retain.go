@@ -13,8 +13,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 
-	"github.com/holdfast-db/holdfast/internal/archive/xlog"
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
 // Nothing streams from these slots. They only keep WAL that is not archived yet.

@@ -13,11 +13,11 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
-	"github.com/holdfast-db/holdfast/internal/archive/xlog"
-	"github.com/holdfast-db/holdfast/internal/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/instance/dircheck"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 const (

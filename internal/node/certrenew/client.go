@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/pki"
+	"github.com/holdfast-db/holdfast/internal/infra/pki"
 )
 
 // The protocol, which agents serve on their peer port.

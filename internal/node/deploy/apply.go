@@ -9,7 +9,7 @@ import (
 	"os"
 	"strings"
 
-	"github.com/holdfast-db/holdfast/internal/remote"
+	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/packaging"
 )
 

@@ -9,8 +9,8 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/internal/postgres"
-	"github.com/holdfast-db/holdfast/internal/remote"
 )
 
 // Check inspects every host and returns what Apply would do. It changes nothing.

@@ -13,9 +13,9 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/holdfast-db/holdfast/internal/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/internal/postgres"
-	"github.com/holdfast-db/holdfast/internal/remote"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 // sql runs statements as the superuser and returns the rows, one a line.

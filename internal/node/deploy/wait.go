@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/dsn"
+	"github.com/holdfast-db/holdfast/internal/postgres/dsn"
 )
 
 // Result describes the running cluster.

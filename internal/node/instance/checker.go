@@ -15,8 +15,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance/dircheck"
-	"github.com/holdfast-db/holdfast/internal/node/instance/wal"
-	"github.com/holdfast-db/holdfast/internal/pulse"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
 var (

@@ -12,9 +12,9 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/holdfast-db/holdfast/internal/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/instance/wal"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 // dataDirectory creates and adopts the data directory and tracks its identity.

@@ -12,9 +12,9 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 // unlinkCredential removes the replication credential, so that no new walreceiver can

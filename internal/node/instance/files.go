@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast-db/holdfast/internal/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 // writeDurable atomically replaces and flushes a file owned by the Postgres user.

@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/instance/wal"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 // streamStartWait is how long streaming may take to start before the slot is created.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance/catalog"
-	"github.com/holdfast-db/holdfast/internal/pulse"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
 var alarmAgentSQL = alarm.Define("agent-sql")

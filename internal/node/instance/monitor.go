@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/pulse"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
 // monitor polls Postgres and passes what it sees to the parts that repair drift.

@@ -16,8 +16,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
-	"github.com/holdfast-db/holdfast/internal/node/instance/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 // Refusal is a problem that prevents the node from running on this host. Key is the

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/pulse"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
 const (

@@ -15,10 +15,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast-db/holdfast/internal/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/dircheck"
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 // rebuilder rewinds or reclones the data directory.

@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/instance/wal"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 // forksName is the file on tmpfs that holds the cluster's timeline history.

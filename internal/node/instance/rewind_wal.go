@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/instance/wal"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 // pg_rewind 13 deletes the WAL segments that its source no longer has, even those between the

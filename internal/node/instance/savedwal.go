@@ -11,9 +11,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/instance/wal"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 // walFiles manages timeline history files and saved diverged WAL. All its state is in files.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/instance/wal"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 // walRange is a range of WAL on one timeline.

@@ -8,8 +8,8 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/client-go/dynamic"
 
-	"github.com/holdfast-db/holdfast/internal/kube"
-	"github.com/holdfast-db/holdfast/internal/sockopt"
+	"github.com/holdfast-db/holdfast/internal/infra/kube"
+	"github.com/holdfast-db/holdfast/internal/sys/sockopt"
 )
 
 // apiSilence is how long an API server's host may leave a packet unacknowledged. It may have lost

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/termtext"
+	"github.com/holdfast-db/holdfast/internal/text/termtext"
 )
 
 // Event is what a hook receives in its environment.

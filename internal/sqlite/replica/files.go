@@ -14,7 +14,7 @@ import (
 
 	"github.com/superfly/ltx"
 
-	"github.com/holdfast-db/holdfast/internal/bucket"
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 )
 
 // File is an LTX file: the pages that a range of Litestream's transactions changed.

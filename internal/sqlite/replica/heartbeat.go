@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/bucket"
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 )
 
 // The owner of an epoch writes a heartbeat every HeartbeatInterval. It counts as

@@ -14,8 +14,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
-	"github.com/holdfast-db/holdfast/internal/remote"
 )
 
 // Server is a host that runs sshd.

@@ -17,7 +17,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/holdfast-db/holdfast/internal/lab/driver"
-	"github.com/holdfast-db/holdfast/internal/sockopt"
+	"github.com/holdfast-db/holdfast/internal/sys/sockopt"
 )
 
 // A server that answers but cannot be written to.

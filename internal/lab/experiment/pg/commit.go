@@ -14,11 +14,11 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/lab/experiment"
+	"github.com/holdfast-db/holdfast/internal/lab/pgbench"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 	pgsetup "github.com/holdfast-db/holdfast/internal/lab/setup/pg"
-	"github.com/holdfast-db/holdfast/internal/pgbench"
 )
 
 const (

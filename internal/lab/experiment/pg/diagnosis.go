@@ -13,11 +13,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/diagnose"
-	"github.com/holdfast-db/holdfast/internal/disk"
+	"github.com/holdfast-db/holdfast/internal/lab/disk"
 	"github.com/holdfast-db/holdfast/internal/lab/experiment"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	pgsetup "github.com/holdfast-db/holdfast/internal/lab/setup/pg"
+	"github.com/holdfast-db/holdfast/internal/measure/diagnose"
 )
 
 // DiagnosisFile is where a cell's diagnosis lies within the run folder.

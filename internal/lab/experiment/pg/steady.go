@@ -7,11 +7,11 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/disk"
+	"github.com/holdfast-db/holdfast/internal/lab/disk"
 	"github.com/holdfast-db/holdfast/internal/lab/experiment"
+	"github.com/holdfast-db/holdfast/internal/lab/pgbench"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	pgsetup "github.com/holdfast-db/holdfast/internal/lab/setup/pg"
-	"github.com/holdfast-db/holdfast/internal/pgbench"
 )
 
 const (

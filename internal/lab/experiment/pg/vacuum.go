@@ -8,12 +8,12 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/diagnose"
 	"github.com/holdfast-db/holdfast/internal/lab/experiment"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 	pgsetup "github.com/holdfast-db/holdfast/internal/lab/setup/pg"
+	"github.com/holdfast-db/holdfast/internal/measure/diagnose"
 )
 
 const (

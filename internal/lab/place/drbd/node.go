@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
-	status "github.com/holdfast-db/holdfast/internal/drbd"
-	"github.com/holdfast-db/holdfast/internal/remote"
+	status "github.com/holdfast-db/holdfast/internal/infra/drbd"
+	"github.com/holdfast-db/holdfast/internal/infra/remote"
 )
 
 //go:embed node.sh

@@ -3,7 +3,7 @@ package drbd
 import (
 	"errors"
 
-	status "github.com/holdfast-db/holdfast/internal/drbd"
+	status "github.com/holdfast-db/holdfast/internal/infra/drbd"
 )
 
 // state is one replica's view of itself and of the other replica.

@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
-	"github.com/holdfast-db/holdfast/internal/remote"
+	"github.com/holdfast-db/holdfast/internal/infra/remote"
 )
 
 const loginKeyFile = "id_ed25519"

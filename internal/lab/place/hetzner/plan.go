@@ -14,8 +14,8 @@ import (
 	"github.com/hetznercloud/hcloud-go/v2/hcloud"
 	"github.com/hetznercloud/hcloud-go/v2/hcloud/schema"
 
+	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
-	"github.com/holdfast-db/holdfast/internal/remote"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/remote"
+	"github.com/holdfast-db/holdfast/internal/infra/remote"
 )
 
 const (

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
-	"github.com/holdfast-db/holdfast/internal/remote"
 	"github.com/holdfast-db/holdfast/internal/testutil/hcloudtest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )

@@ -7,8 +7,8 @@ import (
 
 	"github.com/hetznercloud/hcloud-go/v2/hcloud"
 
+	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/internal/lab/place/ssh"
-	"github.com/holdfast-db/holdfast/internal/remote"
 )
 
 // volume is a network volume that this run created.

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/kube"
+	"github.com/holdfast-db/holdfast/internal/infra/kube"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 )
 

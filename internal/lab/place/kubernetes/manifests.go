@@ -7,7 +7,7 @@ import (
 	"encoding/json"
 	"text/template"
 
-	"github.com/holdfast-db/holdfast/internal/kube"
+	"github.com/holdfast-db/holdfast/internal/infra/kube"
 )
 
 //go:embed manifests.tmpl

@@ -14,7 +14,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/client-go/dynamic"
 
-	"github.com/holdfast-db/holdfast/internal/kube"
+	"github.com/holdfast-db/holdfast/internal/infra/kube"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 )
 

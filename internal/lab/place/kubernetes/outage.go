@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/kube"
+	"github.com/holdfast-db/holdfast/internal/infra/kube"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )

@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/kube"
+	"github.com/holdfast-db/holdfast/internal/infra/kube"
 )
 
 const powerTimeout = 5 * time.Minute

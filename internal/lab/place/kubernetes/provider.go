@@ -15,7 +15,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/kube"
+	"github.com/holdfast-db/holdfast/internal/infra/kube"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/place/hetzner"
 	"github.com/holdfast-db/holdfast/internal/lab/result"

@@ -16,7 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast-db/holdfast/internal/disk/control"
+	"github.com/holdfast-db/holdfast/internal/lab/disk/control"
 	"github.com/holdfast-db/holdfast/internal/lab/place/local/guest"
 )
 

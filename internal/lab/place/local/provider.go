@@ -13,7 +13,7 @@ import (
 	"strings"
 	"time"
 
-	simdisk "github.com/holdfast-db/holdfast/internal/disk"
+	simdisk "github.com/holdfast-db/holdfast/internal/lab/disk"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/measure"
 	"github.com/holdfast-db/holdfast/internal/postgres"

@@ -11,11 +11,11 @@ import (
 	"path/filepath"
 
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/place/local"
 	"github.com/holdfast-db/holdfast/internal/lab/place/qemu/vm"
 	"github.com/holdfast-db/holdfast/internal/lab/place/ssh"
-	"github.com/holdfast-db/holdfast/internal/remote"
 )
 
 // Kind is the place's entry in the catalog.

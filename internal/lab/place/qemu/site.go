@@ -8,13 +8,13 @@ import (
 	"fmt"
 	"net"
 
+	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/place/local"
 	"github.com/holdfast-db/holdfast/internal/lab/place/local/guest"
 	"github.com/holdfast-db/holdfast/internal/lab/place/qemu/vm"
 	"github.com/holdfast-db/holdfast/internal/lab/place/ssh"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
-	"github.com/holdfast-db/holdfast/internal/remote"
 )
 
 type site struct {

@@ -10,9 +10,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/place/ssh/agent"
-	"github.com/holdfast-db/holdfast/internal/remote"
 )
 
 // deployment is a place.Place: one setup's turn on the servers.

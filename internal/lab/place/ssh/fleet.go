@@ -7,8 +7,8 @@ import (
 	"net"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
-	"github.com/holdfast-db/holdfast/internal/remote"
 )
 
 // Fleet is the servers of one run. It and its callbacks stay in the user's process.

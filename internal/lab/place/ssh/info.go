@@ -8,10 +8,10 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/place/ssh/agent"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
-	"github.com/holdfast-db/holdfast/internal/remote"
 )
 
 func (s *Site) describe(ctx context.Context, needs place.Needs) (place.Info, error) {

@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
-	"github.com/holdfast-db/holdfast/internal/remote"
 )
 
 // request is what the runner asks of the launcher. It can name only the fleet's own servers.

@@ -4,9 +4,9 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/place/ssh/agent"
-	"github.com/holdfast-db/holdfast/internal/remote"
 )
 
 func (h *host) Cut(ctx context.Context, peer place.Host) error  { return h.partition(ctx, peer, true) }

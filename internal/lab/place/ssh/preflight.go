@@ -11,10 +11,10 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/place/drbd"
 	"github.com/holdfast-db/holdfast/internal/lab/place/ssh/agent"
-	"github.com/holdfast-db/holdfast/internal/remote"
 )
 
 // survey is what the lab found on one server.

@@ -18,9 +18,9 @@ import (
 	"unicode"
 
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/postgres"
-	"github.com/holdfast-db/holdfast/internal/remote"
 )
 
 // Kind is the catalog's entry for servers that a study lists.

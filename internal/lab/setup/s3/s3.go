@@ -14,9 +14,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
-	"github.com/holdfast-db/holdfast/internal/pki"
 )
 
 // The bucket, and the prefix below which setups keep their objects.

@@ -13,8 +13,8 @@ import (
 
 	"github.com/hashicorp/yamux"
 
+	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
-	"github.com/holdfast-db/holdfast/internal/pki"
 )
 
 // Client is a connection to an agent. When it ends, the agent ends its sandboxes and firewall rules.

@@ -17,9 +17,9 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/lab/place/drbd"
 	"github.com/holdfast-db/holdfast/internal/lab/place/local"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 const (

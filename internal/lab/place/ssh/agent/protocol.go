@@ -19,8 +19,8 @@ import (
 
 	"github.com/hashicorp/yamux"
 
+	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
-	"github.com/holdfast-db/holdfast/internal/pki"
 )
 
 // What a run keeps on a server.

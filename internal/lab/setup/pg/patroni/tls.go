@@ -10,8 +10,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
-	"github.com/holdfast-db/holdfast/internal/pki"
 )
 
 // certificates authenticate every connection to etcd and to Patroni's API. All hosts of a

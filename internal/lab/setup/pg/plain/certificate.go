@@ -5,8 +5,8 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/lab/setup/pg"
-	"github.com/holdfast-db/holdfast/internal/pki"
 )
 
 // writeCertificate gives a server a certificate of its own making, where it looks for

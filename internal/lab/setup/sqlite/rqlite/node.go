@@ -10,11 +10,11 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	api "github.com/holdfast-db/holdfast/internal/lab/driver/rqlite"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 	"github.com/holdfast-db/holdfast/internal/lab/setup/s3"
-	"github.com/holdfast-db/holdfast/internal/pki"
 )
 
 const (

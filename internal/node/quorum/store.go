@@ -1,0 +1,345 @@
+package quorum
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime/debug"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
+	"go.etcd.io/bbolt"
+	berrors "go.etcd.io/bbolt/errors"
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+)
+
+// What stands in the state directory.
+const (
+	voterFile   = "voter"     // the voter's id; written last, so that it stands for the rest
+	logFile     = "raft.db"   // log, term and vote
+	snapshotDir = "snapshots" // made by raft
+	ballastFile = "ballast"   // space that is given up when the disk is full
+)
+
+// snapshotsKept: one to use, and one in case that it cannot be read.
+const snapshotsKept = 2
+
+const lockWait = 2 * time.Second
+
+// ErrDamaged is what Inspect says of a log that cannot be read: the voter is lost, as with
+// its disk. PutAside makes the directory one without a voter.
+var ErrDamaged = errors.New("the Raft log is damaged")
+
+// PutAside moves a damaged log out of the way, for people to look at.
+func PutAside(dir string) (to string, err error) {
+	to = filepath.Join(dir, logFile+".damaged")
+	return to, errors.Join(os.Rename(filepath.Join(dir, logFile), to), atomicfile.SyncDir(dir))
+}
+
+// Held is what a state directory holds.
+type Held struct {
+	Voter      uint64 // 0: no voter, or only a part of its files
+	Last, Term uint64 // the last entry of its log, and that entry's term
+}
+
+// Inspect looks at the files of a voter that does not run, so that its peers
+// can be asked whether they remember more before it takes part.
+func Inspect(dir string) (h Held, err error) {
+	// bbolt panics over a page that is none, and the file is mapped: where it is cut off, or a
+	// sector is bad, to read it is a fault.
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+	defer func() {
+		if r := recover(); r != nil {
+			h, err = Held{}, fmt.Errorf("%w: %v", ErrDamaged, r)
+		}
+	}()
+	id, err := readVoter(dir)
+	if err != nil || id == 0 {
+		return Held{}, err
+	}
+	path := filepath.Join(dir, logFile)
+	if _, err := os.Stat(path); errors.Is(err, os.ErrNotExist) {
+		return Held{}, nil
+	}
+	bolt, err := raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: &bbolt.Options{Timeout: lockWait, ReadOnly: true, PreLoadFreelist: true}})
+	if err != nil {
+		return Held{}, fmt.Errorf("open the Raft log %s: %w", path, orDamaged(err))
+	}
+	defer bolt.Close() //nolint:errcheck // only read
+	h = Held{Voter: id}
+	snapshot, err := newestSnapshot(dir)
+	if err != nil {
+		return Held{}, err
+	}
+	last, err := readLog(bolt, snapshot.Index)
+	if err != nil {
+		return Held{}, fmt.Errorf("read the Raft log %s: %w", path, orDamaged(err))
+	}
+	h.Last, h.Term = last.Index, last.Term
+	if snapshot.Index > h.Last {
+		h.Last, h.Term = snapshot.Index, snapshot.Term
+	}
+	return h, nil
+}
+
+// readLog reads what raft will, where nobody could put a damaged file aside any more, and
+// returns the last entry.
+func readLog(bolt *raftboltdb.BoltStore, snapshot uint64) (last raft.Log, err error) {
+	// Raft's own key; its vote lies beside it.
+	if _, err := bolt.GetUint64([]byte("CurrentTerm")); err != nil && !errors.Is(err, raftboltdb.ErrKeyNotFound) {
+		return last, err
+	}
+	first, err := bolt.FirstIndex()
+	if err != nil {
+		return last, err
+	}
+	end, err := bolt.LastIndex()
+	if err != nil || end == 0 {
+		return last, err
+	}
+	const trailing = 10240 // entries that raft keeps behind a snapshot; it needs all that come after
+	for n := max(min(first, snapshot+1), snapshot-min(snapshot, trailing)); n <= end; n++ {
+		var l raft.Log
+		err := bolt.GetLog(n, &l)
+		if errors.Is(err, raft.ErrLogNotFound) && n <= snapshot {
+			continue // a snapshot came from elsewhere and replaced it
+		}
+		if err != nil {
+			return last, fmt.Errorf("entry %d: %w", n, err)
+		}
+		last = l
+	}
+	return last, nil
+}
+
+// newestSnapshot is the one that raft will begin with: the newest that can be read.
+func newestSnapshot(dir string) (raft.SnapshotMeta, error) {
+	if _, err := os.Stat(filepath.Join(dir, snapshotDir)); errors.Is(err, os.ErrNotExist) {
+		return raft.SnapshotMeta{}, nil
+	}
+	snaps, err := raft.NewFileSnapshotStoreWithLogger(dir, snapshotsKept, hclog.NewNullLogger())
+	if err != nil {
+		return raft.SnapshotMeta{}, fmt.Errorf("open Raft snapshots: %w", err)
+	}
+	list, err := snaps.List()
+	if err != nil {
+		return raft.SnapshotMeta{}, fmt.Errorf("list Raft snapshots: %w", err)
+	}
+	for _, s := range list { // opened, its checksum is looked at
+		_, content, openErr := snaps.Open(s.ID)
+		if openErr == nil {
+			return *s, content.Close()
+		}
+		err = errors.Join(err, openErr)
+	}
+	if err != nil {
+		err = fmt.Errorf("open Raft snapshots: %w", orDamaged(err))
+	}
+	return raft.SnapshotMeta{}, err
+}
+
+// orDamaged makes errors ErrDamaged but for those that say nothing of the file: another
+// process holds it, it may not be read, this process is short of something, or the
+// file is of another version, which after a downgrade is so on every node at once.
+func orDamaged(err error) error {
+	var no unix.Errno
+	if errors.Is(err, berrors.ErrTimeout) || errors.Is(err, berrors.ErrVersionMismatch) || errors.As(err, &no) && no != unix.EIO && no != unix.EBADF { // EBADF: a file without a header is to be written one
+		return err
+	}
+	return fmt.Errorf("%w: %w", ErrDamaged, err)
+}
+
+func readVoter(dir string) (uint64, error) {
+	b, err := os.ReadFile(filepath.Join(dir, voterFile))
+	if errors.Is(err, os.ErrNotExist) {
+		return 0, nil
+	}
+	if err != nil {
+		return 0, fmt.Errorf("read the voter's id: %w", err)
+	}
+	id, err := strconv.ParseUint(strings.TrimSpace(string(b)), 10, 64)
+	if err != nil {
+		return 0, nil //nolint:nilerr // a torn file is no file: the voter comes back under a new id
+	}
+	return id, nil
+}
+
+// writeVoter makes the files of a voter complete.
+func writeVoter(dir string, id uint64) error {
+	if err := atomicfile.Write(filepath.Join(dir, voterFile), fmt.Appendf(nil, "%d\n", id), 0o600); err != nil {
+		return fmt.Errorf("write the voter's id: %w", err)
+	}
+	return nil
+}
+
+// wipe removes a voter's files: the id first, so that a crash leaves a blank.
+func wipe(dir string) error {
+	for _, name := range []string{voterFile, logFile, snapshotDir} {
+		if err := os.RemoveAll(filepath.Join(dir, name)); err != nil {
+			return fmt.Errorf("remove the former voter's files: %w", err)
+		}
+		if err := atomicfile.SyncDir(dir); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// store is the log on disk; when the disk is full it writes on in the space
+// that was reserved for that.
+type store struct {
+	*raftboltdb.BoltStore
+	spare *reserve
+}
+
+func openStore(dir string, spare *reserve) (*store, error) {
+	path := filepath.Join(dir, logFile)
+	var bolt *raftboltdb.BoltStore
+	err := spare.spend(func() (err error) {
+		bolt, err = raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: &bbolt.Options{Timeout: lockWait}})
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("open the Raft log %s: %w", path, err)
+	}
+	return &store{BoltStore: bolt, spare: spare}, nil
+}
+
+// StoreLog implements raft.LogStore.
+func (s *store) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l}) }
+
+// StoreLogs implements raft.LogStore.
+func (s *store) StoreLogs(ls []*raft.Log) error {
+	return s.spare.spend(func() error { return s.BoltStore.StoreLogs(ls) })
+}
+
+// DeleteRange implements raft.LogStore.
+func (s *store) DeleteRange(from, to uint64) error {
+	return s.spare.spend(func() error { return s.BoltStore.DeleteRange(from, to) })
+}
+
+// Set implements raft.StableStore.
+func (s *store) Set(k, v []byte) error {
+	return s.spare.spend(func() error { return s.BoltStore.Set(k, v) })
+}
+
+// SetUint64 implements raft.StableStore.
+func (s *store) SetUint64(k []byte, v uint64) error {
+	return s.spare.spend(func() error { return s.BoltStore.SetUint64(k, v) })
+}
+
+// reserve is a file that only takes space.
+type reserve struct {
+	path  string
+	bytes int64
+	mu    sync.Mutex
+	whole bool
+}
+
+// fill takes the space, if the disk still has as much again afterwards.
+func (r *reserve) fill() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.whole || r.bytes <= 0 {
+		r.whole = true
+		return nil
+	}
+	f, err := os.OpenFile(r.path, os.O_RDWR|os.O_CREATE, 0o600)
+	if err != nil {
+		return fmt.Errorf("reserve space: %w", err)
+	}
+	defer f.Close()
+	var st unix.Stat_t
+	if err := unix.Fstat(int(f.Fd()), &st); err != nil {
+		return fmt.Errorf("reserve space: %w", err)
+	}
+	if have := st.Blocks * 512; have < r.bytes {
+		var fs unix.Statfs_t
+		if err := unix.Fstatfs(int(f.Fd()), &fs); err != nil {
+			return fmt.Errorf("reserve space: %w", err)
+		}
+		if free := int64(fs.Bavail) * int64(fs.Bsize); free < 2*r.bytes-have { //nolint:unconvert // Bsize is narrower on darwin
+			_ = os.Remove(r.path)
+			return fmt.Errorf("reserve %d bytes in %s: only %d are free; free some disk space", r.bytes, filepath.Dir(r.path), free)
+		}
+		if err := allocate(f, r.bytes); err != nil {
+			_ = os.Remove(r.path)
+			return fmt.Errorf("reserve %d bytes in %s: %w", r.bytes, filepath.Dir(r.path), err)
+		}
+	}
+	r.whole = true
+	return nil
+}
+
+// spend runs write, and once more in the reserved space if the disk is full.
+func (r *reserve) spend(write func() error) error {
+	err := write()
+	if !diskFull(err) {
+		return err
+	}
+	r.mu.Lock()
+	r.whole = false
+	gone := os.Remove(r.path)
+	r.mu.Unlock()
+	if gone != nil {
+		return fmt.Errorf("%w (and no space is reserved)", err)
+	}
+	return write()
+}
+
+func (r *reserve) isWhole() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.whole
+}
+
+func diskFull(err error) bool {
+	if err == nil {
+		return false
+	}
+	return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) || strings.Contains(err.Error(), unix.ENOSPC.Error())
+}
+
+// unknownFlush stands for a flush that cannot be tried because the disk is full.
+const unknownFlush = time.Millisecond
+
+// FlushTime measures what a small write and its flush usually cost in dir: the median of
+// twenty, since what holds for as long as the voter runs should not hang on a moment.
+func FlushTime(dir string) (time.Duration, error) {
+	f, err := os.CreateTemp(dir, "flush-")
+	if diskFull(err) {
+		return unknownFlush, nil
+	}
+	if err != nil {
+		return 0, fmt.Errorf("measure a flush: %w", err)
+	}
+	defer os.Remove(f.Name()) //nolint:errcheck // scratch
+	defer f.Close()
+	took := make([]time.Duration, 20)
+	block := make([]byte, 4096)
+	for i := range took {
+		began := time.Now()
+		_, err := f.WriteAt(block, 0)
+		if err == nil {
+			err = f.Sync()
+		}
+		if diskFull(err) {
+			return unknownFlush, nil
+		}
+		if err != nil {
+			return 0, fmt.Errorf("measure a flush: %w", err)
+		}
+		took[i] = time.Since(began)
+	}
+	slices.Sort(took)
+	return took[len(took)/2], nil
+}

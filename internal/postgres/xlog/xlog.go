@@ -1,0 +1,150 @@
+// Package xlog decodes a stream of PostgreSQL WAL (versions 13 to 18) and maps
+// positions to segments and timelines. It does no I/O.
+package xlog
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"math"
+	"slices"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+)
+
+// LSN is a byte position in the WAL. Its text and JSON form is X/X.
+type LSN uint64
+
+// ParseLSN reads the form X/X.
+func ParseLSN(s string) (LSN, error) {
+	l, err := wal.ParseLSN(s)
+	return LSN(l), err
+}
+
+func (l LSN) String() string { return wal.Text(cluster.LSN(l)) }
+
+func (l LSN) MarshalText() ([]byte, error) { return []byte(l.String()), nil }
+
+func (l *LSN) UnmarshalText(text []byte) (err error) {
+	*l, err = ParseLSN(string(text))
+	return err
+}
+
+// Floor rounds l down to a multiple of a page or segment size.
+func (l LSN) Floor(size LSN) LSN { return l - l%size }
+
+// ValidSegmentSize reports whether initdb allows this size in bytes.
+func ValidSegmentSize(size uint64) bool { return size >= 1<<20 && size <= 1<<30 && size&(size-1) == 0 }
+
+// Timeline is a PostgreSQL timeline ID.
+type Timeline = cluster.Timeline
+
+// Segment is one WAL file: the positions from Start up to End on a timeline.
+type Segment struct {
+	Timeline   Timeline
+	Start, End LSN
+}
+
+// SegmentAt returns the segment of timeline t that contains the byte at l.
+func SegmentAt(t Timeline, l, size LSN) Segment {
+	return Segment{t, l.Floor(size), l.Floor(size) + size}
+}
+
+// ParseSegment reads a segment's file name.
+func ParseSegment(name string, size LSN) (Segment, bool) {
+	s, ok := wal.ParseSegment(name, uint64(size))
+	if !ok {
+		return Segment{}, false
+	}
+	return SegmentAt(s.Timeline, LSN(s.Number)*size, size), true
+}
+
+// Size is the segment's length in bytes.
+func (s Segment) Size() LSN { return s.End - s.Start }
+
+// Name is the segment's file name.
+func (s Segment) Name() string {
+	return wal.Segment{Timeline: s.Timeline, Number: uint64(s.Start / s.Size())}.Name(uint64(s.Size()))
+}
+
+// Compare orders segments as their names sort.
+func (s Segment) Compare(o Segment) int {
+	return cmp.Or(cmp.Compare(s.Timeline, o.Timeline), cmp.Compare(s.Start, o.Start))
+}
+
+// History is a timeline's ancestry, oldest first, ending in the timeline itself.
+type History []cluster.Branch
+
+// HistoryName is the file name of a timeline's history.
+func HistoryName(t Timeline) string { return wal.HistoryName(t) }
+
+// ParseHistory reads the history file of t. Timeline 1 has an empty one.
+func ParseHistory(t Timeline, file []byte) (History, error) {
+	var h History
+	var fork cluster.LSN
+	for line := range bytes.Lines(file) {
+		entry, _, err := wal.ParseHistory(t, line)
+		if err != nil {
+			return nil, err
+		}
+		if len(entry) < 2 {
+			continue
+		}
+		if len(h) > 0 && entry[0].Timeline <= h.Timeline() {
+			return nil, fmt.Errorf("history of timeline %d is out of order", t)
+		}
+		h = append(h, cluster.Branch{Timeline: entry[0].Timeline, Fork: fork})
+		fork = entry[1].Fork
+		// A point-in-time recovery lists its target timeline even if it stopped
+		// before that timeline began.
+		for h[len(h)-1].Fork > fork {
+			h = h[:len(h)-1]
+		}
+	}
+	return append(h, cluster.Branch{Timeline: t, Fork: fork}), nil
+}
+
+// Timeline is the newest timeline of h.
+func (h History) Timeline() Timeline { return h[len(h)-1].Timeline }
+
+// Fork is where the newest timeline begins.
+func (h History) Fork() LSN { return LSN(h[len(h)-1].Fork) }
+
+// Before returns the history of the WAL that ends at end.
+func (h History) Before(end LSN) History {
+	for len(h) > 1 && h.Fork() >= end {
+		h = h[:len(h)-1]
+	}
+	return h
+}
+
+// Segment returns the file that holds the byte at l. A segment with a fork
+// belongs to the newer timeline, whose file starts with a copy of the older.
+func (h History) Segment(l, size LSN) Segment {
+	return SegmentAt(h.Before(l.Floor(size)+size).Timeline(), l, size)
+}
+
+// End returns where h leaves timeline t: the largest LSN for its newest
+// timeline, and 0 for one that is not in h.
+func (h History) End(t Timeline) LSN {
+	end := LSN(math.MaxUint64)
+	for _, b := range slices.Backward(h) {
+		if b.Timeline == t {
+			return end
+		}
+		end = LSN(b.Fork)
+	}
+	return 0
+}
+
+// File returns the history file of t, or a placeholder if h skips that number.
+// PostgreSQL stops looking for newer timelines at the first missing file.
+func (h History) File(t Timeline) []byte {
+	for i, b := range h {
+		if b.Timeline == t {
+			return wal.FormatHistory(h[:i+1], "no recovery target specified")
+		}
+	}
+	return []byte(wal.Reserved)
+}
