@@ -19,6 +19,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
 // archiveFlags locates an archive.
@@ -103,9 +104,9 @@ func archiveProgress(env Env) (report archive.ProgressFunc, done func()) {
 	return func(p archive.Progress) {
 		text := p.Phase
 		if p.Total > 0 {
-			text += fmt.Sprintf(": %s of %s (%d%%)", storageSize(p.Done), storageSize(p.Total), 100*p.Done/p.Total)
+			text += fmt.Sprintf(": %s of %s (%d%%)", units.Bytes(p.Done), units.Bytes(p.Total), 100*p.Done/p.Total)
 		} else if p.Done > 0 {
-			text += ": " + storageSize(p.Done)
+			text += ": " + units.Bytes(p.Done)
 		}
 		line.Live(text)
 		mu.Lock()
@@ -115,12 +116,4 @@ func archiveProgress(env Env) (report archive.ProgressFunc, done func()) {
 			line.Step(text)
 		}
 	}, line.done
-}
-
-func storageSize(n int64) string {
-	size, unit := float64(n)/1024, 0
-	for ; size >= 1024 && unit < 3; unit++ {
-		size /= 1024
-	}
-	return fmt.Sprintf("%.1f %cB", size, "kMGT"[unit])
 }

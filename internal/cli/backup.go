@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
 func newBackupCmd(env Env) *cobra.Command {
@@ -95,12 +96,12 @@ func printBackups(w io.Writer, l backupListing) {
 			finished = b.EndTime.Local().Format(time.DateTime + " MST")
 		}
 		if b.Size > 0 {
-			size = storageSize(b.Size)
+			size = units.Bytes(b.Size)
 		}
 		if b.Pin != archive.PinNone {
 			status += ", pinned"
 		}
-		fmt.Fprintf(table, "%s\t%s\t%d\t%s\t%s\t%s\n", b.ID, finished, b.Timeline, size, storageSize(b.StoredSize), status)
+		fmt.Fprintf(table, "%s\t%s\t%d\t%s\t%s\t%s\n", b.ID, finished, b.Timeline, size, units.Bytes(b.StoredSize), status)
 	}
 	_ = table.Flush()
 }
@@ -146,7 +147,7 @@ func newBackupCopyCmd(env Env) *cobra.Command {
 				return archiveError(err)
 			}
 			return printResult(env, asJSON, copied, func(w io.Writer, r archive.CopyResult) {
-				fmt.Fprintf(w, "Copied %d objects (%s). %s has WAL up to LSN %s.\n", r.Objects, storageSize(r.Bytes), dst.URL(), r.EndLSN)
+				fmt.Fprintf(w, "Copied %d objects (%s). %s has WAL up to LSN %s.\n", r.Objects, units.Bytes(r.Bytes), dst.URL(), r.EndLSN)
 			})
 		},
 	}

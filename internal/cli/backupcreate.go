@@ -18,6 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
 // createdBackup is the JSON of `backup create`.
@@ -54,7 +55,7 @@ func newBackupCreateCmd(env Env) *cobra.Command {
 			}
 			return printResult(env, asJSON, createdBackup{*out.Backup, out.Node}, func(w io.Writer, b createdBackup) {
 				fmt.Fprintf(w, "Created backup %s from %s in %.1f s: %s, stored as %s in %s.\n",
-					b.ID, b.Node, b.EndTime.Sub(b.BeginTime).Seconds(), storageSize(b.Size), storageSize(b.StoredSize), s.Archive.URL)
+					b.ID, b.Node, b.EndTime.Sub(b.BeginTime).Seconds(), units.Bytes(b.Size), units.Bytes(b.StoredSize), s.Archive.URL)
 			})
 		},
 	}

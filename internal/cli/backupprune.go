@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
 func newBackupPruneCmd(env Env) *cobra.Command {
@@ -48,7 +49,7 @@ Without --from, the default is the retention in node.yaml.`,
 				return archiveError(err)
 			}
 			return printResult(env, asJSON, plan, func(w io.Writer, p archive.PrunePlan) {
-				fmt.Fprintf(w, "%s %s.\n  Backups: %s\n  WAL segments: %d\nKept: %s\n", verb, storageSize(p.Bytes),
+				fmt.Fprintf(w, "%s %s.\n  Backups: %s\n  WAL segments: %d\nKept: %s\n", verb, units.Bytes(p.Bytes),
 					cmp.Or(strings.Join(p.Delete, ", "), "none"), p.Segments, cmp.Or(strings.Join(p.Keep, ", "), "none"))
 			})
 		},

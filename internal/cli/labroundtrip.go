@@ -2,14 +2,11 @@ package cli
 
 import (
 	"context"
-	"crypto/rand"
-	"crypto/subtle"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net"
-	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -53,9 +50,9 @@ func newLabRoundTripCmd(env Env) *cobra.Command {
 
 // serveEcho writes {"echo":"ADDR/TOKEN"} once it listens, so that port 0 can be asked for.
 func serveEcho(ctx context.Context, env Env, addr string) error {
-	l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", addr)
+	l, address, err := measure.ListenEcho(ctx, addr)
 	if err != nil {
-		return infraError(fmt.Errorf("listen for round trips: %w", err))
+		return infraError(err)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -63,42 +60,11 @@ func serveEcho(ctx context.Context, env Env, addr string) error {
 		_, _ = io.Copy(io.Discard, env.Stdin)
 		cancel()
 	}()
-	token := rand.Text()
-	if err := json.NewEncoder(env.Stdout).Encode(map[string]string{"echo": l.Addr().String() + "/" + token}); err != nil {
+	if err := json.NewEncoder(env.Stdout).Encode(map[string]string{"echo": address}); err != nil {
 		_ = l.Close()
 		return infraError(err)
 	}
-	return infraError(measure.ServeEcho(ctx, tokenListener{l, token}))
-}
-
-// tokenListener returns only connections that begin with its token.
-type tokenListener struct {
-	net.Listener
-	token string
-}
-
-func (l tokenListener) Accept() (net.Conn, error) {
-	for {
-		conn, err := l.Listener.Accept()
-		if err != nil {
-			return nil, err
-		}
-		got := make([]byte, len(l.token))
-		_ = conn.SetDeadline(time.Now().Add(5 * time.Second))
-		if _, err := io.ReadFull(conn, got); err == nil && subtle.ConstantTimeCompare(got, []byte(l.token)) == 1 {
-			return conn, conn.SetDeadline(time.Time{})
-		}
-		_ = conn.Close()
-	}
-}
-
-func (c roundTripConfig) dialEcho(ctx context.Context) (net.Conn, error) {
-	addr, token, _ := strings.Cut(c.Echo, "/")
-	conn, err := (&net.Dialer{Timeout: 5 * time.Second}).DialContext(ctx, "tcp", addr)
-	if err == nil {
-		_, _ = io.WriteString(conn, token) // the first round trip reports a failure
-	}
-	return conn, err
+	return infraError(measure.ServeEcho(ctx, l))
 }
 
 func roundTrips(ctx context.Context, env Env) error {
@@ -114,7 +80,7 @@ func roundTrips(ctx context.Context, env Env) error {
 	opts := measure.RoundTripOptions{For: time.Duration(cfg.ForMs) * time.Millisecond, Count: cfg.Count}
 	var out roundTripOutput
 	if cfg.Echo != "" {
-		r, err := measure.RoundTrip(ctx, cfg.dialEcho, opts)
+		r, err := measure.RoundTrip(ctx, func(ctx context.Context) (net.Conn, error) { return measure.DialEcho(ctx, cfg.Echo) }, opts)
 		if err != nil {
 			return infraError(err)
 		}

@@ -16,6 +16,8 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/admin"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 func orderCmds(env Env) []*cobra.Command {
@@ -155,10 +157,8 @@ func awaitOver(ctx context.Context, env Env, f *finder, target string, over func
 		if errors.Is(why, errRestartFailed) {
 			return "", infraError(why)
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, 50*time.Millisecond) {
 			return "", infraError(fmt.Errorf("the command is still in progress: %w; see `holdfast status`", why))
-		case <-time.After(50 * time.Millisecond):
 		}
 	}
 }
@@ -224,18 +224,25 @@ func newSwitchoverCmd(env Env) *cobra.Command {
 		Example: "  holdfast switchover\n  holdfast switchover b", Args: wantArgs(0, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
-			c := cluster.Command{Kind: cluster.Switchover}
+			var c cluster.Command
 			s, err := before(ctx, env, &f, &c, args)
 			if err != nil {
 				return err
 			}
-			if _, err := order(ctx, env, &f, c); err != nil {
+			socket, err := f.where(env)
+			if err != nil {
+				return err
+			}
+			after, err := admin.Client{Socket: socket, ReadTimeout: askWithin}.Switchover(ctx, s,
+				admin.SwitchoverOptions{Target: func(node.Status) string { return string(c.Node) }, Timeout: switchWithin})
+			if err != nil {
 				if s.Paused && !s.Open {
 					err = fmt.Errorf("%w. The cluster is paused: after `holdfast resume` it fails over automatically", err)
 				}
-				return err
+				return adminError(err)
 			}
-			return awaitSwitch(ctx, env, &f, s)
+			_, err = fmt.Fprintf(env.Stdout, "Switched over to %s (epoch %d). The previous primary was %s.\n", after.Primary, after.Epoch, s.Primary)
+			return err
 		},
 	}
 	cmd.ValidArgsFunction = completeNodes(env, &f)
@@ -245,27 +252,6 @@ func newSwitchoverCmd(env Env) *cobra.Command {
 
 // switchWithin is how long a switchover may take to show.
 const switchWithin = 30 * time.Second
-
-func awaitSwitch(ctx context.Context, env Env, f *finder, before node.Status) error {
-	ctx, cancel := context.WithTimeout(ctx, switchWithin)
-	defer cancel()
-	for {
-		var s node.Status
-		err := f.call(ctx, env, http.MethodGet, "/status", nil, &s)
-		switch {
-		case err == nil && s.Open && s.Primary != before.Primary:
-			_, err := fmt.Fprintf(env.Stdout, "Switched over to %s (epoch %d). The previous primary was %s.\n", s.Primary, s.Epoch, before.Primary)
-			return err
-		case err == nil && s.Open && s.Epoch > before.Epoch:
-			return withCode(exitRefused, fmt.Errorf("switchover failed: %s is still the primary (epoch %d); no data was lost", s.Primary, s.Epoch))
-		}
-		select {
-		case <-ctx.Done():
-			return infraError(errors.New("the command is still in progress: see `holdfast status`"))
-		case <-time.After(50 * time.Millisecond):
-		}
-	}
-}
 
 func newFailoverCmd(env Env) *cobra.Command {
 	var f finder

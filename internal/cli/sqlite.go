@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/text/termtext"
+	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
 const sqliteTime = "2006-01-02 15:04:05.000 MST"
@@ -159,7 +160,7 @@ func newSQLiteRestoreCmd(env Env) *cobra.Command {
 			}
 			return printResult(env, asJSON, r, func(w io.Writer, r sqlite.Restored) {
 				fmt.Fprintf(w, "Restored %s as of %s (epoch %d, transaction %d): %s in %.1f s.\n",
-					r.Path, r.Time.Format(sqliteTime), r.Epoch, r.TXID, storageSize(r.Bytes), r.Seconds)
+					r.Path, r.Time.Format(sqliteTime), r.Epoch, r.TXID, units.Bytes(r.Bytes), r.Seconds)
 			})
 		},
 	}
@@ -215,5 +216,5 @@ func printSQLiteStatus(w io.Writer, s replica.Status) {
 	if !s.Through.IsZero() {
 		fmt.Fprintf(w, "Verified up to  %s\n", s.Through.UTC().Format(sqliteTime))
 	}
-	fmt.Fprintf(w, "Bucket          %s in %d objects\nLitestream URL  %s\n", storageSize(s.Bytes), s.Objects, s.ReplicaURL)
+	fmt.Fprintf(w, "Bucket          %s in %d objects\nLitestream URL  %s\n", units.Bytes(s.Bytes), s.Objects, s.ReplicaURL)
 }

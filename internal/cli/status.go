@@ -16,6 +16,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
 func newStatusCmd(env Env) *cobra.Command {
@@ -152,7 +153,7 @@ func memberTable(members []node.Member, verbose bool) string {
 		if n == nil {
 			return ""
 		}
-		return byteText(*n)
+		return units.Bytes(*n)
 	}
 	for _, m := range members {
 		timeline, promotable, raft := "", "", ""
@@ -225,16 +226,6 @@ func msText(v *float64) string {
 		return "-"
 	}
 	return fmt.Sprintf("%.0f ms", *v)
-}
-
-func byteText(n int64) string {
-	switch {
-	case n < 10<<10:
-		return fmt.Sprintf("%d B", n)
-	case n < 10<<20:
-		return fmt.Sprintf("%d kB", n>>10)
-	}
-	return fmt.Sprintf("%d MB", n>>20)
 }
 
 // columns aligns cells; an empty one is a dash.

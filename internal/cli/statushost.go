@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
 func diskTable(members []node.Member) string {
@@ -15,11 +16,11 @@ func diskTable(members []node.Member) string {
 		for _, v := range m.Disks {
 			days := "measuring"
 			if v.DaysUntilFull != nil {
-				days = fmt.Sprintf("%.1f (+%s a day)", *v.DaysUntilFull, diskSizeText(int64(*v.Growth)))
+				days = fmt.Sprintf("%.1f (+%s a day)", *v.DaysUntilFull, units.Bytes(int64(*v.Growth)))
 			} else if v.Growth != nil {
 				days = "not filling"
 			}
-			rows = append(rows, []string{m.Node + ":" + v.Name, fmt.Sprintf("%.0f%%", v.UsedPercent()), diskSizeText(v.Free), days})
+			rows = append(rows, []string{m.Node + ":" + v.Name, fmt.Sprintf("%.0f%%", v.UsedPercent()), units.Bytes(v.Free), days})
 		}
 	}
 	return optionalTable(rows)
@@ -41,11 +42,4 @@ func optionalTable(rows [][]string) string {
 		return ""
 	}
 	return "\n" + columns(rows)
-}
-
-func diskSizeText(n int64) string {
-	if n < 10<<30 {
-		return byteText(n)
-	}
-	return fmt.Sprintf("%d GB", n>>30)
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -143,7 +144,7 @@ func (m *monitor) watchClaims(ctx context.Context) {
 	var known string
 	var listed time.Time
 	var next *replica.Epoch
-	for next == nil && sleep(ctx, claimPoll) == nil {
+	for next == nil && wait.Sleep(ctx, claimPoll) {
 		request, cancel := context.WithTimeout(ctx, requestTimeout)
 		began := time.Now()
 		hint, err := m.p.replica.Hint(request)
@@ -205,7 +206,7 @@ func (m *monitor) heartbeat() replica.Heartbeat {
 // back off for about as long as the failure lasted.
 func (m *monitor) forceUploads(ctx context.Context) {
 	for began := time.Now(); m.p.syncLitestream(ctx) != nil && time.Since(began) < verifyPeriod; {
-		if sleep(ctx, samplePeriod) != nil {
+		if !wait.Sleep(ctx, samplePeriod) {
 			return
 		}
 	}

@@ -139,15 +139,6 @@ func newNode(ctx context.Context, o Options) (n *node, err error) {
 
 func (n *node) reportHealth(f func() Health) { n.health.Store(&f) }
 
-// sleep waits for d, or returns the error of ctx.
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
-	return ctx.Err()
-}
-
 // every calls f once per period until ctx ends, starting after the first period.
 func every(ctx context.Context, period time.Duration, f func()) {
 	for tick := time.Tick(period); ctx.Err() == nil; {

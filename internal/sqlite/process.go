@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/prometheus/procfs"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // guardScript reads a process group ID and kills the group when its input closes.
@@ -83,7 +85,7 @@ func (p *process) kill() { p.stop(context.Background(), 0) }
 // signalAndWait reports whether the whole group ended in time.
 func (p *process) signalAndWait(ctx context.Context, signal syscall.Signal, limit time.Duration) bool {
 	_ = syscall.Kill(-p.pid, signal)
-	for deadline := time.Now().Add(limit); time.Now().Before(deadline) && sleep(ctx, 5*time.Millisecond) == nil; {
+	for deadline := time.Now().Add(limit); time.Now().Before(deadline) && wait.Sleep(ctx, 5*time.Millisecond); {
 		select {
 		case <-p.exited:
 			if !groupRunning(p.pid) {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -274,7 +275,8 @@ func (n *node) awaitHandover(ctx context.Context, old *replica.Epoch, claimed ti
 		if !leased && (time.Now().After(deadline) || waited > handoverLimit) {
 			break
 		}
-		if err = sleep(ctx, samplePeriod); err == nil {
+		wait.Sleep(ctx, samplePeriod)
+		if err = ctx.Err(); err == nil {
 			beat, err = n.replica.Heartbeat(ctx, old)
 		}
 		if !beat.Time.Equal(previous) {

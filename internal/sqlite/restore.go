@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // snapshotWait is how long a restore waits for the first snapshot of a running primary.
@@ -74,8 +75,8 @@ func (n *node) restorePoint(ctx context.Context, at time.Time) (replica.Point, e
 		if first {
 			n.Log.Info("waiting for the first snapshot", "epoch", h.Current.Number)
 		}
-		if err := sleep(ctx, 250*time.Millisecond); err != nil {
-			return p, err
+		if !wait.Sleep(ctx, 250*time.Millisecond) {
+			return p, ctx.Err()
 		}
 	}
 }

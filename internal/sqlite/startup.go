@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 var errSuperseded = errors.New("superseded")
@@ -175,7 +176,8 @@ func (n *node) requireDown(ctx context.Context, e *replica.Epoch) error {
 		if !beat.Time.Equal(first.Time) {
 			return refuse("%s holds epoch %d of %s and is running: to replace it, let `holdfast sqlite follow` catch up with that epoch, then promote", e.Host, e.Number, n.replica.URL())
 		}
-		if err = sleep(ctx, 200*time.Millisecond); err == nil {
+		wait.Sleep(ctx, 200*time.Millisecond)
+		if err = ctx.Err(); err == nil {
 			beat, err = n.replica.Heartbeat(ctx, e)
 		}
 	}
@@ -249,8 +251,8 @@ func (n *node) rejoin(ctx context.Context) error {
 		if beat, err := n.replica.Heartbeat(ctx, h.Newest); err != nil || !beat.Alive() {
 			return err
 		}
-		if err := sleep(ctx, claimPoll); err != nil {
-			return err
+		if !wait.Sleep(ctx, claimPoll) {
+			return ctx.Err()
 		}
 	}
 }

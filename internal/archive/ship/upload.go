@@ -15,6 +15,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -58,8 +59,8 @@ func (s *Shipper) claim(ctx context.Context) (created bool, err error) {
 // checkBucket notices an outage, or an emptied bucket, without writing.
 func (s *Shipper) checkBucket(ctx context.Context) error {
 	for {
-		if err := sleep(ctx, checkInterval); err != nil {
-			return err
+		if !wait.Sleep(ctx, checkInterval) {
+			return ctx.Err()
 		}
 		if created, err := s.claim(ctx); err != nil {
 			return err
@@ -68,14 +69,6 @@ func (s *Shipper) checkBucket(ctx context.Context) error {
 		}
 		s.advance(func(*Status) {})
 	}
-}
-
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
-	return ctx.Err()
 }
 
 // resume finds where the archive ends along this primary's history, and stores
@@ -237,7 +230,8 @@ func (s *Shipper) deleteTails(ctx context.Context, dir walDir) error {
 	var cleaned xlog.LSN
 	for failing := false; ; {
 		st, _, err := s.await(ctx, func(st Status, _ mark) bool { return st.Archived > cleaned })
-		if err = cmp.Or(err, sleep(ctx, cleanupDelay)); err != nil { // a last tail may be on its way
+		wait.Sleep(ctx, cleanupDelay) // a last tail may be on its way
+		if err = cmp.Or(err, ctx.Err()); err != nil {
 			return err
 		}
 		err = s.cfg.Archive.DeleteTails(ctx, s.cfg.Identity, dir.history)

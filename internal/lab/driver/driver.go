@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/lab/driver/frame"
 	"github.com/holdfast-db/holdfast/internal/lab/history"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // pauseRefused is how long a writer waits after a server refused a write:
@@ -94,7 +95,7 @@ func (d *driver) write(ctx context.Context, writer int) {
 	timeout := millis(d.cfg.WriteTimeoutMs)
 	turns := turns{share: d.cfg.ReadShare}
 	pace := pacer{rate: d.cfg.Rate, writers: d.cfg.Writers, writer: writer}
-	for d.sleep(ctx, pace.next(time.Since(d.start))) {
+	for wait.Sleep(ctx, pace.next(time.Since(d.start))) {
 		if s == nil {
 			s = d.session(ctx)
 		}
@@ -132,7 +133,7 @@ func (d *driver) write(ctx context.Context, writer int) {
 			d.finder.release(s, codeError(r.code))
 			s = nil
 		}
-		if refused && !d.sleep(ctx, pauseRefused) {
+		if refused && !wait.Sleep(ctx, pauseRefused) {
 			return
 		}
 	}
@@ -145,21 +146,6 @@ func (d *driver) session(ctx context.Context) *session {
 		return nil
 	}
 	return s
-}
-
-// sleep returns false when ctx has ended.
-func (d *driver) sleep(ctx context.Context, t time.Duration) bool {
-	if t <= 0 {
-		return ctx.Err() == nil
-	}
-	timer := time.NewTimer(t)
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-timer.C:
-		return true
-	}
 }
 
 // maxLag is how far a writer may fall behind its schedule and still catch up;

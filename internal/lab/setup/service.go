@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/lab/place"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Service is a program that a host's Service manager would run.
@@ -70,7 +71,7 @@ func (k *Unit) run(ctx context.Context) {
 // again starts the service once more; it says whether that is still wanted.
 func (k *Unit) again(ctx context.Context) bool {
 	for {
-		Sleep(ctx, restartAfter)
+		wait.Sleep(ctx, restartAfter)
 		if ctx.Err() != nil {
 			return false
 		}
@@ -121,7 +122,7 @@ func (k *Unit) Stop(ctx context.Context, grace time.Duration) error {
 	}
 	// A program in Go tells its log where it stands.
 	err := errors.Join(fmt.Errorf("%s on %s did not exit within %s", k.service.Name, k.host.Name(), grace), p.Signal(sigquit))
-	Sleep(context.WithoutCancel(ctx), restartAfter)
+	wait.Sleep(context.WithoutCancel(ctx), restartAfter)
 	select {
 	case <-p.Done():
 		return err

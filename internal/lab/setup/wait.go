@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"sync"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Scale multiplies a deadline by a place's timeout factor; 0 means 1.
@@ -17,18 +19,6 @@ func Scale(d time.Duration, factor float64) time.Duration {
 // Within limits ctx to d, with a cause that names d.
 func Within(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	return context.WithTimeoutCause(ctx, d, fmt.Errorf("timed out after %s", d))
-}
-
-// Sleep waits for d. It returns false if ctx ends first.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }
 
 // Each calls f for all items in parallel.
@@ -44,19 +34,11 @@ func Each[T any](items []T, f func(T) error) error {
 
 // Until polls until ask returns true. Its errors are retried until ctx ends.
 func Until(ctx context.Context, what string, ask func() (bool, error)) error {
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for {
-		ok, err := ask()
-		if ok {
-			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("wait until %s: %w (last: %v)", what, context.Cause(ctx), err)
-		case <-tick.C:
-		}
+	var last error
+	if err := wait.Until(ctx, 10*time.Millisecond, func() (ok bool) { ok, last = ask(); return ok }); err != nil {
+		return fmt.Errorf("wait until %s: %w (last: %v)", what, err, last)
 	}
+	return nil
 }
 
 // UntilSlowly is Until for checks that would take CPU time from the work they wait for.
@@ -64,7 +46,7 @@ func UntilSlowly(ctx context.Context, what string, ask func() (bool, error)) err
 	return Until(ctx, what, func() (bool, error) {
 		ok, err := ask()
 		if !ok {
-			Sleep(ctx, 100*time.Millisecond)
+			wait.Sleep(ctx, 100*time.Millisecond)
 		}
 		return ok, err
 	})

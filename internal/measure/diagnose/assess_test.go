@@ -419,7 +419,7 @@ func TestHazards(t *testing.T) {
 		name, cause, say string
 		s                *scene
 	}{
-		{"slot nobody reads", CauseSlot, `"old" retains 419 MB of WAL and is inactive; it grows by 10.5 MB/s`, slot(base(), "old", false, 200<<20, 400<<20, "physical")},
+		{"slot nobody reads", CauseSlot, `"old" retains 400 MB of WAL and is inactive; it grows by 10 MB/s`, slot(base(), "old", false, 200<<20, 400<<20, "physical")},
 		{"slot with a slow reader", CauseSlot, "does not keep up", slot(base(), "sub", true, 100<<20, 400<<20, "logical")},
 		{"slot in use", CauseClient, "", slot(base(), "ok", true, 4<<20, 4<<20, "logical")},
 		{"idle in transaction", CauseVacuum, "pid 42, user app", holder(base(), idle)},

@@ -5,6 +5,8 @@ import (
 	"math"
 	"strconv"
 	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
 // hazard is something that does not slow transactions down yet, and will.
@@ -58,9 +60,9 @@ func (a *assessor) slots() {
 			continue
 		}
 		h := hazard{cause: CauseSlot, level: Warning, name: "slot holding WAL", grows: grows, severe: held > limit || active == 0}
-		h.text = fmt.Sprintf("The replication slot %q retains %s of WAL and %s", r.Text("slot_name"), size(held), who)
+		h.text = fmt.Sprintf("The replication slot %q retains %s of WAL and %s", r.Text("slot_name"), units.Bytes(held), who)
 		if grows && a.fullSpan() > 0 {
-			h.text += fmt.Sprintf("; it grows by %s/s", size(grown/a.fullSpan()))
+			h.text += fmt.Sprintf("; it grows by %s/s", units.Bytes(grown/a.fullSpan()))
 		}
 		if active == 0 {
 			h.level = Danger
@@ -166,19 +168,6 @@ func (a *assessor) deadRows() (dead, grown float64) {
 func mustNum(r Row, name string) float64 {
 	v, _ := r.Num(name)
 	return v
-}
-
-// size is a number of bytes in words.
-func size(v float64) string {
-	for _, u := range []struct {
-		name string
-		of   float64
-	}{{"TB", 1e12}, {"GB", 1e9}, {"MB", 1e6}, {"kB", 1e3}} {
-		if v >= u.of {
-			return fmt.Sprintf("%.3g %s", v/u.of, u.name)
-		}
-	}
-	return fmt.Sprintf("%.0f B", v)
 }
 
 func seconds(v float64) string {

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // recover tries to come back after an error in the middle, until the time is
@@ -29,7 +31,7 @@ func (c *collector) recover(ctx context.Context, cause error) bool {
 		}
 		last = err
 		// Twice at least: the first may have waited while this program itself stood still.
-		if c.at() >= c.opts.For && tries > 1 || sleep(ctx, 250*time.Millisecond) != nil {
+		if c.at() >= c.opts.For && tries > 1 || !wait.Sleep(ctx, 250*time.Millisecond) {
 			break
 		}
 	}

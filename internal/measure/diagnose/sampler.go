@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/holdfast-db/holdfast/internal/measure/stats"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // sampleQuery counts sessions that do the same, without our own. The function
@@ -110,25 +111,11 @@ func (c *collector) samples(ctx context.Context) error {
 		}
 		c.adapt()
 		pause := time.Duration((0.5 + c.rng.Float64()) * float64(c.pause))
-		if err := sleep(ctx, min(pause, c.opts.For-c.at())); err != nil {
-			return err
+		if !wait.Sleep(ctx, min(pause, c.opts.For-c.at())) {
+			return ctx.Err()
 		}
 	}
 	return nil
-}
-
-func sleep(ctx context.Context, d time.Duration) error {
-	if d <= 0 {
-		return ctx.Err()
-	}
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }
 
 func (c *collector) sample(ctx context.Context) error {

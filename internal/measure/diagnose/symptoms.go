@@ -5,6 +5,7 @@ import (
 	"strconv"
 
 	"github.com/holdfast-db/holdfast/internal/measure/stats"
+	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
 // symptoms answers the five questions, each with its evidence.
@@ -32,7 +33,7 @@ func (a *assessor) ingestion() (answer, why string) {
 	case len(a.d.Breakdown) == 0 || !a.busy():
 		return CantTell, "too few transactions completed"
 	case r.WALBytesPerTx != nil && *r.WALBytesPerTx < 20 && a.share(CommitFlush) < 0.01:
-		return CantTell, fmt.Sprintf("almost no writes (%s of WAL per transaction)", size(*r.WALBytesPerTx))
+		return CantTell, fmt.Sprintf("almost no writes (%s of WAL per transaction)", units.Bytes(*r.WALBytesPerTx))
 	}
 	share := a.share(CommitFlush, OtherWAL, DataWrites, PageReads)
 	text := fmt.Sprintf("%.0f %% of a writing transaction waits for storage", 100*share)
@@ -169,7 +170,7 @@ func (a *assessor) logical() (answer, why string) {
 		n++
 		grown := behind - before[r.Text("slot_name")]
 		if behind >= 64<<20 || grown >= 4<<20 && grown > 0.3*deref(a.d.Rates.WALBytesPerS)*a.fullSpan() {
-			return Yes, fmt.Sprintf("the slot %q is %s behind (%s at the beginning)", r.Text("slot_name"), size(behind), size(before[r.Text("slot_name")]))
+			return Yes, fmt.Sprintf("the slot %q is %s behind (%s at the beginning)", r.Text("slot_name"), units.Bytes(behind), units.Bytes(before[r.Text("slot_name")]))
 		}
 		if behind >= worst {
 			worst, name = behind, r.Text("slot_name")
@@ -181,5 +182,5 @@ func (a *assessor) logical() (answer, why string) {
 	if n == 0 {
 		return No, "there is no logical replication from this server"
 	}
-	return No, fmt.Sprintf("the slowest of %d slots, %q, is %s behind", n, name, size(worst))
+	return No, fmt.Sprintf("the slowest of %d slots, %q, is %s behind", n, name, units.Bytes(worst))
 }

@@ -3,6 +3,8 @@ package diagnose
 import (
 	"fmt"
 	"slices"
+
+	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
 // spill describes the use of temporary files, or returns "". heavy means enough to affect
@@ -16,9 +18,9 @@ func (a *assessor) spill() (text string, heavy bool) {
 	heavy = written > 1e6*a.fullSpan() || waiting > 0.05*a.active.mean() || open >= 1e7 && !a.busy()
 	switch {
 	case written > 0 && written >= open:
-		return fmt.Sprintf("%s (%s in %.0f s)", lead, size(written), a.fullSpan()), heavy
+		return fmt.Sprintf("%s (%s in %.0f s)", lead, units.Bytes(written), a.fullSpan()), heavy
 	case open > 0:
-		return fmt.Sprintf("%s (%s in use now)", lead, size(open)), heavy
+		return fmt.Sprintf("%s (%s in use now)", lead, units.Bytes(open)), heavy
 	case waiting > 0:
 		return lead, heavy
 	}

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // ownMarker starts every query sent during sampling. It gives them query ids that
@@ -77,8 +79,8 @@ func (c *collector) settle(ctx context.Context) error {
 	if _, err := c.poll(ctx, touchProbe); err != nil { // prepares it
 		return err
 	}
-	if err := sleep(ctx, due); err != nil {
-		return err
+	if !wait.Sleep(ctx, due) {
+		return ctx.Err()
 	}
 	_, err := c.poll(ctx, touchProbe)
 	return err

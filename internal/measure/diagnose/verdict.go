@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
 // What counts as slow: beyond a local flash disk, below which a different disk
@@ -197,7 +199,7 @@ func (a *assessor) checkpointStorm(largest string) bool {
 	}
 	a.d.Verdict.Storage = Yes
 	a.say(CauseCheckpoints, text+".", fmt.Sprintf("Raise max_wal_size (now %s) until checkpoint_timeout triggers the checkpoints. Keep checkpoint_completion_target at 0.9 and try wal_compression.",
-		size(a.megabytes("max_wal_size", 1024))))
+		units.Bytes(a.megabytes("max_wal_size", 1024))))
 	return true
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // This file has the procedures behind `holdfast cluster`. Each step is idempotent, so an
@@ -49,10 +50,8 @@ func (c Client) awaitStatus(ctx context.Context, within time.Duration, what stri
 			}
 			return s, fmt.Errorf("still waiting for %s (%s): see `holdfast status`, then run the command again", what, strings.Join(s.Waiting, "; "))
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, 200*time.Millisecond) {
 			return s, ctx.Err()
-		case <-time.After(200 * time.Millisecond):
 		}
 	}
 }
@@ -68,7 +67,7 @@ func (c Client) Leave(ctx context.Context, name string, progress func(string)) e
 		return err
 	}
 	if s.Primary == name {
-		if s, err = c.switchAway(ctx, name); err != nil {
+		if s, err = c.switchAway(ctx, s); err != nil {
 			return err
 		}
 		progress("Switched over to " + s.Primary + ".")
@@ -101,32 +100,17 @@ func (c Client) retryRefused(ctx context.Context, try func(node.Status) error) (
 	return waitErr
 }
 
-func (c Client) switchAway(ctx context.Context, from string) (node.Status, error) {
-	var epoch uint64
+// switchAway switches over to the newest member, because the older ones leave next when hosts are replaced.
+func (c Client) switchAway(ctx context.Context, from node.Status) (node.Status, error) {
 	start := time.Now()
-	if err := c.retryRefused(ctx, func(s node.Status) error {
-		if s.Primary != from {
-			return nil
-		}
-		// Prefer the newest member: when hosts are replaced, the older ones leave next.
-		// If it does not catch up, the primary chooses.
-		cmd := cluster.Command{Kind: cluster.Switchover}
+	return c.Switchover(ctx, from, SwitchoverOptions{Retry: settleTime, Timeout: stepTimeout, Target: func(s node.Status) (target string) {
 		for _, m := range s.Members {
-			if m.Promotable && time.Since(start) < settleTime/3 {
-				cmd.Node = cluster.NodeID(m.Node)
+			if m.Promotable && time.Since(start) < settleTime/3 { // if it does not catch up, the primary chooses
+				target = m.Node
 			}
 		}
-		epoch = s.Epoch
-		_, err := c.Command(ctx, cmd)
-		return err
-	}); err != nil {
-		return node.Status{}, err
-	}
-	s, err := c.awaitStatus(ctx, stepTimeout, "the switchover", func(s node.Status) bool { return s.Open && s.Epoch > epoch })
-	if err == nil && s.Primary == from {
-		err = &RefusedError{"the switchover failed and " + from + " is still the primary: see `holdfast status`, then run the command again"}
-	}
-	return s, err
+		return target
+	}})
 }
 
 // SetReplication runs StepSet and waits until the primary has applied it, if it can now.

@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // clientAccess owns pg_hba.conf on tmpfs and decides whether clients may connect.
@@ -142,7 +143,7 @@ const disconnectPeriod = 500 * time.Millisecond
 func (ac *clientAccess) disconnectClients(ctx context.Context, s *server, during time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, during)
 	defer cancel()
-	_ = waitUntil(ctx, 25*time.Millisecond, func() bool {
+	_ = wait.Until(ctx, 25*time.Millisecond, func() bool {
 		if ac.postmaster.current() != s || ac.currentMode() != accessClosed {
 			return true
 		}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // hasArchiver reports whether the user's settings archive WAL. A command or a library turns
@@ -92,7 +93,7 @@ func (pm *postmaster) beginFastStop(s *server) error {
 func (pm *postmaster) releaseArchiver(s *server) {
 	ctx, end := untilExit(pm.ctx, s)
 	defer end()
-	for busy := time.Now(); sleep(ctx, 50*time.Millisecond) == nil; {
+	for busy := time.Now(); wait.Sleep(ctx, 50*time.Millisecond); {
 		children := proc.Children(pm.cfg.DataDir, s.PID)
 		find := func(kind string) int {
 			return slices.IndexFunc(children, func(p proc.Process) bool { return proc.IsAuxiliary(p.Title, kind) })

@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/dircheck"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 var (
@@ -88,7 +89,7 @@ func (ck *checker) annotate(v *cluster.Postgres, s *server) {
 
 func (ck *checker) run(ctx context.Context) {
 	var r checkResult
-	for sleep(ctx, pulse.Next(time.Now(), checkInterval)) == nil {
+	for wait.Sleep(ctx, pulse.Next(time.Now(), checkInterval)) {
 		r = ck.check(ctx, r)
 		ck.mu.Lock()
 		ck.last = r

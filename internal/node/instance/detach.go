@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // unlinkCredential removes the replication credential, so that no new walreceiver can
@@ -73,7 +74,7 @@ func (fo *follower) stopReceivers(ctx context.Context) cluster.Done {
 		go func() { // not waited for: the server may not answer
 			defer fo.wg.Done()
 			fo.unblockReplay(fo.ctx, pm.PID)
-			if sleep(fo.ctx, deferredReloadDelay) == nil {
+			if wait.Sleep(fo.ctx, deferredReloadDelay) {
 				fo.postmaster.reload()
 			}
 		}()
@@ -106,8 +107,8 @@ func (fo *follower) stopReceivers(ctx context.Context) cluster.Done {
 			}
 			began = now
 		}
-		if err := sleep(ctx, time.Millisecond); err != nil {
-			return cluster.Done{Why: err.Error()}
+		if !wait.Sleep(ctx, time.Millisecond) {
+			return cluster.Done{Why: context.Cause(ctx).Error()}
 		}
 		left = slices.DeleteFunc(left, func(p proc.Process) bool {
 			return !p.Alive() || classifyReceiver(proc.Title(p.PID)) == notReceiver

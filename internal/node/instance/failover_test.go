@@ -254,7 +254,7 @@ func TestOutOfReach(t *testing.T) {
 	const size = 16 << 20
 	last := uint64(look().End) / size
 	for n := last - 1; n <= last; n++ {
-		if err := os.Remove(filepath.Join(p.all["a"].cfg.DataDir, "pg_wal", wal.Segment{Timeline: 2, Number: n}.Name(size))); err != nil {
+		if err := os.Remove(filepath.Join(p.all["a"].cfg.DataDir, "pg_wal", wal.NthSegment(2, n, size).Name())); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -512,11 +512,11 @@ func unfinishedPromotion(t *testing.T, running bool) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	last := wal.Segment{Timeline: 1, Number: uint64(b.End) / rep.SegSize}
+	last := wal.NthSegment(1, uint64(b.End)/rep.SegSize, rep.SegSize)
 	h := append(slices.Clone(b.History), cluster.Branch{Timeline: 2, Fork: b.End})
-	began := wal.Segment{Timeline: 2, Number: last.Number}.Name(rep.SegSize)
-	if exists(filepath.Join(dir, last.Name(rep.SegSize))) {
-		if err := copyFile(filepath.Join(dir, last.Name(rep.SegSize)), filepath.Join(dir, began)); err != nil {
+	began := wal.NthSegment(2, last.Number(), rep.SegSize).Name()
+	if exists(filepath.Join(dir, last.Name())) {
+		if err := copyFile(filepath.Join(dir, last.Name()), filepath.Join(dir, began)); err != nil {
 			t.Fatal(err)
 		}
 		if u := i.user; u.switches {

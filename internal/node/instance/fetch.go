@@ -124,7 +124,7 @@ func (fo *follower) fetchAlong(ctx context.Context, src remoteWAL, mine wal.Repo
 		if t == own && uint64(mine.End) > first {
 			from = uint64(mine.End) &^ (pageSize - 1)
 		}
-		name := (wal.Segment{Timeline: t, Number: n}).Name(size)
+		name := wal.NthSegment(t, n, size).Name()
 		b, err := src.read(ctx, name, int64(from-first), int64(to-from))
 		if err != nil {
 			return err

@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // streamStartWait is how long streaming may take to start before the slot is created.
@@ -34,7 +35,7 @@ func (fo *follower) awaitUpstream(ctx context.Context, at Endpoint, cred Credent
 		if err := c.QueryRow(ctx, "SELECT pg_is_in_recovery()").Scan(&recovering); err != nil {
 			return
 		}
-		if recovering && sleep(ctx, 20*time.Millisecond) != nil {
+		if recovering && !wait.Sleep(ctx, 20*time.Millisecond) {
 			return
 		}
 	}
@@ -53,14 +54,14 @@ func (fo *follower) supervise(p fenceToken, x cluster.Follow, at Endpoint, cred 
 		defer fo.upstream.endSupervision(seq)
 		// The slot usually exists. Waiting for the stream is cheaper for a just-promoted
 		// upstream than another TLS connection.
-		if sleep(p.ctx, streamStartWait) != nil {
+		if !wait.Sleep(p.ctx, streamStartWait) {
 			return
 		}
 		slot := SlotName(x.Name)
 		made, _ := fo.isStreaming(p.ctx)
 		waits := ""
-		for wait := time.Duration(0); ; wait = 300 * time.Millisecond {
-			if sleep(p.ctx, wait) != nil || !fo.upstream.isCurrent(seq) {
+		for backoff := time.Duration(0); ; backoff = 300 * time.Millisecond {
+			if !wait.Sleep(p.ctx, backoff) || !fo.upstream.isCurrent(seq) {
 				return
 			}
 			if !made {
@@ -82,8 +83,8 @@ func (fo *follower) supervise(p fenceToken, x cluster.Follow, at Endpoint, cred 
 			}
 			if !ok || s {
 				fo.upstream.setLacksWAL(fo.upstream.lacksWAL() && !s)
-				wait = time.Second
-				if sleep(p.ctx, wait) != nil {
+				backoff = time.Second
+				if !wait.Sleep(p.ctx, backoff) {
 					return
 				}
 				continue
@@ -94,7 +95,7 @@ func (fo *follower) supervise(p fenceToken, x cluster.Follow, at Endpoint, cred 
 			if made = fo.diagnoseStream(p.ctx, at, cred, slot); !made {
 				continue
 			}
-			if sleep(p.ctx, time.Second) != nil {
+			if !wait.Sleep(p.ctx, time.Second) {
 				return
 			}
 		}
@@ -166,7 +167,7 @@ func (fo *follower) checkSegment(ctx context.Context, at Endpoint, cred Credenti
 		return
 	}
 	defer func() { _ = c.PgConn().Conn().Close() }()
-	if err := startStream(ctx, c, "", cluster.LSN(seg.Number*size), seg.Timeline); sqlState(err) == undefinedFile {
+	if err := startStream(ctx, c, "", cluster.LSN(seg.Start), seg.Timeline); sqlState(err) == undefinedFile {
 		fo.noteMissingWAL(err)
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // lifecycle runs the start and clean shutdown sequences.
@@ -117,8 +118,8 @@ func (lc *lifecycle) awaitReady(ctx context.Context, s *server) error {
 			return nil
 		}
 		// Back off: each attempt forks a backend, and recovery may take long.
-		if err := sleep(ctx, min(max(time.Since(began)/8, 4*time.Millisecond), 50*time.Millisecond)); err != nil {
-			return err
+		if !wait.Sleep(ctx, min(max(time.Since(began)/8, 4*time.Millisecond), 50*time.Millisecond)) {
+			return context.Cause(ctx)
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance/catalog"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 var alarmAgentSQL = alarm.Define("agent-sql")
@@ -53,7 +54,7 @@ func newMaintainer(i *Instance) *maintainer {
 
 func (mt *maintainer) run(ctx context.Context) {
 	defer mt.disconnect()
-	for sleep(ctx, pulse.Next(time.Now(), maintainInterval)) == nil {
+	for wait.Sleep(ctx, pulse.Next(time.Now(), maintainInterval)) {
 		if s := mt.postmaster.current(); s == nil || !s.managed {
 			mt.disconnect()
 			mt.logical.report(nil, nil, nil)
@@ -61,7 +62,7 @@ func (mt *maintainer) run(ctx context.Context) {
 			continue
 		}
 		if wroteAt, _ := mt.observed.lastActivity(); time.Since(wroteAt) < probeInterval {
-			nap(ctx, probeInterval) // leave the CPU to clients that reconnect to a new primary
+			wait.Sleep(ctx, probeInterval) // leave the CPU to clients that reconnect to a new primary
 		}
 		err := mt.round(ctx)
 		if mt.conn != nil && mt.conn.IsClosed() { // users terminated the session

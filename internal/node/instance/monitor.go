@@ -8,6 +8,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // monitor polls Postgres and passes what it sees to the parts that repair drift.
@@ -126,7 +127,7 @@ func (mo *monitor) inspectWAL(ctx context.Context) cluster.Done {
 	defer mo.sessions.release(w)
 	seen := mo.pollWith(ctx, w)
 	if seen.Running && seen.Primary {
-		nap(ctx, 25*time.Millisecond) // the core retries until the primary has stopped
+		wait.Sleep(ctx, 25*time.Millisecond) // the core retries until the primary has stopped
 	}
 	if !seen.Exists || seen.Running && seen.Primary {
 		return cluster.Done{OK: true, Postgres: &seen}

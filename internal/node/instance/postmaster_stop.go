@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // quit sends SIGQUIT to the running server.
@@ -150,7 +151,7 @@ func (pm *postmaster) setBlocked(by string) {
 // removes its lock files.
 func (pm *postmaster) awaitOrphans(ctx context.Context) error {
 	began := time.Now()
-	err := waitUntil(ctx, 5*time.Millisecond, func() bool {
+	err := wait.Until(ctx, 5*time.Millisecond, func() bool {
 		n := 0
 		for _, p := range proc.InDataDir(pm.cfg.DataDir) {
 			if p.IsChild() && p.PPID == 1 {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -56,7 +57,7 @@ func (pb *prober) run(ctx context.Context, tell func(cluster.Event)) {
 		if every == probeInterval {
 			every = pulse.Next(began, probeInterval)
 		}
-		nap(ctx, time.Until(began.Add(every)))
+		wait.Sleep(ctx, time.Until(began.Add(every)))
 	}
 }
 
@@ -168,7 +169,7 @@ func (pb *prober) writeOnSpare(ctx context.Context, s *server) (answered, wrote 
 // probeFresh probes on a new connection. An SQL error shows a live server, and the next primary
 // would have the same catalog and load, so then only the disk is tested.
 func (pb *prober) probeFresh(ctx context.Context) (bool, cluster.Refusal) {
-	for began := time.Now(); ; nap(ctx, 30*time.Millisecond) {
+	for began := time.Now(); ; wait.Sleep(ctx, 30*time.Millisecond) {
 		ok, err := pb.probeOnce(ctx)
 		if err == nil || ok {
 			return ok, refusal(err)

@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // promoter turns a detached standby into a primary.
@@ -140,8 +141,8 @@ func (pr *promoter) replayTo(ctx context.Context, w *pollSession, fork cluster.L
 		if _, err := c.Exec(ctx, "SELECT pg_wal_replay_resume() WHERE pg_is_wal_replay_paused()"); err != nil {
 			return rep, fmt.Errorf("resume replay: %w", err)
 		}
-		if err := sleep(ctx, 2*time.Millisecond); err != nil {
-			return rep, err
+		if !wait.Sleep(ctx, 2*time.Millisecond) {
+			return rep, context.Cause(ctx)
 		}
 		if s, err = queryStandby(ctx, c); err != nil {
 			return rep, err
@@ -166,7 +167,7 @@ func (pr *promoter) checkpointForRewind() {
 		return
 	}
 	pr.wg.Go(func() {
-		if sleep(pr.ctx, time.Second) != nil { // let the first commits go ahead
+		if !wait.Sleep(pr.ctx, time.Second) { // let the first commits go ahead
 			return
 		}
 		err := pr.sessions.withNew(pr.ctx, func(c *pgx.Conn) error { _, err := c.Exec(pr.ctx, "CHECKPOINT"); return err })
@@ -221,8 +222,8 @@ func (pr *promoter) endRecovery(ctx context.Context, w *pollSession) error {
 		if err == nil && ctl.State == wal.InProduction {
 			return pr.awaitOutOfRecovery(ctx, w)
 		}
-		if err := sleep(ctx, 4*time.Millisecond); err != nil {
-			return err
+		if !wait.Sleep(ctx, 4*time.Millisecond) {
+			return context.Cause(ctx)
 		}
 	}
 }
@@ -233,7 +234,7 @@ func (pr *promoter) awaitOutOfRecovery(ctx context.Context, w *pollSession) erro
 	waiting, end := context.WithTimeout(ctx, queryTimeout)
 	defer end()
 	c, err := pr.sessions.ensureConn(waiting, w)
-	for sqlState(err) == cannotConnectNow && sleep(waiting, 2*time.Millisecond) == nil { // the standby was refusing connections
+	for sqlState(err) == cannotConnectNow && wait.Sleep(waiting, 2*time.Millisecond) { // the standby was refusing connections
 		c, err = pr.sessions.ensureConn(waiting, w)
 	}
 	if err != nil {
@@ -245,8 +246,8 @@ func (pr *promoter) awaitOutOfRecovery(ctx context.Context, w *pollSession) erro
 		if err != nil || !s.recovering {
 			return err
 		}
-		if err := sleep(ctx, time.Millisecond); err != nil {
-			return err
+		if !wait.Sleep(ctx, time.Millisecond) {
+			return context.Cause(ctx)
 		}
 	}
 }
@@ -260,7 +261,7 @@ const rejectedConnLifetime = 15 * time.Millisecond
 func (pr *promoter) drainClients(ctx context.Context) error {
 	seen := map[proc.Process]time.Time{}
 	first := true
-	return waitUntil(ctx, 4*time.Millisecond, func() bool {
+	return wait.Until(ctx, 4*time.Millisecond, func() bool {
 		s := pr.postmaster.current()
 		if s == nil {
 			return true

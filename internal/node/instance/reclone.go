@@ -19,6 +19,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/dircheck"
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // rebuilder rewinds or reclones the data directory.
@@ -42,7 +43,7 @@ type rebuilder struct {
 // cloneFrom replaces the data directory with a base backup. The old one stays until the new
 // one is complete, if both fit.
 func (rb *rebuilder) cloneFrom(ctx context.Context, upstream cluster.NodeID) error {
-	if err := waitUntil(ctx, 20*time.Millisecond, rb.cloneMu.TryLock); err != nil {
+	if err := wait.Until(ctx, 20*time.Millisecond, rb.cloneMu.TryLock); err != nil {
 		return err
 	}
 	defer rb.cloneMu.Unlock()

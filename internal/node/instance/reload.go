@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Renew applies user settings and pg_hba rules that passed CheckHost, without ending sessions.
@@ -37,7 +38,8 @@ func (i *Instance) Renew(ctx context.Context, own Own) (waiting []string, err er
 	if err != nil || closed {
 		return nil, err
 	}
-	for at := before; !at.After(before) && err == nil; err = errors.Join(err, sleep(ctx, 20*time.Millisecond)) {
+	for at := before; !at.After(before) && err == nil; err = errors.Join(err, context.Cause(ctx)) {
+		wait.Sleep(ctx, 20*time.Millisecond)
 		err = i.sessions.withNew(ctx, func(c *pgx.Conn) error { // a new connection has the postmaster's settings
 			return c.QueryRow(ctx, "SELECT pg_conf_load_time()").Scan(&at)
 		})

@@ -42,7 +42,7 @@ func readForks(text string) ([]cluster.Branch, error) {
 		if _, err := fmt.Sscan(line, &t, &at); err != nil {
 			return nil, fmt.Errorf("parse cluster timeline history: %q: %w", line, err)
 		}
-		l, err := wal.ParseLSN(at)
+		l, err := parseLSN(at)
 		if err != nil {
 			return nil, fmt.Errorf("parse cluster timeline history: %w", err)
 		}
@@ -83,7 +83,7 @@ func mayRestore(chain []cluster.Branch, name string, size uint64) error {
 		if b.Timeline != s.Timeline {
 			continue
 		}
-		if n+1 < len(chain) && (s.Number+1)*size > uint64(chain[n+1].Fork) {
+		if n+1 < len(chain) && s.End > wal.LSN(chain[n+1].Fork) {
 			return fmt.Errorf("%s extends past %s, where the cluster left timeline %d", name, wal.Text(chain[n+1].Fork), b.Timeline)
 		}
 		return nil
@@ -100,7 +100,7 @@ func matchesChain(chain []cluster.Branch, path string, size uint64) bool {
 	if err != nil || json.Unmarshal(text, &note) != nil {
 		return false
 	}
-	end, err := wal.ParseLSN(note.End)
+	end, err := parseLSN(note.End)
 	if err != nil {
 		return false
 	}
@@ -111,7 +111,7 @@ func matchesChain(chain []cluster.Branch, path string, size uint64) bool {
 			return name == wal.HistoryName(b.Timeline)
 		}
 		s, ok := wal.ParseSegment(name, size)
-		return ok && s.Timeline == b.Timeline && (s.Number+1)*size <= uint64(pos.LSN)
+		return ok && s.Timeline == b.Timeline && s.End <= wal.LSN(pos.LSN)
 	})
 }
 

@@ -15,9 +15,9 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // nodeLocalFiles are restored after pg_rewind overwrites them with the source's.
@@ -94,8 +94,8 @@ func (rb *rebuilder) awaitFlush(ctx context.Context, at Endpoint, cred Credentia
 	c, err := rb.peers.dial(ctx, at, cred, false)
 	if err == nil {
 		defer closeConn(c)
-		err = waitUntil(ctx, 20*time.Millisecond, func() (there bool) {
-			err := c.QueryRow(ctx, "SELECT pg_current_wal_flush_lsn() >= $1::text::pg_lsn", postgres.LSN(end).String()).Scan(&there)
+		err = wait.Until(ctx, 20*time.Millisecond, func() (there bool) {
+			err := c.QueryRow(ctx, "SELECT pg_current_wal_flush_lsn() >= $1::text::pg_lsn", wal.LSN(end).String()).Scan(&there)
 			return err != nil || there
 		})
 	}
@@ -119,7 +119,7 @@ func (rb *rebuilder) connectSource(ctx context.Context, at Endpoint, cred Creden
 	var c *pgx.Conn
 	var last error
 	deadline := time.Now().Add(retry)
-	err := waitUntil(ctx, 200*time.Millisecond, func() bool {
+	err := wait.Until(ctx, 200*time.Millisecond, func() bool {
 		c, last = rb.peers.dial(ctx, at, cred, false)
 		return last == nil || time.Now().After(deadline)
 	})
@@ -128,7 +128,7 @@ func (rb *rebuilder) connectSource(ctx context.Context, at Endpoint, cred Creden
 	}
 	promoting, cancel := context.WithTimeout(ctx, sourceConnectTimeout)
 	defer cancel()
-	_ = waitUntil(promoting, 20*time.Millisecond, func() (promoted bool) {
+	_ = wait.Until(promoting, 20*time.Millisecond, func() (promoted bool) {
 		err := c.QueryRow(ctx, "SELECT NOT pg_is_in_recovery()").Scan(&promoted)
 		return err != nil || promoted
 	})
@@ -167,8 +167,8 @@ func (rb *rebuilder) sourceHistory(ctx context.Context, at Endpoint, cred Creden
 		if time.Since(began) > sourceCheckpointTimeout {
 			return nil, fmt.Errorf("no checkpoint since promotion: pg_control shows timeline %d, current segment is %s", t, seg)
 		}
-		if err := sleep(ctx, 100*time.Millisecond); err != nil {
-			return nil, err
+		if !wait.Sleep(ctx, 100*time.Millisecond) {
+			return nil, context.Cause(ctx)
 		}
 	}
 	if t == 1 {

@@ -29,7 +29,7 @@ func (rb *rebuilder) holdWAL(rep wal.Report, fork cluster.LSN) heldWAL {
 	_ = rb.user.as(func() error {
 		entries, err := os.ReadDir(dir)
 		for _, e := range entries {
-			if seg, ok := wal.ParseSegment(e.Name(), rep.SegSize); ok && seg.Number < end && end-seg.Number <= maxHeldSegments {
+			if seg, ok := wal.ParseSegment(e.Name(), rep.SegSize); ok && seg.Number() < end && end-seg.Number() <= maxHeldSegments {
 				if f, err := os.Open(filepath.Join(dir, e.Name())); err == nil {
 					held[seg] = f
 				}
@@ -57,7 +57,7 @@ func (rb *rebuilder) restoreWAL(held heldWAL, segSize uint64) error {
 		return err
 	}
 	for seg, f := range held {
-		if seg.Number < uint64(redo)/segSize || exists(f.Name()) {
+		if seg.Number() < uint64(redo)/segSize || exists(f.Name()) {
 			continue
 		}
 		data, err := io.ReadAll(f)

@@ -1,6 +1,7 @@
 package instance
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -153,19 +154,14 @@ func segmentsFrom(dir string, size uint64, from, to cluster.LSN) ([]string, erro
 	var found []wal.Segment
 	for _, e := range entries {
 		s, ok := wal.ParseSegment(e.Name(), size)
-		if ok && (s.Number+1)*size > uint64(from) && s.Number*size < uint64(to) {
+		if ok && s.End > wal.LSN(from) && s.Start < wal.LSN(to) {
 			found = append(found, s)
 		}
 	}
-	slices.SortFunc(found, func(a, b wal.Segment) int {
-		if a.Number != b.Number {
-			return int(int64(a.Number) - int64(b.Number))
-		}
-		return int(a.Timeline) - int(b.Timeline)
-	})
+	slices.SortFunc(found, func(a, b wal.Segment) int { return cmp.Or(cmp.Compare(a.Start, b.Start), a.Compare(b)) })
 	names := make([]string, len(found))
 	for n, s := range found {
-		names[n] = s.Name(size)
+		names[n] = s.Name()
 	}
 	return names, nil
 }

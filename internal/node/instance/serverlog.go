@@ -11,6 +11,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // serverLog rotates and reads the Postgres log. The server appends to the file directly, so
@@ -26,7 +28,7 @@ var maxLog int64 = 64 << 20
 
 // rotateLoop keeps the log within its bounds while the server runs.
 func (lg *serverLog) rotateLoop(ctx context.Context) {
-	for nap(ctx, rotateInterval); ctx.Err() == nil; nap(ctx, rotateInterval) {
+	for wait.Sleep(ctx, rotateInterval); ctx.Err() == nil; wait.Sleep(ctx, rotateInterval) {
 		if err := lg.rotate(); err != nil {
 			lg.log.Warn("cannot rotate Postgres log", "error", err)
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // roleRescue is a second superuser, for when users have locked or dropped roleAgent.
@@ -123,7 +124,7 @@ func (ss *sessions) connectAs(ctx context.Context, l login, params ...string) (*
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	watch := time.AfterFunc(blockedLoginInterval, func() {
-		if waitUntil(ctx, blockedLoginInterval, func() bool { return ss.loginWaits(l) }) == nil {
+		if wait.Until(ctx, blockedLoginInterval, func() bool { return ss.loginWaits(l) }) == nil {
 			cancel(errLoginBlocked)
 		}
 	})

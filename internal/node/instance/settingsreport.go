@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // SettingsStatus is what `status` shows of a running server's configuration.
@@ -59,7 +60,7 @@ const settingsInterval = 10 * time.Second
 
 // watchSettings notices changes made outside holdfast, such as a package upgrade.
 func (i *Instance) watchSettings(ctx context.Context) {
-	for sleep(ctx, settingsInterval) == nil {
+	for wait.Sleep(ctx, settingsInterval) {
 		if _, unsaved := i.config.shared.get(); unsaved {
 			i.work.add(task{files: i.saveClusterSettings})
 		}
@@ -82,7 +83,7 @@ func (i *Instance) SettingsStatus() SettingsStatus {
 func (i *Instance) ReportSettings(ctx context.Context, revision uint64) (SettingsReport, error) {
 	limited, cancel := context.WithTimeout(ctx, 2*queryTimeout)
 	defer cancel()
-	err := waitUntil(limited, 20*time.Millisecond, func() bool {
+	err := wait.Until(limited, 20*time.Millisecond, func() bool {
 		s, unsaved := i.config.shared.get()
 		return revision == 0 || s.Revision >= revision && !unsaved
 	})

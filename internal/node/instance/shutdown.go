@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 // checkpoint runs CHECKPOINT and records when it started.
@@ -153,6 +153,6 @@ func recordEnd(at cluster.LSN, size int, segment cluster.LSN) cluster.LSN {
 
 // parseLSN reads the X/X form.
 func parseLSN(s string) (cluster.LSN, error) {
-	l, err := postgres.ParseLSN(s)
+	l, err := wal.ParseLSN(s)
 	return cluster.LSN(l), err
 }

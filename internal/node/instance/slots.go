@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 // slotManager maintains members' replication slots on the local server.
@@ -107,7 +107,7 @@ func (sm *slotManager) advanceOnStandby(ctx context.Context, c *pgx.Conn, slots 
 		if err == nil {
 			_, err = c.Exec(ctx, `SELECT pg_replication_slot_advance(slot_name, $2::text::pg_lsn) FROM pg_replication_slots
 				WHERE slot_name = $1 AND active_pid IS NULL AND restart_lsn < $2::text::pg_lsn`,
-				s.Name, postgres.LSN(min(replayed-keep/2, redo)).String())
+				s.Name, wal.LSN(min(replayed-keep/2, redo)).String())
 		}
 		if err != nil {
 			sm.log.Warn("cannot advance replication slot", "slot", s.Name, "error", err)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // AlarmStartFailed carries Postgres's own error while it cannot start or replay WAL.
@@ -75,7 +76,7 @@ func (sf *startFailures) pause(ctx context.Context) {
 	count, at := sf.count, sf.at
 	sf.mu.Unlock()
 	if count >= 3 {
-		nap(ctx, time.Until(at.Add(2*time.Second)))
+		wait.Sleep(ctx, time.Until(at.Add(2*time.Second)))
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // syncReplication changes synchronous_standby_names (SSN), verifies that it is in effect and
@@ -235,7 +236,7 @@ func (sr *syncReplication) reloadAndWait(ctx context.Context, s *server, ssn str
 	reloaded()
 	due, again, repaired := 300*time.Millisecond, time.Now(), false
 	var proof *senderBarrier
-	err = waitUntil(ctx, 2*time.Millisecond, func() bool {
+	err = wait.Until(ctx, 2*time.Millisecond, func() bool {
 		done, overruled := false, ""
 		_ = ask(ctx, func(c *pgx.Conn) error {
 			var at time.Time
@@ -263,7 +264,7 @@ func (sr *syncReplication) reloadAndWait(ctx context.Context, s *server, ssn str
 					return err
 				}
 				if !done {
-					nap(ctx, time.Millisecond)
+					wait.Sleep(ctx, time.Millisecond)
 				}
 			}
 			return nil
@@ -294,7 +295,7 @@ func (sr *syncReplication) reloadAndWait(ctx context.Context, s *server, ssn str
 // that refuses connections, unless mayStay reports true.
 func loadedAt(ctx context.Context, ask func(context.Context, func(*pgx.Conn) error) error, mayStay func() bool) (at time.Time, ssn string, err error) {
 	var last error
-	err = waitUntil(ctx, 5*time.Millisecond, func() bool {
+	err = wait.Until(ctx, 5*time.Millisecond, func() bool {
 		last = ask(ctx, func(c *pgx.Conn) error {
 			return c.QueryRow(ctx, "SELECT pg_conf_load_time(), current_setting($1)", ssnSetting).Scan(&at, &ssn)
 		})
@@ -304,7 +305,7 @@ func loadedAt(ctx context.Context, ask func(context.Context, func(*pgx.Conn) err
 		if mayStay() {
 			return true
 		}
-		nap(ctx, 45*time.Millisecond) // each attempt forks a backend
+		wait.Sleep(ctx, 45*time.Millisecond) // each attempt forks a backend
 		return false
 	})
 	if err == nil {

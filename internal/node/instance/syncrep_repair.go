@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // ssnGracePeriod is how long the monitor's session may lag behind a reload.
@@ -94,7 +95,7 @@ func (sr *syncReplication) reapply(s *server, want string, last *ssnChange) {
 			err := errNotRunning
 			for err != nil && ctx.Err() == nil { // giving up would leave all commits blocked
 				if err = sr.apply(ctx, within, s, want, func() {}); err != nil {
-					nap(ctx, 200*time.Millisecond)
+					wait.Sleep(ctx, 200*time.Millisecond)
 				}
 			}
 			switch {

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // canaryTimeout bounds the wait for a commit to be seen waiting.
@@ -100,12 +101,12 @@ func (sr *syncReplication) canary(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, canaryTimeout)
 	defer cancel()
 	var last error
-	err := waitUntil(ctx, 2*time.Millisecond, func() (seen bool) {
+	err := wait.Until(ctx, 2*time.Millisecond, func() (seen bool) {
 		last = sr.sessions.withNew(ctx, func(watch *pgx.Conn) (err error) {
 			for !seen && err == nil { // retry until the checkpointer has enabled waiting
 				seen, err = sr.oneCanary(ctx, watch)
 				if !seen {
-					nap(ctx, 2*time.Millisecond)
+					wait.Sleep(ctx, 2*time.Millisecond)
 				}
 			}
 			return err
@@ -138,7 +139,7 @@ func (sr *syncReplication) oneCanary(ctx context.Context, watch *pgx.Conn) (seen
 		<-returned
 		closeConn(c)
 	}()
-	err = waitUntil(ctx, time.Millisecond, func() bool {
+	err = wait.Until(ctx, time.Millisecond, func() bool {
 		select {
 		case <-returned:
 			return true

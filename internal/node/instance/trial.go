@@ -20,6 +20,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/pgsettings"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // TrySettings returns this host's objections to next as the cluster-wide settings. It leaves
@@ -175,7 +176,7 @@ func (t trialServer) inspect(ctx context.Context) ([]string, error) {
 		return nil, err
 	}
 	var c *pgx.Conn
-	if timeout := waitUntil(ctx, 25*time.Millisecond, func() bool {
+	if timeout := wait.Until(ctx, 25*time.Millisecond, func() bool {
 		c, err = pgx.ConnectConfig(ctx, cfg)
 		return err == nil || sqlState(err) != "" && sqlState(err) != cannotConnectNow
 	}); timeout != nil {

@@ -1,42 +1,6 @@
 package instance
 
-import (
-	"context"
-	"time"
-)
-
-// waitUntil calls fn every step until it is true or ctx ends.
-func waitUntil(ctx context.Context, step time.Duration, fn func() bool) error {
-	t := time.NewTicker(step)
-	defer t.Stop()
-	for !fn() {
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case <-t.C:
-		}
-	}
-	return nil
-}
-
-// sleep waits for d, or until ctx ends.
-func sleep(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	case <-t.C:
-		return nil
-	}
-}
-
-func nap(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
-}
+import "time"
 
 func isClosed(c <-chan struct{}) bool {
 	select {

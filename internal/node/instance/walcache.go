@@ -227,9 +227,9 @@ func (wc *walCache) fingerprint(r wal.Report, s serverWAL, before time.Time) str
 	if r.SegSize == 0 || len(r.History) == 0 || s.live || s.written {
 		return ""
 	}
-	seg := wal.Segment{Timeline: r.History[len(r.History)-1].Timeline, Number: (uint64(r.Replayable) - 1) / r.SegSize}
+	seg := wal.NthSegment(r.History[len(r.History)-1].Timeline, (uint64(r.Replayable)-1)/r.SegSize, r.SegSize)
 	var b strings.Builder
-	names := []string{"pg_wal", "pg_wal/" + seg.Name(r.SegSize)}
+	names := []string{"pg_wal", "pg_wal/" + seg.Name()}
 	if s.running {
 		fmt.Fprintf(&b, "running, received %d;", s.received)
 	} else { // the report includes the redo point
@@ -260,7 +260,7 @@ func (wc *walCache) readBootNote() bootNote {
 	if err == nil {
 		if f := strings.Fields(string(b)); len(f) == 2 {
 			inc, err1 := strconv.ParseUint(f[0], 10, 64)
-			at, err2 := wal.ParseLSN(f[1])
+			at, err2 := parseLSN(f[1])
 			if errors.Join(err1, err2) == nil {
 				wc.boot = bootNote{cluster.Incarnation(inc), at}
 			}

@@ -97,6 +97,6 @@ func waldumpStop(said string) (cluster.LSN, bool) {
 		return 0, false
 	}
 	text, _, _ := strings.Cut(rest, ":")
-	at, err := wal.ParseLSN(strings.TrimSpace(text))
+	at, err := parseLSN(strings.TrimSpace(text))
 	return at, err == nil
 }

@@ -13,30 +13,19 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
-	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // settleWithin covers transient states, such as a change of the synchronous standbys.
 const settleWithin = 5 * time.Second
 
-// await polls check until it returns nil. After within it returns the last error.
-func await(ctx context.Context, within time.Duration, check func() error) error {
-	for deadline := time.Now().Add(within); ; {
-		err := check()
-		if ctx.Err() != nil {
-			return ctx.Err()
-		}
-		if err == nil || time.Now().After(deadline) {
-			return err
-		}
-		time.Sleep(100 * time.Millisecond)
-	}
-}
+const pollInterval = 100 * time.Millisecond
 
 // checkHealth returns why no member may be taken down. Standbys must have replayed up to lsn.
-func checkHealth(s node.Status, lsn postgres.LSN) error {
+func checkHealth(s node.Status, lsn wal.LSN) error {
 	for _, m := range s.Members {
-		replayed, _ := postgres.ParseLSN(m.Replayed)
+		replayed, _ := wal.ParseLSN(m.Replayed)
 		problem := ""
 		switch {
 		case !m.Answers:
@@ -81,7 +70,7 @@ func canSwitchOver(s node.Status) bool {
 // command sends a command for the primary of s. It retries refusals, which change nothing.
 func command(ctx context.Context, agent admin.Client, s node.Status, kind cluster.CommandKind) error {
 	var final error
-	err := await(ctx, settleWithin, func() error {
+	err := wait.Retry(ctx, settleWithin, pollInterval, func() error {
 		if now, err := agent.Status(ctx); err != nil || now.Primary != s.Primary {
 			return err
 		}
@@ -93,22 +82,4 @@ func command(ctx context.Context, agent admin.Client, s node.Status, kind cluste
 		return nil
 	})
 	return errors.Join(err, final)
-}
-
-// switchOver replaces the primary of s and returns its successor.
-func switchOver(ctx context.Context, agent admin.Client, s node.Status, within time.Duration) (primary string, err error) {
-	if err := command(ctx, agent, s, cluster.Switchover); err != nil {
-		return "", err
-	}
-	err = await(ctx, within, func() error {
-		now, err := agent.Status(ctx)
-		if primary = now.Primary; err == nil && (!now.Open || now.Epoch == s.Epoch) {
-			err = errors.New("no new primary is accepting writes yet")
-		}
-		return err
-	})
-	if err == nil && primary == s.Primary {
-		err = fmt.Errorf("%s is still the primary", primary)
-	}
-	return primary, err
 }

@@ -12,7 +12,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
-	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // RollingRestart restarts Postgres on one member at a time. The primary goes last: standbys
@@ -97,13 +98,13 @@ func (r RollingRestart) report(ctx context.Context, name string) (node.MemberRep
 
 // awaitHealthy waits until all standbys stream and have replayed what the primary has now.
 func (r RollingRestart) awaitHealthy(ctx context.Context, within time.Duration) (s node.Status, err error) {
-	var target postgres.LSN
-	err = await(ctx, within, func() (err error) {
+	var target wal.LSN
+	err = wait.Retry(ctx, within, pollInterval, func() (err error) {
 		if s, err = r.Agent.Status(ctx); err != nil {
 			return err
 		}
 		if target == 0 && s.Open {
-			target, _ = postgres.ParseLSN(member(s, s.Primary).LSN)
+			target, _ = wal.ParseLSN(member(s, s.Primary).LSN)
 		}
 		return checkHealth(s, target)
 	})
@@ -132,7 +133,7 @@ func (r RollingRestart) restart(ctx context.Context, m node.MemberReply) (node.S
 		err = r.restartInPlace(ctx, s)
 	default:
 		r.say("Switching over from %s, which restarts as a standby.", m.Node)
-		_, err = switchOver(ctx, r.Agent, s, r.Timeout)
+		_, err = r.Agent.Switchover(ctx, s, admin.SwitchoverOptions{Retry: settleWithin, Timeout: r.Timeout})
 	}
 	if err == nil {
 		err = r.awaitRestarted(ctx, m)
@@ -152,7 +153,7 @@ func (r RollingRestart) restartInPlace(ctx context.Context, before node.Status) 
 		return err
 	}
 	var now node.Status
-	err := await(ctx, r.Timeout, func() (err error) {
+	err := wait.Retry(ctx, r.Timeout, pollInterval, func() (err error) {
 		if now, err = r.Agent.Status(ctx); err == nil && !now.Open {
 			err = fmt.Errorf("%s is not accepting writes%s", now.Primary, alarms(member(now, now.Primary)))
 		}
@@ -179,7 +180,7 @@ func inPlaceReason(s node.Status, m node.MemberReply) string {
 }
 
 func (r RollingRestart) awaitRestarted(ctx context.Context, before node.MemberReply) error {
-	err := await(ctx, r.Timeout, func() error {
+	err := wait.Retry(ctx, r.Timeout, pollInterval, func() error {
 		now, err := r.report(ctx, before.Node)
 		if err == nil && now.Started.Equal(before.Started) {
 			err = errors.New("the old server is still running")
@@ -205,7 +206,7 @@ func (r RollingRestart) awaitLowered(ctx context.Context) error {
 		}
 		var now node.MemberReply
 		began := time.Now()
-		err = await(ctx, r.Timeout+settleWithin, func() (err error) {
+		err = wait.Retry(ctx, r.Timeout+settleWithin, pollInterval, func() (err error) {
 			if now, err = r.report(ctx, m.Node); len(now.Lowering) > 0 && time.Since(began) < settleWithin/2 {
 				return errors.New("no restart yet")
 			}

@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // The sum of these must stay below TimeoutStopSec in the systemd unit, and below the
@@ -77,9 +78,9 @@ func handOver(ctx context.Context, agent admin.Client, progress io.Writer) error
 		return errors.New("no standby can be promoted")
 	}
 	_, _ = agent.Command(ctx, cluster.Command{Kind: cluster.Drain}) // so that it does not become synchronous afterwards
-	primary, err := switchOver(ctx, agent, s, 3*settleWithin)
+	after, err := agent.Switchover(ctx, s, admin.SwitchoverOptions{Retry: settleWithin, Timeout: 3 * settleWithin})
 	if err == nil {
-		fmt.Fprintf(progress, "Switched over to %s.\n", primary)
+		fmt.Fprintf(progress, "Switched over to %s.\n", after.Primary)
 	}
 	return err
 }
@@ -92,7 +93,7 @@ func drain(ctx context.Context, agent admin.Client) {
 	if _, err := agent.Command(ctx, cluster.Command{Kind: cluster.Drain}); err != nil {
 		return
 	}
-	_ = await(ctx, drainWithin, func() error {
+	_ = wait.Retry(ctx, drainWithin, pollInterval, func() error {
 		s, err := agent.Status(ctx)
 		if err == nil && s.Open && member(s, s.Asked).InS {
 			err = errors.New("still synchronous")

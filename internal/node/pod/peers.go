@@ -15,6 +15,7 @@ import (
 	"k8s.io/client-go/dynamic"
 
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // rewatchEvery bounds how long an API server that has stopped sending events goes unnoticed.
@@ -88,7 +89,7 @@ func (p *peers) watch(ctx context.Context, pods dynamic.ResourceInterface, clust
 		if err != nil && !failing && ctx.Err() == nil {
 			p.log.Warn("cannot watch pods; using their last known addresses", "err", err)
 		}
-		if failing = err != nil; !sleep(ctx, time.Second) {
+		if failing = err != nil; !wait.Sleep(ctx, time.Second) {
 			return
 		}
 	}

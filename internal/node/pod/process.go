@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Init is the container's PID 1. It starts cmd, sends it SIGTERM when ctx ends, reaps orphans and
@@ -41,7 +43,7 @@ func followLog(ctx context.Context, path string, to io.Writer) {
 		offset = info.Size()
 	}
 	for more := true; more; {
-		more = sleep(ctx, 500*time.Millisecond)
+		more = wait.Sleep(ctx, 500*time.Millisecond)
 		f, err := os.Open(path)
 		if err != nil {
 			continue
@@ -54,15 +56,5 @@ func followLog(ctx context.Context, path string, to io.Writer) {
 			offset += n
 		}
 		_ = f.Close()
-	}
-}
-
-// sleep returns false if ctx ended first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
 	}
 }

@@ -10,13 +10,14 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // maintainApp applies the application's Secret once in each term, and whenever it changes.
 func (p *platform) maintainApp(ctx context.Context, agent node.Control) {
 	var applied instance.App
 	var appliedIn node.Term
-	for sleep(ctx, time.Second) {
+	for wait.Sleep(ctx, time.Second) {
 		problem := ""
 		if lead := agent.Leadership(); lead.Open {
 			app, err := p.readApp()
@@ -53,7 +54,7 @@ func (p *platform) reloadSecrets(ctx context.Context, agent node.Control) {
 		}
 		return all
 	}
-	for loaded := read(); sleep(ctx, 10*time.Second); {
+	for loaded := read(); wait.Sleep(ctx, 10*time.Second); {
 		now := read()
 		if bytes.Equal(now, loaded) {
 			continue

@@ -18,6 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -49,7 +50,7 @@ func (v volume) lock(ctx context.Context, log *slog.Logger) error {
 		if first {
 			log.Warn("waiting for another container to release the volume")
 		}
-		if !sleep(ctx, 200*time.Millisecond) {
+		if !wait.Sleep(ctx, 200*time.Millisecond) {
 			return ctx.Err()
 		}
 	}

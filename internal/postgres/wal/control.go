@@ -73,7 +73,7 @@ func ParseLabel(b string) (at cluster.LSN, t cluster.Timeline, ok bool) {
 			if err != nil {
 				return 0, 0, false
 			}
-			at, ok = l, true
+			at, ok = cluster.LSN(l), true
 			if _, err := fmt.Sscanf(file, "(file %8X", &t); err != nil {
 				t = 0
 			}

@@ -41,10 +41,10 @@ func ParseHistory(t cluster.Timeline, file []byte) (h []cluster.Branch, reserved
 			return nil, false, fmt.Errorf("history of timeline %d: %w", t, err)
 		}
 		b := cluster.Branch{Timeline: cluster.Timeline(n), Fork: fork}
-		if b.Timeline == 0 || b.Timeline >= t || at < fork || len(h) > 0 && b.Timeline <= h[len(h)-1].Timeline {
+		if b.Timeline == 0 || b.Timeline >= t || cluster.LSN(at) < fork || len(h) > 0 && b.Timeline <= h[len(h)-1].Timeline {
 			return nil, false, fmt.Errorf("history of timeline %d: entry %q is out of order", t, text)
 		}
-		h, fork = append(h, b), at
+		h, fork = append(h, b), cluster.LSN(at)
 	}
 	return append(h, cluster.Branch{Timeline: t, Fork: fork}), false, nil
 }
@@ -60,42 +60,4 @@ func FormatHistory(h []cluster.Branch, why string) []byte {
 		fmt.Fprintf(&b, "%d\t%s\t%s\n", h[n].Timeline, Text(h[n+1].Fork), comment)
 	}
 	return b.Bytes()
-}
-
-// ParseLSN reads the form X/X.
-func ParseLSN(s string) (cluster.LSN, error) {
-	hi, lo, ok := strings.Cut(s, "/")
-	h, err1 := strconv.ParseUint(hi, 16, 32)
-	l, err2 := strconv.ParseUint(lo, 16, 32)
-	if !ok || err1 != nil || err2 != nil {
-		return 0, fmt.Errorf("%q is no LSN", s)
-	}
-	return cluster.LSN(h<<32 | l), nil
-}
-
-// Segment is one file of WAL.
-type Segment struct {
-	Timeline cluster.Timeline
-	Number   uint64 // LSN / segment size
-}
-
-// Name is the file's name.
-func (s Segment) Name(size uint64) string {
-	per := (uint64(1) << 32) / size
-	return fmt.Sprintf("%08X%08X%08X", uint32(s.Timeline), s.Number/per, s.Number%per)
-}
-
-// ParseSegment reads a segment's file name; ok is false for other files.
-func ParseSegment(name string, size uint64) (s Segment, ok bool) {
-	if len(name) != 24 || strings.ToUpper(name) != name || size < 1<<20 || size > 1<<30 || size&(size-1) != 0 {
-		return s, false
-	}
-	t, err1 := strconv.ParseUint(name[:8], 16, 32)
-	hi, err2 := strconv.ParseUint(name[8:16], 16, 32)
-	lo, err3 := strconv.ParseUint(name[16:], 16, 32)
-	per := (uint64(1) << 32) / size
-	if err1 != nil || err2 != nil || err3 != nil || lo >= per {
-		return s, false
-	}
-	return Segment{cluster.Timeline(t), hi*per + lo}, true
 }

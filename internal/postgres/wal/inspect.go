@@ -388,10 +388,10 @@ func (d *dir) reader(path []cluster.Branch) *reader {
 func (d *dir) flush(used map[Segment]bool, start cluster.LSN) error {
 	n := uint64(start) / d.size
 	for s := range d.have {
-		if !used[s] && s.Number+1 != n {
+		if !used[s] && s.Number()+1 != n {
 			continue
 		}
-		if err := syncFile(filepath.Join(d.path, s.Name(d.size))); err != nil && !errors.Is(err, os.ErrNotExist) {
+		if err := syncFile(filepath.Join(d.path, s.Name())); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err
 		}
 	}

@@ -79,7 +79,7 @@ func waldump(t *testing.T, s *pgtest.Server, data string, start cluster.LSN, tl 
 		if err != nil {
 			t.Fatal(err)
 		}
-		last, n = l, n+1
+		last, n = cluster.LSN(l), n+1
 	}
 	return last, n, errs.String()
 }
@@ -140,7 +140,7 @@ func TestInspect(t *testing.T) {
 // edit changes bytes of WAL.
 func edit(t *testing.T, data string, size uint64, at cluster.LSN, b []byte) {
 	t.Helper()
-	f, err := os.OpenFile(filepath.Join(data, "pg_wal", Segment{1, uint64(at) / size}.Name(size)), os.O_RDWR, 0)
+	f, err := os.OpenFile(filepath.Join(data, "pg_wal", NthSegment(1, uint64(at)/size, size).Name()), os.O_RDWR, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -181,7 +181,7 @@ func damage(t *testing.T, data string, whole Report) {
 		// Behind the record that spans pages no page has room for a new beginning.
 		at := whole.End - 30000 - cluster.LSN(rnd.IntN(20000))
 		b := make([]byte, 1)
-		f, err := os.Open(filepath.Join(d, "pg_wal", Segment{1, uint64(at) / whole.SegSize}.Name(whole.SegSize)))
+		f, err := os.Open(filepath.Join(d, "pg_wal", NthSegment(1, uint64(at)/whole.SegSize, whole.SegSize).Name()))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -239,7 +239,7 @@ func TestListing(t *testing.T) {
 		t.Fatal(err)
 	}
 	pgWAL := filepath.Join(dir, "pg_wal")
-	last := filepath.Join(pgWAL, Segment{1, (uint64(whole.End) - 1) / whole.SegSize}.Name(whole.SegSize))
+	last := filepath.Join(pgWAL, NthSegment(1, (uint64(whole.End)-1)/whole.SegSize, whole.SegSize).Name())
 	history := filepath.Join(pgWAL, HistoryName(2))
 	const text = "1\t0/1000000\tno recovery target specified\n"
 	appears := func() error { // as a server writes it

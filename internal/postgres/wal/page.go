@@ -82,9 +82,6 @@ func (p page) first() int {
 	return p.size() + int(align(uint64(p.rest)))
 }
 
-// Text is an LSN as Postgres writes it.
-func Text(l cluster.LSN) string { return fmt.Sprintf("%X/%X", uint64(l)>>32, uint32(l)) }
-
 // align rounds up to 8 bytes, at which every record begins.
 func align(n uint64) uint64 { return (n + 7) &^ 7 }
 

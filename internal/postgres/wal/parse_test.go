@@ -36,9 +36,9 @@ func TestHistory(t *testing.T) {
 func TestSegmentNames(t *testing.T) {
 	for _, size := range []uint64{1 << 20, 16 << 20, 1 << 30} {
 		for _, n := range []uint64{1, 255, 256, 4095, 4096, 1 << 20} {
-			s := Segment{7, n}
-			if got, ok := ParseSegment(s.Name(size), size); !ok || got != s {
-				t.Errorf("%v of %d bytes is %q, and that %v", s, size, s.Name(size), got)
+			s := NthSegment(7, n, size)
+			if got, ok := ParseSegment(s.Name(), size); !ok || got != s {
+				t.Errorf("%v of %d bytes is %q, and that %v", s, size, s.Name(), got)
 			}
 		}
 	}

@@ -55,7 +55,7 @@ func (r *reader) segment(at cluster.LSN) (Segment, bool) {
 		if uint64(r.path[i].Fork)/r.size > n {
 			continue
 		}
-		if s := (Segment{r.path[i].Timeline, n}); r.have[s] {
+		if s := NthSegment(r.path[i].Timeline, n, r.size); r.have[s] {
 			return s, true
 		}
 	}
@@ -108,7 +108,7 @@ func (r *reader) load(addr cluster.LSN) error {
 	}
 	if r.file == nil || r.seg != s {
 		r.close()
-		f, err := os.Open(filepath.Join(r.dir, s.Name(r.size)))
+		f, err := os.Open(filepath.Join(r.dir, s.Name()))
 		if err != nil {
 			return err
 		}

@@ -4,7 +4,6 @@ package xlog
 
 import (
 	"bytes"
-	"cmp"
 	"fmt"
 	"math"
 	"slices"
@@ -13,65 +12,24 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
-// LSN is a byte position in the WAL. Its text and JSON form is X/X.
-type LSN uint64
+// The positions that this package works with.
+type (
+	LSN      = wal.LSN
+	Segment  = wal.Segment
+	Timeline = cluster.Timeline
+)
 
-// ParseLSN reads the form X/X.
-func ParseLSN(s string) (LSN, error) {
-	l, err := wal.ParseLSN(s)
-	return LSN(l), err
-}
+// ParseLSN is wal.ParseLSN.
+func ParseLSN(s string) (LSN, error) { return wal.ParseLSN(s) }
 
-func (l LSN) String() string { return wal.Text(cluster.LSN(l)) }
+// ValidSegmentSize is wal.ValidSegmentSize.
+func ValidSegmentSize(size uint64) bool { return wal.ValidSegmentSize(size) }
 
-func (l LSN) MarshalText() ([]byte, error) { return []byte(l.String()), nil }
+// SegmentAt is wal.SegmentAt.
+func SegmentAt(t Timeline, l, size LSN) Segment { return wal.SegmentAt(t, l, size) }
 
-func (l *LSN) UnmarshalText(text []byte) (err error) {
-	*l, err = ParseLSN(string(text))
-	return err
-}
-
-// Floor rounds l down to a multiple of a page or segment size.
-func (l LSN) Floor(size LSN) LSN { return l - l%size }
-
-// ValidSegmentSize reports whether initdb allows this size in bytes.
-func ValidSegmentSize(size uint64) bool { return size >= 1<<20 && size <= 1<<30 && size&(size-1) == 0 }
-
-// Timeline is a PostgreSQL timeline ID.
-type Timeline = cluster.Timeline
-
-// Segment is one WAL file: the positions from Start up to End on a timeline.
-type Segment struct {
-	Timeline   Timeline
-	Start, End LSN
-}
-
-// SegmentAt returns the segment of timeline t that contains the byte at l.
-func SegmentAt(t Timeline, l, size LSN) Segment {
-	return Segment{t, l.Floor(size), l.Floor(size) + size}
-}
-
-// ParseSegment reads a segment's file name.
-func ParseSegment(name string, size LSN) (Segment, bool) {
-	s, ok := wal.ParseSegment(name, uint64(size))
-	if !ok {
-		return Segment{}, false
-	}
-	return SegmentAt(s.Timeline, LSN(s.Number)*size, size), true
-}
-
-// Size is the segment's length in bytes.
-func (s Segment) Size() LSN { return s.End - s.Start }
-
-// Name is the segment's file name.
-func (s Segment) Name() string {
-	return wal.Segment{Timeline: s.Timeline, Number: uint64(s.Start / s.Size())}.Name(uint64(s.Size()))
-}
-
-// Compare orders segments as their names sort.
-func (s Segment) Compare(o Segment) int {
-	return cmp.Or(cmp.Compare(s.Timeline, o.Timeline), cmp.Compare(s.Start, o.Start))
-}
+// ParseSegment is wal.ParseSegment.
+func ParseSegment(name string, size LSN) (Segment, bool) { return wal.ParseSegment(name, uint64(size)) }
 
 // History is a timeline's ancestry, oldest first, ending in the timeline itself.
 type History []cluster.Branch

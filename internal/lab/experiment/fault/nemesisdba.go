@@ -10,6 +10,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/lab/experiment"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -66,7 +67,7 @@ func startDBA(ctx context.Context, t *trial) *dba {
 	go func() {
 		defer close(d.done)
 		for _, turn := range plan {
-			if !setup.Sleep(active, turn.pause) {
+			if !wait.Sleep(active, turn.pause) {
 				break
 			}
 			d.perform(active, turn)
@@ -87,7 +88,7 @@ func (d *dba) perform(ctx context.Context, turn dbaTurn) {
 		d.skipped++
 	} else {
 		d.trace("nemesis: dba-%s: %s", turn.action, host)
-		setup.Sleep(ctx, turn.hold)
+		wait.Sleep(ctx, turn.hold)
 	}
 	_ = d.undo(ctx, turn.action) // undoAll repeats it
 	if err == nil {
@@ -101,7 +102,7 @@ func (d *dba) undo(ctx context.Context, action string) error {
 		limited, cancel := context.WithTimeout(ctx, dbaStepTimeout)
 		err := d.setup.UndoDBA(limited, action)
 		cancel()
-		if err == nil || !setup.Sleep(ctx, dbaRetry) {
+		if err == nil || !wait.Sleep(ctx, dbaRetry) {
 			return err
 		}
 	}

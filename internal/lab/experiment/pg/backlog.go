@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 	pgsetup "github.com/holdfast-db/holdfast/internal/lab/setup/pg"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -150,7 +151,7 @@ func (b *backlog) caughtUp(ctx context.Context) error {
 		if done {
 			return nil
 		}
-		if !setup.Sleep(ctx, 20*time.Millisecond) {
+		if !wait.Sleep(ctx, 20*time.Millisecond) {
 			return fmt.Errorf("wait for the subscriber: %w", context.Cause(ctx))
 		}
 	}

@@ -12,8 +12,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/experiment"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
-	"github.com/holdfast-db/holdfast/internal/lab/setup"
 	pgsetup "github.com/holdfast-db/holdfast/internal/lab/setup/pg"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -107,7 +107,7 @@ func (o *observer) stop() error {
 }
 
 func (o *observer) lookOn(ctx context.Context, rng *rand.Rand) error {
-	for setup.Sleep(ctx, min(time.Duration(rng.ExpFloat64()*float64(lookPause)), 10*lookPause)) {
+	for wait.Sleep(ctx, min(time.Duration(rng.ExpFloat64()*float64(lookPause)), 10*lookPause)) {
 		var l looks
 		err := o.conn.QueryRow(ctx, waitQuery).Scan(&l.sessions, &l.flush, &l.replication, &l.lock, &l.read)
 		switch {
@@ -149,7 +149,7 @@ func (o *observer) countOn(ctx context.Context) error {
 		default:
 			o.samples = append(o.samples, diskSample{time.Now(), stats})
 		}
-		if !setup.Sleep(ctx, diskPause) {
+		if !wait.Sleep(ctx, diskPause) {
 			return nil
 		}
 	}

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/hetznercloud/hcloud-go/v2/hcloud"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -81,16 +83,9 @@ func (c *Client) retry(ctx context.Context, try func() error) error {
 		if err := try(); !isTransient(err) || n+1 == c.attempts {
 			return withHint(err)
 		}
-		sleep(ctx, c.interval<<min(n, 4))
+		wait.Sleep(ctx, c.interval<<min(n, 4))
 	}
 	return context.Cause(ctx)
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
 }
 
 const tryElsewhere = "choose another --location or --server-type, or try again later"

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/remote"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -47,7 +48,7 @@ func (s *server) firstBoot(ctx context.Context, c *Client) error {
 		case err == nil:
 			return s.booted(ctx)
 		case ctx.Err() == nil && attempt < hostKeyAttempts && (wrongKey || errors.Is(err, remote.ErrUnreachable)):
-			sleep(ctx, 10*c.interval) // cloud-init may also restart sshd
+			wait.Sleep(ctx, 10*c.interval) // cloud-init may also restart sshd
 		case wrongKey:
 			return fmt.Errorf("server %s: %w: it is not the one sent with cloud-init; use an image with cloud-init and a network that does not intercept ssh", s.role, remote.ErrHostKey)
 		case errors.Is(err, context.DeadlineExceeded):

@@ -14,6 +14,8 @@ import (
 
 	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // freezer stops and continues all programs of a machine.
@@ -172,18 +174,11 @@ const freezeDeadline = 20 * time.Second
 func waitFrozen(ctx context.Context, frozen func() (bool, error)) error {
 	ctx, cancel := context.WithTimeout(ctx, freezeDeadline)
 	defer cancel()
-	tick := time.NewTicker(200 * time.Microsecond)
-	defer tick.Stop()
-	for {
-		if done, err := frozen(); done || err != nil {
-			return err
-		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return fmt.Errorf("wait until all programs have stopped: %w", ctx.Err())
-		}
+	var failed error
+	if err := wait.Until(ctx, 200*time.Microsecond, func() (done bool) { done, failed = frozen(); return done || failed != nil }); err != nil {
+		return fmt.Errorf("wait until all programs have stopped: %w", err)
 	}
+	return failed
 }
 
 func (f *cgroupFreezer) thaw() error {

@@ -8,7 +8,8 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/lab/place"
-	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // BaseBackup makes this instance's data directory a standby of from. The
@@ -72,7 +73,7 @@ func (i *Instance) Promote(ctx context.Context) error {
 
 // ReceivedLSN is the end of what a standby holds: received, or replayed from
 // elsewhere if that is further.
-func (i *Instance) ReceivedLSN(ctx context.Context) (postgres.LSN, error) {
+func (i *Instance) ReceivedLSN(ctx context.Context) (wal.LSN, error) {
 	s, err := i.QueryText(ctx, "SELECT GREATEST(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn())::text")
 	if err != nil {
 		return 0, err
@@ -80,7 +81,7 @@ func (i *Instance) ReceivedLSN(ctx context.Context) (postgres.LSN, error) {
 	if s == "" {
 		return 0, nil
 	}
-	return postgres.ParseLSN(s)
+	return wal.ParseLSN(s)
 }
 
 // InRecovery says whether the server is a standby.
@@ -118,23 +119,17 @@ func (i *Instance) WaitReplayed(ctx context.Context) error {
 
 // poll asks until the answer is true.
 func (i *Instance) poll(ctx context.Context, what, sql string) error {
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
 	var last error
-	for {
+	if err := wait.Until(ctx, 10*time.Millisecond, func() bool {
 		v, err := i.QueryText(ctx, "SELECT ("+strings.TrimPrefix(sql, "SELECT ")+")::text")
-		if err == nil && v == "true" {
-			return nil
-		}
 		if ctx.Err() == nil {
 			last = err
 		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("%s is not %s: %w (last: %v)", i.Name, what, context.Cause(ctx), last)
-		case <-tick.C:
-		}
+		return err == nil && v == "true"
+	}); err != nil {
+		return fmt.Errorf("%s is not %s: %w (last: %v)", i.Name, what, err, last)
 	}
+	return nil
 }
 
 // Rewind makes the stopped instance's data directory fit from's history, so

@@ -7,6 +7,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/measure/diagnose"
 	"github.com/holdfast-db/holdfast/internal/text/termtext"
+	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
 // Pair is a fact with its value in words.
@@ -62,18 +63,6 @@ func opt(p *float64) string {
 
 func trim(v float64) string { return fmt.Sprintf("%.3g", v) }
 
-func bytes(v float64) string {
-	for _, u := range []struct {
-		name string
-		size float64
-	}{{"TB", 1e12}, {"GB", 1e9}, {"MB", 1e6}, {"kB", 1e3}} {
-		if v >= u.size {
-			return fmt.Sprintf("%.3g %s", v/u.size, u.name)
-		}
-	}
-	return fmt.Sprintf("%.0f B", v)
-}
-
 // Rates are the rates of a diagnosis in words; what is not known is "n/a".
 func Rates(d diagnose.Diagnosis) []Pair {
 	r, s := d.Rates, d.Storage
@@ -97,10 +86,10 @@ func Rates(d diagnose.Diagnosis) []Pair {
 		{"page reads", fmt.Sprintf("%s per second, %s per transaction", opt(r.ReadsPerS), opt(r.ReadsPerTx))},
 		{"page read latency", source(s.ReadMs, s.ReadSource)},
 		{"WAL flush latency", source(s.FlushMs, s.FlushSource)},
-		{"WAL per transaction", of(r.WALBytesPerTx, bytes)},
+		{"WAL per transaction", of(r.WALBytesPerTx, units.Bytes)},
 		{"full-page images per transaction", opt(r.FullPageImagesPerTx)},
 		{"checkpoints", fmt.Sprintf("%s (requested: %s)", opt(r.Checkpoints), opt(r.CheckpointsForced))},
-		{"temporary files per second", of(r.TempBytesPerS, bytes)},
+		{"temporary files per second", of(r.TempBytesPerS, units.Bytes)},
 		{"statements per transaction", opt(r.StatementsPerTx)},
 		{"round trip (SELECT 1)", of(r.RoundTripMs, func(v float64) string { return fmt.Sprintf("%.3f ms", v) })},
 	}
@@ -133,7 +122,7 @@ func Machine(h *diagnose.Host) []Pair {
 		}
 		memory := "none"
 		if h.MemoryLimit != nil {
-			memory = bytes(*h.MemoryLimit)
+			memory = units.Bytes(*h.MemoryLimit)
 		}
 		out = append(out, Pair{"cgroup", fmt.Sprintf("limit %s, memory %s, throttled %s", limit, memory, pc(h.Throttled))})
 	}

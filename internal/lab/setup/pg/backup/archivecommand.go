@@ -11,7 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 	"github.com/holdfast-db/holdfast/internal/lab/setup/pg"
 	"github.com/holdfast-db/holdfast/internal/lab/setup/pg/plain"
-	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 const segmentBytes = 16 << 20 // initdb's default
@@ -40,7 +40,7 @@ func (c commandArchiver) enable(ctx context.Context, a *System, command string) 
 
 // ArchivedLSN is the start of the oldest segment that is open or waits for the archiver.
 // pg_stat_archiver does not tell, because its last file may be a backup label.
-func (commandArchiver) ArchivedLSN(ctx context.Context, a *System) (postgres.LSN, error) {
+func (commandArchiver) ArchivedLSN(ctx context.Context, a *System) (wal.LSN, error) {
 	name, err := a.Instance().QueryText(ctx, `WITH open AS MATERIALIZED (SELECT pg_walfile_name(pg_current_wal_insert_lsn()) AS name)
 		SELECT least(open.name, (SELECT min(name) FROM pg_ls_archive_statusdir() WHERE name ~ '^[0-9A-F]{24}\.ready$')) FROM open`)
 	if err != nil {
@@ -50,7 +50,7 @@ func (commandArchiver) ArchivedLSN(ctx context.Context, a *System) (postgres.LSN
 	if _, err := fmt.Sscanf(name, "%8X%8X%8X", &timeline, &high, &segment); err != nil {
 		return 0, fmt.Errorf("parse segment name %q: %w", name, err)
 	}
-	return postgres.LSN(high<<32 + segment*segmentBytes), nil
+	return wal.LSN(high<<32 + segment*segmentBytes), nil
 }
 
 // toolVersion runs a program that prints "NAME VERSION".

@@ -12,7 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 	"github.com/holdfast-db/holdfast/internal/lab/setup/pg"
 	"github.com/holdfast-db/holdfast/internal/lab/setup/s3"
-	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 // Name is the cluster, stanza or server name in the bucket.
@@ -22,7 +22,7 @@ const Name = "lab"
 type Tool interface {
 	// Deploy deploys the cluster with archiving on and a first backup.
 	Deploy(ctx context.Context, a *System) error
-	ArchivedLSN(ctx context.Context, a *System) (postgres.LSN, error)
+	ArchivedLSN(ctx context.Context, a *System) (wal.LSN, error)
 	Backup(ctx context.Context, a *System) error
 	// Restore fills the data directory of a.Spare, ready to be started.
 	Restore(ctx context.Context, a *System) error
@@ -137,7 +137,7 @@ func (a *System) RequestArchive(ctx context.Context) (setup.Position, error) {
 	if err != nil {
 		return 0, fmt.Errorf("request WAL archiving: %w", err)
 	}
-	return position(postgres.ParseLSN(text))
+	return position(wal.ParseLSN(text))
 }
 
 func (a *System) Written(ctx context.Context) (setup.Position, error) {
@@ -145,14 +145,14 @@ func (a *System) Written(ctx context.Context) (setup.Position, error) {
 	if err != nil {
 		return 0, err
 	}
-	return position(postgres.ParseLSN(text))
+	return position(wal.ParseLSN(text))
 }
 
 func (a *System) Archived(ctx context.Context) (setup.Position, error) {
 	return position(a.Tool.ArchivedLSN(ctx, a))
 }
 
-func position(lsn postgres.LSN, err error) (setup.Position, error) { return setup.Position(lsn), err }
+func position(lsn wal.LSN, err error) (setup.Position, error) { return setup.Position(lsn), err }
 
 func (a *System) Restored() *pg.Instance { return a.Spare }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 	"github.com/holdfast-db/holdfast/internal/lab/setup/pg"
 	"github.com/holdfast-db/holdfast/internal/lab/setup/pg/pods"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 //go:embed cluster.tmpl
@@ -106,7 +107,7 @@ func (c *cluster) create(ctx context.Context) error {
 	}{c.Namespace, len(c.Pods), c.durability, c.Namespace.NodeAffinity(operators...)}
 	// The operator's webhook may still be starting after an earlier power cut.
 	for {
-		if err := c.Namespace.Create(ctx, manifest, values); !apierrors.IsInternalError(err) || !setup.Sleep(ctx, time.Second) {
+		if err := c.Namespace.Create(ctx, manifest, values); !apierrors.IsInternalError(err) || !wait.Sleep(ctx, time.Second) {
 			return err
 		}
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup/pg/backup"
 	"github.com/holdfast-db/holdfast/internal/lab/setup/pg/managed"
 	"github.com/holdfast-db/holdfast/internal/lab/setup/s3"
-	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 const (
@@ -82,12 +82,12 @@ func (t holdfastArchive) status(ctx context.Context) (holdfastArchiveStatus, err
 	return s.Archive, nil
 }
 
-func (t holdfastArchive) ArchivedLSN(ctx context.Context, _ *backup.System) (postgres.LSN, error) {
+func (t holdfastArchive) ArchivedLSN(ctx context.Context, _ *backup.System) (wal.LSN, error) {
 	s, err := t.status(ctx)
 	if err != nil || s.StoredLSN == "" {
 		return 0, err
 	}
-	return postgres.ParseLSN(s.StoredLSN)
+	return wal.ParseLSN(s.StoredLSN)
 }
 
 func (t holdfastArchive) Backup(ctx context.Context, _ *backup.System) error {

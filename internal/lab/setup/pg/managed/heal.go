@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 	"github.com/holdfast-db/holdfast/internal/lab/setup/pg"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // How a setup heals is its own affair. The lab looks on: it asks each server
@@ -54,7 +55,7 @@ func (c *Cluster) find(ctx context.Context, not int) (prim int, promoted time.Ti
 		case <-ctx.Done():
 			return -1, promoted, fmt.Errorf("%w: no server accepts writes: %w", setup.ErrNoStart, context.Cause(ctx))
 		case s := <-seen:
-			setup.Sleep(ctx, time.Until(s.at.Add(canaryAfter)))
+			wait.Sleep(ctx, time.Until(s.at.Add(canaryAfter)))
 			if err := c.confirm(ctx, s.member); err != nil {
 				if why := fmt.Sprintf("%.60s", err); told[s.member] != why {
 					told[s.member] = why
@@ -111,7 +112,7 @@ func (c *Cluster) look(ctx context.Context, i int, seen chan<- sighting) {
 			case <-ctx.Done():
 			}
 		}
-		setup.Sleep(ctx, pause)
+		wait.Sleep(ctx, pause)
 	}
 }
 
@@ -181,7 +182,7 @@ func (c *Cluster) streaming(ctx context.Context, prim *Member) error {
 	return setup.Until(ctx, fmt.Sprintf("%d members follow %s", want, prim.PG.Name), func() (done bool, _ error) {
 		defer func(asked time.Time) {
 			if !done {
-				setup.Sleep(ctx, c.backoff(asked))
+				wait.Sleep(ctx, c.backoff(asked))
 			}
 		}(time.Now())
 		v, err := prim.PG.QueryText(ctx, q)
@@ -352,7 +353,7 @@ func (c *Cluster) RecoverAll(ctx context.Context, order []place.Host) (setup.Rec
 				return fmt.Errorf("%s is not a host of the setup", h.Name())
 			}
 			if i > 0 {
-				setup.Sleep(ctx, pg.PowerOnInterval)
+				wait.Sleep(ctx, pg.PowerOnInterval)
 			}
 			if _, _, err := c.powerOn(ctx, m); err != nil {
 				return err
@@ -420,7 +421,7 @@ func (c *Cluster) ready(ctx context.Context, prim *Member) error {
 			err = c.Product.Ready(ctx, c.Members[c.sync])
 		}
 		if err != nil {
-			setup.Sleep(ctx, readyAgain)
+			wait.Sleep(ctx, readyAgain)
 		}
 		return err == nil, err
 	})

@@ -11,7 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 	"github.com/holdfast-db/holdfast/internal/lab/setup/pg"
-	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 // The script that stands for the operator of a plain setup.
@@ -100,7 +100,7 @@ func (p *Cluster) promote(ctx context.Context) (setup.Recovery, error) {
 	rec := setup.Recovery{Operator: true}
 	ctx, cancel := p.env.Within(ctx, promoteDeadline)
 	defer cancel()
-	best, bestLSN := -1, postgres.LSN(0)
+	best, bestLSN := -1, wal.LSN(0)
 	for i, m := range p.members {
 		if i == p.primary {
 			continue

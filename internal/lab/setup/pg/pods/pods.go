@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/place/kubernetes"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 	"github.com/holdfast-db/holdfast/internal/lab/setup/pg"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Servers implements setup.Ledger, setup.MemberReader, pg.SQL, pg.Servers and the roles
@@ -93,7 +94,7 @@ func (s *Servers) ShutDown(ctx context.Context, h place.Host, request func(conte
 	}
 	_, err = conn.WaitForNotification(ctx) // none is sent
 	// The other sessions end within a moment of this one.
-	if !setup.Sleep(ctx, 100*time.Millisecond) {
+	if !wait.Sleep(ctx, 100*time.Millisecond) {
 		return stopped, fmt.Errorf("wait for Postgres on %s to stop: %w", h.Name(), errors.Join(context.Cause(ctx), err))
 	}
 	return time.Now(), nil
