@@ -55,7 +55,7 @@ func consecutive[T ~uint8](t *testing.T, first T, values ...T) {
 
 // The state is node a's, after a switchover from a to b and a pause.
 func TestReleasedNodeState(t *testing.T) {
-	dir := released.Copy(t, "state")
+	dir := released.First.Copy(t, "state")
 	p, found, err := openPromise(dir)
 	if err != nil {
 		t.Fatal(err)
@@ -70,7 +70,7 @@ func TestReleasedNodeState(t *testing.T) {
 }
 
 func TestReleasedRaftState(t *testing.T) {
-	dir := released.Copy(t, "state/register")
+	dir := released.First.Copy(t, "state/register")
 	held, err := quorum.Inspect(dir)
 	if err != nil {
 		t.Fatal(err)
@@ -88,7 +88,7 @@ func TestReleasedRaftState(t *testing.T) {
 	if a, _ := r.Node("a"); a.Voter != held.Voter {
 		t.Errorf("a is voter %d in the cluster state and %d on disk", a.Voter, held.Voter)
 	}
-	if want := strings.TrimSpace(string(released.Read(t, "state/system"))); c.System != want {
+	if want := strings.TrimSpace(string(released.First.Read(t, "state/system"))); c.System != want {
 		t.Errorf("system identifier %q, want %q", c.System, want)
 	}
 }

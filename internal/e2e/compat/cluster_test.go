@@ -86,7 +86,7 @@ func TestRollingUpgrade(t *testing.T) {
 	crashPrimary()
 	load.Verify()
 	for _, m := range c.AwaitHealthy().Members {
-		if strings.HasPrefix(m.Version, released.Commit) {
+		if strings.HasPrefix(m.Version, string(released.First)) {
 			t.Errorf("%s still runs %s", m.Node, m.Version)
 		}
 	}
@@ -117,6 +117,6 @@ func buildReleased(t *testing.T) string {
 		cd "$1"
 		go mod edit -dropreplace github.com/hashicorp/go-metrics \
 			-require github.com/hashicorp/raft@v1.7.2 -require github.com/hashicorp/go-metrics@v0.5.4
-		CGO_ENABLED=0 go build -mod=mod -trimpath -ldflags "-X main.version=$2" ./cmd/holdfast`, "bash", dir, released.Commit))
+		CGO_ENABLED=0 go build -mod=mod -trimpath -ldflags "-X main.version=$2" ./cmd/holdfast`, "bash", dir, string(released.First)))
 	return filepath.Join(dir, "holdfast")
 }

@@ -61,11 +61,11 @@ func missing(t *testing.T, file string, got []byte, pinned string) []string {
 	t.Helper()
 	re := regexp.MustCompile(pinned)
 	have := leaves("", got, re)
-	return slices.DeleteFunc(leaves("", released.Read(t, file), re), func(l string) bool { return slices.Contains(have, l) })
+	return slices.DeleteFunc(leaves("", released.First.Read(t, file), re), func(l string) bool { return slices.Contains(have, l) })
 }
 
 func TestJSONOutput(t *testing.T) {
-	nodeYAML, run := released.Copy(t, "node.yaml"), released.Copy(t, "run")
+	nodeYAML, run := released.First.Copy(t, "node.yaml"), released.First.Copy(t, "run")
 	for _, c := range []struct {
 		file, pinned string
 		args         []string
@@ -83,7 +83,7 @@ func TestJSONOutput(t *testing.T) {
 }
 
 func TestRunFolder(t *testing.T) {
-	dir := released.Copy(t, "run")
+	dir := released.First.Copy(t, "run")
 	holdfast(t, "lab", "recheck", dir) // fails unless the histories still give the stored figures
 	holdfast(t, "lab", "compare", dir, dir)
 	holdfast(t, "lab", "report", dir, "--html", filepath.Join(dir, "report.html"))
@@ -101,7 +101,7 @@ func TestSimdiskBacking(t *testing.T) {
 		t.Skip("mounts a disk, which needs root")
 	}
 	mount := t.TempDir()
-	cmd := exec.Command(testbin.Build(t), "simdisk", "--disk", "null", released.Copy(t, "simdisk"), mount)
+	cmd := exec.Command(testbin.Build(t), "simdisk", "--disk", "null", released.First.Copy(t, "simdisk"), mount)
 	cmd.Stderr = t.Output()
 	stdout, err := cmd.StdoutPipe()
 	if err == nil {
@@ -125,13 +125,13 @@ func TestSimdiskBacking(t *testing.T) {
 }
 
 func TestStudies(t *testing.T) {
-	paths, _ := filepath.Glob(filepath.Join(released.Copy(t, "studies"), "*.yaml"))
+	paths, _ := filepath.Glob(filepath.Join(released.First.Copy(t, "studies"), "*.yaml"))
 	if len(paths) == 0 {
 		t.Fatal("no released studies")
 	}
 	for _, path := range paths {
 		name := "studies/" + filepath.Base(path)
-		s, err := config.ParseStudy(name, released.Read(t, name))
+		s, err := config.ParseStudy(name, released.First.Read(t, name))
 		if err == nil {
 			err = lab.Check(s)
 		}

@@ -1,5 +1,5 @@
-// Package released holds files that release 4d807f9 wrote, and checks that today's
-// types still cover its JSON. Never regenerate these files: add a directory for a new
+// Package released holds files that each release wrote, and checks that today's
+// types still cover their JSON. Never regenerate these files: add a directory for a new
 // release instead.
 package released
 
@@ -17,23 +17,47 @@ import (
 	"testing"
 )
 
-// Commit is the release that wrote the files.
-const Commit = "4d807f9"
+// Release is the commit of a release, and the name of its directory under testdata.
+type Release string
+
+// The releases.
+const (
+	First  Release = "4d807f9"
+	Second Release = "daba46d"
+)
+
+// Each runs f as a subtest for every release, oldest first.
+func Each(t *testing.T, f func(*testing.T, Release)) {
+	t.Helper()
+	for _, r := range all {
+		t.Run(string(r), func(t *testing.T) { f(t, r) })
+	}
+}
+
+var all = []Release{First, Second}
+
+func (r Release) path(name string) string { return path.Join("testdata", string(r), name) }
+
+// Has reports whether the release has this file or directory.
+func (r Release) Has(name string) bool {
+	_, err := fs.Stat(files, r.path(name))
+	return err == nil
+}
 
 // packed marks a mostly empty file that is stored with gzip.
 const packed = ".packed"
 
-//go:embed testdata
+//go:embed all:testdata
 var files embed.FS
 
 // Read returns one file.
-func Read(t testing.TB, name string) []byte {
+func (r Release) Read(t testing.TB, name string) []byte {
 	t.Helper()
-	b, err := files.ReadFile(path.Join("testdata", Commit, name))
+	b, err := files.ReadFile(r.path(name))
 	if err == nil && strings.HasSuffix(name, packed) {
-		var r io.Reader
-		if r, err = gzip.NewReader(bytes.NewReader(b)); err == nil {
-			b, err = io.ReadAll(r)
+		var z io.Reader
+		if z, err = gzip.NewReader(bytes.NewReader(b)); err == nil {
+			b, err = io.ReadAll(z)
 		}
 	}
 	if err != nil {
@@ -43,9 +67,9 @@ func Read(t testing.TB, name string) []byte {
 }
 
 // Copy returns the path of a writable copy of a file or directory.
-func Copy(t testing.TB, name string) string {
+func (r Release) Copy(t testing.TB, name string) string {
 	t.Helper()
-	root, dir := path.Join("testdata", Commit), t.TempDir()
+	root, dir := r.path(""), t.TempDir()
 	err := fs.WalkDir(files, path.Join(root, name), func(p string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return err
@@ -54,7 +78,7 @@ func Copy(t testing.TB, name string) string {
 		if d.IsDir() {
 			return os.MkdirAll(filepath.Join(dir, p), 0o700)
 		}
-		return os.WriteFile(filepath.Join(dir, strings.TrimSuffix(p, packed)), Read(t, p), 0o600)
+		return os.WriteFile(filepath.Join(dir, strings.TrimSuffix(p, packed)), r.Read(t, p), 0o600)
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -62,12 +86,18 @@ func Copy(t testing.TB, name string) string {
 	return filepath.Join(dir, name)
 }
 
-// Keeps fails the test for each line of a file that is not in today.
+// Keeps fails the test for each line of a file, in any release that has it, that is not in today.
 func Keeps(t testing.TB, name string, today []string) {
 	t.Helper()
-	for line := range strings.SplitSeq(strings.TrimSpace(string(Read(t, name))), "\n") {
-		if !slices.Contains(today, line) {
-			t.Errorf("%s: %q was released and is gone; add, never rename or remove", name, line)
+	having := slices.DeleteFunc(slices.Clone(all), func(r Release) bool { return !r.Has(name) })
+	if len(having) == 0 {
+		t.Fatalf("no release has %s", name)
+	}
+	for _, r := range having {
+		for line := range strings.SplitSeq(strings.TrimSpace(string(r.Read(t, name))), "\n") {
+			if !slices.Contains(today, line) {
+				t.Errorf("%s: %q was released in %s and is gone; add, never rename or remove", name, line, r)
+			}
 		}
 	}
 }
