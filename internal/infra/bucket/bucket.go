@@ -77,6 +77,8 @@ func (o Options) parse() (*url.URL, error) {
 	case u.Scheme == "file" && u.Host == "" && path.IsAbs(u.Path):
 	case u.Scheme == "s3" && u.Port() != "":
 		return nil, fmt.Errorf("bucket URL %q names a server: use s3://bucket/prefix and set the endpoint separately", o.URL)
+	case u.Scheme == "s3" && strings.HasSuffix(u.Host, "--x-s3"):
+		return nil, fmt.Errorf("%s is an S3 directory bucket, which does not list keys in order: use a general purpose bucket", u.Host)
 	case u.Scheme == "s3" && u.Host != "":
 	default:
 		return nil, fmt.Errorf("invalid bucket URL %q: %s", o.URL, forms)

@@ -110,7 +110,7 @@ func TestS3BehindUnreliableTLSProxy(t *testing.T) {
 
 func TestInvalidOptions(t *testing.T) {
 	for _, o := range []bucket.Options{
-		{}, {URL: "backups"}, {URL: "file://relative/path"}, {URL: "s3://"}, {URL: "gs://b"}, {URL: "s3://host:9000/b"},
+		{}, {URL: "backups"}, {URL: "file://relative/path"}, {URL: "s3://"}, {URL: "gs://b"}, {URL: "s3://host:9000/b"}, {URL: "s3://b--usw2-az1--x-s3/pg"},
 		{URL: "s3://id:SECRET@b"}, {URL: "s3://id:SECRET/x@b"}, {URL: "s3://b?key=SECRET"}, {URL: "s3://b", Endpoint: "host:9000"},
 	} {
 		if err := o.Validate(); err == nil || strings.Contains(err.Error(), "SECRET") {

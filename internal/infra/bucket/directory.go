@@ -24,6 +24,10 @@ const (
 	abandonedAfter = 24 * time.Hour
 )
 
+var errUnmounted = fmt.Errorf("%w: check the path, or create or mount the directory", ErrNoBucket)
+
+func unchanged(err error) error { return err }
+
 func (d directory) URL() string { return "file://" + strings.TrimSuffix(string(d), "/") }
 
 // do runs op in the bucket's directory and classifies its error.
@@ -33,7 +37,7 @@ func (d directory) do(ctx context.Context, verb, key string, op func(*os.Root) e
 	}
 	root, err := os.OpenRoot(string(d))
 	if errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("%s: %w: check the path, or create or mount the directory", d.URL(), ErrNoBucket)
+		return fmt.Errorf("%s: %w", d.URL(), errUnmounted)
 	}
 	if err == nil {
 		err = errors.Join(op(root), root.Close())
@@ -130,16 +134,56 @@ func (d directory) Get(ctx context.Context, key string) (body io.ReadCloser, err
 	if err := checkKeys(key); err != nil {
 		return nil, err
 	}
+	f, err := persist(ctx, unchanged, func() (*os.File, error) { return d.open(ctx, key) })
+	if err != nil {
+		return nil, err
+	}
+	return &fileReader{ctx: ctx, from: d, key: key, file: f}, nil
+}
+
+func (d directory) open(ctx context.Context, key string) (f *os.File, err error) {
 	err = d.do(ctx, "read", key, func(root *os.Root) error {
-		if body, err = root.Open(key); errors.Is(err, fs.ErrNotExist) {
+		if f, err = root.Open(key); errors.Is(err, fs.ErrNotExist) {
 			return ErrNotFound
 		}
 		return err
 	})
-	return body, err
+	return f, err
 }
 
-func (d directory) List(ctx context.Context, prefix, after string) (objects []Object, err error) {
+// fileReader is an object's body. It opens the file again after a network file system failed.
+type fileReader struct {
+	ctx    context.Context
+	from   directory
+	key    string
+	file   *os.File
+	offset int64
+}
+
+func (r *fileReader) Read(p []byte) (int, error) {
+	failed := false
+	n, err := persist(r.ctx, unchanged, func() (int, error) {
+		if failed {
+			f, err := r.from.open(r.ctx, r.key)
+			if err != nil {
+				return 0, err
+			}
+			_, r.file = r.file.Close(), f
+		}
+		failed = true
+		return r.file.ReadAt(p, r.offset)
+	})
+	r.offset += int64(n)
+	return n, err
+}
+
+func (r *fileReader) Close() error { return r.file.Close() }
+
+func (d directory) List(ctx context.Context, prefix, after string) ([]Object, error) {
+	return persist(ctx, unchanged, func() ([]Object, error) { return d.list(ctx, prefix, after) })
+}
+
+func (d directory) list(ctx context.Context, prefix, after string) (objects []Object, err error) {
 	err = d.do(ctx, "list", prefix, func(root *os.Root) error {
 		start := path.Dir(prefix)
 		return fs.WalkDir(root.FS(), start, func(key string, e fs.DirEntry, err error) error {

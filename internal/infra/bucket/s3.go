@@ -21,6 +21,8 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/aws/smithy-go"
 	"github.com/aws/smithy-go/logging"
+	"github.com/aws/smithy-go/middleware"
+	smithyhttp "github.com/aws/smithy-go/transport/http"
 	"golang.org/x/sync/errgroup"
 )
 
@@ -46,7 +48,7 @@ func openS3(ctx context.Context, name string, o Options) (*s3Bucket, error) {
 		if err != nil {
 			return nil, fmt.Errorf("read the S3 CA file: %w", err)
 		}
-		load = append(load, config.WithCustomCABundle(bytes.NewReader(certs)))
+		load = append(load, func(l *config.LoadOptions) error { l.CustomCABundle = bytes.NewReader(certs); return nil }) // read by each load
 	}
 	if o.CredentialsFile != "" {
 		if _, err := os.ReadFile(o.CredentialsFile); err != nil { // the SDK would ignore it
@@ -55,11 +57,12 @@ func openS3(ctx context.Context, name string, o Options) (*s3Bucket, error) {
 		load = append(load, config.WithSharedCredentialsFiles([]string{o.CredentialsFile}),
 			config.WithSharedConfigProfile(cmp.Or(o.Profile, "default")))
 	}
-	cfg, err := config.LoadDefaultConfig(ctx, load...)
+	creds := &credentials{load: func(ctx context.Context) (aws.Config, error) { return config.LoadDefaultConfig(ctx, load...) }}
+	cfg, err := creds.load(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("load the S3 configuration: %w", err)
 	}
-	cfg.Credentials = explainedCredentials{cfg.Credentials}
+	creds.provider, cfg.Credentials = cfg.Credentials, creds
 	return &s3Bucket{name: name, client: s3.NewFromConfig(cfg, o.configureClient)}, nil
 }
 
@@ -75,8 +78,11 @@ func (o Options) configureClient(c *s3.Options) {
 	c.RequestChecksumCalculation = aws.RequestChecksumCalculationWhenRequired
 	c.ResponseChecksumValidation = aws.ResponseChecksumValidationWhenRequired
 	c.ContinueHeaderThresholdBytes = -1
+	c.APIOptions = append(c.APIOptions, unsignAcceptEncoding)
 	c.Retryer = retry.NewStandard(func(r *retry.StandardOptions) {
 		r.MaxAttempts, r.RateLimiter = maxAttempts, ratelimit.None
+		r.Retryables = append(r.Retryables, retry.RetryableErrorCode{Codes: map[string]struct{}{"ExpiredToken": {}}}, // with renewed credentials
+			retry.RetryableHTTPStatusCode{Codes: map[int]struct{}{http.StatusTooManyRequests: {}}})
 		r.Backoff = retry.BackoffDelayerFunc(func(attempt int, _ error) (time.Duration, error) {
 			return 100 * time.Millisecond << attempt, nil
 		})
@@ -88,21 +94,21 @@ func (o Options) configureClient(c *s3.Options) {
 	}
 }
 
-// explainedCredentials says where credentials go when the SDK finds none.
-type explainedCredentials struct{ aws.CredentialsProvider }
-
-func (p explainedCredentials) Retrieve(ctx context.Context) (aws.Credentials, error) {
-	c, err := p.CredentialsProvider.Retrieve(ctx)
-	if err != nil && ctx.Err() == nil {
-		err = &credentialsError{err}
+// unsignAcceptEncoding keeps that header out of the signature, because Google Cloud Storage
+// rewrites it. It is still sent: otherwise Go would ask for gzip and decompress what it gets.
+func unsignAcceptEncoding(stack *middleware.Stack) error {
+	const signing, header = "Signing", "Accept-Encoding"
+	step := func(name string, change func(http.Header)) middleware.FinalizeMiddleware {
+		return middleware.FinalizeMiddlewareFunc(name, func(ctx context.Context, in middleware.FinalizeInput, next middleware.FinalizeHandler) (middleware.FinalizeOutput, middleware.Metadata, error) {
+			if r, ok := in.Request.(*smithyhttp.Request); ok {
+				change(r.Header)
+			}
+			return next.HandleFinalize(ctx, in)
+		})
 	}
-	return c, err
-}
-
-type credentialsError struct{ cause error }
-
-func (e *credentialsError) Error() string {
-	return fmt.Sprintf("no S3 credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or name a credentials file (%v)", e.cause)
+	return errors.Join(
+		stack.Finalize.Insert(step("RemoveAcceptEncoding", func(h http.Header) { h.Del(header) }), signing, middleware.Before),
+		stack.Finalize.Insert(step("RestoreAcceptEncoding", func(h http.Header) { h.Set(header, "identity") }), signing, middleware.After))
 }
 
 func dial(ctx context.Context, network, address string) (net.Conn, error) {
@@ -128,6 +134,10 @@ func (c stallConn) Write(p []byte) (int, error) {
 
 func (b *s3Bucket) URL() string { return "s3://" + b.name }
 
+func (b *s3Bucket) explainer(verb, key string) func(error) error {
+	return func(err error) error { return b.explain(verb, key, err) }
+}
+
 // explain classifies an SDK error and removes the layers that tell users nothing.
 func (b *s3Bucket) explain(verb, key string, err error) error {
 	if err == nil {
@@ -142,6 +152,8 @@ func (b *s3Bucket) explain(verb, key string, err error) error {
 			return fmt.Errorf("%s: %w: check its name and the endpoint, or create it", b.URL(), ErrNoBucket)
 		case code == "PermanentRedirect" || code == "AuthorizationHeaderMalformed":
 			err = fmt.Errorf("check the region: %w", api)
+		case code == "ExpiredToken":
+			err = fmt.Errorf("%w (%s): renew the S3 session token", ErrDenied, code)
 		case code == "XAdminUserNotFound", // versitygw, for an unknown key
 			code != "RequestTimeTooSkewed" && response != nil && response.HTTPStatusCode() == http.StatusForbidden:
 			err = fmt.Errorf("%w (%s): check the S3 credentials and the bucket's policy", ErrDenied, code)
@@ -163,9 +175,9 @@ func (b *s3Bucket) List(ctx context.Context, prefix, after string) ([]Object, er
 	}
 	var objects []Object
 	for pages := s3.NewListObjectsV2Paginator(b.client, in); pages.HasMorePages(); {
-		page, err := pages.NextPage(ctx)
+		page, err := persist(ctx, b.explainer("list", prefix), func() (*s3.ListObjectsV2Output, error) { return pages.NextPage(ctx) })
 		if err != nil {
-			return nil, b.explain("list", prefix, err)
+			return nil, err
 		}
 		for _, o := range page.Contents {
 			if key := aws.ToString(o.Key); !strings.HasSuffix(key, "/") { // a console's folder marker
@@ -186,8 +198,10 @@ func (b *s3Bucket) Delete(ctx context.Context, keys ...string) error {
 	g.SetLimit(deleteWorkers)
 	for _, key := range keys {
 		g.Go(func() error {
-			_, err := b.client.DeleteObject(ctx, &s3.DeleteObjectInput{Bucket: &b.name, Key: &key})
-			if err = b.explain("delete", key, err); !errors.Is(err, ErrNotFound) {
+			_, err := persist(ctx, b.explainer("delete", key), func() (*s3.DeleteObjectOutput, error) {
+				return b.client.DeleteObject(ctx, &s3.DeleteObjectInput{Bucket: &b.name, Key: &key})
+			})
+			if !errors.Is(err, ErrNotFound) {
 				return err
 			}
 			return nil

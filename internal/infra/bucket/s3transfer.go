@@ -38,21 +38,27 @@ func (b *s3Bucket) Put(ctx context.Context, key string, body io.Reader) error {
 		return err
 	}
 	if len(first) == partSize {
-		return b.explain("write", key, b.putMultipart(ctx, key, first, body))
+		return b.putMultipart(ctx, key, first, body)
 	}
-	_, err = b.client.PutObject(ctx, &s3.PutObjectInput{Bucket: &b.name, Key: &key, Body: bytes.NewReader(first), ContentMD5: contentMD5(first)})
-	return b.explain("write", key, err)
+	_, err = persist(ctx, b.explainer("write", key), func() (*s3.PutObjectOutput, error) {
+		return b.client.PutObject(ctx, &s3.PutObjectInput{Bucket: &b.name, Key: &key, Body: bytes.NewReader(first), ContentMD5: contentMD5(first)})
+	})
+	return err
 }
 
 func (b *s3Bucket) putMultipart(ctx context.Context, key string, first []byte, rest io.Reader) error {
-	upload, err := b.client.CreateMultipartUpload(ctx, &s3.CreateMultipartUploadInput{Bucket: &b.name, Key: &key})
+	upload, err := persist(ctx, b.explainer("write", key), func() (*s3.CreateMultipartUploadOutput, error) {
+		return b.client.CreateMultipartUpload(ctx, &s3.CreateMultipartUploadInput{Bucket: &b.name, Key: &key})
+	})
 	if err != nil {
 		return err
 	}
 	parts, err := b.putParts(ctx, key, upload.UploadId, first, rest)
 	if err == nil {
-		_, err = b.client.CompleteMultipartUpload(ctx, &s3.CompleteMultipartUploadInput{
-			Bucket: &b.name, Key: &key, UploadId: upload.UploadId, MultipartUpload: &types.CompletedMultipartUpload{Parts: parts},
+		_, err = persist(ctx, b.explainer("write", key), func() (*s3.CompleteMultipartUploadOutput, error) {
+			return b.client.CompleteMultipartUpload(ctx, &s3.CompleteMultipartUploadInput{
+				Bucket: &b.name, Key: &key, UploadId: upload.UploadId, MultipartUpload: &types.CompletedMultipartUpload{Parts: parts},
+			})
 		})
 	}
 	if err != nil {
@@ -72,8 +78,10 @@ func (b *s3Bucket) putParts(ctx context.Context, key string, id *string, next []
 		data, part := next, types.CompletedPart{PartNumber: aws.Int32(int32(len(parts) + 1)), ETag: new(string)}
 		parts = append(parts, part)
 		g.Go(func() error {
-			out, err := b.client.UploadPart(ctx, &s3.UploadPartInput{
-				Bucket: &b.name, Key: &key, UploadId: id, PartNumber: part.PartNumber, Body: bytes.NewReader(data), ContentMD5: contentMD5(data),
+			out, err := persist(ctx, b.explainer("write", key), func() (*s3.UploadPartOutput, error) {
+				return b.client.UploadPart(ctx, &s3.UploadPartInput{
+					Bucket: &b.name, Key: &key, UploadId: id, PartNumber: part.PartNumber, Body: bytes.NewReader(data), ContentMD5: contentMD5(data),
+				})
 			})
 			if err == nil {
 				*part.ETag = aws.ToString(out.ETag)
@@ -91,9 +99,11 @@ func (b *s3Bucket) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 	if err := checkKeys(key); err != nil {
 		return nil, err
 	}
-	out, err := b.client.GetObject(ctx, &s3.GetObjectInput{Bucket: &b.name, Key: &key})
+	out, err := persist(ctx, b.explainer("read", key), func() (*s3.GetObjectOutput, error) {
+		return b.client.GetObject(ctx, &s3.GetObjectInput{Bucket: &b.name, Key: &key})
+	})
 	if err != nil {
-		return nil, b.explain("read", key, err)
+		return nil, err
 	}
 	return &download{ctx: ctx, from: b, key: key, etag: out.ETag, body: out.Body}, nil
 }
@@ -106,22 +116,40 @@ type download struct {
 	etag   *string
 	body   io.ReadCloser
 	offset int64
+	broken error // why body ended early
 }
 
+var errCutShort = errors.New("the download was cut short")
+
 func (d *download) Read(p []byte) (int, error) {
-	for attempt := 1; ; attempt++ {
-		n, err := d.body.Read(p)
-		d.offset += int64(n)
-		if err == nil || err == io.EOF { //nolint:errorlint // only a bare EOF is the end of the object
+	if d.broken == nil {
+		if n, err := d.read(p); n > 0 || d.broken == nil {
 			return n, err
 		}
-		if attempt < maxAttempts {
-			err = d.resume()
-		}
-		if n > 0 || err != nil {
-			return n, d.from.explain("read", d.key, err)
-		}
 	}
+	var end error
+	n, err := persist(d.ctx, d.from.explainer("read", d.key), func() (n int, err error) {
+		for range maxAttempts {
+			if err := d.resume(); err != nil {
+				return 0, err
+			}
+			if n, end = d.read(p); n > 0 || d.broken == nil {
+				return n, nil
+			}
+		}
+		return 0, fmt.Errorf("%w: %v", errCutShort, d.broken)
+	})
+	return n, cmp.Or(err, end)
+}
+
+// read returns no error but io.EOF, and records any other in d.broken.
+func (d *download) read(p []byte) (n int, err error) {
+	n, d.broken = d.body.Read(p)
+	d.offset += int64(n)
+	if d.broken == io.EOF { //nolint:errorlint // only a bare EOF is the end of the object
+		d.broken, err = nil, io.EOF
+	}
+	return n, err
 }
 
 func (d *download) resume() error {

@@ -1,0 +1,165 @@
+package s3test
+
+import (
+	"fmt"
+	"io"
+	"log"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+)
+
+// Behaviour is what hosted stores document and the local server lacks. The zero value passes
+// every request on.
+type Behaviour struct {
+	// RewriteAcceptEncoding changes that header before the signature is checked, as Google
+	// Cloud Storage does.
+	RewriteAcceptEncoding bool
+	// ReorderWrites lets the earlier of two writes of a key within one second win, as
+	// Backblaze B2 may.
+	ReorderWrites bool
+	// MaxDeleteMarkers, if positive, times out a listing that passes more deleted keys. A
+	// versioned bucket keeps a marker for each, and slows down with their number.
+	MaxDeleteMarkers int
+	// ExpiredToken is a session token that is answered with ExpiredToken.
+	ExpiredToken string
+	// SlowDown selects the requests that are answered with 503 SlowDown.
+	SlowDown func(*http.Request) bool
+	// Down resets every connection, and those of running downloads.
+	Down bool
+}
+
+// Hosted is a proxy that makes a Server behave like a hosted store.
+type Hosted struct {
+	Endpoint string
+
+	server *Server
+	proxy  *httputil.ReverseProxy
+
+	mu        sync.Mutex
+	behaviour Behaviour
+	written   map[string]time.Time
+	deleted   map[string]bool
+	sent      int64
+}
+
+// Hosted starts a proxy on loopback. It ends with the test.
+func (s *Server) Hosted(t testing.TB, b Behaviour) *Hosted {
+	backend, err := url.Parse(s.Endpoint)
+	check(t, err)
+	h := &Hosted{server: s, behaviour: b, written: map[string]time.Time{}, deleted: map[string]bool{}}
+	h.proxy = &httputil.ReverseProxy{
+		Rewrite:        func(r *httputil.ProxyRequest) { r.Out.URL.Scheme, r.Out.URL.Host = backend.Scheme, backend.Host },
+		ModifyResponse: func(r *http.Response) error { r.Body = hostedBody{r.Body, h}; return nil },
+		ErrorLog:       log.New(io.Discard, "", 0),
+	}
+	front := httptest.NewServer(h)
+	t.Cleanup(func() { front.CloseClientConnections(); front.Close() })
+	h.Endpoint = front.URL
+	return h
+}
+
+// Options locates a prefix in the bucket, through the proxy.
+func (h *Hosted) Options(prefix string) bucket.Options {
+	o := h.server.Options(prefix)
+	o.Endpoint = h.Endpoint
+	return o
+}
+
+// Change edits the behaviour for later requests.
+func (h *Hosted) Change(edit func(*Behaviour)) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	edit(&h.behaviour)
+}
+
+// Sent returns the bytes of all response bodies so far.
+func (h *Hosted) Sent() int64 {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.sent
+}
+
+func (h *Hosted) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	switch status, code := h.judge(r); status {
+	case 0:
+		h.proxy.ServeHTTP(w, r)
+	case statusReset:
+		panic(http.ErrAbortHandler)
+	default:
+		_, _ = io.Copy(io.Discard, r.Body)
+		if w.WriteHeader(status); code != "" {
+			fmt.Fprintf(w, "<Error><Code>%s</Code><Message>injected by the test</Message></Error>", code)
+		}
+	}
+}
+
+const statusReset = -1
+
+// judge returns the proxy's own answer, or 0 to pass the request on.
+func (h *Hosted) judge(r *http.Request) (status int, code string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	b, query := h.behaviour, r.URL.Query()
+	key := strings.TrimPrefix(r.URL.Path, "/"+Bucket+"/")
+	if b.RewriteAcceptEncoding {
+		r.Header.Set("Accept-Encoding", r.Header.Get("Accept-Encoding")+",gzip(gfe)")
+	}
+	switch {
+	case b.Down:
+		return statusReset, ""
+	case b.SlowDown != nil && b.SlowDown(r):
+		return http.StatusServiceUnavailable, "SlowDown"
+	case b.ExpiredToken != "" && r.Header.Get("X-Amz-Security-Token") == b.ExpiredToken:
+		return http.StatusBadRequest, "ExpiredToken"
+	case r.Header.Get("If-None-Match") != "": // Backblaze B2 has no conditional writes
+		return http.StatusNotImplemented, "NotImplemented"
+	case query.Has("list-type"):
+		if b.MaxDeleteMarkers > 0 && h.markers(query.Get("prefix"), query.Get("start-after")) > b.MaxDeleteMarkers {
+			return http.StatusGatewayTimeout, "GatewayTimeout"
+		}
+	case query.Has("uploadId"):
+	case r.Method == http.MethodDelete:
+		h.deleted[key] = true
+		delete(h.written, key)
+	case r.Method == http.MethodPut:
+		if b.ReorderWrites && time.Since(h.written[key]) < time.Second {
+			return http.StatusOK, ""
+		}
+		h.written[key] = time.Now()
+		delete(h.deleted, key)
+	}
+	return 0, ""
+}
+
+func (h *Hosted) markers(prefix, after string) (n int) {
+	for key := range h.deleted {
+		if strings.HasPrefix(key, prefix) && key > after {
+			n++
+		}
+	}
+	return n
+}
+
+type hostedBody struct {
+	io.ReadCloser
+	from *Hosted
+}
+
+func (b hostedBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	b.from.mu.Lock()
+	defer b.from.mu.Unlock()
+	if b.from.behaviour.Down {
+		return 0, io.ErrUnexpectedEOF
+	}
+	b.from.sent += int64(n)
+	return n, err
+}
