@@ -15,8 +15,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
@@ -39,7 +39,7 @@ func newBackupCreateCmd(env Env) *cobra.Command {
 		Args:    wantArgs(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx := cmd.Context()
-			var s node.Status
+			var s api.Status
 			if err := f.call(ctx, env, http.MethodGet, "/status", nil, &s); err != nil {
 				return err
 			} else if s.Open && s.Archive.URL == "" {
@@ -69,7 +69,7 @@ func tellPrimary(ctx context.Context, c *config.Node, op backup.Op) error {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
 	var out backup.Response
-	err := admin.Client{Socket: node.AdminSocket(c.Run)}.Call(ctx, http.MethodPost, backup.Path, backup.Request{Op: op}, &out)
+	err := admin.Client{Socket: api.AdminSocket(c.Run)}.Call(ctx, http.MethodPost, backup.Path, backup.Request{Op: op}, &out)
 	if err == nil && out.Error != "" {
 		return errors.New(out.Error)
 	}

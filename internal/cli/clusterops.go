@@ -13,8 +13,8 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 // onAgent makes cmd call run with the local agent's client and print the result.
@@ -44,7 +44,7 @@ func onAgent(env Env, cmd *cobra.Command, run func(ctx context.Context, c admin.
 }
 
 // confirmStep runs a check and asks for confirmation if it returns a warning.
-func confirmStep(ctx context.Context, env Env, c admin.Client, q node.ClusterRequest, yes bool) error {
+func confirmStep(ctx context.Context, env Env, c admin.Client, q api.ClusterRequest, yes bool) error {
 	warning, err := c.Step(ctx, q)
 	if err != nil || warning == "" {
 		return adminError(err)
@@ -52,7 +52,7 @@ func confirmStep(ctx context.Context, env Env, c admin.Client, q node.ClusterReq
 	return confirm(env, yes, warning)
 }
 
-func memberNames(s node.Status, match func(node.Member) bool) (names []string) {
+func memberNames(s api.Status, match func(api.Member) bool) (names []string) {
 	for _, m := range s.Members {
 		if match(m) {
 			names = append(names, m.Node)
@@ -73,7 +73,7 @@ func newClusterLeaveCmd(env Env) *cobra.Command {
 	return onAgent(env, cmd, func(ctx context.Context, c admin.Client, args []string) (string, error) {
 		name := args[0]
 		s, err := c.Status(ctx)
-		switch all := memberNames(s, func(node.Member) bool { return true }); {
+		switch all := memberNames(s, func(api.Member) bool { return true }); {
 		case err != nil:
 			return "", adminError(err)
 		case slices.Contains(s.Removed, name):
@@ -81,7 +81,7 @@ func newClusterLeaveCmd(env Env) *cobra.Command {
 		case !slices.Contains(all, name):
 			return "", fmt.Errorf("%s is not a member of cluster %s (members: %s)", name, s.Cluster, strings.Join(all, ", "))
 		}
-		if err := confirmStep(ctx, env, c, node.ClusterRequest{Step: node.StepCheckLeave, Node: cluster.NodeID(name)}, *yes); err != nil {
+		if err := confirmStep(ctx, env, c, api.ClusterRequest{Step: api.StepCheckLeave, Node: cluster.NodeID(name)}, *yes); err != nil {
 			return "", err
 		}
 		err = c.Leave(ctx, name, func(line string) { fmt.Fprintln(env.Stdout, line) })
@@ -90,7 +90,7 @@ func newClusterLeaveCmd(env Env) *cobra.Command {
 }
 
 func newClusterSetCmd(env Env) *cobra.Command {
-	var q node.ClusterRequest
+	var q api.ClusterRequest
 	cmd := &cobra.Command{
 		Use: "set [--mode MODE] [--k N] [--cross-zone]", Short: "Change the replication mode or the number of acknowledgements",
 		Long: "Change synchronous replication for the whole cluster, without a restart. The values in node.yaml\n" +
@@ -111,7 +111,7 @@ func newClusterSetCmd(env Env) *cobra.Command {
 		switch {
 		case cmd.Flags().Changed("k") && q.K < 1:
 			return fmt.Errorf("--k %d: use 1 or more", q.K)
-		case q == node.ClusterRequest{}:
+		case q == api.ClusterRequest{}:
 			return errors.New("nothing to change: give --mode, --k or --cross-zone; `holdfast status` shows the current values")
 		}
 		return nil
@@ -147,7 +147,7 @@ func newClusterStopCmd(env Env) *cobra.Command {
 		}
 		s, err := c.StopCluster(ctx)
 		text := fmt.Sprintf("Stopped cluster %s. Start it with `holdfast cluster start`.", s.Cluster)
-		if away := memberNames(s, func(m node.Member) bool { return m.Fenced && !m.Answers }); len(away) > 0 {
+		if away := memberNames(s, func(m api.Member) bool { return m.Fenced && !m.Answers }); len(away) > 0 {
 			text += "\nUnreachable, so Postgres may run until the agent reconnects: " + strings.Join(away, ", ") + "."
 		}
 		return text, adminError(err)
@@ -163,7 +163,7 @@ func newClusterStartCmd(env Env) *cobra.Command {
 	}, func(ctx context.Context, c admin.Client, _ []string) (string, error) {
 		s, err := c.StartCluster(ctx)
 		text := fmt.Sprintf("Cluster %s is accepting writes on %s.", s.Cluster, s.Primary)
-		for _, name := range memberNames(s, func(m node.Member) bool { return m.Fenced }) {
+		for _, name := range memberNames(s, func(m api.Member) bool { return m.Fenced }) {
 			text += fmt.Sprintf("\n%s stays fenced until `holdfast unfence %[1]s`.", name)
 		}
 		return text, adminError(err)
@@ -180,7 +180,7 @@ func newClusterRecoverCmd(env Env) *cobra.Command {
 	}
 	yes := cmd.Flags().Bool("yes", false, "do not ask for confirmation")
 	return onAgent(env, cmd, func(ctx context.Context, c admin.Client, _ []string) (string, error) {
-		if err := confirmStep(ctx, env, c, node.ClusterRequest{Step: node.StepCheckRecover}, *yes); err != nil {
+		if err := confirmStep(ctx, env, c, api.ClusterRequest{Step: api.StepCheckRecover}, *yes); err != nil {
 			return "", err
 		}
 		s, err := c.Recover(ctx)

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 )
 
@@ -23,7 +23,7 @@ func newConfigReloadCmd(env Env) *cobra.Command {
 		Example: "  holdfast config reload",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			var r node.Reload
+			var r api.Reload
 			if err := f.call(cmd.Context(), env, http.MethodPost, "/reload", nil, &r); err != nil {
 				return err
 			}

@@ -13,8 +13,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/pgsettings"
 )
@@ -45,7 +45,7 @@ func newConfigUnsetCmd(env Env) *cobra.Command {
 
 func withSettingsChange(env Env, cmd *cobra.Command, parse func(args, rules []string) (pgsettings.Change, error)) *cobra.Command {
 	var f finder
-	var q node.SettingsRequest
+	var q api.SettingsRequest
 	var rules []string
 	f.flags(cmd)
 	cmd.Flags().StringArrayVar(&rules, "hba", nil, "a line of pg_hba.conf; repeatable")
@@ -76,7 +76,7 @@ func newConfigListCmd(env Env) *cobra.Command {
 		Example: "  holdfast config list\n  holdfast config list --json | jq .settings",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			r, err := requestSettings(cmd.Context(), env, &f, node.SettingsRequest{})
+			r, err := requestSettings(cmd.Context(), env, &f, api.SettingsRequest{})
 			if err != nil {
 				return err
 			}
@@ -94,16 +94,16 @@ func newConfigListCmd(env Env) *cobra.Command {
 	return cmd
 }
 
-func requestSettings(ctx context.Context, env Env, f *finder, q node.SettingsRequest) (node.SettingsReply, error) {
+func requestSettings(ctx context.Context, env Env, f *finder, q api.SettingsRequest) (api.SettingsReply, error) {
 	socket, err := f.where(env)
 	if err != nil {
-		return node.SettingsReply{}, err
+		return api.SettingsReply{}, err
 	}
 	r, err := admin.Client{Socket: socket}.Settings(ctx, q)
 	return r, adminError(err)
 }
 
-func renderSettingsChange(q node.SettingsRequest, r node.SettingsReply) string {
+func renderSettingsChange(q api.SettingsRequest, r api.SettingsReply) string {
 	if !r.Changed {
 		return "Already set; nothing changed.\n"
 	}
@@ -142,7 +142,7 @@ func (t *memberRows) add(member string, cells ...string) {
 	*t = append(*t, append(cells, member))
 }
 
-func renderSettings(l node.SettingsList) string {
+func renderSettings(l api.SettingsList) string {
 	settings, rules := memberRows{{"SETTING", "VALUE", "SOURCE", "MEMBERS"}}, memberRows{{"PG_HBA RULE", "SOURCE", "MEMBERS"}}
 	add := func(member, source string, values map[string]string, hba []string) {
 		for name, value := range values {
@@ -163,7 +163,7 @@ func renderSettings(l node.SettingsList) string {
 	return columns(settings) + "\n" + columns(rules) + "\nOn each member, the first row that applies wins.\n" + memberSettingsNotes(l.Members)
 }
 
-func memberSettingsNotes(members []node.MemberReply) string {
+func memberSettingsNotes(members []api.MemberReply) string {
 	var notes settingsNotes
 	var errs []string
 	for _, m := range members {

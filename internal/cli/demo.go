@@ -16,7 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/localcluster"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 )
@@ -172,7 +172,7 @@ func watchClusterDemo(ctx context.Context, c *localcluster.Cluster, say *progres
 }
 
 // demoLine is a cluster in one line.
-func demoLine(s node.Status) string {
+func demoLine(s api.Status) string {
 	line := fmt.Sprintf("epoch %d: primary %s, ", s.Epoch, s.Primary)
 	switch {
 	case s.Electing:

@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/membership"
 	"github.com/holdfast-db/holdfast/internal/postgres/dsn"
 )
@@ -64,13 +64,13 @@ func newDSNCmd(env Env) *cobra.Command {
 // dsnHosts asks the agent who is there and who leads; without one, the
 // configuration says who there is.
 func dsnHosts(cmd *cobra.Command, env Env, f *finder) ([]dsn.Host, error) {
-	var s node.Status
+	var s api.Status
 	err := f.call(cmd.Context(), env, http.MethodGet, "/status", nil, &s)
 	var hosts []dsn.Host
 	if err == nil {
 		for _, m := range s.Members {
 			if m.Postgres != "" {
-				hosts = append(hosts, dsn.Host{Name: m.Node, Address: m.Postgres, Reader: m.Role == node.RoleReader, Primary: s.Known && m.Node == s.Primary})
+				hosts = append(hosts, dsn.Host{Name: m.Node, Address: m.Postgres, Reader: m.Role == api.RoleReader, Primary: s.Known && m.Node == s.Primary})
 			}
 		}
 		return hosts, nil

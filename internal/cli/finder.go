@@ -12,8 +12,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 // finder is how a command finds the agent on this host.
@@ -30,7 +30,7 @@ func (f *finder) where(env Env) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		return node.AdminSocket(c.Run), nil
+		return api.AdminSocket(c.Run), nil
 	}
 	found, err := filepath.Glob("/run/holdfast/*/admin.sock")
 	switch {
@@ -68,10 +68,10 @@ func (f *finder) call(ctx context.Context, env Env, method, path string, in, out
 }
 
 // order sends an admin command to the agent on this host.
-func order(ctx context.Context, env Env, f *finder, c cluster.Command) (node.Reply, error) {
+func order(ctx context.Context, env Env, f *finder, c cluster.Command) (api.Reply, error) {
 	socket, err := f.where(env)
 	if err != nil {
-		return node.Reply{}, err
+		return api.Reply{}, err
 	}
 	r, err := admin.Client{Socket: socket}.Command(ctx, c)
 	return r, adminError(err)

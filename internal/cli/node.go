@@ -23,6 +23,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/sdnotify"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 )
@@ -201,7 +202,7 @@ func checkPorts(ctx context.Context, c *config.Node) (problems []error) {
 // agentRuns says whether an agent with this configuration's runtime directory answers.
 func agentRuns(ctx context.Context, c *config.Node) bool {
 	d := net.Dialer{Timeout: time.Second}
-	conn, err := d.DialContext(ctx, "unix", node.AdminSocket(c.Run))
+	conn, err := d.DialContext(ctx, "unix", api.AdminSocket(c.Run))
 	if err == nil {
 		_ = conn.Close()
 	}

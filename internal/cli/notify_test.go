@@ -20,6 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/clustergen"
 	"github.com/holdfast-db/holdfast/internal/node/localcluster"
 	"github.com/holdfast-db/holdfast/internal/node/sdnotify"
@@ -162,7 +163,7 @@ func TestWatchdog(t *testing.T) {
 	}
 	f := finder{config: file}
 	for end := time.Now().Add(time.Minute); ; {
-		var s node.Status
+		var s api.Status
 		if err := f.call(ctx, env, http.MethodGet, "/status", nil, &s); err == nil && s.Open {
 			break
 		} else if time.Now().After(end) {
@@ -173,7 +174,7 @@ func TestWatchdog(t *testing.T) {
 
 	h.on.Store(true)
 	go func() { // the register is written, the loop says so, and hangs
-		var r node.Reply
+		var r api.Reply
 		_ = f.call(ctx, env, http.MethodPost, "/command", cluster.Command{Kind: cluster.Pause}, &r)
 	}()
 	deadline := time.Now().Add(30 * time.Second)

@@ -15,13 +15,13 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 func orderCmds(env Env) []*cobra.Command {
-	simple := func(use, short, long string, kind cluster.CommandKind, done string, await ...func(node.Status, string) (string, error)) *cobra.Command {
+	simple := func(use, short, long string, kind cluster.CommandKind, done string, await ...func(api.Status, string) (string, error)) *cobra.Command {
 		var f finder
 		example := "  holdfast " + strings.ReplaceAll(use, "NODE", "b")
 		needsNode := strings.Contains(use, "NODE")
@@ -91,8 +91,8 @@ func orderCmds(env Env) []*cobra.Command {
 
 // before is the cluster before an order, which is for the node that args names, if
 // any: a member.
-func before(ctx context.Context, env Env, f *finder, c *cluster.Command, args []string) (node.Status, error) {
-	var s node.Status
+func before(ctx context.Context, env Env, f *finder, c *cluster.Command, args []string) (api.Status, error) {
+	var s api.Status
 	if err := f.call(ctx, env, http.MethodGet, "/status", nil, &s); err != nil || len(args) == 0 {
 		return s, err
 	}
@@ -108,11 +108,11 @@ func before(ctx context.Context, env Env, f *finder, c *cluster.Command, args []
 }
 
 // costsOf says of an order what it costs as things stand; empty: nothing.
-var costsOf = map[cluster.CommandKind]func(s node.Status, target string) string{cluster.Fence: fenceCost, cluster.Resume: resumeCost}
+var costsOf = map[cluster.CommandKind]func(s api.Status, target string) string{cluster.Fence: fenceCost, cluster.Resume: resumeCost}
 
 // unseenPrimary says that a primary may go on although nobody hears its agent: then
 // another one beside it would be there.
-func unseenPrimary(s node.Status) string {
+func unseenPrimary(s api.Status) string {
 	for _, m := range s.Members {
 		if m.Node == s.Primary && !m.Answers {
 			return fmt.Sprintf("The agent on primary %s is unreachable. If Postgres is still running there, stop it first: its clients could hang or lose writes.", m.Node)
@@ -122,7 +122,7 @@ func unseenPrimary(s node.Status) string {
 }
 
 // resumeCost: the others elect at once, and the agent that would stop the old primary may be gone.
-func resumeCost(s node.Status, _ string) string {
+func resumeCost(s api.Status, _ string) string {
 	if text := unseenPrimary(s); s.Paused && text != "" {
 		return text + "\nAfter `holdfast resume` the cluster fails over."
 	}
@@ -130,8 +130,8 @@ func resumeCost(s node.Status, _ string) string {
 }
 
 // fenceCost is what it costs to fence a node that may take writes; empty: nothing.
-func fenceCost(s node.Status, target string) string {
-	if s.Primary != target || s.Electing || slices.ContainsFunc(s.Members, func(m node.Member) bool { return m.Node == target && m.Fenced }) {
+func fenceCost(s api.Status, target string) string {
+	if s.Primary != target || s.Electing || slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Node == target && m.Fenced }) {
 		return ""
 	}
 	return fmt.Sprintf("%s is the primary: fencing it stops all writes until `holdfast unfence %[1]s`.\n"+
@@ -140,12 +140,12 @@ func fenceCost(s node.Status, target string) string {
 
 // awaitOver waits until over says how an order ended. The agent answers once it is
 // under way.
-func awaitOver(ctx context.Context, env Env, f *finder, target string, over func(node.Status, string) (string, error)) (string, error) {
+func awaitOver(ctx context.Context, env Env, f *finder, target string, over func(api.Status, string) (string, error)) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, switchWithin)
 	defer cancel()
 	why := errors.New("the agent is unreachable")
 	for {
-		var s node.Status
+		var s api.Status
 		err := f.call(ctx, env, http.MethodGet, "/status", nil, &s)
 		said := ""
 		if err == nil {
@@ -166,7 +166,7 @@ func awaitOver(ctx context.Context, env Env, f *finder, target string, over func
 var errRestartFailed = errors.New("restart failed")
 
 // restarted says when a restart is over: it is answered when Postgres has stopped.
-func restarted(s node.Status, primary string) (string, error) {
+func restarted(s api.Status, primary string) (string, error) {
 	if err := s.CheckNoFailover(primary); s.Open && err != nil {
 		return "", fmt.Errorf("%w: %w", errRestartFailed, err)
 	}
@@ -177,13 +177,13 @@ func restarted(s node.Status, primary string) (string, error) {
 }
 
 // fenced says when a fence is over: it is answered when the register says so.
-func fenced(s node.Status, target string) (string, error) {
+func fenced(s api.Status, target string) (string, error) {
 	for _, m := range s.Members {
 		switch {
 		case m.Node != target:
 		case !m.Answers:
 			return fmt.Sprintf("Fence recorded, but %s is unreachable: its Postgres may run until its agent reconnects.", target), nil
-		case m.State == node.StateFenced:
+		case m.State == api.StateFenced:
 			return "Fenced: Postgres is down.", nil
 		}
 	}
@@ -198,7 +198,7 @@ func completeNodes(env Env, f *finder) cobra.CompletionFunc {
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}
 		var names []string
-		var s node.Status
+		var s api.Status
 		if err := f.call(cmd.Context(), env, http.MethodGet, "/status", nil, &s); err == nil {
 			for _, m := range s.Members {
 				if m.Postgres != "" {
@@ -234,7 +234,7 @@ func newSwitchoverCmd(env Env) *cobra.Command {
 				return err
 			}
 			after, err := admin.Client{Socket: socket, ReadTimeout: askWithin}.Switchover(ctx, s,
-				admin.SwitchoverOptions{Target: func(node.Status) string { return string(c.Node) }, Timeout: switchWithin})
+				admin.SwitchoverOptions{Target: func(api.Status) string { return string(c.Node) }, Timeout: switchWithin})
 			if err != nil {
 				if s.Paused && !s.Open {
 					err = fmt.Errorf("%w. The cluster is paused: after `holdfast resume` it fails over automatically", err)
@@ -293,7 +293,7 @@ func newFailoverCmd(env Env) *cobra.Command {
 
 // failoverCost is what the agent says that it may cost; where that need not be, this
 // says so first.
-func failoverCost(s node.Status, announced string) string {
+func failoverCost(s api.Status, announced string) string {
 	if text := unseenPrimary(s); text != "" {
 		return text + "\n" + announced
 	}
@@ -303,7 +303,7 @@ func failoverCost(s node.Status, announced string) string {
 	return fmt.Sprintf("Primary %s is accepting writes. Use `holdfast switchover` to replace it without data loss.\n%s", s.Primary, announced)
 }
 
-func forceFailover(ctx context.Context, env Env, f *finder, c cluster.Command, before node.Status) error {
+func forceFailover(ctx context.Context, env Env, f *finder, c cluster.Command, before api.Status) error {
 	ctx, cancel := context.WithTimeout(ctx, switchWithin)
 	defer cancel()
 	refused := make(chan error, 1)
@@ -313,7 +313,7 @@ func forceFailover(ctx context.Context, env Env, f *finder, c cluster.Command, b
 		}
 	}()
 	for {
-		var s node.Status
+		var s api.Status
 		if err := f.call(ctx, env, http.MethodGet, "/status", nil, &s); err == nil && s.Open && s.Epoch >= before.Epoch && s.Primary != before.Primary {
 			_, err := fmt.Fprintf(env.Stdout, "Failed over to %s (epoch %d).\n", s.Primary, s.Epoch)
 			return err

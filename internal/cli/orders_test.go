@@ -17,7 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 // TestOrdersHelp: each order says what it does, with an example, and completes the
@@ -51,14 +51,14 @@ func TestOrdersHelp(t *testing.T) {
 
 // TestOver: an order is over when what it says is so.
 func TestOver(t *testing.T) {
-	s := node.Status{Primary: "a", Waiting: []string{"a leads, and its Postgres starts"}, Members: []node.Member{{Node: "b", Answers: true, State: "fenced, and stopping"}}}
+	s := api.Status{Primary: "a", Waiting: []string{"a leads, and its Postgres starts"}, Members: []api.Member{{Node: "b", Answers: true, State: "fenced, and stopping"}}}
 	if said, err := restarted(s, "a"); said != "" || err == nil || !strings.Contains(err.Error(), "its Postgres starts") {
 		t.Errorf("stopped: %q, %v", said, err)
 	}
 	if said, err := fenced(s, "b"); said != "" || err == nil {
 		t.Errorf("stopping: %q, %v", said, err)
 	}
-	s.Open, s.Members[0].State = true, node.StateFenced
+	s.Open, s.Members[0].State = true, api.StateFenced
 	if said, err := restarted(s, "a"); said == "" || err != nil {
 		t.Errorf("open again: %q, %v", said, err)
 	}
@@ -74,10 +74,10 @@ func TestOver(t *testing.T) {
 // agentOf answers as the agent of a cluster would: reply to each command, after
 // which a node that was to be fenced is. It returns the configuration to ask it
 // with, and what it was told to do.
-func agentOf(t *testing.T, s node.Status, reply func(http.ResponseWriter)) (file string, told func() []cluster.Command) {
+func agentOf(t *testing.T, s api.Status, reply func(http.ResponseWriter)) (file string, told func() []cluster.Command) {
 	t.Helper()
 	dir, file := oneNode(t)
-	l, err := net.Listen("unix", node.AdminSocket(dir))
+	l, err := net.Listen("unix", api.AdminSocket(dir))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -97,7 +97,7 @@ func agentOf(t *testing.T, s node.Status, reply func(http.ResponseWriter)) (file
 		all = append(all, c)
 		for i := range s.Members {
 			if c.Kind == cluster.Fence && s.Members[i].Node == string(c.Node) {
-				s.Members[i].State = node.StateFenced
+				s.Members[i].State = api.StateFenced
 			}
 		}
 		reply(w)
@@ -136,11 +136,11 @@ func terminal(t *testing.T, typed string) io.Reader {
 // TestOrdersSayWhatTheyCost: who stops all writes, or gives up writes, is told and
 // asked; who names the wrong node hears which there are.
 func TestOrdersSayWhatTheyCost(t *testing.T) {
-	well := node.Status{Cluster: "orders", Known: true, Primary: "a", Open: true, Members: []node.Member{{Node: "a", Answers: true, State: "open"}, {Node: "b", Answers: true}}}
+	well := api.Status{Cluster: "orders", Known: true, Primary: "a", Open: true, Members: []api.Member{{Node: "a", Answers: true, State: "open"}, {Node: "b", Answers: true}}}
 	paused := well
 	paused.Open, paused.Paused = false, true
 	unseen := paused
-	unseen.Members = []node.Member{{Node: "a"}, {Node: "b", Answers: true}}
+	unseen.Members = []api.Member{{Node: "a"}, {Node: "b", Answers: true}}
 	done := func(w http.ResponseWriter) {
 		_, _ = io.WriteString(w, `{"ok":true,"text":"Everything after 0/1 may be lost."}`)
 	}
@@ -159,7 +159,7 @@ func TestOrdersSayWhatTheyCost(t *testing.T) {
 	}
 	for _, c := range []struct {
 		line   string
-		status node.Status
+		status api.Status
 		reply  func(http.ResponseWriter)
 		stdin  func(*testing.T) io.Reader
 		code   int
@@ -185,7 +185,7 @@ func TestOrdersSayWhatTheyCost(t *testing.T) {
 		{"failover --allow-data-loss", well, done, nobody, exitRefused, 1, []string{"Primary a is accepting writes", "`holdfast switchover`", "Everything after 0/1 may be lost.", "nothing was done"}},
 	} {
 		t.Run(c.line, func(t *testing.T) {
-			c.status.Members = append([]node.Member(nil), c.status.Members...)
+			c.status.Members = append([]api.Member(nil), c.status.Members...)
 			file, told := agentOf(t, c.status, c.reply)
 			var out bytes.Buffer
 			code := Run(t.Context(), Env{Args: append(strings.Fields(c.line), "--config", file), Stdin: c.stdin(t), Stdout: &out, Stderr: &out, Getenv: func(string) string { return "" }})

@@ -16,6 +16,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
@@ -32,7 +33,7 @@ func newStatusCmd(env Env) *cobra.Command {
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			for {
-				var s node.Status
+				var s api.Status
 				err := f.call(cmd.Context(), env, http.MethodGet, "/status", nil, &s)
 				switch {
 				case cmd.Context().Err() != nil && watch:
@@ -61,7 +62,7 @@ func newStatusCmd(env Env) *cobra.Command {
 	return cmd
 }
 
-func showStatus(env Env, s node.Status, asJSON, again, verbose bool) error {
+func showStatus(env Env, s api.Status, asJSON, again, verbose bool) error {
 	if asJSON {
 		enc := json.NewEncoder(env.Stdout)
 		if !again {
@@ -77,7 +78,7 @@ func showStatus(env Env, s node.Status, asJSON, again, verbose bool) error {
 }
 
 // renderStatus formats a status for people.
-func renderStatus(s node.Status, now time.Time, verbose bool) string {
+func renderStatus(s api.Status, now time.Time, verbose bool) string {
 	text := statusSummary(s) + archiveSummary(s.Archive, now) + failoverLine(s)
 	if zones := s.ZoneSummary(); zones != "" {
 		text += "Zones: " + zones + "\n"
@@ -103,7 +104,7 @@ func renderStatus(s node.Status, now time.Time, verbose bool) string {
 	return text + "\nRecent primary changes (times since the old primary's last heartbeat):\n" + columns(rows)
 }
 
-func statusSummary(s node.Status) string {
+func statusSummary(s api.Status) string {
 	state := "accepting writes"
 	switch {
 	case !s.Known && s.Majority():
@@ -116,7 +117,7 @@ func statusSummary(s node.Status) string {
 		state = "STOPPED"
 	case !s.Open:
 		state = "NOT accepting writes"
-	case slices.ContainsFunc(s.Members, func(m node.Member) bool { return m.Node == s.Primary && m.Alarms[cluster.AlarmStalled.String()] != "" }):
+	case slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Node == s.Primary && m.Alarms[cluster.AlarmStalled.String()] != "" }):
 		state = "commits BLOCKED waiting for standbys"
 	case s.Degraded != nil:
 		state += ", DEGRADED"
@@ -136,7 +137,7 @@ func statusSummary(s node.Status) string {
 }
 
 // failoverLine is empty for an agent that does not report readiness.
-func failoverLine(s node.Status) string {
+func failoverLine(s api.Status) string {
 	switch {
 	case s.FailoverReady:
 		return "Failover: ready\n"
@@ -146,7 +147,7 @@ func failoverLine(s node.Status) string {
 	return ""
 }
 
-func memberTable(members []node.Member, verbose bool) string {
+func memberTable(members []api.Member, verbose bool) string {
 	const defaultColumns = 8
 	rows := [][]string{{"NODE", "HOST", "ROLE", "STATE", "TL", "FLUSH LAG", "REPLAY LAG", "ZONE", "LSN", "PROMOTABLE", "RAFT", "VERSION"}}
 	lag := func(n *int64) string {
@@ -183,7 +184,7 @@ func memberTable(members []node.Member, verbose bool) string {
 	return columns(rows)
 }
 
-func statusAlarms(s node.Status) (lines []string) {
+func statusAlarms(s api.Status) (lines []string) {
 	for _, m := range s.Members {
 		for _, kind := range slices.Sorted(maps.Keys(m.Alarms)) {
 			text := m.Alarms[kind]
@@ -196,7 +197,7 @@ func statusAlarms(s node.Status) (lines []string) {
 	return lines
 }
 
-func statusNotes(s node.Status) []string {
+func statusNotes(s api.Status) []string {
 	lines := slices.Clone(s.Waiting)
 	for _, m := range s.Members {
 		for _, text := range m.Alarms { // Waiting repeats the alarms that block writes

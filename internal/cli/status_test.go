@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write what status looks like now")
@@ -21,7 +21,7 @@ var rewrite = flag.Bool("rewrite", false, "write what status looks like now")
 // TestRenderStatus shows what people see of each trouble that internal/node's
 // tests make up, one file each. -rewrite writes them anew.
 func TestRenderStatus(t *testing.T) {
-	files, err := filepath.Glob("../node/testdata/status/*.json")
+	files, err := filepath.Glob("../node/api/testdata/status/*.json")
 	if err != nil || len(files) < 10 {
 		t.Fatalf("%d files, %v", len(files), err)
 	}
@@ -30,7 +30,7 @@ func TestRenderStatus(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var s node.Status
+		var s api.Status
 		if err := json.Unmarshal(b, &s); err != nil {
 			t.Fatal(err)
 		}
@@ -80,7 +80,7 @@ func TestWatchGoesOn(t *testing.T) {
 	if first := <-complaints; !strings.Contains(first, "no agent answers") {
 		t.Errorf("the first look, which finds nobody, says %q", first)
 	}
-	l, err := net.Listen("unix", node.AdminSocket(dir))
+	l, err := net.Listen("unix", api.AdminSocket(dir))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -121,7 +121,7 @@ func TestFrozenAgent(t *testing.T) {
 	defer func() { askWithin = was }()
 	askWithin = 100 * time.Millisecond
 	dir, file := oneNode(t)
-	l, err := net.Listen("unix", node.AdminSocket(dir)) // nobody accepts: the kernel does
+	l, err := net.Listen("unix", api.AdminSocket(dir)) // nobody accepts: the kernel does
 	if err != nil {
 		t.Fatal(err)
 	}

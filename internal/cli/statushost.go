@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
-func diskTable(members []node.Member) string {
+func diskTable(members []api.Member) string {
 	rows := [][]string{{"DISK", "USED", "FREE", "DAYS UNTIL FULL"}}
 	for _, m := range members {
 		for _, v := range m.Disks {
@@ -26,7 +26,7 @@ func diskTable(members []node.Member) string {
 	return optionalTable(rows)
 }
 
-func certificateTable(members []node.Member) string {
+func certificateTable(members []api.Member) string {
 	rows := [][]string{{"CERTIFICATE", "EXPIRES"}}
 	for _, m := range members {
 		for _, c := range m.Certificates {

@@ -16,11 +16,11 @@ type electionStreak struct {
 func (m *machine) countElections() {
 	switch e := &m.streak; {
 	case e.named == 0:
-		e.named = m.reg.Named
-	case e.named != m.reg.Named:
-		*e = electionStreak{e.count + 1, m.reg.Named, m.now}
-	case e.count > 0 && m.now-e.at > m.cfg.Timing.Veto && !m.reg.Electing() && !m.reg.InS(m.reg.Primary):
-		if hb, ok := m.latest(m.reg.Primary.Node); ok && hb.Leading && hb.Healthy && !hb.Starting {
+		e.named = m.cluster.Named
+	case e.named != m.cluster.Named:
+		*e = electionStreak{e.count + 1, m.cluster.Named, m.now}
+	case e.count > 0 && m.now-e.at > m.cfg.Timing.Veto && !m.cluster.Electing() && !m.cluster.InS(m.cluster.Primary):
+		if hb, ok := m.latest(m.cluster.Primary.Node); ok && hb.Leading && hb.Healthy && !hb.Starting {
 			e.count = 0
 		}
 	}
@@ -30,5 +30,5 @@ func (m *machine) countElections() {
 // second failed election on. A primary whose agent is silent is replaced without one.
 func (m *machine) backingOff() bool {
 	delay := min(m.cfg.Timing.Retry<<min(m.streak.count, 8), maxElectionDelay)
-	return m.streak.count >= 2 && m.now-m.streak.at < delay && m.fresh(m.reg.Primary.Node)
+	return m.streak.count >= 2 && m.now-m.streak.at < delay && m.fresh(m.cluster.Primary.Node)
 }

@@ -27,7 +27,7 @@ type choice struct {
 	need    int
 }
 
-// holder is one report, placed on the register's chain.
+// holder is one report, placed on the cluster state's chain.
 type holder struct {
 	Report
 	pos      Position
@@ -64,7 +64,7 @@ func (m *machine) place(reports []Report, chain []Branch) []holder {
 		}
 		tl := lastTimeline(r.History)
 		h.lost = (tl < was.Timeline || tl == was.Timeline && r.End < was.LSN) && !m.is(AmnesiacCounted)
-		if r.Member == m.reg.Primary && outrun(m.seen, m.reg.Timeline, tl, r.End) && !m.is(AmnesiacLeads) {
+		if r.Member == m.cluster.Primary && outrun(m.seen, m.cluster.Timeline, tl, r.End) && !m.is(AmnesiacLeads) {
 			h.lost = true // others got from it what it no longer has
 		}
 		out = append(out, h)
@@ -78,10 +78,10 @@ func (m *machine) place(reports []Report, chain []Branch) []holder {
 func (m *machine) held(reports []Report) []Branch {
 	n := 0
 	for _, r := range reports {
-		_, common, _ := Locate(m.reg.Chain, r.History, r.End)
+		_, common, _ := Locate(m.cluster.Chain, r.History, r.End)
 		n = max(n, common)
 	}
-	return m.reg.Chain[:n]
+	return m.cluster.Chain[:n]
 }
 
 // outrun says whether somebody holds more of timeline tl than its primary, whose
@@ -93,16 +93,16 @@ func outrun(seen []Sighting, tl, last Timeline, end LSN) bool {
 // counts says whether a report is of a member of S.
 func (m *machine) counts(x Member) bool {
 	if m.is(IncarnationIgnored) {
-		return slices.ContainsFunc(m.reg.S, func(s Member) bool { return s.Node == x.Node })
+		return slices.ContainsFunc(m.cluster.S, func(s Member) bool { return s.Node == x.Node })
 	}
-	return m.reg.InS(x)
+	return m.cluster.InS(x)
 }
 
 // choose decides what the reports of the present election allow.
 func (m *machine) choose(reports []Report, hint NodeID) choice {
-	all := m.place(reports, m.reg.Chain)
+	all := m.place(reports, m.cluster.Chain)
 	c := choice{why: "too few synchronous standbys are available for a safe promotion"}
-	need, possible := m.reg.Quorum()
+	need, possible := m.cluster.Quorum()
 	c.need = need
 	if m.is(QuorumOffByOne) {
 		c.need = max(1, c.need-1)
@@ -135,7 +135,7 @@ func (m *machine) choose(reports []Report, hint NodeID) choice {
 // acknowledged, in the same incarnation: then it may simply go on.
 func (m *machine) mayRename(all []holder, hint NodeID) (Member, bool) {
 	for _, h := range all {
-		if h.Member != m.reg.Primary || h.lost || h.common == 0 || h.diverged {
+		if h.Member != m.cluster.Primary || h.lost || h.common == 0 || h.diverged {
 			continue
 		}
 		if !h.Able && (!h.Present || m.now-m.elect.since < m.cfg.Timing.Retry) {

@@ -36,9 +36,9 @@ func Describe(e Effect) string {
 		return "record the LSN that standbys must flush"
 	case Canary:
 		return "verify that a test commit waits for standbys"
-	case OpenDoor:
+	case AllowClients:
 		return "enable client access"
-	case CloseDoor:
+	case RejectClients:
 		return "disable client access"
 	case StartPrimary:
 		return "start Postgres as primary, client access disabled"

@@ -13,5 +13,5 @@ func (m *machine) drain(c Command) {
 // the standby's acknowledgement.
 func (m *machine) draining(x Member) bool {
 	p := m.peer(x.Node)
-	return p != nil && p.hb.Draining && m.fresh(x.Node) && m.lead.phase == leadOpen && !m.reg.Paused
+	return p != nil && p.hb.Draining && m.fresh(x.Node) && m.lead.phase == leadOpen && !m.cluster.Paused
 }

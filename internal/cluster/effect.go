@@ -4,7 +4,7 @@ import "time"
 
 // Effect is something to be done. Effects of one step are begun in their order,
 // and each file operation is complete before the next effect begins; those with
-// an ID are answered by Done (Propose, ReadRegister by their own events). An
+// an ID are answered by Done (Propose, ReadState by their own events). An
 // effect that a dead agent left half done is harmless: each says what it leaves.
 type Effect interface{ effect() }
 
@@ -19,9 +19,9 @@ type SSN struct {
 // deny: SSN nobody, no upstream, clients rejected.
 type SaveDurable struct{ SSN SSN }
 
-// ReadRegister reads linearizably: answered only with a state that was
+// ReadState reads linearizably: answered only with a state that was
 // committed at some moment after the request, or with OK false. Local is set by a mutation only.
-type ReadRegister struct {
+type ReadState struct {
 	ID    uint64
 	Local bool
 }
@@ -33,7 +33,7 @@ type Propose struct {
 	Why      string
 }
 
-// TransferLeadership asks the register's leadership to move; to anybody if empty.
+// TransferLeadership asks the cluster state's leadership to move; to anybody if empty.
 type TransferLeadership struct{ To NodeID }
 
 // StartVoter lets the voter with this id take part. Fresh: with empty state.
@@ -87,17 +87,17 @@ type SampleLSN struct{ ID uint64 }
 // Canary begins a commit and answers once it is seen waiting in SyncRep.
 type Canary struct{ ID uint64 }
 
-// OpenDoor lets clients in; CloseDoor rejects them and ends their sessions. A
-// Postgres that is started finds the door closed.
+// AllowClients lets clients in; RejectClients rejects them and ends their sessions. A
+// Postgres that is started rejects clients.
 type (
-	OpenDoor  struct{}
-	CloseDoor struct{}
+	AllowClients  struct{}
+	RejectClients struct{}
 )
 
-// StartPrimary closes the door and starts Postgres out of recovery, on the timeline it had.
+// StartPrimary rejects clients and starts Postgres out of recovery, on the timeline it had.
 type StartPrimary struct{ ID uint64 }
 
-// Promote closes the door, starts Postgres as a standby without upstream if it
+// Promote rejects clients, starts Postgres as a standby without upstream if it
 // is down, creates missing history files so that the new timeline is Timeline,
 // and promotes. It refuses if WAL does not end at Fork.
 type Promote struct {
@@ -130,7 +130,7 @@ type WriteRow struct {
 // Follow writes a credential that admits to Upstream and to nobody else (an
 // older conninfo that a rejected reload left in force gains nothing by it), the
 // permit to stream from Upstream, and the restore_command that refuses segments
-// beyond the register's forks, and starts Postgres as a standby called Name. It
+// beyond the cluster state's forks, and starts Postgres as a standby called Name. It
 // streams through Name's own slot, which Postgres gives to one stream at a
 // time: a former stream that lingers cannot be counted beside it.
 type Follow struct {
@@ -195,7 +195,7 @@ type Answer struct {
 }
 
 func (SaveDurable) effect()        {}
-func (ReadRegister) effect()       {}
+func (ReadState) effect()          {}
 func (Propose) effect()            {}
 func (TransferLeadership) effect() {}
 func (StartVoter) effect()         {}
@@ -208,8 +208,8 @@ func (InspectWAL) effect()         {}
 func (SetSSN) effect()             {}
 func (SampleLSN) effect()          {}
 func (Canary) effect()             {}
-func (OpenDoor) effect()           {}
-func (CloseDoor) effect()          {}
+func (AllowClients) effect()       {}
+func (RejectClients) effect()      {}
 func (StartPrimary) effect()       {}
 func (Promote) effect()            {}
 func (StopPostgres) effect()       {}
@@ -237,14 +237,14 @@ const (
 	AlarmNoPromotion                      // an election cannot end: why is in the text
 	AlarmReplayBroken                     // this standby's replay cannot go on
 	AlarmDisk                             // the disk does not answer, or is full
-	AlarmCannotLead                       // named, but the directory does not fit the register
+	AlarmCannotLead                       // named, but the directory does not fit the cluster state
 	AlarmSlotLost                         // a logical slot has a gap: its consumer must start anew
 	AlarmSlotHoldsWAL                     // a slot holds back a lot
 	AlarmShutdownBlocked                  // a stop is held up
 	AlarmWaitCancelled                    // sessions made commits visible that are not confirmed
 	AlarmForeign                          // Postgres was started by somebody else
 	AlarmVoterBehind                      // this voter lost what its peers remember
-	AlarmNoRegister                       // no majority of the agents, seen from here: nobody can lead
+	AlarmNoQuorum                         // no majority of the agents, seen from here: nobody can lead
 	alarmEnd
 )
 
@@ -261,9 +261,9 @@ func (k AlarmKind) String() string {
 
 // Effects returns one of each kind, for whoever wants to list them.
 func Effects() []Effect {
-	return []Effect{SaveDurable{}, ReadRegister{}, Propose{}, TransferLeadership{}, StartVoter{}, ReplaceVoter{}, Send{},
-		SavePromise{}, UnlinkCredential{}, StopReceivers{}, InspectWAL{}, SetSSN{}, SampleLSN{}, Canary{}, OpenDoor{},
-		CloseDoor{}, StartPrimary{}, Promote{}, StopPostgres{}, Shutdown{}, WriteRow{}, Follow{}, Rewind{}, Reclone{},
+	return []Effect{SaveDurable{}, ReadState{}, Propose{}, TransferLeadership{}, StartVoter{}, ReplaceVoter{}, Send{},
+		SavePromise{}, UnlinkCredential{}, StopReceivers{}, InspectWAL{}, SetSSN{}, SampleLSN{}, Canary{}, AllowClients{},
+		RejectClients{}, StartPrimary{}, Promote{}, StopPostgres{}, Shutdown{}, WriteRow{}, Follow{}, Rewind{}, Reclone{},
 		FetchWAL{}, EnsureSlot{}, Archive{}, EndSenders{}, Alarm{}, Answer{}}
 }
 

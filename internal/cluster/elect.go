@@ -31,7 +31,7 @@ func (m *machine) electStep() {
 	if !m.leader || !m.ready || !m.known {
 		return
 	}
-	if m.reg.Electing() {
+	if m.cluster.Electing() {
 		m.runElection()
 		return
 	}
@@ -45,14 +45,14 @@ func (m *machine) electStep() {
 	}
 	switch {
 	case m.prop.id != 0 || m.now < m.elect.nextAt:
-	case m.elect.force != nil && m.elect.forceFor == m.reg.Epoch+1:
+	case m.elect.force != nil && m.elect.forceFor == m.cluster.Epoch+1:
 		m.bump("forced failover")
 	case m.hinted():
 		m.bump("switchover to " + string(m.elect.hint))
 	case m.suspects():
-		if m.reg.Primary.Node == m.cfg.Self && !m.probeOK {
+		if m.cluster.Primary.Node == m.cfg.Self && !m.probeOK {
 			m.elect.nextAt = m.now + m.cfg.Timing.Retry
-			m.emit(TransferLeadership{}) // a write to the register would hang on this disk too
+			m.emit(TransferLeadership{}) // a write to the cluster state would hang on this disk too
 			return
 		}
 		m.bump("start election, primary is unresponsive")
@@ -71,17 +71,17 @@ func (m *machine) electStep() {
 // hinted says whether a switchover waits for its election: lately, or the old
 // primary has gone on by itself; and not while only it may lead.
 func (m *machine) hinted() bool {
-	return m.elect.hint != "" && m.elect.hintFor == m.reg.Epoch && m.now-m.elect.hintAt <= m.cfg.Timing.Handover &&
-		slices.ContainsFunc(m.reg.S, func(s Member) bool { return s.Node == m.elect.hint })
+	return m.elect.hint != "" && m.elect.hintFor == m.cluster.Epoch && m.now-m.elect.hintAt <= m.cfg.Timing.Handover &&
+		slices.ContainsFunc(m.cluster.S, func(s Member) bool { return s.Node == m.elect.hint })
 }
 
 // suspects says whether the primary should be replaced, and can be.
 func (m *machine) suspects() bool {
-	n, known := m.reg.Node(m.reg.Primary.Node)
-	if m.reg.Paused || known && n.Fenced {
+	n, known := m.cluster.Node(m.cluster.Primary.Node)
+	if m.cluster.Paused || known && n.Fenced {
 		return false
 	}
-	if len(m.reg.S) == 0 && !m.is(BumpWhileDegraded) {
+	if len(m.cluster.S) == 0 && !m.is(BumpWhileDegraded) {
 		return false // only this primary may lead: raising the epoch would only stop it
 	}
 	if !m.suspicious() {
@@ -91,8 +91,8 @@ func (m *machine) suspects() bool {
 	if m.vetoed() || m.backingOff() {
 		return false
 	}
-	need, _ := m.reg.Quorum()
-	for _, s := range m.reg.S {
+	need, _ := m.cluster.Quorum()
+	for _, s := range m.cluster.S {
 		if m.fresh(s.Node) {
 			need--
 		}
@@ -104,9 +104,9 @@ func (m *machine) suspects() bool {
 // restart in place would take.
 func (m *machine) suspicious() bool {
 	t := m.cfg.Timing
-	if m.reg.Primary.Node == m.cfg.Self {
+	if m.cluster.Primary.Node == m.cfg.Self {
 		switch {
-		case m.pg.Incarnation != m.reg.Primary.Incarnation:
+		case m.pg.Incarnation != m.cluster.Primary.Incarnation:
 			m.deadAt = 0
 			return m.pgKnown
 		case m.healthy():
@@ -117,7 +117,7 @@ func (m *machine) suspicious() bool {
 		}
 		return m.now-m.deadAt > t.Grace
 	}
-	p := m.peer(m.reg.Primary.Node)
+	p := m.peer(m.cluster.Primary.Node)
 	if p == nil {
 		return true
 	}
@@ -127,8 +127,8 @@ func (m *machine) suspicious() bool {
 	if m.now-p.heardAt > t.Suspect {
 		return true
 	}
-	if p.hb.Member != m.reg.Primary {
-		return p.hb.Member.Incarnation != 0 || p.hb.Version >= m.reg.Version
+	if p.hb.Member != m.cluster.Primary {
+		return p.hb.Member.Incarnation != 0 || p.hb.Version >= m.cluster.Version
 	}
 	// Who was just named may have to start its Postgres first.
 	return p.sickAt != 0 && m.now-max(p.sickAt, m.elect.named) > t.Grace || p.startAt != 0 && m.now-p.startAt > t.Grace && m.successor()
@@ -137,7 +137,7 @@ func (m *machine) suspicious() bool {
 // successor says whether a member of S serves now and could be promoted: then it
 // is quicker than a primary that recovers. Where all have to recover, it is not.
 func (m *machine) successor() bool {
-	for _, s := range m.reg.S {
+	for _, s := range m.cluster.S {
 		if s.Node == m.cfg.Self {
 			if m.healthy() && m.qualified() && m.refuses == RefusesNone {
 				return true
@@ -159,9 +159,9 @@ func (m *machine) vetoed() bool {
 	if m.elect.vetoAt != 0 && m.now-m.elect.vetoAt > t.Veto {
 		return false
 	}
-	for _, s := range m.reg.S {
+	for _, s := range m.cluster.S {
 		p := m.peer(s.Node)
-		if p != nil && p.grew && s.Node != m.reg.Primary.Node && m.now-p.grewAt <= t.Heartbeat && m.fresh(s.Node) {
+		if p != nil && p.grew && s.Node != m.cluster.Primary.Node && m.now-p.grewAt <= t.Heartbeat && m.fresh(s.Node) {
 			m.mark(MarkVeto)
 			if m.elect.vetoAt == 0 {
 				m.elect.vetoAt = max(m.now, 1)
@@ -181,15 +181,15 @@ func (m *machine) bump(why string) {
 		m.nameUnrecruited()
 		return
 	}
-	next := m.reg
+	next := m.cluster
 	next.Epoch++
 	m.propose(propBump, next, why)
 }
 
-// giveLeadership keeps the register's leadership with the primary, so that the
+// giveLeadership keeps the cluster state's leadership with the primary, so that the
 // loss of one host costs one election.
 func (m *machine) giveLeadership() {
-	p := m.peer(m.reg.Primary.Node)
+	p := m.peer(m.cluster.Primary.Node)
 	well := p != nil && m.fresh(p.id) && p.hb.Healthy && p.hb.Disk && p.hb.Voter != 0
 	if !well {
 		m.elect.calmAt = 0
@@ -208,7 +208,7 @@ func (m *machine) giveLeadership() {
 // leadership that goes round makes it worse.
 func (m *machine) answering() NodeID {
 	for _, id := range m.cfg.Peers {
-		n, _ := m.reg.Node(id)
+		n, _ := m.cluster.Node(id)
 		if p := m.peer(id); p != nil && m.fresh(id) && p.hb.Voter != 0 && (p.hb.Disk || p.hb.Healthy || n.Witness) { // healthy: its disk is nearly full, and answers
 			return id
 		}
@@ -218,13 +218,13 @@ func (m *machine) answering() NodeID {
 
 // runElection recruits until somebody may be named.
 func (m *machine) runElection() {
-	if m.elect.epoch != m.reg.Epoch {
-		e := election{epoch: m.reg.Epoch, since: m.now, sentAt: -1, tries: m.elect.tries}
-		if m.elect.hintFor == m.reg.Epoch-1 {
+	if m.elect.epoch != m.cluster.Epoch {
+		e := election{epoch: m.cluster.Epoch, since: m.now, sentAt: -1, tries: m.elect.tries}
+		if m.elect.hintFor == m.cluster.Epoch-1 {
 			e.hint = m.elect.hint
 			m.mark(MarkHint)
 		}
-		if m.elect.forceFor == m.reg.Epoch {
+		if m.elect.forceFor == m.cluster.Epoch {
 			e.force, e.forceFor, e.forceCmd = m.elect.force, m.elect.forceFor, m.elect.forceCmd
 		}
 		if m.is(StaleReport) {
@@ -242,13 +242,13 @@ func (m *machine) runElection() {
 }
 
 func (m *machine) sendRecruits() {
-	r := Recruit{Epoch: m.reg.Epoch, Primary: m.reg.Primary}
-	for _, n := range m.reg.Nodes {
+	r := Recruit{Epoch: m.cluster.Epoch, Primary: m.cluster.Primary}
+	for _, n := range m.cluster.Nodes {
 		if n.Witness {
 			continue
 		}
-		inS := slices.ContainsFunc(m.reg.S, func(s Member) bool { return s.Node == n.ID })
-		if !inS && n.ID != m.reg.Primary.Node && m.elect.force == nil && !m.neededAfterElection(n.ID) {
+		inS := slices.ContainsFunc(m.cluster.S, func(s Member) bool { return s.Node == n.ID })
+		if !inS && n.ID != m.cluster.Primary.Node && m.elect.force == nil && !m.neededAfterElection(n.ID) {
 			continue
 		}
 		if n.ID == m.cfg.Self {
@@ -294,7 +294,7 @@ func (m *machine) decide() {
 	m.mark([...]Mark{MarkTooFew, MarkName, MarkRename, MarkCatchUp, MarkBlocked}[c.verdict])
 	switch c.verdict {
 	case rename:
-		next := m.reg
+		next := m.cluster
 		next.Epoch++
 		next.Named = next.Epoch
 		m.propose(propName, next, "re-elect the previous primary")
@@ -303,7 +303,7 @@ func (m *machine) decide() {
 	case catchUp:
 		if m.elect.sentAt == m.now {
 			m.elect.reports = dropReports(m.elect.reports, func(r Report) bool { return r.Member == c.member }) // it will report anew
-			x := CatchUp{Epoch: m.reg.Epoch, From: c.holder, Until: c.until}
+			x := CatchUp{Epoch: m.cluster.Epoch, From: c.holder, Until: c.until}
 			if c.member.Node == m.cfg.Self {
 				m.catchUp(x)
 			} else {
@@ -334,7 +334,7 @@ func (m *machine) awaitsTarget() bool {
 // unreported names the members of S that have not reported in this election.
 func (m *machine) unreported() string {
 	var names []string
-	for _, s := range m.reg.S {
+	for _, s := range m.cluster.S {
 		if !slices.ContainsFunc(m.elect.reports, func(r Report) bool { return r.Member == s }) {
 			names = append(names, string(s.Node))
 		}
@@ -364,8 +364,8 @@ func (m *machine) nameX(c choice) {
 	}
 }
 
-func (m *machine) named(x Member, chain []Branch, fork LSN) Register {
-	next := m.reg
+func (m *machine) named(x Member, chain []Branch, fork LSN) ClusterState {
+	next := m.cluster
 	for _, r := range m.elect.reports {
 		next.LastTimeline = max(next.LastTimeline, lastTimeline(r.History))
 	}
@@ -420,7 +420,7 @@ func (m *machine) nameForced() {
 // nameUnrecruited is what NoRecruit does: the highest heartbeat is named.
 func (m *machine) nameUnrecruited() {
 	var best Heartbeat
-	for _, s := range m.reg.S {
+	for _, s := range m.cluster.S {
 		hb := Heartbeat{Member: m.self(), Timeline: lastTimeline(m.pg.History), End: m.pg.End}
 		if s.Node != m.cfg.Self {
 			hb = m.peer(s.Node).hb
@@ -432,19 +432,19 @@ func (m *machine) nameUnrecruited() {
 	if best.Member.Node == "" {
 		return
 	}
-	next := m.reg
+	next := m.cluster
 	next.Epoch++
 	next.LastTimeline++
 	next.Timeline, next.Named, next.Primary = next.LastTimeline, next.Epoch, best.Member
-	next.Chain = append(slices.Clone(m.reg.Chain), Branch{next.Epoch, next.Timeline, best.End})
+	next.Chain = append(slices.Clone(m.cluster.Chain), Branch{next.Epoch, next.Timeline, best.End})
 	m.propose(propName, next, "elect "+string(best.Member.Node)+" from heartbeats")
 }
 
 // editS is what LeaderEditsS does: silent members leave S by the raft leader's hand.
 func (m *machine) editS() {
-	next := m.reg
-	next.S = without(m.reg.S, func(x Member) bool { return !m.fresh(x.Node) })
-	if len(next.S) < len(m.reg.S) && len(next.S) >= m.reg.K {
+	next := m.cluster
+	next.S = without(m.cluster.S, func(x Member) bool { return !m.fresh(x.Node) })
+	if len(next.S) < len(m.cluster.S) && len(next.S) >= m.cluster.K {
 		m.propose(propAdmin, next, "the leader removes the silent")
 	}
 }

@@ -6,12 +6,12 @@ import "time"
 // them over one at a time, in the order in which they were seen.
 type Event interface{ event() }
 
-// Started begins a life of the agent: first event of every State. It promises
-// that nothing of an earlier life reaches this one: what it had begun on the
+// Started is the first event of every State. It guarantees
+// that no event of an earlier agent process reaches this one: what that had begun on the
 // instance is ended, only writes that it proposed may still take hold.
 type Started struct {
-	Life uint64 // never used before on this node
-	Disk Disk
+	ProcessID uint64 // never used before on this node
+	Disk      Disk
 	// Fresh is a number never drawn before: the voter id taken if a new one is needed.
 	Fresh uint64
 }
@@ -26,16 +26,16 @@ type Disk struct {
 	VoterIndex  uint64 // last entry of its log
 }
 
-// Tick carries time: Now is monotonic on this node within this life and only
+// Tick carries time: Now is monotonic on this node within this process and only
 // decides when something is tried; Wall is for people.
 type Tick struct{ Now, Wall time.Duration }
 
-// ReadDone answers ReadRegister. With OK, Register was the committed state at
+// ReadDone answers ReadState. With OK, ClusterState was the committed state at
 // some moment after the read was asked for.
 type ReadDone struct {
-	ID       uint64
-	OK       bool
-	Register Register
+	ID           uint64
+	OK           bool
+	ClusterState ClusterState
 }
 
 // Outcome of a Propose.
@@ -43,22 +43,22 @@ type Outcome uint8
 
 const (
 	Unknown   Outcome = iota // it may hold now, later or never
-	Committed                // it holds; Register is the state it made
-	Conflict                 // it never will; Register is what was in its way
+	Committed                // it holds; ClusterState is the state it made
+	Conflict                 // it never will; ClusterState is what was in its way
 )
 
-// ProposeDone answers Propose, always and once within a life.
+// ProposeDone answers Propose, always and once within a process.
 type ProposeDone struct {
-	ID       uint64
-	Outcome  Outcome
-	Register Register
+	ID           uint64
+	Outcome      Outcome
+	ClusterState ClusterState
 }
 
 // Leadership says whether this node's voter believes that it leads. A belief:
 // whatever follows from it is confirmed by reads and writes.
 type Leadership struct{ Leads bool }
 
-// Applied says that the local copy of the register, maybe stale, shows this. It
+// Applied says that the local copy of the cluster state, maybe stale, shows this. It
 // is cause to read, never to decide.
 type Applied struct {
 	Version uint64
@@ -80,14 +80,14 @@ type PostgresSeen struct{ Postgres Postgres }
 
 // Postgres is what can be seen of one instance.
 type Postgres struct {
-	Exists      bool        `json:"Exists"`
-	Incarnation Incarnation `json:"Incarnation"` // as written inside the data directory
-	Made        Incarnation `json:"Made"`        // of the directory that this agent made last, as its own state says
-	Running     bool        `json:"Running"`
-	Primary     bool        `json:"Primary"` // out of recovery
-	Foreign     bool        `json:"Foreign"` // started by somebody else
-	DoorOpen    bool        `json:"DoorOpen"`
-	Upstream    NodeID      `json:"Upstream"` // a walreceiver streams from it; empty: none
+	Exists         bool        `json:"Exists"`
+	Incarnation    Incarnation `json:"Incarnation"` // as written inside the data directory
+	Made           Incarnation `json:"Made"`        // of the directory that this agent made last, as its own state says
+	Running        bool        `json:"Running"`
+	Primary        bool        `json:"Primary"` // out of recovery
+	Foreign        bool        `json:"Foreign"` // started by somebody else
+	AcceptsClients bool        `json:"DoorOpen"`
+	Upstream       NodeID      `json:"Upstream"` // a walreceiver streams from it; empty: none
 	// History ends in the timeline of the last record in WAL (never pg_control's).
 	History []Branch `json:"History"`
 	// End is the end of the last whole record that is on disk: flushed by a
@@ -145,7 +145,7 @@ type Slot struct {
 	Lost    bool   `json:"Lost"` // invalidated, or recreated with a gap
 }
 
-// Done answers every effect that carries an ID, once and within the life that
+// Done answers every effect that carries an ID, once and within the process that
 // asked. With OK false, the effect had no result that may be relied on.
 type Done struct {
 	ID       uint64

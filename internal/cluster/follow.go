@@ -32,22 +32,22 @@ const (
 	rebuildClone
 )
 
-// mayFollow says whether the register, as read, names somebody that the
+// mayFollow says whether the cluster state, as read, names somebody that the
 // promise allows us to follow.
 func (m *machine) mayFollow() bool {
-	n, member := m.reg.Node(m.cfg.Self)
-	return m.known && m.pgKnown && member && !n.Fenced && !m.reg.Electing() && m.reg.Primary.Node != m.cfg.Self &&
-		m.reg.Epoch >= m.promise && m.heard <= m.reg.Epoch
+	n, member := m.cluster.Node(m.cfg.Self)
+	return m.known && m.pgKnown && member && !n.Fenced && !m.cluster.Electing() && m.cluster.Primary.Node != m.cfg.Self &&
+		m.cluster.Epoch >= m.promise && m.heard <= m.cluster.Epoch
 }
 
 func (m *machine) followStep() {
 	if m.cfg.Witness {
 		return
 	}
-	if m.rec.epoch != 0 && m.known && m.reg.Named >= m.rec.epoch {
+	if m.rec.epoch != 0 && m.known && m.cluster.Named >= m.rec.epoch {
 		m.rec, m.cutWell = recruiting{}, false // that election is over
 	}
-	if m.mayFollow() && (m.op.kind == opRewind || m.op.kind == opReclone) && m.op.from != m.reg.Primary {
+	if m.mayFollow() && (m.op.kind == opRewind || m.op.kind == opReclone) && m.op.from != m.cluster.Primary {
 		m.mark(MarkOtherUpstream)
 		m.stop(true) // what it copies from no longer leads, and may never answer again
 	}
@@ -61,21 +61,21 @@ func (m *machine) followStep() {
 		}
 		m.mark(MarkRebuildRefused)
 		if m.astray() { // it cannot follow as it is: the primary takes us out of S first
-			if m.reg.Mode == Required && (m.reg.K > 1 || !m.reg.InS(m.reg.Primary)) {
+			if m.cluster.Mode == Required && (m.cluster.K > 1 || !m.cluster.InS(m.cluster.Primary)) {
 				m.announceRebuild() // it may wait for our confirmation, and cannot know that none can come
 			}
 			return
 		}
 		m.announceRebuild() // and it goes on confirming until it is out of S
 	}
-	if m.follow.epoch != m.reg.Epoch || !m.pg.Running {
+	if m.follow.epoch != m.cluster.Epoch || !m.pg.Running {
 		if m.now < m.follow.retryAt {
 			return
 		}
 		if id := m.begin(opFollow); id != 0 {
-			m.follow.epoch = m.reg.Epoch
+			m.follow.epoch = m.cluster.Epoch
 			m.mark(MarkFollow)
-			m.emit(Follow{ID: id, Upstream: m.reg.Primary, Epoch: m.reg.Epoch, Name: m.self()})
+			m.emit(Follow{ID: id, Upstream: m.cluster.Primary, Epoch: m.cluster.Epoch, Name: m.self()})
 		}
 		return
 	}
@@ -93,7 +93,7 @@ func (m *machine) followStep() {
 // standbySSN keeps the permit of a member that may be promoted within S, so
 // that it acts from its first commit on.
 func (m *machine) standbySSN() {
-	if !m.reg.InS(m.self()) {
+	if !m.cluster.InS(m.self()) {
 		return
 	}
 	if x := m.steady(); !m.sync.is(x) {
@@ -105,26 +105,26 @@ func (m *machine) standbySSN() {
 
 // astray says whether the directory can follow nobody as it is.
 func (m *machine) astray() bool {
-	_, common, diverged := Locate(m.reg.Chain, m.pg.History, m.pg.End)
+	_, common, diverged := Locate(m.cluster.Chain, m.pg.History, m.pg.End)
 	return common == 0 || diverged
 }
 
-// mayRebuild says whether the directory may be thrown away, by the register as
+// mayRebuild says whether the directory may be thrown away, by the cluster state as
 // last read: S does not name it, and cannot come to name it meanwhile. It could,
-// while it streams well; so then the register has to say first that it is to be
+// while it streams well; so then the cluster state has to say first that it is to be
 // rebuilt, and no primary adds such a member.
 func (m *machine) mayRebuild() bool {
 	if !m.pg.Exists {
 		return true
 	}
-	n, _ := m.reg.Node(m.cfg.Self)
-	return !m.reg.InS(m.self()) && (n.Reinit || n.Rebuild || m.astray())
+	n, _ := m.cluster.Node(m.cfg.Self)
+	return !m.cluster.InS(m.self()) && (n.Reinit || n.Rebuild || m.astray())
 }
 
-// announceRebuild has the register say that this directory is to be rebuilt once
+// announceRebuild has the cluster state say that this directory is to be rebuilt once
 // the rest of S is enough.
 func (m *machine) announceRebuild() {
-	n, _ := m.reg.Node(m.cfg.Self)
+	n, _ := m.cluster.Node(m.cfg.Self)
 	if n.Reinit || n.Rebuild || m.now < m.askedAt || len(m.orders) > 0 {
 		return
 	}
@@ -137,10 +137,10 @@ func (m *machine) wantsRebuild() rebuild {
 	if !m.pg.Exists || m.disk.Incarnation != m.pg.Incarnation {
 		return rebuildClone
 	}
-	if n, _ := m.reg.Node(m.cfg.Self); n.Reinit && !m.rebuilt {
+	if n, _ := m.cluster.Node(m.cfg.Self); n.Reinit && !m.rebuilt {
 		return rebuildClone
 	}
-	_, common, diverged := Locate(m.reg.Chain, m.pg.History, m.pg.End)
+	_, common, diverged := Locate(m.cluster.Chain, m.pg.History, m.pg.End)
 	switch {
 	case common == 0, m.pg.NeedsClone:
 		return rebuildClone
@@ -157,15 +157,15 @@ func (m *machine) wantsRebuild() rebuild {
 // askRebuild has the wish confirmed by a read that began after it: WAL of a
 // member of S is never thrown away.
 func (m *machine) askRebuild(r rebuild) {
-	if m.now < m.askedAt || m.now < m.follow.retryAt && m.follow.failed == m.reg.Epoch {
+	if m.now < m.askedAt || m.now < m.follow.retryAt && m.follow.failed == m.cluster.Epoch {
 		return
 	}
-	if !m.fresh(m.reg.Primary.Node) {
+	if !m.fresh(m.cluster.Primary.Node) {
 		return // nothing can be copied from who is silent, and this directory may be needed
 	}
 	m.askedAt = m.now + m.cfg.Timing.Heartbeat
 	m.destroyV, m.destroyR = m.id(), r
-	m.emit(ReadRegister{ID: m.destroyV, Local: m.is(LocalRead)})
+	m.emit(ReadState{ID: m.destroyV, Local: m.is(LocalRead)})
 }
 
 func (m *machine) destroyConfirmed() {
@@ -178,14 +178,22 @@ func (m *machine) destroyConfirmed() {
 	if m.destroyR == rebuildRewind {
 		if id := m.begin(opRewind); id != 0 {
 			m.mark(MarkRewind)
-			m.op.from = m.reg.Primary
-			m.emit(Rewind{ID: id, Upstream: m.reg.Primary})
+			m.op.from = m.cluster.Primary
+			m.emit(Rewind{ID: id, Upstream: m.cluster.Primary})
 		}
 		return
 	}
 	if id := m.begin(opReclone); id != 0 {
 		m.mark(MarkReclone)
-		m.op.from = m.reg.Primary
-		m.emit(Reclone{ID: id, Upstream: m.reg.Primary, Name: Member{Node: m.cfg.Self}})
+		m.op.from = m.cluster.Primary
+		m.emit(Reclone{ID: id, Upstream: m.cluster.Primary, Name: Member{Node: m.cfg.Self}})
 	}
+}
+
+// MayDeleteBeforeClone reports whether a node may delete its data directory before the clone
+// that replaces it is complete: an operator gave it up, or a live synchronous standby could
+// replace the primary without it.
+func (r ClusterState) MayDeleteBeforeClone(self NodeID, alive func(Member) bool) bool {
+	n, _ := r.Node(self)
+	return n.Reinit || slices.ContainsFunc(r.S, func(m Member) bool { return m.Node != self && m.Node != r.Primary.Node && alive(m) })
 }

@@ -2,7 +2,7 @@ package cluster
 
 import "time"
 
-// This file is the primary's way from being named to an open door.
+// This file takes an elected primary to the point where it accepts writes.
 
 type leadPhase uint8
 
@@ -12,7 +12,7 @@ const (
 	leadSSN               // SSN within S comes into force
 	leadUp                // Postgres is started or promoted
 	leadRow               // the epoch row is written
-	leadConfirm           // k members hold the row, S' is registered
+	leadConfirm           // k members hold the row, S' is committed
 	leadOpen              // clients are let in
 )
 
@@ -51,10 +51,10 @@ type lead struct {
 
 // mayLead says whether this node is the primary as far as anybody can know.
 func (m *machine) mayLead() bool {
-	n, _ := m.reg.Node(m.cfg.Self)
-	return m.known && m.pgKnown && m.pg.Exists && !m.reg.Electing() && m.reg.Primary == m.self() &&
+	n, _ := m.cluster.Node(m.cfg.Self)
+	return m.known && m.pgKnown && m.pg.Exists && !m.cluster.Electing() && m.cluster.Primary == m.self() &&
 		m.disk.Incarnation == m.pg.Incarnation &&
-		m.reg.Epoch >= m.promise && m.heard <= m.reg.Epoch && !n.Fenced && !m.lost() && m.rec.epoch <= m.reg.Epoch
+		m.cluster.Epoch >= m.promise && m.heard <= m.cluster.Epoch && !n.Fenced && !m.lost() && m.rec.epoch <= m.cluster.Epoch
 }
 
 func (m *machine) leadStep() {
@@ -65,8 +65,8 @@ func (m *machine) leadStep() {
 		m.leadEnd()
 		return
 	}
-	if m.lead.epoch != m.reg.Epoch {
-		m.lead = lead{phase: leadSettle, epoch: m.reg.Epoch}
+	if m.lead.epoch != m.cluster.Epoch {
+		m.lead = lead{phase: leadSettle, epoch: m.cluster.Epoch}
 		// What a standby set beforehand acts from its first commit on. Streams are
 		// judged anew: what was flushed to us before was another timeline.
 		was := m.sync
@@ -80,7 +80,7 @@ func (m *machine) leadStep() {
 		return // a switchover or restart has the instance
 	}
 	if m.lead.phase > leadUp && (!m.pg.Running || !m.pg.Primary) {
-		m.emit(CloseDoor{})
+		m.emit(RejectClients{})
 		m.lead.phase, m.lead.byCommit = leadUp, false
 		m.sync.change = changeNone
 	}
@@ -114,12 +114,12 @@ func (m *machine) leadStep() {
 		if m.confirmed() {
 			m.lead.phase = leadOpen
 			m.mark(MarkOpen)
-			m.openDoor()
+			m.allowClients()
 			m.archive()
 		}
 	case leadOpen:
-		if !m.pg.DoorOpen && m.now-m.lead.openedAt > m.cfg.Timing.Retry {
-			m.openDoor() // it was asked for, and is not seen
+		if !m.pg.AcceptsClients && m.now-m.lead.openedAt > m.cfg.Timing.Retry {
+			m.allowClients() // it was asked for, and is not seen
 		}
 	}
 }
@@ -127,40 +127,40 @@ func (m *machine) leadStep() {
 // archive streams under a name that no member has.
 func (m *machine) archive() {
 	stranger := Member{Node: m.cfg.Self}
-	if m.is(DuplicateNames) && len(m.reg.S) > 0 {
-		stranger = m.reg.S[0]
+	if m.is(DuplicateNames) && len(m.cluster.S) > 0 {
+		stranger = m.cluster.S[0]
 	}
-	m.emit(Archive{Epoch: m.reg.Epoch, Name: stranger})
+	m.emit(Archive{Epoch: m.cluster.Epoch, Name: stranger})
 }
 
-func (m *machine) openDoor() {
+func (m *machine) allowClients() {
 	m.lead.openedAt, m.startBy = m.now, 0
-	m.emit(OpenDoor{})
+	m.emit(AllowClients{})
 }
 
 // leadEnd is for a node that no longer leads. Its Postgres is stopped by fence.
 func (m *machine) leadEnd() {
-	if m.known && m.reg.Primary != m.self() {
+	if m.known && m.cluster.Primary != m.self() {
 		m.alarm(AlarmCannotLead, false, "") // it need not any more
 	}
 	if m.lead.phase == leadOff {
 		return
 	}
-	m.emit(CloseDoor{})
+	m.emit(RejectClients{})
 	m.lead = lead{broken: m.lead.broken}
 	m.sync = syncing{}
 	m.alarm(AlarmStalled, false, "")
 	m.alarm(AlarmDegraded, false, "")
 }
 
-// settle writes the register unchanged: once that is committed or refused,
+// settle writes the cluster state unchanged: once that is committed or refused,
 // nothing older can take hold.
 func (m *machine) settle() {
 	m.mark(MarkSettle)
-	m.propose(propSettle, m.reg, "resolve pending updates")
+	m.propose(propSettle, m.cluster, "resolve pending updates")
 }
 
-// bringUp makes Postgres run as the primary on the register's timeline.
+// bringUp makes Postgres run as the primary on the cluster state's timeline.
 func (m *machine) bringUp() {
 	if m.op.id != 0 || m.now < m.lead.retryAt {
 		return
@@ -168,12 +168,12 @@ func (m *machine) bringUp() {
 	if m.pg.AtLeast && !m.pg.Running {
 		return // what it holds is not known yet, and it may have lost something
 	}
-	pos, common, diverged := Locate(m.reg.Chain, m.pg.History, m.pg.End)
-	if lastTimeline(m.pg.History) == m.reg.Timeline && (diverged || common != len(m.reg.Chain)) {
+	pos, common, diverged := Locate(m.cluster.Chain, m.pg.History, m.pg.End)
+	if lastTimeline(m.pg.History) == m.cluster.Timeline && (diverged || common != len(m.cluster.Chain)) {
 		m.cannotLead("the local timeline history differs from the cluster's")
 		return
 	}
-	if outrun(m.seen, m.reg.Timeline, lastTimeline(m.pg.History), m.pg.End) && !m.is(AmnesiacLeads) {
+	if outrun(m.seen, m.cluster.Timeline, lastTimeline(m.pg.History), m.pg.End) && !m.is(AmnesiacLeads) {
 		// A running one may only have been looked at before others were.
 		if m.pg.Running && m.lead.outrunAt == 0 {
 			m.lead.outrunAt = max(m.now, 1)
@@ -187,7 +187,7 @@ func (m *machine) bringUp() {
 	if !m.pg.Running && !m.asked() {
 		return
 	}
-	if lastTimeline(m.pg.History) == m.reg.Timeline {
+	if lastTimeline(m.pg.History) == m.cluster.Timeline {
 		if m.pg.Running && m.pg.Primary {
 			m.mark(MarkAdopt)
 			m.writeRow()
@@ -197,27 +197,27 @@ func (m *machine) bringUp() {
 			m.mark(MarkRestartInPlace)
 			m.emit(StartPrimary{ID: id})
 		}
-		if m.is(RestartOpensDoor) {
-			m.emit(OpenDoor{})
+		if m.is(RestartAllowsClients) {
+			m.emit(AllowClients{})
 		}
 		return
 	}
-	fork, ok := m.reg.Fork()
-	if !ok || diverged || common != len(m.reg.Chain)-1 || pos.LSN != fork || m.pg.Running && m.pg.Primary {
+	fork, ok := m.cluster.Fork()
+	if !ok || diverged || common != len(m.cluster.Chain)-1 || pos.LSN != fork || m.pg.Running && m.pg.Primary {
 		m.cannotLead("local WAL does not end at the LSN where the new timeline must begin")
 		return
 	}
 	if id := m.begin(opPromote); id != 0 {
 		m.mark(MarkPromote)
-		m.emit(Promote{ID: id, Timeline: m.reg.Timeline, Fork: fork})
+		m.emit(Promote{ID: id, Timeline: m.cluster.Timeline, Fork: fork})
 	}
 }
 
 // asked says whether somebody with data has had time to say what he remembers of
-// us since this life began. It is not waited for long: he may be gone.
+// us since this process started. It is not waited for long: he may be gone.
 func (m *machine) asked() bool {
 	alone := true
-	for _, n := range m.reg.Nodes {
+	for _, n := range m.cluster.Nodes {
 		if n.ID == m.cfg.Self || n.Witness {
 			continue
 		}
@@ -246,9 +246,9 @@ func (m *machine) leadStarted(kind opKind, e Done) {
 	}
 	m.lead.tries = 0
 	if kind == opPromote && m.lead.phase == leadUp {
-		fork, _ := m.reg.Fork()
+		fork, _ := m.cluster.Fork()
 		n := len(m.pg.History)
-		if lastTimeline(m.pg.History) != m.reg.Timeline || n == 0 || m.pg.History[n-1].Fork != fork {
+		if lastTimeline(m.pg.History) != m.cluster.Timeline || n == 0 || m.pg.History[n-1].Fork != fork {
 			m.cannotLead("Postgres was promoted at a different LSN than the cluster state records")
 			m.stop(true)
 			return
@@ -263,20 +263,20 @@ func (m *machine) writeRow() {
 		return
 	}
 	m.lead.phase, m.lead.rowID, m.lead.byCommit = leadRow, m.id(), false
-	m.emit(WriteRow{ID: m.lead.rowID, Epoch: m.reg.Epoch})
+	m.emit(WriteRow{ID: m.lead.rowID, Epoch: m.cluster.Epoch})
 }
 
-// confirmed says whether the door may open: S is without us, and k of it hold
-// the epoch row, so everything before it too; or we are alone by the register.
+// confirmed says whether clients may connect: S is without us, and k of it hold
+// the epoch row, so everything before it too; or we are alone by the cluster state.
 func (m *machine) confirmed() bool {
-	if m.is(DoorBeforeS) {
-		return m.flushed(m.sync.ssn.Names, m.lead.row) >= m.reg.K
+	if m.is(ClientsBeforeS) {
+		return m.flushed(m.sync.ssn.Names, m.lead.row) >= m.cluster.K
 	}
-	if m.reg.InS(m.self()) || m.sync.change != changeNone || !m.sync.inForce || !m.sync.is(m.steady()) {
+	if m.cluster.InS(m.self()) || m.sync.change != changeNone || !m.sync.inForce || !m.sync.is(m.steady()) {
 		return false
 	}
-	if len(m.reg.S) == 0 {
-		return m.reg.Mode == Preferred
+	if len(m.cluster.S) == 0 {
+		return m.cluster.Mode == Preferred
 	}
-	return m.lead.byCommit || m.flushed(m.reg.S, m.lead.row) >= m.reg.K
+	return m.lead.byCommit || m.flushed(m.cluster.S, m.lead.row) >= m.cluster.K
 }

@@ -125,7 +125,7 @@ func (l *link) noteReceived(to LSN, now time.Duration) {
 // noteHeartbeat adds the progress that only the standby's own agent can see.
 func (m *machine) noteHeartbeat(l *link, connected bool) {
 	hb, alive := m.latest(l.member.Node)
-	if !alive || hb.Member != l.member || hb.Timeline != m.reg.Timeline {
+	if !alive || hb.Member != l.member || hb.Timeline != m.cluster.Timeline {
 		return
 	}
 	switch {
@@ -148,7 +148,7 @@ func (m *machine) flushingBulk(l link) bool {
 // merelySlow reports whether commits wait only for long fsyncs, which deserves no alarm.
 func (m *machine) merelySlow() bool {
 	working := without(m.steady().Names, func(x Member) bool { return !m.link(x).ok && !m.flushingBulk(m.link(x)) })
-	return len(working) >= m.reg.K
+	return len(working) >= m.cluster.K
 }
 
 // advancing reports whether a standby has made progress within d. One that is catching up
@@ -160,7 +160,7 @@ func (m *machine) advancing(l link, d time.Duration) bool {
 // worthWaitingFor counts the standbys in S that acknowledge commits or are on their way to it.
 func (m *machine) worthWaitingFor() int {
 	n := 0
-	for _, x := range m.others(m.reg.S) {
+	for _, x := range m.others(m.cluster.S) {
 		if l := m.link(x); l.ok || m.advancing(l, m.cfg.Timing.Degrade) {
 			n++
 		}

@@ -7,7 +7,7 @@ import (
 
 func primaryWith(b Member) *machine {
 	m := &machine{State: New(Config{Self: "a", Peers: []NodeID{"b"}, Timing: Timing{Suspect: time.Second / 2, Remove: 2 * time.Second, Steady: time.Second}})}
-	m.reg = Register{S: []Member{b}, K: 1, Nodes: []Node{{ID: "a"}, {ID: "b"}}}
+	m.cluster = ClusterState{S: []Member{b}, K: 1, Nodes: []Node{{ID: "a"}, {ID: "b"}}}
 	m.sync.links = []link{{member: b}}
 	return m
 }

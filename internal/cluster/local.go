@@ -48,17 +48,17 @@ func (m *machine) opDone(kind opKind, e Done) {
 		if e.OK {
 			m.follow.rewinds = 0
 		} else {
-			m.follow.later(m.now+m.cfg.Timing.Retry, m.reg.Epoch)
+			m.follow.later(m.now+m.cfg.Timing.Retry, m.cluster.Epoch)
 		}
 		m.follow.epoch = 0
 	case opReclone:
 		m.follow.epoch = 0
 		m.follow.clones++
 		if !e.OK {
-			m.follow.later(m.now+min(m.cfg.Timing.Heartbeat<<min(m.follow.clones-1, 8), 8*m.cfg.Timing.Retry), m.reg.Epoch)
+			m.follow.later(m.now+min(m.cfg.Timing.Heartbeat<<min(m.follow.clones-1, 8), 8*m.cfg.Timing.Retry), m.cluster.Epoch)
 		} else {
 			m.follow.rewinds, m.follow.clones = 0, 0
-			n, _ := m.reg.Node(m.cfg.Self)
+			n, _ := m.cluster.Node(m.cfg.Self)
 			m.rebuilt = n.Reinit
 		}
 	case opFetch:
@@ -85,7 +85,7 @@ func (m *machine) stop(immediate bool) {
 		return
 	}
 	m.op = operation{id: m.id(), kind: opStop, at: m.now, hard: immediate}
-	m.emit(CloseDoor{})
+	m.emit(RejectClients{})
 	m.emit(StopPostgres{ID: m.op.id, Immediate: immediate})
 }
 
@@ -96,17 +96,17 @@ func (m *machine) fence() {
 		return
 	}
 	m.alarm(AlarmForeign, m.pg.Foreign, "Postgres was not started by this agent: run `systemctl mask postgresql`")
-	n, member := m.reg.Node(m.cfg.Self)
+	n, member := m.cluster.Node(m.cfg.Self)
 	if m.known && !member {
 		m.stop(false) // it has left the cluster
 		return
 	}
 	if m.known && n.Fenced {
 		m.mark(MarkFenced)
-		m.stop(m.pg.Primary && m.heard > m.reg.Epoch)
+		m.stop(m.pg.Primary && m.heard > m.cluster.Epoch)
 		return
 	}
-	superseded := m.heard > m.promisedEpoch() || m.known && (m.reg.Electing() || m.reg.Primary != m.self())
+	superseded := m.heard > m.promisedEpoch() || m.known && (m.cluster.Electing() || m.cluster.Primary != m.self())
 	switch {
 	case m.pg.Primary && superseded:
 		m.mark(MarkFenceEpoch)
@@ -136,8 +136,8 @@ func (m *machine) promisedEpoch() Epoch {
 	if !m.known {
 		return m.heard // nothing to compare with yet: the self-fence time runs
 	}
-	return m.reg.Epoch
+	return m.cluster.Epoch
 }
 
-// lost says that the register has not been reached for the self-fence time.
+// lost says that the cluster state has not been reached for the self-fence time.
 func (m *machine) lost() bool { return m.now-m.contact > m.cfg.Timing.SelfFence }

@@ -21,7 +21,7 @@ type Host struct {
 }
 
 // Membership lists the hosts that agents talk to. The core only carries it along.
-// Hosts includes every entry of Register.Nodes, and a node that has left until its
+// Hosts includes every entry of ClusterState.Nodes, and a node that has left until its
 // Raft voter is gone.
 type Membership struct {
 	Generation uint64     `json:"Generation,omitempty"` // counts recoveries from one survivor

@@ -6,7 +6,7 @@ type Message interface{ message() }
 // Heartbeat is what every agent tells every other, each tick.
 type Heartbeat struct {
 	Epoch      Epoch      `json:"Epoch"`     // the highest that the sender has heard of
-	Version    uint64     `json:"Version"`   // of the register as the sender knows it
+	Version    uint64     `json:"Version"`   // of the cluster state as the sender knows it
 	Member     Member     `json:"Member"`    // node, and incarnation of its data directory
 	Leading    bool       `json:"Leading"`   // acts as the named primary of Epoch
 	Healthy    bool       `json:"Healthy"`   // its Postgres runs and takes writes, or is about to by announcement
@@ -90,7 +90,7 @@ type Hello struct {
 }
 
 // Remember answers Hello: the highest index seen of it, 0 if none. It also answers a
-// JoinVoter whose voter the register names already: that one may start.
+// JoinVoter whose voter the cluster state names already: that one may start.
 type Remember struct {
 	Voter uint64 `json:"Voter"`
 	Index uint64 `json:"Index"`
@@ -102,7 +102,7 @@ type JoinVoter struct {
 }
 
 // NamedNotice is sent by FollowBeforeCommit only: a naming before it committed.
-type NamedNotice struct{ Register Register }
+type NamedNotice struct{ ClusterState ClusterState }
 
 func (Heartbeat) message()   {}
 func (Recruit) message()     {}

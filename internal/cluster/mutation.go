@@ -9,19 +9,19 @@ type Mutation uint8
 const (
 	Correct                   Mutation = iota
 	NamingDropsX                       // S := S∖{X} when X is named
-	DoorBeforeS                        // the door opens before S' is registered
+	ClientsBeforeS                     // clients are allowed before S' is committed
 	RemoveWithoutWait                  // a member leaves S before the rest hold what it confirmed
-	RaiseWithoutWait                   // K is raised in the register first
+	RaiseWithoutWait                   // K is raised in the cluster state first
 	SampleBeforeInForce                // L is read before the new SSN acts
 	RowByCommit                        // the epoch row counts when its COMMIT returns
 	ReloadIsInForce                    // a reload that returned is taken for an SSN in force everywhere
-	CASWithoutVersion                  // the register compares the epoch only
+	CASWithoutVersion                  // the cluster state compares the epoch only
 	UnknownMeansFailed                 // a write of unknown outcome is taken for one that failed
 	RetryOnConflict                    // a refused write is sent again against the new version
-	RestartForgetsWrites               // a restarted agent ignores writes of its former life
+	RestartForgetsWrites               // a restarted agent ignores writes of its previous process
 	LeaderEditsS                       // the raft leader removes dead standbys from S
-	WidenBeforeRegister                // a standby enters SSN before it is in S
-	LowerBeforeRegister                // k falls in SSN before it falls in the register
+	WidenBeforeCommit                  // a standby enters SSN before it is in S
+	LowerBeforeCommit                  // k falls in SSN before it falls in the cluster state
 	HolderIgnored                      // a recruit that cannot be promoted is not a holder either
 	ChoiceByReplay                     // the highest replayed LSN wins
 	ChoiceByPromise                    // the epoch of the promise is taken for that of the last record
@@ -43,12 +43,12 @@ const (
 	PromiseNotSynced                   // a recruit reports before its promise is on disk
 	QuorumOffByOne                     // n-k recruits are enough
 	PriorityFirst                      // the preferred node wins over the one with more WAL
-	DegradeWithoutRegister             // SSN is emptied before S
-	ReturnEarly                        // S is registered before its members caught up
-	RestartOpensDoor                   // a restarted primary serves at once
+	DegradeBeforeCommit                // SSN is emptied before S
+	ReturnEarly                        // S is committed before its members caught up
+	RestartAllowsClients               // a restarted primary serves at once
 	NoCanary                           // returning from degraded trusts pg_stat_replication
 	AmnesiacCounted                    // a member that lost confirmed WAL still counts
-	InFlightForgotten                  // a write on its way is forgotten when the register was lost meanwhile
+	InFlightForgotten                  // a write on its way is forgotten when the cluster state was lost meanwhile
 	StartNotStopped                    // a recruit reports although a start is under way
 	AmnesiacLeads                      // a primary that lost confirmed WAL goes on
 	OwnDiskAlways                      // the primary's own disk counts though S does not name it

@@ -6,14 +6,14 @@ package cluster
 const MutationsEnabled = true
 
 var mutationNames = [MutationEnd]string{
-	"correct", "naming-drops-x", "door-before-s", "remove-without-wait", "raise-without-wait", "sample-before-in-force",
+	"correct", "naming-drops-x", "clients-before-s", "remove-without-wait", "raise-without-wait", "sample-before-in-force",
 	"row-by-commit", "reload-is-in-force", "cas-without-version", "unknown-means-failed", "retry-on-conflict",
-	"restart-forgets-writes", "leader-edits-s", "widen-before-register", "lower-before-register", "holder-ignored",
+	"restart-forgets-writes", "leader-edits-s", "widen-before-commit", "lower-before-commit", "holder-ignored",
 	"choice-by-replay", "choice-by-promise", "choice-by-control-file", "timeline-reused", "stale-report", "reclone-in-s",
 	"incarnation-ignored", "duplicate-names", "report-before-receivers-gone", "credential-kept", "durable-allows",
 	"local-read", "voter-unchecked", "permits-durable", "bump-while-degraded", "follow-before-commit", "no-recruit",
-	"promise-not-synced", "quorum-off-by-one", "priority-first", "degrade-without-register", "return-early",
-	"restart-opens-door", "no-canary", "amnesiac-counted", "in-flight-forgotten", "start-not-stopped", "amnesiac-leads",
+	"promise-not-synced", "quorum-off-by-one", "priority-first", "degrade-before-commit", "return-early",
+	"restart-allows-clients", "no-canary", "amnesiac-counted", "in-flight-forgotten", "start-not-stopped", "amnesiac-leads",
 	"own-disk-always", "reader-in-s", "foreign-kept", "stop-hangs", "waits-for-diverged", "leaves-anyway",
 }
 

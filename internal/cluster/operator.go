@@ -20,9 +20,9 @@ func (m *machine) command(c Command) {
 		switch {
 		case m.lead.phase != leadOff:
 			m.startHand(c)
-		case m.known && m.reg.Primary.Node != m.cfg.Self && !c.Forwarded:
+		case m.known && m.cluster.Primary.Node != m.cfg.Self && !c.Forwarded:
 			c.Forwarded = true
-			m.emit(Send{To: m.reg.Primary.Node, Message: Ask{c}})
+			m.emit(Send{To: m.cluster.Primary.Node, Message: Ask{c}})
 		default:
 			m.answer(c.ID, false, "the cluster has no primary")
 		}
@@ -35,10 +35,10 @@ func (m *machine) command(c Command) {
 	}
 }
 
-// orderStep writes requests to the register, one by one. They carry S and k
+// orderStep writes requests to the cluster state, one by one. They carry S and k
 // along unchanged.
 func (m *machine) orderStep() {
-	if m.prop.id != 0 || !m.known || !m.reg.Electing() && m.tellRebuilt() {
+	if m.prop.id != 0 || !m.known || !m.cluster.Electing() && m.tellRebuilt() {
 		return
 	}
 	i := m.nextOrder()
@@ -66,18 +66,18 @@ func (m *machine) orderStep() {
 // what gives the cluster more to choose from is not kept waiting for its end.
 func (m *machine) nextOrder() int {
 	return slices.IndexFunc(m.orders, func(c Command) bool {
-		return !m.reg.Electing() || c.Kind == Unfence || c.Kind == Resume
+		return !m.cluster.Electing() || c.Kind == Unfence || c.Kind == Resume
 	})
 }
 
-// tellRebuilt takes the wish for a rebuild out of the register once it is met.
+// tellRebuilt takes the wish for a rebuild out of the cluster state once it is met.
 func (m *machine) tellRebuilt() bool {
-	i := slices.IndexFunc(m.reg.Nodes, func(n Node) bool { return n.ID == m.cfg.Self })
+	i := slices.IndexFunc(m.cluster.Nodes, func(n Node) bool { return n.ID == m.cfg.Self })
 	if i < 0 || m.cfg.Witness {
 		return false
 	}
-	n := m.reg.Nodes[i]
-	well := m.follow.epoch == m.reg.Epoch && m.pg.Upstream != "" && m.pg.Replayable >= m.pg.End
+	n := m.cluster.Nodes[i]
+	well := m.follow.epoch == m.cluster.Epoch && m.pg.Upstream != "" && m.pg.Replayable >= m.pg.End
 	done := n.Reinit && m.rebuilt || n.Rebuild && well && !m.pg.NeedsClone
 	if !n.Reinit {
 		m.rebuilt = false
@@ -85,17 +85,17 @@ func (m *machine) tellRebuilt() bool {
 	if !done {
 		return false
 	}
-	next := m.reg
-	next.Nodes = slices.Clone(m.reg.Nodes)
+	next := m.cluster
+	next.Nodes = slices.Clone(m.cluster.Nodes)
 	next.Nodes[i].Reinit, next.Nodes[i].Rebuild = n.Reinit && !m.rebuilt, false
 	return m.propose(propAdmin, next, "mark the data directory of "+string(m.cfg.Self)+" as healthy")
 }
 
-func (m *machine) ordered(c Command) (next Register, why string) {
-	next = m.reg
-	next.Nodes = slices.Clone(m.reg.Nodes)
+func (m *machine) ordered(c Command) (next ClusterState, why string) {
+	next = m.cluster
+	next.Nodes = slices.Clone(m.cluster.Nodes)
 	i := slices.IndexFunc(next.Nodes, func(n Node) bool { return n.ID == c.Node })
-	primary := m.reg.Primary.Node == c.Node
+	primary := m.cluster.Primary.Node == c.Node
 	switch c.Kind {
 	case Pause, Resume:
 		next.Paused = c.Kind == Pause
@@ -128,7 +128,7 @@ func (m *machine) ordered(c Command) (next Register, why string) {
 		if primary {
 			return next, string(c.Node) + " is the primary: switch over first"
 		}
-		if m.reg.Mode == Required && m.neededForK(c.Node) {
+		if m.cluster.Mode == Required && m.neededForK(c.Node) {
 			return next, string(c.Node) + " is needed to acknowledge commits in mode required: another standby must become synchronous first"
 		}
 		if c.Kind == Reinit {
@@ -143,24 +143,24 @@ func (m *machine) ordered(c Command) (next Register, why string) {
 // finishLeaving strikes off a node that is to go and is no longer in S; its voter
 // follows. The raft leader does it: S and k stay as they are.
 func (m *machine) finishLeaving() {
-	i := slices.IndexFunc(m.reg.Nodes, func(n Node) bool {
-		return n.Leaving && n.ID != m.reg.Primary.Node &&
-			!slices.ContainsFunc(m.reg.S, func(x Member) bool { return x.Node == n.ID })
+	i := slices.IndexFunc(m.cluster.Nodes, func(n Node) bool {
+		return n.Leaving && n.ID != m.cluster.Primary.Node &&
+			!slices.ContainsFunc(m.cluster.S, func(x Member) bool { return x.Node == n.ID })
 	})
-	if i < 0 || !m.voteWithout(m.reg.Nodes[i].ID) {
+	if i < 0 || !m.voteWithout(m.cluster.Nodes[i].ID) {
 		return
 	}
-	next := m.reg
-	next.Nodes = slices.Delete(slices.Clone(m.reg.Nodes), i, i+1)
+	next := m.cluster
+	next.Nodes = slices.Delete(slices.Clone(m.cluster.Nodes), i, i+1)
 	m.mark(MarkLeft)
-	m.propose(propAdmin, next, string(m.reg.Nodes[i].ID)+" has left")
+	m.propose(propAdmin, next, string(m.cluster.Nodes[i].ID)+" has left")
 }
 
 // voteWithout says whether the voters that take part are a majority without a node's.
 // Others may be coming back blank: they are admitted first, which needs his vote.
 func (m *machine) voteWithout(id NodeID) bool {
 	all, here := 0, 0
-	for _, n := range m.reg.Nodes {
+	for _, n := range m.cluster.Nodes {
 		if n.ID == id || n.Voter == 0 {
 			continue
 		}
@@ -174,8 +174,8 @@ func (m *machine) voteWithout(id NodeID) bool {
 
 // neededForK says whether S without the node could not confirm a commit.
 func (m *machine) neededForK(id NodeID) bool {
-	rest := without(m.reg.S, func(x Member) bool { return x.Node == id })
-	return len(rest) < len(m.reg.S) && len(rest) < m.reg.K
+	rest := without(m.cluster.S, func(x Member) bool { return x.Node == id })
+	return len(rest) < len(m.cluster.S) && len(rest) < m.cluster.K
 }
 
 func (m *machine) adminProposed(id uint64, o Outcome) {
@@ -209,8 +209,8 @@ func (m *machine) failover(c Command) {
 		return
 	}
 	m.elect.force, m.elect.forceCmd = c.Confirm, c.ID
-	m.elect.forceFor = m.reg.Epoch
-	if !m.reg.Electing() {
+	m.elect.forceFor = m.cluster.Epoch
+	if !m.cluster.Electing() {
 		m.elect.forceFor++
 		m.elect.nextAt = 0
 	}
@@ -221,7 +221,7 @@ func (m *machine) announce(c Command) {
 	var a Announcement
 	better := func(s Sighting, t Timeline, l LSN) bool { return t < s.Timeline || t == s.Timeline && l < s.LSN }
 	consider := func(id NodeID, s Sighting, fit bool) {
-		if s.Member.Incarnation == 0 || id == m.reg.Primary.Node {
+		if s.Member.Incarnation == 0 || id == m.cluster.Primary.Node {
 			return
 		}
 		if fit && m.fresh(id) && (c.Node == "" || c.Node == id) && (a.Candidate == "" || better(s, a.Timeline, a.LSN)) {
@@ -247,8 +247,8 @@ func (m *machine) announce(c Command) {
 		text += fmt.Sprintf(" Unreachable node %s was last seen at %s on timeline %d and may have later WAL.",
 			a.Known.Member.Node, lsnText(a.Known.LSN), a.Known.Timeline)
 	}
-	if len(m.reg.S) == 0 {
-		text += fmt.Sprintf(" Replication has been asynchronous since %s.", lsnText(m.reg.Degraded.LSN))
+	if len(m.cluster.S) == 0 {
+		text += fmt.Sprintf(" Replication has been asynchronous since %s.", lsnText(m.cluster.Degraded.LSN))
 	}
 	m.emit(Answer{ID: c.ID, OK: true, Text: text, Announcement: &a})
 }

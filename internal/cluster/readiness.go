@@ -10,19 +10,19 @@ import (
 // now, or returns "". It judges from the latest heartbeats, and no election depends on it.
 func (s State) FailoverObstacle() string {
 	m := &machine{State: s}
-	primary, _ := m.reg.Node(m.reg.Primary.Node)
+	primary, _ := m.cluster.Node(m.cluster.Primary.Node)
 	switch {
 	case !m.known:
 		return "the cluster state has not been read"
-	case m.reg.Electing():
+	case m.cluster.Electing():
 		return "an election is in progress"
-	case m.reg.Paused:
+	case m.cluster.Paused:
 		return "automatic failover is paused until `holdfast resume`"
 	case primary.Fenced:
 		return "the primary is fenced"
-	case len(m.reg.S) == 0:
+	case len(m.cluster.S) == 0:
 		return "there is no synchronous standby"
-	case m.reg.InS(m.reg.Primary):
+	case m.cluster.InS(m.cluster.Primary):
 		return "the new primary is not accepting writes yet"
 	}
 	return cmp.Or(m.raftObstacle(), m.standbyObstacle(), m.commitObstacle())
@@ -43,13 +43,13 @@ func (m *machine) latest(id NodeID) (Heartbeat, bool) {
 func (m *machine) raftObstacle() string {
 	voters, left := 0, 0
 	var causes []string
-	for _, n := range m.reg.Nodes {
+	for _, n := range m.cluster.Nodes {
 		if n.Voter == 0 {
 			continue
 		}
 		voters++
 		switch hb, ok := m.latest(n.ID); {
-		case n.ID == m.reg.Primary.Node:
+		case n.ID == m.cluster.Primary.Node:
 		case !ok:
 			causes = append(causes, "the agent on "+string(n.ID)+" is unreachable")
 		case hb.Voter != n.Voter:
@@ -69,7 +69,7 @@ func (m *machine) raftObstacle() string {
 func (m *machine) standbyObstacle() string {
 	var missing, problems []string
 	candidates := 0
-	for _, s := range m.reg.S {
+	for _, s := range m.cluster.S {
 		hb, ok := m.latest(s.Node)
 		if !ok || hb.Member != s {
 			missing = append(missing, string(s.Node))
@@ -79,9 +79,9 @@ func (m *machine) standbyObstacle() string {
 			candidates++
 		}
 	}
-	switch need, _ := m.reg.Quorum(); {
-	case len(m.reg.S)-len(missing) < need:
-		return fmt.Sprintf("an election needs %d of %d synchronous standbys; unavailable: %s", need, len(m.reg.S), strings.Join(missing, ", "))
+	switch need, _ := m.cluster.Quorum(); {
+	case len(m.cluster.S)-len(missing) < need:
+		return fmt.Sprintf("an election needs %d of %d synchronous standbys; unavailable: %s", need, len(m.cluster.S), strings.Join(missing, ", "))
 	case len(problems) > 0:
 		return strings.Join(problems, "; ")
 	case candidates == 0:
@@ -104,7 +104,7 @@ func (m *machine) standbyProblem(hb Heartbeat) string {
 		return "Postgres is starting"
 	case hb.NotStreaming:
 		return "not streaming from the primary"
-	case hb.Timeline != m.reg.Timeline:
+	case hb.Timeline != m.cluster.Timeline:
 		return "not on the primary's timeline"
 	}
 	return ""
@@ -113,13 +113,13 @@ func (m *machine) standbyProblem(hb Heartbeat) string {
 // commitObstacle requires that the next primary has standbys to acknowledge its commits, unless it
 // may degrade.
 func (m *machine) commitObstacle() string {
-	survivors := without(append(m.spareStandbys(), m.reg.S...), func(s Member) bool { return !m.fresh(s.Node) })
+	survivors := without(append(m.spareStandbys(), m.cluster.S...), func(s Member) bool { return !m.fresh(s.Node) })
 	left := len(survivors) - 1 // one is promoted
-	if m.reg.Mode == Required && left >= m.reg.K && m.reg.SpansZones() && m.reg.inOneZone(survivors) {
+	if m.cluster.Mode == Required && left >= m.cluster.K && m.cluster.SpansZones() && m.cluster.inOneZone(survivors) {
 		return "commits would block in mode required: the next primary would have no standby in another zone"
 	}
-	if m.reg.Mode != Required || left >= m.reg.K {
+	if m.cluster.Mode != Required || left >= m.cluster.K {
 		return ""
 	}
-	return fmt.Sprintf("commits would block in mode required: the next primary would have %d of %d synchronous standbys", left, m.reg.K)
+	return fmt.Sprintf("commits would block in mode required: the next primary would have %d of %d synchronous standbys", left, m.cluster.K)
 }

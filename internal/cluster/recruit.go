@@ -32,7 +32,7 @@ type recruiting struct {
 
 func (m *machine) recruit(from NodeID, r Recruit) {
 	m.hears(r.Epoch)
-	if m.cfg.Witness || !m.pgKnown || !m.pg.Exists || r.Epoch < m.promise || m.known && m.reg.Named >= r.Epoch {
+	if m.cfg.Witness || !m.pgKnown || !m.pg.Exists || r.Epoch < m.promise || m.known && m.cluster.Named >= r.Epoch {
 		return
 	}
 	if m.rec.epoch == r.Epoch && m.rec.stage != recNone {
@@ -127,7 +127,7 @@ func (m *machine) makeReport() {
 	m.rec.report = Report{Epoch: m.rec.epoch, Member: m.self(), History: m.pg.History, End: m.pg.End,
 		Replayed: m.pg.Replayed, Replayable: m.pg.Replayable, ControlTimeline: m.pg.ControlTimeline,
 		Promised: m.rec.before, Qualified: m.qualified(), Headroom: m.pg.Headroom, Priority: m.cfg.Priority, Seen: m.seen}
-	n, _ := m.reg.Node(m.cfg.Self)
+	n, _ := m.cluster.Node(m.cfg.Self)
 	m.rec.report.Unwanted = n.Reinit || n.Rebuild || n.Leaving || m.pg.Problem != "" || m.rec.former && m.lead.broken != 0
 	if m.rec.former {
 		whole := m.qualified() && m.now >= m.lead.broken
@@ -150,7 +150,7 @@ func (m *machine) sendReport() {
 // catchUp fetches what another recruit holds beyond us. The promise stands:
 // nothing is confirmed to a primary by it.
 func (m *machine) catchUp(c CatchUp) {
-	if m.rec.epoch != c.Epoch || m.rec.stage != recDone || m.known && m.reg.Named >= c.Epoch {
+	if m.rec.epoch != c.Epoch || m.rec.stage != recDone || m.known && m.cluster.Named >= c.Epoch {
 		return
 	}
 	id := m.begin(opFetch)

@@ -26,9 +26,9 @@ func TestOutrunByALook(t *testing.T) {
 	m := &machine{State: State{
 		cfg: Config{Self: "a", Timing: Timing{Suspect: 500 * time.Millisecond, Retry: 500 * time.Millisecond}},
 		now: 20 * time.Second, lead: lead{phase: leadUp, epoch: 1, upAt: time.Second},
-		reg:  Register{Epoch: 1, Timeline: 1, Primary: Member{"a", 1}, Chain: []Branch{{Epoch: 1, Timeline: 1}}},
-		pg:   Postgres{Exists: true, Running: true, Primary: true, Incarnation: 1, History: []Branch{{Timeline: 1}}, End: 100},
-		seen: []Sighting{{Member{"b", 2}, 1, 120}},
+		cluster: ClusterState{Epoch: 1, Timeline: 1, Primary: Member{"a", 1}, Chain: []Branch{{Epoch: 1, Timeline: 1}}},
+		pg:      Postgres{Exists: true, Running: true, Primary: true, Incarnation: 1, History: []Branch{{Timeline: 1}}, End: 100},
+		seen:    []Sighting{{Member{"b", 2}, 1, 120}},
 	}}
 	for range 3 {
 		if m.bringUp(); m.lead.broken != 0 || m.lead.phase != leadUp {
@@ -75,7 +75,7 @@ func TestRequiredReturnsAtOnce(t *testing.T) {
 	for _, mode := range []Mode{Preferred, Required} {
 		m := &machine{State: State{
 			cfg: Config{Self: "a", Timing: Timing{Heartbeat: 100 * time.Millisecond, Suspect: 500 * time.Millisecond}}, now: time.Minute,
-			reg: Register{Epoch: 1, Primary: Member{"a", 1}, Mode: mode, WantK: 1, Nodes: []Node{{ID: "a"}, {ID: "b"}}}, pg: Postgres{End: 9},
+			cluster: ClusterState{Epoch: 1, Primary: Member{"a", 1}, Mode: mode, WantK: 1, Nodes: []Node{{ID: "a"}, {ID: "b"}}}, pg: Postgres{End: 9},
 		}}
 		m.sync.again = 2 * time.Minute
 		m.sync.links = []link{{member: Member{"b", 2}, ok: true, flush: 9}}

@@ -40,7 +40,7 @@ func (m *machine) restartStandby() {
 	switch {
 	case m.op.id != 0:
 	case !m.wantsRestart():
-		if n, _ := m.reg.Node(m.cfg.Self); m.restart.turn != TurnTaken || streaming || m.pg.Primary || n.Fenced {
+		if n, _ := m.cluster.Node(m.cfg.Self); m.restart.turn != TurnTaken || streaming || m.pg.Primary || n.Fenced {
 			m.restart = standbyRestart{}
 		}
 	case streaming && m.restart.turn == TurnNone:
@@ -59,12 +59,12 @@ func (m *machine) wantsRestart() bool {
 		return true
 	}
 	acknowledging := 0
-	for _, s := range m.others(m.reg.S) {
+	for _, s := range m.others(m.cluster.S) {
 		if hb, ok := m.latest(s.Node); ok && hb.Healthy && !hb.NotStreaming {
 			acknowledging++
 		}
 	}
-	return m.pg.Upstream != "" && acknowledging >= m.reg.K
+	return m.pg.Upstream != "" && acknowledging >= m.cluster.K
 }
 
 func (m *machine) hasTurn() bool {

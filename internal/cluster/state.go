@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Config is constant within a life of the agent.
+// Config is constant within one agent process.
 type Config struct {
 	Self     NodeID
 	Peers    []NodeID // every other node, until a PeersChanged
@@ -21,7 +21,7 @@ type Timing struct {
 	Suspect    time.Duration // silence of the primary before an election
 	Veto       time.Duration // how long advancing WAL may hold an election up
 	Grace      time.Duration // a dead Postgres may be restarted in place for so long
-	SelfFence  time.Duration // a primary without the register stops after this
+	SelfFence  time.Duration // a primary without the cluster state stops after this
 	Remove     time.Duration // a silent standby leaves S after this
 	Steady     time.Duration // a standby streams for this long before it enters S
 	Degrade    time.Duration // preferred: commits wait for so long before the primary goes on alone
@@ -33,19 +33,19 @@ type Timing struct {
 // State is everything that a node's agent knows. It is a value: Step never
 // changes the one it is given.
 type State struct {
-	cfg  Config
-	now  time.Duration
-	wall time.Duration
-	life uint64
-	seq  uint64
+	cfg       Config
+	now       time.Duration
+	wall      time.Duration
+	processID uint64
+	seq       uint64
 
 	disk    Disk
 	promise Epoch // in memory; on disk once SavePromise was done
-	reg     Register
-	known   bool  // reg was read or written in this life
+	cluster ClusterState
+	known   bool  // cluster was read or written in this process
 	heard   Epoch // highest epoch heard of from anybody
 	version uint64
-	// floor is the version that the register must exceed before nothing that this
+	// floor is the version that the cluster state must exceed before nothing that this
 	// node may have proposed with unknown outcome can still take hold.
 	floor   uint64
 	contact time.Duration // when the last answered read or write was asked for
@@ -61,7 +61,7 @@ type State struct {
 	refusesAt time.Duration
 
 	leader  bool
-	ready   bool // the register was read since leadership began
+	ready   bool // the cluster state was read since leadership began
 	peers   []peer
 	seen    []Sighting
 	lead    lead
@@ -84,13 +84,13 @@ type State struct {
 	orders    []Command
 	destroyV  uint64 // id of the read that must confirm a rebuild
 	destroyR  rebuild
-	rebuilt   bool     // a person's reinit is done, the register is to be told
+	rebuilt   bool     // a person's reinit is done, the cluster state is to be told
 	cutWell   bool     // our healthy primary was stopped for a higher epoch
 	slots     []Member // asked for lately
 	slotsAt   time.Duration
 	cancels   int // cancelled waits that were seen, and when the last was
 	cancelsAt time.Duration
-	marks     uint64 // places reached in this life
+	marks     uint64 // places reached in this process
 }
 
 type request struct {
@@ -162,7 +162,7 @@ func (m *machine) emit(e Effect) { m.out = append(m.out, e) }
 
 func (m *machine) id() uint64 {
 	m.seq++
-	return m.life<<24 | m.seq
+	return m.processID<<24 | m.seq
 }
 
 func (m *machine) is(x Mutation) bool { return MutationsEnabled && m.cfg.Mutation == x }
@@ -243,21 +243,21 @@ func lastTimeline(h []Branch) Timeline {
 
 // View is what status shows, and what the simulator looks at.
 type View struct {
-	Register  Register
-	Known     bool
-	Leads     bool // raft leader
-	Primary   bool // acts as the named primary
-	Open      bool // holds its door open
-	Phase     Phase
-	Promise   Epoch
-	Recruited Epoch // reported to this epoch's election; 0: none
-	Alarms    []AlarmKind
-	Marks     uint64 // bits by Mark
+	ClusterState ClusterState
+	Known        bool
+	Leads        bool // raft leader
+	Primary      bool // acts as the named primary
+	Open         bool // accepts writes
+	Phase        Phase
+	Promise      Epoch
+	Recruited    Epoch // reported to this epoch's election; 0: none
+	Alarms       []AlarmKind
+	Marks        uint64 // bits by Mark
 }
 
 // View returns what can be told about s.
 func (s State) View() View {
-	v := View{Register: s.reg, Known: s.known, Leads: s.leader, Primary: s.lead.phase != leadOff,
+	v := View{ClusterState: s.cluster, Known: s.known, Leads: s.leader, Primary: s.lead.phase != leadOff,
 		Open: s.lead.phase == leadOpen, Phase: leadNames[s.lead.phase], Promise: s.promise, Marks: s.marks}
 	if s.rec.stage == recDone {
 		v.Recruited = s.rec.epoch

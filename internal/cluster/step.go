@@ -32,7 +32,7 @@ func Step(s State, ev Event) (State, []Effect) {
 		m.hears(e.Epoch)
 		m.version = max(m.version, e.Version)
 		m.voter.index = max(m.voter.index, e.Index)
-		if m.version > m.reg.Version && m.read.id == 0 {
+		if m.version > m.cluster.Version && m.read.id == 0 {
 			m.startRead()
 		}
 	case Voters:
@@ -70,10 +70,10 @@ func Step(s State, ev Event) (State, []Effect) {
 	return m.State, m.out
 }
 
-// started begins a life: it denies whatever an earlier one permitted durably,
-// and knows nothing until it has read the register.
+// started begins an agent process. It denies whatever an earlier one permitted,
+// and knows nothing until it has read the cluster state.
 func (m *machine) started(e Started) {
-	m.life, m.disk, m.promise = e.Life, e.Disk, e.Disk.Promise
+	m.processID, m.disk, m.promise = e.ProcessID, e.Disk, e.Disk.Promise
 	m.voter.fresh = e.Fresh
 	deny := SSN{K: 1}
 	if m.is(DurableAllows) {
@@ -88,7 +88,7 @@ func (m *machine) started(e Started) {
 
 func (m *machine) tick() {
 	if m.contact == 0 {
-		m.contact = m.now // a new life gets one self-fence time
+		m.contact = m.now // a new process gets one self-fence time
 	}
 	m.sendHeartbeats()
 	m.voterTick()
@@ -97,7 +97,7 @@ func (m *machine) tick() {
 	}
 }
 
-// wantsRead says whether the register should be read now: when something hints that
+// wantsRead says whether the cluster state should be read now: when something hints that
 // it moved, and by whoever leads often, if a little less so while nothing changes.
 func (m *machine) wantsRead() bool {
 	if m.read.id != 0 && m.now-m.read.at < m.cfg.Timing.Suspect {
@@ -105,27 +105,27 @@ func (m *machine) wantsRead() bool {
 	}
 	since := m.now - m.readAt
 	switch {
-	case !m.known || m.heard > m.reg.Epoch || m.version > m.reg.Version || m.reg.Version <= m.floor ||
-		m.reg.Electing() || m.leader && !m.ready || m.voter.joining:
+	case !m.known || m.heard > m.cluster.Epoch || m.version > m.cluster.Version || m.cluster.Version <= m.floor ||
+		m.cluster.Electing() || m.leader && !m.ready || m.voter.joining:
 		return true
 	case m.lead.phase == leadOpen && m.hand.phase == handNone && m.sync.change == changeNone:
 		return since > m.cfg.Timing.Suspect/4
 	case m.lead.phase != leadOff || m.pg.Running && m.pg.Primary:
 		return true
 	}
-	return m.follow.epoch != m.reg.Epoch || since > 4*m.cfg.Timing.Suspect
+	return m.follow.epoch != m.cluster.Epoch || since > 4*m.cfg.Timing.Suspect
 }
 
 func (m *machine) startRead() {
 	m.read = request{m.id(), m.now}
-	m.emit(ReadRegister{ID: m.read.id, Local: m.is(LocalRead)})
+	m.emit(ReadState{ID: m.read.id, Local: m.is(LocalRead)})
 }
 
 func (m *machine) readDone(e ReadDone) {
 	if e.ID == m.destroyV && e.ID != 0 {
 		m.destroyV = 0
 		if e.OK {
-			m.learn(e.Register)
+			m.learn(e.ClusterState)
 			m.destroyConfirmed()
 		}
 		return
@@ -139,7 +139,7 @@ func (m *machine) readDone(e ReadDone) {
 		return
 	}
 	if !m.known {
-		m.floor = e.Register.Version // a former life may have proposed against it
+		m.floor = e.ClusterState.Version // a previous process may have proposed against it
 		if m.is(RestartForgetsWrites) {
 			m.floor = 0
 		}
@@ -149,24 +149,24 @@ func (m *machine) readDone(e ReadDone) {
 	if m.leader {
 		m.ready = true
 	}
-	m.learn(e.Register)
+	m.learn(e.ClusterState)
 }
 
-// learn takes over a state of the register that was committed. Answers may
+// learn takes over a state of the cluster state that was committed. Answers may
 // overtake one another; the higher version is the later state.
-func (m *machine) learn(r Register) {
-	if m.known && r.Version < m.reg.Version && !m.is(LocalRead) {
+func (m *machine) learn(r ClusterState) {
+	if m.known && r.Version < m.cluster.Version && !m.is(LocalRead) {
 		return
 	}
-	if m.reg.Named > r.Named && m.is(LocalRead) {
+	if m.cluster.Named > r.Named && m.is(LocalRead) {
 		return
 	}
-	if was, _ := m.reg.Node(m.cfg.Self); was.Fenced && r.Primary == m.self() {
+	if was, _ := m.cluster.Node(m.cfg.Self); was.Fenced && r.Primary == m.self() {
 		if now, _ := r.Node(m.cfg.Self); !now.Fenced {
 			m.startBy = m.now + m.cfg.Timing.announced()
 		}
 	}
-	m.reg, m.known = r, true
+	m.cluster, m.known = r, true
 	m.hears(r.Epoch)
 	m.version = max(m.version, r.Version)
 	m.forgetUnallocated()
@@ -178,16 +178,16 @@ func (m *machine) hears(e Epoch) { m.heard = max(m.heard, e) }
 // settled says that no write proposed by this node can still take hold. Until
 // then SSN may be narrowed, never widened.
 func (m *machine) settled() bool {
-	return m.known && m.reg.Version > m.floor && (m.prop.id == 0 || m.reg.Version > m.prop.p.Expect || m.is(InFlightForgotten))
+	return m.known && m.cluster.Version > m.floor && (m.prop.id == 0 || m.cluster.Version > m.prop.p.Expect || m.is(InFlightForgotten))
 }
 
-// propose asks for next in place of the register that we know. One at a time.
-func (m *machine) propose(kind propKind, next Register, why string) bool {
+// propose asks for next in place of the cluster state that we know. One at a time.
+func (m *machine) propose(kind propKind, next ClusterState, why string) bool {
 	if m.prop.id != 0 || !m.known {
 		return false
 	}
 	m.prop = pending{id: m.id(), kind: kind, at: m.now,
-		p: Proposal{Expect: m.reg.Version, ExpectEpoch: m.reg.Epoch, Next: next}}
+		p: Proposal{Expect: m.cluster.Version, ExpectEpoch: m.cluster.Epoch, Next: next}}
 	m.emit(Propose{ID: m.prop.id, Proposal: m.prop.p, Why: why})
 	return true
 }
@@ -201,16 +201,16 @@ func (m *machine) proposeDone(e ProposeDone) {
 	switch e.Outcome {
 	case Committed:
 		m.contact = max(m.contact, done.at)
-		m.learn(e.Register)
+		m.learn(e.ClusterState)
 	case Conflict:
 		m.mark(MarkConflict)
 		m.contact = max(m.contact, done.at)
-		m.learn(e.Register)
+		m.learn(e.ClusterState)
 		if m.is(RetryOnConflict) && m.prop.id == 0 {
 			m.prop = pending{id: m.id(), kind: done.kind, at: m.now, p: done.p}
-			m.prop.p.Expect, m.prop.p.ExpectEpoch = m.reg.Version, m.reg.Epoch
-			if m.prop.p.Next.Epoch < m.reg.Epoch {
-				m.prop.p.Next.Epoch = m.reg.Epoch
+			m.prop.p.Expect, m.prop.p.ExpectEpoch = m.cluster.Version, m.cluster.Epoch
+			if m.prop.p.Next.Epoch < m.cluster.Epoch {
+				m.prop.p.Next.Epoch = m.cluster.Epoch
 			}
 			m.emit(Propose{ID: m.prop.id, Proposal: m.prop.p})
 			return
@@ -288,15 +288,15 @@ func (m *machine) received(from NodeID, msg Message) {
 	case JoinVoter:
 		m.joinVoter(from, x)
 	case NamedNotice:
-		if m.is(FollowBeforeCommit) && x.Register.Version > m.reg.Version && m.known {
-			m.reg = x.Register
-			m.hears(x.Register.Epoch)
+		if m.is(FollowBeforeCommit) && x.ClusterState.Version > m.cluster.Version && m.known {
+			m.cluster = x.ClusterState
+			m.hears(x.ClusterState.Epoch)
 		}
 	}
 }
 
 func (m *machine) ownHeartbeat() Heartbeat {
-	return Heartbeat{Epoch: m.heard, Version: m.reg.Version, Member: m.self(), Leading: m.lead.phase != leadOff,
+	return Heartbeat{Epoch: m.heard, Version: m.cluster.Version, Member: m.self(), Leading: m.lead.phase != leadOff,
 		Healthy: m.healthy(), Starting: m.starting(), Disk: m.probeOK && m.pg.Headroom, Timeline: lastTimeline(m.pg.History), End: m.pg.End,
 		Qualified: m.qualified(), Broken: m.pg.Exists && m.pg.Replayable < m.pg.End, Fetching: m.op.kind == opReclone || m.op.kind == opRewind,
 		Voter: m.voter.id, VoterIndex: m.voter.index, Received: m.pg.Received, Replayed: m.pg.Replayed, Seen: m.seen,
@@ -333,7 +333,7 @@ func (m *machine) starting() bool {
 // qualified says whether this node's directory could be promoted. One that is being
 // replaced or rewound may be another one by the time that somebody names it.
 func (m *machine) qualified() bool {
-	n, _ := m.reg.Node(m.cfg.Self)
+	n, _ := m.cluster.Node(m.cfg.Self)
 	remade := m.op.kind == opReclone || m.op.kind == opRewind
 	return !remade && m.pg.Exists && m.pg.Replayable >= m.pg.End && !m.pg.Inconsistent && !n.NoFailover && !n.Fenced && !m.cfg.Witness && m.probeOK && m.disk.Incarnation == m.pg.Incarnation
 }
@@ -346,7 +346,7 @@ func (m *machine) heartbeat(from NodeID, hb Heartbeat) {
 	if p.heard && p.hb.Member == hb.Member && hb.End > p.hb.End {
 		p.grewAt, p.grew = m.now, true
 	}
-	n, _ := m.reg.Node(from)
+	n, _ := m.cluster.Node(from)
 	switch {
 	case hb.Healthy, n.Fenced: // a person keeps it down: it is given its time once he no longer does
 		p.sickAt = 0

@@ -68,7 +68,7 @@ func TestLocate(t *testing.T) {
 func TestQuorumsMeet(t *testing.T) {
 	for n := 1; n <= 7; n++ {
 		for k := 1; k <= n; k++ {
-			r := cluster.Register{K: k}
+			r := cluster.ClusterState{K: k}
 			for i := range n {
 				r.S = append(r.S, cluster.Member{Node: cluster.NodeID(rune('a' + i)), Incarnation: 1})
 			}
@@ -85,7 +85,7 @@ func TestQuorumsMeet(t *testing.T) {
 			}
 		}
 	}
-	if _, ok := (cluster.Register{}).Quorum(); ok {
+	if _, ok := (cluster.ClusterState{}).Quorum(); ok {
 		t.Error("an empty S has a promotion quorum")
 	}
 }
@@ -99,7 +99,7 @@ func ones(x int) int {
 }
 
 func TestApply(t *testing.T) {
-	r := cluster.Register{Version: 5, Epoch: 3}
+	r := cluster.ClusterState{Version: 5, Epoch: 3}
 	next := r
 	next.Epoch = 4
 	for _, c := range []struct {
@@ -111,7 +111,7 @@ func TestApply(t *testing.T) {
 		{"an older version", cluster.Proposal{Expect: 4, ExpectEpoch: 3, Next: next}, false},
 		{"a later version", cluster.Proposal{Expect: 6, ExpectEpoch: 3, Next: next}, false},
 		{"another epoch", cluster.Proposal{Expect: 5, ExpectEpoch: 2, Next: next}, false},
-		{"an epoch that falls", cluster.Proposal{Expect: 5, ExpectEpoch: 3, Next: cluster.Register{Epoch: 2}}, false},
+		{"an epoch that falls", cluster.Proposal{Expect: 5, ExpectEpoch: 3, Next: cluster.ClusterState{Epoch: 2}}, false},
 	} {
 		got, ok := r.Apply(c.p, cluster.Correct)
 		if ok != c.ok {

@@ -39,7 +39,7 @@ const (
 	stageSSN                      // the new SSN comes into force
 	stageSample                   // L is read
 	stageWait                     // members flush L
-	stagePropose                  // the register is written
+	stagePropose                  // the cluster state is written
 )
 
 type syncing struct {
@@ -66,16 +66,16 @@ func (s *syncing) is(x SSN) bool {
 	return s.set && s.ssn.K == x.K && slices.Equal(s.ssn.Names, x.Names)
 }
 
-// steady is the SSN that belongs to the register as it is: every member of S
+// steady is the SSN that belongs to the cluster state as it is: every member of S
 // but ourselves. With S empty, nobody is waited for, unless commits must wait.
 func (m *machine) steady() SSN {
-	if len(m.reg.S) == 0 {
-		if m.reg.Mode == Required {
+	if len(m.cluster.S) == 0 {
+		if m.cluster.Mode == Required {
 			return SSN{K: 1}
 		}
 		return SSN{}
 	}
-	return m.ssnFor(m.reg.S, m.reg.K)
+	return m.ssnFor(m.cluster.S, m.cluster.K)
 }
 
 func (m *machine) others(s []Member) []Member {
@@ -102,7 +102,7 @@ func (m *machine) ssnInForce(id uint64) {
 }
 
 func (m *machine) syncStep() {
-	if m.lead.phase < leadConfirm || m.hand.phase != handNone || m.lead.epoch != m.reg.Epoch || !m.pg.Running {
+	if m.lead.phase < leadConfirm || m.hand.phase != handNone || m.lead.epoch != m.cluster.Epoch || !m.pg.Running {
 		return
 	}
 	m.tellStall()
@@ -123,7 +123,7 @@ func (m *machine) syncStep() {
 			m.retrySSN()
 			return
 		}
-		if m.reg.CrossZone && !m.settled() {
+		if m.cluster.CrossZone && !m.settled() {
 			m.settle() // SSN may omit members of S, so even a removal can bring new names into it
 			return
 		}
@@ -136,7 +136,7 @@ func (m *machine) syncStep() {
 
 // tellStall keeps the time for which too few members confirm, and says so.
 func (m *machine) tellStall() {
-	short := len(m.reg.S) > 0 && m.okay(m.steady().Names) < m.reg.K
+	short := len(m.cluster.S) > 0 && m.okay(m.steady().Names) < m.cluster.K
 	if !short {
 		m.sync.short = 0
 	} else if m.sync.short == 0 {
@@ -145,28 +145,28 @@ func (m *machine) tellStall() {
 	if stalled := short && m.now-m.sync.short >= m.cfg.Timing.Heartbeat && !m.merelySlow(); stalled != (m.alarms&(1<<AlarmStalled) != 0) {
 		m.alarm(AlarmStalled, stalled, "commits are blocked waiting for "+m.steady().String())
 	}
-	m.alarm(AlarmDegraded, len(m.reg.S) == 0 && m.sync.is(SSN{}), "no synchronous standby: new commits are on the primary only")
+	m.alarm(AlarmDegraded, len(m.cluster.S) == 0 && m.sync.is(SSN{}), "no synchronous standby: new commits are on the primary only")
 }
 
 // nextChange picks what to do next, if anything.
 func (m *machine) nextChange() {
-	if len(m.reg.S) == 0 {
+	if len(m.cluster.S) == 0 {
 		m.considerReturn()
 		return
 	}
 	stay := m.staying()
 	left, wanted := m.letGo()
 	switch {
-	case len(stay) < len(m.reg.S) && (m.enough(stay) || slices.Contains(stay, m.self()) && m.flushed(stay, m.pg.End) >= m.reg.K):
-		m.start(changeRemove, stageSSN, stay, m.reg.K)
+	case len(stay) < len(m.cluster.S) && (m.enough(stay) || slices.Contains(stay, m.self()) && m.flushed(stay, m.pg.End) >= m.cluster.K):
+		m.start(changeRemove, stageSSN, stay, m.cluster.K)
 	case m.considerAdd():
-	case m.reg.WantK >= 1 && m.reg.K > m.reg.WantK:
-		m.start(changeLower, stagePropose, m.reg.S, m.reg.WantK)
-	case m.reg.K < m.reg.WantK && m.okay(m.reg.S) > m.reg.K:
-		m.start(changeRaise, stageSSN, m.reg.S, m.reg.K+1)
+	case m.cluster.WantK >= 1 && m.cluster.K > m.cluster.WantK:
+		m.start(changeLower, stagePropose, m.cluster.S, m.cluster.WantK)
+	case m.cluster.K < m.cluster.WantK && m.okay(m.cluster.S) > m.cluster.K:
+		m.start(changeRaise, stageSSN, m.cluster.S, m.cluster.K+1)
 	case wanted:
 		m.goShort(left)
-	case m.sync.short != 0 && m.mayGoShort() && m.worthWaitingFor() < m.reg.K:
+	case m.sync.short != 0 && m.mayGoShort() && m.worthWaitingFor() < m.cluster.K:
 		m.goShort(m.worthWaitingFor())
 	case m.leftAlone():
 		m.start(changeDegrade, stagePropose, nil, 0)
@@ -179,20 +179,20 @@ func (m *machine) nextChange() {
 // so S may be empty meanwhile. Commits go on waiting, for enough others: the mode is
 // required, and preferred has its own way out.
 func (m *machine) leftAlone() bool {
-	if m.reg.Mode != Required || m.reg.Paused || m.now-m.lead.upAt < m.cfg.Timing.Remove || m.is(WaitsForDiverged) {
+	if m.cluster.Mode != Required || m.cluster.Paused || m.now-m.lead.upAt < m.cfg.Timing.Remove || m.is(WaitsForDiverged) {
 		return false
 	}
-	rest := without(m.reg.S, func(x Member) bool {
-		return m.toRebuild(x) && !m.link(x).ok && (m.reg.InS(m.self()) || m.gone(x) && m.fresh(x.Node))
+	rest := without(m.cluster.S, func(x Member) bool {
+		return m.toRebuild(x) && !m.link(x).ok && (m.cluster.InS(m.self()) || m.gone(x) && m.fresh(x.Node))
 	})
-	lastRemote := !m.reg.InS(m.self()) && len(m.remote(rest)) == 0 && len(m.remote(m.reg.S)) > 0
-	return len(rest) < m.reg.K || lastRemote
+	lastRemote := !m.cluster.InS(m.self()) && len(m.remote(rest)) == 0 && len(m.remote(m.cluster.S)) > 0
+	return len(rest) < m.cluster.K || lastRemote
 }
 
 // goShort makes do with n confirmations, fewer than k.
 func (m *machine) goShort(n int) {
 	if n > 0 {
-		m.start(changeLower, stagePropose, m.reg.S, n)
+		m.start(changeLower, stagePropose, m.cluster.S, n)
 	} else {
 		m.start(changeDegrade, stagePropose, nil, 0)
 	}
@@ -201,20 +201,20 @@ func (m *machine) goShort(n int) {
 // staying is S without those that should leave it: ourselves once others hold
 // our epoch row, the silent, those of a former incarnation; and, if the rest is
 // enough for k, those that a person or their own broken replay wants rebuilt.
-// While our door is still closed, silence need not last.
+// While clients are still rejected, silence need not last.
 func (m *machine) staying() []Member {
-	stay := without(m.reg.S, m.gone)
+	stay := without(m.cluster.S, m.gone)
 	if rest := without(stay, func(x Member) bool { return m.wantedOut(x) || m.brokenReplay(x) || m.toRebuild(x) }); m.enough(rest) {
 		stay = rest
 	}
 	stay = m.withoutZoneSurplus(stay)
-	if m.reg.InS(m.self()) {
+	if m.cluster.InS(m.self()) {
 		rest := m.others(stay)
-		if m.enough(rest) && (m.lead.byCommit || m.flushed(rest, m.lead.row) >= m.reg.K) {
+		if m.enough(rest) && (m.lead.byCommit || m.flushed(rest, m.lead.row) >= m.cluster.K) {
 			return rest
 		}
 		if m.now-m.lead.upAt < m.cfg.Timing.Remove {
-			return m.reg.S // they have had no time to connect
+			return m.cluster.S // they have had no time to connect
 		}
 	}
 	return stay
@@ -225,25 +225,25 @@ func (m *machine) gone(x Member) bool {
 	if x == m.self() {
 		return false
 	}
-	if _, known := m.reg.Node(x.Node); !known || x.Node == m.cfg.Self {
+	if _, known := m.cluster.Node(x.Node); !known || x.Node == m.cfg.Self {
 		return true
 	}
 	if p := m.peer(x.Node); p != nil && p.heard && p.hb.Member.Incarnation != 0 && p.hb.Member != x {
 		return true
 	}
 	l := m.link(x)
-	return !l.ok && !m.advancing(l, m.cfg.Timing.Remove) && !m.flushingBulk(l) && (m.reg.InS(m.self()) || m.now-l.since >= m.cfg.Timing.Remove)
+	return !l.ok && !m.advancing(l, m.cfg.Timing.Remove) && !m.flushingBulk(l) && (m.cluster.InS(m.self()) || m.now-l.since >= m.cfg.Timing.Remove)
 }
 
 // wantedOut says whether a person wants a member rebuilt or gone.
 func (m *machine) wantedOut(x Member) bool {
-	n, _ := m.reg.Node(x.Node)
+	n, _ := m.cluster.Node(x.Node)
 	return n.Reinit || n.Leaving || m.draining(x)
 }
 
 // toRebuild says whether a member's agent waits for it not to be needed.
 func (m *machine) toRebuild(x Member) bool {
-	n, _ := m.reg.Node(x.Node)
+	n, _ := m.cluster.Node(x.Node)
 	return n.Rebuild
 }
 
@@ -256,19 +256,19 @@ func (m *machine) brokenReplay(x Member) bool {
 // letGo is for a member that a person wants out although k needs it: preferred
 // lets it go all the same. It returns how many can still confirm without it.
 func (m *machine) letGo() (left int, ok bool) {
-	if m.reg.Mode != Preferred || m.reg.InS(m.self()) || !slices.ContainsFunc(m.reg.S, m.wantedOut) {
+	if m.cluster.Mode != Preferred || m.cluster.InS(m.self()) || !slices.ContainsFunc(m.cluster.S, m.wantedOut) {
 		return 0, false
 	}
 	// A standby that is only busy remains, and is no reason to degrade.
-	left = len(without(m.reg.S, func(x Member) bool { return m.wantedOut(x) || !m.link(x).ok && m.gone(x) }))
-	return left, left < m.reg.K
+	left = len(without(m.cluster.S, func(x Member) bool { return m.wantedOut(x) || !m.link(x).ok && m.gone(x) }))
+	return left, left < m.cluster.K
 }
 
 // considerAdd enters the first standby that has streamed steadily and caught up.
 func (m *machine) considerAdd() bool {
 	for _, l := range m.sync.links {
-		if !m.reg.InS(l.member) && m.steadily(l) && m.admissible(l) {
-			m.start(changeAdd, stagePropose, with(m.reg.S, l.member), m.reg.K)
+		if !m.cluster.InS(l.member) && m.steadily(l) && m.admissible(l) {
+			m.start(changeAdd, stagePropose, with(m.cluster.S, l.member), m.cluster.K)
 			return true
 		}
 	}
@@ -276,13 +276,13 @@ func (m *machine) considerAdd() bool {
 }
 
 func (m *machine) steadily(l link) bool {
-	n, known := m.reg.Node(l.member.Node)
+	n, known := m.cluster.Node(l.member.Node)
 	if m.brokenReplay(l.member) || m.draining(l.member) {
 		return false
 	}
 	steady := m.cfg.Timing.Steady
-	if m.lead.phase < leadOpen && m.reg.InS(m.self()) {
-		steady = 0 // commits wait behind a closed door for whoever comes
+	if m.lead.phase < leadOpen && m.cluster.InS(m.self()) {
+		steady = 0 // no client is connected yet, so the first standby will do
 	}
 	return l.ok && !l.twice && m.now-l.since >= steady && known && !n.Witness && !n.Reinit && !n.Rebuild && !n.Leaving &&
 		(!n.Reader || m.is(ReaderInS)) && !n.Fenced && l.member.Node != m.cfg.Self && l.member.Incarnation != 0
@@ -290,22 +290,22 @@ func (m *machine) steadily(l link) bool {
 
 // mayGoShort says whether fewer confirmations than k may be waited for now.
 func (m *machine) mayGoShort() bool {
-	if m.reg.Mode != Preferred || m.reg.Paused {
+	if m.cluster.Mode != Preferred || m.cluster.Paused {
 		return false
 	}
 	if m.now-m.sync.short >= m.cfg.Timing.Degrade {
 		return true
 	}
 	// Just promoted with nobody left who could ever confirm: no use waiting.
-	return m.reg.InS(m.self()) && m.now >= m.cfg.Timing.Suspect &&
-		!slices.ContainsFunc(m.reg.Nodes, func(n Node) bool {
+	return m.cluster.InS(m.self()) && m.now >= m.cfg.Timing.Suspect &&
+		!slices.ContainsFunc(m.cluster.Nodes, func(n Node) bool {
 			return n.ID != m.cfg.Self && !n.Witness && !n.Reader && m.fresh(n.ID)
 		})
 }
 
 // considerReturn begins the way back from S = ∅.
 func (m *machine) considerReturn() {
-	if m.now < m.sync.again && m.reg.Mode != Required { // there, nothing is written meanwhile
+	if m.now < m.sync.again && m.cluster.Mode != Required { // there, nothing is written meanwhile
 		return
 	}
 	var s []Member
@@ -314,10 +314,10 @@ func (m *machine) considerReturn() {
 			s = with(s, l.member)
 		}
 	}
-	if len(s) == 0 || m.reg.Mode == Required && (len(s) < m.reg.WantK || m.reg.SpansZones() && len(m.remote(s)) == 0) {
+	if len(s) == 0 || m.cluster.Mode == Required && (len(s) < m.cluster.WantK || m.cluster.SpansZones() && len(m.remote(s)) == 0) {
 		return
 	}
-	k := max(1, min(m.reg.WantK, len(s)))
+	k := max(1, min(m.cluster.WantK, len(s)))
 	if m.is(NoCanary) {
 		m.start(changeReturn, stageSSN, s, k)
 		return
@@ -332,11 +332,11 @@ func (m *machine) start(c change, at syncStage, s []Member, k int) {
 	switch {
 	case m.is(RemoveWithoutWait) && c == changeRemove, m.is(RaiseWithoutWait) && c == changeRaise:
 		at = stagePropose
-	case m.is(WidenBeforeRegister) && c == changeAdd:
+	case m.is(WidenBeforeCommit) && c == changeAdd:
 		m.setSSN(SSN{K: k, Names: m.others(s)})
-	case m.is(LowerBeforeRegister) && c == changeLower:
+	case m.is(LowerBeforeCommit) && c == changeLower:
 		m.setSSN(SSN{K: k, Names: m.others(s)})
-	case m.is(DegradeWithoutRegister) && c == changeDegrade:
+	case m.is(DegradeBeforeCommit) && c == changeDegrade:
 		m.setSSN(SSN{})
 	}
 	m.enter(at)
@@ -371,7 +371,7 @@ func (m *machine) enter(at syncStage) {
 			m.sync.change, m.sync.l = changeNone, 0
 			return
 		}
-		next := m.reg
+		next := m.cluster
 		next.S, next.K = m.sync.s, m.sync.k
 		next.Degraded = Degraded{}
 		if m.sync.change == changeDegrade {
@@ -381,13 +381,13 @@ func (m *machine) enter(at syncStage) {
 	}
 }
 
-// stillWanted says whether the register, as it is by now, lets all those in whom
+// stillWanted says whether the cluster state, as it is by now, lets all those in whom
 // the change under way would add: since it began, one may have had it said there
 // that its directory is to be rebuilt, and relies on not being added any more.
 func (m *machine) stillWanted() bool {
 	return !slices.ContainsFunc(m.sync.s, func(x Member) bool {
-		n, known := m.reg.Node(x.Node)
-		return x != m.self() && !m.reg.InS(x) && (!known || n.Reinit || n.Rebuild || n.Leaving)
+		n, known := m.cluster.Node(x.Node)
+		return x != m.self() && !m.cluster.InS(x) && (!known || n.Reinit || n.Rebuild || n.Leaving)
 	})
 }
 
@@ -417,7 +417,7 @@ func (m *machine) advance() {
 		return
 	}
 	m.retrySSN()
-	// Nothing has been proposed yet, so SSN may go back to what the register says.
+	// Nothing has been proposed yet, so SSN may go back to what the cluster state says.
 	if m.now-m.sync.since > m.allowed() && m.sync.stage != stagePropose {
 		m.mark(MarkChangeGivenUp)
 		m.inVain()
@@ -448,7 +448,7 @@ func (m *machine) inVain() {
 	if m.sync.change != changeReturn {
 		return
 	}
-	if m.reg.Mode != Required && m.sync.stage != stageWait {
+	if m.cluster.Mode != Required && m.sync.stage != stageWait {
 		m.sync.again = m.now + 4*m.allowed()
 	}
 	m.sync.vain++

@@ -6,8 +6,8 @@ import "slices"
 // after pg_promote() on a standby. Nothing was acknowledged there, so rewinding it loses no WAL.
 // A node that may have missed an election cannot tell, and keeps the sighting.
 func (m *machine) unallocated(s Sighting) bool {
-	current := m.heard <= m.reg.Named || m.heard <= m.reg.Epoch && m.version <= m.reg.Version
-	return m.known && current && s.Timeline > max(m.reg.LastTimeline, m.reg.Timeline)
+	current := m.heard <= m.cluster.Named || m.heard <= m.cluster.Epoch && m.version <= m.cluster.Version
+	return m.known && current && s.Timeline > max(m.cluster.LastTimeline, m.cluster.Timeline)
 }
 
 // forgetUnallocated drops such sightings once the cluster state is known.

@@ -6,7 +6,7 @@ func TestLostWALAfterManualPromotion(t *testing.T) {
 	b, chain := Member{"b", 2}, []Branch{{Epoch: 1, Timeline: 1}}
 	m := &machine{}
 	m.sees(Sighting{b, 2, 150}) // before the cluster state is known
-	m.learn(Register{Version: 5, Epoch: 1, Named: 1, Timeline: 1, LastTimeline: 1, Chain: chain})
+	m.learn(ClusterState{Version: 5, Epoch: 1, Named: 1, Timeline: 1, LastTimeline: 1, Chain: chain})
 	m.sees(Sighting{b, 1, 100})
 	m.sees(Sighting{b, 2, 150})
 	lost := func(end LSN) bool {

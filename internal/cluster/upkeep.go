@@ -16,7 +16,7 @@ const cancelsTold = time.Hour
 // upkeep repairs what is ours and tells of what only people can repair.
 func (m *machine) upkeep() {
 	unread := m.now - m.contact - m.cfg.Timing.SelfFence // at rest it is read now and then only
-	m.alarm(AlarmNoRegister, m.known && unread > 8*m.cfg.Timing.Suspect, "no Raft quorum: this agent cannot reach a majority of the members")
+	m.alarm(AlarmNoQuorum, m.known && unread > 8*m.cfg.Timing.Suspect, "no Raft quorum: this agent cannot reach a majority of the members")
 	if m.cfg.Witness || !m.pgKnown || !m.pg.Exists {
 		return
 	}
@@ -68,7 +68,7 @@ func (m *machine) keepSlots() {
 	if m.now-m.slotsAt > m.cfg.Timing.Retry {
 		m.slots, m.slotsAt = nil, m.now // whatever is not there by now is asked for again
 	}
-	for _, s := range append(append(m.spareStandbys(), m.reg.S...), m.reg.Primary) {
+	for _, s := range append(append(m.spareStandbys(), m.cluster.S...), m.cluster.Primary) {
 		if s.Node == m.cfg.Self || s.Incarnation == 0 {
 			continue
 		}

@@ -6,7 +6,7 @@ import (
 )
 
 // This file decides whether this node's voter may take part, and keeps the set
-// of voters as the register has it. A voter that lost its log, or part of it,
+// of voters as the cluster state has it. A voter that lost its log, or part of it,
 // could undo what was committed; it comes back under a new id, with nothing.
 
 type voting struct {
@@ -45,7 +45,7 @@ func (m *machine) voterTick() {
 			m.emit(Send{To: p, Message: Hello{Voter: m.disk.Voter}})
 		}
 	case m.voter.joining:
-		if n, ok := m.reg.Node(m.cfg.Self); m.known && ok && n.Voter == m.voter.fresh {
+		if n, ok := m.cluster.Node(m.cfg.Self); m.known && ok && n.Voter == m.voter.fresh {
 			m.startVoter(m.voter.fresh, true)
 			return
 		}
@@ -87,10 +87,10 @@ func (m *machine) remember(from NodeID, r Remember) {
 	}
 }
 
-// joinVoter admits a new voter id for a node of the cluster: the register
+// joinVoter admits a new voter id for a node of the cluster: the cluster state
 // first, then the set of voters.
 func (m *machine) joinVoter(from NodeID, j JoinVoter) {
-	n, ok := m.reg.Node(from)
+	n, ok := m.cluster.Node(from)
 	if ok && n.Voter == j.Voter { // it counts already, and without it there may be no majority to read that from
 		m.emit(Send{To: from, Message: Remember{Voter: j.Voter}})
 		return
@@ -98,8 +98,8 @@ func (m *machine) joinVoter(from NodeID, j JoinVoter) {
 	if !m.leader || !m.ready || !ok || m.prop.id != 0 {
 		return
 	}
-	next := m.reg
-	next.Nodes = slices.Clone(m.reg.Nodes)
+	next := m.cluster
+	next.Nodes = slices.Clone(m.cluster.Nodes)
 	for i := range next.Nodes {
 		if next.Nodes[i].ID == from {
 			next.Nodes[i].Voter = j.Voter
@@ -109,7 +109,7 @@ func (m *machine) joinVoter(from NodeID, j JoinVoter) {
 	m.propose(propAdmin, next, "add a Raft voter for "+string(from))
 }
 
-// voters compares the committed set of voters to the register's, one change at a time.
+// voters compares the committed set of voters to the cluster state's, one change at a time.
 func (m *machine) voters(ids []uint64) {
 	if !m.leader || !m.ready {
 		return
@@ -118,13 +118,13 @@ func (m *machine) voters(ids []uint64) {
 		return
 	}
 	for _, id := range ids {
-		if !slices.ContainsFunc(m.reg.Nodes, func(n Node) bool { return n.Voter == id }) {
+		if !slices.ContainsFunc(m.cluster.Nodes, func(n Node) bool { return n.Voter == id }) {
 			m.voter.replAt = m.now + m.cfg.Timing.Heartbeat
 			m.emit(ReplaceVoter{Old: id})
 			return
 		}
 	}
-	for _, n := range m.reg.Nodes {
+	for _, n := range m.cluster.Nodes {
 		if n.Voter != 0 && !slices.Contains(ids, n.Voter) {
 			m.voter.replAt = m.now + m.cfg.Timing.Heartbeat
 			m.emit(ReplaceVoter{Node: n.ID, New: n.Voter})

@@ -2,12 +2,12 @@ package cluster
 
 import "slices"
 
-// With Register.CrossZone, at most k-1 members of S share the primary's zone. Any k
+// With ClusterState.CrossZone, at most k-1 members of S share the primary's zone. Any k
 // acknowledgements then include one from another zone, and n-k+1 members survive the loss of
 // the primary's zone. This file only chooses members; sync.go changes S in the usual order.
 
 // SpansZones reports whether CrossZone is on and the promotable members are in several zones.
-func (r Register) SpansZones() bool {
+func (r ClusterState) SpansZones() bool {
 	if !r.CrossZone {
 		return false
 	}
@@ -16,10 +16,10 @@ func (r Register) SpansZones() bool {
 }
 
 // CommitsLeaveZone reports whether commits wait for a standby outside the primary's zone.
-func (r Register) CommitsLeaveZone() bool { return len(r.outside(r.Primary.Node, r.S)) > 0 }
+func (r ClusterState) CommitsLeaveZone() bool { return len(r.outside(r.Primary.Node, r.S)) > 0 }
 
 // SameZoneSpare reports whether a standby is left out of S because it shares the primary's zone.
-func (r Register) SameZoneSpare(id NodeID) bool {
+func (r ClusterState) SameZoneSpare(id NodeID) bool {
 	if !r.CommitsLeaveZone() {
 		return false
 	}
@@ -28,13 +28,13 @@ func (r Register) SameZoneSpare(id NodeID) bool {
 		!slices.ContainsFunc(r.S, func(x Member) bool { return x.Node == id })
 }
 
-func (r Register) zoneOf(id NodeID) string {
+func (r ClusterState) zoneOf(id NodeID) string {
 	n, _ := r.Node(id)
 	return n.Zone
 }
 
 // outside returns the members of s that are not in the zone of id; none if CrossZone is off.
-func (r Register) outside(id NodeID, s []Member) []Member {
+func (r ClusterState) outside(id NodeID, s []Member) []Member {
 	if !r.CrossZone {
 		return nil
 	}
@@ -42,9 +42,11 @@ func (r Register) outside(id NodeID, s []Member) []Member {
 	return without(s, func(x Member) bool { return r.zoneOf(x.Node) == zone })
 }
 
-func (r Register) inOneZone(s []Member) bool { return len(s) == 0 || len(r.outside(s[0].Node, s)) == 0 }
+func (r ClusterState) inOneZone(s []Member) bool {
+	return len(s) == 0 || len(r.outside(s[0].Node, s)) == 0
+}
 
-func (m *machine) remote(s []Member) []Member { return m.reg.outside(m.cfg.Self, s) }
+func (m *machine) remote(s []Member) []Member { return m.cluster.outside(m.cfg.Self, s) }
 
 // neighbours returns the standbys of s in this node's zone.
 func (m *machine) neighbours(s []Member) []Member {
@@ -69,10 +71,10 @@ func (m *machine) ssnFor(s []Member, k int) SSN {
 
 // neighbourQuota is how many standbys of this zone belong in S: one more if k is to be raised.
 func (m *machine) neighbourQuota() int {
-	if m.reg.K < m.reg.WantK && m.okay(m.remote(m.reg.S)) > 0 {
-		return m.reg.K
+	if m.cluster.K < m.cluster.WantK && m.okay(m.remote(m.cluster.S)) > 0 {
+		return m.cluster.K
 	}
-	return m.reg.K - 1
+	return m.cluster.K - 1
 }
 
 // withoutZoneSurplus drops the neighbours beyond the quota, if the rest can acknowledge commits.
@@ -93,37 +95,37 @@ func (m *machine) withoutZoneSurplus(s []Member) []Member {
 
 // enough reports whether S may shrink to s.
 func (m *machine) enough(s []Member) bool {
-	return m.okay(s) >= m.reg.K && (m.okay(m.remote(s)) > 0 || m.ownZoneSuffices())
+	return m.okay(s) >= m.cluster.K && (m.okay(m.remote(s)) > 0 || m.ownZoneSuffices())
 }
 
 // admissible reports whether a steadily streaming standby should enter S now.
 func (m *machine) admissible(l link) bool {
 	switch {
-	case !m.reg.SpansZones() || m.reg.zoneOf(l.member.Node) != m.reg.zoneOf(m.cfg.Self):
+	case !m.cluster.SpansZones() || m.cluster.zoneOf(l.member.Node) != m.cluster.zoneOf(m.cfg.Self):
 		return m.caughtUp(l)
 	case m.ownZoneSuffices():
-		return m.caughtUp(l) || m.okay(m.neighbours(m.reg.S)) < m.reg.K // better than degrading
+		return m.caughtUp(l) || m.okay(m.neighbours(m.cluster.S)) < m.cluster.K // better than degrading
 	}
-	return m.caughtUp(l) && m.okay(m.neighbours(m.reg.S)) < m.neighbourQuota()
+	return m.caughtUp(l) && m.okay(m.neighbours(m.cluster.S)) < m.neighbourQuota()
 }
 
 // ownZoneSuffices reports whether standbys in this zone may acknowledge commits by themselves.
 // Mode preferred allows it where it would otherwise degrade to asynchronous.
 func (m *machine) ownZoneSuffices() bool {
-	if !m.reg.SpansZones() {
+	if !m.cluster.SpansZones() {
 		return true
 	}
-	remote, promoted := m.remote(m.reg.S), m.reg.InS(m.self())
+	remote, promoted := m.remote(m.cluster.S), m.cluster.InS(m.self())
 	if len(remote) == 0 && !promoted {
 		return true // they already do
 	}
 	remote = without(remote, m.wantedOut)
 	switch {
-	case m.reg.Mode == Required || m.okay(remote) > 0:
+	case m.cluster.Mode == Required || m.okay(remote) > 0:
 		return false
 	case len(remote) == 0 && !promoted:
 		return true
-	case m.reg.Paused:
+	case m.cluster.Paused:
 		return false
 	case promoted && !m.otherZoneResponds():
 		return true
@@ -136,19 +138,19 @@ func (m *machine) ownZoneSuffices() bool {
 }
 
 func (m *machine) otherZoneResponds() bool {
-	return m.now < m.cfg.Timing.Suspect || slices.ContainsFunc(m.reg.Nodes, func(n Node) bool {
-		return !n.Witness && !n.Reader && !n.Fenced && n.Zone != m.reg.zoneOf(m.cfg.Self) && m.fresh(n.ID)
+	return m.now < m.cfg.Timing.Suspect || slices.ContainsFunc(m.cluster.Nodes, func(n Node) bool {
+		return !n.Witness && !n.Reader && !n.Fenced && n.Zone != m.cluster.zoneOf(m.cfg.Self) && m.fresh(n.ID)
 	})
 }
 
 // spareStandbys returns the running standbys that only their zone keeps out of S.
 // The next primary may need them.
 func (m *machine) spareStandbys() (spares []Member) {
-	if !m.reg.CrossZone {
+	if !m.cluster.CrossZone {
 		return nil
 	}
-	for _, n := range m.reg.Nodes {
-		if !m.reg.SameZoneSpare(n.ID) {
+	for _, n := range m.cluster.Nodes {
+		if !m.cluster.SameZoneSpare(n.ID) {
 			continue
 		}
 		if hb, alive := m.latest(n.ID); alive && hb.Healthy && hb.Qualified && !n.Leaving {
@@ -162,7 +164,7 @@ func (m *machine) spareStandbys() (spares []Member) {
 // have too few standbys, or none in another zone.
 func (m *machine) neededAfterElection(id NodeID) bool {
 	return slices.ContainsFunc(m.spareStandbys(), func(x Member) bool { return x.Node == id }) &&
-		(len(m.reg.S) <= m.reg.K || m.reg.inOneZone(m.reg.S))
+		(len(m.cluster.S) <= m.cluster.K || m.cluster.inOneZone(m.cluster.S))
 }
 
 // coverSpares has the winner first fetch the WAL that a needed spare has beyond it. Being closer
@@ -183,7 +185,7 @@ func (m *machine) coverSpares(c choice) (_ choice, wait bool) {
 			continue
 		}
 		r := m.elect.reports[i]
-		pos, common, diverged := Locate(m.reg.Chain, r.History, r.End)
+		pos, common, diverged := Locate(m.cluster.Chain, r.History, r.End)
 		if !diverged && common == len(c.chain) && r.Replayable >= r.End && pos.LSN > max(c.fork, c.until) {
 			c.verdict, c.holder, c.until = catchUp, spare.Node, pos.LSN
 		}

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
 // TestUnknownIsNotEmpty: a look that could not read the WAL never reaches the core,
@@ -34,34 +36,34 @@ func TestUnknownIsNotEmpty(t *testing.T) {
 // and kept until a copy succeeds or the standby streams.
 func TestFailedRebuild(t *testing.T) {
 	var log bytes.Buffer
-	a := &agent{ctx: t.Context(), log: slog.New(slog.NewTextHandler(&log, nil)), events: make(chan cluster.Event, 10)}
+	a := newObservations(&process{c: &config.Node{State: t.TempDir()}, log: slog.New(slog.NewTextHandler(&log, nil))})
 	done := func(d cluster.Done) {
 		var err error
 		if !d.OK {
 			err = errors.New(d.Why)
 		}
-		a.remade(t.Context(), d.ID, time.Second, err)
-		a.note(d)
+		a.recordRebuild(d.ID, time.Second, err)
+		a.recordEvent(d)
 	}
 	done(cluster.Done{ID: 9, Why: "connection refused"})
-	if f := a.local().Failed; f != nil {
+	if f := a.now().failed; f != nil {
 		t.Errorf("a first attempt that failed at once, as when the primary starts: %+v", f)
 	}
 	done(cluster.Done{ID: 1, Why: "no space\n  left"})
-	if f := a.local().Failed; f == nil || f.Why != "no space left" || f.At.IsZero() {
+	if f := a.now().failed; f == nil || f.Why != "no space left" || f.At.IsZero() {
 		t.Errorf("kept: %+v", f)
 	}
 	if s := log.String(); strings.Count(s, "no space") != 1 || !strings.Contains(s, "level=WARN") {
 		t.Errorf("the log says\n%s", s)
 	}
 	done(cluster.Done{ID: 2, OK: true})
-	if f := a.local().Failed; f != nil {
+	if f := a.now().failed; f != nil {
 		t.Errorf("after a copy that succeeded: %+v", f)
 	}
 	done(cluster.Done{ID: 3, Why: "again"})
 	done(cluster.Done{ID: 4, Why: "again"})
-	a.note(cluster.PostgresSeen{Postgres: cluster.Postgres{Exists: true, Upstream: "a"}})
-	if f := a.local().Failed; f != nil {
+	a.recordEvent(cluster.PostgresSeen{Postgres: cluster.Postgres{Exists: true, Upstream: "a"}})
+	if f := a.now().failed; f != nil {
 		t.Errorf("while it streams: %+v", f)
 	}
 }
@@ -74,8 +76,8 @@ func TestUnheard(t *testing.T) {
 		t.Fatal(err)
 	}
 	_ = l.Close()
-	a := &agent{self: "b", ask: newAsker("b", []cluster.NodeID{"a", "b"}, map[cluster.NodeID]string{"a": l.Addr().String()}, nil)}
-	a.view.Register.Primary.Node = "a"
+	a := &adminServer{process: &process{self: "b"}, obs: &observations{}, client: transport.NewClient("b", []cluster.NodeID{"a", "b"}, map[cluster.NodeID]string{"a": l.Addr().String()}, nil)}
+	a.obs.latest.ClusterState.Primary.Node = "a"
 	_, err = a.command(t.Context(), cluster.Command{Kind: cluster.Switchover})
 	if err == nil || err.Error() != "this command must run on a, which is unreachable (connection refused)" {
 		t.Errorf("%v", err)
@@ -86,21 +88,21 @@ func TestUnheard(t *testing.T) {
 // the primary has what was confirmed, or a person gave it up.
 func TestSpare(t *testing.T) {
 	b := cluster.Member{Node: "b", Incarnation: 2}
-	a := &agent{self: "c", timing: cluster.Timing{Suspect: time.Second}, heard: map[cluster.NodeID]cluster.Heartbeat{}, heardAt: map[cluster.NodeID]time.Time{}}
-	a.view.Register = cluster.Register{Primary: cluster.Member{Node: "a", Incarnation: 1}, Nodes: []cluster.Node{{ID: "c"}}}
+	a := &rebuilds{&process{self: "c", timing: cluster.Timing{Suspect: time.Second}}, &observations{heartbeats: map[cluster.NodeID]heartbeat{}}}
+	a.obs.latest.ClusterState = cluster.ClusterState{Primary: cluster.Member{Node: "a", Incarnation: 1}, Nodes: []cluster.Node{{ID: "c"}}}
 	is := func(what string, want bool) {
 		t.Helper()
-		if a.spare() != want {
+		if a.mayDeleteFirst() != want {
 			t.Errorf("%s: %v", what, !want)
 		}
 	}
 	is("the primary is alone", false)
-	a.view.Register.S = []cluster.Member{b}
+	a.obs.latest.ClusterState.S = []cluster.Member{b}
 	is("b was never heard", false)
-	a.heard["b"], a.heardAt["b"] = cluster.Heartbeat{Member: b}, time.Now()
+	a.obs.heartbeats["b"] = heartbeat{cluster.Heartbeat{Member: b}, time.Now()}
 	is("b is there", true)
-	a.heardAt["b"] = time.Now().Add(-time.Minute)
+	a.obs.heartbeats["b"] = heartbeat{cluster.Heartbeat{Member: b}, time.Now().Add(-time.Minute)}
 	is("b is silent", false)
-	a.view.Register.Nodes[0].Reinit = true
+	a.obs.latest.ClusterState.Nodes[0].Reinit = true
 	is("a person gave it up", true)
 }

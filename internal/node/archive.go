@@ -18,9 +18,21 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
+
+// archiveLink connects the backup service to the cluster.
+type archiveLink struct {
+	*process
+	obs     *observations
+	client  *transport.Client
+	inst    *instance.Instance // nil on a witness
+	backups *backup.Service    // likewise
+}
 
 // archiveOwner identifies a cluster by its CA's public key. A restored copy has another.
 func archiveOwner(c *config.Node) (string, error) {
@@ -53,7 +65,8 @@ func CheckArchives(ctx context.Context, c *config.Node) error {
 	return errors.Join(err, backup.Check(ctx, c, owner, control.System))
 }
 
-func (a *agent) assembleBackups() error {
+func (a *archiveLink) assemble(inst *instance.Instance) error {
+	a.inst = inst
 	owner, err := archiveOwner(a.c)
 	a.backups = backup.New(backup.Options{
 		Cluster: a.c.Cluster, Self: a.self, Owner: owner, DataDir: a.inst.DataDir(), StateDir: a.c.State, BinDir: a.o.BinDir, OSUser: a.o.OSUser,
@@ -62,41 +75,40 @@ func (a *agent) assembleBackups() error {
 	return err
 }
 
-func (a *agent) backupState() backup.State {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return backup.State{Register: a.view.Register, Open: a.view.Open, Postgres: a.pg}
+func (a *archiveLink) backupState() backup.State {
+	v := a.obs.now()
+	return backup.State{Register: v.ClusterState, Open: v.Open, Postgres: v.pg}
 }
 
-func (a *agent) sendBackup(ctx context.Context, to cluster.NodeID, req backup.Request) (out backup.Response, err error) {
+func (a *archiveLink) sendBackup(ctx context.Context, to cluster.NodeID, req backup.Request) (out backup.Response, err error) {
 	if to == a.self {
 		return a.serveBackup(ctx, cluster.Identity{}, req), nil
 	}
-	err = a.ask.post(ctx, to, backup.Path, req, &out)
+	err = a.client.Post(ctx, to, backup.Path, req, &out)
 	return out, err
 }
 
-func (a *agent) serveBackup(ctx context.Context, _ cluster.Identity, req backup.Request) backup.Response {
+func (a *archiveLink) serveBackup(ctx context.Context, _ cluster.Identity, req backup.Request) backup.Response {
 	if a.backups == nil {
 		return backup.Response{Error: "a witness has no Postgres"}
 	}
 	return a.backups.Serve(ctx, req)
 }
 
-func (a *agent) askPrimaryBackup(ctx context.Context, req backup.Request) (backup.Response, error) {
+func (a *archiveLink) askPrimaryBackup(ctx context.Context, req backup.Request) (backup.Response, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	out, err := a.sendBackup(ctx, a.backupState().Register.Primary.Node, req)
 	if err != nil {
-		err = fmt.Errorf("the primary is unreachable or needs an upgrade (%s): see `holdfast status`", shortError(err))
+		err = fmt.Errorf("the primary is unreachable or needs an upgrade (%s): see `holdfast status`", api.ShortError(err))
 	}
 	return out, err
 }
 
 // serveBackupAdmin forwards `backup create` to the primary.
-func (a *agent) serveBackupAdmin(w http.ResponseWriter, r *http.Request) {
+func (a *archiveLink) serveBackupAdmin(w http.ResponseWriter, r *http.Request) {
 	var req backup.Request
-	if err := json.NewDecoder(io.LimitReader(r.Body, maxBody)).Decode(&req); err != nil {
+	if err := json.NewDecoder(io.LimitReader(r.Body, transport.MaxBody)).Decode(&req); err != nil {
 		reply(w, nil, err)
 		return
 	}
@@ -106,62 +118,36 @@ func (a *agent) serveBackupAdmin(w http.ResponseWriter, r *http.Request) {
 
 // flushArchive uploads the latest commits before the cluster stops. If it fails, they are
 // uploaded after the next start.
-func (a *agent) flushArchive(ctx context.Context, s Status) {
+func (a *archiveLink) flushArchive(ctx context.Context, s api.Status) {
 	if s.Open && s.Archive.URL != "" {
 		_, _ = a.askPrimaryBackup(ctx, backup.Request{Op: backup.OpFlush})
 	}
 }
 
-func (a *agent) seed(ctx context.Context, dir, tablespacePrefix string, progress func(done, total int64)) (cluster.LSN, error) {
+func (a *archiveLink) seed(ctx context.Context, dir, tablespacePrefix string, progress func(done, total int64)) (cluster.LSN, error) {
 	return a.backups.Seed(ctx, dir, tablespacePrefix, progress)
 }
 
 // restoreFirst creates the first data directory from from_archive, if that is set.
-func (a *agent) restoreFirst(ctx context.Context) error {
+func (a *archiveLink) restoreFirst(ctx context.Context) error {
 	from := a.c.FromArchive
 	if _, err := os.Stat(filepath.Join(a.c.Postgres.Data, "PG_VERSION")); err == nil || from.URL == "" {
 		return nil
 	}
 	err := a.backups.RestoreFirst(ctx, from, a.inst.TablespacePrefix(), func(p archive.Progress) {
-		a.begins(fmt.Sprintf("%s is restoring %s: %s, %d of %d MB", a.self, from.URL, p.Phase, p.Done>>20, p.Total>>20))
+		a.obs.setStartup(fmt.Sprintf("%s is restoring %s: %s, %d of %d MB", a.self, from.URL, p.Phase, p.Done>>20, p.Total>>20))
 	})
 	return a.c.At("from_archive", err)
 }
 
-func (a *agent) archiveStatus() backup.Status {
+func (a *archiveLink) archiveStatus() backup.Status {
 	if a.backups == nil {
 		return backup.Status{}
 	}
 	return a.backups.Status()
 }
 
-// describeArchive takes the archive's status from the primary, or else from a member that has one.
-func (s *Status) describeArchive(answers []*Local) {
-	var members []backup.Member
-	var job *backup.Job
-	answered, final := false, false
-	for i, m := range s.Members {
-		if m.Role == RoleWitness {
-			continue
-		}
-		x := backup.Member{Name: m.Node, Zone: m.Zone}
-		if l := answers[i]; l != nil {
-			x.Status, answered = &l.Archive, true
-			if m.Role == RolePrimary || !final && s.Archive == (backup.Status{}) {
-				s.Archive, final = l.Archive, m.Role == RolePrimary
-			}
-			if l.Archive.Job != nil {
-				job = l.Archive.Job
-			}
-		}
-		members = append(members, x)
-	}
-	if s.Archive.Job = job; s.Known && answered {
-		s.Warnings = append(s.Warnings, backup.Warnings(s.Archive, members)...)
-	}
-}
-
-func archiveMetrics(_ *agent, l Local, m metrics) {
+func archiveMetrics(_ *reporter, l api.Local, m metrics) {
 	st := l.Archive
 	m.flag("archive_enabled", "1 if this node has archive.url or an archive_command.", st.URL != "" || st.Command)
 	if st.URL == "" {

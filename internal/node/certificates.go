@@ -14,8 +14,10 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/certrenew"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
 var (
@@ -29,23 +31,6 @@ const (
 	// Standbys verify it too, and could not reconnect afterwards.
 	serverCertMargin = time.Minute
 )
-
-// CertificateKind names one of a node's certificates in status and metrics.
-type CertificateKind string
-
-// The kinds of certificate.
-const (
-	CertNode          CertificateKind = "node"
-	CertCA            CertificateKind = "ca"
-	CertReplicationCA CertificateKind = "replication-ca"
-	CertServer        CertificateKind = "server" // from postgres.tls
-)
-
-// Certificate is the expiry of a certificate that an agent has loaded.
-type Certificate struct {
-	Kind    CertificateKind `json:"kind"`
-	Expires time.Time       `json:"expires"`
-}
 
 // certificates keeps the agent's and Postgres's certificates current, and raises their alarms.
 type certificates struct {
@@ -129,29 +114,29 @@ func (c *certificates) updatePostgres() (problem string) {
 }
 
 // list never waits for I/O.
-func (c *certificates) list() []Certificate {
+func (c *certificates) list() []api.Certificate {
 	if c == nil {
 		return nil
 	}
 	node, ca := c.identity.Expiry()
-	all := []Certificate{{CertNode, node}, {CertCA, ca}}
+	all := []api.Certificate{{Kind: api.CertNode, Expires: node}, {Kind: api.CertCA, Expires: ca}}
 	if c.inst != nil {
-		all = append(all, Certificate{CertReplicationCA, c.inst.ReplicationCAExpiry()})
+		all = append(all, api.Certificate{Kind: api.CertReplicationCA, Expires: c.inst.ReplicationCAExpiry()})
 	}
 	if s := c.server.Load(); s != nil {
-		all = append(all, Certificate{CertServer, s.NotAfter})
+		all = append(all, api.Certificate{Kind: api.CertServer, Expires: s.NotAfter})
 	}
 	return all
 }
 
-func expiryWarning(certs []Certificate, now time.Time) string {
+func expiryWarning(certs []api.Certificate, now time.Time) string {
 	var warnings []string
 	for _, c := range certs {
 		days, verb, action := 30, "expires", "run `holdfast cert renew DIR`"
 		switch c.Kind {
-		case CertServer: // ACME clients renew 30 days ahead
+		case api.CertServer: // ACME clients renew 30 days ahead
 			days, action = 14, "replace the files in postgres.tls and run `holdfast config reload`"
-		case CertReplicationCA:
+		case api.CertReplicationCA:
 			action = "check that the state directory is writable"
 		}
 		if c.Expires.Before(now) {
@@ -165,34 +150,34 @@ func expiryWarning(certs []Certificate, now time.Time) string {
 }
 
 // withRenewal serves `holdfast cert renew`, whose client is not a member.
-func (a *agent) withRenewal(next http.Handler) http.Handler {
+func (h *hostServices) withRenewal(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path != certrenew.Path || nodeOf(*r.TLS) != certrenew.AdminName {
+		if r.URL.Path != certrenew.Path || transport.NodeOf(*r.TLS) != certrenew.AdminName {
 			next.ServeHTTP(w, r)
 			return
 		}
 		var err error
 		if r.Method == http.MethodPost {
-			err = a.installRenewal(io.LimitReader(r.Body, maxBody))
+			err = h.installRenewal(io.LimitReader(r.Body, transport.MaxBody))
 		}
-		reply(w, a.roster.Current(), err)
+		reply(w, h.roster.Current(), err)
 	})
 }
 
-func (a *agent) installRenewal(body io.Reader) error {
+func (h *hostServices) installRenewal(body io.Reader) error {
 	var r pki.Renewal
 	if err := json.NewDecoder(body).Decode(&r); err != nil {
 		return err
 	}
-	if err := a.certs.identity.Install(r); err != nil {
+	if err := h.certs.identity.Install(r); err != nil {
 		return err
 	}
-	a.log.Info("certificates renewed")
-	a.certs.check()
+	h.log.Info("certificates renewed")
+	h.certs.check()
 	return nil
 }
 
-func certificateMetrics(_ *agent, l Local, m metrics) {
+func certificateMetrics(_ *reporter, l api.Local, m metrics) {
 	for _, c := range l.Certificates {
 		m.value("certificate_expiry_timestamp_seconds", "Unix time at which the certificate expires.", float64(c.Expires.Unix()), "kind", string(c.Kind))
 	}

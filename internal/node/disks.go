@@ -1,17 +1,21 @@
 package node
 
-import "github.com/holdfast-db/holdfast/internal/node/diskusage"
+import (
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/diskusage"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+)
 
-func (a *agent) newDiskMonitor() *diskusage.Monitor {
-	m := &diskusage.Monitor{StateDir: a.c.State, Alarms: a.board, Log: a.log,
-		Cloning: func() bool { return a.inst != nil && a.inst.Copying() != nil }}
-	if !a.member.Witness {
-		m.DataDir = a.c.Postgres.Data
+func newDiskMonitor(p *process, inst *instance.Instance) *diskusage.Monitor {
+	m := &diskusage.Monitor{StateDir: p.c.State, Alarms: p.board, Log: p.log,
+		Cloning: func() bool { return inst != nil && inst.Copying() != nil }}
+	if !p.member.Witness {
+		m.DataDir = p.c.Postgres.Data
 	}
 	return m
 }
 
-func diskMetrics(_ *agent, l Local, m metrics) {
+func diskMetrics(_ *reporter, l api.Local, m metrics) {
 	for _, v := range l.Disks {
 		m.value("disk_size_bytes", "Size of the file system, without the blocks reserved for root.", float64(v.Size), "volume", v.Name)
 		m.value("disk_free_bytes", "Space that Postgres can still use.", float64(v.Free), "volume", v.Name)

@@ -11,16 +11,17 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 )
 
-// registerFormat is the highest format of the cluster state that this version
+// stateFormat is the highest format of the cluster state that this version
 // understands. See "Adding fields to the cluster state" in DESIGN.md.
-const registerFormat = 1
+const stateFormat = 1
 
 // formatOf returns the lowest format that can hold r.
-func formatOf(r cluster.Register) int {
-	base := cluster.Register{
+func formatOf(r cluster.ClusterState) int {
+	base := cluster.ClusterState{
 		Version: r.Version, Epoch: r.Epoch, Named: r.Named, Primary: r.Primary, Timeline: r.Timeline, LastTimeline: r.LastTimeline,
 		S: r.S, K: r.K, WantK: r.WantK, Mode: r.Mode, Degraded: r.Degraded, Chain: r.Chain, Nodes: slices.Clone(r.Nodes), Paused: r.Paused,
 		CommonFormat: r.CommonFormat, // an agent that drops it thereby corrects it
@@ -38,7 +39,7 @@ func formatOf(r cluster.Register) int {
 }
 
 // pack encodes the cluster state. It refuses fields that some member would drop.
-func pack(name, system string, r cluster.Register) ([]byte, error) {
+func pack(name, system string, r cluster.ClusterState) ([]byte, error) {
 	format := formatOf(r)
 	if format > r.CommonFormat {
 		return nil, fmt.Errorf("the cluster state needs format %d, but not every member supports it", format)
@@ -46,30 +47,17 @@ func pack(name, system string, r cluster.Register) ([]byte, error) {
 	return json.Marshal(content{format, name, system, r})
 }
 
-// formats returns the format that each connected peer announced, and this agent's.
-func (p *peers) formats() map[cluster.NodeID]int {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	out := map[cluster.NodeID]int{p.self: registerFormat}
-	for id, l := range p.lives {
-		if l.conns > 0 {
-			out[id] = l.Format
-		}
-	}
-	return out
-}
-
 // commonFormat returns what r.CommonFormat should be, and the members that keep it
 // below this version's. A member that is not connected counts as recorded in r.
-func commonFormat(r cluster.Register, announced map[cluster.NodeID]int) (format int, behind []string) {
-	format = registerFormat
+func commonFormat(r cluster.ClusterState, announced map[cluster.NodeID]int) (format int, behind []string) {
+	format = stateFormat
 	for _, n := range r.Nodes {
 		f, connected := announced[n.ID]
 		why := " (older version)"
 		if !connected {
 			f, why = r.CommonFormat, " (unreachable)"
 		}
-		if f < registerFormat && (connected || !n.Leaving) {
+		if f < stateFormat && (connected || !n.Leaving) {
 			format, behind = min(format, f), append(behind, string(n.ID)+why)
 		}
 	}
@@ -80,7 +68,7 @@ func commonFormat(r cluster.Register, announced map[cluster.NodeID]int) (format 
 }
 
 // recordFormat keeps CommonFormat current while this node is the Raft leader.
-func (a *agent) recordFormat(ctx context.Context) {
+func (s *stateStore) recordFormat(ctx context.Context, obs *observations) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for {
@@ -89,72 +77,51 @@ func (a *agent) recordFormat(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		a.mu.Lock()
-		v := a.view
-		a.mu.Unlock()
+		v := obs.now()
 		if !v.Leads || !v.Open {
 			continue
 		}
-		if f, _ := commonFormat(v.Register, a.peers.formats()); f != v.Register.CommonFormat {
-			_, err := a.updateState(ctx, func(*cluster.Register) error { return nil })
-			a.log.Info("recording the state format that all members support", "format", f, "err", err)
+		if f, _ := commonFormat(v.ClusterState, s.formats()); f != v.ClusterState.CommonFormat {
+			_, err := s.update(ctx, func(*cluster.ClusterState) error { return nil })
+			s.log.Info("recording the state format that all members support", "format", f, "err", err)
 		}
 	}
 }
 
-// bootstrapFormat returns the format that all initial members support.
-func (a *agent) bootstrapFormat(ctx context.Context) int {
-	format := registerFormat
-	for _, m := range a.c.Members {
-		f, known := a.founderFormats[m.Name]
-		if !known && m.Name != a.c.Node {
-			each, cancel := context.WithTimeout(ctx, 2*time.Second)
-			var answer founding
-			_ = a.ask.post(each, cluster.NodeID(m.Name), pathFounding, struct{}{}, &answer) // no answer counts as format 0
-			cancel()
-			f, known = answer.Format, true
-		}
-		if known {
-			format = min(format, f)
-		}
-	}
-	return format
-}
-
-// updateWithin bounds the retries of updateState.
+// updateWithin bounds the retries of update.
 const updateWithin = 10 * time.Second
 
 // errRetryUpdate marks a failure of one attempt that the next may not meet.
 var errRetryUpdate = errors.New("cannot update the cluster state")
 
-// updateState applies change to the current cluster state by compare-and-swap and
+// update applies change to the current cluster state by compare-and-swap and
 // returns the result. change gets a private copy, may run several times and must be
 // idempotent. It must leave the epoch, the primary, the timelines, S and K to the core.
 //
 // The error wraps ErrRefused if the result needs a format that some member lacks.
 // An error from change is returned as it is. After any other, the outcome is unknown.
-func (a *agent) updateState(ctx context.Context, change func(*cluster.Register) error) (cluster.Register, error) {
+func (s *stateStore) update(ctx context.Context, change func(*cluster.ClusterState) error) (cluster.ClusterState, error) {
 	ctx, cancel := context.WithTimeout(ctx, updateWithin)
 	defer cancel()
 	for {
-		r, err := a.tryUpdate(ctx, change)
+		r, err := s.tryUpdate(ctx, change)
 		if !errors.Is(err, errRetryUpdate) {
 			return r, err
 		}
 		select {
 		case <-ctx.Done():
 			return r, fmt.Errorf("%w; check `holdfast status` and run the command again", err)
-		case <-time.After(a.timing.Heartbeat):
+		case <-time.After(s.timing.Heartbeat):
 		}
 	}
 }
 
-func (a *agent) tryUpdate(ctx context.Context, change func(*cluster.Register) error) (cluster.Register, error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*a.reg.within)
+func (s *stateStore) tryUpdate(ctx context.Context, change func(*cluster.ClusterState) error) (cluster.ClusterState, error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*s.within)
 	defer cancel()
-	v, err := a.reg.value(ctx)
+	v, err := s.value(ctx)
 	if err != nil || v.Version == 0 {
-		return cluster.Register{}, fmt.Errorf("%w: no Raft quorum", errRetryUpdate)
+		return cluster.ClusterState{}, fmt.Errorf("%w: no Raft quorum", errRetryUpdate)
 	}
 	c, _, err := unpack(v)
 	if err != nil {
@@ -166,7 +133,7 @@ func (a *agent) tryUpdate(ctx context.Context, change func(*cluster.Register) er
 	}
 	before, _ := pack(c.Cluster, c.System, r)
 	var behind []string
-	r.CommonFormat, behind = commonFormat(r, a.peers.formats())
+	r.CommonFormat, behind = commonFormat(r, s.formats())
 	if err := change(&r); err != nil {
 		return r, err
 	}
@@ -177,7 +144,7 @@ func (a *agent) tryUpdate(ctx context.Context, change func(*cluster.Register) er
 	if err != nil || bytes.Equal(data, before) {
 		return r, err
 	}
-	res := a.reg.put(ctx, quorum.Proposal{Epoch: v.Epoch, Version: v.Version, NextEpoch: v.Epoch, Data: data})
+	res := s.put(ctx, quorum.Proposal{Epoch: v.Epoch, Version: v.Version, NextEpoch: v.Epoch, Data: data})
 	if res.Outcome != quorum.Applied {
 		return r, fmt.Errorf("%w: outcome %s", errRetryUpdate, res.Outcome)
 	}
@@ -185,10 +152,10 @@ func (a *agent) tryUpdate(ctx context.Context, change func(*cluster.Register) er
 	return r, nil
 }
 
-// replyOf turns the result of updateState into the reply to an admin command.
-func replyOf(err error) Reply {
+// replyOf turns the result of update into the reply to an admin command.
+func replyOf(err error) api.Reply {
 	if err == nil {
-		return Reply{OK: true, Text: "done"}
+		return api.Reply{OK: true, Text: "done"}
 	}
-	return Reply{Unknown: !errors.Is(err, ErrRefused), Text: strings.TrimPrefix(err.Error(), ErrRefused.Error()+": ")}
+	return api.Reply{Unknown: !errors.Is(err, ErrRefused), Text: strings.TrimPrefix(err.Error(), ErrRefused.Error()+": ")}
 }

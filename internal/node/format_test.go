@@ -8,7 +8,7 @@ import (
 )
 
 func TestFormatRisesOnlyWhenUsed(t *testing.T) {
-	for want, r := range []cluster.Register{
+	for want, r := range []cluster.ClusterState{
 		{CommonFormat: 1, Paused: true, Nodes: []cluster.Node{{ID: "a", Fenced: true}}},
 		{CommonFormat: 1, Nodes: []cluster.Node{{ID: "a", KeepFenced: true}}},
 	} {
@@ -17,7 +17,7 @@ func TestFormatRisesOnlyWhenUsed(t *testing.T) {
 			t.Errorf("want format %d: %s, %v", want, b, err)
 		}
 	}
-	if _, err := pack("test", "1", cluster.Register{Membership: cluster.Membership{Version: 1}}); err == nil {
+	if _, err := pack("test", "1", cluster.ClusterState{Membership: cluster.Membership{Version: 1}}); err == nil {
 		t.Error("wrote a field that a member may drop")
 	}
 }
@@ -38,7 +38,7 @@ func TestCommonFormat(t *testing.T) {
 		"downgraded":              {1, cluster.Node{ID: "b"}, formats{"b": 0}, 0},
 		"downgraded too late":     {1, cluster.Node{ID: "b", KeepFenced: true}, formats{"b": 0}, 1},
 	} {
-		if got, _ := commonFormat(cluster.Register{CommonFormat: c.recorded, Nodes: []cluster.Node{c.node}}, c.announced); got != c.want {
+		if got, _ := commonFormat(cluster.ClusterState{CommonFormat: c.recorded, Nodes: []cluster.Node{c.node}}, c.announced); got != c.want {
 			t.Errorf("%s: format %d, want %d", what, got, c.want)
 		}
 	}

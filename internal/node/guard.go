@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/rolehook"
 )
@@ -47,13 +48,13 @@ func Guarded(stop bool) []byte {
 	return []byte{guardKeep}
 }
 
-// Guard reads what the agent last said until its end of orders is closed, which is when
+// Guard reads what the agent last said until its input is closed, which is when
 // the agent is gone, however it went. Unless another one comes, it stops a Postgres that
 // should not go on alone.
-func Guard(ctx context.Context, o Options, orders io.Reader) error {
+func Guard(ctx context.Context, o Options, input io.Reader) error {
 	last := byte(guardKeep)
 	for b := make([]byte, 1); ; {
-		n, err := orders.Read(b)
+		n, err := input.Read(b)
 		if n == 1 {
 			last = b[0]
 		}
@@ -110,12 +111,12 @@ func actAlone(ctx context.Context, o Options) (acted bool, err error) {
 	return true, errors.Join(stopAlone(ctx, o), runOfflineHook(ctx, o, rolehook.Primary))
 }
 
-// agentThere says whether an agent answers, and whether it has read the register: then it
+// agentThere says whether an agent answers, and whether it has read the cluster state: then it
 // is one of the cluster's.
 func agentThere(ctx context.Context, o Options) (there, accepted bool) {
 	var d net.Dialer
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
-		c, err := d.DialContext(ctx, "unix", AdminSocket(o.Config.Run))
+		c, err := d.DialContext(ctx, "unix", api.AdminSocket(o.Config.Run))
 		there = there || err == nil
 		return c, err
 	}
@@ -171,16 +172,16 @@ func openOwn(path string) (f *os.File, err error) {
 }
 
 func stopAlone(ctx context.Context, o Options) error {
-	a, err := newAgent(o)
+	p, err := newProcess(o)
 	if err != nil {
 		return err
 	}
-	i, err := instance.New(a.instanceConfig())
+	i, err := instance.New(p.instanceConfig())
 	if err != nil {
 		return err
 	}
 	done := make(chan cluster.Done, 1)
-	i.Begin(cluster.CloseDoor{}, nil)
+	i.Begin(cluster.RejectClients{}, nil)
 	i.Begin(cluster.StopPostgres{ID: 1}, func(e cluster.Event) {
 		if d, ok := e.(cluster.Done); ok {
 			done <- d
@@ -203,21 +204,42 @@ func stopAlone(ctx context.Context, o Options) error {
 
 func guardNote(state string) string { return filepath.Join(state, "guard.note") }
 
-// sayWhatGuardDid logs what was done since the last agent went.
-func (a *agent) sayWhatGuardDid() {
-	path := guardNote(a.c.State)
+// logGuardNote logs what was done since the last agent went.
+func (l *eventLoop) logGuardNote() {
+	path := guardNote(l.c.State)
 	if b, err := os.ReadFile(path); err == nil {
-		a.log.Warn(string(b))
+		l.log.Warn(string(b))
 		_ = os.Remove(path)
 	}
 }
 
 // tellGuard says whether Postgres may go on if this agent is gone: not where others
 // would elect another primary.
-func (a *agent) tellGuard(v cluster.View) {
-	stop := v.Primary && len(v.Register.S) > 0 && !v.Register.Paused
-	if a.o.Guard != nil && stop != a.guarded {
-		a.guarded = stop
-		a.o.Guard(stop)
+func (l *eventLoop) tellGuard(v cluster.View) {
+	stop := v.Primary && len(v.ClusterState.S) > 0 && !v.ClusterState.Paused
+	if l.o.Guard != nil && stop != l.guarded {
+		l.guarded = stop
+		l.o.Guard(stop)
 	}
+}
+
+// StopPostgres stops this host's Postgres cleanly. The agent must have exited.
+func StopPostgres(ctx context.Context, o Options, within time.Duration) error {
+	unlock, err := lockGuard(o.Config.Run)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	if there, _ := agentThere(ctx, o); there {
+		return errors.New("a supervisor has restarted the agent, so Postgres keeps running: stop the service first, then run this command again")
+	}
+	p, err := newProcess(o)
+	if err != nil {
+		return err
+	}
+	i, err := instance.New(p.instanceConfig())
+	if err != nil {
+		return err
+	}
+	return errors.Join(i.StopCleanly(ctx, within), i.Close(), runOfflineHook(ctx, o, ""))
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/rolehook"
 )
 
@@ -25,19 +26,15 @@ func hookRole(last rolehook.Role, open bool, pg cluster.Postgres, agentAge time.
 }
 
 // observeRole runs on the event loop after each step.
-func (a *agent) observeRole(v cluster.View) {
-	if a.inst == nil {
-		return
+func (h *hostServices) observeRole(v observed) {
+	if !h.member.Witness {
+		h.hook.Observe(hookRole(h.hook.Role(), v.Open, v.pg, time.Since(h.start)), uint64(v.ClusterState.Epoch))
 	}
-	a.mu.Lock()
-	pg := a.pg
-	a.mu.Unlock()
-	a.hook.Observe(hookRole(a.hook.Role(), v.Open, pg, time.Since(a.start)), uint64(v.Register.Epoch))
 }
 
-func hookMetrics(a *agent, _ Local, m metrics) {
-	if a.hook != nil {
-		m.value("hook_failures_total", "Runs of the role-change hook that failed or timed out.", float64(a.hook.Failures()))
+func hookMetrics(r *reporter, _ api.Local, m metrics) {
+	if r.host.hook != nil {
+		m.value("hook_failures_total", "Runs of the role-change hook that failed or timed out.", float64(r.host.hook.Failures()))
 	}
 }
 

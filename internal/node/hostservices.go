@@ -5,28 +5,38 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
+	"github.com/holdfast-db/holdfast/internal/node/diskusage"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/rolehook"
 )
 
-// startHostServices starts the parts that take no part in cluster decisions.
-func (a *agent) startHostServices(ctx context.Context, identity *pki.LiveIdentity) {
-	a.certs = newCertificates(a.c, identity, a.inst, a.board)
-	a.disks = a.newDiskMonitor()
-	a.hook = rolehook.New(a.c, a.board, a.log)
-	a.work.Go(func() { a.certs.watch(ctx) })
-	a.work.Go(func() { a.hook.Run(ctx) })
-	go a.disks.Run(ctx)
+// hostServices are the parts that take no part in cluster decisions.
+type hostServices struct {
+	*process
+	certs *certificates
+	disks *diskusage.Monitor
+	hook  *rolehook.Runner
 }
 
-// reloadHostServices changes nothing if it returns an error.
-func (a *agent) reloadHostServices(c *config.Node) error {
+func newHostServices(p *process, identity *pki.LiveIdentity, inst *instance.Instance) *hostServices {
+	return &hostServices{p, newCertificates(p.c, identity, inst, p.board), newDiskMonitor(p, inst), rolehook.New(p.c, p.board, p.log)}
+}
+
+func (h *hostServices) run(ctx context.Context) {
+	h.work.Go(func() { h.certs.watch(ctx) })
+	h.work.Go(func() { h.hook.Run(ctx) })
+	go h.disks.Run(ctx)
+}
+
+// reload changes nothing if it returns an error.
+func (h *hostServices) reload(c *config.Node) error {
 	if err := rolehook.Check(c); err != nil {
 		return err
 	}
-	if err := a.certs.reload(c); err != nil {
+	if err := h.certs.reload(c); err != nil {
 		return err
 	}
-	a.hook.Configure(c.Hooks)
+	h.hook.Configure(c.Hooks)
 	return nil
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 // TestJournalCounts: what is counted goes on where what is kept does not.
@@ -14,7 +15,7 @@ func TestJournalCounts(t *testing.T) {
 	var j journal
 	for n := range 2 * kept {
 		view := func(e int) cluster.View {
-			return cluster.View{Known: true, Register: cluster.Register{Epoch: cluster.Epoch(e)}}
+			return cluster.View{Known: true, ClusterState: cluster.ClusterState{Epoch: cluster.Epoch(e)}}
 		}
 		j.see(view(n), view(n+1), time.Now())
 	}
@@ -26,7 +27,7 @@ func TestJournalCounts(t *testing.T) {
 // TestJournalLate: a node that learns of a failover when it is over says nothing of its times.
 func TestJournalLate(t *testing.T) {
 	view := func(epoch, named cluster.Epoch, primary cluster.NodeID) cluster.View {
-		return cluster.View{Known: true, Register: cluster.Register{Epoch: epoch, Named: named, Primary: cluster.Member{Node: primary}}}
+		return cluster.View{Known: true, ClusterState: cluster.ClusterState{Epoch: epoch, Named: named, Primary: cluster.Member{Node: primary}}}
 	}
 	at := func(s int) time.Time { return time.Unix(int64(s), 0) }
 	var saw, late journal
@@ -36,8 +37,8 @@ func TestJournalLate(t *testing.T) {
 	if f := late.all[0]; f.To != "b" || !f.Began.IsZero() || !f.Named.IsZero() {
 		t.Errorf("late: %+v", f)
 	}
-	for _, answers := range [][]*Local{{{Node: "a", Failovers: late.all}, {Node: "b", Failovers: saw.all}}, {{Node: "a", Failovers: late.all}}} {
-		for _, p := range phases(answers) {
+	for _, answers := range [][]*api.Local{{{Node: "a", Failovers: late.all}, {Node: "b", Failovers: saw.all}}, {{Node: "a", Failovers: late.all}}} {
+		for _, p := range api.MergeFailovers(answers) {
 			if !p.At.Equal(at(10)) || p.Named == nil || *p.Named != 1000 {
 				t.Errorf("%+v", p)
 			}
@@ -48,7 +49,7 @@ func TestJournalLate(t *testing.T) {
 // TestJournalOfFormer: the former primary heard another one long ago, and nothing of itself.
 func TestJournalOfFormer(t *testing.T) {
 	view := func(epoch cluster.Epoch) cluster.View {
-		return cluster.View{Known: true, Register: cluster.Register{Epoch: epoch, Named: 1, Primary: cluster.Member{Node: "a"}}}
+		return cluster.View{Known: true, ClusterState: cluster.ClusterState{Epoch: epoch, Named: 1, Primary: cluster.Member{Node: "a"}}}
 	}
 	at := time.Unix(100, 0)
 	a, b := journal{self: "a", heard: at.Add(-time.Minute)}, journal{self: "b", heard: at.Add(-time.Second)}
@@ -64,7 +65,7 @@ func TestJournalOfFormer(t *testing.T) {
 func TestJournalKept(t *testing.T) {
 	dir := t.TempDir()
 	view := func(epoch cluster.Epoch, open bool) cluster.View {
-		return cluster.View{Known: true, Open: open, Register: cluster.Register{Epoch: epoch, Named: epoch, Primary: cluster.Member{Node: "a"}}}
+		return cluster.View{Known: true, Open: open, ClusterState: cluster.ClusterState{Epoch: epoch, Named: epoch, Primary: cluster.Member{Node: "a"}}}
 	}
 	var first, next journal
 	if err := first.load(dir); err != nil {

@@ -7,10 +7,11 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
-// metricSources run at every scrape, without a.mu. They must not wait for I/O.
-var metricSources = []func(*agent, Local, metrics){
+// metricSources run at every scrape. They must not wait for I/O.
+var metricSources = []func(*reporter, api.Local, metrics){
 	alarmMetrics,
 	clusterMetrics,
 	postgresMetrics,
@@ -53,20 +54,20 @@ func (m metrics) flag(name, help string, on bool, labels ...string) {
 }
 
 // collector implements prometheus.Collector for one node.
-type collector struct{ a *agent }
+type collector struct{ r *reporter }
 
 // Describe sends nothing, because the set of metrics depends on the node's state.
 func (collector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect reports the current values.
 func (c collector) Collect(ch chan<- prometheus.Metric) {
-	l := c.a.local()
+	l := c.r.local()
 	for _, source := range metricSources {
-		source(c.a, l, metrics{cluster: c.a.c.Cluster, node: c.a.c.Node, samples: ch})
+		source(c.r, l, metrics{cluster: c.r.c.Cluster, node: c.r.c.Node, samples: ch})
 	}
 }
 
-func alarmMetrics(_ *agent, l Local, m metrics) {
+func alarmMetrics(_ *reporter, l api.Local, m metrics) {
 	report := func(kind string) {
 		_, on := l.Alarms[kind]
 		m.flag("alarm", "1 while the alarm of this kind is active.", on, "kind", kind)
@@ -79,8 +80,8 @@ func alarmMetrics(_ *agent, l Local, m metrics) {
 	}
 }
 
-func clusterMetrics(_ *agent, l Local, m metrics) {
-	_, cut := l.Alarms[cluster.AlarmNoRegister.String()]
+func clusterMetrics(_ *reporter, l api.Local, m metrics) {
+	_, cut := l.Alarms[cluster.AlarmNoQuorum.String()]
 	m.flag("up", "1 if the agent can read the cluster state from Raft.", l.Known && !cut)
 	m.flag("primary_open", "1 if this node is the primary and accepts writes.", l.Open)
 	m.flag("register_leader", "1 if this node is the Raft leader.", l.Leads)
@@ -88,7 +89,7 @@ func clusterMetrics(_ *agent, l Local, m metrics) {
 	if !l.Known {
 		return
 	}
-	r := l.Register
+	r := l.ClusterState
 	m.flag("paused", "1 if automatic failover and degrading to asynchronous replication are paused.", r.Paused)
 	m.value("epoch", "Current epoch; increases with every primary election.", float64(r.Epoch))
 	m.value("timeline", "Timeline of the elected primary.", float64(r.Timeline))
@@ -104,7 +105,7 @@ func clusterMetrics(_ *agent, l Local, m metrics) {
 	}
 }
 
-func postgresMetrics(_ *agent, l Local, m metrics) {
+func postgresMetrics(_ *reporter, l api.Local, m metrics) {
 	p := l.Postgres
 	m.flag("postgres_running", "1 if Postgres is running.", p.Running)
 	if p.Exists {

@@ -16,14 +16,15 @@ var alarmExample = alarm.Define("example")
 
 func TestAlarmReachesMetricsAndLog(t *testing.T) {
 	var log bytes.Buffer
-	a := &agent{c: &config.Node{Cluster: "c", Node: "n"}, board: alarm.NewBoard(slog.New(slog.NewTextHandler(&log, nil)))}
+	p := &process{c: &config.Node{Cluster: "c", Node: "n", State: t.TempDir()}, board: alarm.NewBoard(slog.New(slog.NewTextHandler(&log, nil)))}
+	a := &reporter{process: p, obs: newObservations(p), archive: &archiveLink{}, host: &hostServices{}}
 	for _, step := range []struct{ text, value string }{{"", "0"}, {"first", "1"}, {"second", "1"}, {"", "0"}} {
 		a.board.Set(alarmExample, step.text)
 		if got := a.local().Alarms["example"]; got != step.text {
 			t.Errorf("status shows %q, want %q", got, step.text)
 		}
 		w := httptest.NewRecorder()
-		a.public("").ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", nil))
+		(&healthServer{process: p, status: a}).public("").ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", nil))
 		if want := `holdfast_alarm{cluster="c",kind="example",node="n"} ` + step.value; !strings.Contains(w.Body.String(), want) {
 			t.Errorf("no %s in\n%s", want, w.Body)
 		}

@@ -57,15 +57,15 @@ func TestHookRunsWhenPostgresStopsForGood(t *testing.T) {
 
 func TestRecoveryWithoutRaftLogKeepsSettings(t *testing.T) {
 	o, _ := stoppedNode(t)
-	a, err := newAgent(o)
+	p, err := newProcess(o)
 	if err != nil {
 		t.Fatal(err)
 	}
+	a := &bootstrapper{process: p, store: &stateStore{}}
 	if a.inst, err = instance.New(a.instanceConfig()); err != nil {
 		t.Fatal(err)
 	}
 	defer func() { _ = a.inst.Close() }()
-	a.reg = &register{}
 	a.inst.SetClusterSettings(cluster.Settings{Revision: 3, HBA: []string{"host all all 10.0.0.0/8 reject"}})
 	if r, err := a.lastKnownState(); err != nil || len(r.Settings.HBA) != 1 {
 		t.Errorf("settings %+v: %v", r.Settings, err)

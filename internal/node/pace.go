@@ -4,72 +4,83 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
 )
 
-// This file is about when the agent does things sooner than on its beat, and when it
-// may rest. No decision hangs on it.
+// pacer decides when the event loop ticks early and when the process may idle. No safety
+// rests on it. Only the event loop uses it.
+type pacer struct {
+	*process
+	obs     *observations
+	inst    *instance.Instance
+	backups *backup.Service
 
-// foresee prepares for an election when the primary has missed its beats, once in a
-// silence: no decision hangs on it.
-func (a *agent) foresee() {
-	a.mu.Lock()
-	p := a.view.Register.Primary.Node
-	heard := a.heardAt[p]
-	a.mu.Unlock()
-	if a.inst == nil || p == a.self || heard.IsZero() || heard.Equal(a.foreseen) || time.Since(heard) < a.timing.Suspect*2/5 {
+	ticked      time.Time
+	activeAt    time.Time
+	idle        bool
+	preparedFor time.Time // the primary's last heartbeat before the silence that was prepared for
+}
+
+func (p *pacer) tick() cluster.Tick {
+	p.ticked = time.Now()
+	return cluster.Tick{Now: p.ticked.Sub(p.start), Wall: time.Duration(p.ticked.UnixNano())}
+}
+
+// prepareElection warms up Postgres for an election, once per silence of the primary.
+func (p *pacer) prepareElection() {
+	primary := p.obs.now().ClusterState.Primary.Node
+	heard := p.obs.heard(primary).at
+	if p.inst == nil || primary == p.self || heard.IsZero() || heard.Equal(p.preparedFor) || time.Since(heard) < p.timing.Suspect*2/5 {
 		return
 	}
-	a.foreseen = heard
-	a.stir()
-	a.inst.Foresee()
+	p.preparedFor = heard
+	p.noteActivity()
+	p.inst.Foresee()
 }
 
-// calmAfter is how long nothing has to happen before the cluster counts as at rest.
-const calmAfter = 10 * time.Second
+// idleAfter is how long nothing must change before the cluster counts as idle.
+const idleAfter = 10 * time.Second
 
-// stir notes that something is under way.
-func (a *agent) stir() {
-	a.stirred = time.Now()
-	a.rest()
+func (p *pacer) noteActivity() {
+	p.activeAt = time.Now()
+	p.updateIdle()
 }
 
-func (a *agent) rest() {
-	if calm := time.Since(a.stirred) > calmAfter && (a.backups == nil || !a.backups.Busy()); calm != a.calm {
-		a.calm = calm
-		a.o.Calm(calm)
+func (p *pacer) updateIdle() bool {
+	if idle := time.Since(p.activeAt) > idleAfter && (p.backups == nil || !p.backups.Busy()); idle != p.idle {
+		p.idle = idle
+		p.o.Calm(idle)
 	}
+	return p.idle
 }
 
-// hurried says whether the core should know the time more exactly than by the
-// ticker: while this node leads a register whose primary is elsewhere or not named,
-// every tenth of a heartbeat waited for is time without writes.
-func (a *agent) hurried(e cluster.Event) bool {
+// tickBefore reports whether the core needs the exact time for e. That is so on a Raft
+// leader that is not the primary, where any delay is time without writes.
+func (p *pacer) tickBefore(e cluster.Event) bool {
 	_, first := e.(cluster.Leadership)
-	v := a.view // only this goroutine writes it
-	return first || v.Leads && (v.Register.Electing() || v.Register.Primary.Node != a.self) && time.Since(a.ticked) > a.timing.Heartbeat/10
+	v := p.obs.now()
+	return first || v.Leads && (v.ClusterState.Electing() || v.ClusterState.Primary.Node != p.self) && time.Since(p.ticked) > p.timing.Heartbeat/10
 }
 
-// news says whether something has come about just now that leads on at once, here or
-// elsewhere: a newer register, of which its followers would hear with the next beat of
-// its leader, or the end of a primary's stop for a switchover.
-func (a *agent) news(e cluster.Event) bool {
+// tickAfter reports whether others wait for e: a newer cluster state, or the end of the
+// primary's shutdown in a switchover.
+func (p *pacer) tickAfter(e cluster.Event) bool {
 	switch x := e.(type) {
 	case cluster.ProposeDone:
 		return x.Outcome == cluster.Committed
 	case cluster.Done:
-		return x.LSN != 0 // a stop or a row that others wait for
+		return x.LSN != 0
 	case cluster.Received:
 		hb, ok := x.Message.(cluster.Heartbeat)
-		return ok && hb.Version > a.view.Register.Version && time.Since(a.ticked) > time.Millisecond
+		return ok && hb.Version > p.obs.now().ClusterState.Version && time.Since(p.ticked) > time.Millisecond
 	}
 	return false
 }
 
-// cut says whether a standby's stream has ended just now: in a switchover the old
-// primary waits to hear what it holds.
-func (a *agent) cut(e cluster.Event) bool {
+// streamEnded reports whether e shows the end of this standby's stream. In a switchover,
+// the old primary waits for its position.
+func (p *pacer) streamEnded(e cluster.Event) bool {
 	x, ok := e.(cluster.PostgresSeen)
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return ok && a.pg.Upstream != "" && x.Postgres.Upstream == ""
+	return ok && x.Postgres.Upstream == "" && p.obs.now().pg.Upstream != ""
 }

@@ -38,15 +38,15 @@ func (plainHost) CheckBootstrap(context.Context) error { return nil }
 func (plainHost) Run(context.Context, Control)         {}
 func (plainHost) PrimaryReady() bool                   { return true }
 
-func (a *agent) platform() Platform {
-	if a.o.Platform == nil {
-		return plainHost{}
-	}
-	return a.o.Platform
-}
-
 // Control is a Platform's access to the running agent.
-type Control struct{ a *agent }
+type Control struct {
+	p        *process
+	obs      *observations
+	store    *stateStore
+	inst     *instance.Instance
+	reload   *reloader
+	roleWake chan struct{}
+}
 
 // Term identifies one primary's time in office.
 type Term struct {
@@ -54,7 +54,7 @@ type Term struct {
 	Epoch      cluster.Epoch
 }
 
-func termOf(r cluster.Register) Term { return Term{r.Membership.Generation, r.Named} }
+func termOf(r cluster.ClusterState) Term { return Term{r.Membership.Generation, r.Named} }
 
 // Leadership is what a node knows of its own term. A deposed primary may not know yet; see Confirm.
 type Leadership struct {
@@ -64,27 +64,25 @@ type Leadership struct {
 }
 
 func leadershipOf(v cluster.View, self cluster.NodeID) Leadership {
-	if !v.Primary || v.Register.Primary.Node != self {
+	if !v.Primary || v.ClusterState.Primary.Node != self {
 		return Leadership{}
 	}
-	return Leadership{Term: termOf(v.Register), Elected: true, Open: v.Open}
+	return Leadership{Term: termOf(v.ClusterState), Elected: true, Open: v.Open}
 }
 
 // RoleChanged signals a change of Leadership.
-func (c Control) RoleChanged() <-chan struct{} { return c.a.roleWake }
+func (c Control) RoleChanged() <-chan struct{} { return c.roleWake }
 
 // Leadership returns the zero value on a standby.
 func (c Control) Leadership() Leadership {
-	c.a.mu.Lock()
-	defer c.a.mu.Unlock()
-	return leadershipOf(c.a.view, c.a.self)
+	return leadershipOf(c.obs.now().View, c.p.self)
 }
 
 // Confirm succeeds if a linearizable read, begun after the call, finds no later primary than t's.
 func (c Control) Confirm(ctx context.Context, t Term) error {
-	ctx, cancel := context.WithTimeout(ctx, c.a.reg.within)
+	ctx, cancel := context.WithTimeout(ctx, c.store.within)
 	defer cancel()
-	v, err := c.a.reg.value(ctx)
+	v, err := c.store.value(ctx)
 	if err != nil {
 		return err
 	}
@@ -97,12 +95,9 @@ func (c Control) Confirm(ctx context.Context, t Term) error {
 
 // Replicas returns the other members that are streaming and not about to stop.
 func (c Control) Replicas() (names []string) {
-	a := c.a
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	for _, n := range a.view.Register.Nodes {
-		hb := a.heard[n.ID]
-		if !n.Witness && hb.Healthy && !hb.Leading && !hb.NotStreaming && !hb.Draining && time.Since(a.heardAt[n.ID]) < 2*a.timing.Suspect {
+	for _, n := range c.obs.now().ClusterState.Nodes {
+		hb := c.obs.heard(n.ID)
+		if !n.Witness && hb.Healthy && !hb.Leading && !hb.NotStreaming && !hb.Draining && time.Since(hb.at) < 2*c.p.timing.Suspect {
 			names = append(names, string(n.ID))
 		}
 	}
@@ -110,15 +105,15 @@ func (c Control) Replicas() (names []string) {
 }
 
 // Alarms returns the agent's alarm board.
-func (c Control) Alarms() *alarm.Board { return c.a.board }
+func (c Control) Alarms() *alarm.Board { return c.p.board }
 
 // Reload does what `holdfast config reload` does.
 func (c Control) Reload(ctx context.Context) error {
-	_, err := c.a.reload(ctx)
+	_, err := c.reload.reload(ctx)
 	return err
 }
 
 // EnsureApp calls instance.Instance.EnsureApp. This node must be the primary.
 func (c Control) EnsureApp(ctx context.Context, app instance.App) error {
-	return c.a.inst.EnsureApp(ctx, app)
+	return c.inst.EnsureApp(ctx, app)
 }

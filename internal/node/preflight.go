@@ -15,11 +15,11 @@ import (
 // CheckDirectory refuses a data directory that is not this node's, and touches
 // nothing.
 func CheckDirectory(ctx context.Context, o Options) error {
-	a := &agent{o: o, c: o.Config}
-	if a.member, _ = o.Config.Self(); a.member.Witness {
+	p := &process{o: o, c: o.Config}
+	if p.member, _ = o.Config.Self(); p.member.Witness {
 		return nil
 	}
-	if err := instance.CheckDirectory(ctx, a.instanceConfig(), firstOf(o.Config) == o.Config.Node); err != nil {
+	if err := instance.CheckDirectory(ctx, p.instanceConfig(), firstOf(o.Config) == o.Config.Node); err != nil {
 		return fmt.Errorf("%w: %w", ErrRefused, err)
 	}
 	return nil

@@ -6,6 +6,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
 // profile is the source of every failure detection timer.
@@ -25,7 +26,7 @@ func profileOf(c *config.Node) profile {
 		return profile{base: quorum.FastTimers()}
 	case config.ProfilePatient:
 		// Peers drop their connections to a paused host, and a dial may be pending when it resumes.
-		return profile{base: quorum.DefaultTimers(), patience: toleratedPause + dialWithin*3/2}
+		return profile{base: quorum.DefaultTimers(), patience: toleratedPause + transport.DialTimeout*3/2}
 	}
 	return profile{base: quorum.DefaultTimers()}
 }

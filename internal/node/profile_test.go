@@ -8,6 +8,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
 func TestDefaultProfile(t *testing.T) {
@@ -35,7 +36,7 @@ func TestPatientTimersOutlastPause(t *testing.T) {
 		"self-fence": core.SelfFence - core.Suspect/4, "handover": core.Handover, "shutdown": core.BackupStop,
 		"guard": p.guardTimeout(), "watchdog": watchdog / 2,
 	} {
-		if need := toleratedPause + dialWithin + core.Heartbeat; d <= need {
+		if need := toleratedPause + transport.DialTimeout + core.Heartbeat; d <= need {
 			t.Errorf("%s is %v, want more than %v", name, d, need)
 		}
 	}

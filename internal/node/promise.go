@@ -7,6 +7,7 @@ import (
 	"hash/crc32"
 	"os"
 	"path/filepath"
+	"sync"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
@@ -22,6 +23,7 @@ const (
 
 // promises is the file, open.
 type promises struct {
+	mu   sync.Mutex
 	f    *os.File
 	have cluster.Epoch
 	next int64 // the slot to be written next
@@ -58,6 +60,8 @@ func openPromise(dir string) (_ *promises, found bool, err error) {
 
 // save makes the promise durable. It never falls.
 func (p *promises) save(e cluster.Epoch) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	e = max(e, p.have)
 	var b [12]byte
 	binary.BigEndian.PutUint64(b[:], uint64(e))

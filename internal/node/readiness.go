@@ -2,12 +2,12 @@ package node
 
 import (
 	"context"
-	"fmt"
 	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 )
 
@@ -29,7 +29,7 @@ func (r *readiness) update(s cluster.State, board *alarm.Board) {
 	r.obstacle.Store(&obstacle)
 	text := ""
 	switch {
-	case obstacle == "" || !hasStandbys(v.Register):
+	case obstacle == "" || !hasStandbys(v.ClusterState):
 		r.since = time.Time{}
 	case r.since.IsZero():
 		r.since = time.Now()
@@ -47,7 +47,7 @@ func (r *readiness) verdict() (ready bool, reason string) {
 }
 
 // hasStandbys reports whether the cluster is meant to fail over at all.
-func hasStandbys(r cluster.Register) bool {
+func hasStandbys(r cluster.ClusterState) bool {
 	for _, n := range r.Nodes {
 		if !n.Witness && !n.Reader && n.ID != r.Primary.Node {
 			return true
@@ -56,8 +56,8 @@ func hasStandbys(r cluster.Register) bool {
 	return false
 }
 
-func readinessMetrics(a *agent, _ Local, m metrics) {
-	ready, _ := a.readiness.verdict()
+func readinessMetrics(r *reporter, _ api.Local, m metrics) {
+	ready, _ := r.readiness.verdict()
 	m.flag("failover_ready", "1 if writes would resume automatically after the loss of the primary; `holdfast status` gives the reason for 0.", ready)
 }
 
@@ -68,18 +68,4 @@ func CheckFiles(ctx context.Context, o Options) error {
 		return nil
 	}
 	return instance.CheckFiles(ctx, instance.Config{BinDir: o.BinDir, DataDir: c.Postgres.Data, StateDir: c.State, RunDir: c.Run, OSUser: o.OSUser, Own: ownOf(c)})
-}
-
-// CheckNoFailover returns an error if the node that was restarted as primary has been replaced.
-func (s *Status) CheckNoFailover(restarted string) error {
-	if s.Primary == restarted {
-		return nil
-	}
-	cause := "See `holdfast status`"
-	for _, m := range s.Members {
-		if text := m.Alarms[instance.AlarmStartFailed.String()]; m.Node == restarted && text != "" {
-			cause = text
-		}
-	}
-	return fmt.Errorf("%s did not come back, and the cluster failed over to %s. %s", restarted, s.Primary, cause)
 }

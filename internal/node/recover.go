@@ -14,6 +14,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/membership"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/postgres"
@@ -23,18 +24,18 @@ import (
 // recoveryPath is the file that records a confirmed recovery, with the last known cluster
 // state. While it exists the agent runs recoverCluster instead of the core, so an
 // interrupted recovery starts over.
-func (a *agent) recoveryPath() string { return filepath.Join(a.c.State, "recovery.json") }
+func (a *bootstrapper) recoveryPath() string { return filepath.Join(a.c.State, "recovery.json") }
 
 // requestRecovery says what a recovery from this node may lose, and starts it if confirmed.
 // The text is empty if the cluster has been recovered here already.
-func (a *agent) requestRecovery(ctx context.Context, confirmed bool) (string, error) {
+func (a *bootstrapper) requestRecovery(ctx context.Context, confirmed bool) (string, error) {
 	if _, err := os.Stat(a.recoveryPath()); err == nil {
 		return "", nil
 	}
 	if a.inst == nil {
 		return "", refusal(errors.New("a witness has no data: recover on a member that runs Postgres"))
 	}
-	s, m := a.status(ctx), a.roster.Current()
+	s, m := a.status.cluster(ctx), a.roster.Current()
 	if a.hasQuorum(ctx, s) {
 		if m.Generation > 0 && len(m.Hosts) == 1 {
 			return "", nil
@@ -42,8 +43,8 @@ func (a *agent) requestRecovery(ctx context.Context, confirmed bool) (string, er
 		return "", refusal(errors.New("the cluster has a Raft majority and needs no recovery: remove lost members with `holdfast cluster leave`, " +
 			"or use `holdfast failover --allow-data-loss` if no standby is promoted"))
 	}
-	pollUntil(ctx, 2*time.Second, func() bool { return a.local().Postgres.Exists }) // the agent may have just started
-	pg := a.local().Postgres
+	pollUntil(ctx, 2*time.Second, func() bool { return a.obs.now().pg.Exists }) // the agent may have just started
+	pg := a.obs.now().pg
 	if err := cmp.Or(membership.CheckSurvivor(pg), a.checkNewest(ctx, pg)); err != nil {
 		return "", refusal(err)
 	}
@@ -66,28 +67,28 @@ func (a *agent) requestRecovery(ctx context.Context, confirmed bool) (string, er
 
 // hasQuorum reports whether any reachable member can read the cluster state. If a majority
 // answers, Raft gets time for an election first.
-func (a *agent) hasQuorum(ctx context.Context, s Status) bool {
+func (a *bootstrapper) hasQuorum(ctx context.Context, s api.Status) bool {
 	var patience time.Duration
 	if s.Majority() {
 		patience = updateWithin
 	}
 	return pollUntil(ctx, patience, func() bool {
-		local, cancel := context.WithTimeout(ctx, a.reg.within)
+		local, cancel := context.WithTimeout(ctx, a.store.within)
 		defer cancel()
-		_, err := a.reg.value(local)
+		_, err := a.store.value(local)
 		if err != nil {
-			_, err = a.ask.read(ctx)
+			_, err = a.store.readAtPeer(ctx)
 		}
 		return err == nil
 	})
 }
 
 // checkNewest refuses if another survivor has later WAL.
-func (a *agent) checkNewest(ctx context.Context, own cluster.Postgres) error {
-	for _, id := range a.ask.peers() {
+func (a *bootstrapper) checkNewest(ctx context.Context, own cluster.Postgres) error {
+	for _, id := range a.client.Peers() {
 		each, cancel := context.WithTimeout(ctx, askWithin)
-		var l Local
-		err := a.ask.post(each, id, pathStatus, struct{}{}, &l)
+		var l api.Local
+		err := a.client.Post(each, id, pathStatus, struct{}{}, &l)
 		cancel()
 		pg := l.Postgres
 		if err == nil && membership.CheckSurvivor(pg) == nil && cmp.Or(cmp.Compare(timelineOf(pg), timelineOf(own)), cmp.Compare(pg.End, own.End)) > 0 {
@@ -105,9 +106,9 @@ func timelineOf(pg cluster.Postgres) cluster.Timeline {
 }
 
 // lastKnownState returns the end of the local Raft log, or the settings of node.yaml if that is lost.
-func (a *agent) lastKnownState() (r cluster.Register, err error) {
+func (a *bootstrapper) lastKnownState() (r cluster.ClusterState, err error) {
 	var v quorum.Value
-	if n := a.reg.now(); n != nil {
+	if n := a.store.now(); n != nil {
 		v, err = n.LastValue()
 	} else {
 		v, err = quorum.LastValue(a.voterDir())
@@ -128,11 +129,11 @@ func (a *agent) lastKnownState() (r cluster.Register, err error) {
 	if s := a.inst.ClusterSettings(); s.Revision > r.Settings.Revision {
 		r.Settings = s
 	}
-	r.CommonFormat = registerFormat
+	r.CommonFormat = stateFormat
 	return r, err
 }
 
-func (a *agent) recoveryWarning(ctx context.Context, s Status, last cluster.Register, pg cluster.Postgres) string {
+func (a *bootstrapper) recoveryWarning(ctx context.Context, s api.Status, last cluster.ClusterState, pg cluster.Postgres) string {
 	var others []string
 	for _, m := range s.Members {
 		if m.Node != a.c.Node {
@@ -151,7 +152,7 @@ func (a *agent) recoveryWarning(ctx context.Context, s Status, last cluster.Regi
 }
 
 // recoverCluster carries out a confirmed recovery and returns errAgain, or nil if there is none.
-func (a *agent) recoverCluster(ctx context.Context, promise cluster.Epoch) error {
+func (a *bootstrapper) recoverCluster(ctx context.Context, promise cluster.Epoch) error {
 	b, err := os.ReadFile(a.recoveryPath())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -160,7 +161,7 @@ func (a *agent) recoverCluster(ctx context.Context, promise cluster.Epoch) error
 	if err = cmp.Or(err, json.Unmarshal(b, &last)); err != nil {
 		return fmt.Errorf("read %s: %w", a.recoveryPath(), err)
 	}
-	a.begins("recovering the cluster from " + a.c.Node)
+	a.obs.setStartup("recovering the cluster from " + a.c.Node)
 	s := membership.Survivor{Host: a.ownHost(), Promise: promise}
 	if s.Postgres, err = a.stopAndInspect(ctx); err != nil {
 		return fmt.Errorf("recover the cluster: %w", err)
@@ -168,9 +169,7 @@ func (a *agent) recoverCluster(ctx context.Context, promise cluster.Epoch) error
 	if err := membership.CheckSurvivor(s.Postgres); err != nil {
 		return errors.Join(refusal(err), os.Remove(a.recoveryPath()))
 	}
-	if s.Voter, err = drawID(); err != nil {
-		return err
-	}
+	s.Voter = randomID()
 	r := membership.Recovered(last.State, s, time.Now())
 	if err := a.restartRaft(ctx, r, s.Voter); err != nil {
 		return fmt.Errorf("recover the cluster: %w", err)
@@ -180,7 +179,7 @@ func (a *agent) recoverCluster(ctx context.Context, promise cluster.Epoch) error
 }
 
 // stopAndInspect stops Postgres, so that its WAL cannot grow, and finds the end of the WAL.
-func (a *agent) stopAndInspect(ctx context.Context) (cluster.Postgres, error) {
+func (a *bootstrapper) stopAndInspect(ctx context.Context) (cluster.Postgres, error) {
 	var d cluster.Done
 	for _, e := range []cluster.Effect{cluster.UnlinkCredential{ID: 1}, cluster.StopPostgres{ID: 2}, cluster.InspectWAL{ID: 3}} {
 		done := make(chan cluster.Done, 1)
@@ -206,7 +205,7 @@ func (a *agent) stopAndInspect(ctx context.Context) (cluster.Postgres, error) {
 
 // restartRaft replaces the Raft log with one that holds only r. The other members are
 // revoked first, so that their log never meets the new one.
-func (a *agent) restartRaft(ctx context.Context, r cluster.Register, voter uint64) error {
+func (a *bootstrapper) restartRaft(ctx context.Context, r cluster.ClusterState, voter uint64) error {
 	system, _, err := a.inst.Identity(ctx)
 	if err != nil {
 		return err
@@ -215,10 +214,10 @@ func (a *agent) restartRaft(ctx context.Context, r cluster.Register, voter uint6
 	if err != nil {
 		return err
 	}
-	if err := a.adopt(r.Membership); err != nil {
+	if err := a.members.adopt(r.Membership); err != nil {
 		return err
 	}
-	n, err := a.reg.open(voter, true, []quorum.Voter{{ID: voter, Address: a.member.Address}})
+	n, err := a.store.open(voter, true, []quorum.Voter{{ID: voter, Address: a.member.Address}})
 	if err != nil {
 		return err
 	}

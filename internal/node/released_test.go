@@ -11,24 +11,26 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 )
 
 func TestReleasedFields(t *testing.T) {
 	var s released.Schema
-	for kind, message := range kinds {
-		s.Add(kind, reflect.TypeOf(message()))
+	for kind, message := range transport.MessageKinds() {
+		s.Add(kind, reflect.TypeOf(message))
 	}
-	s.Add("introduction", reflect.TypeFor[introduction]())
+	s.Add("introduction", reflect.TypeFor[transport.Handshake]())
 	s.Add("bootstrap", reflect.TypeFor[founding]())
 	s.Add("state", reflect.TypeFor[content]())
 	s.Add("proposed", reflect.TypeFor[answeredProposal]())
 	s.Add("credential", reflect.TypeFor[instance.Credential]())
-	s.Add("reply", reflect.TypeFor[Reply]())
-	s.Add("local", reflect.TypeFor[Local]())
-	s.Add("status", reflect.TypeFor[Status]())
+	s.Add("reply", reflect.TypeFor[api.Reply]())
+	s.Add("local", reflect.TypeFor[api.Local]())
+	s.Add("status", reflect.TypeFor[api.Status]())
 	released.Keeps(t, "fields/node.txt", s.Fields)
 	if len(s.Untagged) > 0 {
 		t.Errorf("stored or sent without a JSON tag: %v", s.Untagged)

@@ -10,39 +10,14 @@ import (
 	"sync"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/pgsettings"
 )
 
-// PathSettings takes a SettingsRequest on the admin socket.
-const PathSettings = "/settings"
-
-// SettingsRequest changes the cluster-wide settings, or lists them if Change is nil.
-type SettingsRequest struct {
-	Change *pgsettings.Change `json:"change,omitempty"`
-	DryRun bool               `json:"dry_run,omitempty"`
-}
-
-// SettingsList is the cluster-wide configuration and that of each member with a Postgres.
-type SettingsList struct {
-	Settings map[string]string `json:"settings"`
-	HBA      []string          `json:"hba"`
-	Members  []MemberReply     `json:"members"`
-}
-
-// SettingsReply answers a SettingsRequest.
-type SettingsReply struct {
-	Reply
-	SettingsList
-	Invalid  bool              `json:"invalid,omitempty"` // the change itself is wrong
-	Changed  bool              `json:"changed,omitempty"`
-	Previous map[string]string `json:"previous,omitempty"`
-}
-
-func (a *agent) serveSettings(ctx context.Context, q SettingsRequest) (out SettingsReply) {
-	s := a.status(ctx)
-	a.mu.Lock()
-	before, known := a.view.Register.Settings, a.view.Known
-	a.mu.Unlock()
+func (a *adminServer) serveSettings(ctx context.Context, q api.SettingsRequest) (out api.SettingsReply) {
+	s := a.status.cluster(ctx)
+	v := a.obs.now()
+	before, known := v.ClusterState.Settings, v.Known
 	after := before
 	var err error
 	switch {
@@ -56,7 +31,7 @@ func (a *agent) serveSettings(ctx context.Context, q SettingsRequest) (out Setti
 	}
 	out.Changed, out.Previous = after.Revision != before.Revision, before.Values
 	out.Settings, out.HBA = pgsettings.Merge(after.Values, nil), append([]string{}, after.HBA...)
-	report := MemberRequest{Op: OpReport}
+	report := api.MemberRequest{Op: api.OpReport}
 	if !q.DryRun {
 		report.Settings.Revision = after.Revision
 	}
@@ -65,8 +40,8 @@ func (a *agent) serveSettings(ctx context.Context, q SettingsRequest) (out Setti
 }
 
 // changeSettings validates a change on the reachable members and stores exactly what they accepted.
-func (a *agent) changeSettings(ctx context.Context, s Status, q SettingsRequest) (before, after cluster.Settings, err error) {
-	r, err := a.updateState(ctx, func(*cluster.Register) error { return nil }) // a linearizable read
+func (a *adminServer) changeSettings(ctx context.Context, s api.Status, q api.SettingsRequest) (before, after cluster.Settings, err error) {
+	r, err := a.store.update(ctx, func(*cluster.ClusterState) error { return nil }) // a linearizable read
 	if err != nil {
 		return before, after, err
 	}
@@ -80,7 +55,7 @@ func (a *agent) changeSettings(ctx context.Context, s Status, q SettingsRequest)
 	if err := a.trySettings(ctx, s, after); err != nil || q.DryRun {
 		return before, after, err
 	}
-	_, err = a.updateState(ctx, func(r *cluster.Register) error {
+	_, err = a.store.update(ctx, func(r *cluster.ClusterState) error {
 		if !pgsettings.Equal(r.Settings, before) && !pgsettings.Equal(r.Settings, after) {
 			return refusal(errors.New("the settings were changed concurrently: check `holdfast config list` and run the command again"))
 		}
@@ -90,9 +65,9 @@ func (a *agent) changeSettings(ctx context.Context, s Status, q SettingsRequest)
 	return before, after, err
 }
 
-func (a *agent) trySettings(ctx context.Context, s Status, next cluster.Settings) error {
-	s.Members = slices.DeleteFunc(slices.Clone(s.Members), func(m Member) bool { return !m.Answers })
-	replies := a.onDataMembers(ctx, s, MemberRequest{Op: OpTrySettings, Settings: next})
+func (a *adminServer) trySettings(ctx context.Context, s api.Status, next cluster.Settings) error {
+	s.Members = slices.DeleteFunc(slices.Clone(s.Members), func(m api.Member) bool { return !m.Answers })
+	replies := a.onDataMembers(ctx, s, api.MemberRequest{Op: api.OpTrySettings, Settings: next})
 	if len(replies) == 0 {
 		return refusal(errors.New("no member with Postgres is reachable to validate the change"))
 	}
@@ -116,23 +91,23 @@ func (a *agent) trySettings(ctx context.Context, s Status, next cluster.Settings
 }
 
 // onDataMembers runs q concurrently on all members but witnesses.
-func (a *agent) onDataMembers(ctx context.Context, s Status, q MemberRequest) []MemberReply {
-	members := slices.DeleteFunc(slices.Clone(s.Members), func(m Member) bool { return m.Role == RoleWitness })
-	replies := make([]MemberReply, len(members))
+func (a *adminServer) onDataMembers(ctx context.Context, s api.Status, q api.MemberRequest) []api.MemberReply {
+	members := slices.DeleteFunc(slices.Clone(s.Members), func(m api.Member) bool { return m.Role == api.RoleWitness })
+	replies := make([]api.MemberReply, len(members))
 	var all sync.WaitGroup
 	for i, m := range members {
 		if !m.Answers {
-			replies[i] = MemberReply{Node: m.Node, Error: "unreachable and not checked; it applies the cluster-wide settings when it returns"}
+			replies[i] = api.MemberReply{Node: m.Node, Error: "unreachable and not checked; it applies the cluster-wide settings when it returns"}
 			continue
 		}
 		all.Go(func() {
-			replies[i] = a.onMember(ctx, MemberRequest{Node: cluster.NodeID(m.Node), Op: q.Op, Settings: q.Settings})
+			replies[i] = a.onMember(ctx, api.MemberRequest{Node: cluster.NodeID(m.Node), Op: q.Op, Settings: q.Settings})
 		})
 	}
 	all.Wait()
 	return replies
 }
 
-func settingsMetrics(_ *agent, l Local, m metrics) {
+func settingsMetrics(_ *reporter, l api.Local, m metrics) {
 	m.flag("pending_restart", "1 if a setting or an installed PostgreSQL version waits for a restart.", len(l.Settings.Pending()) > 0)
 }

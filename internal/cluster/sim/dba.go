@@ -69,7 +69,7 @@ func (n *node) handPromotedOn() (cluster.Timeline, bool) {
 // timelineContested reports whether pg_promote() took the number of the elected node's timeline.
 // The agents cannot tell that from an elected node that lost WAL, so they must wait for an operator.
 func (w *World) timelineContested() bool {
-	r := w.register()
+	r := w.state()
 	elected := w.find(r.Primary.Node)
 	return len(elected.pg.hist) > 0 && elected.tl() != r.Timeline && slices.ContainsFunc(w.nodes, func(n *node) bool {
 		tl, ok := n.handPromotedOn()

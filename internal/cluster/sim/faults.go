@@ -11,7 +11,7 @@ import (
 func (w *World) apply(f Fault) {
 	n := w.nodes[f.Node%len(w.nodes)]
 	o := w.nodes[f.To%len(w.nodes)]
-	primary := w.find(w.register().Primary.Node)
+	primary := w.find(w.state().Primary.Node)
 	if w.now < w.whole && (strings.HasPrefix(f.What, "cut") || strings.HasPrefix(f.What, "isolate") || f.What == "split") {
 		return
 	}
@@ -23,7 +23,7 @@ func (w *World) apply(f Fault) {
 		w.off(primary, f.For)
 	case "second-failover":
 		w.off(primary, f.For)
-		w.after(w.rnd.between(1200, 3500), func() { w.off(w.find(w.register().Primary.Node), f.For) })
+		w.after(w.rnd.between(1200, 3500), func() { w.off(w.find(w.state().Primary.Node), f.For) })
 	case "late-removal":
 		if n != primary && !n.witness {
 			n.halt()
@@ -39,7 +39,7 @@ func (w *World) apply(f Fault) {
 				x.pg.lagging = x != n && w.rnd.chance(0.4) // and whoever has them has not replayed them
 			}
 			w.after(w.rnd.between(300, 1000), func() {
-				w.off(w.find(w.register().Primary.Node), f.For)
+				w.off(w.find(w.state().Primary.Node), f.For)
 				w.cut[primary.i][n.i] = false
 			})
 		}
@@ -166,7 +166,7 @@ func (w *World) applyDisk(f Fault, n, primary *node) {
 	case "restore":
 		n.restore()
 		if f.To%2 == 0 {
-			w.after(w.rnd.between(50, 1500), func() { w.off(w.find(w.register().Primary.Node), f.For) })
+			w.after(w.rnd.between(50, 1500), func() { w.off(w.find(w.state().Primary.Node), f.For) })
 		}
 	case "no-slot", "lose-slot":
 		if f.What == "lose-slot" {
@@ -208,11 +208,11 @@ func (w *World) person(f Fault, n *node) {
 	case "switchover":
 		give(cluster.Command{Kind: cluster.Switchover})
 		if w.rnd.chance(0.5) {
-			primary := w.find(w.register().Primary.Node)
+			primary := w.find(w.state().Primary.Node)
 			primary.on(onAgent, 1, func() { primary.deliver(cluster.Command{ID: w.orders, Kind: cluster.Switchover}) })
 		}
 	case "restart":
-		primary := w.find(w.register().Primary.Node)
+		primary := w.find(w.state().Primary.Node)
 		primary.on(onAgent, 1, func() { primary.deliver(cluster.Command{ID: w.orders, Kind: cluster.Restart}) })
 	case "pause":
 		give(cluster.Command{Kind: cluster.Pause})

@@ -20,16 +20,16 @@ func (n *node) clock() time.Duration {
 	return time.Duration(math.Max(t, 0)) * time.Millisecond
 }
 
-// startAgent begins a life of the agent.
+// startAgent starts an agent process.
 func (n *node) startAgent() {
 	if !n.up || n.alive {
 		return
 	}
-	n.life = n.w.uid()
+	n.process = n.w.uid()
 	n.alive, n.born, n.skew, n.obsDue = true, n.w.now, 0, false
 	n.st = cluster.New(n.config())
 	n.disk.VoterIndex = uint64(len(n.voter.log))
-	n.deliver(cluster.Started{Life: n.life, Disk: n.disk, Fresh: n.w.uid()})
+	n.deliver(cluster.Started{ProcessID: n.process, Disk: n.disk, Fresh: n.w.uid()})
 	if !n.witness {
 		n.deliver(cluster.PostgresSeen{Postgres: n.look()})
 	}
@@ -40,7 +40,7 @@ func (n *node) stopAgent() {
 	n.alive = false
 	n.gen++
 	n.pg.starting = false
-	n.life = n.w.uid()
+	n.process = n.w.uid()
 	n.voterDown()
 }
 
@@ -205,11 +205,11 @@ func (n *node) do(e cluster.Effect) {
 	switch x := e.(type) {
 	case cluster.SaveDurable:
 		n.pg.durSSN = x.SSN
-	case cluster.ReadRegister:
+	case cluster.ReadState:
 		n.read(x)
 	case cluster.Propose:
 		if !x.Proposal.Next.Electing() && len(n.st.Recruits()) > 0 {
-			w.truth.rest[proposal{n.life, x.ID}] = n.st.Recruits()
+			w.truth.rest[proposal{n.process, x.ID}] = n.st.Recruits()
 		}
 		n.propose(x)
 		if v := n.st.View(); n.dieNext && v.Primary {

@@ -12,12 +12,12 @@ func (n *node) doPG(e cluster.Effect) {
 	switch x := e.(type) {
 	case cluster.SetSSN:
 		n.setSSN(x)
-	case cluster.OpenDoor:
-		n.permitNow().door = true
-		n.ifRunning(func() { n.reload(func() {}, func() { n.w.doorOpened(n) }) })
-	case cluster.CloseDoor:
+	case cluster.AllowClients:
+		n.permitNow().open = true
+		n.ifRunning(func() { n.reload(func() {}, func() { n.w.clientsAllowed(n) }) })
+	case cluster.RejectClients:
 		if p.permit.there {
-			p.permit.door = false
+			p.permit.open = false
 		}
 		n.ifRunning(func() { n.reload(func() {}, func() {}) })
 	case cluster.SampleLSN:
@@ -212,7 +212,7 @@ func (n *node) recovery(chance float64) ms {
 func (n *node) startPrimary(x cluster.StartPrimary) {
 	p := &n.pg
 	if p.permit.there {
-		p.permit.door = false
+		p.permit.open = false
 	}
 	n.longOp(x.ID, n.recovery(0.2), func() cluster.Done {
 		p.starting = false
@@ -229,7 +229,7 @@ func (n *node) startPrimary(x cluster.StartPrimary) {
 func (n *node) promote(x cluster.Promote) {
 	p := &n.pg
 	if p.permit.there {
-		p.permit.door, p.permit.up = false, upstream{}
+		p.permit.open, p.permit.up = false, upstream{}
 	}
 	n.longOp(x.ID, n.w.rnd.between(20, 80), func() cluster.Done {
 		if !p.exists || n.diskFull || n.dba.cannotStart {
@@ -284,7 +284,7 @@ func (n *node) follow(x cluster.Follow) {
 	p := &n.pg
 	up := n.w.find(x.Upstream.Node)
 	n.permitNow().up = upstream{set: true, to: up.i, epoch: x.Epoch, name: x.Name}
-	n.permitNow().door = false
+	n.permitNow().open = false
 	p.cred, n.credD = up.i+1, up.i+1
 	n.allowed, n.allowedTo = x.Epoch, up.i
 	p.primaryD = false

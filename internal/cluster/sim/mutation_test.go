@@ -25,7 +25,7 @@ var likely = map[cluster.Mutation]uint64{
 	cluster.CASWithoutVersion:         49,
 	cluster.UnknownMeansFailed:        89,
 	cluster.RetryOnConflict:           117,
-	cluster.LowerBeforeRegister:       285,
+	cluster.LowerBeforeCommit:         285,
 	cluster.ChoiceByReplay:            59,
 	cluster.ChoiceByControlFile:       503,
 	cluster.TimelineReused:            993,

@@ -13,7 +13,7 @@ func (n *node) currentPeers() (peers []cluster.NodeID) {
 	fixed := w.sch.Seed%2 == 1 && !w.quiet
 	voters := w.raft.committed[len(w.raft.committed)-1].voters
 	for _, o := range w.nodes {
-		if _, member := w.register().Node(o.id); o != n && (fixed || member || slices.Contains(voters, o.voter.id)) {
+		if _, member := w.state().Node(o.id); o != n && (fixed || member || slices.Contains(voters, o.voter.id)) {
 			peers = append(peers, o.id)
 		}
 	}

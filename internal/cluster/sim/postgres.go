@@ -43,7 +43,7 @@ type postgres struct {
 	ssnID     uint64        // of the last SetSSN
 	ssnChange int           // grows whenever it asks for another SSN
 	defined   bool          // the checkpointer's flag: commits wait at all
-	door      bool
+	open      bool
 	upstream  upstream // in force
 	cred      int      // the node that it admits to, plus one; 0: unlinked
 	recv      []*receiver
@@ -61,7 +61,7 @@ type postgres struct {
 type permit struct {
 	there bool
 	ssn   cluster.SSN
-	door  bool
+	open  bool
 	up    upstream
 }
 
@@ -153,7 +153,7 @@ func (n *node) look() cluster.Postgres {
 		hist = historyOf(p.wal[:end])
 	}
 	v := cluster.Postgres{Exists: true, Incarnation: p.inc, Made: n.disk.Incarnation, Running: p.running || p.starting, Primary: p.running && p.primary || !p.running && p.primaryD,
-		Foreign: p.foreign, DoorOpen: p.door, History: hist, End: cluster.LSN(end), Replayed: cluster.LSN(min(p.replayed, end)),
+		Foreign: p.foreign, AcceptsClients: p.open, History: hist, End: cluster.LSN(end), Replayed: cluster.LSN(min(p.replayed, end)),
 		Replayable: cluster.LSN(p.replayable(end)), ControlTimeline: p.controlTL,
 		Headroom: !n.diskFull && !n.dba.dataFull, DiskFull: n.diskFull || n.dba.dataFull, NeedsRestart: p.restart,
 		ReloadRejected: n.rejectLoad, NeedsClone: p.noClone, ShutdownBlocked: p.blocked, WaitsCancelled: p.cancels,
@@ -183,21 +183,21 @@ func (n *node) launch(primary bool) {
 	p.instance, p.restart = n.w.nextUID, cluster.RestartNone
 	p.running, p.primary, p.foreign, p.starting, p.stopping = true, primary, false, false, false
 	p.recv, p.senders, p.waiting, p.canaryID = nil, nil, nil, 0
-	p.pmSSN, p.upstream, p.door = p.durSSN, upstream{}, false
+	p.pmSSN, p.upstream, p.open = p.durSSN, upstream{}, false
 	if p.permit.there {
 		p.pmSSN = p.permit.ssn
 		if !primary {
 			p.upstream = p.permit.up
 		}
-		p.door = p.permit.door && primary
+		p.open = p.permit.open && primary
 	}
 	p.defined = p.pmSSN.K > 0
 	p.recovery = len(p.wal)
 	if primary {
 		p.primaryD = true
 		p.recovery = p.durable
-		if p.door {
-			n.w.doorOpened(n)
+		if p.open {
+			n.w.clientsAllowed(n)
 		}
 		n.write(rec{tl: p.hist[len(p.hist)-1].Timeline, uid: n.w.uid()}, nil) // end of recovery
 	} else {
@@ -217,7 +217,7 @@ func (n *node) end(silent bool) {
 	if !p.running {
 		return
 	}
-	p.running, p.door, p.foreign, p.stopping = false, false, false, false
+	p.running, p.open, p.foreign, p.stopping = false, false, false, false
 	p.blocked = ""
 	for _, r := range p.recv {
 		r.dead = true
@@ -351,13 +351,13 @@ func (n *node) reload(returned, shown func()) {
 	}
 	n.on(onPG, 1, func() { returned() })
 	n.on(onPG, gap(), func() {
-		p.door = p.permit.there && p.permit.door && p.primary && !p.foreign // pg_hba is read all the same; a foreign server's is the denial
+		p.open = p.permit.there && p.permit.open && p.primary && !p.foreign // pg_hba is read all the same; a foreign server's is the denial
 		if n.rejectLoad {
 			return
 		}
 		read := func() (cluster.SSN, upstream, bool) {
 			if p.permit.there {
-				return p.permit.ssn, p.permit.up, p.permit.door
+				return p.permit.ssn, p.permit.up, p.permit.open
 			}
 			return p.durSSN, upstream{}, false
 		}

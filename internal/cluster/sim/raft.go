@@ -6,20 +6,20 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
 
-// raft is the model of the replicated register: logs, terms, elections and
+// raft is the model of the replicated cluster state: logs, terms, elections and
 // membership as in Raft, with whole logs copied at once.
 type raft struct {
 	committed []entry // what any leader ever committed; it must never change
 }
 
 type entry struct {
-	term   int
-	reg    cluster.Register // after this entry
-	ok     bool             // the compare-and-swap took hold
-	voters []uint64
-	from   int // who proposed it; -1: nobody
-	life   uint64
-	id     uint64
+	term    int
+	reg     cluster.ClusterState // after this entry
+	ok      bool                 // the compare-and-swap took hold
+	voters  []uint64
+	from    int // who proposed it; -1: nobody
+	process uint64
+	id      uint64
 }
 
 // voter is one node's part in it. Log and term are durable.
@@ -223,7 +223,7 @@ func (w *World) commit(n *node) {
 			continue
 		}
 		r.committed = append(r.committed, e)
-		w.registerChanged(e)
+		w.stateChanged(e)
 	}
 	from := v.commit
 	v.commit = len(v.log)
@@ -239,17 +239,17 @@ func (w *World) result(leader *node, e entry) {
 		return
 	}
 	p := w.nodes[e.from]
-	if p.life != e.life || !p.up || !w.reach(leader.i, p.i) || !w.quiet && !w.calm && p != leader && w.rnd.chance(0.05+w.sch.Loss) {
+	if p.process != e.process || !p.up || !w.reach(leader.i, p.i) || !w.quiet && !w.calm && p != leader && w.rnd.chance(0.05+w.sch.Loss) {
 		return
 	}
 	out := cluster.Conflict
 	if e.ok {
 		out = cluster.Committed
 	}
-	life := e.life
+	process := e.process
 	p.on(onHost, w.delay(), func() {
-		if p.life == life {
-			p.on(onAgent, 0, func() { p.deliver(cluster.ProposeDone{ID: e.id, Outcome: out, Register: e.reg}) })
+		if p.process == process {
+			p.on(onAgent, 0, func() { p.deliver(cluster.ProposeDone{ID: e.id, Outcome: out, ClusterState: e.reg}) })
 		}
 	})
 }
@@ -273,7 +273,7 @@ func (w *World) leaderFor(n *node) *node {
 
 func (n *node) propose(x cluster.Propose) {
 	w := n.w
-	life := n.life
+	process := n.process
 	n.tell(w.rnd.between(1500, 4000), func() { n.deliver(cluster.ProposeDone{ID: x.ID, Outcome: cluster.Unknown}) })
 	d := w.delay()
 	if !w.quiet && !w.calm && w.rnd.chance(0.03) {
@@ -302,19 +302,19 @@ func (n *node) propose(x cluster.Propose) {
 			v := &l.voter
 			prev := v.last()
 			reg, ok := prev.reg.Apply(x.Proposal, w.sch.Mutation)
-			v.append(entry{term: v.term, reg: reg, ok: ok, voters: prev.voters, from: n.i, life: life, id: x.ID})
+			v.append(entry{term: v.term, reg: reg, ok: ok, voters: prev.voters, from: n.i, process: process, id: x.ID})
 		}
 		l.on(onHost, w.delay(), func() { w.replicate(l) })
 	})
 }
 
-func (n *node) read(x cluster.ReadRegister) {
+func (n *node) read(x cluster.ReadState) {
 	w := n.w
-	life := n.life
-	answer := func(d ms, ok bool, r cluster.Register) {
+	process := n.process
+	answer := func(d ms, ok bool, r cluster.ClusterState) {
 		n.on(onHost, d, func() {
-			if n.life == life {
-				n.on(onAgent, 0, func() { n.deliver(cluster.ReadDone{ID: x.ID, OK: ok, Register: r}) })
+			if n.process == process {
+				n.on(onAgent, 0, func() { n.deliver(cluster.ReadDone{ID: x.ID, OK: ok, ClusterState: r}) })
 			}
 		})
 	}
@@ -325,7 +325,7 @@ func (n *node) read(x cluster.ReadRegister) {
 	w.after(w.delay(), func() {
 		l := w.leaderFor(n)
 		if l == nil {
-			answer(400, false, cluster.Register{})
+			answer(400, false, cluster.ClusterState{})
 			return
 		}
 		v := &l.voter
@@ -337,12 +337,12 @@ func (n *node) read(x cluster.ReadRegister) {
 			}
 		}
 		if 2*contact <= len(voters) || v.commit == 0 || v.log[v.commit-1].term != v.term {
-			answer(400, false, cluster.Register{})
+			answer(400, false, cluster.ClusterState{})
 			return
 		}
 		r := v.log[v.commit-1].reg
 		if !w.reach(l.i, n.i) {
-			answer(400, false, cluster.Register{})
+			answer(400, false, cluster.ClusterState{})
 			return
 		}
 		answer(w.delay(), true, r)

@@ -15,7 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/quorum/quorumtest"
 )
 
-// TestRegisterConforms: the register that the core is played against does what
+// TestRegisterConforms: the cluster state that the core is played against does what
 // the real one has to do.
 func TestRegisterConforms(t *testing.T) {
 	quorumtest.Run(t, func(t testing.TB, founders, others int) quorumtest.Cluster {
@@ -26,7 +26,7 @@ func TestRegisterConforms(t *testing.T) {
 // speed is how many simulated milliseconds pass in a real one.
 const speed = 10
 
-// modelRegister is a World in which only the register runs. Its clock goes on by
+// modelRegister is a World in which only the cluster state runs. Its clock goes on by
 // itself, since the suite waits in real time.
 type modelRegister struct {
 	mu    sync.Mutex
@@ -34,7 +34,7 @@ type modelRegister struct {
 	nodes []*modelVoter
 }
 
-// modelVoter is one node's way to the register, in place of its agent.
+// modelVoter is one node's way to the cluster state, in place of its agent.
 type modelVoter struct {
 	m        *modelRegister
 	n        *node
@@ -125,12 +125,12 @@ func (m *modelRegister) Stop(i int) { m.locked(m.nodes[i].n.stopAgent) }
 func (m *modelRegister) Start(i int) {
 	m.locked(func() {
 		v := m.nodes[i]
-		v.n.life, v.n.alive = m.w.uid(), true
+		v.n.process, v.n.alive = m.w.uid(), true
 		v.n.startVoter(cluster.StartVoter{Voter: v.id, Fresh: v.n.voter.id == 0})
 	})
 }
 
-// hear takes what the register tells the agent; under the lock, as all that the
+// hear takes what the cluster state tells the agent; under the lock, as all that the
 // world does.
 func (v *modelVoter) hear(ev cluster.Event) {
 	switch e := ev.(type) {
@@ -158,9 +158,9 @@ func (v *modelVoter) hear(ev cluster.Event) {
 	}
 }
 
-// The value stands in the register as the name of its only node; the epoch
+// The value stands in the cluster state as the name of its only node; the epoch
 // counts as named, as there is nobody to elect a primary.
-func valueOf(r cluster.Register) quorum.Value {
+func valueOf(r cluster.ClusterState) quorum.Value {
 	v := quorum.Value{Epoch: uint64(r.Epoch), Version: r.Version}
 	if len(r.Nodes) > 0 {
 		v.Data = []byte(r.Nodes[0].ID)
@@ -170,7 +170,7 @@ func valueOf(r cluster.Register) quorum.Value {
 
 func writeOf(p quorum.Proposal) cluster.Proposal {
 	epoch := cluster.Epoch(p.NextEpoch)
-	return cluster.Proposal{Expect: p.Version, ExpectEpoch: cluster.Epoch(p.Epoch), Next: cluster.Register{
+	return cluster.Proposal{Expect: p.Version, ExpectEpoch: cluster.Epoch(p.Epoch), Next: cluster.ClusterState{
 		Epoch: epoch, Named: epoch, Nodes: []cluster.Node{{ID: cluster.NodeID(p.Data)}},
 	}}
 }
@@ -183,12 +183,12 @@ func (v *modelVoter) Read(ctx context.Context) (quorum.Value, error) {
 		v.m.locked(func() {
 			id := v.m.w.uid()
 			v.reads[id] = done
-			v.n.read(cluster.ReadRegister{ID: id})
+			v.n.read(cluster.ReadState{ID: id})
 		})
 		select {
 		case r := <-done:
 			if r.OK {
-				return valueOf(r.Register), nil
+				return valueOf(r.ClusterState), nil
 			}
 		case <-ctx.Done():
 			return quorum.Value{}, ctx.Err()
@@ -207,9 +207,9 @@ func (v *modelVoter) Propose(ctx context.Context, p quorum.Proposal) quorum.Resu
 	case r := <-done:
 		switch r.Outcome {
 		case cluster.Committed:
-			return quorum.Result{Outcome: quorum.Applied, Value: valueOf(r.Register)}
+			return quorum.Result{Outcome: quorum.Applied, Value: valueOf(r.ClusterState)}
 		case cluster.Conflict:
-			return quorum.Result{Outcome: quorum.Conflict, Value: valueOf(r.Register)}
+			return quorum.Result{Outcome: quorum.Conflict, Value: valueOf(r.ClusterState)}
 		}
 		return quorum.Result{Err: errModel}
 	case <-ctx.Done():

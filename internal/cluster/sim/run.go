@@ -27,7 +27,7 @@ func NewWorld(s Schedule) *World {
 	w.truth.liars = map[cluster.Member]bool{}
 	w.truth.spent = 1
 	w.truth.rest = map[proposal][]cluster.Report{}
-	reg := cluster.Register{Version: 1, Epoch: 1, Named: 1, Timeline: 1, LastTimeline: 1, K: s.K, WantK: s.K, Mode: s.Mode, CrossZone: s.Zones != "",
+	reg := cluster.ClusterState{Version: 1, Epoch: 1, Named: 1, Timeline: 1, LastTimeline: 1, K: s.K, WantK: s.K, Mode: s.Mode, CrossZone: s.Zones != "",
 		Chain: []cluster.Branch{{Epoch: 1, Timeline: 1}}}
 	var voters []uint64
 	base := []rec{{1, 1, false}, {1, 2, false}, {1, 3, false}}
@@ -86,13 +86,13 @@ func (w *World) begin() {
 	w.after(1000, w.tellVoters)
 }
 
-// clients write wherever a door is open, all the time.
+// clients write wherever clients are allowed, all the time.
 func (w *World) clients() {
 	n := w.nodes[w.rnd.n(len(w.nodes))]
-	if p := w.find(w.register().Primary.Node); w.rnd.chance(0.4) {
+	if p := w.find(w.state().Primary.Node); w.rnd.chance(0.4) {
 		n = p
 	}
-	if n.up && !n.still(onPG) && n.pg.running && n.pg.primary && n.pg.door && !n.pg.stopping && !n.diskFull {
+	if n.up && !n.still(onPG) && n.pg.running && n.pg.primary && n.pg.open && !n.pg.stopping && !n.diskFull {
 		w.client(n)
 	}
 	w.after(w.rnd.between(10, 90), w.clients)
@@ -152,7 +152,7 @@ func (w *World) repair() {
 	}
 	at := w.nodes[0]
 	w.after(3000, func() {
-		r := w.register()
+		r := w.state()
 		w.give(at, cluster.Command{Kind: cluster.Resume})
 		for _, n := range r.Nodes {
 			if n.Fenced {
@@ -161,8 +161,8 @@ func (w *World) repair() {
 		}
 	})
 	w.after(9000, func() { // once more: the first may have met another write
-		for _, n := range w.register().Nodes {
-			if n.Fenced || w.register().Paused {
+		for _, n := range w.state().Nodes {
+			if n.Fenced || w.state().Paused {
 				w.give(at, cluster.Command{Kind: cluster.Resume})
 				w.give(at, cluster.Command{Kind: cluster.Unfence, Node: n.ID})
 			}
@@ -179,7 +179,7 @@ func (w *World) give(n *node, c cluster.Command) {
 // canWrite says whether the claim of liveness applies: the primary's directory
 // is there, or a promotion quorum is, with somebody who can replay everything.
 func (w *World) canWrite() bool {
-	r := w.register()
+	r := w.state()
 	intact := func(m cluster.Member) bool {
 		n := w.find(m.Node)
 		_, member := r.Node(m.Node)
@@ -219,11 +219,11 @@ func (w *World) canWrite() bool {
 
 // why describes a cluster that does not move.
 func (w *World) why() string {
-	r := w.register()
+	r := w.state()
 	out := fmt.Sprintf("epoch %d, named %d, primary %s, S = %s, k = %d;", r.Epoch, r.Named, r.Primary.Node, members(r.S), r.K)
 	for _, n := range w.nodes {
 		v := n.st.View()
-		out += fmt.Sprintf(" %s: %s end %d epoch %d alarms %v;", n.id, v.Phase, n.pg.durable, v.Register.Epoch, v.Alarms)
+		out += fmt.Sprintf(" %s: %s end %d epoch %d alarms %v;", n.id, v.Phase, n.pg.durable, v.ClusterState.Epoch, v.Alarms)
 	}
 	return out
 }

@@ -143,7 +143,7 @@ func (s *Script) cluster(args []string) error {
 
 func (s *Script) node(name string) (*node, error) {
 	if name == "primary" {
-		name = string(s.w.register().Primary.Node)
+		name = string(s.w.state().Primary.Node)
 	}
 	if n := s.w.find(cluster.NodeID(name)); n != nil {
 		return n, nil
@@ -162,11 +162,11 @@ func (s *Script) wait(args []string) error {
 		}
 	}
 	hold := func() bool {
-		r := s.w.register()
+		r := s.w.state()
 		switch args[0] {
 		case "open":
 			for _, x := range s.w.nodes {
-				if x.pg.door && x.pg.running && !x.pg.stopping && (n == nil || x == n) && r.Primary.Node == x.id && !r.Electing() {
+				if x.pg.open && x.pg.running && !x.pg.stopping && (n == nil || x == n) && r.Primary.Node == x.id && !r.Electing() {
 					return true
 				}
 			}
@@ -204,7 +204,7 @@ func (s *Script) write(args []string) error {
 			return err
 		}
 	}
-	if !n.up || !n.pg.running || !n.pg.door || n.pg.stopping {
+	if !n.up || !n.pg.running || !n.pg.open || n.pg.stopping {
 		s.say("%s lets no client in", n.id)
 		return nil
 	}
@@ -224,7 +224,7 @@ func (s *Script) write(args []string) error {
 }
 
 func (s *Script) status() {
-	r := s.w.register()
+	r := s.w.state()
 	state := fmt.Sprintf("led by %s", r.Primary.Node)
 	if r.Electing() {
 		state = "without a primary"
@@ -247,9 +247,9 @@ func (s *Script) describe(n *node) string {
 	}
 	what := "stopped"
 	if p.running && p.primary {
-		what = "primary, door closed"
-		if p.door {
-			what = "primary, door open"
+		what = "primary, rejects clients"
+		if p.open {
+			what = "primary, accepts writes"
 		}
 	} else if p.running {
 		what = "standby of nobody"
@@ -271,7 +271,7 @@ func (s *Script) describe(n *node) string {
 
 // check compares what was acknowledged to what the primary holds.
 func (s *Script) check() {
-	r := s.w.register()
+	r := s.w.state()
 	p := s.w.find(r.Primary.Node)
 	lost := 0
 	for _, a := range s.w.truth.acks {

@@ -17,7 +17,7 @@ type truth struct {
 	rest    map[proposal][]cluster.Report // what a naming rests on
 }
 
-type proposal struct{ life, id uint64 }
+type proposal struct{ process, id uint64 }
 
 type ack struct {
 	lsn int
@@ -30,7 +30,7 @@ type place struct {
 	lsn int
 }
 
-func (w *World) register() cluster.Register {
+func (w *World) state() cluster.ClusterState {
 	c := w.raft.committed
 	return c[len(c)-1].reg
 }
@@ -57,9 +57,9 @@ func (w *World) acked(n *node, lsn int, uid uint64) {
 	if w.calm {
 		w.truth.first++
 	}
-	r := w.register()
+	r := w.state()
 	if !r.Electing() {
-		// Of one whose disk lied nothing is claimed, but that it does not open its door.
+		// Of one whose disk lied nothing is claimed, but that it does not allow clients.
 		if p := w.find(r.Primary.Node); p.pg.inc == r.Primary.Incarnation && !w.truth.liars[r.Primary] && !p.pg.holds(lsn, uid) {
 			w.fail("%s acknowledged %d, which the primary %s does not hold", n.id, lsn, p.id)
 		}
@@ -69,7 +69,7 @@ func (w *World) acked(n *node, lsn int, uid uint64) {
 
 // quorums checks by counting that every promotion quorum of S would hold acks:
 // fewer than R existing members lack each of them.
-func (w *World) quorums(r cluster.Register, acks []ack) {
+func (w *World) quorums(r cluster.ClusterState, acks []ack) {
 	need, ok := r.Quorum()
 	if !ok {
 		p := w.find(r.Primary.Node)
@@ -95,8 +95,8 @@ func (w *World) quorums(r cluster.Register, acks []ack) {
 	}
 }
 
-// registerChanged checks a committed write.
-func (w *World) registerChanged(e entry) {
+// stateChanged checks a committed write.
+func (w *World) stateChanged(e entry) {
 	c := w.raft.committed
 	if len(c) < 2 {
 		return
@@ -109,7 +109,7 @@ func (w *World) registerChanged(e entry) {
 		w.fail("the register went back: epoch %d to %d", old.Epoch, now.Epoch)
 	}
 	if now.Named > old.Named && now.Primary != old.Primary || now.Timeline != old.Timeline {
-		w.named(old, now, w.truth.rest[proposal{e.life, e.id}])
+		w.named(old, now, w.truth.rest[proposal{e.process, e.id}])
 	}
 	if !sameMembers(old.S, now.S) || old.K != now.K {
 		w.logf("register: S = %s, k = %d", members(now.S), now.K)
@@ -133,7 +133,7 @@ func (w *World) registerChanged(e entry) {
 }
 
 // named checks a naming when it commits.
-func (w *World) named(old, now cluster.Register, rest []cluster.Report) {
+func (w *World) named(old, now cluster.ClusterState, rest []cluster.Report) {
 	w.logf("register: %s is named in epoch %d, on timeline %d", now.Primary.Node, now.Named, now.Timeline)
 	if now.Timeline != old.Timeline {
 		if now.Timeline <= w.truth.spent {
@@ -146,7 +146,7 @@ func (w *World) named(old, now cluster.Register, rest []cluster.Report) {
 		return // it was wiped meanwhile: the next election will see
 	}
 	if w.truth.liars[now.Primary] {
-		return // its disk lost what it had reported: it must not open its door, and doorOpened checks that
+		return // its disk lost what it had reported: it must not allow clients, and clientsAllowed checks that
 	}
 	forced := len(now.S) == 0 && len(old.S) > 0 || len(old.S) == 0
 	if forced && w.sch.forcing() {
@@ -172,7 +172,7 @@ func (w *World) named(old, now cluster.Register, rest []cluster.Report) {
 
 // forgive drops the acknowledgements that a person gave up: those beyond what
 // was announced, and no others.
-func (w *World) forgive(now cluster.Register, x *node) {
+func (w *World) forgive(now cluster.ClusterState, x *node) {
 	a := w.sch.announced
 	w.truth.forced = now.Named
 	var keep []ack
@@ -187,10 +187,10 @@ func (w *World) forgive(now cluster.Register, x *node) {
 	w.truth.acks = keep
 }
 
-// checkSSN checks every SSN in force at the registered primary: within S and no
+// checkSSN checks every SSN in force at the elected primary: within S and no
 // weaker than k, unless S is empty.
 func (w *World) checkSSN() {
-	r := w.register()
+	r := w.state()
 	if r.Electing() || len(r.S) == 0 {
 		return
 	}
@@ -212,7 +212,7 @@ func (w *World) checkSSN() {
 			}
 		}
 	}
-	if p.door && !p.defined {
+	if p.open && !p.defined {
 		w.fail("commits on %s do not wait at all", n.id)
 	}
 	check(p.pmSSN, "the postmaster")
@@ -223,13 +223,13 @@ func (w *World) checkSSN() {
 	}
 }
 
-// doorOpened checks what the first client would read.
-func (w *World) doorOpened(n *node) {
+// clientsAllowed checks what the first client would read.
+func (w *World) clientsAllowed(n *node) {
 	p := &n.pg
-	if !p.door || !p.running || !p.primary {
+	if !p.open || !p.running || !p.primary {
 		return
 	}
-	r := w.register()
+	r := w.state()
 	if r.Electing() || r.Primary != (cluster.Member{Node: n.id, Incarnation: p.inc}) {
 		return // its clients may read what is old; that is not claimed
 	}
@@ -273,7 +273,7 @@ func (w *World) received(n *node, r *receiver) {
 // discards checks that no member of S loses WAL.
 func (w *World) discards(n *node, to int) {
 	m := cluster.Member{Node: n.id, Incarnation: n.pg.inc}
-	if n.pg.exists && to < n.pg.durable && w.register().InS(m) {
+	if n.pg.exists && to < n.pg.durable && w.state().InS(m) {
 		w.fail("%s throws WAL away while S names it", n.id)
 	}
 }

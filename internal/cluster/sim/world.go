@@ -1,5 +1,5 @@
 // Package sim runs whole clusters of the decision core against model Postgres
-// instances, a model of the replicated register and a model network, with every
+// instances, a model of the replicated cluster state and a model network, with every
 // kind of fault, and checks the invariants of docs/internals/safety.md after every step. A run
 // is determined by its Schedule.
 package sim
@@ -58,7 +58,7 @@ type layer uint8
 const (
 	onWorld layer = iota
 	onHost        // dies with the host's power
-	onAgent       // dies with the agent's life
+	onAgent       // dies with the agent's process
 	onPG          // dies with the Postgres process
 )
 
@@ -172,13 +172,13 @@ type node struct {
 
 	// the agent
 	alive     bool
-	life      uint64
+	process   uint64
 	st        cluster.State
 	born      ms
 	disk      cluster.Disk
 	credD     int                 // the credential, durably
-	deaf      ms                  // until when its register's connections are cut, though the rest works
-	lateNext  bool                // its next change of S is on its way for longer than it keeps the register
+	deaf      ms                  // until when its cluster state's connections are cut, though the rest works
+	lateNext  bool                // its next change of S is on its way for longer than it keeps the cluster state
 	dieNext   bool                // the agent dies right after its next proposal as the primary
 	hear      func(cluster.Event) // if set, takes events in the core's place
 	gen       uint64              // of operations on the instance; a stop ends those under way
@@ -230,7 +230,7 @@ func (n *node) on(l layer, d ms, fn func()) {
 func (n *node) tag(l layer) uint64 {
 	switch l {
 	case onAgent:
-		return n.life
+		return n.process
 	case onPG:
 		return n.pg.instance
 	}

@@ -49,7 +49,7 @@ func (w *World) checkAckLeftZone(n *node, lsn int) {
 // survive the loss of the primary's zone.
 func (w *World) checkZonesRestored() {
 	for end := w.now + calmLimit; w.broken == "" && w.truth.first >= 3; w.until(w.now + 500) {
-		r := w.register()
+		r := w.state()
 		zone := w.find(r.Primary.Node).zone()
 		need, possible := r.Quorum()
 		for _, m := range r.S {

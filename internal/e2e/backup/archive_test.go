@@ -15,7 +15,7 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -48,7 +48,7 @@ func TestArchiveAddedToRunningCluster(t *testing.T) {
 	c.wantText(metrics, "holdfast_archive_lag_seconds{", "holdfast_backup_last_timestamp_seconds{")
 
 	a.MustRun("backup", "prune", "--keep", "1")
-	c.Await("the prune in status", func(s node.Status) bool { return s.Archive.Backups == 1 })
+	c.Await("the prune in status", func(s api.Status) bool { return s.Archive.Backups == 1 })
 
 	c.Primary().Kill()
 	load.Verify()
@@ -148,7 +148,7 @@ func TestScheduleRetentionAndCopy(t *testing.T) {
 	load.Verify()
 	c.awaitArchived()
 	now := time.Now()
-	c.Await("the copy", func(s node.Status) bool {
+	c.Await("the copy", func(s api.Status) bool {
 		_, err := os.Stat(filepath.Join(second, clustertest.Name, "base", first, "backup.info"))
 		return s.Archive.LastCopy.After(now) && os.IsNotExist(err)
 	})

@@ -14,7 +14,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/archive/branch"
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 )
@@ -56,9 +56,9 @@ func (c fixture) reload() {
 	}
 }
 
-func (c fixture) awaitBackupAfter(id string) node.Status {
+func (c fixture) awaitBackupAfter(id string) api.Status {
 	c.t.Helper()
-	return c.Await("a new backup", func(s node.Status) bool { return s.Archive.LastBackupID > id })
+	return c.Await("a new backup", func(s api.Status) bool { return s.Archive.LastBackupID > id })
 }
 
 // awaitArchived waits until the archive has every commit so far.
@@ -66,13 +66,13 @@ func (c fixture) awaitArchived() {
 	c.t.Helper()
 	lsn, err := xlog.ParseLSN(c.Primary().Exec("postgres", "SELECT pg_logical_emit_message(true, 'test', '')"))
 	c.must(err)
-	c.Await("WAL in the archive", func(s node.Status) bool { return s.Archive.StoredLSN >= lsn })
+	c.Await("WAL in the archive", func(s api.Status) bool { return s.Archive.StoredLSN >= lsn })
 }
 
 func (c fixture) awaitAlarm(kind string, active bool) {
 	c.t.Helper()
-	c.Await(fmt.Sprintf("alarm %s to be %t", kind, active), func(s node.Status) bool {
-		return s.Open && slices.ContainsFunc(s.Members, func(m node.Member) bool { return m.Alarms[kind] != "" }) == active
+	c.Await(fmt.Sprintf("alarm %s to be %t", kind, active), func(s api.Status) bool {
+		return s.Open && slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Alarms[kind] != "" }) == active
 	})
 }
 

@@ -12,7 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -121,7 +121,7 @@ func TestManualsArchiveCommand(t *testing.T) {
 	end, err := xlog.ParseLSN(c.Primary().Exec("postgres", "SELECT pg_current_wal_lsn()"))
 	c.must(err)
 	c.fillSegments(1)
-	c.Await("an empty queue", func(s node.Status) bool { return s.Archive.CommandLSN >= end })
+	c.Await("an empty queue", func(s api.Status) bool { return s.Archive.CommandLSN >= end })
 	c.awaitAlarm("archive-command-failing", false)
 	if failed := c.Primary().Exec("postgres", "SELECT failed_count FROM pg_stat_archiver"); failed != "0" {
 		t.Errorf("archive_command failed %s times", failed)

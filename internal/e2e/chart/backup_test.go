@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/kubetest"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 )
@@ -27,7 +27,7 @@ func archiveValues(endpoint, prefix, from string) string {
 
 func (r *release) awaitBackup() {
 	r.t.Helper()
-	r.await("a backup", func(s node.Status) bool { return s.Open && s.Archive.Backups > 0 && s.Archive.Error == "" })
+	r.await("a backup", func(s api.Status) bool { return s.Open && s.Archive.Backups > 0 && s.Archive.Error == "" })
 }
 
 func TestAllVolumesLost(t *testing.T) {
@@ -44,7 +44,7 @@ func TestAllVolumesLost(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.await("the last commits in the archive", func(s node.Status) bool { return int64(s.Archive.StoredLSN) >= end[0] })
+	r.await("the last commits in the archive", func(s api.Status) bool { return int64(s.Archive.StoredLSN) >= end[0] })
 
 	r.wipe("db-0", "db-1", "db-2")
 	r.awaitNote("all its volumes are empty")
@@ -120,7 +120,7 @@ func TestMigrateFromCloudNativePG(t *testing.T) {
 	after.verify(after.uri)
 	r.awaitBackup()
 	r.holdfast("db-1", "backup", "verify")
-	r.await("no alarms", func(s node.Status) bool {
+	r.await("no alarms", func(s api.Status) bool {
 		return len(s.Members[0].Alarms)+len(s.Members[1].Alarms)+len(s.Members[2].Alarms) == 0
 	})
 }

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 func TestPowerOff(t *testing.T) {
@@ -69,7 +69,7 @@ func TestFrozenPrimary(t *testing.T) {
 	signalAgent(old, "CONT")
 	primary := r.healthy(3)
 	rewritten := r.get("endpointslice/db-rw", ".metadata.resourceVersion") != version
-	if s := r.await("a primary", func(s node.Status) bool { return s.Open }); rewritten && fmt.Sprint(s.Epoch) == epoch {
+	if s := r.await("a primary", func(s api.Status) bool { return s.Open }); rewritten && fmt.Sprint(s.Epoch) == epoch {
 		t.Error("the -rw Service changed without an election")
 	}
 
@@ -96,8 +96,8 @@ func TestEmptyVolume(t *testing.T) {
 
 	// Two empty members are a majority, but must neither vote nor bootstrap.
 	r.wipe(slices.DeleteFunc([]string{"db-0", "db-1", "db-2"}, func(pod string) bool { return pod == survivor })...)
-	r.await("all agents, and no primary", func(s node.Status) bool {
-		return !s.Open && !slices.ContainsFunc(s.Members, func(m node.Member) bool { return !m.Answers })
+	r.await("all agents, and no primary", func(s api.Status) bool {
+		return !s.Open && !slices.ContainsFunc(s.Members, func(m api.Member) bool { return !m.Answers })
 	})
 	r.holdfast(survivor, "cluster", "recover", "--yes")
 	r.healthy(3)
@@ -132,7 +132,7 @@ func TestOnlyTheFourthVolumeSurvives(t *testing.T) {
 
 	// Empty again, the three start as removed members, whom the survivor does not contact.
 	r.wipe("db-0", "db-1", "db-2")
-	r.await("the survivor's member list", func(s node.Status) bool { return !s.Open && len(s.Members) == 4 })
+	r.await("the survivor's member list", func(s api.Status) bool { return !s.Open && len(s.Members) == 4 })
 	r.holdfast("db-3", "cluster", "recover", "--yes")
 	r.healthy(4)
 	l.verify(l.uri)

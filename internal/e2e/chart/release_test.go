@@ -18,7 +18,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/kubetest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 )
@@ -147,11 +147,11 @@ func (r *release) eventually(what string, check func() error) {
 }
 
 // await polls `holdfast status` in the first pod.
-func (r *release) await(what string, ok func(node.Status) bool) (s node.Status) {
+func (r *release) await(what string, ok func(api.Status) bool) (s api.Status) {
 	r.t.Helper()
 	r.eventually(what, func() error {
 		out, err := r.try("exec", r.name+"-0", "--", "holdfast", "status", "--json")
-		if s = (node.Status{}); err == nil && (json.Unmarshal([]byte(out), &s) != nil || !ok(s)) {
+		if s = (api.Status{}); err == nil && (json.Unmarshal([]byte(out), &s) != nil || !ok(s)) {
 			err = errors.New(out)
 		}
 		return err
@@ -162,14 +162,14 @@ func (r *release) await(what string, ok func(node.Status) bool) (s node.Status) 
 // healthy waits for a primary and members-1 synchronous standbys, and returns the primary.
 func (r *release) healthy(members int) string {
 	r.t.Helper()
-	return r.await("a healthy cluster", func(s node.Status) bool {
+	return r.await("a healthy cluster", func(s api.Status) bool {
 		return s.Open && s.FailoverReady && len(s.Members) == members && len(s.S) == members-1 && len(s.Waiting) == 0
 	}).Primary
 }
 
 func (r *release) awaitNote(text string) {
 	r.t.Helper()
-	r.await(text, func(s node.Status) bool {
+	r.await(text, func(s api.Status) bool {
 		return slices.ContainsFunc(s.Waiting, func(note string) bool { return strings.Contains(note, text) })
 	})
 }

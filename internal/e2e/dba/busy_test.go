@@ -16,7 +16,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -116,7 +116,7 @@ func TestBusyStandbysStayAndStuckOnesGo(t *testing.T) {
 	began := time.Now()
 	primary.Exec("app", "DROP TABLE public.big")
 	t.Logf("a commit waited %v for stuck standbys", time.Since(began))
-	c.Await("degrading", func(s node.Status) bool { return s.Degraded != nil })
+	c.Await("degrading", func(s api.Status) bool { return s.Degraded != nil })
 }
 
 func TestBulkWorkOnSlowStandbyDisks(t *testing.T) {
@@ -180,7 +180,7 @@ func TestBusyPrimaryIsNotReplaced(t *testing.T) {
 		t.Fatal(err)
 	}
 	began := time.Now()
-	c.Await("a failover", func(s node.Status) bool { return s.Epoch > epoch && s.Open })
+	c.Await("a failover", func(s api.Status) bool { return s.Epoch > epoch && s.Open })
 	t.Logf("a frozen postmaster was replaced after %v", time.Since(began))
 	load.Verify()
 }
@@ -230,7 +230,7 @@ func TestSlowLogicalPeersKeepTheirConnections(t *testing.T) {
 	primary.Exec("postgres", "ALTER SUBSCRIPTION sub DISABLE")
 	primary.Exec("app", "INSERT INTO public.t SELECT generate_series(1001, 200000)", "SELECT pg_sleep(3)")
 	primary.MustRun("switchover")
-	c.Await("the switchover", func(s node.Status) bool { return s.Open && s.Primary != primary.Name })
+	c.Await("the switchover", func(s api.Status) bool { return s.Open && s.Primary != primary.Name })
 }
 
 func TestPatientProfileRidesOutPauses(t *testing.T) {
@@ -254,8 +254,8 @@ func TestPatientProfileRidesOutPauses(t *testing.T) {
 		pause(n)
 	}
 	pause(c.Standbys()...)
-	c.Await("the primary to lead Raft", func(s node.Status) bool {
-		return slices.ContainsFunc(s.Members, func(m node.Member) bool { return m.Leads && m.Node == s.Primary })
+	c.Await("the primary to lead Raft", func(s api.Status) bool {
+		return slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Leads && m.Node == s.Primary })
 	})
 	pause(primary)
 	if after := primary.Exec("postgres", streams); after != before {

@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -35,7 +35,7 @@ func (d *drill) expectTakeover(disk string, fileSize int, alarm string) {
 		i++
 	}
 	d.awaitAlarm(old, "data-directory", alarm)
-	d.Await("a takeover", func(s node.Status) bool { return s.Open && s.Primary != old.Name })
+	d.Await("a takeover", func(s api.Status) bool { return s.Open && s.Primary != old.Name })
 	d.load.AwaitWrites()
 	d.must(os.RemoveAll(dir))
 	d.awaitReady()

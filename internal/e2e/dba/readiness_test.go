@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -42,19 +42,19 @@ func (d *drill) must(err error) {
 func (d *drill) awaitReady() {
 	d.t.Helper()
 	d.AwaitHealthy()
-	d.Await("failover readiness", func(s node.Status) bool { return s.FailoverReady && s.FailoverReason == "" })
+	d.Await("failover readiness", func(s api.Status) bool { return s.FailoverReady && s.FailoverReason == "" })
 }
 
 func (d *drill) awaitNotReady(reason string) {
 	d.t.Helper()
-	d.t.Log(d.Await(reason, func(s node.Status) bool { return !s.FailoverReady && strings.Contains(s.FailoverReason, reason) }).FailoverReason)
+	d.t.Log(d.Await(reason, func(s api.Status) bool { return !s.FailoverReady && strings.Contains(s.FailoverReason, reason) }).FailoverReason)
 }
 
 // awaitAlarm waits for an alarm that contains text, or for it to clear if text is empty.
 func (d *drill) awaitAlarm(n *clustertest.Node, kind, text string) {
 	d.t.Helper()
-	d.Await(fmt.Sprintf("alarm %s %q on %s", kind, text, n.Name), func(s node.Status) bool {
-		return slices.ContainsFunc(s.Members, func(m node.Member) bool {
+	d.Await(fmt.Sprintf("alarm %s %q on %s", kind, text, n.Name), func(s api.Status) bool {
+		return slices.ContainsFunc(s.Members, func(m api.Member) bool {
 			return m.Node == n.Name && m.Answers && strings.Contains(m.Alarms[kind], text) && (text == "") == (m.Alarms[kind] == "")
 		})
 	})
@@ -101,7 +101,7 @@ func TestStandbyPromotedByHand(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	d := startDrill(t)
 	_, _ = d.Standbys()[0].Query("postgres", "SELECT pg_promote()") // the agent may end the session
-	d.Await("its removal", func(s node.Status) bool { return len(s.S) == 1 })
+	d.Await("its removal", func(s api.Status) bool { return len(s.S) == 1 })
 	d.awaitReady()
 	d.killPrimary()
 	d.awaitAlarm(d.Primary(), "amnesiac", "")

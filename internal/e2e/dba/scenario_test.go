@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 )
 
@@ -66,8 +66,8 @@ func (s *scenario) awaitReplay() {
 // awaitAlarm waits for an alarm that contains text, or for its absence if text is empty.
 func (s *scenario) awaitAlarm(n *clustertest.Node, kind, text string) {
 	s.t.Helper()
-	s.Await(fmt.Sprintf("alarm %s on %s to be %q", kind, n.Name, text), func(status node.Status) bool {
-		return slices.ContainsFunc(status.Members, func(m node.Member) bool {
+	s.Await(fmt.Sprintf("alarm %s on %s to be %q", kind, n.Name, text), func(status api.Status) bool {
+		return slices.ContainsFunc(status.Members, func(m api.Member) bool {
 			return m.Node == n.Name && m.Answers && strings.Contains(m.Alarms[kind], text) && (text != "" || m.Alarms[kind] == "")
 		})
 	})

@@ -17,7 +17,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -177,13 +177,13 @@ func TestRemoveDeadMemberAndReuseItsName(t *testing.T) {
 	c.AddNode("r")
 	c.StartJoin("w,witness")
 	c.StartJoin("r,reader")
-	c.Await("five members", func(s node.Status) bool { return len(s.Members) == 5 })
+	c.Await("five members", func(s api.Status) bool { return len(s.Members) == 5 })
 	other.Start()
 	if s := c.AwaitMembers("a", "b", "c", "w", "r"); len(s.S) != 2 {
 		t.Errorf("synchronous standbys: %v", s.S)
 	}
-	c.Await("the read replica", func(s node.Status) bool {
-		return slices.ContainsFunc(s.Members, func(m node.Member) bool { return m.Role == node.RoleReader && m.Follows != "" })
+	c.Await("the read replica", func(s api.Status) bool {
+		return slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Role == api.RoleReader && m.Follows != "" })
 	})
 	for _, name := range []string{"w", "r"} {
 		other.MustRun("cluster", "leave", name)
@@ -213,7 +213,7 @@ func TestRestartsWithOutdatedConfiguration(t *testing.T) {
 	for _, n := range c.Nodes {
 		n.Start()
 	}
-	c.Await("a stopped cluster", func(s node.Status) bool { return s.Stopped() })
+	c.Await("a stopped cluster", func(s api.Status) bool { return s.Stopped() })
 	a.MustRun("cluster", "start")
 	a.MustRun("cluster", "start")
 	if s := c.AwaitMembers("a", "b", "c"); s.Primary != before.Primary {

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -21,7 +21,7 @@ const year = 365 * 24 * time.Hour
 
 // awaitAlarmCount waits until exactly want members have the alarm.
 func awaitAlarmCount(c *clustertest.Cluster, kind string, want int) {
-	c.Await(fmt.Sprintf("%d %s alarms", want, kind), func(s node.Status) bool {
+	c.Await(fmt.Sprintf("%d %s alarms", want, kind), func(s api.Status) bool {
 		count := 0
 		for _, m := range s.Members {
 			if m.Alarms[kind] != "" {

@@ -6,13 +6,13 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
-func awaitZones(c *clustertest.Cluster, state node.CrossZone, synchronous string) node.Status {
-	return c.Await("zones "+string(state)+" with "+synchronous, func(s node.Status) bool {
+func awaitZones(c *clustertest.Cluster, state api.CrossZone, synchronous string) api.Status {
+	return c.Await("zones "+string(state)+" with "+synchronous, func(s api.Status) bool {
 		return s.Open && s.CrossZone == state && strings.Join(s.S, "") == synchronous
 	})
 }
@@ -27,16 +27,16 @@ func TestTwoZones(t *testing.T) {
 	a, remote, load := c.Node("a"), c.Node("c"), c.StartLoad()
 	awaitZones(c, "", "bc")
 	a.MustRun("cluster", "set", "--cross-zone", "--mode", "required")
-	awaitZones(c, node.CrossZoneActive, "c")
+	awaitZones(c, api.CrossZoneActive, "c")
 	t.Log(a.MustRun("status"))
 	expectRefusal(t, a, "one zone", "cluster", "leave", "c", "--yes")
 	a.MustRun("cluster", "set", "--k", "2")
-	awaitZones(c, node.CrossZoneActive, "bc")
+	awaitZones(c, api.CrossZoneActive, "bc")
 	a.MustRun("cluster", "set", "--k", "1")
-	awaitZones(c, node.CrossZoneActive, "c")
+	awaitZones(c, api.CrossZoneActive, "c")
 
 	remote.Kill()
-	awaitZones(c, node.CrossZoneWaiting, "c")
+	awaitZones(c, api.CrossZoneWaiting, "c")
 	acked := len(load.Acks())
 	a.Exec("postgres", "SELECT pg_sleep(4)")
 	if n := len(load.Acks()) - acked; n > 0 {
@@ -44,14 +44,14 @@ func TestTwoZones(t *testing.T) {
 	}
 	t.Log(a.MustRun("status"))
 	a.MustRun("cluster", "set", "--mode", "preferred")
-	awaitZones(c, node.CrossZoneDegraded, "b")
+	awaitZones(c, api.CrossZoneDegraded, "b")
 	load.AwaitWrites()
 	if out := a.MustRun("status"); !strings.Contains(out, "zone-degraded") {
 		t.Errorf("no alarm:\n%s", out)
 	}
 	expectRefusal(t, a, "outside the primary's zone", "cluster", "set", "--mode", "required")
 	remote.Start()
-	awaitZones(c, node.CrossZoneActive, "c")
+	awaitZones(c, api.CrossZoneActive, "c")
 	c.AwaitHealthy()
 
 	// b gets WAL that c lacks. It must follow c without a rewind, which would restart it.
@@ -63,8 +63,8 @@ func TestTwoZones(t *testing.T) {
 	}
 	a.Exec("postgres", "SELECT pg_sleep(0.2)")
 	a.Kill()
-	c.Await("a failover", func(s node.Status) bool { return s.Primary == "c" })
-	awaitZones(c, node.CrossZoneActive, "b")
+	c.Await("a failover", func(s api.Status) bool { return s.Primary == "c" })
+	awaitZones(c, api.CrossZoneActive, "b")
 	t.Log(remote.MustRun("status"))
 	if c.Node("b").Exec("postgres", started) != before {
 		t.Error("b was restarted")
@@ -77,12 +77,12 @@ func TestLossOfThePrimarysZone(t *testing.T) {
 	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a,zone=x", "b,zone=x", "c,zone=y", "w,witness"}})
 	c.AddNode("d")
 	c.StartJoin("d,zone=z")
-	awaitZones(c, node.CrossZoneActive, "cd")
+	awaitZones(c, api.CrossZoneActive, "cd")
 	c.AwaitHealthy()
 	load := c.StartLoad()
 	c.Node("b").Signal(syscall.SIGSTOP)
 	c.Node("a").Kill()
 	c.Node("b").Kill()
 	load.Verify()
-	c.Await("cross-zone commits", func(s node.Status) bool { return s.CrossZone == node.CrossZoneActive })
+	c.Await("cross-zone commits", func(s api.Status) bool { return s.CrossZone == api.CrossZoneActive })
 }

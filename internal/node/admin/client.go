@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 const (
@@ -27,7 +27,7 @@ const (
 
 // Client talks to one agent on this host.
 type Client struct {
-	Socket      string        // see node.AdminSocket
+	Socket      string        // see api.AdminSocket
 	ReadTimeout time.Duration // zero means DefaultReadTimeout
 }
 
@@ -42,15 +42,15 @@ type RefusedError struct{ Reason string }
 func (e *RefusedError) Error() string { return e.Reason }
 
 // Status returns the cluster as this agent sees it.
-func (c Client) Status(ctx context.Context) (node.Status, error) {
-	var s node.Status
+func (c Client) Status(ctx context.Context) (api.Status, error) {
+	var s api.Status
 	err := c.Call(ctx, http.MethodGet, "/status", nil, &s)
 	return s, err
 }
 
 // Command sends an admin command. After any error but a RefusedError the outcome is unknown.
-func (c Client) Command(ctx context.Context, cmd cluster.Command) (node.Reply, error) {
-	var r node.Reply
+func (c Client) Command(ctx context.Context, cmd cluster.Command) (api.Reply, error) {
+	var r api.Reply
 	switch err := c.Call(ctx, http.MethodPost, "/command", cmd, &r); {
 	case err != nil:
 		return r, err

@@ -11,7 +11,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -24,9 +24,9 @@ const (
 )
 
 // Step runs one step on the agent and returns the text of its reply.
-func (c Client) Step(ctx context.Context, q node.ClusterRequest) (string, error) {
-	var r node.Reply
-	switch err := c.Call(ctx, http.MethodPost, node.PathCluster, q, &r); {
+func (c Client) Step(ctx context.Context, q api.ClusterRequest) (string, error) {
+	var r api.Reply
+	switch err := c.Call(ctx, http.MethodPost, api.PathCluster, q, &r); {
 	case err != nil:
 		return "", err
 	case r.Unknown:
@@ -38,7 +38,7 @@ func (c Client) Step(ctx context.Context, q node.ClusterRequest) (string, error)
 }
 
 // awaitStatus polls until done accepts the status. It outlasts a restart of the agent.
-func (c Client) awaitStatus(ctx context.Context, within time.Duration, what string, done func(node.Status) bool) (node.Status, error) {
+func (c Client) awaitStatus(ctx context.Context, within time.Duration, what string, done func(api.Status) bool) (api.Status, error) {
 	for deadline := time.Now().Add(within); ; {
 		s, err := c.Status(ctx)
 		if err == nil && done(s) {
@@ -56,7 +56,7 @@ func (c Client) awaitStatus(ctx context.Context, within time.Duration, what stri
 	}
 }
 
-func anyMember(s node.Status, match func(node.Member) bool) bool {
+func anyMember(s api.Status, match func(api.Member) bool) bool {
 	return slices.ContainsFunc(s.Members, match)
 }
 
@@ -73,23 +73,23 @@ func (c Client) Leave(ctx context.Context, name string, progress func(string)) e
 		progress("Switched over to " + s.Primary + ".")
 	}
 	// Raft leadership follows the primary. Removing the leader would cost a Raft election.
-	_, _ = c.awaitStatus(ctx, settleTime, "Raft leadership", func(s node.Status) bool {
-		return anyMember(s, func(m node.Member) bool { return m.Leads && m.Node != name })
+	_, _ = c.awaitStatus(ctx, settleTime, "Raft leadership", func(s api.Status) bool {
+		return anyMember(s, func(m api.Member) bool { return m.Leads && m.Node != name })
 	})
 	// A switchover drops the standbys that reconnect late, so a refusal may be momentary.
-	if err := c.retryRefused(ctx, func(node.Status) error {
-		_, err := c.Step(ctx, node.ClusterRequest{Step: node.StepLeave, Node: cluster.NodeID(name)})
+	if err := c.retryRefused(ctx, func(api.Status) error {
+		_, err := c.Step(ctx, api.ClusterRequest{Step: api.StepLeave, Node: cluster.NodeID(name)})
 		return err
 	}); err != nil {
 		return err
 	}
-	_, err = c.awaitStatus(ctx, stepTimeout, "the removal of "+name, func(s node.Status) bool { return slices.Contains(s.Removed, name) })
+	_, err = c.awaitStatus(ctx, stepTimeout, "the removal of "+name, func(s api.Status) bool { return slices.Contains(s.Removed, name) })
 	return err
 }
 
 // retryRefused repeats try for settleTime while it is refused.
-func (c Client) retryRefused(ctx context.Context, try func(node.Status) error) (err error) {
-	_, waitErr := c.awaitStatus(ctx, settleTime, "the agent", func(s node.Status) bool {
+func (c Client) retryRefused(ctx context.Context, try func(api.Status) error) (err error) {
+	_, waitErr := c.awaitStatus(ctx, settleTime, "the agent", func(s api.Status) bool {
 		err = try(s)
 		_, refused := errors.AsType[*RefusedError](err)
 		return !refused
@@ -101,9 +101,9 @@ func (c Client) retryRefused(ctx context.Context, try func(node.Status) error) (
 }
 
 // switchAway switches over to the newest member, because the older ones leave next when hosts are replaced.
-func (c Client) switchAway(ctx context.Context, from node.Status) (node.Status, error) {
+func (c Client) switchAway(ctx context.Context, from api.Status) (api.Status, error) {
 	start := time.Now()
-	return c.Switchover(ctx, from, SwitchoverOptions{Retry: settleTime, Timeout: stepTimeout, Target: func(s node.Status) (target string) {
+	return c.Switchover(ctx, from, SwitchoverOptions{Retry: settleTime, Timeout: stepTimeout, Target: func(s api.Status) (target string) {
 		for _, m := range s.Members {
 			if m.Promotable && time.Since(start) < settleTime/3 { // if it does not catch up, the primary chooses
 				target = m.Node
@@ -114,57 +114,57 @@ func (c Client) switchAway(ctx context.Context, from node.Status) (node.Status, 
 }
 
 // SetReplication runs StepSet and waits until the primary has applied it, if it can now.
-func (c Client) SetReplication(ctx context.Context, q node.ClusterRequest) (node.Status, error) {
-	q.Step = node.StepSet
+func (c Client) SetReplication(ctx context.Context, q api.ClusterRequest) (api.Status, error) {
+	q.Step = api.StepSet
 	if _, err := c.Step(ctx, q); err != nil {
-		return node.Status{}, err
+		return api.Status{}, err
 	}
-	return c.awaitStatus(ctx, stepTimeout, "the primary to apply it", func(s node.Status) bool {
-		spare := anyMember(s, func(m node.Member) bool { return m.SameZone && m.State == node.StateStreaming })
+	return c.awaitStatus(ctx, stepTimeout, "the primary to apply it", func(s api.Status) bool {
+		spare := anyMember(s, func(m api.Member) bool { return m.SameZone && m.State == api.StateStreaming })
 		return !s.Open || s.K == s.WantK || len(s.S) < s.WantK && !spare
 	})
 }
 
-func (c Client) stepAndAwait(ctx context.Context, step node.ClusterStep, what string, done func(node.Status) bool) (node.Status, error) {
-	if _, err := c.Step(ctx, node.ClusterRequest{Step: step}); err != nil {
-		return node.Status{}, err
+func (c Client) stepAndAwait(ctx context.Context, step api.ClusterStep, what string, done func(api.Status) bool) (api.Status, error) {
+	if _, err := c.Step(ctx, api.ClusterRequest{Step: step}); err != nil {
+		return api.Status{}, err
 	}
 	return c.awaitStatus(ctx, stepTimeout, what, done)
 }
 
 // StopCluster stops Postgres on the primary and then on the other reachable members.
-func (c Client) StopCluster(ctx context.Context) (node.Status, error) {
-	down := func(s node.Status) bool {
-		return !anyMember(s, func(m node.Member) bool { return m.State == node.StateFencing })
+func (c Client) StopCluster(ctx context.Context) (api.Status, error) {
+	down := func(s api.Status) bool {
+		return !anyMember(s, func(m api.Member) bool { return m.State == api.StateFencing })
 	}
-	if s, err := c.stepAndAwait(ctx, node.StepStopPrimary, "the primary to stop", down); err != nil {
+	if s, err := c.stepAndAwait(ctx, api.StepStopPrimary, "the primary to stop", down); err != nil {
 		return s, err
 	}
-	return c.stepAndAwait(ctx, node.StepStopStandbys, "the standbys to stop", down)
+	return c.stepAndAwait(ctx, api.StepStopStandbys, "the standbys to stop", down)
 }
 
 // StartCluster starts the standbys and then the primary, which therefore need not degrade.
-func (c Client) StartCluster(ctx context.Context) (node.Status, error) {
+func (c Client) StartCluster(ctx context.Context) (api.Status, error) {
 	if s, err := c.Status(ctx); err != nil {
 		return s, err
 	}
-	_, _ = c.awaitStatus(ctx, settleTime, "the agents", func(s node.Status) bool { return s.Known && s.Majority() })
-	if _, err := c.Step(ctx, node.ClusterRequest{Step: node.StepStartStandbys}); err != nil {
-		return node.Status{}, err
+	_, _ = c.awaitStatus(ctx, settleTime, "the agents", func(s api.Status) bool { return s.Known && s.Majority() })
+	if _, err := c.Step(ctx, api.ClusterRequest{Step: api.StepStartStandbys}); err != nil {
+		return api.Status{}, err
 	}
-	_, _ = c.awaitStatus(ctx, settleTime, "the standbys", func(s node.Status) bool {
-		return !anyMember(s, func(m node.Member) bool { return m.InS && m.State == node.StateStopped })
+	_, _ = c.awaitStatus(ctx, settleTime, "the standbys", func(s api.Status) bool {
+		return !anyMember(s, func(m api.Member) bool { return m.InS && m.State == api.StateStopped })
 	})
-	return c.stepAndAwait(ctx, node.StepStartPrimary, "the primary to accept writes", func(s node.Status) bool { return s.Open })
+	return c.stepAndAwait(ctx, api.StepStartPrimary, "the primary to accept writes", func(s api.Status) bool { return s.Open })
 }
 
 // Recover makes this node the only member and waits until it is promoted.
-func (c Client) Recover(ctx context.Context) (node.Status, error) {
+func (c Client) Recover(ctx context.Context) (api.Status, error) {
 	before, err := c.Status(ctx)
 	if err != nil {
 		return before, err
 	}
-	return c.stepAndAwait(ctx, node.StepRecover, "the promotion", func(s node.Status) bool {
+	return c.stepAndAwait(ctx, api.StepRecover, "the promotion", func(s api.Status) bool {
 		recovered := len(s.Members) == 1 || s.Primary == s.Asked && s.Epoch > before.Epoch // waiting members join at once
 		return recovered && (s.Open || s.Mode == config.ModeRequired && s.Phase == cluster.PhaseConfirming)
 	})

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -16,7 +16,7 @@ import (
 type SwitchoverOptions struct {
 	// Target names the standby to promote, and is asked before each attempt.
 	// If it is nil or returns "", the primary chooses.
-	Target  func(node.Status) string
+	Target  func(api.Status) string
 	Retry   time.Duration // how long to repeat a refused command; zero means one attempt
 	Timeout time.Duration // how long to wait for the new primary
 }
@@ -24,9 +24,9 @@ type SwitchoverOptions struct {
 // Switchover replaces the primary of before, and returns the status once its successor accepts
 // writes. It sends no command if another node has already taken over. A RefusedError means that
 // the primary has not changed.
-func (c Client) Switchover(ctx context.Context, before node.Status, o SwitchoverOptions) (node.Status, error) {
+func (c Client) Switchover(ctx context.Context, before api.Status, o SwitchoverOptions) (api.Status, error) {
 	const interval = 50 * time.Millisecond
-	var s node.Status
+	var s api.Status
 	var final error
 	err := wait.Retry(ctx, o.Retry, 2*interval, func() (err error) {
 		if s, err = c.Status(ctx); err != nil || s.Primary != before.Primary {

@@ -31,7 +31,7 @@ var (
 type Postgres interface {
 	Connect(context.Context) (*pgx.Conn, error)
 	// QuorumLSN returns the end of the WAL that every later primary will have, or 0.
-	QuorumLSN(context.Context, *pgx.Conn, cluster.Register) (cluster.LSN, error)
+	QuorumLSN(context.Context, *pgx.Conn, cluster.ClusterState) (cluster.LSN, error)
 	HasArchiveCommand() bool
 	// QueueForArchiver hands a file in pg_wal to the user's archive_command.
 	QueueForArchiver(name string) error
@@ -39,7 +39,7 @@ type Postgres interface {
 
 // State is the agent's latest knowledge.
 type State struct {
-	Register cluster.Register
+	Register cluster.ClusterState
 	Open     bool // this node is the primary, and the quorum has confirmed its epoch
 	Postgres cluster.Postgres
 }

@@ -50,7 +50,7 @@ type term struct {
 	problems   map[alarm.Kind]string
 }
 
-func newTerm(ctx context.Context, s *Service, c *settings, r cluster.Register) *term {
+func newTerm(ctx context.Context, s *Service, c *settings, r cluster.ClusterState) *term {
 	t := &term{service: s, settings: c, epoch: r.Epoch, timeline: r.Timeline, began: time.Now(),
 		copyNow: make(chan struct{}, 1), problems: map[alarm.Kind]string{}}
 	t.requests.wake = make(chan struct{}, 1)

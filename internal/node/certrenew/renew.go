@@ -21,6 +21,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/membership"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
@@ -110,7 +111,7 @@ func storedMembers(dir string) (members []member, err error) {
 			m := member{Host: membership.HostOf(entry, ""), identityDir: c.Identity}
 			text, _ := os.ReadFile(filepath.Join(dir, entry.Name, pki.NodeCertFile)) // its agent has it too
 			if certs, err := pki.ParseCertificates(text); err == nil && certs[0].Subject.CommonName == entry.Name {
-				m.stored, m.Identity = certs[0], membership.IdentityOf(certs[0])
+				m.stored, m.Identity = certs[0], transport.IdentityOf(certs[0])
 			}
 			if entry.Name == e.Name() {
 				members = append(members, m)
@@ -137,7 +138,7 @@ func (c client) query(ctx context.Context, members []member) {
 		if m := &members[i]; m.cert == nil && m.err == nil {
 			wg.Go(func() {
 				m.answer = c.call(ctx, http.MethodGet, m.Address, nil)
-				if m.cert != nil && membership.IdentityOf(m.cert) != m.Identity {
+				if m.cert != nil && transport.IdentityOf(m.cert) != m.Identity {
 					m.cert, m.err = nil, fmt.Errorf("another member (%s) answers at %s", m.cert.Subject, m.Address)
 				}
 			})
@@ -181,7 +182,7 @@ func (m member) renew(ca *pki.Authority, o Options) (r pki.Renewal, err error) {
 	if old == nil {
 		return r, fmt.Errorf("its certificate is unknown: copy node.crt from its host into %s", dir)
 	}
-	if m.stored != nil && (membership.IdentityOf(m.stored) != m.Identity || !slices.Equal(old.RawSubjectPublicKeyInfo, m.stored.RawSubjectPublicKeyInfo)) {
+	if m.stored != nil && (transport.IdentityOf(m.stored) != m.Identity || !slices.Equal(old.RawSubjectPublicKeyInfo, m.stored.RawSubjectPublicKeyInfo)) {
 		return r, fmt.Errorf("%s holds another key or member of this name: move it away", dir)
 	}
 	r.CAPEM = ca.CertPEM

@@ -16,8 +16,8 @@ import (
 
 func (p *testNode) openDoor(t testing.TB) {
 	t.Helper()
-	p.begin(cluster.OpenDoor{})
-	p.looks(t, "an open door", func(v cluster.Postgres) bool { return v.DoorOpen })
+	p.begin(cluster.AllowClients{})
+	p.looks(t, "an open door", func(v cluster.Postgres) bool { return v.AcceptsClients })
 	eventually(t, "a client gets in", func() bool {
 		c, err := p.client(t.Context())
 		if err == nil {
@@ -42,14 +42,14 @@ func TestDoor(t *testing.T) {
 		sessions = append(sessions, c)
 	}
 	agent := p.agent(t)
-	p.begin(cluster.OpenDoor{}) // before the closing: it must not undo it
-	p.begin(cluster.CloseDoor{})
+	p.begin(cluster.AllowClients{}) // before the closing: it must not undo it
+	p.begin(cluster.RejectClients{})
 	began := time.Now()
 	for _, c := range sessions {
 		eventually(t, "the end of a session", func() bool { return c.Ping(t.Context()) != nil })
 	}
 	t.Logf("sessions were ended within %v", time.Since(began).Round(time.Millisecond))
-	p.looks(t, "a closed door", func(v cluster.Postgres) bool { return !v.DoorOpen })
+	p.looks(t, "a closed door", func(v cluster.Postgres) bool { return !v.AcceptsClients })
 	for range 20 {
 		if _, err := p.client(t.Context()); err == nil {
 			t.Fatal("a client got in through the closed door")
@@ -92,7 +92,7 @@ func TestDoorExhausted(t *testing.T) {
 		return n >= 2 && p.probes[n-1] && p.probes[n-2]
 	})
 	p.setSSN(t, any1(memberB)) // a fresh connection is to be had
-	p.begin(cluster.CloseDoor{})
+	p.begin(cluster.RejectClients{})
 	for _, c := range all {
 		eventually(t, "the end of a session", func() bool { return c.Ping(t.Context()) != nil })
 	}
@@ -156,12 +156,12 @@ func TestBadRule(t *testing.T) {
 	t.Parallel()
 	_, p := startedPrimary(t, func(c *instance.Config) { c.HBA = append(c.HBA, "host all all 10.0.0.0/33 scram-sha-256") })
 	p.setSSN(t, cluster.SSN{})
-	p.begin(cluster.OpenDoor{})
+	p.begin(cluster.AllowClients{})
 	p.looks(t, "the error", func(v cluster.Postgres) bool { return v.ReloadRejected })
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, v := range p.seen {
-		if v.DoorOpen {
+		if v.AcceptsClients {
 			t.Fatal("the door counts as open, and nobody gets in")
 		}
 	}

@@ -41,7 +41,7 @@ func agentMain(config string) int {
 	for id := uint64(1); ; id += 3 {
 		i.Begin(cluster.StartPrimary{ID: id}, tell)
 		i.Begin(cluster.SetSSN{ID: id + 1, SSN: any1(memberB)}, tell)
-		i.Begin(cluster.OpenDoor{}, tell)
+		i.Begin(cluster.AllowClients{}, tell)
 		for range 2 {
 			<-done
 		}

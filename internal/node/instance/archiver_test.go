@@ -18,9 +18,9 @@ func TestQuorumLSN(t *testing.T) {
 	}
 	otherRole, diverged := at(b, 90), at(b, 90)
 	otherRole.memberRole, diverged.diverged = false, true
-	both, state := []walsender{at(b, 80), at(c, 50)}, cluster.Register{S: []cluster.Member{b, c}, K: 1}
+	both, state := []walsender{at(b, 80), at(c, 50)}, cluster.ClusterState{S: []cluster.Member{b, c}, K: 1}
 	for name, x := range map[string]struct {
-		state   cluster.Register
+		state   cluster.ClusterState
 		ssn     string
 		senders []walsender
 		want    cluster.LSN
@@ -30,8 +30,8 @@ func TestQuorumLSN(t *testing.T) {
 		"b is being removed":    {state, ssn(1, c), both, 50},
 		"no standby":            {state, ssn(1, b, c), nil, 0},
 		"overridden SSN":        {state, "", both, 0},
-		"asynchronous":          {cluster.Register{}, "", both, 100},
-		"commits are blocked":   {cluster.Register{}, ssn(1), both, 0},
+		"asynchronous":          {cluster.ClusterState{}, "", both, 100},
+		"commits are blocked":   {cluster.ClusterState{}, ssn(1), both, 0},
 		"one name twice":        {state, ssn(2, b, c), []walsender{at(b, 80), at(b, 70)}, 0},
 		"streams that misstate": {state, ssn(1, b, c), []walsender{otherRole, diverged, at(c, 50)}, 50},
 	} {

@@ -10,19 +10,19 @@ import (
 
 // Begin starts an effect and reports whether it concerns the instance. It returns at once and
 // touches no disk. An effect with an ID is answered once through tell, from any goroutine.
-// CloseDoor and an immediate StopPostgres bypass the queue: they need no disk and are always
+// RejectClients and an immediate StopPostgres bypass the queue: they need no disk and are always
 // safe.
 func (i *Instance) Begin(e cluster.Effect, tell func(cluster.Event)) bool {
 	var t task
 	switch x := e.(type) {
-	case cluster.CloseDoor:
+	case cluster.RejectClients:
 		i.access.closeAndDisconnect()
 		return true
 	case cluster.StopPostgres:
 		t = i.stopPostgres(x, i.work.stop())
 	case cluster.SaveDurable:
 		t = i.saveDurable(x)
-	case cluster.OpenDoor:
+	case cluster.AllowClients:
 		t = i.openAccess()
 	case cluster.SetSSN:
 		t = i.syncRep.setSSN(x, tell)

@@ -114,7 +114,7 @@ func TestHungDisk(t *testing.T) {
 
 	stood := standstill.Watch(t)
 	began = time.Now()
-	p.begin(cluster.CloseDoor{})
+	p.begin(cluster.RejectClients{})
 	quit := p.next()
 	if took := time.Since(began) - stood(began); took > 100*time.Millisecond {
 		t.Errorf("closing the door took its caller %v", took)
@@ -127,7 +127,7 @@ func TestHungDisk(t *testing.T) {
 		})
 	}
 	t.Logf("idle sessions were ended within %v", time.Since(began).Round(time.Millisecond))
-	p.looks(t, "a closed door", func(v cluster.Postgres) bool { return !v.DoorOpen })
+	p.looks(t, "a closed door", func(v cluster.Postgres) bool { return !v.AcceptsClients })
 
 	began = time.Now()
 	p.begin(cluster.StopPostgres{ID: quit, Immediate: true})

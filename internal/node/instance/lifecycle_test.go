@@ -35,7 +35,7 @@ func TestCreateStartStop(t *testing.T) {
 	}
 	p.watch(t)
 	d := p.startPrimary(t)
-	if v := d.Postgres; v == nil || !v.Running || !v.Primary || v.Foreign || v.DoorOpen || v.Incarnation != inc || v.End == 0 ||
+	if v := d.Postgres; v == nil || !v.Running || !v.Primary || v.Foreign || v.AcceptsClients || v.Incarnation != inc || v.End == 0 ||
 		len(v.History) != 1 || v.History[0] != (cluster.Branch{Timeline: 1}) || !v.Headroom || v.ReloadRejected || v.Replayable != v.End {
 		t.Fatalf("after the start: %+v", v)
 	}
@@ -47,14 +47,14 @@ func TestCreateStartStop(t *testing.T) {
 	if must(t, p.ask(t, query, &defaults)); defaults != "16MB 1GB äж t" {
 		t.Errorf("segment size, max_wal_size and case folding of a new cluster: %s", defaults)
 	}
-	p.begin(cluster.OpenDoor{})
-	p.looks(t, "an open door", func(v cluster.Postgres) bool { return v.DoorOpen })
+	p.begin(cluster.AllowClients{})
+	p.looks(t, "an open door", func(v cluster.Postgres) bool { return v.AcceptsClients })
 	d = p.stop(t, false)
-	if v := d.Postgres; v.Running || v.DoorOpen || !v.Primary {
+	if v := d.Postgres; v.Running || v.AcceptsClients || !v.Primary {
 		t.Fatalf("after the stop: %+v", v)
 	}
 	p.startPrimary(t)
-	if v := p.looks(t, "the start", func(v cluster.Postgres) bool { return v.Running }); v.DoorOpen {
+	if v := p.looks(t, "the start", func(v cluster.Postgres) bool { return v.Running }); v.AcceptsClients {
 		t.Error("a Postgres that was started has its door open")
 	}
 	d = p.stop(t, true)
@@ -167,7 +167,7 @@ func TestDenial(t *testing.T) {
 	must(t, cmd.Start())
 	go func() { _ = cmd.Wait() }()
 	v := p.looks(t, "a foreign Postgres that answers", func(v cluster.Postgres) bool { return v.Foreign && v.Running && v.End > 0 })
-	if !v.Primary || v.DoorOpen {
+	if !v.Primary || v.AcceptsClients {
 		t.Errorf("it looks %+v", v)
 	}
 	var c *pgx.Conn
@@ -188,9 +188,9 @@ func TestDenial(t *testing.T) {
 	if _, err := c.Exec(ctx, "CREATE TABLE confirmed (n int)"); err == nil {
 		t.Error("a commit on a foreign Postgres was acknowledged")
 	}
-	p.begin(cluster.OpenDoor{}) // not for one that somebody else started
+	p.begin(cluster.AllowClients{}) // not for one that somebody else started
 	p.stop(t, false)
-	if p.do(t, func(id uint64) cluster.Effect { return cluster.StartPrimary{ID: id} }); p.looks(t, "ours", func(v cluster.Postgres) bool { return v.Running && !v.Foreign }).DoorOpen {
+	if p.do(t, func(id uint64) cluster.Effect { return cluster.StartPrimary{ID: id} }); p.looks(t, "ours", func(v cluster.Postgres) bool { return v.Running && !v.Foreign }).AcceptsClients {
 		t.Error("it came up with an open door")
 	}
 }
@@ -203,13 +203,13 @@ func TestTakeover(t *testing.T) {
 	d := p.startPrimary(t)
 	p.setSSN(t, cluster.SSN{})
 	p.watch(t)
-	p.begin(cluster.OpenDoor{})
-	p.looks(t, "an open door", func(v cluster.Postgres) bool { return v.DoorOpen })
+	p.begin(cluster.AllowClients{})
+	p.looks(t, "an open door", func(v cluster.Postgres) bool { return v.AcceptsClients })
 	pids := pidsOn(p.cfg.DataDir)
 	p.restart(t)
 	p.watch(t)
 	v := p.looks(t, "the Postgres of the life before", func(v cluster.Postgres) bool { return v.Running && v.End > 0 })
-	if v.Foreign || !v.Primary || !v.DoorOpen || v.Incarnation != d.Postgres.Incarnation {
+	if v.Foreign || !v.Primary || !v.AcceptsClients || v.Incarnation != d.Postgres.Incarnation {
 		t.Errorf("taken over as %+v", v)
 	}
 	if now := pidsOn(p.cfg.DataDir); len(now) == 0 || now[0] != pids[0] {
@@ -253,18 +253,18 @@ func TestTakeoverOtherRules(t *testing.T) {
 	p.seen = nil
 	p.mu.Unlock()
 	p.watch(t)
-	if v := p.looks(t, "the Postgres of the life before", func(v cluster.Postgres) bool { return v.Running && v.End > 0 }); !v.DoorOpen {
+	if v := p.looks(t, "the Postgres of the life before", func(v cluster.Postgres) bool { return v.Running && v.End > 0 }); !v.AcceptsClients {
 		t.Error("the door counts as closed")
 	}
 	eventually(t, "the new rule", func() bool { return app() == nil })
 	eventually(t, "the new setting", func() bool { return p.setting(t, "work_mem") == "7MB" })
 	time.Sleep(time.Second) // some looks
 	must(t, c.Ping(t.Context()))
-	p.begin(cluster.CloseDoor{})
+	p.begin(cluster.RejectClients{})
 	eventually(t, "the end of the session", func() bool { return c.Ping(t.Context()) != nil })
 	p.restart(t)
 	p.watch(t)
-	p.looks(t, "a door that stays closed", func(v cluster.Postgres) bool { return v.Running && !v.DoorOpen })
+	p.looks(t, "a door that stays closed", func(v cluster.Postgres) bool { return v.Running && !v.AcceptsClients })
 }
 
 // TestRenew: other rules and settings of the user's come into force without a restart,
@@ -308,8 +308,8 @@ func TestKilled(t *testing.T) {
 	p.watch(t)
 	p.startPrimary(t)
 	p.setSSN(t, cluster.SSN{})
-	p.begin(cluster.OpenDoor{})
-	p.looks(t, "an open door", func(v cluster.Postgres) bool { return v.DoorOpen })
+	p.begin(cluster.AllowClients{})
+	p.looks(t, "an open door", func(v cluster.Postgres) bool { return v.AcceptsClients })
 	must(t, syscall.Kill(postmaster(t, p), syscall.SIGKILL))
 	began := time.Now()
 	p.looks(t, "its end", func(v cluster.Postgres) bool { return !v.Running })

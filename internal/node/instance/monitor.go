@@ -103,7 +103,7 @@ func (mo *monitor) run(ctx context.Context, tell func(cluster.Event)) {
 // stateChanged reports whether anything but positions differs.
 func stateChanged(a, b cluster.Postgres) bool {
 	if a.Exists != b.Exists || a.Incarnation != b.Incarnation || a.Running != b.Running || a.Primary != b.Primary || a.Foreign != b.Foreign ||
-		a.DoorOpen != b.DoorOpen || a.Upstream != b.Upstream || a.Headroom != b.Headroom || a.ReloadRejected != b.ReloadRejected ||
+		a.AcceptsClients != b.AcceptsClients || a.Upstream != b.Upstream || a.Headroom != b.Headroom || a.ReloadRejected != b.ReloadRejected ||
 		a.NeedsClone != b.NeedsClone || a.ShutdownBlocked != b.ShutdownBlocked || a.WaitsCancelled != b.WaitsCancelled ||
 		(a.Replayable < a.End) != (b.Replayable < b.End) {
 		return true

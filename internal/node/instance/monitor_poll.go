@@ -38,7 +38,7 @@ func (mo *monitor) pollWith(ctx context.Context, w *pollSession) cluster.Postgre
 		v = mo.pollRunning(ctx, w, s, v)
 	}
 	v.Made, v.ShutdownBlocked, v.WaitsCancelled = mo.data.currentIncarnation(), mo.postmaster.stopBlockers(), mo.syncRep.cancelledWaits()
-	v.DoorOpen = v.Running && v.Primary && !v.Foreign && mo.access.acceptsWrites(s)
+	v.AcceptsClients = v.Running && v.Primary && !v.Foreign && mo.access.acceptsWrites(s)
 	v.DiskFull = mo.data.status.shortage().full
 	mo.checker.annotate(&v, s)
 	mo.observed.record(v, s)

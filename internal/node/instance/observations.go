@@ -38,7 +38,7 @@ func (ob *observations) recordPromotion(s *server, h []cluster.Branch, fork clus
 	ob.mu.Lock()
 	defer ob.mu.Unlock()
 	v := ob.seen
-	v.Exists, v.Running, v.Primary, v.DoorOpen, v.NeedsClone = true, true, true, false, false
+	v.Exists, v.Running, v.Primary, v.AcceptsClients, v.NeedsClone = true, true, true, false, false
 	v.Upstream, v.Senders, v.Foreign = "", nil, s != nil && !s.managed
 	v.History, v.ControlTimeline = h, h[len(h)-1].Timeline
 	v.End, v.Replayed, v.Replayable = fork, fork, fork

@@ -17,7 +17,7 @@ func (i *Instance) Connect(ctx context.Context) (*pgx.Conn, error) { return i.se
 
 // QuorumLSN returns the end of this primary's WAL that the commit quorum has flushed, or 0
 // without a quorum. The quorum must have confirmed r's epoch.
-func (i *Instance) QuorumLSN(ctx context.Context, c *pgx.Conn, r cluster.Register) (cluster.LSN, error) {
+func (i *Instance) QuorumLSN(ctx context.Context, c *pgx.Conn, r cluster.ClusterState) (cluster.LSN, error) {
 	var local int64
 	var file, ssn string
 	var senders []walsender
@@ -39,7 +39,7 @@ func (i *Instance) QuorumLSN(ctx context.Context, c *pgx.Conn, r cluster.Registe
 }
 
 // quorumLSN satisfies both the SSN and the cluster state, which differ during a change.
-func quorumLSN(clusterName string, r cluster.Register, ssn string, local cluster.LSN, senders []walsender) cluster.LSN {
+func quorumLSN(clusterName string, r cluster.ClusterState, ssn string, local cluster.LSN, senders []walsender) cluster.LSN {
 	if ssn == "" && len(r.S) == 0 {
 		return local
 	}

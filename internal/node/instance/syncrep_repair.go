@@ -83,7 +83,7 @@ func (sr *syncReplication) reapply(s *server, want string, last *ssnChange) {
 				}
 				run.done = cluster.Done{Why: err.Error()}
 				end(nil)
-				close(run.ended) // the next poll or OpenDoor retries
+				close(run.ended) // the next poll or AllowClients retries
 			}
 			return err
 		},

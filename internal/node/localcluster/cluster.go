@@ -17,7 +17,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/dsn"
 )
 
@@ -94,7 +94,7 @@ func Start(ctx context.Context, o Options) (_ *Cluster, err error) {
 }
 
 // Status returns the view of the first agent that knows the cluster state.
-func (c *Cluster) Status(ctx context.Context) (s node.Status, err error) {
+func (c *Cluster) Status(ctx context.Context) (s api.Status, err error) {
 	for _, n := range c.Nodes {
 		if s, err = n.Admin().Status(ctx); err == nil && s.Known {
 			break

@@ -15,6 +15,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 const (
@@ -44,7 +45,7 @@ func (n *Node) runDir() string { return filepath.Join(n.c.run, n.Name) }
 
 // Admin returns a client of the node's agent.
 func (n *Node) Admin() admin.Client {
-	return admin.Client{Socket: node.AdminSocket(n.runDir()), ReadTimeout: 3 * time.Second}
+	return admin.Client{Socket: api.AdminSocket(n.runDir()), ReadTimeout: 3 * time.Second}
 }
 
 // SuperuserDSN connects to the node's Postgres over its Unix socket.

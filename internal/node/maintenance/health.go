@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -23,19 +23,19 @@ const settleWithin = 5 * time.Second
 const pollInterval = 100 * time.Millisecond
 
 // checkHealth returns why no member may be taken down. Standbys must have replayed up to lsn.
-func checkHealth(s node.Status, lsn wal.LSN) error {
+func checkHealth(s api.Status, lsn wal.LSN) error {
 	for _, m := range s.Members {
 		replayed, _ := wal.ParseLSN(m.Replayed)
 		problem := ""
 		switch {
 		case !m.Answers:
 			problem = "is unreachable"
-		case m.Role == node.RolePrimary && !s.Open:
+		case m.Role == api.RolePrimary && !s.Open:
 			problem = "is not accepting writes"
-		case m.Role == node.RolePrimary || m.Role == node.RoleWitness || m.Fenced:
-		case m.State != node.StateStreaming:
+		case m.Role == api.RolePrimary || m.Role == api.RoleWitness || m.Fenced:
+		case m.State != api.StateStreaming:
 			problem = "is " + m.State.Label()
-		case m.Role == node.RoleReader:
+		case m.Role == api.RoleReader:
 		case !m.InS && !m.SameZone || m.Follows != s.Primary || replayed < lsn:
 			problem = "has not caught up"
 		}
@@ -49,26 +49,26 @@ func checkHealth(s node.Status, lsn wal.LSN) error {
 	return nil
 }
 
-func alarms(m node.Member) (text string) {
+func alarms(m api.Member) (text string) {
 	for _, kind := range slices.Sorted(maps.Keys(m.Alarms)) {
 		text += "; " + m.Alarms[kind]
 	}
 	return text
 }
 
-func member(s node.Status, name string) node.Member {
-	if i := slices.IndexFunc(s.Members, func(m node.Member) bool { return m.Node == name }); i >= 0 {
+func member(s api.Status, name string) api.Member {
+	if i := slices.IndexFunc(s.Members, func(m api.Member) bool { return m.Node == name }); i >= 0 {
 		return s.Members[i]
 	}
-	return node.Member{}
+	return api.Member{}
 }
 
-func canSwitchOver(s node.Status) bool {
-	return slices.ContainsFunc(s.Members, func(m node.Member) bool { return m.Promotable })
+func canSwitchOver(s api.Status) bool {
+	return slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Promotable })
 }
 
 // command sends a command for the primary of s. It retries refusals, which change nothing.
-func command(ctx context.Context, agent admin.Client, s node.Status, kind cluster.CommandKind) error {
+func command(ctx context.Context, agent admin.Client, s api.Status, kind cluster.CommandKind) error {
 	var final error
 	err := wait.Retry(ctx, settleWithin, pollInterval, func() error {
 		if now, err := agent.Status(ctx); err != nil || now.Primary != s.Primary {

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -40,7 +40,7 @@ func (r RollingRestart) Run(ctx context.Context) error {
 		r.say("No restart is pending.")
 		return nil
 	}
-	var s node.Status
+	var s api.Status
 	for i, m := range plan {
 		if s, err = r.restart(ctx, m); ctx.Err() != nil {
 			r.say("Interrupted at %s, which comes back by itself. Continue with `holdfast restart --rolling --pending`.", m.Node)
@@ -56,12 +56,12 @@ func (r RollingRestart) Run(ctx context.Context) error {
 func (r RollingRestart) say(format string, a ...any) { fmt.Fprintf(r.Progress, format+"\n", a...) }
 
 // plan checks the members and returns those to restart, in order.
-func (r RollingRestart) plan(ctx context.Context) (plan []node.MemberReply, err error) {
+func (r RollingRestart) plan(ctx context.Context) (plan []api.MemberReply, err error) {
 	s, err := r.awaitHealthy(ctx, min(r.Timeout, 3*settleWithin))
 	if err != nil {
 		return nil, fmt.Errorf("%w. Every member must be healthy or fenced: see `holdfast status`", err)
 	}
-	for _, role := range []node.Role{node.RoleReader, node.RoleStandby, node.RolePrimary} {
+	for _, role := range []api.Role{api.RoleReader, api.RoleStandby, api.RolePrimary} {
 		for _, m := range s.Members {
 			if m.Role != role {
 				continue
@@ -70,7 +70,7 @@ func (r RollingRestart) plan(ctx context.Context) (plan []node.MemberReply, err 
 				r.say("Skipping %s, which is fenced.", m.Node)
 				continue
 			}
-			if _, err := r.Agent.OnMember(ctx, m.Node, node.OpCheckRestart); err != nil {
+			if _, err := r.Agent.OnMember(ctx, m.Node, api.OpCheckRestart); err != nil {
 				return nil, err
 			}
 			report, err := r.report(ctx, m.Node)
@@ -88,8 +88,8 @@ func (r RollingRestart) plan(ctx context.Context) (plan []node.MemberReply, err 
 	return plan, nil
 }
 
-func (r RollingRestart) report(ctx context.Context, name string) (node.MemberReply, error) {
-	report, err := r.Agent.OnMember(ctx, name, node.OpReport)
+func (r RollingRestart) report(ctx context.Context, name string) (api.MemberReply, error) {
+	report, err := r.Agent.OnMember(ctx, name, api.OpReport)
 	if err == nil && report.Started.IsZero() {
 		err = fmt.Errorf("%s is not accepting connections", name)
 	}
@@ -97,7 +97,7 @@ func (r RollingRestart) report(ctx context.Context, name string) (node.MemberRep
 }
 
 // awaitHealthy waits until all standbys stream and have replayed what the primary has now.
-func (r RollingRestart) awaitHealthy(ctx context.Context, within time.Duration) (s node.Status, err error) {
+func (r RollingRestart) awaitHealthy(ctx context.Context, within time.Duration) (s api.Status, err error) {
 	var target wal.LSN
 	err = wait.Retry(ctx, within, pollInterval, func() (err error) {
 		if s, err = r.Agent.Status(ctx); err != nil {
@@ -112,14 +112,14 @@ func (r RollingRestart) awaitHealthy(ctx context.Context, within time.Duration) 
 }
 
 // restart restarts m according to its current role and waits until the cluster is healthy.
-func (r RollingRestart) restart(ctx context.Context, m node.MemberReply) (node.Status, error) {
+func (r RollingRestart) restart(ctx context.Context, m api.MemberReply) (api.Status, error) {
 	s, err := r.Agent.Status(ctx)
 	if err != nil {
 		return s, err
 	}
 	if m.Node != s.Primary {
 		// A standby replays from the primary's last checkpoint; without a new one it is only slower.
-		_, _ = r.Agent.OnMember(ctx, s.Primary, node.OpCheckpoint)
+		_, _ = r.Agent.OnMember(ctx, s.Primary, api.OpCheckpoint)
 	}
 	if s, err = r.awaitHealthy(ctx, r.Timeout); err != nil {
 		return s, err
@@ -127,7 +127,7 @@ func (r RollingRestart) restart(ctx context.Context, m node.MemberReply) (node.S
 	switch reason := inPlaceReason(s, m); {
 	case m.Node != s.Primary:
 		r.say("Restarting %s.", m.Node)
-		_, err = r.Agent.OnMember(ctx, m.Node, node.OpRestartStandby)
+		_, err = r.Agent.OnMember(ctx, m.Node, api.OpRestartStandby)
 	case reason != "":
 		r.say("Restarting primary %s in place, because %s.", m.Node, reason)
 		err = r.restartInPlace(ctx, s)
@@ -148,11 +148,11 @@ func (r RollingRestart) restart(ctx context.Context, m node.MemberReply) (node.S
 }
 
 // restartInPlace restarts the primary, and fails if another node takes over meanwhile.
-func (r RollingRestart) restartInPlace(ctx context.Context, before node.Status) error {
+func (r RollingRestart) restartInPlace(ctx context.Context, before api.Status) error {
 	if err := command(ctx, r.Agent, before, cluster.Restart); err != nil {
 		return err
 	}
-	var now node.Status
+	var now api.Status
 	err := wait.Retry(ctx, r.Timeout, pollInterval, func() (err error) {
 		if now, err = r.Agent.Status(ctx); err == nil && !now.Open {
 			err = fmt.Errorf("%s is not accepting writes%s", now.Primary, alarms(member(now, now.Primary)))
@@ -166,7 +166,7 @@ func (r RollingRestart) restartInPlace(ctx context.Context, before node.Status) 
 }
 
 // inPlaceReason returns why a switchover cannot restart the primary m, or "".
-func inPlaceReason(s node.Status, m node.MemberReply) string {
+func inPlaceReason(s api.Status, m api.MemberReply) string {
 	local := slices.IndexFunc(m.PendingRestart, func(name string) bool { _, ok := m.AlterSystem[name]; return ok })
 	switch {
 	case len(m.Lowering) > 0:
@@ -179,7 +179,7 @@ func inPlaceReason(s node.Status, m node.MemberReply) string {
 	return ""
 }
 
-func (r RollingRestart) awaitRestarted(ctx context.Context, before node.MemberReply) error {
+func (r RollingRestart) awaitRestarted(ctx context.Context, before api.MemberReply) error {
 	err := wait.Retry(ctx, r.Timeout, pollInterval, func() error {
 		now, err := r.report(ctx, before.Node)
 		if err == nil && now.Started.Equal(before.Started) {
@@ -201,10 +201,10 @@ func (r RollingRestart) awaitRestarted(ctx context.Context, before node.MemberRe
 func (r RollingRestart) awaitLowered(ctx context.Context) error {
 	s, err := r.awaitHealthy(ctx, r.Timeout)
 	for _, m := range s.Members {
-		if err != nil || m.Role == node.RoleWitness || m.Fenced {
+		if err != nil || m.Role == api.RoleWitness || m.Fenced {
 			continue
 		}
-		var now node.MemberReply
+		var now api.MemberReply
 		began := time.Now()
 		err = wait.Retry(ctx, r.Timeout+settleWithin, pollInterval, func() (err error) {
 			if now, err = r.report(ctx, m.Node); len(now.Lowering) > 0 && time.Since(began) < settleWithin/2 {
@@ -214,7 +214,7 @@ func (r RollingRestart) awaitLowered(ctx context.Context) error {
 		})
 		switch {
 		case err != nil || len(now.Lowering) == 0:
-		case m.Role == node.RolePrimary:
+		case m.Role == api.RolePrimary:
 			err = fmt.Errorf("%s has not lowered %s", m.Node, strings.Join(now.Lowering, ", "))
 		default:
 			_, err = r.restart(ctx, now)
@@ -224,7 +224,7 @@ func (r RollingRestart) awaitLowered(ctx context.Context) error {
 }
 
 // undo explains the way back after m failed.
-func undo(m node.MemberReply, remaining []node.MemberReply) string {
+func undo(m api.MemberReply, remaining []api.MemberReply) string {
 	var b strings.Builder
 	var names []string
 	for _, other := range remaining {

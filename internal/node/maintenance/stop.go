@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -38,7 +39,7 @@ func StopNode(ctx context.Context, o node.Options, progress io.Writer) error {
 	if unix.Lstat(filepath.Join(o.Config.State, "register"), &raft) == nil && int(raft.Uid) != os.Geteuid() {
 		return fmt.Errorf("the agent runs as user %d: run this command as that user", raft.Uid)
 	}
-	agent := admin.Client{Socket: node.AdminSocket(o.Config.Run)}
+	agent := admin.Client{Socket: api.AdminSocket(o.Config.Run)}
 	switch pidfd, err := openAgent(ctx, agent.Socket); {
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, unix.ECONNREFUSED):
 	case err != nil:

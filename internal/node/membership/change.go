@@ -11,7 +11,7 @@ import (
 // Every error of the functions in this file is a refusal that names the next step.
 
 // Record moves the member list from node.yaml into the cluster state, once.
-func Record(r *cluster.Register, static cluster.Membership) error {
+func Record(r *cluster.ClusterState, static cluster.Membership) error {
 	if r.Membership.Version > 0 {
 		return nil
 	}
@@ -29,7 +29,7 @@ func Record(r *cluster.Register, static cluster.Membership) error {
 
 // Join adds h, or updates its addresses, zone and priority if it is a member already.
 // The core then gives it a Raft voter, clones the primary and makes it synchronous.
-func Join(r *cluster.Register, h cluster.Host) error {
+func Join(r *cluster.ClusterState, h cluster.Host) error {
 	m := &r.Membership
 	if slices.Contains(m.Removed, h.Identity) {
 		return NotMember(h.Name)
@@ -69,7 +69,7 @@ func NotMember(name cluster.NodeID) error {
 }
 
 // CheckLeave refuses a removal that would stop writes. reachable lists the members whose agents answer.
-func CheckLeave(r cluster.Register, name cluster.NodeID, reachable []cluster.NodeID) error {
+func CheckLeave(r cluster.ClusterState, name cluster.NodeID, reachable []cluster.NodeID) error {
 	voters, up, candidates := 0, 0, 0
 	for _, n := range r.Nodes {
 		if n.ID == name || n.Leaving {
@@ -109,7 +109,7 @@ func CheckLeave(r cluster.Register, name cluster.NodeID, reachable []cluster.Nod
 
 // syncGroup returns the primary and the standbys that are synchronous, or would be but for
 // their zone, except for those that are leaving.
-func syncGroup(r cluster.Register, except cluster.NodeID) (names []cluster.NodeID) {
+func syncGroup(r cluster.ClusterState, except cluster.NodeID) (names []cluster.NodeID) {
 	for _, n := range r.Nodes {
 		inS := slices.ContainsFunc(r.S, func(m cluster.Member) bool { return m.Node == n.ID })
 		if n.ID != except && (n.ID == r.Primary.Node || (inS || r.SameZoneSpare(n.ID)) && !n.Leaving) {
@@ -120,7 +120,7 @@ func syncGroup(r cluster.Register, except cluster.NodeID) (names []cluster.NodeI
 }
 
 // LeaveWarning says what protection a removal gives up, if any.
-func LeaveWarning(r cluster.Register, name cluster.NodeID) string {
+func LeaveWarning(r cluster.ClusterState, name cluster.NodeID) string {
 	switch n, ok := r.Node(name); {
 	case !ok || n.Leaving:
 	case len(syncGroup(r, name)) == 1 && len(syncGroup(r, "")) > 1:
@@ -134,8 +134,8 @@ func LeaveWarning(r cluster.Register, name cluster.NodeID) string {
 }
 
 // MarkLeaving starts a removal. The core takes the node out of the synchronous standbys,
-// Register.Nodes and Raft, in that order.
-func MarkLeaving(r *cluster.Register, name cluster.NodeID) {
+// ClusterState.Nodes and Raft, in that order.
+func MarkLeaving(r *cluster.ClusterState, name cluster.NodeID) {
 	for i := range r.Nodes {
 		if r.Nodes[i].ID == name {
 			r.Nodes[i].Leaving = true
@@ -145,7 +145,7 @@ func MarkLeaving(r *cluster.Register, name cluster.NodeID) {
 
 // Revoke ends the removals that the core has finished. It waits until Raft has no former
 // voters: until then their votes may be needed to remove them.
-func Revoke(r *cluster.Register, raftVoters []uint64) {
+func Revoke(r *cluster.ClusterState, raftVoters []uint64) {
 	for _, id := range raftVoters {
 		if !slices.ContainsFunc(r.Nodes, func(n cluster.Node) bool { return n.Voter == id }) {
 			return
@@ -163,7 +163,7 @@ func Revoke(r *cluster.Register, raftVoters []uint64) {
 }
 
 // SetReplication changes the mode and the number of acknowledgements that the primary aims for.
-func SetReplication(r *cluster.Register, mode cluster.Mode, k int) error {
+func SetReplication(r *cluster.ClusterState, mode cluster.Mode, k int) error {
 	standbys := -1
 	for _, n := range r.Nodes {
 		if !n.Witness && !n.Reader && !n.Leaving {
@@ -185,7 +185,7 @@ func SetReplication(r *cluster.Register, mode cluster.Mode, k int) error {
 
 // StopPrimary is the first step of `cluster stop`. If the standbys went first, the primary
 // would degrade to asynchronous. Standbys that are fenced already stay so after a start.
-func StopPrimary(r *cluster.Register) {
+func StopPrimary(r *cluster.ClusterState) {
 	if primary, _ := r.Node(r.Primary.Node); primary.Fenced {
 		return
 	}
@@ -197,14 +197,14 @@ func StopPrimary(r *cluster.Register) {
 }
 
 // StopStandbys is the second step of `cluster stop`.
-func StopStandbys(r *cluster.Register) {
+func StopStandbys(r *cluster.ClusterState) {
 	for i, n := range r.Nodes {
 		r.Nodes[i].Fenced = !n.Witness
 	}
 }
 
 // StartStandbys is the first step of `cluster start`.
-func StartStandbys(r *cluster.Register) {
+func StartStandbys(r *cluster.ClusterState) {
 	if primary, _ := r.Node(r.Primary.Node); !primary.Fenced {
 		return
 	}
@@ -214,7 +214,7 @@ func StartStandbys(r *cluster.Register) {
 }
 
 // StartPrimary is the second step of `cluster start`.
-func StartPrimary(r *cluster.Register) {
+func StartPrimary(r *cluster.ClusterState) {
 	for i, n := range r.Nodes {
 		r.Nodes[i].Fenced, r.Nodes[i].KeepFenced = n.Fenced && n.ID != r.Primary.Node, false
 	}

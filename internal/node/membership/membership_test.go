@@ -25,8 +25,8 @@ func host(name cluster.NodeID, id string) cluster.Host {
 }
 
 // state returns a cluster with one member per letter. a is the primary and w a witness.
-func state(members, synchronous string, mode cluster.Mode, k int) cluster.Register {
-	r := cluster.Register{Epoch: 1, Named: 1, Primary: cluster.Member{Node: "a", Incarnation: 1}, Mode: mode, K: k, WantK: k}
+func state(members, synchronous string, mode cluster.Mode, k int) cluster.ClusterState {
+	r := cluster.ClusterState{Epoch: 1, Named: 1, Primary: cluster.Member{Node: "a", Incarnation: 1}, Mode: mode, K: k, WantK: k}
 	r.Membership.Version = 1
 	for i, id := range names(members) {
 		r.Nodes = append(r.Nodes, cluster.Node{ID: id, Voter: uint64(i + 1), Witness: id == "w"})
@@ -49,7 +49,7 @@ func expect(t *testing.T, what string, err error, refusal string) {
 func TestCheckLeave(t *testing.T) {
 	const preferred, required = cluster.Preferred, cluster.Required
 	for what, c := range map[string]struct {
-		r                         cluster.Register
+		r                         cluster.ClusterState
 		leave, reachable, refusal string
 	}{
 		"standby":             {state("abc", "bc", required, 1), "c", "abc", ""},
@@ -108,7 +108,7 @@ func TestStopAndStartKeepAFence(t *testing.T) {
 	r.Nodes[2].Fenced = true
 	before := slices.Clone(r.Nodes)
 	for i, step := range []struct {
-		do     func(*cluster.Register)
+		do     func(*cluster.ClusterState)
 		fenced cluster.NodeID
 	}{
 		{StopPrimary, "ac"}, {StopStandbys, "abc"}, {StopPrimary, "abc"}, {StopStandbys, "abc"},

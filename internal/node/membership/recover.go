@@ -31,7 +31,7 @@ func CheckSurvivor(pg cluster.Postgres) error {
 }
 
 // Exposure says which acknowledged commits the survivor may lack. last may be outdated.
-func Exposure(last cluster.Register, survivor cluster.Member) string {
+func Exposure(last cluster.ClusterState, survivor cluster.Member) string {
 	const unless = ", unless the others went on without it"
 	switch {
 	case last.Primary == survivor:
@@ -54,7 +54,7 @@ type Survivor struct {
 
 // Recovered returns the state of a cluster whose only member is s, elected on a new
 // timeline as in a forced failover. Settings carry over from last.
-func Recovered(last cluster.Register, s Survivor, now time.Time) cluster.Register {
+func Recovered(last cluster.ClusterState, s Survivor, now time.Time) cluster.ClusterState {
 	r, pg := last, s.Postgres
 	r.Epoch = max(last.Epoch, s.Promise) + skippedEpochs
 	r.Named, r.Primary = r.Epoch, cluster.Member{Node: s.Host.Name, Incarnation: pg.Incarnation}

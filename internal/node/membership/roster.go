@@ -3,7 +3,6 @@
 package membership
 
 import (
-	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -108,9 +107,4 @@ func (r *Roster) save(m cluster.Membership) error {
 func HostOf(m config.Member, id string) cluster.Host {
 	return cluster.Host{Identity: cluster.Identity{Name: cluster.NodeID(m.Name), ID: id}, Address: m.Address, Postgres: m.Postgres,
 		Zone: m.Zone, Witness: m.Witness, Reader: m.Reader, Priority: m.Priority}
-}
-
-// IdentityOf returns the member that an agent certificate names.
-func IdentityOf(cert *x509.Certificate) cluster.Identity {
-	return cluster.Identity{Name: cluster.NodeID(cert.Subject.CommonName), ID: cert.Subject.SerialNumber}
 }

@@ -11,7 +11,7 @@ import (
 const fixCrossZone = "run `holdfast cluster set --cross-zone=false`"
 
 // SetCrossZone turns cross-zone commits on, with the zones in members, or off.
-func SetCrossZone(r *cluster.Register, on bool, members cluster.Membership) error {
+func SetCrossZone(r *cluster.ClusterState, on bool, members cluster.Membership) error {
 	if r.Membership.Version > 0 {
 		members = r.Membership
 	}
@@ -27,7 +27,7 @@ func SetCrossZone(r *cluster.Register, on bool, members cluster.Membership) erro
 }
 
 // recordZone copies a member's zone to where the core reads it.
-func recordZone(r *cluster.Register, h cluster.Host) error {
+func recordZone(r *cluster.ClusterState, h cluster.Host) error {
 	if !r.CrossZone {
 		h.Zone = ""
 	} else if h.Zone == "" && !h.Witness && !h.Reader {
@@ -42,8 +42,8 @@ func recordZone(r *cluster.Register, h cluster.Host) error {
 }
 
 // CheckZoneRequirement refuses a change that starts to require another zone while none is synchronous.
-func CheckZoneRequirement(before, after cluster.Register) error {
-	required := func(r cluster.Register) bool { return r.Mode == cluster.Required && r.CrossZone }
+func CheckZoneRequirement(before, after cluster.ClusterState) error {
+	required := func(r cluster.ClusterState) bool { return r.Mode == cluster.Required && r.CrossZone }
 	if required(after) && !required(before) && after.SpansZones() && !after.CommitsLeaveZone() {
 		return errors.New("cross-zone commits in mode required need a synchronous standby outside the primary's zone: start one and wait for it to catch up")
 	}
@@ -51,7 +51,7 @@ func CheckZoneRequirement(before, after cluster.Register) error {
 }
 
 // leavesOneZone reports whether the removal of name would end cross-zone commits.
-func leavesOneZone(r cluster.Register, name cluster.NodeID) bool {
+func leavesOneZone(r cluster.ClusterState, name cluster.NodeID) bool {
 	var zones []string
 	for _, n := range r.Nodes {
 		if n.ID != name && !n.Witness && !n.Reader && !n.Leaving {

@@ -11,7 +11,7 @@ func TestCrossZoneMembership(t *testing.T) {
 		return cluster.Host{Identity: cluster.Identity{Name: name}, Address: string(name), Zone: zone}
 	}
 	members := cluster.Membership{Hosts: []cluster.Host{in("a", "x"), in("b", "x"), in("c", "")}}
-	r := cluster.Register{Primary: cluster.Member{Node: "a"}, S: []cluster.Member{{Node: "c"}}, K: 1, WantK: 1, Mode: cluster.Required,
+	r := cluster.ClusterState{Primary: cluster.Member{Node: "a"}, S: []cluster.Member{{Node: "c"}}, K: 1, WantK: 1, Mode: cluster.Required,
 		Nodes: []cluster.Node{{ID: "a", Voter: 1}, {ID: "b", Voter: 2}, {ID: "c", Voter: 3}}}
 	if SetCrossZone(&r, true, members) == nil {
 		t.Error("turned on although c has no zone")

@@ -16,23 +16,23 @@ import (
 // power together with the primary, and the next connection can reach another one.
 const apiSilence = 500 * time.Millisecond
 
-// api holds the resources of the pod's namespace that the chart's Role grants.
-type api struct{ pods, services, claims, slices dynamic.ResourceInterface }
+// kubeAPI holds the resources of the pod's namespace that the chart's Role grants.
+type kubeAPI struct{ pods, services, claims, slices dynamic.ResourceInterface }
 
-func connect(namespace string) (api, error) {
+func connect(namespace string) (kubeAPI, error) {
 	base, err := kube.Connect(kube.Options{})
 	if err != nil {
-		return api{}, err
+		return kubeAPI{}, err
 	}
 	dialer := net.Dialer{Timeout: apiSilence, KeepAlive: 2 * time.Second,
 		Control: func(_, _ string, c syscall.RawConn) error { return sockopt.SetUserTimeout(c, apiSilence) }}
 	base.Config.Dial = dialer.DialContext
 	client, err := dynamic.NewForConfig(base.Config)
 	if err != nil {
-		return api{}, err
+		return kubeAPI{}, err
 	}
 	resource := func(group, name string) dynamic.ResourceInterface {
 		return client.Resource(schema.GroupVersionResource{Group: group, Version: "v1", Resource: name}).Namespace(namespace)
 	}
-	return api{resource("", "pods"), resource("", "services"), resource("", "persistentvolumeclaims"), resource("discovery.k8s.io", "endpointslices")}, nil
+	return kubeAPI{resource("", "pods"), resource("", "services"), resource("", "persistentvolumeclaims"), resource("discovery.k8s.io", "endpointslices")}, nil
 }

@@ -44,7 +44,7 @@ func (r *register) Update(_ context.Context, o *unstructured.Unstructured, _ met
 
 func TestDeposedPrimaryCannotPublish(t *testing.T) {
 	p := &platform{Options: Options{Log: slog.New(slog.DiscardHandler)},
-		api:   api{slices: &register{}, services: &register{object: &unstructured.Unstructured{}}},
+		api:   kubeAPI{slices: &register{}, services: &register{object: &unstructured.Unstructured{}}},
 		peers: &peers{byName: map[string]peer{"old": {IP: "192.0.2.1"}, "new": {IP: "192.0.2.2"}}}}
 	publish := func(pod string, term node.Term, confirm func() error) error {
 		return p.publish(t.Context(), "db-rw", p.routeTo(term, pod), func(context.Context, node.Term) error { return confirm() })

@@ -30,7 +30,7 @@ const (
 type platform struct {
 	Options
 	config *config.Node
-	api    api
+	api    kubeAPI
 	peers  *peers
 
 	routed   atomic.Bool // the -rw Service was pointed at this pod in its current term

@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/maintenance"
 	"github.com/holdfast-db/holdfast/internal/node/membership"
 )
@@ -64,7 +65,7 @@ func Run(ctx context.Context, o Options) error {
 	work.Go(func() { followLog(running, filepath.Join(c.State, "postgres.log"), o.Output) })
 	defer context.AfterFunc(ctx, func() {
 		o.Log.Info("stopping the pod")
-		maintenance.StepDown(running, admin.Client{Socket: node.AdminSocket(c.Run)}, o.Output)
+		maintenance.StepDown(running, admin.Client{Socket: api.AdminSocket(c.Run)}, o.Output)
 		stop()
 	})()
 	for {

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 // StartJoin runs `cluster join` for a node from AddNode and starts its agent. spec is as in
@@ -22,10 +22,10 @@ func (c *Cluster) StartJoin(spec string, flags ...string) *Node {
 }
 
 // AwaitMembers waits until the cluster is healthy and has exactly these members.
-func (c *Cluster) AwaitMembers(names ...string) node.Status {
+func (c *Cluster) AwaitMembers(names ...string) api.Status {
 	c.t.Helper()
-	c.Await("the members "+strings.Join(names, ", "), func(s node.Status) bool {
-		return len(s.Members) == len(names) && !slices.ContainsFunc(s.Members, func(m node.Member) bool { return !slices.Contains(names, m.Node) })
+	c.Await("the members "+strings.Join(names, ", "), func(s api.Status) bool {
+		return len(s.Members) == len(names) && !slices.ContainsFunc(s.Members, func(m api.Member) bool { return !slices.Contains(names, m.Node) })
 	})
 	return c.AwaitHealthy()
 }

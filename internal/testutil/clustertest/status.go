@@ -11,7 +11,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 // Get requests a path from the node's HTTP endpoint.
@@ -31,7 +31,7 @@ func (n *Node) Get(path string) (code int, body string, err error) {
 }
 
 // Status returns the cluster's status as this node sees it.
-func (n *Node) Status() (s node.Status, err error) {
+func (n *Node) Status() (s api.Status, err error) {
 	_, body, err := n.Get("/status")
 	if err == nil {
 		err = json.Unmarshal([]byte(body), &s)
@@ -41,7 +41,7 @@ func (n *Node) Status() (s node.Status, err error) {
 
 // Await waits until the first running node that knows the cluster state reports a
 // status that satisfies ok.
-func (c *Cluster) Await(what string, ok func(node.Status) bool) (s node.Status) {
+func (c *Cluster) Await(what string, ok func(api.Status) bool) (s api.Status) {
 	c.t.Helper()
 	c.Eventually(what, func() error {
 		err := errors.New("no agent runs")
@@ -64,9 +64,9 @@ func (c *Cluster) Await(what string, ok func(node.Status) bool) (s node.Status) 
 
 // AwaitHealthy waits until the primary accepts writes, every member answers and votes,
 // and every standby streams, synchronously unless its zone keeps it from that.
-func (c *Cluster) AwaitHealthy() node.Status {
+func (c *Cluster) AwaitHealthy() api.Status {
 	c.t.Helper()
-	return c.Await("a healthy cluster", func(s node.Status) bool {
+	return c.Await("a healthy cluster", func(s api.Status) bool {
 		for _, m := range s.Members {
 			if !m.Answers || !m.Voter || m.Role == "standby" && (!m.InS && !m.SameZone || m.Follows != s.Primary || m.Timeline != s.Timeline) {
 				return false
@@ -79,13 +79,13 @@ func (c *Cluster) AwaitHealthy() node.Status {
 // Primary waits until a running node accepts writes and returns it.
 func (c *Cluster) Primary() *Node {
 	c.t.Helper()
-	return c.Node(c.Await("a primary", func(s node.Status) bool { return s.Open && c.Node(s.Primary).Running() }).Primary)
+	return c.Node(c.Await("a primary", func(s api.Status) bool { return s.Open && c.Node(s.Primary).Running() }).Primary)
 }
 
 // Standbys returns the members that are neither primary, read replica nor witness.
 func (c *Cluster) Standbys() (standbys []*Node) {
 	c.t.Helper()
-	for _, m := range c.Await("a primary", func(s node.Status) bool { return s.Open }).Members {
+	for _, m := range c.Await("a primary", func(s api.Status) bool { return s.Open }).Members {
 		if m.Role == "standby" {
 			standbys = append(standbys, c.Node(m.Node))
 		}

@@ -8,16 +8,53 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/membership"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
+
+// bootstrapper brings a node to the point where the core can run: it bootstraps, joins or recovers the cluster.
+type bootstrapper struct {
+	*process
+	obs     *observations
+	store   *stateStore
+	client  *transport.Client
+	members *memberSync
+	inst    *instance.Instance
+	archive *archiveLink
+	status  *reporter
+
+	promises       *promises
+	founderFormats map[string]int // what the other members announced
+
+	mu     sync.Mutex
+	held   cluster.Disk // as found at startup
+	looked bool
+}
+
+func (a *bootstrapper) close() {
+	if a != nil && a.promises != nil {
+		_ = a.promises.close() // every write was flushed
+	}
+}
+
+func (a *bootstrapper) isBootstrapping() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.held.Voter != 0 && !a.held.HasVoter && !a.obs.now().Known
+}
 
 // begin finds out what this host holds, founds the cluster with the others if
 // there is none, and refuses what must not go on.
-func (a *agent) begin(ctx context.Context, ca []byte) (cluster.Disk, error) {
+func (a *bootstrapper) run(ctx context.Context) (cluster.Disk, error) {
+	ca := a.ca
 	var d cluster.Disk
 	var found bool
 	var err error
@@ -49,7 +86,7 @@ func (a *agent) begin(ctx context.Context, ca []byte) (cluster.Disk, error) {
 	a.mu.Lock()
 	a.held, a.looked = d, true
 	a.mu.Unlock()
-	defer a.begins("")
+	defer a.obs.setStartup("")
 	if a.memberID != "" {
 		return d, a.join(ctx, d)
 	}
@@ -77,22 +114,15 @@ func (a *agent) begin(ctx context.Context, ca []byte) (cluster.Disk, error) {
 }
 
 // first says whether this node makes the cluster's first data directory.
-func (a *agent) first() bool {
+func (a *bootstrapper) first() bool {
 	return firstOf(a.c) == a.c.Node && a.memberID == "" && a.roster.Current().Version == 0
 }
 
-// begins notes for status what this node does before there is a register to read.
-func (a *agent) begins(what string) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.beginning = what
-}
-
-func (a *agent) mayCreate() bool { return a.first() }
+func (a *bootstrapper) mayCreate() bool { return a.first() }
 
 // refuseForeignData keeps a data directory that is not this cluster's from being
 // taken for one: it would be thrown away, or worse, followed.
-func (a *agent) refuseForeignData() error {
+func (a *bootstrapper) refuseForeignData() error {
 	entries, err := os.ReadDir(a.c.Postgres.Data)
 	if errors.Is(err, os.ErrNotExist) || err == nil && len(entries) == 0 {
 		return nil
@@ -104,14 +134,14 @@ func (a *agent) refuseForeignData() error {
 }
 
 // founding is what this node says to others who want to found the cluster.
-func (a *agent) founding() (founding, error) {
+func (a *bootstrapper) serveFounding(context.Context, cluster.Identity, struct{}) (founding, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if !a.looked {
 		return founding{}, errors.New("local state has not been inspected yet")
 	}
-	f := founding{Node: a.c.Node, Voter: a.held.Voter, Last: a.held.VoterIndex, Version: a.view.Register.Version, Format: registerFormat}
-	if n := a.reg.now(); n != nil {
+	f := founding{Node: a.c.Node, Voter: a.held.Voter, Last: a.held.VoterIndex, Version: a.obs.now().ClusterState.Version, Format: stateFormat}
+	if n := a.store.now(); n != nil {
 		s := n.Status()
 		f.Version = max(f.Version, s.Value.Version)
 		if f.Last > 1 {
@@ -127,13 +157,13 @@ const blockedBootstrapRetry = 3 * time.Second
 // found makes this node one of the voters of a new cluster, if every other member
 // answers and none knows a register that was written. A host that comes back
 // empty finds one, and joins under a new id instead: founded is false then.
-func (a *agent) found(ctx context.Context, ca []byte) (founded bool, err error) {
+func (a *bootstrapper) found(ctx context.Context, ca []byte) (founded bool, err error) {
 	told := ""
 	a.founderFormats = map[string]int{}
 	for a.awaitContact(ctx); ; {
-		a.exchangeWithSilent(ctx)
-		for _, theirs := range a.askContacts(ctx) {
-			a.learnRoster(theirs)
+		a.members.exchangeWithSilent(ctx)
+		for _, theirs := range a.members.askContacts(ctx) {
+			a.members.learnRoster(theirs)
 		}
 		missing, live := a.others(ctx)
 		if ctx.Err() != nil {
@@ -151,12 +181,12 @@ func (a *agent) found(ctx context.Context, ca []byte) (founded bool, err error) 
 			if pause = blockedBootstrapRetry; err.Error() != told {
 				told = err.Error()
 				a.log.Error("not creating a new cluster", "err", err)
-				a.begins("not creating a new cluster: " + told)
+				a.obs.setStartup("not creating a new cluster: " + told)
 			}
 		} else if s := strings.Join(missing, ", "); s != told {
 			a.log.Info("waiting for the other members to bootstrap or join the cluster", "missing", s)
 			a.o.Notify("STATUS=waiting for " + s + " to bootstrap the cluster")
-			a.begins("waiting for these members to bootstrap or rejoin the cluster: " + s)
+			a.obs.setStartup("waiting for these members to bootstrap or rejoin the cluster: " + s)
 			told = s
 		}
 		select {
@@ -170,31 +200,32 @@ func (a *agent) found(ctx context.Context, ca []byte) (founded bool, err error) 
 		all = append(all, quorum.Voter{ID: founderID(ca, m.Name), Address: m.Address})
 	}
 	id := founderID(ca, a.c.Node)
-	n, err := a.reg.open(id, true, all)
+	n, err := a.store.open(id, true, all)
 	if err != nil {
 		return false, err
 	}
 	a.mu.Lock()
-	a.held.Voter, a.beginning = id, ""
+	a.held.Voter = id
 	a.mu.Unlock()
-	a.reg.take(n, id)
+	a.obs.setStartup("")
+	a.store.take(n, id)
 	a.log.Info("bootstrapped Raft", "voter", id)
 	return true, nil
 }
 
 // others asks every other member what it knows; live says that there is a cluster.
-func (a *agent) others(ctx context.Context) (missing []string, live bool) {
+func (a *bootstrapper) others(ctx context.Context) (missing []string, live bool) {
 	for _, m := range a.c.Members {
 		if m.Name == a.c.Node {
 			continue
 		}
 		each, cancel := context.WithTimeout(ctx, time.Second)
 		var f founding
-		err := a.ask.post(each, cluster.NodeID(m.Name), pathFounding, struct{}{}, &f)
+		err := a.client.Post(each, cluster.NodeID(m.Name), pathFounding, struct{}{}, &f)
 		cancel()
 		switch {
 		case err != nil:
-			missing = append(missing, m.Name+" ("+shortError(err)+")")
+			missing = append(missing, m.Name+" ("+api.ShortError(err)+")")
 		case f.Version > 0:
 			return nil, true
 		case f.Last > 1: // a former life of it voted: whether a cluster lives shows once it has a leader
@@ -208,10 +239,10 @@ func (a *agent) others(ctx context.Context) (missing []string, live bool) {
 
 // firstWrite makes the first data directory and writes the register for the
 // first time, unless that has been done.
-func (a *agent) firstWrite(ctx context.Context, ca []byte) (cluster.Incarnation, error) {
+func (a *bootstrapper) firstWrite(ctx context.Context, ca []byte) (cluster.Incarnation, error) {
 	for {
-		each, cancel := context.WithTimeout(ctx, a.reg.within)
-		v, err := a.reg.value(each)
+		each, cancel := context.WithTimeout(ctx, a.store.within)
+		v, err := a.store.value(each)
 		cancel()
 		if err == nil && v.Version > 0 {
 			return a.inst.Incarnation(), nil
@@ -235,13 +266,13 @@ func (a *agent) firstWrite(ctx context.Context, ca []byte) (cluster.Incarnation,
 }
 
 // makeFirst initialises the data directory, or takes one over that is there.
-func (a *agent) makeFirst(ctx context.Context) (cluster.Incarnation, error) {
+func (a *bootstrapper) makeFirst(ctx context.Context) (cluster.Incarnation, error) {
 	if inc := a.inst.Incarnation(); inc != 0 {
 		return inc, nil
 	}
-	a.begins(a.c.Node + " is initializing the first data directory; the other nodes will clone it")
-	defer a.begins("")
-	if err := a.restoreFirst(ctx); err != nil {
+	a.obs.setStartup(a.c.Node + " is initializing the first data directory; the other nodes will clone it")
+	defer a.obs.setStartup("")
+	if err := a.archive.restoreFirst(ctx); err != nil {
 		return 0, err
 	}
 	if _, err := os.Stat(filepath.Join(a.c.Postgres.Data, "PG_VERSION")); err == nil {
@@ -252,7 +283,7 @@ func (a *agent) makeFirst(ctx context.Context) (cluster.Incarnation, error) {
 	return a.inst.Create(ctx)
 }
 
-func (a *agent) writeFirst(ctx context.Context, ca []byte, inc cluster.Incarnation) error {
+func (a *bootstrapper) writeFirst(ctx context.Context, ca []byte, inc cluster.Incarnation) error {
 	system, history, err := a.inst.Identity(ctx)
 	if err != nil {
 		return err
@@ -262,7 +293,7 @@ func (a *agent) writeFirst(ctx context.Context, ca []byte, inc cluster.Incarnati
 	for i := range chain {
 		chain[i].Epoch = 1
 	}
-	r := cluster.Register{Epoch: 1, Named: 1, Primary: cluster.Member{Node: a.self, Incarnation: inc}, Timeline: last, LastTimeline: last,
+	r := cluster.ClusterState{Epoch: 1, Named: 1, Primary: cluster.Member{Node: a.self, Incarnation: inc}, Timeline: last, LastTimeline: last,
 		K: 0, WantK: a.c.K, Chain: chain, CommonFormat: a.bootstrapFormat(ctx)}
 	if a.c.Mode == config.ModeRequired {
 		r.Mode = cluster.Required
@@ -277,9 +308,9 @@ func (a *agent) writeFirst(ctx context.Context, ca []byte, inc cluster.Incarnati
 	if err != nil {
 		return err
 	}
-	each, cancel := context.WithTimeout(ctx, a.reg.within)
+	each, cancel := context.WithTimeout(ctx, a.store.within)
 	defer cancel()
-	res := a.reg.put(each, quorum.Proposal{NextEpoch: 1, Data: data})
+	res := a.store.put(each, quorum.Proposal{NextEpoch: 1, Data: data})
 	if res.Outcome != quorum.Applied {
 		return errors.Join(fmt.Errorf("write the initial cluster state: outcome %s", res.Outcome), res.Err)
 	}
@@ -288,7 +319,7 @@ func (a *agent) writeFirst(ctx context.Context, ca []byte, inc cluster.Incarnati
 
 // firstLater is firstWrite for a node that founded the cluster in a former life
 // and died before it wrote the register. A directory that it makes counts in the next life.
-func (a *agent) firstLater(ctx context.Context, had cluster.Incarnation) {
+func (a *bootstrapper) firstLater(ctx context.Context, had cluster.Incarnation) {
 	if _, err := a.firstWrite(ctx, a.ca); err != nil {
 		if ctx.Err() == nil {
 			a.cancel(err)
@@ -302,7 +333,7 @@ func (a *agent) firstLater(ctx context.Context, had cluster.Incarnation) {
 
 // checkSystem refuses a data directory whose system identifier is not the
 // cluster's, as the register has it.
-func (a *agent) checkSystem(system string) {
+func (a *bootstrapper) checkSystem(system string) {
 	if a.inst == nil || a.inst.Incarnation() == 0 {
 		return
 	}
@@ -314,8 +345,30 @@ func (a *agent) checkSystem(system string) {
 		ErrRefused, a.c.Postgres.Data, have, system))
 }
 
-// otherCluster ends an agent whose configuration has another name for the cluster than
-// the register: it would be elected, and could not lead.
-func (a *agent) otherCluster(name string) {
-	a.cancel(fmt.Errorf("%w: this cluster is named %q, but the configuration says %q: correct `cluster:` in node.yaml", ErrRefused, name, a.c.Cluster))
+// bootstrapZones applies cross_zone to the first cluster state.
+func (a *bootstrapper) bootstrapZones(r *cluster.ClusterState) error {
+	if a.c.CrossZone && r.CommonFormat < 1 {
+		a.log.Warn("cross-zone commits are off because a member runs an older version; upgrade it and run `holdfast cluster set --cross-zone`")
+		return nil
+	}
+	return membership.SetCrossZone(r, a.c.CrossZone, a.roster.Current())
+}
+
+// bootstrapFormat returns the format that all initial members support.
+func (a *bootstrapper) bootstrapFormat(ctx context.Context) int {
+	format := stateFormat
+	for _, m := range a.c.Members {
+		f, known := a.founderFormats[m.Name]
+		if !known && m.Name != a.c.Node {
+			each, cancel := context.WithTimeout(ctx, 2*time.Second)
+			var answer founding
+			_ = a.client.Post(each, cluster.NodeID(m.Name), pathFounding, struct{}{}, &answer) // no answer counts as format 0
+			cancel()
+			f, known = answer.Format, true
+		}
+		if known {
+			format = min(format, f)
+		}
+	}
+	return format
 }

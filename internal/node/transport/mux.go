@@ -1,4 +1,5 @@
-package node
+// Package transport connects agents: Raft, messages and requests share one port and use mutual TLS.
+package transport
 
 import (
 	"context"
@@ -15,20 +16,20 @@ import (
 // Three kinds of connection come in at an agent's one address. The first byte,
 // before TLS, tells; nobody gets anything without a certificate of the cluster.
 const (
-	forRegister = 'r'
-	forMessages = 'm'
-	forRequests = 'h'
+	Raft     = 'r'
+	Messages = 'm'
+	Requests = 'h'
 )
 
 const (
-	firstByteWithin = 2 * time.Second
-	dialWithin      = time.Second
+	FirstByteTimeout = 2 * time.Second
+	DialTimeout      = time.Second
 	// deadPeer is when the kernel gives up a connection whose peer acknowledges nothing.
 	deadPeer = time.Second
 )
 
-// mux parts the connections that come in.
-type mux struct {
+// Mux sorts incoming connections by their first byte.
+type Mux struct {
 	net.Listener
 	kinds map[byte]*feed
 	once  sync.Once
@@ -39,21 +40,21 @@ type mux struct {
 
 // feed is a net.Listener of the connections of one kind.
 type feed struct {
-	m *mux
+	m *Mux
 	c chan net.Conn
 }
 
-func newMux(l net.Listener) *mux {
-	m := &mux{Listener: l, kinds: map[byte]*feed{}}
+func NewMux(l net.Listener) *Mux {
+	m := &Mux{Listener: l, kinds: map[byte]*feed{}}
 	m.ctx, m.end = context.WithCancel(context.Background())
-	for _, k := range []byte{forRegister, forMessages, forRequests} {
+	for _, k := range []byte{Raft, Messages, Requests} {
 		m.kinds[k] = &feed{m, make(chan net.Conn)}
 	}
 	m.work.Go(m.accept)
 	return m
 }
 
-func (m *mux) accept() {
+func (m *Mux) accept() {
 	for {
 		c, err := m.Accept()
 		if err != nil {
@@ -71,10 +72,10 @@ func (m *mux) accept() {
 	}
 }
 
-func (m *mux) part(c net.Conn) {
+func (m *Mux) part(c net.Conn) {
 	stop := context.AfterFunc(m.ctx, func() { _ = c.Close() })
 	defer stop()
-	_ = c.SetReadDeadline(time.Now().Add(firstByteWithin))
+	_ = c.SetReadDeadline(time.Now().Add(FirstByteTimeout))
 	var b [1]byte
 	if _, err := c.Read(b[:]); err != nil {
 		_ = c.Close()
@@ -90,13 +91,13 @@ func (m *mux) part(c net.Conn) {
 	case f.c <- c:
 	case <-m.ctx.Done():
 		_ = c.Close()
-	case <-time.After(firstByteWithin): // nobody takes it: this part is not up
+	case <-time.After(FirstByteTimeout): // nobody takes it: this part is not up
 		_ = c.Close()
 	}
 }
 
 // Close ends all of it.
-func (m *mux) Close() error {
+func (m *Mux) Close() error {
 	var err error
 	m.once.Do(func() {
 		m.end()
@@ -124,9 +125,9 @@ func (f *feed) Addr() net.Addr { return f.m.Addr() }
 // while nobody resolves them.
 var lastAt sync.Map
 
-// dial connects to an agent for one kind of talk, not yet encrypted.
-func dial(ctx context.Context, address string, kind byte) (net.Conn, error) {
-	d := net.Dialer{Timeout: dialWithin, KeepAlive: 5 * time.Second, Control: quickDeath}
+// Dial opens a connection of one kind to an agent. The caller starts TLS.
+func Dial(ctx context.Context, address string, kind byte) (net.Conn, error) {
+	d := net.Dialer{Timeout: DialTimeout, KeepAlive: 5 * time.Second, Control: quickDeath}
 	c, err := d.DialContext(ctx, "tcp", address)
 	if _, unknown := errors.AsType[*net.DNSError](err); unknown {
 		if last, ok := lastAt.Load(address); ok {
@@ -137,7 +138,7 @@ func dial(ctx context.Context, address string, kind byte) (net.Conn, error) {
 		return nil, err
 	}
 	lastAt.Store(address, c.RemoteAddr().String())
-	_ = c.SetWriteDeadline(time.Now().Add(dialWithin))
+	_ = c.SetWriteDeadline(time.Now().Add(DialTimeout))
 	if _, err := c.Write([]byte{kind}); err != nil {
 		_ = c.Close()
 		return nil, err
@@ -145,11 +146,11 @@ func dial(ctx context.Context, address string, kind byte) (net.Conn, error) {
 	return c, c.SetWriteDeadline(time.Time{})
 }
 
-// dialTLS is dial and the handshake.
+// dialTLS is Dial and the handshake.
 func dialTLS(ctx context.Context, address string, kind byte, conf *tls.Config) (*tls.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*dialWithin)
+	ctx, cancel := context.WithTimeout(ctx, 2*DialTimeout)
 	defer cancel()
-	c, err := dial(ctx, address, kind)
+	c, err := Dial(ctx, address, kind)
 	if err != nil {
 		return nil, err
 	}
@@ -169,16 +170,16 @@ func quickDeath(_, _ string, c syscall.RawConn) error {
 	return errors.Join(err, serr)
 }
 
-// nodeOf is whom a certificate of the cluster names.
-func nodeOf(s tls.ConnectionState) string {
+// NodeOf is whom a certificate of the cluster names.
+func NodeOf(s tls.ConnectionState) string {
 	if len(s.PeerCertificates) == 0 {
 		return ""
 	}
 	return s.PeerCertificates[0].Subject.CommonName
 }
 
-// lend returns a listener of one kind that can be closed, and lent again.
-func (m *mux) lend(kind byte) net.Listener {
+// Listen returns a listener of one kind that can be closed, and opened again.
+func (m *Mux) Listen(kind byte) net.Listener {
 	l := &lent{feed: m.kinds[kind]}
 	l.ctx, l.end = context.WithCancel(m.ctx)
 	return l
@@ -200,3 +201,5 @@ func (l *lent) Accept() (net.Conn, error) {
 }
 
 func (l *lent) Close() error { l.end(); return nil }
+
+func unresolved(address string) string { return address }

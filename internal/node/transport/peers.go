@@ -1,4 +1,4 @@
-package node
+package transport
 
 import (
 	"bufio"
@@ -14,28 +14,28 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
 
-// peers carries messages between agents. A message may be lost, and is, rather
+// Peers carries messages between agents. A message may be lost, and is, rather
 // than wait for a connection: what matters is said again.
-type peers struct {
-	self  cluster.NodeID
-	conf  *tls.Config
-	log   *slog.Logger
-	tell  func(cluster.Event)
-	me    introduction
-	twice func(by cluster.NodeID) // a peer hears another agent of our name
-	ctx   context.Context
-	end   context.CancelFunc
-	work  sync.WaitGroup
+type Peers struct {
+	self        cluster.NodeID
+	conf        *tls.Config
+	log         *slog.Logger
+	tell        func(cluster.Event)
+	Handshake   Handshake               // what this agent announces
+	OnDuplicate func(by cluster.NodeID) // a peer hears another agent of our name
+	ctx         context.Context
+	end         context.CancelFunc
+	work        sync.WaitGroup
 
-	isMember func(*x509.Certificate) bool // nil admits every name in links
-	resolve  func(address string) string  // see Platform
+	IsMember func(*x509.Certificate) bool // nil admits every name in links
+	Resolve  func(address string) string  // maps an address to the one to dial
 
-	mu     sync.Mutex
-	links  map[cluster.NodeID]*link
-	open   map[net.Conn]bool
-	listen net.Listener
-	lives  map[cluster.NodeID]*life // whom messages are taken from
-	said   map[string]time.Time     // see seldom
+	mu        sync.Mutex
+	links     map[cluster.NodeID]*link
+	open      map[net.Conn]bool
+	listen    net.Listener
+	processes map[cluster.NodeID]*process // whom messages are taken from
+	said      map[string]time.Time        // see seldom
 }
 
 type link struct {
@@ -54,16 +54,16 @@ const (
 	sayEvery   = time.Minute
 )
 
-func newPeers(self cluster.NodeID, addresses map[cluster.NodeID]string, conf *tls.Config, log *slog.Logger, tell func(cluster.Event)) *peers {
-	p := &peers{self: self, conf: conf, log: log, links: map[cluster.NodeID]*link{}, tell: tell, resolve: plainHost{}.Resolve, twice: func(cluster.NodeID) {},
-		open: map[net.Conn]bool{}, said: map[string]time.Time{}, lives: map[cluster.NodeID]*life{}}
+func NewPeers(self cluster.NodeID, addresses map[cluster.NodeID]string, conf *tls.Config, log *slog.Logger, tell func(cluster.Event)) *Peers {
+	p := &Peers{self: self, conf: conf, log: log, links: map[cluster.NodeID]*link{}, tell: tell, Resolve: unresolved, OnDuplicate: func(cluster.NodeID) {},
+		open: map[net.Conn]bool{}, said: map[string]time.Time{}, processes: map[cluster.NodeID]*process{}}
 	p.ctx, p.end = context.WithCancel(context.Background())
-	p.setPeers(addresses)
+	p.SetPeers(addresses)
 	return p
 }
 
-// setPeers connects to new peers and disconnects from former ones.
-func (p *peers) setPeers(addresses map[cluster.NodeID]string) {
+// SetPeers connects to new peers and disconnects from former ones.
+func (p *Peers) SetPeers(addresses map[cluster.NodeID]string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for id, k := range p.links {
@@ -84,18 +84,18 @@ func (p *peers) setPeers(addresses map[cluster.NodeID]string) {
 	}
 }
 
-func (p *peers) link(to cluster.NodeID) *link {
+func (p *Peers) link(to cluster.NodeID) *link {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.links[to]
 }
 
-func (p *peers) admits(cert *x509.Certificate) bool {
-	return p.link(cluster.NodeID(cert.Subject.CommonName)) != nil && (p.isMember == nil || p.isMember(cert))
+func (p *Peers) admits(cert *x509.Certificate) bool {
+	return p.link(cluster.NodeID(cert.Subject.CommonName)) != nil && (p.IsMember == nil || p.IsMember(cert))
 }
 
-// start sends and receives from here on.
-func (p *peers) start(l net.Listener) {
+// Start begins to send and receive.
+func (p *Peers) Start(l net.Listener) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.listen = l
@@ -113,7 +113,8 @@ func (p *peers) start(l net.Listener) {
 	})
 }
 
-func (p *peers) send(to cluster.NodeID, m cluster.Message) {
+// Send queues a message, or drops it if the peer is not connected.
+func (p *Peers) Send(to cluster.NodeID, m cluster.Message) {
 	k := p.link(to)
 	if k == nil {
 		return
@@ -131,7 +132,7 @@ func (p *peers) send(to cluster.NodeID, m cluster.Message) {
 
 // seldom says whether it is time to say something again that would come with each
 // attempt to connect.
-func (p *peers) seldom(what, of string) bool {
+func (p *Peers) seldom(what, of string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if now := time.Now(); now.Sub(p.said[what+of]) > sayEvery {
@@ -147,7 +148,7 @@ func (p *peers) seldom(what, of string) bool {
 // refused logs why there is no connection, where waiting will not mend it: one of
 // the two certificates. err may be of the first read: a server looks at its client's
 // certificate after the client has done with the handshake.
-func (p *peers) refused(k *link, err error) {
+func (p *Peers) refused(k *link, err error) {
 	var mine *net.OpError
 	var theirs *tls.CertificateVerificationError
 	switch {
@@ -159,12 +160,12 @@ func (p *peers) refused(k *link, err error) {
 }
 
 // run keeps one connection to a peer, and drops what comes while there is none.
-func (p *peers) run(k *link) {
+func (p *Peers) run(k *link) {
 	for k.ctx.Err() == nil {
-		c, err := dialTLS(k.ctx, p.resolve(k.address), forMessages, p.conf)
-		if err == nil && (nodeOf(c.ConnectionState()) != string(k.to) || !p.admits(c.ConnectionState().PeerCertificates[0])) {
+		c, err := dialTLS(k.ctx, p.Resolve(k.address), Messages, p.conf)
+		if err == nil && (NodeOf(c.ConnectionState()) != string(k.to) || !p.admits(c.ConnectionState().PeerCertificates[0])) {
 			if p.seldom("another node", string(k.to)) {
-				p.log.Error("unexpected node at peer address", "member", k.to, "answers", nodeOf(c.ConnectionState()), "address", k.address)
+				p.log.Error("unexpected node at peer address", "member", k.to, "answers", NodeOf(c.ConnectionState()), "address", k.address)
 			}
 			_ = c.Close()
 			err = context.DeadlineExceeded
@@ -193,7 +194,7 @@ func (k *link) drain() {
 	}
 }
 
-func (p *peers) pump(k *link, c *tls.Conn) {
+func (p *Peers) pump(k *link, c *tls.Conn) {
 	p.hold(c)
 	defer p.drop(c)
 	gone := make(chan struct{})
@@ -201,12 +202,12 @@ func (p *peers) pump(k *link, c *tls.Conn) {
 		defer close(gone)
 		var b [1]byte
 		n, err := c.Read(b[:])
-		if n == 1 && b[0] == nameTwice {
-			p.twice(k.to)
+		if n == 1 && b[0] == duplicateName {
+			p.OnDuplicate(k.to)
 		}
 		p.refused(k, err)
 	}()
-	hello, err := p.me.encode()
+	hello, err := p.Handshake.encode()
 	if err != nil {
 		return
 	}
@@ -229,11 +230,11 @@ func (p *peers) pump(k *link, c *tls.Conn) {
 	}
 }
 
-func (p *peers) receive(raw net.Conn) {
+func (p *Peers) receive(raw net.Conn) {
 	p.hold(raw)
 	defer p.drop(raw)
 	c := tls.Server(raw, p.conf)
-	ctx, cancel := context.WithTimeout(p.ctx, 2*dialWithin)
+	ctx, cancel := context.WithTimeout(p.ctx, 2*DialTimeout)
 	err := c.HandshakeContext(ctx)
 	cancel()
 	if err != nil {
@@ -242,7 +243,7 @@ func (p *peers) receive(raw net.Conn) {
 		}
 		return
 	}
-	from := cluster.NodeID(nodeOf(c.ConnectionState()))
+	from := cluster.NodeID(NodeOf(c.ConnectionState()))
 	cert := c.ConnectionState().PeerCertificates[0]
 	if !p.admits(cert) {
 		if p.seldom("no member ", string(from)) {
@@ -251,8 +252,8 @@ func (p *peers) receive(raw net.Conn) {
 		return
 	}
 	r := bufio.NewReader(c)
-	_ = c.SetReadDeadline(time.Now().Add(firstByteWithin))
-	who, err := decodeIntroduction(r)
+	_ = c.SetReadDeadline(time.Now().Add(FirstByteTimeout))
+	who, err := decodeHandshake(r)
 	if err != nil {
 		return
 	}
@@ -260,7 +261,7 @@ func (p *peers) receive(raw net.Conn) {
 	if l == nil {
 		p.log.Error("duplicate node name; rejecting the newer agent", "node", from, "at", raw.RemoteAddr())
 		_ = c.SetWriteDeadline(time.Now().Add(writeUntil))
-		_, _ = c.Write([]byte{nameTwice})
+		_, _ = c.Write([]byte{duplicateName})
 		return
 	}
 	defer p.leave(l)
@@ -279,7 +280,7 @@ func (p *peers) receive(raw net.Conn) {
 	}
 }
 
-func (p *peers) hold(c net.Conn) {
+func (p *Peers) hold(c net.Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.open[c] = true
@@ -288,14 +289,15 @@ func (p *peers) hold(c net.Conn) {
 	}
 }
 
-func (p *peers) drop(c net.Conn) {
+func (p *Peers) drop(c net.Conn) {
 	_ = c.Close()
 	p.mu.Lock()
 	delete(p.open, c)
 	p.mu.Unlock()
 }
 
-func (p *peers) close() {
+// Close ends all connections.
+func (p *Peers) Close() {
 	p.end()
 	p.mu.Lock()
 	if p.listen != nil {
@@ -306,4 +308,17 @@ func (p *peers) close() {
 	}
 	p.mu.Unlock()
 	p.work.Wait()
+}
+
+// Formats returns the format that each connected peer announced, and this agent's.
+func (p *Peers) Formats() map[cluster.NodeID]int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	out := map[cluster.NodeID]int{p.self: p.Handshake.Format}
+	for id, l := range p.processes {
+		if l.conns > 0 {
+			out[id] = l.Format
+		}
+	}
+	return out
 }

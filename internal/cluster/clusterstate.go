@@ -21,7 +21,7 @@ type Incarnation uint64
 // Epoch is a term of leadership. It only grows.
 type Epoch uint64
 
-// Timeline is a Postgres timeline. The register allocates them; none is used twice.
+// Timeline is a Postgres timeline. The cluster state allocates them; none is used twice.
 type Timeline uint32
 
 // LSN is a position in the WAL of one timeline, in bytes.
@@ -58,10 +58,10 @@ type Degraded struct {
 	Wall time.Duration `json:"Wall"` // since 1970, by the primary's wall clock: for people only
 }
 
-// Node is what the register says of one node.
+// Node is what the cluster state says of one node.
 type Node struct {
 	ID         NodeID `json:"ID"`
-	Voter      uint64 `json:"Voter"`      // its id among the voters of the register; 0: not admitted
+	Voter      uint64 `json:"Voter"`      // its id among the voters of the cluster state; 0: not admitted
 	Witness    bool   `json:"Witness"`    // votes, holds no data
 	NoFailover bool   `json:"NoFailover"` // holds data, is never promoted
 	Reader     bool   `json:"Reader"`     // holds data, never enters S: nothing waits for it, nothing rests on it
@@ -71,12 +71,12 @@ type Node struct {
 	Fenced     bool   `json:"Fenced"`     // a person wants its Postgres down
 
 	KeepFenced bool   `json:"KeepFenced,omitempty"` // fenced before `cluster stop`, so `cluster start` skips it
-	Zone       string `json:"Zone,omitempty"`       // set while Register.CrossZone is
+	Zone       string `json:"Zone,omitempty"`       // set while ClusterState.CrossZone is
 }
 
-// Register is the replicated truth. Every field changes by compare-and-swap on
+// ClusterState is the replicated truth. Every field changes by compare-and-swap on
 // (Epoch, Version) only. Slices in it are never changed in place.
-type Register struct {
+type ClusterState struct {
 	Version uint64 `json:"Version"` // grows by one with every write
 	Epoch   Epoch  `json:"Epoch"`
 	Named   Epoch  `json:"Named"`   // the epoch in which Primary was named; below Epoch: an election is under way
@@ -106,16 +106,16 @@ type Register struct {
 	CrossZone bool `json:"CrossZone,omitempty"`
 }
 
-// Proposal is a write to the register, conditional on what it was made from.
+// Proposal is a write to the cluster state, conditional on what it was made from.
 type Proposal struct {
 	Expect      uint64
 	ExpectEpoch Epoch
-	Next        Register
+	Next        ClusterState
 }
 
-// Apply is the compare-and-swap: the register after p, and whether p took hold.
+// Apply is the compare-and-swap: the cluster state after p, and whether p took hold.
 // It runs at every voter on every committed entry, in the order of the log.
-func (r Register) Apply(p Proposal, m Mutation) (Register, bool) {
+func (r ClusterState) Apply(p Proposal, m Mutation) (ClusterState, bool) {
 	if p.ExpectEpoch != r.Epoch || p.Next.Epoch < r.Epoch {
 		return r, false
 	}
@@ -129,7 +129,7 @@ func (r Register) Apply(p Proposal, m Mutation) (Register, bool) {
 
 // Quorum is R, how many members of S a promotion needs; it meets every set of
 // K members that may have confirmed a commit. An empty S has none.
-func (r Register) Quorum() (need int, possible bool) {
+func (r ClusterState) Quorum() (need int, possible bool) {
 	if len(r.S) == 0 {
 		return 0, false
 	}
@@ -137,10 +137,10 @@ func (r Register) Quorum() (need int, possible bool) {
 }
 
 // Electing says whether the present epoch has no primary yet.
-func (r Register) Electing() bool { return r.Named < r.Epoch }
+func (r ClusterState) Electing() bool { return r.Named < r.Epoch }
 
-// Node returns what the register says of id.
-func (r Register) Node(id NodeID) (Node, bool) {
+// Node returns what the cluster state says of id.
+func (r ClusterState) Node(id NodeID) (Node, bool) {
 	for _, n := range r.Nodes {
 		if n.ID == id {
 			return n, true
@@ -150,17 +150,17 @@ func (r Register) Node(id NodeID) (Node, bool) {
 }
 
 // InS says whether exactly this data directory may satisfy a commit.
-func (r Register) InS(m Member) bool { return slices.Contains(r.S, m) }
+func (r ClusterState) InS(m Member) bool { return slices.Contains(r.S, m) }
 
 // Fork is where Timeline began, and whether it has a parent at all.
-func (r Register) Fork() (LSN, bool) {
+func (r ClusterState) Fork() (LSN, bool) {
 	if len(r.Chain) < 2 {
 		return 0, false
 	}
 	return r.Chain[len(r.Chain)-1].Fork, true
 }
 
-// Position is a place on the register's chain: the epoch of the last record
+// Position is a place on the cluster state's chain: the epoch of the last record
 // held, then the LSN. It is the order in which candidates are compared.
 type Position struct {
 	Epoch Epoch
@@ -172,7 +172,7 @@ func (p Position) Less(q Position) bool {
 	return p.Epoch < q.Epoch || p.Epoch == q.Epoch && p.LSN < q.LSN
 }
 
-// Locate compares a history as found on a disk, with its end, to the register's
+// Locate compares a history as found on a disk, with its end, to the cluster state's
 // chain. It returns how far the two agree, the number of branches in common,
 // and whether the disk holds anything that the chain does not: then it can
 // follow only after a rewind. Equal timeline numbers alone prove nothing, so

@@ -1,4 +1,4 @@
-package node
+package api
 
 import "github.com/holdfast-db/holdfast/internal/cluster"
 

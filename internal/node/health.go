@@ -14,26 +14,35 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
-// listenHTTP opens what load balancers and monitoring ask. The health
+// healthServer serves load balancers and monitoring.
+type healthServer struct {
+	*process
+	obs    *observations
+	store  *stateStore
+	status *reporter
+}
+
+// listen opens what load balancers and monitoring ask. The health
 // checks answer everybody by their status code and one word; /metrics and
 // /status need the token where others can reach the address.
-func (a *agent) listenHTTP() (func(), error) {
-	if a.c.HTTPOff() {
+func (h *healthServer) listen() (func(), error) {
+	if h.c.HTTPOff() {
 		return func() {}, nil
 	}
-	token, err := ReadToken(a.c.HTTP)
+	token, err := ReadToken(h.c.HTTP)
 	if err != nil {
 		return nil, err
 	}
 	var lc net.ListenConfig
-	l, err := lc.Listen(a.ctx, "tcp", a.c.HTTP.Listen)
+	l, err := lc.Listen(h.ctx, "tcp", h.c.HTTP.Listen)
 	if err != nil {
 		return nil, fmt.Errorf("listen on http.listen: %w", err)
 	}
-	s := &http.Server{Handler: a.public(token), ReadHeaderTimeout: firstByteWithin}
-	a.work.Go(func() { _ = s.Serve(l) })
+	s := &http.Server{Handler: h.public(token), ReadHeaderTimeout: transport.FirstByteTimeout}
+	h.work.Go(func() { _ = s.Serve(l) })
 	return func() { _ = s.Close() }, nil
 }
 
@@ -53,7 +62,7 @@ func ReadToken(c config.HTTP) (string, error) {
 	return token, nil
 }
 
-func (a *agent) public(token string) http.Handler {
+func (h *healthServer) public(token string) http.Handler {
 	mux := http.NewServeMux()
 	say := func(path string, ok func() (bool, string)) {
 		mux.HandleFunc(path, func(w http.ResponseWriter, _ *http.Request) {
@@ -64,83 +73,78 @@ func (a *agent) public(token string) http.Handler {
 			_, _ = fmt.Fprintln(w, word)
 		})
 	}
-	say("/primary", func() (bool, string) { return a.isPrimary(), a.word() })
-	say("/replica", func() (bool, string) { return a.isReplica(), a.word() })
-	say("/health", func() (bool, string) { return a.isHealthy(), a.word() })
-	say("/live", func() (bool, string) { return a.isLive(), a.word() })
-	say("/ready", func() (bool, string) { return a.isReady(), a.word() })
-	guard := func(h http.Handler) http.Handler {
+	say("/primary", func() (bool, string) { return h.isPrimary(), h.word() })
+	say("/replica", func() (bool, string) { return h.isReplica(), h.word() })
+	say("/health", func() (bool, string) { return h.isHealthy(), h.word() })
+	say("/live", func() (bool, string) { return h.isLive(), h.word() })
+	say("/ready", func() (bool, string) { return h.isReady(), h.word() })
+	guard := func(next http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			given := strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer ")
 			if token != "" && subtle.ConstantTimeCompare([]byte(given), []byte(token)) != 1 {
 				http.Error(w, "missing or wrong token: send Authorization: Bearer TOKEN", http.StatusUnauthorized)
 				return
 			}
-			h.ServeHTTP(w, r)
+			next.ServeHTTP(w, r)
 		})
 	}
-	mux.Handle("/status", guard(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { reply(w, a.status(r.Context()), nil) })))
+	mux.Handle("/status", guard(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { reply(w, h.status.cluster(r.Context()), nil) })))
 	reg := prometheus.NewRegistry()
-	reg.MustRegister(collector{a})
+	reg.MustRegister(collector{h.status})
 	mux.Handle("/metrics", guard(promhttp.HandlerFor(reg, promhttp.HandlerOpts{})))
 	return mux
 }
 
 // alive says whether the core has taken a step lately.
-func (a *agent) alive() bool { return time.Since(a.steppedAt) < 10*a.timing.Heartbeat }
+func (h *healthServer) alive(v observed) bool { return time.Since(v.steppedAt) < 10*h.timing.Heartbeat }
 
-func (a *agent) isPrimary() bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.alive() && a.view.Open && a.pg.Running && a.pg.Primary && a.pg.DoorOpen
+func (h *healthServer) isPrimary() bool {
+	v := h.obs.now()
+	return h.alive(v) && v.Open && v.pg.Running && v.pg.Primary && v.pg.AcceptsClients
 }
 
-func (a *agent) isReplica() bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.alive() && a.pg.Running && !a.pg.Primary && a.pg.Upstream != ""
+func (h *healthServer) isReplica() bool {
+	v := h.obs.now()
+	return h.alive(v) && v.pg.Running && !v.pg.Primary && v.pg.Upstream != ""
 }
 
-func (a *agent) isHealthy() bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.alive() && a.view.Known && (a.member.Witness || a.pg.Running)
+func (h *healthServer) isHealthy() bool {
+	v := h.obs.now()
+	return h.alive(v) && v.Known && (h.member.Witness || v.pg.Running)
 }
 
 // stuckAfter is how long the event loop may stall before a supervisor should restart the agent.
 const stuckAfter = 30 * time.Second
 
 // isLive is also true during a bootstrap, a clone and a loss of quorum, which a restart would not help.
-func (a *agent) isLive() bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.steppedAt.IsZero() || time.Since(a.steppedAt) < stuckAfter
+func (h *healthServer) isLive() bool {
+	v := h.obs.now()
+	return v.steppedAt.IsZero() || time.Since(v.steppedAt) < stuckAfter
 }
 
 // isReady reports whether this member does its whole job, so that another may be taken down.
-func (a *agent) isReady() bool {
+func (h *healthServer) isReady() bool {
 	switch {
-	case a.member.Witness:
-		return a.isHealthy()
-	case a.isPrimary():
-		return a.platform().PrimaryReady()
-	case !a.isReplica() || a.reg.now() == nil:
+	case h.member.Witness:
+		return h.isHealthy()
+	case h.isPrimary():
+		return h.platform().PrimaryReady()
+	case !h.isReplica() || h.store.now() == nil:
 		return false
 	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	r := a.view.Register
-	return a.member.Reader || r.SameZoneSpare(a.self) || r.InS(cluster.Member{Node: a.self, Incarnation: a.pg.Incarnation})
+	v := h.obs.now()
+	r := v.ClusterState
+	return h.member.Reader || r.SameZoneSpare(h.self) || r.InS(cluster.Member{Node: h.self, Incarnation: v.pg.Incarnation})
 }
 
 // word is the role in one word.
-func (a *agent) word() string {
+func (h *healthServer) word() string {
 	switch {
-	case a.member.Witness:
+	case h.member.Witness:
 		return "witness"
-	case a.isPrimary():
+	case h.isPrimary():
 		return "primary"
-	case a.isReplica():
+	case h.isReplica():
 		return "replica"
 	}
 	return "neither"

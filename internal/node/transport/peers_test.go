@@ -1,4 +1,4 @@
-package node
+package transport
 
 import (
 	"context"
@@ -19,8 +19,8 @@ import (
 )
 
 type host struct {
-	*peers
-	mux     *mux
+	*Peers
+	mux     *Mux
 	got     chan cluster.Event
 	refused atomic.Bool
 }
@@ -55,26 +55,26 @@ func startHost(t *testing.T, name cluster.NodeID, conf *tls.Config, l net.Listen
 
 func startLogged(t *testing.T, name cluster.NodeID, conf *tls.Config, l net.Listener, addresses map[cluster.NodeID]string, log slog.Handler) *host {
 	t.Helper()
-	h := &host{got: make(chan cluster.Event, 100), mux: newMux(l)}
-	h.peers = newPeers(name, addresses, conf, slog.New(log), func(e cluster.Event) {
+	h := &host{got: make(chan cluster.Event, 100), mux: NewMux(l)}
+	h.Peers = NewPeers(name, addresses, conf, slog.New(log), func(e cluster.Event) {
 		select {
 		case h.got <- e:
 		default:
 		}
 	})
-	lives++
-	h.me = introduction{Life: lives, Since: int64(lives)}
-	h.twice = func(cluster.NodeID) { h.refused.Store(true) }
-	h.start(h.mux.lend(forMessages))
+	processes++
+	h.Handshake = Handshake{ProcessID: processes, Since: int64(processes)}
+	h.OnDuplicate = func(cluster.NodeID) { h.refused.Store(true) }
+	h.Start(h.mux.Listen(Messages))
 	t.Cleanup(h.stop)
 	return h
 }
 
-// lives numbers the hosts of all tests, in the order of their start.
-var lives uint64
+// processes numbers the hosts of all tests, in the order of their start.
+var processes uint64
 
 func (h *host) stop() {
-	h.close()
+	h.Close()
 	_ = h.mux.Close()
 }
 
@@ -94,7 +94,7 @@ const patience = time.Minute
 func sendUntil(from *host, to cluster.NodeID, at *host, within time.Duration) bool {
 	deadline := time.After(within)
 	for {
-		from.send(to, cluster.Hello{Voter: 7})
+		from.Send(to, cluster.Hello{Voter: 7})
 		select {
 		case <-at.got:
 			return true
@@ -152,7 +152,7 @@ func TestPeers(t *testing.T) {
 	if !sendUntil(a, "b", b, patience) {
 		t.Fatal("nothing arrives")
 	}
-	a.send("b", cluster.Handover{Epoch: 5, Target: "b"})
+	a.Send("b", cluster.Handover{Epoch: 5, Target: "b"})
 	deadline := time.After(patience)
 	for {
 		select {
@@ -197,7 +197,7 @@ func TestPeersRefuse(t *testing.T) {
 // others out.
 func TestMuxForeign(t *testing.T) {
 	l := listen(t)
-	m := newMux(l)
+	m := NewMux(l)
 	t.Cleanup(func() { _ = m.Close() })
 	for _, first := range []string{"GET / HTTP/1.1\r\n\r\n", "\x00", "h"} {
 		c, err := net.Dial("tcp", l.Addr().String())
@@ -218,11 +218,11 @@ func TestMuxForeign(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	go func() {
-		if c, err := dial(ctx, l.Addr().String(), forMessages); err == nil {
+		if c, err := Dial(ctx, l.Addr().String(), Messages); err == nil {
 			t.Cleanup(func() { _ = c.Close() })
 		}
 	}()
-	if _, err := m.kinds[forMessages].Accept(); err != nil {
+	if _, err := m.kinds[Messages].Accept(); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -231,7 +231,7 @@ func TestMuxForeign(t *testing.T) {
 // nobody and told so; one that comes after the first has gone is heard at once. Who
 // was not heard for as long as the machine stood still has gone, too.
 func TestNameTwice(t *testing.T) {
-	standstill.Excused(t, 5, lifeSilent/2, func() string { return twoOfOneName(t) })
+	standstill.Excused(t, 5, processSilent/2, func() string { return twoOfOneName(t) })
 }
 
 func twoOfOneName(t *testing.T) (wrong string) {
@@ -245,12 +245,12 @@ func twoOfOneName(t *testing.T) (wrong string) {
 		return "nothing arrives"
 	}
 	second := startHost(t, "a", identities(t, ca, "a"), lc, addresses)
-	for end := time.Now().Add(2*lifeTwice + 5*time.Second); !second.refused.Load(); time.Sleep(20 * time.Millisecond) {
+	for end := time.Now().Add(2*duplicateAfter + 5*time.Second); !second.refused.Load(); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(end) {
 			return "the second one is not refused"
 		}
-		first.send("b", cluster.Hello{Voter: 1})
-		second.send("b", cluster.Hello{Voter: 2})
+		first.Send("b", cluster.Hello{Voter: 1})
+		second.Send("b", cluster.Hello{Voter: 2})
 	}
 	for len(b.got) > 0 {
 		if r := (<-b.got).(cluster.Received); r.Message == (cluster.Hello{Voter: 2}) {
@@ -266,28 +266,28 @@ func twoOfOneName(t *testing.T) (wrong string) {
 		<-b.got
 	}
 	third := startHost(t, "a", identities(t, ca, "a"), listen(t), addresses)
-	if began := time.Now(); !sendUntil(third, "b", b, patience) || time.Since(began) > lifeTwice {
+	if began := time.Now(); !sendUntil(third, "b", b, patience) || time.Since(began) > duplicateAfter {
 		return fmt.Sprintf("after the first has gone, another one is heard after %v", time.Since(began))
 	}
 	return ""
 }
 
-// TestLivesByAge: which of two is refused does not depend on who was heard first.
-func TestLivesByAge(t *testing.T) {
-	p := newPeers("b", nil, nil, nil, nil)
-	older, later := introduction{Life: 7, Since: 1}, introduction{Life: 8, Since: 2}
+// TestProcessesByAge: which of two is refused does not depend on who was heard first.
+func TestProcessesByAge(t *testing.T) {
+	p := NewPeers("b", nil, nil, nil, nil)
+	older, later := Handshake{ProcessID: 7, Since: 1}, Handshake{ProcessID: 8, Since: 2}
 	l := p.admit("a", later)
 	if l == nil {
 		t.Fatal("the only one is refused")
 	}
-	long := time.Now().Add(-2 * lifeTwice)
+	long := time.Now().Add(-2 * duplicateAfter)
 	p.heard(l)
 	if _, done := p.tryAdmit("a", older, time.Now()); done {
 		t.Error("another one is heard at once, beside the first")
 	}
 	p.heard(l)
 	o, done := p.tryAdmit("a", older, long)
-	if !done || o == nil || o.Life != older.Life {
+	if !done || o == nil || o.ProcessID != older.ProcessID {
 		t.Fatalf("the older one is not taken: %+v, %v", o, done)
 	}
 	if p.heard(l) {
@@ -298,13 +298,13 @@ func TestLivesByAge(t *testing.T) {
 	}
 }
 
-// TestLifeThatWakes: one that was silent for so long that another was let in is not heard
+// TestProcessThatWakes: one that was silent for so long that another was let in is not heard
 // beside it when it wakes; it asks again, and gets its place back from the later one.
-func TestLifeThatWakes(t *testing.T) {
-	p := newPeers("b", nil, nil, nil, nil)
-	older, later := introduction{Life: 7, Since: 1}, introduction{Life: 8, Since: 2}
+func TestProcessThatWakes(t *testing.T) {
+	p := NewPeers("b", nil, nil, nil, nil)
+	older, later := Handshake{ProcessID: 7, Since: 1}, Handshake{ProcessID: 8, Since: 2}
 	first := p.admit("a", older)
-	first.heardAt = time.Now().Add(-2 * lifeSilent)
+	first.heardAt = time.Now().Add(-2 * processSilent)
 	second, done := p.tryAdmit("a", later, time.Now())
 	if !done || second == nil {
 		t.Fatal("another one is not let in after the first fell silent")
@@ -312,7 +312,7 @@ func TestLifeThatWakes(t *testing.T) {
 	if p.heard(first) {
 		t.Error("both are heard")
 	}
-	if again, done := p.tryAdmit("a", older, time.Now().Add(-2*lifeTwice)); !done || again == nil || p.heard(second) {
+	if again, done := p.tryAdmit("a", older, time.Now().Add(-2*duplicateAfter)); !done || again == nil || p.heard(second) {
 		t.Error("the first one does not get its place back")
 	}
 }
@@ -325,12 +325,12 @@ func TestNamesUnresolved(t *testing.T) {
 	}
 	defer func() { _ = l.Close() }()
 	const name = "nowhere.invalid:7400"
-	if _, err := dial(t.Context(), name, forMessages); err == nil {
+	if _, err := Dial(t.Context(), name, Messages); err == nil {
 		t.Fatal("it is resolved")
 	}
 	lastAt.Store(name, l.Addr().String())
 	defer lastAt.Delete(name)
-	c, err := dial(t.Context(), name, forMessages)
+	c, err := Dial(t.Context(), name, Messages)
 	if err != nil {
 		t.Fatal(err)
 	}

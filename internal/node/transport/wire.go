@@ -1,4 +1,4 @@
-package node
+package transport
 
 import (
 	"bytes"
@@ -103,28 +103,28 @@ func encode(m cluster.Message) ([]byte, error) {
 	return append(binary.BigEndian.AppendUint32(nil, uint32(len(b))), b...), nil
 }
 
-// introduction is the first thing that an agent says on a connection for messages.
-type introduction struct {
-	Life  uint64 `json:"life"`  // of the agent
-	Since int64  `json:"since"` // when that life began, in nanoseconds since 1970 by its clock
+// Handshake is the first thing that an agent says on a connection for messages.
+type Handshake struct {
+	ProcessID uint64 `json:"life"`  // of the agent
+	Since     int64  `json:"since"` // when that process began, in nanoseconds since 1970 by its clock
 
-	Format int `json:"format,omitempty"` // see registerFormat
+	Format int `json:"format,omitempty"` // the highest format of the cluster state that it supports
 }
 
-const introductionKind = "introduction"
+const handshakeKind = "introduction"
 
-func (i introduction) encode() ([]byte, error) {
+func (i Handshake) encode() ([]byte, error) {
 	body, err := json.Marshal(i)
 	if err != nil {
 		return nil, err
 	}
-	b, err := json.Marshal(envelope{introductionKind, body})
+	b, err := json.Marshal(envelope{handshakeKind, body})
 	return append(binary.BigEndian.AppendUint32(nil, uint32(len(b))), b...), err
 }
 
-func decodeIntroduction(r io.Reader) (i introduction, err error) {
+func decodeHandshake(r io.Reader) (i Handshake, err error) {
 	e, err := open(r)
-	if err == nil && e.Kind != introductionKind {
+	if err == nil && e.Kind != handshakeKind {
 		err = fmt.Errorf("expected a handshake, got %s", e.Kind)
 	}
 	if err == nil {
@@ -202,4 +202,13 @@ func decode(b []byte) (cluster.Message, error) {
 		return nil, fmt.Errorf("read a %s: %w", e.Kind, err)
 	}
 	return value(m), nil
+}
+
+// MessageKinds returns an empty message of each kind, by its name on the wire.
+func MessageKinds() map[string]cluster.Message {
+	all := map[string]cluster.Message{}
+	for kind, empty := range kinds {
+		all[kind] = empty()
+	}
+	return all
 }

@@ -9,7 +9,7 @@ type handPhase uint8
 
 const (
 	handNone handPhase = iota
-	handStop           // door closed, checkpoint, bounded fast stop
+	handStop           // clients rejected, checkpoint, bounded fast stop
 	handWait           // the target is to hold the shutdown checkpoint
 	handSent           // the raft leader has been asked for the election
 )
@@ -53,12 +53,12 @@ func (m *machine) startHand(c Command) {
 	m.hand = handover{phase: handStop, target: target, restart: c.Kind == Restart, id: c.ID, at: m.now,
 		until: m.now + t.announced()}
 	id := m.begin(opShutdown)
-	m.emit(CloseDoor{})
+	m.emit(RejectClients{})
 	m.emit(Shutdown{ID: id, Within: t.BackupStop})
 }
 
 func (m *machine) bestTarget() NodeID {
-	for _, s := range m.reg.S {
+	for _, s := range m.cluster.S {
 		if m.unfit(s.Node) == "" {
 			return s.Node
 		}
@@ -68,7 +68,7 @@ func (m *machine) bestTarget() NodeID {
 
 // unfit says why a node cannot take over now; empty if it can.
 func (m *machine) unfit(id NodeID) string {
-	for _, s := range m.reg.S {
+	for _, s := range m.cluster.S {
 		if s.Node != id {
 			continue
 		}
@@ -86,7 +86,7 @@ func (m *machine) unfit(id NodeID) string {
 	if id == "" {
 		return "no caught-up standby can be promoted now"
 	}
-	if m.reg.SameZoneSpare(id) {
+	if m.cluster.SameZoneSpare(id) {
 		return string(id) + " is in the primary's zone and therefore not synchronous: switch over to another zone first, then to " + string(id)
 	}
 	return string(id) + " is not a synchronous standby and cannot be promoted"
@@ -107,7 +107,7 @@ func (m *machine) shutdownDone(e Done) {
 }
 
 // endHand gives the instance back to the ordinary flow, which starts it if need
-// be and opens the door behind a confirmation.
+// be and allows clients after a confirmation.
 func (m *machine) endHand(ok bool, text string) {
 	if m.hand.restart {
 		m.mark(MarkRestartAnnounced)
@@ -129,7 +129,7 @@ func (m *machine) handStep() {
 		return
 	}
 	if !m.mayLead() {
-		m.answer(m.hand.id, m.reg.Epoch > m.lead.epoch, "election started")
+		m.answer(m.hand.id, m.cluster.Epoch > m.lead.epoch, "election started")
 		m.hand = handover{}
 		return
 	}
@@ -142,7 +142,7 @@ func (m *machine) handStep() {
 	case handWait:
 		p := m.peer(m.hand.target)
 		switch {
-		case p != nil && p.hb.Timeline == m.reg.Timeline && p.hb.End >= m.hand.end:
+		case p != nil && p.hb.Timeline == m.cluster.Timeline && p.hb.End >= m.hand.end:
 			m.hand.phase, m.hand.at = handSent, m.now
 			m.sendHandover()
 		case late:
@@ -156,7 +156,7 @@ func (m *machine) handStep() {
 }
 
 func (m *machine) sendHandover() {
-	h := Handover{Epoch: m.reg.Epoch, Target: m.hand.target}
+	h := Handover{Epoch: m.cluster.Epoch, Target: m.hand.target}
 	if m.leader {
 		m.handover(h)
 		return
@@ -168,7 +168,7 @@ func (m *machine) sendHandover() {
 
 // handover makes the raft leader hold the ordinary election, with a hint.
 func (m *machine) handover(h Handover) {
-	if m.leader && m.known && h.Epoch == m.reg.Epoch && !m.reg.Electing() {
+	if m.leader && m.known && h.Epoch == m.cluster.Epoch && !m.cluster.Electing() {
 		m.elect.hint, m.elect.hintFor, m.elect.hintAt = h.Target, h.Epoch, m.now
 	}
 }

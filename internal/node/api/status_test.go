@@ -1,4 +1,4 @@
-package node
+package api
 
 import (
 	"bytes"
@@ -35,7 +35,7 @@ func memberOf(node string, n uint64) cluster.Member {
 // calm is three nodes with nothing to tell: a leads, b and c may confirm.
 func calm() looked {
 	l := looked{errs: make([]error, 3)}
-	r := cluster.Register{Version: 7, Epoch: 3, Named: 3, Primary: memberOf("a", 1), Timeline: 4, LastTimeline: 4, S: []cluster.Member{memberOf("b", 2), memberOf("c", 3)}, K: 1, WantK: 1,
+	r := cluster.ClusterState{Version: 7, Epoch: 3, Named: 3, Primary: memberOf("a", 1), Timeline: 4, LastTimeline: 4, S: []cluster.Member{memberOf("b", 2), memberOf("c", 3)}, K: 1, WantK: 1,
 		Chain: []cluster.Branch{{Epoch: 1, Timeline: 1}, {Epoch: 3, Timeline: 4, Fork: 0x3000000}}}
 	for i, name := range []string{"a", "b", "c"} {
 		r.Nodes = append(r.Nodes, cluster.Node{ID: cluster.NodeID(name), Voter: uint64(i + 10)})
@@ -44,28 +44,28 @@ func calm() looked {
 			End: 0x5000100, Replayed: 0x5000100, Replayable: 0x5000100, Upstream: "a", Headroom: true}
 		l.answers = append(l.answers, &Local{Node: cluster.NodeID(name), Version: "v1", Since: at.Add(-time.Hour), Known: true, Phase: "off", Voter: uint64(i + 10), Postgres: p})
 	}
-	l.answers[0].Postgres.Primary, l.answers[0].Postgres.Upstream, l.answers[0].Postgres.DoorOpen = true, "", true
+	l.answers[0].Postgres.Primary, l.answers[0].Postgres.Upstream, l.answers[0].Postgres.AcceptsClients = true, "", true
 	l.answers[0].Open, l.answers[0].Phase, l.answers[0].Leads = true, "open", true
-	l.register(func(x *cluster.Register) { *x = r })
+	l.register(func(x *cluster.ClusterState) { *x = r })
 	return l
 }
 
 // register changes what everybody knows.
-func (l *looked) register(change func(*cluster.Register)) {
+func (l *looked) register(change func(*cluster.ClusterState)) {
 	for _, a := range l.answers {
 		if a != nil {
-			a.Register.S, a.Register.Nodes = slices.Clone(a.Register.S), slices.Clone(a.Register.Nodes)
-			change(&a.Register)
+			a.ClusterState.S, a.ClusterState.Nodes = slices.Clone(a.ClusterState.S), slices.Clone(a.ClusterState.Nodes)
+			change(&a.ClusterState)
 		}
 	}
 }
 
 func (l *looked) silent(i int, err error) { l.answers[i], l.errs[i] = nil, err }
 
-// unfounded takes from everybody what there is before the register was written.
+// unfounded takes from everybody what there is before the cluster state was written.
 func (l *looked) unfounded() {
 	for _, a := range l.answers {
-		a.Known, a.Open, a.Leads, a.Phase, a.Register, a.Postgres = false, false, false, "off", cluster.Register{}, cluster.Postgres{}
+		a.Known, a.Open, a.Leads, a.Phase, a.ClusterState, a.Postgres = false, false, false, "off", cluster.ClusterState{}, cluster.Postgres{}
 	}
 }
 
@@ -86,15 +86,15 @@ var troubles = map[string]func(*looked){
 	"standby-stopped": func(l *looked) {
 		p := &l.answers[2].Postgres
 		p.Running, p.Upstream, p.End = false, "", 0x4ff0000
-		l.register(func(r *cluster.Register) { r.S = r.S[:1] })
+		l.register(func(r *cluster.ClusterState) { r.S = r.S[:1] })
 	},
 	"standby-not-streaming": func(l *looked) {
 		l.answers[2].Postgres.Upstream, l.answers[2].Postgres.End = "", 0x1000000
-		l.register(func(r *cluster.Register) { r.S = r.S[:1] })
+		l.register(func(r *cluster.ClusterState) { r.S = r.S[:1] })
 	},
 	"standby-catching-up": func(l *looked) {
 		l.answers[2].Postgres.End = 0x4000000
-		l.register(func(r *cluster.Register) { r.S = r.S[:1] })
+		l.register(func(r *cluster.ClusterState) { r.S = r.S[:1] })
 	},
 	"cut-off": func(l *looked) {
 		l.silent(0, errRefused)
@@ -103,41 +103,41 @@ var troubles = map[string]func(*looked){
 	"standby-copies": func(l *looked) {
 		l.answers[2].Postgres = cluster.Postgres{}
 		l.answers[2].Copying = &instance.Copy{From: "a", Done: 3 << 30, Total: 12 << 30}
-		l.register(func(r *cluster.Register) { r.S = r.S[:1] })
+		l.register(func(r *cluster.ClusterState) { r.S = r.S[:1] })
 	},
 	"standby-blank": func(l *looked) {
 		l.answers[2].Postgres = cluster.Postgres{}
-		l.register(func(r *cluster.Register) { r.S = r.S[:1] })
+		l.register(func(r *cluster.ClusterState) { r.S = r.S[:1] })
 	},
 	"standby-copy-fails": func(l *looked) {
 		l.answers[2].Postgres = cluster.Postgres{}
 		l.answers[2].Failed = &Failure{At: at.Add(-10 * time.Second), Why: "pg_basebackup: error: could not write to file: No space left on device"}
-		l.register(func(r *cluster.Register) { r.S = r.S[:1] })
+		l.register(func(r *cluster.ClusterState) { r.S = r.S[:1] })
 	},
 	"founding": func(l *looked) {
 		l.unfounded()
-		l.answers[0].Beginning = "a is initializing the first data directory; the other nodes will clone it"
+		l.answers[0].Startup = "a is initializing the first data directory; the other nodes will clone it"
 	},
 	"before-founding": func(l *looked) {
 		l.unfounded()
 		l.silent(2, errRefused)
 		for _, i := range []int{0, 1} {
-			l.answers[i].Beginning = "waiting for these members to bootstrap or rejoin the cluster: c (connect: connection refused)"
+			l.answers[i].Startup = "waiting for these members to bootstrap or rejoin the cluster: c (connect: connection refused)"
 		}
 	},
 	"no-leader-yet": func(l *looked) { l.unfounded() },
 	"no-standby-yet": func(l *looked) {
-		l.register(func(r *cluster.Register) { r.S, r.K = nil, 0 })
+		l.register(func(r *cluster.ClusterState) { r.S, r.K = nil, 0 })
 		for _, i := range []int{1, 2} {
 			l.answers[i].Postgres = cluster.Postgres{}
 		}
 	},
 	"fenced": func(l *looked) {
 		l.answers[1].Postgres.Running, l.answers[1].Postgres.Upstream = false, ""
-		l.register(func(r *cluster.Register) { r.Nodes[1].Fenced, r.S = true, r.S[1:] })
+		l.register(func(r *cluster.ClusterState) { r.Nodes[1].Fenced, r.S = true, r.S[1:] })
 	},
 	"degraded": func(l *looked) {
-		l.register(func(r *cluster.Register) {
+		l.register(func(r *cluster.ClusterState) {
 			r.S, r.K = nil, 0
 			r.Degraded = cluster.Degraded{LSN: 0x5000000, Wall: time.Duration(at.Add(-time.Minute).UnixNano())}
 		})
@@ -148,7 +148,7 @@ var troubles = map[string]func(*looked){
 	},
 	"electing": func(l *looked) {
 		l.silent(0, asking(errRefused))
-		l.register(func(r *cluster.Register) { r.Epoch = 4 })
+		l.register(func(r *cluster.ClusterState) { r.Epoch = 4 })
 		l.answers[1].Leads = true
 		l.answers[1].Alarms = map[string]string{"no-promotion": "too few synchronous standbys are available for a safe promotion; missing: c"}
 	},
@@ -161,7 +161,7 @@ var troubles = map[string]func(*looked){
 	"no-majority": func(l *looked) {
 		for i := range l.answers {
 			if i == 1 {
-				l.answers[i].Known, l.answers[i].Register = false, cluster.Register{}
+				l.answers[i].Known, l.answers[i].ClusterState = false, cluster.ClusterState{}
 				l.answers[i].Postgres.Running, l.answers[i].Postgres.Upstream = false, ""
 				continue
 			}
@@ -171,8 +171,8 @@ var troubles = map[string]func(*looked){
 	"paused-with-reader-and-witness": func(l *looked) {
 		l.members[1].Role, l.members[2].Role, l.members[2].Postgres = "reader", "witness", ""
 		l.answers[2].Postgres = cluster.Postgres{}
-		l.register(func(r *cluster.Register) { r.Paused, r.S, r.Mode = true, nil, cluster.Required })
-		l.register(func(r *cluster.Register) {
+		l.register(func(r *cluster.ClusterState) { r.Paused, r.S, r.Mode = true, nil, cluster.Required })
+		l.register(func(r *cluster.ClusterState) {
 			r.Degraded = cluster.Degraded{LSN: 0x10, Wall: time.Duration(at.Add(-time.Hour).UnixNano())}
 		})
 	},
@@ -194,7 +194,7 @@ func TestStatus(t *testing.T) {
 	for name, trouble := range troubles {
 		l := calm()
 		trouble(&l)
-		got, err := json.MarshalIndent(assemble("orders", "b", l.members, l.answers, l.errs), "", "  ")
+		got, err := json.MarshalIndent(Assemble("orders", "b", l.members, l.answers, l.errs), "", "  ")
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -1,0 +1,110 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"syscall"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
+)
+
+// adminServer runs the commands that arrive on the admin socket or are forwarded by a peer.
+type adminServer struct {
+	*process
+	obs      *observations
+	store    *stateStore
+	client   *transport.Client
+	peers    *transport.Peers
+	inst     *instance.Instance
+	archive  *archiveLink
+	status   *reporter
+	reload   *reloader
+	startup  *bootstrapper
+	commands pendingCommands
+}
+
+// pathAccepted is answered with 200 once the agent has read the cluster state.
+const pathAccepted = "/accepted"
+
+// answerWithin bounds how long a person waits for the core.
+const answerWithin = 30 * time.Second
+
+// listen opens the admin socket.
+func (a *adminServer) listen() (func(), error) {
+	if err := os.MkdirAll(a.c.Run, 0o755); err != nil {
+		return nil, fmt.Errorf("create the runtime directory: %w", err)
+	}
+	path := api.AdminSocket(a.c.Run)
+	d := net.Dialer{Timeout: time.Second}
+	if c, err := d.DialContext(a.ctx, "unix", path); err == nil {
+		_ = c.Close()
+		return nil, fmt.Errorf("%w: another agent is using the runtime directory %s", ErrRefused, a.c.Run)
+	}
+	_ = os.Remove(path)
+	// Its mode is that of the socket before it has a name: a name in Postgres's user's
+	// directory may be another file's by the time that its mode is changed.
+	lc := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
+		var err error
+		return errors.Join(c.Control(func(fd uintptr) { err = syscall.Fchmod(int(fd), 0o600) }), err)
+	}}
+	l, err := lc.Listen(a.ctx, "unix", path)
+	if err != nil {
+		return nil, fmt.Errorf("listen on the admin socket: %w", err)
+	}
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /status", func(w http.ResponseWriter, r *http.Request) { reply(w, a.status.cluster(r.Context()), nil) })
+	mux.HandleFunc("GET "+pathAccepted, func(w http.ResponseWriter, _ *http.Request) {
+		if !a.obs.now().Known {
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+	})
+	mux.HandleFunc("POST /reload", func(w http.ResponseWriter, r *http.Request) {
+		ctx, cancel := context.WithTimeout(r.Context(), answerWithin)
+		defer cancel()
+		out, err := a.reload.reload(ctx)
+		reply(w, out, err)
+	})
+	mux.HandleFunc("POST "+backup.Path, a.archive.serveBackupAdmin)
+	mux.HandleFunc("POST "+api.PathCluster, a.serveCluster)
+	mux.HandleFunc("POST "+api.PathSettings, fromAdmin(a.serveSettings))
+	mux.HandleFunc("POST "+api.PathMember, fromAdmin(a.onMember))
+	mux.HandleFunc("POST /command", func(w http.ResponseWriter, r *http.Request) {
+		var c cluster.Command
+		b, err := io.ReadAll(io.LimitReader(r.Body, transport.MaxBody))
+		if err == nil {
+			err = json.Unmarshal(b, &c)
+		}
+		var out any
+		if err == nil {
+			out, err = a.command(r.Context(), c)
+		}
+		reply(w, out, err)
+	})
+	s := &http.Server{Handler: mux, ReadHeaderTimeout: transport.FirstByteTimeout}
+	a.work.Go(func() { _ = s.Serve(l) })
+	return func() { _ = s.Close() }, nil
+}
+
+func reply(w http.ResponseWriter, out any, err error) {
+	if err != nil {
+		code := http.StatusServiceUnavailable
+		if errors.Is(err, errConfig) {
+			code = http.StatusUnprocessableEntity
+		}
+		http.Error(w, err.Error(), code)
+		return
+	}
+	w.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(w).Encode(out)
+}

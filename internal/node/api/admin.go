@@ -1,0 +1,88 @@
+// Package api has the types and paths of an agent's admin socket and status. Their JSON
+// names are released and must not change.
+package api
+
+import (
+	"path/filepath"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+)
+
+// AdminSocket is where an agent with this runtime directory is asked by people on
+// its host: HTTP over a unix socket that only the agent's user may open.
+func AdminSocket(run string) string { return filepath.Join(run, "admin.sock") }
+
+// Reply is an agent's answer to a person's command.
+type Reply struct {
+	OK           bool                  `json:"ok"`
+	Unknown      bool                  `json:"unknown,omitempty"` // not OK, and yet it may have been carried out
+	Text         string                `json:"text"`
+	Announcement *cluster.Announcement `json:"announcement,omitempty"`
+}
+
+// Reload says what waits after the configuration was read anew.
+type Reload struct {
+	Postgres []string `json:"postgres,omitempty"` // settings that wait for a restart of Postgres
+	Agent    []string `json:"agent,omitempty"`    // keys that wait for one of the agent
+}
+
+// PathCluster is the admin socket's path for a ClusterRequest. The response is a Reply.
+const PathCluster = "/cluster"
+
+// ClusterStep is one idempotent step of a `holdfast cluster` command.
+type ClusterStep string
+
+// The steps. A check changes nothing; its reply is the text to confirm, if any.
+const (
+	StepCheckLeave    ClusterStep = "check-leave"
+	StepLeave         ClusterStep = "leave"
+	StepSet           ClusterStep = "set"
+	StepStopPrimary   ClusterStep = "stop-primary"
+	StepStopStandbys  ClusterStep = "stop-standbys"
+	StepStartStandbys ClusterStep = "start-standbys"
+	StepStartPrimary  ClusterStep = "start-primary"
+	StepCheckRecover  ClusterStep = "check-recover"
+	StepRecover       ClusterStep = "recover"
+)
+
+// ClusterRequest asks the local agent for one step.
+type ClusterRequest struct {
+	Step ClusterStep    `json:"step"`
+	Node cluster.NodeID `json:"node,omitempty"` // the member that leaves
+
+	// For StepSet. Absent values stay as they are.
+	Mode      *cluster.Mode `json:"mode,omitempty"`
+	K         int           `json:"k,omitempty"`
+	CrossZone *bool         `json:"cross_zone,omitempty"`
+}
+
+// PathMember takes a MemberRequest, on the admin socket and between agents.
+const PathMember = "/member"
+
+// MemberOp is an operation on one member's Postgres that does not involve the core.
+type MemberOp string
+
+// The operations.
+const (
+	OpReport         MemberOp = "report" // once Settings.Revision is applied
+	OpTrySettings    MemberOp = "try-settings"
+	OpCheckRestart   MemberOp = "check-restart"
+	OpCheckpoint     MemberOp = "checkpoint"
+	OpRestartStandby MemberOp = "restart-standby"
+)
+
+// MemberRequest asks for an operation on Node.
+type MemberRequest struct {
+	Node     cluster.NodeID   `json:"node"`
+	Op       MemberOp         `json:"op"`
+	Settings cluster.Settings `json:"settings,omitzero"`
+}
+
+// MemberReply is the outcome of a MemberRequest.
+type MemberReply struct {
+	Node     string   `json:"node"`
+	Error    string   `json:"error,omitempty"`
+	Problems []string `json:"problems,omitempty"` // found by OpTrySettings
+	instance.SettingsReport
+}

@@ -1,0 +1,167 @@
+package api
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/diskusage"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+)
+
+// Local is what one agent says of itself.
+type Local struct {
+	Node         cluster.NodeID       `json:"node"`
+	Version      string               `json:"version"`
+	Since        time.Time            `json:"since"` // when this agent started
+	Known        bool                 `json:"known"` // it has read the cluster state
+	ClusterState cluster.ClusterState `json:"register"`
+	Leads        bool                 `json:"leads"` // its voter is the Raft leader
+	Voter        uint64               `json:"voter"`
+	Phase        cluster.Phase        `json:"phase"` // of the primary's progress towards accepting writes
+	Open         bool                 `json:"open"`
+	Promise      cluster.Epoch        `json:"promise"`
+	Postgres     cluster.Postgres     `json:"postgres"`
+	Alarms       map[string]string    `json:"alarms"`
+	Failovers    []Failover           `json:"failovers"`
+	Seen         int                  `json:"failovers_seen"`      // since the agent started, with those that are no longer kept
+	Lowered      []string             `json:"lowered,omitempty"`   // see Status
+	Startup      string               `json:"beginning,omitempty"` // what it does before there is a cluster state to read, in words
+	Failed       *Failure             `json:"failed,omitempty"`    // see Member
+	Copying      *instance.Copy       `json:"copying,omitempty"`   // likewise
+
+	Disks        []diskusage.Volume `json:"disks,omitempty"`
+	Certificates []Certificate      `json:"certificates,omitempty"`
+
+	Settings instance.SettingsStatus `json:"settings,omitzero"`
+
+	Archive backup.Status `json:"archive,omitzero"`
+}
+
+// Failure is the last attempt to copy or to rewind a data directory, where that
+// failed and none has succeeded since.
+type Failure struct {
+	At  time.Time `json:"at"`
+	Why string    `json:"why"`
+}
+
+// Member is one line of a cluster's status.
+type Member struct {
+	Node       string            `json:"node"`
+	Role       Role              `json:"role"` // primary, standby, reader, witness
+	State      State             `json:"state"`
+	Zone       string            `json:"zone,omitempty"`
+	Address    string            `json:"address"`
+	Postgres   string            `json:"postgres,omitempty"`
+	Answers    bool              `json:"answers"`
+	Error      string            `json:"error,omitempty"`
+	InS        bool              `json:"in_s"`
+	SameZone   bool              `json:"same_zone,omitempty"` // not synchronous, because it shares the primary's zone
+	Voter      bool              `json:"voter"`
+	Leads      bool              `json:"leads_register"`
+	Promotable bool              `json:"promotable"` // as things stand, it may be named without loss
+	Timeline   uint32            `json:"timeline,omitempty"`
+	LSN        string            `json:"lsn,omitempty"`          // end of WAL on its disk
+	Replayed   string            `json:"replayed,omitempty"`     // by a standby
+	LagBytes   *int64            `json:"lag_bytes,omitempty"`    // of the primary's WAL, not on its disk
+	Unreplayed *int64            `json:"replay_bytes,omitempty"` // of the primary's WAL, not shown to its readers
+	Follows    string            `json:"follows,omitempty"`
+	Fenced     bool              `json:"fenced,omitempty"`
+	Leaving    bool              `json:"leaving,omitempty"`
+	Version    string            `json:"version,omitempty"`
+	Alarms     map[string]string `json:"alarms,omitempty"`
+	Failed     *Failure          `json:"failed,omitempty"`  // its last attempt to make its directory from the primary's
+	Copying    *instance.Copy    `json:"copying,omitempty"` // the copy that is under way
+
+	Disks        []diskusage.Volume `json:"disks,omitempty"`
+	Certificates []Certificate      `json:"certificates,omitempty"`
+
+	instance.SettingsStatus
+}
+
+// Status is a cluster as one of its nodes sees it.
+type Status struct {
+	Cluster   string        `json:"cluster"`
+	Asked     string        `json:"asked"` // the node that answers
+	Known     bool          `json:"known"`
+	Epoch     uint64        `json:"epoch"`
+	Primary   string        `json:"primary"` // the last one named
+	Open      bool          `json:"open"`    // it takes writes
+	Phase     cluster.Phase `json:"phase"`   // of the primary, as it says
+	Electing  bool          `json:"electing"`
+	Timeline  uint32        `json:"timeline"`
+	S         []string      `json:"s"` // who may confirm a commit
+	K         int           `json:"k"` // how many of them must
+	WantK     int           `json:"want_k"`
+	Quorum    int           `json:"promotion_quorum"` // how many of S an automatic promotion needs; 0: none is possible
+	Mode      string        `json:"mode"`
+	CrossZone CrossZone     `json:"cross_zone,omitempty"`
+	Paused    bool          `json:"paused"`
+	Degraded  *Degraded     `json:"degraded,omitempty"`
+	Waiting   []string      `json:"waiting"`           // what is being waited for, in words
+	Lowered   []string      `json:"lowered,omitempty"` // roles and databases whose synchronous_commit is lowered: their commits may be lost in a failover
+	Members   []Member      `json:"members"`
+	Removed   []string      `json:"removed,omitempty"` // former members
+	Failovers []Phases      `json:"failovers"`
+
+	FailoverReady  bool   `json:"failover_ready"`                  // writes would resume automatically after the loss of the primary
+	FailoverReason string `json:"failover_ready_reason,omitempty"` // why not
+
+	Archive  backup.Status `json:"archive,omitzero"`
+	Warnings []string      `json:"warnings,omitempty"` // risks in the configuration; the cluster may still be healthy
+}
+
+// Degraded says since when, and from where on, the primary has been confirming alone.
+type Degraded struct {
+	Since time.Time `json:"since,omitzero"` // zero: from the beginning, no standby has joined yet
+	LSN   string    `json:"lsn"`
+}
+
+// Majority says whether enough members answer for the cluster state to be read and written.
+func (s *Status) Majority() bool {
+	n := 0
+	for _, m := range s.Members {
+		if m.Answers {
+			n++
+		}
+	}
+	return n > len(s.Members)/2
+}
+
+// Stopped reports whether Postgres is fenced on every member, as after `cluster stop`.
+func (s *Status) Stopped() bool {
+	return s.Known && len(s.Members) > 0 && !slices.ContainsFunc(s.Members, func(m Member) bool { return m.Role != RoleWitness && !m.Fenced })
+}
+
+// CheckNoFailover returns an error if the node that was restarted as primary has been replaced.
+func (s *Status) CheckNoFailover(restarted string) error {
+	if s.Primary == restarted {
+		return nil
+	}
+	cause := "See `holdfast status`"
+	for _, m := range s.Members {
+		if text := m.Alarms[instance.AlarmStartFailed.String()]; m.Node == restarted && text != "" {
+			cause = text
+		}
+	}
+	return fmt.Errorf("%s did not come back, and the cluster failed over to %s. %s", restarted, s.Primary, cause)
+}
+
+// CertificateKind names one of a node's certificates in status and metrics.
+type CertificateKind string
+
+// The kinds of certificate.
+const (
+	CertNode          CertificateKind = "node"
+	CertCA            CertificateKind = "ca"
+	CertReplicationCA CertificateKind = "replication-ca"
+	CertServer        CertificateKind = "server" // from postgres.tls
+)
+
+// Certificate is the expiry of a certificate that an agent has loaded.
+type Certificate struct {
+	Kind    CertificateKind `json:"kind"`
+	Expires time.Time       `json:"expires"`
+}

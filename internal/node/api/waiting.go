@@ -1,0 +1,128 @@
+package api
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+)
+
+// phaseWords explain why a primary is not accepting writes yet.
+var phaseWords = map[cluster.Phase]string{
+	cluster.PhaseOff:         "Postgres is down or the cluster state has not been read",
+	cluster.PhaseSettling:    "resolving a pending cluster state update",
+	cluster.PhaseSettingSync: "setting synchronous_standby_names",
+	cluster.PhaseStarting:    "Postgres is starting",
+	cluster.PhaseFirstCommit: "writing its first commit",
+	cluster.PhaseConfirming:  "waiting for standbys to flush its first commit",
+}
+
+// waiting says what is to happen to a member before it is as it should be.
+func (m Member) waiting(s *Status) string {
+	switch {
+	case m.Leaving:
+		return "is leaving the cluster"
+	case m.Fenced:
+		return fmt.Sprintf("is fenced: run `holdfast unfence %s` to start it", m.Node)
+	case !m.Answers && m.Node != s.Primary:
+		if m.InS {
+			return "is unreachable; it stays synchronous while its Postgres acknowledges commits"
+		}
+		return "is unreachable"
+	case m.Role != RoleStandby && m.Role != RoleReader || !m.Answers || m.InS && m.Follows != "":
+		return ""
+	case m.State == StateStreaming && m.Role == RoleStandby && !m.InS && !m.SameZone:
+		return "is catching up and will then become synchronous"
+	case m.State == StateStreaming:
+		return ""
+	case m.Copying != nil:
+		return "is cloning from " + howFar(*m.Copying)
+	case m.LSN == "":
+		return "has no data directory yet and will clone the primary" + m.lastFailure()
+	case s.Electing:
+		return ""
+	}
+	if m.State == StateNotStreaming {
+		return "is running but not streaming"
+	}
+	return "is not streaming: " + m.State.Label() + m.lastFailure()
+}
+
+func howFar(c instance.Copy) string {
+	if c.Archive {
+		c.From = "the archive"
+	}
+	if c.Total == 0 {
+		return string(c.From)
+	}
+	return fmt.Sprintf("%s: %.0f %% of %.1f GB", c.From, 100*float64(c.Done)/float64(c.Total), float64(c.Total)/1e9)
+}
+
+func (m Member) lastFailure() string {
+	if m.Failed == nil {
+		return ""
+	}
+	return fmt.Sprintf("; the last rewind or clone failed at %s: %s", m.Failed.At.UTC().Format(time.TimeOnly+" MST"), m.Failed.Why)
+}
+
+// describeStartup says why nobody has read the cluster state.
+func (s *Status) describeStartup(answers []*Local) {
+	for _, l := range answers {
+		if l != nil && l.Startup != "" && !slices.Contains(s.Waiting, l.Startup) {
+			s.Waiting = append(s.Waiting, l.Startup)
+		}
+	}
+	switch {
+	case len(s.Waiting) > 0:
+	case s.Majority():
+		s.Waiting = append(s.Waiting, "Raft is electing a leader; this takes a few seconds")
+	default:
+		s.Waiting = append(s.Waiting, "the cluster state is unavailable: a majority of the members is unreachable")
+	}
+}
+
+// waiting says in words what the cluster waits for.
+func (s *Status) waiting(answers []*Local) {
+	say := func(format string, a ...any) { s.Waiting = append(s.Waiting, fmt.Sprintf(format, a...)) }
+	switch {
+	case !s.Known:
+		s.describeStartup(answers)
+		return
+	case s.Stopped() && s.Majority():
+		say("Postgres is fenced on every member: run `holdfast cluster start`")
+		return
+	case s.Electing:
+		say("epoch %d has no primary yet: %d of (%s) must report their WAL position", s.Epoch, s.Quorum, strings.Join(s.S, ", "))
+	case !s.Open && s.Phase != "":
+		say("primary %s is not ready: %s", s.Primary, phaseWords[s.Phase])
+	case !s.Open:
+		say("primary %s is unreachable", s.Primary)
+	}
+	if !s.Majority() {
+		say("%s cannot reach a majority of the members; if it is partitioned, the others may still be serving: check status there", s.Asked)
+	}
+	if s.Paused {
+		say("automatic failover and degrading are paused until `holdfast resume`")
+	}
+	for _, m := range s.Members {
+		if t := m.waiting(s); t != "" {
+			say("%s %s", m.Node, t)
+		}
+	}
+	if s.Degraded != nil {
+		say("%s has no synchronous standby: no automatic failover until one catches up", s.Primary)
+	}
+	for _, l := range answers {
+		if l == nil {
+			continue
+		}
+		for _, k := range []cluster.AlarmKind{cluster.AlarmStalled, cluster.AlarmNoPromotion, cluster.AlarmCannotLead} {
+			if t, on := l.Alarms[k.String()]; on {
+				say("%s: %s", l.Node, t)
+			}
+		}
+	}
+}

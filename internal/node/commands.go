@@ -1,0 +1,137 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+)
+
+// checkpointWithin bounds the checkpoint before a switchover: without it the
+// switchover only takes longer.
+const checkpointWithin = 15 * time.Second
+
+// attendWithin is how long a switchover waits for standbys to hear of it.
+const attendWithin = 100 * time.Millisecond
+
+// command takes an admin command to whoever can carry it out, and waits for the
+// answer.
+func (a *adminServer) command(ctx context.Context, c cluster.Command) (api.Reply, error) {
+	if !c.Forwarded {
+		if to := a.whoCan(ctx, c); to != "" && to != a.self {
+			c.Forwarded = true
+			var r api.Reply
+			err := a.client.Post(ctx, to, pathCommand, c, &r)
+			if _, unheard := errors.AsType[*url.Error](err); unheard {
+				err = fmt.Errorf("this command must run on %s, which is unreachable (%s)", to, api.ShortError(err))
+			}
+			return r, err
+		}
+	}
+	got := make(chan cluster.Answer, 1)
+	c.ID = a.commands.add(a.id, got)
+	defer a.commands.remove(c.ID)
+	c.Forwarded = true // it is where it can be carried out
+	if a.inst != nil && c.Kind == cluster.Restart {
+		if err := a.inst.CheckRestart(ctx); err != nil {
+			return api.Reply{Text: fmt.Sprintf("Postgres on %s was not restarted: %v", a.self, err)}, nil
+		}
+	}
+	if a.inst != nil && (c.Kind == cluster.Switchover || c.Kind == cluster.Restart) {
+		if why := a.prepareShutdown(ctx); why != "" {
+			return api.Reply{Text: why}, nil
+		}
+	}
+	a.tell(c)
+	select {
+	case x := <-got:
+		return api.Reply{OK: x.OK, Unknown: x.Unknown, Text: x.Text, Announcement: x.Announcement}, nil
+	case <-ctx.Done():
+		return api.Reply{}, context.Cause(ctx)
+	case <-time.After(answerWithin):
+		return api.Reply{Unknown: true, Text: a.noAnswer()}, nil
+	}
+}
+
+// prepareShutdown shortens a switchover or restart: it runs a checkpoint, so that the shutdown
+// checkpoint has less to write, and makes the standbys poll faster. It returns a refusal if
+// the shutdown checkpoint would take too long.
+func (a *adminServer) prepareShutdown(ctx context.Context) (why string) {
+	early, cancel := context.WithTimeout(ctx, checkpointWithin)
+	defer cancel()
+	for began := time.Now(); ; began = time.Now() {
+		err := a.inst.Checkpoint(early)
+		if early.Err() != nil && ctx.Err() == nil {
+			return fmt.Sprintf("not started: a checkpoint did not finish within %s, and writes would block during the shutdown checkpoint. Retry in a minute or under less write load", checkpointWithin)
+		}
+		if err != nil {
+			a.log.Info("checkpoint before shutdown failed", "err", err)
+		}
+		if err != nil || time.Since(began) < a.timing.BackupStop/2 { // the shutdown checkpoint will take as long
+			break
+		}
+	}
+	soon, cancel := context.WithTimeout(ctx, attendWithin)
+	defer cancel()
+	var all sync.WaitGroup
+	for _, id := range a.client.Peers() {
+		all.Go(func() {
+			var none struct{}
+			if err := a.client.Post(soon, id, pathAttend, struct{}{}, &none); err != nil {
+				a.log.Debug("cannot notify standby of planned shutdown", "node", id, "err", err)
+			}
+		})
+	}
+	all.Wait()
+	return ""
+}
+
+// whoCan is the node that a request is for; empty: any.
+func (a *adminServer) whoCan(ctx context.Context, c cluster.Command) cluster.NodeID {
+	switch c.Kind {
+	case cluster.Switchover, cluster.Restart:
+		return a.obs.now().ClusterState.Primary.Node
+	case cluster.FailoverAllowDataLoss:
+		for _, m := range a.status.cluster(ctx).Members {
+			if m.Leads {
+				return cluster.NodeID(m.Node)
+			}
+		}
+	}
+	return ""
+}
+
+// noAnswer explains why the core has not answered a command.
+func (a *adminServer) noAnswer() string {
+	if why, on := a.obs.activeAlarms()[cluster.AlarmNoQuorum.String()]; on || !a.obs.now().Known {
+		return "outcome unknown: " + cmp.Or(why, "the cluster state has not been read yet") + ". The command may still run once a majority of agents is back; see `holdfast status`"
+	}
+	return "timed out: the command may still run; see `holdfast status`"
+}
+
+// pendingCommands routes the core's answers to the requests that wait for them.
+type pendingCommands struct {
+	count   atomic.Uint64
+	waiting sync.Map // command ID to chan<- cluster.Answer
+}
+
+func (p *pendingCommands) add(processID uint64, answer chan<- cluster.Answer) (id uint64) {
+	id = processID<<20 | p.count.Add(1)&(1<<20-1)
+	p.waiting.Store(id, answer)
+	return id
+}
+
+func (p *pendingCommands) remove(id uint64) { p.waiting.Delete(id) }
+
+func (p *pendingCommands) answer(x cluster.Answer) {
+	if c, ok := p.waiting.LoadAndDelete(x.ID); ok {
+		c.(chan<- cluster.Answer) <- x
+	}
+}

@@ -1,0 +1,40 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"sync"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
+)
+
+// credentials fetches replication certificates from other members.
+type credentials struct {
+	client *transport.Client
+
+	mu   sync.Mutex
+	last map[cluster.NodeID]instance.Credential
+}
+
+// get returns the certificate for streaming from a member, or the previous one if it does not answer.
+func (a *credentials) get(ctx context.Context, of cluster.NodeID) (instance.Credential, error) {
+	ctx, cancel := context.WithTimeout(ctx, peerRead)
+	defer cancel()
+	var c instance.Credential
+	err := a.client.Post(ctx, of, pathCredential, struct{}{}, &c)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if err == nil {
+		if a.last == nil {
+			a.last = map[cluster.NodeID]instance.Credential{}
+		}
+		a.last[of] = c
+		return c, nil
+	}
+	if c, ok := a.last[of]; ok {
+		return c, nil
+	}
+	return c, fmt.Errorf("ask %s for a replication certificate: %w", of, err)
+}

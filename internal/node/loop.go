@@ -1,0 +1,235 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
+)
+
+// eventLoop is the core's only goroutine. Nothing in it waits for a disk or the network.
+type eventLoop struct {
+	*agent
+	pace     pacer
+	logged   map[string]time.Time // see worthLogging
+	guarded  bool                 // what the guard was last told
+	roleWake chan struct{}        // see Control.RoleChanged
+}
+
+func newEventLoop(a *agent, roleWake chan struct{}) *eventLoop {
+	return &eventLoop{agent: a, logged: map[string]time.Time{}, roleWake: roleWake,
+		pace: pacer{process: a.process, obs: a.obs, inst: a.inst, backups: a.archive.backups}}
+}
+
+func (l *eventLoop) run(ctx context.Context, disk cluster.Disk) error {
+	cfg := cluster.Config{Self: l.self, Witness: l.member.Witness, Priority: l.member.Priority, Timing: l.timing}
+	cfg.Peers, _ = l.peersOf(l.roster.Current())
+	s := l.step(cluster.New(cfg), l.pace.tick())
+	s = l.step(s, cluster.Started{ProcessID: l.id, Disk: disk, Fresh: randomID()})
+	if l.inst != nil {
+		l.work.Go(func() { l.inst.Watch(ctx, l.tell) })
+		l.work.Go(func() { l.archive.backups.Run(ctx) })
+		if l.startup.first() {
+			l.work.Go(func() { l.startup.firstLater(ctx, disk.Incarnation) })
+		}
+	}
+	ticker := time.NewTimer(pulse.Next(time.Now(), l.timing.Heartbeat))
+	defer ticker.Stop()
+	l.o.Notify("READY=1")
+	l.logGuardNote()
+	for {
+		select {
+		case <-ctx.Done():
+			return l.stop(context.Cause(ctx))
+		case e := <-l.events:
+			if e = knownOnly(e); e != nil {
+				s = l.handle(s, e)
+			}
+		case <-ticker.C:
+			ticker.Reset(pulse.Next(time.Now(), l.timing.Heartbeat))
+			s = l.step(s, l.pace.tick())
+			l.pace.prepareElection()
+			l.status.readiness.update(s, l.board)
+			if l.pace.updateIdle() { // a failover needs the disk for itself
+				l.obs.saveJournal()
+			}
+			l.o.Notify("WATCHDOG=1")
+		}
+	}
+}
+
+func (l *eventLoop) stop(cause error) error {
+	select {
+	case <-l.obs.saveJournal():
+	case <-time.After(200 * time.Millisecond): // the disk may hang
+	}
+	if !errors.Is(cause, errAgain) {
+		l.o.Notify("STOPPING=1")
+	}
+	if errors.Is(cause, context.Canceled) {
+		return nil
+	}
+	return cause
+}
+
+// handle steps the core with e, and adds ticks where waiting for the next would prolong an outage.
+func (l *eventLoop) handle(s cluster.State, e cluster.Event) cluster.State {
+	if l.pace.tickBefore(e) {
+		s = l.step(s, l.pace.tick())
+	}
+	ended := l.pace.streamEnded(e)
+	s = l.step(s, e)
+	if ended { // an election or a new stream comes next
+		l.inst.Foresee()
+	}
+	if ended || l.pace.tickAfter(e) {
+		s = l.step(s, l.pace.tick())
+	}
+	return s
+}
+
+// knownOnly drops a poll that could not read the WAL. The core would take it for an empty
+// data directory.
+func knownOnly(e cluster.Event) cluster.Event {
+	unknown := func(p cluster.Postgres) bool { return p.Exists && len(p.History) == 0 && !p.NeedsClone }
+	switch x := e.(type) {
+	case cluster.PostgresSeen:
+		if unknown(x.Postgres) {
+			return nil
+		}
+	case cluster.Done:
+		if x.Postgres != nil && unknown(*x.Postgres) {
+			x.Postgres = nil
+			return x
+		}
+	}
+	return e
+}
+
+// step runs one step of the core and starts its effects.
+func (l *eventLoop) step(s cluster.State, e cluster.Event) cluster.State {
+	l.obs.recordEvent(e)
+	s, effects := cluster.Step(s, e)
+	v := s.View()
+	l.viewChanged(l.obs.recordView(v), v)
+	for _, x := range effects {
+		l.do(x)
+	}
+	return s
+}
+
+// viewChanged notifies the parts that follow the core's view.
+func (l *eventLoop) viewChanged(before, v cluster.View) {
+	l.tellGuard(v)
+	if v.Open != before.Open && l.archive.backups != nil {
+		l.archive.backups.Wake()
+	}
+	if leadershipOf(v, l.self) != leadershipOf(before, l.self) {
+		wake(l.roleWake)
+	}
+	l.host.observeRole(l.obs.now())
+	written := v.ClusterState.Version != before.ClusterState.Version
+	if l.inst != nil && v.Known && (!before.Known || written) {
+		l.inst.SetClusterSettings(v.ClusterState.Settings) // before an effect can start Postgres
+	}
+	if v.ClusterState.Membership.After(before.ClusterState.Membership) {
+		wake(l.members.changed)
+	}
+	if written || v.Phase != before.Phase || v.Leads != before.Leads || v.Recruited != before.Recruited {
+		l.pace.noteActivity()
+		l.checkZones(v)
+	}
+}
+
+// logRepeatAfter is how often a retried effect is logged.
+const logRepeatAfter = 10 * time.Second
+
+// worthLogging keeps retries, as in a blocked election, from filling the log.
+func (l *eventLoop) worthLogging(e cluster.Effect, text string) bool {
+	switch x := e.(type) {
+	case cluster.Send, cluster.EnsureSlot, cluster.Follow:
+	case cluster.Alarm:
+		return !x.On // recordAlarm logs it
+	default:
+		return true
+	}
+	if time.Since(l.logged[text]) < logRepeatAfter {
+		return false
+	}
+	if len(l.logged) > 100 {
+		clear(l.logged)
+	}
+	l.logged[text] = time.Now()
+	return true
+}
+
+// eventAttr tags the log lines that programs look for, so that nothing depends on
+// their wording. The lab detects elections by it. slog omits an empty attribute.
+func eventAttr(e cluster.Effect) slog.Attr {
+	switch e.(type) {
+	case cluster.SavePromise:
+		return slog.String("event", "election")
+	case cluster.Promote:
+		return slog.String("event", "promote")
+	}
+	return slog.Attr{}
+}
+
+// do starts one effect.
+func (l *eventLoop) do(e cluster.Effect) {
+	if text := cluster.Describe(e); text != "" && l.worthLogging(e, text) {
+		l.log.Info(text, eventAttr(e))
+	}
+	l.obs.recordEffect(e)
+	switch x := e.(type) {
+	case cluster.ReadState:
+		l.store.read(x)
+	case cluster.Propose:
+		l.store.propose(x)
+	case cluster.TransferLeadership:
+		if n, _ := l.obs.now().ClusterState.Node(x.To); x.To == "" || n.Voter != 0 {
+			l.store.transfer(n.Voter)
+		}
+	case cluster.StartVoter:
+		l.store.startVoter(x)
+	case cluster.ReplaceVoter:
+		if !l.members.voterStarting(x) {
+			l.store.replace(x)
+		}
+	case cluster.Send:
+		l.peers.Send(x.To, x.Message)
+	case cluster.SavePromise:
+		l.work.Go(func() {
+			err := l.startup.promises.save(x.Epoch)
+			if err != nil {
+				l.log.Error("cannot persist the minimum epoch", "err", err)
+			}
+			l.tell(cluster.Done{ID: x.ID, OK: err == nil})
+		})
+	case cluster.Alarm:
+		l.obs.recordAlarm(x)
+	case cluster.Answer:
+		l.admin.commands.answer(x)
+	default:
+		l.doOnPostgres(e)
+	}
+}
+
+func (l *eventLoop) doOnPostgres(e cluster.Effect) {
+	switch e.(type) {
+	case cluster.Follow, cluster.Rewind, cluster.Reclone:
+		if l.inst == nil {
+			break
+		}
+		if err := l.inst.SetChain(l.obs.now().ClusterState.Chain); err != nil { // it limits what a standby may restore
+			l.log.Error("cannot save timeline history", "err", err)
+		}
+	}
+	if l.inst == nil || !l.inst.Begin(e, l.tell) {
+		l.log.Error("unhandled effect", "effect", fmt.Sprintf("%T", e))
+	}
+}

@@ -1,0 +1,169 @@
+package node
+
+import (
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+)
+
+// observed is the agent's latest knowledge of the cluster and of its own Postgres.
+type observed struct {
+	cluster.View
+	pg        cluster.Postgres
+	steppedAt time.Time    // the core's last step
+	startup   string       // what the agent is doing before it can read the cluster state
+	failed    *api.Failure // the last rewind or clone, if it failed
+}
+
+// observations lets the other parts read what the event loop has seen.
+type observations struct {
+	self  cluster.NodeID
+	dir   string
+	log   *slog.Logger
+	board *alarm.Board
+
+	saving sync.Mutex // held while the journal is written
+
+	mu         sync.Mutex
+	latest     observed
+	heartbeats map[cluster.NodeID]heartbeat
+	alarms     map[string]string    // raised by the core
+	cleared    map[string]time.Time // alarms that are over but still shown
+	journal    journal
+	failedID   uint64 // the effect of latest.failed
+	failedOnce bool
+}
+
+type heartbeat struct {
+	cluster.Heartbeat
+	at time.Time
+}
+
+func newObservations(p *process) *observations {
+	o := &observations{self: p.self, dir: p.c.State, log: p.log, board: p.board, journal: journal{self: p.self},
+		heartbeats: map[cluster.NodeID]heartbeat{}, alarms: map[string]string{}, cleared: map[string]time.Time{}}
+	if err := o.journal.load(o.dir); err != nil {
+		o.log.Warn("cannot read failover history", "err", err)
+	}
+	return o
+}
+
+func (o *observations) now() observed {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.latest
+}
+
+// heard returns a peer's last heartbeat, or the zero value.
+func (o *observations) heard(id cluster.NodeID) heartbeat {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.heartbeats[id]
+}
+
+func (o *observations) setStartup(what string) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.latest.startup = what
+}
+
+// recordEvent runs before the core sees e.
+func (o *observations) recordEvent(e cluster.Event) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	switch x := e.(type) {
+	case cluster.PostgresSeen:
+		o.latest.pg = x.Postgres
+		if x.Postgres.Upstream != "" || x.Postgres.AcceptsClients { // it recovered without a rebuild
+			o.latest.failed, o.failedOnce = nil, false
+		}
+	case cluster.Done:
+		if x.Postgres != nil {
+			o.latest.pg = *x.Postgres
+		}
+		if !x.OK && x.Why != "" && (o.latest.failed == nil || o.failedID != x.ID) {
+			o.log.Info("operation failed", "err", x.Why)
+		}
+	case cluster.Received:
+		if hb, ok := x.Message.(cluster.Heartbeat); ok {
+			o.heartbeats[x.From] = heartbeat{hb, time.Now()}
+			if x.From == o.latest.ClusterState.Primary.Node && hb.Healthy {
+				o.journal.heard = time.Now()
+			}
+		}
+	}
+}
+
+// recordView stores the core's view after a step and returns the previous one.
+func (o *observations) recordView(v cluster.View) (before cluster.View) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	before, o.latest.View, o.latest.steppedAt = o.latest.View, v, time.Now()
+	o.journal.see(before, v, o.latest.steppedAt)
+	return before
+}
+
+func (o *observations) recordEffect(e cluster.Effect) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.journal.did(e, time.Now())
+}
+
+// quickFailure is how soon a first rebuild may fail without being reported: its source may be starting.
+const quickFailure = 5 * time.Second
+
+func (o *observations) recordRebuild(id uint64, took time.Duration, err error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if err == nil {
+		o.latest.failed = nil
+	} else if o.failedOnce || took >= quickFailure {
+		o.latest.failed, o.failedID = &api.Failure{At: time.Now(), Why: strings.Join(strings.Fields(err.Error()), " ")}, id
+		o.log.Warn("rewind or clone failed; retrying", "why", err)
+	}
+	o.failedOnce = err != nil
+}
+
+// failovers returns the recent failovers, and how many this process has seen.
+func (o *observations) failovers() ([]api.Failover, int) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return slices.Clone(o.journal.all), o.journal.seen
+}
+
+func (o *observations) recordAlarm(x cluster.Alarm) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	switch kind := x.Kind.String(); {
+	case x.On:
+		o.alarms[kind] = x.Text
+		delete(o.cleared, kind)
+		o.log.Warn("alarm", "kind", kind, "text", x.Text)
+	case x.Kind == cluster.AlarmAmnesiac: // the core clears it after the election, but an operator must see it
+		o.cleared[kind] = time.Now()
+	default:
+		delete(o.alarms, kind)
+	}
+}
+
+// clearedAlarmShown is how long status shows an alarm of a finished election.
+const clearedAlarmShown = time.Hour
+
+// activeAlarms returns the alarms of the core and of the board.
+func (o *observations) activeAlarms() map[string]string {
+	out := o.board.Active()
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for kind, text := range o.alarms {
+		if at, cleared := o.cleared[kind]; !cleared || time.Since(at) <= clearedAlarmShown {
+			out[kind] = text
+		}
+	}
+	return out
+}

@@ -1,0 +1,98 @@
+package node
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"io"
+	"log/slog"
+	"net/http"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
+)
+
+// Requests that agents make of one another, as HTTP over the cluster's TLS.
+const (
+	pathFounding   = "/founding"
+	pathRead       = "/register/read"
+	pathPropose    = "/register/propose"
+	pathStatus     = "/status"
+	pathAttend     = "/attend"
+	pathCommand    = "/command"
+	pathCredential = "/credential"
+)
+
+// founding is what a node says of itself before a cluster is founded.
+type founding struct {
+	Node    string `json:"node"`
+	Voter   uint64 `json:"voter"`   // 0: it has no voter's files
+	Last    uint64 `json:"last"`    // the last entry in the voter's log; 1 is the founding itself
+	Version uint64 `json:"version"` // of the register, as it knows it; 0: never written
+
+	Format int `json:"format,omitempty"` // see stateFormat
+}
+
+// membersOnly rejects the requests of removed members, also on connections that are already open.
+func (p *process) membersOnly(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != pathMembers && r.URL.Path != pathJoin && !p.isMember(r.TLS.PeerCertificates[0]) {
+			http.Error(w, "not a member of this cluster", http.StatusForbidden)
+			return
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+// listenPeers answers the requests of other agents until the result is called.
+func (a *agent) listenPeers(m *transport.Mux, conf *tls.Config) (stop func()) {
+	mux := http.NewServeMux()
+	handle(mux, pathFounding, a.startup.serveFounding)
+	handle(mux, pathMembers, infallible(a.members.serveRoster))
+	handle(mux, pathJoin, infallible(a.members.serveJoin))
+	handle(mux, api.PathMember, infallible(a.admin.serveMember))
+	handle(mux, backup.Path, infallible(a.archive.serveBackup))
+	handle(mux, pathRead, a.store.serveRead)
+	handle(mux, pathPropose, a.store.servePropose)
+	handle(mux, pathStatus, func(context.Context, cluster.Identity, struct{}) (api.Local, error) { return a.status.local(), nil })
+	handle(mux, pathCommand, func(ctx context.Context, _ cluster.Identity, c cluster.Command) (api.Reply, error) {
+		return a.admin.command(ctx, c)
+	})
+	handle(mux, pathAttend, func(context.Context, cluster.Identity, struct{}) (struct{}, error) {
+		if a.inst != nil {
+			a.inst.Attend()
+		}
+		return struct{}{}, nil
+	})
+	handle(mux, pathCredential, func(_ context.Context, from cluster.Identity, _ struct{}) (instance.Credential, error) {
+		if a.inst == nil {
+			return instance.Credential{}, errors.New("a witness has no Postgres")
+		}
+		return a.inst.Issue(from.Name)
+	})
+	s := &http.Server{Handler: a.host.withRenewal(a.membersOnly(mux)), TLSConfig: conf, ReadHeaderTimeout: transport.FirstByteTimeout,
+		ErrorLog: slog.NewLogLogger(a.log.Handler(), slog.LevelDebug)}
+	a.work.Go(func() { _ = s.Serve(tls.NewListener(m.Listen(transport.Requests), conf)) })
+	return func() { _ = s.Close() }
+}
+
+// handle serves a peer's request with a JSON body and response.
+func handle[In, Out any](mux *http.ServeMux, path string, serve func(context.Context, cluster.Identity, In) (Out, error)) {
+	mux.HandleFunc("POST "+path, func(w http.ResponseWriter, r *http.Request) {
+		var in In
+		var out Out
+		err := json.NewDecoder(io.LimitReader(r.Body, transport.MaxBody)).Decode(&in)
+		if err == nil {
+			out, err = serve(r.Context(), transport.IdentityOf(r.TLS.PeerCertificates[0]), in)
+		}
+		reply(w, out, err)
+	})
+}
+
+func infallible[In, Out any](serve func(context.Context, cluster.Identity, In) Out) func(context.Context, cluster.Identity, In) (Out, error) {
+	return func(ctx context.Context, from cluster.Identity, in In) (Out, error) { return serve(ctx, from, in), nil }
+}

@@ -1,0 +1,295 @@
+package node
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/quorum"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
+)
+
+// content is the cluster state as Raft stores it.
+type content struct {
+	Format  int                  `json:"format,omitempty"` // see stateFormat
+	Cluster string               `json:"cluster"`
+	System  string               `json:"system"` // Postgres's system identifier, the same in every data directory of the cluster
+	State   cluster.ClusterState `json:"register"`
+}
+
+// unpack decodes the cluster state. ok is false if it was never written.
+func unpack(v quorum.Value) (c content, ok bool, err error) {
+	if v.Version == 0 {
+		return c, false, nil
+	}
+	if err := json.Unmarshal(v.Data, &c); err != nil {
+		return c, false, fmt.Errorf("read the cluster state: %w", err)
+	}
+	if c.Format > stateFormat {
+		return c, false, fmt.Errorf("read the cluster state: written by a newer version of holdfast (format %d, supported %d): upgrade this node", c.Format, stateFormat)
+	}
+	c.State.Version, c.State.Epoch = v.Version, cluster.Epoch(v.Epoch)
+	return c, true, nil
+}
+
+// founderID is the id that a node's voter has if it founds the cluster; the same
+// on every node, since all of them hold the authority's certificate.
+func founderID(ca []byte, node string) uint64 {
+	h := sha256.New()
+	h.Write(ca)
+	h.Write([]byte("\x00founder\x00" + node))
+	return max(1, binary.BigEndian.Uint64(h.Sum(nil))>>1)
+}
+
+// stateStore reads and writes the cluster state: through the local Raft voter, or through a
+// peer's while there is none.
+type stateStore struct {
+	*process
+	client      *transport.Client
+	formats     func() map[cluster.NodeID]int // as the connected agents announced them
+	open        func(voter uint64, fresh bool, founders []quorum.Voter) (*quorum.Node, error)
+	checkSystem func(system string) // called after the first read
+	within      time.Duration       // bounds a read or a write
+
+	running  context.Context
+	end      context.CancelFunc
+	requests sync.WaitGroup
+
+	mu      sync.Mutex
+	voter   *quorum.Node
+	voterID uint64
+	opening bool
+	system  string
+}
+
+func newStateStore(p *process, client *transport.Client, formats func() map[cluster.NodeID]int, within time.Duration) *stateStore {
+	s := &stateStore{process: p, client: client, formats: formats, within: within}
+	s.running, s.end = context.WithCancel(context.Background())
+	return s
+}
+
+// refuseName ends an agent whose node.yaml has another cluster name than the cluster state.
+func (s *stateStore) refuseName(name string) {
+	s.cancel(fmt.Errorf("%w: this cluster is named %q, but the configuration says %q: correct `cluster:` in node.yaml", ErrRefused, name, s.c.Cluster))
+}
+
+// now returns the local voter, or nil.
+func (s *stateStore) now() *quorum.Node {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.voter
+}
+
+// take makes n this agent's voter, and tells what happens at it.
+func (s *stateStore) take(n *quorum.Node, id uint64) {
+	s.mu.Lock()
+	s.voter, s.voterID = n, id
+	s.mu.Unlock()
+	s.requests.Go(func() { s.watch(n) })
+}
+
+func (s *stateStore) watch(n *quorum.Node) {
+	tick := time.NewTimer(0)
+	defer tick.Stop()
+	var last quorum.Status
+	for {
+		select {
+		case l := <-n.Leadership():
+			s.tell(cluster.Leadership{Leads: l})
+		case <-n.Changed():
+			last = s.applied(n, last)
+		case <-tick.C:
+			tick.Reset(pulse.Next(time.Now(), s.timing.Retry))
+			last = s.applied(n, last)
+			if last.Leads {
+				s.voters(n)
+			}
+		case <-s.running.Done():
+			return
+		}
+	}
+}
+
+func (s *stateStore) applied(n *quorum.Node, last quorum.Status) quorum.Status {
+	now := n.Status()
+	if now.Value.Version != last.Value.Version || now.Last != last.Last {
+		s.tell(cluster.Applied{Version: now.Value.Version, Epoch: cluster.Epoch(now.Value.Epoch), Index: now.Last})
+	}
+	return now
+}
+
+func (s *stateStore) voters(n *quorum.Node) {
+	ctx, cancel := context.WithTimeout(s.running, s.within)
+	defer cancel()
+	vs, err := n.Voters(ctx)
+	if err != nil {
+		return
+	}
+	var ids []uint64
+	for _, v := range vs {
+		ids = append(ids, v.ID)
+	}
+	s.tell(cluster.Voters{IDs: ids})
+}
+
+// value reads linearizably, by the own voter or through the first peer that can.
+func (s *stateStore) value(ctx context.Context) (quorum.Value, error) {
+	if n := s.now(); n != nil {
+		return n.Read(ctx)
+	}
+	return s.readAtPeer(ctx)
+}
+
+func (s *stateStore) read(e cluster.ReadState) {
+	s.requests.Go(func() {
+		ctx, cancel := context.WithTimeout(s.running, s.within)
+		defer cancel()
+		done := cluster.ReadDone{ID: e.ID}
+		if v, err := s.value(ctx); err == nil {
+			c, ok, err := unpack(v)
+			if err != nil {
+				s.log.Error("cannot read cluster state", "err", err)
+			}
+			if ok && err == nil && c.Cluster != s.c.Cluster {
+				s.refuseName(c.Cluster)
+			}
+			if done.OK = ok && err == nil && c.Cluster == s.c.Cluster; done.OK {
+				done.ClusterState = c.State
+				s.mu.Lock()
+				first := s.system == ""
+				s.system = c.System
+				s.mu.Unlock()
+				if first && s.checkSystem != nil {
+					s.checkSystem(c.System)
+				}
+			}
+		}
+		s.tell(done)
+	})
+}
+
+// knownSystem is the system identifier of the cluster, empty before the first read.
+func (s *stateStore) knownSystem() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.system
+}
+
+func (s *stateStore) propose(e cluster.Propose) {
+	s.requests.Go(func() {
+		done := cluster.ProposeDone{ID: e.ID}
+		defer func() { s.tell(done) }()
+		data, err := pack(s.c.Cluster, s.knownSystem(), e.Proposal.Next)
+		if err != nil {
+			s.log.Error("cannot encode cluster state update", "err", err)
+			return
+		}
+		ctx, cancel := context.WithTimeout(s.running, s.within)
+		defer cancel()
+		p := quorum.Proposal{Epoch: uint64(e.Proposal.ExpectEpoch), Version: e.Proposal.Expect, NextEpoch: uint64(e.Proposal.Next.Epoch), Data: data}
+		res := s.put(ctx, p)
+		c, ok, err := unpack(res.Value)
+		switch {
+		case res.Outcome == quorum.Unknown || err != nil || !ok:
+			s.log.Info("outcome of cluster state update is unknown", "why", e.Why, "err", errors.Join(res.Err, err))
+		case res.Outcome == quorum.Applied:
+			done.Outcome, done.ClusterState = cluster.Committed, c.State
+		default:
+			done.Outcome, done.ClusterState = cluster.Conflict, c.State
+		}
+	})
+}
+
+func (s *stateStore) put(ctx context.Context, p quorum.Proposal) quorum.Result {
+	if n := s.now(); n != nil {
+		return n.Propose(ctx, p)
+	}
+	return s.proposeAtPeer(ctx, p)
+}
+
+func (s *stateStore) transfer(to uint64) {
+	n := s.now()
+	if n == nil {
+		return
+	}
+	s.requests.Go(func() {
+		ctx, cancel := context.WithTimeout(s.running, 2*s.within)
+		defer cancel()
+		if err := n.Transfer(ctx, to); err != nil {
+			s.log.Info("cannot transfer Raft leadership", "to", to, "err", err)
+		}
+	})
+}
+
+// startVoter starts the local voter and retries until that works.
+func (s *stateStore) startVoter(e cluster.StartVoter) {
+	s.mu.Lock()
+	skip := s.opening || s.voter != nil && s.voterID == e.Voter
+	old := s.voter
+	if !skip {
+		s.opening, s.voter = true, nil
+	}
+	s.mu.Unlock()
+	if skip {
+		return
+	}
+	s.requests.Go(func() {
+		defer func() {
+			s.mu.Lock()
+			s.opening = false
+			s.mu.Unlock()
+		}()
+		if old != nil {
+			_ = old.Close()
+		}
+		for {
+			n, err := s.open(e.Voter, e.Fresh, nil)
+			if err == nil {
+				s.take(n, e.Voter)
+				return
+			}
+			s.log.Error("cannot start Raft voter", "voter", e.Voter, "err", err)
+			select {
+			case <-s.running.Done():
+				return
+			case <-time.After(time.Second):
+			}
+		}
+	})
+}
+
+func (s *stateStore) replace(e cluster.ReplaceVoter) {
+	n := s.now()
+	if n == nil {
+		return
+	}
+	s.requests.Go(func() {
+		ctx, cancel := context.WithTimeout(s.running, 2*s.within)
+		defer cancel()
+		var err error
+		if e.Old != 0 {
+			err = n.RemoveVoter(ctx, e.Old)
+		}
+		if err == nil && e.New != 0 {
+			err = n.AddVoter(ctx, quorum.Voter{ID: e.New, Address: s.addressOf(e.Node)})
+		}
+		s.log.Info("changing Raft membership", "remove", e.Old, "add", e.New, "of", e.Node, "err", err)
+	})
+}
+
+func (s *stateStore) close() {
+	s.end()
+	s.requests.Wait()
+	if n := s.now(); n != nil {
+		if err := n.Close(); err != nil {
+			s.log.Warn("cannot close Raft voter", "err", err)
+		}
+	}
+}
