@@ -104,6 +104,9 @@ type ClusterState struct {
 
 	// CrossZone makes commits wait for a standby outside the primary's zone.
 	CrossZone bool `json:"CrossZone,omitempty"`
+
+	// The fields below need format 2.
+	Proxies []ProxyCredential `json:"Proxies,omitempty"`
 }
 
 // Proposal is a write to the cluster state, conditional on what it was made from.

@@ -17,7 +17,7 @@ import (
 
 // stateFormat is the highest format of the cluster state that this version
 // understands. See "Adding fields to the cluster state" in DESIGN.md.
-const stateFormat = 1
+const stateFormat = 2
 
 // formatOf returns the lowest format that can hold r.
 func formatOf(r cluster.ClusterState) int {
@@ -30,12 +30,25 @@ func formatOf(r cluster.ClusterState) int {
 		base.Nodes[i] = cluster.Node{ID: n.ID, Voter: n.Voter, Witness: n.Witness, NoFailover: n.NoFailover, Reader: n.Reader,
 			Reinit: n.Reinit, Rebuild: n.Rebuild, Leaving: n.Leaving, Fenced: n.Fenced}
 	}
-	all, err1 := json.Marshal(r)
-	kept, err2 := json.Marshal(base)
-	if err1 == nil && err2 == nil && bytes.Equal(all, kept) {
+	if sameJSON(r, base) {
 		return 0
 	}
-	return 1
+	base.Membership = cluster.Membership{Generation: r.Membership.Generation, Version: r.Membership.Version, Hosts: r.Membership.Hosts, Removed: r.Membership.Removed}
+	base.Settings = cluster.Settings{Revision: r.Settings.Revision, Values: r.Settings.Values, HBA: r.Settings.HBA}
+	base.CrossZone = r.CrossZone
+	for i, n := range r.Nodes {
+		base.Nodes[i].KeepFenced, base.Nodes[i].Zone = n.KeepFenced, n.Zone
+	}
+	if sameJSON(r, base) {
+		return 1
+	}
+	return 2
+}
+
+func sameJSON(a, b cluster.ClusterState) bool {
+	x, errA := json.Marshal(a)
+	y, errB := json.Marshal(b)
+	return errA == nil && errB == nil && bytes.Equal(x, y)
 }
 
 // pack encodes the cluster state. It refuses fields that some member would drop.

@@ -10,7 +10,9 @@ import (
 func TestFormatRisesOnlyWhenUsed(t *testing.T) {
 	for want, r := range []cluster.ClusterState{
 		{CommonFormat: 1, Paused: true, Nodes: []cluster.Node{{ID: "a", Fenced: true}}},
-		{CommonFormat: 1, Nodes: []cluster.Node{{ID: "a", KeepFenced: true}}},
+		{CommonFormat: 1, Nodes: []cluster.Node{{ID: "a", KeepFenced: true, Zone: "x"}}, CrossZone: true, Settings: cluster.Settings{Revision: 1, HBA: []string{"x"}},
+			Membership: cluster.Membership{Generation: 1, Version: 1, Hosts: []cluster.Host{{Address: "a:1"}}}},
+		{CommonFormat: 2, Proxies: []cluster.ProxyCredential{{Name: "web"}}},
 	} {
 		var c content
 		if b, err := pack("test", "1", r); err != nil || json.Unmarshal(b, &c) != nil || c.Format != want {
@@ -33,7 +35,7 @@ func TestCommonFormat(t *testing.T) {
 		"upgraded":                {0, cluster.Node{ID: "b"}, formats{"b": 1}, 1},
 		"old":                     {0, cluster.Node{ID: "b"}, formats{"b": 0}, 0},
 		"died before the upgrade": {0, cluster.Node{ID: "b"}, nil, 0},
-		"dead and leaving":        {0, cluster.Node{ID: "b", Leaving: true}, nil, 1},
+		"dead and leaving":        {0, cluster.Node{ID: "b", Leaving: true}, nil, stateFormat},
 		"died after the upgrade":  {1, cluster.Node{ID: "b"}, nil, 1},
 		"downgraded":              {1, cluster.Node{ID: "b"}, formats{"b": 0}, 0},
 		"downgraded too late":     {1, cluster.Node{ID: "b", KeepFenced: true}, formats{"b": 0}, 1},
