@@ -46,6 +46,7 @@ func newConfigUnsetCmd(Env) *cobra.Command    { return linuxOnly("unset") }
 func newConfigListCmd(Env) *cobra.Command     { return linuxOnly("list") }
 func newLabDemoCmd(Env) *cobra.Command        { return linuxOnly("demo") }
 func newDSNCmd(Env) *cobra.Command            { return linuxOnly("dsn") }
+func newImportCmd(Env) *cobra.Command         { return linuxOnly("import") }
 func newNodeCmd(Env) *cobra.Command           { return linuxOnly("node") }
 func newSimdiskCmd(Env) *cobra.Command        { return linuxOnly("simdisk") }
 func newSQLiteCmd(Env) *cobra.Command         { return linuxOnly("sqlite") }

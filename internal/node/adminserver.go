@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
@@ -31,6 +32,7 @@ type adminServer struct {
 	status   *reporter
 	reload   *reloader
 	startup  *bootstrapper
+	imports  *pgimport.Runner
 	commands pendingCommands
 }
 
@@ -79,6 +81,7 @@ func (a *adminServer) listen() (func(), error) {
 	mux.HandleFunc("POST "+api.PathCluster, a.serveCluster)
 	mux.HandleFunc("POST "+api.PathSettings, fromAdmin(a.serveSettings))
 	mux.HandleFunc("POST "+api.PathMember, fromAdmin(a.onMember))
+	mux.HandleFunc("POST "+pgimport.Path, fromAdmin(a.imports.Serve))
 	mux.HandleFunc("POST /command", func(w http.ResponseWriter, r *http.Request) {
 		var c cluster.Command
 		b, err := io.ReadAll(io.LimitReader(r.Body, transport.MaxBody))

@@ -127,6 +127,7 @@ func runOnce(ctx context.Context, o *Options) error {
 	control := Control{p, a.obs, a.store, a.inst, a.reload, make(chan struct{}, 1)}
 	a.work.Go(func() { a.store.recordFormat(ctx, a.obs) })
 	a.work.Go(func() { a.members.run(ctx) })
+	a.work.Go(func() { a.admin.imports.Run(ctx) })
 	a.work.Go(func() { a.platform().Run(ctx, control) })
 	return newEventLoop(a, control.roleWake).run(ctx, disk)
 }
@@ -174,6 +175,7 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
 	a.startup = &bootstrapper{process: p, obs: a.obs, store: a.store, client: a.client, members: a.members, inst: a.inst, archive: a.archive, status: a.status}
 	a.admin = &adminServer{process: p, obs: a.obs, store: a.store, client: a.client, peers: a.peers, inst: a.inst, archive: a.archive,
 		status: a.status, reload: a.reload, startup: a.startup}
+	a.admin.imports = newImporter(p, a.obs, a.client)
 	a.members.startup = a.startup
 	a.store.checkSystem = a.startup.checkSystem
 	a.store.open = func(voter uint64, fresh bool, founders []quorum.Voter) (*quorum.Node, error) {

@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
@@ -56,6 +57,7 @@ func (a *agent) listenPeers(m *transport.Mux, conf *tls.Config) (stop func()) {
 	handle(mux, pathJoin, infallible(a.members.serveJoin))
 	handle(mux, api.PathMember, infallible(a.admin.serveMember))
 	handle(mux, backup.Path, infallible(a.archive.serveBackup))
+	handle(mux, pgimport.Path, infallible(a.admin.serveImport))
 	handle(mux, pathRead, a.store.serveRead)
 	handle(mux, pathPropose, a.store.servePropose)
 	handle(mux, pathStatus, func(context.Context, cluster.Identity, struct{}) (api.Local, error) { return a.status.local(), nil })

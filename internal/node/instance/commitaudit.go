@@ -22,7 +22,7 @@ type commitAudit struct {
 
 // loweredSQL lists roles, databases and subscriptions with a weakened synchronous_commit;
 // session settings are not visible. A subscription defaults to off and then confirms changes
-// that the next primary may lack.
+// that the next primary may lack. That of `holdfast import` confirms only replicated changes.
 const loweredSQL = `SELECT CASE WHEN setrole <> 0 AND setdatabase <> 0 THEN format('role %s in database %s', coalesce(rolname, setrole::text), coalesce(datname, setdatabase::text))
 		WHEN setrole <> 0 THEN format('role %s', coalesce(rolname, setrole::text))
 		WHEN setdatabase <> 0 THEN format('database %s', coalesce(datname, setdatabase::text)) ELSE 'all roles' END || ': ' || value
@@ -30,7 +30,7 @@ const loweredSQL = `SELECT CASE WHEN setrole <> 0 AND setdatabase <> 0 THEN form
 		unnest(setconfig) c, split_part(c, '=', 2) value
 	WHERE lower(split_part(c, '=', 1)) = 'synchronous_commit' AND lower(value) NOT IN ('on', 'true', 'yes', '1', 'remote_apply')
 	UNION ALL SELECT format('subscription %s in database %s: %s', subname, datname, subsynccommit) FROM pg_subscription JOIN pg_database d ON d.oid = subdbid
-	WHERE subenabled AND lower(subsynccommit) NOT IN ('on', 'true', 'yes', '1', 'remote_apply') ORDER BY 1`
+	WHERE subenabled AND subname !~ '^holdfast_import_' AND lower(subsynccommit) NOT IN ('on', 'true', 'yes', '1', 'remote_apply') ORDER BY 1`
 
 // auditInterval is long because the settings rarely change.
 var auditInterval = 10 * time.Second

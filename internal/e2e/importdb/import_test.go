@@ -1,0 +1,241 @@
+package importdb_test
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/node/pgimport"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+func TestImport(t *testing.T) { testImport(t, 0) }
+
+func TestImportFromOlderMajors(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	for _, major := range []int{12, 13} {
+		t.Run(strconv.Itoa(major), func(t *testing.T) { testImport(t, major) })
+	}
+	t.Run("13 to 18", func(t *testing.T) {
+		t.Setenv("HOLDFAST_PG_BINDIR", binDir(t, 18))
+		testImport(t, 13)
+	})
+	for _, major := range []int{13, 18} {
+		t.Run(fmt.Sprintf("%d to %[1]d", major), func(t *testing.T) {
+			t.Setenv("HOLDFAST_PG_BINDIR", binDir(t, major))
+			testImport(t, 0)
+		})
+	}
+}
+
+func testImport(t *testing.T, major int) {
+	m := newMove(t, major)
+	m.Primary().Exec("postgres", "CREATE DATABASE shop") // as `cluster deploy` leaves it
+
+	m.source.exec("CREATE TABLE no_key (n int)")
+	m.before = m.source.footprint()
+	m.expect(4, m.startArgs(), "public.no_key has no replica identity", `ALTER TABLE "public"."no_key" REPLICA IDENTITY FULL;`)
+	m.requireUntouched()
+	m.source.exec("ALTER TABLE no_key REPLICA IDENTITY FULL")
+	m.before = m.source.footprint()
+	t.Log(m.expect(0, m.startArgs("--check"), "public.sessions", "public.keyless_json", "public.generated_key", "large objects", "cutover: writer"))
+	m.requireUntouched()
+
+	m.expect(0, m.startArgs(), "under way")
+	m.expect(0, m.startArgs(), "already under way")
+	s := m.awaitReady()
+	if !slices.Equal(s.RolesWithoutPassword, []string{"postgres", "writer"}) || s.LagBytes == nil || s.RetainedWALBytes == nil ||
+		strings.Contains(strings.Join(s.Notes, ""), "did not carry") {
+		t.Errorf("status is %+v", s)
+	}
+	t.Log(m.expect(0, []string{"status"}, "streaming"))
+	target := func(user, password string) string {
+		return fmt.Sprintf("host=%s port=%d dbname=shop user=%s password='%s'", m.Primary().Host, m.Port, user, password)
+	}
+	if _, err := query(target("owner", ownerPassword), "SELECT"); err == nil || !strings.Contains(err.Error(), "53300") {
+		t.Errorf("a client of the target before the cutover: %v", err)
+	}
+
+	if _, err := query("host=" + m.Primary().RunDir() + " port=1 user=holdfast replication=database"); err == nil {
+		t.Error("the relay serves a process that is not the primary's")
+	}
+
+	// None of this is replicated, except the rows of parent.
+	m.source.exec("INSERT INTO parent VALUES (3)", "REFRESH MATERIALIZED VIEW parents", "REFRESH MATERIALIZED VIEW a_parents_again",
+		"SELECT lo_unlink(9003), lo_put(9002, 4500000, 'late'), lo_from_bytea(9005, 'new')", "GRANT SELECT ON LARGE OBJECT 9005 TO PUBLIC")
+	m.source.admin("postgres", `CREATE ROLE late IN ROLE "Read ers"`)
+	m.Primary().Exec("postgres", "ALTER ROLE writer PASSWORD 'new'")
+	m.expect(4, []string{"cutover"}, "--yes")
+	m.requireUndisturbed()
+	t.Log(m.expect(0, cutover, "is open in this cluster", `ALTER DATABASE "shop" CONNECTION LIMIT 90;`))
+	m.requireMoved("shop")
+	m.expect(0, cutover, "done")
+	m.expect(4, abort, "cutover is done")
+
+	got := mustQuery(t, target("writer", "new"), "INSERT INTO orders (customer, amount) VALUES (1, 1)", `SELECT concat_ws('|', current_setting('search_path'),
+		current_setting('DateStyle'), pg_has_role('late', 'Read ers', 'MEMBER'), (SELECT count(*) FROM private), (SELECT datconnlimit FROM pg_database WHERE datname = 'shop'))`)
+	if want := `"$user", public, "Odd ""schema"""|German, DMY|t|1|90`; got != want {
+		t.Errorf("the application sees %s, want %s", got, want)
+	}
+	mustQuery(t, target("owner", ownerPassword), "INSERT INTO customers (email) VALUES ('new')")
+	m.goBack("shop")
+	m.awaitWrites()
+}
+
+func TestOffline(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	m := newMove(t, 0, "wal_level = minimal", "max_wal_senders = 0")
+	m.source.admin("postgres", "ALTER ROLE owner NOREPLICATION")
+	m.source.exec("CREATE TABLE no_key AS SELECT 1 AS n")
+	m.before = m.source.footprint()
+	m.expect(4, m.startArgs("--check"), "wal_level = minimal", "--offline")
+	m.expect(0, m.startArgs("--offline", "--database", "Other name"))
+	if s := m.awaitReady(); s.Phase != pgimport.PhaseCopied {
+		t.Errorf("status is %+v", s)
+	}
+	m.awaitWrites() // the cutover must notice these
+	m.requireUntouched()
+	m.requireUndisturbed()
+	m.expect(0, cutover)
+	m.requireMoved("'Other name'")
+}
+
+func TestObstacles(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	m := newMove(t, 0, "max_replication_slots = 1", "synchronous_commit = local", "synchronous_standby_names = '*'")
+	m.Primary().Exec("postgres", "CREATE DATABASE shop")
+	m.Primary().Exec("shop", "CREATE TABLE precious ()")
+	m.source.admin("shop", "ALTER ROLE owner NOREPLICATION", "REVOKE pg_signal_backend FROM owner", "CREATE TABLE theirs (id int PRIMARY KEY)",
+		"SELECT lo_create(7)", "ALTER TABLE private FORCE ROW LEVEL SECURITY", "ALTER TABLE orders_0 ENABLE ALWAYS TRIGGER counted",
+		"CREATE TABLE deferred (id int PRIMARY KEY DEFERRABLE)", "UPDATE pg_extension SET extname = 'absent' WHERE extname = 'pg_trgm'",
+		"BEGIN; INSERT INTO parent VALUES (9); PREPARE TRANSACTION 'forgotten'")
+	m.before = m.source.footprint()
+	for _, args := range [][]string{m.startArgs("--check"), m.startArgs()} {
+		t.Log(m.expect(4, args, "already has a database shop", "may not replicate", "GRANT pg_signal_backend", "cannot read public.theirs",
+			"cannot publish table public.theirs", "large objects of postgres", "hides rows of public.private", "trigger counted on public.orders_0",
+			"public.deferred has no replica identity", "extension absent is missing on a, b, c", "'forgotten'", "1 free replication slots", "contains *"))
+	}
+	m.expect(4, []string{"start", m.source.dsn() + "?password=wrong-s3cret"}, "password authentication failed", "Warning")
+	m.expect(4, m.startArgs("--database", "postgres"), "--database NAME")
+	m.expect(1, []string{"start", "host=127.0.0.1 password='s3cret"}, "not closed")
+	m.expect(1, []string{"start", "host=127.0.0.1", "password=s3cret"}, "one argument")
+	m.expect(0, []string{"status"}, "no import")
+	m.expect(4, cutover, "phase none")
+	m.expect(0, abort, "no import")
+	m.requireUntouched()
+	m.requireUndisturbed()
+}
+
+// TestRefusedCutovers goes through what must keep a cutover from opening the target.
+func TestRefusedCutovers(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	m := newMove(t, 0)
+	m.expect(0, m.startArgs())
+	m.awaitReady()
+	notReady := func(text string) {
+		t.Helper()
+		m.await(text, func(s pgimport.Status) bool {
+			return !s.Ready && strings.Contains(fmt.Sprint(s.Blockers, s.ApplyError), text)
+		})
+	}
+
+	superuser := connect(t, m.source.adminDSN("shop"))
+	notReady("cannot stop superusers")
+	m.expect(4, cutover, "cannot stop superusers")
+	must(t, superuser.Close(t.Context()))
+
+	m.source.exec("BEGIN; INSERT INTO parent VALUES (9); PREPARE TRANSACTION 'open'")
+	m.expect(4, cutover, "'open'")
+	m.source.exec("ROLLBACK PREPARED 'open'")
+
+	for _, ddl := range []string{"CREATE INDEX late ON keyless (n)", "GRANT TRUNCATE ON ledger TO writer", "ALTER TYPE mood ADD VALUE 'glad'",
+		"SET ROLE owner; CREATE TABLE late_table AS SELECT 1 AS n WHERE current_user = session_user"} {
+		m.source.exec(ddl)
+		notReady("the schemas differ")
+		m.expect(4, cutover, "the schemas differ")
+		m.Primary().Exec("shop", ddl)
+		m.awaitReady()
+	}
+
+	const addColumn = "ALTER TABLE ledger ADD COLUMN note text"
+	m.source.exec(addColumn)
+	notReady(`missing replicated column: "note"`)
+	m.awaitAlarm("import-failing", true)
+	requireBackoff(m)
+	m.expect(4, cutover, "public.ledger.note")
+	m.Primary().Exec("shop", addColumn)
+	m.awaitReady()
+	m.awaitAlarm("import-failing", false)
+
+	m.Primary().Exec("shop", "UPDATE child SET extra = 'wrong'")
+	m.expect(3, cutover, "public.child differ")
+	notReady("public.child differ")
+	m.Primary().Exec("shop", "UPDATE child SET extra = 'x'")
+	m.requireUndisturbed()
+
+	// Only the step after the last write waits for this lock.
+	blocker := connect(t, m.Primary().SuperuserDSN("postgres"))
+	done := m.atStep("closing the source", func() {
+		if err := blocker.Exec(t.Context(), "BEGIN; LOCK holdfast_import.state").Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	m.expect(4, []string{"cutover", "--yes", "--timeout", "3s"}, "did not finish within 3s", "The source accepts writes")
+	done()
+	m.awaitWrites()
+	must(t, blocker.Close(t.Context()))
+	m.awaitReady()
+
+	m.expect(0, cutover)
+	m.requireMoved("shop")
+}
+
+func TestAbort(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	m := newMove(t, 0)
+	m.Primary().Exec("postgres", "CREATE DATABASE shop")
+	catalog := func() string {
+		return m.Primary().Exec("postgres", `SELECT concat(ARRAY(SELECT (oid, datname) FROM pg_database ORDER BY 1), ARRAY(SELECT rolname FROM pg_roles ORDER BY 1),
+			ARRAY(SELECT subname FROM pg_subscription))`)
+	}
+	before := catalog()
+	for _, step := range []string{"creating the publication", "dumping", "restoring", "subscribing", ""} {
+		reached := m.atStep(step, func() {})
+		m.expect(0, m.startArgs())
+		if reached(); step == "" {
+			m.awaitReady()
+		}
+		m.expect(0, abort, "as it was")
+		m.requireUntouched()
+		if now := catalog(); now != before {
+			t.Fatalf("after an abort while %s, the cluster has %s; it had %s", step, now, before)
+		}
+	}
+	m.requireUndisturbed()
+
+	m.expect(0, m.startArgs())
+	m.awaitReady()
+	m.source.stop("fast")
+	m.expect(0, []string{"abort", "--force"}, "was not cleaned", "pg_drop_replication_slot")
+	m.source.start()
+	m.source.exec(m.awaitPhase(pgimport.PhaseAborted).CleanupSQL...)
+	m.requireUntouched()
+}
+
+// TestGivesUp: a dump that can never be restored must not be repeated forever, nor keep its slot.
+func TestGivesUp(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	m := newMove(t, 0)
+	m.source.exec("CREATE FUNCTION here() RETURNS bool IMMUTABLE LANGUAGE sql AS 'SELECT current_database() = ''shop'''",
+		"ALTER TABLE parent ADD CHECK (public.here())")
+	m.expect(0, m.startArgs())
+	if s := m.awaitPhase(pgimport.PhaseFailed); !strings.Contains(s.Error, "violates check constraint") {
+		t.Errorf("status is %+v", s)
+	}
+	m.awaitAlarm("import-failing", true)
+	m.requireUntouched()
+	m.expect(0, abort)
+	m.awaitAlarm("import-failing", false)
+}

@@ -1,0 +1,48 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/url"
+	"path/filepath"
+	"strconv"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
+)
+
+// newImporter returns the part that runs `holdfast import`. On a witness it only forwards requests.
+func newImporter(p *process, obs *observations, client *transport.Client) *pgimport.Runner {
+	h := pgimport.Host{Cluster: p.c.Cluster, Self: string(p.self), BinDir: p.o.BinDir, OSUser: p.o.OSUser, RunDir: p.c.Run,
+		ServerLog: filepath.Join(p.c.State, "postgres.log"), Alarms: p.board, Log: p.log}
+	if _, port, err := net.SplitHostPort(p.member.Postgres); err == nil {
+		h.DataDir = p.c.Postgres.Data
+		h.Port, _ = strconv.Atoi(port) // the configuration is validated
+	}
+	h.View = func() pgimport.View {
+		now := obs.now()
+		v := pgimport.View{Primary: string(now.ClusterState.Primary.Node), Epoch: uint64(now.ClusterState.Epoch), Open: now.Open && now.pg.Running}
+		for _, m := range p.roster.Current().Hosts {
+			if !m.Witness {
+				v.DataMembers = append(v.DataMembers, string(m.Name))
+			}
+		}
+		return v
+	}
+	h.Ask = func(ctx context.Context, member string, q pgimport.Request) (r pgimport.Reply, err error) {
+		err = client.Post(ctx, cluster.NodeID(member), pgimport.Path, q, &r)
+		if _, unheard := errors.AsType[*url.Error](err); unheard {
+			err = fmt.Errorf("the agent is unreachable (%s)", api.ShortError(err))
+		}
+		return r, err
+	}
+	return pgimport.NewRunner(h)
+}
+
+func (a *adminServer) serveImport(ctx context.Context, _ cluster.Identity, q pgimport.Request) pgimport.Reply {
+	return a.imports.Serve(ctx, q)
+}

@@ -1,0 +1,128 @@
+//go:build linux
+
+package pgimport
+
+import (
+	"errors"
+	"fmt"
+	"time"
+)
+
+// Path takes a Request on the admin socket and between agents.
+const Path = "/import"
+
+// Op is the kind of a Request.
+type Op string
+
+// The operations. Verify and Switch only begin a Job.
+const (
+	OpCheck    Op = "check"
+	OpStart    Op = "start"
+	OpStatus   Op = "status"
+	OpProgress Op = "progress" // a status that contacts no server
+	OpVerify   Op = "verify"   // the slow part of a cutover, while the source takes writes
+	OpSwitch   Op = "switch"   // the part of a cutover that stops writes
+	OpCancel   Op = "cancel"
+	OpAbort    Op = "abort"
+	OpProbe    Op = "probe" // from the primary to each member
+)
+
+// Request is a command for the primary's Runner.
+type Request struct {
+	Version   int           `json:"version"`
+	Op        Op            `json:"op"`
+	Spec      Spec          `json:"spec,omitzero"`
+	Token     string        `json:"token,omitempty"` // ties the jobs of one cutover together
+	Timeout   time.Duration `json:"timeout,omitempty"`
+	Force     bool          `json:"force,omitempty"`
+	Needs     *Needs        `json:"needs,omitempty"`
+	Forwarded bool          `json:"forwarded,omitempty"`
+}
+
+// Reply answers a Request.
+type Reply struct {
+	Failure *Failure    `json:"failure,omitempty"`
+	Report  *Report     `json:"report,omitempty"` // absent if start found its import under way
+	Status  Status      `json:"status,omitzero"`
+	Job     Job         `json:"job,omitzero"`
+	Settled bool        `json:"settled,omitempty"` // no job runs, and no commit of unknown outcome can change the phase
+	Member  MemberFacts `json:"member,omitzero"`
+}
+
+// Job is the latest verification or switch on this primary.
+type Job struct {
+	Op       Op       `json:"op"`
+	Token    string   `json:"token"`
+	Running  bool     `json:"running"`
+	Failure  *Failure `json:"failure,omitempty"`
+	Reopened bool     `json:"reopened,omitempty"` // a failed switch has reopened the source
+	Tables   int      `json:"tables,omitempty"`   // compared and found equal
+	GapMS    float64  `json:"gap_ms,omitempty"`   // from closing the source to opening the target
+}
+
+// FailureKind selects the exit code.
+type FailureKind string
+
+// The kinds of failure.
+const (
+	Failed     FailureKind = "failed"
+	Refused    FailureKind = "refused"
+	Mismatched FailureKind = "mismatched"
+)
+
+// Failure is an error that crosses the network.
+type Failure struct {
+	Kind FailureKind `json:"kind"`
+	Text string      `json:"text"`
+}
+
+func (f *Failure) Error() string { return f.Text }
+
+func refuse(format string, args ...any) error {
+	return &Failure{Refused, fmt.Sprintf(format, args...)}
+}
+
+func mismatch(tables []string) error {
+	return &Failure{Mismatched, "the contents of " + shortList(tables) + " differ between the source and the target: abort the import and start again"}
+}
+
+func failureOf(err error) *Failure {
+	if err == nil {
+		return nil
+	}
+	if f, ok := errors.AsType[*Failure](err); ok {
+		return &Failure{f.Kind, err.Error()}
+	}
+	return &Failure{Failed, err.Error()}
+}
+
+// Status is the output of `holdfast import status --json`. What is unknown is omitted.
+type Status struct {
+	Version  int       `json:"version"`
+	Phase    Phase     `json:"phase"`
+	Step     string    `json:"step,omitempty"` // for people
+	Source   string    `json:"source,omitempty"`
+	Database string    `json:"database,omitempty"`
+	Offline  bool      `json:"offline,omitempty"`
+	Started  time.Time `json:"started,omitzero"`
+	Opened   time.Time `json:"opened,omitzero"`
+
+	Ready    bool     `json:"ready"`
+	Blockers []string `json:"blockers,omitempty"` // why a finished copy is not ready
+
+	SourceBytes      int64    `json:"source_bytes,omitempty"`
+	DumpBytes        *int64   `json:"dump_bytes,omitempty"`
+	CopiedBytes      *int64   `json:"copied_bytes,omitempty"`
+	LagBytes         *int64   `json:"lag_bytes,omitempty"`
+	LagSeconds       *float64 `json:"lag_seconds,omitempty"`
+	RetainedWALBytes *int64   `json:"retained_wal_bytes,omitempty"`
+
+	Error      string `json:"error,omitempty"`
+	ApplyError string `json:"apply_error,omitempty"`
+	Restarted  string `json:"restarted,omitempty"` // why the copy last started over
+
+	RolesWithoutPassword []string `json:"roles_without_password,omitempty"`
+	Notes                []string `json:"notes,omitempty"`
+	ReopenSQL            []string `json:"reopen_sql,omitempty"`  // reopens the source while it may be closed
+	CleanupSQL           []string `json:"cleanup_sql,omitempty"` // removes what is left on the source
+}

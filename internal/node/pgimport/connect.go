@@ -1,0 +1,263 @@
+//go:build linux
+
+package pgimport
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/conninfo"
+	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
+)
+
+// sessionSQL makes both servers print values and names alike, whatever their version and the
+// user's settings. A server skips the settings that it does not know.
+const sessionSQL = `SELECT pg_catalog.set_config(n, v, false) FROM (VALUES ('search_path', 'pg_catalog, pg_temp'),
+	('statement_timeout', '0'), ('idle_in_transaction_session_timeout', '0'), ('idle_session_timeout', '0'), ('transaction_timeout', '0'),
+	('DateStyle', 'ISO, MDY'), ('IntervalStyle', 'postgres'), ('TimeZone', 'UTC'), ('extra_float_digits', '3'), ('bytea_output', 'hex'),
+	('lc_monetary', 'C'), ('xmloption', 'content'), ('array_nulls', 'on'), ('standard_conforming_strings', 'on'), ('row_security', 'off'),
+	('default_transaction_isolation', 'read committed'), ('synchronous_commit', 'on'), ('jit', 'off'), ('quote_all_identifiers', 'on')
+) s (n, v) WHERE pg_catalog.current_setting(n, true) IS NOT NULL`
+
+// targetSessionSQL keeps passwords out of the server log, and the user's triggers from firing.
+const targetSessionSQL = `SET log_statement = none; SET log_min_error_statement = panic; SET log_min_duration_statement = -1;
+SET log_min_duration_sample = -1; SET log_transaction_sample_rate = 0; SET log_parameter_max_length = 0; SET track_activities = off;
+SET pg_stat_statements.track = none; SET session_replication_role = replica; SET lock_timeout = 0`
+
+const (
+	connectTimeout = 10 * time.Second
+	// sourceLockTimeout bounds how long the application can queue behind one of our lock requests.
+	sourceLockTimeout = "5s"
+	superuser         = "holdfast"
+)
+
+func (h *Host) targetParams(database string) map[string]string {
+	return map[string]string{"host": h.RunDir, "port": strconv.Itoa(h.Port), "user": superuser, "dbname": database, "sslmode": "disable"}
+}
+
+// connect opens a superuser's session on this member.
+func (h *Host) connect(ctx context.Context, database string, onNotice pgconn.NoticeHandler) (*pgx.Conn, error) {
+	config, err := pgx.ParseConfig(conninfo.Format(h.targetParams(database)))
+	if err != nil {
+		return nil, err
+	}
+	config.DefaultQueryExecMode, config.OnNotice = pgx.QueryExecModeExec, onNotice
+	config.RuntimeParams = map[string]string{"application_name": "holdfast import", "role": superuser}
+	c, err := open(ctx, config, targetSessionSQL)
+	if err != nil {
+		return nil, fmt.Errorf("connect to database %s of this cluster: %w", database, err)
+	}
+	return c, nil
+}
+
+func open(ctx context.Context, config *pgx.ConnConfig, setup string) (*pgx.Conn, error) {
+	config.ConnectTimeout = connectTimeout
+	config.RuntimeParams["default_transaction_read_only"] = "off"
+	if config.RuntimeParams["client_encoding"] == "" {
+		config.RuntimeParams["client_encoding"] = "UTF8"
+	}
+	c, err := pgx.ConnectConfig(ctx, config)
+	if err != nil {
+		if e, ok := errors.AsType[*pgconn.PgError](err); ok {
+			return nil, e
+		}
+		if e, ok := errors.AsType[*net.OpError](err); ok {
+			return nil, e
+		}
+		return nil, err
+	}
+	if err := execAll(ctx, c, sessionSQL+"; "+setup); err != nil {
+		closeConn(c)
+		return nil, err
+	}
+	return c, nil
+}
+
+func (h *Host) programs(ctx context.Context) (localpg.Install, error) {
+	return localpg.Find(ctx, h.BinDir, 0, h.OSUser)
+}
+
+// source opens sessions on the server that the database comes from.
+type source struct {
+	params   map[string]string // for libpq and pgx, without the password
+	password string
+	identity string // if set, a session on another database is refused
+	dir      string // holds the TLS files
+}
+
+// openSource writes the TLS files to tmpfs. The caller must call close.
+func (h *Host) openSource(ctx context.Context, info conninfo.Info, name string) (*source, error) {
+	s := &source{params: maps.Clone(info.Params), password: info.Password}
+	s.params["application_name"] = name
+	if strings.Contains(s.params["host"], ",") {
+		s.params["target_session_attrs"] = "read-write"
+	}
+	if len(info.Files) == 0 {
+		return s, nil
+	}
+	in, err := h.programs(ctx)
+	if err != nil {
+		return nil, err
+	}
+	run, err := os.OpenRoot(h.RunDir)
+	if err != nil {
+		return nil, err
+	}
+	defer run.Close() //nolint:errcheck // a directory
+	dir := tlsDirPrefix + newID()
+	s.dir = filepath.Join(h.RunDir, dir)
+	err = run.Mkdir(dir, 0o700)
+	for key, contents := range info.Files {
+		file := filepath.Join(dir, filepath.Base(key))
+		err = errors.Join(err, run.WriteFile(file, contents, 0o600), in.Chown(run, file))
+		s.params[key] = filepath.Join(h.RunDir, file)
+	}
+	if err = errors.Join(err, in.Chown(run, dir)); err != nil {
+		s.close()
+		return nil, fmt.Errorf("write the source's TLS files: %w", err)
+	}
+	return s, nil
+}
+
+const tlsDirPrefix = "import-tls-"
+
+func (s *source) close() {
+	if s.dir != "" {
+		_ = os.RemoveAll(s.dir)
+	}
+}
+
+func (s *source) database() string { return s.params["dbname"] }
+
+// dialer gives up on a silent host after about 30 s.
+var dialer = net.Dialer{KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 10 * time.Second, Interval: 5 * time.Second, Count: 4}}
+
+// errOtherSource means that the connection string now leads to another database.
+var errOtherSource = errors.New("the source is not the database that the import began with")
+
+// readIdentity returns what survives a failover of the source. Some providers hide the system identifier.
+func readIdentity(ctx context.Context, c *pgx.Conn, database string) (string, error) {
+	oid, err := value[string](ctx, c, "SELECT coalesce((SELECT oid::text FROM pg_database WHERE datname = $1), '')", database)
+	if err != nil {
+		return "", err
+	}
+	system, err := value[string](ctx, c, "SELECT system_identifier::text FROM pg_control_system()")
+	if _, refused := errors.AsType[*pgconn.PgError](err); refused {
+		err = nil
+	}
+	return system + "/" + oid, err
+}
+
+func sameIdentity(a, b string) bool {
+	systemA, oidA, _ := strings.Cut(a, "/")
+	systemB, oidB, _ := strings.Cut(b, "/")
+	return oidA == oidB && (systemA == systemB || systemA == "" || systemB == "")
+}
+
+// dial uses the simple protocol, the only one that replication connections accept.
+func (s *source) dial(ctx context.Context, database string, startup map[string]string, setup string) (*pgx.Conn, error) {
+	config, err := pgx.ParseConfig(conninfo.Format(s.params))
+	if err != nil {
+		return nil, err
+	}
+	config.Password, config.Database, config.DialFunc = s.password, database, dialer.DialContext
+	config.DefaultQueryExecMode = pgx.QueryExecModeSimpleProtocol
+	maps.Copy(config.RuntimeParams, startup)
+	c, err := open(ctx, config, setup)
+	if err != nil {
+		return nil, fmt.Errorf("connect to the source: %w", err)
+	}
+	if err := s.recognize(ctx, c); err != nil {
+		closeConn(c)
+		return nil, err
+	}
+	return c, nil
+}
+
+// recognize keeps an import from taking another server's lack of a slot for a fact about its own.
+func (s *source) recognize(ctx context.Context, c *pgx.Conn) error {
+	if s.identity == "" {
+		return nil
+	}
+	identity, err := readIdentity(ctx, c, s.database())
+	if err != nil {
+		return err
+	}
+	if !sameIdentity(identity, s.identity) {
+		return errOtherSource
+	}
+	standby, err := value[bool](ctx, c, "SELECT pg_is_in_recovery()")
+	if standby {
+		return errors.New("the source has become a standby: run `holdfast import start` with the address of its primary")
+	}
+	return err
+}
+
+func (s *source) connectTo(ctx context.Context, database string) (*pgx.Conn, error) {
+	return s.dial(ctx, database, nil, "SET lock_timeout = '"+sourceLockTimeout+"'")
+}
+
+func (s *source) connect(ctx context.Context) (*pgx.Conn, error) {
+	return s.connectTo(ctx, s.database())
+}
+
+// connectReplication has no lock timeout, because a new slot waits for running transactions.
+func (s *source) connectReplication(ctx context.Context) (*pgx.Conn, error) {
+	return s.dial(ctx, s.database(), map[string]string{"replication": "database"}, "SET lock_timeout = 0; SET quote_all_identifiers = off")
+}
+
+// connectElsewhere opens a session in a maintenance database.
+func (s *source) connectElsewhere(ctx context.Context) (c *pgx.Conn, err error) {
+	for _, database := range []string{"postgres", "template1"} {
+		if database == s.database() {
+			continue
+		}
+		if c, err = s.connectTo(ctx, database); !refusedByServer(err) {
+			break
+		}
+	}
+	return c, err
+}
+
+// connectPastFence opens a session although the database may be closed. Recent minor versions
+// exempt replication connections from the limit; otherwise the session is in another database.
+func (s *source) connectPastFence(ctx context.Context) (*pgx.Conn, error) {
+	c, err := s.connect(ctx)
+	if sqlState(err) != tooManyConnections {
+		return c, err
+	}
+	if c, err = s.connectReplication(ctx); !refusedByServer(err) {
+		return c, err
+	}
+	return s.connectElsewhere(ctx)
+}
+
+const tooManyConnections = "53300"
+
+func sqlState(err error) string {
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
+		return e.Code
+	}
+	return ""
+}
+
+func refusedByServer(err error) bool { return sqlState(err) != "" }
+
+// pair is a session on each side.
+type pair struct{ source, target *pgx.Conn }
+
+func (p pair) close() {
+	closeConn(p.source)
+	closeConn(p.target)
+}

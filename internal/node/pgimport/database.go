@@ -1,0 +1,250 @@
+//go:build linux
+
+package pgimport
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// This file creates, names, opens and drops the target database.
+
+// database is what CREATE DATABASE needs.
+type database struct {
+	Owner, Encoding, Collate, CType string
+	Provider, Locale, Rules         string // of PostgreSQL 15 and later
+}
+
+const databaseSQL = `SELECT pg_get_userbyid(datdba) AS owner, pg_encoding_to_char(encoding) AS encoding, datcollate AS collate, datctype AS ctype,
+	j ->> 'datlocprovider' AS provider, coalesce(j ->> 'datlocale', j ->> 'daticulocale') AS locale, j ->> 'daticurules' AS rules
+FROM pg_database d, to_json(d) j WHERE datname = current_database()`
+
+// createSQL makes a database that only superusers can enter.
+func (d database) createSQL(name string, targetMajor int) string {
+	sql := fmt.Sprintf("CREATE DATABASE %s TEMPLATE template0 CONNECTION LIMIT 0 ENCODING %s LC_COLLATE %s LC_CTYPE %s",
+		ident(name), literal(d.Encoding), literal(d.Collate), literal(d.CType))
+	switch {
+	case d.Provider == "i" && d.Rules != "":
+		return sql + " LOCALE_PROVIDER icu ICU_LOCALE " + literal(d.Locale) + " ICU_RULES " + literal(d.Rules)
+	case d.Provider == "i":
+		return sql + " LOCALE_PROVIDER icu ICU_LOCALE " + literal(d.Locale)
+	case d.Provider == "b":
+		return sql + " LOCALE_PROVIDER builtin BUILTIN_LOCALE " + literal(d.Locale)
+	case targetMajor >= 15:
+		return sql + " LOCALE_PROVIDER libc"
+	}
+	return sql
+}
+
+// settingNames are the settings that roles and databases can have on the target, in lower case.
+type settingNames []string
+
+func readSettingNames(ctx context.Context, target *pgx.Conn) (settingNames, error) {
+	return column[string](ctx, target, `SELECT lower(name) FROM pg_settings WHERE context IN ('user', 'superuser')
+		AND name NOT IN ('default_tablespace', 'temp_tablespaces') UNION ALL SELECT 'role'`)
+}
+
+func (known settingNames) accepts(setting string) bool {
+	name, _, _ := strings.Cut(setting, "=")
+	return strings.Contains(name, ".") || slices.Contains(known, strings.ToLower(name))
+}
+
+func (known settingNames) filter(settings []string) []string {
+	return slices.DeleteFunc(slices.Clone(settings), func(s string) bool { return !known.accepts(s) })
+}
+
+var listItem = regexp.MustCompile(`"((?:[^"]|"")*)"|[^\s,]+`)
+
+// settingStatements turns stored name=value pairs into statements, as pg_dump does.
+func settingStatements(alter string, settings []string) (statements []string) {
+	for _, setting := range settings {
+		name, text, _ := strings.Cut(setting, "=")
+		values := literal(text)
+		if name == "search_path" || strings.HasSuffix(name, "_preload_libraries") { // Postgres quotes each item itself
+			var items []string
+			for _, m := range listItem.FindAllStringSubmatch(text, -1) {
+				if m[0][0] == '"' {
+					m[0] = strings.ReplaceAll(m[1], `""`, `"`)
+				}
+				items = append(items, literal(m[0]))
+			}
+			values = cmp.Or(strings.Join(items, ", "), "''")
+		}
+		statements = append(statements, alter+" SET "+ident(name)+" = "+values)
+	}
+	return statements
+}
+
+// openStatements give the target the source's owner, privileges, comment, settings and connection
+// limit. They come last, so that no setting affects the copy and no owner can lift the limit early.
+func openStatements(ctx context.Context, p pair, name string, f fence) ([]string, error) {
+	object := "'DATABASE ' || quote_ident($1)"
+	statements, err := value[[]string](ctx, p.source, `SELECT ARRAY[format('ALTER DATABASE %I OWNER TO %I', $1, pg_get_userbyid(datdba)),
+		format('COMMENT ON DATABASE %I IS %L', $1, shobj_description(oid, 'pg_database'))] || `+
+		grantsSQL(object, "datdba", "coalesce(datacl, acldefault('d', datdba))")+` FROM pg_database WHERE datname = current_database()`, name)
+	if err != nil {
+		return nil, err
+	}
+	scopes, err := records[struct {
+		Role     string
+		Settings []string
+	}](ctx, p.source, `SELECT rolname AS role, setconfig AS settings FROM pg_db_role_setting LEFT JOIN pg_roles r ON r.oid = setrole
+		WHERE setdatabase = (SELECT oid FROM pg_database WHERE datname = current_database())`)
+	if err != nil {
+		return nil, err
+	}
+	known, err := readSettingNames(ctx, p.target)
+	for _, scope := range scopes {
+		alter, settings := "ALTER ROLE "+ident(scope.Role)+" IN DATABASE "+ident(name), known.filter(scope.Settings)
+		if scope.Role == "" {
+			alter = "ALTER DATABASE " + ident(name)
+		}
+		statements = append(statements, settingStatements(alter, settings)...)
+	}
+	// The settings include the fence. Users may also have stopped writes in the same way themselves.
+	open := fence{ConnectionLimit: cmp.Or(f.ConnectionLimit, -1)}
+	return append(statements, open.reopenStatements(name)...), err
+}
+
+// occupant is the database that has the target's name.
+type occupant struct {
+	OID   uint32
+	Empty bool
+}
+
+// findOccupant returns a zero OID if the name is free.
+func (h *Host) findOccupant(ctx context.Context, admin *pgx.Conn, name string) (o occupant, err error) {
+	oids, err := column[uint32](ctx, admin, "SELECT oid FROM pg_database WHERE datname = $1", name)
+	if err != nil || len(oids) == 0 {
+		return o, err
+	}
+	c, err := h.connect(ctx, name, nil)
+	if err != nil {
+		return o, err
+	}
+	defer closeConn(c)
+	objects, err := readSchema(ctx, c, "")
+	if err != nil {
+		return o, err
+	}
+	delete(objects, `schema "public"`)
+	delete(objects, `extension "plpgsql"`)
+	noLargeObjects, err := value[bool](ctx, c, "SELECT NOT EXISTS (SELECT FROM pg_largeobject_metadata)")
+	return occupant{oids[0], len(objects) == 0 && noLargeObjects}, err
+}
+
+// rename runs ALTER DATABASE RENAME with a change of state. It ends the sessions that the statements wait for.
+func (s *session) rename(ctx context.Context, admin *pgx.Conn, oids []uint32, change func(*state), statements ...string) error {
+	done := make(chan struct{})
+	var evictor sync.WaitGroup
+	evictor.Go(func() {
+		for {
+			_, _ = admin.Exec(ctx, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datid = ANY ($1::oid[])", oids)
+			select {
+			case <-done:
+				return
+			case <-time.After(50 * time.Millisecond):
+			}
+		}
+	})
+	defer evictor.Wait()
+	defer close(done)
+	return s.store.update(ctx, change, statements...)
+}
+
+func renameSQL(from, to string) string {
+	return "ALTER DATABASE " + ident(from) + " RENAME TO " + ident(to)
+}
+
+// place gives the finished copy its name. An empty database of that name is kept until the end.
+func (s *session) place(ctx context.Context) error {
+	st := s.store.state()
+	if st.PlacedOID != 0 {
+		return nil
+	}
+	admin, err := s.host.connect(ctx, "postgres", nil)
+	if err != nil {
+		return err
+	}
+	defer closeConn(admin)
+	old, err := s.host.findOccupant(ctx, admin, st.Database)
+	if err != nil {
+		return err
+	}
+	if old.OID != 0 && !old.Empty {
+		return fmt.Errorf("database %s of this cluster is no longer empty: drop or rename it", st.Database)
+	}
+	oid, err := value[uint32](ctx, admin, "SELECT oid FROM pg_database WHERE datname = $1", st.name())
+	if errors.Is(err, pgx.ErrNoRows) {
+		return &startOver{"the copy was dropped"}
+	} else if err != nil {
+		return err
+	}
+	statements := []string{renameSQL(st.name(), st.Database)}
+	if old.OID != 0 {
+		statements = slices.Insert(statements, 0, renameSQL(st.Database, st.replacedName()))
+	}
+	return s.rename(ctx, admin, []uint32{oid, old.OID}, func(st *state) { st.PlacedOID, st.ReplacedOID = oid, old.OID }, statements...)
+}
+
+func databaseName(ctx context.Context, c *pgx.Conn, oid uint32) (string, error) {
+	return value[string](ctx, c, "SELECT coalesce((SELECT datname::text FROM pg_database WHERE oid = $1), '')", oid)
+}
+
+// withdraw drops the copy and gives the replaced database its name back.
+func (s *session) withdraw(ctx context.Context) error {
+	st := s.store.state()
+	admin, err := s.host.connect(ctx, "postgres", nil)
+	if err != nil {
+		return err
+	}
+	defer closeConn(admin)
+	if st.PlacedOID != 0 {
+		placed, err1 := databaseName(ctx, admin, st.PlacedOID)
+		replaced, err2 := databaseName(ctx, admin, st.ReplacedOID)
+		if err := cmp.Or(err1, err2, s.unsubscribe(ctx)); err != nil {
+			return err
+		}
+		var statements []string
+		if placed != "" {
+			statements = append(statements, renameSQL(placed, st.name()))
+		}
+		if placed == st.Database && replaced == st.replacedName() {
+			statements = append(statements, renameSQL(replaced, st.Database))
+		}
+		if err := s.rename(ctx, admin, []uint32{st.PlacedOID, st.ReplacedOID}, func(st *state) { st.PlacedOID, st.ReplacedOID = 0, 0 }, statements...); err != nil {
+			return err
+		}
+	}
+	return execAll(ctx, admin, "DROP DATABASE IF EXISTS "+ident(st.name())+" WITH (FORCE)")
+}
+
+// unsubscribe drops the subscription without contacting the source.
+func (s *session) unsubscribe(ctx context.Context) error {
+	admin, err := s.host.connect(ctx, "postgres", nil)
+	if err != nil {
+		return err
+	}
+	defer closeConn(admin)
+	name := s.store.state().name()
+	databases, err := column[string](ctx, admin, "SELECT datname::text FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE subname = $1", name)
+	if err != nil || len(databases) == 0 {
+		return err
+	}
+	c, err := s.host.connect(ctx, databases[0], nil)
+	if err != nil {
+		return err
+	}
+	defer closeConn(c)
+	alter := "ALTER SUBSCRIPTION " + ident(name)
+	return execAll(ctx, c, alter+" DISABLE", alter+" SET (slot_name = NONE)", "DROP SUBSCRIPTION "+ident(name))
+}

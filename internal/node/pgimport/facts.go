@@ -1,0 +1,275 @@
+//go:build linux
+
+package pgimport
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+
+	"github.com/jackc/pgx/v5"
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/conninfo"
+)
+
+// facts is everything that judge needs. Gathering them changes nothing.
+type facts struct {
+	connectErr, replicationErr, elsewhereErr error
+
+	identity          string
+	source            sourceFacts
+	database          database
+	routes            map[route][]table
+	roles             []role
+	passwordsReadable bool
+
+	self         string
+	target       targetFacts
+	occupant     occupant
+	settingNames settingNames
+	members      map[string]MemberFacts
+}
+
+// sourceFacts has quoted names.
+type sourceFacts struct {
+	Version, ConnectionLimit, FreeSlots, FreeSenders int
+	Bytes, LargeObjects                              int64
+	User, Database                                   string
+	WALLevel, SynchronousNames, SlotCap              string
+	Standby, OwnsDatabase, CanCreate                 bool
+
+	Unstoppable, Unreadable, RowSecurity, LargeObjectOwners []string
+	Unowned                                                 map[string]string // owners by table
+	Extensions                                              map[string]string // versions by name
+	Collations, Settings                                    []string
+
+	Matviews, Tablespaces, Subscriptions, Slots, UserMappings, OtherDatabases []string
+	ExtensionTables, SettingGrants                                            []string
+	SuperuserSessions, Prepared                                               []string
+}
+
+// Lists that the cutover checks again. A superuser's import ignores its own sessions.
+const (
+	otherClientsSQL = `pg_stat_activity a JOIN pg_roles r ON r.oid = a.usesysid WHERE a.datname = current_database()
+		AND NOT (a.usename = session_user AND a.application_name = current_setting('application_name'))
+		AND a.pid NOT IN (SELECT active_pid FROM pg_replication_slots JOIN pg_stat_replication w ON w.pid = active_pid)`
+	superuserSessionsSQL = `ARRAY(SELECT format('%s (PID %s%s)', rolname, pid, ', ' || nullif(application_name, '')) FROM ` + otherClientsSQL + ` AND rolsuper ORDER BY pid)`
+	preparedSQL          = `ARRAY(SELECT quote_literal(gid) FROM pg_prepared_xacts WHERE database = current_database() ORDER BY 1)`
+	subscriptionsSQL     = `SELECT quote_ident(subname) FROM pg_subscription WHERE subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())`
+)
+
+const sourceFactsSQL = `SELECT current_setting('server_version_num')::int AS version, quote_ident(current_user) AS user, quote_ident(datname) AS database,
+	pg_database_size(d.oid) AS bytes, pg_is_in_recovery() AS standby, pg_has_role(datdba, 'USAGE') AS ownsdatabase, has_database_privilege(d.oid, 'CREATE') AS cancreate,
+	current_setting('wal_level') AS wallevel, current_setting('synchronous_standby_names') AS synchronousnames, current_setting('max_slot_wal_keep_size', true) AS slotcap,
+	CASE WHEN me.rolsuper THEN -1 ELSE coalesce(least(nullif(datconnlimit, -1), nullif(me.rolconnlimit, -1)), -1) END AS connectionlimit,
+	current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots) AS freeslots,
+	current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication) AS freesenders,
+	ARRAY(SELECT quote_ident(rolname) FROM pg_roles r WHERE rolcanlogin AND NOT rolsuper AND has_database_privilege(r.oid, d.oid, 'CONNECT')
+		AND NOT pg_has_role(r.oid, 'USAGE') AND NOT pg_has_role('pg_signal_backend', 'USAGE') ORDER BY 1) AS unstoppable,
+	ARRAY(SELECT ` + relationNameSQL + ` FROM ` + userRelationsSQL + ` WHERE relkind IN ('r', 'p', 'S') AND ` + hasUserDataSQL + `
+		AND NOT (has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(n.oid, 'USAGE')) ORDER BY 1) AS unreadable,
+	ARRAY(SELECT ` + relationNameSQL + ` FROM ` + userRelationsSQL + ` WHERE relkind = 'r' AND relrowsecurity AND ` + hasUserDataSQL + `
+		AND NOT (me.rolsuper OR me.rolbypassrls OR pg_has_role(relowner, 'USAGE') AND NOT relforcerowsecurity) ORDER BY 1) AS rowsecurity,
+	(SELECT json_object_agg(` + relationNameSQL + `, quote_ident(pg_get_userbyid(relowner))) FROM ` + userRelationsSQL + `
+		WHERE relkind = 'r' AND NOT pg_has_role(relowner, 'USAGE')) AS unowned,
+	(SELECT count(*) FROM pg_largeobject_metadata) AS largeobjects,
+	ARRAY(SELECT DISTINCT quote_ident(pg_get_userbyid(lomowner)) FROM pg_largeobject_metadata WHERE NOT pg_has_role(lomowner, 'USAGE')
+		AND NOT current_setting('lo_compat_privileges')::bool AND NOT EXISTS (SELECT FROM aclexplode(nullif(lomacl, '{}'))
+			WHERE privilege_type = 'SELECT' AND CASE grantee WHEN 0 THEN true ELSE pg_has_role(grantee, 'USAGE') END)) AS largeobjectowners,
+	(SELECT json_object_agg(extname, extversion) FROM pg_extension) AS extensions,
+	ARRAY(SELECT collname FROM pg_collation WHERE collnamespace = 'pg_catalog'::regnamespace
+		AND oid IN (SELECT attcollation FROM pg_attribute UNION SELECT typcollation FROM pg_type UNION SELECT refobjid FROM pg_depend
+			WHERE refclassid = 'pg_collation'::regclass AND objid >= 16384)) AS collations,
+	ARRAY(SELECT unnest(setconfig) FROM pg_db_role_setting WHERE setdatabase IN (0, d.oid)) AS settings,
+	ARRAY(SELECT ` + relationNameSQL + ` FROM ` + userRelationsSQL + ` WHERE relkind = 'm' ORDER BY 1) AS matviews,
+	ARRAY(SELECT ` + relationNameSQL + ` FROM ` + userRelationsSQL + ` WHERE relkind = 'r' AND NOT ` + hasUserDataSQL + ` ORDER BY 1) AS extensiontables,
+	ARRAY(SELECT quote_ident(spcname) FROM pg_tablespace WHERE spcname !~ '^pg_' AND oid IN (SELECT reltablespace FROM pg_class UNION SELECT dattablespace) ORDER BY 1) AS tablespaces,
+	ARRAY(` + subscriptionsSQL + ` ORDER BY 1) AS subscriptions,
+	ARRAY(SELECT slot_name FROM pg_replication_slots WHERE database = datname ORDER BY 1) AS slots,
+	ARRAY(SELECT usename || ' on ' || srvname FROM pg_user_mappings WHERE umoptions IS NULL AND NOT me.rolsuper ORDER BY 1) AS usermappings,
+	ARRAY(SELECT quote_ident(o.datname) FROM pg_database o WHERE NOT o.datistemplate AND o.datname NOT IN ('postgres', d.datname) ORDER BY 1) AS otherdatabases,
+	` + superuserSessionsSQL + ` AS superusersessions, ` + preparedSQL + ` AS prepared
+FROM pg_database d, pg_roles me WHERE datname = current_database() AND me.rolname = current_user`
+
+type targetFacts struct {
+	Major, FreeWorkers int
+	Roles, Superusers  []string
+	Extensions         map[string]string // default versions by name
+}
+
+const (
+	majorSQL       = `current_setting('server_version_num')::int / 10000`
+	targetFactsSQL = `SELECT ` + majorSQL + ` AS major, ARRAY(SELECT rolname FROM pg_roles) AS roles, ARRAY(SELECT rolname FROM pg_roles WHERE rolsuper) AS superusers,
+	current_setting('max_logical_replication_workers')::int - (SELECT count(*) FROM pg_subscription WHERE subenabled) AS freeworkers,
+	(SELECT json_object_agg(name, default_version) FROM pg_available_extensions) AS extensions`
+)
+
+func (r *Runner) gather(ctx context.Context, spec Spec) (f facts, err error) {
+	h := &r.host
+	f.self = h.Self
+	admin, err := h.connect(ctx, "postgres", nil)
+	if err != nil {
+		return f, err
+	}
+	defer closeConn(admin)
+	if f.target, err = record[targetFacts](ctx, admin, targetFactsSQL); err != nil {
+		return f, err
+	}
+	if f.settingNames, err = readSettingNames(ctx, admin); err != nil {
+		return f, err
+	}
+	if spec.Database != "template0" { // it admits nobody
+		if f.occupant, err = h.findOccupant(ctx, admin, spec.Database); err != nil {
+			return f, err
+		}
+	}
+	src, err := h.openSource(ctx, spec.Source, "holdfast_import_check")
+	if err != nil {
+		return f, err
+	}
+	defer src.close()
+	if err := f.readSource(ctx, src, spec.Offline); err != nil {
+		return f, fmt.Errorf("examine the source: %w", err)
+	}
+	if f.connectErr == nil {
+		f.members = r.probeMembers(ctx, Needs{Source: spec.Source, Extensions: slices.Sorted(maps.Keys(f.source.Extensions)),
+			Locales: slices.Compact([]string{f.database.Collate, f.database.CType}), Collations: f.source.Collations, ICU: f.database.Provider == "i"})
+	}
+	return f, nil
+}
+
+func (f *facts) readSource(ctx context.Context, src *source, offline bool) (err error) {
+	var c, other *pgx.Conn
+	if c, f.connectErr = src.connect(ctx); c == nil {
+		return nil
+	}
+	defer closeConn(c)
+	if f.source.Version, err = value[int](ctx, c, "SELECT current_setting('server_version_num')::int"); err != nil || f.source.Version/10000 < minSourceMajor {
+		return err
+	}
+	if f.source, err = record[sourceFacts](ctx, c, sourceFactsSQL); err != nil {
+		return err
+	}
+	if f.source.Version >= 150000 {
+		if f.source.SettingGrants, err = column[string](ctx, c, "SELECT parname FROM pg_parameter_acl ORDER BY 1"); err != nil {
+			return err
+		}
+	}
+	if f.identity, err = readIdentity(ctx, c, src.database()); err != nil {
+		return err
+	}
+	if f.database, err = record[database](ctx, c, databaseSQL); err != nil {
+		return err
+	}
+	if f.roles, f.passwordsReadable, err = readRoles(ctx, c); err != nil {
+		return err
+	}
+	tables, err := listTables(ctx, c, "")
+	if err != nil {
+		return err
+	}
+	if f.routes, err = routeTables(ctx, c, tables); err != nil {
+		return err
+	}
+	other, f.elsewhereErr = src.connectElsewhere(ctx)
+	closeConn(other)
+	if !offline {
+		other, f.replicationErr = src.connectReplication(ctx)
+		closeConn(other)
+	}
+	return nil
+}
+
+// Needs is what a database requires of every member, since each may become the primary.
+type Needs struct {
+	Source     conninfo.Info `json:"source"`
+	Extensions []string      `json:"extensions"`
+	Locales    []string      `json:"locales"`
+	Collations []string      `json:"collations"`
+	ICU        bool          `json:"icu"`
+}
+
+// MemberFacts is one member's answer to Needs.
+type MemberFacts struct {
+	Missing     []string `json:"missing,omitempty"`
+	FreeBytes   int64    `json:"free_bytes"`
+	SourceError string   `json:"source_error,omitempty"`
+	Error       string   `json:"error,omitempty"`
+}
+
+func (r *Runner) probeMembers(ctx context.Context, needs Needs) map[string]MemberFacts {
+	members := map[string]MemberFacts{}
+	var mu sync.Mutex
+	var all sync.WaitGroup
+	for _, name := range r.host.View().DataMembers {
+		all.Go(func() {
+			var m MemberFacts
+			if name == r.host.Self {
+				m = r.host.probe(ctx, needs)
+			} else if reply, err := r.host.Ask(ctx, name, Request{Version: formatVersion, Op: OpProbe, Needs: &needs}); err != nil {
+				m.Error = err.Error()
+			} else if m = reply.Member; reply.Failure != nil {
+				m.Error = reply.Failure.Text
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			members[name] = m
+		})
+	}
+	all.Wait()
+	return members
+}
+
+func (h *Host) probe(ctx context.Context, needs Needs) (m MemberFacts) {
+	var err error
+	if m.Missing, err = h.findMissing(ctx, needs); err != nil {
+		return MemberFacts{Error: err.Error()}
+	}
+	var fs unix.Statfs_t
+	if err := unix.Statfs(h.DataDir, &fs); err != nil {
+		return MemberFacts{Error: err.Error()}
+	}
+	m.FreeBytes = int64(fs.Bavail) * fs.Bsize
+	src, err := h.openSource(ctx, needs.Source, "holdfast_import_check")
+	if err != nil {
+		return MemberFacts{Error: err.Error()}
+	}
+	defer src.close()
+	c, err := src.connect(ctx)
+	if closeConn(c); err != nil {
+		m.SourceError = err.Error()
+	}
+	return m
+}
+
+func (h *Host) findMissing(ctx context.Context, needs Needs) ([]string, error) {
+	c, err := h.connect(ctx, "postgres", nil)
+	if err != nil {
+		return nil, err
+	}
+	defer closeConn(c)
+	missing, err := column[string](ctx, c, `SELECT 'extension ' || e FROM unnest($1::text[]) e WHERE e NOT IN (SELECT name FROM pg_available_extensions)
+		UNION ALL SELECT 'collation ' || c FROM unnest($2::text[]) c WHERE c NOT IN (SELECT collname FROM pg_collation)
+		UNION ALL SELECT 'ICU support' WHERE $3 AND NOT EXISTS (SELECT FROM pg_collation WHERE collprovider = 'i')`, needs.Extensions, needs.Collations, needs.ICU)
+	if err != nil {
+		return nil, err
+	}
+	for _, locale := range needs.Locales { // this asks the C library, as CREATE DATABASE does
+		if err := execAll(ctx, c, "SET lc_time = "+literal(locale)); refusedByServer(err) {
+			missing = append(missing, "locale "+locale)
+		} else if err != nil {
+			return nil, err
+		}
+	}
+	for _, program := range []string{"pg_dump", "pg_restore", "vacuumdb"} {
+		if _, err := os.Stat(filepath.Join(h.BinDir, program)); err != nil {
+			missing = append(missing, "program "+program)
+		}
+	}
+	return missing, nil
+}

@@ -1,0 +1,72 @@
+//go:build linux
+
+package pgimport
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// fence holds the source database's settings from before it was closed.
+type fence struct {
+	ConnectionLimit int    `json:"connection_limit"`
+	ReadOnly        string `json:"read_only,omitempty"` // default_transaction_read_only, if the database sets it
+}
+
+func readFence(ctx context.Context, source *pgx.Conn) (fence, error) {
+	return record[fence](ctx, source, `SELECT datconnlimit AS connection_limit, (SELECT split_part(s, '=', 2) FROM pg_db_role_setting, unnest(setconfig) s
+		WHERE setdatabase = d.oid AND setrole = 0 AND s LIKE 'default\_transaction\_read\_only=%') AS read_only FROM pg_database d WHERE datname = current_database()`)
+}
+
+// closeStatements lock out everyone but superusers. For those, the default stops accidental writes.
+func closeStatements(database string) []string {
+	return fence{ConnectionLimit: 0, ReadOnly: "on"}.reopenStatements(database)
+}
+
+func (f fence) reopenStatements(database string) []string {
+	alter := "ALTER DATABASE " + ident(database)
+	readOnly := alter + " RESET default_transaction_read_only"
+	if f.ReadOnly != "" {
+		readOnly = alter + " SET default_transaction_read_only = " + literal(f.ReadOnly)
+	}
+	return []string{fmt.Sprintf("%s CONNECTION LIMIT %d", alter, f.ConnectionLimit), readOnly}
+}
+
+// alterTimeout bounds closing and reopening the source.
+const alterTimeout = 10 * time.Second
+
+// alterSource runs statements in one transaction, even if ctx has ended: cancelling them would
+// cost the connection that can reopen the source.
+func alterSource(ctx context.Context, control *pgx.Conn, statements []string) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), alterTimeout)
+	defer cancel()
+	return execAll(ctx, control, strings.Join(statements, "; "))
+}
+
+// loginsSQL finds backends that are logging in. They hold this lock from before they check the
+// connection limit until they appear in pg_stat_activity.
+const loginsSQL = `SELECT virtualtransaction FROM pg_locks WHERE locktype = 'object' AND classid = 'pg_database'::regclass AND mode = 'RowExclusiveLock'
+	AND objid = (SELECT oid FROM pg_database WHERE datname = current_database())`
+
+// drain ends the clients of a closed database, and waits until they and all superusers are gone.
+func drain(ctx context.Context, source *pgx.Conn) error {
+	logins, err := column[string](ctx, source, loginsSQL)
+	for err == nil {
+		if len(logins) > 0 { // later ones see the limit
+			if logins, err = column[string](ctx, source, loginsSQL+" AND virtualtransaction = ANY ($1::text[])", logins); err != nil {
+				break
+			}
+		}
+		var clients []bool
+		clients, err = column[bool](ctx, source, "SELECT CASE WHEN rolsuper THEN false ELSE pg_terminate_backend(pid) END FROM "+otherClientsSQL)
+		if err == nil && len(clients) == 0 && len(logins) == 0 {
+			return nil
+		}
+		time.Sleep(2 * time.Millisecond)
+	}
+	return fmt.Errorf("end the source's sessions: %w", err)
+}

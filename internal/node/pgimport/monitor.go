@@ -1,0 +1,199 @@
+//go:build linux
+
+package pgimport
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/relay"
+	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+const (
+	monitorInterval = 5 * time.Second
+	observeTimeout  = 20 * time.Second
+	// readyLag is how soon the target must reach a position that the source has just reported.
+	readyLag = time.Second
+	// costFactor times the duration of a schema comparison is the pause before the next.
+	costFactor = 4
+	maxSamples = 20_000 // more than a day
+)
+
+// observation is what the monitor last saw.
+type observation struct {
+	err        error
+	retained   *int64
+	lagBytes   *int64
+	lagSeconds *float64
+	caughtUp   bool
+	blockers   []string
+}
+
+// monitor observes the source on a schedule and for status requests, with one connection.
+type monitor struct {
+	relay  atomic.Pointer[relay.Relay]
+	latest atomic.Pointer[observation]
+
+	mu       sync.Mutex // held during an observation
+	ctx      context.Context
+	source   *pgx.Conn
+	failures int
+	next     time.Time // no observation before this
+	pending  []sample  // source positions that the target has not reached, oldest first
+}
+
+type sample struct {
+	at  time.Time
+	lsn postgres.LSN
+}
+
+// watchSource runs the monitor until the result is called. rel may be nil.
+func (s *session) watchSource(ctx context.Context, rel *relay.Relay) (stop func()) {
+	m := &s.monitor
+	ctx, cancel := context.WithCancel(ctx)
+	m.mu.Lock()
+	m.ctx = ctx
+	m.relay.Store(rel)
+	m.mu.Unlock()
+	var loop sync.WaitGroup
+	loop.Go(func() {
+		for wait.Sleep(ctx, monitorInterval) {
+			s.observe(false)
+		}
+	})
+	return func() {
+		cancel()
+		loop.Wait()
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		closeConn(m.source)
+		m.relay.Store(nil)
+		m.latest.Store(nil)
+	}
+}
+
+// observe refreshes the observation unless that would burden the source. Only a status request
+// needs the blockers, which take the most work.
+func (s *session) observe(withBlockers bool) *observation {
+	m := &s.monitor
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	st := s.store.state()
+	if m.ctx == nil || m.ctx.Err() != nil || st.Phase == PhaseCutover || st.Phase.Opened() {
+		return nil
+	}
+	if m.failures > 0 && time.Now().Before(m.next) {
+		return m.latest.Load()
+	}
+	if withBlockers { // wait rather than report a stale readiness
+		wait.Sleep(m.ctx, time.Until(m.next))
+	}
+	ctx, cancel := context.WithTimeout(m.ctx, observeTimeout)
+	defer cancel()
+	o := &observation{}
+	began := time.Now()
+	if o.err = s.observeSlot(ctx, o); o.err == nil && withBlockers && st.Phase == st.waitingPhase() {
+		began = time.Now()
+		o.blockers, o.err = s.observeBlockers(ctx)
+	}
+	if m.failures++; o.err == nil {
+		if m.failures = 0; withBlockers {
+			m.next = time.Now().Add(min(costFactor*time.Since(began), monitorInterval))
+		}
+	} else {
+		closeConn(m.source)
+		m.next = time.Now().Add(backoff(m.failures))
+	}
+	m.latest.Store(o)
+	return o
+}
+
+func (s *session) observeSlot(ctx context.Context, o *observation) (err error) {
+	m := &s.monitor
+	if m.source == nil || execAll(ctx, m.source, "SELECT") != nil {
+		closeConn(m.source)
+		if m.source, err = s.source.connect(ctx); err != nil {
+			return err
+		}
+	}
+	if s.store.state().Offline {
+		o.caughtUp = true
+		return nil
+	}
+	if o.retained, err = value[*int64](ctx, m.source, `SELECT (SELECT (pg_current_wal_lsn() - restart_lsn)::int8
+		FROM pg_replication_slots WHERE slot_name = $1)`, s.store.state().name()); err != nil {
+		return err
+	}
+	rel := m.relay.Load()
+	if rel == nil {
+		return nil
+	}
+	end, err := queryLSN(ctx, m.source, "pg_current_wal_flush_lsn()")
+	if err != nil {
+		return err
+	}
+	now, status := time.Now(), rel.Status()
+	o.lagBytes = new(max(int64(end)-int64(status.Applied), 0))
+	if len(m.pending) < maxSamples {
+		m.pending = append(m.pending, sample{now, end})
+	}
+	m.pending = slices.DeleteFunc(m.pending, func(x sample) bool { return x.lsn <= status.Applied })
+	if o.lagSeconds = new(0.0); len(m.pending) > 0 {
+		o.lagSeconds = new(now.Sub(m.pending[0].at).Round(100 * time.Millisecond).Seconds())
+	}
+	if status.Failure == nil {
+		soon, cancel := context.WithTimeout(ctx, readyLag)
+		defer cancel()
+		o.caughtUp = rel.Await(soon, end) == nil
+	}
+	return nil
+}
+
+func (s *session) observeBlockers(ctx context.Context) ([]string, error) {
+	st := s.store.state()
+	target, err := s.host.connect(ctx, st.Database, nil)
+	if err != nil {
+		return nil, err
+	}
+	defer closeConn(target)
+	return findBlockers(ctx, pair{s.monitor.source, target}, st)
+}
+
+// writers are what can change the source although it is closed to clients.
+type writers struct{ SuperuserSessions, Prepared, Subscriptions []string }
+
+func findWriters(ctx context.Context, source *pgx.Conn) ([]string, error) {
+	w, err := record[writers](ctx, source, "SELECT "+superuserSessionsSQL+" AS superusersessions, "+preparedSQL+" AS prepared, ARRAY("+
+		subscriptionsSQL+" AND subenabled) AS subscriptions")
+	var blockers []string
+	if len(w.SuperuserSessions) > 0 {
+		blockers = append(blockers, "a cutover cannot stop superusers: end the source's sessions of "+shortList(w.SuperuserSessions))
+	}
+	if len(w.Prepared) > 0 {
+		blockers = append(blockers, "prepared transactions could commit after the cutover: finish "+shortList(w.Prepared)+" on the source")
+	}
+	if len(w.Subscriptions) > 0 {
+		blockers = append(blockers, "subscriptions would keep writing to the source: disable "+shortList(w.Subscriptions))
+	}
+	return blockers, err
+}
+
+// findBlockers returns the reasons for which a cutover would be refused now.
+func findBlockers(ctx context.Context, p pair, st state) ([]string, error) {
+	blockers, err := findWriters(ctx, p.source)
+	if err != nil {
+		return nil, err
+	}
+	differences, err := compareSchemas(ctx, p, st)
+	if len(differences) > 0 {
+		blockers = append(blockers, schemaBlocker(differences))
+	}
+	return blockers, err
+}

@@ -1,0 +1,261 @@
+//go:build linux
+
+package pgimport
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/text/units"
+)
+
+// minSourceMajor is the oldest version whose catalogs the queries can read.
+const minSourceMajor = 12
+
+// Obstacle is a reason to refuse an import.
+type Obstacle struct {
+	Problem string `json:"problem"`
+	Fix     string `json:"fix"`
+}
+
+// Report is the result of a check.
+type Report struct {
+	Source    string     `json:"source"`
+	Database  string     `json:"database"`
+	Bytes     int64      `json:"bytes"`
+	Tables    int        `json:"tables"`
+	Obstacles []Obstacle `json:"obstacles"`
+	Notes     []string   `json:"notes"` // what is carried in another way, or not at all
+}
+
+func (r *Report) refuse(problem, fix string) {
+	r.Obstacles = append(r.Obstacles, Obstacle{problem, fix})
+}
+
+// note adds a note about names, if there are any.
+func (r *Report) note(text string, names []string) {
+	if len(names) > 0 {
+		r.Notes = append(r.Notes, text+": "+list(names)+".")
+	}
+}
+
+// judge decides whether an import can start.
+func judge(spec Spec, f facts) Report {
+	r := Report{Source: spec.Source.String(), Database: spec.Database, Bytes: f.source.Bytes, Obstacles: []Obstacle{}, Notes: []string{}}
+	for _, tables := range f.routes {
+		r.Tables += len(tables)
+	}
+	r.judgeTarget(spec, f)
+	if f.connectErr != nil {
+		r.refuse(f.connectErr.Error(), "check the connection string, the password and the source's pg_hba.conf; every member must be able to connect")
+		return r
+	}
+	if major := f.source.Version / 10000; major < minSourceMajor {
+		r.refuse(fmt.Sprintf("the source runs PostgreSQL %d", major), fmt.Sprintf("upgrade it to %d or later, or use pg_dump and pg_restore", minSourceMajor))
+		return r
+	} else if major > f.target.Major {
+		r.refuse(fmt.Sprintf("the source runs PostgreSQL %d, and this cluster the older %d", major, f.target.Major), fmt.Sprintf("use a cluster with PostgreSQL %d or later", major))
+	}
+	r.judgePrivileges(spec, f)
+	if !spec.Offline {
+		r.judgeReplication(f)
+		r.judgeTables(f)
+	}
+	r.judgeMembers(f)
+	r.describeRoles(spec, f)
+	r.describeRest(f)
+	return r
+}
+
+func (r *Report) judgeTarget(spec Spec, f facts) {
+	const choose = "choose another name with --database NAME"
+	switch name := spec.Database; {
+	case slices.Contains([]string{"postgres", "template0", "template1"}, name) || strings.HasPrefix(name, "holdfast_import_"):
+		r.refuse("this cluster needs the database name "+name+" itself", choose)
+	case len(name) > 63:
+		r.refuse("the database name is longer than 63 bytes", choose)
+	case f.occupant.OID != 0 && !f.occupant.Empty:
+		r.refuse("this cluster already has a database "+name+" that is not empty", "drop it, or "+choose)
+	case f.occupant.OID != 0:
+		r.Notes = append(r.Notes, "The empty database "+name+" of this cluster is replaced. Its sessions end after the first copy.")
+	}
+	if !spec.Offline && f.target.FreeWorkers < 1 {
+		r.refuse("this cluster has no free logical replication worker", "raise max_logical_replication_workers with `holdfast config set`, then `holdfast restart --rolling`")
+	}
+}
+
+func (r *Report) judgePrivileges(spec Spec, f facts) {
+	s, user := f.source, f.source.User
+	if s.Standby {
+		r.refuse("the source is a standby", "connect to its primary")
+	}
+	if !s.OwnsDatabase {
+		r.refuse("role "+pretty(user)+" does not own the database, so it cannot stop writes at the cutover", "GRANT "+ident(f.database.Owner)+" TO "+user+"; or connect as the owner")
+	}
+	if len(s.Unstoppable) > 0 {
+		r.refuse("role "+pretty(user)+" cannot end the sessions of "+shortList(s.Unstoppable)+" at the cutover", "GRANT pg_signal_backend TO "+user+";")
+	}
+	if f.elsewhereErr != nil && (spec.Offline || f.replicationErr == nil && !exemptsWALSenders(s.Version)) {
+		r.refuse("an interrupted cutover could not reopen the source, because role "+pretty(user)+" cannot log in to another database ("+f.elsewhereErr.Error()+")",
+			"admit it to database postgres or template1")
+	}
+	for _, name := range s.Unreadable {
+		r.refuse("role "+pretty(user)+" cannot read "+pretty(name), "GRANT SELECT ON "+name+" TO "+user+"; and grant USAGE on its schema")
+	}
+	for _, name := range s.RowSecurity {
+		r.refuse("row-level security hides rows of "+pretty(name)+" from role "+pretty(user), "ALTER ROLE "+user+" BYPASSRLS;")
+	}
+	for _, owner := range s.LargeObjectOwners {
+		r.refuse("role "+pretty(user)+" cannot read the large objects of "+pretty(owner), "GRANT "+owner+" TO "+user+"; or GRANT SELECT on each large object")
+	}
+	if need := 2*spec.Jobs + 3; s.ConnectionLimit >= 0 && s.ConnectionLimit < need {
+		r.refuse(fmt.Sprintf("a connection limit of %d on the source's role or database is below the %d that the import may need", s.ConnectionLimit, need), "raise it, or lower --jobs")
+	}
+}
+
+// exemptsWALSenders reports whether replication connections ignore a database's connection limit.
+func exemptsWALSenders(version int) bool {
+	since, old := map[int]int{12: 100, 13: 19, 14: 16, 15: 11, 16: 7, 17: 3}[version/10000]
+	return !old || version%10000 >= since
+}
+
+func (r *Report) judgeReplication(f facts) {
+	const orOffline = "; or use --offline"
+	s := f.source
+	if s.WALLevel != "logical" {
+		r.refuse("the source has wal_level = "+s.WALLevel, "set wal_level = logical (on RDS, rds.logical_replication = 1) and restart it"+orOffline)
+	}
+	switch {
+	case sqlState(f.replicationErr) == "42501":
+		r.refuse("role "+pretty(s.User)+" may not replicate", "ALTER ROLE "+s.User+" REPLICATION; (on RDS, GRANT rds_replication)"+orOffline)
+	case f.replicationErr != nil:
+		r.refuse("a replication connection failed: "+f.replicationErr.Error(), "connect directly, without a pooler, and check max_wal_senders"+orOffline)
+	}
+	// The comparison before the cutover takes the second of each.
+	if s.FreeSlots < 2 {
+		r.refuse(fmt.Sprintf("the source has %d free replication slots, and the import needs 2", s.FreeSlots), "raise max_replication_slots, or drop unused slots"+orOffline)
+	}
+	if s.FreeSenders < 2 {
+		r.refuse(fmt.Sprintf("the source has %d free WAL senders, and the import needs 2", s.FreeSenders), "raise max_wal_senders"+orOffline)
+	}
+	if strings.Contains(s.SynchronousNames, "*") {
+		r.refuse("synchronous_standby_names on the source contains *, so its commits could wait for the import", "list the standbys by name"+orOffline)
+	}
+	if !s.CanCreate {
+		r.refuse("role "+pretty(s.User)+" may not create a publication", "GRANT CREATE ON DATABASE "+s.Database+" TO "+s.User+";")
+	}
+	if len(s.Prepared) > 0 {
+		r.refuse("a new slot would wait for the prepared transactions "+shortList(s.Prepared), "finish them with COMMIT PREPARED or ROLLBACK PREPARED")
+	}
+	if s.SlotCap == "" || s.SlotCap == "-1" {
+		r.Notes = append(r.Notes, "The source keeps WAL for the import without a limit. Watch its disk, or set max_slot_wal_keep_size.")
+	}
+}
+
+func (r *Report) judgeTables(f facts) {
+	for _, t := range f.routes[keyless] {
+		r.refuse("table "+pretty(t.Name)+" has no replica identity, so the source would reject its updates and deletes once it is published",
+			"ALTER TABLE "+t.Name+" REPLICA IDENTITY FULL; or add a primary key")
+	}
+	for _, t := range slices.Concat(f.routes[replicated], f.routes[keyless]) {
+		if owner, foreign := f.source.Unowned[t.Name]; foreign {
+			r.refuse("role "+pretty(f.source.User)+" cannot publish table "+pretty(t.Name)+", which belongs to "+pretty(owner),
+				"ALTER TABLE "+t.Name+" OWNER TO "+f.source.User+"; or make it a member of the owner")
+		}
+	}
+	for _, t := range slices.Concat(f.routes[replicated], f.routes[keyless], f.routes[copiedAtCutover]) {
+		for _, trigger := range t.Triggers {
+			r.refuse("trigger "+pretty(trigger)+" on "+pretty(t.Name)+" is enabled for replicas, so it would fire again for each copied row",
+				"ALTER TABLE "+t.Name+" ENABLE TRIGGER "+trigger+"; or use --offline")
+		}
+	}
+	var late []string
+	for _, t := range f.routes[copiedAtCutover] {
+		late = append(late, t.Name+" ("+units.Bytes(t.Bytes)+")")
+	}
+	r.note("Logical replication cannot carry these tables, so they are compared and copied while writes are stopped", late)
+}
+
+func (r *Report) judgeMembers(f facts) {
+	lacking := map[string][]string{}
+	for _, name := range slices.Sorted(maps.Keys(f.members)) {
+		m := f.members[name]
+		if m.Error != "" {
+			r.refuse("member "+name+" cannot be checked: "+m.Error, "bring it back with the current holdfast, or remove it with `holdfast cluster leave`")
+			continue
+		}
+		for _, thing := range m.Missing {
+			lacking[thing] = append(lacking[thing], name)
+		}
+		need := f.source.Bytes
+		if name == f.self {
+			need += f.source.Bytes / 2 // the compressed dump
+		}
+		if m.FreeBytes < need {
+			r.refuse(fmt.Sprintf("member %s has %s of disk space, and needs about %s", name, units.Bytes(m.FreeBytes), units.Bytes(need)), "free or add disk space")
+		}
+		if m.SourceError != "" {
+			r.Notes = append(r.Notes, "Member "+name+" could not continue the import after a failover: "+m.SourceError+".")
+		}
+	}
+	for _, thing := range slices.Sorted(maps.Keys(lacking)) {
+		r.refuse(thing+" is missing on "+strings.Join(lacking[thing], ", "), "install it on every member; a new locale needs `holdfast restart --rolling`")
+	}
+	var updated []string
+	for _, name := range slices.Sorted(maps.Keys(f.source.Extensions)) {
+		if from, to := f.source.Extensions[name], f.target.Extensions[name]; to != "" && from != to {
+			updated = append(updated, name+" "+from+" to "+to)
+		}
+	}
+	r.note("These extensions change to this cluster's default version", updated)
+}
+
+func (r *Report) describeRoles(spec Spec, f facts) {
+	var kept, promoted, unknown, supers, skipped []string
+	for _, role := range f.roles {
+		if slices.Contains(f.target.Roles, role.Name) {
+			if kept = append(kept, role.Name); !role.Super && slices.Contains(f.target.Superusers, role.Name) {
+				promoted = append(promoted, role.Name)
+			}
+			continue
+		}
+		switch {
+		case !role.Login || role.usablePassword():
+		case role.Name == spec.Source.Params["user"] && spec.Source.Password != "":
+			r.Notes = append(r.Notes, "Role "+role.Name+" gets the password that you gave, because its own cannot be copied.")
+		case !f.passwordsReadable || role.Password != "":
+			unknown = append(unknown, role.Name)
+		}
+		if role.Super {
+			supers = append(supers, role.Name)
+		}
+	}
+	for _, setting := range f.source.Settings {
+		if name, _, _ := strings.Cut(setting, "="); !f.settingNames.accepts(setting) && !slices.Contains(skipped, name) {
+			skipped = append(skipped, name)
+		}
+	}
+	r.note("These roles exist in this cluster, and keep their passwords, attributes and settings", kept)
+	r.note("These are superusers here but not on the source, so their members and SECURITY DEFINER functions gain rights", promoted)
+	r.note("The passwords of these roles are unreadable or MD5 hashes; set them here before the cutover", unknown)
+	r.note("These roles become superusers here too", supers)
+	r.note("These settings of roles or of the database do not apply here, and are left out", skipped)
+}
+
+func (r *Report) describeRest(f facts) {
+	s := f.source
+	if s.LargeObjects > 0 {
+		r.Notes = append(r.Notes, fmt.Sprintf("The large objects (%d) are compared, and copied if they have changed, while writes are stopped.", s.LargeObjects))
+	}
+	r.note("These materialized views are refreshed at the cutover", s.Matviews)
+	r.note("Extensions create these tables anew, so their rows are not copied", s.ExtensionTables)
+	r.note("Privileges on these server settings are left out", s.SettingGrants)
+	r.note("Objects in these tablespaces move to the default tablespace", s.Tablespaces)
+	r.note("These subscriptions are left out; disable them before the cutover and create them here afterwards", s.Subscriptions)
+	r.note("These logical replication slots stay on the source, so their consumers must start again", s.Slots)
+	r.note("The options of these user mappings are unreadable; set them here after the first copy", s.UserMappings)
+	r.note("A cutover cannot stop superusers, and is refused while these are connected", s.SuperuserSessions)
+	r.note("These databases of the source are not part of this import", s.OtherDatabases)
+}

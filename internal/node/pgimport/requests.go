@@ -1,0 +1,275 @@
+//go:build linux
+
+package pgimport
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"runtime"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+// requestTimeout is shorter than the admin client's.
+const requestTimeout = 55 * time.Second
+
+// MaxJobs bounds Spec.Jobs.
+const MaxJobs = 64
+
+// Serve answers a request, or forwards it to the primary.
+func (r *Runner) Serve(ctx context.Context, q Request) Reply {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	reply, err := r.route(ctx, q)
+	if err != nil {
+		reply.Failure = failureOf(err)
+	}
+	return reply
+}
+
+var errNoPrimary = errors.New("the cluster has no primary that accepts writes: see `holdfast status`")
+
+func (r *Runner) route(ctx context.Context, q Request) (reply Reply, err error) {
+	switch v := r.host.View(); {
+	case q.Version != formatVersion:
+		return reply, refuse("the agent on %s and this command have different versions: upgrade holdfast", r.host.Self)
+	case q.Op == OpProbe && q.Needs != nil:
+		return Reply{Member: r.host.probe(ctx, *q.Needs)}, nil
+	case v.Primary != r.host.Self && v.Primary != "" && !q.Forwarded:
+		q.Forwarded = true
+		if reply, err = r.host.Ask(ctx, v.Primary, q); err != nil {
+			err = fmt.Errorf("ask primary %s: %w", v.Primary, err)
+		}
+		return reply, err
+	case !v.Open:
+		return reply, errNoPrimary
+	}
+	switch q.Op {
+	case OpCheck, OpStart:
+		reply.Report, err = r.start(ctx, q.Spec, q.Op == OpCheck)
+	case OpVerify, OpSwitch:
+		err = r.submit(ctx, q)
+	case OpCancel:
+		r.cancel(q.Token)
+	case OpAbort:
+		err = r.abort(ctx, q.Force)
+	case OpStatus, OpProgress:
+	default:
+		err = refuse("unknown operation %q: upgrade holdfast on %s", q.Op, r.host.Self)
+	}
+	if err != nil || q.Op == OpCheck {
+		return reply, err
+	}
+	r.mu.Lock()
+	reply.Job = r.job // before the status, so that a finished job never comes with an older phase
+	reply.Settled = r.session != nil && !r.job.Running
+	r.mu.Unlock()
+	reply.Status, err = r.status(ctx, q.Op == OpStatus)
+	return reply, err
+}
+
+func (r *Runner) readState(ctx context.Context) (state, error) {
+	st, err := openStore(ctx, &r.host)
+	if err != nil {
+		return state{}, err
+	}
+	closeConn(st.conn)
+	return st.state(), nil
+}
+
+// rewrite changes the state while no session runs.
+func (r *Runner) rewrite(ctx context.Context, change func(state) (state, error)) error {
+	if err := wait.Until(ctx, watchInterval/4, func() bool {
+		r.control.Lock()
+		defer r.control.Unlock()
+		return r.ctx != nil
+	}); err != nil {
+		return errNoPrimary
+	}
+	r.control.Lock()
+	defer r.control.Unlock()
+	r.stopWorker()
+	defer r.startWorker()
+	st, err := openStore(ctx, &r.host)
+	if err != nil {
+		return err
+	}
+	defer closeConn(st.conn)
+	if err := st.claim(ctx); err != nil {
+		return err
+	}
+	next, err := change(st.state())
+	if err != nil {
+		return err
+	}
+	return st.update(ctx, func(s *state) { *s = next })
+}
+
+func underWay(st state) error {
+	return refuse("the import of %s into database %s is in phase %s: finish or abort it first", st.Source, st.Database, st.Phase)
+}
+
+func (r *Runner) start(ctx context.Context, spec Spec, onlyCheck bool) (*Report, error) {
+	spec.Database = cmp.Or(spec.Database, spec.Source.Params["dbname"])
+	if spec.Jobs = min(spec.Jobs, MaxJobs); spec.Jobs <= 0 {
+		spec.Jobs = min(max(runtime.NumCPU(), 2), 4)
+	}
+	switch st, err := r.readState(ctx); {
+	case err != nil:
+		return nil, err
+	case spec.Source.Params == nil:
+		return nil, refuse("the request names no source")
+	case st.Phase.Active() && onlyCheck:
+		return nil, underWay(st)
+	case st.Phase.Active():
+		return nil, r.startAgain(ctx, st, spec)
+	}
+	f, err := r.gather(ctx, spec)
+	if err != nil {
+		return nil, err
+	}
+	report := judge(spec, f)
+	if onlyCheck || len(report.Obstacles) > 0 {
+		return &report, nil
+	}
+	return &report, r.rewrite(ctx, func(st state) (state, error) {
+		if st.Phase.Active() {
+			return st, underWay(st)
+		}
+		return state{Version: formatVersion, ID: newID(), Cluster: r.host.Cluster, Phase: PhaseCopying, Started: time.Now().UTC().Truncate(time.Second),
+			Spec: spec, Identity: f.identity, SourceBytes: f.source.Bytes, Notes: report.Notes}, nil
+	})
+}
+
+// startAgain accepts a repeated start, which may bring a new address or password for the same source.
+func (r *Runner) startAgain(ctx context.Context, st state, spec Spec) error {
+	if spec.Database != st.Database || spec.Offline != st.Offline || spec.Source.Params["user"] != st.Source.Params["user"] {
+		return underWay(st)
+	}
+	if !reflect.DeepEqual(spec.Source, st.Source) {
+		src, err := r.host.openSource(ctx, spec.Source, "holdfast_import_check")
+		if err != nil {
+			return err
+		}
+		defer src.close()
+		src.identity = st.Identity
+		c, err := src.connectPastFence(ctx)
+		if closeConn(c); errors.Is(err, errOtherSource) {
+			return underWay(st)
+		} else if err != nil {
+			return err
+		}
+		if err := r.rewrite(ctx, func(now state) (state, error) {
+			if now.ID == st.ID && now.Phase.Active() {
+				now.Source = spec.Source
+			}
+			return now, nil
+		}); err != nil {
+			return err
+		}
+	}
+	if st.Phase == PhaseAborting || st.Phase == PhaseCleanup {
+		return underWay(st)
+	}
+	return nil
+}
+
+func (r *Runner) abort(ctx context.Context, force bool) error {
+	st, err := r.readState(ctx)
+	if err != nil || st.Phase == PhaseNone || st.Phase == PhaseAborted {
+		return err
+	}
+	if _, err := st.aborted(force); err != nil {
+		return err
+	}
+	return r.rewrite(ctx, func(st state) (state, error) { return st.aborted(force) })
+}
+
+// aborted returns the state after an abort. It never leads to dropping a database that was opened.
+func (s state) aborted(force bool) (state, error) {
+	switch {
+	case s.Phase == PhaseCleanup && force:
+		s.Forced = true
+	case s.Phase.Opened():
+		return s, refuse("the cutover is done and database %s may have new writes, so nothing was changed; `holdfast import status` shows how to go back", s.Database)
+	case s.Phase.Active():
+		s.Phase, s.Forced, s.Failure = PhaseAborting, s.Forced || force, ""
+	case s.Phase == PhaseFailed:
+		s.Phase, s.Failure = PhaseAborted, ""
+	}
+	return s, nil
+}
+
+// job is a request that the session runs in the background.
+type job struct {
+	Request
+	accepted chan struct{}
+}
+
+// acceptTimeout covers a session that is starting.
+const acceptTimeout = 15 * time.Second
+
+func (r *Runner) submit(ctx context.Context, q Request) error {
+	st, err := r.knownState(ctx)
+	if err != nil {
+		return err
+	}
+	if st.Phase != st.waitingPhase() {
+		return refuse("a cutover cannot begin in phase %s: see `holdfast import status`", st.Phase)
+	}
+	r.mu.Lock()
+	running := r.job
+	r.mu.Unlock()
+	if running.Running && (running.Op == OpSwitch || q.Op == OpSwitch) {
+		return refuse("another cutover is running: see `holdfast import status`")
+	}
+	r.cancel(running.Token) // a verification whose command may be gone
+	j := job{q, make(chan struct{})}
+	select {
+	case r.jobs <- j:
+		<-j.accepted
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(acceptTimeout):
+		return refuse("the import is not ready for a cutover: see `holdfast import status`")
+	}
+}
+
+func (r *Runner) cancel(token string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.job.Running && r.job.Token == token {
+		r.cancelJob()
+	}
+}
+
+func (s *session) runJob(ctx context.Context, j job) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	result := Job{Op: j.Op, Token: j.Token, Running: true}
+	s.mu.Lock()
+	s.job, s.cancelJob = result, cancel
+	s.mu.Unlock()
+	close(j.accepted)
+
+	var err error
+	if j.Op == OpVerify {
+		err = s.verify(ctx, j.Token, &result)
+	} else {
+		err = s.switchOver(ctx, j.Request, &result)
+	}
+	if err != nil && ctx.Err() != nil {
+		err = fmt.Errorf("the cutover was interrupted: %w", context.Cause(ctx))
+	}
+	if result.Running, result.Failure = false, failureOf(err); err != nil {
+		s.host.Log.Warn("import cutover failed", "err", err)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.job, s.step = result, ""
+}

@@ -1,0 +1,176 @@
+//go:build linux
+
+package pgimport
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/postgres"
+)
+
+// role is a role as its server describes it.
+type role struct {
+	Name       string
+	Attributes string // for CREATE ROLE
+	Login      bool
+	Super      bool
+	Password   string   // the stored hash; empty if there is none or it is unreadable
+	Comment    string   // a literal, or NULL
+	Settings   []string // name=value
+	MemberOf   []membership
+}
+
+type membership struct {
+	Role    string
+	Admin   bool
+	Options string // of PostgreSQL 16 and later
+}
+
+// rolesSQL leaves out the predefined roles and holdfast's own.
+func rolesSQL(catalog, password string) string {
+	return `SELECT rolname AS name, rolcanlogin AS login, rolsuper AS super, ` + password + ` AS password,
+	concat_ws(' ', CASE WHEN rolsuper THEN '' ELSE 'NO' END || 'SUPERUSER', CASE WHEN rolinherit THEN '' ELSE 'NO' END || 'INHERIT',
+		CASE WHEN rolcreaterole THEN '' ELSE 'NO' END || 'CREATEROLE', CASE WHEN rolcreatedb THEN '' ELSE 'NO' END || 'CREATEDB',
+		CASE WHEN rolcanlogin THEN '' ELSE 'NO' END || 'LOGIN', CASE WHEN rolreplication THEN '' ELSE 'NO' END || 'REPLICATION',
+		CASE WHEN rolbypassrls THEN '' ELSE 'NO' END || 'BYPASSRLS', 'CONNECTION LIMIT', rolconnlimit,
+		'VALID UNTIL', quote_literal(coalesce(rolvaliduntil, 'infinity'))) AS attributes,
+	quote_nullable(shobj_description(r.oid, 'pg_authid')) AS comment,
+	ARRAY(SELECT unnest(setconfig) FROM pg_db_role_setting WHERE setrole = r.oid AND setdatabase = 0) AS settings,
+	ARRAY(SELECT json_build_object('role', pg_get_userbyid(roleid), 'admin', bool_or(admin_option), 'options',
+			'INHERIT ' || max(to_json(m) ->> 'inherit_option') || ', SET ' || max(to_json(m) ->> 'set_option'))
+		FROM pg_auth_members m WHERE member = r.oid GROUP BY roleid) AS memberof
+FROM ` + catalog + ` r WHERE rolname !~ '^(pg_|holdfast$|holdfast_(replication|rewind|rescue)$)' ORDER BY rolname`
+}
+
+// readRoles also reports whether the passwords were readable.
+func readRoles(ctx context.Context, c *pgx.Conn) (roles []role, passwords bool, err error) {
+	if passwords, err = value[bool](ctx, c, "SELECT has_table_privilege('pg_authid', 'SELECT')"); err != nil {
+		return nil, false, err
+	}
+	sql := rolesSQL("pg_roles", "''")
+	if passwords {
+		sql = rolesSQL("pg_authid", "rolpassword")
+	}
+	roles, err = records[role](ctx, c, sql)
+	return roles, passwords, err
+}
+
+// usablePassword excludes MD5 hashes, which the cluster's default client rules reject.
+func (r role) usablePassword() bool { return strings.HasPrefix(r.Password, "SCRAM-SHA-256$") }
+
+// planRoles returns the statements that give the target the source's roles, and the roles that they
+// create. owned are those of earlier runs. Other roles that exist only gain memberships.
+func planRoles(source, target []role, owned []string, known settingNames) (statements, created []string) {
+	existing := map[string]role{}
+	for _, r := range target {
+		existing[r.Name] = r
+	}
+	var later []string // these may name any role
+	for _, want := range source {
+		have, exists := existing[want.Name]
+		ours := !exists || slices.Contains(owned, want.Name)
+		later = append(later, planMemberships(want, have, ours)...)
+		if !ours {
+			continue
+		}
+		name := ident(want.Name)
+		if !exists {
+			statements, created, have.Comment = append(statements, "CREATE ROLE "+name), append(created, want.Name), "NULL"
+		}
+		if want.Attributes != have.Attributes {
+			statements = append(statements, "ALTER ROLE "+name+" "+want.Attributes)
+		}
+		// Keep a password that the user has set in place of an MD5 hash.
+		if want.Password != "" && want.Password != have.Password && (want.usablePassword() || !have.usablePassword()) {
+			statements = append(statements, "ALTER ROLE "+name+" PASSWORD "+literal(want.Password))
+		}
+		if want.Comment != have.Comment {
+			statements = append(statements, "COMMENT ON ROLE "+name+" IS "+want.Comment)
+		}
+		if settings := known.filter(want.Settings); !slices.Equal(settings, have.Settings) {
+			later = append(append(later, "ALTER ROLE "+name+" RESET ALL"), settingStatements("ALTER ROLE "+name, settings)...)
+		}
+	}
+	for _, have := range target { // dropped on the source; it may own something here by now
+		gone := slices.Contains(owned, have.Name) && !slices.ContainsFunc(source, func(r role) bool { return r.Name == have.Name })
+		if gone && have.Login {
+			statements = append(statements, "ALTER ROLE "+ident(have.Name)+" NOLOGIN")
+		}
+	}
+	return append(statements, later...), created
+}
+
+func planMemberships(want, have role, ours bool) (statements []string) {
+	same := func(a, b membership) bool {
+		return a.Role == b.Role && (!ours || a.Admin == b.Admin && (a.Options == "" || b.Options == "" || a.Options == b.Options))
+	}
+	for _, m := range have.MemberOf {
+		if ours && !slices.ContainsFunc(want.MemberOf, func(w membership) bool { return same(w, m) }) {
+			statements = append(statements, "REVOKE "+ident(m.Role)+" FROM "+ident(want.Name)+" CASCADE")
+		}
+	}
+	for _, m := range want.MemberOf {
+		if slices.ContainsFunc(have.MemberOf, func(h membership) bool { return same(h, m) }) {
+			continue
+		}
+		sql := "GRANT " + ident(m.Role) + " TO " + ident(want.Name)
+		if m.Options != "" {
+			sql += fmt.Sprintf(" WITH ADMIN %t, %s", m.Admin, m.Options)
+		} else if m.Admin {
+			sql += " WITH ADMIN OPTION"
+		}
+		statements = append(statements, sql)
+	}
+	return statements
+}
+
+// syncRoles creates roles in the transaction that records them, so an abort finds them all.
+func (s *session) syncRoles(ctx context.Context, p pair) error {
+	st := s.store.state()
+	source, readable, err := readRoles(ctx, p.source)
+	if err != nil {
+		return fmt.Errorf("read the source's roles: %w", err)
+	}
+	target, _, err := readRoles(ctx, p.target)
+	if err != nil {
+		return err
+	}
+	known, err := readSettingNames(ctx, p.target)
+	if err != nil {
+		return err
+	}
+	statements, created := planRoles(source, target, st.Roles, known)
+	user := st.Source.Params["user"]
+	unknown := slices.ContainsFunc(source, func(r role) bool { return r.Name == user && !r.usablePassword() })
+	if unknown && st.Source.Password != "" && slices.Contains(created, user) {
+		verifier, err := postgres.SCRAMVerifier(st.Source.Password, "")
+		if err != nil {
+			return err
+		}
+		statements = append(statements, "ALTER ROLE "+ident(user)+" PASSWORD "+literal(verifier))
+	}
+	var logins []string
+	for _, r := range source {
+		if r.Login && (!readable || r.Password != "") {
+			logins = append(logins, r.Name)
+		}
+	}
+	if len(statements) == 0 && slices.Equal(logins, st.Logins) {
+		return nil
+	}
+	if err := s.store.update(ctx, func(st *state) { st.Roles, st.Logins = slices.Concat(st.Roles, created), logins }, statements...); err != nil {
+		return fmt.Errorf("copy the roles: %w", err)
+	}
+	return nil
+}
+
+// rolesWithoutPassword returns those of the given roles that cannot log in with a password yet.
+func rolesWithoutPassword(ctx context.Context, target *pgx.Conn, names []string) ([]string, error) {
+	return column[string](ctx, target, `SELECT rolname::text FROM pg_authid WHERE rolname = ANY ($1::text[]) AND rolcanlogin
+		AND coalesce(rolpassword, '') NOT LIKE 'SCRAM-SHA-256$%' ORDER BY 1`, names)
+}

@@ -1,0 +1,244 @@
+//go:build linux
+
+package pgimport
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+// Host is what a Runner needs from its agent.
+type Host struct {
+	Cluster, Self   string
+	BinDir, OSUser  string
+	DataDir, RunDir string
+	ServerLog       string // the path of Postgres's log
+	Port            int
+	View            func() View
+	Ask             func(ctx context.Context, member string, q Request) (Reply, error)
+	Alarms          *alarm.Board
+	Log             *slog.Logger
+}
+
+// View is the agent's current knowledge of the cluster.
+type View struct {
+	Primary     string
+	Epoch       uint64
+	Open        bool // this member accepts writes
+	DataMembers []string
+}
+
+// scratchDir holds the dump. It is on the data directory's disk.
+func (h *Host) scratchDir() string { return filepath.Clean(h.DataDir) + ".import" }
+
+// Runner carries out the stored import while its member is the primary. It recovers from every
+// error and interruption in one way: it drops all connections and resumes from the stored phase.
+type Runner struct {
+	host Host
+	jobs chan job // to the session that waits for a cutover
+
+	control sync.Mutex // held while the worker is started, stopped or replaced
+	ctx     context.Context
+	epoch   uint64
+	stop    func() // ends the worker and waits for it; nil if there is none
+
+	mu        sync.Mutex
+	session   *session // the latest, which may have ended
+	step      string
+	err       error // why the last session ended, until the next makes progress
+	job       Job
+	cancelJob context.CancelFunc
+}
+
+// NewRunner returns a runner that does nothing until Run.
+func NewRunner(h Host) *Runner { return &Runner{host: h, jobs: make(chan job)} }
+
+func newID() string { return strings.ToLower(rand.Text()[:8]) }
+
+const watchInterval = 200 * time.Millisecond
+
+// Run follows the member's role until ctx ends.
+func (r *Runner) Run(ctx context.Context) {
+	leftovers, _ := filepath.Glob(filepath.Join(r.host.RunDir, tlsDirPrefix+"*"))
+	if r.host.DataDir != "" {
+		leftovers = append(leftovers, r.host.scratchDir())
+	}
+	for _, path := range leftovers { // of a killed agent
+		_ = os.RemoveAll(path)
+	}
+	for alive := true; alive; {
+		alive = wait.Sleep(ctx, watchInterval)
+		v := r.host.View()
+		r.control.Lock()
+		r.ctx = ctx
+		if !alive || !v.Open || v.Epoch != r.epoch {
+			r.stopWorker()
+		}
+		if r.epoch = v.Epoch; alive && v.Open && r.stop == nil {
+			r.startWorker()
+		}
+		r.control.Unlock()
+		r.raiseAlarms()
+	}
+}
+
+// startWorker and stopWorker need r.control.
+func (r *Runner) startWorker() {
+	ctx, cancel := context.WithCancel(r.ctx)
+	var worker sync.WaitGroup
+	worker.Go(func() { r.work(ctx) })
+	r.stop = func() {
+		cancel()
+		worker.Wait()
+	}
+}
+
+func (r *Runner) stopWorker() {
+	if r.stop == nil {
+		return
+	}
+	r.stop()
+	r.stop = nil
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.session, r.step, r.err = nil, "", nil
+}
+
+// work returns, and holds no connection, once no import is active.
+func (r *Runner) work(ctx context.Context) {
+	for failures := 0; ctx.Err() == nil; {
+		began := time.Now()
+		phase, err := r.runSession(ctx)
+		if ctx.Err() != nil {
+			return
+		}
+		r.mu.Lock()
+		r.step, r.err = "", err
+		r.mu.Unlock()
+		if err == nil && !phase.Active() {
+			return
+		}
+		if err == nil || time.Since(began) > time.Minute {
+			failures = 0
+		}
+		if err != nil {
+			failures++
+			delay := backoff(failures)
+			if phase == PhaseCutover { // the application is down
+				delay = min(delay, 2*time.Second)
+			}
+			if phase.Active() {
+				r.host.Log.Warn("import interrupted", "phase", phase, "retry_in", delay, "err", err)
+			}
+			wait.Sleep(ctx, delay)
+		}
+	}
+}
+
+// runSession works on one phase. It returns the phase in which it began.
+func (r *Runner) runSession(ctx context.Context) (Phase, error) {
+	st, err := openStore(ctx, &r.host)
+	if err != nil {
+		return PhaseNone, err
+	}
+	defer closeConn(st.conn)
+	if st.state().Phase.Active() {
+		if err := st.claim(ctx); err != nil {
+			return st.state().Phase, err
+		}
+	}
+	s, now := &session{Runner: r, store: st}, st.state()
+	if now.Phase.Active() {
+		if s.source, err = r.host.openSource(ctx, now.Source, now.name()); err != nil {
+			return now.Phase, err
+		}
+		defer s.source.close()
+		s.source.identity = now.Identity
+	}
+	r.mu.Lock()
+	r.session = s
+	r.mu.Unlock()
+	return now.Phase, s.run(ctx)
+}
+
+// setStep shows what the import is doing.
+func (r *Runner) setStep(step string) {
+	r.mu.Lock()
+	r.step = step
+	r.mu.Unlock()
+	if step != "" {
+		r.host.Log.Info("import", "step", step)
+	}
+}
+
+// recovered clears the previous session's error.
+func (r *Runner) recovered() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.err = nil
+}
+
+// session is one attempt at one phase, on one connection to the state.
+type session struct {
+	*Runner
+	store  *store
+	source *source
+
+	monitor  monitor
+	verified verification
+}
+
+// startOver is an error after which the copy must be made again.
+type startOver struct{ reason string }
+
+func (e *startOver) Error() string { return e.reason }
+
+// maxFailures keeps an import that cannot succeed from dumping the source again and again.
+const maxFailures = 3
+
+func (s *session) run(ctx context.Context) (err error) {
+	switch st := s.store.state(); {
+	case !st.Phase.Active():
+		return nil
+	case st.Phase == PhaseAborting:
+		return s.tearDown(ctx)
+	case st.Phase == PhaseCleanup:
+		return s.cleanUp(ctx)
+	case st.Cluster != s.host.Cluster:
+		return errors.Join(fmt.Errorf("this import was restored from cluster %s: remove it with `holdfast import abort`", st.Cluster), s.unsubscribe(ctx))
+	case st.Phase == PhaseCutover:
+		return s.undoCutover(ctx)
+	case st.Phase == PhaseCopying:
+		err = s.copy(ctx)
+	default:
+		err = s.awaitCutover(ctx)
+	}
+	if e, ok := errors.AsType[*startOver](err); ok {
+		if err := s.store.update(ctx, func(st *state) { st.startOver(e.reason) }); err != nil {
+			return err
+		}
+		return e
+	}
+	return err
+}
+
+func (s *state) startOver(reason string) {
+	if s.Phase == PhaseCutover || s.Phase.Opened() { // the source must be reopened first, or is no longer needed
+		return
+	}
+	s.Phase, s.Restarted, s.Baseline, s.Mismatch, s.Subscribed = PhaseCopying, reason, nil, nil, false
+	if s.Failures++; s.Failures >= maxFailures {
+		s.Phase, s.Failure = PhaseAborting, fmt.Sprintf("gave up after %d attempts: %s", s.Failures, reason)
+	}
+}

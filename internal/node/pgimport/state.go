@@ -1,0 +1,250 @@
+//go:build linux
+
+// Package pgimport moves one database from another PostgreSQL server into the cluster.
+//
+// The primary's agent runs the import with a Runner, and commands reach it through a Client.
+// DESIGN.md explains why no row can be lost.
+package pgimport
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/conninfo"
+	"github.com/holdfast-db/holdfast/internal/postgres"
+)
+
+// Phase is the stored position of an import. Scripts rely on these names.
+type Phase string
+
+// The phases. Each can be resumed from its beginning by any primary.
+const (
+	PhaseNone      Phase = "none"
+	PhaseCopying   Phase = "copying"
+	PhaseStreaming Phase = "streaming"
+	PhaseCopied    Phase = "copied"  // an offline import that waits for its cutover
+	PhaseCutover   Phase = "cutover" // the source may be closed, and the target is not open
+	PhaseCleanup   Phase = "cleanup" // the target is open
+	PhaseDone      Phase = "done"
+	PhaseAborting  Phase = "aborting"
+	PhaseAborted   Phase = "aborted"
+	PhaseFailed    Phase = "failed" // aborted by the agent
+)
+
+// Active reports whether the agent has work to do.
+func (p Phase) Active() bool {
+	return p != PhaseNone && p != PhaseDone && p != PhaseAborted && p != PhaseFailed
+}
+
+// Opened reports whether the cutover has happened.
+func (p Phase) Opened() bool { return p == PhaseCleanup || p == PhaseDone }
+
+// formatVersion is the version of state, Request and Status.
+const formatVersion = 1
+
+// Spec is what the user asked for.
+type Spec struct {
+	Source   conninfo.Info `json:"source"`
+	Database string        `json:"database"` // in this cluster
+	Offline  bool          `json:"offline,omitempty"`
+	Jobs     int           `json:"jobs"`
+}
+
+// state is stored in the cluster's postgres database, so it shares the WAL history of the imported rows.
+type state struct {
+	Version int       `json:"version"`
+	ID      string    `json:"id"`
+	Cluster string    `json:"cluster"` // a restored copy under another name must not touch the source
+	Phase   Phase     `json:"phase"`
+	Started time.Time `json:"started"`
+	Spec
+	Identity    string `json:"identity"` // of the source database
+	SourceBytes int64  `json:"source_bytes"`
+
+	Failures  int    `json:"failures,omitempty"` // copies that failed or lost their slot
+	Restarted string `json:"restarted,omitempty"`
+	Failure   string `json:"failure,omitempty"` // why the agent gave up
+
+	Roles       []string `json:"roles,omitempty"`        // created by this import
+	Logins      []string `json:"logins,omitempty"`       // the source's roles that may log in with a password
+	PlacedOID   uint32   `json:"placed_oid,omitempty"`   // the copy, once it has its final name
+	ReplacedOID uint32   `json:"replaced_oid,omitempty"` // the empty database that had that name
+
+	Subscribed bool `json:"subscribed,omitempty"`
+
+	Baseline baseline `json:"baseline,omitempty"`
+	Notes    []string `json:"notes,omitempty"`
+	Mismatch []string `json:"mismatch,omitempty"` // tables that failed the last comparison
+
+	Fence     *fence    `json:"fence,omitempty"` // stored before the source is closed
+	Opened    time.Time `json:"opened,omitzero"`
+	Forced    bool      `json:"forced,omitempty"`    // finish even if the source cannot be cleaned
+	Leftovers []string  `json:"leftovers,omitempty"` // statements for the user to run on the source
+}
+
+// name is that of the slot, publication, subscription, sessions and temporary database.
+func (s state) name() string { return "holdfast_import_" + s.ID }
+
+func (s state) replacedName() string { return s.name() + "_replaced" }
+
+// waitingPhase is the phase between the copy and the cutover.
+func (s state) waitingPhase() Phase {
+	if s.Offline {
+		return PhaseCopied
+	}
+	return PhaseStreaming
+}
+
+// finish enters a final phase and forgets the credentials.
+func (s *state) finish(phase Phase) {
+	s.Phase, s.Source.Password, s.Source.Files, s.Baseline = phase, "", nil, nil
+}
+
+// Row security without a policy hides the password from pg_read_all_data.
+const createStateSQL = `CREATE SCHEMA holdfast_import;
+CREATE TABLE holdfast_import.state (document text NOT NULL, durable_lsn pg_lsn NOT NULL);
+ALTER TABLE holdfast_import.state ENABLE ROW LEVEL SECURITY;
+INSERT INTO holdfast_import.state VALUES ('{"version": 1, "phase": "none"}', '0/0')`
+
+// store is the only connection that writes the state. It never reconnects: a write that succeeds
+// proves that Postgres has not crashed since the store was opened.
+type store struct {
+	turn      chan struct{} // a lock that a context can give up on
+	conn      *pgx.Conn
+	exists    bool
+	cancelled bool // a synchronous wait ended with a warning
+	current   atomic.Pointer[state]
+	durable   atomic.Uint64 // see relay.Flow.Durable
+}
+
+func openStore(ctx context.Context, h *Host) (_ *store, err error) {
+	st := &store{turn: make(chan struct{}, 1)}
+	st.current.Store(&state{Version: formatVersion, Phase: PhaseNone})
+	st.conn, err = h.connect(ctx, "postgres", func(_ *pgconn.PgConn, n *pgconn.Notice) {
+		st.cancelled = st.cancelled || n.Routine == "SyncRepWaitForLSN"
+	})
+	if err != nil {
+		return nil, err
+	}
+	if err := st.load(ctx); err != nil {
+		closeConn(st.conn)
+		return nil, fmt.Errorf("read the import's state: %w", err)
+	}
+	return st, nil
+}
+
+func (st *store) load(ctx context.Context) error {
+	trusted, err := column[bool](ctx, st.conn, `SELECT rolsuper FROM pg_namespace JOIN pg_roles r ON r.oid = nspowner WHERE nspname = 'holdfast_import'`)
+	if err != nil || len(trusted) == 0 {
+		return err
+	}
+	if !trusted[0] {
+		return errors.New("schema holdfast_import in database postgres does not belong to a superuser: drop it")
+	}
+	var document, durable string
+	if err := st.conn.QueryRow(ctx, "SELECT document, durable_lsn::text FROM holdfast_import.state").Scan(&document, &durable); err != nil {
+		return err
+	}
+	s, err := decodeState([]byte(document))
+	if err != nil {
+		return err
+	}
+	lsn, err := postgres.ParseLSN(durable)
+	st.exists = true
+	st.current.Store(&s)
+	st.durable.Store(uint64(lsn))
+	return err
+}
+
+func decodeState(document []byte) (s state, err error) {
+	if err = json.Unmarshal(document, &s); err == nil && s.Version != formatVersion {
+		err = fmt.Errorf("it has format %d: upgrade holdfast on this node", s.Version)
+	}
+	return s, err
+}
+
+func (st *store) state() state { return *st.current.Load() }
+
+func (st *store) durableLSN() postgres.LSN { return postgres.LSN(st.durable.Load()) }
+
+// errStore marks a failed write. Its outcome is unknown, and the store is closed.
+var errStore = errors.New("cannot save the import's state")
+
+// commit runs work in a transaction and waits for the synchronous standbys.
+func (st *store) commit(ctx context.Context, work func() error, committed func()) error {
+	select {
+	case st.turn <- struct{}{}:
+		defer func() { <-st.turn }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	err := pgx.BeginFunc(ctx, st.conn, func(pgx.Tx) error { return work() })
+	if err == nil && st.cancelled {
+		err = errors.New("no standby confirmed the commit")
+	}
+	if err != nil {
+		closeConn(st.conn)
+		return fmt.Errorf("%w: %w", errStore, err)
+	}
+	committed()
+	return nil
+}
+
+// update changes the state and runs statements in the same transaction.
+func (st *store) update(ctx context.Context, change func(*state), statements ...string) error {
+	var next state
+	return st.commit(ctx, func() error {
+		next = st.state()
+		change(&next)
+		document, err := json.Marshal(next)
+		if err != nil {
+			return err
+		}
+		if !st.exists {
+			statements = append(statements, createStateSQL)
+		}
+		// With quoting on, Postgres would store a search_path in another spelling than the source's.
+		if err := execAll(ctx, st.conn, strings.Join(append([]string{"SET LOCAL quote_all_identifiers = off"}, statements...), ";\n")); err != nil {
+			return err
+		}
+		_, err = st.conn.Exec(ctx, "UPDATE holdfast_import.state SET document = $1", string(document))
+		return err
+	}, func() {
+		st.exists = true
+		st.current.Store(&next)
+	})
+}
+
+// setDurable stores a source position. Its commit also makes all earlier commits durable.
+func (st *store) setDurable(ctx context.Context, lsn postgres.LSN) error {
+	return st.commit(ctx, func() error {
+		return execAll(ctx, st.conn, "UPDATE holdfast_import.state SET durable_lsn = "+literal(lsn.String()))
+	}, func() { st.durable.Store(uint64(lsn)) })
+}
+
+// claim must precede any action on the state that was read. It waits for an earlier store's last
+// commit, and proves that this server is the primary and that the state is durable.
+func (st *store) claim(ctx context.Context) error {
+	if !st.exists {
+		return nil
+	}
+	return st.commit(ctx, func() error {
+		if err := execAll(ctx, st.conn, "UPDATE holdfast_import.state SET durable_lsn = durable_lsn"); err != nil {
+			return err
+		}
+		return st.load(ctx)
+	}, func() {})
+}
+
+// ping notices a restart of Postgres without writing.
+func (st *store) ping(ctx context.Context) error {
+	return st.commit(ctx, func() error { return nil }, func() {})
+}

@@ -1,0 +1,236 @@
+//go:build linux
+
+package pgimport
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+	"golang.org/x/sync/errgroup"
+)
+
+// Fragments of catalog queries. They expect pg_class as c and pg_namespace as n.
+const (
+	userRelationsSQL = `pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace AND nspname !~ '^pg_' AND nspname <> 'information_schema'`
+	relationNameSQL  = `format('%I.%I', nspname, relname)`
+	inExtensionSQL   = `EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e')`
+	// An extension creates its own relations. pg_dump copies only the rows that it marks as configuration.
+	hasUserDataSQL = `(NOT ` + inExtensionSQL + ` OR c.oid IN (SELECT unnest(extconfig) FROM pg_extension))`
+)
+
+// table is a table or leaf partition that holds rows.
+type table struct {
+	Name      string   // quoted
+	Columns   []string // quoted, by name
+	Stored    []string // without generated columns
+	Filter    string   // the WHERE clause of an extension's configuration table
+	Bytes     int64    // set by routeTables, for tables that are copied at the cutover
+	Unlogged  bool
+	Extension bool
+	Published bool // by this import
+
+	HasKey       bool // a primary key or index is the replica identity
+	FullIdentity bool
+	HasPrimary   bool
+	GeneratedKey bool     // the replica identity includes a generated column that cannot be replicated
+	Triggers     []string // that would fire for copied rows
+}
+
+const tablesSQL = `SELECT ` + relationNameSQL + ` AS name, a.columns, a.stored,
+	coalesce((SELECT extcondition[array_position(extconfig, c.oid)] FROM pg_extension WHERE c.oid = ANY (extconfig)), '') AS filter,
+	relpersistence = 'u' AS unlogged, ` + inExtensionSQL + ` AS extension,
+	EXISTS (SELECT FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid WHERE prrelid = c.oid AND pubname = $1) AS published,
+	k.indkey IS NOT NULL AS haskey, relreplident = 'f' AS fullidentity,
+	EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisprimary AND indimmediate) AS hasprimary,
+	EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attgenerated <> '' AND (attnum = ANY (k.indkey)
+		OR relreplident = 'f' AND (current_setting('server_version_num')::int >= 180000
+			OR attnum IN (SELECT unnest(indkey) FROM pg_index WHERE indrelid = c.oid AND indisprimary)))) AS generatedkey,
+	ARRAY(SELECT quote_ident(tgname) FROM pg_trigger WHERE tgrelid = c.oid AND tgenabled IN ('A', 'R') ORDER BY 1) AS triggers
+FROM ` + userRelationsSQL + `
+CROSS JOIN LATERAL (SELECT array_agg(quote_ident(attname) ORDER BY attname) AS columns,
+	array_agg(quote_ident(attname) ORDER BY attname) FILTER (WHERE attgenerated = '') AS stored
+	FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped) a
+LEFT JOIN pg_index k ON k.indrelid = c.oid AND k.indisvalid AND k.indimmediate
+	AND (relreplident = 'd' AND k.indisprimary OR relreplident = 'i' AND k.indisreplident)
+WHERE relkind = 'r' AND ` + hasUserDataSQL + ` ORDER BY relpages DESC, 1`
+
+// listTables returns the largest table first.
+func listTables(ctx context.Context, c *pgx.Conn, publication string) ([]table, error) {
+	tables, err := records[table](ctx, c, tablesSQL, publication)
+	if err != nil {
+		return nil, fmt.Errorf("list the source's tables: %w", err)
+	}
+	return tables, nil
+}
+
+// route says how a table's changes reach the target.
+type route int
+
+const (
+	replicated route = iota
+	copiedAtCutover
+	keyless // publishing it would make the application's updates and deletes fail
+)
+
+// route decides for a table. comparable is false if a column's type has no equality operator.
+func (t table) route(comparable bool) route {
+	switch {
+	case t.Unlogged || t.Extension || t.GeneratedKey || len(t.Stored) == 0:
+		return copiedAtCutover
+	case t.HasKey || t.FullIdentity && (t.HasPrimary || comparable):
+		return replicated
+	case t.FullIdentity:
+		return copiedAtCutover
+	}
+	return keyless
+}
+
+// routeTables groups tables by their route. c must not be in a transaction.
+func routeTables(ctx context.Context, c *pgx.Conn, tables []table) (map[route][]table, error) {
+	routes := map[route][]table{}
+	for _, t := range tables {
+		comparable := true
+		if t.route(true) != t.route(false) { // DISTINCT needs the same operators as the apply worker
+			err := execAll(ctx, c, "SELECT DISTINCT "+strings.Join(t.Columns, ", ")+" FROM ONLY "+t.Name+" WHERE false")
+			if comparable = err == nil; !comparable && !refusedByServer(err) {
+				return nil, err
+			}
+		}
+		r := t.route(comparable)
+		if r == copiedAtCutover {
+			var err error
+			if t.Bytes, err = value[int64](ctx, c, "SELECT coalesce(pg_table_size($1::regclass), 0)", t.Name); err != nil && !refusedByServer(err) {
+				return nil, err
+			}
+		}
+		routes[r] = append(routes[r], t)
+	}
+	return routes, nil
+}
+
+func tableNames(tables []table) (names []string) {
+	for _, t := range tables {
+		names = append(names, t.Name)
+	}
+	return names
+}
+
+// splitTables separates the tables that the subscription keeps current from all others.
+func splitTables(ctx context.Context, p pair, name string) (streamed, others []table, err error) {
+	tables, err := listTables(ctx, p.source, name)
+	if err != nil {
+		return nil, nil, err
+	}
+	subscribed, err := column[string](ctx, p.target, `SELECT `+relationNameSQL+` FROM `+userRelationsSQL+` JOIN pg_subscription_rel ON srrelid = c.oid
+		JOIN pg_subscription s ON s.oid = srsubid WHERE subname = $1 AND srsubstate = 'r'`, name)
+	slices.Sort(subscribed)
+	for _, t := range tables {
+		if _, found := slices.BinarySearch(subscribed, t.Name); found && t.Published {
+			streamed = append(streamed, t)
+		} else {
+			others = append(others, t)
+		}
+	}
+	return streamed, others, err
+}
+
+// checksum is the number of rows and the sum of their 64-bit hashes, so their order does not matter.
+func (t table) checksum(ctx context.Context, c *pgx.Conn) (string, error) {
+	result, err := c.PgConn().Exec(ctx, `SELECT count(*) || '/' || coalesce(sum(hashtextextended(ROW(`+strings.Join(t.Columns, ", ")+
+		`)::text COLLATE "C", 0)), 0) FROM ONLY `+t.Name+" "+t.Filter).ReadAll()
+	if err != nil {
+		return "", fmt.Errorf("read table %s: %w", pretty(t.Name), err)
+	}
+	return string(result[0].Rows[0][0]), nil
+}
+
+// compare reads both sides at the same time.
+func (t table) compare(ctx context.Context, p pair) (sourceSum, targetSum string, err error) {
+	var both errgroup.Group
+	both.Go(func() (err error) {
+		sourceSum, err = t.checksum(ctx, p.source)
+		return err
+	})
+	both.Go(func() (err error) {
+		targetSum, err = t.checksum(ctx, p.target)
+		return err
+	})
+	err = both.Wait()
+	return sourceSum, targetSum, err
+}
+
+var repeatableRead = pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}
+
+// sync replaces the target's rows with the source's if they differ, and checks the result.
+func (t table) sync(ctx context.Context, p pair) error {
+	return pgx.BeginTxFunc(ctx, p.source, repeatableRead, func(pgx.Tx) error {
+		want, got, err := t.compare(ctx, p)
+		if err != nil || want == got {
+			return err
+		}
+		if len(t.Triggers) > 0 {
+			return refuse("table %s has changed, and copying it would fire its trigger %s", pretty(t.Name), list(t.Triggers))
+		}
+		return pgx.BeginFunc(ctx, p.target, func(pgx.Tx) error {
+			if err := t.replace(ctx, p); err != nil {
+				return fmt.Errorf("copy table %s: %w", pretty(t.Name), err)
+			}
+			if got, err = t.checksum(ctx, p.target); err == nil && got != want {
+				err = mismatch([]string{t.Name})
+			}
+			return err
+		})
+	})
+}
+
+func (t table) replace(ctx context.Context, p pair) error {
+	encoding, err := value[string](ctx, p.target, "SELECT current_setting('server_encoding')")
+	if err != nil {
+		return err
+	}
+	if err := execAll(ctx, p.target, "DELETE FROM ONLY "+t.Name+" "+t.Filter); err != nil {
+		return err
+	}
+	columns, into, options := strings.Join(t.Stored, ", "), t.Name, " (ENCODING "+literal(encoding)+")"
+	if columns != "" {
+		into += " (" + columns + ")"
+	}
+	r, w := io.Pipe()
+	var reader errgroup.Group
+	reader.Go(func() error {
+		_, err := p.source.PgConn().CopyTo(ctx, w, "COPY (SELECT "+columns+" FROM ONLY "+t.Name+" "+t.Filter+") TO STDOUT"+options)
+		w.CloseWithError(err)
+		return err
+	})
+	_, err = p.target.PgConn().CopyFrom(ctx, r, "COPY "+into+" FROM STDIN"+options)
+	r.CloseWithError(err)
+	if readErr := reader.Wait(); err == nil {
+		err = readErr
+	}
+	return err
+}
+
+// eachTable spreads work over the pairs.
+func eachTable(ctx context.Context, pairs []pair, tables []table, work func(context.Context, pair, table) error) error {
+	queue := make(chan table, len(tables))
+	for _, t := range tables {
+		queue <- t
+	}
+	close(queue)
+	workers, ctx := errgroup.WithContext(ctx)
+	for _, p := range pairs {
+		workers.Go(func() error {
+			for t := range queue {
+				if err := work(ctx, p, t); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+	}
+	return workers.Wait()
+}

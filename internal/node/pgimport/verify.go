@@ -1,0 +1,225 @@
+//go:build linux
+
+package pgimport
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/relay"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+// verification is a passed comparison. It ends with its session, so a failover voids it.
+type verification struct {
+	token  string
+	at     time.Time
+	tables int
+}
+
+const (
+	verificationLifetime = 30 * time.Minute
+	// snapshotTimeout bounds how long replication pauses for the source's open transactions.
+	snapshotTimeout = 2 * time.Minute
+	catchUpTimeout  = time.Minute
+	// compareRounds allows for TRUNCATE, which makes a table look empty to an older snapshot.
+	compareRounds = 3
+)
+
+func (s *session) openPairs(ctx context.Context) (pairs []pair, closeAll func(), err error) {
+	st := s.store.state()
+	pairs = make([]pair, st.Jobs)
+	closeAll = func() {
+		for _, p := range pairs {
+			p.close()
+		}
+	}
+	for i := 0; i < len(pairs) && err == nil; i++ {
+		if pairs[i].source, err = s.source.connect(ctx); err == nil {
+			pairs[i].target, err = s.host.connect(ctx, st.Database, nil)
+		}
+	}
+	if err != nil {
+		closeAll()
+	}
+	return pairs, closeAll, err
+}
+
+// verify does the slow part of a cutover while the source takes writes.
+func (s *session) verify(ctx context.Context, token string, result *Job) error {
+	s.verified = verification{}
+	pairs, closeAll, err := s.openPairs(ctx)
+	if err != nil {
+		return err
+	}
+	defer closeAll()
+	s.setStep("checking the source")
+	if err := s.checkBlockers(ctx, pairs[0]); err != nil {
+		return err
+	}
+	if rel := s.monitor.relay.Load(); rel != nil { // an offline import compares its tables after writes stop
+		if result.Tables, err = s.verifyStreamed(ctx, pairs, rel); err != nil {
+			return err
+		}
+		if _, err := s.syncRest(ctx, pairs, "ahead of the cutover"); err != nil {
+			return err
+		}
+	}
+	s.verified = verification{token, time.Now(), result.Tables}
+	return nil
+}
+
+// checkBlockers gives monitoring tools that connect as a superuser a moment to leave.
+func (s *session) checkBlockers(ctx context.Context, p pair) error {
+	if err := s.syncRoles(ctx, p); err != nil {
+		return err
+	}
+	return wait.Retry(ctx, time.Second, 300*time.Millisecond, func() error {
+		blockers, err := findBlockers(ctx, p, s.store.state())
+		if err == nil && len(blockers) > 0 {
+			err = refuse("%s", strings.Join(blockers, "; "))
+		}
+		return err
+	})
+}
+
+// catchUp waits until the target has every transaction that the source has committed so far.
+func catchUp(ctx context.Context, source *pgx.Conn, rel *relay.Relay) error {
+	// The commit flushes earlier asynchronous commits, and gives an idle source something to send.
+	lsn, err := queryLSN(ctx, source, "pg_logical_emit_message(true, 'holdfast', ''::text)")
+	if err != nil {
+		return err
+	}
+	return rel.Await(ctx, lsn)
+}
+
+// within refuses if work does not finish in time.
+func within(ctx context.Context, limit time.Duration, what string, work func(context.Context) error) error {
+	limited, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	err := work(limited)
+	if err != nil && ctx.Err() == nil && limited.Err() != nil {
+		return refuse("%s took longer than %s: see `holdfast import status`", what, limit)
+	}
+	return err
+}
+
+func (s *session) verifyStreamed(ctx context.Context, pairs []pair, rel *relay.Relay) (int, error) {
+	s.setStep("waiting for replication")
+	if e, ok := errors.AsType[*applyError](rel.Status().Failure); ok {
+		return 0, refuse("replication has stopped: %s", e.text)
+	}
+	if err := within(ctx, catchUpTimeout, "catching up", func(ctx context.Context) error { return catchUp(ctx, pairs[0].source, rel) }); err != nil {
+		return 0, err
+	}
+	tables, _, err := splitTables(ctx, pairs[0], s.store.state().name())
+	if err != nil {
+		return 0, err
+	}
+	suspects := tables
+	for round := 0; round < compareRounds && len(suspects) > 0; round++ {
+		s.setStep(fmt.Sprintf("comparing %d tables", len(suspects)))
+		if suspects, err = s.compareAtOneLSN(ctx, pairs, rel, suspects); err != nil {
+			return 0, err
+		}
+	}
+	names := tableNames(suspects)
+	slices.Sort(names)
+	if !slices.Equal(names, s.store.state().Mismatch) {
+		err = s.store.update(ctx, func(st *state) { st.Mismatch = names })
+	}
+	if len(names) > 0 {
+		err = mismatch(names)
+	}
+	return len(tables), err
+}
+
+// compareAtOneLSN returns the tables that differ between two snapshots of the same transactions.
+func (s *session) compareAtOneLSN(ctx context.Context, pairs []pair, rel *relay.Relay, tables []table) (differing []table, err error) {
+	var holder pair // keeps the snapshots alive
+	defer func() { holder.close() }()
+	if holder.source, err = s.source.connect(ctx); err != nil {
+		return nil, err
+	}
+	if holder.target, err = s.host.connect(ctx, s.store.state().Database, nil); err != nil {
+		return nil, err
+	}
+	var sourceSnapshot, targetSnapshot string
+	if err := within(ctx, snapshotTimeout, "waiting for the source's open transactions", func(ctx context.Context) (err error) {
+		sourceSnapshot, targetSnapshot, err = s.alignSnapshots(ctx, holder, rel)
+		return err
+	}); err != nil {
+		return nil, err
+	}
+	var mu sync.Mutex
+	err = eachTable(ctx, pairs, tables, func(ctx context.Context, p pair, t table) error {
+		if err := errors.Join(useSnapshot(ctx, p.source, sourceSnapshot), useSnapshot(ctx, p.target, targetSnapshot)); err != nil {
+			return err
+		}
+		want, got, err := t.compare(ctx, p)
+		if want != got {
+			mu.Lock()
+			differing = append(differing, t)
+			mu.Unlock()
+		}
+		if err != nil {
+			return err
+		}
+		return errors.Join(execAll(ctx, p.source, "ROLLBACK"), execAll(ctx, p.target, "ROLLBACK")) // releases the table
+	})
+	return differing, err
+}
+
+const beginSnapshotSQL = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
+
+func useSnapshot(ctx context.Context, c *pgx.Conn, name string) error {
+	return execAll(ctx, c, beginSnapshotSQL+"; SET TRANSACTION SNAPSHOT "+literal(name))
+}
+
+// alignSnapshots pauses replication at the LSN of a new slot's snapshot, and takes the target's
+// snapshot there. The source's writers notice nothing.
+func (s *session) alignSnapshots(ctx context.Context, holder pair, rel *relay.Relay) (source, target string, err error) {
+	rel.Limit(0)
+	defer rel.Release()
+	snap, err := s.source.createSlot(ctx, ident(s.store.state().name()+"_"+newID())+" TEMPORARY")
+	if err != nil {
+		return "", "", err
+	}
+	defer closeConn(snap.conn)
+	rel.Limit(snap.lsn)
+	if err := useSnapshot(ctx, holder.source, snap.name); err != nil {
+		return "", "", err
+	}
+	if source, err = value[string](ctx, holder.source, "SELECT pg_export_snapshot()"); err != nil {
+		return "", "", err
+	}
+	if err := errors.Join(rel.Await(ctx, snap.lsn), execAll(ctx, holder.target, beginSnapshotSQL)); err != nil {
+		return "", "", err
+	}
+	target, err = value[string](ctx, holder.target, "SELECT pg_export_snapshot()")
+	return source, target, err
+}
+
+// syncRest copies the tables, large objects and sequences that replication leaves out. It returns
+// the number of those tables.
+func (s *session) syncRest(ctx context.Context, pairs []pair, when string) (int, error) {
+	_, tables, err := splitTables(ctx, pairs[0], s.store.state().name())
+	if err != nil {
+		return 0, err
+	}
+	s.setStep("copying other tables, large objects and sequences " + when)
+	if err := eachTable(ctx, pairs, tables, func(ctx context.Context, p pair, t table) error { return t.sync(ctx, p) }); err != nil {
+		return 0, err
+	}
+	if err := syncLargeObjects(ctx, pairs[0]); err != nil {
+		return 0, err
+	}
+	return len(tables), syncSequences(ctx, pairs[0])
+}
