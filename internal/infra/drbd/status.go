@@ -55,8 +55,8 @@ type PeerDevice struct {
 	Replication  string  `json:"replication-state"`
 	Disk         string  `json:"peer-disk-state"`
 	Client       bool    `json:"peer-client"`
-	Done         float64 `json:"percent-in-sync"` // during a resync
-	OutOfSyncKiB int64   `json:"out-of-sync"`     // with --statistics
+	Done         float64 `json:"percent-resync-done"` // of a running resync
+	OutOfSyncKiB int64   `json:"out-of-sync"`         // with --statistics
 }
 
 // Replicating reports whether writes reach the peer with no resync pending.

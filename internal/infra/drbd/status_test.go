@@ -25,8 +25,8 @@ var forms = []string{`r0 role:Primary
       role:Secondary
     volume:0 replication:Established peer-disk:Diskless peer-client:yes
 `, `[{"name":"r0","role":"Primary","suspended":false,"devices":[{"volume":0,"disk-state":"UpToDate","quorum":true}],"connections":[
-{"name":"b","connection-state":"Connected","peer-role":"Secondary","peer_devices":[{"replication-state":"SyncSource","peer-disk-state":"Inconsistent","percent-in-sync":39}]},
-{"name":"c","connection-state":"Connected","peer-role":"Secondary","peer_devices":[{"replication-state":"Established","peer-disk-state":"Diskless","peer-client":true}]}]}]`}
+{"name":"b","connection-state":"Connected","peer-role":"Secondary","peer_devices":[{"replication-state":"SyncSource","peer-disk-state":"Inconsistent","percent-in-sync":97.5,"percent-resync-done":39}]},
+{"name":"c","connection-state":"Connected","peer-role":"Secondary","peer_devices":[{"replication-state":"Established","peer-disk-state":"Diskless","peer-client":true,"percent-in-sync":100}]}]}]`}
 
 func TestParseStatus(t *testing.T) {
 	want := []Resource{{Name: "r0", Role: Primary, Devices: []Device{{Disk: UpToDate, Quorum: new(true)}}, Peers: []Peer{
