@@ -191,7 +191,7 @@ func TestAdviseWritesWhatPassesTheChecks(t *testing.T) {
 				continue
 			}
 			code, out, errs := runMeasure(t.Context(), "", "check", "kubernetes", "-f", dir)
-			if code != exitOK || strings.HasPrefix(out, "No findings.") != (setup != "cnpg-volumes") {
+			if code != exitOK || strings.Contains(out, "found no risk and 0 warnings.") != (setup != "cnpg-volumes") {
 				t.Errorf("%s %s: exit %d\n%s%s", flags, setup, code, out, errs)
 			}
 		}
@@ -209,6 +209,7 @@ func TestCheckExitCodes(t *testing.T) {
 		{"drbd", "", exitInfra}, // as when the command before the pipe failed
 		{"kubernetes", "", exitUsage},
 		{"kubernetes", `{"apiVersion":"postgresql.cnpg.io/v1","kind":"Cluster","metadata":{"name":"a"}}`, exitRefused},
+		{"kubernetes", `{"apiVersion":"postgresql.cnpg.io/v1","kind":"Clustr","metadata":{"name":"a"}}`, exitInfra},
 	} {
 		if code, out, errs := runMeasure(t.Context(), c.input, "check", c.what, "-f", "-"); code != c.code {
 			t.Errorf("%+v: exit %d, %s%s", c, code, out, errs)

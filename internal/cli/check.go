@@ -44,7 +44,9 @@ func newCheckKubernetesCmd(env Env) *cobra.Command {
 		Short:   "Check StorageClasses, CloudNativePG clusters and their backups",
 		Long: `Check a live cluster or manifests for settings that lose data or delay a failover.
 Each finding names the object, the consequence and the fix. The command changes nothing and reads
-no Secrets. It exits with 4 when data is at risk, and with 0 when there are only warnings.`,
+no Secrets. A directory is read as Kustomize and Flux would apply it. The first line says what was
+not checked. It exits with 4 when data is at risk, with 2 when a manifest is invalid or no database
+could be checked, and otherwise with 0.`,
 		Example: `  holdfast check kubernetes --context production
   holdfast check kubernetes -f manifests/
   kubectl kustomize . | holdfast check kubernetes -f - --json`,
@@ -175,8 +177,14 @@ func runDRBDSetup(ctx context.Context) ([]byte, error) {
 }
 
 func printAudit(env Env, report *audit.Report, asJSON bool) error {
-	if err := printJSONOrText(env.Stdout, asJSON, report, report.Text()); err != nil || !report.AtRisk {
+	if err := printJSONOrText(env.Stdout, asJSON, report, report.Text()); err != nil {
 		return err
 	}
-	return withCode(exitRefused, errSilent)
+	switch {
+	case report.AtRisk:
+		return withCode(exitRefused, errSilent)
+	case report.Undecided:
+		return withCode(exitInfra, errSilent)
+	}
+	return nil
 }

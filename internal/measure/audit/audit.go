@@ -26,6 +26,7 @@ type Finding struct {
 	Check       string   `json:"check"`
 	Severity    Severity `json:"severity"`
 	Object      string   `json:"object"`
+	Sources     []string `json:"sources,omitempty"` // the files that define the object
 	Problem     string   `json:"problem"`
 	Consequence string   `json:"consequence"`
 	Fix         string   `json:"fix"`
@@ -43,6 +44,7 @@ type Report struct {
 	Schema     int          `json:"schema"`
 	Summary    string       `json:"summary"`
 	AtRisk     bool         `json:"at_risk"`
+	Undecided  bool         `json:"undecided"` // the input was invalid, or no database in it could be checked
 	Findings   []Finding    `json:"findings"`
 	NotChecked []NotChecked `json:"not_checked"`
 }
@@ -52,8 +54,14 @@ func NewReport() *Report {
 	return &Report{Schema: 1, Findings: []Finding{}, NotChecked: []NotChecked{}}
 }
 
-// Add records a finding. Risks stay ahead of warnings.
+// Add records a finding. One that differs only in its source joins the first. Risks stay ahead of warnings.
 func (r *Report) Add(f Finding) {
+	for i, have := range r.Findings {
+		if have.Check == f.Check && have.Severity == f.Severity && have.Object == f.Object && have.Problem == f.Problem && have.Fix == f.Fix {
+			r.Findings[i].Sources = slices.Compact(append(have.Sources, f.Sources...))
+			return
+		}
+	}
 	r.AtRisk = r.AtRisk || f.Severity == Risk
 	at, _ := slices.BinarySearchFunc(r.Findings, f, func(have, f Finding) int {
 		return cmp.Or(cmp.Compare(have.Severity, f.Severity), -1)
@@ -68,13 +76,16 @@ func (r *Report) Skip(what, why string) {
 	}
 }
 
-// Text formats the report for a terminal. Commands are not wrapped, so that they can be pasted.
+// Text formats the report for a terminal. The summary and the commands are not wrapped: scripts read the one, and people paste the other.
 func (r *Report) Text() string {
 	const maxLines = 8
 	var b strings.Builder
-	b.WriteString(termtext.Fit(r.Summary, maxLines))
+	b.WriteString(termtext.Clean(r.Summary) + "\n")
 	for _, f := range r.Findings {
 		fmt.Fprintf(&b, "\n%s  %s  [%s]\n", strings.ToUpper(string(f.Severity)), termtext.Clean(f.Object), f.Check)
+		for _, source := range f.Sources {
+			fmt.Fprintf(&b, "  In %s\n", termtext.Clean(source))
+		}
 		b.WriteString(termtext.Fit("  "+f.Problem+" "+f.Consequence, maxLines))
 		b.WriteString(termtext.Fit("  Fix: "+f.Fix, maxLines))
 		for _, command := range f.Commands {

@@ -3,6 +3,7 @@ package kubeaudit
 import (
 	"cmp"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -20,14 +21,34 @@ const (
 
 	addArchive = "Create a Barman Cloud ObjectStore with a bucket in another location, list it in spec.plugins with isWALArchiver: true, and add a ScheduledBackup. " +
 		"`holdfast advise --kubernetes --without holdfast --write DIR` writes an example."
+
+	barmanPlugin = "barman-cloud.cloudnative-pg.io"
 )
+
+// archivingPlugin matches the names of the other plugins that archive WAL.
+var archivingPlugin = regexp.MustCompile(`backrest|wal-?g|klio`)
 
 // archive is where a cluster sends its WAL.
 type archive struct {
 	configured bool
-	plugin     bool
+	plugin     string       // its name, if one archives
+	object     string       // the name of the Barman Cloud ObjectStore
 	store      *barmanStore // nil if unknown
+	serverName string       // the folder below destinationPath
 	lastBackup time.Time
+}
+
+// folder is the URL of the archive, or "" if it is not known.
+func (a archive) folder() string {
+	if a.store == nil || a.store.DestinationPath == "" {
+		return ""
+	}
+	return strings.TrimRight(a.store.DestinationPath, "/") + "/" + a.serverName
+}
+
+func (a archive) sameAs(b archive) bool {
+	endpoint := func(s *barmanStore) string { return strings.ToLower(strings.TrimRight(s.EndpointURL, "/")) }
+	return a.folder() != "" && a.folder() == b.folder() && endpoint(a.store) == endpoint(b.store)
 }
 
 func (k checker) backup(c cluster) {
@@ -35,6 +56,8 @@ func (k checker) backup(c cluster) {
 	a := k.archiveOf(c)
 	switch {
 	case a.configured:
+		k.archiving(c, a)
+		k.sharedArchive(c, a)
 		k.backupLocation(c, a.store)
 	case c.isReplica():
 		return
@@ -44,39 +67,119 @@ func (k checker) backup(c cluster) {
 	default:
 		k.add(audit.Risk, "no-backup", c.object, "No WAL archive or backup is configured.",
 			"A dropped table, a deleted Cluster or the loss of the site cannot be undone.", addArchive)
+		for _, s := range k.schedules.items {
+			if k.belongsTo(s, c) && !s.Spec.Suspend {
+				k.add(audit.Risk, "backup-method", s.object, "The method is "+cmp.Or(s.Spec.Method, "barmanObjectStore (the default)")+", but the Cluster is not configured for it.",
+					"Every scheduled backup fails.", "Give the Cluster an archive first.")
+			}
+		}
 		return
 	}
 	schedules := k.schedulesOf(c, a)
 	if c.isRunning() {
 		k.backupState(c, a, schedules)
 	} else {
-		k.report.Skip("Age and result of backups", "a Cluster has no status or is hibernated")
+		k.note("Age and result of backups", "Age and result of backups", "a Cluster has no status or is hibernated")
 	}
 }
 
 func (k checker) archiveOf(c cluster) archive {
 	if store := c.Spec.Backup.BarmanObjectStore; store != nil {
-		return archive{configured: true, store: store}
+		return archive{configured: true, store: store, serverName: cmp.Or(store.ServerName, c.name())}
 	}
 	for _, p := range c.Spec.Plugins {
-		name := p.Parameters.BarmanObjectName
-		if !enabled(p.Enabled) || !p.IsWALArchiver && name == "" {
-			continue
+		// CloudNativePG hands WAL to every enabled plugin that can archive, also without isWALArchiver.
+		if enabled(p.Enabled) && (p.IsWALArchiver || p.Parameters.BarmanObjectName != "" || archivingPlugin.MatchString(p.Name)) {
+			return k.pluginArchive(c, p)
 		}
-		a := archive{configured: true, plugin: true}
-		for _, s := range k.stores.items {
-			if s.name() == name && s.sameNamespace(c.object) {
-				a.store = &s.Spec.Configuration
-				a.lastBackup = s.Status.ServerRecoveryWindow[cmp.Or(p.Parameters.ServerName, c.name())].LastSuccessfulBackupTime
-			}
-		}
-		if name != "" && a.store == nil && (k.stores.notInstalled || k.can("ObjectStores", k.stores.visibility)) {
-			k.add(audit.Risk, "object-store-missing", c.object, "The ObjectStore "+name+" does not exist.", "Nothing is archived, and WAL fills the disk.",
-				"Install the Barman Cloud plugin and create the ObjectStore in the Cluster's namespace, or correct barmanObjectName.")
-		}
-		return a
 	}
 	return archive{}
+}
+
+func (k checker) pluginArchive(c cluster, p clusterPlugin) archive {
+	a := archive{configured: true, plugin: p.Name, object: p.Parameters.BarmanObjectName, serverName: cmp.Or(p.Parameters.ServerName, c.name())}
+	if a.object != "" {
+		a.plugin = barmanPlugin
+	}
+	for _, s := range closest(c.object, k.stores.items, func(s objectStore) bool { return s.name() == a.object && s.sameNamespace(c.object) }) {
+		a.store, a.lastBackup = &s.Spec.Configuration, s.Status.ServerRecoveryWindow[a.serverName].LastSuccessfulBackupTime
+	}
+	return a
+}
+
+// archiving reports an archive that is configured and yet receives no WAL.
+func (k checker) archiving(c cluster, a archive) {
+	const skipKey, nothingArchived = "cnpg.io/skipWalArchiving", "Nothing is archived, and WAL fills the disk."
+	if c.Metadata.Annotations[skipKey] == "enabled" {
+		k.add(audit.Risk, "wal-archiving-off", c.object, "The annotation "+skipKey+" turns archive_mode off.",
+			"No WAL is archived, so a base backup in the bucket cannot be restored.", "Remove the annotation, which restarts the instances. Then take a new base backup.",
+			kubectl(c.object, "annotate", clusterResource, c.name(), skipKey+"-"))
+	}
+	if c.Spec.PostgreSQL.Parameters["archive_timeout"] == "0" {
+		k.add(audit.Warning, "archive-timeout-off", c.object, "archive_timeout is 0.", "On a quiet database, commits can stay out of the archive for days.",
+			"Use CloudNativePG's default.", c.patch(`"postgresql":{"parameters":{"archive_timeout":"5min"}}`))
+	}
+	archivers := 0
+	for _, p := range c.Spec.Plugins {
+		if !enabled(p.Enabled) {
+			continue
+		}
+		if p.IsWALArchiver {
+			archivers++
+		}
+		if p.Parameters.BarmanObjectName != "" && p.Name != barmanPlugin && !hasVariable(p.Name) {
+			k.add(audit.Risk, "plugin-name", c.object, fmt.Sprintf("No plugin is named %q.", p.Name), nothingArchived, "Write "+barmanPlugin+" in spec.plugins.")
+		}
+	}
+	if archivers > 1 || archivers == 1 && c.Spec.Backup.BarmanObjectStore != nil {
+		k.add(audit.Risk, "cluster-refused", c.object, "Two WAL archivers are configured.", "The operator refuses this Cluster, so none of its changes apply.",
+			"Keep one: spec.backup.barmanObjectStore, or one plugin with isWALArchiver.")
+	}
+	const fix = "Install the Barman Cloud plugin and create the ObjectStore in the Cluster's namespace, or correct barmanObjectName."
+	switch {
+	case a.plugin != barmanPlugin || a.store != nil:
+	case a.object == "":
+		k.add(audit.Risk, "object-store-missing", c.object, "The Barman Cloud plugin has no barmanObjectName parameter.", "Nothing is archived.", fix)
+	case slices.ContainsFunc(k.stores.items, func(s objectStore) bool {
+		return s.sameNamespace(c.object) && (s.from.doubt != "" || hasVariable(s.name()) != hasVariable(a.object) && s.from.root == c.from.root)
+	}):
+		k.skip("ObjectStore", c.object, "its name is not known before it is rendered")
+	case k.stores.notInstalled || k.can("ObjectStores", k.stores.visibility) && k.wouldSee(c.object, "ObjectStores", k.stores.visibility):
+		k.add(audit.Risk, "object-store-missing", c.object, "The ObjectStore "+a.object+" does not exist.", nothingArchived, fix)
+	}
+}
+
+// sharedArchive reports a folder that two clusters write to, or that a cluster both restores from and writes to.
+func (k checker) sharedArchive(c cluster, a archive) {
+	const fix = "Give this Cluster a serverName or a destinationPath of its own, then take a new base backup."
+	for _, other := range k.clusters.items {
+		if other.key() == c.key() || k.doubtOf(other.object) != "" || !a.sameAs(k.archiveOf(other)) {
+			continue
+		}
+		consequence := "The second to start cannot archive, or they overwrite each other's WAL, and a restore can return the wrong database."
+		switch {
+		case c.name() != other.name() || !c.sameNamespace(other.object):
+			if !hasVariable(a.folder(), a.store.EndpointURL) || c.from.root == other.from.root {
+				k.add(audit.Risk, "shared-archive", c.object, fmt.Sprintf("%s also archives to %s.", other, a.folder()), consequence, fix)
+			}
+		case c.from.file == other.from.file && !hasVariable(a.folder(), a.store.EndpointURL) && !k.insideCluster(c, hostOf(a.store)):
+			k.add(audit.Warning, "shared-archive", c.object, fmt.Sprintf("%s renders this Cluster too, with the same archive %s.", other.from.root, a.folder()),
+				"If both are deployed: "+strings.ToLower(consequence[:1])+consequence[1:], fix)
+		}
+	}
+	for _, e := range c.Spec.ExternalClusters {
+		if e.Name != c.Spec.Bootstrap.Recovery.Source || c.Metadata.Annotations["cnpg.io/skipEmptyWalArchiveCheck"] == "enabled" {
+			continue
+		}
+		source := k.pluginArchive(c, e.Plugin)
+		if store := e.BarmanObjectStore; store != nil {
+			source = archive{store: store, serverName: cmp.Or(store.ServerName, e.Name)}
+		}
+		if a.sameAs(source) {
+			k.add(audit.Warning, "restore-into-own-archive", c.object, "The Cluster bootstraps from "+a.folder()+", which is also its own archive.",
+				`Recreating it from this manifest stops with "Expected empty archive".`, "When you restore, give the new Cluster's archive another serverName.")
+		}
+	}
 }
 
 func (k checker) snapshotClass(c cluster) {
@@ -85,56 +188,17 @@ func (k checker) snapshotClass(c cluster) {
 		return
 	}
 	for _, name := range slices.Compact([]string{snapshot.ClassName, cmp.Or(snapshot.WALClassName, snapshot.ClassName)}) {
-		if !slices.ContainsFunc(k.snapshotClasses.items, func(o object) bool {
+		switch {
+		case slices.ContainsFunc(k.snapshotClasses.items, func(o object) bool {
 			return o.name() == name || name == "" && o.Metadata.Annotations["snapshot.storage.kubernetes.io/is-default-class"] == "true"
-		}) {
+		}):
+		case k.usesHelm || hasVariable(name):
+			k.skip("VolumeSnapshotClass", c.object, "the input lacks it, but a Helm chart or a variable may supply it")
+		default:
 			k.add(audit.Risk, "snapshot-class-missing", c.object, "The VolumeSnapshotClass "+cmp.Or(name, "(default)")+" does not exist.", "Every snapshot backup fails.",
 				"Create it, or name an existing one in spec.backup.volumeSnapshot.className.", "kubectl get volumesnapshotclasses")
 		}
 	}
-}
-
-// parseSchedule reads a schedule as CloudNativePG does: seconds come first, and the weekday is optional.
-func parseSchedule(text string) (cron.Schedule, error) {
-	return cron.NewParser(cron.Second | cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.DowOptional | cron.Descriptor).Parse("TZ=UTC " + text)
-}
-
-func (s scheduledBackup) patch(fields string) string {
-	return kubectl(s.object, "patch", "scheduledbackups.postgresql.cnpg.io", s.name(), "--type=merge", "-p", `{"spec":{`+fields+`}}`)
-}
-
-func (k checker) scheduleSyntax(s scheduledBackup) {
-	if fields := strings.Fields(s.Spec.Schedule); len(fields) == 5 {
-		k.add(audit.Warning, "five-field-schedule", s.object, fmt.Sprintf("The schedule %q has five fields, but CloudNativePG reads the first as seconds.", s.Spec.Schedule),
-			"A schedule that is daily in a crontab runs every hour.", "Add the seconds field.", s.patch(fmt.Sprintf(`"schedule":%q`, "0 "+strings.Join(fields, " "))))
-	} else if _, err := parseSchedule(s.Spec.Schedule); err != nil {
-		k.add(audit.Risk, "invalid-schedule", s.object, fmt.Sprintf("The schedule %q is invalid.", s.Spec.Schedule), "No backup starts.",
-			"Use six fields, beginning with seconds.", s.patch(`"schedule":"0 0 2 * * *"`))
-	}
-}
-
-// schedulesOf returns the cluster's active schedules.
-func (k checker) schedulesOf(c cluster, a archive) []cron.Schedule {
-	var schedules []cron.Schedule
-	active := false
-	for _, s := range k.schedules.items {
-		if s.Spec.Cluster.Name != c.name() || !s.sameNamespace(c.object) || s.Spec.Suspend {
-			continue
-		}
-		active = true
-		if a.plugin && cmp.Or(s.Spec.Method, "barmanObjectStore") == "barmanObjectStore" {
-			k.add(audit.Risk, "backup-method", s.object, "The method is barmanObjectStore (the default), but the Cluster archives through a plugin.", "Every scheduled backup fails.",
-				"Use the plugin.", s.patch(`"method":"plugin","pluginConfiguration":{"name":"barman-cloud.cloudnative-pg.io"}`))
-		}
-		if parsed, err := parseSchedule(s.Spec.Schedule); err == nil {
-			schedules = append(schedules, parsed)
-		}
-	}
-	if !active && k.can("Backup schedules", k.schedules.visibility) {
-		k.add(audit.Risk, "no-backup-schedule", c.object, "No active ScheduledBackup names this cluster.", "Archived WAL cannot be restored without a base backup.",
-			fmt.Sprintf(`Resume or create a ScheduledBackup with cluster.name: %s, schedule: "0 0 2 * * *" and immediate: true.`, c.name()))
-	}
-	return schedules
 }
 
 func (k checker) backupState(c cluster, a archive, schedules []cron.Schedule) {

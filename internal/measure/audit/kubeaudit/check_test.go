@@ -2,8 +2,6 @@ package kubeaudit
 
 import (
 	_ "embed"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -36,26 +34,42 @@ func checks(r *audit.Report) string {
 	return strings.Join(names, " ")
 }
 
-func TestEachMistakeIsFound(t *testing.T) {
+// mistake is the sound fixture with edits, and what must be found in it.
+type mistake struct {
+	want  string
+	edits []string // old, new, …
+	says  string
+}
+
+func (m mistake) text(t *testing.T) string {
+	t.Helper()
+	text := sound
+	for i := 0; i < len(m.edits); i += 2 {
+		if strings.Count(text, m.edits[i]) != 1 {
+			t.Fatalf("%q must occur once in the fixture", m.edits[i])
+		}
+		text = strings.Replace(text, m.edits[i], m.edits[i+1], 1)
+	}
+	return text
+}
+
+func mistakesOfSettings() []mistake {
 	const (
 		spec, class, parameter = "failoverDelay: 0", ", storageClass: local-path", "work_mem: 8MB"
 		copies, pvc, stopped   = `linstor.csi.linbit.com/placementCount: "2"`, "{name: uploads, namespace: shop", "03-10T02:03"
 	)
-	for _, c := range []struct {
-		want  string
-		edits []string // old, new, …
-		says  string
-	}{
-		{"", nil, "No findings. Checked 1 CloudNativePG cluster and 3 StorageClasses."},
+	return []mistake{
+		{"", nil, "Not checked: DRBD resyncs. The other checks of 1 CloudNativePG cluster and 3 StorageClasses found no risk"},
+		{"", []string{"provisioner: linstor.csi.linbit.com", "provisioner: other"}, "No findings. Checked 1 CloudNativePG cluster and 3 StorageClasses."},
 		{"!two-default-classes", []string{`class: "false"`, `class: "true"`}, "local-storage.yaml.skip\n    kubectl annotate storageclass local-path"},
 		{"claim-without-class", []string{"storageClassName: hcloud-volumes", ""}, "to hcloud-volumes"},
 		{"claim-without-class", []string{pvc, pvc + `, annotations: {kubectl.kubernetes.io/last-applied-configuration: '{"spec":{}}'}`}, ""},
 		{"claim-without-class replicas-on-volumes", []string{class, ""}, "spec.storage.storageClass"},
 		{"replicas-on-volumes", []string{pvc, pvc + ", labels: {cnpg.io/cluster: orders}"}, ""},
 		{"", []string{class, ", storageClass: other"}, "cannot tell whether other"},
-		{"!single-instance-local single-instance-pdb", []string{"instances: 3", "instances: 1"}, "Data is at risk: 1 risk, 1 warning."},
-		{"", []string{"instances: 3", "enablePDB: false", class, ", storageClass: drbd"}, ""},
-		{"!single-instance-local", []string{"instances: 3", "enablePDB: false", class, ", storageClass: drbd", spec, "walStorage: {storageClass: local-path}"}, ""},
+		{"!single-instance-local single-instance-pdb", []string{"instances: 3", "instances: 1", "synchronous: {", "# "}, "Data is at risk: 1 risk, 1 warning."},
+		{"", []string{"instances: 3", "enablePDB: false", "synchronous: {", "# ", class, ", storageClass: drbd"}, ""},
+		{"!single-instance-local", []string{"instances: 3", "enablePDB: false", "synchronous: {", "# ", class, ", storageClass: drbd", spec, "walStorage: {storageClass: local-path}"}, ""},
 		{"!no-synchronous-replication", []string{"synchronous: {", "# "}, `kubectl -n shop patch clusters.postgresql.cnpg.io orders --type=merge -p '{"spec"`},
 		{"", []string{"synchronous: {", "# ", spec, "maxSyncReplicas: 1"}, ""},
 		{"", []string{"synchronous: {", "# ", spec, "replica: {enabled: true}"}, ""},
@@ -67,9 +81,9 @@ func TestEachMistakeIsFound(t *testing.T) {
 		{"failover-delay", []string{spec, "failoverDelay: 30000000"}, ""},
 		{"!isolation-check-off", []string{spec, "probes: {liveness: {isolationCheck: {enabled: false}}}"}, ""},
 		{"fenced-instances", []string{"{name: orders, namespace: shop", `{name: orders, namespace: shop, annotations: {cnpg.io/fencedInstances: '["*"]'}`}, ""},
-		{"!no-backup", []string{"isWALArchiver: true", "enabled: false"}, ""},
+		{"!no-backup !backup-method", []string{"isWALArchiver: true", "enabled: false"}, ""},
 		{"!no-backup", []string{"completed", "running"}, "No base backup"},
-		{"!no-wal-archive", []string{"isWALArchiver: true", "enabled: false", spec, "backup: {volumeSnapshot: {className: snapshots}}"}, ""},
+		{"!no-wal-archive !backup-method", []string{"isWALArchiver: true", "enabled: false", spec, "backup: {volumeSnapshot: {className: snapshots}}"}, ""},
 		{"!snapshot-class-missing", []string{spec, "backup: {volumeSnapshot: {className: typo}}"}, ""},
 		{"!object-store-missing", []string{"barmanObjectName: offsite", "barmanObjectName: typo"}, ""},
 		{"!backup-method", []string{", method: plugin", ""}, ""},
@@ -98,15 +112,61 @@ func TestEachMistakeIsFound(t *testing.T) {
 		{"!piraeus-one-copy piraeus-ignored-parameter", []string{"linbit.com/placementCount", "linbit.io/placementCount"}, ""},
 		{"!piraeus-async", []string{"csi.storage.k8s.io/fstype: ext4", "property.linstor.csi.linbit.com/DrbdOptions/Net/protocol: A"}, ""},
 		{"piraeus-remote-access piraeus-binding-mode", []string{"allowremote", "# ", "WaitForFirstConsumer", "Immediate"}, ""},
-	} {
-		text := sound
-		for i := 0; i < len(c.edits); i += 2 {
-			if strings.Count(text, c.edits[i]) != 1 {
-				t.Fatalf("%q must occur once in the fixture", c.edits[i])
-			}
-			text = strings.Replace(text, c.edits[i], c.edits[i+1], 1)
-		}
-		r := checkText(t, text)
+	}
+}
+
+func mistakesOfBackups() []mistake {
+	const (
+		spec, class, parameter = "failoverDelay: 0", ", storageClass: local-path", "work_mem: 8MB"
+		head, daily, plugin    = "{name: orders, namespace: shop", "0 0 2 * * *", "{name: barman-cloud.cloudnative-pg.io, isWAL"
+		configuration          = ", pluginConfiguration: {name: barman-cloud.cloudnative-pg.io}"
+		inTree                 = `backup: {barmanObjectStore: {destinationPath: "s3://b", endpointURL: "https://hel1.your-objectstorage.com"}}`
+		restores               = "bootstrap: {recovery: {source: old}}\n  externalClusters: [{name: old, plugin: {parameters: {barmanObjectName: offsite"
+	)
+	return []mistake{
+		{"!wal-archiving-off", []string{head, head + ", annotations: {cnpg.io/skipWalArchiving: enabled}"}, ""},
+		{"", []string{head, head + ", annotations: {cnpg.io/skipWalArchiving: disabled}"}, ""},
+		{"!backup-method", []string{"isWALArchiver: true", "enabled: false", spec, inTree}, `"method":"barmanObjectStore"`},
+		{"!backup-method", []string{"method: plugin", "method: volumeSnapshot"}, "no spec.backup.volumeSnapshot"},
+		{"!backup-method", []string{"method: plugin", "method: Plugin"}, ""},
+		{"!backup-method", []string{configuration, ""}, "names none"},
+		{"!backup-method", []string{configuration, ", pluginConfiguration: {name: barman-cloud}"}, ""},
+		{"!plugin-name", []string{plugin, "{name: barman-cloud, isWAL"}, ""},
+		{"!object-store-missing", []string{"barmanObjectName: offsite", ""}, "no barmanObjectName"},
+		{"", []string{"isWALArchiver: true, ", ""}, ""},
+		{"!cluster-refused", []string{spec, inTree}, "Two WAL archivers"},
+		{"!cluster-refused", []string{"number: 1", "number: 3"}, ""},
+		{"!cluster-refused single-instance-pdb", []string{"instances: 3", "instances: 1"}, ""},
+		{"no-spare-standby", []string{"instances: 3", "instances: 2", "synchronous: {", "# ", spec, "minSyncReplicas: 1\n  maxSyncReplicas: 1"}, ""},
+		{"archive-timeout-off", []string{parameter, `archive_timeout: "0"`}, ""},
+		{"restore-into-own-archive", []string{spec, restores + "}}}]"}, ""},
+		{"", []string{spec, restores + ", serverName: before}}}]"}, ""},
+		{"!no-backup-schedule schedule-without-cluster", []string{`{name: orders}, schedule`, `{name: order}, schedule`}, ""},
+		{"!no-synchronous-replication unknown-field", []string{"synchronous: {", "synchronus: {"}, "spec.postgresql.synchronus is not a field"},
+		{"!no-backup !backup-method unknown-field", []string{"plugins:", "Plugins:"}, ""},
+		{"pdb-off", []string{spec, "enablePDB: false"}, ""},
+		{"anti-affinity-off operator-beside-primary", []string{"kind: PodList", "kind: Other", spec, "affinity: {enablePodAntiAffinity: false}"}, ""},
+		{"!backup-same-location", []string{"hel1.your-objectstorage.com", "minio.minio:9000"}, ""},
+		{"replicas-on-volumes", []string{class, ", storageClass: gp3"}, ""},
+		{"!single-instance-local", []string{"instances: 3", "enablePDB: false", "synchronous: {", "# ", class, ", storageClass: openebs-hostpath"}, ""},
+		{"", []string{daily, "0 0 5 * *"}, ""},
+		{"", []string{daily, "0 0 */6 * *"}, ""},
+		{"five-field-schedule", []string{daily, "30 */6 * * *"}, "runs every 6 minutes; in a crontab it would run every 6 hours"},
+		{"!five-field-schedule", []string{daily, "0 3 * * 1"}, "in a crontab it would run every 7 days"},
+		{"!invalid-schedule", []string{daily, "0 3 * * 0"}, `"schedule":"0 0 3 * * 0"`},
+		{"!invalid-schedule", []string{daily, "0 0 0 30 2 *"}, ""},
+		{"schedule-interval", []string{daily, "0 * * * * *"}, "every minute"},
+		{"schedule-interval", []string{daily, "@yearly"}, ""},
+		{"", []string{"instances: 3", "instances: ${COPIES:=3}"}, ""},
+		{"", []string{"instances: 3", "instances: ${COPIES}"}, "Not checked: DRBD resyncs, replication, placement, failover."},
+		{"", []string{daily, "${SCHEDULE}", class, ", storageClass: ${CLASS}", parameter, "fsync: {{ .Fsync }}"}, "Schedule of ScheduledBackup"},
+		{"", []string{"barmanObjectName: offsite", "barmanObjectName: ${STORE}"}, "ObjectStore of Cluster"},
+	}
+}
+
+func TestEachMistakeIsFound(t *testing.T) {
+	for _, c := range append(mistakesOfSettings(), mistakesOfBackups()...) {
+		r := checkText(t, c.text(t))
 		if checks(r) != c.want || r.AtRisk != strings.Contains(c.want, "!") || !strings.Contains(r.Text(), c.says) {
 			t.Errorf("%q: want %q and %q:\n%s", c.edits, c.want, c.says, r.Text())
 		}
@@ -120,35 +180,14 @@ func TestWindowsEncoding(t *testing.T) {
 	}
 }
 
-func TestDirectory(t *testing.T) {
-	dir := t.TempDir()
-	for name, text := range map[string]string{
-		"db/all.YML": sound, "db/patch.yaml": "- op: add\n", ".git/x.yaml": "{{", "chart/Chart.yaml": "name: x", "chart/templates/x.yaml": "{{",
-	} {
-		path := filepath.Join(dir, name)
-		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	for namespace, want := range map[string]string{"": "Checked 1 CloudNativePG", "other": "Checked 0 CloudNativePG"} {
-		inv := Inventory{Namespace: namespace}
-		if err := inv.ReadPath(dir); err != nil {
-			t.Fatal(err)
-		}
-		if got := Check(&inv, noon).Text(); !strings.Contains(got, want) || !strings.Contains(got, "Helm chart") {
-			t.Errorf("-n %q:\n%s", namespace, got)
-		}
-	}
-}
-
 func TestBadInputNamesItsPlace(t *testing.T) {
 	for text, want := range map[string]string{
-		strings.Replace(sound, "instances: 3", "instances: three", 1): "document 4: Cluster shop/orders: spec.instances",
-		"a: 1\n---\na: [\n": "document 2",
-		"kind: Cluster\n":   "lacks apiVersion",
+		strings.Replace(sound, "instances: 3", "instances: three", 1): "db.yaml: Cluster shop/orders: spec.instances",
+		"a: 1\n---\na: [\n":       "db.yaml: [4:1] invalid YAML",
+		"spec:\n\tinstances: 3\n": "[2:1] the line is indented with a tab",
+		strings.Replace(sound, "  instances: 3", "\u00a0\u00a0instances: 3", 1):     "[30:1] the line contains a non-breaking space",
+		strings.Replace(sound, "instances: 3", "instances:\u00a03", 1):              "non-breaking space",
+		"apiVersion: postgresql.cnpg.io/v1\n\u00a0kind: Cluster\n":                  "non-breaking space",
 		sound + "---\n" + strings.Replace(sound, "instances: 3", "instances: 1", 1): "kubectl kustomize",
 	} {
 		if err := new(Inventory).Read("db.yaml", strings.NewReader(text)); err == nil || !strings.Contains(err.Error(), want) {

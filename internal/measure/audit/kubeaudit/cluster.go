@@ -35,13 +35,21 @@ func (c cluster) isSynchronous() bool {
 func (k checker) replication(c cluster) {
 	class, where := k.storageOf(c)
 	n, sync := c.Spec.Instances, c.Spec.PostgreSQL.Synchronous
+	external := len(sync.StandbyNamesPre) + len(sync.StandbyNamesPost)
+	refused := sync.Number >= n+external || c.Spec.MaxSyncReplicas >= n
+	if refused {
+		k.add(audit.Risk, "cluster-refused", c.object, "Commits are to wait for more standbys than there are.", "The operator refuses this Cluster, so none of its changes apply.",
+			"Add instances.", c.patch(fmt.Sprintf(`"instances":%d`, max(sync.Number, c.Spec.MaxSyncReplicas)+2)))
+	}
 	switch {
+	case refused:
+		return
 	case where == unknownMedium:
-		k.report.Skip("Storage of "+c.String(), "cannot tell whether "+cmp.Or(class, "its class")+" is a local disk or a network volume")
-	case where == localDisk && n == 1 && !c.isReplica():
+		k.skip("Storage", c.object, "cannot tell whether "+cmp.Or(class, "its class")+" is a local disk or a network volume")
+	case k.aloneOnLocalDisk(c):
 		k.add(audit.Risk, "single-instance-local", c.object, fmt.Sprintf("The only instance is on a local disk (%s).", class),
 			"If its node fails, there is no failover, and everything that is not in a backup is lost.",
-			"Run three instances with quorum commit.", c.patch(`"instances":3,`+quorumCommit))
+			"Run three instances with quorum commit.", c.patch(`"instances":3,"enablePDB":true,`+quorumCommit))
 	case where == networkVolume && n >= 3:
 		k.add(audit.Warning, "replicas-on-volumes", c.object, fmt.Sprintf("%d instances run on network volumes (%s).", n, class),
 			"The data is replicated twice over, and every commit waits for the slower storage.",
@@ -55,9 +63,13 @@ func (k checker) replication(c cluster) {
 		k.add(audit.Risk, "no-synchronous-replication", c.object, "Replication is asynchronous.",
 			"A failover loses the commits that had not reached a standby.", "Make commits wait for one standby.", c.patch(quorumCommit))
 	}
-	if sync.Number >= n-1 && sync.DataDurability != "preferred" {
+	required := c.Spec.MinSyncReplicas
+	if sync.DataDurability != "preferred" && !hasVariable(sync.DataDurability) {
+		required = max(required, sync.Number-external)
+	}
+	if required >= n-1 {
 		k.add(audit.Warning, "no-spare-standby", c.object, "Commits must wait for every standby.", "Writes stop whenever one standby is down or restarts.",
-			"Add an instance.", c.patch(fmt.Sprintf(`"instances":%d`, sync.Number+2)))
+			"Add an instance.", c.patch(fmt.Sprintf(`"instances":%d`, required+2)))
 	}
 	if ready := c.Status.ReadyInstances; c.isRunning() && ready < n {
 		severity := audit.Warning
@@ -69,6 +81,11 @@ func (k checker) replication(c cluster) {
 	}
 }
 
+func (k checker) aloneOnLocalDisk(c cluster) bool {
+	_, where := k.storageOf(c)
+	return where == localDisk && c.Spec.Instances == 1 && !c.isReplica() && !c.isSynchronous()
+}
+
 func (k checker) parameters(c cluster) {
 	parameters := c.Spec.PostgreSQL.Parameters
 	for _, key := range slices.Sorted(maps.Keys(parameters)) {
@@ -76,12 +93,15 @@ func (k checker) parameters(c cluster) {
 		off := slices.Contains([]string{"off", "of", "false", "f", "no", "n", "0"}, value)
 		check, consequence := "unsafe-parameter", ""
 		switch {
+		case hasVariable(value) && slices.Contains([]string{"fsync", "full_page_writes", "synchronous_commit"}, name):
+			k.skip("Parameters", c.object, name+" is a variable without a value")
+		case name == "full_page_writes" && k.onZFS(c): // it never writes half a page
 		case off && (name == "fsync" || name == "full_page_writes"):
 			consequence = "A power failure can corrupt the database."
 		case name != "synchronous_commit":
 		case off:
 			consequence = "A crash loses the last acknowledged commits."
-		case c.Spec.Instances == 1:
+		case c.Spec.Instances == 1 && c.from.unknownField("spec.instances") == "":
 		case value == "local":
 			consequence = "Commits do not wait for a standby, so a failover can lose them."
 		case value == "remote_write":
@@ -97,10 +117,20 @@ func (k checker) parameters(c cluster) {
 func (k checker) placement(c cluster) {
 	if c.Spec.Instances == 1 {
 		if enabled(c.Spec.EnablePDB) {
-			k.add(audit.Warning, "single-instance-pdb", c.object, "The only instance has a PodDisruptionBudget.", "Draining its node never finishes, which blocks node upgrades.",
-				"Add instances, or turn the budget off and accept downtime during a drain.", c.patch(`"enablePDB":false`))
+			fix, commands := "Add instances, or turn the budget off and accept downtime during a drain.", []string{c.patch(`"enablePDB":false`)}
+			if k.aloneOnLocalDisk(c) || c.isSynchronous() { // another fix adds instances, and they need the budget
+				fix, commands = "Add instances.", nil
+			}
+			k.add(audit.Warning, "single-instance-pdb", c.object, "The only instance has a PodDisruptionBudget.", "Draining its node never finishes, which blocks node upgrades.", fix, commands...)
 		}
 		return
+	}
+	if !enabled(c.Spec.EnablePDB) {
+		k.add(audit.Warning, "pdb-off", c.object, "enablePDB is false.", "Drains can evict the primary and its standbys at once.", "Turn it on.", c.patch(`"enablePDB":true`))
+	}
+	if !k.instances.known && !enabled(c.Spec.Affinity.EnablePodAntiAffinity) {
+		k.add(audit.Warning, "anti-affinity-off", c.object, "enablePodAntiAffinity is false.", "The instances can share a node, and fail together.",
+			"Turn it on.", c.patch(`"affinity":{"enablePodAntiAffinity":true}`))
 	}
 	if !k.can("Placement of instances", k.instances.visibility) {
 		return
@@ -123,6 +153,10 @@ func (k checker) placement(c cluster) {
 
 func (k checker) failover(c cluster) {
 	const fencedKey = "cnpg.io/fencedInstances"
+	if c.Metadata.Annotations["cnpg.io/reconciliationLoop"] == "disabled" {
+		k.add(audit.Warning, "reconciliation-off", c.object, "The annotation cnpg.io/reconciliationLoop is disabled.",
+			"The operator neither fails over nor replaces an instance.", "Remove the annotation when the maintenance is over.")
+	}
 	var fenced []string
 	if json.Unmarshal([]byte(c.Metadata.Annotations[fencedKey]), &fenced) == nil && len(fenced) > 0 {
 		k.add(audit.Warning, "fenced-instances", c.object, "Instances are fenced: "+strings.Join(fenced, ", ")+".",

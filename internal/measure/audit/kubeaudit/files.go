@@ -1,35 +1,116 @@
 package kubeaudit
 
 import (
-	"bytes"
 	"cmp"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path"
 	"path/filepath"
 	"slices"
 	"strings"
 
-	"k8s.io/apimachinery/pkg/util/yaml"
-
 	"github.com/holdfast-db/holdfast/internal/measure/audit"
 )
 
-// ReadPath adds a file, or the YAML and JSON files below a directory. It
-// skips hidden entries and the templates of Helm charts.
+const (
+	renderFirst = "pipe the rendered manifests to -f -"
+	helmCharts  = "Helm charts"
+)
+
+// repository caches the files that the builds of one path read.
+type repository struct {
+	files      map[string]parsed
+	configMaps map[string][]manifest // by name
+}
+
+// file parses a file once. One that is missing or no regular file is empty.
+func (r *repository) file(name string) parsed {
+	p, ok := r.files[name]
+	if info, err := os.Stat(name); ok || err != nil || !info.Mode().IsRegular() {
+		return p
+	}
+	content, err := readText(name)
+	if p = parse(name, content, slices.Contains(kustomizationNames, filepath.Base(name))); err != nil {
+		p.broken = append(p.broken, err)
+	}
+	r.files[name] = p
+	for _, m := range manifestsOf(p.documents, name) {
+		if m.kind() == "ConfigMap" {
+			r.configMaps[text(m.tree, "metadata", "name")] = append(r.configMaps[text(m.tree, "metadata", "name")], m)
+		}
+	}
+	return p
+}
+
+func readText(name string) (string, error) {
+	f, err := os.Open(name)
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	data, err := audit.ReadText(f)
+	if err != nil {
+		return "", fmt.Errorf("%s: %w", name, err)
+	}
+	return string(data), nil
+}
+
+func isManifestName(name string) bool {
+	return slices.Contains([]string{".yaml", ".yml", ".json"}, strings.ToLower(path.Ext(name))) || slices.Contains(kustomizationNames, name)
+}
+
+func isChart(dir string) bool {
+	_, err := os.Stat(filepath.Join(dir, "Chart.yaml"))
+	return err == nil
+}
+
+// ReadPath adds a file, or the YAML and JSON files below a directory, as
+// Kustomize and Flux would apply them. A mistake in a file that was named is an
+// error. In a directory it is reported as not checked, and the rest is read.
 func (inv *Inventory) ReadPath(root string) error {
+	root = filepath.Clean(root)
 	info, err := os.Stat(root)
 	if err != nil {
 		return err
 	}
-	if !info.IsDir() {
-		return inv.readFile(root)
+	r := &repository{files: map[string]parsed{}, configMaps: map[string][]manifest{}}
+	names := []string{root}
+	if info.IsDir() {
+		inv.readDirectory = true
+		if names, err = inv.walk(root); err != nil {
+			return err
+		}
+	} else {
+		content, err := readText(root)
+		if err != nil {
+			return err
+		}
+		if r.files[root] = parse(root, content, true); len(r.files[root].broken) > 0 {
+			return r.files[root].broken[0]
+		}
+		if r.isPatch(root) {
+			inv.addPatch(root, r.files[root].documents)
+			return nil
+		}
 	}
-	return fs.WalkDir(os.DirFS(root), ".", func(name string, entry fs.DirEntry, err error) error {
+	for _, name := range names {
+		r.file(name) // Flux's variables can be in any of them
+	}
+	if err := inv.addBuilds(r, names, !info.IsDir()); err != nil {
+		return err
+	}
+	for _, name := range slices.Sorted(maps.Keys(r.files)) {
+		inv.addProblems(name, r.files[name])
+	}
+	return nil
+}
+
+// walk lists the manifests below root, without hidden entries and Helm charts.
+func (inv *Inventory) walk(root string) (names []string, err error) {
+	err = fs.WalkDir(os.DirFS(root), ".", func(name string, entry fs.DirEntry, err error) error {
 		full := filepath.Join(root, name)
 		hidden := name != "." && strings.HasPrefix(path.Base(name), ".")
 		switch {
@@ -37,89 +118,137 @@ func (inv *Inventory) ReadPath(root string) error {
 			return fmt.Errorf("read %s: %w", root, err)
 		case entry.IsDir() && hidden:
 			return fs.SkipDir
-		case entry.IsDir():
-			if _, err := os.Stat(filepath.Join(full, "Chart.yaml")); err == nil {
-				inv.partial = append(inv.partial, audit.NotChecked{What: "Helm chart " + full, Why: "pipe the output of `helm template` to -f -"})
-				return fs.SkipDir
-			}
-		case !hidden && slices.Contains([]string{".yaml", ".yml", ".json"}, strings.ToLower(path.Ext(name))):
-			return inv.readFile(full)
+		case entry.IsDir() && isChart(full):
+			inv.usesHelm = true
+			inv.gaps = append(inv.gaps, gap{topic: helmCharts, what: "Helm chart " + full, why: "pipe the output of `helm template` to -f -"})
+			return fs.SkipDir
+		case !entry.IsDir() && !hidden && isManifestName(path.Base(name)):
+			names = append(names, full)
 		}
 		return nil
 	})
+	return names, err
 }
 
-func (inv *Inventory) readFile(name string) error {
-	f, err := os.Open(name)
-	if err != nil {
-		return err
+func (r *repository) newBuild() *build {
+	return &build{repository: r, used: map[string]bool{}, active: map[string]bool{}, applied: map[string]bool{}}
+}
+
+// isPatch reports whether the kustomization beside a file uses it as a patch.
+func (r *repository) isPatch(name string) bool {
+	var k kustomization
+	content, _ := readText(kustomizationIn(filepath.Dir(name)))
+	for _, document := range parse(name, content, false).documents {
+		_ = convert(document, &k) // a field that it cannot read names no patch
 	}
-	defer f.Close()
-	return inv.Read(name, f)
+	for _, p := range k.Patches {
+		k.PatchesStrategicMerge = append(k.PatchesStrategicMerge, p.Path)
+	}
+	return slices.ContainsFunc(k.PatchesStrategicMerge, func(p string) bool { return filepath.Clean(p) == filepath.Base(name) })
 }
 
-// Read adds the objects of a YAML or JSON stream, parsed as kubectl parses it.
-// Documents that are not Kubernetes objects are ignored.
+// addBuilds renders every file as an entry point, and keeps those that no larger
+// build includes. A base is thus judged through its overlays, and a patch never alone.
+func (inv *Inventory) addBuilds(r *repository, names []string, strict bool) error {
+	type result struct {
+		*build
+		entry   string
+		objects []manifest
+	}
+	var results []result
+	for _, name := range names {
+		b := r.newBuild()
+		results = append(results, result{b, name, b.followFlux(b.render(name))})
+	}
+	slices.SortStableFunc(results, func(a, b result) int { return cmp.Compare(len(b.used), len(a.used)) })
+	covered := map[string]bool{}
+	for _, res := range results {
+		if covered[res.entry] {
+			continue
+		}
+		maps.Copy(covered, res.used)
+		for _, file := range res.orphans {
+			inv.gaps = append(inv.gaps, gap{topic: "Kustomize patches", what: file, why: "it patches a Cluster that is not in the input; " + renderFirst})
+		}
+		beside := kustomizationIn(filepath.Dir(res.entry))
+		unlisted := !strict && len(res.used) == 1 && beside != "" && beside != res.entry && len(manifestsOf(r.file(beside).documents, beside)) == 0
+		for _, m := range res.objects {
+			m.root = res.entry
+			if unlisted && m.isDatabasePart() {
+				inv.gaps = append(inv.gaps, gap{topic: "unlisted files", what: m.file, why: beside + " does not list it, so it is not applied; name it with -f to check it"})
+			} else if err := inv.addManifest(m); err != nil && strict {
+				return err
+			} else if err != nil {
+				inv.addBroken(m.file, err)
+			}
+		}
+		inv.objects += countObjects(r.file(res.entry).documents)
+	}
+	return nil
+}
+
+// countObjects counts the Kubernetes objects of whatever kind.
+func countObjects(documents []any) (n int) {
+	for _, document := range documents {
+		if t, _ := document.(tree); t["apiVersion"] != nil && t["kind"] != nil {
+			n++
+		}
+	}
+	return n
+}
+
+// Read adds the objects of a YAML or JSON stream. Documents that are not Kubernetes objects are ignored.
 func (inv *Inventory) Read(name string, r io.Reader) error {
-	text, err := audit.ReadText(r)
+	content, err := audit.ReadText(r)
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
-	decoder := yaml.NewYAMLOrJSONDecoder(bytes.NewReader(text), 4096)
-	for n := 1; ; n++ {
-		var document json.RawMessage
-		if err := decoder.Decode(&document); errors.Is(err, io.EOF) {
-			return nil
-		} else if err != nil {
-			return fmt.Errorf("%s: document %d: %w; correct it, or render it first if it is a template", name, n, err)
-		}
-		if err := inv.addJSON(document, object{}); err != nil {
-			return fmt.Errorf("%s: document %d: %w", name, n, err)
-		}
+	p := parse(name, string(content), true)
+	if len(p.broken) > 0 {
+		return p.broken[0]
 	}
-}
-
-// Empty reports whether no Kubernetes object was read.
-func (inv *Inventory) Empty() bool { return inv.objects == 0 }
-
-// addJSON adds an object or a list. The items of a typed list take their kind from it.
-func (inv *Inventory) addJSON(data []byte, parent object) error {
-	var head struct {
-		object
-		Items []json.RawMessage
-	}
-	invalid := json.Unmarshal(data, &head) // matters only for the kinds that are checked
-	head.APIVersion = cmp.Or(head.APIVersion, parent.APIVersion)
-	head.Kind = cmp.Or(head.Kind, strings.TrimSuffix(parent.Kind, "List"))
-	if head.Kind == "" {
-		return nil
-	}
-	if strings.HasSuffix(head.Kind, "List") {
-		for _, item := range head.Items {
-			if err := inv.addJSON(item, head.object); err != nil {
-				return err
-			}
-		}
-		return nil
-	}
-	inv.objects++
-	for _, s := range inv.sources() {
-		switch {
-		case s.kind != head.Kind:
-		case invalid != nil:
-			return fmt.Errorf("%s: %w", head.object, explain(invalid))
-		case head.APIVersion == "" || head.name() == "" && head.Kind == "Cluster" && inv.wants(s, head.object):
-			return fmt.Errorf("a %s lacks apiVersion or metadata.name; add it", head.Kind)
-		case inv.wants(s, head.object):
-			return s.add(head.object, data)
+	inv.addProblems(name, p)
+	inv.objects += countObjects(p.documents)
+	for _, m := range manifestsOf(p.documents, name) {
+		m.root = name
+		if err := inv.addManifest(m); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-func (inv *Inventory) wants(s source, o object) bool {
-	group, _ := path.Split(o.APIVersion)
-	key, value, _ := strings.Cut(s.label, "=")
-	elsewhere := s.scoped && inv.Namespace != "" && o.Metadata.Namespace != "" && o.Metadata.Namespace != inv.Namespace
-	return strings.TrimSuffix(group, "/") == s.group && o.Metadata.Labels[key] == value && !elsewhere
+// Empty reports whether no Kubernetes object was read.
+func (inv *Inventory) Empty() bool { return inv.objects == 0 && len(inv.gaps) == 0 }
+
+func (inv *Inventory) addProblems(name string, p parsed) {
+	for _, err := range p.broken {
+		inv.addBroken(name, err)
+	}
+	if p.template {
+		inv.gaps = append(inv.gaps, gap{topic: "templates", what: name, why: "it is a template; " + renderFirst, file: name})
+	}
+}
+
+func (inv *Inventory) addBroken(name string, err error) {
+	why := strings.TrimPrefix(err.Error(), name+": ")
+	inv.gaps = append(inv.gaps, gap{topic: "invalid manifests", what: name, why: strings.ReplaceAll(why, "\n", " "), file: name, invalid: true})
+}
+
+// manifestsOf returns the objects that can matter. The items of a typed list take their kind from it.
+func manifestsOf(documents []any, file string) (objects []manifest) {
+	for _, document := range documents {
+		t, _ := document.(tree)
+		kind, isList := strings.CutSuffix(text(t, "kind"), "List")
+		items, _ := t["items"].([]any)
+		if m := (manifest{tree: t, origin: origin{file: file}}); !isList && m.matters() {
+			objects = append(objects, m)
+		}
+		for _, item := range items {
+			if fields, ok := item.(tree); ok && isList {
+				objects = append(objects, manifestsOf([]any{merge(tree{"apiVersion": t["apiVersion"], "kind": kind}, fields)}, file)...)
+			}
+		}
+	}
+	return objects
 }

@@ -5,14 +5,15 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"path"
 	"reflect"
+	"slices"
 	"strings"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/holdfast-db/holdfast/internal/infra/kube"
-	"github.com/holdfast-db/holdfast/internal/measure/audit"
 )
 
 const (
@@ -39,9 +40,13 @@ type Inventory struct {
 	backups         list[backup]
 	stores          list[objectStore]
 
-	live    bool
-	partial []audit.NotChecked
-	objects int // of any kind, read from files
+	live          bool
+	readDirectory bool // so what is missing from the input is not applied, unless a gap hides it
+	usesHelm      bool // so the input lacks objects that charts install
+	gaps          []gap
+	patches       []object // that no kustomization in the input applies
+	objects       int      // of any kind, read from files
+	elsewhere     []string // the namespaces that Namespace left out
 }
 
 // visibility tells an empty list from one that could not be read.
@@ -57,15 +62,18 @@ type list[T any] struct {
 	index map[string]int
 }
 
-// add decodes an object. It refuses two different ones of the same name, such
-// as a Kustomize base and its patch: checking either alone would mislead.
+// add decodes an object. It refuses two different ones of the same name in one
+// file: checking either alone would mislead.
 func (l *list[T]) add(head object, data []byte) error {
 	var item T
 	if err := json.Unmarshal(data, &item); err != nil {
 		return fmt.Errorf("%s: %w", head, explain(err))
 	}
-	if i, ok := l.index[head.String()]; ok && head.name() != "" {
-		if !reflect.DeepEqual(l.items[i], item) {
+	if o, ok := any(&item).(interface{ setOrigin(origin) }); ok {
+		o.setOrigin(head.from)
+	}
+	if i, ok := l.index[head.key()]; ok && head.name() != "" {
+		if head.from.root == head.from.file && !reflect.DeepEqual(l.items[i], item) {
 			return fmt.Errorf("%s is defined twice, differently; check one environment at a time, or pipe `kubectl kustomize` to -f -", head)
 		}
 		return nil
@@ -73,7 +81,7 @@ func (l *list[T]) add(head object, data []byte) error {
 	if l.index == nil {
 		l.index = map[string]int{}
 	}
-	l.index[head.String()], l.items, l.known = len(l.items), append(l.items, item), true
+	l.index[head.key()], l.items, l.known = len(l.items), append(l.items, item), true
 	return nil
 }
 
@@ -98,7 +106,7 @@ func sourceOf[T any](l *list[T], group, kind, resource string, scoped bool, labe
 }
 
 func (inv *Inventory) sources() []source {
-	const cnpg, operator = "postgresql.cnpg.io", appLabel + "=" + operatorApp
+	const cnpg, operator = cnpgGroup, appLabel + "=" + operatorApp
 	return []source{
 		sourceOf(&inv.classes, "storage.k8s.io", "StorageClass", "storageclasses", false, ""),
 		sourceOf(&inv.snapshotClasses, "snapshot.storage.k8s.io", "VolumeSnapshotClass", "volumesnapshotclasses", false, ""),
@@ -111,8 +119,33 @@ func (inv *Inventory) sources() []source {
 		sourceOf(&inv.clusters, cnpg, "Cluster", "clusters", true, ""),
 		sourceOf(&inv.schedules, cnpg, "ScheduledBackup", "scheduledbackups", true, ""),
 		sourceOf(&inv.backups, cnpg, "Backup", "backups", true, ""),
-		sourceOf(&inv.stores, "barmancloud.cnpg.io", "ObjectStore", "objectstores", true, ""),
+		sourceOf(&inv.stores, barmanGroup, "ObjectStore", "objectstores", true, ""),
 	}
+}
+
+// addJSON adds an object to the list that wants it, if there is one.
+func (inv *Inventory) addJSON(data []byte, from origin) error {
+	head := object{from: from}
+	invalid := json.Unmarshal(data, &head) // matters only for the kinds that are checked
+	group, _ := path.Split(head.APIVersion)
+	for _, s := range inv.sources() {
+		key, value, _ := strings.Cut(s.label, "=")
+		namespace := head.Metadata.Namespace
+		switch {
+		case s.kind != head.Kind || s.group != strings.TrimSuffix(group, "/") || head.Metadata.Labels[key] != value:
+		case s.scoped && inv.Namespace != "" && namespace != "" && namespace != inv.Namespace && !hasVariable(namespace):
+			if !slices.Contains(inv.elsewhere, namespace) {
+				inv.elsewhere = append(inv.elsewhere, namespace)
+			}
+		case invalid != nil:
+			return fmt.Errorf("%s: %w", head, explain(invalid))
+		case head.name() == "" && head.Kind == "Cluster":
+			return errors.New("a Cluster lacks metadata.name; add it")
+		default:
+			return s.add(head, data)
+		}
+	}
+	return nil
 }
 
 // Fetch lists the objects of a live cluster. It sends only list requests, and none for Secrets.
@@ -140,7 +173,7 @@ func (inv *Inventory) Fetch(ctx context.Context, client *kube.Client) error {
 			s.known, readable = true, true
 		}
 		for _, item := range items {
-			if err := inv.addJSON(item, object{}); err != nil {
+			if err := inv.addJSON(item, origin{}); err != nil {
 				return err
 			}
 		}

@@ -60,8 +60,8 @@ func TestPrintedFixesWorkOnALiveCluster(t *testing.T) {
 	k.Apply(namespace, mistakes)
 	for _, want := range []string{
 		"!no-synchronous-replication !remote-write !isolation-check-off !no-backup !single-instance-local !no-backup " +
-			"claim-without-class fenced-instances failover-delay single-instance-pdb five-field-schedule",
-		"!no-backup !no-backup claim-without-class", // these have no command
+			"claim-without-class reconciliation-off fenced-instances failover-delay single-instance-pdb reconciliation-off five-field-schedule",
+		"!no-backup !no-backup claim-without-class reconciliation-off reconciliation-off", // these have no command
 	} {
 		report, err := checkLive(t, namespace, "")
 		report.Findings = slices.DeleteFunc(report.Findings, func(f audit.Finding) bool { return !strings.Contains(f.Object, namespace) })

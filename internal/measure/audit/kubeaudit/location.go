@@ -13,25 +13,44 @@ import (
 // regionalEndpoint matches the object stores whose host name includes the location.
 var regionalEndpoint = regexp.MustCompile(`\d\.(your-objectstorage\.com|amazonaws\.com|digitaloceanspaces\.com|backblazeb2\.com|wasabisys\.com)$|\.scw\.cloud$`)
 
+// storeNamespace matches the usual namespaces of an object store, none of which is a top-level domain.
+var storeNamespace = regexp.MustCompile(`^(default|minio.*|garage|rook-ceph|seaweedfs|rustfs|.*-system)$`)
+
+func hostOf(store *barmanStore) string {
+	if store == nil {
+		return ""
+	}
+	// A variable is no valid host name, but the labels around it can tell enough.
+	u, err := url.Parse(placeholder.ReplaceAllString(store.EndpointURL, "variable.variable"))
+	if err != nil {
+		return ""
+	}
+	return strings.TrimSuffix(strings.ToLower(u.Hostname()), ".")
+}
+
+// insideCluster reports whether a host is a Service or a node.
+func (k checker) insideCluster(c cluster, host string) bool {
+	labels := strings.Split(host, ".")
+	if len(labels) == 2 && labels[0] != "variable" { // SERVICE.NAMESPACE, unless it is a domain
+		return labels[1] == c.Metadata.Namespace || storeNamespace.MatchString(labels[1])
+	}
+	return host != "" && !strings.ContainsAny(host, ".:") || len(labels) > 2 && labels[2] == "svc" || strings.HasSuffix(host, ".svc.cluster.local") ||
+		slices.ContainsFunc(k.nodes.items, func(n node) bool {
+			return slices.ContainsFunc(n.Status.Addresses, func(a struct{ Address string }) bool { return a.Address == host })
+		})
+}
+
 // backupLocation compares the bucket's endpoint with the region labels of the nodes.
 func (k checker) backupLocation(c cluster, store *barmanStore) {
-	what, host := "Backup location of "+c.String(), ""
-	if store != nil {
-		if u, err := url.Parse(store.EndpointURL); err == nil {
-			host = strings.TrimSuffix(strings.ToLower(u.Hostname()), ".")
-		}
-	}
+	const topic = "Backup location"
+	host := hostOf(store)
 	if host == "" {
-		k.report.Skip(what, "no endpointURL shows where the bucket is")
+		k.skip(topic, c.object, "no endpointURL shows where the bucket is")
 		return
 	}
 	labels := strings.Split(host, ".")
-	inCluster := !strings.ContainsAny(host, ".:") || len(labels) > 2 && labels[2] == "svc" || len(labels) == 2 && labels[1] == c.Metadata.Namespace
 	var regions []string
 	for _, n := range k.nodes.items {
-		for _, a := range n.Status.Addresses {
-			inCluster = inCluster || a.Address == host
-		}
 		region := cmp.Or(n.Metadata.Labels["topology.kubernetes.io/region"], n.Metadata.Labels["csi.hetzner.cloud/location"])
 		if region != "" && k.mayRunOn(c, n) && !slices.Contains(regions, region) {
 			regions = append(regions, region)
@@ -42,15 +61,15 @@ func (k checker) backupLocation(c cluster, store *barmanStore) {
 			"Set endpointURL and destinationPath to a bucket in another location, then take a new base backup.")
 	}
 	switch {
-	case inCluster:
+	case k.insideCluster(c, host):
 		report("inside this Kubernetes cluster")
-	case !k.can(what, k.nodes.visibility):
+	case !k.can(topic, k.nodes.visibility):
 	case len(regions) == 0:
-		k.report.Skip(what, "its nodes have no topology.kubernetes.io/region label")
+		k.skip(topic, c.object, "its nodes have no topology.kubernetes.io/region label")
 	case len(regions) == 1 && slices.Contains(labels, regions[0]):
 		report("in " + regions[0] + " like the database")
 	case !regionalEndpoint.MatchString(host):
-		k.report.Skip(what, "cannot tell where "+host+" is")
+		k.skip(topic, c.object, "cannot tell where "+host+" is")
 	}
 }
 

@@ -12,7 +12,15 @@ type object struct {
 		Labels, Annotations map[string]string
 		CreationTimestamp   time.Time
 	}
+	from origin
 }
+
+func (o object) head() object { return o }
+
+func (o *object) setOrigin(from origin) { o.from = from }
+
+// key tells apart the objects of one name in several environments.
+func (o object) key() string { return o.String() + "\n" + o.from.String() }
 
 func (o object) name() string { return o.Metadata.Name }
 
@@ -26,7 +34,7 @@ func (o object) String() string {
 // sameNamespace lets a manifest without a namespace match any, since `kubectl -n` supplies it.
 func (o object) sameNamespace(other object) bool {
 	a, b := o.Metadata.Namespace, other.Metadata.Namespace
-	return a == b || a == "" || b == ""
+	return a == b || a == "" || b == "" || hasVariable(a) != hasVariable(b)
 }
 
 // partOf reports whether CloudNativePG made the object for the cluster.
@@ -89,7 +97,14 @@ type clusterStorage struct {
 	PVCTemplate  claimSpec
 }
 
-type barmanStore struct{ EndpointURL string }
+type barmanStore struct{ EndpointURL, DestinationPath, ServerName string }
+
+type clusterPlugin struct {
+	Name          string
+	Enabled       *bool
+	IsWALArchiver bool
+	Parameters    struct{ BarmanObjectName, ServerName string }
+}
 
 // cluster is a CloudNativePG Cluster.
 type cluster struct {
@@ -103,8 +118,9 @@ type cluster struct {
 		PostgreSQL                                  struct {
 			Parameters  map[string]string
 			Synchronous struct {
-				Number         int
-				DataDurability string
+				Number                            int
+				DataDurability                    string
+				StandbyNamesPre, StandbyNamesPost []string
 			}
 		}
 		Probes struct {
@@ -118,10 +134,14 @@ type cluster struct {
 			BarmanObjectStore *barmanStore
 			VolumeSnapshot    *struct{ ClassName, WALClassName string }
 		}
-		Plugins []struct {
-			Enabled       *bool
-			IsWALArchiver bool
-			Parameters    struct{ BarmanObjectName, ServerName string }
+		Plugins          []clusterPlugin
+		Tablespaces      []struct{ Storage clusterStorage }
+		Affinity         struct{ EnablePodAntiAffinity *bool }
+		Bootstrap        struct{ Recovery struct{ Source string } }
+		ExternalClusters []struct {
+			Name              string
+			BarmanObjectStore *barmanStore
+			Plugin            clusterPlugin
 		}
 	}
 	Status struct {
@@ -137,9 +157,10 @@ type clusterRef struct{ Name string }
 type scheduledBackup struct {
 	object
 	Spec struct {
-		Cluster          clusterRef
-		Schedule, Method string
-		Suspend          bool
+		Cluster             clusterRef
+		Schedule, Method    string
+		Suspend             bool
+		PluginConfiguration struct{ Name string }
 	}
 }
 

@@ -16,7 +16,7 @@ var failoverBugs = regexp.MustCompile(`cloudnative-pg:v?(1\.(?:(?:1\d|2[0-7])\.\
 
 func (k checker) operator() {
 	if len(k.clusters.items) > 0 && k.can("The CloudNativePG operator", k.operators.visibility) && len(k.operators.items) == 0 {
-		k.report.Skip("The CloudNativePG operator", "no Deployment has the label "+appLabel+"="+operatorApp)
+		k.note("The CloudNativePG operator", "The CloudNativePG operator", "no Deployment has the label "+appLabel+"="+operatorApp)
 	}
 	for _, d := range k.operators.items {
 		for _, container := range d.Spec.Template.Spec.Containers {
@@ -30,6 +30,10 @@ func (k checker) operator() {
 }
 
 func (k checker) operatorPlacement(d deployment) {
+	if d.from.unknownField("spec.replicas") != "" {
+		k.skip("Placement", d.object, "spec.replicas is a variable without a value")
+		return
+	}
 	replicas := 1
 	if d.Spec.Replicas != nil {
 		replicas = *d.Spec.Replicas

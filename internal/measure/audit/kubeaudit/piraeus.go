@@ -53,6 +53,10 @@ func (p piraeusClass) copies() int {
 }
 
 func (k checker) piraeus(s storageClass) {
+	if hasVariable(slices.Collect(maps.Values(s.Parameters))...) {
+		k.skip("Parameters", s.object, "one is a variable without a value")
+		return
+	}
 	p := readPiraeus(s)
 	recreate := func(setting string) string {
 		return "Recreate the class with " + setting + ". Existing volumes keep their settings."
@@ -85,7 +89,7 @@ func (k checker) piraeus(s storageClass) {
 		k.add(audit.Warning, "piraeus-binding-mode", s.object, "Volumes are placed before their pod is scheduled.",
 			"The copies can land on nodes where the pod cannot run.", recreate("volumeBindingMode: WaitForFirstConsumer"))
 	}
-	k.report.Skip("DRBD resyncs", "Kubernetes does not show them; run `holdfast check drbd` for a node before you drain it")
+	k.note("DRBD resyncs", "DRBD resyncs", "Kubernetes does not show them; run `holdfast check drbd` for a node before you drain it")
 }
 
 // onlyReplicatedClustersUse reports whether the class serves as a local disk

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"maps"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -20,16 +22,28 @@ const (
 )
 
 var provisioners = map[medium][]string{
-	localDisk: {"local-path", "kubernetes.io/no-provisioner", "hostpath", "topolvm", "openebs.io/local", "local.csi.openebs.io", "zfs.csi.openebs.io", "directpv"},
-	networkVolume: {"csi.hetzner.cloud", "ebs.csi.", "aws-ebs", "pd.csi.storage.gke.io", "gce-pd", "disk.csi.azure.com", "dobs.csi.digitalocean.com",
-		"cinder", "rbd.csi.ceph.com", "linodebs.csi.linode.com", "csi.scaleway.com", "block.csi.vultr.com", "driver.longhorn.io", linstor},
+	localDisk: {"local-path", "kubernetes.io/no-provisioner", "hostpath", "host-path", "topolvm", "openebs.io/local", "local.csi.openebs.io", "zfs.csi.openebs.io",
+		"directpv", "localdisk.csi.acstor.io", "rawfile.csi"},
+	networkVolume: {"csi.hetzner.cloud", "ebs.csi.", "aws-ebs", "pd.csi.storage.gke.io", "gce-pd", "disk.csi.azure.com", "azure-disk", "dobs.csi.digitalocean.com",
+		"cinder", "rbd.csi.ceph.com", "cephfs.csi.ceph.com", "linodebs.csi.linode.com", "csi.scaleway.com", "block.csi.vultr.com", "driver.longhorn.io", linstor,
+		"blockvolume.csi.oraclecloud.com", "csi.exoscale.com", "storage.csi.upcloud.com", "csi.civo.com", "csi.vsphere.vmware.com", "csi.trident.netapp.io",
+		"io.openebs.csi-mayastor", "nfs", "iscsi"},
 }
 
-// wellKnownClasses stand in for the classes of k3s and Hetzner Cloud when the input lacks them.
-var wellKnownClasses = map[string]medium{"local-path": localDisk, "hcloud-volumes": networkVolume}
+// wellKnownClasses stand in for the classes that providers and common installers
+// create, when the input lacks them. "standard" and "default" mean different things in different places.
+var wellKnownClasses = map[medium]*regexp.Regexp{
+	localDisk: regexp.MustCompile(`^(local-path|local-storage|local-nvme|local-ssd|(openebs-|local-|microk8s-|csi-)?hostpath(-sc)?|openebs-(device|lvmpv|zfspv)|topolvm-provisioner|lvms-vg1|directpv-min-io)$`),
+	networkVolume: regexp.MustCompile(`^(hcloud-volumes|(ebs-)?(gp[23]|io[12])(-csi|-encrypted)?|ebs-sc|(standard|premium)-rwo|hyperdisk-\w+|managed-(csi|premium|csi-premium)(-v2)?|` +
+		`do-block-storage.*|linode-block-storage.*|vultr-block-storage.*|scw-bssd.*|sbs-(default|5k|15k)|csi-cinder-.*|oci-bv|civo-volume|exoscale-sbs|upcloud-block-storage.*|` +
+		`longhorn|(rook-)?ceph-block|ceph-rbd|csi-rbd-sc|ocs-storagecluster-ceph-rbd|nfs-(client|csi)|thin-csi)$`),
+}
 
 func (s storageClass) medium() medium {
-	if s.Provisioner == linstor && readPiraeus(s).copies() < 2 || s.Parameters["numberOfReplicas"] == "1" {
+	if hasVariable(s.Parameters["numberOfReplicas"]) || s.Provisioner == linstor && hasVariable(slices.Collect(maps.Values(s.Parameters))...) {
+		return unknownMedium
+	}
+	if s.Provisioner == linstor && readPiraeus(s).copies() < 2 || s.Parameters["numberOfReplicas"] == "1" || s.Parameters["repl"] == "1" {
 		return localDisk
 	}
 	for _, m := range []medium{localDisk, networkVolume} {
@@ -57,11 +71,12 @@ func (k checker) defaults() []storageClass {
 
 func (k checker) defaultClasses() {
 	defaults := k.defaults()
-	if !k.can("StorageClasses", k.classes.visibility) || len(defaults) < 2 {
+	if !k.can("Default StorageClasses", k.classes.visibility) || len(defaults) < 2 {
 		return
 	}
-	keep := slices.MaxFunc(defaults, func(a, b storageClass) int { return cmp.Compare(a.medium(), b.medium()) })
 	for _, s := range defaults {
+		rivals := slices.DeleteFunc(slices.Clone(defaults), func(o storageClass) bool { return !s.from.appliedWith(o.from) })
+		keep := slices.MaxFunc(rivals, func(a, b storageClass) int { return cmp.Compare(a.medium(), b.medium()) })
 		if s.name() == keep.name() {
 			continue
 		}
@@ -97,23 +112,26 @@ func (k checker) claimsWithoutClass() {
 	}
 	for _, c := range k.claims.items {
 		if c.Metadata.Labels[clusterLabel] == "" && !c.namesClass() {
-			report(c.object, "spec.storageClassName", cmp.Or(c.Spec.class(), k.defaultClass()))
+			report(c.object, "spec.storageClassName", cmp.Or(c.Spec.class(), k.defaultClass(c.object)))
 		}
 	}
 	for _, s := range k.statefulSets.items {
 		for i, c := range s.Spec.VolumeClaimTemplates {
 			if !c.namesClass() {
-				report(s.object, fmt.Sprintf("spec.volumeClaimTemplates[%d].spec.storageClassName", i), k.defaultClass())
+				report(s.object, fmt.Sprintf("spec.volumeClaimTemplates[%d].spec.storageClassName", i), k.defaultClass(s.object))
 			}
 		}
 	}
 	for _, c := range k.clusters.items {
+		if k.doubtOf(c.object) != "" {
+			continue
+		}
 		current, _ := k.storageOf(c)
 		if !c.Spec.Storage.namesClass() {
 			report(c.object, "spec.storage.storageClass", current)
 		}
 		if wal := c.Spec.WALStorage; wal != nil && !wal.namesClass() {
-			report(c.object, "spec.walStorage.storageClass", k.defaultClass())
+			report(c.object, "spec.walStorage.storageClass", k.defaultClass(c.object))
 		}
 	}
 }
@@ -139,8 +157,8 @@ func (s claimSpec) class() string {
 	return *s.StorageClassName
 }
 
-func (k checker) defaultClass() string {
-	if defaults := k.defaults(); len(defaults) > 0 {
+func (k checker) defaultClass(o object) string {
+	if defaults := slices.DeleteFunc(k.defaults(), func(s storageClass) bool { return !o.from.appliedWith(s.from) }); len(defaults) > 0 {
 		return defaults[0].name()
 	}
 	return ""
@@ -156,26 +174,44 @@ func (k checker) storageOf(c cluster) (string, medium) {
 		}
 	}
 	if len(names) == 0 {
-		for _, s := range []*clusterStorage{&c.Spec.Storage, c.Spec.WALStorage} {
+		volumes := []*clusterStorage{&c.Spec.Storage, c.Spec.WALStorage}
+		for _, t := range c.Spec.Tablespaces {
+			volumes = append(volumes, &t.Storage)
+		}
+		for _, s := range volumes {
 			if s != nil && s.namesClass() {
 				names = append(names, cmp.Or(s.StorageClass, s.PVCTemplate.class()))
 			} else if s != nil {
-				names = append(names, k.defaultClass())
+				names = append(names, k.defaultClass(c.object))
 			}
 		}
 	}
-	name := slices.MinFunc(names, func(a, b string) int { return cmp.Compare(k.mediumOf(a), k.mediumOf(b)) })
-	return name, k.mediumOf(name)
+	name := slices.MinFunc(names, func(a, b string) int { return cmp.Compare(k.mediumOf(c.object, a), k.mediumOf(c.object, b)) })
+	return name, k.mediumOf(c.object, name)
 }
 
-func (k checker) mediumOf(class string) medium {
-	for _, s := range k.classes.items {
-		if s.name() == class {
-			return s.medium()
+// classOf returns the class of a name that is closest to an object.
+func (k checker) classOf(o object, name string) (storageClass, bool) {
+	if found := closest(o, k.classes.items, func(s storageClass) bool { return s.name() == name }); len(found) > 0 {
+		return found[0], true
+	}
+	return storageClass{}, false
+}
+
+func (k checker) mediumOf(o object, name string) medium {
+	if class, ok := k.classOf(o, name); ok {
+		return class.medium()
+	}
+	for m, names := range wellKnownClasses {
+		if names.MatchString(name) {
+			return m
 		}
 	}
-	if m, ok := wellKnownClasses[class]; ok {
-		return m
-	}
 	return unknownMedium
+}
+
+func (k checker) onZFS(c cluster) bool {
+	name, _ := k.storageOf(c)
+	class, _ := k.classOf(c.object, name)
+	return class.Provisioner == "zfs.csi.openebs.io" && class.Parameters["fstype"] == "zfs"
 }

@@ -49,11 +49,11 @@ items:
     kind: ObjectStore
     metadata: {name: offsite, namespace: shop}
     spec:
-      configuration: {endpointURL: "https://hel1.your-objectstorage.com"}
+      configuration: {endpointURL: "https://hel1.your-objectstorage.com", destinationPath: "s3://backups/"}
   - apiVersion: postgresql.cnpg.io/v1
     kind: ScheduledBackup
     metadata: {name: nightly, namespace: shop}
-    spec: {cluster: {name: orders}, schedule: "0 0 2 * * *", method: plugin}
+    spec: {cluster: {name: orders}, schedule: "0 0 2 * * *", method: plugin, pluginConfiguration: {name: barman-cloud.cloudnative-pg.io}}
   - apiVersion: postgresql.cnpg.io/v1
     kind: Backup
     metadata: {name: nightly-1, namespace: shop, creationTimestamp: "2026-03-10T02:00:00Z"}

@@ -1,0 +1,146 @@
+package kubeaudit
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"strconv"
+	"strings"
+	"unicode"
+
+	"sigs.k8s.io/yaml"
+
+	"github.com/holdfast-db/holdfast/internal/config"
+)
+
+// tree is a decoded YAML or JSON mapping.
+type tree = map[string]any
+
+// text returns the string at a path, or "".
+func text(t tree, path ...string) string {
+	s, _ := lookup(t, path...).(string)
+	return s
+}
+
+func lookup(value any, path ...string) any {
+	for _, key := range path {
+		t, _ := value.(tree)
+		value = t[key]
+	}
+	return value
+}
+
+// convert copies a value into another type through JSON.
+func convert(from, to any) error {
+	data, err := json.Marshal(from)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(data, to)
+}
+
+// parsed is the content of one file.
+type parsed struct {
+	documents []any
+	broken    []error // documents that the checks need, and that are not valid YAML
+	template  bool    // a document that the checks need has Go or Jinja control flow
+}
+
+var (
+	separator = regexp.MustCompile(`^---(\s|$)`)
+	// placeholder matches ${NAME:=default} and {{ .Name }}.
+	placeholder = regexp.MustCompile(`\$\{[^{}\n]*\}|\{\{[^{}:\n]*\}\}`)
+	controlFlow = regexp.MustCompile(`(?m)^\s*(\{\{.*\}\}|[{#]%.*%[}#])\s*$`)
+	// needed matches the text of a document that can change the result.
+	needed    = regexp.MustCompile(`cnpg\.io/v1|(?m:^\W*kind\W+(StorageClass|ScheduledBackup|Kustomization|Component)\W*$)`)
+	errorLine = regexp.MustCompile(`^yaml: line (\d+): `)
+
+	// Braces end a plain scalar in YAML's flow style, so those of a placeholder are hidden from the parser.
+	hideBraces    = strings.NewReplacer("{", "\ue000", "}", "\ue001", `"`, "\ue002")
+	restoreBraces = strings.NewReplacer("\ue000", "{", "\ue001", "}", "\ue002", `\"`)
+)
+
+// parse reads a YAML or JSON stream as kubectl does. A broken document is
+// reported if it is needed, or if strict is set and it is no template.
+func parse(name, content string, strict bool) parsed {
+	if documents, ok := parseJSON(content); ok {
+		return parsed{documents: documents}
+	}
+	var p parsed
+	lines := strings.Split(content, "\n")
+	for from, to := 0, 1; from < len(lines); from, to = to, to+1 {
+		for to < len(lines) && !separator.MatchString(lines[to]) {
+			to++
+		}
+		source := strings.Join(lines[from:to], "\n") + "\n"
+		document, err := parseYAML(source)
+		isTemplate := controlFlow.MatchString(source) || err != nil && strings.Contains(source, "{{")
+		switch {
+		case err == nil && !isTemplate && !hasPastedKey(document):
+			p.documents = append(p.documents, document)
+		case isTemplate && needed.MatchString(source):
+			p.template = true
+		case isTemplate && err != nil:
+		case err == nil && !needed.MatchString(source):
+			p.documents = append(p.documents, document)
+		case strict || needed.MatchString(source):
+			p.broken = append(p.broken, explainSyntax(name, source, from, err))
+		}
+	}
+	return p
+}
+
+func parseJSON(content string) (documents []any, ok bool) {
+	decoder := json.NewDecoder(strings.NewReader(content))
+	for {
+		var document any
+		if err := decoder.Decode(&document); err != nil {
+			return documents, errors.Is(err, io.EOF)
+		}
+		documents = append(documents, document)
+	}
+}
+
+func parseYAML(source string) (document any, err error) {
+	data, err := yaml.YAMLToJSON([]byte(placeholder.ReplaceAllStringFunc(source, hideBraces.Replace)))
+	if err != nil {
+		return nil, err
+	}
+	err = json.Unmarshal([]byte(restoreBraces.Replace(string(data))), &document)
+	return document, err
+}
+
+// hasPastedKey finds a key that begins with a non-breaking space or the like.
+// YAML takes such a character for a letter, so the key moves to another level without an error.
+func hasPastedKey(value any) bool {
+	switch v := value.(type) {
+	case tree:
+		for key, child := range v {
+			if strings.ContainsFunc(key, func(r rune) bool { return r != ' ' && unicode.In(r, unicode.Z, unicode.Cf) }) || hasPastedKey(child) {
+				return true
+			}
+		}
+	case []any:
+		for _, child := range v {
+			if hasPastedKey(child) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// explainSyntax names the cause and its line. The document follows offset other lines.
+func explainSyntax(name, source string, offset int, err error) error {
+	line, message := 1, "a key contains an invisible character; retype it"
+	if err != nil {
+		message = err.Error()
+		if m := errorLine.FindStringSubmatch(message); m != nil {
+			line, _ = strconv.Atoi(m[1])
+			message = message[len(m[0]):]
+		}
+	}
+	return config.ExplainYAML(name, strings.Repeat("\n", offset)+source, offset+line, fmt.Sprintf("invalid YAML: %s", strings.TrimPrefix(message, "yaml: ")))
+}
