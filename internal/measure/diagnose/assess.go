@@ -14,6 +14,7 @@ import (
 func Assess(e Evidence) Diagnosis {
 	a := &assessor{e: &e, d: Diagnosis{Schema: Schema, Started: e.Started.UTC().Format(time.RFC3339), Server: e.Server, Missing: e.Missing, Interrupted: e.Lost}}
 	a.window()
+	a.countHidden()
 	a.tally()
 	a.rates()
 	a.storage()
@@ -64,6 +65,9 @@ type assessor struct {
 	exactTPS  bool    // tps comes from transaction start times
 	uncounted bool    // pg_stat_database misses many of the transactions
 	blocked   float64 // mean sessions waiting for a Blocker
+
+	hiddenWork float64 // mean sessions at work that this role cannot see; 0 if they do not matter
+	vacuumBusy int     // vacuums that are not sleeping, summed
 }
 
 // look is a kind of session: how often it was seen, and in each sample.
@@ -178,8 +182,13 @@ func (a *assessor) count(i int, g Group) {
 			a.check[i] = true
 		}
 		return
-	case autovacuum:
-		a.vacuums += g.N
+	case autovacuum, manualVacuum:
+		if g.Backend == autovacuum {
+			a.vacuums += g.N
+		}
+		if g.Type != "Timeout" && g.Type != "Lock" {
+			a.vacuumBusy += g.N
+		}
 		if slices.Contains(pageReadEvents, event) {
 			a.vacuumed += g.N
 		}
@@ -217,7 +226,7 @@ func (a *assessor) count(i int, g Group) {
 // rates fills the means over the window.
 func (a *assessor) rates() {
 	r := &a.d.Rates
-	if len(a.e.Samples) > 0 && !a.e.Partial {
+	if len(a.e.Samples) > 0 && a.hiddenWork == 0 {
 		r.Sessions, r.Active = ptr(round(a.sessions.mean(), 2)), ptr(round(a.active.mean()+a.long.mean(), 3))
 		r.IdleInTransaction, r.Working = ptr(round(a.open.mean(), 3)), ptr(round(a.working.mean()+a.inTx.mean()+a.long.mean(), 2))
 	}
@@ -269,8 +278,10 @@ func (a *assessor) fullSpan() float64 {
 	return (a.e.End.At - a.e.Begin.At).Seconds()
 }
 
-// busy says whether transactions ended often enough to speak of a mean one.
-func (a *assessor) busy() bool { return a.exactTPS || a.tps*a.span >= 20 && a.tps >= 0.5 }
+// busy says whether the transactions of the visible sessions ended often enough to speak of a mean one.
+func (a *assessor) busy() bool {
+	return a.hiddenWork == 0 && (a.exactTPS || a.tps*a.span >= 20 && a.tps >= 0.5)
+}
 
 // statementCalls is nil where statements are not counted, or many were
 // evicted between the readings.
@@ -314,7 +325,7 @@ func (e *Evidence) checkpoints(requested bool) (float64, bool) {
 // breakdown takes the mean transaction apart: ms(part) = 1000 × mean sessions
 // in it ÷ transactions a second.
 func (a *assessor) breakdown() {
-	if len(a.e.Samples) < fewestSamples || a.e.Partial && a.hidden() {
+	if len(a.e.Samples) < fewestSamples || a.seesTooLittle() {
 		return
 	}
 	client := a.clientLook()
@@ -375,18 +386,6 @@ func (a *assessor) clientLook() look {
 func (a *assessor) closedLoop() bool {
 	idle := a.working.n - a.active.n
 	return a.brief.n > 0 && float64(a.brief.n) >= 0.8*float64(idle)
-}
-
-// hidden says whether sessions were there whose state this role may not see.
-func (a *assessor) hidden() bool {
-	for _, s := range a.e.Samples {
-		for _, g := range s.Groups {
-			if g.Backend == "" && g.State == "" {
-				return true
-			}
-		}
-	}
-	return false
 }
 
 // interval is the bootstrap interval of the mean over the means of seconds:

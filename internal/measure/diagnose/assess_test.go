@@ -158,7 +158,7 @@ func TestStorageIsNotCleared(t *testing.T) {
 		with           func(*scene) *scene
 		cause, storage string
 	}{
-		{"a pool's spare sessions, slow flushes", 300, 0, always(client(1, "active", "IO", "WALSync"), spare), flushes(6000), CauseClient, CantTell},
+		{"a pool's spare sessions, slow flushes", 300, 0, always(client(1, "active", "IO", "WALSync"), spare), flushes(6000), CauseFlush, Yes},
 		{"a pool's spare sessions, quick flushes", 3000, 0, always(client(1, "active", "IO", "WALSync"), spare), flushes(60000), CauseClient, No},
 		{"a pool's spare sessions, no clock, hardly a wait", 3000, 0, func(i int) []Group {
 			if i%50 == 0 {
@@ -373,20 +373,6 @@ func TestUnknownIsAbsent(t *testing.T) {
 	d := Assess(s.e)
 	if d.Ms != nil || len(d.Breakdown) == 0 || d.Breakdown[0].Ms != nil || d.Breakdown[0].Share < 0.99 || d.Verdict.Cause != CauseReads {
 		t.Errorf("%+v", d)
-	}
-}
-
-func TestHiddenSessions(t *testing.T) {
-	s := newScene(1000, 0, always(Group{N: 5}, client(1, "active", "", "")))
-	s.e.Partial = true
-	d := Assess(s.e)
-	if d.Verdict.Cause != CauseUnknown || len(d.Breakdown) != 0 || !strings.Contains(d.Verdict.Advice, "GRANT pg_monitor TO mona") {
-		t.Errorf("%+v", d.Verdict)
-	}
-	s = newScene(3000, 0, always(client(3, "active", "", ""))) // nobody else is there
-	s.e.Partial = true
-	if d := Assess(s.e); d.Verdict.Cause != CauseCPUWork {
-		t.Errorf("%+v", d.Verdict)
 	}
 }
 

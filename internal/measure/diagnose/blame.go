@@ -30,7 +30,7 @@ func (a *assessor) flushLooksSlow() string {
 	if waits >= 8*slowFlushMs {
 		return Yes
 	}
-	if rate := deref(s.FlushesPerS); rate > 0 {
+	if rate := deref(s.FlushesPerS); rate > 0 && a.hiddenWork == 0 {
 		// Few were seen: what their number may be by chance is two standard errors more.
 		seen := float64(a.seen[CommitFlush].n)
 		most := (seen + 2*math.Sqrt(seen) + 1) / float64(len(a.e.Samples))

@@ -55,7 +55,7 @@ func rootBlockers(rows []Row) []Blocker {
 	var out []Blocker
 	for _, pid := range slices.Sorted(maps.Keys(behind)) {
 		r := sessions[pid]
-		if mustNum(r, "waiting") == 1 || pid != 0 && mustNum(r, "age") < 1 {
+		if mustNum(r, "waiting") == 1 || pid != 0 && mustNum(r, "age") < 1 && (r == nil || r.Text("state") != "") { // a hidden session has neither
 			continue
 		}
 		waiters := map[int]bool{}
@@ -86,7 +86,7 @@ func (a *assessor) blockers() {
 
 // blockedVerdict names the worst blocker if blockers explain the lock waits and these dominate.
 func (a *assessor) blockedVerdict() bool {
-	if len(a.d.Blockers) == 0 || a.share(RowLocks) < 0.4 || a.blocked < a.seen[RowLocks].mean()/4 {
+	if len(a.d.Blockers) == 0 || a.serverShare(RowLocks) < 0.25 || a.blocked < a.seen[RowLocks].mean()/4 {
 		return false
 	}
 	b := a.d.Blockers[0]
@@ -117,6 +117,8 @@ func (b Blocker) describe() string {
 	who := fmt.Sprintf("Session pid %d (%s, age %s, user %s)", b.PID, b.State, seconds(b.AgeS), cmp.Or(b.User, "none"))
 	if b.PID == 0 {
 		who = "A prepared transaction"
+	} else if b.State == "" {
+		who = fmt.Sprintf("Session pid %d (user %s)", b.PID, cmp.Or(b.User, "none"))
 	}
 	if len(pids) == 1 {
 		return fmt.Sprintf("%s blocks 1 session (pid %s)", who, pids[0])

@@ -10,6 +10,7 @@ const (
 	clientBackend = "client backend"
 	checkpointer  = "checkpointer"
 	autovacuum    = "autovacuum worker"
+	manualVacuum  = "vacuum" // the sampler's name for a client backend that runs VACUUM
 )
 
 // The parts that wait events belong to, in lower case: PostgreSQL 17 changed
@@ -26,14 +27,16 @@ var (
 		"checkpointstart", "checkpointdone", "checkpointwritedelay", "registersyncrequest", "checkpointcomm",
 		"controlfilesync", "controlfilesyncupdate", "controlfilewrite", "controlfilewriteupdate",
 	}
-	walEvents = []string{"walinsert", "walbufmapping", "walbufferinit"}
+	// A leader waits in these for its parallel workers, which do the query's work.
+	parallelEvents = []string{"executegather", "messagequeuereceive", "parallelfinish", "bgworkerstartup", "bgworkershutdown"}
+	walEvents      = []string{"walinsert", "walbufmapping", "walbufferinit"}
 )
 
 // partOf classifies what a client's backend in a statement waits for.
 func partOf(typ, event string) string {
 	e := strings.ToLower(event)
 	switch {
-	case typ == "" && event == "":
+	case typ == "" && event == "", slices.Contains(parallelEvents, e):
 		return CPU
 	// Followers of a group commit wait in the lock WALWrite for the leader's
 	// flush, and the leader writes before it flushes: all of it is the flush.

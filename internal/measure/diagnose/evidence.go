@@ -39,7 +39,7 @@ type Sample struct {
 
 // Group counts sessions that do the same.
 type Group struct {
-	Backend string // "client backend", "checkpointer", …
+	Backend string // "client backend", "checkpointer", …; if not to be seen, "" for a client at work and otherwise "hidden"
 	State   string // "active", "idle", …; "" where it is not to be seen
 	Type    string // of the wait; "" for none
 	Event   string

@@ -26,6 +26,7 @@ const oldTransaction = 500
 func (a *assessor) hazards() {
 	a.slots()
 	a.holders()
+	a.vacuumHazards()
 }
 
 // slots finds those that hold WAL back with nobody reading it, or that fall behind.
@@ -115,6 +116,10 @@ func (a *assessor) holders() {
 		x, _ := r.Num("xmin_age")
 		y, _ := r.Num("xid_age")
 		idle := inTransaction(r.Text("state"))
+		if a.heldThroughout(r) {
+			offer(max(x, y), true, fmt.Sprintf("An open transaction (pid %.0f, user %s) prevents vacuum from removing dead rows%s", mustNum(r, "pid"), r.Text("user"), deadText(dead, grown)),
+				"Look that session up as a role with pg_monitor, and end its transaction.")
+		}
 		if r.Text("backend") != clientBackend || inTx < max(window, 5) || !idle && inTx < 60 {
 			continue
 		}

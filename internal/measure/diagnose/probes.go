@@ -58,14 +58,15 @@ func probes() []probe {
   THEN extract(epoch FROM clock_timestamp() - pg_last_xact_replay_timestamp()) END,
  'unreplayed', CASE WHEN pg_is_in_recovery() THEN pg_wal_lsn_diff(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) END)::text`},
 		{name: "holders", needs: []string{"pg_stat_activity"}, sql: `SELECT jsonb_build_object('pid', pid, 'user', usename, 'database', datname, 'app', application_name,
- 'state', state, 'backend', backend_type, 'xmin_age', age(backend_xmin), 'xid_age', age(backend_xid),
+ 'state', state, 'backend', backend_type, 'xmin_age', age(backend_xmin), 'xid_age', age(backend_xid), 'oldest', coalesce(backend_xid, backend_xmin)::text,
  'in_tx_s', extract(epoch FROM clock_timestamp() - xact_start), 'in_state_s', extract(epoch FROM clock_timestamp() - state_change))::text
  FROM pg_catalog.pg_stat_activity WHERE pid <> pg_backend_pid() AND (backend_xmin IS NOT NULL OR backend_xid IS NOT NULL OR state LIKE 'idle in transaction%')
- ORDER BY xact_start LIMIT 50`},
+ ORDER BY xact_start, greatest(age(backend_xmin), age(backend_xid)) DESC LIMIT 50`},
 		{name: "tables", needs: []string{"pg_stat_user_tables"}, sql: `SELECT jsonb_build_object('table', t.schemaname || '.' || t.relname, 'dead', t.n_dead_tup, 'live', t.n_live_tup,
  'last_autovacuum', t.last_autovacuum, 'autovacuums', t.autovacuum_count, 'vacuums', t.vacuum_count, 'xid_age', age(c.relfrozenxid), 'tuples', c.reltuples,
  'options', array_to_string(c.reloptions, ' '))::text
  FROM pg_catalog.pg_stat_user_tables t JOIN pg_catalog.pg_class c ON c.oid = t.relid ORDER BY t.n_dead_tup DESC NULLS LAST LIMIT 20`},
+		scanProbe,
 		{name: "temporary files", sql: `SELECT jsonb_build_object('bytes', sum(size))::text FROM pg_catalog.pg_ls_tmpdir()`},
 		{name: "tablespaces", once: true, sql: `SELECT jsonb_build_object('name', spcname)::text FROM pg_catalog.pg_tablespace WHERE oid >= 16384`},
 		{name: "databases", once: true, sql: `SELECT jsonb_build_object('database', datname, 'xid_age', age(datfrozenxid))::text FROM pg_catalog.pg_database WHERE datallowconn`},

@@ -249,22 +249,25 @@ type Symptom struct {
 
 // Causes that a verdict names.
 const (
-	CauseFlush       = "slow flush"
-	CauseReads       = "slow reads"
-	CauseIOPS        = "iops cap"
-	CauseCheckpoints = "checkpoints"
-	CauseWrites      = "data writes"
-	CauseReplication = "synchronous replication"
-	CauseRowLocks    = "row locks"
-	CauseOtherLocks  = "lightweight locks"
-	CauseCPU         = "cpu saturation"
-	CauseCPUWork     = "cpu work" // the statements' own work; processors are left
-	CauseClient      = "client"
-	CauseVacuum      = "vacuum held back"
-	CauseSlot        = "slot holding wal"
-	CauseNone        = "none" // nothing stands out
-	CauseIdle        = "idle" // no load
-	CauseUnknown     = "unknown"
+	CauseFlush         = "slow flush"
+	CauseReads         = "slow reads"
+	CauseIOPS          = "iops cap"
+	CauseCheckpoints   = "checkpoints"
+	CauseWrites        = "data writes"
+	CauseReplication   = "synchronous replication"
+	CauseRowLocks      = "row locks"
+	CauseOtherLocks    = "lightweight locks"
+	CauseCPU           = "cpu saturation"
+	CauseCPUWork       = "cpu work" // the statements' own work; processors are left
+	CauseClient        = "client"
+	CauseVacuum        = "vacuum held back"
+	CauseScans         = "sequential scans"
+	CauseVacuumBehind  = "vacuum behind"
+	CauseVacuumRunning = "vacuum running"
+	CauseSlot          = "slot holding wal"
+	CauseNone          = "none" // nothing stands out
+	CauseIdle          = "idle" // no load
+	CauseUnknown       = "unknown"
 )
 
 // Verdict names the one cause, in two sentences, and what is not to blame.

@@ -18,7 +18,10 @@ import (
 
 // sampleQuery counts sessions that do the same, without our own. The function
 // below pg_stat_activity spares two joins.
-const sampleQuery = ownMarker + `SELECT coalesce(backend_type, ''), coalesce(state, ''), coalesce(wait_event_type, ''), coalesce(wait_event, ''),
+const sampleQuery = ownMarker + `SELECT CASE WHEN state = 'active' AND backend_type = 'client backend' AND lower(left(query, 6)) = 'vacuum' THEN 'vacuum'
+ WHEN backend_type IS NOT NULL THEN backend_type
+ WHEN datid IS NOT NULL AND usesysid IS NOT NULL AND (backend_xid IS NOT NULL OR backend_xmin IS NOT NULL) THEN '' ELSE 'hidden' END,
+ coalesce(state, ''), coalesce(wait_event_type, ''), coalesce(wait_event, ''),
  CASE WHEN state LIKE 'idle%' AND state_change < now() - interval '10 s' THEN 0 WHEN xact_start < now() - interval '10 s' THEN 3
  WHEN coalesce(state, '') NOT LIKE 'idle%' THEN CASE WHEN xact_start < now() - interval '1 s' THEN 4 ELSE 0 END
  WHEN state_change < now() - interval '10 ms' THEN 1 ELSE 2 END,

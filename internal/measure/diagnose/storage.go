@@ -67,7 +67,7 @@ func (a *assessor) flush() {
 	if strings.HasPrefix(a.e.setting("wal_sync_method"), "open_") {
 		event = "io:walwrite"
 	}
-	if a.all[event] >= 10 {
+	if a.all[event] >= 10 && a.hiddenWork == 0 { // the count includes the hidden sessions' flushes
 		s.FlushMs, s.FlushSource = ptr(round(1000*a.underWay(event)/(count/span), 4)), fromLittle
 	}
 }
@@ -103,7 +103,7 @@ func (a *assessor) reads() {
 	switch {
 	case a.e.setting("track_io_timing") == "on" && spent > 0:
 		s.ReadMs, s.ReadSource = ptr(round(spent/n, 4)), fromCounters
-	case a.readsSeen() >= 10:
+	case a.readsSeen() >= 10 && a.hiddenWork == 0:
 		s.ReadMs, s.ReadSource = ptr(round(1000*a.readsUnderWay()/(n/a.span), 4)), fromLittle
 	default:
 		return

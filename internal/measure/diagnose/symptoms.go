@@ -30,6 +30,8 @@ func (a *assessor) ingestion() (answer, why string) {
 	switch {
 	case a.e.Server.Role == "standby":
 		return No, "a standby accepts no client writes"
+	case a.hiddenWork > 0:
+		return CantTell, "other roles' sessions are hidden"
 	case len(a.d.Breakdown) == 0 || !a.busy():
 		return CantTell, "too few transactions completed"
 	case r.WALBytesPerTx != nil && *r.WALBytesPerTx < 20 && a.share(CommitFlush) < 0.01:
@@ -92,18 +94,13 @@ func (a *assessor) vacuum() (answer, why string) {
 	if a.e.setting("autovacuum") == "off" {
 		return Yes, "autovacuum is off"
 	}
-	factor, freeze := a.number("autovacuum_vacuum_scale_factor", 0.2), a.number("autovacuum_freeze_max_age", 2e8)
-	base := a.number("autovacuum_vacuum_threshold", 50)
 	for _, r := range last.Views["tables"] {
-		dead, _ := r.Num("dead")
-		live, _ := r.Num("live")
-		age, _ := r.Num("xid_age")
-		switch {
-		case age > 1.2*freeze:
+		if age := mustNum(r, "xid_age"); age > 1.2*a.number("autovacuum_freeze_max_age", 2e8) {
 			return Yes, fmt.Sprintf("%s is %s transactions old, past autovacuum_freeze_max_age", r.Text("table"), count(age))
-		case dead > 3*(base+factor*live) && dead > 10000:
-			return Yes, fmt.Sprintf("%s has %s dead and %s live rows, over three times the autovacuum threshold", r.Text("table"), count(dead), count(live))
 		}
+	}
+	if _, text := a.overdueTable(last.Views["tables"]); text != "" {
+		return Yes, text
 	}
 	workers := float64(a.vacuums) / float64(max(len(a.e.Samples), 1))
 	if limit := a.number("autovacuum_max_workers", 3); workers >= 0.95*limit {

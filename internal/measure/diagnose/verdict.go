@@ -38,10 +38,16 @@ func (a *assessor) verdict() {
 	case len(a.e.Samples) < fewestSamples:
 		a.say(CauseUnknown, "There are too few samples for a diagnosis.", "Sample for longer with --for.")
 		return
-	case a.e.Partial && a.hidden():
-		a.say(CauseUnknown, "This role cannot see other users' sessions, so their waits are unknown.", fmt.Sprintf("GRANT pg_monitor TO %s.", a.e.Server.User))
+	case a.seesTooLittle():
+		a.counterVerdict()
+		v.Sentences[1] += a.hiddenCaveat()
 		return
-	case a.active.n+a.inTx.n+a.long.n == 0, a.active.mean()+a.inTx.mean() < 0.02 && !a.busy():
+	case a.busy() && a.tps >= 1 && a.active.n+a.inTx.n+a.long.n == 0:
+		v.Storage = No
+		a.say(CauseClient, fmt.Sprintf("The server waits for its clients: its %s transactions a second are too short to appear in a sample.", figure(a.tps)), clientAdvice)
+		a.override(CauseClient)
+		return
+	case a.active.n+a.inTx.n+a.long.n == 0, a.active.mean()+a.inTx.mean() < 0.02 && a.active.n < fewestWaits && !a.busy():
 		v.Storage = No
 		a.say(CauseIdle, fmt.Sprintf("The server is idle (%.0f client sessions), so there is nothing to diagnose.", a.sessions.mean()),
 			"Run diagnose again while the server is slow.")
@@ -49,12 +55,17 @@ func (a *assessor) verdict() {
 		return
 	}
 	a.judge()
+	if a.hiddenWork > 0 && (v.Cause == CauseClient || v.Cause == CauseNone) { // that clears the visible sessions only
+		a.counterVerdict()
+		v.Sentences[1] += a.hiddenCaveat()
+		return
+	}
 	a.pressureVerdict()
 	a.spillVerdict()
 	cause := v.Cause
 	a.override(cause)
 	long := a.besides(v.Cause == cause)
-	v.Sentences[1] += a.also + long
+	v.Sentences[1] += a.also + long + a.hiddenCaveat()
 	a.d.Verdict.NotCause = a.notCause()
 }
 
@@ -84,12 +95,12 @@ func (a *assessor) of(names ...string) string {
 // judge looks for the bottleneck: the largest part of the time in the server,
 // and what is behind it.
 func (a *assessor) judge() {
-	if a.blockedVerdict() || a.clientBound() {
+	if a.blockedVerdict() {
 		return
 	}
 	groups := [][]string{{PageReads}, {CommitFlush, OtherWAL}, {DataWrites}, {Replication}, {RowLocks}, {OtherLocks}, {CPU}, {Unexplained}}
 	best := slices.MaxFunc(groups, func(x, y []string) int { return int(sign(a.share(x...) - a.share(y...))) })
-	if a.checkpointStorm(best[0]) {
+	if a.checkpointStorm(best[0]) || a.scanVerdict(best[0]) || a.clientBound() {
 		return
 	}
 	// A cap bears on reads and flushes alike.
@@ -134,43 +145,6 @@ func (a *assessor) topWait(part string) string {
 	return "none"
 }
 
-// clientBound says whether the server waits for its clients rather than they for it.
-func (a *assessor) clientBound() bool {
-	idle := a.working.mean() - a.active.mean() // idle for less than ten seconds
-	server := a.active.mean() - a.seen[Client].mean()
-	client := idle + a.inTx.mean() + a.seen[Client].mean()
-	if client+server <= 0 || client/(client+server) < 0.7 {
-		return false
-	}
-	if a.d.Host != nil && a.onCPU() >= busyCores*a.cores() {
-		return false // clients on this machine are as short of processors as the server is
-	}
-	worst := 0.0
-	for _, n := range []string{PageReads, CommitFlush, OtherWAL, DataWrites, Replication, RowLocks} {
-		worst = max(worst, a.share(n)/max(1-a.share(Client), 0.01))
-	}
-	if a.d.ServerMs != nil && *a.d.ServerMs >= 20 && worst >= 0.5 {
-		return false // few ask, and those wait long
-	}
-	a.d.Verdict.Storage = No
-	text := fmt.Sprintf("The server waits for its clients: of %s recently used sessions, %s were active on average",
-		figure(a.working.mean()+a.inTx.mean()), figure(server))
-	if a.busy() && a.d.ServerMs != nil {
-		text += fmt.Sprintf(". Each transaction spends %s ms in the server and %s ms in the client", figure(*a.d.ServerMs), figure(1000*client/a.tps))
-	}
-	// Idle sessions may be a pool's spare ones, whose clients wait for an answer elsewhere.
-	if share, slow := a.onStorage(Client, RowLocks, OtherLocks); share >= 0.5 && slow != No {
-		a.d.Verdict.Storage = CantTell
-		text += fmt.Sprintf(". Storage takes %s, so a faster disk may still cut response times", a.of(PageReads, CommitFlush, OtherWAL, DataWrites))
-	}
-	advice := "Check the application: time between statements, connection count and round trips. Batch statements or move the client closer."
-	if a.inTx.mean() > idle {
-		advice = "The application pauses inside open transactions. Move that work before BEGIN or after COMMIT."
-	}
-	a.say(CauseClient, text+".", advice)
-	return true
-}
-
 // checkpointStorm says whether checkpoints chase each other: they were forced
 // by WAL, and each makes the next change of a page log the whole page.
 func (a *assessor) checkpointStorm(largest string) bool {
@@ -186,6 +160,9 @@ func (a *assessor) checkpointStorm(largest string) bool {
 		return false
 	}
 	images := deref(a.d.Rates.FullPageImagesPerTx)
+	if all, ok := a.e.delta("pg_stat_wal", nil, "wal_fpi"); ok && a.hiddenWork > 0 && a.tps > 0 {
+		images = all / span / a.tps
+	}
 	slow, _, _ := a.checkpointSlowdown()
 	if images < 0.3 && a.share(DataWrites) < 0.25 && slow < 0.3 {
 		return false
@@ -193,13 +170,22 @@ func (a *assessor) checkpointStorm(largest string) bool {
 	if largest == Replication || largest == RowLocks || largest == CPU && slow < 0.3 && images < 1 {
 		return false
 	}
-	text := fmt.Sprintf("Checkpoints are too frequent: %.0f were forced by WAL volume in %.0f s, and they ran %.0f %% of the time", forced, span, 100*part)
+	limit := a.megabytes("max_wal_size", 1024)
+	how := "forced by WAL volume"
+	advice := fmt.Sprintf("Raise max_wal_size (now %s) until checkpoint_timeout triggers the checkpoints. Keep checkpoint_completion_target at 0.9 and try wal_compression.", units.Bytes(limit))
+	// WAL forces one after about half of max_wal_size.
+	if wal := a.d.Rates.WALBytesPerS; wal != nil && a.e.setting("max_wal_size") != "" && *wal*span/forced < limit/10 {
+		how, advice = "requested", "Find what runs CHECKPOINT, base backups or CREATE DATABASE so often; log_checkpoints shows each request."
+	}
+	text := fmt.Sprintf("Checkpoints are too frequent: %.0f were %s in %.0f s", forced, how, span)
+	if !a.e.Partial {
+		text += fmt.Sprintf(", and they ran %.0f %% of the time", 100*part)
+	}
 	if images > 0 {
 		text += fmt.Sprintf(". They cause %s full-page images per transaction", figure(images))
 	}
 	a.d.Verdict.Storage = Yes
-	a.say(CauseCheckpoints, text+".", fmt.Sprintf("Raise max_wal_size (now %s) until checkpoint_timeout triggers the checkpoints. Keep checkpoint_completion_target at 0.9 and try wal_compression.",
-		units.Bytes(a.megabytes("max_wal_size", 1024))))
+	a.say(CauseCheckpoints, text+".", advice)
 	return true
 }
 
@@ -339,7 +325,7 @@ func (a *assessor) processors() {
 		return
 	}
 	a.say(CauseCPUWork, fmt.Sprintf("Query execution on the CPU takes %s, with no sign of CPU saturation.", a.of(CPU)),
-		"Check the query plans.")
+		"Find the queries with the highest total_exec_time in pg_stat_statements, and check their plans.")
 }
 
 // onCPU are the sessions that want a processor, those in long statements included.
@@ -409,7 +395,7 @@ func (a *assessor) blame(cause string) string {
 	}
 	switch a.d.Verdict.Storage {
 	case Yes:
-		if slices.Contains([]string{CauseRowLocks, CauseReplication, CauseOtherLocks}, cause) {
+		if slices.Contains([]string{CauseRowLocks, CauseReplication, CauseOtherLocks, CauseScans}, cause) {
 			return "Storage contributes: a faster disk would shorten these waits."
 		}
 		return "Storage is the bottleneck." + ruledOut
@@ -444,28 +430,35 @@ func (a *assessor) override(cause string) {
 	if len(a.hazard) == 0 {
 		return
 	}
+	h, v := a.worstHazard(), &a.d.Verdict
+	switch cause {
+	case CauseNone, CauseIdle, CauseClient, CauseCPUWork, CauseCPU, CauseOtherLocks:
+		if cause == CauseCPU && !h.severe || v.Storage != No {
+			break
+		}
+		was, effect := v.Sentences[0], ", and this does not slow transactions yet: "
+		if h.cause != CauseSlot && (cause == CauseCPUWork || cause == CauseCPU) {
+			effect = ". This can add to the work of queries: "
+		}
+		v.Cause, v.Advice, v.Storage = h.cause, h.advice, No
+		v.Sentences = []string{h.text + ".", "Storage is not the bottleneck" + effect + lowerFirst(strings.TrimSuffix(was, ".")) + "."}
+		return
+	}
+	a.also += " Also: " + lowerFirst(h.text) + "."
+}
+
+func (a *assessor) worstHazard() hazard {
 	h := a.hazard[0]
 	for _, x := range a.hazard[1:] {
 		if x.severe && !h.severe || x.severe == h.severe && x.level == Danger && h.level != Danger {
 			h = x
 		}
 	}
-	v := &a.d.Verdict
-	switch cause {
-	case CauseNone, CauseIdle, CauseClient, CauseCPUWork, CauseCPU, CauseOtherLocks:
-		if cause == CauseCPU && !h.severe || v.Storage != No {
-			break
-		}
-		was := v.Sentences[0]
-		v.Cause, v.Advice, v.Storage = h.cause, h.advice, No
-		v.Sentences = []string{h.text + ".", "Storage is not the bottleneck, and this does not slow transactions yet: " + lowerFirst(strings.TrimSuffix(was, ".")) + "."}
-		return
-	}
-	a.also += " Also: " + lowerFirst(h.text) + "."
+	return h
 }
 
 func lowerFirst(s string) string {
-	if s == "" {
+	if s == "" || strings.HasPrefix(s, "WAL") {
 		return s
 	}
 	return strings.ToLower(s[:1]) + s[1:]

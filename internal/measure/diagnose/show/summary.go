@@ -70,7 +70,7 @@ func caveats(d diagnose.Diagnosis) []string {
 }
 
 func largestParts(d diagnose.Diagnosis) string {
-	out := "Share of session time (too few transactions counted for a mean):\n"
+	out := "Share of session time (no mean per transaction is known):\n"
 	if d.Ms != nil {
 		out = fmt.Sprintf("Mean transaction: %s ms at %s tps\n", opt(d.Ms), opt(d.Rates.TPS))
 	}

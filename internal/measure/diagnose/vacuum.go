@@ -1,0 +1,45 @@
+package diagnose
+
+import (
+	"fmt"
+	"slices"
+)
+
+// overdueTable describes a table with over three times the dead rows that should start autovacuum.
+func (a *assessor) overdueTable(tables []Row) (name, text string) {
+	factor, base := a.number("autovacuum_vacuum_scale_factor", 0.2), a.number("autovacuum_vacuum_threshold", 50)
+	for _, r := range tables {
+		if dead, live := mustNum(r, "dead"), mustNum(r, "live"); dead > 3*(base+factor*live) && dead > 10000 {
+			return r.Text("table"), fmt.Sprintf("%s has %s dead and %s live rows, over three times the autovacuum threshold", r.Text("table"), count(dead), count(live))
+		}
+	}
+	return "", ""
+}
+
+// vacuumHazards finds dead rows that nothing holds back and nothing removes, and a vacuum that runs unthrottled.
+func (a *assessor) vacuumHazards() {
+	if busy := float64(a.vacuumBusy) / float64(max(len(a.e.Samples), 1)); busy >= 0.5 {
+		a.hazard = append(a.hazard, hazard{cause: CauseVacuumRunning, level: Warning, name: "vacuum running",
+			text:   fmt.Sprintf("Vacuum competes for the disk and the CPUs (%s processes at work on average)", figure(busy)),
+			advice: "See pg_stat_progress_vacuum. Let it finish, or throttle it with vacuum_cost_delay or autovacuum_vacuum_cost_delay."})
+		return
+	}
+	if a.e.End == nil || a.vacuums > len(a.e.Samples)/2 || slices.ContainsFunc(a.hazard, func(h hazard) bool { return h.cause == CauseVacuum }) {
+		return
+	}
+	if name, text := a.overdueTable(a.e.End.Views["tables"]); name != "" {
+		advice := "Run VACUUM on " + name + ". Check its autovacuum_enabled option, and consider a lower autovacuum_vacuum_cost_delay."
+		if a.e.setting("autovacuum") == "off" {
+			advice = "Turn autovacuum on, and run VACUUM on " + name + "."
+		}
+		a.hazard = append(a.hazard, hazard{cause: CauseVacuumBehind, level: Warning, name: "vacuum behind", text: "The table " + text, advice: advice, severe: true})
+	}
+}
+
+// heldThroughout reports whether a session that is hidden from this role kept one snapshot or transaction id during the window.
+func (a *assessor) heldThroughout(end Row) bool {
+	age := func(r Row) float64 { return max(mustNum(r, "xmin_age"), mustNum(r, "xid_age")) }
+	return end.Text("backend") == "" && end.Text("user") != "" && end.Text("database") != "" && slices.ContainsFunc(a.e.Begin.Views["holders"], func(begin Row) bool {
+		return mustNum(begin, "pid") == mustNum(end, "pid") && mustNum(begin, "oldest") == mustNum(end, "oldest") && age(end) > age(begin)
+	})
+}
