@@ -17,11 +17,11 @@ import (
 func newMeasureCmd(env Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "measure",
-		Short: "Measure disk, network and SQLite latency",
+		Short: "Measure disk, network, SQLite and Postgres latency",
 		Args:  cobra.NoArgs,
 		RunE:  func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newMeasureDiskCmd(env), newMeasureNetworkCmd(env), newMeasureSQLiteCmd(env))
+	cmd.AddCommand(newMeasureDiskCmd(env), newMeasureNetworkCmd(env), newMeasureSQLiteCmd(env), newMeasurePostgresCmd(env))
 	return cmd
 }
 

@@ -586,7 +586,7 @@ func TestPartOf(t *testing.T) {
 		{"IPC", "SyncRep", Replication}, {"Lock", "transactionid", RowLocks}, {"Lock", "tuple", RowLocks}, {"Lock", "advisory", RowLocks}, {"Lock", "extend", OtherLocks},
 		{"LWLock", "BufferContent", OtherLocks}, {"LWLock", "LockManager", OtherLocks}, {"BufferPin", "BufferPin", OtherLocks}, {"IPC", "ProcArrayGroupUpdate", OtherLocks},
 		{"IO", "DataFileExtend", DataWrites}, {"IPC", "CheckpointDone", DataWrites}, {"IO", "BufFileRead", DataWrites}, {"IO", "BuffileRead", DataWrites},
-		{"Client", "ClientRead", Client}, {"", "", CPU}, {"Timeout", "PgSleep", Unexplained}, {"Extension", "Extension", Unexplained}, {"IPC", "ExecuteGather", Unexplained},
+		{"Client", "ClientRead", Client}, {"", "", CPU}, {"Timeout", "PgSleep", Unexplained}, {"Extension", "Extension", Unexplained}, {"IPC", "ExecuteGather", CPU}, {"IPC", "BtreePage", Unexplained},
 	} {
 		if got := partOf(c.typ, c.event); got != c.part {
 			t.Errorf("%s:%s is %s, want %s", c.typ, c.event, got, c.part)
