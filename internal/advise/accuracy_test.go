@@ -10,11 +10,17 @@ import (
 )
 
 // BenchmarkAccuracy logs predicted against measured commit latency on two disks
-// that the model was not fitted to: with the published constants, and with those
-// refitted on a third disk. It runs the lab, so it needs root.
+// that the model was not fitted to: with the published constants, with those of
+// `measure postgres`, and refitted on a third disk. It runs the lab, so it needs root.
 func BenchmarkAccuracy(b *testing.B) {
 	dir := b.TempDir()
-	if out, err := exec.CommandContext(b.Context(), testbin.Build(b), "lab", "run", "testdata/accuracy.yaml", "--out", dir).CombinedOutput(); err != nil {
+	binary := testbin.Build(b)
+	cpu, err := exec.CommandContext(b.Context(), binary, "measure", "postgres", "--json").Output()
+	if err != nil {
+		b.Fatal(err)
+	}
+	b.Logf("%s", cpu)
+	if out, err := exec.CommandContext(b.Context(), binary, "lab", "run", "testdata/accuracy.yaml", "--out", dir).CombinedOutput(); err != nil {
 		b.Fatalf("%v\n%s", err, out)
 	}
 	run, err := result.Read(dir)
@@ -35,13 +41,17 @@ func BenchmarkAccuracy(b *testing.B) {
 		truth := only(name)
 		flush, _ := truth.flush(disk)
 		for lab, path := range map[string]commitPath{"pg-single": {flushes: 1}, "pg-any1": quorumPath} {
-			measured := truth.figures[key{commitTime, lab, disk}].Ms
+			measured := truth.figures[key{commitTime, lab, disk, 0}].Ms
 			percent := func(in *Inputs) float64 {
 				in.set(key{what: diskFlush, disk: disk}, flush)
 				return 100 * (newModel(Postgres, in).commit(setup{disk: disk, path: path}, in).Ms/measured - 1)
 			}
-			b.Logf("%s on %s (flush %.2f ms): %.2f ms; error %+.0f %% as published, %+.0f %% refitted",
-				lab, name, flush.Ms, measured, percent(only("none")), percent(only("local-nvme")))
+			calibrated := only("none")
+			if err := calibrated.AddJSON("cpu", cpu, ""); err != nil {
+				b.Fatal(err)
+			}
+			b.Logf("%s on %s (flush %.2f ms): %.2f ms; error %+.0f %% as published, %+.0f %% calibrated, %+.0f %% refitted",
+				lab, name, flush.Ms, measured, percent(only("none")), percent(calibrated), percent(only("local-nvme")))
 		}
 	}
 }

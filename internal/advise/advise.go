@@ -51,18 +51,34 @@ func Advise(n Needs, in *Inputs, prices *config.Prices) *Advice {
 		}
 		o.setFailureFigures(n, in)
 		o.judge(n, in)
-		if o.Meets = len(o.Reasons) == 0; o.Meets && a.Recommended == "" {
-			a.Recommended = o.Name
-		} else if o.Meets {
-			o.Reasons = []string{"meets the needs, but " + s.drawback}
-		}
+		o.Meets = len(o.Reasons) == 0
+		o.addCaveats(n, prices)
 		a.Setups = append(a.Setups, o)
+	}
+	if chosen := choose(a.Setups); chosen != nil {
+		a.Recommended = chosen.Name
+		for i := range a.Setups {
+			if o := &a.Setups[i]; o.Meets && o != chosen {
+				o.Reasons = []string{o.compare(chosen)}
+			}
+		}
 	}
 	nearest := slices.MinFunc(a.Setups, func(x, y Option) int { return cmp.Compare(x.distance, y.distance) })
 	if a.Recommended == "" && !math.IsInf(nearest.distance, 1) {
 		a.Nearest = nearest.Name
 	}
 	return a
+}
+
+// addCaveats notes what the table's figures leave open.
+func (o *Option) addCaveats(n Needs, prices *config.Prices) {
+	if usd := o.Cost.requestsAt(awsPut, awsGet); prices.PutPer1000 == 0 && usd >= 1 {
+		o.Notes = append(o.Notes, fmt.Sprintf("The price list charges nothing for requests. At Amazon S3, its %s million PUTs and LISTs a month would add about %.0f USD, if clients write all the time.",
+			number(o.Cost.Puts/1e6), usd))
+	}
+	if most := n.MaxCommitMs; most != nil && o.Commit.Ms <= *most && *most < o.Commit.HighMs {
+		o.Notes = append(o.Notes, fmt.Sprintf("Its commit latency of %s may exceed your limit. Measure before you rely on it.", o.Commit))
+	}
 }
 
 // Option returns the setup of that name, or nil.
@@ -117,7 +133,13 @@ func (o *Option) judge(n Needs, in *Inputs) {
 		if f.Unbounded {
 			weight += unsafe
 		}
-		o.reject(weight+math.Log1p(f.Ms)-math.Log1p(*most), fmt.Sprintf("%s: %s, allowed %s", what, f, duration(*most)))
+		text := f.String()
+		if f.HighMs > 0 && f.LowMs <= *most {
+			text += " (most likely " + duration(f.Ms) + ")"
+		} else if text == duration(*most) {
+			text = "just over " + text
+		}
+		o.reject(weight+math.Log1p(f.Ms)-math.Log1p(*most), fmt.Sprintf("%s: %s, allowed %s", what, text, duration(*most)))
 	}
 	limit(o.HostLoss, n.MaxLossMs, unsafe, "loss when a host fails")
 	limit(o.SiteLoss, n.MaxSiteLossMs, unsafe, "loss when the site fails")
@@ -147,7 +169,7 @@ func ruledOut(s setup, n Needs, in *Inputs) string {
 	case s.platform == onKubernetes && !n.Kubernetes:
 		return "needs Kubernetes (--kubernetes)"
 	case s.platform == onHosts && n.Kubernetes:
-		return "runs on plain hosts, not on Kubernetes"
+		return "described here for plain hosts only"
 	case in.broken[s.lab] != "":
 		return "it broke its durability promise in " + in.broken[s.lab]
 	}

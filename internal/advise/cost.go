@@ -3,6 +3,7 @@ package advise
 import (
 	"cmp"
 	_ "embed"
+	"fmt"
 	"math"
 	"slices"
 
@@ -20,7 +21,14 @@ const (
 	fillLimit     = 0.8 // the rest is for WAL, temporary files and bloat
 	minVolumeGB   = 10
 	backupCopies  = 3 // the bucket's size in databases
+	secondsAMonth = 30 * 24 * 3600
+
+	// Amazon S3 Standard in us-east-1, in USD for 1,000 requests.
+	awsPut, awsGet = 0.005, 0.0004
 )
+
+// perSecond counts a setup's requests to the bucket while clients write. A LIST costs as much as a PUT.
+type perSecond struct{ puts, gets float64 }
 
 // Cost is predicted from the price list and the data's size and growth.
 type Cost struct {
@@ -28,10 +36,20 @@ type Cost struct {
 	Servers    int     `json:"servers"`
 	ServerType string  `json:"server_type"`
 	Monthly    float64 `json:"monthly"`
+	// Puts and Gets are the bucket's requests in a month of constant writing. Requests is their part of Monthly.
+	Puts     float64 `json:"puts_per_month"`
+	Gets     float64 `json:"gets_per_month"`
+	Requests float64 `json:"requests_monthly"`
 	// MonthsUntilFull is absent for a volume, which can grow, and without growth.
 	MonthsUntilFull *float64 `json:"months_until_full,omitempty"`
 
 	capacityGB float64
+}
+
+func (c Cost) text() string { return fmt.Sprintf("%.0f", c.Monthly) }
+
+func (c Cost) requestsAt(put, get float64) float64 {
+	return math.Round((c.Puts*put+c.Gets*get)/10) / 100
 }
 
 func (n Needs) plannedGB() float64 { return n.SizeGB + horizonMonths*n.GrowthGB }
@@ -44,7 +62,9 @@ func costOf(s setup, n Needs, p *config.Prices) Cost {
 	servers := slices.SortedStableFunc(slices.Values(p.Servers), func(a, b config.ServerPrice) int { return cmp.Compare(a.Monthly, b.Monthly) })
 	cheapest := servers[0]
 	c := Cost{Source: Predicted, Servers: s.servers, ServerType: cheapest.Name}
-	c.Monthly = float64(s.servers)*cheapest.Monthly + max(p.BucketMin, backupCopies*n.plannedGB()*p.BucketPerGB)
+	c.Puts, c.Gets = math.Round(s.requests.puts*secondsAMonth), math.Round(s.requests.gets*secondsAMonth)
+	c.Requests = c.requestsAt(p.PutPer1000, p.GetPer1000)
+	c.Monthly = c.Requests + float64(s.servers)*cheapest.Monthly + max(p.BucketMin, backupCopies*n.plannedGB()*p.BucketPerGB)
 	if s.disk == Volume {
 		c.Monthly += float64(s.copies) * n.volumeGB() * p.VolumePerGB
 		c.capacityGB = cmp.Or(p.VolumeMaxGB, math.Inf(1)) * fillLimit

@@ -19,6 +19,8 @@ const (
 // Figure is a latency, a downtime, or a loss as the time span of the lost commits.
 type Figure struct {
 	Ms        float64 `json:"ms"`
+	LowMs     float64 `json:"low_ms,omitempty"` // with HighMs, the range of a prediction that is not calibrated
+	HighMs    float64 `json:"high_ms,omitempty"`
 	Unbounded bool    `json:"unbounded,omitempty"` // Ms is then only a lower bound
 	Source    Source  `json:"source"`
 	Simulated bool    `json:"simulated,omitempty"`
@@ -33,7 +35,17 @@ func (f Figure) String() string {
 	if f.Unbounded {
 		return "no limit"
 	}
+	if f.HighMs > 0 && f.HighMs < second {
+		return fmt.Sprintf("%s–%s ms", twoDigits(f.LowMs, math.Floor), twoDigits(f.HighMs, math.Ceil))
+	}
 	return duration(f.Ms)
+}
+
+func twoDigits(ms float64, round func(float64) float64) string {
+	if ms < 9.9 {
+		return fmt.Sprintf("%.1f", round(10*ms)/10)
+	}
+	return fmt.Sprintf("%.0f", round(ms))
 }
 
 // duration keeps about three significant digits.

@@ -35,6 +35,7 @@ var (
 // fileData is what the templates see.
 type fileData struct {
 	Target
+	tuning
 	Option                   *Option
 	Bucket, Prefix, Database string
 	Kubernetes, Replicated   bool
@@ -65,6 +66,8 @@ func (a *Advice) Files(o *Option, t Target) (map[string][]byte, error) {
 		return nil, errors.New("invalid archive; use s3://bucket/prefix with letters, digits and . _ - /")
 	case !validEndpoint.MatchString(t.Endpoint):
 		return nil, errors.New("invalid archive endpoint; use https://HOST or https://HOST:PORT")
+	case strings.HasPrefix(t.Endpoint, "http://") && slices.Contains(o.setup.software, "pgbackrest"):
+		return nil, errors.New("pgBackRest reaches S3 over TLS only; use an https:// archive endpoint")
 	}
 	d := describe(o, a.Needs)
 	d.Target, d.Bucket, d.Prefix, d.Database = t, archive[1], archive[2], fmt.Sprintf("/var/lib/%s/%[1]s.db", t.Name)
@@ -88,8 +91,8 @@ func describe(o *Option, n Needs) fileData {
 	s := o.setup
 	uses := func(software string) bool { return slices.Contains(s.software, software) }
 	d := fileData{
-		Option: o, Kubernetes: n.Kubernetes, Replicated: s.path.standby, SizeGi: int(n.volumeGB()),
-		Class: "local-path", Place: "local", LabSetup: s.lab, LabDisk: "local-nvme", LabInterval: uses("litestream") && s.platform == onHosts,
+		tuning: s.tuning, Option: o, Kubernetes: n.Kubernetes, Replicated: s.path.standby, SizeGi: int(n.volumeGB()),
+		Class: "local-path", Place: "local", LabSetup: s.lab, LabDisk: "local-nvme", LabInterval: uses("litestream") && s.disk == Local && !uses("drbd"),
 		files: append([]string{"README.md", "study.yaml"}, configFiles(s, n)...),
 	}
 	if s.disk == Volume {
@@ -98,7 +101,7 @@ func describe(o *Option, n Needs) fileData {
 	if uses("drbd") {
 		d.Class, d.LabDisk, d.files = "piraeus-replicated", drbdDisk, append(d.files, "storageclass.yaml")
 	}
-	if n.Kubernetes && !s.changesApp {
+	if n.Kubernetes && !s.changesApp && !uses("patroni") && s.name != "litestream" { // the lab has these on plain hosts only
 		d.Place = "kubernetes"
 	}
 	return d
@@ -109,12 +112,16 @@ func configFiles(s setup, n Needs) []string {
 	switch {
 	case uses("cnpg"):
 		return []string{"cluster.yaml"}
-	case s.name == "patroni":
+	case uses("patroni") && n.Kubernetes:
+		return []string{"patroni-dcs.yaml"}
+	case uses("patroni"):
 		return []string{"patroni-dcs.yaml", "pgbackrest.conf"}
 	case uses("pgbackrest"):
 		return []string{"archive.conf", "pgbackrest.conf"}
 	case uses("litestream") && uses("holdfast"):
 		return []string{"primary.env", "standby.env"}[:s.servers]
+	case s.name == "litestream" && n.Kubernetes:
+		return []string{"litestream.yml", "deployment.yaml"}
 	case uses("litestream") && n.Kubernetes:
 		return []string{"litestream.yml", "claim.yaml"}
 	case uses("litestream"):

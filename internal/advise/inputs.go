@@ -19,6 +19,8 @@ const (
 	networkTrip
 	runFlush // from a lab run
 	runTrip
+	singleCPU // from `measure postgres`
+	quorumCPU
 	commitTime
 	hostLoss
 	siteLoss
@@ -26,16 +28,18 @@ const (
 )
 
 type key struct {
-	what quantity
-	lab  string
-	disk Disk
+	what       quantity
+	lab        string
+	disk       Disk
+	intervalMs int // of the archive, for a loss that depends on it
 }
 
 // Inputs are the user's measurements. The zero value has none.
 type Inputs struct {
-	figures map[key]Figure
-	broken  map[string]string // by lab setup: the run in which it broke its promise
-	used    []string          // how each input was read
+	figures     map[key]Figure
+	broken      map[string]string // by lab setup: the run in which it broke its promise
+	unsteadyCPU bool
+	used        []string // how each input was read
 }
 
 func (in *Inputs) set(k key, f Figure) {
@@ -61,23 +65,23 @@ func (in *Inputs) first(keys ...key) (Figure, bool) {
 
 // of returns a lab measurement of the setup.
 func (in *Inputs) of(s setup, what quantity) (Figure, bool) {
-	if f, ok := in.first(key{what, s.lab, Local}); ok && s.disk == Volume && s.path.standby && what != commitTime {
-		if own, ok := in.first(key{what, s.lab, Volume}); ok {
+	if f, ok := in.first(key{what, s.lab, Local, s.IntervalMs}, key{what, s.lab, Local, 0}); ok && s.disk == Volume && s.path.standby && what != commitTime {
+		if own, ok := in.first(key{what, s.lab, Volume, s.IntervalMs}, key{what, s.lab, Volume, 0}); ok {
 			return own, true
 		}
 		f.Source, f.Basis = Predicted, "as on local disks in "+f.Basis // the failover is the same
 		return f, true
 	}
 	if s.lab == "pg-volume" && what == commitTime { // it commits as any single instance does
-		return in.first(key{what, s.lab, Volume}, key{what, "pg-single", Volume})
+		return in.first(key{what, s.lab, Volume, 0}, key{what, "pg-single", Volume, 0})
 	}
 	if !slices.Contains(s.software, "drbd") {
-		return in.first(key{what, s.lab, s.disk})
+		return in.first(key{what, s.lab, s.disk, s.IntervalMs}, key{what, s.lab, s.disk, 0})
 	}
 	if what == commitTime { // also from the lab's own DRBD, which has no Kubernetes to wait for
-		return in.first(key{what, s.lab, replicated}, key{what, s.name, replicated})
+		return in.first(key{what, s.lab, replicated, 0}, key{what, s.name, replicated, 0})
 	}
-	return in.first(key{what, s.lab, replicated})
+	return in.first(key{what, s.lab, replicated, 0})
 }
 
 func (in *Inputs) flush(disk Disk) (Figure, bool) {
@@ -95,9 +99,10 @@ func (in *Inputs) AddJSON(name string, data []byte, disk Disk) error {
 		measure.Report
 		Disks     []measure.Report
 		Full, TCP *measure.RoundTripResult
+		CPU       *measure.PostgresCPU
 		Cells     json.RawMessage
 	}
-	const hint = "give the output of `holdfast measure disk|network|sqlite --json`, or a run folder"
+	const hint = "give the output of `holdfast measure disk|network|sqlite|postgres --json`, or a run folder"
 	if err := json.Unmarshal(data, &doc); err != nil {
 		return fmt.Errorf("%w; %s", err, hint)
 	}
@@ -112,6 +117,9 @@ func (in *Inputs) AddJSON(name string, data []byte, disk Disk) error {
 		return fmt.Errorf("%s= applies to the measurement of one disk; remove it", disk)
 	case len(doc.Disks) > 0:
 		return in.addDisks(name, doc.Disks)
+	case doc.CPU != nil && plausible(doc.CPU.SingleMs) && plausible(doc.CPU.QuorumMs):
+		in.addCPU(name, *doc.CPU)
+		return nil
 	case doc.TCP != nil && plausible(doc.TCP.P50Ms):
 		in.set(key{what: networkTrip}, Figure{Ms: doc.TCP.P50Ms, Basis: name})
 		in.used = append(in.used, fmt.Sprintf("%s: a round trip of %s between the database servers", name, duration(doc.TCP.P50Ms)))
@@ -124,6 +132,16 @@ func (in *Inputs) AddJSON(name string, data []byte, disk Disk) error {
 		return in.addRun(name, run)
 	}
 	return errors.New("it has no flush, commit or TCP round trip; " + hint)
+}
+
+func (in *Inputs) addCPU(name string, cpu measure.PostgresCPU) {
+	in.set(key{what: singleCPU}, Figure{Ms: cpu.SingleMs, Basis: name})
+	in.set(key{what: quorumCPU}, Figure{Ms: cpu.QuorumMs, Basis: name})
+	text := fmt.Sprintf("%s: %s of CPU time a commit, and %s with a quorum", name, duration(cpu.SingleMs), duration(cpu.QuorumMs))
+	if cpu.Unsteady() {
+		in.unsteadyCPU, text = true, text+"; the machine was busy"
+	}
+	in.used = append(in.used, text)
 }
 
 func plausible(ms float64) bool { return ms > 0 && ms < hour }
@@ -176,7 +194,7 @@ func (in *Inputs) addDisk(name string, r measure.Report, disk Disk) error {
 
 func (in *Inputs) addSQLite(name string, r measure.Report, commitMs float64, disk Disk) error {
 	disk = cmp.Or(disk, inferDisk(r, commitMs))
-	in.set(key{commitTime, "sqlite-full", disk}, Figure{Ms: commitMs, Basis: name, Simulated: isSimulated(r)})
+	in.set(key{commitTime, "sqlite-full", disk, 0}, Figure{Ms: commitMs, Basis: name, Simulated: isSimulated(r)})
 	return in.addFlush(name, r, max(commitMs-sqliteCPUMs, commitMs/2), disk)
 }
 

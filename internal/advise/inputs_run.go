@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/lab/result"
@@ -64,7 +65,8 @@ func figuresOf(g *result.Group) map[key]Figure {
 	loss := func(what quantity) {
 		if lost, ok := g.Spread("lost"); ok {
 			span, _ := g.Spread("lost_ms")
-			figures[key{what, g.Setup, disk}] = Figure{Ms: max(span.Max, min(lost.Max, 1))} // a single lost write has no span
+			interval, _ := strconv.Atoi(result.ParamText(g.Params["interval_ms"]))
+			figures[key{what, g.Setup, disk, interval}] = Figure{Ms: max(span.Max, min(lost.Max, 1))} // a single lost write has no span
 		}
 	}
 	switch g.Experiment {
@@ -76,16 +78,16 @@ func figuresOf(g *result.Group) map[key]Figure {
 		median(key{what: runTrip}, "tcp_p50_ms")
 	case "commit":
 		if is("clients", "1", "") && !is("workload", "tpcb-like") && is("via", "", "socket") && is("rate", "", "0") && is("flush_times", "", "1") {
-			median(key{commitTime, g.Setup, disk}, "latency_mean_ms")
+			median(key{commitTime, g.Setup, disk, 0}, "latency_mean_ms")
 		}
 	case "power-off":
-		if !is("lag_ms", "", "0") || !is("interval_ms", "", "250") || !is("target", "", "primary") {
+		if !is("lag_ms", "", "0") || !is("target", "", "primary") {
 			break
 		}
 		loss(hostLoss)
 		for _, c := range g.Usable() {
 			if ms, open, ok := c.Downtime(); ok {
-				k := key{outage, g.Setup, disk}
+				k := key{outage, g.Setup, disk, 0}
 				figures[k] = Figure{Ms: max(ms, figures[k].Ms), Unbounded: open || figures[k].Unbounded}
 			}
 		}

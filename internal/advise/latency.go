@@ -15,7 +15,14 @@ type commitPath struct {
 // Postgres sends WAL only after flushing it, so the two flushes add up.
 var quorumPath = commitPath{flushes: 2, trips: 1, standby: true}
 
-const sqliteCPUMs = 0.05
+const (
+	sqliteCPUMs = 0.05
+
+	// The CPU time of another machine, relative to the published servers', spans about this range.
+	fasterCPU, slowerCPU = 0.25, 1.5
+	// negligibleCPU is the share of a latency below which that range is not worth printing.
+	negligibleCPU = 0.15
+)
 
 // model predicts the mean latency of a small transaction from one client.
 type model struct {
@@ -23,14 +30,21 @@ type model struct {
 	tripMs    float64
 	cpuMs     float64 // the transaction without its waits
 	standbyMs float64 // waking the WAL sender, the receiver and the backend
-	fitted    bool    // to a run of the user's
+	// The user's measurements have replaced cpuMs and standbyMs.
+	fitted, standbyFitted bool
+	unsteady              bool    // they were disturbed
+	extraScale            float64 // these CPUs' time relative to the published servers'
 }
 
 // newModel starts from the published servers and replaces what was measured.
 func newModel(engine Engine, in *Inputs) model {
-	m := model{flushMs: map[Disk]float64{Local: 0.34, Volume: 2.7}, tripMs: 0.21, cpuMs: 0.75, standbyMs: 0.59}
+	m := model{flushMs: map[Disk]float64{Local: 0.34, Volume: 2.7}, tripMs: 0.21, cpuMs: 0.75, standbyMs: 0.59, extraScale: 1}
 	if engine == SQLite {
 		m.cpuMs = sqliteCPUMs
+	}
+	if single, ok := in.figures[key{what: singleCPU}]; ok && engine == Postgres {
+		m.extraScale, m.unsteady = single.Ms/m.cpuMs, in.unsteadyCPU
+		m.cpuMs, m.standbyMs, m.fitted, m.standbyFitted = single.Ms, max(in.figures[key{what: quorumCPU}].Ms-single.Ms, 0), true, true
 	}
 	m.fit(engine, in)
 	for _, disk := range []Disk{Local, Volume} {
@@ -57,11 +71,11 @@ func (m *model) fit(engine Engine, in *Inputs) {
 		if !ok {
 			continue
 		}
-		if commit, ok := in.figures[key{commitTime, single, disk}]; ok {
+		if commit, ok := in.figures[key{commitTime, single, disk, 0}]; ok {
 			m.cpuMs, m.fitted = max(commit.Ms-flush.Ms, 0), true
 		}
-		if commit, ok := in.figures[key{commitTime, "pg-any1", disk}]; ok && engine == Postgres {
-			m.standbyMs, m.fitted = max(commit.Ms-2*flush.Ms-trip, 0)-m.cpuMs, true
+		if commit, ok := in.figures[key{commitTime, "pg-any1", disk, 0}]; ok && engine == Postgres {
+			m.standbyMs, m.standbyFitted = max(commit.Ms-2*flush.Ms-trip, 0)-m.cpuMs, true
 		}
 	}
 }
@@ -73,16 +87,19 @@ func (m model) commit(s setup, in *Inputs) Figure {
 	}
 	flush, hasFlush := in.flush(s.disk)
 	_, hasTrip := in.roundTrip()
-	if informed := hasFlush || m.fitted || hasTrip && s.path.trips > 0; !informed && s.commit.Source != "" {
+	if informed := hasFlush || m.fitted || m.standbyFitted || hasTrip && s.path.trips > 0; !informed && s.commit.Source != "" {
 		return s.commit
 	}
-	cpu := m.cpuMs + s.path.extraMs
+	cpu := m.cpuMs + s.path.extraMs*m.extraScale
 	if s.path.standby {
 		cpu += m.standbyMs
 	}
 	f := predicted(cpu+s.path.flushes*m.flushMs[s.disk]+s.path.trips*m.tripMs,
 		fmt.Sprintf("%.2f ms CPU + %g × %.2f ms flush + %g × %.2f ms round trip", cpu, s.path.flushes, m.flushMs[s.disk], s.path.trips, m.tripMs))
 	f.Simulated = flush.Simulated
+	if calibrated := m.fitted && !s.path.standby || m.standbyFitted && s.path.standby; (!calibrated || m.unsteady) && cpu > negligibleCPU*f.Ms {
+		f.LowMs, f.HighMs = f.Ms-cpu*(1-fasterCPU), f.Ms+cpu*(slowerCPU-1)
+	}
 	return f
 }
 

@@ -13,3 +13,5 @@ volume_per_gb: 0.0572
 volume_max_gb: 10240
 bucket_per_gb: 0.00635
 bucket_minimum: 6.49
+put_per_1000: 0 # PUT and LIST requests; Amazon S3 Standard charges 0.005 USD
+get_per_1000: 0 # Amazon S3 Standard charges 0.0004 USD

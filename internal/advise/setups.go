@@ -41,8 +41,11 @@ type setup struct {
 	switchover bool // a host can be rebooted with a pause of seconds
 	changesApp bool
 	never      string // why it is not recommended for any needs
-	drawback   string // why it ranks behind the setups before it
+	burdens    []burden
+	requests   perSecond
 	notes      []string
+
+	tuning
 
 	lab          string // the lab setup that measures it
 	labFailsOver bool   // its power-off in the lab recovers as this setup does from the loss of a host
@@ -81,7 +84,7 @@ func benchmarked(ms float64) Figure {
 }
 
 func restoreTime(n Needs) Figure {
-	return predicted(5*minute+21*second*n.SizeGB, "5 min for a new server, and 21 s per GB to restore")
+	return predicted(5*minute+transferMsPerGB*n.SizeGB, "5 min for a new server, and 21 s per GB to restore")
 }
 
 // onVolume completes a single instance whose volume moves to another server.
@@ -91,6 +94,10 @@ func onVolume(s setup, n Needs) setup {
 	s.downtime = predicted(5*minute, "an estimate for a new server, detach and attach")
 	if n.Kubernetes {
 		s.servers, s.downtime = 2, predicted(12*minute, "Kubernetes' defaults: 1 min to notice, 5 min to evict, 6 min to detach")
+	}
+	if n.Kubernetes && n.downtimeUnder(s.downtime.Ms) {
+		s.TolerationS = shortTolerationS
+		s.downtime = predicted(7*minute+shortTolerationS*second, "1 min to notice, a toleration of 15 s, 6 min to detach")
 	}
 	s.notes = append(s.notes, "Every restart is downtime.")
 	return s

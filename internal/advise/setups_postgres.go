@@ -8,60 +8,59 @@ const (
 )
 
 func postgresSetups(n Needs) []setup {
-	archived := predicted(minute, "archive_timeout of 60 s")
 	single, singleLab := []string{"pgbackrest"}, "pg-single"
 	if n.Kubernetes {
 		single, singleLab = []string{"cnpg"}, "cnpg-single"
 	}
 	volume := onVolume(setup{
 		name: "pg-volume", title: "one Postgres instance on a network volume", software: single,
-		path: commitPath{flushes: 1}, commit: cited("P", 3.66), siteLoss: archived, lab: "pg-volume", labFailsOver: true,
-	}, n)
+		path: commitPath{flushes: 1}, commit: cited("P", 3.66), lab: "pg-volume", labFailsOver: true,
+	}, n).archivedBySegment(n, false)
 	if n.Kubernetes {
 		volume.lab = singleLab
 	}
 	local := setup{
 		name: "pg-local", title: "one Postgres instance on a local disk, restored from backup after a failure", software: single,
 		disk: Local, servers: 1, copies: 1, path: commitPath{flushes: 1}, manual: true,
-		commit: cited("P", 1.10), hostLoss: archived, siteLoss: archived, downtime: restoreTime(n),
-		drawback: "a host failure loses commits", lab: singleLab,
-	}
-	if n.Kubernetes {
-		local.never = "its pod cannot leave a dead node"
-	}
+		commit: cited("P", 1.10), downtime: restoreTime(n), lab: singleLab,
+	}.archivedBySegment(n, true)
 	drbd := setup{
 		name: "pg-drbd", title: "one CloudNativePG instance on a Piraeus (DRBD) volume with two copies", software: []string{"cnpg", "drbd"},
 		platform: onKubernetes, disk: Local, servers: 3, copies: 2, path: commitPath{flushes: 1, trips: 1, extraMs: 0.5},
-		commit: cited("P", 1.10+0.8), hostLoss: cited("P", 0), siteLoss: archived, downtime: cited("P", 107.5*second),
-		drawback: "it adds a storage layer to operate (see --has-drbd and --databases)", notes: []string{drbdNote}, lab: "cnpg-single", labFailsOver: true,
-	}
+		commit: cited("P", 1.10+0.8), hostLoss: cited("P", 0), downtime: cited("P", 107.5*second),
+		burdens: n.drbdBurden(), notes: []string{drbdNote}, lab: "cnpg-single", labFailsOver: true,
+	}.archivedBySegment(n, false)
 	cnpg := setup{
 		name: "cnpg", title: "three CloudNativePG instances on local disks, quorum commit (ANY 1, preferred)", software: []string{"cnpg"},
 		platform: onKubernetes, disk: Local, servers: 3, copies: 3, path: quorumPath, switchover: true,
-		commit: cited("P", 2.23), hostLoss: cited("P", 0), siteLoss: archived, downtime: cited("P", 66*second),
-		drawback: "it runs three instances where one is enough", lab: "cnpg", labFailsOver: true,
+		commit: cited("P", 2.23), hostLoss: cited("P", 0), downtime: cited("P", 66*second), lab: "cnpg", labFailsOver: true,
 		notes: []string{degrades, "Run two operator replicas, or a failover can take 300 s longer."},
-	}
-	patroni := cnpg
-	patroni.name, patroni.title, patroni.lab = "patroni", "three Patroni nodes on local disks, quorum commit (ANY 1)", "patroni"
-	patroni.platform, patroni.software, patroni.notes = onHosts, []string{"pgbackrest"}, nil
-	patroni.commit, patroni.hostLoss, patroni.downtime = Figure{}, benchmarked(0), benchmarked(34.5*second)
-	patroni.drawback = "it also needs etcd and a backup tool; choose it for its production record"
+	}.archivedBySegment(n, false)
+	holdfast, patroni := holdfastCluster(n), patroniCluster(n)
 
-	setups := []setup{volume, local, cnpg, drbd, holdfastCluster(n), patroni}
+	setups := []setup{volume, local, cnpg, replicatedOnVolumes(cnpg, cited("P", 4.85)), drbd}
 	if n.HasDRBD || n.Databases > 0 && n.Databases <= fewDatabases {
-		drbd.drawback = "it needs three servers"
-		setups[2], setups[3] = drbd, cnpg
+		cnpg.burdens, holdfast.burdens, patroni.burdens = []burden{perDatabase}, append(holdfast.burdens, perDatabase), append(patroni.burdens, perDatabase)
+		setups = []setup{volume, local, drbd, cnpg, replicatedOnVolumes(cnpg, cited("P", 4.85))}
 	}
-	setups = append(setups, replicatedOnVolumes(cnpg, cited("P", 4.85)), replicatedOnVolumes(holdfastCluster(n), Figure{}))
+	setups = append(setups, holdfast, replicatedOnVolumes(holdfast, Figure{}), patroni, replicatedOnVolumes(patroni, Figure{}))
 	return append(setups, weakerModes(cnpg)...)
 }
 
-// replicatedOnVolumes is the last resort, for data that outgrows the local disks.
+func (n Needs) drbdBurden() []burden {
+	if n.HasDRBD {
+		return nil
+	}
+	return []burden{storage}
+}
+
+// onVolumes ends the name of a cluster's variant on network volumes.
+const onVolumes = "-volumes"
+
+// replicatedOnVolumes suits data that needs large local disks, or outgrows them.
 func replicatedOnVolumes(s setup, commit Figure) setup {
 	s.hostLoss, s.downtime = predicted(0, "as "+s.name), predicted(s.downtime.Ms, "as "+s.name)
-	s.title, s.name, s.disk, s.commit = strings.Replace(s.title, "local disks", "network volumes", 1), s.name+"-volumes", Volume, commit
-	s.drawback = "it is not worth it: the data is replicated twice over, at the highest latency and price"
+	s.title, s.name, s.disk, s.commit = strings.Replace(s.title, "local disks", "network volumes", 1), s.name+onVolumes, Volume, commit
 	return s
 }
 
@@ -70,7 +69,7 @@ func holdfastCluster(n Needs) setup {
 		name: "holdfast", title: "three holdfast nodes on local disks, quorum commit (ANY 1, preferred)", software: []string{"holdfast"},
 		disk: Local, servers: 3, copies: 3, path: quorumPath, switchover: true,
 		hostLoss: benchmarked(0), siteLoss: benchmarked(243), downtime: benchmarked(1015),
-		drawback: "it has no production record, and these needs do not call for its failover time", lab: "holdfast", labFailsOver: true,
+		burdens: []burden{young}, requests: perSecond{puts: 4, gets: 0.2}, tuning: tuning{IntervalMs: 250}, lab: "holdfast", labFailsOver: true,
 		notes: []string{degrades, "holdfast has no production record yet. --without holdfast shows the alternative."},
 	}
 	s.path.extraMs = 0.25 // TLS and the agents
@@ -80,6 +79,26 @@ func holdfastCluster(n Needs) setup {
 	return s
 }
 
+func patroniCluster(n Needs) setup {
+	const slowestByDefault = 45 * second // ttl, loop_wait and the promotion
+	s := setup{
+		name: "patroni", title: "three Patroni nodes on local disks, in synchronous mode", software: []string{"patroni", "pgbackrest"},
+		disk: Local, servers: 3, copies: 3, path: quorumPath, switchover: true,
+		hostLoss: benchmarked(0), downtime: benchmarked(34.5 * second), burdens: []burden{moreParts}, lab: "patroni", labFailsOver: true,
+		notes: []string{"With both standbys down, it keeps writing on one copy. Set synchronous_mode_strict to block commits instead."},
+	}
+	if n.downtimeUnder(slowestByDefault) {
+		s.FastTimers, s.lab, s.downtime = true, "patroni-fast", benchmarked(22.7*second)
+		s.downtime.Basis += ", with the shortest timers"
+		s.notes = append(s.notes, "Use the shortest timers (ttl 20, loop_wait 1, retry_timeout 3). They tolerate only 3 s without etcd.")
+	}
+	if n.Kubernetes {
+		s.title += ", under an operator such as Crunchy's"
+		s.downtime = predicted(s.downtime.Ms, "as on plain hosts, because Patroni's own lease decides")
+	}
+	return s.archivedBySegment(n, false)
+}
+
 func weakerModes(cnpg setup) []setup {
 	cnpg.labFailsOver = false
 	cnpg.hostLoss, cnpg.downtime = predicted(0, "as cnpg"), predicted(cnpg.downtime.Ms, "as cnpg")
@@ -87,7 +106,7 @@ func weakerModes(cnpg setup) []setup {
 
 	remoteWrite.name, remoteWrite.title, remoteWrite.lab = "cnpg-remote-write", "cnpg with synchronous_commit=remote_write", "pg-remote-write"
 	remoteWrite.path.flushes, remoteWrite.commit = 1, cited("P", 2.23-0.35)
-	remoteWrite.never = "not worth it: it saves one flush, and loses commits if two servers crash together"
+	remoteWrite.never = "it loses acknowledged commits if two servers crash together"
 
 	async.name, async.title, async.lab = "cnpg-async", "cnpg with asynchronous replication", "pg-async"
 	async.path, async.commit = commitPath{flushes: 1}, Figure{}

@@ -1,47 +1,60 @@
 package advise
 
+const lagAlarm = "Put an alarm on the replica's lag: Litestream reports nothing when the bucket is down."
+
 func sqliteSetups(n Needs) []setup {
-	const lagAlarm = "Put an alarm on the replica's lag: Litestream reports nothing when the bucket is down."
-	shipped := predicted(500, "two Litestream intervals of 250 ms, while the bucket is reachable")
 	litestream := setup{
 		name: "litestream", title: "SQLite on a local disk with Litestream", software: []string{"litestream"},
 		platform: onHosts, disk: Local, servers: 1, copies: 1, path: commitPath{flushes: 1}, manual: true,
-		commit: cited("S", 0.38), hostLoss: shipped, siteLoss: shipped, downtime: restoreTime(n),
-		drawback: "it has no lag alarm, and a returning old primary can overwrite the replica", notes: []string{lagAlarm}, lab: "sqlite-litestream",
-	}
+		commit: cited("S", 0.38), downtime: restoreTime(n), burdens: []burden{unwatched}, notes: []string{lagAlarm}, lab: "sqlite-litestream",
+	}.shippedByLitestream(n, true)
 	follow := litestream
 	follow.name, follow.title, follow.lab, follow.labFailsOver = "litestream-follow", "SQLite with Litestream and a warm standby", "sqlite-litestream-follow", true
-	follow.servers, follow.copies, follow.drawback = 2, 2, "it needs a second server and your own promotion script"
+	follow.servers, follow.copies, follow.burdens = 2, 2, []burden{unwatched, ownScript}
 	follow.downtime = predicted(3.1*second+second*n.SizeGB, "3.1 s to promote, and 1 s per GB to check the database")
+	follow.requests = perSecond{puts: 2 * litestream.requests.puts, gets: litestream.requests.puts} // the standby lists and reads each interval
 
 	supervised := func(s setup, name, title string) setup {
 		s.name, s.title, s.lab, s.software = name, title, "holdfast-sqlite", []string{"holdfast", "litestream"}
-		s.commit, s.drawback, s.notes = Figure{}, "it needs a second server", []string{"Page on its lag alarm: while the bucket is down, the loss has no limit."}
+		s.commit, s.burdens, s.notes = Figure{}, []burden{young}, []string{"Page on its lag alarm: while the bucket is down, the loss has no limit."}
+		s.requests = perSecond{puts: litestream.requests.puts + 2, gets: 6} // its heartbeat, fence and lag check
 		return s
 	}
 	standby := supervised(follow, "holdfast-follow", "SQLite with Litestream under `holdfast sqlite`, and a warm standby")
 	standby.switchover = true
+	standby.requests.puts, standby.requests.gets = standby.requests.puts+1, standby.requests.gets+1+2*litestream.requests.puts
 
 	volume := onVolume(setup{
 		name: "sqlite-volume", title: "SQLite on a network volume, backed up by Litestream", software: []string{"litestream"},
-		path: commitPath{flushes: 1}, commit: cited("S", 2.43), siteLoss: shipped,
-		drawback: "its commits are slower; choose it with --max-loss 0", notes: []string{lagAlarm}, lab: "sqlite-full",
-	}, n)
+		path: commitPath{flushes: 1}, commit: cited("S", 2.43), notes: []string{lagAlarm}, lab: "sqlite-full",
+	}, n).shippedByLitestream(n, false)
 	if n.Kubernetes {
 		volume.lab, volume.labFailsOver = "sqlite-pod", true
 	}
 	drbd := setup{
 		name: "sqlite-drbd", title: "SQLite on a Piraeus (DRBD) volume with two copies, backed up by Litestream", software: []string{"drbd", "litestream"},
 		platform: onKubernetes, disk: Local, servers: 3, copies: 2, path: commitPath{flushes: 1, trips: 1, extraMs: 0.3},
-		commit: cited("S", 0.93), hostLoss: cited("S", 0), siteLoss: shipped, downtime: cited("S", 65*second),
-		drawback: "it adds a storage layer to operate", notes: []string{drbdNote, lagAlarm}, lab: "sqlite-pod", labFailsOver: true,
-	}
+		commit: cited("S", 0.93), hostLoss: cited("S", 0), downtime: cited("S", 65*second),
+		burdens: n.drbdBurden(), notes: []string{drbdNote, lagAlarm}, lab: "sqlite-pod", labFailsOver: true,
+	}.shippedByLitestream(n, false)
 	rqlite := setup{
 		name: "rqlite", title: "three rqlite voters on local disks",
 		disk: Local, servers: 3, copies: 3, path: commitPath{flushes: 2, trips: 1, extraMs: 2.75}, switchover: true, changesApp: true,
-		commit: cited("S", 3.7), hostLoss: predicted(0, "a write waits for a majority"), siteLoss: predicted(minute, "a backup every 60 s"), downtime: cited("S", second),
-		drawback: "it needs three servers and a changed application", lab: "rqlite", labFailsOver: true,
+		commit: cited("S", 3.7), hostLoss: predicted(0, "a write waits for a majority"), downtime: cited("S", second),
+		burdens: []burden{anotherAPI}, lab: "rqlite", labFailsOver: true,
 		notes: []string{"Clients must know every node, use short timeouts and retry idempotently. One request is one transaction."},
+	}.backedUpWhole(n)
+	single := supervised(litestream, "holdfast-sqlite", "SQLite on a local disk with Litestream under `holdfast sqlite`")
+	if n.Kubernetes {
+		litestream = asSidecar(litestream, n)
 	}
-	return []setup{supervised(litestream, "holdfast-sqlite", "SQLite on a local disk with Litestream under `holdfast sqlite`"), litestream, volume, standby, follow, drbd, rqlite}
+	return []setup{single, litestream, volume, standby, follow, drbd, rqlite}
+}
+
+// asSidecar runs Litestream in the application's pod. On a new node, an init container restores the database.
+func asSidecar(s setup, n Needs) setup {
+	s.title, s.platform, s.servers, s.manual, s.TolerationS = "SQLite in the pod's local storage, with a Litestream sidecar", anywhere, 2, false, shortTolerationS
+	s.downtime = predicted(minute+(shortTolerationS+10)*second+transferMsPerGB*n.SizeGB, "1 min to notice, a toleration of 15 s, 10 s to start, and 21 s per GB to restore")
+	s.notes = []string{lagAlarm, "Every new pod restores the database. A node that is cut off but alive can overwrite the replica: power it off."}
+	return s
 }

@@ -23,12 +23,16 @@ func (a *Advice) Text(verbose bool) string {
 	if len(a.Inputs) == 0 {
 		text += "To use your own numbers, add --from with the output of `holdfast measure disk PATH --json`.\n"
 	}
+	if a.Needs.Engine == Postgres && slices.ContainsFunc(a.Setups, func(o Option) bool { return o.Commit.HighMs > 0 }) {
+		text += "A range allows for other CPUs. To narrow it, add --from with `holdfast measure postgres --json`.\n"
+	}
 	text += "\nNot recommended:\n" + a.rejections()
 	if verbose {
 		for _, o := range a.Setups {
 			text += "\n" + paragraph(fmt.Sprintf("%s: %s (%s)", o.Name, o.Title, o.Cost.ServerType)) +
 				paragraph("  commit:    "+o.Commit.Basis) + paragraph("  host loss: "+o.HostLoss.Basis) +
-				paragraph("  site loss: "+o.SiteLoss.Basis) + paragraph("  downtime:  "+o.Downtime.Basis)
+				paragraph("  site loss: "+o.SiteLoss.Basis) + paragraph("  downtime:  "+o.Downtime.Basis) +
+				paragraph(fmt.Sprintf("  requests:  %.0f PUTs and LISTs and %.0f GETs a month, %.2f %s", o.Cost.Puts, o.Cost.Gets, o.Cost.Requests, a.Prices.Currency))
 		}
 	}
 	return text
@@ -72,7 +76,7 @@ func (a *Advice) table() string {
 	var b strings.Builder
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
 	fmt.Fprintf(w, "\tcommit\tloss: host\tloss: site\tdowntime:\t\t%s/\tmonths\n", termtext.Tail(a.Prices.Currency, 8))
-	fmt.Fprint(w, "  setup\tlatency\tfails\tfails\thost fails\thosts\tmonth\tto full\n")
+	fmt.Fprint(w, "  setup\tlatency\tfails\tfails\thost fails\thosts\tmonth\tleft\n")
 	for _, o := range a.Setups {
 		mark, full := " ", "-"
 		if o.Name == a.Recommended {
@@ -83,14 +87,17 @@ func (a *Advice) table() string {
 		} else if months != nil {
 			full = number(*months)
 		}
-		fmt.Fprintf(w, "%s %s\t%s\t%s\t%s\t%s\t%d\t%.0f\t%s\n", mark, o.Name,
-			o.Commit.marked(), o.HostLoss.marked(), o.SiteLoss.marked(), o.Downtime.marked(), o.Cost.Servers, o.Cost.Monthly, full)
+		fmt.Fprintf(w, "%s %s\t%s\t%s\t%s\t%s\t%d\t%s\t%s\n", mark, o.Name,
+			o.Commit.marked(), o.HostLoss.marked(), o.SiteLoss.marked(), o.Downtime.marked(), o.Cost.Servers, o.Cost.text(), full)
 	}
 	_ = w.Flush() // a Builder cannot fail
 	return b.String()
 }
 
 func (f Figure) marked() string {
+	if f.Unbounded && f.Source == Predicted {
+		return f.String() // by design
+	}
 	text := f.String() + " " + string(f.Source)[:4]
 	if f.Simulated {
 		text += "*"

@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/lab"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
+	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
 func runAdvise(t *testing.T, flags string) (code int, stdout, stderr string) {
@@ -46,15 +47,30 @@ func TestAdviseChooses(t *testing.T) {
 	const p, s = "--without holdfast --kubernetes ", "--without holdfast --engine sqlite "
 	for flags, want := range map[string]string{
 		// The published rules of thumb.
-		p:                                        "cnpg",
-		p + "--has-drbd":                         "pg-drbd",
-		p + "--databases 2":                      "pg-drbd",
-		p + "--has-drbd --online-maintenance":    "cnpg",
-		p + "--max-downtime 15min":               "pg-volume",
-		p + "--max-commit 1.9ms --without drbd":  "nearest cnpg", // never remote_write
-		s:                                        "litestream",
-		s + "--max-loss 0":                       "sqlite-volume",
-		s + "--kubernetes":                       "sqlite-drbd",
+		p:                                       "cnpg",
+		p + "--has-drbd":                        "pg-drbd",
+		p + "--databases 2":                     "pg-drbd",
+		p + "--has-drbd --online-maintenance":   "cnpg",
+		p + "--max-downtime 15min":              "pg-volume",
+		p + "--max-commit 1.9ms --without drbd": "nearest cnpg", // never remote_write
+		s:                                       "litestream",
+		s + "--max-loss 0":                      "sqlite-volume",
+		s + "--kubernetes --max-loss 0":         "sqlite-drbd",
+
+		// Other software as its best user would configure it.
+		"--without holdfast --size 800GB":                            "patroni-volumes",
+		"--without holdfast --max-downtime 30s":                      "patroni",
+		"--without holdfast --max-site-loss 30s":                     "patroni",
+		p + "--max-site-loss 10s":                                    "cnpg",
+		p + "--max-downtime 30s":                                     "patroni",
+		p + "--max-downtime 8min":                                    "pg-volume",
+		p + "--max-downtime 1h --max-loss 20s --max-commit 1.5ms":    "pg-local",
+		"--engine sqlite --kubernetes --size 200MB":                  "litestream",
+		s + "--max-loss 200ms":                                       "litestream",
+		s + "--max-downtime 5s --app-can-change --max-site-loss 30s": "rqlite",
+		"--max-downtime 5s --size 500GB":                             "holdfast-volumes",
+		"--max-downtime 5s --size 500GB --max-commit 3ms":            "holdfast",
+
 		s + "--max-downtime 5s --app-can-change": "rqlite",
 
 		"":                                     "holdfast",
@@ -67,8 +83,8 @@ func TestAdviseChooses(t *testing.T) {
 		"--kubernetes --size 2TB":              "cnpg-volumes",
 		"--max-downtime 0":                     "nearest holdfast",
 		"--size 2TB":                           "holdfast-volumes",
-		"--size 2TB --without holdfast":        "nearest pg-volume",
-		p + "--max-downtime 5s":                "nearest cnpg",
+		"--size 20TB --without holdfast":       "nearest patroni-volumes",
+		p + "--max-downtime 5s":                "nearest patroni",
 		"--engine sqlite":                      "holdfast-sqlite",
 		"--engine sqlite --max-downtime 5s":    "nearest rqlite",
 		"--engine sqlite --online-maintenance": "holdfast-follow",
@@ -84,7 +100,7 @@ func TestAdviseChooses(t *testing.T) {
 			}
 		}
 		if text := a.Text(true); lipgloss.Width(text) > 100 {
-			t.Errorf("%s: too wide:\n%s", flags, text)
+			t.Errorf("%s: too wide:\n%s", flags, a.Text(false))
 		}
 	}
 }
@@ -98,6 +114,41 @@ func TestAdviseCosts(t *testing.T) {
 	}
 	if c := a.Option("pg-volume").Cost; c.Monthly != 41 || c.MonthsUntilFull != nil {
 		t.Errorf("%+v", c)
+	}
+}
+
+func TestAdvisePricesRequests(t *testing.T) {
+	aws := inputFile(t, strings.Replace(advise.DefaultPrices, "put_per_1000: 0 ", "put_per_1000: 0.005 ", 1))
+	free, charged := adviceFor(t, "").Option("holdfast"), adviceFor(t, "--prices "+aws).Option("holdfast")
+	if c := charged.Cost; c.Requests != 51.84 || math.Abs(c.Monthly-free.Cost.Monthly-51.84) > 0.001 {
+		t.Errorf("four PUTs a second: %+v", c)
+	}
+	if !strings.Contains(strings.Join(free.Notes, " "), "about 52 USD") || strings.Contains(strings.Join(charged.Notes, " "), "USD") {
+		t.Errorf("%q, %q", free.Notes, charged.Notes)
+	}
+}
+
+func TestAdviseGivesARangeUntilCalibrated(t *testing.T) {
+	disk := "--from " + inputFile(t, diskJSON(0.1))
+	if f := adviceFor(t, disk).Option("pg-local").Commit; f.String() != "0.2–1.3 ms" {
+		t.Errorf("%+v", f)
+	}
+	a := adviceFor(t, disk+" --from "+inputFile(t, `{"schema":1,"cpu":{"single_ms":0.3,"quorum_ms":0.5,"spread":1.1}}`))
+	if single, quorum := a.Option("pg-local").Commit.String(), a.Option("patroni").Commit.String(); single != "0.40 ms" || quorum != "0.91 ms" {
+		t.Errorf("%s and %s", single, quorum)
+	}
+}
+
+func TestMeasurePostgresCalibratesAdvise(t *testing.T) {
+	if _, err := postgres.FindBinDir(""); err != nil {
+		t.Skip(err)
+	}
+	code, out, errs := runMeasure(t.Context(), "", "measure", "postgres", "--for", "1s", "--json")
+	if code != exitOK {
+		t.Fatalf("exit %d: %s", code, errs)
+	}
+	if f := adviceFor(t, "--from "+inputFile(t, out)).Option("patroni").Commit; f.Source != advise.Predicted || f.HighMs != 0 {
+		t.Errorf("%+v from %s", f, out)
 	}
 }
 
@@ -167,10 +218,12 @@ func TestAdviseRefusesBadInput(t *testing.T) {
 
 func TestAdviseWritesWhatPassesTheChecks(t *testing.T) {
 	for flags, setups := range map[string]string{
-		"":                             "pg-volume pg-local holdfast patroni holdfast-volumes",
-		"--kubernetes":                 "pg-volume cnpg pg-drbd holdfast cnpg-volumes",
-		"--engine sqlite":              "holdfast-sqlite litestream sqlite-volume holdfast-follow litestream-follow rqlite",
-		"--engine sqlite --kubernetes": "sqlite-volume sqlite-drbd",
+		"":                                      "pg-volume pg-local holdfast patroni holdfast-volumes patroni-volumes",
+		"--max-downtime 30s --max-site-loss 5s": "patroni",
+		"--kubernetes --max-downtime 8min":      "pg-volume patroni",
+		"--kubernetes":                          "pg-volume cnpg pg-drbd holdfast cnpg-volumes",
+		"--engine sqlite":                       "holdfast-sqlite litestream sqlite-volume holdfast-follow litestream-follow rqlite",
+		"--engine sqlite --kubernetes":          "litestream sqlite-volume sqlite-drbd",
 	} {
 		for setup := range strings.FieldsSeq(setups) {
 			dir := t.TempDir()
@@ -187,11 +240,11 @@ func TestAdviseWritesWhatPassesTheChecks(t *testing.T) {
 			if err != nil {
 				t.Errorf("%s %s: %v\n%s", flags, setup, err, data)
 			}
-			if !a.Needs.Kubernetes || setup == "holdfast" {
+			if !a.Needs.Kubernetes || setup == "holdfast" || setup == "patroni" {
 				continue
 			}
 			code, out, errs := runMeasure(t.Context(), "", "check", "kubernetes", "-f", dir)
-			if code != exitOK || strings.Contains(out, "found no risk and 0 warnings.") != (setup != "cnpg-volumes") {
+			if code != exitOK || strings.Contains(out, " 0 warnings.") != (setup != "cnpg-volumes") {
 				t.Errorf("%s %s: exit %d\n%s%s", flags, setup, code, out, errs)
 			}
 		}

@@ -16,6 +16,8 @@ type Prices struct {
 	VolumeMaxGB float64       `yaml:"volume_max_gb" json:"volume_max_gb,omitempty"` // 0 is no limit
 	BucketPerGB float64       `yaml:"bucket_per_gb" json:"bucket_per_gb"`
 	BucketMin   float64       `yaml:"bucket_minimum" json:"bucket_minimum"`
+	PutPer1000  float64       `yaml:"put_per_1000" json:"put_per_1000"` // PUT and LIST requests
+	GetPer1000  float64       `yaml:"get_per_1000" json:"get_per_1000"`
 }
 
 // ServerPrice is one server type.
@@ -44,7 +46,8 @@ func (p *Prices) validate(src *source) error {
 		value float64
 	}
 	required := []string{"provider", "date", "currency", "servers", "volume_per_gb", "bucket_per_gb"}
-	numbers := []number{{"volume_per_gb", p.VolumePerGB}, {"volume_max_gb", p.VolumeMaxGB}, {"bucket_per_gb", p.BucketPerGB}, {"bucket_minimum", p.BucketMin}}
+	numbers := []number{{"volume_per_gb", p.VolumePerGB}, {"volume_max_gb", p.VolumeMaxGB}, {"bucket_per_gb", p.BucketPerGB}, {"bucket_minimum", p.BucketMin},
+		{"put_per_1000", p.PutPer1000}, {"get_per_1000", p.GetPer1000}}
 	for i, s := range p.Servers {
 		path := item("servers", i)
 		required = append(required, join(path, "name"), join(path, "disk_gb"), join(path, "monthly"))
