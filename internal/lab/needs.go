@@ -35,6 +35,18 @@ func (p *Plan) pending(run *result.Run) []planned {
 // Pending counts the cells that are left to run. run is nil for a new run.
 func (p *Plan) Pending(run *result.Run) int { return len(p.pending(run)) }
 
+// position counts the cells that the place can run: those up to the one at index i, and all.
+func (p *Plan) position(i int) (n, total int) {
+	for j, c := range p.cells {
+		if c.skip == "" {
+			if total++; j <= i {
+				n++
+			}
+		}
+	}
+	return n, total
+}
+
 // Needs returns what the pending cells ask of the place. run is nil for a new run.
 func (p *Plan) Needs(run *result.Run) place.Needs {
 	cells := p.pending(run)

@@ -91,7 +91,11 @@ func (r *Runner) runCells(ctx context.Context) (err error) {
 		if r.skipOverBudget(cells, i) {
 			break
 		}
-		prefix := fmt.Sprintf("[%d/%d] %s", c.number, len(cells), c)
+		position, total := r.Plan.position(i)
+		prefix := fmt.Sprintf("[%d/%d] %s", position, total, c)
+		if position != c.number { // `lab report --cell` takes the number in the plan
+			prefix += fmt.Sprintf(" (cell %d)", c.number)
+		}
 		r.Progress.Live(prefix)
 		text := r.cell(ctx, c, fmt.Sprintf("%04d", c.number), prefix)
 		if err := errors.Join(context.Cause(ctx), r.save()); err != nil { // a loss found before an interrupt is saved
@@ -99,7 +103,7 @@ func (r *Runner) runCells(ctx context.Context) (err error) {
 		}
 		r.Progress.Step(prefix + ": " + text)
 		if r.AfterCell != nil {
-			r.AfterCell(c.number, len(cells))
+			r.AfterCell(position, total)
 		}
 	}
 	r.run.Finished = r.Now().UTC().Format(time.RFC3339)

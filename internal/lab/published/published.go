@@ -2,7 +2,11 @@
 // Show them with their source and never in one column with holdfast's results.
 package published
 
-import "slices"
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
 
 // Source is a publication and the machines that it used.
 type Source struct {
@@ -37,6 +41,29 @@ type Figure struct {
 	// Metric is the cell metric to show beside it, or Event(kind).
 	Metric string
 	Match  Match
+}
+
+// Brief is the figure for a table's cell, or "" if it has no short form.
+func (f Figure) Brief() string {
+	if f.High == 0 {
+		if word, _, _ := strings.Cut(f.Text, " "); word == "0" || word == "minutes" {
+			return word
+		}
+		return ""
+	}
+	low, high, format, unit := f.Low, f.High, "%.3g", " ms"
+	switch {
+	case f.Metric == "lost":
+		unit = " writes"
+	case high >= 1000:
+		low, high, unit = low/1000, high/1000, " s"
+	case high < 10:
+		format = "%.2f"
+	}
+	if low == high {
+		return fmt.Sprintf(format, high) + unit
+	}
+	return fmt.Sprintf(format+"–"+format, low, high) + unit
 }
 
 // Event names the time from a fault to an event of the given kind, in ms.

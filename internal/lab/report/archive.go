@@ -252,7 +252,7 @@ func (h *headline) archivingCostSentence(run *result.Run) string {
 		if without == nil || without.commit == nil || fmt.Sprint(without.commit.Params) != fmt.Sprint(params) {
 			continue
 		}
-		r, ok := result.RatioOf(with.commit, without.commit, metric, run.Seed)
+		r, ok := shownRatio(with.commit, without.commit, metric, run.Seed)
 		if !ok || math.IsNaN(r.Lo) {
 			continue
 		}

@@ -21,22 +21,31 @@ type laneChart struct {
 const laneHeight = 44
 
 // LatencyChart draws the table's commit latencies as bars, or returns nil.
-func (h *headline) LatencyChart() *laneChart {
+func (h *headline) LatencyChart() *laneChart { return h.latencyChart(func(int) float64 { return 0 }) }
+
+// latencyChart outlines a row's published latency below its bar, if that is not 0.
+func (h *headline) latencyChart(publishedMs func(row int) float64) *laneChart {
 	const metric = "latency_mean_ms"
-	rows := slices.DeleteFunc(slices.Clone(h.Rows), func(r headlineRow) bool { return r.commit == nil || len(r.commit.Values(metric)) == 0 })
 	var axis scale
-	for _, r := range rows {
-		axis.hi = max(axis.hi, 1.05*slices.Max(r.commit.Values(metric)))
+	var rows []int
+	for i, r := range h.Rows {
+		if r.commit != nil && len(r.commit.Values(metric)) > 0 {
+			rows, axis.hi = append(rows, i), max(axis.hi, 1.05*max(slices.Max(r.commit.Values(metric)), publishedMs(i)))
+		}
 	}
 	if axis.hi <= 0 {
 		return nil
 	}
 	chart := &laneChart{Axis: dotAxis(axis, niceTicks(0, axis.hi, 6))}
-	for _, r := range rows {
+	for _, i := range rows {
+		r, height, outline := h.Rows[i], 32, ""
+		if ms := publishedMs(i); ms > 0 {
+			height, outline = 20, fmt.Sprintf(`<rect class="whisk" fill="none" width="%s%%" y="30" height="8"/>`, num(100*axis.at(ms)))
+		}
 		s, _ := r.commit.Spread(metric)
-		bar := fmt.Sprintf(`<rect class="area" width="%s%%" y="6" height="32"/><line class="whisk" x1="%s%%" x2="%s%%" y1="22" y2="22"/>`,
-			num(100*axis.at(s.Median)), num(100*axis.at(s.Min)), num(100*axis.at(s.Max)))
-		chart.Lanes = append(chart.Lanes, dotRow{Label: r.Label, Mark: r.Mark, Value: r.Latency, Track: lane(bar)})
+		bar := fmt.Sprintf(`<rect class="area" width="%s%%" y="6" height="%d"/><line class="whisk" x1="%s%%" x2="%s%%" y1="%[5]d" y2="%[5]d"/>`,
+			num(100*axis.at(s.Median)), height, num(100*axis.at(s.Min)), num(100*axis.at(s.Max)), 6+height/2)
+		chart.Lanes = append(chart.Lanes, dotRow{Label: r.Label, Mark: r.Mark, Value: r.Latency, Track: lane(bar + outline)})
 	}
 	return chart
 }

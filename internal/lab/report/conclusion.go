@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/lab/result"
@@ -81,24 +82,48 @@ func (h *headline) latencySentence(run *result.Run, subject *headlineRow) string
 		}
 		a, b = slices.MinFunc(measured, byLatency), slices.MaxFunc(measured, byLatency)
 	}
-	if a == b || a.Mark != b.Mark || loadText(a.commit) != loadText(b.commit) {
+	return compareLatency(run, a, b)
+}
+
+// compareLatency states the quotient of two rows' latencies, or why it decides nothing.
+func compareLatency(run *result.Run, a, b *headlineRow) string {
+	const metric = "latency_mean_ms"
+	if a == b || a.Mark != b.Mark || loadText(a.commit) != loadText(b.commit) || len(a.commit.Values(metric)) == 0 || len(b.commit.Values(metric)) == 0 {
 		return ""
 	}
-	vb, va := result.Paired(b.commit, a.commit, metric)
-	iv := stats.RatioPaired(vb, va, 0.95, run.Seed)
-	if len(va) < 2 || math.IsInf(iv.Hi, 0) || math.IsNaN(iv.Point) {
+	if stats.Median(a.commit.Values(metric)) > stats.Median(b.commit.Values(metric)) {
+		a, b = b, a
+	}
+	r, ok := shownRatio(b.commit, a.commit, metric, run.Seed)
+	if !ok || math.IsNaN(r.Lo) {
 		return "Comparing commit latency needs more repetitions"
 	}
+	interval := fmt.Sprintf("95 %% confidence interval %s–%s", ratioText(r.Lo), ratioText(r.Hi))
 	noise := result.NoiseOf(run.Noise, "commit", metric, "")
-	if _, different := result.Reading(iv.Point, iv.Lo, iv.Hi, noise); !different {
-		return fmt.Sprintf("The difference in commit latency between %s and %s is within this run's noise (ratio %s, 95 %% confidence interval %s–%s)",
-			b.name, a.name, ratioText(iv.Point), ratioText(iv.Lo), ratioText(iv.Hi))
+	switch _, different := result.Reading(r.Point, r.Lo, r.Hi, noise); {
+	case different:
+		return fmt.Sprintf("%s committed %s times as fast as %s (%s)", a.name, ratioText(r.Point), b.name, interval)
+	case r.Hi/r.Lo > wideInterval:
+		return fmt.Sprintf("%d repetitions are too few to tell whether %s commits faster than %s (ratio %s, %s)", r.N, a.name, b.name, ratioText(r.Point), interval)
 	}
-	if iv.Point < 1 {
-		a, b, iv.Point, iv.Lo, iv.Hi = b, a, 1/iv.Point, 1/iv.Hi, 1/iv.Lo
+	return fmt.Sprintf("The difference in commit latency between %s and %s is within this run's noise (ratio %s, %s)", b.name, a.name, ratioText(r.Point), interval)
+}
+
+// wideInterval is the quotient of an interval's ends from which it may hide a large difference.
+const wideInterval = 1.5
+
+// shownRatio is RatioOf for the medians as they are printed, so that a reader who divides them gets the same.
+func shownRatio(a, b *result.Group, metric string, seed uint64) (result.Ratio, bool) {
+	printed := func(g *result.Group) float64 {
+		v, _ := strconv.ParseFloat(strings.ReplaceAll(result.Figure(stats.Median(g.Values(metric))), ",", ""), 64)
+		return v
 	}
-	return fmt.Sprintf("%s committed %s times as fast as %s (95 %% confidence interval %s–%s)",
-		a.name, ratioText(iv.Point), b.name, ratioText(iv.Lo), ratioText(iv.Hi))
+	r, ok := result.RatioOf(a, b, metric, seed)
+	if ok && printed(b) > 0 {
+		r.Point = printed(a) / printed(b)
+		r.Lo, r.Hi = min(r.Lo, r.Point), max(r.Hi, r.Point)
+	}
+	return r, ok
 }
 
 func (r *headlineRow) faultSentence() string {

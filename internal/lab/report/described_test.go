@@ -48,10 +48,10 @@ func TestRunDescribesItself(t *testing.T) {
 	t.Log(&short)
 	for name, out := range map[string]string{"short": short.String(), "text": text(t, run, report.TextOptions{}), "html": visible(html(t, run))} {
 		out = strings.Join(strings.Fields(out), " ")
-		wants := []string{"Place: rack. Evidence level: vm", "Cost: 0.41 EUR (with <b>VAT).", result.CaveatEmulation,
-			"compact (ms)", "1,234", "not ready first write", "41.2 44.0", "57.4 s", "41.2 s", "0 of 112,483"}
+		wants := []string{"Place: rack. Evidence level: vm", "Cost: 0.41 EUR (with <b>VAT).", result.CaveatEmulation, "66 s"}
 		if name != "short" {
-			wants = append(wants, "evicted (s)", "17.5", "kernel 6.1", "ZebraDB is unverified.")
+			wants = append(wants, "compact (ms)", "1,234", "not ready first write", "41.2 44.0", "57.4 s", "41.2 s", "0 of 112,483",
+				"evicted (s)", "17.5", "kernel 6.1", "ZebraDB is unverified.")
 		}
 		for _, want := range wants {
 			if !strings.Contains(out, want) {

@@ -25,7 +25,8 @@ type headlineRow struct {
 	Latency, Throughput, Lost, Downtime, Recovery string
 	Lossy                                         bool
 
-	name string // in a sentence
+	name  string // in a sentence
+	sized bool   // a variant with a larger database
 
 	// Each of these may be nil.
 	commit *result.Group // with the fewest clients
@@ -55,9 +56,9 @@ func newHeadline(run *result.Run, groups []result.Group) *headline {
 	groups = slices.DeleteFunc(slices.Clone(groups), isArchiveGroup) // they have their own tables
 	clients, _ := fewestClients(groups)
 	timed := timedFaults(groups)
-	keys, byBase := bases(groups)
-	for _, k := range keys {
-		r := newHeadlineRow(byBase[k], clients, timed)
+	for _, v := range variants(groups) {
+		r := newHeadlineRow(v.groups, clients, timed)
+		r.Label, r.name, r.sized = r.Label+v.label, r.name+v.label, v.sized
 		if r.commit == nil && r.faults == nil {
 			continue
 		}

@@ -46,7 +46,8 @@ func TestShortAnswerFollowsTheData(t *testing.T) {
 			"200 ms before each fault for asynchronous replication and the holdfast cluster",
 		}, []string{"111", "333"}},
 		{"slower", func(c *result.Cell) { c.Metrics["latency_mean_ms"] = 8 }, []string{"volume committed 2.00 times as fast as the holdfast cluster"}, nil},
-		{"noisy", func(c *result.Cell) { c.Metrics["latency_mean_ms"] = float64(c.Repetition * c.Repetition) }, []string{"within this run's noise"}, []string{"as fast"}},
+		{"noisy", func(c *result.Cell) { c.Metrics["latency_mean_ms"] = float64(c.Repetition * c.Repetition) }, []string{"3 repetitions are too few"}, []string{"as fast", "noise"}},
+		{"alike", func(c *result.Cell) { c.Metrics["latency_mean_ms"] = 4 + float64(2-c.Repetition)/20 }, []string{"within this run's noise"}, []string{"as fast"}},
 		{"lost writes", func(c *result.Cell) {
 			if c.Fault != "" {
 				c.Verdict, c.Metrics["lost"] = result.Broken, 1

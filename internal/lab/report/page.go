@@ -31,7 +31,7 @@ type page struct {
 	Faults                  []faultRow  // every fault group, when a setup has more than one
 	Others                  []grid
 	Modes                   []grid
-	Reproduction            bool // the published figures come first
+	Reproduction            *reproduction // nil unless the study repeats a publication
 	Timelines               []grid
 	Place, SimulatedOn      string
 	RoundTrips              []roundTripRow
@@ -105,8 +105,8 @@ func newSummaryPage(run *result.Run, groups []result.Group) *page {
 		Kind: kindOf(run), Archive: archiveTables(groups),
 		Place: placeLine(run), SimulatedOn: simulatedOn(run, groups), Warnings: placeCaveats(run), Timelines: timelines(groups),
 	}
-	if p.Reproduction = reproducesPublication(run); p.Reproduction {
-		p.Modes = modeGrids(groups)
+	if reproducesPublication(run) {
+		p.Reproduction, p.Modes = newReproduction(run, groups, p.Headline), modeGrids(groups)
 	}
 	p.Started, p.Took = when(run)
 	if run.Finished == "" {
@@ -115,7 +115,7 @@ func newSummaryPage(run *result.Run, groups []result.Group) *page {
 	if factsOf(groups).processKill {
 		p.Warnings = append(p.Warnings, "This was a process kill, not a power cut. It tests failover, but unflushed data survives a kill, and peers may notice it sooner than a dead host.")
 	}
-	if line := selftestLine(run); line != "" {
+	if line := selftestLine(run); line != "" && p.Reproduction == nil { // its conclusion names the controls
 		p.Warnings = append(p.Warnings, line)
 	}
 	p.SelftestEnd = selftestEnd(run)

@@ -214,7 +214,7 @@ func storageRatios(groups []*result.Group, seed uint64) []storageRatio {
 	case backlogExperiment:
 		metric, what, unit = "drain_s", "time to drain the backlog", "s"
 	}
-	r, ok := result.RatioOf(fast, slow, metric, seed)
+	r, ok := shownRatio(fast, slow, metric, seed)
 	a, _ := fast.Spread(metric)
 	b, _ := slow.Spread(metric)
 	if !ok {

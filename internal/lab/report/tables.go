@@ -72,6 +72,47 @@ func bases(groups []result.Group) (keys []baseKey, byBase map[baseKey][]*result.
 	return keys, byBase
 }
 
+// variant is a setup on a disk at one upload interval and database size. Losses depend
+// on both, so those of two variants are never added up.
+type variant struct {
+	baseKey
+	label  string // follows the setup's name; empty if it has only one variant
+	sized  bool
+	groups []*result.Group
+}
+
+func variants(groups []result.Group) (all []variant) {
+	labelOf := func(g *result.Group) (label string) {
+		if ms, ok := result.Number(g.Params["interval_ms"]); ok && ms > 0 {
+			label = ", " + result.Duration(ms)
+		}
+		if mb, ok := result.Number(g.Params["size_mb"]); ok {
+			label += ", " + result.Count(mb) + " MB"
+		}
+		return label
+	}
+	keys, byBase := bases(groups)
+	for _, k := range keys {
+		var own []variant
+		find := func(label string) int { return slices.IndexFunc(own, func(v variant) bool { return v.label == label }) }
+		for _, g := range byBase[k] {
+			if g.IsFault() && find(labelOf(g)) < 0 {
+				own = append(own, variant{baseKey: k, label: labelOf(g), sized: g.Params["size_mb"] != nil})
+			}
+		}
+		if len(own) < 2 {
+			all = append(all, variant{baseKey: k, groups: byBase[k]})
+			continue
+		}
+		for _, g := range byBase[k] {
+			i := max(find(labelOf(g)), 0)
+			own[i].groups = append(own[i].groups, g)
+		}
+		all = append(all, own...)
+	}
+	return all
+}
+
 // fewestClients is the smallest number of clients that commits ran with: the
 // one that shows what a single commit costs. ok is false without any commit.
 func fewestClients(groups []result.Group) (n float64, ok bool) {
@@ -92,15 +133,15 @@ func newOverview(groups []result.Group) overview {
 	o := overview{HasCommit: hasCommit, Clients: clientsText(clients)}
 	var timed func(*result.Group) bool
 	timed, o.Timed = alikeFaults(groups)
-	keys, byBase := bases(groups)
-	for _, k := range keys {
-		row := overviewRow{Setup: k.setup, Disk: k.disk, Mark: mark(k.simulated)}
+	for _, v := range variants(groups) {
+		k := v.baseKey
+		row := overviewRow{Setup: k.setup + v.label, Disk: k.disk, Mark: mark(k.simulated)}
 		none := cellValue{Main: "–"}
 		row.Mean, row.P50, row.P99, row.TPS, row.Outage = none, none, none, none, none
 		row.Cuts, row.Acked, row.Lost, row.LostMs, row.Promise = "–", "–", "–", "–", "–"
 		var faults []*result.Group
 		worst, any := result.Held, false
-		for _, g := range byBase[k] {
+		for _, g := range v.groups {
 			n, _ := result.Number(g.Params["clients"])
 			switch {
 			case g.IsFault():

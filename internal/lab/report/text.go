@@ -59,9 +59,18 @@ func (t *text) page(p *page) {
 		t.wrapped("$ ", "  ", p.Command)
 	}
 	t.banners(p)
-	t.archive(p)
-	t.headline(p)
+	if p.Reproduction != nil {
+		t.reproduction(p)
+	} else {
+		t.archive(p)
+		t.headline(p)
+	}
 	t.verdicts(p)
+	if p.Reproduction != nil {
+		t.list("Method", p.Headline.Notes)
+		t.archive(p)
+		t.grids(p.Modes)
+	}
 	t.overview(p.Overview, severalLoads(p.Commits))
 	t.commits(p)
 	t.parts(p.Parts)
@@ -241,11 +250,15 @@ func (t *text) recoveries(p *page) {
 	}
 }
 
+// pairedNote keeps a reader from expecting the quotient of two medians.
+const pairedNote = "Each is the geometric mean of the ratios within a repetition, so it can differ from the quotient of the medians."
+
 func (t *text) comparisons(p *page) {
 	if len(p.Comparisons) == 0 {
 		return
 	}
 	t.heading("Ratios (A / B, 95 % interval over repetitions)")
+	t.wrapped("", "", pairedNote)
 	rows := [][]string{}
 	for _, c := range p.MainComparisons.Rows {
 		row := []string{c.A + "\n÷ " + c.B, c.Metric, c.Ratio, c.Interval, c.Reading}

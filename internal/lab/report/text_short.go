@@ -15,6 +15,10 @@ func Short(w io.Writer, run *result.Run, opt TextOptions) error {
 	t := newText(opt)
 	t.line("")
 	t.banners(p)
+	if p.Reproduction != nil {
+		t.reproduction(p)
+		return t.flush(w)
+	}
 	t.archive(p)
 	t.headline(p)
 	p.Verdicts = slices.DeleteFunc(p.Verdicts, func(v verdict) bool { return p.Headline.row(v.Title) != nil || p.inArchiveTables(v.Title) })
@@ -24,12 +28,6 @@ func Short(w io.Writer, run *result.Run, opt TextOptions) error {
 	t.grids(metricGrids(groups, nil, func(g *result.Group) bool {
 		return !g.IsFault() && !isStorage(g.Experiment) && !isArchiveGroup(*g) && g.Experiment != result.StandbyReads
 	}))
-	if p.Reproduction {
-		t.grids(p.Modes)
-		t.grids(p.Timelines)
-		p.Published, p.Sources = publishedFor(groups, nil)
-		t.published(p)
-	}
 	t.line("")
 	return t.flush(w)
 }

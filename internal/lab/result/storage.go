@@ -14,30 +14,31 @@ type Ratio struct {
 	N             int
 }
 
-// RatioOf compares a to b; ok is false where they share no repetition.
+// RatioOf divides the median of a by that of b, as a reader of their table would. Few
+// repetitions give a median no reliable interval, so the interval spans both its bootstrap
+// and Student's interval of the paired ratios. ok is false where they share no repetition.
 func RatioOf(a, b *Group, metric string, seed uint64) (r Ratio, ok bool) {
-	of := map[int]float64{}
-	for _, c := range b.Usable() {
-		if v, have := c.Metrics[metric]; have && v > 0 {
-			of[c.Repetition] = v
-		}
-	}
-	var va, vb []float64
-	for _, c := range a.Usable() {
-		v, have := c.Metrics[metric]
-		if w, both := of[c.Repetition]; have && both && v > 0 {
-			va, vb = append(va, v), append(vb, w)
-		}
-	}
-	if len(va) == 0 {
+	va, vb := Paired(a, b, metric)
+	paired := stats.RatioPaired(va, vb, confidence, seed)
+	if len(va) == 0 || math.IsNaN(paired.Point) {
 		return r, false
 	}
-	iv := stats.RatioPaired(va, vb, confidence, seed)
-	r = Ratio{Point: iv.Point, Lo: iv.Lo, Hi: iv.Hi, N: len(va)}
-	if math.IsInf(iv.Hi, 0) || r.N < 2 {
-		r.Lo, r.Hi = math.NaN(), math.NaN()
+	r = Ratio{Point: stats.Median(a.Values(metric)) / stats.Median(b.Values(metric)), Lo: math.NaN(), Hi: math.NaN(), N: len(va)}
+	if r.N < 2 || math.IsInf(paired.Hi, 0) {
+		return r, true
 	}
-	return r, !math.IsNaN(iv.Point)
+	blocks, x, y := make([]float64, r.N), make([]float64, r.N), make([]float64, r.N)
+	for i := range blocks {
+		blocks[i] = float64(i)
+	}
+	medians := stats.Bootstrap(blocks, func(drawn []float64) float64 {
+		for i, block := range drawn {
+			x[i], y[i] = va[int(block)], vb[int(block)]
+		}
+		return stats.Median(x) / stats.Median(y)
+	}, confidence, seed)
+	r.Lo, r.Hi = min(paired.Lo, medians.Lo, r.Point), max(paired.Hi, medians.Hi, r.Point)
+	return r, true
 }
 
 // Names of the parts of a transaction that waits for storage, besides those of a

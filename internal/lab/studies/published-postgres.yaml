@@ -26,16 +26,35 @@ experiments:
     setups: [pg-any1]
     disks: [local-nvme]
     seconds: 3
+  # The publication's main comparisons get most of the time. Eight short repetitions decide
+  # a ratio that two long ones cannot: Student's t falls from 12.7 to 2.4.
   - &commit
     experiment: commit
-    setups: [pg-single, pg-async, pg-remote-write, pg-sync, pg-any1, pg-remote-apply, holdfast]
-    clients: [1, 8, 32]
-    seconds: 5
+    setups: [pg-single, pg-remote-write, pg-any1, holdfast]
+    disks: [local-nvme]
+    clients: [1, 8]
+    seconds: 3
     scale: 8
-    repeat: 2
+    repeat: 8
   - <<: *commit
-    workload: tpcb-like
+    setups: [pg-single, pg-any1]
+    disks: [cloud-volume]
+  # The other modes and loads run once, as in the publication.
+  - &once
+    <<: *commit
+    setups: [pg-async, pg-sync, pg-remote-apply]
     repeat: 1
+  - <<: *once
+    setups: [pg-async, pg-remote-write, pg-sync, pg-remote-apply, holdfast]
+    disks: [cloud-volume]
+  - <<: *once
+    setups: [pg-single, pg-async, pg-remote-write, pg-sync, pg-any1, pg-remote-apply, holdfast]
+    disks: [local-nvme, cloud-volume]
+    clients: [32]
+  - <<: *once
+    setups: [pg-single, pg-any1, holdfast]
+    disks: [local-nvme, cloud-volume]
+    workload: tpcb-like
   - &fault
     experiment: power-off
     setups: [pg-any1, holdfast]

@@ -1,0 +1,215 @@
+package report
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/lab/published"
+	"github.com/holdfast-db/holdfast/internal/lab/result"
+)
+
+// reproduction is the answer of a study that repeats a publication: per setup the
+// commit latency, loss and downtime, each beside the published figure. It fits one screen.
+type reproduction struct {
+	Rows       []reproductionRow
+	Conclusion string
+	Notes      []string
+
+	charts *headline // of the same rows
+}
+
+type reproductionRow struct {
+	Label, Mark             string
+	Latency, Loss, Downtime beside
+	Lossy                   bool
+
+	publishedMs float64 // the commit latency; 0 if there is none
+}
+
+// beside is a figure of this run and its published counterpart.
+type beside struct{ Ours, Published string }
+
+// mostRows leaves room for the notes on one screen.
+const mostRows = 14
+
+func newReproduction(run *result.Run, groups []result.Group, all *headline) *reproduction {
+	rows := slices.DeleteFunc(slices.Clone(all.Rows), func(r headlineRow) bool { return r.sized })
+	if len(rows) > mostRows {
+		rows = slices.DeleteFunc(rows, func(r headlineRow) bool {
+			_, hasFigure := publishedBeside(r.commit, "latency_mean_ms")
+			return r.faults == nil && !hasFigure
+		})
+	}
+	if len(rows) == 0 {
+		return nil
+	}
+	p := &reproduction{charts: &headline{Rows: rows, hideScripted: all.hideScripted}}
+	disk := result.DiskLabel(cmp.Or(rows[0].commit, rows[0].faults).Params)
+	for i := range rows {
+		rows[i].Label = strings.Replace(strings.Replace(rows[i].Label, " on "+disk, "", 1), " on cloud-volume", ", volume", 1)
+		p.Rows = append(p.Rows, newReproductionRow(rows[i]))
+	}
+	p.Conclusion = p.conclude(run, groups)
+	p.Notes = p.notes(run, disk, len(all.Rows)-len(rows))
+	return p
+}
+
+// publishedBeside returns the published figure for the first of the metrics that has one.
+func publishedBeside(g *result.Group, metrics ...string) (published.Figure, bool) {
+	for _, metric := range metrics {
+		for _, f := range published.Figures() {
+			if g != nil && f.Metric == metric && f.Match.Matches(g.Setup, g.Experiment, func(name string) string { return result.ParamText(g.Params[name]) }) {
+				return f, true
+			}
+		}
+	}
+	return published.Figure{}, false
+}
+
+func newReproductionRow(r headlineRow) reproductionRow {
+	brief := func(g *result.Group, metrics ...string) string {
+		f, _ := publishedBeside(g, metrics...)
+		return cmp.Or(f.Brief(), notMeasured)
+	}
+	row := reproductionRow{Label: r.Label, Mark: r.Mark, Lossy: r.Lossy,
+		Latency:  beside{r.Latency, brief(r.commit, "latency_mean_ms")},
+		Loss:     beside{r.Lost, brief(r.timed, "lost_ms", "lost")},
+		Downtime: beside{notMeasured, brief(r.timed, "outage_ms", "promotion_ms")}}
+	if f, ok := publishedBeside(r.commit, "latency_mean_ms"); ok {
+		row.publishedMs = (f.Low + f.High) / 2
+	}
+	if r.timed != nil {
+		row.Downtime.Ours = strings.Replace(downtimeText(r.timed, false), "operator + ", "op+", 1)
+	}
+	if r.Lossy {
+		if span, ok := r.faults.Spread("lost_ms"); ok && span.Max > 0 {
+			row.Loss.Ours = "last " + result.Duration(span.Max)
+		}
+	}
+	return row
+}
+
+// contrast is a pair of setups whose commit latencies a publication compares.
+type contrast struct {
+	a, b      string
+	bOnVolume bool
+}
+
+var contrasts = []contrast{
+	{"pg-any1", "pg-single", true}, {"holdfast", "pg-single", true}, {"sqlite-full", "sqlite-full", true},
+	{"pg-single", "pg-drbd", false}, {"sqlite-full", "sqlite-drbd", false}, {"cnpg-single", "cnpg", false},
+}
+
+// conclude covers every cell of the run, also those that the table leaves out.
+func (p *reproduction) conclude(run *result.Run, groups []result.Group) string {
+	var broken, stopped []string
+	faults := 0
+	for i := range groups {
+		g := &groups[i]
+		name := result.On(g.Setup, g.Params) + " (" + g.Experiment + ")"
+		if g.About.Control {
+			continue
+		}
+		if g.Verdict() == result.Broken {
+			broken = append(broken, name)
+		}
+		if g.Stopped() {
+			stopped = append(stopped, name)
+		}
+		if g.IsFault() {
+			faults += result.CountFaults(g.Usable()...)
+		}
+	}
+	sentences := []string{listed("Durability promise BROKEN by %s", slices.Compact(broken)), listed("Writes did not resume on %s", slices.Compact(stopped))}
+	find := func(setup string, onVolume bool) *headlineRow {
+		for i, r := range p.charts.Rows {
+			if r.commit != nil && r.commit.Setup == setup && strings.Contains(r.commit.Disk(), "volume") == onVolume {
+				return &p.charts.Rows[i]
+			}
+		}
+		return nil
+	}
+	for _, c := range contrasts {
+		if a, b := find(c.a, false), find(c.b, c.bOnVolume); a != nil && b != nil {
+			sentences = append(sentences, compareLatency(run, a, b))
+		}
+	}
+	if len(broken) == 0 && faults > 0 {
+		sentences = append(sentences, "No setup broke its durability promise in "+countOf(float64(faults), "fault", "faults"))
+	}
+	sentences = append(sentences, controlSentence(run), unusableSentence(run))
+	sentences = slices.DeleteFunc(sentences, func(s string) bool { return s == "" })
+	if len(sentences) == 0 {
+		return ""
+	}
+	return glued(strings.Join(sentences, ". ") + ".")
+}
+
+func controlSentence(run *result.Run) string {
+	if !run.ChecksControls() {
+		return ""
+	}
+	caught, missed := result.Selftest(run)
+	return cmp.Or(listed("The negative control %s lost NOTHING, so do not trust these verdicts", missed), listed("The negative control %s lost writes, as it must", caught))
+}
+
+func (p *reproduction) notes(run *result.Run, disk string, omitted int) []string {
+	has := func(is func(headlineRow) bool) bool { return slices.ContainsFunc(p.charts.Rows, is) }
+	legend := "Medians; one client; on " + disk + " unless stated. Loss: acknowledged writes missing after all faults, or the worst span. Downtime: after a power cut"
+	if has(func(r headlineRow) bool { return r.timed != nil && r.timed.WaitsForOperator() }) {
+		legend += "; op+ excludes an operator's response"
+	}
+	if p.charts.lagNote() != "" {
+		legend += ". Some standbys lagged on purpose"
+	}
+	var titles []string
+	for _, s := range published.Sources() {
+		if slices.Contains(s.Studies, run.Study) {
+			titles = append(titles, s.Title)
+		}
+	}
+	source := listed("Published: %s, on other, real servers.", titles)
+	if has(func(r headlineRow) bool {
+		return strings.HasPrefix(r.ID, "holdfast") || strings.HasPrefix(r.ID, "pg-any1")
+	}) {
+		source += " holdfast was not in it: its rows show the corresponding setup's figures."
+	}
+	if p.charts.row(quorumSetup) != nil {
+		source += " Its failover is CloudNativePG's."
+	}
+	var left []string
+	if omitted > 0 {
+		left = append(left, fmt.Sprint(omitted, " more setups or sizes"))
+	}
+	if len(run.Skipped) > 0 {
+		left = append(left, countOf(float64(len(run.Skipped)), "skipped cell", "skipped cells"))
+	}
+	return []string{legend + "." + listed(" The full report has %s.", left), source}
+}
+
+// LatencyChart draws each commit latency above the published one.
+func (p *reproduction) LatencyChart() *laneChart {
+	return p.charts.latencyChart(func(i int) float64 { return p.Rows[i].publishedMs })
+}
+
+// WritesChart draws the writes through each power cut.
+func (p *reproduction) WritesChart() *laneChart { return p.charts.WritesChart() }
+
+func (t *text) reproduction(p *page) {
+	var rows [][]string
+	for _, r := range p.Reproduction.Rows {
+		if p.Kind == "mixed" {
+			r.Label += tilde(r.Mark)
+		}
+		rows = append(rows, []string{r.Label, r.Latency.Ours, r.Latency.Published, r.Loss.Ours, r.Loss.Published, r.Downtime.Ours, r.Downtime.Published})
+	}
+	t.table("", []string{"setup", "commit", "published", "loss", "published", "downtime", "published"}, rows, 1)
+	if p.Reproduction.Conclusion != "" {
+		t.heading(p.Reproduction.Conclusion)
+	}
+	for _, n := range p.Reproduction.Notes {
+		t.wrapped("- ", "  ", n)
+	}
+}
