@@ -502,7 +502,7 @@ func TestManyRatios(t *testing.T) {
 
 // TestContrast checks the palette of both schemes against WCAG 2: 4.5 for text, 3 for lines.
 func TestContrast(t *testing.T) {
-	css, err := os.ReadFile("../../pagestyle/style.css")
+	css, err := os.ReadFile("../../text/pagestyle/style.css")
 	if err != nil {
 		t.Fatal(err)
 	}
