@@ -2,7 +2,6 @@ package report
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -170,7 +169,7 @@ func (p *reproduction) notes(run *result.Run, disk string, omitted int) []string
 			titles = append(titles, s.Title)
 		}
 	}
-	source := listed("Published: %s, on other, real servers.", titles)
+	source := listed("Published (publ.): %s, on other, real servers.", titles)
 	if has(func(r headlineRow) bool {
 		return strings.HasPrefix(r.ID, "holdfast") || strings.HasPrefix(r.ID, "pg-any1")
 	}) {
@@ -181,7 +180,7 @@ func (p *reproduction) notes(run *result.Run, disk string, omitted int) []string
 	}
 	var left []string
 	if omitted > 0 {
-		left = append(left, fmt.Sprint(omitted, " more setups or sizes"))
+		left = append(left, countOf(float64(omitted), "more setup or size", "more setups or sizes"))
 	}
 	if len(run.Skipped) > 0 {
 		left = append(left, countOf(float64(len(run.Skipped)), "skipped cell", "skipped cells"))
@@ -205,7 +204,7 @@ func (t *text) reproduction(p *page) {
 		}
 		rows = append(rows, []string{r.Label, r.Latency.Ours, r.Latency.Published, r.Loss.Ours, r.Loss.Published, r.Downtime.Ours, r.Downtime.Published})
 	}
-	t.table("", []string{"setup", "commit", "published", "loss", "published", "downtime", "published"}, rows, 1)
+	t.table("", []string{"setup", "commit", "publ.", "loss", "publ.", "downtime", "publ."}, rows, 1)
 	if p.Reproduction.Conclusion != "" {
 		t.heading(p.Reproduction.Conclusion)
 	}
