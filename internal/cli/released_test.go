@@ -7,11 +7,19 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/holdfast-db/holdfast/internal/advise"
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/branch"
+	"github.com/holdfast-db/holdfast/internal/archive/restore"
+	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/lab"
 	"github.com/holdfast-db/holdfast/internal/lab/disk/control"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 	"github.com/holdfast-db/holdfast/internal/measure"
+	"github.com/holdfast-db/holdfast/internal/measure/audit"
 	"github.com/holdfast-db/holdfast/internal/measure/diagnose"
+	"github.com/holdfast-db/holdfast/internal/sqlite"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 )
 
@@ -37,6 +45,14 @@ func TestReleasedFlags(t *testing.T) {
 	released.Keeps(t, "flags.txt", lines)
 }
 
+func TestReleasedConfigKeys(t *testing.T) {
+	s := released.Schema{Tag: "yaml"}
+	s.Add("node", reflect.TypeFor[config.Node]())
+	s.Add("study", reflect.TypeFor[config.Study]())
+	s.Add("prices", reflect.TypeFor[config.Prices]())
+	released.Keeps(t, "fields/config.txt", s.Fields)
+}
+
 func TestReleasedFields(t *testing.T) {
 	var s released.Schema
 	s.Add("run", reflect.TypeFor[result.Run]())
@@ -44,5 +60,23 @@ func TestReleasedFields(t *testing.T) {
 	s.Add("measure", reflect.TypeFor[measure.Report]())
 	s.Add("diagnose", reflect.TypeFor[diagnose.Diagnosis]())
 	s.Add("simdisk", reflect.TypeFor[control.Reply]())
+	s.Add("measure-compare", reflect.TypeFor[measure.Comparison]())
+	s.Add("measure-network", reflect.TypeFor[measure.NetworkReport]())
+	s.Add("measure-sqlite", reflect.TypeFor[measure.SQLiteReport]())
+	s.Add("check", reflect.TypeFor[audit.Report]())
+	s.Add("advise", reflect.TypeFor[advise.Advice]())
+	s.Add("lab-plan", reflect.TypeFor[runPreview]())
+	s.Add("deploy", reflect.TypeFor[deployReport]())
+	s.Add("backup-list", reflect.TypeFor[backupListing]())
+	s.Add("backup-create", reflect.TypeFor[createdBackup]())
+	s.Add("backup-copy", reflect.TypeFor[archive.CopyResult]())
+	s.Add("backup-prune", reflect.TypeFor[archive.PrunePlan]())
+	s.Add("backup-verify", reflect.TypeFor[archive.Verification]())
+	s.Add("restore", reflect.TypeFor[restore.Result]())
+	s.Add("branch", reflect.TypeFor[branch.Branch]())
+	s.Add("sqlite-promote", reflect.TypeFor[sqlite.Promotion]())
+	s.Add("sqlite-restore", reflect.TypeFor[sqlite.Restored]())
+	s.Add("sqlite-status", reflect.TypeFor[replica.Status]())
+	s.Add("sqlite-health", reflect.TypeFor[sqlite.Health]())
 	released.Keeps(t, "fields/commands.txt", s.Fields)
 }

@@ -56,8 +56,10 @@ func consecutive[T ~uint8](t *testing.T, first T, values ...T) {
 }
 
 // The state is node a's, after a switchover from a to b and a pause.
-func TestReleasedNodeState(t *testing.T) {
-	dir := released.First.Copy(t, "state")
+func TestReleasedNodeState(t *testing.T) { released.Each(t, testNodeState) }
+
+func testNodeState(t *testing.T, release released.Release) {
+	dir := release.Copy(t, "state")
 	p, found, err := openPromise(dir)
 	if err != nil {
 		t.Fatal(err)
@@ -71,8 +73,11 @@ func TestReleasedNodeState(t *testing.T) {
 	}
 }
 
-func TestReleasedRaftState(t *testing.T) {
-	dir := released.First.Copy(t, "state/register")
+func TestReleasedRaftState(t *testing.T) { released.Each(t, testRaftState) }
+
+func testRaftState(t *testing.T, release released.Release) {
+	otherStandby := map[released.Release]cluster.NodeID{released.First: "c", released.Second: "d"}[release]
+	dir := release.Copy(t, "state/register")
 	held, err := quorum.Inspect(dir)
 	if err != nil {
 		t.Fatal(err)
@@ -84,13 +89,13 @@ func TestReleasedRaftState(t *testing.T) {
 	}
 	r := c.State
 	if r.Epoch != 2 || r.Electing() || r.Primary.Node != "b" || r.Timeline != 2 || len(r.Chain) != 2 || !r.Paused ||
-		r.K != 1 || len(r.S) != 2 || r.S[0].Node != "a" || r.S[1].Node != "c" || r.S[0].Incarnation == 0 {
+		r.K != 1 || len(r.S) != 2 || r.S[0].Node != "a" || r.S[1].Node != otherStandby || r.S[0].Incarnation == 0 {
 		t.Errorf("cluster state %+v", r)
 	}
 	if a, _ := r.Node("a"); a.Voter != held.Voter {
 		t.Errorf("a is voter %d in the cluster state and %d on disk", a.Voter, held.Voter)
 	}
-	if want := strings.TrimSpace(string(released.First.Read(t, "state/system"))); c.System != want {
+	if want := strings.TrimSpace(string(release.Read(t, "state/system"))); c.System != want {
 		t.Errorf("system identifier %q, want %q", c.System, want)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/released"
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -12,7 +13,7 @@ import (
 // released standbys need, and then fails over to one of them.
 func TestRepairForReleasedAgents(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.Start(t, clustertest.Options{Binary: buildReleased(t)})
+	c := clustertest.Start(t, clustertest.Options{Binary: buildReleased(t, released.First)})
 	load, n := c.StartLoad(), c.Standbys()[0]
 	n.StopAgent()
 	n.Binary = testbin.Build(t)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/released"
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -14,7 +15,7 @@ import (
 func TestCertificatesWithReleasedAgents(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	current := testbin.Build(t)
-	c := clustertest.Start(t, clustertest.Options{Binary: buildReleased(t)})
+	c := clustertest.Start(t, clustertest.Options{Binary: buildReleased(t, released.First)})
 	load := c.StartLoad()
 	upgraded, old := c.Standbys()[0], c.Standbys()[1]
 	upgraded.StopAgent()

@@ -1,6 +1,8 @@
 package compat
 
 import (
+	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -10,6 +12,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/holdfast-db/holdfast/internal/node/admin"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
@@ -22,13 +26,15 @@ func TestStatusAndMetrics(t *testing.T) {
 	switchover(c, c.Standbys()[0])
 	primary, standby := c.Primary(), c.Standbys()[0]
 	primary.MustRun("pause")
-	c.Eventually("the released status fields", func() error {
-		status := []byte(standby.MustRun("status", "--json"))
-		if m := missing(t, "output/status.json", status, `\.(role|state|phase|mode|k|paused|promotion_quorum)$`); len(m) > 0 {
-			return fmt.Errorf("status lacks %v", m)
-		}
-		return nil
-	})
+	for _, r := range []released.Release{released.First, released.Second} {
+		c.Eventually("the status fields of "+string(r), func() error {
+			status := []byte(standby.MustRun("status", "--json"))
+			if m := missing(t, r, "output/status.json", status, `\.(role|state|phase|mode|k|paused|promotion_quorum)$`); len(m) > 0 {
+				return fmt.Errorf("status lacks %v", m)
+			}
+			return nil
+		})
+	}
 
 	get := func(n *clustertest.Node, path string, want int) string {
 		code, body, err := n.Get(path)
@@ -45,15 +51,47 @@ func TestStatusAndMetrics(t *testing.T) {
 	metrics := get(primary, "/metrics", http.StatusOK) + get(standby, "/metrics", http.StatusOK)
 	series := regexp.MustCompile(`(?m)(cluster|node)="\w*"| \S+$`).ReplaceAllString(metrics, "$1")
 	released.Keeps(t, "output/metrics.txt", strings.Split(series, "\n"))
+
+	primary.MustRun("config", "set", "work_mem=12MB", "--hba", "hostssl app app 192.0.2.0/24 scram-sha-256")
+	if m := missing(t, released.Second, "output/config-list.json", []byte(primary.MustRun("config", "list", "--json")), `^\.(settings|hba)`); len(m) > 0 {
+		t.Errorf("config list lacks %v", m)
+	}
+	checkRoutes(t, primary)
+}
+
+// checkRoutes asks for each released route. A POST has an invalid body, so that it does nothing.
+func checkRoutes(t *testing.T, n *clustertest.Node) {
+	for line := range strings.Lines(string(released.Second.Read(t, "routes.txt"))) {
+		f := strings.Fields(line)
+		listener, method, path := f[0], f[1], f[2]
+		if listener == "http" {
+			if code, _, err := n.Get(path); err != nil || code != http.StatusOK && code != http.StatusServiceUnavailable {
+				t.Errorf("GET %s: %d, %v", path, code, err)
+			}
+			continue
+		}
+		var reply json.RawMessage
+		err := admin.Client{Socket: api.AdminSocket(n.RunDir())}.Call(t.Context(), method, path, "invalid", &reply)
+		if _, unknown := errors.AsType[*admin.RefusedError](err); unknown {
+			t.Errorf("%s %s on the admin socket: %v", method, path, err)
+		}
+	}
 }
 
 // TestRollingUpgrade upgrades a released cluster node by node under load. While versions
 // are mixed, each one is primary once, and the primary crashes once.
 func TestRollingUpgrade(t *testing.T) {
 	testenv.SkipUnlessLong(t)
+	released.Each(t, testRollingUpgrade)
+}
+
+func testRollingUpgrade(t *testing.T, from released.Release) {
 	current := testbin.Build(t)
-	c := clustertest.Start(t, clustertest.Options{Binary: buildReleased(t)})
+	c := clustertest.Start(t, clustertest.Options{Binary: buildReleased(t, from)})
 	load := c.StartLoad()
+	if from != released.First {
+		c.Primary().MustRun("config", "set", "work_mem=12MB")
+	}
 	upgrade := func(n *clustertest.Node) {
 		const started = "SELECT pg_postmaster_start_time()"
 		before := n.Exec("postgres", started)
@@ -86,8 +124,11 @@ func TestRollingUpgrade(t *testing.T) {
 	crashPrimary()
 	load.Verify()
 	for _, m := range c.AwaitHealthy().Members {
-		if strings.HasPrefix(m.Version, string(released.First)) {
+		if strings.HasPrefix(m.Version, string(from)) {
 			t.Errorf("%s still runs %s", m.Node, m.Version)
+		}
+		if got := c.Node(m.Node).Exec("postgres", "SHOW work_mem"); from != released.First && got != "12MB" {
+			t.Errorf("work_mem on %s is %s", m.Node, got)
 		}
 	}
 }
@@ -102,8 +143,8 @@ func switchover(c *clustertest.Cluster, to *clustertest.Node) {
 	})
 }
 
-// buildReleased builds the release from git history, with today's Raft version.
-func buildReleased(t *testing.T) string {
+// buildReleased builds a release from git history, with today's Raft version.
+func buildReleased(t *testing.T, r released.Release) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "holdfast-released-")
 	if err != nil {
@@ -117,6 +158,6 @@ func buildReleased(t *testing.T) string {
 		cd "$1"
 		go mod edit -dropreplace github.com/hashicorp/go-metrics \
 			-require github.com/hashicorp/raft@v1.7.2 -require github.com/hashicorp/go-metrics@v0.5.4
-		CGO_ENABLED=0 go build -mod=mod -trimpath -ldflags "-X main.version=$2" ./cmd/holdfast`, "bash", dir, string(released.First)))
+		CGO_ENABLED=0 go build -mod=mod -ldflags "-X main.version=$2" ./cmd/holdfast`, "bash", dir, string(r)))
 	return filepath.Join(dir, "holdfast")
 }

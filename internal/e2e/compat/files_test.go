@@ -1,5 +1,5 @@
-// Package compat checks that what release 4d807f9 stored still opens, that its output
-// keeps its fields, and that its clusters upgrade node by node.
+// Package compat checks that what the releases stored still opens, that their output
+// keeps its fields, and that their clusters upgrade node by node.
 package compat
 
 import (
@@ -57,15 +57,17 @@ func leaves(path string, doc json.RawMessage, pinned *regexp.Regexp) (out []stri
 
 // missing returns the fields of a released file that got lacks, and its values that got
 // lacks at the paths that match pinned.
-func missing(t *testing.T, file string, got []byte, pinned string) []string {
+func missing(t *testing.T, r released.Release, file string, got []byte, pinned string) []string {
 	t.Helper()
 	re := regexp.MustCompile(pinned)
 	have := leaves("", got, re)
-	return slices.DeleteFunc(leaves("", released.First.Read(t, file), re), func(l string) bool { return slices.Contains(have, l) })
+	return slices.DeleteFunc(leaves("", r.Read(t, file), re), func(l string) bool { return slices.Contains(have, l) })
 }
 
-func TestJSONOutput(t *testing.T) {
-	nodeYAML, run := released.First.Copy(t, "node.yaml"), released.First.Copy(t, "run")
+func TestJSONOutput(t *testing.T) { released.Each(t, testJSONOutput) }
+
+func testJSONOutput(t *testing.T, r released.Release) {
+	nodeYAML, run := r.Copy(t, "node.yaml"), released.First.Copy(t, "run")
 	for _, c := range []struct {
 		file, pinned string
 		args         []string
@@ -76,7 +78,10 @@ func TestJSONOutput(t *testing.T) {
 		{"output/lab-list.json", "name$", []string{"lab", "list"}},
 		{"run/run.json", "cells.*(metrics|params|verdict|setup|ids)", []string{"lab", "report", run}},
 	} {
-		if m := missing(t, c.file, holdfast(t, append(c.args, "--json")...), c.pinned); len(m) > 0 {
+		if r != released.First && c.file == "run/run.json" {
+			continue // only the first release has a run folder here
+		}
+		if m := missing(t, r, c.file, holdfast(t, append(c.args, "--json")...), c.pinned); len(m) > 0 {
 			t.Errorf("%v no longer prints %v", c.args, m)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/released"
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -14,7 +15,7 @@ import (
 func TestMembershipWhileUpgrading(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	current := testbin.Build(t)
-	c := clustertest.Start(t, clustertest.Options{Binary: buildReleased(t)})
+	c := clustertest.Start(t, clustertest.Options{Binary: buildReleased(t, released.First)})
 	c.AddNode("d").Binary = current
 	load := c.StartLoad()
 	upgraded, old := c.Standbys(), c.Primary()

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/released"
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -14,7 +15,7 @@ import (
 func TestSettingsOnReleasedCluster(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	current := testbin.Build(t)
-	c := clustertest.Start(t, clustertest.Options{Binary: buildReleased(t)})
+	c := clustertest.Start(t, clustertest.Options{Binary: buildReleased(t, released.First)})
 	load, a := c.StartLoad(), c.Node("a")
 	commands := [][]string{{"config", "set", "max_connections=110"}, {"restart", "--rolling"}}
 	for _, n := range c.Nodes {

@@ -9,6 +9,7 @@ import (
 
 // Schema lists the JSON fields of Go types.
 type Schema struct {
+	Tag      string   // the struct tag that names the fields; default "json"
 	Fields   []string // "path kind" of each value
 	Untagged []string // fields whose JSON name would change with their Go name
 }
@@ -34,7 +35,7 @@ func (s *Schema) Add(root string, t reflect.Type) {
 }
 
 func (s *Schema) addField(root string, f reflect.StructField) {
-	name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
+	name, _, _ := strings.Cut(f.Tag.Get(cmp.Or(s.Tag, "json")), ",")
 	switch {
 	case f.Anonymous && name == "":
 		s.Add(root, f.Type)

@@ -1,0 +1,75 @@
+package node
+
+import (
+	"encoding/json"
+	"path/filepath"
+	"reflect"
+	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/membership"
+	"github.com/holdfast-db/holdfast/internal/node/quorum"
+	"github.com/holdfast-db/holdfast/internal/testutil/released"
+)
+
+func TestReleasedRequests(t *testing.T) {
+	var s released.Schema
+	s.Add("command", reflect.TypeFor[cluster.Command]())
+	s.Add("join", reflect.TypeFor[joinRequest]())
+	s.Add("joined", reflect.TypeFor[joinResponse]())
+	s.Add("roster", reflect.TypeFor[rosterMessage]())
+	s.Add("member-request", reflect.TypeFor[api.MemberRequest]())
+	s.Add("member-reply", reflect.TypeFor[api.MemberReply]())
+	s.Add("cluster-request", reflect.TypeFor[api.ClusterRequest]())
+	s.Add("settings-request", reflect.TypeFor[api.SettingsRequest]())
+	s.Add("settings-reply", reflect.TypeFor[api.SettingsReply]())
+	s.Add("backup-request", reflect.TypeFor[backup.Request]())
+	s.Add("backup-response", reflect.TypeFor[backup.Response]())
+	released.Keeps(t, "fields/requests.txt", s.Fields)
+	released.Keeps(t, "peer-routes.txt", []string{pathFounding, pathRead, pathPropose, pathStatus, pathAttend, pathCommand,
+		pathCredential, pathMembers, pathJoin, api.PathMember, backup.Path})
+}
+
+// The second release's state is node a's, after a switchover from a to b, `config set`, the join
+// of d, the removal of c and a pause. recovery.json is from a later `cluster recover` on a.
+func TestReleasedMembershipAndSettings(t *testing.T) {
+	dir := released.Second.Copy(t, "state")
+	raftDir := filepath.Join(dir, "register")
+	held, err := quorum.Inspect(raftDir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, data := range map[string][]byte{
+		"Raft log": lastProposal(t, raftDir, held.Last).Data, "recovery.json": released.Second.Read(t, "recovery.json"),
+	} {
+		var c content
+		if err := json.Unmarshal(data, &c); err != nil {
+			t.Fatal(err)
+		}
+		r := c.State
+		checkReleasedMembers(t, name, r.Membership)
+		if r.Epoch != 2 || r.Primary.Node != "b" || len(r.S) != 2 || len(r.Nodes) != 3 || !r.Paused || !r.CrossZone ||
+			r.Settings.Revision != 1 || r.Settings.Values["work_mem"] != "12MB" || len(r.Settings.HBA) != 1 {
+			t.Errorf("%s: cluster state %+v", name, r)
+		}
+		if format := formatOf(r); format != 1 {
+			t.Errorf("%s: the unchanged state now needs format %d, which the release cannot read", name, format)
+		}
+	}
+	roster, err := membership.Load(&config.Node{State: dir})
+	if err != nil {
+		t.Fatal(err)
+	}
+	checkReleasedMembers(t, "members.json", roster.Current())
+}
+
+func checkReleasedMembers(t *testing.T, source string, m cluster.Membership) {
+	t.Helper()
+	if m.Version != 3 || len(m.Hosts) != 3 || m.Hosts[2].Identity.Name != "d" || m.Hosts[2].Identity.ID == "" || m.Hosts[2].Zone != "x" ||
+		len(m.Removed) != 1 || m.Removed[0].Name != "c" {
+		t.Errorf("%s: membership %+v", source, m)
+	}
+}
