@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"syscall"
 	"testing"
@@ -70,6 +71,14 @@ type preflightTask struct {
 	Options Options
 	Drop    []uint // capabilities
 	HideDev bool   // an empty /dev
+}
+
+// Capabilities belong to a thread. A thread may drop only its own, and /proc/self/status shows
+// those of the main thread, so the process must stay on that one.
+func init() {
+	if os.Getenv(preflightEnv) != "" {
+		runtime.LockOSThread()
+	}
 }
 
 func runPreflightProcess() {
