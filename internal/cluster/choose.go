@@ -20,6 +20,7 @@ type choice struct {
 	member  Member
 	fork    LSN
 	chain   []Branch // up to the branch that the new timeline leaves
+	adopted Timeline // the self-promoted timeline at the end of chain, or 0
 	holder  NodeID
 	until   LSN
 	why     string
@@ -42,7 +43,7 @@ func (m *machine) place(reports []Report, chain []Branch) []holder {
 	var out []holder
 	for _, r := range reports {
 		h := holder{Report: r}
-		h.pos, h.common, h.diverged = Locate(chain, r.History, r.End)
+		h.pos, h.common, h.diverged = r.locate(chain)
 		if m.is(ChoiceByReplay) {
 			h.pos, h.common, h.diverged = Locate(chain, r.History, r.Replayed)
 		}
@@ -62,9 +63,10 @@ func (m *machine) place(reports []Report, chain []Branch) []holder {
 				was = s
 			}
 		}
-		tl := lastTimeline(r.History)
-		h.lost = (tl < was.Timeline || tl == was.Timeline && r.End < was.LSN) && !m.is(AmnesiacCounted)
-		if r.Member == m.cluster.Primary && outrun(m.seen, m.cluster.Timeline, tl, r.End) && !m.is(AmnesiacLeads) {
+		history, end := receivedWAL(r.History, r.End, r.SelfPromoted)
+		tl := lastTimeline(history)
+		h.lost = (tl < was.Timeline || tl == was.Timeline && end < was.LSN) && !m.is(AmnesiacCounted)
+		if r.Member == m.cluster.Primary && outrun(m.seen, m.cluster.Timeline, tl, end) && !m.is(AmnesiacLeads) {
 			h.lost = true // others got from it what it no longer has
 		}
 		out = append(out, h)
@@ -78,7 +80,7 @@ func (m *machine) place(reports []Report, chain []Branch) []holder {
 func (m *machine) held(reports []Report) []Branch {
 	n := 0
 	for _, r := range reports {
-		_, common, _ := Locate(m.cluster.Chain, r.History, r.End)
+		_, common, _ := r.locate(m.cluster.Chain)
 		n = max(n, common)
 	}
 	return m.cluster.Chain[:n]
@@ -183,6 +185,9 @@ func (m *machine) best(c choice, chain []Branch, members []holder, hint NodeID) 
 		if m.is(ChoiceByReplay) {
 			c.fork = best.End
 		}
+		return c
+	}
+	if c, ok := m.chooseSelfPromoted(c, chain, members, top.pos); ok {
 		return c
 	}
 	for _, h := range members { // somebody who could replay it, if it had it

@@ -348,6 +348,10 @@ func (m *machine) unreported() string {
 // nameX makes the chosen recruit primary on a timeline never used. S and k stay.
 func (m *machine) nameX(c choice) {
 	next := m.named(c.member, c.chain, c.fork)
+	if c.adopted != 0 {
+		m.mark(MarkSelfPromoted)
+		next.Nodes = m.recloneDoubtful(c.adopted)
+	}
 	if m.is(NamingDropsX) {
 		next.S = without(next.S, func(x Member) bool { return x == c.member })
 	}
@@ -370,7 +374,7 @@ func (m *machine) named(x Member, chain []Branch, fork LSN) ClusterState {
 		next.LastTimeline = max(next.LastTimeline, lastTimeline(r.History))
 	}
 	for _, p := range m.peers { // a standby that was promoted by hand may not have reported
-		next.LastTimeline = max(next.LastTimeline, p.hb.Timeline)
+		next.LastTimeline = max(next.LastTimeline, p.hb.Timeline, p.hb.SelfPromoted)
 	}
 	next.LastTimeline = max(next.LastTimeline, lastTimeline(m.pg.History)) + 1
 	next.Timeline, next.Named, next.Primary = next.LastTimeline, next.Epoch, x

@@ -61,7 +61,7 @@ func (m *machine) followStep() {
 		}
 		m.mark(MarkRebuildRefused)
 		if m.astray() { // it cannot follow as it is: the primary takes us out of S first
-			if m.cluster.Mode == Required && (m.cluster.K > 1 || !m.cluster.InS(m.cluster.Primary)) {
+			if m.selfPromoted() && !m.cluster.InS(m.self()) || m.cluster.Mode == Required && (m.cluster.K > 1 || !m.cluster.InS(m.cluster.Primary)) {
 				m.announceRebuild() // it may wait for our confirmation, and cannot know that none can come
 			}
 			return
@@ -105,7 +105,7 @@ func (m *machine) standbySSN() {
 
 // astray says whether the directory can follow nobody as it is.
 func (m *machine) astray() bool {
-	_, common, diverged := Locate(m.cluster.Chain, m.pg.History, m.pg.End)
+	_, common, diverged := m.locateSelf()
 	return common == 0 || diverged
 }
 
@@ -118,14 +118,14 @@ func (m *machine) mayRebuild() bool {
 		return true
 	}
 	n, _ := m.cluster.Node(m.cfg.Self)
-	return !m.cluster.InS(m.self()) && (n.Reinit || n.Rebuild || m.astray())
+	return !m.cluster.InS(m.self()) && (n.Reinit || n.Rebuild || m.astray() && !m.selfPromoted()) // it may have streamed until just now
 }
 
 // announceRebuild has the cluster state say that this directory is to be rebuilt once
 // the rest of S is enough.
 func (m *machine) announceRebuild() {
 	n, _ := m.cluster.Node(m.cfg.Self)
-	if n.Reinit || n.Rebuild || m.now < m.askedAt || len(m.orders) > 0 {
+	if n.Reinit && !m.astray() || n.Rebuild || m.now < m.askedAt || len(m.orders) > 0 {
 		return
 	}
 	m.askedAt = m.now + m.cfg.Timing.Retry
@@ -140,9 +140,9 @@ func (m *machine) wantsRebuild() rebuild {
 	if n, _ := m.cluster.Node(m.cfg.Self); n.Reinit && !m.rebuilt {
 		return rebuildClone
 	}
-	_, common, diverged := Locate(m.cluster.Chain, m.pg.History, m.pg.End)
+	_, common, diverged := m.locateSelf()
 	switch {
-	case common == 0, m.pg.NeedsClone:
+	case common == 0, m.pg.NeedsClone, m.timelineClashes():
 		return rebuildClone
 	case diverged && m.follow.rewinds >= rewindTries:
 		return rebuildClone

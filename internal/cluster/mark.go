@@ -49,6 +49,7 @@ const (
 	MarkForeign
 	MarkFinishStop
 	MarkOtherUpstream
+	MarkSelfPromoted
 	MarkEnd
 )
 
@@ -57,7 +58,7 @@ var markNames = [MarkEnd]string{"settle", "promote", "restart-in-place", "adopt"
 	"catch-up", "too-few", "blocked", "forced", "forced-refused", "announce", "hint", "recruited", "fence-epoch", "fence-lost",
 	"fenced", "follow", "rewind", "reclone", "rebuild-refused", "switchover-given-up", "restart-announced", "voter-behind",
 	"voter-join", "amnesiac", "left", "foreign", "finish-stop",
-	"other-upstream"}
+	"other-upstream", "self-promoted"}
 
 func (k Mark) String() string { return markNames[k] }
 

@@ -27,6 +27,10 @@ type Heartbeat struct {
 	Draining     bool        `json:"Draining,omitempty"` // about to shut down
 	Received     LSN         `json:"Received,omitempty"` // see Postgres
 	Replayed     LSN         `json:"Replayed,omitempty"`
+	// SelfPromoted is the timeline that pg_promote() began here. Timeline and End then name its fork.
+	SelfPromoted Timeline `json:"SelfPromoted,omitempty"`
+	// KnowsSelfPromotion is false from agents that predate selfpromoted.go.
+	KnowsSelfPromotion bool `json:"KnowsSelfPromotion,omitempty"`
 }
 
 // Sighting is a position that a member was seen to hold on disk. It is kept in
@@ -63,6 +67,7 @@ type Report struct {
 	Able            bool       `json:"Able"`    // the last named primary: stopped for the epoch only, can go on
 	Present         bool       `json:"Present"` // the last named primary: its directory is whole
 	Seen            []Sighting `json:"Seen"`
+	SelfPromoted    bool       `json:"SelfPromoted,omitempty"` // pg_promote() began the last timeline of History
 }
 
 // CatchUp asks a recruit to fetch WAL up to Until from another recruit.

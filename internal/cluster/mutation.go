@@ -57,5 +57,7 @@ const (
 	StopHangs                          // a stop that somebody began is left hanging
 	WaitsForDiverged                   // required: a new primary waits for members of S that can never confirm
 	LeavesAnyway                       // a node that leaves takes its vote along while others wait to be let in
+	SelfPromotionTrusted               // a timeline that pg_promote() began is taken for the cluster's
+	SelfPromotedBehind                 // a self-promoted standby is elected although another received more
 	MutationEnd
 )

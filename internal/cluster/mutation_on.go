@@ -15,6 +15,7 @@ var mutationNames = [MutationEnd]string{
 	"promise-not-synced", "quorum-off-by-one", "priority-first", "degrade-before-commit", "return-early",
 	"restart-allows-clients", "no-canary", "amnesiac-counted", "in-flight-forgotten", "start-not-stopped", "amnesiac-leads",
 	"own-disk-always", "reader-in-s", "foreign-kept", "stop-hangs", "waits-for-diverged", "leaves-anyway",
+	"self-promotion-trusted", "self-promoted-behind",
 }
 
 func (m Mutation) String() string {

@@ -231,7 +231,7 @@ func (m *machine) announce(c Command) {
 	for _, p := range m.peers {
 		consider(p.id, Sighting{p.hb.Member, p.hb.Timeline, p.hb.End}, p.hb.Qualified)
 	}
-	consider(m.cfg.Self, Sighting{m.self(), lastTimeline(m.pg.History), m.pg.End}, m.qualified())
+	consider(m.cfg.Self, m.ownSighting(), m.qualified())
 	for _, s := range m.seen {
 		if !m.fresh(s.Member.Node) && better(s, a.Known.Timeline, a.Known.LSN) {
 			a.Known = s

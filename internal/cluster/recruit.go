@@ -126,7 +126,8 @@ func (m *machine) recruitDone(e Done) {
 func (m *machine) makeReport() {
 	m.rec.report = Report{Epoch: m.rec.epoch, Member: m.self(), History: m.pg.History, End: m.pg.End,
 		Replayed: m.pg.Replayed, Replayable: m.pg.Replayable, ControlTimeline: m.pg.ControlTimeline,
-		Promised: m.rec.before, Qualified: m.qualified(), Headroom: m.pg.Headroom, Priority: m.cfg.Priority, Seen: m.seen}
+		Promised: m.rec.before, Qualified: m.qualified(), Headroom: m.pg.Headroom, Priority: m.cfg.Priority, Seen: m.seen,
+		SelfPromoted: m.selfPromoted()}
 	n, _ := m.cluster.Node(m.cfg.Self)
 	m.rec.report.Unwanted = n.Reinit || n.Rebuild || n.Leaving || m.pg.Problem != "" || m.rec.former && m.lead.broken != 0
 	if m.rec.former {

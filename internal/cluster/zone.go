@@ -172,7 +172,7 @@ func (m *machine) neededAfterElection(id NodeID) bool {
 // That WAL was never acknowledged, so the election goes on without it after a short time.
 func (m *machine) coverSpares(c choice) (_ choice, wait bool) {
 	elapsed := m.now - m.elect.since
-	if c.verdict != name || m.elect.hint != "" || elapsed > m.cfg.Timing.Veto {
+	if c.verdict != name || c.adopted != 0 || m.elect.hint != "" || elapsed > m.cfg.Timing.Veto {
 		return c, false
 	}
 	for _, spare := range m.spareStandbys() {
@@ -185,7 +185,7 @@ func (m *machine) coverSpares(c choice) (_ choice, wait bool) {
 			continue
 		}
 		r := m.elect.reports[i]
-		pos, common, diverged := Locate(m.cluster.Chain, r.History, r.End)
+		pos, common, diverged := r.locate(m.cluster.Chain)
 		if !diverged && common == len(c.chain) && r.Replayable >= r.End && pos.LSN > max(c.fork, c.until) {
 			c.verdict, c.holder, c.until = catchUp, spare.Node, pos.LSN
 		}

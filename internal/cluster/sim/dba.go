@@ -1,10 +1,6 @@
 package sim
 
-import (
-	"slices"
-
-	"github.com/holdfast-db/holdfast/internal/cluster"
-)
+import "github.com/holdfast-db/holdfast/internal/cluster"
 
 // dbaFaults are consequences of ordinary administration that the write probe does not notice.
 var dbaFaults = []string{"raise-limit", "lower-limit", "full-data-disk", "break-start", "promote-standby"}
@@ -52,27 +48,28 @@ func (n *node) promoteByHand() {
 	p.primary, p.primaryD, p.upstream, p.noReplay = true, true, upstream{}, 0
 	first := rec{tl: n.tl() + 1, uid: n.w.uid()}
 	p.append(first)
+	p.selfPromoted = first.uid
 	p.durable, p.replayed = len(p.wal), len(p.wal)
-	n.w.handPromoted = append(n.w.handPromoted, first.uid)
 }
 
-// handPromotedOn reports whether n still holds a timeline that pg_promote() began, and its number.
-func (n *node) handPromotedOn() (cluster.Timeline, bool) {
-	for _, r := range n.pg.wal {
-		if slices.Contains(n.w.handPromoted, r.uid) {
-			return r.tl, true
-		}
+// endsSelfPromoted reports whether pg_promote() began the last timeline here.
+func (p *postgres) endsSelfPromoted() bool {
+	return len(p.hist) > 1 && p.wal[p.hist[len(p.hist)-1].Fork].uid == p.selfPromoted
+}
+
+// checkSamePrefix checks that a standby appends WAL to the very records that its upstream has.
+// Timeline numbers and forks can be equal after pg_promote() although the records differ.
+func (n *node) checkSamePrefix(up *node) {
+	p, q := &n.pg, &up.pg
+	if end := len(p.wal); end > 0 && end <= len(q.wal) && p.wal[end-1].uid != q.wal[end-1].uid {
+		n.w.fail("%s streams from %s, whose record %d differs from its own", n.id, up.id, end)
 	}
-	return 0, false
 }
 
-// timelineContested reports whether pg_promote() took the number of the elected node's timeline.
-// The agents cannot tell that from an elected node that lost WAL, so they must wait for an operator.
-func (w *World) timelineContested() bool {
-	r := w.state()
-	elected := w.find(r.Primary.Node)
-	return len(elected.pg.hist) > 0 && elected.tl() != r.Timeline && slices.ContainsFunc(w.nodes, func(n *node) bool {
-		tl, ok := n.handPromotedOn()
-		return ok && tl == r.Timeline
-	})
+// reported places what a standby received on chain: not what it wrote after pg_promote().
+func reported(chain []cluster.Branch, r cluster.Report) (cluster.Position, int, bool) {
+	if last := len(r.History) - 1; r.SelfPromoted {
+		return cluster.Locate(chain, r.History[:last], r.History[last].Fork)
+	}
+	return cluster.Locate(chain, r.History, r.End)
 }

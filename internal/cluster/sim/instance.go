@@ -123,7 +123,7 @@ func (n *node) writeRow(x cluster.WriteRow) {
 		n.op(x.ID, 1, false, func() cluster.Done { return cluster.Done{} })
 		return
 	}
-	p.epoch = max(p.epoch, x.Epoch)
+	p.epoch, p.selfPromoted = max(p.epoch, x.Epoch), 0
 	instance := p.instance
 	n.write(rec{tl: n.tl(), uid: n.w.uid()}, &waiter{row: x.ID})
 	lsn := len(p.wal)

@@ -55,6 +55,8 @@ type postgres struct {
 	loads     uint64
 	cancels   int
 	restart   cluster.RestartNeed
+
+	selfPromoted uint64 // the first record of a timeline that pg_promote() began here
 }
 
 // permit is the file in the runtime directory.
@@ -157,7 +159,7 @@ func (n *node) look() cluster.Postgres {
 		Replayable: cluster.LSN(p.replayable(end)), ControlTimeline: p.controlTL,
 		Headroom: !n.diskFull && !n.dba.dataFull, DiskFull: n.diskFull || n.dba.dataFull, NeedsRestart: p.restart,
 		ReloadRejected: n.rejectLoad, NeedsClone: p.noClone, ShutdownBlocked: p.blocked, WaitsCancelled: p.cancels,
-		Slots: slices.Clone(p.slots)}
+		Slots: slices.Clone(p.slots), SelfPromoted: p.endsSelfPromoted()}
 	if p.restart == cluster.RestartRequired {
 		v.Problem = "a limit is below the primary's"
 	}
@@ -248,7 +250,9 @@ func (n *node) write(r rec, wait *waiter) {
 	p.append(r)
 	lsn := len(p.wal)
 	n.flushTo(lsn, func() {
-		n.w.content(r, lsn)
+		if !p.endsSelfPromoted() { // Postgres chose that number; checkSamePrefix guards it
+			n.w.content(r, lsn)
+		}
 		p.replayed = p.durable
 		n.sendAll()
 		if wait != nil {
@@ -531,6 +535,7 @@ func (n *node) receive(r *receiver) {
 	r.lastHeard = n.w.now
 	if len(p.wal) < q.durable {
 		n.w.received(n, r)
+		n.checkSamePrefix(up)
 		if len(p.wal) > 0 && len(p.wal) <= len(q.wal) {
 			for _, x := range q.wal[len(p.wal):q.durable] {
 				p.append(x)

@@ -191,7 +191,7 @@ func (w *World) canWrite() bool {
 			others++
 		}
 	}
-	if r.Mode == cluster.Required && others-1 < max(r.K, r.WantK) || w.timelineContested() {
+	if r.Mode == cluster.Required && others-1 < max(r.K, r.WantK) {
 		return false
 	}
 	// A named primary on whose directory somebody ran Postgres before its promotion no
@@ -210,11 +210,7 @@ func (w *World) canWrite() bool {
 			}
 		}
 	}
-	candidate := slices.ContainsFunc(r.S, func(m cluster.Member) bool {
-		_, diverged := w.find(m.Node).handPromotedOn()
-		return !diverged
-	})
-	return ok && need <= 0 && able == len(r.S) && candidate
+	return ok && need <= 0 && able == len(r.S)
 }
 
 // why describes a cluster that does not move.

@@ -164,7 +164,7 @@ func (w *World) named(old, now cluster.ClusterState, rest []cluster.Report) {
 		if !ok || !old.InS(r.Member) || now.Timeline == old.Timeline {
 			continue
 		}
-		if p, common, _ := cluster.Locate(old.Chain, r.History, r.End); common > len(now.Chain)-1 || p.LSN > fork {
+		if p, common, _ := reported(old.Chain, r); common > len(now.Chain)-1 || p.LSN > fork {
 			w.fail("%s reported %d of epoch %d, beyond the fork %d", r.Member.Node, p.LSN, p.Epoch, fork)
 		}
 	}

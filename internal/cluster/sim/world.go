@@ -134,8 +134,6 @@ type World struct {
 	answers []cluster.Answer
 	orders  uint64
 
-	handPromoted []uint64 // the first record of each timeline that pg_promote() began
-
 	Cover Coverage
 	// Log, if set, gets a line for everything that a reader would want to follow.
 	Log   func(at int64, text string)

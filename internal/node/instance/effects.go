@@ -31,6 +31,7 @@ func (i *Instance) Begin(e cluster.Effect, tell func(cluster.Event)) bool {
 	case cluster.Canary:
 		t = i.syncRep.canaryTask(x.ID)
 	case cluster.WriteRow:
+		i.acceptTimeline()
 		t = i.syncRep.writeEpochRow(x)
 	case cluster.StartPrimary:
 		t = i.startPrimary(x.ID)
@@ -176,11 +177,19 @@ func (i *Instance) promote(x cluster.Promote) task {
 				return i.doneWithPoll(ctx, err)
 			}
 			seen := i.observed.recordPromotion(i.postmaster.current(), h, x.Fork)
+			i.monitor.promotions.accept(seen.Incarnation, x.Timeline)
 			i.pollNow()
 			i.syncRep.verifyIfNeeded()
 			i.promoter.checkpointForRewind()
 			return cluster.Done{OK: true, Postgres: &seen}
 		}}
+}
+
+// acceptTimeline records that the observed timeline is the elected primary's own.
+func (i *Instance) acceptTimeline() {
+	if v, _ := i.observed.last(); len(v.History) > 0 {
+		i.monitor.promotions.accept(v.Incarnation, v.History[len(v.History)-1].Timeline)
+	}
 }
 
 // fetchWAL appends WAL up to x.Until.
@@ -189,7 +198,11 @@ func (i *Instance) fetchWAL(x cluster.FetchWAL) task {
 	return task{id: x.ID, long: true, rest: func(ctx context.Context) cluster.Done {
 		ctx, end := p.join(ctx)
 		defer end()
-		return i.doneWithPoll(ctx, i.follower.fetch(ctx, x))
+		if err := i.follower.fetch(ctx, x); err != nil {
+			return i.doneWithPoll(ctx, err)
+		}
+		i.pollNow()
+		return i.monitor.inspectWAL(ctx) // a poll may give up on its scan and report the old end
 	}}
 }
 

@@ -445,7 +445,13 @@ func TestFetch(t *testing.T) {
 			if b.End+1<<20 > c.End {
 				t.Fatalf("b ends at %s, c at %s: that is no test", wal.Text(b.End), wal.Text(c.End))
 			}
+			resume := stallPolledScans(p.all["b"].walCache)
 			d, took := p.do("b", func(id uint64) cluster.Effect { return cluster.FetchWAL{ID: id, From: "c", Until: c.End} })
+			polled := p.all["b"].monitor.poll(t.Context())
+			resume()
+			if d.Postgres.AtLeast || polled.End != c.End {
+				t.Errorf("the fetch reports a lower bound (%v), or a later poll goes back to %s", d.Postgres.AtLeast, wal.Text(polled.End))
+			}
 			t.Logf("%d kB fetched in %v", (c.End-b.End)>>10, ms(took))
 			if d.Postgres.End != c.End || d.Postgres.Replayable != c.End {
 				t.Fatalf("b ends at %s now, c at %s", wal.Text(d.Postgres.End), wal.Text(c.End))
@@ -709,4 +715,22 @@ func TestReadersStay(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// stallPolledScans makes every poll give up on its WAL scan, as on a busy host.
+func stallPolledScans(wc *walCache) (resume func()) {
+	stalled := make(chan struct{})
+	for taken := false; !taken; time.Sleep(time.Millisecond) {
+		wc.pollMu.Lock()
+		if taken = wc.busy == nil; taken {
+			wc.busy = stalled
+		}
+		wc.pollMu.Unlock()
+	}
+	return func() {
+		wc.pollMu.Lock()
+		defer wc.pollMu.Unlock()
+		wc.busy = nil
+		close(stalled)
+	}
 }

@@ -140,6 +140,7 @@ func New(cfg Config) (*Instance, error) {
 		i.cancel(err)
 		return nil, err
 	}
+	i.monitor.promotions.load()
 	if err := i.data.finishInstall(); err != nil {
 		i.cancel(err)
 		return nil, err
@@ -196,7 +197,7 @@ func assemble(cfg Config, user osUser) *Instance {
 		upstream: i.upstream, data: i.data, postmaster: i.postmaster, walCache: i.walCache}
 	i.checker = &checker{env: en, config: i.config, observed: i.observed, data: i.data, postmaster: i.postmaster,
 		sessions: i.sessions, failures: failures, work: i.work}
-	i.monitor = &monitor{env: en, checker: i.checker, observed: i.observed, walFiles: i.walFiles, upstream: i.upstream, data: i.data,
+	i.monitor = &monitor{env: en, promotions: &promotionWatch{env: en}, checker: i.checker, observed: i.observed, walFiles: i.walFiles, upstream: i.upstream, data: i.data,
 		postmaster: i.postmaster, sessions: i.sessions, access: i.access, walCache: i.walCache, syncRep: i.syncRep,
 		audit: i.audit, slots: i.slots, conflicts: &conflictResolver{env: en, postmaster: i.postmaster}}
 	i.prober = &prober{env: en, observed: i.observed, postmaster: i.postmaster, sessions: i.sessions}

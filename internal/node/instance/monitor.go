@@ -14,6 +14,7 @@ import (
 // monitor polls Postgres and passes what it sees to the parts that repair drift.
 type monitor struct {
 	*env
+	promotions *promotionWatch
 	checker    *checker
 	observed   *observations
 	walFiles   *walFiles
@@ -147,6 +148,8 @@ func (mo *monitor) inspectWAL(ctx context.Context) cluster.Done {
 		return cluster.Done{Postgres: &seen, Why: err.Error()}
 	}
 	applyWALReport(&seen, rep)
+	seen.AtLeast = false // the poll may have given up on its own scan
+	mo.promotions.annotate(&seen)
 	mo.discountInterruptedRewind(&seen)
 	seen.Replayed = min(seen.Replayed, rep.End)
 	mo.observed.amend(seen) // polls fall back to this while the server refuses connections

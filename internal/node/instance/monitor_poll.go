@@ -41,6 +41,7 @@ func (mo *monitor) pollWith(ctx context.Context, w *pollSession) cluster.Postgre
 	v.AcceptsClients = v.Running && v.Primary && !v.Foreign && mo.access.acceptsWrites(s)
 	v.DiskFull = mo.data.status.shortage().full
 	mo.checker.annotate(&v, s)
+	mo.promotions.annotate(&v)
 	mo.observed.record(v, s)
 	return v
 }

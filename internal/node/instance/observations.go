@@ -41,7 +41,7 @@ func (ob *observations) recordPromotion(s *server, h []cluster.Branch, fork clus
 	v.Exists, v.Running, v.Primary, v.AcceptsClients, v.NeedsClone = true, true, true, false, false
 	v.Upstream, v.Senders, v.Foreign = "", nil, s != nil && !s.managed
 	v.History, v.ControlTimeline = h, h[len(h)-1].Timeline
-	v.End, v.Replayed, v.Replayable = fork, fork, fork
+	v.End, v.Replayed, v.Replayable, v.SelfPromoted = fork, fork, fork, false
 	ob.seen, ob.seenOf = v, s
 	ob.wroteAt = time.Now() // the end of its recovery
 	return v

@@ -103,6 +103,16 @@ func (wc *walCache) bootNotePath() string { return filepath.Join(wc.cfg.RunDir, 
 func (wc *walCache) scan(ctx context.Context, s serverWAL, m scanMode) (wal.Report, error) {
 	wc.mu.Lock()
 	defer wc.mu.Unlock()
+	rep, err := wc.scanLocked(ctx, s, m)
+	if err == nil {
+		wc.pollMu.Lock()
+		defer wc.pollMu.Unlock()
+		wc.polled, wc.pollErr = rep, nil // a poll that times out must not go back behind this result
+	}
+	return rep, err
+}
+
+func (wc *walCache) scanLocked(ctx context.Context, s serverWAL, m scanMode) (wal.Report, error) {
 	if m == scanOnly && s.live && s == wc.live {
 		return wc.report, nil // no new WAL
 	}
@@ -179,7 +189,9 @@ func (wc *walCache) startScan(s serverWAL) (busy chan struct{}, ours bool) {
 	busy = make(chan struct{})
 	wc.busy = busy
 	go func() {
-		rep, err := wc.scan(wc.ctx, s, pollScanMode(s))
+		wc.mu.Lock()
+		defer wc.mu.Unlock()
+		rep, err := wc.scanLocked(wc.ctx, s, pollScanMode(s))
 		wc.pollMu.Lock()
 		defer wc.pollMu.Unlock()
 		wc.polled, wc.pollErr, wc.busy = rep, err, nil
@@ -282,7 +294,7 @@ func (wc *walCache) lastReport() wal.Report {
 	return wc.report
 }
 
-// lastPolled returns the result of the last background scan without waiting for the disk.
+// lastPolled returns the result of the last scan without waiting for the disk.
 func (wc *walCache) lastPolled() wal.Report {
 	wc.pollMu.Lock()
 	defer wc.pollMu.Unlock()
