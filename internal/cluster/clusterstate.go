@@ -50,6 +50,9 @@ type Branch struct {
 	Epoch    Epoch    `json:"Epoch"`
 	Timeline Timeline `json:"Timeline"`
 	Fork     LSN      `json:"Fork"`
+	// Adopted marks a timeline that pg_promote() began; it has its parent's epoch. It needs no new state
+	// format: an older agent that drops it could not act on it either.
+	Adopted bool `json:"Adopted,omitempty"`
 }
 
 // Degraded says since when, and from which position on, the primary has been alone.

@@ -358,7 +358,7 @@ func (m *machine) nameX(c choice) {
 	if m.is(TimelineReused) {
 		next.Timeline = c.chain[len(c.chain)-1].Timeline + 1
 		next.LastTimeline = next.Timeline
-		next.Chain = append(slices.Clone(c.chain), Branch{next.Epoch, next.Timeline, c.fork})
+		next.Chain = append(slices.Clone(c.chain), Branch{Epoch: next.Epoch, Timeline: next.Timeline, Fork: c.fork})
 	}
 	if m.propose(propName, next, "elect "+string(c.member.Node)) && m.is(FollowBeforeCommit) {
 		next.Version++
@@ -378,7 +378,7 @@ func (m *machine) named(x Member, chain []Branch, fork LSN) ClusterState {
 	}
 	next.LastTimeline = max(next.LastTimeline, lastTimeline(m.pg.History)) + 1
 	next.Timeline, next.Named, next.Primary = next.LastTimeline, next.Epoch, x
-	next.Chain = append(slices.Clone(chain), Branch{next.Epoch, next.Timeline, fork})
+	next.Chain = append(slices.Clone(chain), Branch{Epoch: next.Epoch, Timeline: next.Timeline, Fork: fork})
 	return next
 }
 
@@ -440,7 +440,7 @@ func (m *machine) nameUnrecruited() {
 	next.Epoch++
 	next.LastTimeline++
 	next.Timeline, next.Named, next.Primary = next.LastTimeline, next.Epoch, best.Member
-	next.Chain = append(slices.Clone(m.cluster.Chain), Branch{next.Epoch, next.Timeline, best.End})
+	next.Chain = append(slices.Clone(m.cluster.Chain), Branch{Epoch: next.Epoch, Timeline: next.Timeline, Fork: best.End})
 	m.propose(propName, next, "elect "+string(best.Member.Node)+" from heartbeats")
 }
 

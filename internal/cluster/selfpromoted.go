@@ -7,25 +7,37 @@ import "slices"
 // another node may have a timeline with the same number and fork, but other records. Such a node
 // therefore stands for the WAL before its fork only. It is elected if no other node can be.
 
-// selfPromoted reports whether the last local timeline is such a one, or may be mistaken for one.
-// It is not if the cluster has given that timeline to this node, whoever carried out the promotion.
-func (m *machine) selfPromoted() bool {
-	if len(m.pg.History) < 2 || m.is(SelfPromotionTrusted) {
-		return false
+// trustedBranches counts the local timelines that are certainly what their numbers say.
+func (m *machine) trustedBranches() int {
+	all, chain := len(m.pg.History), m.cluster.Chain
+	if all < 2 || m.is(SelfPromotionTrusted) {
+		return all
 	}
-	if m.cluster.Primary == m.self() && m.pg.SelfPromoted {
-		_, common, _ := Locate(m.cluster.Chain, m.pg.History, m.pg.End)
-		return common < len(m.pg.History)
+	_, common, _ := Locate(chain, m.pg.History, m.pg.End)
+	elected := m.cluster.Primary == m.self()
+	trusted := all
+	if m.pg.SelfPromoted && (!elected || common < all) { // the elected node owns its timeline, whoever promoted it
+		trusted--
 	}
-	n, _ := m.cluster.Node(m.cfg.Self)
-	return m.pg.SelfPromoted || n.Reinit && m.cluster.Primary != m.self() && isAdopted(m.cluster.Chain, lastTimeline(m.pg.History))
+	// A node that recloneDoubtful has marked can vouch for an adopted timeline only by one that the
+	// cluster began on it.
+	if n, _ := m.cluster.Node(m.cfg.Self); n.Reinit && !elected {
+		for i := min(common, trusted) - 1; i > 0 && chain[i].Adopted; i-- {
+			trusted = i
+		}
+	}
+	return trusted
 }
 
-// isAdopted reports whether chain has t from a self-promotion. Only such a timeline shares its
-// epoch with the next.
-func isAdopted(chain []Branch, t Timeline) bool {
-	i := slices.IndexFunc(chain, func(b Branch) bool { return b.Timeline == t })
-	return i > 0 && i+1 < len(chain) && chain[i].Epoch == chain[i+1].Epoch
+func (m *machine) selfPromoted() bool { return m.trustedBranches() < len(m.pg.History) }
+
+// shownWAL is the local WAL up to the end of the first timeline that is not trusted.
+func (m *machine) shownWAL() Report {
+	r := Report{History: m.pg.History, End: m.pg.End, SelfPromoted: m.selfPromoted()}
+	if next := m.trustedBranches() + 1; next < len(r.History) {
+		r.History, r.End = r.History[:next], r.History[next].Fork
+	}
+	return r
 }
 
 // receivedWAL returns a history and its end without the timeline of a self-promotion.
@@ -45,12 +57,13 @@ func (r Report) locate(chain []Branch) (pos Position, common int, diverged bool)
 
 // locateSelf places the local WAL on the cluster's history.
 func (m *machine) locateSelf() (pos Position, common int, diverged bool) {
-	return Report{History: m.pg.History, End: m.pg.End, SelfPromoted: m.selfPromoted()}.locate(m.cluster.Chain)
+	return m.shownWAL().locate(m.cluster.Chain)
 }
 
 // ownSighting is the position that this node shows to the others.
 func (m *machine) ownSighting() Sighting {
-	h, end := receivedWAL(m.pg.History, m.pg.End, m.selfPromoted())
+	r := m.shownWAL()
+	h, end := receivedWAL(r.History, r.End, r.SelfPromoted)
 	return Sighting{m.self(), lastTimeline(h), end}
 }
 
@@ -59,7 +72,7 @@ func (m *machine) selfPromotedTimeline() Timeline {
 	if !m.selfPromoted() {
 		return 0
 	}
-	return lastTimeline(m.pg.History)
+	return lastTimeline(m.shownWAL().History)
 }
 
 // timelineClashes reports whether the cluster's history has another timeline with the number that
@@ -93,7 +106,7 @@ func (m *machine) chooseSelfPromoted(c choice, chain []Branch, members []holder,
 	}
 	own := best.History[len(best.History)-1]
 	c.verdict, c.member, c.fork, c.adopted = name, best.Member, best.End, own.Timeline
-	c.chain = append(slices.Clone(chain[:best.common]), Branch{m.cluster.Epoch, own.Timeline, own.Fork})
+	c.chain = append(slices.Clone(chain[:best.common]), Branch{Epoch: best.pos.Epoch, Timeline: own.Timeline, Fork: own.Fork, Adopted: true})
 	return c, true
 }
 

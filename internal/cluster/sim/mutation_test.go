@@ -40,6 +40,8 @@ var likely = map[cluster.Mutation]uint64{
 	cluster.StartNotStopped:           18888,
 	cluster.AmnesiacLeads:             186,
 	cluster.WaitsForDiverged:          5556012,
+	cluster.SelfPromotionTrusted:      21,
+	cluster.SelfPromotedBehind:        57,
 	cluster.LeavesAnyway:              30363197,
 }
 
@@ -60,6 +62,9 @@ func TestMutations(t *testing.T) {
 					}
 				}
 				s := Generate(seed)
+				if m == cluster.SelfPromotionTrusted || m == cluster.SelfPromotedBehind {
+					s = withSelfPromotions(seed)
+				}
 				s.Mutation = m
 				if r := Run(s, nil); r.Broken != "" && (!*safetyOnly || !strings.HasPrefix(r.Broken, "no write")) {
 					t.Logf("found in schedule %d: %s", seed, r.Broken)

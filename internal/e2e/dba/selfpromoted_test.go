@@ -50,6 +50,7 @@ func (s *scenario) requireOneHistory(former *clustertest.Node) {
 }
 
 func TestOnlyCandidatePromotedByHand(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := startScenario(t, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}})
 	s.requireOneHistory(s.promoteBehindAgents())
 }
