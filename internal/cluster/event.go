@@ -122,6 +122,8 @@ type Postgres struct {
 	// Problem says why a failover that involves this standby may fail or be slow.
 	Problem      string      `json:"Problem,omitempty"`
 	NeedsRestart RestartNeed `json:"NeedsRestart,omitempty"`
+	// CannotStart says why a restart would fail with the stored settings and files.
+	CannotStart string `json:"CannotStart,omitempty"`
 	// SelfPromoted means that the last timeline of History was begun here, but not by the agent.
 	SelfPromoted bool `json:"SelfPromoted,omitempty"`
 }

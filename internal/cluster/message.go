@@ -27,6 +27,7 @@ type Heartbeat struct {
 	Draining     bool        `json:"Draining,omitempty"` // about to shut down
 	Received     LSN         `json:"Received,omitempty"` // see Postgres
 	Replayed     LSN         `json:"Replayed,omitempty"`
+	CannotStart  string      `json:"CannotStart,omitempty"` // see Postgres
 	// SelfPromoted is the timeline that pg_promote() began here. Timeline and End then name its fork.
 	SelfPromoted Timeline `json:"SelfPromoted,omitempty"`
 	// KnowsSelfPromotion is false from agents that predate selfpromoted.go.

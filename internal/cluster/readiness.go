@@ -7,7 +7,7 @@ import (
 )
 
 // FailoverObstacle says why writes would not resume automatically if the primary's host failed
-// now, or returns "". It judges from the latest heartbeats, and no election depends on it.
+// now, or why a member could not restart, or returns "". It judges from the latest heartbeats, and no election depends on it.
 func (s State) FailoverObstacle() string {
 	m := &machine{State: s}
 	primary, _ := m.cluster.Node(m.cluster.Primary.Node)
@@ -25,7 +25,18 @@ func (s State) FailoverObstacle() string {
 	case m.cluster.InS(m.cluster.Primary):
 		return "the new primary is not accepting writes yet"
 	}
-	return cmp.Or(m.raftObstacle(), m.standbyObstacle(), m.commitObstacle())
+	return cmp.Or(m.raftObstacle(), m.standbyObstacle(), m.commitObstacle(), m.restartObstacle())
+}
+
+// restartObstacle requires that every reachable member could start Postgres again: after a power
+// cut there would be nobody to elect, and after a failover the former primary would stay away.
+func (m *machine) restartObstacle() string {
+	for _, n := range m.cluster.Nodes {
+		if hb, ok := m.latest(n.ID); ok && hb.CannotStart != "" && !n.Leaving {
+			return string(n.ID) + " could not restart: " + hb.CannotStart
+		}
+	}
+	return ""
 }
 
 // latest returns a node's current heartbeat, and false if its agent is silent.

@@ -299,7 +299,7 @@ func (m *machine) ownHeartbeat() Heartbeat {
 	own := m.ownSighting()
 	return Heartbeat{Epoch: m.heard, Version: m.cluster.Version, Member: m.self(), Leading: m.lead.phase != leadOff,
 		Healthy: m.healthy(), Starting: m.starting(), Disk: m.probeOK && m.pg.Headroom, Timeline: own.Timeline, End: own.LSN,
-		SelfPromoted: m.selfPromotedTimeline(), KnowsSelfPromotion: true,
+		SelfPromoted: m.selfPromotedTimeline(), KnowsSelfPromotion: true, CannotStart: m.pg.CannotStart,
 		Qualified: m.qualified(), Broken: m.pg.Exists && m.pg.Replayable < m.pg.End, Fetching: m.op.kind == opReclone || m.op.kind == opRewind,
 		Voter: m.voter.id, VoterIndex: m.voter.index, Received: m.pg.Received, Replayed: m.pg.Replayed, Seen: m.seen,
 		Problem: m.pg.Problem, NotStreaming: m.pg.Exists && !m.pg.Primary && m.pg.Upstream == "", Restart: m.restart.turn, Draining: m.now < m.drainUntil}

@@ -378,3 +378,11 @@ func (n *Node) Member(name string) (Member, bool) {
 
 // HTTPOff says whether nothing is to be listened on for load balancers.
 func (n *Node) HTTPOff() bool { return n.HTTP.Listen == httpOff }
+
+// File returns the name of the file that n was read from, or "".
+func (n *Node) File() string {
+	if n.source == nil {
+		return ""
+	}
+	return n.source.name
+}

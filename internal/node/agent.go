@@ -128,6 +128,7 @@ func runOnce(ctx context.Context, o *Options) error {
 	a.work.Go(func() { a.store.recordFormat(ctx, a.obs) })
 	a.work.Go(func() { a.members.run(ctx) })
 	a.work.Go(func() { a.admin.imports.Run(ctx) })
+	a.work.Go(func() { a.reload.watchNodeFile(ctx) })
 	a.work.Go(func() { a.platform().Run(ctx, control) })
 	return newEventLoop(a, control.roleWake).run(ctx, disk)
 }

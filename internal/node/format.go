@@ -114,6 +114,17 @@ var errRetryUpdate = errors.New("cannot update the cluster state")
 // The error wraps ErrRefused if the result needs a format that some member lacks.
 // An error from change is returned as it is. After any other, the outcome is unknown.
 func (s *stateStore) update(ctx context.Context, change func(*cluster.ClusterState) error) (cluster.ClusterState, error) {
+	return s.updateAnytime(ctx, func(r *cluster.ClusterState) error {
+		if r.Electing() {
+			return fmt.Errorf("%w: an election is in progress", errRetryUpdate)
+		}
+		return change(r)
+	})
+}
+
+// updateAnytime is update for fields that no election reads. It does not wait for the end of one,
+// which may depend on this very change.
+func (s *stateStore) updateAnytime(ctx context.Context, change func(*cluster.ClusterState) error) (cluster.ClusterState, error) {
 	ctx, cancel := context.WithTimeout(ctx, updateWithin)
 	defer cancel()
 	for {
@@ -141,9 +152,6 @@ func (s *stateStore) tryUpdate(ctx context.Context, change func(*cluster.Cluster
 		return c.State, err
 	}
 	r := c.State
-	if r.Electing() {
-		return r, fmt.Errorf("%w: an election is in progress", errRetryUpdate)
-	}
 	before, _ := pack(c.Cluster, c.System, r)
 	var behind []string
 	r.CommonFormat, behind = commonFormat(r, s.formats())

@@ -61,11 +61,12 @@ func readinessMetrics(r *reporter, _ api.Local, m metrics) {
 	m.flag("failover_ready", "1 if writes would resume automatically after the loss of the primary; `holdfast status` gives the reason for 0.", ready)
 }
 
-// CheckFiles reports errors in the data directory's configuration files and permissions.
+// CheckFiles says why Postgres would not start with its configuration and data directory.
 func CheckFiles(ctx context.Context, o Options) error {
 	c := o.Config
-	if self, _ := c.Self(); self.Witness {
+	self, _ := c.Self()
+	if self.Witness {
 		return nil
 	}
-	return instance.CheckFiles(ctx, instance.Config{BinDir: o.BinDir, DataDir: c.Postgres.Data, StateDir: c.State, RunDir: c.Run, OSUser: o.OSUser, Own: ownOf(c)})
+	return instance.CheckFiles(ctx, instance.Config{Cluster: c.Cluster, Reader: self.Reader, BinDir: o.BinDir, DataDir: c.Postgres.Data, StateDir: c.State, RunDir: c.Run, OSUser: o.OSUser, Own: ownOf(c)})
 }

@@ -42,6 +42,9 @@ func (r *reloader) reload(ctx context.Context) (out api.Reload, err error) {
 		return out, errors.New("this agent cannot reload its configuration: restart it")
 	}
 	next, err := r.o.Reread(ctx)
+	if err == nil {
+		err = r.trySettings(ctx, cmp.Or(r.last, r.c), next)
+	}
 	if err != nil {
 		return out, fmt.Errorf("%w: %w", errConfig, err)
 	}

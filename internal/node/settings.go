@@ -41,7 +41,7 @@ func (a *adminServer) serveSettings(ctx context.Context, q api.SettingsRequest) 
 
 // changeSettings validates a change on the reachable members and stores exactly what they accepted.
 func (a *adminServer) changeSettings(ctx context.Context, s api.Status, q api.SettingsRequest) (before, after cluster.Settings, err error) {
-	r, err := a.store.update(ctx, func(*cluster.ClusterState) error { return nil }) // a linearizable read
+	r, err := a.store.updateAnytime(ctx, func(*cluster.ClusterState) error { return nil }) // a linearizable read
 	if err != nil {
 		return before, after, err
 	}
@@ -52,10 +52,10 @@ func (a *adminServer) changeSettings(ctx context.Context, s api.Status, q api.Se
 	if after.Revision == before.Revision {
 		return before, after, nil
 	}
-	if err := a.trySettings(ctx, s, after); err != nil || q.DryRun {
+	if err := a.trySettings(ctx, s, before, after, *q.Change); err != nil || q.DryRun {
 		return before, after, err
 	}
-	_, err = a.store.update(ctx, func(r *cluster.ClusterState) error {
+	_, err = a.store.updateAnytime(ctx, func(r *cluster.ClusterState) error {
 		if !pgsettings.Equal(r.Settings, before) && !pgsettings.Equal(r.Settings, after) {
 			return refusal(errors.New("the settings were changed concurrently: check `holdfast config list` and run the command again"))
 		}
@@ -65,11 +65,21 @@ func (a *adminServer) changeSettings(ctx context.Context, s api.Status, q api.Se
 	return before, after, err
 }
 
-func (a *adminServer) trySettings(ctx context.Context, s api.Status, next cluster.Settings) error {
+// trySettings returns the members' objections to next. A member that objects to the stored settings
+// as well cannot prevent a removal, so that bad settings can be undone one by one.
+func (a *adminServer) trySettings(ctx context.Context, s api.Status, stored, next cluster.Settings, change pgsettings.Change) error {
 	s.Members = slices.DeleteFunc(slices.Clone(s.Members), func(m api.Member) bool { return !m.Answers })
 	replies := a.onDataMembers(ctx, s, api.MemberRequest{Op: api.OpTrySettings, Settings: next})
 	if len(replies) == 0 {
 		return refusal(errors.New("no member with Postgres is reachable to validate the change"))
+	}
+	objects := func(r api.MemberReply) bool { return r.Error != "" || len(r.Problems) > 0 }
+	if len(change.Set)+len(change.AddHBA) == 0 && slices.ContainsFunc(replies, objects) {
+		for i, r := range a.onDataMembers(ctx, s, api.MemberRequest{Op: api.OpTrySettings, Settings: stored}) {
+			if len(r.Problems) > 0 {
+				replies[i] = api.MemberReply{}
+			}
+		}
 	}
 	nodes := map[string][]string{} // by problem
 	for _, r := range replies {

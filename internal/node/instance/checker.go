@@ -32,6 +32,8 @@ const (
 	// slowCheckInterval is the minimum time between scans of all files, and between runs of
 	// postgres on a configuration that is invalid and unchanged.
 	slowCheckInterval = 5 * time.Second
+	// reprobeInterval is the time between start probes of a configuration that is valid and unchanged.
+	reprobeInterval = time.Minute
 	// maxReplayDelay is how long received WAL may wait for replay before a failover counts as slow.
 	maxReplayDelay = 30 * time.Second
 )
@@ -63,11 +65,26 @@ type checker struct {
 		at  time.Time
 	}
 
-	mu   sync.Mutex
-	last checkResult
+	mu       sync.Mutex
+	last     checkResult
+	nodeFile error
+}
+
+// ReportNodeFile records why the agent or Postgres would not start with node.yaml as it is on disk, or nil.
+func (i *Instance) ReportNodeFile(err error) {
+	i.checker.mu.Lock()
+	defer i.checker.mu.Unlock()
+	i.checker.nodeFile = err
+}
+
+func (ck *checker) nodeFileError() error {
+	ck.mu.Lock()
+	defer ck.mu.Unlock()
+	return ck.nodeFile
 }
 
 type checkResult struct {
+	start   string  // why Postgres would not start
 	files   string  // a problem that outlasts a restart
 	of      *server // the rest applies to this server only
 	replay  string
@@ -79,7 +96,7 @@ func (ck *checker) annotate(v *cluster.Postgres, s *server) {
 	ck.mu.Lock()
 	r := ck.last
 	ck.mu.Unlock()
-	v.Problem, v.NeedsRestart = r.files, cluster.RestartNone
+	v.Problem, v.NeedsRestart, v.CannotStart = r.files, cluster.RestartNone, r.start
 	if s == nil {
 		v.Problem = cmp.Or(ck.failures.last(), r.files)
 	} else if s == r.of && !v.Primary {
@@ -102,8 +119,9 @@ func (ck *checker) check(ctx context.Context, previous checkResult) (r checkResu
 	var files dircheck.Finding
 	if ck.hasUsableData() {
 		seen, s := ck.observed.last()
-		conf := ck.readConfFiles(nil)
-		invalid, edited, files = errorText(ck.checkConfig(ctx, conf, seen)), errorText(ck.checkEditedHBA()), ck.scan()
+		next := ck.probe(ck.config.userConfig())
+		conf := next.conf
+		invalid, edited, files = errorText(ck.checkConfig(ctx, next, seen)), errorText(ck.checkEditedHBA()), ck.scan()
 		if _, answeredAt := ck.observed.lastActivity(); s != nil && time.Since(answeredAt) < checkInterval {
 			if r.of = s; previous.of == s && ck.postmaster.current() == s {
 				ck.failures.clear()
@@ -117,6 +135,10 @@ func (ck *checker) check(ctx context.Context, previous checkResult) (r checkResu
 			}
 		}
 	}
+	nodeFile := errorText(ck.nodeFileError()) // matters only at the agent's next start
+	if r.start = cmp.Or(invalid, nodeFile); files.Severity == dircheck.BreaksServer {
+		r.start = files.Text
+	}
 	if r.files = invalid; files.Severity >= dircheck.BreaksCopy {
 		r.files = files.Text
 	}
@@ -125,7 +147,7 @@ func (ck *checker) check(ctx context.Context, previous checkResult) (r checkResu
 		r.restart = cluster.RestartNone // it would not come back, and it still acknowledges commits
 	}
 	if ctx.Err() == nil {
-		ck.cfg.Alarms.Set(alarmConfigInvalid, cmp.Or(invalid, edited))
+		ck.cfg.Alarms.Set(alarmConfigInvalid, cmp.Or(invalid, nodeFile, edited))
 		ck.cfg.Alarms.Set(alarmDataDirectory, cmp.Or(ck.data.status.shortage().text, files.Text))
 		ck.cfg.Alarms.Set(alarmReplayStalled, r.replay)
 		ck.cfg.Alarms.Set(alarmLimitsInherited, inherited)
@@ -140,12 +162,29 @@ func errorText(err error) string {
 	return err.Error()
 }
 
-func (ck *checker) checkConfig(ctx context.Context, conf *confFiles, seen cluster.Postgres) error {
-	p := &ck.parsed
-	if digest := string(conf.digest.Sum(nil)); digest != p.digest || p.err != nil && time.Since(p.at) > slowCheckInterval {
-		p.digest, p.at, p.err = digest, time.Now(), ck.parseConfig(ctx)
+// probe prepares a startProbe for a start with own.
+func (ck *checker) probe(own Own) startProbe {
+	p := startProbe{env: ck.env, conf: ck.nextStart(own)}
+	if s := ck.postmaster.current(); s != nil {
+		p.running = s.PID
 	}
-	err := cmp.Or(p.err, ck.checkValues(conf))
+	return p
+}
+
+// checkConfig says why Postgres would not start, or rejects its pg_hba.conf. It runs postgres when the
+// configuration or a file that it names has changed, and at intervals because the host may change too.
+func (ck *checker) checkConfig(ctx context.Context, next startProbe, seen cluster.Postgres) error {
+	p := &ck.parsed
+	digest, age := next.digest(), time.Since(p.at)
+	if digest != p.digest || p.err != nil && age > slowCheckInterval || age > reprobeInterval {
+		next.light = digest == p.digest && p.err == nil
+		err := next.parseAndRun(ctx)
+		if err != nil && p.err == nil { // it may have read pg_control or a library while that was written
+			err = next.parseAndRun(ctx)
+		}
+		p.digest, p.at, p.err = digest, time.Now(), err
+	}
+	err := cmp.Or(p.err, ck.checkValues(next.conf), next.checkSlots())
 	if err == nil && seen.ReloadRejected {
 		return ck.rejectedRule(ctx)
 	}

@@ -5,7 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -13,31 +13,51 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/dircheck"
 	"github.com/holdfast-db/holdfast/internal/node/instance/hba"
+	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 )
 
-// CheckFiles reports errors in the configuration files and the permissions of a data directory that
-// the agent manages. They do not keep the agent from starting, since its vote is needed.
+// CheckFiles says why Postgres would not start or a copy of its data directory would fail. Such errors
+// do not keep the agent from starting, since its vote is needed. Without a data directory, it tries
+// the settings on an empty server.
 func CheckFiles(ctx context.Context, cfg Config) error {
 	u, err := lookupUser(cfg.OSUser)
-	en := &env{cfg: cfg, user: u}
-	if err != nil || !en.hasUsableData() {
+	if err != nil {
 		return err
 	}
-	settings := map[string]string{}
-	maps.Copy(settings, cfg.Settings)
-	return en.checkFiles(ctx, settings, dircheck.BreaksCopy)
+	en := &env{cfg: cfg, user: u, log: slog.New(slog.DiscardHandler)}
+	if en.major, en.minor, err = en.version(ctx); err != nil {
+		return err
+	}
+	var shared clusterSettings
+	shared.load(en)
+	own := cfg.with(shared.current)
+	if en.hasUsableData() {
+		running := 0
+		if all := slices.DeleteFunc(proc.InDataDir(cfg.DataDir), func(p proc.Process) bool { return !p.IsPostmaster() }); len(all) > 0 {
+			running = all[0].PID
+		}
+		return en.checkFiles(ctx, startProbe{env: en, conf: en.nextStart(own), running: running}, dircheck.BreaksCopy)
+	}
+	if len(own.Settings) == 0 {
+		return nil
+	}
+	problems, err := trialServer{env: en, own: own}.run(ctx)
+	if len(problems) > 0 {
+		return errors.New(strings.Join(problems, "; "))
+	}
+	return err
 }
 
 // CheckRestart says why Postgres should not be restarted, or returns nil.
 func (i *Instance) CheckRestart(ctx context.Context) error {
-	return cmp.Or(i.checkFiles(ctx, nil, dircheck.BreaksServer), i.checker.rejectedRule(ctx))
+	return cmp.Or(i.checkFiles(ctx, i.checker.probe(i.config.userConfig()), dircheck.BreaksServer), i.checker.rejectedRule(ctx))
 }
 
-func (en *env) checkFiles(ctx context.Context, settings map[string]string, least dircheck.Severity) error {
+func (en *env) checkFiles(ctx context.Context, next startProbe, least dircheck.Severity) error {
 	if f := en.scanData(true); f.Severity >= least {
 		return errors.New(f.Text)
 	}
-	return cmp.Or(en.parseConfig(ctx), en.checkValues(en.readConfFiles(settings)), en.checkEditedHBA())
+	return cmp.Or(next.parseAndRun(ctx), en.checkEditedHBA())
 }
 
 func (en *env) hasUsableData() bool {

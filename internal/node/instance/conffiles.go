@@ -4,7 +4,6 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"hash"
-	"maps"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -16,30 +15,38 @@ import (
 type confFiles struct {
 	values map[string]string // the last assignment of each setting
 	digest hash.Hash         // changes when a file does
+	merged strings.Builder   // all lines, with the includes resolved
 
-	skip     string            // a directory whose files are ignored
-	settings map[string]string // if not nil, stands in for holdfast.conf
-	budget   int               // files left to read, which ends include cycles
+	skip   string    // a directory whose files are ignored
+	next   *pgConfig // if not nil, what the agent would write before a start
+	budget int       // files left to read, which ends include cycles
 }
 
-// readConfFiles reads the data directory's configuration, without the files on tmpfs. Settings that
-// are not nil replace holdfast.conf, as at the next start of the agent.
-func (en *env) readConfFiles(settings map[string]string) *confFiles {
-	c := &confFiles{values: map[string]string{}, digest: sha256.New(), skip: en.cfg.RunDir, settings: settings, budget: 200}
+// readConfFiles reads the data directory's configuration, without the files on tmpfs. If next is not
+// nil, the result is that of a managed start with next.
+func (en *env) readConfFiles(next *pgConfig) *confFiles {
+	c := &confFiles{values: map[string]string{}, digest: sha256.New(), skip: en.cfg.RunDir, next: next, budget: 200}
+	durable := ""
+	if next != nil {
+		durable = next.durableText(ssnBlockAll)
+	}
 	_ = en.user.as(func() error {
 		c.read(filepath.Join(en.cfg.DataDir, "postgresql.conf"))
-		c.read(filepath.Join(en.cfg.DataDir, "postgresql.auto.conf"))
+		c.parse(filepath.Join(en.cfg.DataDir, durableName), durable)
+		c.read(filepath.Join(en.cfg.DataDir, autoConfName))
 		return nil
 	})
 	return c
 }
 
+const autoConfName = "postgresql.auto.conf"
+
+// nextStart reads the configuration that a start would have with own, which includes the
+// cluster-wide settings.
+func (en *env) nextStart(own Own) *confFiles { return en.readConfFiles(&pgConfig{env: en, own: own}) }
+
 func (c *confFiles) read(path string) {
 	if c.budget--; c.budget < 0 || filepath.Dir(path) == c.skip {
-		return
-	}
-	if c.settings != nil && filepath.Base(path) == durableName {
-		maps.Copy(c.values, c.settings)
 		return
 	}
 	var text []byte
@@ -48,13 +55,22 @@ func (c *confFiles) read(path string) {
 		text, err = os.ReadFile(path)
 	}
 	_, _ = fmt.Fprintf(c.digest, "%s %v %s", path, err, text)
+	if c.next != nil && filepath.Base(path) == durableName {
+		return
+	}
+	c.parse(path, string(text))
+}
+
+func (c *confFiles) parse(path, text string) {
+	_, _ = fmt.Fprint(c.digest, text)
+	cleaned := c.next != nil && filepath.Base(path) == autoConfName
 	resolve := func(name string) string {
 		if filepath.IsAbs(name) {
 			return name
 		}
 		return filepath.Join(filepath.Dir(path), name)
 	}
-	for line := range strings.Lines(string(text)) {
+	for line := range strings.Lines(text) {
 		switch name, value := parseSetting(line); name {
 		case "":
 		case "include", "include_if_exists":
@@ -62,7 +78,10 @@ func (c *confFiles) read(path string) {
 		case "include_dir":
 			c.readDir(resolve(value))
 		default:
-			c.values[name] = value
+			if !cleaned || !c.next.conflicts(name, value) {
+				c.values[name] = value
+				c.merged.WriteString(strings.TrimSuffix(line, "\n") + "\n")
+			}
 		}
 	}
 }
@@ -87,4 +106,13 @@ func (c *confFiles) integer(name string, fallback int) int {
 		return int(f)
 	}
 	return fallback
+}
+
+// path returns the absolute path in a setting, or "" if it is unset.
+func (c *confFiles) path(name, dataDir string) string {
+	path := c.values[name]
+	if path == "" || filepath.IsAbs(path) {
+		return path
+	}
+	return filepath.Join(dataDir, path)
 }

@@ -28,8 +28,10 @@ func (c *confFiles) limits() (l wal.Limits) {
 
 // startLimits returns the limits for the next start. A standby needs at least those in pg_control.
 // A primary uses its configuration, except that it must be able to recover prepared transactions.
-func (en *env) startLimits() *serverLimits {
-	l := &serverLimits{values: en.readConfFiles(nil).limits()}
+func (en *env) startLimits() *serverLimits { return en.limitsFor(en.readConfFiles(nil)) }
+
+func (en *env) limitsFor(conf *confFiles) *serverLimits {
+	l := &serverLimits{values: conf.limits()}
 	recorded, _ := wal.ReadLimits(en.cfg.DataDir) // Postgres reports a damaged file itself
 	standby := exists(filepath.Join(en.cfg.DataDir, "standby.signal"))
 	for i, name := range wal.LimitNames {

@@ -103,7 +103,7 @@ func fatalIn(log, pid string) string {
 			continue
 		}
 		switch level, text := line[m[2]:m[3]], strings.TrimSpace(line[m[1]:]); {
-		case strings.HasPrefix(text, "skipping missing configuration file"):
+		case strings.HasPrefix(text, "skipping missing configuration file"), strings.HasPrefix(text, "starting PostgreSQL"):
 		case level == "LOG":
 			notes, explains = append(notes, text), false
 		case level == "DETAIL" || level == "HINT":

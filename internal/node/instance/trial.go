@@ -38,12 +38,28 @@ func (i *Instance) TrySettings(ctx context.Context, next cluster.Settings) (prob
 	if len(problems) > 0 {
 		return problems, nil
 	}
-	own := i.config.nodeConfig().with(next)
+	return i.tryStart(ctx, i.config.nodeConfig().with(next))
+}
+
+// TryNodeConfig says why Postgres would not start with next from node.yaml, or returns nil.
+func (i *Instance) TryNodeConfig(ctx context.Context, next Own) error {
+	if all := append(CheckSettings(next.Settings, i.cfg.Reader), CheckHBA(next.HBA)...); len(all) > 0 {
+		return errors.New(pgsettings.Redact(all[0].String()))
+	}
+	problems, err := i.tryStart(ctx, next.with(i.ClusterSettings()))
+	if len(problems) > 0 {
+		return errors.New(strings.Join(problems, "; "))
+	}
+	return err
+}
+
+// tryStart probes a start with own, and also logs in to an empty server if that can find more.
+func (i *Instance) tryStart(ctx context.Context, own Own) (problems []string, err error) {
 	rejected, err := i.rejectedSettings(ctx, own.Settings)
 	for _, r := range rejected {
 		problems = append(problems, r.Reason)
 	}
-	if err != nil || len(problems) > 0 || !i.needsTrial(ctx, own) {
+	if err != nil || len(problems) > 0 {
 		return problems, err
 	}
 	if !exists(commandLineSettings["ssl_key_file"](i.env)) { // no start since the host booted
@@ -51,11 +67,22 @@ func (i *Instance) TrySettings(ctx context.Context, next cluster.Settings) (prob
 			return nil, err
 		}
 	}
-	return trialServer{env: i.env, own: own}.run(ctx)
+	probed := i.hasUsableData()
+	if probed {
+		if err := i.checker.probe(own).run(ctx); errors.Is(err, errProbeFailed) {
+			return nil, err
+		} else if err != nil {
+			return []string{err.Error()}, nil
+		}
+		if !i.needsTrial(ctx, own) {
+			return nil, nil
+		}
+	}
+	return trialServer{env: i.env, own: own, probed: probed}.run(ctx)
 }
 
 // needsTrial reports whether next changes more than numbers, booleans and enums that a reload
-// applies. Parsing validates those completely.
+// applies. Parsing and a startProbe validate those completely.
 func (i *Instance) needsTrial(ctx context.Context, next Own) bool {
 	now := i.config.userConfig()
 	var changed []string
@@ -73,12 +100,13 @@ func (i *Instance) needsTrial(ctx context.Context, next Own) bool {
 	return err != nil || simple < len(changed) || slices.ContainsFunc(next.HBA, func(rule string) bool { return !slices.Contains(now.HBA, rule) })
 }
 
-// trialServer is a temporary, empty Postgres on a private Unix socket. Only a real start and
-// login load libraries, allocate shared memory, set up TLS and parse pg_hba.conf.
+// trialServer is a temporary, empty Postgres on a private Unix socket. Only a login loads session
+// libraries, and only a running server parses pg_hba.conf and extensions' settings on request.
 type trialServer struct {
 	*env
-	own Own
-	dir string
+	own    Own
+	probed bool // a startProbe has checked what depends on the real data directory
+	dir    string
 }
 
 // trialRule admits the agent. Only root and the Postgres user can reach the socket.
@@ -147,9 +175,20 @@ func (t trialServer) configuration() string {
 	for _, name := range []string{"ssl", "ssl_ca_file", "ssl_cert_file", "ssl_key_file"} {
 		settings[name] = commandLineSettings[name](t.env)
 	}
+	if !exists(settings["ssl_key_file"]) { // no agent has run
+		settings["ssl"] = "off"
+	}
+	for _, name := range fileSettings {
+		if path := settings[name]; path != "" && !filepath.IsAbs(path) {
+			settings[name] = filepath.Join(t.cfg.DataDir, path)
+		}
+	}
 	delete(settings, "stats_temp_directory") // it would be shared with the real server
-	// The real server may hold the reserved memory that its successor will get.
-	if pages := vmSetting("nr_hugepages"); pages != "" && pages != "0" || vmSetting("overcommit_memory") == "2" {
+	if t.probed {                            // the real WAL segments may be smaller
+		delete(settings, "min_wal_size")
+		delete(settings, "max_wal_size")
+	}
+	if t.probed || readHostMemory(os.DirFS("/"), 0, 0).reservesMemory() {
 		settings["huge_pages"], settings["shared_buffers"] = "off", "16MB"
 	}
 	var b strings.Builder
@@ -157,11 +196,6 @@ func (t trialServer) configuration() string {
 		fmt.Fprintf(&b, "%s = %s\n", name, quoteValue(settings[name]))
 	}
 	return b.String()
-}
-
-func vmSetting(name string) string {
-	b, _ := os.ReadFile("/proc/sys/vm/" + name)
-	return strings.TrimSpace(string(b))
 }
 
 // trialSQL checks only extensions' settings: others may name objects that the empty server lacks.

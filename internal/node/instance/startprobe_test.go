@@ -1,0 +1,58 @@
+package instance
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+)
+
+// TestStartProbe tries settings that parse, beside a running server that must not notice.
+func TestStartProbe(t *testing.T) {
+	t.Parallel()
+	p := newPeers(t, "a")
+	p.begin("a")
+	i := p.all["a"]
+	started := p.query("a", "SELECT pg_postmaster_start_time()::text")
+	notALibrary := filepath.Join(i.cfg.DataDir, "PG_VERSION")
+	for _, c := range [][3]string{
+		{"work_mem", "8MB", ""},
+		{"shared_preload_libraries", "pg_stat_statements,auto_explain", ""},
+		{"max_wal_size", "32", ""},
+		{"max_wal_size", "16", `"max_wal_size" must be at least twice`},
+		{"min_wal_size", "2", `"min_wal_size" must be at least twice`},
+		{"shared_buffers", "7TB", "shared memory"},
+		{"shared_preload_libraries", "absent", "not installed"},
+		{"shared_preload_libraries", notALibrary, "could not load library"},
+		{"ssl_crl_file", "absent.crl", filepath.Join(i.cfg.DataDir, "absent.crl")},
+		{"ssl_max_protocol_version", "TLSv1", "protocol version"},
+		{"unix_socket_group", "absent-group", "absent-group"},
+		{"lc_monetary", "xx_XX.UTF-8", "lc_monetary"},
+	} {
+		got := errorText(i.checker.probe(Own{Settings: map[string]string{c[0]: c[1]}}).run(t.Context()))
+		if !strings.Contains(got, c[2]) || (got == "") != (c[2] == "") {
+			t.Errorf("%s = %s: got %q, want %q", c[0], c[1], got, c[2])
+		}
+	}
+	if !readHostMemory(os.DirFS("/"), 0, 0).hugePool {
+		if got := errorText(i.checker.probe(Own{Settings: map[string]string{"huge_pages": "on"}}).run(t.Context())); !strings.Contains(got, "huge pages") {
+			t.Errorf("huge_pages = on: got %q", got)
+		}
+	}
+	problems, err := i.TrySettings(t.Context(), cluster.Settings{Revision: 1, Values: map[string]string{"max_wal_size": "16"}})
+	if err != nil || len(problems) != 1 {
+		t.Errorf("config set max_wal_size=16: %v, %v", problems, err)
+	}
+	p.exec("a", "ALTER SYSTEM SET max_wal_size = 16")
+	if got := errorText(i.CheckRestart(t.Context())); !strings.Contains(got, "at least twice") {
+		t.Errorf("after ALTER SYSTEM: got %q", got)
+	}
+	if left, _ := filepath.Glob(filepath.Join(i.cfg.RunDir, "start-probe-*")); len(left) > 1 { // the checker's may be in use
+		t.Errorf("left behind: %v", left)
+	}
+	if now := p.query("a", "SELECT pg_postmaster_start_time()::text"); now != started {
+		t.Error("the real server was restarted")
+	}
+}

@@ -1,0 +1,66 @@
+package node
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+// nodeFileInterval is how often the agent looks at node.yaml, and nodeFileRetry how often it checks
+// an invalid one again, since the cause may lie with the host.
+const (
+	nodeFileInterval = 2 * time.Second
+	nodeFileRetry    = 10 * time.Second
+)
+
+// watchNodeFile reports a node.yaml with which this node would not come back from a reboot. An edit
+// counts whether or not it was reloaded.
+func (r *reloader) watchNodeFile(ctx context.Context) {
+	file := r.c.File()
+	if r.inst == nil || r.o.Reread == nil || file == "" {
+		return
+	}
+	var checked []byte
+	var checkedAt time.Time
+	var invalid error
+	for wait.Sleep(ctx, nodeFileInterval) {
+		text, err := config.ReadFile(file)
+		if err == nil && bytes.Equal(text, checked) && (invalid == nil || time.Since(checkedAt) < nodeFileRetry) {
+			continue
+		}
+		var next *config.Node
+		if err == nil { // not Reread, whose port checks could get in the way of a starting Postgres
+			next, err = config.ParseNode(file, text)
+		}
+		if err == nil {
+			err = r.trySettings(ctx, r.config(), next)
+		}
+		if checked, checkedAt, invalid = text, time.Now(), nil; err != nil {
+			invalid = fmt.Errorf("%s would fail at the agent's next start: %w", filepath.Base(file), err)
+		}
+		r.inst.ReportNodeFile(invalid)
+	}
+}
+
+// trySettings says why Postgres would not start with the settings and rules of next, if they are new. An error
+// that the settings in force cause as well is no reason to refuse them.
+func (r *reloader) trySettings(ctx context.Context, now, next *config.Node) error {
+	if r.inst == nil || maps.Equal(now.Postgres.Settings, next.Postgres.Settings) && slices.Equal(now.Postgres.HBA, next.Postgres.HBA) {
+		return nil
+	}
+	err := r.inst.TryNodeConfig(ctx, ownOf(next))
+	if err == nil {
+		return nil
+	}
+	if already := r.inst.TryNodeConfig(ctx, ownOf(now)); already != nil && already.Error() == err.Error() {
+		return nil
+	}
+	return fmt.Errorf("postgres.settings or postgres.hba: %w", err)
+}
