@@ -45,7 +45,7 @@ type modelVoter struct {
 	changed  chan struct{}
 }
 
-var _ quorum.Register = (*modelVoter)(nil)
+var _ quorum.Store = (*modelVoter)(nil)
 
 func newModelRegister(t testing.TB, founders, others int) *modelRegister {
 	m := &modelRegister{w: NewWorld(Schedule{Seed: 1, Nodes: founders + others, K: 1})}
@@ -101,7 +101,7 @@ func (m *modelRegister) locked(f func()) {
 	f()
 }
 
-func (m *modelRegister) Register(i int) quorum.Register { return m.nodes[i] }
+func (m *modelRegister) Store(i int) quorum.Store { return m.nodes[i] }
 
 func (m *modelRegister) Voter(i int) quorum.Voter { return m.voter(m.nodes[i].id) }
 

@@ -27,23 +27,23 @@ func TestLeaderLostWhileOneCatchesUp(t *testing.T) {
 		old, rest := settled(t, c)
 		ahead, behind := rest[0], rest[1] // in the order of their turns
 		c.Stop(behind)
-		v := put(t, c.Register(old), "x")
+		v := put(t, c.Store(old), "x")
 		for range 400 {
-			r := c.Register(old).Propose(within(t, patience), quorum.Proposal{Epoch: v.Epoch, Version: v.Version, NextEpoch: v.Epoch, Data: data})
+			r := c.Store(old).Propose(within(t, patience), quorum.Proposal{Epoch: v.Epoch, Version: v.Version, NextEpoch: v.Epoch, Data: data})
 			if r.Outcome == quorum.Applied {
 				v = r.Value
 			}
 		}
-		last := c.Register(old).Status().Last
+		last := c.Store(old).Status().Last
 		c.Start(behind)
-		quorumtest.Until(t, "the follower hears the leader", func() bool { return c.Register(behind).Status().Leader != 0 })
+		quorumtest.Until(t, "the follower hears the leader", func() bool { return c.Store(behind).Status().Leader != 0 })
 		c.Cut(old)
 		began := time.Now()
-		missed := c.Register(old).Status().Leads && c.Register(behind).Status().Last < last
+		missed := c.Store(old).Status().Leads && c.Store(behind).Status().Last < last
 		leader := quorumtest.Leader(t, c, rest...)
 		if missed {
 			if leader != ahead {
-				t.Errorf("node %d leads, with a log that ends at %d instead of %d", leader, c.Register(leader).Status().Last, last)
+				t.Errorf("node %d leads, with a log that ends at %d instead of %d", leader, c.Store(leader).Status().Last, last)
 			}
 			took = append(took, time.Since(began)-stood(began))
 		}

@@ -42,7 +42,7 @@ func (m *machine) Apply(l *raft.Log) any {
 	return Result{Outcome: Applied, Value: next}
 }
 
-// movedTo wakes whoever waits; the caller holds mu.
+// movedTo records the applied index and wakes all waiters. The caller holds mu.
 func (m *machine) movedTo(index uint64) {
 	m.index = index
 	close(m.moved)

@@ -18,6 +18,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // DefaultReserve is enough for a whole cycle from one snapshot to the next.
@@ -50,34 +52,34 @@ type Options struct {
 	IsAt func(address string, peer *x509.Certificate) bool
 }
 
-// Node is a voter: a Register over hashicorp/raft.
+// Node is a voter. It implements Store with hashicorp/raft.
 type Node struct {
-	id        uint64
-	raft      *raft.Raft
-	votes     *voting
-	fsm       *machine
-	log       *store
-	spare     *reserve
-	wire      *wire
-	timers    Timers
-	pulse     time.Duration // between a leader's heartbeats; others expect it whatever the disk here is like
-	addressOf func(uint64) string
-	reload    raft.ReloadableConfig
-	slog      *slog.Logger
-	greeting  atomic.Bool   // connections for requests are being opened
-	refilling atomic.Bool   // space is being reserved
-	last      atomic.Uint64 // who led last, as far as this follower knows
-	leads     chan bool
-	notify    chan bool
-	stirred   chan struct{} // leadership came or went
-	closing   context.Context
-	end       context.CancelFunc
-	work      sync.WaitGroup
-	once      sync.Once
-	closed    error
+	id            uint64
+	raft          *raft.Raft
+	votes         *voting
+	fsm           *machine
+	log           *store
+	spare         *reserve
+	wire          *wire
+	timers        Timers
+	pulse         time.Duration // between a leader's heartbeats; others expect it whatever the disk here is like
+	addressOf     func(uint64) string
+	reload        raft.ReloadableConfig
+	slog          *slog.Logger
+	preconnecting atomic.Bool   // connections for requests are being opened
+	refilling     atomic.Bool   // space is being reserved
+	last          atomic.Uint64 // the last leader that this follower knew
+	leads         chan bool
+	notify        chan bool
+	roleChanged   chan struct{} // signalled when leadership changes
+	closing       context.Context
+	end           context.CancelFunc
+	work          sync.WaitGroup
+	once          sync.Once
+	closed        error
 }
 
-var _ Register = (*Node)(nil)
+var _ Store = (*Node)(nil)
 
 // Open starts the voter. It takes over the listener, also when it fails.
 func Open(o Options) (*Node, error) {
@@ -110,8 +112,8 @@ func (o *Options) complete() error {
 	return nil
 }
 
-// files makes Dir hold the files of this voter, but not yet its id.
-func (o *Options) files() error {
+// prepareDir wipes Dir for a fresh voter, and otherwise checks that it belongs to this one.
+func (o *Options) prepareDir() error {
 	if err := os.MkdirAll(o.Dir, 0o700); err != nil {
 		return fmt.Errorf("create the Raft directory: %w", err)
 	}
@@ -132,7 +134,7 @@ func open(o Options) (_ *Node, err error) {
 	if err := o.complete(); err != nil {
 		return nil, err
 	}
-	if err := o.files(); err != nil {
+	if err := o.prepareDir(); err != nil {
 		return nil, err
 	}
 	if o.Flush == 0 {
@@ -143,7 +145,7 @@ func open(o Options) (_ *Node, err error) {
 	n := &Node{
 		id: o.ID, fsm: newMachine(), slog: o.Log, timers: o.Timers.Widen(o.Flush), pulse: o.Timers.Pulse(), addressOf: o.AddressOf,
 		spare: &reserve{path: filepath.Join(o.Dir, ballastFile), bytes: o.Reserve},
-		leads: make(chan bool, 1), notify: make(chan bool, 8), stirred: make(chan struct{}, 1),
+		leads: make(chan bool, 1), notify: make(chan bool, 8), roleChanged: make(chan struct{}, 1),
 	}
 	if n.timers != o.Timers {
 		o.Log.Warn("slow fsync; increasing Raft timeouts", "flush", o.Flush, "heartbeat", n.timers.Heartbeat)
@@ -165,8 +167,8 @@ func open(o Options) (_ *Node, err error) {
 		return nil, err
 	}
 	n.wire.start(n.serve)
-	n.work.Go(n.tellLeadership)
-	n.work.Go(n.tend)
+	n.work.Go(n.forwardLeadership)
+	n.work.Go(n.maintain)
 	return n, nil
 }
 
@@ -193,7 +195,7 @@ func (n *Node) startRaft(o Options) error {
 		Stream: advertised{n.wire, o.Address}, MaxPool: pooled, Timeout: max(2*n.timers.Election, time.Second), Logger: logger,
 		ServerAddressProvider: addresses{n},
 	})
-	if err := n.found(o, c, snaps, net); err != nil {
+	if err := n.bootstrap(o, c, snaps, net); err != nil {
 		_ = net.Close()
 		return err
 	}
@@ -208,8 +210,8 @@ func (n *Node) startRaft(o Options) error {
 	return nil
 }
 
-// found writes the first entry of a new cluster, and then the voter's id.
-func (n *Node) found(o Options, c *raft.Config, snaps raft.SnapshotStore, t raft.Transport) error {
+// bootstrap writes the first entry of a new cluster, and then the voter's ID.
+func (n *Node) bootstrap(o Options, c *raft.Config, snaps raft.SnapshotStore, t raft.Transport) error {
 	if !o.Fresh {
 		return nil
 	}
@@ -225,7 +227,7 @@ func (n *Node) found(o Options, c *raft.Config, snaps raft.SnapshotStore, t raft
 	return n.spare.spend(func() error { return writeVoter(o.Dir, o.ID) })
 }
 
-// Close stops the voter and gives everything back but its files.
+// Close stops the voter and keeps its files.
 func (n *Node) Close() error {
 	n.once.Do(func() {
 		n.end()
@@ -237,43 +239,30 @@ func (n *Node) Close() error {
 	return n.closed
 }
 
-// pause waits for d, and says whether the voter goes on after that.
-func (n *Node) pause(d time.Duration) bool {
-	if d <= 0 {
-		return n.closing.Err() == nil
-	}
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-n.closing.Done():
-		return false
-	}
-}
+// pause waits for d. It returns false if the voter is closing.
+func (n *Node) pause(d time.Duration) bool { return wait.Sleep(n.closing, d) }
 
 // Timers are those in force, widened for the disk.
 func (n *Node) Timers() Timers { return n.timers }
 
-// Status implements Register.
+// Status implements Store.
 func (n *Node) Status() Status {
 	v, index := n.fsm.now()
 	_, leader := n.raft.LeaderWithID()
 	return Status{
 		Value: v, Term: n.raft.CurrentTerm(), Last: n.raft.LastIndex(), Applied: index,
-		Leader: voterID(leader), Leads: n.raft.State() == raft.Leader, Reserved: n.spare.isWhole(),
+		Leader: voterID(leader), Leads: n.raft.State() == raft.Leader, Reserved: n.spare.isReserved(),
 	}
 }
 
-// Changed implements Register.
+// Changed implements Store.
 func (n *Node) Changed() <-chan struct{} { return n.fsm.changed }
 
-// Leadership implements Register.
+// Leadership implements Store.
 func (n *Node) Leadership() <-chan bool { return n.leads }
 
-// tellLeadership takes every change from raft, which waits for that, and keeps
-// the newest for whoever listens.
-func (n *Node) tellLeadership() {
+// forwardLeadership drains the channel on which raft blocks, and keeps the newest value for Leadership.
+func (n *Node) forwardLeadership() {
 	for {
 		select {
 		case l := <-n.notify:
@@ -284,7 +273,7 @@ func (n *Node) tellLeadership() {
 			n.leads <- l
 			n.setTimeout(l)
 			select {
-			case n.stirred <- struct{}{}:
+			case n.roleChanged <- struct{}{}:
 			default:
 			}
 		case <-n.closing.Done():
@@ -303,13 +292,13 @@ func voterID(s raft.ServerID) uint64 {
 	return id
 }
 
-// advertised is the wire under the address that the others know.
+// advertised is the wire with the address that the other voters dial.
 type advertised struct {
 	*wire
 	address string
 }
 
-// addresses tells raft where a voter is now: its log has where each was when it was admitted.
+// addresses gives raft each voter's current address. The log has only the one at its admission.
 type addresses struct{ *Node }
 
 // ServerAddr implements raft.ServerAddressProvider.
@@ -321,7 +310,7 @@ func (a addresses) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	return raft.ServerAddress(at), nil
 }
 
-// at is where a voter is, and was when it was admitted.
+// at returns a voter's current address, or was if none is configured.
 func (n *Node) at(id uint64, was raft.ServerAddress) string {
 	if n.addressOf != nil {
 		if now := n.addressOf(id); now != "" {

@@ -16,8 +16,7 @@ import (
 // retryEvery is how often a leader is looked for.
 const retryEvery = 10 * time.Millisecond
 
-// tryTime bounds one attempt at what can be repeated: the way may have been cut
-// after the question went out, and then no answer comes.
+// tryTime bounds one attempt at an idempotent request, whose answer may be lost in a partition.
 const tryTime = time.Second
 
 // future is what all of raft's futures have.
@@ -60,7 +59,7 @@ func (n *Node) serve(ctx context.Context, q request) response {
 	return r
 }
 
-// waitRetry waits a moment, and says whether there is time for another try.
+// waitRetry waits before another attempt. It returns false if ctx has ended or the voter is closing.
 func (n *Node) waitRetry(ctx context.Context) bool {
 	t := time.NewTimer(retryEvery)
 	defer t.Stop()
@@ -73,7 +72,7 @@ func (n *Node) waitRetry(ctx context.Context) bool {
 	return false
 }
 
-// Propose implements Register.
+// Propose implements Store.
 func (n *Node) Propose(ctx context.Context, p Proposal) Result {
 	for {
 		r, begun := n.propose(ctx, p)
@@ -128,7 +127,7 @@ func (n *Node) proposeHere(ctx context.Context, p Proposal) (r Result, begun boo
 	return res, true
 }
 
-// Read implements Register.
+// Read implements Store.
 func (n *Node) Read(ctx context.Context) (Value, error) {
 	for {
 		try, cancel := context.WithTimeout(ctx, tryTime)
@@ -163,9 +162,8 @@ func (n *Node) read(ctx context.Context) (Value, error) {
 	return a.Value, nil
 }
 
-// readHere is Read at the leader, without an entry in the log. The order
-// matters: what is committed in this leader's term, then the proof that nobody
-// led since, then the wait until the local copy has it.
+// readHere is Read at the leader, without a log entry. The order matters: take a commit index of this term,
+// confirm the leadership, then wait until that index is applied.
 func (n *Node) readHere(ctx context.Context) (Value, error) {
 	term := n.raft.CurrentTerm()
 	if n.raft.State() != raft.Leader {
@@ -189,20 +187,18 @@ func (n *Node) readHere(ctx context.Context) (Value, error) {
 	return n.fsm.at(ctx, index)
 }
 
-// lateAnswer is for how long an answer that is no longer needed is waited for.
+// lateAnswer is how long a request stays open after a majority has answered.
 const lateAnswer = 50 * time.Millisecond
 
-// confirmTerm asks the voters, after the read began, whether a majority knows
-// of no newer term: then nobody else led when it began, since whoever did had a
-// majority that knows his. Raft's own VerifyLeader proves less: it takes an answer
-// that was under way before it was called, and a leader that was frozen finds such
-// answers waiting when it wakes.
+// confirmTerm checks that a majority knows no newer term, so that no other node led when the read began.
+// Raft's VerifyLeader is weaker: it accepts replies that were sent before the call, and a leader that was
+// frozen finds such replies when it resumes.
 func (n *Node) confirmTerm(ctx context.Context, term uint64) error {
 	voters, err := n.Voters(ctx)
 	if err != nil {
 		return err
 	}
-	// Cut off as soon as there is a majority, the slower peer's connection would be lost each time.
+	// Cancelling at the majority would close the slower peer's connection every time.
 	asking, cancel := context.WithTimeout(context.WithoutCancel(ctx), tryTime)
 	late := time.AfterFunc(tryTime, cancel)
 	answers := make(chan error, len(voters))
@@ -256,8 +252,8 @@ func (n *Node) confirmTerm(ctx context.Context, term uint64) error {
 	return fmt.Errorf("verify Raft leadership: %w", why)
 }
 
-// lastWrite finds the newest write to the register at or before commit: other
-// entries do not reach the local copy.
+// lastWrite returns the index of the newest command at or before commit. Other entries do not reach the
+// state machine.
 func (n *Node) lastWrite(commit uint64) (uint64, error) {
 	_, have := n.fsm.now()
 	for i := commit; i > have; i-- {

@@ -9,37 +9,37 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
-// refillEvery is how often space is reserved again after it was given up.
+// refillEvery is how often the voter tries to reserve disk space again after it has used it.
 const refillEvery = 15 * time.Second
 
-// tend looks after what raft leaves to its stock timers, and after the space.
-func (n *Node) tend() {
+// maintain runs the leader check, the connection warm-up and the disk reserve until the voter closes.
+func (n *Node) maintain() {
 	look := time.NewTimer(0)
 	refill := time.NewTicker(refillEvery)
-	greet := time.NewTicker(greetEvery)
+	preconnect := time.NewTicker(preconnectEvery)
 	defer look.Stop()
 	defer refill.Stop()
-	defer greet.Stop()
-	var w vigil
+	defer preconnect.Stop()
+	var w leaderWatch
 	for {
 		select {
 		case <-n.closing.Done():
 			return
 		case <-refill.C:
 			n.refill()
-		case <-greet.C:
-			n.greet()
-		case <-n.stirred:
-			look.Reset(n.vigil(&w, time.Now()))
+		case <-preconnect.C:
+			n.preconnect()
+		case <-n.roleChanged:
+			look.Reset(n.checkLeader(&w, time.Now()))
 		case <-look.C:
-			look.Reset(n.vigil(&w, time.Now()))
+			look.Reset(n.checkLeader(&w, time.Now()))
 		}
 	}
 }
 
-// refill takes the reserved space back; the disk may take its time for it.
+// refill reserves the disk space again. It may block on the disk.
 func (n *Node) refill() {
-	if n.spare.isWhole() || !n.refilling.CompareAndSwap(false, true) {
+	if n.spare.isReserved() || !n.refilling.CompareAndSwap(false, true) {
 		return
 	}
 	n.work.Go(func() {
@@ -50,17 +50,16 @@ func (n *Node) refill() {
 	})
 }
 
-// vigil is what a follower remembers of its watch over the leader.
-type vigil struct {
+// leaderWatch is a follower's state between leader checks.
+type leaderWatch struct {
 	followed time.Time // since when it has been a follower
 	poked    time.Time
 }
 
-// vigil looks whether the leader is silent for too long, and returns when to look
-// again: not before that can be, since each look wakes a program that has nothing to do.
-// At the leader it has the heartbeats go out, to all followers in the moment in which
-// this program wakes anyway; raft's own would come from a timer for each of them.
-func (n *Node) vigil(w *vigil, now time.Time) time.Duration {
+// checkLeader pokes raft if the leader has been silent too long, and returns the time until that can next
+// be so, which spares an idle process needless wake-ups. On the leader it sends all heartbeats at once;
+// raft would use a timer per follower.
+func (n *Node) checkLeader(w *leaderWatch, now time.Time) time.Duration {
 	idle := n.timers.Heartbeat / 10
 	n.noteLeader()
 	switch n.raft.State() {
@@ -91,25 +90,24 @@ func (n *Node) vigil(w *vigil, now time.Time) time.Duration {
 	return pokeEvery
 }
 
-// noteLeader remembers who leads: once nobody does, a voter's rank goes by it.
+// noteLeader records the current leader, from which rank is computed after its loss.
 func (n *Node) noteLeader() {
 	if _, leader := n.raft.LeaderWithID(); leader != "" {
 		n.last.Store(voterID(leader))
 	}
 }
 
-// greetEvery is how often it is seen to that a connection to each voter is open.
-const greetEvery = 2 * time.Second
+// preconnectEvery is how often missing connections to other voters are opened.
+const preconnectEvery = 2 * time.Second
 
-// greet opens a connection for requests to each voter to which there is none. After a
-// lost leader the first read goes to a new one, and asks all others: a handshake
-// would come into it twice.
-func (n *Node) greet() {
-	if !n.greeting.CompareAndSwap(false, true) {
+// preconnect opens a request connection to each voter that has none. Otherwise the first read after the
+// loss of a leader would wait for two TLS handshakes.
+func (n *Node) preconnect() {
+	if !n.preconnecting.CompareAndSwap(false, true) {
 		return
 	}
 	n.work.Go(func() {
-		defer n.greeting.Store(false)
+		defer n.preconnecting.Store(false)
 		voters, err := n.Voters(n.closing)
 		if err != nil {
 			return
@@ -144,9 +142,9 @@ func (n *Node) rank() int {
 	return rank
 }
 
-// setTimeout has raft's own heartbeats, which come every tenth to fifth of its timeout,
-// later than ours while this voter leads, and yet within a lease. A leader uses that
-// timeout for nothing else, and one that follows again has its former one at once.
+// setTimeout lengthens raft's heartbeat timeout while this voter leads, so that raft's own heartbeats come
+// later than checkLeader's but within the lease. A leader uses the timeout for nothing else. A follower
+// gets its own back at once.
 func (n *Node) setTimeout(leads bool) {
 	c := n.reload
 	if leads {
@@ -158,8 +156,7 @@ func (n *Node) setTimeout(leads bool) {
 	}
 }
 
-// poke makes raft look at its last contact now: that is what a decrease of the
-// heartbeat timeout does.
+// poke makes raft check its last contact now, by decreasing the heartbeat timeout.
 func (n *Node) poke() {
 	c := n.reload
 	c.HeartbeatTimeout += time.Millisecond

@@ -57,12 +57,13 @@ func within(t *testing.T, d time.Duration) context.Context {
 	return ctx
 }
 
-// patience is how long anything may take that has to happen.
+// patience is how long a follower of the given rank waits for a silent leader. The ranks are staggered only
+// slightly, because an election needs the second follower too.
 const patience = time.Minute
 
 // put replaces the value, whatever it is. Whether a write holds may be unknown when
 // another leader is elected meanwhile: then it is looked up.
-func put(t *testing.T, r quorum.Register, data string) quorum.Value {
+func put(t *testing.T, r quorum.Store, data string) quorum.Value {
 	t.Helper()
 	ctx := within(t, patience)
 	for unknown := uint64(0); ; {
@@ -90,9 +91,9 @@ func settled(t *testing.T, c *quorumtest.Nodes) (leader int, rest []int) {
 	t.Helper()
 	quorumtest.Until(t, "all hear the leader", func() bool {
 		leader = quorumtest.Leader(t, c, 0, 1, 2)
-		l := c.Register(leader).Status()
+		l := c.Store(leader).Status()
 		return !slices.ContainsFunc([]int{0, 1, 2}, func(i int) bool {
-			s := c.Register(i).Status()
+			s := c.Store(i).Status()
 			return s.Leader != c.Voter(leader).ID || s.Term != l.Term || s.Last != l.Last
 		})
 	})
@@ -104,7 +105,7 @@ func TestSteadyState(t *testing.T) {
 	t.Parallel()
 	c := quorumtest.NewNodes(t, 3, 0, quorum.FastTimers())
 	standstill.Excused(t, 5, quorum.FastTimers().Lease/2, func() string {
-		put(t, c.Register(quorumtest.Leader(t, c, 0, 1, 2)), "x")
+		put(t, c.Store(quorumtest.Leader(t, c, 0, 1, 2)), "x")
 		return steady(t, c)
 	})
 }
@@ -115,20 +116,20 @@ func steady(t *testing.T, c *quorumtest.Nodes) string {
 	leader, _ := settled(t, c)
 	last := func() (all [3]uint64) {
 		for i := range all {
-			all[i] = c.Register(i).Status().Last
+			all[i] = c.Store(i).Status().Last
 		}
 		return all
 	}
 	before := last()
-	term := c.Register(leader).Status().Term
+	term := c.Store(leader).Status().Term
 	reads := 0
 	for end := time.Now().Add(3 * time.Second); time.Now().Before(end); reads++ {
-		if _, err := c.Register(reads % 3).Read(within(t, patience)); err != nil {
+		if _, err := c.Store(reads % 3).Read(within(t, patience)); err != nil {
 			t.Fatal(err)
 		}
 	}
 	t.Logf("%d linearizable reads in 3 s", reads)
-	if now := c.Register(leader).Status().Term; now != term {
+	if now := c.Store(leader).Status().Term; now != term {
 		return fmt.Sprintf("an election without a cause: term %d, was %d", now, term)
 	}
 	if after := last(); after != before {
@@ -171,7 +172,7 @@ func lose(t *testing.T, c *quorumtest.Nodes, rounds int) (took []time.Duration) 
 	t.Helper()
 	stood := standstill.Watch(t)
 	for range rounds {
-		put(t, c.Register(quorumtest.Leader(t, c, 0, 1, 2)), "x")
+		put(t, c.Store(quorumtest.Leader(t, c, 0, 1, 2)), "x")
 		old, rest := settled(t, c)
 		began := time.Now()
 		c.Cut(old)
@@ -191,17 +192,17 @@ func TestReadAsLeaderDies(t *testing.T) {
 	const soon = 150 * time.Millisecond
 	var late time.Duration
 	for range 5 { // the machine may pause
-		put(t, c.Register(quorumtest.Leader(t, c, 0, 1, 2)), "x")
+		put(t, c.Store(quorumtest.Leader(t, c, 0, 1, 2)), "x")
 		old, rest := settled(t, c)
 		c.Cut(old)
 		read := make(chan error, 2)
 		for _, i := range rest {
 			go func() {
-				_, err := c.Register(i).Read(within(t, patience))
+				_, err := c.Store(i).Read(within(t, patience))
 				read <- err
 			}()
 		}
-		put(t, c.Register(quorumtest.Leader(t, c, rest...)), "y")
+		put(t, c.Store(quorumtest.Leader(t, c, rest...)), "y")
 		led := time.Now()
 		for range rest {
 			if err := <-read; err != nil {
@@ -336,9 +337,9 @@ func TestInspect(t *testing.T) {
 	c := quorumtest.NewNodes(t, 3, 0, quorum.FastTimers())
 	leader := quorumtest.Leader(t, c, 0, 1, 2)
 	for i := range 5 {
-		put(t, c.Register(leader), fmt.Sprint(i))
+		put(t, c.Store(leader), fmt.Sprint(i))
 	}
-	status := c.Register(leader).Status()
+	status := c.Store(leader).Status()
 	c.Stop(leader)
 	dir := c.Dir(leader)
 	h, err := quorum.Inspect(dir)
@@ -431,23 +432,23 @@ func TestInspect(t *testing.T) {
 func TestConfirmTerm(t *testing.T) {
 	t.Parallel()
 	c := quorumtest.NewNodes(t, 3, 0, quorum.FastTimers())
-	put(t, c.Register(0), "x")
+	put(t, c.Store(0), "x")
 	ctx := within(t, patience)
 	leader, term := 0, uint64(0)
 	quorumtest.Until(t, "the present term is confirmed", func() bool {
 		leader, _ = settled(t, c)
-		term = c.Register(leader).Status().Term
+		term = c.Store(leader).Status().Term
 		return c.Node(leader).ConfirmTerm(ctx, term) == nil
 	})
-	if err := c.Register(leader).Transfer(ctx, 0); err != nil {
+	if err := c.Store(leader).Transfer(ctx, 0); err != nil {
 		t.Fatal(err)
 	}
 	next := quorumtest.Leader(t, c, 0, 1, 2)
-	put(t, c.Register(next), "y") // a majority has the new term on disk
+	put(t, c.Store(next), "y") // a majority has the new term on disk
 	if err := c.Node(leader).ConfirmTerm(ctx, term); err == nil {
 		t.Error("a former term was confirmed")
 	}
-	term = c.Register(next).Status().Term
+	term = c.Store(next).Status().Term
 	for i := range 3 {
 		if i != next {
 			c.Cut(i)
@@ -464,25 +465,25 @@ func TestLateProposal(t *testing.T) {
 	t.Parallel()
 	c := quorumtest.NewNodes(t, 3, 0, quorum.FastTimers())
 	leader := quorumtest.Leader(t, c, 0, 1, 2)
-	before := put(t, c.Register(leader), "before")
+	before := put(t, c.Store(leader), "before")
 	proposer := (leader + 1) % 3
-	if _, err := c.Register(proposer).Read(within(t, patience)); err != nil {
+	if _, err := c.Store(proposer).Read(within(t, patience)); err != nil {
 		t.Fatal(err) // it knows the leader
 	}
 	late := bytes.Repeat([]byte("late"), 8<<10)
 	c.CutAfter(proposer, len(late))
-	res := c.Register(proposer).Propose(within(t, time.Second), quorum.Proposal{
+	res := c.Store(proposer).Propose(within(t, time.Second), quorum.Proposal{
 		Epoch: before.Epoch, Version: before.Version, NextEpoch: before.Epoch, Data: late,
 	})
 	if res.Outcome != quorum.Unknown || res.Err == nil {
 		t.Errorf("an answer that did not arrive: %v, version %d (%v)", res.Outcome, res.Value.Version, res.Err)
 	}
 	quorumtest.Until(t, "the proposal holds at the leader", func() bool {
-		return c.Register(leader).Status().Value.Version == before.Version+1
+		return c.Store(leader).Status().Value.Version == before.Version+1
 	})
 	c.Heal(proposer)
 	for i := range 3 {
-		v, err := c.Register(i).Read(within(t, patience))
+		v, err := c.Store(i).Read(within(t, patience))
 		if err != nil || v.Version != before.Version+1 || !bytes.Equal(v.Data, late) {
 			t.Errorf("node %d reads version %d, %d bytes (%v)", i, v.Version, len(v.Data), err)
 		}
@@ -495,9 +496,9 @@ func TestSentOnce(t *testing.T) {
 	t.Parallel()
 	c := quorumtest.NewNodes(t, 3, 0, quorum.FastTimers())
 	leader := quorumtest.Leader(t, c, 0, 1, 2)
-	before := put(t, c.Register(leader), "before")
+	before := put(t, c.Store(leader), "before")
 	proposer := (leader + 1) % 3
-	if _, err := c.Register(proposer).Read(within(t, patience)); err != nil {
+	if _, err := c.Store(proposer).Read(within(t, patience)); err != nil {
 		t.Fatal(err) // it knows the leader
 	}
 	big := bytes.Repeat([]byte("once"), 8<<10)
@@ -505,12 +506,12 @@ func TestSentOnce(t *testing.T) {
 	done := make(chan quorum.Result, 1)
 	ctx := within(t, patience)
 	go func() {
-		done <- c.Register(proposer).Propose(ctx, quorum.Proposal{
+		done <- c.Store(proposer).Propose(ctx, quorum.Proposal{
 			Epoch: before.Epoch, Version: before.Version, NextEpoch: before.Epoch, Data: big,
 		})
 	}()
 	quorumtest.Until(t, "the proposal holds at the leader", func() bool {
-		return c.Register(leader).Status().Value.Version == before.Version+1
+		return c.Store(leader).Status().Value.Version == before.Version+1
 	})
 	select {
 	case <-cut:
@@ -532,9 +533,9 @@ func TestLostLeadership(t *testing.T) {
 	c := quorumtest.NewNodes(t, 3, 0, quorum.DefaultTimers())
 	for range 3 { // the machine may pause between the cut and the proposal
 		leader := quorumtest.Leader(t, c, 0, 1, 2)
-		v := put(t, c.Register(leader), "x")
+		v := put(t, c.Store(leader), "x")
 		c.Cut(leader)
-		res := c.Register(leader).Propose(within(t, 5*time.Second), quorum.Proposal{
+		res := c.Store(leader).Propose(within(t, 5*time.Second), quorum.Proposal{
 			Epoch: v.Epoch, Version: v.Version, NextEpoch: v.Epoch, Data: []byte("y"),
 		})
 		c.Heal(leader)
@@ -552,7 +553,7 @@ func TestLostLeadership(t *testing.T) {
 func TestMoved(t *testing.T) {
 	t.Parallel()
 	c := quorumtest.NewNodes(t, 3, 0, quorum.FastTimers())
-	put(t, c.Register(0), "before")
+	put(t, c.Store(0), "before")
 	leader, rest := settled(t, c)
 	for _, i := range []int{rest[0], leader} { // a follower, and who led
 		c.Stop(i)
@@ -561,7 +562,7 @@ func TestMoved(t *testing.T) {
 		settled(t, c)
 	}
 	c.Stop(rest[1])
-	if v := put(t, c.Register(leader), "after"); string(v.Data) != "after" {
+	if v := put(t, c.Store(leader), "after"); string(v.Data) != "after" {
 		t.Errorf("%q", v.Data)
 	}
 }
@@ -572,14 +573,14 @@ func TestSlowDisk(t *testing.T) {
 	t.Parallel()
 	standstill.Excused(t, 5, quorum.FastTimers().Lease/2, func() string {
 		c := quorumtest.NewNodes(t, 3, 0, quorum.FastTimers())
-		put(t, c.Register(0), "x")
+		put(t, c.Store(0), "x")
 		settled(t, c)
 		c.Stop(0)
 		c.SlowDisk(0, 50*time.Millisecond)
 		c.Start(0)
 		quorumtest.Until(t, "the one with the slow disk leads", func() bool {
 			leader, _ := settled(t, c)
-			return leader == 0 || c.Register(leader).Transfer(within(t, patience), c.Voter(0).ID) == nil && quorumtest.Leader(t, c, 0, 1, 2) == 0
+			return leader == 0 || c.Store(leader).Transfer(within(t, patience), c.Voter(0).ID) == nil && quorumtest.Leader(t, c, 0, 1, 2) == 0
 		})
 		if leader, _ := settled(t, c); leader != 0 {
 			return "it does not lead any more"

@@ -22,40 +22,38 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
-// What stands in the state directory.
+// The files in the Raft directory.
 const (
-	voterFile   = "voter"     // the voter's id; written last, so that it stands for the rest
+	voterFile   = "voter"     // the voter's ID; written last, so it implies the other files
 	logFile     = "raft.db"   // log, term and vote
 	snapshotDir = "snapshots" // made by raft
 	ballastFile = "ballast"   // space that is given up when the disk is full
 )
 
-// snapshotsKept: one to use, and one in case that it cannot be read.
+// snapshotsKept leaves a spare in case the newest snapshot is unreadable.
 const snapshotsKept = 2
 
 const lockWait = 2 * time.Second
 
-// ErrDamaged is what Inspect says of a log that cannot be read: the voter is lost, as with
-// its disk. PutAside makes the directory one without a voter.
+// ErrDamaged means that the log is unreadable, and the voter is lost. PutAside then clears the directory.
 var ErrDamaged = errors.New("the Raft log is damaged")
 
-// PutAside moves a damaged log out of the way, for people to look at.
+// PutAside moves a damaged log aside for inspection.
 func PutAside(dir string) (to string, err error) {
 	to = filepath.Join(dir, logFile+".damaged")
 	return to, errors.Join(os.Rename(filepath.Join(dir, logFile), to), atomicfile.SyncDir(dir))
 }
 
-// Held is what a state directory holds.
+// Held describes the content of a Raft directory.
 type Held struct {
 	Voter      uint64 // 0: no voter, or only a part of its files
 	Last, Term uint64 // the last entry of its log, and that entry's term
 }
 
-// Inspect looks at the files of a voter that does not run, so that its peers
-// can be asked whether they remember more before it takes part.
+// Inspect reads a stopped voter's files, so that it can compare them with what its peers remember before it
+// votes.
 func Inspect(dir string) (h Held, err error) {
-	// bbolt panics over a page that is none, and the file is mapped: where it is cut off, or a
-	// sector is bad, to read it is a fault.
+	// bbolt panics on an invalid page, and reading a truncated or unreadable mapped file is a memory fault.
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if r := recover(); r != nil {
@@ -91,8 +89,8 @@ func Inspect(dir string) (h Held, err error) {
 	return h, nil
 }
 
-// readLog reads what raft will, where nobody could put a damaged file aside any more, and
-// returns the last entry.
+// readLog reads every entry that raft will need, while a damaged file can still be put aside. It returns
+// the last one.
 func readLog(bolt *raftboltdb.BoltStore, snapshot uint64) (last raft.Log, err error) {
 	// Raft's own key; its vote lies beside it.
 	if _, err := bolt.GetUint64([]byte("CurrentTerm")); err != nil && !errors.Is(err, raftboltdb.ErrKeyNotFound) {
@@ -147,9 +145,8 @@ func newestSnapshot(dir string) (raft.SnapshotMeta, error) {
 	return raft.SnapshotMeta{}, err
 }
 
-// orDamaged makes errors ErrDamaged but for those that say nothing of the file: another
-// process holds it, it may not be read, this process is short of something, or the
-// file is of another version, which after a downgrade is so on every node at once.
+// orDamaged wraps err in ErrDamaged unless it says nothing about the file: a lock, a permission, a resource
+// limit, or another bbolt version, which after a downgrade affects every node at once.
 func orDamaged(err error) error {
 	var no unix.Errno
 	if errors.Is(err, berrors.ErrTimeout) || errors.Is(err, berrors.ErrVersionMismatch) || errors.As(err, &no) && no != unix.EIO && no != unix.EBADF { // EBADF: a file without a header is to be written one
@@ -181,7 +178,7 @@ func writeVoter(dir string, id uint64) error {
 	return nil
 }
 
-// wipe removes a voter's files: the id first, so that a crash leaves a blank.
+// wipe removes a voter's files. The ID goes first, so that a crash leaves no voter.
 func wipe(dir string) error {
 	for _, name := range []string{voterFile, logFile, snapshotDir} {
 		if err := os.RemoveAll(filepath.Join(dir, name)); err != nil {
@@ -194,8 +191,7 @@ func wipe(dir string) error {
 	return nil
 }
 
-// store is the log on disk; when the disk is full it writes on in the space
-// that was reserved for that.
+// store is the Raft log on disk. When the disk is full it uses the reserved space.
 type store struct {
 	*raftboltdb.BoltStore
 	spare *reserve
@@ -296,7 +292,7 @@ func (r *reserve) spend(write func() error) error {
 	return write()
 }
 
-func (r *reserve) isWhole() bool {
+func (r *reserve) isReserved() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.whole
@@ -312,8 +308,8 @@ func diskFull(err error) bool {
 // unknownFlush stands for a flush that cannot be tried because the disk is full.
 const unknownFlush = time.Millisecond
 
-// FlushTime measures what a small write and its flush usually cost in dir: the median of
-// twenty, since what holds for as long as the voter runs should not hang on a moment.
+// FlushTime returns the median of twenty small writes with fsync in dir. The timers depend on it for as
+// long as the voter runs.
 func FlushTime(dir string) (time.Duration, error) {
 	f, err := os.CreateTemp(dir, "flush-")
 	if diskFull(err) {

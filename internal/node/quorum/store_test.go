@@ -71,7 +71,7 @@ func set(t *testing.T, n *Node, data []byte) Value {
 	return r.Value
 }
 
-// TestFullDisk: on a disk that somebody else filled the register can still be
+// TestFullDisk: on a full disk the cluster state can still be
 // written, in the space it reserved, and takes that again when there is room.
 func TestFullDisk(t *testing.T) {
 	if os.Getuid() != 0 {

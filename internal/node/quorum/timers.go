@@ -2,7 +2,7 @@ package quorum
 
 import "time"
 
-// Timers decide when an election is tried; never whether it is safe.
+// Timers decide when an election starts. Safety does not depend on them.
 type Timers struct {
 	Heartbeat time.Duration // silence after which a follower suspects the leader
 	Election  time.Duration // how long a candidate waits for votes; not below Heartbeat
@@ -34,8 +34,7 @@ const flushesPerTimeout = 36
 // maxTimeout bounds the widening: a disk slower than that is broken.
 const maxTimeout = 10 * time.Second
 
-// Widen returns timers that leave room for a disk whose flush takes so long:
-// unchanged on a quick one, all in the same proportion on a slow one.
+// Widen scales all timers for a disk with the given fsync latency. A fast disk leaves them unchanged.
 func (t Timers) Widen(flush time.Duration) Timers {
 	need := min(flushesPerTimeout*flush, maxTimeout)
 	if t.Heartbeat <= 0 || need <= t.Heartbeat {
@@ -47,8 +46,8 @@ func (t Timers) Widen(flush time.Duration) Timers {
 	return t
 }
 
-// Pulse is the beat at which a leader is heard, and agents do what they do regularly.
-// It does not grow beyond the default's, so that members with different profiles get along.
+// Pulse is the interval of the leader's heartbeats and the agents' ticks. It never exceeds the default, so
+// that members with different profiles work together.
 func (t Timers) Pulse() time.Duration { return min(t.Heartbeat, DefaultTimers().Heartbeat) / 5 }
 
 const (

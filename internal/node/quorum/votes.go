@@ -13,11 +13,9 @@ import (
 // pooled is how many idle connections raft keeps for a peer.
 const pooled = 3
 
-// voting is raft's transport with two repairs, each for an extra round of
-// election. A vote is asked for again when the connection turns out to be dead:
-// pooled connections outlive a peer's restart. And two followers that look for
-// their leader in the same moment take turns, or each grants the other's
-// pre-vote, both vote for themselves, and nobody wins.
+// voting is raft's transport with two fixes that each save an election round. It repeats a vote request on
+// a pooled connection that died with the peer's restart. It also makes followers that time out together
+// take turns; otherwise each grants the other's pre-vote, both vote for themselves, and nobody wins.
 type voting struct {
 	*raft.NetworkTransport
 	node    atomic.Pointer[Node]
@@ -59,8 +57,8 @@ func (v *voting) observe(o *raft.Observation) bool {
 	return false
 }
 
-// whileLed returns a context that also ends with the leader that is known now: one that
-// has lost power never answers, and what can be repeated need not wait for it.
+// whileLed returns a context that also ends when the leader changes, so that an idempotent request does not
+// wait for a leader that has lost power.
 func (v *voting) whileLed(ctx context.Context) (context.Context, context.CancelFunc) {
 	v.mu.Lock()
 	led := v.led

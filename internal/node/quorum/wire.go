@@ -22,7 +22,7 @@ const (
 	forRequest = 'Q'
 )
 
-// maxFrame bounds what a peer can make us hold: the register is a few kilobytes.
+// maxFrame bounds the memory that a peer can make this node use. The cluster state has a few kilobytes.
 const maxFrame = 8 << 20
 
 const handshakeTime = 5 * time.Second
@@ -47,7 +47,7 @@ type response struct {
 	Voter   uint64  `json:"Voter"` // who answers
 	Term    uint64  `json:"Term"`
 	Error   string  `json:"Error"`
-	Again   bool    `json:"Again"` // nothing was begun: it may be asked again, elsewhere
+	Again   bool    `json:"Again"` // not started, so it may be retried elsewhere
 }
 
 // wire is the node's end of all connections: a raft.StreamLayer, and requests
@@ -101,7 +101,7 @@ func (w *wire) start(serve func(context.Context, request) response) {
 	})
 }
 
-// hold keeps c to be closed with the rest.
+// hold tracks c, so that Close closes it.
 func (w *wire) hold(c net.Conn) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -120,7 +120,7 @@ func (w *wire) drop(c net.Conn) {
 	w.mu.Unlock()
 }
 
-// admit lets nobody past who does not prove to be of this cluster.
+// admit serves a connection whose peer has a certificate of this cluster.
 func (w *wire) admit(c net.Conn) {
 	t := tls.Server(c, w.config)
 	_ = c.SetDeadline(time.Now().Add(handshakeTime))
@@ -157,7 +157,7 @@ type held struct {
 }
 
 func (h held) Close() error {
-	h.w.drop(h.raw) // without a farewell, which could block on a dead peer
+	h.w.drop(h.raw) // a TLS close alert could block on a dead peer
 	return nil
 }
 
@@ -239,8 +239,8 @@ func (w *wire) Close() error {
 	return err
 }
 
-// ask sends q to the node at address. sent: it may have arrived. Only what does
-// no harm when it arrives twice may go over a used connection.
+// ask sends q to the node at address. sent means that it may have arrived. Only idempotent requests reuse a
+// connection.
 func (w *wire) ask(ctx context.Context, address string, q request) (r response, sent bool, err error) {
 	if d, ok := ctx.Deadline(); ok {
 		q.Within = time.Until(d)

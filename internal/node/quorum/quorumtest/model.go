@@ -36,9 +36,9 @@ type modelNode struct {
 }
 
 var (
-	_ Cluster         = (*Model)(nil)
-	_ Cluster         = (*Nodes)(nil)
-	_ quorum.Register = (*modelNode)(nil)
+	_ Cluster      = (*Model)(nil)
+	_ Cluster      = (*Nodes)(nil)
+	_ quorum.Store = (*modelNode)(nil)
 )
 
 var errDown = errors.New("the node is down")
@@ -61,8 +61,8 @@ func NewModel(_ testing.TB, founders, others int) Cluster {
 	return m
 }
 
-// Register implements Cluster.
-func (m *Model) Register(i int) quorum.Register { return m.nodes[i] }
+// Store implements Cluster.
+func (m *Model) Store(i int) quorum.Store { return m.nodes[i] }
 
 // Voter implements Cluster.
 func (m *Model) Voter(i int) quorum.Voter { return m.nodes[i].voter }

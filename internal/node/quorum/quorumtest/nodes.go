@@ -83,8 +83,8 @@ func (c *Nodes) Dir(i int) string {
 	return filepath.Join(c.dir, string(rune('a'+i)))
 }
 
-// Register implements Cluster.
-func (c *Nodes) Register(i int) quorum.Register { return c.nodes[i].node }
+// Store implements Cluster.
+func (c *Nodes) Store(i int) quorum.Store { return c.nodes[i].node }
 
 // Voter implements Cluster.
 func (c *Nodes) Voter(i int) quorum.Voter { return c.nodes[i].voter }

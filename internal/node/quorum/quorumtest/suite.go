@@ -1,4 +1,4 @@
-// Package quorumtest holds what every quorum.Register has to do, as tests that
+// Package quorumtest holds what every quorum.Store has to do, as tests that
 // run over any implementation, with an in-memory model and a network that can
 // be cut.
 package quorumtest
@@ -19,7 +19,7 @@ import (
 // Cluster is a set of nodes under test. Nodes are counted from 0; those that
 // founded it are voters, the rest are not yet.
 type Cluster interface {
-	Register(node int) quorum.Register // of a node that runs
+	Store(node int) quorum.Store // of a node that runs
 	Voter(node int) quorum.Voter
 	Cut(node int)   // nothing reaches the node or leaves it; connections stay
 	Heal(node int)  // undoes Cut
@@ -78,7 +78,7 @@ func Leader(t testing.TB, c Cluster, nodes ...int) int {
 	Until(t, fmt.Sprintf("one leader among %v", nodes), func() bool {
 		leader = -1
 		for _, i := range nodes {
-			if c.Register(i).Status().Leads {
+			if c.Store(i).Status().Leads {
 				if leader >= 0 {
 					return false
 				}
@@ -102,7 +102,7 @@ func followers(leader int) []int {
 }
 
 // write replaces the value at node i, whatever it is, and returns the new one.
-func write(t testing.TB, r quorum.Register, data string) quorum.Value {
+func write(t testing.TB, r quorum.Store, data string) quorum.Value {
 	t.Helper()
 	ctx := soon(t)
 	for range 20 {
@@ -123,7 +123,7 @@ func same(a, b quorum.Value) bool {
 	return a.Epoch == b.Epoch && a.Version == b.Version && bytes.Equal(a.Data, b.Data)
 }
 
-func mustRead(t testing.TB, r quorum.Register, want quorum.Value) {
+func mustRead(t testing.TB, r quorum.Store, want quorum.Value) {
 	t.Helper()
 	got, err := r.Read(soon(t))
 	if err != nil {
@@ -136,7 +136,7 @@ func mustRead(t testing.TB, r quorum.Register, want quorum.Value) {
 
 func compareAndSwap(t *testing.T, newCluster Make) {
 	c := newCluster(t, 3, 0)
-	r := c.Register(Leader(t, c, 0, 1, 2))
+	r := c.Store(Leader(t, c, 0, 1, 2))
 	mustRead(t, r, quorum.Value{})
 	first := quorum.Value{Epoch: 3, Version: 1, Data: []byte("a")}
 	steps := []struct {
@@ -169,12 +169,12 @@ func compareAndSwap(t *testing.T, newCluster Make) {
 func concurrent(t *testing.T, newCluster Make) {
 	for range 5 {
 		c := newCluster(t, 3, 0)
-		term := c.Register(Leader(t, c, 0, 1, 2)).Status().Term
+		term := c.Store(Leader(t, c, 0, 1, 2)).Status().Term
 		err := proposers(t, c)
 		if err == nil {
 			return
 		}
-		if c.Register(Leader(t, c, 0, 1, 2)).Status().Term == term {
+		if c.Store(Leader(t, c, 0, 1, 2)).Status().Term == term {
 			t.Fatalf("unknown without a fault: %v", err)
 		}
 		t.Logf("unknown, and there was an election: %v", err)
@@ -192,7 +192,7 @@ func proposers(t *testing.T, c Cluster) (why error) {
 	var all sync.WaitGroup
 	for p := range many {
 		all.Go(func() {
-			r := c.Register(p % 3)
+			r := c.Store(p % 3)
 			var v quorum.Value
 			for done := 0; done < writes; {
 				data := fmt.Sprintf("%d.%d", p, done)
@@ -232,9 +232,9 @@ func everyNode(t *testing.T, newCluster Make) {
 	c := newCluster(t, 3, 0)
 	Leader(t, c, 0, 1, 2)
 	for i := range 3 {
-		want := write(t, c.Register(i), fmt.Sprint("from ", i))
+		want := write(t, c.Store(i), fmt.Sprint("from ", i))
 		for j := range 3 {
-			mustRead(t, c.Register(j), want)
+			mustRead(t, c.Store(j), want)
 		}
 	}
 }
@@ -244,24 +244,24 @@ func everyNode(t *testing.T, newCluster Make) {
 func unknown(t *testing.T, newCluster Make) {
 	c := newCluster(t, 3, 0)
 	old := Leader(t, c, 0, 1, 2)
-	before := write(t, c.Register(old), "before")
+	before := write(t, c.Store(old), "before")
 	c.Cut(old)
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
 	defer cancel()
-	res := c.Register(old).Propose(ctx, quorum.Proposal{Epoch: before.Epoch, Version: before.Version, NextEpoch: before.Epoch, Data: []byte("lost?")})
+	res := c.Store(old).Propose(ctx, quorum.Proposal{Epoch: before.Epoch, Version: before.Version, NextEpoch: before.Epoch, Data: []byte("lost?")})
 	if res.Outcome != quorum.Unknown || res.Err == nil {
 		t.Fatalf("a proposal at a leader without a majority: %v %+v (%v), want unknown and why", res.Outcome, res.Value, res.Err)
 	}
 	rest := followers(old)
-	after := write(t, c.Register(rest[0]), "after")
+	after := write(t, c.Store(rest[0]), "after")
 	if after.Version != before.Version+1 {
 		t.Errorf("version %d after %d: something else was written", after.Version, before.Version)
 	}
 	c.Heal(old)
 	for i := range 3 {
-		mustRead(t, c.Register(i), after)
+		mustRead(t, c.Store(i), after)
 	}
-	again := c.Register(old).Propose(soon(t), quorum.Proposal{Epoch: before.Epoch, Version: before.Version, NextEpoch: before.Epoch, Data: []byte("lost?")})
+	again := c.Store(old).Propose(soon(t), quorum.Proposal{Epoch: before.Epoch, Version: before.Version, NextEpoch: before.Epoch, Data: []byte("lost?")})
 	if again.Outcome != quorum.Conflict || !same(again.Value, after) {
 		t.Errorf("the old proposal again: %v %+v, want a conflict with %+v", again.Outcome, again.Value, after)
 	}
@@ -272,14 +272,14 @@ func unknown(t *testing.T, newCluster Make) {
 func staleRead(t *testing.T, newCluster Make) {
 	c := newCluster(t, 3, 0)
 	old := Leader(t, c, 0, 1, 2)
-	write(t, c.Register(old), "old")
+	write(t, c.Store(old), "old")
 	c.Cut(old)
 	rest := followers(old)
-	newer := write(t, c.Register(rest[0]), "new")
+	newer := write(t, c.Store(rest[0]), "new")
 	var all sync.WaitGroup
 	for range 4 {
 		all.Go(func() {
-			v, err := c.Register(old).Read(soon(t))
+			v, err := c.Store(old).Read(soon(t))
 			if err != nil {
 				t.Errorf("a read that outlasts the cut: %v", err)
 			} else if !same(v, newer) {
@@ -289,7 +289,7 @@ func staleRead(t *testing.T, newCluster Make) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 300*time.Millisecond)
 	defer cancel()
-	if v, err := c.Register(old).Read(ctx); err == nil {
+	if v, err := c.Store(old).Read(ctx); err == nil {
 		t.Errorf("a read without a majority returned %+v", v)
 	}
 	c.Heal(old)
@@ -299,47 +299,47 @@ func staleRead(t *testing.T, newCluster Make) {
 func noMajority(t *testing.T, newCluster Make) {
 	c := newCluster(t, 3, 0)
 	leader := Leader(t, c, 0, 1, 2)
-	have := write(t, c.Register(leader), "x")
+	have := write(t, c.Store(leader), "x")
 	rest := followers(leader)
 	c.Stop(rest[0])
-	want := write(t, c.Register(leader), "y")
+	want := write(t, c.Store(leader), "y")
 	c.Stop(rest[1])
 	ctx, cancel := context.WithTimeout(context.Background(), 1500*time.Millisecond)
 	defer cancel()
-	if v, err := c.Register(leader).Read(ctx); err == nil {
+	if v, err := c.Store(leader).Read(ctx); err == nil {
 		t.Errorf("one of three alone read %+v", v)
 	}
 	ctx, cancel = context.WithTimeout(context.Background(), 300*time.Millisecond)
 	defer cancel()
-	if res := c.Register(leader).Propose(ctx, quorum.Proposal{Epoch: have.Epoch, Version: have.Version, NextEpoch: have.Epoch}); res.Outcome != quorum.Unknown {
+	if res := c.Store(leader).Propose(ctx, quorum.Proposal{Epoch: have.Epoch, Version: have.Version, NextEpoch: have.Epoch}); res.Outcome != quorum.Unknown {
 		t.Errorf("one of three alone wrote: %v", res.Outcome)
 	}
 	c.Start(rest[0])
-	mustRead(t, c.Register(rest[0]), want)
+	mustRead(t, c.Store(rest[0]), want)
 }
 
 func transfer(t *testing.T, newCluster Make) {
 	c := newCluster(t, 3, 0)
 	leader := Leader(t, c, 0, 1, 2)
-	want := write(t, c.Register(leader), "x")
+	want := write(t, c.Store(leader), "x")
 	to := followers(leader)[1]
-	if err := c.Register(to).Transfer(soon(t), c.Voter(to).ID); err == nil {
+	if err := c.Store(to).Transfer(soon(t), c.Voter(to).ID); err == nil {
 		t.Error("a follower handed over a lead that it does not have")
 	}
-	if err := c.Register(leader).Transfer(soon(t), c.Voter(to).ID); err != nil {
+	if err := c.Store(leader).Transfer(soon(t), c.Voter(to).ID); err != nil {
 		t.Fatal(err)
 	}
 	Until(t, "the lead arrives", func() bool {
-		return c.Register(to).Status().Leads && !c.Register(leader).Status().Leads
+		return c.Store(to).Status().Leads && !c.Store(leader).Status().Leads
 	})
 	for i := range 3 {
-		mustRead(t, c.Register(i), want)
+		mustRead(t, c.Store(i), want)
 	}
-	write(t, c.Register(leader), "after")
-	if err := c.Register(to).Transfer(soon(t), 0); err != nil {
+	write(t, c.Store(leader), "after")
+	if err := c.Store(to).Transfer(soon(t), 0); err != nil {
 		t.Fatal(err)
 	}
-	Until(t, "anybody else leads", func() bool { return !c.Register(to).Status().Leads })
+	Until(t, "anybody else leads", func() bool { return !c.Store(to).Status().Leads })
 	Leader(t, c, 0, 1, 2)
 }
 
@@ -347,11 +347,11 @@ func transfer(t *testing.T, newCluster Make) {
 func membership(t *testing.T, newCluster Make) {
 	c := newCluster(t, 3, 1)
 	leader := Leader(t, c, 0, 1, 2)
-	r := c.Register(leader)
+	r := c.Store(leader)
 	write(t, r, "x")
 	rest := followers(leader)
 	lost, stays := rest[0], rest[1]
-	if err := c.Register(stays).RemoveVoter(soon(t), c.Voter(lost).ID); err == nil {
+	if err := c.Store(stays).RemoveVoter(soon(t), c.Voter(lost).ID); err == nil {
 		t.Error("a follower removed a voter")
 	}
 	c.Stop(lost)
@@ -375,7 +375,7 @@ func membership(t *testing.T, newCluster Make) {
 	}
 	c.Stop(stays) // now the new one is needed
 	last := write(t, r, "with the new voter")
-	mustRead(t, c.Register(3), last)
+	mustRead(t, c.Store(3), last)
 }
 
 // restart: what was confirmed is there after all have been down, whoever starts first.
@@ -383,34 +383,34 @@ func restart(t *testing.T, newCluster Make) {
 	c := newCluster(t, 3, 0)
 	leader := Leader(t, c, 0, 1, 2)
 	for i := range 3 {
-		write(t, c.Register(leader), fmt.Sprint("w", i))
+		write(t, c.Store(leader), fmt.Sprint("w", i))
 	}
 	rest := followers(leader)
 	c.Stop(rest[0])
-	want := write(t, c.Register(leader), "without the first")
+	want := write(t, c.Store(leader), "without the first")
 	for _, i := range []int{leader, rest[1]} {
 		c.Stop(i)
 	}
 	c.Start(rest[0]) // the stalest first
 	c.Start(rest[1])
-	mustRead(t, c.Register(rest[0]), want)
+	mustRead(t, c.Store(rest[0]), want)
 	c.Start(leader)
-	mustRead(t, c.Register(leader), want)
+	mustRead(t, c.Store(leader), want)
 }
 
 func told(t *testing.T, newCluster Make) {
 	c := newCluster(t, 3, 0)
 	leader := Leader(t, c, 0, 1, 2)
 	select {
-	case l := <-c.Register(leader).Leadership():
+	case l := <-c.Store(leader).Leadership():
 		if !l {
 			t.Error("the leader is told that it does not lead")
 		}
 	case <-soon(t).Done():
 		t.Fatal("the leader is not told")
 	}
-	follower := c.Register(followers(leader)[0])
-	want := write(t, c.Register(leader), "x")
+	follower := c.Store(followers(leader)[0])
+	want := write(t, c.Store(leader), "x")
 	ctx := soon(t)
 	for !same(follower.Status().Value, want) {
 		select {
@@ -421,7 +421,7 @@ func told(t *testing.T, newCluster Make) {
 	}
 	c.Cut(leader)
 	select {
-	case l := <-c.Register(leader).Leadership():
+	case l := <-c.Store(leader).Leadership():
 		if l {
 			t.Error("a leader that was cut off is told that it leads")
 		}

@@ -1,7 +1,6 @@
-// Package quorum keeps the cluster's register: one small value, replicated by
-// Raft among the agents, that changes by compare-and-swap and is read
-// linearizably. What the value means is the business of others; here it is
-// bytes, with the epoch and version that writes are conditional on.
+// Package quorum stores the cluster state: one small value that Raft replicates among the agents. It
+// changes by compare-and-swap, and reads are linearizable. To this package it is opaque bytes with an epoch
+// and a version.
 package quorum
 
 import (
@@ -9,8 +8,7 @@ import (
 	"errors"
 )
 
-// Value is the content of the register. The zero Value is a register that was
-// never written.
+// Value is the replicated value. The zero Value has never been written.
 type Value struct {
 	Epoch   uint64 `json:"Epoch"`   // only grows
 	Version uint64 `json:"Version"` // grows by one with every write
@@ -20,13 +18,13 @@ type Value struct {
 // Proposal is a write that is conditional on the epoch and version that it was
 // made from.
 type Proposal struct {
-	Epoch     uint64 `json:"Epoch"` // what must hold for the write to take hold
+	Epoch     uint64 `json:"Epoch"` // expected, as is Version
 	Version   uint64 `json:"Version"`
 	NextEpoch uint64 `json:"NextEpoch"` // not below Epoch
 	Data      []byte `json:"Data"`
 }
 
-// Apply is the compare-and-swap: the value after p, and whether p took hold. It
+// Apply is the compare-and-swap: the value after p, and whether p was applied. It
 // runs at every voter on every committed entry, in the order of the log.
 func (v Value) Apply(p Proposal) (Value, bool) {
 	if p.Epoch != v.Epoch || p.Version != v.Version || p.NextEpoch < v.Epoch {
@@ -39,11 +37,11 @@ func (v Value) Apply(p Proposal) (Value, bool) {
 type Outcome uint8
 
 const (
-	// Unknown: it may hold now, later or never.
+	// Unknown means that the write may be applied now, later or never.
 	Unknown Outcome = iota
-	// Applied: it holds, on a majority of disks.
+	// Applied means that the write is on a majority of disks.
 	Applied
-	// Conflict: it never will.
+	// Conflict means that the write will never be applied.
 	Conflict
 )
 
@@ -57,9 +55,8 @@ func (o Outcome) String() string {
 	return "unknown"
 }
 
-// Result tells what became of a proposal. Value is the register that it made
-// (Applied), or what stood in its way (Conflict); Err says why nothing more is
-// known (Unknown).
+// Result is the outcome of a proposal. Value is the new value (Applied) or the conflicting one (Conflict).
+// Err explains an Unknown outcome.
 type Result struct {
 	Outcome Outcome
 	Value   Value
@@ -73,8 +70,7 @@ type Voter struct {
 	Address string // host:port
 }
 
-// Status is what this node knows without asking anybody. It may be stale: it is
-// cause to read, never to decide.
+// Status is the local view. It may be stale, so it may trigger a read but never a decision.
 type Status struct {
 	Value    Value
 	Term     uint64
@@ -82,15 +78,15 @@ type Status struct {
 	Applied  uint64 // last entry that Value contains
 	Leader   uint64 // the voter that is believed to lead; 0: none
 	Leads    bool   // this one believes that it does
-	Reserved bool   // the reserved space on disk is whole
+	Reserved bool   // the disk space is fully reserved
 }
 
 // ErrNotLeader is returned for what only the leader can do.
 var ErrNotLeader = errors.New("not the Raft leader")
 
-// Register is one node's way to the register. All methods are safe for
-// concurrent use and end when their context does.
-type Register interface {
+// Store is one node's access to the replicated value. All methods are safe for concurrent use and return
+// when their context ends.
+type Store interface {
 	// Read returns a committed state of some moment after the call began, through
 	// the leader, wherever that is. It writes nothing. Without a majority it
 	// fails when the context ends.
@@ -110,8 +106,8 @@ type Register interface {
 	Close() error
 }
 
-// Membership is what the leader alone can do; others return ErrNotLeader. After
-// any other error the change may or may not hold; repeating it does no harm.
+// Membership has the operations of the leader; on other nodes they return ErrNotLeader. After any other
+// error the outcome is unknown. They are idempotent.
 type Membership interface {
 	// Transfer hands leadership to the voter to; 0: to whoever is best placed.
 	Transfer(ctx context.Context, to uint64) error
