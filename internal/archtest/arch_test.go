@@ -73,6 +73,7 @@ var forbidden = map[string][]string{
 	"internal/lab/report":       {"internal/lab/experiment", "internal/lab/setup", "internal/lab/place", "internal/lab/check", "internal/lab/history", "internal/cli"},
 	"internal/lab/disk":         {"internal/lab", "internal/cli"},
 	"internal/archive":          {"internal/node", "internal/lab", "internal/cli"},
+	"internal/proxy":            {"internal/lab", "internal/cli", "internal/archive"},
 	"internal/config":           {"internal/lab", "internal/cli"},
 	"internal/node/instance":    {"internal/node/quorum", "internal/lab", "internal/cli"},
 	"internal/node/quorum":      {"internal/cluster", "internal/node", "internal/lab", "internal/cli"},
@@ -102,6 +103,18 @@ func TestImports(t *testing.T) {
 						t.Errorf("%s imports %s: nothing in %s may", p.ImportPath, i, dir)
 					}
 				}
+			}
+		}
+	}
+}
+
+// TestProxyKnowsOnlyTheAPI: the proxy runs on the application's host, apart from any agent.
+func TestProxyKnowsOnlyTheAPI(t *testing.T) {
+	for _, p := range packages(t) {
+		for _, i := range p.Imports {
+			if within(p.ImportPath, "internal/proxy") && within(i, "internal/node") && !within(i, "internal/node/api") ||
+				within(p.ImportPath, "internal/node") && within(i, "internal/proxy") {
+				t.Errorf("%s imports %s: the proxy and the agent share only internal/node/api", p.ImportPath, i)
 			}
 		}
 	}

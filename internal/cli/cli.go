@@ -76,7 +76,7 @@ func newRoot(env Env) *cobra.Command {
 		newWALRestoreCmd(env), newNodeGuardCmd(env),
 		newNodeCmd(env), newClusterCmd(env), newStatusCmd(env),
 		newDSNCmd(env), newConfigCmd(env), newCertCmd(env),
-		newImportCmd(env),
+		newImportCmd(env), newProxyCmd(env),
 	)
 	root.AddCommand(orderCmds(env)...)
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {

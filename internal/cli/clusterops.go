@@ -31,7 +31,7 @@ func onAgent(env Env, cmd *cobra.Command, run func(ctx context.Context, c admin.
 		if err != nil {
 			return err
 		}
-		text, err := run(cmd.Context(), admin.Client{Socket: socket, ReadTimeout: askWithin}, args)
+		text, err := run(cmd.Context(), admin.Client{Socket: socket, ReadTimeout: askWithin, Warnings: env.Stderr}, args)
 		switch {
 		case err == nil:
 			_, err = fmt.Fprintln(env.Stdout, text)

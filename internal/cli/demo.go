@@ -19,15 +19,17 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/localcluster"
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/proxy/pooler"
 )
 
 func newClusterDemoCmd(env Env) *cobra.Command {
-	o := localcluster.Options{Archive: true}
+	o := localcluster.Options{Archive: true, Proxy: true}
 	cmd := &cobra.Command{
 		Use:   "demo",
 		Short: "Run a three-node cluster on this machine",
-		Long: "Run three nodes on the loopback address, each with its own Postgres, in the foreground. Ctrl-C stops\n" +
-			"them and removes their files. The nodes share one disk, so use this only to try commands and failovers.\n\n" +
+		Long: "Run three nodes, each with its own Postgres, and a proxy on the loopback address, in the foreground.\n" +
+			"Ctrl-C stops them and removes their files. The nodes share one disk, so use this only to try commands\n" +
+			"and failovers.\n\n" +
 			"Requires PostgreSQL 13 to 18. Root is not needed; as root, Postgres runs as --user.",
 		Example: "  holdfast cluster demo\n  holdfast cluster demo --dir /var/tmp/demo --keep    # run it again to resume",
 		Args:    cobra.NoArgs,
@@ -36,6 +38,7 @@ func newClusterDemoCmd(env Env) *cobra.Command {
 	f := cmd.Flags()
 	f.StringVar(&o.Dir, "dir", "", "directory for the cluster (default: a new temporary directory)")
 	f.BoolVar(&o.Keep, "keep", false, "keep the files after Ctrl-C")
+	f.BoolVar(&o.Pool, "pool", false, "let the proxy pool transactions; needs PgBouncer")
 	f.IntVar(&o.Port, "port", 15432, "Postgres port of the first node; up to 22 ports above it are used too")
 	f.StringVar(&o.Profile, "profile", config.ProfileDefault, "failure detection timeouts: default, fast (half as long) or patient (tolerates a 3 s pause of a host)")
 	f.StringVar(&o.User, "user", "postgres", "system user that runs Postgres when started as root")
@@ -68,6 +71,11 @@ func runClusterDemo(ctx context.Context, env Env, o localcluster.Options) error 
 	}
 	if err := checkClusterDemoFlags(env, o); err != nil {
 		return err
+	}
+	if o.Pool {
+		if _, _, err := pooler.Find(ctx); err != nil {
+			return withCode(exitRefused, err)
+		}
 	}
 	say, began := newProgress(env.Stderr), time.Now()
 	defer say.done()
@@ -109,7 +117,7 @@ func explainClusterDemo(ctx context.Context, env Env, c *localcluster.Cluster, k
 In another terminal:
 
 %[4]s  export HOLDFAST_CONFIG=%[2]s PGPASSFILE=%[3]s
-  psql "$(holdfast dsn --for libpq)" -c 'CREATE TABLE t (id int); INSERT INTO t VALUES (1)'
+  psql "$(holdfast dsn --proxy --for libpq)" -c 'CREATE TABLE t (id int); INSERT INTO t VALUES (1)'
   holdfast status
 
 Things to try (the primary is %[6]s):
@@ -162,6 +170,11 @@ func watchClusterDemo(ctx context.Context, c *localcluster.Cluster, say *progres
 			} else if restarted {
 				say.Step(now + "agent " + n.Name + " exited and was restarted")
 			}
+		}
+		if restarted, err := c.Proxy.RestartIfExited(); err != nil {
+			say.Step(now + err.Error())
+		} else if restarted {
+			say.Step(now + "the proxy exited and was restarted")
 		}
 		select {
 		case <-ctx.Done():

@@ -16,24 +16,35 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres/dsn"
 )
 
+// anyProxy is the value of --proxy without an address.
+const anyProxy = "auto"
+
 func newDSNCmd(env Env) *cobra.Command {
 	var f finder
 	var form string
 	var o dsn.Options
+	var proxy proxyChoice
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "dsn",
-		Short: "Print connection strings for the cluster",
-		Long: "Print multi-host connection strings, with which a driver finds the primary after a failover.\n" +
-			"The members come from the local agent, with the current primary first, or from --config\n" +
-			"if no agent is running. The strings contain no password:\n" +
-			"libpq-based drivers read ~/.pgpass or $PGPASSWORD.\n\n" +
-			"See docs/cluster/clients.md for timeouts and for retrying a commit safely.",
-		Example: "  holdfast dsn\n  holdfast dsn --for django --fast-failover\n  psql \"$(holdfast dsn --for libpq --user app --database shop)\"\n  holdfast dsn --config node.yaml --for jdbc --replica",
-		Args:    cobra.NoArgs,
+		Short: "Print connection strings for the cluster or its proxy",
+		Long: "With --proxy, or a proxy.yaml as --config, print strings for `holdfast proxy`. They name one address\n" +
+			"and need no timeouts. --proxy alone takes a running proxy from the agent, preferably one on this host.\n\n" +
+			"Otherwise print multi-host strings, with which the driver looks for the primary itself. The members\n" +
+			"come from the local agent, with the current primary first, or from --config if no agent is running.\n\n" +
+			"The strings contain no password: libpq-based drivers read ~/.pgpass or $PGPASSWORD.\n" +
+			"See docs/cluster/clients.md for retrying a commit safely.",
+		Example: "  holdfast dsn --proxy\n  holdfast dsn --proxy 127.0.0.1:6432 --pool --for rails\n  psql \"$(holdfast dsn --proxy --for libpq --user app --database shop)\"\n" +
+			"  holdfast dsn --for django --fast-failover\n  holdfast dsn --config node.yaml --for jdbc --replica",
+		Args: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 1 && proxy.address == anyProxy { // an optional value needs an equals sign otherwise
+				proxy.address, args = args[0], nil
+			}
+			return cobra.NoArgs(cmd, args)
+		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if form != "" && !slices.Contains(dsn.Forms(), dsn.Form(form)) {
-				return fmt.Errorf("--for %s: use libpq, pgx, jdbc, psycopg or django", form)
+				return fmt.Errorf("--for %s: use one of %s", form, dsn.Names())
 			}
 			if modes := []string{"disable", "allow", "prefer", "require", "verify-ca", "verify-full"}; !slices.Contains(modes, o.SSLMode) {
 				return fmt.Errorf("--sslmode %s: use one of %s", o.SSLMode, strings.Join(modes, ", "))
@@ -41,8 +52,14 @@ func newDSNCmd(env Env) *cobra.Command {
 			if o.Database == "" {
 				o.Database = o.User
 			}
+			if proxy.read = o.Replica; proxy.address == "" && (proxy.pool || proxy.direct || dsn.Form(form) == dsn.Node) {
+				proxy.address = anyProxy
+			}
 			var err error
-			if o.Hosts, err = dsnHosts(cmd, env, &f); err != nil {
+			if o.Proxy, err = proxy.find(cmd.Context(), env, &f); err == nil && o.Proxy == nil {
+				o.Hosts, err = dsnHosts(cmd, env, &f)
+			}
+			if err != nil {
 				return err
 			}
 			return printDSN(env, form, o, asJSON)
@@ -50,14 +67,19 @@ func newDSNCmd(env Env) *cobra.Command {
 	}
 	f.flags(cmd)
 	fl := cmd.Flags()
-	fl.StringVar(&form, "for", "", "print only the string for this driver: libpq, pgx, jdbc, psycopg or django")
+	fl.StringVar(&form, "for", "", "print only the string for this driver: "+dsn.Names())
+	fl.StringVar(&proxy.address, "proxy", "", "connect through the proxy at this host:port, or through a running one")
+	fl.Lookup("proxy").NoOptDefVal = anyProxy
+	fl.BoolVar(&proxy.pool, "pool", false, "the proxy's port is pooled; needed only if no agent can tell")
+	fl.BoolVar(&proxy.direct, "direct", false, "use the proxy's unpooled port")
 	fl.StringVar(&o.User, "user", "app", "role to log in as")
 	fl.StringVar(&o.Database, "database", "", "database (default: the user name)")
 	fl.StringVar(&o.SSLMode, "sslmode", "require", "libpq sslmode; verify-full needs your own server certificates")
 	fl.BoolVar(&o.Replica, "replica", false, "prefer a standby, for read-only queries")
-	fl.BoolVar(&o.FastFailover, "fast-failover", false, "detect a dead host quickly; for short transactions, not for COPY, pg_restore or long JDBC statements")
+	fl.BoolVar(&o.FastFailover, "fast-failover", false, "without a proxy: detect a dead host quickly; for short transactions, not for COPY, pg_restore or long JDBC statements")
 	fl.BoolVar(&asJSON, "json", false, "print JSON")
-	_ = cmd.RegisterFlagCompletionFunc("for", cobra.FixedCompletions([]string{"libpq", "pgx", "jdbc", "psycopg", "django"}, cobra.ShellCompDirectiveNoFileComp))
+	cmd.MarkFlagsMutuallyExclusive("pool", "direct", "replica")
+	_ = cmd.RegisterFlagCompletionFunc("for", cobra.FixedCompletions(strings.Split(dsn.Names(), ", "), cobra.ShellCompDirectiveNoFileComp))
 	return cmd
 }
 
@@ -101,17 +123,28 @@ var dsnTitle = map[dsn.Form]string{
 	dsn.JDBC:    "JDBC",
 	dsn.Psycopg: "psycopg 3 and psycopg2 (Python)",
 	dsn.Django:  "Django, in settings.py",
+
+	dsn.SQLAlchemy: "SQLAlchemy with psycopg2",
+	dsn.Asyncpg:    "asyncpg",
+	dsn.Rails:      "Rails, in config/database.yml",
+	dsn.Node:       "node-postgres",
 }
 
 const dsnAdvice = `Notes (details and tested code in docs/cluster/clients.md):
-- Drivers try the hosts in order. A dead host adds 1 to 2 s to each new connection. Avoid this with
-  a connection pool, or with a load balancer that checks /primary.
 - A commit has an unknown outcome after a broken connection or the warning "canceling wait for
   synchronous replication". Retry it with an idempotency key, in a transaction that writes.
 `
 
+const dsnHostsAdvice = `- Drivers try the hosts in order, and a dead host adds 1 to 2 s to each new connection. For failover in
+  under a second, and for node-postgres, run "holdfast proxy" and use "holdfast dsn --proxy".
+`
+
+const dsnPoolAdvice = `- This port pools transactions. LISTEN, SET, advisory locks and temporary tables do not outlast a
+  transaction. Use the strings from --direct for those, and for migrations.
+`
+
 const dsnDefaultAdvice = `- These strings are safe for COPY, pg_restore and long queries, but a statement sent to a host that
-  lost power can hang for 15 minutes or more. Give applications the strings from --fast-failover.
+  lost power can hang for 15 minutes or more. Give applications a proxy, or --fast-failover.
 `
 
 const dsnFastAdvice = `- These strings end a large COPY that waits for 1 s, and a JDBC statement that runs for 30 s.
@@ -122,6 +155,8 @@ func printDSN(env Env, form string, o dsn.Options, asJSON bool) error {
 	forms := dsn.Forms()
 	if form != "" {
 		forms = []dsn.Form{dsn.Form(form)}
+	} else if o.Proxy == nil {
+		forms = slices.DeleteFunc(forms, func(f dsn.Form) bool { return f == dsn.Node })
 	}
 	all := map[dsn.Form]string{}
 	for _, f := range forms {
@@ -138,17 +173,27 @@ func printDSN(env Env, form string, o dsn.Options, asJSON bool) error {
 		enc.SetEscapeHTML(false)
 		return enc.Encode(all)
 	case form != "":
+		if hint := dsn.Hint(forms[0], o); hint != "" {
+			fmt.Fprintf(env.Stderr, "Note: %s.\n", hint)
+		}
 		_, err := fmt.Fprintln(env.Stdout, all[forms[0]])
 		return err
 	}
 	var b strings.Builder
 	for _, f := range forms {
-		fmt.Fprintf(&b, "%s:\n\n  %s\n\n", dsnTitle[f], strings.ReplaceAll(all[f], "\n", "\n  "))
+		title := dsnTitle[f]
+		if hint := dsn.Hint(f, o); hint != "" {
+			title += "; " + hint
+		}
+		fmt.Fprintf(&b, "%s:\n\n  %s\n\n", title, strings.ReplaceAll(all[f], "\n", "\n  "))
 	}
-	if o.FastFailover {
-		b.WriteString(dsnAdvice + dsnFastAdvice)
-	} else {
-		b.WriteString(dsnAdvice + dsnDefaultAdvice)
+	switch b.WriteString(dsnAdvice); {
+	case o.Proxy == nil && o.FastFailover:
+		b.WriteString(dsnHostsAdvice + dsnFastAdvice)
+	case o.Proxy == nil:
+		b.WriteString(dsnHostsAdvice + dsnDefaultAdvice)
+	case o.Proxy.Pooled:
+		b.WriteString(dsnPoolAdvice)
 	}
 	_, err := fmt.Fprint(env.Stdout, b.String())
 	return err

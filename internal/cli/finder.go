@@ -73,7 +73,7 @@ func order(ctx context.Context, env Env, f *finder, c cluster.Command) (api.Repl
 	if err != nil {
 		return api.Reply{}, err
 	}
-	r, err := admin.Client{Socket: socket}.Command(ctx, c)
+	r, err := admin.Client{Socket: socket, Warnings: env.Stderr}.Command(ctx, c)
 	return r, adminError(err)
 }
 

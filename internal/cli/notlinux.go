@@ -48,6 +48,7 @@ func newLabDemoCmd(Env) *cobra.Command        { return linuxOnly("demo") }
 func newDSNCmd(Env) *cobra.Command            { return linuxOnly("dsn") }
 func newImportCmd(Env) *cobra.Command         { return linuxOnly("import") }
 func newNodeCmd(Env) *cobra.Command           { return linuxOnly("node") }
+func newProxyCmd(Env) *cobra.Command          { return linuxOnly("proxy") }
 func newSimdiskCmd(Env) *cobra.Command        { return linuxOnly("simdisk") }
 func newSQLiteCmd(Env) *cobra.Command         { return linuxOnly("sqlite") }
 func newStatusCmd(Env) *cobra.Command         { return linuxOnly("status") }

@@ -218,9 +218,10 @@ func completeNodes(env Env, f *finder) cobra.CompletionFunc {
 
 func newSwitchoverCmd(env Env) *cobra.Command {
 	var f finder
+	var requireDrain bool
 	cmd := &cobra.Command{
 		Use: "switchover [NODE]", Short: "Switch the primary to a standby without data loss",
-		Long:    "Disconnect clients, shut down the primary cleanly and promote NODE (default: the best standby).\nIf a step fails before the election, the old primary resumes.",
+		Long:    "Drain the proxies, disconnect clients, shut down the primary cleanly and promote NODE (default: the best standby).\nIf a step fails before the election, the old primary resumes.",
 		Example: "  holdfast switchover\n  holdfast switchover b", Args: wantArgs(0, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
@@ -233,8 +234,8 @@ func newSwitchoverCmd(env Env) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			after, err := admin.Client{Socket: socket, ReadTimeout: askWithin}.Switchover(ctx, s,
-				admin.SwitchoverOptions{Target: func(api.Status) string { return string(c.Node) }, Timeout: switchWithin})
+			after, err := admin.Client{Socket: socket, ReadTimeout: askWithin, Warnings: env.Stderr}.Switchover(ctx, s,
+				admin.SwitchoverOptions{Target: func(api.Status) string { return string(c.Node) }, Timeout: switchWithin, RequireDrain: requireDrain})
 			if err != nil {
 				if s.Paused && !s.Open {
 					err = fmt.Errorf("%w. The cluster is paused: after `holdfast resume` it fails over automatically", err)
@@ -247,6 +248,7 @@ func newSwitchoverCmd(env Env) *cobra.Command {
 	}
 	cmd.ValidArgsFunction = completeNodes(env, &f)
 	f.flags(cmd)
+	cmd.Flags().BoolVar(&requireDrain, "require-drain", false, "refuse if a proxy is unreachable or a pooled transaction does not end within 2 s")
 	return cmd
 }
 

@@ -84,7 +84,7 @@ func renderStatus(s api.Status, now time.Time, verbose bool) string {
 		text += "Zones: " + zones + "\n"
 	}
 	text += "\n" + memberTable(s.Members, verbose)
-	text += diskTable(s.Members)
+	text += proxyTable(s, now) + diskTable(s.Members)
 	if verbose {
 		text += certificateTable(s.Members)
 	}

@@ -215,6 +215,8 @@ type Command struct {
 	Confirm *Announcement `json:"Confirm"` // what was announced, given back
 	// Forwarded is set by an agent that passes a command on: it travels once.
 	Forwarded bool `json:"Forwarded"`
+	// RequireDrain makes the agent refuse a planned stop unless every proxy has drained.
+	RequireDrain bool `json:"RequireDrain,omitempty"`
 }
 
 // Announcement is what FailoverAllowDataLoss may cost: everything beyond LSN on

@@ -33,6 +33,7 @@ type adminServer struct {
 	reload   *reloader
 	startup  *bootstrapper
 	imports  *pgimport.Runner
+	proxies  *proxyLink
 	commands pendingCommands
 }
 
@@ -82,6 +83,7 @@ func (a *adminServer) listen() (func(), error) {
 	mux.HandleFunc("POST "+api.PathSettings, fromAdmin(a.serveSettings))
 	mux.HandleFunc("POST "+api.PathMember, fromAdmin(a.onMember))
 	mux.HandleFunc("POST "+pgimport.Path, fromAdmin(a.imports.Serve))
+	mux.HandleFunc("POST "+api.PathProxies, fromAdmin(a.proxies.serveAdmin))
 	mux.HandleFunc("POST /command", func(w http.ResponseWriter, r *http.Request) {
 		var c cluster.Command
 		b, err := io.ReadAll(io.LimitReader(r.Body, transport.MaxBody))

@@ -53,6 +53,7 @@ type agent struct {
 	status  *reporter
 	reload  *reloader
 	admin   *adminServer
+	proxies *proxyLink
 }
 
 // errAgain restarts the agent within the same operating system process, because its disk has changed.
@@ -108,6 +109,7 @@ func runOnce(ctx context.Context, o *Options) error {
 	}
 	cleanups = append(cleanups, a.disassemble, func() { o.Config = a.reload.config() })
 	a.host.run(ctx)
+	a.work.Go(func() { a.proxies.hub.Serve(ctx, mux.Listen(transport.Proxies)) })
 	cleanups = append(cleanups, a.listenPeers(mux, identity.TLS()))
 	for _, listen := range []func() (func(), error){a.admin.listen, a.awaitGuard, a.healthServer().listen} {
 		stop, err := listen()
@@ -169,13 +171,13 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
 			return err
 		}
 	}
-	a.host = newHostServices(p, identity, a.inst)
+	a.host, a.proxies = newHostServices(p, identity, a.inst), newProxyLink(a, identity)
 	a.reload = &reloader{process: p, host: a.host, inst: a.inst, archive: a.archive}
-	a.status = &reporter{process: p, obs: a.obs, client: a.client, inst: a.inst, archive: a.archive, host: a.host}
+	a.status = &reporter{process: p, obs: a.obs, client: a.client, inst: a.inst, archive: a.archive, host: a.host, proxies: a.proxies}
 	a.members = &memberSync{process: p, obs: a.obs, store: a.store, client: a.client, peers: a.peers, inst: a.inst, changed: make(chan struct{}, 1)}
 	a.startup = &bootstrapper{process: p, obs: a.obs, store: a.store, client: a.client, members: a.members, inst: a.inst, archive: a.archive, status: a.status}
 	a.admin = &adminServer{process: p, obs: a.obs, store: a.store, client: a.client, peers: a.peers, inst: a.inst, archive: a.archive,
-		status: a.status, reload: a.reload, startup: a.startup}
+		status: a.status, reload: a.reload, startup: a.startup, proxies: a.proxies}
 	a.admin.imports = newImporter(p, a.obs, a.client)
 	a.members.startup = a.startup
 	a.store.checkSystem = a.startup.checkSystem

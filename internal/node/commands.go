@@ -35,9 +35,6 @@ func (a *adminServer) command(ctx context.Context, c cluster.Command) (api.Reply
 			return r, err
 		}
 	}
-	got := make(chan cluster.Answer, 1)
-	c.ID = a.commands.add(a.id, got)
-	defer a.commands.remove(c.ID)
 	c.Forwarded = true // it is where it can be carried out
 	if a.inst != nil && c.Kind == cluster.Restart {
 		if err := a.inst.CheckRestart(ctx); err != nil {
@@ -48,7 +45,16 @@ func (a *adminServer) command(ctx context.Context, c cluster.Command) (api.Reply
 		if why := a.prepareShutdown(ctx); why != "" {
 			return api.Reply{Text: why}, nil
 		}
+		return a.proxies.drainedCommand(ctx, c, a.askCore)
 	}
+	return a.askCore(ctx, c)
+}
+
+// askCore gives a command to the core and waits for the answer.
+func (a *adminServer) askCore(ctx context.Context, c cluster.Command) (api.Reply, error) {
+	got := make(chan cluster.Answer, 1)
+	c.ID = a.commands.add(a.id, got)
+	defer a.commands.remove(c.ID)
 	a.tell(c)
 	select {
 	case x := <-got:

@@ -132,6 +132,7 @@ func (l *eventLoop) viewChanged(before, v cluster.View) {
 		wake(l.roleWake)
 	}
 	l.host.observeRole(l.obs.now())
+	l.proxies.observe(l.obs.now())
 	written := v.ClusterState.Version != before.ClusterState.Version
 	if l.inst != nil && v.Known && (!before.Known || written) {
 		l.inst.SetClusterSettings(v.ClusterState.Settings) // before an effect can start Postgres

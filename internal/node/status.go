@@ -18,6 +18,7 @@ type reporter struct {
 	inst      *instance.Instance
 	archive   *archiveLink
 	host      *hostServices
+	proxies   *proxyLink
 	readiness readiness
 }
 
@@ -29,6 +30,7 @@ func (r *reporter) local() api.Local {
 		Phase: v.Phase, Open: v.Open, Promise: v.Promise, Postgres: v.pg, Alarms: r.obs.activeAlarms(), Startup: v.startup, Failed: v.failed,
 		Archive: r.archive.archiveStatus(), Disks: r.host.disks.Volumes(), Certificates: r.host.certs.list()}
 	l.Failovers, l.Seen = r.obs.failovers()
+	l.Proxies = r.proxies.hub.Proxies()
 	if r.inst != nil {
 		l.Lowered, l.Copying, l.Settings = r.inst.Lowered(), r.inst.Copying(), r.inst.SettingsStatus()
 	}

@@ -29,6 +29,7 @@ const (
 type Client struct {
 	Socket      string        // see api.AdminSocket
 	ReadTimeout time.Duration // zero means DefaultReadTimeout
+	Warnings    io.Writer     // gets the warnings of commands; may be nil
 }
 
 // InvalidError means that the agent rejected its input, such as a reloaded configuration.
@@ -51,7 +52,13 @@ func (c Client) Status(ctx context.Context) (api.Status, error) {
 // Command sends an admin command. After any error but a RefusedError the outcome is unknown.
 func (c Client) Command(ctx context.Context, cmd cluster.Command) (api.Reply, error) {
 	var r api.Reply
-	switch err := c.Call(ctx, http.MethodPost, "/command", cmd, &r); {
+	err := c.Call(ctx, http.MethodPost, "/command", cmd, &r)
+	for _, text := range r.Warnings {
+		if r.OK && c.Warnings != nil {
+			fmt.Fprintf(c.Warnings, "Warning: %s.\n", text)
+		}
+	}
+	switch {
 	case err != nil:
 		return r, err
 	case r.Unknown:

@@ -19,6 +19,8 @@ type SwitchoverOptions struct {
 	Target  func(api.Status) string
 	Retry   time.Duration // how long to repeat a refused command; zero means one attempt
 	Timeout time.Duration // how long to wait for the new primary
+
+	RequireDrain bool // see cluster.Command
 }
 
 // Switchover replaces the primary of before, and returns the status once its successor accepts
@@ -33,7 +35,7 @@ func (c Client) Switchover(ctx context.Context, before api.Status, o SwitchoverO
 			return err
 		}
 		before = s
-		cmd := cluster.Command{Kind: cluster.Switchover}
+		cmd := cluster.Command{Kind: cluster.Switchover, RequireDrain: o.RequireDrain}
 		if o.Target != nil {
 			cmd.Node = cluster.NodeID(o.Target(s))
 		}

@@ -19,6 +19,7 @@ type Reply struct {
 	Unknown      bool                  `json:"unknown,omitempty"` // not OK, and yet it may have been carried out
 	Text         string                `json:"text"`
 	Announcement *cluster.Announcement `json:"announcement,omitempty"`
+	Warnings     []string              `json:"warnings,omitempty"`
 }
 
 // Reload says what waits after the configuration was read anew.

@@ -68,6 +68,7 @@ func Assemble(name, asked string, members []Member, answers []*Local, errs []err
 	s.describeZones(r)
 	s.waiting(answers)
 	s.describeArchive(answers)
+	s.describeProxies(answers)
 	s.Failovers = MergeFailovers(answers)
 	return s
 }

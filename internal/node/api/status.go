@@ -38,6 +38,7 @@ type Local struct {
 	Settings instance.SettingsStatus `json:"settings,omitzero"`
 
 	Archive backup.Status `json:"archive,omitzero"`
+	Proxies []Proxy       `json:"proxies,omitempty"`
 }
 
 // Failure is the last attempt to copy or to rewind a data directory, where that
@@ -108,6 +109,8 @@ type Status struct {
 
 	FailoverReady  bool   `json:"failover_ready"`                  // writes would resume automatically after the loss of the primary
 	FailoverReason string `json:"failover_ready_reason,omitempty"` // why not
+
+	Proxies []Proxy `json:"proxies,omitempty"`
 
 	Archive  backup.Status `json:"archive,omitzero"`
 	Warnings []string      `json:"warnings,omitempty"` // risks in the configuration; the cluster may still be healthy

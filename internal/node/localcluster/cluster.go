@@ -34,6 +34,8 @@ type Options struct {
 	Dir        string             // default: a new temporary directory; one left by Keep is resumed
 	Keep       bool               // Stop keeps Dir
 	Archive    bool               // a new cluster archives to Dir/archive
+	Proxy      bool               // also run a proxy
+	Pool       bool               // with PgBouncer
 	Port       int                // first of PortSpan ports; default: a free range
 	Profile    string             // timing profile
 	User       string             // runs Postgres when the caller is root; default postgres
@@ -48,6 +50,7 @@ type Options struct {
 type Cluster struct {
 	Dir      string
 	Nodes    []*Node
+	Proxy    *Proxy // nil without Options.Proxy
 	Password string // of Role
 
 	o       Options
@@ -89,6 +92,11 @@ func Start(ctx context.Context, o Options) (_ *Cluster, err error) {
 	}
 	if err := c.awaitBackup(ctx); err != nil {
 		return nil, err
+	}
+	if o.Proxy {
+		if err := c.startProxy(ctx); err != nil {
+			return nil, err
+		}
 	}
 	return c, nil
 }
@@ -211,9 +219,12 @@ func (c *Cluster) ensureRole(ctx context.Context) error {
 
 // Stop ends all agents and Postgres servers and, unless Keep is set, removes the cluster's files.
 func (c *Cluster) Stop() error {
+	if c.Proxy != nil {
+		c.Proxy.stop()
+	}
 	var all sync.WaitGroup
 	for _, n := range c.Nodes {
-		all.Go(n.stopAgent)
+		all.Go(n.stop)
 	}
 	all.Wait()
 	errs := make([]error, len(c.Nodes))

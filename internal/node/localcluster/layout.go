@@ -22,6 +22,7 @@ const (
 	// PortSpan is the size of the port range that a cluster uses.
 	PortSpan = httpOffset + 3
 
+	proxyOffset = 5 // then the read port and the direct port
 	agentOffset = 10
 	httpOffset  = 20
 	markerFile  = "holdfast-demo" // holds the path of the runtime directory
@@ -60,7 +61,7 @@ func (o *Options) check(ctx context.Context) (err error) {
 func checkPorts(ctx context.Context, first int) error {
 	var lc net.ListenConfig
 	for i := range 3 {
-		for _, p := range []int{first + i, first + agentOffset + i, first + httpOffset + i} {
+		for _, p := range []int{first + i, first + proxyOffset + i, first + agentOffset + i, first + httpOffset + i} {
 			l, err := lc.Listen(ctx, "tcp", address(p))
 			if err != nil {
 				return fmt.Errorf("port %d %w (%w)", p, ErrPortInUse, err)

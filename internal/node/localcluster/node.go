@@ -1,26 +1,15 @@
 package localcluster
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"net"
-	"os"
-	"os/exec"
 	"path/filepath"
-	"strconv"
-	"strings"
 	"syscall"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/api"
-)
-
-const (
-	stopTimeout  = 10 * time.Second
-	restartDelay = 2 * time.Second
 )
 
 // Node is one agent process and its Postgres, which outlives the agent.
@@ -29,10 +18,8 @@ type Node struct {
 	Dir     string // holds agent.log, agent.pid and the data directory
 	Address string // host:port of Postgres
 
-	c        *Cluster
-	cmd      *exec.Cmd
-	done     chan struct{} // closed when the agent has exited
-	exitedAt time.Time
+	c     *Cluster
+	child // the agent
 }
 
 // ConfigFile returns the path of the node's node.yaml.
@@ -56,56 +43,8 @@ func (n *Node) SuperuserDSN() string {
 
 // Start starts the agent, for example after Kill.
 func (n *Node) Start() error {
-	if n.done != nil && !n.exited() {
-		return fmt.Errorf("agent %s is already running", n.Name)
-	}
-	log, err := os.OpenFile(filepath.Join(n.Dir, "agent.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	defer log.Close() //nolint:errcheck // the child has its own descriptor
-	cmd := exec.CommandContext(context.Background(), n.c.o.Program, "node", "--config", n.ConfigFile())
-	cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.Env = log, log, "/", n.c.o.Environ
-	cmd.Env = append(cmd.Environ(), node.UnguardedEnv+"=yes")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // Ctrl-C goes to the supervisor only
-	if err := cmd.Start(); err != nil {
-		return fmt.Errorf("start agent %s: %w", n.Name, err)
-	}
-	done := make(chan struct{})
-	n.cmd, n.done = cmd, done
-	go func() {
-		_ = cmd.Wait() // the result stays in cmd.ProcessState
-		n.exitedAt = time.Now()
-		close(done)
-	}()
-	return os.WriteFile(filepath.Join(n.Dir, "agent.pid"), []byte(strconv.Itoa(cmd.Process.Pid)+"\n"), 0o600)
-}
-
-func (n *Node) exited() bool {
-	select {
-	case <-n.done:
-		return true
-	default:
-		return false
-	}
-}
-
-// exitError returns nil while the agent runs, and its last log line afterwards.
-func (n *Node) exitError() error {
-	if !n.exited() {
-		return nil
-	}
-	b, _ := os.ReadFile(filepath.Join(n.Dir, "agent.log"))
-	lines := strings.Split(strings.TrimSpace(string(b)), "\n")
-	return fmt.Errorf("agent %s exited (%s): %s", n.Name, n.cmd.ProcessState, lines[len(lines)-1])
-}
-
-// RestartIfExited restarts an agent two seconds after it exited, as a service manager would.
-func (n *Node) RestartIfExited() (restarted bool, err error) {
-	if !n.exited() || time.Since(n.exitedAt) < restartDelay {
-		return false, nil
-	}
-	return true, n.Start()
+	n.title, n.files, n.o, n.args = "agent "+n.Name, filepath.Join(n.Dir, "agent"), n.c.o, []string{"node", "--config", n.ConfigFile()}
+	return n.start()
 }
 
 // Kill sends SIGKILL to the agent, the postmaster and all its children. The node
@@ -126,18 +65,4 @@ func (n *Node) Kill() error {
 	}
 	<-n.done
 	return err
-}
-
-func (n *Node) stopAgent() {
-	if n.done == nil {
-		return
-	}
-	_ = n.cmd.Process.Signal(syscall.SIGCONT) // the user may have frozen it
-	_ = n.cmd.Process.Signal(syscall.SIGTERM)
-	select {
-	case <-n.done:
-	case <-time.After(stopTimeout):
-		_ = n.cmd.Process.Kill()
-		<-n.done
-	}
 }

@@ -27,6 +27,7 @@ type RollingRestart struct {
 
 // Run stops at the first member that does not come back.
 func (r RollingRestart) Run(ctx context.Context) error {
+	r.Agent.Warnings = r.Progress
 	if _, err := r.Agent.Status(ctx); err != nil {
 		return err
 	}

@@ -62,6 +62,7 @@ func StopNode(ctx context.Context, o node.Options, progress io.Writer) error {
 // StepDown switches over if this node is the primary, and takes it out of the synchronous standbys.
 // It reports a failure only to progress, because the node stops anyway.
 func StepDown(ctx context.Context, agent admin.Client, progress io.Writer) {
+	agent.Warnings = progress
 	if err := handOver(ctx, agent, progress); err != nil && ctx.Err() == nil {
 		fmt.Fprintf(progress, "Stopping without a switchover: %v.\n", err)
 	}

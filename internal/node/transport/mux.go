@@ -13,12 +13,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Three kinds of connection come in at an agent's one address. The first byte,
-// before TLS, tells; nobody gets anything without a certificate of the cluster.
+// The first byte of a connection, before TLS, selects the protocol. Proxies may authenticate with
+// a token; everything else needs a certificate of the cluster.
 const (
 	Raft     = 'r'
 	Messages = 'm'
 	Requests = 'h'
+	Proxies  = 'p' // api.ProxyConnection
 )
 
 const (
@@ -47,7 +48,7 @@ type feed struct {
 func NewMux(l net.Listener) *Mux {
 	m := &Mux{Listener: l, kinds: map[byte]*feed{}}
 	m.ctx, m.end = context.WithCancel(context.Background())
-	for _, k := range []byte{Raft, Messages, Requests} {
+	for _, k := range []byte{Raft, Messages, Requests, Proxies} {
 		m.kinds[k] = &feed{m, make(chan net.Conn)}
 	}
 	m.work.Go(m.accept)

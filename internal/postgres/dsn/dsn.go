@@ -1,4 +1,4 @@
-// Package dsn writes connection strings for a cluster's members, in the forms
+// Package dsn writes connection strings for a cluster's members or its proxy, in the forms
 // that drivers read. Passwords never stand in them.
 package dsn
 
@@ -21,6 +21,7 @@ type Host struct {
 // Options of a connection string.
 type Options struct {
 	Hosts    []Host
+	Proxy    *Proxy // replaces Hosts, Replica and FastFailover
 	User     string
 	Database string
 	SSLMode  string // as libpq has it; empty: require
@@ -41,13 +42,28 @@ const (
 	JDBC    Form = "jdbc"
 	Psycopg Form = "psycopg"
 	Django  Form = "django"
+
+	SQLAlchemy Form = "sqlalchemy"
+	Asyncpg    Form = "asyncpg"
+	Rails      Form = "rails"
+	Node       Form = "node" // needs a proxy
 )
 
 // Forms are all of them, in the order in which they are shown.
-func Forms() []Form { return []Form{Libpq, PGX, JDBC, Psycopg, Django} }
+func Forms() []Form {
+	return []Form{Libpq, PGX, JDBC, Psycopg, Django, SQLAlchemy, Asyncpg, Rails, Node}
+}
 
 // String writes the connection string of one form.
 func String(f Form, o Options) (string, error) {
+	if o.Proxy != nil {
+		o.Hosts = []Host{{Name: "the proxy", Address: o.Proxy.Address}}
+	}
+	for _, h := range o.Hosts {
+		if _, _, err := net.SplitHostPort(h.Address); err != nil {
+			return "", fmt.Errorf("address of %s: %w", h.Name, err)
+		}
+	}
 	if len(o.Hosts) == 0 {
 		return "", fmt.Errorf("a connection string needs a member that runs Postgres")
 	}
@@ -58,18 +74,27 @@ func String(f Form, o Options) (string, error) {
 	slices.SortStableFunc(o.Hosts, func(a, b Host) int { return a.rank(o.Replica) - b.rank(o.Replica) })
 	switch f {
 	case Libpq, Psycopg:
-		return o.url("postgresql", append(o.attrs(), o.libpqTimeouts()...)), nil
+		return o.url("postgresql", o.libpq()), nil
 	case PGX:
-		return o.url("postgres", append(o.attrs(), pair{"connect_timeout", o.connectSeconds()})), nil
+		return o.url("postgres", o.pgx()), nil
 	case JDBC:
 		return o.jdbc(), nil
 	case Django:
-		return o.django()
+		return o.django(), nil
+	case SQLAlchemy:
+		return o.sqlAlchemyURL(), nil
+	case Asyncpg:
+		return o.url("postgresql", o.attrs()), nil
+	case Rails:
+		return o.rails(), nil
+	case Node:
+		return o.nodeURL()
 	}
-	return "", fmt.Errorf("unknown driver %q: use one of %s", f, names())
+	return "", fmt.Errorf("unknown driver %q: use one of %s", f, Names())
 }
 
-func names() string {
+// Names lists the forms for messages.
+func Names() string {
 	var s []string
 	for _, f := range Forms() {
 		s = append(s, string(f))
@@ -97,11 +122,31 @@ type pair struct{ key, value string }
 
 // attrs says which of the hosts is wanted, and how.
 func (o Options) attrs() []pair {
+	if o.Proxy != nil {
+		return []pair{{"sslmode", o.SSLMode}}
+	}
 	want := "read-write"
 	if o.Replica {
 		want = "prefer-standby"
 	}
 	return []pair{{"target_session_attrs", want}, {"sslmode", o.SSLMode}}
+}
+
+func (o Options) libpq() []pair {
+	if o.Proxy != nil {
+		return o.attrs()
+	}
+	return append(o.attrs(), o.libpqTimeouts()...)
+}
+
+func (o Options) pgx() []pair {
+	switch {
+	case o.Proxy == nil:
+		return append(o.attrs(), pair{"connect_timeout", o.connectSeconds()})
+	case o.Proxy.unprepared():
+		return append(o.attrs(), pair{"default_query_exec_mode", "exec"})
+	}
+	return o.attrs()
 }
 
 // connectSeconds is the time that pgx and JDBC give each host.
@@ -122,10 +167,13 @@ func (o Options) libpqTimeouts() []pair {
 	return []pair{connect, {"keepalives_idle", "2"}, {"keepalives_interval", "1"}, {"keepalives_count", "6"}}
 }
 
+// escape avoids +, which libpq does not read as a space.
+func escape(s string) string { return strings.ReplaceAll(url.QueryEscape(s), "+", "%20") }
+
 func query(pairs []pair) string {
 	var s []string
 	for _, p := range pairs {
-		s = append(s, p.key+"="+strings.ReplaceAll(url.QueryEscape(p.value), "+", "%20")) // libpq reads no + for a space
+		s = append(s, p.key+"="+escape(p.value))
 	}
 	return strings.Join(s, "&")
 }
@@ -139,7 +187,7 @@ func (o Options) addresses() string {
 }
 
 func (o Options) url(scheme string, pairs []pair) string {
-	return scheme + "://" + url.PathEscape(o.User) + "@" + o.addresses() + "/" + url.PathEscape(o.Database) + "?" + query(pairs)
+	return scheme + "://" + escape(o.User) + "@" + o.addresses() + "/" + url.PathEscape(o.Database) + "?" + query(pairs)
 }
 
 func (o Options) jdbc() string {
@@ -151,22 +199,20 @@ func (o Options) jdbc() string {
 		{"user", o.User}, {"targetServerType", want}, {"sslmode", o.SSLMode}, {"connectTimeout", o.connectSeconds()},
 		{"hostRecheckSeconds", "1"}, {"tcpKeepAlive", "true"},
 	}
-	if o.FastFailover {
+	if o.Proxy != nil {
+		pairs = []pair{{"user", o.User}, {"sslmode", o.SSLMode}}
+	} else if o.FastFailover {
 		pairs = append(pairs, pair{"socketTimeout", "30"})
+	}
+	if o.Proxy.unprepared() {
+		pairs = append(pairs, pair{"prepareThreshold", "0"})
 	}
 	return "jdbc:postgresql://" + o.addresses() + "/" + url.PathEscape(o.Database) + "?" + query(pairs)
 }
 
 // django is the entry of DATABASES. Host and port are lists here too.
-func (o Options) django() (string, error) {
-	var hosts, ports []string
-	for _, h := range o.Hosts {
-		host, port, err := net.SplitHostPort(h.Address)
-		if err != nil {
-			return "", fmt.Errorf("address of %s: %w", h.Name, err)
-		}
-		hosts, ports = append(hosts, host), append(ports, port)
-	}
+func (o Options) django() string {
+	hosts, ports := o.hostsAndPorts()
 	var b strings.Builder
 	line := func(indent int, key, value string) {
 		fmt.Fprintf(&b, "%s%s: %s,\n", strings.Repeat(" ", 4*indent), quote(key), value)
@@ -176,12 +222,15 @@ func (o Options) django() (string, error) {
 	line(2, "NAME", quote(o.Database))
 	line(2, "USER", quote(o.User))
 	line(2, "PASSWORD", "os.environ[\"PGPASSWORD\"]")
-	line(2, "HOST", quote(strings.Join(hosts, ",")))
-	line(2, "PORT", quote(strings.Join(ports, ",")))
+	line(2, "HOST", quote(hosts))
+	line(2, "PORT", quote(ports))
 	line(2, "CONN_MAX_AGE", "600")
 	line(2, "CONN_HEALTH_CHECKS", "True")
+	if o.Proxy != nil && o.Proxy.Pooled {
+		line(2, "DISABLE_SERVER_SIDE_CURSORS", "True")
+	}
 	b.WriteString("        \"OPTIONS\": {\n")
-	for _, p := range append(o.attrs(), o.libpqTimeouts()...) {
+	for _, p := range o.libpq() {
 		v := p.value
 		if strings.Trim(v, "0123456789") != "" {
 			v = quote(v)
@@ -189,7 +238,7 @@ func (o Options) django() (string, error) {
 		line(3, p.key, v)
 	}
 	b.WriteString("        },\n    },\n}")
-	return b.String(), nil
+	return b.String()
 }
 
 // quote writes a Python string.

@@ -181,3 +181,15 @@ func field(f []string, n int) string {
 	}
 	return ""
 }
+
+// TrustsTCP reports whether a valid rule admits TCP clients by their address alone, or by asking
+// their host. Through a proxy on that host, such a rule would admit anybody.
+func TrustsTCP(line string) bool {
+	f, _ := ruleFields(line)
+	if len(f) < 5 || f[0] == "local" {
+		return false
+	}
+	rest, _, _ := ruleAddress(f[3:])
+	method := strings.Trim(field(rest, 0), `"`)
+	return method == "trust" || method == "ident"
+}

@@ -1,0 +1,96 @@
+//go:build linux
+
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"slices"
+	"strconv"
+
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/postgres/dsn"
+	"github.com/holdfast-db/holdfast/internal/proxy/pooler"
+)
+
+// proxyChoice is what the flags of `holdfast dsn` say about the proxy.
+type proxyChoice struct {
+	address            string // empty, anyProxy or host:port
+	pool, direct, read bool
+}
+
+// find returns the proxy's port, or nil if the strings are to name the members.
+func (c proxyChoice) find(ctx context.Context, env Env, f *finder) (*dsn.Proxy, error) {
+	file, err := loadProxyFile(env, f.config)
+	if err != nil || file == nil && c.address == "" {
+		return nil, err
+	}
+	host, _ := os.Hostname()
+	var s api.Status
+	if file != nil {
+		p := api.Proxy{Connected: true, ProxyReport: api.ProxyReport{Host: host, Listen: file.Listen, ReadListen: file.ReadListen, DirectListen: file.DirectListen}}
+		if file.Pool || c.pool {
+			_, info, _ := pooler.Find(ctx) // without one, assume an old version
+			p.Pooler = &info
+		}
+		s.Proxies = []api.Proxy{p}
+	} else {
+		err = f.call(ctx, env, http.MethodGet, "/status", nil, &s)
+	}
+	s.Proxies = slices.DeleteFunc(s.Proxies, func(p api.Proxy) bool { return !p.Connected })
+	if c.address != "" && c.address != anyProxy {
+		return c.at(s.Proxies)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%w. Or name the proxy: --proxy HOST:PORT", err)
+	}
+	if len(s.Proxies) == 0 {
+		return nil, infraError(errors.New("no proxy is running: start `holdfast proxy`, or name its address with --proxy HOST:PORT"))
+	}
+	return c.portOf(s.Proxies[max(0, slices.IndexFunc(s.Proxies, func(p api.Proxy) bool { return p.Host == host }))], s.Proxies)
+}
+
+// at describes the given address by the running proxies that use its port.
+func (c proxyChoice) at(running []api.Proxy) (*dsn.Proxy, error) {
+	host, port, err := net.SplitHostPort(c.address)
+	if n, _ := strconv.Atoi(port); err != nil || host == "" || n < 1 || n > 65535 {
+		return nil, fmt.Errorf("--proxy %s: use host:port, such as 127.0.0.1:6432", c.address)
+	}
+	p := describePort(c.address, running)
+	p.Pooled = (p.Pooled || c.pool) && !c.direct && !c.read
+	return p, nil
+}
+
+func (c proxyChoice) portOf(p api.Proxy, running []api.Proxy) (*dsn.Proxy, error) {
+	address, flag := p.Listen, ""
+	if c.read {
+		address, flag = p.ReadListen, "--read-listen"
+	} else if c.direct && p.Pooler != nil {
+		address, flag = p.DirectListen, "--direct-listen"
+	}
+	if address == "" {
+		return nil, fmt.Errorf("the proxy on %s has no such port: start it with %s", p.Host, flag)
+	}
+	if host, port, _ := net.SplitHostPort(address); net.ParseIP(host).IsUnspecified() {
+		address = net.JoinHostPort(p.Host, port)
+	}
+	c.address = address
+	return c.at(running)
+}
+
+// describePort gives settings that suit every proxy whose main port has the same number.
+func describePort(address string, running []api.Proxy) *dsn.Proxy {
+	_, port, _ := net.SplitHostPort(address)
+	out := &dsn.Proxy{Address: address}
+	for _, p := range running {
+		if _, main, _ := net.SplitHostPort(p.Listen); main == port && p.Pooler != nil {
+			out.PreparedStatements = p.Pooler.PreparedStatements && (out.PreparedStatements || !out.Pooled)
+			out.Pooled = true
+		}
+	}
+	return out
+}

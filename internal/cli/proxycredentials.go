@@ -1,0 +1,177 @@
+//go:build linux
+
+package cli
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/admin"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+)
+
+func (f *finder) client(env Env) (admin.Client, error) {
+	socket, err := f.where(env)
+	return admin.Client{Socket: socket, ReadTimeout: askWithin, Warnings: env.Stderr}, err
+}
+
+func newProxyIssueCmd(env Env) *cobra.Command {
+	var f finder
+	var out string
+	var roles []string
+	cmd := &cobra.Command{
+		Use:   "issue NAME",
+		Short: "Write a proxy.yaml with a new credential",
+		Long: "Run this on a member, and copy the file to the application's hosts. Any number of proxies can share it.\n" +
+			"The credential only watches the cluster: it cannot administer, join or replicate. A proxy that pools\n" +
+			"also gets the SCRAM verifiers of ordinary roles; --role limits them.",
+		Example: "  holdfast proxy issue web\n  holdfast proxy issue web --role app --out - | ssh web1 'umask 077; cat > proxy.yaml'",
+		Args:    wantArgs(1, 1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := config.CheckProxyName(args[0]); err != nil {
+				return err
+			}
+			agent, err := f.client(env)
+			if err != nil {
+				return err
+			}
+			return issueProxy(cmd.Context(), env, agent, args[0], roles, out)
+		},
+	}
+	f.flags(cmd)
+	cmd.Flags().StringVar(&out, "out", "proxy.yaml", "file to create, or - for standard output")
+	cmd.Flags().StringArrayVar(&roles, "role", nil, "a role that may log in through the pooled port; repeatable (default: all ordinary roles)")
+	return cmd
+}
+
+// issueProxy creates the file first, so that a bad path leaves no credential behind.
+func issueProxy(ctx context.Context, env Env, agent admin.Client, name string, roles []string, out string) (err error) {
+	w := env.Stdout
+	if out != "-" {
+		file, openErr := os.OpenFile(out, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+		if errors.Is(openErr, fs.ErrExist) {
+			return withCode(exitRefused, fmt.Errorf("%s exists: choose another file with --out", out))
+		} else if openErr != nil {
+			return fmt.Errorf("--out: %w", openErr)
+		}
+		defer func() {
+			if err = cmp.Or(err, infraError(errors.Join(file.Sync(), file.Close()))); err != nil {
+				_ = os.Remove(out)
+				return
+			}
+			fmt.Fprintf(env.Stdout, "Wrote %s. Keep it secret. On the application's host, run:\n\n  holdfast proxy --config %[1]s\n", out)
+		}()
+		w = file
+	}
+	c, err := agent.IssueProxy(ctx, name, roles)
+	if err != nil {
+		return adminError(err)
+	}
+	if _, err := w.Write(c.Encode(name)); err != nil {
+		return infraError(fmt.Errorf("%w; run `holdfast proxy revoke %s` and try again", err, name))
+	}
+	return nil
+}
+
+func newProxyRevokeCmd(env Env) *cobra.Command {
+	var f finder
+	cmd := &cobra.Command{
+		Use:   "revoke NAME",
+		Short: "Revoke a proxy credential",
+		Long: "Revoke the credential NAME. Proxies that use it close their connections and exit with code 4.\n" +
+			"If the file was stolen, also change the passwords of the roles that it could pool.",
+		Example: "  holdfast proxy revoke web",
+		Args:    wantArgs(1, 1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			agent, err := f.client(env)
+			if err != nil {
+				return err
+			}
+			before, err := agent.Proxies(cmd.Context(), api.ProxyRequest{})
+			if err != nil {
+				return adminError(err)
+			}
+			if !slices.ContainsFunc(before.Credentials, func(c api.ProxyCredential) bool { return c.Name == args[0] }) {
+				return fmt.Errorf("cluster %s has no credential %q: see `holdfast proxy list`", before.Cluster, args[0])
+			}
+			if _, err := agent.Proxies(cmd.Context(), api.ProxyRequest{Revoke: args[0]}); err != nil {
+				return adminError(err)
+			}
+			_, err = fmt.Fprintf(env.Stdout, "Revoked %s.\n", args[0])
+			return err
+		},
+	}
+	f.flags(cmd)
+	return cmd
+}
+
+func newProxyListCmd(env Env) *cobra.Command {
+	var f finder
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use: "list", Short: "List proxy credentials and running proxies", Long: "List the issued credentials, and the proxies that the agents hear from.",
+		Example: "  holdfast proxy list\n  holdfast proxy list --json", Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			agent, err := f.client(env)
+			if err != nil {
+				return err
+			}
+			r, err := agent.Proxies(cmd.Context(), api.ProxyRequest{})
+			if err != nil {
+				return adminError(err)
+			}
+			var s api.Status
+			if err := f.call(cmd.Context(), env, http.MethodGet, "/status", nil, &s); err != nil {
+				return err
+			}
+			if asJSON {
+				enc := json.NewEncoder(env.Stdout)
+				enc.SetIndent("", "  ")
+				return enc.Encode(struct {
+					Credentials []api.ProxyCredential `json:"credentials"`
+					Proxies     []api.Proxy           `json:"proxies"`
+				}{append([]api.ProxyCredential{}, r.Credentials...), append([]api.Proxy{}, s.Proxies...)})
+			}
+			rows := [][]string{{"CREDENTIAL", "POOLED ROLES"}}
+			for _, c := range r.Credentials {
+				rows = append(rows, []string{c.Name, cmp.Or(strings.Join(c.Roles, ", "), "all ordinary roles")})
+			}
+			text := cmp.Or(optionalTable(rows), "No credential is issued: see `holdfast proxy issue --help`.\n")
+			_, err = fmt.Fprint(env.Stdout, strings.TrimPrefix(text, "\n"), cmp.Or(proxyTable(s, time.Now()), "\nNo proxy is running.\n"))
+			return err
+		},
+	}
+	f.flags(cmd)
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
+	return cmd
+}
+
+func proxyTable(s api.Status, now time.Time) string {
+	rows := [][]string{{"PROXY", "HOST", "LISTEN", "POOL", "SESSIONS", "WAITING", "STATE"}}
+	for _, p := range s.Proxies {
+		pool, sessions, waiting, state := "", fmt.Sprint(p.Sessions), fmt.Sprint(p.Waiting), "routing to "+p.Primary
+		if p.Pooler != nil {
+			pool = "PgBouncer " + p.Pooler.Version
+		}
+		switch {
+		case !p.Connected:
+			sessions, waiting, state = "", "", fmt.Sprintf("UNREACHABLE for %s", max(now.Sub(p.LastSeen), 0).Round(time.Second))
+		case p.Problem != "":
+			state = "UNHEALTHY: " + p.Problem
+		}
+		rows = append(rows, []string{p.Name, p.Host, p.Listen, pool, sessions, waiting, state})
+	}
+	return optionalTable(rows)
+}

@@ -1,0 +1,177 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"regexp"
+	"strings"
+	"time"
+)
+
+// Defaults of a proxy.
+const (
+	DefaultProxyListen         = "127.0.0.1:6432"
+	DefaultProxyHoldTimeout    = "30s"
+	DefaultProxyMaxLag         = "16MB"
+	DefaultProxyMaxWaiting     = 1000
+	DefaultProxyMaxConnections = 10000
+	DefaultProxyPoolSize       = 20
+
+	// ProxyFormat is the version of proxy.yaml.
+	ProxyFormat = 1
+)
+
+// Proxy is proxy.yaml: a credential from `holdfast proxy issue` and the proxy's settings.
+type Proxy struct {
+	Format  int      `yaml:"format"`
+	Cluster string   `yaml:"cluster"`
+	Agents  []string `yaml:"agents"` // host:port; used until an agent sends the members
+	Token   string   `yaml:"token"`
+	CA      string   `yaml:"ca"` // PEM
+
+	Listen       string `yaml:"listen"`
+	ReadListen   string `yaml:"read_listen"`
+	DirectListen string `yaml:"direct_listen"` // unpooled, beside a pooled Listen
+	HTTP         HTTP   `yaml:"http"`          // off by default
+
+	Pool     bool      `yaml:"pool"`
+	PoolSize int       `yaml:"pool_size"` // server connections per role and database
+	PoolTLS  ServerTLS `yaml:"pool_tls"`  // default: self-signed
+
+	HoldTimeout    string `yaml:"hold_timeout" config:"duration"`
+	MaxWaiting     int    `yaml:"max_waiting"`
+	MaxConnections int    `yaml:"max_connections"`
+	MaxLag         string `yaml:"max_lag"` // of a standby behind ReadListen
+}
+
+// DefaultProxy returns the default settings, without a credential.
+func DefaultProxy() *Proxy {
+	return &Proxy{Format: ProxyFormat, Listen: DefaultProxyListen, PoolSize: DefaultProxyPoolSize, HoldTimeout: DefaultProxyHoldTimeout,
+		MaxWaiting: DefaultProxyMaxWaiting, MaxConnections: DefaultProxyMaxConnections, MaxLag: DefaultProxyMaxLag}
+}
+
+// IsProxyFile tells a proxy.yaml from a node.yaml.
+func IsProxyFile(data []byte) bool {
+	text, err := fileText("", data)
+	for line := range strings.Lines(text) {
+		if key, _, _ := strings.Cut(line, ":"); strings.Trim(key, " \t\"'{") == "agents" {
+			return err == nil
+		}
+	}
+	return false
+}
+
+// ParseProxy reads a proxy.yaml. file appears in errors only, and they never quote the token.
+func ParseProxy(file string, data []byte) (*Proxy, error) {
+	p := DefaultProxy()
+	src, err := decodeFile(file, data, p, "the file is empty; `holdfast proxy issue` writes one")
+	if err == nil {
+		if err = first(p.validateCredential(), p.Validate()); err != nil {
+			err = src.locate(err)
+		}
+	}
+	if err != nil {
+		return nil, errors.New(proxyToken.ReplaceAllString(err.Error(), ProxyTokenPrefix+"…"))
+	}
+	return p, nil
+}
+
+// ProxyTokenPrefix begins every issued token, so that scanners and error messages can find it.
+const ProxyTokenPrefix = "hfp_"
+
+var proxyToken = regexp.MustCompile(ProxyTokenPrefix + `[A-Za-z0-9]+`)
+
+// CheckProxyName returns an error if s is not a valid name for a proxy's credential.
+func CheckProxyName(s string) error { return checkName("proxy", s, 40) }
+
+func (p *Proxy) validateCredential() error {
+	const missing = "missing; write a new file with `holdfast proxy issue NAME` on a member"
+	switch {
+	case p.Format != ProxyFormat:
+		return at("format", fmt.Errorf("this version of holdfast reads format %d; upgrade it", ProxyFormat))
+	case p.Token == "":
+		return at("token", errors.New(missing))
+	case p.CA == "":
+		return at("ca", errors.New(missing))
+	case len(p.Agents) == 0:
+		return at("agents", errors.New("missing: list the address of at least one member's agent"))
+	}
+	for i, address := range p.Agents {
+		if err := hostPort(address); err != nil {
+			return at(item("agents", i), err)
+		}
+	}
+	return at("cluster", CheckClusterName(p.Cluster))
+}
+
+// Validate checks the settings, which flags may have changed.
+func (p *Proxy) Validate() error {
+	if on, err := parseBool(p.HTTP.Listen); err == nil && !on {
+		p.HTTP.Listen = ""
+	}
+	seen := map[string]string{}
+	for _, a := range []struct {
+		key     string
+		address *string
+	}{{"listen", &p.Listen}, {"read_listen", &p.ReadListen}, {"direct_listen", &p.DirectListen}, {"http.listen", &p.HTTP.Listen}} {
+		if *a.address == "" && a.key != "listen" {
+			continue
+		}
+		if strings.HasPrefix(*a.address, ":") {
+			return at(a.key, fmt.Errorf("name the host: 127.0.0.1%s for this host only, or 0.0.0.0%[1]s for the network", clip(*a.address)))
+		}
+		if err := hostPort(*a.address); err != nil {
+			return at(a.key, err)
+		}
+		if other := seen[*a.address]; other != "" {
+			return at(a.key, fmt.Errorf("%s is already used by %s; choose another port", *a.address, other))
+		}
+		seen[*a.address] = a.key
+	}
+	if host, _, err := net.SplitHostPort(p.HTTP.Listen); err == nil && p.HTTP.Token == "" && !isLoopback(host) {
+		return at("http.listen", errors.New("other hosts can reach this address; set http.token to a token file, or listen on 127.0.0.1"))
+	}
+	if p.DirectListen != "" && !p.Pool {
+		return at("direct_listen", errors.New("this is the unpooled port of a proxy that pools; turn on pool, or use listen"))
+	}
+	for _, n := range []struct {
+		key   string
+		value int
+	}{{"pool_size", p.PoolSize}, {"max_waiting", p.MaxWaiting}, {"max_connections", p.MaxConnections}} {
+		if n.value < 1 || n.value > 1_000_000 {
+			return at(n.key, fmt.Errorf("%d is out of range; use 1 to 1000000", n.value))
+		}
+	}
+	if d, err := ParseDuration(p.HoldTimeout); err != nil || d < time.Second || d > time.Hour {
+		return at("hold_timeout", fmt.Errorf("%s is out of range; use a duration between 1s and 1h", clip(p.HoldTimeout)))
+	}
+	if _, err := ParseBytes(p.MaxLag); err != nil {
+		return at("max_lag", err)
+	}
+	if t := p.PoolTLS; t != (ServerTLS{}) && (t.Cert == "" || t.Key == "") {
+		return at("pool_tls", errors.New("give both cert and key as paths of PEM files"))
+	}
+	return nil
+}
+
+// Encode returns a new proxy.yaml with the credential and, as comments, the common settings.
+func (p *Proxy) Encode(name string) []byte {
+	var b strings.Builder
+	fmt.Fprintf(&b, "# The credential %[1]s for `holdfast proxy`. Keep this file secret.\n# To revoke it, run on a member: holdfast proxy revoke %[1]s\n", name)
+	fmt.Fprintf(&b, "format: %d\ncluster: %q\nagents:\n", ProxyFormat, p.Cluster)
+	for _, address := range p.Agents {
+		fmt.Fprintf(&b, "  - %q\n", address)
+	}
+	fmt.Fprintf(&b, "token: %s\nca: |\n  %s\n", p.Token, strings.ReplaceAll(strings.TrimSpace(p.CA), "\n", "\n  "))
+	b.WriteString(`
+# Flags override these settings.
+listen: ` + DefaultProxyListen + `
+# pool: true                      # pool transactions with PgBouncer
+# direct_listen: 127.0.0.1:6433   # with pool: unpooled, for LISTEN and migrations
+# read_listen: 127.0.0.1:6434     # a standby
+# http:
+#   listen: 127.0.0.1:7481        # /health and /metrics
+`)
+	return []byte(b.String())
+}

@@ -1,0 +1,248 @@
+package proxy
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/drivertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+// TestPlannedChangesGiveNoError runs 40 clients of five drivers, half of which reconnect for each
+// transaction, through 20 switchovers, a rolling restart, a restart in place and a host shutdown.
+func TestPlannedChangesGiveNoError(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	needPooler(t)
+	c := clustertest.Start(t, patient)
+	p := c.StartProxy(c.IssueProxy("web"), "--pool")
+	mustQuery(t, mustConnect(t, p.Listen, ""), drivertest.CreateTable)
+	load := drivertest.Start(t, drivertest.Options{Clients: 8, Pause: 200 * time.Millisecond, Password: clustertest.AppPassword,
+		DSN: func(form string) string { return c.Nodes[0].MustRun("dsn", "--proxy", "--for", form) }})
+	for range 20 {
+		if warnings := switchover(c); warnings != "" {
+			t.Error(warnings)
+		}
+		load.AwaitWrites()
+	}
+	c.AwaitHealthy()
+	c.Nodes[0].MustRun("restart", "--rolling")
+	load.AwaitWrites()
+	c.Eventually("a restart in place", func() error {
+		if r := c.Primary().Run("restart"); r.Code != 0 {
+			return errors.New(r.String())
+		}
+		return nil
+	})
+	load.AwaitWrites()
+	c.Node(c.AwaitHealthy().Primary).MustRun("node", "stop")
+	load.AwaitWrites()
+	failures := load.Verify(func() ([]string, error) { return c.Primary().Query(clustertest.AppUser, drivertest.SelectIDs) })
+	if len(failures) > 0 {
+		t.Errorf("%d errors:\n%s", len(failures), strings.Join(failures[:min(20, len(failures))], "\n"))
+	}
+}
+
+// TestDrainIsBounded: neither a long transaction nor a frozen proxy stops a switchover.
+func TestDrainIsBounded(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	needPooler(t)
+	c := clustertest.Start(t, patient)
+	p := c.StartProxy(c.IssueProxy("web"), "--pool")
+	long := mustConnect(t, p.Listen, "")
+	mustQuery(t, long, "BEGIN; CREATE TABLE never (id int)")
+	before := c.AwaitHealthy()
+	if r := c.Primary().Run("switchover", "--require-drain"); r.Code != 4 || !strings.Contains(r.Stderr, "still has transactions open") || c.AwaitHealthy().Epoch != before.Epoch {
+		t.Errorf("--require-drain: %s", r)
+	}
+	mustQuery(t, long, "SELECT 1")
+	awaitValue(c, p.Listen, "", "SELECT 1", "1")
+	if warnings := switchover(c); !strings.Contains(warnings, "proxy web") {
+		t.Errorf("warnings: %q", warnings)
+	}
+	if _, err := query(long, "COMMIT"); err == nil {
+		t.Error("an interrupted transaction committed")
+	}
+	awaitValue(c, p.Listen, "", "SELECT to_regclass('never') IS NULL", "t")
+
+	_ = p.Process.Signal(syscall.SIGSTOP)
+	if warnings := switchover(c); !strings.Contains(warnings, "has not answered") {
+		t.Errorf("warnings: %q", warnings)
+	}
+	c.Await("the proxy to be unreachable", func(s api.Status) bool { return len(s.Proxies) == 1 && !s.Proxies[0].Connected })
+	_ = p.Process.Signal(syscall.SIGCONT)
+	awaitValue(c, p.Listen, "", "SELECT pg_is_in_recovery()", "f")
+
+	frozen := poolerPID(t, p)
+	_ = syscall.Kill(frozen, syscall.SIGSTOP)
+	c.Await("an unhealthy proxy", func(s api.Status) bool { return strings.Contains(s.Proxies[0].Problem, "PgBouncer") })
+	p.AwaitHealthy()
+
+	orphan := poolerPID(t, p)
+	_ = p.Process.Kill()
+	p.Wait()
+	p.Start()
+	p.AwaitHealthy()
+	if stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", orphan)); strings.Contains(string(stat), "(pgbouncer) S") {
+		t.Error("PgBouncer outlived the proxy")
+	}
+	if code := p.Stop(); code != 0 {
+		t.Errorf("exit code %d", code)
+	}
+	c.Await("no proxy in the status", func(s api.Status) bool { return len(s.Proxies) == 0 })
+}
+
+// TestSessionsOutliveTheAgents stops every agent while Postgres keeps running.
+func TestSessionsOutliveTheAgents(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := clustertest.New(t, patient)
+	for _, n := range c.Nodes {
+		n.Env = []string{node.UnguardedEnv + "=yes"}
+	}
+	c.Bootstrap()
+	p := c.StartProxy(c.Nodes[1].ConfigFile())
+	session := mustConnect(t, p.Listen, "")
+	for _, n := range c.Nodes {
+		n.StopAgent()
+	}
+	c.Eventually("an unready proxy", func() error {
+		if _, err := p.Get("/ready"); err == nil {
+			return errors.New("it is ready")
+		}
+		return nil
+	})
+	time.Sleep(2 * api.ProxyTimeout)
+	mustQuery(t, session, "CREATE TABLE t (id int)")
+	awaitValue(c, p.Listen, "", "SELECT count(*) FROM t", "0")
+	if _, err := p.Get("/health"); err == nil {
+		t.Error("a proxy that would miss a failover is healthy")
+	}
+}
+
+// TestReadPort: it leaves a lagging standby for the other, and both for the primary.
+func TestReadPort(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := clustertest.Start(t, patient)
+	read := c.Address()
+	c.StartProxy(c.IssueProxy("web"), "--read-listen", read, "--max-lag", "1MB")
+	const where = "SELECT host(inet_server_addr())"
+	awaitValue(c, read, "", "SELECT pg_is_in_recovery()", "t")
+	session := mustConnect(t, read, "")
+	standbys, primary := c.Standbys(), c.Primary()
+	if mustQuery(t, session, where) != standbys[0].Host {
+		standbys[0], standbys[1] = standbys[1], standbys[0]
+	}
+	for i, next := range []*clustertest.Node{standbys[1], primary} {
+		standbys[i].Exec("postgres", "SELECT pg_wal_replay_pause()")
+		primary.Exec("app", fmt.Sprintf("CREATE TABLE t%d AS SELECT generate_series(1, 100000)", i))
+		awaitValue(c, read, "", where, next.Host)
+	}
+	c.Eventually("the end of the session on the lagging standby", func() error {
+		if _, err := query(session, "SELECT 1"); err == nil {
+			return errors.New("it is open")
+		}
+		return nil
+	})
+	standbys[0].Exec("postgres", "SELECT pg_wal_replay_resume()")
+	awaitValue(c, read, "", where, standbys[0].Host)
+}
+
+// TestFollowsMembership replaces the only member that the proxy's file names.
+func TestFollowsMembership(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := clustertest.Start(t, patient)
+	file, first := c.IssueProxy("web"), c.Node("a")
+	text, _ := os.ReadFile(file)
+	for _, n := range c.Nodes[1:] {
+		text = []byte(strings.Replace(string(text), fmt.Sprintf("  - %q\n", net.JoinHostPort(n.Host, fmt.Sprint(c.AgentPort))), "", 1))
+	}
+	if err := os.WriteFile(file, text, 0o600); err != nil || strings.Count(string(text), "  - ") != 1 {
+		t.Fatalf("%v\n%s", err, text)
+	}
+	p := c.StartProxy(file)
+	own := c.StartProxy(first.ConfigFile())
+	joined := c.AddNode("d")
+	c.StartJoin("d")
+	c.AwaitMembers("a", "b", "c", "d")
+	c.Node("b").MustRun("cluster", "leave", "a", "--yes")
+	if code := own.Wait(); code != 4 {
+		t.Errorf("a proxy with a removed member's certificate exited with %d", code)
+	}
+	first.Kill()
+	c.Eventually("a switchover to d", func() error {
+		if c.Primary() != joined {
+			return errors.New(joined.Run("switchover", "d").String())
+		}
+		return nil
+	})
+	const where = "SELECT host(inet_server_addr())"
+	awaitValue(c, p.Listen, "", where, joined.Host)
+	p.Stop()
+	p.Start()
+	awaitValue(c, p.Listen, "", where, joined.Host)
+}
+
+// TestRoleLimitAndEarlyClients: a credential's --role limits the pooler, and a client that comes
+// before the roles are known is held, not told that its password is wrong.
+func TestRoleLimitAndEarlyClients(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	needPooler(t)
+	c := clustertest.Start(t, patient)
+	primary, file := c.Primary(), c.IssueProxy("web", "--role", "app")
+	primary.Exec("postgres", "CREATE ROLE other LOGIN PASSWORD '"+clustertest.AppPassword+"'")
+	primary.MustRun("fence", primary.Name, "--yes")
+	p := c.NewProxy(file, "--pool")
+	c.Eventually("the proxy", func() error { _, err := p.Get("/live"); return err })
+	early := make(chan error, 1)
+	go func() { _, err := once(p.Listen, "", "SELECT 1"); early <- err }()
+	c.Await("a waiting client", func(s api.Status) bool { return len(s.Proxies) == 1 && s.Proxies[0].Waiting == 1 })
+	primary.MustRun("unfence", primary.Name)
+	if err := <-early; err != nil {
+		t.Error(err)
+	}
+	if _, err := once(p.Listen, "user=other", "SELECT 1"); err == nil {
+		t.Error("a role outside the credential logged in")
+	}
+}
+
+// TestFrameworks connects with the configuration that `holdfast dsn` prints.
+func TestFrameworks(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	needPooler(t)
+	c := clustertest.Start(t, patient)
+	c.StartProxy(c.IssueProxy("web"), "--pool", "--direct-listen", c.Address())
+	const recovering = "SELECT pg_is_in_recovery()::text"
+	for form, program := range map[string][]string{
+		"sqlalchemy": {"/usr/bin/python3", "-c", "import sqlalchemy as s, sys\nprint(s.create_engine(sys.argv[1].strip()).connect().execute(s.text('" + recovering + "')).scalar())"},
+		"asyncpg": {"/usr/bin/python3", "-c", "import asyncio, asyncpg, sys\nasync def main():\n" +
+			"  print(await (await asyncpg.connect(sys.argv[1].strip(), statement_cache_size=0)).fetchval('" + recovering + "'))\nasyncio.run(main())"},
+		"rails": {"ruby", "-ractive_record", "-rerb", "-ryaml", "-rjson", "-e",
+			"ActiveRecord::Base.establish_connection(YAML.load(ERB.new(ARGV[0]).result)['production']); puts ActiveRecord::Base.connection.select_value('" + recovering + "')"},
+	} {
+		for _, flags := range [][]string{{"--proxy"}, {"--direct"}, {"--replica"}, nil} {
+			t.Run(form+strings.Join(flags, ""), func(t *testing.T) {
+				cmd := exec.Command(program[0], append(program[1:], c.Nodes[0].MustRun(append([]string{"dsn", "--for", form}, flags...)...))...)
+				cmd.Env = append(os.Environ(), "PGPASSWORD="+clustertest.AppPassword)
+				out, err := cmd.CombinedOutput()
+				multiHost := len(flags) == 0 || flags[0] == "--replica"
+				if errors.Is(err, exec.ErrNotFound) || strings.Contains(string(out), "ModuleNotFoundError") || strings.Contains(string(out), "LoadError") {
+					t.Skipf("run `scripts/deps drivers`: %s", out)
+				} else if form == "asyncpg" && multiHost && strings.Contains(string(out), "target_session_attrs") {
+					t.Skip("asyncpg is older than 0.28")
+				}
+				if want := fmt.Sprintln(multiHost && len(flags) > 0); !strings.HasSuffix(string(out), want) {
+					t.Errorf("%v\n%s", err, out)
+				}
+			})
+		}
+	}
+}

@@ -1,0 +1,173 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/infra/pki"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/proxyhub"
+)
+
+// maxProxyCredentials keeps the cluster state small. Any number of proxies can share one.
+const maxProxyCredentials = 100
+
+// proxyLink connects the proxy hub to the agent. It implements proxyhub.Source.
+type proxyLink struct {
+	*process
+	obs      *observations
+	store    *stateStore
+	inst     *instance.Instance
+	identity *pki.LiveIdentity
+	hub      *proxyhub.Hub
+
+	// What the hub was last told. Only the event loop uses these.
+	version uint64
+	open    bool
+}
+
+func newProxyLink(a *agent, identity *pki.LiveIdentity) *proxyLink {
+	l := &proxyLink{process: a.process, obs: a.obs, store: a.store, inst: a.inst, identity: identity}
+	l.hub = proxyhub.New(l, identity.ProxyServerTLS(), a.log)
+	return l
+}
+
+func acceptsWrites(v observed) bool {
+	return v.Open && v.pg.Running && v.pg.Primary && v.pg.AcceptsClients
+}
+
+// observe runs on the event loop after each step.
+func (l *proxyLink) observe(v observed) {
+	if open := acceptsWrites(v); open != l.open || v.ClusterState.Version != l.version {
+		l.open, l.version = open, v.ClusterState.Version
+		l.hub.Changed()
+	}
+}
+
+func (l *proxyLink) State() cluster.ClusterState { return l.obs.now().ClusterState }
+
+func (l *proxyLink) Read(ctx context.Context) (cluster.ClusterState, error) {
+	ctx, cancel := context.WithTimeout(ctx, min(l.store.within, api.ProxyTimeout/3))
+	defer cancel()
+	v, err := l.store.value(ctx)
+	if err != nil {
+		return cluster.ClusterState{}, err
+	}
+	c, _, err := unpack(v)
+	return c.State, err
+}
+
+func (l *proxyLink) Logins(ctx context.Context) (map[string]string, error) {
+	return l.inst.PoolerLogins(ctx)
+}
+
+func (l *proxyLink) Update() api.ProxyUpdate {
+	v := l.obs.now()
+	u := api.ProxyUpdate{Members: l.roster.Current(), Resolved: map[string]string{}}
+	for _, h := range u.Members.Hosts {
+		for _, address := range []string{h.Address, h.Postgres} {
+			if to := l.platform().Resolve(address); to != address {
+				u.Resolved[address] = to
+			}
+		}
+	}
+	if !v.Known {
+		return u
+	}
+	u.Term = api.ProxyTerm{Generation: v.ClusterState.Membership.Generation, Epoch: uint64(v.ClusterState.Epoch)}
+	u.TrustsLocal = l.inst != nil && l.inst.TrustsLocalTCP()
+	if v.ClusterState.Electing() {
+		return u
+	}
+	u.Primary = string(v.ClusterState.Primary.Node)
+	if u.Open = u.Primary == l.c.Node && acceptsWrites(v); !u.Open {
+		return u
+	}
+	u.ServerRoots, u.ReplayLag = l.inst.ServerRoots(), map[string]int64{}
+	for _, n := range v.ClusterState.Nodes {
+		hb := l.obs.heard(n.ID)
+		if n.Witness || hb.Replayed == 0 || time.Since(hb.at) > 2*l.timing.Suspect {
+			continue
+		}
+		u.ReplayLag[string(n.ID)] = max(int64(v.pg.End)-int64(hb.Replayed), 0)
+		if hb.Healthy && !hb.Leading && !hb.NotStreaming && !hb.Draining && !n.Fenced && !n.Leaving && hb.Timeline == v.ClusterState.Timeline {
+			u.Streaming = append(u.Streaming, string(n.ID))
+		}
+	}
+	return u
+}
+
+// serveAdmin issues, revokes and lists credentials.
+func (l *proxyLink) serveAdmin(ctx context.Context, q api.ProxyRequest) (out api.ProxyReply) {
+	state, err := l.store.update(ctx, func(s *cluster.ClusterState) (err error) {
+		s.Proxies, err = changeProxies(s.Proxies, q)
+		return refusal(err)
+	})
+	if out.Reply = replyOf(err); err != nil {
+		return out
+	}
+	l.tell(cluster.Applied{Version: state.Version, Epoch: state.Epoch})
+	for _, c := range state.Proxies {
+		out.Credentials = append(out.Credentials, api.ProxyCredential{Name: c.Name, Roles: c.Roles})
+	}
+	for _, h := range l.roster.Current().Hosts {
+		out.Agents = append(out.Agents, h.Address)
+	}
+	out.Cluster, out.CA = l.c.Cluster, string(l.identity.CAPEM())
+	return out
+}
+
+// changeProxies returns the credentials after q. It is idempotent.
+func changeProxies(all []cluster.ProxyCredential, q api.ProxyRequest) ([]cluster.ProxyCredential, error) {
+	all = slices.DeleteFunc(slices.Clone(all), func(c cluster.ProxyCredential) bool { return c.Name == q.Revoke })
+	if q.Issue == nil {
+		return all, nil
+	}
+	if err := config.CheckProxyName(q.Issue.Name); err != nil {
+		return nil, err
+	}
+	switch i := slices.IndexFunc(all, func(c cluster.ProxyCredential) bool { return c.Name == q.Issue.Name }); {
+	case len(q.Issue.TokenHash) != len(api.HashProxyToken("")) || q.Issue.TokenHash == api.HashProxyToken(""):
+		return nil, errors.New("the token is missing")
+	case i >= 0 && all[i].TokenHash == q.Issue.TokenHash:
+		return all, nil
+	case i >= 0:
+		return nil, fmt.Errorf("the credential %s exists: choose another name, or run `holdfast proxy revoke %[1]s` first", q.Issue.Name)
+	case len(all) >= maxProxyCredentials:
+		return nil, fmt.Errorf("the cluster has %d credentials: revoke one, or let several proxies share a file", len(all))
+	}
+	return append(all, *q.Issue), nil
+}
+
+// drainedCommand runs a switchover or restart while the proxies hold their clients.
+func (l *proxyLink) drainedCommand(ctx context.Context, c cluster.Command, run func(context.Context, cluster.Command) (api.Reply, error)) (api.Reply, error) {
+	if !l.obs.now().Open { // the core refuses
+		return run(ctx, c)
+	}
+	began := time.Now()
+	end, unfinished, err := l.hub.Drain(ctx)
+	if err != nil {
+		return api.Reply{}, err
+	}
+	defer end()
+	if len(unfinished) > 0 && c.RequireDrain {
+		return api.Reply{Text: "not started, because " + strings.Join(unfinished, ", and ")}, nil
+	}
+	if len(unfinished) > 0 {
+		l.log.Warn("proxies did not drain", "proxies", strings.Join(unfinished, "; "))
+	} else if n := len(l.hub.Proxies()); n > 0 {
+		l.log.Info("drained the proxies", "count", n, "took", time.Since(began))
+	}
+	r, err := run(l.ctx, c) // the drain must outlast a client that goes away
+	for _, text := range unfinished {
+		r.Warnings = append(r.Warnings, text+"; its clients may see errors")
+	}
+	return r, err
+}

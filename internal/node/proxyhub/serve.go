@@ -1,0 +1,249 @@
+package proxyhub
+
+import (
+	"context"
+	"crypto/subtle"
+	"crypto/tls"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+	"unicode"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+)
+
+const (
+	// maxHandshakes bounds the connections that have not authenticated yet.
+	maxHandshakes = 128
+	// confirmRetry is the pause between linearizable reads for a new connection.
+	confirmRetry = 100 * time.Millisecond
+	// loginsInterval is how often the primary looks for changed roles and passwords.
+	loginsInterval = 500 * time.Millisecond
+)
+
+// Serve accepts proxies until ctx ends and l is closed.
+func (h *Hub) Serve(ctx context.Context, l net.Listener) {
+	var all sync.WaitGroup
+	defer all.Wait()
+	all.Go(func() { h.pollLogins(ctx) })
+	handshakes := make(chan struct{}, maxHandshakes)
+	for {
+		c, err := l.Accept()
+		if err != nil {
+			return
+		}
+		select {
+		case handshakes <- struct{}{}:
+			all.Go(func() { h.serve(ctx, c, sync.OnceFunc(func() { <-handshakes })) })
+		default:
+			_ = c.Close()
+		}
+	}
+}
+
+// stream is one proxy's connection.
+type stream struct {
+	*Hub
+	conn      *tls.Conn
+	member    cluster.Identity // if the proxy has a certificate
+	tokenHash string
+	pooled    bool
+
+	// confirmed is from a read that began after the proxy connected. Until there is one, the agent
+	// may be a deposed primary that does not know it yet, and may not know the newest credentials.
+	confirmed  cluster.ClusterState
+	sentLogins *api.ProxyLogins
+}
+
+func (h *Hub) serve(ctx context.Context, raw net.Conn, authenticated func()) {
+	defer authenticated()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	context.AfterFunc(ctx, func() { _ = raw.Close() })
+	s := &stream{Hub: h, conn: tls.Server(raw, h.tls)}
+	_ = raw.SetDeadline(time.Now().Add(api.ProxyTimeout))
+	lines := api.ProxyLines(s.conn, api.MaxProxyReport)
+	hello, err := api.ReadProxyMessage[api.ProxyHello](lines)
+	if err != nil {
+		h.log.Debug("proxy handshake failed", "from", raw.RemoteAddr(), "err", err)
+		return
+	}
+	s.tokenHash, s.pooled = api.HashProxyToken(hello.Token), hello.Report.Pooler != nil
+	if certs := s.conn.ConnectionState().PeerCertificates; len(certs) > 0 {
+		s.member = cluster.Identity{Name: cluster.NodeID(certs[0].Subject.CommonName), ID: certs[0].Subject.SerialNumber}
+	}
+	s.confirm(ctx)
+	u, credential := s.next()
+	if hello.Protocol != api.ProxyProtocol {
+		u = api.ProxyUpdate{Protocol: api.ProxyProtocol, Refusal: &api.ProxyRefusal{
+			Text: fmt.Sprintf("the agent speaks protocol %d and the proxy %d: run the same version of holdfast on both", api.ProxyProtocol, hello.Protocol)}}
+	}
+	var e *entry
+	if u.Refusal == nil {
+		if e = h.register(credential.Name, printable(hello.Report)); e == nil {
+			u = api.ProxyUpdate{Protocol: api.ProxyProtocol, Refusal: &api.ProxyRefusal{Text: fmt.Sprintf("the agent already serves %d proxies", maxProxies)}}
+		}
+	}
+	if e == nil {
+		_ = s.send(u)
+		return
+	}
+	authenticated()
+	var reader sync.WaitGroup
+	reader.Go(func() {
+		defer cancel()
+		for {
+			_ = raw.SetReadDeadline(time.Now().Add(api.ProxyTimeout))
+			r, err := api.ReadProxyMessage[api.ProxyReport](lines)
+			if err != nil {
+				return
+			}
+			h.record(e, printable(r))
+		}
+	})
+	revoked := s.push(ctx)
+	cancel()
+	reader.Wait()
+	h.unregister(e, revoked)
+}
+
+// printable keeps a proxy's text from controlling the terminal that shows the status.
+func printable(r api.ProxyReport) api.ProxyReport {
+	fields := []*string{&r.ID, &r.Host, &r.Version, &r.Listen, &r.ReadListen, &r.DirectListen, &r.Primary, &r.Problem}
+	if r.Pooler != nil {
+		fields = append(fields, &r.Pooler.Version)
+	}
+	for _, f := range fields {
+		*f = strings.Map(func(c rune) rune {
+			if !unicode.IsPrint(c) {
+				return -1
+			}
+			return c
+		}, *f)
+	}
+	return r
+}
+
+func (s *stream) confirm(ctx context.Context) {
+	if state, err := s.source.Read(ctx); err == nil {
+		s.confirmed = state
+	}
+}
+
+// push sends the newest state after each change and heartbeat, until the connection fails or the
+// credential is revoked.
+func (s *stream) push(ctx context.Context) (revoked bool) {
+	for {
+		s.mu.Lock()
+		changed := s.changed
+		s.mu.Unlock()
+		u, credential := s.next()
+		if u.Open && s.pooled {
+			u.Logins = s.newLogins(credential.Roles)
+		}
+		if err := s.send(u); err != nil || u.Refusal != nil {
+			return u.Refusal != nil
+		}
+		delay := api.ProxyHeartbeat
+		if s.confirmed.Version == 0 {
+			delay = confirmRetry
+		}
+		select {
+		case <-ctx.Done():
+			return false
+		case <-changed:
+		case <-time.After(delay):
+		}
+		if s.confirmed.Version == 0 {
+			s.confirm(ctx)
+		}
+	}
+}
+
+func (s *stream) send(u api.ProxyUpdate) error {
+	_ = s.conn.SetWriteDeadline(time.Now().Add(api.ProxyTimeout))
+	return json.NewEncoder(s.conn).Encode(u)
+}
+
+// next returns the update to send now, which is a refusal unless the proxy has a valid credential.
+func (s *stream) next() (api.ProxyUpdate, cluster.ProxyCredential) {
+	s.mu.Lock()
+	drain := s.drain // first: once a drain has ended, the update must show why
+	s.mu.Unlock()
+	state, u := s.source.State(), s.source.Update()
+	u.Protocol, u.Drain = api.ProxyProtocol, drain
+	confirmed := s.confirmed.Version != 0
+	if s.confirmed.Version > state.Version {
+		state = s.confirmed
+	}
+	if latest := (api.ProxyTerm{Generation: state.Membership.Generation, Epoch: uint64(state.Epoch)}); !confirmed || latest.After(u.Term) {
+		u.Open = false
+	}
+	refusal := api.ProxyRefusal{Final: confirmed, Text: "this credential is revoked, or from another cluster: run `holdfast proxy issue NAME` on a member for a new one"}
+	if s.member.Name != "" {
+		if u.Members.Admits(s.member) || state.Membership.Admits(s.member) {
+			return u, cluster.ProxyCredential{Name: string(s.member.Name)}
+		}
+		refusal.Final = confirmed && slices.Contains(state.Membership.Removed, s.member)
+		refusal.Text = fmt.Sprintf("%s is not a member of the cluster: run the proxy with a file from `holdfast proxy issue NAME`", s.member.Name)
+	}
+	for _, c := range state.Proxies {
+		if subtle.ConstantTimeCompare([]byte(c.TokenHash), []byte(s.tokenHash)) == 1 {
+			return u, c
+		}
+	}
+	if !confirmed {
+		refusal.Text = "the agent cannot check the credential without a Raft majority"
+	}
+	return api.ProxyUpdate{Protocol: api.ProxyProtocol, Refusal: &refusal, Term: u.Term}, cluster.ProxyCredential{}
+}
+
+// newLogins returns the verifiers for these roles, or for all, unless the proxy has them already.
+func (s *stream) newLogins(roles []string) *api.ProxyLogins {
+	s.mu.Lock()
+	all := s.logins
+	s.mu.Unlock()
+	if all == nil || all == s.sentLogins {
+		return nil
+	}
+	s.sentLogins = all
+	allowed := maps.Clone(all.Verifiers)
+	maps.DeleteFunc(allowed, func(role, _ string) bool { return len(roles) > 0 && !slices.Contains(roles, role) })
+	return &api.ProxyLogins{Verifiers: allowed}
+}
+
+// pollLogins reads the roles while this node is the primary and a proxy pools.
+func (h *Hub) pollLogins(ctx context.Context) {
+	for failing := false; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-h.wakeLogins:
+		case <-time.After(loginsInterval):
+		}
+		var next *api.ProxyLogins
+		if slices.ContainsFunc(h.Proxies(), func(p api.Proxy) bool { return p.Connected && p.Pooler != nil }) && h.source.Update().Open {
+			verifiers, err := h.source.Logins(ctx)
+			if err != nil && !failing {
+				h.log.Warn("cannot read the roles for the proxies' poolers", "err", err)
+			}
+			if failing = err != nil; failing {
+				continue
+			}
+			next = &api.ProxyLogins{Verifiers: verifiers}
+		}
+		h.mu.Lock()
+		if next == nil || h.logins == nil || !maps.Equal(next.Verifiers, h.logins.Verifiers) {
+			if h.logins = next; next != nil {
+				h.notify()
+			}
+		}
+		h.mu.Unlock()
+	}
+}

@@ -1,0 +1,82 @@
+package dsn
+
+import (
+	"fmt"
+	"net"
+	"net/url"
+	"strconv"
+	"strings"
+)
+
+// Proxy is a port of `holdfast proxy`. It follows the primary, so its strings need no timeouts.
+type Proxy struct {
+	Address string // host:port
+	Pooled  bool
+	// PreparedStatements says that the pooler supports named prepared statements.
+	PreparedStatements bool
+}
+
+// unprepared reports whether drivers must not use named prepared statements.
+func (p *Proxy) unprepared() bool { return p != nil && p.Pooled && !p.PreparedStatements }
+
+// Hint returns what the application's code must do besides using the string, or "".
+func Hint(f Form, o Options) string {
+	switch {
+	case f == Asyncpg && o.Proxy == nil:
+		return "needs asyncpg 0.28 or later"
+	case f == Asyncpg && o.Proxy.unprepared():
+		return "pass statement_cache_size=0"
+	case f == Psycopg && o.Proxy.unprepared():
+		return "with psycopg 3, pass prepare_threshold=None"
+	case f == Psycopg && o.Proxy != nil && o.Proxy.Pooled:
+		return "with psycopg 3 before 3.2, or libpq before 17, pass prepare_threshold=None"
+	}
+	return ""
+}
+
+// nodeURL translates sslmode: node-postgres verifies the certificate in every mode but no-verify.
+func (o Options) nodeURL() (string, error) {
+	if o.Proxy == nil {
+		return "", fmt.Errorf("node-postgres takes one host only: run `holdfast proxy` and use --proxy")
+	}
+	mode := o.SSLMode
+	if mode == "allow" || mode == "prefer" || mode == "require" {
+		mode = "no-verify"
+	}
+	return o.url("postgresql", []pair{{"sslmode", mode}}), nil
+}
+
+// sqlAlchemyURL names several hosts in the query, because SQLAlchemy's URLs take only one.
+func (o Options) sqlAlchemyURL() string {
+	const scheme = "postgresql+psycopg2"
+	if o.Proxy != nil {
+		return o.url(scheme, o.libpq())
+	}
+	hosts, ports := o.hostsAndPorts()
+	pairs := append([]pair{{"host", hosts}, {"port", ports}}, o.libpq()...)
+	return scheme + "://" + escape(o.User) + "@/" + url.PathEscape(o.Database) + "?" + strings.ReplaceAll(query(pairs), "%2C", ",")
+}
+
+// hostsAndPorts returns libpq's two lists. String has checked the addresses.
+func (o Options) hostsAndPorts() (hosts, ports string) {
+	for _, h := range o.Hosts {
+		host, port, _ := net.SplitHostPort(h.Address)
+		hosts, ports = hosts+","+host, ports+","+port
+	}
+	return hosts[1:], ports[1:]
+}
+
+// rails is the entry of config/database.yml.
+func (o Options) rails() string {
+	text := func(s string) string { return strings.ReplaceAll(strconv.Quote(s), "<%", "<%%") } // the file is an ERB template
+	hosts, ports := o.hostsAndPorts()
+	lines := []string{"production:", "adapter: postgresql", "host: " + text(hosts), "port: " + text(ports), "database: " + text(o.Database),
+		"username: " + text(o.User), `password: <%= ENV["PGPASSWORD"].to_json %>`}
+	for _, p := range o.libpq() {
+		lines = append(lines, p.key+": "+p.value)
+	}
+	if o.Proxy != nil && o.Proxy.Pooled { // Rails drops its statements with DEALLOCATE, which no PgBouncer supports
+		lines = append(lines, "prepared_statements: false", "advisory_locks: false")
+	}
+	return strings.Join(lines, "\n  ")
+}

@@ -1,0 +1,111 @@
+package proxy
+
+import (
+	"crypto/subtle"
+	"fmt"
+	"net/http"
+	"strings"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+)
+
+type metrics struct {
+	registry             *prometheus.Registry
+	connections, refused *prometheus.CounterVec
+}
+
+func newMetrics(p *proxy) metrics {
+	opts := func(name, help string) prometheus.Opts {
+		return prometheus.Opts{Name: "holdfast_proxy_" + name, Help: help, ConstLabels: prometheus.Labels{"cluster": p.o.Config.Cluster}}
+	}
+	m := metrics{registry: prometheus.NewRegistry(),
+		connections: prometheus.NewCounterVec(prometheus.CounterOpts(opts("connections_total", "Connections accepted on the unpooled ports.")), []string{"port"}),
+		refused:     prometheus.NewCounterVec(prometheus.CounterOpts(opts("refused_total", "Connections refused on the unpooled ports.")), []string{"reason"}),
+	}
+	for _, reason := range []string{"hold_timeout", "max_waiting", "max_connections", "invalid", "idle", "trust"} {
+		m.refused.WithLabelValues(reason) // so that increase() sees the first one
+	}
+	gauge := func(o prometheus.Opts, value func(routerState) int) {
+		m.registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts(o), func() float64 { return float64(value(p.router.state())) }))
+	}
+	counter := func(o prometheus.Opts, value func() int) {
+		m.registry.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts(o), func() float64 { return float64(value()) }))
+	}
+	m.registry.MustRegister(m.connections, m.refused)
+	gauge(opts("healthy", "1 if new connections reach the primary and its agent is heard."), func(s routerState) int { return flag(p.unhealthy(s) == "") })
+	gauge(opts("epoch", "The highest epoch seen."), func(s routerState) int { return int(s.top.term.Epoch) })
+	gauge(opts("members", "Members of the cluster."), func(s routerState) int { return len(s.top.members.Hosts) })
+	gauge(opts("agents_connected", "Members whose agents are heard."), func(s routerState) int { return len(s.connected) })
+	gauge(opts("draining", "1 during a switchover or restart of the primary."), func(s routerState) int { return flag(s.top.drain != 0) })
+	gauge(opts("clients", "Clients of the unpooled ports."), func(routerState) int { return int(p.clients.used.Load()) })
+	gauge(opts("max_clients", "The limit of clients."), func(routerState) int { return int(p.clients.limit) })
+	gauge(opts("waiting", "Clients of the unpooled ports that are held."), func(routerState) int { return int(p.waiting.used.Load()) })
+	for _, kind := range []portKind{portWrite, portRead, portPooled} {
+		o := opts("sessions", "Connections to Postgres.")
+		o.ConstLabels["port"] = string(kind)
+		gauge(o, func(s routerState) int { return s.sessions[kind] })
+	}
+	counter(opts("resets_total", "Connections reset because their server was deposed, removed, unreachable or lagging."), func() int { return p.router.state().resets })
+	if p.pooler != nil {
+		gauge(opts("pooler_up", "1 if PgBouncer answers."), func(routerState) int { return flag(p.pooler.Up()) })
+		counter(opts("pooler_restarts_total", "Restarts of PgBouncer."), p.pooler.Restarts)
+	}
+	return m
+}
+
+func flag(on bool) int {
+	if on {
+		return 1
+	}
+	return 0
+}
+
+// routes serves the health checks to everybody. The token guards the details.
+func (p *proxy) routes() http.Handler {
+	authorized := func(r *http.Request) bool {
+		given := strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer ")
+		return p.o.HTTPToken == "" || subtle.ConstantTimeCompare([]byte(given), []byte(p.o.HTTPToken)) == 1
+	}
+	mux := http.NewServeMux()
+	check := func(path string, problem func() string) {
+		mux.HandleFunc(path, func(w http.ResponseWriter, r *http.Request) {
+			switch text := problem(); {
+			case text == "":
+				fmt.Fprintln(w, "ok")
+			case authorized(r):
+				http.Error(w, text, http.StatusServiceUnavailable)
+			default:
+				http.Error(w, "unavailable", http.StatusServiceUnavailable)
+			}
+		})
+	}
+	check("/health", func() string { return p.unhealthy(p.router.state()) })
+	check("/live", func() string { p.router.state(); return "" })
+	check("/ready", p.notReady)
+	handler := promhttp.HandlerFor(p.metrics.registry, promhttp.HandlerOpts{})
+	mux.HandleFunc("/metrics", func(w http.ResponseWriter, r *http.Request) {
+		if !authorized(r) {
+			http.Error(w, "missing or wrong token: send Authorization: Bearer TOKEN", http.StatusUnauthorized)
+			return
+		}
+		handler.ServeHTTP(w, r)
+	})
+	return mux
+}
+
+// notReady says why a load balancer should avoid this proxy. A failover is no reason, because
+// holding connections is the proxy's job.
+func (p *proxy) notReady() string {
+	switch s := p.router.state(); {
+	case p.leaving.Load():
+		return "shutting down"
+	case !p.started.Load():
+		return "starting: " + p.problem(s)
+	case len(s.connected) == 0:
+		return "no agent is reachable"
+	case p.pooler != nil && !p.pooler.Up():
+		return "PgBouncer is not running"
+	}
+	return ""
+}

@@ -1,0 +1,127 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+const (
+	monitorInterval = time.Second
+	// A standby keeps its read sessions through this many checks that find it lagging, or unreachable.
+	lagChecks, deadChecks = 10, 3
+	// dialErrorFor is how long a failed connection to the primary counts against the proxy's health.
+	dialErrorFor = 5 * time.Second
+)
+
+type dialError struct {
+	err  error
+	term api.ProxyTerm
+	at   time.Time
+}
+
+// noteDial records the outcome of a connection to the primary.
+func (p *proxy) noteDial(err error) {
+	if err == nil {
+		p.dialError.Store(nil)
+		return
+	}
+	top, _ := p.router.view()
+	p.dialError.Store(&dialError{err, top.term, time.Now()})
+}
+
+// problem says why a new client would not reach the primary, or returns "".
+func (p *proxy) problem(s routerState) string {
+	switch failed := p.dialError.Load(); {
+	case s.problem != "":
+		return s.problem
+	case p.pooler != nil && !p.pooler.Up():
+		return "PgBouncer is not running"
+	case failed != nil && failed.term == s.top.term && time.Since(failed.at) < dialErrorFor:
+		return "cannot " + failed.err.Error()
+	}
+	return ""
+}
+
+// unhealthy is problem, and also covers a proxy that would not hear of a failover.
+func (p *proxy) unhealthy(s routerState) string {
+	problem := p.problem(s)
+	if problem == "" && !slices.Contains(s.connected, s.top.primary) {
+		return "the agent of primary " + s.top.primary + " is unreachable; connections still go there"
+	}
+	return problem
+}
+
+func (p *proxy) report() api.ProxyReport {
+	s, c := p.router.state(), p.o.Config
+	r := api.ProxyReport{ID: p.router.id, Host: p.o.Host, Version: p.o.Version, Listen: c.Listen, ReadListen: c.ReadListen, DirectListen: c.DirectListen,
+		Epoch: s.top.term.Epoch, Primary: s.top.primary, Problem: p.unhealthy(s), Waiting: int(p.waiting.used.Load()),
+		Sessions: s.sessions[portWrite] + s.sessions[portRead] + s.sessions[portPooled]}
+	if limit := api.MaxProxyReport / 8; len(r.Problem) > limit {
+		r.Problem = r.Problem[:limit]
+	}
+	if p.pooler != nil {
+		r.Pooler = &p.pooler.Info
+	}
+	if s.sessions[portPooled] == 0 {
+		r.Drained = s.top.drain
+	}
+	return r
+}
+
+// monitor logs lasting problems and keeps the read port's sessions on usable standbys.
+func (p *proxy) monitor(ctx context.Context) {
+	var lagging, dead map[string]int
+	for problems := 0; wait.Sleep(ctx, monitorInterval); {
+		s := p.router.state()
+		if problem := p.unhealthy(s); problem == "" {
+			problems = 0
+		} else if problems++; problems%30 == 5 {
+			p.log.Warn("proxy is unhealthy", "reason", problem, "hint", p.staleHint())
+		}
+		nextLagging, nextDead := map[string]int{}, map[string]int{}
+		for node, address := range p.router.servers(portRead) {
+			if s.top.lag[node] > p.router.maxLag {
+				nextLagging[node] = lagging[node] + 1
+			}
+			if !slices.Contains(s.connected, node) && isSilent(ctx, address) {
+				nextDead[node] = dead[node] + 1
+			}
+			if nextLagging[node] >= lagChecks {
+				p.router.resetReaders(node, node+" lags more than max_lag")
+			} else if nextDead[node] >= deadChecks {
+				p.router.resetReaders(node, node+" is unreachable")
+			}
+		}
+		lagging, dead = nextLagging, nextDead
+	}
+}
+
+// isSilent reports whether a host does not answer at all. A refusal shows that it is alive.
+func isSilent(ctx context.Context, address string) bool {
+	c, err := serverDialer.DialContext(ctx, "tcp", address)
+	if err == nil {
+		_ = c.Close()
+	}
+	_, unresolved := errors.AsType[*net.DNSError](err)
+	return err != nil && !unresolved && !errors.Is(err, syscall.ECONNREFUSED)
+}
+
+// staleHint explains the way out if a new cluster has taken the place of the one in the state file.
+func (p *proxy) staleHint() string {
+	p.router.mu.Lock()
+	defer p.router.mu.Unlock()
+	for _, a := range p.router.agents {
+		if _, stale := errors.AsType[staleError](a.err); (stale || errors.Is(a.err, errNotMember)) && p.router.top.primary == "" {
+			return fmt.Sprintf("if the cluster was created again, stop the proxy and delete %s", p.o.StateFile)
+		}
+	}
+	return "see `holdfast status` on a member"
+}

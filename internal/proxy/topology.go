@@ -1,0 +1,127 @@
+package proxy
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"hash/fnv"
+	"maps"
+	"slices"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+)
+
+// topology is what the agents have said so far. Its methods do no I/O and read no clock.
+type topology struct {
+	term     api.ProxyTerm // the highest ever seen
+	members  cluster.Membership
+	resolved map[string]string
+	trusting map[string]bool // see api.ProxyUpdate.TrustsLocal
+
+	// These belong to term.
+	primary   string
+	open      bool
+	drain     uint64
+	lag       map[string]int64
+	streaming []string
+	roots     []byte
+}
+
+var errNotMember = errors.New("its certificate is not that of a current member")
+
+// staleError rejects an update from an earlier term.
+type staleError struct{ got, have api.ProxyTerm }
+
+func (e staleError) Error() string {
+	return fmt.Sprintf("it reports epoch %d, but this proxy has seen epoch %d", e.got.Epoch, e.have.Epoch)
+}
+
+// admits reports whether an agent may be believed. One that the proxy has not heard of must bring a
+// newer membership that lists it.
+func (t *topology) admits(from cluster.Identity, offered cluster.Membership) bool {
+	if slices.Contains(t.members.Removed, from) {
+		return false
+	}
+	return t.members.Admits(from) || offered.Admits(from) && !t.members.After(offered)
+}
+
+// apply returns the topology after an agent's update. It never returns to a lower term.
+func (t topology) apply(from cluster.Identity, u api.ProxyUpdate) (topology, error) {
+	if !t.admits(from, u.Members) {
+		return t, errNotMember
+	}
+	if u.Term == (api.ProxyTerm{}) {
+		return t, nil
+	}
+	if t.term.After(u.Term) {
+		return t, staleError{u.Term, t.term}
+	}
+	if u.Term.After(t.term) {
+		t = topology{term: u.Term, members: t.members, resolved: t.resolved, trusting: t.trusting}
+	}
+	t.primary = cmp.Or(t.primary, u.Primary)
+	isPrimary := string(from.Name) == t.primary
+	// Until the first join or leave, each agent sends its own node.yaml, and these may differ.
+	if u.Members.After(t.members) || len(t.members.Hosts) == 0 || isPrimary && !t.members.After(u.Members) {
+		t.members = u.Members
+	}
+	if isPrimary || !t.open {
+		t.resolved = u.Resolved
+	}
+	if t.trusting[string(from.Name)] != u.TrustsLocal {
+		t.trusting = maps.Collect(maps.All(t.trusting))
+		t.trusting[string(from.Name)] = u.TrustsLocal
+	}
+	if isPrimary {
+		t.open, t.drain, t.lag, t.streaming, t.roots = u.Open, u.Drain, u.ReplayLag, u.Streaming, u.ServerRoots
+	}
+	return t, nil
+}
+
+// lost returns the topology without what only a connected agent can vouch for. The primary stays
+// open: its Postgres outlives the agent, and cannot acknowledge a commit once it is deposed.
+func (t topology) lost(node string) topology {
+	if node == t.primary {
+		t.drain, t.lag, t.streaming = 0, nil, nil
+	}
+	return t
+}
+
+// writable reports whether new connections may go to the primary.
+func (t *topology) writable() bool { return t.open && t.drain == 0 }
+
+// resolve returns where to dial one of a member's addresses.
+func (t *topology) resolve(address string) string { return cmp.Or(t.resolved[address], address) }
+
+// postgres returns the address of a member's Postgres, or "".
+func (t *topology) postgres(node string) string {
+	h, _ := t.members.Host(cluster.NodeID(node))
+	return t.resolve(h.Postgres)
+}
+
+// standby chooses the node for the read port, or returns "". It stays with current while that is
+// fit. Otherwise read replicas come first, and seed spreads different proxies over the candidates.
+func (t *topology) standby(current, seed string, maxLag int64, avoid func(node string) bool) string {
+	var best string
+	var bestScore uint64
+	for _, h := range t.members.Hosts {
+		node := string(h.Name)
+		if lag, known := t.lag[node]; !known || lag > maxLag || !slices.Contains(t.streaming, node) || avoid(node) {
+			continue
+		}
+		if node == current {
+			return node
+		}
+		hash := fnv.New32a()
+		_, _ = hash.Write([]byte(node + seed))
+		score := 1 + uint64(hash.Sum32())
+		if h.Reader {
+			score += 1 << 33
+		}
+		if score > bestScore {
+			best, bestScore = node, score
+		}
+	}
+	return best
+}
