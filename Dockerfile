@@ -13,6 +13,13 @@ ARG TARGETARCH
 ARG VERSION=dev
 RUN CGO_ENABLED=0 GOARCH=$TARGETARCH go build -trimpath -ldflags "-s -w -X main.version=$VERSION" -o /holdfast ./cmd/holdfast
 
+# `--target proxy`: holdfast and PgBouncer, for `holdfast proxy --pool`.
+FROM debian:trixie-slim AS proxy
+RUN apt-get update && apt-get install -y --no-install-recommends pgbouncer && rm -rf /var/lib/apt/lists/*
+COPY --from=build /holdfast /usr/local/bin/holdfast
+USER 999:999
+ENTRYPOINT ["holdfast"]
+
 FROM $POSTGRES_IMAGE
 # Backups to S3 need the public root certificates.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/

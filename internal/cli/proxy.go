@@ -120,6 +120,13 @@ func proxyOptions(env Env, file, state string) (o proxy.Options, err error) {
 	}
 	state = cmp.Or(state, env.Getenv("STATE_DIRECTORY"))
 	if o.Config != nil {
+		for path, value := range map[string]*string{o.Config.TokenFile: &o.Config.Token, o.Config.CAFile: &o.Config.CA} {
+			if text, err := config.ReadFile(path); err == nil {
+				*value = strings.TrimSpace(string(text))
+			} else if path != "" {
+				return o, fmt.Errorf("read the proxy's credential: %w", err)
+			}
+		}
 		o.TLS = func() (*tls.Config, error) { return pki.ProxyClientTLS([]byte(o.Config.CA)) }
 		if home := env.Getenv("HOME"); home != "" || env.Getenv("XDG_STATE_HOME") != "" {
 			state = cmp.Or(state, filepath.Join(cmp.Or(env.Getenv("XDG_STATE_HOME"), filepath.Join(home, ".local", "state")), "holdfast"))

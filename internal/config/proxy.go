@@ -30,6 +30,10 @@ type Proxy struct {
 	Token   string   `yaml:"token"`
 	CA      string   `yaml:"ca"` // PEM
 
+	// These files replace Token and CA. ParseProxy does not read them.
+	TokenFile string `yaml:"token_file"`
+	CAFile    string `yaml:"ca_file"`
+
 	Listen       string `yaml:"listen"`
 	ReadListen   string `yaml:"read_listen"`
 	DirectListen string `yaml:"direct_listen"` // unpooled, beside a pooled Listen
@@ -90,9 +94,9 @@ func (p *Proxy) validateCredential() error {
 	switch {
 	case p.Format != ProxyFormat:
 		return at("format", fmt.Errorf("this version of holdfast reads format %d; upgrade it", ProxyFormat))
-	case p.Token == "":
+	case p.Token == "" && p.TokenFile == "":
 		return at("token", errors.New(missing))
-	case p.CA == "":
+	case p.CA == "" && p.CAFile == "":
 		return at("ca", errors.New(missing))
 	case len(p.Agents) == 0:
 		return at("agents", errors.New("missing: list the address of at least one member's agent"))

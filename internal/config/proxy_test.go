@@ -35,7 +35,7 @@ func TestProxyFile(t *testing.T) {
 func FuzzParseProxy(f *testing.F) {
 	f.Add(issuedProxy().Encode("web"))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		if p, err := ParseProxy("f", data); err == nil && (p.Token == "" || p.Validate() != nil) {
+		if p, err := ParseProxy("f", data); err == nil && (p.Token+p.TokenFile == "" || p.Validate() != nil) {
 			t.Errorf("accepted %+v", p)
 		}
 	})

@@ -19,6 +19,12 @@ import (
 // maxProxyCredentials keeps the cluster state small. Any number of proxies can share one.
 const maxProxyCredentials = 100
 
+// ProxyPlatform is a Platform that runs proxies of its own.
+type ProxyPlatform interface {
+	// ProxyToken returns their token, or "". It must not block.
+	ProxyToken() string
+}
+
 // proxyLink connects the proxy hub to the agent. It implements proxyhub.Source.
 type proxyLink struct {
 	*process
@@ -51,7 +57,19 @@ func (l *proxyLink) observe(v observed) {
 	}
 }
 
-func (l *proxyLink) State() cluster.ClusterState { return l.obs.now().ClusterState }
+func (l *proxyLink) State() cluster.ClusterState {
+	return l.withPlatformToken(l.obs.now().ClusterState)
+}
+
+// withPlatformToken adds the credential of the platform's own proxies, which is not in Raft.
+func (l *proxyLink) withPlatformToken(s cluster.ClusterState) cluster.ClusterState {
+	if p, ok := l.platform().(ProxyPlatform); ok {
+		if token := p.ProxyToken(); token != "" {
+			s.Proxies = append(slices.Clip(s.Proxies), cluster.ProxyCredential{Name: "chart", TokenHash: api.HashProxyToken(token)})
+		}
+	}
+	return s
+}
 
 func (l *proxyLink) Read(ctx context.Context) (cluster.ClusterState, error) {
 	ctx, cancel := context.WithTimeout(ctx, min(l.store.within, api.ProxyTimeout/3))
@@ -61,7 +79,7 @@ func (l *proxyLink) Read(ctx context.Context) (cluster.ClusterState, error) {
 		return cluster.ClusterState{}, err
 	}
 	c, _, err := unpack(v)
-	return c.State, err
+	return l.withPlatformToken(c.State), err
 }
 
 func (l *proxyLink) Logins(ctx context.Context) (map[string]string, error) {

@@ -9,7 +9,9 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"sync"
@@ -164,6 +166,7 @@ func TestProxy(t *testing.T) {
 			}
 		}
 	})
+	t.Run("alert rules", func(t *testing.T) { testAlertRules(t, p) })
 	t.Run("credential", func(t *testing.T) { testCredential(t, c, file) })
 	t.Run("revoke", func(t *testing.T) {
 		session := mustConnect(t, direct, "")
@@ -178,6 +181,21 @@ func TestProxy(t *testing.T) {
 			t.Error("a session survived")
 		}
 	})
+}
+
+func testAlertRules(t *testing.T, p *clustertest.Proxy) {
+	rules, _ := os.ReadFile("../../../packaging/monitoring/proxy-alerts.yml")
+	metrics, _ := p.Get("/metrics")
+	for _, name := range regexp.MustCompile(`holdfast_proxy_\w+`).FindAllString(string(rules), -1) {
+		if !strings.Contains(metrics, "\n"+name+"{") {
+			t.Errorf("the proxy has no metric %s", name)
+		}
+	}
+	if out, err := exec.Command("promtool", "test", "rules", "testdata/alerts_test.yml").CombinedOutput(); errors.Is(err, exec.ErrNotFound) {
+		t.Skip("promtool is missing: run `make deps-test`")
+	} else if err != nil {
+		t.Errorf("%v\n%s", err, out)
+	}
 }
 
 // testCredential: the file has no key, and the agent's other protocols need one.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -42,6 +43,15 @@ func (p *platform) readApp() (instance.App, error) {
 		err = errors.New("the password in the application's Secret is empty")
 	}
 	return instance.App{User: p.AppUser, Password: password, Database: p.AppDatabase}, err
+}
+
+// ProxyToken implements node.ProxyPlatform. The kubelet keeps the file current, on tmpfs.
+func (p *platform) ProxyToken() string {
+	text, _ := os.ReadFile(filepath.Join(p.CADir, "proxy-token")) // an earlier chart has none
+	if token := strings.TrimSpace(string(text)); len(token) >= 16 {
+		return token
+	}
+	return ""
 }
 
 // reloadSecrets reloads the agent when the kubelet replaces a certificate or credentials file.

@@ -32,6 +32,9 @@ func (p *Pooler) ini(draining bool) string {
 	if ip := net.ParseIP(host); host == "localhost" || ip != nil && ip.IsLoopback() {
 		tlsMode = "allow"
 	}
+	if net.ParseIP(host).IsUnspecified() {
+		host = "*" // both address families, as on the proxy's own ports
+	}
 	text := fmt.Sprintf(`; Written by holdfast proxy: changes here are lost.
 [databases]
 * = host=%s port=%d

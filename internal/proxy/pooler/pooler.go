@@ -166,10 +166,8 @@ func (p *Pooler) Restarts() int { return int(p.restarts.Load()) }
 
 // Address returns where this host reaches PgBouncer.
 func (p *Pooler) Address() string {
-	if host, port, _ := net.SplitHostPort(p.o.Listen); host == "0.0.0.0" {
+	if host, port, _ := net.SplitHostPort(p.o.Listen); net.ParseIP(host).IsUnspecified() {
 		return net.JoinHostPort("127.0.0.1", port)
-	} else if host == "::" {
-		return net.JoinHostPort("::1", port)
 	}
 	return p.o.Listen
 }

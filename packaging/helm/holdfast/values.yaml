@@ -61,13 +61,31 @@ s3:
   accessKeyIdKey: AWS_ACCESS_KEY_ID
   secretAccessKeyKey: AWS_SECRET_ACCESS_KEY
 
+# Proxies behind the Service NAME-proxy; see docs/cluster/proxy.md.
+proxy:
+  enabled: false
+  replicas: 2
+  pool: false # pool transactions with PgBouncer; needs image
+  poolSize: 20 # per proxy, role and database
+  # REPOSITORY:TAG, built with `--target proxy`. Default: the database's image, so that an
+  # upgrade of the database also replaces the proxies and ends their connections.
+  image: ""
+  existingSecret: "" # with the key "token", of at least 16 characters
+  resources:
+    requests:
+      cpu: 100m
+      memory: 64Mi
+  nodeSelector: {}
+  tolerations: []
+  podLabels: {}
+
 metrics:
   existingSecret: "" # with the key "token", of at least 16 characters
   podMonitor: # needs the Prometheus Operator
     enabled: false
     labels: {}
 
-# For the -rw and -ro Services.
+# For the -rw, -ro and -proxy Services.
 service:
   type: ClusterIP
   annotations: {}

@@ -18,10 +18,10 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 
-{{/* Takes (list $ KIND), where KIND is app, ca or metrics. */}}
+{{/* Takes (list $ KIND), where KIND is app, ca, metrics or proxy. */}}
 {{- define "holdfast.secret" -}}
 {{- $root := first . -}}
-{{- (get $root.Values (last .)).existingSecret | default (printf "%s-%s" (include "holdfast.name" $root) (last .)) -}}
+{{- (get $root.Values (last .) | default dict).existingSecret | default (printf "%s-%s" (include "holdfast.name" $root) (last .)) -}}
 {{- end -}}
 
 {{- define "holdfast.image" -}}

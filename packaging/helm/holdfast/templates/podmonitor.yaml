@@ -8,9 +8,11 @@ metadata:
   labels: {{- include "holdfast.labels" . | nindent 4 }}
     {{- with .Values.metrics.podMonitor.labels }}{{ toYaml . | nindent 4 }}{{ end }}
 spec:
-  jobLabel: app.kubernetes.io/name # the alert rules expect job="holdfast"
+  jobLabel: app.kubernetes.io/name # the alert rules expect job="holdfast" and job="holdfast-proxy"
   selector:
-    matchLabels: {{- include "holdfast.selector" . | nindent 6 }}
+    matchLabels: {holdfast/cluster: {{ quote $name }}}
+    matchExpressions:
+      - {key: app.kubernetes.io/name, operator: In, values: [holdfast, holdfast-proxy]}
   podMetricsEndpoints:
     - port: http
       interval: 15s

@@ -53,6 +53,27 @@ data:
   ro-uri: {{ print $login $name "-ro." $namespace ".svc:5432" $options | b64enc }}
   multihost-uri: {{ print $login (join "," $pods) $options "&target_session_attrs=read-write" | b64enc }}
   jdbc-uri: {{ printf "jdbc:postgresql://%s:5432/%s?user=%s&password=%s&sslmode=require&connectTimeout=2&tcpKeepAlive=true&targetServerType=primary&hostRecheckSeconds=1" $host $app.database $app.user $escaped | b64enc }}
+  {{- if (.Values.proxy).enabled }}
+  {{- $proxy := printf "%s-proxy.%s.svc" $name $namespace }}
+  proxy-host: {{ b64enc $proxy }}
+  {{- range $key, $port := dict "proxy-uri" 5432 "proxy-direct-uri" 5433 "proxy-ro-uri" 5434 }}
+  {{ $key }}: {{ printf "%s%s:%d/%s?sslmode=require" $login $proxy $port $app.database | b64enc }}
+  {{- end }}
+  proxy-jdbc-uri: {{ printf "jdbc:postgresql://%s:5432/%s?user=%s&password=%s&sslmode=require" $proxy $app.database $app.user $escaped | b64enc }}
+  {{- end }}
+{{- end }}
+
+{{- /* The agents always have this token, so that turning the proxies on restarts no database. */}}
+{{- if not (.Values.proxy).existingSecret }}
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ $name }}-proxy
+  namespace: {{ quote $namespace }}
+  labels: {{- include "holdfast.labels" . | nindent 4 }}
+data:
+  token: {{ lookup "v1" "Secret" $namespace (print $name "-proxy") | dig "data" "token" (randAlphaNum 32 | b64enc) }}
 {{- end }}
 
 {{- if not .Values.metrics.existingSecret }}

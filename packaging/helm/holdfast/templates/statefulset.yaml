@@ -125,6 +125,9 @@ spec:
               - secret:
                   name: {{ include "holdfast.secret" (list . "metrics") | quote }}
                   items: [{key: token, path: metrics-token}]
+              - secret:
+                  name: {{ include "holdfast.secret" (list . "proxy") | quote }}
+                  items: [{key: token, path: proxy-token}]
               {{- with .Values.postgres.tlsSecret }}
               - secret:
                   name: {{ quote . }}

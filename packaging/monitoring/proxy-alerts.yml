@@ -1,0 +1,36 @@
+# Prometheus alert rules for `holdfast proxy`. They expect the job name "holdfast-proxy".
+groups:
+  - name: holdfast-proxy
+    rules:
+      - alert: HoldfastProxyDown
+        expr: up{job="holdfast-proxy"} == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "The proxy at {{ $labels.instance }} does not answer, so its application may have no database."
+
+      - alert: HoldfastProxyUnhealthy
+        expr: holdfast_proxy_healthy == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "The proxy at {{ $labels.instance }} cannot reach the primary of {{ $labels.cluster }} or its agent. See its /health."
+
+      - alert: HoldfastProxyRefusesClients
+        expr: increase(holdfast_proxy_refused_total{reason!~"invalid|idle"}[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The proxy at {{ $labels.instance }} refused clients: {{ $labels.reason }}."
+
+      - alert: HoldfastProxyMissesAgents
+        expr: holdfast_proxy_agents_connected < holdfast_proxy_members
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The proxy at {{ $labels.instance }} does not hear every agent of {{ $labels.cluster }}, and could miss a failover."
+
+      - alert: HoldfastProxyPoolerRestarts
+        expr: increase(holdfast_proxy_pooler_restarts_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "PgBouncer at {{ $labels.instance }} crashed or hung. See the proxy's log."
