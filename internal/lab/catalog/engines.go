@@ -11,6 +11,7 @@ import (
 func Engines() []driver.Engine {
 	return []driver.Engine{
 		pgdriver.Engine(),
+		pgdriver.ApplicationEngine(),
 		sqlitedriver.Engine(),
 		rqlite.Engine(),
 	}

@@ -22,6 +22,8 @@ type driver struct {
 	sender *sender
 	finder *finder
 	start  time.Time
+
+	application bool // see Application
 }
 
 // Run writes until the collector says stop, the duration is over or ctx ends;
@@ -58,7 +60,11 @@ func Run(ctx context.Context, cfg *Config, engines ...Engine) error {
 	d.finder = newFinder(&c, dl, func(text string) { s.say(frame.Note, text) })
 	searching, endSearch := context.WithCancel(context.Background())
 	var search, writers sync.WaitGroup
-	search.Go(func() { d.finder.search(searching) })
+	if _, d.application = dl.(Application); d.application {
+		search.Go(func() { d.finder.abandon(ctx, searching, millis(c.WriteTimeoutMs)) })
+	} else {
+		search.Go(func() { d.finder.search(searching) })
+	}
 	for w := range c.Writers {
 		writers.Go(func() { d.write(ctx, w) })
 	}
@@ -141,6 +147,9 @@ func (d *driver) write(ctx context.Context, writer int) {
 
 // session waits for one for as long as a connection may take; nil if there is none.
 func (d *driver) session(ctx context.Context) *session {
+	if d.application {
+		return d.finder.connect(ctx)
+	}
 	s, err := d.finder.acquire(ctx, millis(d.cfg.ConnectTimeoutMs))
 	if err != nil {
 		return nil

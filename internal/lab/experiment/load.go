@@ -2,6 +2,7 @@ package experiment
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -115,7 +116,7 @@ func startLoad(ctx context.Context, env Env, beside place.Host, faults bool) (_ 
 		return nil, err
 	}
 	if beside != nil {
-		if l.beside, err = l.startDriver(ctx, beside, besideConfig(l.config(), beside, besideSocket(beside))); err != nil {
+		if l.beside, err = l.startDriver(ctx, beside, besideConfig(l.config(*cmp.Or(l.endpoint.Direct, &l.endpoint)), beside, besideSocket(beside))); err != nil {
 			return nil, err
 		}
 	}
@@ -155,7 +156,7 @@ func (l *Load) attempts() int {
 
 func (l *Load) startMain(ctx context.Context, base uint64) (err error) {
 	l.endpoint = l.ledger.Endpoint()
-	cfg, h := l.config(), l.env.Client
+	cfg, h := l.config(l.endpoint), l.env.Client
 	cfg.IDBase = base
 	if l.endpoint.Host != nil {
 		h, cfg.ConfirmIntents = l.endpoint.Host, l.faults
@@ -190,8 +191,8 @@ func (l *Load) listen(ctx context.Context, beside place.Host) error {
 	return nil
 }
 
-func (l *Load) config() driver.Config {
-	e, spec := l.endpoint, l.env.Spec
+func (l *Load) config(e setup.Endpoint) driver.Config {
+	spec := l.env.Spec
 	ms := func(d time.Duration) int64 { return l.env.Timeout(d).Milliseconds() }
 	return driver.Config{
 		Engine: e.Driver, Options: e.Options, Targets: e.Targets,

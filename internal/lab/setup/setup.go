@@ -90,6 +90,8 @@ type Endpoint struct {
 	Host place.Host
 	// Proxied says that one address leads to whichever server is the primary.
 	Proxied bool
+	// Direct, if set, bypasses a proxy on the client host, for a driver beside the primary.
+	Direct *Endpoint
 }
 
 // Login is how clients authenticate.

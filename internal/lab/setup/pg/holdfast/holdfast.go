@@ -38,6 +38,8 @@ func Kinds() []setup.Kind {
 		standard,
 		kind("holdfast-fast", "holdfast with the fast profile (timers halved)", "fast"),
 		kind("holdfast-patient", "holdfast with the patient profile (tolerates a 3 s pause of a host)", "patient"),
+		proxied("holdfast-proxy", "holdfast for a stock pgx client, through holdfast proxy", false),
+		proxied("holdfast-pool", "holdfast for a stock pgx client, through holdfast proxy --pool", true),
 	}
 }
 

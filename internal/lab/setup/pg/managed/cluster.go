@@ -4,6 +4,7 @@ package managed
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -57,11 +58,14 @@ type Product interface {
 // starts what their service manager would start, and waits.
 type Cluster struct {
 	Product Product
+	// Router, if set, prepares a Route once the cluster runs. The lab's client then uses that.
+	Router func(context.Context) (*Route, error)
 
 	Env      setup.Env
 	Members  []*Member
 	Password string // of the superuser, where that has one
 	clients  setup.Login
+	route    *Route
 	primary  int // as last confirmed
 	sync     int // a standby that its commits wait for, as last seen
 }
@@ -98,8 +102,13 @@ func (c *Cluster) Deploy(ctx context.Context, env setup.Env) error {
 	if c.clients, err = c.Product.CreateLogin(ctx, c); err != nil {
 		return fmt.Errorf("enable client access: %w", err)
 	}
+	if c.Router != nil {
+		if c.route, err = c.Router(ctx); err != nil {
+			return fmt.Errorf("set up the application's route: %w", err)
+		}
+	}
 	flush, _ := setup.Flusher(env.Hosts)
-	return flush(ctx)
+	return errors.Join(flush(ctx), c.startRouter(ctx))
 }
 
 // Start starts the services of every host and waits until all is well.
@@ -107,7 +116,10 @@ func (c *Cluster) Start(ctx context.Context) error {
 	if err := setup.Each(c.Members, func(m *Member) error { return c.up(ctx, m) }); err != nil {
 		return err
 	}
-	return c.full(ctx)
+	if err := c.full(ctx); err != nil {
+		return err
+	}
+	return c.startRouter(ctx)
 }
 
 // up starts what is to run on a host that has power and does not run there.
@@ -168,6 +180,9 @@ func (c *Cluster) powerOn(ctx context.Context, m *Member) (empty, operator bool,
 
 // Stop stops the servers so that nobody takes over, and then all else.
 func (c *Cluster) Stop(ctx context.Context) error {
+	if err := c.stopRouter(ctx); err != nil {
+		return err
+	}
 	prim := c.Members[c.primary]
 	if i, _, err := c.find(ctx, -1); err == nil {
 		prim = c.Members[i]

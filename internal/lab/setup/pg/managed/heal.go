@@ -393,7 +393,12 @@ func (c *Cluster) Endpoint() setup.Endpoint {
 	for _, m := range c.Members {
 		e.Targets = append(e.Targets, m.PG.Target())
 	}
-	return e
+	if c.route == nil {
+		return e
+	}
+	routed := c.route.Endpoint
+	routed.Proxied, routed.Direct = true, &e
+	return routed
 }
 
 func (c *Cluster) Prepare(ctx context.Context, table string) error {

@@ -46,10 +46,11 @@ type patroniCluster struct {
 
 // Kinds returns Patroni with its default and its shortest timers.
 func Kinds() []setup.Kind {
-	return []setup.Kind{
+	direct := []setup.Kind{
 		kind("patroni", "three hosts, Patroni and etcd, synchronous mode, no watchdog, default timers", 30, 10, 10),
 		kind("patroni-fast", "patroni with the shortest timers its manual allows", 20, 1, 3),
 	}
+	return append(direct, behindHAProxy(direct[0]), behindHAProxy(direct[1]))
 }
 
 func kind(name, about string, ttl, loop, retry int) setup.Kind {
