@@ -45,7 +45,10 @@ func (a *adminServer) command(ctx context.Context, c cluster.Command) (api.Reply
 		if why := a.prepareShutdown(ctx); why != "" {
 			return api.Reply{Text: why}, nil
 		}
-		return a.proxies.drainedCommand(ctx, c, a.askCore)
+		return a.proxies.drainedCommand(ctx, c, func(ctx context.Context, c cluster.Command) (api.Reply, error) {
+			a.alertStandbys(ctx)
+			return a.askCore(ctx, c)
+		})
 	}
 	return a.askCore(ctx, c)
 }
@@ -67,7 +70,7 @@ func (a *adminServer) askCore(ctx context.Context, c cluster.Command) (api.Reply
 }
 
 // prepareShutdown shortens a switchover or restart: it runs a checkpoint, so that the shutdown
-// checkpoint has less to write, and makes the standbys poll faster. It returns a refusal if
+// checkpoint has less to write. It returns a refusal if
 // the shutdown checkpoint would take too long.
 func (a *adminServer) prepareShutdown(ctx context.Context) (why string) {
 	early, cancel := context.WithTimeout(ctx, checkpointWithin)
@@ -84,6 +87,11 @@ func (a *adminServer) prepareShutdown(ctx context.Context) (why string) {
 			break
 		}
 	}
+	return ""
+}
+
+// alertStandbys makes the standbys poll faster for a moment.
+func (a *adminServer) alertStandbys(ctx context.Context) {
 	soon, cancel := context.WithTimeout(ctx, attendWithin)
 	defer cancel()
 	var all sync.WaitGroup
@@ -96,7 +104,6 @@ func (a *adminServer) prepareShutdown(ctx context.Context) (why string) {
 		})
 	}
 	all.Wait()
-	return ""
 }
 
 // whoCan is the node that a request is for; empty: any.

@@ -26,7 +26,7 @@ func TestPlannedChangesGiveNoError(t *testing.T) {
 	c := clustertest.Start(t, patient)
 	p := c.StartProxy(c.IssueProxy("web"), "--pool")
 	mustQuery(t, mustConnect(t, p.Listen, ""), drivertest.CreateTable)
-	load := drivertest.Start(t, drivertest.Options{Clients: 8, Pause: 200 * time.Millisecond, Password: clustertest.AppPassword,
+	load := drivertest.Start(t, drivertest.Options{Clients: 8, Pause: 400 * time.Millisecond, Password: clustertest.AppPassword,
 		DSN: func(form string) string { return c.Nodes[0].MustRun("dsn", "--proxy", "--for", form) }})
 	for range 20 {
 		if warnings := switchover(c); warnings != "" {

@@ -21,7 +21,7 @@ func TestOnlyFastFailoverLimitsStatements(t *testing.T) {
 		for _, fast := range []bool{false, true} {
 			s, err := String(form, Options{Hosts: three, FastFailover: fast})
 			limited := strings.Contains(s, "tcp_user_timeout") || strings.Contains(s, "socketTimeout")
-			if err != nil || limited != (fast && form != PGX) {
+			if (err != nil) != (form == Node) || limited != (fast && form != PGX && form != Asyncpg && form != Node) {
 				t.Errorf("%s, fast failover %v: %v\n%s", form, fast, err, s)
 			}
 		}

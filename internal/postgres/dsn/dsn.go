@@ -187,7 +187,7 @@ func (o Options) addresses() string {
 }
 
 func (o Options) url(scheme string, pairs []pair) string {
-	return scheme + "://" + escape(o.User) + "@" + o.addresses() + "/" + url.PathEscape(o.Database) + "?" + query(pairs)
+	return scheme + "://" + strings.ReplaceAll(url.PathEscape(o.User), ":", "%3A") + "@" + o.addresses() + "/" + url.PathEscape(o.Database) + "?" + query(pairs)
 }
 
 func (o Options) jdbc() string {

@@ -27,6 +27,7 @@ import (
 
 const (
 	probeInterval = time.Second
+	probeTimeout  = 3 * time.Second
 	// hungAfter is how long PgBouncer may leave probes unanswered before it is killed.
 	hungAfter = 10 * time.Second
 	// stopTimeout is how long transactions may take to finish when the proxy stops.
@@ -210,24 +211,21 @@ func (p *Pooler) runOnce(ctx context.Context) (answered bool, err error) {
 	exited := make(chan error, 1)
 	go func() { exited <- cmd.Wait() }()
 	defer p.up.Store(false)
-	probe := time.NewTimer(0)
-	defer probe.Stop()
+	probing, stop := context.WithCancel(ctx)
+	defer stop()
+	probes := make(chan bool)
+	go p.probe(probing, probes) // apart, so that a slow answer never delays a drain
 	for heard := time.Now(); ; {
 		select {
 		case err := <-exited:
 			return answered, cmp.Or(err, errors.New("exit status 0"))
 		case <-p.wake:
-		case <-probe.C:
-			p.up.Store(p.answers(ctx))
-			probe.Reset(probeInterval)
-			switch {
-			case p.Up():
+		case up := <-probes:
+			if p.up.Store(up); up {
 				answered, heard = true, time.Now()
-			case time.Since(heard) > hungAfter:
+			} else if time.Since(heard) > hungAfter {
 				p.o.Log.Error("PgBouncer does not answer; killing it")
 				_ = cmd.Process.Kill()
-			case !answered:
-				probe.Reset(5 * time.Millisecond)
 			}
 		}
 		if !answered { // it has no signal handlers yet
@@ -257,14 +255,28 @@ func (p *Pooler) configure() (changed bool, err error) {
 	return changed, nil
 }
 
+// probe reports whether PgBouncer answers. Until it first has, it asks often.
+func (p *Pooler) probe(ctx context.Context, results chan<- bool) {
+	for interval := 5 * time.Millisecond; wait.Sleep(ctx, interval); {
+		up := p.answers(ctx)
+		if up {
+			interval = probeInterval
+		}
+		select {
+		case results <- up:
+		case <-ctx.Done():
+		}
+	}
+}
+
 // answers sends a GSSENCRequest, which PgBouncer declines without a login or a log line.
 func (p *Pooler) answers(ctx context.Context) bool {
-	c, err := (&net.Dialer{Timeout: probeInterval}).DialContext(ctx, "tcp", p.Address())
+	c, err := (&net.Dialer{Timeout: probeTimeout}).DialContext(ctx, "tcp", p.Address())
 	if err != nil {
 		return false
 	}
 	defer c.Close() //nolint:errcheck // a probe
-	_ = c.SetDeadline(time.Now().Add(probeInterval))
+	_ = c.SetDeadline(time.Now().Add(probeTimeout))
 	if _, err = c.Write([]byte{0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x30}); err == nil {
 		_, err = io.ReadFull(c, make([]byte, 1))
 	}
@@ -280,7 +292,7 @@ func (w logWriter) Write(b []byte) (int, error) {
 			line = rest
 		}
 		level := slog.LevelWarn
-		if strings.HasPrefix(line, "LOG ") {
+		if strings.HasPrefix(line, "LOG ") || strings.HasPrefix(line, "WARNING tls_sbufio_recv") { // the second is a client that hung up
 			level = slog.LevelDebug
 		}
 		w.log.Log(context.Background(), level, "pgbouncer", "message", strings.TrimSpace(line))
