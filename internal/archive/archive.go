@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"time"
 
 	"filippo.io/age"
 
@@ -48,6 +49,9 @@ func (o Options) recipients() ([]age.Recipient, error) {
 type Archive struct {
 	Cluster string
 	Bucket  bucket.Bucket
+	// MayStart, if set, can keep a writer from starting an archive in an empty prefix. That may be
+	// the mount point of the real one.
+	MayStart func(context.Context) error
 
 	recipients []age.Recipient
 	identities []age.Identity
@@ -141,4 +145,15 @@ func (f ProgressFunc) Report(phase string, done, total int64) {
 	if f != nil {
 		f(Progress{phase, done, total})
 	}
+}
+
+// DefaultWait is how long a backup, restore or copy waits for a bucket that is down or throttling.
+const DefaultWait = 5 * time.Minute
+
+// WaitOutOutages returns a context in which each request waits up to limit for the bucket, and
+// reports that to f. A limit of 0 is DefaultWait, and a negative one does not wait.
+func (f ProgressFunc) WaitOutOutages(ctx context.Context, limit time.Duration) context.Context {
+	return bucket.WaitOutOutages(ctx, cmp.Or(limit, DefaultWait), func(o bucket.Outage) {
+		f.Report(fmt.Sprintf("waiting for the bucket, %s of %s so far: %v", o.Waited.Round(time.Second), o.Limit, o.Cause), 0, 0)
+	})
 }

@@ -28,6 +28,7 @@ const (
 	filesName        = "/files.json"
 	doneName         = "/done"
 	verificationName = "/verification.json"
+	skippedName      = "/skipped.json"
 )
 
 // ManifestName is PostgreSQL's list of a backup's files, which pg_verifybackup reads.
@@ -51,7 +52,9 @@ type Backup struct {
 	Verification *Verification `json:"verification,omitempty"` // the latest
 	// Damage is what a listing reveals. Info may be empty if it is set.
 	Damage *DamageError `json:"damage,omitempty"`
-	Files  []File       `json:"-"`
+	// Skipped has the symbolic links and special files in the data directory, which no backup holds.
+	Skipped []string `json:"skipped_files,omitempty"`
+	Files   []File   `json:"-"`
 
 	objects []bucket.Object
 }
@@ -119,6 +122,11 @@ func (a *Archive) BeginBackup(ctx context.Context, now time.Time) (string, error
 
 // FinishBackup makes a backup visible. Its files and WAL must be stored.
 func (a *Archive) FinishBackup(ctx context.Context, b Backup) error {
+	if len(b.Skipped) > 0 {
+		if err := putJSON(ctx, a, extrasDir+b.ID+skippedName, b.Skipped); err != nil {
+			return err
+		}
+	}
 	text := b.format(a.Cluster)
 	info := File{baseDir + b.ID + infoName, int64(len(text)), checksum(text)}
 	if err := putJSON(ctx, a, extrasDir+b.ID+filesName, append(slices.Clip(b.Files), info)); err != nil {

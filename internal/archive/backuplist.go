@@ -124,6 +124,12 @@ func (b *Backup) loadAnnotations(ctx context.Context, a *Archive, has func(key s
 			return err
 		}
 	}
+	if key := extrasDir + b.ID + skippedName; has(key) {
+		var err error
+		if b.Skipped, err = getJSON[[]string](ctx, a, key); !IsDamage(err) {
+			return err
+		}
+	}
 	return nil
 }
 

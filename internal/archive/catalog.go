@@ -3,6 +3,7 @@ package archive
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -14,13 +15,17 @@ import (
 type Catalog struct {
 	Backups []Backup // oldest first
 	WAL     *Stream
+	// LostHistory is set if the timeline's history file is missing or corrupt. The catalog then
+	// knows only the backups that began on that timeline.
+	LostHistory *DamageError
 
 	unfinished []Backup
+	settings   []Settings
 }
 
 // Load lists the archive along a timeline; 0 is the latest that has WAL. It
-// needs no private key. It costs two requests per 1,000 segments and up to
-// four per backup.
+// needs no private key. It costs two requests per 1,000 segments, up to four
+// per backup, and one per timeline.
 func (a *Archive) Load(ctx context.Context, timeline xlog.Timeline) (*Catalog, error) {
 	id, err := a.ReadIdentity(ctx)
 	if err != nil {
@@ -37,7 +42,15 @@ func (a *Archive) Load(ctx context.Context, timeline xlog.Timeline) (*Catalog, e
 	if err := x.addPartial(ctx); err != nil {
 		return nil, err
 	}
-	if c.WAL, err = x.follow(ctx, cmp.Or(timeline, x.LatestTimeline())); err != nil {
+	timeline = cmp.Or(timeline, x.LatestTimeline())
+	c.WAL, err = x.follow(ctx, timeline)
+	if slices.ContainsFunc(c.Backups, func(b Backup) bool { return b.Timeline == timeline }) && errors.As(err, &c.LostHistory) {
+		c.WAL, err = x.Stream(standInHistory(timeline, id.segmentSize())), nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	if c.settings, err = a.listSettings(ctx); err != nil {
 		return nil, err
 	}
 	for _, b := range c.Backups {
@@ -104,11 +117,16 @@ func (c *Catalog) healthy(b Backup) bool {
 	return c.Restorable(b) && (b.Verification == nil || b.Verification.OK)
 }
 
-// NeedsBackup reports whether no healthy backup leads to the end of the WAL:
-// at first, after a gap or a failed verification, or after a failover that
-// abandoned the backups' timeline.
+// NeedsBackup reports whether the backup that a restore would choose does not lead
+// to the end of the WAL: at first, after a gap, damage or a failed verification,
+// or after a failover that abandoned the backups' timeline.
 func (c *Catalog) NeedsBackup() bool {
-	return !slices.ContainsFunc(c.Backups, func(b Backup) bool { return c.healthy(b) && len(c.WAL.Gaps(b.BeginLSN)) == 0 })
+	for i, b := range slices.Backward(c.Backups) {
+		if c.OnTimeline(b) || b.Damage != nil && b.EndLSN == 0 && i == len(c.Backups)-1 {
+			return !c.healthy(b) || len(c.WAL.Gaps(b.BeginLSN)) > 0
+		}
+	}
+	return true
 }
 
 // Range is a span in which every point can be restored.

@@ -26,7 +26,7 @@ type CopyResult struct {
 //
 // Deletions do not propagate: prune dst with a retention at least as long as src's.
 func Copy(ctx context.Context, dst, src *Archive, progress ProgressFunc) (CopyResult, error) {
-	c := &copier{dst: dst, src: src, progress: progress, have: map[string]bool{}}
+	c := &copier{dst: dst, src: src, progress: progress, have: map[string]int64{}}
 	for attempt := 1; ; attempt++ {
 		// The primary deletes tails, and prune deletes backups, while the copy runs.
 		if err := c.run(ctx); !errors.Is(err, bucket.ErrNotFound) || attempt == 5 {
@@ -38,7 +38,7 @@ func Copy(ctx context.Context, dst, src *Archive, progress ProgressFunc) (CopyRe
 type copier struct {
 	dst, src *Archive
 	progress ProgressFunc
-	have     map[string]bool
+	have     map[string]int64 // the sizes of the objects in dst
 	result   CopyResult
 }
 
@@ -51,14 +51,14 @@ func (c *copier) run(ctx context.Context) error {
 	if _, err := c.dst.claim(ctx, w.Identity); err != nil {
 		return err
 	}
-	objects, err := c.dst.Bucket.List(ctx, "", "")
+	listed, err := c.listDestination(ctx, w.Identity)
 	if err != nil {
 		return err
 	}
-	for _, o := range objects {
-		c.have[o.Key] = true
-	}
 	steps, newestTails := w.copySteps()
+	for _, s := range catalog.settings {
+		steps = append(steps, copyStep{s.Object})
+	}
 	for _, b := range catalog.Backups {
 		steps = append(steps, b.copySteps()...)
 	}
@@ -71,7 +71,32 @@ func (c *copier) run(ctx context.Context) error {
 	} else if err != nil {
 		return err
 	}
-	return c.dst.DeleteTails(ctx, w.Identity, w.History)
+	return c.dst.DeleteTails(ctx, w.Identity, w.History, listed)
+}
+
+// listDestination fills c.have, and returns the first segment that has tails.
+func (c *copier) listDestination(ctx context.Context, id Identity) (withTails xlog.Segment, err error) {
+	x, err := c.dst.ListWAL(ctx, id, xlog.Segment{})
+	if err != nil {
+		return withTails, err
+	}
+	objects := slices.Collect(maps.Values(x.histories))
+	for _, s := range slices.Backward(x.sorted()) {
+		if objects = append(objects, x.segments[s].objects...); len(x.segments[s].tails) > 0 || withTails.End == 0 {
+			withTails = s
+		}
+	}
+	for _, dir := range []string{extrasDir, baseDir, settingsDir} {
+		more, err := c.dst.Bucket.List(ctx, dir, "")
+		if err != nil {
+			return withTails, err
+		}
+		objects = append(objects, more...)
+	}
+	for _, o := range objects {
+		c.have[o.Key] = o.Size
+	}
+	return withTails, nil
 }
 
 // copyStep is a set of objects that may be copied in parallel.
@@ -123,13 +148,14 @@ func (b Backup) copySteps() []copyStep {
 	return []copyStep{files, info, done}
 }
 
-// transfer never replaces an object, so that later damage in src cannot spread.
+// transfer replaces an object only if it is shorter than in src, so that truncation in dst is
+// repaired and damage in src does not spread.
 func (c *copier) transfer(ctx context.Context, steps []copyStep) error {
 	for _, step := range steps {
 		g, ctx := errgroup.WithContext(ctx)
 		g.SetLimit(2) // each upload may buffer 32 MB
 		for _, o := range step {
-			if c.have[o.Key] {
+			if size, ok := c.have[o.Key]; ok && size >= o.Size {
 				continue
 			}
 			g.Go(func() error {

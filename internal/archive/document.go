@@ -33,14 +33,19 @@ type envelope struct {
 
 func (e envelope) checksum() string { return checksum(fmt.Appendf(nil, "%d\n%s", e.Format, e.Data)) }
 
-func putJSON[T any](ctx context.Context, a *Archive, key string, value T) error {
+func encodeJSON[T any](value T) ([]byte, error) {
 	data, err := json.Marshal(value)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	e := envelope{Format: formatVersion, Data: data}
 	e.SHA256 = e.checksum()
-	if data, err = json.Marshal(e); err != nil {
+	return json.Marshal(e)
+}
+
+func putJSON[T any](ctx context.Context, a *Archive, key string, value T) error {
+	data, err := encodeJSON(value)
+	if err != nil {
 		return err
 	}
 	return a.Bucket.Put(ctx, key, bytes.NewReader(data))

@@ -28,7 +28,7 @@ type Identity struct {
 
 func (id Identity) segmentSize() xlog.LSN { return xlog.LSN(id.SegmentSize) }
 
-// ReadIdentity returns the archive's identity. For an archive that barman wrote
+// ReadIdentity returns the archive's identity. If its record is missing or corrupt,
 // it comes from the newest backup or segment. An empty prefix is ErrNoArchive.
 func (a *Archive) ReadIdentity(ctx context.Context) (Identity, error) {
 	id, _, err := a.readIdentity(ctx)
@@ -37,16 +37,20 @@ func (a *Archive) ReadIdentity(ctx context.Context) (Identity, error) {
 
 func (a *Archive) readIdentity(ctx context.Context) (id Identity, stored bool, err error) {
 	id, err = getJSON[Identity](ctx, a, identityKey)
-	if stored = !errors.Is(err, bucket.ErrNotFound); !stored {
-		id, err = a.inferIdentity(ctx)
-	}
 	if err == nil && !xlog.ValidSegmentSize(id.SegmentSize) {
 		err = Corrupt(identityKey, errors.New("invalid WAL segment size"))
 	}
-	if stored && IsDamage(err) {
-		err = fmt.Errorf("%w; delete it, and holdfast takes the identity from the backups", err)
+	if !IsDamage(err) {
+		return id, true, err
 	}
-	return id, stored, err
+	id, inferErr := a.inferIdentity(ctx)
+	switch {
+	case errors.Is(inferErr, ErrNoArchive) && !errors.Is(err, bucket.ErrNotFound):
+		return id, true, fmt.Errorf("%w, and no backup can replace it: delete it", err)
+	case inferErr == nil && !xlog.ValidSegmentSize(id.SegmentSize):
+		return id, false, Corrupt(identityKey, errors.New("invalid WAL segment size"))
+	}
+	return id, false, inferErr
 }
 
 func (a *Archive) inferIdentity(ctx context.Context) (id Identity, err error) {
@@ -85,6 +89,17 @@ func (a *Archive) Claim(ctx context.Context, id Identity) (created bool, err err
 	return a.claim(ctx, id)
 }
 
+// checkStart asks a.MayStart before a claim on a prefix that has no backup either.
+func (a *Archive) checkStart(ctx context.Context) error {
+	if a.MayStart == nil {
+		return nil
+	}
+	if backups, _, err := a.loadBackups(ctx); err != nil || len(backups) > 0 {
+		return err
+	}
+	return a.MayStart(ctx)
+}
+
 func (a *Archive) claim(ctx context.Context, id Identity) (created bool, err error) {
 	const advice = "use another archive URL or cluster name"
 	if id.SystemID == 0 || !xlog.ValidSegmentSize(id.SegmentSize) {
@@ -104,6 +119,11 @@ func (a *Archive) claim(ctx context.Context, id Identity) (created bool, err err
 		return false, fmt.Errorf("%s: %w, but no age recipient is configured: set age_recipients, or %s", a.URL(), ErrEncrypted, advice)
 	case stored && have == id:
 		return false, nil
+	}
+	if !stored {
+		if err := a.checkStart(ctx); err != nil {
+			return false, err
+		}
 	}
 	return !stored, putJSON(ctx, a, identityKey, id)
 }

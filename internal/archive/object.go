@@ -74,12 +74,21 @@ var compressors = sync.Pool{New: func() any {
 	return w
 }}
 
-// putCompressed stores data with gzip, and encrypted if the key says so.
-func (a *Archive) putCompressed(ctx context.Context, key string, data []byte) error {
+// putCompressed stores data with gzip, and encrypted if the key says so. It returns the object's size.
+func (a *Archive) putCompressed(ctx context.Context, key string, data []byte) (int64, error) {
+	body, err := a.compress(key, data)
+	if err != nil {
+		return 0, err
+	}
+	size := int64(body.Len())
+	return size, a.Bucket.Put(ctx, key, body)
+}
+
+func (a *Archive) compress(key string, data []byte) (*bytes.Buffer, error) {
 	var body bytes.Buffer
 	encrypted, err := a.encrypt(key, &body)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	w := compressors.Get().(*gzip.Writer)
 	w.Reset(encrypted)
@@ -87,10 +96,7 @@ func (a *Archive) putCompressed(ctx context.Context, key string, data []byte) er
 	err = cmp.Or(err, w.Close(), encrypted.Close())
 	w.Reset(io.Discard)
 	compressors.Put(w)
-	if err != nil {
-		return err
-	}
-	return a.Bucket.Put(ctx, key, &body)
+	return &body, err
 }
 
 // File is a stored part of a base backup.

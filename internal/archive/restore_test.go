@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -204,7 +205,13 @@ func (st story) testDamage(t *testing.T, s *site) {
 				name = key[:min(len(key), 73)] // a tail's time is lost with it
 			}
 			s.verify(3, name)
-			s.restoreFails(3, name)
+			if !strings.Contains(key, ".history") {
+				s.restoreFails(3, name)
+				continue
+			}
+			s.restores("abcdefg") // the second backup began on that timeline
+			s.restoreFails(3, name, "--backup", st.first.ID)
+			s.holdfast(3, name, "backup", "prune", "--keep", "1")
 		}
 		buckettest.Put(t, s.faults, key, intact)
 	}

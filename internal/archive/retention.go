@@ -33,6 +33,9 @@ type PrunePlan struct {
 
 // PlanPrune applies r to the catalog of the latest timeline. It does no I/O.
 func (c *Catalog) PlanPrune(r Retention, now time.Time) (PrunePlan, error) {
+	if c.LostHistory != nil {
+		return PrunePlan{}, fmt.Errorf("%w, so it is unknown what older backups need: a running cluster uploads it again", c.LostHistory)
+	}
 	p := PrunePlan{Keep: []string{}, Delete: []string{}}
 	first := c.oldestRetained(r, now)
 	var pinned []Backup
@@ -69,6 +72,7 @@ func (c *Catalog) PlanPrune(r Retention, now time.Time) (PrunePlan, error) {
 		objects := c.WAL.segments[s].objects
 		p.Segments, p.Bytes, p.walKeys = p.Segments+1, p.Bytes+sizeOf(objects), append(p.walKeys, keysOf(objects)...)
 	}
+	p.walKeys = append(p.walKeys, keysOf(c.obsoleteSettings(keepFrom, pinned))...)
 	return p, nil
 }
 

@@ -38,7 +38,7 @@ func TestEncryptedArchiveOnS3(t *testing.T) {
 	if testenv.Long() {
 		gateway.Stop()
 		eventually(t, "the outage shows while idle", func() bool { return p.shipper.Status().Err != nil })
-		s.restoreFails(2, "cannot reach")
+		s.restoreFails(2, "cannot reach", "--wait", "1s")
 		gateway.Resume(t)
 	}
 	p.write("a")

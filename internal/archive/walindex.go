@@ -39,7 +39,17 @@ type tail struct {
 	key        string
 	start, end xlog.LSN
 	lastCommit time.Time
+	size       sizeCheck
 }
+
+// sizeCheck is how an object's size compares with the one in its key.
+type sizeCheck int
+
+const (
+	sizeMatches sizeCheck = iota
+	sizeUnknown
+	sizeDiffers
+)
 
 // confirmed reports whether holdfast had stored all earlier WAL, or recorded a
 // gap, when it wrote to this segment.
@@ -91,30 +101,44 @@ func (a *Archive) ListWAL(ctx context.Context, id Identity, from xlog.Segment) (
 		after = segmentPath(from)
 		after = after[:len(after)-1] // include an uncompressed from
 	}
-	// A listing can miss an object that is written while it runs and still show
-	// a later one. So the first only fixes the end.
-	tails, err := a.Bucket.List(ctx, tailDir, "")
-	if err == nil && len(tails) > 0 {
-		err = x.list(ctx, tailDir, "", func(o bucket.Object) {
-			if o.Key <= tails[len(tails)-1].Key {
-				x.addTail(o)
-			}
-		})
+	err := x.list(ctx, checksumDir, after, x.addChecksum)
+	later := after
+	if archived := x.sorted(); len(archived) > 0 {
+		later = segmentPath(successor(archived[len(archived)-1]))
 	}
 	if err == nil {
-		err = x.list(ctx, checksumDir, after, x.addChecksum)
+		err = x.listTails(ctx, from)
+	}
+	if err == nil {
+		err = x.list(ctx, checksumDir, later, x.addChecksum)
 	}
 	if err == nil {
 		err = x.list(ctx, walDir, after, x.addFile)
 	}
+	if err == nil {
+		err = x.listGaps(ctx, from)
+	}
 	if err != nil {
 		return nil, err
 	}
-	for _, e := range x.segments {
-		slices.SortStableFunc(e.tails, func(a, b tail) int { return cmp.Compare(a.start, b.start) })
+	for _, e := range x.segments { // a tail that replaces damaged ones goes first
+		slices.SortStableFunc(e.tails, func(a, b tail) int {
+			return cmp.Or(cmp.Compare(a.start, b.start), cmp.Compare(a.size, b.size), cmp.Compare(b.end, a.end))
+		})
 	}
 	x.dropInterruptedBatch()
-	return x, x.list(ctx, gapDir, "", x.addGap)
+	return x, nil
+}
+
+// listGaps adds the recorded gaps, and the tails that precede them.
+func (x *Index) listGaps(ctx context.Context, from xlog.Segment) error {
+	err := x.list(ctx, gapDir, "", x.addGap)
+	for _, s := range x.sorted() {
+		if err == nil && x.segments[s].gapEnd != 0 && s.Compare(from) >= 0 {
+			err = x.listRun(ctx, s)
+		}
+	}
+	return err
 }
 
 func (x *Index) list(ctx context.Context, dir, after string, add func(bucket.Object)) error {
@@ -143,9 +167,16 @@ func (x *Index) addTail(o bucket.Object) {
 	x.add(o, func(s xlog.Segment, e *entry, rest string) {
 		var epoch uint64
 		var start, end xlog.LSN
-		var micros int64
-		if _, err := fmt.Sscanf(rest, tailFields, &epoch, &start, &end, &micros); err == nil && start < end && end <= s.Size() {
-			e.tails = append(e.tails, tail{o.Key, s.Start + start, s.Start + end, fromMicros(micros)})
+		var micros, size int64
+		fields, _ := fmt.Sscanf(rest, tailFields+sizeField, &epoch, &start, &end, &micros, &size)
+		t := tail{o.Key, s.Start + start, s.Start + end, fromMicros(micros), sizeMatches}
+		if size == 0 {
+			t.size = sizeUnknown
+		} else if size != o.Size {
+			t.size = sizeDiffers
+		}
+		if fields >= 4 && start < end && end <= s.Size() {
+			e.tails = append(e.tails, t)
 		}
 	})
 }
@@ -216,7 +247,7 @@ func (x *Index) addPartial(ctx context.Context) error {
 	if err := x.archive.readInto(ctx, e.partial, data); err != nil {
 		return err
 	}
-	t := tail{e.partial, s.Start, s.Start, SegmentData{s, data}.lastCommit()}
+	t := tail{e.partial, s.Start, s.Start, SegmentData{s, data}.lastCommit(), sizeUnknown}
 	_ = xlog.NewScanner(s.Start, s.Size()).Scan(data, func(r xlog.Record) { t.end = r.End }) // ends at the padding
 	e.tails = []tail{t}
 	x.segments[s] = e

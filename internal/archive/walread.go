@@ -157,7 +157,7 @@ func (w *Stream) ReadSegment(ctx context.Context, s xlog.Segment, end xlog.LSN) 
 	}
 	data := make([]byte, s.Size())
 	if e.key == "" {
-		err := w.readTails(ctx, s, e.tails, data[:end-s.Start])
+		err := w.readTails(ctx, s, e.usedTails(s, end), data[:end-s.Start])
 		if !errors.Is(err, bucket.ErrNotFound) {
 			return data[:end-s.Start], err
 		}
@@ -197,9 +197,6 @@ func (w *Stream) readTails(ctx context.Context, s xlog.Segment, tails []tail, da
 	done := s.Start
 	for _, t := range tails {
 		from := done
-		if t.end <= from || int(from-s.Start) >= len(data) {
-			continue
-		}
 		done = t.end
 		g.Go(func() error {
 			piece := make([]byte, t.end-t.start)

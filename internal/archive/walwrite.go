@@ -21,6 +21,7 @@ const (
 	// What follows the segment's name in keys under the last three.
 	checksumFields = "-%d-%s"              // last commit, SHA-256
 	tailFields     = "-%016X-%08X-%08X-%d" // epoch, start offset, end offset, last commit
+	sizeField      = "-%d"                 // of the object; follows tailFields, and may be absent
 	gapFields      = "-%016X"              // end
 
 	segmentNameLength = 24
@@ -50,19 +51,20 @@ type SegmentData struct {
 // PutSegments stores up to MaxBatch consecutive segments in parallel, then
 // their checksums in order. A segment counts as archived once it has one.
 func (a *Archive) PutSegments(ctx context.Context, batch []SegmentData) error {
-	keys := make([]string, len(batch))
+	keys, sizes := make([]string, len(batch)), make([]int64, len(batch))
 	var g errgroup.Group
 	for i, s := range batch {
-		g.Go(func() error {
+		g.Go(func() (err error) {
 			keys[i] = checksumDir + segmentPath(s.Segment) + fmt.Sprintf(checksumFields, toMicros(s.lastCommit()), checksum(s.Data))
-			return a.putCompressed(ctx, walDir+segmentPath(s.Segment)+a.dataSuffix(), s.Data)
+			sizes[i], err = a.putCompressed(ctx, walDir+segmentPath(s.Segment)+a.dataSuffix(), s.Data)
+			return err
 		})
 	}
 	if err := g.Wait(); err != nil {
 		return err
 	}
-	for _, key := range keys {
-		if err := a.putMarker(ctx, key); err != nil {
+	for i, key := range keys {
+		if err := a.Bucket.Put(ctx, key, strings.NewReader(fmt.Sprintln(sizes[i]))); err != nil {
 			return err
 		}
 	}
@@ -96,14 +98,18 @@ func (a *Archive) putMarker(ctx context.Context, key string) error {
 func (a *Archive) PutTail(ctx context.Context, s xlog.Segment, epoch uint64, start xlog.LSN, data []byte, lastCommit time.Time) error {
 	offset := int(start - s.Start)
 	key := tailDir + s.Name() + fmt.Sprintf(tailFields, epoch, offset, offset+len(data), toMicros(lastCommit))
-	return a.putCompressed(ctx, key+a.dataSuffix(), data)
+	body, err := a.compress(a.dataSuffix(), data)
+	if err != nil {
+		return err
+	}
+	return a.Bucket.Put(ctx, key+fmt.Sprintf(sizeField, body.Len())+a.dataSuffix(), body)
 }
 
-// DeleteTails deletes the tail objects that stored segments of h have replaced.
-// It keeps those of other timelines, and those that run past a fork.
-func (a *Archive) DeleteTails(ctx context.Context, id Identity, h xlog.History) error {
+// DeleteTails deletes the tail objects that stored segments of h have replaced,
+// from segment from on. It keeps those of other timelines, and those that run past a fork.
+func (a *Archive) DeleteTails(ctx context.Context, id Identity, h xlog.History, from xlog.Segment) error {
 	x := newIndex(a, id)
-	if err := x.list(ctx, tailDir, "", x.addTail); err != nil {
+	if err := x.list(ctx, tailDir, tailsFrom(from), x.addTail); err != nil {
 		return err
 	}
 	var keys []string

@@ -83,7 +83,7 @@ func printBackups(w io.Writer, l backupListing) {
 		fmt.Fprintf(w, "Gap from LSN %s to %s: %v\n", g.Start, g.End, g.Damage())
 	}
 	if l.NeedsBackup {
-		fmt.Fprintln(w, "No healthy backup leads to the latest commit. Take one with `holdfast backup create`.")
+		fmt.Fprintln(w, "The newest backup does not lead to the latest commit, or there is none. Take one with `holdfast backup create`.")
 	}
 	if len(l.Backups) == 0 {
 		return
@@ -125,6 +125,7 @@ func (b listedBackup) status() string {
 
 func newBackupCopyCmd(env Env) *cobra.Command {
 	var from, to archiveFlags
+	var wait time.Duration
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:     "copy --to URL/CLUSTER",
@@ -142,7 +143,7 @@ func newBackupCopyCmd(env Env) *cobra.Command {
 				return err
 			}
 			show, done := archiveProgress(env)
-			copied, err := archive.Copy(cmd.Context(), dst, src, show)
+			copied, err := archive.Copy(show.WaitOutOutages(cmd.Context(), wait), dst, src, show)
 			if done(); err != nil {
 				return archiveError(err)
 			}
@@ -154,6 +155,7 @@ func newBackupCopyCmd(env Env) *cobra.Command {
 	from.register(cmd, env)
 	cmd.Flags().StringVar(&to.options.URL, "to", "", "the destination, as `URL/CLUSTER`")
 	to.registerAccess(cmd, "to-")
+	waitFlag(cmd, &wait)
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
 }

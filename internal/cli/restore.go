@@ -14,6 +14,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
+	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/text/shellword"
 )
@@ -31,7 +32,19 @@ func (f *recoveryFlags) register(cmd *cobra.Command, env Env) {
 	flags.Func("pg-bin", "`directory` of PostgreSQL's programs (default: found by the backup's version)", func(dir string) error { o.BinDir = dir; return nil })
 	flags.StringVar(&o.OSUser, "user", "postgres", "system `user` that runs PostgreSQL when you are root")
 	flags.IntVarP(&o.Jobs, "jobs", "j", 0, "parallel downloads (default: the number of CPUs, from 2 to 8)")
+	waitFlag(cmd, &o.Wait)
 	o.Settings = pairsFlag(cmd, "set", "override a PostgreSQL setting, as `NAME=VALUE`; repeatable")
+}
+
+// waitFlag sets limit as archive.ProgressFunc.WaitOutOutages expects it.
+func waitFlag(cmd *cobra.Command, limit *time.Duration) {
+	cmd.Flags().Func("wait", "`duration` to wait for a bucket that is down or throttling; 0 fails at once (default 5min)", func(text string) (err error) {
+		if *limit = -1; text != "0" {
+			*limit, err = config.ParseDuration(text)
+			*limit = cmp.Or(*limit, -1)
+		}
+		return err
+	})
 }
 
 func timelineFlag(cmd *cobra.Command, t *xlog.Timeline) {

@@ -41,12 +41,13 @@ func Create(ctx context.Context, a *archive.Archive, o Options) (archive.Backup,
 	o.Jobs = cmp.Or(o.Jobs, min(runtime.GOMAXPROCS(0), 4))
 	o.PartSize = cmp.Or(o.PartSize, 128<<20)
 	o.WALTimeout = cmp.Or(o.WALTimeout, 10*time.Minute)
+	ctx = o.Progress.WaitOutOutages(ctx, 0)
 	server, err := connect(ctx, o.Server)
 	if err != nil {
 		return archive.Backup{}, fmt.Errorf("connect for a base backup: %w", err)
 	}
 	defer server.close()
-	j := &job{Options: o, archive: a, server: server}
+	j := &job{Options: o, archive: a, server: server, copied: map[string]bool{}}
 	j.identity = archive.Identity{SystemID: server.systemID, SegmentSize: server.segmentSize, Owner: o.Owner}
 	if _, err := a.Claim(ctx, j.identity); err != nil {
 		return archive.Backup{}, err
@@ -75,6 +76,7 @@ type job struct {
 	server   *session
 	backup   archive.Backup
 	estimate int64
+	copied   map[string]bool // see noteEntry
 }
 
 func (j *job) run(ctx context.Context) (err error) {
@@ -103,6 +105,9 @@ func (j *job) run(ctx context.Context) (err error) {
 		return err
 	}
 	if b.EndLSN, b.EndTimeline, err = j.server.finish(); err != nil {
+		return err
+	}
+	if err := j.checkComplete(); err != nil {
 		return err
 	}
 	j.server.close()
@@ -141,6 +146,7 @@ func (j *job) uploadTablespace(ctx context.Context, oid uint32) error {
 				if err := j.copyEntry(out, header, in, buf); err != nil {
 					return err
 				}
+				j.noteEntry(oid, header.Name)
 				size += header.Size
 			}
 			return out.Close()

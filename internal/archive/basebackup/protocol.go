@@ -29,6 +29,8 @@ type session struct {
 	segmentSize uint64
 	standby     bool
 	names       map[string]string // of tablespaces, by OID
+	expected    map[string]string // see contents
+	skipped     []string          // paths in the data directory that the server left out
 
 	unread    []byte
 	inFile    bool
@@ -46,9 +48,12 @@ func connect(ctx context.Context, cfg *pgconn.Config) (*session, error) {
 	s := &session{ctx: ctx, names: map[string]string{}}
 	cfg = cfg.Copy()
 	// No synchronous standby has this name. The mode allows both SQL and BASE_BACKUP.
-	cfg.RuntimeParams = map[string]string{"replication": "database", "application_name": "holdfast.backup", "search_path": "pg_catalog", "statement_timeout": "0"}
+	cfg.RuntimeParams = map[string]string{"replication": "database", "application_name": "holdfast.backup", "search_path": "pg_catalog", "statement_timeout": "0",
+		"client_min_messages": "warning"}
 	cfg.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) {
-		if n.SeverityUnlocalized == "WARNING" {
+		if n.SeverityUnlocalized == "WARNING" && n.Routine == "sendDir" {
+			s.skipped = append(s.skipped, quotedPath(n.Message))
+		} else if n.SeverityUnlocalized == "WARNING" {
 			s.warning = cmp.Or(s.warning, n.Message)
 		}
 	}
@@ -60,6 +65,9 @@ func connect(ctx context.Context, cfg *pgconn.Config) (*session, error) {
 	results, err := s.conn.Exec(ctx, describeSQL).ReadAll()
 	if err == nil {
 		_, err = fmt.Sscan(string(results[0].Rows[0][0]), &s.version, &signedID, &s.segmentSize, &s.standby)
+	}
+	if err == nil {
+		s.expected, err = s.contents()
 	}
 	if err != nil {
 		s.close()

@@ -45,7 +45,10 @@ func (j *job) extract(ctx context.Context) error {
 		err = cmp.Or(err, j.linkTablespace(t))
 	}
 	for _, d := range j.dirs {
-		err = cmp.Or(err, d.walk(func(name string, _ fs.DirEntry) error { return j.install.Chown(d.Root, name) }))
+		err = cmp.Or(err, d.walk(func(name string, _ fs.DirEntry) error {
+			j.hasUnlogged = j.hasUnlogged || strings.HasSuffix(name, "_init")
+			return j.install.Chown(d.Root, name)
+		}))
 	}
 	return err
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"strings"
 	"sync"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -32,9 +34,13 @@ const (
 type feed struct {
 	*job
 	requests, replies *os.File
-	ready             chan xlog.LSN // the end of each spooled segment; closed after the last
+	ready             chan spooledSegment // closed after the last
 	cancel            context.CancelFunc
 	wg                sync.WaitGroup
+
+	mu      sync.Mutex
+	running map[string]string // settings of the current server, or of the next if restart is set
+	restart bool
 
 	// Owned by serve until close.
 	spooled, requested xlog.LSN
@@ -43,11 +49,52 @@ type feed struct {
 	lastRecord  xlog.LSN
 	lastCommit  time.Time
 	tablespaces []uint32 // created after the backup began
+
+	lastLimits, highestLimits wal.Limits
+}
+
+// spooledSegment is a segment in the work directory, and the limits that its replay needs.
+type spooledSegment struct {
+	end    xlog.LSN
+	limits wal.Limits
+}
+
+// errRestart ends a server whose limits are too low.
+var errRestart = errors.New("recovery needs higher limits")
+
+// startSettings returns the limits for a new server.
+func (f *feed) startSettings() (settings []string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.restart = false
+	for _, name := range replayLimits {
+		if value := f.running[name]; value != "" {
+			settings = append(settings, name+"="+value)
+		}
+	}
+	return settings
+}
+
+// needsRestart reports whether the feed ended the last server.
+func (f *feed) needsRestart() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.restart
+}
+
+// raise reports whether the server must restart with l.
+func (f *feed) raise(l wal.Limits) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	raised := f.limitsFor(l, f.running)
+	maps.Copy(f.running, raised)
+	f.restart = len(raised) > 0
+	return f.restart
 }
 
 // startFeed calls fail on any error, which must cancel ctx. That aborts recovery.
-func startFeed(ctx context.Context, j *job, fail func(error)) (f *feed, err error) {
-	f = &feed{job: j, ready: make(chan xlog.LSN, spoolBytes/j.backup.SegmentSize)}
+func startFeed(ctx context.Context, j *job, limits wal.Limits, running map[string]string, fail func(error)) (f *feed, err error) {
+	f = &feed{job: j, ready: make(chan spooledSegment, spoolBytes/j.backup.SegmentSize), running: running, lastLimits: limits}
 	if _, err := localpg.Output(j.install.Command(ctx, j.Dir, "/bin/sh", "-c", "mkfifo -m 600 "+requestPipe+" "+replyPipe)); err != nil {
 		return nil, err
 	}
@@ -117,6 +164,12 @@ func (f *feed) inspect(r xlog.Record, segmentSize xlog.LSN) []xlog.Patch {
 	if t, ok := r.CommitTime(); ok {
 		f.lastCommit = t
 	}
+	if l, ok := r.Limits(); ok {
+		f.lastLimits = l
+		for i := range l {
+			f.highestLimits[i] = max(f.highestLimits[i], l[i])
+		}
+	}
 	oid, patches := r.InPlaceTablespace(segmentSize)
 	if len(patches) > 0 {
 		f.tablespaces = append(f.tablespaces, oid)
@@ -132,7 +185,7 @@ func (f *feed) spool(ctx context.Context, s archive.SegmentData) error {
 		return err
 	}
 	select {
-	case f.ready <- s.End:
+	case f.ready <- spooledSegment{s.End, f.highestLimits}:
 	case <-ctx.Done():
 	}
 	return ctx.Err()
@@ -145,6 +198,8 @@ func (f *feed) serve(ctx context.Context) error {
 		code := "0\n"
 		if err := f.deliver(ctx, name, target); errors.Is(err, fs.ErrNotExist) {
 			code = "1\n"
+		} else if errors.Is(err, errRestart) {
+			code = "200\n"
 		} else if err != nil {
 			return err
 		}
@@ -168,11 +223,13 @@ func (f *feed) deliver(ctx context.Context, name, target string) error {
 	}
 	for f.requested = s.End; f.spooled < s.End; {
 		select {
-		case end, more := <-f.ready:
+		case next, more := <-f.ready:
 			if !more {
 				return fs.ErrNotExist
 			}
-			f.spooled = end
+			if f.spooled = next.end; f.raise(next.limits) {
+				return errRestart
+			}
 		case <-ctx.Done():
 			return ctx.Err()
 		}

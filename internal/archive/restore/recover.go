@@ -5,8 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -15,28 +19,26 @@ var ErrRecovery = errors.New("recovery failed")
 
 // recover replays the WAL, promotes, and stops the server.
 func (j *job) recover(ctx context.Context) error {
-	if err := cmp.Or(j.removeSourceState(), j.configure(ctx), j.writeFile("recovery.signal", nil)); err != nil {
+	if err := cmp.Or(j.removeSourceState(), j.restoreConfigFiles(ctx)); err != nil {
 		return err
 	}
-	settings := []string{
-		"restore_command=" + restoreCommand, fmt.Sprint("recovery_target_timeline=", uint32(j.history.Timeline())),
-		"hot_standby=off", "wal_recycle=off", "wal_keep_size=0", "log_checkpoints=off",
-		"fsync=off", // commit flushes everything once
-		"allow_in_place_tablespaces=on",
+	configured, err := j.configure(ctx)
+	limits, limitsErr := wal.ReadLimits(j.Dir)
+	if err := cmp.Or(err, limitsErr, j.writeFile("recovery.signal", nil)); err != nil {
+		return err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	feed, err := startFeed(ctx, j, cancel)
+	running := maps.Clone(configured)
+	maps.Copy(running, j.limitsFor(limits, configured))
+	feed, err := startFeed(ctx, j, limits, running, cancel)
 	if err != nil {
 		return err
 	}
 	defer feed.close()
-	server, err := j.install.Start(ctx, j.Dir, settings...)
-	if err != nil {
+	server, err := j.replay(ctx, feed)
+	if server == nil {
 		return cmp.Or(context.Cause(ctx), err)
-	}
-	if err = server.AwaitReady(); err == nil {
-		err = server.Stop()
 	}
 	feed.close()
 	switch {
@@ -58,11 +60,42 @@ func (j *job) recover(ctx context.Context) error {
 		}
 	}
 	j.addWarnings()
-	return j.data.RemoveAll("backup_label.old")
+	return cmp.Or(j.forgetDroppedTablespaces(), j.keepLimits(feed.lastLimits, configured), j.data.RemoveAll("backup_label.old"))
+}
+
+// replay runs PostgreSQL until it has promoted and stopped, and returns the last server. The
+// feed ends a server whose limits are too low for the next segment, and the next one resumes.
+func (j *job) replay(ctx context.Context, f *feed) (*localpg.Server, error) {
+	for {
+		settings := append(f.startSettings(),
+			"restore_command="+restoreCommand, fmt.Sprint("recovery_target_timeline=", uint32(j.history.Timeline())),
+			"hot_standby=off", "wal_recycle=off", "wal_keep_size=0", "log_checkpoints=off",
+			"fsync=off", // commit flushes everything once
+			"allow_in_place_tablespaces=on")
+		server, err := j.install.Start(ctx, j.Dir, settings...)
+		if err != nil {
+			return nil, err
+		}
+		if err = server.AwaitReady(); err == nil {
+			return server, server.Stop()
+		}
+		if !f.needsRestart() || ctx.Err() != nil {
+			return server, err
+		}
+	}
 }
 
 // addWarnings says where the archive may hold a better result than this one.
 func (j *job) addWarnings() {
+	if lost := j.catalog.LostHistory; lost != nil {
+		j.warn("%v. This restore did not need it, but older backups cannot be used.", lost)
+	}
+	if skipped := j.backup.Skipped; len(skipped) > 0 {
+		j.warn("the backup lacks these symbolic links or special files, and what they point to: %s.", strings.Join(skipped, ", "))
+	}
+	if j.hasUnlogged {
+		j.note("Unlogged tables are empty: no backup holds their rows.")
+	}
 	if v := j.backup.Verification; v != nil && !v.OK {
 		j.warn("backup %s failed its last verification. Check the data, or choose another with --backup.", j.backup.ID)
 	}

@@ -37,6 +37,7 @@ type Options struct {
 	OSUser   string // who owns the result when root restores; default postgres
 	Jobs     int    // tars extracted in parallel; default: the CPUs, from 2 to 8
 	Progress archive.ProgressFunc
+	Wait     time.Duration // for a bucket that is down; see ProgressFunc.WaitOutOutages
 }
 
 func (o Options) jobs() int { return cmp.Or(max(o.Jobs, 0), min(max(runtime.GOMAXPROCS(0), 2), 8)) }
@@ -64,8 +65,8 @@ func Run(ctx context.Context, a *archive.Archive, o Options) (Result, error) {
 	return execute(ctx, a, o, (*job).recover)
 }
 
-// Seed prepares o.Dir as pg_basebackup would for a standby: the backup with its
-// configuration unchanged, standby.signal, and in pg_wal the archived segments
+// Seed prepares o.Dir as pg_basebackup would for a standby: the backup with the
+// primary's configuration, standby.signal, and in pg_wal the archived segments
 // since. The standby must stream from Result.EndLSN on. o.Target is ignored.
 func Seed(ctx context.Context, a *archive.Archive, o Options) (Result, error) {
 	o.Target = Target{}
@@ -76,6 +77,7 @@ func execute(ctx context.Context, a *archive.Archive, o Options, finish func(*jo
 	if err := cmp.Or(checkSettings(o.Settings), checkEmpty(o.Dir)); err != nil {
 		return Result{}, err
 	}
+	ctx = o.Progress.WaitOutOutages(ctx, o.Wait)
 	c, err := a.Load(ctx, o.Timeline)
 	if err != nil {
 		return Result{}, err
@@ -105,6 +107,7 @@ type job struct {
 	Options
 	plan
 	archive *archive.Archive
+	catalog *archive.Catalog
 	stream  *archive.Stream
 	history xlog.History // up to the stop
 	install localpg.Install
@@ -112,6 +115,8 @@ type job struct {
 	dirs   map[uint32]*destination // by tablespace OID
 	data   *os.Root                // dirs[0]
 	result Result
+
+	hasUnlogged bool
 }
 
 func newJob(ctx context.Context, a *archive.Archive, c *archive.Catalog, o Options) (j *job, err error) {
@@ -119,7 +124,7 @@ func newJob(ctx context.Context, a *archive.Archive, c *archive.Catalog, o Optio
 		return nil, err
 	}
 	o.TablespacePrefix = cmp.Or(o.TablespacePrefix, o.Dir+"-tablespace-")
-	j = &job{Options: o, archive: a, stream: c.WAL, dirs: map[uint32]*destination{}}
+	j = &job{Options: o, archive: a, catalog: c, stream: c.WAL, dirs: map[uint32]*destination{}}
 	if j.plan, err = makePlan(ctx, c, o); err != nil {
 		return nil, err
 	}
@@ -149,6 +154,9 @@ func (j *job) warn(format string, args ...any) {
 
 // fillWAL finishes a seed.
 func (j *job) fillWAL(ctx context.Context) error {
+	if lost := j.catalog.LostHistory; lost != nil { // a standby needs the real one
+		return lost
+	}
 	start, end := j.backup.BeginLSN, j.stream.Segment(j.stop).Start
 	h := j.history.Before(end)
 	j.result.EndLSN, j.result.Timeline = end, h.Timeline()
@@ -164,7 +172,7 @@ func (j *job) fillWAL(ctx context.Context) error {
 		j.Progress.Report("fetching WAL", int64(s.End-start), int64(end-start))
 		return cmp.Or(j.writeFile("pg_wal/"+s.Name(), data), j.writeFile("pg_wal/archive_status/"+s.Name()+".done", nil))
 	})
-	return cmp.Or(err, j.removeSourceState(), j.writeFile("standby.signal", nil))
+	return cmp.Or(err, j.removeSourceState(), j.restoreConfigFiles(ctx), j.writeFile("standby.signal", nil))
 }
 
 // removeSourceState removes what describes the server that was backed up. Its

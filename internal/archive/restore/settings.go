@@ -8,12 +8,14 @@ import (
 	"io/fs"
 	"maps"
 	"os"
+	"os/user"
 	"path"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
 )
 
@@ -55,24 +57,51 @@ func checkSettings(settings map[string]string) error {
 	return nil
 }
 
-// configure makes the configuration that of a standalone server on this host.
-func (j *job) configure(ctx context.Context) error {
+// restoreConfigFiles replaces the backup's configuration files, which may be a standby's or
+// outdated, with those that the primary had at the target.
+func (j *job) restoreConfigFiles(ctx context.Context) error {
+	stored, ok := j.catalog.SettingsAt(j.backup, j.stop, j.Target.Time)
+	if !ok {
+		return nil
+	}
+	files, err := j.archive.ReadSettings(ctx, stored)
+	if archive.IsDamage(err) {
+		j.warn("%v. The settings are those of the member that took the backup.", err)
+		return nil
+	}
+	for name, text := range files {
+		if !filepath.IsLocal(name) {
+			return archive.Corrupt(stored.Key, fmt.Errorf("%q is outside the data directory", name))
+		}
+		err = cmp.Or(err, j.data.MkdirAll(path.Dir(name), 0o700), j.writeFile(name, text))
+		for dir := path.Dir(name); dir != "."; dir = path.Dir(dir) {
+			err = cmp.Or(err, j.install.Chown(j.data, dir))
+		}
+	}
+	return err
+}
+
+// configure makes the configuration that of a standalone server on this host, and returns it.
+func (j *job) configure(ctx context.Context) (map[string]string, error) {
 	if _, err := j.data.Stat(mainConf); err != nil {
 		j.note("The backup has no %s, so the server uses default settings.", mainConf)
 	}
 	_, noAgent := j.data.Stat(agentConf)
 	if _, noHBA := j.data.Stat("pg_hba.conf"); noAgent == nil || noHBA != nil {
 		if err := AllowLocalAccess(j.install, j.data, "postgres", "holdfast"); err != nil {
-			return err
+			return nil, err
 		}
 		j.note("pg_hba.conf allows connections from this host only.")
 	}
 	kept := map[string]string{}
 	if err := cmp.Or(j.cleanConf(mainConf, kept, 0), j.cleanConf(autoConf, kept, 0), j.data.RemoveAll(agentConf)); err != nil {
-		return err
+		return nil, err
 	}
-	added, err := j.hostSettings(ctx, kept)
-	return cmp.Or(err, j.appendSettings(mainConf, added), j.appendSettings(autoConf, j.Settings))
+	added := j.hostSettings(ctx, kept)
+	for name, value := range j.Settings {
+		kept[strings.ToLower(name)] = value
+	}
+	return kept, cmp.Or(j.overrideSettings(added), j.appendSettings(autoConf, j.Settings))
 }
 
 // cleanConf disables sourceSettings in a file and those it includes, and records
@@ -148,15 +177,22 @@ func (j *job) included(from, target string) (files []string, ok bool) {
 	return files, err == nil
 }
 
-var preparedLimit = regexp.MustCompile(`max_prepared_xacts setting:\s*([1-9]\d*)`)
+var isOn = regexp.MustCompile(`(?i)^(on|t(ru?e?)?|y(es?)?|1)$`)
 
 // hostSettings returns what the server needs in addition to start on this host.
-func (j *job) hostSettings(ctx context.Context, kept map[string]string) (map[string]string, error) {
+func (j *job) hostSettings(ctx context.Context, kept map[string]string) map[string]string {
 	added := map[string]string{}
-	if cert := kept["ssl_cert_file"]; path.IsAbs(cert) {
-		if _, err := os.Stat(cert); err != nil {
+	for _, file := range []string{cmp.Or(kept["ssl_cert_file"], "server.crt"), cmp.Or(kept["ssl_key_file"], "server.key"), kept["ssl_ca_file"], kept["ssl_crl_file"], kept["ssl_dh_params_file"]} {
+		if file != "" && isOn.MatchString(kept["ssl"]) && !j.install.CanRead(ctx, j.Dir, file) {
 			added["ssl"] = "off"
-			j.note("TLS is off, because %s is not on this host.", cert)
+			j.note("TLS is off, because user %s cannot read %s on this host.", j.install.User, file)
+			break
+		}
+	}
+	if group := kept["unix_socket_group"]; group != "" {
+		if _, err := user.LookupGroup(group); err != nil {
+			added["unix_socket_group"] = ""
+			j.note("unix_socket_group is unset, because this host has no group %s.", group)
 		}
 	}
 	sockets, _, _ := strings.Cut(cmp.Or(kept["unix_socket_directories"], "/var/run/postgresql"), ",")
@@ -164,11 +200,21 @@ func (j *job) hostSettings(ctx context.Context, kept map[string]string) (map[str
 		added["unix_socket_directories"] = "/tmp"
 		j.note("The server's Unix socket is in /tmp: give psql -h /tmp, and the port with -p.")
 	}
-	control, err := localpg.Output(j.install.Command(ctx, j.Dir, "pg_controldata", "."))
-	if m := preparedLimit.FindStringSubmatch(control); m != nil && kept["max_prepared_transactions"] == "" {
-		added["max_prepared_transactions"] = m[1]
+	return added
+}
+
+// overrideSettings sets values in postgresql.conf, or in postgresql.auto.conf if that has them.
+func (j *job) overrideSettings(settings map[string]string) error {
+	auto := map[string]string{}
+	err := j.cleanConf(autoConf, auto, 0)
+	for _, name := range slices.Sorted(maps.Keys(settings)) {
+		file := mainConf
+		if _, set := auto[name]; set {
+			file = autoConf
+		}
+		err = cmp.Or(err, j.appendSettings(file, map[string]string{name: settings[name]}))
 	}
-	return added, err
+	return err
 }
 
 func (j *job) appendSettings(file string, settings map[string]string) error {

@@ -63,3 +63,18 @@ func (j *job) moveOut(ctx context.Context, oid uint32) error {
 	j.result.Tablespaces = append(j.result.Tablespaces, t)
 	return j.linkTablespace(t)
 }
+
+// forgetDroppedTablespaces removes the directories of tablespaces that replay has dropped.
+func (j *job) forgetDroppedTablespaces() (err error) {
+	j.result.Tablespaces = slices.DeleteFunc(j.result.Tablespaces, func(t archive.Tablespace) bool {
+		if _, statErr := j.data.Lstat(tablespaceLink(t.OID)); !errors.Is(statErr, fs.ErrNotExist) {
+			return false
+		}
+		d := j.dirs[t.OID]
+		delete(j.dirs, t.OID)
+		err = cmp.Or(err, d.RemoveAll(workDir), d.Close())
+		d.removeCreated()
+		return true
+	})
+	return err
+}

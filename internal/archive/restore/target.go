@@ -115,6 +115,8 @@ func (p *planner) findCandidates() error {
 	switch {
 	case newest.Damage != nil && newest.EndLSN == 0:
 		return damagedBackup(newest)
+	case len(p.backups) == 0 && c.LostHistory != nil:
+		return fmt.Errorf("%w, and backup %s needs it", c.LostHistory, newest.ID)
 	case len(p.backups) == 0:
 		return fmt.Errorf("%w precedes timeline %d: to restore the timeline of backup %s, add --timeline %d", archive.ErrNoBackup, c.Timeline(), newest.ID, newest.EndTimeline)
 	case p.Timeline == 0 && !c.OnTimeline(newest) && !c.WAL.WrittenByHoldfast():

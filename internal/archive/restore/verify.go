@@ -42,6 +42,7 @@ var errCheckFailed = errors.New("check failed")
 func Verify(ctx context.Context, a *archive.Archive, o VerifyOptions) (archive.Verification, error) {
 	v := &verifier{VerifyOptions: o, archive: a, result: archive.Verification{Time: time.Now().UTC()}}
 	r := &v.result
+	ctx = o.Progress.WaitOutOutages(ctx, o.Wait)
 	err := v.run(ctx)
 	if d, ok := errors.AsType[*archive.DamageError](err); ok {
 		r.Damage = append(r.Damage, d)

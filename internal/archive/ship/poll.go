@@ -10,12 +10,13 @@ import (
 const (
 	maxPending    = 4096 // bounds the marks kept during an outage
 	sourceTimeout = 5 * time.Second
+	maxPoll       = 250 * time.Millisecond // keeps the lag accurate with a longer interval
 )
 
 // poll decides every interval how much WAL is due. It never waits for the bucket.
 func (s *Shipper) poll(ctx context.Context, dir walDir) {
 	p := poller{Shipper: s, activity: activity{dir: dir}}
-	tick := time.NewTicker(s.cfg.Interval)
+	tick := time.NewTicker(min(s.cfg.Interval, maxPoll))
 	defer tick.Stop()
 	for {
 		p.tick(ctx)
@@ -47,10 +48,16 @@ func (p *poller) tick(ctx context.Context) {
 			st.Durable, p.answered = durable, time.Now()
 		}
 	})
-	switch {
-	case err != nil:
+	if err != nil {
 		return
-	case p.observe(durable):
+	}
+	if p.observe(durable) && p.unscheduled.IsZero() {
+		p.update(func(*Status) { p.unscheduled = time.Now() })
+	}
+	switch {
+	case !p.unscheduled.IsZero() && time.Since(p.scheduled.seen) < p.cfg.Interval-maxPoll:
+		return
+	case !p.unscheduled.IsZero():
 		p.schedule()
 	case p.activity.switchedTo > p.scheduled.lsn && p.activity.switchedTo <= p.durable:
 	case time.Since(p.scheduled.seen) < p.cfg.IdleInterval:
@@ -104,6 +111,9 @@ func (p *poller) setTarget(m mark) {
 	}
 	p.scheduled = m
 	p.update(func(*Status) {
+		if !p.unscheduled.IsZero() {
+			m.seen, p.unscheduled = p.unscheduled, time.Time{}
+		}
 		if p.target = m; len(p.pending) < maxPending {
 			p.pending = append(p.pending, m)
 		} else {

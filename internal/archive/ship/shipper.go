@@ -48,8 +48,8 @@ type Status struct {
 	// Archived is the end of the stored complete segments. Every member that may
 	// become primary must keep its WAL from here on.
 	Archived xlog.LSN
-	// Lag is the age of the oldest write that waits for upload. While the source
-	// does not answer, it is at least the time since its last answer.
+	// Lag is the age of the oldest write that waits for upload, to within 250 ms.
+	// While the source does not answer, it is at least the time since its last answer.
 	Lag        time.Duration
 	LastUpload time.Time
 	Gaps       []archive.Gap // found by this shipper; each calls for a new base backup
@@ -65,6 +65,9 @@ type Shipper struct {
 	size  xlog.LSN // of a segment
 	flush chan xlog.LSN
 
+	auditing chan struct{} // a lock on auditor that a context can interrupt
+	auditor  *archive.Auditor
+
 	mu       sync.Mutex
 	changed  chan struct{} // closed and replaced by update
 	status   Status
@@ -72,6 +75,8 @@ type Shipper struct {
 	target   mark      // upload up to here
 	pending  []mark    // targets that are not stored yet
 	failedAt xlog.LSN  // the target when the last error happened
+
+	unscheduled time.Time // when a write was seen that waits for the end of the interval
 }
 
 // mark is a position that is due for upload.
@@ -87,7 +92,8 @@ func New(cfg Config) *Shipper {
 	cfg.IdleInterval = cmp.Or(cfg.IdleInterval, time.Minute)
 	cfg.SwitchAfter = cmp.Or(cfg.SwitchAfter, 5*time.Minute)
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
-	return &Shipper{cfg: cfg, size: xlog.LSN(cfg.Identity.SegmentSize), flush: make(chan xlog.LSN), changed: make(chan struct{}), answered: time.Now()}
+	return &Shipper{cfg: cfg, size: xlog.LSN(cfg.Identity.SegmentSize), flush: make(chan xlog.LSN), auditing: make(chan struct{}, 1),
+		changed: make(chan struct{}), answered: time.Now()}
 }
 
 // Run ships WAL until ctx ends, then returns nil. It retries every failure of
@@ -127,6 +133,32 @@ func (s *Shipper) Flush(ctx context.Context, durable xlog.LSN) error {
 	return nil
 }
 
+// Audit checks that a restore would reach all that is stored, and uploads again what the archive
+// has lost. It waits until the shipper knows where the archive ends. See archive.Auditor.
+func (s *Shipper) Audit(ctx context.Context, thorough bool) (archive.Audit, error) {
+	select {
+	case s.auditing <- struct{}{}:
+		defer func() { <-s.auditing }()
+	case <-ctx.Done():
+		return archive.Audit{}, ctx.Err()
+	}
+	st, _, err := s.await(ctx, func(st Status, _ mark) bool { return st.Stored != 0 || st.Err != nil })
+	if err = cmp.Or(err, st.Err); err != nil {
+		return archive.Audit{}, err
+	}
+	if s.auditor == nil {
+		dir, err := openWALDir(s.cfg)
+		if err != nil {
+			return archive.Audit{}, err
+		}
+		s.auditor = &archive.Auditor{Archive: s.cfg.Archive, Identity: s.cfg.Identity, History: dir.history, Epoch: s.cfg.Epoch, ReadWAL: dir.read}
+	}
+	if _, err := s.cfg.Archive.Claim(ctx, s.cfg.Identity); err != nil { // repairs must not go to an empty mount point
+		return archive.Audit{}, err
+	}
+	return s.auditor.Run(ctx, st.Archived, st.Stored, thorough)
+}
+
 // Status returns the current state without waiting for any I/O.
 func (s *Shipper) Status() Status {
 	s.mu.Lock()
@@ -136,7 +168,10 @@ func (s *Shipper) Status() Status {
 	if len(s.pending) > 0 {
 		st.Lag = time.Since(s.pending[0].seen)
 	}
-	if st.SourceErr != nil {
+	if !s.unscheduled.IsZero() {
+		st.Lag = max(st.Lag, time.Since(s.unscheduled))
+	}
+	if st.SourceErr != nil || time.Since(s.answered) > time.Second {
 		st.Lag = max(st.Lag, time.Since(s.answered))
 	}
 	return st

@@ -65,7 +65,7 @@ func (s *Shipper) checkBucket(ctx context.Context) error {
 		if created, err := s.claim(ctx); err != nil {
 			return err
 		} else if created {
-			return fmt.Errorf("the archive at %s was deleted: starting it again", s.cfg.Archive.URL())
+			return fmt.Errorf("the archive at %s was deleted, or only its identity: continuing", s.cfg.Archive.URL())
 		}
 		s.advance(func(*Status) {})
 	}
@@ -228,13 +228,17 @@ func (s *Shipper) uploadTails(ctx context.Context, dir walDir) error {
 // still archives.
 func (s *Shipper) deleteTails(ctx context.Context, dir walDir) error {
 	var cleaned xlog.LSN
+	var from xlog.Segment // only the first listing passes the markers that a versioned bucket keeps
 	for failing := false; ; {
 		st, _, err := s.await(ctx, func(st Status, _ mark) bool { return st.Archived > cleaned })
 		wait.Sleep(ctx, cleanupDelay) // a last tail may be on its way
 		if err = cmp.Or(err, ctx.Err()); err != nil {
 			return err
 		}
-		err = s.cfg.Archive.DeleteTails(ctx, s.cfg.Identity, dir.history)
+		err = s.cfg.Archive.DeleteTails(ctx, s.cfg.Identity, dir.history, from)
+		if err == nil || from.End == 0 {
+			from = dir.segment(st.Archived - 1)
+		}
 		if err != nil && !failing && ctx.Err() == nil {
 			s.cfg.Log.Warn("cannot delete WAL tail objects", "error", err)
 		}

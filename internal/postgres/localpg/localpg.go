@@ -80,6 +80,12 @@ func forUser(name string) (Install, error) {
 	}
 	c := &syscall.Credential{}
 	_, err = fmt.Sscan(u.Uid+" "+u.Gid, &c.Uid, &c.Gid)
+	groups, _ := u.GroupIds() // Debian's postgres reads its TLS key through ssl-cert
+	for _, group := range groups {
+		if gid, err := strconv.ParseUint(group, 10, 32); err == nil {
+			c.Groups = append(c.Groups, uint32(gid))
+		}
+	}
 	return Install{User: name, credential: c}, err
 }
 
@@ -94,6 +100,11 @@ func (in Install) Chown(root *os.Root, name string) error {
 // CanWrite reports whether the user can reach dir and write to it.
 func (in Install) CanWrite(ctx context.Context, dir string) bool {
 	return runCommand(in.Command(ctx, "/", "/bin/sh", "-c", `test -w "$0"`, dir)) == nil
+}
+
+// CanRead reports whether the user can read a file, whose name may be relative to dir.
+func (in Install) CanRead(ctx context.Context, dir, file string) bool {
+	return runCommand(in.Command(ctx, dir, "/bin/sh", "-c", `test -r "$0"`, file)) == nil
 }
 
 // Command prepares a program of BinDir, or one with an absolute path, to run in

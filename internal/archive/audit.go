@@ -1,0 +1,299 @@
+package archive
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+)
+
+// Auditor compares the archive with what its primary has stored, and puts back what pg_wal
+// still has. It covers the objects that a restore of the latest commit reads. It finds those
+// that are missing, truncated or overwritten, and downloads only those that it doubts.
+// Calls of Run must not overlap.
+type Auditor struct {
+	Archive  *Archive
+	Identity Identity
+	History  xlog.History
+	Epoch    uint64
+	// ReadWAL returns WAL of one segment from pg_wal, or fs.ErrNotExist.
+	ReadWAL func(from, to xlog.LSN) ([]byte, error)
+
+	older    xlog.Timeline // the earlier history file that was checked last
+	download sync.Mutex    // bounds memory to one segment
+
+	mu               sync.Mutex
+	sound, wereSound map[string]bucket.Object // as listed in this run and the one before
+	found            Audit
+}
+
+// Audit is the result of one run.
+type Audit struct {
+	Repaired []string // what was uploaded again
+	// Problem says why a restore of the latest commit would fail. It matches ErrNoBackup or
+	// IsDamage if a new base backup helps.
+	Problem error
+}
+
+// modifiedSlack allows for stores that list times in whole seconds.
+const modifiedSlack = time.Second
+
+// Run audits the WAL up to stored, which is in complete segments up to archived. It checks one
+// earlier history file, or all if thorough is set. An error means that there is no verdict.
+func (u *Auditor) Run(ctx context.Context, archived, stored xlog.LSN, thorough bool) (Audit, error) {
+	u.wereSound, u.sound, u.found = u.sound, map[string]bucket.Object{}, Audit{}
+	err := u.run(ctx, archived, stored, thorough)
+	if err != nil {
+		maps.Copy(u.sound, u.wereSound)
+	}
+	return u.found, err
+}
+
+func (u *Auditor) run(ctx context.Context, archived, stored xlog.LSN, thorough bool) error {
+	if err := u.checkHistories(ctx, thorough); err != nil {
+		return err
+	}
+	b, err := u.newestBackup(ctx)
+	if err == nil {
+		err = u.checkBackup(ctx, b)
+	}
+	from := b.BeginLSN
+	if IsDamage(err) || errors.Is(err, ErrNoBackup) {
+		u.found.Problem, from = err, archived // the next backup needs this WAL
+	} else if err != nil {
+		return err
+	}
+	x, err := u.Archive.ListWAL(ctx, u.Identity, u.History.Segment(from, u.Identity.segmentSize()))
+	if err != nil {
+		return err
+	}
+	if latest := x.LatestTimeline(); latest > u.History.Timeline() {
+		u.found.Problem = fmt.Errorf("part of %w: a restore would follow timeline %d, and this server is on timeline %d", ErrOtherCluster, latest, u.History.Timeline())
+		return nil
+	}
+	w := x.Stream(u.History)
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(8)
+	for s := w.Segment(from); s.Start < stored; s = w.Segment(s.End) {
+		g.Go(func() error { return u.checkSegment(ctx, w, s, archived, min(stored, s.End)) })
+	}
+	return g.Wait()
+}
+
+func (u *Auditor) checkHistories(ctx context.Context, all bool) error {
+	own := u.History.Timeline()
+	if u.older++; u.older < 2 || u.older >= own {
+		u.older = 2
+	}
+	for t := own; t > 1; t-- {
+		if !all && t != own && t != u.older {
+			continue
+		}
+		stored, err := u.Archive.putHistoryFile(ctx, u.History, t)
+		if err != nil {
+			return err
+		}
+		if stored {
+			all, u.found.Repaired = true, append(u.found.Repaired, xlog.HistoryName(t))
+		}
+	}
+	return nil
+}
+
+// newestBackup returns the backup that a restore of the latest commit chooses.
+func (u *Auditor) newestBackup(ctx context.Context) (Backup, error) {
+	byID, err := u.Archive.listBackups(ctx, "")
+	if err != nil {
+		return Backup{}, err
+	}
+	newest := true
+	for _, id := range slices.Backward(slices.Sorted(maps.Keys(byID))) {
+		b := Backup{ID: id, objects: byID[id]}
+		switch err := b.load(ctx, u.Archive); {
+		case errors.Is(err, errUnfinished):
+			continue
+		case err != nil && !IsDamage(err), err != nil && b.EndLSN == 0 && newest, b.SystemID == u.Identity.SystemID && b.On(u.History):
+			return b, err
+		}
+		newest = false
+	}
+	return Backup{}, fmt.Errorf("%w yet", ErrNoBackup)
+}
+
+// checkBackup reads the files that were written after the backup finished. The listing has
+// shown that none is missing or has another size.
+func (u *Auditor) checkBackup(ctx context.Context, b Backup) error {
+	if v := b.Verification; v != nil && !v.OK {
+		return &DamageError{baseDir + b.ID, "unusable: it failed verification"}
+	}
+	listed := map[string]bucket.Object{}
+	for _, o := range b.objects {
+		listed[o.Key] = o
+	}
+	finished := listed[baseDir+b.ID+infoName].Modified
+	for _, f := range b.Files {
+		o := listed[f.Key]
+		if before, known := u.wereSound[f.Key]; f.SHA256 != "" && (known && !unchanged(before, o) || !known && o.Modified.After(finished.Add(modifiedSlack))) {
+			if err := u.Archive.checkStoredBytes(ctx, f); err != nil {
+				u.sound[f.Key] = bucket.Object{} // doubted again next time
+				return err
+			}
+		}
+		u.sound[f.Key] = o
+	}
+	return nil
+}
+
+func unchanged(a, b bucket.Object) bool { return a.Size == b.Size && a.Modified.Equal(b.Modified) }
+
+// checkStoredBytes needs no private key.
+func (a *Archive) checkStoredBytes(ctx context.Context, f File) error {
+	body, err := a.Bucket.Get(ctx, f.Key)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = body.Close() }()
+	stored := &meter{r: body, sum: sha256.New()}
+	if _, err = io.Copy(io.Discard, stored); err == nil && stored.file(f.Key) != f {
+		err = Corrupt(f.Key, errChecksum)
+	}
+	return err
+}
+
+// checkSegment checks s up to end, and uploads it again if necessary.
+func (u *Auditor) checkSegment(ctx context.Context, w *Stream, s xlog.Segment, archived, end xlog.LSN) error {
+	e := w.segments[s]
+	var fault error
+	switch have, _ := e.stored(s); {
+	case have < end:
+		fault = missing(w.Key(have))
+	case e.key != "" && s.End <= archived:
+		fault = u.checkFile(ctx, w, s)
+	case e.key == "":
+		fault = u.checkTails(ctx, w, s, end)
+	}
+	if !IsDamage(fault) {
+		return fault
+	}
+	err := u.uploadAgain(ctx, s, end, s.End <= archived)
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	switch {
+	case err == nil:
+		u.found.Repaired = append(u.found.Repaired, s.Name())
+	case errors.Is(err, fs.ErrNotExist):
+		if u.found.Problem == nil || IsDamage(u.found.Problem) && fault.Error() < u.found.Problem.Error() { // the same one in each run
+			u.found.Problem = fault
+		}
+	default:
+		return fmt.Errorf("%v, and it cannot be uploaded again: %w", fault, err)
+	}
+	return nil
+}
+
+func (u *Auditor) uploadAgain(ctx context.Context, s xlog.Segment, end xlog.LSN, complete bool) error {
+	u.download.Lock()
+	defer u.download.Unlock()
+	data, err := u.ReadWAL(s.Start, end)
+	switch segment := (SegmentData{s, data}); {
+	case err != nil:
+		return err
+	case complete:
+		return u.Archive.PutSegments(ctx, []SegmentData{segment})
+	default:
+		return u.Archive.PutTail(ctx, s, u.Epoch, s.Start, data, segment.lastCommit())
+	}
+}
+
+func (u *Auditor) checkTails(ctx context.Context, w *Stream, s xlog.Segment, end xlog.LSN) error {
+	for _, t := range w.segments[s].usedTails(s, end) {
+		switch t.size {
+		case sizeDiffers:
+			return Corrupt(t.key, errSize)
+		case sizeUnknown:
+			return u.readSegment(ctx, w, s, end)
+		}
+	}
+	return nil
+}
+
+var errSize = errors.New("it is not of the size that was uploaded")
+
+func (u *Auditor) checkFile(ctx context.Context, w *Stream, s xlog.Segment) (err error) {
+	var file, marker bucket.Object
+	for _, o := range w.segments[s].objects {
+		if o.Key == w.segments[s].key {
+			file = o
+		} else if strings.HasPrefix(o.Key, checksumDir) {
+			marker = o
+		}
+	}
+	if before, known := u.wereSound[file.Key]; !known || !unchanged(before, file) {
+		size, sizeErr := u.uploadedSize(ctx, marker)
+		switch {
+		case sizeErr != nil:
+			return sizeErr
+		case known || size != file.Size || file.Modified.After(marker.Modified.Add(modifiedSlack)):
+			err = u.readSegment(ctx, w, s, s.End)
+		}
+		if err == nil && !u.Archive.canRead(file.Key) && file.Size != cmp.Or(size, before.Size, file.Size) {
+			err = Corrupt(file.Key, errSize)
+		}
+		if err != nil {
+			file = bucket.Object{Key: file.Key, Size: before.Size} // doubted again next time
+		}
+	}
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.sound[file.Key] = file
+	return err
+}
+
+// uploadedSize returns the size that a checksum object records, or 0.
+func (u *Auditor) uploadedSize(ctx context.Context, marker bucket.Object) (int64, error) {
+	if marker.Size == 0 {
+		return 0, nil
+	}
+	text, err := u.Archive.readDocument(ctx, File{Key: marker.Key})
+	if IsDamage(err) {
+		return 0, nil
+	}
+	digits, complete := bytes.CutSuffix(text, []byte("\n"))
+	size, _ := strconv.ParseInt(string(digits), 10, 64)
+	if !complete {
+		size = 0
+	}
+	return size, err
+}
+
+// readSegment accepts what it has no key for.
+func (u *Auditor) readSegment(ctx context.Context, w *Stream, s xlog.Segment, end xlog.LSN) error {
+	if !u.Archive.canRead(w.Key(s.Start)) {
+		return nil
+	}
+	u.download.Lock()
+	defer u.download.Unlock()
+	if _, err := w.ReadSegment(ctx, s, end); !errors.Is(err, ErrEncrypted) {
+		return err
+	}
+	return nil
+}
+
+func (a *Archive) canRead(key string) bool {
+	return len(a.identities) > 0 || !strings.HasSuffix(key, ageSuffix)
+}

@@ -1,0 +1,18 @@
+package xlog
+
+import "github.com/holdfast-db/holdfast/internal/postgres/wal"
+
+const xlogParameterChange = 0x60
+
+// Limits returns the values that a primary logs when it starts with other ones than before. The
+// layout is that of xl_parameter_change in xlog_internal.h.
+func (r Record) Limits() (l wal.Limits, ok bool) {
+	if r.manager() != rmXLOG || r.kind() != xlogParameterChange {
+		return l, false
+	}
+	c := r.payload()
+	for i := range l {
+		l[i] = int(c.uint32())
+	}
+	return l, true
+}
