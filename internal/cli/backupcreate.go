@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -29,7 +30,7 @@ type createdBackup struct {
 
 func newBackupCreateCmd(env Env) *cobra.Command {
 	var f finder
-	var asJSON bool
+	var asJSON, newArchive bool
 	cmd := &cobra.Command{
 		Use:   "create",
 		Short: "Take a base backup now",
@@ -45,31 +46,57 @@ func newBackupCreateCmd(env Env) *cobra.Command {
 			} else if s.Open && s.Archive.URL == "" {
 				return backup.ErrNotConfigured
 			}
-			show, done := archiveProgress(env)
-			out, err := backup.Create(ctx, func(req backup.Request) (out backup.Response, err error) {
+			send := func(req backup.Request) (out backup.Response, err error) {
 				err = f.call(ctx, env, http.MethodPost, backup.Path, req, &out)
 				return out, err
-			}, show)
+			}
+			if newArchive {
+				if out, err := send(backup.Request{Op: backup.OpStartAnew}); err != nil {
+					return err
+				} else if out.Error != "" {
+					return infraError(errors.New(out.Error))
+				}
+			}
+			show, done := archiveProgress(env)
+			out, err := backup.Create(ctx, send, show)
 			if done(); err != nil {
 				return infraError(err)
 			}
 			return printResult(env, asJSON, createdBackup{*out.Backup, out.Node}, func(w io.Writer, b createdBackup) {
 				fmt.Fprintf(w, "Created backup %s from %s in %.1f s: %s, stored as %s in %s.\n",
 					b.ID, b.Node, b.EndTime.Sub(b.BeginTime).Seconds(), units.Bytes(b.Size), units.Bytes(b.StoredSize), s.Archive.URL)
+				if len(b.Skipped) > 0 {
+					fmt.Fprintf(w, "Warning: it lacks these symbolic links or special files, and what they point to: %s.\n", strings.Join(b.Skipped, ", "))
+				}
 			})
 		},
 	}
 	f.flags(cmd)
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
+	cmd.Flags().BoolVar(&newArchive, "new-archive", false, "start over if the archive is lost and its place is empty")
 	return cmd
+}
+
+// drainWithin is how long `cluster stop` waits for the archive.
+const drainWithin = 10 * time.Second
+
+// awaitLastCommit waits until the archive of a stopped cluster is complete.
+func awaitLastCommit(ctx context.Context, c admin.Client, s api.Status) error {
+	if s.Archive.URL == "" && !s.Archive.Command {
+		return nil
+	}
+	if err := backup.Drain(ctx, drainWithin, func(req backup.Request) (backup.Response, error) { return c.Backup(ctx, req) }); err != nil {
+		return infraError(fmt.Errorf("cluster %s is stopped, but its archive is not known to be complete: %w.\n"+
+			"Keep the disks and the agent of %s until `holdfast status` shows no archive alarm", s.Cluster, err, s.Primary))
+	}
+	return nil
 }
 
 // tellPrimary sends a request through c's agent.
 func tellPrimary(ctx context.Context, c *config.Node, op backup.Op) error {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
-	var out backup.Response
-	err := admin.Client{Socket: api.AdminSocket(c.Run)}.Call(ctx, http.MethodPost, backup.Path, backup.Request{Op: op}, &out)
+	out, err := admin.Client{Socket: api.AdminSocket(c.Run)}.Backup(ctx, backup.Request{Op: op})
 	if err == nil && out.Error != "" {
 		return errors.New(out.Error)
 	}
@@ -91,7 +118,7 @@ func archiveSummary(a backup.Status, now time.Time) string {
 		return max(now.Sub(t), 0).Round(time.Second).String() + " ago"
 	}
 	text := "Archive: " + a.URL
-	if a.Error != "" {
+	if a.Error != "" || a.Failure != "" {
 		text += ", FAILING"
 	}
 	if a.LagSeconds != nil {

@@ -84,6 +84,11 @@ func newClusterLeaveCmd(env Env) *cobra.Command {
 		if err := confirmStep(ctx, env, c, api.ClusterRequest{Step: api.StepCheckLeave, Node: cluster.NodeID(name)}, *yes); err != nil {
 			return "", err
 		}
+		if name == s.Primary {
+			if err := confirmUnlogged(ctx, env, c, s, *yes); err != nil {
+				return "", err
+			}
+		}
 		err = c.Leave(ctx, name, func(line string) { fmt.Fprintln(env.Stdout, line) })
 		return fmt.Sprintf("Removed %s and revoked its certificates. On its host, run `systemctl disable --now holdfast-node@%s`.", name, s.Cluster), adminError(err)
 	})
@@ -135,7 +140,8 @@ func newClusterStopCmd(env Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "stop", Short: "Stop Postgres on all members",
 		Long: "Shut down the primary and then the standbys, without a failover. They stay down until `holdfast cluster\n" +
-			"start`, even across reboots. The agents keep running. The command asks for confirmation on a terminal.",
+			"start`, even across reboots. The agents keep running. The command asks for confirmation on a terminal.\n\n" +
+			"It then waits until the archive has the last commit. If that fails, it says what is missing and exits with 2.",
 		Example: "  holdfast cluster stop",
 	}
 	yes := cmd.Flags().Bool("yes", false, "do not ask for confirmation")
@@ -149,6 +155,9 @@ func newClusterStopCmd(env Env) *cobra.Command {
 		text := fmt.Sprintf("Stopped cluster %s. Start it with `holdfast cluster start`.", s.Cluster)
 		if away := memberNames(s, func(m api.Member) bool { return m.Fenced && !m.Answers }); len(away) > 0 {
 			text += "\nUnreachable, so Postgres may run until the agent reconnects: " + strings.Join(away, ", ") + "."
+		}
+		if err == nil {
+			return text, awaitLastCommit(ctx, c, s)
 		}
 		return text, adminError(err)
 	})

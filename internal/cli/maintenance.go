@@ -10,20 +10,23 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/maintenance"
 )
 
 // withRolling adds --rolling to the restart command.
 func withRolling(env Env, cmd *cobra.Command) *cobra.Command {
-	var rolling bool
+	var rolling, yes bool
 	r := maintenance.RollingRestart{Progress: env.Stdout}
 	cmd.Long += "\n\nWith --rolling, restart the standbys one at a time and then switch over. This applies pending settings\n" +
-		"and PostgreSQL minor upgrades. It stops at the first member that does not come back, and is safe to interrupt."
+		"and PostgreSQL minor upgrades. It stops at the first member that does not come back, and is safe to interrupt.\n" +
+		"The switchover empties unlogged tables: the command names them first, and asks on a terminal."
 	cmd.Example += "\n  holdfast restart --rolling"
 	f := cmd.Flags()
 	f.BoolVar(&rolling, "rolling", false, "restart every member, one at a time")
 	f.BoolVar(&r.PendingOnly, "pending", false, "with --rolling: only members with a pending restart")
 	f.DurationVar(&r.Timeout, "timeout", 2*time.Minute, "with --rolling: how long to wait for each member")
+	f.BoolVar(&yes, "yes", false, "do not ask for confirmation")
 	restartPrimary := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
 		switch {
@@ -38,7 +41,12 @@ func withRolling(env Env, cmd *cobra.Command) *cobra.Command {
 		if r.Agent.Socket, err = agent.where(env); err != nil {
 			return err
 		}
-		if err = r.Run(cmd.Context()); errors.Is(err, context.Canceled) {
+		var declined error
+		r.BeforeSwitchover = func(ctx context.Context, s api.Status) error {
+			declined = confirmUnlogged(ctx, env, r.Agent, s, yes)
+			return declined
+		}
+		if err = r.Run(cmd.Context()); errors.Is(err, context.Canceled) || declined != nil {
 			return err
 		}
 		return adminError(err)

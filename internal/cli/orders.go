@@ -218,10 +218,11 @@ func completeNodes(env Env, f *finder) cobra.CompletionFunc {
 
 func newSwitchoverCmd(env Env) *cobra.Command {
 	var f finder
-	var requireDrain bool
+	var requireDrain, yes bool
 	cmd := &cobra.Command{
-		Use: "switchover [NODE]", Short: "Switch the primary to a standby without data loss",
-		Long:    "Drain the proxies, disconnect clients, shut down the primary cleanly and promote NODE (default: the best standby).\nIf a step fails before the election, the old primary resumes.",
+		Use: "switchover [NODE]", Short: "Switch the primary to a standby without losing a commit",
+		Long: "Drain the proxies, disconnect clients, shut down the primary cleanly and promote NODE (default: the best standby).\nIf a step fails before the election, the old primary resumes.\n\n" +
+			"Unlogged tables are emptied. The command names those that have rows first, and asks on a terminal.",
 		Example: "  holdfast switchover\n  holdfast switchover b", Args: wantArgs(0, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
@@ -232,6 +233,9 @@ func newSwitchoverCmd(env Env) *cobra.Command {
 			}
 			socket, err := f.where(env)
 			if err != nil {
+				return err
+			}
+			if err := confirmUnlogged(ctx, env, admin.Client{Socket: socket}, s, yes); err != nil {
 				return err
 			}
 			after, err := admin.Client{Socket: socket, ReadTimeout: askWithin, Warnings: env.Stderr}.Switchover(ctx, s,
@@ -248,6 +252,7 @@ func newSwitchoverCmd(env Env) *cobra.Command {
 	}
 	cmd.ValidArgsFunction = completeNodes(env, &f)
 	f.flags(cmd)
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
 	cmd.Flags().BoolVar(&requireDrain, "require-drain", false, "refuse if a proxy is unreachable or a pooled transaction does not end within 2 s")
 	return cmd
 }

@@ -24,6 +24,7 @@ type Archive struct {
 
 	// Policy parses these.
 	Interval    string `yaml:"interval,omitempty"`
+	CheckEvery  string `yaml:"check_every,omitempty"`
 	BackupEvery string `yaml:"backup_every,omitempty"`
 	BackupAt    string `yaml:"backup_at,omitempty"`
 	VerifyEvery string `yaml:"verify_every,omitempty"`
@@ -57,6 +58,7 @@ type FromArchive struct {
 // ArchivePolicy is the parsed schedule and retention. A zero period means never.
 type ArchivePolicy struct {
 	Interval, CopyInterval   time.Duration
+	CheckEvery               time.Duration
 	BackupEvery, VerifyEvery time.Duration
 	BackupAt                 *time.Duration // after midnight UTC; nil counts from the last backup
 	VerifyDir                string
@@ -66,6 +68,7 @@ type ArchivePolicy struct {
 
 func (a *Archive) setDefaults() {
 	setDefault(&a.Interval, "250ms")
+	setDefault(&a.CheckEvery, "15s")
 	setDefault(&a.BackupEvery, "24h")
 	setDefault(&a.VerifyEvery, "off")
 	setDefault(&a.VerifyDir, "/var/tmp")
@@ -94,6 +97,7 @@ func (a Archive) Policy() (ArchivePolicy, error) {
 	}{
 		{"interval", a.Interval, &p.Interval, 10 * time.Millisecond, time.Minute, false, "10ms to 1min"},
 		{"copy_to.interval", a.CopyTo.Interval, &p.CopyInterval, time.Second, 24 * time.Hour, false, "1s to 24h"},
+		{"check_every", a.CheckEvery, &p.CheckEvery, time.Second, time.Hour, false, "1s to 1h"},
 		{"backup_every", a.BackupEvery, &p.BackupEvery, time.Second, year, true, "1s to 365d, or off"},
 		{"verify_every", a.VerifyEvery, &p.VerifyEvery, time.Second, year, true, "1s to 365d, or off"},
 		{"keep_for", a.KeepFor, &p.KeepFor, time.Second, 100 * year, false, "a period such as 14d, or forever"},

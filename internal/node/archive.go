@@ -70,7 +70,7 @@ func (a *archiveLink) assemble(inst *instance.Instance) error {
 	owner, err := archiveOwner(a.c)
 	a.backups = backup.New(backup.Options{
 		Cluster: a.c.Cluster, Self: a.self, Owner: owner, DataDir: a.inst.DataDir(), StateDir: a.c.State, BinDir: a.o.BinDir, OSUser: a.o.OSUser,
-		Postgres: a.inst, State: a.backupState, Send: a.sendBackup, Alarms: a.board, Log: a.log,
+		InPod: os.Getenv("KUBERNETES_SERVICE_HOST") != "", Postgres: a.inst, State: a.backupState, Send: a.sendBackup, Alarms: a.board, Log: a.log,
 	}, a.c.Archive)
 	return err
 }
@@ -116,16 +116,29 @@ func (a *archiveLink) serveBackupAdmin(w http.ResponseWriter, r *http.Request) {
 	reply(w, out, err)
 }
 
-// flushArchive uploads the latest commits before the cluster stops. If it fails, they are
-// uploaded after the next start.
+// ArchiveAfterStop uploads the rest of the WAL of a primary whose agent and Postgres have
+// stopped. s is the last status.
+func ArchiveAfterStop(ctx context.Context, c *config.Node, s api.Status) error {
+	if c.Archive.URL == "" {
+		return nil
+	}
+	owner, err := archiveOwner(c)
+	if err != nil {
+		return err
+	}
+	return backup.ShipStopped(ctx, c, owner, cluster.Epoch(s.Epoch), s.Archive)
+}
+
+// flushArchive adds a last commit before the cluster stops, so that any earlier time is a valid
+// restore target. The stopped primary uploads what this leaves.
 func (a *archiveLink) flushArchive(ctx context.Context, s api.Status) {
 	if s.Open && s.Archive.URL != "" {
 		_, _ = a.askPrimaryBackup(ctx, backup.Request{Op: backup.OpFlush})
 	}
 }
 
-func (a *archiveLink) seed(ctx context.Context, dir, tablespacePrefix string, progress func(done, total int64)) (cluster.LSN, error) {
-	return a.backups.Seed(ctx, dir, tablespacePrefix, progress)
+func (a *archiveLink) seed(ctx context.Context, dir, tablespacePrefix string, tablespaces map[uint32]string, progress func(done, total int64)) (cluster.LSN, error) {
+	return a.backups.Seed(ctx, dir, tablespacePrefix, tablespaces, progress)
 }
 
 // restoreFirst creates the first data directory from from_archive, if that is set.

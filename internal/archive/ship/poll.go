@@ -10,13 +10,12 @@ import (
 const (
 	maxPending    = 4096 // bounds the marks kept during an outage
 	sourceTimeout = 5 * time.Second
-	maxPoll       = 250 * time.Millisecond // keeps the lag accurate with a longer interval
 )
 
 // poll decides every interval how much WAL is due. It never waits for the bucket.
 func (s *Shipper) poll(ctx context.Context, dir walDir) {
 	p := poller{Shipper: s, activity: activity{dir: dir}}
-	tick := time.NewTicker(min(s.cfg.Interval, maxPoll))
+	tick := time.NewTicker(min(s.cfg.Interval, LagResolution))
 	defer tick.Stop()
 	for {
 		p.tick(ctx)
@@ -55,7 +54,7 @@ func (p *poller) tick(ctx context.Context) {
 		p.update(func(*Status) { p.unscheduled = time.Now() })
 	}
 	switch {
-	case !p.unscheduled.IsZero() && time.Since(p.scheduled.seen) < p.cfg.Interval-maxPoll:
+	case !p.unscheduled.IsZero() && time.Since(p.scheduled.seen) < p.cfg.Interval-LagResolution:
 		return
 	case !p.unscheduled.IsZero():
 		p.schedule()
@@ -121,3 +120,6 @@ func (p *poller) setTarget(m mark) {
 		}
 	})
 }
+
+// LagResolution is the longest time between two looks at the WAL, whatever the upload interval.
+const LagResolution = 250 * time.Millisecond

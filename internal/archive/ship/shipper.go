@@ -48,10 +48,11 @@ type Status struct {
 	// Archived is the end of the stored complete segments. Every member that may
 	// become primary must keep its WAL from here on.
 	Archived xlog.LSN
-	// Lag is the age of the oldest write that waits for upload, to within 250 ms.
+	// Lag is the age of the oldest write that waits for upload, to within LagResolution.
 	// While the source does not answer, it is at least the time since its last answer.
 	Lag        time.Duration
 	LastUpload time.Time
+	CaughtUp   bool          // the WAL that the server had at the start has been stored
 	Gaps       []archive.Gap // found by this shipper; each calls for a new base backup
 
 	Err          error // why uploads fail, or nil
@@ -183,7 +184,7 @@ func (s *Shipper) update(change func(*Status)) {
 	defer s.mu.Unlock()
 	change(&s.status)
 	for len(s.pending) > 0 && s.pending[0].lsn <= s.status.Stored {
-		s.pending = s.pending[1:]
+		s.pending, s.status.CaughtUp = s.pending[1:], true
 	}
 	close(s.changed)
 	s.changed = make(chan struct{})

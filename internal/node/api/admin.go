@@ -71,6 +71,7 @@ const (
 	OpCheckRestart   MemberOp = "check-restart"
 	OpCheckpoint     MemberOp = "checkpoint"
 	OpRestartStandby MemberOp = "restart-standby"
+	OpUnlogged       MemberOp = "unlogged-tables"
 )
 
 // MemberRequest asks for an operation on Node.
@@ -85,5 +86,6 @@ type MemberReply struct {
 	Node     string   `json:"node"`
 	Error    string   `json:"error,omitempty"`
 	Problems []string `json:"problems,omitempty"` // found by OpTrySettings
+	Unlogged []string `json:"unlogged,omitempty"` // found by OpUnlogged
 	instance.SettingsReport
 }

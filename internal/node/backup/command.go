@@ -43,6 +43,11 @@ func (w *commandWatcher) check(ctx context.Context, state State) string {
 		w.share(func(x *Shared) { x.CommandLSN = 0 })
 		return ""
 	}
+	if state.stoppedPrimary(w.Self) {
+		if err := w.commandBacklog(); err != nil {
+			return err.Error()
+		}
+	}
 	if !state.Open || !state.Postgres.Primary {
 		return ""
 	}

@@ -18,8 +18,10 @@ func (t *term) keepCopy(ctx context.Context, src *archive.Archive) {
 		}
 		delay = t.settings.policy.CopyInterval
 		began, newest := time.Now(), s.Status().LastBackupID
-		dst, err := s.open(ctx, archive.Options{Options: t.settings.CopyTo.Options})
+		o := archive.Options{Options: t.settings.CopyTo.Options}
+		dst, err := s.open(ctx, o)
 		if err == nil {
+			dst.MayStart = t.mayStart(o)
 			_, err = archive.Copy(ctx, dst, src, nil)
 		}
 		if err != nil {
@@ -27,7 +29,7 @@ func (t *term) keepCopy(ctx context.Context, src *archive.Archive) {
 			continue
 		}
 		t.report(alarmCopy, nil)
-		s.share(func(x *Shared) { x.LastCopy = began })
+		t.share(func(x *Shared) { x.LastCopy = began })
 		if newest != prunedAfter {
 			prunedAfter = newest
 			t.prune(ctx, dst)

@@ -22,6 +22,9 @@ import (
 // replayWait is how far behind a standby may be and still take the backup.
 const replayWait = time.Minute
 
+// listWait is how long a job waits for the bucket before it begins. Another member may reach it.
+const listWait = 30 * time.Second
+
 // jobCPUs leaves half of a large host to Postgres.
 func jobCPUs() int { return min(max(runtime.NumCPU()/2, 2), 4) }
 
@@ -61,7 +64,7 @@ func (s *Service) work(ctx context.Context, c *settings, req Request) (Response,
 			}
 		}
 	}()
-	a, catalog, err := s.openShared(ctx, c, req)
+	a, catalog, err := s.openShared(progress.WaitOutOutages(ctx, listWait), c, req)
 	if err != nil {
 		return out, err
 	}
@@ -125,14 +128,14 @@ func (s *Service) verify(ctx context.Context, a *archive.Archive, catalog *archi
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	if sameFileSystem(scratch, s.DataDir) || sameFileSystem(scratch, s.walDir()) {
+	if s.InPod || sameFileSystem(scratch, s.DataDir) || sameFileSystem(scratch, s.walDir()) {
 		b, _ := catalog.Backup(id) // Verify reports an unknown ID
-		if err := checkScratchSpace(scratch, b.Size); err != nil {
+		if err := s.checkScratchSpace(scratch, b.Size); err != nil {
 			return nil, err
 		}
 		go func() { // replay can grow the copy far beyond the backup's size
 			for wait(ctx, 100*time.Millisecond, nil) {
-				if err := checkScratchSpace(scratch, 0); err != nil {
+				if err := s.checkScratchSpace(scratch, 0); err != nil {
 					cancel(err)
 				}
 			}
@@ -146,14 +149,24 @@ func (s *Service) verify(ctx context.Context, a *archive.Archive, catalog *archi
 }
 
 // checkScratchSpace fails if writing need more bytes to dir would leave Postgres short of space.
-func checkScratchSpace(dir string, need int64) error {
+func (s *Service) checkScratchSpace(dir string, need int64) error {
 	var fs syscall.Statfs_t
 	if err := syscall.Statfs(dir, &fs); err != nil {
 		return fmt.Errorf("archive.verify_dir: %w", err)
 	}
 	free, size := fs.Bavail*uint64(fs.Bsize), fs.Blocks*uint64(fs.Bsize)
-	if reserve := min(max(lowSpace, size/20), size/4); free < reserve+uint64(need) {
-		return fmt.Errorf("%w: a trial restore would leave Postgres less than %d MB; set archive.verify_dir to another disk", restore.ErrNoSpace, reserve>>20)
+	if reserve := scratchReserve(size, s.InPod); free < reserve+uint64(need) {
+		return fmt.Errorf("%w: a trial restore would leave less than %d MB free; set archive.verify_dir to another disk", restore.ErrNoSpace, reserve>>20)
 	}
 	return nil
+}
+
+// scratchReserve returns the bytes that must stay free on a file system of this size. By default
+// the kubelet evicts pods when less than 15 % of its own is free.
+func scratchReserve(size uint64, inPod bool) uint64 {
+	reserve := min(max(lowSpace, size/20), size/4)
+	if inPod {
+		return max(reserve, size/5)
+	}
+	return reserve
 }

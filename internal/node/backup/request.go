@@ -22,12 +22,15 @@ type Op string
 
 const (
 	OpStatus Op = "status"
+	OpLook   Op = "look" // is the cluster's archive at the URL?
 
 	// For the primary.
-	OpCreate  Op = "create" // ask for a backup or, with a ticket, for its outcome
-	OpSwitch  Op = "switch-wal"
-	OpFlush   Op = "flush"
-	OpRefresh Op = "refresh" // list the archive again
+	OpCreate    Op = "create" // ask for a backup or, with a ticket, for its outcome
+	OpSwitch    Op = "switch-wal"
+	OpFlush     Op = "flush"
+	OpRefresh   Op = "refresh"    // list the archive again
+	OpDrain     Op = "drain"      // archive the last commit of a stopped primary
+	OpStartAnew Op = "start-anew" // allow a new archive in place of a lost one
 
 	// Jobs. The response comes when the job ends.
 	OpBackup Op = "backup"
@@ -51,8 +54,9 @@ type Response struct {
 	Error        string                `json:"error,omitempty"`
 	Status       Status                `json:"status,omitzero"`
 	Ticket       string                `json:"ticket,omitempty"`
-	Job          *Job                  `json:"job,omitempty"`  // what a ticket waits for
-	Node         cluster.NodeID        `json:"node,omitempty"` // ran the job
+	Found        bool                  `json:"found,omitempty"` // answers OpLook
+	Job          *Job                  `json:"job,omitempty"`   // what a ticket waits for
+	Node         cluster.NodeID        `json:"node,omitempty"`  // ran the job
 	Backup       *archive.Backup       `json:"backup,omitempty"`
 	Verification *archive.Verification `json:"verification,omitempty"`
 }
@@ -66,18 +70,25 @@ func (s *Service) Serve(ctx context.Context, req Request) (out Response) {
 	switch c, t := s.current(); {
 	case req.Op == OpStatus:
 		out.Status = s.Status()
+	case req.Op == OpDrain:
+		err = s.drain(ctx)
 	case c.URL == "":
 		err = ErrNotConfigured
+	case req.Op == OpLook:
+		out.Found, err = s.look(ctx, c, req.URL)
 	case req.Op == OpBackup || req.Op == OpVerify:
 		out, err = s.work(ctx, c, req)
-	case t == nil:
+	case t == nil || t.stopped && req.Op != OpFlush:
 		err = fmt.Errorf("%s is not accepting writes: see `holdfast status`", s.Self)
 	case req.Op == OpCreate:
 		out = t.requests.poll(req.Ticket)
+	case req.Op == OpStartAnew:
+		err = t.allowNewArchive(ctx)
 	case req.Op == OpSwitch:
 		err = s.switchWAL(ctx)
 	case req.Op == OpRefresh:
 		t.stale.Store(true)
+		notify(t.auditNow)
 		notify(t.requests.wake)
 	case req.Op == OpFlush:
 		ctx, cancel := context.WithTimeout(ctx, flushTimeout)

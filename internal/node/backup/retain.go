@@ -49,27 +49,39 @@ func (s *Service) retainWAL(ctx context.Context) {
 	}
 }
 
+// learnPositions copies what the primary knows of the archive.
 func (s *Service) learnPositions(ctx context.Context, state State) {
+	c, _ := s.current()
 	own, primary := s.Status(), state.Register.Primary.Node
-	if primary == s.Self {
-		s.share(func(x *Shared) { x.ArchivedLSN = own.ArchivedLSN }) // outlives the term
-		s.abandoned.Store(false)
+	theirs, err := own, error(nil)
+	if primary != s.Self && (own.URL != "" || own.Command) && !state.Register.Electing() {
+		theirs, err = s.statusOf(ctx, primary)
+	} else if primary != s.Self {
+		s.markInUse()
 		return
 	}
-	if own.URL == "" && !own.Command || state.Register.Electing() {
-		return
-	}
-	theirs, err := s.statusOf(ctx, primary)
 	if err != nil {
 		return
 	}
+	s.markInUse(slices.DeleteFunc([]string{c.URL, c.CopyTo.URL}, func(url string) bool { return !theirs.uses(clusterURL(url, s.Cluster)) })...)
 	s.abandoned.Store(theirs.URL == "" && own.ArchivedLSN != 0)
 	s.share(func(x *Shared) {
-		command := cmp.Or(theirs.CommandLSN, x.CommandLSN)
+		if s.settings != c {
+			return
+		} else if primary == s.Self {
+			x.ArchivedLSN = own.ArchivedLSN // outlives the term
+			return
+		}
+		command, copied := cmp.Or(theirs.CommandLSN, x.CommandLSN), x.LastCopy
 		if theirs.URL == own.URL && theirs.ArchivedLSN != 0 {
 			*x = theirs.Shared
 		}
-		x.CommandLSN = command
+		if x.CommandLSN = command; theirs.CopyURL != own.CopyURL {
+			x.LastCopy = copied
+		}
+		if theirs.LagSeconds != nil {
+			s.primary, s.heard, s.active = primaryStatus{theirs, state.Register.Timeline}, time.Now(), time.Now()
+		}
 	})
 }
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -27,6 +28,7 @@ const (
 type scheduler struct {
 	*term
 	archive *archive.Archive
+	uploads *ship.Shipper
 
 	loadedAt    time.Time // zero when the fields below are stale
 	gapsSeen    int
@@ -69,15 +71,16 @@ func (sc *scheduler) run(ctx context.Context) {
 			sc.load(ctx)
 		}
 		now, every := time.Now(), sc.settings.policy.VerifyEvery
+		needsBackup := sc.needsBackup || sc.lastVerdict().needsBackup()
 		switch tickets := sc.requests.waiting(); {
 		case len(tickets) > 0:
 			sc.requests.finish(tickets, sc.backUp(ctx))
 		case sc.loadedAt.IsZero() || sc.awaitsStandby():
-		case !sc.needsBackup && every > 0 && now.Sub(sc.lastVerify) >= every && sc.verifyRetry.ready():
+		case !needsBackup && every > 0 && now.Sub(sc.lastVerify) >= every && sc.verifyRetry.ready():
 			sc.verify(ctx)
 			fallthrough // so that neither job starves the other
 		default:
-			if (sc.needsBackup || !sc.nextBackup.IsZero() && now.After(sc.nextBackup)) && sc.backupRetry.ready() {
+			if (needsBackup || !sc.nextBackup.IsZero() && now.After(sc.nextBackup)) && sc.backupRetry.ready() {
 				sc.backUp(ctx)
 			}
 		}
@@ -111,9 +114,10 @@ func (sc *scheduler) load(ctx context.Context) {
 	gaps := c.Gaps()
 	sum := Summary{Gaps: len(gaps)}
 	var latest archive.Verification
+	var skipped []string
 	for _, b := range c.Backups {
 		if c.Restorable(b) {
-			sum.Backups++
+			sum.Backups, skipped = sum.Backups+1, b.Skipped
 			sum.LastBackupID, sum.LastBackup, sum.NextBackup = b.ID, b.EndTime, nextBackup(sc.settings.policy, b.BeginTime)
 		}
 		if v := b.Verification; v != nil && !v.Time.Before(latest.Time) {
@@ -125,7 +129,8 @@ func (sc *scheduler) load(ctx context.Context) {
 	if ranges := c.Ranges(); len(ranges) > 0 {
 		sum.RestorableFrom = ranges[len(ranges)-1].From
 	}
-	sc.service.share(func(x *Shared) { // the verified backup may have been pruned
+	sc.report(alarmIncomplete, skippedError(sum.LastBackupID, skipped))
+	sc.share(func(x *Shared) { // the verified backup may have been pruned
 		sum.LastVerified = later(sum.LastVerified, x.LastVerified)
 		x.Summary = sum
 	})
@@ -138,6 +143,14 @@ func (sc *scheduler) load(ctx context.Context) {
 		err = fmt.Errorf("the archive lacks WAL from %s to %s; later commits can be restored once the new base backup finishes", gaps[n-1].Start, gaps[n-1].End)
 	}
 	sc.report(alarmGap, err)
+}
+
+func skippedError(id string, skipped []string) error {
+	if len(skipped) == 0 {
+		return nil
+	}
+	return fmt.Errorf("backup %s lacks these symbolic links or special files in the data directory, and what they point to: %s. Remove them or replace them with copies, then run `holdfast backup create`",
+		id, strings.Join(skipped[:min(len(skipped), 10)], ", "))
 }
 
 func later(a, b time.Time) time.Time {
@@ -159,6 +172,8 @@ func verificationError(v archive.Verification) error {
 
 func (sc *scheduler) backUp(ctx context.Context) (out Response) {
 	req := Request{Op: OpBackup}
+	sc.config.forget()
+	_ = sc.audit(ctx, sc.archive, sc.uploads, true) // puts back what the backup needs; the backup reports what is still wrong
 	// A standby's backup starts at the last checkpoint, which must be inside the archive.
 	err := sc.service.withConn(ctx, func(c *pgx.Conn) error {
 		if _, err := c.Exec(ctx, "CHECKPOINT"); err != nil {
@@ -176,14 +191,16 @@ func (sc *scheduler) backUp(ctx context.Context) (out Response) {
 	}
 	sc.service.Log.Info("base backup finished", "backup", out.Backup.ID, "node", out.Node, "stored_mb", out.Backup.StoredSize>>20)
 	sc.report(alarmBackup, nil)
+	_ = sc.audit(ctx, sc.archive, sc.uploads, false) // the next one reports a failure
 	sc.prune(ctx, sc.archive)
 	sc.load(ctx)
-	sc.backupRetry.record(sc.needsBackup) // never loop on backups that do not help
+	sc.backupRetry.record(sc.needsBackup || sc.lastVerdict().needsBackup()) // never loop on backups that do not help
 	notify(sc.copyNow)
 	return out
 }
 
 func (sc *scheduler) verify(ctx context.Context) {
+	_ = sc.audit(ctx, sc.archive, sc.uploads, true) // the verification reports what is still wrong
 	out, err := sc.delegate(ctx, Request{Op: OpVerify, Backup: sc.service.Status().LastBackupID})
 	if sc.verifyRetry.record(err != nil); err != nil {
 		sc.report(alarmVerify, fmt.Errorf("the scheduled verification could not run: %w", err))

@@ -20,15 +20,13 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
-const (
-	seedListTimeout = 30 * time.Second
-	// A clone is quicker than replaying more WAL than this and than the backup's size.
-	maxSeedWAL = 2 << 30
-)
+// A clone is quicker than replaying more WAL than this and than the backup's size.
+const maxSeedWAL = 2 << 30
 
 // Seed fills dir for a new standby and returns the position from which it must stream. It
-// returns 0 and no error if the cluster has no backup.
-func (s *Service) Seed(ctx context.Context, dir, tablespacePrefix string, progress func(done, total int64)) (cluster.LSN, error) {
+// returns 0 and no error if the cluster has no backup. tablespaces has a directory for each OID
+// that the primary has.
+func (s *Service) Seed(ctx context.Context, dir, tablespacePrefix string, tablespaces map[uint32]string, progress func(done, total int64)) (cluster.LSN, error) {
 	c, _ := s.current()
 	if c.URL == "" {
 		return 0, nil
@@ -37,17 +35,21 @@ func (s *Service) Seed(ctx context.Context, dir, tablespacePrefix string, progre
 	if err != nil || primary.Backups == 0 {
 		return 0, err
 	}
-	if primary.Error != "" {
-		return 0, errors.New("WAL archiving is failing")
-	}
 	report, done, err := s.beginJob(opSeed)
 	if err != nil {
 		return 0, err
 	}
 	defer done()
-	listing, cancel := context.WithTimeout(ctx, seedListTimeout)
-	defer cancel()
-	a, catalog, err := s.openShared(listing, c, Request{URL: primary.URL, Stored: primary.StoredLSN})
+	for began := time.Now(); primary.Error != "" && err == nil; primary, err = s.statusOf(ctx, s.State().Register.Primary.Node) {
+		report.Report(fmt.Sprintf("waiting for WAL archiving, %s of %s so far", time.Since(began).Round(time.Second), listWait), 0, 0)
+		if !wait(ctx, tickInterval, nil) || time.Since(began) > listWait {
+			return 0, errors.New("WAL archiving is failing")
+		}
+	}
+	if err != nil {
+		return 0, err
+	}
+	a, catalog, err := s.openShared(report.WaitOutOutages(ctx, listWait), c, Request{URL: primary.URL, Stored: primary.StoredLSN})
 	if err != nil {
 		return 0, err
 	}
@@ -58,8 +60,19 @@ func (s *Service) Seed(ctx context.Context, dir, tablespacePrefix string, progre
 	if wal := int64(catalog.WAL.End - b.BeginLSN); wal > max(maxSeedWAL, b.Size) {
 		return 0, fmt.Errorf("%d MB of WAL follow the last backup", wal>>20)
 	}
-	r, err := restore.Seed(ctx, a, restore.Options{Dir: dir, Backup: b.ID, Timeline: s.State().Register.Timeline, TablespacePrefix: tablespacePrefix,
-		BinDir: s.BinDir, OSUser: s.OSUser, Jobs: jobCPUs(), Progress: func(p archive.Progress) { report(p); progress(p.Done, p.Total) }})
+	locations := map[string]string{}
+	for oid, dir := range tablespaces {
+		if !slices.ContainsFunc(b.Tablespaces, func(t archive.Tablespace) bool { return t.OID == oid }) { // replay would not use dir
+			return 0, fmt.Errorf("tablespace %d is newer than the last backup", oid)
+		}
+		locations[fmt.Sprint(oid)] = dir
+	}
+	r, err := restore.Seed(ctx, a, restore.Options{Dir: dir, Backup: b.ID, Timeline: s.State().Register.Timeline, Tablespaces: locations, TablespacePrefix: tablespacePrefix,
+		BinDir: s.BinDir, OSUser: s.OSUser, Jobs: jobCPUs(), Progress: func(p archive.Progress) {
+			if report(p); p.Total > 0 {
+				progress(p.Done, p.Total)
+			}
+		}})
 	return cluster.LSN(r.EndLSN), err
 }
 

@@ -18,15 +18,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 )
 
-var (
-	alarmArchive = alarm.Define("archive-failing")
-	alarmGap     = alarm.Define("archive-gap")
-	alarmCopy    = alarm.Define("archive-copy-failing")
-	alarmBackup  = alarm.Define("backup-failed")
-	alarmVerify  = alarm.Define("backup-verify-failed")
-	alarmCommand = alarm.Define("archive-command-failing")
-)
-
 // Postgres is the local server.
 type Postgres interface {
 	Connect(context.Context) (*pgx.Conn, error)
@@ -35,6 +26,8 @@ type Postgres interface {
 	HasArchiveCommand() bool
 	// QueueForArchiver hands a file in pg_wal to the user's archive_command.
 	QueueForArchiver(name string) error
+	// ConfigFiles returns the configuration files in the data directory.
+	ConfigFiles() map[string][]byte
 }
 
 // State is the agent's latest knowledge.
@@ -51,6 +44,7 @@ type Options struct {
 	Owner             string // see archive.Identity
 	DataDir, StateDir string
 	BinDir, OSUser    string
+	InPod             bool // a full disk makes the kubelet evict this member
 
 	Postgres Postgres
 	State    func() State
@@ -70,12 +64,24 @@ type Service struct {
 	settings *settings // replaced, never changed
 	term     *term     // nil unless this node archives
 	shared   Shared
-	job      *Job // running on this node
+	job      *Job     // running on this node
+	inUse    []string // see markInUse
+	primary  primaryStatus
+	heard    time.Time // when another member last said that it archives
+	active   time.Time // when any member last did
+
+	inUseMu sync.Mutex // held while inUse is saved
+}
+
+// primaryStatus is a standby's latest copy of the primary's status.
+type primaryStatus struct {
+	Status
+	timeline cluster.Timeline
 }
 
 // New returns a service that has not started.
 func New(o Options, c config.Archive) *Service {
-	return &Service{Options: o, wake: make(chan struct{}, 1), settings: newSettings(c)}
+	return &Service{Options: o, wake: make(chan struct{}, 1), settings: newSettings(c), inUse: readInUse(o.StateDir), active: time.Now()}
 }
 
 // Configure applies a reloaded configuration. A change cancels a running backup.
@@ -85,6 +91,9 @@ func (s *Service) Configure(c config.Archive) {
 	defer s.mu.Unlock()
 	if next.URL != s.settings.URL {
 		s.shared = Shared{CommandLSN: s.shared.CommandLSN}
+	}
+	if next.CopyTo.URL != s.settings.CopyTo.URL {
+		s.shared.LastCopy = time.Time{}
 	}
 	if !reflect.DeepEqual(next, s.settings) {
 		s.settings = next
@@ -101,13 +110,14 @@ const tickInterval = time.Second
 // system can hang.
 func (s *Service) Run(ctx context.Context) {
 	go s.retainWAL(ctx)
+	go s.watchSharing(ctx)
 	for ok := true; ok; ok = wait(ctx, tickInterval, s.wake) {
 		s.reconcile(ctx)
 		s.raiseAlarms()
 	}
 }
 
-// reconcile keeps one term running while this node is the primary. It does no I/O.
+// reconcile keeps one term running while this node is the primary, also after a planned stop. It does no I/O.
 func (s *Service) reconcile(ctx context.Context) {
 	state := s.State()
 	s.mu.Lock()
@@ -116,21 +126,12 @@ func (s *Service) reconcile(ctx context.Context) {
 		t.cancel(errTermEnded)
 		s.term = nil
 	}
-	if s.term == nil && state.Open && s.settings.URL != "" {
-		s.term = newTerm(ctx, s, s.settings, state.Register)
+	if stopped := state.stoppedPrimary(s.Self); s.term == nil && (state.Open || stopped) && s.settings.URL != "" {
+		s.term, s.heard = newTerm(ctx, s, s.settings, state.Register), time.Time{}
+		if s.term.stopped = stopped; !s.shared.Drained {
+			s.term.backlog = s.shared.CompleteUntil
+		}
 		go s.term.run()
-	}
-}
-
-func (s *Service) raiseAlarms() {
-	var texts map[alarm.Kind]string
-	if c, t := s.current(); t != nil {
-		texts = t.alarms()
-	} else if c.URL != "" && s.abandoned.Load() {
-		texts = map[alarm.Kind]string{alarmArchive: "WAL is no longer archived: the primary's node.yaml has no archive.url"}
-	}
-	for _, kind := range []alarm.Kind{alarmArchive, alarmGap, alarmCopy, alarmBackup, alarmVerify} {
-		s.Alarms.Set(kind, texts[kind])
 	}
 }
 
@@ -140,7 +141,7 @@ func (s *Service) current() (*settings, *term) {
 	return s.settings, s.term
 }
 
-// share changes what the primary tells the other members.
+// share changes what the primary tells the other members. change runs with s.mu held.
 func (s *Service) share(change func(*Shared)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

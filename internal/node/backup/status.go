@@ -3,6 +3,7 @@ package backup
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -18,6 +19,10 @@ type Status struct {
 	CopyURL      string `json:"copy_url,omitempty"`
 	CopyLocation string `json:"copy_location,omitempty"`
 	Command      bool   `json:"archive_command,omitempty"` // the user has one
+
+	// The cluster is known to have written there.
+	InUse     bool `json:"in_use,omitempty"`
+	CopyInUse bool `json:"copy_in_use,omitempty"`
 
 	// The retention; both are 0 if nothing is pruned.
 	Keep           int   `json:"keep,omitempty"`
@@ -42,6 +47,11 @@ type Shared struct {
 
 	LastCopy time.Time `json:"last_copy,omitzero"` // the copy has all that was archived before
 	Summary
+
+	CompleteUntil time.Time `json:"complete_until,omitzero"` // the archive has every commit before
+	Drained       bool      `json:"drained,omitempty"`       // the primary is stopped, and all its WAL is archived
+	Failure       string    `json:"failure,omitempty"`       // why WAL is not archived, as the last primary said
+	Unrestorable  string    `json:"unrestorable,omitempty"`  // why a restore would fail
 }
 
 // Summary describes the restorable backups.
@@ -69,13 +79,14 @@ func (s *Service) Status() Status {
 	st := Status{
 		URL: clusterURL(c.URL, s.Cluster), Location: cmp.Or(c.Location, c.Region), Shared: s.shared, Job: s.job,
 		CopyURL: clusterURL(c.CopyTo.URL, s.Cluster), CopyLocation: cmp.Or(c.CopyTo.Location, c.CopyTo.Region),
+		InUse: slices.Contains(s.inUse, c.URL), CopyInUse: slices.Contains(s.inUse, c.CopyTo.URL),
 	}
 	s.mu.Unlock()
 	if c.URL != "" {
 		st.Keep, st.KeepForSeconds = c.policy.Keep, int64(c.policy.KeepFor.Seconds())
 	}
 	st.Command = s.Postgres.HasArchiveCommand()
-	if t != nil {
+	if t != nil && t.settings.URL == c.URL {
 		t.describe(&st)
 	}
 	return st

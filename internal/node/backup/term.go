@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -16,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -34,32 +34,39 @@ type term struct {
 	settings *settings
 	epoch    cluster.Epoch
 	timeline cluster.Timeline
+	stopped  bool // Postgres is down on purpose; the term uploads the rest of its WAL
 	began    time.Time
+	backlog  time.Time // earlier terms may have left commits from then on; zero if none is known
 	ctx      context.Context
 	cancel   context.CancelCauseFunc
 
 	requests   requestQueue
 	copyNow    chan struct{}
-	stale      atomic.Bool              // a user has changed the archive
-	releasedAt atomic.Pointer[xlog.LSN] // the archive's end when the slot gave up its WAL
+	auditNow   chan struct{}
+	config     configCopy
+	startAnew  atomic.Pointer[time.Time] // when a user allowed a new archive
+	stale      atomic.Bool               // a user has changed the archive
+	releasedAt atomic.Pointer[xlog.LSN]  // the archive's end when the slot gave up its WAL
 
 	mu         sync.Mutex
 	shipper    *ship.Shipper // nil until the archive is open
+	store      *archive.Archive
+	verdict    verdict
 	startErr   error
 	onDataDisk bool
-	problems   map[alarm.Kind]string
+	problems   alarmTexts
 }
 
 func newTerm(ctx context.Context, s *Service, c *settings, r cluster.ClusterState) *term {
 	t := &term{service: s, settings: c, epoch: r.Epoch, timeline: r.Timeline, began: time.Now(),
-		copyNow: make(chan struct{}, 1), problems: map[alarm.Kind]string{}}
+		copyNow: make(chan struct{}, 1), auditNow: make(chan struct{}, 1), problems: alarmTexts{}}
 	t.requests.wake = make(chan struct{}, 1)
 	t.ctx, t.cancel = context.WithCancelCause(ctx)
 	return t
 }
 
 func (t *term) matches(s State) bool {
-	return s.Open && s.Register.Epoch == t.epoch && s.Register.Timeline == t.timeline
+	return s.stoppedPrimary(t.service.Self) == t.stopped && (s.Open || t.stopped) && s.Register.Epoch == t.epoch && s.Register.Timeline == t.timeline
 }
 
 func (t *term) run() {
@@ -80,40 +87,57 @@ func (t *term) archive() error {
 	if err != nil {
 		return err
 	}
-	id := archive.Identity{Owner: s.Owner}
-	var system int64
-	err = s.withConn(ctx, func(c *pgx.Conn) error {
-		return c.QueryRow(ctx, "SELECT system_identifier, "+segmentSizeSQL+" FROM pg_control_system()").Scan(&system, &id.SegmentSize)
-	})
+	a.MayStart = t.mayStart(ArchiveOptions(t.settings.Archive))
+	id, err := t.identity(ctx)
 	if err != nil {
 		return err
 	}
-	id.SystemID = uint64(system)
 	src := &source{term: t}
 	defer src.close()
 	shipper := ship.New(ship.Config{Archive: a, Source: src, Identity: id, WALDir: s.walDir(),
 		Timeline: t.timeline, Epoch: uint64(t.epoch), Interval: t.settings.policy.Interval, Log: s.Log})
 	onDataDisk := sameFileSystem(t.settings.Directory(), s.DataDir)
 	t.mu.Lock()
-	t.shipper, t.onDataDisk = shipper, onDataDisk
+	t.shipper, t.store, t.onDataDisk = shipper, a, onDataDisk
 	t.mu.Unlock()
 	s.Log.Info("archiving WAL", "archive", a.URL(), "epoch", t.epoch, "timeline", t.timeline)
-	go (&scheduler{term: t, archive: a}).run(ctx)
+	go t.keepAuditing(ctx, a, shipper)
+	if !t.stopped {
+		go (&scheduler{term: t, archive: a, uploads: shipper}).run(ctx)
+	}
 	if t.settings.CopyTo.URL != "" {
 		go t.keepCopy(ctx, a)
 	}
 	return shipper.Run(ctx)
 }
 
+func (t *term) identity(ctx context.Context) (archive.Identity, error) {
+	id := archive.Identity{Owner: t.service.Owner}
+	if t.stopped {
+		report, err := wal.Inspect(t.service.DataDir, wal.Options{Sync: true})
+		id.SystemID, id.SegmentSize = report.System, report.SegSize
+		return id, err
+	}
+	var system int64
+	err := t.service.withConn(ctx, func(c *pgx.Conn) error {
+		return c.QueryRow(ctx, "SELECT system_identifier, "+segmentSizeSQL+" FROM pg_control_system()").Scan(&system, &id.SegmentSize)
+	})
+	id.SystemID = uint64(system)
+	return id, err
+}
+
 const segmentSizeSQL = "pg_size_bytes(current_setting('wal_segment_size'))"
 
-func (t *term) shipping() ship.Status {
+func (t *term) shipping() (st ship.Status) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.shipper == nil {
-		return ship.Status{Err: t.startErr, FailingSince: t.began, Lag: time.Since(t.began)}
+	if st = (ship.Status{Err: t.startErr, FailingSince: t.began, Lag: time.Since(t.began)}); t.shipper != nil {
+		st = t.shipper.Status()
 	}
-	return t.shipper.Status()
+	if !st.CaughtUp && !t.backlog.IsZero() {
+		st.Lag = max(st.Lag, time.Since(t.backlog))
+	}
+	return st
 }
 
 // failure says why WAL does not reach the archive, or returns "".
@@ -151,23 +175,17 @@ func (t *term) report(kind alarm.Kind, err error) {
 	t.service.Wake()
 }
 
-func (t *term) alarms() map[alarm.Kind]string {
-	st := t.shipping()
-	why := failure(st, time.Now())
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	texts := maps.Clone(t.problems)
-	if why != "" {
-		texts[alarmArchive] = "cannot archive WAL (it is held up to postgres.slot_cap): " + why
-		if at := t.releasedAt.Load(); at != nil && st.Archived <= *at {
-			texts[alarmGap] = "unarchived WAL exceeded postgres.slot_cap or the free disk space and was released; a new base backup starts when archiving resumes"
+// share is Service.share, unless the term has been replaced or its archive is no longer configured.
+func (t *term) share(change func(*Shared)) {
+	t.service.share(func(x *Shared) {
+		if t.service.term == t && t.service.settings == t.settings {
+			change(x)
 		}
-	}
-	return texts
+	})
 }
 
-// flush uploads every commit so far. It adds one, which proves to a restore that the archive
-// covers the present time.
+// flush uploads every commit so far and audits the archive. On a running server it adds a
+// commit, which proves to a restore that the archive covers the present time.
 func (t *term) flush(ctx context.Context) error {
 	shipper, err := t.awaitShipper(ctx)
 	if err != nil {
@@ -176,16 +194,27 @@ func (t *term) flush(ctx context.Context) error {
 	src := &source{term: t}
 	defer src.close()
 	var marker, durable xlog.LSN
-	err = t.service.withConn(ctx, func(c *pgx.Conn) error {
-		return c.QueryRow(ctx, "SELECT (pg_logical_emit_message(true, 'holdfast', '') - '0/0')::bigint").Scan(&marker)
-	})
+	if !t.stopped {
+		err = t.service.withConn(ctx, func(c *pgx.Conn) error {
+			return c.QueryRow(ctx, "SELECT (pg_logical_emit_message(true, 'holdfast', '') - '0/0')::bigint").Scan(&marker)
+		})
+	}
 	for ; err == nil && durable <= marker; wait(ctx, 5*time.Millisecond, nil) {
 		durable, err = src.DurableLSN(ctx)
+	}
+	if err == nil {
+		err = shipper.Flush(ctx, durable)
 	}
 	if err != nil {
 		return err
 	}
-	return shipper.Flush(ctx, durable)
+	t.mu.Lock()
+	a := t.store
+	t.mu.Unlock()
+	if err := t.audit(ctx, a, shipper, false); ctx.Err() == nil { // a large archive takes longer, and is audited anyway
+		return err
+	}
+	return nil
 }
 
 // awaitShipper waits out the start of a term, and fails if the archive cannot be opened.
@@ -207,11 +236,18 @@ func (t *term) awaitShipper(ctx context.Context) (*ship.Shipper, error) {
 type source struct {
 	term *term
 	conn *pgx.Conn
+
+	highest  xlog.LSN
+	caughtUp time.Time // when it last rose, or the server had no more WAL
 }
+
+// errNoQuorum makes WAL count as lag while it waits for standbys. Sessions that lower
+// synchronous_commit still commit then.
+var errNoQuorum = errors.New("the newest WAL waits for the synchronous standbys")
 
 func (x *source) DurableLSN(ctx context.Context) (_ xlog.LSN, err error) {
 	s := x.term.service
-	if x.conn == nil {
+	if x.conn == nil && !x.term.stopped {
 		if x.conn, err = s.Postgres.Connect(ctx); err != nil {
 			return 0, err
 		}
@@ -219,15 +255,27 @@ func (x *source) DurableLSN(ctx context.Context) (_ xlog.LSN, err error) {
 	state := s.State()
 	if !x.term.matches(state) {
 		return 0, errTermEnded
+	} else if x.term.stopped {
+		return xlog.LSN(state.Postgres.End), ctx.Err()
 	}
 	lsn, err := s.Postgres.QuorumLSN(ctx, x.conn, state.Register)
 	if err != nil || x.conn.Config().Database != "postgres" { // a session in template1 blocks CREATE DATABASE
 		x.close()
 	}
+	if xlog.LSN(lsn) > x.highest || xlog.LSN(state.Postgres.End) <= x.highest || x.caughtUp.IsZero() {
+		x.highest, x.caughtUp = max(x.highest, xlog.LSN(lsn)), time.Now()
+	} else if err == nil && time.Since(x.caughtUp) > time.Second {
+		err = errNoQuorum
+	}
 	return xlog.LSN(lsn), err
 }
 
-func (x *source) SwitchWAL(ctx context.Context) error { return x.term.service.switchWAL(ctx) }
+func (x *source) SwitchWAL(ctx context.Context) error {
+	if x.term.stopped {
+		return nil
+	}
+	return x.term.service.switchWAL(ctx)
+}
 
 func (x *source) close() {
 	if x.conn != nil {

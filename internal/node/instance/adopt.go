@@ -1,6 +1,7 @@
 package instance
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -127,8 +128,11 @@ func (en *env) checkAdopt(ctx context.Context, dir string) error {
 			return fmt.Errorf("%s is a standby or an unrecovered backup (%s exists): adopt the primary's directory; the other nodes clone it", dir, name)
 		}
 	}
-	if err := checkFreeSpace(dir); err != nil {
+	if err := cmp.Or(checkFreeSpace(dir), en.checkLayout()); err != nil {
 		return err
+	}
+	if f := en.scanData(true); f.Linked {
+		return errors.New(f.Text)
 	}
 	data, err := en.controlData(ctx)
 	if err != nil {

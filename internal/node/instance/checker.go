@@ -115,13 +115,16 @@ func (ck *checker) run(ctx context.Context) {
 }
 
 func (ck *checker) check(ctx context.Context, previous checkResult) (r checkResult) {
-	var invalid, edited, inherited string
+	var invalid, edited, inherited, unportable string
 	var files dircheck.Finding
 	if ck.hasUsableData() {
 		seen, s := ck.observed.last()
 		next := ck.probe(ck.config.userConfig())
 		conf := next.conf
 		invalid, edited, files = errorText(ck.checkConfig(ctx, next, seen)), errorText(ck.checkEditedHBA()), ck.scan()
+		if unportable = errorText(ck.checkPortable(conf)); s != nil {
+			ck.recordLayout()
+		}
 		if _, answeredAt := ck.observed.lastActivity(); s != nil && time.Since(answeredAt) < checkInterval {
 			if r.of = s; previous.of == s && ck.postmaster.current() == s {
 				ck.failures.clear()
@@ -148,7 +151,7 @@ func (ck *checker) check(ctx context.Context, previous checkResult) (r checkResu
 	}
 	if ctx.Err() == nil {
 		ck.cfg.Alarms.Set(alarmConfigInvalid, cmp.Or(invalid, nodeFile, edited))
-		ck.cfg.Alarms.Set(alarmDataDirectory, cmp.Or(ck.data.status.shortage().text, files.Text))
+		ck.cfg.Alarms.Set(alarmDataDirectory, cmp.Or(ck.data.status.shortage().text, files.Text, unportable))
 		ck.cfg.Alarms.Set(alarmReplayStalled, r.replay)
 		ck.cfg.Alarms.Set(alarmLimitsInherited, inherited)
 	}

@@ -36,7 +36,7 @@ func CheckFiles(ctx context.Context, cfg Config) error {
 		if all := slices.DeleteFunc(proc.InDataDir(cfg.DataDir), func(p proc.Process) bool { return !p.IsPostmaster() }); len(all) > 0 {
 			running = all[0].PID
 		}
-		return en.checkFiles(ctx, startProbe{env: en, conf: en.nextStart(own), running: running}, dircheck.BreaksCopy)
+		return cmp.Or(en.checkLayout(), en.checkFiles(ctx, startProbe{env: en, conf: en.nextStart(own), running: running}, dircheck.BreaksCopy))
 	}
 	if len(own.Settings) == 0 {
 		return nil

@@ -17,6 +17,9 @@ type confFiles struct {
 	digest hash.Hash         // changes when a file does
 	merged strings.Builder   // all lines, with the includes resolved
 
+	texts    map[string][]byte // by path; nil for a file that cannot be read
+	includes []confInclude
+
 	skip   string    // a directory whose files are ignored
 	next   *pgConfig // if not nil, what the agent would write before a start
 	budget int       // files left to read, which ends include cycles
@@ -25,7 +28,7 @@ type confFiles struct {
 // readConfFiles reads the data directory's configuration, without the files on tmpfs. If next is not
 // nil, the result is that of a managed start with next.
 func (en *env) readConfFiles(next *pgConfig) *confFiles {
-	c := &confFiles{values: map[string]string{}, digest: sha256.New(), skip: en.cfg.RunDir, next: next, budget: 200}
+	c := &confFiles{values: map[string]string{}, digest: sha256.New(), skip: en.cfg.RunDir, next: next, budget: 200, texts: map[string][]byte{}}
 	durable := ""
 	if next != nil {
 		durable = next.durableText(ssnBlockAll)
@@ -55,6 +58,7 @@ func (c *confFiles) read(path string) {
 		text, err = os.ReadFile(path)
 	}
 	_, _ = fmt.Fprintf(c.digest, "%s %v %s", path, err, text)
+	c.texts[filepath.Clean(path)] = text
 	if c.next != nil && filepath.Base(path) == durableName {
 		return
 	}
@@ -74,8 +78,10 @@ func (c *confFiles) parse(path, text string) {
 		switch name, value := parseSetting(line); name {
 		case "":
 		case "include", "include_if_exists":
+			c.includes = append(c.includes, confInclude{path, name, value})
 			c.read(resolve(value))
 		case "include_dir":
+			c.includes = append(c.includes, confInclude{path, name, value})
 			c.readDir(resolve(value))
 		default:
 			if !cleaned || !c.next.conflicts(name, value) {

@@ -86,6 +86,9 @@ func (dd *dataDirectory) finishInstall() error {
 		return err
 	}
 	dd.log.Info("resuming installation of the data directory")
+	if err := dd.settleLayout(); err != nil {
+		return err
+	}
 	if err := dd.config.write(ssnBlockAll); err != nil {
 		return err
 	}

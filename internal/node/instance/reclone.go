@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"sync"
@@ -17,7 +18,9 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/dircheck"
+	"github.com/holdfast-db/holdfast/internal/node/instance/disklayout"
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
+	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -51,6 +54,9 @@ func (rb *rebuilder) cloneFrom(ctx context.Context, upstream cluster.NodeID) err
 	if err != nil {
 		return err
 	}
+	if err := disklayout.CheckMounts(rb.cfg.DataDir); err != nil {
+		return err
+	}
 	rb.upstream.dismiss()
 	if err := rb.postmaster.terminate(ctx, rebuildStopTimeout); err != nil {
 		return err
@@ -69,13 +75,16 @@ func (rb *rebuilder) cloneFrom(ctx context.Context, upstream cluster.NodeID) err
 		return err
 	}
 	was := SlotName(cluster.Member{Node: rb.cfg.Self, Incarnation: rb.data.currentIncarnation()})
-	oldFirst, err := rb.planClone(ctx, at, cred, upstream, was)
+	plan, oldFirst, err := rb.planClone(ctx, at, cred, upstream, was)
 	if err != nil {
 		return err
 	}
 	if oldFirst {
 		rb.log.Warn("not enough disk space for two copies, removing old data directory before clone")
 		if err := rb.removeData(); err != nil {
+			return err
+		}
+		if err := errors.Join(rb.removeOldCopies(plan, nil), rb.removeUnusedTablespaces()); err != nil {
 			return err
 		}
 	}
@@ -96,12 +105,12 @@ func (rb *rebuilder) cloneFrom(ctx context.Context, upstream cluster.NodeID) err
 	}
 	rb.setCloneProgress(&Copy{From: upstream})
 	defer rb.setCloneProgress(nil)
-	if err = rb.fillNewDir(ctx, at, cred, upstream, slot); err == nil {
-		err = rb.installClone(ctx, n)
+	if err = rb.fillNewDir(ctx, at, cred, upstream, slot, plan); err == nil {
+		err = rb.installClone(ctx, n, plan)
 	}
 	if err != nil {
 		drop(slot)
-		return errors.Join(err, rb.removeLeftovers(), rb.removeUnusedTablespaces())
+		return errors.Join(err, rb.removeLeftovers(), rb.removeStages(plan), rb.removeUnusedTablespaces())
 	}
 	drop(was)
 	return nil
@@ -174,27 +183,28 @@ type savedWAL struct {
 	complete bool
 }
 
-// planClone checks the source's version and size, and reports whether the old directory must
-// be removed first. It also drops this node's inactive slots there, except keep.
-func (rb *rebuilder) planClone(ctx context.Context, at Endpoint, cred Credential, upstream cluster.NodeID, keep string) (oldFirst bool, err error) {
+// planClone checks the source's version and size, chooses the layout, and reports whether the
+// old directory must be removed first.
+// It also drops this node's inactive slots there, except keep.
+func (rb *rebuilder) planClone(ctx context.Context, at Endpoint, cred Credential, upstream cluster.NodeID, keep string) (plan *clonePlan, oldFirst bool, err error) {
 	c, err := rb.connectSource(ctx, at, cred, time.Second)
 	if err != nil {
-		return false, err
+		return nil, false, err
 	}
 	defer closeConn(c)
 	var major int
 	var idle []string
 	if err := c.QueryRow(ctx, `SELECT current_setting('server_version_num')::int / 10000,
 		(SELECT coalesce(array_agg(slot_name::text), '{}') FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT active)`).Scan(&major, &idle); err != nil {
-		return false, fmt.Errorf("query Postgres on %s: %w", upstream, err)
+		return nil, false, fmt.Errorf("query Postgres on %s: %w", upstream, err)
 	}
 	if major != rb.major {
-		return false, fmt.Errorf("the cluster runs PostgreSQL %d, but %s contains version %d: install PostgreSQL %d or correct postgres.bin", major, rb.cfg.BinDir, rb.major, major)
+		return nil, false, fmt.Errorf("the cluster runs PostgreSQL %d, but %s contains version %d: install PostgreSQL %d or correct postgres.bin", major, rb.cfg.BinDir, rb.major, major)
 	}
 	for _, slot := range idle {
 		if m, ours := ParseSlot(slot); ours && m.Node == rb.cfg.Self && slot != keep {
 			if err := rb.peers.dropSlot(ctx, at, cred, slot); err != nil {
-				return false, fmt.Errorf("drop slot %s of an interrupted clone: %w", slot, err)
+				return nil, false, fmt.Errorf("drop slot %s of an interrupted clone: %w", slot, err)
 			}
 		}
 	}
@@ -206,20 +216,12 @@ func (rb *rebuilder) planClone(ctx context.Context, at Endpoint, cred Credential
 		size, err = treeSize(rb.cfg.DataDir), nil
 	}
 	if err != nil {
-		return false, fmt.Errorf("get database size from %s: %w", upstream, err)
+		return nil, false, fmt.Errorf("get database size from %s: %w", upstream, err)
 	}
-	free, err := freeSpaceFor(filepath.Dir(rb.cfg.DataDir))
-	if err != nil {
-		return false, err
+	if plan, err = rb.planLayout(ctx, c); err == nil {
+		oldFirst, err = rb.deleteFirst(plan, size)
 	}
-	meanwhile := min(max(256<<20, size/20), defaultSlotCap) // WAL that is streamed during the copy
-	n := cloneSpace{free: free, old: treeSize(rb.cfg.DataDir), clone: size + meanwhile}
-	n.expendable = rb.rewindInterrupted() || rb.cfg.Spare != nil && rb.cfg.Spare()
-	oldFirst, err = n.oldFirst()
-	if err != nil {
-		return false, fmt.Errorf("%s: %w", filepath.Dir(rb.cfg.DataDir), err)
-	}
-	return oldFirst, nil
+	return plan, oldFirst, err
 }
 
 // cloneSpace holds the inputs for that decision.
@@ -264,7 +266,7 @@ func explainRenameError(err error) error {
 
 // baseBackup takes a flushed base backup into newDir. WAL streams through slot, so the
 // upstream can release it as the backup proceeds.
-func (rb *rebuilder) baseBackup(ctx context.Context, at Endpoint, cred Credential, of cluster.NodeID, slot string) error {
+func (rb *rebuilder) baseBackup(ctx context.Context, at Endpoint, cred Credential, of cluster.NodeID, slot string, plan *clonePlan) error {
 	if err := rb.makeDir(rb.newDir(), 0o700); err != nil {
 		return err
 	}
@@ -274,51 +276,36 @@ func (rb *rebuilder) baseBackup(ctx context.Context, at Endpoint, cred Credentia
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
 	args := []string{"-D", rb.newDir(), "-c", "fast", "-X", "stream", "--slot", slot, "--progress", "--no-password", "-d", rb.peers.toolConninfo(at, dir, roleReplication, "replication", "clone")}
-	spaces, err := rb.mapTablespaces(ctx, at, cred)
-	if err != nil {
+	if err := rb.makeStages(plan); err != nil {
 		return err
 	}
-	cmd := rb.command(ctx, "pg_basebackup", append(args, spaces...)...)
+	if plan.wal.dir != "" {
+		args = append(args, "--waldir="+plan.wal.dir)
+	}
+	escape := strings.NewReplacer("=", `\=`, `\`, `\\`)
+	for _, x := range plan.spaces {
+		args = append(args, "--tablespace-mapping="+escape.Replace(x.source)+"="+escape.Replace(x.dir))
+	}
+	cmd := rb.command(ctx, "pg_basebackup", args...)
 	cmd.Dir = dir
 	said := &progress{tell: func(done, total int64) { rb.setCloneProgress(&Copy{From: of, Done: done, Total: total}) }}
 	cmd.Stderr = said
 	if err := run(cmd); err != nil {
 		return toolError(cmd, err, said.messages())
 	}
+	for _, m := range skippedFile.FindAllStringSubmatch(said.messages(), -1) {
+		if postgres.HoldsData(m[1]) {
+			return fmt.Errorf("%s is a symbolic link in the data directory of %s, and a clone would lack its files: move them back there", m[1], of)
+		}
+	}
 	return nil
 }
 
-// mapTablespaces gives each tablespace a new location beside the data directory, since an
-// earlier copy may occupy the original path.
-func (rb *rebuilder) mapTablespaces(ctx context.Context, at Endpoint, cred Credential) ([]string, error) {
-	c, err := rb.peers.dial(ctx, at, cred, false)
-	if err != nil {
-		return nil, err
-	}
-	defer closeConn(c)
-	rows, err := c.Query(ctx, "SELECT oid, pg_tablespace_location(oid) FROM pg_tablespace WHERE pg_tablespace_location(oid) <> ''")
-	if err != nil {
-		return nil, fmt.Errorf("list tablespaces: %w", err)
-	}
-	defer rows.Close()
-	var args []string
-	round := strconv.FormatInt(time.Now().UnixNano(), 36)
-	for rows.Next() {
-		var oid uint32
-		var place string
-		if err := rows.Scan(&oid, &place); err != nil {
-			return nil, err
-		}
-		escape := strings.NewReplacer("=", `\=`, `\`, `\\`)
-		mine := rb.cfg.DataDir + tablespaceSuffix + strconv.FormatUint(uint64(oid), 10) + "-" + round
-		if err := rb.makeDir(mine, 0o700); err != nil {
-			return nil, err
-		}
-		args = append(args, "--tablespace-mapping="+escape.Replace(place)+"="+escape.Replace(mine))
-	}
-	return args, rows.Err()
-}
+// skippedFile matches the warning after which pg_basebackup still reports success.
+var skippedFile = regexp.MustCompile(`skipping special file "\./(.*)"`)
 
+// tablespaceSuffix marks a tablespace beside the data directory, where it goes if it has no
+// location on this host.
 const tablespaceSuffix = ".holdfast-tablespace-"
 
 // removeUnusedTablespaces removes cloned tablespaces that no data directory references.
@@ -331,7 +318,7 @@ func (rb *rebuilder) removeUnusedTablespaces() error {
 }
 
 // installClone swaps the clone into place and records its incarnation.
-func (rb *rebuilder) installClone(ctx context.Context, n cluster.Incarnation) error {
+func (rb *rebuilder) installClone(ctx context.Context, n cluster.Incarnation, plan *clonePlan) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
@@ -340,6 +327,9 @@ func (rb *rebuilder) installClone(ctx context.Context, n cluster.Incarnation) er
 		if err := rb.writeDurable(filepath.Join(rb.newDir(), name), b); err != nil {
 			return err
 		}
+	}
+	if err := rb.user.as(func() error { return plan.old.CopyLinks(rb.newDir()) }); err != nil {
+		return err
 	}
 	if err := rb.writeDurable(rb.pendingIncarnationPath(), text); err != nil {
 		return err
@@ -360,6 +350,9 @@ func (rb *rebuilder) installClone(ctx context.Context, n cluster.Incarnation) er
 	if err := atomicfile.SyncDir(filepath.Dir(rb.cfg.DataDir)); err != nil {
 		return err
 	}
+	if err := rb.settleLayout(); err != nil {
+		return err
+	}
 	rb.walCache.invalidate()
 	rb.upstream.setLacksWAL(false)
 	if err := rb.config.write(ssnBlockAll); err != nil {
@@ -376,7 +369,7 @@ func (rb *rebuilder) installClone(ctx context.Context, n cluster.Incarnation) er
 			rb.log.Warn("cannot remove old data directory", "error", err)
 		}
 	}
-	if err := rb.removeUnusedTablespaces(); err != nil {
+	if err := errors.Join(rb.removeOldCopies(plan, plan.all()), rb.removeUnusedTablespaces()); err != nil {
 		rb.log.Warn("cannot remove old tablespaces", "error", err)
 	}
 	return nil

@@ -11,7 +11,7 @@ import (
 
 // SeedFunc fills dir from a backup, as pg_basebackup would, and returns where its WAL ends. It
 // returns 0 and no error if there is no backup.
-type SeedFunc func(ctx context.Context, dir, tablespacePrefix string, progress func(done, total int64)) (cluster.LSN, error)
+type SeedFunc func(ctx context.Context, dir, tablespacePrefix string, tablespaces map[uint32]string, progress func(done, total int64)) (cluster.LSN, error)
 
 // DataDir returns the data directory, with symbolic links resolved.
 func (i *Instance) DataDir() string { return i.cfg.DataDir }
@@ -21,29 +21,33 @@ func (i *Instance) TablespacePrefix() string { return i.cfg.DataDir + tablespace
 
 // fillNewDir seeds newDir from the archive, or else takes a base backup. Only a member's first
 // directory is seeded, so a seed that turns out unusable is replaced by a clone.
-func (rb *rebuilder) fillNewDir(ctx context.Context, at Endpoint, cred Credential, upstream cluster.NodeID, slot string) error {
-	if rb.cfg.Seed != nil && rb.data.currentIncarnation() == 0 {
-		seeded, err := rb.seed(ctx, at, cred, upstream, slot)
+func (rb *rebuilder) fillNewDir(ctx context.Context, at Endpoint, cred Credential, upstream cluster.NodeID, slot string, plan *clonePlan) error {
+	if rb.cfg.Seed != nil && rb.data.currentIncarnation() == 0 && plan.wal.dir == "" {
+		seeded, err := rb.seed(ctx, at, cred, upstream, slot, plan)
 		if seeded {
 			rb.log.Info("seeded the data directory from the archive")
 			return nil
 		}
 		if err != nil {
 			rb.log.Warn("cannot seed from the archive, cloning the primary instead", "error", err)
-			if err := errors.Join(rb.removeLeftovers(), rb.removeUnusedTablespaces()); err != nil {
+			if err := errors.Join(rb.removeLeftovers(), rb.removeStages(plan), rb.removeUnusedTablespaces()); err != nil {
 				return err
 			}
 		}
 	}
-	return rb.baseBackup(ctx, at, cred, upstream, slot)
+	return rb.baseBackup(ctx, at, cred, upstream, slot, plan)
 }
 
-func (rb *rebuilder) seed(ctx context.Context, at Endpoint, cred Credential, upstream cluster.NodeID, slot string) (bool, error) {
+func (rb *rebuilder) seed(ctx context.Context, at Endpoint, cred Credential, upstream cluster.NodeID, slot string, plan *clonePlan) (bool, error) {
 	if err := rb.makeDir(rb.newDir(), 0o700); err != nil {
 		return false, err
 	}
 	prefix := rb.cfg.DataDir + tablespaceSuffix + strconv.FormatInt(time.Now().UnixNano(), 36) + "-"
-	end, err := rb.cfg.Seed(ctx, rb.newDir(), prefix, func(done, total int64) {
+	tablespaces := map[uint32]string{}
+	for _, x := range plan.spaces {
+		tablespaces[x.oid] = x.dir
+	}
+	end, err := rb.cfg.Seed(ctx, rb.newDir(), prefix, tablespaces, func(done, total int64) {
 		rb.setCloneProgress(&Copy{From: upstream, Archive: true, Done: done, Total: total})
 	})
 	if err != nil || end == 0 {

@@ -23,6 +23,9 @@ type RollingRestart struct {
 	PendingOnly bool          // skip members without a pending restart
 	Timeout     time.Duration // for each member to come back
 	Progress    io.Writer
+	// BeforeSwitchover, if set, runs before anything restarts if the plan ends in a switchover.
+	// Its error cancels the restart.
+	BeforeSwitchover func(context.Context, api.Status) error
 }
 
 // Run stops at the first member that does not come back.
@@ -41,7 +44,13 @@ func (r RollingRestart) Run(ctx context.Context) error {
 		r.say("No restart is pending.")
 		return nil
 	}
-	var s api.Status
+	s, err := r.Agent.Status(ctx)
+	if last := plan[len(plan)-1]; err == nil && r.BeforeSwitchover != nil && last.Node == s.Primary && inPlaceReason(s, last) == "" {
+		err = r.BeforeSwitchover(ctx, s)
+	}
+	if err != nil {
+		return err
+	}
 	for i, m := range plan {
 		if s, err = r.restart(ctx, m); ctx.Err() != nil {
 			r.say("Interrupted at %s, which comes back by itself. Continue with `holdfast restart --rolling --pending`.", m.Node)

@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -27,6 +28,7 @@ const (
 	drainWithin     = 5 * time.Second
 	agentExitWithin = 10 * time.Second
 	fastStopWithin  = time.Minute
+	archiveWithin   = 5 * time.Second
 )
 
 // StopNode prepares this host for a shutdown: it switches over if it can, then stops the agent
@@ -39,6 +41,7 @@ func StopNode(ctx context.Context, o node.Options, progress io.Writer) error {
 	if unix.Lstat(filepath.Join(o.Config.State, "register"), &raft) == nil && int(raft.Uid) != os.Geteuid() {
 		return fmt.Errorf("the agent runs as user %d: run this command as that user", raft.Uid)
 	}
+	var last api.Status
 	agent := admin.Client{Socket: api.AdminSocket(o.Config.Run)}
 	switch pidfd, err := openAgent(ctx, agent.Socket); {
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, unix.ECONNREFUSED):
@@ -49,6 +52,7 @@ func StopNode(ctx context.Context, o node.Options, progress io.Writer) error {
 		if StepDown(ctx, agent, progress); ctx.Err() != nil {
 			return ctx.Err()
 		}
+		last, _ = agent.Status(ctx)
 		if err := terminate(pidfd); err != nil {
 			return fmt.Errorf("stop the agent: %w", err)
 		}
@@ -56,7 +60,15 @@ func StopNode(ctx context.Context, o node.Options, progress io.Writer) error {
 	if self, _ := o.Config.Self(); self.Witness {
 		return nil
 	}
-	return node.StopPostgres(context.WithoutCancel(ctx), o, fastStopWithin)
+	if err := node.StopPostgres(context.WithoutCancel(ctx), o, fastStopWithin); err != nil || last.Primary != o.Config.Node {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, archiveWithin)
+	defer cancel()
+	if err := node.ArchiveAfterStop(ctx, o.Config, last); err != nil {
+		fmt.Fprintf(progress, "Warning: %v. They are uploaded after the next start.\n", err)
+	}
+	return nil
 }
 
 // StepDown switches over if this node is the primary, and takes it out of the synchronous standbys.
@@ -65,6 +77,7 @@ func StepDown(ctx context.Context, agent admin.Client, progress io.Writer) {
 	agent.Warnings = progress
 	if err := handOver(ctx, agent, progress); err != nil && ctx.Err() == nil {
 		fmt.Fprintf(progress, "Stopping without a switchover: %v.\n", err)
+		_, _ = agent.Backup(ctx, backup.Request{Op: backup.OpFlush}) // it takes at most 2 s
 	}
 	drain(ctx, agent)
 }
@@ -78,6 +91,9 @@ func handOver(ctx context.Context, agent admin.Client, progress io.Writer) error
 	}
 	if !canSwitchOver(s) {
 		return errors.New("no standby can be promoted")
+	}
+	if text, _ := agent.UnloggedWarning(ctx, s); text != "" {
+		fmt.Fprintln(progress, text)
 	}
 	_, _ = agent.Command(ctx, cluster.Command{Kind: cluster.Drain}) // so that it does not become synchronous afterwards
 	after, err := agent.Switchover(ctx, s, admin.SwitchoverOptions{Retry: settleWithin, Timeout: 3 * settleWithin})

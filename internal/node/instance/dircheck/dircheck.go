@@ -12,6 +12,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
 // Severity says what a finding breaks. Each level includes the ones before it.
@@ -29,6 +31,7 @@ const (
 type Finding struct {
 	Severity Severity
 	Text     string
+	Linked   bool // database files are behind a symbolic link
 }
 
 // Worse returns the more severe finding, or f if they are equal.
@@ -59,7 +62,7 @@ var serverDirs = []string{"base", "global", "pg_commit_ts", "pg_logical", "pg_mu
 // enter subdirectories.
 func Scan(dataDir string, deep bool) (worst Finding) {
 	if info, err := os.Stat(dataDir); err == nil && info.Mode().Perm()&0o027 != 0 {
-		return Finding{BreaksServer, fmt.Sprintf("Postgres refuses to start because %s has mode %04o: run chmod 700 on it", dataDir, info.Mode().Perm())}
+		return Finding{Severity: BreaksServer, Text: fmt.Sprintf("Postgres refuses to start because %s has mode %04o: run chmod 700 on it", dataDir, info.Mode().Perm())}
 	}
 	if f := check(dataDir, true, true); f.Severity != None {
 		return f
@@ -68,14 +71,17 @@ func Scan(dataDir string, deep bool) (worst Finding) {
 	for _, name := range serverDirs {
 		needed[name] = true
 		if _, err := os.Stat(filepath.Join(dataDir, name)); errors.Is(err, fs.ErrNotExist) {
-			return Finding{BreaksServer, filepath.Join(dataDir, name) + " is missing: restore it, or rebuild this node with `holdfast reinit`"}
+			return Finding{Severity: BreaksServer, Text: filepath.Join(dataDir, name) + " is missing: restore it, or rebuild this node with `holdfast reinit`"}
 		}
 	}
 	entries, _ := os.ReadDir(dataDir)
 	for _, e := range entries {
 		isDir := e.IsDir() || e.Name() == "pg_wal"
-		if isDir || e.Type().IsRegular() {
-			worst = worst.Worse(walk(filepath.Join(dataDir, e.Name()), isDir, needed[e.Name()], deep))
+		path := filepath.Join(dataDir, e.Name())
+		if data := postgres.HoldsData(e.Name()); data && e.Type()&fs.ModeSymlink != 0 {
+			worst = worst.Worse(linked(path))
+		} else if isDir || e.Type().IsRegular() {
+			worst = worst.Worse(walk(path, isDir, needed[e.Name()], deep, data && e.Name() != "pg_tblspc"))
 		}
 	}
 	for _, link := range Tablespaces(dataDir) {
@@ -88,7 +94,7 @@ func scanTablespace(link string, deep bool) Finding {
 	entries, err := os.ReadDir(link)
 	for _, e := range entries {
 		if strings.HasPrefix(e.Name(), "PG_") {
-			return walk(filepath.Join(link, e.Name()), true, true, deep)
+			return walk(filepath.Join(link, e.Name()), true, true, deep, true)
 		}
 	}
 	target, linkErr := os.Readlink(link)
@@ -96,18 +102,26 @@ func scanTablespace(link string, deep bool) Finding {
 		return Finding{}
 	}
 	cause := cmp.Or(errors.Unwrap(err), errors.New("it is empty"))
-	return Finding{BreaksServer, fmt.Sprintf("tablespace directory %s is unavailable (%v): mount or restore it", target, cause)}
+	return Finding{Severity: BreaksServer, Text: fmt.Sprintf("tablespace directory %s is unavailable (%v): mount or restore it", target, cause)}
 }
 
-func walk(path string, isDir, needed, deep bool) Finding {
+func linked(path string) Finding {
+	return Finding{Severity: BreaksCopy, Linked: true,
+		Text: path + " is a symbolic link, which backups and clones skip: move the files back, and use a tablespace for another disk"}
+}
+
+// walk checks path and what is below it. data says whether that is part of the database.
+func walk(path string, isDir, needed, deep, data bool) Finding {
 	worst := check(path, isDir, needed)
 	if !isDir || !deep || worst.Severity != None {
 		return worst
 	}
 	entries, _ := os.ReadDir(path)
 	for _, e := range entries {
-		if e.Name() != "lost+found" && (e.IsDir() || e.Type().IsRegular()) { // pg_wal may be a mount point
-			worst = worst.Worse(walk(filepath.Join(path, e.Name()), e.IsDir(), needed, deep))
+		if data && e.Type()&fs.ModeSymlink != 0 && !strings.HasPrefix(e.Name(), "pgsql_tmp") {
+			worst = worst.Worse(linked(filepath.Join(path, e.Name())))
+		} else if e.Name() != "lost+found" && (e.IsDir() || e.Type().IsRegular()) { // pg_wal may be a mount point
+			worst = worst.Worse(walk(filepath.Join(path, e.Name()), e.IsDir(), needed, deep, data))
 		}
 	}
 	return worst
@@ -129,7 +143,7 @@ func check(path string, isDir, needed bool) Finding {
 	}
 	text := fmt.Sprintf("Postgres cannot %s %s (%v)", verb, path, err)
 	if needed {
-		return Finding{BreaksServer, text + ": fix its owner and mode"}
+		return Finding{Severity: BreaksServer, Text: text + ": fix its owner and mode"}
 	}
-	return Finding{severity, text + ", which breaks rebuilding a standby: fix its owner and mode, or move it out of the data directory"}
+	return Finding{Severity: severity, Text: text + ", which breaks rebuilding a standby: fix its owner and mode, or move it out of the data directory"}
 }

@@ -1,0 +1,91 @@
+package backup
+
+import (
+	"cmp"
+	"maps"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive/ship"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
+)
+
+var (
+	alarmArchive      = alarm.Define("archive-failing")
+	alarmGap          = alarm.Define("archive-gap")
+	alarmUnrestorable = alarm.Define("archive-unrestorable")
+	alarmNotShared    = alarm.Define("archive-not-shared")
+	alarmCopy         = alarm.Define("archive-copy-failing")
+	alarmBackup       = alarm.Define("backup-failed")
+	alarmIncomplete   = alarm.Define("backup-incomplete")
+	alarmVerify       = alarm.Define("backup-verify-failed")
+	alarmCommand      = alarm.Define("archive-command-failing")
+)
+
+// silence is how long a standby may go without the primary's status before it speaks for it.
+const silence = 2 * tickInterval
+
+type alarmTexts map[alarm.Kind]string
+
+func (s *Service) raiseAlarms() {
+	var texts alarmTexts
+	if c, t := s.current(); t != nil {
+		texts = t.alarms()
+	} else if c.URL != "" {
+		texts = s.alarmsWithoutTerm()
+	}
+	for _, kind := range []alarm.Kind{alarmArchive, alarmGap, alarmUnrestorable, alarmCopy, alarmBackup, alarmIncomplete, alarmVerify} {
+		s.Alarms.Set(kind, texts[kind])
+	}
+}
+
+// alarmsWithoutTerm keeps the last primary's alarms up while no member archives.
+func (s *Service) alarmsWithoutTerm() alarmTexts {
+	st := s.Status()
+	s.mu.Lock()
+	heard, active := s.heard, s.active
+	s.mu.Unlock()
+	switch {
+	case s.abandoned.Load():
+		return alarmTexts{alarmArchive: "WAL is no longer archived: the primary's node.yaml has no archive.url"}
+	case time.Since(heard) < silence:
+		return nil
+	}
+	texts := alarmTexts{alarmUnrestorable: st.Unrestorable}
+	if st.Failure != "" || st.InUse && !st.Drained && time.Since(active) > maxLag {
+		texts[alarmArchive] = "no primary is archiving WAL, and " + st.unarchived()
+	}
+	return texts
+}
+
+// alarms returns the term's alarms, and shares those that must outlast it. Until the term knows
+// better, those of the previous one stay up.
+func (t *term) alarms() alarmTexts {
+	st, v, now := t.shipping(), t.lastVerdict(), time.Now()
+	t.mu.Lock()
+	texts := maps.Clone(t.problems)
+	t.mu.Unlock()
+	why, drained := failure(st, now), t.stopped && st.CaughtUp && st.Stored >= st.Durable
+	t.share(func(x *Shared) {
+		if st.CaughtUp {
+			x.CompleteUntil = now.Add(-st.Lag - ship.LagResolution).Truncate(time.Millisecond)
+		} else {
+			why = cmp.Or(why, x.Failure)
+		}
+		x.Failure, x.Drained, t.service.active = why, drained, now
+		if !v.began.IsZero() || v.text() != "" {
+			x.Unrestorable = v.text()
+		} else if x.Backups == 0 {
+			x.Unrestorable = cmp.Or(x.Unrestorable, "no base backup is known yet")
+		}
+		texts[alarmUnrestorable] = x.Unrestorable
+		if why != "" && t.stopped {
+			texts[alarmArchive] = x.unarchived() + ": " + why
+		} else if why != "" {
+			texts[alarmArchive] = "cannot archive WAL (it is held up to postgres.slot_cap): " + why
+		}
+	})
+	if at := t.releasedAt.Load(); why != "" && at != nil && st.Archived <= *at {
+		texts[alarmGap] = "unarchived WAL exceeded postgres.slot_cap or the free disk space and was released; a new base backup starts when archiving resumes"
+	}
+	return texts
+}

@@ -1,0 +1,188 @@
+package backup
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+)
+
+// One URL can name other storage on each member: an unmounted share is an empty local directory.
+// This file keeps a cluster to one archive. A primary does not start an archive that is known to
+// exist, and each standby checks that it sees what the primary stores.
+
+const (
+	inUseName   = "archives.json"
+	inUseFormat = 1
+	lookTimeout = 5 * time.Second
+	// startAnewFor is how long `backup create --new-archive` allows a new archive.
+	startAnewFor = 30 * time.Second
+)
+
+// inUseFile lists the configured archives to which the cluster has written.
+type inUseFile struct {
+	Format int      `json:"format"`
+	URLs   []string `json:"urls"`
+}
+
+func readInUse(stateDir string) []string {
+	var f inUseFile
+	text, _ := os.ReadFile(filepath.Join(stateDir, inUseName))
+	_ = json.Unmarshal(text, &f) // the other members know too
+	return f.URLs
+}
+
+// markInUse records that these archives exist, and forgets those that are no longer configured.
+func (s *Service) markInUse(urls ...string) {
+	s.inUseMu.Lock()
+	defer s.inUseMu.Unlock()
+	s.mu.Lock()
+	c, before := s.settings, s.inUse
+	s.inUse = slices.DeleteFunc([]string{c.URL, c.CopyTo.URL}, func(url string) bool {
+		return url == "" || !slices.Contains(before, url) && !slices.Contains(urls, url)
+	})
+	now := s.inUse
+	s.mu.Unlock()
+	if slices.Equal(before, now) {
+		return
+	}
+	text, err := json.Marshal(inUseFile{inUseFormat, now})
+	if err == nil {
+		err = atomicfile.Write(filepath.Join(s.StateDir, inUseName), text, 0o600)
+	}
+	if err != nil {
+		s.Log.Warn("cannot record that the archive exists", "error", err)
+	}
+}
+
+// uses reports whether the member knows the archive at url to exist. Release daba46d has only the positions.
+func (st Status) uses(url string) bool {
+	return st.URL == url && (st.InUse || st.ArchivedLSN != 0) || st.CopyURL == url && (st.CopyInUse || !st.LastCopy.IsZero())
+}
+
+// mayStart returns the check for an archive that looks empty on this primary.
+func (t *term) mayStart(o archive.Options) func(context.Context) error {
+	s, url := t.service, clusterURL(o.URL, t.service.Cluster)
+	return func(ctx context.Context) error {
+		others := slices.DeleteFunc(slices.Clone(s.State().Register.Nodes), func(n cluster.Node) bool { return n.ID == s.Self || n.Witness || n.Reader })
+		inUse := s.Status().uses(url) || slices.ContainsFunc(others, func(n cluster.Node) bool {
+			theirs, _ := s.statusOf(ctx, n.ID)
+			return theirs.uses(url)
+		})
+		if !inUse {
+			return nil
+		}
+		agreed := o.Directory() == "" // every member may have lost the same mount
+		for _, n := range others {
+			ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+			out, err := s.call(ctx, n.ID, Request{Op: OpLook, URL: url})
+			if cancel(); out.Found {
+				return fmt.Errorf("%s is empty on %s, but %s sees the cluster's archive there: mount the same storage, or correct the endpoint", url, s.Self, n.ID)
+			}
+			agreed = agreed && err == nil
+		}
+		if asked := t.startAnew.Load(); !agreed && (asked == nil || time.Since(*asked) > startAnewFor) {
+			return fmt.Errorf("%s is empty, but the cluster has archived there: mount it or, if it is lost, run `holdfast backup create --new-archive`", url)
+		}
+		s.Log.Error("the archive is gone; starting a new one", "archive", url)
+		return nil
+	}
+}
+
+// look reports whether this member sees the cluster's archive, or its copy, at url.
+func (s *Service) look(ctx context.Context, c *settings, url string) (bool, error) {
+	for _, o := range []archive.Options{ArchiveOptions(c.Archive), {Options: c.CopyTo.Options}} {
+		if clusterURL(o.URL, s.Cluster) != url {
+			continue
+		}
+		a, err := archive.Open(ctx, o, s.Cluster)
+		if err != nil {
+			return false, err
+		}
+		id, err := a.ReadIdentity(ctx)
+		if errors.Is(err, archive.ErrNoArchive) {
+			return false, nil
+		}
+		return err == nil && id.Owner == s.Owner, err
+	}
+	return false, fmt.Errorf("%s does not have the archive %s", s.Self, url)
+}
+
+// allowNewArchive lets the term start an archive in place of a lost one, and waits until it has.
+func (t *term) allowNewArchive(ctx context.Context) error {
+	t.startAnew.Store(new(time.Now()))
+	notify(t.copyNow)
+	ctx, cancel := context.WithTimeout(ctx, 8*time.Second)
+	defer cancel()
+	for !caughtUp(t.shipping()) && wait(ctx, 50*time.Millisecond, nil) {
+	}
+	return t.shipping().Err
+}
+
+// watchSharing runs on every member, and raises an alarm on a standby that does not see the
+// primary's newest WAL. One of the two has the wrong storage.
+func (s *Service) watchSharing(ctx context.Context) {
+	var w sharingWatcher
+	for wait(ctx, tickInterval, nil) {
+		s.Alarms.Set(alarmNotShared, w.check(ctx, s))
+	}
+}
+
+type sharingWatcher struct {
+	settings *settings
+	archive  *archive.Archive
+	timeline cluster.Timeline
+	next     time.Time
+	failures int
+	text     string
+}
+
+func (w *sharingWatcher) check(ctx context.Context, s *Service) string {
+	state := s.State()
+	s.mu.Lock()
+	c, primary, heard := s.settings, s.primary, s.heard
+	s.mu.Unlock()
+	self, _ := state.Register.Node(s.Self)
+	if c != w.settings || state.Register.Primary.Node == s.Self || self.Reader || primary.URL != clusterURL(c.URL, s.Cluster) {
+		*w = sharingWatcher{settings: c}
+		return ""
+	}
+	if time.Since(heard) > silence || primary.Error != "" || primary.LastUpload.IsZero() || primary.timeline != state.Register.Timeline ||
+		w.timeline == state.Register.Timeline && time.Now().Before(w.next) {
+		return w.text
+	}
+	sees, err := w.sees(ctx, s, state, primary.Status)
+	w.timeline, w.next = state.Register.Timeline, time.Now().Add(min(auditRetry, c.policy.CheckEvery))
+	switch w.failures++; {
+	case sees:
+		w.text, w.failures, w.next = "", 0, time.Now().Add(c.policy.CheckEvery)
+	case err == nil || errors.Is(err, archive.ErrNoArchive):
+		w.text = fmt.Sprintf("%s does not see the WAL that %s stored in %s: mount the same storage on every member", s.Self, state.Register.Primary.Node, primary.URL)
+	case w.failures > 1:
+		w.text = fmt.Sprintf("%s cannot read the archive, and could not continue it after a failover: %v", s.Self, err)
+	}
+	return w.text
+}
+
+func (w *sharingWatcher) sees(ctx context.Context, s *Service, state State, primary Status) (_ bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*lookTimeout)
+	defer cancel()
+	if w.archive == nil {
+		if w.archive, err = archive.Open(ctx, archive.Options{Options: w.settings.Options}, s.Cluster); err != nil {
+			return false, err
+		}
+	}
+	id, err := w.archive.ReadIdentity(ctx)
+	if err != nil || id.Owner != "" && id.Owner != s.Owner {
+		return false, err
+	}
+	return w.archive.Reaches(ctx, id, state.Register.Chain, primary.StoredLSN)
+}

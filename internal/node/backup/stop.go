@@ -1,0 +1,121 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/ship"
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+)
+
+// drainTimeout bounds one OpDrain.
+const drainTimeout = 3 * time.Second
+
+// stoppedPrimary reports whether self is the primary, and a user has stopped its Postgres. All of
+// its WAL may then be uploaded: no failover follows, and a start continues from its end.
+func (s State) stoppedPrimary(self cluster.NodeID) bool {
+	n, _ := s.Register.Node(self)
+	pg := s.Postgres
+	return n.Fenced && s.Register.Primary.Node == self && !s.Register.Electing() && !pg.Running && !pg.AtLeast &&
+		len(pg.History) > 0 && xlog.History(pg.History).Timeline() == s.Register.Timeline
+}
+
+// drain returns once the archive has the last commit of a stopped primary, or says what it lacks.
+func (s *Service) drain(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
+	defer cancel()
+	for ; ; wait(ctx, 20*time.Millisecond, nil) {
+		s.Wake()
+		c, t := s.current()
+		switch state := s.State(); {
+		case ctx.Err() != nil:
+			return errors.New(s.Status().unarchived() + ": Postgres has not stopped on the primary")
+		case !state.stoppedPrimary(s.Self):
+		case c.URL == "":
+			return s.commandBacklog()
+		case t != nil && t.stopped:
+			if err := t.flush(ctx); err != nil {
+				return fmt.Errorf("%s: %w", s.Status().unarchived(), cmp.Or(t.shipping().Err, err))
+			}
+			if text := t.lastVerdict().text(); text != "" {
+				return errors.New(text)
+			}
+			return s.commandBacklog()
+		}
+	}
+}
+
+// unarchived says which commits the archive may lack.
+func (x Shared) unarchived() string {
+	if x.CompleteUntil.IsZero() {
+		return "the last commits are not archived"
+	}
+	return "commits after " + x.CompleteUntil.Local().Format(archive.TimeFormat) + " are not archived"
+}
+
+// commandBacklog names the WAL that a user's archive_command left behind at a shutdown.
+func (s *Service) commandBacklog() error {
+	if !s.Postgres.HasArchiveCommand() {
+		return nil
+	}
+	entries, err := os.ReadDir(filepath.Join(s.walDir(), "archive_status"))
+	for _, e := range entries {
+		if name, ready := strings.CutSuffix(e.Name(), ".ready"); ready {
+			return fmt.Errorf("archive_command has not archived the WAL from %s on, and runs again when Postgres starts", name)
+		}
+	}
+	return err
+}
+
+// Drain asks a stopped primary through send whether its last commit is archived, until it is or
+// the time is up.
+func Drain(ctx context.Context, within time.Duration, send func(Request) (Response, error)) error {
+	for began := time.Now(); ; {
+		out, err := send(Request{Op: OpDrain})
+		if err == nil && out.Error != "" {
+			err = errors.New(out.Error)
+		}
+		if err == nil || time.Since(began) > within || !wait(ctx, 500*time.Millisecond, nil) {
+			return err
+		}
+	}
+}
+
+// ShipStopped uploads the rest of a stopped primary's WAL when no agent runs. last is the
+// archive's status before the agent ended.
+func ShipStopped(ctx context.Context, c *config.Node, owner string, epoch cluster.Epoch, last Status) error {
+	a, openErr := archive.Open(ctx, ArchiveOptions(c.Archive), c.Cluster)
+	report, err := wal.Inspect(c.Postgres.Data, wal.Options{Sync: true})
+	if err = cmp.Or(openErr, err); err == nil {
+		a.MayStart = func(context.Context) error { return fmt.Errorf("%s is empty: mount it", a.URL()) }
+		shipper := ship.New(ship.Config{Archive: a, Source: stoppedSource(report.End), WALDir: filepath.Join(c.Postgres.Data, "pg_wal"),
+			Identity: archive.Identity{SystemID: report.System, SegmentSize: report.SegSize, Owner: owner},
+			Timeline: xlog.History(report.History).Timeline(), Epoch: uint64(epoch)})
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		go func() { _ = shipper.Run(ctx) }() // Flush reports its errors
+		if err = shipper.Flush(ctx, xlog.LSN(report.End)); err != nil {
+			err = cmp.Or(shipper.Status().Err, err)
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w", last.unarchived(), err)
+	}
+	return nil
+}
+
+// stoppedSource is a server whose WAL ends here.
+type stoppedSource xlog.LSN
+
+func (s stoppedSource) DurableLSN(context.Context) (xlog.LSN, error) { return xlog.LSN(s), nil }
+func (stoppedSource) SwitchWAL(context.Context) error                { return nil }

@@ -1,0 +1,205 @@
+package instance
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"syscall"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/node/instance/disklayout"
+	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
+)
+
+// layoutName holds the last known layout, for a rebuild after the data directory is lost.
+const layoutName = "layout.json"
+
+// tablespaceVersion starts the name of the directory that this major version has in a tablespace.
+func (en *env) tablespaceVersion() string { return fmt.Sprintf("PG_%d_", en.major) }
+
+// recordLayout saves the data directory's layout if it has changed. It reports false, and
+// returns the saved one, if the directory has none.
+func (en *env) recordLayout() (l disklayout.Layout, current bool) {
+	path := filepath.Join(en.cfg.StateDir, layoutName)
+	saved, _ := os.ReadFile(path)
+	l, err := disklayout.Read(en.cfg.DataDir)
+	if err != nil {
+		l = disklayout.Layout{}
+		if json.Unmarshal(saved, &l) != nil || l.Format > disklayout.Format {
+			return disklayout.Layout{}, false
+		}
+		return l, false
+	}
+	if text, _ := json.Marshal(l); !slices.Equal(text, saved) && (saved != nil || l.WAL != "" || len(l.Tablespaces)+len(l.Links) > 0) {
+		_ = en.writeDurable(path, text) // the next poll tries again
+	}
+	return l, true
+}
+
+// placement says where a clone puts its WAL or one tablespace.
+type placement struct {
+	oid      uint32 // 0 for the WAL
+	source   string // the location on the upstream
+	size     int64
+	location string // on this host; empty: with the data directory
+	dir      string // what the clone fills
+}
+
+// clonePlan is the layout of the next data directory.
+type clonePlan struct {
+	old    disklayout.Layout
+	owned  []string // locations that only the old data directory uses
+	wal    placement
+	spaces []placement
+}
+
+func (p *clonePlan) all() []placement { return append([]placement{p.wal}, p.spaces...) }
+
+// planLayout keeps the WAL and each tablespace where this host has them. A tablespace that is
+// new here goes to its location on the upstream.
+func (rb *rebuilder) planLayout(ctx context.Context, c *pgx.Conn) (*clonePlan, error) {
+	old, current := rb.recordLayout()
+	p := &clonePlan{old: old}
+	known := append(slices.Collect(maps.Values(old.Tablespaces)), old.WAL)
+	if current {
+		p.owned = slices.DeleteFunc(slices.Clone(known), func(dir string) bool { return dir == "" || usedByAServer(dir) })
+	}
+	round := "-" + strconv.FormatInt(time.Now().UnixNano(), 36)
+	place := func(x *placement, location string) {
+		copies, err := disklayout.Copies(location, rb.tablespaceVersion())
+		switch err = cmp.Or(err, rb.user.as(func() error { return checkWritable(location) })); {
+		case err == nil && (len(copies) == 0 || slices.Contains(p.owned, location)):
+			x.location, x.dir = location, disklayout.Stage(location, "")
+		case err == nil && slices.Contains(known, location) && !usedByAServer(location): // a data directory that was moved away may need them
+			x.location, x.dir = location, disklayout.Stage(location, round)
+			rb.log.Warn("keeping the files of an earlier data directory; delete them if it is not needed", "location", location, "first", copies[0])
+		default:
+			rb.log.Warn("cannot use a location, cloning to the data disk instead", "location", location, "error", cmp.Or(err, errLocationInUse))
+		}
+	}
+	if old.WAL != "" {
+		place(&p.wal, old.WAL)
+	}
+	rows, _ := c.Query(ctx, "SELECT oid, pg_tablespace_location(oid) FROM pg_tablespace WHERE pg_tablespace_location(oid) LIKE '/%'")
+	var x placement
+	_, err := pgx.ForEachRow(rows, []any{&x.oid, &x.source}, func() error { p.spaces = append(p.spaces, x); return nil })
+	for i := range p.spaces {
+		x := &p.spaces[i]
+		x.dir = rb.cfg.DataDir + tablespaceSuffix + strconv.FormatUint(uint64(x.oid), 10) + round
+		place(x, cmp.Or(old.Tablespaces[x.oid], x.source))
+		if c.QueryRow(ctx, "SELECT coalesce(pg_tablespace_size($1::oid), 0)", x.oid).Scan(&x.size) != nil {
+			x.size = treeSize(x.location)
+		}
+	}
+	if err != nil {
+		return nil, fmt.Errorf("list tablespaces: %w", err)
+	}
+	return p, rb.removeStages(p)
+}
+
+var errLocationInUse = fmt.Errorf("another data directory uses it: %w", os.ErrExist)
+
+func checkWritable(dir string) error {
+	probe, err := os.MkdirTemp(dir, filepath.Base(disklayout.Stage(dir, "-")))
+	if err != nil {
+		return err
+	}
+	return os.Remove(probe)
+}
+
+// usedByAServer reports whether a Postgres on this host uses dir. This node's is stopped.
+func usedByAServer(dir string) bool {
+	return slices.ContainsFunc(proc.PIDs(), func(pid int) bool {
+		_, name, _ := proc.ReadStat(pid)
+		return (name == "postgres" || name == "postmaster") && disklayout.UsedByProcess(pid, dir)
+	})
+}
+
+// deleteFirst reports whether the old copy must go before a clone of size bytes fits on every disk.
+func (rb *rebuilder) deleteFirst(p *clonePlan, size int64) (first bool, err error) {
+	type disk struct {
+		path string
+		cloneSpace
+	}
+	disks := map[uint64]*disk{}
+	diskOf := func(path string) *disk {
+		path = cmp.Or(path, filepath.Dir(rb.cfg.DataDir))
+		var st syscall.Stat_t
+		_ = syscall.Stat(path, &st)
+		disks[st.Dev] = cmp.Or(disks[st.Dev], &disk{path: path})
+		return disks[st.Dev]
+	}
+	diskOf("").clone, diskOf("").old = size, treeSize(rb.cfg.DataDir)
+	diskOf(p.wal.location).clone += min(max(256<<20, size/20), defaultSlotCap) // WAL that is streamed during the copy
+	for _, x := range p.spaces {
+		diskOf("").clone -= x.size
+		diskOf(x.location).clone += x.size
+	}
+	for _, location := range p.owned {
+		copies, _ := disklayout.Copies(location, rb.tablespaceVersion())
+		for _, path := range copies {
+			diskOf(location).old += treeSize(path)
+		}
+	}
+	expendable := rb.rewindInterrupted() || rb.cfg.Spare != nil && rb.cfg.Spare()
+	for _, d := range disks {
+		if d.free, err = freeSpaceFor(d.path); err != nil {
+			return false, err
+		}
+		d.expendable = expendable
+		needed, err := d.oldFirst()
+		if err != nil {
+			return false, fmt.Errorf("%s: %w", d.path, err)
+		}
+		first = first || needed
+	}
+	return first, nil
+}
+
+// makeStages creates the directories that the clone fills, apart from the data directory.
+func (rb *rebuilder) makeStages(p *clonePlan) (err error) {
+	for _, x := range p.all() {
+		if x.location != "" {
+			err = cmp.Or(err, rb.user.as(func() error { return os.Mkdir(x.dir, 0o700) }))
+		} else if x.dir != "" {
+			err = cmp.Or(err, rb.makeDir(x.dir, 0o700))
+		}
+	}
+	return err
+}
+
+func (rb *rebuilder) removeStages(p *clonePlan) error {
+	return rb.user.as(func() (err error) {
+		for _, x := range p.all() {
+			if x.location != "" {
+				err = cmp.Or(err, disklayout.RemoveStages(rb.cfg.DataDir, x.location))
+			}
+		}
+		return err
+	})
+}
+
+// removeOldCopies removes the old data directory's files from the locations that keep does not use.
+func (rb *rebuilder) removeOldCopies(p *clonePlan, keep []placement) error {
+	return rb.user.as(func() (err error) {
+		for _, location := range p.owned {
+			if !slices.ContainsFunc(keep, func(x placement) bool { return x.location == location }) {
+				err = cmp.Or(err, disklayout.RemoveCopies(location, rb.tablespaceVersion()))
+			}
+		}
+		return err
+	})
+}
+
+// settleLayout moves an installed clone's WAL and tablespaces out of their stages.
+func (en *env) settleLayout() error {
+	return en.user.as(func() error { return disklayout.Settle(en.cfg.DataDir, en.tablespaceVersion()) })
+}

@@ -1,0 +1,60 @@
+package instance
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+
+	"github.com/holdfast-db/holdfast/internal/node/instance/disklayout"
+)
+
+// confInclude is a directive in a configuration file.
+type confInclude struct{ file, directive, value string }
+
+// ConfigFiles returns the configuration files in the data directory, by their paths in it.
+func (i *Instance) ConfigFiles() map[string][]byte {
+	files := map[string][]byte{}
+	for path, text := range i.readConfFiles(nil).texts {
+		if name, inside := i.inDataDir(path); inside && text != nil {
+			files[name] = text
+		}
+	}
+	return files
+}
+
+func (en *env) inDataDir(path string) (name string, inside bool) {
+	name, err := filepath.Rel(en.cfg.DataDir, path)
+	return name, err == nil && filepath.IsLocal(name)
+}
+
+// checkPortable refuses configuration that does not reach a clone. PostgreSQL copies only the data
+// directory, and skips symbolic links in it.
+func (en *env) checkPortable(c *confFiles) error {
+	const advice = "copy it into the data directory and include it by a relative path, or use include_if_exists for a file that each host provides"
+	required := map[string]bool{}
+	for path := range c.texts {
+		required[path] = true
+	}
+	for _, x := range c.includes {
+		path := filepath.Join(filepath.Dir(x.file), x.value)
+		_, fromInside := en.inDataDir(x.file)
+		_, inside := en.inDataDir(path)
+		if required[path] = x.directive != "include_if_exists"; required[path] && fromInside && (!inside || filepath.IsAbs(x.value)) {
+			return fmt.Errorf("%s includes %s, which clones and backups do not get, so a new standby would not start: %s", x.file, x.value, advice)
+		}
+	}
+	dataDir := resolveSymlinks(en.cfg.DataDir)
+	for _, path := range slices.Sorted(maps.Keys(required)) {
+		if name, inside := en.inDataDir(path); required[path] && inside && exists(path) && resolveSymlinks(path) != filepath.Join(dataDir, name) {
+			return fmt.Errorf("%s is reached through a symbolic link, which clones and backups skip, so a new standby would lack it: replace the link with a copy", path)
+		}
+	}
+	return nil
+}
+
+// checkLayout refuses a data directory that cannot be cloned to another host or rebuilt as it is.
+func (en *env) checkLayout() error {
+	return cmp.Or(en.checkPortable(en.readConfFiles(nil)), disklayout.CheckMounts(en.cfg.DataDir))
+}

@@ -1,0 +1,53 @@
+package instance
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+)
+
+const unloggedSQL = `SELECT format('%I.%I', nspname, relname), format('%I.%I.%I', current_database(), nspname, relname)
+FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+WHERE relpersistence = 'u' AND relkind = 'r' AND (pg_stat_file(pg_relation_filepath(c.oid), true)).size > 0 ORDER BY 1`
+
+// UnloggedTables returns the unlogged tables that have rows, as database.schema.table. Standbys
+// and backups have none of those rows. A table that cannot be read at once counts.
+func (i *Instance) UnloggedTables(ctx context.Context) (tables []string, err error) {
+	c, err := i.Connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer closeConn(c)
+	rows, _ := c.Query(ctx, "SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1")
+	databases, err := pgx.CollectRows(rows, pgx.RowTo[string])
+	if err != nil {
+		return nil, err
+	}
+	for _, database := range databases {
+		cfg := c.Config()
+		cfg.Database, cfg.RuntimeParams["lock_timeout"], cfg.RuntimeParams["statement_timeout"] = database, "100ms", "2s"
+		found, err := unloggedIn(ctx, cfg)
+		if tables = append(tables, found...); err != nil && sqlState(err) != "3D000" { // not just dropped
+			return tables, fmt.Errorf("database %s: %w", database, err)
+		}
+	}
+	return tables, nil
+}
+
+func unloggedIn(ctx context.Context, cfg *pgx.ConnConfig) (tables []string, err error) {
+	c, err := pgx.ConnectConfig(ctx, cfg)
+	if err != nil {
+		return nil, err
+	}
+	defer closeConn(c)
+	rows, _ := c.Query(ctx, unloggedSQL)
+	candidates, err := pgx.CollectRows(rows, pgx.RowToStructByPos[struct{ Quoted, Name string }])
+	for _, t := range candidates {
+		var hasRows bool
+		if c.QueryRow(ctx, "SELECT EXISTS (SELECT FROM ONLY "+t.Quoted+")").Scan(&hasRows) != nil || hasRows {
+			tables = append(tables, t.Name)
+		}
+	}
+	return tables, err
+}
