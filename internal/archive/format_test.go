@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/klauspost/compress/snappy"
 	"github.com/klauspost/compress/zstd"
@@ -37,6 +38,9 @@ func TestFormat1(t *testing.T) {
 	if gaps := c.WAL.Gaps(4 << 20); end != 0xC00100 || until.Unix() != 1772330401 || len(gaps) != 1 || !gaps[0].Recorded || c.WAL.LastArchived().End != 12<<20 {
 		t.Errorf("WAL up to %s at %s, gaps %v", end, until, gaps)
 	}
+	if s, ok := c.SettingsAt(Backup{}, end, time.Time{}); !ok || s.LSN != 12<<20 || s.Time.Unix() != 1772330400 {
+		t.Errorf("settings %+v", s)
+	}
 	buckettest.Put(t, a.Bucket, "holdfast/identity.json", identity("2"))
 	if _, err := a.Load(t.Context(), 0); err == nil || !strings.Contains(err.Error(), "upgrade holdfast") {
 		t.Errorf("format 2: %v", err)
@@ -48,6 +52,8 @@ var format1Keys = []string{
 	"wals/0000000100000000/000000010000000000000002.gz",
 	"holdfast/checksums/0000000100000000/000000010000000000000002-1772330400000000-" + checksum(nil),
 	"holdfast/tail/000000010000000000000003-0000000000000001-00000000-00000100-1772330401000000.gz",
+	"holdfast/tail/000000010000000000000003-0000000000000001-00000000-00000080-1772330400500000-57.gz",
+	"holdfast/settings/00000001-1772330400000000-0000000000C00000.json.gz",
 }
 
 func FuzzKeys(f *testing.F) {
@@ -59,6 +65,7 @@ func FuzzKeys(f *testing.F) {
 		for _, add := range []func(bucket.Object){x.addTail, x.addChecksum, x.addGap, x.addFile} {
 			add(bucket.Object{Key: key})
 		}
+		parseSettings(bucket.Object{Key: key})
 		x.dropInterruptedBatch()
 		for s, e := range x.segments {
 			if e.reached(s) > s.End {

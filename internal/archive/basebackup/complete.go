@@ -47,12 +47,12 @@ func (j *job) noteEntry(tablespace uint32, name string) {
 	}
 }
 
-var pathInMessage = regexp.MustCompile(`\./(.*?)\s*["»«”']\S*$`)
+var pathInMessage = regexp.MustCompile(`(\.?/.*?)\s*["»«”']\S*$`)
 
 // quotedPath returns the path in the warning about a skipped file, or else the whole warning.
 func quotedPath(warning string) string {
 	if m := pathInMessage.FindStringSubmatch(warning); m != nil {
-		return m[1]
+		return strings.TrimPrefix(m[1], "./")
 	}
 	return warning
 }
@@ -60,7 +60,7 @@ func quotedPath(warning string) string {
 // checkComplete fails a backup that lacks database files, and records other skipped files.
 func (j *job) checkComplete() error {
 	for _, name := range j.server.skipped {
-		if postgres.HoldsData(name) {
+		if path.IsAbs(name) || postgres.HoldsData(name) { // only a tablespace has absolute paths
 			return fmt.Errorf("PostgreSQL does not copy %s, which is a symbolic link or a special file: move the files back into the data directory, or use a tablespace", name)
 		}
 	}

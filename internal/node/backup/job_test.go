@@ -19,3 +19,15 @@ func TestVerifyLeavesSpaceForPostgres(t *testing.T) {
 		t.Errorf("left behind: %v", left)
 	}
 }
+
+func TestVerifyStaysAboveTheKubeletsThreshold(t *testing.T) {
+	const size = 100 << 30
+	if host, pod := scratchReserve(size, false), scratchReserve(size, true); host != size/20 || pod <= size*15/100 {
+		t.Errorf("%d GB stay free on a host, and %d GB in a pod", host>>30, pod>>30)
+	}
+	s := &Service{Options: Options{DataDir: "/proc", InPod: true}} // the data is on another file system
+	catalog := &archive.Catalog{Backups: []archive.Backup{{ID: "huge", Info: archive.Info{Size: 1 << 60}}}}
+	if _, err := s.verify(t.Context(), nil, catalog, t.TempDir(), "huge", nil); !errors.Is(err, restore.ErrNoSpace) {
+		t.Errorf("got %v, want a refusal", err)
+	}
+}

@@ -294,15 +294,15 @@ func (rb *rebuilder) baseBackup(ctx context.Context, at Endpoint, cred Credentia
 		return toolError(cmd, err, said.messages())
 	}
 	for _, m := range skippedFile.FindAllStringSubmatch(said.messages(), -1) {
-		if postgres.HoldsData(m[1]) {
-			return fmt.Errorf("%s is a symbolic link in the data directory of %s, and a clone would lack its files: move them back there", m[1], of)
+		if filepath.IsAbs(m[1]) || postgres.HoldsData(m[1]) { // only a tablespace has absolute paths
+			return fmt.Errorf("%s is a symbolic link on %s, and a clone would lack its files: move them back", m[1], of)
 		}
 	}
 	return nil
 }
 
 // skippedFile matches the warning after which pg_basebackup still reports success.
-var skippedFile = regexp.MustCompile(`skipping special file "\./(.*)"`)
+var skippedFile = regexp.MustCompile(`skipping special file "(.*)"`)
 
 // tablespaceSuffix marks a tablespace beside the data directory, where it goes if it has no
 // location on this host.

@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -21,6 +22,8 @@ type Node struct {
 	Host   string   // its loopback address
 	Binary string   // used by the next Start and by Run
 	Env    []string // added to the environment of the agent and of commands
+	// Wrapper is the command under which every Start runs the agent.
+	Wrapper []string
 
 	c     *Cluster
 	agent *exec.Cmd
@@ -77,7 +80,7 @@ func (n *Node) Start(wrapper ...string) {
 	log, err := os.OpenFile(n.LogFile(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	n.c.must(err)
 	defer log.Close()
-	wrapper = append(wrapper, n.Binary, "node", "--config", n.ConfigFile())
+	wrapper = slices.Concat(n.Wrapper, wrapper, []string{n.Binary, "node", "--config", n.ConfigFile()})
 	cmd := exec.CommandContext(context.Background(), wrapper[0], wrapper[1:]...)
 	cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.Env = log, log, "/", append(os.Environ(), n.Env...)
 	n.c.must(cmd.Start())
