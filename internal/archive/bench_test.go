@@ -53,10 +53,11 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// BenchmarkBackupRestore backs up and restores one pgbench database with three
+// BenchmarkBackupRestore backs up and restores one database with three
 // tools, two jobs each, through TLS to one versitygw. A backup ends when its WAL
 // is archived, a restore when the promoted server answers. Memory is the peak
 // proportional set size of the tool's processes without PostgreSQL's.
+// The data compresses about 3 to 1. HOLDFAST_BENCH_FILES adds that many 8 kB files.
 //
 //	HOLDFAST_BENCH_MB=1024 go test ./internal/archive -run '^$' -bench BackupRestore -benchtime 1x -timeout 1h
 func BenchmarkBackupRestore(b *testing.B) {
@@ -66,12 +67,12 @@ func BenchmarkBackupRestore(b *testing.B) {
 	backend, _ := url.Parse(gateway.Endpoint)
 	front := httptest.NewTLSServer(httputil.NewSingleHostReverseProxy(backend)) // pgBackRest requires TLS
 	b.Cleanup(front.Close)
-	ca, data, scale := s.newPath(), s.newPath(), max(1, megabytes/15)
+	ca, data := s.newPath(), s.newPath()
 	check(b, os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: front.Certificate().Raw}), 0o644))
 	s.run("initdb", "-D", data, "-U", "postgres", "-A", "trust", "-k", "-N")
-	s.configure(data, "archive_mode=on", "archive_command='true'", "autovacuum=off", "max_wal_size=1GB")
+	rows := loadOrders(s, data, megabytes)
+	s.configure(data, "wal_level=replica", "max_wal_senders=10", "fsync=on", "archive_mode=on", "archive_command='true'")
 	p := s.start(data)
-	s.run("pgbench", "-i", "-q", "-s", strconv.Itoa(scale), p.dsn())
 	for _, tool := range []struct {
 		name    string
 		prepare func(*server, *s3test.Server) contender
@@ -82,9 +83,27 @@ func BenchmarkBackupRestore(b *testing.B) {
 			o.Endpoint, o.CAFile = front.URL, ca
 			s.use(archive.Options{Options: o})
 			p.archiveWith("true")
-			compete(b, s, tool.prepare(p, gateway), scale)
+			compete(b, s, tool.prepare(p, gateway), rows)
 		})
 	}
+}
+
+// loadOrders fills a stopped server with copies of a 32 MB table, which is more than any
+// compressor remembers. It returns the number of rows.
+func loadOrders(s *site, data string, megabytes int) (rows string) {
+	s.configure(data, "wal_level=minimal", "max_wal_senders=0", "fsync=off", "autovacuum=off", "max_wal_size=1GB")
+	p := s.start(data)
+	p.sql(`CREATE TEMP TABLE sample AS SELECT n::bigint id, md5(n::text)::uuid customer, '2026-01-01'::timestamptz + random() * interval '1 year' placed,
+		(random() * 500)::numeric(8, 2) total, (ARRAY['open', 'paid', 'shipped'])[1 + n % 3] state,
+		format('{"channel": "web", "currency": "EUR", "gift_wrap": false, "coupon": null, "delivery": "standard", "reference": "%s"}', left(md5((-n)::text), 16)) details
+		FROM generate_series(1, 172000) n`,
+		fmt.Sprintf("CREATE TABLE orders AS SELECT s.* FROM generate_series(1, %d) copy, LATERAL (SELECT * FROM sample WHERE copy > 0 OFFSET 0) s", max(1, megabytes/32)))
+	rows = p.sql("SELECT count(*) FROM orders") // sets the hint bits
+	s.run("pg_ctl", "-D", data, "stop")
+	if files := os.Getenv("HOLDFAST_BENCH_FILES"); files != "" {
+		s.shell(fmt.Sprintf("mkdir %s/files && cd %[1]s/files && yes | head -c $((%s * 8192)) | split -b 8192 -a 6", data, files))
+	}
+	return rows
 }
 
 // contender is one tool's commands.
@@ -94,7 +113,7 @@ type contender struct {
 	start   func(dir string) *server
 }
 
-func compete(b *testing.B, s *site, c contender, scale int) {
+func compete(b *testing.B, s *site, c contender, rows string) {
 	sums := map[string]float64{"ns/op": 0}
 	for b.Loop() {
 		unix.Sync()
@@ -106,7 +125,7 @@ func compete(b *testing.B, s *site, c contender, scale int) {
 		sums["restore-peak-MB"] += peakMemory(b, c.restore(dir))
 		r := c.start(dir)
 		sums["restore-s"] += time.Since(began).Seconds()
-		equal(b, "rows", r.sql("SELECT count(*) FROM pgbench_accounts"), strconv.Itoa(scale*100000))
+		equal(b, "rows", r.sql("SELECT count(*) FROM orders"), rows)
 		r.kill()
 		check(b, os.RemoveAll(dir))
 	}
