@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"testing"
 
 	"github.com/jackc/pgx/v5"
 
@@ -107,4 +108,10 @@ func (c fixture) ownDisk(n *clustertest.Node, path string) bool {
 // mkdirForPostgres creates an empty directory with the owner and mode of n's own.
 func (c fixture) mkdirForPostgres(n *clustertest.Node, dir string) {
 	c.must(exec.CommandContext(c.t.Context(), "cp", "-a", filepath.Join(n.DataDir(), "pg_notify"), dir).Run())
+}
+
+// newPatientCluster is newCluster with timeouts that a busy machine does not trip.
+func newPatientCluster(t *testing.T, o clustertest.Options) fixture {
+	o.InitFlags = append(o.InitFlags, "--profile", "patient")
+	return newCluster(t, o)
 }

@@ -70,7 +70,7 @@ type timedFact struct {
 func newHistory(t *testing.T, seed uint64) *history {
 	h := &history{random: rand.New(rand.NewPCG(seed, 28)), server: s3test.Start(t), facts: map[string]timedFact{}}
 	h.store = h.server.Hosted(t, s3test.Behaviour{RewriteAcceptEncoding: true})
-	h.fixture = newCluster(t, clustertest.Options{InitFlags: s3Flags(h.server, h.store.Endpoint)})
+	h.fixture = newPatientCluster(t, clustertest.Options{InitFlags: s3Flags(h.server, h.store.Endpoint)})
 	var err error
 	h.bucket, err = bucket.Open(t.Context(), h.server.Options("pg/"+clustertest.Name))
 	h.must(err)

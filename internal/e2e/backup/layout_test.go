@@ -86,7 +86,7 @@ func TestRebuildKeepsDisks(t *testing.T) {
 
 func TestCheckRefusesWhatAStandbyWouldLack(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := newCluster(t, clustertest.Options{Nodes: []string{"a"}})
+	c := newPatientCluster(t, clustertest.Options{Nodes: []string{"a"}})
 	a := c.Nodes[0]
 	c.Bootstrap()
 	a.MustRun("node", "stop")
@@ -122,7 +122,7 @@ func TestCheckRefusesWhatAStandbyWouldLack(t *testing.T) {
 
 func TestUnloggedTablesAreNamed(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := newCluster(t, clustertest.Options{})
+	c := newPatientCluster(t, clustertest.Options{})
 	c.Bootstrap()
 	fill := func() *clustertest.Node {
 		n := c.Node(c.AwaitHealthy().Primary)

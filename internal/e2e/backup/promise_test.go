@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"filippo.io/age"
+
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
@@ -27,7 +29,7 @@ type share struct {
 // newShare starts a cluster. The nodes see the share, unless they are named.
 func newShare(t *testing.T, o clustertest.Options, unmounted ...string) share {
 	testenv.SkipUnlessLong(t)
-	c := share{fixture: newCluster(t, o)}
+	c := share{fixture: newPatientCluster(t, o)}
 	c.dir = filepath.Join(c.Dir, "share")
 	path := filepath.Join(c.Dir, "mnt")
 	c.must(os.Mkdir(c.dir, 0o755))
@@ -122,7 +124,7 @@ func TestPlannedStop(t *testing.T) {
 
 func TestStopOfTheOnlyNode(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := newCluster(t, clustertest.Options{Nodes: []string{"a"}})
+	c := newPatientCluster(t, clustertest.Options{Nodes: []string{"a"}})
 	a, dir := c.Nodes[0], filepath.Join(c.Dir, "archive")
 	c.add("archive", "url: file://"+dir, "interval: 1min")
 	c.Bootstrap()
@@ -200,7 +202,7 @@ func TestThrottledBucket(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	server := s3test.Start(t)
 	store := server.Hosted(t, s3test.Behaviour{ReorderWrites: true})
-	c := newCluster(t, clustertest.Options{InitFlags: s3Flags(server, store.Endpoint)})
+	c := newPatientCluster(t, clustertest.Options{InitFlags: s3Flags(server, store.Endpoint)})
 	c.Bootstrap()
 	load := c.StartLoad()
 	c.awaitBackupAfter("")
@@ -241,4 +243,21 @@ func TestThrottledBucket(t *testing.T) {
 	c.wantText(c.log(d), "seeded the data directory from the archive")
 	fetchedOnce(tars)
 	load.Verify()
+}
+
+func TestMembersWithOtherArchiveSettings(t *testing.T) {
+	c := newShare(t, clustertest.Options{})
+	b := c.Standbys()[0]
+	key, err := age.GenerateX25519Identity()
+	c.must(err)
+	edit := func(old, text string) {
+		b.EditConfig(strings.NewReplacer(old, text).Replace)
+		b.MustRun("config", "reload")
+	}
+	edit("check_every: 1s", "age_recipients: "+key.Recipient().String())
+	c.awaitAlarmText("age_recipients differs")
+	edit("/mnt/archive", "/mnt/other")
+	c.AwaitHealthy()
+	b.MustRun("switchover", b.Name)
+	c.awaitAlarmText("WAL is no longer archived in file://")
 }

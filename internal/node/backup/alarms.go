@@ -46,7 +46,7 @@ func (s *Service) alarmsWithoutTerm() alarmTexts {
 	s.mu.Unlock()
 	switch {
 	case s.abandoned.Load():
-		return alarmTexts{alarmArchive: "WAL is no longer archived: the primary's node.yaml has no archive.url"}
+		return alarmTexts{alarmArchive: "WAL is no longer archived in " + st.URL + ": the primary's node.yaml has no archive.url, or another one"}
 	case time.Since(heard) < silence:
 		return nil
 	}

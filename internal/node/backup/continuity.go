@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
@@ -124,7 +125,11 @@ func (t *term) allowNewArchive(ctx context.Context) error {
 	defer cancel()
 	for !caughtUp(t.shipping()) && wait(ctx, 50*time.Millisecond, nil) {
 	}
-	return t.shipping().Err
+	err := t.shipping().Err
+	if err != nil {
+		t.startAnew.Store(nil)
+	}
+	return err
 }
 
 // watchSharing runs on every member, and raises an alarm on a standby that does not see the
@@ -155,7 +160,11 @@ func (w *sharingWatcher) check(ctx context.Context, s *Service) string {
 		*w = sharingWatcher{settings: c}
 		return ""
 	}
-	if time.Since(heard) > silence || primary.Error != "" || primary.LastUpload.IsZero() || primary.timeline != state.Register.Timeline ||
+	if primary.Recipients != "" && primary.Recipients != c.recipients {
+		return fmt.Sprintf("archive.age_recipients differs between %s and the primary, so your key may not open all of the archive: make it identical", s.Self)
+	}
+	chain := xlog.History(state.Register.Chain)
+	if time.Since(heard) > silence || primary.Error != "" || primary.LastUpload.IsZero() || len(chain) == 0 || primary.timeline != chain.Timeline() ||
 		w.timeline == state.Register.Timeline && time.Now().Before(w.next) {
 		return w.text
 	}
@@ -164,9 +173,10 @@ func (w *sharingWatcher) check(ctx context.Context, s *Service) string {
 	switch w.failures++; {
 	case sees:
 		w.text, w.failures, w.next = "", 0, time.Now().Add(c.policy.CheckEvery)
+	case w.failures == 1: // a prune may have overtaken the primary's status
 	case err == nil || errors.Is(err, archive.ErrNoArchive):
 		w.text = fmt.Sprintf("%s does not see the WAL that %s stored in %s: mount the same storage on every member", s.Self, state.Register.Primary.Node, primary.URL)
-	case w.failures > 1:
+	default:
 		w.text = fmt.Sprintf("%s cannot read the archive, and could not continue it after a failover: %v", s.Self, err)
 	}
 	return w.text

@@ -64,7 +64,7 @@ func (s *Service) learnPositions(ctx context.Context, state State) {
 		return
 	}
 	s.markInUse(slices.DeleteFunc([]string{c.URL, c.CopyTo.URL}, func(url string) bool { return !theirs.uses(clusterURL(url, s.Cluster)) })...)
-	s.abandoned.Store(theirs.URL == "" && own.ArchivedLSN != 0)
+	s.abandoned.Store(theirs.URL != own.URL && (own.InUse || own.ArchivedLSN != 0))
 	s.share(func(x *Shared) {
 		if s.settings != c {
 			return

@@ -80,7 +80,7 @@ func (sc *scheduler) run(ctx context.Context) {
 			sc.verify(ctx)
 			fallthrough // so that neither job starves the other
 		default:
-			if (needsBackup || !sc.nextBackup.IsZero() && now.After(sc.nextBackup)) && sc.backupRetry.ready() {
+			if (needsBackup || sc.backupRetry.delay > 0 || !sc.nextBackup.IsZero() && now.After(sc.nextBackup)) && sc.backupRetry.ready() {
 				sc.backUp(ctx)
 			}
 		}

@@ -58,7 +58,7 @@ type Options struct {
 type Service struct {
 	Options
 	wake      chan struct{}
-	abandoned atomic.Bool // the archive was in use, and the present primary has none
+	abandoned atomic.Bool // the archive was in use, and the present primary has none or another
 
 	mu       sync.Mutex
 	settings *settings // replaced, never changed

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -21,10 +22,13 @@ type settings struct {
 	config.Archive
 	policy config.ArchivePolicy
 	files  [][sha256.Size]byte // so that a reload notices new credentials
+
+	recipients string // a digest of AgeRecipients
 }
 
 func newSettings(c config.Archive) *settings {
 	s := &settings{Archive: c}
+	s.recipients = fmt.Sprintf("%.4x", sha256.Sum256(fmt.Append(nil, slices.Sorted(slices.Values(c.AgeRecipients)))))
 	s.policy, _ = c.Policy()
 	for _, path := range []string{c.CredentialsFile, c.CAFile} {
 		data, _ := os.ReadFile(path) // opening the archive reports the error

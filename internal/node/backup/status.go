@@ -20,6 +20,8 @@ type Status struct {
 	CopyLocation string `json:"copy_location,omitempty"`
 	Command      bool   `json:"archive_command,omitempty"` // the user has one
 
+	Recipients string `json:"age_recipients_digest,omitempty"` // equal on members that encrypt alike
+
 	// The cluster is known to have written there.
 	InUse     bool `json:"in_use,omitempty"`
 	CopyInUse bool `json:"copy_in_use,omitempty"`
@@ -83,6 +85,7 @@ func (s *Service) Status() Status {
 	}
 	s.mu.Unlock()
 	if c.URL != "" {
+		st.Recipients = c.recipients
 		st.Keep, st.KeepForSeconds = c.policy.Keep, int64(c.policy.KeepFor.Seconds())
 	}
 	st.Command = s.Postgres.HasArchiveCommand()

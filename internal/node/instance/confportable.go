@@ -56,5 +56,5 @@ func (en *env) checkPortable(c *confFiles) error {
 
 // checkLayout refuses a data directory that cannot be cloned to another host or rebuilt as it is.
 func (en *env) checkLayout() error {
-	return cmp.Or(en.checkPortable(en.readConfFiles(nil)), disklayout.CheckMounts(en.cfg.DataDir))
+	return cmp.Or(en.checkPortable(en.readConfFiles(nil)), disklayout.CheckMounts(resolveSymlinks(en.cfg.DataDir)))
 }
