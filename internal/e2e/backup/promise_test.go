@@ -155,6 +155,14 @@ func TestSettingsAndLostObjects(t *testing.T) {
 	primary.MustRun("backup", "create")
 	c.checkPromise("SELECT current_setting('work_mem') = '77MB' AND current_setting('maintenance_work_mem') <> '5MB'")
 
+	// A setting with which no server starts must not spoil the restore.
+	primary.Exec("postgres", "ALTER SYSTEM SET shared_preload_libraries = absent")
+	c.awaitAlarm("config-invalid", true)
+	c.Eventually("a restore with the last valid settings", func() error {
+		return c.restoreElsewhere([]string{"--from", c.path("")}, "SELECT current_setting('work_mem') = '77MB'")
+	})
+	primary.Exec("postgres", "ALTER SYSTEM RESET shared_preload_libraries")
+
 	c.load.Verify()
 	c.awaitArchived()
 	for _, pattern := range []string{"wals/*.history.gz", "holdfast/tail/*", "holdfast/identity.json", "holdfast/settings/*"} {

@@ -112,6 +112,9 @@ func (c *configCopy) store(ctx context.Context, t *term, a *archive.Archive, che
 		return st.Err
 	}
 	files := t.service.Postgres.ConfigFiles()
+	if len(files) == 0 {
+		return nil
+	}
 	if c.files != nil && maps.EqualFunc(files, c.files, slices.Equal) {
 		if !check {
 			return nil

@@ -68,6 +68,10 @@ type checker struct {
 	mu       sync.Mutex
 	last     checkResult
 	nodeFile error
+	// validConf has the texts of the last configuration that could start, and invalidConf says
+	// that the present one cannot.
+	validConf   map[string][]byte
+	invalidConf bool
 }
 
 // ReportNodeFile records why the agent or Postgres would not start with node.yaml as it is on disk, or nil.
@@ -122,6 +126,7 @@ func (ck *checker) check(ctx context.Context, previous checkResult) (r checkResu
 		next := ck.probe(ck.config.userConfig())
 		conf := next.conf
 		invalid, edited, files = errorText(ck.checkConfig(ctx, next, seen)), errorText(ck.checkEditedHBA()), ck.scan()
+		ck.noteConf(conf, invalid == "")
 		if unportable = errorText(ck.checkPortable(conf)); s != nil {
 			ck.recordLayout()
 		}

@@ -13,10 +13,24 @@ import (
 // confInclude is a directive in a configuration file.
 type confInclude struct{ file, directive, value string }
 
-// ConfigFiles returns the configuration files in the data directory, by their paths in it.
+func (ck *checker) noteConf(c *confFiles, valid bool) {
+	ck.mu.Lock()
+	defer ck.mu.Unlock()
+	if ck.invalidConf = !valid; valid {
+		ck.validConf = c.texts
+	}
+}
+
+// ConfigFiles returns the configuration files in the data directory, by their paths in it. While
+// Postgres could not start with them, it returns the last ones with which it could, or none.
 func (i *Instance) ConfigFiles() map[string][]byte {
-	files := map[string][]byte{}
-	for path, text := range i.readConfFiles(nil).texts {
+	files, texts := map[string][]byte{}, i.readConfFiles(nil).texts
+	i.checker.mu.Lock()
+	if i.checker.invalidConf {
+		texts = i.checker.validConf
+	}
+	i.checker.mu.Unlock()
+	for path, text := range texts {
 		if name, inside := i.inDataDir(path); inside && text != nil {
 			files[name] = text
 		}
