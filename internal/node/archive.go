@@ -70,7 +70,7 @@ func (a *archiveLink) assemble(inst *instance.Instance) error {
 	owner, err := archiveOwner(a.c)
 	a.backups = backup.New(backup.Options{
 		Cluster: a.c.Cluster, Self: a.self, Owner: owner, DataDir: a.inst.DataDir(), StateDir: a.c.State, BinDir: a.o.BinDir, OSUser: a.o.OSUser,
-		InPod: os.Getenv("KUBERNETES_SERVICE_HOST") != "", Postgres: a.inst, State: a.backupState, Send: a.sendBackup, Alarms: a.board, Log: a.log,
+		InPod: a.o.Platform != nil, Postgres: a.inst, State: a.backupState, Send: a.sendBackup, Alarms: a.board, Log: a.log,
 	}, a.c.Archive)
 	return err
 }
