@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/sqlite"
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/text/termtext"
 	"github.com/holdfast-db/holdfast/internal/text/units"
@@ -23,7 +25,7 @@ const sqliteTime = "2006-01-02 15:04:05.000 MST"
 func newSQLiteCmd(env Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "sqlite",
-		Short: "Replicate SQLite with Litestream, with lag alarms and safe promotion",
+		Short: "Replicate SQLite with Litestream, with alarms, standbys and failover",
 		Long: `Replicate a SQLite database to a bucket with Litestream 0.5, keep standbys, and promote them.
 URL is s3://bucket/prefix or file:///path, one per database.`,
 		Args: knownCommand,
@@ -31,8 +33,48 @@ URL is s3://bucket/prefix or file:///path, one per database.`,
 
 		SuggestionsMinimumDistance: 2,
 	}
-	cmd.AddCommand(newSQLiteReplicateCmd(env), newSQLiteStatusCmd(env), newSQLiteFollowCmd(env), newSQLitePromoteCmd(env), newSQLiteRestoreCmd(env))
+	cmd.AddCommand(newSQLiteRunCmd(env), newSQLiteWatchdogCmd(env), newSQLiteReplicateCmd(env), newSQLiteStatusCmd(env), newSQLiteFollowCmd(env), newSQLitePromoteCmd(env), newSQLiteRestoreCmd(env))
 	return cmd
+}
+
+func newSQLiteRunCmd(env Env) *cobra.Command {
+	var f sqliteFlags
+	cmd := &cobra.Command{
+		Use:   "run DB URL",
+		Short: "Run an application on one of several hosts, with automatic failover",
+		Long: `Run the same command on every host. One becomes the primary and starts --exec. The others keep standbys,
+and one of them takes over when the primary stops or dies. A former primary rejoins as a standby, and keeps
+its file as DB.old-TIME if that has commits that were not replicated.
+
+The primary kills its application when it cannot reach the bucket for --fence-after, and starts it again
+when the bucket is back. Start the host that has the database first.`,
+		Example: `  holdfast sqlite run app.db s3://backups/app --exec ./server --listen 127.0.0.1:7481`,
+		Args:    wantArgs(2, 2),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if strings.TrimSpace(f.Exec) == "" || f.FenceAfter == 0 {
+				return errors.New("automatic failover must be able to stop the application: give --exec, and a --fence-after of at least 5s")
+			}
+			o, err := f.serviceOptions(env, args[0], args[1])
+			if err != nil {
+				return err
+			}
+			return sqliteError(sqlite.Run(cmd.Context(), o))
+		},
+	}
+	f.FenceAfter = failover.MinLease
+	f.registerService(cmd)
+	f.access.registerAccess(cmd, "")
+	return cmd
+}
+
+func newSQLiteWatchdogCmd(env Env) *cobra.Command {
+	return &cobra.Command{
+		Use:    sqlite.WatchdogCommand,
+		Short:  "Kill the application at the end of its lease",
+		Hidden: true,
+		Args:   cobra.NoArgs,
+		Run:    func(*cobra.Command, []string) { sqlite.Watchdog(env.Stdin) },
+	}
 }
 
 func newSQLiteReplicateCmd(env Env) *cobra.Command {
@@ -42,7 +84,8 @@ func newSQLiteReplicateCmd(env Env) *cobra.Command {
 		Short: "Run a database as the primary and replicate it",
 		Long: `Replicate DB to URL until stopped. A missing DB is restored first, or created if URL is empty.
 A plain Litestream replica at URL is adopted. A stale file or a second primary is refused.
-When another host is promoted, holdfast stops the application, keeps DB and exits with code 4.`,
+When another host is promoted, holdfast stops the application, keeps DB and exits with code 4.
+If that promotion fails, it starts the application again.`,
 		Example: `  holdfast sqlite replicate app.db s3://backups/app --exec ./server`,
 		Args:    wantArgs(2, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -133,7 +176,13 @@ func printPromotion(w io.Writer, p sqlite.Promotion) {
 		fmt.Fprintf(w, "Nothing was lost: %s stopped and uploaded every commit.\n", host)
 	} else {
 		fmt.Fprintf(w, "Commits on %s after %s may be lost (%.1f s up to this promotion).\n", host, p.Through.Format(sqliteTime), p.MaxLoss)
-		fmt.Fprintln(w, "Make sure that its application is stopped. Its database file keeps those commits.")
+		if !p.Fenced {
+			fmt.Fprint(w, "Make sure that its application is stopped. ")
+		}
+		fmt.Fprintln(w, "Its database file keeps those commits.")
+	}
+	if !p.Supervised {
+		fmt.Fprintln(w, "This host runs without --exec: start the application now.")
 	}
 	fmt.Fprintln(w, "New commits are protected once the first snapshot is uploaded; see `holdfast sqlite status`.")
 }
@@ -176,11 +225,12 @@ func newSQLiteRestoreCmd(env Env) *cobra.Command {
 
 func newSQLiteStatusCmd(env Env) *cobra.Command {
 	var f archiveFlags
-	var asJSON bool
+	var asJSON, verify bool
 	cmd := &cobra.Command{
 		Use:   "status URL",
 		Short: "Show the primary and the replica's lag",
-		Long: `Compare the primary's heartbeat with the files in the bucket. It needs only read access.
+		Long: `Compare the primary's heartbeat with the files in the bucket, and read those that the primary has not verified.
+It needs only read access. It waits for the next heartbeat, usually for a second or two.
 The exit code is 0 if replication is healthy, 3 for an alarm, and 2 if the bucket is unreachable.`,
 		Example: `  holdfast sqlite status s3://backups/app`,
 		Args:    wantArgs(1, 1),
@@ -190,7 +240,7 @@ The exit code is 0 if replication is healthy, 3 for an alarm, and 2 if the bucke
 			if err != nil {
 				return err
 			}
-			s, err := r.Status(cmd.Context())
+			s, err := r.Status(cmd.Context(), verify)
 			if err != nil {
 				return sqliteError(err)
 			}
@@ -201,6 +251,7 @@ The exit code is 0 if replication is healthy, 3 for an alarm, and 2 if the bucke
 		},
 	}
 	f.registerAccess(cmd, "")
+	cmd.Flags().BoolVar(&verify, "verify", false, "download and verify every file that a restore needs")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
 }
@@ -211,6 +262,9 @@ func printSQLiteStatus(w io.Writer, s replica.Status) {
 	}
 	for _, a := range s.Alarms {
 		fmt.Fprintln(w, termtext.Clean("ALARM "+a.Name+": "+a.Message))
+	}
+	if s.Unverified > 0 {
+		fmt.Fprintf(w, "Nobody has read back %s of the replica; --verify does.\n", units.Bytes(s.Unverified))
 	}
 	fmt.Fprintf(w, "\nPrimary         %s\nPosition        epoch %d, transaction %d\n", termtext.Clean(s.Host), s.Epoch, s.TXID)
 	if !s.Through.IsZero() {

@@ -20,6 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sqlite"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
 
@@ -42,7 +43,8 @@ func (f *sqliteFlags) registerService(cmd *cobra.Command) {
 	flags.DurationVar(&f.Interval, "interval", 250*time.Millisecond, "time between uploads, and between a standby's polls")
 	flags.DurationVar(&f.MaxLag, "max-lag", 0, "raise an alarm above this lag (default: the interval plus 5s)")
 	flags.DurationVar(&f.Retention, "retention", 24*time.Hour, "how far back a restore can go; older epochs are deleted")
-	flags.DurationVar(&f.FenceAfter, "fence-after", 0, "kill the application when the bucket is unreachable this long; a failover waits as long (default: never)")
+	flags.DurationVar(&f.FenceAfter, "fence-after", f.FenceAfter, "kill the application when the bucket is unreachable this long, or never if 0; a failover waits as long")
+	flags.DurationVar(&f.StopTimeout, "stop-timeout", sqlite.DefaultStopTimeout, "time that the application gets between SIGTERM and SIGKILL")
 	flags.StringVar(&f.Listen, "listen", "", "`address` for /health, /primary and /metrics, such as 127.0.0.1:7481")
 	flags.StringVar(&f.tokenFile, "token-file", "", "`file` with the bearer token for /metrics; required unless --listen is on loopback")
 }
@@ -56,8 +58,10 @@ func (f *sqliteFlags) serviceOptions(env Env, path, url string) (o sqlite.Option
 		return o, errors.New("--max-lag must be at least 1s more than --interval")
 	case f.Retention < time.Second || f.Retention > 876000*time.Hour:
 		return o, errors.New("--retention must be between 1s and 876000h")
-	case f.FenceAfter != 0 && (f.FenceAfter < 5*time.Second || f.Exec == ""):
+	case f.FenceAfter != 0 && (f.FenceAfter < failover.MinLease || f.FenceAfter > 876000*time.Hour || f.Exec == ""):
 		return o, errors.New("--fence-after must be at least 5s, and needs --exec")
+	case f.StopTimeout < 0 || f.StopTimeout > time.Hour:
+		return o, errors.New("--stop-timeout must be between 0 and 1h")
 	}
 	if f.tokenFile != "" {
 		token, err := os.ReadFile(f.tokenFile)

@@ -14,6 +14,7 @@ type evidence struct {
 	beat     replica.Heartbeat
 	node     string
 	force    bool
+	empty    bool // the file has no tables of its own
 }
 
 type verdict int

@@ -18,7 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
 
-var alarmNames = []string{replica.AlarmBucket, replica.AlarmLag, replica.AlarmUnrestorable, replica.AlarmNoPrimary, replica.AlarmStandby}
+var alarmNames = []string{replica.AlarmBucket, replica.AlarmLag, replica.AlarmUnrestorable, replica.AlarmNoPrimary, replica.AlarmStandby, replica.AlarmNoRole}
 
 // Health is the body of /health.
 type Health struct {

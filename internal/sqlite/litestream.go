@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -16,7 +17,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/superfly/ltx"
@@ -42,6 +42,7 @@ type litestreamConfig struct {
 		Interval  string `json:"interval"`
 		Retention string `json:"retention"`
 	} `json:"snapshot,omitzero"`
+	L0Check string `json:"l0-retention-check-interval"`
 	Logging struct {
 		Level string `json:"level"`
 	} `json:"logging"`
@@ -87,18 +88,6 @@ func (n *node) litestreamConfig(epoch uint64) (c litestreamConfig) {
 	return c
 }
 
-// litestreamCommand writes c into dir and prepares a command that runs there.
-func (n *node) litestreamCommand(ctx context.Context, dir string, c litestreamConfig, verb string, args ...string) (*exec.Cmd, error) {
-	data, err := json.MarshalIndent(c, "", "  ")
-	if err != nil {
-		return nil, err
-	}
-	file := filepath.Join(dir, "litestream.yml")
-	cmd := exec.CommandContext(ctx, n.Litestream, append([]string{verb, "-config", file, "-no-expand-env"}, args...)...)
-	cmd.Dir, cmd.Env = dir, n.litestreamEnv()
-	return cmd, os.WriteFile(file, data, 0o600)
-}
-
 // litestreamEnv makes Litestream use the credentials and certificates that we use.
 func (n *node) litestreamEnv() []string {
 	b, caFile := n.Bucket, n.Bucket.CAFile
@@ -127,52 +116,66 @@ func (n *node) litestreamEnv() []string {
 	return env
 }
 
-func (n *node) startLitestream(epoch uint64) (*process, error) {
-	c := n.litestreamConfig(epoch)
-	c.Socket.Enabled, c.Socket.Path = true, litestreamSocket
-	// A restore starts from the snapshot before its target, so that one must be kept too.
-	snapshots := max(time.Minute, min(n.Retention, 24*time.Hour))
-	c.Snapshot.Interval, c.Snapshot.Retention = snapshots.String(), (n.Retention + snapshots).String()
-	// Litestream's two timers add up. The upload timer sends no request when there is nothing new.
-	db := &c.DBs[0]
-	db.Monitor, db.Replica.Sync = n.Interval.String(), max(n.Interval/16, 10*time.Millisecond).String()
-	db.MetaPath = n.dir.path(replica.Dir(epoch))
-	cmd, err := n.litestreamCommand(context.Background(), n.dir.path(""), c, "replicate")
-	if err != nil {
-		return nil, err
-	}
-	cmd.Stdout, cmd.Stderr = n.Stderr, n.Stderr
-	return startProcess(cmd, n.dir.handle)
+func (o *Options) snapshotPeriod() time.Duration {
+	return max(time.Minute, min(o.Retention, 24*time.Hour))
 }
 
-// litestreamRestore restores p to file, in a directory that holds nothing else.
-func (n *node) litestreamRestore(ctx context.Context, p replica.Position, file string) error {
-	cmd, err := n.litestreamCommand(ctx, filepath.Dir(file), n.litestreamConfig(p.Epoch), "restore", "-txid", ltx.TXID(p.TXID).String(), "-o", file, n.Path)
+// startLitestream starts Litestream for the monitor's epoch.
+func (p *primary) startLitestream() error {
+	epoch := p.monitor.epoch.Number
+	c := p.litestreamConfig(epoch)
+	c.Socket.Enabled, c.Socket.Path = true, litestreamSocket
+	// A restore starts from the snapshot before its target, so that one must be kept too.
+	c.Snapshot.Interval, c.Snapshot.Retention = p.snapshotPeriod().String(), (p.Retention + p.snapshotPeriod()).String()
+	c.L0Check = "10m" // two listings each time, and each compaction does the same
+	// The uploader takes the place of Litestream's two timers.
+	db := &c.DBs[0]
+	db.Monitor, db.Replica.Sync, db.MetaPath = "24h", "24h", p.dir.path(replica.Dir(epoch))
+	data, err := json.MarshalIndent(c, "", "  ")
 	if err != nil {
 		return err
 	}
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("litestream restore of epoch %d: %w: %s", p.Epoch, cmp.Or(ctx.Err(), err), bytes.TrimSpace(out))
+	file := p.dir.path("litestream.yml")
+	if old, _ := os.ReadFile(file); !bytes.Equal(old, data) { // a restart must work on a full disk
+		if err := os.WriteFile(file, data, 0o600); err != nil {
+			return err
+		}
 	}
-	return nil
+	cmd := exec.CommandContext(context.Background(), p.Litestream, "replicate", "-config", file, "-no-expand-env")
+	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = p.dir.path(""), p.litestreamEnv(), p.Stderr, p.Stderr
+	if p.litestream, err = startProcess(cmd, p.dir.handle); err == nil {
+		p.litestreamPID.Store(int64(p.litestream.pid))
+	}
+	return err
 }
 
-// syncLitestream asks Litestream to upload every commit now, and waits.
-func (n *node) syncLitestream(ctx context.Context) error {
+var errNoLitestream = errors.New("no answer from Litestream")
+
+// syncLitestream has Litestream copy every commit to a local file. With upload, it also
+// waits until all such files are in the bucket, and returns the last one's TXID.
+func (n *node) syncLitestream(ctx context.Context, upload bool) (txid uint64, err error) {
 	request := struct {
 		Path    string `json:"path"`
 		Wait    bool   `json:"wait"`
 		Timeout int    `json:"timeout"`
-	}{n.Path, true, 24 * 3600} // its default of 30 s would abort a large snapshot
-	var reply struct{ Error string }
-	if err := postJSON(ctx, socketPath(n.dir.handle, litestreamSocket), "/sync", request, &reply); err != nil {
-		return fmt.Errorf("no answer from Litestream: %w", err)
+	}{n.Path, upload, 24 * 3600} // its default of 30 s would abort a large snapshot
+	var reply struct {
+		Error string `json:"error"`
+		TXID  uint64 `json:"replicated_txid"`
+	}
+	// A cancelled request could interrupt a checkpoint. This one ends with Litestream.
+	if err := postJSON(context.WithoutCancel(ctx), socketPath(n.dir.handle, litestreamSocket), "/sync", request, &reply); err != nil {
+		return 0, fmt.Errorf("%w: %w", errNoLitestream, err)
 	}
 	if reply.Error != "" {
-		return fmt.Errorf("litestream: %s", reply.Error)
+		return 0, fmt.Errorf("litestream: %s", reply.Error)
 	}
-	return nil
+	return reply.TXID, nil
+}
+
+// stagedFile is where Litestream keeps a transaction until it is uploaded and compacted.
+func (n *node) stagedFile(epoch, txid uint64) string {
+	return n.dir.path(replica.Dir(epoch) + "ltx/0/" + ltx.FormatFilename(ltx.TXID(txid), ltx.TXID(txid)))
 }
 
 // lastStaged returns the header of the last file that Litestream wrote locally, or the zero header.

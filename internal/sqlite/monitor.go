@@ -13,56 +13,91 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
-const (
-	samplePeriod   = 50 * time.Millisecond
-	claimPoll      = 200 * time.Millisecond
-	verifyPeriod   = time.Second
-	auditPeriod    = time.Minute
-	requestTimeout = 5 * time.Second
-	maxBackoff     = 5 * time.Minute // Litestream's
-)
+// signal wakes a job. Signals that it has not yet seen count as one.
+type signal chan struct{}
+
+func newSignal() signal { return make(signal, 1) }
+
+func (s signal) send() { offer(s, struct{}{}) }
+
+// await returns after a signal or after d, and reports whether ctx is still running.
+func (s signal) await(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+	case <-s:
+	case <-time.After(d):
+	}
+	return ctx.Err() == nil
+}
+
+// offer sends value unless the channel is full.
+func offer[T any](c chan T, value T) {
+	select {
+	case c <- value:
+	default:
+	}
+}
 
 // monitor watches one epoch of a primary. Each job has its own goroutine, so a
 // request that hangs cannot delay an alarm or the fence.
 type monitor struct {
-	p         *primary
-	epoch     *replica.Epoch
-	successor chan *replica.Epoch
-	changed   chan struct{} // asks for a heartbeat
-	stop      func()
+	p       *primary
+	epoch   *replica.Epoch
+	timing  timing
+	auditor *replica.Auditor
+	stop    func()
 
-	mu        sync.Mutex
-	state     replica.State
-	tracker   lagTracker
-	txid      uint64
-	verified  time.Time // when the bucket's files were last listed
-	confirmed time.Time // when the epoch was last known to be the newest
-	announced time.Time // when a heartbeat was last stored
+	successor chan *replica.Epoch
+	stalled   chan error // Litestream needs a restart
+	damaged   signal     // the epoch needs replacing
+	answer    sync.Once
+
+	beatNow, uploadNow, verifyNow, auditNow signal
+
+	mu         sync.Mutex
+	connection context.Context // ends when the bucket returns, to free the requests that the outage swallowed
+	disconnect context.CancelFunc
+	state      replica.State
+	probation  bool
+	tracker    lagTracker
+	txid       uint64    // read back from the bucket
+	uploaded   uint64    // according to Litestream
+	uploading  bool      // for longer than usual
+	audited    bool      // the files up to txid have been verified
+	confirmed  time.Time // when the epoch was last known to be the newest
+	announced  time.Time // when a heartbeat was last stored
+	inspected  time.Time // when a snapshot's structure was last checked
 
 	revision     int64  // of the database, when last read
 	salt         uint64 // of the WAL just after that
 	checkpointed int64  // a revision that the file has even without its WAL
 
-	walErr, syncErr, claimErr, beatErr, auditErr error
+	walErr, syncErr, verifyErr, claimErr, beatErr error
+	damage                                        error // of the replica
+	corruption, schemaErr                         error // of the database itself
 }
 
-func newMonitor(p *primary, e *replica.Epoch, txid uint64) *monitor {
+// newMonitor continues after the position and the verified files of an earlier run, if any.
+func newMonitor(p *primary, e *replica.Epoch, txid uint64, verified []replica.Verified) *monitor {
 	now := time.Now()
-	return &monitor{
-		p: p, epoch: e, txid: txid, state: replica.Running, confirmed: now, announced: now, checkpointed: p.checkpointed,
-		successor: make(chan *replica.Epoch, 1), changed: make(chan struct{}, 1),
+	m := &monitor{
+		p: p, epoch: e, timing: p.timing(), auditor: p.replica.Auditor(e.Number, verified), stop: func() {},
+		txid: txid, audited: txid == 0, state: replica.Running, confirmed: now, announced: now, checkpointed: p.checkpointed,
+		successor: make(chan *replica.Epoch, 1), stalled: make(chan error, 1), damaged: newSignal(),
+		beatNow: newSignal(), uploadNow: newSignal(), verifyNow: newSignal(), auditNow: newSignal(),
 	}
+	m.auditor.Inspect = m.inspect
+	m.connection, m.disconnect = context.WithCancel(context.Background())
+	return m
 }
 
 func (m *monitor) run(ctx context.Context) {
 	var jobs sync.WaitGroup
 	jobs.Go(func() { every(ctx, samplePeriod, m.sample) })
-	jobs.Go(func() { every(ctx, verifyPeriod, func() { _ = m.verify(ctx) }) }) // a failure shows as lag
-	jobs.Go(func() { every(ctx, min(auditPeriod, m.p.Retention), func() { m.audit(ctx) }) })
-	jobs.Go(func() { every(ctx, verifyPeriod, m.repairTables) })
-	jobs.Go(func() { m.watchClaims(ctx) })
-	jobs.Go(func() { m.sendHeartbeats(ctx) })
-	jobs.Go(func() { m.forceUploads(ctx) })
+	jobs.Go(func() { every(ctx, time.Second, m.tendDatabase) })
+	for _, job := range []func(context.Context){m.upload, m.verifyUploads, m.audit, m.prune, m.watchClaims, m.sendHeartbeats, m.publish} {
+		jobs.Go(func() { job(ctx) })
+	}
 	jobs.Wait()
 }
 
@@ -72,32 +107,39 @@ func (m *monitor) update(change func()) {
 	change()
 }
 
-func (m *monitor) setState(s replica.State) {
-	m.update(func() { m.state = s })
-	m.requestHeartbeat()
+// connected limits ctx to the current connection.
+func (m *monitor) connected(ctx context.Context) (context.Context, func()) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	ctx, cancel := context.WithCancel(ctx)
+	stop := context.AfterFunc(m.connection, cancel)
+	return ctx, func() { stop(); cancel() }
 }
 
-func (m *monitor) requestHeartbeat() {
-	select {
-	case m.changed <- struct{}{}:
-	default:
-	}
+// reconnect makes every job repeat its request.
+func (m *monitor) reconnect() {
+	m.update(func() {
+		m.disconnect()
+		m.connection, m.disconnect = context.WithCancel(context.Background())
+	})
+	m.beatNow.send()
+	m.verifyNow.send()
 }
 
 func (m *monitor) sample() {
+	m.p.lease.check()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	now := time.Now()
-	if m.p.FenceAfter > 0 && now.Sub(m.confirmed) > m.p.FenceAfter {
-		m.p.expire()
-	}
 	var wal dbfile.WALPosition
 	wal, m.walErr = m.p.db.WAL()
 	m.tracker.observe(wal, now)
 }
 
-// repairTables keeps the file recognisable after a crash, and lets Litestream checkpoint.
-func (m *monitor) repairTables() {
+// tendDatabase ends a pin that Litestream no longer needs. It also keeps the file
+// recognisable after a crash, and lets Litestream checkpoint.
+func (m *monitor) tendDatabase() {
+	m.p.releasePin(m.epoch)
 	if _, err := m.p.db.WAL(); err != nil { // never write to a file that was moved or replaced
 		return
 	}
@@ -106,87 +148,77 @@ func (m *monitor) repairTables() {
 	}
 }
 
-// verify reads the last upload back from the bucket. It trusts nothing that Litestream says.
-func (m *monitor) verify(ctx context.Context) error {
-	if pin := m.p.pinnedAt.Load(); pin > 0 && uint64(m.p.lastStaged(m.epoch.Number).MaxTXID) > pin && m.p.pinnedAt.CompareAndSwap(pin, 0) {
-		m.p.db.Unpin()
+func (m *monitor) publish(ctx context.Context) {
+	for m.p.replica.Publish(ctx, m.epoch) != nil && wait.Sleep(ctx, m.timing.list) {
+		continue
 	}
-	m.mu.Lock()
-	began, txid, idle, first := time.Now(), m.txid, len(m.tracker.pending) == 0, m.tracker.through.IsZero()
-	m.mu.Unlock()
-	if idle {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	files, err := m.p.replica.Increments(ctx, replica.Position{Epoch: m.epoch.Number, TXID: txid})
-	if err != nil || len(files) == 0 {
-		return err
-	}
-	last := files[len(files)-1]
-	header, err := m.p.replica.Header(ctx, last)
-	if err != nil {
-		return err
-	}
-	m.update(func() {
-		if last.Max > m.txid {
-			m.txid, m.verified = last.Max, began
-			m.tracker.confirm(dbfile.PositionOf(header))
-		}
-	})
-	if first {
-		m.requestHeartbeat()
-	}
-	return nil
 }
 
 func (m *monitor) watchClaims(ctx context.Context) {
-	var known string
-	var listed time.Time
-	var next *replica.Epoch
-	for next == nil && wait.Sleep(ctx, claimPoll) {
-		request, cancel := context.WithTimeout(ctx, requestTimeout)
+	if m.p.automatic {
+		return
+	}
+	known, listed := "", time.Time{}
+	for next := (*replica.Epoch)(nil); next == nil && wait.Sleep(ctx, m.timing.poll); {
+		request, cancel := m.connected(ctx)
 		began := time.Now()
 		hint, err := m.p.replica.Hint(request)
-		if err == nil && (hint != known || began.Sub(listed) >= replica.HeartbeatInterval) {
-			if next, err = m.p.replica.Successor(request, m.epoch); err == nil && next == nil {
+		if err == nil && (hint != known || began.Sub(listed) >= m.timing.list) {
+			if next, err = m.p.replica.Successor(request, m.epoch); err == nil {
 				known, listed = hint, began
-				m.update(func() { m.confirmed = began })
 			}
 		}
 		cancel()
-		m.update(func() { m.claimErr = err })
+		m.checkedClaims(ctx, next, began, err)
 	}
+}
+
+// checkedClaims records the outcome of a look for claims.
+func (m *monitor) checkedClaims(ctx context.Context, next *replica.Epoch, began time.Time, err error) {
+	m.update(func() {
+		if m.claimErr = err; err == nil {
+			m.confirmed = began
+		}
+	})
 	if next != nil {
-		m.successor <- next
+		m.answer.Do(func() {
+			m.successor <- next
+			if next.Started.IsZero() {
+				go func() { _ = m.p.replica.Answer(ctx, next) }() // without it, only a failover waits less
+			}
+		})
 	}
 }
 
 func (m *monitor) sendHeartbeats(ctx context.Context) {
-	for tick := time.Tick(replica.HeartbeatInterval); ctx.Err() == nil; {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick:
-		case <-m.changed:
-		}
+	for pause := m.timing.heartbeat; m.beatNow.await(ctx, pause) && m.p.replica.AwaitHeartbeat(ctx, m.epoch.Number) == nil; {
 		// stop does not cancel the request: it could then land after the final heartbeat.
-		_ = m.writeHeartbeat(m.p.lease)
-	}
-}
-
-func (m *monitor) writeHeartbeat(ctx context.Context) error {
-	err := m.p.replica.WriteHeartbeat(ctx, m.epoch.Number, m.heartbeat())
-	m.update(func() {
-		if m.beatErr = err; err == nil {
-			m.announced = time.Now()
+		request, cancel := m.connected(context.WithoutCancel(ctx))
+		began := time.Now()
+		next, err := m.p.keeper.Beat(request, m.heartbeat)
+		cancel()
+		m.update(func() {
+			if m.beatErr = err; err == nil {
+				m.announced = time.Now()
+			}
+		})
+		if m.p.FenceAfter > 0 {
+			m.checkedClaims(ctx, next, began, err)
 		}
-	})
-	return err
+		if pause = m.timing.heartbeat - time.Since(began); err != nil {
+			pause = claimPoll
+		}
+	}
 }
 
 func (m *monitor) heartbeat() replica.Heartbeat {
 	marker, err := m.p.db.Marker()
+	m.update(func() {
+		if m.schemaErr = nil; errors.Is(err, dbfile.ErrCorrupt) {
+			m.schemaErr = err
+		}
+	})
+	m.sample()
 	h := m.health()
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -196,47 +228,15 @@ func (m *monitor) heartbeat() replica.Heartbeat {
 		}
 		m.revision, m.salt = marker.Revision, wal.Salt
 	}
-	return replica.Heartbeat{
+	beat := replica.Heartbeat{
 		State: m.state, TXID: m.txid, Through: m.tracker.through, Lag: h.Lag, Revision: m.revision, Checkpoint: m.checkpointed,
-		Supervised: m.p.Exec != "", FenceAfter: m.p.FenceAfter.Seconds(), Alarms: h.Alarms,
+		Supervised: m.p.Exec != "", Alarms: h.Alarms, Probation: m.probation,
+		Period: m.timing.heartbeat.Seconds(), Poll: m.timing.poll.Seconds(), StopTimeout: m.p.StopTimeout.Seconds(),
 	}
-}
-
-// forceUploads drives Litestream at its start and after failures. Its own retries
-// back off for about as long as the failure lasted.
-func (m *monitor) forceUploads(ctx context.Context) {
-	for began := time.Now(); m.p.syncLitestream(ctx) != nil && time.Since(began) < verifyPeriod; {
-		if !wait.Sleep(ctx, samplePeriod) {
-			return
-		}
+	if m.corruption == nil { // the next run must find it again
+		beat.Verified = m.auditor.Verified()
 	}
-	_ = m.verify(ctx)
-	var until time.Time
-	every(ctx, m.p.Interval, func() {
-		began := time.Now()
-		lag := time.Duration(m.health().Lag * float64(time.Second))
-		if lag < m.p.Interval+2*verifyPeriod && began.After(until) {
-			return
-		}
-		err := m.p.syncLitestream(ctx)
-		m.update(func() { m.syncErr = err })
-		if lag += time.Since(began); lag >= m.p.Interval+2*verifyPeriod {
-			until = time.Now().Add(max(time.Until(until), min(lag, maxBackoff)))
-		}
-	})
-}
-
-// audit checks that the epoch can be restored, and deletes expired epochs.
-func (m *monitor) audit(ctx context.Context) {
-	deleted, err := m.p.replica.Prune(ctx, m.epoch, time.Now().Add(-m.p.Retention))
-	if len(deleted) > 0 {
-		m.p.Log.Info("deleted expired epochs", "epochs", deleted)
-	}
-	if err == nil || errors.Is(err, replica.ErrDamaged) {
-		m.update(func() { m.auditErr = err })
-	} else if ctx.Err() == nil {
-		m.p.Log.Warn("cannot apply retention", "error", err)
-	}
+	return beat
 }
 
 func (m *monitor) health() Health { return m.healthAt(time.Now()) }
@@ -244,27 +244,26 @@ func (m *monitor) health() Health { return m.healthAt(time.Now()) }
 func (m *monitor) healthAt(now time.Time) Health {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	at := now
-	if at.Sub(m.verified) < verifyPeriod*3/2 { // the wait for the next check is not lag
-		at = m.verified
-	}
-	lag := m.tracker.lag(at)
+	lag := m.tracker.lag(now)
 	h := Health{
 		Role: rolePrimary, Epoch: m.epoch.Number, TXID: m.txid, Lag: lag.Seconds(),
-		ready: !m.tracker.through.IsZero(), writable: m.state == replica.Running,
+		ready: m.audited && !m.tracker.through.IsZero(), writable: m.state == replica.Running && m.p.lease.Err() == nil,
 	}
-	if silence := max(now.Sub(m.confirmed), now.Sub(m.announced)); silence > replica.HeartbeatTimeout && h.writable {
+	timeout := replica.Heartbeat{Period: m.timing.heartbeat.Seconds()}.Timeout()
+	if silence := max(now.Sub(m.confirmed), now.Sub(m.announced)); silence > timeout && m.state == replica.Running {
 		h.raise(replica.AlarmBucket, cmp.Or(m.claimErr, m.beatErr, errors.New("the bucket does not answer")))
 	}
 	if lag > m.p.MaxLag {
 		cause := errors.New("no error was reported")
 		if m.txid == 0 {
-			cause = errors.New("the first snapshot is still being uploaded")
+			cause = errors.New("the first snapshot is still being uploaded and verified")
 		}
-		h.raise(replica.AlarmLag, fmt.Errorf("the commits of the last %s are not in the bucket: %w", lag.Round(time.Second), cmp.Or(m.walErr, m.claimErr, m.syncErr, cause)))
+		h.raise(replica.AlarmLag, fmt.Errorf("the commits of the last %s are not in the bucket: %w", lag.Round(time.Second), cmp.Or(m.walErr, m.claimErr, m.syncErr, m.verifyErr, cause)))
 	}
-	if m.auditErr != nil {
-		h.raise(replica.AlarmUnrestorable, fmt.Errorf("restart the primary to upload a new snapshot: %w", m.auditErr))
+	if err := cmp.Or(m.corruption, m.schemaErr); err != nil {
+		h.raise(replica.AlarmUnrestorable, fmt.Errorf("repair the primary's file, or roll back with `holdfast sqlite restore --to-time`: %w", err))
+	} else if m.damage != nil {
+		h.raise(replica.AlarmUnrestorable, fmt.Errorf("a new snapshot is due: %w", m.damage))
 	}
 	return h
 }

@@ -10,10 +10,12 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"path/filepath"
 	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
 
@@ -42,23 +44,26 @@ const LagMargin = 5 * time.Second
 
 // Options configures a primary or a standby.
 type Options struct {
-	Path       string
-	Bucket     bucket.Options
-	Litestream string        // path of the program
-	Interval   time.Duration // between uploads, and between a standby's polls
-	MaxLag     time.Duration // raises an alarm
-	Retention  time.Duration
-	FenceAfter time.Duration // stop the application when the bucket is unreachable this long; 0 never
-	Exec       string        // shell command that runs while this host is the primary
-	Listen     string
-	Token      string // for /metrics
-	Force      bool   // make the local file the newest state
-	Rejoin     bool   // set a superseded primary's file aside and follow
+	Path        string
+	Bucket      bucket.Options
+	Litestream  string        // path of the program
+	Interval    time.Duration // between uploads, and between a standby's polls
+	MaxLag      time.Duration // raises an alarm
+	Retention   time.Duration
+	FenceAfter  time.Duration // stop the application when the bucket is unreachable this long; 0 never
+	StopTimeout time.Duration // from SIGTERM to SIGKILL
+	Exec        string        // shell command that runs while this host is the primary
+	Listen      string
+	Token       string // for /metrics
+	Force       bool   // make the local file the newest state
+	Rejoin      bool   // set a superseded primary's file aside and follow
 
 	Environ        []string
 	Stdin          io.Reader
 	Stdout, Stderr io.Writer
 	Log            *slog.Logger
+
+	automatic bool // set by Run
 }
 
 // node is the one process that manages a database file.
@@ -69,17 +74,25 @@ type node struct {
 
 	health     atomic.Pointer[func() Health] // of the current role
 	promotions chan promotionRequest
+	observer   *failover.Observer
+	claims     int  // made by this process
+	contacted  bool // the bucket has answered once
 }
 
 // Replicate runs the database as the primary until ctx ends, the application
 // exits or another host is promoted. It restores a missing file first.
 func Replicate(ctx context.Context, o Options) error {
 	return run(ctx, o, func(n *node) error {
-		if dir := o.Bucket.Directory(); dir != "" && (n.dir.Role == "" || o.Force) {
-			_ = os.Mkdir(dir, 0o700) // the first request explains a missing directory
-		}
-		return n.replicate(ctx)
+		n.createDirectory()
+		return n.lead(ctx, n.replicate)
 	})
+}
+
+// createDirectory creates the file:// bucket of a new database.
+func (n *node) createDirectory() {
+	if dir := n.Bucket.Directory(); dir != "" && (n.dir.Role == "" || n.Force) {
+		_ = os.Mkdir(dir, 0o700) // the first request explains a missing directory
+	}
 }
 
 // Follow keeps a standby up to date, and runs it as the primary once it is promoted.
@@ -93,7 +106,7 @@ func Follow(ctx context.Context, o Options) error {
 			if exists(n.Path) && n.dir.Role == rolePrimary {
 				start = n.replicate
 			}
-			err := start(ctx)
+			err := n.lead(ctx, start)
 			if !n.Rejoin || !errors.Is(err, errSuperseded) {
 				return err
 			}
@@ -110,10 +123,11 @@ func run(ctx context.Context, o Options, role func(*node) error) (err error) {
 	if err != nil {
 		return err
 	}
-	if n.dir, err = lockStateDir(n.Path); err != nil {
+	if err := n.lock(ctx); err != nil {
 		return err
 	}
 	defer n.dir.close()
+	n.observer = failover.NewObserver(n.replica, bootClock, n.dir.Node, n.FenceAfter)
 	n.reportHealth(starting)
 	stop, err := n.serve(ctx)
 	if err != nil {
@@ -121,6 +135,20 @@ func run(ctx context.Context, o Options, role func(*node) error) (err error) {
 	}
 	defer stop()
 	return role(n)
+}
+
+// lock takes the state directory. A deployment may start this process before the last one has ended.
+func (n *node) lock(ctx context.Context) (err error) {
+	for logged := false; ; logged = true {
+		stopping := func() bool { return exists(filepath.Join(n.Path+stateSuffix, stoppingFile)) }
+		wasStopping := stopping()
+		if n.dir, err = lockStateDir(n.Path); !errors.Is(err, errManaged) || ctx.Err() != nil || !n.automatic && !wasStopping && !stopping() {
+			return err
+		}
+		if !logged {
+			n.Log.Info("waiting for another holdfast process to end", "path", n.Path)
+		}
+	}
 }
 
 func newNode(ctx context.Context, o Options) (n *node, err error) {

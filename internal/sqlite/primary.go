@@ -1,23 +1,36 @@
 package sqlite
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os/exec"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
 
 const (
-	stopGrace    = 10 * time.Second // from SIGTERM to SIGKILL
+	// DefaultStopTimeout is the time from SIGTERM to SIGKILL.
+	DefaultStopTimeout = 10 * time.Second
+
 	fenceGrace   = time.Second      // the same when another primary already accepts writes
 	flushTimeout = 30 * time.Second // for the last upload
 	restartDelay = time.Second
+
+	// After a planned handover, an application that fails within the probation gives the
+	// database back. The promotion is reported once it has survived the first part.
+	probation       = 3 * time.Second
+	probationReport = time.Second
+)
+
+var (
+	errApplication = errors.New("the application failed")
+	errLeaseEnded  = errors.New("--fence-after")
 )
 
 // primary supervises Litestream and the application.
@@ -26,13 +39,29 @@ type primary struct {
 	db           *dbfile.DB
 	checkpointed int64 // the file's revision without its WAL, at the start
 	app          *process
-	litestream   *process
 	monitor      *monitor
-	leaving      bool          // a new epoch may have been claimed, so the monitor's must not resume
-	pinnedAt     atomic.Uint64 // Litestream's last local TXID when the WAL was pinned; 0 without a pin
+	keeper       *failover.Keeper
+	lease        *lease
 
-	lease  context.Context // ends when the bucket has been unreachable for FenceAfter
-	expire context.CancelFunc
+	litestream    *process
+	litestreamPID atomic.Int64
+	restarted     time.Time
+	retry         <-chan time.Time // for starting Litestream
+	leaving       bool             // a new epoch may have been claimed, so the monitor's must not resume
+	repaired      time.Time
+	repairPause   time.Duration
+
+	pinMu    sync.Mutex
+	pinnedAt uint64 // Litestream's last local TXID when the WAL was pinned; 0 without a pin
+}
+
+// tenure says how a run of the primary begins.
+type tenure struct {
+	epoch     *replica.Epoch
+	txid      uint64            // 0 for a new epoch
+	previous  replica.Heartbeat // of an epoch that resumes
+	probation bool
+	ready     func() // called once writes are allowed
 }
 
 func (n *node) openPrimary(ctx context.Context) (*primary, error) {
@@ -42,107 +71,129 @@ func (n *node) openPrimary(ctx context.Context) (*primary, error) {
 		return nil, err
 	}
 	// The role comes first: a standby's file must not change.
-	if err = n.dir.save(state{Role: rolePrimary}); err == nil {
+	if err = n.dir.save(state{Role: rolePrimary, Closing: n.dir.Closing}); err == nil {
 		err = db.PrepareWrites()
 	}
 	if err != nil {
 		db.Close()
 		return nil, err
 	}
-	return &primary{node: n, db: db, checkpointed: checkpointed}, nil
+	p := &primary{node: n, db: db, checkpointed: checkpointed, lease: newLease()}
+	p.keeper = &failover.Keeper{Replica: n.replica, Clock: bootClock, Lease: n.FenceAfter, Extend: p.lease.extend}
+	return p, nil
 }
 
-// pinWAL reports whether Litestream can resume e, which it has uploaded up to
-// txid, and then keeps SQLite from reusing the WAL until Litestream has read it.
-// Litestream does not notice every reuse that happens while it is down.
-func (p *primary) pinWAL(e *replica.Epoch, txid uint64) bool {
-	staged := p.lastStaged(e.Number)
-	continuous := func() bool {
-		wal, err := p.db.WAL()
-		return err == nil && wal.Includes(dbfile.PositionOf(staged))
-	}
-	p.pinnedAt.Store(0)
-	if uint64(staged.MaxTXID) >= txid && continuous() && p.db.Mark(e.Database, e.Number) == nil && p.db.Pin() == nil && continuous() {
-		p.pinnedAt.Store(uint64(staged.MaxTXID))
-		return true
-	}
-	p.db.Unpin()
-	return false
-}
-
-// run is the primary's main loop. txid is 0 for a new epoch. It calls ready once writes are allowed.
-func (p *primary) run(ctx context.Context, e *replica.Epoch, txid uint64, ready func()) error {
-	p.lease, p.expire = context.WithCancel(context.WithoutCancel(ctx))
-	defer p.expire()
-	if err := p.enter(ctx, e, txid); err != nil {
-		return err
-	}
+// run is the primary's main loop.
+func (p *primary) run(ctx context.Context, t tenure) error {
 	defer func() {
 		p.app.kill()
+		p.reportHealth(starting)
+		p.lease.close()
 		p.litestream.kill()
-		p.monitor.stop()
+		if p.monitor != nil {
+			p.monitor.stop()
+		}
 	}()
-	if err := p.startApplication(); err != nil {
+	if err := p.begin(ctx, t); err != nil {
 		return err
 	}
-	ready()
-	var retry <-chan time.Time
-	for restarted := (time.Time{}); ; {
+	report, probationEnd := time.After(0), (<-chan time.Time)(nil)
+	if t.probation {
+		report, probationEnd = time.After(probationReport), time.After(probation)
+	} else if t.ready != nil {
+		t.ready()
+	}
+	for repair := (<-chan time.Time)(nil); ; {
 		select {
 		case <-ctx.Done():
-			return p.shutDown(false)
+			p.dir.markStopping()
+			return p.shutDown(ending{})
 		case <-p.app.done():
-			err := p.shutDown(false)
-			if p.app.err != nil && ctx.Err() == nil {
-				return errors.Join(fmt.Errorf("the application failed: %w", p.app.err), err)
-			}
-			return err
+			return p.applicationEnded(ctx, probationEnd != nil, t)
 		case next := <-p.monitor.successor:
 			return p.fence(next)
 		case <-p.lease.Done():
-			return fmt.Errorf("stopped the application because %s was unreachable for %s (--fence-after)", p.replica.URL(), p.FenceAfter)
+			return p.leaseEnded()
+		case <-report:
+			if t.probation {
+				t.ready()
+			}
+		case <-probationEnd:
+			probationEnd = nil
+			p.monitor.update(func() { p.monitor.probation = false })
+			p.monitor.beatNow.send()
 		case <-p.litestream.done():
-			p.Log.Error("Litestream exited", "error", p.litestream.err)
-			p.litestream.kill()
-			p.litestream, retry = nil, time.After(restartDelay-time.Since(restarted))
-		case <-retry:
-			restarted = time.Now()
-			if err := p.restartLitestream(); err != nil {
-				p.Log.Error("cannot restart Litestream", "error", err)
-				retry = time.After(5 * restartDelay)
+			p.litestreamExited()
+		case <-p.retry:
+			p.retryLitestream()
+		case cause := <-p.monitor.stalled:
+			p.unstick(cause)
+		case <-p.monitor.damaged:
+			repair = time.After(p.repairDelay())
+		case <-repair:
+			if err := p.repair(); err != nil {
+				p.Log.Error("cannot replace the damaged epoch", "error", err)
+				repair = time.After(5 * restartDelay)
 			}
 		}
 	}
 }
 
-// enter starts replicating to e. It announces itself and then looks for claims,
-// while a promotion claims and then reads the heartbeat, so one sees the other.
-func (p *primary) enter(ctx context.Context, e *replica.Epoch, txid uint64) error {
-	if txid == 0 {
-		if err := p.db.Mark(e.Database, e.Number); err != nil {
-			return err
-		}
-		p.dir.removeStaging()
-	}
-	m := newMonitor(p, e, txid)
-	if err := m.writeHeartbeat(ctx); err != nil {
+// begin announces the primary, and starts Litestream and the application unless another host has a claim.
+func (p *primary) begin(ctx context.Context, t tenure) error {
+	if err := p.prepareEpoch(t.epoch, t.txid); err != nil {
 		return err
 	}
-	next, err := p.replica.Successor(ctx, e)
+	m := newMonitor(p, t.epoch, t.txid, t.previous.Verified)
+	m.probation = t.probation
+	next, err := p.keeper.Enter(ctx, t.epoch, func() replica.Heartbeat {
+		beat := m.heartbeat()
+		beat.Entering = true
+		return beat
+	})
 	if err != nil {
 		return err
-	} else if next != nil {
-		return p.supersededBy(next)
 	}
-	if p.litestream, err = p.startLitestream(e.Number); err != nil {
+	if next != nil {
+		err = &fencedError{next: next, refusal: p.supersededBy(next)}
+	} else {
+		err = p.launch(m)
+	}
+	if err == nil {
+		err = p.startApplication()
+	}
+	if err != nil { // no application has run, so nobody needs to wait for one
+		m.stop()
+		if t.txid == 0 && p.litestream == nil {
+			_ = p.writeLastHeartbeat(t.epoch, replica.Heartbeat{State: replica.Starting})
+		} else if t.previous.State == replica.Stopped {
+			_ = p.writeLastHeartbeat(t.epoch, t.previous)
+		}
+	}
+	return err
+}
+
+// prepareEpoch readies the file and the state directory for a new epoch.
+func (p *primary) prepareEpoch(e *replica.Epoch, txid uint64) error {
+	if txid > 0 {
+		p.dir.removeInspections(e.Number)
+		return nil
+	}
+	if err := p.db.Mark(e.Database, e.Number); err != nil {
+		return err
+	}
+	p.dir.removeStaging()
+	return nil
+}
+
+// launch starts a monitor and its epoch's Litestream.
+func (p *primary) launch(m *monitor) error {
+	p.monitor, m.stop = m, background(context.Background(), m.run)
+	p.reportHealth(m.health)
+	if err := p.startLitestream(); err != nil {
 		return fmt.Errorf("start Litestream: %w", err)
 	}
-	if p.monitor != nil {
-		p.monitor.stop()
-	}
-	p.monitor, m.stop = m, background(p.lease, m.run)
-	p.reportHealth(m.health)
-	p.Log.Info("replicating", "path", p.Path, "url", p.replica.URL(), "epoch", e.Number, "litestream_pid", p.litestream.pid)
+	p.Log.Info("replicating", "path", p.Path, "url", p.replica.URL(), "epoch", m.epoch.Number, "litestream_pid", p.litestream.pid)
 	return nil
 }
 
@@ -150,125 +201,42 @@ func (p *primary) startApplication() (err error) {
 	if p.Exec == "" {
 		return nil
 	}
+	if p.FenceAfter > 0 {
+		if err := p.lease.startWatchdog(p.dir.handle); err != nil {
+			return fmt.Errorf("start the watchdog: %w", err)
+		}
+	}
+	if p.lease.check(); p.lease.Err() != nil {
+		return p.leaseEnded()
+	}
 	cmd := exec.CommandContext(context.Background(), "/bin/sh", "-c", p.Exec)
 	cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr = p.Environ, p.Stdin, p.Stdout, p.Stderr
 	if p.app, err = startProcess(cmd, p.dir.handle); err != nil {
 		return fmt.Errorf("start the application: %w", err)
 	}
-	context.AfterFunc(p.lease, p.app.kill) // whatever the main loop is waiting for
+	p.lease.guard(p.app)
 	p.Log.Info("application started", "pid", p.app.pid)
 	return nil
 }
 
-// restartLitestream resumes the epoch, or begins a new one if the WAL has moved on.
-func (p *primary) restartLitestream() (err error) {
-	ctx, cancel := context.WithTimeout(p.lease, stopGrace)
-	defer cancel()
-	e := p.monitor.epoch
-	if !p.leaving {
-		txid := p.monitor.health().TXID
-		if txid == 0 && p.lastStaged(e.Number).MaxTXID == 0 || p.pinWAL(e, txid) {
-			if p.litestream, err = p.startLitestream(e.Number); err == nil {
-				p.Log.Info("Litestream restarted", "litestream_pid", p.litestream.pid)
-			}
-			return err
-		}
-	}
-	p.leaving = true
-	if _, err := p.db.WAL(); err != nil { // the file at the path is no longer the one that was admitted
-		return err
-	}
-	h, err := p.replica.History(ctx)
-	if err != nil {
-		return err
-	}
-	if next, err := p.replica.Successor(ctx, e); err != nil || next != nil {
-		return err // the monitor reports a successor
-	}
-	if e, err = p.nextEpoch(ctx, h, e.Database, nil); err == nil {
-		err = p.enter(ctx, e, 0)
-	}
-	p.leaving = err != nil
-	return err
+func (p *primary) leaseEnded() error {
+	return fmt.Errorf("stopped the application because %s was unreachable for %s (%w)", p.replica.URL(), p.FenceAfter, errLeaseEnded)
 }
 
-// fence gives way to a newer epoch. If that is still waiting, it gets every commit.
-func (p *primary) fence(next *replica.Epoch) error {
-	p.Log.Warn("newer epoch claimed, stopping", "epoch", next.Number, "host", next.Host)
-	if p.Exec == "" {
-		p.Log.Error("stop the application: holdfast did not start it, and its writes are no longer replicated")
+func (p *primary) applicationEnded(ctx context.Context, onProbation bool, t tenure) error {
+	if p.lease.check(); p.lease.Err() != nil {
+		return p.leaseEnded()
 	}
-	if !next.Started.IsZero() {
-		p.monitor.setState(replica.Stopping)
-		p.litestream.kill()
-		p.app.stop(p.lease, fenceGrace)
-	} else if err := p.shutDown(true); err != nil {
-		p.Log.Error("handover incomplete", "error", err)
-	}
-	return p.supersededBy(next)
-}
-
-// shutDown stops the application, uploads its last commits and says so in the heartbeat.
-func (p *primary) shutDown(fenced bool) error {
-	m := p.monitor
-	m.setState(replica.Stopping)
-	p.app.stop(p.lease, stopGrace)
-	_, err := p.db.WAL()
-	if err == nil {
-		err = p.db.Mark(m.epoch.Database, m.epoch.Number) // only a file with this revision is known to be complete
-		err = cmp.Or(p.flush(), err)
-	}
-	m.stop()
-	if err != nil {
-		p.litestream.kill()
-	}
-	beat := m.heartbeat()
-	p.litestream.stop(p.lease, stopGrace)
-	p.db.Close()
-	checkpointed, _ := dbfile.CheckpointedRevision(p.Path)
-	beat.Checkpoint = max(beat.Checkpoint, checkpointed)
-	otherWriter := dbfile.HasWriter(p.Path)
-	if otherWriter {
-		p.Log.Warn("another program has the database open for writing; its later commits are not replicated", "path", p.Path)
-	}
-	beat.State, beat.Complete = replica.Stopped, err == nil && !otherWriter && (beat.Supervised || !fenced)
-	if err = cmp.Or(err, p.replica.WriteHeartbeat(p.lease, m.epoch.Number, beat)); err != nil {
-		return fmt.Errorf("the last commits may be only in %s; start again to upload them: %w", p.Path, err)
-	}
-	p.Log.Info("stopped", "epoch", m.epoch.Number, "txid", beat.TXID, "complete", beat.Complete)
-	return nil
-}
-
-// flush waits until every commit so far has been read back from the bucket, and checks that no earlier file is missing.
-func (p *primary) flush() (err error) {
-	if p.litestream == nil {
-		return errors.New("no Litestream process is running")
-	}
-	ctx, cancel := context.WithTimeout(p.lease, flushTimeout)
-	defer cancel()
-	for began := time.Now(); ; {
-		p.monitor.sample()
-		failure := cmp.Or(p.syncLitestream(ctx), p.monitor.verify(ctx))
-		if !p.monitor.heartbeat().Through.Before(began) {
-			return p.checkRestorable(ctx)
+	p.dir.markStopping()
+	if p.app.err == nil || ctx.Err() != nil {
+		if t.probation {
+			t.ready()
 		}
-		if ctx.Err() != nil {
-			return cmp.Or(err, fmt.Errorf("the upload did not finish in %s", flushTimeout))
-		}
-		err = failure
-		select {
-		case <-p.litestream.done():
-			return errors.New("the Litestream process exited")
-		case <-time.After(50 * time.Millisecond):
-		}
+		return p.shutDown(ending{})
 	}
-}
-
-// checkRestorable fails if the epoch's record or one of its files is missing.
-func (p *primary) checkRestorable(ctx context.Context) error {
-	_, err := p.replica.Successor(ctx, p.monitor.epoch)
-	if err == nil {
-		_, err = p.replica.Resolve(ctx, p.monitor.epoch, time.Time{})
+	failure := fmt.Errorf("%w: %w", errApplication, p.app.err)
+	if err := p.shutDown(ending{handBack: onProbation}); err != nil || !onProbation {
+		return errors.Join(failure, err)
 	}
-	return err
+	return errors.Join(fmt.Errorf("%w; the database goes back to the old primary", failure), p.setAside(datedLabel()))
 }

@@ -8,18 +8,19 @@ import (
 	"io/fs"
 	"net/http"
 	"os"
+	"sync"
 	"syscall"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
-	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
 	controlSocket = "control.sock"
-	answerWait    = 3 * claimPoll // for a running primary to acknowledge a claim
-	handoverLimit = 2*stopGrace + flushTimeout + replica.HeartbeatTimeout
-	leaseMargin   = time.Second
+	answerWait    = 2 * claimPoll // for a running primary to acknowledge a claim that it has seen
+	handoverLimit = 2*DefaultStopTimeout + flushTimeout + replica.HeartbeatTimeout
+	readerWait    = 30 * time.Second // for a read transaction on the standby, before anything is claimed
 )
 
 // ErrNotRunning means that no process is following into the file.
@@ -27,20 +28,26 @@ var ErrNotRunning = errors.New("no standby process is running")
 
 // Promotion is the outcome of a promotion.
 type Promotion struct {
-	Epoch    uint64           `json:"epoch"`
-	Parent   replica.Position `json:"parent"`
-	OldHost  string           `json:"old_host"`
-	Lossless bool             `json:"lossless"`           // the old primary stopped and uploaded every commit
-	Through  time.Time        `json:"replicated_through"` // later commits of the old primary are missing
-	MaxLoss  float64          `json:"max_loss_seconds"`   // from Through to the start of the new epoch
-	Seconds  float64          `json:"seconds"`
+	Epoch      uint64           `json:"epoch"`
+	Parent     replica.Position `json:"parent"`
+	OldHost    string           `json:"old_host"`
+	Lossless   bool             `json:"lossless"`           // the old primary stopped and uploaded every commit
+	Through    time.Time        `json:"replicated_through"` // later commits of the old primary are missing
+	MaxLoss    float64          `json:"max_loss_seconds"`   // from Through to the start of the new epoch
+	Seconds    float64          `json:"seconds"`
+	Fenced     bool             `json:"fenced"`     // the old application is known to have stopped
+	Supervised bool             `json:"supervised"` // this host has started an application
+
+	probation bool
 }
 
 type promotionRequest struct {
 	Planned bool `json:"planned"` // fail rather than lose a commit
 
-	replaces uint64 // the epoch whose owner may be running; any later one has won a race
-	reply    chan promotionReply
+	replaces  uint64          // the epoch whose owner may be running; any later one has won a race
+	automatic bool            // the observer asks, not a person
+	caller    context.Context // ends if the person gives up; may be nil
+	reply     chan promotionReply
 }
 
 type promotionReply struct {
@@ -95,16 +102,18 @@ func PromoteStopped(ctx context.Context, o Options, planned bool, done func(Prom
 		if err != nil {
 			return err
 		}
-		return n.runPromoted(ctx, e, result, func(p Promotion) {
-			p.Seconds = time.Since(began).Seconds()
-			done(p)
+		return n.lead(ctx, func(ctx context.Context) error {
+			return s.runPromoted(ctx, e, result, func(p Promotion) {
+				p.Seconds = time.Since(began).Seconds()
+				done(p)
+			})
 		})
 	})
 }
 
 // submitPromotion hands a request from the control socket to the standby's loop.
 func (n *node) submitPromotion(r *http.Request, request promotionRequest) promotionReply {
-	request.reply = make(chan promotionReply, 1)
+	request.reply, request.caller = make(chan promotionReply, 1), r.Context()
 	for r.Context().Err() == nil {
 		h := n.currentHealth()
 		if h.Role == rolePrimary {
@@ -132,115 +141,98 @@ func (s *standby) servePromotion(ctx context.Context, request promotionRequest) 
 		})
 	}
 	if !answered {
-		s.Log.Error("promotion failed", "error", err)
+		err = cmp.Or(err, ctx.Err(), errors.New("the new primary stopped at once"))
+		if !errors.Is(err, errNotDue) {
+			s.Log.Error("promotion failed", "error", err)
+		}
 		s.surveyed = time.Time{}
 		request.reply <- failedPromotion(err)
 	}
 	return promoted, err
 }
 
-func (n *node) runPromoted(ctx context.Context, e *replica.Epoch, result Promotion, done func(Promotion)) error {
-	p, err := n.openPrimary(ctx)
+// runPromoted turns the standby's file, from which readers are locked out, into the primary's.
+func (s *standby) runPromoted(ctx context.Context, e *replica.Epoch, result Promotion, done func(Promotion)) error {
+	if s.promoted != nil {
+		s.promoted()
+	}
+	s.reportHealth(starting)
+	err := s.dir.save(state{Role: rolePrimary})
+	if err == nil {
+		err = s.file.SwitchToWAL()
+	}
+	if s.close(); err != nil {
+		return err
+	}
+	p, err := s.openPrimary(ctx)
 	if err != nil {
 		return err
 	}
 	defer p.db.Close()
-	return p.run(ctx, e, 0, func() {
-		n.Log.Info("promoted", "epoch", e.Number, "lossless", result.Lossless, "replicated_through", result.Through)
+	return p.run(ctx, tenure{epoch: e, probation: result.probation, ready: sync.OnceFunc(func() {
+		s.Log.Info("promoted", "epoch", e.Number, "lossless", result.Lossless, "replicated_through", result.Through)
 		done(result)
-	})
+	})})
 }
 
 // promote claims an epoch, drains the old one and starts the new one. The file is still a standby afterwards.
 func (s *standby) promote(ctx context.Context, request promotionRequest) (e *replica.Epoch, result Promotion, err error) {
+	defer func() {
+		if err != nil && s.file != nil {
+			s.file.Release()
+		}
+	}()
 	h, err := s.preparePromotion(ctx, request)
 	if err != nil {
 		return nil, result, err
 	}
-	if e, err = s.replica.Claim(ctx, h, "", s.dir.owner); err != nil {
+	e, settle, err := s.claim(ctx, h, "")
+	if err != nil {
 		return nil, result, err
 	}
-	defer s.holdClaim(ctx, e)()
+	defer settle()
 	s.Log.Info("claimed epoch", "epoch", e.Number)
-	if result, err = s.drain(ctx, e, request.Planned); err == nil {
+	if result, err = s.drain(ctx, e, request); err == nil {
 		err = s.replica.Start(ctx, e, &result.Parent)
 	}
 	if err != nil {
-		return nil, result, fmt.Errorf("%w. The claim of epoch %d stops the old primary: restart it, or promote again", err, e.Number)
+		return nil, result, fmt.Errorf("%w. This host stays a standby, and an old primary that is still running resumes by itself", err)
 	}
-	s.close()
 	return e, result, nil
 }
 
-// preparePromotion does what can fail or take long while the old primary still runs.
-func (s *standby) preparePromotion(ctx context.Context, request promotionRequest) (replica.History, error) {
-	h, err := s.history(ctx)
-	if err := cmp.Or(err, s.checkFile(request.Planned)); err != nil {
-		return h, err
-	}
-	if _, err := s.catchUp(ctx, h); err != nil {
-		return h, err
-	}
-	if h.Newest.Number > request.replaces {
-		if err := s.requireDown(ctx, h.Newest); err != nil {
-			return h, err
-		}
-	}
-	if !request.Planned {
-		return h, nil
-	}
-	old, beat, err := s.lastWriter(ctx, h.Current)
-	if err != nil || beat.Complete {
-		return h, err
-	}
-	if alarms := replica.PrimaryAlarms(old, beat); len(alarms) > 0 {
-		return h, refuse("a planned handover could lose commits: %s. Fix that, or promote without --planned", alarms[0].Message)
-	}
-	if !beat.Supervised {
-		return h, refuse("the primary on %s runs without --exec and cannot stop its application: stop the application, then holdfast, then promote", old.Host)
-	}
-	return h, nil
-}
-
-// lastWriter returns the newest epoch in e's history in which an application may have run.
-func (n *node) lastWriter(ctx context.Context, e *replica.Epoch) (*replica.Epoch, replica.Heartbeat, error) {
-	for {
-		beat, err := n.replica.Heartbeat(ctx, e)
-		if err != nil || beat.State != replica.Starting || e.Parent == nil {
-			return e, beat, err
-		}
-		if e, err = n.replica.Epoch(ctx, e.Parent.Epoch); err != nil {
-			return nil, beat, err
-		}
-	}
-}
-
 // drain waits for the old primary and applies its last uploads.
-func (s *standby) drain(ctx context.Context, e *replica.Epoch, planned bool) (result Promotion, err error) {
-	claimed, patience := time.Now(), answerWait
-	if planned {
-		patience = replica.HeartbeatTimeout
-	}
+func (s *standby) drain(ctx context.Context, e *replica.Epoch, request promotionRequest) (result Promotion, err error) {
+	claimed := bootClock()
 	h, err := s.history(ctx)
-	if err := cmp.Or(err, s.checkFile(!planned)); err != nil { // overlaps with the wait for an answer
+	if err := cmp.Or(err, s.checkFile(!request.Planned && !request.automatic)); err != nil { // overlaps with the wait for an answer
 		return result, err
 	}
 	if h.Current == nil || h.Newest.Number != e.Number {
 		return result, replica.ErrClaimLost
 	}
-	old, _, err := s.lastWriter(ctx, h.Current)
+	old, _, err := s.replica.LastWriter(ctx, h.Current)
 	if err != nil {
 		return result, err
 	}
-	beat, err := s.awaitHandover(ctx, old, claimed, patience)
+	beat, verdict, err := s.awaitHandover(ctx, e, old, claimed, request.patience)
 	if err := cmp.Or(err, s.checkFile(false)); err != nil {
 		return result, err
 	}
+	if request.automatic && verdict != failover.Safe {
+		return result, refuse("nothing stops the application on %s: run `holdfast sqlite run` there too, or promote by hand", old.Host)
+	}
 	end, err := s.catchUp(ctx, h)
+	if err == nil {
+		err = s.file.Hold() // again, if the file was restored anew
+	}
 	if err != nil {
 		return result, err
 	}
-	result = Promotion{Epoch: e.Number, Parent: end.Position, OldHost: old.Host, Through: end.Time()}
+	result = Promotion{
+		Epoch: e.Number, Parent: end.Position, OldHost: old.Host, Through: end.Time(), Fenced: verdict == failover.Safe,
+		Supervised: s.Exec != "", probation: request.Planned && beat.Waiting && s.Exec != "",
+	}
 	if end.Epoch == old.Number && end.TXID >= beat.TXID {
 		result.Lossless = beat.Complete
 		// A file's own time can be later than commits that it lacks.
@@ -249,39 +241,28 @@ func (s *standby) drain(ctx context.Context, e *replica.Epoch, planned bool) (re
 	if result.Lossless {
 		return result, nil
 	}
-	if result.MaxLoss = max(0, time.Since(result.Through).Seconds()); planned {
+	if result.MaxLoss = max(0, time.Since(result.Through).Seconds()); request.Planned {
 		err = refuse("%s did not confirm that every commit is replicated: see its log, and stop any program outside --exec that has the database open for writing", old.Host)
 	}
 	return result, err
 }
 
-// awaitHandover returns the last heartbeat of a fenced epoch. It waits for as long
-// as the owner is visibly stopping, for patience if it only seemed alive, and for
-// the end of its lease if it has one.
-func (n *node) awaitHandover(ctx context.Context, old *replica.Epoch, claimed time.Time, patience time.Duration) (replica.Heartbeat, error) {
-	beat, err := n.replica.Heartbeat(ctx, old)
-	if old.Instance == n.dir.owner.Instance {
-		return beat, err
+// patience is how long a primary that seems alive gets to answer the claim.
+func (r promotionRequest) patience(beat replica.Heartbeat) time.Duration {
+	switch {
+	case r.Planned:
+		return beat.Timeout()
+	case r.automatic: // it has been silent for its whole lease
+		return 0
 	}
-	deadline := claimed
-	if beat.Alive() {
-		if deadline = claimed.Add(patience); beat.State == replica.Stopping {
-			deadline = time.Now().Add(replica.HeartbeatTimeout)
-		}
+	return max(claimPoll, replica.Seconds(beat.Poll)) + answerWait
+}
+
+// awaitHandover returns the last heartbeat of the epoch that claim has fenced.
+func (n *node) awaitHandover(ctx context.Context, claim, old *replica.Epoch, claimed failover.Instant, patience func(replica.Heartbeat) time.Duration) (replica.Heartbeat, failover.Verdict, error) {
+	if old.Instance == n.dir.owner.Instance { // we hold that instance's lock
+		beat, err := n.replica.Heartbeat(ctx, old)
+		return beat, failover.Safe, err
 	}
-	for err == nil && beat.State != replica.Stopped {
-		waited, previous := time.Since(claimed), beat.Time
-		leased := beat.FenceAfter > 0 && (waited-leaseMargin).Seconds() < beat.FenceAfter
-		if !leased && (time.Now().After(deadline) || waited > handoverLimit) {
-			break
-		}
-		wait.Sleep(ctx, samplePeriod)
-		if err = ctx.Err(); err == nil {
-			beat, err = n.replica.Heartbeat(ctx, old)
-		}
-		if !beat.Time.Equal(previous) {
-			deadline = time.Now().Add(replica.HeartbeatTimeout)
-		}
-	}
-	return beat, err
+	return n.observer.AwaitHandover(ctx, claim, old, failover.Terms{Claimed: claimed, Patience: patience, Limit: handoverLimit})
 }

@@ -88,23 +88,45 @@ func (n *node) withRestored(ctx context.Context, p replica.Point, use func(file 
 		return err
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
-	var disk unix.Statfs_t
-	if unix.Statfs(dir, &disk) == nil && disk.Blocks > 0 {
-		if free := disk.Bavail * uint64(disk.Bsize); free < uint64(databaseSize(p)) {
-			return fmt.Errorf("%w: the restore needs %d kB in %s, and %d kB are free", unix.ENOSPC, databaseSize(p)>>10, filepath.Dir(n.Path), free>>10)
-		}
-	}
-	n.Log.Info("restoring", "epoch", p.Epoch, "txid", p.TXID, "bytes", databaseSize(p))
-	file := filepath.Join(dir, "db")
-	if err := n.litestreamRestore(ctx, p.Position, file); err != nil {
+	if err := n.requireSpace(databaseSize(p), "the restore"); err != nil {
 		return err
 	}
-	if checked, err := dbfile.QuickCheck(ctx, file); err != nil {
-		return fmt.Errorf("check epoch %d, transaction %d: %w; try an earlier --to-time, or `litestream restore` to salvage it", p.Epoch, p.TXID, err)
-	} else if !checked {
-		n.Log.Warn("quick_check skipped: the schema needs the application's SQL functions or collations")
+	n.Log.Info("restoring", "epoch", p.Epoch, "txid", p.TXID, "bytes", databaseSize(p))
+	file, err := os.Create(filepath.Join(dir, "db"))
+	if err != nil {
+		return err
 	}
-	return use(file)
+	defer file.Close()
+	err = n.replica.Restore(ctx, p.Position, dbfile.NewImage(file), func(err error) {
+		n.Log.Warn("restoring from other files", "error", err)
+	})
+	if err != nil {
+		return err
+	}
+	flushed := make(chan error, 1)
+	go func() { flushed <- file.Sync() }()
+	warnings, err := dbfile.Check(ctx, file.Name())
+	if err != nil {
+		err = fmt.Errorf("check epoch %d, transaction %d: %w; try an earlier --to-time, or `litestream restore` to salvage it", p.Epoch, p.TXID, err)
+	}
+	if err := errors.Join(err, <-flushed); err != nil {
+		return err
+	}
+	for _, w := range warnings {
+		n.Log.Warn("an index differs from what holdfast's SQLite computes, as it can between versions; rebuild it if the application's own integrity_check fails", "detail", w)
+	}
+	return use(file.Name())
+}
+
+// requireSpace fails unless the database's disk has size bytes free.
+func (n *node) requireSpace(size int64, purpose string) error {
+	var disk unix.Statfs_t
+	if unix.Statfs(n.dir.path(""), &disk) == nil && disk.Blocks > 0 {
+		if free := disk.Bavail * uint64(disk.Bsize); free < uint64(size) {
+			return fmt.Errorf("%w: %s needs %d kB in %s, and %d kB are free", unix.ENOSPC, purpose, size>>10, filepath.Dir(n.Path), free>>10)
+		}
+	}
+	return nil
 }
 
 // install moves a restored file to the database's path, which must be free.

@@ -5,33 +5,31 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"math"
 	"os"
 	"sync"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
-	batchFiles   = 64
-	maxIncrement = 128 << 20 // a larger one is left to a restore: decoding needs memory per page
 	maxRetryWait = time.Minute
+	unbounded    = math.MaxUint64
 )
-
-// errGap means that the increments in the bucket cannot bring the standby up to date.
-var errGap = errors.New("the next increment is unusable")
 
 // standby keeps a readable copy of the database. Only health runs on other goroutines.
 type standby struct {
 	*node
 	file     *dbfile.Copy // nil until there is one
 	torn     bool
+	promoted func()    // called when the file becomes the primary's; may be nil
 	limit    uint64    // the last TXID of the file's epoch that is part of the history
 	surveyed time.Time // when the epochs were last read
+	verified time.Time // when every page was last read
 	restores int       // failed in a row
 
 	mu       sync.Mutex
@@ -62,6 +60,12 @@ func (n *node) follow(ctx context.Context) error {
 	}
 	n.reportHealth(s.health)
 	n.Log.Info("following", "url", n.replica.URL(), "path", n.Path)
+	advice, stopWatching := make(chan failover.Advice, 1), func() {}
+	if n.automatic {
+		stopWatching = background(ctx, func(ctx context.Context) { n.observer.Run(ctx, func(a failover.Advice) { offer(advice, a) }) })
+	}
+	defer stopWatching()
+	s.promoted = stopWatching
 	for {
 		began := time.Now()
 		err := s.poll(ctx)
@@ -69,21 +73,47 @@ func (n *node) follow(ctx context.Context) error {
 			return err
 		}
 		s.record(began, err)
-		wait := n.Interval - time.Since(began)
+		pause := n.Interval - time.Since(began)
 		if err != nil {
-			s.surveyed, wait = time.Time{}, min(maxRetryWait, 500*time.Millisecond<<min(s.restores, 8))
+			s.surveyed, pause = time.Time{}, min(maxRetryWait, 500*time.Millisecond<<min(s.restores, 8))
 		}
+		if done, err := s.pause(ctx, pause, advice); done {
+			return err
+		}
+	}
+}
+
+// pause waits for d, and serves the promotions that are asked for meanwhile. done says that the host is no longer a standby.
+func (s *standby) pause(ctx context.Context, d time.Duration, advice <-chan failover.Advice) (done bool, err error) {
+	if d <= 0 { // a standby that is always behind must still take requests
+		d = time.Millisecond
+	}
+	for end := time.After(d); ; {
 		select {
 		case <-ctx.Done():
-			return nil
-		case <-time.After(wait):
-		case request := <-n.promotions:
-			if promoted, err := s.servePromotion(ctx, request); promoted {
-				return err
+			return true, nil
+		case <-end:
+			return false, nil
+		case request := <-s.promotions:
+			return s.servePromotion(ctx, request)
+		case a := <-advice:
+			if s.file == nil || s.torn || s.restores > 0 { // not caught up
+				continue
+			}
+			if a == failover.Prepare {
+				_ = s.verifyOnce() // the promotion reports a failure
+			} else if done, err := s.servePromotion(ctx, promotionRequest{automatic: true, reply: make(chan promotionReply, 1)}); done {
+				return true, err
+			} else if !errors.Is(err, errNotDue) {
+				wait.Sleep(ctx, s.FenceAfter/5)
+				return false, nil
 			}
 		}
 	}
 }
+
+// verifyOnce reads every page, unless that was just done.
+func (s *standby) verifyOnce() error { return s.checkFile(time.Since(s.verified) > time.Minute) }
 
 func (s *standby) record(began time.Time, err error) {
 	s.mu.Lock()
@@ -129,7 +159,7 @@ func (s *standby) poll(ctx context.Context) error {
 	if err := s.checkFile(false); err != nil {
 		return err
 	}
-	if s.file != nil && !s.torn && time.Since(s.surveyed) < replica.HeartbeatInterval {
+	if s.file != nil && !s.torn && time.Since(s.surveyed) < s.timing().survey-s.Interval/2 {
 		if err := s.advance(ctx, s.limit); !errors.Is(err, errGap) {
 			return err
 		}
@@ -153,7 +183,7 @@ func (s *standby) survey(ctx context.Context) error {
 		s.upstream = replica.PrimaryAlarms(h.Current, beat)
 		s.mu.Unlock()
 		if s.file != nil && !s.torn && h.Current.Number == s.dir.Position.Epoch {
-			if done, err := s.advanceToEnd(ctx, beat.TXID); done || err != nil {
+			if done, err := s.advanceToEnd(ctx, beat); done || err != nil {
 				return err
 			}
 		}
@@ -162,17 +192,23 @@ func (s *standby) survey(ctx context.Context) error {
 	return err
 }
 
-// advanceToEnd reports whether increments alone reach the end of the current epoch, which is at least end.
-func (s *standby) advanceToEnd(ctx context.Context, end uint64) (bool, error) {
-	s.limit = math.MaxUint64
-	files, err := s.replica.Increments(ctx, s.dir.Position)
-	if err != nil {
-		return false, err
+// advanceToEnd reports whether increments alone reach the end of the current epoch.
+func (s *standby) advanceToEnd(ctx context.Context, beat replica.Heartbeat) (bool, error) {
+	s.limit = unbounded
+	end, limit := beat.TXID, s.limit
+	if !beat.Alive() { // a running primary's heartbeat reveals a gap, and costs less than a listing
+		files, err := s.replica.Increments(ctx, s.dir.Position)
+		if err != nil {
+			return false, err
+		}
+		for _, f := range files {
+			end = max(end, f.Max)
+		}
+		limit = end
 	}
-	for _, f := range files {
-		end = max(end, f.Max)
-	}
-	if err := s.advance(ctx, end); err != nil && !errors.Is(err, errGap) {
+	if err := s.advance(ctx, limit); errors.Is(err, errGap) {
+		return false, nil
+	} else if err != nil {
 		return false, err
 	}
 	return s.dir.Position.TXID >= end, nil
@@ -181,11 +217,13 @@ func (s *standby) advanceToEnd(ctx context.Context, end uint64) (bool, error) {
 // catchUp brings the file to exactly the latest point of the history.
 func (s *standby) catchUp(ctx context.Context, h replica.History) (replica.Point, error) {
 	target, err := s.replica.Resolve(ctx, h.Current, time.Time{})
-	if err != nil {
+	if errors.Is(err, replica.ErrDamaged) {
+		return s.catchUpDespite(ctx, h.Current, err)
+	} else if err != nil {
 		return target, err
 	}
 	if s.limit = target.TXID; target.Epoch == h.Current.Number {
-		s.limit = math.MaxUint64
+		s.limit = unbounded
 	}
 	if at := s.dir.Position; s.file != nil && !s.torn {
 		if at.Epoch > target.Epoch || at.Epoch == h.Current.Number && at.TXID > target.TXID {
@@ -207,24 +245,50 @@ func (s *standby) catchUp(ctx context.Context, h replica.History) (replica.Point
 	return target, nil
 }
 
+// catchUpDespite reaches the end of an epoch whose damage is in files that the standby no longer needs.
+func (s *standby) catchUpDespite(ctx context.Context, e *replica.Epoch, damage error) (p replica.Point, err error) {
+	if s.file == nil || s.torn || s.dir.Position.Epoch != e.Number {
+		return p, damage
+	}
+	beat, err := s.replica.Heartbeat(ctx, e)
+	if err != nil {
+		return p, err
+	}
+	if p.Position, err = s.replica.End(ctx, e.Number); err != nil {
+		return p, err
+	}
+	p.TXID = max(p.TXID, beat.TXID, s.dir.Position.TXID)
+	if err := s.advance(ctx, p.TXID); err != nil || s.dir.Position != p.Position {
+		return p, errors.Join(damage, err)
+	}
+	p.Header.Timestamp = beat.Through.UnixMilli()
+	return p, nil
+}
+
 // checkFile verifies every page if asked to, or if another program may have changed the file.
 func (s *standby) checkFile(always bool) (err error) {
 	if !always && s.file != nil && !s.file.Touched() && (s.torn || !s.dir.Updating) {
 		return nil
 	}
-	s.close()
+	if s.file != nil && s.file.Replaced() { // otherwise it keeps the lock of a promotion
+		s.close()
+	}
 	if s.torn = false; !exists(s.Path) || s.dir.Role != roleStandby {
 		return nil
 	}
-	if s.file, err = dbfile.OpenCopy(s.Path, s.dir.Checksum); err != nil {
-		return err
+	if s.file == nil {
+		if s.file, err = dbfile.OpenCopy(s.Path, 0); err != nil {
+			return err
+		}
 	}
+	s.file.Sum, s.file.SchemaOffset = s.dir.Checksum, s.dir.SchemaOffset
 	intact, err := s.file.Intact()
 	switch {
 	case err != nil:
 		s.close()
 		return err
 	case intact:
+		s.verified = time.Now()
 		return s.setUpdating(false)
 	}
 	s.markUnready()
@@ -255,7 +319,7 @@ func (s *standby) update(next state, change func() error) error {
 	} else if err != nil {
 		return err
 	}
-	s.torn, next.Updating, next.Checksum = false, false, s.file.Sum
+	s.torn, next.Updating, next.Checksum, next.SchemaOffset = false, false, s.file.Sum, s.file.SchemaOffset
 	return s.dir.save(next)
 }
 
@@ -283,65 +347,4 @@ func (s *standby) restore(ctx context.Context, database string, p replica.Point)
 		}
 		return s.checkFile(true)
 	})
-}
-
-// advance applies increments until it reaches limit or the next one does not exist.
-func (s *standby) advance(ctx context.Context, limit uint64) error {
-	for more := true; more; {
-		var b batch
-		next, err := s.dir.state, error(nil)
-		for more && len(b.files) < batchFiles && b.size < maxIncrement {
-			if more = next.Position.TXID < limit; more {
-				err = s.download(ctx, &b, replica.Position{Epoch: next.Position.Epoch, TXID: next.Position.TXID + 1})
-				more = err == nil
-			}
-			if more {
-				next.Position.TXID++
-			}
-		}
-		if len(b.files) > 0 {
-			err = cmp.Or(s.update(next, func() error { return s.file.Apply(b.files) }), err)
-		}
-		_ = b.spool.Close()
-		if err != nil && !errors.Is(err, bucket.ErrNotFound) {
-			return err
-		}
-	}
-	return nil
-}
-
-// batch is a run of verified increments in an unlinked file.
-type batch struct {
-	spool *os.File
-	size  int64
-	files []*io.SectionReader
-}
-
-// download adds the increment that leads to p, unless it is incomplete or damaged.
-func (s *standby) download(ctx context.Context, b *batch, p replica.Position) error {
-	key := s.replica.Increment(p).Key
-	body, err := s.replica.Get(ctx, key)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = body.Close() }()
-	if b.spool == nil {
-		if b.spool, err = os.Create(s.dir.path("spool")); err != nil {
-			return err
-		}
-		_ = os.Remove(b.spool.Name())
-	}
-	size, err := io.Copy(b.spool, io.LimitReader(body, maxIncrement))
-	if err != nil {
-		return err
-	}
-	if size == maxIncrement {
-		return fmt.Errorf("%w: %s is larger than %d MB", errGap, key, maxIncrement>>20)
-	}
-	file := io.NewSectionReader(b.spool, b.size, size)
-	if err := dbfile.VerifyLTX(file, p.TXID); err != nil {
-		return fmt.Errorf("%w: %s: %w", errGap, key, err)
-	}
-	b.files, b.size = append(b.files, file), b.size+size
-	return nil
 }

@@ -1,18 +1,26 @@
 package sqlite
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"os"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
-var errSuperseded = errors.New("superseded")
+// Reasons why a file cannot become the primary now.
+var (
+	errSuperseded = errors.New("superseded")
+	errRunning    = errors.New("is running")
+	errStale      = errors.New("stale copy")
+	errEmptyFile  = errors.New("the file is empty")
+	errChanged    = errors.New("another primary was active during the start: try again")
+)
 
 func (n *node) supersededBy(e *replica.Epoch) error {
 	return refuse("%s is %w by epoch %d on %s. The file is kept, with any commits that were not replicated; `holdfast sqlite follow --rejoin` sets it aside and makes this host a standby",
@@ -21,6 +29,14 @@ func (n *node) supersededBy(e *replica.Epoch) error {
 
 // replicate becomes the primary, unless another one is running.
 func (n *node) replicate(ctx context.Context) error {
+	for tries := 1; ; tries++ {
+		if err := n.tryReplicate(ctx); !errors.Is(err, errChanged) || tries == 5 {
+			return err
+		}
+	}
+}
+
+func (n *node) tryReplicate(ctx context.Context) error {
 	h, err := n.replica.History(ctx)
 	if err == nil && h.Newest == nil {
 		err = n.replica.CheckUnused(ctx)
@@ -36,6 +52,8 @@ func (n *node) replicate(ctx context.Context) error {
 			return refuse("%s is a torn standby: run without --force to restore it again", n.Path)
 		}
 	case present && n.dir.Role != roleStandby:
+	case n.automatic && (present || h.Current != nil):
+		return errChanged // only follow judges when a standby may take over
 	case present || h.Current != nil:
 		return n.restoreAndTakeOver(ctx, h)
 	case n.dir.Role != "" && !n.Force:
@@ -59,7 +77,7 @@ func (n *node) restoreAndTakeOver(ctx context.Context, h replica.History) error 
 	if err != nil {
 		return err
 	}
-	return n.runPromoted(ctx, e, result, func(Promotion) {})
+	return s.runPromoted(ctx, e, result, func(Promotion) {})
 }
 
 // replicateFile starts from the file at the database's path, if admit allows it.
@@ -71,6 +89,9 @@ func (n *node) replicateFile(ctx context.Context, h replica.History) error {
 	v := admit(e)
 	switch v {
 	case otherDatabase:
+		if n.automatic && e.marker.Database == "" && e.empty {
+			return errEmptyFile
+		}
 		if e.marker.Database == "" && h.Current.Node == n.dir.Node {
 			return refuse("%s has lost its _holdfast table or is another database: if a migration dropped the table, give --force once; otherwise move the file away to restore the replica", n.Path)
 		}
@@ -88,10 +109,12 @@ func (n *node) replicateFile(ctx context.Context, h replica.History) error {
 		if err := n.setAside(datedLabel()); err != nil {
 			return err
 		}
-		return n.restoreAndTakeOver(ctx, h)
+		return errChanged
 	}
 	if v != admitted {
-		if err := n.requireEqual(ctx, latest); err != nil {
+		if err := n.requireEqual(ctx, latest); errors.Is(err, ErrRefused) && e.marker.Database != "" {
+			return classified{err, errStale}
+		} else if err != nil {
 			return err
 		}
 	}
@@ -101,14 +124,15 @@ func (n *node) replicateFile(ctx context.Context, h replica.History) error {
 	}
 	defer p.db.Close()
 	c := h.Current
-	resumable := v == admitted && !n.Force && c != nil && c == h.Newest && c.Instance == n.dir.owner.Instance && latest.Epoch == c.Number
-	if resumable && p.pinWAL(c, latest.TXID) {
-		return p.run(ctx, c, latest.TXID, func() {})
+	resumable := v == admitted && !n.Force && c != nil && c == h.Newest && c.Instance == n.dir.owner.Instance && latest.Epoch == c.Number && n.dir.Closing != c.Number
+	if resumable && p.pinWAL(c, latest.TXID, func() {}) {
+		n.replica.ContinueAfter(c.Number, e.beat)
+		return p.run(ctx, tenure{epoch: c, txid: latest.TXID, previous: e.beat})
 	}
-	if c, err = n.nextEpoch(ctx, h, e.marker.Database, &e.beat); err != nil {
+	if c, err = n.nextEpoch(ctx, h, e.marker.Database, &e); err != nil {
 		return err
 	}
-	return p.run(ctx, c, 0, func() {})
+	return p.run(ctx, tenure{epoch: c})
 }
 
 // gatherEvidence also returns the latest point, which is zero if the replica cannot be restored.
@@ -123,8 +147,17 @@ func (n *node) gatherEvidence(ctx context.Context, h replica.History) (e evidenc
 		} else if err != nil {
 			return e, latest, err
 		}
+		if e.beat.State == replica.Starting && h.Current.Node != n.dir.Node { // a promotion that failed late replaces nobody
+			writer, beat, err := n.replica.LastWriter(ctx, h.Current)
+			if err != nil {
+				return e, latest, err
+			}
+			if writer.Node == n.dir.Node && writer.Number == latest.Epoch {
+				e.current, e.beat = writer, beat
+			}
+		}
 		e.uploaded = dbfile.PositionOf(latest.Header)
-		if h.Current.Node == n.dir.Node && hasForeignWAL(n.Path, e.beat.Checkpoint) {
+		if e.current.Node == n.dir.Node && hasForeignWAL(n.Path, e.beat.Checkpoint) {
 			return e, latest, refuse("%s was replaced by a stale copy, which %[1]s-wal would corrupt: move the -wal and -shm files away, or open the database once with sqlite3 if they were copied together", n.Path)
 		}
 	}
@@ -134,6 +167,7 @@ func (n *node) gatherEvidence(ctx context.Context, h replica.History) (e evidenc
 	}
 	defer db.Close()
 	e.marker, err = db.Marker()
+	e.empty = db.Empty()
 	e.wal, _ = db.WAL() // a file without a WAL proves nothing
 	return e, latest, err
 }
@@ -166,34 +200,60 @@ func (n *node) requireEqual(ctx context.Context, p replica.Point) error {
 	})
 }
 
-// requireDown watches the heartbeat of e until it has expired, and fails if it changes.
+// requireDown watches the heartbeat of e until it has expired, and fails if the owner is running.
+// It waits for an owner that is starting or stopping, and then returns errChanged.
 func (n *node) requireDown(ctx context.Context, e *replica.Epoch) error {
 	if e == nil || e.Instance == n.dir.owner.Instance { // we hold that instance's lock
 		return nil
 	}
-	first, err := n.replica.Heartbeat(ctx, e)
-	for beat, began := first, time.Now(); err == nil && beat.Alive() && time.Since(began) < replica.HeartbeatTimeout; {
-		if !beat.Time.Equal(first.Time) {
-			return refuse("%s holds epoch %d of %s and is running: to replace it, let `holdfast sqlite follow` catch up with that epoch, then promote", e.Host, e.Number, n.replica.URL())
+	beat, err := n.replica.Heartbeat(ctx, e)
+	var changed error
+	for since := time.Now(); err == nil && beat.Alive() && time.Since(since) < beat.Timeout(); {
+		if !wait.Sleep(ctx, claimPoll) {
+			return ctx.Err()
 		}
-		wait.Sleep(ctx, 200*time.Millisecond)
-		if err = ctx.Err(); err == nil {
-			beat, err = n.replica.Heartbeat(ctx, e)
+		last := beat
+		if beat, err = n.replica.Heartbeat(ctx, e); err != nil || beat.Stamp() == last.Stamp() {
+			continue
 		}
+		if beat.State == replica.Running {
+			return refuse("%s holds epoch %d of %s and %w: to replace it, let `holdfast sqlite follow` catch up with that epoch, then promote", e.Host, e.Number, n.replica.URL(), errRunning)
+		}
+		if changed == nil && beat.State != replica.Stopped {
+			n.Log.Info("waiting for another primary", "host", e.Host, "state", beat.State)
+		}
+		since, changed = time.Now(), errChanged
 	}
-	return err
+	return cmp.Or(err, changed)
 }
 
-// nextEpoch claims and starts an epoch for the local file. judged is the
-// heartbeat that the file was compared with, or nil if we are the running primary.
-func (n *node) nextEpoch(ctx context.Context, h replica.History, database string, judged *replica.Heartbeat) (*replica.Epoch, error) {
-	e, err := n.replica.Claim(ctx, h, database, n.dir.owner)
+// claim takes the next epoch and holds it until settle is called. Unless it
+// was started, settle abandons it, so that the old primary can continue.
+func (n *node) claim(ctx context.Context, h replica.History, database string) (e *replica.Epoch, settle func(), err error) {
+	if e, err = n.replica.Claim(ctx, h, database, n.dir.owner); err != nil {
+		return nil, nil, err
+	}
+	n.claims++
+	release := n.replica.HoldClaim(ctx, e)
+	return e, func() {
+		if release(); e.Started.IsZero() {
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
+			defer cancel()
+			_ = n.replica.Abandon(ctx, e) // otherwise the claim times out
+		}
+	}, nil
+}
+
+// nextEpoch claims and starts an epoch for the local file. judged is what the
+// file was compared with, or nil if we are the running primary.
+func (n *node) nextEpoch(ctx context.Context, h replica.History, database string, judged *evidence) (*replica.Epoch, error) {
+	e, settle, err := n.claim(ctx, h, database)
 	if err != nil {
 		return nil, err
 	}
-	defer n.holdClaim(ctx, e)()
+	defer settle()
+	claimed := bootClock()
 	// Until the claim, another host could still start or resume an epoch.
-	changed := fmt.Errorf("another primary was active in %s during the start: try again", n.replica.URL())
 	now, err := n.replica.History(ctx)
 	if err != nil {
 		return nil, err
@@ -202,57 +262,33 @@ func (n *node) nextEpoch(ctx context.Context, h replica.History, database string
 		return e, n.replica.Start(ctx, e, nil)
 	}
 	if h.Current == nil || now.Current.Number != h.Current.Number {
-		return nil, changed
+		return nil, errChanged
 	}
 	if judged != nil {
-		beat, err := n.awaitHandover(ctx, h.Current, time.Now(), 0)
-		if err != nil {
+		if err := n.confirmEvidence(ctx, e, now.Current, judged, claimed); err != nil {
 			return nil, err
-		}
-		if beat.Revision != judged.Revision || beat.TXID != judged.TXID {
-			return nil, changed
 		}
 	}
 	parent, err := n.replica.End(ctx, h.Current.Number)
 	if err != nil {
 		return nil, err
 	}
+	e.Forced = n.Force && judged != nil
 	return e, n.replica.Start(ctx, e, &parent)
 }
 
-// holdClaim writes heartbeats for an epoch that has not started, so that others leave it alone.
-func (n *node) holdClaim(ctx context.Context, e *replica.Epoch) (stop func()) {
-	return background(ctx, func(until context.Context) {
-		every(until, replica.HeartbeatInterval, func() {
-			// stop does not cancel the request: it could then land after a later heartbeat.
-			_ = n.replica.WriteHeartbeat(ctx, e.Number, replica.Heartbeat{State: replica.Starting})
-		})
-	})
-}
-
-// rejoin sets a superseded primary's file aside once another host has started an
-// epoch. If that host gave up instead, the file stays and resumes as the primary.
-func (n *node) rejoin(ctx context.Context) error {
-	for {
-		h, err := n.replica.History(ctx)
-		if err != nil || h.Current == nil {
-			return err
-		}
-		e, _, err := n.gatherEvidence(ctx, h)
-		if err != nil {
-			return err
-		}
-		if admit(e) == superseded {
-			if dbfile.InUse(n.Path) {
-				return refuse("%s is superseded, but a program still has it open: stop the application, then rejoin", n.Path)
-			}
-			return n.setAside(datedLabel())
-		}
-		if beat, err := n.replica.Heartbeat(ctx, h.Newest); err != nil || !beat.Alive() {
-			return err
-		}
-		if !wait.Sleep(ctx, claimPoll) {
-			return ctx.Err()
-		}
+// confirmEvidence waits for the last writer to be fenced, and checks that nothing was written since the file was judged.
+func (n *node) confirmEvidence(ctx context.Context, claim, current *replica.Epoch, judged *evidence, claimed failover.Instant) error {
+	writer, _, err := n.replica.LastWriter(ctx, current)
+	if err != nil {
+		return err
 	}
+	if _, _, err := n.awaitHandover(ctx, claim, writer, claimed, nil); err != nil {
+		return err
+	}
+	beat, err := n.replica.Heartbeat(ctx, judged.current)
+	if err == nil && (beat.Revision != judged.beat.Revision || beat.TXID != judged.beat.TXID || writer.Number > judged.current.Number) {
+		err = errChanged
+	}
+	return err
 }

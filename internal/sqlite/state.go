@@ -21,9 +21,11 @@ import (
 )
 
 const (
-	stateVersion = 1
-	stateSuffix  = "-holdfast"
-	stateFile    = "state.json"
+	stateVersion  = 1
+	stateSuffix   = "-holdfast"
+	stateFile     = "state.json"
+	stoppingFile  = "stopping" // tells the next process that the lock is worth waiting for
+	inspectPrefix = "inspect-"
 
 	roleStarting = "starting"
 	rolePrimary  = "primary"
@@ -36,12 +38,16 @@ type state struct {
 	Node    string `json:"node"`
 	Role    string `json:"role"`
 
+	// Closing is an epoch of a primary for which a last heartbeat may still be on its way.
+	Closing uint64 `json:"closing,omitempty"`
+
 	// The rest describes a standby.
-	Source   source           `json:"source,omitzero"`
-	Database string           `json:"database,omitempty"`
-	Position replica.Position `json:"position,omitzero"`
-	Checksum uint64           `json:"checksum,omitempty,string"`
-	Updating bool             `json:"updating,omitempty"` // the file may be torn
+	Source       source           `json:"source,omitzero"`
+	Database     string           `json:"database,omitempty"`
+	Position     replica.Position `json:"position,omitzero"`
+	Checksum     uint64           `json:"checksum,omitempty,string"`
+	Updating     bool             `json:"updating,omitempty"` // the file may be torn
+	SchemaOffset uint32           `json:"schema_offset,omitempty"`
 }
 
 // source is the stored form of bucket.Options.
@@ -58,9 +64,12 @@ type source struct {
 // stateDir is the locked directory beside the database.
 type stateDir struct {
 	state
-	handle *os.File // holds the lock
-	owner  replica.Owner
+	handle   *os.File // holds the lock
+	owner    replica.Owner
+	stopping bool
 }
+
+var errManaged = errors.New("another holdfast process manages")
 
 func lockStateDir(db string) (*stateDir, error) {
 	if err := os.Mkdir(db+stateSuffix, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
@@ -85,7 +94,7 @@ func (d *stateDir) load(db string) (err error) {
 			break
 		}
 		if time.Now().After(deadline) {
-			return refuse("another holdfast process manages %s: stop it first", db)
+			return refuse("%w %s: stop it first", errManaged, db)
 		}
 	}
 	var st unix.Stat_t
@@ -99,6 +108,7 @@ func (d *stateDir) load(db string) (err error) {
 	if d.state, err = readState(db); err != nil {
 		return err
 	}
+	_ = os.Remove(d.path(stoppingFile))
 	host, _ := os.Hostname()
 	instance := sha256.Sum256(fmt.Append(boot, st.Dev, st.Ino, d.Node))
 	d.owner = replica.Owner{Host: host, Node: d.Node, Instance: fmt.Sprintf("%x", instance[:12])}
@@ -157,8 +167,24 @@ func (d *stateDir) path(name string) string { return filepath.Join(d.handle.Name
 
 // close releases the lock, and removes the directory if nothing was saved in it.
 func (d *stateDir) close() {
+	_ = os.Remove(d.path(stoppingFile))
 	_ = os.Remove(d.handle.Name())
 	_ = d.handle.Close()
+}
+
+func (d *stateDir) markStopping() {
+	d.stopping = true
+	_ = os.WriteFile(d.path(stoppingFile), nil, 0o600)
+}
+
+// removeInspections deletes the copies of snapshots that a killed process left.
+func (d *stateDir) removeInspections(epoch uint64) {
+	entries, _ := os.ReadDir(d.path(replica.Dir(epoch)))
+	for _, e := range entries {
+		if strings.HasPrefix(e.Name(), inspectPrefix) {
+			_ = os.Remove(d.path(replica.Dir(epoch) + e.Name()))
+		}
+	}
 }
 
 // removeStaging deletes Litestream's local files.

@@ -18,6 +18,14 @@ groups:
         annotations:
           summary: "Two hosts accept writes for {{ $labels.replica }}. Stop the one with the lower epoch."
 
+      # Covers hosts that are stuck before their first role, such as in a long restore.
+      - alert: HoldfastSQLiteNoPrimary
+        expr: sum by (replica) (holdfast_sqlite_primary) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No host accepts writes for {{ $labels.replica }}. Run `holdfast sqlite status {{ $labels.replica }}`."
+
       - alert: HoldfastSQLiteDown
         expr: up{job="holdfast-sqlite"} == 0
         for: 30s

@@ -44,10 +44,13 @@ func TestMain(m *testing.M) {
 	path := os.Args[2]
 	db, _ := sql.Open("sqlite", "file:"+path+"?_pragma=busy_timeout(20000)")
 	acked, err := os.OpenFile(path+".acked", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	for i := 0; err == nil && i < 10000; i++ {
+	times, _ := os.OpenFile(os.Getenv("COMMIT_LOG"), os.O_APPEND|os.O_WRONLY, 0) // shared by all hosts
+	for i := 0; err == nil && i < 100000; i++ {
 		value := fmt.Sprintf("%d/%d", os.Getpid(), i)
 		if _, err = db.ExecContext(context.Background(), schema+"INSERT INTO t (value) VALUES (?)", value); err == nil {
-			_, err = fmt.Fprintln(acked, value)
+			if _, err = fmt.Fprintln(acked, value); times != nil {
+				fmt.Fprintln(times, time.Now().UnixNano(), os.Getpid(), value)
+			}
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
@@ -186,6 +189,10 @@ func (h *host) replicate(flags ...string) *host {
 
 func (h *host) follow(flags ...string) *host {
 	return h.start(append([]string{"follow", h.url, h.db}, flags...)...)
+}
+
+func (h *host) automatic(flags ...string) *host {
+	return h.start(append([]string{"run", h.db, h.url}, flags...)...)
 }
 
 // writer is the flag for an application that is a grandchild of holdfast.

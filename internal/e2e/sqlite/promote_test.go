@@ -26,8 +26,9 @@ func (s *site) pair(flags ...string) (a, b *host) {
 
 func (h *host) hasAllOf(old *host) {
 	h.Helper()
+	acked := old.acked() // first, because old may still be writing
 	rows := strings.Fields(h.rows())
-	for _, value := range old.acked() {
+	for _, value := range acked {
 		if !slices.Contains(rows, value) {
 			h.Fatalf("acknowledged row %s is lost", value)
 		}
@@ -133,7 +134,7 @@ func TestSimultaneousPromotions(t *testing.T) {
 // A promotion is killed just before and just after each of its writes to the bucket.
 func TestKilledPromotion(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	const writes = 6 // bid, claim, hint, start, heartbeat, snapshot
+	const writes = 7 // bid, claim, hint, start, heartbeat, snapshot, published start
 	for step := range int32(2 * writes) {
 		for _, finisher := range []string{"same host", "other host"} {
 			t.Run(fmt.Sprint(step, " ", finisher), func(t *testing.T) {
@@ -200,9 +201,9 @@ func TestFailedPlannedHandoverLosesNothing(t *testing.T) {
 	b.run(4, "did not confirm", "promote", b.db, "--planned")
 	b.run(4, "could lose commits", "promote", b.db, "--planned")
 	a.reconnect()
-	a.exits(4, "superseded")
-	a.replicate(a.writer())
 	b.receives(a.writes())
+	a.answers("/health", 200, `"epoch":1`) // an abandoned claim stops nobody
+	b.healthy()
 	b.promote("--planned")
 	b.hasAllOf(a)
 }
@@ -219,7 +220,11 @@ func TestHandoverWithAConnectionOutsideExec(t *testing.T) {
 			worker := a.open(mode)
 			defer func() { _ = worker.Close() }()
 			values(worker) // connects
-			b.run(want.code, want.text, "promote", b.db, "--planned")
+			if b.run(want.code, want.text, "promote", b.db, "--planned"); want.code != 0 {
+				a.logged("resuming as the primary")
+				a.answers("/primary", 200, `"epoch":1`)
+				b.receives("a")
+			}
 		})
 	}
 }

@@ -1,7 +1,6 @@
 package dbfile
 
 import (
-	"bufio"
 	"bytes"
 	"encoding/binary"
 	"errors"
@@ -13,6 +12,8 @@ import (
 
 	"github.com/superfly/ltx"
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/ltxfile"
 )
 
 // Offsets in SQLite's database header, and its lock bytes.
@@ -20,6 +21,7 @@ const (
 	headerSize    = 100
 	journalMode   = 18 // two bytes: 1 for a rollback journal, 2 for WAL
 	changeCounter = 24
+	schemaCookie  = 40
 	validFor      = 92
 	pendingByte   = 1 << 30 // followed by the reserved byte
 	sharedFirst   = pendingByte + 2
@@ -86,10 +88,16 @@ func Checksum(path string) (uint64, error) {
 // Copy is a standby's file. It is in rollback-journal mode, so that SQLite's file
 // locks keep readers from seeing half of an update.
 type Copy struct {
-	Sum  uint64 // the checksum that the file should have
-	path string
-	f    *os.File
-	seen os.FileInfo // after the last update or verification
+	Sum uint64 // the checksum that the file should have
+	// SchemaOffset is added to the primary's schema cookie. A connection keeps its parsed
+	// schema while the cookie is unchanged, and two histories can reach the same cookie.
+	SchemaOffset uint32
+
+	path    string
+	f       *os.File
+	seen    os.FileInfo // after the last update or verification
+	counter uint32      // the change counter of the update in progress
+	held    bool        // by Hold
 }
 
 // OpenCopy opens a standby's file that should have the given checksum.
@@ -123,6 +131,12 @@ func (c *Copy) Touched() bool {
 	return err != nil || c.seen == nil || !os.SameFile(now, c.seen) || !now.ModTime().Equal(c.seen.ModTime()) || now.Size() != c.seen.Size()
 }
 
+// Replaced reports whether the path now names another file, or none.
+func (c *Copy) Replaced() bool {
+	info, err := c.f.Stat()
+	return err != nil || !isAt(info, c.path)
+}
+
 // Intact reads every page and reports whether the file is as the last update left it.
 func (c *Copy) Intact() (ok bool, err error) {
 	if c.seen, err = c.f.Stat(); err != nil {
@@ -148,29 +162,23 @@ func (c *Copy) Apply(files []*io.SectionReader) error {
 }
 
 func (c *Copy) apply(file *io.SectionReader) error {
-	dec := decode(file)
-	if err := dec.DecodeHeader(); err != nil {
+	h, _, err := ltx.DecodeHeader(io.NewSectionReader(file, 0, file.Size()))
+	if err != nil {
 		return err
 	}
-	size := int64(dec.Header().PageSize)
-	if err := c.resize(size * int64(dec.Header().Commit)); err != nil {
+	size := int64(h.PageSize)
+	if err := c.resize(size * int64(h.Commit)); err != nil {
 		return err
 	}
-	for page, old := make([]byte, size), make([]byte, size); ; {
-		var h ltx.PageHeader
-		if err := dec.DecodePage(&h, page); errors.Is(err, io.EOF) {
-			return nil
-		} else if err != nil {
-			return err
-		}
-		if err := c.write(page, old, size*int64(h.Pgno-1)); err != nil {
-			return err
-		}
-	}
+	old := make([]byte, size)
+	_, err = ltxfile.Read(io.NewSectionReader(file, 0, file.Size()), uint64(h.MinTXID), uint64(h.MaxTXID), func(_ *ltx.Header, pgno uint32, page []byte) error {
+		return c.write(page, old, size*int64(pgno-1))
+	})
+	return err
 }
 
 // Overwrite replaces the contents in place, so that open connections see the new
-// ones. Any error but ErrLocked may leave the file torn.
+// pages and parse the schema again. Any error but ErrLocked may leave the file torn.
 func (c *Copy) Overwrite(source string, sum uint64) error {
 	from, err := os.Open(source)
 	if err != nil {
@@ -182,20 +190,37 @@ func (c *Copy) Overwrite(source string, sum uint64) error {
 		return err
 	}
 	return c.update(func() error {
+		var before, after [blockSize]byte
+		_, _ = c.f.ReadAt(before[:], 0) // a torn file may be shorter
+		if _, err := from.ReadAt(after[:], 0); err != nil {
+			return err
+		}
+		cookie := be32(after[schemaCookie:])
+		c.SchemaOffset = max(cookie, be32(before[schemaCookie:])+1) - cookie
+		sum -= checksum(after[:], 0)
+		c.adjustHeader(after[:])
 		if err := c.resize(info.Size()); err != nil {
 			return err
 		}
 		old := make([]byte, chunkSize)
 		err := eachChunk(from, 0, func(data []byte, at int64) error { return c.write(data, old[:len(data)], at) })
-		c.Sum = sum
+		c.Sum = sum + checksum(after[:], 0)
 		return err
 	})
+}
+
+// adjustHeader turns the primary's database header into the standby's.
+func (c *Copy) adjustHeader(header []byte) {
+	copy(header[journalMode:], []byte{1, 1})
+	binary.BigEndian.PutUint32(header[changeCounter:], c.counter)
+	binary.BigEndian.PutUint32(header[validFor:], c.counter)
+	binary.BigEndian.PutUint32(header[schemaCookie:], be32(header[schemaCookie:])+c.SchemaOffset)
 }
 
 // write stores data inside the file. old is a buffer of the same length.
 func (c *Copy) write(data, old []byte, offset int64) error {
 	if offset == 0 && len(data) >= headerSize {
-		copy(data[journalMode:], []byte{1, 1})
+		c.adjustHeader(data)
 	}
 	if _, err := c.f.ReadAt(old, offset); err != nil || bytes.Equal(data, old) {
 		return err
@@ -227,9 +252,12 @@ func (c *Copy) resize(size int64) error {
 func (c *Copy) update(change func() error) error {
 	err := c.lockExclusive()
 	if err == nil {
-		err = c.countChange(change)
+		err = c.countChange(change, 1)
 	}
-	if err = errors.Join(err, c.lock(unix.F_UNLCK, pendingByte, 2+sharedSize)); err != nil {
+	if !c.held {
+		c.Release()
+	}
+	if err != nil {
 		return err
 	}
 	if c.seen, err = c.f.Stat(); err != nil {
@@ -238,22 +266,47 @@ func (c *Copy) update(change func() error) error {
 	return c.f.Sync()
 }
 
-// countChange runs change and raises the change counter, which makes readers drop their page caches.
-func (c *Copy) countChange(change func() error) error {
+// Hold locks readers out until Release or Close, so that none can delay an update. It
+// returns ErrLocked if a read transaction lasts longer than a second.
+func (c *Copy) Hold() error {
+	err := c.lockExclusive()
+	if c.held = err == nil; !c.held {
+		c.Release()
+	}
+	return err
+}
+
+// Release lets readers in again.
+func (c *Copy) Release() {
+	c.held = false
+	_ = c.lock(unix.F_UNLCK, pendingByte, 2+sharedSize)
+}
+
+// SwitchToWAL makes a held file a WAL database, as a primary needs it. SQLite itself
+// could do so only after Release, and would then wait for any new reader.
+func (c *Copy) SwitchToWAL() error {
+	if err := c.lockExclusive(); err != nil {
+		return err
+	}
+	return errors.Join(c.countChange(func() error { return nil }, 2), c.f.Sync())
+}
+
+// countChange runs change, sets the journal mode and raises the change counter, which makes readers drop their page caches.
+func (c *Copy) countChange(change func() error, mode byte) error {
 	var header [headerSize]byte
 	if _, err := c.f.ReadAt(header[:], 0); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
-	next := binary.BigEndian.Uint32(header[changeCounter:]) + 1
+	c.counter = be32(header[changeCounter:]) + 1
 	if err := change(); err != nil {
 		return err
 	}
 	if _, err := c.f.ReadAt(header[:], 0); err != nil {
 		return err
 	}
-	copy(header[journalMode:], []byte{1, 1})
-	binary.BigEndian.PutUint32(header[changeCounter:], next)
-	binary.BigEndian.PutUint32(header[validFor:], next)
+	copy(header[journalMode:], []byte{mode, mode})
+	binary.BigEndian.PutUint32(header[changeCounter:], c.counter)
+	binary.BigEndian.PutUint32(header[validFor:], c.counter)
 	_, err := c.f.WriteAt(header[:], 0)
 	return err
 }
@@ -301,23 +354,8 @@ func HasWriter(path string) bool {
 	return err != nil
 }
 
-func decode(file *io.SectionReader) *ltx.Decoder {
-	return ltx.NewDecoder(bufio.NewReader(io.NewSectionReader(file, 0, file.Size())))
-}
-
 // VerifyLTX checks that file is the complete, undamaged increment txid.
-func VerifyLTX(file *io.SectionReader, txid uint64) (err error) {
-	defer func() {
-		if recover() != nil { // the decoder panics if the file ends just after its last page
-			err = io.ErrUnexpectedEOF
-		}
-	}()
-	dec := decode(file)
-	if err := dec.Verify(); err != nil {
-		return err
-	}
-	if h := dec.Header(); uint64(h.MinTXID) != txid || uint64(h.MaxTXID) != txid {
-		return fmt.Errorf("it holds transactions %d to %d", h.MinTXID, h.MaxTXID)
-	}
-	return nil
+func VerifyLTX(file *io.SectionReader, txid uint64) error {
+	_, err := ltxfile.Read(io.NewSectionReader(file, 0, file.Size()), txid, txid, nil)
+	return err
 }

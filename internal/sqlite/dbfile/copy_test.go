@@ -91,8 +91,8 @@ func TestUpdateWaitsForReaders(t *testing.T) {
 	}
 	reader.Unpin()
 	check(t, c.Apply(files))
-	if _, err := QuickCheck(t.Context(), c.path); !errors.Is(err, ErrCorrupt) {
-		t.Errorf("quick_check of a garbage page: %v", err)
+	if _, err := Check(t.Context(), c.path); !errors.Is(err, ErrCorrupt) {
+		t.Errorf("check of a garbage page: %v", err)
 	}
 }
 
@@ -106,7 +106,7 @@ func TestSchemaWithExtensions(t *testing.T) {
 		data = bytes.ReplaceAll(data, []byte(from), []byte(to))
 	}
 	check(t, os.WriteFile(c.path, data, 0o600))
-	_, err = QuickCheck(t.Context(), c.path)
+	_, err = Check(t.Context(), c.path)
 	check(t, err)
 	db, err := Open(t.Context(), c.path)
 	check(t, err)

@@ -129,6 +129,15 @@ func (d *DB) readMarker() (m Marker, err error) {
 	return m, explain(d.path, err)
 }
 
+// Empty reports whether the database has no objects but ours and Litestream's.
+func (d *DB) Empty() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	var others int
+	err := d.conn.QueryRowContext(context.Background(), "SELECT count(*) FROM sqlite_schema WHERE name NOT IN ('_holdfast', '_litestream_seq', '_litestream_lock')").Scan(&others)
+	return err == nil && others == 0
+}
+
 // CheckpointedRevision returns the revision of a file without its WAL, and changes neither.
 func CheckpointedRevision(path string) (revision int64, err error) {
 	d := &DB{path: path}
@@ -227,25 +236,6 @@ func (d *DB) Unpin() {
 		_, _ = d.conn.ExecContext(context.Background(), "ROLLBACK")
 		d.pinned = false
 	}
-}
-
-// QuickCheck runs PRAGMA quick_check on a file that nothing else uses. It reports
-// false without an error if the schema needs an application's own SQL functions or collations.
-func QuickCheck(ctx context.Context, path string) (checked bool, err error) {
-	pool, err := connect(path, "immutable=1&mode=ro")
-	if err != nil {
-		return false, err
-	}
-	defer func() { _ = pool.Close() }()
-	var verdict string
-	err = pool.QueryRowContext(ctx, "PRAGMA quick_check(1)").Scan(&verdict)
-	if resultCode(err) == sqlite3.SQLITE_ERROR {
-		return false, nil
-	}
-	if err == nil && verdict != "ok" {
-		return false, fmt.Errorf("the database is %w: %s", ErrCorrupt, verdict)
-	}
-	return err == nil, explain(path, err)
 }
 
 func resultCode(err error) int {

@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -22,9 +24,12 @@ func bidsDir(epoch uint64) string { return fmt.Sprintf("%sbids/%010d/", controlD
 func (r *Replica) Claim(ctx context.Context, h History, database string, owner Owner) (*Epoch, error) {
 	var seen uint64
 	if h.Newest != nil && h.Newest.Number > 0 {
-		seen, database = h.Newest.Number, h.Newest.Database
+		database = h.Newest.Database
 	} else if database == "" {
 		database = rand.Text()
+	}
+	if len(h.Numbers) > 0 {
+		seen = h.Numbers[len(h.Numbers)-1]
 	}
 	for n := seen + 1; ; n++ {
 		won, err := r.bid(ctx, n, seen)
@@ -38,9 +43,21 @@ func (r *Replica) Claim(ctx context.Context, h History, database string, owner O
 		if err := writeRecord(ctx, r, epochKey(n), e); err != nil {
 			return nil, err
 		}
-		_ = r.Put(ctx, latestKey, strings.NewReader(strconv.FormatUint(n, 10))) // only a hint
+		_ = r.putSpaced(ctx, latestKey, strconv.AppendUint(nil, n, 10)) // only a hint
 		return e, nil
 	}
+}
+
+// HoldClaim writes heartbeats for an epoch that has not started, so that others leave it alone.
+// They have a key of their own, where a delayed one cannot hide that the application runs.
+func (r *Replica) HoldClaim(ctx context.Context, e *Epoch) (stop func()) {
+	ctx, stop = context.WithCancel(ctx)
+	go func() {
+		for wait.Sleep(ctx, HeartbeatInterval) {
+			_ = writeRecord(ctx, r, claimBeatKey(e.Number), &Heartbeat{Version: formatVersion, Time: time.Now().UTC(), State: Starting})
+		}
+	}()
+	return stop
 }
 
 // bid writes a uniquely named object and wins if a later listing shows no other.
@@ -51,6 +68,17 @@ func (r *Replica) bid(ctx context.Context, epoch, seen uint64) (won bool, err er
 	if err := r.Put(ctx, key, strings.NewReader("\n")); err != nil {
 		return false, err
 	}
+	withdraw := func() error {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), electionTimeout)
+		defer cancel()
+		withdrawn = true
+		return r.Delete(ctx, key)
+	}
+	defer func() {
+		if err != nil && !withdrawn { // a bid that stays behind delays the next election
+			_ = withdraw()
+		}
+	}()
 	for deadline := time.Now().Add(electionTimeout); time.Now().Before(deadline); time.Sleep(electionPoll) {
 		bids, err := r.List(ctx, bidsDir(epoch), "")
 		if err != nil {
@@ -68,10 +96,9 @@ func (r *Replica) bid(ctx context.Context, epoch, seen uint64) (won bool, err er
 		case len(bids) == 0:
 			return false, fmt.Errorf("%s does not list an object that was just written: promotion needs a store with consistent listings", r.URL())
 		case bids[0].Key != key:
-			if err := r.Delete(ctx, key); err != nil {
+			if err := withdraw(); err != nil {
 				return false, err
 			}
-			withdrawn = true
 		case len(bids) == 1:
 			return true, nil
 		}

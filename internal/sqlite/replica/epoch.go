@@ -4,7 +4,6 @@
 package replica
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -13,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
@@ -38,7 +38,17 @@ var (
 // Replica is the bucket prefix of one database.
 type Replica struct {
 	bucket.Bucket
-	directory bool // Litestream names its levels differently in a directory
+	once      bucket.Bucket // never repeats a request
+	directory bool          // Litestream names its levels differently in a directory
+
+	mu        sync.Mutex
+	written   map[string]time.Time // recently, by key
+	abandoned map[uint64]*Epoch
+}
+
+// New returns the replica in an S3 bucket.
+func New(b bucket.Bucket) *Replica {
+	return &Replica{Bucket: impatient{b}, once: bucket.Once(b), written: map[string]time.Time{}, abandoned: map[uint64]*Epoch{}}
 }
 
 // Open returns the replica that o names. It sends no request.
@@ -47,7 +57,11 @@ func Open(ctx context.Context, o bucket.Options) (*Replica, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Replica{b, o.Directory() != ""}, nil
+	r := New(b)
+	if r.directory = o.Directory() != ""; r.directory {
+		r.Bucket = b // file operations cannot be interrupted
+	}
+	return r, nil
 }
 
 // Position is a state of the database. TXIDs start at 1 in each epoch.
@@ -72,12 +86,15 @@ type Epoch struct {
 	Claimed time.Time `json:"claimed_at"`
 	Started time.Time `json:"started_at,omitzero"`
 	Parent  *Position `json:"parent,omitempty"` // later uploads to that epoch are not part of the history
+
+	Forced    bool      `json:"forced,omitempty"`      // its first snapshot need not continue the parent
+	Abandoned time.Time `json:"abandoned_at,omitzero"` // the owner will never start it, so it fences nobody
 }
 
 // History is the list of epochs at one moment.
 type History struct {
 	Numbers []uint64
-	Newest  *Epoch // the highest claim; nil for an empty prefix
+	Newest  *Epoch // the highest claim that stands; nil for an empty prefix
 	Current *Epoch // the highest epoch that has started; nil if none has
 }
 
@@ -90,6 +107,9 @@ func Dir(epoch uint64) string {
 }
 
 func epochKey(n uint64) string { return fmt.Sprintf("%s%010d.json", epochsDir, n) }
+
+// outcomeKey is written once, when the epoch starts or is abandoned.
+func outcomeKey(n uint64) string { return fmt.Sprintf("%soutcomes/%010d.json", controlDir, n) }
 
 // Numbers lists the claimed epochs in ascending order.
 func (r *Replica) Numbers(ctx context.Context) ([]uint64, error) {
@@ -109,9 +129,27 @@ func (r *Replica) Epoch(ctx context.Context, n uint64) (*Epoch, error) {
 	if n == 0 {
 		return &Epoch{Owner: Owner{Host: "plain Litestream"}}, nil
 	}
+	r.mu.Lock()
+	known := r.abandoned[n]
+	r.mu.Unlock()
+	if known != nil {
+		return known, nil
+	}
 	e, err := readRecord[Epoch](ctx, r, epochKey(n))
 	if err != nil {
 		return nil, err
+	}
+	if e.Started.IsZero() {
+		if outcome, err := readRecord[Epoch](ctx, r, outcomeKey(n)); err == nil {
+			e = outcome
+		} else if !errors.Is(err, bucket.ErrNotFound) {
+			return nil, err
+		}
+	}
+	if !e.Abandoned.IsZero() {
+		r.mu.Lock()
+		r.abandoned[n] = &e
+		r.mu.Unlock()
 	}
 	if e.Number != n || e.Database == "" || e.Parent != nil && e.Parent.Epoch >= n {
 		return nil, fmt.Errorf("%w: %s/%s is inconsistent", ErrDamaged, r.URL(), epochKey(n))
@@ -129,7 +167,7 @@ func (r *Replica) History(ctx context.Context) (h History, err error) {
 		if err != nil {
 			return h, err
 		}
-		if h.Newest == nil {
+		if h.Newest == nil && e.Abandoned.IsZero() {
 			h.Newest = e
 		}
 		if !e.Started.IsZero() {
@@ -166,7 +204,38 @@ func (r *Replica) CheckUnused(ctx context.Context) error {
 // Start makes a claimed epoch the current one, continuing from parent.
 func (r *Replica) Start(ctx context.Context, e *Epoch, parent *Position) error {
 	e.Started, e.Parent = time.Now().UTC(), parent
+	return writeRecord(ctx, r, outcomeKey(e.Number), e)
+}
+
+// Abandon withdraws a claim for which Start was never called, so that the old primary can continue its epoch.
+func (r *Replica) Abandon(ctx context.Context, e *Epoch) error {
+	e.Abandoned = time.Now().UTC()
+	return writeRecord(ctx, r, outcomeKey(e.Number), e)
+}
+
+// Publish copies the start of e into its claim, where earlier releases look for it.
+func (r *Replica) Publish(ctx context.Context, e *Epoch) error {
+	if claim, err := readRecord[Epoch](ctx, r, epochKey(e.Number)); err != nil || !claim.Started.IsZero() {
+		return err
+	}
 	return writeRecord(ctx, r, epochKey(e.Number), e)
+}
+
+// LastWriter returns the newest epoch in e's history in which an application may have run.
+func (r *Replica) LastWriter(ctx context.Context, e *Epoch) (*Epoch, Heartbeat, error) {
+	for {
+		beat, err := r.Heartbeat(ctx, e)
+		if err != nil || beat.State != Starting || e.Parent == nil {
+			return e, beat, err
+		}
+		parent, err := r.Epoch(ctx, e.Parent.Epoch)
+		if errors.Is(err, bucket.ErrNotFound) { // expired, which only an epoch that has run allows
+			return e, beat, nil
+		} else if err != nil {
+			return nil, beat, err
+		}
+		e = parent
+	}
 }
 
 // Hint returns a value that changes with each claim. It is cheaper to poll than
@@ -191,20 +260,19 @@ func (r *Replica) Successor(ctx context.Context, e *Epoch) (next *Epoch, err err
 		} else if n < e.Number {
 			break
 		}
-		if next, err = r.Epoch(ctx, n); err != nil || next.Instance != e.Instance {
+		if next, err = r.Epoch(ctx, n); err != nil || next.Instance != e.Instance && next.Abandoned.IsZero() {
 			return next, err
 		}
 	}
 	return nil, fmt.Errorf("%w: %s/%s is missing", ErrDamaged, r.URL(), epochKey(e.Number))
 }
 
-func (r *Replica) read(ctx context.Context, key string) ([]byte, error) {
-	body, err := r.Get(ctx, key)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { _ = body.Close() }()
-	return io.ReadAll(io.LimitReader(body, maxRecordSize))
+func (r *Replica) read(ctx context.Context, key string) (data []byte, err error) {
+	err = r.Download(ctx, key, func(body io.Reader) (err error) {
+		data, err = io.ReadAll(io.LimitReader(body, maxRecordSize))
+		return err
+	})
+	return data, err
 }
 
 func readRecord[T Epoch | Heartbeat](ctx context.Context, r *Replica, key string) (record T, err error) {
@@ -227,5 +295,5 @@ func writeRecord[T Epoch | Heartbeat](ctx context.Context, r *Replica, key strin
 	if err != nil {
 		return err
 	}
-	return r.Put(ctx, key, bytes.NewReader(append(data, '\n')))
+	return r.putSpaced(ctx, key, append(data, '\n'))
 }

@@ -10,18 +10,28 @@ import (
 	"path"
 	"slices"
 	"sort"
+	"strconv"
 	"time"
 
 	"github.com/superfly/ltx"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/sqlite/ltxfile"
 )
 
 // File is an LTX file: the pages that a range of Litestream's transactions changed.
 type File struct {
 	Key      string
 	Min, Max uint64
+
+	// A listing also gives these.
+	Level    int
+	Size     int64
+	Modified time.Time
 }
+
+// SnapshotLevel is the compaction level of Litestream's snapshots.
+const SnapshotLevel = 9
 
 // levels is the key prefix that a one-digit compaction level completes.
 func (r *Replica) levels(epoch uint64) string {
@@ -33,7 +43,7 @@ func (r *Replica) levels(epoch uint64) string {
 
 // Increment names the level 0 file that leads to p.
 func (r *Replica) Increment(p Position) File {
-	return File{r.levels(p.Epoch) + "0/" + ltx.FormatFilename(ltx.TXID(p.TXID), ltx.TXID(p.TXID)), p.TXID, p.TXID}
+	return File{Key: r.levels(p.Epoch) + "0/" + ltx.FormatFilename(ltx.TXID(p.TXID), ltx.TXID(p.TXID)), Min: p.TXID, Max: p.TXID}
 }
 
 // Increments lists the level 0 files after p. Litestream always keeps the last one.
@@ -51,7 +61,8 @@ func (r *Replica) listFiles(ctx context.Context, prefix, after string) ([]File, 
 	var files []File
 	for _, o := range objects {
 		if first, last, err := ltx.ParseFilename(path.Base(o.Key)); err == nil {
-			files = append(files, File{o.Key, uint64(first), uint64(last)})
+			level, _ := strconv.Atoi(path.Base(path.Dir(o.Key)))
+			files = append(files, File{o.Key, uint64(first), uint64(last), level, o.Size, o.Modified})
 		}
 	}
 	slices.SortStableFunc(files, func(a, b File) int { return cmp.Compare(a.Max, b.Max) })
@@ -60,19 +71,17 @@ func (r *Replica) listFiles(ctx context.Context, prefix, after string) ([]File, 
 
 // Header reads the header of f.
 func (r *Replica) Header(ctx context.Context, f File) (h ltx.Header, err error) {
-	body, err := r.Get(ctx, f.Key)
+	var data []byte
+	err = r.Download(ctx, f.Key, func(body io.Reader) (err error) {
+		data, err = io.ReadAll(io.LimitReader(body, 64<<10)) // reading a small file to its end keeps the connection
+		return err
+	})
 	if err != nil {
 		return h, err
 	}
-	defer func() { _ = body.Close() }()
-	data, err := io.ReadAll(io.LimitReader(body, ltx.HeaderSize))
-	if err != nil {
-		return h, err
+	if err := h.UnmarshalBinary(data[:min(len(data), ltx.HeaderSize)]); err != nil {
+		return h, &DamagedFile{f, fmt.Errorf("%w (%w)", ltxfile.ErrDamaged, err)}
 	}
-	if err := h.UnmarshalBinary(data); err != nil {
-		return h, fmt.Errorf("%w: %s/%s: %w", ErrDamaged, r.URL(), f.Key, err)
-	}
-	_, _ = io.CopyN(io.Discard, body, 64<<10) // reading a small file to its end keeps the connection
 	return h, nil
 }
 
@@ -147,6 +156,7 @@ func (r *Replica) resolveIn(ctx context.Context, e *Epoch, limit uint64, at time
 	if err != nil {
 		return Point{}, err
 	}
+	files = slices.DeleteFunc(files, func(f File) bool { return f.Size < ltx.HeaderSize && !at.IsZero() })
 	ends := restorable(files, limit)
 	if limit == math.MaxUint64 {
 		limit = max(lastTXID(files), beat.TXID)
@@ -159,6 +169,9 @@ func (r *Replica) resolveIn(ctx context.Context, e *Epoch, limit uint64, at time
 	if !at.IsZero() {
 		n = sort.Search(n, func(i int) bool {
 			h, readErr := r.Header(ctx, ends[i])
+			if errors.Is(readErr, ErrDamaged) {
+				return true // an earlier point may still be whole
+			}
 			err = cmp.Or(err, readErr)
 			return h.Timestamp > at.UnixMilli()
 		})
@@ -166,8 +179,15 @@ func (r *Replica) resolveIn(ctx context.Context, e *Epoch, limit uint64, at time
 	if err != nil || n == 0 {
 		return Point{}, err
 	}
-	h, err := r.Header(ctx, ends[n-1])
-	return Point{Position{e.Number, ends[n-1].Max}, h}, err
+	point := Point{Position: Position{e.Number, ends[n-1].Max}}
+	for _, f := range files { // a compacted file stands in for a damaged increment
+		if f.Max == point.TXID {
+			if point.Header, err = r.Header(ctx, f); !errors.Is(err, ErrDamaged) {
+				break
+			}
+		}
+	}
+	return point, err
 }
 
 // End returns the last position that was uploaded to an epoch, restorable or not.

@@ -1,7 +1,10 @@
 package replica
 
 import (
+	"bytes"
 	"context"
+	"crypto/rand"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"time"
@@ -9,8 +12,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 )
 
-// The owner of an epoch writes a heartbeat every HeartbeatInterval. It counts as
-// down after HeartbeatTimeout.
+// The owner of an epoch writes a heartbeat every HeartbeatInterval and counts as down
+// after HeartbeatTimeout, unless the heartbeat names a longer period.
 const (
 	HeartbeatInterval = 2 * time.Second
 	HeartbeatTimeout  = 6 * time.Second
@@ -40,6 +43,7 @@ const (
 	AlarmUnrestorable = "not_restorable"
 	AlarmNoPrimary    = "no_primary"
 	AlarmStandby      = "standby_stalled"
+	AlarmNoRole       = "no_role"
 )
 
 // Heartbeat is the primary's report on its epoch.
@@ -56,28 +60,85 @@ type Heartbeat struct {
 	Complete   bool      `json:"complete"`              // stopped with every commit in the bucket
 	FenceAfter float64   `json:"fence_after_seconds,omitempty"`
 	Alarms     []Alarm   `json:"alarms,omitempty"`
+
+	ID          string     `json:"id,omitempty"` // never repeats
+	Period      float64    `json:"period_seconds,omitempty"`
+	Poll        float64    `json:"poll_seconds,omitempty"` // between the owner's checks for claims
+	StopTimeout float64    `json:"stop_timeout_seconds,omitempty"`
+	Verified    []Verified `json:"verified,omitempty"`
+
+	Renewal    bool `json:"renewal,omitempty"`     // the lease of FenceAfter is renewed only by heartbeats
+	Entering   bool `json:"entering,omitempty"`    // the first of a run, written before the application starts
+	Waiting    bool `json:"waiting,omitempty"`     // stopped by a claim, and resumes if that promotion fails
+	Probation  bool `json:"probation,omitempty"`   // hands the database back if the application fails now
+	HandedBack bool `json:"handed_back,omitempty"` // it did
 }
+
+// Seconds converts a heartbeat's field.
+func Seconds(s float64) time.Duration { return time.Duration(min(s, 1e9) * float64(time.Second)) }
+
+// Timeout is the silence after which the owner counts as down.
+func (h Heartbeat) Timeout() time.Duration { return max(HeartbeatTimeout, 3*Seconds(h.Period)) }
 
 // Alive reports whether the owner seems to be running. It compares two hosts' clocks.
 func (h Heartbeat) Alive() bool {
-	return h.State != Stopped && time.Since(h.Time) < HeartbeatTimeout
+	return h.State != Stopped && time.Since(h.Time) < h.Timeout()
 }
 
+// Stamp differs between any two heartbeats.
+func (h Heartbeat) Stamp() string { return h.ID + h.Time.Format(time.RFC3339Nano) }
+
 func heartbeatKey(n uint64) string { return fmt.Sprintf("%sheartbeats/%010d.json", controlDir, n) }
+func claimBeatKey(n uint64) string { return fmt.Sprintf("%sclaims/%010d.json", controlDir, n) }
+func answerKey(n uint64) string    { return fmt.Sprintf("%sanswers/%010d", controlDir, n) }
 
 // Heartbeat reads the last heartbeat of e. The claim counts as the first.
 func (r *Replica) Heartbeat(ctx context.Context, e *Epoch) (Heartbeat, error) {
 	h, err := readRecord[Heartbeat](ctx, r, heartbeatKey(e.Number))
+	if errors.Is(err, bucket.ErrNotFound) && e.Number > 0 {
+		h, err = readRecord[Heartbeat](ctx, r, claimBeatKey(e.Number))
+	}
 	if errors.Is(err, bucket.ErrNotFound) {
 		return Heartbeat{Time: e.Claimed, State: Starting}, nil
 	}
 	return h, err
 }
 
-// WriteHeartbeat stores h with the current time.
-func (r *Replica) WriteHeartbeat(ctx context.Context, epoch uint64, h Heartbeat) error {
-	ctx, cancel := context.WithTimeout(ctx, HeartbeatTimeout)
+// AwaitHeartbeat returns when the next heartbeat of an epoch may be written.
+func (r *Replica) AwaitHeartbeat(ctx context.Context, epoch uint64) error {
+	return r.awaitSpacing(ctx, heartbeatKey(epoch))
+}
+
+// ContinueAfter spaces the next heartbeat from one that an earlier process on this host wrote.
+func (r *Replica) ContinueAfter(epoch uint64, h Heartbeat) {
+	r.noteWrite(heartbeatKey(epoch), h.Time.Add(WriteSpacing/4)) // Time is from before the request
+}
+
+// WriteHeartbeat stores h with the current time and a new ID, waiting up to limit for the
+// bucket. It sends one request, so the stored heartbeat never returns to an earlier ID.
+func (r *Replica) WriteHeartbeat(ctx context.Context, epoch uint64, h Heartbeat, limit time.Duration) error {
+	key := heartbeatKey(epoch)
+	if err := r.awaitSpacing(ctx, key); err != nil {
+		return err
+	}
+	h.Version, h.Time, h.ID = formatVersion, time.Now().UTC(), rand.Text()
+	data, err := json.Marshal(h)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	h.Version, h.Time = formatVersion, time.Now().UTC()
-	return writeRecord(ctx, r, heartbeatKey(epoch), &h)
+	defer func() { r.noteWrite(key, time.Now()) }()
+	return explainTimeout(r, r.once.Put(ctx, key, bytes.NewReader(append(data, '\n'))))
+}
+
+// Answer tells the owner of a claim that the primary has seen it and is stopping.
+func (r *Replica) Answer(ctx context.Context, claim *Epoch) error {
+	return r.putSpaced(ctx, answerKey(claim.Number), []byte{'\n'})
+}
+
+// Answered reports whether Answer was called.
+func (r *Replica) Answered(ctx context.Context, claim *Epoch) bool {
+	_, err := r.read(ctx, answerKey(claim.Number))
+	return err == nil
 }

@@ -44,7 +44,7 @@ func fixture(t testing.TB) (*Replica, History) {
 func TestFormatVersion1(t *testing.T) {
 	ctx := t.Context()
 	r, h := fixture(t)
-	s := must(r.Status(ctx))
+	s := must(r.Status(ctx, false))
 	if s.Epoch != 2 || !s.Restorable || s.State != Stopped || s.Lag != 0 || s.Host != "b" || s.Alarms[0].Name != AlarmNoPrimary {
 		t.Errorf("%+v", s)
 	}
@@ -132,7 +132,8 @@ func TestRacingClaims(t *testing.T) {
 			claims := make([]*Epoch, 4)
 			for i := range claims {
 				all.Go(func() {
-					bidder := Replica{slowBucket{r.Bucket, rand.New(rand.NewPCG(seed, uint64(i))), most}, true}
+					bidder := New(r.Bucket)
+					bidder.Bucket, bidder.directory = slowBucket{r.Bucket, rand.New(rand.NewPCG(seed, uint64(i))), most}, true
 					var err error
 					if claims[i], err = bidder.Claim(t.Context(), History{}, "", Owner{Instance: fmt.Sprint(i)}); err != nil && !errors.Is(err, ErrClaimLost) {
 						t.Error(err)

@@ -4,8 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
+	"slices"
 	"strings"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Status is what the bucket says about a database.
@@ -16,17 +20,22 @@ type Status struct {
 	Epoch      uint64    `json:"epoch"`
 	TXID       uint64    `json:"txid"`
 	Restorable bool      `json:"restorable"`  // the current epoch, up to its last upload
-	Lag        float64   `json:"lag_seconds"` // an upper bound when the primary is silent
+	Lag        float64   `json:"lag_seconds"` // every older commit is in the bucket
 	Through    time.Time `json:"replicated_through,omitzero"`
 	ReplicaURL string    `json:"replica_url"` // for `litestream restore`
 	Epochs     int       `json:"epochs"`
 	Objects    int       `json:"objects"`
 	Bytes      int64     `json:"bytes"`
 	Alarms     []Alarm   `json:"alarms"`
+	Unverified int64     `json:"unverified_bytes"` // needed by a restore, and read back by nobody
 }
 
-// Status compares the primary's heartbeat with the files in the bucket.
-func (r *Replica) Status(ctx context.Context) (Status, error) {
+// statusLimit is the most that Status downloads unless it is asked to verify everything.
+const statusLimit = 256 << 20
+
+// Status compares the primary's heartbeat with the files in the bucket, and reads
+// those that the primary has not verified. With verify it reads all that a restore needs.
+func (r *Replica) Status(ctx context.Context, verify bool) (Status, error) {
 	first, cancel := context.WithTimeout(ctx, HeartbeatTimeout) // a monitoring check must not hang in an outage
 	defer cancel()
 	h, err := r.History(first)
@@ -37,34 +46,30 @@ func (r *Replica) Status(ctx context.Context) (Status, error) {
 	if e == nil {
 		return Status{}, fmt.Errorf("%w: %s holds no SQLite replica; check the URL", ErrEmpty, r.URL())
 	}
-	beat, err := r.Heartbeat(ctx, e)
+	beat, lag, err := r.currentHeartbeat(ctx, e)
 	if err != nil {
 		return Status{}, err
 	}
 	s := Status{
-		Host: e.Host, Epoch: e.Number, Lag: beat.Lag, Through: beat.Through, Epochs: len(h.Numbers),
+		Host: e.Host, Epoch: e.Number, Lag: lag.Seconds(), Through: beat.Through, Epochs: len(h.Numbers),
 		ReplicaURL: strings.TrimSuffix(r.URL()+"/"+Dir(e.Number), "/"), Alarms: append([]Alarm{}, PrimaryAlarms(e, beat)...),
 	}
 	if e.Number > 0 {
 		s.State = beat.State
 	}
 	alive := beat.Alive()
-	p, err := r.Resolve(ctx, e, time.Time{})
-	switch {
-	case errors.Is(err, ErrDamaged):
-		s.Alarms = append(s.Alarms, Alarm{AlarmUnrestorable, err.Error()})
-	case err != nil && !errors.Is(err, ErrEmpty):
+	if alive && beat.State == Running && h.Newest != e {
+		s.Alarms = append(s.Alarms, Alarm{AlarmNoPrimary, fmt.Sprintf("%s has claimed epoch %d, which stops this primary", h.Newest.Host, h.Newest.Number)})
+	}
+	p, err := r.checkRestorable(ctx, e, beat, verify, &s)
+	if err != nil {
 		return s, err
-	case p.Epoch != e.Number:
-		s.Alarms = append(s.Alarms, Alarm{AlarmUnrestorable, fmt.Sprintf("the first snapshot of epoch %d is not in the bucket yet", e.Number)})
-	default:
-		s.Restorable, s.TXID = true, p.TXID
 	}
 	if s.Through.IsZero() && p.TXID > 0 {
 		s.Through = p.Time()
 	}
 	if !alive && !beat.Complete && !s.Through.IsZero() {
-		s.Lag = max(0, time.Since(s.Through).Seconds())
+		s.Lag = max(s.Lag, time.Since(s.Through).Seconds())
 	}
 	objects, err := r.List(ctx, "", "")
 	for _, o := range objects {
@@ -72,6 +77,67 @@ func (r *Replica) Status(ctx context.Context) (Status, error) {
 	}
 	s.Objects, s.Healthy = len(objects), len(s.Alarms) == 0
 	return s, err
+}
+
+// currentHeartbeat returns a heartbeat, and an age beyond which every commit is in the bucket.
+// A heartbeat says nothing about later commits, so it waits for the next one if that comes soon.
+func (r *Replica) currentHeartbeat(ctx context.Context, e *Epoch) (beat Heartbeat, lag time.Duration, err error) {
+	began := time.Now()
+	old, err := r.Heartbeat(ctx, e)
+	unchanged := began
+	soon := func() bool { // the first verified upload brings a heartbeat forward
+		return Seconds(beat.Period) <= HeartbeatInterval || beat.TXID == 0 && time.Since(began) < HeartbeatInterval
+	}
+	for beat = old; err == nil && beat.Alive() && beat.State != Starting && soon(); {
+		if beat.Stamp() != old.Stamp() {
+			// Both differences are within one host's clock.
+			if lag = Seconds(beat.Lag); lag > 0 && !beat.Through.IsZero() {
+				lag = max(lag, beat.Time.Sub(beat.Through)+time.Since(unchanged))
+			}
+			return beat, lag, nil
+		}
+		if time.Since(began) > beat.Timeout() { // the primary's clock was ahead
+			beat.Time = began
+			break
+		}
+		wait.Sleep(ctx, 100*time.Millisecond)
+		if err = ctx.Err(); err == nil {
+			asked := time.Now()
+			if beat, err = r.Heartbeat(ctx, e); beat.Stamp() == old.Stamp() {
+				unchanged = asked
+			}
+		}
+	}
+	if lag = Seconds(beat.Lag); !beat.Complete && !beat.Through.IsZero() {
+		lag = max(lag, time.Since(beat.Through))
+	}
+	return beat, lag, err
+}
+
+// checkRestorable sets the fields of s that describe the files.
+func (r *Replica) checkRestorable(ctx context.Context, e *Epoch, beat Heartbeat, verify bool, s *Status) (Point, error) {
+	p, err := r.Resolve(ctx, e, time.Time{})
+	pending := p.Epoch != e.Number || p.TXID == 0 || beat.TXID == 0 && beat.Alive()
+	var audit Audit
+	if err == nil && !pending {
+		depth, limit := Spot, int64(statusLimit)
+		if verify {
+			depth, limit = Full, math.MaxInt64
+		}
+		audit, err = r.Auditor(e.Number, beat.Verified).Audit(ctx, p.TXID, depth, limit)
+	}
+	switch {
+	case errors.Is(err, ErrDamaged):
+		s.Alarms = append(s.Alarms, Alarm{AlarmUnrestorable, err.Error()})
+	case err != nil && !errors.Is(err, ErrEmpty):
+		return p, err
+	case pending:
+		s.Alarms = append(s.Alarms, Alarm{AlarmUnrestorable, fmt.Sprintf("the first snapshot of epoch %d is not in the bucket yet", e.Number)})
+	default:
+		s.TXID, s.Unverified = p.TXID, audit.Unread
+		s.Restorable = !slices.ContainsFunc(beat.Alarms, func(a Alarm) bool { return a.Name == AlarmUnrestorable })
+	}
+	return p, nil
 }
 
 // PrimaryAlarms returns the alarms that the owner of e reports, or says that it is down.

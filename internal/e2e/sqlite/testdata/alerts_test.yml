@@ -6,6 +6,7 @@ tests:
       - {series: 'holdfast_sqlite_alarm{replica="r",instance="a",alarm="replica_lag"}', values: 0 0 1 1}
       - {series: 'holdfast_sqlite_primary{replica="r",instance="a"}', values: 1 1 1 1}
       - {series: 'holdfast_sqlite_primary{replica="r",instance="b"}', values: 0 0 1 1}
+      - {series: 'holdfast_sqlite_primary{replica="s",instance="d"}', values: 1 1 0 0}
       - {series: 'up{job="holdfast-sqlite",instance="c"}', values: 1 1 0 0}
     promql_expr_test:
       - {expr: ALERTS, eval_time: 1m, exp_samples: []}
@@ -14,4 +15,5 @@ tests:
         exp_samples:
           - {labels: '{alertname="HoldfastSQLiteAlarm"}', value: 1}
           - {labels: '{alertname="HoldfastSQLiteTwoPrimaries"}', value: 1}
+          - {labels: '{alertname="HoldfastSQLiteNoPrimary"}', value: 1}
           - {labels: '{alertname="HoldfastSQLiteDown"}', value: 1}

@@ -1,0 +1,180 @@
+package sqlite
+
+import (
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/released"
+	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+func TestPlannedHandoverWaitsForAReader(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	a, b := onDirectory(t).pair()
+	reader := b.open("ro")
+	defer func() { _ = reader.Close() }()
+	_, err := reader.ExecContext(t.Context(), "BEGIN; SELECT count(*) FROM t")
+	a.check(err)
+	b.run(4, "the primary was left alone", "promote", b.db, "--planned")
+	time.AfterFunc(6*time.Second, func() { _, _ = reader.ExecContext(t.Context(), "COMMIT") })
+	if strings.Contains(a.output(), "stopping") {
+		t.Fatal("the primary stopped")
+	}
+	b.run(0, "Nothing was lost", "promote", b.db, "--planned")
+	b.hasAllOf(a)
+	if value := b.writes(); !strings.Contains(values(reader), value) {
+		t.Error("the reader does not see the new primary's commits")
+	}
+}
+
+func TestFailedHandoverIsRolledBack(t *testing.T) {
+	once := func(b *host, key string, f func()) {
+		b.filter(func(r *http.Request) bool {
+			if strings.Contains(r.URL.Path, key) {
+				f()
+				return false
+			}
+			return true
+		})
+	}
+	for name, c := range map[string]struct {
+		exec  string
+		fault func(b *host)
+	}{
+		"the application fails":  {"sleep 0.1; exit 3", func(*host) {}},
+		"the standby is killed":  {"sleep 100", func(b *host) { once(b, "answers", func() { _ = b.cmd.Process.Kill() }) }},
+		"the standby is stopped": {"sleep 100", func(b *host) { once(b, "answers", func() { _ = b.cmd.Process.Signal(syscall.SIGTERM) }) }},
+		"the standby is cut off": {"sleep 100", func(b *host) { once(b, "answers", b.disconnect) }},
+		"the epoch cannot be started": {"sleep 100", func(b *host) {
+			b.filter(func(r *http.Request) bool {
+				return r.Method != http.MethodPut || !strings.Contains(r.URL.Path, "outcomes")
+			})
+		}},
+		"it dies before a heartbeat": {"sleep 100", func(b *host) {
+			b.filter(func(r *http.Request) bool {
+				fatal := r.Method == http.MethodPut && strings.Contains(r.URL.Path, "heartbeats")
+				if fatal {
+					_ = b.cmd.Process.Kill()
+				}
+				return !fatal
+			})
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if name != "the application fails" {
+				testenv.SkipUnlessLong(t)
+			}
+			s := onS3(t, s3test.Start)
+			a, b := s.host(), s.host()
+			a.replicate(a.writer()).healthy()
+			b.follow("--exec", c.exec).receives(a.writes())
+			c.fault(b)
+			b.try("promote", b.db, "--planned")
+			a.logged("resuming as the primary")
+			a.healthy().answers("/primary", 200, "").writes()
+			a.stop()
+			a.hasAllOf(a)
+			s.restored().has(a.rows())
+		})
+	}
+}
+
+func TestHandoverToAMissingProgramIsRefused(t *testing.T) {
+	s := onDirectory(t)
+	a := s.host().replicate("--exec", "sleep 100").healthy()
+	b := s.host().follow("--exec", "./no-such-server --port 80").healthy()
+	if b.run(4, "cannot run", "promote", b.db, "--planned"); strings.Contains(a.output(), "stopping") {
+		t.Error("the primary stopped")
+	}
+}
+
+// A deployment starts the next process while the last one's application is still shutting down.
+func TestRestartOverlapsWithShutdown(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	for _, disk := range []string{"same disk", "empty disk"} {
+		t.Run(disk, func(t *testing.T) {
+			s := onDirectory(t)
+			a, b := s.host().insert("a"), s.host()
+			a.replicate("--stop-timeout", "1m", "--exec", `trap "sleep 12; sqlite3 -cmd '.timeout 9000' \"\$HOME/app.db\" \"INSERT INTO t (value) VALUES ('last')\"; exit" TERM; sleep 100 & wait`).healthy()
+			if disk == "same disk" {
+				b.db = a.db
+			}
+			s.check(a.cmd.Process.Signal(syscall.SIGTERM))
+			b.replicate("--exec", "sleep 100").healthy().has("a last ")
+			<-a.exited
+		})
+	}
+}
+
+// An init system may send SIGTERM to every process at once.
+func TestStopAfterLitestreamHasEnded(t *testing.T) {
+	s := onDirectory(t)
+	a := s.host().insert("a").replicate("--interval", "1h").healthy()
+	a.signalLitestream(syscall.SIGKILL)
+	a.insert("b").stop()
+	s.restored().has("a b ")
+}
+
+func TestReaderAfterARollback(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := onDirectory(t)
+	a := s.host().insert("a").replicate().healthy()
+	b := s.host().follow()
+	reader := b.open("ro")
+	defer func() { _ = reader.Close() }()
+	b.receives("a")
+	before := "--to-time=" + time.Now().Format(time.RFC3339Nano)
+	for i, columns := range []string{"x, y", "y, x", "z, x, y"} {
+		a.exec("CREATE TABLE u (" + columns + "); INSERT INTO u (x, y) VALUES ('x', 'y')").insert(string(rune('0' + i)))
+		b.receives(string(rune('0' + i)))
+		var got string
+		if s.check(reader.QueryRowContext(t.Context(), "SELECT x || y FROM u").Scan(&got)); got != "xy" {
+			t.Errorf("with columns %s, the reader got %q", columns, got)
+		}
+		a.stop()
+		s.check(os.Remove(a.db))
+		a.run(0, "", "restore", s.url, a.db, before)
+		a.exec("").replicate("--force").healthy()
+	}
+}
+
+func TestDatabaseOfAnotherSQLiteVersion(t *testing.T) {
+	if _, err := exec.LookPath("sqlite3"); err != nil {
+		t.Skip("sqlite3 is missing: run `make deps-test`")
+	}
+	s := onDirectory(t)
+	a := s.host().insert("a")
+	s.check(exec.CommandContext(t.Context(), "sqlite3", a.db, "CREATE VIRTUAL TABLE f USING fts5 (x); INSERT INTO f VALUES (0.1 + 0.2)").Run())
+	a.once(0, "complete=true")
+	s.host().replicate().healthy().has("a ")
+}
+
+// The files are those of a stopped primary in epoch 2, its standby, and their bucket.
+func TestFilesOfTheSecondRelease(t *testing.T) {
+	for _, first := range []string{"primary", "standby"} {
+		t.Run(first, func(t *testing.T) {
+			s, files := onDirectory(t), released.Second.Copy(t, "sqlite")
+			a, b := s.host(), s.host()
+			s.copyFiles(files+"/bucket", s.dir)
+			s.copyFiles(files+"/primary/.", filepath.Dir(a.db))
+			s.copyFiles(files+"/standby/.", filepath.Dir(b.db))
+			s.restored().has("a b c ")
+			if first == "standby" {
+				a, b = b, a
+			}
+			a.automatic("--exec", "sleep 100").answers("/health", 200, `"primary","epoch":3`).insert("d")
+			if first == "standby" && strings.Contains(a.output(), "restoring") {
+				t.Error("the standby's file was not recognised")
+			}
+			b.automatic("--exec", "sleep 100").receives("d")
+			b.has("a b c d ")
+		})
+	}
+}

@@ -1,0 +1,54 @@
+// Package failover decides when a SQLite primary must stop and when a standby may replace it.
+// rules.go, watch.go and handover.go are pure: they use no clock and no I/O. keeper.go
+// and observer.go feed them from the bucket. ../DESIGN.md has the argument for their safety.
+package failover
+
+import "time"
+
+// Instant is a reading of one host's monotonic clock. Instants of two hosts are never compared.
+type Instant = time.Duration
+
+// MinLease is the shortest lease, and the default of automatic failover.
+const MinLease = 5 * time.Second
+
+// RenewalPeriod lets a lease survive one request that is never answered.
+func RenewalPeriod(lease time.Duration) time.Duration { return lease / 4 }
+
+// RequestLimit is how long a request that concerns the lease may take.
+func RequestLimit(lease time.Duration) time.Duration { return lease / 3 }
+
+// expiry is when another host may count a lease as over. It allows a second for
+// killing the application, and 1% for the difference between the clocks' rates.
+func expiry(renewed Instant, lease time.Duration) Instant {
+	return renewed + lease + lease/100 + time.Second
+}
+
+// Report is what a heartbeat says about an epoch's application.
+type Report struct {
+	Epoch uint64
+	Stamp string        // differs between any two heartbeats
+	Lease time.Duration // 0 if the application runs without one
+
+	Renewal  bool // only heartbeats renew the lease; before, any listing without a claim did
+	Entering bool // the application has not started yet
+	Stopping bool
+	Stopped  bool // holdfast has ended
+	Fenced   bool // and has stopped the application, or never started one
+	Complete bool // and has uploaded every commit
+}
+
+// Seen remembers when a heartbeat was first read. It was written before then.
+type Seen struct {
+	epoch uint64
+	stamp string
+	at    Instant
+}
+
+// Note records a report that has been read by now, and reports whether it is new.
+func (s *Seen) Note(r Report, now Instant) bool {
+	if s.epoch == r.Epoch && s.stamp == r.Stamp {
+		return false
+	}
+	*s = Seen{r.Epoch, r.Stamp, now}
+	return true
+}

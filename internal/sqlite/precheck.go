@@ -1,0 +1,119 @@
+package sqlite
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"os"
+	"os/exec"
+	"regexp"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+var (
+	errNotDue     = errors.New("the primary is no longer silent")
+	errNoSnapshot = errors.New("the primary's first snapshot is not in the bucket yet")
+)
+
+// preparePromotion does what can fail or take long while the old primary still runs.
+// It ends with the file caught up and its readers locked out.
+func (s *standby) preparePromotion(ctx context.Context, request promotionRequest) (h replica.History, err error) {
+	if request.caller != nil {
+		var cancel func()
+		ctx, cancel = context.WithCancel(ctx)
+		defer cancel()
+		defer context.AfterFunc(request.caller, cancel)()
+	}
+	if request.automatic {
+		err = s.verifyOnce()
+	} else {
+		err = s.checkFile(request.Planned)
+	}
+	if err != nil {
+		return h, err
+	}
+	var logged error
+	for began := time.Now(); ; {
+		h, err = s.tryPreparing(ctx, request)
+		switch waited := time.Since(began); {
+		case errors.Is(err, dbfile.ErrLocked) && waited > readerWait, errors.Is(err, errNoSnapshot) && waited > snapshotWait:
+			return h, refuse("%w; the primary was left alone", err)
+		case !errors.Is(err, dbfile.ErrLocked) && !errors.Is(err, errNoSnapshot):
+			return h, cmp.Or(err, ctx.Err())
+		case logged == nil || logged.Error() != err.Error():
+			logged = err
+			s.Log.Info("promotion is waiting", "reason", err)
+		}
+		if !wait.Sleep(ctx, claimPoll) { // short readers get their turn
+			return h, ctx.Err()
+		}
+	}
+}
+
+func (s *standby) tryPreparing(ctx context.Context, request promotionRequest) (replica.History, error) {
+	h, err := s.history(ctx)
+	if err := cmp.Or(err, s.checkFile(false)); err != nil {
+		return h, err
+	}
+	end, err := s.catchUp(ctx, h)
+	switch {
+	case err != nil:
+	case request.automatic:
+		if !s.observer.Due(h) {
+			err = errNotDue
+		}
+	case h.Newest.Number > request.replaces:
+		err = s.requireDown(ctx, h.Newest)
+	}
+	if err == nil && request.Planned {
+		err = s.checkHandover(ctx, h, end)
+	}
+	if err != nil {
+		return h, err
+	}
+	return h, s.file.Hold()
+}
+
+// checkHandover refuses a planned handover that is likely to fail.
+func (s *standby) checkHandover(ctx context.Context, h replica.History, end replica.Point) error {
+	old, beat, err := s.replica.LastWriter(ctx, h.Current)
+	if err != nil || beat.Complete {
+		return err
+	}
+	if alarms := replica.PrimaryAlarms(old, beat); len(alarms) > 0 {
+		return refuse("a planned handover could lose commits: %s. Fix that, or promote without --planned", alarms[0].Message)
+	}
+	if !beat.Supervised {
+		return refuse("the primary on %s runs without --exec and cannot stop its application: stop the application, then holdfast, then promote", old.Host)
+	}
+	if end.Epoch != old.Number {
+		return errNoSnapshot
+	}
+	info, err := os.Stat(s.Path)
+	if err != nil {
+		return err
+	}
+	return cmp.Or(s.requireSpace(info.Size(), "the first snapshot"), s.checkCommand(ctx))
+}
+
+var programName = regexp.MustCompile(`^\s*(?:exec\s+)?([\w./][\w./+-]*)(?:\s|$)`)
+
+// checkCommand finds a syntax error or a missing program in --exec without running it.
+func (n *node) checkCommand(ctx context.Context) error {
+	shell := func(args ...string) error {
+		cmd := exec.CommandContext(ctx, "/bin/sh", args...)
+		cmd.Env = n.Environ
+		return cmd.Run()
+	}
+	if shell("-n", "-c", n.Exec) != nil {
+		return refuse("--exec is not a valid shell command: fix it and restart the standby")
+	}
+	if m := programName.FindStringSubmatch(n.Exec); m != nil && shell("-c", `command -v "$0" && case $0 in */*) test -x "$0"; esac`, m[1]) != nil {
+		return refuse("--exec names %s, which this host cannot run: install it, or fix the command and restart the standby", m[1])
+	}
+	return nil
+}

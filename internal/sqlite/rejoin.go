@@ -1,0 +1,96 @@
+package sqlite
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+// replicatedLabel names the one kept file that has no commits of its own.
+const replicatedLabel = "replicated"
+
+var errInUse = errors.New("a program still has it open")
+
+// rejoin sets a superseded primary's file aside once another host has started an
+// epoch. If that host gave up instead, the file stays and resumes as the primary.
+func (n *node) rejoin(ctx context.Context) error {
+	for {
+		h, err := n.replica.History(ctx)
+		if err != nil || h.Current == nil {
+			return err
+		}
+		e, _, err := n.gatherEvidence(ctx, h)
+		if err != nil {
+			return err
+		}
+		if admit(e) == superseded {
+			return n.retire(ctx)
+		}
+		if beat, err := n.replica.Heartbeat(ctx, h.Newest); err != nil || !beat.Alive() {
+			return err
+		}
+		if !wait.Sleep(ctx, claimPoll) {
+			return ctx.Err()
+		}
+	}
+}
+
+// retire sets the file of a former primary aside. With automatic failover each deployment does
+// that, so a file whose every commit is in the history replaces the last such file.
+func (n *node) retire(ctx context.Context) error {
+	briefly, cancel := context.WithTimeout(ctx, requestTimeout) // for a reader that comes and goes
+	defer cancel()
+	if wait.Until(briefly, 10*time.Millisecond, func() bool { return !dbfile.InUse(n.Path) }) != nil {
+		return refuse("%s is superseded, but %w: stop the application, then rejoin", n.Path, errInUse)
+	}
+	if !n.automatic || !n.fullyReplicated(ctx) {
+		return n.setAside(datedLabel())
+	}
+	kept := n.Path + "." + replicatedLabel
+	if err := errors.Join(removeIfPresent(kept), removeJournals(kept)); err != nil {
+		return err
+	}
+	return n.setAside(replicatedLabel)
+}
+
+// fullyReplicated reports whether the history provably contains every commit of the local file.
+func (n *node) fullyReplicated(ctx context.Context) bool {
+	db, err := dbfile.Open(ctx, n.Path)
+	if err != nil {
+		return false
+	}
+	defer db.Close()
+	marker, _ := db.Marker()
+	wal, _ := db.WAL()
+	staged := n.lastStaged(marker.Epoch)
+	if staged.MaxTXID == 0 || !dbfile.PositionOf(staged).Includes(wal) {
+		return false
+	}
+	h, err := n.replica.History(ctx)
+	for e := h.Current; err == nil && e != nil && e.Parent != nil; e, err = n.replica.Epoch(ctx, e.Parent.Epoch) {
+		if e.Parent.Epoch <= marker.Epoch {
+			return !e.Forced && *e.Parent == replica.Position{Epoch: marker.Epoch, TXID: uint64(staged.MaxTXID)}
+		}
+		if e.Forced {
+			break
+		}
+	}
+	return false
+}
+
+func removeIfPresent(path string) error {
+	if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+func removeJournals(db string) error {
+	return errors.Join(removeIfPresent(db+"-wal"), removeIfPresent(db+"-shm"), removeIfPresent(db+"-journal"))
+}

@@ -1,0 +1,148 @@
+package sqlite
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+// ending says why a primary stops.
+type ending struct {
+	fenced   bool // by a claim
+	handBack bool // to the primary before it
+}
+
+// fence gives way to a newer epoch. If that is still waiting, it gets every commit.
+func (p *primary) fence(next *replica.Epoch) error {
+	p.Log.Warn("newer epoch claimed, stopping", "epoch", next.Number, "host", next.Host)
+	if p.Exec == "" {
+		p.Log.Error("stop the application: holdfast did not start it, and its writes are no longer replicated")
+	}
+	if !next.Started.IsZero() {
+		p.monitor.update(func() { p.monitor.state = replica.Stopping })
+		p.litestream.kill()
+		p.app.stop(p.lease, fenceGrace)
+	} else if err := p.shutDown(ending{fenced: true}); err != nil {
+		p.Log.Error("handover incomplete", "error", err)
+	}
+	return &fencedError{next: next, refusal: p.supersededBy(next)}
+}
+
+// shutDown stops the application, uploads its last commits and says so in the heartbeat.
+func (p *primary) shutDown(why ending) error {
+	p.monitor.update(func() { p.monitor.state = replica.Stopping })
+	p.app.stop(p.lease, p.StopTimeout)
+	p.lease.close()
+	_, err := p.db.WAL()
+	if err == nil {
+		err = p.flush()
+	}
+	m := p.monitor
+	m.stop()
+	if err != nil {
+		p.litestream.kill()
+	}
+	beat := m.heartbeat()
+	p.litestream.stop(context.Background(), requestTimeout)
+	p.db.Close()
+	checkpointed, _ := dbfile.CheckpointedRevision(p.Path)
+	beat.Checkpoint = max(beat.Checkpoint, checkpointed)
+	otherWriter := dbfile.HasWriter(p.Path)
+	if otherWriter {
+		p.Log.Warn("another program has the database open for writing; its later commits are not replicated", "path", p.Path)
+	}
+	beat.State, beat.Complete = replica.Stopped, err == nil && !otherWriter && (beat.Supervised || !why.fenced)
+	beat.Waiting, beat.Probation, beat.HandedBack = why.fenced, false, why.handBack && beat.Complete
+	if why.handBack && otherWriter {
+		err = cmp.Or(err, errors.New("another program has it open"))
+	}
+	if err = cmp.Or(err, p.writeLastHeartbeat(m.epoch, beat)); err != nil {
+		return fmt.Errorf("the last commits may be only in %s; start again to upload them: %w", p.Path, err)
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
+	defer cancel()
+	_ = p.replica.Publish(ctx, m.epoch) // after a very short run
+	p.Log.Info("stopped", "epoch", m.epoch.Number, "txid", beat.TXID, "complete", beat.Complete)
+	return nil
+}
+
+// writeLastHeartbeat says that no application runs in e. A request that fails may still
+// arrive at any later time, so e is not resumed unless every one was answered.
+func (p *primary) writeLastHeartbeat(e *replica.Epoch, beat replica.Heartbeat) (err error) {
+	saved := p.dir.save(state{Role: rolePrimary, Closing: e.Number}) == nil // a full disk must not block a handover
+	for try := range 3 {
+		if _, err = p.keeper.Beat(context.Background(), func() replica.Heartbeat { return beat }); err == nil && try == 0 && saved {
+			_ = p.dir.save(state{Role: rolePrimary})
+		}
+		if err == nil || !saved {
+			break
+		}
+	}
+	return err
+}
+
+// flush waits until every commit so far has been read back from the bucket, and checks that the epoch can be restored.
+func (p *primary) flush() error {
+	ctx, cancel := context.WithTimeout(context.Background(), flushTimeout)
+	defer cancel()
+	marked := p.markEnd()
+	for began := time.Now(); ctx.Err() == nil; {
+		m := p.monitor
+		m.uploadNow.send()
+		var done bool
+		var damage error
+		m.update(func() { done, damage = !m.tracker.through.Before(began), m.damage })
+		if done && damage == nil {
+			damage = p.checkRestorable(ctx)
+			if !errors.Is(damage, replica.ErrDamaged) {
+				return cmp.Or(damage, marked)
+			}
+		}
+		if damage != nil {
+			if m.reportDamage(damage); p.repaired.After(began) || p.repair() != nil {
+				return damage
+			}
+		}
+		select {
+		case <-p.litestream.done(): // an init system may have signalled every process
+			p.litestreamExited()
+		case <-p.retry:
+			p.retryLitestream()
+		case cause := <-m.stalled:
+			p.unstick(cause)
+		default:
+			wait.Sleep(ctx, 10*time.Millisecond)
+		}
+	}
+	var cause error
+	p.monitor.update(func() { cause = cmp.Or(p.monitor.syncErr, p.monitor.verifyErr) })
+	return errors.Join(fmt.Errorf("the upload did not finish in %s", flushTimeout), cause)
+}
+
+// markEnd raises the file's revision: only a file with that revision is known to be complete.
+func (p *primary) markEnd() error {
+	p.pinMu.Lock()
+	defer p.pinMu.Unlock()
+	e := p.monitor.epoch
+	err := p.db.Mark(e.Database, e.Number)
+	if p.pinnedAt > 0 {
+		err = cmp.Or(err, p.db.Pin())
+	}
+	return err
+}
+
+// checkRestorable fails if the epoch's record or one of its files is missing or damaged.
+func (p *primary) checkRestorable(ctx context.Context) error {
+	m := p.monitor
+	_, err := p.replica.Successor(ctx, m.epoch)
+	if err == nil {
+		_, err = m.auditor.Audit(ctx, m.position(), replica.Minimal, 64<<20)
+	}
+	return err
+}

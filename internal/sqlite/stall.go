@@ -1,0 +1,136 @@
+package sqlite
+
+import (
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+)
+
+const (
+	stallLimit  = 8 * time.Second // without progress while the bucket answers
+	probeAfter  = 1500 * time.Millisecond
+	probeSilent = 2500 * time.Millisecond
+)
+
+// stallWatch decides when to restart a Litestream whose upload stands still. Its own requests wait for a day. It is pure.
+type stallWatch struct {
+	since     time.Time // the oldest request that has not succeeded; zero if none
+	request   time.Time // the latest one
+	progress  time.Time
+	contact   time.Time // the last answer to a probe, or when probing began
+	answered  bool
+	refused   bool // a probe has failed since contact
+	recovered time.Time
+	latency   time.Duration
+	restarts  int // since the last success
+}
+
+func (w *stallWatch) waiting() bool { return !w.since.IsZero() }
+
+func (w *stallWatch) began(now time.Time) {
+	if w.request = now; !w.waiting() {
+		w.since, w.progress = now, now
+	}
+}
+
+func (w *stallWatch) succeeded() { *w = stallWatch{} }
+
+func (w *stallWatch) progressed(now time.Time) {
+	w.progress, w.contact, w.answered, w.refused = now, time.Time{}, false, false
+}
+
+// needsProbe reports whether it matters now if the bucket answers.
+func (w *stallWatch) needsProbe(now time.Time) bool {
+	if now.Sub(w.progress) < probeAfter {
+		return false
+	}
+	if w.contact.IsZero() {
+		w.contact = now
+	}
+	return true
+}
+
+// down reports whether the bucket is at fault, so that neither a restart nor another request helps.
+func (w *stallWatch) down(now time.Time) bool {
+	return w.refused || !w.contact.IsZero() && now.Sub(w.contact) > probeSilent
+}
+
+// probed records a probe, and reports whether it ends an outage.
+func (w *stallWatch) probed(ok bool, began, now time.Time) (recovered bool) {
+	if w.contact.IsZero() {
+		return false
+	}
+	if !ok {
+		w.refused = w.refused || !began.Before(w.contact)
+		return false
+	}
+	if recovered = w.down(now); recovered {
+		w.recovered = now
+	}
+	w.contact, w.answered, w.refused, w.latency = now, true, false, now.Sub(began)
+	return recovered
+}
+
+// stalled returns for how long nothing has moved if a restart is due, and otherwise 0.
+// size is that of the file in transit, or negative if its progress cannot be seen.
+func (w *stallWatch) stalled(now time.Time, size int64) time.Duration {
+	limit, from := stallLimit, w.progress
+	if size < 0 || size > 1<<20 { // on a slow link, socket buffers hide progress
+		limit = (stallLimit + time.Duration(min(max(size, 0)>>20, 16))*time.Second) << min(w.restarts, 6)
+	}
+	if w.recovered.After(from) {
+		if from = w.recovered; w.request.Before(w.recovered) { // TCP would retransmit only after about as long as the outage
+			limit = time.Second / 2
+		}
+	}
+	if !w.answered || w.down(now) || now.Sub(from) < limit+3*w.latency {
+		return 0
+	}
+	quiet := now.Sub(w.progress)
+	w.restarts++
+	w.progressed(now)
+	return quiet
+}
+
+// compactionWatch notices a compaction or snapshot that Litestream never finishes. Restores
+// would become ever slower, and a snapshot blocks checkpoints. It is pure.
+type compactionWatch struct {
+	behind   map[int]overdue // by level
+	restarts int
+}
+
+type overdue struct {
+	txid uint64 // the level's last
+	due  time.Time
+}
+
+// observe returns a level whose next file is long overdue, or 0.
+func (w *compactionWatch) observe(files []replica.File, snapshots time.Duration, now time.Time) int {
+	last, largest := map[int]uint64{}, int64(0)
+	for _, f := range files {
+		last[f.Level], largest = max(last[f.Level], f.Max), max(largest, f.Size)
+	}
+	allowance := (time.Minute + time.Duration(largest>>20)*time.Second) << min(w.restarts, 10)
+	behind := map[int]overdue{}
+	for _, l := range []struct {
+		level, source int
+		period        time.Duration
+	}{{1, 0, 30 * time.Second}, {2, 1, 5 * time.Minute}, {3, 2, time.Hour}, {replica.SnapshotLevel, 0, snapshots}} {
+		o, known := w.behind[l.level]
+		switch {
+		case last[l.level] >= last[l.source]:
+			continue
+		case known && o.txid == last[l.level]:
+		case last[l.level] == 0 && l.level == replica.SnapshotLevel:
+			o = overdue{0, now}
+		default:
+			o = overdue{last[l.level], now.Truncate(l.period).Add(l.period)} // Litestream's schedule
+		}
+		if behind[l.level] = o; now.Sub(o.due) > allowance {
+			w.behind, w.restarts = nil, w.restarts+1
+			return l.level
+		}
+	}
+	w.behind = behind
+	return 0
+}

@@ -1,0 +1,91 @@
+package sqlite
+
+import (
+	"testing"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+)
+
+// An upload begins at 0 and never ends. Each second, a probe is sent if one is needed.
+func TestWhenLitestreamIsRestarted(t *testing.T) {
+	const s, never = time.Second, time.Duration(0)
+	for name, c := range map[string]struct {
+		outage, moving time.Duration // until when the bucket is silent, and bytes are moving
+		size           int64
+		from, to       time.Duration
+	}{
+		"one lost request":     {0, 0, 100, 8 * s, 9 * s},
+		"a large file":         {0, 0, 1 << 30, 24 * s, 25 * s},
+		"a slow transfer":      {0, 60 * s, 100, 67 * s, 69 * s},
+		"the end of an outage": {72 * s, 0, 100, 72 * s, 74 * s},
+		"a lasting outage":     {time.Hour, 0, 100, never, never},
+	} {
+		var w stallWatch
+		start, got := time.Unix(1000, 0), never
+		w.began(start)
+		for at := uploadPoll; at < 5*time.Minute && got == never; at += uploadPoll {
+			now := start.Add(at)
+			if at < c.moving {
+				w.progressed(now)
+			}
+			if w.needsProbe(now) && at%s == 0 && at >= c.outage {
+				w.probed(true, now, now)
+			}
+			if w.stalled(now, c.size) > 0 {
+				got = at
+			}
+		}
+		if got < c.from || got > c.to {
+			t.Errorf("%s: restarted after %s", name, got)
+		}
+	}
+}
+
+func TestOverdueCompaction(t *testing.T) {
+	for name, c := range map[string]struct {
+		last map[int]uint64
+		want int
+	}{
+		"idle":                        {map[int]uint64{0: 5, 1: 5, 2: 5, 3: 5, 9: 5}, 0},
+		"waiting for its hour or day": {map[int]uint64{0: 5, 1: 5, 2: 5, 9: 1}, 0},
+		"no first snapshot":           {map[int]uint64{0: 5, 1: 5, 2: 5}, 9},
+		"increments pile up":          {map[int]uint64{0: 9, 1: 5, 2: 5, 9: 1}, 1},
+	} {
+		var files []replica.File
+		for level, txid := range c.last {
+			files = append(files, replica.File{Level: level, Max: txid})
+		}
+		var w compactionWatch
+		got := 0
+		for at := int64(0); at < 120 && got == 0; at += 8 {
+			got = w.observe(files, 24*time.Hour, time.Unix(at, 0))
+		}
+		if got != c.want {
+			t.Errorf("%s: level %d", name, got)
+		}
+	}
+}
+
+func TestJudgePromotion(t *testing.T) {
+	own, other := &replica.Epoch{Owner: replica.Owner{Instance: "own"}}, &replica.Epoch{}
+	for name, c := range map[string]struct {
+		newest, writer *replica.Epoch
+		beat           replica.Heartbeat
+		silent         bool
+		want           outcome
+	}{
+		"abandoned":            {own, own, replica.Heartbeat{State: replica.Stopped}, false, failed},
+		"still draining":       {other, own, replica.Heartbeat{State: replica.Starting}, false, pending},
+		"died before it ran":   {other, own, replica.Heartbeat{State: replica.Starting}, true, failed},
+		"on probation":         {other, other, replica.Heartbeat{State: replica.Running, Probation: true}, false, pending},
+		"died on probation":    {other, other, replica.Heartbeat{State: replica.Running, Probation: true}, true, succeeded},
+		"running":              {other, other, replica.Heartbeat{State: replica.Running}, false, succeeded},
+		"application failed":   {other, other, replica.Heartbeat{State: replica.Stopped, HandedBack: true}, false, handedBack},
+		"a third host has run": {other, other, replica.Heartbeat{State: replica.Starting}, true, succeeded},
+	} {
+		if got := judgePromotion("own", c.newest, c.writer, c.beat, c.silent); got != c.want {
+			t.Errorf("%s: outcome %d", name, got)
+		}
+	}
+}

@@ -1,0 +1,168 @@
+package sqlite
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+)
+
+// epochChangeLimit bounds the requests for a new epoch, during which the main loop waits.
+const epochChangeLimit = 20 * time.Second
+
+// pinWAL reports whether Litestream can resume e, which it has uploaded up to
+// txid, and then keeps SQLite from reusing the WAL until Litestream has read it.
+// Litestream does not notice every reuse that happens while it is down.
+// beforeResume runs under the pin, and may end a Litestream that still holds its own lock.
+func (p *primary) pinWAL(e *replica.Epoch, txid uint64, beforeResume func()) bool {
+	p.pinMu.Lock()
+	defer p.pinMu.Unlock()
+	var last uint64
+	continuous := func() bool {
+		staged := p.lastStaged(e.Number)
+		last = uint64(staged.MaxTXID)
+		wal, err := p.db.WAL()
+		return err == nil && last >= txid && wal.Includes(dbfile.PositionOf(staged))
+	}
+	pinned := continuous() && p.db.Mark(e.Database, e.Number) == nil && p.db.Pin() == nil
+	if beforeResume(); pinned && continuous() && (last == txid || exists(p.stagedFile(e.Number, txid+1))) {
+		p.pinnedAt = last
+		return true
+	}
+	p.pinnedAt = 0
+	p.db.Unpin()
+	return false
+}
+
+// releasePin ends the pin once Litestream has read the WAL.
+func (p *primary) releasePin(e *replica.Epoch) {
+	p.pinMu.Lock()
+	defer p.pinMu.Unlock()
+	if p.pinnedAt > 0 && uint64(p.lastStaged(e.Number).MaxTXID) > p.pinnedAt {
+		p.pinnedAt = 0
+		p.db.Unpin()
+	}
+}
+
+func (p *primary) killLitestream() {
+	p.litestream.kill()
+	p.litestream = nil
+}
+
+func (p *primary) litestreamExited() {
+	p.Log.Error("Litestream exited", "error", p.litestream.err)
+	p.killLitestream()
+	p.retry = time.After(restartDelay - time.Since(p.restarted))
+}
+
+// unstick restarts a Litestream that runs but makes no progress.
+func (p *primary) unstick(cause error) {
+	if p.litestream == nil {
+		return
+	}
+	p.Log.Warn("Litestream makes no progress, restarting it", "error", cause)
+	if m := p.monitor; p.pinWAL(m.epoch, m.position(), p.killLitestream) && p.resumeLitestream() == nil {
+		return
+	}
+	p.retryLitestream()
+}
+
+// retryLitestream starts Litestream, or schedules another attempt.
+func (p *primary) retryLitestream() {
+	p.restarted, p.retry = time.Now(), nil
+	if err := p.restartLitestream(); err != nil {
+		p.Log.Error("cannot restart Litestream", "error", err)
+		p.retry = time.After(2 * restartDelay)
+	}
+}
+
+func (p *primary) resumeLitestream() error {
+	err := p.startLitestream()
+	if err == nil {
+		p.Log.Info("Litestream restarted", "litestream_pid", p.litestream.pid)
+		p.monitor.uploadNow.send()
+	}
+	return err
+}
+
+// restartLitestream resumes the epoch, or begins a new one if the WAL has moved on.
+func (p *primary) restartLitestream() error {
+	e, txid := p.monitor.epoch, p.monitor.position()
+	if !p.leaving && (txid == 0 && p.lastStaged(e.Number).MaxTXID == 0 || p.pinWAL(e, txid, func() {})) {
+		return p.resumeLitestream()
+	}
+	p.leaving = true
+	return p.changeEpoch()
+}
+
+// repairDelay keeps a bucket that damages every upload from getting one snapshot after another.
+func (p *primary) repairDelay() time.Duration {
+	if time.Since(p.repaired) > 2*p.repairPause+10*time.Minute {
+		p.repairPause = 0
+	}
+	return p.repairPause - time.Since(p.repaired)
+}
+
+// repair replaces a damaged epoch with a new one, which begins with a snapshot of the local file.
+func (p *primary) repair() error {
+	var damage error
+	if p.monitor.update(func() { damage = p.monitor.damage }); damage == nil {
+		return nil
+	}
+	p.Log.Warn("replica is damaged, starting a new epoch", "error", damage)
+	err := p.changeEpoch()
+	if err == nil {
+		p.repaired, p.repairPause = time.Now(), min(max(2*p.repairPause, 5*time.Second), time.Hour)
+	}
+	return err
+}
+
+// changeEpoch moves the running primary to a new epoch. The application keeps running.
+func (p *primary) changeEpoch() error {
+	ctx, cancel := context.WithTimeout(context.Background(), epochChangeLimit)
+	defer cancel()
+	old := p.monitor
+	if _, err := p.db.WAL(); err != nil { // the file at the path is no longer the one that was admitted
+		return err
+	}
+	h, err := p.replica.History(ctx)
+	if err != nil {
+		return err
+	}
+	if next, err := p.replica.Successor(ctx, old.epoch); err != nil || next != nil {
+		old.checkedClaims(context.Background(), next, time.Now(), err)
+		return errors.Join(err, errors.New("this host is no longer known to be the primary"))
+	}
+	p.leaving = true
+	p.killLitestream()
+	p.retry = time.After(2 * restartDelay) // in case a step fails
+	e, err := p.nextEpoch(ctx, h, old.epoch.Database, nil)
+	if err == nil {
+		err = p.prepareEpoch(e, 0)
+	}
+	if err != nil {
+		return err
+	}
+	old.stop()
+	m := newMonitor(p, e, 0, nil)
+	m.state, m.probation, p.leaving = old.state, old.probation, false
+	began := time.Now()
+	next, err := p.keeper.Enter(ctx, e, m.heartbeat) // after a failure, the monitor's next heartbeat does the same
+	m.checkedClaims(context.Background(), next, began, err)
+	if m.beatNow.send(); err == nil {
+		<-m.beatNow
+	}
+	if err = p.launch(m); err == nil {
+		p.retry = nil
+	}
+	return err
+}
+
+// position returns the last transaction that is known to have reached the bucket.
+func (m *monitor) position() uint64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return max(m.txid, m.uploaded)
+}

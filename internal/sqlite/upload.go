@@ -1,0 +1,180 @@
+package sqlite
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	"github.com/prometheus/procfs"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+)
+
+const (
+	uploadPoll  = 250 * time.Millisecond
+	idleSync    = 5 * time.Second // lets Litestream checkpoint; it sends no request
+	stageFrames = 8192            // of WAL that may pile up behind a slow upload
+)
+
+// syncResult is the outcome of one request to Litestream.
+type syncResult struct {
+	began time.Time
+	txid  uint64
+	err   error
+}
+
+type probeResult struct {
+	began time.Time
+	err   error
+}
+
+// uploader asks Litestream for one upload at a time, in place of Litestream's own timers.
+// A slow bucket then gets fewer and larger files, and no backlog forms in an outage.
+type uploader struct {
+	*monitor
+	stall  stallWatch
+	synced chan syncResult
+	staged chan struct{}
+	probed chan probeResult
+
+	due, busy, staging bool
+	retry, last        time.Time          // the earliest next request, and the last one
+	cut                dbfile.WALPosition // at the last request
+	probes             int
+	lastProbe          time.Time
+	io, seenTXID       uint64    // at the last progress
+	emptySince         time.Time // since when Litestream reports success but leaves commits out
+}
+
+func (m *monitor) upload(ctx context.Context) {
+	u := &uploader{monitor: m, due: true, synced: make(chan syncResult, 1), staged: make(chan struct{}, 1), probed: make(chan probeResult, 16)}
+	var retry <-chan time.Time
+	for interval, poll := time.Tick(m.p.Interval), time.Tick(uploadPoll); ; {
+		if u.due && !u.busy && !u.stall.down(time.Now()) && !time.Now().Before(u.retry) {
+			u.start(ctx)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-interval:
+			u.due = true
+		case <-m.uploadNow:
+			u.due = true
+		case <-retry:
+		case r := <-u.synced:
+			if u.finish(r); r.err != nil {
+				retry = time.After(time.Until(u.retry))
+			}
+		case <-u.staged:
+			u.staging, u.io = false, u.transferred()
+		case r := <-u.probed:
+			if u.stall.probed(r.err == nil, r.began, time.Now()) {
+				m.p.Log.Info("bucket is reachable again")
+				u.retry = time.Time{}
+				m.reconnect()
+			}
+		case <-poll:
+			u.supervise(ctx)
+		}
+	}
+}
+
+func (u *uploader) start(ctx context.Context) {
+	u.sample()
+	var idle bool
+	u.update(func() { idle = len(u.tracker.pending) == 0 })
+	now := time.Now()
+	if u.due = false; idle && !u.stall.waiting() && now.Sub(u.last) < idleSync {
+		return
+	}
+	u.busy, u.last = true, now
+	u.cut, _ = u.p.db.WAL()
+	u.stall.began(now)
+	go func() {
+		txid, err := u.p.syncLitestream(ctx, true)
+		u.synced <- syncResult{now, txid, err}
+	}()
+}
+
+func (u *uploader) finish(r syncResult) {
+	u.busy = false
+	var leftOut bool
+	u.update(func() {
+		u.syncErr, u.uploaded = r.err, max(u.uploaded, r.txid)
+		leftOut = r.err == nil && u.walErr == nil && u.txid >= u.uploaded && u.tracker.lag(r.began) > 0
+	})
+	if r.err != nil {
+		if u.due, u.retry = true, time.Now().Add(time.Second); errors.Is(r.err, errNoLitestream) {
+			u.retry = time.Now().Add(samplePeriod / 2)
+		}
+		return
+	}
+	u.stall.succeeded()
+	u.verifyNow.send()
+	switch {
+	case !leftOut:
+		u.emptySince = time.Time{}
+	case u.emptySince.IsZero():
+		u.emptySince = r.began
+	case r.began.Sub(u.emptySince) > stallLimit:
+		u.reportDamage(errors.New("Litestream reports success but uploads no new commits")) //nolint:staticcheck // a name
+	}
+}
+
+// supervise watches an upload that takes long or keeps failing.
+func (u *uploader) supervise(ctx context.Context) {
+	now := time.Now()
+	var txid uint64
+	u.update(func() {
+		txid, u.uploading = u.txid, u.stall.waiting() && now.Sub(u.stall.since) > time.Second
+		u.due = u.due || u.state == replica.Stopping // whoever stops us may not wait for the last upload
+	})
+	if !u.stall.waiting() {
+		return
+	}
+	if io := u.transferred(); txid != u.seenTXID || !u.staging && io-u.io > 32<<10 {
+		u.io, u.seenTXID = io, txid
+		u.stall.progressed(now)
+	}
+	if wal, _ := u.p.db.WAL(); !u.staging && (wal.Salt == u.cut.Salt && wal.Frames-u.cut.Frames > stageFrames || wal.Salt != u.cut.Salt && wal.Frames > stageFrames) {
+		u.staging, u.cut = true, wal
+		go func() {
+			_, _ = u.p.syncLitestream(ctx, false) // moves the commits to a local file, and checkpoints
+			u.staged <- struct{}{}
+		}()
+	}
+	if !u.stall.needsProbe(now) {
+		return
+	}
+	if now.Sub(u.lastProbe) >= time.Second-uploadPoll/2 { // probes overlap, because a lost one says nothing for seconds
+		u.probes, u.lastProbe = u.probes+1, now
+		go u.probe(ctx, fmt.Sprint("primary-", u.probes%8))
+	}
+	size := int64(-1)
+	if info, err := os.Stat(u.p.stagedFile(u.epoch.Number, txid+1)); err == nil && u.io > 0 {
+		size = info.Size()
+	}
+	if quiet := u.stall.stalled(now, size); quiet > 0 {
+		offer(u.stalled, fmt.Errorf("no upload for %s although the bucket answers", quiet.Round(time.Second)))
+	}
+}
+
+func (u *uploader) probe(ctx context.Context, name string) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	began := time.Now()
+	offer(u.probed, probeResult{began, u.p.replica.Probe(ctx, name)})
+}
+
+// transferred returns the bytes that Litestream has read and written, sockets included, or 0 if the kernel does not say.
+func (u *uploader) transferred() uint64 {
+	process, err := procfs.NewProc(int(u.p.litestreamPID.Load()))
+	if err != nil {
+		return 0
+	}
+	io, _ := process.IO()
+	return io.RChar + io.WChar
+}

@@ -1,0 +1,181 @@
+package sqlite
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/superfly/ltx"
+
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/ltxfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+const (
+	parallelReads = 16
+	inspectPeriod = time.Hour // the first snapshot is copied to each level in turn
+)
+
+// verifyUploads reads each upload back from the bucket. Litestream's word only says where to look.
+func (m *monitor) verifyUploads(ctx context.Context) {
+	for m.verifyNow.await(ctx, 2*uploadPoll) {
+		request, cancel := m.connected(ctx)
+		for m.verifyNext(request) {
+			continue
+		}
+		cancel()
+	}
+}
+
+// verifyNext reports whether it confirmed everything that it looked for.
+func (m *monitor) verifyNext(ctx context.Context) bool {
+	m.mu.Lock()
+	txid, uploaded, uploading, first, damaged := m.txid, m.uploaded, m.uploading, m.tracker.through.IsZero(), m.damage != nil
+	m.mu.Unlock()
+	count := min(max(uploaded, txid)-txid, parallelReads)
+	if count == 0 && uploading { // part of a backlog may have arrived
+		count = 1
+	}
+	if count == 0 || damaged {
+		return false
+	}
+	headers, errs := make([]ltx.Header, count), make([]error, count)
+	var reads sync.WaitGroup
+	for i := range count {
+		reads.Go(func() {
+			headers[i], errs[i] = m.auditor.Read(ctx, m.p.replica.Increment(replica.Position{Epoch: m.epoch.Number, TXID: txid + 1 + i}))
+		})
+	}
+	reads.Wait()
+	var err error
+	m.update(func() {
+		for i := 0; i < len(errs) && err == nil; i++ {
+			if err = errs[i]; err == nil && uint64(headers[i].MaxTXID) > m.txid {
+				m.txid = uint64(headers[i].MaxTXID)
+				m.tracker.confirm(dbfile.PositionOf(headers[i]))
+			}
+		}
+		if m.verifyErr = err; errors.Is(err, bucket.ErrNotFound) && m.txid >= uploaded {
+			m.verifyErr = nil
+		} else if errors.Is(err, bucket.ErrNotFound) {
+			m.auditNow.send()
+		}
+	})
+	if errors.Is(err, replica.ErrDamaged) {
+		m.reportDamage(err)
+	}
+	if first && errs[0] == nil {
+		m.beatNow.send()
+	}
+	return err == nil
+}
+
+// reportDamage raises the alarm and asks for a new epoch.
+func (m *monitor) reportDamage(err error) {
+	m.update(func() {
+		if m.damage == nil {
+			m.damage = err
+			m.beatNow.send()
+			m.damaged.send()
+		}
+	})
+}
+
+// audit keeps checking that the epoch can be restored.
+func (m *monitor) audit(ctx context.Context) {
+	var compactions compactionWatch
+	for pause := time.Duration(0); m.auditNow.await(ctx, pause); {
+		m.mu.Lock()
+		reached, audited, lost := max(m.txid, m.uploaded), m.audited, errors.Is(m.verifyErr, bucket.ErrNotFound)
+		skip := m.txid == 0 && !lost || m.damage != nil // verifyUploads reads the first file
+		m.mu.Unlock()
+		if pause = m.timing.audit; skip {
+			continue
+		}
+		depth := replica.Routine
+		if !audited {
+			depth, pause = replica.Spot, time.Second
+		}
+		result, err := m.auditor.Audit(ctx, reached, depth, math.MaxInt64)
+		if errors.Is(err, replica.ErrDamaged) {
+			m.reportDamage(err)
+		}
+		if err != nil {
+			compactions.behind = nil
+			continue
+		}
+		m.update(func() {
+			if m.audited = true; lost { // compaction has replaced the increments
+				m.txid = max(m.txid, result.TXID-1)
+			}
+		})
+		if level := compactions.observe(result.Files, m.p.snapshotPeriod(), time.Now()); level > 0 {
+			offer(m.stalled, fmt.Errorf("the compaction to level %d does not finish", level))
+		}
+		pause *= time.Duration(min(1+len(result.Files)/1000, 8)) // a request lists 1000 files
+	}
+}
+
+// inspect reads a snapshot back, and checks the database in it as a restore would.
+func (m *monitor) inspect(ctx context.Context, f replica.File, read func(ltxfile.Visitor) (ltx.Header, error)) error {
+	m.mu.Lock()
+	due := m.inspected.IsZero() || f.Level == replica.SnapshotLevel && time.Since(m.inspected) > inspectPeriod
+	m.mu.Unlock()
+	var image *dbfile.Image
+	if info, err := os.Stat(m.p.Path); due && err == nil && m.p.requireSpace(2*info.Size(), "") == nil { // the application needs space too
+		if file, err := os.CreateTemp(m.p.dir.path(replica.Dir(m.epoch.Number)), inspectPrefix); err == nil {
+			image = dbfile.NewImage(file)
+			defer func() { _ = file.Close(); _ = os.Remove(file.Name()) }()
+		}
+	}
+	var local error // must not count as a failed download
+	h, err := read(func(h *ltx.Header, pgno uint32, page []byte) error {
+		if image != nil && local == nil {
+			local = image.WritePage(h, pgno, page)
+		}
+		return nil
+	})
+	if err != nil || !due {
+		return err
+	}
+	if image == nil {
+		local = errors.New("not enough disk space")
+	} else if local = cmp.Or(local, image.Commit(h)); local == nil {
+		_, local = dbfile.Check(ctx, image.Name())
+	}
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	m.update(func() {
+		if m.inspected = time.Now(); local == nil || errors.Is(local, dbfile.ErrCorrupt) {
+			m.corruption = local
+		} else {
+			m.p.Log.Warn("cannot check the structure of the snapshot", "error", local)
+		}
+	})
+	return nil
+}
+
+// prune deletes expired epochs.
+func (m *monitor) prune(ctx context.Context) {
+	for pause := time.Minute; wait.Sleep(ctx, min(pause, m.p.Retention)); {
+		if h := m.health(); !h.ready || h.has(replica.AlarmUnrestorable) {
+			continue
+		}
+		deleted, err := m.p.replica.Prune(ctx, m.epoch, time.Now().Add(-m.p.Retention))
+		if pause = prunePeriod; len(deleted) > 0 {
+			m.p.Log.Info("deleted expired epochs", "epochs", deleted)
+		}
+		if err != nil && ctx.Err() == nil {
+			m.p.Log.Warn("cannot apply retention", "error", err)
+		}
+	}
+}
