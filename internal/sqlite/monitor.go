@@ -66,6 +66,7 @@ type monitor struct {
 	audited    bool      // the files up to txid have been verified
 	confirmed  time.Time // when the epoch was last known to be the newest
 	announced  time.Time // when a heartbeat was last stored
+	moved      time.Time // when a long transfer last made progress
 	inspected  time.Time // when a snapshot's structure was last checked
 
 	revision     int64  // of the database, when last read

@@ -19,7 +19,8 @@ const (
 	DefaultStopTimeout = 10 * time.Second
 
 	fenceGrace   = time.Second      // the same when another primary already accepts writes
-	flushTimeout = 30 * time.Second // for the last upload
+	flushTimeout = 30 * time.Second // without progress of the last upload
+	flushLimit   = time.Hour
 	restartDelay = time.Second
 
 	// After a planned handover, an application that fails within the probation gives the

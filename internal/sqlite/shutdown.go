@@ -89,7 +89,7 @@ func (p *primary) writeLastHeartbeat(e *replica.Epoch, beat replica.Heartbeat) (
 
 // flush waits until every commit so far has been read back from the bucket, and checks that the epoch can be restored.
 func (p *primary) flush() error {
-	ctx, cancel := context.WithTimeout(context.Background(), flushTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), flushLimit)
 	defer cancel()
 	marked := p.markEnd()
 	for began := time.Now(); ctx.Err() == nil; {
@@ -97,7 +97,11 @@ func (p *primary) flush() error {
 		m.uploadNow.send()
 		var done bool
 		var damage error
-		m.update(func() { done, damage = !m.tracker.through.Before(began), m.damage })
+		var moved time.Time
+		m.update(func() { done, damage, moved = !m.tracker.through.Before(began), m.damage, m.moved })
+		if !done && time.Since(began) > flushTimeout && time.Since(moved) > flushTimeout {
+			break
+		}
 		if done && damage == nil {
 			damage = p.checkRestorable(ctx)
 			if !errors.Is(damage, replica.ErrDamaged) {
@@ -122,7 +126,7 @@ func (p *primary) flush() error {
 	}
 	var cause error
 	p.monitor.update(func() { cause = cmp.Or(p.monitor.syncErr, p.monitor.verifyErr) })
-	return errors.Join(fmt.Errorf("the upload did not finish in %s", flushTimeout), cause)
+	return errors.Join(fmt.Errorf("the upload made no progress for %s", flushTimeout), cause)
 }
 
 // markEnd raises the file's revision: only a file with that revision is known to be complete.
@@ -139,6 +143,8 @@ func (p *primary) markEnd() error {
 
 // checkRestorable fails if the epoch's record or one of its files is missing or damaged.
 func (p *primary) checkRestorable(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, flushTimeout)
+	defer cancel()
 	m := p.monitor
 	_, err := p.replica.Successor(ctx, m.epoch)
 	if err == nil {

@@ -30,6 +30,7 @@ type standby struct {
 	limit    uint64    // the last TXID of the file's epoch that is part of the history
 	surveyed time.Time // when the epochs were last read
 	verified time.Time // when every page was last read
+	attempts int       // of automatic promotions since the primary was last alive
 	restores int       // failed in a row
 
 	mu       sync.Mutex
@@ -105,7 +106,8 @@ func (s *standby) pause(ctx context.Context, d time.Duration, advice <-chan fail
 			} else if done, err := s.servePromotion(ctx, promotionRequest{automatic: true, reply: make(chan promotionReply, 1)}); done {
 				return true, err
 			} else if !errors.Is(err, errNotDue) {
-				wait.Sleep(ctx, s.FenceAfter/5)
+				s.attempts++
+				wait.Sleep(ctx, min(time.Second<<min(s.attempts/3, 6), maxRetryWait)) // each attempt may claim an epoch
 				return false, nil
 			}
 		}
@@ -178,6 +180,9 @@ func (s *standby) survey(ctx context.Context) error {
 		beat, err := s.replica.Heartbeat(ctx, h.Current)
 		if err != nil {
 			return err
+		}
+		if beat.Alive() {
+			s.attempts = 0
 		}
 		s.mu.Lock()
 		s.upstream = replica.PrimaryAlarms(h.Current, beat)

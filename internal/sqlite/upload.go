@@ -138,6 +138,11 @@ func (u *uploader) supervise(ctx context.Context) {
 	if io := u.transferred(); txid != u.seenTXID || !u.staging && io-u.io > 32<<10 {
 		u.io, u.seenTXID = io, txid
 		u.stall.progressed(now)
+		u.update(func() {
+			if u.syncErr == nil {
+				u.moved = now
+			}
+		})
 	}
 	if wal, _ := u.p.db.WAL(); !u.staging && (wal.Salt == u.cut.Salt && wal.Frames-u.cut.Frames > stageFrames || wal.Salt != u.cut.Salt && wal.Frames > stageFrames) {
 		u.staging, u.cut = true, wal

@@ -117,6 +117,7 @@ func (m *monitor) audit(ctx context.Context) {
 				m.txid = max(m.txid, result.TXID-1)
 			}
 		})
+		_ = m.p.replica.Publish(ctx, m.epoch) // the next audit tries again
 		if level := compactions.observe(result.Files, m.p.snapshotPeriod(), time.Now()); level > 0 {
 			offer(m.stalled, fmt.Errorf("the compaction to level %d does not finish", level))
 		}
@@ -138,6 +139,9 @@ func (m *monitor) inspect(ctx context.Context, f replica.File, read func(ltxfile
 	}
 	var local error // must not count as a failed download
 	h, err := read(func(h *ltx.Header, pgno uint32, page []byte) error {
+		if pgno%1024 == 0 {
+			m.update(func() { m.moved = time.Now() })
+		}
 		if image != nil && local == nil {
 			local = image.WritePage(h, pgno, page)
 		}

@@ -107,6 +107,15 @@ func TestRestoreWorksAroundADamagedFile(t *testing.T) {
 	s.restored().has("a b ")
 }
 
+func TestDamagedEpochRecordIsReplaced(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := onDirectory(t)
+	a := s.host().insert("a").replicate().healthy()
+	s.check(os.Truncate(s.dir+"/holdfast/epochs/0000000001.json", 20))
+	s.await("a healthy status", func() bool { code, _, _ := a.try("status", s.url); return code == 0 })
+	s.restored().has("a ")
+}
+
 func TestCorruptDatabaseIsNotHealthy(t *testing.T) {
 	s := onDirectory(t)
 	a := s.host().insert("a")
