@@ -262,7 +262,8 @@ type move struct {
 
 // newMove uses the cluster's own programs for the source if major is 0.
 func newMove(t testing.TB, major int, settings ...string) *move {
-	m := &move{t: t, Cluster: clustertest.New(t, clustertest.Options{})}
+	// A busy machine must not cause failovers that the test did not ask for.
+	m := &move{t: t, Cluster: clustertest.New(t, clustertest.Options{InitFlags: []string{"--profile", "patient"}})}
 	bin := m.BinDir
 	if major != 0 {
 		bin = binDir(t, major)

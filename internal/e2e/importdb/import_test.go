@@ -6,8 +6,10 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/node/pgimport"
+	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -238,4 +240,50 @@ func TestGivesUp(t *testing.T) {
 	m.requireUntouched()
 	m.expect(0, abort)
 	m.awaitAlarm("import-failing", false)
+}
+
+// TestFromCluster imports from another holdfast cluster, with verified TLS and a dead first host.
+// The commands run on a witness.
+func TestFromCluster(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	from := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}, InitFlags: []string{"--profile", "patient"}})
+	old := from.Primary()
+	old.SetServerCertificate(time.Hour)
+	old.MustRun("config", "reload")
+	old.MustRun("config", "set", "wal_level=logical")
+	old.MustRun("restart")
+	from.Eventually("the certificate", old.VerifyFull)
+	old.Exec("app", "ALTER ROLE app REPLICATION", "GRANT pg_signal_backend TO app", "SET ROLE app", "CREATE TABLE t AS SELECT generate_series(1, 1000) AS n", "ALTER TABLE t ADD PRIMARY KEY (n)")
+	dsn := fmt.Sprintf("host=%s,%[1]s port=%d,%d user=app sslmode=verify-full sslrootcert=%s/root.crt", old.Host, testenv.Port(t), from.Port, old.EtcDir())
+
+	m := &move{t: t, Cluster: clustertest.Start(t, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}, InitFlags: []string{"--profile", "patient"}})}
+	witness := m.Node("w")
+	witness.Env = []string{"PGPASSWORD=" + clustertest.AppPassword}
+	witness.MustRun("import", "start", dsn)
+	m.awaitReady()
+	from.Primary().Exec("app", "DELETE FROM t WHERE n > 900")
+	witness.MustRun("import", "cutover", "--yes")
+	if got := mustQuery(t, m.Primary().AppDSN(), "SELECT count(*) FROM t"); got != "900" {
+		t.Errorf("the target has %s rows", got)
+	}
+}
+
+// TestTruncate follows the manual's advice for a TRUNCATE that PostgreSQL cannot apply, and truncates during the comparison.
+func TestTruncate(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	m := newMove(t, 0)
+	m.expect(0, m.startArgs())
+	m.awaitReady()
+	m.source.exec("TRUNCATE customers CASCADE; INSERT INTO customers (id) OVERRIDING SYSTEM VALUE SELECT generate_series(1, 50)")
+	m.await("an apply error", func(s pgimport.Status) bool { return strings.Contains(s.ApplyError, "cannot truncate") })
+	m.Primary().Exec("shop", "ALTER TABLE orders DROP CONSTRAINT orders_customer_fkey")
+	m.await("only the missing key", func(s pgimport.Status) bool {
+		return s.ApplyError == "" && len(s.Blockers) == 1 && strings.Contains(s.Blockers[0], "orders_customer_fkey")
+	})
+	m.Primary().Exec("shop", "ALTER TABLE orders ADD FOREIGN KEY (customer) REFERENCES customers")
+	m.awaitReady()
+	done := m.atStep("comparing", func() { m.source.exec("TRUNCATE keyless") })
+	m.expect(0, cutover)
+	done()
+	m.requireMoved("shop")
 }
