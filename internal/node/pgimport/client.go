@@ -125,7 +125,7 @@ func (c Cutover) run(ctx context.Context, q Request) (Reply, error) {
 	}
 	switch {
 	case err != nil:
-		return Reply{}, err
+		return Reply{Status: r.Status}, err
 	case !mine(r):
 		r.Job = Job{}
 		return r, errors.New("the cutover was interrupted by a restart, a failover or another cutover")
@@ -160,6 +160,9 @@ func (c Cutover) Switch(ctx context.Context, timeout time.Duration) (Status, Job
 		return r.Status, first.Job, fmt.Errorf("%w. The source accepts writes, and the target stays closed", err)
 	}
 	text := "Its outcome is unknown, and the source may be closed. The next primary opens one side: see `holdfast import status`"
+	if r.Status.ReopenSQL == nil {
+		r.Status.ReopenSQL = first.Status.ReopenSQL
+	}
 	if sql := r.Status.ReopenSQL; sql != nil {
 		text += ". Only if the target stays closed, reopen the source by hand: " + strings.Join(sql, "; ") + ";"
 	}

@@ -72,6 +72,10 @@ func (s *session) switchOver(ctx context.Context, q Request, result *Job) error 
 	}
 	result.Tables, result.GapMS = verified.tables+tables, float64(time.Since(began).Microseconds())/1000
 	s.host.Log.Info("import cutover done", "database", s.store.state().Database, "gap_ms", result.GapMS)
+	// Old minor versions admit no new session to the closed database. The cleanup repeats or reports a failure.
+	if st := s.store.state(); !st.Offline && alterSource(ctx, control, []string{dropPublicationSQL(st.name())}) == nil {
+		_ = s.store.update(ctx, func(st *state) { st.Unpublished = true })
+	}
 	return nil
 }
 

@@ -78,7 +78,8 @@ type state struct {
 	PlacedOID   uint32   `json:"placed_oid,omitempty"`   // the copy, once it has its final name
 	ReplacedOID uint32   `json:"replaced_oid,omitempty"` // the empty database that had that name
 
-	Subscribed bool `json:"subscribed,omitempty"`
+	Subscribed  bool `json:"subscribed,omitempty"`
+	Unpublished bool `json:"unpublished,omitempty"` // the cutover has dropped the publication
 
 	Baseline baseline `json:"baseline,omitempty"`
 	Notes    []string `json:"notes,omitempty"`

@@ -101,7 +101,7 @@ func (s *session) leaveSource(ctx context.Context, reopen bool) (leftovers []str
 		return leftovers, nil
 	case err != nil:
 		return nil, err
-	case !st.Offline && c.Config().Database != s.source.database():
+	case !st.Offline && !st.Unpublished && c.Config().Database != s.source.database():
 		return []string{dropPublicationSQL(st.name())}, nil
 	}
 	return nil, nil
