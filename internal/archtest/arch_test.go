@@ -59,12 +59,13 @@ func standard(path string) bool { return !strings.Contains(strings.SplitN(path, 
 
 // onlyStandard import the standard library and what is named beside them.
 var onlyStandard = map[string][]string{
-	"internal/cluster":       nil,
-	"internal/lab/disk":      nil, // the pure model; its subpackages are adapters
-	"internal/lab/history":   nil,
-	"internal/lab/result":    {"internal/sys/atomicfile", "internal/measure/stats"},
-	"internal/measure/stats": nil,
-	"internal/lab/check":     {"internal/lab/history"},
+	"internal/cluster/change": {"internal/cluster"},
+	"internal/cluster":        nil,
+	"internal/lab/disk":       nil, // the pure model; its subpackages are adapters
+	"internal/lab/history":    nil,
+	"internal/lab/result":     {"internal/sys/atomicfile", "internal/measure/stats"},
+	"internal/measure/stats":  nil,
+	"internal/lab/check":      {"internal/lab/history"},
 }
 
 // forbidden names what a subtree must never import from outside itself.
@@ -115,6 +116,25 @@ func TestProxyKnowsOnlyTheAPI(t *testing.T) {
 			if within(p.ImportPath, "internal/proxy") && within(i, "internal/node") && !within(i, "internal/node/api") ||
 				within(p.ImportPath, "internal/node") && within(i, "internal/proxy") {
 				t.Errorf("%s imports %s: the proxy and the agent share only internal/node/api", p.ImportPath, i)
+			}
+		}
+	}
+}
+
+// TestLayers: shared libraries know no job, and clients do not link the agent.
+func TestLayers(t *testing.T) {
+	runsAgent := []string{"internal/cli", "internal/node/pod", "internal/node/localcluster", "internal/node/maintenance", "internal/testutil"}
+	shared := []string{"internal/postgres", "internal/infra", "internal/text", "internal/sys"}
+	in := func(path string, dirs []string) bool {
+		return slices.ContainsFunc(dirs, func(dir string) bool { return within(path, dir) })
+	}
+	for _, p := range packages(t) {
+		for _, i := range p.Imports {
+			if i == module+"internal/node" && !in(p.ImportPath, runsAgent) {
+				t.Errorf("%s imports the agent: use node/api", p.ImportPath)
+			}
+			if in(p.ImportPath, shared) && within(i, "internal") && !in(i, shared) && i != module+"internal/cluster" {
+				t.Errorf("%s is shared and imports %s", p.ImportPath, i)
 			}
 		}
 	}

@@ -184,15 +184,21 @@ func newClusterRecoverCmd(env Env) *cobra.Command {
 		Use: "recover", Short: "Restart the cluster from this node after losing a majority",
 		Long: "Make this node the primary and only member, when a majority of the hosts is lost for good. Run it on\n" +
 			"the survivor, with its agent running. The command shows what may be lost and asks for confirmation.\n" +
-			"All other members are removed; add new ones with `holdfast cluster join`.",
+			"All other members are removed; add new ones with `holdfast cluster join`.\n\n" +
+			"It refuses while another member's Postgres shows signs of life. If the agent stops or a member returns\n" +
+			"before this node accepts writes, the recovery is rolled back.",
 		Example: "  holdfast cluster recover",
 	}
 	yes := cmd.Flags().Bool("yes", false, "do not ask for confirmation")
 	return onAgent(env, cmd, func(ctx context.Context, c admin.Client, _ []string) (string, error) {
-		if err := confirmStep(ctx, env, c, api.ClusterRequest{Step: api.StepCheckRecover}, *yes); err != nil {
-			return "", err
+		var declined error
+		s, err := c.Recover(ctx, func(warning string) error {
+			declined = confirm(env, *yes, warning)
+			return declined
+		})
+		if declined != nil {
+			return "", declined
 		}
-		s, err := c.Recover(ctx)
 		state := "It is accepting writes without a standby"
 		if !s.Open {
 			state = "In mode required it rejects clients until it has standbys, or until `holdfast cluster set --mode preferred`"

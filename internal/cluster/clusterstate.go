@@ -6,6 +6,7 @@
 package cluster
 
 import (
+	"fmt"
 	"slices"
 	"time"
 )
@@ -64,7 +65,7 @@ type Degraded struct {
 // Node is what the cluster state says of one node.
 type Node struct {
 	ID         NodeID `json:"ID"`
-	Voter      uint64 `json:"Voter"`      // its id among the voters of the cluster state; 0: not admitted
+	Voter      uint64 `json:"Voter"`      // its Raft voter ID; 0: a learner, which does not vote yet
 	Witness    bool   `json:"Witness"`    // votes, holds no data
 	NoFailover bool   `json:"NoFailover"` // holds data, is never promoted
 	Reader     bool   `json:"Reader"`     // holds data, never enters S: nothing waits for it, nothing rests on it
@@ -110,6 +111,10 @@ type ClusterState struct {
 
 	// The fields below need format 2.
 	Proxies []ProxyCredential `json:"Proxies,omitempty"`
+
+	// Origin dates a bootstrap from an adopted or restored data directory, in microseconds since
+	// 1970. Such clusters may share a system identifier. Format 2.
+	Origin int64 `json:"Origin,omitempty"`
 }
 
 // Proposal is a write to the cluster state, conditional on what it was made from.
@@ -238,3 +243,22 @@ func compareMembers(a, b Member) int {
 	}
 	return 0
 }
+
+// Learners returns the members that do not vote yet.
+func (r ClusterState) Learners() (names []NodeID) {
+	for _, n := range r.Nodes {
+		if n.Voter == 0 {
+			names = append(names, n.ID)
+		}
+	}
+	return names
+}
+
+// Clone returns a copy whose members may be edited in place.
+func (r ClusterState) Clone() ClusterState {
+	r.Nodes, r.Membership.Hosts, r.Membership.Removed = slices.Clone(r.Nodes), slices.Clone(r.Membership.Hosts), slices.Clone(r.Membership.Removed)
+	return r
+}
+
+// Text returns the position as Postgres shows it.
+func (l LSN) Text() string { return fmt.Sprintf("%X/%X", uint64(l>>32), uint32(l)) }

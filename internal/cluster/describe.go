@@ -20,6 +20,8 @@ func Describe(e Effect) string {
 		return "start the Raft voter"
 	case ReplaceVoter:
 		return fmt.Sprintf("change Raft voters: remove %d, add %d", x.Old, x.New)
+	case CommitRecovery:
+		return "check the recovery once more and make it final"
 	case Send:
 		return describeMessage(x)
 	case SavePromise:

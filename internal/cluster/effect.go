@@ -49,6 +49,10 @@ type ReplaceVoter struct {
 	Old, New uint64
 }
 
+// CommitRecovery checks a provisional recovery once more and makes it final. It precedes the
+// first write. If the check fails, the agent rolls back instead of answering.
+type CommitRecovery struct{ ID uint64 }
+
 // Send gives a message to the network.
 type Send struct {
 	To      NodeID
@@ -200,6 +204,7 @@ func (Propose) effect()            {}
 func (TransferLeadership) effect() {}
 func (StartVoter) effect()         {}
 func (ReplaceVoter) effect()       {}
+func (CommitRecovery) effect()     {}
 func (Send) effect()               {}
 func (SavePromise) effect()        {}
 func (UnlinkCredential) effect()   {}
@@ -261,7 +266,7 @@ func (k AlarmKind) String() string {
 
 // Effects returns one of each kind, for whoever wants to list them.
 func Effects() []Effect {
-	return []Effect{SaveDurable{}, ReadState{}, Propose{}, TransferLeadership{}, StartVoter{}, ReplaceVoter{}, Send{},
+	return []Effect{SaveDurable{}, ReadState{}, Propose{}, TransferLeadership{}, StartVoter{}, ReplaceVoter{}, CommitRecovery{}, Send{},
 		SavePromise{}, UnlinkCredential{}, StopReceivers{}, InspectWAL{}, SetSSN{}, SampleLSN{}, Canary{}, AllowClients{},
 		RejectClients{}, StartPrimary{}, Promote{}, StopPostgres{}, Shutdown{}, WriteRow{}, Follow{}, Rewind{}, Reclone{},
 		FetchWAL{}, EnsureSlot{}, Archive{}, EndSenders{}, Alarm{}, Answer{}}

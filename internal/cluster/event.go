@@ -22,8 +22,10 @@ type Disk struct {
 	Promise     Epoch
 	HasPromise  bool // the file is there
 	Voter       uint64
-	HasVoter    bool   // the voter's files are there
-	VoterIndex  uint64 // last entry of its log
+	HasVoter    bool     // the voter's files are there
+	VoterIndex  uint64   // last entry of its log
+	Learners    []NodeID // according to that log
+	Recovering  bool     // a recovery awaits CommitRecovery
 }
 
 // Tick carries time: Now is monotonic on this node within this process and only
@@ -194,10 +196,10 @@ const (
 	Fence   // Node
 	Unfence // Node
 	Reinit  // Node
-	Join    // Node; Witness, Reader, Zone
-	Leave   // Node
-	SetMode
-	SetK
+	_       // released as Join, Leave, SetMode and SetK; package change decides these
+	_
+	_
+	_
 	rebuildSelf // an agent's own wish, never a person's
 	Drain       // the receiving node is about to shut down
 )
@@ -228,6 +230,8 @@ type Announcement struct {
 	// Known is the highest position that anybody remembers of those who are
 	// missing; the true loss may go beyond it.
 	Known Sighting `json:"Known"`
+	// Version is that of the cluster state. The confirmation expires when it changes.
+	Version uint64 `json:"Version,omitempty"`
 }
 
 func (Started) event()      {}

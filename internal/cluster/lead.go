@@ -189,6 +189,10 @@ func (m *machine) bringUp() {
 	}
 	if lastTimeline(m.pg.History) == m.cluster.Timeline {
 		if m.pg.Running && m.pg.Primary {
+			if m.disk.Recovering {
+				m.emit(CommitRecovery{ID: m.begin(opCommitRecovery)})
+				return
+			}
 			m.mark(MarkAdopt)
 			m.writeRow()
 			return

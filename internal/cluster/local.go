@@ -37,6 +37,8 @@ func (m *machine) opDone(kind opKind, e Done) {
 	switch kind {
 	case opStart, opPromote:
 		m.leadStarted(kind, e)
+	case opCommitRecovery:
+		m.disk.Recovering = !e.OK
 	case opShutdown:
 		m.shutdownDone(e)
 	case opFollow:

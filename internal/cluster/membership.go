@@ -1,6 +1,9 @@
 package cluster
 
-import "slices"
+import (
+	"cmp"
+	"slices"
+)
 
 // Identity is what an agent's certificate says about its holder.
 type Identity struct {
@@ -28,6 +31,10 @@ type Membership struct {
 	Version    uint64     `json:"Version"`              // counts changes; while 0, node.yaml lists the members
 	Hosts      []Host     `json:"Hosts"`
 	Removed    []Identity `json:"Removed,omitempty"` // never admitted again
+
+	// The last recovery, in microseconds since 1970, and the hosts that it removed. Format 2.
+	RecoveredAt int64  `json:"RecoveredAt,omitempty"`
+	Former      []Host `json:"Former,omitempty"`
 }
 
 // Host returns the member of that name.
@@ -47,7 +54,13 @@ func (m Membership) Admits(id Identity) bool {
 
 // After reports whether m supersedes old.
 func (m Membership) After(old Membership) bool {
-	return m.Generation > old.Generation || m.Generation == old.Generation && m.Version > old.Version
+	return old.RecoveryBefore(m) || !m.RecoveryBefore(old) && m.Version > old.Version
+}
+
+// RecoveryBefore reports whether o stems from a later recovery than m. Of two recoveries from
+// the same cluster, the later one is what the operator wanted last.
+func (m Membership) RecoveryBefore(o Membership) bool {
+	return cmp.Or(cmp.Compare(m.RecoveredAt, o.RecoveredAt), cmp.Compare(m.Generation, o.Generation)) < 0
 }
 
 // PeersChanged replaces Config.Peers. It may arrive before or after the cluster
@@ -67,7 +80,7 @@ func (m *machine) setPeers(ids []NodeID) {
 	}
 	m.cfg.Peers, m.peers = ids, peers
 	m.voter.heard = slices.DeleteFunc(slices.Clone(m.voter.heard), func(id NodeID) bool { return !slices.Contains(ids, id) })
-	if m.voter.asking && len(ids) == 0 {
+	if m.voter.asking && m.enoughRemember() {
 		m.startVoter(m.disk.Voter, false)
 	}
 }

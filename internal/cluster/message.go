@@ -100,6 +100,8 @@ type Hello struct {
 type Remember struct {
 	Voter uint64 `json:"Voter"`
 	Index uint64 `json:"Index"`
+
+	Learners []NodeID `json:"Learners,omitempty"` // as far as the sender knows
 }
 
 // JoinVoter asks for admission of a new voter id.

@@ -59,5 +59,12 @@ const (
 	LeavesAnyway                       // a node that leaves takes its vote along while others wait to be let in
 	SelfPromotionTrusted               // a timeline that pg_promote() began is taken for the cluster's
 	SelfPromotedBehind                 // a self-promoted standby is elected although another received more
+	VotesAtOnce                        // a new member votes before it has data
+	ConsentNeverExpires                // an interrupted recovery resumes unchecked
+	RecoveryIgnoresLife                // a recovery asks only the agents whether the cluster is alive
+	LineageIgnored                     // member lists are compared across bootstraps
 	MutationEnd
 )
+
+// Is reports whether m is x, in a build with mutations.
+func (m Mutation) Is(x Mutation) bool { return MutationsEnabled && m == x }

@@ -100,21 +100,9 @@ func (m *machine) ordered(c Command) (next ClusterState, why string) {
 	case Pause, Resume:
 		next.Paused = c.Kind == Pause
 		return next, ""
-	case SetMode:
-		next.Mode = c.Mode
-		return next, ""
-	case SetK:
-		if c.K < 1 {
-			return next, "k must be at least 1"
-		}
-		next.WantK = c.K
-		return next, ""
-	case Join:
-		if i >= 0 {
-			return next, string(c.Node) + " is already a member"
-		}
-		next.Nodes = append(next.Nodes, Node{ID: c.Node, Witness: c.Witness, Reader: c.Reader, Zone: c.Zone})
-		return next, ""
+	case rebuildSelf, Fence, Unfence, Reinit:
+	default:
+		return next, "unknown command: run the same version of holdfast as the agent"
 	}
 	if i < 0 {
 		return next, string(c.Node) + " is not a member"
@@ -124,18 +112,14 @@ func (m *machine) ordered(c Command) (next ClusterState, why string) {
 		next.Nodes[i].Rebuild = true
 	case Fence, Unfence:
 		next.Nodes[i].Fenced = c.Kind == Fence
-	case Reinit, Leave:
+	case Reinit:
 		if primary {
 			return next, string(c.Node) + " is the primary: switch over first"
 		}
 		if m.cluster.Mode == Required && m.neededForK(c.Node) {
 			return next, string(c.Node) + " is needed to acknowledge commits in mode required: another standby must become synchronous first"
 		}
-		if c.Kind == Reinit {
-			next.Nodes[i].Reinit = true
-			break
-		}
-		next.Nodes[i].Leaving = true // the primary takes it out of S, then it goes
+		next.Nodes[i].Reinit = true
 	}
 	return next, ""
 }
@@ -208,6 +192,10 @@ func (m *machine) failover(c Command) {
 		m.announce(c)
 		return
 	}
+	if m.movedOn(*c.Confirm) {
+		m.answer(c.ID, false, "the cluster has changed since the loss was estimated: check `holdfast status`, and run the command again if it is still needed")
+		return
+	}
 	m.elect.force, m.elect.forceCmd = c.Confirm, c.ID
 	m.elect.forceFor = m.cluster.Epoch
 	if !m.cluster.Electing() {
@@ -216,9 +204,15 @@ func (m *machine) failover(c Command) {
 	}
 }
 
+// movedOn reports whether the cluster has worked since a was shown. Older clients send no version.
+func (m *machine) movedOn(a Announcement) bool {
+	now := sighting(m.seen, a.Known.Member)
+	return a.Version != 0 && (a.Version != m.cluster.Version || now.Timeline > a.Known.Timeline || now.Timeline == a.Known.Timeline && now.LSN > a.Known.LSN)
+}
+
 // announce says what a forced failover would keep, from what is known now.
 func (m *machine) announce(c Command) {
-	var a Announcement
+	a := Announcement{Version: m.cluster.Version}
 	better := func(s Sighting, t Timeline, l LSN) bool { return t < s.Timeline || t == s.Timeline && l < s.LSN }
 	consider := func(id NodeID, s Sighting, fit bool) {
 		if s.Member.Incarnation == 0 || id == m.cluster.Primary.Node {
@@ -242,16 +236,13 @@ func (m *machine) announce(c Command) {
 		return
 	}
 	m.mark(MarkAnnounce)
-	text := fmt.Sprintf("%s would become primary. Everything written after %s on timeline %d may be lost.", a.Candidate, lsnText(a.LSN), a.Timeline)
+	text := fmt.Sprintf("%s would become primary. Everything written after %s on timeline %d may be lost.", a.Candidate, a.LSN.Text(), a.Timeline)
 	if a.Known.Member.Node != "" {
 		text += fmt.Sprintf(" Unreachable node %s was last seen at %s on timeline %d and may have later WAL.",
-			a.Known.Member.Node, lsnText(a.Known.LSN), a.Known.Timeline)
+			a.Known.Member.Node, a.Known.LSN.Text(), a.Known.Timeline)
 	}
 	if len(m.cluster.S) == 0 {
-		text += fmt.Sprintf(" Replication has been asynchronous since %s.", lsnText(m.cluster.Degraded.LSN))
+		text += fmt.Sprintf(" Replication has been asynchronous since %s.", m.cluster.Degraded.LSN.Text())
 	}
 	m.emit(Answer{ID: c.ID, OK: true, Text: text, Announcement: &a})
 }
-
-// lsnText is a position as Postgres shows it.
-func lsnText(l LSN) string { return fmt.Sprintf("%X/%X", uint64(l>>32), uint32(l)) }

@@ -52,7 +52,7 @@ func (m *machine) latest(id NodeID) (Heartbeat, bool) {
 
 // raftObstacle requires a Raft majority without the primary.
 func (m *machine) raftObstacle() string {
-	voters, left := 0, 0
+	voters, left := max(0, len(m.cluster.Membership.Hosts)-len(m.cluster.Nodes)), 0 // Raft may still count those that are leaving
 	var causes []string
 	for _, n := range m.cluster.Nodes {
 		if n.Voter == 0 {
@@ -63,7 +63,7 @@ func (m *machine) raftObstacle() string {
 		case n.ID == m.cluster.Primary.Node:
 		case !ok:
 			causes = append(causes, "the agent on "+string(n.ID)+" is unreachable")
-		case hb.Voter != n.Voter:
+		case hb.Voter != n.Voter || hb.VoterIndex == 0: // Raft sends its log once it has added the voter
 			causes = append(causes, string(n.ID)+" is not voting")
 		default:
 			left++

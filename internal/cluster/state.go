@@ -129,6 +129,7 @@ const (
 	opRewind
 	opReclone
 	opFetch
+	opCommitRecovery
 )
 
 type operation struct {

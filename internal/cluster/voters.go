@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// This file decides whether this node's voter may take part, and keeps the set
-// of voters as the cluster state has it. A voter that lost its log, or part of it,
-// could undo what was committed; it comes back under a new id, with nothing.
+// This file decides when a node votes, and keeps Raft's voters equal to the cluster state's.
+// A voter that lost part of its log could undo a commit, so it rejoins under a new ID.
+// A new member is a learner until its vote can only help.
 
 type voting struct {
 	id      uint64 // of the voter that takes part; 0: none
@@ -17,14 +17,17 @@ type voting struct {
 	asking  bool
 	heard   []NodeID // peers that said what they remember
 	replAt  time.Duration
+
+	learners []NodeID // by the local log and the peers' answers
 }
 
 func (m *machine) voterStarted() {
 	d := m.disk
+	m.voter.learners = d.Learners
 	switch {
 	case !d.HasVoter || !d.HasPromise || d.Voter == 0:
 		m.voter.joining = true // a blank host never returns under its former id
-	case m.is(VoterUnchecked) || len(m.cfg.Peers) == 0:
+	case m.is(VoterUnchecked) || m.enoughRemember():
 		m.startVoter(d.Voter, false)
 	default:
 		m.voter.asking = true
@@ -33,6 +36,9 @@ func (m *machine) voterStarted() {
 
 func (m *machine) startVoter(id uint64, fresh bool) {
 	m.voter.id, m.voter.index = id, m.disk.VoterIndex
+	if fresh {
+		m.voter.index = 0
+	}
 	m.voter.asking, m.voter.joining = false, false
 	m.alarm(AlarmVoterBehind, false, "")
 	m.emit(StartVoter{Voter: id, Fresh: fresh})
@@ -49,6 +55,9 @@ func (m *machine) voterTick() {
 			m.startVoter(m.voter.fresh, true)
 			return
 		}
+		if n, _ := m.cluster.Node(m.cfg.Self); !m.known || n.Voter == 0 && !m.caughtUpToVote(n) {
+			return // an older leader would admit it
+		}
 		for _, p := range m.cfg.Peers {
 			m.emit(Send{To: p, Message: JoinVoter{Voter: m.voter.fresh}})
 		}
@@ -56,7 +65,10 @@ func (m *machine) voterTick() {
 }
 
 func (m *machine) hello(from NodeID, h Hello) {
-	r := Remember{Voter: h.Voter}
+	r := Remember{Voter: h.Voter, Learners: m.disk.Learners}
+	if m.known {
+		r.Learners = m.cluster.Learners()
+	}
 	if p := m.peer(from); p != nil && p.voterID == h.Voter {
 		r.Index = p.voterIdx
 	}
@@ -82,9 +94,67 @@ func (m *machine) remember(from NodeID, r Remember) {
 	if !slices.Contains(m.voter.heard, from) {
 		m.voter.heard = append(slices.Clip(m.voter.heard), from)
 	}
-	if 2*(len(m.voter.heard)+1) > len(m.cfg.Peers)+1 {
+	for _, id := range r.Learners {
+		if !slices.Contains(m.voter.learners, id) {
+			m.voter.learners = append(slices.Clip(m.voter.learners), id)
+		}
+	}
+	if m.enoughRemember() {
 		m.startVoter(m.disk.Voter, false)
 	}
+}
+
+// enoughRemember reports whether a majority of the voters has answered, counting this node.
+// A silent learner does not count, because it must not keep the voters from starting.
+func (m *machine) enoughRemember() bool {
+	all, heard := 1, 1
+	for _, id := range m.cfg.Peers {
+		if slices.Contains(m.voter.heard, id) {
+			all, heard = all+1, heard+1
+		} else if !slices.Contains(m.voter.learners, id) {
+			all++
+		}
+	}
+	return 2*heard > all
+}
+
+// caughtUpToVote reports whether a learner is running and does its job.
+func (m *machine) caughtUpToVote(n Node) bool {
+	hb, ok := m.latest(n.ID)
+	switch {
+	case m.is(VotesAtOnce):
+		return true
+	case !ok || n.Leaving:
+		return false
+	case n.Witness:
+		return true
+	case n.Reader || m.cluster.SameZoneSpare(n.ID): // never synchronous
+		return hb.Member.Incarnation != 0 && hb.Healthy && !hb.NotStreaming && hb.Timeline == m.cluster.Timeline
+	}
+	return m.cluster.InS(hb.Member) || m.cluster.Primary == hb.Member
+}
+
+// voting reports whether a node's voter is running.
+func (m *machine) voting(n Node) bool {
+	hb, ok := m.latest(n.ID)
+	return ok && n.Voter != 0 && hb.Voter == n.Voter
+}
+
+// mayAddVote reports whether one more voter leaves the cluster as available as it is. With one
+// of three voters dead, a fourth would be needed for every majority and add no tolerance.
+func (m *machine) mayAddVote() bool {
+	voters, live, ready := 0, 0, 0
+	for _, n := range m.cluster.Nodes {
+		switch {
+		case n.Voter == 0 && m.caughtUpToVote(n):
+			ready++
+		case m.voting(n):
+			voters, live = voters+1, live+1
+		case n.Voter != 0:
+			voters++
+		}
+	}
+	return live == voters || 2*live > voters+1 || ready > 1 || m.is(VotesAtOnce)
 }
 
 // joinVoter admits a new voter id for a node of the cluster: the cluster state
@@ -95,7 +165,7 @@ func (m *machine) joinVoter(from NodeID, j JoinVoter) {
 		m.emit(Send{To: from, Message: Remember{Voter: j.Voter}})
 		return
 	}
-	if !m.leader || !m.ready || !ok || m.prop.id != 0 {
+	if !m.leader || !m.ready || !ok || m.prop.id != 0 || n.Voter == 0 && (!m.caughtUpToVote(n) || !m.mayAddVote()) {
 		return
 	}
 	next := m.cluster
@@ -124,8 +194,14 @@ func (m *machine) voters(ids []uint64) {
 			return
 		}
 	}
+	live := 0
 	for _, n := range m.cluster.Nodes {
-		if n.Voter != 0 && !slices.Contains(ids, n.Voter) {
+		if slices.Contains(ids, n.Voter) && m.voting(n) {
+			live++
+		}
+	}
+	for _, n := range m.cluster.Nodes { // a voter that the majority needs at once must be running
+		if n.Voter != 0 && !slices.Contains(ids, n.Voter) && (m.voting(n) || 2*live > len(ids)+1) {
 			m.voter.replAt = m.now + m.cfg.Timing.Heartbeat
 			m.emit(ReplaceVoter{Node: n.ID, New: n.Voter})
 			return

@@ -31,9 +31,9 @@ type adminServer struct {
 	archive  *archiveLink
 	status   *reporter
 	reload   *reloader
-	startup  *bootstrapper
 	imports  *pgimport.Runner
 	proxies  *proxyLink
+	recovery *recoverer
 	commands pendingCommands
 }
 

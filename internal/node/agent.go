@@ -3,6 +3,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -12,6 +13,7 @@ import (
 	"slices"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
@@ -33,6 +35,8 @@ type Options struct {
 	Notify  func(state string) // tells the service manager: READY=1, WATCHDOG=1, STATUS=…; may be nil
 
 	Platform Platform // nil on a plain host
+
+	recovery *recoveryProgress
 }
 
 // ErrRefused marks a start that a safety check refused: nothing was touched.
@@ -41,19 +45,20 @@ var ErrRefused = errors.New("refused")
 // agent assembles the parts. Each part owns its state and names the parts that it uses.
 type agent struct {
 	*process
-	obs     *observations
-	peers   *transport.Peers
-	client  *transport.Client
-	store   *stateStore
-	inst    *instance.Instance // nil on a witness
-	archive *archiveLink
-	host    *hostServices
-	members *memberSync
-	startup *bootstrapper
-	status  *reporter
-	reload  *reloader
-	admin   *adminServer
-	proxies *proxyLink
+	obs      *observations
+	peers    *transport.Peers
+	client   *transport.Client
+	store    *stateStore
+	inst     *instance.Instance // nil on a witness
+	archive  *archiveLink
+	host     *hostServices
+	members  *memberSync
+	startup  *bootstrapper
+	recovery *recoverer
+	status   *reporter
+	reload   *reloader
+	admin    *adminServer
+	proxies  *proxyLink
 }
 
 // errAgain restarts the agent within the same operating system process, because its disk has changed.
@@ -61,11 +66,19 @@ var errAgain = errors.New("reinitialize the agent")
 
 // Run runs the agent until ctx ends. Postgres keeps running.
 func Run(ctx context.Context, o Options) error {
+	if err := finishYield(ctx, o); err != nil {
+		return err
+	}
 	if err := CheckDirectory(ctx, o); err != nil {
 		return err
 	}
+	o.recovery = &recoveryProgress{}
 	for {
-		switch err := runOnce(ctx, &o); {
+		err := runOnce(ctx, &o)
+		if y, ok := errors.AsType[*yieldError](err); ok {
+			err = cmp.Or(yield(ctx, o, y), errAgain)
+		}
+		switch {
 		case errors.Is(err, errRemoved):
 			return stopRemoved(ctx, o, err)
 		case !errors.Is(err, errAgain):
@@ -125,6 +138,7 @@ func runOnce(ctx context.Context, o *Options) error {
 	if err != nil {
 		return err
 	}
+	a.peers.Handshake.Born = a.lineage.get().Born
 	a.peers.Start(mux.Listen(transport.Messages))
 	control := Control{p, a.obs, a.store, a.inst, a.reload, make(chan struct{}, 1)}
 	a.work.Go(func() { a.store.recordFormat(ctx, a.obs) })
@@ -173,11 +187,12 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
 	}
 	a.host, a.proxies = newHostServices(p, identity, a.inst), newProxyLink(a, identity)
 	a.reload = &reloader{process: p, host: a.host, inst: a.inst, archive: a.archive}
-	a.status = &reporter{process: p, obs: a.obs, client: a.client, inst: a.inst, archive: a.archive, host: a.host, proxies: a.proxies}
+	a.status = &reporter{process: p, store: a.store, obs: a.obs, client: a.client, inst: a.inst, archive: a.archive, host: a.host, proxies: a.proxies}
 	a.members = &memberSync{process: p, obs: a.obs, store: a.store, client: a.client, peers: a.peers, inst: a.inst, changed: make(chan struct{}, 1)}
-	a.startup = &bootstrapper{process: p, obs: a.obs, store: a.store, client: a.client, members: a.members, inst: a.inst, archive: a.archive, status: a.status}
+	a.recovery = &recoverer{process: p, obs: a.obs, store: a.store, client: a.client, inst: a.inst}
+	a.startup = &bootstrapper{process: p, obs: a.obs, store: a.store, client: a.client, members: a.members, inst: a.inst, archive: a.archive, recovery: a.recovery}
 	a.admin = &adminServer{process: p, obs: a.obs, store: a.store, client: a.client, peers: a.peers, inst: a.inst, archive: a.archive,
-		status: a.status, reload: a.reload, startup: a.startup, proxies: a.proxies}
+		status: a.status, reload: a.reload, recovery: a.recovery, proxies: a.proxies}
 	a.admin.imports = newImporter(p, a.obs, a.client)
 	a.members.startup = a.startup
 	a.store.checkSystem = a.startup.checkSystem
@@ -202,6 +217,7 @@ func (a *agent) connect(conf *tls.Config) {
 	a.client.IsMember, a.peers.IsMember = a.isMember, a.isMember
 	a.client.Resolve, a.peers.Resolve = a.platform().Resolve, a.platform().Resolve
 	a.peers.Handshake = transport.Handshake{ProcessID: a.id, Since: a.start.UnixNano(), Format: stateFormat}
+	a.peers.Accept = func(h transport.Handshake) bool { return !a.lineage.get().Differs(change.Lineage{Born: h.Born}) }
 	a.peers.OnDuplicate = func(by cluster.NodeID) {
 		a.cancel(fmt.Errorf("%w: %s reports that another agent named %s is already running: stop it, or give this host its own name and certificate", ErrRefused, by, a.self))
 	}

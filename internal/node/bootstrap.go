@@ -1,42 +1,40 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
-	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
-	"github.com/holdfast-db/holdfast/internal/node/membership"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
-// bootstrapper brings a node to the point where the core can run: it bootstraps, joins or recovers the cluster.
+// bootstrapper takes a node to the point where the core can run. Package change decides
+// whether it bootstraps, joins or rejoins.
 type bootstrapper struct {
 	*process
-	obs     *observations
-	store   *stateStore
-	client  *transport.Client
-	members *memberSync
-	inst    *instance.Instance
-	archive *archiveLink
-	status  *reporter
+	obs      *observations
+	store    *stateStore
+	client   *transport.Client
+	members  *memberSync
+	recovery *recoverer
+	inst     *instance.Instance
+	archive  *archiveLink
 
 	promises       *promises
 	founderFormats map[string]int // what the other members announced
 
-	mu     sync.Mutex
-	held   cluster.Disk // as found at startup
-	looked bool
+	mu        sync.Mutex
+	inspected *change.Founder // the disk as found at startup
 }
 
 func (a *bootstrapper) close() {
@@ -45,84 +43,90 @@ func (a *bootstrapper) close() {
 	}
 }
 
-func (a *bootstrapper) isBootstrapping() bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.held.Voter != 0 && !a.held.HasVoter && !a.obs.now().Known
+// run returns what the disk holds once the node is a member.
+func (a *bootstrapper) run(ctx context.Context) (d cluster.Disk, err error) {
+	defer a.obs.setStartup("")
+	if a.promises, d.HasPromise, err = openPromise(a.c.State); err != nil {
+		return d, err
+	}
+	d.Promise = a.promises.have
+	if d.Recovering, err = a.recovery.resume(ctx, d.Promise); err != nil {
+		return d, err
+	}
+	if err := a.inspect(&d); err != nil {
+		return d, err
+	}
+	switch {
+	case a.memberID != "":
+		return d, a.join(ctx, d)
+	case !change.IsBlank(d):
+		return d, nil
+	}
+	switch choice, err := a.awaitFounders(ctx); {
+	case err != nil || choice == change.Finish && a.first():
+		return d, err
+	case choice != change.Bootstrap:
+		return d, a.refuseForeignData()
+	}
+	d.Voter, d.HasVoter, d.HasPromise, d.VoterIndex = founderID(a.ca, a.c.Node), true, true, 1
+	if err := a.bootstrapRaft(d.Voter); err != nil || !a.first() {
+		return d, err
+	}
+	d.Incarnation, err = a.firstWrite(ctx)
+	return d, err
 }
 
-// begin finds out what this host holds, founds the cluster with the others if
-// there is none, and refuses what must not go on.
-func (a *bootstrapper) run(ctx context.Context) (cluster.Disk, error) {
-	ca := a.ca
-	var d cluster.Disk
-	var found bool
-	var err error
-	if a.promises, found, err = openPromise(a.c.State); err != nil {
-		return d, err
-	}
-	d.Promise, d.HasPromise = a.promises.have, found
-	if err := a.recoverCluster(ctx, d.Promise); err != nil {
-		return d, err
-	}
+// inspect reads the Raft files and the data directory's identity.
+func (a *bootstrapper) inspect(d *cluster.Disk) error {
 	held, err := quorum.Inspect(a.voterDir())
-	if errors.Is(err, quorum.ErrDamaged) { // this node comes back under a new voter's id, as with a lost disk
+	if errors.Is(err, quorum.ErrDamaged) {
 		a.log.Error("Raft log is unreadable; moving it away and rejoining as a new voter", "err", err)
 		held = quorum.Held{}
 		_, err = quorum.PutAside(a.voterDir())
 	}
 	if err != nil {
-		return d, err
+		return err
 	}
 	d.Voter, d.HasVoter, d.VoterIndex = held.Voter, held.Voter != 0, held.Last
+	last, err := a.store.loadLogged()
+	if err != nil {
+		return err
+	}
+	d.Learners = last.Learners()
 	if a.inst != nil {
-		d.Incarnation = a.inst.Incarnation()
-		if d.Incarnation == 0 && !a.mayCreate() {
-			if err := a.refuseForeignData(); err != nil {
-				return d, err
-			}
+		if d.Incarnation = a.inst.Incarnation(); d.Incarnation == 0 && (!a.first() || last.Version > 0) {
+			err = a.refuseForeignData()
+		}
+		if err := cmp.Or(err, recordOrigin(a.c)); err != nil {
+			return err
 		}
 	}
 	a.mu.Lock()
-	a.held, a.looked = d, true
-	a.mu.Unlock()
-	defer a.obs.setStartup("")
-	if a.memberID != "" {
-		return d, a.join(ctx, d)
-	}
-	if d.HasVoter && d.HasPromise {
-		return d, nil
-	}
-	if !d.HasVoter && !d.HasPromise {
-		founded, err := a.found(ctx, ca)
-		if err == nil && !founded && a.inst != nil && d.Incarnation == 0 {
-			err = a.refuseForeignData() // this node is not the first of anything
-		}
-		if err != nil || !founded {
-			return d, err
-		}
-		d.Voter, d.HasVoter, d.HasPromise, d.VoterIndex = founderID(ca, a.c.Node), true, true, 1
-	}
-	if a.first() {
-		inc, err := a.firstWrite(ctx, ca)
-		if err != nil {
-			return d, err
-		}
-		d.Incarnation = inc
-	}
-	return d, nil
+	defer a.mu.Unlock()
+	a.inspected = &change.Founder{Node: a.c.Node, Voter: d.Voter, Last: d.VoterIndex, Format: stateFormat, HasData: d.Incarnation != 0, Objection: a.earlierDatabase()}
+	return nil
 }
 
-// first says whether this node makes the cluster's first data directory.
+// founder returns what this node tells a blank founder. ok is false until the disk has been inspected.
+func (a *bootstrapper) founder() (f change.Founder, ok bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.inspected == nil {
+		return f, false
+	}
+	return *a.inspected, true
+}
+
+// first reports whether this node creates the cluster's first data directory.
 func (a *bootstrapper) first() bool {
 	return firstOf(a.c) == a.c.Node && a.memberID == "" && a.roster.Current().Version == 0
 }
 
-func (a *bootstrapper) mayCreate() bool { return a.first() }
-
-// refuseForeignData keeps a data directory that is not this cluster's from being
-// taken for one: it would be thrown away, or worse, followed.
+// refuseForeignData refuses a data directory that this agent did not create. A clone would replace it.
 func (a *bootstrapper) refuseForeignData() error {
+	if a.inst == nil {
+		return nil
+	}
 	entries, err := os.ReadDir(a.c.Postgres.Data)
 	if errors.Is(err, os.ErrNotExist) || err == nil && len(entries) == 0 {
 		return nil
@@ -133,206 +137,112 @@ func (a *bootstrapper) refuseForeignData() error {
 	return fmt.Errorf("%w: %s is not empty and was not created by this agent: move it away or change postgres.data; this node then clones the primary", ErrRefused, a.c.Postgres.Data)
 }
 
-// founding is what this node says to others who want to found the cluster.
-func (a *bootstrapper) serveFounding(context.Context, cluster.Identity, struct{}) (founding, error) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if !a.looked {
-		return founding{}, errors.New("local state has not been inspected yet")
+// serveFounding answers pathFounding.
+func (a *bootstrapper) serveFounding(ctx context.Context, _ cluster.Identity, _ struct{}) (change.Founder, error) {
+	f, ok := a.founder()
+	if !ok {
+		return f, errors.New("local state has not been inspected yet")
 	}
-	f := founding{Node: a.c.Node, Voter: a.held.Voter, Last: a.held.VoterIndex, Version: a.obs.now().ClusterState.Version, Format: stateFormat}
-	if n := a.store.now(); n != nil {
-		s := n.Status()
-		f.Version = max(f.Version, s.Value.Version)
-		if f.Last > 1 {
-			f.Last = max(f.Last, s.Last)
-		}
+	f.Voter = cmp.Or(a.store.localVoter(), f.Voter)
+	f.Version = max(a.obs.now().ClusterState.Version, a.store.logged().Version)
+	if n := a.store.now(); n != nil && f.Version == 0 && f.Last > 1 {
+		ctx, cancel := context.WithTimeout(ctx, peerRead)
+		defer cancel()
+		v, err := n.Read(ctx)
+		f.Version, f.Unwritten = v.Version, err == nil && v.Version == 0
 	}
 	return f, nil
 }
 
-// blockedBootstrapRetry is the time between calls of Platform.CheckBootstrap.
+// blockedBootstrapRetry is the time between checks while something objects to a bootstrap.
 const blockedBootstrapRetry = 3 * time.Second
 
-// found makes this node one of the voters of a new cluster, if every other member
-// answers and none knows a register that was written. A host that comes back
-// empty finds one, and joins under a new id instead: founded is false then.
-func (a *bootstrapper) found(ctx context.Context, ca []byte) (founded bool, err error) {
-	told := ""
-	a.founderFormats = map[string]int{}
-	for a.awaitContact(ctx); ; {
+// awaitFounders waits until a blank node may bootstrap, or has found a cluster to rejoin.
+func (a *bootstrapper) awaitFounders(ctx context.Context) (change.Startup, error) {
+	if len(a.client.Peers()) == 0 { // if the cluster has grown, its members make contact meanwhile
+		wait.Sleep(ctx, 2*rosterInterval)
+	}
+	self, _ := a.founder()
+	for told := ""; ; {
 		a.members.exchangeWithSilent(ctx)
 		for _, theirs := range a.members.askContacts(ctx) {
-			a.members.learnRoster(theirs)
+			a.members.meet(theirs.from, theirs.rosterMessage)
 		}
-		missing, live := a.others(ctx)
-		if ctx.Err() != nil {
-			return false, context.Cause(ctx)
-		}
-		if live || a.roster.Current().Version > 0 {
-			return false, nil
+		others := a.askFounders(ctx)
+		choice, reason := change.DecideStartup(a.roster.Current(), others, self.Objection)
+		if choice == change.Bootstrap {
+			if err := cmp.Or(a.platform().CheckBootstrap(ctx), checkOwnArchiveUnused(ctx, a.c)); err != nil {
+				choice, reason = change.DecideStartup(a.roster.Current(), others, err.Error())
+			} else {
+				choice, reason = change.DecideStartup(a.roster.Current(), others, "") // a member may have made contact
+			}
 		}
 		pause := 200 * time.Millisecond
-		if len(missing) == 0 {
-			err := a.platform().CheckBootstrap(ctx)
-			if err == nil {
-				break
+		switch {
+		case ctx.Err() != nil:
+			return change.Wait, context.Cause(ctx)
+		case choice != change.Wait && choice != change.Refuse:
+			return choice, nil
+		case choice == change.Refuse:
+			if pause = blockedBootstrapRetry; reason != told {
+				a.log.Error("not creating a new cluster", "err", reason)
+				a.o.Notify("STATUS=not creating a new cluster: see `holdfast status`")
+				a.obs.setStartup("not creating a new cluster: " + reason)
 			}
-			if pause = blockedBootstrapRetry; err.Error() != told {
-				told = err.Error()
-				a.log.Error("not creating a new cluster", "err", err)
-				a.obs.setStartup("not creating a new cluster: " + told)
-			}
-		} else if s := strings.Join(missing, ", "); s != told {
-			a.log.Info("waiting for the other members to bootstrap or join the cluster", "missing", s)
-			a.o.Notify("STATUS=waiting for " + s + " to bootstrap the cluster")
-			a.obs.setStartup("waiting for these members to bootstrap or rejoin the cluster: " + s)
-			told = s
+		case reason != told:
+			a.log.Info("waiting for the other members to bootstrap or join the cluster", "missing", reason)
+			a.o.Notify("STATUS=waiting for " + reason + " to bootstrap the cluster")
+			a.obs.setStartup("waiting for these members to bootstrap or rejoin the cluster: " + reason)
 		}
+		told = reason
 		select {
 		case <-ctx.Done():
-			return false, context.Cause(ctx)
+		case <-a.members.changed:
 		case <-time.After(pause):
 		}
 	}
-	var all []quorum.Voter
-	for _, m := range a.c.Members {
-		all = append(all, quorum.Voter{ID: founderID(ca, m.Name), Address: m.Address})
-	}
-	id := founderID(ca, a.c.Node)
-	n, err := a.store.open(id, true, all)
-	if err != nil {
-		return false, err
-	}
-	a.mu.Lock()
-	a.held.Voter = id
-	a.mu.Unlock()
-	a.obs.setStartup("")
-	a.store.take(n, id)
-	a.log.Info("bootstrapped Raft", "voter", id)
-	return true, nil
 }
 
-// others asks every other member what it knows; live says that there is a cluster.
-func (a *bootstrapper) others(ctx context.Context) (missing []string, live bool) {
+// askFounders asks the other members in node.yaml what they hold.
+func (a *bootstrapper) askFounders(ctx context.Context) (others []change.Founder) {
+	a.founderFormats = map[string]int{}
 	for _, m := range a.c.Members {
 		if m.Name == a.c.Node {
 			continue
 		}
 		each, cancel := context.WithTimeout(ctx, time.Second)
-		var f founding
-		err := a.client.Post(each, cluster.NodeID(m.Name), pathFounding, struct{}{}, &f)
-		cancel()
-		switch {
-		case err != nil:
-			missing = append(missing, m.Name+" ("+api.ShortError(err)+")")
-		case f.Version > 0:
-			return nil, true
-		case f.Last > 1: // a former life of it voted: whether a cluster lives shows once it has a leader
-			missing = append(missing, m.Name+" (no Raft leader yet)")
-		default:
+		f := change.Founder{Node: m.Name}
+		if f.Silent = api.ShortError(a.client.Post(each, cluster.NodeID(m.Name), pathFounding, struct{}{}, &f)); f.Silent == "" {
 			a.founderFormats[m.Name] = f.Format
 		}
-	}
-	return missing, false
-}
-
-// firstWrite makes the first data directory and writes the register for the
-// first time, unless that has been done.
-func (a *bootstrapper) firstWrite(ctx context.Context, ca []byte) (cluster.Incarnation, error) {
-	for {
-		each, cancel := context.WithTimeout(ctx, a.store.within)
-		v, err := a.store.value(each)
 		cancel()
-		if err == nil && v.Version > 0 {
-			return a.inst.Incarnation(), nil
-		}
-		if err == nil {
-			inc, err := a.makeFirst(ctx)
-			if err != nil {
-				return 0, err
-			}
-			if err := a.writeFirst(ctx, ca, inc); err == nil {
-				return inc, nil
-			}
-			a.log.Info("cannot write the initial cluster state yet", "err", err)
-		}
-		select {
-		case <-ctx.Done():
-			return 0, context.Cause(ctx)
-		case <-time.After(100 * time.Millisecond):
-		}
+		others = append(others, f)
 	}
+	return others
 }
 
-// makeFirst initialises the data directory, or takes one over that is there.
-func (a *bootstrapper) makeFirst(ctx context.Context) (cluster.Incarnation, error) {
-	if inc := a.inst.Incarnation(); inc != 0 {
-		return inc, nil
-	}
-	a.obs.setStartup(a.c.Node + " is initializing the first data directory; the other nodes will clone it")
-	defer a.obs.setStartup("")
-	if err := a.archive.restoreFirst(ctx); err != nil {
-		return 0, err
-	}
-	if _, err := os.Stat(filepath.Join(a.c.Postgres.Data, "PG_VERSION")); err == nil {
-		a.log.Info("adopting the data directory", "dir", a.c.Postgres.Data)
-		return a.inst.Adopt(ctx)
-	}
-	a.log.Info("initializing the data directory", "dir", a.c.Postgres.Data)
-	return a.inst.Create(ctx)
-}
-
-func (a *bootstrapper) writeFirst(ctx context.Context, ca []byte, inc cluster.Incarnation) error {
-	system, history, err := a.inst.Identity(ctx)
-	if err != nil {
-		return err
-	}
-	last := history[len(history)-1].Timeline
-	chain := slices.Clone(history)
-	for i := range chain {
-		chain[i].Epoch = 1
-	}
-	r := cluster.ClusterState{Epoch: 1, Named: 1, Primary: cluster.Member{Node: a.self, Incarnation: inc}, Timeline: last, LastTimeline: last,
-		K: 0, WantK: a.c.K, Chain: chain, CommonFormat: a.bootstrapFormat(ctx)}
-	if a.c.Mode == config.ModeRequired {
-		r.Mode = cluster.Required
-	}
+func (a *bootstrapper) bootstrapRaft(id uint64) error {
+	var all []quorum.Voter
 	for _, m := range a.c.Members {
-		r.Nodes = append(r.Nodes, cluster.Node{ID: cluster.NodeID(m.Name), Voter: founderID(ca, m.Name), Witness: m.Witness, Reader: m.Reader})
+		all = append(all, quorum.Voter{ID: founderID(a.ca, m.Name), Address: m.Address})
 	}
-	if err := a.bootstrapZones(&r); err != nil {
-		return err
+	a.mu.Lock()
+	a.inspected.Voter = id
+	a.mu.Unlock()
+	if a.roster.Current().Version > 0 { // a list was adopted before the voter counted
+		return errAgain
 	}
-	data, err := pack(a.c.Cluster, system, r)
+	n, err := a.store.open(id, true, all)
 	if err != nil {
 		return err
 	}
-	each, cancel := context.WithTimeout(ctx, a.store.within)
-	defer cancel()
-	res := a.store.put(each, quorum.Proposal{NextEpoch: 1, Data: data})
-	if res.Outcome != quorum.Applied {
-		return errors.Join(fmt.Errorf("write the initial cluster state: outcome %s", res.Outcome), res.Err)
-	}
+	a.obs.setStartup("")
+	a.store.take(n, id)
+	a.log.Info("bootstrapped Raft", "voter", id)
 	return nil
 }
 
-// firstLater is firstWrite for a node that founded the cluster in a former life
-// and died before it wrote the register. A directory that it makes counts in the next life.
-func (a *bootstrapper) firstLater(ctx context.Context, had cluster.Incarnation) {
-	if _, err := a.firstWrite(ctx, a.ca); err != nil {
-		if ctx.Err() == nil {
-			a.cancel(err)
-		}
-		return
-	}
-	if a.inst.Incarnation() != had {
-		a.cancel(errAgain)
-	}
-}
-
-// checkSystem refuses a data directory whose system identifier is not the
-// cluster's, as the register has it.
+// checkSystem refuses a data directory whose system identifier is not the cluster's.
 func (a *bootstrapper) checkSystem(system string) {
 	if a.inst == nil || a.inst.Incarnation() == 0 {
 		return
@@ -341,34 +251,6 @@ func (a *bootstrapper) checkSystem(system string) {
 	if err != nil || system == "" || have == system {
 		return
 	}
-	a.cancel(fmt.Errorf("%w: %s belongs to another cluster (system identifier %s, expected %s): correct postgres.data, or move it away so that this node clones the primary",
-		ErrRefused, a.c.Postgres.Data, have, system))
-}
-
-// bootstrapZones applies cross_zone to the first cluster state.
-func (a *bootstrapper) bootstrapZones(r *cluster.ClusterState) error {
-	if a.c.CrossZone && r.CommonFormat < 1 {
-		a.log.Warn("cross-zone commits are off because a member runs an older version; upgrade it and run `holdfast cluster set --cross-zone`")
-		return nil
-	}
-	return membership.SetCrossZone(r, a.c.CrossZone, a.roster.Current())
-}
-
-// bootstrapFormat returns the format that all initial members support.
-func (a *bootstrapper) bootstrapFormat(ctx context.Context) int {
-	format := stateFormat
-	for _, m := range a.c.Members {
-		f, known := a.founderFormats[m.Name]
-		if !known && m.Name != a.c.Node {
-			each, cancel := context.WithTimeout(ctx, 2*time.Second)
-			var answer founding
-			_ = a.client.Post(each, cluster.NodeID(m.Name), pathFounding, struct{}{}, &answer) // no answer counts as format 0
-			cancel()
-			f, known = answer.Format, true
-		}
-		if known {
-			format = min(format, f)
-		}
-	}
-	return format
+	a.cancel(fmt.Errorf("%w: %s belongs to another cluster (system identifier %s, expected %s): correct postgres.data. "+
+		"If the running cluster is the right one, move the directory away and keep it; this node then clones the primary", ErrRefused, a.c.Postgres.Data, have, system))
 }

@@ -171,7 +171,8 @@ func openOwn(path string) (f *os.File, err error) {
 	return nil, err
 }
 
-func stopAlone(ctx context.Context, o Options) error {
+// stopNow stops Postgres while no agent manages it.
+func stopNow(ctx context.Context, o Options) error {
 	p, err := newProcess(o)
 	if err != nil {
 		return err
@@ -197,9 +198,14 @@ func stopAlone(ctx context.Context, o Options) error {
 	case <-ctx.Done():
 		err = context.Cause(ctx)
 	}
+	return errors.Join(err, i.Close())
+}
+
+func stopAlone(ctx context.Context, o Options) error {
+	err := stopNow(ctx, o)
 	// It has no log of its own: the next agent tells it. A full disk holds nothing up.
 	note := time.Now().UTC().Format(time.RFC3339) + " agent was down for " + profileOf(o.Config).guardTimeout().String() + " and another node may be primary: Postgres was stopped"
-	return errors.Join(err, i.Close(), os.WriteFile(guardNote(o.Config.State), []byte(note), 0o600))
+	return errors.Join(err, os.WriteFile(guardNote(o.Config.State), []byte(note), 0o600))
 }
 
 func guardNote(state string) string { return filepath.Join(state, "guard.note") }
@@ -217,8 +223,8 @@ func (l *eventLoop) logGuardNote() {
 // would elect another primary.
 func (l *eventLoop) tellGuard(v cluster.View) {
 	stop := v.Primary && len(v.ClusterState.S) > 0 && !v.ClusterState.Paused
-	if l.o.Guard != nil && stop != l.guarded {
-		l.guarded = stop
+	if l.o.Guard != nil && v.Known && (l.guarded == nil || stop != *l.guarded) {
+		l.guarded = &stop
 		l.o.Guard(stop)
 	}
 }

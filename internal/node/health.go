@@ -129,7 +129,7 @@ func (h *healthServer) isReady() bool {
 		return h.isHealthy()
 	case h.isPrimary():
 		return h.platform().PrimaryReady()
-	case !h.isReplica() || h.store.now() == nil:
+	case !h.isReplica() || !h.store.votes():
 		return false
 	}
 	v := h.obs.now()

@@ -26,6 +26,7 @@ func (h *hostServices) run(ctx context.Context) {
 	h.work.Go(func() { h.certs.watch(ctx) })
 	h.work.Go(func() { h.hook.Run(ctx) })
 	go h.disks.Run(ctx)
+	go h.watchSetAside(ctx)
 }
 
 // reload changes nothing if it returns an error.

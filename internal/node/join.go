@@ -8,8 +8,9 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/node/membership"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
 // joinRequest asks a member to add the sender, or to update its entry.
@@ -49,27 +50,87 @@ func (a *bootstrapper) join(ctx context.Context, d cluster.Disk) error {
 
 func (a *bootstrapper) tryJoin(ctx context.Context, d cluster.Disk) error {
 	m, err := a.members.newestRoster(ctx)
-	switch self := a.ownHost().Identity; {
-	case err != nil:
+	if err != nil {
 		return err
-	case slices.Contains(m.Removed, self):
-		return refusal(membership.NotMember(a.self))
-	case m.Version > 0 && m.Admits(self):
+	}
+	switch change.DecideArrival(a.ownHost().Identity, d, m) {
+	case change.RefuseRemoved:
+		return refusal(change.NotMember(a.self))
+	case change.AdoptList:
 		return a.members.adopt(m)
-	case d.HasVoter || d.HasPromise || d.Incarnation != 0:
-		return refusal(fmt.Errorf("%s belongs to an earlier member: move it and the data directory away", a.c.State))
+	case change.RefuseDisk:
+		return refusal(fmt.Errorf("%s belongs to an earlier member: move it and the data directory away, and keep them until the cluster is known to have all their commits", a.c.State))
 	}
 	return a.members.requestJoin(ctx, m)
 }
 
-// awaitContact delays the bootstrap of a one-member cluster. If the cluster has grown and
-// this host lost its disk, the other members send their list meanwhile.
-func (a *bootstrapper) awaitContact(ctx context.Context) {
-	if len(a.client.Peers()) > 0 {
-		return
+// announceSelf publishes a changed address, zone or priority in this node's node.yaml.
+func (ms *memberSync) announceSelf(ctx context.Context) error {
+	if m := ms.roster.Current(); len(m.Hosts) > 1 {
+		return ms.requestJoin(ctx, m) // the local voter may be unreachable at its new address
 	}
-	select {
-	case <-ctx.Done():
-	case <-time.After(2 * rosterInterval):
+	_, err := ms.store.update(ctx, func(r *cluster.ClusterState) error { return change.Join(r, ms.ownHost()) })
+	return err
+}
+
+// requestJoin asks the members of m in turn.
+func (ms *memberSync) requestJoin(ctx context.Context, m cluster.Membership) error {
+	err := errNobody
+	for _, h := range m.Hosts {
+		if h.Address == ms.member.Address || h.Identity == ms.ownHost().Identity {
+			continue
+		}
+		var r joinResponse
+		err = ms.client.PostOnce(ctx, h, 2*updateWithin, pathJoin, joinRequest{ms.c.Cluster, ms.c.Profile, ms.ownHost()}, &r)
+		switch {
+		case err != nil:
+		case r.Reply.OK:
+			return ms.adopt(r.Membership)
+		case r.Reply.Unknown:
+			err = errors.New(r.Reply.Text)
+		default:
+			return refusal(errors.New(r.Reply.Text))
+		}
 	}
+	return err
+}
+
+// serveJoin answers pathJoin. A certificate from the CA is the permission to join.
+func (ms *memberSync) serveJoin(ctx context.Context, from cluster.Identity, q joinRequest) joinResponse {
+	q.Host.Identity = from
+	if err := ms.checkJoin(ctx, q); err != nil {
+		return joinResponse{Reply: replyOf(err)}
+	}
+	r, err := ms.store.update(ctx, func(r *cluster.ClusterState) error {
+		return refusal(change.Admit(r, q.Host, ms.roster.Current()))
+	})
+	if err != nil {
+		return joinResponse{Reply: replyOf(err)}
+	}
+	return joinResponse{replyOf(ms.adopt(r.Membership)), r.Membership}
+}
+
+func (ms *memberSync) checkJoin(ctx context.Context, q joinRequest) error {
+	ping := func(h cluster.Host) error {
+		return ms.client.PostOnce(ctx, h, 2*transport.DialTimeout, pathMembers, rosterMessage{}, &rosterMessage{})
+	}
+	m := ms.roster.Current()
+	old, _ := m.Host(q.Host.Name)
+	known := old.Identity == q.Host.Identity
+	switch {
+	case ms.recovering.Load():
+		return fmt.Errorf("%s is recovering the cluster", ms.self)
+	case ms.memberID != "" && m.Version == 0:
+		return fmt.Errorf("%s has not joined yet either", ms.self)
+	case slices.Contains(m.Removed, q.Host.Identity):
+		return refusal(change.NotMember(q.Host.Name))
+	case q.Cluster != ms.c.Cluster || !known && q.Profile != ms.c.Profile:
+		return refusal(fmt.Errorf("node.yaml must have `cluster: %s` and `profile: %s`, like the other members", ms.c.Cluster, ms.c.Profile))
+	case known && old.Address != q.Host.Address && ping(old) == nil:
+		return refusal(fmt.Errorf("an agent named %s still runs at %s: stop it first", old.Name, old.Address))
+	}
+	if err := ping(q.Host); err != nil {
+		return fmt.Errorf("%s cannot reach this node at %s (%s): check the address and the firewall", ms.self, q.Host.Address, api.ShortError(err))
+	}
+	return nil
 }

@@ -16,7 +16,7 @@ type eventLoop struct {
 	*agent
 	pace     pacer
 	logged   map[string]time.Time // see worthLogging
-	guarded  bool                 // what the guard was last told
+	guarded  *bool                // what the guard was last told
 	roleWake chan struct{}        // see Control.RoleChanged
 }
 
@@ -198,9 +198,9 @@ func (l *eventLoop) do(e cluster.Effect) {
 	case cluster.StartVoter:
 		l.store.startVoter(x)
 	case cluster.ReplaceVoter:
-		if !l.members.voterStarting(x) {
-			l.store.replace(x)
-		}
+		l.store.replace(x)
+	case cluster.CommitRecovery:
+		l.work.Go(func() { l.tell(cluster.Done{ID: x.ID, OK: l.recovery.commit(l.ctx)}) })
 	case cluster.Send:
 		l.peers.Send(x.To, x.Message)
 	case cluster.SavePromise:

@@ -5,14 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
-	"github.com/holdfast-db/holdfast/internal/node/membership"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // memberSync keeps the agent's connections and Postgres in step with the member list.
@@ -46,12 +45,6 @@ var errRemoved = errors.New("removed from the cluster")
 // errRemovedEarlier is errRemoved at a later start.
 var errRemovedEarlier = fmt.Errorf("%w earlier", errRemoved)
 
-// rosterMessage is the request and the response of pathMembers.
-type rosterMessage struct {
-	System     string             `json:"system,omitempty"`
-	Membership cluster.Membership `json:"membership"`
-}
-
 // adopt switches to a committed membership if it is newer.
 func (ms *memberSync) adopt(m cluster.Membership) error {
 	return ms.roster.Adopt(m, func(m cluster.Membership) {
@@ -81,11 +74,11 @@ func (ms *memberSync) endAsRemoved() {
 
 // stopRemoved stops the Postgres of a removed node and returns the agent's last error.
 func stopRemoved(ctx context.Context, o Options, cause error) error {
-	err := refusal(membership.NotMember(cluster.NodeID(o.Config.Node)))
+	err := refusal(change.NotMember(cluster.NodeID(o.Config.Node)))
 	if self, _ := o.Config.Self(); self.Witness {
 		return err
 	}
-	if err = errors.Join(err, stopAlone(ctx, o)); errors.Is(cause, errRemovedEarlier) {
+	if err = errors.Join(err, stopNow(ctx, o)); errors.Is(cause, errRemovedEarlier) {
 		return err // a supervisor's restarts must not repeat the hook
 	}
 	return errors.Join(err, runOfflineHook(ctx, o, ""))
@@ -114,6 +107,9 @@ func (ms *memberSync) run(ctx context.Context) {
 	var enforced cluster.Membership
 	var warned time.Time
 	for {
+		if wait.Until(ctx, rosterInterval/20, func() bool { return !ms.recovering.Load() }) != nil {
+			return
+		}
 		v := ms.obs.now()
 		pg := v.pg
 		err := ms.adopt(v.ClusterState.Membership)
@@ -171,108 +167,10 @@ func (ms *memberSync) revokeLeft(ctx context.Context) error {
 		for _, v := range voters {
 			ids = append(ids, v.ID)
 		}
-		membership.Revoke(r, ids)
+		change.Revoke(r, ids)
 		return nil
 	})
 	return err
-}
-
-// exchangeWithSilent compares member lists with the peers that send no heartbeats.
-// One side may have missed a change, and Raft cannot tell it while it rejects the other.
-func (ms *memberSync) exchangeWithSilent(ctx context.Context) {
-	for _, id := range ms.client.Peers() {
-		if time.Since(ms.obs.heard(id).at) <= rosterInterval {
-			continue
-		}
-		ms.work.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, 2*rosterInterval)
-			defer cancel()
-			var theirs rosterMessage
-			if ms.client.Post(ctx, id, pathMembers, rosterMessage{ms.store.knownSystem(), ms.roster.Current()}, &theirs) == nil {
-				ms.learnRoster(theirs)
-			}
-		})
-	}
-}
-
-// serveRoster answers pathMembers. A removed member learns only that it was removed.
-func (ms *memberSync) serveRoster(_ context.Context, from cluster.Identity, theirs rosterMessage) rosterMessage {
-	m := ms.roster.Current()
-	if slices.Contains(m.Removed, from) {
-		return rosterMessage{Membership: cluster.Membership{Generation: m.Generation, Version: m.Version, Removed: []cluster.Identity{from}}}
-	}
-	if theirs.Membership.Admits(from) && theirs.Membership.Admits(ms.ownHost().Identity) {
-		ms.learnRoster(theirs)
-	}
-	return rosterMessage{ms.store.knownSystem(), ms.roster.Current()}
-}
-
-// learnRoster adopts a peer's member list, unless this node has bootstrapped a separate
-// cluster: their Raft logs must never meet.
-func (ms *memberSync) learnRoster(theirs rosterMessage) {
-	if ms.startup.isBootstrapping() || !theirs.Membership.After(ms.roster.Current()) {
-		return
-	}
-	if ms.startup.checkSystem(theirs.System); ms.ctx.Err() == nil {
-		_ = ms.adopt(theirs.Membership) // run retries and logs a failed write
-	}
-}
-
-// newestRoster asks all peers for their member list.
-func (ms *memberSync) newestRoster(ctx context.Context) (newest cluster.Membership, err error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*transport.DialTimeout)
-	defer cancel()
-	peers := ms.client.Peers()
-	answers, errs := make([]rosterMessage, len(peers)), make([]error, len(peers))
-	var all sync.WaitGroup
-	for i, id := range peers {
-		all.Go(func() { errs[i] = ms.client.Post(ctx, id, pathMembers, rosterMessage{}, &answers[i]) })
-	}
-	further := ms.askContacts(ctx)
-	all.Wait()
-	for _, x := range further {
-		answers, errs = append(answers, x), append(errs, nil)
-	}
-	first := slices.Index(errs, nil)
-	if first < 0 {
-		return newest, fmt.Errorf("no member in node.yaml answers with the current version of holdfast: %w", errors.Join(append(errs, errNobody)...))
-	}
-	newest = answers[first].Membership
-	for _, x := range answers {
-		if x.Membership.After(newest) {
-			newest = x.Membership
-		}
-	}
-	return newest, nil
-}
-
-// askContacts returns the committed member lists of the platform's contacts. After a
-// recovery, they may be the only members left.
-func (ms *memberSync) askContacts(ctx context.Context) (answers []rosterMessage) {
-	ctx, cancel := context.WithTimeout(ctx, 2*transport.DialTimeout)
-	defer cancel()
-	var all sync.WaitGroup
-	var mu sync.Mutex
-	for id, address := range ms.platform().Contacts() {
-		all.Go(func() {
-			var theirs rosterMessage
-			if ms.client.PostByName(ctx, id, address, pathMembers, rosterMessage{}, &theirs) == nil && theirs.Membership.Version > 0 {
-				mu.Lock()
-				defer mu.Unlock()
-				answers = append(answers, theirs)
-			}
-		})
-	}
-	all.Wait()
-	return answers
-}
-
-// voterStarting reports whether adding a voter should wait for it to run. Its vote may be
-// needed at once, as when a cluster grows from one member to two.
-func (ms *memberSync) voterStarting(x cluster.ReplaceVoter) bool {
-	r := ms.obs.now().ClusterState
-	return x.New != 0 && r.Membership.Version > 0 && ms.obs.heard(x.Node).Voter != x.New &&
-		(len(r.Nodes) == 2 || time.Since(ms.obs.heard(x.Node).at) < ms.timing.Suspect)
 }
 
 // voterAddress is where the roster has a voter's node; empty: it is nobody's.
@@ -284,76 +182,4 @@ func (ms *memberSync) voterAddress(voter uint64) string {
 		}
 	}
 	return ""
-}
-
-// announceSelf publishes a changed address, zone or priority in this node's node.yaml.
-func (ms *memberSync) announceSelf(ctx context.Context) error {
-	if m := ms.roster.Current(); len(m.Hosts) > 1 {
-		return ms.requestJoin(ctx, m) // the local voter may be unreachable at its new address
-	}
-	_, err := ms.store.update(ctx, func(r *cluster.ClusterState) error { return membership.Join(r, ms.ownHost()) })
-	return err
-}
-
-// requestJoin asks the members of m in turn.
-func (ms *memberSync) requestJoin(ctx context.Context, m cluster.Membership) error {
-	err := errNobody
-	for _, h := range m.Hosts {
-		if h.Address == ms.member.Address || h.Identity == ms.ownHost().Identity {
-			continue
-		}
-		var r joinResponse
-		err = ms.client.PostOnce(ctx, h, 2*updateWithin, pathJoin, joinRequest{ms.c.Cluster, ms.c.Profile, ms.ownHost()}, &r)
-		switch {
-		case err != nil:
-		case r.Reply.OK:
-			return ms.adopt(r.Membership)
-		case r.Reply.Unknown:
-			err = errors.New(r.Reply.Text)
-		default:
-			return refusal(errors.New(r.Reply.Text))
-		}
-	}
-	return err
-}
-
-// serveJoin answers pathJoin. A certificate from the CA is the permission to join.
-func (ms *memberSync) serveJoin(ctx context.Context, from cluster.Identity, q joinRequest) joinResponse {
-	q.Host.Identity = from
-	if err := ms.checkJoin(ctx, q); err != nil {
-		return joinResponse{Reply: replyOf(err)}
-	}
-	r, err := ms.store.update(ctx, func(r *cluster.ClusterState) error {
-		if err := membership.Record(r, ms.roster.Current()); err != nil {
-			return refusal(err)
-		}
-		return refusal(membership.Join(r, q.Host))
-	})
-	if err != nil {
-		return joinResponse{Reply: replyOf(err)}
-	}
-	return joinResponse{replyOf(ms.adopt(r.Membership)), r.Membership}
-}
-
-func (ms *memberSync) checkJoin(ctx context.Context, q joinRequest) error {
-	ping := func(h cluster.Host) error {
-		return ms.client.PostOnce(ctx, h, 2*transport.DialTimeout, pathMembers, rosterMessage{}, &rosterMessage{})
-	}
-	m := ms.roster.Current()
-	old, _ := m.Host(q.Host.Name)
-	known := old.Identity == q.Host.Identity
-	switch {
-	case ms.memberID != "" && m.Version == 0:
-		return fmt.Errorf("%s has not joined yet either", ms.self)
-	case slices.Contains(m.Removed, q.Host.Identity):
-		return refusal(membership.NotMember(q.Host.Name))
-	case q.Cluster != ms.c.Cluster || !known && q.Profile != ms.c.Profile:
-		return refusal(fmt.Errorf("node.yaml must have `cluster: %s` and `profile: %s`, like the other members", ms.c.Cluster, ms.c.Profile))
-	case known && old.Address != q.Host.Address && ping(old) == nil:
-		return refusal(fmt.Errorf("an agent named %s still runs at %s: stop it first", old.Name, old.Address))
-	}
-	if err := ping(q.Host); err != nil { // an unreachable voter could cost the cluster its majority
-		return fmt.Errorf("%s cannot reach this node at %s (%s): check the address and the firewall", ms.self, q.Host.Address, api.ShortError(err))
-	}
-	return nil
 }

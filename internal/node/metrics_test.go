@@ -17,8 +17,8 @@ var alarmExample = alarm.Define("example")
 
 func TestAlarmReachesMetricsAndLog(t *testing.T) {
 	var log bytes.Buffer
-	p := &process{c: &config.Node{Cluster: "c", Node: "n", State: t.TempDir()}, board: alarm.NewBoard(slog.New(slog.NewTextHandler(&log, nil)))}
-	a := &reporter{process: p, obs: newObservations(p), archive: &archiveLink{}, host: &hostServices{}, proxies: &proxyLink{hub: proxyhub.New(nil, nil, nil)}}
+	p := &process{o: Options{recovery: &recoveryProgress{}}, c: &config.Node{Cluster: "c", Node: "n", State: t.TempDir()}, board: alarm.NewBoard(slog.New(slog.NewTextHandler(&log, nil)))}
+	a := &reporter{process: p, store: &stateStore{}, obs: newObservations(p), archive: &archiveLink{}, host: &hostServices{}, proxies: &proxyLink{hub: proxyhub.New(nil, nil, nil)}}
 	for _, step := range []struct{ text, value string }{{"", "0"}, {"first", "1"}, {"second", "1"}, {"", "0"}} {
 		a.board.Set(alarmExample, step.text)
 		if got := a.local().Alarms["example"]; got != step.text {

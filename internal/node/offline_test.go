@@ -61,13 +61,13 @@ func TestRecoveryWithoutRaftLogKeepsSettings(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	a := &bootstrapper{process: p, store: &stateStore{}}
+	a := &recoverer{process: p, store: &stateStore{}}
 	if a.inst, err = instance.New(a.instanceConfig()); err != nil {
 		t.Fatal(err)
 	}
 	defer func() { _ = a.inst.Close() }()
 	a.inst.SetClusterSettings(cluster.Settings{Revision: 3, HBA: []string{"host all all 10.0.0.0/8 reject"}})
-	if r, err := a.lastKnownState(); err != nil || len(r.Settings.HBA) != 1 {
-		t.Errorf("settings %+v: %v", r.Settings, err)
+	if r := a.lastKnownState(); len(r.Settings.HBA) != 1 {
+		t.Errorf("settings %+v", r.Settings)
 	}
 }

@@ -28,16 +28,6 @@ const (
 	pathCredential = "/credential"
 )
 
-// founding is what a node says of itself before a cluster is founded.
-type founding struct {
-	Node    string `json:"node"`
-	Voter   uint64 `json:"voter"`   // 0: it has no voter's files
-	Last    uint64 `json:"last"`    // the last entry in the voter's log; 1 is the founding itself
-	Version uint64 `json:"version"` // of the register, as it knows it; 0: never written
-
-	Format int `json:"format,omitempty"` // see stateFormat
-}
-
 // membersOnly rejects the requests of removed members, also on connections that are already open.
 func (p *process) membersOnly(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -88,7 +78,7 @@ func handle[In, Out any](mux *http.ServeMux, path string, serve func(context.Con
 		var in In
 		var out Out
 		err := json.NewDecoder(io.LimitReader(r.Body, transport.MaxBody)).Decode(&in)
-		if err == nil {
+		if err == nil || errors.Is(err, io.EOF) { // some requests have no body
 			out, err = serve(r.Context(), transport.IdentityOf(r.TLS.PeerCertificates[0]), in)
 		}
 		reply(w, out, err)

@@ -1,8 +1,8 @@
 package node
 
 import (
+	"cmp"
 	"context"
-	"fmt"
 	"path/filepath"
 	"slices"
 
@@ -19,10 +19,7 @@ func CheckDirectory(ctx context.Context, o Options) error {
 	if p.member, _ = o.Config.Self(); p.member.Witness {
 		return nil
 	}
-	if err := instance.CheckDirectory(ctx, p.instanceConfig(), firstOf(o.Config) == o.Config.Node); err != nil {
-		return fmt.Errorf("%w: %w", ErrRefused, err)
-	}
-	return nil
+	return refusal(cmp.Or(instance.CheckDirectory(ctx, p.instanceConfig(), firstOf(o.Config) == o.Config.Node), checkOrigin(ctx, o.Config)))
 }
 
 // firstOf is the node that makes the cluster's first data directory.

@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -25,7 +26,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
-// process is what all parts of one run of the agent share. It is constant once they are assembled.
+// process is what all parts of one run of the agent share. Its fields are set before they start.
 type process struct {
 	o        Options
 	c        *config.Node
@@ -39,6 +40,9 @@ type process struct {
 	log      *slog.Logger
 	board    *alarm.Board       // alarms raised outside the core
 	roster   *membership.Roster // the current members; c.Members may be outdated
+	lineage  *lineageFile
+
+	recovering atomic.Bool // a recovery is not final: the member list is neither sent nor taken
 
 	ctx    context.Context
 	cancel context.CancelCauseFunc
@@ -63,6 +67,12 @@ func newProcess(o Options) (*process, error) {
 	if p.roster, err = membership.Load(p.c); err != nil {
 		p.log.Warn("cannot read the saved member list; using node.yaml until a peer sends it", "err", err)
 	}
+	if p.o.recovery == nil {
+		p.o.recovery = &recoveryProgress{}
+	}
+	p.lineage = loadLineage(p.c.State)
+	_, noRecovery := os.Stat(p.recoveryPath())
+	p.recovering.Store(noRecovery == nil)
 	if h, ok := p.roster.Current().Host(p.self); ok {
 		p.member.Reader = h.Reader // a recovery makes a read replica a full member
 	}

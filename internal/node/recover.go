@@ -3,124 +3,121 @@ package node
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/node/membership"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
-	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
-// recoveryPath is the file that records a confirmed recovery, with the last known cluster
-// state. While it exists the agent runs recoverCluster instead of the core, so an
-// interrupted recovery starts over.
-func (a *bootstrapper) recoveryPath() string { return filepath.Join(a.c.State, "recovery.json") }
+// recoverer runs `cluster recover`. The agent restarts twice within its operating system
+// process: to replace the Raft log, and to run the core on it. See change.RecoveryStage.
+type recoverer struct {
+	*process
+	obs    *observations
+	store  *stateStore
+	client *transport.Client
+	inst   *instance.Instance
+}
 
-// requestRecovery says what a recovery from this node may lose, and starts it if confirmed.
-// The text is empty if the cluster has been recovered here already.
-func (a *bootstrapper) requestRecovery(ctx context.Context, confirmed bool) (string, error) {
-	if _, err := os.Stat(a.recoveryPath()); err == nil {
-		return "", nil
+// recoveryProgress outlives errAgain, but not the operating system process.
+type recoveryProgress struct {
+	mu        sync.Mutex
+	stage     change.RecoveryStage
+	consent   change.Consent
+	postgres  cluster.Postgres // inspected before the promotion
+	abandoned string           // why the last recovery was rolled back
+}
+
+func (r *recoveryProgress) lastAbandoned() string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.abandoned
+}
+
+// recoveryFile marks a recovery that is not final, and holds what a rollback restores.
+type recoveryFile struct {
+	content                    // the last known cluster state
+	Version int                `json:"recovery_format,omitempty"` // 0: its writer kept no former Raft log
+	Roster  cluster.Membership `json:"roster,omitzero"`
+}
+
+func (p *process) recoveryPath() string { return filepath.Join(p.c.State, "recovery.json") }
+
+// formerVoterDir holds the Raft log from before a provisional recovery.
+func (p *process) formerVoterDir() string { return p.voterDir() + ".before-recovery" }
+
+// check says what a recovery from this node may lose. The text is empty if the cluster has
+// been recovered here, or is being recovered.
+func (a *recoverer) check(ctx context.Context) (warning string, s change.Survey, err error) {
+	if a.recovering.Load() {
+		return "", s, nil
 	}
 	if a.inst == nil {
-		return "", refusal(errors.New("a witness has no data: recover on a member that runs Postgres"))
-	}
-	s, m := a.status.cluster(ctx), a.roster.Current()
-	if a.hasQuorum(ctx, s) {
-		if m.Generation > 0 && len(m.Hosts) == 1 {
-			return "", nil
-		}
-		return "", refusal(errors.New("the cluster has a Raft majority and needs no recovery: remove lost members with `holdfast cluster leave`, " +
-			"or use `holdfast failover --allow-data-loss` if no standby is promoted"))
+		return "", s, refusal(errors.New("a witness has no data: recover on a member that runs Postgres"))
 	}
 	pollUntil(ctx, 2*time.Second, func() bool { return a.obs.now().pg.Exists }) // the agent may have just started
-	pg := a.obs.now().pg
-	if err := cmp.Or(membership.CheckSurvivor(pg), a.checkNewest(ctx, pg)); err != nil {
-		return "", refusal(err)
+	for deadline := time.Now().Add(updateWithin); ; {
+		m := a.roster.Current()
+		s = a.survey(ctx, m, a.lastKnownState(), nil)
+		switch err := change.CheckRecovery(s); {
+		case err == nil:
+			return a.warning(ctx, s), s, nil
+		case errors.Is(err, change.ErrHasQuorum) && m.Generation > 0 && len(m.Hosts) == 1:
+			return "", s, nil
+		case !errors.Is(err, change.ErrAlive) || time.Now().After(deadline) || !wait.Sleep(ctx, 200*time.Millisecond):
+			return "", s, refusal(err)
+		}
 	}
-	last, err := a.lastKnownState()
+}
+
+// begin starts a recovery. shown is what the operator confirmed; older clients send none.
+func (a *recoverer) begin(ctx context.Context, shown *change.Consent) error {
+	warning, s, err := a.check(ctx)
+	if err != nil || warning == "" {
+		return err
+	}
+	if shown != nil {
+		if err := shown.Check(s); err != nil {
+			return refusal(err)
+		}
+	}
+	if a.recovering.Swap(true) {
+		return nil
+	}
+	err = os.RemoveAll(a.formerVoterDir())
+	if err == nil {
+		err = writeJSON(a.recoveryPath(), recoveryFile{content{formatOf(s.Last), a.c.Cluster, "", s.Last}, localFormat, a.roster.Current()})
+	}
 	if err != nil {
-		return "", err
+		a.recovering.Store(false)
+		return err
 	}
-	if !confirmed {
-		return a.recoveryWarning(ctx, s, last, pg), nil
-	}
-	data, err := pack(a.c.Cluster, "", last)
-	if err == nil {
-		err = atomicfile.Write(a.recoveryPath(), data, 0o600)
-	}
-	if err == nil {
-		time.AfterFunc(200*time.Millisecond, func() { a.cancel(errAgain) }) // after the reply
-	}
-	return "", err
-}
-
-// hasQuorum reports whether any reachable member can read the cluster state. If a majority
-// answers, Raft gets time for an election first.
-func (a *bootstrapper) hasQuorum(ctx context.Context, s api.Status) bool {
-	var patience time.Duration
-	if s.Majority() {
-		patience = updateWithin
-	}
-	return pollUntil(ctx, patience, func() bool {
-		local, cancel := context.WithTimeout(ctx, a.store.within)
-		defer cancel()
-		_, err := a.store.value(local)
-		if err != nil {
-			_, err = a.store.readAtPeer(ctx)
-		}
-		return err == nil
-	})
-}
-
-// checkNewest refuses if another survivor has later WAL.
-func (a *bootstrapper) checkNewest(ctx context.Context, own cluster.Postgres) error {
-	for _, id := range a.client.Peers() {
-		each, cancel := context.WithTimeout(ctx, askWithin)
-		var l api.Local
-		err := a.client.Post(each, id, pathStatus, struct{}{}, &l)
-		cancel()
-		pg := l.Postgres
-		if err == nil && membership.CheckSurvivor(pg) == nil && cmp.Or(cmp.Compare(timelineOf(pg), timelineOf(own)), cmp.Compare(pg.End, own.End)) > 0 {
-			return fmt.Errorf("%s has later WAL (%s on timeline %d): run `holdfast cluster recover` there", id, postgres.LSN(pg.End), timelineOf(pg))
-		}
-	}
+	p := a.o.recovery
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.stage, p.consent, p.abandoned = change.RecoveryConfirmed, change.ConsentFor(s), ""
+	time.AfterFunc(200*time.Millisecond, func() { a.cancel(errAgain) }) // after the reply
 	return nil
 }
 
-func timelineOf(pg cluster.Postgres) cluster.Timeline {
-	if len(pg.History) == 0 {
-		return 0
-	}
-	return pg.History[len(pg.History)-1].Timeline
-}
-
 // lastKnownState returns the end of the local Raft log, or the settings of node.yaml if that is lost.
-func (a *bootstrapper) lastKnownState() (r cluster.ClusterState, err error) {
-	var v quorum.Value
-	if n := a.store.now(); n != nil {
-		v, err = n.LastValue()
-	} else {
-		v, err = quorum.LastValue(a.voterDir())
-	}
-	if err != nil {
-		return r, err
-	}
-	c, found, err := unpack(v)
-	if r = c.State; !found {
-		r.WantK = a.c.K
-		if a.c.Mode == config.ModeRequired {
-			r.Mode = cluster.Required
+func (a *recoverer) lastKnownState() cluster.ClusterState {
+	r := a.store.logged()
+	if r.Version == 0 {
+		r.WantK, r.Mode = a.c.K, modeOf(a.c)
+		if l := a.lineage.get(); l.HadData {
+			r.Origin = l.Born
 		}
 	}
 	if m := a.roster.Current(); !r.Membership.After(m) {
@@ -130,71 +127,173 @@ func (a *bootstrapper) lastKnownState() (r cluster.ClusterState, err error) {
 		r.Settings = s
 	}
 	r.CommonFormat = stateFormat
-	return r, err
+	return r
 }
 
-func (a *bootstrapper) recoveryWarning(ctx context.Context, s api.Status, last cluster.ClusterState, pg cluster.Postgres) string {
+func (a *recoverer) warning(ctx context.Context, s change.Survey) string {
 	var others []string
-	for _, m := range s.Members {
-		if m.Node != a.c.Node {
-			others = append(others, m.Node)
-		}
+	for _, p := range s.Peers {
+		others = append(others, string(p.Name))
 	}
-	when := ""
+	when, pg := "", s.Postgres
 	if at := a.inst.LastReplayedCommit(ctx); !at.IsZero() {
 		when = " (last replayed commit: " + at.UTC().Format(time.RFC3339) + ")"
 	}
 	return fmt.Sprintf("%s will become the primary and only member of cluster %s.\n%s\n"+
 		"Everything written after %s on timeline %d%s will be lost.\n"+
 		"These members will be removed: %s. Make sure that they are off: if they are only cut off from %[1]s, they may still accept writes.",
-		a.self, a.c.Cluster, membership.Exposure(last, cluster.Member{Node: a.self, Incarnation: pg.Incarnation}),
-		postgres.LSN(pg.End), timelineOf(pg), when, cmp.Or(strings.Join(others, ", "), "none"))
+		a.self, a.c.Cluster, change.Exposure(s.Last, cluster.Member{Node: a.self, Incarnation: pg.Incarnation}),
+		pg.End.Text(), change.TimelineOf(pg), when, cmp.Or(strings.Join(others, ", "), "none"))
 }
 
-// recoverCluster carries out a confirmed recovery and returns errAgain, or nil if there is none.
-func (a *bootstrapper) recoverCluster(ctx context.Context, promise cluster.Epoch) error {
-	b, err := os.ReadFile(a.recoveryPath())
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
+// resume runs at every start of the agent. It returns errAgain after it has prepared or rolled
+// back a recovery, and reports whether the core is to promote a provisional one.
+func (a *recoverer) resume(ctx context.Context, promise cluster.Epoch) (provisional bool, err error) {
+	var f recoveryFile
+	if found, err := readJSON(a.recoveryPath(), &f); err != nil {
+		return false, err
+	} else if !found {
+		return false, os.RemoveAll(a.formerVoterDir())
 	}
-	var last content
-	if err = cmp.Or(err, json.Unmarshal(b, &last)); err != nil {
-		return fmt.Errorf("read %s: %w", a.recoveryPath(), err)
+	switch stage := a.o.recovery.stage; { // no request changes it while recovering is set
+	case change.RollsBack(stage, cluster.Correct):
+		return false, cmp.Or(a.rollBack(ctx, f), errAgain)
+	case stage == change.RecoveryPrepared:
+		return true, nil
 	}
 	a.obs.setStartup("recovering the cluster from " + a.c.Node)
-	s := membership.Survivor{Host: a.ownHost(), Promise: promise}
-	if s.Postgres, err = a.stopAndInspect(ctx); err != nil {
-		return fmt.Errorf("recover the cluster: %w", err)
+	if err := a.prepare(ctx, f, promise); err != nil {
+		a.abandon(err)
 	}
-	if err := membership.CheckSurvivor(s.Postgres); err != nil {
-		return errors.Join(refusal(err), os.Remove(a.recoveryPath()))
+	return false, cmp.Or(context.Cause(ctx), errAgain)
+}
+
+// abandon lets the consent expire. The next start rolls back.
+func (a *recoverer) abandon(why error) {
+	p := a.o.recovery
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.stage, p.abandoned = change.RecoveryNone, why.Error()
+}
+
+// prepare replaces the Raft log with one that elects this node.
+func (a *recoverer) prepare(ctx context.Context, f recoveryFile, promise cluster.Epoch) (err error) {
+	p := a.o.recovery
+	if p.postgres, err = a.stopAndInspect(ctx); err != nil {
+		return err
 	}
-	s.Voter = randomID()
-	r := membership.Recovered(last.State, s, time.Now())
-	if err := a.restartRaft(ctx, r, s.Voter); err != nil {
-		return fmt.Errorf("recover the cluster: %w", err)
+	if err := p.consent.Check(a.survey(ctx, f.Roster, f.State, &p.postgres)); err != nil {
+		return err
 	}
-	a.log.Warn("recovered the cluster from this node", "epoch", r.Epoch, "timeline", r.Timeline, "lsn", postgres.LSN(s.Postgres.End))
-	return cmp.Or(os.Remove(a.recoveryPath()), atomicfile.SyncDir(a.c.State), errAgain)
+	voter := randomID()
+	r := change.Recovered(f.State, change.Survivor{Host: a.ownHost(), Voter: voter, Promise: promise, Postgres: p.postgres}, time.Now())
+	if err := errors.Join(os.Rename(a.voterDir(), a.formerVoterDir()), atomicfile.SyncDir(a.c.State)); err != nil {
+		return err
+	}
+	// The other members are revoked first, so that their log never meets the new one.
+	if err := a.roster.Replace(r.Membership); err != nil {
+		return err
+	}
+	if err := a.writeRaftLog(ctx, r, voter); err != nil {
+		return err
+	}
+	p.stage = change.RecoveryPrepared
+	if change.CommitsEarly(f.State, r.Primary) {
+		return a.finish()
+	}
+	return nil
+}
+
+// commit carries out cluster.CommitRecovery.
+func (a *recoverer) commit(ctx context.Context) (ok bool) {
+	if !a.recovering.Load() {
+		return true
+	}
+	var f recoveryFile
+	_, err := readJSON(a.recoveryPath(), &f)
+	if p := a.o.recovery; err == nil {
+		err = p.consent.Check(a.survey(ctx, f.Roster, f.State, &p.postgres))
+	}
+	if err = cmp.Or(err, ctx.Err()); err == nil {
+		err = a.finish()
+	}
+	if err != nil {
+		a.abandon(err)
+		a.cancel(errAgain)
+	}
+	return err == nil
+}
+
+// finish makes the recovery final.
+func (a *recoverer) finish() error {
+	if err := errors.Join(os.Remove(a.recoveryPath()), atomicfile.SyncDir(a.c.State)); err != nil {
+		return err
+	}
+	pg := a.o.recovery.postgres
+	a.log.Warn("recovered the cluster from this node", "from_timeline", change.TimelineOf(pg), "lsn", pg.End.Text())
+	a.o.recovery.stage = change.RecoveryNone
+	a.recovering.Store(false)
+	return nil
+}
+
+// rollBack makes this node a member of its former cluster again. Every step can be repeated.
+// If Postgres was already promoted, the cluster rewinds it like a standby promoted by hand.
+func (a *recoverer) rollBack(ctx context.Context, f recoveryFile) error {
+	if a.o.recovery.lastAbandoned() == "" {
+		a.abandon(errors.New("the agent stopped before it finished: run `holdfast cluster recover` again if it is still needed"))
+	}
+	a.log.Warn("rolling back an unfinished recovery", "why", a.o.recovery.lastAbandoned())
+	if err := a.run(ctx, cluster.StopPostgres{ID: 1}, nil); err != nil {
+		return err
+	}
+	if f.Version == 0 {
+		f.Roster = f.State.Membership
+	}
+	_, noFormer := os.Stat(a.formerVoterDir())
+	if noFormer == nil || f.Version == 0 && a.roster.Current().After(f.Roster) { // otherwise the log is still the former one
+		if err := os.RemoveAll(a.voterDir()); err != nil {
+			return err
+		}
+	}
+	if noFormer == nil {
+		if err := os.Rename(a.formerVoterDir(), a.voterDir()); err != nil {
+			return err
+		}
+	}
+	if err := cmp.Or(atomicfile.SyncDir(a.c.State), a.roster.Replace(f.Roster)); err != nil {
+		return err
+	}
+	return errors.Join(os.Remove(a.recoveryPath()), atomicfile.SyncDir(a.c.State))
+}
+
+// run carries out an effect on Postgres before the core has started.
+func (a *recoverer) run(ctx context.Context, e cluster.Effect, result *cluster.Done) error {
+	done := make(chan cluster.Done, 1)
+	a.inst.Begin(e, func(e cluster.Event) {
+		if d, ok := e.(cluster.Done); ok {
+			done <- d
+		}
+	})
+	select {
+	case d := <-done:
+		if !d.OK {
+			return errors.New(d.Why)
+		}
+		if result != nil {
+			*result = d
+		}
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
 }
 
 // stopAndInspect stops Postgres, so that its WAL cannot grow, and finds the end of the WAL.
-func (a *bootstrapper) stopAndInspect(ctx context.Context) (cluster.Postgres, error) {
+func (a *recoverer) stopAndInspect(ctx context.Context) (cluster.Postgres, error) {
 	var d cluster.Done
 	for _, e := range []cluster.Effect{cluster.UnlinkCredential{ID: 1}, cluster.StopPostgres{ID: 2}, cluster.InspectWAL{ID: 3}} {
-		done := make(chan cluster.Done, 1)
-		a.inst.Begin(e, func(e cluster.Event) {
-			if d, ok := e.(cluster.Done); ok {
-				done <- d
-			}
-		})
-		select {
-		case d = <-done:
-		case <-ctx.Done():
-			return cluster.Postgres{}, context.Cause(ctx)
-		}
-		if !d.OK {
-			return cluster.Postgres{}, errors.New(d.Why)
+		if err := a.run(ctx, e, &d); err != nil {
+			return cluster.Postgres{}, err
 		}
 	}
 	if d.Postgres == nil || d.Postgres.AtLeast {
@@ -203,18 +302,14 @@ func (a *bootstrapper) stopAndInspect(ctx context.Context) (cluster.Postgres, er
 	return *d.Postgres, nil
 }
 
-// restartRaft replaces the Raft log with one that holds only r. The other members are
-// revoked first, so that their log never meets the new one.
-func (a *bootstrapper) restartRaft(ctx context.Context, r cluster.ClusterState, voter uint64) error {
+// writeRaftLog creates a Raft log that holds only r.
+func (a *recoverer) writeRaftLog(ctx context.Context, r cluster.ClusterState, voter uint64) error {
 	system, _, err := a.inst.Identity(ctx)
 	if err != nil {
 		return err
 	}
 	data, err := pack(a.c.Cluster, system, r)
 	if err != nil {
-		return err
-	}
-	if err := a.members.adopt(r.Membership); err != nil {
 		return err
 	}
 	n, err := a.store.open(voter, true, []quorum.Voter{{ID: voter, Address: a.member.Address}})

@@ -11,6 +11,7 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
@@ -24,7 +25,7 @@ func TestReleasedFields(t *testing.T) {
 		s.Add(kind, reflect.TypeOf(message))
 	}
 	s.Add("introduction", reflect.TypeFor[transport.Handshake]())
-	s.Add("bootstrap", reflect.TypeFor[founding]())
+	s.Add("bootstrap", reflect.TypeFor[change.Founder]())
 	s.Add("state", reflect.TypeFor[content]())
 	s.Add("proposed", reflect.TypeFor[answeredProposal]())
 	s.Add("credential", reflect.TypeFor[instance.Credential]())
@@ -40,7 +41,8 @@ func TestReleasedFields(t *testing.T) {
 // Agents of different versions exchange these constants as numbers.
 func TestReleasedNumbers(t *testing.T) {
 	consecutive(t, 1, cluster.Switchover, cluster.FailoverAllowDataLoss, cluster.Restart, cluster.Pause, cluster.Resume,
-		cluster.Fence, cluster.Unfence, cluster.Reinit, cluster.Join, cluster.Leave, cluster.SetMode, cluster.SetK)
+		cluster.Fence, cluster.Unfence, cluster.Reinit)
+	consecutive(t, 14, cluster.Drain)
 	consecutive(t, 0, cluster.Preferred, cluster.Required)
 	consecutive(t, 0, cluster.RefusesNone, cluster.RefusesStarting, cluster.RefusesStopping)
 	consecutive(t, 0, quorum.Unknown, quorum.Applied, quorum.Conflict)

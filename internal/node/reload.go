@@ -48,6 +48,11 @@ func (r *reloader) reload(ctx context.Context) (out api.Reload, err error) {
 	if err != nil {
 		return out, fmt.Errorf("%w: %w", errConfig, err)
 	}
+	if originOf(next) != originOf(cmp.Or(r.last, r.c)) { // the next start would refuse it
+		if err := checkOrigin(ctx, next); err != nil {
+			return out, fmt.Errorf("%w: %w", errConfig, err)
+		}
+	}
 	if err := r.host.reload(next); err != nil {
 		return out, fmt.Errorf("%w: %w", errConfig, err)
 	}

@@ -14,6 +14,7 @@ import (
 type reporter struct {
 	*process
 	obs       *observations
+	store     *stateStore
 	client    *transport.Client
 	inst      *instance.Instance
 	archive   *archiveLink
@@ -29,6 +30,8 @@ func (r *reporter) local() api.Local {
 	l := api.Local{Node: r.self, Version: r.o.Version, Since: r.start, Known: v.Known, ClusterState: v.ClusterState, Leads: v.Leads, Voter: self.Voter,
 		Phase: v.Phase, Open: v.Open, Promise: v.Promise, Postgres: v.pg, Alarms: r.obs.activeAlarms(), Startup: v.startup, Failed: v.failed,
 		Archive: r.archive.archiveStatus(), Disks: r.host.disks.Volumes(), Certificates: r.host.certs.list()}
+	l.Recovering, l.RecoveryAbandoned = r.recovering.Load(), r.o.recovery.lastAbandoned()
+	l.AwaitsRaft = !r.store.votes()
 	l.Failovers, l.Seen = r.obs.failovers()
 	l.Proxies = r.proxies.hub.Proxies()
 	if r.inst != nil {

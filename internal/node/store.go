@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
@@ -62,11 +63,13 @@ type stateStore struct {
 	end      context.CancelFunc
 	requests sync.WaitGroup
 
-	mu      sync.Mutex
-	voter   *quorum.Node
-	voterID uint64
-	opening bool
-	system  string
+	mu       sync.Mutex
+	voter    *quorum.Node
+	voterID  uint64
+	opening  bool
+	system   string
+	onDisk   cluster.ClusterState // the end of the Raft log at startup
+	lastPeer cluster.NodeID       // answered the last read
 }
 
 func newStateStore(p *process, client *transport.Client, formats func() map[cluster.NodeID]int, within time.Duration) *stateStore {
@@ -166,13 +169,74 @@ func (s *stateStore) read(e cluster.ReadState) {
 				first := s.system == ""
 				s.system = c.System
 				s.mu.Unlock()
-				if first && s.checkSystem != nil {
-					s.checkSystem(c.System)
+				if first {
+					s.firstRead(c)
 				}
 			}
 		}
 		s.tell(done)
 	})
+}
+
+func (s *stateStore) firstRead(c content) {
+	if s.checkSystem(c.System); s.ctx.Err() == nil {
+		s.lineage.known.Store(new(change.LineageOf(c.State, c.System)))
+		go s.rememberCluster() // the disk may hang
+	}
+}
+
+// isForeign reports whether v belongs to another lineage than this node's.
+func (s *stateStore) isForeign(v quorum.Value) bool {
+	c, _, _ := unpack(v)
+	return s.lineage.get().Differs(change.LineageOf(c.State, c.System))
+}
+
+// loadLogged reads the end of the Raft log before the voter starts.
+func (s *stateStore) loadLogged() (cluster.ClusterState, error) {
+	v, err := quorum.LastValue(s.voterDir())
+	c, written, _ := unpack(v) // a read reports an unknown format
+	if written {
+		s.lineage.known.Store(new(change.LineageOf(c.State, c.System)))
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.onDisk = c.State
+	return c.State, err
+}
+
+// logged returns the end of the local Raft log, which may be uncommitted or outdated.
+func (s *stateStore) logged() cluster.ClusterState {
+	if n := s.now(); n != nil {
+		v, _ := n.LastValue()
+		if c, written, _ := unpack(v); written {
+			return c.State
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.onDisk
+}
+
+// votes reports whether the local voter runs and is part of Raft, which then sends it the log.
+func (s *stateStore) votes() bool {
+	n := s.now()
+	return n != nil && n.Status().Last > 0
+}
+
+// localVoter returns the ID of the running voter, or 0.
+func (s *stateStore) localVoter() uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.voterID
+}
+
+// votesAlone reports whether the local Raft log has no other voter. last is its end.
+func (s *stateStore) votesAlone(ctx context.Context, last cluster.ClusterState) bool {
+	if n := s.now(); n != nil {
+		voters, err := n.Voters(ctx)
+		return err == nil && len(voters) == 1 && voters[0].ID == s.localVoter()
+	}
+	return len(last.Nodes) == 1 && last.Membership.Version == 0
 }
 
 // knownSystem is the system identifier of the cluster, empty before the first read.

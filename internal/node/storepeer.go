@@ -3,6 +3,8 @@ package node
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -11,43 +13,8 @@ import (
 
 var errNobody = errors.New("no other member is reachable")
 
-// readAtPeer reads linearizably through the first peer that can.
-func (s *stateStore) readAtPeer(ctx context.Context) (quorum.Value, error) {
-	err := errNobody
-	for _, id := range s.client.Peers() {
-		each, cancel := context.WithTimeout(ctx, peerRead)
-		var v quorum.Value
-		e := s.client.Post(each, id, pathRead, struct{}{}, &v)
-		cancel()
-		if e == nil {
-			return v, nil
-		}
-		err = e
-	}
-	return quorum.Value{}, err
-}
-
 // peerRead leaves time for the next peer, should the first be gone.
 const peerRead = 400 * time.Millisecond
-
-// proposeAtPeer asks one peer only: a second might do what the first already did.
-func (s *stateStore) proposeAtPeer(ctx context.Context, p quorum.Proposal) quorum.Result {
-	for _, id := range s.client.Peers() {
-		var v quorum.Value
-		each, cancel := context.WithTimeout(ctx, peerRead)
-		err := s.client.Post(each, id, pathRead, struct{}{}, &v)
-		cancel()
-		if err != nil {
-			continue
-		}
-		var r answeredProposal
-		if err := s.client.Post(ctx, id, pathPropose, p, &r); err != nil {
-			return quorum.Result{Err: err}
-		}
-		return quorum.Result{Outcome: r.Outcome, Value: r.Value}
-	}
-	return quorum.Result{Err: errNobody}
-}
 
 type answeredProposal struct {
 	Outcome quorum.Outcome `json:"Outcome"`
@@ -78,3 +45,46 @@ func (s *stateStore) servePropose(ctx context.Context, _ cluster.Identity, p quo
 }
 
 var errNoVoter = errors.New("this node has not started Raft yet")
+
+// readAtPeer reads linearizably through a peer.
+func (s *stateStore) readAtPeer(ctx context.Context) (quorum.Value, error) {
+	_, v, err := s.findPeer(ctx)
+	return v, err
+}
+
+// proposeAtPeer asks one peer only: a second might repeat what the first did.
+func (s *stateStore) proposeAtPeer(ctx context.Context, p quorum.Proposal) quorum.Result {
+	var r answeredProposal
+	id, _, err := s.findPeer(ctx)
+	if err == nil {
+		err = s.client.Post(ctx, id, pathPropose, p, &r)
+	}
+	return quorum.Result{Outcome: r.Outcome, Value: r.Value, Err: err}
+}
+
+// findPeer returns the first peer that can read this cluster's state, beginning with the last that could.
+func (s *stateStore) findPeer(ctx context.Context) (cluster.NodeID, quorum.Value, error) {
+	peers := s.client.Peers()
+	s.mu.Lock()
+	first := max(0, slices.Index(peers, s.lastPeer))
+	s.mu.Unlock()
+	err := errNobody
+	for _, id := range slices.Concat(peers[first:], peers[:first]) {
+		s.mu.Lock()
+		s.lastPeer = id // so that silent peers cannot use up every attempt
+		s.mu.Unlock()
+		each, cancel := context.WithTimeout(ctx, peerRead)
+		var v quorum.Value
+		err = s.client.Post(each, id, pathRead, struct{}{}, &v)
+		cancel()
+		switch {
+		case err == nil && !s.isForeign(v):
+			return id, v, nil
+		case err == nil:
+			err = fmt.Errorf("%s belongs to another cluster with this name", id)
+		case ctx.Err() != nil:
+			return "", quorum.Value{}, err
+		}
+	}
+	return "", quorum.Value{}, err
+}

@@ -11,7 +11,7 @@ import (
 func (w *World) apply(f Fault) {
 	n := w.nodes[f.Node%len(w.nodes)]
 	o := w.nodes[f.To%len(w.nodes)]
-	primary := w.find(w.state().Primary.Node)
+	primary := w.primary()
 	if w.now < w.whole && (strings.HasPrefix(f.What, "cut") || strings.HasPrefix(f.What, "isolate") || f.What == "split") {
 		return
 	}
@@ -23,7 +23,7 @@ func (w *World) apply(f Fault) {
 		w.off(primary, f.For)
 	case "second-failover":
 		w.off(primary, f.For)
-		w.after(w.rnd.between(1200, 3500), func() { w.off(w.find(w.state().Primary.Node), f.For) })
+		w.after(w.rnd.between(1200, 3500), func() { w.off(w.primary(), f.For) })
 	case "late-removal":
 		if n != primary && !n.witness {
 			n.halt()
@@ -39,7 +39,7 @@ func (w *World) apply(f Fault) {
 				x.pg.lagging = x != n && w.rnd.chance(0.4) // and whoever has them has not replayed them
 			}
 			w.after(w.rnd.between(300, 1000), func() {
-				w.off(w.find(w.state().Primary.Node), f.For)
+				w.off(w.primary(), f.For)
 				w.cut[primary.i][n.i] = false
 			})
 		}
@@ -166,7 +166,7 @@ func (w *World) applyDisk(f Fault, n, primary *node) {
 	case "restore":
 		n.restore()
 		if f.To%2 == 0 {
-			w.after(w.rnd.between(50, 1500), func() { w.off(w.find(w.state().Primary.Node), f.For) })
+			w.after(w.rnd.between(50, 1500), func() { w.off(w.primary(), f.For) })
 		}
 	case "no-slot", "lose-slot":
 		if f.What == "lose-slot" {
@@ -208,11 +208,11 @@ func (w *World) person(f Fault, n *node) {
 	case "switchover":
 		give(cluster.Command{Kind: cluster.Switchover})
 		if w.rnd.chance(0.5) {
-			primary := w.find(w.state().Primary.Node)
+			primary := w.primary()
 			primary.on(onAgent, 1, func() { primary.deliver(cluster.Command{ID: w.orders, Kind: cluster.Switchover}) })
 		}
 	case "restart":
-		primary := w.find(w.state().Primary.Node)
+		primary := w.primary()
 		primary.on(onAgent, 1, func() { primary.deliver(cluster.Command{ID: w.orders, Kind: cluster.Restart}) })
 	case "pause":
 		give(cluster.Command{Kind: cluster.Pause})
@@ -224,16 +224,12 @@ func (w *World) person(f Fault, n *node) {
 		give(cluster.Command{Kind: cluster.Drain})
 	case "reinit":
 		give(cluster.Command{Kind: cluster.Reinit, Node: n.id})
-	case "set-k":
-		give(cluster.Command{Kind: cluster.SetK, K: 1 + f.To%2})
-	case "leave":
-		if w.sch.Nodes == 5 && !n.witness {
-			give(cluster.Command{Kind: cluster.Leave, Node: n.id})
-		}
-	case "join":
-		give(cluster.Command{Kind: cluster.Join, Node: n.id, Zone: n.zone()})
 	case "force":
 		w.force()
+	default:
+		if !w.applyLifecycle(f, n, at) {
+			w.fail("there is no fault %q", f.What)
+		}
 	}
 }
 
@@ -393,14 +389,14 @@ func (w *World) rollbackVoter(n *node) {
 func (w *World) mayLose(n *node) bool {
 	sets := [][]uint64{w.raft.committed[len(w.raft.committed)-1].voters}
 	for _, x := range w.nodes {
-		if len(x.voter.log) > 0 {
+		if len(x.voter.log) > 0 && !x.rival() {
 			sets = append(sets, x.voter.last().voters)
 		}
 	}
 	return !slices.ContainsFunc(sets, func(set []uint64) bool {
 		left := 0
 		for _, x := range w.nodes {
-			if x != n && x.voter.id != 0 && len(x.voter.log) > 0 && slices.Contains(set, x.voter.id) {
+			if x != n && !x.rival() && x.yielding == nil && x.voter.id != 0 && len(x.voter.log) > 0 && slices.Contains(set, x.voter.id) {
 				left++
 			}
 		}

@@ -8,10 +8,7 @@ import (
 )
 
 func (n *node) config() cluster.Config {
-	c := cluster.Config{Self: n.id, Witness: n.witness, Priority: n.i, Timing: Timing(), Mutation: n.w.sch.Mutation}
-	n.peers = n.currentPeers()
-	c.Peers = n.peers
-	return c
+	return cluster.Config{Self: n.id, Peers: n.currentPeers(), Witness: n.witness, Priority: n.i, Timing: Timing(), Mutation: n.w.sch.Mutation}
 }
 
 // clock is the node's own monotonic time; it may run fast or slow, and jump.
@@ -22,14 +19,27 @@ func (n *node) clock() time.Duration {
 
 // startAgent starts an agent process.
 func (n *node) startAgent() {
-	if !n.up || n.alive {
+	if !n.up || n.alive || n.uninstalled {
 		return
 	}
 	n.process = n.w.uid()
 	n.alive, n.born, n.skew, n.obsDue = true, n.w.now, 0, false
-	n.st = cluster.New(n.config())
+	n.st, n.starting, n.requests, n.heardAt = cluster.State{}, true, map[uint64]func(cluster.Event){}, [8]ms{}
 	n.disk.VoterIndex = uint64(len(n.voter.log))
-	n.deliver(cluster.Started{ProcessID: n.process, Disk: n.disk, Fresh: n.w.uid()})
+	n.startUp()
+}
+
+func (n *node) startCore() {
+	n.st, n.starting, n.born = cluster.New(n.config()), false, n.w.now
+	disk := n.disk
+	disk.Learners, disk.Recovering = n.voter.last().reg.Learners(), n.recovery != nil
+	if n.i == 0 && n.lineage().Born == 0 && n.roster.Version == 0 {
+		n.firstWrite()
+	}
+	if n.voter.leader {
+		n.tell(0, func() { n.deliver(cluster.Leadership{Leads: true}) })
+	}
+	n.deliver(cluster.Started{ProcessID: n.process, Disk: disk, Fresh: n.w.uid()})
 	if !n.witness {
 		n.deliver(cluster.PostgresSeen{Postgres: n.look()})
 	}
@@ -37,7 +47,7 @@ func (n *node) startAgent() {
 }
 
 func (n *node) stopAgent() {
-	n.alive = false
+	n.alive, n.consent = false, consent{}
 	n.gen++
 	n.pg.starting = false
 	n.process = n.w.uid()
@@ -96,6 +106,12 @@ func (n *node) deliver(ev cluster.Event) {
 	if n.hear != nil {
 		n.hear(ev)
 		return
+	}
+	if n.answered(ev) || n.starting {
+		return
+	}
+	if x, ok := ev.(cluster.ReadDone); ok && x.ClusterState.Version == 0 {
+		ev = cluster.ReadDone{ID: x.ID}
 	}
 	w := n.w
 	w.Cover.Events[kind(ev)]++
@@ -160,8 +176,11 @@ func (n *node) send(to cluster.NodeID, m cluster.Message) {
 		w.after(w.delay(), func() {
 			if o.up && o.boot == boot && w.reach(n.i, o.i) {
 				o.on(onHost, 0, func() {
-					if o.alive {
-						o.on(onAgent, 0, func() { o.deliver(cluster.Received{From: n.id, Message: m}) })
+					if o.alive && admitEachOther(n, o) && !o.lineage().Differs(n.lineage()) {
+						o.on(onAgent, 0, func() {
+							o.heardAt[n.i] = w.now
+							o.deliver(cluster.Received{From: n.id, Message: m})
+						})
 					}
 				})
 			}
@@ -223,6 +242,8 @@ func (n *node) do(e cluster.Effect) {
 		n.startVoter(x)
 	case cluster.ReplaceVoter:
 		n.replaceVoter(x)
+	case cluster.CommitRecovery:
+		n.commitRecovery(x.ID)
 	case cluster.Send:
 		n.send(x.To, x.Message)
 	case cluster.SavePromise:
@@ -290,13 +311,14 @@ func (n *node) wipe() {
 	n.credD = 0
 	n.voter = voter{}
 	n.report = lastReport{}
+	n.roster, n.history, n.hasRead, n.yielding, n.recovery = n.configured(), nil, false, nil, nil
 }
 
 // restore puts a directory from an old backup in the place of the present one,
 // as a person might: it is a new incarnation, and knows less.
 func (n *node) restore() {
 	p := &n.pg
-	if !n.up || !p.exists || p.primaryD || len(p.wal) < 8 {
+	if !n.up || !p.exists || n.recovery != nil || p.primaryD || len(p.wal) < 8 {
 		return
 	}
 	n.halt()

@@ -188,9 +188,9 @@ func (n *node) resume() {
 	})
 }
 
-// recovery begins a start and draws how long it takes; with that chance, there is
+// startTime begins a start and draws how long it takes; with that chance, there is
 // much to recover.
-func (n *node) recovery(chance float64) ms {
+func (n *node) startTime(chance float64) ms {
 	p := &n.pg
 	d := n.w.rnd.between(20, 120)
 	if !n.w.quiet && n.w.rnd.chance(chance) {
@@ -214,7 +214,7 @@ func (n *node) startPrimary(x cluster.StartPrimary) {
 	if p.permit.there {
 		p.permit.open = false
 	}
-	n.longOp(x.ID, n.recovery(0.2), func() cluster.Done {
+	n.longOp(x.ID, n.startTime(0.2), func() cluster.Done {
 		p.starting = false
 		if !p.exists || n.diskFull || n.dba.cannotStart {
 			return n.withLook(false, "it cannot start")
@@ -254,7 +254,7 @@ func (n *node) promote(x cluster.Promote) {
 		p.recovery, p.senders = len(p.wal), nil
 		n.write(rec{tl: x.Timeline, uid: n.w.uid()}, nil)
 		p.durable = len(p.wal)
-		n.w.content(p.wal[len(p.wal)-1], len(p.wal))
+		n.content(p.wal[len(p.wal)-1], len(p.wal))
 		n.w.checkSSN()
 		n.on(onHost, n.w.rnd.between(200, 4000), func() { p.controlTL = max(p.controlTL, x.Timeline) })
 		return n.withLook(true, "")
@@ -298,7 +298,7 @@ func (n *node) follow(x cluster.Follow) {
 		n.op(x.ID, 5, false, func() cluster.Done { return n.withLook(true, "") })
 		return
 	}
-	n.longOp(x.ID, n.recovery(0.05), func() cluster.Done {
+	n.longOp(x.ID, n.startTime(0.05), func() cluster.Done {
 		p.starting = false
 		if !p.exists || p.running && p.primary || n.diskFull || n.dba.cannotStart {
 			return n.withLook(false, "it cannot start")
@@ -313,7 +313,7 @@ func (n *node) follow(x cluster.Follow) {
 
 func (n *node) source(x cluster.Member) *node {
 	up := n.w.find(x.Node)
-	if up == nil || !n.w.both(n.i, up.i) || !up.up || up.still(onPG) || !up.pg.running || !up.pg.primary {
+	if up == nil || !n.w.both(n.i, up.i) || !up.up || up.still(onPG) || !up.pg.running || !up.pg.primary || !up.roster.Admits(n.identity()) {
 		return nil
 	}
 	return up
@@ -388,7 +388,7 @@ func (n *node) reclone(x cluster.Reclone) {
 			s.dead = true
 		}
 		up := n.source(x.Upstream)
-		if up == nil || up != src || up.still(onPG) {
+		if up == nil || up != src || up.still(onPG) || n.cannotClone {
 			return n.withLook(false, "no source")
 		}
 		old := *p
@@ -399,7 +399,7 @@ func (n *node) reclone(x cluster.Reclone) {
 			p.append(r)
 		}
 		p.durable, p.replayed = len(p.wal), len(p.wal)
-		n.disk.Incarnation = p.inc
+		n.disk.Incarnation, n.w.truth.cloned[n.i] = p.inc, true
 		return n.withLook(true, "")
 	})
 }

@@ -4,6 +4,7 @@ package sim
 
 import (
 	"flag"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -38,11 +39,10 @@ var likely = map[cluster.Mutation]uint64{
 	cluster.AmnesiacCounted:           1194,
 	cluster.InFlightForgotten:         1052,
 	cluster.StartNotStopped:           18888,
+	cluster.ConsentNeverExpires:       151,
 	cluster.AmnesiacLeads:             186,
-	cluster.WaitsForDiverged:          5556012,
 	cluster.SelfPromotionTrusted:      21,
 	cluster.SelfPromotedBehind:        57,
-	cluster.LeavesAnyway:              30363197,
 }
 
 // TestMutations proves that the simulator would notice each known mistake: every
@@ -54,6 +54,10 @@ func TestMutations(t *testing.T) {
 	}
 	for m := cluster.Correct + 1; m < cluster.MutationEnd; m++ {
 		t.Run(m.String(), func(t *testing.T) {
+			if seed, r := inKept(t, m); r.Broken != "" {
+				t.Logf("found in a kept schedule with seed %d: %s", seed, r.Broken)
+				return
+			}
 			for i := range *within + 1 {
 				seed := uint64(i)
 				if i == 0 {
@@ -74,6 +78,31 @@ func TestMutations(t *testing.T) {
 			t.Errorf("not found in %d schedules: the model is too weak", *within)
 		})
 	}
+}
+
+// rare are mutations that only one in millions of schedules finds, and the kept schedule that did.
+var rare = map[cluster.Mutation]string{
+	cluster.WaitsForDiverged: "both-standbys-diverged",
+	cluster.LeavesAnyway:     "leaves-while-others-are-blank",
+}
+
+// inKept plays a rare mutation's schedule with other seeds until it fails.
+func inKept(t *testing.T, m cluster.Mutation) (seed uint64, r Result) {
+	if rare[m] == "" {
+		return 0, r
+	}
+	text, err := os.ReadFile("testdata/" + rare[m] + ".txt")
+	s, parseErr := Parse(string(text))
+	if err != nil || parseErr != nil {
+		t.Fatal(err, parseErr)
+	}
+	s.Mutation = m
+	for end := s.Seed + uint64(*within); s.Seed < end; s.Seed++ {
+		if r = Run(s, nil); r.Broken != "" {
+			break
+		}
+	}
+	return s.Seed, r
 }
 
 // TestShrink shrinks a failure of a wrong core to what it needs.

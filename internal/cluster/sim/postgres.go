@@ -27,6 +27,7 @@ type postgres struct {
 	primaryD  bool // the directory is a primary's: no standby.signal
 	controlTL cluster.Timeline
 	made      uint64 // counts directories
+	born      int64  // the time of initdb
 
 	running   bool
 	instance  uint64
@@ -251,7 +252,7 @@ func (n *node) write(r rec, wait *waiter) {
 	lsn := len(p.wal)
 	n.flushTo(lsn, func() {
 		if !p.endsSelfPromoted() { // Postgres chose that number; checkSamePrefix guards it
-			n.w.content(r, lsn)
+			n.content(r, lsn)
 		}
 		p.replayed = p.durable
 		n.sendAll()
@@ -444,7 +445,7 @@ func (n *node) handshake(r *receiver) {
 	}
 	up := n.w.nodes[r.up.to]
 	q := &up.pg
-	if !n.w.both(n.i, up.i) || !up.up || up.still(onPG) || !q.running || !q.primary || !n.fits(up) {
+	if !n.w.both(n.i, up.i) || !up.up || up.still(onPG) || !q.running || !q.primary || !up.roster.Admits(n.identity()) || !n.fits(up) {
 		n.endReceiver(r)
 		return
 	}

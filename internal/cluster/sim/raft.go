@@ -1,15 +1,18 @@
 package sim
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 )
 
 // raft is the model of the replicated cluster state: logs, terms, elections and
 // membership as in Raft, with whole logs copied at once.
 type raft struct {
 	committed []entry // what any leader ever committed; it must never change
+	lineage   change.Lineage
 }
 
 type entry struct {
@@ -59,6 +62,9 @@ func (n *node) voterDown() {
 
 func (n *node) startVoter(x cluster.StartVoter) {
 	v := &n.voter
+	if v.running && v.id == x.Voter {
+		return
+	}
 	if x.Fresh {
 		*v = voter{id: x.Voter}
 		n.disk.Voter, n.disk.HasVoter, n.disk.HasPromise = x.Voter, true, true
@@ -105,7 +111,7 @@ func (n *node) stepDown() {
 }
 
 func (w *World) hears(a, b *node) bool {
-	return a.deaf <= w.now && b.deaf <= w.now && b.up && !b.asleep() && b.alive && b.voter.running && w.both(a.i, b.i)
+	return a.deaf <= w.now && b.deaf <= w.now && b.up && !b.asleep() && b.alive && b.voter.running && w.both(a.i, b.i) && admitEachOther(a, b)
 }
 
 func (w *World) campaign(n *node) {
@@ -181,6 +187,10 @@ func (w *World) replicate(n *node) {
 		if !w.hears(n, o) || !w.quiet && !w.calm && w.rnd.chance(0.1+w.sch.Loss) {
 			continue
 		}
+		if member && o.history != nil && o.history != n.history {
+			w.fail("the Raft logs of two histories meet on %s and %s", n.id, o.id)
+			return
+		}
 		if f.term > v.term {
 			n.stepDown()
 			v.term = f.term
@@ -195,7 +205,7 @@ func (w *World) replicate(n *node) {
 		}
 		f.heard = w.now
 		if !o.diskHung {
-			f.log = v.log
+			f.log, o.history = v.log, n.history
 			f.commit = max(f.commit, min(v.commit, len(f.log)))
 			acks++
 		}
@@ -212,7 +222,7 @@ func (w *World) replicate(n *node) {
 // commit makes the leader's log the truth.
 func (w *World) commit(n *node) {
 	v := &n.voter
-	r := &w.raft
+	r := n.history
 	for i := range v.log {
 		e := v.log[i]
 		if i < len(r.committed) {
@@ -223,7 +233,9 @@ func (w *World) commit(n *node) {
 			continue
 		}
 		r.committed = append(r.committed, e)
-		w.stateChanged(e)
+		if r == w.raft {
+			w.stateChanged(e)
+		}
 	}
 	from := v.commit
 	v.commit = len(v.log)
@@ -261,7 +273,7 @@ func (w *World) leaderFor(n *node) *node {
 		return nil
 	}
 	for _, o := range w.nodes {
-		if o.up && !o.asleep() && o.alive && o.voter.running && o.voter.leader && w.both(n.i, o.i) && (o == n || o.deaf <= w.now) {
+		if o.up && !o.asleep() && o.alive && o.voter.running && o.voter.leader && w.both(n.i, o.i) && admitEachOther(n, o) && !n.lineage().Differs(o.lineage()) && (o == n || o.deaf <= w.now) {
 			found = append(found, o)
 		}
 	}
@@ -329,14 +341,7 @@ func (n *node) read(x cluster.ReadState) {
 			return
 		}
 		v := &l.voter
-		contact := 0
-		voters := v.last().voters
-		for _, id := range voters {
-			if o := w.voterByID(id); o != nil && (o == l || w.hears(l, o) && o.voter.term <= v.term) {
-				contact++
-			}
-		}
-		if 2*contact <= len(voters) || v.commit == 0 || v.log[v.commit-1].term != v.term {
+		if !w.leadsMajority(l) {
 			answer(400, false, cluster.ClusterState{})
 			return
 		}
@@ -345,8 +350,25 @@ func (n *node) read(x cluster.ReadState) {
 			answer(400, false, cluster.ClusterState{})
 			return
 		}
+		if n.process == process {
+			n.history = cmp.Or(n.history, l.history)
+			n.hasRead = n.hasRead || r.Version > 0
+			n.hadDatabase = n.hadDatabase || n.hasRead
+		}
 		answer(w.delay(), true, r)
 	})
+}
+
+// leadsMajority reports whether a leader may answer a linearizable read.
+func (w *World) leadsMajority(l *node) bool {
+	v, contact := &l.voter, 0
+	voters := v.last().voters
+	for _, id := range voters {
+		if o := w.voterByID(id); o != nil && (o == l || w.hears(l, o) && o.voter.term <= v.term) {
+			contact++
+		}
+	}
+	return 2*contact > len(voters) && v.commit > 0 && v.log[v.commit-1].term == v.term
 }
 
 func (n *node) transfer(to cluster.NodeID) {
@@ -392,7 +414,7 @@ func (n *node) replaceVoter(x cluster.ReplaceVoter) {
 	n.on(onHost, n.w.delay(), func() { n.w.replicate(n) })
 }
 
-// voterTold tells leaders the set of voters now and then.
+// tellVoters runs what agents do once a second.
 func (w *World) tellVoters() {
 	for _, n := range w.nodes {
 		if n.voter.leader && n.voter.commit > 0 && n.alive && n.up {
@@ -400,7 +422,12 @@ func (w *World) tellVoters() {
 			n.tell(1, func() { n.deliver(cluster.Voters{IDs: ids}) })
 		}
 	}
-	w.tellPeers()
+	for _, n := range w.nodes {
+		if n.up && n.alive && !n.asleep() {
+			n.syncMembers()
+		}
+	}
+	w.checkOneWritable()
 	w.after(1000, w.tellVoters)
 }
 

@@ -62,7 +62,7 @@ func newModelRegister(t testing.TB, founders, others int) *modelRegister {
 		}
 		m.nodes = append(m.nodes, v)
 		n.hear = v.hear
-		n.voter = voter{}
+		n.voter, n.history = voter{}, m.w.raft
 		if i < founders {
 			n.voter = voter{id: v.id, log: []entry{first}, term: 1, commit: 1}
 			m.Start(i)

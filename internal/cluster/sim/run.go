@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 )
 
 // chaos ends here; after that, everything is repaired and writes must come back.
@@ -20,9 +21,11 @@ type Result struct {
 	Cover  Coverage
 }
 
-// NewWorld makes a formed cluster: a leads, the others stream and are in S.
+// NewWorld makes a formed cluster in which a leads and the others are in S, or blank hosts if
+// the schedule has Founders.
 func NewWorld(s Schedule) *World {
-	w := &World{sch: s, rnd: random{s: s.Seed ^ 0xabcdef}, Cover: NewCoverage(), nextUID: 1000}
+	w := &World{sch: s, rnd: random{s: s.Seed ^ 0xabcdef}, Cover: NewCoverage(), nextUID: 1000, lifecycleRnd: random{s: s.Seed ^ 0x123456},
+		raft: &raft{lineage: change.Lineage{Born: 1}}}
 	w.truth.content = map[place]uint64{}
 	w.truth.liars = map[cluster.Member]bool{}
 	w.truth.spent = 1
@@ -38,12 +41,16 @@ func NewWorld(s Schedule) *World {
 		}
 		n.witness = s.Witness && i == s.Nodes-1
 		n.reader = s.Reader && i == s.Nodes-1
-		if s.Absent && i == s.Nodes-1 {
+		if s.Absent && i == s.Nodes-1 || s.Founders > 0 && i >= s.Founders {
+			n.memberID, n.uninstalled = "1", true
+		}
+		if n.uninstalled || s.Founders > 0 {
 			n.pg = postgres{durSSN: cluster.SSN{K: 1}}
 			w.nodes = append(w.nodes, n)
 			continue
 		}
-		id := uint64(i + 1)
+		id := founderID(n)
+		n.history, n.hasRead, n.hadDatabase = w.raft, true, true
 		voters = append(voters, id)
 		n.disk = cluster.Disk{HasPromise: true, HasVoter: true, Voter: id, Promise: 1}
 		reg.Nodes = append(reg.Nodes, cluster.Node{ID: n.id, Voter: id, Witness: n.witness, Reader: n.reader, Zone: n.zone()})
@@ -61,6 +68,13 @@ func NewWorld(s Schedule) *World {
 			}
 		}
 		w.nodes = append(w.nodes, n)
+	}
+	for _, n := range w.nodes {
+		n.roster = n.configured()
+	}
+	if s.Founders > 0 {
+		w.raft.committed, w.truth.spent = []entry{{term: 1, ok: true, from: -1, id: 1}}, 0
+		return w
 	}
 	for i, r := range base {
 		w.content(r, i+1)
@@ -89,7 +103,7 @@ func (w *World) begin() {
 // clients write wherever clients are allowed, all the time.
 func (w *World) clients() {
 	n := w.nodes[w.rnd.n(len(w.nodes))]
-	if p := w.find(w.state().Primary.Node); w.rnd.chance(0.4) {
+	if p := w.primary(); w.rnd.chance(0.4) {
 		n = p
 	}
 	if n.up && !n.still(onPG) && n.pg.running && n.pg.primary && n.pg.open && !n.pg.stopping && !n.diskFull {
@@ -124,6 +138,7 @@ func Run(s Schedule, log func(at int64, text string)) Result {
 			w.fail("no write is accepted although faults are over: %s", w.why())
 		}
 		w.checkZonesRestored()
+		w.checkMembershipSettles()
 	}
 	w.Cover.Steps = w.steps
 	return Result{Broken: w.broken, At: w.now, Cover: w.Cover}
@@ -142,6 +157,7 @@ func (w *World) repair() {
 	for _, n := range w.nodes {
 		n.diskFull, n.diskHung, n.diskSlow, n.rejectLoad = false, false, false, false
 		n.dba, n.load = dbaState{}, loadState{}
+		n.cannotClone = false
 		n.rate, n.deaf, n.pg.lagging, n.pg.blocked = 1, 0, false, ""
 		n.dieNext, n.lateNext = false, false // who was to die over a write of its own may never have had one
 		n.powerOn(50)
@@ -150,9 +166,8 @@ func (w *World) repair() {
 		}
 		w.unfreeze(n)
 	}
-	at := w.nodes[0]
 	w.after(3000, func() {
-		r := w.state()
+		r, at := w.state(), w.firstMember()
 		w.give(at, cluster.Command{Kind: cluster.Resume})
 		for _, n := range r.Nodes {
 			if n.Fenced {
@@ -161,6 +176,7 @@ func (w *World) repair() {
 		}
 	})
 	w.after(9000, func() { // once more: the first may have met another write
+		at := w.firstMember()
 		for _, n := range w.state().Nodes {
 			if n.Fenced || w.state().Paused {
 				w.give(at, cluster.Command{Kind: cluster.Resume})
@@ -168,6 +184,15 @@ func (w *World) repair() {
 			}
 		}
 	})
+}
+
+func (w *World) firstMember() *node {
+	for _, m := range w.state().Nodes {
+		if n := w.find(m.ID); !n.rival() && !n.starting {
+			return n
+		}
+	}
+	return w.nodes[0]
 }
 
 func (w *World) give(n *node, c cluster.Command) {
@@ -180,6 +205,9 @@ func (w *World) give(n *node, c cluster.Command) {
 // is there, or a promotion quorum is, with somebody who can replay everything.
 func (w *World) canWrite() bool {
 	r := w.state()
+	if r.Version == 0 {
+		return true
+	}
 	intact := func(m cluster.Member) bool {
 		n := w.find(m.Node)
 		_, member := r.Node(m.Node)

@@ -21,6 +21,7 @@ type Schedule struct {
 	CrashBetween float64 // an agent dies between two effects of one step
 	Absent       bool    // the last node is blank and not yet in the cluster
 	Reader       bool    // the last node holds data and never enters S
+	Founders     int     // if set, all hosts begin blank, and the others wait for a join
 	Zones        string  // one letter per node; turns cross-zone commits on
 	Faults       []Fault
 	Mutation     cluster.Mutation // not part of the text
@@ -62,6 +63,9 @@ var kinds = []struct {
 
 // Generate makes the schedule of a seed.
 func Generate(seed uint64) Schedule {
+	if seed%7 == 4 {
+		return generateLifecycle(seed)
+	}
 	r := random{s: seed}
 	s := Schedule{Seed: seed, K: 1}
 	switch r.n(10) {
@@ -155,6 +159,9 @@ func (s Schedule) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "cluster seed=%d nodes=%d witness=%t k=%d required=%t loss=%g twice=%g slow=%g crash=%g absent=%t reader=%t\n",
 		s.Seed, s.Nodes, s.Witness, s.K, s.Mode == cluster.Required, s.Loss, s.Twice, s.Slow, s.CrashBetween, s.Absent, s.Reader)
+	if s.Founders > 0 {
+		fmt.Fprintf(&b, "founders %d\n", s.Founders)
+	}
 	if s.Zones != "" {
 		fmt.Fprintf(&b, "zones %s\n", s.Zones)
 	}
@@ -183,6 +190,8 @@ func Parse(text string) (Schedule, error) {
 			if required {
 				s.Mode = cluster.Required
 			}
+		case strings.HasPrefix(t, "founders "):
+			_, err = fmt.Sscanf(t, "founders %d", &s.Founders)
 		case strings.HasPrefix(t, "zones "):
 			s.Zones = strings.TrimPrefix(t, "zones ")
 		case strings.HasPrefix(t, "fault "):

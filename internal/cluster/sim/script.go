@@ -115,6 +115,8 @@ func (s *Script) cluster(args []string) error {
 			sch.Nodes = n
 		case "k":
 			sch.K = n
+		case "founders":
+			sch.Founders = n
 		case "witness":
 			sch.Witness, err = true, nil
 		case "required":
@@ -133,7 +135,7 @@ func (s *Script) cluster(args []string) error {
 		}
 	}
 	s.w = NewWorld(sch)
-	s.w.quiet, s.w.rnd.fixed = true, true
+	s.w.quiet, s.w.rnd.fixed, s.w.lifecycleRnd.fixed = true, true, true
 	s.w.begin()
 	s.w.until(8000)
 	s.w.Log = s.hear
@@ -295,25 +297,26 @@ func (s *Script) person(args []string) error {
 	if len(args) > 2 {
 		arg = args[2]
 	}
+	switch args[1] {
+	case "join":
+		s.w.find(cluster.NodeID(arg)).install()
+		return nil
+	case "leave", "k", "required", "preferred", "stop", "start", "recover":
+		k, _ := strconv.Atoi(arg)
+		s.w.operate(at, args[1], s.w.find(cluster.NodeID(arg)), k)
+		return nil
+	}
 	s.w.orders++
 	c := cluster.Command{ID: s.w.orders, Node: cluster.NodeID(arg)}
 	kinds := map[string]cluster.CommandKind{"switchover": cluster.Switchover, "restart": cluster.Restart, "pause": cluster.Pause,
-		"resume": cluster.Resume, "fence": cluster.Fence, "unfence": cluster.Unfence, "reinit": cluster.Reinit, "drain": cluster.Drain, "join": cluster.Join,
-		"leave": cluster.Leave, "required": cluster.SetMode, "preferred": cluster.SetMode, "k": cluster.SetK,
+		"resume": cluster.Resume, "fence": cluster.Fence, "unfence": cluster.Unfence, "reinit": cluster.Reinit, "drain": cluster.Drain,
 		"failover": cluster.FailoverAllowDataLoss, "failover-confirmed": cluster.FailoverAllowDataLoss}
 	kind, ok := kinds[args[1]]
 	if !ok {
 		return fmt.Errorf("nobody can ask for %s", args[1])
 	}
 	c.Kind = kind
-	switch args[1] {
-	case "join":
-		c.Zone = s.w.find(c.Node).zone()
-	case "required":
-		c.Mode = cluster.Required
-	case "k":
-		c.K, err = strconv.Atoi(arg)
-	case "failover-confirmed":
+	if args[1] == "failover-confirmed" {
 		c.Confirm = s.offer
 		s.w.sch.announced = s.offer
 		s.w.sch.Faults = append(s.w.sch.Faults, Fault{What: "force"})
@@ -359,6 +362,13 @@ func (s *Script) fault(what string, args []string) error {
 		n.powerOn(50)
 	case "wipe":
 		n.wipe()
+	case "wipe-all":
+		n.wipe()
+		n.hadDatabase = false
+	case "no-clone":
+		n.cannotClone = true
+	case "interrupt":
+		n.interruptIn, n.interruptFor = 1, 1<<40
 	case "restore":
 		n.restore()
 	case "kill-agent":

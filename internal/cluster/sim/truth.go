@@ -15,6 +15,9 @@ type truth struct {
 	liars   map[cluster.Member]bool
 	spent   cluster.Timeline
 	rest    map[proposal][]cluster.Report // what a naming rests on
+
+	cloned   [8]bool // the node has completed a clone
+	rivalFor [8]int  // see checkOneWritable
 }
 
 type proposal struct{ process, id uint64 }
@@ -23,6 +26,7 @@ type ack struct {
 	lsn int
 	tl  cluster.Timeline
 	uid uint64
+	at  ms
 }
 
 type place struct {
@@ -45,12 +49,21 @@ func (w *World) content(r rec, lsn int) {
 	w.truth.content[at] = r.uid
 }
 
+func (n *node) content(r rec, lsn int) {
+	if !n.rival() {
+		n.w.content(r, lsn)
+	}
+}
+
 // acked is a client's COMMIT returning without a warning.
 func (w *World) acked(n *node, lsn int, uid uint64) {
+	if n.rival() {
+		return // see checkOneWritable
+	}
 	if w.truth.forced != 0 && n.pg.epoch < w.truth.forced {
 		return // announced as lost: it was written by a primary that a person gave up
 	}
-	a := ack{lsn, n.pg.wal[lsn-1].tl, uid}
+	a := ack{lsn, n.pg.wal[lsn-1].tl, uid, w.now}
 	w.truth.acks = append(w.truth.acks, a)
 	w.Cover.Acked++
 	w.checkAckLeftZone(n, lsn)
@@ -112,7 +125,7 @@ func (w *World) stateChanged(e entry) {
 		w.named(old, now, w.truth.rest[proposal{e.process, e.id}])
 	}
 	if !sameMembers(old.S, now.S) || old.K != now.K {
-		w.logf("register: S = %s, k = %d", members(now.S), now.K)
+		w.logf("state: S = %s, k = %d", members(now.S), now.K)
 		w.quorums(now, w.truth.acks)
 		for _, s := range now.S {
 			if n, ok := now.Node(s.Node); ok && n.Reader {
@@ -120,11 +133,12 @@ func (w *World) stateChanged(e entry) {
 			}
 		}
 	}
+	w.checkNewVotes(old, now)
 	if len(now.Nodes) != len(old.Nodes) {
-		w.logf("register: %d nodes", len(now.Nodes))
+		w.logf("state: %d nodes", len(now.Nodes))
 	}
 	if now.Epoch > old.Epoch && now.Electing() {
-		w.logf("register: epoch %d, an election", now.Epoch)
+		w.logf("state: epoch %d, an election", now.Epoch)
 		if len(now.S) == 0 && !w.sch.forcing() {
 			w.fail("an election began although S is empty")
 		}
@@ -134,7 +148,7 @@ func (w *World) stateChanged(e entry) {
 
 // named checks a naming when it commits.
 func (w *World) named(old, now cluster.ClusterState, rest []cluster.Report) {
-	w.logf("register: %s is named in epoch %d, on timeline %d", now.Primary.Node, now.Named, now.Timeline)
+	w.logf("state: %s is named in epoch %d, on timeline %d", now.Primary.Node, now.Named, now.Timeline)
 	if now.Timeline != old.Timeline {
 		if now.Timeline <= w.truth.spent {
 			w.fail("timeline %d is allocated twice", now.Timeline)
@@ -196,7 +210,7 @@ func (w *World) checkSSN() {
 	}
 	n := w.find(r.Primary.Node)
 	p := &n.pg
-	if !p.running || !p.primary || p.inc != r.Primary.Incarnation || p.epoch != r.Named {
+	if n.rival() || !p.running || !p.primary || p.inc != r.Primary.Incarnation || p.epoch != r.Named {
 		return
 	}
 	check := func(x cluster.SSN, where string) {
@@ -226,7 +240,7 @@ func (w *World) checkSSN() {
 // clientsAllowed checks what the first client would read.
 func (w *World) clientsAllowed(n *node) {
 	p := &n.pg
-	if !p.open || !p.running || !p.primary {
+	if !p.open || !p.running || !p.primary || n.rival() {
 		return
 	}
 	r := w.state()
@@ -273,7 +287,7 @@ func (w *World) received(n *node, r *receiver) {
 // discards checks that no member of S loses WAL.
 func (w *World) discards(n *node, to int) {
 	m := cluster.Member{Node: n.id, Incarnation: n.pg.inc}
-	if n.pg.exists && to < n.pg.durable && w.state().InS(m) {
+	if n.pg.exists && to < n.pg.durable && !n.rival() && w.state().InS(m) {
 		w.fail("%s throws WAL away while S names it", n.id)
 	}
 }

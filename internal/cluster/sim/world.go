@@ -5,6 +5,7 @@
 package sim
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"reflect"
@@ -127,7 +128,9 @@ type World struct {
 	whole ms         // until when the network is not to be cut
 	steps int
 
-	raft    raft
+	lifecycleRnd random // kept apart, so that polling does not change the other draws
+
+	raft    *raft // the history that must win
 	truth   truth
 	broken  string // the first violation; empty: none
 	nextUID uint64
@@ -145,7 +148,7 @@ type World struct {
 
 // node is one host with what is on it.
 type node struct {
-	peers []cluster.NodeID // as its agent was last told
+	lifecycleState
 
 	w       *World
 	i       int
@@ -288,6 +291,12 @@ func (w *World) find(id cluster.NodeID) *node {
 	}
 	return nil
 }
+
+// primary returns the elected node, or the first while there is no cluster state.
+func (w *World) primary() *node { return cmp.Or(w.find(w.state().Primary.Node), w.nodes[0]) }
+
+// wall is the time of day.
+func (w *World) wall() time.Time { return time.UnixMilli(1000 + w.now) }
 
 // delay of a message or a hop; in calm weather short.
 func (w *World) delay() ms {

@@ -25,16 +25,23 @@ const (
 
 // Step runs one step on the agent and returns the text of its reply.
 func (c Client) Step(ctx context.Context, q api.ClusterRequest) (string, error) {
-	var r api.Reply
-	switch err := c.Call(ctx, http.MethodPost, api.PathCluster, q, &r); {
-	case err != nil:
+	r, err := c.step(ctx, q)
+	if err != nil {
 		return "", err
-	case r.Unknown:
-		return "", errors.New(r.Text)
-	case !r.OK:
-		return "", &RefusedError{r.Text}
 	}
 	return r.Text, nil
+}
+
+func (c Client) step(ctx context.Context, q api.ClusterRequest) (r api.Reply, err error) {
+	switch err := c.Call(ctx, http.MethodPost, api.PathCluster, q, &r); {
+	case err != nil:
+		return r, err
+	case r.Unknown:
+		return r, errors.New(r.Text)
+	case !r.OK:
+		return r, &RefusedError{r.Text}
+	}
+	return r, nil
 }
 
 // awaitStatus polls until done accepts the status. It outlasts a restart of the agent.
@@ -158,14 +165,28 @@ func (c Client) StartCluster(ctx context.Context) (api.Status, error) {
 	return c.stepAndAwait(ctx, api.StepStartPrimary, "the primary to accept writes", func(s api.Status) bool { return s.Open })
 }
 
-// Recover makes this node the only member and waits until it is promoted.
-func (c Client) Recover(ctx context.Context) (api.Status, error) {
+// Recover makes this node the only member and waits until it is promoted. confirm gets what may be lost.
+func (c Client) Recover(ctx context.Context, confirm func(warning string) error) (api.Status, error) {
 	before, err := c.Status(ctx)
 	if err != nil {
 		return before, err
 	}
-	return c.stepAndAwait(ctx, api.StepRecover, "the promotion", func(s api.Status) bool {
+	check, err := c.step(ctx, api.ClusterRequest{Step: api.StepCheckRecover})
+	if err == nil && check.Text != "" {
+		err = confirm(check.Text)
+	}
+	if err == nil {
+		_, err = c.step(ctx, api.ClusterRequest{Step: api.StepRecover, Consent: check.Consent})
+	}
+	if err != nil {
+		return before, err
+	}
+	s, err := c.awaitStatus(ctx, stepTimeout, "the promotion", func(s api.Status) bool {
 		recovered := len(s.Members) == 1 || s.Primary == s.Asked && s.Epoch > before.Epoch // waiting members join at once
-		return recovered && (s.Open || s.Mode == config.ModeRequired && s.Phase == cluster.PhaseConfirming)
+		return !s.Recovering && (s.RecoveryAbandoned != "" || recovered && (s.Open || s.Mode == config.ModeRequired && s.Phase == cluster.PhaseConfirming))
 	})
+	if err == nil && s.RecoveryAbandoned != "" {
+		err = &RefusedError{"the recovery was rolled back: " + s.RecoveryAbandoned}
+	}
+	return s, err
 }

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 )
 
@@ -20,6 +21,7 @@ type Reply struct {
 	Text         string                `json:"text"`
 	Announcement *cluster.Announcement `json:"announcement,omitempty"`
 	Warnings     []string              `json:"warnings,omitempty"`
+	Consent      *change.Consent       `json:"consent,omitempty"` // from StepCheckRecover
 }
 
 // Reload says what waits after the configuration was read anew.
@@ -51,6 +53,8 @@ const (
 type ClusterRequest struct {
 	Step ClusterStep    `json:"step"`
 	Node cluster.NodeID `json:"node,omitempty"` // the member that leaves
+
+	Consent *change.Consent `json:"consent,omitempty"` // for StepRecover: what was confirmed
 
 	// For StepSet. Absent values stay as they are.
 	Mode      *cluster.Mode `json:"mode,omitempty"`

@@ -56,6 +56,9 @@ func Assemble(name, asked string, members []Member, answers []*Local, errs []err
 	}
 	var end cluster.LSN
 	for _, l := range answers {
+		if l != nil && string(l.Node) == asked {
+			s.Recovering, s.RecoveryAbandoned = l.Recovering, l.RecoveryAbandoned
+		}
 		if l != nil && l.Node == r.Primary.Node {
 			s.Lowered = l.Lowered
 			end, s.Phase, s.Open = l.Postgres.End, l.Phase, l.Open && l.ClusterState.Epoch == r.Epoch
@@ -75,7 +78,7 @@ func Assemble(name, asked string, members []Member, answers []*Local, errs []err
 
 func describeMember(m *Member, l *Local, err error, r cluster.ClusterState, end cluster.LSN) {
 	n, in := r.Node(cluster.NodeID(m.Node))
-	m.Voter, m.Fenced = in && n.Voter != 0, n.Fenced
+	m.Voter, m.Learner, m.Fenced = in && n.Voter != 0 && (l == nil || !l.AwaitsRaft), in && n.Voter == 0, n.Fenced
 	_, listed := r.Membership.Host(cluster.NodeID(m.Node))
 	m.Leaving = n.Leaving || listed && !in
 	if m.Node == string(r.Primary.Node) {
@@ -90,6 +93,9 @@ func describeMember(m *Member, l *Local, err error, r cluster.ClusterState, end 
 	m.Failed, m.Copying, m.SettingsStatus = l.Failed, l.Copying, l.Settings
 	m.Disks, m.Certificates = l.Disks, l.Certificates
 	p := l.Postgres
+	if p.Exists {
+		m.Incarnation = p.Incarnation
+	}
 	m.InS = r.InS(cluster.Member{Node: cluster.NodeID(m.Node), Incarnation: p.Incarnation}) && p.Exists
 	m.State = stateOf(m, l)
 	if m.Role == RoleWitness || !p.Exists {

@@ -32,6 +32,10 @@ type Local struct {
 	Failed       *Failure             `json:"failed,omitempty"`    // see Member
 	Copying      *instance.Copy       `json:"copying,omitempty"`   // likewise
 
+	AwaitsRaft        bool   `json:"awaits_raft,omitempty"`        // its voter is not running, or Raft has not added it yet
+	Recovering        bool   `json:"recovering,omitempty"`         // see Status
+	RecoveryAbandoned string `json:"recovery_abandoned,omitempty"` // likewise
+
 	Disks        []diskusage.Volume `json:"disks,omitempty"`
 	Certificates []Certificate      `json:"certificates,omitempty"`
 
@@ -50,31 +54,33 @@ type Failure struct {
 
 // Member is one line of a cluster's status.
 type Member struct {
-	Node       string            `json:"node"`
-	Role       Role              `json:"role"` // primary, standby, reader, witness
-	State      State             `json:"state"`
-	Zone       string            `json:"zone,omitempty"`
-	Address    string            `json:"address"`
-	Postgres   string            `json:"postgres,omitempty"`
-	Answers    bool              `json:"answers"`
-	Error      string            `json:"error,omitempty"`
-	InS        bool              `json:"in_s"`
-	SameZone   bool              `json:"same_zone,omitempty"` // not synchronous, because it shares the primary's zone
-	Voter      bool              `json:"voter"`
-	Leads      bool              `json:"leads_register"`
-	Promotable bool              `json:"promotable"` // as things stand, it may be named without loss
-	Timeline   uint32            `json:"timeline,omitempty"`
-	LSN        string            `json:"lsn,omitempty"`          // end of WAL on its disk
-	Replayed   string            `json:"replayed,omitempty"`     // by a standby
-	LagBytes   *int64            `json:"lag_bytes,omitempty"`    // of the primary's WAL, not on its disk
-	Unreplayed *int64            `json:"replay_bytes,omitempty"` // of the primary's WAL, not shown to its readers
-	Follows    string            `json:"follows,omitempty"`
-	Fenced     bool              `json:"fenced,omitempty"`
-	Leaving    bool              `json:"leaving,omitempty"`
-	Version    string            `json:"version,omitempty"`
-	Alarms     map[string]string `json:"alarms,omitempty"`
-	Failed     *Failure          `json:"failed,omitempty"`  // its last attempt to make its directory from the primary's
-	Copying    *instance.Copy    `json:"copying,omitempty"` // the copy that is under way
+	Node        string              `json:"node"`
+	Role        Role                `json:"role"` // primary, standby, reader, witness
+	State       State               `json:"state"`
+	Zone        string              `json:"zone,omitempty"`
+	Address     string              `json:"address"`
+	Postgres    string              `json:"postgres,omitempty"`
+	Answers     bool                `json:"answers"`
+	Error       string              `json:"error,omitempty"`
+	Incarnation cluster.Incarnation `json:"-"` // of its data directory
+	InS         bool                `json:"in_s"`
+	SameZone    bool                `json:"same_zone,omitempty"` // not synchronous, because it shares the primary's zone
+	Voter       bool                `json:"voter"`
+	Learner     bool                `json:"learner,omitempty"` // a new member that has no vote yet
+	Leads       bool                `json:"leads_register"`
+	Promotable  bool                `json:"promotable"` // as things stand, it may be named without loss
+	Timeline    uint32              `json:"timeline,omitempty"`
+	LSN         string              `json:"lsn,omitempty"`          // end of WAL on its disk
+	Replayed    string              `json:"replayed,omitempty"`     // by a standby
+	LagBytes    *int64              `json:"lag_bytes,omitempty"`    // of the primary's WAL, not on its disk
+	Unreplayed  *int64              `json:"replay_bytes,omitempty"` // of the primary's WAL, not shown to its readers
+	Follows     string              `json:"follows,omitempty"`
+	Fenced      bool                `json:"fenced,omitempty"`
+	Leaving     bool                `json:"leaving,omitempty"`
+	Version     string              `json:"version,omitempty"`
+	Alarms      map[string]string   `json:"alarms,omitempty"`
+	Failed      *Failure            `json:"failed,omitempty"`  // its last attempt to make its directory from the primary's
+	Copying     *instance.Copy      `json:"copying,omitempty"` // the copy that is under way
 
 	Disks        []diskusage.Volume `json:"disks,omitempty"`
 	Certificates []Certificate      `json:"certificates,omitempty"`
@@ -107,6 +113,9 @@ type Status struct {
 	Removed   []string      `json:"removed,omitempty"` // former members
 	Failovers []Phases      `json:"failovers"`
 
+	Recovering        bool   `json:"recovering,omitempty"`         // `cluster recover` is running on the asked node
+	RecoveryAbandoned string `json:"recovery_abandoned,omitempty"` // why its last recovery was rolled back
+
 	FailoverReady  bool   `json:"failover_ready"`                  // writes would resume automatically after the loss of the primary
 	FailoverReason string `json:"failover_ready_reason,omitempty"` // why not
 
@@ -120,17 +129,6 @@ type Status struct {
 type Degraded struct {
 	Since time.Time `json:"since,omitzero"` // zero: from the beginning, no standby has joined yet
 	LSN   string    `json:"lsn"`
-}
-
-// Majority says whether enough members answer for the cluster state to be read and written.
-func (s *Status) Majority() bool {
-	n := 0
-	for _, m := range s.Members {
-		if m.Answers {
-			n++
-		}
-	}
-	return n > len(s.Members)/2
 }
 
 // Stopped reports whether Postgres is fenced on every member, as after `cluster stop`.
@@ -167,4 +165,17 @@ const (
 type Certificate struct {
 	Kind    CertificateKind `json:"kind"`
 	Expires time.Time       `json:"expires"`
+}
+
+// Majority reports whether a majority of the voters answers. Learners do not count.
+func (s *Status) Majority() bool {
+	voters, up := 0, 0
+	for _, m := range s.Members {
+		if !m.Learner {
+			if voters++; m.Answers {
+				up++
+			}
+		}
+	}
+	return 2*up > voters
 }

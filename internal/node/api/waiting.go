@@ -87,6 +87,9 @@ func (s *Status) describeStartup(answers []*Local) {
 // waiting says in words what the cluster waits for.
 func (s *Status) waiting(answers []*Local) {
 	say := func(format string, a ...any) { s.Waiting = append(s.Waiting, fmt.Sprintf(format, a...)) }
+	if s.RecoveryAbandoned != "" && !s.Open {
+		say("the recovery was rolled back: %s", s.RecoveryAbandoned)
+	}
 	switch {
 	case !s.Known:
 		s.describeStartup(answers)
@@ -112,6 +115,7 @@ func (s *Status) waiting(answers []*Local) {
 			say("%s %s", m.Node, t)
 		}
 	}
+	s.describeLearners()
 	if s.Degraded != nil {
 		say("%s has no synchronous standby: no automatic failover until one catches up", s.Primary)
 	}
@@ -123,6 +127,19 @@ func (s *Status) waiting(answers []*Local) {
 			if t, on := l.Alarms[k.String()]; on {
 				say("%s: %s", l.Node, t)
 			}
+		}
+	}
+}
+
+// describeLearners says what the members that do not vote are waiting for.
+func (s *Status) describeLearners() {
+	until := "once it has caught up"
+	if i := slices.IndexFunc(s.Members, func(m Member) bool { return m.Voter && !m.Answers }); i >= 0 {
+		until += fmt.Sprintf(" and %s is back or has been removed with `holdfast cluster leave %[1]s`", s.Members[i].Node)
+	}
+	for _, m := range s.Members {
+		if m.Learner && !m.Leaving {
+			s.Waiting = append(s.Waiting, m.Node+" will vote "+until)
 		}
 	}
 }

@@ -46,6 +46,9 @@ func (dd *dataDirectory) adopt(ctx context.Context) (cluster.Incarnation, error)
 			return 0, fmt.Errorf("back up %s: %w", name, err)
 		}
 	}
+	if err := dd.writeDurable(filepath.Join(dd.cfg.StateDir, adoptedName), nil); err != nil {
+		return 0, err
+	}
 	n, err := dd.manage(ctx)
 	if err != nil {
 		return 0, fmt.Errorf("adopt %s: %w", dir, err)

@@ -1,6 +1,7 @@
 package instance
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 // bootstrap implements Instance.Create.
@@ -44,8 +46,9 @@ func (dd *dataDirectory) bootstrap(ctx context.Context) (cluster.Incarnation, er
 }
 
 func (dd *dataDirectory) initdb(ctx context.Context) (cluster.Incarnation, error) {
+	dir, work := dd.cfg.DataDir, filepath.Join(dd.cfg.DataDir, initdbDir)
 	// No role has a password yet; the agent uses peer authentication.
-	args := []string{"-D", dd.cfg.DataDir, "-U", "postgres", "--auth-local=peer", "--auth-host=scram-sha-256", "-k", "-E", "UTF8", "--locale=C"}
+	args := []string{"-D", work, "-U", "postgres", "--auth-local=peer", "--auth-host=scram-sha-256", "-k", "-E", "UTF8", "--locale=C"}
 	if dd.major >= 14 {
 		args = append(args, "--no-instructions")
 	}
@@ -57,18 +60,65 @@ func (dd *dataDirectory) initdb(ctx context.Context) (cluster.Incarnation, error
 	if err != nil {
 		return 0, err
 	}
-	return dd.manage(ctx)
+	entries, err := os.ReadDir(work)
+	for _, e := range entries {
+		err = errors.Join(err, os.Rename(filepath.Join(work, e.Name()), filepath.Join(dir, e.Name())))
+	}
+	if err != nil {
+		return 0, err
+	}
+	if err := dd.prepare(ctx); err != nil {
+		return 0, err
+	}
+	if err := errors.Join(atomicfile.SyncDir(dir), os.Remove(work), atomicfile.SyncDir(dir)); err != nil {
+		return 0, err
+	}
+	return dd.assignIncarnation()
+}
+
+// initdbDir is where initdb runs. While it exists, the data directory is unfinished and has
+// never been started.
+const initdbDir = "holdfast.initdb"
+
+// discardUnfinished empties a data directory whose creation was interrupted.
+func (dd *dataDirectory) discardUnfinished() error {
+	work := filepath.Join(dd.cfg.DataDir, initdbDir)
+	if dd.currentIncarnation() != 0 || !exists(work) {
+		return nil
+	}
+	dd.log.Info("discarding an interrupted initdb")
+	entries, err := os.ReadDir(dd.cfg.DataDir)
+	for _, e := range entries {
+		if e.Name() != initdbDir {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(dd.cfg.DataDir, e.Name())))
+		}
+	}
+	if err = cmp.Or(err, atomicfile.SyncDir(dd.cfg.DataDir)); err != nil {
+		return err
+	}
+	return os.RemoveAll(work)
 }
 
 // manage gives a stopped data directory the durable configuration, the roles and an
 // incarnation.
 func (dd *dataDirectory) manage(ctx context.Context) (cluster.Incarnation, error) {
-	if err := dd.config.write(ssnBlockAll); err != nil {
+	if err := dd.prepare(ctx); err != nil {
 		return 0, err
 	}
-	if err := dd.singleUser(ctx, rolesSQL); err != nil {
-		return 0, fmt.Errorf("create roles: %w", err)
+	return dd.assignIncarnation()
+}
+
+func (dd *dataDirectory) prepare(ctx context.Context) error {
+	if err := dd.config.write(ssnBlockAll); err != nil {
+		return err
 	}
+	if err := dd.singleUser(ctx, rolesSQL); err != nil {
+		return fmt.Errorf("create roles: %w", err)
+	}
+	return nil
+}
+
+func (dd *dataDirectory) assignIncarnation() (cluster.Incarnation, error) {
 	n, err := newIncarnation()
 	if err != nil {
 		return 0, err

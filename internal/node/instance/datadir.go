@@ -158,3 +158,12 @@ func (dd *dataDirectory) load() (err error) {
 	dd.incarnation, err = readIncarnation(filepath.Join(dd.cfg.StateDir, "incarnation"))
 	return err
 }
+
+// IsManaged reports whether an agent with this state directory has installed a data directory.
+func IsManaged(stateDir string) bool { return exists(filepath.Join(stateDir, "incarnation")) }
+
+// adoptedName marks a state directory whose first data directory did not come from its own initdb.
+const adoptedName = "adopted"
+
+// Adopted reports whether the first data directory was adopted or restored.
+func (i *Instance) Adopted() bool { return exists(filepath.Join(i.cfg.StateDir, adoptedName)) }

@@ -4,6 +4,7 @@
 package instance
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -141,7 +142,7 @@ func New(cfg Config) (*Instance, error) {
 		return nil, err
 	}
 	i.monitor.promotions.load()
-	if err := i.data.finishInstall(); err != nil {
+	if err := cmp.Or(i.data.discardUnfinished(), i.data.finishInstall()); err != nil {
 		i.cancel(err)
 		return nil, err
 	}

@@ -164,6 +164,9 @@ func CheckDirectory(ctx context.Context, cfg Config, mayAdopt bool) error {
 		return checkSystemIdentifier(cfg)
 	}
 	dir := cfg.DataDir
+	if exists(filepath.Join(dir, initdbDir)) {
+		return nil // New discards it
+	}
 	if !exists(filepath.Join(dir, "PG_VERSION")) {
 		if entries, err := os.ReadDir(dir); err == nil && len(entries) > 0 {
 			return fmt.Errorf("%s is not empty (%s) and is not a data directory: empty it or change postgres.data", dir, entries[0].Name())
@@ -194,7 +197,8 @@ func CheckDirectory(ctx context.Context, cfg Config, mayAdopt bool) error {
 	if err != nil {
 		return err
 	}
-	return fmt.Errorf("%s (system identifier %s) was not created by this node: move it away or change postgres.data, and the node will clone the primary", dir, id)
+	return fmt.Errorf("%s (system identifier %s) was not created by this node: move it away or change postgres.data, and the node will clone the primary. "+
+		"If the state directory was lost and this may be the only copy, see docs/cluster/disaster-recovery.md", dir, id)
 }
 
 // checkSystemIdentifier refuses a data directory of another cluster. One of the same cluster

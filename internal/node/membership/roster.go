@@ -1,5 +1,4 @@
-// Package membership decides changes to a cluster's members and keeps a node's copy of
-// the member list. The changes are pure functions on a private copy of the cluster state.
+// Package membership keeps a node's copy of the member list.
 package membership
 
 import (
@@ -92,6 +91,20 @@ func (r *Roster) Adopt(m cluster.Membership, changed func(cluster.Membership)) e
 	r.current.Store(&m)
 	changed(m)
 	return err
+}
+
+// Replace stores m even if it is not newer. It is for the list of another lineage and for a rollback.
+func (r *Roster) Replace(m cluster.Membership) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.current.Store(&m)
+	if m.Version > 0 {
+		return r.save(m)
+	}
+	if err := os.Remove(r.path); !errors.Is(err, fs.ErrNotExist) {
+		return errors.Join(err, atomicfile.SyncDir(filepath.Dir(r.path)))
+	}
+	return nil
 }
 
 func (r *Roster) save(m cluster.Membership) error {

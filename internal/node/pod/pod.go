@@ -12,12 +12,12 @@ import (
 	"path/filepath"
 	"sync"
 
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/maintenance"
-	"github.com/holdfast-db/holdfast/internal/node/membership"
 )
 
 // Options describe the pod. The chart supplies them.
@@ -75,10 +75,11 @@ func Run(ctx context.Context, o Options) error {
 		switch err := o.Agent(running, c, p); {
 		case running.Err() != nil:
 			return nil
-		case !errors.Is(err, membership.ErrRemoved):
+		case !errors.Is(err, change.ErrRemoved):
 			return err
 		case v.hasData():
-			return fmt.Errorf("%s %w, and its volume still has data: lower replicas, or delete this pod and the claim data-%[1]s to join again", c.Node, membership.ErrRemoved)
+			return fmt.Errorf("%s %w, and its volume still has data: "+
+				"lower replicas, or delete this pod and the claim data-%[1]s to join again. After a recovery, first copy out the commits that the cluster lacks", c.Node, change.ErrRemoved)
 		}
 		o.Log.Info("an earlier member of this name was removed; joining as a new one")
 		if err := v.nextMember(); err != nil {

@@ -126,8 +126,9 @@ func (v volume) nextMember() error {
 	return atomicfile.Write(v.path(memberFile), fmt.Appendln(nil, number+1), 0o600)
 }
 
-// hasData also counts the directories of an unfinished clone.
+// hasData also counts an unfinished clone, and data or WAL that was set aside.
 func (v volume) hasData() bool {
 	found, _ := filepath.Glob(v.Postgres.Data + "*")
-	return len(found) > 0
+	saved, _ := filepath.Glob(filepath.Join(v.State, "aside", "*"))
+	return len(found)+len(saved) > 0
 }

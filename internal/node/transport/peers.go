@@ -28,6 +28,7 @@ type Peers struct {
 	work        sync.WaitGroup
 
 	IsMember func(*x509.Certificate) bool // nil admits every name in links
+	Accept   func(Handshake) bool         // nil accepts all
 	Resolve  func(address string) string  // maps an address to the one to dial
 
 	mu        sync.Mutex
@@ -254,7 +255,7 @@ func (p *Peers) receive(raw net.Conn) {
 	r := bufio.NewReader(c)
 	_ = c.SetReadDeadline(time.Now().Add(FirstByteTimeout))
 	who, err := decodeHandshake(r)
-	if err != nil {
+	if err != nil || p.Accept != nil && !p.Accept(who) {
 		return
 	}
 	l := p.admit(from, who)

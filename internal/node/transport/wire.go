@@ -108,7 +108,8 @@ type Handshake struct {
 	ProcessID uint64 `json:"life"`  // of the agent
 	Since     int64  `json:"since"` // when that process began, in nanoseconds since 1970 by its clock
 
-	Format int `json:"format,omitempty"` // the highest format of the cluster state that it supports
+	Format int   `json:"format,omitempty"` // the highest format of the cluster state that it supports
+	Born   int64 `json:"born,omitempty"`   // its cluster's lineage, if it knew that when it started
 }
 
 const handshakeKind = "introduction"

@@ -1,14 +1,17 @@
-package membership
+// Package change decides bootstrap, membership changes and recovery. It is pure, like package
+// cluster: the agent and the simulator collect the facts, call it and carry out the result.
+// Functions that take a *cluster.ClusterState edit a private copy for a compare-and-swap.
+// Every error is a refusal that names the next step.
+package change
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
-
-// Every error of the functions in this file is a refusal that names the next step.
 
 // Record moves the member list from node.yaml into the cluster state, once.
 func Record(r *cluster.ClusterState, static cluster.Membership) error {
@@ -28,7 +31,7 @@ func Record(r *cluster.ClusterState, static cluster.Membership) error {
 }
 
 // Join adds h, or updates its addresses, zone and priority if it is a member already.
-// The core then gives it a Raft voter, clones the primary and makes it synchronous.
+// The core then clones the primary, makes it synchronous and finally gives it a vote.
 func Join(r *cluster.ClusterState, h cluster.Host) error {
 	m := &r.Membership
 	if slices.Contains(m.Removed, h.Identity) {
@@ -59,25 +62,60 @@ func Join(r *cluster.ClusterState, h cluster.Host) error {
 	return recordZone(r, h)
 }
 
+// Admit is Join in a cluster whose member list may still be that of node.yaml.
+func Admit(r *cluster.ClusterState, h cluster.Host, static cluster.Membership) error {
+	if err := Record(r, static); err != nil {
+		return err
+	}
+	return Join(r, h)
+}
+
+// Leave checks and starts the removal of a member. It returns what protection that gives up.
+func Leave(r *cluster.ClusterState, name cluster.NodeID, present []cluster.Member, static cluster.Membership) (warning string, err error) {
+	if _, listed := r.Node(name); !listed {
+		return "", nil
+	}
+	if err := cmp.Or(CheckLeave(*r, name, present), Record(r, static)); err != nil {
+		return "", err
+	}
+	warning = LeaveWarning(*r, name)
+	MarkLeaving(r, name)
+	return warning, nil
+}
+
+// CheckNotPrimary refuses the removal of the primary. `cluster leave` switches over first.
+func CheckNotPrimary(r cluster.ClusterState, name cluster.NodeID) error {
+	if r.Primary.Node == name {
+		return fmt.Errorf("%s has just become the primary: run the command again", name)
+	}
+	return nil
+}
+
 // ErrRemoved is wrapped by NotMember.
 var ErrRemoved = errors.New("was removed from the cluster")
 
 // NotMember explains what to do with a host that was removed.
 func NotMember(name cluster.NodeID) error {
 	return fmt.Errorf("%s %w: disable its service. To use this host again, move its state and data directories away "+
-		"and install a new certificate from `holdfast cluster join --replace`", name, ErrRemoved)
+		"and install a new certificate from `holdfast cluster join --replace`. After a recovery, keep the data directory: it may hold commits that the cluster lacks", name, ErrRemoved)
 }
 
-// CheckLeave refuses a removal that would stop writes. reachable lists the members whose agents answer.
-func CheckLeave(r cluster.ClusterState, name cluster.NodeID, reachable []cluster.NodeID) error {
+// CheckLeave refuses a removal that would stop writes. present lists the members whose
+// agents answer, with the data directories that they have.
+func CheckLeave(r cluster.ClusterState, name cluster.NodeID, present []cluster.Member) error {
+	reachable := func(id cluster.NodeID) bool {
+		return slices.ContainsFunc(present, func(m cluster.Member) bool { return m.Node == id })
+	}
 	voters, up, candidates := 0, 0, 0
 	for _, n := range r.Nodes {
 		if n.ID == name || n.Leaving {
 			continue
 		}
-		voters++
-		if n.Voter != 0 && slices.Contains(reachable, n.ID) {
-			up++
+		if n.Voter != 0 {
+			voters++
+			if reachable(n.ID) {
+				up++
+			}
 		}
 		if !n.Witness && !n.Reader {
 			candidates++
@@ -89,12 +127,16 @@ func CheckLeave(r cluster.ClusterState, name cluster.NodeID, reachable []cluster
 	switch {
 	case candidates == 0:
 		return fmt.Errorf("%s is the last member that can be primary: add another with `holdfast cluster join` first", name)
+	case voters == 0:
+		return fmt.Errorf("%s is the only member that votes: wait until another has caught up", name)
 	case 2*up <= voters:
-		return fmt.Errorf("only %d of the %d remaining members are reachable voters, which is no Raft majority: start or remove the unreachable members first", up, voters)
+		return fmt.Errorf("only %d of the %d remaining voters are reachable, which is no Raft majority: start or remove the unreachable members first", up, voters)
 	case primary.Fenced:
 		return errors.New("the primary is stopped: run `holdfast cluster start` first")
-	case !slices.Contains(reachable, primary.ID):
+	case !reachable(primary.ID):
 		return fmt.Errorf("primary %s is unreachable: wait for the failover, or see `holdfast status`", primary.ID)
+	case !slices.Contains(present, r.Primary):
+		return fmt.Errorf("primary %s has lost its data directory, so %s may hold the only copy: see `holdfast status`", primary.ID, name)
 	case left < 0:
 		return fmt.Errorf("no synchronous standby can take over from %s: wait until `holdfast status` shows one", name)
 	case needed && left < r.WantK && r.WantK > 1:
@@ -127,7 +169,7 @@ func LeaveWarning(r cluster.ClusterState, name cluster.NodeID) string {
 		return fmt.Sprintf("Without %s there is no synchronous standby: new commits will be on one host only.", name)
 	case leavesOneZone(r, name) && len(r.Nodes) > 3:
 		return fmt.Sprintf("Without %s one zone remains: commits will not survive its loss.", name)
-	case len(r.Nodes) == 3:
+	case n.Voter != 0 && len(r.Nodes) == 3:
 		return fmt.Sprintf("Without %s two members remain: the loss of either stops writes until it returns.", name)
 	}
 	return ""
@@ -160,62 +202,4 @@ func Revoke(r *cluster.ClusterState, raftVoters []uint64) {
 		}
 		return !stays
 	})
-}
-
-// SetReplication changes the mode and the number of acknowledgements that the primary aims for.
-func SetReplication(r *cluster.ClusterState, mode cluster.Mode, k int) error {
-	standbys := -1
-	for _, n := range r.Nodes {
-		if !n.Witness && !n.Reader && !n.Leaving {
-			standbys++
-		}
-	}
-	synchronous := len(syncGroup(*r, "")) - 1
-	switch {
-	case k < 1:
-		return errors.New("k must be at least 1")
-	case k > r.WantK && k > standbys:
-		return fmt.Errorf("k = %d needs %[1]d standbys and the cluster has %d (witnesses and read replicas do not count): add members with `holdfast cluster join` first", k, standbys)
-	case mode == cluster.Required && (mode != r.Mode || k > r.WantK) && k > synchronous:
-		return fmt.Errorf("mode required with k = %d would block commits, because %d standbys are synchronous: add members or wait for them to catch up", k, synchronous)
-	}
-	r.Mode, r.WantK = mode, k
-	return nil
-}
-
-// StopPrimary is the first step of `cluster stop`. If the standbys went first, the primary
-// would degrade to asynchronous. Standbys that are fenced already stay so after a start.
-func StopPrimary(r *cluster.ClusterState) {
-	if primary, _ := r.Node(r.Primary.Node); primary.Fenced {
-		return
-	}
-	for i := range r.Nodes {
-		n := &r.Nodes[i]
-		n.KeepFenced = n.Fenced
-		n.Fenced = n.Fenced || n.ID == r.Primary.Node
-	}
-}
-
-// StopStandbys is the second step of `cluster stop`.
-func StopStandbys(r *cluster.ClusterState) {
-	for i, n := range r.Nodes {
-		r.Nodes[i].Fenced = !n.Witness
-	}
-}
-
-// StartStandbys is the first step of `cluster start`.
-func StartStandbys(r *cluster.ClusterState) {
-	if primary, _ := r.Node(r.Primary.Node); !primary.Fenced {
-		return
-	}
-	for i, n := range r.Nodes {
-		r.Nodes[i].Fenced = n.Fenced && (n.KeepFenced || n.ID == r.Primary.Node)
-	}
-}
-
-// StartPrimary is the second step of `cluster start`.
-func StartPrimary(r *cluster.ClusterState) {
-	for i, n := range r.Nodes {
-		r.Nodes[i].Fenced, r.Nodes[i].KeepFenced = n.Fenced && n.ID != r.Primary.Node, false
-	}
 }

@@ -1,13 +1,10 @@
-package membership
+package change
 
 import (
-	"errors"
-	"fmt"
 	"slices"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
 // The lost members may have held elections that the survivor never saw. A recovery skips
@@ -16,19 +13,6 @@ const (
 	skippedEpochs    = 1000
 	skippedTimelines = 20
 )
-
-// CheckSurvivor refuses a data directory that cannot become a primary.
-func CheckSurvivor(pg cluster.Postgres) error {
-	switch {
-	case !pg.Exists:
-		return errors.New("this node has no data directory: recover on another member, or restore a backup")
-	case pg.Inconsistent || len(pg.History) == 0:
-		return errors.New("this node's rewind or clone is unfinished, so its data is inconsistent: recover on another member, or restore a backup")
-	case pg.Replayable < pg.End:
-		return fmt.Errorf("this node's WAL is damaged at %s: recover on another member, or see docs/cluster/disaster-recovery.md", postgres.LSN(pg.Replayable))
-	}
-	return nil
-}
 
 // Exposure says which acknowledged commits the survivor may lack. last may be outdated.
 func Exposure(last cluster.ClusterState, survivor cluster.Member) string {
@@ -78,10 +62,12 @@ func Recovered(last cluster.ClusterState, s Survivor, now time.Time) cluster.Clu
 
 	s.Host.Reader = false
 	old := last.Membership
-	r.Membership = cluster.Membership{Generation: old.Generation + 1, Version: old.Version + 1, Hosts: []cluster.Host{s.Host}, Removed: slices.Clone(old.Removed)}
+	r.Membership = cluster.Membership{Generation: old.Generation + 1, Version: old.Version + 1, Hosts: []cluster.Host{s.Host}, Removed: slices.Clone(old.Removed),
+		RecoveredAt: max(now.UnixMicro(), old.RecoveredAt+1)}
 	for _, h := range old.Hosts {
 		if h.Name != s.Host.Name {
 			r.Membership.Removed = append(r.Membership.Removed, h.Identity)
+			r.Membership.Former = append(r.Membership.Former, h)
 		}
 	}
 	return r

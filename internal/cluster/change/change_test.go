@@ -1,8 +1,6 @@
-package membership
+package change
 
 import (
-	"os"
-	"path/filepath"
 	"reflect"
 	"slices"
 	"strings"
@@ -10,7 +8,6 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/config"
 )
 
 func names(letters string) (ids []cluster.NodeID) {
@@ -18,6 +15,13 @@ func names(letters string) (ids []cluster.NodeID) {
 		ids = append(ids, cluster.NodeID(c))
 	}
 	return ids
+}
+
+func present(letters string) (members []cluster.Member) {
+	for _, id := range names(letters) {
+		members = append(members, cluster.Member{Node: id, Incarnation: 1})
+	}
+	return members
 }
 
 func host(name cluster.NodeID, id string) cluster.Host {
@@ -63,12 +67,12 @@ func TestCheckLeave(t *testing.T) {
 		"needed for k":        {state("abc", "bc", preferred, 2), "a", "abc", "--k 1"},
 		"needed for required": {state("abw", "b", required, 1), "b", "abw", "--mode preferred"},
 	} {
-		expect(t, what, CheckLeave(c.r, cluster.NodeID(c.leave), names(c.reachable)), c.refusal)
+		expect(t, what, CheckLeave(c.r, cluster.NodeID(c.leave), present(c.reachable)), c.refusal)
 	}
 	r := state("abc", "bc", required, 1)
 	MarkLeaving(&r, "b")
-	expect(t, "repeated", CheckLeave(r, "b", names("abc")), "")
-	expect(t, "second at once", CheckLeave(r, "c", names("abc")), "--mode preferred")
+	expect(t, "repeated", CheckLeave(r, "b", present("abc")), "")
+	expect(t, "second at once", CheckLeave(r, "c", present("abc")), "--mode preferred")
 }
 
 func TestJoinAndRevoke(t *testing.T) {
@@ -146,23 +150,5 @@ func TestRecoveredFollowsTheSurvivorsHistory(t *testing.T) {
 		if r.Mode != cluster.Required || len(r.Membership.Removed) != 2 || !r.Membership.After(cluster.Membership{Version: 99}) {
 			t.Errorf("%s: %+v", what, r)
 		}
-	}
-}
-
-func TestRosterOutlivesNodeYAML(t *testing.T) {
-	c := &config.Node{State: filepath.Join(t.TempDir(), "state"), Members: []config.Member{{Name: "a"}}}
-	r, err := Load(c)
-	expect(t, "first load", err, "")
-	grown, changes := state("abc", "", cluster.Preferred, 1).Membership, 0
-	count := func(cluster.Membership) { changes++ }
-	expect(t, "failed write", r.Adopt(grown, count), "no such file")
-	expect(t, "mkdir", os.Mkdir(c.State, 0o700), "")
-	expect(t, "older list", r.Adopt(cluster.Membership{}, count), "")
-	if r, err = Load(c); err != nil || !reflect.DeepEqual(r.Current(), grown) || changes != 1 {
-		t.Errorf("loaded %+v after %d changes: %v", r.Current(), changes, err)
-	}
-	expect(t, "damage", os.WriteFile(r.path, []byte("{"), 0o600), "")
-	if r, err = Load(c); err == nil || len(r.Members()) != 1 {
-		t.Errorf("a damaged file gave %+v, %v", r.Members(), err)
 	}
 }

@@ -1,4 +1,4 @@
-package membership
+package change
 
 import (
 	"testing"
@@ -11,7 +11,7 @@ func TestCrossZoneMembership(t *testing.T) {
 		return cluster.Host{Identity: cluster.Identity{Name: name}, Address: string(name), Zone: zone}
 	}
 	members := cluster.Membership{Hosts: []cluster.Host{in("a", "x"), in("b", "x"), in("c", "")}}
-	r := cluster.ClusterState{Primary: cluster.Member{Node: "a"}, S: []cluster.Member{{Node: "c"}}, K: 1, WantK: 1, Mode: cluster.Required,
+	r := cluster.ClusterState{Primary: cluster.Member{Node: "a", Incarnation: 1}, S: []cluster.Member{{Node: "c"}}, K: 1, WantK: 1, Mode: cluster.Required,
 		Nodes: []cluster.Node{{ID: "a", Voter: 1}, {ID: "b", Voter: 2}, {ID: "c", Voter: 3}}}
 	if SetCrossZone(&r, true, members) == nil {
 		t.Error("turned on although c has no zone")
@@ -21,7 +21,7 @@ func TestCrossZoneMembership(t *testing.T) {
 		t.Fatalf("%v: %+v", err, r)
 	}
 	for name, allowed := range map[cluster.NodeID]bool{"a": true, "b": true, "c": false} {
-		if err := CheckLeave(r, name, []cluster.NodeID{"a", "b", "c"}); (err == nil) != allowed {
+		if err := CheckLeave(r, name, present("abc")); (err == nil) != allowed {
 			t.Errorf("leave %s: %v", name, err)
 		}
 	}

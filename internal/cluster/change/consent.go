@@ -1,0 +1,76 @@
+package change
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+)
+
+// Consent is what an operator was shown before confirming a recovery. It is never stored, so
+// it expires with the agent's operating system process.
+type Consent struct {
+	Version   uint64           `json:"version"` // of the last known cluster state
+	Survivor  cluster.Member   `json:"survivor"`
+	Timeline  cluster.Timeline `json:"timeline"`
+	End       cluster.LSN      `json:"end"`
+	Answering []cluster.NodeID `json:"answering"` // the other members that were up and not blank
+}
+
+// ConsentFor returns what confirming s permits.
+func ConsentFor(s Survey) Consent {
+	c := Consent{Version: s.Last.Version, Survivor: cluster.Member{Node: s.Self, Incarnation: s.Postgres.Incarnation},
+		Timeline: TimelineOf(s.Postgres), End: s.Postgres.End}
+	for _, p := range s.Peers {
+		if p.Agent && !p.Blank {
+			c.Answering = append(c.Answering, p.Name)
+		}
+	}
+	return c
+}
+
+// Check refuses to go on if the cluster is no longer as it was shown. s.Postgres must be
+// from before the promotion.
+func (c Consent) Check(s Survey) error {
+	if s.Mutation.Is(cluster.ConsentNeverExpires) {
+		return nil
+	}
+	if err := CheckRecovery(s); err != nil {
+		return err
+	}
+	const again = "run `holdfast cluster recover` again if it is still needed"
+	now := ConsentFor(s)
+	for _, name := range now.Answering {
+		if !slices.Contains(c.Answering, name) {
+			return fmt.Errorf("%s has returned since the recovery was confirmed: %s", name, again)
+		}
+	}
+	if now.Version != c.Version || now.Survivor != c.Survivor || now.Timeline != c.Timeline || now.End < c.End {
+		return errors.New("the cluster has changed since the recovery was confirmed: " + again)
+	}
+	return nil
+}
+
+// RecoveryStage is the progress of a recovery within one operating system process.
+type RecoveryStage uint8
+
+// A recovery is provisional until the promoted survivor is about to accept writes. Until then
+// its former Raft log is kept, and no other member learns of the new member list.
+const (
+	RecoveryNone      RecoveryStage = iota // nothing was confirmed, or the consent has expired
+	RecoveryConfirmed                      // next: stop Postgres and replace the Raft log
+	RecoveryPrepared                       // next: the core promotes it and emits cluster.CommitRecovery
+)
+
+// RollsBack reports whether an agent that finds an unfinished recovery on disk must undo it.
+func RollsBack(stage RecoveryStage, m cluster.Mutation) bool {
+	return stage == RecoveryNone && !m.Is(cluster.ConsentNeverExpires)
+}
+
+// CommitsEarly reports whether a recovery becomes final before the promotion. Without
+// synchronous standbys the former cluster can only be led by its primary on the same
+// timeline, so a rollback after the promotion would leave it without one.
+func CommitsEarly(last cluster.ClusterState, survivor cluster.Member) bool {
+	return last.Primary == survivor && len(last.S) == 0
+}

@@ -1,0 +1,156 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
+)
+
+// This file compares member lists and lineages with other agents. Raft cannot do that,
+// because each side may reject the other.
+
+// rosterMessage is the request and the response of pathMembers.
+type rosterMessage struct {
+	System     string             `json:"system,omitempty"`
+	Membership cluster.Membership `json:"membership"`
+	Lineage    change.Lineage     `json:"lineage,omitzero"`
+	Recovering bool               `json:"recovering,omitempty"` // the list is withheld
+}
+
+// rosterAnswer is a response and its sender.
+type rosterAnswer struct {
+	from cluster.Identity
+	rosterMessage
+}
+
+func (m rosterMessage) side(from cluster.Identity) change.Side {
+	s := change.Side{Identity: from, Lineage: m.Lineage, Members: m.Membership}
+	if s.Lineage.Born == 0 { // an older agent, whose cluster has no Origin
+		s.Lineage = change.LineageOf(cluster.ClusterState{}, m.System)
+	}
+	return s
+}
+
+func (ms *memberSync) ownRoster() rosterMessage {
+	return rosterMessage{System: ms.store.knownSystem(), Membership: ms.roster.Current(), Lineage: ms.lineage.get()}
+}
+
+// exchangeWithSilent compares lists with the peers that send no heartbeats, and with the hosts
+// that a recovery removed.
+func (ms *memberSync) exchangeWithSilent(ctx context.Context) {
+	ours := ms.ownRoster()
+	silent := slices.DeleteFunc(slices.Clone(ours.Membership.Hosts), func(h cluster.Host) bool {
+		return h.Name == ms.self || time.Since(ms.obs.heard(h.Name).at) <= rosterInterval
+	})
+	for _, h := range append(silent, change.FormerContacts(ours.Membership, time.Now())...) {
+		ms.work.Go(func() {
+			q, theirs := ours, rosterMessage{}
+			q.Membership = change.ListFor(ours.Membership, h.Identity)
+			var err error
+			if ours.Membership.Version == 0 { // node.yaml has no member IDs
+				ctx, cancel := context.WithTimeout(ctx, 2*rosterInterval)
+				defer cancel()
+				err = ms.client.Post(ctx, h.Name, pathMembers, q, &theirs)
+			} else {
+				err = ms.client.PostOnce(ctx, h, 2*rosterInterval, pathMembers, q, &theirs)
+			}
+			if err == nil {
+				ms.meet(h.Identity, theirs)
+			}
+		})
+	}
+}
+
+// serveRoster answers pathMembers.
+func (ms *memberSync) serveRoster(_ context.Context, from cluster.Identity, theirs rosterMessage) rosterMessage {
+	if ms.recovering.Load() {
+		return rosterMessage{Recovering: true}
+	}
+	if change.Heeds(ms.ownRoster().side(ms.ownHost().Identity), theirs.side(from)) {
+		ms.meet(from, theirs)
+	}
+	ours := ms.ownRoster()
+	ours.Membership = change.ListFor(ours.Membership, from)
+	return ours
+}
+
+// meet carries out change.Meet.
+func (ms *memberSync) meet(from cluster.Identity, theirs rosterMessage) {
+	self, inspected := ms.startup.founder()
+	if !inspected || theirs.Recovering || ms.recovering.Load() {
+		return
+	}
+	last := ms.store.logged()
+	m := change.Meeting{Ours: ms.ownRoster().side(ms.ownHost().Identity), Theirs: theirs.side(from), Logged: last.Membership,
+		HasVoter: self.Voter != 0, SoleVoter: ms.store.votesAlone(ms.ctx, last)}
+	switch change.Meet(m) {
+	case change.Adopt:
+		_ = ms.adopt(theirs.Membership) // run retries and logs a failed write
+	case change.Yield:
+		ms.cancel(&yieldError{Peer: from.Name, Membership: theirs.Membership, Lineage: m.Theirs.Lineage})
+	case change.Withdraw:
+		ms.log.Error("another cluster has this name and CA, and takes precedence", "met", from.Name)
+		theirs.Membership.Version = max(theirs.Membership.Version, 1) // so that it is stored
+		if err := ms.roster.Replace(theirs.Membership); err != nil {
+			ms.log.Error("cannot save the member list", "err", err)
+		}
+		ms.cancel(errRemoved)
+	}
+}
+
+// newestRoster asks all peers for their member list.
+func (ms *memberSync) newestRoster(ctx context.Context) (newest cluster.Membership, err error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*transport.DialTimeout)
+	defer cancel()
+	peers := ms.client.Peers()
+	answers, errs := make([]rosterMessage, len(peers)), make([]error, len(peers))
+	var all sync.WaitGroup
+	for i, id := range peers {
+		all.Go(func() { errs[i] = ms.client.Post(ctx, id, pathMembers, rosterMessage{}, &answers[i]) })
+	}
+	further := ms.askContacts(ctx)
+	all.Wait()
+	for _, x := range further {
+		answers, errs = append(answers, x.rosterMessage), append(errs, nil)
+	}
+	first := slices.Index(errs, nil)
+	if first < 0 {
+		return newest, fmt.Errorf("no member in node.yaml answers with the current version of holdfast: %w", errors.Join(append(errs, errNobody)...))
+	}
+	newest = answers[first].Membership
+	for _, x := range answers {
+		if x.Membership.After(newest) {
+			newest = x.Membership
+		}
+	}
+	return newest, nil
+}
+
+// askContacts returns the committed member lists of the platform's contacts. After a
+// recovery, they may be the only members left.
+func (ms *memberSync) askContacts(ctx context.Context) (answers []rosterAnswer) {
+	ctx, cancel := context.WithTimeout(ctx, 2*transport.DialTimeout)
+	defer cancel()
+	var all sync.WaitGroup
+	var mu sync.Mutex
+	for id, address := range ms.platform().Contacts() {
+		all.Go(func() {
+			var theirs rosterMessage
+			if ms.client.PostByName(ctx, id, address, pathMembers, rosterMessage{}, &theirs) == nil && theirs.Membership.Version > 0 {
+				mu.Lock()
+				defer mu.Unlock()
+				h, _ := theirs.Membership.Host(id)
+				answers = append(answers, rosterAnswer{h.Identity, theirs})
+			}
+		})
+	}
+	all.Wait()
+	return answers
+}

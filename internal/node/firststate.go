@@ -1,0 +1,139 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/quorum"
+)
+
+// firstWrite makes the first data directory and writes the first cluster
+// state, unless that has been done.
+func (a *bootstrapper) firstWrite(ctx context.Context) (cluster.Incarnation, error) {
+	for {
+		each, cancel := context.WithTimeout(ctx, a.store.within)
+		v, err := a.store.value(each)
+		cancel()
+		if err == nil && v.Version > 0 {
+			return a.inst.Incarnation(), nil
+		}
+		if err == nil {
+			inc, err := a.makeFirst(ctx)
+			if err != nil {
+				return 0, err
+			}
+			if err := a.writeFirst(ctx, inc); err == nil {
+				return inc, nil
+			}
+			a.log.Info("cannot write the initial cluster state yet", "err", err)
+		}
+		select {
+		case <-ctx.Done():
+			return 0, context.Cause(ctx)
+		case <-time.After(100 * time.Millisecond):
+		}
+	}
+}
+
+// firstLater is firstWrite for a first node whose bootstrap was interrupted. It restarts the
+// agent if it has created a data directory.
+func (a *bootstrapper) firstLater(ctx context.Context, had cluster.Incarnation) {
+	if _, err := a.firstWrite(ctx); err != nil {
+		if ctx.Err() == nil {
+			a.cancel(err)
+		}
+		return
+	}
+	if a.inst.Incarnation() != had {
+		a.cancel(errAgain)
+	}
+}
+
+// makeFirst initializes, restores or adopts the data directory.
+func (a *bootstrapper) makeFirst(ctx context.Context) (cluster.Incarnation, error) {
+	if inc := a.inst.Incarnation(); inc != 0 {
+		return inc, nil
+	}
+	a.obs.setStartup(a.c.Node + " is initializing the first data directory; the other nodes will clone it")
+	defer a.obs.setStartup("")
+	if err := a.archive.restoreFirst(ctx); err != nil {
+		return 0, err
+	}
+	if _, err := os.Stat(filepath.Join(a.c.Postgres.Data, "PG_VERSION")); err == nil {
+		a.log.Info("adopting the data directory", "dir", a.c.Postgres.Data)
+		return a.inst.Adopt(ctx)
+	}
+	a.log.Info("initializing the data directory", "dir", a.c.Postgres.Data)
+	return a.inst.Create(ctx)
+}
+
+func (a *bootstrapper) writeFirst(ctx context.Context, inc cluster.Incarnation) error {
+	system, history, err := a.inst.Identity(ctx)
+	if err != nil {
+		return err
+	}
+	var nodes []cluster.Node
+	for _, m := range a.c.Members {
+		nodes = append(nodes, cluster.Node{ID: cluster.NodeID(m.Name), Voter: founderID(a.ca, m.Name), Witness: m.Witness, Reader: m.Reader})
+	}
+	r := change.FirstState(cluster.Member{Node: a.self, Incarnation: inc}, history, nodes, modeOf(a.c), a.c.K)
+	if r.CommonFormat = a.bootstrapFormat(ctx); r.CommonFormat >= 2 && a.inst.Adopted() {
+		r.Origin = time.Now().UnixMicro()
+	}
+	if err := a.bootstrapZones(&r); err != nil {
+		return err
+	}
+	data, err := pack(a.c.Cluster, system, r)
+	if err != nil {
+		return err
+	}
+	each, cancel := context.WithTimeout(ctx, a.store.within)
+	defer cancel()
+	res := a.store.put(each, quorum.Proposal{NextEpoch: 1, Data: data})
+	if res.Outcome != quorum.Applied {
+		return errors.Join(fmt.Errorf("write the initial cluster state: outcome %s", res.Outcome), res.Err)
+	}
+	return nil
+}
+
+func modeOf(c *config.Node) cluster.Mode {
+	if c.Mode == config.ModeRequired {
+		return cluster.Required
+	}
+	return cluster.Preferred
+}
+
+// bootstrapZones applies cross_zone to the first cluster state.
+func (a *bootstrapper) bootstrapZones(r *cluster.ClusterState) error {
+	if a.c.CrossZone && r.CommonFormat < 1 {
+		a.log.Warn("cross-zone commits are off because a member runs an older version; upgrade it and run `holdfast cluster set --cross-zone`")
+		return nil
+	}
+	return change.SetCrossZone(r, a.c.CrossZone, a.roster.Current())
+}
+
+// bootstrapFormat returns the format that all initial members support.
+func (a *bootstrapper) bootstrapFormat(ctx context.Context) int {
+	format := stateFormat
+	for _, m := range a.c.Members {
+		f, known := a.founderFormats[m.Name]
+		if !known && m.Name != a.c.Node {
+			each, cancel := context.WithTimeout(ctx, 2*time.Second)
+			var answer change.Founder
+			_ = a.client.Post(each, cluster.NodeID(m.Name), pathFounding, struct{}{}, &answer) // no answer counts as format 0
+			cancel()
+			f, known = answer.Format, true
+		}
+		if known {
+			format = min(format, f)
+		}
+	}
+	return format
+}

@@ -1,0 +1,135 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+)
+
+// localFormat is the format of the small JSON files below, and of recovery.json.
+const localFormat = 1
+
+// readJSON reports whether the file exists.
+func readJSON[T any](path string, into *T) (found bool, err error) {
+	b, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	if err = cmp.Or(err, json.Unmarshal(b, into)); err != nil {
+		return true, fmt.Errorf("read %s: %w", path, err)
+	}
+	return true, nil
+}
+
+func writeJSON[T any](path string, v T) error {
+	b, err := json.Marshal(v)
+	return cmp.Or(err, atomicfile.Write(path, append(b, '\n'), 0o600))
+}
+
+// lineageFile is the lineage of the cluster state that this node has seen. It is stored
+// because a learner has no Raft log.
+type lineageFile struct {
+	path  string
+	known atomic.Pointer[change.Lineage]
+}
+
+type storedLineage struct {
+	Format  int            `json:"format"`
+	Lineage change.Lineage `json:"lineage"`
+}
+
+// loadLineage ignores a damaged file: the next read of the cluster state rewrites it.
+func loadLineage(state string) *lineageFile {
+	f := &lineageFile{path: filepath.Join(state, "lineage.json")}
+	var s storedLineage
+	if _, err := readJSON(f.path, &s); err == nil && s.Lineage.Born != 0 {
+		f.known.Store(&s.Lineage)
+	}
+	return f
+}
+
+func (f *lineageFile) get() (l change.Lineage) {
+	if p := f.known.Load(); p != nil {
+		l = *p
+	}
+	return l
+}
+
+func (f *lineageFile) save() error { return writeJSON(f.path, storedLineage{localFormat, f.get()}) }
+
+// databaseMarker is kept beside the certificate, where it outlives the loss of the data and
+// state directories.
+type databaseMarker struct {
+	Format int    `json:"format"`
+	CA     uint64 `json:"ca"` // a hash: the files of another `cluster init` may replace the certificate
+	Origin string `json:"origin,omitempty"`
+}
+
+func (p *process) markerPath() string { return filepath.Join(p.c.Identity, "bootstrapped.json") }
+
+// rememberCluster stores what keeps this node from bootstrapping again. Neither file is required.
+func (p *process) rememberCluster() {
+	if err := p.lineage.save(); err != nil {
+		p.log.Warn("cannot save the cluster's lineage", "err", err)
+	}
+	if p.memberID != "" || p.earlierDatabase() != "" {
+		return
+	}
+	if err := writeJSON(p.markerPath(), databaseMarker{localFormat, founderID(p.ca, ""), originOf(p.c)}); err != nil {
+		p.log.Info("cannot record the bootstrap beside the certificate", "err", err)
+	}
+}
+
+// earlierDatabase returns why a blank node must not bootstrap, or "". A new from_archive is
+// the operator's decision to start over.
+func (p *process) earlierDatabase() string {
+	var m databaseMarker
+	if found, err := readJSON(p.markerPath(), &m); !found || err != nil || m.CA != founderID(p.ca, "") || originOf(p.c) != "" && originOf(p.c) != m.Origin {
+		return ""
+	}
+	return fmt.Sprintf("%s has been a member of a running cluster, and its data and state directories are empty: mount them, start another member, "+
+		"or restore with from_archive. To create an empty database instead, remove %s", p.self, p.markerPath())
+}
+
+// checkOwnArchiveUnused objects to a bootstrap if the archive was written under this CA.
+// An archive that cannot be read is no objection: a bucket outage must not keep a database down.
+func checkOwnArchiveUnused(ctx context.Context, c *config.Node) error {
+	if c.Archive.URL == "" {
+		return nil
+	}
+	owner, _ := archiveOwner(c)
+	if id := archiveIdentity(ctx, backup.ArchiveOptions(c.Archive), c.Cluster); id.Owner == "" || id.Owner != owner {
+		return nil
+	}
+	return fmt.Errorf("%s holds this cluster's backups: start another member, or restore them with from_archive and another archive.url", c.Archive.URL)
+}
+
+// archiveIdentity returns the zero value if the archive cannot be read quickly. Without a
+// cluster name, the URL ends in one.
+func archiveIdentity(ctx context.Context, o archive.Options, cluster string) (id archive.Identity) {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	open := archive.OpenURL
+	if cluster != "" {
+		open = func(ctx context.Context, o archive.Options) (*archive.Archive, error) {
+			return archive.Open(ctx, o, cluster)
+		}
+	}
+	if a, err := open(ctx, o); err == nil {
+		id, _ = a.ReadIdentity(ctx)
+	}
+	return id
+}

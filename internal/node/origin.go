@@ -1,0 +1,73 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+)
+
+// storedOrigin is the from_archive that was configured when this node first got data.
+type storedOrigin struct {
+	Format int    `json:"format"`
+	Origin string `json:"origin"`
+}
+
+func originPath(c *config.Node) string { return filepath.Join(c.State, "origin.json") }
+
+// originOf describes from_archive and its target. It is empty if that is not set.
+func originOf(c *config.Node) string {
+	from := c.FromArchive
+	if from.URL == "" {
+		return ""
+	}
+	origin := strings.TrimRight(from.URL, "/")
+	if to := cmp.Or(from.ToTime, from.ToLSN, from.ToName); to != "" {
+		origin += " up to " + to
+	} else if from.BeforeXID != 0 {
+		origin += fmt.Sprintf(" before transaction %d", from.BeforeXID)
+	}
+	return origin
+}
+
+// checkOrigin refuses a data directory that is not what from_archive asks for.
+func checkOrigin(ctx context.Context, c *config.Node) error {
+	control, noData := wal.ReadControl(c.Postgres.Data)
+	if originOf(c) == "" || noData != nil {
+		return nil //nolint:nilerr // there is nothing to disagree with
+	}
+	var stored storedOrigin
+	found, err := readJSON(originPath(c), &stored)
+	if err != nil {
+		return err
+	}
+	if !found && instance.IsManaged(c.State) { // an earlier release kept no record
+		source, _, _ := backup.SourceOptions(c.FromArchive)
+		if id := archiveIdentity(ctx, source, ""); id.SystemID == 0 || id.SystemID == control.System {
+			return nil
+		}
+	}
+	return change.CheckOrigin(originOf(c), stored.Origin)
+}
+
+// recordOrigin runs after checkOrigin has passed.
+func recordOrigin(c *config.Node) error {
+	var stored storedOrigin
+	found, _ := readJSON(originPath(c), &stored)
+	_, noData := os.Stat(filepath.Join(c.Postgres.Data, "PG_VERSION"))
+	if found && (noData == nil || stored.Origin == originOf(c)) {
+		return nil
+	}
+	if err := writeJSON(originPath(c), storedOrigin{localFormat, originOf(c)}); noData != nil {
+		return err
+	}
+	return nil // a full disk must not keep an existing member down
+}

@@ -1,0 +1,125 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/membership"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+var alarmSetAside = alarm.Define("data-set-aside")
+
+const (
+	setAsideFile   = "set-aside.json"
+	setAsideSuffix = ".set-aside-"
+)
+
+// yieldError ends an agent whose history has lost to another. It is also the content of
+// setAsideFile, which makes the move resume after a crash.
+type yieldError struct {
+	Format     int                `json:"format"`
+	Suffix     string             `json:"suffix"`
+	Peer       cluster.NodeID     `json:"peer"`
+	Membership cluster.Membership `json:"membership"`
+	Lineage    change.Lineage     `json:"lineage"`
+}
+
+func (e *yieldError) Error() string { return "yield to the cluster of " + string(e.Peer) }
+
+// yield stops Postgres and turns this node into a blank member of the winning cluster.
+func yield(ctx context.Context, o Options, y *yieldError) error {
+	o.Log.Error("this node has started a second history; setting its data aside and rejoining the cluster", "met", y.Peer)
+	y.Format, y.Suffix = localFormat, setAsideSuffix+time.Now().UTC().Format("20060102T150405Z")
+	if err := writeJSON(filepath.Join(o.Config.State, setAsideFile), y); err != nil {
+		return errors.Join(err, stopForYield(ctx, o))
+	}
+	return finishYield(ctx, o)
+}
+
+func stopForYield(ctx context.Context, o Options) error {
+	if self, _ := o.Config.Self(); self.Witness {
+		return nil
+	}
+	return stopNow(ctx, o)
+}
+
+// finishYield carries out setAsideFile, if there is one. It deletes nothing, and every step can be repeated.
+func finishYield(ctx context.Context, o Options) error {
+	c, intent := o.Config, filepath.Join(o.Config.State, setAsideFile)
+	var y yieldError
+	if found, err := readJSON(intent, &y); err != nil || !found {
+		return err
+	}
+	if err := stopForYield(ctx, o); err != nil {
+		return err
+	}
+	if self, _ := c.Self(); !self.Witness {
+		if err := instance.SetAside(c.Postgres.Data, y.Suffix); err != nil {
+			return fmt.Errorf("set the data directory aside: %w", err)
+		}
+	}
+	if err := setStateAside(c, y.Suffix); err != nil {
+		return fmt.Errorf("set the state directory aside: %w", err)
+	}
+	roster, _ := membership.Load(c)
+	lineage := loadLineage(c.State)
+	lineage.known.Store(&y.Lineage)
+	if err := cmp.Or(roster.Replace(y.Membership), lineage.save()); err != nil {
+		return err
+	}
+	return errors.Join(os.Remove(intent), atomicfile.SyncDir(c.State))
+}
+
+// setStateAside moves the agent's files into a subdirectory of the state directory.
+func setStateAside(c *config.Node, suffix string) error {
+	into := filepath.Join(c.State, "state"+suffix)
+	entries, err := os.ReadDir(c.State)
+	if err = cmp.Or(err, os.MkdirAll(into, 0o700)); err != nil {
+		return err
+	}
+	for _, e := range entries {
+		from, to := filepath.Join(c.State, e.Name()), filepath.Join(into, e.Name())
+		configured := slices.ContainsFunc([]string{c.Identity, c.Run, c.Postgres.Data}, func(dir string) bool { return strings.HasPrefix(dir+"/", from+"/") })
+		if configured || e.Name() == setAsideFile || e.Name() == "lost+found" || strings.Contains(e.Name(), setAsideSuffix) {
+			continue
+		}
+		if _, err := os.Lstat(to); err == nil { // created again since an interrupted attempt
+			to += "." + strconv.FormatUint(randomID(), 36)
+		}
+		if err := os.Rename(from, to); err != nil {
+			return err
+		}
+	}
+	return errors.Join(atomicfile.SyncDir(into), atomicfile.SyncDir(c.State))
+}
+
+// watchSetAside keeps an alarm raised while a data directory that was set aside exists.
+func (p *process) watchSetAside(ctx context.Context) {
+	for !p.member.Witness {
+		found := instance.FindSetAside(p.c.Postgres.Data, setAsideSuffix)
+		if len(found) == 0 {
+			p.board.Set(alarmSetAside, "")
+			return
+		}
+		p.board.Set(alarmSetAside, "this node ran a second cluster, and commits that it accepted then are only in "+strings.Join(found, ", ")+
+			": copy out what you need, then remove it; see docs/cluster/disaster-recovery.md")
+		if !wait.Sleep(ctx, 5*time.Second) {
+			return
+		}
+	}
+}

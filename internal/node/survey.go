@@ -1,0 +1,88 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"net"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/quorum"
+)
+
+// surveyTimeout is how long a member may take to show a sign of life.
+const surveyTimeout = 2 * time.Second
+
+// survey collects the facts for a recovery. stopped is this node's Postgres once the recovery
+// has stopped it, and nil before.
+func (a *recoverer) survey(ctx context.Context, members cluster.Membership, last cluster.ClusterState, stopped *cluster.Postgres) change.Survey {
+	hosts := slices.DeleteFunc(slices.Clone(members.Hosts), func(h cluster.Host) bool { return h.Name == a.self })
+	s := change.Survey{Self: a.self, Last: last, Peers: make([]change.Peer, len(hosts))}
+	var all sync.WaitGroup
+	for i, h := range hosts {
+		all.Go(func() { s.Peers[i] = a.surveyPeer(ctx, h, members) })
+	}
+	if stopped == nil {
+		limited, cancel := context.WithTimeout(ctx, a.store.within)
+		defer cancel()
+		_, err := a.store.value(limited)
+		s.Quorum, s.Voter = err == nil, a.store.localVoter()
+	}
+	all.Wait()
+	if s.Postgres = a.obs.now().pg; stopped != nil {
+		s.Postgres = *stopped
+	}
+	return s
+}
+
+func (a *recoverer) surveyPeer(ctx context.Context, h cluster.Host, ours cluster.Membership) change.Peer {
+	p := change.Peer{Name: h.Name, Address: h.Postgres}
+	var list rosterMessage
+	var local api.Local
+	var disk change.Founder
+	var inspected bool
+	var all sync.WaitGroup
+	all.Go(func() { _ = a.client.PostOnce(ctx, h, surveyTimeout, pathMembers, rosterMessage{}, &list) })
+	all.Go(func() { p.Agent = a.client.PostOnce(ctx, h, surveyTimeout, pathStatus, struct{}{}, &local) == nil })
+	all.Go(func() { inspected = a.client.PostOnce(ctx, h, surveyTimeout, pathFounding, struct{}{}, &disk) == nil })
+	all.Go(func() {
+		var v quorum.Value
+		p.Quorum = a.client.PostOnce(ctx, h, surveyTimeout, pathRead, struct{}{}, &v) == nil && v.Version > 0 && !a.store.isForeign(v)
+	})
+	if h.Postgres != "" && h.Postgres != a.member.Postgres {
+		p.Listening = postgresListens(ctx, a.platform().Resolve(h.Postgres))
+	}
+	all.Wait()
+	p.Recovering = list.Recovering
+	p.MovedOn = list.Membership.After(ours) && !a.lineage.get().Differs(list.side(h.Identity).Lineage)
+	p.Postgres, p.Voter = local.Postgres, disk.Voter
+	p.Blank = inspected && p.Voter == 0 && !disk.HasData && !p.Postgres.Exists
+	if p.Listening && !p.Postgres.Running { // its agent has not polled yet, or does not manage that server
+		p.Agent = false
+	}
+	return p
+}
+
+// postgresListens reports whether a server accepts a connection and does not close it at once,
+// as a load balancer without a backend would. A frozen server counts.
+func postgresListens(ctx context.Context, address string) bool {
+	d := net.Dialer{Timeout: surveyTimeout}
+	c, err := d.DialContext(ctx, "tcp", address)
+	if err != nil {
+		return false
+	}
+	defer c.Close() //nolint:errcheck // only probed
+	_ = c.SetDeadline(time.Now().Add(surveyTimeout))
+	request, _ := (&pgproto3.SSLRequest{}).Encode(nil)
+	if _, err = c.Write(request); err == nil {
+		_, err = c.Read(make([]byte, 1))
+	}
+	return err == nil || errors.Is(err, os.ErrDeadlineExceeded)
+}
