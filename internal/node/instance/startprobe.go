@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -68,7 +69,7 @@ func (p startProbe) run(ctx context.Context) error {
 	cmd := p.postgres(ctx, dir, extra...)
 	var log strings.Builder
 	cmd.Stderr = &log
-	exit := run(cmd)
+	exit := runExpendable(cmd)
 	switch {
 	case probePassed.MatchString(log.String()):
 		return nil
@@ -77,6 +78,22 @@ func (p startProbe) run(ctx context.Context) error {
 	}
 	why := cmp.Or(probeError(log.String()), fmt.Sprint(exit))
 	return errors.New("Postgres would not start: " + strings.ReplaceAll(why, dir, p.cfg.DataDir)) //nolint:staticcheck // a name
+}
+
+// runExpendable is run for a process that may exhaust memory.
+func runExpendable(c *exec.Cmd) error {
+	runtime.LockOSThread() // for Pdeathsig
+	defer runtime.UnlockOSThread()
+	if err := c.Start(); err != nil {
+		return err
+	}
+	preferForOOMKill(c.Process.Pid)
+	return c.Wait()
+}
+
+// preferForOOMKill makes the kernel kill this process before the real server.
+func preferForOOMKill(pid int) {
+	_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", pid), []byte("1000"), 0)
 }
 
 // parseAndRun first has Postgres parse the real files, which finds missing includes and names the line

@@ -138,8 +138,7 @@ func (t trialServer) run(ctx context.Context) (problems []string, err error) {
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
-	// If the settings exhaust memory, the kernel must kill this server and not the real one.
-	_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", cmd.Process.Pid), []byte("1000"), 0)
+	preferForOOMKill(cmd.Process.Pid)
 	exited := make(chan error, 1)
 	go func() { exited <- cmd.Wait(); stop() }()
 	problems, err = t.inspect(running)
