@@ -17,35 +17,46 @@ const (
 	monitorInterval = time.Second
 	// A standby keeps its read sessions through this many checks that find it lagging, or unreachable.
 	lagChecks, deadChecks = 10, 3
-	// dialErrorFor is how long a failed connection to the primary counts against the proxy's health.
-	dialErrorFor = 5 * time.Second
+	// probeAfter is how long no client may have connected before the proxy tries the primary itself.
+	probeAfter = 5 * time.Second
 )
 
-type dialError struct {
+// dialResult is the outcome of the last connection to the primary.
+type dialResult struct {
 	err  error
 	term api.ProxyTerm
 	at   time.Time
 }
 
-// noteDial records the outcome of a connection to the primary.
 func (p *proxy) noteDial(err error) {
-	if err == nil {
-		p.dialError.Store(nil)
+	top, _ := p.router.view()
+	p.lastDial.Store(&dialResult{err, top.term, time.Now()})
+}
+
+// probePrimary keeps an idle proxy from being healthy while a firewall blocks the Postgres port.
+func (p *proxy) probePrimary(ctx context.Context, top topology) {
+	if last := p.lastDial.Load(); !top.writable() || last != nil && last.term == top.term && time.Since(last.at) < probeAfter {
 		return
 	}
-	top, _ := p.router.view()
-	p.dialError.Store(&dialError{err, top.term, time.Now()})
+	address := top.postgres(top.primary)
+	c, err := serverDialer.DialContext(ctx, "tcp", address)
+	if err == nil {
+		_ = c.Close()
+	} else {
+		err = fmt.Errorf("connect to %s at %s: %w", top.primary, address, cause(err))
+	}
+	p.lastDial.Store(&dialResult{err, top.term, time.Now()})
 }
 
 // problem says why a new client would not reach the primary, or returns "".
 func (p *proxy) problem(s routerState) string {
-	switch failed := p.dialError.Load(); {
+	switch last := p.lastDial.Load(); {
 	case s.problem != "":
 		return s.problem
 	case p.pooler != nil && !p.pooler.Up():
 		return "PgBouncer is not running"
-	case failed != nil && failed.term == s.top.term && time.Since(failed.at) < dialErrorFor:
-		return "cannot " + failed.err.Error()
+	case last != nil && last.err != nil && last.term == s.top.term:
+		return "cannot " + last.err.Error()
 	}
 	return ""
 }
@@ -81,6 +92,7 @@ func (p *proxy) monitor(ctx context.Context) {
 	var lagging, dead map[string]int
 	for problems := 0; wait.Sleep(ctx, monitorInterval); {
 		s := p.router.state()
+		p.probePrimary(ctx, s.top)
 		if problem := p.unhealthy(s); problem == "" {
 			problems = 0
 		} else if problems++; problems%30 == 5 {

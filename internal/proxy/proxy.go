@@ -54,7 +54,7 @@ type proxy struct {
 	refusalLog atomic.Int64 // the last five-second interval in which a refusal was logged
 
 	clients, waiting, excess slots
-	dialError                atomic.Pointer[dialError]
+	lastDial                 atomic.Pointer[dialResult]
 	started                  atomic.Bool // it has known a writable primary
 	leaving                  atomic.Bool
 }

@@ -36,6 +36,7 @@ type member struct {
 	name     string
 	bed      *testbed
 	hub      *proxyhub.Hub
+	server   net.Listener
 	received atomic.Int64 // bytes
 
 	mu       sync.Mutex
@@ -109,6 +110,7 @@ func (b *testbed) identity(name string) *pki.LiveIdentity {
 func (b *testbed) add(name string) *member {
 	m, server, mux := &member{name: name, bed: b, epoch: 1, primary: "a"}, b.listen(), transport.NewMux(b.listen())
 	b.t.Cleanup(func() { _ = mux.Close() })
+	m.server = server
 	m.hub = proxyhub.New(m, b.identity(name).ProxyServerTLS(), slog.New(slog.DiscardHandler))
 	b.members.Hosts = append(b.members.Hosts, cluster.Host{Identity: cluster.Identity{Name: cluster.NodeID(name)}, Address: mux.Addr().String(), Postgres: server.Addr().String()})
 	b.options.Config.Agents = append(b.options.Config.Agents, mux.Addr().String())
@@ -250,6 +252,14 @@ func TestDrainHoldsNewConnectionsOnly(t *testing.T) {
 	b.expect(session, "")
 	end()
 	b.expect(held, "a")
+}
+
+func TestIdleProxyNoticesAClosedPort(t *testing.T) {
+	t.Parallel()
+	b := newTestbed(t)
+	_ = b.a.server.Close()
+	b.start()
+	b.await(b.a, func(p api.Proxy) bool { return strings.HasPrefix(p.Problem, "cannot connect to a") })
 }
 
 func TestRefusals(t *testing.T) {

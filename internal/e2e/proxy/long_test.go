@@ -3,6 +3,7 @@ package proxy
 import (
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"os/exec"
@@ -211,6 +212,40 @@ func TestRoleLimitAndEarlyClients(t *testing.T) {
 	}
 	if _, err := once(p.Listen, "user=other", "SELECT 1"); err == nil {
 		t.Error("a role outside the credential logged in")
+	}
+}
+
+// TestPooledRefusals: garbage, idle, excess and unserved clients of the pooled port all get an end.
+func TestPooledRefusals(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	needPooler(t)
+	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}, InitFlags: patient.InitFlags})
+	p := c.StartProxy(c.IssueProxy("web"), "--pool", "--hold-timeout", "4s", "--max-connections", "3")
+	for _, text := range []string{"GET / HTTP/1.1\r\n\r\n", ""} {
+		conn, err := net.Dial("tcp", p.Listen)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, _ = conn.Write([]byte(text))
+		_ = conn.SetDeadline(time.Now().Add(clustertest.Timeout))
+		if _, err := io.ReadAll(conn); errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Errorf("%q was not refused", text)
+		}
+		_ = conn.Close()
+	}
+	session := mustConnect(t, p.Listen, "")
+	for i := 0; ; i++ {
+		conn, err := connect(t.Context(), p.Listen, "")
+		if err != nil && strings.Contains(err.Error(), "max_client_conn") {
+			break
+		} else if err != nil || i > 2 {
+			t.Fatalf("client %d: %v", i+2, err)
+		}
+		defer conn.Close(t.Context()) //nolint:errcheck // a test's
+	}
+	c.Nodes[0].MustRun("fence", "a", "--yes")
+	if _, err := query(session, "SELECT 1"); err == nil || !strings.Contains(err.Error(), "query_wait_timeout") {
+		t.Errorf("without a primary: %v", err)
 	}
 }
 

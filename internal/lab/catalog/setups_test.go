@@ -22,13 +22,14 @@ func TestPromisesOfFaults(t *testing.T) {
 	faults := []setup.Fault{setup.HostPower, setup.HostLost, setup.StandbyPower, setup.AllPower, setup.Restart, setup.Freeze, setup.FreezeTakeover, setup.Partition, setup.PartitionTakeover,
 		setup.PostgresKill, setup.StandbyPostgres, setup.StandbyPartition, setup.DoubleFailure, setup.DiskFull, setup.DiskHang, setup.Switchover, setup.CancelStorm, setup.Nemesis}
 	may := map[string][]setup.Fault{
-		"pg-single":     {setup.HostLost},
-		"pg-fsync-off":  {setup.HostLost},
-		"pg-commit-off": {setup.HostLost},
-		"pg-lying-disk": {setup.HostLost},
-		"patroni":       unwatched,
-		"patroni-fast":  unwatched,
-		"pg-async":      {setup.HostPower, setup.HostLost, setup.DoubleFailure, setup.CancelStorm, setup.FreezeTakeover, setup.PartitionTakeover, setup.Nemesis},
+		"pg-single":       {setup.HostLost},
+		"pg-fsync-off":    {setup.HostLost},
+		"pg-commit-off":   {setup.HostLost},
+		"pg-lying-disk":   {setup.HostLost},
+		"patroni":         unwatched,
+		"patroni-fast":    unwatched,
+		"patroni-haproxy": unwatched, "patroni-fast-haproxy": unwatched,
+		"pg-async": {setup.HostPower, setup.HostLost, setup.DoubleFailure, setup.CancelStorm, setup.FreezeTakeover, setup.PartitionTakeover, setup.Nemesis},
 	}
 	for _, k := range slices.Concat(plain.Kinds(), plain.Logical(), plain.Controls(), holdfast.Kinds(), patroni.Kinds(), backup.Kinds()) {
 		for _, f := range faults {
