@@ -73,6 +73,9 @@ func (a *adminServer) askCore(ctx context.Context, c cluster.Command) (api.Reply
 // checkpoint has less to write. It returns a refusal if
 // the shutdown checkpoint would take too long.
 func (a *adminServer) prepareShutdown(ctx context.Context) (why string) {
+	if err := a.inst.SwitchSegment(ctx); err != nil {
+		a.log.Info("WAL switch before shutdown failed", "err", err)
+	}
 	early, cancel := context.WithTimeout(ctx, checkpointWithin)
 	defer cancel()
 	for began := time.Now(); ; began = time.Now() {
