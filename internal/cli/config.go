@@ -142,5 +142,8 @@ func loadNode(env Env, file string) (*config.Node, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the configuration: %w", err)
 	}
+	if config.IsProxyFile(b) {
+		return nil, fmt.Errorf("%s is a proxy's file: run this command on a member, with its node.yaml", file)
+	}
 	return config.ParseNode(file, b)
 }

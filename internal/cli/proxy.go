@@ -98,11 +98,7 @@ func overrideProxy(c *config.Proxy, given *pflag.FlagSet) (err error) {
 			err = cmp.Or(err, settings.Set(f.Name, f.Value.String()))
 		}
 	})
-	if err = cmp.Or(err, c.Validate()); err == nil {
-		return nil
-	}
-	key, text, _ := strings.Cut(err.Error(), ": ") // the file was valid, so a flag is the cause
-	return fmt.Errorf("--%s: %s", strings.NewReplacer("_", "-", ".", "-").Replace(key), text)
+	return cmp.Or(err, c.ValidateFlags())
 }
 
 // loadProxyFile returns nil without an error if the file is not a proxy.yaml.

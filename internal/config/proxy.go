@@ -59,7 +59,7 @@ func DefaultProxy() *Proxy {
 func IsProxyFile(data []byte) bool {
 	text, err := fileText("", data)
 	for line := range strings.Lines(text) {
-		if key, _, _ := strings.Cut(line, ":"); strings.Trim(key, " \t\"'{") == "agents" {
+		if key, _, _ := strings.Cut(line, ":"); key == "token" || strings.Trim(key, " \t\"'{") == "agents" {
 			return err == nil
 		}
 	}
@@ -71,7 +71,7 @@ func ParseProxy(file string, data []byte) (*Proxy, error) {
 	p := DefaultProxy()
 	src, err := decodeFile(file, data, p, "the file is empty; `holdfast proxy issue` writes one")
 	if err == nil {
-		if err = first(p.validateCredential(), p.Validate()); err != nil {
+		if err = first(p.validateCredential(), p.validate()); err != nil {
 			err = src.locate(err)
 		}
 	}
@@ -109,8 +109,16 @@ func (p *Proxy) validateCredential() error {
 	return at("cluster", CheckClusterName(p.Cluster))
 }
 
-// Validate checks the settings, which flags may have changed.
-func (p *Proxy) Validate() error {
+// ValidateFlags checks the settings after flags have changed them, and names the flag.
+func (p *Proxy) ValidateFlags() error {
+	err := p.validate()
+	if e, ok := errors.AsType[fieldError](err); ok {
+		return fmt.Errorf("--%s: %w", strings.NewReplacer("_", "-", ".", "-").Replace(e.path), e.err)
+	}
+	return err
+}
+
+func (p *Proxy) validate() error {
 	if on, err := parseBool(p.HTTP.Listen); err == nil && !on {
 		p.HTTP.Listen = ""
 	}
@@ -126,7 +134,7 @@ func (p *Proxy) Validate() error {
 			return at(a.key, fmt.Errorf("name the host: 127.0.0.1%s for this host only, or 0.0.0.0%[1]s for the network", clip(*a.address)))
 		}
 		if err := hostPort(*a.address); err != nil {
-			return at(a.key, err)
+			return at(a.key, fmt.Errorf("invalid address %q; use host:port, such as %s", clip(*a.address), DefaultProxyListen))
 		}
 		if other := seen[*a.address]; other != "" {
 			return at(a.key, fmt.Errorf("%s is already used by %s; choose another port", *a.address, other))

@@ -32,10 +32,18 @@ func TestProxyFile(t *testing.T) {
 	}
 }
 
+func TestProxyFlagErrorsNameTheFlag(t *testing.T) {
+	p := issuedProxy()
+	p.HTTP.Listen = "7481"
+	if err := p.ValidateFlags(); err == nil || !strings.HasPrefix(err.Error(), `--http-listen: invalid address "7481"`) {
+		t.Error(err)
+	}
+}
+
 func FuzzParseProxy(f *testing.F) {
 	f.Add(issuedProxy().Encode("web"))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		if p, err := ParseProxy("f", data); err == nil && (p.Token+p.TokenFile == "" || p.Validate() != nil) {
+		if p, err := ParseProxy("f", data); err == nil && (p.Token+p.TokenFile == "" || p.validate() != nil) {
 			t.Errorf("accepted %+v", p)
 		}
 	})

@@ -45,6 +45,8 @@ func (p *platform) readApp() (instance.App, error) {
 	return instance.App{User: p.AppUser, Password: password, Database: p.AppDatabase}, err
 }
 
+var _ node.ProxyPlatform = (*platform)(nil)
+
 // ProxyToken implements node.ProxyPlatform. The kubelet keeps the file current, on tmpfs.
 func (p *platform) ProxyToken() string {
 	text, _ := os.ReadFile(filepath.Join(p.CADir, "proxy-token")) // an earlier chart has none
