@@ -1,6 +1,6 @@
 study: application-failover
 about: downtime that a stock driver sees through holdfast proxy, and through HAProxy before Patroni
-setups: [holdfast-proxy, holdfast-pool, patroni-haproxy, patroni-fast-haproxy]
+setups: [{setup: holdfast-proxy}, {setup: holdfast-pool}, {setup: patroni-haproxy}, {setup: patroni-fast-haproxy}]
 experiments:
   - {experiment: power-off, setups: [holdfast-proxy], repeat: 10, seconds: 2, after: 3, writers: 4, rate: 300}
   - {experiment: power-off, setups: [patroni-haproxy, patroni-fast-haproxy], repeat: 3, seconds: 2, after: 3, writers: 4, rate: 300}

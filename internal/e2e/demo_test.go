@@ -140,7 +140,7 @@ func TestDemo(t *testing.T) {
 	}
 	b.run("cluster", "demo", "--dir", dir, "--port", strconv.Itoa(port)).want(t, 4, "in use")
 	b.well()
-	undoDropTable(t, b, port+7)
+	undoDropTable(t, b, port+4)
 	twin(t, b, dir, port)
 	orders(t, b, dir)
 	if err := cmd.Process.Signal(syscall.SIGINT); err != nil {
@@ -228,7 +228,7 @@ func twin(t *testing.T, b *bench, dir string, port int) {
 	text, err := os.ReadFile(filepath.Join(dir, "etc/c/node.yaml"))
 	must(t, err)
 	at := func(p int) string { return fmt.Sprintf("127.0.0.1:%d", p) }
-	own := strings.NewReplacer(at(port+2), at(port+5), at(port+12), at(port+15), at(port+22), at(port+19),
+	own := strings.NewReplacer(at(port+2), at(port+3), at(port+12), at(port+15), at(port+22), at(port+19),
 		filepath.Join(dir, "c"), filepath.Join(dir, "twin"), "/c\nidentity", "/twin\nidentity").Replace(string(text))
 	if !strings.Contains(own, "/twin\nidentity") {
 		t.Fatalf("no directory in memory of its own:\n%s", own)
