@@ -2,6 +2,7 @@ package managed
 
 import (
 	"context"
+	"io"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
@@ -22,7 +23,11 @@ func (c *Cluster) startRouter(ctx context.Context) (err error) {
 	if c.route == nil || c.route.unit != nil {
 		return nil
 	}
-	service, log := c.route.Service, c.Env.Log(c.route.Service.Name)
+	service, name := c.route.Service, c.route.Service.Name
+	log := setup.WatchLines(io.Discard, func(line string) bool {
+		c.Env.Trace("%s: %s", name, line)
+		return false
+	})
 	service.Cmd.Stdout, service.Cmd.Stderr = log, log
 	c.route.unit, err = setup.StartUnit(ctx, c.Env.Client, service, c.Env.Trace)
 	wait.Sleep(ctx, c.route.Warmup)
