@@ -118,6 +118,8 @@ func configFiles(s setup, n Needs) []string {
 		return []string{"patroni-dcs.yaml", "pgbackrest.conf"}
 	case uses("pgbackrest"):
 		return []string{"archive.conf", "pgbackrest.conf"}
+	case s.name == "holdfast-auto":
+		return []string{"host.env"}
 	case uses("litestream") && uses("holdfast"):
 		return []string{"primary.env", "standby.env"}[:s.servers]
 	case s.name == "litestream" && n.Kubernetes:

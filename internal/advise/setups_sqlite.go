@@ -17,12 +17,19 @@ func sqliteSetups(n Needs) []setup {
 	supervised := func(s setup, name, title string) setup {
 		s.name, s.title, s.lab, s.software = name, title, "holdfast-sqlite", []string{"holdfast", "litestream"}
 		s.commit, s.burdens, s.notes = Figure{}, []burden{young}, []string{"Page on its lag alarm: while the bucket is down, the loss has no limit."}
-		s.requests = perSecond{puts: litestream.requests.puts + 2, gets: 6} // its heartbeat, fence and lag check
+		s.requests = perSecond{puts: litestream.requests.puts + 1, gets: 5 + litestream.requests.puts} // its heartbeat, fence and read-back
 		return s
 	}
 	standby := supervised(follow, "holdfast-follow", "SQLite with Litestream under `holdfast sqlite`, and a warm standby")
 	standby.switchover = true
 	standby.requests.puts, standby.requests.gets = standby.requests.puts+1, standby.requests.gets+1+2*litestream.requests.puts
+
+	automatic := standby
+	automatic.name, automatic.title, automatic.lab = "holdfast-auto", "SQLite under `holdfast sqlite run` on two servers, with automatic failover", "holdfast-sqlite-auto"
+	automatic.manual, automatic.downtime = false, predicted(8*second, "a lease of 5 s, a margin of 1 s, and the promotion")
+	automatic.burdens = []burden{young, needsBucket}
+	automatic.notes = []string{"A longer --fence-after rides out longer bucket outages, and slows a failover by as much."}
+	automatic.requests.puts++ // each renewal of the lease also lists
 
 	volume := onVolume(setup{
 		name: "sqlite-volume", title: "SQLite on a network volume, backed up by Litestream", software: []string{"litestream"},
@@ -48,7 +55,7 @@ func sqliteSetups(n Needs) []setup {
 	if n.Kubernetes {
 		litestream = asSidecar(litestream, n)
 	}
-	return []setup{single, litestream, volume, standby, follow, drbd, rqlite}
+	return []setup{single, litestream, volume, standby, follow, automatic, drbd, rqlite}
 }
 
 // asSidecar runs Litestream in the application's pod. On a new node, an init container restores the database.

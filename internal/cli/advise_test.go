@@ -86,7 +86,8 @@ func TestAdviseChooses(t *testing.T) {
 		"--size 20TB --without holdfast":       "nearest patroni-volumes",
 		p + "--max-downtime 5s":                "nearest patroni",
 		"--engine sqlite":                      "holdfast-sqlite",
-		"--engine sqlite --max-downtime 5s":    "nearest rqlite",
+		"--engine sqlite --max-downtime 5s":    "nearest holdfast-auto",
+		"--engine sqlite --max-downtime 10s":   "holdfast-auto",
 		"--engine sqlite --online-maintenance": "holdfast-follow",
 		"--without holdfast,pgbackrest":        "nearest ",
 	} {
@@ -222,7 +223,7 @@ func TestAdviseWritesWhatPassesTheChecks(t *testing.T) {
 		"--max-downtime 30s --max-site-loss 5s": "patroni",
 		"--kubernetes --max-downtime 8min":      "pg-volume patroni",
 		"--kubernetes":                          "pg-volume cnpg pg-drbd holdfast cnpg-volumes",
-		"--engine sqlite":                       "holdfast-sqlite litestream sqlite-volume holdfast-follow litestream-follow rqlite",
+		"--engine sqlite":                       "holdfast-sqlite litestream sqlite-volume holdfast-follow litestream-follow holdfast-auto rqlite",
 		"--engine sqlite --kubernetes":          "litestream sqlite-volume sqlite-drbd",
 	} {
 		for setup := range strings.FieldsSeq(setups) {

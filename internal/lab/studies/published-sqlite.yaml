@@ -9,6 +9,7 @@ setups:
   - setup: sqlite-litestream
   - setup: sqlite-litestream-follow
   - setup: holdfast-sqlite
+  - setup: holdfast-sqlite-auto
   # Skipped without rqlited on the PATH.
   - setup: rqlite
   - setup: rqlite-queue
@@ -33,6 +34,17 @@ experiments:
     <<: *load
     setups: &followers [sqlite-litestream-follow, holdfast-sqlite]
     interval_ms: [1000]
+    size_mb: [1000]
+  # Automatic failover, which includes the time to detect the failure.
+  - experiment: power-off
+    <<: *load
+    setups: [holdfast-sqlite-auto]
+    interval_ms: [250]
+    repeat: 4
+  - experiment: power-off
+    <<: *load
+    setups: [holdfast-sqlite-auto]
+    interval_ms: [250]
     size_mb: [1000]
   - experiment: standby-reads
     setups: *followers

@@ -22,6 +22,7 @@ func Kinds() []setup.Kind {
 			func() setup.System { return withStandby{newReplicated(newLitestream, true)} }),
 		replicatedKind("holdfast-sqlite", "sqlite-full with `holdfast sqlite replicate`, `follow` and `promote`", 250*time.Millisecond,
 			func() setup.System { return withStandby{newReplicated(newHoldfast, true)} }),
+		automaticKind(),
 	}
 }
 

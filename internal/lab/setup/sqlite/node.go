@@ -27,13 +27,18 @@ func newNode(env setup.Env, h place.Host) *node {
 }
 
 // reset leaves an empty directory, and what a power cut or a lost disk may have removed.
-func (n *node) reset(ctx context.Context, bucket *s3.Server) (err error) {
+func (n *node) reset(ctx context.Context, bucket *s3.Server) error {
 	if err := n.stop(ctx); err != nil {
 		return err
 	}
 	if _, err := setup.Shell(ctx, n.Host, `rm -rf "$1" && mkdir "$1"`, path.Dir(n.Path)); err != nil {
 		return err
 	}
+	return n.equip(ctx, bucket)
+}
+
+// equip gives the host Litestream and access to the bucket.
+func (n *node) equip(ctx context.Context, bucket *s3.Server) (err error) {
 	if n.litestream, err = litestreamProgram.On(ctx, n.Host); err != nil {
 		return err
 	}
