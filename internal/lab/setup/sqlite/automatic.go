@@ -44,6 +44,7 @@ type automatic struct{ withStandby }
 
 func (a automatic) Recover(ctx context.Context) (setup.Recovery, error) {
 	a.primary.proc = nil
+	began := time.Now()
 	ctx, cancel := a.within(ctx)
 	defer cancel()
 	err := setup.Until(ctx, "the standby has started the application", func() (bool, error) {
@@ -57,7 +58,7 @@ func (a automatic) Recover(ctx context.Context) (setup.Recovery, error) {
 	a.primary, a.spare = a.spare, a.primary
 	return setup.Recovery{
 		How: "the standby took over by itself when the primary's lease had ended", Promoted: now, Done: now,
-		Metrics: map[string]float64{"standby_ready_ms": millis(a.standbyReady)},
+		Metrics: map[string]float64{"promotion_ms": millis(now.Sub(began)), "standby_ready_ms": millis(a.standbyReady)},
 		Events:  []setup.Event{{Kind: result.EventPromoted, What: "the standby started the application", At: now}},
 	}, nil
 }
