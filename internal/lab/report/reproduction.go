@@ -45,7 +45,8 @@ func newReproduction(run *result.Run, groups []result.Group, all *headline) *rep
 		return nil
 	}
 	p := &reproduction{charts: &headline{Rows: rows, hideScripted: all.hideScripted}}
-	disk := result.DiskLabel(cmp.Or(rows[0].commit, rows[0].faults).Params)
+	usual := rows[max(slices.IndexFunc(rows, func(r headlineRow) bool { return !strings.Contains(r.ID, "volume") }), 0)]
+	disk := result.DiskLabel(cmp.Or(usual.commit, usual.faults).Params)
 	for i := range rows {
 		rows[i].Label = strings.Replace(strings.Replace(rows[i].Label, " on "+disk, "", 1), " on cloud-volume", ", volume", 1)
 		p.Rows = append(p.Rows, newReproductionRow(rows[i]))
@@ -171,12 +172,12 @@ func (p *reproduction) notes(run *result.Run, disk string, omitted int) []string
 	}
 	source := listed("Published (publ.): %s, on other, real servers.", titles)
 	if has(func(r headlineRow) bool {
-		return strings.HasPrefix(r.ID, "holdfast") || strings.HasPrefix(r.ID, "pg-any1")
+		return strings.HasPrefix(r.ID, "holdfast")
 	}) {
 		source += " holdfast was not in it: its rows show the corresponding setup's figures."
 	}
 	if p.charts.row(quorumSetup) != nil {
-		source += " Its failover is CloudNativePG's."
+		source += " The published failover is CloudNativePG's."
 	}
 	var left []string
 	if omitted > 0 {
