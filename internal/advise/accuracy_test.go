@@ -3,6 +3,7 @@ package advise
 import (
 	"os/exec"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/lab/result"
@@ -19,7 +20,7 @@ func BenchmarkAccuracy(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	b.Logf("%s", cpu)
+	b.Log(strings.Join(strings.Fields(string(cpu)), " ")) // a benchmark prints only ten lines
 	if out, err := exec.CommandContext(b.Context(), binary, "lab", "run", "testdata/accuracy.yaml", "--out", dir).CombinedOutput(); err != nil {
 		b.Fatalf("%v\n%s", err, out)
 	}
