@@ -91,9 +91,6 @@ func startSource(t testing.TB, bin string, settings ...string) *source {
 		s.admin("postgres", line)
 	}
 	s.admin("shop", "CREATE EXTENSION IF NOT EXISTS pg_trgm", "ALTER SCHEMA public OWNER TO owner")
-	if s.admin("shop", "SHOW server_version_num") < "130000" { // no extension is trusted yet
-		s.admin("shop", "CREATE EXTENSION citext")
-	}
 	s.exec(readFile(t, "testdata/shop.sql"))
 	return s
 }

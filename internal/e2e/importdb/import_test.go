@@ -3,7 +3,6 @@ package importdb_test
 import (
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -17,9 +16,7 @@ func TestImport(t *testing.T) { testImport(t, 0) }
 
 func TestImportFromOlderMajors(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	for _, major := range []int{12, 13} {
-		t.Run(strconv.Itoa(major), func(t *testing.T) { testImport(t, major) })
-	}
+	t.Run("13", func(t *testing.T) { testImport(t, 13) })
 	t.Run("13 to 18", func(t *testing.T) {
 		t.Setenv("HOLDFAST_PG_BINDIR", binDir(t, 18))
 		testImport(t, 13)

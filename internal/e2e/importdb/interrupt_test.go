@@ -158,6 +158,15 @@ func (m *move) interruptCutover(f fault, step string) (opened bool) {
 		}
 		return false
 	}
+	if f.name == "source crash" { // recovery has moved its sequences past the values that were handed out
+		for sequence, column := range map[string]string{"orders_id_seq": "id", "tickets": "amount"} {
+			last := m.Primary().Exec("shop", "SELECT last_value FROM "+sequence)
+			if m.source.admin("shop", "SELECT "+last+" BETWEEN (SELECT max("+column+") FROM orders WHERE id > 500) AND last_value FROM "+sequence) != "t" {
+				m.t.Errorf("the target's %s is at %s", sequence, last)
+			}
+			m.source.admin("shop", "BEGIN READ WRITE; SELECT setval('"+sequence+"', "+last+"); COMMIT")
+		}
+	}
 	// A crash of either side empties unlogged tables.
 	for _, dsn := range []string{m.source.adminDSN("shop"), m.Primary().SuperuserDSN("shop")} {
 		mustQuery(m.t, dsn, "BEGIN READ WRITE; UPDATE sessions SET hits = 0; INSERT INTO sessions VALUES (1, 0) ON CONFLICT DO NOTHING; COMMIT")

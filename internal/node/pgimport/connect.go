@@ -25,7 +25,7 @@ import (
 // user's settings. A server skips the settings that it does not know.
 const sessionSQL = `SELECT pg_catalog.set_config(n, v, false) FROM (VALUES ('search_path', 'pg_catalog, pg_temp'),
 	('statement_timeout', '0'), ('idle_in_transaction_session_timeout', '0'), ('idle_session_timeout', '0'), ('transaction_timeout', '0'),
-	('DateStyle', 'ISO, MDY'), ('IntervalStyle', 'postgres'), ('TimeZone', 'UTC'), ('extra_float_digits', '3'), ('bytea_output', 'hex'),
+	('DateStyle', 'ISO, MDY'), ('IntervalStyle', 'postgres'), ('TimeZone', 'GMT'), ('extra_float_digits', '3'), ('bytea_output', 'hex'),
 	('lc_monetary', 'C'), ('xmloption', 'content'), ('array_nulls', 'on'), ('standard_conforming_strings', 'on'), ('row_security', 'off'),
 	('default_transaction_isolation', 'read committed'), ('synchronous_commit', 'on'), ('jit', 'off'), ('quote_all_identifiers', 'on')
 ) s (n, v) WHERE pg_catalog.current_setting(n, true) IS NOT NULL`

@@ -11,8 +11,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
-// minSourceMajor is the oldest version whose catalogs the queries can read.
-const minSourceMajor = 12
+// minSourceMajor is the oldest version that the tests import from.
+const minSourceMajor = 13
 
 // Obstacle is a reason to refuse an import.
 type Obstacle struct {
@@ -117,7 +117,7 @@ func (r *Report) judgePrivileges(spec Spec, f facts) {
 
 // exemptsWALSenders reports whether replication connections ignore a database's connection limit.
 func exemptsWALSenders(version int) bool {
-	since, old := map[int]int{12: 100, 13: 19, 14: 16, 15: 11, 16: 7, 17: 3}[version/10000]
+	since, old := map[int]int{13: 19, 14: 16, 15: 11, 16: 7, 17: 3}[version/10000]
 	return !old || version%10000 >= since
 }
 
@@ -130,6 +130,8 @@ func (r *Report) judgeReplication(f facts) {
 	switch {
 	case sqlState(f.replicationErr) == "42501":
 		r.refuse("role "+pretty(s.User)+" may not replicate", "ALTER ROLE "+s.User+" REPLICATION; (on RDS, GRANT rds_replication)"+orOffline)
+	case sqlState(f.replicationErr) == "42601":
+		r.refuse("this old minor version rejects SQL on a replication connection", "update the source to a current minor version"+orOffline)
 	case f.replicationErr != nil:
 		r.refuse("a replication connection failed: "+f.replicationErr.Error(), "connect directly, without a pooler, and check max_wal_senders"+orOffline)
 	}

@@ -1,5 +1,5 @@
 -- One row for each object that users have created: its name and a hash of its definition.
--- $1 is the import's own publication. The query must run on PostgreSQL 12 to 18.
+-- $1 is the import's own publication. The query must run on PostgreSQL 13 to 18.
 WITH ns AS (
 	SELECT oid FROM pg_namespace WHERE nspname !~ '^pg_' AND nspname <> 'information_schema'
 ), generated AS ( -- created by an extension or as a part of another object

@@ -1,5 +1,5 @@
 -- Prints a database's contents without any of the import's own code.
-SET DateStyle = ISO; SET extra_float_digits = 3; SET TimeZone = UTC; SET lc_monetary = 'C';
+SET DateStyle = ISO; SET extra_float_digits = 3; SET TimeZone = GMT; SET lc_monetary = 'C';
 SELECT line FROM (SELECT c.oid::regclass || ' ' || md5(query_to_xml(format(CASE relkind WHEN 'S' THEN 'SELECT last_value, is_called FROM %s'
 		ELSE 'SELECT t::text FROM ONLY %s t ORDER BY t::text COLLATE "C"' END, c.oid::regclass), false, false, '')::text)
 	FROM pg_class c WHERE c.oid >= 16384 AND relkind IN ('r', 'm', 'S')
