@@ -57,7 +57,9 @@ type history struct {
 	serial    int
 	facts     map[string]timedFact // by subject
 	disturbed time.Time            // when something happened that the cluster has to notice
+	altered   string               // the member that has the latest ALTER SYSTEM
 	down      bool
+	stopped   bool
 	restores  int
 	alarmed   int
 }
@@ -110,25 +112,22 @@ func (h *history) run(steps int) {
 	h.t.Logf("%d restores matched; an alarm was up at %d checks", h.restores, h.alarmed)
 }
 
-// check reads the status and restores. Unless the bucket is down, it also waits for any alarm to
+// check reads the status and restores. Unless the bucket or the cluster is down, it also waits for any alarm to
 // clear without help, and for the restore to match then.
 func (h *history) check() {
 	sawAlarm := false
 	h.Eventually("a restore that matches", func() error {
-		var asked time.Time
+		asked := time.Now()
 		s := h.Await("a status", func(api.Status) bool { return true })
-		for _, n := range h.Nodes {
-			if asked = time.Now(); n.Name == s.Primary {
-				s, _ = n.Status()
-				break
-			}
+		if s.Primary != h.altered {
+			delete(h.facts, "ALTER SYSTEM")
 		}
 		if alarms := archiveAlarms(s); len(alarms) > 0 {
 			if !sawAlarm {
 				sawAlarm, h.alarmed = true, h.alarmed+1
 				h.t.Log("  ", alarms[0])
 			}
-			if h.down {
+			if h.down || h.stopped {
 				return nil
 			}
 			return fmt.Errorf("alarms: %q", alarms)
@@ -195,14 +194,20 @@ func (h *history) switchOver() {
 // stopAndStart checks that a stop that reports success has archived every commit.
 func (h *history) stopAndStart() {
 	n := h.Node(h.AwaitHealthy().Primary)
+	if h.stopped = true; n.Name != h.altered {
+		delete(h.facts, "ALTER SYSTEM")
+	}
 	switch r := n.Run("cluster", "stop"); {
 	case r.Code == 0 && h.down:
 		h.t.Fatalf("cluster stop succeeded during an outage: %s", r)
 	case r.Code == 0:
-		if err := h.restoreElsewhere(h.from(), h.factsBefore(time.Now())...); err != nil {
+		if err := h.restoreElsewhere(h.from(), h.factsBefore(time.Now())...); err == nil {
+			h.restores++
+		} else if time.Since(h.disturbed) > noticeWithin {
 			h.t.Fatalf("after cluster stop: %v", err)
+		} else {
+			h.check()
 		}
-		h.restores++
 	case strings.Contains(r.Stderr, "not known to be complete"):
 		h.t.Log("  ", r.Stderr)
 		h.check()
@@ -210,14 +215,14 @@ func (h *history) stopAndStart() {
 		h.t.Fatal(r)
 	}
 	n.MustRun("cluster", "start")
-	if h.AwaitHealthy().Primary != n.Name {
-		delete(h.facts, "ALTER SYSTEM")
-	}
+	h.stopped = false
+	h.AwaitHealthy()
 }
 
 func (h *history) alterSystem() {
 	value := fmt.Sprint(10+h.next(), "MB")
-	h.Primary().Exec("postgres", "ALTER SYSTEM SET work_mem = '"+value+"'", "SELECT pg_reload_conf()")
+	h.altered = h.Primary().Name
+	h.Node(h.altered).Exec("postgres", "ALTER SYSTEM SET work_mem = '"+value+"'", "SELECT pg_reload_conf()")
 	h.record("ALTER SYSTEM", "SELECT current_setting('work_mem') = '%s'", value)
 	h.disturbed = time.Now()
 }
