@@ -67,6 +67,8 @@ func testAudit(t *testing.T, s *site) {
 	remove := func(key string) { check(t, s.faults.Delete(t.Context(), key)) }
 	for _, prefix := range []string{"holdfast/tail/", "wals/"} {
 		for _, damage := range []func(string){remove, truncate} {
+			p.fill(1) // otherwise the last tail may be one that a repair has replaced
+			p.shipped()
 			damage(s.lastKey(prefix))
 			if prefix == "wals/" { // a successor has not seen it intact
 				p.stopShipping()
@@ -90,7 +92,10 @@ func testAudit(t *testing.T, s *site) {
 	check(t, p.audit().Problem)
 
 	segment := s.lastKey("wals/")
-	p.sql("ALTER SYSTEM SET wal_keep_size = 0", "SELECT pg_reload_conf()", "CHECKPOINT", "CHECKPOINT")
+	p.sql("ALTER SYSTEM SET wal_keep_size = 0", "SELECT pg_reload_conf()")
+	eventually(t, "a checkpoint removes the segment", func() bool { // the checkpointer reloads in its own time
+		return p.sql("CHECKPOINT", "SELECT count(*) FROM pg_ls_waldir() WHERE name = '"+filepath.Base(segment)[:24]+"'") == "0"
+	})
 	truncate(segment)
 	equal(t, "a segment that pg_wal lacks is found", strings.Contains(fmt.Sprint(p.audit().Problem), segment), true)
 	p.sql("ALTER SYSTEM RESET wal_keep_size", "SELECT pg_reload_conf()")

@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/branch"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // archiveAlarms returns the alarms of all members that are about the archive or the backups.
@@ -66,7 +67,7 @@ func (c fixture) restoreElsewhere(from []string, facts ...fact) error {
 		}
 		return out, err
 	}
-	out, err := run(append([]string{"branch", "create", "check", "--json", "--pg-bin", c.BinDir}, from...)...)
+	out, err := run(append([]string{"branch", "create", "check", "--json", "--pg-bin", c.BinDir, "--port", fmt.Sprint(testenv.Port(c.t))}, from...)...)
 	if err != nil {
 		return err
 	}

@@ -24,7 +24,7 @@ func TestArchiveAcrossAnUpgrade(t *testing.T) {
 	load, primary := c.StartLoad(), c.Primary()
 	for _, n := range append(c.Standbys(), primary) {
 		if n == primary {
-			n.MustRun("switchover")
+			switchover(c, c.Standbys()[0])
 		}
 		n.StopAgent()
 		n.Binary = current
