@@ -13,7 +13,10 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
-const roleRetry = 250 * time.Millisecond
+const (
+	roleRetry    = 250 * time.Millisecond
+	takeoverWait = 2 * time.Second
+)
 
 // Run takes whichever role is free, and changes it by itself: it is the primary, or a standby
 // that replaces a dead primary. It needs Exec and FenceAfter. It returns when ctx ends, when

@@ -104,6 +104,11 @@ func (n *node) replicateFile(ctx context.Context, h replica.History) error {
 	if err := n.requireDown(ctx, h.Newest); err != nil {
 		return err
 	}
+	// A standby is about to take over from a clean stop. Racing it would stop the application twice.
+	if age := time.Since(e.beat.Time); n.automatic && e.beat.Complete && age >= 0 && age < takeoverWait {
+		wait.Sleep(ctx, takeoverWait-age)
+		return errChanged
+	}
 	if v == truncated && n.Exec != "" && !dbfile.InUse(n.Path) {
 		n.Log.Warn("local file lost commits that the bucket has")
 		if err := n.setAside(datedLabel()); err != nil {

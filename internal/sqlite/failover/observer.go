@@ -30,6 +30,7 @@ func reportOf(e *replica.Epoch, h replica.Heartbeat) Report {
 	stopped := h.State == replica.Stopped
 	return Report{
 		Epoch: e.Number, Stamp: h.Stamp(), Lease: replica.Seconds(h.FenceAfter), Renewal: h.Renewal, Entering: h.Entering,
+		Recent:   !stopped && time.Since(h.Time).Abs() < replica.Seconds(h.FenceAfter)/2,
 		Stopping: h.State == replica.Stopping, Stopped: stopped, Fenced: stopped && h.Supervised, Complete: h.Complete,
 	}
 }

@@ -30,6 +30,7 @@ type Report struct {
 	Lease time.Duration // 0 if the application runs without one
 
 	Renewal  bool // only heartbeats renew the lease; before, any listing without a claim did
+	Recent   bool // by the time of day, which may be wrong and never decides safety
 	Entering bool // the application has not started yet
 	Stopping bool
 	Stopped  bool // holdfast has ended

@@ -106,7 +106,7 @@ func TestStandbyTakesOverWithinEightSeconds(t *testing.T) {
 			route(faults[seed/4%5], primary)
 		}
 		cut := time.Now()
-		time.Sleep(25 * time.Second)
+		time.Sleep(time.Minute) // each heartbeat that arrives late, for up to 30 s, restarts the wait
 		starts := w.history()
 		if w.only(t, seed) == primary {
 			t.Errorf("seed %d: no failover", seed)

@@ -61,7 +61,7 @@ func (w *Watch) Saw(s Sighting, now Instant) {
 	fresh := w.Seen.Note(s.Writer, now)
 	switch {
 	case !w.sighted:
-		w.restart(now, false)
+		w.restart(now, s.Writer.Recent)
 	case fresh && !s.Writer.Entering: // a primary that only ever announces itself makes no progress
 		w.restart(now, true)
 	case now-w.looked > w.lease()/2: // the primary may have been cut off for the same time

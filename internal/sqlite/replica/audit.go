@@ -91,7 +91,7 @@ type Depth int
 const (
 	// Minimal reads as little as proves one restore, and the changed files of the usual ones.
 	Minimal Depth = iota
-	// Spot also reads their small files.
+	// Spot also reads their new and their small files.
 	Spot
 	// Routine reads every new or changed file that holdfast or Litestream would restore from, and one old file.
 	Routine
@@ -172,7 +172,7 @@ func (a *Auditor) selectFiles(files, needed []File, end uint64, depth Depth, lis
 		switch {
 		case seen && v.Size != f.Size:
 			return nil, &DamagedFile{f, fmt.Errorf("%d bytes long, and was uploaded with %d", f.Size, v.Size)}
-		case depth == Full, !trusted(f) && (seen || depth == Routine):
+		case depth == Full, !trusted(f) && (seen || depth >= Spot):
 			due = append(due, f)
 		case depth == Spot && f.Size <= budget:
 			due, budget = append(due, f), budget-f.Size
