@@ -20,6 +20,8 @@ type Advice struct {
 	Setups      []Option       `json:"setups"`
 	Inputs      []string       `json:"inputs,omitempty"`
 	Prices      *config.Prices `json:"prices"`
+
+	calibrated bool // by `measure postgres`
 }
 
 // Option is one setup, judged against the needs.
@@ -44,6 +46,7 @@ type Option struct {
 func Advise(n Needs, in *Inputs, prices *config.Prices) *Advice {
 	a := &Advice{Schema: 1, Needs: n, Inputs: in.used, Prices: prices}
 	latency := newModel(n.Engine, in)
+	_, a.calibrated = in.first(key{what: singleCPU})
 	for _, s := range setupsFor(n) {
 		o := Option{
 			Name: s.name, Title: s.title, Commit: latency.commit(s, in), Manual: s.manual, Cost: costOf(s, n, prices), setup: s,

@@ -19,7 +19,7 @@ const (
 // Figure is a latency, a downtime, or a loss as the time span of the lost commits.
 type Figure struct {
 	Ms        float64 `json:"ms"`
-	LowMs     float64 `json:"low_ms,omitempty"` // with HighMs, the range of a prediction that is not calibrated
+	LowMs     float64 `json:"low_ms,omitempty"` // with HighMs, the range of a predicted latency
 	HighMs    float64 `json:"high_ms,omitempty"`
 	Unbounded bool    `json:"unbounded,omitempty"` // Ms is then only a lower bound
 	Source    Source  `json:"source"`
@@ -36,7 +36,7 @@ func (f Figure) String() string {
 		return "no limit"
 	}
 	if f.HighMs > 0 && f.HighMs < second {
-		return fmt.Sprintf("%s–%s ms", twoDigits(f.LowMs, math.Floor), twoDigits(f.HighMs, math.Ceil))
+		return fmt.Sprintf("%s–%s ms", twoDigits(f.LowMs+1e-9, math.Floor), twoDigits(f.HighMs, math.Ceil))
 	}
 	return duration(f.Ms)
 }

@@ -19,6 +19,7 @@ const (
 	sqliteCPUMs = 0.05
 
 	// The CPU time of another machine, relative to the published servers', spans about this range.
+	// After a calibration it is taken to be within slowerCPU either way.
 	fasterCPU, slowerCPU = 0.25, 1.5
 	// negligibleCPU is the share of a latency below which that range is not worth printing.
 	negligibleCPU = 0.15
@@ -97,8 +98,12 @@ func (m model) commit(s setup, in *Inputs) Figure {
 	f := predicted(cpu+s.path.flushes*m.flushMs[s.disk]+s.path.trips*m.tripMs,
 		fmt.Sprintf("%.2f ms CPU + %g × %.2f ms flush + %g × %.2f ms round trip", cpu, s.path.flushes, m.flushMs[s.disk], s.path.trips, m.tripMs))
 	f.Simulated = flush.Simulated
-	if calibrated := m.fitted && !s.path.standby || m.standbyFitted && s.path.standby; (!calibrated || m.unsteady) && cpu > negligibleCPU*f.Ms {
-		f.LowMs, f.HighMs = f.Ms-cpu*(1-fasterCPU), f.Ms+cpu*(slowerCPU-1)
+	fastest := fasterCPU
+	if calibrated := m.fitted && !s.path.standby || m.standbyFitted && s.path.standby; calibrated && !m.unsteady {
+		fastest = 1 / slowerCPU
+	}
+	if cpu > negligibleCPU*f.Ms {
+		f.LowMs, f.HighMs = f.Ms-cpu*(1-fastest), f.Ms+cpu*(slowerCPU-1)
 	}
 	return f
 }

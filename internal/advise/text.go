@@ -23,7 +23,7 @@ func (a *Advice) Text(verbose bool) string {
 	if len(a.Inputs) == 0 {
 		text += "To use your own numbers, add --from with the output of `holdfast measure disk PATH --json`.\n"
 	}
-	if a.Needs.Engine == Postgres && slices.ContainsFunc(a.Setups, func(o Option) bool { return o.Commit.HighMs > 0 }) {
+	if a.Needs.Engine == Postgres && !a.calibrated && slices.ContainsFunc(a.Setups, func(o Option) bool { return o.Commit.HighMs > 0 }) {
 		text += "A range allows for other CPUs. To narrow it, add --from with `holdfast measure postgres --json`.\n"
 	}
 	text += "\nNot recommended:\n" + a.rejections()

@@ -129,13 +129,13 @@ func TestAdvisePricesRequests(t *testing.T) {
 	}
 }
 
-func TestAdviseGivesARangeUntilCalibrated(t *testing.T) {
+func TestCalibrationNarrowsTheRange(t *testing.T) {
 	disk := "--from " + inputFile(t, diskJSON(0.1))
 	if f := adviceFor(t, disk).Option("pg-local").Commit; f.String() != "0.2–1.3 ms" {
 		t.Errorf("%+v", f)
 	}
 	a := adviceFor(t, disk+" --from "+inputFile(t, `{"schema":1,"cpu":{"single_ms":0.3,"quorum_ms":0.5,"spread":1.1}}`))
-	if single, quorum := a.Option("pg-local").Commit.String(), a.Option("patroni").Commit.String(); single != "0.40 ms" || quorum != "0.91 ms" {
+	if single, quorum := a.Option("pg-local").Commit.String(), a.Option("patroni").Commit.String(); single != "0.3–0.6 ms" || quorum != "0.7–1.2 ms" {
 		t.Errorf("%s and %s", single, quorum)
 	}
 }
@@ -148,7 +148,7 @@ func TestMeasurePostgresCalibratesAdvise(t *testing.T) {
 	if code != exitOK {
 		t.Fatalf("exit %d: %s", code, errs)
 	}
-	if f := adviceFor(t, "--from "+inputFile(t, out)).Option("patroni").Commit; f.Source != advise.Predicted || f.HighMs != 0 {
+	if f := adviceFor(t, "--from "+inputFile(t, out)).Option("patroni").Commit; f.Source != advise.Predicted || strings.HasPrefix(f.Basis, "1.34 ms CPU") {
 		t.Errorf("%+v from %s", f, out)
 	}
 }
