@@ -58,7 +58,7 @@ func TestUndoSettingStoredByRelease(t *testing.T) {
 		n.Start()
 	}
 	c.Await("failed starts and an election", func(s api.Status) bool {
-		return s.Epoch > 1 && !slices.ContainsFunc(s.Members, func(m api.Member) bool { return !strings.Contains(m.Alarms["start-failed"], "max_wal_size") })
+		return s.Epoch > 1 && !slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.InS && !strings.Contains(m.Alarms["start-failed"], "max_wal_size") })
 	})
 	upgraded.MustRun("config", "unset", "max_wal_size")
 	c.AwaitHealthy()

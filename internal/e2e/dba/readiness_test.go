@@ -5,7 +5,9 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
@@ -179,9 +181,13 @@ func TestInvalidConfiguration(t *testing.T) {
 	primary.MustRun("node", "--check")
 	d.awaitValue(primary, "SELECT pg_postmaster_start_time()", started)
 
-	// Only a real start finds this error.
+	// Parsing does not find this error. The restart is refused, but a crash then meets it.
 	undo := d.appendLine(filepath.Join(primary.DataDir(), "postgresql.auto.conf"), "ssl_ciphers = 'none-such'")
 	d.expectFailure(primary, "could not set the", "restart")
+	d.awaitValue(primary, "SELECT pg_postmaster_start_time()", started)
+	postmaster, err := strconv.Atoi(primary.Exec("postgres", `SELECT split_part(pg_read_file('postmaster.pid'), E'\n', 1)`))
+	d.must(err)
+	d.must(syscall.Kill(postmaster, syscall.SIGQUIT))
 	d.awaitAlarm(primary, "start-failed", "cipher list")
 	t.Log(primary.MustRun("status"))
 	undo()

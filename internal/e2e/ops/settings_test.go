@@ -63,13 +63,15 @@ func TestConfigValidation(t *testing.T) {
 	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}})
 	a := c.Node("a")
 	for text, args := range map[string][]string{
-		"unrecognized":            {"include=/dev/null"},
-		"start: could not access": {"shared_preload_libraries=missing"},
-		"nobody could log in":     {"session_preload_libraries=missing"},
-		"cipher":                  {"ssl_ciphers=none"},
-		"extension rejects":       {"shared_preload_libraries=plpgsql", "plpgsql.variable_conflict=x"},
-		"=***: ":                  {"--hba", "host all all 127.0.0.1/32 ldap ldapbindpasswd=test-only"},
-		"without a password":      {"--hba", "host all all all trust"},
+		"unrecognized":                    {"include=/dev/null"},
+		"shared_preload_libraries names":  {"shared_preload_libraries=missing"},
+		"session_preload_libraries names": {"session_preload_libraries=missing"},
+		"start: could not load":           {"shared_preload_libraries=/dev/null"},
+		"nobody could log in":             {"session_preload_libraries=/dev/null"},
+		"cipher":                          {"ssl_ciphers=none"},
+		"extension rejects":               {"shared_preload_libraries=plpgsql", "plpgsql.variable_conflict=x"},
+		"=***: ":                          {"--hba", "host all all 127.0.0.1/32 ldap ldapbindpasswd=test-only"},
+		"without a password":              {"--hba", "host all all all trust"},
 	} {
 		expectOutput(t, a, 1, text, append([]string{"config", "set"}, args...)...)
 	}
