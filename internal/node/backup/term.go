@@ -134,8 +134,8 @@ func (t *term) shipping() (st ship.Status) {
 	if st = (ship.Status{Err: t.startErr, FailingSince: t.began, Lag: time.Since(t.began)}); t.shipper != nil {
 		st = t.shipper.Status()
 	}
-	if !st.CaughtUp && !t.backlog.IsZero() {
-		st.Lag = max(st.Lag, time.Since(t.backlog))
+	if !st.CaughtUp { // clients have been writing since the term began, and the shipper started later
+		st.Lag = max(st.Lag, time.Since(t.began), time.Since(cmp.Or(t.backlog, t.began)))
 	}
 	return st
 }
