@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	_ "github.com/holdfast-db/holdfast/internal/node" // defines its alarms
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 )
 

@@ -253,9 +253,8 @@ func TestTakeoverOtherRules(t *testing.T) {
 	p.seen = nil
 	p.mu.Unlock()
 	p.watch(t)
-	if v := p.looks(t, "the Postgres of the life before", func(v cluster.Postgres) bool { return v.Running && v.End > 0 }); !v.AcceptsClients {
-		t.Error("the door counts as closed")
-	}
+	// Changed rules count only once the server has accepted them, so the first poll may come too early.
+	p.looks(t, "client access without a new AllowClients", func(v cluster.Postgres) bool { return v.Running && v.End > 0 && v.AcceptsClients })
 	eventually(t, "the new rule", func() bool { return app() == nil })
 	eventually(t, "the new setting", func() bool { return p.setting(t, "work_mem") == "7MB" })
 	time.Sleep(time.Second) // some looks
