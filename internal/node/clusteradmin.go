@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 var fenceSteps = map[api.ClusterStep]func(*cluster.ClusterState){
@@ -84,20 +85,6 @@ func (a *adminServer) updateAndShow(ctx context.Context, edit func(*cluster.Clus
 // errChecked aborts the update of a check that passed.
 var errChecked = errors.New("checked")
 
-// pollUntil reports whether done became true in time.
-func pollUntil(ctx context.Context, within time.Duration, done func() bool) bool {
-	ctx, cancel := context.WithTimeout(ctx, within)
-	defer cancel()
-	for !done() {
-		select {
-		case <-ctx.Done():
-			return false
-		case <-time.After(20 * time.Millisecond):
-		}
-	}
-	return true
-}
-
 func (a *adminServer) leave(ctx context.Context, s api.Status, q api.ClusterRequest) (warning string, err error) {
 	var present []cluster.Member
 	for _, m := range s.Members {
@@ -122,4 +109,11 @@ func (a *adminServer) leave(ctx context.Context, s api.Status, q api.ClusterRequ
 		err = nil
 	}
 	return warning, err
+}
+
+// pollUntil waits until done is true or the time is up.
+func pollUntil(ctx context.Context, within time.Duration, done func() bool) {
+	ctx, cancel := context.WithTimeout(ctx, within)
+	defer cancel()
+	_ = wait.Until(ctx, 20*time.Millisecond, done)
 }

@@ -68,7 +68,7 @@ func TestReleasedMembershipAndSettings(t *testing.T) {
 
 func checkReleasedMembers(t *testing.T, source string, m cluster.Membership) {
 	t.Helper()
-	if m.Version != 3 || len(m.Hosts) != 3 || m.Hosts[2].Identity.Name != "d" || m.Hosts[2].Identity.ID == "" || m.Hosts[2].Zone != "x" ||
+	if m.Version != 3 || len(m.Hosts) != 3 || m.Hosts[2].Name != "d" || m.Hosts[2].ID == "" || m.Hosts[2].Zone != "x" ||
 		len(m.Removed) != 1 || m.Removed[0].Name != "c" {
 		t.Errorf("%s: membership %+v", source, m)
 	}

@@ -149,7 +149,7 @@ func (s *Status) describeProxies(answers []*Local) {
 			continue
 		}
 		for _, p := range l.Proxies {
-			i := slices.IndexFunc(s.Proxies, func(q Proxy) bool { return q.ID == p.ID || q.Label() == p.Label() && !(q.Connected && p.Connected) })
+			i := slices.IndexFunc(s.Proxies, func(q Proxy) bool { return q.ID == p.ID || q.Label() == p.Label() && (!q.Connected || !p.Connected) })
 			if i < 0 {
 				s.Proxies = append(s.Proxies, p)
 			} else if old := s.Proxies[i]; p.Connected && !old.Connected || p.Connected == old.Connected && p.LastSeen.After(old.LastSeen) {

@@ -72,7 +72,7 @@ func (i *Instance) tryStart(ctx context.Context, own Own) (problems []string, er
 		if err := i.checker.probe(own).run(ctx); errors.Is(err, errProbeFailed) {
 			return nil, err
 		} else if err != nil {
-			return []string{err.Error()}, nil
+			return []string{err.Error()}, nil //nolint:nilerr // a rejected setting is the result
 		}
 		if !i.needsTrial(ctx, own) {
 			return nil, nil

@@ -202,8 +202,8 @@ func (s *structure) walk(t *tree, n uint32, depth int) error {
 	if depth == maxDepth {
 		return corrupt("the b-tree at page %d is too deep", n)
 	}
-	page := append(s.path[depth][:0], shared...)
-	s.path[depth] = page
+	s.path[depth] = append(s.path[depth][:0], shared...)
+	page := s.path[depth]
 	head := page
 	if n == 1 {
 		head = page[headerSize:]

@@ -121,11 +121,12 @@ func readBlocks(in *bufio.Reader, pageSize uint32, each func(uint32, []byte) err
 		}
 		body := rest[:len(rest)-ltx.ChecksumSize]
 		_, _ = sum.Write(body)
-		if err == nil {
+		switch {
+		case err == nil:
 			_, _ = in.Discard(len(body))
-		} else if ltx.ChecksumFlag|ltx.Checksum(sum.Sum64()) != ltx.Checksum(binary.BigEndian.Uint64(rest[len(body):])) {
+		case ltx.ChecksumFlag|ltx.Checksum(sum.Sum64()) != ltx.Checksum(binary.BigEndian.Uint64(rest[len(body):])):
 			return ltx.ErrChecksumMismatch
-		} else {
+		default:
 			return nil
 		}
 	}

@@ -102,7 +102,7 @@ func CheckMounts(dataDir string) error {
 		}
 		var st unix.Statx_t
 		if unix.Statx(unix.AT_FDCWD, path, unix.AT_SYMLINK_NOFOLLOW, unix.STATX_TYPE, &st) != nil || st.Attributes_mask&st.Attributes&unix.STATX_ATTR_MOUNT_ROOT == 0 {
-			return nil
+			return nil //nolint:nilerr // likewise
 		}
 		advice := "use a tablespace for another disk"
 		if path == filepath.Join(dataDir, "pg_wal") {
