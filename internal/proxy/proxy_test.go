@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -140,6 +141,14 @@ func newTestbed(t *testing.T) *testbed {
 
 // start returns once both agents are heard.
 func (b *testbed) start() (stop func()) {
+	// An earlier proxy that still shows as connected would be taken for this one.
+	gone, giveUp := context.WithTimeout(b.t.Context(), patience)
+	defer giveUp()
+	if wait.Until(gone, time.Millisecond, func() bool {
+		return !slices.ContainsFunc(slices.Concat(b.a.hub.Proxies(), b.b.hub.Proxies()), func(p api.Proxy) bool { return p.Connected })
+	}) != nil {
+		b.t.Fatal("the earlier proxy is still connected")
+	}
 	ctx, cancel := context.WithCancel(b.t.Context())
 	var running sync.WaitGroup
 	running.Go(func() {
