@@ -226,9 +226,11 @@ func (a *bootstrapper) bootstrapRaft(id uint64) error {
 	for _, m := range a.c.Members {
 		all = append(all, quorum.Voter{ID: founderID(a.ca, m.Name), Address: m.Address})
 	}
+	a.members.meeting.Lock()
 	a.mu.Lock()
 	a.inspected.Voter = id
 	a.mu.Unlock()
+	a.members.meeting.Unlock()
 	if a.roster.Current().Version > 0 { // a list was adopted before the voter counted
 		return errAgain
 	}

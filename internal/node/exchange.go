@@ -83,6 +83,8 @@ func (ms *memberSync) serveRoster(_ context.Context, from cluster.Identity, thei
 
 // meet carries out change.Meet.
 func (ms *memberSync) meet(from cluster.Identity, theirs rosterMessage) {
+	ms.meeting.Lock()
+	defer ms.meeting.Unlock()
 	self, inspected := ms.startup.founder()
 	if !inspected || theirs.Recovering || ms.recovering.Load() {
 		return

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -24,6 +25,8 @@ type memberSync struct {
 	inst    *instance.Instance
 	startup *bootstrapper
 	changed chan struct{} // wakes run
+
+	meeting sync.Mutex // keeps a bootstrap from starting between a decision of meet and its effect
 }
 
 // Any certificate from the cluster's CA may use these two paths. All others need a member's.

@@ -51,7 +51,8 @@ func (n *node) steps(steps ...func()) {
 			n.steps(steps...)
 			return
 		}
-		if steps[0](); len(steps) > 1 && n.alive && !n.interrupted() {
+		process := n.process
+		if steps[0](); len(steps) > 1 && n.alive && n.process == process && !n.interrupted() {
 			n.steps(steps[1:]...)
 		}
 	})
@@ -136,6 +137,10 @@ func (n *node) decideStartup() {
 func founderID(n *node) uint64 { return uint64(n.i + 1) }
 
 func (n *node) bootstrapRaft() {
+	if n.roster.Version > 0 { // a list was adopted since the decision
+		n.reinitialize()
+		return
+	}
 	first := entry{term: 1, ok: true, from: -1, id: 1}
 	for _, h := range n.configured().Hosts {
 		first.voters = append(first.voters, founderID(n.w.find(h.Name)))
