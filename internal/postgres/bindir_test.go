@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"testing"
@@ -10,23 +11,25 @@ import (
 // have been installed since it was made.
 func TestBinDirFor(t *testing.T) {
 	dir := t.TempDir()
-	was := debianPrograms
-	defer func() { debianPrograms = was }()
-	debianPrograms = filepath.Join(dir, "*", "bin", "postgres")
+	was := layouts
+	defer func() { layouts = was }()
+	layouts = []string{dir + "/%d/bin", dir + "/pgsql-%d/bin"}
+	t.Setenv("PATH", dir+"/links")
 	write := func(path, text string) {
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 			t.Fatal(err)
 		}
-		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		if err := os.WriteFile(path, []byte(text), 0o700); err != nil {
 			t.Fatal(err)
 		}
 	}
-	for _, major := range []string{"15", "17"} {
+	for _, major := range []string{"pgsql-14", "15", "17", "19"} {
 		write(filepath.Join(dir, major, "bin", "postgres"), "")
 	}
 	data := filepath.Join(dir, "data")
 	for _, c := range []struct{ version, bin, want string }{
 		{"", "", "17/bin"}, {"15\n", "", "15/bin"}, {"17\n", "", "17/bin"}, {"15\n", "17/bin", "17/bin"}, {"16\n", "", "17/bin"},
+		{"14\n", "", "pgsql-14/bin"},
 	} {
 		if c.version != "" {
 			write(filepath.Join(data, "PG_VERSION"), c.version)
@@ -39,5 +42,20 @@ func TestBinDirFor(t *testing.T) {
 		if err != nil || got != filepath.Join(dir, c.want) {
 			t.Errorf("%+v: %s, %v", c, got, err)
 		}
+	}
+
+	layouts = layouts[1:]
+	if got, err := FindBinDir(""); got != dir+"/pgsql-14/bin" {
+		t.Errorf("with only an RPM: %s, %v", got, err)
+	}
+	layouts = nil
+	if got, err := FindBinDir(""); !errors.Is(err, ErrNoPostgres) {
+		t.Errorf("with no server: %s, %v", got, err)
+	}
+	if err := errors.Join(os.Mkdir(dir+"/links", 0o755), os.Symlink(dir+"/15/bin/postgres", dir+"/links/postgres")); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := FindBinDir(""); got != dir+"/15/bin" {
+		t.Errorf("with a link on PATH: %s, %v", got, err)
 	}
 }

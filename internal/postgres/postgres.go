@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -20,8 +21,22 @@ const (
 // ErrNoPostgres is returned when no supported server is installed.
 var ErrNoPostgres = errors.New("no PostgreSQL server of version 13 to 18 found")
 
-// debianPrograms is where Debian puts the servers.
-var debianPrograms = "/usr/lib/postgresql/*/bin/postgres"
+// layouts are where Debian, the PGDG RPMs, Alpine and Homebrew put a major version's programs.
+var layouts = []string{
+	"/usr/lib/postgresql/%d/bin", "/usr/pgsql-%d/bin", "/usr/libexec/postgresql%d",
+	"/opt/homebrew/opt/postgresql@%d/bin", "/usr/local/opt/postgresql@%d/bin",
+}
+
+// BinDirs returns the directories in which packages have installed a major version's server.
+func BinDirs(major int) (dirs []string) {
+	for _, layout := range layouts {
+		dir := fmt.Sprintf(layout, major)
+		if _, err := os.Stat(filepath.Join(dir, "postgres")); err == nil {
+			dirs = append(dirs, dir)
+		}
+	}
+	return dirs
+}
 
 // BinDirFor is FindBinDir for a data directory that may be there already: then it is
 // of its major, if that is installed: one that is newly installed changes nothing.
@@ -30,21 +45,18 @@ func BinDirFor(dir, data string) (string, error) {
 	if dir != "" || err != nil {
 		return FindBinDir(dir)
 	}
-	major := strings.TrimSpace(string(version))
-	dirs, err := filepath.Glob(debianPrograms)
-	if err != nil {
-		return "", err
+	major, _ := strconv.Atoi(strings.TrimSpace(string(version)))
+	if dirs := BinDirs(major); len(dirs) > 0 {
+		return dirs[0], nil
 	}
-	for _, d := range dirs {
-		if filepath.Base(filepath.Dir(filepath.Dir(d))) == major {
-			return filepath.Dir(d), nil
-		}
+	if dir, ok := binDirOnPath(); ok { // Fedora's and RHEL's own packages, whose path has no version
+		return dir, nil
 	}
 	return FindBinDir("") // which the directory will not fit
 }
 
-// FindBinDir looks for the server programs: dir if not empty, else the newest
-// supported major of Debian's layout.
+// FindBinDir looks for the server programs: in dir if that is not empty, else the newest
+// supported major of BinDirs, else on PATH.
 func FindBinDir(dir string) (string, error) {
 	if dir != "" {
 		if _, err := os.Stat(filepath.Join(dir, "postgres")); err != nil {
@@ -52,21 +64,26 @@ func FindBinDir(dir string) (string, error) {
 		}
 		return dir, nil
 	}
-	dirs, err := filepath.Glob(debianPrograms)
-	if err != nil {
-		return "", err
-	}
-	best, bestMajor := "", 0
-	for _, d := range dirs {
-		major, err := strconv.Atoi(filepath.Base(filepath.Dir(filepath.Dir(d))))
-		if err == nil && major >= MinMajor && major <= MaxMajor && major > bestMajor {
-			best, bestMajor = filepath.Dir(d), major
+	for major := MaxMajor; major >= MinMajor; major-- {
+		if dirs := BinDirs(major); len(dirs) > 0 {
+			return dirs[0], nil
 		}
 	}
-	if best == "" {
-		return "", fmt.Errorf("%w: install one (on Debian: put `create_main_cluster = false` into /etc/postgresql-common/createcluster.conf, then `apt-get install postgresql`), or specify its bin directory", ErrNoPostgres)
+	if dir, ok := binDirOnPath(); ok {
+		return dir, nil
 	}
-	return best, nil
+	return "", fmt.Errorf("%w: install one, or specify its bin directory. "+
+		"On Debian, put `create_main_cluster = false` into /etc/postgresql-common/createcluster.conf and run `apt-get install postgresql`. "+
+		"From PGDG's RPMs, install postgresql%[2]d-server and postgresql%[2]d-contrib", ErrNoPostgres, MaxMajor)
+}
+
+// binDirOnPath follows links, because the other programs are beside the real file.
+func binDirOnPath() (string, bool) {
+	program, err := exec.LookPath("postgres")
+	if err == nil {
+		program, err = filepath.EvalSymlinks(program)
+	}
+	return filepath.Dir(program), err == nil
 }
 
 // CType is the LC_CTYPE of new databases, in clusters and in the lab. LC_COLLATE stays C:

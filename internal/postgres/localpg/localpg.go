@@ -14,6 +14,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
 // Install is a set of server programs and the user who runs them.
@@ -22,12 +24,6 @@ type Install struct {
 	User   string
 
 	credential *syscall.Credential // nil unless this process is root
-}
-
-// binDirs are where Debian, the PGDG RPMs, Alpine and Homebrew put a major version.
-var binDirs = []string{
-	"/usr/lib/postgresql/%d/bin", "/usr/pgsql-%d/bin", "/usr/libexec/postgresql%d",
-	"/opt/homebrew/opt/postgresql@%d/bin", "/usr/local/opt/postgresql@%d/bin",
 }
 
 // Find locates a major version, in binDir if that is set; major 0 accepts any.
@@ -39,10 +35,7 @@ func Find(ctx context.Context, binDir string, major int, osUser string) (Install
 	}
 	candidates := []string{binDir}
 	if binDir == "" {
-		candidates = nil
-		for _, pattern := range binDirs {
-			candidates = append(candidates, fmt.Sprintf(pattern, major))
-		}
+		candidates = postgres.BinDirs(major)
 		if program, err := exec.LookPath("postgres"); err == nil {
 			candidates = append(candidates, filepath.Dir(program))
 		}
