@@ -1,5 +1,5 @@
 # Prometheus alert rules for holdfast. Page on severity "critical".
-# docs/cluster/monitoring.md explains each alarm.
+# docs/cluster/troubleshooting.md explains each alarm.
 groups:
   - name: holdfast
     interval: 15s

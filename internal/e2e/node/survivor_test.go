@@ -117,7 +117,7 @@ func survive(t *testing.T, primary, alone, rebooted bool) {
 	}
 }
 
-// TestLeave does what docs/cluster/operations.md says for going back to a Postgres without the cluster.
+// TestLeave does what docs/cluster/uninstall.md says for going back to a Postgres without the cluster.
 func TestLeave(t *testing.T) {
 	if !long() {
 		t.Skip("takes half a minute: set HOLDFAST_LONG")
