@@ -26,11 +26,11 @@ type adviseWriteFlags struct {
 func (o *adviseWriteFlags) register(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringVar(&o.dir, "write", "", "write the configuration and a study that verifies it to a new or empty `DIR`")
-	f.StringVar(&o.setup, "setup", "", "with --write: write this setup instead of the recommended one")
-	f.StringVar(&o.target.Name, "name", "db", "with --write: the database's name")
-	f.StringVar(&o.target.Archive, "archive", "", "with --write: the backup bucket, as `s3://BUCKET/PREFIX`")
-	f.StringVar(&o.target.Endpoint, "archive-endpoint", "", "with --write: the bucket's endpoint `URL` (default AWS)")
-	f.StringArrayVar(&o.nodes, "node", nil, "with --write: a holdfast member, as `NAME=ADDRESS`; repeatable")
+	f.StringVar(&o.setup, "setup", "", "write this setup instead of the recommended one")
+	f.StringVar(&o.target.Name, "name", "db", "the database's name")
+	f.StringVar(&o.target.Archive, "archive", "", "the backup bucket, as `s3://BUCKET/PREFIX`")
+	f.StringVar(&o.target.Endpoint, "archive-endpoint", "", "the bucket's endpoint `URL` (default AWS)")
+	f.StringArrayVar(&o.nodes, "node", nil, "a holdfast member, as `NAME=ADDRESS`; repeatable")
 }
 
 // run writes the files, if asked to, and returns what to tell the user.

@@ -17,28 +17,16 @@ func wantArgs(least, most int) cobra.PositionalArgs {
 		_, rest, _ := strings.Cut(cmd.Use, " ")
 		switch {
 		case len(args) < least:
-			example, _, _ := strings.Cut(strings.TrimSpace(cmd.Example), "\n")
+			example := firstExample(cmd)
 			if example == "" {
 				example = cmd.CommandPath() + " " + rest
 			}
 			return fmt.Errorf("%s is missing, as in: %s", argName(rest, len(args)), example)
 		case most >= 0 && len(args) > most:
-			return fmt.Errorf("%q is one argument too many; it is: %s %s", args[most], cmd.CommandPath(), rest)
+			return fmt.Errorf("%q is one argument too many; it is: %s", args[most], strings.TrimSpace(cmd.CommandPath()+" "+rest))
 		}
 		return nil
 	}
-}
-
-// knownCommand refuses what is no command, and says which one may have been meant.
-func knownCommand(cmd *cobra.Command, args []string) error {
-	err := cobra.NoArgs(cmd, args)
-	if err == nil {
-		return nil
-	}
-	if like := cmd.SuggestionsFor(args[0]); len(like) > 0 {
-		return fmt.Errorf("%w: did you mean %s?", err, strings.Join(like, " or "))
-	}
-	return fmt.Errorf("%w: `holdfast --help` lists them", err)
 }
 
 // argName is how a usage calls its argument i.

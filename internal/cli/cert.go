@@ -21,9 +21,23 @@ func newCertCmd(env Env) *cobra.Command {
 	return cmd
 }
 
+// renewals is what `cert renew` prints with --json.
+type renewals struct {
+	Expires time.Time `json:"expires"`
+	Nodes   []renewal `json:"nodes"`
+}
+
+type renewal struct {
+	Node      string `json:"node"`
+	Written   bool   `json:"written"`
+	Installed bool   `json:"installed"`
+	Message   string `json:"message"`
+}
+
 func newCertRenewCmd(env Env) *cobra.Command {
 	var o certrenew.Options
 	var days int
+	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "renew DIR",
 		Short: "Renew the CA and node certificates without downtime",
@@ -43,11 +57,16 @@ func newCertRenewCmd(env Env) *cobra.Command {
 				return err
 			}
 			var failed []string
+			text, all := "", renewals{Expires: o.NotAfter.Truncate(time.Second)}
 			for _, r := range results {
-				fmt.Fprintln(env.Stdout, renewalText(o, r))
+				one := renewal{Node: r.Node, Written: r.Written, Installed: r.Installed, Message: renewalText(o, r)}
+				text, all.Nodes = text+one.Message+"\n", append(all.Nodes, one)
 				if r.Err != nil {
 					failed = append(failed, r.Node)
 				}
+			}
+			if err := printJSONOrText(env.Stdout, asJSON, all, text); err != nil {
+				return err
 			}
 			if len(failed) > 0 {
 				return infraError(fmt.Errorf("not renewed on %s: follow the steps above, or run the command again later", strings.Join(failed, ", ")))
@@ -55,6 +74,7 @@ func newCertRenewCmd(env Env) *cobra.Command {
 			return nil
 		},
 	}
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	cmd.Flags().IntVar(&days, "days", 3650, "validity of the renewed certificates")
 	cmd.Flags().BoolVar(&o.Offline, "offline", false, "contact no host; write the files and print how to copy them")
 	return cmd

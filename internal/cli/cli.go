@@ -28,11 +28,14 @@ type Env struct {
 // that the user interrupted: commands clean up, then return.
 func Run(ctx context.Context, env Env) int {
 	root := newRoot(env)
-	root.SetArgs(env.Args)
+	args, err := resolveCommand(root, env.Args)
+	root.SetArgs(args)
 	root.SetIn(env.Stdin)
 	root.SetOut(env.Stdout)
 	root.SetErr(env.Stderr)
-	err := root.ExecuteContext(ctx)
+	if err == nil {
+		err = root.ExecuteContext(ctx)
+	}
 	if err == nil {
 		return exitOK
 	}
@@ -60,8 +63,6 @@ func newRoot(env Env) *cobra.Command {
 		SilenceErrors: true,
 		Args:          knownCommand,
 		RunE:          func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
-
-		SuggestionsMinimumDistance: 2,
 	}
 	root.AddCommand(
 		newLabCmd(env), newLabDemoCmd(env),
@@ -79,9 +80,9 @@ func newRoot(env Env) *cobra.Command {
 		newImportCmd(env), newProxyCmd(env),
 	)
 	root.AddCommand(orderCmds(env)...)
-	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		return fmt.Errorf("%w; see `%s --help`", err, cmd.CommandPath())
-	})
+	root.SetFlagErrorFunc(flagError)
+	root.SetHelpFunc(printHelp)
+	applyConventions(root)
 	groupByJob(root)
 	return root
 }

@@ -12,7 +12,9 @@ func newClusterCmd(env Env) *cobra.Command {
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newClusterInitCmd(env), newClusterDeployCmd(env), newClusterDemoCmd(env), newClusterJoinCmd(env), newClusterLeaveCmd(env),
-		newClusterSetCmd(env), newClusterStopCmd(env), newClusterStartCmd(env), newClusterRecoverCmd(env))
+	cmd.AddCommand(newClusterInitCmd(env), newClusterDeployCmd(env), newClusterDemoCmd(env), newClusterJoinCmd(env))
+	for _, build := range []func(Env) *cobra.Command{newClusterLeaveCmd, newClusterSetCmd, newClusterStopCmd, newClusterStartCmd, newClusterRecoverCmd} {
+		cmd.AddCommand(withStatusJSON(env, build))
+	}
 	return cmd
 }

@@ -23,6 +23,22 @@ type clusterInit struct {
 	out, memory     string
 	port, agentPort int
 	archives        initArchiveFlags
+	asJSON          bool
+}
+
+// generated is what `cluster init` and `cluster join` print with --json.
+type generated struct {
+	Cluster string          `json:"cluster"`
+	Dir     string          `json:"dir"`
+	CAKey   string          `json:"ca_key"`
+	Nodes   []generatedNode `json:"nodes"`
+}
+
+type generatedNode struct {
+	Node    string `json:"node"`
+	Address string `json:"address"`
+	Dir     string `json:"dir"`
+	CopyTo  string `json:"copy_to"` // the directory on its host
 }
 
 func newClusterInitCmd(env Env) *cobra.Command {
@@ -37,10 +53,9 @@ func newClusterInitCmd(env Env) *cobra.Command {
 			"  witness      votes in Raft and runs no Postgres\n" +
 			"  reader       a read replica: never synchronous, never promoted automatically\n" +
 			"  priority=N   failover priority; higher wins",
-		Example: "  holdfast cluster init orders --memory 16GB --archive s3://backups/pg --node a=10.0.0.1 --node b=10.0.0.2 --node c=10.0.0.3\n" +
-			"  holdfast cluster init orders --node a=10.0.0.1,zone=fra --node b=10.0.0.2,zone=nbg --node w=10.0.0.3,witness",
-		Args: wantArgs(1, 1),
-		RunE: func(_ *cobra.Command, args []string) error { return runClusterInit(env, o, args[0]) },
+		Example: "  holdfast cluster init orders --node a=10.0.0.1 --node b=10.0.0.2 --node c=10.0.0.3 --memory 16GB --archive s3://backups/pg",
+		Args:    wantArgs(1, 1),
+		RunE:    func(_ *cobra.Command, args []string) error { return runClusterInit(env, o, args[0]) },
 	}
 	f := cmd.Flags()
 	f.StringArrayVar(&o.nodes, "node", nil, "a member: NAME=ADDRESS[,zone=ZONE][,witness][,reader][,priority=N]")
@@ -60,6 +75,7 @@ func newClusterInitCmd(env Env) *cobra.Command {
 	f.IntVar(&o.layout.HTTPPort, "http-port", 7480, "port for health checks and metrics, on 127.0.0.1")
 	f.StringArrayVar(&o.spec.HBA, "hba", nil, "pg_hba.conf rule for clients; repeatable (default: password logins from the members' subnet and private network)")
 	f.StringVar(&o.memory, "memory", "", "RAM of each host, such as 16GB, to size shared_buffers and other memory settings")
+	f.BoolVar(&o.asJSON, "json", false, "print JSON")
 	o.archives.register(cmd)
 	_ = cmd.MarkFlagRequired("node")
 	return cmd
@@ -114,8 +130,11 @@ func runClusterInit(env Env, o clusterInit, name string) error {
 	if len(o.nodes) < 3 {
 		fmt.Fprintln(env.Stderr, "Warning: automatic failover needs at least three members (a witness counts).")
 	}
-	_, err := fmt.Fprint(env.Stdout, initSteps(o))
-	return err
+	result := generated{Cluster: name, Dir: o.out, CAKey: clustergen.CAKeyPath(o.out)}
+	for _, n := range o.spec.Nodes {
+		result.Nodes = append(result.Nodes, generatedNode{n.Name, n.Address, filepath.Join(o.out, n.Name), l.Etc})
+	}
+	return printJSONOrText(env.Stdout, o.asJSON, result, initSteps(o))
 }
 
 // initSteps explains how to start the generated cluster.

@@ -16,6 +16,7 @@ import (
 func newClusterJoinCmd(env Env) *cobra.Command {
 	var j clustergen.Join
 	var nodes []string
+	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "join DIR --node NAME=ADDRESS …",
 		Short: "Add a member to a running cluster",
@@ -27,6 +28,10 @@ func newClusterJoinCmd(env Env) *cobra.Command {
 		Args:    wantArgs(1, 1),
 		RunE: func(_ *cobra.Command, args []string) error {
 			j.Dir = args[0]
+			result, text := generated{Dir: j.Dir, CAKey: clustergen.CAKeyPath(j.Dir)}, env.Stdout
+			if asJSON {
+				text = env.Stderr
+			}
 			for _, spec := range nodes {
 				c, err := j.Write(spec)
 				if errors.Is(err, clustergen.ErrExists) {
@@ -34,10 +39,11 @@ func newClusterJoinCmd(env Env) *cobra.Command {
 				} else if err != nil {
 					return err
 				}
-				fmt.Fprintln(env.Stdout, joinSteps(j.Dir, c))
+				fmt.Fprintln(text, joinSteps(j.Dir, c))
+				self, _ := c.Self()
+				result.Cluster, result.Nodes = c.Cluster, append(result.Nodes, generatedNode{c.Node, self.Address, filepath.Join(j.Dir, c.Node), c.Identity})
 			}
-			_, err := fmt.Fprintln(env.Stdout, "A node joins when its agent starts. Follow it with `holdfast status`, then give clients the new `holdfast dsn`.")
-			return err
+			return printJSONOrText(env.Stdout, asJSON, result, "A node joins when its agent starts. Follow it with `holdfast status`, then give clients the new `holdfast dsn`.\n")
 		},
 	}
 	f := cmd.Flags()
@@ -54,6 +60,7 @@ func newClusterJoinCmd(env Env) *cobra.Command {
 	f.IntVar(&j.Port, "port", 0, "Postgres port")
 	f.IntVar(&j.AgentPort, "agent-port", 0, "port for traffic between agents")
 	f.IntVar(&j.Layout.HTTPPort, "http-port", 0, "port for health checks and metrics, on 127.0.0.1")
+	f.BoolVar(&asJSON, "json", false, "print JSON")
 	_ = cmd.MarkFlagRequired("node")
 	return cmd
 }

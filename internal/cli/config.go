@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -27,67 +28,97 @@ func newConfigCmd(env Env) *cobra.Command {
 	return cmd
 }
 
+// configCheck is the result for a file without errors.
+type configCheck struct {
+	File     string   `json:"file"`
+	Cluster  string   `json:"cluster"`
+	Node     string   `json:"node"`
+	Complete bool     `json:"complete"` // false if something could not be checked
+	Notes    []string `json:"notes,omitempty"`
+}
+
 func newConfigCheckCmd(env Env) *cobra.Command {
-	return &cobra.Command{
-		Use:   "check FILE",
+	var file string
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use:   "check [FILE]",
 		Short: "Check a node.yaml for errors",
-		Long: "Checks keys, values, pg_hba rules and settings that would risk data loss. If PostgreSQL is\n" +
+		Long: "Check keys, values, pg_hba rules and settings that would risk data loss. If PostgreSQL is\n" +
 			"installed, its postgres program checks postgres.settings; no server is started or contacted.\n" +
 			"To check the host as well, run `holdfast node --check` on it.",
 		Example: "  holdfast config check /etc/holdfast/orders/node.yaml",
-		Args:    wantArgs(1, 1),
+		Args:    wantArgs(0, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			b, err := config.ReadFile(args[0])
+			if len(args) == 1 {
+				if file != "" && file != args[0] {
+					return errors.New("give either FILE or --config")
+				}
+				file = args[0]
+			}
+			file = nodeFile(env, file)
+			c, err := loadNode(env, file)
 			if err != nil {
-				return fmt.Errorf("read the configuration: %w", err)
+				return err
 			}
-			c, err := config.ParseNode(args[0], b)
+			result := configCheck{File: file, Cluster: c.Cluster, Node: c.Node}
+			if err = checkRules(c); errors.Is(err, errors.ErrUnsupported) {
+				result.Notes, err = []string{"postgres.settings and postgres.hba were not checked. Run this command on Linux to check them."}, nil
+			} else if err == nil {
+				result.Complete, result.Notes, err = checkSettings(cmd.Context(), c)
+			}
 			if err != nil {
 				return err
 			}
-			if err := checkRules(c); errors.Is(err, errors.ErrUnsupported) {
-				_, err = fmt.Fprintf(env.Stdout, "%s is only partly checked: node %s of cluster %s.\n"+
-					"postgres.settings and postgres.hba were not checked. Run this command on Linux to check them.\n", args[0], c.Node, c.Cluster)
-				return err
-			} else if err != nil {
-				return err
+			verdict := "is only partly checked"
+			if result.Complete {
+				verdict = "is good"
 			}
-			return reportSettings(cmd.Context(), env, args[0], c)
+			lines := append([]string{fmt.Sprintf("%s %s: node %s of cluster %s.", file, verdict, c.Node, c.Cluster)}, result.Notes...)
+			return printJSONOrText(env.Stdout, asJSON, result, strings.Join(lines, "\n")+"\n")
 		},
 	}
+	cmd.Flags().StringVar(&file, "config", "", nodeFileUsage)
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
+	return cmd
 }
 
-// reportSettings prints the result for a file that is valid apart from its
-// PostgreSQL settings. The file is called good only if PostgreSQL accepts them.
-func reportSettings(ctx context.Context, env Env, file string, c *config.Node) error {
-	verdict, note := "is good", ""
-	if len(c.Postgres.Settings) > 0 {
-		var check postgres.SettingsCheck
-		bin, err := postgres.BinDirFor(c.Postgres.Bin, c.Postgres.Data)
-		if err == nil {
-			check, err = postgres.CheckSettings(ctx, bin, c.Postgres.User, c.Postgres.Settings)
+// checkSettings asks PostgreSQL about postgres.settings. complete says that it accepted all of them.
+func checkSettings(ctx context.Context, c *config.Node) (complete bool, notes []string, err error) {
+	if len(c.Postgres.Settings) == 0 {
+		return true, nil, nil
+	}
+	var check postgres.SettingsCheck
+	bin, err := postgres.BinDirFor(c.Postgres.Bin, c.Postgres.Data)
+	if err == nil {
+		check, err = postgres.CheckSettings(ctx, bin, c.Postgres.User, c.Postgres.Settings)
+	}
+	switch {
+	case ctx.Err() != nil:
+		return false, nil, ctx.Err()
+	case err != nil:
+		return false, []string{fmt.Sprintf("postgres.settings were not checked: %v", err), "Run this command on the database host to check them."}, nil
+	case len(check.Rejected) > 0:
+		var errs []error
+		for _, r := range check.Rejected {
+			errs = append(errs, c.At("postgres.settings."+r.Name, fmt.Errorf("PostgreSQL %s rejects it: %s", check.Version, r.Reason)))
 		}
-		switch {
-		case ctx.Err() != nil:
-			return ctx.Err()
-		case err != nil:
-			verdict = "is only partly checked"
-			note = fmt.Sprintf("postgres.settings were not checked: %v\nRun this command on the database host to check them.\n", err)
-		case len(check.Rejected) > 0:
-			var errs []error
-			for _, r := range check.Rejected {
-				errs = append(errs, c.At("postgres.settings."+r.Name, fmt.Errorf("PostgreSQL %s rejects it: %s", check.Version, r.Reason)))
-			}
-			return errors.Join(errs...)
-		case len(check.Unchecked) > 0:
-			verdict = "is only partly checked"
-			note = fmt.Sprintf("Extension settings were not checked: %s. PostgreSQL %s accepts the rest.\n", strings.Join(check.Unchecked, ", "), check.Version)
-		default:
-			note = fmt.Sprintf("PostgreSQL %s accepts the settings.\n", check.Version)
+		return false, nil, errors.Join(errs...)
+	case len(check.Unchecked) > 0:
+		return false, []string{fmt.Sprintf("Extension settings were not checked: %s. PostgreSQL %s accepts the rest.", strings.Join(check.Unchecked, ", "), check.Version)}, nil
+	}
+	return true, []string{fmt.Sprintf("PostgreSQL %s accepts the settings.", check.Version)}, nil
+}
+
+const nodeFileUsage = "path to node.yaml (default: $HOLDFAST_CONFIG, then the only one in /etc/holdfast)"
+
+// nodeFile applies the defaults of nodeFileUsage.
+func nodeFile(env Env, file string) string {
+	if file = cmp.Or(file, env.Getenv("HOLDFAST_CONFIG")); file == "" {
+		if found, _ := filepath.Glob("/etc/holdfast/*/node.yaml"); len(found) == 1 {
+			return found[0]
 		}
 	}
-	_, err := fmt.Fprintf(env.Stdout, "%s %s: node %s of cluster %s.\n%s", file, verdict, c.Node, c.Cluster, note)
-	return err
+	return file
 }
 
 func newConfigShowCmd(env Env) *cobra.Command {
@@ -99,12 +130,7 @@ func newConfigShowCmd(env Env) *cobra.Command {
 		Example: "  holdfast config show --config /etc/holdfast/orders/node.yaml",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
-			if file == "" && env.Getenv("HOLDFAST_CONFIG") == "" {
-				if found, _ := filepath.Glob("/etc/holdfast/*/node.yaml"); len(found) == 1 {
-					file = found[0]
-				}
-			}
-			c, err := loadNode(env, file)
+			c, err := loadNode(env, nodeFile(env, file))
 			if err != nil {
 				return err
 			}
@@ -126,7 +152,7 @@ func newConfigShowCmd(env Env) *cobra.Command {
 			return err
 		},
 	}
-	cmd.Flags().StringVar(&file, "config", "", "a node's configuration (default: $HOLDFAST_CONFIG, then the only one in /etc/holdfast)")
+	cmd.Flags().StringVar(&file, "config", "", nodeFileUsage)
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
 }

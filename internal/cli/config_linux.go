@@ -14,10 +14,11 @@ import (
 
 func newConfigReloadCmd(env Env) *cobra.Command {
 	var f finder
+	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "reload",
 		Short: "Apply changes in node.yaml without a restart",
-		Long: "Makes the agent on this host read its node.yaml again. Changes to postgres.settings, postgres.hba\n" +
+		Long: "Make the agent on this host read its node.yaml again. Changes to postgres.settings, postgres.hba\n" +
 			"and postgres.slot_cap apply without closing sessions. Changes that need a restart are listed.\n" +
 			"Hooks and certificates are reloaded too. If the file has an error, nothing changes.",
 		Example: "  holdfast config reload",
@@ -26,6 +27,9 @@ func newConfigReloadCmd(env Env) *cobra.Command {
 			var r api.Reload
 			if err := f.call(cmd.Context(), env, http.MethodPost, "/reload", nil, &r); err != nil {
 				return err
+			}
+			if asJSON {
+				return printJSON(env.Stdout, r)
 			}
 			fmt.Fprintln(env.Stdout, "Configuration reloaded.")
 			if len(r.Postgres) > 0 {
@@ -38,6 +42,7 @@ func newConfigReloadCmd(env Env) *cobra.Command {
 		},
 	}
 	f.flags(cmd)
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON: what waits for a restart of postgres or of the agent")
 	return cmd
 }
 

@@ -43,6 +43,13 @@ func newConfigUnsetCmd(env Env) *cobra.Command {
 	}, pgsettings.ParseUnset)
 }
 
+// settingsResult is what `config set` and `config unset` print with --json.
+type settingsResult struct {
+	Changed bool `json:"changed"` // or would be, with DryRun
+	DryRun  bool `json:"dry_run"`
+	api.SettingsList
+}
+
 func withSettingsChange(env Env, cmd *cobra.Command, parse func(args, rules []string) (pgsettings.Change, error)) *cobra.Command {
 	var f finder
 	var q api.SettingsRequest
@@ -50,6 +57,7 @@ func withSettingsChange(env Env, cmd *cobra.Command, parse func(args, rules []st
 	f.flags(cmd)
 	cmd.Flags().StringArrayVar(&rules, "hba", nil, "a line of pg_hba.conf; repeatable")
 	cmd.Flags().BoolVar(&q.DryRun, "dry-run", false, "validate the change without applying it")
+	asJSON := cmd.Flags().Bool("json", false, "print JSON, including passwords in rules")
 	cmd.Args = cobra.ArbitraryArgs
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		change, err := parse(args, rules)
@@ -58,10 +66,11 @@ func withSettingsChange(env Env, cmd *cobra.Command, parse func(args, rules []st
 		}
 		q.Change = &change
 		r, err := requestSettings(cmd.Context(), env, &f, q)
-		if err == nil {
-			_, err = fmt.Fprint(env.Stdout, renderSettingsChange(q, r)+memberSettingsNotes(r.Members))
+		if err != nil {
+			return err
 		}
-		return err
+		result := settingsResult{Changed: r.Changed, DryRun: q.DryRun, SettingsList: r.SettingsList}
+		return printJSONOrText(env.Stdout, *asJSON, result, renderSettingsChange(q, r)+memberSettingsNotes(r.Members))
 	}
 	return cmd
 }

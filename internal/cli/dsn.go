@@ -40,7 +40,7 @@ func newDSNCmd(env Env) *cobra.Command {
 			if len(args) == 1 && proxy.address == anyProxy { // an optional value needs an equals sign otherwise
 				proxy.address, args = args[0], nil
 			}
-			return cobra.NoArgs(cmd, args)
+			return wantArgs(0, 0)(cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if form != "" && !slices.Contains(dsn.Forms(), dsn.Form(form)) {

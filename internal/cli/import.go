@@ -29,7 +29,7 @@ func newImportCmd(env Env) *cobra.Command {
 		Args: knownCommand,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newImportStartCmd(env), newImportStatusCmd(env), newImportCutoverCmd(env), newImportAbortCmd(env))
+	cmd.AddCommand(newImportStartCmd(env), newImportStatusCmd(env), withStatusJSON(env, newImportCutoverCmd), withStatusJSON(env, newImportAbortCmd))
 	return cmd
 }
 
@@ -91,7 +91,7 @@ func newImportStartCmd(env Env) *cobra.Command {
 	f.BoolVar(&check, "check", false, "only list the obstacles and their fixes")
 	f.BoolVar(&spec.Offline, "offline", false, "dump and restore without logical replication")
 	f.StringVar(&spec.Database, "database", "", "name of the database in this cluster (default: as on the source)")
-	f.IntVar(&spec.Jobs, "jobs", 0, "tables to copy and compare at a time (default: the primary's CPUs, from 2 to 4)")
+	f.IntVarP(&spec.Jobs, "jobs", "j", 0, "tables to copy and compare at a time (default: the primary's CPUs, from 2 to 4)")
 	f.BoolVar(&asJSON, "json", false, "with --check: print JSON")
 	return onImport(env, cmd, func(ctx context.Context, c pgimport.Client, args []string) (err error) {
 		switch {

@@ -19,8 +19,9 @@ func newLabCmd(env Env) *cobra.Command {
 		Long: "The lab deploys database setups on this machine or on real servers, runs a load and injects\n" +
 			"faults such as power cuts. It reports latency, lost writes and downtime.\n" +
 			"A study lists the setups and experiments to run. A cell is one repetition of an experiment.",
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+		Example: "  holdfast lab list\n  holdfast lab run quick --out runs/quick\n  holdfast lab report runs/quick",
+		Args:    cobra.NoArgs,
+		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newLabRunCmd(env), newLabResumeCmd(env), newLabReportCmd(env), newLabRecheckCmd(env), newLabCompareCmd(env), newLabListCmd(env), newLabCleanCmd(env))
 	return cmd

@@ -16,10 +16,11 @@ import (
 
 func newMeasureCmd(env Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "measure",
-		Short: "Measure disk, network, SQLite and Postgres latency",
-		Args:  cobra.NoArgs,
-		RunE:  func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+		Use:     "measure",
+		Short:   "Measure disk, network, SQLite and Postgres latency",
+		Example: "  holdfast measure disk /var/lib/postgresql\n  holdfast measure network 10.0.0.2:5432",
+		Args:    cobra.NoArgs,
+		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newMeasureDiskCmd(env), newMeasureNetworkCmd(env), newMeasureSQLiteCmd(env), newMeasurePostgresCmd(env))
 	return cmd

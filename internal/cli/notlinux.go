@@ -64,6 +64,8 @@ func orderCmds(Env) (cmds []*cobra.Command) {
 	return cmds
 }
 
+func withStatusJSON(env Env, build func(Env) *cobra.Command) *cobra.Command { return build(env) }
+
 func tellPrimary(context.Context, *config.Node, backup.Op) error { return nil }
 
 func checkRules(*config.Node) error { return errors.ErrUnsupported }

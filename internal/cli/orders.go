@@ -22,59 +22,14 @@ import (
 
 func orderCmds(env Env) []*cobra.Command {
 	simple := func(use, short, long string, kind cluster.CommandKind, done string, await ...func(api.Status, string) (string, error)) *cobra.Command {
-		var f finder
-		example := "  holdfast " + strings.ReplaceAll(use, "NODE", "b")
-		needsNode := strings.Contains(use, "NODE")
-		args := cobra.NoArgs
-		if needsNode {
-			args = wantArgs(1, 1)
-		}
-		var yes bool
-		cmd := &cobra.Command{Use: use, Short: short, Long: long, Example: example, Args: args, RunE: func(cmd *cobra.Command, args []string) error {
-			c := cluster.Command{Kind: kind}
-			var target string
-			if costs := costsOf[kind]; needsNode || costs != nil || kind == cluster.Restart {
-				s, err := before(cmd.Context(), env, &f, &c, args)
-				if err != nil {
-					return err
-				}
-				target = cmp.Or(string(c.Node), s.Primary)
-				cost := ""
-				if costs != nil {
-					cost = costs(s, string(c.Node))
-				}
-				if cost != "" {
-					if err := confirm(env, yes || !isTerminal(env.Stdin), cost); err != nil { // a script means what it says
-						return err
-					}
-				}
-			}
-			if _, err := order(cmd.Context(), env, &f, c); err != nil {
-				return err
-			}
-			said := done
-			for _, over := range await {
-				var err error
-				if said, err = awaitOver(cmd.Context(), env, &f, target, over); err != nil {
-					return err
-				}
-			}
-			_, err := fmt.Fprintln(env.Stdout, said)
-			return err
-		}}
-		f.flags(cmd)
-		if needsNode {
-			cmd.ValidArgsFunction = completeNodes(env, &f)
-		}
-		if costsOf[kind] != nil {
-			cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
-		}
-		return cmd
+		return withStatusJSON(env, func(env Env) *cobra.Command { return newOrderCmd(env, use, short, long, kind, done, await...) })
+	}
+	restart := func(env Env) *cobra.Command {
+		return withRolling(env, newOrderCmd(env, "restart", "Restart Postgres on the primary, or on all members in turn",
+			"Restart Postgres on the primary, for example to apply a setting. The standbys wait instead of\nstarting a failover.", cluster.Restart, "", restarted))
 	}
 	return []*cobra.Command{
-		newSwitchoverCmd(env), newFailoverCmd(env),
-		withRolling(env, simple("restart", "Restart Postgres on the primary, or on all members in turn", "Restart Postgres on the primary, for example to apply a setting. The standbys wait instead of\n"+
-			"starting a failover.", cluster.Restart, "", restarted)),
+		withStatusJSON(env, newSwitchoverCmd), withStatusJSON(env, newFailoverCmd), withStatusJSON(env, restart),
 		simple("pause", "Pause automatic failover", "Enter maintenance mode. Replication continues, but until `holdfast resume` a failed primary is not\n"+
 			"replaced, and commits block instead of degrading to asynchronous if no standby is left.", cluster.Pause, "Automatic failover is paused until `holdfast resume`."),
 		simple("resume", "Resume automatic failover", "Leave maintenance mode. If the primary is down, a failover starts immediately.", cluster.Resume, "Resumed automatic failover."),
@@ -82,11 +37,64 @@ func orderCmds(env Env) []*cobra.Command {
 			"Fencing the primary stops all writes and causes no failover: run `holdfast switchover` first.\n"+
 			"The command asks for confirmation in that case, but only on a terminal.\n"+
 			"A fenced standby leaves the synchronous standbys after timing.remove.\n\n"+
-			"To stop the whole cluster, fence the primary first. To start it, unfence the standbys first.", cluster.Fence, "", fenced),
+			"To stop Postgres on every member, use `holdfast cluster stop`.", cluster.Fence, "", fenced),
 		simple("unfence NODE", "Start Postgres on a fenced node", "Start Postgres on NODE in its current role. A standby is rewound first if it has diverged.", cluster.Unfence, "Unfenced. Follow the startup with `holdfast status`."),
 		simple("reinit NODE", "Rebuild a standby from the primary", "Replace the data directory of NODE with a new clone of the primary. NODE first leaves the\n"+
-			"synchronous standbys, so no acknowledged commit is at risk, and rejoins once it has caught up.", cluster.Reinit, "Rebuild scheduled. Follow its progress with `holdfast status`."),
+			"synchronous standbys, so no acknowledged commit is at risk, and rejoins once it has caught up.\n"+
+			"The command asks for confirmation on a terminal.", cluster.Reinit, "Rebuild scheduled. Follow its progress with `holdfast status`."),
 	}
+}
+
+// newOrderCmd sends one admin command. It prints done, or what await returns when the command has taken effect.
+func newOrderCmd(env Env, use, short, long string, kind cluster.CommandKind, done string, await ...func(api.Status, string) (string, error)) *cobra.Command {
+	var f finder
+	example := "  holdfast " + strings.ReplaceAll(use, "NODE", "b")
+	needsNode := strings.Contains(use, "NODE")
+	args := cobra.NoArgs
+	if needsNode {
+		args = wantArgs(1, 1)
+	}
+	var yes bool
+	cmd := &cobra.Command{Use: use, Short: short, Long: long, Example: example, Args: args, RunE: func(cmd *cobra.Command, args []string) error {
+		c := cluster.Command{Kind: kind}
+		var target string
+		if costs := costsOf[kind]; needsNode || costs != nil || kind == cluster.Restart {
+			s, err := before(cmd.Context(), env, &f, &c, args)
+			if err != nil {
+				return err
+			}
+			target = cmp.Or(string(c.Node), s.Primary)
+			cost := ""
+			if costs != nil {
+				cost = costs(s, string(c.Node))
+			}
+			if cost != "" {
+				if err := confirm(env, yes || !isTerminal(env.Stdin), cost); err != nil { // a script means what it says
+					return err
+				}
+			}
+		}
+		if _, err := order(cmd.Context(), env, &f, c); err != nil {
+			return err
+		}
+		said := done
+		for _, over := range await {
+			var err error
+			if said, err = awaitOver(cmd.Context(), env, &f, target, over); err != nil {
+				return err
+			}
+		}
+		_, err := fmt.Fprintln(env.Stdout, said)
+		return err
+	}}
+	f.flags(cmd)
+	if needsNode {
+		cmd.ValidArgsFunction = completeNodes(env, &f)
+	}
+	if costsOf[kind] != nil {
+		cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
+	}
+	return cmd
 }
 
 // before is the cluster before an order, which is for the node that args names, if
@@ -108,7 +116,15 @@ func before(ctx context.Context, env Env, f *finder, c *cluster.Command, args []
 }
 
 // costsOf says of an order what it costs as things stand; empty: nothing.
-var costsOf = map[cluster.CommandKind]func(s api.Status, target string) string{cluster.Fence: fenceCost, cluster.Resume: resumeCost}
+var costsOf = map[cluster.CommandKind]func(s api.Status, target string) string{cluster.Fence: fenceCost, cluster.Resume: resumeCost, cluster.Reinit: reinitCost}
+
+// reinitCost is empty for the primary, which the agent refuses.
+func reinitCost(s api.Status, target string) string {
+	if s.Primary == target {
+		return ""
+	}
+	return fmt.Sprintf("This replaces the data directory of %s with a new clone of the primary.", target)
+}
 
 // unseenPrimary says that a primary may go on although nobody hears its agent: then
 // another one beside it would be there.

@@ -172,6 +172,9 @@ func TestOrdersSayWhatTheyCost(t *testing.T) {
 		{"fence a", well, done, types("\x04"), exitRefused, 0, []string{"Type yes to go on: ", "nothing was done"}}, // Ctrl-D
 		{"fence a", well, done, types("yes\n"), exitOK, 1, []string{"a is the primary", "Postgres is down"}},
 		{"fence a --yes", well, done, script, exitOK, 1, []string{"a is the primary", "Postgres is down"}},
+		{"reinit b", well, done, types("no\n"), exitRefused, 0, []string{"replaces the data directory of b", "nothing was done"}},
+		{"reinit b --yes", well, done, types("no\n"), exitOK, 1, []string{"Rebuild scheduled"}},
+		{"reinit b", well, done, nobody, exitOK, 1, []string{"Rebuild scheduled"}},
 		{"fence b", well, done, script, exitOK, 1, []string{"Fenced: Postgres is down."}},
 		{"fence", well, done, script, exitUsage, 0, []string{"NODE is missing, as in: holdfast fence b"}},
 		{"fence a b", well, done, script, exitUsage, 0, []string{`"b" is one argument too many; it is: holdfast fence NODE`}},
@@ -198,6 +201,18 @@ func TestOrdersSayWhatTheyCost(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func TestChangesPrintOnlyJSON(t *testing.T) {
+	for _, line := range []string{"pause", "cluster resume", "fence a", "unfence b", "reinit b", "restart"} {
+		s := api.Status{Cluster: "orders", Known: true, Primary: "a", Open: true, Members: []api.Member{{Node: "a", Answers: true}, {Node: "b", Answers: true}}}
+		file, _ := agentOf(t, s, func(w http.ResponseWriter) { _, _ = io.WriteString(w, `{"ok":true}`) })
+		code, stdout, stderr := runLine(t, line+" --json --config "+file)
+		var got changeResult
+		if err := json.Unmarshal([]byte(stdout), &got); err != nil || code != exitOK || got.Primary != "a" || got.Message == "" || !strings.HasSuffix(stderr, got.Message+"\n") {
+			t.Errorf("%s: exit %d, %v:\n%s%s", line, code, err, stdout, stderr)
+		}
 	}
 }
 

@@ -11,7 +11,7 @@ func printResult[T any](env Env, asJSON bool, value T, text func(io.Writer, T)) 
 		text(env.Stdout, value)
 		return nil
 	}
-	return printJSONOrText(env.Stdout, true, value, "")
+	return printJSON(env.Stdout, value)
 }
 
 // printJSONOrText is printResult for text that is already formatted.
@@ -20,6 +20,10 @@ func printJSONOrText[T any](w io.Writer, asJSON bool, value T, text string) erro
 		_, err := io.WriteString(w, text)
 		return infraError(err)
 	}
+	return printJSON(w, value)
+}
+
+func printJSON[T any](w io.Writer, value T) error {
 	encoder := json.NewEncoder(w)
 	encoder.SetIndent("", "  ")
 	encoder.SetEscapeHTML(false)

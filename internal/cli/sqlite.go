@@ -28,8 +28,9 @@ func newSQLiteCmd(env Env) *cobra.Command {
 		Short: "Replicate SQLite with Litestream, with alarms, standbys and failover",
 		Long: `Replicate a SQLite database to a bucket with Litestream 0.5, keep standbys, and promote them.
 URL is s3://bucket/prefix or file:///path, one per database.`,
-		Args: knownCommand,
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+		Example: "  holdfast sqlite replicate app.db s3://backups/app --exec ./server\n  holdfast sqlite status s3://backups/app",
+		Args:    knownCommand,
+		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 
 		SuggestionsMinimumDistance: 2,
 	}

@@ -58,7 +58,7 @@ func newStatusCmd(env Env) *cobra.Command {
 	f.flags(cmd)
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	cmd.Flags().BoolVar(&watch, "watch", false, "refresh every second until interrupted")
-	cmd.Flags().BoolVar(&verbose, "verbose", false, "show more columns and up to ten primary changes")
+	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false, "show more columns and up to ten primary changes")
 	return cmd
 }
 

@@ -1,0 +1,165 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"reflect"
+	"regexp"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+)
+
+const helpWidth = 100
+
+// applyConventions gives cmd and its subcommands the same help layout and the same errors.
+func applyConventions(cmd *cobra.Command) {
+	cmd.Long, cmd.Example = wrapParagraphs(strings.TrimSpace(cmd.Long)), wrapExamples(cmd.Example)
+	if isGroup(cmd) {
+		cmd.Args = knownCommand
+	} else if reflect.ValueOf(cmd.Args).Pointer() == reflect.ValueOf(cobra.NoArgs).Pointer() { // it calls an argument an unknown command
+		cmd.Args = wantArgs(0, 0)
+	}
+	if check := cmd.Args; check != nil {
+		cmd.Args = func(cmd *cobra.Command, args []string) error {
+			if err := check(cmd, args); err != nil {
+				return err
+			}
+			return requiredFlags(cmd)
+		}
+	}
+	acceptFlagSynonyms(cmd)
+	for _, sub := range cmd.Commands() {
+		applyConventions(sub)
+	}
+}
+
+func requiredFlags(cmd *cobra.Command) (err error) {
+	cmd.Flags().VisitAll(func(f *pflag.Flag) {
+		if _, required := f.Annotations[cobra.BashCompOneRequiredFlag]; required && !f.Changed && err == nil {
+			err = fmt.Errorf("--%s is missing, as in: %s", f.Name, firstExample(cmd))
+		}
+	})
+	return err
+}
+
+var continuation = regexp.MustCompile(` \\\n +`)
+
+func firstExample(cmd *cobra.Command) string {
+	example, _, _ := strings.Cut(strings.TrimSpace(continuation.ReplaceAllString(cmd.Example, " ")), "\n")
+	return example
+}
+
+// fill joins words into lines of at most width columns. Later lines start with indent.
+func fill(words []string, width int, indent string) (lines []string) {
+	for _, word := range words {
+		if last := len(lines) - 1; last < 0 {
+			lines = append(lines, word)
+		} else if len(lines[last])+1+len(word) > width {
+			lines = append(lines, indent+word)
+		} else {
+			lines[last] += " " + word
+		}
+	}
+	return lines
+}
+
+var (
+	prose     = regexp.MustCompile(`(?m)^\S.*(\n\S.*)*`)
+	proseWord = regexp.MustCompile("(`[^`]*`|\\S)+")
+	shellPart = regexp.MustCompile(`\s*(--\S+ +)?('[^']*'|"[^"]*"|\S)+`)
+)
+
+// wrapParagraphs refills the paragraphs that are too wide. Indented lines stay as they are.
+func wrapParagraphs(text string) string {
+	return prose.ReplaceAllStringFunc(text, func(paragraph string) string {
+		if widest(paragraph) <= helpWidth {
+			return paragraph
+		}
+		return strings.Join(fill(proseWord.FindAllString(strings.ReplaceAll(paragraph, "\n", " "), -1), helpWidth, ""), "\n")
+	})
+}
+
+// wrapExamples continues long commands with a backslash, and keeps each flag with its value.
+func wrapExamples(text string) string {
+	lines := strings.Split(text, "\n")
+	for i, line := range lines {
+		if widest(line) > helpWidth && !strings.Contains(line, "#") {
+			parts := shellPart.FindAllString(line, -1)
+			for j := 1; j < len(parts); j++ {
+				parts[j] = strings.TrimSpace(parts[j])
+			}
+			lines[i] = strings.Join(fill(parts, helpWidth-2, "    "), " \\\n")
+		}
+	}
+	return strings.Join(lines, "\n")
+}
+
+func widest(text string) (columns int) {
+	for line := range strings.SplitSeq(text, "\n") {
+		columns = max(columns, len([]rune(line)))
+	}
+	return columns
+}
+
+// rareFlags are the sections that --help only names. `holdfast help COMMAND` describes them.
+var rareFlags = []struct {
+	title, command string // "" for every command
+	names          *regexp.Regexp
+}{
+	{"Start from an archive", "init", regexp.MustCompile(`^(from-|to-|before-xid)`)},
+	{"Paths and ports", "init", regexp.MustCompile(`^(etc|state|run|data|bin|user|(agent-|http-)?port)$`)},
+	{"Bucket access", "init", regexp.MustCompile(`^archive-`)},
+	{"Bucket access", "", regexp.MustCompile(`(^|-)(aws-profile|ca-file|path-style|region|age-identity-file)$`)},
+	{"With --write", "advise", regexp.MustCompile(`^(setup|name|archive|archive-endpoint|node)$`)},
+}
+
+// flagHelp lists the flags of cmd by section. Unless full, it only names the rare ones.
+func flagHelp(cmd *cobra.Command, full bool) string {
+	common, sections := pflag.NewFlagSet("", pflag.ContinueOnError), map[string]*pflag.FlagSet{}
+	common.SortFlags = cmd.Flags().SortFlags
+	var titles []string
+	add := func(f *pflag.Flag) {
+		for _, s := range rareFlags {
+			if (s.command == "" || s.command == cmd.Name()) && s.names.MatchString(f.Name) {
+				if sections[s.title] == nil {
+					sections[s.title], titles = pflag.NewFlagSet("", pflag.ContinueOnError), append(titles, s.title)
+				}
+				sections[s.title].AddFlag(f)
+				return
+			}
+		}
+		if f.Name != "help" {
+			common.AddFlag(f)
+		}
+	}
+	cmd.LocalFlags().VisitAll(add)
+	cmd.InheritedFlags().VisitAll(add)
+	if !common.HasAvailableFlags() {
+		return ""
+	}
+	text := "Flags:\n" + common.FlagUsagesWrapped(helpWidth)
+	if !full && len(titles) > 0 {
+		text += fmt.Sprintf("\nMore flags, described by `holdfast help%s`:\n", strings.TrimPrefix(cmd.CommandPath(), cmd.Root().Name()))
+	}
+	for _, title := range titles {
+		if full {
+			text += "\n" + title + ":\n" + sections[title].FlagUsagesWrapped(helpWidth)
+			continue
+		}
+		words := []string{"  " + title + ":"}
+		sections[title].VisitAll(func(f *pflag.Flag) { words = append(words, "--"+f.Name) })
+		text += strings.Join(fill(words, helpWidth, "    "), "\n") + "\n"
+	}
+	return strings.TrimRight(text, "\n")
+}
+
+var cobraFlagSections = regexp.MustCompile(`(?s)\n\nFlags:\n.*?\n(\n|$)(Global Flags:\n.*?\n(\n|$))?`)
+
+// printHelp is cobra's help with our list of flags.
+func printHelp(cmd *cobra.Command, _ []string) {
+	asked, _ := cmd.Flags().GetBool("help")
+	usage := cobraFlagSections.ReplaceAllLiteralString(cmd.UsageString(), strings.TrimRight("\n\n"+flagHelp(cmd, !asked), "\n")+"\n\n")
+	fmt.Fprintf(cmd.OutOrStdout(), "%s\n\n%s\n", cmp.Or(cmd.Long, cmd.Short), strings.TrimRight(usage, "\n"))
+}
