@@ -7,10 +7,7 @@ import (
 	"errors"
 	"net"
 	"sync"
-	"syscall"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // The first byte of a connection, before TLS, selects the protocol. Proxies may authenticate with
@@ -161,14 +158,6 @@ func dialTLS(ctx context.Context, address string, kind byte, conf *tls.Config) (
 		return nil, err
 	}
 	return t, nil
-}
-
-func quickDeath(_, _ string, c syscall.RawConn) error {
-	var serr error
-	err := c.Control(func(fd uintptr) {
-		serr = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(deadPeer/time.Millisecond))
-	})
-	return errors.Join(err, serr)
 }
 
 // NodeOf is whom a certificate of the cluster names.
