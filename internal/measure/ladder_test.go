@@ -71,8 +71,16 @@ func TestLadderOnARealDisk(t *testing.T) {
 	if len(seen) != 24 {
 		t.Errorf("%d different steps", len(seen))
 	}
-	if rep.Started != "2026-03-01T12:00:00Z" || rep.Schema != 1 || rep.Headline == nil || len(rep.Compare) != 2 {
+	if rep.Started != "2026-03-01T12:00:00Z" || rep.Schema != 1 {
 		t.Errorf("%+v", rep)
+	}
+	// Other work on the disk can make flushes wait in bursts. The report then says so, in place of a headline.
+	if wal, _ := rep.MainStep(); wal.inBursts {
+		if rep.Headline != nil || rep.Compare != nil || !strings.Contains(wal.NotSteady, "the median understates") {
+			t.Errorf("a disk with bursts: %+v", rep)
+		}
+	} else if rep.Headline == nil || *rep.Headline != wal.P50Ms || len(rep.Compare) != 2 {
+		t.Errorf("a disk without bursts: %+v", rep)
 	}
 	for _, key := range []string{"filesystem", "mount_point", "mount_options", "device", "write_cache", "fua", "rotational", "model", "kernel", "cpu"} {
 		if rep.Facts[key] == "" {

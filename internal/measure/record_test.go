@@ -100,6 +100,10 @@ func TestBursts(t *testing.T) {
 	if s.NotSteady != "" {
 		t.Errorf("rare pauses: %q", s.NotSteady)
 	}
+	rep = Report{Steps: []StepResult{s}, Facts: rep.Facts}
+	if rep.conclude(); rep.Headline == nil || *rep.Headline != s.P50Ms || len(rep.Compare) != 2 {
+		t.Errorf("a steady disk has no headline: %+v", rep)
+	}
 }
 
 // TestLongStep: an hour of quick flushes takes no more memory than a minute.
