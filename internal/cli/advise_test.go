@@ -222,7 +222,7 @@ func TestAdviseWritesWhatPassesTheChecks(t *testing.T) {
 		"":                                      "pg-volume pg-local holdfast patroni holdfast-volumes patroni-volumes",
 		"--max-downtime 30s --max-site-loss 5s": "patroni",
 		"--kubernetes --max-downtime 8min":      "pg-volume patroni",
-		"--kubernetes":                          "pg-volume cnpg pg-drbd holdfast cnpg-volumes",
+		"--kubernetes":                          "pg-volume pg-local cnpg pg-drbd holdfast holdfast-volumes cnpg-volumes",
 		"--engine sqlite":                       "holdfast-sqlite litestream sqlite-volume holdfast-follow litestream-follow holdfast-auto rqlite",
 		"--engine sqlite --kubernetes":          "litestream sqlite-volume sqlite-drbd",
 	} {
@@ -241,11 +241,15 @@ func TestAdviseWritesWhatPassesTheChecks(t *testing.T) {
 			if err != nil {
 				t.Errorf("%s %s: %v\n%s", flags, setup, err, data)
 			}
-			if !a.Needs.Kubernetes || setup == "holdfast" || setup == "patroni" {
+			if !a.Needs.Kubernetes || strings.HasPrefix(setup, "holdfast") || setup == "patroni" {
 				continue
 			}
 			code, out, errs := runMeasure(t.Context(), "", "check", "kubernetes", "-f", dir)
-			if code != exitOK || strings.Contains(out, " 0 warnings.") != (setup != "cnpg-volumes") {
+			if setup == "pg-local" { // only for those who accept that loss
+				if code != exitRefused || !strings.Contains(out, "1 risk, 0 warnings") || !strings.Contains(out, "[single-instance-local]") {
+					t.Errorf("%s %s: exit %d\n%s%s", flags, setup, code, out, errs)
+				}
+			} else if code != exitOK || strings.Contains(out, " 0 warnings.") != (setup != "cnpg-volumes") {
 				t.Errorf("%s %s: exit %d\n%s%s", flags, setup, code, out, errs)
 			}
 		}
