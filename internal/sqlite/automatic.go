@@ -3,7 +3,6 @@ package sqlite
 import (
 	"context"
 	"errors"
-	"os"
 	"slices"
 	"time"
 
@@ -25,31 +24,35 @@ func Run(ctx context.Context, o Options) error {
 	o.automatic = true
 	return run(ctx, o, func(n *node) error {
 		n.createDirectory()
-		var last error
-		for wasted := 0; ; {
-			claims, began := n.claims, time.Now()
-			err := n.lead(ctx, n.takeRole)
-			if err == nil || ctx.Err() != nil || errors.Is(err, errApplication) || n.dir.stopping {
-				return err
-			}
-			if err = n.makeWay(ctx, err, last); n.permanent(err) {
-				return err
-			}
-			if err != nil && (last == nil || last.Error() != err.Error()) {
-				n.Log.Warn("no role yet, trying again", "error", err)
-			}
-			n.reportWaiting(err)
-			pause := roleRetry
-			if wasted++; n.claims == claims || err == nil || time.Since(began) > time.Minute {
-				wasted = 0
-			} else if wasted > 1 { // a host that claims and fails must let the others try
-				pause = 4 * n.FenceAfter
-			}
-			if last = err; err != nil && !wait.Sleep(ctx, pause) {
-				return nil
-			}
-		}
+		return n.runAutomatic(ctx)
 	})
+}
+
+func (n *node) runAutomatic(ctx context.Context) error {
+	var last error
+	for wasted := 0; ; {
+		claims, began := n.claims, time.Now()
+		err := n.lead(ctx, n.takeRole)
+		if err == nil || ctx.Err() != nil || errors.Is(err, errApplication) || n.dir.stopping {
+			return err
+		}
+		if err = n.makeWay(ctx, err, last); n.permanent(err) {
+			return err
+		}
+		if err != nil && (last == nil || last.Error() != err.Error()) {
+			n.Log.Warn("no role yet, trying again", "error", err)
+		}
+		n.reportWaiting(err)
+		pause := roleRetry
+		if wasted++; n.claims == claims || err == nil || time.Since(began) > time.Minute {
+			wasted = 0
+		} else if wasted > 1 { // a host that claims and fails must let the others try
+			pause = 4 * n.FenceAfter
+		}
+		if last = err; err != nil && !wait.Sleep(ctx, pause) {
+			return nil
+		}
+	}
 }
 
 // takeRole lets a former primary resume, and makes any other host a standby if there is something to follow.
@@ -59,7 +62,7 @@ func (n *node) takeRole(ctx context.Context) error {
 		return err
 	}
 	n.contacted = true
-	if exists(n.Path) && n.dir.Role == roleStandby || !exists(n.Path) && h.Current != nil {
+	if n.disk.present() && n.dir.Role == roleStandby || !n.disk.present() && h.Current != nil {
 		return n.follow(ctx)
 	}
 	return n.replicate(ctx)
@@ -70,11 +73,11 @@ func (n *node) makeWay(ctx context.Context, err, last error) error {
 	switch {
 	case errors.Is(err, errSuperseded):
 		return n.rejoin(ctx)
-	case errors.Is(err, errStale), errors.Is(err, errRunning) && errors.Is(last, errRunning) && exists(n.Path): // a copy of a primary's disk
+	case errors.Is(err, errStale), errors.Is(err, errRunning) && errors.Is(last, errRunning) && n.disk.present(): // a copy of a primary's disk
 		n.Log.Warn("local file is not the newest state")
 		return n.retire(ctx)
 	case errors.Is(err, errEmptyFile): // of a host that lost the race for the first epoch
-		return errors.Join(os.Remove(n.Path), removeJournals(n.Path))
+		return n.disk.remove("")
 	}
 	return err
 }

@@ -33,7 +33,8 @@ func bootClock() failover.Instant {
 // ends with it. Without --fence-after it is never extended, and lasts until close.
 type lease struct {
 	context.Context
-	end context.CancelFunc
+	end   context.CancelFunc
+	clock failover.Clock
 
 	mu       sync.Mutex
 	until    failover.Instant // 0 before the first extension
@@ -41,8 +42,8 @@ type lease struct {
 	watchdog *process
 }
 
-func newLease() *lease {
-	l := &lease{}
+func newLease(clock failover.Clock) *lease {
+	l := &lease{clock: clock}
 	l.Context, l.end = context.WithCancel(context.Background())
 	return l
 }
@@ -62,7 +63,7 @@ func (l *lease) extend(until failover.Instant) {
 func (l *lease) check() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.until > 0 && bootClock() >= l.until {
+	if l.until > 0 && l.clock() >= l.until {
 		l.end()
 	}
 }

@@ -94,9 +94,19 @@ func newMonitor(p *primary, e *replica.Epoch, txid uint64, verified []replica.Ve
 
 func (m *monitor) run(ctx context.Context) {
 	var jobs sync.WaitGroup
+	jobs.Go(func() { m.watchClaims(ctx) })
+	jobs.Go(func() { m.sendHeartbeats(ctx) })
+	m.p.writer.replicate(ctx, m)
+	jobs.Wait()
+}
+
+func (m *monitor) report() replica.Heartbeat { return m.p.writer.heartbeat(m) }
+
+func (m *monitor) replicate(ctx context.Context) {
+	var jobs sync.WaitGroup
 	jobs.Go(func() { every(ctx, samplePeriod, m.sample) })
 	jobs.Go(func() { every(ctx, time.Second, m.tendDatabase) })
-	for _, job := range []func(context.Context){m.upload, m.verifyUploads, m.audit, m.prune, m.watchClaims, m.sendHeartbeats, m.publish} {
+	for _, job := range []func(context.Context){m.upload, m.verifyUploads, m.audit, m.prune, m.publish} {
 		jobs.Go(func() { job(ctx) })
 	}
 	jobs.Wait()
@@ -196,7 +206,7 @@ func (m *monitor) sendHeartbeats(ctx context.Context) {
 		// stop does not cancel the request: it could then land after the final heartbeat.
 		request, cancel := m.connected(context.WithoutCancel(ctx))
 		began := time.Now()
-		next, err := m.p.keeper.Beat(request, m.heartbeat)
+		next, err := m.p.keeper.Beat(request, m.report)
 		cancel()
 		m.update(func() {
 			if m.beatErr = err; err == nil {

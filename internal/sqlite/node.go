@@ -71,6 +71,8 @@ type node struct {
 	Options
 	dir     *stateDir
 	replica *replica.Replica
+	disk    disk
+	clock   failover.Clock
 
 	health     atomic.Pointer[func() Health] // of the current role
 	promotions chan promotionRequest
@@ -127,7 +129,7 @@ func run(ctx context.Context, o Options, role func(*node) error) (err error) {
 		return err
 	}
 	defer n.dir.close()
-	n.observer = failover.NewObserver(n.replica, bootClock, n.dir.Node, n.FenceAfter)
+	n.observer = failover.NewObserver(n.replica, n.clock, n.dir.Node, n.FenceAfter)
 	n.reportHealth(starting)
 	stop, err := n.serve(ctx)
 	if err != nil {
@@ -152,7 +154,8 @@ func (n *node) lock(ctx context.Context) (err error) {
 }
 
 func newNode(ctx context.Context, o Options) (n *node, err error) {
-	n = &node{Options: o, promotions: make(chan promotionRequest)}
+	n = &node{Options: o, clock: bootClock, promotions: make(chan promotionRequest)}
+	n.disk = localDisk{n}
 	if n.Path, err = resolvePath(o.Path); err != nil {
 		return nil, err
 	}

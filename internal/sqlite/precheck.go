@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"os"
 	"os/exec"
 	"regexp"
 	"time"
@@ -31,7 +30,7 @@ func (s *standby) preparePromotion(ctx context.Context, request promotionRequest
 	if request.automatic {
 		err = s.verifyOnce()
 	} else {
-		err = s.checkFile(request.Planned)
+		err = s.copy.checkFile(request.Planned)
 	}
 	if err != nil {
 		return h, err
@@ -56,7 +55,7 @@ func (s *standby) preparePromotion(ctx context.Context, request promotionRequest
 
 func (s *standby) tryPreparing(ctx context.Context, request promotionRequest) (replica.History, error) {
 	h, err := s.history(ctx)
-	if err := cmp.Or(err, s.checkFile(false)); err != nil {
+	if err := cmp.Or(err, s.copy.checkFile(false)); err != nil {
 		return h, err
 	}
 	end, err := s.catchUp(ctx, h)
@@ -75,7 +74,7 @@ func (s *standby) tryPreparing(ctx context.Context, request promotionRequest) (r
 	if err != nil {
 		return h, err
 	}
-	return h, s.file.Hold()
+	return h, s.copy.hold()
 }
 
 // checkHandover refuses a planned handover that is likely to fail.
@@ -93,11 +92,7 @@ func (s *standby) checkHandover(ctx context.Context, h replica.History, end repl
 	if end.Epoch != old.Number {
 		return errNoSnapshot
 	}
-	info, err := os.Stat(s.Path)
-	if err != nil {
-		return err
-	}
-	return cmp.Or(s.requireSpace(info.Size(), "the first snapshot"), s.checkCommand(ctx))
+	return s.copy.canLead(ctx)
 }
 
 var programName = regexp.MustCompile(`^\s*(?:exec\s+)?([\w./][\w./+-]*)(?:\s|$)`)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os/exec"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -37,6 +36,7 @@ var (
 // primary supervises Litestream and the application.
 type primary struct {
 	*node
+	writer       writer
 	db           *dbfile.DB
 	checkpointed int64 // the file's revision without its WAL, at the start
 	app          *process
@@ -65,22 +65,20 @@ type tenure struct {
 	ready     func() // called once writes are allowed
 }
 
-func (n *node) openPrimary(ctx context.Context) (*primary, error) {
-	checkpointed, _ := dbfile.CheckpointedRevision(n.Path)
-	db, err := dbfile.Open(ctx, n.Path)
-	if err != nil {
+func (n *node) openPrimary(ctx context.Context) (_ *primary, err error) {
+	p := &primary{node: n, lease: newLease(n.clock)}
+	p.keeper = &failover.Keeper{Replica: n.replica, Clock: n.clock, Lease: n.FenceAfter, Extend: p.lease.extend}
+	if p.writer, err = n.disk.openWriter(ctx, p); err != nil {
 		return nil, err
 	}
 	// The role comes first: a standby's file must not change.
 	if err = n.dir.save(state{Role: rolePrimary, Closing: n.dir.Closing}); err == nil {
-		err = db.PrepareWrites()
+		err = p.writer.prepareWrites()
 	}
 	if err != nil {
-		db.Close()
+		p.writer.close()
 		return nil, err
 	}
-	p := &primary{node: n, db: db, checkpointed: checkpointed, lease: newLease()}
-	p.keeper = &failover.Keeper{Replica: n.replica, Clock: bootClock, Lease: n.FenceAfter, Extend: p.lease.extend}
 	return p, nil
 }
 
@@ -142,13 +140,13 @@ func (p *primary) run(ctx context.Context, t tenure) error {
 
 // begin announces the primary, and starts Litestream and the application unless another host has a claim.
 func (p *primary) begin(ctx context.Context, t tenure) error {
-	if err := p.prepareEpoch(t.epoch, t.txid); err != nil {
+	if err := p.writer.prepareEpoch(t.epoch, t.txid); err != nil {
 		return err
 	}
 	m := newMonitor(p, t.epoch, t.txid, t.previous.Verified)
 	m.probation = t.probation
 	next, err := p.keeper.Enter(ctx, t.epoch, func() replica.Heartbeat {
-		beat := m.heartbeat()
+		beat := m.report()
 		beat.Entering = true
 		return beat
 	})
@@ -191,7 +189,7 @@ func (p *primary) prepareEpoch(e *replica.Epoch, txid uint64) error {
 func (p *primary) launch(m *monitor) error {
 	p.monitor, m.stop = m, background(context.Background(), m.run)
 	p.reportHealth(m.health)
-	if err := p.startLitestream(); err != nil {
+	if err := p.writer.startLitestream(); err != nil {
 		return fmt.Errorf("start Litestream: %w", err)
 	}
 	p.Log.Info("replicating", "path", p.Path, "url", p.replica.URL(), "epoch", m.epoch.Number, "litestream_pid", p.litestream.pid)
@@ -203,16 +201,14 @@ func (p *primary) startApplication() (err error) {
 		return nil
 	}
 	if p.FenceAfter > 0 {
-		if err := p.lease.startWatchdog(p.dir.handle); err != nil {
+		if err := p.writer.startWatchdog(); err != nil {
 			return fmt.Errorf("start the watchdog: %w", err)
 		}
 	}
 	if p.lease.check(); p.lease.Err() != nil {
 		return p.leaseEnded()
 	}
-	cmd := exec.CommandContext(context.Background(), "/bin/sh", "-c", p.Exec)
-	cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr = p.Environ, p.Stdin, p.Stdout, p.Stderr
-	if p.app, err = startProcess(cmd, p.dir.handle); err != nil {
+	if p.app, err = p.writer.spawn(); err != nil {
 		return fmt.Errorf("start the application: %w", err)
 	}
 	p.lease.guard(p.app)
@@ -239,5 +235,5 @@ func (p *primary) applicationEnded(ctx context.Context, onProbation bool, t tenu
 	if err := p.shutDown(ending{handBack: onProbation}); err != nil || !onProbation {
 		return errors.Join(failure, err)
 	}
-	return errors.Join(fmt.Errorf("%w; the database goes back to the old primary", failure), p.setAside(datedLabel()))
+	return errors.Join(fmt.Errorf("%w; the database goes back to the old primary", failure), p.disk.setAside(datedLabel()))
 }

@@ -20,11 +20,11 @@ const guardScript = `trap '' HUP INT TERM; read group || exit; read released || 
 
 // process is a child in a process group of its own that cannot outlive us.
 type process struct {
-	pid     int
-	exited  chan struct{}
-	err     error // valid once exited is closed
-	release func()
-	once    sync.Once
+	pid    int
+	exited chan struct{}
+	err    error // valid once exited is closed
+	end    func(ctx context.Context, grace time.Duration)
+	once   sync.Once
 }
 
 // startProcess starts cmd. Its guard inherits lock.
@@ -46,10 +46,15 @@ func startProcess(cmd *exec.Cmd, lock *os.File) (*process, error) {
 		return nil, err
 	}
 	fmt.Fprintln(pipe, cmd.Process.Pid)
-	p := &process{pid: cmd.Process.Pid, exited: make(chan struct{}), release: func() {
+	p := &process{pid: cmd.Process.Pid, exited: make(chan struct{})}
+	p.end = func(ctx context.Context, grace time.Duration) {
+		if grace <= 0 || !p.signalAndWait(ctx, syscall.SIGTERM, grace) {
+			p.signalAndWait(context.Background(), syscall.SIGKILL, 5*time.Second)
+			<-p.exited
+		}
 		fmt.Fprintln(pipe)
 		_ = guard.Wait()
-	}}
+	}
 	go func() {
 		p.err = cmd.Wait()
 		close(p.exited)
@@ -70,14 +75,7 @@ func (p *process) stop(ctx context.Context, grace time.Duration) {
 	if p == nil {
 		return
 	}
-	p.once.Do(func() {
-		defer p.release()
-		if grace > 0 && p.signalAndWait(ctx, syscall.SIGTERM, grace) {
-			return
-		}
-		p.signalAndWait(context.Background(), syscall.SIGKILL, 5*time.Second)
-		<-p.exited
-	})
+	p.once.Do(func() { p.end(ctx, grace) })
 }
 
 func (p *process) kill() { p.stop(context.Background(), 0) }

@@ -97,7 +97,7 @@ func PromoteStopped(ctx context.Context, o Options, planned bool, done func(Prom
 			return notStandby(n.Path)
 		}
 		s := newStandby(n)
-		defer s.close()
+		defer s.copy.close()
 		e, result, err := s.promote(ctx, promotionRequest{Planned: planned, replaces: n.dir.Position.Epoch})
 		if err != nil {
 			return err
@@ -159,16 +159,16 @@ func (s *standby) runPromoted(ctx context.Context, e *replica.Epoch, result Prom
 	s.reportHealth(starting)
 	err := s.dir.save(state{Role: rolePrimary})
 	if err == nil {
-		err = s.file.SwitchToWAL()
+		err = s.copy.makeWritable()
 	}
-	if s.close(); err != nil {
+	if s.copy.close(); err != nil {
 		return err
 	}
 	p, err := s.openPrimary(ctx)
 	if err != nil {
 		return err
 	}
-	defer p.db.Close()
+	defer p.writer.close()
 	return p.run(ctx, tenure{epoch: e, probation: result.probation, ready: sync.OnceFunc(func() {
 		s.Log.Info("promoted", "epoch", e.Number, "lossless", result.Lossless, "replicated_through", result.Through)
 		done(result)
@@ -178,8 +178,8 @@ func (s *standby) runPromoted(ctx context.Context, e *replica.Epoch, result Prom
 // promote claims an epoch, drains the old one and starts the new one. The file is still a standby afterwards.
 func (s *standby) promote(ctx context.Context, request promotionRequest) (e *replica.Epoch, result Promotion, err error) {
 	defer func() {
-		if err != nil && s.file != nil {
-			s.file.Release()
+		if err != nil {
+			s.copy.release()
 		}
 	}()
 	h, err := s.preparePromotion(ctx, request)
@@ -203,9 +203,9 @@ func (s *standby) promote(ctx context.Context, request promotionRequest) (e *rep
 
 // drain waits for the old primary and applies its last uploads.
 func (s *standby) drain(ctx context.Context, e *replica.Epoch, request promotionRequest) (result Promotion, err error) {
-	claimed := bootClock()
+	claimed := s.clock()
 	h, err := s.history(ctx)
-	if err := cmp.Or(err, s.checkFile(!request.Planned && !request.automatic)); err != nil { // overlaps with the wait for an answer
+	if err := cmp.Or(err, s.copy.checkFile(!request.Planned && !request.automatic)); err != nil { // overlaps with the wait for an answer
 		return result, err
 	}
 	if h.Current == nil || h.Newest.Number != e.Number {
@@ -216,7 +216,7 @@ func (s *standby) drain(ctx context.Context, e *replica.Epoch, request promotion
 		return result, err
 	}
 	beat, verdict, err := s.awaitHandover(ctx, e, old, claimed, request.patience)
-	if err := cmp.Or(err, s.checkFile(false)); err != nil {
+	if err := cmp.Or(err, s.copy.checkFile(false)); err != nil {
 		return result, err
 	}
 	if request.automatic && verdict != failover.Safe {
@@ -224,7 +224,7 @@ func (s *standby) drain(ctx context.Context, e *replica.Epoch, request promotion
 	}
 	end, err := s.catchUp(ctx, h)
 	if err == nil {
-		err = s.file.Hold() // again, if the file was restored anew
+		err = s.copy.hold() // again, if the file was restored anew
 	}
 	if err != nil {
 		return result, err

@@ -7,8 +7,6 @@ import (
 	"os"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
-	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -46,36 +44,28 @@ func (n *node) rejoin(ctx context.Context) error {
 func (n *node) retire(ctx context.Context) error {
 	briefly, cancel := context.WithTimeout(ctx, requestTimeout) // for a reader that comes and goes
 	defer cancel()
-	if wait.Until(briefly, 10*time.Millisecond, func() bool { return !dbfile.InUse(n.Path) }) != nil {
+	if wait.Until(briefly, 10*time.Millisecond, func() bool { return !n.disk.inUse() }) != nil {
 		return refuse("%s is superseded, but %w: stop the application, then rejoin", n.Path, errInUse)
 	}
 	if !n.automatic || !n.fullyReplicated(ctx) {
-		return n.setAside(datedLabel())
+		return n.disk.setAside(datedLabel())
 	}
-	kept := n.Path + "." + replicatedLabel
-	if err := errors.Join(removeIfPresent(kept), removeJournals(kept)); err != nil {
+	if err := n.disk.remove(replicatedLabel); err != nil {
 		return err
 	}
-	return n.setAside(replicatedLabel)
+	return n.disk.setAside(replicatedLabel)
 }
 
 // fullyReplicated reports whether the history provably contains every commit of the local file.
 func (n *node) fullyReplicated(ctx context.Context) bool {
-	db, err := dbfile.Open(ctx, n.Path)
-	if err != nil {
-		return false
-	}
-	defer db.Close()
-	marker, _ := db.Marker()
-	wal, _ := db.WAL()
-	staged := n.lastStaged(marker.Epoch)
-	if staged.MaxTXID == 0 || !dbfile.PositionOf(staged).Includes(wal) {
+	end, ok := n.disk.stagedEnd(ctx)
+	if !ok {
 		return false
 	}
 	h, err := n.replica.History(ctx)
 	for e := h.Current; err == nil && e != nil && e.Parent != nil; e, err = n.replica.Epoch(ctx, e.Parent.Epoch) {
-		if e.Parent.Epoch <= marker.Epoch {
-			return !e.Forced && *e.Parent == replica.Position{Epoch: marker.Epoch, TXID: uint64(staged.MaxTXID)}
+		if e.Parent.Epoch <= end.Epoch {
+			return !e.Forced && *e.Parent == end
 		}
 		if e.Forced {
 			break

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -39,21 +38,20 @@ func (p *primary) shutDown(why ending) error {
 	p.monitor.update(func() { p.monitor.state = replica.Stopping })
 	p.app.stop(p.lease, p.StopTimeout)
 	p.lease.close()
-	_, err := p.db.WAL()
+	err := p.writer.inPlace()
 	if err == nil {
-		err = p.flush()
+		err = p.writer.flush()
 	}
 	m := p.monitor
 	m.stop()
 	if err != nil {
 		p.litestream.kill()
 	}
-	beat := m.heartbeat()
+	beat := m.report()
 	p.litestream.stop(context.Background(), requestTimeout)
-	p.db.Close()
-	checkpointed, _ := dbfile.CheckpointedRevision(p.Path)
+	p.writer.close()
+	checkpointed, otherWriter := p.writer.afterClose()
 	beat.Checkpoint = max(beat.Checkpoint, checkpointed)
-	otherWriter := dbfile.HasWriter(p.Path)
 	if otherWriter {
 		p.Log.Warn("another program has the database open for writing; its later commits are not replicated", "path", p.Path)
 	}

@@ -24,6 +24,7 @@ const (
 // standby keeps a readable copy of the database. Only health runs on other goroutines.
 type standby struct {
 	*node
+	copy     standbyCopy
 	file     *dbfile.Copy // nil until there is one
 	torn     bool
 	promoted func()    // called when the file becomes the primary's; may be nil
@@ -42,7 +43,9 @@ type standby struct {
 }
 
 func newStandby(n *node) *standby {
-	return &standby{node: n, position: n.dir.Position, current: time.Now()}
+	s := &standby{node: n, position: n.dir.Position, current: time.Now()}
+	s.copy = n.disk.openCopy(s)
+	return s
 }
 
 func (s *standby) close() {
@@ -55,7 +58,7 @@ func (s *standby) close() {
 // follow runs a standby, and the primary that a promotion turns it into.
 func (n *node) follow(ctx context.Context) error {
 	s := newStandby(n)
-	defer s.close()
+	defer s.copy.close()
 	if _, err := s.history(ctx); err != nil { // wrong credentials are an error now, and an alarm later
 		return err
 	}
@@ -98,7 +101,7 @@ func (s *standby) pause(ctx context.Context, d time.Duration, advice <-chan fail
 		case request := <-s.promotions:
 			return s.servePromotion(ctx, request)
 		case a := <-advice:
-			if s.file == nil || s.torn || s.restores > 0 { // not caught up
+			if !s.copy.usable() || s.restores > 0 { // not caught up
 				continue
 			}
 			if a == failover.Prepare {
@@ -115,7 +118,7 @@ func (s *standby) pause(ctx context.Context, d time.Duration, advice <-chan fail
 }
 
 // verifyOnce reads every page, unless that was just done.
-func (s *standby) verifyOnce() error { return s.checkFile(time.Since(s.verified) > time.Minute) }
+func (s *standby) verifyOnce() error { return s.copy.checkFile(time.Since(s.verified) > time.Minute) }
 
 func (s *standby) record(began time.Time, err error) {
 	s.mu.Lock()
@@ -146,7 +149,7 @@ func (s *standby) health() Health {
 // history reads the epochs and checks that they are of this standby's database.
 func (s *standby) history(ctx context.Context) (replica.History, error) {
 	h, err := s.replica.History(ctx)
-	if err != nil || h.Newest == nil || !exists(s.Path) || s.dir.Role != roleStandby {
+	if err != nil || h.Newest == nil || !s.disk.present() || s.dir.Role != roleStandby {
 		return h, err
 	}
 	// A plain Litestream replica has no ID, so its URL stands in.
@@ -158,11 +161,11 @@ func (s *standby) history(ctx context.Context) (replica.History, error) {
 
 // poll fetches the next increments by name, which needs no listing. Less often it surveys the bucket.
 func (s *standby) poll(ctx context.Context) error {
-	if err := s.checkFile(false); err != nil {
+	if err := s.copy.checkFile(false); err != nil {
 		return err
 	}
-	if s.file != nil && !s.torn && time.Since(s.surveyed) < s.timing().survey-s.Interval/2 {
-		if err := s.advance(ctx, s.limit); !errors.Is(err, errGap) {
+	if s.copy.usable() && time.Since(s.surveyed) < s.timing().survey-s.Interval/2 {
+		if err := s.copy.advance(ctx, s.limit); !errors.Is(err, errGap) {
 			return err
 		}
 	}
@@ -187,7 +190,7 @@ func (s *standby) survey(ctx context.Context) error {
 		s.mu.Lock()
 		s.upstream = replica.PrimaryAlarms(h.Current, beat)
 		s.mu.Unlock()
-		if s.file != nil && !s.torn && h.Current.Number == s.dir.Position.Epoch {
+		if s.copy.usable() && h.Current.Number == s.dir.Position.Epoch {
 			if done, err := s.advanceToEnd(ctx, beat); done || err != nil {
 				return err
 			}
@@ -211,7 +214,7 @@ func (s *standby) advanceToEnd(ctx context.Context, beat replica.Heartbeat) (boo
 		}
 		limit = end
 	}
-	if err := s.advance(ctx, limit); errors.Is(err, errGap) {
+	if err := s.copy.advance(ctx, limit); errors.Is(err, errGap) {
 		return false, nil
 	} else if err != nil {
 		return false, err
@@ -230,12 +233,12 @@ func (s *standby) catchUp(ctx context.Context, h replica.History) (replica.Point
 	if s.limit = target.TXID; target.Epoch == h.Current.Number {
 		s.limit = unbounded
 	}
-	if at := s.dir.Position; s.file != nil && !s.torn {
+	if at := s.dir.Position; s.copy.usable() {
 		if at.Epoch > target.Epoch || at.Epoch == h.Current.Number && at.TXID > target.TXID {
 			return target, fmt.Errorf("%w: it is older than this standby; `holdfast sqlite replicate --force` continues from the standby's file", replica.ErrDamaged)
 		}
 		if at.Epoch == target.Epoch {
-			err := s.advance(ctx, target.TXID)
+			err := s.copy.advance(ctx, target.TXID)
 			if s.dir.Position == target.Position || err != nil && !errors.Is(err, errGap) {
 				return target, err
 			}
@@ -243,7 +246,7 @@ func (s *standby) catchUp(ctx context.Context, h replica.History) (replica.Point
 		}
 	}
 	s.restores++
-	if err := s.restore(ctx, h.Current.Database, target); err != nil {
+	if err := s.copy.restore(ctx, h.Current.Database, target); err != nil {
 		return target, err
 	}
 	s.restores = 0
@@ -252,7 +255,7 @@ func (s *standby) catchUp(ctx context.Context, h replica.History) (replica.Point
 
 // catchUpDespite reaches the end of an epoch whose damage is in files that the standby no longer needs.
 func (s *standby) catchUpDespite(ctx context.Context, e *replica.Epoch, damage error) (p replica.Point, err error) {
-	if s.file == nil || s.torn || s.dir.Position.Epoch != e.Number {
+	if !s.copy.usable() || s.dir.Position.Epoch != e.Number {
 		return p, damage
 	}
 	beat, err := s.replica.Heartbeat(ctx, e)
@@ -263,7 +266,7 @@ func (s *standby) catchUpDespite(ctx context.Context, e *replica.Epoch, damage e
 		return p, err
 	}
 	p.TXID = max(p.TXID, beat.TXID, s.dir.Position.TXID)
-	if err := s.advance(ctx, p.TXID); err != nil || s.dir.Position != p.Position {
+	if err := s.copy.advance(ctx, p.TXID); err != nil || s.dir.Position != p.Position {
 		return p, errors.Join(damage, err)
 	}
 	p.Header.Timestamp = beat.Through.UnixMilli()

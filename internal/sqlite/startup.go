@@ -44,7 +44,7 @@ func (n *node) tryReplicate(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	switch present := exists(n.Path); {
+	switch present := n.disk.present(); {
 	case present && n.dir.Role == roleStandby && n.Force:
 		if sum, err := dbfile.Checksum(n.Path); err != nil {
 			return err
@@ -60,7 +60,7 @@ func (n *node) tryReplicate(ctx context.Context) error {
 		return refuse("%s is missing and %s is empty: check the URL, or give --force to start with an empty database", n.Path, n.replica.URL())
 	default:
 		n.Log.Info("no replica to restore, creating an empty database", "path", n.Path)
-		if err := n.setAside(datedLabel()); err != nil {
+		if err := n.disk.setAside(datedLabel()); err != nil {
 			return err
 		}
 	}
@@ -72,7 +72,7 @@ func (n *node) restoreAndTakeOver(ctx context.Context, h replica.History) error 
 		return err
 	}
 	s := newStandby(n)
-	defer s.close()
+	defer s.copy.close()
 	e, result, err := s.promote(ctx, promotionRequest{})
 	if err != nil {
 		return err
@@ -109,15 +109,15 @@ func (n *node) replicateFile(ctx context.Context, h replica.History) error {
 		wait.Sleep(ctx, takeoverWait-age)
 		return errChanged
 	}
-	if v == truncated && n.Exec != "" && !dbfile.InUse(n.Path) {
+	if v == truncated && n.Exec != "" && !n.disk.inUse() {
 		n.Log.Warn("local file lost commits that the bucket has")
-		if err := n.setAside(datedLabel()); err != nil {
+		if err := n.disk.setAside(datedLabel()); err != nil {
 			return err
 		}
 		return errChanged
 	}
 	if v != admitted {
-		if err := n.requireEqual(ctx, latest); errors.Is(err, ErrRefused) && e.marker.Database != "" {
+		if err := n.disk.requireEqual(ctx, latest); errors.Is(err, ErrRefused) && e.marker.Database != "" {
 			return classified{err, errStale}
 		} else if err != nil {
 			return err
@@ -127,10 +127,10 @@ func (n *node) replicateFile(ctx context.Context, h replica.History) error {
 	if err != nil {
 		return err
 	}
-	defer p.db.Close()
+	defer p.writer.close()
 	c := h.Current
 	resumable := v == admitted && !n.Force && c != nil && c == h.Newest && c.Instance == n.dir.owner.Instance && latest.Epoch == c.Number && n.dir.Closing != c.Number
-	if resumable && p.pinWAL(c, latest.TXID, func() {}) {
+	if resumable && p.writer.pinWAL(c, latest.TXID, func() {}) {
 		n.replica.ContinueAfter(c.Number, e.beat)
 		return p.run(ctx, tenure{epoch: c, txid: latest.TXID, previous: e.beat})
 	}
@@ -162,18 +162,8 @@ func (n *node) gatherEvidence(ctx context.Context, h replica.History) (e evidenc
 			}
 		}
 		e.uploaded = dbfile.PositionOf(latest.Header)
-		if e.current.Node == n.dir.Node && hasForeignWAL(n.Path, e.beat.Checkpoint) {
-			return e, latest, refuse("%s was replaced by a stale copy, which %[1]s-wal would corrupt: move the -wal and -shm files away, or open the database once with sqlite3 if they were copied together", n.Path)
-		}
 	}
-	db, err := dbfile.Open(ctx, n.Path)
-	if err != nil {
-		return e, latest, err
-	}
-	defer db.Close()
-	e.marker, err = db.Marker()
-	e.empty = db.Empty()
-	e.wal, _ = db.WAL() // a file without a WAL proves nothing
+	err = n.disk.inspect(ctx, &e)
 	return e, latest, err
 }
 
@@ -257,7 +247,7 @@ func (n *node) nextEpoch(ctx context.Context, h replica.History, database string
 		return nil, err
 	}
 	defer settle()
-	claimed := bootClock()
+	claimed := n.clock()
 	// Until the claim, another host could still start or resume an epoch.
 	now, err := n.replica.History(ctx)
 	if err != nil {

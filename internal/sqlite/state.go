@@ -65,6 +65,7 @@ type source struct {
 type stateDir struct {
 	state
 	handle   *os.File // holds the lock
+	write    func(state []byte) error
 	owner    replica.Owner
 	stopping bool
 }
@@ -80,6 +81,7 @@ func lockStateDir(db string) (*stateDir, error) {
 		return nil, err
 	}
 	d := &stateDir{handle: handle}
+	d.write = func(state []byte) error { return atomicfile.Write(d.path(stateFile), state, 0o600) }
 	if err := d.load(db); err != nil {
 		_ = handle.Close()
 		return nil, err
@@ -156,7 +158,7 @@ func (d *stateDir) save(s state) error {
 	if err != nil {
 		return err
 	}
-	if err := atomicfile.Write(d.path(stateFile), append(data, '\n'), 0o600); err != nil {
+	if err := d.write(append(data, '\n')); err != nil {
 		return err
 	}
 	d.state = s

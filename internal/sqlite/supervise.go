@@ -63,7 +63,7 @@ func (p *primary) unstick(cause error) {
 		return
 	}
 	p.Log.Warn("Litestream makes no progress, restarting it", "error", cause)
-	if m := p.monitor; p.pinWAL(m.epoch, m.position(), p.killLitestream) && p.resumeLitestream() == nil {
+	if m := p.monitor; p.writer.pinWAL(m.epoch, m.position(), p.killLitestream) && p.resumeLitestream() == nil {
 		return
 	}
 	p.retryLitestream()
@@ -79,7 +79,7 @@ func (p *primary) retryLitestream() {
 }
 
 func (p *primary) resumeLitestream() error {
-	err := p.startLitestream()
+	err := p.writer.startLitestream()
 	if err == nil {
 		p.Log.Info("Litestream restarted", "litestream_pid", p.litestream.pid)
 		p.monitor.uploadNow.send()
@@ -90,7 +90,7 @@ func (p *primary) resumeLitestream() error {
 // restartLitestream resumes the epoch, or begins a new one if the WAL has moved on.
 func (p *primary) restartLitestream() error {
 	e, txid := p.monitor.epoch, p.monitor.position()
-	if !p.leaving && (txid == 0 && p.lastStaged(e.Number).MaxTXID == 0 || p.pinWAL(e, txid, func() {})) {
+	if !p.leaving && (txid == 0 && p.lastStaged(e.Number).MaxTXID == 0 || p.writer.pinWAL(e, txid, func() {})) {
 		return p.resumeLitestream()
 	}
 	p.leaving = true
@@ -124,7 +124,7 @@ func (p *primary) changeEpoch() error {
 	ctx, cancel := context.WithTimeout(context.Background(), epochChangeLimit)
 	defer cancel()
 	old := p.monitor
-	if _, err := p.db.WAL(); err != nil { // the file at the path is no longer the one that was admitted
+	if err := p.writer.inPlace(); err != nil { // the file at the path is no longer the one that was admitted
 		return err
 	}
 	h, err := p.replica.History(ctx)
@@ -140,7 +140,7 @@ func (p *primary) changeEpoch() error {
 	p.retry = time.After(2 * restartDelay) // in case a step fails
 	e, err := p.nextEpoch(ctx, h, old.epoch.Database, nil)
 	if err == nil {
-		err = p.prepareEpoch(e, 0)
+		err = p.writer.prepareEpoch(e, 0)
 	}
 	if err != nil {
 		return err
@@ -149,7 +149,7 @@ func (p *primary) changeEpoch() error {
 	m := newMonitor(p, e, 0, nil)
 	m.state, m.probation, p.leaving = old.state, old.probation, false
 	began := time.Now()
-	next, err := p.keeper.Enter(ctx, e, m.heartbeat) // after a failure, the monitor's next heartbeat does the same
+	next, err := p.keeper.Enter(ctx, e, m.report) // after a failure, the monitor's next heartbeat does the same
 	m.checkedClaims(context.Background(), next, began, err)
 	if m.beatNow.send(); err == nil {
 		<-m.beatNow

@@ -29,7 +29,8 @@ func (h *Handover) Answered(now Instant) { h.active = max(h.active, now+h.Timeou
 
 // Step judges the latest report.
 func (h *Handover) Step(r Report, now Instant) Verdict {
-	if changed := h.Seen.Note(r, now); changed && h.begun || r.Stopping && h.Patience > 0 {
+	// A primary that announces itself after the claim starts nothing, so it has nothing to hand over.
+	if changed := h.Seen.Note(r, now); changed && h.begun && !r.Entering || r.Stopping && h.Patience > 0 {
 		h.active = max(h.active, h.Seen.at+h.Timeout)
 	}
 	h.begun = true

@@ -1,0 +1,158 @@
+package sqlite
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"os"
+	"os/exec"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+)
+
+// The role loop reaches files and processes only through these three interfaces. They report
+// facts and carry out orders, and decide nothing, so the simulator can replace them.
+
+// disk is the database file while it has no role.
+type disk interface {
+	present() bool
+	inUse() bool
+	// inspect fills in what the file says about itself.
+	inspect(ctx context.Context, e *evidence) error
+	// requireEqual compares the file with a restore of p.
+	requireEqual(ctx context.Context, p replica.Point) error
+	// stagedEnd returns the upload that has the file's last commit, if Litestream prepared one.
+	stagedEnd(ctx context.Context) (replica.Position, bool)
+	setAside(label string) error
+	// remove deletes the file that was set aside under label, or the database itself for "".
+	remove(label string) error
+
+	openCopy(s *standby) standbyCopy
+	openWriter(ctx context.Context, p *primary) (writer, error)
+}
+
+// standbyCopy is the file of a standby. It saves its position in the state directory.
+type standbyCopy interface {
+	usable() bool
+	checkFile(always bool) error
+	advance(ctx context.Context, limit uint64) error
+	restore(ctx context.Context, database string, p replica.Point) error
+	// canLead fails if this host lacks the space or the program to be the primary.
+	canLead(ctx context.Context) error
+	hold() error // locks readers out
+	release()
+	makeWritable() error
+	close()
+}
+
+// writer is the file of a primary, its Litestream and its application.
+type writer interface {
+	prepareWrites() error
+	inPlace() error // fails if the file was moved or replaced
+	pinWAL(e *replica.Epoch, txid uint64, beforeResume func()) bool
+	prepareEpoch(e *replica.Epoch, txid uint64) error
+	heartbeat(m *monitor) replica.Heartbeat
+	// replicate runs m's uploads and checks until ctx ends.
+	replicate(ctx context.Context, m *monitor)
+	startLitestream() error
+	startWatchdog() error
+	spawn() (*process, error)
+	flush() error
+	close()
+	// afterClose returns the revision of the file without its WAL, and whether another program can write to it.
+	afterClose() (checkpointed int64, otherWriter bool)
+}
+
+type localDisk struct{ *node }
+
+func (d localDisk) present() bool                   { return exists(d.Path) }
+func (d localDisk) inUse() bool                     { return dbfile.InUse(d.Path) }
+func (d localDisk) openCopy(s *standby) standbyCopy { return localCopy{s} }
+
+func (d localDisk) inspect(ctx context.Context, e *evidence) error {
+	if e.current != nil && e.current.Node == d.dir.Node && hasForeignWAL(d.Path, e.beat.Checkpoint) {
+		return refuse("%s was replaced by a stale copy, which %[1]s-wal would corrupt: move the -wal and -shm files away, or open the database once with sqlite3 if they were copied together", d.Path)
+	}
+	db, err := dbfile.Open(ctx, d.Path)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	e.marker, err = db.Marker()
+	e.empty = db.Empty()
+	e.wal, _ = db.WAL() // a file without a WAL proves nothing
+	return err
+}
+
+func (d localDisk) stagedEnd(ctx context.Context) (replica.Position, bool) {
+	db, err := dbfile.Open(ctx, d.Path)
+	if err != nil {
+		return replica.Position{}, false
+	}
+	defer db.Close()
+	marker, _ := db.Marker()
+	wal, _ := db.WAL()
+	staged := d.lastStaged(marker.Epoch)
+	return replica.Position{Epoch: marker.Epoch, TXID: uint64(staged.MaxTXID)}, staged.MaxTXID > 0 && dbfile.PositionOf(staged).Includes(wal)
+}
+
+func (d localDisk) remove(label string) error {
+	path := d.Path
+	if label != "" {
+		path += "." + label
+	}
+	return errors.Join(removeIfPresent(path), removeJournals(path))
+}
+
+func (d localDisk) openWriter(ctx context.Context, p *primary) (_ writer, err error) {
+	p.checkpointed, _ = dbfile.CheckpointedRevision(d.Path)
+	p.db, err = dbfile.Open(ctx, d.Path)
+	return localWriter{p}, err
+}
+
+type localCopy struct{ *standby }
+
+func (c localCopy) usable() bool        { return c.file != nil && !c.torn }
+func (c localCopy) hold() error         { return c.file.Hold() }
+func (c localCopy) makeWritable() error { return c.file.SwitchToWAL() }
+
+func (c localCopy) release() {
+	if c.file != nil {
+		c.file.Release()
+	}
+}
+
+func (c localCopy) canLead(ctx context.Context) error {
+	info, err := os.Stat(c.Path)
+	if err != nil {
+		return err
+	}
+	return cmp.Or(c.requireSpace(info.Size(), "the first snapshot"), c.checkCommand(ctx))
+}
+
+type localWriter struct{ *primary }
+
+func (w localWriter) prepareWrites() error                    { return w.db.PrepareWrites() }
+func (localWriter) heartbeat(m *monitor) replica.Heartbeat    { return m.heartbeat() }
+func (localWriter) replicate(ctx context.Context, m *monitor) { m.replicate(ctx) }
+
+func (w localWriter) inPlace() error {
+	_, err := w.db.WAL()
+	return err
+}
+
+func (w localWriter) startWatchdog() error { return w.lease.startWatchdog(w.dir.handle) }
+
+func (w localWriter) spawn() (*process, error) {
+	cmd := exec.CommandContext(context.Background(), "/bin/sh", "-c", w.Exec)
+	cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr = w.Environ, w.Stdin, w.Stdout, w.Stderr
+	return startProcess(cmd, w.dir.handle)
+}
+
+func (w localWriter) close() { w.db.Close() }
+
+func (w localWriter) afterClose() (checkpointed int64, otherWriter bool) {
+	checkpointed, _ = dbfile.CheckpointedRevision(w.Path)
+	return checkpointed, dbfile.HasWriter(w.Path)
+}

@@ -1,0 +1,428 @@
+package sqlite
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"os"
+	"time"
+
+	"github.com/superfly/ltx"
+
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+const (
+	simInterval = time.Second
+	commitEvery = 400 * time.Millisecond
+)
+
+// commit is an acknowledged transaction, and stands for the database up to it. nil is an empty database.
+type commit struct {
+	parent   *commit
+	number   int
+	unsynced bool // a power cut took it from its disk, as synchronous=NORMAL allows
+}
+
+func (c *commit) includes(other *commit) bool {
+	for c != nil && other != nil && c.number > other.number {
+		c = c.parent
+	}
+	return other == nil || c == other
+}
+
+// image is the content of a database file.
+type image struct {
+	head   *commit
+	marker dbfile.Marker
+}
+
+// files is a host's disk.
+type files struct {
+	state    state
+	exists   bool
+	db       image
+	wal      dbfile.WALPosition
+	unsynced int              // commits since the last fsync
+	staged   replica.Position // Litestream's last local file
+	stagedAt dbfile.WALPosition
+	pending  stagedUpload
+	aside    map[string]image
+}
+
+// boot is a host from power on to power off. Its fields are guarded by world.mu.
+type boot struct {
+	*host
+	files
+	powered context.Context
+	cut     func()
+
+	node      *node
+	monitor   *monitor
+	terminate func() // SIGTERM
+	app       *lease // nil while no application runs
+	killed    time.Time
+}
+
+// powerOn runs `holdfast sqlite run` under a service manager that restarts it.
+func (h *host) powerOn() {
+	b := &boot{host: h, files: files{state: state{Node: h.name}, aside: map[string]image{}}}
+	b.powered, b.cut = context.WithCancel(h.ctx)
+	var owner replica.Owner
+	h.do(func() {
+		if h.boots++; h.boot != nil {
+			b.files = h.boot.files
+			b.aside = maps.Clone(b.aside)
+		}
+		h.boot, owner = b, replica.Owner{Host: h.name, Node: h.name, Instance: fmt.Sprint(h.name, "/", h.boots)}
+	})
+	h.running.Go(func() {
+		for pause := h.upTo(time.Second); wait.Sleep(b.powered, pause); pause = time.Second {
+			b.run(owner)
+		}
+	})
+}
+
+func (b *boot) run(owner replica.Owner) {
+	nowhere, _ := os.Open(os.DevNull)
+	defer nowhere.Close()
+	n := &node{replica: replica.New(b), disk: simDisk{b}, clock: b.clock, promotions: make(chan promotionRequest)}
+	n.Options = Options{Path: b.name, Interval: simInterval, MaxLag: time.Minute, FenceAfter: failover.MinLease, Exec: "application", automatic: true, Log: b.logger()}
+	n.observer = failover.NewObserver(n.replica, b.clock, b.name, n.FenceAfter)
+	n.dir = &stateDir{handle: nowhere, owner: owner, write: func(data []byte) error {
+		var saved state
+		err := json.Unmarshal(data, &saved)
+		b.change(func() { b.state = saved })
+		return cmp.Or(err, b.powered.Err())
+	}}
+	ctx, terminate := context.WithCancel(b.powered)
+	defer terminate()
+	b.do(func() { n.dir.state, b.node, b.terminate = b.state, n, terminate })
+	if err := n.runAutomatic(ctx); err != nil && ctx.Err() == nil {
+		b.do(func() { b.violate("%s needs a person: %v", b.name, err) })
+	}
+}
+
+// logger prints with HOLDFAST_SIM_LOG=1.
+func (b *boot) logger() *slog.Logger {
+	if os.Getenv("HOLDFAST_SIM_LOG") == "" {
+		return slog.New(slog.DiscardHandler)
+	}
+	return slog.New(slog.NewTextHandler(os.Stderr, nil)).With("on", b.name)
+}
+
+// powerOff may lose the commits since the last fsync.
+func (h *host) powerOff() {
+	h.do(func() {
+		b := h.boot
+		b.cut()
+		b.app = nil
+		for range h.random.IntN(min(b.unsynced, 3) + 1) {
+			b.db.head.unsynced, b.db.head = true, b.db.head.parent
+			b.wal.Frames--
+		}
+		b.unsynced = 0
+	})
+}
+
+// change writes to the disk, unless the power is off.
+func (b *boot) change(f func()) {
+	b.do(func() {
+		if b.powered.Err() == nil {
+			f()
+		}
+	})
+}
+
+// writing reports whether the application runs. The caller holds world.mu.
+func (b *boot) writing() bool {
+	if b.app == nil || !b.killed.IsZero() && !time.Now().Before(b.killed) {
+		return false
+	}
+	b.app.mu.Lock()
+	defer b.app.mu.Unlock()
+	return b.clock() < b.app.until+killTime
+}
+
+func (b *boot) download(ctx context.Context, p replica.Position) (content image, err error) {
+	err = b.node.replica.Download(ctx, b.node.replica.Increment(p).Key, func(body io.Reader) error {
+		data, err := io.ReadAll(body)
+		b.do(func() { content = b.uploads[binary.BigEndian.Uint32(data[ltx.HeaderSize:])] })
+		return err
+	})
+	return content, err
+}
+
+type simDisk struct{ *boot }
+
+func (d simDisk) inUse() bool                     { return false }
+func (d simDisk) openCopy(s *standby) standbyCopy { return simCopy{d.boot, s} }
+
+func (d simDisk) present() (exists bool) {
+	d.do(func() { exists = d.exists })
+	return exists
+}
+
+func (d simDisk) inspect(_ context.Context, e *evidence) error {
+	d.change(func() { d.exists, e.marker, e.empty, e.wal = true, d.db.marker, d.db.head == nil, d.wal })
+	return d.powered.Err()
+}
+
+func (d simDisk) requireEqual(ctx context.Context, p replica.Point) error {
+	want, err := d.download(ctx, p.Position)
+	d.do(func() {
+		if p.TXID == 0 || err == nil && want != d.db {
+			err = refuse("the file differs from the replica")
+		}
+	})
+	return err
+}
+
+func (d simDisk) stagedEnd(context.Context) (end replica.Position, ok bool) {
+	d.do(func() { end, ok = d.staged, d.staged.Epoch == d.db.marker.Epoch && d.stagedAt.Includes(d.wal) })
+	return end, ok
+}
+
+func (d simDisk) setAside(label string) error {
+	d.change(func() {
+		if d.exists {
+			d.aside[label] = d.db
+		}
+		d.clear()
+	})
+	return d.powered.Err()
+}
+
+func (d simDisk) remove(label string) error {
+	d.change(func() {
+		if delete(d.aside, label); label == "" {
+			d.clear()
+		}
+	})
+	return d.powered.Err()
+}
+
+func (f *files) clear() { f.exists, f.db, f.wal, f.unsynced = false, image{}, dbfile.WALPosition{}, 0 }
+
+func (d simDisk) openWriter(_ context.Context, p *primary) (writer, error) {
+	return simWriter{d.boot, p}, d.powered.Err()
+}
+
+type simCopy struct {
+	*boot
+	s *standby
+}
+
+func (c simCopy) usable() bool                  { return simDisk{c.boot}.present() && c.s.dir.Role == roleStandby }
+func (c simCopy) checkFile(bool) error          { return c.powered.Err() }
+func (c simCopy) canLead(context.Context) error { return nil }
+func (c simCopy) hold() error                   { return nil }
+func (c simCopy) makeWritable() error           { return nil }
+func (c simCopy) release()                      {}
+func (c simCopy) close()                        {}
+
+func (c simCopy) advance(ctx context.Context, limit uint64) error {
+	for next := c.s.dir.Position; next.TXID < limit; {
+		next.TXID++
+		if err := c.restore(ctx, c.s.dir.Database, replica.Point{Position: next}); errors.Is(err, bucket.ErrNotFound) {
+			break
+		} else if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c simCopy) restore(ctx context.Context, database string, p replica.Point) error {
+	content, err := c.download(ctx, p.Position)
+	if err != nil {
+		return err
+	}
+	c.change(func() {
+		c.clear()
+		c.exists, c.db, c.staged = true, content, replica.Position{}
+	})
+	return c.s.dir.save(state{Role: roleStandby, Database: database, Position: p.Position})
+}
+
+type simWriter struct {
+	*boot
+	p *primary
+}
+
+func (w simWriter) inPlace() error            { return nil }
+func (w simWriter) startLitestream() error    { w.p.litestream = newSimProcess(func() {}); return nil }
+func (w simWriter) startWatchdog() error      { return nil }
+func (w simWriter) afterClose() (int64, bool) { return 0, false }
+
+func newSimProcess(kill func()) *process {
+	p := &process{exited: make(chan struct{})}
+	p.end = func(context.Context, time.Duration) { kill(); close(p.exited) }
+	return p
+}
+
+func (w simWriter) prepareWrites() error {
+	w.change(func() {
+		if w.exists = true; w.wal.Salt == 0 {
+			w.wal.Salt = 1 + w.random.Uint64N(1<<62)
+		}
+	})
+	return w.powered.Err()
+}
+
+// close checkpoints, as the last connection does, if everything is uploaded.
+func (w simWriter) close() {
+	w.change(func() {
+		if w.stagedAt.Includes(w.wal) && w.random.IntN(2) == 0 {
+			w.wal, w.unsynced = dbfile.WALPosition{}, 0
+		}
+	})
+}
+
+func (w simWriter) mark(e *replica.Epoch) {
+	w.change(func() {
+		w.db.marker, w.unsynced = dbfile.Marker{Database: e.Database, Epoch: e.Number, Revision: w.db.marker.Revision + 1}, 0
+		w.wal.Frames++
+	})
+}
+
+func (w simWriter) pinWAL(e *replica.Epoch, txid uint64, beforeResume func()) (continuous bool) {
+	w.do(func() { continuous = w.staged.Epoch == e.Number && w.staged.TXID >= txid && w.wal.Includes(w.stagedAt) })
+	if beforeResume(); continuous {
+		w.mark(e)
+	}
+	return continuous
+}
+
+func (w simWriter) prepareEpoch(e *replica.Epoch, txid uint64) error {
+	if txid == 0 {
+		w.mark(e)
+		w.change(func() { w.staged, w.stagedAt = replica.Position{Epoch: e.Number}, dbfile.WALPosition{} })
+	}
+	return w.powered.Err()
+}
+
+func (w simWriter) heartbeat(m *monitor) replica.Heartbeat {
+	beat := replica.Heartbeat{Supervised: true, Period: m.timing.heartbeat.Seconds(), Poll: m.timing.poll.Seconds()}
+	m.update(func() { beat.State, beat.TXID, beat.Probation = m.state, m.txid, m.probation })
+	w.do(func() { beat.Revision = w.db.marker.Revision })
+	return beat
+}
+
+// replicate uploads the file once per interval. As with Litestream, a file that was prepared is sent until it arrives.
+func (w simWriter) replicate(ctx context.Context, m *monitor) {
+	w.do(func() { w.monitor = m })
+	sampling := background(ctx, func(ctx context.Context) { every(ctx, 200*time.Millisecond, w.p.lease.check) })
+	defer sampling()
+	for pause := time.Duration(0); m.uploadNow.await(ctx, pause) && w.powered.Err() == nil; pause = simInterval {
+		var upload stagedUpload
+		w.do(func() { upload = w.stage(m.position()) })
+		if upload.data == nil {
+			continue
+		}
+		request, cancel := context.WithTimeout(ctx, requestTimeout)
+		err := w.request(request, true, func() {
+			if w.store(w.p.replica.Increment(upload.at).Key, upload.data); w.writing() && w.app == w.p.lease && !w.replicated.includes(upload.head) {
+				w.replicated = upload.head
+			}
+		})
+		if cancel(); err == nil {
+			m.update(func() { m.txid = upload.at.TXID })
+		}
+	}
+}
+
+type stagedUpload struct {
+	at   replica.Position
+	head *commit
+	data []byte
+}
+
+// stage returns the file that follows the uploaded one, if there is anything to upload. The caller holds world.mu.
+func (b *boot) stage(uploaded uint64) stagedUpload {
+	if b.staged.TXID > uploaded {
+		return b.pending
+	} else if b.stagedAt == b.wal {
+		return stagedUpload{}
+	}
+	b.staged.TXID++
+	b.stagedAt = b.wal
+	const pageSize = 4096
+	header, _ := (&ltx.Header{
+		Version: ltx.Version, PageSize: pageSize, Commit: 1, MinTXID: ltx.TXID(b.staged.TXID), MaxTXID: ltx.TXID(b.staged.TXID), Timestamp: time.Now().UnixMilli(),
+		WALOffset: 32, WALSize: b.wal.Frames * (pageSize + 24), WALSalt1: uint32(b.wal.Salt >> 32), WALSalt2: uint32(b.wal.Salt),
+	}).MarshalBinary()
+	b.pending = stagedUpload{b.staged, b.db.head, binary.BigEndian.AppendUint32(header, uint32(len(b.uploads)))}
+	b.uploads = append(b.uploads, b.db)
+	return b.pending
+}
+
+func (w simWriter) flush() error {
+	m := w.p.monitor
+	w.mark(m.epoch)
+	for began := time.Now(); time.Since(began) < flushTimeout; {
+		var done bool
+		if w.do(func() { done = w.stagedAt == w.wal && w.staged.TXID == m.position() }); done {
+			return nil
+		}
+		if m.uploadNow.send(); !wait.Sleep(w.powered, 100*time.Millisecond) {
+			break
+		}
+	}
+	return errors.New("the upload made no progress")
+}
+
+// spawn checks that no other application runs, and that the file has every replicated commit.
+func (w simWriter) spawn() (*process, error) {
+	w.change(func() {
+		for _, other := range w.hosts {
+			if other.boot.writing() {
+				w.violate("%s starts its application while that of %s writes", w.name, other.name)
+			}
+		}
+		epoch := w.p.monitor.epoch.Number
+		var previous uint64
+		if n := len(w.starts); n > 0 {
+			previous = w.starts[n-1].epoch
+		}
+		if epoch < previous {
+			w.violate("epoch %d runs after epoch %d", epoch, previous)
+		}
+		if w.p.lease.until == 0 {
+			w.violate("%s starts its application without a lease", w.name)
+		}
+		if !w.db.head.includes(w.replicated) {
+			w.violate("%s starts in epoch %d without the replicated commit %d", w.name, epoch, w.replicated.number)
+		}
+		w.app, w.killed, w.starts = w.p.lease, time.Time{}, append(w.starts, start{w.host, epoch, time.Now(), w.beats[fmt.Sprintf("holdfast/heartbeats/%010d.json", previous)]})
+	})
+	w.running.Go(func() {
+		for running := true; running && wait.Sleep(w.powered, commitEvery); {
+			w.do(func() {
+				if running = w.app == w.p.lease && w.writing(); running {
+					w.db.head = &commit{parent: w.db.head, number: len(w.commits)}
+					w.commits, w.unsynced = append(w.commits, w.db.head), w.unsynced+1
+					w.wal.Frames++
+				}
+			})
+		}
+	})
+	// A frozen holdfast kills nothing until it wakes.
+	return newSimProcess(func() {
+		w.do(func() {
+			if w.killed = time.Now(); w.frozen.After(w.killed) {
+				w.killed = w.frozen
+			}
+		})
+	}), w.powered.Err()
+}

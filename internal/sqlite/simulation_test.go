@@ -1,0 +1,316 @@
+package sqlite
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+var healthy = network{latency: 20 * time.Millisecond}
+
+// faults are the ways in which a route to the bucket breaks.
+var faults = []network{
+	{refuse: true, latency: 10 * time.Millisecond},
+	{hang: true},
+	{hang: true, late: 30 * time.Second},
+	{refuse: true, writesOnly: true, latency: 10 * time.Millisecond},
+	{hang: true, writesOnly: true, late: 10 * time.Second, latency: 10 * time.Millisecond},
+	{loseReplies: true, latency: 10 * time.Millisecond},
+	{latency: 1500 * time.Millisecond},
+	{latency: 4 * time.Second},
+}
+
+func seeds(quick, long uint64) uint64 {
+	if testenv.Long() {
+		return long
+	}
+	return quick
+}
+
+func bubble(t *testing.T, seed uint64, f func(*testing.T)) {
+	t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) { synctest.Test(t, f) })
+}
+
+// each runs a scenario in a world whose primary has been running for a while.
+func each(t *testing.T, seeds uint64, scenario func(t *testing.T, seed uint64, w *world, primary *host)) {
+	for seed := range seeds {
+		bubble(t, seed, func(t *testing.T) {
+			w := simulate(t, seed, 2+int(seed%2))
+			time.Sleep(15*time.Second + w.upTo(2*time.Second))
+			scenario(t, seed, w, w.only(t, seed))
+			w.do(func() {
+				w.checkCommits()
+				for _, v := range w.violations {
+					t.Errorf("seed %d: %s", seed, v)
+				}
+			})
+		})
+	}
+}
+
+func (w *world) only(t *testing.T, seed uint64) *host {
+	t.Helper()
+	writers := w.writers()
+	if len(writers) != 1 {
+		t.Fatalf("seed %d: %d applications run after %s", seed, len(writers), time.Since(w.began))
+	}
+	return writers[0]
+}
+
+// checkCommits requires that every acknowledged commit is in some file,
+// and that every host has the history of the primary. The caller holds w.mu.
+func (w *world) checkCommits() {
+	kept := map[*commit]bool{}
+	keep := func(c *commit) {
+		for ; c != nil && !kept[c]; c = c.parent {
+			kept[c] = true
+		}
+	}
+	for _, h := range w.hosts {
+		keep(h.boot.db.head)
+		for _, file := range h.boot.aside {
+			keep(file.head)
+		}
+	}
+	if i := slices.IndexFunc(w.commits, func(c *commit) bool { return !kept[c] && !c.unsynced }); i >= 0 {
+		w.violate("commit %d is in no file", i)
+	}
+	primary := w.starts[len(w.starts)-1].host.boot
+	for _, h := range w.hosts {
+		if b := h.boot; b.powered.Err() == nil && b.network == healthy && !primary.db.head.includes(b.db.head) {
+			w.violate("%s has commits that the primary lacks", h.name)
+		}
+	}
+}
+
+// lost counts the acknowledged commits that the primary lacks.
+func (w *world) lost(primary *host) (n int) {
+	w.do(func() {
+		n = len(w.commits)
+		for c := primary.boot.db.head; c != nil; c = c.parent {
+			n--
+		}
+	})
+	return n
+}
+
+// promote asks h for a promotion, as `holdfast sqlite promote` does. Only a standby answers.
+func (h *host) promote(planned bool) promotionReply {
+	var n *node
+	h.do(func() { n = h.boot.node })
+	request := promotionRequest{Planned: planned, reply: make(chan promotionReply, 1)}
+	if n == nil {
+		return promotionReply{Error: "not running"}
+	}
+	select {
+	case n.promotions <- request:
+		return <-request.reply
+	case <-time.After(2 * time.Second):
+		return promotionReply{Error: "not a standby"}
+	}
+}
+
+// damageReplica makes a primary move to a new epoch while its application runs.
+func (h *host) damageReplica() {
+	h.do(func() {
+		if m := h.boot.monitor; m != nil {
+			m.update(func() { m.damage = replica.ErrDamaged })
+			m.damaged.send()
+		}
+	})
+}
+
+func (h *host) restart() {
+	h.do(func() {
+		if h.boot.terminate != nil {
+			h.boot.terminate()
+		}
+	})
+}
+
+func route(n network, hosts ...*host) {
+	for _, h := range hosts {
+		h.do(func() { h.network = n })
+	}
+}
+
+func TestRandomFaults(t *testing.T) {
+	failovers := 0
+	each(t, seeds(10, 500), func(t *testing.T, seed uint64, w *world, _ *host) {
+		pick := func(n int) int { return int(w.upTo(time.Duration(n - 1))) }
+		for range 20 {
+			victim := w.hosts[pick(len(w.hosts))]
+			if writers := w.writers(); len(writers) > 0 && pick(2) == 0 {
+				victim = writers[0]
+			}
+			switch pick(11) {
+			case 0:
+				victim.powerOff()
+				time.Sleep(w.upTo(10 * time.Second))
+				victim.powerOn()
+			case 1:
+				until := time.Now().Add(w.upTo(20 * time.Second))
+				w.do(func() { victim.frozen = until })
+			case 2:
+				route(faults[pick(len(faults))], w.hosts...)
+			case 3, 4:
+				route(faults[pick(len(faults))], victim)
+			case 5:
+				victim.restart()
+			case 6:
+				planned := pick(2) == 0
+				w.running.Go(func() { victim.promote(planned) })
+			case 7:
+				victim.damageReplica()
+			default:
+				route(healthy, w.hosts...)
+			}
+			time.Sleep(w.upTo(12 * time.Second))
+		}
+		route(healthy, w.hosts...)
+		time.Sleep(70 * time.Second) // late writes arrive for 30 s
+		w.only(t, seed)
+		failovers += len(w.history()) - 1
+	})
+	if t.Log(failovers, "starts after the first"); failovers < 25 {
+		t.Error("the faults are too mild to test anything")
+	}
+}
+
+func TestStandbyTakesOverWithinEightSeconds(t *testing.T) {
+	var worst time.Duration
+	each(t, seeds(8, 100), func(t *testing.T, seed uint64, w *world, primary *host) {
+		primary.powerOff()
+		cut := time.Now()
+		time.Sleep(10 * time.Second)
+		w.only(t, seed)
+		worst = max(worst, w.history()[1].at.Sub(cut))
+	})
+	if t.Log("slowest failover after a power cut:", worst); worst > 8*time.Second {
+		t.Error("too slow")
+	}
+}
+
+// A standby cannot tell a heartbeat that the network delayed from a new one, so each restarts its wait.
+// The primary sends them for one more lease. Then come the delay, a lease of silence, and the handover.
+func TestStandbyTakesOverAfterTheLastHeartbeat(t *testing.T) {
+	var worst, worstSinceCut time.Duration
+	each(t, seeds(5, 200), func(t *testing.T, seed uint64, w *world, primary *host) {
+		fault, cut := faults[seed%5], time.Now()
+		route(fault, primary)
+		time.Sleep(fault.late + 20*time.Second)
+		if w.only(t, seed) == primary {
+			t.Fatalf("seed %d: no failover", seed)
+		}
+		takeover := w.history()[1]
+		took := takeover.at.Sub(takeover.lastBeat)
+		worst, worstSinceCut = max(worst, took), max(worstSinceCut, takeover.at.Sub(cut))
+		if took > 8*time.Second {
+			t.Errorf("seed %d: the failover took %s, and %s since the last heartbeat arrived", seed, takeover.at.Sub(cut), took)
+		}
+	})
+	t.Log("slowest failover:", worstSinceCut, "since the partition, and", worst, "since the last heartbeat")
+}
+
+// Only the former primary has the commits that an outage kept from the bucket.
+func TestFormerPrimaryResumesAfterAnOutage(t *testing.T) {
+	each(t, seeds(10, 400), func(t *testing.T, seed uint64, w *world, primary *host) {
+		route([]network{faults[0], faults[1], faults[3], {hang: true, writesOnly: true}, faults[5]}[seed%5], w.hosts...)
+		length := w.upTo([]time.Duration{8 * time.Second, 40 * time.Second}[seed/5%2])
+		time.Sleep(length)
+		route(healthy, w.hosts...)
+		time.Sleep(30 * time.Second)
+		if w.only(t, seed); slices.ContainsFunc(w.history(), func(s start) bool { return s.host != primary }) {
+			t.Errorf("seed %d: another host took over after an outage of %s", seed, length)
+		} else if lost := w.lost(primary); lost > 0 {
+			t.Errorf("seed %d: %d commits lost", seed, lost)
+		}
+	})
+}
+
+// The primary's file may have lost commits that the bucket has, and a promotion may be under way.
+func TestHostsReturnFromAShortPowerCut(t *testing.T) {
+	each(t, seeds(8, 400), func(t *testing.T, seed uint64, w *world, primary *host) {
+		victims := w.hosts
+		if seed%4 == 3 {
+			victims = []*host{primary}
+		}
+		for _, h := range victims {
+			h.powerOff()
+		}
+		time.Sleep(w.upTo(8 * time.Second))
+		for _, h := range victims {
+			h.powerOn()
+		}
+		time.Sleep(25 * time.Second)
+		w.only(t, seed)
+	})
+}
+
+func TestPlannedChangesLoseNothing(t *testing.T) {
+	each(t, seeds(4, 100), func(t *testing.T, seed uint64, w *world, primary *host) {
+		for range 4 {
+			standby := w.hosts[(slices.Index(w.hosts, primary)+1)%len(w.hosts)]
+			if w.upTo(1) == 0 {
+				primary.restart()
+			} else if reply := standby.promote(true); !reply.Promotion.Lossless {
+				t.Errorf("seed %d: %+v", seed, reply)
+			}
+			time.Sleep(10*time.Second + w.upTo(time.Second))
+			primary = w.only(t, seed)
+		}
+		if lost := w.lost(primary); lost > 0 || len(w.history()) != 5 {
+			t.Errorf("seed %d: %d commits lost in %d starts", seed, lost, len(w.history()))
+		}
+	})
+}
+
+func TestSlowBucketKeepsThePrimary(t *testing.T) {
+	each(t, 2, func(t *testing.T, seed uint64, w *world, _ *host) {
+		route(network{latency: 900 * time.Millisecond}, w.hosts...)
+		time.Sleep(time.Minute)
+		if w.only(t, seed); len(w.history()) != 1 {
+			t.Errorf("seed %d: the application was restarted", seed)
+		}
+	})
+}
+
+func TestStandbyWithoutTheBucketStaysOne(t *testing.T) {
+	each(t, 5, func(t *testing.T, seed uint64, w *world, primary *host) {
+		route(faults[[]int{0, 1, 3}[seed%3]], w.hosts...)
+		primary.powerOff()
+		time.Sleep(time.Minute)
+		if len(w.history()) != 1 {
+			t.Errorf("seed %d: a standby promoted", seed)
+		}
+		route(healthy, w.hosts...)
+		time.Sleep(20 * time.Second)
+		w.only(t, seed)
+	})
+}
+
+// The negative control: the simulator must notice a clock that breaks the assumption.
+func TestSlowClockIsCaught(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := simulate(t, 1, 2)
+		w.do(func() { w.hosts[0].rate = 0.5 })
+		route(faults[0], w.hosts[1])
+		time.Sleep(5 * time.Second)
+		route(healthy, w.hosts[1])
+		time.Sleep(10 * time.Second)
+		route(faults[1], w.hosts[0])
+		time.Sleep(20 * time.Second)
+		if w.do(func() {
+			if len(w.violations) == 0 {
+				t.Error("two applications ran unnoticed")
+			}
+		}); t.Failed() {
+			t.Log(w.history())
+		}
+	})
+}

@@ -1,0 +1,206 @@
+package sqlite
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+// The simulator runs the shipped role loop of Run in a synctest bubble. This file replaces
+// the bucket and the clocks, and simhost_test.go the interfaces of effects.go.
+
+const killTime = 400 * time.Millisecond // from the end of a lease to the watchdog's kill
+
+// network is a host's route to the bucket.
+type network struct {
+	latency                  time.Duration
+	refuse, hang, writesOnly bool
+	loseReplies              bool          // of writes, which take effect
+	late                     time.Duration // a write that hangs arrives up to this much later
+}
+
+type world struct {
+	began   time.Time
+	running sync.WaitGroup
+	ctx     context.Context
+
+	mu         sync.Mutex
+	random     *rand.Rand
+	objects    map[string][]byte
+	keys       []string // of objects, sorted
+	hosts      []*host
+	starts     []start
+	uploads    []image              // an LTX object names one of these
+	commits    []*commit            // every one that was acknowledged
+	replicated *commit              // the last one that reached the bucket while its application ran
+	beats      map[string]time.Time // when a heartbeat last arrived, by key
+	violations []string
+}
+
+type start struct {
+	host     *host
+	epoch    uint64
+	at       time.Time
+	lastBeat time.Time // when one of the previous epoch last arrived
+}
+
+type host struct {
+	*world
+	name string
+	rate float64 // of its clock
+
+	// Guarded by world.mu.
+	network network
+	frozen  time.Time // holdfast is paused until then; the application and the watchdog run
+	boots   int
+	boot    *boot
+}
+
+func simulate(t *testing.T, seed uint64, hosts int) *world {
+	ctx, cancel := context.WithCancel(t.Context())
+	w := &world{began: time.Now(), ctx: ctx, random: rand.New(rand.NewPCG(seed, 1)), objects: map[string][]byte{}, beats: map[string]time.Time{}}
+	for i := range hosts {
+		w.hosts = append(w.hosts, &host{world: w, name: fmt.Sprint("host", i), rate: 0.996 + 0.008*w.random.Float64(), network: network{latency: 20 * time.Millisecond}})
+	}
+	t.Cleanup(func() { cancel(); w.running.Wait(); time.Sleep(time.Minute) })
+	for _, h := range w.hosts {
+		h.powerOn()
+	}
+	return w
+}
+
+func (w *world) do(f func()) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	f()
+}
+
+func (w *world) upTo(d time.Duration) (drawn time.Duration) {
+	w.do(func() { drawn = time.Duration(w.random.Int64N(int64(d) + 1)) })
+	return drawn
+}
+
+func (h *host) clock() failover.Instant {
+	return time.Hour + time.Duration(float64(time.Since(h.began))*h.rate)
+}
+
+// violate records a broken promise. The caller holds w.mu.
+func (w *world) violate(format string, args ...any) {
+	w.violations = append(w.violations, fmt.Sprintf("after %s: ", time.Since(w.began))+fmt.Sprintf(format, args...))
+}
+
+func (w *world) history() (starts []start) {
+	w.do(func() { starts = slices.Clone(w.starts) })
+	return starts
+}
+
+func (w *world) writers() (all []*host) {
+	w.do(func() {
+		all = slices.DeleteFunc(slices.Clone(w.hosts), func(h *host) bool { return !h.boot.writing() })
+	})
+	return all
+}
+
+// request delays a request, and runs effect if and when it reaches the bucket.
+func (b *boot) request(ctx context.Context, write bool, effect func()) error {
+	thaw := func() {
+		var until time.Time
+		b.do(func() { until = b.frozen })
+		wait.Sleep(b.powered, time.Until(until))
+	}
+	thaw()
+	defer thaw()
+	var n network
+	if b.do(func() { n = b.network }); n.writesOnly && !write {
+		n = network{latency: n.latency}
+	}
+	switch {
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case b.powered.Err() != nil:
+		return errors.New("the host is off")
+	case n.refuse:
+		wait.Sleep(ctx, n.latency)
+		return errors.New("connection refused")
+	case n.hang:
+		if write && n.late > 0 {
+			time.AfterFunc(b.upTo(n.late), func() { b.do(effect) })
+		}
+	default:
+		delay := b.upTo(n.latency)
+		if write {
+			time.AfterFunc(delay, func() { b.do(effect) }) // even if the sender has given up
+		} else if wait.Sleep(ctx, delay) {
+			b.do(effect)
+		}
+		if write {
+			wait.Sleep(ctx, delay+1)
+		}
+		if wait.Sleep(ctx, n.latency-delay) && (!write || !n.loseReplies) {
+			return nil
+		}
+	}
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-b.powered.Done():
+		return errors.New("the host is off")
+	}
+}
+
+func (b *boot) URL() string { return "s3://simulated" }
+
+func (b *boot) Put(ctx context.Context, key string, body io.Reader) error {
+	data, _ := io.ReadAll(body)
+	return b.request(ctx, true, func() { b.store(key, data) })
+}
+
+// store adds an object. The caller holds w.mu.
+func (w *world) store(key string, data []byte) {
+	if i, found := slices.BinarySearch(w.keys, key); !found {
+		w.keys = slices.Insert(w.keys, i, key)
+	}
+	if w.objects[key] = data; strings.Contains(key, "/heartbeats/") {
+		w.beats[key] = time.Now()
+	}
+}
+
+func (b *boot) Delete(ctx context.Context, keys ...string) error {
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+	return b.request(ctx, true, func() {
+		delete(b.objects, keys[0])
+		b.keys = slices.DeleteFunc(b.keys, func(key string) bool { return key == keys[0] })
+	})
+}
+
+func (b *boot) Get(ctx context.Context, key string) (io.ReadCloser, error) {
+	var data []byte
+	if err := b.request(ctx, false, func() { data = b.objects[key] }); err != nil {
+		return nil, err
+	} else if data == nil {
+		return nil, bucket.ErrNotFound
+	}
+	return io.NopCloser(bytes.NewReader(data)), nil
+}
+
+func (b *boot) List(ctx context.Context, prefix, after string) (objects []bucket.Object, err error) {
+	err = b.request(ctx, false, func() {
+		for i, _ := slices.BinarySearch(b.keys, max(prefix, after+"\x00")); i < len(b.keys) && strings.HasPrefix(b.keys[i], prefix); i++ {
+			objects = append(objects, bucket.Object{Key: b.keys[i], Size: int64(len(b.objects[b.keys[i]]))})
+		}
+	})
+	return objects, err
+}
