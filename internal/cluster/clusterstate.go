@@ -115,6 +115,9 @@ type ClusterState struct {
 	// Origin dates a bootstrap from an adopted or restored data directory, in microseconds since
 	// 1970. Such clusters may share a system identifier. Format 2.
 	Origin int64 `json:"Origin,omitempty"`
+
+	Release Release `json:"Release,omitzero"`
+	Upgrade Upgrade `json:"Upgrade,omitzero"`
 }
 
 // Proposal is a write to the cluster state, conditional on what it was made from.

@@ -128,6 +128,8 @@ type Postgres struct {
 	CannotStart string `json:"CannotStart,omitempty"`
 	// SelfPromoted means that the last timeline of History was begun here, but not by the agent.
 	SelfPromoted bool `json:"SelfPromoted,omitempty"`
+	// OtherMajor means that the data directory is not of the cluster's Release. Exists is false then.
+	OtherMajor bool `json:"OtherMajor,omitempty"`
 }
 
 // Sender is one walsender of the local instance: what it calls itself, what it

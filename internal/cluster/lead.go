@@ -276,7 +276,7 @@ func (m *machine) confirmed() bool {
 	if m.is(ClientsBeforeS) {
 		return m.flushed(m.sync.ssn.Names, m.lead.row) >= m.cluster.K
 	}
-	if m.cluster.InS(m.self()) || m.sync.change != changeNone || !m.sync.inForce || !m.sync.is(m.steady()) {
+	if m.cluster.Upgrade.RejectsClients() || m.cluster.InS(m.self()) || m.sync.change != changeNone || !m.sync.inForce || !m.sync.is(m.steady()) {
 		return false
 	}
 	if len(m.cluster.S) == 0 {

@@ -63,6 +63,9 @@ const (
 	ConsentNeverExpires                // an interrupted recovery resumes unchecked
 	RecoveryIgnoresLife                // a recovery asks only the agents whether the cluster is alive
 	LineageIgnored                     // member lists are compared across bootstraps
+	KeeperBehind                       // an upgrade relies on a standby that lacks the last WAL
+	AdmitsBeforeCopy                   // an upgraded primary admits clients before it has a standby
+	RollbackUnfenced                   // a rollback promotes a keeper that may be installing a clone
 	MutationEnd
 )
 

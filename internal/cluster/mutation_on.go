@@ -17,6 +17,7 @@ var mutationNames = [MutationEnd]string{
 	"own-disk-always", "reader-in-s", "foreign-kept", "stop-hangs", "waits-for-diverged", "leaves-anyway",
 	"self-promotion-trusted", "self-promoted-behind",
 	"votes-at-once", "consent-never-expires", "recovery-ignores-life", "lineage-ignored",
+	"keeper-behind", "admits-before-copy", "rollback-unfenced",
 }
 
 func (m Mutation) String() string {

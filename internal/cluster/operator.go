@@ -107,6 +107,9 @@ func (m *machine) ordered(c Command) (next ClusterState, why string) {
 	if i < 0 {
 		return next, string(c.Node) + " is not a member"
 	}
+	if m.cluster.Upgrade.RejectsClients() && c.Kind != rebuildSelf {
+		return next, UpgradeInProgress
+	}
 	switch c.Kind {
 	case rebuildSelf:
 		next.Nodes[i].Rebuild = true

@@ -14,6 +14,8 @@ func (s State) FailoverObstacle() string {
 	switch {
 	case !m.known:
 		return "the cluster state has not been read"
+	case m.cluster.Upgrade.RejectsClients():
+		return "a major upgrade is in progress"
 	case m.cluster.Electing():
 		return "an election is in progress"
 	case m.cluster.Paused:

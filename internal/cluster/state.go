@@ -249,6 +249,7 @@ type View struct {
 	Leads        bool // raft leader
 	Primary      bool // acts as the named primary
 	Open         bool // accepts writes
+	Busy         bool // an operation on Postgres is under way
 	Phase        Phase
 	Promise      Epoch
 	Recruited    Epoch // reported to this epoch's election; 0: none
@@ -259,7 +260,7 @@ type View struct {
 // View returns what can be told about s.
 func (s State) View() View {
 	v := View{ClusterState: s.cluster, Known: s.known, Leads: s.leader, Primary: s.lead.phase != leadOff,
-		Open: s.lead.phase == leadOpen, Phase: leadNames[s.lead.phase], Promise: s.promise, Marks: s.marks}
+		Open: s.lead.phase == leadOpen, Phase: leadNames[s.lead.phase], Busy: s.op.id != 0, Promise: s.promise, Marks: s.marks}
 	if s.rec.stage == recDone {
 		v.Recruited = s.rec.epoch
 	}

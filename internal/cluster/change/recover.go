@@ -34,6 +34,7 @@ type Survivor struct {
 	Voter    uint64           // a new Raft voter ID
 	Promise  cluster.Epoch    // its minimum epoch
 	Postgres cluster.Postgres // inspected after Postgres stopped
+	Release  cluster.Release  // of its data directory
 }
 
 // Recovered returns the state of a cluster whose only member is s, elected on a new
@@ -45,6 +46,9 @@ func Recovered(last cluster.ClusterState, s Survivor, now time.Time) cluster.Clu
 	r.Timeline = max(last.LastTimeline, pg.History[len(pg.History)-1].Timeline) + skippedTimelines
 	r.LastTimeline = r.Timeline
 
+	if r.Release, r.Upgrade = s.Release, (cluster.Upgrade{}); last.Release != s.Release {
+		last.Chain = nil // of the other side of an upgrade
+	}
 	_, common, _ := cluster.Locate(last.Chain, pg.History, pg.End)
 	r.Chain = slices.Clone(last.Chain[:common])
 	for _, b := range pg.History[common:] {

@@ -29,6 +29,15 @@ func SetReplication(r *cluster.ClusterState, mode cluster.Mode, k int) error {
 	return nil
 }
 
+// Fence runs a step of `cluster stop` or `cluster start`.
+func Fence(r *cluster.ClusterState, step func(*cluster.ClusterState)) error {
+	if err := CheckNoUpgrade(*r); err != nil {
+		return err
+	}
+	step(r)
+	return nil
+}
+
 // StopPrimary is the first step of `cluster stop`. If the standbys went first, the primary
 // would degrade to asynchronous. Standbys that are fenced already stay so after a start.
 func StopPrimary(r *cluster.ClusterState) {

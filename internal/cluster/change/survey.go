@@ -105,6 +105,8 @@ func (s Survey) majorityAnswers() bool {
 // CheckSurvivor refuses a data directory that cannot become a primary.
 func CheckSurvivor(pg cluster.Postgres) error {
 	switch {
+	case pg.OtherMajor:
+		return errors.New("this node's data directory is from before or after a major upgrade: recover on another member, or see docs/cluster/major-upgrade.md")
 	case !pg.Exists:
 		return errors.New("this node has no data directory: recover on another member, or restore a backup")
 	case pg.Inconsistent || len(pg.History) == 0:

@@ -26,6 +26,8 @@ func (n *node) startAgent() {
 	n.alive, n.born, n.skew, n.obsDue = true, n.w.now, 0, false
 	n.st, n.starting, n.requests, n.heardAt = cluster.State{}, true, map[uint64]func(cluster.Event){}, [8]ms{}
 	n.disk.VoterIndex = uint64(len(n.voter.log))
+	n.job = upgradeJob{}
+	n.installConversion()
 	n.startUp()
 }
 
@@ -44,6 +46,9 @@ func (n *node) startCore() {
 		n.deliver(cluster.PostgresSeen{Postgres: n.look()})
 	}
 	n.on(onAgent, n.w.rnd.between(1, 100), n.tick)
+	if n.w.sch.has("upgrade") {
+		n.driveUpgrade()
+	}
 }
 
 func (n *node) stopAgent() {
@@ -122,6 +127,10 @@ func (n *node) deliver(ev cluster.Event) {
 	n.st = st
 	if w.Log != nil {
 		n.tellStep(ev, effects)
+	}
+	if v := st.View(); v.Known && v.ClusterState.Release != n.version {
+		n.switchRelease(v.ClusterState)
+		return
 	}
 	for _, e := range effects {
 		if !w.quiet && !w.calm && w.sch.CrashBetween > 0 && len(effects) > 1 && w.rnd.chance(w.sch.CrashBetween) {
@@ -310,7 +319,7 @@ func (n *node) wipe() {
 	n.disk = cluster.Disk{}
 	n.credD = 0
 	n.voter = voter{}
-	n.report = lastReport{}
+	n.report, n.upgradeState = lastReport{}, upgradeState{}
 	n.roster, n.history, n.hasRead, n.yielding, n.recovery = n.configured(), nil, false, nil, nil
 }
 

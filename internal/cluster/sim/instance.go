@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -375,7 +376,10 @@ func (n *node) reclone(x cluster.Reclone) {
 	p := &n.pg
 	n.halt()
 	n.w.discards(n, 0)
-	p.exists, p.wal, p.hist, p.durable, p.replayed = false, nil, nil, 0, 0
+	if r := n.st.View().ClusterState; !r.Upgrade.RejectsClients() || r.MayDeleteBeforeClone(n.id, nil) {
+		n.w.checkKeepsOldData(n, false)
+		p.exists, p.wal, p.hist, p.durable, p.replayed = false, nil, nil, 0, 0
+	}
 	src := n.source(x.Upstream)
 	var s *sender
 	if src != nil {
@@ -388,12 +392,13 @@ func (n *node) reclone(x cluster.Reclone) {
 			s.dead = true
 		}
 		up := n.source(x.Upstream)
-		if up == nil || up != src || up.still(onPG) || n.cannotClone {
+		if up == nil || up != src || up.still(onPG) || n.cannotClone || cmp.Or(up.pg.major, firstMajor) != majorOf(n.version) {
 			return n.withLook(false, "no source")
 		}
+		n.w.checkKeepsOldData(n, true)
 		old := *p
 		n.pg = postgres{exists: true, durSSN: old.durSSN, permit: old.permit, instance: old.instance, cred: old.cred,
-			made: old.made + 1, controlTL: up.pg.controlTL}
+			made: old.made + 1, major: up.pg.major, controlTL: up.pg.controlTL}
 		p.inc = cluster.Incarnation(n.w.uid())
 		for _, r := range up.pg.wal[:up.pg.durable] {
 			p.append(r)

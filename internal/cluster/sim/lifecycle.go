@@ -17,13 +17,13 @@ func (w *World) operate(at *node, what string, target *node, k int) {
 			w.logf("%s: %s: %v", at.id, what, err)
 		}
 	}
-	always := func(edit func(*cluster.ClusterState)) func(*cluster.ClusterState) error {
-		return func(r *cluster.ClusterState) error { edit(r); return nil }
+	fence := func(edit func(*cluster.ClusterState)) func(*cluster.ClusterState) error {
+		return func(r *cluster.ClusterState) error { return change.Fence(r, edit) }
 	}
 	inTwoSteps := func(first, second func(*cluster.ClusterState)) {
-		at.update(always(first), func(_ cluster.ClusterState, err error) {
+		at.update(fence(first), func(_ cluster.ClusterState, err error) {
 			if err == nil {
-				at.tell(1000, func() { at.update(always(second), report) })
+				at.tell(1000, func() { at.update(fence(second), report) })
 			}
 		})
 	}
@@ -91,6 +91,10 @@ func (w *World) applyLifecycle(f Fault, n, at *node) bool {
 		n.install()
 	case "recover":
 		w.operate(n, "recover", nil, 0)
+	case "upgrade":
+		w.primary().tell(0, w.primary().requestUpgrade)
+	case "abort-upgrade":
+		n.job.failure = "it was aborted"
 	case "no-clone":
 		n.cannotClone = true
 		w.after(f.For, func() { n.cannotClone = false })

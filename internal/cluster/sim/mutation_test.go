@@ -43,6 +43,9 @@ var likely = map[cluster.Mutation]uint64{
 	cluster.AmnesiacLeads:             186,
 	cluster.SelfPromotionTrusted:      21,
 	cluster.SelfPromotedBehind:        57,
+	cluster.KeeperBehind:              216,
+	cluster.AdmitsBeforeCopy:          27,
+	cluster.RollbackUnfenced:          14790,
 }
 
 // TestMutations proves that the simulator would notice each known mistake: every
@@ -83,7 +86,7 @@ func TestMutations(t *testing.T) {
 // rare are mutations that only one in millions of schedules finds, and the kept schedule that did.
 var rare = map[cluster.Mutation]string{
 	cluster.WaitsForDiverged: "both-standbys-diverged",
-	cluster.LeavesAnyway:     "leaves-while-others-are-blank",
+	cluster.LeavesAnyway:     "leaves-while-two-are-wiped",
 }
 
 // inKept plays a rare mutation's schedule with other seeds until it fails.

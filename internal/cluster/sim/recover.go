@@ -139,7 +139,7 @@ func (n *node) checkRecovery(then func(serving *node)) {
 
 func (n *node) prepareRecovery(serving *node) {
 	f, id := n.recovery, n.w.uid()
-	r := change.Recovered(f.last, change.Survivor{Host: n.host(), Voter: id, Promise: n.disk.Promise, Postgres: n.consent.postgres}, n.w.wall())
+	r := change.Recovered(f.last, change.Survivor{Host: n.host(), Voter: id, Promise: n.disk.Promise, Postgres: n.consent.postgres, Release: n.version}, n.w.wall())
 	r.Version = 1
 	first := entry{term: 1, reg: r, ok: true, voters: []uint64{id}, from: -1, id: 1}
 	n.steps(func() {

@@ -137,6 +137,7 @@ func Run(s Schedule, log func(at int64, text string)) Result {
 		if w.broken == "" && w.truth.first < 3 && w.canWrite() {
 			w.fail("no write is accepted although faults are over: %s", w.why())
 		}
+		w.checkUpgradeEnds()
 		w.checkZonesRestored()
 		w.checkMembershipSettles()
 	}

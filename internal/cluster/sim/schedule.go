@@ -3,6 +3,7 @@ package sim
 import (
 	"bufio"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -38,13 +39,10 @@ type Fault struct {
 	For  ms
 }
 
-func (s *Schedule) forcing() bool {
-	for _, f := range s.Faults {
-		if f.What == "force" {
-			return true
-		}
-	}
-	return false
+func (s *Schedule) forcing() bool { return s.has("force") }
+
+func (s *Schedule) has(what string) bool {
+	return slices.ContainsFunc(s.Faults, func(f Fault) bool { return f.What == what })
 }
 
 // kinds of fault, with their weight. Families that void a guarantee when they
@@ -65,6 +63,9 @@ var kinds = []struct {
 func Generate(seed uint64) Schedule {
 	if seed%7 == 4 {
 		return generateLifecycle(seed)
+	}
+	if seed%21 == 6 {
+		return generateUpgrade(seed)
 	}
 	r := random{s: seed}
 	s := Schedule{Seed: seed, K: 1}

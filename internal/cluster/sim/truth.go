@@ -134,6 +134,7 @@ func (w *World) stateChanged(e entry) {
 		}
 	}
 	w.checkNewVotes(old, now)
+	w.checkUpgradeStep(old, now)
 	if len(now.Nodes) != len(old.Nodes) {
 		w.logf("state: %d nodes", len(now.Nodes))
 	}

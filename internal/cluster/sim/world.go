@@ -149,6 +149,7 @@ type World struct {
 // node is one host with what is on it.
 type node struct {
 	lifecycleState
+	upgradeState
 
 	w       *World
 	i       int

@@ -1,0 +1,326 @@
+package change
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+)
+
+// A major upgrade has two commit points, each one write to the cluster state. The first replaces
+// the primary's data directory. The second admits clients. Before the first, a rollback restarts
+// the old primary. Between them, it promotes the keeper.
+
+// CheckNoUpgrade refuses an operation that would start or stop members during an upgrade.
+func CheckNoUpgrade(r cluster.ClusterState) error {
+	if r.Upgrade.RejectsClients() {
+		return errors.New(cluster.UpgradeInProgress)
+	}
+	return nil
+}
+
+// CheckUpgrade refuses an upgrade that r does not allow.
+func CheckUpgrade(r cluster.ClusterState) error {
+	for _, n := range r.Nodes {
+		switch {
+		case r.Upgrade.Active():
+			return errors.New("a major upgrade is in progress: see `holdfast status`")
+		case n.Fenced:
+			return fmt.Errorf("%s is fenced: run `holdfast unfence %[1]s` first", n.ID)
+		case n.Leaving || n.Reinit || n.Rebuild || n.Voter == 0:
+			return fmt.Errorf("%s is joining, leaving or being rebuilt: wait until `holdfast status` shows a healthy cluster", n.ID)
+		}
+	}
+	switch standbys := len(standbysOf(r)); {
+	case r.Electing() || r.InS(r.Primary):
+		return errors.New("a failover is in progress: wait until `holdfast status` shows a healthy cluster")
+	case standbys > 0 && len(r.S) == 0 || r.Mode == cluster.Required && len(r.S) < r.WantK:
+		return errors.New("too few standbys are synchronous: wait until `holdfast status` shows a healthy cluster")
+	}
+	return nil
+}
+
+// BeginUpgrade stops the primary, which must be the one that passed the checks. major is the
+// version that it runs.
+func BeginUpgrade(r *cluster.ClusterState, checked cluster.Member, major int, to cluster.Release) error {
+	if r.Upgrade.Phase == cluster.UpgradeStopping && r.Upgrade.To == to && r.Primary == checked {
+		return nil // an earlier attempt of this write was committed
+	}
+	if err := CheckUpgrade(*r); err != nil {
+		return err
+	}
+	if r.Primary != checked {
+		return errors.New("the primary has changed since the checks: run the command again")
+	}
+	r.Upgrade = cluster.Upgrade{From: r.Release, To: to, Epoch: r.Epoch}
+	r.Upgrade.From.Major = major
+	setFenced(r, r.Primary.Node, true)
+	enter(r, cluster.UpgradeStopping)
+	return nil
+}
+
+// UpgradeFacts is what one agent knows during an upgrade.
+type UpgradeFacts struct {
+	Self    cluster.NodeID
+	Members []UpgradeMember // those that answer, with this one
+	Now     time.Time
+
+	Prepared  bool       // this agent process began the upgrade
+	Converted *Converted // the result of Convert
+	Analyzed  bool       // Analyze has ended
+	Failure   string     // why a task failed, or that the operator aborts
+
+	PrimarySilent bool // for longer than a restart of its agent takes
+	Overdue       bool // the phase has lasted longer than a shutdown takes
+	Mutation      cluster.Mutation
+}
+
+// UpgradeMember is an agent's report.
+type UpgradeMember struct {
+	Node     cluster.NodeID
+	Version  uint64 // of the cluster state on which it acts
+	Busy     bool   // it is starting, stopping or rebuilding Postgres
+	Failing  bool   // its last clone failed, or it cannot lead
+	Postgres cluster.Postgres
+}
+
+// Converted is a flushed data directory of the new version that has never had a client.
+type Converted struct {
+	Incarnation cluster.Incarnation
+	History     []cluster.Branch
+	System      string
+	OldSystem   string
+}
+
+// UpgradeTask is work for the primary's agent.
+type UpgradeTask uint8
+
+// The tasks.
+const (
+	NoTask  UpgradeTask = iota
+	Convert             // finish the old archive and run pg_upgrade
+	Analyze
+)
+
+// AdvanceUpgrade takes the next step, if the facts allow one. Every agent calls it repeatedly.
+// The task applies to r as it was before the call.
+func AdvanceUpgrade(r *cluster.ClusterState, f UpgradeFacts) UpgradeTask {
+	switch r.Upgrade.Phase {
+	case cluster.UpgradeStopping, cluster.UpgradeConverting:
+		return advanceOld(r, f)
+	case cluster.UpgradeCloning:
+		advanceCloning(r, f)
+	case cluster.UpgradeRollingBack:
+		advanceRollback(r, f)
+	case cluster.UpgradeAnalyzing:
+		if f.Self != r.Primary.Node || r.Electing() {
+			break
+		} else if !f.Analyzed {
+			return Analyze
+		}
+		r.Upgrade.Reason = f.Failure
+		enter(r, cluster.UpgradeDone)
+	}
+	return NoTask
+}
+
+// advanceOld covers the phases in which the old data directory is the primary's.
+func advanceOld(r *cluster.ClusterState, f UpgradeFacts) UpgradeTask {
+	u, mine := &r.Upgrade, f.Self == r.Primary.Node
+	primary, stopped := f.settled(*r, r.Primary.Node)
+	stopped = stopped && primary.Incarnation == r.Primary.Incarnation && !primary.AtLeast
+	keeper, kept := chooseKeeper(*r, f, primary)
+	why := f.Failure
+	switch {
+	case why != "":
+	case r.Epoch != u.Epoch:
+		why = "a failover interrupted it"
+	case !mine && f.PrimarySilent:
+		why = "the primary became unreachable"
+	case !mine:
+		return NoTask
+	case !f.Prepared:
+		why = "the primary's agent was restarted"
+	case u.Phase == cluster.UpgradeConverting && f.Converted == nil:
+		return Convert
+	case u.Phase == cluster.UpgradeConverting:
+		old := cluster.Postgres{History: r.Chain, End: u.End}
+		if u.Keeper, kept = chooseKeeper(*r, f, old); kept {
+			commitUpgrade(r, f)
+			return NoTask
+		}
+		why = "no standby with the old data is reachable any more"
+	case stopped && kept:
+		r.LastTimeline = max(r.LastTimeline, r.Timeline) + 1
+		u.Keeper, u.End, u.Chain, u.Timeline = keeper, primary.End, r.Chain, r.LastTimeline
+		enter(r, cluster.UpgradeConverting)
+		return NoTask
+	case f.Overdue:
+		why = "the primary did not stop in time, or no standby received its last WAL"
+	default:
+		return NoTask
+	}
+	setFenced(r, r.Primary.Node, false)
+	endRollback(r, why)
+	return NoTask
+}
+
+// chooseKeeper finds a standby that could replace a primary that has stopped. A cluster without
+// standbys needs none.
+func chooseKeeper(r cluster.ClusterState, f UpgradeFacts, primary cluster.Postgres) (keeper cluster.Member, ok bool) {
+	standbys := standbysOf(r)
+	for _, n := range standbys {
+		m, _ := f.member(n.ID)
+		pg, member := m.Postgres, cluster.Member{Node: n.ID, Incarnation: m.Postgres.Incarnation}
+		whole := pg.End == primary.End && TimelineOf(pg) == TimelineOf(primary) || f.Mutation.Is(cluster.KeeperBehind)
+		// A member of S is never rebuilt.
+		if r.InS(member) && whole && CheckSurvivor(pg) == nil && !pg.Primary && !pg.SelfPromoted && !pg.AtLeast && !n.NoFailover {
+			keeper = member
+		}
+	}
+	return keeper, keeper.Node != "" || len(standbys) == 0
+}
+
+// commitUpgrade elects the converted data directory.
+func commitUpgrade(r *cluster.ClusterState, f UpgradeFacts) {
+	u, c := &r.Upgrade, f.Converted
+	u.To.System, u.To.FirstSystem = c.System, cmp.Or(u.From.FirstSystem, c.OldSystem)
+	if u.From.System != "" {
+		u.To.Preceding = u.From.Major
+	}
+	chain := slices.Clone(c.History)
+	for i := range chain {
+		chain[i].Epoch = r.Epoch
+	}
+	chain[len(chain)-1].Epoch++
+	r.Release = u.To
+	setFenced(r, r.Primary.Node, false)
+	elect(r, cluster.Member{Node: r.Primary.Node, Incarnation: c.Incarnation}, chain, f.Now)
+	setFenced(r, u.Keeper.Node, canSpareKeeper(*r, f))
+	enter(r, cluster.UpgradeCloning)
+}
+
+// elect starts an epoch in which only primary may lead.
+func elect(r *cluster.ClusterState, primary cluster.Member, chain []cluster.Branch, now time.Time) {
+	last := chain[len(chain)-1]
+	r.Epoch++
+	r.Named, r.Primary, r.Chain, r.Timeline, r.LastTimeline = r.Epoch, primary, chain, last.Timeline, max(r.LastTimeline, last.Timeline)
+	r.S, r.K, r.Degraded = nil, 0, cluster.Degraded{LSN: last.Fork, Wall: time.Duration(now.UnixNano())}
+	for i := range r.Nodes {
+		r.Nodes[i].Reinit, r.Nodes[i].Rebuild = false, false // they concerned the former data directories
+	}
+}
+
+// canSpareKeeper reports whether the keeper can wait, so that the other clones finish sooner.
+func canSpareKeeper(r cluster.ClusterState, f UpgradeFacts) bool {
+	others := 0
+	for _, n := range standbysOf(r) {
+		if m, ok := f.member(n.ID); ok && !m.Failing && n.ID != r.Upgrade.Keeper.Node {
+			others++
+		}
+	}
+	return !r.CrossZone && others >= StandbysToAdmit(r)
+}
+
+// StandbysToAdmit is how many standbys must have cloned an upgraded primary before it admits clients.
+func StandbysToAdmit(r cluster.ClusterState) int {
+	if r.Mode == cluster.Required {
+		return r.WantK
+	}
+	return 1
+}
+
+func advanceCloning(r *cluster.ClusterState, f UpgradeFacts) {
+	u, mine := &r.Upgrade, f.Self == r.Primary.Node
+	primary, _ := f.member(r.Primary.Node)
+	why := f.Failure
+	switch {
+	case r.Electing():
+		return
+	case why != "":
+	case len(r.S) > 0 || len(standbysOf(*r)) == 0 || f.Mutation.Is(cluster.AdmitsBeforeCopy):
+		setFenced(r, u.Keeper.Node, false)
+		u.Keeper, u.Chain = cluster.Member{}, nil
+		enter(r, cluster.UpgradeAnalyzing)
+		return
+	case !mine && f.PrimarySilent:
+		why = "the primary became unreachable before it had a standby"
+	case mine && primary.Version >= u.Since && (primary.Failing || primary.Postgres.Made != r.Primary.Incarnation):
+		why = "the new version does not start on the primary"
+	}
+	if keeper, _ := f.member(u.Keeper.Node); why != "" && hasOldData(keeper, u.Keeper) {
+		u.Reason = why
+		setFenced(r, u.Keeper.Node, true)
+		enter(r, cluster.UpgradeRollingBack)
+	} else if mine && !canSpareKeeper(*r, f) {
+		setFenced(r, u.Keeper.Node, false)
+	}
+}
+
+// advanceRollback promotes the keeper once it is certain not to replace its data directory.
+func advanceRollback(r *cluster.ClusterState, f UpgradeFacts) {
+	u := &r.Upgrade
+	keeper, answers := f.member(u.Keeper.Node)
+	_, settled := f.settled(*r, u.Keeper.Node)
+	n, listed := r.Node(u.Keeper.Node)
+	switch {
+	case !listed || n.Leaving || settled && !hasOldData(keeper, u.Keeper) || !answers && f.Self == r.Primary.Node:
+		u.Reason = ""
+		setFenced(r, u.Keeper.Node, false)
+		enter(r, cluster.UpgradeCloning)
+	case settled || f.Mutation.Is(cluster.RollbackUnfenced):
+		fork := cluster.Branch{Epoch: r.Epoch + 1, Timeline: r.LastTimeline + 1, Fork: u.End}
+		r.Release = u.From
+		setFenced(r, u.Keeper.Node, false)
+		elect(r, u.Keeper, append(slices.Clone(u.Chain), fork), f.Now)
+		endRollback(r, u.Reason)
+	}
+}
+
+func hasOldData(m UpgradeMember, keeper cluster.Member) bool {
+	return keeper.Incarnation != 0 && m.Postgres.Made == keeper.Incarnation && (m.Postgres.Exists || m.Postgres.OtherMajor)
+}
+
+func endRollback(r *cluster.ClusterState, why string) {
+	r.Upgrade = cluster.Upgrade{From: r.Upgrade.From, To: r.Upgrade.To, Epoch: r.Upgrade.Epoch, Reason: why}
+	enter(r, cluster.UpgradeRolledBack)
+}
+
+// MayDiscardConversion reports whether a node may delete the data directory beside its own: no
+// write that elects it has been committed, or can be. r must come from a linearizable read.
+func MayDiscardConversion(r cluster.ClusterState, converted cluster.Incarnation) bool {
+	return r.Upgrade.Phase != cluster.UpgradeStopping && r.Upgrade.Phase != cluster.UpgradeConverting && r.Primary.Incarnation != converted
+}
+
+func enter(r *cluster.ClusterState, p cluster.UpgradePhase) {
+	r.Upgrade.Phase, r.Upgrade.Since = p, r.Version+1
+}
+
+func setFenced(r *cluster.ClusterState, id cluster.NodeID, fenced bool) {
+	for i := range r.Nodes {
+		if r.Nodes[i].ID == id {
+			r.Nodes[i].Fenced = fenced
+		}
+	}
+}
+
+// standbysOf returns the members that can be synchronous.
+func standbysOf(r cluster.ClusterState) []cluster.Node {
+	return slices.DeleteFunc(slices.Clone(r.Nodes), func(n cluster.Node) bool { return n.Witness || n.Reader || n.Leaving || n.ID == r.Primary.Node })
+}
+
+func (f UpgradeFacts) member(id cluster.NodeID) (UpgradeMember, bool) {
+	if i := slices.IndexFunc(f.Members, func(m UpgradeMember) bool { return m.Node == id }); i >= 0 {
+		return f.Members[i], true
+	}
+	return UpgradeMember{}, false
+}
+
+// settled reports whether a member that the present phase fences is down, and will stay so.
+func (f UpgradeFacts) settled(r cluster.ClusterState, id cluster.NodeID) (cluster.Postgres, bool) {
+	m, ok := f.member(id)
+	return m.Postgres, ok && m.Version >= r.Upgrade.Since && !m.Busy && !m.Postgres.Running
+}

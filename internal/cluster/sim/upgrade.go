@@ -1,0 +1,243 @@
+package sim
+
+import (
+	"cmp"
+	"reflect"
+	"slices"
+	"strconv"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
+)
+
+// This file models a major upgrade. The decisions are those of package change.
+
+const (
+	firstMajor = 15
+
+	upgradeSilence ms = 5000
+	upgradeOverdue ms = 4000
+)
+
+// upgradeState is what a host keeps for major upgrades.
+type upgradeState struct {
+	version cluster.Release
+	elected cluster.Incarnation // the converted directory that version elects
+	staged  *postgres           // beside the data directory, sharing its files
+	spoiled bool                // the old directory has run since, so staged is unusable
+
+	job upgradeJob
+}
+
+// upgradeJob is in the agent's memory.
+type upgradeJob struct {
+	prepared, converting, analyzed bool
+	converted                      *change.Converted
+	failure                        string
+	since                          uint64 // of the phase that it saw last
+	sinceAt, primaryAt             ms
+}
+
+func majorOf(r cluster.Release) int { return cmp.Or(r.Major, firstMajor) }
+
+// otherMajor reports whether the node's programs cannot run its data directory.
+func (n *node) otherMajor() bool {
+	return n.pg.exists && cmp.Or(n.pg.major, firstMajor) != majorOf(n.version)
+}
+
+// requestUpgrade is `holdfast upgrade`, which runs on the primary.
+func (n *node) requestUpgrade() {
+	if !n.st.View().Open || n.job.prepared || n.staged != nil {
+		return
+	}
+	self, major := cluster.Member{Node: n.id, Incarnation: n.pg.inc}, majorOf(n.version)
+	n.job = upgradeJob{prepared: true}
+	n.update(func(r *cluster.ClusterState) error {
+		return change.BeginUpgrade(r, self, major, cluster.Release{Major: major + 1})
+	}, func(_ cluster.ClusterState, err error) { n.job.prepared = err == nil })
+}
+
+// switchRelease restarts the agent with the programs of r.
+func (n *node) switchRelease(r cluster.ClusterState) {
+	n.w.logf("%s: switches to version %d", n.id, majorOf(r.Release))
+	n.starting = true
+	n.gen++
+	n.steps(n.halt, func() { n.version, n.elected = r.Release, r.Primary.Incarnation }, n.reinitialize)
+}
+
+// installConversion runs when an agent starts.
+func (n *node) installConversion() {
+	if n.staged == nil || n.staged.inc != n.elected {
+		return
+	}
+	if n.spoiled {
+		n.w.fail("%s installs a converted directory whose files the old version has changed", n.id)
+	}
+	n.halt()
+	old := n.pg
+	n.pg, n.staged = *n.staged, nil
+	n.pg.instance, n.pg.made, n.pg.durSSN, n.pg.permit = n.w.uid(), old.made+1, old.durSSN, old.permit
+	n.disk.Incarnation = n.pg.inc
+}
+
+// driveUpgrade runs in every agent beside the core.
+func (n *node) driveUpgrade() {
+	again := func() { n.tell(200, n.driveUpgrade) }
+	if v := n.st.View(); n.starting || !v.ClusterState.Upgrade.Active() && n.staged == nil && n.job.since == 0 {
+		again()
+		return
+	}
+	f := change.UpgradeFacts{Self: n.id, Now: n.w.wall(), Mutation: n.w.sch.Mutation}
+	n.call(append(n.hostsOf(n.roster.Hosts), n), func(o *node) {
+		if v := o.st.View(); v.Known && !o.starting && admitEachOther(n, o) {
+			f.Members = append(f.Members, change.UpgradeMember{Node: o.id, Version: v.ClusterState.Version, Busy: v.Busy, Postgres: o.look(),
+				Failing: o.cannotClone || slices.Contains(v.Alarms, cluster.AlarmCannotLead)})
+		}
+	}, func() {
+		n.readState(func(r cluster.ClusterState, ok bool) {
+			if !ok || n.starting {
+				again()
+				return
+			}
+			next := n.advanceUpgrade(r, f)
+			if reflect.DeepEqual(next, r) {
+				again()
+				return
+			}
+			n.proposeState(r, next, func(x cluster.ProposeDone) {
+				if !n.interrupted() {
+					n.deliver(cluster.Applied{Version: x.ClusterState.Version, Epoch: x.ClusterState.Epoch})
+					again()
+				}
+			})
+		})
+	})
+}
+
+func (n *node) advanceUpgrade(r cluster.ClusterState, f change.UpgradeFacts) cluster.ClusterState {
+	j, now := &n.job, n.w.now
+	if !r.Upgrade.Active() {
+		*j = upgradeJob{prepared: j.prepared && j.since == 0, converting: j.converting}
+	} else if j.since != r.Upgrade.Since {
+		j.since, j.sinceAt, j.primaryAt, j.failure = r.Upgrade.Since, now, now, ""
+	}
+	if slices.ContainsFunc(f.Members, func(m change.UpgradeMember) bool { return m.Node == r.Primary.Node }) {
+		j.primaryAt = now
+	}
+	if n.staged != nil && change.MayDiscardConversion(r, n.staged.inc) {
+		n.staged = nil
+	}
+	f.Prepared, f.Converted, f.Analyzed, f.Failure = j.prepared, j.converted, j.analyzed, j.failure
+	f.PrimarySilent, f.Overdue = now-j.primaryAt > upgradeSilence, now-j.sinceAt > upgradeOverdue
+	next := r.Clone()
+	switch task := change.AdvanceUpgrade(&next, f); {
+	case task == change.Convert && !j.converting:
+		n.convert(r.Upgrade)
+	case task == change.Analyze:
+		j.analyzed = n.st.View().Open
+	}
+	return next
+}
+
+// convert is pg_upgrade. The new directory has the same commits on a new timeline.
+func (n *node) convert(u cluster.Upgrade) {
+	p, next := &n.pg, &postgres{exists: true, inc: cluster.Incarnation(n.w.uid()), major: u.To.Major, primaryD: true, controlTL: u.Timeline}
+	n.job.converting = true
+	n.steps(func() {
+		if p.running || p.starting || !p.exists || n.diskFull {
+			n.job.failure = "pg_upgrade failed"
+			return
+		}
+		p.append(rec{tl: n.tl(), uid: n.w.uid()}) // it starts and stops the old server
+		p.durable, p.replayed = len(p.wal), len(p.wal)
+		for _, x := range p.wal {
+			next.append(rec{tl: 1, uid: x.uid})
+		}
+		next.append(rec{tl: u.Timeline, uid: n.w.uid()})
+		next.durable, next.replayed = len(next.wal), len(next.wal)
+		n.staged, n.spoiled = next, false
+	}, func() {
+		n.tell(n.w.lifecycleRnd.between(0, 2500), func() {
+			if n.job.converting = false; n.staged == next && n.job.since == u.Since {
+				n.job.converted = &change.Converted{Incarnation: next.inc, History: next.hist, System: strconv.Itoa(int(next.inc)), OldSystem: "1"}
+			}
+		})
+	})
+}
+
+// holdsAllAcks reports whether p is a data directory with every acknowledged commit.
+func (w *World) holdsAllAcks(p *postgres) bool {
+	return p != nil && p.exists && !slices.ContainsFunc(w.truth.acks, func(a ack) bool { return !p.holds(a.lsn, a.uid) })
+}
+
+// checkUpgradeStep checks a committed write.
+func (w *World) checkUpgradeStep(old, now cluster.ClusterState) {
+	was, u := old.Upgrade, now.Upgrade
+	if was.Phase == u.Phase {
+		return
+	}
+	w.logf("state: upgrade %s %s", u.Phase, u.Reason)
+	primary, keeper := w.find(now.Primary.Node), w.find(u.Keeper.Node)
+	switch {
+	case was.Phase == cluster.UpgradeConverting && u.Phase == cluster.UpgradeCloning:
+		if primary.pg.exists && !w.holdsAllAcks(primary.staged) {
+			w.fail("the upgrade elects a directory that lacks acknowledged commits")
+		}
+		if keeper != nil && keeper.pg.inc == u.Keeper.Incarnation && keeper.pg.durable != int(u.End) {
+			w.fail("the keeper %s has WAL up to %d, not %d", keeper.id, keeper.pg.durable, u.End)
+		}
+	case was.Phase == cluster.UpgradeRollingBack && u.Phase == cluster.UpgradeRolledBack && primary.pg.exists && primary.pg.major == u.To.Major:
+		w.fail("the rollback elects %s, which has replaced its old data", primary.id)
+	case u.Phase == cluster.UpgradeAnalyzing && len(now.S) == 0 && slices.ContainsFunc(now.Nodes, func(n cluster.Node) bool {
+		return n.ID != now.Primary.Node && !n.Witness && !n.Reader && !n.Leaving
+	}):
+		w.fail("the upgrade admits clients to the only copy")
+	}
+}
+
+// checkKeepsOldData runs before a clone replaces or deletes n's directory.
+func (w *World) checkKeepsOldData(n *node, replaced bool) {
+	r, self := w.state(), cluster.Member{Node: n.id, Incarnation: n.pg.inc}
+	switch {
+	case !n.pg.exists || n.rival():
+	case r.Primary == self:
+		w.fail("%s replaces the directory that a rollback has elected", n.id)
+	case !replaced && r.Upgrade.Keeper == self && r.Upgrade.RejectsClients():
+		w.fail("the keeper %s deletes the old data before there is a second copy", n.id)
+	}
+}
+
+// checkUpgradeEnds checks that an upgrade finishes or rolls back after the faults.
+func (w *World) checkUpgradeEnds() {
+	for end := w.now + calmLimit; w.broken == "" && w.state().Upgrade.Active() && w.canWrite(); w.until(w.now + 500) {
+		if w.now >= end {
+			w.fail("the upgrade stays in phase %s although faults are over: %s", w.state().Upgrade.Phase, w.why())
+		}
+	}
+}
+
+// upgradeFaults are mixed into every upgrade schedule.
+var upgradeFaults = []string{"power-off", "power-off", "power-primary", "power-primary", "power-all", "kill-agent", "kill-agent", "kill-postgres", "isolate", "isolate-primary", "cut",
+	"freeze-host", "freeze-agent", "wipe", "switchover", "fence", "reinit", "leave", "cluster-stop", "no-clone", "interrupt", "abort-upgrade", "abort-upgrade", "upgrade"}
+
+// generateUpgrade makes a schedule around one or two major upgrades.
+func generateUpgrade(seed uint64) Schedule {
+	r := random{s: seed}
+	s := Schedule{Seed: seed, Nodes: []int{3, 3, 3, 5}[r.n(4)], K: 1, Loss: []float64{0, 0, 0.02}[r.n(3)], Slow: []float64{0, 0, 0.02}[r.n(3)]}
+	s.Witness = r.chance(0.3)
+	if s.Reader = s.Nodes == 5 && !s.Witness && r.chance(0.5); r.chance(0.2) {
+		s.Mode, s.K = cluster.Required, 1+r.n(s.Nodes/2)
+	}
+	at := r.between(2500, 6000)
+	s.Faults = []Fault{{At: at, What: "upgrade"}, {At: at + r.between(9000, 20000), What: "upgrade"}}
+	if r.chance(0.4) {
+		s.Faults = append(s.Faults, Fault{At: at, What: "interrupt", Node: r.n(2) * r.n(s.Nodes), To: r.n(9), For: r.between(300, 12000)})
+	}
+	if r.chance(0.3) {
+		s.Faults = append(s.Faults, Fault{At: at + r.between(2000, 7000), What: "abort-upgrade", Node: r.n(s.Nodes)})
+	}
+	for range r.n(5) {
+		s.Faults = append(s.Faults, Fault{At: at + r.between(-500, 7000), What: upgradeFaults[r.n(len(upgradeFaults))], Node: r.n(s.Nodes), To: r.n(s.Nodes), For: r.between(300, 12000)})
+	}
+	return s
+}
