@@ -9,8 +9,10 @@ import (
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
 // configured returns the node.yaml that stands in for --from.
@@ -43,14 +45,38 @@ func (f *archiveFlags) resolved() (archive.Options, error) {
 		return o, err
 	}
 	a := c.Archive
-	url := strings.TrimRight(a.URL, "/") + "/" + c.Cluster
-	if o.URL != "" && (strings.TrimRight(o.URL, "/") != url || cmp.Or(o.Endpoint, a.Endpoint) != a.Endpoint) {
+	base := strings.TrimRight(a.URL, "/") + "/"
+	url := cmp.Or(strings.TrimRight(o.URL, "/"), base+archiveName(c))
+	if name, ok := strings.CutPrefix(url, base); o.URL != "" && (!ok || !isArchiveOf(c, name) || cmp.Or(o.Endpoint, a.Endpoint) != a.Endpoint) {
 		return o, nil
 	}
 	o.URL, o.Endpoint, o.Region, o.PathStyle = url, cmp.Or(o.Endpoint, a.Endpoint), cmp.Or(o.Region, a.Region), cmp.Or(o.PathStyle, a.PathStyle)
 	o.CAFile, o.CredentialsFile, o.Profile = cmp.Or(o.CAFile, a.CAFile), cmp.Or(o.CredentialsFile, a.CredentialsFile), cmp.Or(o.Profile, a.Profile)
 	o.AgeIdentityFile = cmp.Or(o.AgeIdentityFile, a.AgeIdentityFile)
 	return o, nil
+}
+
+// isArchiveOf reports whether name is the cluster's archive, before or after a major upgrade.
+func isArchiveOf(c *config.Node, name string) bool {
+	for major := postgres.MinMajor; major <= postgres.MaxMajor; major++ {
+		if name == cluster.UpgradedArchive(c.Cluster, major) {
+			return true
+		}
+	}
+	return name == c.Cluster
+}
+
+// openLatest follows major upgrades that this host has missed, as after the loss of its disk.
+func openLatest(ctx context.Context, o archive.Options) (a *archive.Archive, err error) {
+	for range postgres.MaxMajor - postgres.MinMajor + 1 {
+		if a, err = archive.OpenURL(ctx, o); err != nil {
+			return nil, err
+		}
+		if o.URL, _ = a.Successor(ctx); o.URL == "" { // the command itself reports a bucket that is down
+			break
+		}
+	}
+	return a, nil
 }
 
 // openCurrent is open for a restore. On a member it first brings the archive up to date.
@@ -65,7 +91,7 @@ func (f *archiveFlags) openCurrent(ctx context.Context) (*archive.Archive, error
 // tell sends a request to the archive's cluster, if this host is a member. The cluster may be
 // down, so a failure is no error.
 func (f *archiveFlags) tell(ctx context.Context, a *archive.Archive, op backup.Op) {
-	if c, err := f.configured(); err == nil && c.Cluster == a.Cluster {
+	if c, err := f.configured(); err == nil && archiveName(c) == a.Cluster {
 		if err := tellPrimary(ctx, c, op); err != nil && op == backup.OpFlush {
 			fmt.Fprintln(f.env.Stderr, "Warning: the primary did not confirm that the archive is up to date. Check the last commit time below, and `holdfast status`.")
 		}
@@ -82,10 +108,11 @@ func (f *archiveFlags) retention() archive.Retention {
 	return archive.Retention{Backups: p.Keep, Window: p.KeepFor}
 }
 
-// binDir returns postgres.bin of node.yaml, unless --from is given.
-func (f *archiveFlags) binDir() string {
-	if c, err := f.configured(); err == nil && f.options.URL == "" {
-		return c.Postgres.Bin
+// binDir returns the programs that this member is configured to run, unless --from is given.
+func (f *archiveFlags) binDir(ctx context.Context) string {
+	if c, err := f.configured(); err == nil && f.options.URL == "" && (c.Postgres.Bin != "" || archiveName(c) != c.Cluster) {
+		bin, _ := binDirOf(ctx, c)
+		return cmp.Or(bin, c.Postgres.Bin)
 	}
 	return ""
 }

@@ -65,6 +65,9 @@ func (f *archiveFlags) open(ctx context.Context) (*archive.Archive, error) {
 		}
 		o.URL = (&url.URL{Scheme: "file", Path: dir}).String()
 	}
+	if f.options.URL == "" && f.env.Getenv != nil {
+		return openLatest(ctx, o)
+	}
 	return archive.OpenURL(ctx, o)
 }
 

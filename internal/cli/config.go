@@ -88,7 +88,7 @@ func checkSettings(ctx context.Context, c *config.Node) (complete bool, notes []
 		return true, nil, nil
 	}
 	var check postgres.SettingsCheck
-	bin, err := postgres.BinDirFor(c.Postgres.Bin, c.Postgres.Data)
+	bin, err := binDirOf(ctx, c)
 	if err == nil {
 		check, err = postgres.CheckSettings(ctx, bin, c.Postgres.User, c.Postgres.Settings)
 	}

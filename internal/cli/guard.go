@@ -15,7 +15,6 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node"
-	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
 // newNodeGuardCmd is the process that outlives an agent to fence its Postgres.
@@ -27,7 +26,7 @@ func newNodeGuardCmd(env Env) *cobra.Command {
 		Hidden: true,
 		Args:   cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			o, err := stopOptions(env, file)
+			o, err := stopOptions(cmd.Context(), env, file)
 			if err != nil {
 				return err
 			}
@@ -39,7 +38,7 @@ func newNodeGuardCmd(env Env) *cobra.Command {
 }
 
 // stopOptions returns what is needed to stop Postgres, without the checks of a start.
-func stopOptions(env Env, file string) (node.Options, error) {
+func stopOptions(ctx context.Context, env Env, file string) (node.Options, error) {
 	c, err := loadNode(env, file)
 	if err != nil {
 		return node.Options{}, err
@@ -50,7 +49,7 @@ func stopOptions(env Env, file string) (node.Options, error) {
 		o.OSUser = c.Postgres.User
 	}
 	if self, _ := c.Self(); !self.Witness {
-		o.BinDir, err = postgres.BinDirFor(c.Postgres.Bin, c.Postgres.Data)
+		o.BinDir, err = node.BinDir(ctx, c)
 	}
 	return o, err
 }

@@ -65,7 +65,7 @@ func newNodeStopCmd(env Env) *cobra.Command {
 		Example: "  holdfast node stop --config /etc/holdfast/orders/node.yaml",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			o, err := stopOptions(env, file)
+			o, err := stopOptions(cmd.Context(), env, file)
 			if err != nil {
 				return err
 			}

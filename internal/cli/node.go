@@ -25,7 +25,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/sdnotify"
-	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
 func newNodeCmd(env Env) *cobra.Command {
@@ -87,7 +86,7 @@ func nodeOptions(ctx context.Context, env Env, c *config.Node) (node.Options, er
 	if self.Witness {
 		return o, nil
 	}
-	if o.BinDir, err = postgres.BinDirFor(c.Postgres.Bin, c.Postgres.Data); err != nil {
+	if o.BinDir, err = node.BinDir(ctx, c); err != nil {
 		return o, c.At("postgres.bin", err)
 	}
 	if err := checkRules(c); err != nil {

@@ -72,7 +72,7 @@ func runPod(ctx context.Context, env Env, o pod.Options) error {
 	if err := pod.Run(ctx, o); err != nil {
 		return err
 	}
-	stop, err := stopOptions(env, o.Config)
+	stop, err := stopOptions(ctx, env, o.Config)
 	if err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
 // linuxOnly stands in for a command that needs Linux system calls or a local agent.
@@ -47,6 +48,7 @@ func newConfigListCmd(Env) *cobra.Command     { return linuxOnly("list") }
 func newLabDemoCmd(Env) *cobra.Command        { return linuxOnly("demo") }
 func newDSNCmd(Env) *cobra.Command            { return linuxOnly("dsn") }
 func newImportCmd(Env) *cobra.Command         { return linuxOnly("import") }
+func newUpgradeCmd(Env) *cobra.Command        { return linuxOnly("upgrade") }
 func newNodeCmd(Env) *cobra.Command           { return linuxOnly("node") }
 func newProxyCmd(Env) *cobra.Command          { return linuxOnly("proxy") }
 func newSimdiskCmd(Env) *cobra.Command        { return linuxOnly("simdisk") }
@@ -69,3 +71,9 @@ func withStatusJSON(env Env, build func(Env) *cobra.Command) *cobra.Command { re
 func tellPrimary(context.Context, *config.Node, backup.Op) error { return nil }
 
 func checkRules(*config.Node) error { return errors.ErrUnsupported }
+
+func archiveName(c *config.Node) string { return c.Cluster }
+
+func binDirOf(_ context.Context, c *config.Node) (string, error) {
+	return postgres.BinDirFor(c.Postgres.Bin, c.Postgres.Data)
+}

@@ -132,7 +132,7 @@ It needs no running cluster and changes none. If it fails, it removes what it wr
 				return err
 			}
 			announceTarget(env, a, o.Target)
-			o.BinDir = cmp.Or(o.BinDir, from.binDir())
+			o.BinDir = cmp.Or(o.BinDir, from.binDir(cmd.Context()))
 			var done func()
 			o.Progress, done = archiveProgress(env)
 			restored, err := restore.Run(cmd.Context(), a, o)

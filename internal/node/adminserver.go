@@ -34,6 +34,7 @@ type adminServer struct {
 	imports  *pgimport.Runner
 	proxies  *proxyLink
 	recovery *recoverer
+	upgrade  *upgrader
 	commands pendingCommands
 }
 
@@ -83,6 +84,7 @@ func (a *adminServer) listen() (func(), error) {
 	mux.HandleFunc("POST "+api.PathSettings, fromAdmin(a.serveSettings))
 	mux.HandleFunc("POST "+api.PathMember, fromAdmin(a.onMember))
 	mux.HandleFunc("POST "+pgimport.Path, fromAdmin(a.imports.Serve))
+	mux.HandleFunc("POST "+api.PathUpgrade, fromAdmin(a.upgrade.serve))
 	mux.HandleFunc("POST "+api.PathProxies, fromAdmin(a.proxies.serveAdmin))
 	mux.HandleFunc("POST /command", func(w http.ResponseWriter, r *http.Request) {
 		var c cluster.Command

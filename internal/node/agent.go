@@ -59,6 +59,7 @@ type agent struct {
 	reload   *reloader
 	admin    *adminServer
 	proxies  *proxyLink
+	upgrade  *upgrader
 }
 
 // errAgain restarts the agent within the same operating system process, because its disk has changed.
@@ -77,6 +78,9 @@ func Run(ctx context.Context, o Options) error {
 		err := runOnce(ctx, &o)
 		if y, ok := errors.AsType[*yieldError](err); ok {
 			err = cmp.Or(yield(ctx, o, y), errAgain)
+		}
+		if c, ok := errors.AsType[*releaseChange](err); ok {
+			err = cmp.Or(switchRelease(ctx, &o, c.state), errAgain)
 		}
 		switch {
 		case errors.Is(err, errRemoved):
@@ -144,6 +148,7 @@ func runOnce(ctx context.Context, o *Options) error {
 	a.work.Go(func() { a.store.recordFormat(ctx, a.obs) })
 	a.work.Go(func() { a.members.run(ctx) })
 	a.work.Go(func() { a.admin.imports.Run(ctx) })
+	a.work.Go(func() { a.upgrade.run(ctx) })
 	a.work.Go(func() { a.reload.watchNodeFile(ctx) })
 	a.work.Go(func() { a.platform().Run(ctx, control) })
 	return newEventLoop(a, control.roleWake).run(ctx, disk)
@@ -194,7 +199,9 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
 	a.admin = &adminServer{process: p, obs: a.obs, store: a.store, client: a.client, peers: a.peers, inst: a.inst, archive: a.archive,
 		status: a.status, reload: a.reload, recovery: a.recovery, proxies: a.proxies}
 	a.admin.imports = newImporter(p, a.obs, a.client)
-	a.members.startup = a.startup
+	a.upgrade = &upgrader{process: p, obs: a.obs, store: a.store, client: a.client, status: a.status, inst: a.inst, archive: a.archive,
+		proxies: a.proxies, imports: a.admin.imports, reload: a.reload}
+	a.admin.upgrade, a.members.startup = a.upgrade, a.startup
 	a.store.checkSystem = a.startup.checkSystem
 	a.store.open = func(voter uint64, fresh bool, founders []quorum.Voter) (*quorum.Node, error) {
 		if fresh { // from now on, a missing epoch file means that state was lost

@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"strconv"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
@@ -62,17 +63,39 @@ func CheckArchives(ctx context.Context, c *config.Node) error {
 	if noData != nil && firstOf(c) == c.Node {
 		err = c.At("from_archive", backup.CheckSource(ctx, c.FromArchive))
 	}
-	return errors.Join(err, backup.Check(ctx, c, owner, control.System))
+	if f, _ := loadRelease(c); f.Release.System != "" { // the data directory may still be the old one
+		control.System, _ = strconv.ParseUint(f.Release.System, 10, 64)
+	}
+	return errors.Join(err, backup.Check(ctx, withArchiveName(c), owner, control.System))
 }
 
 func (a *archiveLink) assemble(inst *instance.Instance) error {
 	a.inst = inst
 	owner, err := archiveOwner(a.c)
 	a.backups = backup.New(backup.Options{
-		Cluster: a.c.Cluster, Self: a.self, Owner: owner, DataDir: a.inst.DataDir(), StateDir: a.c.State, BinDir: a.o.BinDir, OSUser: a.o.OSUser,
+		Cluster: a.release.Release.ArchiveName(a.c.Cluster), Predecessors: earlierArchives(a.c.Cluster, a.release.Release),
+		Self: a.self, Owner: owner, DataDir: a.inst.DataDir(), StateDir: a.c.State, BinDir: a.o.BinDir, OSUser: a.o.OSUser,
 		InPod: a.o.Platform != nil, Postgres: a.inst, State: a.backupState, Send: a.sendBackup, Alarms: a.board, Log: a.log,
 	}, a.c.Archive)
 	return err
+}
+
+// earlierArchives returns the names under which users may look for the archive of r.
+func earlierArchives(name string, r cluster.Release) (names []string) {
+	if r.System != "" {
+		names = append(names, name)
+	}
+	if r.Preceding != 0 {
+		names = append(names, cluster.UpgradedArchive(name, r.Preceding))
+	}
+	return names
+}
+
+// withArchiveName returns c with the name of its present archive in place of the cluster's.
+func withArchiveName(c *config.Node) *config.Node {
+	renamed := *c
+	renamed.Cluster = ArchiveName(c)
+	return &renamed
 }
 
 func (a *archiveLink) backupState() backup.State {
@@ -126,7 +149,7 @@ func ArchiveAfterStop(ctx context.Context, c *config.Node, s api.Status) error {
 	if err != nil {
 		return err
 	}
-	return backup.ShipStopped(ctx, c, owner, cluster.Epoch(s.Epoch), s.Archive)
+	return backup.ShipStopped(ctx, withArchiveName(c), owner, cluster.Epoch(s.Epoch), s.Archive)
 }
 
 // flushArchive adds a last commit before the cluster stops, so that any earlier time is a valid

@@ -246,7 +246,7 @@ func (a *bootstrapper) bootstrapRaft(id uint64) error {
 
 // checkSystem refuses a data directory whose system identifier is not the cluster's.
 func (a *bootstrapper) checkSystem(system string) {
-	if a.inst == nil || a.inst.Incarnation() == 0 {
+	if a.inst == nil || a.inst.Incarnation() == 0 || a.inst.HasOtherMajor() {
 		return
 	}
 	have, _, err := a.inst.Identity(a.ctx)

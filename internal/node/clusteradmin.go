@@ -64,7 +64,7 @@ func (a *adminServer) clusterStep(ctx context.Context, q api.ClusterRequest) (st
 		if q.Step == api.StepStopPrimary {
 			a.archive.flushArchive(ctx, s)
 		}
-		edit = func(r *cluster.ClusterState) error { fenceSteps[q.Step](r); return nil }
+		edit = func(r *cluster.ClusterState) error { return refusal(change.Fence(r, fenceSteps[q.Step])) }
 	default:
 		return "", refusal(fmt.Errorf("the agent does not support %q: restart it with this version of holdfast", q.Step))
 	}

@@ -2,6 +2,7 @@ package node
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -57,7 +58,7 @@ func pack(name, system string, r cluster.ClusterState) ([]byte, error) {
 	if format > r.CommonFormat {
 		return nil, fmt.Errorf("the cluster state needs format %d, but not every member supports it", format)
 	}
-	return json.Marshal(content{format, name, system, r})
+	return json.Marshal(content{format, name, cmp.Or(r.Release.FirstSystem, system), r})
 }
 
 // commonFormat returns what r.CommonFormat should be, and the members that keep it
@@ -165,7 +166,7 @@ func (s *stateStore) tryUpdate(ctx context.Context, change func(*cluster.Cluster
 	if err != nil || bytes.Equal(data, before) {
 		return r, err
 	}
-	res := s.put(ctx, quorum.Proposal{Epoch: v.Epoch, Version: v.Version, NextEpoch: v.Epoch, Data: data})
+	res := s.put(ctx, quorum.Proposal{Epoch: v.Epoch, Version: v.Version, NextEpoch: uint64(r.Epoch), Data: data})
 	if res.Outcome != quorum.Applied {
 		return r, fmt.Errorf("%w: outcome %s", errRetryUpdate, res.Outcome)
 	}

@@ -202,6 +202,9 @@ func stopNow(ctx context.Context, o Options) error {
 }
 
 func stopAlone(ctx context.Context, o Options) error {
+	if bin, err := BinDir(ctx, o.Config); err == nil { // the guard outlives an upgrade
+		o.BinDir = bin
+	}
 	err := stopNow(ctx, o)
 	// It has no log of its own: the next agent tells it. A full disk holds nothing up.
 	note := time.Now().UTC().Format(time.RFC3339) + " agent was down for " + profileOf(o.Config).guardTimeout().String() + " and another node may be primary: Postgres was stopped"

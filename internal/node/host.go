@@ -15,6 +15,7 @@ func CheckHost(ctx context.Context, o Options) []instance.Refusal {
 		return nil
 	}
 	host, port := splitAddress(c.BindAddress(self.Postgres))
-	return instance.CheckHost(ctx, instance.Config{BinDir: o.BinDir, DataDir: c.Postgres.Data, Address: host, Port: port, OSUser: o.OSUser, Reader: self.Reader,
+	release, _ := loadRelease(c) // Run reports an error
+	return instance.CheckHost(ctx, instance.Config{Major: release.Release.Major, BinDir: o.BinDir, DataDir: c.Postgres.Data, Address: host, Port: port, OSUser: o.OSUser, Reader: self.Reader,
 		Own: ownOf(c)})
 }

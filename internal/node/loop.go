@@ -67,7 +67,7 @@ func (l *eventLoop) stop(cause error) error {
 	case <-l.obs.saveJournal():
 	case <-time.After(200 * time.Millisecond): // the disk may hang
 	}
-	if !errors.Is(cause, errAgain) {
+	if _, switching := errors.AsType[*releaseChange](cause); !switching && !errors.Is(cause, errAgain) {
 		l.o.Notify("STOPPING=1")
 	}
 	if errors.Is(cause, context.Canceled) {
@@ -115,6 +115,10 @@ func (l *eventLoop) step(s cluster.State, e cluster.Event) cluster.State {
 	l.obs.recordEvent(e)
 	s, effects := cluster.Step(s, e)
 	v := s.View()
+	if l.inst != nil && v.Known && v.ClusterState.Release != l.release.Release { // these effects would use the wrong programs
+		l.cancel(&releaseChange{v.ClusterState})
+		return s
+	}
 	l.viewChanged(l.obs.recordView(v), v)
 	for _, x := range effects {
 		l.do(x)

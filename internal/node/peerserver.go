@@ -48,6 +48,9 @@ func (a *agent) listenPeers(m *transport.Mux, conf *tls.Config) (stop func()) {
 	handle(mux, api.PathMember, infallible(a.admin.serveMember))
 	handle(mux, backup.Path, infallible(a.archive.serveBackup))
 	handle(mux, pgimport.Path, infallible(a.admin.serveImport))
+	handle(mux, api.PathUpgrade, func(ctx context.Context, _ cluster.Identity, q api.UpgradeRequest) (api.UpgradeReply, error) {
+		return a.upgrade.serve(ctx, q), nil
+	})
 	handle(mux, pathRead, a.store.serveRead)
 	handle(mux, pathPropose, a.store.servePropose)
 	handle(mux, pathStatus, func(context.Context, cluster.Identity, struct{}) (api.Local, error) { return a.status.local(), nil })

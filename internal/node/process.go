@@ -41,6 +41,7 @@ type process struct {
 	board    *alarm.Board       // alarms raised outside the core
 	roster   *membership.Roster // the current members; c.Members may be outdated
 	lineage  *lineageFile
+	release  releaseFile
 
 	recovering atomic.Bool // a recovery is not final: the member list is neither sent nor taken
 
@@ -69,6 +70,9 @@ func newProcess(o Options) (*process, error) {
 	}
 	if p.o.recovery == nil {
 		p.o.recovery = &recoveryProgress{}
+	}
+	if p.release, err = loadRelease(p.c); err != nil {
+		return nil, err
 	}
 	p.lineage = loadLineage(p.c.State)
 	_, noRecovery := os.Stat(p.recoveryPath())
@@ -114,6 +118,7 @@ func (p *process) instanceConfig() instance.Config {
 	host, port := splitAddress(p.c.BindAddress(p.member.Postgres))
 	return instance.Config{
 		Cluster: p.c.Cluster, Self: p.self, BinDir: p.o.BinDir, DataDir: p.c.Postgres.Data, StateDir: p.c.State, RunDir: p.c.Run,
+		Major: p.release.Release.Major, Elected: p.release.Elected,
 		Address: host, Port: port, OSUser: p.o.OSUser, Reader: p.member.Reader, Own: ownOf(p.c), Patience: profileOf(p.c).patience,
 		Peer: func(id cluster.NodeID) (instance.Endpoint, bool) {
 			m, ok := p.roster.Current().Host(id)

@@ -68,5 +68,6 @@ func CheckFiles(ctx context.Context, o Options) error {
 	if self.Witness {
 		return nil
 	}
-	return instance.CheckFiles(ctx, instance.Config{Cluster: c.Cluster, Reader: self.Reader, BinDir: o.BinDir, DataDir: c.Postgres.Data, StateDir: c.State, RunDir: c.Run, OSUser: o.OSUser, Own: ownOf(c)})
+	release, _ := loadRelease(c) // Run reports an error
+	return instance.CheckFiles(ctx, instance.Config{Major: release.Release.Major, Cluster: c.Cluster, Reader: self.Reader, BinDir: o.BinDir, DataDir: c.Postgres.Data, StateDir: c.State, RunDir: c.Run, OSUser: o.OSUser, Own: ownOf(c)})
 }

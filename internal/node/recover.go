@@ -186,7 +186,7 @@ func (a *recoverer) prepare(ctx context.Context, f recoveryFile, promise cluster
 		return err
 	}
 	voter := randomID()
-	r := change.Recovered(f.State, change.Survivor{Host: a.ownHost(), Voter: voter, Promise: promise, Postgres: p.postgres}, time.Now())
+	r := change.Recovered(f.State, change.Survivor{Host: a.ownHost(), Voter: voter, Promise: promise, Postgres: p.postgres, Release: a.release.Release}, time.Now())
 	if err := errors.Join(os.Rename(a.voterDir(), a.formerVoterDir()), atomicfile.SyncDir(a.c.State)); err != nil {
 		return err
 	}

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
@@ -31,7 +32,7 @@ func (r *reporter) local() api.Local {
 		Phase: v.Phase, Open: v.Open, Promise: v.Promise, Postgres: v.pg, Alarms: r.obs.activeAlarms(), Startup: v.startup, Failed: v.failed,
 		Archive: r.archive.archiveStatus(), Disks: r.host.disks.Volumes(), Certificates: r.host.certs.list()}
 	l.Recovering, l.RecoveryAbandoned = r.recovering.Load(), r.o.recovery.lastAbandoned()
-	l.AwaitsRaft = !r.store.votes()
+	l.AwaitsRaft, l.Busy = !r.store.votes(), v.Busy
 	l.Failovers, l.Seen = r.obs.failovers()
 	l.Proxies = r.proxies.hub.Proxies()
 	if r.inst != nil {
@@ -45,6 +46,15 @@ const askWithin = 700 * time.Millisecond
 
 // cluster asks every member and combines the answers.
 func (r *reporter) cluster(ctx context.Context) api.Status {
+	roster, answers, errs := r.askAll(ctx)
+	s := api.Assemble(r.c.Cluster, r.c.Node, api.MembersOf(roster), answers, errs)
+	s.FailoverReady, s.FailoverReason = r.readiness.verdict()
+	s.Removed = api.RemovedNames(roster)
+	return s
+}
+
+// askAll returns the members, and for each its answer or why there is none.
+func (r *reporter) askAll(ctx context.Context) (cluster.Membership, []*api.Local, []error) {
 	ctx, cancel := context.WithTimeout(ctx, askWithin)
 	defer cancel()
 	roster := r.roster.Current()
@@ -63,8 +73,5 @@ func (r *reporter) cluster(ctx context.Context) api.Status {
 		})
 	}
 	all.Wait()
-	s := api.Assemble(r.c.Cluster, r.c.Node, api.MembersOf(roster), answers, errs)
-	s.FailoverReady, s.FailoverReason = r.readiness.verdict()
-	s.Removed = api.RemovedNames(roster)
-	return s
+	return roster, answers, errs
 }

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
@@ -21,7 +22,7 @@ import (
 type content struct {
 	Format  int                  `json:"format,omitempty"` // see stateFormat
 	Cluster string               `json:"cluster"`
-	System  string               `json:"system"` // Postgres's system identifier, the same in every data directory of the cluster
+	System  string               `json:"system"` // Postgres's system identifier, at the bootstrap; see cluster.Release
 	State   cluster.ClusterState `json:"register"`
 }
 
@@ -179,7 +180,10 @@ func (s *stateStore) read(e cluster.ReadState) {
 }
 
 func (s *stateStore) firstRead(c content) {
-	if s.checkSystem(c.System); s.ctx.Err() == nil {
+	if c.State.Release == s.release.Release { // otherwise the agent restarts first
+		s.checkSystem(cmp.Or(c.State.Release.System, c.System))
+	}
+	if s.ctx.Err() == nil {
 		s.lineage.known.Store(new(change.LineageOf(c.State, c.System)))
 		go s.rememberCluster() // the disk may hang
 	}

@@ -87,6 +87,11 @@ func execute(ctx context.Context, a *archive.Archive, o Options, finish func(*jo
 		return Result{}, err
 	}
 	defer j.close()
+	if next, err := a.Successor(ctx); err != nil {
+		j.warn("%v", err)
+	} else if next != "" && o.Target == (Target{}) {
+		j.warn("this archive ends at a major upgrade, and later commits are in %s", next)
+	}
 	if err = j.extract(ctx); err == nil {
 		err = finish(j, ctx)
 	}

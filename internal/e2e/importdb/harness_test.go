@@ -40,22 +40,6 @@ func readFile(t testing.TB, path string) string {
 	return string(b)
 }
 
-// binDir skips the test if a major version is not installed.
-func binDir(t testing.TB, major int) string {
-	for _, pattern := range []string{"/usr/lib/postgresql/%d/bin", "../../../.tools/servers/%d/bin"} {
-		if dir, _ := filepath.Abs(fmt.Sprintf(pattern, major)); fileExists(filepath.Join(dir, "postgres")) {
-			return dir
-		}
-	}
-	t.Skipf("needs PostgreSQL %d: run scripts/majors", major)
-	return ""
-}
-
-func fileExists(path string) bool {
-	_, err := os.Stat(path)
-	return err == nil
-}
-
 // source is a plain server on loopback that asks for passwords.
 type source struct {
 	t    testing.TB
@@ -263,7 +247,7 @@ func newMove(t testing.TB, major int, settings ...string) *move {
 	m := &move{t: t, Cluster: clustertest.New(t, clustertest.Options{InitFlags: []string{"--profile", "patient"}})}
 	bin := m.BinDir
 	if major != 0 {
-		bin = binDir(t, major)
+		bin = testenv.PostgresMajor(t, major)
 	}
 	for _, n := range m.Nodes {
 		n.Start()

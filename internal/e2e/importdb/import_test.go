@@ -18,12 +18,12 @@ func TestImportFromOlderMajors(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	t.Run("13", func(t *testing.T) { testImport(t, 13) })
 	t.Run("13 to 18", func(t *testing.T) {
-		t.Setenv("HOLDFAST_PG_BINDIR", binDir(t, 18))
+		t.Setenv("HOLDFAST_PG_BINDIR", testenv.PostgresMajor(t, 18))
 		testImport(t, 13)
 	})
 	for _, major := range []int{13, 18} {
 		t.Run(fmt.Sprintf("%d to %[1]d", major), func(t *testing.T) {
-			t.Setenv("HOLDFAST_PG_BINDIR", binDir(t, major))
+			t.Setenv("HOLDFAST_PG_BINDIR", testenv.PostgresMajor(t, major))
 			testImport(t, 0)
 		})
 	}

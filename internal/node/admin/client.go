@@ -27,9 +27,10 @@ const (
 
 // Client talks to one agent on this host.
 type Client struct {
-	Socket      string        // see api.AdminSocket
-	ReadTimeout time.Duration // zero means DefaultReadTimeout
-	Warnings    io.Writer     // gets the warnings of commands; may be nil
+	Socket         string        // see api.AdminSocket
+	ReadTimeout    time.Duration // zero means DefaultReadTimeout
+	CommandTimeout time.Duration // for other requests; zero means a minute
+	Warnings       io.Writer     // gets the warnings of commands; may be nil
 }
 
 // InvalidError means that the agent rejected its input, such as a reloaded configuration.
@@ -84,7 +85,7 @@ func (c Client) Call(ctx context.Context, method, path string, in, out any) erro
 		return d.DialContext(ctx, "unix", c.Socket)
 	}}}
 	defer cl.CloseIdleConnections()
-	timeout := commandTimeout
+	timeout := cmp.Or(c.CommandTimeout, commandTimeout)
 	if method == http.MethodGet {
 		timeout = cmp.Or(c.ReadTimeout, DefaultReadTimeout)
 	}

@@ -32,6 +32,7 @@ type Local struct {
 	Failed       *Failure             `json:"failed,omitempty"`    // see Member
 	Copying      *instance.Copy       `json:"copying,omitempty"`   // likewise
 
+	Busy              bool   `json:"busy,omitempty"`               // it is starting, stopping or rebuilding Postgres
 	AwaitsRaft        bool   `json:"awaits_raft,omitempty"`        // its voter is not running, or Raft has not added it yet
 	Recovering        bool   `json:"recovering,omitempty"`         // see Status
 	RecoveryAbandoned string `json:"recovery_abandoned,omitempty"` // likewise
@@ -119,7 +120,8 @@ type Status struct {
 	FailoverReady  bool   `json:"failover_ready"`                  // writes would resume automatically after the loss of the primary
 	FailoverReason string `json:"failover_ready_reason,omitempty"` // why not
 
-	Proxies []Proxy `json:"proxies,omitempty"`
+	Proxies []Proxy  `json:"proxies,omitempty"`
+	Upgrade *Upgrade `json:"upgrade,omitempty"`
 
 	Archive  backup.Status `json:"archive,omitzero"`
 	Warnings []string      `json:"warnings,omitempty"` // risks in the configuration; the cluster may still be healthy
@@ -133,7 +135,7 @@ type Degraded struct {
 
 // Stopped reports whether Postgres is fenced on every member, as after `cluster stop`.
 func (s *Status) Stopped() bool {
-	return s.Known && len(s.Members) > 0 && !slices.ContainsFunc(s.Members, func(m Member) bool { return m.Role != RoleWitness && !m.Fenced })
+	return s.Known && !s.Upgrade.Active() && len(s.Members) > 0 && !slices.ContainsFunc(s.Members, func(m Member) bool { return m.Role != RoleWitness && !m.Fenced })
 }
 
 // CheckNoFailover returns an error if the node that was restarted as primary has been replaced.

@@ -94,6 +94,8 @@ func (s *Status) waiting(answers []*Local) {
 	case !s.Known:
 		s.describeStartup(answers)
 		return
+	case s.describeUpgrade():
+		return
 	case s.Stopped() && s.Majority():
 		say("Postgres is fenced on every member: run `holdfast cluster start`")
 		return

@@ -32,12 +32,16 @@ const (
 type inUseFile struct {
 	Format int      `json:"format"`
 	URLs   []string `json:"urls"`
+	Name   string   `json:"name,omitempty"` // of the archive at those URLs; empty: the cluster's first
 }
 
-func readInUse(stateDir string) []string {
+func readInUse(o Options) []string {
 	var f inUseFile
-	text, _ := os.ReadFile(filepath.Join(stateDir, inUseName))
+	text, _ := os.ReadFile(filepath.Join(o.StateDir, inUseName))
 	_ = json.Unmarshal(text, &f) // the other members know too
+	if f.Name != o.Cluster && (f.Name != "" || len(o.Predecessors) > 0) {
+		return nil
+	}
 	return f.URLs
 }
 
@@ -55,7 +59,7 @@ func (s *Service) markInUse(urls ...string) {
 	if slices.Equal(before, now) {
 		return
 	}
-	text, err := json.Marshal(inUseFile{inUseFormat, now})
+	text, err := json.Marshal(inUseFile{inUseFormat, now, s.Cluster})
 	if err == nil {
 		err = atomicfile.Write(filepath.Join(s.StateDir, inUseName), text, 0o600)
 	}

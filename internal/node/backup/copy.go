@@ -20,6 +20,9 @@ func (t *term) keepCopy(ctx context.Context, src *archive.Archive) {
 		began, newest := time.Now(), s.Status().LastBackupID
 		o := archive.Options{Options: t.settings.CopyTo.Options}
 		dst, err := s.open(ctx, o)
+		if err == nil && prunedAfter == "" {
+			err = s.markPredecessors(ctx, o)
+		}
 		if err == nil {
 			dst.MayStart = t.mayStart(o)
 			_, err = archive.Copy(ctx, dst, src, nil)

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -107,6 +108,9 @@ func (s *Service) RestoreFirst(ctx context.Context, c config.FromArchive, tables
 	if err != nil {
 		return err
 	}
+	if err := checkCurrent(ctx, a, c); err != nil {
+		return err
+	}
 	// This fails early on a directory that the result could not replace.
 	if err := os.Remove(s.DataDir); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("%w: postgres.data must be empty and not a mount point", err)
@@ -153,5 +157,5 @@ func CheckSource(ctx context.Context, c config.FromArchive) error {
 	if err == nil && len(catalog.Ranges()) == 0 {
 		err = fmt.Errorf("%w in %s", archive.ErrNoBackup, a.URL())
 	}
-	return err
+	return cmp.Or(checkCurrent(ctx, a, c), err)
 }

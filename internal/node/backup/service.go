@@ -39,7 +39,8 @@ type State struct {
 
 // Options connect a Service to its agent.
 type Options struct {
-	Cluster           string
+	Cluster           string   // the archive's name
+	Predecessors      []string // the names from before major upgrades
 	Self              cluster.NodeID
 	Owner             string // see archive.Identity
 	DataDir, StateDir string
@@ -81,7 +82,7 @@ type primaryStatus struct {
 
 // New returns a service that has not started.
 func New(o Options, c config.Archive) *Service {
-	return &Service{Options: o, wake: make(chan struct{}, 1), settings: newSettings(c), inUse: readInUse(o.StateDir), active: time.Now()}
+	return &Service{Options: o, wake: make(chan struct{}, 1), settings: newSettings(c), inUse: readInUse(o), active: time.Now()}
 }
 
 // Configure applies a reloaded configuration. A change cancels a running backup.

@@ -87,6 +87,9 @@ func (t *term) archive() error {
 	if err != nil {
 		return err
 	}
+	if err := s.markPredecessors(ctx, ArchiveOptions(t.settings.Archive)); err != nil {
+		return err
+	}
 	a.MayStart = t.mayStart(ArchiveOptions(t.settings.Archive))
 	id, err := t.identity(ctx)
 	if err != nil {

@@ -61,7 +61,7 @@ func (en *env) checkFiles(ctx context.Context, next startProbe, least dircheck.S
 }
 
 func (en *env) hasUsableData() bool {
-	return exists(filepath.Join(en.cfg.DataDir, incarnationName)) && !en.rewindInterrupted()
+	return exists(filepath.Join(en.cfg.DataDir, incarnationName)) && !en.rewindInterrupted() && !en.converting.Load() && !en.hasOtherMajor()
 }
 
 func (en *env) scanData(deep bool) (f dircheck.Finding) {

@@ -140,6 +140,10 @@ func (dd *dataDirectory) readStatus() (dirStatus, error) {
 	if v.exists, err = checkExists(filepath.Join(dd.cfg.DataDir, "PG_VERSION")); err != nil || !v.exists {
 		return v, err
 	}
+	if v.otherMajor = dd.hasOtherMajor(); v.otherMajor {
+		v.exists = false
+		return v, nil
+	}
 	if dd.rewindInterrupted() { // pg_rewind may have overwritten the incarnation file
 		v.incarnation, v.standby = dd.currentIncarnation(), true
 		return v, nil

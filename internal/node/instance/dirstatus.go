@@ -24,6 +24,7 @@ type dirStatusCache struct {
 type dirStatus struct {
 	known       bool // read at least once
 	exists      bool
+	otherMajor  bool
 	incarnation cluster.Incarnation
 	standby     bool
 	shortage    shortage
@@ -44,7 +45,7 @@ func (d *dirStatusCache) view(again bool) (v cluster.Postgres, known bool) {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return cluster.Postgres{Exists: d.last.exists, Incarnation: d.last.incarnation, Headroom: d.last.known && d.last.shortage.text == ""}, d.last.known
+	return cluster.Postgres{Exists: d.last.exists, OtherMajor: d.last.otherMajor, Incarnation: d.last.incarnation, Headroom: d.last.known && d.last.shortage.text == ""}, d.last.known
 }
 
 // awaitFresh waits for a read that started after the call, so that a replaced directory is not

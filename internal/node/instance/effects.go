@@ -84,7 +84,7 @@ func (i *Instance) standbyTask(e cluster.Effect) task {
 func (i *Instance) saveDurable(x cluster.SaveDurable) task {
 	return task{files: func(context.Context) error {
 		i.config.setDurableSSN(x.SSN)
-		if !exists(filepath.Join(i.cfg.DataDir, "PG_VERSION")) || i.data.currentIncarnation() == 0 || directoryIncarnation(i.cfg.DataDir) != i.data.currentIncarnation() {
+		if !exists(filepath.Join(i.cfg.DataDir, "PG_VERSION")) || i.data.currentIncarnation() == 0 || directoryIncarnation(i.cfg.DataDir) != i.data.currentIncarnation() || i.hasOtherMajor() {
 			return nil // missing or unmanaged; a new directory gets the configuration when it is created
 		}
 		if err := i.reloadConfig(); err != nil { // also updates a server left by the previous agent

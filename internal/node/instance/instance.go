@@ -47,6 +47,10 @@ type Config struct {
 	Self    cluster.NodeID
 	BinDir  string // PostgreSQL binaries
 	DataDir string
+	// Major is the cluster's version after a major upgrade, or 0. A data directory of another one
+	// counts as missing. Elected is the primary's directory at that change.
+	Major   int
+	Elected cluster.Incarnation
 	// StateDir holds the replication CA, the incarnation, the server log and saved WAL.
 	StateDir string
 	// RunDir is on tmpfs and holds what must not survive a reboot. It also holds
@@ -142,7 +146,7 @@ func New(cfg Config) (*Instance, error) {
 		return nil, err
 	}
 	i.monitor.promotions.load()
-	if err := cmp.Or(i.data.discardUnfinished(), i.data.finishInstall()); err != nil {
+	if err := cmp.Or(i.releaseOldDirectory(), i.installConversion(), i.data.discardUnfinished(), i.data.finishInstall()); err != nil {
 		i.cancel(err)
 		return nil, err
 	}

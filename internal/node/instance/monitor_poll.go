@@ -22,6 +22,10 @@ func (mo *monitor) poll(ctx context.Context) cluster.Postgres {
 
 // pollWith observes the instance through w and records the result.
 func (mo *monitor) pollWith(ctx context.Context, w *pollSession) cluster.Postgres {
+	if mo.converting.Load() {
+		last, _ := mo.observed.last()
+		return last
+	}
 	mo.postmaster.discover()
 	s := mo.postmaster.current()
 	v, known := mo.data.status.view(s == nil || w.filesDue(time.Now()))

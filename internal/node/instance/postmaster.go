@@ -204,7 +204,7 @@ const discoverTimeout = time.Second
 func (pm *postmaster) discover() {
 	pm.procMu.Lock()
 	defer pm.procMu.Unlock()
-	if pm.currentLocked() != nil {
+	if pm.currentLocked() != nil || pm.converting.Load() {
 		return
 	}
 	all := proc.InDataDir(pm.cfg.DataDir)

@@ -56,7 +56,9 @@ func CheckHost(ctx context.Context, cfg Config) []Refusal {
 		return out
 	}
 	refuse("postgres.bin", CheckVersion(major, minor))
-	refuse("postgres.data", checkMajor(cfg.DataDir, cfg.BinDir, major))
+	if !en.hasOtherMajor() {
+		refuse("postgres.data", checkMajor(cfg.DataDir, cfg.BinDir, major))
+	}
 	if !exists(filepath.Join(cfg.DataDir, "PG_VERSION")) && !exists(en.newDir()) && !exists(en.oldDir()) { // leftovers of a clone are removed first
 		refuse("postgres.data", checkFreeSpace(cfg.DataDir))
 	}
@@ -210,6 +212,9 @@ func checkSystemIdentifier(cfg Config) error {
 	}
 	if err != nil {
 		return err
+	}
+	if next, _ := readIncarnation(filepath.Join(cfg.StateDir, pendingIncarnationName)); next != 0 && next == directoryIncarnation(cfg.DataDir) {
+		return nil // New finishes the installation, which changes the identifier after an upgrade
 	}
 	ctl, err := wal.ReadControl(cfg.DataDir)
 	if want := strings.TrimSpace(string(b)); err == nil && strconv.FormatUint(ctl.System, 10) != want {

@@ -119,7 +119,7 @@ func (rb *rebuilder) cloneFrom(ctx context.Context, upstream cluster.NodeID) err
 // removeLeftovers removes the directories of interrupted clones.
 func (rb *rebuilder) removeLeftovers() error {
 	rb.killOrphanedBackups()
-	return errors.Join(os.RemoveAll(rb.newDir()), os.RemoveAll(rb.oldDir()))
+	return errors.Join(rb.removeDirectory(rb.newDir()), rb.removeDirectory(rb.oldDir()))
 }
 
 // killOrphanedBackups kills pg_basebackup's WAL streamer, which outlives a killed agent.
@@ -145,7 +145,7 @@ func (rb *rebuilder) cleanUp() {
 
 // saveOldWAL saves the newest WAL of the directory that is being replaced.
 func (rb *rebuilder) saveOldWAL(ctx context.Context, upstream cluster.NodeID) error {
-	if !exists(filepath.Join(rb.cfg.DataDir, "pg_wal")) || rb.rewindInterrupted() {
+	if !exists(filepath.Join(rb.cfg.DataDir, "pg_wal")) || rb.rewindInterrupted() || rb.hasOtherMajor() {
 		return nil // after a rewind the WAL is the source's; ours was saved before
 	}
 	rep, err := rb.walCache.scan(ctx, serverWAL{}, scanFlushed)
@@ -253,7 +253,7 @@ func (rb *rebuilder) removeData() error {
 		return err
 	}
 	rb.walCache.invalidate()
-	return os.RemoveAll(rb.oldDir())
+	return rb.removeDirectory(rb.oldDir())
 }
 
 // explainRenameError explains why a data directory cannot be renamed.
@@ -365,7 +365,7 @@ func (rb *rebuilder) installClone(ctx context.Context, n cluster.Incarnation, pl
 		return err
 	}
 	for _, dir := range []string{rb.newDir(), rb.oldDir()} {
-		if err := os.RemoveAll(dir); err != nil {
+		if err := rb.removeDirectory(dir); err != nil {
 			rb.log.Warn("cannot remove old data directory", "error", err)
 		}
 	}

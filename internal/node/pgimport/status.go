@@ -191,3 +191,9 @@ func (r *Runner) raiseAlarms() {
 	r.host.Alarms.Set(alarmFailing, failing)
 	r.host.Alarms.Set(alarmWAL, wal)
 }
+
+// Active reports whether an import has begun on this primary and not ended.
+func (r *Runner) Active(ctx context.Context) (bool, error) {
+	st, err := r.knownState(ctx)
+	return st.Phase.Active(), err
+}

@@ -1,6 +1,7 @@
 package testenv
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -23,4 +24,20 @@ func ToolsOnPath(t *testing.T) {
 		}
 	}
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
+}
+
+// PostgresMajor returns the programs of a major version, or skips the test.
+func PostgresMajor(t testing.TB, major int) string {
+	t.Helper()
+	dirs := []string{fmt.Sprintf("/usr/lib/postgresql/%d/bin", major)}
+	for dir, _ := os.Getwd(); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		dirs = append(dirs, fmt.Sprintf("%s/.tools/servers/%d/bin", dir, major))
+	}
+	for _, dir := range dirs {
+		if _, err := os.Stat(filepath.Join(dir, "postgres")); err == nil {
+			return dir
+		}
+	}
+	t.Skipf("needs PostgreSQL %d: run scripts/majors", major)
+	return ""
 }

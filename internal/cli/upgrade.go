@@ -1,0 +1,219 @@
+//go:build linux
+
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/admin"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/maintenance"
+	"github.com/holdfast-db/holdfast/internal/text/units"
+)
+
+type upgradeCmd struct {
+	maintenance.Upgrade
+	env                       Env
+	bin                       string
+	check, yes, abort, asJSON bool
+}
+
+func newUpgradeCmd(env Env) *cobra.Command {
+	var f finder
+	u := upgradeCmd{env: env}
+	cmd := &cobra.Command{
+		Use:   "upgrade --bin DIR",
+		Short: "Upgrade the cluster to a later PostgreSQL major version",
+		Long: "Check every member, take a backup, and run pg_upgrade on the primary. Clients are rejected until\n" +
+			"a standby has cloned the result. Until then, a failure rolls the upgrade back.\n\n" +
+			"The agents finish the upgrade if the command is interrupted. Run it again to see the outcome.\n" +
+			"See docs/cluster/major-upgrade.md. For a minor version, use `holdfast restart --rolling`.",
+		Example: "  holdfast upgrade --bin /usr/lib/postgresql/18/bin --check\n  holdfast upgrade --bin /usr/lib/postgresql/18/bin",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) (err error) {
+			switch {
+			case u.abort && u.check:
+				return errors.New("use either --abort or --check")
+			case !u.abort && !filepath.IsAbs(u.bin):
+				return errors.New("name the new version's programs by an absolute path, as in --bin /usr/lib/postgresql/18/bin")
+			}
+			u.bin, u.Progress = filepath.Clean(u.bin), env.Stderr
+			if u.Agent.Socket, err = f.where(env); err != nil {
+				return err
+			}
+			err = u.run(cmd.Context())
+			if _, coded := errors.AsType[*codedError](err); coded || errors.Is(err, errNobody) || errors.Is(err, context.Canceled) {
+				return err
+			}
+			return adminError(err)
+		},
+	}
+	f.flags(cmd)
+	cmd.Flags().StringVar(&u.bin, "bin", "", "`directory` of the new version's programs, the same on every member")
+	cmd.Flags().BoolVar(&u.check, "check", false, "only check the live cluster, and change nothing")
+	cmd.Flags().BoolVar(&u.abort, "abort", false, "roll back an upgrade that has not admitted clients yet")
+	cmd.Flags().BoolVar(&u.yes, "yes", false, "do not ask for confirmation")
+	cmd.Flags().BoolVar(&u.asJSON, "json", false, "print JSON")
+	return cmd
+}
+
+func (u upgradeCmd) run(ctx context.Context) error {
+	if u.abort {
+		return u.rollBack(ctx)
+	}
+	s, err := u.Agent.Status(ctx)
+	if err != nil {
+		return err
+	}
+	if last := s.Upgrade; !u.check && last != nil && last.Bin == u.bin && last.Phase != cluster.UpgradeRolledBack {
+		return u.follow(ctx, last.Since, nil)
+	} else if last != nil && last.Phase == cluster.UpgradeRolledBack {
+		fmt.Fprintf(u.env.Stderr, "The last upgrade was rolled back: %s.\n", last.Reason)
+	}
+	fmt.Fprintln(u.env.Stderr, "  checking every member")
+	r, err := u.Ask(ctx, api.UpgradeCheck, u.bin)
+	if err != nil {
+		return err
+	}
+	if u.check || !r.Passed() {
+		return u.report(r)
+	}
+	if err := u.confirm(r); err != nil {
+		return err
+	}
+	if r.Archive != "" {
+		if err := u.backUp(ctx); err != nil {
+			return err
+		}
+	}
+	fmt.Fprintln(u.env.Stderr, "  preparing the new data directory")
+	if r, err = u.Ask(ctx, api.UpgradeStart, u.bin); err != nil {
+		return err
+	} else if !r.Passed() {
+		return u.report(r)
+	}
+	return u.follow(ctx, r.Since, r.Members[0].Warnings)
+}
+
+func (u upgradeCmd) confirm(r api.UpgradeReply) error {
+	env := u.env
+	if u.asJSON {
+		env.Stdout = env.Stderr
+	}
+	printUpgradeCheck(env.Stdout, r)
+	text := "Writes stop while pg_upgrade runs and a standby clones " + units.Bytes(r.Members[0].Size) + ". After that there is no way back but a backup."
+	if r.Archive == "" {
+		text += "\nThe cluster has no archive, so no backup is taken."
+	}
+	return confirm(env, u.yes, text)
+}
+
+func (u upgradeCmd) backUp(ctx context.Context) error {
+	fmt.Fprintln(u.env.Stderr, "  taking a backup")
+	progress, done := archiveProgress(u.env)
+	defer done()
+	_, err := backup.Create(ctx, func(q backup.Request) (out backup.Response, err error) {
+		err = u.Agent.Call(ctx, http.MethodPost, backup.Path, q, &out)
+		return out, err
+	}, progress)
+	if err != nil && ctx.Err() == nil {
+		return &admin.RefusedError{Reason: "the upgrade did not begin: " + err.Error()}
+	}
+	return err
+}
+
+// report prints the result of a check.
+func (u upgradeCmd) report(r api.UpgradeReply) error {
+	type result struct {
+		OK bool `json:"ok"`
+		api.UpgradeReply
+	}
+	if err := printResult(u.env, u.asJSON, result{r.Passed(), r}, func(w io.Writer, _ result) { printUpgradeCheck(w, r) }); err != nil || r.Passed() {
+		return err
+	}
+	return withCode(exitRefused, errors.New("nothing was changed: fix the obstacles, and run the command again"))
+}
+
+func printUpgradeCheck(w io.Writer, r api.UpgradeReply) {
+	var problems, names []string
+	where := map[string][]string{}
+	for _, m := range r.Members {
+		names = append(names, m.Node)
+		for _, p := range m.Problems {
+			if where[p] = append(where[p], m.Node); !slices.Contains(problems, p) {
+				problems = append(problems, p)
+			}
+		}
+	}
+	if primary := r.Members[0]; r.Passed() {
+		fmt.Fprintf(w, "Ready to upgrade from PostgreSQL %d to %d: checked %s.\n", primary.From, primary.To, strings.Join(names, ", "))
+	} else {
+		fmt.Fprintln(w, "The cluster cannot be upgraded:")
+	}
+	for _, p := range problems {
+		fmt.Fprintf(w, "  - on %s: %s\n", strings.Join(where[p], ", "), p)
+	}
+	for _, p := range r.Problems {
+		fmt.Fprintf(w, "  - %s\n", p)
+	}
+	for _, text := range r.Members[0].Warnings {
+		fmt.Fprintf(w, "Note: %s.\n", text)
+	}
+	if r.Passed() && r.Archive != "" {
+		fmt.Fprintf(w, "Note: the new version archives to %s. Give that prefix the same bucket rules.\n", r.Archive)
+	}
+}
+
+func (u upgradeCmd) follow(ctx context.Context, since uint64, notes []string) error {
+	began := time.Now()
+	s, err := u.Follow(ctx, since)
+	if err != nil {
+		if ctx.Err() != nil {
+			fmt.Fprintln(u.env.Stderr, "The agents go on with the upgrade. Run the command again to follow it, or use --abort.")
+		}
+		return err
+	}
+	if s.Upgrade.Reason != "" {
+		notes = append(notes, "gathering statistics failed, so queries may be slow: run ANALYZE in each database ("+s.Upgrade.Reason+")")
+	}
+	return printResult(u.env, u.asJSON, s.Upgrade, func(w io.Writer, done *api.Upgrade) {
+		fmt.Fprintf(w, "Cluster %s runs PostgreSQL %d, and %s accepts writes (%s).\n", s.Cluster, done.To, s.Primary, time.Since(began).Round(time.Second))
+		if s.Archive.URL != "" {
+			fmt.Fprintf(w, "Backups now go to %s. The old archive stays restorable, and is no longer pruned.\n", s.Archive.URL)
+		}
+		for _, text := range notes {
+			fmt.Fprintf(w, "Note: %s.\n", text)
+		}
+	})
+}
+
+func (u upgradeCmd) rollBack(ctx context.Context) error {
+	if _, err := u.Ask(ctx, api.UpgradeAbort, ""); err != nil {
+		return err
+	}
+	s, err := u.Follow(ctx, 0)
+	if !errors.Is(err, maintenance.ErrRolledBack) {
+		return err
+	}
+	return printResult(u.env, u.asJSON, s.Upgrade, func(w io.Writer, last *api.Upgrade) {
+		fmt.Fprintf(w, "Rolled back: %s accepts writes on PostgreSQL %d.\n", s.Primary, last.From)
+	})
+}
+
+func archiveName(c *config.Node) string { return node.ArchiveName(c) }
+
+func binDirOf(ctx context.Context, c *config.Node) (string, error) { return node.BinDir(ctx, c) }

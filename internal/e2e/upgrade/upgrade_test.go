@@ -1,0 +1,219 @@
+package upgrade
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+const app = clustertest.AppUser
+
+const contents = `SELECT (SELECT sum(id) FROM cold) || ' ' || (SELECT count(*) FROM scratch) || ' ' || convert_from(lo_get(4242), 'UTF8') || ' ' || similarity('word', 'word')`
+
+func TestUpgradeThenFailOverAndRestore(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := start(t, clustertest.Options{}, true)
+	c.Primary().MustRun("switchover") // the old chain has a second timeline
+	c.AwaitHealthy()
+	primary, standby := c.Primary(), c.Standbys()[0]
+	primary.Exec("postgres", "ALTER SYSTEM SET work_mem = '7MB'")
+	primary.MustRun("config", "set", "statement_timeout=77s")
+	primary.Exec(app, "CREATE EXTENSION pg_trgm", "CREATE TABLE cold AS SELECT generate_series(1, 1000) id",
+		"CREATE UNLOGGED TABLE scratch AS SELECT generate_series(1, 5)", "SELECT lo_from_bytea(4242, 'large')")
+	want := primary.Exec(app, contents)
+	load := c.StartLoad()
+
+	c.expect(standby, 0, c.args("--check"), "Ready to upgrade", "ALTER EXTENSION")
+	c.expect(standby, 4, c.args())
+	c.expectVersion(c.old)
+	c.expect(standby, 0, c.args("--yes"), "runs PostgreSQL 18", "test-pg18")
+	s := c.AwaitHealthy()
+	c.expectVersion("18")
+	if got := primary.Exec(app, contents); got != want {
+		t.Errorf("the contents are %q, want %q", got, want)
+	}
+	if got := primary.Exec(app, "SELECT current_setting('work_mem') || current_setting('statement_timeout') || (last_analyze IS NOT NULL) FROM pg_stat_user_tables WHERE relname = 'cold'"); got != "7MB77strue" {
+		t.Errorf("settings and statistics: %s", got)
+	}
+	if _, err := primary.Query("postgres"); err != nil || s.Archive.Backups == 0 || len(s.Failovers) != 1 {
+		t.Errorf("%v; backups %d, failovers %d", err, s.Archive.Backups, len(s.Failovers))
+	}
+	c.expect(primary, 0, c.args("--yes"), "runs PostgreSQL 18")
+	c.expect(primary, 4, []string{"upgrade", "--abort"})
+	c.expect(primary, 0, []string{"node", "--check"})
+	c.awaitClean()
+
+	c.Await("readiness", func(s api.Status) bool { return s.FailoverReady })
+	primary.Kill()
+	load.AwaitWrites()
+	primary.Start()
+	c.AwaitHealthy()
+	load.Verify()
+
+	const rows = "SELECT count(*) FROM ledger"
+	if _, got := c.queryRestored(c.bin, rows); got != c.Primary().Exec(app, rows) {
+		t.Errorf("the restored ledger has %s rows, want %s", got, c.Primary().Exec(app, rows))
+	}
+	r, got := c.queryRestored(c.BinDir, "SELECT max(id) FROM ledger", "--from", c.archive+"/"+clustertest.Name)
+	if !strings.Contains(r.Stdout, "later commits are in "+c.archive+"/test-pg18") {
+		t.Error("the restore of the old archive does not name the new one")
+	}
+	if last := fmt.Sprint(lastBeforeLongestGap(load.Acks())); len(got) < len(last) || len(got) == len(last) && got < last {
+		t.Errorf("the old archive ends at row %s, and %s was acknowledged before the upgrade", got, last)
+	}
+
+	// A blank host learns the version from the cluster, although node.yaml names the old one.
+	blank := c.Standbys()[0]
+	blank.Kill()
+	must(t, os.RemoveAll(blank.StateDir()))
+	must(t, os.RemoveAll(blank.DataDir()))
+	c.Await("its absence", func(s api.Status) bool { return len(s.S) == 1 })
+	blank.Start()
+	c.awaitClean()
+}
+
+func lastBeforeLongestGap(acks []clustertest.Ack) (id int) {
+	var longest time.Duration
+	for i := 1; i < len(acks); i++ {
+		if gap := acks[i].At.Sub(acks[i-1].At); gap > longest {
+			longest, id = gap, acks[i-1].ID
+		}
+	}
+	return id
+}
+
+func TestCheckNamesEachObstacle(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := start(t, clustertest.Options{}, false)
+	primary, standby := c.Primary(), c.Standbys()[0]
+	c.expect(primary, 4, []string{"upgrade", "--bin", c.BinDir, "--yes"}, "later major version")
+	c.expect(primary, 4, []string{"upgrade", "--bin", "/nonexistent", "--check"}, "has no program", "a, b, c")
+
+	standby.Exec("postgres", "ALTER SYSTEM SET vacuum_defer_cleanup_age = 1") // removed in 16
+	primary.Exec(app, "CREATE EXTENSION adminpack", "CREATE SUBSCRIPTION feed CONNECTION 'host=/nonexistent' PUBLICATION p WITH (connect = false, slot_name = NONE)")
+	c.expect(standby, 4, c.args("--yes"), "on "+standby.Name+": the settings", "vacuum_defer_cleanup_age", "extension adminpack", "subscriptions")
+	standby.Exec("postgres", "ALTER SYSTEM RESET vacuum_defer_cleanup_age")
+
+	primary.Exec(app, "DROP EXTENSION adminpack", "DROP SUBSCRIPTION feed", "CREATE TABLE procs (p regproc)")
+	c.expect(primary, 4, c.args("--check", "--json"), `"ok": false`, "pg_upgrade", "public.procs.p")
+	primary.Exec(app, "DROP TABLE procs")
+
+	standby.Kill()
+	c.expect(primary, 4, c.args("--check"), standby.Name+" is unreachable")
+	standby.Start()
+	c.awaitClean()
+	c.expect(primary, 0, c.args("--check"))
+	c.expectVersion(c.old)
+	if s, err := primary.Status(); err != nil || s.Upgrade != nil || s.Epoch != 1 {
+		t.Errorf("the checks changed the cluster: %+v, %v", s, err)
+	}
+	if conn, err := pgconn.Connect(t.Context(), strings.Replace(primary.SuperuserDSN("postgres"), "user=holdfast", "user=postgres", 1)); err == nil {
+		_ = conn.Close(t.Context())
+		t.Error("the bootstrap superuser can still log in without a password")
+	}
+}
+
+// The only standby is the keeper, and the primary has its WAL and a tablespace on other disks.
+func TestWitnessAndDiskLayout(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := start(t, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}}, false)
+	primary, standby := c.Primary(), c.Standbys()[0]
+	space, wal := c.postgresDir(filepath.Join(c.Dir, "space")), filepath.Join(primary.Dir(), "wal")
+	primary.MustRun("cluster", "stop")
+	must(t, os.Rename(filepath.Join(primary.DataDir(), "pg_wal"), wal))
+	must(t, os.Symlink(wal, filepath.Join(primary.DataDir(), "pg_wal")))
+	must(t, os.Rename(standby.DataDir(), standby.DataDir()+".away")) // a standby on this host would share the location
+	standby.Kill()
+	primary.MustRun("unfence", primary.Name)
+	c.Primary().Exec(app, "CREATE TABLESPACE cold LOCATION '"+space+"'", "CREATE TABLE cold TABLESPACE cold AS SELECT generate_series(1, 1000) id")
+	standby.Start()
+	primary.MustRun("unfence", standby.Name)
+	c.AwaitHealthy()
+
+	load := c.StartLoad()
+	c.expect(c.Node("w"), 0, c.args("--yes"))
+	load.Verify()
+	c.awaitClean()
+	c.expectVersion("18")
+	if target, _ := os.Readlink(filepath.Join(primary.DataDir(), "pg_wal")); target != wal {
+		t.Errorf("the WAL is in %q, want %s", target, wal)
+	}
+	for _, n := range []*clustertest.Node{primary, standby} {
+		if copies, _ := filepath.Glob(filepath.Join(n.DataDir(), "pg_tblspc", "*", "PG_*")); len(copies) != 1 || n.Exec(app, "SELECT count(*) FROM cold") != "1000" {
+			t.Errorf("the tablespace of %s has %v", n.Name, copies)
+		}
+	}
+}
+
+func TestSingleNodeTwiceBehindAProxy(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	between := testenv.PostgresMajor(t, 17)
+	c := start(t, clustertest.Options{Nodes: []string{"a"}}, true)
+	a := c.Primary()
+	a.Exec(app, "SET ROLE app", "CREATE TABLE t (id int)")
+	proxy := c.StartProxy(c.IssueProxy("web"), "--pool")
+	stop, failed := make(chan struct{}), make(chan error, 1)
+	go func() { failed <- writeUntil(t, stop, proxy.Listen) }()
+	c.expect(a, 0, []string{"upgrade", "--bin", between, "--yes"}, "test-pg17")
+	c.expect(a, 0, c.args("--yes"), "test-pg18")
+	close(stop)
+	if err := <-failed; err != nil {
+		t.Errorf("a pooled client saw an error: %v", err)
+	}
+	a.Kill()
+	a.Start()
+	c.expectVersion("18")
+
+	// A host that knows of no upgrade finds the present archive.
+	const rows = "SELECT count(*) FROM t"
+	want := a.Exec(app, rows)
+	record := filepath.Join(a.StateDir(), "postgres-version.json")
+	must(t, os.Rename(record, record+".away"))
+	if _, got := c.queryRestored(c.bin, rows, "--pg-bin", c.bin); got != want {
+		t.Errorf("restored %s rows, want %s", got, want)
+	}
+}
+
+// writeUntil inserts rows in one session.
+func writeUntil(t testing.TB, stop chan struct{}, address string) error {
+	conn, err := pgconn.Connect(t.Context(), fmt.Sprintf("postgres://%s:%s@%s/%[1]s", app, clustertest.AppPassword, address))
+	for err == nil {
+		select {
+		case <-stop:
+			return conn.Close(t.Context())
+		case <-time.After(20 * time.Millisecond):
+			err = conn.Exec(t.Context(), "INSERT INTO t VALUES (1)").Close()
+		}
+	}
+	return err
+}
+
+// BenchmarkDowntime reports the write gap of an upgrade. HOLDFAST_UPGRADE_GB sets the size.
+func BenchmarkDowntime(b *testing.B) {
+	gb := 1
+	_, _ = fmt.Sscan(os.Getenv("HOLDFAST_UPGRADE_GB"), &gb)
+	for b.Loop() {
+		c := start(b, clustertest.Options{}, false)
+		for i := range 4 * gb {
+			c.Primary().Exec(app, fmt.Sprintf("CREATE TABLE t%d AS SELECT g, repeat(md5(g::text), 30) FROM generate_series(1, 250000) g", i))
+		}
+		c.Primary().Exec(app, "CHECKPOINT")
+		c.AwaitHealthy()
+		load := c.StartLoad()
+		c.begin(c.Primary())
+		for s := (api.Status{}); s.Upgrade == nil || s.Upgrade.Active(); time.Sleep(time.Second) {
+			s, _ = c.Nodes[0].Status()
+		}
+		c.expectVersion("18")
+		b.ReportMetric(load.Verify().Seconds(), "s-downtime")
+	}
+}

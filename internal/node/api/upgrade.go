@@ -1,0 +1,110 @@
+package api
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+)
+
+// PathUpgrade takes an UpgradeRequest, on the admin socket and between agents.
+const PathUpgrade = "/upgrade"
+
+// UpgradeOp is the kind of an UpgradeRequest.
+type UpgradeOp string
+
+// The operations.
+const (
+	UpgradeCheck       UpgradeOp = "check"
+	UpgradeStart       UpgradeOp = "start" // check, and begin if that passes
+	UpgradeAbort       UpgradeOp = "abort"
+	UpgradeCheckMember UpgradeOp = "check-member" // from the primary to a standby
+)
+
+// UpgradeRequest is a step of `holdfast upgrade`.
+type UpgradeRequest struct {
+	Op        UpgradeOp `json:"op"`
+	Bin       string    `json:"bin,omitempty"`
+	Forwarded bool      `json:"forwarded,omitempty"`
+}
+
+// UpgradeReply answers an UpgradeRequest.
+type UpgradeReply struct {
+	Error    string          `json:"error,omitempty"`
+	Unknown  bool            `json:"unknown,omitempty"`  // the upgrade may have begun despite Error
+	Members  []UpgradeMember `json:"members,omitempty"`  // the primary comes first
+	Problems []string        `json:"problems,omitempty"` // of the cluster as a whole
+	Archive  string          `json:"new_archive,omitempty"`
+	Since    uint64          `json:"since,omitempty"` // the version of the cluster state that began it
+}
+
+// UpgradeMember is one member's check.
+type UpgradeMember struct {
+	Node string `json:"node"`
+	instance.UpgradeCheck
+}
+
+// Passed reports whether the check found no obstacle.
+func (r UpgradeReply) Passed() bool {
+	return r.Error == "" && len(r.Problems) == 0 && len(r.Members) > 0 && !slices.ContainsFunc(r.Members, func(m UpgradeMember) bool { return len(m.Problems) > 0 })
+}
+
+// Upgrade is the running or the last major upgrade in a Status.
+type Upgrade struct {
+	Phase  cluster.UpgradePhase `json:"phase"`
+	From   int                  `json:"from"`
+	To     int                  `json:"to"`
+	Bin    string               `json:"bin"`
+	Keeper string               `json:"keeper,omitempty"` // the standby that keeps the old data
+	Reason string               `json:"reason,omitempty"` // for a rollback, or for missing statistics
+	Since  uint64               `json:"since"`            // the version of the cluster state that entered the phase
+}
+
+func upgradeOf(u cluster.Upgrade) *Upgrade {
+	if u.Phase == "" {
+		return nil
+	}
+	return &Upgrade{Phase: u.Phase, From: u.From.Major, To: u.To.Major, Bin: u.To.Bin, Keeper: string(u.Keeper.Node), Reason: u.Reason, Since: u.Since}
+}
+
+// Active reports whether an upgrade is in progress.
+func (u *Upgrade) Active() bool { return u != nil && cluster.Upgrade{Phase: u.Phase}.Active() }
+
+// Activity says what an active upgrade is doing.
+func (u *Upgrade) Activity() string {
+	switch u.Phase {
+	case cluster.UpgradeStopping:
+		return "stopping the primary"
+	case cluster.UpgradeConverting:
+		return "running pg_upgrade"
+	case cluster.UpgradeCloning:
+		if u.Keeper == "" {
+			return fmt.Sprintf("starting PostgreSQL %d", u.To)
+		}
+		return fmt.Sprintf("starting PostgreSQL %d and cloning a standby; %s keeps the old data", u.To, u.Keeper)
+	case cluster.UpgradeRollingBack:
+		return fmt.Sprintf("rolling back to the old data on %s, because %s", u.Keeper, u.Reason)
+	case cluster.UpgradeAnalyzing:
+		return "gathering statistics"
+	}
+	return string(u.Phase)
+}
+
+// describeUpgrade reports whether an upgrade explains why clients are rejected.
+func (s *Status) describeUpgrade() (explains bool) {
+	u := s.Upgrade
+	if !u.Active() {
+		return false
+	}
+	s.Waiting = append(s.Waiting, fmt.Sprintf("upgrading from PostgreSQL %d to %d: %s", u.From, u.To, u.Activity()))
+	if u.Phase == cluster.UpgradeAnalyzing {
+		return false
+	}
+	for _, m := range s.Members {
+		if t := m.waiting(s); t != "" && (!m.Fenced || !m.Answers) && (m.Copying != nil || m.Failed != nil || !m.Answers) {
+			s.Waiting = append(s.Waiting, m.Node+" "+t)
+		}
+	}
+	return s.Majority()
+}

@@ -1,0 +1,96 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
+)
+
+// releaseFile is this node's copy of ClusterState.Release. One run of the agent acts under one
+// release: it chooses the programs and the archive, and it is needed before Raft can be read.
+type releaseFile struct {
+	Format  int                 `json:"format"`
+	Release cluster.Release     `json:"release"`
+	Bins    map[int]string      `json:"bins"`              // the programs of each major version that this node has run
+	Elected cluster.Incarnation `json:"elected,omitempty"` // the primary's data directory at the switch
+}
+
+func releasePath(c *config.Node) string { return filepath.Join(c.State, "postgres-version.json") }
+
+func loadRelease(c *config.Node) (f releaseFile, err error) {
+	if _, err = readJSON(releasePath(c), &f); err == nil && f.Format > localFormat {
+		err = fmt.Errorf("%s was written by a newer version of holdfast: upgrade this node", releasePath(c))
+	}
+	return f, err
+}
+
+// ArchiveName returns the name of the archive that this member last knew the cluster to use.
+func ArchiveName(c *config.Node) string {
+	f, _ := loadRelease(c) // the archives name their successors too
+	return f.Release.ArchiveName(c.Cluster)
+}
+
+// BinDir returns the directory of the PostgreSQL programs. After a major upgrade, postgres.bin
+// counts only if it has the cluster's version.
+func BinDir(ctx context.Context, c *config.Node) (string, error) {
+	f, _ := loadRelease(c) // the agent reports a damaged file
+	if f.Release.Major == 0 {
+		return postgres.BinDirFor(c.Postgres.Bin, c.Postgres.Data)
+	}
+	return f.findPrograms(ctx, c)
+}
+
+func (f releaseFile) findPrograms(ctx context.Context, c *config.Node) (string, error) {
+	major := f.Release.Major
+	for _, dir := range []string{c.Postgres.Bin, f.Bins[major], f.Release.Bin} {
+		if _, err := os.Stat(dir); err != nil {
+			continue
+		}
+		if in, err := localpg.Find(ctx, dir, major, c.Postgres.User); err == nil {
+			return in.BinDir, nil
+		}
+	}
+	in, err := localpg.Find(ctx, "", major, c.Postgres.User)
+	if err != nil {
+		return "", fmt.Errorf("the cluster runs PostgreSQL %d, which is not installed here: install it, or set postgres.bin to its programs", major)
+	}
+	return in.BinDir, nil
+}
+
+// releaseChange ends a run of the agent that has read another release than its own.
+type releaseChange struct{ state cluster.ClusterState }
+
+func (e *releaseChange) Error() string {
+	return fmt.Sprintf("switch to PostgreSQL %d", e.state.Release.Major)
+}
+
+// switchRelease stops Postgres and records the release for the next run.
+func switchRelease(ctx context.Context, o *Options, r cluster.ClusterState) (err error) {
+	old, _ := loadRelease(o.Config)
+	f := releaseFile{Format: localFormat, Release: r.Release, Bins: map[int]string{}, Elected: r.Primary.Incarnation}
+	maps.Copy(f.Bins, old.Bins)
+	if from := cmp.Or(old.Release.Major, r.Upgrade.From.Major); from != 0 && f.Bins[from] == "" {
+		f.Bins[from] = o.BinDir
+	}
+	bin := o.BinDir
+	if r.Release.Major != 0 {
+		if bin, err = f.findPrograms(ctx, o.Config); err != nil {
+			return refusal(err)
+		}
+		f.Bins[r.Release.Major] = bin
+	}
+	o.Log.Info("switching to the cluster's PostgreSQL version", "major", r.Release.Major, "bin", bin)
+	if err := stopNow(ctx, *o); err != nil {
+		return err
+	}
+	o.BinDir = bin
+	return writeJSON(releasePath(o.Config), f)
+}

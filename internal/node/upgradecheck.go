@@ -1,0 +1,173 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+)
+
+// checkAndBegin runs on the primary. It checks every member, and begins the upgrade if that is
+// asked for and nothing objects.
+func (u *upgrader) checkAndBegin(ctx context.Context, q api.UpgradeRequest) (out api.UpgradeReply, err error) {
+	v := u.obs.now()
+	switch {
+	case !filepath.IsAbs(q.Bin):
+		return out, fmt.Errorf("%q is not an absolute path", q.Bin)
+	case !acceptsWrites(v) && !v.ClusterState.Upgrade.Active():
+		return out, errors.New("the primary is not accepting writes: see `holdfast status`")
+	}
+	if err := u.checkCluster(ctx, v.ClusterState); err != nil {
+		return out, err
+	}
+	if !u.directory.TryLock() {
+		return out, errors.New("another check or upgrade is running: wait for it")
+	}
+	defer u.directory.Unlock()
+	if err := u.discard(ctx); err != nil {
+		return out, err
+	}
+	var conversion *instance.Conversion
+	out.Members, conversion = u.checkMembers(ctx, v.ClusterState, q.Bin)
+	out.Problems = append(checkCloneSpace(v.ClusterState, out.Members), u.checkArchives(ctx, &out)...)
+	if q.Op == api.UpgradeCheck || !out.Passed() {
+		return out, u.discard(context.WithoutCancel(ctx))
+	}
+	to := cluster.Release{Major: out.Members[0].To, Bin: q.Bin}
+	err = cmp.Or(u.checkCluster(ctx, u.obs.now().ClusterState), ctx.Err())
+	if err == nil {
+		out.Since, err = u.begin(v.ClusterState.Primary, to, conversion)
+		out.Unknown = err != nil && !errors.Is(err, ErrRefused)
+	}
+	if err != nil {
+		err = errors.New(replyOf(err).Text)
+	}
+	return out, err
+}
+
+func (u *upgrader) checkCluster(ctx context.Context, r cluster.ClusterState) error {
+	if format, behind := commonFormat(r, u.store.formats()); format < stateFormat {
+		return fmt.Errorf("this needs the current version of holdfast on every member: upgrade and start %s first", strings.Join(behind, ", "))
+	}
+	if err := change.CheckUpgrade(r); err != nil {
+		return err
+	}
+	for _, m := range u.status.cluster(ctx).Members {
+		if !m.Answers {
+			return fmt.Errorf("%s is unreachable: start it, or remove it with `holdfast cluster leave %[1]s`", m.Node)
+		}
+	}
+	if active, err := u.imports.Active(ctx); err != nil {
+		return fmt.Errorf("cannot tell whether an import is running: %w", err)
+	} else if active {
+		return errors.New("an import is in progress: finish it with `holdfast import cutover`, or run `holdfast import abort`")
+	}
+	return nil
+}
+
+// checkMembers returns this node's result first.
+func (u *upgrader) checkMembers(ctx context.Context, r cluster.ClusterState, bin string) (all []api.UpgradeMember, own *instance.Conversion) {
+	others := slices.DeleteFunc(slices.Clone(r.Nodes), func(n cluster.Node) bool { return n.Witness || n.ID == u.self })
+	all = make([]api.UpgradeMember, 1+len(others))
+	var asked sync.WaitGroup
+	for i, n := range others {
+		asked.Go(func() {
+			var out api.UpgradeReply
+			err := u.client.Post(ctx, n.ID, api.PathUpgrade, api.UpgradeRequest{Op: api.UpgradeCheckMember, Bin: bin}, &out)
+			if all[1+i].Node = string(n.ID); len(out.Members) == 1 {
+				all[1+i] = out.Members[0]
+			} else {
+				all[1+i].Problems = []string{"the check did not run: " + cmp.Or(api.ShortError(err), out.Error)}
+			}
+		})
+	}
+	all[0].Node = string(u.self)
+	own, all[0].UpgradeCheck = u.inst.PrepareUpgrade(ctx, bin)
+	asked.Wait()
+	for i := range all {
+		if m := &all[i]; len(m.Problems) == 0 && all[0].To != 0 && m.To != all[0].To {
+			m.Problems = []string{fmt.Sprintf("%s has PostgreSQL %d, and %d on the primary: install the same version", bin, m.To, all[0].To)}
+		}
+	}
+	return all, own
+}
+
+func (u *upgrader) checkStandby(ctx context.Context, bin string) (m api.UpgradeMember) {
+	u.directory.Lock()
+	defer u.directory.Unlock()
+	m.Node = string(u.self)
+	err := u.discard(ctx)
+	if err == nil {
+		_, m.UpgradeCheck = u.inst.PrepareUpgrade(ctx, bin)
+		err = u.discard(context.WithoutCancel(ctx))
+	}
+	if err != nil {
+		m.Problems = append(m.Problems, err.Error())
+	}
+	return m
+}
+
+// checkCloneSpace refuses an upgrade that needs the keeper's clone, if that might not fit.
+func checkCloneSpace(r cluster.ClusterState, members []api.UpgradeMember) (problems []string) {
+	standbys := slices.DeleteFunc(slices.Clone(members[1:]), func(m api.UpgradeMember) bool {
+		n, _ := r.Node(cluster.NodeID(m.Node))
+		return n.Reader
+	})
+	for _, m := range standbys {
+		if (len(standbys) <= change.StandbysToAdmit(r) || r.CrossZone) && m.Size > 0 && !m.FitsTwice() {
+			problems = append(problems, fmt.Sprintf("%s has %d MB free, and must keep its old data while it clones %d MB: free disk space, or add a standby", m.Node, m.Free>>20, m.Size>>20))
+		}
+	}
+	return problems
+}
+
+func (u *upgrader) checkArchives(ctx context.Context, out *api.UpgradeReply) (problems []string) {
+	st, major := u.archive.archiveStatus(), out.Members[0].To
+	if st.URL == "" || major <= u.inst.Major() {
+		return nil
+	}
+	if st.Error != "" {
+		problems = append(problems, "WAL archiving is failing, so the old archive would be incomplete: "+st.Error)
+	}
+	var err error
+	if out.Archive, err = backup.CheckEmpty(ctx, u.reload.config().Archive, cluster.UpgradedArchive(u.c.Cluster, major)); err != nil {
+		problems = append(problems, err.Error())
+	}
+	return problems
+}
+
+// begin lets the proxies hold their clients, and stops the primary.
+func (u *upgrader) begin(primary cluster.Member, to cluster.Release, c *instance.Conversion) (since uint64, err error) {
+	ctx := u.ctx // the upgrade outlasts the command
+	early, cancel := context.WithTimeout(ctx, checkpointWithin)
+	_ = u.inst.Checkpoint(early) // it only shortens the shutdown
+	cancel()
+	u.archive.flushArchive(ctx, u.status.cluster(ctx))
+	undrain, _, err := u.proxies.hub.Drain(ctx)
+	if err != nil {
+		return 0, err
+	}
+	u.mu.Lock() // no step sees the new phase without the job
+	defer u.mu.Unlock()
+	r, err := u.store.update(ctx, func(r *cluster.ClusterState) error {
+		return refusal(change.BeginUpgrade(r, primary, u.inst.Major(), to))
+	})
+	if err != nil {
+		undrain()
+		return 0, err
+	}
+	u.log.Info("major upgrade", "phase", r.Upgrade.Phase, "from", u.inst.Major(), "to", to.Major)
+	u.job = upgradeJob{conversion: c, undrain: undrain}
+	u.tell(cluster.Applied{Version: r.Version, Epoch: r.Epoch})
+	return r.Upgrade.Since, nil
+}
