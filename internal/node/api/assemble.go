@@ -8,10 +8,10 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
-	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
-func lsn(l cluster.LSN) string { return postgres.LSN(l).String() }
+func lsn(l cluster.LSN) string { return wal.LSN(l).String() }
 
 // MembersOf returns a status line for each member, with what the member list says.
 func MembersOf(roster cluster.Membership) []Member {

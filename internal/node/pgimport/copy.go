@@ -16,8 +16,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/conninfo"
-	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 // copy makes the first copy from nothing. A snapshot cannot be resumed, so it removes what an
@@ -101,7 +101,7 @@ func publish(ctx context.Context, c *pgx.Conn, name string) error {
 type snapshot struct {
 	conn *pgx.Conn
 	name string
-	lsn  postgres.LSN
+	lsn  wal.LSN
 }
 
 // createSlot waits for the source's running transactions.
@@ -113,7 +113,7 @@ func (s *source) createSlot(ctx context.Context, nameAndOptions string) (snap sn
 	if err == nil {
 		row := results[0].Rows[0]
 		snap.name = string(row[2])
-		snap.lsn, err = postgres.ParseLSN(string(row[1]))
+		snap.lsn, err = wal.ParseLSN(string(row[1]))
 	}
 	if err != nil {
 		closeConn(snap.conn)
@@ -176,7 +176,7 @@ func makeScratchDir(in localpg.Install, dir string) error {
 }
 
 // dump returns the position from which the slot continues.
-func (s *session) dump(ctx context.Context, in localpg.Install, dir string) (postgres.LSN, error) {
+func (s *session) dump(ctx context.Context, in localpg.Install, dir string) (wal.LSN, error) {
 	st := s.store.state()
 	params := maps.Clone(s.source.params)
 	maps.Copy(params, map[string]string{"connect_timeout": "10", "keepalives_idle": "10", "keepalives_interval": "5", "keepalives_count": "4",

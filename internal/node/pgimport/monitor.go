@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/relay"
-	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -51,7 +51,7 @@ type monitor struct {
 
 type sample struct {
 	at  time.Time
-	lsn postgres.LSN
+	lsn wal.LSN
 }
 
 // watchSource runs the monitor until the result is called. rel may be nil.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 func ident(name string) string { return pgx.Identifier{name}.Sanitize() }
@@ -73,12 +73,12 @@ func record[T any](ctx context.Context, c *pgx.Conn, sql string, args ...any) (T
 	return value[T](ctx, c, "SELECT to_json(q) FROM ("+sql+") q", args...)
 }
 
-func queryLSN(ctx context.Context, c *pgx.Conn, expression string) (postgres.LSN, error) {
+func queryLSN(ctx context.Context, c *pgx.Conn, expression string) (wal.LSN, error) {
 	text, err := value[string](ctx, c, "SELECT "+expression+"::text")
 	if err != nil {
 		return 0, err
 	}
-	return postgres.ParseLSN(text)
+	return wal.ParseLSN(text)
 }
 
 // closeConn closes c, which may be nil, without waiting for a hung server.

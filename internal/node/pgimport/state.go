@@ -19,7 +19,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/conninfo"
-	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 // Phase is the stored position of an import. Scripts rely on these names.
@@ -158,7 +158,7 @@ func (st *store) load(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	lsn, err := postgres.ParseLSN(durable)
+	lsn, err := wal.ParseLSN(durable)
 	st.exists = true
 	st.current.Store(&s)
 	st.durable.Store(uint64(lsn))
@@ -174,7 +174,7 @@ func decodeState(document []byte) (s state, err error) {
 
 func (st *store) state() state { return *st.current.Load() }
 
-func (st *store) durableLSN() postgres.LSN { return postgres.LSN(st.durable.Load()) }
+func (st *store) durableLSN() wal.LSN { return wal.LSN(st.durable.Load()) }
 
 // errStore marks a failed write. Its outcome is unknown, and the store is closed.
 var errStore = errors.New("cannot save the import's state")
@@ -225,7 +225,7 @@ func (st *store) update(ctx context.Context, change func(*state), statements ...
 }
 
 // setDurable stores a source position. Its commit also makes all earlier commits durable.
-func (st *store) setDurable(ctx context.Context, lsn postgres.LSN) error {
+func (st *store) setDurable(ctx context.Context, lsn wal.LSN) error {
 	return st.commit(ctx, func() error {
 		return execAll(ctx, st.conn, "UPDATE holdfast_import.state SET durable_lsn = "+literal(lsn.String()))
 	}, func() { st.durable.Store(uint64(lsn)) })

@@ -22,7 +22,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/conninfo"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/relay"
-	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -214,7 +214,7 @@ func (s *session) checkSlot(ctx context.Context, c *pgx.Conn) error {
 			wait.Sleep(ctx, 200*time.Millisecond)
 			continue
 		}
-		confirmed, err := postgres.ParseLSN(sl.Confirmed)
+		confirmed, err := wal.ParseLSN(sl.Confirmed)
 		if durable := s.store.durableLSN(); err == nil && !relay.Resumable(confirmed, durable) {
 			err = &startOver{fmt.Sprintf("the slot is at %s, but this cluster holds changes only up to %s", confirmed, durable)}
 		}

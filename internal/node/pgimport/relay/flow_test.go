@@ -5,28 +5,28 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 // simulation has a source whose nth transaction commits at LSN n, and a subscriber with a standby.
 type simulation struct {
-	end, confirmed postgres.LSN // of the source and its slot
+	end, confirmed wal.LSN // of the source and its slot
 
 	wal        []record // the primary's
 	replicated int      // how much of it the standby has
 
 	flow      Flow
-	next      postgres.LSN // the transaction that the source sends next; 0 without a stream
-	pending   int          // the length of wal after the commit of durable_lsn that waits
+	next      wal.LSN // the transaction that the source sends next; 0 without a stream
+	pending   int     // the length of wal after the commit of durable_lsn that waits
 	startOver bool
 
 	confirmEarly, skipCheck bool // deliberate bugs
 }
 
 // record is an applied transaction or a stored durable position.
-type record struct{ row, durable postgres.LSN }
+type record struct{ row, durable wal.LSN }
 
-func (s *simulation) stored() (origin, durable postgres.LSN) {
+func (s *simulation) stored() (origin, durable wal.LSN) {
 	origin, durable = 1, 1
 	for _, r := range s.wal {
 		origin, durable = max(origin, r.row+1), max(durable, r.durable)
@@ -84,7 +84,7 @@ func simulate(template simulation, forced bool) (corrupt, startedOver int) {
 			s.step(rng, forced)
 		}
 		rows := slices.DeleteFunc(s.wal, func(r record) bool { return r.row == 0 })
-		if len(rows) > 0 && rows[len(rows)-1].row != postgres.LSN(len(rows)) {
+		if len(rows) > 0 && rows[len(rows)-1].row != wal.LSN(len(rows)) {
 			corrupt++
 		}
 		if s.startOver {

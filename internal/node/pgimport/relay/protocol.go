@@ -15,7 +15,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 
-	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 // Offsets in a CopyData message, from its type byte. See "Streaming Replication Protocol" and
@@ -177,8 +177,8 @@ func (s *stream) copyFromSource(ctx context.Context) error {
 
 // awaitAdmission blocks before a transaction that is beyond the limit. Transactions arrive in commit
 // order, so the worker then has all before the limit, and a keepalive tells it so.
-func (s *stream) awaitAdmission(ctx context.Context, commit postgres.LSN) error {
-	for announced := postgres.LSN(0); ; {
+func (s *stream) awaitAdmission(ctx context.Context, commit wal.LSN) error {
+	for announced := wal.LSN(0); ; {
 		ok, limit, changed := s.relay.admit(commit)
 		if ok {
 			limit = 0
@@ -204,9 +204,9 @@ func (s *stream) awaitAdmission(ctx context.Context, commit postgres.LSN) error 
 	}
 }
 
-func lsnAt(b []byte, at int) postgres.LSN { return postgres.LSN(binary.BigEndian.Uint64(b[at:])) }
+func lsnAt(b []byte, at int) wal.LSN { return wal.LSN(binary.BigEndian.Uint64(b[at:])) }
 
-func keepalive(end postgres.LSN, now time.Time) []byte {
+func keepalive(end wal.LSN, now time.Time) []byte {
 	const postgresEpoch = 946684800 * 1e6 // 2000-01-01 in microseconds
 	b := binary.BigEndian.AppendUint32([]byte{'d'}, keepaliveSize-1)
 	b = binary.BigEndian.AppendUint64(append(b, 'k'), uint64(end))

@@ -13,7 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgproto3"
 
-	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 func copyData(parts ...[]byte) []byte {
@@ -21,13 +21,13 @@ func copyData(parts ...[]byte) []byte {
 	return b
 }
 
-func lsnBytes(lsn postgres.LSN) []byte { return binary.BigEndian.AppendUint64(nil, uint64(lsn)) }
+func lsnBytes(lsn wal.LSN) []byte { return binary.BigEndian.AppendUint64(nil, uint64(lsn)) }
 
-func begin(commit postgres.LSN) []byte {
+func begin(commit wal.LSN) []byte {
 	return copyData([]byte("w"), make([]byte, 24), []byte("B"), lsnBytes(commit), make([]byte, 12))
 }
 
-func status(write, flush postgres.LSN) []byte {
+func status(write, flush wal.LSN) []byte {
 	return copyData([]byte("r"), lsnBytes(write), lsnBytes(flush), lsnBytes(flush), make([]byte, 9))
 }
 

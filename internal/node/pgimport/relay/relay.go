@@ -19,7 +19,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 // WorkerError means that the apply worker ended the stream. Its reason is in the server log.
@@ -37,7 +37,7 @@ type Options struct {
 	Explain func(error) error
 	// Trusts reports whether a process may connect.
 	Trusts  func(pid int) bool
-	Durable postgres.LSN
+	Durable wal.LSN
 }
 
 // Relay serves one subscription. It must not outlive a crash of the subscriber, which can undo
@@ -49,10 +49,10 @@ type Relay struct {
 	changed   chan struct{} // closed and replaced on every change
 	flow      Flow
 	streams   int
-	forwarded postgres.LSN // the highest commit position passed on
+	forwarded wal.LSN // the highest commit position passed on
 	failure   error
 	failures  int
-	failedAt  postgres.LSN // forwarded at the last failure
+	failedAt  wal.LSN // forwarded at the last failure
 	retryAt   time.Time
 }
 
@@ -63,7 +63,7 @@ func New(o Options) *Relay {
 
 // Status is a snapshot of a relay.
 type Status struct {
-	Applied, Durable postgres.LSN
+	Applied, Durable wal.LSN
 	Streaming        bool
 	Failure          error // set until the subscriber has passed the transaction that may have caused it
 }
@@ -89,18 +89,18 @@ func (r *Relay) update(change func()) {
 }
 
 // Confirm lets the source discard the transactions before lsn.
-func (r *Relay) Confirm(lsn postgres.LSN) {
+func (r *Relay) Confirm(lsn wal.LSN) {
 	r.update(func() { r.flow.Durable = max(r.flow.Durable, lsn) })
 }
 
 // Limit holds back the transactions that commit at or after lsn. Zero holds back all.
-func (r *Relay) Limit(lsn postgres.LSN) { r.update(func() { r.flow.Limit(lsn) }) }
+func (r *Relay) Limit(lsn wal.LSN) { r.update(func() { r.flow.Limit(lsn) }) }
 
 // Release removes the limit.
 func (r *Relay) Release() { r.update(r.flow.Release) }
 
 // Await waits until the subscriber has committed every transaction before lsn.
-func (r *Relay) Await(ctx context.Context, lsn postgres.LSN) error {
+func (r *Relay) Await(ctx context.Context, lsn wal.LSN) error {
 	for {
 		s, changed := r.watch()
 		if s.Applied >= lsn {
@@ -163,7 +163,7 @@ func (r *Relay) awaitRetry(ctx context.Context) error {
 	}
 }
 
-func (r *Relay) feedback(applied postgres.LSN) (flushed postgres.LSN) {
+func (r *Relay) feedback(applied wal.LSN) (flushed wal.LSN) {
 	r.update(func() {
 		flushed = r.flow.Feedback(applied)
 		if applied > r.failedAt {
@@ -175,7 +175,7 @@ func (r *Relay) feedback(applied postgres.LSN) (flushed postgres.LSN) {
 
 // admit reports whether a transaction may pass. If not, it returns the limit and a channel that
 // signals the next change.
-func (r *Relay) admit(commit postgres.LSN) (ok bool, limit postgres.LSN, changed <-chan struct{}) {
+func (r *Relay) admit(commit wal.LSN) (ok bool, limit wal.LSN, changed <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if ok = r.flow.Admits(commit); ok {
