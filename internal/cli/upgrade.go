@@ -11,7 +11,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -179,7 +178,6 @@ func printUpgradeCheck(w io.Writer, r api.UpgradeReply) {
 }
 
 func (u upgradeCmd) follow(ctx context.Context, since uint64, notes []string) error {
-	began := time.Now()
 	s, err := u.Follow(ctx, since)
 	if err != nil {
 		if ctx.Err() != nil {
@@ -191,7 +189,7 @@ func (u upgradeCmd) follow(ctx context.Context, since uint64, notes []string) er
 		notes = append(notes, "gathering statistics failed, so queries may be slow: run ANALYZE in each database ("+s.Upgrade.Reason+")")
 	}
 	return printResult(u.env, u.asJSON, s.Upgrade, func(w io.Writer, done *api.Upgrade) {
-		fmt.Fprintf(w, "Cluster %s runs PostgreSQL %d, and %s accepts writes (%s).\n", s.Cluster, done.To, s.Primary, time.Since(began).Round(time.Second))
+		fmt.Fprintf(w, "Cluster %s runs PostgreSQL %d, and %s accepts writes.\n", s.Cluster, done.To, s.Primary)
 		if s.Archive.URL != "" {
 			fmt.Fprintf(w, "Backups now go to %s. The old archive stays restorable, and is no longer pruned.\n", s.Archive.URL)
 		}

@@ -27,7 +27,7 @@ func TestUpgradeThenFailOverAndRestore(t *testing.T) {
 	primary, standby := c.Primary(), c.Standbys()[0]
 	primary.Exec("postgres", "ALTER SYSTEM SET work_mem = '7MB'")
 	primary.MustRun("config", "set", "statement_timeout=77s")
-	primary.Exec(app, "CREATE EXTENSION pg_trgm", "CREATE TABLE cold AS SELECT generate_series(1, 1000) id",
+	primary.Exec(app, "CREATE EXTENSION pg_trgm", "CREATE EXTENSION citext", "CREATE TABLE cold AS SELECT generate_series(1, 1000) id",
 		"CREATE UNLOGGED TABLE scratch AS SELECT generate_series(1, 5)", "SELECT lo_from_bytea(4242, 'large')")
 	want := primary.Exec(app, contents)
 	load := c.StartLoad()
@@ -44,8 +44,8 @@ func TestUpgradeThenFailOverAndRestore(t *testing.T) {
 	if got := primary.Exec(app, "SELECT current_setting('work_mem') || current_setting('statement_timeout') || (last_analyze IS NOT NULL) FROM pg_stat_user_tables WHERE relname = 'cold'"); got != "7MB77strue" {
 		t.Errorf("settings and statistics: %s", got)
 	}
-	if _, err := primary.Query("postgres"); err != nil || s.Archive.Backups == 0 || len(s.Failovers) != 1 {
-		t.Errorf("%v; backups %d, failovers %d", err, s.Archive.Backups, len(s.Failovers))
+	if s.Archive.Backups == 0 || len(s.Failovers) != 1 {
+		t.Errorf("backups %d, failovers %d", s.Archive.Backups, len(s.Failovers))
 	}
 	c.expect(primary, 0, c.args("--yes"), "runs PostgreSQL 18")
 	c.expect(primary, 4, []string{"upgrade", "--abort"})

@@ -105,7 +105,8 @@ func (c *Conversion) pgUpgrade(ctx context.Context, live bool) error {
 	if err := errors.Join(old.makeDir(sockets, 0o700), next.makeDir(work, 0o700), old.writeVolatile(hba, []byte("local all all trust\n"))); err != nil {
 		return err
 	}
-	options := "-c hba_file=" + hba + " -c ssl=off -c archive_mode=off -c synchronous_standby_names='' -c default_transaction_read_only=off"
+	options := "-c hba_file=" + hba + " -c ssl=off -c archive_mode=off -c synchronous_standby_names='' -c default_transaction_read_only=off" +
+		" -c statement_timeout=0 -c idle_in_transaction_session_timeout=0"
 	args := []string{"--link", "-b", old.cfg.BinDir, "-B", next.cfg.BinDir, "-d", old.cfg.DataDir, "-D", next.cfg.DataDir, "-U", c.from.installUser,
 		"-s", sockets, "-o", options, "-O", options, "-j", strconv.Itoa(min(runtime.NumCPU(), 8))}
 	oldPort, newPort := upgradePort, upgradePort+1
