@@ -64,11 +64,15 @@ func (o Options) nodeConfig() (*config.Node, error) {
 	return c, nil
 }
 
-// writeConfig saves c for reloads and for commands run with kubectl exec.
-func (o Options) writeConfig(c *config.Node) error {
+// writeConfig saves c for reloads and for commands run with kubectl exec. It returns what the saved
+// file says, because the agent keeps checking the file that its configuration came from.
+func (o Options) writeConfig(c *config.Node) (*config.Node, error) {
 	text, err := yaml.MarshalWithOptions(c, yaml.JSON(), yaml.OmitZero()) // JSON quotes every string
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return atomicfile.Write(o.Config, text, 0o600)
+	if err := atomicfile.Write(o.Config, text, 0o600); err != nil {
+		return nil, err
+	}
+	return config.ParseNode(o.Config, text)
 }

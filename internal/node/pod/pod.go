@@ -50,7 +50,7 @@ func Run(ctx context.Context, o Options) error {
 	if err := v.lock(ctx, o.Log); err != nil {
 		return err
 	}
-	if err := o.writeConfig(c); err != nil {
+	if c, err = o.writeConfig(c); err != nil {
 		return err
 	}
 	p, err := newPlatform(o, c)

@@ -47,8 +47,9 @@ func TestNodeConfig(t *testing.T) {
 	if s := c.Postgres.Settings; s["shared_buffers"] != "1GB" || s["work_mem"] != "7MB" {
 		t.Errorf("got settings %v", s)
 	}
-	check(t, o.writeConfig(c))
-	text, err := os.ReadFile(o.Config)
+	running, err := o.writeConfig(c)
+	check(t, err)
+	text, err := os.ReadFile(running.File()) // as the agent's check of its file does
 	check(t, err)
 	saved, err := config.ParseNode(o.Config, text)
 	check(t, err)
