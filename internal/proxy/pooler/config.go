@@ -49,6 +49,8 @@ auth_file = %s
 client_tls_sslmode = %s
 client_tls_cert_file = %s
 client_tls_key_file = %s
+; Without a CA file, PgBouncer needs the system's, which a container may lack. Clients use passwords.
+client_tls_ca_file = %s
 server_tls_sslmode = disable
 pool_mode = transaction
 default_pool_size = %d
@@ -63,7 +65,7 @@ log_connections = 0
 log_disconnections = 0
 log_stats = 0
 `, p.dir, upstreamPort, host, port, filepath.Join(p.dir, usersFile), tlsMode, filepath.Join(p.dir, certFile), filepath.Join(p.dir, keyFile),
-		p.o.PoolSize, p.o.MaxClients, p.o.Wait.Seconds(), p.o.Wait.Seconds(), lifetime)
+		filepath.Join(p.dir, certFile), p.o.PoolSize, p.o.MaxClients, p.o.Wait.Seconds(), p.o.Wait.Seconds(), lifetime)
 	if p.Info.PreparedStatements {
 		text += "max_prepared_statements = 200\n"
 	}
