@@ -1,6 +1,7 @@
 package pgbench
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"math"
@@ -22,6 +23,7 @@ type Output struct {
 	Stdout, Stderr string
 	Exit           int         // exit status, -1 if a signal ended it
 	HardStopped    bool        // the caller killed it after Deadline
+	Hang           string      // what it was waiting for then, if the caller knows
 	Logs           []io.Reader // one per thread; nil without LogPrefix
 }
 
@@ -273,7 +275,7 @@ func (r *Result) invalid(format string, args ...any) {
 // judge looks at what pgbench printed and how it ended.
 func (r *Result) judge(cfg Config, out Output, unprinted error) {
 	if out.HardStopped {
-		r.invalid("pgbench overran its %d s and was killed (hard stop): the server did not respond", cfg.Seconds)
+		r.invalid("pgbench overran its %d s and was killed (hard stop): %s", cfg.Seconds, cmp.Or(out.Hang, "the server did not respond"))
 	}
 	if r.AbortedClients > 0 {
 		r.invalid("%d of %d clients aborted: %s", r.AbortedClients, cfg.Clients, gist(out.Stderr))

@@ -183,10 +183,7 @@ func (b *boundRun) warmUp(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if out.Exit != 0 || out.HardStopped {
-		return fmt.Errorf("warm up: pgbench exited with status %d: %s", out.Exit, experiment.LastLines(out.Stderr, 3))
-	}
-	return nil
+	return warmUpError(out)
 }
 
 func (b *boundRun) run(ctx context.Context) (result.Cell, error) {

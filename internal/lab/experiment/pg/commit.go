@@ -260,7 +260,7 @@ func runPgbench(ctx context.Context, env experiment.Env, h place.Host, login []s
 	select {
 	case <-p.Done():
 	case <-hard.C:
-		out.HardStopped = true
+		out.HardStopped, out.Hang = true, describeHang(ctx, env, cfg)
 	case <-ctx.Done():
 	}
 	const sigkill = 9

@@ -52,10 +52,7 @@ func warmUp(ctx context.Context, env experiment.Env, h place.Host, login []strin
 	if err != nil {
 		return err
 	}
-	if out.Exit != 0 || out.HardStopped {
-		return fmt.Errorf("warm up: pgbench exited with status %d: %s", out.Exit, experiment.LastLines(out.Stderr, 3))
-	}
-	return nil
+	return warmUpError(out)
 }
 
 // counters are what a Postgres counts since its start; nil where it does not.
