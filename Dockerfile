@@ -1,8 +1,8 @@
 # The image for the Helm chart: PostgreSQL and the holdfast binary. See docs/kubernetes.md.
-# Keep the major version and the Debian release for the life of a database.
-ARG POSTGRES_IMAGE=postgres:17-bookworm
+# Keep the Debian release for the life of a database: its C library defines the order of text indexes.
+ARG POSTGRES_IMAGE=docker.io/library/postgres:17-bookworm
 
-FROM --platform=$BUILDPLATFORM golang:1.26 AS build
+FROM --platform=$BUILDPLATFORM docker.io/library/golang:1.26 AS build
 WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download
@@ -14,13 +14,28 @@ ARG VERSION=dev
 RUN CGO_ENABLED=0 GOARCH=$TARGETARCH go build -trimpath -ldflags "-s -w -X main.version=$VERSION" -o /holdfast ./cmd/holdfast
 
 # `--target proxy`: holdfast and PgBouncer, for `holdfast proxy --pool`.
-FROM debian:trixie-slim AS proxy
-RUN apt-get update && apt-get install -y --no-install-recommends pgbouncer && rm -rf /var/lib/apt/lists/*
+FROM docker.io/library/debian:trixie-slim AS proxy
+RUN apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends pgbouncer && rm -rf /var/lib/apt/lists/*
 COPY --from=build /holdfast /usr/local/bin/holdfast
 USER 999:999
 ENTRYPOINT ["holdfast"]
 
 FROM $POSTGRES_IMAGE
+# A second major version, such as 18, for `holdfast upgrade`.
+ARG EXTRA_MAJOR=""
+# Such as "postgis-3 pgvector": installs the package postgresql-MAJOR-NAME for each major version.
+ARG EXTENSIONS=""
+USER root
+RUN set -eu; \
+    packages=${EXTRA_MAJOR:+postgresql-$EXTRA_MAJOR}; \
+    for major in $(ls /usr/lib/postgresql) $EXTRA_MAJOR; do \
+      for name in $EXTENSIONS; do packages="$packages postgresql-$major-$name"; done; \
+    done; \
+    if [ -n "$packages" ]; then \
+      apt-get update; \
+      DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends $packages; \
+      rm -rf /var/lib/apt/lists/*; \
+    fi
 # Backups to S3 need the public root certificates.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build /holdfast /usr/local/bin/holdfast

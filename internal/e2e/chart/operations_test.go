@@ -176,7 +176,7 @@ func TestExistingSecrets(t *testing.T) {
 	cert, key := certificate("agents")
 	r.kubectl("create", "secret", "tls", "own-ca", "--cert", cert, "--key", key)
 	dsn := setSecrets("first", "it's ä pass$word")
-	const values = `{ca: {existingSecret: own-ca}, app: {existingSecret: own}, metrics: {existingSecret: own}, postgres: {tlsSecret: own},
+	const values = `{ca: {existingSecret: own-ca}, app: {existingSecret: own}, metrics: {existingSecret: own}, proxy: {existingSecret: own}, postgres: {tlsSecret: own},
   mode: required, podSecurityContext: {runAsUser: 1000680000}}`
 	manifest := r.helm("template", values)
 	if manifest != r.helm("template", values) {

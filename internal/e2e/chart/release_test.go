@@ -20,7 +20,6 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/kubetest"
-	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 )
 
 const (
@@ -43,7 +42,7 @@ type release struct {
 
 func newRelease(t *testing.T, name string) *release {
 	c := kubetest.Use(t)
-	r := &release{Cluster: c, t: t, name: name, image: c.HoldfastImage(testbin.Build(t)), namespace: c.Namespace()}
+	r := &release{Cluster: c, t: t, name: name, image: c.HoldfastImage(kubetest.Postgres), namespace: c.Namespace()}
 	c.Kubectl("label", "namespace", r.namespace, "pod-security.kubernetes.io/enforce=restricted")
 	// Deleting the namespace alone would wait for half of the pods' grace period.
 	t.Cleanup(func() { r.kubectl("delete", "statefulsets,pods", "--all", "--now") })
@@ -51,7 +50,7 @@ func newRelease(t *testing.T, name string) *release {
 		if !t.Failed() {
 			return
 		}
-		for _, args := range []string{"get pods -o wide", "get events --field-selector=type=Warning", "logs -l app.kubernetes.io/name --tail=80 --prefix --ignore-errors"} {
+		for _, args := range []string{"get pods -o wide", "get events --field-selector=type=Warning", "logs -l app.kubernetes.io/name --all-containers --tail=80 --prefix --ignore-errors"} {
 			t.Log(r.try(strings.Fields(args)...))
 		}
 	})

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/lab/result"
-	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
+	"github.com/holdfast-db/holdfast/internal/testutil/kubetest"
 )
 
 func TestHoldfastChart(t *testing.T) {
@@ -17,6 +17,6 @@ experiments:
   - {experiment: power-off, rate: 100, after: 2}
   - {experiment: pod-delete, rate: 100, after: 2}
   - {experiment: lose-standbys, targets: [postgres], rate: 100, hold: 14, after: 2}
-`, "--holdfast-image", l.HoldfastImage(testbin.Build(t)))
+`, "--holdfast-image", l.HoldfastImage(kubetest.Postgres))
 	assertTimeline(t, cell(t, l.finish(), "power-off", nil), result.EventPromoted, result.EventPowerOn, result.EventRejoined)
 }

@@ -78,6 +78,9 @@ proxy:
   nodeSelector: {}
   tolerations: []
   podLabels: {}
+  service:
+    type: ClusterIP
+    annotations: {}
 
 metrics:
   existingSecret: "" # with the key "token", of at least 16 characters
@@ -85,10 +88,15 @@ metrics:
     enabled: false
     labels: {}
 
-# For the -rw, -ro and -proxy Services.
+# The -rw Service.
 service:
   type: ClusterIP
   annotations: {}
+  # The -ro Service. On k3s, two LoadBalancers need different ports.
+  ro:
+    type: "" # ClusterIP; a Service that already has service.type keeps it
+    port: 5432
+    annotations: {}
 
 serviceAccount:
   annotations: {}

@@ -14,9 +14,9 @@ metadata:
   name: {{ $name }}-proxy
   namespace: {{ quote .Release.Namespace }}
   labels: {{- toYaml $labels | nindent 4 }}
-  annotations: {{- toYaml .Values.service.annotations | nindent 4 }}
+  annotations: {{- toYaml (($proxy.service).annotations | default dict) | nindent 4 }}
 spec:
-  type: {{ .Values.service.type }}
+  type: {{ ($proxy.service).type | default "ClusterIP" }}
   selector: {{- toYaml $selector | nindent 4 }}
   ports:
     - {name: postgres, port: 5432, targetPort: 6432}

@@ -50,7 +50,7 @@ data:
   host: {{ b64enc $host }}
   port: {{ b64enc "5432" }}
   uri: {{ print $login $host ":5432" $options "&target_session_attrs=read-write" | b64enc }}
-  ro-uri: {{ print $login $name "-ro." $namespace ".svc:5432" $options | b64enc }}
+  ro-uri: {{ print $login $name "-ro." $namespace ".svc:" ((.Values.service.ro).port | default 5432 | toString) $options | b64enc }}
   multihost-uri: {{ print $login (join "," $pods) $options "&target_session_attrs=read-write" | b64enc }}
   jdbc-uri: {{ printf "jdbc:postgresql://%s:5432/%s?user=%s&password=%s&sslmode=require&connectTimeout=2&tcpKeepAlive=true&targetServerType=primary&hostRecheckSeconds=1" $host $app.database $app.user $escaped | b64enc }}
   {{- if (.Values.proxy).enabled }}

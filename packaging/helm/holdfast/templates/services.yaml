@@ -13,18 +13,25 @@ spec:
     - {name: postgres, port: 5432}
     - {name: agent, port: 7400}
     - {name: http, port: 7480}
-{{- range list "rw" "ro" }}
+{{- $rw := .Values.service }}
+{{- $ro := deepCopy ($rw.ro | default dict) }}
+{{- /* Earlier charts gave both Services the same type. An upgrade keeps that address. */}}
+{{- $old := lookup "v1" "Service" .Release.Namespace (print $name "-ro") | dig "spec" "type" "" }}
+{{- if and (not $ro.type) (eq $old $rw.type) (ne $old "ClusterIP") }}
+{{- $ro = merge $ro (pick $rw "type" "annotations") }}
+{{- end }}
+{{- range $suffix, $service := dict "rw" $rw "ro" $ro }}
 ---
 # No selector: the primary writes the EndpointSlice, without waiting for a kubelet or a controller.
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ $name }}-{{ . }}
+  name: {{ $name }}-{{ $suffix }}
   namespace: {{ quote $.Release.Namespace }}
   labels: {{- include "holdfast.labels" $ | nindent 4 }}
-  annotations: {{- toYaml $.Values.service.annotations | nindent 4 }}
+  annotations: {{- toYaml ($service.annotations | default dict) | nindent 4 }}
 spec:
-  type: {{ $.Values.service.type }}
+  type: {{ $service.type | default "ClusterIP" }}
   ports:
-    - {name: postgres, port: 5432}
+    - {name: postgres, port: {{ $service.port | default 5432 }}}
 {{- end }}
