@@ -21,6 +21,7 @@ type handover struct {
 	id      uint64 // of the command
 	end     LSN    // of the shutdown checkpoint
 	at      time.Duration
+	sentAt  time.Duration
 	until   time.Duration
 }
 
@@ -151,11 +152,15 @@ func (m *machine) handStep() {
 	case handSent:
 		if late {
 			m.endHand(false, "no election started; the primary is unchanged")
+		} else if m.now-m.hand.sentAt >= m.cfg.Timing.Heartbeat {
+			m.sendHandover()
 		}
 	}
 }
 
+// sendHandover is repeated until the election starts: Raft may have no leader, or change it.
 func (m *machine) sendHandover() {
+	m.hand.sentAt = m.now
 	h := Handover{Epoch: m.cluster.Epoch, Target: m.hand.target}
 	if m.leader {
 		m.handover(h)
@@ -166,8 +171,12 @@ func (m *machine) sendHandover() {
 	}
 }
 
-// handover makes the raft leader hold the ordinary election, with a hint.
+// handover makes the raft leader hold the ordinary election, with a hint. A repeated
+// request does not postpone the hint's expiry.
 func (m *machine) handover(h Handover) {
+	if m.hinted() && m.elect.hint == h.Target {
+		return
+	}
 	if m.leader && m.known && h.Epoch == m.cluster.Epoch && !m.cluster.Electing() {
 		m.elect.hint, m.elect.hintFor, m.elect.hintAt = h.Target, h.Epoch, m.now
 	}

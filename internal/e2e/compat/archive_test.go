@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -24,7 +25,10 @@ func TestArchiveAcrossAnUpgrade(t *testing.T) {
 	load, primary := c.StartLoad(), c.Primary()
 	for _, n := range append(c.Standbys(), primary) {
 		if n == primary {
-			switchover(c, c.Standbys()[0])
+			// A primary of daba46d asks for the election only once, so Raft must have a settled leader.
+			t.Log("Raft leaders:", leaders(c.AwaitHealthy()))
+			c.Await("the primary to lead Raft", func(s api.Status) bool { return slices.Equal(leaders(s), []string{n.Name}) })
+			n.MustRun("switchover")
 		}
 		n.StopAgent()
 		n.Binary = current
@@ -57,4 +61,13 @@ func TestArchiveAcrossAnUpgrade(t *testing.T) {
 			t.Errorf("%s restored %s rows of %s: %v", primary.Binary, got, want, err)
 		}
 	}
+}
+
+func leaders(s api.Status) (names []string) {
+	for _, m := range s.Members {
+		if m.Leads {
+			names = append(names, m.Node)
+		}
+	}
+	return names
 }
