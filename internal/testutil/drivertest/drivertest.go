@@ -11,7 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -77,8 +77,11 @@ func Start(t testing.TB, o Options) *Load {
 			t.Skipf("%q fails: run `scripts/deps drivers`", check)
 		}
 	}
-	_, file, _, _ := runtime.Caller(0)
-	dir := filepath.Join(filepath.Dir(file), "testdata")
+	here, err := exec.CommandContext(t.Context(), "go", "list", "-f", "{{.Dir}}", reflect.TypeFor[Load]().PkgPath()).Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := filepath.Join(strings.TrimSpace(string(here)), "testdata")
 	source := func(name string) string {
 		b, err := os.ReadFile(filepath.Join(dir, name))
 		if err != nil {
