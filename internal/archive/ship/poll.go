@@ -1,6 +1,7 @@
 package ship
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -42,16 +43,25 @@ func (p *poller) tick(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, sourceTimeout)
 	defer cancel()
 	durable, err := p.cfg.Source.DurableLSN(ctx)
+	written := time.Now() // the earliest time of what this call is the first to see
 	p.update(func(st *Status) {
-		if st.SourceErr = err; err == nil {
-			st.Durable, p.answered = durable, time.Now()
+		if st.SourceErr != nil {
+			written = p.answered
+		}
+		written = cmp.Or(p.waiting, written)
+		if st.SourceErr = err; err != nil {
+			return
+		}
+		st.Durable, p.answered = durable, time.Now()
+		if source, ok := p.cfg.Source.(QuorumSource); ok {
+			p.waiting = source.WaitingSince()
 		}
 	})
 	if err != nil {
 		return
 	}
 	if p.observe(durable) && p.unscheduled.IsZero() {
-		p.update(func(*Status) { p.unscheduled = time.Now() })
+		p.update(func(*Status) { p.unscheduled = written })
 	}
 	switch {
 	case !p.unscheduled.IsZero() && time.Since(p.scheduled.seen) < p.cfg.Interval-LagResolution:

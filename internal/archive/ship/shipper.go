@@ -24,6 +24,13 @@ type Source interface {
 	SwitchWAL(ctx context.Context) error
 }
 
+// QuorumSource is a Source whose newest WAL may wait for standbys. A session that lowers
+// synchronous_commit has its commit acknowledged meanwhile, so the wait counts as lag.
+type QuorumSource interface {
+	// WaitingSince returns the earliest time of a commit beyond the last DurableLSN, or zero.
+	WaitingSince() time.Time
+}
+
 // Config describes one primary in one epoch.
 type Config struct {
 	Archive  *archive.Archive
@@ -78,6 +85,7 @@ type Shipper struct {
 	failedAt xlog.LSN  // the target when the last error happened
 
 	unscheduled time.Time // when a write was seen that waits for the end of the interval
+	waiting     time.Time // see QuorumSource
 }
 
 // mark is a position that is due for upload.
@@ -169,8 +177,10 @@ func (s *Shipper) Status() Status {
 	if len(s.pending) > 0 {
 		st.Lag = time.Since(s.pending[0].seen)
 	}
-	if !s.unscheduled.IsZero() {
-		st.Lag = max(st.Lag, time.Since(s.unscheduled))
+	for _, since := range []time.Time{s.unscheduled, s.waiting} {
+		if !since.IsZero() {
+			st.Lag = max(st.Lag, time.Since(since))
+		}
 	}
 	if st.SourceErr != nil || time.Since(s.answered) > time.Second {
 		st.Lag = max(st.Lag, time.Since(s.answered))

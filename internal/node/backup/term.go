@@ -242,10 +242,34 @@ type source struct {
 
 	highest  xlog.LSN
 	caughtUp time.Time // when it last rose, or the server had no more WAL
+	wait     quorumWait
 }
 
-// errNoQuorum makes WAL count as lag while it waits for standbys. Sessions that lower
-// synchronous_commit still commit then.
+// quorumWait bounds the age of the WAL that the commit quorum lacks, also while a slow standby
+// advances. It waits for one sample of the WAL's end at a time.
+type quorumWait struct {
+	end       xlog.LSN
+	sampledAt time.Time
+	covered   time.Time // the quorum holds all that was written before
+	behind    bool
+}
+
+func (w *quorumWait) observe(end, durable xlog.LSN, now time.Time) {
+	if w.behind = durable < end; !w.behind || w.covered.IsZero() {
+		w.end, w.sampledAt, w.covered = end, now, now
+	} else if durable >= w.end {
+		w.end, w.sampledAt, w.covered = end, now, w.sampledAt
+	}
+}
+
+func (x *source) WaitingSince() (since time.Time) {
+	if x.wait.behind {
+		since = x.wait.covered
+	}
+	return since
+}
+
+// errNoQuorum explains the lag while the standbys make no progress.
 var errNoQuorum = errors.New("the newest WAL waits for the synchronous standbys")
 
 func (x *source) DurableLSN(ctx context.Context) (_ xlog.LSN, err error) {
@@ -265,6 +289,7 @@ func (x *source) DurableLSN(ctx context.Context) (_ xlog.LSN, err error) {
 	if err != nil || x.conn.Config().Database != "postgres" { // a session in template1 blocks CREATE DATABASE
 		x.close()
 	}
+	x.wait.observe(xlog.LSN(state.Postgres.End), max(x.highest, xlog.LSN(lsn)), time.Now())
 	if xlog.LSN(lsn) > x.highest || xlog.LSN(state.Postgres.End) <= x.highest || x.caughtUp.IsZero() {
 		x.highest, x.caughtUp = max(x.highest, xlog.LSN(lsn)), time.Now()
 	} else if err == nil && time.Since(x.caughtUp) > time.Second {
