@@ -82,15 +82,16 @@ func (i *Instance) QueueForArchiver(name string) error {
 // archiverGrace is how long a finished shutdown waits for archive_command.
 const archiverGrace = 500 * time.Millisecond
 
-// beginFastStop requests a fast shutdown that archive_command cannot block.
-func (pm *postmaster) beginFastStop(s *server) error {
-	go pm.releaseArchiver(s) // not waited for: its disk may hang
+// beginFastStop requests a fast shutdown that archive_command cannot block. The command
+// may run for patience from now, or for archiverGrace after the shutdown if that is later.
+func (pm *postmaster) beginFastStop(s *server, patience time.Duration) error {
+	go pm.releaseArchiver(s, time.Now().Add(patience)) // not waited for: its disk may hang
 	return proc.Signal(s.Process, syscall.SIGINT)
 }
 
 // releaseArchiver ends a shutdown that waits only for the archiver. The shutdown checkpoint is
 // written and sent by then, and the next primary archives the rest.
-func (pm *postmaster) releaseArchiver(s *server) {
+func (pm *postmaster) releaseArchiver(s *server, notBefore time.Time) {
 	ctx, end := untilExit(pm.ctx, s)
 	defer end()
 	for busy := time.Now(); wait.Sleep(ctx, 50*time.Millisecond); {
@@ -104,7 +105,7 @@ func (pm *postmaster) releaseArchiver(s *server) {
 		}
 		if control, err := wal.ReadControl(pm.cfg.DataDir); err != nil || control.State != wal.ShutDown || find("walsender") >= 0 {
 			busy = time.Now()
-		} else if time.Since(busy) > archiverGrace {
+		} else if time.Since(busy) > archiverGrace && time.Now().After(notBefore) {
 			pm.log.Warn("interrupting archive_command to finish the shutdown")
 			_ = proc.Signal(s.Process, syscall.SIGQUIT)
 			_ = syscall.Kill(-children[archiver].PID, syscall.SIGKILL) // it leads the command's process group

@@ -82,7 +82,7 @@ func (pm *postmaster) terminate(ctx context.Context, fast time.Duration) error {
 	defer pm.setBlocked("")
 	if fast > 0 {
 		pm.keepWAL(s)
-		if err := pm.beginFastStop(s); err != nil {
+		if err := pm.beginFastStop(s, fast*4/5); err != nil { // there may be no next primary to archive the rest
 			return fmt.Errorf("stop Postgres: %w", err)
 		}
 		pm.awaitExit(ctx, s, fast)

@@ -65,7 +65,7 @@ func (lc *lifecycle) cleanShutdown(ctx context.Context, bound time.Duration, too
 		return 0, errors.New("the checkpoint left too little time for the shutdown")
 	}
 	defer lc.postmaster.setBlocked("")
-	if err := lc.postmaster.beginFastStop(s); err != nil {
+	if err := lc.postmaster.beginFastStop(s, 0); err != nil { // clients are waiting
 		return 0, err
 	}
 	if !lc.postmaster.awaitExit(within, s, time.Until(limit)) {
