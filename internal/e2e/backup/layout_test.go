@@ -120,6 +120,14 @@ func TestCheckRefusesWhatAStandbyWouldLack(t *testing.T) {
 	check()
 }
 
+// answerNo runs a command on a terminal and declines its question.
+func (c fixture) answerNo(n *clustertest.Node, command string) string {
+	terminal := exec.CommandContext(c.t.Context(), "script", "-qec", n.Binary+" "+command+" --config "+n.ConfigFile(), os.DevNull)
+	terminal.Stdin = strings.NewReader("no\n")
+	out, err := terminal.CombinedOutput()
+	return fmt.Sprint(string(out), err)
+}
+
 func TestUnloggedTablesAreNamed(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	c := newPatientCluster(t, clustertest.Options{})
@@ -133,10 +141,7 @@ func TestUnloggedTablesAreNamed(t *testing.T) {
 	const warning = `empties these unlogged tables: app.public."Cache".`
 	n := fill()
 	for _, command := range []string{"switchover", "restart --rolling"} {
-		terminal := exec.CommandContext(t.Context(), "script", "-qec", n.Binary+" "+command+" --config "+n.ConfigFile(), os.DevNull)
-		terminal.Stdin = strings.NewReader("no\n")
-		out, err := terminal.CombinedOutput()
-		c.wantText(fmt.Sprint(string(out), err), warning, "nothing was done", "exit status 4")
+		c.wantText(c.answerNo(n, command), warning, "nothing was done", "exit status 4")
 		c.awaitTrue(n, `SELECT NOT pg_is_in_recovery()`)
 	}
 	for _, args := range [][]string{{"switchover"}, {"restart", "--rolling"}} {
