@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -25,15 +24,16 @@ func TestArchiveAcrossAnUpgrade(t *testing.T) {
 	load, primary := c.StartLoad(), c.Primary()
 	for _, n := range append(c.Standbys(), primary) {
 		if n == primary {
-			// A primary of daba46d asks for the election only once, so Raft must have a settled leader.
-			t.Log("Raft leaders:", leaders(c.AwaitHealthy()))
-			c.Await("the primary to lead Raft", func(s api.Status) bool { return slices.Equal(leaders(s), []string{n.Name}) })
 			n.MustRun("switchover")
 		}
 		n.StopAgent()
 		n.Binary = current
 		n.Start()
 		c.AwaitHealthy()
+		// A leader of daba46d loses its next write to a restarted follower, and repeats it only after
+		// 10 s with this profile. These writes find the dead connection while the other one is sound.
+		primary.MustRun("pause")
+		primary.MustRun("resume")
 	}
 	load.Verify()
 	primary = c.Primary()
@@ -61,13 +61,4 @@ func TestArchiveAcrossAnUpgrade(t *testing.T) {
 			t.Errorf("%s restored %s rows of %s: %v", primary.Binary, got, want, err)
 		}
 	}
-}
-
-func leaders(s api.Status) (names []string) {
-	for _, m := range s.Members {
-		if m.Leads {
-			names = append(names, m.Node)
-		}
-	}
-	return names
 }

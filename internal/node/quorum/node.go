@@ -194,6 +194,7 @@ func (n *Node) startRaft(o Options) error {
 	net := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream: advertised{n.wire, o.Address}, MaxPool: pooled, Timeout: max(2*n.timers.Election, time.Second), Logger: logger,
 		ServerAddressProvider: addresses{n},
+		MaxRPCsInFlight:       1, // no pipeline, whose failures voting.AppendEntries would not see
 	})
 	if err := n.bootstrap(o, c, snaps, net); err != nil {
 		_ = net.Close()

@@ -105,6 +105,16 @@ func (v *voting) await(d time.Duration) error {
 	return nil
 }
 
+// AppendEntries implements raft.Transport. It repeats entries that went to a connection that died
+// with the peer's restart: raft would send them again only after CommitTimeout.
+func (v *voting) AppendEntries(id raft.ServerID, to raft.ServerAddress, q *raft.AppendEntriesRequest, r *raft.AppendEntriesResponse) error {
+	send := func() error { return v.NetworkTransport.AppendEntries(id, to, q, r) }
+	if len(q.Entries) == 0 {
+		return send()
+	}
+	return again(send)
+}
+
 // RequestVote implements raft.Transport.
 func (v *voting) RequestVote(id raft.ServerID, to raft.ServerAddress, q *raft.RequestVoteRequest, r *raft.RequestVoteResponse) error {
 	return again(func() error { return v.NetworkTransport.RequestVote(id, to, q, r) })
