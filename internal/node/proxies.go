@@ -42,6 +42,7 @@ type proxyLink struct {
 func newProxyLink(a *agent, identity *pki.LiveIdentity) *proxyLink {
 	l := &proxyLink{process: a.process, obs: a.obs, store: a.store, inst: a.inst, identity: identity}
 	l.hub = proxyhub.New(l, identity.ProxyServerTLS(), a.log)
+	l.hub.Patience = profileOf(a.c).patience
 	return l
 }
 

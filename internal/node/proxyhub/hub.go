@@ -42,6 +42,10 @@ type Source interface {
 
 // Hub serves the proxies that watch one agent.
 type Hub struct {
+	// Patience lengthens the waits of a drain, so that it outlasts a pause that the cluster's
+	// profile tolerates. It must be set before the first Drain.
+	Patience time.Duration
+
 	source Source
 	tls    *tls.Config
 	log    *slog.Logger
@@ -177,11 +181,11 @@ func (h *Hub) Drain(ctx context.Context) (end func(), unfinished []string, err e
 		h.notify()
 		<-h.draining
 	})
-	time.AfterFunc(drainLease, end)
+	time.AfterFunc(drainLease+h.Patience, end)
 
 	for began := time.Now(); ; {
 		unfinished, waiting := h.undrained()
-		if !waiting || time.Since(began) > DrainTimeout {
+		if !waiting || time.Since(began) > DrainTimeout+h.Patience {
 			return end, unfinished, nil
 		}
 		select {
@@ -202,10 +206,10 @@ func (h *Hub) undrained() (unfinished []string, waiting bool) {
 	for _, e := range h.proxies {
 		switch silence := time.Since(e.LastSeen); {
 		case e.Drained == h.drain:
-		case e.conns == 0 || silence > silentAfter:
+		case e.conns == 0 || silence > silentAfter+h.Patience:
 			unfinished = append(unfinished, fmt.Sprintf("proxy %s has not answered for %s", e.Label(), silence.Round(100*time.Millisecond)))
 		default:
-			unfinished, waiting = append(unfinished, fmt.Sprintf("proxy %s still has transactions open after %s", e.Label(), DrainTimeout)), true
+			unfinished, waiting = append(unfinished, fmt.Sprintf("proxy %s still has transactions open after %s", e.Label(), DrainTimeout+h.Patience)), true
 		}
 	}
 	slices.Sort(unfinished)
