@@ -34,6 +34,7 @@ contents:
   - {src: CHANGELOG.md, dst: /usr/share/doc/holdfast/CHANGELOG.md}
   - {src: docs, dst: /usr/share/doc/holdfast/docs, type: tree}
   - {src: monitoring, dst: /usr/share/holdfast/monitoring, type: tree}
+  - {src: needrestart.conf, dst: /etc/needrestart/conf.d/holdfast.conf, type: config, packager: deb}
   - {dst: /etc/holdfast, type: dir}
 scripts:
   postinstall: ../reload-units.sh

@@ -7,3 +7,8 @@ import _ "embed"
 //
 //go:embed holdfast-node@.service
 var NodeUnit string
+
+// Needrestart is a file for /etc/needrestart/conf.d that exempts holdfast's units.
+//
+//go:embed needrestart.conf
+var Needrestart string

@@ -101,6 +101,9 @@ func TestDist(t *testing.T) {
 			t.Errorf("%s: %+v, %v", name, info, err)
 		}
 	}
+	if got := run(t, root+"/dist", "dpkg-deb", "--info", deb, "conffiles"); got != "/etc/needrestart/conf.d/holdfast.conf" {
+		t.Errorf("the configuration files are %q", got)
+	}
 	if got, want := run(t, dir, dir+"/usr/bin/holdfast", "version"), run(t, root, "git", "describe", "--always", "--tags"); !strings.Contains(got, want) {
 		t.Errorf("got %q, want version %s", got, want)
 	}

@@ -28,6 +28,8 @@ func newClusterDeployCmd(env Env) *cobra.Command {
 		Short: "Install and start a cluster over ssh",
 		Long: "Install PostgreSQL, holdfast and each node's directory from DIR, the output of `holdfast cluster init`,\n" +
 			"on Debian or Ubuntu hosts. Then start the agents, create a first database and print its connection string.\n\n" +
+			"Files that node.yaml names, such as S3 credentials, are uploaded too. For /etc/holdfast/NAME/FILE it\n" +
+			"takes DIR/NODE/FILE or DIR/FILE; for any other path, the same path on this machine.\n\n" +
 			"All hosts are checked before any is changed. Running it again adds only what is missing: it never\n" +
 			"restarts or upgrades a node, and never touches another Postgres.\n" +
 			"It uses your ssh configuration, and needs root or sudo without a password.",
@@ -45,6 +47,7 @@ func newClusterDeployCmd(env Env) *cobra.Command {
 	f.StringSliceVar(&o.Only, "only", nil, "deploy only these `nodes`")
 	f.StringVar(&o.Binary, "binary", "", "Linux build for hosts without holdfast (default: this program)")
 	f.IntVar(&o.Postgres, "postgres", 0, "PostgreSQL `major` version (default: the installed one, or the distribution's)")
+	f.BoolVar(&o.PGDG, "pgdg", false, "add the PGDG apt repository, which has every major version (default: the newest supported)")
 	f.StringVar(&o.Database, "database", "app", "role and database to create if the cluster has no database yet")
 	f.DurationVar(&o.timeout, "timeout", 10*time.Minute, "how long to wait for the cluster after starting it")
 	f.BoolVar(&o.dryRun, "dry-run", false, "check the hosts and list the changes without making them")
@@ -121,5 +124,8 @@ func (r deployReport) text(dryRun bool) string {
 	if r.PasswordFile != "" {
 		text += "The password is in " + r.PasswordFile + "; psql reads it if you set PGPASSFILE to that path.\n"
 	}
-	return text + "For applications and other drivers, run `holdfast dsn --fast-failover` on a host.\n"
+	if r.Archive != "" {
+		text += "Backups are in " + r.Archive + ".\n"
+	}
+	return text + "To connect an application, run `holdfast proxy` beside it; see docs/cluster/proxy.md.\n"
 }

@@ -80,7 +80,7 @@ func archiveAdvice(s clustergen.Spec) string {
 	case a.Directory() != "":
 		return text + " Mount the same shared directory on every host."
 	case a.CredentialsFile != "":
-		return text + " Put " + a.CredentialsFile + " on every host."
+		return text + " Put " + a.CredentialsFile + " on every host, or let `cluster deploy` upload it."
 	}
 	return text + " Every agent needs AWS credentials: set archive.credentials_file, or use an instance role."
 }

@@ -12,21 +12,21 @@ import (
 
 // These servers have no systemd, so a script starts the agent. TestVMDeploy uses the real one.
 const fakeSystemd = `mkdir -p /run/systemd/system
-rm -rf /usr/local/bin/holdfast /usr/bin/holdfast /etc/holdfast /etc/postgresql
+rm -rf /usr/local/bin/holdfast /usr/bin/holdfast /etc/holdfast /etc/postgresql /etc/needrestart
 cat >/usr/local/sbin/systemctl <<'END'
 #!/bin/sh
 case $1 in
 show)
 	[ ! -e /etc/systemd/system/holdfast-node@.service ] || echo LoadState=loaded
 	[ ! -e /run/agent.log ] || printf 'ActiveState=active\nUnitFileState=enabled\n' ;;
-start) setsid holdfast node --config /etc/holdfast/orders/node.yaml </dev/null >/run/agent.log 2>&1 & ;;
+start) AWS_EC2_METADATA_DISABLED=true setsid holdfast node --config /etc/holdfast/orders/node.yaml </dev/null >/run/agent.log 2>&1 & ;;
 esac
 END
 chmod +x /usr/local/sbin/systemctl`
 
 const dataDir = sshtest.DiskDir + "/data"
 
-func initCluster(t *testing.T, servers []*sshtest.Server) string {
+func initCluster(t *testing.T, servers []*sshtest.Server, flags ...string) string {
 	t.Helper()
 	dir := t.TempDir() + "/it's orders"
 	args := []string{"cluster", "init", "orders", "--out", dir, "--data", dataDir, "--profile", "patient"}
@@ -34,7 +34,7 @@ func initCluster(t *testing.T, servers []*sshtest.Server) string {
 		args = append(args, "--node", s.Name+"="+s.Addr)
 		s.Shell(t, fakeSystemd)
 	}
-	holdfast(t, 0, args...)
+	holdfast(t, 0, append(args, flags...)...)
 	return dir
 }
 

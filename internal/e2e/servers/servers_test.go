@@ -70,9 +70,9 @@ func eventually(t *testing.T, what string, done func(context.Context) bool) {
 }
 
 type deployed struct {
-	Primary, DSN      string
-	PasswordFile      string `json:"password_file"`
-	Changes, Warnings []string
+	Primary, DSN, Archive string
+	PasswordFile          string `json:"password_file"`
+	Changes, Warnings     []string
 }
 
 func deploy(t *testing.T, args ...string) (d deployed) {

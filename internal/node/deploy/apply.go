@@ -6,7 +6,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
+	"path"
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/infra/remote"
@@ -16,6 +18,8 @@ import (
 const (
 	programPath = "/usr/local/bin/holdfast"
 	unitPath    = "/etc/systemd/system/holdfast-node@.service"
+
+	needrestartPath = "/etc/needrestart/conf.d/holdfast.conf"
 )
 
 type step struct {
@@ -26,8 +30,17 @@ type step struct {
 // steps returns what a node needs before it can start.
 func (d *Deployment) steps(n *node) (steps []step) {
 	if d.needsPostgres(n) {
+		if d.PGDG {
+			steps = append(steps, step{"add the PGDG apt repository", n.ssh.AddPGDG})
+		}
 		name := remote.PostgresPackage(d.major())
-		steps = append(steps, step{"install " + name, func(ctx context.Context) error { return n.ssh.Install(ctx, name) }})
+		steps = append(steps, step{"install " + name, func(ctx context.Context) error {
+			err := n.ssh.Install(ctx, name)
+			if err != nil && !d.PGDG && d.major() != 0 {
+				err = fmt.Errorf("%w\nIf the distribution lacks this version, add --pgdg", err)
+			}
+			return err
+		}})
 	}
 	if n.found.version == "" {
 		steps = append(steps, step{"upload " + programPath, func(ctx context.Context) error {
@@ -35,14 +48,29 @@ func (d *Deployment) steps(n *node) (steps []step) {
 		}})
 	}
 	if !n.found.unit {
-		steps = append(steps, step{"write " + unitPath, func(ctx context.Context) error {
-			return n.ssh.Put(ctx, unitPath, strings.NewReader(packaging.NodeUnit), int64(len(packaging.NodeUnit)), 0o644)
-		}})
+		steps = append(steps, n.write(unitPath, packaging.NodeUnit))
+	}
+	if n.found.Apt && !n.found.needrestart {
+		steps = append(steps, n.write(needrestartPath, packaging.Needrestart))
 	}
 	if !n.found.started() {
 		steps = append(steps, step{"write " + n.config.Identity, n.configure})
 	}
-	return steps
+	return append(steps, n.fileSteps()...)
+}
+
+func (n *node) write(file, text string) step {
+	return step{"write " + file, func(ctx context.Context) error {
+		return n.put(ctx, file, []byte(text), 0o644)
+	}}
+}
+
+// put writes a file on the host, and the directories that lead to it.
+func (n *node) put(ctx context.Context, file string, data []byte, mode fs.FileMode) error {
+	if _, err := n.ssh.Script(ctx, `umask 022; mkdir -p "$1"`, path.Dir(file)); err != nil {
+		return err
+	}
+	return n.ssh.Put(ctx, file, bytes.NewReader(data), int64(len(data)), mode)
 }
 
 // Apply installs what is missing. It starts the agents once all of them pass `holdfast node --check`.

@@ -31,6 +31,7 @@ func (d *Deployment) Check(ctx context.Context) (plan []string, err error) {
 		if n.found.started() && !n.found.sameConfig {
 			d.warn("%s: %s differs from the one in %s and is kept; edit it on the host and run `holdfast config reload`", n.Name, n.configFile(), n.dir)
 		}
+		d.warnOfKeptFiles(n)
 		if first := d.nodes[0]; n.found.OS != first.found.OS && !n.Witness && !first.Witness {
 			d.warn("%s runs %s and %s runs %s; different collations can break text indexes after a failover", first.Name, first.found.OS, n.Name, n.found.OS)
 		}
@@ -64,6 +65,9 @@ func (d *Deployment) major() int {
 			major = n.major()
 		}
 	}
+	if major == 0 && d.PGDG {
+		return postgres.MaxMajor // PGDG's default may be newer
+	}
 	return major
 }
 
@@ -75,7 +79,7 @@ func (n *node) needsStart() bool { return !n.found.active || !n.found.enabled }
 
 func (d *Deployment) problems() (list []string) {
 	for _, n := range d.nodes {
-		for _, p := range slices.Concat(d.softwareProblems(n), n.conflicts()) {
+		for _, p := range slices.Concat(d.softwareProblems(n), n.conflicts(), n.missingFiles()) {
 			list = append(list, fmt.Sprintf("%s (%s): %s", n.Name, n.ssh.Target, p))
 		}
 	}

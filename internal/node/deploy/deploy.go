@@ -31,6 +31,7 @@ type Options struct {
 	SSHConfig string
 	Binary    string // a Linux build, for hosts without holdfast
 	Postgres  int    // the major version; 0 follows the hosts or their distribution
+	PGDG      bool   // install PostgreSQL from the PostgreSQL project's apt repository
 	Database  string // the application's role and database
 	Progress  func(text string)
 }
@@ -51,6 +52,7 @@ type node struct {
 	yaml   []byte
 	cert   []byte
 	dir    string // on this machine
+	files  []*file
 	ssh    remote.Host
 	found  host
 }
@@ -125,6 +127,9 @@ func (d *Deployment) loadNode(name string) (_ *node, err error) {
 		return nil, err
 	}
 	n.cert = identity.CertPEM
+	if err := d.findFiles(n); err != nil {
+		return nil, err
+	}
 	target, _, _ := net.SplitHostPort(n.Address)
 	if d.SSHUser != "" {
 		target = d.SSHUser + "@" + target

@@ -18,6 +18,7 @@ type host struct {
 	remote.Facts
 	version         string // of holdfast; empty if it is not installed
 	unit            bool
+	needrestart     bool // holdfast's exemption is installed
 	enabled, active bool
 	ours, foreign   bool // the configuration directory has this node's key, or another
 	sameConfig      bool
@@ -38,6 +39,7 @@ systemctl show -p LoadState -p ActiveState -p UnitFileState "$unit" | tr = ' '
 echo "config $(sha256sum <"$etc/node.yaml")"
 echo "data $(cat "$data/PG_VERSION")"
 [ -x "$bin/postgres" ] && echo bin
+[ -e ` + needrestartPath + ` ] && echo needrestart
 for conf in /etc/postgresql/*/*/postgresql.conf; do
 	[ -e "$conf" ] || continue
 	port=$(pg_conftool -s "$conf" show port)
@@ -60,7 +62,7 @@ func (n *node) inspect(ctx context.Context) error {
 	n.found.Facts = facts
 	n.found.hasState = facts.Dirs[0].State == remote.DirUsed
 	n.found.hasData = facts.Dirs[1].State == remote.DirUsed && !n.Witness
-	return nil
+	return n.inspectFiles(ctx)
 }
 
 func (n *node) parseProbe(text string) host {
@@ -80,6 +82,8 @@ func (n *node) parseProbe(text string) host {
 			h.sameConfig = strings.HasPrefix(value, fmt.Sprintf("%x", sha256.Sum256(n.yaml)))
 		case "data":
 			h.dataMajor, _ = strconv.Atoi(value)
+		case "needrestart":
+			h.needrestart = true
 		case "bin":
 			h.hasBin = true
 		case "cluster":

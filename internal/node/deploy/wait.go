@@ -4,11 +4,13 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/postgres/dsn"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Result describes the running cluster.
@@ -17,6 +19,7 @@ type Result struct {
 	Primary      string `json:"primary,omitempty"`
 	DSN          string `json:"dsn,omitempty"`
 	PasswordFile string `json:"password_file,omitempty"` // in the format of ~/.pgpass
+	Archive      string `json:"archive,omitempty"`       // its URL, once it holds a backup
 }
 
 // status is part of `holdfast status --json`.
@@ -27,11 +30,16 @@ type status struct {
 	Removed          []string
 	FailoverReady    bool   `json:"failover_ready"`
 	FailoverReason   string `json:"failover_ready_reason"`
+	Archive          struct {
+		URL, Error string
+		Backups    int
+	}
 }
 
 type member struct {
 	Node, Role, State, Postgres string
 	Answers                     bool
+	Alarms                      map[string]string
 }
 
 // pending says what the nodes are not ready for, and is empty when they are.
@@ -117,5 +125,50 @@ func (d *Deployment) finish(ctx context.Context, s status) (r Result, err error)
 	if _, err := d.savedPassword(); err == nil {
 		r.PasswordFile = d.passwordFile()
 	}
+	if s.Archive.URL != "" {
+		s = d.awaitBackup(ctx, s)
+	}
+	if s.backedUp() {
+		r.Archive = s.Archive.URL
+	}
+	for _, m := range s.Members {
+		for _, name := range slices.Sorted(maps.Keys(m.Alarms)) {
+			d.warn("%s has the alarm %s: %s", m.Node, name, m.Alarms[name])
+		}
+	}
 	return r, nil
+}
+
+// backedUp reports whether the archive can be restored, by the rule in docs/cluster/backups.md.
+func (s status) backedUp() bool {
+	for _, m := range s.Members {
+		for name := range m.Alarms {
+			if strings.HasPrefix(name, "archive-") || strings.HasPrefix(name, "backup-") {
+				return false
+			}
+		}
+	}
+	return s.Archive.Backups > 0 && s.Archive.Error == ""
+}
+
+// backupGrace is enough for the first backup of an empty database.
+const backupGrace = 2 * time.Minute
+
+// awaitBackup returns the last status that it could read.
+func (d *Deployment) awaitBackup(ctx context.Context, s status) status {
+	if !s.backedUp() {
+		d.Progress("waiting for a backup in " + s.Archive.URL)
+	}
+	ctx, cancel := context.WithTimeout(ctx, backupGrace)
+	defer cancel()
+	for !s.backedUp() {
+		if !wait.Sleep(ctx, 2*time.Second) {
+			d.warn("%s cannot be restored yet; watch `holdfast status` on a host", s.Archive.URL)
+			break
+		}
+		if next, err := d.status(ctx); err == nil && next.Archive.URL != "" {
+			s = next
+		}
+	}
+	return s
 }

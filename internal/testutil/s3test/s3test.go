@@ -48,13 +48,19 @@ func Start(t testing.TB) *Server {
 // StartOn is Start on an address of the test's own network namespace.
 func StartOn(t testing.TB, host string) *Server {
 	t.Helper()
-	program := tool(t, "versitygw-v1.8.0")
+	program := Program(t)
 	s := newServer(t, host)
 	data := filepath.Join(s.dir, "data")
 	check(t, os.MkdirAll(filepath.Join(data, Bucket), 0o700))
 	s.command = []string{program, "--port", s.address, "--quiet", "--keep-alive", "posix", data}
 	s.Resume(t)
 	return s
+}
+
+// Program returns the path of versitygw, for a test that runs it on another host.
+func Program(t testing.TB) string {
+	t.Helper()
+	return tool(t, "versitygw-v1.8.0")
 }
 
 // StartGarage starts Garage, or skips the test if it is not installed.

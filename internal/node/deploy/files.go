@@ -1,0 +1,157 @@
+package deploy
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/infra/pki"
+)
+
+// file is a file that node.yaml names, such as S3 credentials.
+type file struct {
+	key      string // in node.yaml
+	path     string // on the host
+	mode     fs.FileMode
+	searched []string // on this machine, in order
+	source   string   // the first of them that exists, or empty
+	data     []byte   // of source
+	hostSum  string   // empty if the host lacks it
+}
+
+const hookKey = "hooks.on_role_change"
+
+func namedFiles(c *config.Node) (files []*file) {
+	add := func(key, name string, mode fs.FileMode) {
+		name = path.Clean(name)
+		if path.IsAbs(name) && !slices.ContainsFunc(files, func(f *file) bool { return f.path == name }) {
+			files = append(files, &file{key: key, path: name, mode: mode})
+		}
+	}
+	// Secrets come first, because one PEM file can hold a key and its certificate.
+	add("postgres.tls.key", c.Postgres.TLS.Key, 0o600)
+	add("http.token", c.HTTP.Token, 0o600)
+	add("archive.credentials_file", c.Archive.CredentialsFile, 0o600)
+	add("archive.age_identity_file", c.Archive.AgeIdentityFile, 0o600)
+	add("archive.copy_to.credentials_file", c.Archive.CopyTo.CredentialsFile, 0o600)
+	add("postgres.tls.cert", c.Postgres.TLS.Cert, 0o644)
+	add("postgres.tls.ca", c.Postgres.TLS.CA, 0o644)
+	add("archive.ca_file", c.Archive.CAFile, 0o644)
+	add("archive.copy_to.ca_file", c.Archive.CopyTo.CAFile, 0o644)
+	add("from_archive.credentials_file", c.FromArchive.CredentialsFile, 0o600)
+	add("from_archive.age_identity_file", c.FromArchive.AgeIdentityFile, 0o600)
+	add("from_archive.ca_file", c.FromArchive.CAFile, 0o644)
+	if hook := c.Hooks.OnRoleChange; len(hook) > 0 {
+		add(hookKey, hook[0], 0o755)
+	}
+	return files
+}
+
+// inIdentity returns a path on the host relative to the node's configuration directory.
+func (n *node) inIdentity(name string) (relative string, inside bool) {
+	return strings.CutPrefix(name, path.Clean(n.config.Identity)+"/")
+}
+
+// findFiles looks on this machine for each file that node.yaml names.
+func (d *Deployment) findFiles(n *node) error {
+	caKey, _ := os.Stat(filepath.Join(d.Dir, pki.CAKeyFile))
+	n.files = namedFiles(n.config)
+	for _, f := range n.files {
+		if relative, inside := n.inIdentity(f.path); inside {
+			f.searched = []string{filepath.Join(n.dir, relative), filepath.Join(d.Dir, relative)}
+		} else if f.key != hookKey { // this machine's programs may not run there
+			f.searched = []string{f.path}
+		}
+		for _, source := range f.searched {
+			info, err := os.Stat(source)
+			if err != nil || !info.Mode().IsRegular() {
+				continue
+			}
+			if os.SameFile(info, caKey) {
+				return n.config.At(f.key, fmt.Errorf("%s is the cluster's CA key, which must stay off the hosts", source))
+			}
+			data, err := os.ReadFile(source)
+			if err != nil {
+				return n.config.At(f.key, err)
+			}
+			f.source, f.data = source, data
+			break
+		}
+	}
+	return nil
+}
+
+const sumScript = `for f; do if [ -f "$f" ]; then sha256sum <"$f" | cut -c1-64; else echo -; fi; done`
+
+func (n *node) inspectFiles(ctx context.Context) error {
+	if len(n.files) == 0 {
+		return nil
+	}
+	var paths []string
+	for _, f := range n.files {
+		paths = append(paths, f.path)
+	}
+	out, err := n.ssh.Script(ctx, sumScript, paths...)
+	sums := strings.Fields(out)
+	if err != nil || len(sums) != len(paths) {
+		return cmp.Or(err, fmt.Errorf("%s: unexpected output %q", n.ssh.Target, out))
+	}
+	for i, f := range n.files {
+		f.hostSum = strings.Trim(sums[i], "-")
+	}
+	return nil
+}
+
+// carries reports whether to upload f. It replaces a file only in the configuration directory
+// of a node that has never run.
+func (n *node) carries(f *file) bool {
+	if _, inside := n.inIdentity(f.path); !n.found.started() {
+		return f.source != "" && (f.hostSum == "" || inside)
+	}
+	// An operator may have removed the keys of the restored archive on purpose.
+	return f.source != "" && f.hostSum == "" && !strings.HasPrefix(f.key, "from_archive.")
+}
+
+func (n *node) fileSteps() (steps []step) {
+	for _, f := range n.files {
+		if !n.carries(f) {
+			continue
+		}
+		steps = append(steps, step{"upload " + f.source + " as " + f.path, func(ctx context.Context) error {
+			return n.put(ctx, f.path, f.data, f.mode)
+		}})
+	}
+	return steps
+}
+
+// missingFiles lists the files that a new node would start without.
+func (n *node) missingFiles() (list []string) {
+	for _, f := range n.files {
+		if f.source != "" || f.hostSum != "" || n.found.started() {
+			continue
+		}
+		problem := fmt.Sprintf("%s names %s, which the host lacks; put it there", f.key, f.path)
+		if len(f.searched) > 0 {
+			problem += ", or on this machine as " + strings.Join(f.searched, " or ")
+		}
+		list = append(list, problem)
+	}
+	return list
+}
+
+// warnOfKeptFiles names the host's files that differ from this machine's and stay.
+func (d *Deployment) warnOfKeptFiles(n *node) {
+	for _, f := range n.files {
+		if f.source != "" && f.hostSum != "" && f.hostSum != fmt.Sprintf("%x", sha256.Sum256(f.data)) && !n.carries(f) {
+			d.warn("%s: %s differs from %s on this machine and is kept; to change it, replace it on the host and run `holdfast config reload`", n.Name, f.path, f.source)
+		}
+	}
+}
