@@ -19,6 +19,7 @@ type Process struct {
 	PID, PPID int
 	Start     uint64 // clock ticks since boot; detects PID reuse
 	Title     string // the command line, arguments separated by blanks
+	Forked    bool   // its parent is in the same data directory; set by InDataDir
 }
 
 // ID is unique among the processes of one boot.
@@ -72,7 +73,15 @@ func InDataDir(dir string) []Process {
 			out = append(out, p)
 		}
 	}
-	return out
+	return markForks(out)
+}
+
+// markForks finds the children that still have the postmaster's title, just after the fork.
+func markForks(all []Process) []Process {
+	for i, p := range all {
+		all[i].Forked = slices.ContainsFunc(all, func(parent Process) bool { return parent.PID == p.PPID })
+	}
+	return all
 }
 
 func isPostgres(name string) bool { return name == "postgres" || name == "postmaster" }
@@ -122,7 +131,7 @@ func (p Process) IsPostmaster() bool {
 			return false
 		}
 	}
-	return p.Title != "" && !p.IsChild()
+	return p.Title != "" && !p.IsChild() && !p.Forked
 }
 
 // Children returns a postmaster's children. It scans /proc if the kernel has no list of

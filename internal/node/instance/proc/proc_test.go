@@ -9,3 +9,11 @@ func TestParseStatRejectsBadInput(t *testing.T) {
 		}
 	}
 }
+
+func TestNewBackendIsNoPostmaster(t *testing.T) {
+	const title = "/usr/bin/postgres -D /data"
+	all := markForks([]Process{{PID: 300, PPID: 26000, Title: title}, {PID: 26000, PPID: 1, Title: title}})
+	if all[0].IsPostmaster() || !all[1].IsPostmaster() {
+		t.Errorf("want only the parent as the postmaster: %+v", all)
+	}
+}
