@@ -91,7 +91,7 @@ func (f *archiveFlags) openCurrent(ctx context.Context) (*archive.Archive, error
 // tell sends a request to the archive's cluster, if this host is a member. The cluster may be
 // down, so a failure is no error.
 func (f *archiveFlags) tell(ctx context.Context, a *archive.Archive, op backup.Op) {
-	if c, err := f.configured(); err == nil && archiveName(c) == a.Cluster {
+	if c, err := f.configured(); err == nil && isArchiveOf(c, a.Cluster) {
 		if err := tellPrimary(ctx, c, op); err != nil && op == backup.OpFlush {
 			fmt.Fprintln(f.env.Stderr, "Warning: the primary did not confirm that the archive is up to date. Check the last commit time below, and `holdfast status`.")
 		}

@@ -200,11 +200,8 @@ func (u upgradeCmd) follow(ctx context.Context, since uint64, notes []string) er
 }
 
 func (u upgradeCmd) rollBack(ctx context.Context) error {
-	if _, err := u.Ask(ctx, api.UpgradeAbort, ""); err != nil {
-		return err
-	}
-	s, err := u.Follow(ctx, 0)
-	if !errors.Is(err, maintenance.ErrRolledBack) {
+	s, err := u.Abort(ctx)
+	if err != nil {
 		return err
 	}
 	return printResult(u.env, u.asJSON, s.Upgrade, func(w io.Writer, last *api.Upgrade) {

@@ -42,6 +42,7 @@ type upgrader struct {
 	reload  *reloader
 
 	directory sync.Mutex // held while a check or a task uses the new data directory
+	clean     bool       // there is none; guarded by directory
 
 	mu  sync.Mutex
 	job upgradeJob
@@ -189,8 +190,11 @@ func (u *upgrader) discardLeftover(ctx context.Context) {
 		return
 	}
 	defer u.directory.Unlock()
-	if err := u.discard(ctx); err != nil {
-		u.log.Debug("cannot remove the leftover of an upgrade", "err", err)
+	if !u.clean {
+		err := u.discard(ctx)
+		if u.clean = err == nil; err != nil {
+			u.log.Debug("cannot remove the leftover of an upgrade", "err", err)
+		}
 	}
 }
 

@@ -9,12 +9,14 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // checkAndBegin runs on the primary. It checks every member, and begins the upgrade if that is
@@ -30,8 +32,8 @@ func (u *upgrader) checkAndBegin(ctx context.Context, q api.UpgradeRequest) (out
 	if err := u.checkCluster(ctx, v.ClusterState); err != nil {
 		return out, err
 	}
-	if !u.directory.TryLock() {
-		return out, errors.New("another check or upgrade is running: wait for it")
+	if err := u.lockDirectory(ctx); err != nil {
+		return out, err
 	}
 	defer u.directory.Unlock()
 	if err := u.discard(ctx); err != nil {
@@ -53,6 +55,17 @@ func (u *upgrader) checkAndBegin(ctx context.Context, q api.UpgradeRequest) (out
 		err = errors.New(replyOf(err).Text)
 	}
 	return out, err
+}
+
+// lockDirectory waits for another check, or for the removal of a leftover.
+func (u *upgrader) lockDirectory(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	if wait.Until(ctx, 50*time.Millisecond, u.directory.TryLock) != nil {
+		return errors.New("another check or upgrade is running: wait for it")
+	}
+	u.clean = false
+	return nil
 }
 
 func (u *upgrader) checkCluster(ctx context.Context, r cluster.ClusterState) error {
@@ -103,10 +116,12 @@ func (u *upgrader) checkMembers(ctx context.Context, r cluster.ClusterState, bin
 }
 
 func (u *upgrader) checkStandby(ctx context.Context, bin string) (m api.UpgradeMember) {
-	u.directory.Lock()
-	defer u.directory.Unlock()
 	m.Node = string(u.self)
-	err := u.discard(ctx)
+	err := u.lockDirectory(ctx)
+	if err == nil {
+		defer u.directory.Unlock()
+		err = u.discard(ctx)
+	}
 	if err == nil {
 		_, m.UpgradeCheck = u.inst.PrepareUpgrade(ctx, bin)
 		err = u.discard(context.WithoutCancel(ctx))

@@ -248,7 +248,7 @@ func advanceCloning(r *cluster.ClusterState, f UpgradeFacts) {
 		return
 	case !mine && f.PrimarySilent:
 		why = "the primary became unreachable before it had a standby"
-	case mine && primary.Version >= u.Since && (primary.Failing || primary.Postgres.Made != r.Primary.Incarnation):
+	case mine && primary.Version >= u.Since && (primary.Failing || primary.Postgres.NeedsClone):
 		why = "the new version does not start on the primary"
 	}
 	if keeper, _ := f.member(u.Keeper.Node); why != "" && hasOldData(keeper, u.Keeper) {

@@ -39,6 +39,7 @@ func must(t testing.TB, err error) {
 func start(t testing.TB, o clustertest.Options, archived bool) *fixture {
 	t.Helper()
 	c := &fixture{t: t, bin: testenv.PostgresMajor(t, newMajor)}
+	o.InitFlags = []string{"--profile", "patient"} // the checks run initdb on every member at once
 	if c.Cluster = clustertest.New(t, o); archived {
 		c.archive = "file://" + filepath.Join(c.Dir, "archive")
 		for _, n := range c.Nodes {
@@ -80,8 +81,13 @@ func (c *fixture) args(flags ...string) []string {
 // begin runs the command in the background. It ends with the test at the latest.
 func (c *fixture) begin(n *clustertest.Node) *exec.Cmd {
 	cmd := exec.Command(n.Binary, c.args("--yes", "--config", n.ConfigFile())...)
+	var out strings.Builder
+	cmd.Stdout, cmd.Stderr = &out, &out
 	must(c.t, cmd.Start())
-	c.t.Cleanup(func() { _, _ = cmd.Process.Kill(), cmd.Wait() })
+	c.t.Cleanup(func() {
+		_, _ = cmd.Process.Kill(), cmd.Wait()
+		c.t.Log("the command printed:\n", out.String())
+	})
 	return cmd
 }
 

@@ -77,20 +77,29 @@ func TestInterruptedAtEveryStep(t *testing.T) {
 		},
 	}
 	for name, fault := range faults {
-		for _, s := range steps {
-			t.Run(name+"/"+s.name, func(t *testing.T) {
+		// Steps that roll back share a cluster.
+		for _, group := range [][]step{steps[:5], steps[5:6], steps[6:7], steps[7:8], steps[8:]} {
+			t.Run(name+"/"+group[len(group)-1].name, func(t *testing.T) {
 				t.Parallel()
 				c := start(t, clustertest.Options{}, false)
-				primary, load := c.Primary(), c.StartLoad()
-				c.begin(primary)
-				c.await(s.name, func() bool { return s.reached(primary) })
-				fault(c, primary)
-				end := c.awaitEnd()
-				if t.Log("the upgrade ended in phase", end); s.undone && end != cluster.UpgradeRolledBack {
-					t.Error("want a rollback")
-				}
-				if end == cluster.UpgradeRolledBack {
-					c.expectVersion(c.old)
+				load := c.StartLoad()
+				for _, s := range group {
+					c.awaitClean()
+					load.AwaitWrites()
+					primary := c.Primary()
+					before, _ := primary.Status()
+					c.begin(primary)
+					c.await(s.name, func() bool { return s.reached(primary) })
+					fault(c, primary)
+					c.Await("this attempt", func(now api.Status) bool {
+						return now.Upgrade != nil && (before.Upgrade == nil || now.Upgrade.Since > before.Upgrade.Since)
+					})
+					end := c.awaitEnd()
+					if t.Logf("interrupted while %s, the upgrade ended in phase %s", s.name, end); end == cluster.UpgradeRolledBack {
+						c.expectVersion(c.old)
+					} else if s.undone {
+						t.Fatal("want a rollback")
+					}
 				}
 				c.finish(load)
 			})

@@ -102,8 +102,10 @@ func (s *Status) describeUpgrade() (explains bool) {
 		return false
 	}
 	for _, m := range s.Members {
-		if t := m.waiting(s); t != "" && (!m.Fenced || !m.Answers) && (m.Copying != nil || m.Failed != nil || !m.Answers) {
-			s.Waiting = append(s.Waiting, m.Node+" "+t)
+		if !m.Answers {
+			s.Waiting = append(s.Waiting, m.Node+" is unreachable")
+		} else if !m.Fenced && (m.Copying != nil || m.Failed != nil) {
+			s.Waiting = append(s.Waiting, m.Node+" "+m.waiting(s))
 		}
 	}
 	return s.Majority()

@@ -7,6 +7,9 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
+// inspectApplication names sessions that visit each database. The maintainer would end the agent's own there.
+const inspectApplication = "holdfast.inspect"
+
 const unloggedSQL = `SELECT format('%I.%I', nspname, relname), format('%I.%I.%I', current_database(), nspname, relname)
 FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
 WHERE relpersistence = 'u' AND relkind = 'r' AND (pg_stat_file(pg_relation_filepath(c.oid), true)).size > 0 ORDER BY 1`
@@ -27,6 +30,7 @@ func (i *Instance) UnloggedTables(ctx context.Context) (tables []string, err err
 	for _, database := range databases {
 		cfg := c.Config()
 		cfg.Database, cfg.RuntimeParams["lock_timeout"], cfg.RuntimeParams["statement_timeout"] = database, "100ms", "2s"
+		cfg.RuntimeParams["application_name"] = inspectApplication
 		found, err := unloggedIn(ctx, cfg)
 		if tables = append(tables, found...); err != nil && sqlState(err) != "3D000" { // not just dropped
 			return tables, fmt.Errorf("database %s: %w", database, err)

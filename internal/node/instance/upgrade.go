@@ -138,7 +138,7 @@ func (c *Conversion) reportFiles(work string) (text string) {
 		for _, path := range paths {
 			b, _ := c.old.readAsPostgres(path)
 			for line := range strings.Lines(string(b)) {
-				if strings.HasSuffix(path, ".txt") || strings.Contains(line, "ERROR:") || strings.Contains(line, "FATAL:") {
+				if strings.HasSuffix(path, ".txt") || strings.Contains(line, "ERROR:") || strings.Contains(line, "FATAL:") && !strings.Contains(line, "lock file") { // a live check finds the server that way
 					text += line
 				}
 			}

@@ -98,6 +98,7 @@ func (i *Instance) upgradeFacts(ctx context.Context) (f upgradeFacts, err error)
 	for _, database := range databases {
 		cfg := c.Config()
 		cfg.Database, cfg.RuntimeParams["lock_timeout"] = database, "10s"
+		cfg.RuntimeParams["application_name"] = inspectApplication
 		if err := f.addDatabase(ctx, cfg); err != nil {
 			return f, fmt.Errorf("database %s: %w", database, err)
 		}

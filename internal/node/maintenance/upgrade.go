@@ -1,6 +1,7 @@
 package maintenance
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,8 +22,7 @@ const upgradeRequestTimeout = time.Hour
 // upgradeStall is how long the command waits for an agent or a member that makes no progress.
 const upgradeStall = 2 * time.Minute
 
-// ErrRolledBack ends an upgrade after which the cluster runs the old version.
-var ErrRolledBack = errors.New("the upgrade was rolled back")
+var errRolledBack = errors.New("the upgrade was rolled back")
 
 // Upgrade is the client's side of a major upgrade. The agents carry it out.
 type Upgrade struct {
@@ -42,6 +42,22 @@ func (u Upgrade) Ask(ctx context.Context, op api.UpgradeOp, bin string) (r api.U
 		return r, &admin.RefusedError{Reason: r.Error}
 	}
 	return r, nil
+}
+
+// Abort rolls the upgrade back, and waits until the old version accepts writes.
+func (u Upgrade) Abort(ctx context.Context) (api.Status, error) {
+	s, err := u.Agent.Status(ctx)
+	if err != nil {
+		return s, err
+	}
+	_, err = u.Ask(ctx, api.UpgradeAbort, "")
+	if _, refused := errors.AsType[*admin.RefusedError](err); refused || !s.Upgrade.Active() { // otherwise the rollback may have restarted the agent
+		return s, cmp.Or(err, errors.New("no upgrade was in progress"))
+	}
+	if s, err = u.Follow(ctx, s.Upgrade.Since); errors.Is(err, errRolledBack) {
+		return s, nil
+	}
+	return s, cmp.Or(err, errors.New("it was too late for a rollback: the upgrade has finished"))
 }
 
 // Follow waits until the upgrade that began at version since, or later, has ended and the
@@ -99,7 +115,7 @@ func upgradeStep(s api.Status) (step, detail string, busy bool) {
 
 func upgradeOutcome(s api.Status) error {
 	if u := s.Upgrade; u.Phase == cluster.UpgradeRolledBack {
-		return fmt.Errorf("%w, and %s accepts writes on PostgreSQL %d with all data. The reason: %s", ErrRolledBack, s.Primary, u.From, u.Reason)
+		return fmt.Errorf("%w, and %s accepts writes on PostgreSQL %d with all data. The reason: %s", errRolledBack, s.Primary, u.From, u.Reason)
 	}
 	return nil
 }
