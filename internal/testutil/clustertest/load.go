@@ -38,12 +38,22 @@ func (c *Cluster) StartLoad() *Load {
 	writer.Go(func() {
 		for id, i := 1, 0; ctx.Err() == nil; i++ {
 			id = l.write(ctx, nodes[i%len(nodes)], id)
-			time.Sleep(5 * time.Millisecond)
+			time.Sleep(l.retryPause())
 		}
 	})
 	c.t.Cleanup(l.stop)
 	l.AwaitWrites()
 	return l
+}
+
+// retryPause grows with an outage, so that failing logins do not take the CPU from its repair.
+func (l *Load) retryPause() time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.acks) == 0 {
+		return 5 * time.Millisecond
+	}
+	return min(max(time.Since(l.acks[len(l.acks)-1].At)/50, 5*time.Millisecond), 100*time.Millisecond)
 }
 
 // write inserts rows on n until one fails, and returns the next unused id.
