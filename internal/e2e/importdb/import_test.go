@@ -205,6 +205,9 @@ func TestAbort(t *testing.T) {
 		m.expect(0, m.startArgs())
 		if reached(); step == "" {
 			m.awaitReady()
+			if r := m.Primary().Run("upgrade", "--bin", m.BinDir, "--yes"); r.Code != 4 || !strings.Contains(r.Stderr, "import is in progress") {
+				t.Errorf("a major upgrade during an import: %s", r)
+			}
 		}
 		m.expect(0, abort, "as it was")
 		m.requireUntouched()
