@@ -85,7 +85,7 @@ func TestDashboardQueriesParse(t *testing.T) {
 
 // The metric names come from the source, because no single scrape has all of them.
 func TestMonitoringFilesUseRealNames(t *testing.T) {
-	var metrics, alarms []string
+	var metrics []string
 	err := filepath.WalkDir("../../node", func(path string, _ fs.DirEntry, err error) error {
 		if strings.HasSuffix(path, ".go") && !strings.HasSuffix(path, "_test.go") {
 			metrics = append(metrics, captures(`\bm\.\w+\("(\w+)", `, fileText(t, path))...)
@@ -95,12 +95,6 @@ func TestMonitoringFilesUseRealNames(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, k := range cluster.Alarms() {
-		alarms = append(alarms, k.String())
-	}
-	for _, k := range alarm.Kinds() {
-		alarms = append(alarms, k.String())
-	}
 	text := fileText(t, monitoringDir+"alerts.yml") + fileText(t, monitoringDir+"grafana-dashboard.json")
 	for _, name := range captures(`holdfast_(\w+)`, text) {
 		if !slices.Contains(metrics, name) {
@@ -108,8 +102,27 @@ func TestMonitoringFilesUseRealNames(t *testing.T) {
 		}
 	}
 	for kind := range strings.SplitSeq(strings.Join(captures(`alarm\{kind[=!~]+"([^"]+)"`, text), "|"), "|") {
-		if !slices.Contains(alarms, kind) {
+		if !slices.Contains(alarmKinds(), kind) {
 			t.Errorf("the agent has no alarm %q", kind)
 		}
 	}
+}
+
+func TestTroubleshootingHasEveryAlarm(t *testing.T) {
+	_, section, _ := strings.Cut(fileText(t, "../../../docs/cluster/troubleshooting.md"), "\n## Alarms\n")
+	documented, raised := captures("(?m)^\\| `([a-z-]+)` \\|", section), alarmKinds()
+	slices.Sort(documented)
+	if slices.Sort(raised); !slices.Equal(documented, raised) {
+		t.Errorf("the page explains\n%v\nand the agent raises\n%v", documented, raised)
+	}
+}
+
+func alarmKinds() (kinds []string) {
+	for _, k := range cluster.Alarms() {
+		kinds = append(kinds, k.String())
+	}
+	for _, k := range alarm.Kinds() {
+		kinds = append(kinds, k.String())
+	}
+	return kinds
 }
