@@ -31,7 +31,7 @@ func TestSimdiskBadInput(t *testing.T) {
 		code int
 		args []string
 	}{
-		"--disk is missing, as in":         {exitUsage, []string{dir, dir}},
+		"--disk is missing, as in":                {exitUsage, []string{dir, dir}},
 		`unknown disk "floppy": use one of null`:  {exitUsage, []string{"--disk", "floppy", dir, dir}},
 		`unknown crash policy "maybe"`:            {exitUsage, []string{"--disk", "null", "--crash", "maybe", dir, dir}},
 		`unknown profile "zfs": use ext4`:         {exitUsage, []string{"--disk", "null", "--profile", "zfs", dir, dir}},
