@@ -198,6 +198,7 @@ func differences(a, b map[string]string) []string {
 	maps.Copy(keys, a)
 	maps.Copy(keys, b)
 	delete(keys, "selftest")
+	delete(keys, "overload")
 	var out []string
 	for _, k := range slices.Sorted(maps.Keys(keys)) {
 		if a[k] != b[k] {

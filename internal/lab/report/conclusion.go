@@ -103,6 +103,9 @@ func compareLatency(run *result.Run, a, b *headlineRow) string {
 	switch _, different := result.Reading(r.Point, r.Lo, r.Hi, noise); {
 	case different:
 		return fmt.Sprintf("%s committed %s times as fast as %s (%s)", a.name, ratioText(r.Point), b.name, interval)
+	case run.Environment["overload"] != "":
+		return fmt.Sprintf("The machine was too busy (%s) to tell whether %s commits faster than %s (ratio %s, %s)",
+			run.Environment["overload"], a.name, b.name, ratioText(r.Point), interval)
 	case r.Hi/r.Lo > wideInterval:
 		return fmt.Sprintf("%d repetitions are too few to tell whether %s commits faster than %s (ratio %s, %s)", r.N, a.name, b.name, ratioText(r.Point), interval)
 	}

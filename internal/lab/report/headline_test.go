@@ -34,6 +34,29 @@ func demoRun() *result.Run {
 	return run
 }
 
+func TestUndecidedComparisonNamesAnOverload(t *testing.T) {
+	run := demoRun()
+	run.Environment = map[string]string{"overload": "load average 26 on 2 CPUs at the start"}
+	conclusion := func() string {
+		var b strings.Builder
+		if err := Short(&b, run, TextOptions{}); err != nil {
+			t.Fatal(err)
+		}
+		return strings.Join(strings.Fields(b.String()), " ")
+	}
+	if text := conclusion(); !strings.Contains(text, "2.00 times as fast") {
+		t.Errorf("a clear difference stays one:\n%s", text)
+	}
+	for i, c := range run.Cells {
+		if c.Setup == "holdfast" && c.Fault == "" {
+			run.Cells[i].Metrics["latency_mean_ms"] = float64(c.Repetition * c.Repetition)
+		}
+	}
+	if text := conclusion(); !strings.Contains(text, "too busy (load average 26 on 2 CPUs") || strings.Contains(text, "too few") {
+		t.Error(text)
+	}
+}
+
 func TestShortAnswerFollowsTheData(t *testing.T) {
 	for _, c := range []struct {
 		name      string

@@ -128,7 +128,20 @@ func Environment(ctx context.Context, binDir, workDir string) map[string]string 
 	if t, err := measure.PageFault(); err == nil && t >= slowFault {
 		e["page_faults"] = fmt.Sprintf("slow (over %v each): processes and connections take long to start here, and so do failovers", slowFault)
 	}
+	loadavg, _ := os.ReadFile("/proc/loadavg")
+	if text := overload(string(loadavg), runtime.NumCPU()); text != "" {
+		e["overload"] = text
+	}
 	return e
+}
+
+// overload describes a machine with more than twice as much work as its CPUs can do, and is empty otherwise.
+func overload(loadavg string, cpus int) string {
+	var load float64
+	if _, err := fmt.Sscan(loadavg, &load); err != nil || load <= float64(2*cpus) {
+		return ""
+	}
+	return fmt.Sprintf("load average %.0f on %d CPUs at the start", load, cpus)
 }
 
 // nearestExisting returns dir or its nearest ancestor that exists.
