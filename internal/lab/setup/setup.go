@@ -92,6 +92,8 @@ type Endpoint struct {
 	Proxied bool
 	// Direct, if set, bypasses a proxy on the client host, for a driver beside the primary.
 	Direct *Endpoint
+	// Measure, if set, replaces Targets for programs that connect once and never retry.
+	Measure []string
 }
 
 // Login is how clients authenticate.

@@ -127,6 +127,9 @@ func startEcho(ctx context.Context, env experiment.Env, h place.Host) (addr stri
 
 // primaryTarget returns the target on the primary's host, or else the first, such as a proxy.
 func primaryTarget(e setup.Endpoint, primary place.Host) (host, port string) {
+	if e.Measure != nil {
+		e.Targets = e.Measure
+	}
 	for _, t := range slices.Backward(e.Targets) {
 		if host, port, _ = net.SplitHostPort(t); host == primary.Addr() {
 			break

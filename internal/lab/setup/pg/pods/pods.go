@@ -110,11 +110,13 @@ func (s *Servers) Prepare(ctx context.Context, table string) error {
 	return s.Instance().WaitReplayed(ctx)
 }
 
-// Endpoint implements setup.Ledger. Clients know only the Service.
+// Endpoint implements setup.Ledger. Clients know only the Service. Measurements use the pod: for minutes
+// after a power cut, conntrack still sends the source ports of unanswered attempts to the old pod's address.
 func (s *Servers) Endpoint() setup.Endpoint {
 	return setup.Endpoint{
 		Driver: pgdriver.Name, Targets: []string{net.JoinHostPort(s.ServiceIP, strconv.Itoa(pg.Port))}, Proxied: true,
-		Login: setup.Login{User: s.Template.User, Password: s.Template.Password, Database: "postgres"},
+		Login:   setup.Login{User: s.Template.User, Password: s.Template.Password, Database: "postgres"},
+		Measure: []string{net.JoinHostPort(s.Leader.Addr(), strconv.Itoa(pg.Port))},
 	}
 }
 
