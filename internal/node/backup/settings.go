@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -104,11 +105,16 @@ func CheckUnused(ctx context.Context, c *config.Node) error {
 	if err == nil {
 		_, err = a.ReadIdentity(ctx)
 	}
+	var next string // after a major upgrade, only the pointer to the next archive may be left
+	empty := errors.Is(err, archive.ErrNoArchive)
+	if err == nil || empty {
+		next, err = a.Successor(ctx)
+	}
 	switch {
-	case errors.Is(err, archive.ErrNoArchive):
-		return nil
 	case err != nil:
 		return fmt.Errorf("cannot tell whether archive.url holds a backup: %w", err)
+	case empty && next == "":
+		return nil
 	}
-	return fmt.Errorf("%s holds the backups of an earlier cluster: restore them, and give the new cluster another archive.url", a.URL())
+	return fmt.Errorf("%s holds the backups of an earlier cluster: restore them, and give the new cluster another archive.url", cmp.Or(next, a.URL()))
 }
