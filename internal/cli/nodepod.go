@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"os"
 	"os/exec"
+	"strconv"
 
 	"github.com/spf13/cobra"
 
@@ -33,6 +34,7 @@ func newNodePodCmd(env Env) *cobra.Command {
 			if os.Getpid() == 1 {
 				return runAsInit(cmd.Context(), env)
 			}
+			o.ImageMajor, _ = strconv.Atoi(env.Getenv("PG_MAJOR")) // the official images set it
 			return runPod(cmd.Context(), env, o)
 		},
 	}

@@ -30,6 +30,17 @@ func (r *release) awaitBackup() {
 	r.await("a backup", func(s api.Status) bool { return s.Open && s.Archive.Backups > 0 && s.Archive.Error == "" })
 }
 
+// awaitArchived waits until the archive has every commit so far.
+func (r *release) awaitArchived(uri string) {
+	r.t.Helper()
+	// The commit of this statement gets the WAL up to the returned position uploaded.
+	end, err := query[int64](uri, "INSERT INTO writes VALUES (0) RETURNING (pg_current_wal_insert_lsn() - '0/0')::bigint")
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	r.await("the last commits in the archive", func(s api.Status) bool { return int64(s.Archive.StoredLSN) >= end[0] })
+}
+
 func TestAllVolumesLost(t *testing.T) {
 	t.Parallel()
 	r := newRelease(t, "db")
@@ -39,12 +50,7 @@ func TestAllVolumesLost(t *testing.T) {
 	r.awaitBackup()
 	r.holdfast("db-1", "backup", "verify")
 	l.stop()
-	// The commit of this statement gets the WAL up to the returned position uploaded.
-	end, err := query[int64](l.uri, "INSERT INTO writes VALUES (0) RETURNING (pg_current_wal_insert_lsn() - '0/0')::bigint")
-	if err != nil {
-		t.Fatal(err)
-	}
-	r.await("the last commits in the archive", func(s api.Status) bool { return int64(s.Archive.StoredLSN) >= end[0] })
+	r.awaitArchived(l.uri)
 
 	r.wipe("db-0", "db-1", "db-2")
 	r.awaitNote("all its volumes are empty")

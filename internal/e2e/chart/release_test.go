@@ -40,9 +40,11 @@ type release struct {
 	namespace, name, image string
 }
 
-func newRelease(t *testing.T, name string) *release {
+func newRelease(t *testing.T, name string) *release { return newReleaseOf(t, name, kubetest.Postgres) }
+
+func newReleaseOf(t *testing.T, name string, image kubetest.Image) *release {
 	c := kubetest.Use(t)
-	r := &release{Cluster: c, t: t, name: name, image: c.HoldfastImage(kubetest.Postgres), namespace: c.Namespace()}
+	r := &release{Cluster: c, t: t, name: name, image: c.HoldfastImage(image), namespace: c.Namespace()}
 	c.Kubectl("label", "namespace", r.namespace, "pod-security.kubernetes.io/enforce=restricted")
 	// Deleting the namespace alone would wait for half of the pods' grace period.
 	t.Cleanup(func() { r.kubectl("delete", "statefulsets,pods", "--all", "--now") })

@@ -3,6 +3,7 @@
 package pod
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,6 +26,7 @@ type Options struct {
 	Name, Namespace string
 	IP              netip.Addr
 	Memory          int64 // requested bytes, which size Postgres; 0 keeps its defaults
+	ImageMajor      int   // the base image's PostgreSQL version, or 0
 
 	BaseConfig string // node.yaml without cluster, node, listen and members
 	Config     string // where the complete node.yaml is written, on tmpfs
@@ -50,6 +52,7 @@ func Run(ctx context.Context, o Options) error {
 	if err := v.lock(ctx, o.Log); err != nil {
 		return err
 	}
+	c.Postgres.Bin = cmp.Or(c.Postgres.Bin, v.firstPrograms(o.ImageMajor))
 	if c, err = o.writeConfig(c); err != nil {
 		return err
 	}

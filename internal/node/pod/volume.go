@@ -17,6 +17,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
+	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -62,6 +63,16 @@ func (v volume) lock(ctx context.Context, log *slog.Logger) error {
 		return fmt.Errorf("lock the volume: %w", err)
 	}
 	return nil
+}
+
+// firstPrograms returns postgres.bin for a volume without data, and "" for any other. An image that
+// also has the next major version must clone with the present one. After an upgrade, Raft names the version.
+func (v volume) firstPrograms(major int) string {
+	_, err := os.Stat(filepath.Join(v.Postgres.Data, "PG_VERSION"))
+	if dirs := postgres.BinDirs(major); errors.Is(err, fs.ErrNotExist) && len(dirs) > 0 {
+		return dirs[0]
+	}
+	return ""
 }
 
 // prepare makes a container start look like a host's boot, and issues this member's certificate.
