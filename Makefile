@@ -14,7 +14,7 @@ export CGO_ENABLED := 0
 # Builds, lint and tests share compiled packages only if all of them trim paths.
 export GOFLAGS := $(shell go env GOFLAGS) -trimpath
 
-.PHONY: dist cross docs docs-check
+.PHONY: dist release cross docs docs-check
 .PHONY: help build deps deps-test demo test test-all unit lint fuzz bench majors sim soak-sim soak clean
 
 help: ## list the targets
@@ -26,6 +26,11 @@ build: ## build bin/holdfast, one static binary
 ARCH := amd64 arm64
 dist: build .tools/nfpm-$(NFPM_VERSION) ## build tarballs, .deb and .rpm in dist/; ARCH=amd64 for one architecture
 	@VERSION=$(VERSION) scripts/dist .tools/nfpm-$(NFPM_VERSION) $(ARCH)
+
+release: ## dist, the Helm chart and the images (needs buildah and helm); IMAGE=REPOSITORY for the chart
+	@scripts/release --check
+	@$(MAKE) --no-print-directory dist
+	@VERSION=$(VERSION) scripts/release $(ARCH)
 
 .tools/nfpm-$(NFPM_VERSION):
 	GOBIN=$(CURDIR)/.tools go install github.com/goreleaser/nfpm/v2/cmd/nfpm@$(NFPM_VERSION)
