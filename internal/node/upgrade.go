@@ -133,6 +133,7 @@ func (u *upgrader) track(r cluster.ClusterState, f change.UpgradeFacts) change.U
 	}
 	f.Prepared, f.Converted, f.Analyzed, f.Failure = j.conversion != nil, p.converted, p.analyzed, p.failure
 	f.PrimarySilent, f.Overdue = f.Now.Sub(p.primaryAt) > upgradeSilence, f.Now.Sub(p.began) > upgradeOverdue
+	f.Restarted = f.Now.Sub(p.began) > upgradeSilence
 	return f
 }
 

@@ -74,6 +74,7 @@ type UpgradeFacts struct {
 	Failure   string     // why a task failed, or that the operator aborts
 
 	PrimarySilent bool // for longer than a restart of its agent takes
+	Restarted     bool // the phase has lasted that long, so silent or failing members are not just restarting
 	Overdue       bool // the phase has lasted longer than a shutdown takes
 	Mutation      cluster.Mutation
 }
@@ -255,7 +256,7 @@ func advanceCloning(r *cluster.ClusterState, f UpgradeFacts) {
 		u.Reason = why
 		setFenced(r, u.Keeper.Node, true)
 		enter(r, cluster.UpgradeRollingBack)
-	} else if mine && !canSpareKeeper(*r, f) {
+	} else if mine && f.Restarted && !canSpareKeeper(*r, f) {
 		setFenced(r, u.Keeper.Node, false)
 	}
 }

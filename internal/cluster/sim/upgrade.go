@@ -129,6 +129,7 @@ func (n *node) advanceUpgrade(r cluster.ClusterState, f change.UpgradeFacts) clu
 	}
 	f.Prepared, f.Converted, f.Analyzed, f.Failure = j.prepared, j.converted, j.analyzed, j.failure
 	f.PrimarySilent, f.Overdue = now-j.primaryAt > upgradeSilence, now-j.sinceAt > upgradeOverdue
+	f.Restarted = now-j.sinceAt > upgradeSilence
 	next := r.Clone()
 	switch task := change.AdvanceUpgrade(&next, f); {
 	case task == change.Convert && !j.converting:

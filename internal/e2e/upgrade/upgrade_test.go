@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -198,11 +199,12 @@ func writeUntil(t testing.TB, stop chan struct{}, address string) error {
 }
 
 // BenchmarkDowntime reports the write gap of an upgrade. HOLDFAST_UPGRADE_GB sets the size.
+// A witness saves a third copy. The first clone ends the gap either way.
 func BenchmarkDowntime(b *testing.B) {
 	gb := 1
 	_, _ = fmt.Sscan(os.Getenv("HOLDFAST_UPGRADE_GB"), &gb)
 	for b.Loop() {
-		c := start(b, clustertest.Options{}, false)
+		c := start(b, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}}, false)
 		for i := range 4 * gb {
 			c.Primary().Exec(app, fmt.Sprintf("CREATE TABLE t%d AS SELECT g, repeat(md5(g::text), 30) FROM generate_series(1, 250000) g", i))
 		}
@@ -215,5 +217,7 @@ func BenchmarkDowntime(b *testing.B) {
 		}
 		c.expectVersion("18")
 		b.ReportMetric(load.Verify().Seconds(), "s-downtime")
+		text, _ := os.ReadFile(c.Primary().LogFile())
+		b.Log(regexp.MustCompile(`(?m)^.*(major upgrade|installing|start Postgres|first commit|client access").*\n`).FindAllString(string(text), -1))
 	}
 }

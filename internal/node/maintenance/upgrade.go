@@ -95,7 +95,7 @@ func (u Upgrade) Follow(ctx context.Context, since uint64) (api.Status, error) {
 func upgradeStep(s api.Status) (step, detail string, busy bool) {
 	u := s.Upgrade
 	busy = slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Copying != nil }) || s.Archive.Job != nil
-	if len(s.Waiting) > 0 {
+	if len(s.Waiting) > 1 || len(s.Waiting) == 1 && !u.Active() { // otherwise it repeats the step
 		detail = s.Waiting[len(s.Waiting)-1]
 	}
 	unhealthy := checkHealth(s, 0)
