@@ -46,9 +46,15 @@ func (u *upgrader) checkAndBegin(ctx context.Context, q api.UpgradeRequest) (out
 		return out, u.discard(context.WithoutCancel(ctx))
 	}
 	to := cluster.Release{Major: out.Members[0].To, Bin: q.Bin}
+	checked := change.Checked{Primary: v.ClusterState.Primary, Major: u.inst.Major()}
+	for _, m := range out.Members {
+		if m.From == checked.Major {
+			checked.Members = append(checked.Members, cluster.NodeID(m.Node))
+		}
+	}
 	err = cmp.Or(u.checkCluster(ctx, u.obs.now().ClusterState), ctx.Err())
 	if err == nil {
-		out.Since, err = u.begin(v.ClusterState.Primary, to, conversion)
+		out.Since, err = u.begin(checked, to, conversion)
 		out.Unknown = err != nil && !errors.Is(err, ErrRefused)
 	}
 	if err != nil {
@@ -162,7 +168,7 @@ func (u *upgrader) checkArchives(ctx context.Context, out *api.UpgradeReply) (pr
 }
 
 // begin lets the proxies hold their clients, and stops the primary.
-func (u *upgrader) begin(primary cluster.Member, to cluster.Release, c *instance.Conversion) (since uint64, err error) {
+func (u *upgrader) begin(checked change.Checked, to cluster.Release, c *instance.Conversion) (since uint64, err error) {
 	ctx := u.ctx // the upgrade outlasts the command
 	early, cancel := context.WithTimeout(ctx, checkpointWithin)
 	_ = u.inst.Checkpoint(early) // it only shortens the shutdown
@@ -175,7 +181,7 @@ func (u *upgrader) begin(primary cluster.Member, to cluster.Release, c *instance
 	u.mu.Lock() // no step sees the new phase without the job
 	defer u.mu.Unlock()
 	r, err := u.store.update(ctx, func(r *cluster.ClusterState) error {
-		return refusal(change.BeginUpgrade(r, primary, u.inst.Major(), to))
+		return refusal(change.BeginUpgrade(r, checked, to))
 	})
 	if err != nil {
 		undrain()

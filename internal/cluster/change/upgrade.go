@@ -43,20 +43,31 @@ func CheckUpgrade(r cluster.ClusterState) error {
 	return nil
 }
 
-// BeginUpgrade stops the primary, which must be the one that passed the checks. major is the
-// version that it runs.
-func BeginUpgrade(r *cluster.ClusterState, checked cluster.Member, major int, to cluster.Release) error {
-	if r.Upgrade.Phase == cluster.UpgradeStopping && r.Upgrade.To == to && r.Primary == checked {
+// Checked is what the checks before an upgrade have covered.
+type Checked struct {
+	Primary cluster.Member
+	Major   int
+	Members []cluster.NodeID // those with a data directory of that version
+}
+
+// BeginUpgrade stops the primary.
+func BeginUpgrade(r *cluster.ClusterState, checked Checked, to cluster.Release) error {
+	if r.Upgrade.Phase == cluster.UpgradeStopping && r.Upgrade.To == to && r.Primary == checked.Primary {
 		return nil // an earlier attempt of this write was committed
 	}
 	if err := CheckUpgrade(*r); err != nil {
 		return err
 	}
-	if r.Primary != checked {
+	if r.Primary != checked.Primary {
 		return errors.New("the primary has changed since the checks: run the command again")
 	}
+	for _, n := range r.Nodes { // a directory from an earlier attempt would pass for one of the new version
+		if !n.Witness && !slices.Contains(checked.Members, n.ID) {
+			return fmt.Errorf("%s has no data directory of the present version yet: wait until `holdfast status` shows a healthy cluster", n.ID)
+		}
+	}
 	r.Upgrade = cluster.Upgrade{From: r.Release, To: to, Epoch: r.Epoch}
-	r.Upgrade.From.Major = major
+	r.Upgrade.From.Major = checked.Major
 	setFenced(r, r.Primary.Node, true)
 	enter(r, cluster.UpgradeStopping)
 	return nil

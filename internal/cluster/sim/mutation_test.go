@@ -29,23 +29,25 @@ var likely = map[cluster.Mutation]uint64{
 	cluster.LowerBeforeCommit:         285,
 	cluster.ChoiceByReplay:            59,
 	cluster.ChoiceByControlFile:       503,
-	cluster.TimelineReused:            993,
+	cluster.TimelineReused:            1863,
 	cluster.StaleReport:               3905,
 	cluster.IncarnationIgnored:        96,
 	cluster.ReportBeforeReceiversGone: 143,
-	cluster.CredentialKept:            886,
+	cluster.CredentialKept:            1064,
 	cluster.VoterUnchecked:            1552,
-	cluster.FollowBeforeCommit:        452,
-	cluster.AmnesiacCounted:           1194,
-	cluster.InFlightForgotten:         1052,
-	cluster.StartNotStopped:           18888,
+	cluster.FollowBeforeCommit:        832,
+	cluster.AmnesiacCounted:           1662,
+	cluster.InFlightForgotten:         239,
+	cluster.StartNotStopped:           2358,
 	cluster.ConsentNeverExpires:       151,
 	cluster.AmnesiacLeads:             186,
 	cluster.SelfPromotionTrusted:      21,
 	cluster.SelfPromotedBehind:        57,
-	cluster.KeeperBehind:              216,
+	cluster.RestartForgetsWrites:      276,
+	cluster.HolderIgnored:             222,
+	cluster.PermitsDurable:            472,
+	cluster.KeeperBehind:              153,
 	cluster.AdmitsBeforeCopy:          27,
-	cluster.RollbackUnfenced:          14790,
 }
 
 // TestMutations proves that the simulator would notice each known mistake: every
@@ -87,6 +89,7 @@ func TestMutations(t *testing.T) {
 var rare = map[cluster.Mutation]string{
 	cluster.WaitsForDiverged: "both-standbys-diverged",
 	cluster.LeavesAnyway:     "leaves-while-two-are-wiped",
+	cluster.RollbackUnfenced: "abort-while-the-keeper-clones",
 }
 
 // inKept plays a rare mutation's schedule with other seeds until it fails.

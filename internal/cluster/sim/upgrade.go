@@ -50,11 +50,17 @@ func (n *node) requestUpgrade() {
 	if !n.st.View().Open || n.job.prepared || n.staged != nil {
 		return
 	}
-	self, major := cluster.Member{Node: n.id, Incarnation: n.pg.inc}, majorOf(n.version)
+	checked := change.Checked{Primary: cluster.Member{Node: n.id, Incarnation: n.pg.inc}, Major: majorOf(n.version)}
 	n.job = upgradeJob{prepared: true}
-	n.update(func(r *cluster.ClusterState) error {
-		return change.BeginUpgrade(r, self, major, cluster.Release{Major: major + 1})
-	}, func(_ cluster.ClusterState, err error) { n.job.prepared = err == nil })
+	n.call(append(n.hostsOf(n.roster.Hosts), n), func(o *node) {
+		if o.look().Exists && majorOf(o.version) == checked.Major {
+			checked.Members = append(checked.Members, o.id)
+		}
+	}, func() {
+		n.update(func(r *cluster.ClusterState) error {
+			return change.BeginUpgrade(r, checked, cluster.Release{Major: checked.Major + 1})
+		}, func(_ cluster.ClusterState, err error) { n.job.prepared = err == nil })
+	})
 }
 
 // switchRelease restarts the agent with the programs of r.
