@@ -64,6 +64,7 @@ func (fo *follower) follow(ctx context.Context, p fenceToken, x cluster.Follow) 
 	}
 	took.lap("divergence_check")
 	var was string
+	sparse := fo.postmaster.current() != nil && fo.config.userConfig().Settings[zeroSetting] == ""
 	err = p.do(func() error {
 		if err := fo.peers.writeCredential(filepath.Join(fo.cfg.RunDir, credentialDir), cred); err != nil {
 			return err
@@ -73,6 +74,9 @@ func (fo *follower) follow(ctx context.Context, p fenceToken, x cluster.Follow) 
 		}
 		return fo.config.editPermit(func(g *permit) {
 			was = g.PrimaryConninfo
+			if g.SparseWAL = g.SparseWAL || sparse && was != next; g.SparseWAL {
+				fo.wg.Go(fo.endSparseWAL)
+			}
 			g.PrimaryConninfo, g.PrimarySlot, g.RestoreCommand = next, SlotName(x.Name), fo.walFiles.restoreCommand()
 			g.HasSSN = g.HasSSN && g.SSN != "" // drop an asynchronous primary's SSN, so that commits wait after a promotion
 		})

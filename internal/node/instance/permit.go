@@ -19,12 +19,14 @@ type permit struct {
 	PrimarySlot     string
 	RestoreCommand  string
 	KeepWAL         bool // keep WAL through the shutdown checkpoint, for a rewind
+	SparseWAL       bool // see endSparseWAL
 	SlotSync        slotSync
 }
 
 const (
 	ssnSetting  = "synchronous_standby_names"
 	keepSetting = "wal_keep_size"
+	zeroSetting = "wal_init_zero"
 	keepAll     = "1000000" // MB
 )
 
@@ -42,6 +44,9 @@ func (p permit) text() string {
 	}
 	if p.SlotSync.Enabled {
 		b.WriteString("sync_replication_slots = 'on'\n")
+	}
+	if p.SparseWAL {
+		fmt.Fprintf(&b, "%s = 'off'\n", zeroSetting)
 	}
 	if p.KeepWAL {
 		fmt.Fprintf(&b, "%s = %s\n", keepSetting, quoteValue(keepAll))
@@ -71,6 +76,8 @@ func parsePermit(text string) permit {
 			p.SlotSync.WaitFor = value
 		case "sync_replication_slots":
 			p.SlotSync.Enabled = true
+		case zeroSetting:
+			p.SparseWAL = true
 		case keepSetting:
 			p.KeepWAL = true
 		}
