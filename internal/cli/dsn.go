@@ -139,8 +139,8 @@ const dsnHostsAdvice = `- Drivers try the hosts in order, and a dead host adds 1
   under a second, and for node-postgres, run "holdfast proxy" and use "holdfast dsn --proxy".
 `
 
-const dsnPoolAdvice = `- This port pools transactions. LISTEN, SET, advisory locks and temporary tables do not outlast a
-  transaction. Use the strings from --direct for those, and for migrations.
+const dsnPoolAdvice = `- This port pools transactions. LISTEN, SET, advisory locks and temporary tables stay on a server
+  connection that other clients share. Use --direct for those, for migrations and for dumps.
 `
 
 const dsnDefaultAdvice = `- These strings are safe for COPY, pg_restore and long queries, but a statement sent to a host that
