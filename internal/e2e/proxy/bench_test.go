@@ -33,7 +33,7 @@ func BenchmarkRelay(b *testing.B) {
 	b.Cleanup(func() { _ = haproxy.Wait() })
 	awaitValue(c, haproxyAddress, "", "SELECT 1", "1")
 
-	const rounds, seconds = 9, 2
+	const rounds, queries = 9, 9600 // not a duration, which connecting could use up
 	results := map[string][]float64{}
 	for range rounds {
 		for _, clients := range []int{1, 32} {
@@ -42,7 +42,7 @@ func BenchmarkRelay(b *testing.B) {
 				pid     int
 			}{"proxy": {p.Listen, p.Process.Pid}, "haproxy": {haproxyAddress, haproxy.Process.Pid}} {
 				before := stat(b, route.pid).CPUTime()
-				out, err := exec.Command(filepath.Join(c.BinDir, "pgbench"), "-n", "-f", filepath.Join(dir, "select.sql"), "-c", fmt.Sprint(clients), "-T", fmt.Sprint(seconds),
+				out, err := exec.Command(filepath.Join(c.BinDir, "pgbench"), "-n", "-f", filepath.Join(dir, "select.sql"), "-c", fmt.Sprint(clients), "-t", fmt.Sprint(queries/clients),
 					"postgresql://app:"+clustertest.AppPassword+"@"+route.address+"/app?sslmode=require").CombinedOutput()
 				found := regexp.MustCompile(`(?s)actually processed: (\d+).*tps = ([\d.]+)`).FindSubmatch(out)
 				if found == nil {
