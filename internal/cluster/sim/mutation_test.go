@@ -38,7 +38,6 @@ var likely = map[cluster.Mutation]uint64{
 	cluster.FollowBeforeCommit:        832,
 	cluster.AmnesiacCounted:           1662,
 	cluster.InFlightForgotten:         239,
-	cluster.StartNotStopped:           2358,
 	cluster.ConsentNeverExpires:       151,
 	cluster.AmnesiacLeads:             186,
 	cluster.SelfPromotionTrusted:      21,
@@ -75,7 +74,7 @@ func TestMutations(t *testing.T) {
 					s = withSelfPromotions(seed)
 				}
 				s.Mutation = m
-				if r := Run(s, nil); r.Broken != "" && (!*safetyOnly || !strings.HasPrefix(r.Broken, "no write")) {
+				if r := runMutated(s); r.Broken != "" && (!*safetyOnly || !strings.HasPrefix(r.Broken, "no write")) {
 					t.Logf("found in schedule %d: %s", seed, r.Broken)
 					return
 				}
@@ -85,10 +84,20 @@ func TestMutations(t *testing.T) {
 	}
 }
 
+// runMutated reports a violation only if the correct core passes the same schedule.
+func runMutated(s Schedule) Result {
+	r := Run(s, nil)
+	if s.Mutation = cluster.Correct; r.Broken != "" && Run(s, nil).Broken != "" {
+		r.Broken = ""
+	}
+	return r
+}
+
 // rare are mutations that only one in millions of schedules finds, and the kept schedule that did.
 var rare = map[cluster.Mutation]string{
 	cluster.WaitsForDiverged: "both-standbys-diverged",
 	cluster.LeavesAnyway:     "leaves-while-two-are-wiped",
+	cluster.StartNotStopped:  "start-under-way-at-recruit",
 	cluster.RollbackUnfenced: "abort-while-the-keeper-clones",
 }
 
@@ -104,7 +113,7 @@ func inKept(t *testing.T, m cluster.Mutation) (seed uint64, r Result) {
 	}
 	s.Mutation = m
 	for end := s.Seed + uint64(*within); s.Seed < end; s.Seed++ {
-		if r = Run(s, nil); r.Broken != "" {
+		if r = runMutated(s); r.Broken != "" {
 			break
 		}
 	}
