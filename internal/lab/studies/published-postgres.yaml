@@ -26,16 +26,17 @@ experiments:
     setups: [pg-any1]
     disks: [local-nvme]
     seconds: 3
-  # The publication's main comparisons get most of the time. Eight short repetitions decide
-  # a ratio that two long ones cannot: Student's t falls from 12.7 to 2.4.
+  # The publication's main comparisons get most of the time. Ten short repetitions decide
+  # a ratio that two long ones cannot: Student's t falls from 12.7 to 2.3. Each loads its own
+  # tables, so they are small. This workload has no contention at any scale.
   - &commit
     experiment: commit
     setups: [pg-single, pg-remote-write, pg-any1, holdfast]
     disks: [local-nvme]
     clients: [1, 8]
     seconds: 3
-    scale: 8
-    repeat: 8
+    scale: 2
+    repeat: 10
   - <<: *commit
     setups: [pg-single, pg-any1]
     disks: [cloud-volume]
@@ -55,6 +56,7 @@ experiments:
     setups: [pg-single, pg-any1, holdfast]
     disks: [local-nvme, cloud-volume]
     workload: tpcb-like
+    scale: 8 # a branch for each client
   - &fault
     experiment: power-off
     setups: [pg-any1, holdfast]
