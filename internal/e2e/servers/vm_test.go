@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -20,9 +21,16 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/place/qemu/vm"
 	"github.com/holdfast-db/holdfast/internal/lab/place/ssh"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
+	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 	"github.com/holdfast-db/holdfast/internal/testutil/vmtest"
 )
+
+// noMetadata applies to ssh sessions and to the units.
+const noMetadata = `echo SetEnv AWS_EC2_METADATA_DISABLED=true >>/etc/ssh/sshd_config.d/lab.conf
+echo 'Defaults env_keep += AWS_EC2_METADATA_DISABLED' >>/etc/sudoers.d/admin
+echo DefaultEnvironment=AWS_EC2_METADATA_DISABLED=true >>/etc/systemd/system.conf
+systemctl set-environment AWS_EC2_METADATA_DISABLED=true && systemctl reload ssh`
 
 const bootID = "cat /proc/sys/kernel/random/boot_id"
 
@@ -42,12 +50,57 @@ func debianPackage(t *testing.T) string {
 	return debs[0]
 }
 
-// TestVMDeploy deploys to two hosts with the .deb and an empty one, twice, and reboots the primary under load.
+// postgresRepository returns the files of an apt repository with Debian's PostgreSQL packages.
+func postgresRepository(t *testing.T) map[string]string {
+	t.Helper()
+	dir := t.TempDir()
+	cmd := exec.CommandContext(t.Context(), "sh", "-ec", `major=$(apt-cache depends postgresql | sed -n 's/.*Depends: postgresql-//p')
+apt-get -qq download postgresql postgresql-common postgresql-client-common libpq5 "postgresql-$major" "postgresql-client-$major"
+for deb in *.deb; do
+	name=${deb%%_*}.deb && mv "$deb" "$name" && dpkg-deb --field "$name"
+	printf 'Filename: ./%s\nSize: %s\nSHA256: %.64s\n\n' "$name" "$(stat -c %s "$name")" "$(sha256sum "$name")"
+done >Packages`)
+	cmd.Dir = dir
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("download PostgreSQL: %v\n%s", err, out)
+	}
+	entries, err := os.ReadDir(dir)
+	must(t, err)
+	files := map[string]string{}
+	for _, e := range entries {
+		files[e.Name()] = filepath.Join(dir, e.Name())
+	}
+	return files
+}
+
+const removePostgres = `set -e
+dpkg --purge $(dpkg-query -W -f '${Package} ' 'postgresql*' 2>/dev/null) >/dev/null 2>&1
+rm -rf /etc/postgresql-common /var/lib/postgresql
+userdel postgres 2>/dev/null || true
+test ! -e /usr/lib/postgresql
+echo 'deb [trusted=yes] file:` + vm.FilesDir + ` ./' >/etc/apt/sources.list`
+
+// routerS3 starts an S3 server in the router's network namespace, and returns its endpoint.
+func routerS3(t *testing.T, fleet *vm.Fleet, m *vm.Machine) string {
+	t.Helper()
+	dir := t.TempDir()
+	must(t, os.Mkdir(filepath.Join(dir, s3test.Bucket), 0o700))
+	cmd := exec.CommandContext(t.Context(), "nsenter", "--net="+fleet.Namespace(), s3test.Program(t), "--port", ":9000", "--quiet", "posix", dir)
+	cmd.Env = []string{"ROOT_ACCESS_KEY=" + s3test.AccessKey, "ROOT_SECRET_KEY=" + s3test.SecretKey, "AWS_EC2_METADATA_DISABLED=true"}
+	must(t, cmd.Start())
+	t.Cleanup(func() { _ = cmd.Wait() })
+	router := vmtest.Shell(t, m, `sed 's/.*lab_router=\([^ ]*\).*/\1/' /proc/cmdline`)
+	return "http://" + net.JoinHostPort(router, "9000")
+}
+
+// TestVMDeploy deploys a cluster with backups, twice, to two hosts with the .deb and one with neither
+// holdfast nor PostgreSQL. It then starts the proxy's unit, and reboots the primary under load.
 func TestVMDeploy(t *testing.T) {
 	vmtest.Require(t)
 	spec := func(name string) vm.Spec { return vm.Spec{Name: name, Systemd: true, SlowClock: true} }
-	fleet, machines := vmtest.Boot(t, map[string]string{"holdfast.deb": debianPackage(t)},
-		spec("a"), spec("b"), spec("c"))
+	files := postgresRepository(t)
+	files["holdfast.deb"] = debianPackage(t)
+	fleet, machines := vmtest.Boot(t, files, spec("a"), spec("b"), spec("c"))
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 		defer cancel()
@@ -59,16 +112,24 @@ func TestVMDeploy(t *testing.T) {
 		}
 	})
 	const install = "dpkg -i " + vm.FilesDir + "/holdfast.deb"
-	must(t, remote.Each(machines[:2], func(_ int, m *vm.Machine) error {
-		_, err := m.Shell(t.Context(), install)
+	must(t, remote.Each(machines, func(i int, m *vm.Machine) error {
+		_, err := m.Shell(t.Context(), noMetadata+"\n"+[]string{install, install, removePostgres}[i])
 		return err
 	}))
 	dir := t.TempDir() + "/orders"
 	holdfast(t, 0, "cluster", "init", "orders", "--out", dir, "--profile", "patient", "--data", vm.DataDir+"/pg/orders",
 		"--node", "a="+machines[0].Addr(), "--node", "b="+machines[1].Addr(), "--node", "c="+machines[2].Addr(),
-		"--hba", "hostssl all all all scram-sha-256")
+		"--hba", "hostssl all all all scram-sha-256", "--archive", "s3://"+s3test.Bucket+"/pg",
+		"--archive-endpoint", routerS3(t, fleet, machines[0]), "--archive-credentials-file", "/etc/holdfast/orders/s3")
+	must(t, os.WriteFile(dir+"/s3", []byte("[default]\naws_access_key_id="+s3test.AccessKey+"\naws_secret_access_key="+s3test.SecretKey+"\n"), 0o600))
 	args := []string{dir, "--ssh-config", fleet.SSHConfig(), "--ssh-user", vm.SudoUser}
 	first := deploy(t, args...)
+	if first.Archive == "" || !slices.ContainsFunc(first.Changes, func(c string) bool { return strings.HasPrefix(c, "c: install postgresql") }) {
+		t.Errorf("want a backup, and PostgreSQL installed on c: %+v", first)
+	}
+	if clusters := vmtest.Shell(t, machines[2], "pg_lsclusters -h"); clusters != "" {
+		t.Errorf("the package created its own cluster: %s", clusters)
+	}
 	primary := machines[slices.IndexFunc(machines, func(m *vm.Machine) bool { return m.Name() == first.Primary })]
 
 	const pids = "systemctl show -p MainPID holdfast-node@orders; head -n 1 " + vm.DataDir + "/pg/orders/postmaster.pid"
@@ -82,6 +143,7 @@ func TestVMDeploy(t *testing.T) {
 
 	load := startLoad(t, fleet, first)
 	load.awaitWrites(t)
+	startProxy(t, fleet, machines[1], load.config.Password)
 	boot := vmtest.Shell(t, primary, bootID)
 	_, _ = primary.Shell(t.Context(), "reboot") // the connection may drop first
 	eventually(t, "the reboot", func(ctx context.Context) bool {
@@ -98,6 +160,22 @@ func TestVMDeploy(t *testing.T) {
 	contains(t, journal, "Switched over to", "is stopped", "Deactivated successfully")
 	load.awaitWrites(t)
 	load.verify(t)
+}
+
+// startProxy follows docs/cluster/proxy.md, and queries the primary through the proxy.
+func startProxy(t *testing.T, fleet *vm.Fleet, m *vm.Machine, password string) {
+	t.Helper()
+	vmtest.Shell(t, m, "holdfast proxy issue web --out /etc/holdfast/orders/proxy.yaml && systemctl enable --now holdfast-proxy@orders")
+	t.Cleanup(func() {
+		if t.Failed() {
+			out, _ := m.Shell(context.WithoutCancel(t.Context()), "journalctl -n 30 -u holdfast-proxy@orders")
+			t.Logf("journal of the proxy:\n%s", out)
+		}
+	})
+	line := "*:*:*:app:" + password + "\n"
+	host := remote.Host{Target: m.Addr(), Config: fleet.SSHConfig()}
+	must(t, host.Put(t.Context(), "/root/.pgpass", strings.NewReader(line), int64(len(line)), 0o600))
+	contains(t, vmtest.Shell(t, m, `psql -XAt -h 127.0.0.1 -p 6432 -U app -c "SELECT 'standby: ' || pg_is_in_recovery()"`), "standby: false")
 }
 
 // load inserts rows through a deployment's DSN.
