@@ -40,7 +40,11 @@ func (l *lab) study(body string) string {
 }
 
 func (l *lab) start(study string, flags ...string) {
-	l.cmd = exec.CommandContext(l.t.Context(), testbin.Build(l.t), "lab", "run", l.study(study), "--place", l.place, "--out", l.out)
+	l.launch(l.study(study), append(flags, "--place", l.place)...)
+}
+
+func (l *lab) launch(file string, flags ...string) {
+	l.cmd = exec.CommandContext(l.t.Context(), testbin.Build(l.t), "lab", "run", file, "--out", l.out)
 	l.cmd.Args = append(l.cmd.Args, flags...)
 	l.cmd.Cancel = func() error { return l.cmd.Process.Signal(os.Interrupt) }
 	l.cmd.Stdout = l.t.Output()
