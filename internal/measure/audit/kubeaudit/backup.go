@@ -57,6 +57,7 @@ func (k checker) backup(c cluster) {
 	switch {
 	case a.configured:
 		k.archiving(c, a)
+		k.storeAddress(c, a.store)
 		k.sharedArchive(c, a)
 		k.backupLocation(c, a.store)
 	case c.isReplica():

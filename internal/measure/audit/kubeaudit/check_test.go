@@ -124,6 +124,11 @@ func mistakesOfBackups() []mistake {
 		restores               = "bootstrap: {recovery: {source: old}}\n  externalClusters: [{name: old, plugin: {parameters: {barmanObjectName: offsite"
 	)
 	return []mistake{
+		{"", []string{`"s3://backups/"`, `"s3://backups/", s3Credentials: {inheritFromIAMRole: true}`}, ""},
+		{"", []string{`"s3://backups/"`, `"${BUCKET}/pg", s3Credentials: {}`}, ""},
+		{"!invalid-store-address", []string{`"s3://backups/"`, `"backups/pg", s3Credentials: {}`}, "s3://BUCKET/FOLDER"},
+		{"!invalid-store-address", []string{`"s3://backups/"`, `"s3://backups/", googleCredentials: {}`}, "gs://BUCKET/FOLDER"},
+		{"!invalid-store-address", []string{`"https://hel1.your-objectstorage.com"`, `hel1.your-objectstorage.com, s3Credentials: {}`}, "https://HOST"},
 		{"!wal-archiving-off", []string{head, head + ", annotations: {cnpg.io/skipWalArchiving: enabled}"}, ""},
 		{"", []string{head, head + ", annotations: {cnpg.io/skipWalArchiving: disabled}"}, ""},
 		{"!backup-method", []string{"isWALArchiver: true", "enabled: false", spec, inTree}, `"method":"barmanObjectStore"`},

@@ -2,6 +2,7 @@ package kubeaudit
 
 import (
 	"cmp"
+	"fmt"
 	"net/url"
 	"regexp"
 	"slices"
@@ -26,6 +27,31 @@ func hostOf(store *barmanStore) string {
 		return ""
 	}
 	return strings.TrimSuffix(strings.ToLower(u.Hostname()), ".")
+}
+
+// The addresses that barman-cloud accepts.
+var (
+	s3Path       = regexp.MustCompile(`^(?i:s3)://[^/]`)
+	googlePath   = regexp.MustCompile(`^(gs://|https://console\.cloud\.google\.com/storage/browser/)[^/]`)
+	httpEndpoint = regexp.MustCompile(`^(?i:https?)://[^/]`)
+)
+
+// storeAddress reports an address that the operator accepts and barman-cloud then refuses.
+func (k checker) storeAddress(c cluster, store *barmanStore) {
+	check := func(field, value string, valid *regexp.Regexp, form string) {
+		if value != "" && !hasVariable(value) && !valid.MatchString(value) {
+			k.add(audit.Risk, "invalid-store-address", c.object, fmt.Sprintf("The %s of its archive, %q, is not of the form %s.", field, value, form),
+				"Nothing is archived, and WAL fills the disk.", "Correct "+field+", then take a new base backup.")
+		}
+	}
+	switch {
+	case store == nil:
+	case store.S3Credentials != nil:
+		check("destinationPath", store.DestinationPath, s3Path, "s3://BUCKET/FOLDER")
+		check("endpointURL", store.EndpointURL, httpEndpoint, "https://HOST")
+	case store.GoogleCredentials != nil:
+		check("destinationPath", store.DestinationPath, googlePath, "gs://BUCKET/FOLDER")
+	}
 }
 
 // insideCluster reports whether a host is a Service or a node.

@@ -97,7 +97,10 @@ type clusterStorage struct {
 	PVCTemplate  claimSpec
 }
 
-type barmanStore struct{ EndpointURL, DestinationPath, ServerName string }
+type barmanStore struct {
+	EndpointURL, DestinationPath, ServerName string
+	S3Credentials, GoogleCredentials         *struct{} // they select the provider
+}
 
 type clusterPlugin struct {
 	Name          string
