@@ -2,6 +2,7 @@ package ops
 
 import (
 	"bufio"
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -39,14 +40,18 @@ func TestRollingRestartStops(t *testing.T) {
 	others := func() string { return startTime(a) + startTime(c.Node("c")) }
 	before := others()
 
-	const good, bad = `shared_buffers: "64MB"`, "shared_buffers: 7TB\n    huge_pages: on" // parses, but cannot be allocated
-	b.EditConfig(strings.NewReplacer(good, bad).Replace)
+	b.EditConfig(strings.NewReplacer(`shared_buffers: "64MB"`, `shared_buffers: "72MB"`).Replace)
 	b.MustRun("config", "reload")
-	if out := expectOutput(t, a, 2, "Not restarted: c, a.\nTo undo", "restart", "--rolling", "--timeout=5s"); !strings.Contains(out, "shared memory") {
+	damaged := filepath.Join(b.DataDir(), "pg_replslot", "damaged") // a reload refuses every setting that is known to fail
+	if err := errors.Join(os.Mkdir(damaged, 0o755), os.Chmod(damaged, 0o777)); err != nil {
+		t.Fatal(err)
+	}
+	if out := expectOutput(t, a, 2, "Not restarted: c, a.\nTo undo", "restart", "--rolling", "--timeout=5s"); !strings.Contains(out, "pg_replslot/damaged") {
 		t.Error("the output lacks the error of Postgres")
 	}
-	b.EditConfig(strings.NewReplacer(bad, good).Replace)
-	b.MustRun("config", "reload")
+	if err := os.RemoveAll(damaged); err != nil {
+		t.Fatal(err)
+	}
 	c.AwaitHealthy()
 
 	cmd := exec.CommandContext(t.Context(), a.Binary, "restart", "--rolling", "--config", a.ConfigFile())

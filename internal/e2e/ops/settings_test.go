@@ -95,7 +95,7 @@ func TestConfigReachesEveryMember(t *testing.T) {
 
 	setLocally(b, "dynamic_library_path: "+b.EtcDir()) // b alone lacks the libraries
 	b.MustRun("config", "reload")
-	expectOutput(t, a, 1, "on b: Postgres would not start", "config", "set", "shared_preload_libraries=plpgsql")
+	expectOutput(t, a, 1, "on b: shared_preload_libraries names", "config", "set", "shared_preload_libraries=plpgsql")
 
 	const rule = "hostssl app app all reject"
 	expectOutput(t, a, 0, "c: unreachable", "config", "set", "work_mem=9MB", "--hba", rule)
