@@ -89,3 +89,12 @@ func binDirOnPath() (string, bool) {
 // CType is the LC_CTYPE of new databases, in clusters and in the lab. LC_COLLATE stays C:
 // it sorts UTF-8 by code point too, is faster, and does not depend on the C library's version.
 const CType = "C.UTF-8"
+
+// The minor releases of November 2026, such as 15.20, keep a version in each column's options.
+// An earlier pg_dump of any major version dumps it as a user's option, and the restore fails.
+const (
+	// HasColumnVersionsSQL is true in a database with such columns.
+	HasColumnVersionsSQL = `EXISTS (SELECT FROM pg_attribute, unnest(attoptions) o WHERE attrelid >= 16384 AND starts_with(o, 'pg_attver='))`
+	// ColumnVersionSetting exists only in the releases that know them.
+	ColumnVersionSetting = "composite_type_mismatch"
+)

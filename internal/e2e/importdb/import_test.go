@@ -287,3 +287,14 @@ func TestTruncate(t *testing.T) {
 	done()
 	m.requireMoved("shop")
 }
+
+func TestSourceWithANewerMinorRelease(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	m := newMove(t, 0)
+	m.source.admin("shop", testenv.AddColumnVersionsSQL, "ALTER TABLE versioned OWNER TO owner")
+	if testenv.KnowsColumnVersions(t, m.BinDir) {
+		m.expect(0, m.startArgs("--check"))
+	} else {
+		m.expect(4, m.startArgs(), "newest minor release")
+	}
+}

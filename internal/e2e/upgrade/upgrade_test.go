@@ -123,6 +123,17 @@ func TestCheckNamesEachObstacle(t *testing.T) {
 	}
 }
 
+func TestCheckComparesMinorReleases(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := start(t, clustertest.Options{Nodes: []string{"a"}}, false)
+	c.Primary().Exec(app, testenv.AddColumnVersionsSQL)
+	if testenv.KnowsColumnVersions(t, c.bin) {
+		c.expect(c.Primary(), 0, c.args("--check"))
+	} else {
+		c.expect(c.Primary(), 4, c.args("--yes"), "newest minor release")
+	}
+}
+
 // The only standby is the keeper, and the primary has its WAL and a tablespace on other disks.
 func TestWitnessAndDiskLayout(t *testing.T) {
 	testenv.SkipUnlessLong(t)

@@ -17,6 +17,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
+	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -43,7 +44,7 @@ func (c *UpgradeCheck) add(err error) (failed bool) {
 
 // upgradeFacts is what an upgrade needs to know from the running server.
 type upgradeFacts struct {
-	primary                  bool
+	primary, columnVersions  bool
 	installUser              string
 	encoding, collate, ctype string
 	provider, locale         string
@@ -78,7 +79,8 @@ FROM pg_database d, to_jsonb(d) j WHERE datname = 'template0'`
 
 const databaseFactsSQL = `SELECT ARRAY(SELECT extname::text FROM pg_extension ORDER BY oid), ARRAY(SELECT extversion FROM pg_extension ORDER BY oid),
 	ARRAY(SELECT DISTINCT probin FROM pg_proc p JOIN pg_language l ON l.oid = prolang WHERE lanname = 'c' AND p.oid >= 16384 AND probin IS NOT NULL),
-	(SELECT sum(pg_total_relation_size(oid))::bigint FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind = 'r' AND NOT relisshared AND relname <> 'pg_largeobject')`
+	(SELECT sum(pg_total_relation_size(oid))::bigint FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind = 'r' AND NOT relisshared AND relname <> 'pg_largeobject'),
+	` + postgres.HasColumnVersionsSQL
 
 func (i *Instance) upgradeFacts(ctx context.Context) (f upgradeFacts, err error) {
 	c, err := i.Connect(ctx)
@@ -114,7 +116,9 @@ func (f *upgradeFacts) addDatabase(ctx context.Context, cfg *pgx.ConnConfig) err
 	defer closeConn(c)
 	var names, versions, libraries []string
 	var catalog int64
-	err = c.QueryRow(ctx, databaseFactsSQL).Scan(&names, &versions, &libraries, &catalog)
+	var columnVersions bool
+	err = c.QueryRow(ctx, databaseFactsSQL).Scan(&names, &versions, &libraries, &catalog, &columnVersions)
+	f.columnVersions = f.columnVersions || columnVersions
 	for n, name := range names {
 		f.extensions = append(f.extensions, extension{cfg.Database, name, versions[n]})
 	}
@@ -146,6 +150,7 @@ func (i *Instance) PrepareUpgrade(ctx context.Context, bin string) (*Conversion,
 		return nil, check
 	}
 	c.checkObjects(&check)
+	check.add(c.checkMinor(ctx))
 	if c.checkSettings(ctx, &check) {
 		c.checkExtensions(ctx, &check)
 	}
@@ -190,6 +195,18 @@ func (c *Conversion) checkDisk(free int64) error {
 		return fmt.Errorf("%d MB are free beside %s, and the upgrade needs %d MB: free disk space", free>>20, c.old.cfg.DataDir, need>>20)
 	}
 	return nil
+}
+
+// checkMinor finds a failure that pg_upgrade --check misses, because it restores no schema.
+func (c *Conversion) checkMinor(ctx context.Context) error {
+	if !c.from.columnVersions {
+		return nil
+	}
+	// initdb has just written the configuration, so only an unknown name can fail.
+	if _, err := c.next.effectiveSetting(ctx, postgres.ColumnVersionSetting); err == nil || ctx.Err() != nil {
+		return ctx.Err()
+	}
+	return fmt.Errorf("PostgreSQL %d.%d is too old to restore this cluster's tables (pg_attver): install the newest minor release of version %[1]d", c.next.major, c.next.minor)
 }
 
 // checkObjects names what pg_upgrade would refuse only after the stop, or drop without a word.

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/conninfo"
+	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
 // facts is everything that judge needs. Gathering them changes nothing.
@@ -41,7 +42,7 @@ type sourceFacts struct {
 	Bytes, LargeObjects                              int64
 	User, Database                                   string
 	WALLevel, SynchronousNames, SlotCap              string
-	Standby, OwnsDatabase, CanCreate                 bool
+	Standby, OwnsDatabase, CanCreate, ColumnVersions bool
 
 	Unstoppable, Unreadable, RowSecurity, LargeObjectOwners []string
 	Unowned                                                 map[string]string // owners by table
@@ -93,11 +94,12 @@ const sourceFactsSQL = `SELECT current_setting('server_version_num')::int AS ver
 	ARRAY(SELECT slot_name FROM pg_replication_slots WHERE database = datname ORDER BY 1) AS slots,
 	ARRAY(SELECT usename || ' on ' || srvname FROM pg_user_mappings WHERE umoptions IS NULL AND NOT me.rolsuper ORDER BY 1) AS usermappings,
 	ARRAY(SELECT quote_ident(o.datname) FROM pg_database o WHERE NOT o.datistemplate AND o.datname NOT IN ('postgres', d.datname) ORDER BY 1) AS otherdatabases,
-	` + superuserSessionsSQL + ` AS superusersessions, ` + preparedSQL + ` AS prepared
+	` + superuserSessionsSQL + ` AS superusersessions, ` + preparedSQL + ` AS prepared, ` + postgres.HasColumnVersionsSQL + ` AS columnversions
 FROM pg_database d, pg_roles me WHERE datname = current_database() AND me.rolname = current_user`
 
 type targetFacts struct {
 	Major, FreeWorkers int
+	ColumnVersions     bool
 	Roles, Superusers  []string
 	Extensions         map[string]string // default versions by name
 }
@@ -106,6 +108,7 @@ const (
 	majorSQL       = `current_setting('server_version_num')::int / 10000`
 	targetFactsSQL = `SELECT ` + majorSQL + ` AS major, ARRAY(SELECT rolname FROM pg_roles) AS roles, ARRAY(SELECT rolname FROM pg_roles WHERE rolsuper) AS superusers,
 	current_setting('max_logical_replication_workers')::int - (SELECT count(*) FROM pg_subscription WHERE subenabled) AS freeworkers,
+	current_setting('` + postgres.ColumnVersionSetting + `', true) IS NOT NULL AS columnversions,
 	(SELECT json_object_agg(name, default_version) FROM pg_available_extensions) AS extensions`
 )
 

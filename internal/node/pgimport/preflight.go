@@ -57,6 +57,9 @@ func judge(spec Spec, f facts) Report {
 		return r
 	} else if major > f.target.Major {
 		r.refuse(fmt.Sprintf("the source runs PostgreSQL %d, and this cluster the older %d", major, f.target.Major), fmt.Sprintf("use a cluster with PostgreSQL %d or later", major))
+	} else if f.source.ColumnVersions && !f.target.ColumnVersions {
+		r.refuse("this cluster's minor release of PostgreSQL is too old to restore the source's tables (pg_attver)",
+			fmt.Sprintf("install the newest minor release of PostgreSQL %d on every member, then run `holdfast restart --rolling`", f.target.Major))
 	}
 	r.judgePrivileges(spec, f)
 	if !spec.Offline {

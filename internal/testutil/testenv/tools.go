@@ -1,6 +1,7 @@
 package testenv
 
 import (
+	"bytes"
 	"fmt"
 	"os"
 	"os/exec"
@@ -40,4 +41,18 @@ func PostgresMajor(t testing.TB, major int) string {
 	}
 	t.Skipf("needs PostgreSQL %d: run scripts/majors", major)
 	return ""
+}
+
+// AddColumnVersionsSQL marks the columns of the table "versioned" as a recent minor release does.
+const AddColumnVersionsSQL = `CREATE TABLE versioned (n int PRIMARY KEY);
+UPDATE pg_attribute SET attoptions = '{pg_attver=1}' WHERE attrelid = 'versioned'::regclass AND attnum > 0`
+
+// KnowsColumnVersions reports whether the server in bin can restore such a table.
+func KnowsColumnVersions(t testing.TB, bin string) bool {
+	t.Helper()
+	program, err := os.ReadFile(filepath.Join(bin, "postgres"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return bytes.Contains(program, []byte("pg_attver"))
 }
