@@ -38,8 +38,13 @@ func (m rosterMessage) side(from cluster.Identity) change.Side {
 	return s
 }
 
+// ownRoster never has System without Lineage, which would pass for an older agent's message.
 func (ms *memberSync) ownRoster() rosterMessage {
-	return rosterMessage{System: ms.store.knownSystem(), Membership: ms.roster.Current(), Lineage: ms.lineage.get()}
+	m := rosterMessage{Membership: ms.roster.Current(), Lineage: ms.lineage.get()}
+	if m.Lineage.Born != 0 {
+		m.System = ms.store.knownSystem()
+	}
+	return m
 }
 
 // exchangeWithSilent compares lists with the peers that send no heartbeats, and with the hosts

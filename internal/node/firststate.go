@@ -100,6 +100,7 @@ func (a *bootstrapper) writeFirst(ctx context.Context, inc cluster.Incarnation) 
 	if res.Outcome != quorum.Applied {
 		return errors.Join(fmt.Errorf("write the initial cluster state: outcome %s", res.Outcome), res.Err)
 	}
+	a.lineage.known.Store(new(change.LineageOf(r, system)))
 	return nil
 }
 
