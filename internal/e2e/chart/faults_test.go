@@ -61,10 +61,13 @@ func TestFrozenPrimary(t *testing.T) {
 	}
 	old := r.healthy(3)
 	signalAgent(old, "STOP")
+	r.eventually("a failover", func() error { // until then, the pod's Postgres still commits
+		if pods := r.behind("-rw"); len(pods) != 1 || pods[0] == old {
+			return fmt.Errorf("the Service leads to %v", pods)
+		}
+		return nil
+	})
 	l.awaitWrites()
-	if slices.Contains(r.behind("-rw"), old) {
-		t.Fatal("the Service still leads to the frozen pod")
-	}
 	epoch, version := r.get("endpointslice/db-rw", ".metadata.annotations.holdfast/epoch"), r.get("endpointslice/db-rw", ".metadata.resourceVersion")
 	signalAgent(old, "CONT")
 	primary := r.healthy(3)

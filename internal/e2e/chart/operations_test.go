@@ -55,7 +55,9 @@ func TestInstall(t *testing.T) {
 }
 
 func (r *release) uninstall() {
-	r.Run("helm", "uninstall", r.name, "-n", r.namespace, "--wait", "--cascade=foreground")
+	// Helm 4.2's --wait can give up long before its timeout.
+	r.Run("helm", "uninstall", r.name, "-n", r.namespace, "--cascade=foreground")
+	r.kubectl("wait", "--for=delete", "all,endpointslices,configmaps,serviceaccounts,roles,rolebindings,pdb", "-l", "app.kubernetes.io/instance="+r.name, "--timeout="+patience.String())
 }
 
 func (r *release) metrics(pod, token string) string {
