@@ -157,6 +157,8 @@ func TestRefusedCutovers(t *testing.T) {
 		m.Primary().Exec("shop", ddl)
 		m.awaitReady()
 	}
+	// A column's internal version, as PostgreSQL 15.20 sets it, is no difference.
+	m.source.admin("shop", "UPDATE pg_attribute SET attoptions = coalesce(attoptions, '{pg_attver=1}') WHERE attrelid = 'late_table'::regclass AND attnum > 0")
 
 	const addColumn = "ALTER TABLE ledger ADD COLUMN note text"
 	m.source.exec(addColumn)

@@ -16,7 +16,8 @@ WITH ns AS (
 		(SELECT ftoptions FROM pg_foreign_table WHERE ftrelid = c.oid))
 	FROM rel c
 	UNION ALL SELECT 'pg_class'::regclass, attrelid, attnum, relowner, attacl, concat_ws(' ', format_type(atttypid, atttypmod), attnotnull, attidentity, attgenerated,
-		attstorage, nullif(attstattarget, -1), attoptions,
+		attstorage, nullif(attstattarget, -1),
+		nullif(ARRAY(SELECT o FROM unnest(attoptions) o WHERE NOT starts_with(o, 'pg_')), '{}'), -- each server sets its own pg_attver
 		pg_get_expr(adbin, adrelid), (SELECT collname FROM pg_collation WHERE oid = attcollation))
 	FROM rel c JOIN pg_attribute ON attrelid = c.oid LEFT JOIN pg_attrdef ON adrelid = attrelid AND adnum = attnum
 	WHERE attnum > 0 AND NOT attisdropped AND relkind <> 'S'
