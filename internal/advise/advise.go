@@ -105,7 +105,7 @@ func (o *Option) setFailureFigures(n Needs, in *Inputs) {
 	if seen, ok := in.of(s, outage); ok && s.labFailsOver {
 		o.Downtime = seen
 	}
-	if s.manual && n.ResponseMs > 0 {
+	if (s.manual || o.Downtime.manual) && n.ResponseMs > 0 {
 		o.Downtime.Ms += n.ResponseMs
 		o.Downtime.Source, o.Downtime.Basis = Predicted, duration(n.ResponseMs)+" until a person responds; then "+o.Downtime.Basis
 	}

@@ -25,6 +25,8 @@ type Figure struct {
 	Source    Source  `json:"source"`
 	Simulated bool    `json:"simulated,omitempty"`
 	Basis     string  `json:"basis"`
+
+	manual bool // a downtime that a person would have had to end, without their response time
 }
 
 func predicted(ms float64, basis string) Figure {
@@ -73,4 +75,12 @@ func number(v float64) string {
 		return strconv.FormatFloat(v, 'f', 0, 64)
 	}
 	return strconv.FormatFloat(v, 'g', 3, 64)
+}
+
+// worseThan ranks a downtime that needed a person behind any that did not.
+func (f Figure) worseThan(o Figure) bool {
+	if f.manual != o.manual {
+		return f.manual
+	}
+	return f.Ms > o.Ms
 }

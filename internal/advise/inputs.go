@@ -49,7 +49,7 @@ func (in *Inputs) set(k key, f Figure) {
 	f.Source = Measured
 	// Real figures beat simulated ones. Otherwise the worse one counts.
 	old, ok := in.figures[k]
-	if !ok || old.Simulated && !f.Simulated || old.Simulated == f.Simulated && !old.Unbounded && (f.Unbounded || f.Ms > old.Ms) {
+	if !ok || old.Simulated && !f.Simulated || old.Simulated == f.Simulated && !old.Unbounded && (f.Unbounded || f.worseThan(old)) {
 		in.figures[k] = f
 	}
 }

@@ -88,7 +88,8 @@ func figuresOf(g *result.Group) map[key]Figure {
 		for _, c := range g.Usable() {
 			if ms, open, ok := c.Downtime(); ok {
 				k := key{outage, g.Setup, disk, 0}
-				figures[k] = Figure{Ms: max(ms, figures[k].Ms), Unbounded: open || figures[k].Unbounded}
+				figures[k] = Figure{Ms: max(ms, figures[k].Ms), Unbounded: open || figures[k].Unbounded,
+					manual: c.RecoveryMode == result.RecoveryManual || figures[k].manual}
 			}
 		}
 	case result.SiteLoss:

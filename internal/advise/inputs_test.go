@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"testing"
 
+	"github.com/holdfast-db/holdfast/internal/lab/result"
+
 	"github.com/holdfast-db/holdfast/internal/config"
 )
 
@@ -27,4 +29,20 @@ func FuzzInputs(f *testing.F) {
 			}
 		}
 	})
+}
+
+// The setup is meant to recover by itself, but in this run its pod waited for the dead node.
+func TestManualRecoveryAddsTheResponseTime(t *testing.T) {
+	n := Needs{Engine: Postgres, Kubernetes: true}.WithDefaults()
+	for mode, want := range map[result.RecoveryMode]float64{result.RecoveryAutomatic: 29 * second, result.RecoveryManual: 29*second + n.ResponseMs} {
+		cell := result.Cell{Setup: "cnpg-single", Experiment: "power-off", Fault: "host-power", Verdict: result.Held, RecoveryMode: mode,
+			Params: map[string]any{"disk": "cloud-volume"}, Metrics: map[string]float64{"acked": 100, "lost": 0, "first_ack_ms": 29 * second, "longest_gap_ms": 29 * second}}
+		var in Inputs
+		if err := in.addRun("run", &result.Run{Cells: []result.Cell{cell}}); err != nil {
+			t.Fatal(err)
+		}
+		if got := Advise(n, &in, builtInPrices(t)).Option("pg-volume").Downtime; got.Ms != want {
+			t.Errorf("%s recovery: downtime %+v, want %.0f ms", mode, got, want)
+		}
+	}
 }
