@@ -2,7 +2,13 @@ package instance
 
 import (
 	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 // Probe is one write probe.
@@ -51,4 +57,18 @@ func ScratchRoot() string {
 		return "/dev/shm"
 	}
 	return ""
+}
+
+// AddUnusedSegments adds zero-filled segments, as Postgres preallocates them. There are so many
+// that a directory listing almost surely begins with one.
+func AddUnusedSegments(t *testing.T, data string) {
+	t.Helper()
+	control, err := wal.Inspect(data, wal.Options{})
+	for n := uint64(0); n < 200 && err == nil; n++ {
+		file := filepath.Join(data, "pg_wal", wal.NthSegment(1, 1000+n, control.SegSize).Name())
+		err = errors.Join(os.WriteFile(file, nil, 0o644), os.Chmod(file, 0o644), os.Truncate(file, int64(control.SegSize)))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
 }

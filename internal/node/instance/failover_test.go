@@ -555,6 +555,7 @@ func TestForesee(t *testing.T) {
 	p := newPeers(t, "a", "b")
 	p.begin("a", "b")
 	b := p.all["b"]
+	AddUnusedSegments(t, b.cfg.DataDir)
 	held := func() walRange {
 		b.walCache.mu.Lock()
 		defer b.walCache.mu.Unlock()

@@ -354,6 +354,7 @@ func TestShutdown(t *testing.T) {
 	p := newNodes(t).node("a")
 	p.create(t)
 	p.watch(t)
+	instance.AddUnusedSegments(t, p.cfg.DataDir)
 	for range 2 {
 		p.startPrimary(t)
 		v := p.looks(t, "a primary", func(v cluster.Postgres) bool { return v.Running && v.Primary && v.End > 0 })

@@ -96,18 +96,22 @@ func (lc *lifecycle) shutdownEnd(ctx context.Context, control map[string]string)
 	if err != nil {
 		return 0, err
 	}
-	out, err := lc.output(lc.command(ctx, "pg_waldump", "-p", filepath.Join(lc.cfg.DataDir, "pg_wal"), "-t", strconv.FormatUint(tl, 10),
-		"-s", control["Latest checkpoint location"], "-n", "1"))
+	segment, err := strconv.ParseUint(control["Bytes per WAL segment"], 10, 32)
+	if err != nil || segment == 0 {
+		return 0, fmt.Errorf("invalid WAL segment size %q", control["Bytes per WAL segment"])
+	}
+	first := wal.SegmentAt(cluster.Timeline(tl), wal.LSN(at), wal.LSN(segment))
+	last := wal.SegmentAt(first.Timeline, first.End, first.Size()) // the record may continue there
+	if !exists(filepath.Join(lc.cfg.DataDir, "pg_wal", last.Name())) {
+		last = first
+	}
+	out, err := lc.waldump(ctx, first, last, "-s", wal.Text(at), "-n", "1")
 	if err != nil {
 		return 0, fmt.Errorf("read the shutdown checkpoint: %w", err)
 	}
 	size, err := recordSize(string(out))
 	if err != nil {
 		return 0, err
-	}
-	segment, err := strconv.ParseUint(control["Bytes per WAL segment"], 10, 32)
-	if err != nil || segment == 0 {
-		return 0, fmt.Errorf("invalid WAL segment size %q", control["Bytes per WAL segment"])
 	}
 	return recordEnd(at, size, cluster.LSN(segment)), nil
 }

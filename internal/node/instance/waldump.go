@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"time"
 
@@ -16,6 +15,7 @@ import (
 type walRange struct {
 	timeline cluster.Timeline
 	from, to cluster.LSN
+	segSize  wal.LSN
 }
 
 // verifyAhead implements Instance.Foresee.
@@ -66,7 +66,7 @@ func (wc *walCache) verify(ctx context.Context, r *wal.Report) error {
 // rangeToVerify returns the range that pg_waldump must read, and whether it is non-empty.
 func rangeToVerify(r wal.Report) (read walRange, ok bool) {
 	own := r.History[len(r.History)-1]
-	read = walRange{own.Timeline, max(r.Start, own.Fork), r.Replayable}
+	read = walRange{own.Timeline, max(r.Start, own.Fork), r.Replayable, wal.LSN(r.SegSize)}
 	return read, read.from < read.to
 }
 
@@ -75,9 +75,8 @@ func (wc *walCache) runWaldump(ctx context.Context, d walRange) (at cluster.LSN,
 	// Allow for a read rate as low as 4 MB/s.
 	ctx, end := context.WithTimeout(ctx, 10*time.Second+time.Duration((d.to-d.from)>>22)*time.Second)
 	defer end()
-	args := []string{"--stats", "-p", filepath.Join(wc.cfg.DataDir, "pg_wal"), "-t", strconv.FormatUint(uint64(d.timeline), 10),
-		"-s", wal.Text(d.from), "-e", wal.Text(d.to)}
-	_, err = wc.output(wc.command(ctx, "pg_waldump", args...))
+	_, err = wc.waldump(ctx, wal.SegmentAt(d.timeline, wal.LSN(d.from), d.segSize), wal.SegmentAt(d.timeline, wal.LSN(d.to-1), d.segSize),
+		"--stats", "-s", wal.Text(d.from), "-e", wal.Text(d.to))
 	if err == nil {
 		return 0, nil
 	}
@@ -88,6 +87,13 @@ func (wc *walCache) runWaldump(ctx context.Context, d walRange) (at cluster.LSN,
 		return at, err
 	}
 	return 0, fmt.Errorf("read WAL from %s to %s: %w", wal.Text(d.from), wal.Text(d.to), err)
+}
+
+// waldump runs pg_waldump on the segments from first to last. Without their names it would take the
+// segment size from any file in pg_wal, and fail if that is a preallocated one.
+func (en *env) waldump(ctx context.Context, first, last wal.Segment, flags ...string) ([]byte, error) {
+	args := append(flags, "-p", filepath.Join(en.cfg.DataDir, "pg_wal"), first.Name(), last.Name())
+	return en.output(en.command(ctx, "pg_waldump", args...))
 }
 
 // waldumpStop parses the position from "error in WAL record at 0/3000148: …".
