@@ -35,9 +35,10 @@ func TestPlannedHandoverWaitsForAReader(t *testing.T) {
 }
 
 func TestFailedHandoverIsRolledBack(t *testing.T) {
-	once := func(b *host, key string, f func()) {
+	// A claim that is withdrawn before the primary has seen it leaves nothing to resume.
+	awaitingAnswer := func(a, b *host, f func()) {
 		b.filter(func(r *http.Request) bool {
-			if strings.Contains(r.URL.Path, key) {
+			if strings.Contains(r.URL.Path, "answers") && strings.Contains(a.output(), "stopping") {
 				f()
 				return false
 			}
@@ -46,18 +47,18 @@ func TestFailedHandoverIsRolledBack(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		exec  string
-		fault func(b *host)
+		fault func(a, b *host)
 	}{
-		"the application fails":  {"sleep 0.1; exit 3", func(*host) {}},
-		"the standby is killed":  {"sleep 100", func(b *host) { once(b, "answers", func() { _ = b.cmd.Process.Kill() }) }},
-		"the standby is stopped": {"sleep 100", func(b *host) { once(b, "answers", func() { _ = b.cmd.Process.Signal(syscall.SIGTERM) }) }},
-		"the standby is cut off": {"sleep 100", func(b *host) { once(b, "answers", b.disconnect) }},
-		"the epoch cannot be started": {"sleep 100", func(b *host) {
+		"the application fails":  {"sleep 0.1; exit 3", func(_, _ *host) {}},
+		"the standby is killed":  {"sleep 100", func(a, b *host) { awaitingAnswer(a, b, func() { _ = b.cmd.Process.Kill() }) }},
+		"the standby is stopped": {"sleep 100", func(a, b *host) { awaitingAnswer(a, b, func() { _ = b.cmd.Process.Signal(syscall.SIGTERM) }) }},
+		"the standby is cut off": {"sleep 100", func(a, b *host) { awaitingAnswer(a, b, b.disconnect) }},
+		"the epoch cannot be started": {"sleep 100", func(_, b *host) {
 			b.filter(func(r *http.Request) bool {
 				return r.Method != http.MethodPut || !strings.Contains(r.URL.Path, "outcomes")
 			})
 		}},
-		"it dies before a heartbeat": {"sleep 100", func(b *host) {
+		"it dies before a heartbeat": {"sleep 100", func(_, b *host) {
 			b.filter(func(r *http.Request) bool {
 				fatal := r.Method == http.MethodPut && strings.Contains(r.URL.Path, "heartbeats")
 				if fatal {
@@ -75,7 +76,7 @@ func TestFailedHandoverIsRolledBack(t *testing.T) {
 			a, b := s.host(), s.host()
 			a.replicate(a.writer()).healthy()
 			b.follow("--exec", c.exec).receives(a.writes())
-			c.fault(b)
+			c.fault(a, b)
 			b.try("promote", b.db, "--planned")
 			a.logged("resuming as the primary")
 			a.healthy().answers("/primary", 200, "").writes()
