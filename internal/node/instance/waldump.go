@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -92,7 +93,7 @@ func (wc *walCache) runWaldump(ctx context.Context, d walRange) (at cluster.LSN,
 // waldump runs pg_waldump on the segments from first to last. Without their names it would take the
 // segment size from any file in pg_wal, and fail if that is a preallocated one.
 func (en *env) waldump(ctx context.Context, first, last wal.Segment, flags ...string) ([]byte, error) {
-	args := append(flags, "-p", filepath.Join(en.cfg.DataDir, "pg_wal"), first.Name(), last.Name())
+	args := slices.Concat(flags, []string{"-p", filepath.Join(en.cfg.DataDir, "pg_wal"), first.Name(), last.Name()})
 	return en.output(en.command(ctx, "pg_waldump", args...))
 }
 
