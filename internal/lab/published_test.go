@@ -47,7 +47,7 @@ func TestPublishedPostgresDecides(t *testing.T) {
 		}
 		compare(run, result.Groups(run), "latency_mean_ms")
 		for _, c := range run.Comparisons {
-			if c.A == "pg-single on cloud-volume, 1 client" && c.B == "pg-any1 on local-nvme, 1 client" && !c.NoDifference {
+			if c.A == "pg-single on cloud-volume, 1 client, scale 2" && c.B == "pg-any1 on local-nvme, 1 client, scale 2" && !c.NoDifference {
 				decided++
 			}
 		}
