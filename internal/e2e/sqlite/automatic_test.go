@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -228,6 +229,7 @@ func TestEveryHostLosesPower(t *testing.T) {
 	for _, h := range g.hosts {
 		undo = append(undo, failures["power cut"](h))
 	}
+	time.Sleep(failover.MinLease / 2) // the outage; after a shorter one, the standbys wait no longer than in a failover
 	for _, powerOn := range undo {
 		powerOn()
 	}
