@@ -98,7 +98,7 @@ func TestRestoreWorksAroundADamagedFile(t *testing.T) {
 	a.insert("b").stop()
 	s.check(flipByte(snapshot))
 	s.restored().has("a b ")
-	all, _ := filepath.Glob(s.dir + "/epoch-*/ltx/[01]/0000000000000001-*")
+	all, _ := filepath.Glob(s.dir + "/epoch-*/ltx/*/0000000000000001-*") // a compaction may have filled any level
 	for _, file := range all {
 		s.check(os.Truncate(file, 500))
 	}
