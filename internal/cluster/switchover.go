@@ -1,6 +1,9 @@
 package cluster
 
-import "time"
+import (
+	"strings"
+	"time"
+)
 
 // This file is the primary's side of what is announced: switchover and restart.
 // While it lasts, heartbeats call the primary well, for a bounded time.
@@ -75,7 +78,9 @@ func (m *machine) unfit(id NodeID) string {
 		}
 		l, p := m.link(s), m.peer(id)
 		switch {
-		case p == nil || !m.fresh(id) || !p.hb.Qualified:
+		case p == nil || !m.fresh(id):
+			return string(id) + " cannot be promoted now: its agent is unreachable"
+		case !p.hb.Qualified:
 			return string(id) + " cannot be promoted now"
 		case p.hb.Problem != "":
 			return string(id) + " cannot be promoted now: " + p.hb.Problem
@@ -85,12 +90,24 @@ func (m *machine) unfit(id NodeID) string {
 		return ""
 	}
 	if id == "" {
-		return "no caught-up standby can be promoted now"
+		return m.noTarget()
 	}
 	if m.cluster.SameZoneSpare(id) {
 		return string(id) + " is in the primary's zone and therefore not synchronous: switch over to another zone first, then to " + string(id)
 	}
 	return string(id) + " is not a synchronous standby and cannot be promoted"
+}
+
+// noTarget says why each synchronous standby cannot take over.
+func (m *machine) noTarget() string {
+	if len(m.cluster.S) == 0 {
+		return "no standby can be promoted now: none is synchronous"
+	}
+	var reasons []string
+	for _, s := range m.cluster.S {
+		reasons = append(reasons, m.unfit(s.Node))
+	}
+	return "no standby can be promoted now: " + strings.Join(reasons, "; ")
 }
 
 func (m *machine) shutdownDone(e Done) {
