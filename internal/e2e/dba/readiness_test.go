@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -215,5 +216,39 @@ func TestInaccessibleFiles(t *testing.T) {
 	}
 	d.awaitAlarm(standby, "data-directory", "")
 	d.awaitReady()
+	d.load.Verify()
+}
+
+// An election cannot end without pg_waldump, which Postgres itself never needs.
+func TestMissingWaldump(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	installed, err := postgres.FindBinDir(os.Getenv("HOLDFAST_PG_BINDIR"))
+	if err != nil {
+		t.Skip(err)
+	}
+	bin, err := os.MkdirTemp("", "holdfast-bin")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = os.RemoveAll(bin) })
+	t.Setenv("HOLDFAST_PG_BINDIR", bin)
+	d := &drill{t: t}
+	d.must(os.Chmod(bin, 0o755))
+	link := func(name string) { d.must(os.Symlink(filepath.Join(installed, name), filepath.Join(bin, name))) }
+	programs, err := os.ReadDir(installed)
+	d.must(err)
+	for _, p := range programs {
+		if p.Name() != "pg_waldump" {
+			link(p.Name())
+		}
+	}
+	d.Cluster = clustertest.Start(t, clustertest.Options{})
+	d.load = d.StartLoad()
+	d.awaitNotReady("pg_waldump")
+	d.expectFailure(d.Primary(), "pg_waldump", "switchover", "--yes")
+
+	link("pg_waldump")
+	d.awaitReady()
+	d.killPrimary()
 	d.load.Verify()
 }

@@ -56,6 +56,10 @@ type checker struct {
 		at     time.Time
 		err    error
 	}
+	waldumpRun struct {
+		next time.Time
+		err  error
+	}
 	scanned struct {
 		finding dircheck.Finding
 		next    time.Time
@@ -150,7 +154,7 @@ func (ck *checker) check(ctx context.Context, previous checkResult) (r checkResu
 	if r.files = invalid; files.Severity >= dircheck.BreaksCopy {
 		r.files = files.Text
 	}
-	r.files = cmp.Or(r.files, ck.cfg.Alarms.Active()[alarmAgentSQL.String()])
+	r.files = cmp.Or(r.files, ck.cfg.Alarms.Active()[alarmAgentSQL.String()], errorText(ck.checkWaldump(ctx)))
 	if invalid != "" || files.Severity == dircheck.BreaksServer {
 		r.restart = cluster.RestartNone // it would not come back, and it still acknowledges commits
 	}
@@ -197,6 +201,20 @@ func (ck *checker) checkConfig(ctx context.Context, next startProbe, seen cluste
 		return ck.rejectedRule(ctx)
 	}
 	return err
+}
+
+// checkWaldump says why pg_waldump does not run. No standby can be elected without it.
+func (ck *checker) checkWaldump(ctx context.Context) error {
+	last := &ck.waldumpRun
+	if time.Now().Before(last.next) {
+		return last.err
+	}
+	last.next, last.err = time.Now().Add(reprobeInterval), nil
+	if _, err := ck.output(ck.command(ctx, "pg_waldump", "--version")); err != nil {
+		last.next = time.Now().Add(slowCheckInterval)
+		last.err = fmt.Errorf("an election needs pg_waldump, so reinstall PostgreSQL's server package: %w", err)
+	}
+	return last.err
 }
 
 // rejectedRule returns the first error that a running server finds in its pg_hba.conf.

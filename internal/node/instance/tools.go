@@ -60,6 +60,9 @@ func (en *env) output(c *exec.Cmd) ([]byte, error) {
 }
 
 func toolError(c *exec.Cmd, err error, complaints string) error {
+	if complaints == "" {
+		return fmt.Errorf("%s: %w", filepath.Base(c.Path), err)
+	}
 	return fmt.Errorf("%s: %w: %s", filepath.Base(c.Path), err, lastLines(complaints, 3))
 }
 

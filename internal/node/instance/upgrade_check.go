@@ -165,7 +165,7 @@ func (i *Instance) PrepareUpgrade(ctx context.Context, bin string) (*Conversion,
 
 func (c *Conversion) checkPrograms(ctx context.Context) (err error) {
 	old, next := c.old, c.next
-	for _, name := range []string{"postgres", "initdb", "pg_upgrade", "pg_ctl", "pg_controldata", "pg_resetwal", "pg_dump", "pg_dumpall", "pg_restore", "psql", "vacuumdb", "pg_basebackup", "pg_rewind"} {
+	for _, name := range []string{"postgres", "initdb", "pg_upgrade", "pg_ctl", "pg_controldata", "pg_resetwal", "pg_dump", "pg_dumpall", "pg_restore", "psql", "vacuumdb", "pg_basebackup", "pg_rewind", "pg_waldump"} {
 		if _, err := os.Stat(filepath.Join(next.cfg.BinDir, name)); err != nil {
 			return fmt.Errorf("%s has no program %s: install the new version's server and client packages on every member, in the same directory", next.cfg.BinDir, name)
 		}
