@@ -6,6 +6,7 @@ import (
 	"context"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/lab"
@@ -13,6 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/place/local"
 	"github.com/holdfast-db/holdfast/internal/lab/place/placetest"
 	"github.com/holdfast-db/holdfast/internal/lab/place/qemu"
+	"github.com/holdfast-db/holdfast/internal/lab/place/qemu/vm"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 	"github.com/holdfast-db/holdfast/internal/testutil/vmtest"
@@ -65,6 +67,26 @@ func TestPublishedDRBDNeedsItsControlToLose(t *testing.T) {
 		if got := result.Exit(run); got != c.want {
 			t.Errorf("%+v: got %s", c, got)
 		}
+	}
+}
+
+// The guest takes its clock rate from the command line, and that rate is this machine's.
+func TestVMClock(t *testing.T) {
+	_, machines := vmtest.Boot(t, nil, vm.Spec{Name: "a"})
+	vmtest.Shell(t, machines[0], "grep -q tsc_early_khz= /proc/cmdline")
+	uptime := func() (asked time.Time, up time.Duration, answered time.Time) {
+		asked = time.Now()
+		up, err := time.ParseDuration(vmtest.Shell(t, machines[0], "cut -d' ' -f1 /proc/uptime") + "s")
+		if err != nil {
+			t.Fatal(err)
+		}
+		return asked, up, time.Now()
+	}
+	earliest, first, latest := uptime()
+	vmtest.Shell(t, machines[0], "sleep 10")
+	asked, second, answered := uptime()
+	if guest, least, most := second-first, asked.Sub(latest), answered.Sub(earliest); guest < least || guest > most {
+		t.Errorf("%v passed in the guest, and between %v and %v here", guest, least, most)
 	}
 }
 

@@ -47,6 +47,8 @@ type Fleet struct {
 	dir  string
 	lock *os.File // tells Clean that the fleet is alive
 
+	counterKHz int // 0 with KVM
+
 	mu       sync.Mutex
 	machines []*Machine
 	closed   bool
@@ -56,6 +58,11 @@ type Fleet struct {
 func NewFleet(ctx context.Context, o Options) (*Fleet, error) {
 	f := &Fleet{opts: o}
 	var err error
+	if !o.KVM {
+		if f.counterKHz, err = counterKHz(); err != nil {
+			return nil, err
+		}
+	}
 	if f.Router, err = newRouter(); err != nil {
 		return nil, err
 	}

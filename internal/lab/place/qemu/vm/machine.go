@@ -88,9 +88,11 @@ func (m *Machine) args() []string {
 		// Fixed addresses let QEMU reuse translated code between processes. The timer
 		// checks and watchdogs misfire when the emulator waits for a CPU.
 		kernel += " norandmaps nokaslr mitigations=off init_on_alloc=0 no_timer_check tsc=reliable nowatchdog"
+		khz := m.fleet.counterKHz
 		if m.spec.SlowClock {
-			kernel += " tsc_early_khz=12000000" // the real counter runs at 2 to 4 GHz
+			khz = slowClockKHz
 		}
+		kernel += " tsc_early_khz=" + strconv.Itoa(khz)
 	}
 	disk := "if=virtio,format=raw,discard=unmap,"
 	if m.spec.SlowClock {
