@@ -1,23 +1,11 @@
 package e2e
 
 import (
-	"os"
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
-
-// someFaults are those that tell most; the positive controls are the setups
-// that must lose something.
-const someFaults = `
-study: some
-setups: [{setup: pg-single}, {setup: pg-any1}, {setup: pg-async}]
-experiments:
-  - {experiment: host-lost, setups: [pg-single], seconds: 1, after: 1, rate: 300}
-  - {experiment: freeze, setups: [pg-any1], promote: [true], hold: 2, seconds: 1, after: 2, rate: 300, reads: 0.2}
-  - {experiment: partition, setups: [pg-async], ways: [both], promote: [true], hold: 2, seconds: 1, after: 2, rate: 300, reads: 0.2}
-`
 
 const allFaults = `
 study: all
@@ -45,12 +33,9 @@ experiments:
 func TestFaults(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	needLab(t)
-	study := someFaults
-	if os.Getenv("HOLDFAST_LONG") != "" {
-		study = allFaults
-	}
 	b := newBench(t)
-	run := b.judged(study)
+	b.deadline = longDeadline
+	run := b.judged(allFaults)
 	if len(run.Skipped) > 0 {
 		t.Errorf("skipped: %v", run.Skipped)
 	}
@@ -120,7 +105,8 @@ func checkStall(t *testing.T, name string, c *result.Cell, first float64) {
 	case "freeze":
 		stalls = c.Params["promote"] != true
 	case "partition":
-		stalls = c.Params["promote"] != true && (sync || !replicated)
+		// With one of two standbys cut off, the other acknowledges.
+		stalls = c.Params["target"] != "standby" && c.Params["promote"] != true && (sync || !replicated)
 	case "lose-standbys":
 		n, _ := result.Number(c.Params["standbys"])
 		stalls = sync && (n == 2 || c.Setup == "pg-sync")
