@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 )
 
@@ -45,6 +47,11 @@ func TestEndurance(t *testing.T) {
 	}
 	b.env = append(b.env, "TMPDIR="+tmp)
 	links := interfaces(t)
+	// Whatever the lab leaves running then stays a descendant of this process.
+	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0) })
 
 	cmd, stdout, stderr := b.command("lab", "run", b.study(enduranceStudy), "--out", "out", "--work-dir", b.work, "--seed", "7")
 	began := time.Now()
@@ -146,8 +153,8 @@ func process(pid int) (parent int, began uint64, ok bool) {
 	return parent, began, err1 == nil && err2 == nil
 }
 
-// descendants are the lab's processes, itself among them.
-func (w *watch) descendants() map[int]uint64 {
+// descendants returns the start times of root and of the processes below it.
+func descendants(root int) map[int]uint64 {
 	parents, began := map[int]int{}, map[int]uint64{}
 	dirs, _ := filepath.Glob("/proc/[0-9]*")
 	for _, d := range dirs {
@@ -160,7 +167,7 @@ func (w *watch) descendants() map[int]uint64 {
 	found := map[int]uint64{}
 	for pid := range parents {
 		for at, n := pid, 0; at > 1 && n < 50; at, n = parents[at], n+1 {
-			if at == w.pid {
+			if at == root {
 				found[pid] = began[pid]
 				break
 			}
@@ -170,7 +177,7 @@ func (w *watch) descendants() map[int]uint64 {
 }
 
 func (w *watch) look() {
-	all := w.descendants()
+	all := descendants(w.pid)
 	for pid, began := range all {
 		if w.pids[pid] == began {
 			continue
@@ -248,11 +255,14 @@ func (w *watch) left(t *testing.T) {
 			t.Errorf("process %d is left", pid)
 		}
 	}
-	for _, pattern := range []string{"/proc/[0-9]*/ns/*", "/proc/[0-9]*/task/*/ns/net", "/proc/[0-9]*/fd/*"} {
-		links, _ := filepath.Glob(pattern)
-		for _, l := range links {
-			if ns, err := os.Readlink(l); err == nil && w.spaces[ns] {
-				t.Errorf("namespace %s is left, by %s", ns, l)
+	// The kernel gives the number of a removed namespace to the next one, which may be another program's.
+	for pid := range descendants(os.Getpid()) {
+		for _, pattern := range []string{"ns/*", "task/*/ns/net", "fd/*"} {
+			links, _ := filepath.Glob(fmt.Sprintf("/proc/%d/%s", pid, pattern))
+			for _, l := range links {
+				if ns, err := os.Readlink(l); err == nil && w.spaces[ns] {
+					t.Errorf("namespace %s is left, by %s", ns, l)
+				}
 			}
 		}
 	}
