@@ -1,6 +1,7 @@
 package servers
 
 import (
+	"bytes"
 	"os"
 	"strings"
 	"testing"
@@ -17,7 +18,11 @@ func TestDeployWithBackups(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	network := sshtest.New(t)
 	s := network.Servers(t, "", "a", "b", "c", "store")
-	s[3].Shell(t, startS3, s3test.Program(t), s3test.AccessKey, s3test.SecretKey)
+	// A server cannot see a checkout under /root or /var/tmp.
+	program, err := os.ReadFile(s3test.Program(t))
+	must(t, err)
+	must(t, s[3].SSH.Put(t.Context(), "/var/tmp/versitygw", bytes.NewReader(program), int64(len(program)), 0o755))
+	s[3].Shell(t, startS3, "/var/tmp/versitygw", s3test.AccessKey, s3test.SecretKey)
 	const onHost = "/etc/holdfast/orders/s3 credentials"
 	dir := initCluster(t, s[:3], "--archive", "s3://backups/pg", "--archive-endpoint", "http://"+s[3].Addr+":9000", "--archive-credentials-file", onHost)
 	args := []string{dir, "--ssh-config", network.Config, "--ssh-user", sshtest.SudoUser, "--timeout", "3m"}
