@@ -24,6 +24,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // archiveLink connects the backup service to the cluster.
@@ -121,7 +122,14 @@ func (a *archiveLink) serveBackup(ctx context.Context, _ cluster.Identity, req b
 func (a *archiveLink) askPrimaryBackup(ctx context.Context, req backup.Request) (backup.Response, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	out, err := a.sendBackup(ctx, a.backupState().Register.Primary.Node, req)
+	var primary cluster.NodeID // unknown for a moment after the agent's start
+	if err := wait.Until(ctx, 50*time.Millisecond, func() bool {
+		primary = a.backupState().Register.Primary.Node
+		return primary != ""
+	}); err != nil {
+		return backup.Response{}, errors.New("this agent knows no primary: see `holdfast status`")
+	}
+	out, err := a.sendBackup(ctx, primary, req)
 	if err != nil {
 		err = fmt.Errorf("the primary is unreachable or needs an upgrade (%s): see `holdfast status`", api.ShortError(err))
 	}

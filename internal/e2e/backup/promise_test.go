@@ -143,6 +143,24 @@ func TestStopOfTheOnlyNode(t *testing.T) {
 	c.wantText(a.MustRun("node", "stop"), "Warning: commits after", "are not archived")
 }
 
+func TestBackupFromAnAgentThatJustStarted(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newShare(t, clustertest.Options{})
+	standby := c.Standbys()[0]
+	answers := func() error { _, err := standby.Status(); return err }
+	standby.Kill()
+	standby.Start()
+	c.Eventually("the agent", answers)
+	standby.MustRun("backup", "create")
+
+	for _, n := range c.Nodes {
+		n.Kill()
+	}
+	standby.Start()
+	c.Eventually("the agent", answers)
+	c.wantText(standby.Run("backup", "create").Stderr, "knows no primary")
+}
+
 func TestSettingsAndLostObjects(t *testing.T) {
 	c := newShare(t, clustertest.Options{})
 	c.Primary().MustRun("switchover")
