@@ -39,6 +39,7 @@ func TestRivals(t *testing.T) {
 		t.Skip(err)
 	}
 	b := newBench(t)
+	b.deadline = longDeadline
 	b.labRun(b.study(rivalFaults)).want(t, 0)
 	run := b.result()
 	if len(run.Cells) != 8 || len(run.Skipped) > 0 {
@@ -48,7 +49,12 @@ func TestRivals(t *testing.T) {
 		c := &run.Cells[i]
 		m := c.Metrics
 		name := c.Experiment + " " + result.Conditions(c.Params)
-		if c.Verdict != result.Held || m["lost"] != 0 || m["acked"] < 200 {
+		// Without a watchdog, Patroni promises nothing once its agent has been frozen.
+		mayLose := c.Experiment == "freeze" || c.Experiment == "nemesis"
+		if c.Promise == nil || mayLose != (c.Promise.Lose == result.LoseUnbounded) {
+			t.Errorf("%s: promise %v", name, c.Promise)
+		}
+		if c.Verdict != result.Held || m["lost"] != 0 && !mayLose || m["acked"] < 200 {
 			t.Errorf("%s: %s (%s), %g acknowledged", name, c.Verdict, c.Why, m["acked"])
 		}
 		if _, ok := m["first_ack_ms"]; !ok {
