@@ -38,11 +38,14 @@ func survive(t *testing.T, primary, alone, rebooted bool) {
 		}
 	}
 	order := []int{left}
-	for i, h := range c.hosts {
+	// The primary goes last, or the other two could elect the survivor.
+	for step := range c.hosts {
+		i := (c.index(s.Primary) + 1 + step) % len(c.hosts)
 		if i == left {
 			continue
 		}
 		order = append(order, i)
+		h := c.hosts[i]
 		if _, _, err := h.(place.PowerCycler).Off(ctx); err != nil {
 			t.Fatal(err)
 		}
