@@ -78,6 +78,7 @@ test: deps-test build lint docs-check ## lint and the default suite (about 10 mi
 
 test-all: deps-test .tools/garage/bin/garage build lint docs-check cross sim ## every test at full length, and the rolling upgrade (hours)
 	@scripts/majors
+	@scripts/deps drivers
 	@HOLDFAST_LONG=1 scripts/test
 	@$(MAKE) test-vm
 	@if command -v micromamba >/dev/null; then $(MAKE) test-kubernetes; else echo "skipping test-kubernetes: it needs micromamba"; fi
