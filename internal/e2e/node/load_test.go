@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -88,7 +89,7 @@ func (c *trio) memory() []string {
 }
 
 // cpu is how much processor time the agent with this folder in /proc has had.
-func cpu(t *testing.T, agent string) (sum time.Duration) {
+func cpu(t testing.TB, agent string) (sum time.Duration) {
 	t.Helper()
 	threads, _ := filepath.Glob(agent + "/task/*/schedstat")
 	for _, path := range threads {
@@ -139,30 +140,26 @@ func pressure(t *testing.T) time.Duration {
 	return time.Duration(us) * time.Microsecond
 }
 
-// TestAtRest measures what an agent takes while nothing happens.
-func TestAtRest(t *testing.T) {
-	if !long() {
-		t.Skip("takes a machine to itself: set HOLDFAST_LONG")
+// BenchmarkAtRest reports the CPU share and memory of the busiest agent in an idle cluster.
+// Most of the CPU time is the cost of waking up, which differs between machines.
+func BenchmarkAtRest(b *testing.B) {
+	c := newTrio(b, "local-nvme")
+	time.Sleep(20 * time.Second) // an agent slows its polls after 10 s without a change
+	agents, before, began := c.agents(), []time.Duration{}, time.Now()
+	if len(agents) != 3 {
+		b.Fatalf("found %d agents, want 3", len(agents))
 	}
-	c := newTrio(t, "local-nvme")
-	const settles, lasts = 20 * time.Second, time.Minute
-	time.Sleep(settles) // it is at rest when nothing has happened for ten seconds
-	all, before, began := c.agents(), []time.Duration{}, time.Now()
-	for _, p := range all {
-		before = append(before, cpu(t, p))
+	for _, p := range agents {
+		before = append(before, cpu(b, p))
 	}
-	time.Sleep(lasts)
-	var said []string
-	for i, p := range all {
-		share := 100 * float64(cpu(t, p)-before[i]) / float64(time.Since(began))
-		said = append(said, fmt.Sprintf("%.2f %%", share))
-		if share > 2 {
-			t.Errorf("an agent takes %.2f %% of a processor at rest", share)
-		}
+	for b.Loop() {
+		time.Sleep(time.Minute)
+	}
+	var shares []float64
+	for i, p := range agents {
+		shares = append(shares, 100*float64(cpu(b, p)-before[i])/float64(time.Since(began)))
 	}
 	c.await("still open", func(s status) bool { return s.Open })
-	if len(all) != 3 {
-		t.Errorf("%d agents were found", len(all))
-	}
-	t.Logf("of a processor: %s; memory %s MB", strings.Join(said, ", "), strings.Join(c.memory(), ", "))
+	b.ReportMetric(slices.Max(shares), "%CPU")
+	b.Logf("%.2f %% of a CPU; %s MB", shares, strings.Join(c.memory(), ", "))
 }

@@ -43,7 +43,7 @@ func long() bool { return os.Getenv("HOLDFAST_LONG") != "" }
 
 // trio is three nodes on three hosts, and a host for clients.
 type trio struct {
-	t      *testing.T
+	t      testing.TB
 	hosts  []place.Host
 	client place.Host
 	procs  []place.Process
@@ -58,13 +58,13 @@ type trio struct {
 
 // newTrio founds a cluster on disks of a kind and waits until both standbys may
 // confirm commits. flags go to `cluster init`.
-func newTrio(t *testing.T, disk string, flags ...string) *trio {
+func newTrio(t testing.TB, disk string, flags ...string) *trio {
 	t.Helper()
 	return newTrioWith(t, nil, disk, flags...)
 }
 
 // newTrioWith is newTrio with variables in the agents' environment.
-func newTrioWith(t *testing.T, env []string, disk string, flags ...string) *trio {
+func newTrioWith(t testing.TB, env []string, disk string, flags ...string) *trio {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("the lab takes longer than -short allows")
