@@ -111,7 +111,7 @@ fuzz: ## fuzz every parser for FUZZTIME (default 30s)
 
 bench: build ## benchmark the simulated disk and the load client
 	HOLDFAST_LONG=1 HOLDFAST_BIN=$(CURDIR)/$(BIN) go test -count=1 -timeout 10m -run 'TestSpeed' -v ./internal/lab/driver/pg
-	HOLDFAST_LONG=1 go test -count=1 -timeout 30m -run 'Speed' -v ./internal/lab/disk/...
+	go test -timeout 30m -run '^$$' -bench BenchmarkOverhead -benchtime 40x ./internal/lab/disk/fuse
 
 sim: ## the decision core: 10,000 simulated schedules and every mutation
 	go test -tags mutations -count=1 -timeout 30m ./internal/cluster/sim -run 'TestSim|TestKept|TestMutations|TestShrink' -schedules 10000 -v

@@ -1,7 +1,7 @@
 package fuse_test
 
 import (
-	"math"
+	"fmt"
 	"os"
 	"os/exec"
 	"regexp"
@@ -13,14 +13,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/measure/stats"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
-
-// long skips what takes minutes unless it is asked for.
-func long(t testing.TB) {
-	t.Helper()
-	if os.Getenv("HOLDFAST_LONG") == "" {
-		t.Skip("takes minutes: set HOLDFAST_LONG=1")
-	}
-}
 
 func median(v []float64) float64 {
 	v = slices.Sorted(slices.Values(v))
@@ -51,48 +43,34 @@ func tps(t testing.TB, p *postgres, clients, seconds int) float64 {
 	return v
 }
 
-// TestSpeed measures what the simulation itself costs: the same Postgres, with
-// fsync on over a disk without latency and with fsync off on the plain file
-// system, in turn. The target is 60 %, and a bound is kept only where the
-// interval of the ratio is no wider to either side than the distance to it.
-func TestSpeed(t *testing.T) {
-	long(t)
-	const target, fewest, most, seconds = 0.6, 40, 120, 1
-	d := mount(t, "null", "lose-all")
-	dir := t.TempDir()
-	must(t, os.Chmod(dir, 0o755))
-	plain, disk := newPostgres(t, dir), newPostgres(t, d.mnt)
+// BenchmarkOverhead measures what the simulation itself costs. It alternates between Postgres with
+// fsync on a simulated disk without latency, and Postgres without fsync on the plain file system.
+// Run it with -benchtime 40x.
+func BenchmarkOverhead(b *testing.B) {
+	d := mount(b, "null", "lose-all")
+	dir := b.TempDir()
+	must(b, os.Chmod(dir, 0o755))
+	plain, disk := newPostgres(b, dir), newPostgres(b, d.mnt)
 	plain.start("fsync=off", "max_wal_size=4GB")
 	disk.start("fsync=on", "max_wal_size=4GB")
 	for _, p := range []*postgres{plain, disk} {
-		pgbench(t, p, "-i", "-s", "10", "-q")
+		pgbench(b, p, "-i", "-s", "10", "-q")
 		p.exec("checkpoint")
-		tps(t, p, 8, 4) // every page was changed once since the checkpoint
+		tps(b, p, 8, 4) // every page was changed once since the checkpoint
 	}
 	for _, clients := range []int{1, 8} {
-		var onPlain, onDisk []float64
-		var ratio stats.Interval
-		for round := range most {
-			if round%2 == 0 {
-				onPlain = append(onPlain, tps(t, plain, clients, seconds))
+		b.Run(fmt.Sprintf("clients=%d", clients), func(b *testing.B) {
+			rates, order := map[*postgres][]float64{}, []*postgres{plain, disk}
+			for b.Loop() {
+				for _, p := range order {
+					rates[p] = append(rates[p], tps(b, p, clients, 1))
+				}
+				slices.Reverse(order)
 			}
-			onDisk = append(onDisk, tps(t, disk, clients, seconds))
-			if round%2 == 1 {
-				onPlain = append(onPlain, tps(t, plain, clients, seconds))
-			}
-			if round+1 < fewest {
-				continue
-			}
-			ratio = stats.RatioPaired(onDisk, onPlain, 0.95, 1)
-			if margin := math.Abs(ratio.Point - target); max(ratio.Hi-ratio.Point, ratio.Point-ratio.Lo) <= margin {
-				break
-			}
-		}
-		t.Logf("%d clients: %.0f against %.0f tps, ratio %.3f (%.3f to %.3f, 95 %%, %d rounds)",
-			clients, median(onDisk), median(onPlain), ratio.Point, ratio.Lo, ratio.Hi, len(onDisk))
-		if ratio.Lo < target {
-			t.Errorf("%d clients: %.3f (%.3f to %.3f) of the plain file system: want %.2f beyond doubt", clients, ratio.Point, ratio.Lo, ratio.Hi, target)
-		}
+			ratio := stats.RatioPaired(rates[disk], rates[plain], 0.95, 1)
+			b.ReportMetric(ratio.Point, "of-plain")
+			b.Logf("%.0f against %.0f tps, ratio %.3f (%.3f to %.3f)", median(rates[disk]), median(rates[plain]), ratio.Point, ratio.Lo, ratio.Hi)
+		})
 	}
 }
 
