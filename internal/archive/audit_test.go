@@ -92,13 +92,9 @@ func testAudit(t *testing.T, s *site) {
 	check(t, p.audit().Problem)
 
 	segment := s.lastKey("wals/")
-	p.sql("ALTER SYSTEM SET wal_keep_size = 0", "SELECT pg_reload_conf()")
-	eventually(t, "a checkpoint removes the segment", func() bool { // the checkpointer reloads in its own time
-		return p.sql("CHECKPOINT", "SELECT count(*) FROM pg_ls_waldir() WHERE name = '"+filepath.Base(segment)[:24]+"'") == "0"
-	})
+	p.removeWAL(filepath.Base(segment)[:24])
 	truncate(segment)
 	equal(t, "a segment that pg_wal lacks is found", strings.Contains(fmt.Sprint(p.audit().Problem), segment), true)
-	p.sql("ALTER SYSTEM RESET wal_keep_size", "SELECT pg_reload_conf()")
 	p.backup(p)
 	check(t, p.audit().Problem)
 }

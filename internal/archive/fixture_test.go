@@ -276,6 +276,16 @@ func (p *server) fill(kilobytes int) {
 	p.sql(fmt.Sprintf("INSERT INTO filler SELECT repeat('x', 970) FROM generate_series(1, %d)", kilobytes))
 }
 
+// removeWAL runs checkpoints without wal_keep_size until pg_wal lacks the segment.
+func (p *server) removeWAL(segment string) {
+	p.t.Helper()
+	p.sql("ALTER SYSTEM SET wal_keep_size = 0", "SELECT pg_reload_conf()")
+	eventually(p.t, "a checkpoint removes the segment", func() bool { // the checkpointer reloads in its own time
+		return p.sql("CHECKPOINT", "SELECT count(*) FROM pg_ls_waldir() WHERE name = '"+segment+"'") == "0"
+	})
+	p.sql("ALTER SYSTEM RESET wal_keep_size", "SELECT pg_reload_conf()")
+}
+
 func (p *server) lsn() xlog.LSN {
 	l, err := xlog.ParseLSN(p.sql("SELECT pg_current_wal_flush_lsn()"))
 	check(p.t, err)

@@ -85,9 +85,11 @@ func outageIsCaughtUp(t *testing.T, p *server) {
 
 func lostWALIsReported(t *testing.T, p *server) {
 	p.fail(buckettest.OpPut, "")
-	p.sql("ALTER SYSTEM SET wal_keep_size = 0", "SELECT pg_reload_conf()")
+	first := xlog.SegmentAt(1, p.lsn(), 1<<20)
 	p.fill(3000)
-	p.sql("CHECKPOINT", "ALTER SYSTEM RESET wal_keep_size", "SELECT pg_reload_conf()")
+	// Until it fails, the shipper may hold all these segments in memory.
+	eventually(t, "the outage shows", func() bool { return errors.Is(p.shipper.Status().Err, errOutage) })
+	p.removeWAL(first.Name())
 	p.write("c")
 	p.faults.SetHook(nil)
 	p.shipped()
