@@ -131,7 +131,7 @@ func TextCell(w io.Writer, run *result.Run, name string, opt TextOptions) error 
 
 func (t *text) cell(p *cellPage) {
 	t.line(t.bold(plain("holdfast · " + p.Study)))
-	t.wrapped("", "", p.Title+tilde(p.Mark))
+	t.wrapped("", "", p.Title+" ("+p.Mark+")")
 	t.wrapped("", "", p.ID)
 	t.line(t.paint(p.badge, p.Symbol+" "+p.Word))
 	if p.Why != "" {

@@ -32,6 +32,7 @@ type headlineRow struct {
 	commit *result.Group // with the fewest clients
 	faults *result.Group // all faults, pooled
 	timed  *result.Group // the faults that Downtime and Recovery describe
+	sole   *result.Group // the faults, if all are of one kind and under the same conditions
 }
 
 const (
@@ -109,6 +110,9 @@ func newHeadlineRow(groups []*result.Group, clients float64, timed func(*result.
 	if len(faults) > 0 {
 		r.faults = pool(faults)
 	}
+	if len(faults) == 1 {
+		r.sole = faults[0]
+	}
 	return r
 }
 
@@ -151,6 +155,11 @@ func (r *headlineRow) format(hideScripted bool) {
 	acked, _ := r.faults.Spread("acked")
 	r.Lost, r.Lossy = result.Count(lost.Sum)+" of "+result.Count(acked.Sum), lost.Sum > 0
 	r.Downtime = downtimeText(r.timed, hideScripted)
+	if r.timed == nil && r.sole != nil {
+		// The fault differs from that of the other rows, so the figure names it.
+		fault, _ := result.FaultNoun(r.sole.Fault(), r.sole.Experiment)
+		r.Downtime = downtimeText(r.sole, hideScripted) + " (" + fault + ")"
+	}
 }
 
 func downtimeText(g *result.Group, hideScripted bool) string {

@@ -104,6 +104,22 @@ func TestShortAnswerFollowsTheData(t *testing.T) {
 	}
 }
 
+func TestDowntimeOfAnotherFaultIsNamed(t *testing.T) {
+	run := demoRun()
+	for i := range run.Cells {
+		if c := &run.Cells[i]; c.Setup == "holdfast" && c.Fault != "" {
+			c.Experiment, c.Fault = "switchover", "switchover"
+		}
+	}
+	var b strings.Builder
+	if err := Short(&b, run, TextOptions{}); err != nil {
+		t.Fatal(err)
+	}
+	if words := strings.Join(strings.Fields(b.String()), " "); !strings.Contains(words, "0 of 3,000 700 ms (switchover) automatic") {
+		t.Error(&b)
+	}
+}
+
 func TestPageOpensWithTableAndCharts(t *testing.T) {
 	var b strings.Builder
 	if err := HTML(&b, demoRun()); err != nil {

@@ -298,7 +298,7 @@ func storageLegend() []legendEntry {
 		result.PartWrites: "data writes: backends writing dirty pages to free buffers",
 		result.PartLocks:  "locks: row locks and lightweight locks",
 		result.PartCPU:    "CPU: running or waiting to run",
-		result.PartClient: "client, round trips, and unexplained time",
+		result.PartClient: "rest: client, round trips and sampling error, so it can be negative",
 	}
 	var out []legendEntry
 	for _, p := range storageParts() {
@@ -314,7 +314,7 @@ func (t *text) storage(s *storageSection) {
 	}
 	for _, c := range s.Charts {
 		rows := [][]string{}
-		headers := []string{"disk", "tps", "total", "reads", "flush", "writes", "locks", "cpu", "client", "expl.", "reading"}
+		headers := []string{"disk", "tps", "total", "reads", "flush", "writes", "locks", "cpu", "rest", "expl.", "reading"}
 		if c.Readers {
 			headers = append(headers, "p95")
 		}
@@ -329,7 +329,7 @@ func (t *text) storage(s *storageSection) {
 			}
 			rows = append(rows, row)
 		}
-		t.table("Storage-bound, "+c.Title+": latency breakdown (ms; expl.: share of latency explained by diagnose; reading: sessions waiting for a page read; p95: reader latency)", headers, rows, 1)
+		t.table("Storage-bound, "+c.Title+": latency breakdown (ms; rest: total minus the sampled parts, negative if they overshoot; expl.: share of latency explained by diagnose; reading: sessions waiting for a page read; p95: reader latency)", headers, rows, 1)
 	}
 	rows := [][]string{}
 	for _, r := range s.Upkeep {

@@ -52,6 +52,7 @@ func TestStorage(t *testing.T) {
 	}
 	flat := strings.Join(strings.Fields(text.String()), " ")
 	for _, want := range []string{
+		"Verdicts (~ simulated)",
 		"instance-nvme ~ 4,000 16.0 2.25 3.50 8.12 0.25 1.50 0.38 97.7 % 14.1 %",
 		"gp3-3000 ~ 1,000 64.0 31.5 29.2 0.50 0.12 0.38 2.25 96.5 % 49.2 %",
 		"4,000 : 1,000 TPS = 4.00 (one repetition: no interval); published: 16,030 : 1,734 TPS = 9.24 [N]",

@@ -91,7 +91,11 @@ func (t *text) page(p *page) {
 }
 
 func (t *text) verdicts(p *page) {
-	t.heading("Verdicts")
+	title := "Verdicts"
+	if slices.ContainsFunc(p.Verdicts, func(v verdict) bool { return tilde(v.Mark) != "" }) {
+		title += " (~ simulated)"
+	}
+	t.heading(title)
 	if p.Empty {
 		t.wrapped("", "", "No cell has finished, so there are no results.")
 	}
