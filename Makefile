@@ -57,8 +57,7 @@ bin/litestream: .tools/litestream-$(LITESTREAM_VERSION)
 
 .tools/litestream-$(LITESTREAM_VERSION):
 	@echo "building Litestream $(LITESTREAM_VERSION) (once, some minutes)"
-	GOBIN=$(CURDIR)/.tools go install github.com/benbjohnson/litestream/cmd/litestream@$(LITESTREAM_VERSION)
-	@mv .tools/litestream $@
+	@scripts/litestream $(LITESTREAM_VERSION) $@
 
 deps-test: bin/litestream .tools/versitygw-$(VERSITYGW_VERSION) ## install the programs that the tests need
 	@scripts/deps test
