@@ -101,7 +101,7 @@ func withArchiveName(c *config.Node) *config.Node {
 
 func (a *archiveLink) backupState() backup.State {
 	v := a.obs.now()
-	return backup.State{Register: v.ClusterState, Open: v.Open, Postgres: v.pg}
+	return backup.State{ClusterState: v.ClusterState, Open: v.Open, Postgres: v.pg}
 }
 
 func (a *archiveLink) sendBackup(ctx context.Context, to cluster.NodeID, req backup.Request) (out backup.Response, err error) {
@@ -124,7 +124,7 @@ func (a *archiveLink) askPrimaryBackup(ctx context.Context, req backup.Request) 
 	defer cancel()
 	var primary cluster.NodeID // unknown for a moment after the agent's start
 	if err := wait.Until(ctx, 50*time.Millisecond, func() bool {
-		primary = a.backupState().Register.Primary.Node
+		primary = a.backupState().ClusterState.Primary.Node
 		return primary != ""
 	}); err != nil {
 		return backup.Response{}, errors.New("this agent knows no primary: see `holdfast status`")

@@ -51,11 +51,11 @@ func (w *commandWatcher) check(ctx context.Context, state State) string {
 	if !state.Open || !state.Postgres.Primary {
 		return ""
 	}
-	if w.queuedFor != state.Register.Timeline {
-		if err := w.withConn(ctx, func(c *pgx.Conn) error { return w.queueBacklog(ctx, c, state.Register.Chain) }); err != nil {
+	if w.queuedFor != state.ClusterState.Timeline {
+		if err := w.withConn(ctx, func(c *pgx.Conn) error { return w.queueBacklog(ctx, c, state.ClusterState.Chain) }); err != nil {
 			return err.Error()
 		}
-		w.queuedFor = state.Register.Timeline
+		w.queuedFor = state.ClusterState.Timeline
 	}
 	if err := w.checkQueue(ctx, xlog.LSN(state.Postgres.End)); err != nil {
 		return err.Error()

@@ -77,7 +77,7 @@ func (st Status) uses(url string) bool {
 func (t *term) mayStart(o archive.Options) func(context.Context) error {
 	s, url := t.service, clusterURL(o.URL, t.service.Cluster)
 	return func(ctx context.Context) error {
-		others := slices.DeleteFunc(slices.Clone(s.State().Register.Nodes), func(n cluster.Node) bool { return n.ID == s.Self || n.Witness || n.Reader })
+		others := slices.DeleteFunc(slices.Clone(s.State().ClusterState.Nodes), func(n cluster.Node) bool { return n.ID == s.Self || n.Witness || n.Reader })
 		inUse := s.Status().uses(url) || slices.ContainsFunc(others, func(n cluster.Node) bool {
 			theirs, _ := s.statusOf(ctx, n.ID)
 			return theirs.uses(url)
@@ -159,27 +159,27 @@ func (w *sharingWatcher) check(ctx context.Context, s *Service) string {
 	s.mu.Lock()
 	c, primary, heard := s.settings, s.primary, s.heard
 	s.mu.Unlock()
-	self, _ := state.Register.Node(s.Self)
-	if c != w.settings || state.Register.Primary.Node == s.Self || self.Reader || primary.URL != clusterURL(c.URL, s.Cluster) {
+	self, _ := state.ClusterState.Node(s.Self)
+	if c != w.settings || state.ClusterState.Primary.Node == s.Self || self.Reader || primary.URL != clusterURL(c.URL, s.Cluster) {
 		*w = sharingWatcher{settings: c}
 		return ""
 	}
 	if primary.Recipients != "" && primary.Recipients != c.recipients {
 		return fmt.Sprintf("archive.age_recipients differs between %s and the primary, so your key may not open all of the archive: make it identical", s.Self)
 	}
-	chain := xlog.History(state.Register.Chain)
+	chain := xlog.History(state.ClusterState.Chain)
 	if time.Since(heard) > silence || primary.Error != "" || primary.LastUpload.IsZero() || len(chain) == 0 || primary.timeline != chain.Timeline() ||
-		w.timeline == state.Register.Timeline && time.Now().Before(w.next) {
+		w.timeline == state.ClusterState.Timeline && time.Now().Before(w.next) {
 		return w.text
 	}
 	sees, err := w.sees(ctx, s, state, primary.Status)
-	w.timeline, w.next = state.Register.Timeline, time.Now().Add(min(auditRetry, c.policy.CheckEvery))
+	w.timeline, w.next = state.ClusterState.Timeline, time.Now().Add(min(auditRetry, c.policy.CheckEvery))
 	switch w.failures++; {
 	case sees:
 		w.text, w.failures, w.next = "", 0, time.Now().Add(c.policy.CheckEvery)
 	case w.failures == 1: // a prune may have overtaken the primary's status
 	case err == nil || errors.Is(err, archive.ErrNoArchive):
-		w.text = fmt.Sprintf("%s does not see the WAL that %s stored in %s: mount the same storage on every member", s.Self, state.Register.Primary.Node, primary.URL)
+		w.text = fmt.Sprintf("%s does not see the WAL that %s stored in %s: mount the same storage on every member", s.Self, state.ClusterState.Primary.Node, primary.URL)
 	default:
 		w.text = fmt.Sprintf("%s cannot read the archive, and could not continue it after a failover: %v", s.Self, err)
 	}
@@ -198,5 +198,5 @@ func (w *sharingWatcher) sees(ctx context.Context, s *Service, state State, prim
 	if err != nil || id.Owner != "" && id.Owner != s.Owner {
 		return false, err
 	}
-	return w.archive.Reaches(ctx, id, state.Register.Chain, primary.StoredLSN)
+	return w.archive.Reaches(ctx, id, state.ClusterState.Chain, primary.StoredLSN)
 }

@@ -43,7 +43,7 @@ func (t *term) keepCopy(ctx context.Context, src *archive.Archive) {
 // memberKeepingMore returns a reachable member with a longer retention, or "". A member that
 // joined with an outdated node.yaml must not delete backups when it becomes the primary.
 func (s *Service) memberKeepingMore(ctx context.Context) cluster.NodeID {
-	for _, n := range s.State().Register.Nodes {
+	for _, n := range s.State().ClusterState.Nodes {
 		if theirs, err := s.statusOf(ctx, n.ID); err == nil && theirs.keepsMore(s.Status()) {
 			return n.ID
 		}

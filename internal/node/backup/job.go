@@ -58,8 +58,8 @@ func (s *Service) work(ctx context.Context, c *settings, req Request) (Response,
 	defer cancel()
 	go func() { // a dead primary does not close its connection
 		defer cancel()
-		for epoch := s.State().Register.Epoch; wait(ctx, tickInterval, nil); {
-			if s.State().Register.Epoch != epoch {
+		for epoch := s.State().ClusterState.Epoch; wait(ctx, tickInterval, nil); {
+			if s.State().ClusterState.Epoch != epoch {
 				return
 			}
 		}
@@ -95,7 +95,7 @@ func (s *Service) openShared(ctx context.Context, c *settings, req Request) (*ar
 
 func (s *Service) baseBackup(ctx context.Context, a *archive.Archive, checkpoint int64, progress archive.ProgressFunc) (*archive.Backup, error) {
 	o := basebackup.Options{Owner: s.Owner, Jobs: jobCPUs(), Progress: progress, SwitchWAL: func(ctx context.Context) error {
-		_, err := s.call(ctx, s.State().Register.Primary.Node, Request{Op: OpSwitch})
+		_, err := s.call(ctx, s.State().ClusterState.Primary.Node, Request{Op: OpSwitch})
 		return err
 	}}
 	err := s.withConn(ctx, func(c *pgx.Conn) error {

@@ -52,9 +52,9 @@ func (s *Service) retainWAL(ctx context.Context) {
 // learnPositions copies what the primary knows of the archive.
 func (s *Service) learnPositions(ctx context.Context, state State) {
 	c, _ := s.current()
-	own, primary := s.Status(), state.Register.Primary.Node
+	own, primary := s.Status(), state.ClusterState.Primary.Node
 	theirs, err := own, error(nil)
-	if primary != s.Self && (own.URL != "" || own.Command) && !state.Register.Electing() {
+	if primary != s.Self && (own.URL != "" || own.Command) && !state.ClusterState.Electing() {
 		theirs, err = s.statusOf(ctx, primary)
 	} else if primary != s.Self {
 		s.markInUse()
@@ -80,7 +80,7 @@ func (s *Service) learnPositions(ctx context.Context, state State) {
 			x.LastCopy = copied
 		}
 		if theirs.LagSeconds != nil {
-			s.primary, s.heard, s.active = primaryStatus{theirs, state.Register.Timeline}, time.Now(), time.Now()
+			s.primary, s.heard, s.active = primaryStatus{theirs, state.ClusterState.Timeline}, time.Now(), time.Now()
 		}
 	})
 }

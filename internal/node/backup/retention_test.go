@@ -23,7 +23,7 @@ func TestRetentionDiffers(t *testing.T) {
 		blockedBy        cluster.NodeID
 	}{{"", "", ""}, {"", "90d", "b"}, {"", "forever", "b"}, {"90d", "7d", ""}, {"forever", "", ""}} {
 		a, b := service(c.primary), service(c.standby)
-		a.State = func() State { return State{Register: cluster.ClusterState{Nodes: []cluster.Node{{ID: "b"}}}} }
+		a.State = func() State { return State{ClusterState: cluster.ClusterState{Nodes: []cluster.Node{{ID: "b"}}}} }
 		a.Send = func(ctx context.Context, _ cluster.NodeID, q Request) (Response, error) { return b.Serve(ctx, q), nil }
 		if got := a.memberKeepingMore(t.Context()); got != c.blockedBy {
 			t.Errorf("%+v: pruning is blocked by %q", c, got)

@@ -216,7 +216,7 @@ func (sc *scheduler) verify(ctx context.Context) {
 // so they do not.
 func standbys(s State) (nodes []cluster.NodeID) {
 	for _, x := range s.Postgres.Senders {
-		if n, ok := s.Register.Node(x.Member.Node); ok && x.Named && x.Streaming && !n.Reader && !n.Leaving {
+		if n, ok := s.ClusterState.Node(x.Member.Node); ok && x.Named && x.Streaming && !n.Reader && !n.Leaving {
 			nodes = append(nodes, n.ID)
 		}
 	}
@@ -226,7 +226,7 @@ func standbys(s State) (nodes []cluster.NodeID) {
 func (sc *scheduler) awaitsStandby() bool {
 	s := sc.service.State()
 	return time.Since(sc.began) < standbyWait && len(standbys(s)) == 0 &&
-		slices.ContainsFunc(s.Register.Nodes, func(n cluster.Node) bool { return n.ID != sc.service.Self && !n.Witness && !n.Reader })
+		slices.ContainsFunc(s.ClusterState.Nodes, func(n cluster.Node) bool { return n.ID != sc.service.Self && !n.Witness && !n.Reader })
 }
 
 // delegate tries a job on each standby, and then on the primary.

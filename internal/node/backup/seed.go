@@ -32,7 +32,7 @@ func (s *Service) Seed(ctx context.Context, dir, tablespacePrefix string, tables
 	if c.URL == "" {
 		return 0, nil
 	}
-	primary, err := s.statusOf(ctx, s.State().Register.Primary.Node)
+	primary, err := s.statusOf(ctx, s.State().ClusterState.Primary.Node)
 	if err != nil || primary.Backups == 0 {
 		return 0, err
 	}
@@ -41,7 +41,7 @@ func (s *Service) Seed(ctx context.Context, dir, tablespacePrefix string, tables
 		return 0, err
 	}
 	defer done()
-	for began := time.Now(); primary.Error != "" && err == nil; primary, err = s.statusOf(ctx, s.State().Register.Primary.Node) {
+	for began := time.Now(); primary.Error != "" && err == nil; primary, err = s.statusOf(ctx, s.State().ClusterState.Primary.Node) {
 		report.Report(fmt.Sprintf("waiting for WAL archiving, %s of %s so far", time.Since(began).Round(time.Second), listWait), 0, 0)
 		if !wait(ctx, tickInterval, nil) || time.Since(began) > listWait {
 			return 0, errors.New("WAL archiving is failing")
@@ -68,7 +68,7 @@ func (s *Service) Seed(ctx context.Context, dir, tablespacePrefix string, tables
 		}
 		locations[fmt.Sprint(oid)] = dir
 	}
-	r, err := restore.Seed(ctx, a, restore.Options{Dir: dir, Backup: b.ID, Timeline: s.State().Register.Timeline, Tablespaces: locations, TablespacePrefix: tablespacePrefix,
+	r, err := restore.Seed(ctx, a, restore.Options{Dir: dir, Backup: b.ID, Timeline: s.State().ClusterState.Timeline, Tablespaces: locations, TablespacePrefix: tablespacePrefix,
 		BinDir: s.BinDir, OSUser: s.OSUser, Jobs: jobCPUs(), Progress: func(p archive.Progress) {
 			if report(p); p.Total > 0 {
 				progress(p.Done, p.Total)

@@ -32,9 +32,9 @@ type Postgres interface {
 
 // State is the agent's latest knowledge.
 type State struct {
-	Register cluster.ClusterState
-	Open     bool // this node is the primary, and the quorum has confirmed its epoch
-	Postgres cluster.Postgres
+	ClusterState cluster.ClusterState
+	Open         bool // this node is the primary, and the quorum has confirmed its epoch
+	Postgres     cluster.Postgres
 }
 
 // Options connect a Service to its agent.
@@ -128,7 +128,7 @@ func (s *Service) reconcile(ctx context.Context) {
 		s.term = nil
 	}
 	if stopped := state.stoppedPrimary(s.Self); s.term == nil && (state.Open || stopped) && s.settings.URL != "" {
-		s.term, s.heard = newTerm(ctx, s, s.settings, state.Register), time.Time{}
+		s.term, s.heard = newTerm(ctx, s, s.settings, state.ClusterState), time.Time{}
 		if s.term.stopped = stopped; !s.shared.Drained {
 			s.term.backlog = s.shared.CompleteUntil
 		}

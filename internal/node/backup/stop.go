@@ -24,10 +24,10 @@ const drainTimeout = 3 * time.Second
 // stoppedPrimary reports whether self is the primary, and a user has stopped its Postgres. All of
 // its WAL may then be uploaded: no failover follows, and a start continues from its end.
 func (s State) stoppedPrimary(self cluster.NodeID) bool {
-	n, _ := s.Register.Node(self)
+	n, _ := s.ClusterState.Node(self)
 	pg := s.Postgres
-	return n.Fenced && s.Register.Primary.Node == self && !s.Register.Electing() && !pg.Running && !pg.AtLeast &&
-		len(pg.History) > 0 && xlog.History(pg.History).Timeline() == s.Register.Timeline
+	return n.Fenced && s.ClusterState.Primary.Node == self && !s.ClusterState.Electing() && !pg.Running && !pg.AtLeast &&
+		len(pg.History) > 0 && xlog.History(pg.History).Timeline() == s.ClusterState.Timeline
 }
 
 // drain returns once the archive has the last commit of a stopped primary, or says what it lacks.

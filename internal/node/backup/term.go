@@ -66,7 +66,7 @@ func newTerm(ctx context.Context, s *Service, c *settings, r cluster.ClusterStat
 }
 
 func (t *term) matches(s State) bool {
-	return s.stoppedPrimary(t.service.Self) == t.stopped && (s.Open || t.stopped) && s.Register.Epoch == t.epoch && s.Register.Timeline == t.timeline
+	return s.stoppedPrimary(t.service.Self) == t.stopped && (s.Open || t.stopped) && s.ClusterState.Epoch == t.epoch && s.ClusterState.Timeline == t.timeline
 }
 
 func (t *term) run() {
@@ -285,7 +285,7 @@ func (x *source) DurableLSN(ctx context.Context) (_ xlog.LSN, err error) {
 	} else if x.term.stopped {
 		return xlog.LSN(state.Postgres.End), ctx.Err()
 	}
-	lsn, err := s.Postgres.QuorumLSN(ctx, x.conn, state.Register)
+	lsn, err := s.Postgres.QuorumLSN(ctx, x.conn, state.ClusterState)
 	if err != nil || x.conn.Config().Database != "postgres" { // a session in template1 blocks CREATE DATABASE
 		x.close()
 	}
