@@ -79,7 +79,7 @@ func newRoot(env Env) *cobra.Command {
 		newDSNCmd(env), newConfigCmd(env), newCertCmd(env),
 		newImportCmd(env), newUpgradeCmd(env), newProxyCmd(env),
 	)
-	root.AddCommand(orderCmds(env)...)
+	root.AddCommand(adminCmds(env)...)
 	root.SetFlagErrorFunc(flagError)
 	root.SetHelpFunc(printHelp)
 	applyConventions(root)

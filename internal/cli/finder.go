@@ -67,8 +67,8 @@ func (f *finder) call(ctx context.Context, env Env, method, path string, in, out
 	return adminError(admin.Client{Socket: socket, ReadTimeout: askWithin}.Call(ctx, method, path, in, out))
 }
 
-// order sends an admin command to the agent on this host.
-func order(ctx context.Context, env Env, f *finder, c cluster.Command) (api.Reply, error) {
+// sendCommand sends an admin command to the agent on this host.
+func sendCommand(ctx context.Context, env Env, f *finder, c cluster.Command) (api.Reply, error) {
 	socket, err := f.where(env)
 	if err != nil {
 		return api.Reply{}, err

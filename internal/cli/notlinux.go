@@ -59,7 +59,7 @@ func newLabHostCmd(Env) *cobra.Command        { return hiddenLinuxOnly("lab-host
 func newNodeGuardCmd(Env) *cobra.Command      { return hiddenLinuxOnly("node-guard") }
 func newWALRestoreCmd(Env) *cobra.Command     { return hiddenLinuxOnly("wal-restore") }
 
-func orderCmds(Env) (cmds []*cobra.Command) {
+func adminCmds(Env) (cmds []*cobra.Command) {
 	for _, name := range []string{"switchover", "failover", "pause", "resume", "fence", "unfence", "reinit", "restart"} {
 		cmds = append(cmds, linuxOnly(name))
 	}

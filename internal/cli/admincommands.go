@@ -20,12 +20,12 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
-func orderCmds(env Env) []*cobra.Command {
+func adminCmds(env Env) []*cobra.Command {
 	simple := func(use, short, long string, kind cluster.CommandKind, done string, await ...func(api.Status, string) (string, error)) *cobra.Command {
-		return withStatusJSON(env, func(env Env) *cobra.Command { return newOrderCmd(env, use, short, long, kind, done, await...) })
+		return withStatusJSON(env, func(env Env) *cobra.Command { return newAdminCmd(env, use, short, long, kind, done, await...) })
 	}
 	restart := func(env Env) *cobra.Command {
-		return withRolling(env, newOrderCmd(env, "restart", "Restart Postgres on the primary, or on all members in turn",
+		return withRolling(env, newAdminCmd(env, "restart", "Restart Postgres on the primary, or on all members in turn",
 			"Restart Postgres on the primary, for example to apply a setting. The standbys wait instead of\nstarting a failover.", cluster.Restart, "", restarted))
 	}
 	return []*cobra.Command{
@@ -45,8 +45,9 @@ func orderCmds(env Env) []*cobra.Command {
 	}
 }
 
-// newOrderCmd sends one admin command. It prints done, or what await returns when the command has taken effect.
-func newOrderCmd(env Env, use, short, long string, kind cluster.CommandKind, done string, await ...func(api.Status, string) (string, error)) *cobra.Command {
+// newAdminCmd builds a command that sends one admin command to the agent. It prints done, or the
+// message from await once the command has taken effect.
+func newAdminCmd(env Env, use, short, long string, kind cluster.CommandKind, done string, await ...func(api.Status, string) (string, error)) *cobra.Command {
 	var f finder
 	example := "  holdfast " + strings.ReplaceAll(use, "NODE", "b")
 	needsNode := strings.Contains(use, "NODE")
@@ -59,7 +60,7 @@ func newOrderCmd(env Env, use, short, long string, kind cluster.CommandKind, don
 		c := cluster.Command{Kind: kind}
 		var target string
 		if costs := costsOf[kind]; needsNode || costs != nil || kind == cluster.Restart {
-			s, err := before(cmd.Context(), env, &f, &c, args)
+			s, err := resolveTarget(cmd.Context(), env, &f, &c, args)
 			if err != nil {
 				return err
 			}
@@ -69,18 +70,18 @@ func newOrderCmd(env Env, use, short, long string, kind cluster.CommandKind, don
 				cost = costs(s, string(c.Node))
 			}
 			if cost != "" {
-				if err := confirm(env, yes || !isTerminal(env.Stdin), cost); err != nil { // a script means what it says
+				if err := confirm(env, yes || !isTerminal(env.Stdin), cost); err != nil { // only a terminal is prompted
 					return err
 				}
 			}
 		}
-		if _, err := order(cmd.Context(), env, &f, c); err != nil {
+		if _, err := sendCommand(cmd.Context(), env, &f, c); err != nil {
 			return err
 		}
 		said := done
-		for _, over := range await {
+		for _, outcome := range await {
 			var err error
-			if said, err = awaitOver(cmd.Context(), env, &f, target, over); err != nil {
+			if said, err = awaitOutcome(cmd.Context(), env, &f, target, outcome); err != nil {
 				return err
 			}
 		}
@@ -97,9 +98,9 @@ func newOrderCmd(env Env, use, short, long string, kind cluster.CommandKind, don
 	return cmd
 }
 
-// before is the cluster before an order, which is for the node that args names, if
-// any: a member.
-func before(ctx context.Context, env Env, f *finder, c *cluster.Command, args []string) (api.Status, error) {
+// resolveTarget returns the current status and sets c.Node to the node in args, if there is one.
+// It fails if that node is not a member.
+func resolveTarget(ctx context.Context, env Env, f *finder, c *cluster.Command, args []string) (api.Status, error) {
 	var s api.Status
 	if err := f.call(ctx, env, http.MethodGet, "/status", nil, &s); err != nil || len(args) == 0 {
 		return s, err
@@ -115,10 +116,11 @@ func before(ctx context.Context, env Env, f *finder, c *cluster.Command, args []
 	return s, fmt.Errorf("%s is not a member of cluster %s (members: %s)", args[0], s.Cluster, strings.Join(names, ", "))
 }
 
-// costsOf says of an order what it costs as things stand; empty: nothing.
+// costsOf holds the commands that may need confirmation. Each function returns the warning for the
+// current status, or "" if there is nothing to confirm.
 var costsOf = map[cluster.CommandKind]func(s api.Status, target string) string{cluster.Fence: fenceCost, cluster.Resume: resumeCost, cluster.Reinit: reinitCost}
 
-// reinitCost is empty for the primary, which the agent refuses.
+// reinitCost returns no warning for the primary, because the agent refuses to rebuild it.
 func reinitCost(s api.Status, target string) string {
 	if s.Primary == target {
 		return ""
@@ -126,8 +128,8 @@ func reinitCost(s api.Status, target string) string {
 	return fmt.Sprintf("This replaces the data directory of %s with a new clone of the primary.", target)
 }
 
-// unseenPrimary says that a primary may go on although nobody hears its agent: then
-// another one beside it would be there.
+// unseenPrimary returns a warning if the primary's agent is unreachable. Its Postgres may still be
+// running, so a failover could leave two primaries.
 func unseenPrimary(s api.Status) string {
 	for _, m := range s.Members {
 		if m.Node == s.Primary && !m.Answers {
@@ -137,7 +139,7 @@ func unseenPrimary(s api.Status) string {
 	return ""
 }
 
-// resumeCost: the others elect at once, and the agent that would stop the old primary may be gone.
+// resumeCost warns if resuming would start a failover while no agent can stop the old primary.
 func resumeCost(s api.Status, _ string) string {
 	if text := unseenPrimary(s); s.Paused && text != "" {
 		return text + "\nAfter `holdfast resume` the cluster fails over."
@@ -145,7 +147,7 @@ func resumeCost(s api.Status, _ string) string {
 	return ""
 }
 
-// fenceCost is what it costs to fence a node that may take writes; empty: nothing.
+// fenceCost warns if fencing target would stop all writes.
 func fenceCost(s api.Status, target string) string {
 	if s.Primary != target || s.Electing || slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Node == target && m.Fenced }) {
 		return ""
@@ -154,9 +156,10 @@ func fenceCost(s api.Status, target string) string {
 		"Run `holdfast switchover` first to stay available.", target)
 }
 
-// awaitOver waits until over says how an order ended. The agent answers once it is
-// under way.
-func awaitOver(ctx context.Context, env Env, f *finder, target string, over func(api.Status, string) (string, error)) (string, error) {
+// awaitOutcome polls the status until outcome returns a message or errRestartFailed. The agent
+// replies to a command before the command has finished. Any other error from outcome describes
+// what is still pending, and is reported on timeout.
+func awaitOutcome(ctx context.Context, env Env, f *finder, target string, outcome func(api.Status, string) (string, error)) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, switchWithin)
 	defer cancel()
 	why := errors.New("the agent is unreachable")
@@ -165,7 +168,7 @@ func awaitOver(ctx context.Context, env Env, f *finder, target string, over func
 		err := f.call(ctx, env, http.MethodGet, "/status", nil, &s)
 		said := ""
 		if err == nil {
-			said, why = over(s, target)
+			said, why = outcome(s, target)
 		}
 		if said != "" {
 			return said, nil
@@ -181,7 +184,7 @@ func awaitOver(ctx context.Context, env Env, f *finder, target string, over func
 
 var errRestartFailed = errors.New("restart failed")
 
-// restarted says when a restart is over: it is answered when Postgres has stopped.
+// restarted reports the outcome of a restart. The agent replies as soon as Postgres has stopped.
 func restarted(s api.Status, primary string) (string, error) {
 	if err := s.CheckNoFailover(primary); s.Open && err != nil {
 		return "", fmt.Errorf("%w: %w", errRestartFailed, err)
@@ -192,7 +195,8 @@ func restarted(s api.Status, primary string) (string, error) {
 	return "", fmt.Errorf("%s is not accepting writes yet (%s)", s.Primary, strings.Join(s.Waiting, "; "))
 }
 
-// fenced says when a fence is over: it is answered when the register says so.
+// fenced reports the outcome of a fence. The agent replies as soon as the cluster state records
+// the fence, which may be before Postgres has stopped.
 func fenced(s api.Status, target string) (string, error) {
 	for _, m := range s.Members {
 		switch {
@@ -206,8 +210,8 @@ func fenced(s api.Status, target string) (string, error) {
 	return "", fmt.Errorf("%s is still running Postgres", target)
 }
 
-// completeNodes offers the members that the agent here knows, or the
-// configuration does.
+// completeNodes completes the names of the members that run Postgres. It asks the local agent, and
+// falls back to the configuration file.
 func completeNodes(env Env, f *finder) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
 		if len(args) > 0 {
@@ -243,7 +247,7 @@ func newSwitchoverCmd(env Env) *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
 			var c cluster.Command
-			s, err := before(ctx, env, &f, &c, args)
+			s, err := resolveTarget(ctx, env, &f, &c, args)
 			if err != nil {
 				return err
 			}
@@ -273,7 +277,7 @@ func newSwitchoverCmd(env Env) *cobra.Command {
 	return cmd
 }
 
-// switchWithin is how long a switchover may take to show.
+// switchWithin is how long an admin command waits for its result to appear in the status.
 const switchWithin = 30 * time.Second
 
 func newFailoverCmd(env Env) *cobra.Command {
@@ -289,11 +293,11 @@ func newFailoverCmd(env Env) *cobra.Command {
 				return errors.New("safe failovers are automatic. Use `holdfast switchover` for a planned change, or --allow-data-loss to force a failover")
 			}
 			c := cluster.Command{Kind: cluster.FailoverAllowDataLoss}
-			s, err := before(cmd.Context(), env, &f, &c, args)
+			s, err := resolveTarget(cmd.Context(), env, &f, &c, args)
 			if err != nil {
 				return err
 			}
-			r, err := order(cmd.Context(), env, &f, c)
+			r, err := sendCommand(cmd.Context(), env, &f, c)
 			if err != nil {
 				return err
 			}
@@ -301,7 +305,7 @@ func newFailoverCmd(env Env) *cobra.Command {
 				return err
 			}
 			c.Confirm = r.Announcement
-			if s, err = before(cmd.Context(), env, &f, &c, args); err != nil { // an answer takes its time
+			if s, err = resolveTarget(cmd.Context(), env, &f, &c, args); err != nil { // the status may have changed during the prompt
 				return err
 			}
 			return forceFailover(cmd.Context(), env, &f, c, s)
@@ -314,8 +318,8 @@ func newFailoverCmd(env Env) *cobra.Command {
 	return cmd
 }
 
-// failoverCost is what the agent says that it may cost; where that need not be, this
-// says so first.
+// failoverCost returns the agent's description of the possible data loss. It adds a warning first
+// if the primary is unreachable or still accepts writes.
 func failoverCost(s api.Status, announced string) string {
 	if text := unseenPrimary(s); text != "" {
 		return text + "\n" + announced
@@ -330,8 +334,8 @@ func forceFailover(ctx context.Context, env Env, f *finder, c cluster.Command, b
 	ctx, cancel := context.WithTimeout(ctx, switchWithin)
 	defer cancel()
 	refused := make(chan error, 1)
-	go func() { // it is answered only if it is refused; success shows in the status
-		if _, err := order(ctx, env, f, c); err != nil && ctx.Err() == nil {
+	go func() { // the agent replies only to refuse; success appears in the status
+		if _, err := sendCommand(ctx, env, f, c); err != nil && ctx.Err() == nil {
 			refused <- err
 		}
 	}()

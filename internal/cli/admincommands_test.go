@@ -20,9 +20,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
-// TestOrdersHelp: each order says what it does, with an example, and completes the
-// names of nodes.
-func TestOrdersHelp(t *testing.T) {
+// Each admin command has a description and an example, and completes node names.
+func TestAdminCommandHelp(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "node.yaml")
 	text := "cluster: orders\nnode: b\nstate: /nonexistent/state\nrun: /nonexistent/run\nidentity: /nonexistent/etc\npostgres:\n  data: /nonexistent/pg\nmembers:\n" +
 		"  - {name: a, address: \"10.0.0.1:7400\", postgres: \"10.0.0.1:5432\"}\n  - {name: b, address: \"10.0.0.2:7400\", postgres: \"10.0.0.2:5432\"}\n" +
@@ -49,8 +48,8 @@ func TestOrdersHelp(t *testing.T) {
 	}
 }
 
-// TestOver: an order is over when what it says is so.
-func TestOver(t *testing.T) {
+// A command reports success only once the status shows its effect.
+func TestAdminCommandOutcome(t *testing.T) {
 	s := api.Status{Primary: "a", Waiting: []string{"a leads, and its Postgres starts"}, Members: []api.Member{{Node: "b", Answers: true, State: "fenced, and stopping"}}}
 	if said, err := restarted(s, "a"); said != "" || err == nil || !strings.Contains(err.Error(), "its Postgres starts") {
 		t.Errorf("stopped: %q, %v", said, err)
@@ -71,9 +70,8 @@ func TestOver(t *testing.T) {
 	}
 }
 
-// agentOf answers as the agent of a cluster would: reply to each command, after
-// which a node that was to be fenced is. It returns the configuration to ask it
-// with, and what it was told to do.
+// agentOf starts a fake agent that answers each command with reply and applies fences to s. It
+// returns the path of its configuration file and a function that lists the commands received.
 func agentOf(t *testing.T, s api.Status, reply func(http.ResponseWriter)) (file string, told func() []cluster.Command) {
 	t.Helper()
 	dir, file := oneNode(t)
@@ -107,7 +105,7 @@ func agentOf(t *testing.T, s api.Status, reply func(http.ResponseWriter)) (file 
 	return file, func() []cluster.Command { mu.Lock(); defer mu.Unlock(); return all }
 }
 
-// terminal is one at which somebody types.
+// terminal returns a pseudo-terminal with typed as its pending input.
 func terminal(t *testing.T, typed string) io.Reader {
 	t.Helper()
 	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
@@ -133,9 +131,9 @@ func terminal(t *testing.T, typed string) io.Reader {
 	return tty
 }
 
-// TestOrdersSayWhatTheyCost: who stops all writes, or gives up writes, is told and
-// asked; who names the wrong node hears which there are.
-func TestOrdersSayWhatTheyCost(t *testing.T) {
+// A command that stops or loses writes warns and asks for confirmation. An unknown node name is
+// answered with the list of members.
+func TestAdminCommandWarnings(t *testing.T) {
 	well := api.Status{Cluster: "orders", Known: true, Primary: "a", Open: true, Members: []api.Member{{Node: "a", Answers: true, State: "open"}, {Node: "b", Answers: true}}}
 	paused := well
 	paused.Open, paused.Paused = false, true
@@ -166,7 +164,7 @@ func TestOrdersSayWhatTheyCost(t *testing.T) {
 		told   int
 		says   []string
 	}{
-		{"fence a", well, done, script, exitOK, 1, []string{"a is the primary", "stops all writes", "`holdfast switchover` first"}}, // a script means it
+		{"fence a", well, done, script, exitOK, 1, []string{"a is the primary", "stops all writes", "`holdfast switchover` first"}}, // a script is not prompted
 		{"fence a", well, done, nobody, exitOK, 1, []string{"a is the primary"}},
 		{"fence a", well, done, types("no\n"), exitRefused, 0, []string{"Type yes to go on: ", "nothing was done"}},
 		{"fence a", well, done, types("\x04"), exitRefused, 0, []string{"Type yes to go on: ", "nothing was done"}}, // Ctrl-D
@@ -216,7 +214,7 @@ func TestChangesPrintOnlyJSON(t *testing.T) {
 	}
 }
 
-// TestNobodyRuns: how to start the agent comes first, with its name where that is clear.
+// The error explains how to start the agent, and names the cluster if only one is configured.
 func TestNobodyRuns(t *testing.T) {
 	for want, configured := range map[string][]string{
 		"systemctl start holdfast-node@NAME`, or `holdfast node --config FILE`":                             nil,
