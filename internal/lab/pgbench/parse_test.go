@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"math"
-	"slices"
 	"strings"
 	"testing"
 	"testing/iotest"
@@ -89,9 +88,6 @@ func TestArgs(t *testing.T) {
 	got = strings.Join(Args(Config{File: "x.sql", Jobs: 9, Seconds: 1, Rate: 12.5, NoVacuum: true, Database: "d"}), " ")
 	if want := "-f x.sql -c 1 -j 1 -T 1 -M simple -R 12.5 -n d"; got != want {
 		t.Errorf("got  %s\nwant %s", got, want)
-	}
-	if got := LogNames(Config{LogPrefix: "p", Clients: 4, Jobs: 3}, 7); !slices.Equal(got, []string{"p.7", "p.7.1", "p.7.2"}) {
-		t.Errorf("log names: %v", got)
 	}
 	if Deadline(Config{Seconds: 20}) != 20*time.Second+Grace {
 		t.Error("deadline")

@@ -142,18 +142,3 @@ func connection(c Config) []string {
 
 // Deadline is when a run that has not ended must be killed.
 func Deadline(cfg Config) time.Duration { return time.Duration(cfg.Seconds)*time.Second + Grace }
-
-// LogNames are the files that a run with logs writes: one per thread, by the
-// process id that pgbench itself saw (in a PID namespace not the one outside;
-// give each run a prefix of its own and list PREFIX.* there).
-func LogNames(cfg Config, pid int) []string {
-	c := cfg.withDefaults()
-	names := make([]string, c.Jobs)
-	for i := range names {
-		names[i] = fmt.Sprintf("%s.%d", c.LogPrefix, pid)
-		if i > 0 {
-			names[i] += fmt.Sprintf(".%d", i)
-		}
-	}
-	return names
-}

@@ -2,6 +2,7 @@ package pgbench
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -50,7 +51,11 @@ func run(t *testing.T, s *pgtest.Server, cfg Config, stop time.Duration, during 
 		t.Fatal(err)
 	}
 	out := Output{Stdout: stdout, Stderr: stderr, Exit: exit, HardStopped: ctx.Err() != nil}
-	for _, name := range LogNames(cfg, cmd.Process.Pid) {
+	logs, err := filepath.Glob(fmt.Sprintf("%s.%d*", cfg.LogPrefix, cmd.Process.Pid))
+	if want := cfg.withDefaults().Jobs; err != nil || len(logs) != want {
+		t.Fatalf("logs %v, want one for each of %d threads: %v", logs, want, err)
+	}
+	for _, name := range logs {
 		f, err := os.Open(name)
 		if err != nil {
 			t.Fatal(err)

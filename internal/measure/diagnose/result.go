@@ -32,7 +32,7 @@ type Diagnosis struct {
 	Host       *Host       `json:"host,omitempty"`       // absent when the server is not on this machine
 	Series     []Second    `json:"series,omitempty"`     // one element a second
 
-	Symptoms    []Symptom    `json:"symptoms"` // the five of SymptomNames, in that order
+	Symptoms    []Symptom    `json:"symptoms"` // all five, in the order of their constants
 	Verdict     Verdict      `json:"verdict"`
 	WhatIf      []Prediction `json:"what_if,omitempty"`
 	Traps       []Trap       `json:"traps,omitempty"`
@@ -234,11 +234,6 @@ const (
 	CheckpointJolt = "disruptive checkpoints"
 	LogicalLag     = "logical replication lag"
 )
-
-// SymptomNames are the symptoms in the order of a Diagnosis.
-func SymptomNames() []string {
-	return []string{SlowIngestion, ReadLatency, VacuumBehind, CheckpointJolt, LogicalLag}
-}
 
 // Symptom is one of the five with its evidence.
 type Symptom struct {

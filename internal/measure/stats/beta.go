@@ -86,20 +86,3 @@ func TQuantile(p, df float64) float64 {
 
 // NormalQuantile is the p-quantile of the standard normal distribution.
 func NormalQuantile(p float64) float64 { return math.Sqrt2 * math.Erfinv(2*p-1) }
-
-// BinomialUpper is the exact one-sided upper confidence bound for a
-// probability, after k events in n trials (Clopper and Pearson, "The Use of
-// Confidence or Fiducial Limits", 1934): the q-quantile of Beta(k+1, n-k). With
-// k = 0 it is 1-(1-confidence)^(1/n), near 3/n at 95 %: what "0 lost in 40
-// cuts" allows to be said (at most 7.2 % of cuts lose something). It is 1 for
-// n <= 0 or k >= n.
-func BinomialUpper(k, n int, confidence float64) float64 {
-	if n <= 0 || k >= n {
-		return 1
-	}
-	if k < 0 {
-		k = 0
-	}
-	a, b := float64(k+1), float64(n-k)
-	return bisect(func(x float64) float64 { return betaInc(a, b, x) }, confidence, 0, 1)
-}

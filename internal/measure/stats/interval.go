@@ -55,12 +55,6 @@ func BootstrapMean(v []float64, confidence float64, seed uint64) Interval {
 	return Bootstrap(v, Mean, confidence, seed)
 }
 
-// BootstrapMedian is Bootstrap of the median. With 5 values it spans nearly
-// all of them, which is what 5 values say about a median.
-func BootstrapMedian(v []float64, confidence float64, seed uint64) Interval {
-	return Bootstrap(v, medianInPlace, confidence, seed)
-}
-
 // TMean is Student's interval for a mean: mean ± t(n-1) · s / √n.
 func TMean(v []float64, confidence float64) Interval {
 	if len(v) == 0 {

@@ -37,19 +37,20 @@ func TestQuantilesAgainstTables(t *testing.T) {
 	} {
 		near(t, "t quantile", TQuantile(c.p, c.df), c.want, 1e-4)
 	}
-	for _, n := range []int{1, 5, 20, 40, 1000} {
-		near(t, "0 of n", BinomialUpper(0, n, 0.95), 1-math.Pow(0.05, 1/float64(n)), 1e-9)
-	}
-	near(t, "1 of 20", BinomialUpper(1, 20, 0.95), 0.216107, 1e-5)
-	if BinomialUpper(3, 3, 0.95) != 1 || BinomialUpper(0, 0, 0.95) != 1 {
-		t.Error("a bound without evidence is not 1")
-	}
 }
 
-// The bound is exact: at p = bound, k or fewer events have probability 5 %.
-func TestBinomialUpperInvertsTheBinomial(t *testing.T) {
+// The Beta(k+1, n-k) distribution function at p equals the probability of more than k events in n
+// trials. That checks betaInc and bisect against a plain sum.
+func TestBetaAgainstTheBinomial(t *testing.T) {
+	quantile := func(k, n int) float64 {
+		return bisect(func(x float64) float64 { return betaInc(float64(k+1), float64(n-k), x) }, 0.95, 0, 1)
+	}
+	for _, n := range []int{1, 5, 20, 40, 1000} {
+		near(t, "0 of n", quantile(0, n), 1-math.Pow(0.05, 1/float64(n)), 1e-9)
+	}
+	near(t, "1 of 20", quantile(1, 20), 0.216107, 1e-5)
 	for _, c := range []struct{ k, n int }{{0, 20}, {1, 20}, {5, 40}, {17, 18}, {3, 500}} {
-		p := BinomialUpper(c.k, c.n, 0.95)
+		p := quantile(c.k, c.n)
 		var cdf float64
 		for i := 0; i <= c.k; i++ {
 			ln, _ := math.Lgamma(float64(c.n + 1))
@@ -122,14 +123,14 @@ func fastBootstrap(v []float64, seed uint64) Interval {
 	return Interval{Point: Mean(v), Lo: lo, Hi: hi, N: len(v)}
 }
 
-// MedianInterval at 5 values: wide, and covering.
+// The bootstrap interval of a median covers the true value, even with 5 values.
 func TestMedianCoverage(t *testing.T) {
 	r := rand.New(rand.NewPCG(3, 4))
 	for _, n := range []int{5, 25} {
 		hits := 0
 		for i := range 300 {
 			v := sample(n, draws["log-normal"].draw, r)
-			if BootstrapMedian(v, 0.95, uint64(i)).Contains(1) {
+			if Bootstrap(v, medianInPlace, 0.95, uint64(i)).Contains(1) {
 				hits++
 			}
 		}

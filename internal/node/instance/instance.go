@@ -313,11 +313,6 @@ func (i *Instance) Adopt(ctx context.Context) (cluster.Incarnation, error) {
 	return i.data.adopt(ctx)
 }
 
-// SystemIdentifier returns the identifier that all copies of a Postgres cluster share.
-func (i *Instance) SystemIdentifier(ctx context.Context) (string, error) {
-	return i.systemIdentifier(ctx)
-}
-
 // Issue returns a credential that lets node replicate from this Postgres only.
 func (i *Instance) Issue(node cluster.NodeID) (Credential, error) {
 	return i.certs.issueClient(node)
