@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -109,7 +110,7 @@ func (u *Auditor) checkHistories(ctx context.Context, all bool) error {
 			return err
 		}
 		if stored {
-			all, u.found.Repaired = true, append(u.found.Repaired, xlog.HistoryName(t))
+			all, u.found.Repaired = true, append(u.found.Repaired, wal.HistoryName(t))
 		}
 	}
 	return nil

@@ -19,7 +19,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket/buckettest"
-	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -220,7 +220,7 @@ func TestVersionedBucket(t *testing.T) {
 		}
 		p.sql("SELECT pg_switch_wal()")
 		p.shipped()
-		eventually(t, "the tails are deleted", func() bool { return len(s.keys("holdfast/tail/"+xlog.SegmentAt(1, p.lsn()-1, 1<<20).Name())) == 0 })
+		eventually(t, "the tails are deleted", func() bool { return len(s.keys("holdfast/tail/"+wal.SegmentAt(1, p.lsn()-1, 1<<20).Name())) == 0 })
 	}
 	if _, err := s.store.Bucket.List(t.Context(), "holdfast/tail/", ""); err == nil {
 		t.Fatal("the bucket lists its delete markers without a delay")

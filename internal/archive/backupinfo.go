@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -52,8 +53,8 @@ func (i Info) format(server string) []byte {
 	size := xlog.LSN(i.SegmentSize)
 	fmt.Fprintf(&b, "backup_label=%+q\n", i.Label)
 	const point = "%[1]s_offset=%[2]d\n%[1]s_time=%[3]s\n%[1]s_wal=%[4]s\n%[1]s_xlog=%[5]s\n"
-	fmt.Fprintf(&b, point, "begin", i.BeginLSN%size, i.BeginTime.UTC().Format(infoTime), xlog.SegmentAt(i.Timeline, i.BeginLSN, size).Name(), i.BeginLSN)
-	fmt.Fprintf(&b, point, "end", i.EndLSN%size, i.EndTime.UTC().Format(infoTime), xlog.SegmentAt(i.EndTimeline, i.EndLSN-1, size).Name(), i.EndLSN)
+	fmt.Fprintf(&b, point, "begin", i.BeginLSN%size, i.BeginTime.UTC().Format(infoTime), wal.SegmentAt(i.Timeline, i.BeginLSN, size).Name(), i.BeginLSN)
+	fmt.Fprintf(&b, point, "end", i.EndLSN%size, i.EndTime.UTC().Format(infoTime), wal.SegmentAt(i.EndTimeline, i.EndLSN-1, size).Name(), i.EndLSN)
 	fmt.Fprintf(&b, "server_name=%s\nsize=%d\nstatus=DONE\nsystemid=%d\n", server, i.Size, i.SystemID)
 	var tuples []string
 	for _, t := range i.Tablespaces {
@@ -102,9 +103,9 @@ func parseInfo(file []byte) (Info, error) {
 	point := func(name string) (time.Time, xlog.LSN, xlog.Timeline) {
 		t, err := time.Parse(infoTime, fields[name+"_time"])
 		check(name+"_time", err == nil)
-		l, err := xlog.ParseLSN(fields[name+"_xlog"])
+		l, err := wal.ParseLSN(fields[name+"_xlog"])
 		check(name+"_xlog", err == nil)
-		s, ok := xlog.ParseSegment(fields[name+"_wal"], xlog.LSN(i.SegmentSize))
+		s, ok := wal.ParseSegment(fields[name+"_wal"], i.SegmentSize)
 		check(name+"_wal", ok)
 		return t.UTC(), l, s.Timeline
 	}

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 // Check downloads the given backups, and the WAL from the oldest of them on, and
@@ -90,7 +90,7 @@ func (c *Catalog) listedDamage(b Backup) (damage []*DamageError) {
 // Needs reports whether a restore from b to the end of the WAL reads this key.
 func (c *Catalog) Needs(b Backup, key string) bool {
 	name := path.Base(key)
-	if s, ok := xlog.ParseSegment(name[:min(len(name), segmentNameLength)], c.WAL.Identity.segmentSize()); ok {
+	if s, ok := wal.ParseSegment(name[:min(len(name), segmentNameLength)], c.WAL.Identity.SegmentSize); ok {
 		return s.End > b.BeginLSN
 	}
 	return path.Base(path.Dir(key)) == b.ID

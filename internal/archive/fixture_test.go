@@ -27,6 +27,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/bucket/buckettest"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -287,14 +288,14 @@ func (p *server) removeWAL(segment string) {
 }
 
 func (p *server) lsn() xlog.LSN {
-	l, err := xlog.ParseLSN(p.sql("SELECT pg_current_wal_flush_lsn()"))
+	l, err := wal.ParseLSN(p.sql("SELECT pg_current_wal_flush_lsn()"))
 	check(p.t, err)
 	return l
 }
 
 func (p *server) DurableLSN(context.Context) (xlog.LSN, error) {
 	text, err := p.query("SELECT pg_current_wal_flush_lsn()")
-	l, _ := xlog.ParseLSN(text)
+	l, _ := wal.ParseLSN(text)
 	return cmp.Or(xlog.LSN(p.quorum.Load()), l), err
 }
 
@@ -357,7 +358,7 @@ func (p *server) catchUp(primary *server) {
 // promote skips timeline numbers as the agent does.
 func (p *server) promote(skip ...xlog.Timeline) {
 	for _, t := range skip {
-		check(p.t, os.WriteFile(p.data+"/pg_wal/"+xlog.HistoryName(t), xlog.History{}.File(t), 0o644))
+		check(p.t, os.WriteFile(p.data+"/pg_wal/"+wal.HistoryName(t), xlog.History{}.File(t), 0o644))
 	}
 	p.sql("SELECT pg_promote()")
 }

@@ -6,10 +6,11 @@ import (
 	"fmt"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
-func historyKey(t xlog.Timeline) string { return walDir + xlog.HistoryName(t) }
+func historyKey(t xlog.Timeline) string { return walDir + wal.HistoryName(t) }
 
 // ReadHistory returns the ancestry of timeline t.
 func (a *Archive) ReadHistory(ctx context.Context, t xlog.Timeline) (xlog.History, error) {

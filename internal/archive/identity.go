@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -37,7 +38,7 @@ func (a *Archive) ReadIdentity(ctx context.Context) (Identity, error) {
 
 func (a *Archive) readIdentity(ctx context.Context) (id Identity, stored bool, err error) {
 	id, err = getJSON[Identity](ctx, a, identityKey)
-	if err == nil && !xlog.ValidSegmentSize(id.SegmentSize) {
+	if err == nil && !wal.ValidSegmentSize(id.SegmentSize) {
 		err = Corrupt(identityKey, errors.New("invalid WAL segment size"))
 	}
 	if !IsDamage(err) {
@@ -47,7 +48,7 @@ func (a *Archive) readIdentity(ctx context.Context) (id Identity, stored bool, e
 	switch {
 	case errors.Is(inferErr, ErrNoArchive) && !errors.Is(err, bucket.ErrNotFound):
 		return id, true, fmt.Errorf("%w, and no backup can replace it: delete it", err)
-	case inferErr == nil && !xlog.ValidSegmentSize(id.SegmentSize):
+	case inferErr == nil && !wal.ValidSegmentSize(id.SegmentSize):
 		return id, false, Corrupt(identityKey, errors.New("invalid WAL segment size"))
 	}
 	return id, false, inferErr
@@ -102,7 +103,7 @@ func (a *Archive) checkStart(ctx context.Context) error {
 
 func (a *Archive) claim(ctx context.Context, id Identity) (created bool, err error) {
 	const advice = "use another archive URL or cluster name"
-	if id.SystemID == 0 || !xlog.ValidSegmentSize(id.SegmentSize) {
+	if id.SystemID == 0 || !wal.ValidSegmentSize(id.SegmentSize) {
 		return false, fmt.Errorf("invalid archive identity %+v", id)
 	}
 	have, stored, err := a.readIdentity(ctx)

@@ -22,6 +22,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket/buckettest"
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -74,7 +75,7 @@ func writeStory(s *site) (st story) {
 	p.write("g")
 	p.shipped()
 	eventually(s.t, "replaced tails are deleted", func() bool {
-		return len(s.keys("holdfast/tail/")) == len(s.keys("holdfast/tail/"+xlog.SegmentAt(4, p.lsn(), 1<<20).Name()))
+		return len(s.keys("holdfast/tail/")) == len(s.keys("holdfast/tail/"+wal.SegmentAt(4, p.lsn(), 1<<20).Name()))
 	})
 	p.stopShipping()
 	p.kill()

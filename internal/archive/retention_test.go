@@ -10,6 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -19,7 +20,7 @@ const testSegment = 1 << 20
 func syntheticCatalog(starts []int) *Catalog {
 	x := newIndex(nil, Identity{SystemID: 1, SegmentSize: testSegment})
 	for n := range xlog.LSN(40) {
-		x.addFile(bucket.Object{Key: walDir + segmentPath(xlog.SegmentAt(1, n*testSegment, testSegment))})
+		x.addFile(bucket.Object{Key: walDir + segmentPath(wal.SegmentAt(1, n*testSegment, testSegment))})
 	}
 	c := &Catalog{WAL: x.Stream(xlog.History{{Timeline: 1}})}
 	for _, n := range starts {

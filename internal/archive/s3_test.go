@@ -15,7 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket/buckettest"
-	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -130,7 +130,7 @@ func TestWeRestoreBarmansArchive(t *testing.T) {
 	last := p.sql("SELECT pg_walfile_name(pg_switch_wal())")
 	eventually(t, "barman archives", func() bool { return len(s.keys("wals/"+last[:16]+"/"+last)) > 0 })
 	p.write("c")
-	s.shell(fmt.Sprintf("cd %s && cp %s/pg_wal/%s %[3]s.partial && %s %[3]s.partial", s.mkdir(), p.data, xlog.SegmentAt(1, p.lsn(), 1<<20).Name(), push))
+	s.shell(fmt.Sprintf("cd %s && cp %s/pg_wal/%s %[3]s.partial && %s %[3]s.partial", s.mkdir(), p.data, wal.SegmentAt(1, p.lsn(), 1<<20).Name(), push))
 	s.restores("abc")
 	s.restores("a", "--to-time", afterA)
 	s.verify(0, "no manifest")

@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket/buckettest"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -65,7 +66,7 @@ func segmentSwitchesOnTimer(t *testing.T, p *server) {
 
 func outageIsCaughtUp(t *testing.T, p *server) {
 	// Later segments of the batch get through.
-	stuck := xlog.SegmentAt(1, p.lsn()+1<<20, 1<<20)
+	stuck := wal.SegmentAt(1, p.lsn()+1<<20, 1<<20)
 	p.fail(buckettest.OpPut, stuck.Name())
 	p.fill(5000)
 	p.write("b")
@@ -85,7 +86,7 @@ func outageIsCaughtUp(t *testing.T, p *server) {
 
 func lostWALIsReported(t *testing.T, p *server) {
 	p.fail(buckettest.OpPut, "")
-	first := xlog.SegmentAt(1, p.lsn(), 1<<20)
+	first := wal.SegmentAt(1, p.lsn(), 1<<20)
 	p.fill(3000)
 	// Until it fails, the shipper may hold all these segments in memory.
 	eventually(t, "the outage shows", func() bool { return errors.Is(p.shipper.Status().Err, errOutage) })

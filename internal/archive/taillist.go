@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -20,7 +21,7 @@ func tailsFrom(s xlog.Segment) string {
 	return s.Name()
 }
 
-func successor(s xlog.Segment) xlog.Segment { return xlog.SegmentAt(s.Timeline, s.End, s.Size()) }
+func successor(s xlog.Segment) xlog.Segment { return wal.SegmentAt(s.Timeline, s.End, s.Size()) }
 
 // listTails adds the tails from segment from on. The index must hold checksums and nothing else.
 func (x *Index) listTails(ctx context.Context, from xlog.Segment) error {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -155,7 +156,7 @@ func (x *Index) list(ctx context.Context, dir, after string, add func(bucket.Obj
 // add files an object under the segment whose name its own starts with.
 func (x *Index) add(o bucket.Object, parse func(s xlog.Segment, e *entry, rest string)) {
 	name, _ := splitKey(o.Key)
-	if s, ok := xlog.ParseSegment(name[:min(len(name), segmentNameLength)], x.Identity.segmentSize()); ok && s.Timeline > 0 && s.End > s.Start {
+	if s, ok := wal.ParseSegment(name[:min(len(name), segmentNameLength)], x.Identity.SegmentSize); ok && s.Timeline > 0 && s.End > s.Start {
 		e := x.segments[s]
 		e.objects = append(e.objects, o)
 		parse(s, &e, name[segmentNameLength:])

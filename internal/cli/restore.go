@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/text/shellword"
 )
@@ -84,7 +85,7 @@ func (f *recoveryFlags) registerTarget(cmd *cobra.Command) {
 		return restore.Target{Time: t}, err
 	})
 	add("to-lsn", "restore the WAL before this `LSN`", "write an LSN like 0/3000148", func(s string) (restore.Target, error) {
-		lsn, err := xlog.ParseLSN(strings.TrimSpace(s))
+		lsn, err := wal.ParseLSN(strings.TrimSpace(s))
 		return restore.Target{LSN: lsn}, err
 	})
 	add("to-name", "restore up to the `name` given to pg_create_restore_point()", "the name is empty", func(s string) (restore.Target, error) {

@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -220,7 +221,7 @@ var ErrUnrecoverable = errors.New("the backup cannot be recovered")
 
 func (j *job) walIsStored(ctx context.Context) (bool, error) {
 	b := j.backup
-	x, err := j.archive.ListWAL(ctx, j.identity, xlog.SegmentAt(b.Timeline, b.BeginLSN, xlog.LSN(b.SegmentSize)))
+	x, err := j.archive.ListWAL(ctx, j.identity, wal.SegmentAt(b.Timeline, b.BeginLSN, xlog.LSN(b.SegmentSize)))
 	if err != nil || x.LatestTimeline() < b.EndTimeline {
 		return false, err
 	}

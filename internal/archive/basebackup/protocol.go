@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -127,7 +128,7 @@ func (s *session) position() (xlog.LSN, xlog.Timeline, error) {
 	if err != nil {
 		return 0, 0, err
 	}
-	lsn, lsnErr := xlog.ParseLSN(rows[0][0])
+	lsn, lsnErr := wal.ParseLSN(rows[0][0])
 	timeline, err := strconv.ParseUint(rows[0][1], 10, 32)
 	return lsn, xlog.Timeline(timeline), cmp.Or(lsnErr, err)
 }

@@ -217,7 +217,7 @@ func (f *feed) deliver(ctx context.Context, name, target string) error {
 	if _, err := fmt.Sscanf(name, "%8X.history", &t); err == nil && t <= f.stream.HighestTimeline() {
 		return f.writeFile(target, f.history.File(t)) // placeholders make it pick an unused timeline
 	}
-	s, ok := xlog.ParseSegment(name, xlog.LSN(f.backup.SegmentSize))
+	s, ok := wal.ParseSegment(name, f.backup.SegmentSize)
 	if !ok {
 		return fs.ErrNotExist
 	}

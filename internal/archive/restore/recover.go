@@ -111,7 +111,7 @@ func (j *job) addWarnings() {
 // that it cannot read as the end, and promotes without an error.
 func (j *job) checkEnd(f *feed) error {
 	timeline := j.stream.HighestTimeline() + 1
-	file, err := j.data.ReadFile("pg_wal/" + xlog.HistoryName(timeline))
+	file, err := j.data.ReadFile("pg_wal/" + wal.HistoryName(timeline))
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrRecovery, err)
 	}

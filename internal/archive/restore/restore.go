@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -169,7 +170,7 @@ func (j *job) fillWAL(ctx context.Context) error {
 		return err
 	}
 	for t := h.Timeline(); t > 1; t-- {
-		if err := j.writeFile("pg_wal/"+xlog.HistoryName(t), h.File(t)); err != nil {
+		if err := j.writeFile("pg_wal/"+wal.HistoryName(t), h.File(t)); err != nil {
 			return err
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -21,13 +22,13 @@ type walDir struct {
 }
 
 func openWALDir(cfg Config) (d walDir, err error) {
-	if cfg.Timeline == 0 || !xlog.ValidSegmentSize(cfg.Identity.SegmentSize) {
+	if cfg.Timeline == 0 || !wal.ValidSegmentSize(cfg.Identity.SegmentSize) {
 		return d, fmt.Errorf("invalid timeline %d or WAL segment size %d", cfg.Timeline, cfg.Identity.SegmentSize)
 	}
 	d = walDir{path: cfg.WALDir, size: xlog.LSN(cfg.Identity.SegmentSize), systemID: cfg.Identity.SystemID}
 	var file []byte
 	if cfg.Timeline > 1 {
-		if file, err = os.ReadFile(filepath.Join(d.path, xlog.HistoryName(cfg.Timeline))); err != nil {
+		if file, err = os.ReadFile(filepath.Join(d.path, wal.HistoryName(cfg.Timeline))); err != nil {
 			return d, fmt.Errorf("read the timeline history: %w", err)
 		}
 	}
@@ -74,7 +75,7 @@ func (d walDir) oldest(end xlog.LSN) (xlog.LSN, error) {
 func (d walDir) hasAfter(s xlog.Segment) bool {
 	entries, _ := os.ReadDir(d.path)
 	return slices.ContainsFunc(entries, func(e fs.DirEntry) bool {
-		other, ok := xlog.ParseSegment(e.Name(), d.size)
+		other, ok := wal.ParseSegment(e.Name(), uint64(d.size))
 		if !ok || other.Start < s.End {
 			return false
 		}

@@ -15,7 +15,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive/branch"
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 )
 
@@ -64,7 +64,7 @@ func (c fixture) awaitBackupAfter(id string) api.Status {
 // awaitArchived waits until the archive has every commit so far.
 func (c fixture) awaitArchived() {
 	c.t.Helper()
-	lsn, err := xlog.ParseLSN(c.Primary().Exec("postgres", "SELECT pg_logical_emit_message(true, 'test', '')"))
+	lsn, err := wal.ParseLSN(c.Primary().Exec("postgres", "SELECT pg_logical_emit_message(true, 'test', '')"))
 	c.must(err)
 	c.Await("WAL in the archive", func(s api.Status) bool { return s.Archive.StoredLSN >= lsn })
 }

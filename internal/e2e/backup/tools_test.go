@@ -13,7 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -118,7 +118,7 @@ func TestManualsArchiveCommand(t *testing.T) {
 	c.fillSegments(2)
 	a.MustRun("switchover")
 	c.fillSegments(1)
-	end, err := xlog.ParseLSN(c.Primary().Exec("postgres", "SELECT pg_current_wal_lsn()"))
+	end, err := wal.ParseLSN(c.Primary().Exec("postgres", "SELECT pg_current_wal_lsn()"))
 	c.must(err)
 	c.fillSegments(1)
 	c.Await("an empty queue", func(s api.Status) bool { return s.Archive.CommandLSN >= end })

@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -94,7 +95,7 @@ func (w *commandWatcher) queueBacklog(ctx context.Context, c *pgx.Conn, h xlog.H
 func backlog(h xlog.History, from, size xlog.LSN) (names []string) {
 	from = from.Floor(size)
 	for t := h.Before(from).Timeline() + 1; t < h.Timeline(); t++ {
-		names = append(names, xlog.HistoryName(t))
+		names = append(names, wal.HistoryName(t))
 	}
 	for ; from < h.Fork().Floor(size); from += size {
 		names = append(names, h.Segment(from, size).Name())
@@ -112,7 +113,7 @@ func (w *commandWatcher) checkQueue(ctx context.Context, end xlog.LSN) error {
 	for _, e := range entries {
 		if name, ready := strings.CutSuffix(e.Name(), ".ready"); ready {
 			oldest, waiting = cmp.Or(oldest, name), waiting+1
-			if segment, ok := xlog.ParseSegment(name, w.size); ok {
+			if segment, ok := wal.ParseSegment(name, uint64(w.size)); ok {
 				position = min(position, segment.Start)
 			}
 		}

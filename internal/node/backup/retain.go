@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -176,7 +177,7 @@ func (sl *slot) move(ctx context.Context, c *pgx.Conn, target xlog.LSN) error {
 func (sl *slot) hasSegment(lsn, size xlog.LSN) bool {
 	entries, _ := os.ReadDir(sl.walDir())
 	return slices.ContainsFunc(entries, func(e os.DirEntry) bool {
-		segment, ok := xlog.ParseSegment(e.Name(), size)
+		segment, ok := wal.ParseSegment(e.Name(), uint64(size))
 		return ok && segment.Start == lsn.Floor(size)
 	})
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/instance/dircheck"
-	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
@@ -58,8 +58,8 @@ func (s *Service) Seed(ctx context.Context, dir, tablespacePrefix string, tables
 	if err != nil {
 		return 0, err
 	}
-	if wal := int64(catalog.WAL.End - b.BeginLSN); wal > max(maxSeedWAL, b.Size) {
-		return 0, fmt.Errorf("%d MB of WAL follow the last backup", wal>>20)
+	if replay := int64(catalog.WAL.End - b.BeginLSN); replay > max(maxSeedWAL, b.Size) {
+		return 0, fmt.Errorf("%d MB of WAL follow the last backup", replay>>20)
 	}
 	locations := map[string]string{}
 	for oid, dir := range tablespaces {
@@ -90,7 +90,7 @@ func SourceOptions(c config.FromArchive) (o archive.Options, t restore.Target, e
 	case c.ToTime != "":
 		t.Time, err = restore.ParseTime(c.ToTime, time.Now())
 	case c.ToLSN != "":
-		if t.LSN, err = xlog.ParseLSN(c.ToLSN); t.LSN == 0 {
+		if t.LSN, err = wal.ParseLSN(c.ToLSN); t.LSN == 0 {
 			err = errors.New("invalid to_lsn: write an LSN like 0/3000148")
 		}
 	}

@@ -233,11 +233,11 @@ func (c *Conversion) setTimeline(ctx context.Context, t cluster.Timeline) error 
 	}
 	size := xlog.LSN(report.SegSize)
 	fork := xlog.LSN(report.End).Floor(size) + size
-	if _, err := next.output(next.command(ctx, "pg_resetwal", "-l", xlog.SegmentAt(t, fork, size).Name(), "-D", next.cfg.DataDir)); err != nil {
+	if _, err := next.output(next.command(ctx, "pg_resetwal", "-l", wal.SegmentAt(t, fork, size).Name(), "-D", next.cfg.DataDir)); err != nil {
 		return err
 	}
 	history := xlog.History{{Timeline: 1}, {Timeline: t, Fork: cluster.LSN(fork)}}
-	return next.writeDurable(filepath.Join(next.cfg.DataDir, "pg_wal", xlog.HistoryName(t)), history.File(t))
+	return next.writeDurable(filepath.Join(next.cfg.DataDir, "pg_wal", wal.HistoryName(t)), history.File(t))
 }
 
 // Analyze gathers the planner's statistics, and grants holdfast's roles what the version adds.

@@ -19,23 +19,8 @@ type (
 	Timeline = cluster.Timeline
 )
 
-// ParseLSN is wal.ParseLSN.
-func ParseLSN(s string) (LSN, error) { return wal.ParseLSN(s) }
-
-// ValidSegmentSize is wal.ValidSegmentSize.
-func ValidSegmentSize(size uint64) bool { return wal.ValidSegmentSize(size) }
-
-// SegmentAt is wal.SegmentAt.
-func SegmentAt(t Timeline, l, size LSN) Segment { return wal.SegmentAt(t, l, size) }
-
-// ParseSegment is wal.ParseSegment.
-func ParseSegment(name string, size LSN) (Segment, bool) { return wal.ParseSegment(name, uint64(size)) }
-
 // History is a timeline's ancestry, oldest first, ending in the timeline itself.
 type History []cluster.Branch
-
-// HistoryName is the file name of a timeline's history.
-func HistoryName(t Timeline) string { return wal.HistoryName(t) }
 
 // ParseHistory reads the history file of t. Timeline 1 has an empty one.
 func ParseHistory(t Timeline, file []byte) (History, error) {
@@ -80,7 +65,7 @@ func (h History) Before(end LSN) History {
 // Segment returns the file that holds the byte at l. A segment with a fork
 // belongs to the newer timeline, whose file starts with a copy of the older.
 func (h History) Segment(l, size LSN) Segment {
-	return SegmentAt(h.Before(l.Floor(size)+size).Timeline(), l, size)
+	return wal.SegmentAt(h.Before(l.Floor(size)+size).Timeline(), l, size)
 }
 
 // End returns where h leaves timeline t: the largest LSN for its newest
