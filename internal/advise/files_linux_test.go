@@ -43,9 +43,7 @@ func must(t *testing.T, err error) {
 func newHost(t *testing.T, setup string, programs ...string) *host {
 	testenv.SkipUnlessLong(t)
 	for _, program := range programs {
-		if _, err := exec.LookPath(program); err != nil {
-			t.Skip(err)
-		}
+		testenv.Program(t, program)
 	}
 	bin, err := postgres.FindBinDir("")
 	must(t, err)
@@ -204,8 +202,8 @@ func TestWrittenStudies(t *testing.T) {
 			}
 			ran[string(files["study.yaml"])] = true
 			t.Run(o.Name+"-as-"+o.setup.lab, func(t *testing.T) {
-				if _, err := exec.LookPath("rqlited"); err != nil && o.Name == "rqlite" {
-					t.Skip(err)
+				if o.Name == "rqlite" {
+					testenv.Program(t, "rqlited")
 				}
 				dir := t.TempDir()
 				must(t, os.WriteFile(filepath.Join(dir, "study.yaml"), files["study.yaml"], 0o600))

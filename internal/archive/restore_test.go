@@ -101,7 +101,7 @@ func TestEveryMajorVersion(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	for major := postgres.MinMajor; major <= postgres.MaxMajor; major++ {
 		t.Run(strconv.Itoa(major), func(t *testing.T) {
-			bin := fmt.Sprintf("../../.tools/servers/%d/bin", major)
+			bin := testenv.PostgresMajor(t, major)
 			s := newSiteWith(t, bin, testenv.Memory(t))
 			writeStory(s).testTargets(t, s)
 			testTablespacesAndBranch(t, newSiteWith(t, bin, testenv.Memory(t)))

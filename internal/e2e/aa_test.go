@@ -1,11 +1,11 @@
 package e2e
 
 import (
-	"os"
 	"strings"
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/lab/result"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // TestAA runs the study `aa` for real, a quarter of an hour, best on a quiet
@@ -13,9 +13,7 @@ import (
 // that make a commit 15 % slower are found, and 1 % is not claimed.
 func TestAA(t *testing.T) {
 	needLab(t)
-	if os.Getenv("HOLDFAST_LONG") == "" {
-		t.Skip("takes a quarter of an hour: set HOLDFAST_LONG=1")
-	}
+	testenv.SkipUnlessLong(t)
 	b := newBench(t)
 	b.deadline = longDeadline
 	b.labRun("aa").want(t, 0)

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/lab/result"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // enduranceStudy has 24 groups of the shortest real fault cells, nine times.
@@ -36,9 +37,7 @@ experiments:
 // its first ones.
 func TestEndurance(t *testing.T) {
 	needLab(t)
-	if os.Getenv("HOLDFAST_LONG") == "" {
-		t.Skip("takes a quarter of an hour; HOLDFAST_LONG=1 runs it")
-	}
+	testenv.SkipUnlessLong(t)
 	b := newBench(t)
 	b.deadline = 2 * time.Hour
 	tmp := filepath.Join(b.dir, "tmp")

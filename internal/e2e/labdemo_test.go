@@ -8,14 +8,13 @@ import (
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/lab/result"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 func newDemoBench(t *testing.T) *bench {
 	t.Helper()
 	needLab(t)
-	if os.Getenv("HOLDFAST_LONG") == "" {
-		t.Skip("takes minutes: set HOLDFAST_LONG=1")
-	}
+	testenv.SkipUnlessLong(t)
 	return newBench(t)
 }
 

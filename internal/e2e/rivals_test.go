@@ -1,7 +1,6 @@
 package e2e
 
 import (
-	"os"
 	"slices"
 	"testing"
 
@@ -28,9 +27,7 @@ experiments:
 // any other.
 func TestRivals(t *testing.T) {
 	needLab(t)
-	if os.Getenv("HOLDFAST_LONG") == "" {
-		t.Skip("set HOLDFAST_LONG=1: a rival takes half a minute to notice that its primary is gone")
-	}
+	testenv.SkipUnlessLong(t)
 	k, err := catalog.Setup("patroni-fast")
 	if err == nil {
 		err = k.Missing()
@@ -117,9 +114,7 @@ func holds(t *testing.T, c *result.Cell) {
 func longOnly(t *testing.T) {
 	t.Helper()
 	needLab(t)
-	if os.Getenv("HOLDFAST_LONG") == "" {
-		t.Skip("set HOLDFAST_LONG=1 for the drills of our own cluster")
-	}
+	testenv.SkipUnlessLong(t)
 }
 
 // TestCaseCNPGIssue1688: after the loss of all, the stalest comes back first and

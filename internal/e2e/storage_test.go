@@ -11,6 +11,7 @@ import (
 	pgexperiment "github.com/holdfast-db/holdfast/internal/lab/experiment/pg"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 	"github.com/holdfast-db/holdfast/internal/measure/diagnose"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // storageStudy is all three at a scale of seconds. Only a capped disk is used: on
@@ -30,9 +31,7 @@ experiments:
 // diagnose finds them; a backlog is drained and a vacuum timed.
 func TestStorageStudies(t *testing.T) {
 	needLab(t)
-	if os.Getenv("HOLDFAST_LONG") == "" {
-		t.Skip("set HOLDFAST_LONG=1 for the studies of storage, which fill tables for a minute or two")
-	}
+	testenv.SkipUnlessLong(t)
 	b := newBench(t)
 	b.labRun(b.study(storageStudy)).want(t, 0)
 	run := b.result()
@@ -81,9 +80,7 @@ func TestStorageStudies(t *testing.T) {
 // read times that the local disk really had, which on a shared hypervisor exceed those of its model.
 func TestWhatIf(t *testing.T) {
 	needLab(t)
-	if os.Getenv("HOLDFAST_LONG") == "" {
-		t.Skip("takes some minutes and wants a quiet machine: set HOLDFAST_LONG=1")
-	}
+	testenv.SkipUnlessLong(t)
 	b := newBench(t)
 	b.labRun("what-if").want(t, 0)
 	volume, local := map[float64]result.Cell{}, map[float64]result.Cell{} // by the ratio of data to memory

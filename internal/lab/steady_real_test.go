@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // watched is a local place that tells which hosts it handed out.
@@ -74,9 +75,7 @@ func (h *throttle) set(ms string) {
 // attempt invalid, with the reason; it is repeated, and what is steady then
 // counts. One that is never steady stays invalid and has no figures.
 func TestThrottledCell(t *testing.T) {
-	if os.Getenv("HOLDFAST_LONG") == "" {
-		t.Skip("takes a minute: set HOLDFAST_LONG=1")
-	}
+	testenv.SkipUnlessLong(t)
 	if os.Geteuid() != 0 {
 		t.Skip("the lab needs root for network namespaces and simulated disks")
 	}

@@ -103,11 +103,9 @@ func TestLogicalSlotLoss(t *testing.T) {
 // TestFailoverSlots keeps a subscriber through a switchover, a failover and a dead standby.
 func TestFailoverSlots(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	s := startScenario(t, clustertest.Options{}, "wal_level: logical")
-	if s.major < 17 {
-		t.Skip("slot synchronization needs PostgreSQL 17: set HOLDFAST_PG_BINDIR")
-	}
-	subscriber := clustertest.Start(t, clustertest.Options{Nodes: []string{"s"}}).Primary()
+	bin := testenv.PostgresMajor(t, 17) // the first that synchronizes slots
+	s := startScenario(t, clustertest.Options{BinDir: bin}, "wal_level: logical")
+	subscriber := clustertest.Start(t, clustertest.Options{Nodes: []string{"s"}, BinDir: bin}).Primary()
 	s.Primary().Exec("app", "ALTER ROLE app REPLICATION", "CREATE PUBLICATION everything FOR ALL TABLES")
 	dsn := s.Nodes[0].AppDSN() + " target_session_attrs=read-write host=" + s.Nodes[0].Host + "," + s.Nodes[1].Host + "," + s.Nodes[2].Host
 	subscriber.Exec("app", "CREATE TABLE ledger (id bigint PRIMARY KEY)", "CREATE SUBSCRIPTION sub CONNECTION '"+dsn+"' PUBLICATION everything WITH (failover)")

@@ -94,7 +94,7 @@ func TestInterruptedRecoveryCanBeRepeated(t *testing.T) {
 }
 
 func TestNoRecoveryBesideALivePrimary(t *testing.T) {
-	testenv.SkipUnlessLong(t)
+	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
 	primary, standbys := c.Primary(), c.Standbys()
 	survivor, other := standbys[0], standbys[1]

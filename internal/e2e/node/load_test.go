@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/lab/place"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // TestFullCPU runs `pgbench -c 8` as fast as it goes, for an hour (or as many
@@ -24,7 +25,7 @@ func TestFullCPU(t *testing.T) {
 	case long():
 		minutes = 60
 	default:
-		t.Skip("an hour of load: set HOLDFAST_LONG, or HOLDFAST_MINUTES")
+		testenv.SkipFor(t, testenv.LongSuite, "an hour of load: set HOLDFAST_LONG, or HOLDFAST_MINUTES")
 	}
 	c := newTrio(t, "local-nvme")
 	pgbench := filepath.Join(c.bin, "pgbench")

@@ -6,15 +6,14 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/lab/place"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // TestSurvivor does what docs/cluster/disaster-recovery.md says for the day on which two of three hosts are lost
 // with their disks: the third one's data begin a new cluster, with two blank hosts, or alone
 // until there are some.
 func TestSurvivor(t *testing.T) {
-	if !long() {
-		t.Skip("takes three minutes: set HOLDFAST_LONG")
-	}
+	testenv.SkipUnlessLong(t)
 	t.Run("standby", func(t *testing.T) { survive(t, false, false, false) })
 	t.Run("primary", func(t *testing.T) { survive(t, true, false, false) })
 	t.Run("alone", func(t *testing.T) { survive(t, false, true, false) })
@@ -122,9 +121,7 @@ func survive(t *testing.T, primary, alone, rebooted bool) {
 
 // TestLeave does what docs/cluster/uninstall.md says for going back to a Postgres without the cluster.
 func TestLeave(t *testing.T) {
-	if !long() {
-		t.Skip("takes half a minute: set HOLDFAST_LONG")
-	}
+	testenv.SkipUnlessLong(t)
 	c := newTrio(t, "local-nvme")
 	c.lead("INSERT INTO public.ledger SELECT generate_series(1, 1000)")
 	s := c.await("whole", func(s status) bool { return s.Open && len(s.S) == 2 })

@@ -78,11 +78,14 @@ func TestRollingRestartStops(t *testing.T) {
 
 func TestRollingMinorUpgrade(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	older := os.Getenv("HOLDFAST_PG_OLDER_BINDIR")
+	older, o := os.Getenv("HOLDFAST_PG_OLDER_BINDIR"), clustertest.Options{}
 	if older == "" {
-		t.Skip("set HOLDFAST_PG_OLDER_BINDIR to an older minor version of the PostgreSQL under test")
+		older, o.BinDir = testenv.PinnedPostgres(t, 15), testenv.PostgresMajor(t, 15)
 	}
-	c := clustertest.New(t, clustertest.Options{})
+	c := clustertest.New(t, o)
+	if c.BinDir == older {
+		testenv.SkipMissing(t, "two-minor-releases", "set HOLDFAST_PG_OLDER_BINDIR to an older one of the PostgreSQL under test")
+	}
 	bin := filepath.Join(c.Dir, "bin")
 	install := func(from string) {
 		_ = os.Remove(bin)

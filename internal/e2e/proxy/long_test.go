@@ -270,9 +270,9 @@ func TestFrameworks(t *testing.T) {
 				out, err := cmd.CombinedOutput()
 				multiHost := len(flags) == 0 || flags[0] == "--replica"
 				if errors.Is(err, exec.ErrNotFound) || strings.Contains(string(out), "ModuleNotFoundError") || strings.Contains(string(out), "LoadError") {
-					t.Skipf("run `scripts/deps drivers`: %s", out)
+					testenv.SkipMissing(t, "drivers", "run `scripts/deps drivers`\n"+string(out))
 				} else if form == "asyncpg" && multiHost && strings.Contains(string(out), "target_session_attrs") {
-					t.Skip("asyncpg is older than 0.28")
+					testenv.SkipMissing(t, "asyncpg-0.28", "the installed version lacks target_session_attrs")
 				}
 				if want := fmt.Sprintln(multiHost && len(flags) > 0); !strings.HasSuffix(string(out), want) {
 					t.Errorf("%v\n%s", err, out)

@@ -28,6 +28,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 	"github.com/holdfast-db/holdfast/internal/proxy/pooler"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // patient keeps a busy machine from causing failovers.
@@ -35,7 +36,7 @@ var patient = clustertest.Options{InitFlags: []string{"--profile", "patient"}}
 
 func needPooler(t testing.TB) {
 	if _, _, err := pooler.Find(t.Context()); err != nil {
-		t.Skip(err)
+		testenv.SkipMissing(t, "pgbouncer", err.Error())
 	}
 }
 

@@ -18,7 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
-const newMajor = 18
+const oldMajor, newMajor = 15, 18
 
 type fixture struct {
 	*clustertest.Cluster
@@ -35,10 +35,21 @@ func must(t testing.TB, err error) {
 	}
 }
 
+// oldBin returns the distribution's programs, unless they are a later minor release than the new
+// version knows, as Debian's 15.20 is for 18.6.
+func oldBin(t testing.TB, newBin string) string {
+	t.Helper()
+	if bin := testenv.PostgresMajor(t, oldMajor); !testenv.KnowsColumnVersions(t, bin) || testenv.KnowsColumnVersions(t, newBin) {
+		return bin
+	}
+	return testenv.PinnedPostgres(t, oldMajor)
+}
+
 // start starts a cluster. If archived is set, it has a directory archive.
 func start(t testing.TB, o clustertest.Options, archived bool) *fixture {
 	t.Helper()
 	c := &fixture{t: t, bin: testenv.PostgresMajor(t, newMajor)}
+	o.BinDir = oldBin(t, c.bin)
 	o.InitFlags = []string{"--profile", "patient"} // the checks run initdb on every member at once
 	if c.Cluster = clustertest.New(t, o); archived {
 		c.archive = "file://" + filepath.Join(c.Dir, "archive")
@@ -47,9 +58,7 @@ func start(t testing.TB, o clustertest.Options, archived bool) *fixture {
 		}
 	}
 	c.Bootstrap()
-	if c.old = c.version(); c.old == fmt.Sprint(newMajor) {
-		t.Skip("needs an older default version")
-	}
+	c.old = c.version()
 	return c
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/report"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 	"github.com/holdfast-db/holdfast/internal/testutil/resulttest"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // TestInBrowser opens the page from a file in both schemes and at two widths.
@@ -164,7 +165,7 @@ func TestCellInBrowser(t *testing.T) {
 func TestRealRunInBrowser(t *testing.T) {
 	dir := os.Getenv("HOLDFAST_RUN")
 	if dir == "" {
-		t.Skip("HOLDFAST_RUN names no run folder")
+		testenv.SkipNotApplicable(t, "HOLDFAST_RUN names no run folder")
 	}
 	run, err := result.Read(dir)
 	if err != nil {

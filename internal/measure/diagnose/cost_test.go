@@ -17,7 +17,7 @@ import (
 func TestOwnCost(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	if os.Getenv(costEnv) != "" {
-		t.Skip("this is the other process")
+		testenv.SkipNotApplicable(t, "this is the other process")
 	}
 	s := newServer(t, debianBin(t), "", "fsync=off", "max_connections=80")
 	s.pgbenchTables(1)
@@ -64,7 +64,7 @@ const costEnv = "HOLDFAST_TEST_DIAGNOSE_COST"
 func TestOwnCostHelper(t *testing.T) {
 	dsn := os.Getenv(costEnv)
 	if dsn == "" {
-		t.Skip("run by TestOwnCost")
+		testenv.SkipNotApplicable(t, "run by TestOwnCost")
 	}
 	d, err := Run(context.Background(), Options{DSN: dsn, For: 24 * time.Second})
 	check(t, err)

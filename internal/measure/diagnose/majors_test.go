@@ -3,9 +3,6 @@ package diagnose
 import (
 	"context"
 	"fmt"
-	"os"
-	"os/exec"
-	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -13,35 +10,6 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
-
-// majorBin is where a major's programs are: Debian's, or what scripts/majors fetched.
-func majorBin(t *testing.T, major int) string {
-	t.Helper()
-	for _, dir := range []string{fmt.Sprintf("/usr/lib/postgresql/%d/bin", major), fmt.Sprintf("../../../.tools/servers/%d/bin", major)} {
-		if _, err := os.Stat(filepath.Join(dir, "postgres")); err != nil {
-			continue
-		}
-		abs, err := filepath.Abs(dir)
-		check(t, err)
-		if strings.HasPrefix(abs, "/usr/") {
-			return abs
-		}
-		return readable(t, filepath.Dir(abs))
-	}
-	t.Skipf("needs PostgreSQL %d: scripts/majors fetches it", major)
-	return ""
-}
-
-// readable copies a server to where its own user may read it: a work tree may
-// be below a directory that is closed to others.
-func readable(t *testing.T, dir string) string {
-	t.Helper()
-	to := tempDir(t)
-	if out, err := exec.Command("cp", "-r", dir, filepath.Join(to, "pg")).CombinedOutput(); err != nil {
-		t.Fatalf("copy a server: %v %s", err, out)
-	}
-	return filepath.Join(to, "pg", "bin")
-}
 
 // columns says which figures a major has. What it has not must be absent.
 type columns struct {
@@ -60,10 +28,8 @@ func TestMajors(t *testing.T) {
 		18: {images: true, flushes: true, activeTime: true, ioView: true, checkpointer: true},
 	} {
 		t.Run(fmt.Sprint(major), func(t *testing.T) {
-			if !long() {
-				t.Skip("HOLDFAST_LONG=1 tests all majors")
-			}
-			testMajor(t, majorBin(t, major), major, has)
+			testenv.SkipUnlessLong(t)
+			testMajor(t, testenv.PostgresMajor(t, major), major, has)
 		})
 	}
 }
@@ -73,7 +39,7 @@ func TestMajors(t *testing.T) {
 // their new names.
 func TestCasePostgresExporterIssue1060(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	testMajor(t, majorBin(t, 18), 18, columns{images: true, flushes: true, activeTime: true, ioView: true, checkpointer: true})
+	testMajor(t, testenv.PostgresMajor(t, 18), 18, columns{images: true, flushes: true, activeTime: true, ioView: true, checkpointer: true})
 }
 
 func testMajor(t *testing.T, bin string, major int, has columns) {

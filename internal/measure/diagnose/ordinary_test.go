@@ -25,7 +25,7 @@ func TestTruthOrdinaryMajors(t *testing.T) {
 	for _, major := range []int{13, 14, 16, 17, 18} {
 		t.Run(fmt.Sprint(major), func(t *testing.T) {
 			t.Parallel()
-			ordinary(t, majorBin(t, major))
+			ordinary(t, testenv.PostgresMajor(t, major))
 		})
 	}
 }

@@ -8,14 +8,13 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // TestIdle says what looking costs at rest: the agent's processor time, and that
 // of the backend which answers.
 func TestIdle(t *testing.T) {
-	if os.Getenv("HOLDFAST_LONG") == "" {
-		t.Skip("takes half a minute: HOLDFAST_LONG=1")
-	}
+	testenv.SkipUnlessLong(t)
 	_, p := startedPrimary(t)
 	p.setSSN(t, cluster.SSN{})
 	p.openDoor(t)

@@ -9,12 +9,11 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 func TestKillPrimary(t *testing.T) {
-	if os.Getenv("HOLDFAST_LONG") == "" {
-		t.Skip("starts three servers: set HOLDFAST_LONG=1")
-	}
+	testenv.SkipUnlessLong(t)
 	program := testbin.Build(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()

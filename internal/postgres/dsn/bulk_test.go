@@ -103,10 +103,10 @@ func runJDBC(t *testing.T, statements string, args ...string) string {
 	t.Helper()
 	const jar = "/usr/share/java/postgresql.jar"
 	if _, err := os.Stat(jar); err != nil {
-		t.Skip("no " + jar + ": apt-get install libpostgresql-jdbc-java")
+		testenv.SkipMissing(t, "drivers", "run `scripts/deps drivers`")
 	}
 	if _, err := exec.LookPath("java"); err != nil {
-		t.Skip("no java: apt-get install default-jdk-headless")
+		testenv.SkipMissing(t, "drivers", "run `scripts/deps drivers`")
 	}
 	src := filepath.Join(t.TempDir(), "Main.java")
 	text := "class Main { public static void main(String[] a) throws Exception { try (var c = java.sql.DriverManager.getConnection(a[0])) { " + statements + " } } }"

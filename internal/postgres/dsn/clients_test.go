@@ -124,7 +124,7 @@ func python(t *testing.T, modules ...string) string {
 	const python = "/usr/bin/python3" // Debian's, which has Debian's modules
 	for _, m := range modules {
 		if err := exec.Command(python, "-c", "import "+m).Run(); err != nil {
-			t.Skipf("%s has no module %s: apt-get install python3-%s", python, m, m)
+			testenv.SkipMissing(t, "drivers", "run `scripts/deps drivers`")
 		}
 	}
 	return python
@@ -211,9 +211,7 @@ func TestRetry(t *testing.T) {
 	}
 	t.Run("go", func(t *testing.T) { retry(t, PGX, build) })
 	t.Run("python", func(t *testing.T) {
-		if os.Getenv("HOLDFAST_LONG") == "" {
-			t.Skip("takes 20 s: HOLDFAST_LONG=1")
-		}
+		testenv.SkipUnlessLong(t)
 		retry(t, Psycopg, python(t, "psycopg"), "../../../docs/examples/commit.py")
 	})
 }

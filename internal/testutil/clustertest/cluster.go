@@ -39,6 +39,7 @@ type Options struct {
 	Nodes     []string // a name, then the attributes of --node: "a,zone=x", "w,witness"
 	InitFlags []string // further flags for `cluster init`
 	Binary    string   // default: this checkout's build
+	BinDir    string   // the PostgreSQL programs; default: HOLDFAST_PG_BINDIR, or the newest installed
 }
 
 // Cluster is a test cluster. It is stopped and removed when the test ends.
@@ -73,7 +74,7 @@ func New(t testing.TB, o Options) *Cluster {
 	if testing.Short() {
 		t.Skip("starts Postgres")
 	}
-	bin, err := postgres.FindBinDir(os.Getenv("HOLDFAST_PG_BINDIR"))
+	bin, err := postgres.FindBinDir(cmp.Or(o.BinDir, os.Getenv("HOLDFAST_PG_BINDIR")))
 	if err != nil {
 		t.Skip(err)
 	}

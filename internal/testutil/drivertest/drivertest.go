@@ -21,6 +21,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // The table has no unique index, so that a duplicate shows.
@@ -74,7 +75,7 @@ func Start(t testing.TB, o Options) *Load {
 	for _, check := range [][]string{{"/usr/bin/python3", "-c", "import psycopg2"}, {"ruby", "-rpg", "-e", ""}, {"node", "-e", "require('pg')"}, {"javac", "-version"}, {"ls", jar}} {
 		cmd := exec.CommandContext(t.Context(), check[0], check[1:]...)
 		if cmd.Env = append(os.Environ(), env...); cmd.Run() != nil {
-			t.Skipf("%q fails: run `scripts/deps drivers`", check)
+			testenv.SkipMissing(t, "drivers", fmt.Sprintf("%q fails; run `scripts/deps drivers`", check))
 		}
 	}
 	here, err := exec.CommandContext(t.Context(), "go", "list", "-f", "{{.Dir}}", reflect.TypeFor[Load]().PkgPath()).Output()

@@ -13,6 +13,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // PostgresImage is on every node: Debian with PostgreSQL 15 and barman-cloud, user 26.
@@ -32,7 +34,7 @@ func Use(t testing.TB) *Cluster {
 	t.Helper()
 	script := os.Getenv("HOLDFAST_TEST_CLUSTER")
 	if script == "" {
-		t.Skip("needs the test cluster: make test-kubernetes")
+		testenv.SkipFor(t, testenv.KubernetesSuite, "needs the test cluster: make test-kubernetes")
 	}
 	return &Cluster{Script: script, t: t}
 }

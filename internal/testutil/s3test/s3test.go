@@ -166,7 +166,7 @@ func tool(t testing.TB, name string) string {
 			return program
 		}
 	}
-	t.Skipf("needs .tools/%s: make deps-test installs versitygw, make test-all also Garage", name)
+	testenv.SkipMissing(t, filepath.Base(name), "`make deps-test` installs versitygw, and `make deps-long` Garage")
 	return ""
 }
 

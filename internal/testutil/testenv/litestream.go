@@ -18,6 +18,6 @@ func Litestream(t testing.TB) string {
 			return program
 		}
 	}
-	t.Skip("needs Litestream: run `make deps-test`")
+	SkipMissing(t, "litestream", "run `make deps-test`")
 	return ""
 }

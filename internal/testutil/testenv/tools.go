@@ -1,8 +1,6 @@
 package testenv
 
 import (
-	"bytes"
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -25,34 +23,4 @@ func ToolsOnPath(t *testing.T) {
 		}
 	}
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
-}
-
-// PostgresMajor returns the programs of a major version, or skips the test.
-func PostgresMajor(t testing.TB, major int) string {
-	t.Helper()
-	dirs := []string{fmt.Sprintf("/usr/lib/postgresql/%d/bin", major)}
-	for dir, _ := os.Getwd(); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
-		dirs = append(dirs, fmt.Sprintf("%s/.tools/servers/%d/bin", dir, major))
-	}
-	for _, dir := range dirs {
-		if _, err := os.Stat(filepath.Join(dir, "postgres")); err == nil {
-			return dir
-		}
-	}
-	t.Skipf("needs PostgreSQL %d: run scripts/majors", major)
-	return ""
-}
-
-// AddColumnVersionsSQL marks the columns of the table "versioned" as a recent minor release does.
-const AddColumnVersionsSQL = `CREATE TABLE versioned (n int PRIMARY KEY);
-UPDATE pg_attribute SET attoptions = '{pg_attver=1}' WHERE attrelid = 'versioned'::regclass AND attnum > 0`
-
-// KnowsColumnVersions reports whether the server in bin can restore such a table.
-func KnowsColumnVersions(t testing.TB, bin string) bool {
-	t.Helper()
-	program, err := os.ReadFile(filepath.Join(bin, "postgres"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	return bytes.Contains(program, []byte("pg_attver"))
 }

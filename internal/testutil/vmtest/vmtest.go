@@ -11,13 +11,14 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/holdfast-db/holdfast/internal/lab/place/qemu/vm"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // Require skips the test unless HOLDFAST_VM is set, and builds the image if it is not cached.
 func Require(t testing.TB) vm.Image {
 	t.Helper()
 	if os.Getenv("HOLDFAST_VM") == "" {
-		t.Skip("needs virtual machines: run make test-vm")
+		testenv.SkipFor(t, testenv.VMSuite, "needs virtual machines: run make test-vm")
 	}
 	image := vm.FindImage(vm.DefaultCacheDir, nil)
 	if err := image.Preflight(); err != nil {

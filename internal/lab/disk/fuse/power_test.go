@@ -15,6 +15,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/lab/disk/control"
 	"github.com/holdfast-db/holdfast/internal/testutil/standstill"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 func TestWhatACutLeaves(t *testing.T) {
@@ -410,7 +411,7 @@ func TestLargeFile(t *testing.T) {
 	}
 	must(t, f.Sync())
 	must(t, f.Close())
-	if rss := residentMB(t, d.cmd.Process.Pid); rss > 110 && !raceEnabled {
+	if rss := residentMB(t, d.cmd.Process.Pid); rss > 110 && !testenv.Race() {
 		t.Errorf("the daemon holds %d MB after a file of %d", rss, chunks)
 	}
 	d.cycle()

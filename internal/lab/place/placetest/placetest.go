@@ -11,11 +11,13 @@ import (
 	"io"
 	"net"
 	"os"
+	"reflect"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/lab/place"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // Options fit the suite to a place.
@@ -131,7 +133,7 @@ func as[T any](t *testing.T, h place.Host) T {
 	t.Helper()
 	c, ok := h.(T)
 	if !ok {
-		t.Skipf("host %s is no %T", h.Name(), *new(T))
+		testenv.SkipNotApplicable(t, fmt.Sprintf("host %s is no %s", h.Name(), reflect.TypeFor[T]()))
 	}
 	return c
 }

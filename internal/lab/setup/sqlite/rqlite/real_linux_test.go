@@ -11,6 +11,7 @@ import (
 // TestRealServer needs root, HOLDFAST_LONG=1, and rqlited and versitygw on the PATH.
 func TestRealServer(t *testing.T) {
 	testenv.SkipUnlessLong(t)
+	testenv.Program(t, "rqlited")
 	for _, k := range Kinds() {
 		if err := k.Missing(); err != nil {
 			t.Skip(err)

@@ -1,0 +1,69 @@
+package testenv
+
+import (
+	"os"
+	"os/exec"
+	"testing"
+)
+
+// SkipKind is the key of the test attribute that tells the test summary why a test is skipped.
+// A skip without one counts as a fault of the machine, and fails `make test-all`.
+type SkipKind string
+
+const (
+	OtherSuite    SkipKind = "skip-suite"   // the value is the Suite that runs the test
+	Missing       SkipKind = "skip-missing" // the value is the program's name in OPTIONAL
+	NotApplicable SkipKind = "skip-not-applicable"
+)
+
+// Suite is a set of tests that `make test` leaves out.
+type Suite string
+
+const (
+	LongSuite       Suite = "long"
+	VMSuite         Suite = "vm"
+	KubernetesSuite Suite = "kubernetes"
+)
+
+// Long reports whether the long suite runs (`make test-all`).
+func Long() bool { return os.Getenv("HOLDFAST_LONG") != "" }
+
+// SkipUnlessLong skips a test that belongs to the long suite.
+func SkipUnlessLong(t testing.TB) {
+	t.Helper()
+	if !Long() {
+		SkipFor(t, LongSuite, "part of make test-all: set HOLDFAST_LONG=1")
+	}
+}
+
+// SkipFor skips a test that another suite runs.
+func SkipFor(t testing.TB, suite Suite, hint string) {
+	t.Helper()
+	t.Attr(string(OtherSuite), string(suite))
+	t.Skip(hint)
+}
+
+// SkipMissing skips a test for lack of a program. The hint says how to get it.
+func SkipMissing(t testing.TB, program, hint string) {
+	t.Helper()
+	t.Attr(string(Missing), program)
+	t.Skipf("needs %s: %s", program, hint)
+}
+
+// Program returns the path of a program on the PATH, or skips the test.
+func Program(t testing.TB, name string) string {
+	t.Helper()
+	path, err := exec.LookPath(name)
+	if err != nil {
+		SkipMissing(t, name, "it is not on the PATH; `make deps-test` installs what Debian has")
+	}
+	return path
+}
+
+// SkipNotApplicable skips a test that has nothing to check on any machine, such as
+// one of a capability that the implementation does not claim.
+func SkipNotApplicable(t testing.TB, why string) {
+	t.Helper()
+	t.Attr(string(NotApplicable), "")
+	t.Skip(why)
+}
