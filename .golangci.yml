@@ -1,6 +1,4 @@
 version: "2"
-run:
-  build-tags: [mutations]
 linters:
   default: standard # errcheck, govet, ineffassign, staticcheck, unused
   enable:

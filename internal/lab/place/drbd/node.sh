@@ -1,3 +1,4 @@
+# shellcheck shell=sh
 # The steps that run on a node, as root. Configuration and mount point are in /run, so a
 # reboot never starts the resource by itself. $state/disk links to the backing device.
 resource=holdfast-lab
@@ -37,7 +38,7 @@ check_device() {
   erase="name an empty device, or erase this one with blkdiscard --zeroout --force"
   found=$(wipefs --no-act --noheadings --output TYPE,LABEL "$1" | tr -s '\n ' ' ')
   [ -z "$found" ] || fail "$1 holds data (${found% }): $erase"
-  cmp -s -n "$2" "$1" /dev/zero && cmp -s -n $tail -i $offset:0 "$1" /dev/zero || fail "$1 holds data: $erase"
+  { cmp -s -n "$2" "$1" /dev/zero && cmp -s -n $tail -i $offset:0 "$1" /dev/zero; } || fail "$1 holds data: $erase"
 }
 
 configure() { (umask 077; cat > $state/drbd.conf); }

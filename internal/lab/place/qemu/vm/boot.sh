@@ -1,4 +1,5 @@
 # Runs as PID 1 in the initrd. The kernel command line sets the lab_* variables.
+# shellcheck shell=sh disable=SC2154
 set -e
 mount -t ext4 -o noatime /dev/vda /root
 mount -t ext4 -o noatime,noinit_itable /dev/vdc /root/data

@@ -1,3 +1,4 @@
+# shellcheck shell=sh
 # Builds the guest image in the current directory from this machine's Debian sources:
 # vmlinuz, initrd, root.img and busybox. The arguments are extra packages.
 set -eu
@@ -5,6 +6,7 @@ umask 022
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin
 . /etc/os-release
 
+# shellcheck disable=SC2016 # apt expands these
 apt-get indextargets --format 'deb $(REPO_URI) $(RELEASE) main' \
   'Origin: Debian' 'Component: main' 'Identifier: Packages' | sort -u > sources.list
 if [ ! -s sources.list ]; then
@@ -15,7 +17,8 @@ fi
 # tiny-initramfs only satisfies the kernel's dependency; the initrd is built below.
 packages="linux-image-cloud-amd64 tiny-initramfs busybox-static kmod systemd systemd-sysv dbus
   openssh-server sudo iproute2 nftables procps e2fsprogs drbd-utils postgresql $*"
-mmdebstrap --variant=apt --mode=root --include="$(echo $packages)" \
+# shellcheck disable=SC2016 # the hook's shell expands its arguments
+mmdebstrap --variant=apt --mode=root --include="$(echo "$packages" | xargs)" \
   --dpkgopt='path-exclude=/usr/share/locale/*/*' \
   --dpkgopt='path-exclude=/usr/lib/postgresql/*/lib/bitcode/*' \
   --setup-hook='d=$1/etc/postgresql-common/createcluster.d; mkdir -p "$d"; echo "create_main_cluster = false" > "$d/lab.conf"' \
