@@ -18,7 +18,7 @@ export GOFLAGS := $(shell go env GOFLAGS) -trimpath
 .PHONY: help build deps deps-test demo test test-all unit lint fuzz bench majors sim soak-sim soak clean
 
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 build: ## build bin/holdfast, one static binary
 	go build -ldflags "-s -w -X main.version=$(VERSION)" -o $(BIN) ./cmd/holdfast
@@ -61,6 +61,7 @@ bin/litestream: .tools/litestream-$(LITESTREAM_VERSION)
 
 deps-test: bin/litestream .tools/versitygw-$(VERSITYGW_VERSION) ## install the programs that the tests need
 	@scripts/deps test
+	@scripts/majors 15 18
 
 .tools/versitygw-$(VERSITYGW_VERSION):
 	GOBIN=$(CURDIR)/.tools go install github.com/versity/versitygw/cmd/versitygw@$(VERSITYGW_VERSION)
@@ -72,32 +73,46 @@ deps-test: bin/litestream .tools/versitygw-$(VERSITYGW_VERSION) ## install the p
 demo: deps-debian build ## compare three setups through a power cut (about 3 minutes)
 	@scripts/demo
 
-test: deps-test build lint docs-check ## lint and the default suite (about 10 minutes on two cores)
+# OPTIONAL names the programs that may be missing. No script here can install these two.
+override OPTIONAL := $(sort $(OPTIONAL) rqlited asyncpg-0.28)
+export OPTIONAL
+
+test: deps-test build lint docs-check ## lint and the default suite (under 15 minutes on two cores)
 	@scripts/test
 
-test-all: deps-test .tools/garage/bin/garage build lint docs-check cross sim ## every test at full length, and the rolling upgrade (hours)
+.PHONY: race test-status deps-long
+race: deps-test build ## the default suite and the programs that it starts, under the race detector
+	@scripts/deps race
+	@scripts/test race
+
+test-all: ## every part that has not yet passed on this commit (hours), or PART="upgrade proxy"
+	@scripts/test-all $(PART)
+
+test-status: ## list the parts of test-all, and which have passed on this commit
+	@scripts/test-all --status
+
+deps-long: deps-test .tools/garage/bin/garage
 	@scripts/majors
 	@scripts/deps drivers
-	@HOLDFAST_LONG=1 scripts/test
-	@$(MAKE) test-vm
-	@if command -v micromamba >/dev/null; then $(MAKE) test-kubernetes; else echo "skipping test-kubernetes: it needs micromamba"; fi
 
 .PHONY: test-vm
 test-vm: build .tools/nfpm-$(NFPM_VERSION) ## test DRBD, power cuts and systemd in QEMU virtual machines (needs root)
 	@scripts/deps vm
-	@HOLDFAST_VM=1 scripts/test
+	@scripts/test vm
 
 .PHONY: test-kubernetes
 test-kubernetes: deps-test build ## start a Kubernetes cluster on this machine, test on it and remove it (needs root and micromamba)
 	@scripts/deps kubernetes
 	@scripts/kubernetes/install
 	@scripts/kubernetes/test
+	@scripts/test release
 
 unit: ## only the tests that need neither root nor Postgres
 	go test -short ./...
 
-lint: .tools/golangci-lint-$(LINT_VERSION) ## gofmt, vet, staticcheck and more
-	.tools/golangci-lint-$(LINT_VERSION) run ./...
+lint: .tools/golangci-lint-$(LINT_VERSION) ## gofmt, vet, staticcheck and more, for Linux and macOS, and shellcheck
+	@scripts/deps lint
+	@scripts/lint $<
 
 .tools/golangci-lint-$(LINT_VERSION):
 	@echo "building golangci-lint $(LINT_VERSION) (once, some minutes)"
@@ -109,7 +124,7 @@ fuzz: ## fuzz every parser for FUZZTIME (default 30s)
 	@scripts/fuzz $${FUZZTIME:-30s}
 
 bench: build ## benchmark the simulated disk and the load client
-	HOLDFAST_LONG=1 HOLDFAST_BIN=$(CURDIR)/$(BIN) go test -count=1 -timeout 10m -run 'TestSpeed' -v ./internal/lab/driver/pg
+	HOLDFAST_BIN=$(CURDIR)/$(BIN) go test -timeout 10m -run '^$$' -bench BenchmarkSpeed ./internal/lab/driver/pg
 	go test -timeout 30m -run '^$$' -bench BenchmarkOverhead -benchtime 40x ./internal/lab/disk/fuse
 
 sim: ## the decision core: 10,000 simulated schedules and every mutation
@@ -118,8 +133,8 @@ sim: ## the decision core: 10,000 simulated schedules and every mutation
 majors: deps-test build ## test the agent on PostgreSQL 13, 14, 16, 17 and 18, or MAJORS="17 18"
 	@scripts/majors
 	@for v in $(MAJORS); do \
-	  if [ ! -x ".tools/servers/$$v/bin/postgres" ]; then echo "PostgreSQL $$v is missing"; continue; fi; echo "PostgreSQL $$v"; \
-	  HOLDFAST_PG_BINDIR=$(CURDIR)/.tools/servers/$$v/bin go test -count=1 -timeout 20m ./internal/node/instance/... ./internal/e2e/node || exit 1; done
+	  if [ ! -x ".tools/servers/$$v/bin/postgres" ]; then echo "PostgreSQL $$v is missing"; exit 1; fi; echo "PostgreSQL $$v"; \
+	  HOLDFAST_PG_BINDIR=$$(realpath .tools/servers/$$v/bin) go test -count=1 -timeout 20m ./internal/node/instance/... ./internal/e2e/node || exit 1; done
 
 MAJORS    ?= 13 14 16 17 18
 SCHEDULES ?= 1000000

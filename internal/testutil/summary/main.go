@@ -1,0 +1,138 @@
+// Command summary runs `go test` and counts what passed, failed and was skipped, by reason.
+//
+//	summary [FLAG...] -- GO TEST ARGUMENTS [-- GO TEST ARGUMENTS]...
+//
+// It exits with 1 if a test failed, or if one that the suite requires did not run.
+package main
+
+import (
+	"bufio"
+	"context"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"os/signal"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+func main() {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	code := run(ctx, os.Args[1:], os.Stdout)
+	stop()
+	os.Exit(code)
+}
+
+func run(ctx context.Context, args []string, out io.Writer) int {
+	flags := flag.NewFlagSet("summary", flag.ContinueOnError)
+	suite := flags.String("suite", "", "long, vm or kubernetes: no test of this suite may be skipped")
+	gate := flags.Bool("gate", false, "require the tests that guard data")
+	optional := flags.String("optional", "", "programs that may be missing and tests that may be skipped, separated by spaces")
+	excused := flags.String("excused", "", "append the optional names that were needed to this file")
+	races := flags.String("races", "", "fail if the race detector has written a report into this directory")
+	log := flags.String("log", os.DevNull, "save the events of go test -json in this file")
+	if flags.Parse(args) != nil {
+		return 2
+	}
+	events, err := os.Create(*log)
+	if err != nil {
+		fmt.Fprintln(out, err)
+		return 2
+	}
+	defer events.Close()
+
+	began, r := time.Now(), newResults(out)
+	for rest := flags.Args(); len(rest) > 0 && ctx.Err() == nil; {
+		end := slices.Index(append(rest, "--"), "--")
+		before := len(r.errors) + len(r.with(failed))
+		err := goTest(ctx, rest[:end], r, events)
+		if r.finish(); err != nil && len(r.errors)+len(r.with(failed)) == before {
+			r.errors = append(r.errors, "go test: "+err.Error())
+		}
+		rest = rest[min(end+1, len(rest)):]
+	}
+	if ctx.Err() != nil {
+		fmt.Fprintln(out, "Interrupted: the suite has no result.")
+		return 130
+	}
+	if *races != "" {
+		r.errors = append(r.errors, printRaces(out, *races)...)
+	}
+
+	p := policy{suite: testenv.Suite(*suite), optional: strings.FieldsFunc(*optional, func(c rune) bool { return c == ' ' || c == ',' })}
+	if *gate {
+		p.guards = guards
+	}
+	v := p.judge(r)
+	if *excused != "" {
+		if err := appendLines(*excused, v.excused); err != nil {
+			v.problems = append(v.problems, err.Error())
+		}
+	}
+	if report(out, r, v, time.Since(began)); len(v.problems) > 0 {
+		return 1
+	}
+	return 0
+}
+
+func goTest(ctx context.Context, args []string, r *results, log io.Writer) error {
+	cmd := exec.CommandContext(ctx, "go", append([]string{"test", "-json"}, args...)...)
+	// go test ignores an interrupt and waits for its tests, so the whole group gets it.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGINT) }
+	pipe, err := cmd.StdoutPipe()
+	if err != nil {
+		return err
+	}
+	cmd.Stderr = cmd.Stdout
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	lines := bufio.NewReader(io.TeeReader(pipe, log))
+	for err == nil {
+		var line []byte
+		line, err = lines.ReadBytes('\n')
+		r.addLine(line)
+	}
+	return cmd.Wait()
+}
+
+// printRaces prints the race detector's reports. An agent's race fails no test by itself.
+func printRaces(out io.Writer, dir string) (problems []string) {
+	files, err := os.ReadDir(dir)
+	if err != nil {
+		return []string{err.Error()}
+	}
+	for _, f := range files {
+		text, err := os.ReadFile(filepath.Join(dir, f.Name()))
+		if err != nil {
+			text = []byte(err.Error())
+		}
+		fmt.Fprintf(out, "%s:\n%s\n", f.Name(), text)
+	}
+	if len(files) > 0 {
+		problems = append(problems, fmt.Sprintf("the race detector reported races in %d processes", len(files)))
+	}
+	return problems
+}
+
+func appendLines(path string, lines []string) error {
+	f, err := os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	for _, line := range lines {
+		if _, err := fmt.Fprintln(f, line); err != nil {
+			return err
+		}
+	}
+	return nil
+}
