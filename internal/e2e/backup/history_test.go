@@ -135,7 +135,11 @@ func (h *history) check() {
 		if s.Archive.LagSeconds == nil {
 			return fmt.Errorf("no primary reports a lag: %+v", s.Archive)
 		}
-		err := h.restoreElsewhere(h.from(), h.factsBefore(asked.Add(-time.Duration(*s.Archive.LagSeconds*float64(time.Second))-ship.LagResolution))...)
+		archived := asked.Add(-time.Duration(*s.Archive.LagSeconds*float64(time.Second)) - ship.LagResolution)
+		if archived.Before(h.load.Acks()[0].At) {
+			return fmt.Errorf("with a lag of %.3f s, the archive need not have the ledger yet", *s.Archive.LagSeconds)
+		}
+		err := h.restoreElsewhere(h.from(), h.factsBefore(archived)...)
 		if err == nil {
 			h.restores++
 		} else if h.t.Log("  ", err); asked.Sub(h.disturbed) > noticeWithin {
