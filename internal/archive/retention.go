@@ -37,7 +37,7 @@ func (c *Catalog) PlanPrune(r Retention, now time.Time) (PrunePlan, error) {
 		return PrunePlan{}, fmt.Errorf("%w, so it is unknown what older backups need: a running cluster uploads it again", c.LostHistory)
 	}
 	p := PrunePlan{Keep: []string{}, Delete: []string{}}
-	first := c.oldestRetained(r, now)
+	first, verified := c.oldestRetained(r, now), c.lastVerified()
 	var pinned []Backup
 	keepFrom := xlog.LSN(math.MaxUint64)
 	if !slices.ContainsFunc(c.Backups, c.healthy) {
@@ -47,11 +47,11 @@ func (c *Catalog) PlanPrune(r Retention, now time.Time) (PrunePlan, error) {
 		switch {
 		case b.Damage == nil && b.SystemID != c.WAL.Identity.SystemID:
 			return PrunePlan{}, fmt.Errorf("backup %s has system identifier %d, so part of %w: give each cluster its own prefix before pruning", b.ID, b.SystemID, ErrOtherCluster)
-		case i < first && b.Pin == PinNone:
+		case i < first && b.Pin == PinNone && i != verified:
 			p.Delete, p.Bytes = append(p.Delete, b.ID), p.Bytes+b.StoredSize
 			continue
 		case b.EndLSN == 0 && i > first: // unreadable, but an older backup keeps its WAL
-		case i < first && b.Pin == PinStandalone && b.EndLSN != 0:
+		case i < first && b.Pin == PinStandalone && b.EndLSN != 0 && i != verified:
 			pinned = append(pinned, b)
 		default:
 			keepFrom = min(keepFrom, b.BeginLSN)
@@ -91,6 +91,17 @@ func (c *Catalog) oldestRetained(r Retention, now time.Time) int {
 		}
 	}
 	return 0
+}
+
+// lastVerified returns the index of the newest restorable backup that passed verification, or -1.
+// It stays with all later WAL, because the newer ones may hold a damaged page.
+func (c *Catalog) lastVerified() int {
+	for i, b := range slices.Backward(c.Backups) {
+		if b.Verification != nil && c.healthy(b) {
+			return i
+		}
+	}
+	return -1
 }
 
 // Prune carries out a plan. Backups go before their WAL, so an interruption

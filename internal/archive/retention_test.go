@@ -49,9 +49,12 @@ func TestRetentionKeepsWhatKeptBackupsNeed(t *testing.T) {
 			t.Fatal(err)
 		}
 		maps.DeleteFunc(c.WAL.segments, func(_ xlog.Segment, e entry) bool { return slices.Contains(p.walKeys, e.key) })
-		newer, covered := 0, false
+		newer, covered, verified := 0, false, false
 		for _, b := range slices.Backward(c.Backups) {
 			needed := r == Retention{} || newer < max(r.Backups, 1) || !covered
+			if v := b.Verification; v != nil && v.OK && !verified {
+				needed, verified = true, true
+			}
 			kept := slices.Contains(p.Keep, b.ID)
 			if kept != (needed || b.Pin != PinNone) || kept == slices.Contains(p.Delete, b.ID) {
 				t.Fatalf("backup %s: %+v", b.ID, p)

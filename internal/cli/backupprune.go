@@ -24,7 +24,8 @@ func newBackupPruneCmd(env Env) *cobra.Command {
 		Use:   "prune",
 		Short: "Delete old backups and the WAL that only they need",
 		Long: `Delete the backups that neither --keep nor --keep-for needs, and the WAL before the oldest kept backup.
-The newest healthy backup and pinned backups always stay. Damaged backups do not count as kept.
+The newest healthy backup, the last verified one with its later WAL, and pinned backups always stay.
+Damaged backups do not count as kept.
 Without --from, the default is the retention in node.yaml.`,
 		Example: "  holdfast backup prune --from s3://backups/pg/shop --keep-for 14d --keep 2 --dry-run",
 		Args:    wantArgs(0, 0),

@@ -107,6 +107,9 @@ type Member struct {
 	Status     *Status // nil if it is unreachable
 }
 
+// staleVerification allows for a monthly verification.
+const staleVerification = 35 * 24 * time.Hour
+
 // Warnings returns the risks in how a cluster archives. st is the cluster's status.
 func Warnings(st Status, members []Member) (warnings []string) {
 	var differing, otherPolicy, near []string
@@ -130,6 +133,9 @@ func Warnings(st Status, members []Member) (warnings []string) {
 		warnings = append(warnings, fmt.Sprintf("the archive is in the same location (%s) as %s: move it, or set archive.copy_to", st.Location, strings.Join(near, ", ")))
 	case st.OnDataDisk:
 		warnings = append(warnings, "the archive is on the primary's data disk: move it to another location, or set archive.copy_to")
+	}
+	if !st.LastVerified.IsZero() && time.Since(st.LastVerified) > staleVerification && (st.Keep > 0 || st.KeepForSeconds > 0) {
+		warnings = append(warnings, "the last verified backup is over 35 days old, and pruning keeps all WAL after it: run `holdfast backup verify`, and set archive.verify_every")
 	}
 	if len(differing) > 0 {
 		warnings = append(warnings, "archive.url or archive_command differs on "+strings.Join(differing, ", ")+": a failover would interrupt archiving")
