@@ -222,6 +222,7 @@ func (Shutdown) effect()           {}
 func (WriteRow) effect()           {}
 func (Follow) effect()             {}
 func (Rewind) effect()             {}
+func (ProbeLink) effect()          {}
 func (Reclone) effect()            {}
 func (FetchWAL) effect()           {}
 func (EnsureSlot) effect()         {}
@@ -266,7 +267,7 @@ func (k AlarmKind) String() string {
 
 // Effects returns one of each kind, for whoever wants to list them.
 func Effects() []Effect {
-	return []Effect{SaveDurable{}, ReadState{}, Propose{}, TransferLeadership{}, StartVoter{}, ReplaceVoter{}, CommitRecovery{}, Send{},
+	return []Effect{SaveDurable{}, ReadState{}, Propose{}, TransferLeadership{}, StartVoter{}, ReplaceVoter{}, CommitRecovery{}, Send{}, ProbeLink{},
 		SavePromise{}, UnlinkCredential{}, StopReceivers{}, InspectWAL{}, SetSSN{}, SampleLSN{}, Canary{}, AllowClients{},
 		RejectClients{}, StartPrimary{}, Promote{}, StopPostgres{}, Shutdown{}, WriteRow{}, Follow{}, Rewind{}, Reclone{},
 		FetchWAL{}, EnsureSlot{}, Archive{}, EndSenders{}, Alarm{}, Answer{}}

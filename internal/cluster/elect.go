@@ -25,12 +25,15 @@ type election struct {
 	forceCmd uint64
 	calmAt   time.Duration // since when the primary has been well and elsewhere
 	named    time.Duration // when the last election ended
+
+	outrankedAt, unheardAt, yieldAt time.Duration // see yieldLeadership
 }
 
 func (m *machine) electStep() {
 	if !m.leader || !m.ready || !m.known {
 		return
 	}
+	m.yieldLeadership()
 	if m.cluster.Electing() {
 		m.runElection()
 		return
@@ -91,13 +94,7 @@ func (m *machine) suspects() bool {
 	if m.vetoed() || m.backingOff() {
 		return false
 	}
-	need, _ := m.cluster.Quorum()
-	for _, s := range m.cluster.S {
-		if m.fresh(s.Node) {
-			need--
-		}
-	}
-	return need <= 0
+	return m.couldElect(m.cfg.Self)
 }
 
 // suspicious is silence, or bad news first-hand that lasts longer than a
@@ -190,7 +187,7 @@ func (m *machine) bump(why string) {
 // loss of one host costs one election.
 func (m *machine) giveLeadership() {
 	p := m.peer(m.cluster.Primary.Node)
-	well := p != nil && m.fresh(p.id) && p.hb.Healthy && p.hb.Disk && p.hb.Voter != 0
+	well := p != nil && m.fresh(p.id) && p.hb.Healthy && p.hb.Disk && p.hb.Voter != 0 && m.linkedToMajority(p.id, "")
 	if !well {
 		m.elect.calmAt = 0
 		return
@@ -266,6 +263,9 @@ func (m *machine) report(r Report) {
 	}
 	for _, s := range r.Seen {
 		m.sees(s)
+	}
+	if m.passesOver(r.Member) {
+		return
 	}
 	reports := dropReports(m.elect.reports, func(x Report) bool { return x.Member.Node == r.Member.Node })
 	reports = append(reports, r)

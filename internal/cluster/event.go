@@ -248,5 +248,7 @@ func (PostgresSeen) event() {}
 func (Done) event()         {}
 func (Reloaded) event()     {}
 func (RowCommitted) event() {}
+func (LinkProbed) event()   {}
+func (CheckLinks) event()   {}
 func (Probed) event()       {}
 func (Command) event()      {}

@@ -32,6 +32,10 @@ type Heartbeat struct {
 	SelfPromoted Timeline `json:"SelfPromoted,omitempty"`
 	// KnowsSelfPromotion is false from agents that predate selfpromoted.go.
 	KnowsSelfPromotion bool `json:"KnowsSelfPromotion,omitempty"`
+
+	ReportsBlocked bool      `json:"ReportsBlocked,omitempty"` // false from agents that predate reach.go
+	Listening      bool      `json:"Listening,omitempty"`      // its Postgres takes connections
+	Blocked        []Blocked `json:"Blocked,omitempty"`
 }
 
 // Sighting is a position that a member was seen to hold on disk. It is kept in

@@ -59,6 +59,8 @@ const (
 	LeavesAnyway                       // a node that leaves takes its vote along while others wait to be let in
 	SelfPromotionTrusted               // a timeline that pg_promote() began is taken for the cluster's
 	SelfPromotedBehind                 // a self-promoted standby is elected although another received more
+	LeaderIgnoresLinks                 // a Raft leader stays although it reaches neither the primary nor enough standbys
+	PrimaryIgnoresLinks                // a primary stays although no standby can connect to it
 	VotesAtOnce                        // a new member votes before it has data
 	ConsentNeverExpires                // an interrupted recovery resumes unchecked
 	RecoveryIgnoresLife                // a recovery asks only the agents whether the cluster is alive

@@ -16,6 +16,7 @@ var mutationNames = [MutationEnd]string{
 	"restart-allows-clients", "no-canary", "amnesiac-counted", "in-flight-forgotten", "start-not-stopped", "amnesiac-leads",
 	"own-disk-always", "reader-in-s", "foreign-kept", "stop-hangs", "waits-for-diverged", "leaves-anyway",
 	"self-promotion-trusted", "self-promoted-behind",
+	"leader-ignores-links", "primary-ignores-links",
 	"votes-at-once", "consent-never-expires", "recovery-ignores-life", "lineage-ignored",
 	"keeper-behind", "admits-before-copy", "rollback-unfenced",
 }

@@ -14,6 +14,8 @@ func (s State) FailoverObstacle() string {
 	switch {
 	case !m.known:
 		return "the cluster state has not been read"
+	case m.alarms&(1<<AlarmNoQuorum) != 0 && m.version > m.cluster.Version:
+		return "this agent cannot read the current cluster state"
 	case m.cluster.Upgrade.RejectsClients():
 		return "a major upgrade is in progress"
 	case m.cluster.Electing():
@@ -27,7 +29,7 @@ func (s State) FailoverObstacle() string {
 	case m.cluster.InS(m.cluster.Primary):
 		return "the new primary is not accepting writes yet"
 	}
-	return cmp.Or(m.raftObstacle(), m.standbyObstacle(), m.commitObstacle(), m.restartObstacle())
+	return cmp.Or(m.raftObstacle(), m.standbyObstacle(), m.linkObstacle(), m.commitObstacle(), m.restartObstacle())
 }
 
 // restartObstacle requires that every reachable member could start Postgres again: after a power
@@ -120,7 +122,7 @@ func (m *machine) standbyProblem(hb Heartbeat) string {
 	case hb.Timeline != m.cluster.Timeline:
 		return "not on the primary's timeline"
 	}
-	return ""
+	return m.unreachable(hb.Member.Node)
 }
 
 // commitObstacle requires that the next primary has standbys to acknowledge its commits, unless it

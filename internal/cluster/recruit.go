@@ -132,7 +132,8 @@ func (m *machine) makeReport() {
 		r.History, r.End, r.SelfPromoted = shown.History, shown.End, true
 	}
 	n, _ := m.cluster.Node(m.cfg.Self)
-	m.rec.report.Unwanted = n.Reinit || n.Rebuild || n.Leaving || m.pg.Problem != "" || m.rec.former && m.lead.broken != 0
+	m.rec.report.Unwanted = n.Reinit || n.Rebuild || n.Leaving || m.pg.Problem != "" || m.rec.former && m.lead.broken != 0 ||
+		m.unreachable(m.cfg.Self) != ""
 	if m.rec.former {
 		whole := m.qualified() && m.now >= m.lead.broken
 		m.rec.report.Able, m.rec.report.Present = whole && m.rec.wasWell, whole

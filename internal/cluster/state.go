@@ -72,6 +72,9 @@ type State struct {
 	streak  electionStreak
 	restart standbyRestart
 
+	probedAt   time.Duration // see probeLinks
+	checkLinks bool
+
 	drainUntil time.Duration // see drain
 
 	spaceAt   time.Duration // when no disk was full last
@@ -151,6 +154,10 @@ type peer struct {
 	sickAt   time.Duration // since when it has called itself unhealthy; 0: healthy
 	voterID  uint64        // the voter it last spoke for, and the highest
 	voterIdx uint64        // index seen of that voter's log
+
+	agent, either, postgres port
+	probing                 bool
+	probed                  bool // since its Postgres last began to listen
 }
 
 // machine is one step in progress.

@@ -63,6 +63,10 @@ func Step(s State, ev Event) (State, []Effect) {
 		if to := m.answering(); !e.OK && m.leader && to != "" {
 			m.emit(TransferLeadership{To: to}) // whoever leads needs a disk that answers
 		}
+	case LinkProbed:
+		m.linkProbed(e)
+	case CheckLinks:
+		m.checkLinks = true
 	case Command:
 		m.command(e)
 	}
@@ -92,6 +96,7 @@ func (m *machine) tick() {
 	}
 	m.sendHeartbeats()
 	m.voterTick()
+	m.probeLinks()
 	if m.wantsRead() {
 		m.startRead()
 	}
@@ -302,6 +307,7 @@ func (m *machine) ownHeartbeat() Heartbeat {
 		SelfPromoted: m.selfPromotedTimeline(), KnowsSelfPromotion: true, CannotStart: m.pg.CannotStart,
 		Qualified: m.qualified(), Broken: m.pg.Exists && m.pg.Replayable < m.pg.End, Fetching: m.op.kind == opReclone || m.op.kind == opRewind,
 		Voter: m.voter.id, VoterIndex: m.voter.index, Received: m.pg.Received, Replayed: m.pg.Replayed, Seen: m.seen,
+		ReportsBlocked: true, Listening: m.pg.Running && !m.pg.Foreign && m.refuses == RefusesNone, Blocked: m.ownBlocked(),
 		Problem: m.pg.Problem, NotStreaming: m.pg.Exists && !m.pg.Primary && m.pg.Upstream == "", Restart: m.restart.turn, Draining: m.now < m.drainUntil}
 }
 
@@ -317,7 +323,7 @@ func (m *machine) healthy() bool {
 	if m.cfg.Witness {
 		return true
 	}
-	if !m.probeOK || m.now < m.lead.broken || m.yieldsForSpace() {
+	if !m.probeOK || m.now < m.lead.broken || m.yieldsForSpace() || m.yieldsForLinks() {
 		return false
 	}
 	return m.pg.Running || m.announced()
@@ -360,6 +366,9 @@ func (m *machine) heartbeat(from NodeID, hb Heartbeat) {
 		p.startAt = 0
 	case p.startAt == 0:
 		p.startAt = max(m.now, 1)
+	}
+	if hb.Listening && !p.hb.Listening {
+		p.postgres.failures, p.probed = 0, false
 	}
 	p.heard, p.heardAt, p.hb = true, m.now, hb
 	if hb.Voter != 0 {

@@ -86,6 +86,12 @@ func (m *machine) unfit(id NodeID) string {
 			return string(id) + " cannot be promoted now: " + p.hb.Problem
 		case !l.ok || m.now-l.near > m.cfg.Timing.Suspect:
 			return string(id) + " has not caught up"
+		case p.postgres.failures > 0 || p.postgres.blocked:
+			return string(id) + " cannot be promoted now: " + string(m.cfg.Self) + " cannot connect to its Postgres port"
+		case m.unreachable(id) != "":
+			return string(id) + " cannot be promoted now: " + m.unreachable(id)
+		case !m.couldElect(m.cfg.Self):
+			return string(id) + " cannot be promoted now: the election needs the agents of more synchronous standbys than " + string(m.cfg.Self) + " reaches"
 		}
 		return ""
 	}

@@ -207,6 +207,9 @@ func (m *machine) staying() []Member {
 	if rest := without(stay, func(x Member) bool { return m.wantedOut(x) || m.brokenReplay(x) || m.toRebuild(x) }); m.enough(rest) {
 		stay = rest
 	}
+	if rest := without(stay, m.poorSuccessor); m.enough(rest) {
+		stay = rest
+	}
 	stay = m.withoutZoneSurplus(stay)
 	if m.cluster.InS(m.self()) {
 		rest := m.others(stay)
@@ -267,7 +270,7 @@ func (m *machine) letGo() (left int, ok bool) {
 // considerAdd enters the first standby that has streamed steadily and caught up.
 func (m *machine) considerAdd() bool {
 	for _, l := range m.sync.links {
-		if !m.cluster.InS(l.member) && m.steadily(l) && m.admissible(l) {
+		if !m.cluster.InS(l.member) && m.steadily(l) && m.admissible(l) && (!m.poorSuccessor(l.member) || !m.enough(m.cluster.S)) {
 			m.start(changeAdd, stagePropose, with(m.cluster.S, l.member), m.cluster.K)
 			return true
 		}

@@ -177,7 +177,7 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
 	}
 	a.timing = profileOf(a.c).timing(flush, a.c.Timing)
 	a.obs = newObservations(p)
-	a.connect(conf)
+	a.connect(mux, conf)
 	a.store = newStateStore(p, a.client, a.peers.Formats, 2*wide.Election)
 	a.archive = &archiveLink{process: p, obs: a.obs, client: a.client}
 	if !a.member.Witness {
@@ -217,17 +217,23 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
 	return nil
 }
 
-func (a *agent) connect(conf *tls.Config) {
+func (a *agent) connect(mux *transport.Mux, conf *tls.Config) {
 	order, addresses := a.peersOf(a.roster.Current())
 	a.client = transport.NewClient(a.self, order, addresses, conf)
 	a.peers = transport.NewPeers(a.self, addresses, conf, a.log, a.tell)
 	a.client.IsMember, a.peers.IsMember = a.isMember, a.isMember
-	a.client.Resolve, a.peers.Resolve = a.platform().Resolve, a.platform().Resolve
+	a.client.Dial, a.peers.Resolve = a.peers.Dial, a.platform().Resolve
 	a.peers.Handshake = transport.Handshake{ProcessID: a.id, Since: a.start.UnixNano(), Format: stateFormat}
+	a.peers.AllowCallBacks(mux)
+	a.peers.OnCallBack = func() { a.checkLinks.Store(true) }
 	a.peers.Accept = func(h transport.Handshake) bool { return !a.lineage.get().Differs(change.Lineage{Born: h.Born}) }
 	a.peers.OnDuplicate = func(by cluster.NodeID) {
 		a.cancel(fmt.Errorf("%w: %s reports that another agent named %s is already running: stop it, or give this host its own name and certificate", ErrRefused, by, a.self))
 	}
+}
+
+func (a *agent) dialRaft(ctx context.Context, address string) (net.Conn, error) {
+	return a.peers.Dial(ctx, address, transport.Raft)
 }
 
 func (a *agent) disassemble() {

@@ -45,6 +45,9 @@ func (a *adminServer) command(ctx context.Context, c cluster.Command) (api.Reply
 		if why := a.prepareShutdown(ctx); why != "" {
 			return api.Reply{Text: why}, nil
 		}
+		if c.Kind == cluster.Switchover {
+			a.probeStandbys(ctx)
+		}
 		return a.proxies.drainedCommand(ctx, c, func(ctx context.Context, c cluster.Command) (api.Reply, error) {
 			a.alertStandbys(ctx)
 			return a.askCore(ctx, c)

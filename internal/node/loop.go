@@ -51,6 +51,9 @@ func (l *eventLoop) run(ctx context.Context, disk cluster.Disk) error {
 			}
 		case <-ticker.C:
 			ticker.Reset(pulse.Next(time.Now(), l.timing.Heartbeat))
+			if l.checkLinks.Swap(false) {
+				s = l.step(s, cluster.CheckLinks{})
+			}
 			s = l.step(s, l.pace.tick())
 			l.pace.prepareElection()
 			l.status.readiness.update(s, l.board)
@@ -207,6 +210,8 @@ func (l *eventLoop) do(e cluster.Effect) {
 		l.work.Go(func() { l.tell(cluster.Done{ID: x.ID, OK: l.recovery.commit(l.ctx)}) })
 	case cluster.Send:
 		l.peers.Send(x.To, x.Message)
+	case cluster.ProbeLink:
+		l.work.Go(func() { l.probeLink(l.ctx, l.peers, x) })
 	case cluster.SavePromise:
 		l.work.Go(func() {
 			err := l.startup.promises.save(x.Epoch)

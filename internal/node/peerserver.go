@@ -53,7 +53,10 @@ func (a *agent) listenPeers(m *transport.Mux, conf *tls.Config) (stop func()) {
 	})
 	handle(mux, pathRead, a.store.serveRead)
 	handle(mux, pathPropose, a.store.servePropose)
-	handle(mux, pathStatus, func(context.Context, cluster.Identity, struct{}) (api.Local, error) { return a.status.local(), nil })
+	handle(mux, pathStatus, func(context.Context, cluster.Identity, struct{}) (api.Local, error) {
+		a.checkLinks.Store(true)
+		return a.status.local(), nil
+	})
 	handle(mux, pathCommand, func(ctx context.Context, _ cluster.Identity, c cluster.Command) (api.Reply, error) {
 		return a.admin.command(ctx, c)
 	})

@@ -44,6 +44,7 @@ type process struct {
 	release  releaseFile
 
 	recovering atomic.Bool // a recovery is not final: the member list is neither sent nor taken
+	checkLinks atomic.Bool // the core is to probe its links soon
 
 	ctx    context.Context
 	cancel context.CancelCauseFunc
@@ -179,10 +180,6 @@ func (p *process) platform() Platform {
 }
 
 // dialRaft is how voters reach one another.
-func (p *process) dialRaft(ctx context.Context, address string) (net.Conn, error) {
-	return transport.Dial(ctx, p.platform().Resolve(address), transport.Raft)
-}
-
 func nodeName(c *tls.Config) string {
 	if len(c.Certificates) == 0 || c.Certificates[0].Leaf == nil {
 		return ""

@@ -37,6 +37,7 @@ func (r *readiness) update(s cluster.State, board *alarm.Board) {
 		text = "automatic failover is not ready: " + obstacle
 	}
 	board.Set(AlarmFailoverNotReady, text)
+	board.Set(AlarmLinkBlocked, s.LinkFaults())
 }
 
 func (r *readiness) verdict() (ready bool, reason string) {

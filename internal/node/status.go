@@ -46,6 +46,7 @@ const askWithin = 700 * time.Millisecond
 
 // cluster asks every member and combines the answers.
 func (r *reporter) cluster(ctx context.Context) api.Status {
+	r.checkLinks.Store(true)
 	roster, answers, errs := r.askAll(ctx)
 	s := api.Assemble(r.c.Cluster, r.c.Node, api.MembersOf(roster), answers, errs)
 	s.FailoverReady, s.FailoverReason = r.readiness.verdict()

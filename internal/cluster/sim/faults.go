@@ -91,7 +91,9 @@ func (w *World) apply(f Fault) {
 	case "split":
 		w.split(f)
 	default:
-		w.applyProcess(f, n, primary)
+		if !w.block(f.What, n, o) {
+			w.applyProcess(f, n, primary)
+		}
 	}
 }
 

@@ -168,7 +168,7 @@ func (n *node) afterStep() {
 func (n *node) send(to cluster.NodeID, m cluster.Message) {
 	w := n.w
 	o := w.find(to)
-	if o == nil || !w.reach(n.i, o.i) {
+	if o == nil || !w.carries(n.i, o.i) {
 		return
 	}
 	times := 1
@@ -183,7 +183,7 @@ func (n *node) send(to cluster.NodeID, m cluster.Message) {
 	for range times {
 		boot := o.boot
 		w.after(w.delay(), func() {
-			if o.up && o.boot == boot && w.reach(n.i, o.i) {
+			if o.up && o.boot == boot && w.carries(n.i, o.i) {
 				o.on(onHost, 0, func() {
 					if o.alive && admitEachOther(n, o) && !o.lineage().Differs(n.lineage()) {
 						o.on(onAgent, 0, func() {
@@ -255,6 +255,8 @@ func (n *node) do(e cluster.Effect) {
 		n.commitRecovery(x.ID)
 	case cluster.Send:
 		n.send(x.To, x.Message)
+	case cluster.ProbeLink:
+		n.probeLink(x)
 	case cluster.SavePromise:
 		n.op(x.ID, n.flushTime(), true, func() cluster.Done {
 			n.disk.Promise, n.disk.HasPromise = max(n.disk.Promise, x.Epoch), true

@@ -314,7 +314,7 @@ func (n *node) follow(x cluster.Follow) {
 
 func (n *node) source(x cluster.Member) *node {
 	up := n.w.find(x.Node)
-	if up == nil || !n.w.both(n.i, up.i) || !up.up || up.still(onPG) || !up.pg.running || !up.pg.primary || !up.roster.Admits(n.identity()) {
+	if up == nil || !n.w.dials(postgresPort, n.i, up.i) || !up.up || up.still(onPG) || !up.pg.running || !up.pg.primary || !up.roster.Admits(n.identity()) {
 		return nil
 	}
 	return up
@@ -430,7 +430,7 @@ func (n *node) fetch(x cluster.FetchWAL) {
 	p := &n.pg
 	n.longOp(x.ID, n.w.rnd.between(20, 200), func() cluster.Done {
 		from := n.w.find(x.From)
-		if from == nil || !n.w.both(n.i, from.i) || !from.up || !from.pg.exists {
+		if from == nil || !n.w.dials(postgresPort, n.i, from.i) || !from.up || !from.pg.exists {
 			return n.withLook(false, "no source")
 		}
 		q := &from.pg

@@ -68,7 +68,7 @@ func (n *node) rival() bool { return n.history != nil && n.history != n.w.raft }
 func (n *node) call(to []*node, serve func(o *node), done func()) {
 	w, wait := n.w, ms(20)
 	for _, o := range to {
-		answers := func() bool { return o.up && o.alive && !o.asleep() && w.both(n.i, o.i) }
+		answers := func() bool { return o.up && o.alive && !o.asleep() && w.calls(n.i, o.i) }
 		if !answers() {
 			wait = 700
 		}

@@ -45,6 +45,8 @@ var likely = map[cluster.Mutation]uint64{
 	cluster.RestartForgetsWrites:      276,
 	cluster.HolderIgnored:             222,
 	cluster.PermitsDurable:            472,
+	cluster.LeaderIgnoresLinks:        179,
+	cluster.PrimaryIgnoresLinks:       66,
 	cluster.KeeperBehind:              153,
 	cluster.AdmitsBeforeCopy:          27,
 }
@@ -72,6 +74,9 @@ func TestMutations(t *testing.T) {
 				s := Generate(seed)
 				if m == cluster.SelfPromotionTrusted || m == cluster.SelfPromotedBehind {
 					s = withSelfPromotions(seed)
+				}
+				if m == cluster.LeaderIgnoresLinks || m == cluster.PrimaryIgnoresLinks {
+					s = generateFirewall(seed)
 				}
 				s.Mutation = m
 				if r := runMutated(s); r.Broken != "" && (!*safetyOnly || !strings.HasPrefix(r.Broken, "no write")) {

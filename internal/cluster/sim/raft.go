@@ -111,7 +111,7 @@ func (n *node) stepDown() {
 }
 
 func (w *World) hears(a, b *node) bool {
-	return a.deaf <= w.now && b.deaf <= w.now && b.up && !b.asleep() && b.alive && b.voter.running && w.both(a.i, b.i) && admitEachOther(a, b)
+	return a.deaf <= w.now && b.deaf <= w.now && b.up && !b.asleep() && b.alive && b.voter.running && w.calls(a.i, b.i) && admitEachOther(a, b)
 }
 
 func (w *World) campaign(n *node) {
@@ -273,7 +273,7 @@ func (w *World) leaderFor(n *node) *node {
 		return nil
 	}
 	for _, o := range w.nodes {
-		if o.up && !o.asleep() && o.alive && o.voter.running && o.voter.leader && w.both(n.i, o.i) && admitEachOther(n, o) && !n.lineage().Differs(o.lineage()) && (o == n || o.deaf <= w.now) {
+		if o.up && !o.asleep() && o.alive && o.voter.running && o.voter.leader && w.calls(n.i, o.i) && admitEachOther(n, o) && !n.lineage().Differs(o.lineage()) && (o == n || o.deaf <= w.now) {
 			found = append(found, o)
 		}
 	}

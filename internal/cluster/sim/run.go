@@ -134,7 +134,7 @@ func Run(s Schedule, log func(at int64, text string)) Result {
 		for end := w.now + calmLimit; w.broken == "" && w.now < end && w.truth.first < 3; {
 			w.until(w.now + 500)
 		}
-		if w.broken == "" && w.truth.first < 3 && w.canWrite() {
+		if w.broken == "" && w.truth.first < 3 && w.canWrite() && w.majorityCanServe() {
 			w.fail("no write is accepted although faults are over: %s", w.why())
 		}
 		w.checkUpgradeEnds()
@@ -150,7 +150,7 @@ func (w *World) until(t ms) {
 	}
 }
 
-// repair ends all faults.
+// repair ends all faults but the firewall's rules.
 func (w *World) repair() {
 	w.logf("faults are over")
 	w.calm = true

@@ -67,6 +67,9 @@ func Generate(seed uint64) Schedule {
 	if seed%21 == 6 {
 		return generateUpgrade(seed)
 	}
+	if seed%21 == 2 {
+		return generateFirewall(seed)
+	}
 	r := random{s: seed}
 	s := Schedule{Seed: seed, K: 1}
 	switch r.n(10) {

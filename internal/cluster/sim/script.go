@@ -82,6 +82,12 @@ func (s *Script) do(cmd string, args []string) error {
 			s.say("%s", cmp.Or(n.st.FailoverObstacle(), "ready"))
 		}
 		return err
+	case "links":
+		n, err := s.node(args[0])
+		if err == nil {
+			s.say("%s", cmp.Or(n.st.LinkFaults(), "no faults"))
+		}
+		return err
 	case "check":
 		s.check()
 		return nil
@@ -89,7 +95,7 @@ func (s *Script) do(cmd string, args []string) error {
 		s.w.hideSlots = false
 		return nil
 	case "heal":
-		s.w.cut = [8][8]bool{}
+		s.w.cut, s.w.rules = [8][8]bool{}, firewall{}
 		for _, n := range s.w.nodes {
 			n.diskFull, n.diskHung, n.diskSlow, n.rejectLoad = false, false, false, false
 			n.dba, n.load = dbaState{}, loadState{}
@@ -400,7 +406,9 @@ func (s *Script) fault(what string, args []string) error {
 	case "join-up":
 		s.w.cut[n.i][o.i], s.w.cut[o.i][n.i] = false, false
 	default:
-		return s.lesser(what, n, o)
+		if !s.w.block(what, n, o) {
+			return s.lesser(what, n, o)
+		}
 	}
 	return nil
 }

@@ -57,7 +57,7 @@ func (n *node) handshake(r *receiver) {
 	}
 	up := n.w.nodes[r.up.to]
 	q := &up.pg
-	if !n.w.both(n.i, up.i) || !up.up || up.still(onPG) || !q.running || !q.primary || !up.roster.Admits(n.identity()) || !n.fits(up) {
+	if !n.w.dials(postgresPort, n.i, up.i) || !up.up || up.still(onPG) || !q.running || !q.primary || !up.roster.Admits(n.identity()) || !n.fits(up) {
 		n.endReceiver(r)
 		return
 	}
@@ -105,7 +105,7 @@ func (n *node) watch(r *receiver) {
 			return
 		}
 		up := n.w.nodes[r.up.to]
-		if n.w.reach(up.i, n.i) && up.up && !up.still(onPG) && up.pg.running && !r.send.dead {
+		if n.w.reach(up.i, n.i) && n.w.streams(n.i, up.i) && up.up && !up.still(onPG) && up.pg.running && !r.send.dead {
 			r.lastHeard = n.w.now
 		}
 		if n.w.now-r.lastHeard >= 2000 || r.send.dead && n.w.both(n.i, up.i) {
@@ -143,7 +143,7 @@ func (n *node) receive(r *receiver) {
 	if r.dead || r.send.dead {
 		return
 	}
-	if !n.w.reach(up.i, n.i) || !up.up || up.still(onPG) || !q.running {
+	if !n.w.reach(up.i, n.i) || !n.w.streams(n.i, up.i) || !up.up || up.still(onPG) || !q.running {
 		r.pumping = true
 		n.on(onPG, 200, func() { r.pumping = false; n.receive(r) })
 		return

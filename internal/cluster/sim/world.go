@@ -124,9 +124,12 @@ type World struct {
 	q     queue
 	nodes []*node
 	cut   [8][8]bool // cut[i][j]: nothing gets from i to j
-	calm  bool       // faults are over
-	whole ms         // until when the network is not to be cut
+	rules firewall
+	calm  bool // faults are over
+	whole ms   // until when the network is not to be cut
 	steps int
+
+	noCallBacks bool
 
 	lifecycleRnd random // kept apart, so that polling does not change the other draws
 

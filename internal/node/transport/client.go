@@ -24,7 +24,7 @@ type Client struct {
 	self     cluster.NodeID
 	conf     *tls.Config
 	IsMember func(*x509.Certificate) bool // nil admits all
-	Resolve  func(address string) string  // maps an address to the one to dial
+	Dial     DialFunc
 
 	mu      sync.Mutex
 	names   []cluster.NodeID // whom to ask first
@@ -32,7 +32,7 @@ type Client struct {
 }
 
 func NewClient(self cluster.NodeID, order []cluster.NodeID, addresses map[cluster.NodeID]string, conf *tls.Config) *Client {
-	c := &Client{self: self, conf: conf, Resolve: unresolved}
+	c := &Client{self: self, conf: conf, Dial: Dial}
 	c.SetPeers(order, addresses)
 	return c
 }
@@ -63,7 +63,7 @@ func (c *Client) Peers() []cluster.NodeID {
 func (c *Client) client(id cluster.NodeID, address string, accept func(*x509.Certificate) bool) *http.Client {
 	return &http.Client{Transport: &http.Transport{
 		DialTLSContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			conn, err := dialTLS(ctx, c.Resolve(address), Requests, c.conf)
+			conn, err := dialTLS(ctx, c.Dial, address, Requests, c.conf)
 			if err != nil {
 				return nil, err
 			}

@@ -17,6 +17,8 @@ const (
 	Messages = 'm'
 	Requests = 'h'
 	Proxies  = 'p' // api.ProxyConnection
+
+	callBacks = 'c' // see callback.go
 )
 
 const (
@@ -45,7 +47,7 @@ type feed struct {
 func NewMux(l net.Listener) *Mux {
 	m := &Mux{Listener: l, kinds: map[byte]*feed{}}
 	m.ctx, m.end = context.WithCancel(context.Background())
-	for _, k := range []byte{Raft, Messages, Requests, Proxies} {
+	for _, k := range []byte{Raft, Messages, Requests, Proxies, callBacks} {
 		m.kinds[k] = &feed{m, make(chan net.Conn)}
 	}
 	m.work.Go(m.accept)
@@ -125,7 +127,21 @@ var lastAt sync.Map
 
 // Dial opens a connection of one kind to an agent. The caller starts TLS.
 func Dial(ctx context.Context, address string, kind byte) (net.Conn, error) {
-	d := net.Dialer{Timeout: DialTimeout, KeepAlive: 5 * time.Second, Control: quickDeath}
+	c, err := dialTCP(ctx, nil, address)
+	if err != nil {
+		return nil, err
+	}
+	if err := send(c, []byte{kind}); err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+// DialFunc is Dial or Peers.Dial.
+type DialFunc func(ctx context.Context, address string, kind byte) (net.Conn, error)
+
+func dialTCP(ctx context.Context, from net.Addr, address string) (net.Conn, error) {
+	d := net.Dialer{LocalAddr: from, Timeout: DialTimeout, KeepAlive: 5 * time.Second, Control: quickDeath}
 	c, err := d.DialContext(ctx, "tcp", address)
 	if _, unknown := errors.AsType[*net.DNSError](err); unknown {
 		if last, ok := lastAt.Load(address); ok {
@@ -136,19 +152,24 @@ func Dial(ctx context.Context, address string, kind byte) (net.Conn, error) {
 		return nil, err
 	}
 	lastAt.Store(address, c.RemoteAddr().String())
-	_ = c.SetWriteDeadline(time.Now().Add(DialTimeout))
-	if _, err := c.Write([]byte{kind}); err != nil {
-		_ = c.Close()
-		return nil, err
-	}
-	return c, c.SetWriteDeadline(time.Time{})
+	return c, nil
 }
 
-// dialTLS is Dial and the handshake.
-func dialTLS(ctx context.Context, address string, kind byte, conf *tls.Config) (*tls.Conn, error) {
+// send writes a few bytes, and closes c if that fails.
+func send(c net.Conn, b []byte) error {
+	_ = c.SetWriteDeadline(time.Now().Add(DialTimeout))
+	if _, err := c.Write(b); err != nil {
+		_ = c.Close()
+		return err
+	}
+	return c.SetWriteDeadline(time.Time{})
+}
+
+// dialTLS is dial and the handshake.
+func dialTLS(ctx context.Context, dial DialFunc, address string, kind byte, conf *tls.Config) (*tls.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*DialTimeout)
 	defer cancel()
-	c, err := Dial(ctx, address, kind)
+	c, err := dial(ctx, address, kind)
 	if err != nil {
 		return nil, err
 	}

@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"io"
 	"log/slog"
 	"net"
 	"sync"
@@ -23,6 +24,8 @@ type Peers struct {
 	tell        func(cluster.Event)
 	Handshake   Handshake               // what this agent announces
 	OnDuplicate func(by cluster.NodeID) // a peer hears another agent of our name
+	OnCallBack  func()                  // messages to a peer now travel on a call back
+	mux         *Mux                    // serves the calls back that this agent makes; nil: it makes none
 	ctx         context.Context
 	end         context.CancelFunc
 	work        sync.WaitGroup
@@ -37,6 +40,7 @@ type Peers struct {
 	listen    net.Listener
 	processes map[cluster.NodeID]*process // whom messages are taken from
 	said      map[string]time.Time        // see seldom
+	awaited   map[token]awaitedCall
 }
 
 type link struct {
@@ -45,6 +49,7 @@ type link struct {
 	queue   chan []byte
 	ctx     context.Context // ends when the peer leaves or moves
 	end     context.CancelFunc
+	routes  routes
 }
 
 const (
@@ -57,7 +62,8 @@ const (
 
 func NewPeers(self cluster.NodeID, addresses map[cluster.NodeID]string, conf *tls.Config, log *slog.Logger, tell func(cluster.Event)) *Peers {
 	p := &Peers{self: self, conf: conf, log: log, links: map[cluster.NodeID]*link{}, tell: tell, Resolve: unresolved, OnDuplicate: func(cluster.NodeID) {},
-		open: map[net.Conn]bool{}, said: map[string]time.Time{}, processes: map[cluster.NodeID]*process{}}
+		open: map[net.Conn]bool{}, said: map[string]time.Time{}, processes: map[cluster.NodeID]*process{},
+		awaited: map[token]awaitedCall{}, OnCallBack: func() {}}
 	p.ctx, p.end = context.WithCancel(context.Background())
 	p.SetPeers(addresses)
 	return p
@@ -77,7 +83,7 @@ func (p *Peers) SetPeers(addresses map[cluster.NodeID]string) {
 		if id == p.self || p.links[id] != nil || p.ctx.Err() != nil {
 			continue
 		}
-		k := &link{to: id, address: address, queue: make(chan []byte, queued)}
+		k := &link{to: id, address: address, queue: make(chan []byte, queued), routes: routes{open: map[*routed]bool{}}}
 		k.ctx, k.end = context.WithCancel(p.ctx)
 		if p.links[id] = k; p.listen != nil {
 			p.work.Go(func() { p.run(k) })
@@ -163,7 +169,7 @@ func (p *Peers) refused(k *link, err error) {
 // run keeps one connection to a peer, and drops what comes while there is none.
 func (p *Peers) run(k *link) {
 	for k.ctx.Err() == nil {
-		c, err := dialTLS(k.ctx, p.Resolve(k.address), Messages, p.conf)
+		c, err := dialTLS(k.ctx, p.Dial, k.address, Messages, p.conf)
 		if err == nil && (NodeOf(c.ConnectionState()) != string(k.to) || !p.admits(c.ConnectionState().PeerCertificates[0])) {
 			if p.seldom("another node", string(k.to)) {
 				p.log.Error("unexpected node at peer address", "member", k.to, "answers", NodeOf(c.ConnectionState()), "address", k.address)
@@ -199,15 +205,10 @@ func (p *Peers) pump(k *link, c *tls.Conn) {
 	p.hold(c)
 	defer p.drop(c)
 	gone := make(chan struct{})
-	go func() { // the other side writes one thing at most: a read ends when it has gone
+	p.work.Go(func() {
 		defer close(gone)
-		var b [1]byte
-		n, err := c.Read(b[:])
-		if n == 1 && b[0] == duplicateName {
-			p.OnDuplicate(k.to)
-		}
-		p.refused(k, err)
-	}()
+		p.refused(k, p.readReplies(k, c))
+	})
 	hello, err := p.Handshake.encode()
 	if err != nil {
 		return
@@ -228,6 +229,27 @@ func (p *Peers) pump(k *link, c *tls.Conn) {
 		case <-k.ctx.Done():
 			return
 		}
+	}
+}
+
+// readReplies handles the little that a peer writes on our connection for messages, until it has gone.
+func (p *Peers) readReplies(k *link, c io.Reader) error {
+	for {
+		var kind [1]byte
+		if _, err := io.ReadFull(c, kind[:]); err != nil {
+			return err
+		}
+		if kind[0] == duplicateName {
+			p.OnDuplicate(k.to)
+		}
+		if kind[0] != callBackRequest || p.mux == nil {
+			return nil
+		}
+		var t token
+		if _, err := io.ReadFull(c, t[:]); err != nil {
+			return err
+		}
+		p.work.Go(func() { p.callBack(k, t) })
 	}
 }
 
@@ -266,6 +288,9 @@ func (p *Peers) receive(raw net.Conn) {
 		return
 	}
 	defer p.leave(l)
+	if k := p.link(from); k != nil && who.CallsBack && p.mux != nil {
+		defer k.routes.offer(c)()
+	}
 	in := decoder{r: r}
 	for {
 		_ = c.SetReadDeadline(time.Now().Add(readUntil))

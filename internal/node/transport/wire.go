@@ -110,6 +110,8 @@ type Handshake struct {
 
 	Format int   `json:"format,omitempty"` // the highest format of the cluster state that it supports
 	Born   int64 `json:"born,omitempty"`   // its cluster's lineage, if it knew that when it started
+
+	CallsBack bool `json:"calls_back,omitempty"` // see callback.go
 }
 
 const handshakeKind = "introduction"
