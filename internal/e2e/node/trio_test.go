@@ -172,11 +172,13 @@ type status struct {
 	Open    bool
 	S       []string
 	K       int
+	Ready   bool `json:"failover_ready"`
 	Waiting []string
 	Members []struct {
 		Node, Role, State, Follows string
 		Answers                    bool
 		Timeline                   uint32
+		Alarms                     map[string]string
 	}
 	Failovers []phases
 }
