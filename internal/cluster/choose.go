@@ -47,6 +47,9 @@ func (m *machine) place(reports []Report, chain []Branch) []holder {
 		if m.is(ChoiceByReplay) {
 			h.pos, h.common, h.diverged = Locate(chain, r.History, r.Replayed)
 		}
+		if m.is(DamagedPromoted) && r.Damaged {
+			h.Damaged, h.Unwanted = false, false
+		}
 		if m.is(ChoiceByPromise) {
 			h.pos.Epoch = r.Promised
 		}
@@ -208,6 +211,8 @@ func (h holder) backlog() bool { return h.End > h.Replayed+64<<20 }
 // better breaks ties among candidates that hold the same.
 func better(a, b holder, hint NodeID) bool {
 	switch {
+	case a.Damaged != b.Damaged:
+		return b.Damaged
 	case (a.Member.Node == hint) != (b.Member.Node == hint):
 		return a.Member.Node == hint
 	case a.Unwanted != b.Unwanted:

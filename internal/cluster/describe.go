@@ -60,7 +60,7 @@ func Describe(e Effect) string {
 	case Rewind:
 		return fmt.Sprintf("save diverged WAL and rewind to %s", x.Upstream.Node)
 	case Reclone:
-		return fmt.Sprintf("clone the data directory from %s", x.Upstream.Node)
+		return fmt.Sprintf("clone the data directory from %s", x.From().Node)
 	case FetchWAL:
 		return fmt.Sprintf("fetch missing WAL from %s", x.From)
 	case Archive:

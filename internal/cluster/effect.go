@@ -158,6 +158,18 @@ type Reclone struct {
 	ID       uint64
 	Upstream Member
 	Name     Member
+	// Source is a standby to copy instead of Upstream, which still keeps the WAL for the clone.
+	Source Member
+	// ForDamage means that the old directory could go on streaming.
+	ForDamage bool
+}
+
+// From returns the member whose files are copied.
+func (r Reclone) From() Member {
+	if r.Source.Node != "" {
+		return r.Source
+	}
+	return r.Upstream
 }
 
 // FetchWAL appends WAL up to Until from another recruit. Nothing is confirmed

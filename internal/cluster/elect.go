@@ -287,8 +287,9 @@ func (m *machine) decide() {
 		m.alarm(AlarmNoPromotion, m.now-m.elect.since > m.cfg.Timing.Retry, "restart election, no standby responded")
 		return
 	}
-	c, wait := m.coverSpares(m.choose(m.elect.reports, m.elect.hint))
-	if wait || c.verdict == name && m.awaitsTarget() {
+	c, awaitsSound := m.preferSound(m.choose(m.elect.reports, m.elect.hint))
+	c, wait := m.coverSpares(c)
+	if wait || awaitsSound || c.verdict == name && m.awaitsTarget() {
 		return
 	}
 	m.mark([...]Mark{MarkTooFew, MarkName, MarkRename, MarkCatchUp, MarkBlocked}[c.verdict])
@@ -400,7 +401,7 @@ func (m *machine) nameForced() {
 		if h.common == 0 || h.diverged || !h.Qualified || h.Replayable < h.pos.LSN {
 			continue
 		}
-		if best.Member.Node == "" || best.pos.Less(h.pos) {
+		if best.Member.Node == "" || best.pos.Less(h.pos) || best.pos == h.pos && best.Damaged && !h.Damaged {
 			best = h
 		}
 	}

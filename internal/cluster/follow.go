@@ -47,7 +47,7 @@ func (m *machine) followStep() {
 	if m.rec.epoch != 0 && m.known && m.cluster.Named >= m.rec.epoch {
 		m.rec, m.cutWell = recruiting{}, false // that election is over
 	}
-	if m.mayFollow() && (m.op.kind == opRewind || m.op.kind == opReclone) && m.op.from != m.cluster.Primary {
+	if m.mayFollow() && (m.op.kind == opRewind || m.op.kind == opReclone) && (m.op.from != m.cluster.Primary || m.sourceFailed()) {
 		m.mark(MarkOtherUpstream)
 		m.stop(true) // what it copies from no longer leads, and may never answer again
 	}
@@ -132,8 +132,17 @@ func (m *machine) announceRebuild() {
 	m.orders = append(slices.Clip(m.orders), Command{Kind: rebuildSelf, Node: m.cfg.Self})
 }
 
-// wantsRebuild says what has to be done to the directory before it can follow.
+// wantsRebuild says how the directory is to be rebuilt, if at all.
 func (m *machine) wantsRebuild() rebuild {
+	need := m.needsRebuild()
+	if m.rebuildsForDamage() || need == rebuildRewind && m.avoidsRewind() {
+		return rebuildClone
+	}
+	return need
+}
+
+// needsRebuild says what has to be done to the directory before it can follow.
+func (m *machine) needsRebuild() rebuild {
 	if !m.pg.Exists || m.disk.Incarnation != m.pg.Incarnation {
 		return rebuildClone
 	}
@@ -183,10 +192,22 @@ func (m *machine) destroyConfirmed() {
 		}
 		return
 	}
+	source, ok := m.cloneSource()
+	if !ok {
+		return
+	}
+	if m.rebuildsForDamage() && !m.settled() { // an earlier write of ours may yet withdraw Rebuild
+		m.settle()
+		return
+	}
 	if id := m.begin(opReclone); id != 0 {
 		m.mark(MarkReclone)
-		m.op.from = m.cluster.Primary
-		m.emit(Reclone{ID: id, Upstream: m.cluster.Primary, Name: Member{Node: m.cfg.Self}})
+		x := Reclone{ID: id, Upstream: m.cluster.Primary, Name: Member{Node: m.cfg.Self}, ForDamage: m.needsRebuild() == rebuildNone}
+		if source != x.Upstream {
+			x.Source = source
+		}
+		m.op.from, m.op.source = x.Upstream, x.Source.Node
+		m.emit(x)
 	}
 }
 

@@ -36,6 +36,8 @@ type Heartbeat struct {
 	ReportsBlocked bool      `json:"ReportsBlocked,omitempty"` // false from agents that predate reach.go
 	Listening      bool      `json:"Listening,omitempty"`      // its Postgres takes connections
 	Blocked        []Blocked `json:"Blocked,omitempty"`
+
+	Pages Pages `json:"Pages,omitzero"`
 }
 
 // Sighting is a position that a member was seen to hold on disk. It is kept in
@@ -73,6 +75,7 @@ type Report struct {
 	Present         bool       `json:"Present"` // the last named primary: its directory is whole
 	Seen            []Sighting `json:"Seen"`
 	SelfPromoted    bool       `json:"SelfPromoted,omitempty"` // pg_promote() began the last timeline of History
+	Damaged         bool       `json:"Damaged,omitempty"`      // it has a damaged page
 }
 
 // CatchUp asks a recruit to fetch WAL up to Until from another recruit.

@@ -68,6 +68,8 @@ const (
 	KeeperBehind                       // an upgrade relies on a standby that lacks the last WAL
 	AdmitsBeforeCopy                   // an upgraded primary admits clients before it has a standby
 	RollbackUnfenced                   // a rollback promotes a keeper that may be installing a clone
+	DamagedPromoted                    // an election ignores damaged pages
+	RebuildFromUnchecked               // a damaged standby is rebuilt from a member that was not checked since
 	MutationEnd
 )
 

@@ -19,6 +19,7 @@ var mutationNames = [MutationEnd]string{
 	"leader-ignores-links", "primary-ignores-links",
 	"votes-at-once", "consent-never-expires", "recovery-ignores-life", "lineage-ignored",
 	"keeper-behind", "admits-before-copy", "rollback-unfenced",
+	"damaged-promoted", "rebuild-from-unchecked",
 }
 
 func (m Mutation) String() string {

@@ -78,7 +78,7 @@ func (m *machine) tellRebuilt() bool {
 	}
 	n := m.cluster.Nodes[i]
 	well := m.follow.epoch == m.cluster.Epoch && m.pg.Upstream != "" && m.pg.Replayable >= m.pg.End
-	done := n.Reinit && m.rebuilt || n.Rebuild && well && !m.pg.NeedsClone
+	done := n.Reinit && m.rebuilt || n.Rebuild && well && !m.pg.NeedsClone && !m.rebuildsForDamage()
 	if !n.Reinit {
 		m.rebuilt = false
 	}
@@ -121,6 +121,9 @@ func (m *machine) ordered(c Command) (next ClusterState, why string) {
 		}
 		if m.cluster.Mode == Required && m.neededForK(c.Node) {
 			return next, string(c.Node) + " is needed to acknowledge commits in mode required: another standby must become synchronous first"
+		}
+		if why := m.reinitRisk(c.Node); why != "" {
+			return next, why
 		}
 		next.Nodes[i].Reinit = true
 	}

@@ -109,6 +109,8 @@ func (m *machine) standbyProblem(hb Heartbeat) string {
 	switch {
 	case hb.Problem != "":
 		return hb.Problem
+	case hb.Pages.Damage != "":
+		return "damaged pages in " + hb.Pages.Damage
 	case hb.Broken:
 		return "WAL replay is stuck"
 	case !hb.Disk:

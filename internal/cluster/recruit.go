@@ -132,8 +132,9 @@ func (m *machine) makeReport() {
 		r.History, r.End, r.SelfPromoted = shown.History, shown.End, true
 	}
 	n, _ := m.cluster.Node(m.cfg.Self)
+	m.rec.report.Damaged = m.damaged(m.cfg.Self)
 	m.rec.report.Unwanted = n.Reinit || n.Rebuild || n.Leaving || m.pg.Problem != "" || m.rec.former && m.lead.broken != 0 ||
-		m.unreachable(m.cfg.Self) != ""
+		m.unreachable(m.cfg.Self) != "" || m.rec.report.Damaged
 	if m.rec.former {
 		whole := m.qualified() && m.now >= m.lead.broken
 		m.rec.report.Able, m.rec.report.Present = whole && m.rec.wasWell, whole

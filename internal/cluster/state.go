@@ -55,6 +55,7 @@ type State struct {
 
 	pg        Postgres
 	pgKnown   bool
+	pages     Pages
 	op        operation
 	probeOK   bool
 	refuses   Refusal // as last probed, and since when
@@ -136,11 +137,12 @@ const (
 )
 
 type operation struct {
-	id   uint64
-	kind opKind
-	at   time.Duration
-	hard bool   // an immediate stop
-	from Member // what a rebuild copies from
+	id     uint64
+	kind   opKind
+	at     time.Duration
+	hard   bool   // an immediate stop
+	from   Member // the primary when a rebuild began
+	source NodeID // the standby that a clone reads instead
 }
 
 type peer struct {

@@ -44,6 +44,8 @@ func Step(s State, ev Event) (State, []Effect) {
 		m.received(e.From, e.Message)
 	case PostgresSeen:
 		m.observe(e.Postgres)
+	case PagesChecked:
+		m.pages = e.Pages
 	case Done:
 		m.done(e)
 	case Reloaded:
@@ -304,7 +306,7 @@ func (m *machine) ownHeartbeat() Heartbeat {
 	own := m.ownSighting()
 	return Heartbeat{Epoch: m.heard, Version: m.cluster.Version, Member: m.self(), Leading: m.lead.phase != leadOff,
 		Healthy: m.healthy(), Starting: m.starting(), Disk: m.probeOK && m.pg.Headroom, Timeline: own.Timeline, End: own.LSN,
-		SelfPromoted: m.selfPromotedTimeline(), KnowsSelfPromotion: true, CannotStart: m.pg.CannotStart,
+		SelfPromoted: m.selfPromotedTimeline(), KnowsSelfPromotion: true, CannotStart: m.pg.CannotStart, Pages: m.ownPages(),
 		Qualified: m.qualified(), Broken: m.pg.Exists && m.pg.Replayable < m.pg.End, Fetching: m.op.kind == opReclone || m.op.kind == opRewind,
 		Voter: m.voter.id, VoterIndex: m.voter.index, Received: m.pg.Received, Replayed: m.pg.Replayed, Seen: m.seen,
 		ReportsBlocked: true, Listening: m.pg.Running && !m.pg.Foreign && m.refuses == RefusesNone, Blocked: m.ownBlocked(),

@@ -82,6 +82,8 @@ func (m *machine) unfit(id NodeID) string {
 			return string(id) + " cannot be promoted now: its agent is unreachable"
 		case !p.hb.Qualified:
 			return string(id) + " cannot be promoted now"
+		case p.hb.Pages.Damage != "":
+			return string(id) + " cannot be promoted now: it has damaged pages in " + p.hb.Pages.Damage
 		case p.hb.Problem != "":
 			return string(id) + " cannot be promoted now: " + p.hb.Problem
 		case !l.ok || m.now-l.near > m.cfg.Timing.Suspect:

@@ -28,6 +28,8 @@ func (w *World) applyDBA(what string, n *node) bool {
 		n.dba.dataFull = true
 	case "break-start":
 		n.dba.cannotStart = true
+	case "damage-page":
+		n.damagePage()
 	case "promote-standby":
 		n.promoteByHand()
 	default:

@@ -41,6 +41,7 @@ func (n *node) startCore() {
 	if n.voter.leader {
 		n.tell(0, func() { n.deliver(cluster.Leadership{Leads: true}) })
 	}
+	n.checkPages()
 	n.deliver(cluster.Started{ProcessID: n.process, Disk: disk, Fresh: n.w.uid()})
 	if !n.witness {
 		n.deliver(cluster.PostgresSeen{Postgres: n.look()})
@@ -64,6 +65,7 @@ func (n *node) tick() {
 	n.replay()
 	if !n.witness {
 		n.deliver(cluster.PostgresSeen{Postgres: n.look()})
+		n.checkPages()
 		n.deliver(cluster.Probed{OK: n.probe(), Refuses: n.refuses()})
 	}
 	n.deliver(cluster.Tick{Now: n.clock(), Wall: time.Duration(n.w.now) * time.Millisecond})

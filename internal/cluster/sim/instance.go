@@ -376,29 +376,30 @@ func (n *node) reclone(x cluster.Reclone) {
 	p := &n.pg
 	n.halt()
 	n.w.discards(n, 0)
+	n.checkKeepsGoodPages(x)
 	if r := n.st.View().ClusterState; !r.Upgrade.RejectsClients() || r.MayDeleteBeforeClone(n.id, nil) {
 		n.w.checkKeepsOldData(n, false)
 		p.exists, p.wal, p.hist, p.durable, p.replayed = false, nil, nil, 0, 0
 	}
-	src := n.source(x.Upstream)
+	src := n.cloneSource(x)
 	var s *sender
-	if src != nil {
+	if src != nil && src.pg.primary {
 		s = &sender{name: x.Name, from: n.i, ssn: src.pg.pmSSN}
 		src.pg.senders = append(src.pg.senders, s)
 		n.backupStream(src, s)
 	}
-	n.copyFrom(x.Upstream, x.ID, n.w.rnd.between(300, 2000), func() cluster.Done {
+	n.copyFrom(x.From(), x.ID, n.w.rnd.between(300, 2000), func() cluster.Done {
 		if s != nil {
 			s.dead = true
 		}
-		up := n.source(x.Upstream)
+		up := n.cloneSource(x)
 		if up == nil || up != src || up.still(onPG) || n.cannotClone || cmp.Or(up.pg.major, firstMajor) != majorOf(n.version) {
 			return n.withLook(false, "no source")
 		}
 		n.w.checkKeepsOldData(n, true)
 		old := *p
 		n.pg = postgres{exists: true, durSSN: old.durSSN, permit: old.permit, instance: old.instance, cred: old.cred,
-			made: old.made + 1, major: up.pg.major, controlTL: up.pg.controlTL}
+			made: old.made + 1, major: up.pg.major, controlTL: up.pg.controlTL, pages: pageState{bad: up.pg.pages.bad}}
 		p.inc = cluster.Incarnation(n.w.uid())
 		for _, r := range up.pg.wal[:up.pg.durable] {
 			p.append(r)

@@ -78,6 +78,9 @@ func TestMutations(t *testing.T) {
 				if m == cluster.LeaderIgnoresLinks || m == cluster.PrimaryIgnoresLinks {
 					s = generateFirewall(seed)
 				}
+				if m == cluster.DamagedPromoted || m == cluster.RebuildFromUnchecked {
+					s = withDamagedPages(seed)
+				}
 				s.Mutation = m
 				if r := runMutated(s); r.Broken != "" && (!*safetyOnly || !strings.HasPrefix(r.Broken, "no write")) {
 					t.Logf("found in schedule %d: %s", seed, r.Broken)

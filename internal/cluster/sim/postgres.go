@@ -28,7 +28,8 @@ type postgres struct {
 	controlTL cluster.Timeline
 	made      uint64 // counts directories
 	born      int64  // the time of initdb
-	major     int    // 0: firstMajor
+	pages     pageState
+	major     int // 0: firstMajor
 
 	running   bool
 	instance  uint64

@@ -174,6 +174,7 @@ func (w *World) named(old, now cluster.ClusterState, rest []cluster.Report) {
 			return
 		}
 	}
+	w.checkSoundFirst(old, now, rest)
 	fork, ok := now.Fork()
 	for _, r := range rest {
 		if !ok || !old.InS(r.Member) || now.Timeline == old.Timeline {

@@ -117,6 +117,8 @@ func (q *queue) pop() item {
 
 // World is one simulated cluster.
 type World struct {
+	damagesPages bool // the page check is modelled from the first damage on
+
 	sch   Schedule
 	rnd   random
 	now   ms

@@ -1,0 +1,152 @@
+package cluster
+
+import "slices"
+
+// This file keeps damaged pages from spreading. The agent finds them; the core decides who is
+// promoted, who is the source of a clone, and when a damaged standby is rebuilt.
+
+// Pages is what the page check knows about one data directory.
+type Pages struct {
+	Of Incarnation `json:"Of"`
+	// Damage names a damaged relation. It is empty if no damage is known.
+	Damage string `json:"Damage,omitempty"`
+	// Case identifies the damage. It is drawn when Damage is first set.
+	Case uint64 `json:"Case,omitempty"`
+	// Covers has the other members' cases that were known when the last complete check began.
+	// That check compared every page with theirs.
+	Covers []uint64 `json:"Covers,omitempty"`
+}
+
+// PagesChecked carries the page check's latest result. A stored result precedes Started.
+type PagesChecked struct{ Pages Pages }
+
+func (PagesChecked) event() {}
+
+// damagedCloneTries bounds the failed clones after which a damaged standby streams again.
+const damagedCloneTries = 3
+
+// ownPages ignores a result that concerns a former data directory.
+func (m *machine) ownPages() Pages {
+	if m.pgKnown && m.pages.Of != m.pg.Incarnation {
+		return Pages{}
+	}
+	return m.pages
+}
+
+// damaged reports whether a node's latest heartbeat, however old, named a damaged page.
+func (m *machine) damaged(id NodeID) bool {
+	if id == m.cfg.Self {
+		return m.ownPages().Damage != ""
+	}
+	p := m.peer(id)
+	return p != nil && p.hb.Pages.Damage != ""
+}
+
+// soundSource returns a member other than except that has no known damage and passes ok. It
+// prefers the primary.
+func (m *machine) soundSource(except NodeID, ok func(Pages) bool) (source Member, found bool) {
+	for _, n := range m.cluster.Nodes {
+		hb, heard := m.latest(n.ID)
+		if !heard || n.ID == except || n.Witness || hb.Pages.Damage != "" || !ok(hb.Pages) {
+			continue
+		}
+		if hb.Member == m.cluster.Primary {
+			return hb.Member, true
+		}
+		streams := hb.Member.Incarnation != 0 && hb.Healthy && !hb.Starting && !hb.Fetching && !hb.Broken && !hb.NotStreaming
+		if !found && streams && hb.Timeline == m.cluster.Timeline && !n.Reinit && !n.Rebuild && !n.Fenced {
+			source, found = hb.Member, true
+		}
+	}
+	return source, found
+}
+
+func anyPages(Pages) bool { return true }
+
+// coveringSource returns a member whose pages were all found sound after this node's damage.
+// Only then does this data directory hold no page that the source lacks.
+func (m *machine) coveringSource() (Member, bool) {
+	return m.soundSource(m.cfg.Self, func(p Pages) bool {
+		return slices.Contains(p.Covers, m.ownPages().Case) || m.is(RebuildFromUnchecked)
+	})
+}
+
+// cloneSource returns the member to clone. A damaged primary is the source only for a node that
+// has nothing to lose, and only if no other member can be.
+func (m *machine) cloneSource() (Member, bool) {
+	if m.damaged(m.cfg.Self) {
+		if source, ok := m.coveringSource(); ok {
+			return source, true
+		}
+	}
+	if !m.damaged(m.cluster.Primary.Node) {
+		return m.cluster.Primary, true
+	}
+	if source, ok := m.soundSource(m.cfg.Self, anyPages); ok {
+		return source, true
+	}
+	return m.cluster.Primary, !m.pg.Exists
+}
+
+// avoidsRewind reports whether a clone should replace a rewind, which copies the primary's pages.
+func (m *machine) avoidsRewind() bool {
+	if !m.damaged(m.cluster.Primary.Node) {
+		return false
+	}
+	_, ok := m.soundSource(m.cfg.Self, anyPages)
+	return ok
+}
+
+// sourceFailed reports whether the standby that a running clone reads is damaged or long silent.
+func (m *machine) sourceFailed() bool {
+	p := m.peer(m.op.source)
+	return p != nil && (m.damaged(p.id) || m.now-p.heardAt > 20*m.cfg.Timing.Suspect)
+}
+
+// rebuildsForDamage reports whether this standby should replace its damaged data directory. It
+// never makes the cluster degrade, and synchronous standbys take turns by name.
+func (m *machine) rebuildsForDamage() bool {
+	if !m.damaged(m.cfg.Self) || m.cluster.Paused || m.cluster.Upgrade.RejectsClients() || m.follow.clones >= damagedCloneTries {
+		return false
+	}
+	if m.cluster.InS(m.cluster.Primary) { // the failover is not complete
+		return false
+	}
+	if m.cluster.InS(m.self()) {
+		waits := func(s Member) bool { return s.Node < m.cfg.Self && m.toRebuild(s) }
+		if m.neededForK(m.cfg.Self) || slices.ContainsFunc(m.cluster.S, waits) {
+			return false
+		}
+	}
+	_, ok := m.coveringSource()
+	return ok
+}
+
+// reinitRisk says why a reinit of id could destroy the only good copy of a page, or returns "".
+func (m *machine) reinitRisk(id NodeID) string {
+	if _, ok := m.soundSource(id, anyPages); ok || !m.damaged(m.cluster.Primary.Node) {
+		return ""
+	}
+	return string(id) + " may hold the only good copy of the primary's damaged pages, and no other member is sound: run `holdfast pages status` for the procedure"
+}
+
+// preferSound has a sound standby fetch the WAL that only a damaged one holds. It waits for a
+// bounded time; then the damaged one is promoted, because it has every acknowledged commit.
+func (m *machine) preferSound(c choice) (_ choice, wait bool) {
+	reportOf := func(x Member) int {
+		return slices.IndexFunc(m.elect.reports, func(r Report) bool { return r.Member == x })
+	}
+	if c.verdict != name || c.adopted != 0 || m.now-m.elect.since > m.cfg.Timing.Veto || m.is(DamagedPromoted) || !m.elect.reports[reportOf(c.member)].Damaged {
+		return c, false
+	}
+	for _, h := range m.place(m.elect.reports, c.chain) {
+		if m.counts(h.Member) && !h.Damaged && h.Qualified && !h.lost && !h.diverged && h.common > 0 && h.Replayable >= h.End && h.pos.LSN < c.fork {
+			c.verdict, c.member, c.holder, c.until = catchUp, h.Member, c.member.Node, c.fork
+			return c, false
+		}
+	}
+	return c, slices.ContainsFunc(m.cluster.S, func(s Member) bool {
+		hb, heard := m.latest(s.Node)
+		return heard && hb.Member == s && hb.Qualified && hb.Pages.Damage == "" && reportOf(s) < 0
+	})
+}

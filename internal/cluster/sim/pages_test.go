@@ -1,0 +1,27 @@
+package sim
+
+import "testing"
+
+// withDamagedPages is a generated schedule in which up to three members get a damaged page, and
+// the primary is lost around the time that they notice.
+func withDamagedPages(seed uint64) Schedule {
+	s, r := Generate(seed), random{s: ^seed}
+	at := r.between(2000, 18000)
+	for range 1 + r.n(3) {
+		s.Faults = append(s.Faults, Fault{At: at + r.between(0, 1500), What: "damage-page", Node: r.n(s.Nodes)})
+	}
+	s.Faults = append(s.Faults, Fault{At: at + r.between(500, 6000), What: []string{"power-primary", "lag-then-fail", "switchover"}[r.n(3)],
+		Node: r.n(s.Nodes), For: r.between(2000, 9000)})
+	return s
+}
+
+func TestDamagedPages(t *testing.T) {
+	for i := range uint64(count() / 5) {
+		s := withDamagedPages(*firstSeed + i)
+		s.Mutation = mutation(t)
+		if r := Run(s, nil); r.Broken != "" {
+			kept(t, Shrink(s))
+			t.Fatalf("seed %d at %d ms: %s", s.Seed, r.At, r.Broken)
+		}
+	}
+}
