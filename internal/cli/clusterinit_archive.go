@@ -17,9 +17,9 @@ import (
 
 // initArchiveFlags are the flags of `cluster init` that concern archives.
 type initArchiveFlags struct {
-	to, from archiveFlags
-	location string
-	recovery recoveryFlags
+	to, from         archiveFlags
+	location, verify string
+	recovery         recoveryFlags
 }
 
 func (f *initArchiveFlags) register(cmd *cobra.Command) {
@@ -27,6 +27,7 @@ func (f *initArchiveFlags) register(cmd *cobra.Command) {
 	flags.Func("archive", "store WAL and backups under `URL`/NAME: s3://bucket/prefix or file:///path", setArchiveURL(&f.to.options.URL))
 	f.to.registerAccess(cmd, "archive-")
 	flags.StringVar(&f.location, "archive-location", "", "`zone` or region of the archive; status warns if members are there too")
+	flags.StringVar(&f.verify, "archive-verify-every", "", "`period` between trial restores, or off (default 7d; off if the archive is encrypted)")
 	flags.StringArrayVar(&f.to.options.AgeRecipients, "archive-age-recipient", nil, "encrypt the archive for this age public `key`; repeatable")
 	flags.Func("from-archive", "start with the data of another cluster's archive at `URL/CLUSTER`", setArchiveURL(&f.from.options.URL))
 	f.from.registerAccess(cmd, "from-")
@@ -48,7 +49,7 @@ func setArchiveURL(into *string) func(string) error {
 
 func (f *initArchiveFlags) apply(s *clustergen.Spec) error {
 	to, from, target := f.to.options, f.from.options, f.recovery.options.Target
-	s.Archive = config.Archive{Options: to.Options, Location: f.location, AgeRecipients: to.AgeRecipients}
+	s.Archive = config.Archive{Options: to.Options, Location: f.location, AgeRecipients: to.AgeRecipients, VerifyEvery: f.verify}
 	s.FromArchive = config.FromArchive{Options: from.Options, AgeIdentityFile: from.AgeIdentityFile, ToName: target.Name, BeforeXID: int64(target.BeforeXID)}
 	if !target.Time.IsZero() {
 		s.FromArchive.ToTime = target.Time.Format(time.RFC3339Nano)
@@ -63,6 +64,9 @@ func (f *initArchiveFlags) apply(s *clustergen.Spec) error {
 	}
 	if err := to.Validate(); to.URL != "" && err != nil {
 		return fmt.Errorf("--archive: %w", err)
+	}
+	if _, err := s.Archive.Policy(); err != nil {
+		return fmt.Errorf("--archive-verify-every: %w", err)
 	}
 	if err := from.Validate(); from.URL != "" && err != nil {
 		return fmt.Errorf("--from-archive: %w", err)

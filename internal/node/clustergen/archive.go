@@ -8,14 +8,31 @@ import (
 
 // archiveYAML returns the archive sections of a data member's node.yaml.
 func (s Spec) archiveYAML() string {
-	text := "\n# Without an archive there are no backups. See docs/cluster/backups.md.\n# archive:\n#   url: s3://bucket/prefix\n"
+	text := "\n# Without an archive there are no backups. See docs/cluster/backups.md.\n# archive:\n#   url: s3://bucket/prefix\n#   verify_every: " + verifyEvery + "\n"
 	if s.Archive.URL != "" {
-		text = "\n# WAL and a daily base backup go to URL/" + s.Name + " and stay for 14 days. Keep it identical on every node.\n" + section("archive", s.Archive)
+		text = "\n# WAL and a daily base backup go to URL/" + s.Name + " and stay for 14 days. Keep it identical on every node.\n" + archiveSection(s.Archive)
 	}
 	if s.FromArchive.URL != "" {
 		text += "\n# The first node restores this archive at bootstrap. It is not read afterwards.\n" + section("from_archive", s.FromArchive)
 	}
 	return text
+}
+
+// verifyEvery is how often a new cluster tries a restore. A node.yaml without the key never does.
+const verifyEvery = "7d"
+
+// archiveSection turns verification on, unless the user chose otherwise or no member could decrypt.
+func archiveSection(a config.Archive) string {
+	switch {
+	case a.VerifyEvery == "off":
+		a.VerifyEvery = ""
+	case a.VerifyEvery != "":
+	case len(a.AgeRecipients) > 0 && a.AgeIdentityFile == "":
+		return section("archive", a) + "  # Backups are not verified. For that, set age_identity_file and verify_every: " + verifyEvery + ".\n"
+	default:
+		a.VerifyEvery = verifyEvery
+	}
+	return section("archive", a)
 }
 
 func section[T config.Archive | config.FromArchive](key string, value T) string {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -39,7 +40,9 @@ type Options struct {
 	Nodes     []string // a name, then the attributes of --node: "a,zone=x", "w,witness"
 	InitFlags []string // further flags for `cluster init`
 	Binary    string   // default: this checkout's build
-	BinDir    string   // the PostgreSQL programs; default: HOLDFAST_PG_BINDIR, or the newest installed
+
+	VerifyBackups bool   // keep the trial restores that `cluster init` schedules
+	BinDir        string // the PostgreSQL programs; default: HOLDFAST_PG_BINDIR, or the newest installed
 }
 
 // Cluster is a test cluster. It is stopped and removed when the test ends.
@@ -100,6 +103,9 @@ func New(t testing.TB, o Options) *Cluster {
 	for _, spec := range o.Nodes {
 		name, _, _ := strings.Cut(spec, ",")
 		args = append(args, "--node", name+"="+c.AddNode(name).Host+spec[len(name):])
+	}
+	if o.Binary == "" && slices.Contains(o.InitFlags, "--archive") && !o.VerifyBackups {
+		args = append(args, "--archive-verify-every", "off")
 	}
 	if r := run(c.Binary, nil, append(args, o.InitFlags...)); r.Code != 0 {
 		t.Fatalf("cluster init: %s", r)

@@ -52,6 +52,7 @@ ca:
   existingSecret: "" # with tls.crt and an ECDSA tls.key
 
 # The archive section of node.yaml, such as {url: "s3://backups/pg", endpoint: "https://..."}.
+# A new cluster gets verify_every: 7d, unless you set that key.
 archive: {}
 # The from_archive section of node.yaml: a new cluster restores it.
 fromArchive: {}

@@ -49,7 +49,13 @@ postgres:
     ca: /etc/holdfast/server/ca.crt
   {{- end }}
 {{- with .Values.archive }}
-archive: {{- toYaml . | nindent 2 }}
+{{- /* A new cluster verifies its backups. One that runs without verify_every stays as it is. */}}
+{{- $running := lookup "apps/v1" "StatefulSet" $.Release.Namespace (include "holdfast.name" $) | dig "spec" "template" "metadata" "annotations" "holdfast/config" "" | fromYaml }}
+{{- $unchanged := and $running.archive (not (dig "archive" "verify_every" "" $running)) }}
+{{- $encrypted := and .age_recipients (not .age_identity_file) }}
+{{- $archive := deepCopy . }}
+{{- if not (or $unchanged $encrypted (hasKey . "verify_every")) }}{{ $_ := set $archive "verify_every" "7d" }}{{ end }}
+archive: {{- toYaml $archive | nindent 2 }}
 {{- end }}
 {{- with .Values.fromArchive }}
 from_archive: {{- toYaml . | nindent 2 }}

@@ -43,7 +43,7 @@ func holdfastS3Flags(prefix string, s *s3.Server, h place.Host) []string {
 }
 
 func (t holdfastArchive) Deploy(ctx context.Context, a *backup.System) error {
-	t.product.initFlags = append(holdfastS3Flags("--archive-", a.S3, a.Env.Hosts[0]), "--archive", s3.URL)
+	t.product.initFlags = append(holdfastS3Flags("--archive-", a.S3, a.Env.Hosts[0]), "--archive", s3.URL, "--archive-verify-every", "off")
 	if err := t.cluster.Deploy(ctx, a.Env); err != nil {
 		return err
 	}
