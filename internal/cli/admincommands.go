@@ -41,6 +41,7 @@ func adminCmds(env Env) []*cobra.Command {
 		simple("unfence NODE", "Start Postgres on a fenced node", "Start Postgres on NODE in its current role. A standby is rewound first if it has diverged.", cluster.Unfence, "Unfenced. Follow the startup with `holdfast status`."),
 		simple("reinit NODE", "Rebuild a standby from the primary", "Replace the data directory of NODE with a new clone of the primary. NODE first leaves the\n"+
 			"synchronous standbys, so no acknowledged commit is at risk, and rejoins once it has caught up.\n"+
+			"If the primary has damaged pages, a sound standby is cloned instead.\n"+
 			"The command asks for confirmation on a terminal.", cluster.Reinit, "Rebuild scheduled. Follow its progress with `holdfast status`."),
 	}
 }

@@ -79,7 +79,7 @@ func showStatus(env Env, s api.Status, asJSON, again, verbose bool) error {
 
 // renderStatus formats a status for people.
 func renderStatus(s api.Status, now time.Time, verbose bool) string {
-	text := statusSummary(s) + archiveSummary(s.Archive, now) + failoverLine(s)
+	text := statusSummary(s) + archiveSummary(s.Archive, now) + failoverLine(s) + pagesLine(s, now)
 	if zones := s.ZoneSummary(); zones != "" {
 		text += "Zones: " + zones + "\n"
 	}

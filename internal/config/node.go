@@ -38,6 +38,8 @@ type Node struct {
 	Timing   Timing   `yaml:"timing"`
 	Hooks    Hooks    `yaml:"hooks"`
 
+	PageCheck PageCheck `yaml:"page_check,omitempty"`
+
 	Archive     Archive     `yaml:"archive,omitempty" config:"url"`
 	FromArchive FromArchive `yaml:"from_archive,omitempty" config:"url"` // read at bootstrap
 
@@ -215,7 +217,7 @@ func (n *Node) validate() error {
 	if n.CrossZone && !n.hasZones() {
 		return at("cross_zone", errors.New("give every member except witnesses and read replicas a zone, or set this to false"))
 	}
-	if err := first(n.validatePostgres(), n.validateArchive(), n.validateReplicationPort(), n.Postgres.TLS.validate(n.Postgres.Data), n.Hooks.validate()); err != nil {
+	if err := first(n.validatePostgres(), n.validateArchive(), n.validateReplicationPort(), n.Postgres.TLS.validate(n.Postgres.Data), n.Hooks.validate(), n.PageCheck.validate()); err != nil {
 		return err
 	}
 	if n.HTTP.Listen != httpOff {

@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
@@ -80,6 +81,7 @@ func (a *adminServer) listen() (func(), error) {
 		reply(w, out, err)
 	})
 	mux.HandleFunc("POST "+backup.Path, a.archive.serveBackupAdmin)
+	mux.HandleFunc("POST "+pagecheck.Path, fromAdmin(a.archive.pages.serveAdmin))
 	mux.HandleFunc("POST "+api.PathCluster, a.serveCluster)
 	mux.HandleFunc("POST "+api.PathSettings, fromAdmin(a.serveSettings))
 	mux.HandleFunc("POST "+api.PathMember, fromAdmin(a.onMember))

@@ -51,6 +51,7 @@ type agent struct {
 	store    *stateStore
 	inst     *instance.Instance // nil on a witness
 	archive  *archiveLink
+	pages    *pageLink
 	host     *hostServices
 	members  *memberSync
 	startup  *bootstrapper
@@ -179,13 +180,16 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
 	a.obs = newObservations(p)
 	a.connect(mux, conf)
 	a.store = newStateStore(p, a.client, a.peers.Formats, 2*wide.Election)
-	a.archive = &archiveLink{process: p, obs: a.obs, client: a.client}
+	a.pages = &pageLink{process: p, obs: a.obs, client: a.client}
+	a.archive = &archiveLink{process: p, obs: a.obs, client: a.client, pages: a.pages}
 	if !a.member.Witness {
 		c, rebuilds := a.instanceConfig(), &rebuilds{p, a.obs}
 		c.Credential, c.Spare, c.Remade, c.Seed = (&credentials{client: a.client}).get, rebuilds.mayDeleteFirst, rebuilds.done, a.archive.seed
+		c.LogLine = a.pages.observeLog
 		if a.inst, err = instance.New(c); err != nil {
 			return err
 		}
+		a.pages.assemble(a.inst)
 		if err := a.archive.assemble(a.inst); err != nil {
 			return err
 		}

@@ -29,10 +29,14 @@ func (l *eventLoop) run(ctx context.Context, disk cluster.Disk) error {
 	cfg := cluster.Config{Self: l.self, Witness: l.member.Witness, Priority: l.member.Priority, Timing: l.timing}
 	cfg.Peers, _ = l.peersOf(l.roster.Current())
 	s := l.step(cluster.New(cfg), l.pace.tick())
+	if l.inst != nil {
+		s = l.step(s, cluster.PagesChecked{Pages: l.pages.check.Pages()})
+	}
 	s = l.step(s, cluster.Started{ProcessID: l.id, Disk: disk, Fresh: randomID()})
 	if l.inst != nil {
 		l.work.Go(func() { l.inst.Watch(ctx, l.tell) })
 		l.work.Go(func() { l.archive.backups.Run(ctx) })
+		go l.pages.check.Run(ctx) // not waited for: its disk may hang
 		if l.startup.first() {
 			l.work.Go(func() { l.startup.firstLater(ctx, disk.Incarnation) })
 		}
@@ -116,6 +120,7 @@ func knownOnly(e cluster.Event) cluster.Event {
 // step runs one step of the core and starts its effects.
 func (l *eventLoop) step(s cluster.State, e cluster.Event) cluster.State {
 	l.obs.recordEvent(e)
+	l.pages.observe(e)
 	s, effects := cluster.Step(s, e)
 	v := s.View()
 	if l.inst != nil && v.Known && v.ClusterState.Release != l.release.Release { // these effects would use the wrong programs

@@ -16,6 +16,7 @@ var metricSources = []func(*reporter, api.Local, metrics){
 	clusterMetrics,
 	postgresMetrics,
 	archiveMetrics,
+	pageMetrics,
 	readinessMetrics,
 	diskMetrics,
 	certificateMetrics,

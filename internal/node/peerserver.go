@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
@@ -47,6 +48,7 @@ func (a *agent) listenPeers(m *transport.Mux, conf *tls.Config) (stop func()) {
 	handle(mux, pathJoin, infallible(a.members.serveJoin))
 	handle(mux, api.PathMember, infallible(a.admin.serveMember))
 	handle(mux, backup.Path, infallible(a.archive.serveBackup))
+	handle(mux, pagecheck.Path, infallible(a.pages.serve))
 	handle(mux, pgimport.Path, infallible(a.admin.serveImport))
 	handle(mux, api.PathUpgrade, func(ctx context.Context, _ cluster.Identity, q api.UpgradeRequest) (api.UpgradeReply, error) {
 		return a.upgrade.serve(ctx, q), nil

@@ -29,6 +29,7 @@ func (r *rebuilds) done(ctx context.Context, id uint64, took time.Duration, err 
 func (r *rebuilds) mayDeleteFirst() bool {
 	return r.obs.now().ClusterState.MayDeleteBeforeClone(r.self, func(m cluster.Member) bool {
 		hb := r.obs.heard(m.Node)
-		return hb.Member == m && time.Since(hb.at) < 2*r.timing.Suspect
+		return hb.Member == m && time.Since(hb.at) < 2*r.timing.Suspect && hb.Pages.Damage == "" &&
+			r.obs.heard(r.obs.now().ClusterState.Primary.Node).Pages.Damage == ""
 	})
 }

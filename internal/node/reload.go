@@ -59,11 +59,12 @@ func (r *reloader) reload(ctx context.Context) (out api.Reload, err error) {
 	c := *r.c
 	c.Postgres.TLS, c.Hooks = next.Postgres.TLS, next.Hooks
 	c.Postgres.Settings, c.Postgres.HBA, c.Postgres.SlotCap = next.Postgres.Settings, next.Postgres.HBA, next.Postgres.SlotCap
-	c.Archive, c.FromArchive = next.Archive, next.FromArchive
+	c.Archive, c.FromArchive, c.PageCheck = next.Archive, next.FromArchive, next.PageCheck
 	out.Agent = c.Differs(next)
 	r.last = &c
 	if r.inst != nil {
 		r.archive.backups.Configure(c.Archive)
+		r.archive.pages.configure(c.PageCheck)
 		out.Postgres, err = r.inst.Renew(ctx, ownOf(&c))
 	}
 	r.log.Info("configuration reloaded", "pending_postgres_restart", strings.Join(out.Postgres, ", "), "pending_agent_restart", strings.Join(out.Agent, ", "), "err", err)

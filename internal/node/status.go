@@ -35,6 +35,7 @@ func (r *reporter) local() api.Local {
 	l.AwaitsRaft, l.Busy = !r.store.votes(), v.Busy
 	l.Failovers, l.Seen = r.obs.failovers()
 	l.Proxies = r.proxies.hub.Proxies()
+	l.Pages = r.archive.pages.status()
 	if r.inst != nil {
 		l.Lowered, l.Copying, l.Settings = r.inst.Lowered(), r.inst.Copying(), r.inst.SettingsStatus()
 	}

@@ -85,6 +85,9 @@ func (u *upgrader) checkCluster(ctx context.Context, r cluster.ClusterState) err
 		if !m.Answers {
 			return fmt.Errorf("%s is unreachable: start it, or remove it with `holdfast cluster leave %[1]s`", m.Node)
 		}
+		if m.Role == api.RolePrimary && m.Pages != nil && m.Pages.Damaged() {
+			return fmt.Errorf("%s has damaged pages, and an upgrade replaces every standby with a clone of it: see `holdfast pages status`", m.Node)
+		}
 	}
 	if active, err := u.imports.Active(ctx); err != nil {
 		return fmt.Errorf("cannot tell whether an import is running: %w", err)

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"runtime"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -28,6 +29,7 @@ type Options struct {
 	// needs it to get its last segment archived. It is retried on failure.
 	SwitchWAL func(context.Context) error
 	Owner     string // see archive.Identity
+	Member    string // recorded in the label; see MemberOf
 
 	Jobs             int           // CPUs that compress; default: all, up to 4
 	SpreadCheckpoint bool          // start later, with less I/O
@@ -67,6 +69,20 @@ func Create(ctx context.Context, a *archive.Archive, o Options) (archive.Backup,
 	return j.backup, nil
 }
 
+func label(id, member string) string {
+	if member == "" {
+		return "holdfast " + id
+	}
+	return "holdfast " + id + " on " + member
+}
+
+// MemberOf returns the member that took b, or "" if that is unknown.
+func MemberOf(b archive.Backup) string {
+	_, rest, _ := strings.Cut(b.Label, "LABEL: "+label(b.ID, "")+" on ")
+	member, _, _ := strings.Cut(rest, "\n")
+	return member
+}
+
 // now rounds up to the precision with which ranges are printed.
 func now() time.Time { return time.Now().UTC().Add(time.Millisecond).Truncate(time.Millisecond) }
 
@@ -83,7 +99,7 @@ type job struct {
 func (j *job) run(ctx context.Context) (err error) {
 	b := &j.backup
 	j.Progress.Report("waiting for a checkpoint", 0, 0)
-	if b.BeginLSN, b.Timeline, err = j.server.start("holdfast "+b.ID, !j.SpreadCheckpoint); err != nil {
+	if b.BeginLSN, b.Timeline, err = j.server.start(label(b.ID, j.Member), !j.SpreadCheckpoint); err != nil {
 		return err
 	}
 	spaces, estimate, err := j.server.tablespaces()

@@ -93,6 +93,7 @@ func describeMember(m *Member, l *Local, err error, r cluster.ClusterState, end 
 	m.Answers, m.Leads, m.Version, m.Alarms = true, l.Leads, l.Version, l.Alarms
 	m.Failed, m.Copying, m.SettingsStatus = l.Failed, l.Copying, l.Settings
 	m.Disks, m.Certificates = l.Disks, l.Certificates
+	m.Pages = l.Pages
 	p := l.Postgres
 	if p.Exists {
 		m.Incarnation = p.Incarnation
@@ -114,7 +115,8 @@ func describeMember(m *Member, l *Local, err error, r cluster.ClusterState, end 
 			m.LagBytes, m.Unreplayed = &lag, &unreplayed
 		}
 	}
-	m.Promotable = m.InS && m.Role != RolePrimary && p.Replayable >= p.End && !n.NoFailover && !n.Fenced && !n.Leaving && len(r.S) > 0 && p.Problem == ""
+	m.Promotable = m.InS && m.Role != RolePrimary && p.Replayable >= p.End && !n.NoFailover && !n.Fenced && !n.Leaving && len(r.S) > 0 && p.Problem == "" &&
+		(l.Pages == nil || !l.Pages.Damaged())
 }
 
 func stateOf(m *Member, l *Local) State {

@@ -9,6 +9,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/diskusage"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 )
 
 // Local is what one agent says of itself.
@@ -41,6 +42,8 @@ type Local struct {
 	Certificates []Certificate      `json:"certificates,omitempty"`
 
 	Settings instance.SettingsStatus `json:"settings,omitzero"`
+
+	Pages *pagecheck.Status `json:"pages,omitempty"`
 
 	Archive backup.Status `json:"archive,omitzero"`
 	Proxies []Proxy       `json:"proxies,omitempty"`
@@ -85,6 +88,8 @@ type Member struct {
 
 	Disks        []diskusage.Volume `json:"disks,omitempty"`
 	Certificates []Certificate      `json:"certificates,omitempty"`
+
+	Pages *pagecheck.Status `json:"pages,omitempty"` // absent for a witness, and for an agent without the page check
 
 	instance.SettingsStatus
 }

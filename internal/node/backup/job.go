@@ -94,7 +94,7 @@ func (s *Service) openShared(ctx context.Context, c *settings, req Request) (*ar
 }
 
 func (s *Service) baseBackup(ctx context.Context, a *archive.Archive, checkpoint int64, progress archive.ProgressFunc) (*archive.Backup, error) {
-	o := basebackup.Options{Owner: s.Owner, Jobs: jobCPUs(), Progress: progress, SwitchWAL: func(ctx context.Context) error {
+	o := basebackup.Options{Owner: s.Owner, Member: string(s.Self), Jobs: jobCPUs(), Progress: progress, SwitchWAL: func(ctx context.Context) error {
 		_, err := s.call(ctx, s.State().ClusterState.Primary.Node, Request{Op: OpSwitch})
 		return err
 	}}
@@ -113,6 +113,7 @@ func (s *Service) baseBackup(ctx context.Context, a *archive.Archive, checkpoint
 		return nil, err
 	}
 	b, err := basebackup.Create(ctx, a, o)
+	s.suspectAfter(err)
 	return &b, err
 }
 

@@ -36,6 +36,9 @@ type scheduler struct {
 	nextBackup  time.Time // zero: never
 	lastVerify  time.Time
 
+	distrusted map[string]cluster.NodeID // see noteFailedBackups
+	unprovenBy cluster.NodeID            // took the newest backup, unless that was verified
+
 	loadRetry, backupRetry, verifyRetry backoff
 }
 
@@ -71,7 +74,7 @@ func (sc *scheduler) run(ctx context.Context) {
 			sc.load(ctx)
 		}
 		now, every := time.Now(), sc.settings.policy.VerifyEvery
-		needsBackup := sc.needsBackup || sc.lastVerdict().needsBackup()
+		needsBackup := sc.needsBackup || sc.lastVerdict().needsBackup() || sc.mayHoldDamage()
 		switch tickets := sc.requests.waiting(); {
 		case len(tickets) > 0:
 			sc.requests.finish(tickets, sc.backUp(ctx))
@@ -111,6 +114,7 @@ func (sc *scheduler) load(ctx context.Context) {
 	if sc.backupRetry.delay == 0 {
 		sc.report(alarmBackup, nil)
 	}
+	sc.noteFailedBackups(c)
 	gaps := c.Gaps()
 	sum := Summary{Gaps: len(gaps)}
 	var latest archive.Verification
@@ -233,7 +237,7 @@ func (sc *scheduler) awaitsStandby() bool {
 func (sc *scheduler) delegate(ctx context.Context, req Request) (out Response, err error) {
 	s := sc.service
 	req.URL, req.Stored = s.Status().URL, sc.shipping().Stored
-	for _, node := range append(standbys(s.State()), s.Self) {
+	for _, node := range sc.workers(req.Op) {
 		s.Log.Info("starting archive job", "job", req.Op, "node", node)
 		if out, err = sc.runOn(ctx, node, req); err == nil || ctx.Err() != nil {
 			break

@@ -53,6 +53,10 @@ type Options struct {
 	Send   func(context.Context, cluster.NodeID, Request) (Response, error)
 	Alarms *alarm.Board
 	Log    *slog.Logger
+
+	// Damaged reports whether a member has a damaged page. Suspect has one check its pages.
+	Damaged func(cluster.NodeID) bool
+	Suspect func(cluster.NodeID)
 }
 
 // Service runs on every member that holds data. Its methods are safe for concurrent use.

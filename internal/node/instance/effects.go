@@ -214,7 +214,7 @@ func (i *Instance) rewind(x cluster.Rewind) task {
 // reclone makes a new directory from a base backup. The old one stays where it is
 // until the new one is complete beside it, as long as there is space for both.
 func (i *Instance) reclone(x cluster.Reclone) task {
-	return i.rebuildTask(x.ID, func(ctx context.Context) error { return i.rebuilder.cloneFrom(ctx, x.Upstream.Node) })
+	return i.rebuildTask(x.ID, func(ctx context.Context) error { return i.rebuilder.cloneFrom(ctx, x.Upstream.Node, x.From().Node) })
 }
 
 // rebuildTask wraps a rewind or clone. The core retries a failure at once, so Config.Remade

@@ -79,6 +79,8 @@ type Config struct {
 	Log    *slog.Logger                                                        `json:"-"`
 	// Seed provides a new member's data without loading the primary. It may be nil.
 	Seed SeedFunc `json:"-"`
+	// LogLine receives each new line of the server log, and must not block. It may be nil.
+	LogLine func(string) `json:"-"`
 	// Alarms receives the alarms that the parts raise. It may be nil.
 	Alarms *alarm.Board `json:"-"`
 }

@@ -43,9 +43,17 @@ type rebuilder struct {
 	copying *Copy
 }
 
-// cloneFrom replaces the data directory with a base backup. The old one stays until the new
-// one is complete, if both fit.
-func (rb *rebuilder) cloneFrom(ctx context.Context, upstream cluster.NodeID) error {
+// cloneSource is the server whose files a clone copies.
+type cloneSource struct {
+	node    cluster.NodeID
+	at      Endpoint
+	cred    Credential
+	standby bool
+}
+
+// cloneFrom replaces the data directory with a base backup of from, which is upstream or one of
+// its standbys. The old one stays until the new one is complete, if both fit.
+func (rb *rebuilder) cloneFrom(ctx context.Context, upstream, from cluster.NodeID) error {
 	if err := wait.Until(ctx, 20*time.Millisecond, rb.cloneMu.TryLock); err != nil {
 		return err
 	}
@@ -53,6 +61,12 @@ func (rb *rebuilder) cloneFrom(ctx context.Context, upstream cluster.NodeID) err
 	at, cred, err := rb.peers.resolve(ctx, upstream)
 	if err != nil {
 		return err
+	}
+	source := cloneSource{node: from, at: at, cred: cred, standby: from != upstream}
+	if source.standby {
+		if source.at, source.cred, err = rb.peers.resolve(ctx, from); err != nil {
+			return err
+		}
 	}
 	if err := disklayout.CheckMounts(rb.cfg.DataDir); err != nil {
 		return err
@@ -75,7 +89,7 @@ func (rb *rebuilder) cloneFrom(ctx context.Context, upstream cluster.NodeID) err
 		return err
 	}
 	was := SlotName(cluster.Member{Node: rb.cfg.Self, Incarnation: rb.data.currentIncarnation()})
-	plan, oldFirst, err := rb.planClone(ctx, at, cred, upstream, was)
+	plan, oldFirst, err := rb.planClone(ctx, at, cred, upstream, was, source)
 	if err != nil {
 		return err
 	}
@@ -103,9 +117,9 @@ func (rb *rebuilder) cloneFrom(ctx context.Context, upstream cluster.NodeID) err
 	if err := rb.peers.createSlot(ctx, at, cred, slot); err != nil {
 		return fmt.Errorf("create replication slot on %s: %w", upstream, err)
 	}
-	rb.setCloneProgress(&Copy{From: upstream})
+	rb.setCloneProgress(&Copy{From: from})
 	defer rb.setCloneProgress(nil)
-	if err = rb.fillNewDir(ctx, at, cred, upstream, slot, plan); err == nil {
+	if err = rb.fillNewDir(ctx, at, cred, upstream, slot, plan, source); err == nil {
 		err = rb.installClone(ctx, n, plan)
 	}
 	if err != nil {
@@ -186,7 +200,7 @@ type savedWAL struct {
 // planClone checks the source's version and size, chooses the layout, and reports whether the
 // old directory must be removed first.
 // It also drops this node's inactive slots there, except keep.
-func (rb *rebuilder) planClone(ctx context.Context, at Endpoint, cred Credential, upstream cluster.NodeID, keep string) (plan *clonePlan, oldFirst bool, err error) {
+func (rb *rebuilder) planClone(ctx context.Context, at Endpoint, cred Credential, upstream cluster.NodeID, keep string, source cloneSource) (plan *clonePlan, oldFirst bool, err error) {
 	c, err := rb.connectSource(ctx, at, cred, time.Second)
 	if err != nil {
 		return nil, false, err
@@ -207,6 +221,12 @@ func (rb *rebuilder) planClone(ctx context.Context, at Endpoint, cred Credential
 				return nil, false, fmt.Errorf("drop slot %s of an interrupted clone: %w", slot, err)
 			}
 		}
+	}
+	if source.standby { // its tablespaces may be elsewhere
+		if c, err = rb.peers.dial(ctx, source.at, source.cred, false); err != nil {
+			return nil, false, err
+		}
+		defer closeConn(c)
 	}
 	var size int64
 	// The base backup covers all databases.
@@ -265,8 +285,9 @@ func explainRenameError(err error) error {
 }
 
 // baseBackup takes a flushed base backup into newDir. WAL streams through slot, so the
-// upstream can release it as the backup proceeds.
-func (rb *rebuilder) baseBackup(ctx context.Context, at Endpoint, cred Credential, of cluster.NodeID, slot string, plan *clonePlan) error {
+// upstream can release it as the backup proceeds. A standby provides a temporary slot instead.
+func (rb *rebuilder) baseBackup(ctx context.Context, source cloneSource, slot string, plan *clonePlan) error {
+	at, cred, of := source.at, source.cred, source.node
 	if err := rb.makeDir(rb.newDir(), 0o700); err != nil {
 		return err
 	}
@@ -275,7 +296,10 @@ func (rb *rebuilder) baseBackup(ctx context.Context, at Endpoint, cred Credentia
 		return err
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
-	args := []string{"-D", rb.newDir(), "-c", "fast", "-X", "stream", "--slot", slot, "--progress", "--no-password", "-d", rb.peers.toolConninfo(at, dir, roleReplication, "replication", "clone")}
+	args := []string{"-D", rb.newDir(), "-c", "fast", "-X", "stream", "--progress", "--no-password", "-d", rb.peers.toolConninfo(at, dir, roleReplication, "replication", "clone")}
+	if !source.standby {
+		args = append(args, "--slot", slot)
+	}
 	if err := rb.makeStages(plan); err != nil {
 		return err
 	}

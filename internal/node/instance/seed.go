@@ -16,12 +16,15 @@ type SeedFunc func(ctx context.Context, dir, tablespacePrefix string, tablespace
 // DataDir returns the data directory, with symbolic links resolved.
 func (i *Instance) DataDir() string { return i.cfg.DataDir }
 
+// AsPostgres runs fn with the file permissions of the Postgres user.
+func (i *Instance) AsPostgres(fn func() error) error { return i.user.as(fn) }
+
 // TablespacePrefix starts the path of every tablespace that the agent places.
 func (i *Instance) TablespacePrefix() string { return i.cfg.DataDir + tablespaceSuffix }
 
 // fillNewDir seeds newDir from the archive, or else takes a base backup. Only a member's first
 // directory is seeded, so a seed that turns out unusable is replaced by a clone.
-func (rb *rebuilder) fillNewDir(ctx context.Context, at Endpoint, cred Credential, upstream cluster.NodeID, slot string, plan *clonePlan) error {
+func (rb *rebuilder) fillNewDir(ctx context.Context, at Endpoint, cred Credential, upstream cluster.NodeID, slot string, plan *clonePlan, source cloneSource) error {
 	if rb.cfg.Seed != nil && rb.data.currentIncarnation() == 0 && plan.wal.dir == "" {
 		seeded, err := rb.seed(ctx, at, cred, upstream, slot, plan)
 		if seeded {
@@ -35,7 +38,7 @@ func (rb *rebuilder) fillNewDir(ctx context.Context, at Endpoint, cred Credentia
 			}
 		}
 	}
-	return rb.baseBackup(ctx, at, cred, upstream, slot, plan)
+	return rb.baseBackup(ctx, source, slot, plan)
 }
 
 func (rb *rebuilder) seed(ctx context.Context, at Endpoint, cred Credential, upstream cluster.NodeID, slot string, plan *clonePlan) (bool, error) {

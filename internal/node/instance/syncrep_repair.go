@@ -124,8 +124,12 @@ func (sr *syncReplication) noteOverride(shown string) {
 }
 
 // countCancelled counts cancelled waits in the server log. Canary commits are not logged.
+// It also passes each line to Config.LogLine.
 func (sr *syncReplication) countCancelled(t *logTail) {
 	for _, line := range t.lines() {
+		if sr.cfg.LogLine != nil {
+			sr.cfg.LogLine(line)
+		}
 		if waitCancelled(line) {
 			sr.mu.Lock()
 			sr.cancelled++

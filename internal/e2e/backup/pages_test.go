@@ -1,0 +1,343 @@
+package backup
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+const (
+	pageSize     = 8192
+	pagesDamaged = "pages-damaged"
+	tableRows    = "5000"
+)
+
+// A pageFault changes the bytes of a relation's file. other is the file of a table of the same shape.
+type pageFault func(file, other []byte) []byte
+
+func flipBytes(file, _ []byte) []byte {
+	for i := range 3 {
+		file[len(file)-200+i] ^= 0xFF
+	}
+	return file
+}
+
+func zeroBlock(file, _ []byte) []byte {
+	clear(file[pageSize : 2*pageSize])
+	return file
+}
+
+// foreignBlock has a valid checksum, because it keeps its block number.
+func foreignBlock(file, other []byte) []byte {
+	copy(file[2*pageSize:3*pageSize], other[2*pageSize:])
+	return file
+}
+
+func garbageBlock(file, _ []byte) []byte {
+	copy(file[pageSize:], bytes.Repeat([]byte{0xAB}, pageSize))
+	return file
+}
+
+func cutFile(file, _ []byte) []byte { return file[:3*pageSize] }
+func removeFile(_, _ []byte) []byte { return nil }
+
+func newPagesCluster(t *testing.T, o clustertest.Options) fixture {
+	o.InitFlags = append(o.InitFlags, "--profile", "patient")
+	c := newCluster(t, o)
+	c.add("page_check", "rate: 500MB")
+	c.Bootstrap()
+	return c
+}
+
+// createTables makes tables whose pages are on every member's disk, and one named other.
+func (c fixture) createTables(names ...string) {
+	for _, name := range append(names, "other") {
+		c.Primary().Exec(clustertest.AppUser, fmt.Sprintf(`DROP TABLE IF EXISTS public.%[1]s; CREATE TABLE public.%[1]s (id int PRIMARY KEY, v text);
+			INSERT INTO public.%[1]s SELECT n, md5('%[1]s' || n) FROM generate_series(1, %[2]s) n`, name, tableRows), "VACUUM FREEZE public."+name)
+	}
+	c.flushPages()
+}
+
+func (c fixture) flushPages() {
+	primary := c.Primary()
+	lsn := primary.Exec("postgres", "CHECKPOINT", "SELECT pg_current_wal_flush_lsn()")
+	for _, m := range c.AwaitHealthy().Members {
+		if n := c.Node(m.Node); n != primary && m.Role != api.RoleWitness {
+			c.awaitTrue(n, "SELECT pg_last_wal_replay_lsn() >= '"+lsn+"'")
+			n.Exec("postgres", "CHECKPOINT")
+		}
+	}
+}
+
+// damageRelation applies a fault to a file of a relation, named as in t or t_vm, in place.
+func (c fixture) damageRelation(n *clustertest.Node, relation string, fault pageFault) {
+	c.t.Helper()
+	pathOf := func(name string) string {
+		name, isMap := strings.CutSuffix(name, "_vm")
+		path := filepath.Join(n.DataDir(), n.Exec(clustertest.AppUser, "SELECT pg_relation_filepath('"+name+"')"))
+		if isMap {
+			path += "_vm"
+		}
+		return path
+	}
+	path := pathOf(relation)
+	file, err := os.ReadFile(path)
+	other, otherErr := os.ReadFile(pathOf("public.other"))
+	c.must(errors.Join(err, otherErr))
+	if file = fault(file, other); file == nil {
+		c.must(os.Remove(path))
+		return
+	}
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	c.must(err)
+	_, err = f.Write(file)
+	c.must(errors.Join(err, f.Truncate(int64(len(file))), f.Close()))
+}
+
+func (c fixture) checkPages(code int, args ...string) string {
+	c.t.Helper()
+	r := c.Primary().Run(append([]string{"pages", "check"}, args...)...)
+	if r.Code != code {
+		c.t.Fatalf("pages check: want exit code %d, got %s", code, r)
+	}
+	return r.Stdout
+}
+
+var printedStep = regexp.MustCompile(`(?m)^  \d\. holdfast (.*)$`)
+
+// follow runs the printed steps, and returns the last one's output.
+func (c fixture) follow(procedure string) (out string) {
+	c.t.Helper()
+	c.t.Log(procedure)
+	for _, step := range printedStep.FindAllStringSubmatch(procedure, -1) {
+		r := c.Nodes[0].Run(strings.Fields(step[1])...)
+		if out = r.Stdout; r.Code != 0 && (r.Code != 3 || strings.HasPrefix(step[1], "pages repair")) {
+			c.t.Fatalf("%s: %s", step[1], r)
+		}
+	}
+	return out
+}
+
+// awaitSound waits until every member has passed a check, and reads the tables there.
+func (c fixture) awaitSound(tables ...string) {
+	c.t.Helper()
+	c.Await("sound members", func(s api.Status) bool {
+		return !slices.ContainsFunc(s.Members, func(m api.Member) bool {
+			return m.Pages == nil || m.Pages.Damaged() || m.Pages.Running || m.Pages.Last.Ended.IsZero() || m.Alarms[pagesDamaged] != ""
+		})
+	})
+	c.AwaitHealthy()
+	for _, n := range c.Nodes {
+		for _, name := range tables {
+			c.awaitRows(n, name)
+		}
+	}
+}
+
+func (c fixture) awaitRows(n *clustertest.Node, table string) {
+	c.t.Helper()
+	c.Eventually("the rows of "+table+" on "+n.Name, func() error {
+		rows, err := n.Query(clustertest.AppUser, fmt.Sprintf("SELECT count(*) FROM public.%[1]s WHERE v = md5('%[1]s' || id)", table))
+		if err == nil && rows[0] != tableRows {
+			err = fmt.Errorf("%s are intact", rows[0])
+		}
+		return err
+	})
+}
+
+func (c fixture) lastBackupMember() string {
+	c.t.Helper()
+	a, err := archive.OpenURL(c.t.Context(), archive.Options{Options: bucket.Options{URL: c.AwaitHealthy().Archive.URL}})
+	c.must(err)
+	catalog, err := a.Load(c.t.Context(), 0)
+	c.must(err)
+	return basebackup.MemberOf(catalog.Backups[len(catalog.Backups)-1])
+}
+
+// TestDamagedPages damages the primary and a standby in different pages. Both are rebuilt from the
+// one sound member, and no row is lost.
+func TestDamagedPages(t *testing.T) {
+	c := newPagesCluster(t, clustertest.Options{})
+	c.createTables("t", "u")
+	a, b := c.Primary(), c.Standbys()[0]
+	a.MustRun("pause") // holds the rebuild back
+	c.damageRelation(a, "public.t", zeroBlock)
+	c.damageRelation(b, "public.u", flipBytes)
+	procedure := c.checkPages(3)
+	c.wantText(a.MustRun("status"), "Pages: DAMAGED on "+a.Name+", "+b.Name, "damaged pages on "+b.Name+": table public.u in database app", "is zeroed")
+	if r := a.Run("switchover", b.Name); r.Code == 0 || !strings.Contains(r.Stderr, "damaged pages in table public.u") {
+		t.Fatalf("a switchover to the damaged standby: %s", r)
+	}
+	a.MustRun("resume")
+	c.Await("a rebuild beside the damaged primary", func(s api.Status) bool {
+		return s.FailoverReady && len(s.S) == 2 && slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Node == b.Name && !m.Pages.Damaged() })
+	})
+	c.follow(procedure)
+	c.awaitSound("t", "u")
+}
+
+// TestKindsOfDamage gives each member other damage, so that only a repair of single pages helps.
+func TestKindsOfDamage(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newPagesCluster(t, clustertest.Options{})
+	a, b, third := c.Primary(), c.Standbys()[0], c.Standbys()[1]
+	a.Exec(clustertest.AppUser, "CREATE TABLE public.big AS SELECT string_agg(md5(n::text), '') v FROM generate_series(1, 5000) n")
+	a.Exec(clustertest.AppUser, "SET allow_in_place_tablespaces = on", "CREATE TABLESPACE s LOCATION ''", "CREATE TABLE public.placed TABLESPACE s AS SELECT generate_series(1, 5000)")
+	tables := []string{"t1", "t2", "t3", "t4", "t5", "t6", "dropped", "rewritten"}
+	c.createTables(tables...)
+	c.Eventually("a visibility map", func() error { // the standbys' feedback holds VACUUM back for a moment
+		if a.Exec(clustertest.AppUser, "VACUUM public.t5", "SELECT pg_relation_size('public.t5', 'vm')") == "0" {
+			return errors.New("it is empty")
+		}
+		return nil
+	})
+	c.checkPages(0)
+	toast := a.Exec(clustertest.AppUser, "SELECT reltoastrelid::regclass FROM pg_class WHERE relname = 'big'")
+	for _, d := range []struct {
+		n        *clustertest.Node
+		relation string
+		fault    pageFault
+	}{
+		{a, "public.t1", foreignBlock}, {a, "public.t2_pkey", zeroBlock}, {a, "public.dropped", zeroBlock}, {a, "public.rewritten_pkey", flipBytes},
+		{b, "public.t3", cutFile}, {b, "public.t4", removeFile}, {b, "public.t5_vm", flipBytes}, {b, toast, garbageBlock}, {b, "public.t6", foreignBlock},
+		{third, "pg_description", flipBytes}, {third, "public.placed", zeroBlock},
+	} {
+		c.damageRelation(d.n, d.relation, d.fault)
+	}
+	c.wantText(c.checkPages(3), "a: table public.t1 in database app: block 2", "a: index public.t2_pkey", "b: table public.t3 in database app: block 3",
+		"is in a missing file", "b: the visibility map of table public.t5", "b: TOAST of table public.big", "c: table pg_catalog.pg_description", "c: table public.placed")
+	if r := a.Run("reinit", b.Name); r.Code != 4 {
+		t.Fatalf("reinit without a sound member: %s", r)
+	}
+	b.StopAgent()
+	b.Start()
+	c.Await("the alarm after a restart", func(s api.Status) bool {
+		return s.Members[1].Answers && (s.Members[1].Alarms[pagesDamaged] != "" || c.fail("the restart cleared the alarm"))
+	})
+	a.Exec(clustertest.AppUser, "DROP TABLE public.dropped", "REINDEX TABLE public.rewritten")
+	c.Await("two findings fewer", func(s api.Status) bool { return len(s.Members[0].Pages.Damage) == 2 })
+	next := c.follow(a.Run("pages", "status").Stdout)
+	c.Await("sound standbys", func(s api.Status) bool { return s.FailoverReady && len(s.S) == 2 })
+	c.follow(next)
+	c.awaitSound(tables[:6]...)
+	c.checkPages(0)
+}
+
+func (c fixture) fail(why string) bool {
+	c.t.Fatal(why)
+	return false
+}
+
+// TestDamageAndBackups lets a verification and a query find the damage, without a scheduled check.
+func TestDamageAndBackups(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newPagesCluster(t, clustertest.Options{Nodes: []string{"a", "b", "c", "r,reader"}, InitFlags: []string{"--archive", t.TempDir()}, VerifyBackups: true})
+	c.Await("a verified backup", func(s api.Status) bool { return !s.Archive.LastVerified.IsZero() })
+	c.createTables("t")
+	a := c.Primary()
+	a.MustRun("pause")
+	a.MustRun("backup", "create")
+	taker := c.Node(c.lastBackupMember())
+	c.damageRelation(taker, "public.t", garbageBlock) // a backup skips the checksum of a page with a high LSN
+	a.MustRun("backup", "create")
+	bad := c.AwaitHealthy().Archive.LastBackupID
+	if c.lastBackupMember() == taker.Name {
+		if r := a.Run("backup", "verify"); r.Code != 3 {
+			t.Fatalf("backup verify: %s", r)
+		}
+		c.awaitBackupAfter(bad)
+	}
+	c.awaitAlarm(pagesDamaged, true)
+	if a.MustRun("backup", "create"); c.lastBackupMember() == taker.Name {
+		t.Errorf("the damaged %s took another backup", taker.Name)
+	}
+	reader := c.Node("r")
+	c.damageRelation(reader, "public.t", flipBytes)
+	reader.Kill() // empties its buffers
+	reader.Start()
+	c.Eventually("a query's error to raise the alarm", func() error {
+		_, _ = reader.Query(clustertest.AppUser, "SELECT count(v) FROM public.t")
+		if s, err := reader.Status(); err != nil || s.Members[3].Alarms[pagesDamaged] == "" {
+			return errors.New("no alarm")
+		}
+		return nil
+	})
+	a.MustRun("resume")
+	c.awaitSound("t")
+}
+
+func TestDamageOnSingleNode(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newPagesCluster(t, clustertest.Options{Nodes: []string{"a"}})
+	c.createTables("t1", "t2", "t3", "t4")
+	a := c.Primary()
+	for table, fault := range map[string]pageFault{"t1": zeroBlock, "t2": cutFile, "t3": removeFile, "t4": flipBytes} {
+		c.damageRelation(a, "public."+table, fault)
+	}
+	c.wantText(c.checkPages(3), "public.t1", "public.t2", "public.t3", "public.t4", "No other member has a copy")
+	a.Exec(clustertest.AppUser, "DROP TABLE public.t1, public.t2, public.t3, public.t4")
+	c.awaitSound()
+}
+
+// TestNoFalseDamage checks without a pause while relations are written, truncated, rewritten and dropped.
+func TestNoFalseDamage(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newPagesCluster(t, clustertest.Options{})
+	c.add("page_check", "every: 1s")
+	c.reload()
+	load := c.StartLoad()
+	for round := 0; round < 6 || c.AwaitHealthy().Members[0].Pages.Checks < 4; round++ {
+		c.Primary().Exec(clustertest.AppUser,
+			"CREATE TABLE public.w (id serial PRIMARY KEY, v text, a int[], p point, r int4range)", "CREATE UNLOGGED TABLE public.un AS SELECT generate_series(1, 5000)",
+			"INSERT INTO public.w (v, a, p, r) SELECT md5(n::text), ARRAY[n, n % 7], point(n, n % 9), int4range(n, n + 5) FROM generate_series(1, 8000) n",
+			"CREATE INDEX ON public.w USING gin (a)", "CREATE INDEX CONCURRENTLY ON public.w USING gist (p)", "CREATE INDEX ON public.w USING hash (v)",
+			"CREATE INDEX ON public.w USING brin (id)", "CREATE INDEX ON public.w USING spgist (r)", "UPDATE public.w SET v = v || 'x' WHERE id % 3 = 0", "VACUUM public.w")
+		c.flushPages()
+		c.Primary().Exec(clustertest.AppUser, "DELETE FROM public.w WHERE id > 1000 OR id % 3 = 0", "SELECT count(*) FROM public.w WHERE id BETWEEN 1 AND 2000", "VACUUM public.w")
+		if round%2 == 0 {
+			c.checkPages(0)
+		} else if round == 3 {
+			c.failOver()
+		}
+		c.Primary().Exec(clustertest.AppUser, "VACUUM FULL pg_class", "TRUNCATE public.w", "DROP TABLE public.w, public.un", "DROP DATABASE IF EXISTS d", "CREATE DATABASE d")
+	}
+	load.Verify()
+	for _, m := range c.AwaitHealthy().Members {
+		if m.Pages.Found > 0 {
+			t.Errorf("%s reported %s", m.Node, m.Pages.Latest)
+		}
+	}
+}
+
+// damagePage is a step of a history: one member gets a damaged page, and the printed procedure or
+// the automatic rebuild must bring it back. Later restores must have the table's rows.
+func (h *history) damagePage() {
+	faults := []pageFault{flipBytes, zeroBlock, foreignBlock, garbageBlock, cutFile, removeFile}
+	n, fault := h.Nodes[h.random.IntN(len(h.Nodes))], h.random.IntN(len(faults))
+	h.t.Log("  ", n.Name, "fault", fault)
+	h.AwaitHealthy()
+	name := fmt.Sprint("paged", h.next())
+	h.createTables(name)
+	h.record(name, "SELECT count(*) = %s FROM public.%[2]s WHERE v = md5('%[2]s' || id)", tableRows, name)
+	h.damageRelation(n, "public."+name, faults[fault])
+	h.disturbed = time.Now()
+	if procedure := h.checkPages(3, "--rate", "500MB"); n == h.Primary() {
+		h.follow(procedure)
+	}
+	delete(h.facts, "ALTER SYSTEM") // its member may be rebuilt
+	h.awaitSound(name)
+}

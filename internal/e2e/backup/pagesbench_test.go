@@ -1,0 +1,58 @@
+package backup
+
+import (
+	"math"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+)
+
+// BenchmarkPageCheck compares pgbench's throughput with and without a running page check at the
+// default rate. All three members share this machine.
+//
+//	go test ./internal/e2e/backup -run '^$' -bench PageCheck -benchtime 1x
+func BenchmarkPageCheck(b *testing.B) {
+	c := clustertest.Start(b, clustertest.Options{InitFlags: []string{"--profile", "patient"}})
+	pgbench := func(args ...string) []byte {
+		out, err := exec.CommandContext(b.Context(), filepath.Join(c.BinDir, "pgbench"), append(args, c.Primary().AppDSN())...).CombinedOutput()
+		if err != nil {
+			b.Fatalf("%v: %s", err, out)
+		}
+		return out
+	}
+	schedule := regexp.MustCompile(`(?s)\npage_check:.*|$`)
+	tps := func(every string) float64 {
+		for _, n := range c.Nodes {
+			n.EditConfig(func(text string) string {
+				return text[:schedule.FindStringIndex(text)[0]] + "\npage_check:\n  every: " + every + "\n"
+			})
+			n.MustRun("config", "reload")
+		}
+		n, _ := strconv.ParseFloat(string(regexp.MustCompile(`tps = ([\d.]+)`).FindSubmatch(pgbench("-n", "-c", "8", "-M", "prepared", "-T", "3"))[1]), 64)
+		return n
+	}
+	pgbench("-i", "-s", "25", "-I", "dtGvp")
+	for range 3 { // past the first catalogs
+		tps("1s")
+	}
+	const rounds = 9
+	var on, off, sum, squares float64
+	for range rounds { // this order cancels a drift
+		off1, on1, on2, off2 := tps("off"), tps("1s"), tps("1s"), tps("off")
+		cost := 100 * (1 - (on1+on2)/(off1+off2))
+		on, off, sum, squares = on+on1+on2, off+off1+off2, sum+cost, squares+cost*cost
+	}
+	for _, m := range c.AwaitHealthy().Members {
+		if b.Logf("%s: %+v", m.Node, *m.Pages); m.Pages.Found > 0 || m.Pages.Checks == 0 && m.Pages.Done == 0 {
+			b.Errorf("%s has not read anything, or reported damage", m.Node)
+		}
+	}
+	b.ReportMetric(off/rounds/2, "tps-off")
+	b.ReportMetric(on/rounds/2, "tps-on")
+	b.ReportMetric(sum/rounds, "%-cost")
+	b.ReportMetric(math.Sqrt((squares-sum*sum/rounds)/(rounds-1)/rounds), "%-standard-error")
+}

@@ -1,0 +1,91 @@
+package backup
+
+import (
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
+	"github.com/holdfast-db/holdfast/internal/cluster"
+)
+
+// workers returns the members on which to try a job, in order.
+func (sc *scheduler) workers(op Op) []cluster.NodeID {
+	s := sc.service
+	state := s.State()
+	nodes := append(standbys(state), s.Self)
+	if op != OpBackup {
+		return nodes
+	}
+	var readers []cluster.NodeID
+	for _, x := range state.Postgres.Senders {
+		if n, _ := state.ClusterState.Node(x.Member.Node); x.Named && x.Streaming && n.Reader {
+			readers = append(readers, n.ID)
+		}
+	}
+	return backupSources(nodes, readers, slices.Collect(maps.Values(sc.distrusted)), s.Damaged)
+}
+
+// backupSources leaves out damaged members while any other is sound, even a read replica. Members
+// whose backup failed verification come last.
+func backupSources(nodes, readers, distrusted []cluster.NodeID, damaged func(cluster.NodeID) bool) []cluster.NodeID {
+	sound := slices.DeleteFunc(slices.Clone(nodes), damaged)
+	if len(sound) == 0 {
+		sound = slices.DeleteFunc(readers, damaged)
+	}
+	if len(sound) == 0 {
+		return nodes
+	}
+	var first, last []cluster.NodeID
+	for _, n := range sound {
+		if slices.Contains(distrusted, n) {
+			last = append(last, n)
+		} else {
+			first = append(first, n)
+		}
+	}
+	return append(first, last...)
+}
+
+// noteFailedBackups remembers who took the backups that are intact in the archive and yet failed
+// verification. That member checks its pages; if it is unknown, all do.
+func (sc *scheduler) noteFailedBackups(c *archive.Catalog) {
+	failed := map[string]cluster.NodeID{}
+	for _, b := range c.Backups {
+		if sc.unprovenBy = ""; b.Verification == nil {
+			sc.unprovenBy = cluster.NodeID(basebackup.MemberOf(b))
+		}
+		if v := b.Verification; v == nil || v.Failure == "" {
+			continue
+		}
+		member := cluster.NodeID(basebackup.MemberOf(b))
+		failed[b.ID] = member
+		if _, known := sc.distrusted[b.ID]; known {
+			continue
+		}
+		for _, n := range sc.service.State().ClusterState.Nodes {
+			if !n.Witness && (member == "" || member == n.ID) {
+				sc.service.Suspect(n.ID)
+			}
+		}
+	}
+	sc.distrusted = failed
+}
+
+// mayHoldDamage reports whether the newest backup is unverified and came from a member that is
+// damaged, while a sound one could take another.
+func (sc *scheduler) mayHoldDamage() bool {
+	damaged := sc.service.Damaged
+	return sc.unprovenBy != "" && damaged(sc.unprovenBy) && !damaged(sc.workers(OpBackup)[0])
+}
+
+// suspectAfter has this member check its pages if Postgres failed a backup on one of its files.
+func (s *Service) suspectAfter(err error) {
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok && (strings.HasPrefix(e.Code, "XX") || strings.HasPrefix(e.Code, "58")) {
+		s.Suspect(s.Self)
+	}
+}

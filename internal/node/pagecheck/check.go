@@ -1,0 +1,373 @@
+package pagecheck
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+const (
+	maxFindings = 100
+	// confirmPause lies between the two reads that must show the same damage. A write or a
+	// replayed record that was under way during the first is over by then.
+	confirmPause = time.Second
+	// endSlack covers the WAL written since State.End was observed.
+	endSlack = 256 << 20
+)
+
+var errNotRunning = errors.New("its Postgres is not running")
+
+// check reads every fork from run.At on. It returns early if the check is replaced or suspended.
+func (s *Service) check(ctx context.Context, run *progress) error {
+	sizes, err := s.listForks(ctx)
+	if err != nil {
+		return err
+	}
+	s.update(func(*savedState) {
+		run.Total = 0
+		for _, size := range sizes {
+			run.Total += size
+		}
+	})
+	for _, f := range slices.Sorted(maps.Keys(sizes)) {
+		if f > run.At.Fork {
+			s.update(func(*savedState) { run.At = Cursor{Fork: f} })
+		}
+		for last := f < run.At.Fork; !last; {
+			if err := s.attend(ctx); err != nil {
+				return err
+			}
+			e, err := s.checkChunk(ctx, run.At, run)
+			if err != nil {
+				return err
+			}
+			replaced := false
+			s.update(func(*savedState) {
+				run.At.Block, run.Done = run.At.Block+chunkBlocks, run.Done+int64(len(e.mine.Pages))*pageSize
+				replaced, s.failure = !s.proceeds(), ""
+			})
+			if replaced {
+				return nil
+			}
+			last = e.isLast()
+			if time.Since(s.savedAt) > saveInterval {
+				s.publish()
+			}
+		}
+	}
+	return s.finish(ctx, run)
+}
+
+// listForks returns the forks on disk and those that the catalogs name.
+func (s *Service) listForks(ctx context.Context) (map[fork]int64, error) {
+	x, err := s.queryServer(ctx)
+	if err != nil {
+		return nil, err
+	}
+	sizes, err := s.dir.forks(x.Version)
+	if err != nil {
+		return nil, err
+	}
+	named, err := s.checkCatalogs(ctx)
+	for _, f := range named {
+		sizes[f] += 0
+	}
+	return sizes, err
+}
+
+// checkCatalogs records the databases whose catalog fails twice, and returns the forks of the others.
+func (s *Service) checkCatalogs(ctx context.Context) ([]fork, error) {
+	forks, broken, err := s.listCatalog(ctx)
+	if len(broken) > 0 && wait.Sleep(ctx, confirmPause) {
+		forks, broken, err = s.listCatalog(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	relation := func(database string) string { return "the catalog of database " + database }
+	s.update(func(v *savedState) {
+		v.Findings = slices.DeleteFunc(v.Findings, func(f Finding) bool {
+			return f.Problem == Catalog && !slices.ContainsFunc(slices.Collect(maps.Keys(broken)), func(name string) bool { return relation(name) == f.Relation })
+		})
+	})
+	for name, why := range broken {
+		s.record(Finding{Relation: relation(name), Problem: Catalog, Detail: why})
+	}
+	return forks, nil
+}
+
+func (s *Service) finish(ctx context.Context, run *progress) error {
+	if err := s.recheck(ctx); err != nil {
+		return err
+	}
+	s.update(func(v *savedState) {
+		if s.restart != nil {
+			return
+		}
+		v.Last = Result{Began: run.Began, Ended: time.Now(), Bytes: run.Done, NotCompared: run.Missed}
+		v.Running, v.Overflow, v.Covers, v.Checks = nil, run.Overflow, nil, v.Checks+1
+		for _, node := range slices.Sorted(maps.Keys(run.Cases)) {
+			if !slices.Contains(run.Missed, node) {
+				v.Covers = append(v.Covers, run.Cases[node])
+			}
+		}
+		if len(v.Covers) < len(run.Cases) { // spend at most half of the time on a peer that fails
+			s.coverAt = time.Now().Add(max(peerPause, time.Since(run.Began)))
+		}
+		s.Log.Info("page check finished", "read_mb", run.Done>>20, "damaged_relations", len(v.Findings))
+	})
+	return nil
+}
+
+// attend does what cannot wait for the end of a check: it follows hints and rechecks known damage.
+func (s *Service) attend(ctx context.Context) error {
+	for range len(s.hints) {
+		if _, err := s.queryServer(ctx); err != nil {
+			return err
+		}
+		if _, err := s.checkChunk(ctx, <-s.hints, &progress{}); err != nil {
+			s.Suspect()
+			return err
+		}
+	}
+	if time.Since(s.recheckedAt) < recheckInterval {
+		return nil
+	}
+	return s.recheck(ctx)
+}
+
+// current returns the agent's state, unless the data directory cannot be checked now.
+func (s *Service) current() (st State, err error) {
+	st = s.State()
+	s.update(func(v *savedState) {
+		if !st.Running || st.Incarnation != v.Of {
+			err = errNotRunning
+		}
+	})
+	return st, err
+}
+
+// checkChunk reads one chunk, and records its damage once that is confirmed.
+func (s *Service) checkChunk(ctx context.Context, at Cursor, run *progress) (e evidence, err error) {
+	st, err := s.current()
+	if err != nil {
+		return e, err
+	}
+	if e.mine, err = s.sample(ctx, at, run.Rate, false); err != nil {
+		return e, err
+	}
+	if e.shared, e.end = at.Fork == at.Fork.main() && !e.mine.Unlogged, st.End+endSlack; e.shared {
+		e.peers = s.compare(ctx, st, Request{From: at, Rate: run.Rate}, run)
+		s.readVisibility(at, &e)
+	}
+	if _, p := e.firstProblem(); p == "" || s.extendFinding(at, run) {
+		return e, nil
+	}
+	f, _, err := s.confirm(ctx, at, run)
+	if err == nil && f.Problem != "" {
+		s.record(f)
+		s.publish()
+	}
+	return e, err
+}
+
+// readVisibility notes the holes in a chunk that the visibility map contradicts. That needs no second member.
+func (s *Service) readVisibility(at Cursor, e *evidence) {
+	isHole := func(p page) bool { return p.State <= zeroed }
+	if !s.State().Primary || len(e.mine.Pages) == chunkBlocks && !slices.ContainsFunc(e.mine.Pages, isHole) {
+		return
+	}
+	for i, set := range s.dir.visible(at.Fork, at.Block, s.server().Checksums) {
+		e.visible[i] = set && isHole(e.mine.page(i))
+	}
+}
+
+// compare returns the peers' samples, and notes in run who had none.
+func (s *Service) compare(ctx context.Context, st State, req Request, run *progress) []sample {
+	for i, p := range st.Peers {
+		st.Peers[i].Serving = p.Serving && st.Serving && (req.After != 0 || time.Now().After(s.pausedUntil[p.Node]))
+	}
+	req.Timeline = st.Timeline
+	began := time.Now()
+	samples, silent := s.askPeers(ctx, st.Peers, req)
+	for _, node := range silent {
+		if slices.ContainsFunc(st.Peers, func(p Peer) bool { return p.Node == node && p.Serving }) {
+			s.pausedUntil[node] = time.Now().Add(min(10*time.Since(began), 10*peerPause))
+		}
+		s.update(func(*savedState) {
+			if !slices.Contains(run.Missed, node) {
+				run.Missed = append(run.Missed, node)
+			}
+		})
+	}
+	return samples
+}
+
+// gather collects evidence that a truncation or a drop cannot falsify: the peers have replayed all
+// that preceded the local read, and the relation still exists afterwards.
+func (s *Service) gather(ctx context.Context, at Cursor, run *progress) (e evidence, name string, err error) {
+	if _, err := s.queryServer(ctx); err != nil {
+		return e, "", err
+	}
+	if e.mine, err = s.sample(ctx, at, run.Rate, true); err != nil {
+		return e, "", err
+	}
+	x, err := s.queryServer(ctx)
+	if err != nil {
+		return e, "", err
+	}
+	if e.end = x.end; e.end != 0 && at.Fork == at.Fork.main() {
+		e.peers = s.compare(ctx, s.State(), Request{From: at, Rate: run.Rate, After: e.end}, run)
+	}
+	if name, e.shared, err = s.lookUp(ctx, at.Fork); err != nil {
+		return e, "", err
+	}
+	if e.shared = e.shared && !e.mine.Unlogged; e.shared {
+		s.readVisibility(at, &e)
+	}
+	_, err = s.current()
+	return e, name, err
+}
+
+// confirm returns the first block of a chunk that is damaged in the same way in two reads. The
+// finding's Problem is empty if there is none.
+func (s *Service) confirm(ctx context.Context, at Cursor, run *progress) (Finding, evidence, error) {
+	before, _, err := s.gather(ctx, at, run)
+	if _, p := before.firstProblem(); p == "" || err != nil {
+		return Finding{}, before, err
+	}
+	wait.Sleep(ctx, confirmPause)
+	if slices.Contains(before.visible[:], true) {
+		if err := s.checkpoint(ctx); err != nil {
+			return Finding{}, before, err
+		}
+	}
+	e, name, err := s.gather(ctx, at, run)
+	for i := 0; i < chunkBlocks && err == nil; i++ {
+		was, _ := before.judge(i)
+		if p, _ := e.judge(i); p != "" && was != "" && e.mine.page(i) == before.mine.page(i) {
+			s.keepCopies(at, e)
+			block := at.Block + uint32(i)
+			return Finding{Relation: name, File: at.Fork, Block: block, Through: block, Problem: p, Page: e.mine.page(i)}, e, nil
+		}
+	}
+	return Finding{}, e, err
+}
+
+// keptDir holds copies of damaged pages that still look like pages. A majority can be wrong.
+const (
+	keptDir = "damaged-pages"
+	maxKept = 1024
+)
+
+func (s *Service) keepCopies(at Cursor, e evidence) {
+	dir := filepath.Join(s.StateDir, keptDir)
+	kept, _ := os.ReadDir(dir)
+	for i, room := 0, maxKept-len(kept); (i+1)*pageSize <= len(e.mine.Data) && room > 0; i++ {
+		if p, _ := e.judge(i); p == Outvoted || p == Disputed || p == Checksum {
+			name := fmt.Sprintf("%s.block-%d", strings.ReplaceAll(string(at.Fork), "/", "-"), at.Block+uint32(i))
+			if err := errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(filepath.Join(dir, name), e.mine.Data[i*pageSize:][:pageSize], 0o600)); err != nil {
+				s.Log.Warn("cannot keep a copy of a damaged page", "error", err)
+				return
+			}
+			room--
+		}
+	}
+}
+
+// extendFinding adds a suspect chunk to its fork's finding, and reports whether it needs no
+// confirmation now. That keeps a check fast when a whole file or disk is damaged.
+func (s *Service) extendFinding(at Cursor, run *progress) (done bool) {
+	s.update(func(v *savedState) {
+		if i := slices.IndexFunc(v.Findings, func(f Finding) bool { return f.File == at.Fork }); i >= 0 {
+			f := &v.Findings[i]
+			if done = at.Block+chunkBlocks > f.Block; at.Block > f.Through {
+				f.Through = at.Block
+			}
+		} else if len(v.Findings) >= maxFindings {
+			v.Overflow, run.Overflow, done = true, true, true
+			if v.Running != nil {
+				v.Running.Overflow = true
+			}
+		}
+	})
+	return done
+}
+
+// record adds a finding, or replaces that of the same fork. New damage calls for a complete check.
+func (s *Service) record(f Finding) {
+	s.update(func(v *savedState) {
+		if i := slices.IndexFunc(v.Findings, f.sameSubject); i >= 0 {
+			f.Through, f.Found = max(f.Through, v.Findings[i].Through), v.Findings[i].Found
+			v.Findings[i] = f
+			return
+		}
+		f.Found = time.Now()
+		v.Findings, v.Wanted = append(v.Findings, f), v.Wanted || !s.proceeds()
+		v.Found, v.Latest = v.Found+1, f
+		s.Log.Error("damaged page", "relation", f.Relation, "file", f.File, "block", f.Block, "problem", f.Problem)
+	})
+}
+
+// recheck drops the findings whose damage is shown to be gone.
+func (s *Service) recheck(ctx context.Context) error {
+	findings, began := s.Status().Damage, time.Now()
+	defer func() { s.recheckedAt = time.Now().Add(4 * time.Since(began)) }() // leave time for the check itself
+	if slices.ContainsFunc(findings, func(f Finding) bool { return f.Problem == Catalog }) {
+		if _, err := s.checkCatalogs(ctx); err != nil {
+			return err
+		}
+	}
+	for _, f := range findings {
+		if f.Problem == Catalog {
+			continue
+		}
+		gone, err := s.isGone(ctx, f)
+		if err != nil {
+			return err
+		}
+		if gone {
+			s.Log.Info("damage is gone", "relation", f.Relation, "file", f.File)
+			s.update(func(v *savedState) { v.Findings = slices.DeleteFunc(v.Findings, f.sameSubject) })
+		}
+	}
+	if len(findings) > 0 {
+		s.publish()
+	}
+	return nil
+}
+
+// isGone reads the blocks of f again. If it finds other damage among them, it records that.
+func (s *Service) isGone(ctx context.Context, f Finding) (bool, error) {
+	at := Cursor{f.File, f.Block - f.Block%chunkBlocks}
+	e, name, err := s.gather(ctx, at, &progress{})
+	if err != nil {
+		return false, err
+	}
+	if p, remains := e.remains(f, len(s.State().Peers)); remains {
+		f.Problem, f.Relation = p, name
+		s.record(f)
+		return false, nil
+	}
+	for ; at.Block <= f.Through; at.Block += chunkBlocks {
+		next, e, err := s.confirm(ctx, at, &progress{})
+		if next.Problem != "" {
+			s.record(next)
+		}
+		if err != nil || next.Problem != "" {
+			return false, err
+		}
+		if e.isLast() {
+			break
+		}
+	}
+	return true, nil
+}

@@ -1,0 +1,234 @@
+package pagecheck
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"unsafe"
+
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+)
+
+// chunkBlocks is the number of blocks that are read at once. It divides segmentBlocks.
+const chunkBlocks = 128
+
+// fork is one fork of a relation, named by the path of its first file in the data directory.
+type fork string
+
+var forkFile = regexp.MustCompile(`^((?:global|base/(\d{1,10})|pg_tblspc/(\d{1,10})/PG_\d+_\d+/(\d{1,10}))/(\d{1,10})(_fsm|_vm|_init)?)(?:\.(\d{1,5}))?$`)
+
+// parseFile returns the fork and the first block of a relation's file. It rejects other paths.
+func parseFile(path string) (f fork, first uint32, ok bool) {
+	m := forkFile.FindStringSubmatch(path)
+	if m == nil {
+		return "", 0, false
+	}
+	segment, _ := strconv.ParseUint("0"+m[7], 10, 32)
+	return fork(m[1]), uint32(segment) * segmentBlocks, segment < 1<<32/segmentBlocks
+}
+
+func (f fork) valid() bool {
+	parsed, _, ok := parseFile(string(f))
+	return ok && parsed == f
+}
+
+// ids returns the OIDs in a valid fork's path. The database of a shared catalog is 0.
+func (f fork) ids() (database, tablespace, filenode uint32) {
+	m := forkFile.FindStringSubmatch(string(f))
+	oid := func(text string) uint32 {
+		n, _ := strconv.ParseUint("0"+text, 10, 32)
+		return uint32(n)
+	}
+	if m[2]+m[4] == "" {
+		return 0, globalTablespace, oid(m[5])
+	}
+	return oid(m[2] + m[4]), cmp.Or(oid(m[3]), defaultTablespace), oid(m[5])
+}
+
+const defaultTablespace, globalTablespace = 1663, 1664
+
+// main returns the relation's main fork.
+func (f fork) main() fork {
+	dir, name := filepath.Split(string(f))
+	name, _, _ = strings.Cut(name, "_")
+	return fork(dir + name)
+}
+
+// isMap reports whether f is a free space map or a visibility map. Members differ in those, and
+// PostgreSQL rebuilds a zeroed page of them.
+func (f fork) isMap() bool {
+	return strings.HasSuffix(string(f), "_fsm") || strings.HasSuffix(string(f), "_vm")
+}
+
+// dataDir reads a data directory with the permissions of the Postgres user.
+type dataDir struct {
+	path string
+	as   func(func() error) error
+}
+
+func (d dataDir) file(f fork, block uint32) string {
+	if block < segmentBlocks {
+		return filepath.Join(d.path, string(f))
+	}
+	return fmt.Sprintf("%s/%s.%d", d.path, f, block/segmentBlocks)
+}
+
+// forks returns the size of every fork that has a file.
+func (d dataDir) forks(version string) (sizes map[fork]int64, err error) {
+	sizes = map[fork]int64{}
+	err = d.as(func() error {
+		dirs := []string{"global"}
+		for _, pattern := range []string{"base/*", "pg_tblspc/*/" + version + "/*"} {
+			found, _ := fs.Glob(os.DirFS(d.path), pattern) // the catalog reveals what this misses
+			dirs = append(dirs, found...)
+		}
+		for _, dir := range dirs {
+			entries, err := os.ReadDir(filepath.Join(d.path, dir))
+			if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR) {
+				return err
+			}
+			for _, e := range entries {
+				if f, _, ok := parseFile(dir + "/" + e.Name()); ok {
+					if info, err := e.Info(); err == nil {
+						sizes[f] += info.Size()
+					}
+				}
+			}
+		}
+		return nil
+	})
+	return sizes, err
+}
+
+// chunk is up to chunkBlocks blocks of one fork on one member.
+type chunk struct {
+	Pages []page `json:"pages,omitempty"` // later ones are absent
+	// NoFile means that the fork's first file is missing.
+	NoFile bool `json:"no_file,omitempty"`
+	// Unlogged means that the relation has an init fork, so members do not share its pages.
+	Unlogged bool   `json:"unlogged,omitempty"`
+	Data     []byte `json:"data,omitempty"` // on request
+}
+
+func (c chunk) page(i int) page {
+	if i < len(c.Pages) {
+		return c.Pages[i]
+	}
+	return page{}
+}
+
+// buffers are aligned for direct I/O.
+var buffers = sync.Pool{New: func() any {
+	const align = 4096
+	b := make([]byte, chunkBlocks*pageSize+align)
+	skip := -int(uintptr(unsafe.Pointer(&b[0]))) & (align - 1)
+	return (*[chunkBlocks * pageSize]byte)(b[skip:])
+}}
+
+// read summarizes the chunk that starts at first, a multiple of chunkBlocks. It must run within d.as.
+func (d dataDir) read(f fork, first uint32, checksums, withData bool) (c chunk, err error) {
+	buf := buffers.Get().(*[chunkBlocks * pageSize]byte)
+	defer buffers.Put(buf)
+	_, err = os.Stat(d.file(f+"_init", 0))
+	c.Unlogged = err == nil
+	file, err := openUncached(d.file(f, first))
+	if errors.Is(err, fs.ErrNotExist) {
+		c.NoFile = first == 0
+		c.markCutOff(d, f, first)
+		return c, nil
+	} else if err != nil {
+		return c, err
+	}
+	defer file.Close()
+	offset := int64(first%segmentBlocks) * pageSize
+	n, failed := readBlocks(file, buf[:], offset)
+	for i := 0; (i+1)*pageSize <= n; i++ {
+		p := page{State: unreadable}
+		if !failed[i] {
+			p = summarize(buf[i*pageSize:][:pageSize], first+uint32(i), checksums)
+		}
+		c.Pages = append(c.Pages, p)
+	}
+	if withData {
+		c.Data = append(c.Data, buf[:n-n%pageSize]...)
+	}
+	if rest := buf[n-n%pageSize : n]; string(rest) != string(zeroPage[:len(rest)]) { // a full disk leaves zeros
+		c.Pages = append(c.Pages, page{State: cutOff})
+	}
+	c.markCutOff(d, f, first)
+	return c, nil
+}
+
+// visible reports which blocks of the chunk at first the visibility map calls all-visible. Such a
+// block exists and is not zeroed. A map that cannot be read says nothing.
+func (d dataDir) visible(f fork, first uint32, checksums bool) (set [chunkBlocks]bool) {
+	const perPage = (pageSize - headerSize) * 4
+	start := first / perPage &^ (chunkBlocks - 1)
+	var c chunk
+	_ = d.as(func() (err error) { c, err = d.read(f+"_vm", start, checksums, true); return err })
+	for i := range set {
+		block := first + uint32(i)
+		if n := int(block/perPage - start); c.page(n).State == valid {
+			set[i] = c.Data[n*pageSize+headerSize+int(block%perPage/4)]>>(block%4*2)&1 != 0
+		}
+	}
+	return set
+}
+
+// markCutOff fills a short chunk if the fork's next file has data.
+func (c *chunk) markCutOff(d dataDir, f fork, first uint32) {
+	if len(c.Pages) == chunkBlocks {
+		return
+	}
+	if next, err := os.Stat(d.file(f, first+segmentBlocks)); err == nil && next.Size() > 0 {
+		for len(c.Pages) < chunkBlocks {
+			c.Pages = append(c.Pages, page{State: cutOff})
+		}
+	}
+}
+
+// readBlocks fills buf, and returns the number of bytes and the blocks that the disk cannot read.
+func readBlocks(file *os.File, buf []byte, offset int64) (n int, failed [chunkBlocks]bool) {
+	info, err := file.Stat()
+	if err == nil && info.Size() <= offset {
+		return 0, failed
+	}
+	n, err = file.ReadAt(buf, offset)
+	if err == nil || errors.Is(err, io.EOF) || errors.Is(err, syscall.EINVAL) && n%pageSize != 0 { // direct I/O refuses to go on after a partial block
+		return n, failed
+	}
+	for n = 0; n < len(buf) && info != nil && offset+int64(n+pageSize) <= info.Size(); n += pageSize {
+		_, err := file.ReadAt(buf[n:n+pageSize], offset+int64(n))
+		failed[n/pageSize] = err != nil
+	}
+	return n, failed
+}
+
+// write stores blocks of the chunk at first durably. Postgres must be stopped.
+func (d dataDir) write(f fork, blocks map[uint32][]byte, first uint32) error {
+	return d.as(func() error {
+		path := d.file(f, first)
+		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+			return err
+		}
+		file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
+		if err != nil {
+			return err
+		}
+		for block, data := range blocks {
+			if _, err := file.WriteAt(data, int64(block%segmentBlocks)*pageSize); err != nil {
+				return errors.Join(err, file.Close())
+			}
+		}
+		return errors.Join(file.Sync(), file.Close(), atomicfile.SyncDir(filepath.Dir(path)))
+	})
+}

@@ -1,0 +1,68 @@
+package pagecheck
+
+import (
+	"regexp"
+	"strconv"
+	"strings"
+)
+
+// damageMessages are parts of the messages in which Postgres reports damage to a query, a backup
+// or a clone. Its log is in English.
+var damageMessages = []string{
+	"invalid page in block", "page verification failed", "checksum verification failed", "could not verify checksum", "could not read block",
+	`could not open file "base/`, `could not open file "global/`, `could not open file "pg_tblspc/`, "unexpected zero page", "contains corrupted page",
+	"missing chunk number", "unexpected chunk", "compressed pglz data is corrupt", "compressed lz4 data is corrupt", "is not a btree",
+	"unexpected data beyond EOF", "could not access status of transaction",
+}
+
+var (
+	loggedFile  = regexp.MustCompile(`(?:global|base/\d+|pg_tblspc/\d+/PG_\d+_\d+/\d+)/\d+(?:_[a-z]+)?(?:\.\d+)?`)
+	loggedBlock = regexp.MustCompile(`\bblocks? (\d+)`)
+)
+
+// parseHint reports whether a line of the server log suggests damage. The fork is empty unless
+// the line names a file.
+func parseHint(line string) (at Cursor, suspect bool) {
+	if !strings.Contains(line, "ERROR:  ") && !strings.Contains(line, "WARNING:  ") && !strings.Contains(line, "FATAL:  ") {
+		return at, false
+	}
+	for _, message := range damageMessages {
+		suspect = suspect || strings.Contains(line, message)
+	}
+	f, first, ok := parseFile(loggedFile.FindString(line))
+	if !suspect || !ok {
+		return at, suspect
+	}
+	if m := loggedBlock.FindStringSubmatch(line); m != nil {
+		block, _ := strconv.ParseUint(m[1], 10, 32)
+		if first == 0 { // a backup counts from the start of the file, and a query from that of the relation
+			first = uint32(block)
+		} else {
+			first += uint32(block) % segmentBlocks
+		}
+	}
+	return Cursor{f, first - first%chunkBlocks}, true
+}
+
+// ObserveLog takes a line of the server log. Any client can write such a line, so it only says
+// where to look. It never blocks.
+func (s *Service) ObserveLog(line string) {
+	at, suspect := parseHint(line)
+	if !suspect {
+		return
+	}
+	known := at.Fork == ""
+	s.update(func(v *savedState) {
+		for _, f := range v.Findings {
+			known = known || f.File == at.Fork
+		}
+		s.suspected = s.suspected || !known || at.Fork == ""
+	})
+	if !known {
+		select {
+		case s.hints <- at:
+		default:
+		}
+	}
+	s.Wake()
+}

@@ -1,0 +1,128 @@
+package pagecheck
+
+import (
+	"bytes"
+	"encoding/binary"
+	"hash/crc32"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+)
+
+// The layout of a page, from PostgreSQL's bufpage.h, itemid.h, htup_details.h and nbtree.h.
+const (
+	pageSize      = 8192
+	segmentBlocks = 131072 // per file
+	headerSize    = 24
+	validFlags    = 0x0007
+
+	itemNormal = 1
+	tupleHoff  = 22 // where a heap tuple stores the length of its header
+
+	btreeSpecial  = pageSize - 16
+	btreeMaxCycle = 0xFF7F             // hash and GiST pages end in a higher number
+	btreeNoItems  = 1<<2 | 1<<3 | 1<<4 // deleted, meta, half dead
+)
+
+var (
+	order      = binary.NativeEndian
+	castagnoli = crc32.MakeTable(crc32.Castagnoli)
+	zeroPage   [pageSize]byte
+)
+
+// pageState is what one block looks like on its own. The values travel between agents.
+type pageState uint8
+
+const (
+	absent pageState = iota // beyond the end of the relation
+	zeroed
+	valid
+	badChecksum
+	badHeader
+	cutOff // its file ends early
+	unreadable
+)
+
+// page summarizes one block.
+type page struct {
+	State pageState   `json:"s,omitempty"`
+	LSN   cluster.LSN `json:"l,omitempty"`
+	// Content is equal on all members that have the same version of the page.
+	Content uint32 `json:"c,omitempty"`
+	// Logged means that the page came from WAL or initdb, so every member gets it.
+	Logged bool `json:"w,omitempty"`
+}
+
+// summarize checks one block as PostgreSQL does when it reads it. It takes pageSize bytes.
+func summarize(b []byte, block uint32, checksums bool) page {
+	flags, lower, upper, special := order.Uint16(b[10:]), int(order.Uint16(b[12:])), int(order.Uint16(b[14:])), int(order.Uint16(b[16:]))
+	switch {
+	case upper == 0 && bytes.Equal(b, zeroPage[:]):
+		return page{State: zeroed}
+	case upper != 0 && checksums && checksum(b, block) != order.Uint16(b[8:]):
+		return page{State: badChecksum, Content: crc32.Checksum(b, castagnoli)}
+	case upper == 0 || flags&^validFlags != 0 || lower > upper || upper > special || special > pageSize || special%4 != 0:
+		return page{State: badHeader, Content: crc32.Checksum(b, castagnoli)}
+	}
+	p := page{State: valid, LSN: cluster.LSN(order.Uint32(b))<<32 | cluster.LSN(order.Uint32(b[4:])), Content: uint32(special)}
+	heap := special == pageSize
+	btree := special == btreeSpecial && order.Uint16(b[pageSize-2:]) <= btreeMaxCycle && order.Uint16(b[pageSize-4:])&btreeNoItems == 0
+	if heap || btree {
+		p.Content = hashItems(b[:special], lower, upper, heap)
+	}
+	p.Logged = p.LSN > 1 || (heap || btree) && lower > headerSize // an index build uses LSN 1 before it writes WAL
+	return p
+}
+
+// hashItems hashes the rows of a heap page or the entries of a B-tree page. It leaves out what
+// WAL does not replicate: hint bits, command IDs, dead marks and free space.
+func hashItems(b []byte, lower, upper int, heap bool) uint32 {
+	sum := uint32(len(b))
+	for at := headerSize; at+4 <= lower; at += 4 {
+		id := order.Uint32(b[at:])
+		start, flags, end := int(id&0x7FFF), id>>15&3, int(id&0x7FFF+id>>17)
+		if start < upper || end > len(b) || heap && (flags != itemNormal || end <= start+tupleHoff) {
+			continue
+		}
+		if heap {
+			start = min(end, start+int(b[start+tupleHoff]))
+		}
+		sum = crc32.Update(sum+uint32(at), castagnoli, b[start:end])
+	}
+	return sum
+}
+
+// checksumSeeds is checksumBaseOffsets of PostgreSQL's checksum_impl.h.
+var checksumSeeds = [32]uint32{
+	0x5B1F36E9, 0xB8525960, 0x02AB50AA, 0x1DE66D2A,
+	0x79FF467A, 0x9BB9F8A3, 0x217E7CD2, 0x83E13D2C,
+	0xF8D4474F, 0xE39EB970, 0x42C6AE16, 0x993216FA,
+	0x7B093B5D, 0x98DAFF3C, 0xF718902A, 0x0B1C9CDB,
+	0xE58F764B, 0x187636BC, 0x5D7B3BB1, 0xE73DE7DE,
+	0x92BEC979, 0xCCA6C0B2, 0x304A0979, 0x85AA43D4,
+	0x783125BB, 0x6CA8EAA2, 0xE407EAC6, 0x4B5CFC3E,
+	0x9FBF8C76, 0x15CA20BE, 0xF2CA9FD3, 0x959BD756,
+}
+
+// checksum is pg_checksum_page: 32 interleaved FNV-1a hashes, mixed with the block number.
+func checksum(b []byte, block uint32) uint16 {
+	const row = 4 * len(checksumSeeds)
+	sums := checksumSeeds
+	mix := func(words *[row]byte) {
+		for i := range sums {
+			x := sums[i] ^ order.Uint32(words[4*i:])
+			sums[i] = x*16777619 ^ x>>17
+		}
+	}
+	first := [row]byte(b)
+	first[8], first[9] = 0, 0 // the stored checksum
+	mix(&first)
+	for at := row; at < pageSize; at += row {
+		mix((*[row]byte)(b[at:]))
+	}
+	mix((*[row]byte)(zeroPage[:]))
+	mix((*[row]byte)(zeroPage[:]))
+	for _, s := range sums {
+		block ^= s
+	}
+	return uint16(block%65535 + 1)
+}

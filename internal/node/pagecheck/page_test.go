@@ -1,0 +1,215 @@
+package pagecheck
+
+import (
+	"bytes"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+)
+
+// heapPage returns a page with one row and a correct checksum. End-to-end tests check the
+// checksum against PostgreSQL's.
+func heapPage(block uint32, lsn uint32, row string) []byte {
+	b := make([]byte, pageSize)
+	upper := pageSize - 24 - len(row)
+	order.PutUint32(b[4:], lsn)
+	order.PutUint16(b[12:], headerSize+4)
+	order.PutUint16(b[14:], uint16(upper))
+	order.PutUint16(b[16:], pageSize)
+	order.PutUint32(b[headerSize:], uint32(upper)|itemNormal<<15|uint32(24+len(row))<<17)
+	b[upper+tupleHoff] = 24
+	copy(b[upper+24:], row)
+	order.PutUint16(b[8:], checksum(b, block))
+	return b
+}
+
+func TestSummarize(t *testing.T) {
+	good := heapPage(7, 100, "row")
+	hinted := bytes.Clone(good)
+	hinted[pageSize-7] |= 1 // the infomask
+	for _, c := range []struct {
+		name      string
+		data      []byte
+		block     uint32
+		checksums bool
+		state     pageState
+		same      bool
+	}{
+		{"intact", good, 7, true, valid, true},
+		{"misplaced", good, 8, true, badChecksum, false},
+		{"hint bit", hinted, 7, false, valid, true},
+		{"other row", heapPage(7, 100, "raw"), 7, true, valid, false},
+		{"zeros", zeroPage[:], 7, true, zeroed, false},
+		{"zeroed header", append(make([]byte, 512), good[512:]...), 7, true, badHeader, false},
+		{"garbage without checksums", bytes.Repeat([]byte{0xAB}, pageSize), 7, false, badHeader, false},
+	} {
+		if p := summarize(c.data, c.block, c.checksums); p.State != c.state || (p == summarize(good, 7, true)) != c.same {
+			t.Errorf("%s: %+v", c.name, p)
+		}
+	}
+}
+
+func TestJudge(t *testing.T) {
+	const redo = 1000
+	of := func(p page) sample { return sample{chunk{Pages: []page{p}}, redo} }
+	version := func(lsn cluster.LSN, content uint32) sample { return of(page{valid, lsn, content, true}) }
+	good, other, zero := version(500, 1), version(600, 2), of(page{State: zeroed})
+	lagging := sample{good.chunk, 550}
+	for _, c := range []struct {
+		name  string
+		mine  sample
+		peers []sample
+		want  Problem
+	}{
+		{"equal", good, []sample{good, good}, ""},
+		{"only the LSN differs", good, []sample{version(600, 1)}, ""},
+		{"a peer has a later version", good, []sample{version(redo+1, 2)}, ""},
+		{"a peer has not written ours", other, []sample{lagging}, ""},
+		{"not written here yet", zero, []sample{version(redo+1, 1)}, ""},
+		{"extended without WAL", zero, []sample{of(page{State: valid})}, ""},
+		{"a peer is damaged", good, []sample{zero, of(page{State: badChecksum})}, ""},
+		{"a peer is outvoted", good, []sample{other, good}, ""},
+		{"zeroed", zero, []sample{zero, good}, Zeroed},
+		{"truncated", sample{Redo: redo}, []sample{good}, Truncated},
+		{"no file", sample{chunk{NoFile: true}, redo}, nil, Missing},
+		{"foreign", other, []sample{good, good}, Outvoted},
+		{"one against one", other, []sample{good}, Disputed},
+		{"three versions", other, []sample{good, version(700, 3)}, Disputed},
+		{"of another cluster", version(9000, 2), nil, Future},
+	} {
+		e := evidence{mine: c.mine, peers: c.peers, end: 2 * redo, shared: true}
+		if got, _ := e.judge(0); got != c.want {
+			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
+		}
+		if e.shared = false; e.localProblem(0) != "" {
+			t.Errorf("%s: a dropped relation counts as damaged", c.name)
+		}
+	}
+}
+
+func TestDamageRemains(t *testing.T) {
+	zero, good := sample{chunk{Pages: []page{{State: zeroed}}}, 9}, sample{chunk{Pages: []page{{valid, 5, 1, true}}}, 9}
+	gone := sample{Redo: 9}
+	for _, c := range []struct {
+		name    string
+		was     Finding
+		e       evidence
+		remains bool
+	}{
+		{"peers are silent", Finding{Problem: Truncated}, evidence{mine: gone, shared: true}, true},
+		{"peers have the same hole", Finding{Problem: Zeroed, Page: zero.page(0)}, evidence{mine: zero, peers: []sample{zero}, shared: true}, true},
+		{"vacuum truncated it", Finding{Problem: Zeroed, Page: zero.page(0)}, evidence{mine: gone, peers: []sample{gone}, shared: true}, false},
+		{"repaired", Finding{Problem: Zeroed, Page: zero.page(0)}, evidence{mine: good, shared: true}, false},
+		{"dropped", Finding{Problem: Truncated}, evidence{mine: gone}, false},
+	} {
+		if _, got := c.e.remains(c.was, 2); got != c.remains {
+			t.Errorf("%s: remains is %t", c.name, got)
+		}
+	}
+}
+
+func TestReadSegments(t *testing.T) {
+	d := dataDir{t.TempDir(), func(fn func() error) error { return fn() }}
+	const f = fork("pg_tblspc/9/PG_15_1/5/77")
+	for _, block := range []uint32{0, segmentBlocks + chunkBlocks} {
+		if err := d.write(f, map[uint32][]byte{block: heapPage(block, 5, "x")}, block); err != nil {
+			t.Fatal(err)
+		}
+	}
+	partial := append(heapPage(0, 5, "x"), heapPage(1, 5, "x")[:700]...)
+	if err := os.WriteFile(filepath.Join(d.path, "pg_tblspc/9/PG_15_1/5/78"), partial, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for at, want := range map[Cursor][]pageState{
+		{f, 0}:                           {valid, cutOff},
+		{f, segmentBlocks + chunkBlocks}: {valid, absent},
+		{"pg_tblspc/9/PG_15_1/5/78", 0}:  {valid, cutOff},
+	} {
+		c, err := d.read(at.Fork, at.Block, true, false)
+		if got := []pageState{c.page(0).State, c.page(1).State}; err != nil || !slices.Equal(got, want) {
+			t.Errorf("%v: got %v, %v", at, got, err)
+		}
+	}
+	if sizes, err := d.forks("PG_15_1"); err != nil || len(sizes) != 2 || sizes[f] != (chunkBlocks+2)*pageSize {
+		t.Errorf("forks: %v, %v", sizes, err)
+	}
+}
+
+func TestLimiter(t *testing.T) {
+	var l limiter
+	var pause time.Duration
+	began := time.Now()
+	for range 100 {
+		pause = l.take(1e6, 10e6)
+	}
+	if total := time.Since(began) + pause; total < 9900*time.Millisecond || pause > 10*time.Second {
+		t.Errorf("100 MB at 10 MB/s end after %s", total)
+	}
+}
+
+var logLines = map[string]Cursor{
+	`ERROR:  invalid page in block 300 of relation base/5/16384`:                               {"base/5/16384", 256},
+	`ERROR:  invalid page in block 3 of relation "global/1260_vm"`:                             {"global/1260_vm", 0},
+	`WARNING:  checksum verification failed in file "./base/5/9.2", block 130: calculated 1AB`: {"base/5/9", 2*segmentBlocks + 128},
+	`ERROR:  could not read block 131200 in file "base/5/9.1": read only 0 of 8192 bytes`:      {"base/5/9", segmentBlocks + 128},
+	`ERROR:  index "i" contains unexpected zero page at block 1`:                               {},
+}
+
+func TestParseHint(t *testing.T) {
+	for line, want := range logLines {
+		if got, suspect := parseHint(line); got != want || !suspect {
+			t.Errorf("%s: got %v, %t", line, got, suspect)
+		}
+	}
+	if _, suspect := parseHint(`LOG:  statement: SELECT 'invalid page in block 1'`); suspect {
+		t.Error("a logged statement is a hint")
+	}
+}
+
+func FuzzParseHint(f *testing.F) {
+	for line := range logLines {
+		f.Add(line)
+	}
+	f.Fuzz(func(t *testing.T, line string) {
+		if at, _ := parseHint(line); at.Fork != "" {
+			if at.Fork.ids(); !at.Fork.valid() || !filepath.IsLocal(string(at.Fork)) || at.Block%chunkBlocks != 0 {
+				t.Errorf("got %v", at)
+			}
+		}
+	})
+}
+
+func FuzzSummarize(f *testing.F) {
+	f.Add(heapPage(0, 5, "row")[:64], heapPage(0, 5, "row")[pageSize-64:])
+	f.Fuzz(func(_ *testing.T, head, tail []byte) {
+		b := make([]byte, pageSize)
+		copy(b, head)
+		copy(b[max(0, pageSize-len(tail)):], tail)
+		summarize(b, 0, false)
+	})
+}
+
+func FuzzParseState(f *testing.F) {
+	f.Add([]byte(`{"format":1,"running":{"at":{"fork":"base/1/2","block":128}},"findings":[{"file":"base/1/2","problem":"zeroed"}]}`))
+	f.Fuzz(func(_ *testing.T, text []byte) {
+		if x, err := parseState(text); err == nil {
+			for _, finding := range x.Findings {
+				if finding.Problem != Catalog {
+					finding.File.ids()
+				}
+			}
+		}
+	})
+}
+
+func BenchmarkSummarize(b *testing.B) {
+	page := heapPage(0, 5, string(make([]byte, 8000)))
+	b.SetBytes(pageSize)
+	for b.Loop() {
+		summarize(page, 0, true)
+	}
+}

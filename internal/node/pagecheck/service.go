@@ -1,0 +1,354 @@
+// Package pagecheck finds damaged pages in a member's data directory. It verifies checksums, and
+// compares each page with the other members' copies. See DESIGN.md.
+package pagecheck
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+// State is the agent's latest knowledge.
+type State struct {
+	Incarnation cluster.Incarnation // of the data directory; 0 if it is missing or unknown
+	Timeline    cluster.Timeline
+	End         cluster.LSN
+	Running     bool // and is not being rebuilt
+	Serving     bool // it accepts writes or streams, so its pages belong to the cluster's history
+	Primary     bool
+	Fenced      bool // and stopped, without WAL that the cluster lacks
+	Peers       []Peer
+}
+
+// Peer is another member that holds data.
+type Peer struct {
+	Node    cluster.NodeID
+	Serving bool
+	Case    uint64 // see cluster.Pages
+}
+
+// Options connect a Service to its agent.
+type Options struct {
+	Self              cluster.NodeID
+	DataDir, StateDir string
+	// AsPostgres runs a function with the file permissions of the Postgres user.
+	AsPostgres func(func() error) error
+	Connect    func(context.Context) (*pgx.Conn, error)
+	State      func() State
+	Send       func(context.Context, cluster.NodeID, Request) (Response, error)
+	// Report receives each new result for the decision core.
+	Report func(cluster.Pages)
+	Alarms *alarm.Board
+	Log    *slog.Logger
+}
+
+const (
+	stateName   = "pages.json"
+	stateFormat = 1
+
+	firstCheckAfter = 5 * time.Minute  // a new data directory was just read by its clone
+	suspicionPause  = 10 * time.Minute // between checks that an error starts
+	retryInterval   = 2 * time.Second
+	recheckInterval = 5 * time.Second // of known damage
+	startWait       = 15 * time.Second
+	saveInterval    = 15 * time.Second
+	idleInterval    = time.Minute
+)
+
+// savedState is the content of stateName.
+type savedState struct {
+	Format int                 `json:"format"`
+	Of     cluster.Incarnation `json:"incarnation"`
+	Since  time.Time           `json:"since"` // when that data directory was first seen
+	Server server              `json:"server"`
+
+	Running *progress `json:"running,omitempty"`
+	Wanted  bool      `json:"wanted,omitempty"` // another check, whatever the schedule
+	Last    Result    `json:"last,omitzero"`
+	Covers  []uint64  `json:"covers,omitempty"`
+
+	Findings []Finding `json:"findings,omitempty"`
+	Overflow bool      `json:"overflow,omitempty"` // there were more than maxFindings
+	Case     uint64    `json:"case,omitempty"`
+
+	History
+}
+
+// progress is an unfinished check.
+type progress struct {
+	Began    time.Time                 `json:"began"`
+	Routine  bool                      `json:"routine,omitempty"` // only the schedule asked for it
+	At       Cursor                    `json:"at"`
+	Done     int64                     `json:"done"`
+	Total    int64                     `json:"total"`
+	Rate     int64                     `json:"rate,omitempty"`
+	Cases    map[cluster.NodeID]uint64 `json:"cases,omitempty"`
+	Missed   []cluster.NodeID          `json:"missed,omitempty"` // peers that lacked a sample
+	Overflow bool                      `json:"overflow,omitempty"`
+}
+
+// Service runs on every member that holds data. Its methods are safe for concurrent use.
+type Service struct {
+	Options
+	dir   dataDir
+	limit limiter
+	wake  chan struct{}
+	hints chan Cursor
+
+	// Used only by Run.
+	recheckedAt, savedAt, coverAt time.Time
+	pausedUntil                   map[cluster.NodeID]time.Time
+	written                       []byte
+	reported                      cluster.Pages
+
+	mu          sync.Mutex
+	config      config.PageCheckPolicy
+	saved       savedState
+	restart     *progress // requested by a user
+	suspected   bool
+	suspectedAt time.Time // when that last started a check
+	failure     string
+}
+
+// New loads the stored state. The service has not started.
+func New(o Options, c config.PageCheckPolicy) *Service {
+	s := &Service{Options: o, dir: dataDir{o.DataDir, o.AsPostgres}, config: c, wake: make(chan struct{}, 1), hints: make(chan Cursor, 16),
+		pausedUntil: map[cluster.NodeID]time.Time{}}
+	text, err := os.ReadFile(filepath.Join(o.StateDir, stateName))
+	if err == nil {
+		s.saved, err = parseState(text)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		o.Log.Warn("cannot read the last page check; starting a new one", "error", err)
+		s.saved = savedState{Wanted: true}
+	}
+	s.reported = s.Pages()
+	s.raiseAlarms()
+	return s
+}
+
+func parseState(text []byte) (x savedState, err error) {
+	if err := json.Unmarshal(text, &x); err != nil {
+		return x, err
+	}
+	invalid := func(f Finding) bool { return f.Problem != Catalog && !f.File.valid() }
+	if x.Format != stateFormat || slices.ContainsFunc(x.Findings, invalid) || x.Running != nil && x.Running.At.Block%chunkBlocks != 0 {
+		return x, errors.New("unknown format")
+	}
+	return x, nil
+}
+
+// Configure applies a reloaded configuration.
+func (s *Service) Configure(c config.PageCheckPolicy) {
+	s.update(func(*savedState) { s.config = c })
+	s.Wake()
+}
+
+// Wake reports that State may have changed. It never blocks.
+func (s *Service) Wake() {
+	select {
+	case s.wake <- struct{}{}:
+	default:
+	}
+}
+
+// Suspect asks for a check soon, because something failed in a way that damage would explain.
+func (s *Service) Suspect() {
+	s.update(func(*savedState) { s.suspected = true })
+	s.Wake()
+}
+
+func (s *Service) update(change func(*savedState)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	change(&s.saved)
+}
+
+func (s *Service) policy() (c config.PageCheckPolicy) {
+	s.update(func(*savedState) { c = s.config })
+	return c
+}
+
+func (s *Service) server() (x server) {
+	s.update(func(v *savedState) { x = v.Server })
+	return x
+}
+
+// start replaces the running check with a new one, and returns its number.
+// It gives a Postgres that is starting some time.
+func (s *Service) start(ctx context.Context, rate int64) (n int, err error) {
+	ctx, cancel := context.WithTimeout(ctx, startWait)
+	defer cancel()
+	_ = wait.Until(ctx, 100*time.Millisecond, func() bool { return s.State().Serving })
+	if !s.State().Running {
+		return 0, errNotRunning
+	}
+	s.update(func(v *savedState) { s.restart, n = &progress{Rate: rate}, v.Checks+1 })
+	s.Wake()
+	return n, nil
+}
+
+// Run works until ctx ends.
+func (s *Service) Run(ctx context.Context) {
+	for ctx.Err() == nil {
+		pause, err := s.work(ctx)
+		if errors.Is(err, errNotRunning) && s.Status().Running {
+			pause = retryInterval
+		}
+		if ctx.Err() != nil {
+			break
+		}
+		s.update(func(*savedState) {
+			if s.failure = ""; err != nil {
+				s.failure = err.Error()
+			}
+		})
+		s.publish()
+		select {
+		case <-ctx.Done():
+		case <-s.wake:
+		case <-time.After(pause):
+		}
+	}
+	s.save()
+}
+
+// work does what is due, and returns the time until more may be.
+func (s *Service) work(ctx context.Context) (pause time.Duration, err error) {
+	st := s.State()
+	s.adopt(st.Incarnation)
+	if st.Incarnation == 0 || !st.Running {
+		return idleInterval, errNotRunning
+	}
+	if s.server().Version == "" { // for when damage keeps Postgres from answering
+		if _, err := s.queryServer(ctx); err != nil {
+			return retryInterval, err
+		}
+	}
+	if err := s.attend(ctx); err != nil {
+		return retryInterval, err
+	}
+	run, pause := s.due(st)
+	if run == nil {
+		return pause, nil
+	}
+	s.publish()
+	if err := s.check(ctx, run); err != nil {
+		return retryInterval, err
+	}
+	return 0, nil
+}
+
+// adopt forgets what concerned a former data directory. One that replaces a damaged one is checked at once.
+func (s *Service) adopt(n cluster.Incarnation) {
+	s.update(func(v *savedState) {
+		if n != 0 && n != v.Of {
+			*v = savedState{Of: n, Since: time.Now(), Wanted: v.Wanted || v.Case != 0 || v.Running != nil, History: v.History}
+		}
+	})
+}
+
+// proceeds reports whether the unfinished check is to go on. Turning the schedule off suspends a
+// routine one. The caller holds s.mu.
+func (s *Service) proceeds() bool {
+	run := s.saved.Running
+	return run != nil && s.restart == nil && (!run.Routine || s.config.Every > 0)
+}
+
+// due returns the check to run, or how long to wait.
+func (s *Service) due(st State) (run *progress, pause time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	v, now := &s.saved, time.Now()
+	if s.proceeds() {
+		return v.Running, 0
+	}
+	next := now.Add(idleInterval)
+	consider := func(wanted bool, at time.Time) {
+		if wanted && at.Before(next) {
+			next = at
+		}
+	}
+	consider(s.restart != nil || v.Wanted || v.Overflow && len(v.Findings) == 0 || v.Last.Ended.After(now), now)
+	consider(s.suspected, s.suspectedAt.Add(suspicionPause))
+	consider(len(openCases(st.Peers, v.Covers)) > 0, s.coverAt)
+	routine := next.After(now)
+	consider(s.config.Every > 0 && v.Last.Ended.IsZero(), v.Since.Add(min(s.config.Every, firstCheckAfter)))
+	consider(s.config.Every > 0 && !v.Last.Ended.IsZero(), v.Last.Ended.Add(s.config.Every))
+	if next.After(now) {
+		consider(v.Case != 0, now.Add(recheckInterval))
+		return nil, next.Sub(now)
+	}
+	if run = s.restart; run == nil {
+		run = &progress{}
+	}
+	if s.suspected {
+		s.suspectedAt = now
+	}
+	run.Began, run.Routine, run.Cases = now, routine, openCases(st.Peers, nil)
+	v.Running, v.Wanted, s.restart, s.suspected = run, false, nil, false
+	return run, 0
+}
+
+// publish stores the state, and tells the core and the operator.
+func (s *Service) publish() {
+	s.update(func(v *savedState) {
+		if len(v.Findings) == 0 && !v.Overflow {
+			v.Case = 0
+		} else if v.Case == 0 {
+			v.Case = rand.Uint64() | 1
+		}
+	})
+	s.raiseAlarms()
+	if p := s.Pages(); p.Of != s.reported.Of || p.Damage != s.reported.Damage || p.Case != s.reported.Case || !slices.Equal(p.Covers, s.reported.Covers) {
+		s.reported = p
+		s.Report(p)
+	}
+	s.save()
+}
+
+func (s *Service) save() {
+	var text []byte
+	s.update(func(v *savedState) {
+		if v.Format = stateFormat; v.Of != 0 {
+			text, _ = json.Marshal(v) // plain fields cannot fail
+		}
+	})
+	if s.savedAt = time.Now(); slices.Equal(text, s.written) {
+		return
+	}
+	if err := atomicfile.Write(filepath.Join(s.StateDir, stateName), text, 0o600); err != nil {
+		s.Log.Warn("cannot save the page check", "error", err)
+		return
+	}
+	s.written = text
+}
+
+// Pages returns the present result for the decision core.
+func (s *Service) Pages() (p cluster.Pages) {
+	s.update(func(v *savedState) {
+		p = cluster.Pages{Of: v.Of, Case: v.Case, Covers: v.Covers}
+		if len(v.Findings) > 0 {
+			p.Damage = v.Findings[0].Relation
+		} else if v.Overflow {
+			p.Damage = "many relations"
+		}
+	})
+	return p
+}

@@ -1,0 +1,143 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
+)
+
+// pageLink connects the page check to the cluster.
+type pageLink struct {
+	*process
+	obs    *observations
+	client *transport.Client
+	check  *pagecheck.Service // nil on a witness
+
+	seen map[cluster.NodeID]pageTrigger // used only by the event loop
+}
+
+// pageTrigger is the part of a member's state that can make a check due or possible.
+type pageTrigger struct {
+	incarnation cluster.Incarnation
+	serving     bool
+	damage      uint64
+}
+
+func (p *pageLink) assemble(inst *instance.Instance) {
+	policy, _ := p.c.PageCheck.Policy() // validated by config
+	p.seen = map[cluster.NodeID]pageTrigger{}
+	p.check = pagecheck.New(pagecheck.Options{Self: p.self, DataDir: inst.DataDir(), StateDir: p.c.State, AsPostgres: inst.AsPostgres,
+		Connect: inst.Connect, State: p.state, Send: p.send, Alarms: p.board, Log: p.log,
+		Report: func(x cluster.Pages) { p.tell(cluster.PagesChecked{Pages: x}) }}, policy)
+}
+
+func (p *pageLink) configure(c config.PageCheck) {
+	policy, _ := c.Policy()
+	p.check.Configure(policy)
+}
+
+func (p *pageLink) observeLog(line string) { p.check.ObserveLog(line) }
+
+// observe wakes the check when an event matters to it, so that it need not poll.
+func (p *pageLink) observe(e cluster.Event) {
+	var of cluster.NodeID
+	var now pageTrigger
+	switch x := e.(type) {
+	case cluster.PostgresSeen:
+		of, now = p.self, pageTrigger{incarnation: x.Postgres.Incarnation, serving: x.Postgres.AcceptsClients || x.Postgres.Upstream != ""}
+	case cluster.Received:
+		if hb, ok := x.Message.(cluster.Heartbeat); ok {
+			of, now = x.From, pageTrigger{serving: isServing(hb), damage: hb.Pages.Case}
+		}
+	}
+	if p.check != nil && of != "" && p.seen[of] != now {
+		p.seen[of] = now
+		p.check.Wake()
+	}
+}
+
+func isServing(hb cluster.Heartbeat) bool {
+	return hb.Member.Incarnation != 0 && hb.Healthy && !hb.Starting && !hb.Fetching && !hb.NotStreaming
+}
+
+func (p *pageLink) state() pagecheck.State {
+	v := p.obs.now()
+	st := pagecheck.State{Timeline: v.ClusterState.Timeline, End: v.pg.End, Primary: v.Open, Running: v.pg.Running && !v.pg.Foreign}
+	if v.pg.Exists {
+		st.Incarnation = v.pg.Incarnation
+	}
+	_, _, diverged := cluster.Locate(v.ClusterState.Chain, v.pg.History, v.pg.End)
+	st.Serving = st.Running && !diverged && (v.Open || v.pg.Upstream != "")
+	for _, n := range v.ClusterState.Nodes {
+		if hb := p.obs.heard(n.ID); n.ID == p.self {
+			st.Fenced = n.Fenced && !v.pg.Running && !v.Busy && !diverged
+		} else if !n.Witness {
+			st.Peers = append(st.Peers, pagecheck.Peer{Node: n.ID, Case: hb.Pages.Case, Serving: isServing(hb.Heartbeat) && time.Since(hb.at) < 10*p.timing.Suspect})
+		}
+	}
+	return st
+}
+
+func (p *pageLink) send(ctx context.Context, to cluster.NodeID, req pagecheck.Request) (out pagecheck.Response, err error) {
+	if to == p.self {
+		return p.serve(ctx, cluster.Identity{}, req), nil
+	}
+	err = p.client.Post(ctx, to, pagecheck.Path, req, &out)
+	return out, err
+}
+
+func (p *pageLink) serve(ctx context.Context, _ cluster.Identity, req pagecheck.Request) pagecheck.Response {
+	if p.check == nil {
+		return pagecheck.Response{Error: "a witness has no Postgres"}
+	}
+	return p.check.Serve(ctx, req)
+}
+
+// serveAdmin forwards a request to the member that it names.
+func (p *pageLink) serveAdmin(ctx context.Context, req pagecheck.Request) pagecheck.Response {
+	ctx, cancel := context.WithTimeout(ctx, memberOpWithin)
+	defer cancel()
+	out, err := p.send(ctx, req.Node, req)
+	if err != nil {
+		out.Error = fmt.Sprintf("the agent is unreachable or needs an upgrade (%s)", api.ShortError(err))
+	}
+	return out
+}
+
+// suspect asks a member to check its pages soon.
+func (p *pageLink) suspect(node cluster.NodeID) {
+	go p.serveAdmin(p.ctx, pagecheck.Request{Op: pagecheck.OpSuspect, Node: node})
+}
+
+// damaged reports whether a member is known to have a damaged page.
+func (p *pageLink) damaged(node cluster.NodeID) bool {
+	if node == p.self {
+		return p.check != nil && p.check.Pages().Damage != ""
+	}
+	return p.obs.heard(node).Pages.Damage != ""
+}
+
+func (p *pageLink) status() *pagecheck.Status {
+	if p == nil || p.check == nil {
+		return nil
+	}
+	return new(p.check.Status())
+}
+
+func pageMetrics(_ *reporter, l api.Local, m metrics) {
+	st := l.Pages
+	if st == nil {
+		return
+	}
+	m.value("page_check_last_timestamp_seconds", "Unix time at which the last complete page check ended; 0 if this data directory has had none.", float64(max(st.Last.Ended.Unix(), 0)))
+	m.flag("page_check_running", "1 while this node checks its pages.", st.Running)
+	m.value("damaged_relations", "Number of relation files with known damage on this node.", float64(len(st.Damage)))
+	m.value("damage_found_total", "Damaged relation files that this node has ever found, including repaired ones.", float64(st.Found))
+}
