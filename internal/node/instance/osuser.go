@@ -84,31 +84,50 @@ func (u osUser) as(fn func() error) error {
 	}
 	done := make(chan error, 1)
 	go func() {
-		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
-		if err := u.assume(); err != nil {
+		runtime.LockOSThread()
+		own, err := threadUser()
+		if err != nil {
 			done <- err
 			return
 		}
-		done <- fn()
+		if err = u.assume(append([]uint32{u.gid}, u.groups...)); err == nil {
+			err = fn()
+		}
+		// A thread that stays locked exits with the goroutine. That is safe, but replacing it costs
+		// far more than most calls.
+		if own.assume(own.groups) == nil {
+			runtime.UnlockOSThread()
+		}
+		done <- err
 	}()
 	return <-done
 }
 
-// assume gives the calling thread u's file permissions.
-func (u osUser) assume() error {
-	groups := append([]uint32{u.gid}, u.groups...)
-	if _, _, no := unix.RawSyscall(unix.SYS_SETGROUPS, uintptr(len(groups)), uintptr(unsafe.Pointer(&groups[0])), 0); no != 0 {
+// threadUser returns the IDs with which the calling thread accesses files.
+func threadUser() (osUser, error) {
+	uid, _ := unix.SetfsuidRetUid(-1) // an invalid ID changes nothing
+	gid, _ := unix.SetfsgidRetGid(-1)
+	groups, err := unix.Getgroups()
+	u := osUser{name: "the agent", uid: uint32(uid), gid: uint32(gid)}
+	for _, g := range groups {
+		u.groups = append(u.groups, uint32(g))
+	}
+	return u, os.NewSyscallError("getgroups", err)
+}
+
+// assume gives the calling thread u's file permissions, with these supplementary groups.
+func (u osUser) assume(groups []uint32) error {
+	if _, _, no := unix.RawSyscall(unix.SYS_SETGROUPS, uintptr(len(groups)), uintptr(unsafe.Pointer(unsafe.SliceData(groups))), 0); no != 0 {
 		return fmt.Errorf("set groups of user %s: %w", u.name, no)
 	}
-	if err := unix.Setfsgid(int(u.gid)); err != nil {
+	if err := errors.Join(unix.Setfsgid(int(u.gid)), unix.Setfsuid(int(u.uid))); err != nil {
 		return err
 	}
-	if err := unix.Setfsuid(int(u.uid)); err != nil {
-		return err
-	}
-	// setfsuid returns the previous ID even on failure, so check with a second call.
-	if now, err := unix.SetfsuidRetUid(-1); err != nil || now != int(u.uid) {
-		return fmt.Errorf("switch to the file permissions of %s: still user %d (%v)", u.name, now, err)
+	// Both calls return the previous ID even on failure, so check with second ones.
+	uid, _ := unix.SetfsuidRetUid(-1)
+	gid, _ := unix.SetfsgidRetGid(-1)
+	if uid != int(u.uid) || gid != int(u.gid) {
+		return fmt.Errorf("switch to the file permissions of %s: still user %d and group %d", u.name, uid, gid)
 	}
 	return nil
 }

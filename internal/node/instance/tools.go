@@ -42,7 +42,7 @@ func toolEnv(tmp string) []string {
 }
 
 // run pins the thread while c runs: Pdeathsig fires when the starting thread exits, and
-// osUser.as ends a thread on every call.
+// osUser.as may end a thread.
 func run(c *exec.Cmd) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()

@@ -1,0 +1,52 @@
+package instance
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"reflect"
+	"runtime"
+	"strconv"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+func TestAsRestoresItsThread(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root: only root switches users")
+	}
+	private := filepath.Join(t.TempDir(), "private")
+	if err := os.WriteFile(private, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	root, err := threadUser()
+	if err != nil {
+		t.Fatal(err)
+	}
+	u := osUser{name: "nobody", uid: 65534, gid: 65534, groups: []uint32{65533}, switches: true}
+	threads := map[int]bool{}
+	for range 200 {
+		err := u.as(func() error {
+			threads[unix.Gettid()] = true
+			_, err := os.ReadFile(private)
+			return err
+		})
+		if !errors.Is(err, fs.ErrPermission) {
+			t.Fatalf("reading root's file as another user: %v", err)
+		}
+		runtime.LockOSThread()
+		now, _ := threadUser()
+		_, err = os.ReadFile(private)
+		runtime.UnlockOSThread()
+		if err != nil || !reflect.DeepEqual(now, root) {
+			t.Fatalf("afterwards the thread is %+v, want %+v; reading root's file: %v", now, root, err)
+		}
+	}
+	for id := range threads {
+		if !exists("/proc/self/task/" + strconv.Itoa(id)) {
+			t.Fatalf("thread %d has ended", id)
+		}
+	}
+}
