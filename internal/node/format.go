@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
 // stateFormat is the highest format of the cluster state that this version
@@ -83,14 +84,7 @@ func commonFormat(r cluster.ClusterState, announced map[cluster.NodeID]int) (for
 
 // recordFormat keeps CommonFormat current while this node is the Raft leader.
 func (s *stateStore) recordFormat(ctx context.Context, obs *observations) {
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for pulse.Sleep(ctx, time.Second) {
 		v := obs.now()
 		if !v.Leads || !v.Open {
 			continue

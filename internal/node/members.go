@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -105,11 +106,10 @@ func wake(c chan<- struct{}) {
 
 // run applies changes of the membership until ctx ends.
 func (ms *memberSync) run(ctx context.Context) {
-	tick := time.NewTicker(rosterInterval)
-	defer tick.Stop()
 	var enforced cluster.Membership
 	var warned time.Time
 	for {
+		tick := time.After(pulse.Next(time.Now(), rosterInterval))
 		if wait.Until(ctx, rosterInterval/20, func() bool { return !ms.recovering.Load() }) != nil {
 			return
 		}
@@ -138,7 +138,7 @@ func (ms *memberSync) run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick.C:
+		case <-tick:
 		case <-ms.changed:
 		}
 	}

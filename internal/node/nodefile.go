@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/sys/wait"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
 // nodeFileInterval is how often the agent looks at node.yaml, and nodeFileRetry how often it checks
@@ -30,7 +30,7 @@ func (r *reloader) watchNodeFile(ctx context.Context) {
 	var checked []byte
 	var checkedAt time.Time
 	var invalid error
-	for wait.Sleep(ctx, nodeFileInterval) {
+	for pulse.Sleep(ctx, nodeFileInterval) {
 		text, err := config.ReadFile(file)
 		if err == nil && bytes.Equal(text, checked) && (invalid == nil || time.Since(checkedAt) < nodeFileRetry) {
 			continue

@@ -54,7 +54,7 @@ func (t *term) lastVerdict() verdict {
 // keepAuditing audits the archive every archive.check_every, and stores changed settings at once.
 func (t *term) keepAuditing(ctx context.Context, a *archive.Archive, shipper *ship.Shipper) {
 	go func() {
-		for wait(ctx, tickInterval, nil) {
+		for tick(ctx, nil) {
 			_ = t.config.store(ctx, t, a, false) // the next audit reports a failure
 		}
 	}()

@@ -140,7 +140,7 @@ func (t *term) allowNewArchive(ctx context.Context) error {
 // primary's newest WAL. One of the two has the wrong storage.
 func (s *Service) watchSharing(ctx context.Context) {
 	var w sharingWatcher
-	for wait(ctx, tickInterval, nil) {
+	for tick(ctx, nil) {
 		s.Alarms.Set(alarmNotShared, w.check(ctx, s))
 	}
 }

@@ -35,7 +35,7 @@ const (
 func (s *Service) retainWAL(ctx context.Context) {
 	builtIn, users := &slot{Service: s, name: archiveSlot}, &slot{Service: s, name: commandSlot}
 	command := &commandWatcher{Service: s, slot: users}
-	for wait(ctx, tickInterval, nil) {
+	for tick(ctx, nil) {
 		ctx, cancel := context.WithTimeout(ctx, retainTimeout)
 		state := s.State()
 		s.learnPositions(ctx, state)

@@ -60,7 +60,7 @@ func (b *backoff) record(failed bool) {
 func caughtUp(st ship.Status) bool { return st.Err == nil && !st.LastUpload.IsZero() }
 
 func (sc *scheduler) run(ctx context.Context) {
-	for wait(ctx, tickInterval, sc.requests.wake) {
+	for tick(ctx, sc.requests.wake) {
 		st := sc.shipping()
 		if !caughtUp(st) {
 			sc.loadedAt = time.Time{}

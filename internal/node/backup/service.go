@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
 // Postgres is the local server.
@@ -116,7 +117,7 @@ const tickInterval = time.Second
 func (s *Service) Run(ctx context.Context) {
 	go s.retainWAL(ctx)
 	go s.watchSharing(ctx)
-	for ok := true; ok; ok = wait(ctx, tickInterval, s.wake) {
+	for ok := true; ok; ok = tick(ctx, s.wake) {
 		s.reconcile(ctx)
 		s.raiseAlarms()
 	}
@@ -188,6 +189,11 @@ func notify(c chan<- struct{}) {
 	case c <- struct{}{}:
 	default:
 	}
+}
+
+// tick is wait for the loops that always run. They wake together with the rest of the agent.
+func tick(ctx context.Context, wake <-chan struct{}) bool {
+	return wait(ctx, pulse.Next(time.Now(), tickInterval), wake)
 }
 
 // wait sleeps for d or until wake fires, and reports whether ctx is still live.

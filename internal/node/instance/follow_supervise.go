@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -83,7 +84,9 @@ func (fo *follower) supervise(p fenceToken, x cluster.Follow, at Endpoint, cred 
 			}
 			if !ok || s {
 				fo.upstream.setLacksWAL(fo.upstream.lacksWAL() && !s)
-				backoff = time.Second
+				if backoff = time.Second; s {
+					backoff = pulse.Next(time.Now(), backoff)
+				}
 				if !wait.Sleep(p.ctx, backoff) {
 					return
 				}

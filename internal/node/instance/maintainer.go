@@ -54,7 +54,7 @@ func newMaintainer(i *Instance) *maintainer {
 
 func (mt *maintainer) run(ctx context.Context) {
 	defer mt.disconnect()
-	for wait.Sleep(ctx, pulse.Next(time.Now(), maintainInterval)) {
+	for pulse.Sleep(ctx, maintainInterval) {
 		if s := mt.postmaster.current(); s == nil || !s.managed {
 			mt.disconnect()
 			mt.logical.report(nil, nil, nil)

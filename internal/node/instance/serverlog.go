@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/sys/wait"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
 // serverLog rotates and reads the Postgres log. The server appends to the file directly, so
@@ -28,7 +28,7 @@ var maxLog int64 = 64 << 20
 
 // rotateLoop keeps the log within its bounds while the server runs.
 func (lg *serverLog) rotateLoop(ctx context.Context) {
-	for wait.Sleep(ctx, rotateInterval); ctx.Err() == nil; wait.Sleep(ctx, rotateInterval) {
+	for pulse.Sleep(ctx, rotateInterval) {
 		if err := lg.rotate(); err != nil {
 			lg.log.Warn("cannot rotate Postgres log", "error", err)
 		}

@@ -16,7 +16,7 @@ const refillEvery = 15 * time.Second
 func (n *Node) maintain() {
 	look := time.NewTimer(0)
 	refill := time.NewTicker(refillEvery)
-	preconnect := time.NewTicker(preconnectEvery)
+	preconnect := time.NewTimer(pulse.Next(time.Now(), preconnectEvery))
 	defer look.Stop()
 	defer refill.Stop()
 	defer preconnect.Stop()
@@ -28,6 +28,7 @@ func (n *Node) maintain() {
 		case <-refill.C:
 			n.refill()
 		case <-preconnect.C:
+			preconnect.Reset(pulse.Next(time.Now(), preconnectEvery))
 			n.preconnect()
 		case <-n.roleChanged:
 			look.Reset(n.checkLeader(&w, time.Now()))

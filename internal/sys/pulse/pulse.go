@@ -4,7 +4,12 @@
 // too. Nothing rests on it; a clock that is wrong only shifts the beat.
 package pulse
 
-import "time"
+import (
+	"context"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
 
 // Next is how long it is from now to the next whole multiple of every. One that is
 // just ahead is taken for the one that has been: a timer may be early by the clock.
@@ -14,4 +19,9 @@ func Next(now time.Time, every time.Duration) time.Duration {
 		left += every
 	}
 	return left
+}
+
+// Sleep waits for the next multiple of every, and reports whether ctx is still live.
+func Sleep(ctx context.Context, every time.Duration) bool {
+	return wait.Sleep(ctx, Next(time.Now(), every))
 }
