@@ -92,7 +92,7 @@ func (dd *dataDirectory) preserveSettings(ctx context.Context) error {
 		}
 		n, _ := strconv.Atoi(value)
 		theirs := n > minimumSettings[name] || value == "logical" || name == "wal_sync_method" && value != "fdatasync"
-		if theirs && dd.config.fromPostgresqlConf(name) != value {
+		if theirs && settingIn(dd.config.postgresqlConf(), name) != value {
 			text += fmt.Sprintf("%s = %s # as it was when holdfast took this directory over\n", name, value)
 		}
 	}

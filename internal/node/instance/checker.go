@@ -17,7 +17,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/dircheck"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
-	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 var (
@@ -49,6 +48,8 @@ type checker struct {
 	sessions   *sessions
 	failures   *startFailures
 	work       *worker
+
+	nextConf, storedConf confCache // as a start would have it, and as it is on disk
 
 	// Used only by run.
 	parsed struct {
@@ -114,7 +115,7 @@ func (ck *checker) annotate(v *cluster.Postgres, s *server) {
 
 func (ck *checker) run(ctx context.Context) {
 	var r checkResult
-	for wait.Sleep(ctx, pulse.Next(time.Now(), checkInterval)) {
+	for pulse.Sleep(ctx, checkInterval) {
 		r = ck.check(ctx, r)
 		ck.mu.Lock()
 		ck.last = r
@@ -127,7 +128,7 @@ func (ck *checker) check(ctx context.Context, previous checkResult) (r checkResu
 	var files dircheck.Finding
 	if ck.hasUsableData() {
 		seen, s := ck.observed.last()
-		next := ck.probe(ck.config.userConfig())
+		next := ck.probeOf(ck.nextConf.read(ck.env, &pgConfig{env: ck.env, own: ck.config.userConfig()}))
 		conf := next.conf
 		invalid, edited, files = errorText(ck.checkConfig(ctx, next, seen)), errorText(ck.checkEditedHBA()), ck.scan()
 		ck.noteConf(conf, invalid == "")
@@ -175,8 +176,10 @@ func errorText(err error) string {
 }
 
 // probe prepares a startProbe for a start with own.
-func (ck *checker) probe(own Own) startProbe {
-	p := startProbe{env: ck.env, conf: ck.nextStart(own)}
+func (ck *checker) probe(own Own) startProbe { return ck.probeOf(ck.nextStart(own)) }
+
+func (ck *checker) probeOf(conf *confFiles) startProbe {
+	p := startProbe{env: ck.env, conf: conf}
 	if s := ck.postmaster.current(); s != nil {
 		p.running = s.PID
 	}

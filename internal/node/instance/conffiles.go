@@ -19,6 +19,7 @@ type confFiles struct {
 
 	texts    map[string][]byte // by path; nil for a file that cannot be read
 	includes []confInclude
+	stamps   fileStamps // of all that was read
 
 	skip   string    // a directory whose files are ignored
 	next   *pgConfig // if not nil, what the agent would write before a start
@@ -28,17 +29,17 @@ type confFiles struct {
 // readConfFiles reads the data directory's configuration, without the files on tmpfs. If next is not
 // nil, the result is that of a managed start with next.
 func (en *env) readConfFiles(next *pgConfig) *confFiles {
-	c := &confFiles{values: map[string]string{}, digest: sha256.New(), skip: en.cfg.RunDir, next: next, budget: 200, texts: map[string][]byte{}}
+	c := &confFiles{values: map[string]string{}, digest: sha256.New(), skip: en.cfg.RunDir, next: next, budget: 200, texts: map[string][]byte{}, stamps: newFileStamps()}
 	durable := ""
 	if next != nil {
 		durable = next.durableText(ssnBlockAll)
 	}
-	_ = en.user.as(func() error {
+	c.stamps.noteError(en.user.as(func() error {
 		c.read(filepath.Join(en.cfg.DataDir, "postgresql.conf"))
 		c.parse(filepath.Join(en.cfg.DataDir, durableName), durable)
 		c.read(filepath.Join(en.cfg.DataDir, autoConfName))
 		return nil
-	})
+	}))
 	return c
 }
 
@@ -53,9 +54,10 @@ func (c *confFiles) read(path string) {
 		return
 	}
 	var text []byte
-	info, err := os.Stat(path)
+	info, err := c.stamps.stat(path)
 	if err == nil && info.Mode().IsRegular() {
 		text, err = os.ReadFile(path)
+		c.stamps.noteError(err)
 	}
 	_, _ = fmt.Fprintf(c.digest, "%s %v %s", path, err, text)
 	c.texts[filepath.Clean(path)] = text
@@ -93,7 +95,9 @@ func (c *confFiles) parse(path, text string) {
 }
 
 func (c *confFiles) readDir(dir string) {
+	_, _ = c.stamps.stat(dir) // ReadDir has the same error
 	entries, err := os.ReadDir(dir)
+	c.stamps.noteError(err)
 	_, _ = fmt.Fprint(c.digest, err)
 	for _, e := range entries {
 		if strings.HasSuffix(e.Name(), ".conf") && !strings.HasPrefix(e.Name(), ".") {

@@ -127,12 +127,12 @@ func (cf *pgConfig) nodeConfig() Own {
 // After a reload to open_sync or open_datasync, a walreceiver would stop flushing its already
 // open file and acknowledge WAL that is not on disk.
 func (cf *pgConfig) walSyncMethod() string {
-	return cmp.Or(cf.userConfig().Settings["wal_sync_method"], cf.fromPostgresqlConf("wal_sync_method"), "fdatasync")
+	return cmp.Or(cf.userConfig().Settings["wal_sync_method"], settingIn(cf.postgresqlConf(), "wal_sync_method"), "fdatasync")
 }
 
 // durableText renders holdfast.conf: user settings, forced settings, then the tmpfs includes.
 func (cf *pgConfig) durableText(ssn cluster.SSN) string {
-	own := cf.userConfig()
+	own, users := cf.userConfig(), cf.postgresqlConf()
 	var b strings.Builder
 	b.WriteString("# Written by holdfast: changes here are lost. Use `holdfast config set` or node.yaml.\n")
 	for _, name := range slices.Sorted(maps.Keys(own.Settings)) {
@@ -140,17 +140,17 @@ func (cf *pgConfig) durableText(ssn cluster.SSN) string {
 			fmt.Fprintf(&b, "%s = %s\n", name, quoteValue(value))
 		}
 	}
-	if name := "hot_standby_feedback"; !cf.cfg.Reader && own.Settings[name] == "" && cf.fromPostgresqlConf(name) == "" {
+	if name := "hot_standby_feedback"; !cf.cfg.Reader && own.Settings[name] == "" && settingIn(users, name) == "" {
 		fmt.Fprintf(&b, "%s = on\n", name) // a default: without it, row cleanup cancels queries on standbys
 	}
 	wal := "replica"
-	if given, ok := own.Settings["wal_level"]; strings.EqualFold(given, "logical") || !ok && cf.fromPostgresqlConf("wal_level") == "logical" {
+	if given, ok := own.Settings["wal_level"]; strings.EqualFold(given, "logical") || !ok && settingIn(users, "wal_level") == "logical" {
 		wal = "logical"
 	}
 	fmt.Fprintf(&b, "wal_level = %s\n", wal)
 	for _, name := range slices.Sorted(maps.Keys(minimumSettings)) {
 		n, _ := strconv.Atoi(own.Settings[name])
-		before, _ := strconv.Atoi(cf.fromPostgresqlConf(name))
+		before, _ := strconv.Atoi(settingIn(users, name))
 		fmt.Fprintf(&b, "%s = %d\n", name, max(n, before, minimumSettings[name]))
 	}
 	slotCap := own.SlotCap
@@ -272,10 +272,10 @@ func (cf *pgConfig) conflicts(name, value string) bool {
 	return slices.ContainsFunc(durableSettings("", 0, cf.cfg.Reader), func(m managedSetting) bool { return m.name == name })
 }
 
-// fromPostgresqlConf returns a setting's value in postgresql.conf, ignoring includes.
-func (cf *pgConfig) fromPostgresqlConf(name string) string {
+// postgresqlConf returns the text of postgresql.conf, without its includes.
+func (cf *pgConfig) postgresqlConf() string {
 	text, _ := cf.readAsPostgres(filepath.Join(cf.cfg.DataDir, "postgresql.conf"))
-	return settingIn(string(text), name)
+	return string(text)
 }
 
 func (cf *pgConfig) durableSSN() cluster.SSN {

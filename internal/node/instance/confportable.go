@@ -3,7 +3,9 @@ package instance
 import (
 	"cmp"
 	"fmt"
+	"io/fs"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 
@@ -24,7 +26,7 @@ func (ck *checker) noteConf(c *confFiles, valid bool) {
 // ConfigFiles returns the configuration files in the data directory, by their paths in it. While
 // Postgres could not start with them, it returns the last ones with which it could, or none.
 func (i *Instance) ConfigFiles() map[string][]byte {
-	files, texts := map[string][]byte{}, i.readConfFiles(nil).texts
+	files, texts := map[string][]byte{}, i.checker.storedConf.read(i.env, nil).texts
 	i.checker.mu.Lock()
 	if i.checker.invalidConf {
 		texts = i.checker.validConf
@@ -59,13 +61,23 @@ func (en *env) checkPortable(c *confFiles) error {
 			return fmt.Errorf("%s includes %s, which clones and backups do not get, so a new standby would not start: %s", x.file, x.value, advice)
 		}
 	}
-	dataDir := resolveSymlinks(en.cfg.DataDir)
 	for _, path := range slices.Sorted(maps.Keys(required)) {
-		if name, inside := en.inDataDir(path); required[path] && inside && exists(path) && resolveSymlinks(path) != filepath.Join(dataDir, name) {
+		if name, inside := en.inDataDir(path); required[path] && inside && throughLink(en.cfg.DataDir, name) {
 			return fmt.Errorf("%s is reached through a symbolic link, which clones and backups skip, so a new standby would lack it: replace the link with a copy", path)
 		}
 	}
 	return nil
+}
+
+// throughLink reports whether the file name in dir exists and is reached through a symbolic link below dir.
+func throughLink(dir, name string) bool {
+	for part := name; part != "."; part = filepath.Dir(part) {
+		if info, err := os.Lstat(filepath.Join(dir, part)); err == nil && info.Mode()&fs.ModeSymlink != 0 {
+			_, err := os.Stat(filepath.Join(dir, name))
+			return err == nil
+		}
+	}
+	return false
 }
 
 // checkLayout refuses a data directory that cannot be cloned to another host or rebuilt as it is.

@@ -45,7 +45,10 @@ func Read(dataDir string) (Layout, error) {
 	spaces, err := os.ReadDir(filepath.Join(dataDir, "pg_tblspc"))
 	_, walErr := os.Lstat(filepath.Join(dataDir, "pg_wal"))
 	for _, e := range top {
-		if to, err := os.Readlink(filepath.Join(dataDir, e.Name())); err == nil && e.Name() != "pg_wal" {
+		if e.Type()&os.ModeSymlink == 0 || e.Name() == "pg_wal" {
+			continue
+		}
+		if to, err := os.Readlink(filepath.Join(dataDir, e.Name())); err == nil {
 			l.Links[e.Name()] = to
 		}
 	}
