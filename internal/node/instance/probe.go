@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
@@ -202,7 +204,7 @@ func (pb *prober) probeOnce(ctx context.Context) (ok bool, err error) {
 		return refusal(err) != cluster.RefusesNone, err
 	}
 	wrote := false
-	err = c.QueryRow(ctx, probeSQL).Scan(&wrote)
+	err = c.QueryRow(ctx, probeSQL, pgx.QueryExecModeExec).Scan(&wrote) // preparing it would take another round trip
 	pb.sessions.offerSpare(ctx, c, s)
 	if err != nil {
 		return refusal(err) != cluster.RefusesNone, err

@@ -70,6 +70,9 @@ const (
 	FROM (SELECT) one LEFT JOIN pg_database d ON datname = 'postgres') x (fix) WHERE fix IS NOT NULL`
 )
 
+// driftQueries is in the order of repair: a query may depend on the fixes before it.
+var driftQueries = []string{rolesSQL, orphansSQL, settingsSQL, grantsSQL, searchPathSQL, databaseSQL}
+
 // UnlockSQL lets the agent log in again, so that a Repairer can do the rest. It is for
 // single-user mode, one statement per line.
 const UnlockSQL = `DROP ROLE IF EXISTS holdfast_rescue
@@ -91,8 +94,12 @@ type Repairer struct {
 
 // Repair undoes all drift that it can. c must be a superuser's session that commits locally.
 func (r *Repairer) Repair(ctx context.Context, c *pgx.Conn) error {
+	if intact(ctx, c) {
+		r.pending = ""
+		return nil
+	}
 	var errs []error
-	for _, query := range []string{rolesSQL, orphansSQL, settingsSQL, grantsSQL, searchPathSQL, databaseSQL} {
+	for _, query := range driftQueries {
 		rows, _ := c.Query(ctx, query) // CollectRows returns the error
 		fixes, err := pgx.CollectRows(rows, pgx.RowTo[string])
 		if err != nil {
@@ -110,6 +117,18 @@ func (r *Repairer) Repair(ctx context.Context, c *pgx.Conn) error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// intact reports in one round trip that there is nothing to repair. Repair finds an error again.
+func intact(ctx context.Context, c *pgx.Conn) bool {
+	drift, b := false, &pgx.Batch{}
+	for _, query := range driftQueries {
+		b.Queue(query).Query(func(rows pgx.Rows) error {
+			drift = rows.Next() || drift
+			return nil
+		})
+	}
+	return c.SendBatch(ctx, b).Close() == nil && !drift
 }
 
 func (r *Repairer) graceOver(fixes []string) bool {
