@@ -1,6 +1,7 @@
 package node
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/sha256"
@@ -9,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -63,6 +65,7 @@ type stateStore struct {
 	running  context.Context
 	end      context.CancelFunc
 	requests sync.WaitGroup
+	lastRead atomic.Pointer[unpacked]
 
 	mu       sync.Mutex
 	voter    *quorum.Node
@@ -157,7 +160,7 @@ func (s *stateStore) read(e cluster.ReadState) {
 		defer cancel()
 		done := cluster.ReadDone{ID: e.ID}
 		if v, err := s.value(ctx); err == nil {
-			c, ok, err := unpack(v)
+			c, ok, err := s.unpackRead(v)
 			if err != nil {
 				s.log.Error("cannot read cluster state", "err", err)
 			}
@@ -177,6 +180,24 @@ func (s *stateStore) read(e cluster.ReadState) {
 		}
 		s.tell(done)
 	})
+}
+
+// unpacked is a value and its content.
+type unpacked struct {
+	value   quorum.Value
+	content content
+}
+
+// unpackRead is unpack for the core's reads, which nearly always return what the last one did.
+// The core never changes a cluster state in place.
+func (s *stateStore) unpackRead(v quorum.Value) (c content, ok bool, err error) {
+	if last := s.lastRead.Load(); last != nil && last.value.Version == v.Version && last.value.Epoch == v.Epoch && bytes.Equal(last.value.Data, v.Data) {
+		return last.content, true, nil
+	}
+	if c, ok, err = unpack(v); ok {
+		s.lastRead.Store(&unpacked{v, c})
+	}
+	return c, ok, err
 }
 
 func (s *stateStore) firstRead(c content) {

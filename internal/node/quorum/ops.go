@@ -273,8 +273,8 @@ func (n *Node) lastWrite(commit uint64) (uint64, error) {
 
 // Voters implements Membership.
 func (n *Node) Voters(ctx context.Context) ([]Voter, error) {
-	f := n.raft.GetConfiguration()
-	if err := await(ctx, f); err != nil {
+	f := n.raft.GetConfiguration() // already complete, so it needs no await
+	if err := cmp.Or(ctx.Err(), f.Error()); err != nil {
 		return nil, fmt.Errorf("list the voters: %w", err)
 	}
 	var all []Voter

@@ -29,6 +29,7 @@ type Peers struct {
 	ctx         context.Context
 	end         context.CancelFunc
 	work        sync.WaitGroup
+	out         encoder
 
 	IsMember func(*x509.Certificate) bool // nil admits every name in links
 	Accept   func(Handshake) bool         // nil accepts all
@@ -126,7 +127,7 @@ func (p *Peers) Send(to cluster.NodeID, m cluster.Message) {
 	if k == nil {
 		return
 	}
-	b, err := encode(m)
+	b, err := p.out.encode(m)
 	if err != nil {
 		p.log.Error("cannot send message", "to", to, "err", err)
 		return

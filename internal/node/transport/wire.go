@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"reflect"
+	"sync/atomic"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
@@ -101,6 +103,29 @@ func encode(m cluster.Message) ([]byte, error) {
 		return nil, fmt.Errorf("a %s of %d bytes is too long", kind, len(b))
 	}
 	return append(binary.BigEndian.AppendUint32(nil, uint32(len(b))), b...), nil
+}
+
+// encoder frames messages. An agent sends each heartbeat to all peers, and at rest the same one
+// several times, so the last frame is kept. Nothing in a message is ever changed in place.
+type encoder struct {
+	last atomic.Pointer[encoded]
+}
+
+type encoded struct {
+	message cluster.Message
+	frame   []byte
+}
+
+// encode returns a frame that must not be modified.
+func (e *encoder) encode(m cluster.Message) ([]byte, error) {
+	if last := e.last.Load(); last != nil && reflect.DeepEqual(last.message, m) {
+		return last.frame, nil
+	}
+	b, err := encode(m)
+	if _, repeats := m.(cluster.Heartbeat); repeats && err == nil {
+		e.last.Store(&encoded{m, b})
+	}
+	return b, err
 }
 
 // Handshake is the first thing that an agent says on a connection for messages.

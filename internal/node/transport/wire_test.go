@@ -54,6 +54,19 @@ func TestWire(t *testing.T) {
 	}
 }
 
+func TestEncoderFollowsChanges(t *testing.T) {
+	seen := func(lsn cluster.LSN) cluster.Message {
+		return cluster.Heartbeat{Epoch: 3, Seen: []cluster.Sighting{{LSN: lsn}}}
+	}
+	var out encoder
+	for _, m := range append([]cluster.Message{seen(1), seen(1), seen(2), cluster.Hello{Voter: 1}, seen(2), seen(1)}, messages()...) {
+		got, err := out.encode(m)
+		if want, _ := encode(m); err != nil || !bytes.Equal(got, want) {
+			t.Errorf("got %q (%v), want %q", got, err, want)
+		}
+	}
+}
+
 func FuzzDecode(f *testing.F) {
 	for _, m := range messages() {
 		b, err := encode(m)
