@@ -234,15 +234,7 @@ func runNode(ctx context.Context, env Env, c *config.Node, file string, debug bo
 		}
 		return c, err
 	}
-	gc.SetGCPercent(300) // a small heap, which looks at Postgres fill ten times a second
-	procs := runtime.GOMAXPROCS(0)
-	o.Calm = func(calm bool) { // waking a second processor costs more than all that there is to do at rest
-		if calm {
-			runtime.GOMAXPROCS(1)
-		} else {
-			runtime.GOMAXPROCS(procs)
-		}
-	}
+	o.Calm = tuneRuntime()
 	if self, _ := c.Self(); !self.Witness && env.Getenv(node.UnguardedEnv) == "" {
 		if o.Guard, err = startGuard(o.Exe, file); err != nil {
 			return infraError(err)
@@ -256,4 +248,21 @@ func runNode(ctx context.Context, env Env, c *config.Node, file string, debug bo
 		return nil
 	}
 	return infraError(err)
+}
+
+// tuneRuntime sets the Go runtime up for an active agent, and returns node.Options.Calm.
+func tuneRuntime() func(calm bool) {
+	const activeGC, calmGC = 300, 100 // a failover should not wait for the collector, and at rest memory counts
+	procs := runtime.GOMAXPROCS(0)
+	gc.SetGCPercent(activeGC)
+	return func(calm bool) {
+		if !calm {
+			gc.SetGCPercent(activeGC)
+			runtime.GOMAXPROCS(procs)
+			return
+		}
+		runtime.GOMAXPROCS(1) // waking a second CPU costs more than all the work at rest
+		gc.SetGCPercent(calmGC)
+		go gc.FreeOSMemory()
+	}
 }
