@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -89,30 +88,18 @@ func (c *trio) memory() []string {
 	return out
 }
 
-// cpu is how much processor time the agent with this folder in /proc has had.
-func cpu(t testing.TB, agent string) (sum time.Duration) {
-	t.Helper()
-	threads, _ := filepath.Glob(agent + "/task/*/schedstat")
-	for _, path := range threads {
-		s, _ := os.ReadFile(path)
-		ns, _ := strconv.ParseInt(find(string(s), `^(\d+) `), 10, 64)
-		sum += time.Duration(ns)
-	}
-	if sum == 0 {
-		t.Fatalf("no times of the agent in %s", agent)
-	}
-	return sum
-}
-
 // agents are the folders in /proc of the three agents, in no order: on its host each
 // is called alike.
-func (c *trio) agents() []string {
+func (c *trio) agents() []string { return agentsOf(c.config(0)) }
+
+// agentsOf returns the folders in /proc of the agents that run with a configuration file.
+func agentsOf(config string) []string {
 	var out []string
 	all, _ := filepath.Glob("/proc/[0-9]*/cmdline")
 	for _, path := range all {
 		b, err := os.ReadFile(path)
 		args := strings.Split(string(b), "\x00")
-		if err == nil && len(args) > 3 && args[1] == "node" && args[3] == c.config(0) { // not who started it
+		if err == nil && len(args) > 3 && args[1] == "node" && args[3] == config { // not who started it
 			out = append(out, filepath.Dir(path))
 		}
 	}
@@ -139,28 +126,4 @@ func pressure(t *testing.T) time.Duration {
 		t.Fatal(err)
 	}
 	return time.Duration(us) * time.Microsecond
-}
-
-// BenchmarkAtRest reports the CPU share and memory of the busiest agent in an idle cluster.
-// Most of the CPU time is the cost of waking up, which differs between machines.
-func BenchmarkAtRest(b *testing.B) {
-	c := newTrio(b, "local-nvme")
-	time.Sleep(20 * time.Second) // an agent slows its polls after 10 s without a change
-	agents, before, began := c.agents(), []time.Duration{}, time.Now()
-	if len(agents) != 3 {
-		b.Fatalf("found %d agents, want 3", len(agents))
-	}
-	for _, p := range agents {
-		before = append(before, cpu(b, p))
-	}
-	for b.Loop() {
-		time.Sleep(time.Minute)
-	}
-	var shares []float64
-	for i, p := range agents {
-		shares = append(shares, 100*float64(cpu(b, p)-before[i])/float64(time.Since(began)))
-	}
-	c.await("still open", func(s status) bool { return s.Open })
-	b.ReportMetric(slices.Max(shares), "%CPU")
-	b.Logf("%.2f %% of a CPU; %s MB", shares, strings.Join(c.memory(), ", "))
 }
