@@ -249,7 +249,7 @@ func (x *Index) addPartial(ctx context.Context) error {
 		return err
 	}
 	t := tail{e.partial, s.Start, s.Start, SegmentData{s, data}.lastCommit(), sizeUnknown}
-	_ = xlog.NewScanner(s.Start, s.Size()).Scan(data, func(r xlog.Record) { t.end = r.End }) // ends at the padding
+	_ = wal.NewScanner(s.Start, s.Size()).Scan(data, func(r wal.Record) { t.end = r.End }) // ends at the padding
 	e.tails = []tail{t}
 	x.segments[s] = e
 	return nil

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -172,7 +173,7 @@ func (w *Stream) ReadSegment(ctx context.Context, s xlog.Segment, end xlog.LSN) 
 		return nil, err
 	case e.sha256 != "" && e.sha256 != checksum(data):
 		return nil, Corrupt(e.key, errChecksum)
-	case !xlog.StartsSegment(data, s, w.Identity.SystemID):
+	case !wal.StartsSegment(data, s, w.Identity.SystemID):
 		return nil, Corrupt(e.key, errors.New("its header is that of another segment or cluster"))
 	}
 	return data[:end-s.Start], nil

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -73,8 +74,8 @@ func (a *Archive) PutSegments(ctx context.Context, batch []SegmentData) error {
 
 // lastCommit returns the latest commit time in the readable part of the segment.
 func (s SegmentData) lastCommit() (last time.Time) {
-	_ = xlog.NewScanner(s.Start, s.Size()).Scan(s.Data, func(r xlog.Record) {
-		if t, ok := r.CommitTime(); ok {
+	_ = wal.NewScanner(s.Start, s.Size()).Scan(s.Data, func(r wal.Record) {
+		if t, ok := (xlog.Record{Record: r}).CommitTime(); ok {
 			last = later(last, t)
 		}
 	})

@@ -150,7 +150,7 @@ func (f *feed) download(ctx context.Context) error {
 		return err
 	}
 	// Padding could complete a cut record that ends in zeros.
-	clear(held.Data[min(max(f.lastRecord, held.Start+xlog.SegmentHeaderSize)-held.Start, xlog.LSN(len(held.Data))):])
+	clear(held.Data[min(max(f.lastRecord, held.Start+wal.SegmentHeaderSize)-held.Start, xlog.LSN(len(held.Data))):])
 	f.complete = true
 	if err := f.spool(ctx, held); err != nil {
 		return err
@@ -159,7 +159,7 @@ func (f *feed) download(ctx context.Context) error {
 	return nil
 }
 
-func (f *feed) inspect(r xlog.Record, segmentSize xlog.LSN) []xlog.Patch {
+func (f *feed) inspect(r xlog.Record, segmentSize xlog.LSN) []wal.Patch {
 	f.lastRecord = r.End
 	if t, ok := r.CommitTime(); ok {
 		f.lastCommit = t

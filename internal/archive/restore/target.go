@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -236,16 +237,16 @@ func (p *planner) scan(ctx context.Context, start, end xlog.LSN, visit func(xlog
 // decoder scans consecutive segments and blames errors on their objects.
 type decoder struct {
 	stream  *archive.Stream
-	scanner *xlog.Scanner
+	scanner *wal.Scanner
 }
 
 func newDecoder(w *archive.Stream, start xlog.LSN) decoder {
 	s := w.Segment(start)
-	return decoder{w, xlog.NewScanner(start.Floor(xlog.PageSize), s.Size())}
+	return decoder{w, wal.NewScanner(start.Floor(wal.PageSize), s.Size())}
 }
 
 func (d decoder) decode(s xlog.Segment, data []byte, visit func(xlog.Record)) error {
-	if err := d.scanner.Scan(data[d.scanner.Position()-s.Start:], visit); err != nil {
+	if err := d.scanner.Scan(data[d.scanner.Position()-s.Start:], func(r wal.Record) { visit(xlog.Record{Record: r}) }); err != nil {
 		return archive.Corrupt(d.stream.Key(d.scanner.Position()), err)
 	}
 	return nil

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -18,7 +19,7 @@ const (
 // Whatever it does not decode counts as a write.
 type activity struct {
 	dir     walDir
-	scanner *xlog.Scanner
+	scanner *wal.Scanner
 	probes  []uint32 // the latest probe transactions
 
 	lastWrite  xlog.LSN
@@ -29,8 +30,8 @@ type activity struct {
 func (a *activity) advance(end xlog.LSN) {
 	for budget := xlog.LSN(maxInspected); a.scanner == nil || a.scanner.Position() < end; {
 		if a.scanner == nil || budget == 0 { // skip ahead, and still find the last commit
-			start := max((end - min(end, maxInspected)).Floor(xlog.PageSize), end.Floor(a.dir.size))
-			a.scanner, a.lastWrite, budget = xlog.NewScanner(start, a.dir.size), end, end-start
+			start := max((end - min(end, maxInspected)).Floor(wal.PageSize), end.Floor(a.dir.size))
+			a.scanner, a.lastWrite, budget = wal.NewScanner(start, a.dir.size), end, end-start
 			continue
 		}
 		from := a.scanner.Position()
@@ -50,7 +51,8 @@ func (a *activity) advance(end xlog.LSN) {
 	}
 }
 
-func (a *activity) visit(r xlog.Record) {
+func (a *activity) visit(record wal.Record) {
+	r := xlog.Record{Record: record}
 	t, commit := r.CommitTime()
 	if t.After(a.lastCommit) {
 		a.lastCommit = t

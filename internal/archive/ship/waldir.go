@@ -52,7 +52,7 @@ func (d walDir) read(from, to xlog.LSN) ([]byte, error) {
 	if _, err = f.ReadAt(data, int64(from-s.Start)); err == nil {
 		_, err = f.ReadAt(header, 0)
 	}
-	if errors.Is(err, io.EOF) || err == nil && !xlog.StartsSegment(header, s, d.systemID) {
+	if errors.Is(err, io.EOF) || err == nil && !wal.StartsSegment(header, s, d.systemID) {
 		return nil, fmt.Errorf("%s holds other WAL: %w", f.Name(), fs.ErrNotExist)
 	}
 	return data, err

@@ -1,7 +1,9 @@
-// Package wal reads the WAL of a data directory as it lies there, whether its
-// server runs or not: which timeline its last record is on, where that record
-// ends, and how far replay can get. A record counts when all of it is there and
-// its checksum is right; nothing is concluded from time or from pg_control.
+// Package wal decodes the pages and records of PostgreSQL's WAL (versions 13 to 18). A record counts
+// only if all of it is there and its checksum is correct.
+//
+// Inspect reads the WAL of a data directory, whether its server runs or not: which timeline its last
+// record is on, where that record ends, and how far replay can get. It concludes nothing from time
+// or from pg_control. A Scanner reads a stream of bytes, such as the segments of an archive.
 package wal
 
 import (
@@ -245,7 +247,7 @@ func (r *reader) scan(start, prev, limit cluster.LSN) scanned {
 // beyond the gap too.
 func (r *reader) beyond(gap cluster.LSN) cluster.LSN {
 	far := gap
-	for at := (gap &^ (blockSize - 1)) + blockSize; ; {
+	for at := (gap &^ (PageSize - 1)) + PageSize; ; {
 		within := uint64(at) % r.size
 		if within == 0 {
 			if _, ok := r.segment(at); !ok {
@@ -254,23 +256,23 @@ func (r *reader) beyond(gap cluster.LSN) cluster.LSN {
 		}
 		found := false
 		if _, p, err := r.block(at); err == nil {
-			if first := p.first(); first < blockSize {
+			if first := p.first(); first < PageSize {
 				rec, err := r.record(at+cluster.LSN(first), 0)
-				if first == p.size() && p.info&firstIsContinued == 0 {
+				if first == p.size() && !p.continues() {
 					rec, err = r.record(at, 0)
 				}
 				if err == nil && rec.prev >= gap {
 					s := r.scan(rec.end, rec.start, ^cluster.LSN(0))
 					far, found = max(far, rec.end, s.end), true
-					at = max(at, (far-1)&^(blockSize-1))
+					at = max(at, (far-1)&^(PageSize-1))
 				}
 			}
 		} else if errors.Is(err, errNoSegment) {
 			return far
 		}
-		at += blockSize
+		at += PageSize
 		// A segment that begins with nothing new was not begun.
-		if !found && within >= 16*blockSize && uint64(at)/r.size > (uint64(max(far, gap))-1)/r.size {
+		if !found && within >= 16*PageSize && uint64(at)/r.size > (uint64(max(far, gap))-1)/r.size {
 			at = cluster.LSN((uint64(at)/r.size + 1) * r.size)
 		}
 	}
@@ -345,7 +347,7 @@ func (d *dir) form(names []string) error {
 		if err != nil {
 			continue
 		}
-		if p, err := parsePage(b); err == nil && p.info&hasLongHeader != 0 && p.system == d.system {
+		if p := parsePage(b); p.isSupported() && p.system == d.system {
 			d.size, d.magic = uint64(p.segSize), p.magic
 			return nil
 		}

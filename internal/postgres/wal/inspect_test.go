@@ -207,8 +207,8 @@ func damage(t *testing.T, data string, whole Report) {
 // beyond proves nothing, unless a later segment was begun.
 func gap(t *testing.T, data string, whole Report) {
 	d := copyDir(t, data)
-	at := (whole.End - 30000) &^ (blockSize - 1)
-	edit(t, d, whole.SegSize, at, make([]byte, blockSize))
+	at := (whole.End - 30000) &^ (PageSize - 1)
+	edit(t, d, whole.SegSize, at, make([]byte, PageSize))
 	if got := inspect(t, d, Options{}); got.End != whole.End || got.Replayable > at {
 		t.Fatalf("without a loss of power that is damage: %+v", got)
 	}
@@ -219,11 +219,11 @@ func gap(t *testing.T, data string, whole Report) {
 	if again := inspect(t, d, Options{Debris: got.Debris}); again.End != got.End || again.Replayable != got.End {
 		t.Fatalf("known debris proves nothing: %+v", again)
 	}
-	first := (whole.Start &^ (blockSize - 1)) + 3*blockSize // in a segment before
+	first := (whole.Start &^ (PageSize - 1)) + 3*PageSize // in a segment before
 	if uint64(first)/whole.SegSize == uint64(at)/whole.SegSize {
 		t.Fatalf("the test's WAL begins too late: %s", Text(whole.Start))
 	}
-	edit(t, d, whole.SegSize, first, make([]byte, blockSize))
+	edit(t, d, whole.SegSize, first, make([]byte, PageSize))
 	if got := inspect(t, d, Options{Fresh: true}); got.Replayable > first || got.End <= first {
 		t.Fatalf("a gap in a segment that was flushed is damage: %+v", got)
 	}

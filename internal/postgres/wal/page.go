@@ -7,102 +7,130 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
 
-// What every supported server (13 to 18) has in common: the headers of pages and
-// records did not change, and blocks of WAL have 8 kB on every packaged build.
+// The page layout of PostgreSQL's xlog_internal.h, which is the same in versions 13 to 18.
 const (
-	blockSize   = 8192
+	// PageSize is the size of a WAL page in every packaged build.
+	PageSize = 8192
+	// SegmentHeaderSize is the size of the header that starts a segment.
+	SegmentHeaderSize = longHeader
+
 	shortHeader = 24
 	longHeader  = 40
-	headerSize  = 24 // of a record
-	maxRecord   = 1 << 30
 
 	firstIsContinued = 1 << 0
 	hasLongHeader    = 1 << 1
 	firstOverwrites  = 1 << 3
+)
 
-	rmXLOG     = 0
-	xlogSwitch = 0x40
+// Page magic numbers (XLOG_PAGE_MAGIC) of the major versions that changed a record which holdfast
+// reads. Each major version has a higher number than the one before.
+const (
+	Magic13 = 0xD106
+	Magic15 = 0xD110
+	Magic17 = 0xD116
+
+	maxMagic = 0xD1FF
 )
 
 var order = binary.LittleEndian
 
-// page is the header of one block of WAL.
+// page is the header of one WAL page.
 type page struct {
 	magic    uint16
 	info     uint16
 	timeline cluster.Timeline
-	addr     cluster.LSN
-	rest     uint32 // bytes of the record that began on an earlier page
-	system   uint64 // long headers only, as are the following
+	addr     LSN
+	rest     uint32 // remaining bytes of the record that began on an earlier page
+
+	// These fields are meaningful only in a long header.
+	system   uint64
 	segSize  uint32
-	block    uint32
+	pageSize uint32
 }
 
-func (p page) size() int {
-	if p.info&hasLongHeader != 0 {
+// parsePage decodes a page header without checking it. b has at least shortHeader bytes.
+func parsePage(b []byte) page {
+	p := page{
+		magic: order.Uint16(b), info: order.Uint16(b[2:]), timeline: cluster.Timeline(order.Uint32(b[4:])),
+		addr: LSN(order.Uint64(b[8:])), rest: order.Uint32(b[16:]),
+	}
+	if len(b) >= longHeader {
+		p.system, p.segSize, p.pageSize = order.Uint64(b[24:]), order.Uint32(b[32:]), order.Uint32(b[36:])
+	}
+	return p
+}
+
+// check returns an error unless p is the header of the page at addr, in WAL with this magic number
+// and segment size.
+func (p *page) check(addr LSN, magic uint16, segmentSize LSN) error {
+	long := pageHeaderSize(addr, segmentSize) == longHeader
+	switch {
+	case p.magic != magic:
+		return fmt.Errorf("page at %s has magic number %#x, expected %#x", addr, p.magic, magic)
+	case p.addr != addr:
+		return fmt.Errorf("page at %s was written for %s", addr, p.addr)
+	case long != p.isLong():
+		return fmt.Errorf("page at %s has the wrong kind of header", addr)
+	case long && (LSN(p.segSize) != segmentSize || p.pageSize != PageSize):
+		return fmt.Errorf("page at %s has segment size %d and page size %d, expected %d and %d", addr, p.segSize, p.pageSize, segmentSize, PageSize)
+	}
+	return nil
+}
+
+// isSupported reports whether p is a long header that a supported server could have written.
+func (p *page) isSupported() bool {
+	return p.isLong() && p.magic >= Magic13 && p.magic <= maxMagic && p.pageSize == PageSize && ValidSegmentSize(uint64(p.segSize))
+}
+
+func (p *page) isLong() bool     { return p.info&hasLongHeader != 0 }
+func (p *page) continues() bool  { return p.info&firstIsContinued != 0 }
+func (p *page) overwrites() bool { return p.info&firstOverwrites != 0 }
+
+func (p *page) size() int {
+	if p.isLong() {
 		return longHeader
 	}
 	return shortHeader
 }
 
-// parsePage reads the header of a page from its first bytes.
-func parsePage(b []byte) (page, error) {
-	if len(b) < shortHeader {
-		return page{}, fmt.Errorf("page of %d bytes is too short for its header", len(b))
-	}
-	p := page{
-		magic: order.Uint16(b), info: order.Uint16(b[2:]), timeline: cluster.Timeline(order.Uint32(b[4:])),
-		addr: cluster.LSN(order.Uint64(b[8:])), rest: order.Uint32(b[16:]),
-	}
-	// D106 is version 13; each major since took the next number or a few more.
-	if p.magic < 0xD106 || p.magic > 0xD1FF {
-		return page{}, fmt.Errorf("page magic %#x is not one of versions 13 to 18", p.magic)
-	}
-	if p.info&hasLongHeader != 0 {
-		if len(b) < longHeader {
-			return page{}, fmt.Errorf("page of %d bytes is too short for a long header", len(b))
-		}
-		p.system, p.segSize, p.block = order.Uint64(b[24:]), order.Uint32(b[32:]), order.Uint32(b[36:])
-		if p.block != blockSize {
-			return page{}, fmt.Errorf("WAL blocks of %d bytes: only servers built with %d are supported", p.block, blockSize)
-		}
-		if p.segSize < 1<<20 || p.segSize > 1<<30 || p.segSize&(p.segSize-1) != 0 {
-			return page{}, fmt.Errorf("invalid WAL segment size %d", p.segSize)
-		}
-	}
-	return p, nil
-}
-
-// first is where the first record that begins on this page begins, relative to
-// the page; blockSize or more if none does.
-func (p page) first() int {
-	if p.info&firstIsContinued == 0 {
+// first returns the offset of the first record that begins on this page. It is PageSize or more
+// if there is none.
+func (p *page) first() int {
+	if !p.continues() {
 		return p.size()
 	}
 	return p.size() + int(align(uint64(p.rest)))
 }
 
-// align rounds up to 8 bytes, at which every record begins.
-func align(n uint64) uint64 { return (n + 7) &^ 7 }
-
-// header is that of one record.
-type header struct {
-	total uint32 // bytes, header included
-	prev  cluster.LSN
-	info  uint8
-	rmgr  uint8
-	crc   uint32
+// pageHeaderSize returns the size of the header of the page at addr. Segment sizes are powers of two.
+func pageHeaderSize(addr, segmentSize LSN) int {
+	if addr&(segmentSize-1) == 0 {
+		return longHeader
+	}
+	return shortHeader
 }
 
-// parseHeader reads a record's header and checks what can be checked without
-// its contents. at is where it begins; prev, unless 0, where the one before did.
-func parseHeader(b []byte, at, prev cluster.LSN) (header, error) {
-	h := header{total: order.Uint32(b), prev: cluster.LSN(order.Uint64(b[8:])), info: b[16], rmgr: b[17], crc: order.Uint32(b[20:])}
-	if h.total < headerSize || h.total > maxRecord {
-		return h, fmt.Errorf("invalid record length %d at %s", h.total, Text(at))
+// advance returns the position after n bytes of record data that begin at the given position.
+func advance(at LSN, n uint64, segmentSize LSN) LSN {
+	for {
+		room := uint64(PageSize - at%PageSize)
+		if n <= room {
+			return at + LSN(n)
+		}
+		n, at = n-room, at+LSN(room)
+		at += LSN(pageHeaderSize(at, segmentSize))
 	}
-	if prev != 0 && h.prev != prev || h.prev >= at {
-		return h, fmt.Errorf("record at %s has incorrect prev-link %s", Text(at), Text(h.prev))
+}
+
+// align rounds up to 8 bytes, at which every record begins.
+func align[T ~uint64](n T) T { return (n + 7) &^ 7 }
+
+// StartsSegment reports whether data begins with the header of segment s of this system. A recycled
+// or preallocated file does not. A systemID of 0 matches any system.
+func StartsSegment(data []byte, s Segment, systemID uint64) bool {
+	if len(data) < longHeader {
+		return false
 	}
-	return h, nil
+	p := parsePage(data)
+	return p.addr == s.Start && (systemID == 0 || p.system == systemID) && LSN(p.segSize) == s.Size()
 }

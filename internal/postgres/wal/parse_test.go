@@ -60,7 +60,7 @@ func segment(sizes []int) (file []byte, ends []cluster.LSN) {
 			info, n = hasLongHeader, longHeader
 			binary.LittleEndian.PutUint64(b[24:], 99)
 			binary.LittleEndian.PutUint32(b[32:], size)
-			binary.LittleEndian.PutUint32(b[36:], blockSize)
+			binary.LittleEndian.PutUint32(b[36:], PageSize)
 		}
 		if rest > 0 {
 			info |= firstIsContinued
@@ -75,7 +75,7 @@ func segment(sizes []int) (file []byte, ends []cluster.LSN) {
 	for n, total := range sizes {
 		rec := bytes.Repeat([]byte{byte(n + 1)}, total)
 		binary.LittleEndian.PutUint32(rec, uint32(total))
-		if at%blockSize == 0 {
+		if at%PageSize == 0 {
 			put(0)
 		}
 		binary.LittleEndian.PutUint64(rec[8:], prev)
@@ -84,10 +84,10 @@ func segment(sizes []int) (file []byte, ends []cluster.LSN) {
 		binary.LittleEndian.PutUint32(rec[20:], crc32.Update(crc, castagnoli, rec[:20]))
 		prev = at
 		for len(rec) > 0 {
-			if at%blockSize == 0 {
+			if at%PageSize == 0 {
 				put(len(rec))
 			}
-			k := copy(file[at-size:][:blockSize-at%blockSize], rec)
+			k := copy(file[at-size:][:PageSize-at%PageSize], rec)
 			rec, at = rec[k:], at+uint64(k)
 		}
 		at = align(at)
@@ -129,6 +129,24 @@ func TestBorders(t *testing.T) {
 		r, err := Inspect(directory(t, file), Options{})
 		if err != nil || r.End != ends[3] || r.Replayable != r.End {
 			t.Fatalf("record of %d bytes: ends at %s, want %s: %v (%s)", last, Text(r.End), Text(ends[3]), err, r.Why)
+		}
+	}
+}
+
+// An election counts the records after one that crash recovery abandoned, but not a record whose
+// prev-link shows that it is left over from earlier WAL.
+func TestInspectAbandonedAndStaleRecords(t *testing.T) {
+	const start, second = 1 << 20, longHeader + 104
+	for link, want := range map[uint64]cluster.LSN{start + longHeader: start + PageSize + shortHeader + 64, start + second: start + second} {
+		file, _ := segment([]int{100, 3 * PageSize})
+		clear(file[PageSize+16:])
+		order.PutUint16(file[PageSize+2:], firstOverwrites)
+		rec := file[PageSize+shortHeader:][:64]
+		order.PutUint32(rec, 64)
+		order.PutUint64(rec[8:], link)
+		order.PutUint32(rec[20:], crc32.Checksum(slices.Concat(rec[headerSize:], rec[:20]), castagnoli))
+		if r, err := Inspect(directory(t, file), Options{}); err != nil || r.Replayable != want {
+			t.Errorf("prev-link %s: replayable to %s, want %s: %v (%s)", LSN(link), Text(r.Replayable), Text(want), err, r.Why)
 		}
 	}
 }

@@ -3,7 +3,6 @@ package wal
 import (
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"io"
 	"os"
 	"path/filepath"
@@ -11,13 +10,11 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
 
-var castagnoli = crc32.MakeTable(crc32.Castagnoli)
-
 // How much of a segment is read at once: at first little, since most looks begin
 // near the end.
 const (
-	firstChunk = 4 * blockSize
-	nextChunks = 32 * blockSize
+	firstChunk = 4 * PageSize
+	nextChunks = 32 * PageSize
 )
 
 // errNoSegment: there is no file for a position, on any timeline of the path.
@@ -38,6 +35,7 @@ type reader struct {
 	file    *os.File
 	seg     Segment
 	used    map[Segment]bool
+	records assembler
 }
 
 func (r *reader) close() {
@@ -62,29 +60,21 @@ func (r *reader) segment(at cluster.LSN) (Segment, bool) {
 	return Segment{}, false
 }
 
-// block returns the page at addr (a multiple of blockSize), which is valid until
+// block returns the page at addr (a multiple of PageSize), which is valid until
 // the next call, and its header. A page that was written for another position,
 // cluster or history is an error.
 func (r *reader) block(addr cluster.LSN) ([]byte, page, error) {
-	if r.held == 0 || addr < r.chunkAt || uint64(addr-r.chunkAt)+blockSize > uint64(r.held) {
+	if r.held == 0 || addr < r.chunkAt || uint64(addr-r.chunkAt)+PageSize > uint64(r.held) {
 		if err := r.load(addr); err != nil {
 			return nil, page{}, err
 		}
 	}
-	b := r.chunk[addr-r.chunkAt:][:blockSize]
-	p, err := parsePage(b)
-	if err != nil {
-		return nil, p, fmt.Errorf("page at %s: %w", Text(addr), err)
-	}
-	long := uint64(addr)%r.size == 0
-	switch {
-	case p.addr != addr:
-		return nil, p, fmt.Errorf("page at %s was written for %s", Text(addr), Text(p.addr))
-	case p.magic != r.magic:
-		return nil, p, fmt.Errorf("page at %s belongs to another PostgreSQL version", Text(addr))
-	case long != (p.info&hasLongHeader != 0):
-		return nil, p, fmt.Errorf("page at %s has the wrong kind of header", Text(addr))
-	case long && (p.system != r.system || uint64(p.segSize) != r.size):
+	b := r.chunk[addr-r.chunkAt:][:PageSize]
+	p := parsePage(b)
+	switch err := p.check(LSN(addr), r.magic, LSN(r.size)); {
+	case err != nil:
+		return nil, p, err
+	case p.isLong() && p.system != r.system:
 		return nil, p, fmt.Errorf("page at %s belongs to another cluster", Text(addr))
 	case !r.onPath(p.timeline):
 		return nil, p, fmt.Errorf("page at %s has unexpected timeline %d", Text(addr), p.timeline)
@@ -126,7 +116,7 @@ func (r *reader) load(addr cluster.LSN) error {
 		return fmt.Errorf("read WAL: %w", err)
 	}
 	r.chunkAt, r.held = addr, n
-	if n < blockSize {
+	if n < PageSize {
 		r.held = 0
 		return fmt.Errorf("%s: unexpected end of file", Text(addr))
 	}
@@ -155,107 +145,70 @@ func (b *bad) Unwrap() error { return b.why }
 // record reads the record that begins at position at, where the one before ended.
 // prev is where that one began; 0: unknown. Its error is always a *bad.
 func (r *reader) record(at, prev cluster.LSN) (record, error) {
-	base := at &^ (blockSize - 1)
+	base := at &^ (PageSize - 1)
 	b, p, err := r.block(base)
 	if err != nil {
 		return record{}, &bad{at: at, why: err}
 	}
+	a := &r.records
+	a.prev, a.read = LSN(prev), 0
 	off := int(at - base)
 	switch {
-	case off == 0 && p.info&firstIsContinued != 0:
-		return record{}, &bad{at: at, why: fmt.Errorf("unexpected continuation record on page at %s", Text(at))}
 	case off == 0:
+		if _, err := a.enter(&p); err != nil {
+			return record{}, &bad{at: at, why: err}
+		}
 		off = p.size()
 	case off < p.size() || off&7 != 0:
 		return record{}, &bad{at: at, why: fmt.Errorf("invalid record offset at %s", Text(at))}
 	}
-	start := base + cluster.LSN(off)
-	total := order.Uint32(b[off:])
-	if total < headerSize || total > maxRecord {
-		return record{}, &bad{at: at, why: fmt.Errorf("invalid record length %d at %s", total, Text(start))}
-	}
-	return r.body(start, prev, total, b[off:])
-}
-
-// body reads a record of total bytes from start on; rest is its first page's.
-func (r *reader) body(start, prev cluster.LSN, total uint32, rest []byte) (record, error) {
-	var head [headerSize]byte
-	var h header
-	crc, got := uint32(0), uint32(0)
-	base := start &^ (blockSize - 1)
-	var end cluster.LSN
-	fail := &bad{at: start}
 	for {
-		part := rest[:min(uint32(len(rest)), total-got)]
-		end = base + blockSize - cluster.LSN(len(rest)) + cluster.LSN(align(uint64(len(part))))
-		if got < headerSize {
-			n := copy(head[got:], part)
-			part, got = part[n:], got+uint32(n)
-			if got == headerSize {
-				if h, fail.why = parseHeader(head[:], start, prev); fail.why != nil {
-					return record{}, fail
-				}
-				fail.until = r.extent(start, total)
-			}
-		}
-		crc, got = crc32.Update(crc, castagnoli, part), got+uint32(len(part))
-		if got == total {
-			break
-		}
-		base += blockSize
-		b, p, err := r.block(base)
+		pos := LSN(base) + LSN(off)
+		n, err := a.add(pos, b[off:])
 		switch {
+		case err != nil && a.total == 0:
+			return record{}, &bad{at: at, why: err}
 		case err != nil:
-			fail.why = fmt.Errorf("record at %s is incomplete: %w", Text(start), err)
-			return record{}, fail
-		case p.info&firstOverwrites != 0:
+			return record{}, r.failure(err)
+		case a.read == 0:
+			end := a.record(pos+LSN(n), r.magic).next(LSN(r.size))
+			return record{cluster.LSN(a.start), cluster.LSN(end), cluster.LSN(a.prevLink())}, nil
+		}
+		base += PageSize
+		if b, p, err = r.block(base); err != nil {
+			return record{}, r.failure(fmt.Errorf("record at %s is incomplete: %w", a.start, err))
+		}
+		switch abandoned, err := a.enter(&p); {
+		case err != nil:
+			return record{}, r.failure(err)
+		case abandoned:
+			fail := r.failure(fmt.Errorf("record at %s was aborted", a.start))
 			fail.overwritten = base
-			fail.why = fmt.Errorf("record at %s was aborted", Text(start))
-			return record{}, fail
-		case p.info&firstIsContinued == 0 || p.rest != total-got:
-			fail.why = fmt.Errorf("record at %s has no continuation at %s", Text(start), Text(base))
 			return record{}, fail
 		}
-		rest = b[p.size():]
+		off = p.size()
 	}
-	if crc32.Update(crc, castagnoli, head[:20]) != h.crc {
-		fail.why = fmt.Errorf("record at %s has an incorrect checksum", Text(start))
-		return record{}, fail
-	}
-	if h.rmgr == rmXLOG && h.info&0xF0 == xlogSwitch && uint64(end)%r.size != 0 {
-		end = cluster.LSN((uint64(end)/r.size + 1) * r.size) // the rest of the segment is left out
-	}
-	return record{start, end, h.prev}, nil
 }
 
-// extent is where a record of total bytes that begins at start ends.
-func (r *reader) extent(start cluster.LSN, total uint32) cluster.LSN {
-	left := align(uint64(total))
-	at := start
-	for {
-		room := blockSize - uint64(at)%blockSize
-		if left <= room {
-			return at + cluster.LSN(left)
-		}
-		left -= room
-		at += cluster.LSN(room)
-		if uint64(at)%r.size == 0 {
-			at += longHeader
-		} else {
-			at += shortHeader
-		}
+// failure describes the current record, which has a valid length but cannot be read.
+func (r *reader) failure(why error) *bad {
+	a := &r.records
+	b := &bad{at: cluster.LSN(a.start), why: why}
+	if a.headerOK {
+		b.until = cluster.LSN(advance(a.start, align(uint64(a.total)), LSN(r.size)))
 	}
+	return b
 }
 
 // before finds a place before at where a record begins, by the headers of pages
 // alone; least, where one begins, if none is found above it.
 func (r *reader) before(at, least cluster.LSN) cluster.LSN {
-	for base := (at - 1) &^ (blockSize - 1); base > least; base -= blockSize {
+	for base := (at - 1) &^ (PageSize - 1); base > least; base -= PageSize {
 		_, p, err := r.block(base)
 		if err != nil {
 			return least // the rest of a segment may have been left out
 		}
-		if first := p.first(); first < blockSize && base+cluster.LSN(first) < at {
+		if first := p.first(); first < PageSize && base+cluster.LSN(first) < at {
 			return max(least, base+cluster.LSN(first))
 		}
 	}

@@ -7,7 +7,7 @@ const xlogParameterChange = 0x60
 // Limits returns the values that a primary logs when it starts with other ones than before. The
 // layout is that of xl_parameter_change in xlog_internal.h.
 func (r Record) Limits() (l wal.Limits, ok bool) {
-	if r.manager() != rmXLOG || r.kind() != xlogParameterChange {
+	if r.Manager() != rmXLOG || r.Kind() != xlogParameterChange {
 		return l, false
 	}
 	c := r.payload()

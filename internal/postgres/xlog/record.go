@@ -2,8 +2,10 @@ package xlog
 
 import (
 	"bytes"
-	"hash/crc32"
+	"encoding/binary"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 // Resource managers (rmgrlist.h) and their record types.
@@ -18,7 +20,6 @@ const (
 	rmCommitTS   = 18
 	rmMessage    = 21
 
-	xlogSwitch         = 0x40
 	xlogRestorePoint   = 0x70
 	databaseDrop14     = 0x10
 	databaseDrop       = 0x20
@@ -28,28 +29,18 @@ const (
 	xactCommitPrepared = 0x30
 	xactHasInfo        = 0x80
 
-	magic15            = 0xD110
-	magic17            = 0xD116
 	postgresEpochMicro = 946684800e6 // 2000-01-01 in Unix time
 )
 
-// Record is a WAL record with a correct CRC.
-type Record struct {
-	Start, End LSN
-	raw        []byte
-	magic      uint16
-}
+var order = binary.LittleEndian
 
-// XID is the transaction that wrote the record, or 0.
-func (r Record) XID() uint32 { return order.Uint32(r.raw[4:]) }
-
-func (r Record) manager() byte { return r.raw[17] }
-func (r Record) kind() byte    { return r.raw[16] & 0xF0 }
+// Record gives access to the contents of a WAL record.
+type Record struct{ wal.Record }
 
 // payload returns the main data of a record without block references.
 func (r Record) payload() cursor {
 	const topXID, origin, longData, shortData = 252, 253, 254, 255
-	for c := cursor(r.raw[recordHeader:]); len(c) > 0; {
+	for c := cursor(r.Body()); len(c) > 0; {
 		switch c[0] {
 		case topXID:
 			c.skip(5)
@@ -68,15 +59,12 @@ func (r Record) payload() cursor {
 	return nil
 }
 
-// IsSwitch reports whether the record ends its segment early.
-func (r Record) IsSwitch() bool { return r.manager() == rmXLOG && r.kind() == xlogSwitch }
-
 // IsHousekeeping reports whether the record is of a kind that a server writes
 // without any client: checkpoints, hint bits, standby snapshots, status pages.
 func (r Record) IsHousekeeping() bool {
-	switch r.manager() {
+	switch r.Manager() {
 	case rmXLOG:
-		return r.kind() != xlogSwitch && r.kind() != xlogRestorePoint
+		return !r.IsSwitch() && r.Kind() != xlogRestorePoint
 	case rmCLOG, rmStandby, rmCommitTS:
 		return true
 	}
@@ -85,7 +73,7 @@ func (r Record) IsHousekeeping() bool {
 
 // CommitTime returns the time of a commit record.
 func (r Record) CommitTime() (time.Time, bool) {
-	if op := r.kind() &^ xactHasInfo; r.manager() != rmXact || op != xactCommit && op != xactCommitPrepared {
+	if op := r.Kind() &^ xactHasInfo; r.Manager() != rmXact || op != xactCommit && op != xactCommitPrepared {
 		return time.Time{}, false
 	}
 	c := r.payload()
@@ -102,7 +90,7 @@ func (r Record) Commits(xid uint32) bool {
 	if _, ok := r.CommitTime(); !ok {
 		return false
 	}
-	if r.XID() == xid || r.kind()&xactHasInfo == 0 {
+	if r.XID() == xid || r.Kind()&xactHasInfo == 0 {
 		return r.XID() == xid
 	}
 	c := r.payload()[8:]
@@ -118,7 +106,7 @@ func (r Record) Commits(xid uint32) bool {
 		}
 	}
 	statSize := uint32(12)
-	if r.magic > magic17 {
+	if r.Magic > wal.Magic17 {
 		statSize = 16
 	}
 	for _, array := range []struct{ flag, size uint32 }{{files, 12}, {stats, statSize}, {invalidations, 16}} {
@@ -131,22 +119,22 @@ func (r Record) Commits(xid uint32) bool {
 
 // DropsDatabase reports whether replay of the record deletes a database's files.
 func (r Record) DropsDatabase() bool {
-	if r.magic < magic15 {
-		return r.manager() == rmDatabase && r.kind() == databaseDrop14
+	if r.Magic < wal.Magic15 {
+		return r.Manager() == rmDatabase && r.Kind() == databaseDrop14
 	}
-	return r.manager() == rmDatabase && r.kind() == databaseDrop
+	return r.Manager() == rmDatabase && r.Kind() == databaseDrop
 }
 
 // OverwritesDatabaseRow reports whether the record changes a row of pg_database,
 // the only shared catalog that is updated in place. That takes effect without a commit.
 func (r Record) OverwritesDatabaseRow() bool {
 	const hasImage, hasHole, compressed14, compressed, globalTablespace = 0x10, 0x01, 0x02, 0x1C, 1664
-	c := cursor(r.raw[recordHeader:]) // the first block reference (xlogrecord.h)
-	if r.manager() != rmHeap || r.kind() != heapInPlace || len(c) < 9 {
+	c := cursor(r.Body()) // the first block reference (xlogrecord.h)
+	if r.Manager() != rmHeap || r.Kind() != heapInPlace || len(c) < 9 {
 		return false
 	}
 	flags, image, mask := c[1], c[8], byte(compressed)
-	if r.magic < magic15 {
+	if r.Magic < wal.Magic15 {
 		mask = compressed14
 	}
 	c.skip(4)
@@ -161,7 +149,7 @@ func (r Record) OverwritesDatabaseRow() bool {
 
 // RestorePoint returns the name given to pg_create_restore_point, or "".
 func (r Record) RestorePoint() string {
-	if r.manager() != rmXLOG || r.kind() != xlogRestorePoint {
+	if r.Manager() != rmXLOG || r.Kind() != xlogRestorePoint {
 		return ""
 	}
 	return r.payload().stringAt(8)
@@ -169,43 +157,24 @@ func (r Record) RestorePoint() string {
 
 // MessagePrefix returns the prefix given to pg_logical_emit_message, or "".
 func (r Record) MessagePrefix() string {
-	if r.manager() != rmMessage {
+	if r.Manager() != rmMessage {
 		return ""
 	}
 	return r.payload().stringAt(24)
 }
 
-// Patch is the new value of one byte of WAL.
-type Patch struct {
-	At    LSN
-	Value byte
-}
-
 // InPlaceTablespace returns, for a CREATE TABLESPACE record, the patches that
 // empty its location. Replay then creates the tablespace inside pg_tblspc and
 // not at the original path, which a live server may be using.
-func (r Record) InPlaceTablespace(segmentSize LSN) (oid uint32, patches []Patch) {
-	if r.manager() != rmTablespace || r.kind() != tablespaceCreate {
+func (r Record) InPlaceTablespace(segmentSize LSN) (oid uint32, patches []wal.Patch) {
+	if r.Manager() != rmTablespace || r.Kind() != tablespaceCreate {
 		return 0, nil
 	}
 	location := r.payload()
 	if oid = location.uint32(); len(location) == 0 {
 		return 0, nil
 	}
-	raw := bytes.Clone(r.raw)
-	raw[len(raw)-len(location)] = 0
-	order.PutUint32(raw[crcOffset:], crc32.Update(crc32.Checksum(raw[recordHeader:], castagnoli), castagnoli, raw[:crcOffset]))
-	at := r.Start
-	for i, b := range raw {
-		if at%PageSize == 0 {
-			at += LSN(pageHeaderSize(at, segmentSize))
-		}
-		if b != r.raw[i] {
-			patches = append(patches, Patch{at, b})
-		}
-		at++
-	}
-	return oid, patches
+	return oid, r.Patch(len(r.Body())-len(location), 0, segmentSize)
 }
 
 // cursor reads fields of a payload. Past the end it yields zero values.

@@ -1,5 +1,5 @@
-// Package xlog decodes a stream of PostgreSQL WAL (versions 13 to 18) and maps
-// positions to segments and timelines. It does no I/O.
+// Package xlog interprets the contents of WAL records (PostgreSQL 13 to 18), and maps positions
+// to the segments of a timeline history. It does no I/O. Package wal finds and checks the records.
 package xlog
 
 import (
