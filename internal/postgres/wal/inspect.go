@@ -124,7 +124,7 @@ func Inspect(dataDir string, o Options) (Report, error) {
 			return rep, nil
 		}
 		var io *os.PathError
-		gone = gone && !errors.As(err, &io)
+		gone = gone && !errors.As(err, &io) && !errors.Is(err, errNotReceived)
 		first = errors.Join(first, err)
 	}
 	if gone {
@@ -140,6 +140,9 @@ var ErrGone = errors.New("WAL required for startup is missing")
 // errEmpty: a history has no record of its last timeline.
 var errEmpty = errors.New("no record of this timeline")
 
+// errNotReceived means that the first record is there, but ends beyond what a live receiver has flushed.
+var errNotReceived = errors.New("no complete record has been received yet")
+
 // inspectPath reads along one history. It is the right one if there is a record
 // of its last timeline, or if it is that of the checkpoint.
 func inspectPath(r *reader, redo cluster.LSN, o Options) (Report, error) {
@@ -153,6 +156,9 @@ func inspectPath(r *reader, redo cluster.LSN, o Options) (Report, error) {
 		limit = max(o.Received, o.From)
 	}
 	s := r.scan(start, 0, limit)
+	if s.records == 0 && s.stop == nil {
+		return Report{}, fmt.Errorf("timeline %d: %w", own.Timeline, errNotReceived)
+	}
 	if s.records == 0 {
 		return Report{}, fmt.Errorf("timeline %d: %w", own.Timeline, s.stop)
 	}

@@ -3,6 +3,7 @@ package wal
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"hash/crc32"
 	"os"
 	"path/filepath"
@@ -148,6 +149,14 @@ func TestInspectAbandonedAndStaleRecords(t *testing.T) {
 		if r, err := Inspect(directory(t, file), Options{}); err != nil || r.Replayable != want {
 			t.Errorf("prev-link %s: replayable to %s, want %s: %v (%s)", LSN(link), Text(r.Replayable), Text(want), err, r.Why)
 		}
+	}
+}
+
+// WAL that is not flushed yet must not count, and must not look missing: that would cause a reclone.
+func TestInspectBeforeTheFirstRecordIsReceived(t *testing.T) {
+	file, ends := segment([]int{100, 100})
+	if _, err := Inspect(directory(t, file), Options{Live: true, Received: ends[0] - 8}); !errors.Is(err, errNotReceived) || errors.Is(err, ErrGone) {
+		t.Errorf("got %v, want only %v", err, errNotReceived)
 	}
 }
 
