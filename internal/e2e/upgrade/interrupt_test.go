@@ -109,9 +109,12 @@ func TestInterruptedAtEveryStep(t *testing.T) {
 
 // The primary stays away, so the others roll back without it.
 func TestPrimaryLost(t *testing.T) {
-	testenv.SkipUnlessLong(t)
+	t.Parallel()
 	for _, s := range []step{steps[3], steps[6]} {
 		t.Run(s.name, func(t *testing.T) {
+			if s.undone {
+				testenv.SkipUnlessLong(t)
+			}
 			t.Parallel()
 			c := start(t, clustertest.Options{}, true)
 			primary, load := c.Primary(), c.StartLoad()

@@ -21,6 +21,7 @@ const app = clustertest.AppUser
 const contents = `SELECT (SELECT sum(id) FROM cold) || ' ' || (SELECT count(*) FROM scratch) || ' ' || convert_from(lo_get(4242), 'UTF8') || ' ' || similarity('word', 'word')`
 
 func TestUpgradeThenFailOverAndRestore(t *testing.T) {
+	t.Parallel()
 	c := start(t, clustertest.Options{}, true)
 	c.Primary().MustRun("switchover") // the old chain has a second timeline
 	c.AwaitHealthy()

@@ -20,7 +20,7 @@ var guards = []guard{
 	{"recovery", []string{"e2e/lifecycle.TestNoRecoveryBesideALivePrimary", "e2e/lifecycle.TestOldRecoveryIsRolledBack"}},
 	{"restore", []string{"e2e/backup.TestHistories"}},
 	{"import under load", []string{"e2e/importdb.TestImport"}},
-	{"major upgrade", []string{"e2e/upgrade.TestUpgradeThenFailOverAndRestore"}},
+	{"major upgrade", []string{"e2e/upgrade.TestUpgradeThenFailOverAndRestore", "e2e/upgrade.TestPrimaryLost/installing"}},
 	{"pooled switchover under load", []string{"e2e/proxy.TestProxy/switchover"}},
 	{"SQLite failover", []string{"e2e/sqlite.TestAutomaticFailover/partition"}},
 	{"simulator mutations", []string{"cluster/sim.TestMutationSample"}},
