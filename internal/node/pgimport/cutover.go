@@ -129,7 +129,7 @@ func (s *session) rehearse(ctx context.Context, pairs []pair, timeout time.Durat
 // stopWrites brings the target to the source's final state. It returns the statements that open the
 // target, and the number of tables that it compared.
 func (s *session) stopWrites(ctx context.Context, control *pgx.Conn, pairs []pair, f fence, timeout time.Duration) (statements []string, tables int, err error) {
-	limited, cancel := context.WithTimeout(ctx, timeout)
+	limited, cancel := context.WithTimeoutCause(ctx, timeout, errTimeLimit)
 	defer cancel()
 	p, st, rel := pairs[0], s.store.state(), s.monitor.relay.Load()
 	noWriters := func(ctx context.Context) error {
@@ -177,7 +177,7 @@ func (s *session) stopWrites(ctx context.Context, control *pgx.Conn, pairs []pai
 			continue
 		}
 		s.setStep(step.name)
-		if err = cmp.Or(step.run(limited), limited.Err()); err != nil && ctx.Err() == nil && limited.Err() != nil {
+		if err = cmp.Or(step.run(limited), limited.Err()); err != nil && timedOut(limited) {
 			return nil, 0, refuse("the cutover did not finish within %s, while %s", timeout, step.name)
 		} else if err != nil {
 			return nil, 0, err

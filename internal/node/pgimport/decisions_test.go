@@ -3,11 +3,13 @@
 package pgimport
 
 import (
+	"context"
 	"errors"
 	"os"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/relay"
 )
@@ -140,5 +142,18 @@ func TestLastError(t *testing.T) {
 	const log = "2026-01-01 [12] ERROR:  old\n2026-01-01 [12] ERROR:  duplicate key\n2026-01-01 [12] DETAIL:  Key (a)=(1)\n2026-01-01 [123] ERROR:  other 12\n"
 	if got := lastError(log, 12); got != "duplicate key" {
 		t.Errorf("got %q", got)
+	}
+}
+
+func TestTimeLimitOutlastsTheSession(t *testing.T) {
+	for want, limit := range map[FailureKind]time.Duration{Refused: 0, Failed: time.Hour} {
+		session, end := context.WithCancelCause(t.Context())
+		err := within(session, limit, "a commit", func(ctx context.Context) error {
+			end(errStore)
+			return ctx.Err()
+		})
+		if got := failureOf(orInterrupted(session, err)); got.Kind != want {
+			t.Errorf("with a limit of %s: %+v", limit, got)
+		}
 	}
 }

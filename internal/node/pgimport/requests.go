@@ -248,6 +248,14 @@ func (r *Runner) cancel(token string) {
 	}
 }
 
+// orInterrupted replaces an error that the end of ctx may have caused. A verdict stands.
+func orInterrupted(ctx context.Context, err error) error {
+	if _, verdict := errors.AsType[*Failure](err); err == nil || verdict || ctx.Err() == nil {
+		return err
+	}
+	return fmt.Errorf("the cutover was interrupted: %w", context.Cause(ctx))
+}
+
 func (s *session) runJob(ctx context.Context, j job) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -263,9 +271,7 @@ func (s *session) runJob(ctx context.Context, j job) {
 	} else {
 		err = s.switchOver(ctx, j.Request, &result)
 	}
-	if err != nil && ctx.Err() != nil {
-		err = fmt.Errorf("the cutover was interrupted: %w", context.Cause(ctx))
-	}
+	err = orInterrupted(ctx, err)
 	if result.Running, result.Failure = false, failureOf(err); err != nil {
 		s.host.Log.Warn("import cutover failed", "err", err)
 	}

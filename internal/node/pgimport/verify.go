@@ -102,14 +102,20 @@ func catchUp(ctx context.Context, source *pgx.Conn, rel *relay.Relay) error {
 
 // within refuses if work does not finish in time.
 func within(ctx context.Context, limit time.Duration, what string, work func(context.Context) error) error {
-	limited, cancel := context.WithTimeout(ctx, limit)
+	limited, cancel := context.WithTimeoutCause(ctx, limit, errTimeLimit)
 	defer cancel()
 	err := work(limited)
-	if err != nil && ctx.Err() == nil && limited.Err() != nil {
+	if err != nil && timedOut(limited) {
 		return refuse("%s took longer than %s: see `holdfast import status`", what, limit)
 	}
 	return err
 }
+
+var errTimeLimit = errors.New("the time limit has passed")
+
+// timedOut reports whether the limit came before any other end of ctx. It closes the connection
+// that the work was using, which can end the whole session a moment later.
+func timedOut(limited context.Context) bool { return errors.Is(context.Cause(limited), errTimeLimit) }
 
 func (s *session) verifyStreamed(ctx context.Context, pairs []pair, rel *relay.Relay) (int, error) {
 	s.setStep("waiting for replication")
