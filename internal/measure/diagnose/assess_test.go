@@ -594,55 +594,6 @@ func TestPartOf(t *testing.T) {
 	}
 }
 
-func TestPredict(t *testing.T) {
-	// One session: the flush alone changes, by its ratio.
-	one := Assess(newScene(250, 0, func(i int) []Group {
-		if i%4 == 0 {
-			return []Group{client(1, "active", "", "")}
-		}
-		return []Group{client(1, "active", "IO", "WALSync")}
-	}).counter("pg_stat_wal", "wal_sync", 5000).onHost(4).e)
-	p, ok := Predict(one, Disk{Name: "x", FlushMs: 0.3})
-	if !ok || math.Abs(p.FromMs-4.05) > 0.01 || math.Abs(p.Ms-(0.3+1+0.05)) > 0.02 {
-		t.Errorf("%v %+v", ok, p)
-	}
-	// Many on few processors: they are the next limit, and no faster than cores ÷ demand.
-	many := Assess(newScene(1000, 0, always(client(30, "active", "LWLock", "WALWrite"), client(2, "active", "", ""))).counter("pg_stat_wal", "wal_sync", 6000).onHost(2).e)
-	p, ok = Predict(many, Disk{Name: "x", FlushMs: 0.01})
-	if ok { // the flush is not timed here, since the leader was never seen in it
-		t.Errorf("%+v", p)
-	}
-	many.Storage.FlushMs = ptr(3)
-	p, ok = Predict(many, Disk{Name: "x", FlushMs: 0.01})
-	if !ok || p.BoundBy != "cpu" || p.Ms < 18 || p.Ms > 34 {
-		t.Errorf("%v %+v", ok, p)
-	}
-	if _, ok := Predict(one, Disk{Name: "slower", FlushMs: 9}); ok {
-		t.Error("a slower disk promises nothing")
-	}
-	if _, ok := Predict(Diagnosis{}, LocalNVMe()); ok {
-		t.Error("nothing is known")
-	}
-}
-
-// TestResidence holds the queue against what is known of it exactly.
-func TestResidence(t *testing.T) {
-	for _, c := range []struct {
-		n                          int
-		cores, demand, delay, want float64
-	}{
-		{1, 2, 3, 10, 3},       // alone: no queue
-		{50, 1, 1, 0, 50},      // all in one queue
-		{100, 2, 1, 10, 40},    // bound: n × demand ÷ cores − delay
-		{4, 1000, 5, 5, 5},     // processors to spare
-		{100, 0.5, 1, 10, 190}, // half a core
-	} {
-		if got := residence(c.n, c.cores, c.demand, c.delay); math.Abs(got-c.want) > 0.03*c.want {
-			t.Errorf("%+v: %.3f", c, got)
-		}
-	}
-}
-
 func TestElasticity(t *testing.T) {
 	var x, y, z []float64
 	for i := range 30 {

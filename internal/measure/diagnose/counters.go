@@ -154,6 +154,16 @@ func (a *assessor) host() {
 	}
 	out.PSICPU, out.PSIIO, out.PSIMemory = percent(h.Begin.PSICPU, h.End.PSICPU, dt), percent(h.Begin.PSIIO, h.End.PSIIO, dt), percent(h.Begin.PSIMemory, h.End.PSIMemory, dt)
 	out.Throttled = percent(h.Begin.Throttled, h.End.Throttled, dt)
+	if all, own := grew(h.Begin.Kernel, h.End.Kernel), grew(h.Begin.ServerKernel, h.End.ServerKernel); all != nil && own != nil {
+		out.OtherKernel = ptr(round(max(*all-*own, 0), 2))
+	}
+	if queued, known := a.wakeupMs(); known {
+		// Steal includes the time that a hypervisor takes to wake an idle CPU. A sleep is two switches.
+		if switches := deref(grew(h.Begin.Switches, h.End.Switches)); switches > 0 {
+			queued += 1000 * deref(grew(h.Begin.Steal, h.End.Steal)) / (switches / 2)
+		}
+		out.WakeupMs = ptr(round(queued, 4))
+	}
 	if a.busy() && out.ServerCPU != nil && *out.ServerCPU > 0 {
 		out.ServerCPUMs = ptr(round(1000**out.ServerCPU/dt/a.tps, 4))
 	}

@@ -168,6 +168,8 @@ type HostCounters struct {
 	At                       time.Duration
 	Busy, Steal, IOWait, All *float64 // processor seconds
 	Server                   *float64 // processor seconds of the server's processes
+	Kernel, ServerKernel     *float64 // of Busy and of Server, the seconds in the kernel
+	Switches                 *float64 // context switches
 	PSICPU, PSIIO, PSIMemory *float64 // seconds in which somebody waited
 	Throttled                *float64 // seconds for which the server's cgroup was held
 	Data, WAL                *DeviceCounters

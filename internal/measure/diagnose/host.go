@@ -80,9 +80,10 @@ func local(addr net.Addr) bool {
 }
 
 type procStat struct {
-	name           string
-	parent         int
-	self, children float64 // processor seconds
+	name                       string
+	parent                     int
+	self, children             float64 // processor seconds
+	selfKernel, childrenKernel float64 // of these, in the kernel
 }
 
 // stat reads /proc/PID/stat (proc(5)); the name may hold anything.
@@ -104,6 +105,7 @@ func (m *machine) stat(pid int) (s procStat, ok bool) {
 	s.parent, _ = strconv.Atoi(f[1])
 	num := func(i int) float64 { v, _ := strconv.ParseFloat(f[i], 64); return v / userHz }
 	s.self, s.children = num(11)+num(12), num(13)+num(14)
+	s.selfKernel, s.childrenKernel = num(12), num(14)
 	return s, true
 }
 
@@ -261,7 +263,7 @@ func (m *machine) counters(at time.Duration) HostCounters {
 		c.Throttled = parseThrottled(string(data))
 	}
 	c.RunQueue = map[int]RunQueue{}
-	c.Server = m.serverCPU(c.RunQueue)
+	c.Server, c.ServerKernel = m.serverCPU(c.RunQueue)
 	return c
 }
 
@@ -280,6 +282,13 @@ func parseCPU(text string, c *HostCounters) {
 	}
 	busy := all - v[3] - v[4] - v[7]
 	c.Busy, c.IOWait, c.Steal, c.All = &busy, &v[4], &v[7], &all
+	c.Kernel = ptr(v[2] + v[5] + v[6])
+	if _, rest, ok := strings.Cut(text, "\nctxt "); ok {
+		var n float64
+		if _, err := fmt.Sscan(rest, &n); err == nil {
+			c.Switches = &n
+		}
+	}
 }
 
 // parsePSI is the "some" total of a pressure file, in seconds.
@@ -315,15 +324,15 @@ func parseThrottled(text string) *float64 {
 // serverCPU adds up the postmaster, its living children, and those that it
 // has buried, which the kernel adds to the postmaster's own account.
 // It also records the run queue counters of the living children in queues.
-func (m *machine) serverCPU(queues map[int]RunQueue) *float64 {
+func (m *machine) serverCPU(queues map[int]RunQueue) (seconds, inKernel *float64) {
 	top, ok := m.stat(m.postmaster)
 	if !ok {
-		return nil
+		return nil, nil
 	}
-	total := top.self + top.children
+	total, kernel := top.self+top.children, top.selfKernel+top.childrenKernel
 	dirs, err := os.ReadDir(m.proc)
 	if err != nil {
-		return nil
+		return nil, nil
 	}
 	for _, d := range dirs {
 		pid, err := strconv.Atoi(d.Name())
@@ -332,6 +341,7 @@ func (m *machine) serverCPU(queues map[int]RunQueue) *float64 {
 		}
 		if s, ok := m.stat(pid); ok && s.parent == m.postmaster {
 			total += s.self + s.children
+			kernel += s.selfKernel + s.childrenKernel
 			var q RunQueue
 			data, _ := os.ReadFile(filepath.Join(m.proc, d.Name(), "schedstat"))
 			if _, err := fmt.Sscan(string(data), new(int64), &q.WaitNs, &q.Runs); err == nil {
@@ -339,7 +349,7 @@ func (m *machine) serverCPU(queues map[int]RunQueue) *float64 {
 			}
 		}
 	}
-	return &total
+	return &total, &kernel
 }
 
 // evidence is what does not change while sampling.

@@ -70,7 +70,7 @@ func TestStat(t *testing.T) {
 	dir := t.TempDir()
 	write2(t, filepath.Join(dir, "42/stat"), "42 (post) (gres) S 7 1 1 0 -1 4194560 100 0 0 0 150 50 1000 500 20 0 1 0 100 0 0\n", 0o644)
 	s, ok := (&machine{proc: dir}).stat(42)
-	if !ok || s.name != "post) (gres" || s.parent != 7 || s.self != 2 || s.children != 15 {
+	if !ok || s.name != "post) (gres" || s.parent != 7 || s.self != 2 || s.children != 15 || s.selfKernel != 0.5 || s.childrenKernel != 5 {
 		t.Errorf("%v %+v", ok, s)
 	}
 	if _, ok := (&machine{proc: dir}).stat(43); ok {

@@ -34,6 +34,10 @@ func (a *assessor) cpuPressure() string {
 	return text
 }
 
+// wakeups bounds how often one I/O call sleeps: a flush waits for the data, the journal and
+// the device cache, plus a margin.
+const wakeups = 4
+
 // wakeupMs is the mean run queue wait of the server's processes per wake-up.
 func (a *assessor) wakeupMs() (ms float64, known bool) {
 	var waited, runs int64
@@ -50,7 +54,6 @@ func (a *assessor) discountCPU(answer string, seen float64, device *float64, slo
 	if answer == No || a.cpuPressure() == "" {
 		return answer
 	}
-	const wakeups = 4 // a flush sleeps for the data, the journal and the device cache, plus a margin
 	wakeup, known := a.wakeupMs()
 	switch {
 	case device != nil && *device < slow:

@@ -135,6 +135,8 @@ type Storage struct {
 	ReadMs      *float64 `json:"read_ms,omitempty"` // one page
 	ReadSource  string   `json:"read_source,omitempty"`
 	ReadP95Ms   *float64 `json:"read_p95_ms,omitempty"` // of the seconds' means
+	// UncachedShare is the data device's reads per page read, 0 to 1. The rest came from the page cache.
+	UncachedShare *float64 `json:"uncached_share,omitempty"`
 	// Limit says whether reads are bounded by what one takes ("latency") or by
 	// how many there may be ("rate"); absent when it cannot be told.
 	Limit      string   `json:"limit,omitempty"`
@@ -177,6 +179,8 @@ type Host struct {
 	CPUSeconds   *float64 `json:"cpu_seconds,omitempty"`          // all of the machine, in the window
 	ServerCPU    *float64 `json:"server_cpu_seconds,omitempty"`   // of the server's processes
 	ServerCPUMs  *float64 `json:"server_cpu_ms_per_tx,omitempty"` //
+	OtherKernel  *float64 `json:"other_kernel_seconds,omitempty"` // in the kernel, outside the server's processes
+	WakeupMs     *float64 `json:"wakeup_ms,omitempty"`            // a server process waits for a CPU after a sleep: run queue and steal
 	BusyPercent  *float64 `json:"busy_percent,omitempty"`
 	StealPercent *float64 `json:"steal_percent,omitempty"`
 	IOWait       *float64 `json:"iowait_percent,omitempty"`
@@ -282,11 +286,14 @@ type Prediction struct {
 	FromFlushMs *float64 `json:"from_flush_ms,omitempty"` // seen on this one
 	FromReadMs  *float64 `json:"from_read_ms,omitempty"`
 	FromMs      float64  `json:"from_ms"`
-	Ms          float64  `json:"ms"` // a transaction would take, the client's part included
-	Times       float64  `json:"times"`
-	BoundBy     string   `json:"bound_by,omitempty"` // "cpu" when processors would be the next limit
+	Ms          float64  `json:"ms"`                 // the geometric mean of LowMs and HighMs
+	LowMs       float64  `json:"low_ms,omitempty"`   // a transaction would take at best, the client's part included
+	HighMs      float64  `json:"high_ms,omitempty"`  // and at worst; at most FromMs
+	Times       float64  `json:"times"`              // FromMs ÷ Ms
+	BoundBy     string   `json:"bound_by,omitempty"` // "cpu" when CPUs are the limit at HighMs
 	MoreIOPS    *float64 `json:"more_iops,omitempty"`
 	Sentence    string   `json:"sentence"`
+	Basis       string   `json:"basis,omitempty"` // what the two ends assume, in words
 }
 
 // Levels of a trap.

@@ -108,6 +108,7 @@ func (a *assessor) reads() {
 	default:
 		return
 	}
+	s.UncachedShare = a.uncachedShare()
 	var each []float64
 	for _, sec := range a.seconds() {
 		if sec.reads >= 20 && sec.waiting > 0 {
@@ -117,6 +118,19 @@ func (a *assessor) reads() {
 	if len(each) >= 10 {
 		s.ReadP95Ms = ptr(round(stats.Quantile(each, 0.95), 3))
 	}
+}
+
+// uncachedShare is nil where the data device has no counters, or tablespaces may be on other devices.
+func (a *assessor) uncachedShare() *float64 {
+	h := a.e.Host
+	if h == nil || a.e.Begin != nil && len(a.e.Begin.Views["tablespaces"]) > 0 {
+		return nil
+	}
+	b, e := h.Begin.Data, h.End.Data
+	if b == nil || e == nil || e.At <= b.At || e.Reads < b.Reads {
+		return nil
+	}
+	return ptr(round(min((e.Reads-b.Reads)/(e.At-b.At).Seconds() / *a.d.Rates.ReadsPerS, 1), 4))
 }
 
 // second is what happened between two ticks.

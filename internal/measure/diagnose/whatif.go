@@ -1,7 +1,9 @@
 package diagnose
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
 	"math"
 	"strings"
 )
@@ -18,109 +20,246 @@ type Disk struct {
 // and a page read as such disks are specified.
 func LocalNVMe() Disk { return Disk{Name: "a local NVMe disk", FlushMs: 0.34, ReadMs: 0.1} }
 
-// Predict says what a transaction of a diagnosis would take on another disk.
-// ok is false where too little is known.
-//
-// The model, in docs/diagnose.md with its error: reads and flushes get shorter
-// by the ratio of one to one; waits for locks shrink with the time for which
-// locks are held; processors are a queue of as many servers as the machine has
-// cores, solved by mean value analysis for the sessions that are at work, with
-// the demand that explains today's processor part; the rest stays.
+// Predict says what a transaction of a diagnosis would take on another disk, as a range
+// from a best case to a worst case. docs/diagnose.md lists what each assumes.
+// ok is false where too little is known, or the present disk may be as fast.
 func Predict(d Diagnosis, disk Disk) (p Prediction, ok bool) {
-	part := func(name string) float64 {
-		for _, x := range d.Breakdown {
-			if x.Name == name && x.Ms != nil {
-				return *x.Ms
-			}
-		}
-		return 0
+	if deref(d.Ms) <= 0 || len(d.Breakdown) == 0 {
+		return p, false
 	}
-	if d.Ms == nil || *d.Ms <= 0 || len(d.Breakdown) == 0 {
+	m := newModel(d, disk)
+	if !m.flush.gains(wakeups*m.wakeupMs) && !m.read.gains(wakeups*m.wakeupMs) {
 		return p, false
 	}
 	p = Prediction{Disk: disk.Name, FromMs: *d.Ms, FromFlushMs: d.Storage.FlushMs, FromReadMs: d.Storage.ReadMs}
-	flush, read := 1.0, 1.0
-	if f := d.Storage.FlushMs; f != nil && disk.FlushMs > 0 && *f > disk.FlushMs {
-		flush, p.FlushMs = disk.FlushMs / *f, ptr(disk.FlushMs)
+	if m.flush.gains(0) {
+		p.FlushMs = ptr(disk.FlushMs)
 	}
-	if r := d.Storage.ReadMs; r != nil && disk.ReadMs > 0 && *r > disk.ReadMs && part(PageReads) > 0 {
-		read, p.ReadMs = disk.ReadMs / *r, ptr(disk.ReadMs)
+	if m.read.gains(0) {
+		p.ReadMs = ptr(disk.ReadMs)
 	}
-	if p.FlushMs == nil && p.ReadMs == nil {
-		return p, false
+	low := m.best()
+	high, saturated := m.worst()
+	p.HighMs = round(min(high, p.FromMs), 4)
+	p.LowMs = min(round(low, 4), p.HighMs)
+	if p.LowMs <= 0 {
+		return Prediction{}, false
 	}
-	io := part(PageReads)*read + (part(CommitFlush)+part(OtherWAL)+part(DataWrites))*flush
-	was := part(PageReads) + part(CommitFlush) + part(OtherWAL) + part(DataWrites)
-	rest := part(Replication) + part(Client) + part(Unexplained)
-	locks := part(RowLocks) + part(OtherLocks)
-	cpu, bound := processorPart(d, part(CPU), was+rest+locks, io+rest)
-	held := was + part(CPU) + part(Replication)
-	if held > 0 {
-		locks *= (io + cpu + part(Replication)) / held
-	}
-	if locks > 0 {
-		cpu, bound = processorPart(d, part(CPU), was+rest+part(RowLocks)+part(OtherLocks), io+rest+locks)
-	}
-	p.Ms = round(io+rest+locks+cpu, 4)
+	p.Ms = round(math.Sqrt(p.LowMs*p.HighMs), 4)
 	p.Times = round(p.FromMs/p.Ms, 3)
-	if bound {
+	if saturated {
 		p.BoundBy = "cpu"
 	}
-	if d.Storage.Limit == "rate" && d.Rates.ReadsPerS != nil && p.Ms > 0 {
+	if d.Storage.Limit == "rate" && d.Rates.ReadsPerS != nil {
 		p.MoreIOPS = ptr(math.Ceil(*d.Rates.ReadsPerS * (p.Times - 1)))
 	}
-	p.Sentence = p.sentence()
+	p.Sentence, p.Basis = p.sentence(d.Host != nil), p.basis(d.Host != nil)
 	return p, true
 }
 
-func (p Prediction) sentence() string {
+func (p Prediction) sentence(onHost bool) string {
 	var with []string
 	if p.FlushMs != nil {
-		with = append(with, fmt.Sprintf("a flush of %s ms instead of %s", figure(*p.FlushMs), figure(*p.FromFlushMs)))
+		with = append(with, "flush "+figure(*p.FlushMs)+" ms")
 	}
 	if p.ReadMs != nil {
-		with = append(with, fmt.Sprintf("page reads of %s ms instead of %s", figure(*p.ReadMs), figure(*p.FromReadMs)))
+		with = append(with, "read "+figure(*p.ReadMs)+" ms")
 	}
-	text := fmt.Sprintf("With %s (%s), a transaction would take about %s ms instead of %s: %s times as fast",
-		strings.Join(with, " and "), p.Disk, figure(p.Ms), figure(p.FromMs), figure(p.Times))
-	if p.BoundBy == "cpu" {
-		text += ", and CPU would be the next limit"
+	text := fmt.Sprintf("On %s (%s), a transaction would take %s ms instead of %s: %s times as fast",
+		p.Disk, strings.Join(with, ", "), between(figure(p.LowMs), figure(p.HighMs)), figure(p.FromMs),
+		between(fmt.Sprintf("%.1f", p.FromMs/p.HighMs), fmt.Sprintf("%.1f", p.FromMs/p.LowMs)))
+	switch {
+	case !onHost:
+		text += ", if the CPUs keep up"
+	case p.BoundBy == "cpu":
+		text += ". CPU may be the next limit"
 	}
-	if p.MoreIOPS != nil && *p.MoreIOPS > 0 {
+	if deref(p.MoreIOPS) > 0 {
 		text += fmt.Sprintf(". This needs about %s more read IOPS", count(*p.MoreIOPS))
 	}
 	return text + "."
 }
 
-// processorPart is a transaction's time on and waiting for processors when its
-// other parts take delay ms instead of was. bound says that processors would
-// be at least 90 % busy.
-func processorPart(d Diagnosis, now, was, delay float64) (cpu float64, bound bool) {
-	if d.Host == nil || now <= 0 || d.Rates.TPS == nil || d.Ms == nil {
-		return now, false
+func between(low, high string) string {
+	if low == high {
+		return "about " + low
 	}
-	cores := float64(d.Host.Cores)
-	if l := d.Host.CPULimit; l != nil && *l > 0 && *l < cores {
-		cores = *l
+	return low + " to " + high
+}
+
+func (p Prediction) basis(onHost bool) string {
+	var worst []string
+	if p.FlushMs != nil {
+		worst = append(worst, "concurrent commits wait for two flushes")
 	}
-	// Little's law: the sessions that are in a transaction.
-	n := int(math.Round(*d.Rates.TPS * *d.Ms / 1000))
-	if n <= 1 || cores <= 0 {
-		return now, false
+	if p.ReadMs != nil {
+		worst = append(worst, "every page read misses the page cache")
 	}
-	// The demand that, with today's delays, comes to today's processor part.
-	lo, hi := 0.0, now
+	if onHost {
+		worst = append(worst, "waits for a CPU grow with the throughput")
+	}
+	text := "The low end assumes that nearly all I/O wait is the disk's. At the high end, " + strings.Join(worst, ", ") +
+		" and data writes are no faster. Both ends assume that the same number of sessions stays busy."
+	if !onHost {
+		text += " Neither includes further waits for a CPU: run diagnose on the database host for that."
+	}
+	return text
+}
+
+// call is one kind of I/O call: its mean time inside Postgres now, and the other disk's latency, in ms.
+// Either is 0 if unknown.
+type call struct{ now, disk float64 }
+
+// gains says whether the call would be faster with overhead ms on top of the disk's latency.
+func (c call) gains(overhead float64) bool { return c.disk > 0 && c.now > c.disk+overhead }
+
+// ratio is the call's new time over its present one, at most 1.
+func (c call) ratio(overhead float64) float64 {
+	if !c.gains(overhead) {
+		return 1
+	}
+	return (c.disk + overhead) / c.now
+}
+
+// parts are the ms of a transaction by the name of a Part.
+type parts map[string]float64
+
+func (p parts) sum(names ...string) (ms float64) {
+	for _, name := range names {
+		ms += p[name]
+	}
+	return ms
+}
+
+// held is the time for which a transaction can hold a lock.
+func (p parts) held() float64 {
+	return p.sum(PageReads, CommitFlush, OtherWAL, DataWrites, CPU, Replication)
+}
+
+// delay is the time in every part but CPU.
+func (p parts) delay() float64 { return p.sum(PartNames()...) - p[CPU] }
+
+// model is a closed system: a fixed number of sessions alternate between the CPUs and waits.
+type model struct {
+	now, low, high parts // the sampled means, and the ends of their 95 % intervals
+	flush, read    call
+	uncached       float64 // the least share of page reads that reach the disk
+	wakeupMs       float64
+	sessions       int     // in a transaction, by Little's law
+	cores          float64 // 0 if unknown
+	hostCPUMs      float64 // a transaction, including CPU time that wait events hide
+}
+
+func newModel(d Diagnosis, disk Disk) model {
+	m := model{
+		now: parts{}, low: parts{}, high: parts{},
+		flush:    call{deref(d.Storage.FlushMs), disk.FlushMs},
+		sessions: int(math.Round(deref(d.Rates.TPS) * *d.Ms / 1000)),
+	}
+	for _, p := range d.Breakdown {
+		m.now[p.Name], m.low[p.Name], m.high[p.Name] = deref(p.Ms), deref(cmp.Or(p.Lo, p.Ms)), deref(cmp.Or(p.Hi, p.Ms))
+	}
+	// Sampling error shrinks with the waits for the disk. In the parts that stay, it can rival the result.
+	for _, name := range []string{PageReads, CommitFlush} {
+		m.low[name], m.high[name] = m.now[name], m.now[name]
+	}
+	if m.now[PageReads] > 0 {
+		m.read = call{deref(d.Storage.ReadMs), disk.ReadMs}
+		// Without device counters, the mean may be cache hits and a few reads of queueMs.
+		m.uncached = deref(cmp.Or(d.Storage.UncachedShare, ptr(min(m.read.now/queueMs, 1))))
+	}
+	h := d.Host
+	if h == nil {
+		return m
+	}
+	m.wakeupMs, m.cores, m.hostCPUMs = deref(h.WakeupMs), float64(h.Cores), deref(h.ServerCPUMs)
+	if limit := deref(h.CPULimit); limit > 0 && limit < m.cores {
+		m.cores = limit // only the server's own time counts against it
+	} else if transactions := deref(d.Rates.TPS) * d.Seconds; transactions > 0 {
+		steal := deref(h.StealPercent) / 100 * m.cores * d.Seconds
+		m.hostCPUMs += 1000 * (deref(h.OtherKernel) + steal) / transactions
+	}
+	return m
+}
+
+// best is the latency if an I/O call costs the disk's latency and one wake-up, and every write gains as a flush does.
+func (m model) best() float64 {
+	p := maps.Clone(m.low)
+	if m.read.gains(0) {
+		p[PageReads] *= m.uncached * m.read.ratio(m.wakeupMs)
+	}
+	if m.flush.gains(0) {
+		ratio := m.flush.ratio(m.wakeupMs)
+		p[OtherWAL] *= ratio
+		p[DataWrites] *= ratio
+		// A commit waits for its own flush, and for the rest of the one that began when its previous commit ended.
+		each, waits := m.flush.now*ratio, p[CommitFlush]/m.flush.now
+		away := p.sum(PageReads, OtherWAL, DataWrites, CPU, Replication, Client, Unexplained)
+		p[CommitFlush] = each * min(waits, max(waits, 2)*max(1-away/each/2, 0.5))
+	}
+	ms, _ := m.latency(m.low, p, 0)
+	return ms
+}
+
+// worst is the latency if an I/O call keeps all its wake-ups, no read is cached, other writes
+// gain nothing, and the kernel's CPU time grows with the throughput.
+func (m model) worst() (ms float64, saturated bool) {
+	p := maps.Clone(m.high)
+	p[PageReads] *= m.read.ratio(wakeups * m.wakeupMs)
+	if m.flush.gains(0) {
+		waits := p[CommitFlush] / m.flush.now
+		if m.sessions > 1 { // more commits find a flush under way
+			waits = min(2*waits, max(waits, 2))
+		}
+		p[CommitFlush] = waits * m.flush.now * m.flush.ratio(wakeups*m.wakeupMs)
+	}
+	return m.latency(m.high, p, m.hostCPUMs)
+}
+
+// latency completes a transaction whose I/O parts change from those in before to those in after.
+// Lock waits shrink with the time for which locks are held, and the sessions queue for the CPUs.
+func (m model) latency(before, after parts, cpuMs float64) (ms float64, saturated bool) {
+	own := m.demand(before[CPU])
+	after[CPU], _ = m.onCPU(own, cpuMs, after.delay()-after.sum(RowLocks, OtherLocks))
+	if held := before.held(); held > 0 {
+		ratio := min(after.held()/held, 1)
+		after[RowLocks] *= ratio
+		after[OtherLocks] *= ratio
+	}
+	cpu, saturated := m.onCPU(own, cpuMs, after.delay())
+	return cpu + after.delay(), saturated
+}
+
+func (m model) queues() bool { return m.sessions > 1 && m.cores > 0 }
+
+// demand is the CPU time that, with today's delays and queueing, comes to a CPU part of ms.
+func (m model) demand(ms float64) float64 {
+	if !m.queues() {
+		return ms
+	}
+	lo, hi, delay := 0.0, ms, m.now.delay()
 	for range 50 {
-		mid := (lo + hi) / 2
-		if residence(n, cores, mid, was) < now {
+		if mid := (lo + hi) / 2; residence(m.sessions, m.cores, mid, delay) < ms {
 			lo = mid
 		} else {
 			hi = mid
 		}
 	}
-	demand := (lo + hi) / 2
-	cpu = residence(n, cores, demand, delay)
-	return cpu, float64(n)/(cpu+delay)*demand >= 0.9*cores
+	return (lo + hi) / 2
+}
+
+// onCPU is a transaction's CPU part when its other parts take delay ms. It runs for own ms.
+// The CPUs spend total ms on it; the excess overlaps the delay, and adds only queueing.
+// saturated says that the CPUs would be at least 90 % busy.
+func (m model) onCPU(own, total, delay float64) (ms float64, saturated bool) {
+	if !m.queues() {
+		return own, false
+	}
+	total = max(total, own)
+	queueing := residence(m.sessions, m.cores, total, max(delay+own-total, 0)) - total
+	floor := float64(m.sessions) * total / m.cores // the latency at which the CPUs are never idle
+	ms = max(own+queueing, floor-delay)
+	return ms, floor >= 0.9*(ms+delay)
 }
 
 // residence is the time at processors, queueing included, of one of n sessions

@@ -3,6 +3,7 @@ package show_test
 import (
 	"bytes"
 	"encoding/json"
+	"html"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -70,6 +71,28 @@ func TestBothSayTheSame(t *testing.T) {
 	for line := range strings.Lines(text(t, d)) {
 		if n := utf8.RuneCountInString(line); n > 130 {
 			t.Errorf("%d columns: %s", n, line)
+		}
+	}
+}
+
+// TestEstimate: every form prints the whole range, and the full reports say what its ends assume.
+func TestEstimate(t *testing.T) {
+	d := full(t)
+	d.Storage.ReadMs, d.Breakdown[0].Ms = d.Storage.FlushMs, d.Storage.FlushMs // the longest sentence names reads too
+	p, ok := diagnose.Predict(d, diagnose.LocalNVMe())
+	if !ok || p.ReadMs == nil || p.LowMs >= p.HighMs || p.Basis == "" {
+		t.Fatalf("%v %+v", ok, p)
+	}
+	d.WhatIf = []diagnose.Prediction{p}
+	var summary strings.Builder
+	if err := show.Summary(&summary, d); err != nil {
+		t.Fatal(err)
+	}
+	both := p.Sentence + " " + p.Basis
+	untagged := html.UnescapeString(regexp.MustCompile(`<[^>]*>`).ReplaceAllString(page(t, d), " "))
+	for out, want := range map[string]string{summary.String(): p.Sentence, text(t, d): both, untagged: both} {
+		if !strings.Contains(strings.Join(strings.Fields(out), " "), want) {
+			t.Errorf("no %q in\n%s", want, out)
 		}
 	}
 }

@@ -30,6 +30,9 @@ func Text(w io.Writer, d diagnose.Diagnosis) error {
 	}
 	for _, p := range d.WhatIf {
 		b.WriteString(wrap("Estimate: "+p.Sentence, "  ") + "\n")
+		if p.Basis != "" {
+			b.WriteString(wrap(p.Basis, "    ") + "\n")
+		}
 	}
 	breakdown(&b, d)
 	symptoms(&b, d)
