@@ -6,6 +6,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	pgexperiment "github.com/holdfast-db/holdfast/internal/lab/experiment/pg"
@@ -75,9 +76,12 @@ func TestStorageStudies(t *testing.T) {
 	b.clean()
 }
 
-// TestWhatIf requires that a diagnosis on a network volume predicts the latency on a local disk
-// within 20 %, for a load of flushes and for one of page reads. The prediction is given the flush and
-// read times that the local disk really had, which on a shared hypervisor exceed those of its model.
+// widestRange bounds a prediction's high end over its low end. The volume is about six times
+// slower than the local disk, so such a range still says that the move pays.
+const widestRange = 2.5
+
+// TestWhatIf diagnoses a load of flushes and one of page reads on a network volume. The ranges that
+// diagnose and the lab's report print for a local disk must hold the latency measured there.
 func TestWhatIf(t *testing.T) {
 	needLab(t)
 	testenv.SkipUnlessLong(t)
@@ -95,18 +99,34 @@ func TestWhatIf(t *testing.T) {
 	if len(volume) < 2 {
 		t.Fatalf("%d loads were predicted", len(volume))
 	}
+	report := b.run("lab", "report", "out")
+	report.want(t, 0)
 	for ratio, from := range volume {
-		to := local[ratio].Metrics
-		disk := diagnose.Disk{FlushMs: to["wal_flush_ms"], ReadMs: to["page_ms"]}
-		p, ok := diagnose.Predict(b.diagnosis(from), disk)
-		nominal, measured := from.Metrics[pgexperiment.WhatIfMetric("local-nvme")], to["latency_mean_ms"]
-		t.Logf("data %.1f times the memory: measured %.2f ms; predicted %.2f with flushes of %.2f and reads of %.2f, and %.2f with the disk's model",
-			ratio, measured, p.Ms, disk.FlushMs, disk.ReadMs, nominal)
-		if off := math.Abs(p.Ms/measured - 1); !ok || !(off <= 0.2) {
-			t.Errorf("data %.1f times the memory: the prediction is %.0f %% off", ratio, 100*off)
+		measured := local[ratio].Metrics["latency_mean_ms"]
+		check := func(source string, low, high float64) {
+			t.Logf("data %.1f times the memory, %.2f ms on the volume: %s predicts %.2f to %.2f, measured %.2f",
+				ratio, from.Metrics["latency_mean_ms"], source, low, high, measured)
+			if low <= 0 || measured < low || measured > high {
+				t.Errorf("data %.1f times the memory: the range of %s misses the measurement", ratio, source)
+			}
+			if high > widestRange*low {
+				t.Errorf("data %.1f times the memory: the range of %s spans a factor of %.1f", ratio, source, high/low)
+			}
 		}
-		if nominal <= 0 {
-			t.Errorf("data %.1f times the memory: the study recorded no prediction", ratio)
+		predictions := b.diagnosis(from).WhatIf
+		if len(predictions) != 1 {
+			t.Fatalf("data %.1f times the memory: diagnose made %d predictions, want 1", ratio, len(predictions))
+		}
+		p := predictions[0]
+		check("diagnose", p.LowMs, p.HighMs)
+		if want := fmt.Sprintf("%.2f to %.2f ms", p.LowMs, p.HighMs); !strings.Contains(p.Sentence, want) {
+			t.Errorf("diagnose does not print %s: %s", want, p.Sentence)
+		}
+
+		_, low, high := result.WhatIfMetrics("local-nvme")
+		check("the report", from.Metrics[low], from.Metrics[high])
+		if want := result.Figure(from.Metrics[low]) + "–" + result.Figure(from.Metrics[high]); !strings.Contains(report.stdout, want) {
+			t.Errorf("the report does not print %s:\n%s", want, report.stdout)
 		}
 	}
 	b.clean()

@@ -273,15 +273,25 @@ func whatIfRows(groups []*result.Group) []whatIfRow {
 	var rows []whatIfRow
 	for _, from := range groups {
 		for _, to := range groups {
-			p, ok := from.Spread("whatif_" + strings.ReplaceAll(to.Disk(), "-", "_") + "_ms")
+			mid, low, high := result.WhatIfMetrics(to.Disk())
+			p, ok := from.Spread(mid)
 			m, measured := to.Spread("latency_mean_ms")
 			if from == to || !ok || !measured || m.Median <= 0 {
 				continue
 			}
-			rows = append(rows, whatIfRow{
+			row := whatIfRow{
 				Load: loadOf(from), From: result.DiskLabel(from.Params), To: result.DiskLabel(to.Params), Mark: mark(to.Simulated),
 				Predicted: result.Figure(p.Median), Measured: result.Figure(m.Median), Off: signedPercent(p.Median/m.Median - 1),
-			})
+			}
+			lo, hasLow := from.Spread(low)
+			hi, hasHigh := from.Spread(high)
+			if hasLow && hasHigh { // older runs have no range
+				row.Predicted, row.Off = result.Figure(lo.Median)+"–"+result.Figure(hi.Median), "none"
+				if nearest := min(max(m.Median, lo.Median), hi.Median); nearest != m.Median {
+					row.Off = signedPercent(nearest/m.Median - 1)
+				}
+			}
+			rows = append(rows, row)
 		}
 	}
 	return rows

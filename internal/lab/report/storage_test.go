@@ -2,6 +2,9 @@ package report
 
 import (
 	"bytes"
+	"errors"
+	"html"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -73,6 +76,24 @@ func TestStorage(t *testing.T) {
 	}
 	if t.Failed() {
 		t.Log(text.String())
+	}
+}
+
+// TestWhatIfRange: both reports print a prediction's range, and by how much it misses the measured 16 ms.
+func TestWhatIfRange(t *testing.T) {
+	for low, want := range map[float64]string{15: "15.0–20.0 16.0 none", 17: "17.0–20.0 16.0 +6 %"} {
+		run := storageRun()
+		m := run.Cells[1].Metrics
+		m["whatif_instance_nvme_low_ms"], m["whatif_instance_nvme_high_ms"] = low, 20
+		var text, page bytes.Buffer
+		if err := errors.Join(Text(&text, run, TextOptions{}), HTML(&page, run)); err != nil {
+			t.Fatal(err)
+		}
+		for _, out := range []string{text.String(), html.UnescapeString(regexp.MustCompile(`<[^>]*>`).ReplaceAllString(page.String(), " "))} {
+			if !strings.Contains(strings.Join(strings.Fields(out), " "), want) {
+				t.Errorf("no %q in\n%s", want, out)
+			}
+		}
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/disk"
 	"github.com/holdfast-db/holdfast/internal/lab/experiment"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
+	"github.com/holdfast-db/holdfast/internal/lab/result"
 	pgsetup "github.com/holdfast-db/holdfast/internal/lab/setup/pg"
 	"github.com/holdfast-db/holdfast/internal/measure/diagnose"
 )
@@ -198,22 +199,14 @@ func (d *diagnosis) into(m map[string]float64, mean float64, clients int) {
 			continue // no faster one
 		}
 		if p, ok := diagnose.Predict(d.Diagnosis, onDisk(n)); ok {
-			m[WhatIfMetric(n.Name)] = p.Ms
+			mid, low, high := result.WhatIfMetrics(n.Name)
+			m[mid], m[low], m[high] = p.Ms, p.LowMs, p.HighMs
 		}
 	}
 }
 
-// WhatIfMetric is the metric of what a transaction would take on a named disk, in
-// ms, predicted from a diagnosis on another.
-func WhatIfMetric(disk string) string {
-	return "whatif_" + strings.ReplaceAll(disk, "-", "_") + "_ms"
-}
-
-// callMs is what a call to the simulated disk costs besides its own latency, in ms.
-const callMs = 0.05
-
 // onDisk is a named disk as a prediction takes it.
 func onDisk(n disk.Named) diagnose.Disk {
-	ms := func(l disk.Latency) float64 { return float64(l.Median)/float64(time.Millisecond) + callMs }
+	ms := func(l disk.Latency) float64 { return float64(l.Median) / float64(time.Millisecond) }
 	return diagnose.Disk{Name: n.Name, FlushMs: ms(n.Timing.Flush), ReadMs: ms(n.Timing.Read)}
 }
