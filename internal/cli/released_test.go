@@ -2,6 +2,7 @@ package cli
 
 import (
 	"reflect"
+	"strconv"
 	"testing"
 
 	"github.com/spf13/cobra"
@@ -50,6 +51,7 @@ func TestReleasedConfigKeys(t *testing.T) {
 	s.Add("node", reflect.TypeFor[config.Node]())
 	s.Add("study", reflect.TypeFor[config.Study]())
 	s.Add("prices", reflect.TypeFor[config.Prices]())
+	s.Add("proxy", reflect.TypeFor[config.Proxy]())
 	released.Keeps(t, "fields/config.txt", s.Fields)
 }
 
@@ -78,5 +80,21 @@ func TestReleasedFields(t *testing.T) {
 	s.Add("sqlite-restore", reflect.TypeFor[sqlite.Restored]())
 	s.Add("sqlite-status", reflect.TypeFor[replica.Status]())
 	s.Add("sqlite-health", reflect.TypeFor[sqlite.Health]())
+	s.Add("measure-postgres", reflect.TypeFor[measure.PostgresReport]())
+	s.Add("lab-list", reflect.TypeFor[labLists]())
+	s.Add("simdisk-cut", reflect.TypeFor[cutResult]())
+	s.Add("cluster-init", reflect.TypeFor[generated]())
+	s.Add("cert-renew", reflect.TypeFor[renewals]())
+	s.Add("config-check", reflect.TypeFor[configCheck]())
 	released.Keeps(t, "fields/commands.txt", s.Fields)
+}
+
+func TestReleasedExitCodes(t *testing.T) {
+	var lines []string
+	for name, code := range map[string]int{
+		"ok": exitOK, "usage": exitUsage, "infrastructure": exitInfra, "broken": exitBroken, "refused": exitRefused, "interrupted": exitInterrupted,
+	} {
+		lines = append(lines, name+" "+strconv.Itoa(code))
+	}
+	released.Keeps(t, "exit-codes.txt", lines)
 }

@@ -46,6 +46,11 @@ func TestReleasedNumbers(t *testing.T) {
 	consecutive(t, 0, cluster.Preferred, cluster.Required)
 	consecutive(t, 0, cluster.RefusesNone, cluster.RefusesStarting, cluster.RefusesStopping)
 	consecutive(t, 0, quorum.Unknown, quorum.Applied, quorum.Conflict)
+	consecutive(t, 0, cluster.RestartNone, cluster.RestartOptional, cluster.RestartRequired)
+	consecutive(t, 0, cluster.TurnNone, cluster.TurnWaiting, cluster.TurnTaken)
+	if first := string([]byte{transport.Requests, transport.Proxies, api.ProxyConnection}); first != "hpp" {
+		t.Errorf("connections begin with %q, and were released with %q", first, "hpp")
+	}
 }
 
 func consecutive[T ~uint8](t *testing.T, first T, values ...T) {
@@ -78,7 +83,10 @@ func testNodeState(t *testing.T, release released.Release) {
 func TestReleasedRaftState(t *testing.T) { released.Each(t, testRaftState) }
 
 func testRaftState(t *testing.T, release released.Release) {
-	otherStandby := map[released.Release]cluster.NodeID{released.First: "c", released.Second: "d"}[release]
+	otherStandby := cluster.NodeID("c")
+	if release.Has("state/members.json") {
+		otherStandby = "d"
+	}
 	dir := release.Copy(t, "state/register")
 	held, err := quorum.Inspect(dir)
 	if err != nil {

@@ -8,9 +8,12 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/certrenew"
 	"github.com/holdfast-db/holdfast/internal/node/membership"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 )
@@ -28,22 +31,53 @@ func TestReleasedRequests(t *testing.T) {
 	s.Add("settings-reply", reflect.TypeFor[api.SettingsReply]())
 	s.Add("backup-request", reflect.TypeFor[backup.Request]())
 	s.Add("backup-response", reflect.TypeFor[backup.Response]())
+	s.Add("upgrade-request", reflect.TypeFor[api.UpgradeRequest]())
+	s.Add("upgrade-reply", reflect.TypeFor[api.UpgradeReply]())
+	s.Add("proxy-request", reflect.TypeFor[api.ProxyRequest]())
+	s.Add("proxy-reply", reflect.TypeFor[api.ProxyReply]())
+	s.Add("proxy-hello", reflect.TypeFor[api.ProxyHello]())
+	s.Add("proxy-update", reflect.TypeFor[api.ProxyUpdate]())
+	s.Add("import-request", reflect.TypeFor[pgimport.Request]())
+	s.Add("import-reply", reflect.TypeFor[pgimport.Reply]())
+	s.Add("renewal", reflect.TypeFor[pki.Renewal]())
 	released.Keeps(t, "fields/requests.txt", s.Fields)
 	released.Keeps(t, "peer-routes.txt", []string{pathFounding, pathRead, pathPropose, pathStatus, pathAttend, pathCommand,
-		pathCredential, pathMembers, pathJoin, api.PathMember, backup.Path})
+		pathCredential, pathMembers, pathJoin, api.PathMember, backup.Path, pgimport.Path, api.PathUpgrade, certrenew.Path})
 }
 
-// The second release's state is node a's, after a switchover from a to b, `config set`, the join
-// of d, the removal of c and a pause. recovery.json is from a later `cluster recover` on a.
+func TestReleasedFileFields(t *testing.T) {
+	var s released.Schema
+	s.Add("recovery.json", reflect.TypeFor[recoveryFile]())
+	s.Add("set-aside.json", reflect.TypeFor[yieldError]())
+	s.Add("postgres-version.json", reflect.TypeFor[releaseFile]())
+	s.Add("lineage.json", reflect.TypeFor[storedLineage]())
+	s.Add("origin.json", reflect.TypeFor[storedOrigin]())
+	s.Add("bootstrapped.json", reflect.TypeFor[databaseMarker]())
+	released.Keeps(t, "fields/files.txt", s.Fields)
+}
+
+func TestReleasedUpgradeNames(t *testing.T) {
+	phases := released.Values("phase", cluster.UpgradeStopping, cluster.UpgradeConverting, cluster.UpgradeCloning, cluster.UpgradeRollingBack,
+		cluster.UpgradeAnalyzing, cluster.UpgradeDone, cluster.UpgradeRolledBack)
+	ops := released.Values("op", api.UpgradeCheck, api.UpgradeStart, api.UpgradeAbort, api.UpgradeCheckMember)
+	released.Keeps(t, "fields/upgrade.txt", append(phases, ops...))
+}
+
+// The state is node a's, after a switchover from a to b, `config set`, the join of d, the removal
+// of c and a pause. recovery.json is from a later `cluster recover` on a.
 func TestReleasedMembershipAndSettings(t *testing.T) {
-	dir := released.Second.Copy(t, "state")
+	released.EachWith(t, "state/members.json", testMembershipAndSettings)
+}
+
+func testMembershipAndSettings(t *testing.T, release released.Release) {
+	dir := release.Copy(t, "state")
 	raftDir := filepath.Join(dir, "register")
 	held, err := quorum.Inspect(raftDir)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for name, data := range map[string][]byte{
-		"Raft log": lastProposal(t, raftDir, held.Last).Data, "recovery.json": released.Second.Read(t, "recovery.json"),
+		"Raft log": lastProposal(t, raftDir, held.Last).Data, "recovery.json": release.Read(t, "recovery.json"),
 	} {
 		var c content
 		if err := json.Unmarshal(data, &c); err != nil {
@@ -55,8 +89,13 @@ func TestReleasedMembershipAndSettings(t *testing.T) {
 			r.Settings.Revision != 1 || r.Settings.Values["work_mem"] != "12MB" || len(r.Settings.HBA) != 1 {
 			t.Errorf("%s: cluster state %+v", name, r)
 		}
-		if format := formatOf(r); format != 1 {
+		if format := formatOf(r); format != c.Format {
 			t.Errorf("%s: the unchanged state now needs format %d, which the release cannot read", name, format)
+		}
+	}
+	if f := released.Decode[recoveryFile](t, release.Read(t, "recovery.json")); release != released.Second {
+		if checkReleasedMembers(t, "the roster of recovery.json", f.Roster); f.Version != 1 {
+			t.Errorf("recovery.json has format %d", f.Version)
 		}
 	}
 	roster, err := membership.Load(&config.Node{State: dir})

@@ -18,7 +18,11 @@ import (
 // An upgraded cluster continues its archive without a new backup, and the release still reads it.
 func TestArchiveAcrossAnUpgrade(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	old, current := buildReleased(t, released.Second), testbin.Build(t)
+	released.EachWith(t, "archives", testArchiveAcrossAnUpgrade)
+}
+
+func testArchiveAcrossAnUpgrade(t *testing.T, from released.Release) {
+	old, current := buildReleased(t, from), testbin.Build(t)
 	c := clustertest.Start(t, clustertest.Options{Binary: old, InitFlags: []string{"--archive", t.TempDir(), "--profile", "patient"}})
 	first := c.Await("a backup", func(s api.Status) bool { return s.Archive.Backups == 1 }).Archive.LastBackupID
 	load, primary := c.StartLoad(), c.Primary()

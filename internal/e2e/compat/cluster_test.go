@@ -4,11 +4,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -26,15 +26,7 @@ func TestStatusAndMetrics(t *testing.T) {
 	switchover(c, c.Standbys()[0])
 	primary, standby := c.Primary(), c.Standbys()[0]
 	primary.MustRun("pause")
-	for _, r := range []released.Release{released.First, released.Second} {
-		c.Eventually("the status fields of "+string(r), func() error {
-			status := []byte(standby.MustRun("status", "--json"))
-			if m := missing(t, r, "output/status.json", status, `\.(role|state|phase|mode|k|paused|promotion_quorum)$`); len(m) > 0 {
-				return fmt.Errorf("status lacks %v", m)
-			}
-			return nil
-		})
-	}
+	keepsOutput(t, c, standby, "output/status.json", `\.(role|state|phase|mode|k|paused|promotion_quorum)$`, "status")
 
 	get := func(n *clustertest.Node, path string, want int) string {
 		code, body, err := n.Get(path)
@@ -49,19 +41,54 @@ func TestStatusAndMetrics(t *testing.T) {
 	get(standby, "/replica", http.StatusOK)
 	get(standby, "/health", http.StatusOK)
 	metrics := get(primary, "/metrics", http.StatusOK) + get(standby, "/metrics", http.StatusOK)
-	series := regexp.MustCompile(`(?m)(cluster|node)="\w*"| \S+$`).ReplaceAllString(metrics, "$1")
-	released.Keeps(t, "output/metrics.txt", strings.Split(series, "\n"))
+	released.Keeps(t, "output/metrics.txt", released.Series(metrics, "cluster", "node"))
 
 	primary.MustRun("config", "set", "work_mem=12MB", "--hba", "hostssl app app 192.0.2.0/24 scram-sha-256")
-	if m := missing(t, released.Second, "output/config-list.json", []byte(primary.MustRun("config", "list", "--json")), `^\.(settings|hba)`); len(m) > 0 {
-		t.Errorf("config list lacks %v", m)
-	}
+	keepsOutput(t, c, primary, "output/config-list.json", `^\.(settings|hba)`, "config", "list")
 	checkRoutes(t, primary)
+	checkProxy(t, c)
 }
 
-// checkRoutes asks for each released route. A POST has an invalid body, so that it does nothing.
+// keepsOutput waits until a command's JSON has the fields of every release, and their values at the
+// paths that match pinned.
+func keepsOutput(t *testing.T, c *clustertest.Cluster, n *clustertest.Node, file, pinned string, args ...string) {
+	t.Helper()
+	var got []byte
+	c.Eventually("the fields of "+file, func() error {
+		got = []byte(n.MustRun(append(args, "--json")...))
+		for _, r := range released.With(t, file) {
+			if m := missing(t, r, file, got, pinned); len(m) > 0 {
+				return fmt.Errorf("%v lacks %v of %s", args, m, r)
+			}
+		}
+		return nil
+	})
+	released.Record(t, file, got)
+}
+
+const agentRoutes = `http GET /primary
+http GET /replica
+http GET /health
+http GET /live
+http GET /ready
+http GET /status
+http GET /metrics
+admin GET /status
+admin GET /accepted
+admin POST /reload
+admin POST /backup
+admin POST /cluster
+admin POST /settings
+admin POST /member
+admin POST /command
+admin POST /import
+admin POST /upgrade
+admin POST /proxies`
+
+// checkRoutes asks for each route. A POST has an invalid body, so that it does nothing.
 func checkRoutes(t *testing.T, n *clustertest.Node) {
-	for line := range strings.Lines(string(released.Second.Read(t, "routes.txt"))) {
+	released.Keeps(t, "routes.txt", strings.Split(agentRoutes, "\n"))
+	for line := range strings.Lines(agentRoutes) {
 		f := strings.Fields(line)
 		listener, method, path := f[0], f[1], f[2]
 		if listener == "http" {
@@ -143,21 +170,34 @@ func switchover(c *clustertest.Cluster, to *clustertest.Node) {
 	})
 }
 
+// builds holds one directory for each release that a test has built.
+var builds string
+
+func TestMain(m *testing.M) {
+	var err error
+	if builds, err = os.MkdirTemp("", "holdfast-released-"); err != nil {
+		log.Fatal(err)
+	}
+	defer func() { _ = os.RemoveAll(builds) }()
+	m.Run()
+}
+
 // buildReleased builds a release from git history, with today's Raft version.
 func buildReleased(t *testing.T, r released.Release) string {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "holdfast-released-")
-	if err != nil {
-		t.Fatal(err)
+	dir := filepath.Join(builds, string(r))
+	program := filepath.Join(dir, "holdfast")
+	if _, err := os.Stat(program); err == nil {
+		return program
 	}
-	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	output(t, exec.Command("bash", "-euo", "pipefail", "-c", `
-		chmod 755 "$1"
+		mkdir -p "$1"
+		chmod 755 "$1" "$1/.."
 		git -C ../../.. archive "$2" | tar -x -C "$1"
 		cat ../../../go.sum >> "$1/go.sum"
 		cd "$1"
 		go mod edit -dropreplace github.com/hashicorp/go-metrics \
 			-require github.com/hashicorp/raft@v1.7.2 -require github.com/hashicorp/go-metrics@v0.5.4
 		CGO_ENABLED=0 go build -mod=mod -ldflags "-X main.version=$2" ./cmd/holdfast`, "bash", dir, string(r)))
-	return filepath.Join(dir, "holdfast")
+	return program
 }

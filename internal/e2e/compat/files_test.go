@@ -36,50 +36,39 @@ func output(t *testing.T, cmd *exec.Cmd) []byte {
 	return out
 }
 
-// leaves flattens JSON to its paths, with "=value" where the path matches pinned.
-func leaves(path string, doc json.RawMessage, pinned *regexp.Regexp) (out []string) {
-	var object map[string]json.RawMessage
-	var list []json.RawMessage
-	switch {
-	case json.Unmarshal(doc, &object) == nil:
-		for key, v := range object {
-			out = append(out, leaves(path+"."+key, v, pinned)...)
-		}
-	case json.Unmarshal(doc, &list) == nil:
-		for _, v := range list {
-			out = append(out, leaves(path+"[]", v, pinned)...)
-		}
-	case pinned.MatchString(path):
-		out = append(out, path+"="+string(doc))
-	}
-	return append(out, path)
-}
-
 // missing returns the fields of a released file that got lacks, and its values that got
 // lacks at the paths that match pinned.
 func missing(t *testing.T, r released.Release, file string, got []byte, pinned string) []string {
 	t.Helper()
 	re := regexp.MustCompile(pinned)
-	have := leaves("", got, re)
-	return slices.DeleteFunc(leaves("", r.Read(t, file), re), func(l string) bool { return slices.Contains(have, l) })
+	have := released.Leaves("", got, re)
+	return slices.DeleteFunc(released.Leaves("", r.Read(t, file), re), func(l string) bool { return slices.Contains(have, l) })
 }
 
 func TestJSONOutput(t *testing.T) { released.Each(t, testJSONOutput) }
 
-func testJSONOutput(t *testing.T, r released.Release) {
-	nodeYAML, run := r.Copy(t, "node.yaml"), released.First.Copy(t, "run")
-	for _, c := range []struct {
-		file, pinned string
-		args         []string
-	}{
+// jsonOutput is a command's stored JSON. The values at the paths that match pinned must stay.
+type jsonOutput struct {
+	file, pinned string
+	args         []string
+}
+
+// offlineOutputs lists the commands that need no cluster.
+func offlineOutputs(nodeYAML string) []jsonOutput {
+	return []jsonOutput{
 		{"output/config.json", ".", []string{"config", "show", "--config", nodeYAML}},
 		{"output/dsn.json", "^$", []string{"dsn", "--config", nodeYAML}},
+		{"output/dsn-proxy.json", "^$", []string{"dsn", "--config", nodeYAML, "--proxy=127.0.0.1:6432"}},
 		{"output/version.json", "^$", []string{"version"}},
 		{"output/lab-list.json", "name$", []string{"lab", "list"}},
-		{"run/run.json", "cells.*(metrics|params|verdict|setup|ids)", []string{"lab", "report", run}},
-	} {
-		if r != released.First && c.file == "run/run.json" {
-			continue // only the first release has a run folder here
+	}
+}
+
+func testJSONOutput(t *testing.T, r released.Release) {
+	report := jsonOutput{"run/run.json", "cells.*(metrics|params|verdict|setup|ids)", []string{"lab", "report", released.First.Copy(t, "run")}}
+	for _, c := range append(offlineOutputs(r.Copy(t, "node.yaml")), report) {
+		if !r.Has(c.file) {
+			continue
 		}
 		if m := missing(t, r, c.file, holdfast(t, append(c.args, "--json")...), c.pinned); len(m) > 0 {
 			t.Errorf("%v no longer prints %v", c.args, m)

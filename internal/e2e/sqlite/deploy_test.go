@@ -4,13 +4,11 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/testutil/released"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -155,27 +153,4 @@ func TestDatabaseOfAnotherSQLiteVersion(t *testing.T) {
 	s.check(exec.CommandContext(t.Context(), "sqlite3", a.db, "CREATE VIRTUAL TABLE f USING fts5 (x); INSERT INTO f VALUES (0.1 + 0.2)").Run())
 	a.once(0, "complete=true")
 	s.host().replicate().healthy().has("a ")
-}
-
-// The files are those of a stopped primary in epoch 2, its standby, and their bucket.
-func TestFilesOfTheSecondRelease(t *testing.T) {
-	for _, first := range []string{"primary", "standby"} {
-		t.Run(first, func(t *testing.T) {
-			s, files := onDirectory(t), released.Second.Copy(t, "sqlite")
-			a, b := s.host(), s.host()
-			s.copyFiles(files+"/bucket", s.dir)
-			s.copyFiles(files+"/primary/.", filepath.Dir(a.db))
-			s.copyFiles(files+"/standby/.", filepath.Dir(b.db))
-			s.restored().has("a b c ")
-			if first == "standby" {
-				a, b = b, a
-			}
-			a.automatic("--exec", "sleep 100").answers("/health", 200, `"primary","epoch":3`).insert("d")
-			if first == "standby" && strings.Contains(a.output(), "restoring") {
-				t.Error("the standby's file was not recognised")
-			}
-			b.automatic("--exec", "sleep 100").receives("d")
-			b.has("a b c d ")
-		})
-	}
 }

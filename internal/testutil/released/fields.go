@@ -46,3 +46,11 @@ func (s *Schema) addField(root string, f reflect.StructField) {
 		s.Add(root+"."+cmp.Or(name, f.Name), f.Type)
 	}
 }
+
+// Values lists string constants under a name, as lines for Keeps.
+func Values[T ~string](name string, values ...T) (lines []string) {
+	for _, v := range values {
+		lines = append(lines, name+"="+string(v))
+	}
+	return lines
+}

@@ -1,6 +1,6 @@
 // Package released holds files that each release wrote, and checks that today's
 // types still cover their JSON. Never regenerate these files: add a directory for a new
-// release instead.
+// release instead, as Record describes.
 package released
 
 import (
@@ -20,11 +20,14 @@ import (
 // Release is the commit of a release, and the name of its directory under testdata.
 type Release string
 
-// The releases.
+// The releases that a test needs by name.
 const (
 	First  Release = "4d807f9"
 	Second Release = "daba46d"
 )
+
+// all lists the releases, oldest first.
+var all = []Release{First, Second, "17a95f6"}
 
 // Each runs f as a subtest for every release, oldest first.
 func Each(t *testing.T, f func(*testing.T, Release)) {
@@ -34,7 +37,23 @@ func Each(t *testing.T, f func(*testing.T, Release)) {
 	}
 }
 
-var all = []Release{First, Second}
+// EachWith is Each for the releases that have this file or directory.
+func EachWith(t *testing.T, name string, f func(*testing.T, Release)) {
+	t.Helper()
+	for _, r := range With(t, name) {
+		t.Run(string(r), func(t *testing.T) { f(t, r) })
+	}
+}
+
+// With returns the releases that have this file or directory. It fails the test if there is none.
+func With(t testing.TB, name string) []Release {
+	t.Helper()
+	having := slices.DeleteFunc(slices.Clone(all), func(r Release) bool { return !r.Has(name) })
+	if len(having) == 0 && os.Getenv(recordEnv) == "" {
+		t.Fatalf("no release has %s", name)
+	}
+	return having
+}
 
 func (r Release) path(name string) string { return path.Join("testdata", string(r), name) }
 
@@ -89,15 +108,18 @@ func (r Release) Copy(t testing.TB, name string) string {
 // Keeps fails the test for each line of a file, in any release that has it, that is not in today.
 func Keeps(t testing.TB, name string, today []string) {
 	t.Helper()
-	having := slices.DeleteFunc(slices.Clone(all), func(r Release) bool { return !r.Has(name) })
-	if len(having) == 0 {
-		t.Fatalf("no release has %s", name)
-	}
-	for _, r := range having {
+	Record(t, name, []byte(strings.TrimSpace(strings.Join(slices.Compact(slices.Sorted(slices.Values(today))), "\n"))+"\n"))
+	for _, r := range With(t, name) {
 		for line := range strings.SplitSeq(strings.TrimSpace(string(r.Read(t, name))), "\n") {
 			if !slices.Contains(today, line) {
 				t.Errorf("%s: %q was released in %s and is gone; add, never rename or remove", name, line, r)
 			}
 		}
 	}
+}
+
+// Lines returns the lines of one file.
+func (r Release) Lines(t testing.TB, name string) [][]byte {
+	t.Helper()
+	return slices.Collect(bytes.Lines(r.Read(t, name)))
 }

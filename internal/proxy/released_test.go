@@ -1,0 +1,47 @@
+package proxy
+
+import (
+	"bytes"
+	"path/filepath"
+	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/infra/pki"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/testutil/released"
+)
+
+// The files are from a cluster in epoch 2, with the primary b, after d replaced c.
+
+func TestReleasedState(t *testing.T) {
+	released.EachWith(t, "proxy", func(t *testing.T, r released.Release) {
+		name := filepath.Base(must(filepath.Glob(r.Copy(t, "proxy/state") + "/*"))[0])
+		released.Decode[storedState](t, r.Read(t, "proxy/state/"+name))
+		top := must(loadState(r.Copy(t, "proxy/state") + "/" + name))
+		if m := top.members; top.term != (api.ProxyTerm{Epoch: 2}) || len(m.Hosts) != 3 || m.Hosts[2].Name != "d" || m.Hosts[2].Postgres == "" || len(m.Removed) != 1 {
+			t.Errorf("term %+v, members %+v", top.term, m)
+		}
+	})
+}
+
+func TestReleasedMessages(t *testing.T) {
+	released.EachWith(t, "proxy", func(t *testing.T, r released.Release) {
+		c := must(config.ParseProxy("proxy.yaml", r.Read(t, "proxy/proxy.yaml")))
+		must(pki.ProxyClientTLS([]byte(c.CA)))
+		hello := readReleased[api.ProxyHello](t, r, "proxy/hello.json", api.MaxProxyReport)
+		if hello.Protocol != api.ProxyProtocol || hello.Token != c.Token || hello.Report.Version != string(r) || hello.Report.Pooler == nil {
+			t.Errorf("protocol %d, report %+v, or another token than proxy.yaml's", hello.Protocol, hello.Report)
+		}
+		u := readReleased[api.ProxyUpdate](t, r, "proxy/update.json", api.MaxProxyUpdate)
+		if u.Protocol != api.ProxyProtocol || u.Term.Epoch != 2 || u.Primary != "b" || !u.Open || len(u.Members.Hosts) != 3 ||
+			len(u.Streaming) != 2 || len(u.ReplayLag) != 2 || u.Logins == nil || u.Logins.Verifiers["app"] == "" {
+			t.Errorf("update %+v", u)
+		}
+		must(pki.ParseCertificates(u.ServerRoots))
+	})
+}
+
+func readReleased[T api.ProxyHello | api.ProxyUpdate](t *testing.T, r released.Release, name string, limit int) T {
+	released.Decode[T](t, r.Read(t, name))
+	return must(api.ReadProxyMessage[T](api.ProxyLines(bytes.NewReader(r.Read(t, name)), limit)))
+}
