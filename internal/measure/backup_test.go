@@ -15,7 +15,7 @@ import (
 func TestBaseBackupMeanwhile(t *testing.T) {
 	t.Parallel()
 	s := pgtest.Start(t)
-	data := filepath.Join(s.Socket, "data")
+	data := s.Data
 	ctx, cancel := context.WithCancel(context.Background())
 	begun, done := make(chan struct{}), make(chan error, 1)
 	go func() {

@@ -45,7 +45,7 @@ func crashed(t *testing.T) (*pgtest.Server, string) {
 		}
 	}
 	s.Kill()
-	return s, filepath.Join(s.Socket, "data")
+	return s, s.Data
 }
 
 // copyDir copies what Inspect looks at.
