@@ -108,9 +108,9 @@ func TestLimitsRaisedAfterTheBackup(t *testing.T) {
 	for i, limit := range []string{"max_prepared_transactions=1", "max_prepared_transactions=2", "max_locks_per_transaction=2000"} {
 		p.fill(1100)
 		p.stopShipping()
-		p.kill()
-		s.configure(p.data, limit)
-		p = s.start(p.data).startShipping(ship.Config{})
+		p.Kill()
+		s.configure(p.Data, limit)
+		p = s.start(p.Data).startShipping(ship.Config{})
 		if i == 2 {
 			p.sql("COMMIT PREPARED '0'", "BEGIN; SELECT count(pg_advisory_xact_lock(n)) FROM generate_series(1, 20000) n; PREPARE TRANSACTION 'locks'")
 		} else {
@@ -134,8 +134,8 @@ func TestIncompleteBackupsFail(t *testing.T) {
 		path, want string
 		link       bool
 	}{
-		{p.data + "/base/1", "does not copy base/1,", true},
-		{p.data + "/" + p.sql("SELECT pg_relation_filepath('there')"), "does not copy " + version[0], true},
+		{p.Data + "/base/1", "does not copy base/1,", true},
+		{p.Data + "/" + p.sql("SELECT pg_relation_filepath('there')"), "does not copy " + version[0], true},
 		{version[0], "no files of tablespace extra", false},
 	} {
 		moved := s.newPath()
@@ -186,7 +186,7 @@ func TestBranchWithDebiansTLSKey(t *testing.T) {
 	}
 	s := newSite(t)
 	p := s.initdb().startShipping(ship.Config{})
-	s.configure(p.data, "ssl=on", "ssl_cert_file='"+cert+"'", "ssl_key_file='"+key+"'")
+	s.configure(p.Data, "ssl=on", "ssl_cert_file='"+cert+"'", "ssl_key_file='"+key+"'")
 	p.backup(p)
 	for flag, want := range map[string]string{"--user=postgres": "on", "--user=nobody": "off"} {
 		port := strconv.Itoa(testenv.Port(t))

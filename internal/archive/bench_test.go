@@ -69,7 +69,7 @@ func BenchmarkBackupRestore(b *testing.B) {
 	b.Cleanup(front.Close)
 	ca, data := s.newPath(), s.newPath()
 	check(b, os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: front.Certificate().Raw}), 0o644))
-	s.run("initdb", "-D", data, "-U", "postgres", "-A", "trust", "-k", "-N")
+	s.newServer(data).Init("-k", "-N")
 	rows := loadOrders(s, data, megabytes)
 	s.configure(data, "wal_level=replica", "max_wal_senders=10", "fsync=on", "archive_mode=on", "archive_command='true'")
 	p := s.start(data)
@@ -126,7 +126,7 @@ func compete(b *testing.B, s *site, c contender, rows string) {
 		r := c.start(dir)
 		sums["restore-s"] += time.Since(began).Seconds()
 		equal(b, "rows", r.sql("SELECT count(*) FROM orders"), rows)
-		r.kill()
+		r.Kill()
 		check(b, os.RemoveAll(dir))
 	}
 	objects, err := s.store.Bucket.List(b.Context(), "", "")
@@ -152,7 +152,7 @@ func benchHoldfast(p *server, _ *s3test.Server) contender {
 	p.sql("ALTER SYSTEM SET wal_keep_size = '64MB'", "SELECT pg_reload_conf()")
 	p.startShipping(ship.Config{Interval: 250 * time.Millisecond})
 	check(p.t, p.shipper.Flush(p.t.Context(), p.lsn()))
-	job, err := json.Marshal(childBackup{o, p.dsn()})
+	job, err := json.Marshal(childBackup{o, p.DSN()})
 	check(p.t, err)
 	return contender{
 		backup: func() *exec.Cmd {
@@ -195,7 +195,7 @@ func benchPgBackRest(p *server, _ *s3test.Server) contender {
 		p.t.Skip("needs pgbackrest")
 	}
 	conf := p.newPath()
-	check(p.t, os.WriteFile(conf, fmt.Appendf(nil, pgBackRestConf, strings.TrimPrefix(p.store.URL(), "s3://"+s3test.Bucket), p.options.Endpoint, p.mkdir(), p.data, p.socket), 0o644))
+	check(p.t, os.WriteFile(conf, fmt.Appendf(nil, pgBackRestConf, strings.TrimPrefix(p.store.URL(), "s3://"+s3test.Bucket), p.options.Endpoint, p.mkdir(), p.Data, p.Socket), 0o644))
 	command := "pgbackrest --stanza=shop --config=" + conf
 	p.shell(command + " stanza-create")
 	p.archiveWith(command + " archive-push %p")
@@ -211,7 +211,7 @@ func benchBarman(p *server, gateway *s3test.Server) contender {
 	const awaitWAL = `; while ls %s/pg_wal/archive_status | grep -q ready; do sleep 0.05; done`
 	return contender{
 		backup: func() *exec.Cmd {
-			return p.shellCommand("set -e; " + barman(p.site, gateway, "backup --gzip --jobs 2 --immediate-checkpoint -U postgres -h "+p.socket) + fmt.Sprintf(awaitWAL, p.data))
+			return p.shellCommand("set -e; " + barman(p.site, gateway, "backup --gzip --jobs 2 --immediate-checkpoint -U postgres -h "+p.Socket) + fmt.Sprintf(awaitWAL, p.Data))
 		},
 		restore: func(dir string) *exec.Cmd {
 			backups := p.catalog().Backups

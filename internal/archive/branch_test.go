@@ -24,7 +24,7 @@ func TestTablespacesAndBranch(t *testing.T) {
 // The source keeps running on the same host, and nothing may touch its files.
 func testTablespacesAndBranch(t *testing.T, s *site) {
 	p := s.initdb("archive_mode=on", "archive_command='true'").startShipping(ship.Config{})
-	s.configure(p.data, "data_directory = '"+p.data+"'", "include_dir 'absent.d'")
+	s.configure(p.Data, "data_directory = '"+p.Data+"'", "include_dir 'absent.d'")
 	p.sql(`CREATE TABLESPACE "früh's" LOCATION '`+s.mkdir()+"'", `ALTER TABLE ledger SET TABLESPACE "früh's"`,
 		"CREATE SUBSCRIPTION feed CONNECTION 'host="+s.mkdir()+"' PUBLICATION p WITH (connect = false)", "ALTER SUBSCRIPTION feed ENABLE")
 	p.backup(p)
@@ -39,7 +39,7 @@ func testTablespacesAndBranch(t *testing.T, s *site) {
 		moved := s.newPath()
 		r := s.restored("--tablespace", "früh's="+moved)
 		equal(t, "location", r.sql("SELECT pg_tablespace_location(reltablespace) FROM pg_class WHERE relname = 'ledger'"), moved)
-		r.kill()
+		r.Kill()
 	}
 
 	objects := fmt.Sprint(s.keys(""))

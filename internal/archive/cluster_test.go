@@ -9,6 +9,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -21,7 +22,7 @@ func TestArchiveOfAnAgentsServer(t *testing.T) {
 	n := c.Primary()
 	conn, err := pgconn.Connect(t.Context(), n.SuperuserDSN("postgres"))
 	check(t, err)
-	p := (&server{site: s, data: n.DataDir(), conn: conn}).startShipping(ship.Config{})
+	p := (&server{site: s, Server: &pgtest.Server{Data: n.DataDir()}, conn: conn}).startShipping(ship.Config{})
 	standby, err := pgconn.ParseConfig(c.Standbys()[0].SuperuserDSN("postgres"))
 	check(t, err)
 	_, err = basebackup.Create(t.Context(), s.store, basebackup.Options{Server: standby, SwitchWAL: p.SwitchWAL, WALTimeout: 30 * time.Second})
@@ -35,6 +36,6 @@ func TestArchiveOfAnAgentsServer(t *testing.T) {
 	r.write("b")
 	equal(t, "ledger", r.ledger(), "ab")
 	equal(t, "files of the agent", r.sql("SELECT string_agg(f, ' ') FROM pg_ls_dir('.') f WHERE f LIKE '%holdfast%'"), "")
-	equal(t, "settings from outside", r.sql("SELECT count(*) FROM pg_file_settings WHERE sourcefile NOT LIKE '"+r.data+"/%'"), "0")
+	equal(t, "settings from outside", r.sql("SELECT count(*) FROM pg_file_settings WHERE sourcefile NOT LIKE '"+r.Data+"/%'"), "0")
 	s.verify(0, "passed")
 }

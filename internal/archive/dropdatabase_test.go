@@ -23,8 +23,8 @@ func TestRestoreUndoesDropDatabase(t *testing.T) {
 	for _, c := range []struct{ flag, target, database, ledger string }{{"--to-time", before, "first", "a"}, {"--before-xid", xid, "second", "ab"}} {
 		r := s.restored(c.flag, c.target)
 		equal(t, "ledger", r.ledger(), c.ledger)
-		equal(t, "database", s.run("psql", r.dsn()+" dbname="+c.database, "-XAtc", "SELECT current_database()"), c.database+"\n")
-		r.kill()
+		equal(t, "database", s.run("psql", r.DSN()+" dbname="+c.database, "-XAtc", "SELECT current_database()"), c.database+"\n")
+		r.Kill()
 	}
 
 	check(t, s.store.PutVerification(t.Context(), archive.Verification{Backup: b.ID, Failure: "pg_amcheck"}))

@@ -29,6 +29,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -166,8 +167,8 @@ func (s *site) restores(want string, flags ...string) {
 	s.t.Helper()
 	r := s.restored(flags...)
 	equal(s.t, fmt.Sprint("ledger after restore ", flags), r.ledger(), want)
-	r.kill()
-	check(s.t, os.RemoveAll(r.data))
+	r.Kill()
+	check(s.t, os.RemoveAll(r.Data))
 }
 
 func (s *site) restored(flags ...string) *server {
@@ -191,23 +192,38 @@ func (s *site) restoreFails(code int, text string, flags ...string) {
 // server is a running PostgreSQL, and the Source of its shipper.
 type server struct {
 	*site
-	data, socket string
-	kill         func()
-	mu           sync.Mutex
-	conn         *pgconn.PgConn
+	*pgtest.Server
+	mu   sync.Mutex
+	conn *pgconn.PgConn
 
 	quorum       atomic.Uint64 // if not 0, the quorum holds no WAL beyond it
 	shipper      *ship.Shipper
 	stopShipping func()
 }
 
+var initdbOptions = []string{"-E", "UTF8", "-k", "-N", "--wal-segsize=1"}
+
+func (s *site) newServer(dir string) *pgtest.Server {
+	pg := pgtest.New(s.t, s.install.BinDir)
+	pg.Data, pg.User = dir, "postgres"
+	return pg
+}
+
+// initdb starts a new server. All such servers have the same system identifier.
 func (s *site) initdb(conf ...string) *server {
 	dir := s.newPath()
-	s.run("initdb", "-D", dir, "-U", "postgres", "-A", "trust", "-E", "UTF8", "-k", "-N", "--wal-segsize=1")
+	s.newServer(dir).InitFromTemplate(initdbOptions...)
 	s.configure(dir, append([]string{"shared_buffers=16MB", "max_wal_size=1GB", "min_wal_size=2MB", "wal_keep_size=1GB", "autovacuum=off", "wal_retrieve_retry_interval=50"}, conf...)...)
 	p := s.start(dir)
 	p.sql("CREATE TABLE ledger (id serial PRIMARY KEY, entry text)", "CREATE TABLE filler (x text)")
 	return p
+}
+
+// otherCluster starts a new server with a system identifier of its own.
+func (s *site) otherCluster() *server {
+	dir := s.newPath()
+	s.newServer(dir).Init(initdbOptions...)
+	return s.start(dir)
 }
 
 func (s *site) configure(dir string, lines ...string) {
@@ -217,29 +233,13 @@ func (s *site) configure(dir string, lines ...string) {
 
 func (s *site) start(dir string) *server {
 	s.t.Helper()
-	p := &server{site: s, data: dir, socket: s.mkdir()}
-	ctx, cancel := context.WithCancel(context.Background())
-	done := make(chan struct{})
-	var exit error
-	go func() {
-		_, exit = localpg.Output(s.install.Command(ctx, "/", "postgres", "-D", dir, "-k", p.socket, "-h", ""))
-		close(done)
-	}()
-	p.kill = func() { cancel(); <-done }
-	s.t.Cleanup(p.kill)
-	eventually(s.t, "PostgreSQL starts", func() bool {
-		select {
-		case <-done:
-			s.t.Fatal(exit)
-		default:
-		}
-		p.conn, _ = pgconn.Connect(ctx, p.dsn())
-		return p.conn != nil
-	})
+	p := &server{site: s, Server: s.newServer(dir)}
+	p.Start()
+	var err error
+	p.conn, err = pgconn.Connect(s.t.Context(), p.DSN())
+	check(s.t, err)
 	return p
 }
-
-func (p *server) dsn() string { return "host=" + p.socket + " port=5432 user=postgres dbname=postgres" }
 
 func (p *server) query(sql string) (value string, err error) {
 	p.mu.Lock()
@@ -308,7 +308,7 @@ func (p *server) startShipping(cfg ship.Config) *server {
 	_, err := fmt.Sscanf(p.sql("SELECT concat_ws(' ', system_identifier, pg_size_bytes(current_setting('wal_segment_size')), pg_walfile_name(pg_current_wal_lsn())) FROM pg_control_system()"),
 		"%d %d %8X", &cfg.Identity.SystemID, &cfg.Identity.SegmentSize, &cfg.Timeline)
 	check(p.t, err)
-	cfg.Archive, cfg.Source, cfg.WALDir, cfg.Epoch = p.store, p, p.data+"/pg_wal", uint64(cfg.Timeline)
+	cfg.Archive, cfg.Source, cfg.WALDir, cfg.Epoch = p.store, p, p.Data+"/pg_wal", uint64(cfg.Timeline)
 	cfg.Interval, cfg.Log = cmp.Or(cfg.Interval, 20*time.Millisecond), slog.New(slog.NewTextHandler(p.t.Output(), nil))
 	p.shipper = ship.New(cfg)
 	ctx, cancel := context.WithCancel(context.Background())
@@ -328,7 +328,7 @@ func (p *server) shipped() {
 
 func (p *server) tryBackup(o basebackup.Options) (archive.Backup, error) {
 	var err error
-	o.Server, err = pgconn.ParseConfig(p.dsn())
+	o.Server, err = pgconn.ParseConfig(p.DSN())
 	check(p.t, err)
 	o.PartSize, o.WALTimeout = 10<<20, cmp.Or(o.WALTimeout, 30*time.Second)
 	return basebackup.Create(p.t.Context(), p.store, o)
@@ -346,7 +346,7 @@ func (p *server) seedStandby() *server {
 	p.t.Helper()
 	r, err := restore.Seed(p.t.Context(), p.store, restore.Options{Dir: p.newPath(), BinDir: p.install.BinDir})
 	check(p.t, err)
-	p.configure(r.Dir, "primary_conninfo='"+p.dsn()+"'")
+	p.configure(r.Dir, "primary_conninfo='"+p.DSN()+"'")
 	return p.start(r.Dir)
 }
 
@@ -358,7 +358,7 @@ func (p *server) catchUp(primary *server) {
 // promote skips timeline numbers as the agent does.
 func (p *server) promote(skip ...xlog.Timeline) {
 	for _, t := range skip {
-		check(p.t, os.WriteFile(p.data+"/pg_wal/"+wal.HistoryName(t), xlog.History{}.File(t), 0o644))
+		check(p.t, os.WriteFile(p.Data+"/pg_wal/"+wal.HistoryName(t), xlog.History{}.File(t), 0o644))
 	}
 	p.sql("SELECT pg_promote()")
 }

@@ -51,7 +51,7 @@ func writeStory(s *site) (st story) {
 	st.afterC = old.lsn()
 	old.write("d")
 	p.catchUp(old)
-	old.kill()
+	old.Kill()
 	p.promote(2, 3)
 
 	s.fail(buckettest.OpPut, "00000002.history")
@@ -64,7 +64,7 @@ func writeStory(s *site) (st story) {
 	standby := p.seedStandby()
 	standby.catchUp(p)
 	st.second = standby.backup(p) // of an idle database
-	standby.kill()
+	standby.Kill()
 	equal(s.t, "the backup's last segment is stored", s.catalog().WAL.HasSegments(st.second.BeginLSN, st.second.EndLSN), true)
 
 	p.fill(2200)
@@ -78,7 +78,7 @@ func writeStory(s *site) (st story) {
 		return len(s.keys("holdfast/tail/")) == len(s.keys("holdfast/tail/"+wal.SegmentAt(4, p.lsn(), 1<<20).Name()))
 	})
 	p.stopShipping()
-	p.kill()
+	p.Kill()
 	return st
 }
 

@@ -123,19 +123,19 @@ func TestWeRestoreBarmansArchive(t *testing.T) {
 	push := barman(s, gateway, "wal-archive --bzip2")
 	p := s.initdb("archive_mode=on", "archive_command='"+push+"%p'")
 	p.sql("CREATE TABLESPACE extra LOCATION '"+s.mkdir()+"'", "ALTER TABLE ledger SET TABLESPACE extra")
-	s.shell(barman(s, gateway, "backup --gzip --immediate-checkpoint --max-archive-size 10MB -U postgres -h "+p.socket))
+	s.shell(barman(s, gateway, "backup --gzip --immediate-checkpoint --max-archive-size 10MB -U postgres -h "+p.Socket))
 	p.write("a")
 	afterA := p.sql("SELECT clock_timestamp()")
 	p.write("b")
 	last := p.sql("SELECT pg_walfile_name(pg_switch_wal())")
 	eventually(t, "barman archives", func() bool { return len(s.keys("wals/"+last[:16]+"/"+last)) > 0 })
 	p.write("c")
-	s.shell(fmt.Sprintf("cd %s && cp %s/pg_wal/%s %[3]s.partial && %s %[3]s.partial", s.mkdir(), p.data, wal.SegmentAt(1, p.lsn(), 1<<20).Name(), push))
+	s.shell(fmt.Sprintf("cd %s && cp %s/pg_wal/%s %[3]s.partial && %s %[3]s.partial", s.mkdir(), p.Data, wal.SegmentAt(1, p.lsn(), 1<<20).Name(), push))
 	s.restores("abc")
 	s.restores("a", "--to-time", afterA)
 	s.verify(0, "no manifest")
 
-	_, err := s.initdb().tryBackup(basebackup.Options{})
+	_, err := s.otherCluster().tryBackup(basebackup.Options{})
 	wantError(t, err, archive.ErrOtherCluster)
 
 	// holdfast continues the archive, and barman reads its tablespaces.

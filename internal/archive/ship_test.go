@@ -133,7 +133,7 @@ func TestRolledBackPrimaryIsRefused(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	s := newSite(t)
 	p, snapshot := s.initdb(), s.newPath()
-	s.run("pg_basebackup", "-d", p.dsn(), "-D", snapshot, "-c", "fast")
+	s.run("pg_basebackup", "-d", p.DSN(), "-D", snapshot, "-c", "fast")
 	p.startShipping(ship.Config{}).write("a")
 	p.shipped()
 	p.stopShipping()
@@ -150,24 +150,24 @@ func TestUnderLoad(t *testing.T) {
 	const balanced = "SELECT (SELECT sum(abalance) FROM pgbench_accounts) = (SELECT coalesce(sum(delta), 0) FROM pgbench_history)"
 	s, second := newSite(t), newSite(t)
 	p := s.initdb().startShipping(ship.Config{})
-	s.run("pgbench", "-i", "-q", p.dsn())
+	s.run("pgbench", "-i", "-q", p.DSN())
 	for range 3 {
-		load := s.install.Command(t.Context(), "/", "pgbench", "-n", "-c", "2", "-R", "500", "-T", "120", p.dsn())
+		load := s.install.Command(t.Context(), "/", "pgbench", "-n", "-c", "2", "-R", "500", "-T", "120", p.DSN())
 		check(t, load.Start())
 		p.backup(p)
 		_, err := archive.Copy(t.Context(), second.store, s.store, nil)
 		check(t, err)
 		for _, r := range []*server{s.restored(), second.restored()} {
 			equal(t, "accounts match the history", r.sql(balanced), "t")
-			r.kill()
-			check(t, os.RemoveAll(r.data))
+			r.Kill()
+			check(t, os.RemoveAll(r.Data))
 		}
 		p.sql("SELECT pg_logical_emit_message(false, 'test', repeat('x', 3000000))") // the crash may cut it
 		p.shipped()
-		p.kill()
+		p.Kill()
 		p.stopShipping()
 		_ = load.Wait()
-		p = s.start(p.data).startShipping(ship.Config{})
+		p = s.start(p.Data).startShipping(ship.Config{})
 	}
 	p.shipped()
 	const rows = "SELECT count(*) FROM pgbench_history"
@@ -198,8 +198,8 @@ func TestRandomFailovers(t *testing.T) {
 		}
 		next.catchUp(p)
 		p.stopShipping()
-		p.kill()
-		check(t, os.RemoveAll(p.data))
+		p.Kill()
+		check(t, os.RemoveAll(p.Data))
 		s.faults.SetHook(nil)
 		equal(t, "gaps", len(s.catalog().Gaps()), 0)
 		next.promote()

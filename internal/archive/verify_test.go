@@ -21,7 +21,7 @@ func TestCorruptionInTheSource(t *testing.T) {
 		p.verify(3, "ledger_pkey")
 	}
 
-	f, err := os.OpenFile(filepath.Join(p.data, p.sql("SELECT pg_relation_filepath('ledger')")), os.O_WRONLY, 0)
+	f, err := os.OpenFile(filepath.Join(p.Data, p.sql("SELECT pg_relation_filepath('ledger')")), os.O_WRONLY, 0)
 	check(t, err)
 	_, err = f.WriteAt([]byte("rot"), 4000)
 	check(t, cmp.Or(err, f.Close()))

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -32,9 +33,9 @@ func TestBlind(t *testing.T) {
 	}
 	seed, rounds := number("HOLDFAST_BLIND_SEED", rand.Uint64N(1e6)), int(number("HOLDFAST_BLIND_ROUNDS", 14))
 	d := mountDisk(t)
-	s := newServer(t, debianBin(t), d.mnt, "max_wal_size=8GB", "checkpoint_timeout=1h", "autovacuum=off", "shared_buffers=24MB", "max_connections=80")
+	s := newServer(t, pgtest.BinDir(t), d.mnt, "max_wal_size=8GB", "checkpoint_timeout=1h", "autovacuum=off", "shared_buffers=24MB", "max_connections=80")
 	s.pgbenchTables(4)
-	s.exec("CREATE ROLE app LOGIN", "GRANT pg_read_all_data, pg_write_all_data TO app", "CHECKPOINT")
+	s.Exec("CREATE ROLE app LOGIN", "GRANT pg_read_all_data, pg_write_all_data TO app", "CHECKPOINT")
 	b := blind{&world{t: t, d: d, s: s}, rand.New(rand.NewPCG(seed, 1))}
 	kinds := []func() []string{b.pool, b.locks, b.missingIndex, b.slowFlushes, b.slowReads, b.frequentCheckpoints, b.vacuum}
 	var order []int
@@ -46,10 +47,10 @@ func TestBlind(t *testing.T) {
 		inject := kinds[order[0]]
 		order = order[1:]
 		t.Run(fmt.Sprint(round), func(t *testing.T) {
-			s.t, d.t, b.t = t, t, t
+			s.T, d.t, b.t = t, t, t
 			s.awaitSessions(0, "pg_terminate_backend(pid) IS NOT NULL")
 			want, role := inject(), pick(b.rng, "postgres", "postgres", "app")
-			e, err := Collect(t.Context(), Options{DSN: s.dsn() + " user=" + role, For: 12 * time.Second, Interval: 20 * time.Millisecond, Seed: seed, share: 0.05})
+			e, err := Collect(t.Context(), Options{DSN: s.DSN() + " user=" + role, For: 12 * time.Second, Interval: 20 * time.Millisecond, Seed: seed, share: 0.05})
 			check(t, err)
 			for _, view := range []string{"on the host", "remote"} {
 				v := Assess(e).Verdict
@@ -93,7 +94,7 @@ func (b blind) locks() []string {
 }
 
 func (b blind) missingIndex() []string {
-	b.s.exec("DROP TABLE IF EXISTS orders", "CREATE TABLE orders AS SELECT i AS id, i % 9973 AS customer FROM generate_series(1, "+pick(b.rng, "100000", "300000")+") i", "VACUUM ANALYZE orders")
+	b.s.Exec("DROP TABLE IF EXISTS orders", "CREATE TABLE orders AS SELECT i AS id, i % 9973 AS customer FROM generate_series(1, "+pick(b.rng, "100000", "300000")+") i", "VACUUM ANALYZE orders")
 	b.application([]string{"0.7", "1.5", "5"}, "-f", b.s.script("\\set c random(1, 9000)\nSELECT count(*) FROM orders WHERE customer = :c;"))
 	return []string{CauseScans}
 }
@@ -118,10 +119,10 @@ func (b blind) frequentCheckpoints() []string {
 		return []string{CauseCheckpoints}
 	}
 	t := b.t
-	b.s.exec("ALTER SYSTEM SET max_wal_size = '32MB'", "ALTER SYSTEM SET min_wal_size = '32MB'", "SELECT pg_reload_conf()")
+	b.s.Exec("ALTER SYSTEM SET max_wal_size = '32MB'", "ALTER SYSTEM SET min_wal_size = '32MB'", "SELECT pg_reload_conf()")
 	t.Cleanup(func() {
-		b.s.t = t
-		b.s.exec("ALTER SYSTEM RESET max_wal_size", "ALTER SYSTEM RESET min_wal_size", "SELECT pg_reload_conf()", "CHECKPOINT")
+		b.s.T = t
+		b.s.Exec("ALTER SYSTEM RESET max_wal_size", "ALTER SYSTEM RESET min_wal_size", "SELECT pg_reload_conf()", "CHECKPOINT")
 	})
 	b.application([]string{"100", "200"}, "-f", b.s.script("\\set a random(1, 30000)\nUPDATE pgbench_accounts SET abalance = 1 WHERE aid = ANY (ARRAY(SELECT :a + 30000 * generate_series(0, 9)));"))
 	return []string{CauseCheckpoints}
@@ -129,17 +130,17 @@ func (b blind) frequentCheckpoints() []string {
 
 func (b blind) vacuum() []string {
 	t, want := b.t, CauseVacuumBehind
-	b.s.exec("CREATE TABLE jobs AS SELECT i AS id, 0 AS n FROM generate_series(1, 20000) i", "ALTER TABLE jobs ADD PRIMARY KEY (id)")
+	b.s.Exec("CREATE TABLE jobs AS SELECT i AS id, 0 AS n FROM generate_series(1, 20000) i", "ALTER TABLE jobs ADD PRIMARY KEY (id)")
 	t.Cleanup(func() {
-		b.s.t = t
-		b.s.exec("DROP TABLE jobs")
+		b.s.T = t
+		b.s.Exec("DROP TABLE jobs")
 	})
 	if b.rng.IntN(2) == 0 {
 		want = CauseVacuum
 		_, err := b.s.connect().Exec(context.Background(), "BEGIN; SELECT txid_current()")
 		check(t, err)
 	}
-	b.s.exec("UPDATE jobs SET n = 1", "UPDATE jobs SET n = 2")
+	b.s.Exec("UPDATE jobs SET n = 1", "UPDATE jobs SET n = 2")
 	b.application([]string{"80", "150"}, "-f", b.s.script("\\set i random(1, 20000)\nUPDATE jobs SET n = n + 1 WHERE id = :i;"))
 	return []string{want}
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -19,7 +20,7 @@ func TestOwnCost(t *testing.T) {
 	if os.Getenv(costEnv) != "" {
 		testenv.SkipNotApplicable(t, "this is the other process")
 	}
-	s := newServer(t, debianBin(t), "", "fsync=off", "max_connections=80")
+	s := newServer(t, pgtest.BinDir(t), "", "fsync=off", "max_connections=80")
 	s.pgbenchTables(1)
 	s.load("-S", "-c", "64", "-R", "800") // sessions at work that leave the processors to others
 	s.until("64 sessions are there", func() bool {
@@ -34,7 +35,7 @@ func TestOwnCost(t *testing.T) {
 	// The fixed cost of its beginning and end is that of every run: it weighs a little
 	// more here than in the 30 s that users have. A busy machine makes all dearer.
 	for range 3 {
-		if ok := ownCost(t, s.dsn()); ok {
+		if ok := ownCost(t, s.DSN()); ok {
 			return
 		}
 	}
@@ -83,13 +84,13 @@ func TestOwnCostHelper(t *testing.T) {
 // no more, everything is there.
 func TestPlainUser(t *testing.T) {
 	t.Parallel()
-	s := newServer(t, debianBin(t), "", "fsync=off", "shared_preload_libraries=pg_stat_statements")
+	s := newServer(t, pgtest.BinDir(t), "", "fsync=off", "shared_preload_libraries=pg_stat_statements")
 	s.pgbenchTables(1)
-	s.exec("CREATE ROLE plain LOGIN", "CREATE ROLE monitor LOGIN", "GRANT pg_monitor TO monitor", "CREATE EXTENSION pg_stat_statements")
+	s.Exec("CREATE ROLE plain LOGIN", "CREATE ROLE monitor LOGIN", "GRANT pg_monitor TO monitor", "CREATE EXTENSION pg_stat_statements")
 	s.load("-N", "-c", "4")
 	as := func(user string) Diagnosis {
 		t.Helper()
-		return sampled(t, Options{DSN: strings.Replace(s.dsn(), "user=postgres", "user="+user, 1), For: 2 * time.Second, Interval: 20 * time.Millisecond, share: 0.1}, fewestSamples)
+		return sampled(t, Options{DSN: strings.Replace(s.DSN(), "user=postgres", "user="+user, 1), For: 2 * time.Second, Interval: 20 * time.Millisecond, share: 0.1}, fewestSamples)
 	}
 	d := as("plain")
 	if d.Verdict.Cause != CauseUnknown || len(d.Breakdown) != 0 || !strings.Contains(strings.Join(d.Missing, "\n"), "GRANT pg_monitor TO plain") {
@@ -108,7 +109,7 @@ func TestPlainUser(t *testing.T) {
 		}
 	}
 	// It reads only: the session cannot write.
-	c, err := open(t.Context(), mustConfig(t, s.dsn()), time.Second)
+	c, err := open(t.Context(), mustConfig(t, s.DSN()), time.Second)
 	check(t, err)
 	defer c.close()
 	if err := c.exec(t.Context(), "CREATE TABLE x (i int)"); err == nil || !strings.Contains(err.Error(), "read-only") {

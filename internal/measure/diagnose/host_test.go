@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"testing"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
 )
 
 func TestParseDevice(t *testing.T) {
@@ -92,7 +94,7 @@ func TestFindMachine(t *testing.T) {
 	if !local(&net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}) || local(nil) {
 		t.Error("loopback is here")
 	}
-	s := newServer(t, debianBin(t), "", "fsync=off")
+	s := newServer(t, pgtest.BinDir(t), "", "fsync=off")
 	d := s.diagnose(time.Second)
 	if !d.Server.OnHost || d.Host == nil || d.Host.Cores < 1 || d.Host.Data == nil || d.Host.Data.FileSystem == "" || d.Host.SameDevice == nil || !*d.Host.SameDevice || d.Host.CPUSeconds == nil {
 		t.Errorf("%+v %+v", d.Server, d.Host)

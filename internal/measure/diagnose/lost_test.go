@@ -13,6 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -80,37 +81,37 @@ func wantLost(t *testing.T, d Diagnosis, err error, what Failure, alive bool, sa
 
 func TestServerLost(t *testing.T) {
 	t.Parallel()
-	s := newServer(t, debianBin(t), "", "fsync=off")
+	s := newServer(t, pgtest.BinDir(t), "", "fsync=off")
 	t.Run("dies", func(t *testing.T) {
-		s.t = t
-		d, err := during(t, s.dsn(), 2*time.Second, 20, s.kill)
+		s.T = t
+		d, err := during(t, s.DSN(), 2*time.Second, 20, s.Kill)
 		wantLost(t, d, err, "died", false, "no server is listening")
 		s.start()
 	})
 	t.Run("restarts", func(t *testing.T) {
-		s.t = t
-		d, err := during(t, s.dsn(), untilBack, 30, func() { s.stop(); s.start() })
+		s.T = t
+		d, err := during(t, s.DSN(), untilBack, 30, func() { s.Stop(); s.start() })
 		wantLost(t, d, err, "restarted", true, "answered again after")
 	})
 	t.Run("crashes and recovers", func(t *testing.T) {
-		s.t = t
-		d, err := during(t, s.dsn(), untilBack, 30, func() { s.crash() })
+		s.T = t
+		d, err := during(t, s.DSN(), untilBack, 30, func() { s.crash() })
 		wantLost(t, d, err, "restarted", true, "crashed")
 	})
 	t.Run("hangs", func(t *testing.T) {
 		testenv.SkipUnlessLong(t)
-		s.t = t
-		d, err := during(t, s.dsn(), 2500*time.Millisecond, 20, func() { s.signal(syscall.SIGSTOP) })
-		s.signal(syscall.SIGCONT)
+		s.T = t
+		d, err := during(t, s.DSN(), 2500*time.Millisecond, 20, func() { s.Signal(syscall.SIGSTOP) })
+		s.Signal(syscall.SIGCONT)
 		wantLost(t, d, err, "hangs", false, "or new connections")
 	})
 	t.Run("hangs and goes on", func(t *testing.T) {
 		testenv.SkipUnlessLong(t)
-		s.t = t
-		d, err := during(t, s.dsn(), 4500*time.Millisecond, 20, func() {
-			s.signal(syscall.SIGSTOP)
+		s.T = t
+		d, err := during(t, s.DSN(), 4500*time.Millisecond, 20, func() {
+			s.Signal(syscall.SIGSTOP)
 			time.Sleep(1500 * time.Millisecond) // the hang itself
-			s.signal(syscall.SIGCONT)
+			s.Signal(syscall.SIGCONT)
 		})
 		wantLost(t, d, err, "hangs", true, "then resumed")
 		if d.Seconds < 3.5 {
@@ -118,8 +119,8 @@ func TestServerLost(t *testing.T) {
 		}
 	})
 	t.Run("connection lost", func(t *testing.T) {
-		s.t = t
-		d, err := during(t, s.dsn(), 2*time.Second, 20, s.terminate)
+		s.T = t
+		d, err := during(t, s.DSN(), 2*time.Second, 20, s.terminate)
 		wantLost(t, d, err, "connection lost", true, "the server kept running")
 		if d.Seconds < 1.5 || d.Rates.TPS == nil {
 			t.Errorf("sampling ended after %.1f s: %+v", d.Seconds, d.Rates)
@@ -127,27 +128,27 @@ func TestServerLost(t *testing.T) {
 	})
 	t.Run("refuses", func(t *testing.T) {
 		testenv.SkipUnlessLong(t)
-		s.t = t
-		s.exec("CREATE ROLE watcher LOGIN", "GRANT pg_monitor TO watcher")
-		d, err := during(t, strings.Replace(s.dsn(), "user=postgres", "user=watcher", 1), 2*time.Second, 20, func() {
-			s.exec("ALTER ROLE watcher NOLOGIN")
+		s.T = t
+		s.Exec("CREATE ROLE watcher LOGIN", "GRANT pg_monitor TO watcher")
+		d, err := during(t, strings.Replace(s.DSN(), "user=postgres", "user=watcher", 1), 2*time.Second, 20, func() {
+			s.Exec("ALTER ROLE watcher NOLOGIN")
 			s.terminate()
 		})
 		wantLost(t, d, err, "refuses", false, "not permitted to log in")
 	})
 	t.Run("too early", func(t *testing.T) {
 		testenv.SkipUnlessLong(t)
-		s.t = t
-		_, err := during(t, s.dsn(), 2*time.Second, 2, s.kill)
+		s.T = t
+		_, err := during(t, s.DSN(), 2*time.Second, 2, s.Kill)
 		if !errors.Is(err, ErrLost) || !strings.Contains(err.Error(), "no server is listening") {
 			t.Errorf("%v", err)
 		}
 		s.start()
 	})
 	t.Run("stopped", func(t *testing.T) {
-		s.t = t
+		s.T = t
 		ctx, cancel := context.WithCancel(context.Background())
-		d, err := Run(ctx, Options{DSN: s.dsn(), For: time.Minute, Interval: 20 * time.Millisecond, share: 0.1, Progress: func(_, _ time.Duration, n int) {
+		d, err := Run(ctx, Options{DSN: s.DSN(), For: time.Minute, Interval: 20 * time.Millisecond, share: 0.1, Progress: func(_, _ time.Duration, n int) {
 			if n == 30 {
 				cancel()
 			}
@@ -158,28 +159,25 @@ func TestServerLost(t *testing.T) {
 
 // terminate ends the diagnosis's session.
 func (s *server) terminate() {
-	s.exec("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = '" + applicationName + "'")
+	s.Exec("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = '" + applicationName + "'")
 }
 
 // crash kills a backend as the kernel's out-of-memory killer does: the
 // postmaster ends all others and recovers.
 func (s *server) crash() {
-	s.t.Helper()
+	s.T.Helper()
 	c := s.connect()
 	var pid int
-	check(s.t, c.QueryRow(context.Background(), "SELECT pg_backend_pid()").Scan(&pid))
-	check(s.t, syscall.Kill(pid, syscall.SIGKILL))
+	check(s.T, c.QueryRow(context.Background(), "SELECT pg_backend_pid()").Scan(&pid))
+	check(s.T, syscall.Kill(pid, syscall.SIGKILL))
 }
 
 // newStandby streams from s, from a data directory below dir ("" for its own).
 func newStandby(t testing.TB, s *server, settings ...string) *server {
 	t.Helper()
-	b := prepareServer(t, s.bin, "", append([]string{"hot_standby=on", fmt.Sprintf("primary_conninfo=host=%s user=postgres application_name=standby", s.run)}, settings...)...)
-	check(t, os.Remove(b.data))
-	if out, err := s.command("pg_basebackup", "-D", b.data, "-c", "fast", "-X", "stream", "--no-sync").CombinedOutput(); err != nil {
-		t.Fatalf("pg_basebackup: %v\n%s", err, out)
-	}
-	check(t, os.WriteFile(filepath.Join(b.data, "standby.signal"), nil, 0o644))
+	b := prepareServer(t, s.Bin, "", append([]string{"hot_standby=on", fmt.Sprintf("primary_conninfo=host=%s user=postgres application_name=standby", s.Socket)}, settings...)...)
+	s.Run("pg_basebackup", "-D", b.Data, "-c", "fast", "-X", "stream", "--no-sync")
+	check(t, os.WriteFile(filepath.Join(b.Data, "standby.signal"), nil, 0o644))
 	b.start()
 	return b
 }
@@ -188,11 +186,11 @@ func newStandby(t testing.TB, s *server, settings ...string) *server {
 // promotion is noticed, and so is an address that leads to another server.
 func TestStandby(t *testing.T) {
 	t.Parallel()
-	a := newServer(t, debianBin(t), "", "fsync=off")
+	a := newServer(t, pgtest.BinDir(t), "", "fsync=off")
 	a.pgbenchTables(1)
 	b := newStandby(t, a, "fsync=off")
 	t.Run("reads", func(t *testing.T) {
-		b.t = t
+		b.T = t
 		end := b.load("-S", "-c", "2")
 		d := b.diagnose(3 * time.Second)
 		end()
@@ -207,16 +205,16 @@ func TestStandby(t *testing.T) {
 		}
 	})
 	t.Run("fails over to another address", func(t *testing.T) {
-		a.t, b.t = t, t
-		both := fmt.Sprintf("host=%s,%s port=5432,5432 user=postgres dbname=postgres target_session_attrs=read-write", a.run, b.run)
-		d, err := during(t, both, untilBack, 30, func() { a.kill(); b.exec("SELECT pg_promote()") })
+		a.T, b.T = t, t
+		both := fmt.Sprintf("host=%s,%s port=5432,5432 user=postgres dbname=postgres target_session_attrs=read-write", a.Socket, b.Socket)
+		d, err := during(t, both, untilBack, 30, func() { a.Kill(); b.Exec("SELECT pg_promote()") })
 		wantLost(t, d, err, "failed over", true, "another server answers as primary on timeline 2")
 	})
 	t.Run("is promoted under our feet", func(t *testing.T) {
 		testenv.SkipUnlessLong(t)
-		b.t = t
+		b.T = t
 		c := newStandby(t, b)
-		d, err := during(t, c.dsn(), untilBack, 30, func() { c.exec("SELECT pg_promote()") })
+		d, err := during(t, c.DSN(), untilBack, 30, func() { c.Exec("SELECT pg_promote()") })
 		wantLost(t, d, err, "failed over", true, "was promoted")
 		if d.Server.Role != "standby" {
 			t.Errorf("role %q", d.Server.Role)
@@ -226,17 +224,17 @@ func TestStandby(t *testing.T) {
 
 func TestLoginRefused(t *testing.T) {
 	t.Parallel()
-	s := newServer(t, debianBin(t), "", "fsync=off", "max_connections=6", "superuser_reserved_connections=3")
-	hba := filepath.Join(s.data, "pg_hba.conf")
+	s := newServer(t, pgtest.BinDir(t), "", "fsync=off", "max_connections=6", "superuser_reserved_connections=3")
+	hba := filepath.Join(s.Data, "pg_hba.conf")
 	check(t, os.WriteFile(hba, []byte("local all postgres trust\nlocal all mona trust\nlocal all paula scram-sha-256\n"), 0o644))
-	s.exec("CREATE ROLE mona LOGIN", "CREATE ROLE paula LOGIN PASSWORD 'geheimnis'", "CREATE ROLE rosa LOGIN", "SELECT pg_reload_conf()")
+	s.Exec("CREATE ROLE mona LOGIN", "CREATE ROLE paula LOGIN PASSWORD 'geheimnis'", "CREATE ROLE rosa LOGIN", "SELECT pg_reload_conf()")
 	as := func(user, more string) string {
-		return strings.Replace(s.dsn(), "user=postgres", "user="+user, 1) + more
+		return strings.Replace(s.DSN(), "user=postgres", "user="+user, 1) + more
 	}
 	for _, c := range []struct{ name, dsn, what, say string }{
 		{"no server", "host=/nowhere user=x", "unreachable", "no server is listening"},
 		{"refused port", "host=127.0.0.1 port=1 user=x sslmode=disable", "unreachable", "no server is listening"},
-		{"no such database", strings.Replace(s.dsn(), "dbname=postgres", "dbname=nowhere", 1), "refuses", "specify an existing database"},
+		{"no such database", strings.Replace(s.DSN(), "dbname=postgres", "dbname=nowhere", 1), "refuses", "specify an existing database"},
 		{"no such user", as("nobody", ""), "refuses", "pg_hba.conf"},
 		{"no rule", as("rosa", ""), "refuses", "pg_hba.conf"},
 		{"wrong password", as("paula", " password=falschheit"), "refuses", "check the password"},
@@ -260,7 +258,7 @@ func TestLoginRefused(t *testing.T) {
 		})
 	}
 	t.Run("all connections taken", func(t *testing.T) {
-		s.t = t
+		s.T = t
 		for range 3 {
 			var c *pgx.Conn
 			s.until("a slot is free", func() (ok bool) { // sessions from before may not have ended yet
@@ -276,8 +274,8 @@ func TestLoginRefused(t *testing.T) {
 		}
 	})
 	t.Run("hangs", func(t *testing.T) {
-		s.signal(syscall.SIGSTOP)
-		defer s.signal(syscall.SIGCONT)
+		s.Signal(syscall.SIGSTOP)
+		defer s.Signal(syscall.SIGCONT)
 		_, err := Run(context.Background(), Options{DSN: as("postgres", " connect_timeout=1"), For: time.Second, Getenv: os.Getenv, deadline: time.Second})
 		var ce *ConnectError
 		if !errors.As(err, &ce) || ce.What != "hangs" {
@@ -290,11 +288,11 @@ func TestLoginRefused(t *testing.T) {
 func TestSlowStatement(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	t.Parallel()
-	s := newServer(t, debianBin(t), "")
-	s.exec("SET allow_system_table_mods = on", `CREATE OR REPLACE VIEW pg_catalog.pg_stat_archiver AS
+	s := newServer(t, pgtest.BinDir(t), "")
+	s.Exec("SET allow_system_table_mods = on", `CREATE OR REPLACE VIEW pg_catalog.pg_stat_archiver AS
  SELECT archived_count, last_archived_wal, last_archived_time, failed_count, last_failed_wal, last_failed_time, stats_reset, pg_sleep(30) IS NULL AS slow
  FROM pg_stat_get_archiver()`)
-	d, err := Run(context.Background(), Options{DSN: s.dsn(), For: 2 * time.Second, Interval: 20 * time.Millisecond, Seed: 1, Getenv: os.Getenv, share: 0.1, deadline: 2 * time.Second})
+	d, err := Run(context.Background(), Options{DSN: s.DSN(), For: 2 * time.Second, Interval: 20 * time.Millisecond, Seed: 1, Getenv: os.Getenv, share: 0.1, deadline: 2 * time.Second})
 	if err != nil || d.Interrupted != nil || !strings.Contains(strings.Join(d.Missing, "\n"), "pg_stat_archiver: query timed out after 1.6s") {
 		t.Errorf("%v, %+v, missing %q", err, d.Interrupted, d.Missing)
 	}

@@ -48,17 +48,17 @@ func testMajor(t *testing.T, bin string, major int, has columns) {
 		timing = append(timing, "track_wal_io_timing=on")
 	}
 	s := newServer(t, bin, "", timing...)
-	s.exec("CREATE EXTENSION pg_stat_statements", "CREATE TABLE t (id int PRIMARY KEY, n int, pad text)",
+	s.Exec("CREATE EXTENSION pg_stat_statements", "CREATE TABLE t (id int PRIMARY KEY, n int, pad text)",
 		"INSERT INTO t SELECT i, 0, repeat('x', 900) FROM generate_series(1, 40000) i", "CREATE ROLE mona LOGIN", "GRANT pg_monitor TO mona", "CHECKPOINT")
 	write(t, s, 4)
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	ev, err := Collect(ctx, Options{DSN: s.dsn(), For: 3 * time.Second, Interval: 20 * time.Millisecond, Seed: 1, share: 0.1,
+	ev, err := Collect(ctx, Options{DSN: s.DSN(), For: 3 * time.Second, Interval: 20 * time.Millisecond, Seed: 1, share: 0.1,
 		Progress: func() func(time.Duration, time.Duration, int) {
 			var once sync.Once
 			return func(_, _ time.Duration, n int) {
 				if n >= 8 {
-					once.Do(func() { s.exec("CHECKPOINT") })
+					once.Do(func() { s.Exec("CHECKPOINT") })
 				}
 			}
 		}()})

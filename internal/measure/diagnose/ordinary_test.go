@@ -11,13 +11,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // TestTruthOrdinary is the truth table for everyday situations, on the host's own disk.
 func TestTruthOrdinary(t *testing.T) {
 	t.Parallel()
-	ordinary(t, debianBin(t))
+	ordinary(t, pgtest.BinDir(t))
 }
 
 func TestTruthOrdinaryMajors(t *testing.T) {
@@ -32,7 +33,7 @@ func TestTruthOrdinaryMajors(t *testing.T) {
 
 func ordinary(t *testing.T, bin string) {
 	s := newServer(t, bin, "", "fsync=off", "autovacuum=off", "wal_level=logical", "shared_preload_libraries=pg_stat_statements")
-	s.exec("CREATE EXTENSION pg_stat_statements", "CREATE TABLE t AS SELECT 1 AS n", "CREATE ROLE mona LOGIN IN ROLE pg_monitor")
+	s.Exec("CREATE EXTENSION pg_stat_statements", "CREATE TABLE t AS SELECT 1 AS n", "CREATE ROLE mona LOGIN IN ROLE pg_monitor")
 	for _, c := range []struct {
 		name string
 		run  func(*testing.T, *server)
@@ -40,7 +41,7 @@ func ordinary(t *testing.T, bin string) {
 		{"empty", truthEmpty}, {"light load", truthLightLoad}, {"blocker", truthBlocker}, {"spill", truthSpill}, {"denied", truthDenied},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s.t = t
+			s.T = t
 			s.awaitSessions(0, "pg_terminate_backend(pid) IS NOT NULL")
 			c.run(t, s)
 		})
@@ -52,11 +53,11 @@ func (s *server) awaitSessions(n int, condition string) {
 	c := s.connect()
 	s.until(condition, func() bool {
 		var got int
-		check(s.t, c.QueryRow(context.Background(), "SELECT count(*) FILTER (WHERE "+condition+
+		check(s.T, c.QueryRow(context.Background(), "SELECT count(*) FILTER (WHERE "+condition+
 			") FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()").Scan(&got))
 		return got == n
 	})
-	check(s.t, c.Close(context.Background()))
+	check(s.T, c.Close(context.Background()))
 }
 
 func truthEmpty(t *testing.T, s *server) {
@@ -104,11 +105,11 @@ func truthSpill(t *testing.T, s *server) {
 }
 
 func truthDenied(t *testing.T, s *server) {
-	s.exec("SELECT pg_create_logical_replication_slot('sub', 'pgoutput')")
+	s.Exec("SELECT pg_create_logical_replication_slot('sub', 'pgoutput')")
 	s.load("-R", "100", "-f", s.script("UPDATE t SET n = 4"))
 	without := func(what string, length time.Duration, samples int) Diagnosis {
-		s.exec("REVOKE ALL ON " + what + " FROM PUBLIC")
-		d := sampled(t, Options{DSN: s.dsn() + " user=mona", For: length, Interval: 20 * time.Millisecond, share: 0.2}, samples)
+		s.Exec("REVOKE ALL ON " + what + " FROM PUBLIC")
+		d := sampled(t, Options{DSN: s.DSN() + " user=mona", For: length, Interval: 20 * time.Millisecond, share: 0.2}, samples)
 		if d.Interrupted != nil || d.Sampling.Samples < samples || !strings.Contains(strings.Join(d.Missing, " "), "permission denied") {
 			t.Errorf("without %s: %+v, %q", what, d.Interrupted, d.Missing)
 		}
@@ -128,8 +129,8 @@ func truthDenied(t *testing.T, s *server) {
 
 func TestTruthCPUPressure(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	s := newServer(t, debianBin(t), "", "track_wal_io_timing=on")
-	s.exec("CREATE TABLE t (n int)")
+	s := newServer(t, pgtest.BinDir(t), "", "track_wal_io_timing=on")
+	s.Exec("CREATE TABLE t (n int)")
 	s.load("-c", "4", "-f", s.script("INSERT INTO t VALUES (1)"))
 	for range 4 * runtime.NumCPU() {
 		hog := exec.Command("timeout", "4", "sh", "-c", "while :; do :; done")

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -25,8 +26,8 @@ func startPgbouncer(t *testing.T, s *server) (dsn string) {
 		t.Skip("needs pgbouncer (apt-get install pgbouncer)")
 	}
 	dir := tempDir(t)
-	if s.cred != nil {
-		check(t, os.Chown(dir, int(s.cred.Uid), int(s.cred.Gid)))
+	if s.Credential != nil {
+		check(t, os.Chown(dir, int(s.Credential.Uid), int(s.Credential.Gid)))
 	}
 	port := testenv.Port(t)
 	conf := fmt.Sprintf(`[databases]
@@ -40,13 +41,13 @@ pool_mode = transaction
 default_pool_size = 6
 logfile = %s/log
 pidfile = %s/pid
-`, s.run, s.port, port, dir, dir)
+`, s.Socket, s.Port, port, dir, dir)
 	// With auth_type any every login is this user on the server.
 	conf = strings.Replace(conf, "\n[pgbouncer]", " user=postgres\n[pgbouncer]", 1)
 	file := filepath.Join(dir, "ini")
 	check(t, os.WriteFile(file, []byte(conf), 0o644))
 	cmd := exec.Command(program, file)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: s.cred, Pdeathsig: syscall.SIGKILL}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: s.Credential, Pdeathsig: syscall.SIGKILL}
 	check(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
 	addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(port))
@@ -62,7 +63,7 @@ pidfile = %s/pid
 
 func TestThroughPgbouncer(t *testing.T) {
 	t.Parallel()
-	s := newServer(t, debianBin(t), "", "fsync=off")
+	s := newServer(t, pgtest.BinDir(t), "", "fsync=off")
 	s.pgbenchTables(1)
 	dsn := startPgbouncer(t, s)
 	// Seen once: at the end pgbouncer told a client that its server's connection was
@@ -102,8 +103,8 @@ func TestThroughPgbouncer(t *testing.T) {
 	})
 	t.Run("server dies", func(t *testing.T) {
 		testenv.SkipUnlessLong(t)
-		s.t = t
-		d, err := during(t, dsn, 3*time.Second, 20, s.kill)
+		s.T = t
+		d, err := during(t, dsn, 3*time.Second, 20, s.Kill)
 		check(t, err)
 		if i := d.Interrupted; i == nil || i.Alive || !strings.Contains(i.Text, "pooler") {
 			t.Errorf("%+v", d.Interrupted)

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
 	"github.com/holdfast-db/holdfast/internal/testutil/standstill"
 )
 
@@ -22,14 +23,14 @@ func TestTruth(t *testing.T) {
 	}
 	stood := standstill.Watch(t)
 	d := mountDisk(t)
-	s := newServer(t, debianBin(t), d.mnt, "max_wal_size=8GB", "checkpoint_timeout=1h", "wal_level=logical", "autovacuum_naptime=1h",
+	s := newServer(t, pgtest.BinDir(t), d.mnt, "max_wal_size=8GB", "checkpoint_timeout=1h", "wal_level=logical", "autovacuum_naptime=1h",
 		"shared_buffers=24MB", "max_connections=60", "track_wal_io_timing=on")
 	scale := 1
 	if long() {
 		scale = 8
 	}
 	s.pgbenchTables(scale)
-	s.exec("CHECKPOINT")
+	s.Exec("CHECKPOINT")
 	w := &world{t: t, d: d, s: s}
 	always := []string{CauseFlush}
 	named := 0
@@ -39,8 +40,8 @@ func TestTruth(t *testing.T) {
 			continue
 		}
 		t.Run(strings.ReplaceAll(in.cause, " ", "-"), func(t *testing.T) {
-			s.t, d.t, w.t = t, t, t
-			defer func() { s.t, d.t = nil, nil }()
+			s.T, d.t, w.t = t, t, t
+			defer func() { s.T, d.t = nil, nil }()
 			length := 4 * time.Second
 			if in.length > 0 {
 				length = in.length
@@ -153,7 +154,7 @@ func (w *world) reads(values map[string]string) {
 	go func() {
 		defer close(done)
 		for n := 0; ctx.Err() == nil; n++ {
-			cmd := w.s.command("pgbench", "-n", "-T", "4", "-S", "-M", "prepared", "-c", fmt.Sprint(3+12*(n%2)))
+			cmd := w.s.Command(context.Background(), "pgbench", "-n", "-T", "4", "-S", "-M", "prepared", "-c", fmt.Sprint(3+12*(n%2)))
 			_ = cmd.Start()
 			_ = cmd.Wait()
 		}
@@ -168,7 +169,7 @@ func (w *world) forget(table string) {
 	var path string
 	check(w.t, c.QueryRow(context.Background(), "SELECT pg_relation_filepath($1::regclass)", table).Scan(&path))
 	cmd := exec.Command("/proc/self/exe")
-	cmd.Env = append(os.Environ(), forgetEnv+"="+filepath.Join(w.s.data, path))
+	cmd.Env = append(os.Environ(), forgetEnv+"="+filepath.Join(w.s.Data, path))
 	in, err := cmd.StdinPipe()
 	check(w.t, err)
 	check(w.t, cmd.Start())
@@ -192,21 +193,17 @@ func (w *world) cpu() {
 func (w *world) standby() {
 	t := w.t
 	d := mountDisk(t)
-	b := prepareServer(t, w.s.bin, d.mnt, "hot_standby=on", "max_connections=60", "wal_level=logical",
-		fmt.Sprintf("primary_conninfo=host=%s user=postgres application_name=slow", w.s.run))
-	check(t, os.Remove(b.data))
-	base := w.s.command("pg_basebackup", "-D", b.data, "-c", "fast", "-X", "stream")
+	b := prepareServer(t, w.s.Bin, d.mnt, "hot_standby=on", "max_connections=60", "wal_level=logical",
+		fmt.Sprintf("primary_conninfo=host=%s user=postgres application_name=slow", w.s.Socket))
 	check(t, os.Chmod(d.mnt, 0o777))
-	if out, err := base.CombinedOutput(); err != nil {
-		t.Fatalf("pg_basebackup: %v\n%s", err, out)
-	}
-	check(t, os.WriteFile(filepath.Join(b.data, "standby.signal"), nil, 0o644))
+	w.s.Run("pg_basebackup", "-D", b.Data, "-c", "fast", "-X", "stream")
+	check(t, os.WriteFile(filepath.Join(b.Data, "standby.signal"), nil, 0o644))
 	b.start()
 	d.set(map[string]string{"flush_ms": "15"})
-	w.s.exec("ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (slow)'", "SELECT pg_reload_conf()")
+	w.s.Exec("ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (slow)'", "SELECT pg_reload_conf()")
 	t.Cleanup(func() {
-		w.s.t = t
-		w.s.exec("ALTER SYSTEM RESET synchronous_standby_names", "SELECT pg_reload_conf()")
+		w.s.T = t
+		w.s.Exec("ALTER SYSTEM RESET synchronous_standby_names", "SELECT pg_reload_conf()")
 	})
 	c := w.s.connect()
 	w.s.until("the standby is synchronous", func() bool {
@@ -225,11 +222,11 @@ func (w *world) think() {
 // into the WAL again.
 func (w *world) checkpoints() {
 	w.disk(map[string]string{"flush_ms": "1.2", "mbps": "25"})
-	w.s.exec("ALTER SYSTEM SET max_wal_size = '32MB'", "ALTER SYSTEM SET min_wal_size = '32MB'", "SELECT pg_reload_conf()")
+	w.s.Exec("ALTER SYSTEM SET max_wal_size = '32MB'", "ALTER SYSTEM SET min_wal_size = '32MB'", "SELECT pg_reload_conf()")
 	t := w.t
 	t.Cleanup(func() {
-		w.s.t = t
-		w.s.exec("ALTER SYSTEM RESET max_wal_size", "ALTER SYSTEM RESET min_wal_size", "SELECT pg_reload_conf()")
+		w.s.T = t
+		w.s.Exec("ALTER SYSTEM RESET max_wal_size", "ALTER SYSTEM RESET min_wal_size", "SELECT pg_reload_conf()")
 	})
 	w.s.load("-N", "-c", "16")
 }
@@ -260,11 +257,11 @@ func (w *world) idleInTransaction() {
 }
 
 func (w *world) slot() {
-	w.s.exec("CHECKPOINT", "SELECT pg_create_physical_replication_slot('forgotten', true)")
+	w.s.Exec("CHECKPOINT", "SELECT pg_create_physical_replication_slot('forgotten', true)")
 	t := w.t
 	t.Cleanup(func() {
-		w.s.t = t
-		w.s.exec("SELECT pg_drop_replication_slot('forgotten')")
+		w.s.T = t
+		w.s.Exec("SELECT pg_drop_replication_slot('forgotten')")
 	})
 	w.modest()
 }

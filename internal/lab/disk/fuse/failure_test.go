@@ -89,32 +89,30 @@ func TestPostgresPanicsOnAFailedFsync(t *testing.T) {
 	d := mount(t, "local-nvme", "lose-all")
 	p := newPostgres(t, d.mnt)
 	p.start("restart_after_crash=off")
-	p.exec("create table acks (id bigint primary key)")
+	p.Exec("create table acks (id bigint primary key)")
 	stop := make(chan struct{})
 	wait := p.load(0, stop)
 	p.works(300 * time.Millisecond)
 	d.set(map[string]string{"fail_writebacks": "1"})
 	select {
-	case <-p.done:
+	case <-p.Done():
 	case <-time.After(patience):
 		t.Error("Postgres goes on after an fsync that failed")
 	}
 	close(stop)
 	ids := wait()
-	log, err := os.ReadFile(p.run + "/log")
-	must(t, err)
-	if !bytes.Contains(log, []byte("PANIC")) {
+	if log := p.Log(); !strings.Contains(log, "PANIC") {
 		t.Errorf("no PANIC in the log:\n%s", log)
 	}
-	p.kill()
+	p.Kill()
 	p.start()
 	if n := p.lost(ids); n != 0 || len(ids) < 20 {
 		t.Errorf("after the restart %d of %d acknowledged rows are lost", n, len(ids))
 	}
 	// Once more, now that nothing but the disk remembers.
-	_, err = d.Cut(d.ctx())
+	_, err := d.Cut(d.ctx())
 	must(t, err)
-	p.kill()
+	p.Kill()
 	_, err = d.On(d.ctx())
 	must(t, err)
 	p.start()
@@ -251,9 +249,9 @@ func TestPostgresOnAFullDisk(t *testing.T) {
 	p := newPostgres(t, d.mnt)
 	settings := []string{"wal_keep_size=4GB", "max_wal_size=4GB", "restart_after_crash=off"}
 	p.start(settings...)
-	p.exec("create table acks (id bigint primary key, pad text default repeat('x', 2000))")
-	p.exec("alter table acks alter pad set storage plain")
-	p.exec("checkpoint")
+	p.Exec("create table acks (id bigint primary key, pad text default repeat('x', 2000))")
+	p.Exec("alter table acks alter pad set storage plain")
+	p.Exec("checkpoint")
 	stats, err := d.Stats(d.ctx())
 	must(t, err)
 	full := int64(stats["used_bytes"])>>20 + 24
@@ -267,14 +265,10 @@ func TestPostgresOnAFullDisk(t *testing.T) {
 	if stats["no_space"] == 0 {
 		t.Error("the load ended, but not because the disk was full")
 	}
-	log, err := os.ReadFile(p.run + "/log")
-	must(t, err)
-	if !bytes.Contains(log, []byte("No space left on device")) {
-		t.Errorf("Postgres does not say that the disk is full:\n%s", log)
-	}
+	waitFor(t, "Postgres to log that the disk is full", func() bool { return strings.Contains(p.Log(), "No space left on device") })
 	_, err = d.Cut(d.ctx())
 	must(t, err)
-	p.kill()
+	p.Kill()
 	d.set(map[string]string{"size": "0"})
 	_, err = d.On(d.ctx())
 	must(t, err)

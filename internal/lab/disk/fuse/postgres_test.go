@@ -2,136 +2,44 @@ package fuse_test
 
 import (
 	"context"
-	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
 )
 
-const (
-	pgBin  = "/usr/lib/postgresql/15/bin"
-	nobody = 65534
-)
-
-// postgres is a server of our own: as an unprivileged user, on a unix socket,
-// in PID and IPC namespaces that end with it.
+// postgres is a server of the test's own. Its socket and log are not on the disk under test.
 type postgres struct {
-	t    testing.TB
-	data string
-	run  string // socket and log, not on the disk under test
-	cmd  *exec.Cmd
-	done chan struct{}
-
+	*pgtest.Server
 	acked atomic.Int64 // rows, by all loads
 }
 
-// newPostgres initialises a data directory in dir.
+// newPostgres runs initdb in dir, with its flushes.
 func newPostgres(t testing.TB, dir string) *postgres {
 	t.Helper()
 	needRoot(t)
-	if _, err := os.Stat(pgBin + "/postgres"); err != nil {
-		t.Skip("needs PostgreSQL 15: apt-get install postgresql-15")
-	}
-	run, err := os.MkdirTemp("", "hfpg")
-	must(t, err)
-	p := &postgres{t: t, data: filepath.Join(dir, "pg"), run: run}
-	t.Cleanup(func() {
-		p.kill()
-		_ = os.RemoveAll(run)
-	})
-	must(t, os.Chown(run, nobody, nobody))
-	must(t, os.Mkdir(p.data, 0o700))
-	must(t, os.Chown(p.data, nobody, nobody))
-	init := p.command("initdb", "-D", p.data, "-A", "trust", "-U", "postgres", "--no-instructions", "--encoding=UTF8", "--locale=C")
-	if out, err := init.CombinedOutput(); err != nil {
-		t.Fatalf("initdb: %v\n%s", err, out)
-	}
+	p := &postgres{Server: pgtest.New(t, pgtest.BinDir(t))}
+	p.Data, p.Isolated = filepath.Join(dir, "pg"), true
+	p.Init("--encoding=UTF8", "--locale=C")
 	return p
 }
 
-func (p *postgres) command(name string, args ...string) *exec.Cmd {
-	c := exec.Command(filepath.Join(pgBin, name), args...)
-	c.Dir = p.run
-	c.SysProcAttr = &syscall.SysProcAttr{
-		Credential: &syscall.Credential{Uid: nobody, Gid: nobody},
-		Cloneflags: syscall.CLONE_NEWPID | syscall.CLONE_NEWIPC,
-		Pdeathsig:  syscall.SIGKILL,
-	}
-	return c
-}
-
 func (p *postgres) start(settings ...string) {
-	p.t.Helper()
-	args := []string{
-		"-D", p.data, "-c", "listen_addresses=", "-c", "unix_socket_directories=" + p.run, "-c", "lc_messages=C",
-		"-c", "dynamic_shared_memory_type=mmap", "-c", "autovacuum=off",
-	}
-	for _, s := range settings {
-		args = append(args, "-c", s)
-	}
-	p.cmd = p.command("postgres", args...)
-	log, err := os.OpenFile(p.run+"/log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	must(p.t, err)
-	defer log.Close()
-	p.cmd.Stdout, p.cmd.Stderr = log, log
-	must(p.t, p.cmd.Start())
-	done, cmd := make(chan struct{}), p.cmd
-	p.done = done
-	go func() {
-		_ = cmd.Wait()
-		close(done)
-	}()
-	for end := time.Now().Add(patience); ; time.Sleep(20 * time.Millisecond) {
-		if c, err := p.connect(); err == nil {
-			_ = c.Close(context.Background())
-			return
-		}
-		ended := false
-		select {
-		case <-done:
-			ended = true
-		default:
-		}
-		if ended || time.Now().After(end) {
-			b, _ := os.ReadFile(p.run + "/log")
-			p.t.Fatalf("Postgres does not start:\n%s", b)
-		}
-	}
+	p.T.Helper()
+	p.Start(append([]string{"lc_messages=C", "autovacuum=off"}, settings...)...)
 }
 
 func (p *postgres) connect() (*pgx.Conn, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	return pgx.Connect(ctx, fmt.Sprintf("host=%s user=postgres dbname=postgres", p.run))
-}
-
-// kill ends the server and all its backends at once, and waits.
-func (p *postgres) kill() {
-	if p.cmd == nil || p.cmd.Process == nil {
-		return
-	}
-	_ = p.cmd.Process.Kill()
-	<-p.done
-	p.cmd = nil
-	_ = os.Remove(p.run + "/.s.PGSQL.5432")
-	_ = os.Remove(p.run + "/.s.PGSQL.5432.lock")
-}
-
-func (p *postgres) exec(sql string) {
-	p.t.Helper()
-	c, err := p.connect()
-	must(p.t, err)
-	defer func() { _ = c.Close(context.Background()) }()
-	_, err = c.Exec(context.Background(), sql)
-	must(p.t, err)
+	return pgx.Connect(ctx, p.DSN())
 }
 
 // load inserts rows from several connections until stop, and returns which ids
@@ -143,7 +51,7 @@ func (p *postgres) load(first int64, stop <-chan struct{}) (wait func() []int64)
 	acked := make([][]int64, 4)
 	for w := range acked {
 		c, err := p.connect()
-		must(p.t, err)
+		must(p.T, err)
 		wg.Add(1)
 		go func() {
 			defer wg.Done()
@@ -176,22 +84,22 @@ func (p *postgres) load(first int64, stop <-chan struct{}) (wait func() []int64)
 
 // works lets the load go on for a while, and until there is something to lose.
 func (p *postgres) works(during time.Duration) {
-	p.t.Helper()
+	p.T.Helper()
 	before := p.acked.Load()
 	time.Sleep(during) // the load itself, not a wait for something
-	waitFor(p.t, "rows to be acknowledged", func() bool { return p.acked.Load() >= before+20 })
+	waitFor(p.T, "rows to be acknowledged", func() bool { return p.acked.Load() >= before+20 })
 }
 
 // lost returns how many of the ids are not in the table.
 func (p *postgres) lost(ids []int64) int {
-	p.t.Helper()
+	p.T.Helper()
 	c, err := p.connect()
-	must(p.t, err)
+	must(p.T, err)
 	defer func() { _ = c.Close(context.Background()) }()
 	rows, err := c.Query(context.Background(), "select id from acks")
-	must(p.t, err)
+	must(p.T, err)
 	there, err := pgx.CollectRows(rows, pgx.RowTo[int64])
-	must(p.t, err)
+	must(p.T, err)
 	set := map[int64]bool{}
 	for _, id := range there {
 		set[id] = true
@@ -214,7 +122,7 @@ func cutUnderLoad(t *testing.T, d *daemon, p *postgres, first int64, during time
 	p.works(during)
 	_, err := d.Cut(d.ctx())
 	must(t, err)
-	p.kill()
+	p.Kill()
 	close(stop)
 	ids := wait()
 	_, err = d.On(d.ctx())
@@ -240,10 +148,10 @@ func TestPostgresLosesNothing(t *testing.T) {
 			p := newPostgres(t, d.mnt)
 			d.fsync("") // initdb flushes what is in the directory, not the directory's own name
 			p.start()
-			p.exec("create table acks (id bigint primary key)")
+			p.Exec("create table acks (id bigint primary key)")
 			for cut := range 3 {
 				if cut == 1 {
-					p.exec("checkpoint")
+					p.Exec("checkpoint")
 				}
 				acked, lost := cutUnderLoad(t, d, p, int64(cut)*1e6, 700*time.Millisecond)
 				t.Logf("cut %d: %d rows acknowledged, %d lost", cut, acked, lost)
@@ -263,7 +171,7 @@ func TestPostgresOnALyingDisk(t *testing.T) {
 	d := mount(t, "local-nvme", "lying")
 	p := newPostgres(t, d.mnt)
 	p.start()
-	p.exec("create table acks (id bigint primary key)")
+	p.Exec("create table acks (id bigint primary key)")
 	d.sync()
 	acked, lost := cutUnderLoad(t, d, p, 0, 700*time.Millisecond)
 	t.Logf("%d rows acknowledged, %d lost", acked, lost)

@@ -3,7 +3,6 @@ package fuse_test
 import (
 	"fmt"
 	"os"
-	"os/exec"
 	"regexp"
 	"slices"
 	"strconv"
@@ -19,14 +18,9 @@ func median(v []float64) float64 {
 	return (v[len(v)/2] + v[(len(v)-1)/2]) / 2
 }
 
-func pgbench(t testing.TB, p *postgres, args ...string) []byte {
+func pgbench(t testing.TB, p *postgres, args ...string) string {
 	t.Helper()
-	c := exec.Command(pgBin+"/pgbench", append([]string{"-h", p.run, "-U", "postgres", "postgres"}, args...)...)
-	out, err := c.CombinedOutput()
-	if err != nil {
-		t.Fatalf("pgbench: %v\n%s", err, out)
-	}
-	return out
+	return p.Run("pgbench", append(args, p.DSN())...)
 }
 
 var tpsLine = regexp.MustCompile(`tps = ([0-9.]+)`)
@@ -34,11 +28,11 @@ var tpsLine = regexp.MustCompile(`tps = ([0-9.]+)`)
 func tps(t testing.TB, p *postgres, clients, seconds int) float64 {
 	t.Helper()
 	out := pgbench(t, p, "-N", "-n", "-c", strconv.Itoa(clients), "-T", strconv.Itoa(seconds))
-	m := tpsLine.FindSubmatch(out)
+	m := tpsLine.FindStringSubmatch(out)
 	if m == nil {
 		t.Fatalf("pgbench says no tps:\n%s", out)
 	}
-	v, err := strconv.ParseFloat(string(m[1]), 64)
+	v, err := strconv.ParseFloat(m[1], 64)
 	must(t, err)
 	return v
 }
@@ -55,7 +49,7 @@ func BenchmarkOverhead(b *testing.B) {
 	disk.start("fsync=on", "max_wal_size=4GB")
 	for _, p := range []*postgres{plain, disk} {
 		pgbench(b, p, "-i", "-s", "10", "-q")
-		p.exec("checkpoint")
+		p.Exec("checkpoint")
 		tps(b, p, 8, 4) // every page was changed once since the checkpoint
 	}
 	for _, clients := range []int{1, 8} {
@@ -81,7 +75,7 @@ func TestCutIsFast(t *testing.T) {
 	d := mount(t, "local-nvme", "lose-all")
 	p := newPostgres(t, d.mnt)
 	p.start()
-	p.exec("create table acks (id bigint primary key)")
+	p.Exec("create table acks (id bigint primary key)")
 	var cuts, ons []float64
 	for cut := range 7 {
 		stop := make(chan struct{})
@@ -91,7 +85,7 @@ func TestCutIsFast(t *testing.T) {
 		_, err := d.Cut(d.ctx())
 		must(t, err)
 		cuts = append(cuts, time.Since(began).Seconds()*1000)
-		p.kill()
+		p.Kill()
 		close(stop)
 		wait()
 		began = time.Now()

@@ -15,6 +15,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/disk/control"
 )
 
+const nobody = 65534
+
 // TestPlainUser mounts without root, through fusermount3. It runs in a mount
 // namespace of its own, where /dev/fuse is open to all, as it is on machines
 // with udev.

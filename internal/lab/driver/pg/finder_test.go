@@ -172,7 +172,7 @@ func TestFailover(t *testing.T) {
 	p := newServer(t, nil)
 	ledger(p)
 	s := newServer(t, p)
-	p.exec("ALTER SYSTEM SET synchronous_standby_names = 'standby'", "SELECT pg_reload_conf()")
+	p.Exec("ALTER SYSTEM SET synchronous_standby_names = 'standby'", "SELECT pg_reload_conf()")
 	eventually(t, "the standby to be synchronous", func() bool {
 		c, err := p.connect()
 		if err != nil {
@@ -186,8 +186,8 @@ func TestFailover(t *testing.T) {
 	l.must(l.c.WaitAcks(within(t, patience), 500))
 	cut := time.Now()
 	l.c.MarkAt(cut, history.MarkCut)
-	p.kill()
-	s.exec("SELECT pg_promote()")
+	p.Kill()
+	s.Exec("SELECT pg_promote()")
 	down := time.Since(cut)
 	l.must(l.c.WaitFirstAckSentAfter(within(t, patience), time.Now()))
 	l.must(l.c.WaitAcks(within(t, patience), l.c.Live().Acked+500))

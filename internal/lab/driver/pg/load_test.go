@@ -60,7 +60,7 @@ func expired() context.Context {
 	return ctx
 }
 
-func within(t *testing.T, d time.Duration) context.Context {
+func within(t testing.TB, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	t.Cleanup(cancel)
 	return ctx
@@ -109,7 +109,7 @@ func (l *lab) findings(survivors *server) *check.Findings {
 	return f
 }
 
-func ledger(s *server) { s.exec(strings.Split(fmt.Sprintf(CreateTable, "ledger"), ";\n")...) }
+func ledger(s *server) { s.Exec(strings.Split(fmt.Sprintf(CreateTable, "ledger"), ";\n")...) }
 
 // findsWithin is how long a driver may take to write to a server that is there.
 const findsWithin = 10 * time.Second
@@ -132,7 +132,7 @@ func TestCaseGoTPCIssue139(t *testing.T) {
 			for range cycles {
 				cut := time.Now()
 				l.c.MarkAt(cut, history.MarkCut)
-				s.kill()
+				s.Kill()
 				s.start()
 				if down == 0 {
 					down = time.Since(cut)
@@ -161,8 +161,8 @@ func TestCaseGoTPCIssue139(t *testing.T) {
 func TestCatchesLoss(t *testing.T) {
 	s := newServer(t, nil, "synchronous_commit=off", "wal_buffers='16MB'")
 	ledger(s)
-	s.exec("CHECKPOINT")
-	for _, pid := range children(s.cmd.Process.Pid) { // nobody writes the WAL for the backends
+	s.Exec("CHECKPOINT")
+	for _, pid := range s.PIDs() { // nobody writes the WAL for the backends
 		if b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)); strings.Contains(string(b), "walwriter") {
 			if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
 				t.Fatal(err)
@@ -173,10 +173,10 @@ func TestCatchesLoss(t *testing.T) {
 	l.must(l.c.WaitAcks(within(t, patience), 2000))
 	cut := time.Now()
 	l.c.MarkAt(cut, history.MarkCut)
-	s.kill()
+	s.Kill()
 	s.start()
 	l.must(l.c.WaitFirstAckSentAfter(within(t, patience), time.Now()))
-	s.exec("CHECKPOINT")
+	s.Exec("CHECKPOINT")
 	l.stop()
 	f := l.findings(s)
 	if v, why := f.Judge(check.Promise{Lose: check.LoseNothing}); v != check.Broken {
@@ -206,10 +206,10 @@ func TestFreeze(t *testing.T) {
 	stood, began := standstill.Watch(t), time.Now()
 	l.must(l.c.WaitAcks(within(t, patience), 200))
 	frozen := time.Now()
-	s.signal(syscall.SIGSTOP)
+	s.Signal(syscall.SIGSTOP)
 	eventually(t, "writes to be given up", func() bool { return l.c.Live().Unknown >= 4 })
 	eventually(t, "writes to be refused", func() bool { return l.c.Live().Refused >= 4 })
-	s.signal(syscall.SIGCONT)
+	s.Signal(syscall.SIGCONT)
 	l.must(l.c.WaitFirstAckSentAfter(within(t, patience), frozen.Add(time.Second)))
 	l.must(l.c.WaitAcks(within(t, patience), l.c.Live().Acked+200))
 	l.stop()

@@ -21,16 +21,16 @@ func TestReads(t *testing.T) {
 	if r := reads(); r.Stale != 0 || r.Failed != 0 {
 		t.Fatalf("of an honest server: %+v", r)
 	}
-	s.exec("CREATE FUNCTION forget() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN DELETE FROM ledger WHERE id = new.id; RETURN NULL; END'",
+	s.Exec("CREATE FUNCTION forget() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN DELETE FROM ledger WHERE id = new.id; RETURN NULL; END'",
 		"CREATE TRIGGER forget AFTER INSERT ON ledger FOR EACH ROW EXECUTE FUNCTION forget()")
 	eventually(t, "stale answers", func() bool { return reads().Stale >= 20 })
 	// A freeze may find every writer at a write.
 	eventually(t, "a read without an answer", func() bool {
 		given := func() int { return l.c.Live().Unknown + l.c.Live().Refused + reads().Failed }
 		acked, before := l.c.Live().Acked, given()
-		s.signal(syscall.SIGSTOP)
+		s.Signal(syscall.SIGSTOP)
 		eventually(t, "the freeze to be noticed", func() bool { return given() >= before+4 })
-		s.signal(syscall.SIGCONT)
+		s.Signal(syscall.SIGCONT)
 		eventually(t, "writes to go on", func() bool { return l.c.Live().Acked >= acked+50 })
 		return reads().Failed > 0
 	})

@@ -79,9 +79,9 @@ func TestRealOutcomes(t *testing.T) {
 	}
 	set := func(settings string) {
 		for q := range strings.SplitSeq(settings, ";") {
-			s.exec("ALTER SYSTEM SET " + q)
+			s.Exec("ALTER SYSTEM SET " + q)
 		}
-		s.exec("SELECT pg_reload_conf()")
+		s.Exec("SELECT pg_reload_conf()")
 	}
 	// settled waits until a fresh session sees a setting.
 	settled := func(name, value string) {
@@ -101,11 +101,11 @@ func TestRealOutcomes(t *testing.T) {
 		expect(t, write1(t, a.dial(), 1, patience, nil), acked, true, "")
 	})
 	t.Run("constraints", func(t *testing.T) {
-		s.exec("ALTER TABLE ledger ADD CHECK (writer <> 13)",
+		s.Exec("ALTER TABLE ledger ADD CHECK (writer <> 13)",
 			"ALTER TABLE ledger ADD CONSTRAINT once UNIQUE (retry_of) DEFERRABLE INITIALLY DEFERRED",
 			"CREATE FUNCTION no() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN IF new.writer = 14 THEN RAISE ''no''; END IF; RETURN new; END'",
 			"CREATE CONSTRAINT TRIGGER late AFTER INSERT ON ledger DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION no()")
-		defer s.exec("ALTER TABLE ledger DROP CONSTRAINT once", "DROP TRIGGER late ON ledger")
+		defer s.Exec("ALTER TABLE ledger DROP CONSTRAINT once", "DROP TRIGGER late ON ledger")
 		se := a.dial()
 		expect(t, write1(t, se, 13, patience, nil), refused, false, "23514")
 		expect(t, write1(t, se, 14, patience, nil), unknown, false, "P0001") // raised by the commit
@@ -126,8 +126,8 @@ func TestRealOutcomes(t *testing.T) {
 		if _, err := lock.Exec(context.Background(), "BEGIN; LOCK ledger IN SHARE MODE"); err != nil {
 			t.Fatal(err)
 		}
-		expect(t, write1(t, se, 1, patience, func() { s.exec(fmt.Sprintf("SELECT pg_cancel_backend(%d)", a.backend("relation"))) }), refused, false, "57014")
-		expect(t, write1(t, se, 1, patience, func() { s.exec(fmt.Sprintf("SELECT pg_terminate_backend(%d)", a.backend("relation"))) }), unknown, false, "57P01")
+		expect(t, write1(t, se, 1, patience, func() { s.Exec(fmt.Sprintf("SELECT pg_cancel_backend(%d)", a.backend("relation"))) }), refused, false, "57014")
+		expect(t, write1(t, se, 1, patience, func() { s.Exec(fmt.Sprintf("SELECT pg_terminate_backend(%d)", a.backend("relation"))) }), unknown, false, "57P01")
 		expect(t, write1(t, other, 1, 200*time.Millisecond, nil), unknown, false, "timeout")
 	})
 	t.Run("read-only", func(t *testing.T) {
@@ -161,8 +161,8 @@ func TestRealOutcomes(t *testing.T) {
 		settled("synchronous_standby_names", "nobody")
 		// Visible on the server although nothing was replicated: never acked.
 		se := a.dial()
-		expect(t, write1(t, se, 1, patience, func() { s.exec(fmt.Sprintf("SELECT pg_cancel_backend(%d)", a.backend("SyncRep"))) }), unknown, true, "sync-cancelled")
-		expect(t, write1(t, se, 1, patience, func() { s.exec(fmt.Sprintf("SELECT pg_terminate_backend(%d)", a.backend("SyncRep"))) }), unknown, true, "closed", "sync-cancelled")
+		expect(t, write1(t, se, 1, patience, func() { s.Exec(fmt.Sprintf("SELECT pg_cancel_backend(%d)", a.backend("SyncRep"))) }), unknown, true, "sync-cancelled")
+		expect(t, write1(t, se, 1, patience, func() { s.Exec(fmt.Sprintf("SELECT pg_terminate_backend(%d)", a.backend("SyncRep"))) }), unknown, true, "closed", "sync-cancelled")
 		a.id++
 		r := a.dial().Write(&driver.Row{ID: a.id, Payload: []byte("p")}, 200*time.Millisecond)
 		if r.Outcome != unknown || r.Code != "timeout" || r.Usable {
@@ -176,7 +176,7 @@ func TestRealOutcomes(t *testing.T) {
 func TestUnprivilegedUser(t *testing.T) {
 	s := newServer(t, nil)
 	ledger(s)
-	s.exec("CREATE ROLE plain LOGIN PASSWORD '"+password+"'", "GRANT INSERT ON ledger TO plain")
+	s.Exec("CREATE ROLE plain LOGIN PASSWORD '"+password+"'", "GRANT INSERT ON ledger TO plain")
 	cfg := testConfig(s.target())
 	cfg.User = "plain"
 	_, err := newDialer(cfg).dial(within(t, patience))
@@ -200,7 +200,7 @@ func TestUnprivilegedUser(t *testing.T) {
 	if version < 150000 {
 		return
 	}
-	s.exec("GRANT SET ON PARAMETER lc_messages TO plain")
+	s.Exec("GRANT SET ON PARAMETER lc_messages TO plain")
 	se, err := newDialer(cfg).dial(within(t, patience))
 	if err != nil {
 		t.Fatal(err)
