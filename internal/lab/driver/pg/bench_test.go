@@ -1,8 +1,14 @@
 package pg
 
 import (
+	"fmt"
+	"maps"
 	"net"
+	"os"
 	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -54,4 +60,53 @@ func cpuTime(b *testing.B) time.Duration {
 		b.Fatal(err)
 	}
 	return time.Duration(ru.Utime.Nano() + ru.Stime.Nano())
+}
+
+// BenchmarkSpeed measures the CPU time of the driver's process against a real Postgres. At 10,000
+// writes per second the driver must need less than half a core, or it would distort its own results.
+// If the machine does not reach that rate, the cost of one write is scaled up. Run it on a quiet
+// machine with -benchtime 15s.
+func BenchmarkSpeed(b *testing.B) {
+	const maxCores = 0.5
+	for _, name := range slices.Sorted(maps.Keys(rates)) {
+		b.Run(name, func(b *testing.B) {
+			underFullLoad(b, rates[name], func(c *collector.Collector, pid int) {
+				before, driverCPU, collectorCPU := c.Live().Acked, processorTime(b, pid), cpuTime(b)
+				for b.Loop() {
+					if err := c.WaitAcks(within(b, patience), c.Live().Acked+targetRate); err != nil {
+						b.Fatal(err)
+					}
+				}
+				acked := float64(c.Live().Acked - before)
+				perWrite := (processorTime(b, pid) - driverCPU).Seconds() / acked
+				b.ReportMetric(0, "ns/op")
+				b.ReportMetric(acked/b.Elapsed().Seconds(), "acks/s")
+				b.ReportMetric(perWrite*1e6, "driver-µs/write")
+				b.ReportMetric((cpuTime(b)-collectorCPU).Seconds()*1e6/acked, "collector-µs/write")
+				b.ReportMetric(perWrite*targetRate, "cores")
+				if perWrite*targetRate >= maxCores {
+					b.Errorf("%.2f of a core for %d writes/s, want under %.2f", perWrite*targetRate, targetRate, maxCores)
+				}
+			})
+		})
+	}
+}
+
+// processorTime is what a process has used so far, to 10 ms (proc(5)).
+func processorTime(t testing.TB, pid int) time.Duration {
+	t.Helper()
+	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, rest, _ := strings.Cut(string(b), ") ")
+	var ticks int
+	for _, f := range strings.Fields(rest)[11:13] { // user and system time
+		n, err := strconv.Atoi(f)
+		if err != nil {
+			t.Fatal(err)
+		}
+		ticks += n
+	}
+	return time.Duration(ticks) * 10 * time.Millisecond
 }
