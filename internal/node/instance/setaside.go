@@ -14,8 +14,10 @@ import (
 // SetAside renames a stopped data directory by appending suffix, and its tablespaces where
 // their parent directory allows that. It can be repeated.
 func SetAside(dataDir, suffix string) error {
-	dataDir = resolveSymlinks(dataDir)
-	if entries, err := os.ReadDir(dataDir); errors.Is(err, fs.ErrNotExist) || err == nil && len(entries) == 0 {
+	dataDir = resolveDanglingSymlinks(dataDir)
+	if entries, err := os.ReadDir(dataDir); errors.Is(err, fs.ErrNotExist) && exists(dataDir+suffix) {
+		return replaceMoved(dataDir, suffix)
+	} else if errors.Is(err, fs.ErrNotExist) || err == nil && len(entries) == 0 {
 		return nil
 	}
 	for _, link := range dircheck.Tablespaces(dataDir) {
@@ -36,14 +38,34 @@ func SetAside(dataDir, suffix string) error {
 			return err
 		}
 	}
-	info, err := os.Stat(dataDir)
-	if err != nil {
-		return err
-	}
 	if err := os.Rename(dataDir, dataDir+suffix); err != nil {
 		return explainRenameError(err)
 	}
-	// postgres.data may be a link to it.
+	return replaceMoved(dataDir, suffix)
+}
+
+// resolveDanglingSymlinks is resolveSymlinks for a link whose target may be missing.
+func resolveDanglingSymlinks(path string) string {
+	for range 40 { // the kernel's limit
+		path = resolveSymlinks(path)
+		target, err := os.Readlink(path)
+		if err != nil {
+			break
+		}
+		if !filepath.IsAbs(target) {
+			target = filepath.Join(filepath.Dir(path), target)
+		}
+		path = filepath.Clean(target)
+	}
+	return path
+}
+
+// replaceMoved creates an empty data directory, because postgres.data may be a link to it.
+func replaceMoved(dataDir, suffix string) error {
+	info, err := os.Stat(dataDir + suffix)
+	if err != nil {
+		return err
+	}
 	if err := errors.Join(os.Mkdir(dataDir, 0o700), os.Chown(dataDir, int(owner(info)), -1)); err != nil {
 		return err
 	}
