@@ -68,6 +68,17 @@ const (
 	KeeperBehind                       // an upgrade relies on a standby that lacks the last WAL
 	AdmitsBeforeCopy                   // an upgraded primary admits clients before it has a standby
 	RollbackUnfenced                   // a rollback promotes a keeper that may be installing a clone
+	ResultOutlivesPhase                // an upgrade elects the directory that an earlier one converted
+	ReleaseBeforeStop                  // an agent records another release while Postgres runs
+	LogBeforeRevocation                // a recovery runs its new voter while the others are members
+	FormerLogNotKept                   // a recovery overwrites the Raft log
+	FormerLogDiscardedEarly            // the former Raft log goes before the recovery is final
+	RollbackAlwaysRemovesLog           // a rollback removes the Raft log although it is the former one
+	RollbackEndsEarly                  // a rollback is over before the member list is restored
+	YieldNotSaved                      // setting data aside does not resume after a crash
+	MovesRunningData                   // a data directory is set aside before Postgres has stopped
+	MembersMovedAside                  // the winner's member list is set aside with the loser's files
+	YieldEndsEarly                     // setting data aside is over before the winner's lineage is saved
 	DamagedPromoted                    // an election ignores damaged pages
 	RebuildFromUnchecked               // a damaged standby is rebuilt from a member that was not checked since
 	MutationEnd

@@ -18,7 +18,9 @@ var mutationNames = [MutationEnd]string{
 	"self-promotion-trusted", "self-promoted-behind",
 	"leader-ignores-links", "primary-ignores-links",
 	"votes-at-once", "consent-never-expires", "recovery-ignores-life", "lineage-ignored",
-	"keeper-behind", "admits-before-copy", "rollback-unfenced",
+	"keeper-behind", "admits-before-copy", "rollback-unfenced", "result-outlives-phase", "release-before-stop",
+	"log-before-revocation", "former-log-not-kept", "former-log-discarded-early", "rollback-always-removes-log", "rollback-ends-early",
+	"yield-not-saved", "moves-running-data", "members-moved-aside", "yield-ends-early",
 	"damaged-promoted", "rebuild-from-unchecked",
 }
 

@@ -3,7 +3,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -66,6 +65,19 @@ type agent struct {
 // errAgain restarts the agent within the same operating system process, because its disk has changed.
 var errAgain = errors.New("reinitialize the agent")
 
+// runSteps executes a list from package change, up to the first error. change.Restart is errAgain.
+func runSteps(ctx context.Context, steps []change.Step, do func(context.Context, change.Step) error) error {
+	for _, step := range steps {
+		if step == change.Restart {
+			return errAgain
+		}
+		if err := do(ctx, step); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // Run runs the agent until ctx ends. Postgres keeps running.
 func Run(ctx context.Context, o Options) error {
 	if err := finishYield(ctx, o); err != nil {
@@ -78,10 +90,10 @@ func Run(ctx context.Context, o Options) error {
 	for {
 		err := runOnce(ctx, &o)
 		if y, ok := errors.AsType[*yieldError](err); ok {
-			err = cmp.Or(yield(ctx, o, y), errAgain)
+			err = yield(ctx, o, y)
 		}
 		if c, ok := errors.AsType[*releaseChange](err); ok {
-			err = cmp.Or(switchRelease(ctx, &o, c.state), errAgain)
+			err = switchRelease(ctx, &o, c.state)
 		}
 		switch {
 		case errors.Is(err, errRemoved):
@@ -204,7 +216,7 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
 		status: a.status, reload: a.reload, recovery: a.recovery, proxies: a.proxies}
 	a.admin.imports = newImporter(p, a.obs, a.client)
 	a.upgrade = &upgrader{process: p, obs: a.obs, store: a.store, client: a.client, status: a.status, inst: a.inst, archive: a.archive,
-		proxies: a.proxies, imports: a.admin.imports, reload: a.reload}
+		proxies: a.proxies, imports: a.admin.imports, reload: a.reload, tracker: change.UpgradeTracker{Silence: upgradeSilence, Overdue: upgradeOverdue}}
 	a.admin.upgrade, a.members.startup = a.upgrade, a.startup
 	a.store.checkSystem = a.startup.checkSystem
 	a.store.open = func(voter uint64, fresh bool, founders []quorum.Voter) (*quorum.Node, error) {

@@ -5,8 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -21,13 +23,17 @@ import (
 )
 
 // recoverer runs `cluster recover`. The agent restarts twice within its operating system
-// process: to replace the Raft log, and to run the core on it. See change.RecoveryStage.
+// process: to replace the Raft log, and to run the core on it. Package change orders the steps.
 type recoverer struct {
 	*process
 	obs    *observations
 	store  *stateStore
 	client *transport.Client
 	inst   *instance.Instance
+
+	promise   cluster.Epoch        // at the start
+	saved     recoveryFile         // set by begin or plan
+	recovered cluster.ClusterState // set by change.InspectWAL
 }
 
 // recoveryProgress outlives errAgain, but not the operating system process.
@@ -95,11 +101,8 @@ func (a *recoverer) begin(ctx context.Context, shown *change.Consent) error {
 	if a.recovering.Swap(true) {
 		return nil
 	}
-	err = os.RemoveAll(a.formerVoterDir())
-	if err == nil {
-		err = writeJSON(a.recoveryPath(), recoveryFile{content{formatOf(s.Last), a.c.Cluster, "", s.Last}, localFormat, a.roster.Current()})
-	}
-	if err != nil {
+	a.saved = recoveryFile{content{formatOf(s.Last), a.c.Cluster, "", s.Last}, localFormat, a.roster.Current()}
+	if err := runSteps(ctx, change.ConfirmRecovery(), a.do); !errors.Is(err, errAgain) {
 		a.recovering.Store(false)
 		return err
 	}
@@ -149,23 +152,47 @@ func (a *recoverer) warning(ctx context.Context, s change.Survey) string {
 // resume runs at every start of the agent. It returns errAgain after it has prepared or rolled
 // back a recovery, and reports whether the core is to promote a provisional one.
 func (a *recoverer) resume(ctx context.Context, promise cluster.Epoch) (provisional bool, err error) {
-	var f recoveryFile
-	if found, err := readJSON(a.recoveryPath(), &f); err != nil {
+	a.promise = promise
+	steps, err := a.plan()
+	if err != nil {
 		return false, err
-	} else if !found {
-		return false, os.RemoveAll(a.formerVoterDir())
 	}
-	switch stage := a.o.recovery.stage; { // no request changes it while recovering is set
-	case change.RollsBack(stage, cluster.Correct):
-		return false, cmp.Or(a.rollBack(ctx, f), errAgain)
-	case stage == change.RecoveryPrepared:
-		return true, nil
+	stage := a.o.recovery.stage
+	if stage == change.RecoveryConfirmed {
+		a.obs.setStartup("recovering the cluster from " + a.c.Node)
+	} else if slices.Contains(steps, change.ForgetRecovery) {
+		if a.o.recovery.lastAbandoned() == "" {
+			a.abandon(errors.New("the agent stopped before it finished: run `holdfast cluster recover` again if it is still needed"))
+		}
+		a.log.Warn("rolling back an unfinished recovery", "why", a.o.recovery.lastAbandoned())
 	}
-	a.obs.setStartup("recovering the cluster from " + a.c.Node)
-	if err := a.prepare(ctx, f, promise); err != nil {
+	if err = runSteps(ctx, steps, a.do); err == nil || stage != change.RecoveryConfirmed {
+		return stage == change.RecoveryPrepared, err
+	}
+	if !errors.Is(err, errAgain) {
 		a.abandon(err)
 	}
 	return false, cmp.Or(context.Cause(ctx), errAgain)
+}
+
+// plan reads what a recovery has left on disk, and returns the steps for this start.
+func (a *recoverer) plan() ([]change.Step, error) {
+	p := a.o.recovery // no request changes it while recovering is set
+	f := change.RecoveryFacts{Members: a.roster.Current(), Stage: p.stage, Consent: p.consent}
+	_, err := os.Stat(a.formerVoterDir())
+	if f.FormerLog = err == nil; err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	var saved recoveryFile
+	if found, err := readJSON(a.recoveryPath(), &saved); err != nil {
+		return nil, err
+	} else if found {
+		if saved.Version == 0 {
+			saved.Roster = saved.State.Membership
+		}
+		a.saved, f.Saved = saved, &change.SavedRecovery{Last: saved.State, Members: saved.Roster, InPlace: saved.Version == 0}
+	}
+	return change.ResumeRecovery(f), nil
 }
 
 // abandon lets the consent expire. The next start rolls back.
@@ -176,47 +203,12 @@ func (a *recoverer) abandon(why error) {
 	p.stage, p.abandoned = change.RecoveryNone, why.Error()
 }
 
-// prepare replaces the Raft log with one that elects this node.
-func (a *recoverer) prepare(ctx context.Context, f recoveryFile, promise cluster.Epoch) (err error) {
-	p := a.o.recovery
-	if p.postgres, err = a.stopAndInspect(ctx); err != nil {
-		return err
-	}
-	if err := p.consent.Check(a.survey(ctx, f.Roster, f.State, &p.postgres)); err != nil {
-		return err
-	}
-	voter := randomID()
-	r := change.Recovered(f.State, change.Survivor{Host: a.ownHost(), Voter: voter, Promise: promise, Postgres: p.postgres, Release: a.release.Release}, time.Now())
-	if err := errors.Join(os.Rename(a.voterDir(), a.formerVoterDir()), atomicfile.SyncDir(a.c.State)); err != nil {
-		return err
-	}
-	// The other members are revoked first, so that their log never meets the new one.
-	if err := a.roster.Replace(r.Membership); err != nil {
-		return err
-	}
-	if err := a.writeRaftLog(ctx, r, voter); err != nil {
-		return err
-	}
-	p.stage = change.RecoveryPrepared
-	if change.CommitsEarly(f.State, r.Primary) {
-		return a.finish()
-	}
-	return nil
-}
-
 // commit carries out cluster.CommitRecovery.
 func (a *recoverer) commit(ctx context.Context) (ok bool) {
 	if !a.recovering.Load() {
 		return true
 	}
-	var f recoveryFile
-	_, err := readJSON(a.recoveryPath(), &f)
-	if p := a.o.recovery; err == nil {
-		err = p.consent.Check(a.survey(ctx, f.Roster, f.State, &p.postgres))
-	}
-	if err = cmp.Or(err, ctx.Err()); err == nil {
-		err = a.finish()
-	}
+	err := runSteps(ctx, change.CommitRecovery(cluster.Correct), a.do)
 	if err != nil {
 		a.abandon(err)
 		a.cancel(errAgain)
@@ -224,46 +216,49 @@ func (a *recoverer) commit(ctx context.Context) (ok bool) {
 	return err == nil
 }
 
-// finish makes the recovery final.
-func (a *recoverer) finish() error {
-	if err := errors.Join(os.Remove(a.recoveryPath()), atomicfile.SyncDir(a.c.State)); err != nil {
-		return err
-	}
-	pg := a.o.recovery.postgres
-	a.log.Warn("recovered the cluster from this node", "from_timeline", change.TimelineOf(pg), "lsn", pg.End.Text())
-	a.o.recovery.stage = change.RecoveryNone
-	a.recovering.Store(false)
-	return nil
-}
-
-// rollBack makes this node a member of its former cluster again. Every step can be repeated.
-// If Postgres was already promoted, the cluster rewinds it like a standby promoted by hand.
-func (a *recoverer) rollBack(ctx context.Context, f recoveryFile) error {
-	if a.o.recovery.lastAbandoned() == "" {
-		a.abandon(errors.New("the agent stopped before it finished: run `holdfast cluster recover` again if it is still needed"))
-	}
-	a.log.Warn("rolling back an unfinished recovery", "why", a.o.recovery.lastAbandoned())
-	if err := a.run(ctx, cluster.StopPostgres{ID: 1}, nil); err != nil {
-		return err
-	}
-	if f.Version == 0 {
-		f.Roster = f.State.Membership
-	}
-	_, noFormer := os.Stat(a.formerVoterDir())
-	if noFormer == nil || f.Version == 0 && a.roster.Current().After(f.Roster) { // otherwise the log is still the former one
-		if err := os.RemoveAll(a.voterDir()); err != nil {
+// do executes one step of a recovery or of its rollback.
+func (a *recoverer) do(ctx context.Context, step change.Step) error {
+	flushed := func(err error) error { return cmp.Or(err, atomicfile.SyncDir(a.c.State)) }
+	switch p := a.o.recovery; step {
+	case change.DiscardFormerLog:
+		return flushed(os.RemoveAll(a.formerVoterDir()))
+	case change.SaveRecovery:
+		return writeJSON(a.recoveryPath(), a.saved)
+	case change.UnlinkCredential:
+		return a.run(ctx, cluster.UnlinkCredential{ID: 1}, nil)
+	case change.StopPostgres:
+		return a.run(ctx, cluster.StopPostgres{ID: 2}, nil)
+	case change.InspectWAL:
+		return a.inspectWAL(ctx)
+	case change.CheckConsent:
+		return cmp.Or(p.consent.Check(a.survey(ctx, a.saved.Roster, a.saved.State, &p.postgres)), ctx.Err())
+	case change.MoveLog:
+		return flushed(os.Rename(a.voterDir(), a.formerVoterDir()))
+	case change.RevokeMembers:
+		return a.roster.Replace(a.recovered.Membership)
+	case change.WriteLog:
+		return flushed(a.writeRaftLog(ctx, a.recovered))
+	case change.AwaitPromotion:
+		p.stage = change.RecoveryPrepared
+		return nil
+	case change.FinishRecovery:
+		if err := flushed(os.Remove(a.recoveryPath())); err != nil {
 			return err
 		}
+		a.log.Warn("recovered the cluster from this node", "from_timeline", change.TimelineOf(p.postgres), "lsn", p.postgres.End.Text())
+		p.stage = change.RecoveryNone
+		a.recovering.Store(false)
+		return nil
+	case change.RemoveLog:
+		return flushed(os.RemoveAll(a.voterDir()))
+	case change.RestoreLog:
+		return flushed(os.Rename(a.formerVoterDir(), a.voterDir()))
+	case change.RestoreMembers:
+		return a.roster.Replace(a.saved.Roster)
+	case change.ForgetRecovery:
+		return flushed(os.Remove(a.recoveryPath()))
 	}
-	if noFormer == nil {
-		if err := os.Rename(a.formerVoterDir(), a.voterDir()); err != nil {
-			return err
-		}
-	}
-	if err := cmp.Or(atomicfile.SyncDir(a.c.State), a.roster.Replace(f.Roster)); err != nil {
-		return err
-	}
-	return errors.Join(os.Remove(a.recoveryPath()), atomicfile.SyncDir(a.c.State))
+	return change.UnknownStepError{Step: step}
 }
 
 // run carries out an effect on Postgres before the core has started.
@@ -288,22 +283,26 @@ func (a *recoverer) run(ctx context.Context, e cluster.Effect, result *cluster.D
 	}
 }
 
-// stopAndInspect stops Postgres, so that its WAL cannot grow, and finds the end of the WAL.
-func (a *recoverer) stopAndInspect(ctx context.Context) (cluster.Postgres, error) {
+// inspectWAL finds the end of the WAL, and derives the cluster state that elects this node there.
+func (a *recoverer) inspectWAL(ctx context.Context) error {
 	var d cluster.Done
-	for _, e := range []cluster.Effect{cluster.UnlinkCredential{ID: 1}, cluster.StopPostgres{ID: 2}, cluster.InspectWAL{ID: 3}} {
-		if err := a.run(ctx, e, &d); err != nil {
-			return cluster.Postgres{}, err
-		}
+	if err := a.run(ctx, cluster.InspectWAL{ID: 3}, &d); err != nil {
+		return err
 	}
 	if d.Postgres == nil || d.Postgres.AtLeast {
-		return cluster.Postgres{}, errors.New("cannot find the end of the WAL")
+		return errors.New("cannot find the end of the WAL")
 	}
-	return *d.Postgres, nil
+	if err := change.CheckSurvivor(*d.Postgres); err != nil {
+		return err
+	}
+	a.o.recovery.postgres = *d.Postgres
+	s := change.Survivor{Host: a.ownHost(), Voter: randomID(), Promise: a.promise, Postgres: *d.Postgres, Release: a.release.Release}
+	a.recovered = change.Recovered(a.saved.State, s, time.Now())
+	return nil
 }
 
-// writeRaftLog creates a Raft log that holds only r.
-func (a *recoverer) writeRaftLog(ctx context.Context, r cluster.ClusterState, voter uint64) error {
+// writeRaftLog creates a Raft log that holds only r, whose only node is this one.
+func (a *recoverer) writeRaftLog(ctx context.Context, r cluster.ClusterState) error {
 	system, _, err := a.inst.Identity(ctx)
 	if err != nil {
 		return err
@@ -312,6 +311,7 @@ func (a *recoverer) writeRaftLog(ctx context.Context, r cluster.ClusterState, vo
 	if err != nil {
 		return err
 	}
+	voter := r.Nodes[0].Voter
 	n, err := a.store.open(voter, true, []quorum.Voter{{ID: voter, Address: a.member.Address}})
 	if err != nil {
 		return err

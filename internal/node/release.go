@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
@@ -72,8 +73,25 @@ func (e *releaseChange) Error() string {
 	return fmt.Sprintf("switch to PostgreSQL %d", e.state.Release.Major)
 }
 
-// switchRelease stops Postgres and records the release for the next run.
-func switchRelease(ctx context.Context, o *Options, r cluster.ClusterState) (err error) {
+// switchRelease stops Postgres, records the release for the next run, and returns errAgain.
+func switchRelease(ctx context.Context, o *Options, r cluster.ClusterState) error {
+	s, err := newReleaseSwitch(ctx, o, r)
+	if err != nil {
+		return err
+	}
+	o.Log.Info("switching to the cluster's PostgreSQL version", "major", r.Release.Major, "bin", s.bin)
+	return runSteps(ctx, change.SwitchRelease(cluster.Correct), s.do)
+}
+
+// releaseSwitch changes the release while the rest of the agent is not running.
+type releaseSwitch struct {
+	o    *Options
+	next releaseFile
+	bin  string
+}
+
+// newReleaseSwitch finds the programs of r, and changes nothing.
+func newReleaseSwitch(ctx context.Context, o *Options, r cluster.ClusterState) (_ releaseSwitch, err error) {
 	old, _ := loadRelease(o.Config)
 	f := releaseFile{Format: localFormat, Release: r.Release, Bins: map[int]string{}, Elected: r.Primary.Incarnation}
 	maps.Copy(f.Bins, old.Bins)
@@ -83,14 +101,21 @@ func switchRelease(ctx context.Context, o *Options, r cluster.ClusterState) (err
 	bin := o.BinDir
 	if r.Release.Major != 0 {
 		if bin, err = f.findPrograms(ctx, o.Config); err != nil {
-			return refusal(err)
+			return releaseSwitch{}, refusal(err)
 		}
 		f.Bins[r.Release.Major] = bin
 	}
-	o.Log.Info("switching to the cluster's PostgreSQL version", "major", r.Release.Major, "bin", bin)
-	if err := stopNow(ctx, *o); err != nil {
-		return err
+	return releaseSwitch{o, f, bin}, nil
+}
+
+// do executes one step.
+func (s releaseSwitch) do(ctx context.Context, step change.Step) error {
+	switch step {
+	case change.StopPostgres:
+		return stopNow(ctx, *s.o)
+	case change.SaveRelease:
+		s.o.BinDir = s.bin
+		return writeJSON(releasePath(s.o.Config), s.next)
 	}
-	o.BinDir = bin
-	return writeJSON(releasePath(o.Config), f)
+	return change.UnknownStepError{Step: step}
 }

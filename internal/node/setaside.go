@@ -41,48 +41,68 @@ type yieldError struct {
 
 func (e *yieldError) Error() string { return "yield to the cluster of " + string(e.Peer) }
 
-// yield stops Postgres and turns this node into a blank member of the winning cluster.
+// yield turns this node into a blank member of the winning cluster, and returns errAgain.
 func yield(ctx context.Context, o Options, y *yieldError) error {
 	o.Log.Error("this node has started a second history; setting its data aside and rejoining the cluster", "met", y.Peer)
 	y.Format, y.Suffix = localFormat, setAsideSuffix+time.Now().UTC().Format("20060102T150405Z")
-	if err := writeJSON(filepath.Join(o.Config.State, setAsideFile), y); err != nil {
-		return errors.Join(err, stopForYield(ctx, o))
-	}
-	return finishYield(ctx, o)
+	return runSteps(ctx, change.SetAside(cluster.Correct), yielder{o, y}.do)
 }
 
-func stopForYield(ctx context.Context, o Options) error {
-	if self, _ := o.Config.Self(); self.Witness {
-		return nil
-	}
-	return stopNow(ctx, o)
-}
-
-// finishYield carries out setAsideFile, if there is one. It deletes nothing, and every step can be repeated.
+// finishYield carries out setAsideFile, if there is one, before the agent starts.
 func finishYield(ctx context.Context, o Options) error {
-	c, intent := o.Config, filepath.Join(o.Config.State, setAsideFile)
 	var y yieldError
-	if found, err := readJSON(intent, &y); err != nil || !found {
+	if found, err := readJSON(filepath.Join(o.Config.State, setAsideFile), &y); err != nil || !found {
 		return err
 	}
-	if err := stopForYield(ctx, o); err != nil {
+	if err := runSteps(ctx, change.ResumeSetAside(cluster.Correct), yielder{o, &y}.do); !errors.Is(err, errAgain) {
 		return err
 	}
-	if self, _ := c.Self(); !self.Witness {
-		if err := instance.SetAside(c.Postgres.Data, y.Suffix); err != nil {
+	return nil
+}
+
+// yielder sets a losing history aside while the rest of the agent is not running.
+type yielder struct {
+	o  Options
+	to *yieldError
+}
+
+// do executes one step. Every step can be repeated.
+func (y yielder) do(ctx context.Context, step change.Step) error {
+	c, saved := y.o.Config, filepath.Join(y.o.Config.State, setAsideFile)
+	self, _ := c.Self()
+	switch step {
+	case change.SaveYield:
+		if err := writeJSON(saved, y.to); err != nil { // the agent exits, and must not leave a second history writable
+			return errors.Join(err, y.do(ctx, change.StopPostgres))
+		}
+	case change.StopPostgres:
+		if !self.Witness {
+			return stopNow(ctx, y.o)
+		}
+	case change.MoveData:
+		if self.Witness {
+			break
+		}
+		if err := instance.SetAside(c.Postgres.Data, y.to.Suffix); err != nil {
 			return fmt.Errorf("set the data directory aside: %w", err)
 		}
+	case change.MoveState:
+		if err := setStateAside(c, y.to.Suffix); err != nil {
+			return fmt.Errorf("set the state directory aside: %w", err)
+		}
+	case change.AdoptMembers:
+		roster, _ := membership.Load(c)
+		return roster.Replace(y.to.Membership)
+	case change.AdoptLineage:
+		lineage := loadLineage(c.State)
+		lineage.known.Store(&y.to.Lineage)
+		return lineage.save()
+	case change.ForgetYield:
+		return errors.Join(os.Remove(saved), atomicfile.SyncDir(c.State))
+	default:
+		return change.UnknownStepError{Step: step}
 	}
-	if err := setStateAside(c, y.Suffix); err != nil {
-		return fmt.Errorf("set the state directory aside: %w", err)
-	}
-	roster, _ := membership.Load(c)
-	lineage := loadLineage(c.State)
-	lineage.known.Store(&y.Lineage)
-	if err := cmp.Or(roster.Replace(y.Membership), lineage.save()); err != nil {
-		return err
-	}
-	return errors.Join(os.Remove(intent), atomicfile.SyncDir(c.State))
+	return nil
 }
 
 // setStateAside moves the agent's files into a subdirectory of the state directory.

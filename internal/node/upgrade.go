@@ -44,32 +44,18 @@ type upgrader struct {
 	directory sync.Mutex // held while a check or a task uses the new data directory
 	clean     bool       // there is none; guarded by directory
 
-	mu  sync.Mutex
-	job upgradeJob
-}
-
-// upgradeJob is this agent's part in the present upgrade.
-type upgradeJob struct {
-	conversion *instance.Conversion // if this agent began the upgrade
+	mu         sync.Mutex
+	tracker    change.UpgradeTracker
+	conversion *instance.Conversion // of the last upgrade that this agent began
 	undrain    func()               // lets the proxies send transactions again
-	phase      upgradePhase
-}
-
-// upgradePhase is forgotten when the phase changes.
-type upgradePhase struct {
-	since            uint64
-	began, primaryAt time.Time
-	cancel           context.CancelFunc // of the task, once it has started
-	converted        *change.Converted
-	analyzed         bool
-	failure          string
+	cancelTask context.CancelFunc
 }
 
 func (u *upgrader) run(ctx context.Context) {
 	for pause := upgradeStepEvery; wait.Sleep(ctx, pause); {
 		v := u.obs.now()
 		u.mu.Lock()
-		tracking := u.job.phase.since != 0 || u.job.conversion != nil
+		tracking := !u.tracker.Idle()
 		u.mu.Unlock()
 		if pause = time.Second; v.ClusterState.Upgrade.Active() || tracking {
 			pause = upgradeStepEvery
@@ -82,7 +68,7 @@ func (u *upgrader) run(ctx context.Context) {
 
 // step collects the facts and writes the next phase, if there is one.
 func (u *upgrader) step(ctx context.Context) {
-	f := change.UpgradeFacts{Self: u.self, Now: time.Now()}
+	f := change.UpgradeFacts{Self: u.self, Now: time.Now(), Open: acceptsWrites(u.obs.now())}
 	_, answers, _ := u.status.askAll(ctx)
 	for _, l := range answers {
 		if l != nil && l.Known {
@@ -91,12 +77,15 @@ func (u *upgrader) step(ctx context.Context) {
 		}
 	}
 	var before cluster.ClusterState
-	var task change.UpgradeTask
 	r, err := u.store.tryUpdate(ctx, func(r *cluster.ClusterState) error {
 		before, *r = *r, r.Clone()
-		task = change.AdvanceUpgrade(r, u.track(*r, f))
-		return nil
+		u.mu.Lock()
+		defer u.mu.Unlock()
+		return runSteps(ctx, u.tracker.Advance(r, f), func(ctx context.Context, step change.Step) error { return u.do(ctx, step, before.Upgrade) })
 	})
+	if _, unknown := errors.AsType[change.UnknownStepError](err); unknown {
+		u.cancel(err)
+	}
 	if err != nil {
 		return
 	}
@@ -106,66 +95,41 @@ func (u *upgrader) step(ctx context.Context) {
 	if r.Version != before.Version {
 		u.tell(cluster.Applied{Version: r.Version, Epoch: r.Epoch})
 	}
-	u.start(ctx, task, before.Upgrade)
 }
 
-// track brings the job up to date with r, and completes the facts from it.
-func (u *upgrader) track(r cluster.ClusterState, f change.UpgradeFacts) change.UpgradeFacts {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	j, p := &u.job, &u.job.phase
-	if p.since != r.Upgrade.Since {
-		if p.cancel != nil {
-			p.cancel()
-		}
-		*p = upgradePhase{since: r.Upgrade.Since, began: f.Now, primaryAt: f.Now}
+// do executes one step in the phase of the upgrade of. The caller holds u.mu.
+func (u *upgrader) do(ctx context.Context, step change.Step, of cluster.Upgrade) error {
+	switch conversion := u.conversion; step {
+	case change.CancelTask:
+		u.cancelTask()
+	case change.ResumeProxies:
+		u.undrain()
+	case change.Convert:
+		u.startTask(ctx, of, func(ctx context.Context) (*change.Converted, error) { return u.convert(ctx, conversion, of.Timeline) })
+	case change.Analyze:
+		u.startTask(ctx, of, func(ctx context.Context) (*change.Converted, error) {
+			return nil, wait.Retry(ctx, 10*time.Second, time.Second, func() error { return u.inst.Analyze(ctx) })
+		})
+	default:
+		return change.UnknownStepError{Step: step}
 	}
-	if r.Upgrade.Phase != cluster.UpgradeStopping && j.undrain != nil {
-		j.undrain()
-	}
-	if !r.Upgrade.Active() {
-		*j = upgradeJob{}
-	}
-	for _, m := range f.Members {
-		if m.Node == r.Primary.Node {
-			p.primaryAt = f.Now
-		}
-	}
-	f.Prepared, f.Converted, f.Analyzed, f.Failure = j.conversion != nil, p.converted, p.analyzed, p.failure
-	f.PrimarySilent, f.Overdue = f.Now.Sub(p.primaryAt) > upgradeSilence, f.Now.Sub(p.began) > upgradeOverdue
-	f.Restarted = f.Now.Sub(p.began) > upgradeSilence
-	return f
+	return nil
 }
 
-// start runs a phase's task once, in the background.
-func (u *upgrader) start(ctx context.Context, task change.UpgradeTask, of cluster.Upgrade) {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	p, conversion := &u.job.phase, u.job.conversion
-	if task == change.NoTask || p.since != of.Since || p.cancel != nil || task == change.Analyze && !acceptsWrites(u.obs.now()) {
-		return
-	}
-	ctx, p.cancel = context.WithCancel(ctx)
+// startTask runs task in the background, and gives its result to the tracker. The caller holds u.mu.
+func (u *upgrader) startTask(ctx context.Context, of cluster.Upgrade, task func(context.Context) (*change.Converted, error)) {
+	ctx, cancel := context.WithCancel(ctx)
+	u.cancelTask = cancel
 	u.work.Go(func() {
-		var converted *change.Converted
-		var err error
-		if task == change.Convert {
-			converted, err = u.convert(ctx, conversion, of.Timeline)
-		} else {
-			err = wait.Retry(ctx, 10*time.Second, time.Second, func() error { return u.inst.Analyze(ctx) })
+		defer cancel()
+		converted, err := task(ctx)
+		result := change.TaskResult{Of: of, Converted: converted, Open: acceptsWrites(u.obs.now())}
+		if err != nil {
+			result.Failure = err.Error()
 		}
 		u.mu.Lock()
 		defer u.mu.Unlock()
-		switch {
-		case p.since != of.Since:
-		case err != nil && task == change.Analyze && !acceptsWrites(u.obs.now()):
-			p.cancel() // the next primary tries again, which may be this one
-			p.cancel = nil
-		case err != nil:
-			p.analyzed, p.failure = true, err.Error()
-		default:
-			p.analyzed, p.converted = true, converted
-		}
+		u.tracker.TaskEnded(result)
 	})
 }
 
@@ -227,14 +191,12 @@ func (u *upgrader) abort(ctx context.Context) error {
 	pollUntil(ctx, 20*time.Second, func() bool {
 		u.mu.Lock()
 		defer u.mu.Unlock()
-		if state().RejectsClients() && u.job.phase.since == state().Since {
-			u.job.phase.failure = "it was aborted"
-		}
+		u.tracker.Abort(state())
 		return !state().RejectsClients()
 	})
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if u.job.phase.failure = ""; state().Phase != cluster.UpgradeRolledBack {
+	if u.tracker.WithdrawAbort(); state().Phase != cluster.UpgradeRolledBack {
 		return fmt.Errorf("the upgrade is in phase %s and was not rolled back: that needs a Raft majority and a standby with the old data; see `holdfast status`", state().Phase)
 	}
 	return nil

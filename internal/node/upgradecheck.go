@@ -181,7 +181,7 @@ func (u *upgrader) begin(checked change.Checked, to cluster.Release, c *instance
 	if err != nil {
 		return 0, err
 	}
-	u.mu.Lock() // no step sees the new phase without the job
+	u.mu.Lock() // no step sees the new phase before the tracker knows who began it
 	defer u.mu.Unlock()
 	r, err := u.store.update(ctx, func(r *cluster.ClusterState) error {
 		return refusal(change.BeginUpgrade(r, checked, to))
@@ -191,7 +191,8 @@ func (u *upgrader) begin(checked change.Checked, to cluster.Release, c *instance
 		return 0, err
 	}
 	u.log.Info("major upgrade", "phase", r.Upgrade.Phase, "from", u.inst.Major(), "to", to.Major)
-	u.job = upgradeJob{conversion: c, undrain: undrain}
+	u.conversion, u.undrain = c, undrain
+	u.tracker.Begin(r.Upgrade)
 	u.tell(cluster.Applied{Version: r.Version, Epoch: r.Epoch})
 	return r.Upgrade.Since, nil
 }

@@ -62,15 +62,3 @@ const (
 	RecoveryConfirmed                      // next: stop Postgres and replace the Raft log
 	RecoveryPrepared                       // next: the core promotes it and emits cluster.CommitRecovery
 )
-
-// RollsBack reports whether an agent that finds an unfinished recovery on disk must undo it.
-func RollsBack(stage RecoveryStage, m cluster.Mutation) bool {
-	return stage == RecoveryNone && !m.Is(cluster.ConsentNeverExpires)
-}
-
-// CommitsEarly reports whether a recovery becomes final before the promotion. Without
-// synchronous standbys the former cluster can only be led by its primary on the same
-// timeline, so a rollback after the promotion would leave it without one.
-func CommitsEarly(last cluster.ClusterState, survivor cluster.Member) bool {
-	return last.Primary == survivor && len(last.S) == 0
-}

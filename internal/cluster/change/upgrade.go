@@ -73,11 +73,17 @@ func BeginUpgrade(r *cluster.ClusterState, checked Checked, to cluster.Release) 
 	return nil
 }
 
-// UpgradeFacts is what one agent knows during an upgrade.
+// UpgradeFacts is what one agent observes during an upgrade.
 type UpgradeFacts struct {
 	Self    cluster.NodeID
 	Members []UpgradeMember // those that answer, with this one
 	Now     time.Time
+	Open    bool // this node accepts writes
+}
+
+// trackedFacts adds what an UpgradeTracker remembers.
+type trackedFacts struct {
+	UpgradeFacts
 
 	Prepared  bool       // this agent process began the upgrade
 	Converted *Converted // the result of Convert
@@ -107,19 +113,10 @@ type Converted struct {
 	OldSystem   string
 }
 
-// UpgradeTask is work for the primary's agent.
-type UpgradeTask uint8
+const noTask Step = ""
 
-// The tasks.
-const (
-	NoTask  UpgradeTask = iota
-	Convert             // finish the old archive and run pg_upgrade
-	Analyze
-)
-
-// AdvanceUpgrade takes the next step, if the facts allow one. Every agent calls it repeatedly.
-// The task applies to r as it was before the call.
-func AdvanceUpgrade(r *cluster.ClusterState, f UpgradeFacts) UpgradeTask {
+// advanceUpgrade enters the next phase if the facts allow that, or returns the present one's task.
+func advanceUpgrade(r *cluster.ClusterState, f trackedFacts) Step {
 	switch r.Upgrade.Phase {
 	case cluster.UpgradeStopping, cluster.UpgradeConverting:
 		return advanceOld(r, f)
@@ -136,11 +133,11 @@ func AdvanceUpgrade(r *cluster.ClusterState, f UpgradeFacts) UpgradeTask {
 		r.Upgrade.Reason = f.Failure
 		enter(r, cluster.UpgradeDone)
 	}
-	return NoTask
+	return noTask
 }
 
 // advanceOld covers the phases in which the old data directory is the primary's.
-func advanceOld(r *cluster.ClusterState, f UpgradeFacts) UpgradeTask {
+func advanceOld(r *cluster.ClusterState, f trackedFacts) Step {
 	u, mine := &r.Upgrade, f.Self == r.Primary.Node
 	primary, stopped := f.settled(*r, r.Primary.Node)
 	stopped = stopped && primary.Incarnation == r.Primary.Incarnation && !primary.AtLeast
@@ -153,7 +150,7 @@ func advanceOld(r *cluster.ClusterState, f UpgradeFacts) UpgradeTask {
 	case !mine && f.PrimarySilent:
 		why = "the primary became unreachable"
 	case !mine:
-		return NoTask
+		return noTask
 	case !f.Prepared:
 		why = "the primary's agent was restarted"
 	case u.Phase == cluster.UpgradeConverting && f.Converted == nil:
@@ -162,27 +159,27 @@ func advanceOld(r *cluster.ClusterState, f UpgradeFacts) UpgradeTask {
 		old := cluster.Postgres{History: r.Chain, End: u.End}
 		if u.Keeper, kept = chooseKeeper(*r, f, old); kept {
 			commitUpgrade(r, f)
-			return NoTask
+			return noTask
 		}
 		why = "no standby with the old data is reachable any more"
 	case stopped && kept:
 		r.LastTimeline = max(r.LastTimeline, r.Timeline) + 1
 		u.Keeper, u.End, u.Chain, u.Timeline = keeper, primary.End, r.Chain, r.LastTimeline
 		enter(r, cluster.UpgradeConverting)
-		return NoTask
+		return noTask
 	case f.Overdue:
 		why = "the primary did not stop in time, or no standby received its last WAL"
 	default:
-		return NoTask
+		return noTask
 	}
 	setFenced(r, r.Primary.Node, false)
 	endRollback(r, why)
-	return NoTask
+	return noTask
 }
 
 // chooseKeeper finds a standby that could replace a primary that has stopped. A cluster without
 // standbys needs none.
-func chooseKeeper(r cluster.ClusterState, f UpgradeFacts, primary cluster.Postgres) (keeper cluster.Member, ok bool) {
+func chooseKeeper(r cluster.ClusterState, f trackedFacts, primary cluster.Postgres) (keeper cluster.Member, ok bool) {
 	standbys := standbysOf(r)
 	for _, n := range standbys {
 		m, _ := f.member(n.ID)
@@ -197,7 +194,7 @@ func chooseKeeper(r cluster.ClusterState, f UpgradeFacts, primary cluster.Postgr
 }
 
 // commitUpgrade elects the converted data directory.
-func commitUpgrade(r *cluster.ClusterState, f UpgradeFacts) {
+func commitUpgrade(r *cluster.ClusterState, f trackedFacts) {
 	u, c := &r.Upgrade, f.Converted
 	u.To.System, u.To.FirstSystem = c.System, cmp.Or(u.From.FirstSystem, c.OldSystem)
 	if u.From.System != "" {
@@ -227,7 +224,7 @@ func elect(r *cluster.ClusterState, primary cluster.Member, chain []cluster.Bran
 }
 
 // canSpareKeeper reports whether the keeper can wait, so that the other clones finish sooner.
-func canSpareKeeper(r cluster.ClusterState, f UpgradeFacts) bool {
+func canSpareKeeper(r cluster.ClusterState, f trackedFacts) bool {
 	others := 0
 	for _, n := range standbysOf(r) {
 		if m, ok := f.member(n.ID); ok && !m.Failing && n.ID != r.Upgrade.Keeper.Node {
@@ -245,7 +242,7 @@ func StandbysToAdmit(r cluster.ClusterState) int {
 	return 1
 }
 
-func advanceCloning(r *cluster.ClusterState, f UpgradeFacts) {
+func advanceCloning(r *cluster.ClusterState, f trackedFacts) {
 	u, mine := &r.Upgrade, f.Self == r.Primary.Node
 	primary, _ := f.member(r.Primary.Node)
 	why := f.Failure
@@ -273,7 +270,7 @@ func advanceCloning(r *cluster.ClusterState, f UpgradeFacts) {
 }
 
 // advanceRollback promotes the keeper once it is certain not to replace its data directory.
-func advanceRollback(r *cluster.ClusterState, f UpgradeFacts) {
+func advanceRollback(r *cluster.ClusterState, f trackedFacts) {
 	u := &r.Upgrade
 	keeper, answers := f.member(u.Keeper.Node)
 	_, settled := f.settled(*r, u.Keeper.Node)

@@ -22,13 +22,18 @@ func (n *node) startAgent() {
 	if !n.up || n.alive || n.uninstalled {
 		return
 	}
+	n.newProcess()
+	n.installConversion()
+	n.startUp()
+}
+
+// newProcess gives the agent an empty memory.
+func (n *node) newProcess() {
 	n.process = n.w.uid()
 	n.alive, n.born, n.skew, n.obsDue = true, n.w.now, 0, false
 	n.st, n.starting, n.requests, n.heardAt = cluster.State{}, true, map[uint64]func(cluster.Event){}, [8]ms{}
-	n.disk.VoterIndex = uint64(len(n.voter.log))
-	n.job = upgradeJob{}
-	n.installConversion()
-	n.startUp()
+	n.offline, n.disk.VoterIndex = false, uint64(len(n.voter.log))
+	n.job = newUpgradeJob(n.w.sch.Mutation)
 }
 
 func (n *node) startCore() {
@@ -320,11 +325,8 @@ func (n *node) wipe() {
 	n.powerOff()
 	old := n.pg
 	n.pg = postgres{instance: n.w.uid(), made: old.made}
-	n.disk = cluster.Disk{}
-	n.credD = 0
-	n.voter = voter{}
-	n.report, n.upgradeState = lastReport{}, upgradeState{}
-	n.roster, n.history, n.hasRead, n.yielding, n.recovery = n.configured(), nil, false, nil, nil
+	n.loseState()
+	n.credD, n.upgradeState, n.yielding, n.whole = 0, upgradeState{}, nil, nil
 }
 
 // restore puts a directory from an old backup in the place of the present one,
@@ -339,6 +341,6 @@ func (n *node) restore() {
 	p.truncate(3 + n.w.rnd.n(len(p.wal)-3))
 	p.durable = len(p.wal)
 	p.inc = cluster.Incarnation(n.w.uid())
-	n.disk.Incarnation = p.inc
+	n.disk.Incarnation, n.whole = p.inc, nil
 	n.on(onHost, 100, n.startAgent)
 }

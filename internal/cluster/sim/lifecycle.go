@@ -94,12 +94,12 @@ func (w *World) applyLifecycle(f Fault, n, at *node) bool {
 	case "upgrade":
 		w.primary().tell(0, w.primary().requestUpgrade)
 	case "abort-upgrade":
-		n.job.failure = "it was aborted"
+		n.job.Abort(n.st.View().ClusterState.Upgrade)
 	case "no-clone":
 		n.cannotClone = true
 		w.after(f.For, func() { n.cannotClone = false })
-	case "interrupt":
-		n.interruptIn, n.interruptFor = 1+f.To, f.For
+	case "interrupt", "interrupt-agent": // its steps count once the earlier interruptions have happened
+		n.interruptions = append(n.interruptions, interruption{1 + f.To, f.For, f.What == "interrupt-agent"})
 	case "lose-majority": // all but n and, of more than three, one other
 		for _, o := range others {
 			w.off(o, f.For+w.lifecycleRnd.between(0, 1500))
@@ -199,6 +199,14 @@ func (w *World) checkMembershipSettles() {
 var lifecycleFaults = []string{"power-off", "power-off", "power-primary", "kill-agent", "kill-agent", "kill-postgres", "isolate", "cut", "split", "freeze-host",
 	"wipe", "switchover", "pause", "reinit", "leave", "leave", "set-k", "set-mode", "cluster-stop", "recover", "interrupt", "interrupt"}
 
+// addInterruptions adds up to two short crashes of a node, each within a number of steps.
+func (s *Schedule) addInterruptions(at ms, node, within int) {
+	r := random{s: ^s.Seed}
+	for range r.n(3) {
+		s.Faults = append(s.Faults, Fault{at, []string{"interrupt", "interrupt-agent"}[r.n(2)], node, r.n(within), r.between(100, 1500)})
+	}
+}
+
 // generateLifecycle makes a schedule around one story: a bootstrap, a replacement or a recovery.
 func generateLifecycle(seed uint64) Schedule {
 	r := random{s: seed}
@@ -221,7 +229,9 @@ func generateLifecycle(seed uint64) Schedule {
 			add(r.between(6000, 8000), "join", i, 0, 0)
 		}
 		add(r.between(11000, 16000), "switchover", 0, 0, 0)
-		add(r.between(14000, 22000), []string{"return-blank", "return-stale"}[r.n(2)], 0, r.n(4), r.between(1000, 9000))
+		at = r.between(14000, 22000)
+		add(at, []string{"return-blank", "return-stale"}[r.n(2)], 0, r.n(4), r.between(1000, 9000))
+		s.addInterruptions(at, 0, 10)
 	case 3: // a dead host is replaced
 		s.Nodes, s.Absent, some = 4, true, r.n(3)
 		add(at, "power-off", some, 0, r.between(10000, 30000))
@@ -233,8 +243,9 @@ func generateLifecycle(seed uint64) Schedule {
 		other := r.n(s.Nodes)
 		add(at, "lose-majority", some, other, r.between(4000, 14000))
 		if r.chance(0.7) {
-			add(at, "interrupt", some, r.n(8), r.between(500, 20000))
+			add(at, "interrupt", some, r.n(12), r.between(500, 20000))
 		}
+		s.addInterruptions(at, some, 6)
 		add(at+r.between(0, 6000), "recover", some, 0, 0)
 		if r.chance(0.3) {
 			add(at, "cut", some, other, r.between(5000, 20000))

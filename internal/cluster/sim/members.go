@@ -53,10 +53,10 @@ func admitEachOther(a, b *node) bool {
 	return a == b || a.roster.Admits(b.identity()) && b.roster.Admits(a.identity())
 }
 
-// lineage is known from the Raft log or from a read of the cluster state.
+// lineage is known from the Raft log, from a read of the cluster state, or from a yield.
 func (n *node) lineage() change.Lineage {
 	if n.history == nil || !n.hasRead && n.voter.last().reg.Version == 0 {
-		return change.Lineage{}
+		return n.adopted
 	}
 	return n.history.lineage
 }
@@ -68,7 +68,7 @@ func (n *node) rival() bool { return n.history != nil && n.history != n.w.raft }
 func (n *node) call(to []*node, serve func(o *node), done func()) {
 	w, wait := n.w, ms(20)
 	for _, o := range to {
-		answers := func() bool { return o.up && o.alive && !o.asleep() && w.calls(n.i, o.i) }
+		answers := func() bool { return o.up && o.alive && !o.offline && !o.asleep() && w.calls(n.i, o.i) }
 		if !answers() {
 			wait = 700
 		}
@@ -83,7 +83,7 @@ func (n *node) call(to []*node, serve func(o *node), done func()) {
 
 // syncMembers runs once a second on every agent.
 func (n *node) syncMembers() {
-	if n.recovery != nil || n.starting && (n.memberID != "" || n.yielding != nil) {
+	if n.recovery != nil || n.starting && (n.memberID != "" || n.offline) {
 		return
 	}
 	v := n.st.View()
@@ -113,7 +113,7 @@ func (n *node) exchange(o *node) {
 	var theirs *change.Side
 	ours := n.side()
 	n.call([]*node{o}, func(o *node) {
-		if o.recovery != nil || o.yielding != nil {
+		if o.recovery != nil {
 			return
 		}
 		side := o.side()
@@ -137,8 +137,7 @@ func (n *node) meet(theirs change.Side) {
 		n.adopt(theirs.Members)
 	case change.Yield:
 		n.w.logf("%s: yields to the cluster of %s", n.id, theirs.Identity.Name)
-		n.yielding = &theirs.Members
-		n.reinitialize()
+		n.setAside(change.SetAside(n.w.sch.Mutation), theirs)
 	case change.Withdraw:
 		n.roster = theirs.Members
 		n.exitRemoved()

@@ -4,6 +4,7 @@ package sim
 
 import (
 	"flag"
+	"iter"
 	"os"
 	"slices"
 	"strings"
@@ -47,8 +48,23 @@ var likely = map[cluster.Mutation]uint64{
 	cluster.PermitsDurable:            472,
 	cluster.LeaderIgnoresLinks:        179,
 	cluster.PrimaryIgnoresLinks:       66,
-	cluster.KeeperBehind:              153,
+	cluster.KeeperBehind:              678,
 	cluster.AdmitsBeforeCopy:          27,
+}
+
+// stories are where the mutations of the order of steps show.
+var stories = map[cluster.Mutation]story{
+	cluster.ResultOutlivesPhase:      keeperLostStory,
+	cluster.ReleaseBeforeStop:        standbyUpgradeStory,
+	cluster.LogBeforeRevocation:      recoveryStory,
+	cluster.FormerLogNotKept:         recoveryStory,
+	cluster.FormerLogDiscardedEarly:  recoveryStory,
+	cluster.RollbackAlwaysRemovesLog: recoveryStory,
+	cluster.RollbackEndsEarly:        lonePrimaryStory,
+	cluster.YieldNotSaved:            staleFounderStory,
+	cluster.MovesRunningData:         staleFounderStory,
+	cluster.MembersMovedAside:        staleFounderStory,
+	cluster.YieldEndsEarly:           staleFounderStory,
 }
 
 // TestMutations proves that the simulator would notice each known mistake: every
@@ -59,36 +75,67 @@ func TestMutations(t *testing.T) {
 		t.Skip("some thousand schedules: not with -short")
 	}
 	for m := cluster.Correct + 1; m < cluster.MutationEnd; m++ {
-		t.Run(m.String(), func(t *testing.T) {
-			if seed, r := inKept(t, m); r.Broken != "" {
-				t.Logf("found in a kept schedule with seed %d: %s", seed, r.Broken)
+		t.Run(m.String(), func(t *testing.T) { find(t, m, *within) })
+	}
+}
+
+// TestMutationSample is TestMutations for mutations that a few schedules find.
+func TestMutationSample(t *testing.T) {
+	for area, sample := range map[string][]cluster.Mutation{
+		"failover":  {cluster.NamingDropsX, cluster.QuorumOffByOne, cluster.NoRecruit, cluster.PriorityFirst, cluster.PromiseNotSynced, cluster.RemoveWithoutWait, cluster.DegradeBeforeCommit},
+		"recovery":  {cluster.RecoveryIgnoresLife, cluster.LogBeforeRevocation, cluster.FormerLogNotKept, cluster.FormerLogDiscardedEarly, cluster.RollbackAlwaysRemovesLog, cluster.RollbackEndsEarly},
+		"set-aside": {cluster.LineageIgnored, cluster.YieldNotSaved, cluster.MovesRunningData, cluster.MembersMovedAside, cluster.YieldEndsEarly},
+		"upgrade":   {cluster.AdmitsBeforeCopy, cluster.ResultOutlivesPhase, cluster.ReleaseBeforeStop},
+	} {
+		for _, m := range sample {
+			t.Run(area+"/"+m.String(), func(t *testing.T) { find(t, m, 300) })
+		}
+	}
+}
+
+// find fails unless one of the candidates breaks an invariant with m.
+func find(t *testing.T, m cluster.Mutation, seeds int) {
+	tried := 0
+	for s := range candidates(t, m, uint64(seeds)) {
+		tried++
+		s.Mutation = m
+		if r := runMutated(s); r.Broken != "" && (!*safetyOnly || !strings.HasPrefix(r.Broken, "no write")) {
+			t.Logf("found at attempt %d, with seed %d: %s", tried, s.Seed, r.Broken)
+			return
+		}
+	}
+	t.Errorf("not found in %d schedules: the model is too weak", tried)
+}
+
+// candidates yields the schedules in which to look for m, the most promising first.
+func candidates(t *testing.T, m cluster.Mutation, seeds uint64) iter.Seq[Schedule] {
+	generate := Generate
+	switch m {
+	case cluster.SelfPromotionTrusted, cluster.SelfPromotedBehind:
+		generate = withSelfPromotions
+	case cluster.LeaderIgnoresLinks, cluster.PrimaryIgnoresLinks:
+		generate = generateFirewall
+	case cluster.DamagedPromoted, cluster.RebuildFromUnchecked:
+		generate = withDamagedPages
+	}
+	return func(yield func(Schedule) bool) {
+		for s := range stories[m].crashes() {
+			if !yield(s) {
 				return
 			}
-			for i := range *within + 1 {
-				seed := uint64(i)
-				if i == 0 {
-					if seed = likely[m]; seed == 0 {
-						continue
-					}
-				}
-				s := Generate(seed)
-				if m == cluster.SelfPromotionTrusted || m == cluster.SelfPromotedBehind {
-					s = withSelfPromotions(seed)
-				}
-				if m == cluster.LeaderIgnoresLinks || m == cluster.PrimaryIgnoresLinks {
-					s = generateFirewall(seed)
-				}
-				if m == cluster.DamagedPromoted || m == cluster.RebuildFromUnchecked {
-					s = withDamagedPages(seed)
-				}
-				s.Mutation = m
-				if r := runMutated(s); r.Broken != "" && (!*safetyOnly || !strings.HasPrefix(r.Broken, "no write")) {
-					t.Logf("found in schedule %d: %s", seed, r.Broken)
+		}
+		if rare[m] != "" {
+			for s, i := readKept(t, rare[m]), uint64(0); i < seeds; s.Seed, i = s.Seed+1, i+1 {
+				if !yield(s) {
 					return
 				}
 			}
-			t.Errorf("not found in %d schedules: the model is too weak", *within)
-		})
+		}
+		if likely[m] != 0 && !yield(generate(likely[m])) {
+			return
+		}
+		for seed := uint64(1); seed <= seeds && yield(generate(seed)); seed++ {
+		}
 	}
 }
 
@@ -109,23 +156,13 @@ var rare = map[cluster.Mutation]string{
 	cluster.RollbackUnfenced: "abort-while-the-keeper-clones",
 }
 
-// inKept plays a rare mutation's schedule with other seeds until it fails.
-func inKept(t *testing.T, m cluster.Mutation) (seed uint64, r Result) {
-	if rare[m] == "" {
-		return 0, r
-	}
-	text, err := os.ReadFile("testdata/" + rare[m] + ".txt")
+func readKept(t *testing.T, name string) Schedule {
+	text, err := os.ReadFile("testdata/" + name + ".txt")
 	s, parseErr := Parse(string(text))
 	if err != nil || parseErr != nil {
 		t.Fatal(err, parseErr)
 	}
-	s.Mutation = m
-	for end := s.Seed + uint64(*within); s.Seed < end; s.Seed++ {
-		if r = runMutated(s); r.Broken != "" {
-			break
-		}
-	}
-	return s.Seed, r
+	return s
 }
 
 // TestShrink shrinks a failure of a wrong core to what it needs.

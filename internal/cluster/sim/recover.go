@@ -2,21 +2,26 @@ package sim
 
 import (
 	"errors"
+	"reflect"
 	"slices"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 )
 
-// recoveryFile is an unfinished recovery on disk, with all that a rollback restores.
+// recoveryFile is an unfinished recovery on disk.
 type recoveryFile struct {
-	last    cluster.ClusterState
-	roster  cluster.Membership
-	disk    cluster.Disk
-	voter   voter
-	history *raft
+	change.SavedRecovery
 
-	confirmedAt ms // for the invariants only
+	// For the invariants only.
+	history     *raft // before the recovery
+	confirmedAt ms
+}
+
+// formerLog is the Raft log that a recovery has moved away.
+type formerLog struct {
+	voter voter
+	disk  cluster.Disk
 }
 
 // consent is a confirmed recovery in the agent's memory.
@@ -25,6 +30,14 @@ type consent struct {
 	stage    change.RecoveryStage
 	given    bool             // in this operating system process
 	postgres cluster.Postgres // before the promotion
+}
+
+// recoveryRun executes the steps of one list.
+type recoveryRun struct {
+	*node
+	saved     *recoveryFile
+	recovered cluster.ClusterState
+	serving   *node // at the last survey
 }
 
 // hasQuorum reports whether n could read the cluster state now.
@@ -80,86 +93,141 @@ func (n *node) requestRecovery(tries int) {
 	n.survey(n.roster, last, n.look(), func(s change.Survey, _ *node) {
 		err := change.CheckRecovery(s)
 		switch {
-		case n.recovery != nil:
+		case n.recovery != nil || n.consent.given:
 		case errors.Is(err, change.ErrAlive) && tries > 0:
 			n.tell(200, func() { n.requestRecovery(tries - 1) })
 		case err != nil:
 			n.w.logf("%s: recovery refused: %v", n.id, err)
 		default:
 			n.w.logf("%s: recovery confirmed", n.id)
-			n.stopAgent()
 			n.consent = consent{Consent: change.ConsentFor(s), stage: change.RecoveryConfirmed, given: true}
-			n.recovery = &recoveryFile{last, n.roster, n.disk, n.voter, n.history, n.w.now}
-			if !n.interrupted() {
-				n.startAgent()
-			}
+			run := &recoveryRun{node: n, saved: &recoveryFile{change.SavedRecovery{Last: last, Members: n.roster}, n.history, n.w.now}}
+			n.execute(change.ConfirmRecovery(), run.do, nil)
 		}
 	})
 }
 
-// continueRecovery runs at the start of an agent that finds a recoveryFile.
-func (n *node) continueRecovery() {
-	f := n.recovery
-	switch {
-	case change.RollsBack(n.consent.stage, n.w.sch.Mutation):
-		n.w.logf("%s: rolls the recovery back", n.id)
-		n.steps(n.halt, func() {
-			if p := &n.pg; n.history != f.history && p.exists && n.tl() == n.history.committed[0].reg.Timeline {
-				p.selfPromoted = p.wal[p.hist[len(p.hist)-1].Fork].uid // it never led that timeline
-			}
-			n.voter, n.history = f.voter, f.history
-			n.disk.Voter, n.disk.HasVoter = f.disk.Voter, f.disk.HasVoter
-		}, func() { n.roster = f.roster }, func() {
-			n.recovery = nil
-			n.reinitialize()
-		})
-	case n.consent.stage == change.RecoveryPrepared:
-		n.startCore()
-	default:
-		n.steps(func() {
-			n.halt()
-			n.pg.cred, n.credD, n.pg.durable = 0, 0, len(n.pg.wal)
-			n.consent.postgres = n.look()
-		}, func() { n.checkRecovery(n.prepareRecovery) })
+// resumeRecovery runs at every start of an agent.
+func (n *node) resumeRecovery(then func()) {
+	f := change.RecoveryFacts{FormerLog: n.former != nil, Members: n.roster, Stage: n.consent.stage, Consent: n.consent.Consent, Mutation: n.w.sch.Mutation}
+	if n.recovery != nil {
+		f.Saved = &n.recovery.SavedRecovery
 	}
-}
-
-// checkRecovery surveys again, and rolls back if the consent no longer holds.
-func (n *node) checkRecovery(then func(serving *node)) {
-	n.survey(n.recovery.roster, n.recovery.last, n.consent.postgres, func(s change.Survey, serving *node) {
-		if err := n.consent.Check(s); err != nil {
-			n.w.logf("%s: recovery abandoned: %v", n.id, err)
-			n.consent = consent{}
-			n.reinitialize()
-			return
-		}
-		then(serving)
-	})
-}
-
-func (n *node) prepareRecovery(serving *node) {
-	f, id := n.recovery, n.w.uid()
-	r := change.Recovered(f.last, change.Survivor{Host: n.host(), Voter: id, Promise: n.disk.Promise, Postgres: n.consent.postgres, Release: n.version}, n.w.wall())
-	r.Version = 1
-	first := entry{term: 1, reg: r, ok: true, voters: []uint64{id}, from: -1, id: 1}
-	n.steps(func() {
-		n.history = &raft{committed: []entry{first}, lineage: f.history.lineage}
-		n.voter = voter{id: id, log: []entry{first}, term: 1, commit: 1}
-		n.disk.Voter, n.disk.HasVoter, n.disk.HasPromise = id, true, true
-	}, func() { n.roster = r.Membership }, func() {
-		n.consent.stage = change.RecoveryPrepared
-		if change.CommitsEarly(f.last, r.Primary) {
-			n.finishRecovery(serving)
-		}
-		n.reinitialize()
-	})
+	steps := change.ResumeRecovery(f)
+	if slices.Contains(steps, change.ForgetRecovery) {
+		n.w.logf("%s: rolls the recovery back", n.id)
+	}
+	n.execute(steps, (&recoveryRun{node: n, saved: n.recovery}).do, then)
 }
 
 // commitRecovery carries out cluster.CommitRecovery.
 func (n *node) commitRecovery(id uint64) {
-	n.checkRecovery(func(serving *node) {
-		n.steps(func() { n.finishRecovery(serving) }, func() { n.deliver(cluster.Done{ID: id, OK: true}) })
+	done := func() { n.deliver(cluster.Done{ID: id, OK: true}) }
+	if n.recovery == nil {
+		n.tell(0, done)
+		return
+	}
+	n.execute(change.CommitRecovery(n.w.sch.Mutation), (&recoveryRun{node: n, saved: n.recovery}).do, done)
+}
+
+func (r *recoveryRun) do(step change.Step, next func()) {
+	switch n := r.node; step {
+	case change.DiscardFormerLog:
+		n.former = nil
+	case change.SaveRecovery:
+		n.recovery = r.saved
+	case change.UnlinkCredential:
+		n.pg.cred, n.credD = 0, 0
+	case change.StopPostgres:
+		n.halt()
+	case change.InspectWAL:
+		r.inspectWAL(next)
+		return
+	case change.CheckConsent:
+		r.checkConsent(next)
+		return
+	case change.MoveLog:
+		n.former = &formerLog{n.voter, n.disk}
+		n.removeLog()
+	case change.RevokeMembers:
+		n.roster = r.recovered.Membership
+	case change.WriteLog:
+		r.writeLog()
+	case change.AwaitPromotion:
+		n.consent.stage = change.RecoveryPrepared
+	case change.FinishRecovery:
+		n.finishRecovery(r.serving)
+	case change.RemoveLog:
+		if p := &n.pg; n.history != r.saved.history && p.exists && n.tl() == n.history.committed[0].reg.Timeline {
+			p.selfPromoted = p.wal[p.hist[len(p.hist)-1].Fork].uid // it never led that timeline
+		}
+		n.history = r.saved.history
+		n.removeLog()
+	case change.RestoreLog:
+		if n.former == nil || !n.noLogDir {
+			n.w.fail("%s cannot rename its former Raft log", n.id)
+			return
+		}
+		n.voter, n.disk.Voter, n.disk.HasVoter = n.former.voter, n.former.disk.Voter, n.former.disk.HasVoter
+		n.former, n.noLogDir = nil, false
+	case change.RestoreMembers:
+		n.roster = r.saved.Members
+	case change.ForgetRecovery:
+		n.recovery = nil
+	default:
+		n.unknownStep(step)
+	}
+	next()
+}
+
+func (n *node) removeLog() {
+	n.voter, n.disk.Voter, n.disk.HasVoter, n.noLogDir = voter{}, 0, false, true
+}
+
+// abandon lets the consent expire. The next start rolls back.
+func (r *recoveryRun) abandon(why error) {
+	r.w.logf("%s: recovery abandoned: %v", r.id, why)
+	r.consent = consent{}
+	r.reinitialize()
+}
+
+func (r *recoveryRun) inspectWAL(next func()) {
+	r.pg.durable = len(r.pg.wal)
+	r.consent.postgres = r.look()
+	if err := change.CheckSurvivor(r.consent.postgres); err != nil {
+		r.abandon(err)
+		return
+	}
+	s := change.Survivor{Host: r.host(), Voter: r.w.uid(), Promise: r.disk.Promise, Postgres: r.consent.postgres, Release: r.version}
+	r.recovered = change.Recovered(r.saved.Last, s, r.w.wall())
+	r.recovered.Version = 1
+	r.whole = []files{r.files()}
+	next()
+}
+
+func (r *recoveryRun) checkConsent(next func()) {
+	r.survey(r.saved.Members, r.saved.Last, r.consent.postgres, func(s change.Survey, serving *node) {
+		if err := r.consent.Check(s); err != nil {
+			r.abandon(err)
+			return
+		}
+		r.serving = serving
+		next()
 	})
+}
+
+// writeLog runs a new voter for one write. It listens where the former one did.
+func (r *recoveryRun) writeLog() {
+	n, id := r.node, r.recovered.Nodes[0].Voter
+	for _, o := range n.w.nodes {
+		if o != n && o.voter.running && n.w.both(n.i, o.i) && admitEachOther(n, o) {
+			n.w.fail("the Raft logs of two histories meet on %s and %s", n.id, o.id)
+		}
+	}
+	first := entry{term: 1, reg: r.recovered, ok: true, voters: []uint64{id}, from: -1, id: 1}
+	n.history = &raft{committed: []entry{first}, lineage: r.saved.history.lineage}
+	n.voter, n.noLogDir = voter{id: id, log: []entry{first}, term: 1, commit: 1}, false
+	n.disk.Voter, n.disk.HasVoter, n.disk.HasPromise = id, true, true
 }
 
 // finishRecovery checks the rules of a recovery, and makes its history the one that must win.
@@ -174,7 +242,10 @@ func (n *node) finishRecovery(serving *node) {
 			w.fail("%s resumed a recovery and lost record %d, which was acknowledged after it was confirmed", n.id, a.lsn)
 		}
 	}
-	n.recovery, n.consent, n.reader = nil, consent{}, false
+	if n.history == n.recovery.history || !reflect.DeepEqual(n.roster, n.history.committed[0].reg.Membership) {
+		w.fail("%s makes a recovery final without its Raft log and member list", n.id)
+	}
+	n.recovery, n.consent, n.reader, n.whole = nil, consent{}, false, nil
 	if n.roster.After(w.state().Membership) {
 		w.truth.acks = slices.DeleteFunc(w.truth.acks, func(a ack) bool { return !n.pg.holds(a.lsn, a.uid) })
 		w.raft = n.history

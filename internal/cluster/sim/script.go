@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 )
 
 // Script drives one cluster by commands, in calm weather and without chance, so
@@ -373,8 +374,8 @@ func (s *Script) fault(what string, args []string) error {
 		n.hadDatabase = false
 	case "no-clone":
 		n.cannotClone = true
-	case "interrupt":
-		n.interruptIn, n.interruptFor = 1, 1<<40
+	case "interrupt": // as soon as a recovery is saved
+		n.interruptions = []interruption{{after: slices.Index(change.ConfirmRecovery(), change.SaveRecovery) + 1, down: 1 << 40}}
 	case "restore":
 		n.restore()
 	case "kill-agent":

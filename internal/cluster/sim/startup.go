@@ -7,55 +7,33 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 )
 
-// This file models what an agent does before its core runs: bootstrap, join, and setting data aside.
+// This file models what an agent does before its core runs: bootstrap and join.
 
 // lifecycleState is what a host keeps for bootstrap, membership and recovery.
 type lifecycleState struct {
-	memberID     string // empty for a founder
-	uninstalled  bool   // a later member before `cluster join`
-	hadDatabase  bool   // the marker beside its certificate, which outlives a wipe
-	cannotClone  bool
-	roster       cluster.Membership
-	history      *raft // that its Raft log and data belong to; nil while blank
-	hasRead      bool
-	yielding     *cluster.Membership
-	recovery     *recoveryFile
-	snapshot     *snapshot
-	interruptIn  int // the host loses power after this many further steps; 0: never
-	interruptFor ms
+	memberID    string // empty for a founder
+	uninstalled bool   // a later member before `cluster join`
+	hadDatabase bool   // the marker beside its certificate, which outlives a wipe
+	cannotClone bool
+	roster      cluster.Membership
+	history     *raft // that its Raft log and data belong to; nil while blank
+	hasRead     bool
+	adopted     change.Lineage // of the cluster that it yielded to
+	yielding    *change.Side
+	recovery    *recoveryFile
+	former      *formerLog
+	noLogDir    bool // the Raft directory is gone until the next start
+	snapshot    *snapshot
+
+	interruptions []interruption // the first is being counted down
+	whole         []files        // see checkWhole
 
 	// In the agent's memory.
 	starting bool // the core is not running yet
+	offline  bool // nor is anything else but a list of steps
 	heardAt  [8]ms
 	requests map[uint64]func(cluster.Event)
 	consent  consent
-}
-
-// interrupted marks the end of a step of an operation, and reports whether the host died there.
-func (n *node) interrupted() bool {
-	if n.interruptIn == 0 || n.w.calm {
-		return false
-	}
-	if n.interruptIn--; n.interruptIn > 0 {
-		return false
-	}
-	n.w.logf("%s: loses power between two steps", n.id)
-	n.w.off(n, n.interruptFor)
-	return true
-}
-
-// steps runs durable steps in order, each after a flush.
-func (n *node) steps(steps ...func()) {
-	n.tell(n.w.lifecycleRnd.between(2, 60), func() {
-		if n.diskHung {
-			n.steps(steps...)
-			return
-		}
-		process := n.process
-		if steps[0](); len(steps) > 1 && n.alive && n.process == process && !n.interrupted() {
-			n.steps(steps[1:]...)
-		}
-	})
 }
 
 // reinitialize restarts the agent within its operating system process.
@@ -68,11 +46,17 @@ func (n *node) reinitialize() {
 
 // startUp takes a new agent process to the start of its core.
 func (n *node) startUp() {
+	n.checkWhole()
+	if n.yielding != nil {
+		n.setAside(change.ResumeSetAside(n.w.sch.Mutation), *n.yielding)
+		return
+	}
+	n.noLogDir = false
+	n.resumeRecovery(n.enterCluster)
+}
+
+func (n *node) enterCluster() {
 	switch {
-	case n.yielding != nil:
-		n.setAside()
-	case n.recovery != nil:
-		n.continueRecovery()
 	case !n.roster.Admits(n.identity()):
 		n.exitRemoved()
 	case n.memberID != "" && n.roster.Version == 0:
@@ -86,17 +70,6 @@ func (n *node) startUp() {
 	default:
 		n.startCore()
 	}
-}
-
-func (n *node) setAside() {
-	n.steps(n.halt, func() {
-		n.pg = postgres{instance: n.w.uid(), made: n.pg.made, durSSN: n.pg.durSSN}
-	}, func() {
-		n.disk, n.voter, n.report, n.history, n.hasRead = cluster.Disk{}, voter{}, lastReport{}, nil, false
-	}, func() { n.roster = *n.yielding }, func() {
-		n.yielding = nil
-		n.reinitialize()
-	})
 }
 
 func (n *node) founder() change.Founder {

@@ -5,18 +5,19 @@ import (
 	"reflect"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 )
 
-// This file models a major upgrade. The decisions are those of package change.
+// This file models a major upgrade. The decisions and their order are those of package change.
 
 const (
 	firstMajor = 15
 
-	upgradeSilence ms = 5000
-	upgradeOverdue ms = 4000
+	upgradeSilence = 5 * time.Second
+	upgradeOverdue = 4 * time.Second
 )
 
 // upgradeState is what a host keeps for major upgrades.
@@ -31,11 +32,12 @@ type upgradeState struct {
 
 // upgradeJob is in the agent's memory.
 type upgradeJob struct {
-	prepared, converting, analyzed bool
-	converted                      *change.Converted
-	failure                        string
-	since                          uint64 // of the phase that it saw last
-	sinceAt, primaryAt             ms
+	change.UpgradeTracker
+	beginning bool // `holdfast upgrade` is writing the first phase
+}
+
+func newUpgradeJob(m cluster.Mutation) upgradeJob {
+	return upgradeJob{UpgradeTracker: change.UpgradeTracker{Silence: upgradeSilence, Overdue: upgradeOverdue, Mutation: m}}
 }
 
 func majorOf(r cluster.Release) int { return cmp.Or(r.Major, firstMajor) }
@@ -47,11 +49,11 @@ func (n *node) otherMajor() bool {
 
 // requestUpgrade is `holdfast upgrade`, which runs on the primary.
 func (n *node) requestUpgrade() {
-	if !n.st.View().Open || n.job.prepared || n.staged != nil {
+	if !n.st.View().Open || n.job.beginning || !n.job.Idle() || n.staged != nil {
 		return
 	}
 	checked := change.Checked{Primary: cluster.Member{Node: n.id, Incarnation: n.pg.inc}, Major: majorOf(n.version)}
-	n.job = upgradeJob{prepared: true}
+	n.job.beginning = true
 	n.call(append(n.hostsOf(n.roster.Hosts), n), func(o *node) {
 		if o.look().Exists && majorOf(o.version) == checked.Major {
 			checked.Members = append(checked.Members, o.id)
@@ -59,27 +61,41 @@ func (n *node) requestUpgrade() {
 	}, func() {
 		n.update(func(r *cluster.ClusterState) error {
 			return change.BeginUpgrade(r, checked, cluster.Release{Major: checked.Major + 1})
-		}, func(_ cluster.ClusterState, err error) { n.job.prepared = err == nil })
+		}, func(r cluster.ClusterState, err error) {
+			if n.job.beginning = false; err == nil {
+				n.job.Begin(r.Upgrade)
+			}
+		})
 	})
 }
 
 // switchRelease restarts the agent with the programs of r.
 func (n *node) switchRelease(r cluster.ClusterState) {
 	n.w.logf("%s: switches to version %d", n.id, majorOf(r.Release))
-	n.starting = true
-	n.gen++
-	n.steps(n.halt, func() { n.version, n.elected = r.Release, r.Primary.Incarnation }, n.reinitialize)
+	n.executeOffline(change.SwitchRelease(n.w.sch.Mutation), func(step change.Step, next func()) {
+		switch step {
+		case change.StopPostgres:
+			n.halt()
+		case change.SaveRelease:
+			n.version, n.elected = r.Release, r.Primary.Incarnation
+		default:
+			n.unknownStep(step)
+		}
+		next()
+	})
 }
 
 // installConversion runs when an agent starts.
 func (n *node) installConversion() {
+	if n.pg.running && n.otherMajor() {
+		n.w.fail("%s runs a Postgres of another version than its agent's programs", n.id)
+	}
 	if n.staged == nil || n.staged.inc != n.elected {
 		return
 	}
 	if n.spoiled {
 		n.w.fail("%s installs a converted directory whose files the old version has changed", n.id)
 	}
-	n.halt()
 	old := n.pg
 	n.pg, n.staged = *n.staged, nil
 	n.pg.instance, n.pg.made, n.pg.durSSN, n.pg.permit = n.w.uid(), old.made+1, old.durSSN, old.permit
@@ -89,11 +105,11 @@ func (n *node) installConversion() {
 // driveUpgrade runs in every agent beside the core.
 func (n *node) driveUpgrade() {
 	again := func() { n.tell(200, n.driveUpgrade) }
-	if v := n.st.View(); n.starting || !v.ClusterState.Upgrade.Active() && n.staged == nil && n.job.since == 0 {
+	if v := n.st.View(); !v.ClusterState.Upgrade.Active() && n.staged == nil && n.job.Idle() {
 		again()
 		return
 	}
-	f := change.UpgradeFacts{Self: n.id, Now: n.w.wall(), Mutation: n.w.sch.Mutation}
+	f := change.UpgradeFacts{Self: n.id, Now: n.w.wall(), Open: n.st.View().Open}
 	n.call(append(n.hostsOf(n.roster.Hosts), n), func(o *node) {
 		if v := o.st.View(); v.Known && !o.starting && admitEachOther(n, o) {
 			f.Members = append(f.Members, change.UpgradeMember{Node: o.id, Version: v.ClusterState.Version, Busy: v.Busy, Postgres: o.look(),
@@ -101,7 +117,7 @@ func (n *node) driveUpgrade() {
 		}
 	}, func() {
 		n.readState(func(r cluster.ClusterState, ok bool) {
-			if !ok || n.starting {
+			if !ok || n.job.beginning {
 				again()
 				return
 			}
@@ -121,27 +137,26 @@ func (n *node) driveUpgrade() {
 }
 
 func (n *node) advanceUpgrade(r cluster.ClusterState, f change.UpgradeFacts) cluster.ClusterState {
-	j, now := &n.job, n.w.now
-	if !r.Upgrade.Active() {
-		*j = upgradeJob{prepared: j.prepared && j.since == 0, converting: j.converting}
-	} else if j.since != r.Upgrade.Since {
-		j.since, j.sinceAt, j.primaryAt, j.failure = r.Upgrade.Since, now, now, ""
-	}
-	if slices.ContainsFunc(f.Members, func(m change.UpgradeMember) bool { return m.Node == r.Primary.Node }) {
-		j.primaryAt = now
-	}
 	if n.staged != nil && change.MayDiscardConversion(r, n.staged.inc) {
 		n.staged = nil
 	}
-	f.Prepared, f.Converted, f.Analyzed, f.Failure = j.prepared, j.converted, j.analyzed, j.failure
-	f.PrimarySilent, f.Overdue = now-j.primaryAt > upgradeSilence, now-j.sinceAt > upgradeOverdue
-	f.Restarted = now-j.sinceAt > upgradeSilence
 	next := r.Clone()
-	switch task := change.AdvanceUpgrade(&next, f); {
-	case task == change.Convert && !j.converting:
-		n.convert(r.Upgrade)
-	case task == change.Analyze:
-		j.analyzed = n.st.View().Open
+	for _, step := range n.job.Advance(&next, f) {
+		switch step {
+		case change.CancelTask, change.ResumeProxies: // a task may end before it is cancelled, and there are no proxies
+		case change.Convert:
+			n.convert(r.Upgrade)
+		case change.Analyze:
+			n.tell(n.w.lifecycleRnd.between(0, 300), func() {
+				result := change.TaskResult{Of: r.Upgrade, Open: n.st.View().Open}
+				if !result.Open {
+					result.Failure = "cannot connect"
+				}
+				n.job.TaskEnded(result)
+			})
+		default:
+			n.unknownStep(step)
+		}
 	}
 	return next
 }
@@ -149,10 +164,8 @@ func (n *node) advanceUpgrade(r cluster.ClusterState, f change.UpgradeFacts) clu
 // convert is pg_upgrade. The new directory has the same commits on a new timeline.
 func (n *node) convert(u cluster.Upgrade) {
 	p, next := &n.pg, &postgres{exists: true, inc: cluster.Incarnation(n.w.uid()), major: u.To.Major, primaryD: true, controlTL: u.Timeline}
-	n.job.converting = true
 	n.steps(func() {
 		if p.running || p.starting || !p.exists || n.diskFull {
-			n.job.failure = "pg_upgrade failed"
 			return
 		}
 		p.append(rec{tl: n.tl(), uid: n.w.uid()}) // it starts and stops the old server
@@ -165,9 +178,11 @@ func (n *node) convert(u cluster.Upgrade) {
 		n.staged, n.spoiled = next, false
 	}, func() {
 		n.tell(n.w.lifecycleRnd.between(0, 2500), func() {
-			if n.job.converting = false; n.staged == next && n.job.since == u.Since {
-				n.job.converted = &change.Converted{Incarnation: next.inc, History: next.hist, System: strconv.Itoa(int(next.inc)), OldSystem: "1"}
+			result := change.TaskResult{Of: u, Failure: "pg_upgrade failed"}
+			if n.staged == next {
+				result = change.TaskResult{Of: u, Converted: &change.Converted{Incarnation: next.inc, History: next.hist, System: strconv.Itoa(int(next.inc)), OldSystem: "1"}}
 			}
+			n.job.TaskEnded(result)
 		})
 	})
 }
@@ -243,6 +258,7 @@ func generateUpgrade(seed uint64) Schedule {
 	if r.chance(0.3) {
 		s.Faults = append(s.Faults, Fault{At: at + r.between(2000, 7000), What: "abort-upgrade", Node: r.n(s.Nodes)})
 	}
+	s.addInterruptions(at, int(seed/21)%s.Nodes, 8)
 	for range r.n(5) {
 		s.Faults = append(s.Faults, Fault{At: at + r.between(-500, 7000), What: upgradeFaults[r.n(len(upgradeFaults))], Node: r.n(s.Nodes), To: r.n(s.Nodes), For: r.between(300, 12000)})
 	}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 )
 
 // ms is the unit of the simulated clock.
@@ -328,17 +329,18 @@ func (n *node) flushTime() ms {
 
 // Coverage counts what was reached over many runs.
 type Coverage struct {
-	Effects map[string]int
-	Events  map[string]int
-	Marks   uint64
-	Alarms  uint64
-	Steps   int
-	Acked   int
+	Effects     map[string]int
+	Events      map[string]int
+	Interrupted map[change.Step]int // crashes after each step
+	Marks       uint64
+	Alarms      uint64
+	Steps       int
+	Acked       int
 }
 
 // NewCoverage returns an empty one.
 func NewCoverage() Coverage {
-	return Coverage{Effects: map[string]int{}, Events: map[string]int{}}
+	return Coverage{Effects: map[string]int{}, Events: map[string]int{}, Interrupted: map[change.Step]int{}}
 }
 
 // Add sums another run's into c.
@@ -348,6 +350,9 @@ func (c *Coverage) Add(o Coverage) {
 	}
 	for k, v := range o.Events {
 		c.Events[k] += v
+	}
+	for k, v := range o.Interrupted {
+		c.Interrupted[k] += v
 	}
 	c.Marks |= o.Marks
 	c.Alarms |= o.Alarms
@@ -373,6 +378,7 @@ func (c Coverage) Report() string {
 		}
 		b.WriteString("\n")
 	}
+	fmt.Fprintf(&b, "crashes after steps: %v\n", c.Interrupted)
 	fmt.Fprintf(&b, "never reached: %v", c.Missing())
 	return b.String()
 }
