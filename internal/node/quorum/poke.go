@@ -46,7 +46,7 @@ func (n *Node) refill() {
 	n.work.Go(func() {
 		defer n.refilling.Store(false)
 		if err := n.spare.fill(); err != nil {
-			n.slog.Warn("disk space reserved for Raft is used up", "err", err)
+			n.slog.Warn("cannot restore the disk space reserved for Raft", "err", err)
 		}
 	})
 }

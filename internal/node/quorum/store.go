@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -194,7 +195,9 @@ func wipe(dir string) error {
 // store is the Raft log on disk. When the disk is full it uses the reserved space.
 type store struct {
 	*raftboltdb.BoltStore
-	spare *reserve
+	spare        *reserve
+	path         string
+	allocatedFor atomic.Int64 // the file's size at the last allocateAhead
 }
 
 func openStore(dir string, spare *reserve) (*store, error) {
@@ -207,7 +210,25 @@ func openStore(dir string, spare *reserve) (*store, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open the Raft log %s: %w", path, err)
 	}
-	return &store{BoltStore: bolt, spare: spare}, nil
+	s := &store{BoltStore: bolt, spare: spare, path: path}
+	s.allocateAhead()
+	return s, nil
+}
+
+// allocateAhead gives the log's file the blocks that it will grow into, which no other writer can
+// take. Where that fails, as on a copy-on-write file system, the reserve remains.
+func (s *store) allocateAhead() {
+	if s.spare.bytes <= 0 {
+		return
+	}
+	f, err := os.OpenFile(s.path, os.O_WRONLY, 0)
+	if err != nil {
+		return
+	}
+	defer f.Close()
+	if info, err := f.Stat(); err == nil && info.Size() != s.allocatedFor.Load() && allocateBeyond(f, info.Size()+s.spare.bytes/4) == nil {
+		s.allocatedFor.Store(info.Size())
+	}
 }
 
 // StoreLog implements raft.LogStore.
@@ -215,6 +236,7 @@ func (s *store) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l})
 
 // StoreLogs implements raft.LogStore.
 func (s *store) StoreLogs(ls []*raft.Log) error {
+	defer s.allocateAhead()
 	return s.spare.spend(func() error { return s.BoltStore.StoreLogs(ls) })
 }
 
@@ -264,11 +286,10 @@ func (r *reserve) fill() error {
 			return fmt.Errorf("reserve space: %w", err)
 		}
 		if free := int64(fs.Bavail) * int64(fs.Bsize); free < 2*r.bytes-have { //nolint:unconvert // Bsize is narrower on darwin
-			_ = os.Remove(r.path)
 			return fmt.Errorf("reserve %d bytes in %s: only %d are free; free some disk space", r.bytes, filepath.Dir(r.path), free)
 		}
 		if err := allocate(f, r.bytes); err != nil {
-			_ = os.Remove(r.path)
+			_ = f.Truncate(have)
 			return fmt.Errorf("reserve %d bytes in %s: %w", r.bytes, filepath.Dir(r.path), err)
 		}
 	}
@@ -276,20 +297,30 @@ func (r *reserve) fill() error {
 	return nil
 }
 
-// spend runs write, and once more in the reserved space if the disk is full.
+// spend runs write, and again in reserved space while the disk is full.
 func (r *reserve) spend(write func() error) error {
 	err := write()
-	if !diskFull(err) {
-		return err
+	for diskFull(err) {
+		if !r.release() {
+			return fmt.Errorf("%w (and no space is reserved)", err)
+		}
+		err = write()
 	}
+	return err
+}
+
+// releaseStep is small, because whatever fills the disk takes what Raft does not use at once.
+const releaseStep = 64 << 10
+
+// release frees a part of the reserve, and at last its inode.
+func (r *reserve) release() bool {
 	r.mu.Lock()
+	defer r.mu.Unlock()
 	r.whole = false
-	gone := os.Remove(r.path)
-	r.mu.Unlock()
-	if gone != nil {
-		return fmt.Errorf("%w (and no space is reserved)", err)
+	if info, err := os.Stat(r.path); err == nil && info.Size() > releaseStep {
+		return os.Truncate(r.path, info.Size()-releaseStep) == nil
 	}
-	return write()
+	return os.Remove(r.path) == nil
 }
 
 func (r *reserve) isReserved() bool {

@@ -71,6 +71,21 @@ func set(t *testing.T, n *Node, data []byte) Value {
 	return r.Value
 }
 
+func fillDisk(t *testing.T, path string) {
+	t.Helper()
+	f, err := os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	for block := make([]byte, 4096); err == nil; {
+		_, err = f.Write(block)
+	}
+	if !errors.Is(err, unix.ENOSPC) {
+		t.Fatal(err)
+	}
+}
+
 // TestFullDisk: on a full disk the cluster state can still be
 // written, in the space it reserved, and takes that again when there is room.
 func TestFullDisk(t *testing.T) {
@@ -92,19 +107,14 @@ func TestFullDisk(t *testing.T) {
 		t.Fatal("no space is reserved on an empty disk")
 	}
 	filler := filepath.Join(disk, "filler")
-	f, err := os.Create(filler)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for block := make([]byte, 4096); err == nil; {
-		_, err = f.Write(block)
-	}
-	if err := errors.Join(f.Close(), map[bool]error{false: err}[errors.Is(err, unix.ENOSPC)]); err != nil {
-		t.Fatal(err)
-	}
 	var last Value
-	for i := range 60 { // more than the file has room for already
+	for i := range 100 { // more than the file has room for already
+		fillDisk(t, filler) // as a log does, which takes whatever is freed
 		last = set(t, n, bytes.Repeat([]byte{byte(i)}, 8<<10))
+		if i == 20 && !n.Status().Reserved {
+			t.Error("the log's own blocks did not last for 20 writes")
+		}
+		_ = n.spare.fill() // fails, and must keep what is left
 	}
 	if n.Status().Reserved {
 		t.Error("the disk is full and the reserved space still there: the test shows nothing")
