@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
@@ -107,7 +108,7 @@ func renderStatus(s api.Status, now time.Time, verbose bool) string {
 func statusSummary(s api.Status) string {
 	state := "accepting writes"
 	switch {
-	case !s.Known && s.Majority():
+	case !s.Known && s.Majority() && !s.NoQuorum:
 		return fmt.Sprintf("Cluster %s: starting\n", s.Cluster)
 	case !s.Known:
 		return fmt.Sprintf("Cluster %s: state unknown, no Raft quorum\n", s.Cluster)
@@ -119,6 +120,8 @@ func statusSummary(s api.Status) string {
 		state = "NOT accepting writes"
 	case slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Node == s.Primary && m.Alarms[cluster.AlarmStalled.String()] != "" }):
 		state = "commits BLOCKED waiting for standbys"
+	case slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Node == s.Primary && m.Alarms[instance.AlarmReadOnly.String()] != "" }):
+		state = "READ-ONLY by default"
 	case s.Degraded != nil:
 		state += ", DEGRADED"
 	}

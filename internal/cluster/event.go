@@ -121,6 +121,10 @@ type Postgres struct {
 	SendersUnknown bool `json:"SendersUnknown,omitempty"`
 	// DiskFull means that writes to tables fail, or are about to, for lack of space or inodes.
 	DiskFull bool `json:"DiskFull,omitempty"`
+	// NoSpace means that nothing is left on the disk of the data directory or the WAL. Even logins fail.
+	NoSpace bool `json:"NoSpace,omitempty"`
+	// NoXIDs means that a primary refuses every write to prevent transaction ID wraparound.
+	NoXIDs bool `json:"NoXIDs,omitempty"`
 	// Problem says why a failover that involves this standby may fail or be slow.
 	Problem      string      `json:"Problem,omitempty"`
 	NeedsRestart RestartNeed `json:"NeedsRestart,omitempty"`
@@ -175,6 +179,9 @@ type Probed struct {
 	OK      bool
 	Refuses Refusal
 }
+
+// AgentChecked says why this node's agent could not start again or reconnect to its peers.
+type AgentChecked struct{ CannotStart string }
 
 // Refusal is why a server that runs lets no new session in, whoever asks.
 type Refusal uint8
@@ -237,6 +244,7 @@ type Announcement struct {
 }
 
 func (Started) event()      {}
+func (AgentChecked) event() {}
 func (Tick) event()         {}
 func (ReadDone) event()     {}
 func (ProposeDone) event()  {}

@@ -68,6 +68,12 @@ func (m *machine) followStep() {
 		}
 		m.announceRebuild() // and it goes on confirming until it is out of S
 	}
+	if m.standsAside() {
+		if m.pg.Running {
+			m.stop(true) // a clean stop needs space
+		}
+		return
+	}
 	if m.follow.epoch != m.cluster.Epoch || !m.pg.Running {
 		if m.now < m.follow.retryAt {
 			return

@@ -43,6 +43,14 @@ func (m *machine) restartObstacle() string {
 	return ""
 }
 
+// cannotStart says why this member would not serve again after a restart.
+func (m *machine) cannotStart() string {
+	if m.pg.NoXIDs { // every primary begins with a commit, and a promoted standby would lack IDs too
+		return m.pg.WritesFail()
+	}
+	return cmp.Or(m.agentFault, m.pg.CannotStart)
+}
+
 // latest returns a node's current heartbeat, and false if its agent is silent.
 func (m *machine) latest(id NodeID) (Heartbeat, bool) {
 	switch {

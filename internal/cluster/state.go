@@ -61,6 +61,8 @@ type State struct {
 	refuses   Refusal // as last probed, and since when
 	refusesAt time.Duration
 
+	agentFault string // see AgentChecked
+
 	leader  bool
 	ready   bool // the cluster state was read since leadership began
 	peers   []peer
@@ -79,6 +81,7 @@ type State struct {
 	drainUntil time.Duration // see drain
 
 	spaceAt   time.Duration // when no disk was full last
+	noSpace   bool          // from Postgres.NoSpace until no disk is full
 	hand      handover
 	startBy   time.Duration // until then our Postgres starts by announcement, and nobody need take over
 	voter     voting

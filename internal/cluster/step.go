@@ -69,6 +69,8 @@ func Step(s State, ev Event) (State, []Effect) {
 		m.linkProbed(e)
 	case CheckLinks:
 		m.checkLinks = true
+	case AgentChecked:
+		m.agentFault = e.CannotStart
 	case Command:
 		m.command(e)
 	}
@@ -306,7 +308,7 @@ func (m *machine) ownHeartbeat() Heartbeat {
 	own := m.ownSighting()
 	return Heartbeat{Epoch: m.heard, Version: m.cluster.Version, Member: m.self(), Leading: m.lead.phase != leadOff,
 		Healthy: m.healthy(), Starting: m.starting(), Disk: m.probeOK && m.pg.Headroom, Timeline: own.Timeline, End: own.LSN,
-		SelfPromoted: m.selfPromotedTimeline(), KnowsSelfPromotion: true, CannotStart: m.pg.CannotStart, Pages: m.ownPages(),
+		SelfPromoted: m.selfPromotedTimeline(), KnowsSelfPromotion: true, CannotStart: m.cannotStart(), Pages: m.ownPages(),
 		Qualified: m.qualified(), Broken: m.pg.Exists && m.pg.Replayable < m.pg.End, Fetching: m.op.kind == opReclone || m.op.kind == opRewind,
 		Voter: m.voter.id, VoterIndex: m.voter.index, Received: m.pg.Received, Replayed: m.pg.Replayed, Seen: m.seen,
 		ReportsBlocked: true, Listening: m.pg.Running && !m.pg.Foreign && m.refuses == RefusesNone, Blocked: m.ownBlocked(),
@@ -400,6 +402,7 @@ func (m *machine) observe(pg Postgres) {
 	if !m.pg.DiskFull {
 		m.spaceAt = m.now
 	}
+	m.noSpace = pg.NoSpace || m.noSpace && pg.DiskFull
 	m.pg, m.pgKnown = pg, true
 	if pg.Made != 0 { // told each time: the answer to a Reclone may come when nobody waits for it any more
 		m.disk.Incarnation = pg.Made

@@ -43,6 +43,10 @@ func (m *machine) startHand(c Command) {
 		m.answer(c.ID, false, "the synchronous standbys are changing: try again in a moment")
 		return
 	}
+	if m.pg.NoXIDs {
+		m.answer(c.ID, false, m.pg.WritesFail()+", so no primary would admit clients afterwards: follow the alarm in `holdfast status` first")
+		return
+	}
 	target := c.Node
 	if c.Kind == Switchover {
 		if target == "" {

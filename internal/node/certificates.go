@@ -129,6 +129,17 @@ func (c *certificates) list() []api.Certificate {
 	return all
 }
 
+// expiredCertificate says why peers would refuse this node's next connection. Open ones go on
+// working, so nothing else shows it. An expired postgres.tls is replaced by a built-in certificate.
+func expiredCertificate(certs []api.Certificate, now time.Time) string {
+	for _, c := range certs {
+		if c.Kind != api.CertServer && c.Expires.Before(now) {
+			return fmt.Sprintf("its %s certificate has expired, and the other members accept no new connection with it", c.Kind)
+		}
+	}
+	return ""
+}
+
 func expiryWarning(certs []api.Certificate, now time.Time) string {
 	var warnings []string
 	for _, c := range certs {

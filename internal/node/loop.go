@@ -17,6 +17,7 @@ type eventLoop struct {
 	pace     pacer
 	logged   map[string]time.Time // see worthLogging
 	guarded  *bool                // what the guard was last told
+	fault    string               // the last AgentChecked
 	roleWake chan struct{}        // see Control.RoleChanged
 }
 
@@ -60,6 +61,9 @@ func (l *eventLoop) run(ctx context.Context, disk cluster.Disk) error {
 			}
 			s = l.step(s, l.pace.tick())
 			l.pace.prepareElection()
+			if fault := expiredCertificate(l.host.certs.list(), time.Now()); fault != l.fault {
+				l.fault, s = fault, l.step(s, cluster.AgentChecked{CannotStart: fault})
+			}
 			l.status.readiness.update(s, l.board)
 			if l.pace.updateIdle() { // a failover needs the disk for itself
 				l.obs.saveJournal()

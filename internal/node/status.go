@@ -32,6 +32,9 @@ func (r *reporter) local() api.Local {
 		Phase: v.Phase, Open: v.Open, Promise: v.Promise, Postgres: v.pg, Alarms: r.obs.activeAlarms(), Startup: v.startup, Failed: v.failed,
 		Archive: r.archive.archiveStatus(), Disks: r.host.disks.Volumes(), Certificates: r.host.certs.list()}
 	l.Recovering, l.RecoveryAbandoned = r.recovering.Load(), r.o.recovery.lastAbandoned()
+	if !v.Known {
+		l.WithoutStateFor = time.Since(r.start)
+	}
 	l.AwaitsRaft, l.Busy = !r.store.votes(), v.Busy
 	l.Failovers, l.Seen = r.obs.failovers()
 	l.Proxies = r.proxies.hub.Proxies()

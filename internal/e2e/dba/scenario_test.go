@@ -29,12 +29,7 @@ func startScenario(t *testing.T, o clustertest.Options, settings ...string) *sce
 	c := clustertest.New(t, o)
 	for _, n := range c.Nodes {
 		for _, setting := range settings {
-			n.EditConfig(func(text string) string {
-				if !strings.Contains(text, "\n  settings:\n") {
-					text = strings.Replace(text, "\npostgres:\n", "\npostgres:\n  settings:\n", 1)
-				}
-				return strings.Replace(text, "\n  settings:\n", "\n  settings:\n    "+setting+"\n", 1)
-			})
+			n.EditConfig(withSetting(setting))
 		}
 	}
 	c.Bootstrap()
@@ -131,4 +126,14 @@ func (s *scenario) failOverAndRewind() {
 		s.t.Error("the former primary was recloned instead of rewound")
 	}
 	s.load.Verify()
+}
+
+// withSetting returns an edit that adds a line to postgres.settings in node.yaml.
+func withSetting(setting string) func(string) string {
+	return func(text string) string {
+		if !strings.Contains(text, "\n  settings:\n") {
+			text = strings.Replace(text, "\npostgres:\n", "\npostgres:\n  settings:\n", 1)
+		}
+		return strings.Replace(text, "\n  settings:\n", "\n  settings:\n    "+setting+"\n", 1)
+	}
 }

@@ -204,3 +204,25 @@ func TestDiskForecastAndAlarm(t *testing.T) {
 		t.Errorf("no forecast in status or in\n%s", metrics)
 	}
 }
+
+// Open connections outlive their certificates, so only the next reconnect would show the fault.
+func TestExpiredCertificateIsNotReady(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}})
+	c.Await("readiness", func(s api.Status) bool { return s.FailoverReady })
+	path := filepath.Join(c.InitDir, "ca")
+	ca, err := pki.ParseCA([]byte(fileText(t, path+".crt")), []byte(fileText(t, path+".key")))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, n := range c.Nodes[1:] {
+		setExpiry(t, ca, filepath.Join(n.EtcDir(), "node.crt"), time.Now().Add(5*time.Second))
+		n.MustRun("config", "reload")
+		c.Await("the expiry", func(s api.Status) bool {
+			return !s.FailoverReady && strings.HasPrefix(s.FailoverReason, n.Name+" could not restart: its node certificate has expired")
+		})
+		n.Install(filepath.Join(c.InitDir, n.Name))
+		n.MustRun("config", "reload")
+		c.Await("readiness", func(s api.Status) bool { return s.FailoverReady })
+	}
+}

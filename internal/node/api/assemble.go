@@ -63,6 +63,9 @@ func Assemble(name, asked string, members []Member, answers []*Local, errs []err
 		if l != nil && l.Node == r.Primary.Node {
 			s.Lowered = l.Lowered
 			end, s.Phase, s.Open = l.Postgres.End, l.Phase, l.Open && l.ClusterState.Epoch == r.Epoch
+			if why := l.Postgres.WritesFail(); s.Open && why != "" {
+				s.Open, s.WritesFail = false, why
+			}
 		}
 	}
 	for i := range members {
@@ -95,6 +98,7 @@ func describeMember(m *Member, l *Local, err error, r cluster.ClusterState, end 
 	m.Disks, m.Certificates = l.Disks, l.Certificates
 	m.Pages = l.Pages
 	p := l.Postgres
+	m.noSpace = p.DiskFull
 	if p.Exists {
 		m.Incarnation = p.Incarnation
 	}

@@ -32,6 +32,8 @@ func (m Member) waiting(s *Status) string {
 			return "is unreachable; it stays synchronous while its Postgres acknowledges commits"
 		}
 		return "is unreachable"
+	case m.noSpace && m.State == StateStopped && m.Role != RolePrimary:
+		return "has a full disk and stays stopped, so that clients try the other hosts; it starts once 16 MB are free"
 	case m.Role != RoleStandby && m.Role != RoleReader || !m.Answers || m.InS && m.Follows != "":
 		return ""
 	case m.State == StateStreaming && m.Role == RoleStandby && !m.InS && !m.SameZone:
@@ -68,6 +70,9 @@ func (m Member) lastFailure() string {
 	return fmt.Sprintf("; the last rewind or clone failed at %s: %s", m.Failed.At.UTC().Format(time.TimeOnly+" MST"), m.Failed.Why)
 }
 
+// electionTakes is longer than any Raft election that succeeds.
+const electionTakes = 20 * time.Second
+
 // describeStartup says why nobody has read the cluster state.
 func (s *Status) describeStartup(answers []*Local) {
 	for _, l := range answers {
@@ -75,12 +80,28 @@ func (s *Status) describeStartup(answers []*Local) {
 			s.Waiting = append(s.Waiting, l.Startup)
 		}
 	}
-	switch {
+	var idle []string // their agents answer, but Raft does not run there
+	waited := 0
+	for i, l := range answers {
+		if l != nil && l.AwaitsRaft {
+			idle = append(idle, s.Members[i].Node)
+		}
+		if l != nil && l.WithoutStateFor > electionTakes {
+			waited++
+		}
+	}
+	const recover = "run `holdfast cluster recover` on the member with the most recent data"
+	switch s.NoQuorum = len(s.Waiting) == 0 && (!s.Majority() || 2*waited > len(answers)); {
 	case len(s.Waiting) > 0:
+	case s.Majority() && s.NoQuorum && len(idle) > 0:
+		s.Waiting = append(s.Waiting, "Raft has no majority, because the Raft state of "+strings.Join(idle, ", ")+
+			" is lost or outdated, and only a majority can admit a member again: start any member that is down; if that is not enough, "+recover)
+	case s.Majority() && s.NoQuorum:
+		s.Waiting = append(s.Waiting, "Raft cannot elect a leader although most agents answer: check the network between them, their disks and their logs; if most voters are lost for good, "+recover)
 	case s.Majority():
 		s.Waiting = append(s.Waiting, "Raft is electing a leader; this takes a few seconds")
 	default:
-		s.Waiting = append(s.Waiting, "the cluster state is unavailable: a majority of the members is unreachable")
+		s.Waiting = append(s.Waiting, "the cluster state is unavailable: a majority of the members is unreachable; start them, or if they are lost for good, "+recover)
 	}
 }
 
@@ -101,6 +122,8 @@ func (s *Status) waiting(answers []*Local) {
 		return
 	case s.Electing:
 		say("epoch %d has no primary yet: %d of (%s) must report their WAL position", s.Epoch, s.Quorum, strings.Join(s.S, ", "))
+	case s.WritesFail != "":
+		say("primary %s admits clients, but writes fail: %s", s.Primary, s.WritesFail)
 	case !s.Open && s.Phase != "":
 		say("primary %s is not ready: %s", s.Primary, phaseWords[s.Phase])
 	case !s.Open:

@@ -40,12 +40,13 @@ func TestShortage(t *testing.T) {
 		want                               shortage
 	}{
 		{1000, 500, 0, 0, false, shortage{}},
-		{1000, 100, 9000, 900, false, shortage{"100 MB", false}},
-		{1000, 3, 9000, 100, false, shortage{"3 MB", true}},
-		{1000, 500, 9000, 100, false, shortage{"100 inodes", false}},
-		{1000, 100, 9000, 0, false, shortage{"0 inodes", true}},
+		{1000, 100, 9000, 900, false, shortage{"100 MB", false, false}},
+		{1000, 3, 9000, 100, false, shortage{"3 MB", true, false}},
+		{1000, 500, 9000, 100, false, shortage{"100 inodes", false, false}},
+		{1000, 100, 9000, 0, false, shortage{"0 inodes", true, true}},
+		{1000, 0, 9000, 900, false, shortage{"0 MB", true, true}},
 		{64, 10, 9000, 900, true, shortage{}},
-		{64, 0, 9000, 900, true, shortage{"0 MB", true}},
+		{64, 0, 9000, 900, true, shortage{"0 MB", true, false}},
 	} {
 		st := unix.Statfs_t{Bsize: 1 << 20, Blocks: c.sizeMB, Bavail: c.freeMB, Files: c.inodes, Ffree: c.freeInodes}
 		if got := shortageOf(st, c.tablespace); got != c.want {

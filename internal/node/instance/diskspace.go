@@ -55,6 +55,7 @@ func checkFreeSpace(path string) error {
 type shortage struct {
 	text string
 	full bool // writes fail, or are about to
+	none bool // nothing is left for the data directory or the WAL
 }
 
 // diskShortage returns the worst shortage of the data directory, the WAL and the tablespaces.
@@ -65,8 +66,8 @@ func (en *env) diskShortage() (worst shortage) {
 		if unix.Statfs(path, &st) != nil {
 			continue
 		}
-		if s := shortageOf(st, i >= len(paths)); s.text != "" && (worst.text == "" || s.full && !worst.full) {
-			worst = shortage{"the disk of " + resolveSymlinks(path) + " has " + s.text + " free", s.full}
+		if s := shortageOf(st, i >= len(paths)); s.text != "" && (worst.text == "" || s.full && !worst.full || s.none && !worst.none) {
+			worst = shortage{"the disk of " + resolveSymlinks(path) + " has " + s.text + " free", s.full, s.none}
 		}
 	}
 	return worst
@@ -79,12 +80,12 @@ func shortageOf(st unix.Statfs_t, tablespace bool) shortage {
 		reserve = min(reserve, int64(st.Blocks)*st.Bsize/10)
 	}
 	inodeReserve := min(minFreeInodes, st.Files/10) // 0 where inodes are allocated dynamically
-	full := free < reserve/8
+	full, none := free < reserve/8, !tablespace && (free < 1<<20 || inodeReserve > 0 && st.Ffree < 2)
 	switch {
 	case st.Ffree < inodeReserve && !full:
-		return shortage{fmt.Sprintf("%d inodes", st.Ffree), st.Ffree <= inodeReserve/8}
+		return shortage{fmt.Sprintf("%d inodes", st.Ffree), st.Ffree <= inodeReserve/8 || none, none}
 	case free < reserve:
-		return shortage{fmt.Sprintf("%d MB", free>>20), full}
+		return shortage{fmt.Sprintf("%d MB", free>>20), full, none}
 	}
 	return shortage{}
 }

@@ -36,6 +36,7 @@ type maintainer struct {
 	catalog      catalog.Repairer
 	logical      logicalSlots
 	xmins        xminReleaser
+	writable     writability
 	conn         *pgx.Conn
 	login        login // of conn
 	system       string
@@ -47,9 +48,10 @@ type maintainer struct {
 
 func newMaintainer(i *Instance) *maintainer {
 	return &maintainer{env: i.env, config: i.config, observed: i.observed, postmaster: i.postmaster, sessions: i.sessions,
-		catalog: catalog.Repairer{Log: i.log},
-		logical: logicalSlots{env: i.env, config: i.config, postmaster: i.postmaster},
-		xmins:   xminReleaser{env: i.env, certs: i.certs, peers: i.peers}}
+		catalog:  catalog.Repairer{Log: i.log},
+		writable: writability{board: i.cfg.Alarms},
+		logical:  logicalSlots{env: i.env, config: i.config, postmaster: i.postmaster},
+		xmins:    xminReleaser{env: i.env, certs: i.certs, peers: i.peers}}
 }
 
 func (mt *maintainer) run(ctx context.Context) {
@@ -123,7 +125,7 @@ func (mt *maintainer) round(ctx context.Context) error {
 	if roleOIDs != mt.roleOIDs {
 		mt.roleOIDs, mt.evictUntil = roleOIDs, time.Now().Add(evictPeriod)
 	}
-	errs := []error{mt.evict(ctx)}
+	errs := []error{mt.evict(ctx), mt.writable.check(ctx, mt.conn, f.primary, loadedAt)}
 	if f.primary {
 		errs = append(errs, mt.catalog.Repair(ctx, mt.conn))
 	}

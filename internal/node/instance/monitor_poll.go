@@ -43,7 +43,8 @@ func (mo *monitor) pollWith(ctx context.Context, w *pollSession) cluster.Postgre
 	}
 	v.Made, v.ShutdownBlocked, v.WaitsCancelled = mo.data.currentIncarnation(), mo.postmaster.stopBlockers(), mo.syncRep.cancelledWaits()
 	v.AcceptsClients = v.Running && v.Primary && !v.Foreign && mo.access.acceptsWrites(s)
-	v.DiskFull = mo.data.status.shortage().full
+	short := mo.data.status.shortage()
+	v.DiskFull, v.NoSpace, v.NoXIDs = short.full, short.none, s != nil && s.noXIDs.Load()
 	mo.checker.annotate(&v, s)
 	mo.promotions.annotate(&v)
 	mo.observed.record(v, s)

@@ -43,6 +43,7 @@ type server struct {
 	exited       chan struct{}
 	logOffset    int64       // log size at its start; -1 if unknown
 	syncVerified atomic.Bool // commits are known to wait for the standbys in the SSN
+	noXIDs       atomic.Bool // the last probe was refused a transaction ID
 
 	limits atomic.Pointer[serverLimits] // nil until known
 }

@@ -189,6 +189,9 @@ func (pb *prober) probeFresh(ctx context.Context) (bool, cluster.Refusal) {
 	}
 }
 
+// programLimitExceeded is how Postgres refuses to assign a transaction ID near wraparound.
+const programLimitExceeded = "54000"
+
 const probeSQL = `SELECT CASE WHEN pg_is_in_recovery() THEN false ELSE pg_logical_emit_message(true, 'holdfast', 'probe') IS NOT NULL END`
 
 func (pb *prober) probeOnce(ctx context.Context) (ok bool, err error) {
@@ -206,6 +209,9 @@ func (pb *prober) probeOnce(ctx context.Context) (ok bool, err error) {
 	wrote := false
 	err = c.QueryRow(ctx, probeSQL, pgx.QueryExecModeExec).Scan(&wrote) // preparing it would take another round trip
 	pb.sessions.offerSpare(ctx, c, s)
+	if err == nil || sqlState(err) == programLimitExceeded {
+		s.noXIDs.Store(err != nil)
+	}
 	if err != nil {
 		return refusal(err) != cluster.RefusesNone, err
 	}
