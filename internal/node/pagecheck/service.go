@@ -236,10 +236,8 @@ func (s *Service) work(ctx context.Context) (pause time.Duration, err error) {
 	if st.Incarnation == 0 || !st.Running {
 		return idleInterval, errNotRunning
 	}
-	if s.server().Version == "" { // for when damage keeps Postgres from answering
-		if _, err := s.queryServer(ctx); err != nil {
-			return retryInterval, err
-		}
+	if _, err := s.queryServer(ctx); err != nil { // pg_checksums may have run since
+		return retryInterval, err
 	}
 	if err := s.attend(ctx); err != nil {
 		return retryInterval, err
