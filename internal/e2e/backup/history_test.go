@@ -96,6 +96,7 @@ func (h *history) run(steps int) {
 		{"crash the primary", h.crash}, {"switch over", h.switchOver}, {"stop and start", h.stopAndStart},
 		{"ALTER SYSTEM", h.alterSystem}, {"raise a limit", h.raiseLimit}, {"change tables", h.changeTables}, {"add a tablespace", h.addTablespace},
 		{"back up and prune", h.backUpAndPrune}, {"outage", h.toggleOutage}, {"throttle", h.throttle},
+		{"damage a page", h.damagePage},
 		{"damage", h.damage}, {"damage", h.damage}, {"damage", h.damage}, {"lose the newest tails", h.loseTails},
 	}
 	h.check()

@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -340,4 +342,59 @@ func (h *history) damagePage() {
 	}
 	delete(h.facts, "ALTER SYSTEM") // its member may be rebuilt
 	h.awaitSound(name)
+}
+
+func TestPageDamageHistory(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	h := newHistory(t, 1)
+	h.addTablespace()
+	h.damagePage()
+	h.run(0)
+}
+
+// TestDamageWithoutChecksums also resumes a scheduled check, and joins a member beside the damaged primary.
+func TestDamageWithoutChecksums(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newPagesCluster(t, clustertest.Options{})
+	a := c.Primary()
+	a.MustRun("cluster", "stop")
+	for _, n := range c.Nodes {
+		c.must(c.asOwnerOf(n.DataDir(), "pg_checksums", "--disable", "-D", n.DataDir()))
+	}
+	a.MustRun("cluster", "start")
+	c.createTables("t")
+	c.damageRelation(a, "public.t", flipBytes)
+	a.EditConfig(func(text string) string { return strings.Replace(text, "rate: 500MB", "rate: 10MB\n  every: 1s", 1) })
+	a.MustRun("config", "reload")
+	c.awaitAlarm(pagesDamaged, true)
+	restarted := time.Now()
+	a.MustRun("pause")
+	a.StopAgent()
+	a.Start()
+	s := c.Await("the end of the check", func(s api.Status) bool { return s.Open && s.Members[0].Pages != nil && s.Members[0].Pages.Checks > 0 })
+	if began := s.Members[0].Pages.Last.Began; began.After(restarted) {
+		t.Errorf("the check began anew at %s", began)
+	}
+	a.MustRun("resume")
+	c.wantText(a.MustRun("status"), "Pages: DAMAGED on a; data checksums are off", "table public.t", "differs from")
+	d := c.AddNode("d")
+	c.StartJoin("d")
+	c.AwaitMembers("a", "b", "c", "d")
+	c.awaitRows(d, "t")
+}
+
+// asOwnerOf runs a PostgreSQL program as the user who owns dir.
+func (c fixture) asOwnerOf(dir, program string, args ...string) error {
+	info, err := os.Stat(dir)
+	if err != nil {
+		return err
+	}
+	cmd := exec.CommandContext(c.t.Context(), filepath.Join(c.BinDir, program), args...)
+	if owner := info.Sys().(*syscall.Stat_t); int(owner.Uid) != os.Geteuid() {
+		cmd.Dir, cmd.SysProcAttr = dir, &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: owner.Uid, Gid: owner.Gid}}
+	}
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("%s: %w: %s", program, err, out)
+	}
+	return nil
 }
