@@ -168,7 +168,7 @@ func (s *Service) checkChunk(ctx context.Context, at Cursor, run *progress) (e e
 		e.peers = s.compare(ctx, st, Request{From: at, Rate: run.Rate}, run)
 		s.readVisibility(at, &e)
 	}
-	if _, p := e.firstProblem(); p == "" || s.extendFinding(at, run) {
+	if !e.hasProblem() || s.extendFinding(at, run) {
 		return e, nil
 	}
 	f, _, err := s.confirm(ctx, at, run)
@@ -241,7 +241,7 @@ func (s *Service) gather(ctx context.Context, at Cursor, run *progress) (e evide
 // finding's Problem is empty if there is none.
 func (s *Service) confirm(ctx context.Context, at Cursor, run *progress) (Finding, evidence, error) {
 	before, _, err := s.gather(ctx, at, run)
-	if _, p := before.firstProblem(); p == "" || err != nil {
+	if !before.hasProblem() || err != nil {
 		return Finding{}, before, err
 	}
 	wait.Sleep(ctx, confirmPause)

@@ -103,14 +103,14 @@ func (e evidence) localProblem(i int) Problem {
 	return ""
 }
 
-// firstProblem returns the first block with a problem. The problem is "" if there is none.
-func (e evidence) firstProblem() (i int, p Problem) {
+// hasProblem reports whether any block of the chunk has one.
+func (e evidence) hasProblem() bool {
 	for i := range chunkBlocks {
 		if p, _ := e.judge(i); p != "" {
-			return i, p
+			return true
 		}
 	}
-	return 0, ""
+	return false
 }
 
 // isLast reports whether the fork ends within this chunk on every member.
