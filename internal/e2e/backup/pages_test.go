@@ -230,7 +230,8 @@ func TestKindsOfDamage(t *testing.T) {
 	c.Await("the alarm after a restart", func(s api.Status) bool {
 		return s.Members[1].Answers && (s.Members[1].Alarms[pagesDamaged] != "" || c.fail("the restart cleared the alarm"))
 	})
-	a.Exec(clustertest.AppUser, "DROP TABLE public.dropped", "REINDEX TABLE public.rewritten")
+	a.Exec(clustertest.AppUser, "DROP TABLE public.dropped, public.placed", "REINDEX TABLE public.rewritten", "DROP TABLESPACE s")
+	c.flushPages() // a standby does not start with an in-place tablespace
 	c.Await("two findings fewer", func(s api.Status) bool { return len(s.Members[0].Pages.Damage) == 2 })
 	next := c.follow(a.Run("pages", "status").Stdout)
 	c.Await("sound standbys", func(s api.Status) bool { return s.FailoverReady && len(s.S) == 2 })
