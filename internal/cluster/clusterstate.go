@@ -54,6 +54,9 @@ type Branch struct {
 	// Adopted marks a timeline that pg_promote() began; it has its parent's epoch. It needs no new state
 	// format: an older agent that drops it could not act on it either.
 	Adopted bool `json:"Adopted,omitempty"`
+	// Forced marks a timeline that began with a person's consent to lose commits. It needs no new state
+	// format: without it, a primary only refuses an archive that it could have continued.
+	Forced bool `json:"Forced,omitempty"`
 }
 
 // Degraded says since when, and from which position on, the primary has been alone.

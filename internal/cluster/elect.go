@@ -417,6 +417,7 @@ func (m *machine) nameForced() {
 	}
 	next := m.named(best.Member, chain[:best.common], best.pos.LSN)
 	m.mark(MarkForced)
+	next.Chain[len(next.Chain)-1].Forced = true
 	next.S, next.K = nil, 0
 	next.Degraded = Degraded{LSN: best.pos.LSN, Wall: m.wall}
 	m.propose(propName, next, "elect "+string(best.Member.Node)+" with possible data loss")

@@ -55,7 +55,7 @@ func Recovered(last cluster.ClusterState, s Survivor, now time.Time) cluster.Clu
 		b.Epoch = r.Epoch - 1
 		r.Chain = append(r.Chain, b)
 	}
-	r.Chain = append(r.Chain, cluster.Branch{Epoch: r.Epoch, Timeline: r.Timeline, Fork: pg.End})
+	r.Chain = append(r.Chain, cluster.Branch{Epoch: r.Epoch, Timeline: r.Timeline, Fork: pg.End, Forced: true})
 
 	r.S, r.K, r.Paused = nil, 0, false
 	r.Degraded = cluster.Degraded{LSN: pg.End, Wall: time.Duration(now.UnixNano())}

@@ -135,10 +135,12 @@ func (n *node) deliver(ev cluster.Event) {
 	if w.Log != nil {
 		n.tellStep(ev, effects)
 	}
-	if v := st.View(); v.Known && v.ClusterState.Release != n.version {
+	v := st.View()
+	if v.Known && v.ClusterState.Release != n.version {
 		n.switchRelease(v.ClusterState)
 		return
 	}
+	n.checkConfirmed(v, ev, effects)
 	for _, e := range effects {
 		if !w.quiet && !w.calm && w.sch.CrashBetween > 0 && len(effects) > 1 && w.rnd.chance(w.sch.CrashBetween) {
 			w.logf("%s: the agent dies between two effects", n.id)

@@ -16,6 +16,9 @@ type truth struct {
 	spent   cluster.Timeline
 	rest    map[proposal][]cluster.Report // what a naming rests on
 
+	confirmed [8]cluster.Sighting // see checkConfirmed
+	promised  [8]cluster.Epoch    // when the agent started
+
 	cloned   [8]bool // the node has completed a clone
 	rivalFor [8]int  // see checkOneWritable
 }
