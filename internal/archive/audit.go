@@ -47,7 +47,7 @@ type Auditor struct {
 type Audit struct {
 	Repaired []string // what was uploaded again
 	// Problem says why a restore of the latest commit would fail. It matches ErrNoBackup or
-	// IsDamage if a new base backup helps.
+	// IsDamage if a new base backup helps, and ErrOtherCluster if the archive has another history.
 	Problem error
 }
 
@@ -88,6 +88,16 @@ func (u *Auditor) run(ctx context.Context, archived, stored xlog.LSN, thorough b
 		return nil
 	}
 	w := x.Stream(u.History)
+	if w.End > stored || w.segments[w.Segment(w.End-1)].overlaps() {
+		own := LocalWAL{u.History, u.ReadWAL, func(s xlog.Segment) bool { return s.End <= stored }}
+		c, err := x.Compare(ctx, own)
+		if err != nil {
+			return err
+		} else if c.Relation == Conflict {
+			u.found.Problem = fmt.Errorf("part of %w: another server has written timeline %d", ErrOtherCluster, c.Tip.Timeline)
+			return nil
+		}
+	}
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(8)
 	for s := w.Segment(from); s.Start < stored; s = w.Segment(s.End) {
@@ -217,7 +227,7 @@ func (u *Auditor) uploadAgain(ctx context.Context, s xlog.Segment, end xlog.LSN,
 	case complete:
 		return u.Archive.PutSegments(ctx, []SegmentData{segment})
 	default:
-		return u.Archive.PutTail(ctx, s, u.Epoch, s.Start, data, segment.lastCommit())
+		return u.Archive.PutTail(ctx, s, u.Epoch, s.Start, data, segment.lastCommit(), Digest(data))
 	}
 }
 

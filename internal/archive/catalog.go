@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -18,7 +19,10 @@ type Catalog struct {
 	// LostHistory is set if the timeline's history file is missing or corrupt. The catalog then
 	// knows only the backups that began on that timeline.
 	LostHistory *DamageError
+	// Lost has the ends of the timelines whose last commits the cluster went on without.
+	Lost []Tip
 
+	lost       []bucket.Object
 	unfinished []Backup
 	settings   []Settings
 }
@@ -53,6 +57,10 @@ func (a *Archive) Load(ctx context.Context, timeline xlog.Timeline) (*Catalog, e
 	if c.settings, err = a.listSettings(ctx); err != nil {
 		return nil, err
 	}
+	if c.lost, err = a.Bucket.List(ctx, lostDir, ""); err != nil {
+		return nil, err
+	}
+	c.Lost = parseLost(c.lost)
 	for _, b := range c.Backups {
 		if c.OnTimeline(b) && b.Files[0].SHA256 != "" { // holdfast finishes a backup only after its WAL
 			c.WAL.End = max(c.WAL.End, b.EndLSN)

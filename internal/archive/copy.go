@@ -24,9 +24,15 @@ type CopyResult struct {
 // Copy transfers what dst lacks, in the order in which a primary writes it, so
 // that dst stays restorable throughout. It needs no private key.
 //
-// Deletions do not propagate: prune dst with a retention at least as long as src's.
+// It refuses a dst with another history. Deletions do not propagate: prune dst with a retention at least as long as src's.
 func Copy(ctx context.Context, dst, src *Archive, progress ProgressFunc) (CopyResult, error) {
-	c := &copier{dst: dst, src: src, progress: progress, have: map[string]int64{}}
+	c := &copier{dst: dst, src: src, progress: progress}
+	c.admit = c.admitEitherWay
+	return c.copy(ctx)
+}
+
+func (c *copier) copy(ctx context.Context) (CopyResult, error) {
+	c.have = map[string]int64{}
 	for attempt := 1; ; attempt++ {
 		// The primary deletes tails, and prune deletes backups, while the copy runs.
 		if err := c.run(ctx); !errors.Is(err, bucket.ErrNotFound) || attempt == 5 {
@@ -40,6 +46,8 @@ type copier struct {
 	progress ProgressFunc
 	have     map[string]int64 // the sizes of the objects in dst
 	result   CopyResult
+
+	admit func(context.Context, Relation) (bool, error) // is told how dst's WAL relates to src's
 }
 
 func (c *copier) run(ctx context.Context) error {
@@ -51,11 +59,19 @@ func (c *copier) run(ctx context.Context) error {
 	if _, err := c.dst.claim(ctx, w.Identity); err != nil {
 		return err
 	}
-	listed, err := c.listDestination(ctx, w.Identity)
+	x, err := c.dst.ListWAL(ctx, w.Identity, xlog.Segment{})
+	if err != nil {
+		return err
+	}
+	if err := c.checkHistory(ctx, w, x); err != nil {
+		return err
+	}
+	listed, err := c.listDestination(ctx, x)
 	if err != nil {
 		return err
 	}
 	steps, newestTails := w.copySteps()
+	steps = append([]copyStep{catalog.lost}, steps...)
 	for _, s := range catalog.settings {
 		steps = append(steps, copyStep{s.Object})
 	}
@@ -75,18 +91,14 @@ func (c *copier) run(ctx context.Context) error {
 }
 
 // listDestination fills c.have, and returns the first segment that has tails.
-func (c *copier) listDestination(ctx context.Context, id Identity) (withTails xlog.Segment, err error) {
-	x, err := c.dst.ListWAL(ctx, id, xlog.Segment{})
-	if err != nil {
-		return withTails, err
-	}
+func (c *copier) listDestination(ctx context.Context, x *Index) (withTails xlog.Segment, err error) {
 	objects := slices.Collect(maps.Values(x.histories))
 	for _, s := range slices.Backward(x.sorted()) {
 		if objects = append(objects, x.segments[s].objects...); len(x.segments[s].tails) > 0 || withTails.End == 0 {
 			withTails = s
 		}
 	}
-	for _, dir := range []string{extrasDir, baseDir, settingsDir} {
+	for _, dir := range []string{extrasDir, baseDir, settingsDir, lostDir} {
 		more, err := c.dst.Bucket.List(ctx, dir, "")
 		if err != nil {
 			return withTails, err

@@ -38,6 +38,9 @@ func TestFormat1(t *testing.T) {
 	if gaps := c.WAL.Gaps(4 << 20); end != 0xC00100 || until.Unix() != 1772330401 || len(gaps) != 1 || !gaps[0].Recorded || c.WAL.LastArchived().End != 12<<20 {
 		t.Errorf("WAL up to %s at %s, gaps %v", end, until, gaps)
 	}
+	if want := []Tip{{1, end, until}}; !reflect.DeepEqual(c.Lost, want) {
+		t.Errorf("lost commits %+v", c.Lost)
+	}
 	if s, ok := c.SettingsAt(Backup{}, end, time.Time{}); !ok || s.LSN != 12<<20 || s.Time.Unix() != 1772330400 {
 		t.Errorf("settings %+v", s)
 	}
@@ -53,6 +56,8 @@ var format1Keys = []string{
 	"holdfast/checksums/0000000100000000/000000010000000000000002-1772330400000000-" + checksum(nil),
 	"holdfast/tail/000000010000000000000003-0000000000000001-00000000-00000100-1772330401000000.gz",
 	"holdfast/tail/000000010000000000000003-0000000000000001-00000000-00000080-1772330400500000-57.gz",
+	"holdfast/tail/000000010000000000000003-0000000000000001-00000080-00000100-1772330401000000-57-e3b0c44298fc1c14.gz",
+	"holdfast/lost/00000001-0000000000C00100-1772330401000000",
 	"holdfast/settings/00000001-1772330400000000-0000000000C00000.json.gz",
 }
 
@@ -66,7 +71,9 @@ func FuzzKeys(f *testing.F) {
 			add(bucket.Object{Key: key})
 		}
 		parseSettings(bucket.Object{Key: key})
+		parseLost([]bucket.Object{{Key: key}})
 		x.dropInterruptedBatch()
+		x.Tip()
 		for s, e := range x.segments {
 			if e.reached(s) > s.End {
 				t.Errorf("%q reaches beyond its segment", key)

@@ -10,6 +10,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -279,6 +280,7 @@ func testCopy(t *testing.T, s *site) {
 	equal(t, "backups after an interrupted copy", len(second.catalog().Backups), 0)
 	s.holdfast(0, "Copied", "backup", "copy", "--to", second.store.URL())
 	s.holdfast(0, "Copied 0 objects", "backup", "copy", "--to", second.store.URL())
-	equal(t, "objects", fmt.Sprint(second.keys("")), fmt.Sprint(s.keys("")))
+	data := slices.DeleteFunc(s.keys(""), func(key string) bool { return key == "holdfast/writer.json" }) // a copy has no writer
+	equal(t, "objects", fmt.Sprint(second.keys("")), fmt.Sprint(data))
 	second.restores("abcdefg")
 }

@@ -36,6 +36,9 @@ func (c *Catalog) PlanPrune(r Retention, now time.Time) (PrunePlan, error) {
 	if c.LostHistory != nil {
 		return PrunePlan{}, fmt.Errorf("%w, so it is unknown what older backups need: a running cluster uploads it again", c.LostHistory)
 	}
+	if err := c.LostError(); err != nil {
+		return PrunePlan{}, err
+	}
 	p := PrunePlan{Keep: []string{}, Delete: []string{}}
 	first, verified := c.oldestRetained(r, now), c.lastVerified()
 	var pinned []Backup

@@ -79,6 +79,16 @@ func (x *Index) listRun(ctx context.Context, s xlog.Segment) error {
 	return nil
 }
 
+// overlaps reports whether some byte is in two tails, as after a repair or with two writers.
+func (e entry) overlaps() bool {
+	for i := 1; i < len(e.tails); i++ {
+		if e.tails[i].start < e.tails[i-1].end {
+			return true
+		}
+	}
+	return false
+}
+
 // usedTails returns the tails that a reader joins to get s up to end.
 func (e entry) usedTails(s xlog.Segment, end xlog.LSN) []tail {
 	done := s.Start

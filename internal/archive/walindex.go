@@ -41,6 +41,7 @@ type tail struct {
 	start, end xlog.LSN
 	lastCommit time.Time
 	size       sizeCheck
+	digest     string // empty if unknown
 }
 
 // sizeCheck is how an object's size compares with the one in its key.
@@ -169,8 +170,9 @@ func (x *Index) addTail(o bucket.Object) {
 		var epoch uint64
 		var start, end xlog.LSN
 		var micros, size int64
-		fields, _ := fmt.Sscanf(rest, tailFields+sizeField, &epoch, &start, &end, &micros, &size)
-		t := tail{o.Key, s.Start + start, s.Start + end, fromMicros(micros), sizeMatches}
+		var digest string
+		fields, _ := fmt.Sscanf(rest, tailFields+sizeField+digestField, &epoch, &start, &end, &micros, &size, &digest)
+		t := tail{o.Key, s.Start + start, s.Start + end, fromMicros(micros), sizeMatches, digest}
 		if size == 0 {
 			t.size = sizeUnknown
 		} else if size != o.Size {
@@ -248,7 +250,7 @@ func (x *Index) addPartial(ctx context.Context) error {
 	if err := x.archive.readInto(ctx, e.partial, data); err != nil {
 		return err
 	}
-	t := tail{e.partial, s.Start, s.Start, SegmentData{s, data}.lastCommit(), sizeUnknown}
+	t := tail{e.partial, s.Start, s.Start, SegmentData{s, data}.lastCommit(), sizeUnknown, ""}
 	_ = wal.NewScanner(s.Start, s.Size()).Scan(data, func(r wal.Record) { t.end = r.End }) // ends at the padding
 	e.tails = []tail{t}
 	x.segments[s] = e

@@ -158,7 +158,7 @@ func (w *Stream) ReadSegment(ctx context.Context, s xlog.Segment, end xlog.LSN) 
 	}
 	data := make([]byte, s.Size())
 	if e.key == "" {
-		err := w.readTails(ctx, s, e.usedTails(s, end), data[:end-s.Start])
+		err := w.readTails(ctx, s, e.usedTails(s, end), data)
 		if !errors.Is(err, bucket.ErrNotFound) {
 			return data[:end-s.Start], err
 		}
@@ -206,7 +206,13 @@ func (w *Stream) readTails(ctx context.Context, s xlog.Segment, tails []tail, da
 			return err
 		})
 	}
-	return g.Wait()
+	if err := g.Wait(); err != nil || len(tails) == 0 {
+		return err
+	}
+	if last := tails[len(tails)-1]; last.digest != "" && last.digest != Digest(data[:last.end-s.Start]) {
+		return Corrupt(last.key, errors.New("it does not continue the WAL before it: two servers wrote this segment"))
+	}
+	return nil
 }
 
 func (a *Archive) readInto(ctx context.Context, key string, data []byte) error {

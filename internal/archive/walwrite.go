@@ -23,6 +23,7 @@ const (
 	checksumFields = "-%d-%s"              // last commit, SHA-256
 	tailFields     = "-%016X-%08X-%08X-%d" // epoch, start offset, end offset, last commit
 	sizeField      = "-%d"                 // of the object; follows tailFields, and may be absent
+	digestField    = "-%s"                 // see Digest; follows sizeField, and may be absent
 	gapFields      = "-%016X"              // end
 
 	segmentNameLength = 24
@@ -56,7 +57,11 @@ func (a *Archive) PutSegments(ctx context.Context, batch []SegmentData) error {
 	var g errgroup.Group
 	for i, s := range batch {
 		g.Go(func() (err error) {
-			keys[i] = checksumDir + segmentPath(s.Segment) + fmt.Sprintf(checksumFields, toMicros(s.lastCommit()), checksum(s.Data))
+			sum := checksum(s.Data)
+			if err := a.checkUnclaimed(ctx, s.Segment, sum); err != nil {
+				return err
+			}
+			keys[i] = checksumDir + segmentPath(s.Segment) + fmt.Sprintf(checksumFields, toMicros(s.lastCommit()), sum)
 			sizes[i], err = a.putCompressed(ctx, walDir+segmentPath(s.Segment)+a.dataSuffix(), s.Data)
 			return err
 		})
@@ -68,6 +73,18 @@ func (a *Archive) PutSegments(ctx context.Context, batch []SegmentData) error {
 		if err := a.Bucket.Put(ctx, key, strings.NewReader(fmt.Sprintln(sizes[i]))); err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+// checkUnclaimed fails if another history has stored a segment of that name.
+func (a *Archive) checkUnclaimed(ctx context.Context, s xlog.Segment, sum string) error {
+	x := newIndex(a, Identity{SegmentSize: uint64(s.Size())})
+	if err := x.list(ctx, checksumDir+segmentPath(s), "", x.addChecksum); err != nil {
+		return err
+	}
+	if have := x.segments[s].sha256; have != "" && have != sum {
+		return &Divergence{Tip: x.Tip()}
 	}
 	return nil
 }
@@ -95,15 +112,16 @@ func (a *Archive) putMarker(ctx context.Context, key string) error {
 }
 
 // PutTail stores WAL of an unfinished segment, starting at start. lastCommit is
-// the time of the newest commit up to its end, or zero if unknown.
-func (a *Archive) PutTail(ctx context.Context, s xlog.Segment, epoch uint64, start xlog.LSN, data []byte, lastCommit time.Time) error {
+// the time of the newest commit up to its end, or zero if unknown. digest is
+// that of the segment up to there.
+func (a *Archive) PutTail(ctx context.Context, s xlog.Segment, epoch uint64, start xlog.LSN, data []byte, lastCommit time.Time, digest string) error {
 	offset := int(start - s.Start)
 	key := tailDir + s.Name() + fmt.Sprintf(tailFields, epoch, offset, offset+len(data), toMicros(lastCommit))
 	body, err := a.compress(a.dataSuffix(), data)
 	if err != nil {
 		return err
 	}
-	return a.Bucket.Put(ctx, key+fmt.Sprintf(sizeField, body.Len())+a.dataSuffix(), body)
+	return a.Bucket.Put(ctx, key+fmt.Sprintf(sizeField+digestField, body.Len(), digest)+a.dataSuffix(), body)
 }
 
 // DeleteTails deletes the tail objects that stored segments of h have replaced,

@@ -82,10 +82,15 @@ func openLatest(ctx context.Context, o archive.Options) (a *archive.Archive, err
 // openCurrent is open for a restore. On a member it first brings the archive up to date.
 func (f *archiveFlags) openCurrent(ctx context.Context) (*archive.Archive, error) {
 	a, err := f.open(ctx)
-	if err == nil {
+	if err != nil {
+		return nil, err
+	}
+	if f.divergence(a) != nil {
+		fmt.Fprintln(f.env.Stderr, "Warning: this archive has another history than this host's cluster, and none of its recent commits. See `holdfast status`.")
+	} else {
 		f.tell(ctx, a, backup.OpFlush)
 	}
-	return a, err
+	return a, nil
 }
 
 // tell sends a request to the archive's cluster, if this host is a member. The cluster may be
@@ -96,6 +101,15 @@ func (f *archiveFlags) tell(ctx context.Context, a *archive.Archive, op backup.O
 			fmt.Fprintln(f.env.Stderr, "Warning: the primary did not confirm that the archive is up to date. Check the last commit time below, and `holdfast status`.")
 		}
 	}
+}
+
+// divergence returns why this host's cluster keeps out of the archive, or nil.
+func (f *archiveFlags) divergence(a *archive.Archive) *archive.Divergence {
+	c, err := f.configured()
+	if err != nil {
+		return nil
+	}
+	return backup.ReadFindings(c.State, strings.TrimRight(a.URL(), "/")).Diverged
 }
 
 // retention returns that of node.yaml, unless --from is given.

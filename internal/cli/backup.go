@@ -36,6 +36,7 @@ type backupListing struct {
 	NeedsBackup bool            `json:"needs_backup"`
 	Ranges      []archive.Range `json:"ranges"`
 	Gaps        []archive.Gap   `json:"gaps"`
+	Lost        []archive.Tip   `json:"lost_commits,omitempty"`
 	Backups     []listedBackup  `json:"backups"`
 }
 
@@ -61,7 +62,7 @@ func newBackupListCmd(env Env) *cobra.Command {
 			}
 			l := backupListing{
 				Archive: a.URL(), Identity: c.WAL.Identity, Timeline: c.Timeline(), EndLSN: c.WAL.End, NeedsBackup: c.NeedsBackup(),
-				Ranges: c.Ranges(), Gaps: append([]archive.Gap{}, c.Gaps()...), Backups: []listedBackup{},
+				Ranges: c.Ranges(), Gaps: append([]archive.Gap{}, c.Gaps()...), Lost: c.Lost, Backups: []listedBackup{},
 			}
 			for _, b := range c.Backups {
 				l.Backups = append(l.Backups, listedBackup{b, c.Restorable(b), c.OnTimeline(b)})
@@ -81,6 +82,9 @@ func printBackups(w io.Writer, l backupListing) {
 	}
 	for _, g := range l.Gaps {
 		fmt.Fprintf(w, "Gap from LSN %s to %s: %v\n", g.Start, g.End, g.Damage())
+	}
+	for _, t := range l.Lost {
+		fmt.Fprintf(w, "Timeline %d has commits, up to %s, that the cluster has lost. Add --timeline %[1]d to see them.\n", t.Timeline, t.Reach())
 	}
 	if l.NeedsBackup {
 		fmt.Fprintln(w, "The newest backup does not lead to the latest commit, or there is none. Take one with `holdfast backup create`.")

@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
@@ -20,6 +21,7 @@ func newBackupPruneCmd(env Env) *cobra.Command {
 	var from archiveFlags
 	var keep archive.Retention
 	var dryRun, asJSON bool
+	var giveUp xlog.Timeline
 	cmd := &cobra.Command{
 		Use:   "prune",
 		Short: "Delete old backups and the WAL that only they need",
@@ -40,11 +42,25 @@ Without --from, the default is the retention in node.yaml.`,
 			if err != nil {
 				return err
 			}
-			plan, err := c.PlanPrune(keep, time.Now())
+			if d := from.divergence(a); d != nil {
+				return withCode(exitRefused, fmt.Errorf("%w: prune it from the cluster that writes there", d))
+			}
+			rest := c
+			if giveUp != 0 {
+				if rest, err = c.WithoutLost(giveUp); err != nil {
+					return err
+				}
+			}
+			if !dryRun {
+				if err := a.GiveUp(cmd.Context(), c, giveUp); err != nil {
+					return archiveError(err)
+				}
+				defer from.tell(cmd.Context(), a, backup.OpRefresh)
+			}
+			plan, err := rest.PlanPrune(keep, time.Now())
 			verb := "Would delete"
 			if err == nil && !dryRun {
 				verb, err = "Deleted", a.Prune(cmd.Context(), plan)
-				from.tell(cmd.Context(), a, backup.OpRefresh)
 			}
 			if err != nil {
 				return archiveError(err)
@@ -61,6 +77,7 @@ Without --from, the default is the retention in node.yaml.`,
 		keep.Window, err = config.ParseDuration(text)
 		return err
 	})
+	cmd.Flags().Uint32Var((*uint32)(&giveUp), "give-up-timeline", 0, "stop keeping the lost commits on the timeline with this `number`")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "show what would be deleted")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd

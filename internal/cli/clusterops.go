@@ -185,8 +185,8 @@ func newClusterRecoverCmd(env Env) *cobra.Command {
 		Long: "Make this node the primary and only member, when a majority of the hosts is lost for good. Run it on\n" +
 			"the survivor, with its agent running. The command shows what may be lost and asks for confirmation.\n" +
 			"All other members are removed; add new ones with `holdfast cluster join`.\n\n" +
-			"It refuses while another member's Postgres shows signs of life. If the agent stops or a member returns\n" +
-			"before this node accepts writes, the recovery is rolled back.",
+			"It refuses while another member's Postgres shows signs of life, or a primary writes to the archive. If the\n" +
+			"agent stops or a member returns before this node accepts writes, the recovery is rolled back.",
 		Example: "  holdfast cluster recover",
 	}
 	yes := cmd.Flags().Bool("yes", false, "do not ask for confirmation")

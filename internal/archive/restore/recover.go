@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
@@ -99,9 +100,16 @@ func (j *job) addWarnings() {
 	if v := j.backup.Verification; v != nil && !v.OK {
 		j.warn("backup %s failed its last verification. Check the data, or choose another with --backup.", j.backup.ID)
 	}
+	var told []xlog.Timeline
+	for _, l := range j.catalog.Lost {
+		if j.Target == (Target{}) && l.Timeline < j.history.Timeline() {
+			j.warn("the cluster went on without commits up to %s. To restore them, add --timeline %d.", l.Reach(), l.Timeline)
+			told = append(told, l.Timeline)
+		}
+	}
 	for _, ancestor := range j.history[:len(j.history)-1] {
 		last := j.stream.LastAbandonedCommit(ancestor.Timeline)
-		if last.After(j.result.LastCommit) && last.After(j.backup.EndTime) {
+		if last.After(j.result.LastCommit) && last.After(j.backup.EndTime) && !slices.Contains(told, ancestor.Timeline) {
 			j.warn("a failover abandoned later commits, up to %s. To restore them, add --timeline %d.", last.Local().Format(archive.TimeFormat), ancestor.Timeline)
 		}
 	}

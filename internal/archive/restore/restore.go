@@ -93,6 +93,9 @@ func execute(ctx context.Context, a *archive.Archive, o Options, finish func(*jo
 	} else if next != "" && o.Target == (Target{}) {
 		j.warn("this archive ends at a major upgrade, and later commits are in %s", next)
 	}
+	if q, _ := a.ReadQuestion(ctx); q.Refused && !q.Answered {
+		j.warn("since this archive's last commit, its cluster has run with another history, as after a revert to disk images. Those commits are not here: see `holdfast status`, and the cluster's present archive.url.")
+	}
 	if err = j.extract(ctx); err == nil {
 		err = finish(j, ctx)
 	}

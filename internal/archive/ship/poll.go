@@ -34,6 +34,7 @@ func (s *Shipper) poll(ctx context.Context, dir walDir) {
 type poller struct {
 	*Shipper
 	activity   activity
+	ticked     time.Time
 	durable    xlog.LSN
 	scheduled  mark
 	unfinished time.Time // when a client first wrote to the current segment
@@ -57,7 +58,12 @@ func (p *poller) tick(ctx context.Context) {
 			p.waiting = source.WaitingSince()
 		}
 	})
-	if err != nil {
+	// The wall clock also counts the time for which the host was suspended.
+	now := time.Now().Round(0)
+	if !p.ticked.IsZero() && now.Sub(p.ticked) > maxPause {
+		p.update(func(*Status) { p.doubt.Store(true) })
+	}
+	if p.ticked = now; err != nil {
 		return
 	}
 	if p.observe(durable) && p.unscheduled.IsZero() {

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
@@ -45,7 +46,11 @@ type Config struct {
 	// SwitchAfter is how long a client's write may stay in an unfinished
 	// segment, where barman's tools cannot see it. The default is 5 minutes.
 	SwitchAfter time.Duration
-	Log         *slog.Logger
+	// CheckInterval is the time between looks at an idle bucket. The default is archive.WriterCheck.
+	CheckInterval time.Duration
+	// Standing is asked before the first write. Nil stands for the zero value.
+	Standing func(context.Context) archive.Standing
+	Log      *slog.Logger
 }
 
 // Status is a shipper's state. Positions are 0 until they are known.
@@ -62,6 +67,9 @@ type Status struct {
 	CaughtUp   bool          // the WAL that the server had at the start has been stored
 	Gaps       []archive.Gap // found by this shipper; each calls for a new base backup
 
+	Admitted bool                // this is the archive's writer
+	Diverged *archive.Divergence // why it must not be
+
 	Err          error // why uploads fail, or nil
 	FailingSince time.Time
 	SourceErr    error // of the latest call of DurableLSN
@@ -72,6 +80,7 @@ type Shipper struct {
 	cfg   Config
 	size  xlog.LSN // of a segment
 	flush chan xlog.LSN
+	doubt atomic.Bool // see awaitUpload
 
 	auditing chan struct{} // a lock on auditor that a context can interrupt
 	auditor  *archive.Auditor
@@ -100,6 +109,7 @@ func New(cfg Config) *Shipper {
 	cfg.Interval = cmp.Or(cfg.Interval, 250*time.Millisecond)
 	cfg.IdleInterval = cmp.Or(cfg.IdleInterval, time.Minute)
 	cfg.SwitchAfter = cmp.Or(cfg.SwitchAfter, 5*time.Minute)
+	cfg.CheckInterval = cmp.Or(cfg.CheckInterval, archive.WriterCheck)
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	return &Shipper{cfg: cfg, size: xlog.LSN(cfg.Identity.SegmentSize), flush: make(chan xlog.LSN), auditing: make(chan struct{}, 1),
 		changed: make(chan struct{}), answered: time.Now()}
@@ -118,8 +128,11 @@ func (s *Shipper) Run(ctx context.Context) error {
 	wg.Go(func() { s.poll(ctx, dir) })
 	for delay := minRetry; ; delay = min(2*delay, maxRetry) {
 		err := s.upload(ctx, dir)
-		if ctx.Err() == nil && s.fail(err) {
+		if errors.Is(err, errResume) || ctx.Err() == nil && s.fail(err) {
 			delay = minRetry
+		}
+		if d, ok := errors.AsType[*archive.Divergence](err); ok {
+			s.refuse(ctx, d)
 		}
 		select {
 		case <-ctx.Done():
@@ -165,7 +178,11 @@ func (s *Shipper) Audit(ctx context.Context, thorough bool) (archive.Audit, erro
 	if _, err := s.cfg.Archive.Claim(ctx, s.cfg.Identity); err != nil { // repairs must not go to an empty mount point
 		return archive.Audit{}, err
 	}
-	return s.auditor.Run(ctx, st.Archived, st.Stored, thorough)
+	found, err := s.auditor.Run(ctx, st.Archived, st.Stored, thorough)
+	if errors.Is(found.Problem, archive.ErrOtherCluster) {
+		s.update(func(*Status) { s.doubt.Store(true) })
+	}
+	return found, err
 }
 
 // Status returns the current state without waiting for any I/O.
@@ -237,7 +254,7 @@ func (s *Shipper) advance(change func(*Status)) {
 	s.update(func(st *Status) {
 		change(st)
 		st.Stored = max(st.Stored, st.Archived)
-		if recovered = st.Err != nil && st.Stored >= s.failedAt && st.Archived >= s.failedAt.Floor(s.size); recovered {
+		if recovered = st.Err != nil && st.Diverged == nil && st.Stored >= s.failedAt && st.Archived >= s.failedAt.Floor(s.size); recovered {
 			st.Err, st.FailingSince = nil, time.Time{}
 		}
 	})

@@ -1,12 +1,10 @@
 package ship
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"runtime/debug"
 	"slices"
 	"time"
@@ -21,9 +19,8 @@ import (
 const (
 	minRetry = 50 * time.Millisecond
 	maxRetry = 2 * time.Second
-	// Together these bound how long a silent bucket goes unnoticed.
-	checkInterval = 5 * time.Second
-	checkTimeout  = 5 * time.Second
+	// With Config.CheckInterval, this bounds how long a silent bucket goes unnoticed.
+	checkTimeout = 5 * time.Second
 
 	batchBytes   = 32 << 20
 	cleanupDelay = time.Second
@@ -32,15 +29,18 @@ const (
 // upload works until the first error. Each call learns from the bucket where to
 // resume, so a retry, a restart and a failover are the same case.
 func (s *Shipper) upload(ctx context.Context, dir walDir) error {
+	s.doubt.Store(false)
 	if _, err := s.claim(ctx); err != nil {
 		return err
 	}
 	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error { return s.checkBucket(ctx) })
+	resumed := make(chan struct{})
+	g.Go(func() error { return s.checkBucket(ctx, resumed) })
 	g.Go(func() error {
 		if err := s.resume(ctx, dir); err != nil {
 			return err
 		}
+		close(resumed)
 		g.Go(func() error { return s.uploadSegments(ctx, dir) })
 		g.Go(func() error { return s.deleteTails(ctx, dir) })
 		return s.uploadTails(ctx, dir)
@@ -48,24 +48,44 @@ func (s *Shipper) upload(ctx context.Context, dir walDir) error {
 	return g.Wait()
 }
 
-// claim reports a slow answer as a failure but keeps waiting, so that a
+// failIfSlow reports a slow answer as a failure but keeps waiting, so that a
 // saturated link does not abort the uploads that saturate it.
+func (s *Shipper) failIfSlow() (stop func() bool) {
+	return time.AfterFunc(checkTimeout, func() { s.fail(fmt.Errorf("%s did not answer within %s", s.cfg.Archive.URL(), checkTimeout)) }).Stop
+}
+
 func (s *Shipper) claim(ctx context.Context) (created bool, err error) {
-	slow := time.AfterFunc(checkTimeout, func() { s.fail(fmt.Errorf("%s did not answer within %s", s.cfg.Archive.URL(), checkTimeout)) })
-	defer slow.Stop()
+	defer s.failIfSlow()()
 	return s.cfg.Archive.Claim(ctx, s.cfg.Identity)
 }
 
-// checkBucket notices an outage, or an emptied bucket, without writing.
-func (s *Shipper) checkBucket(ctx context.Context) error {
+func (s *Shipper) checkIdentity(ctx context.Context) error {
+	created, err := s.claim(ctx)
+	if created && err == nil {
+		return fmt.Errorf("the archive at %s was deleted, or only its identity: continuing", s.cfg.Archive.URL())
+	}
+	return err
+}
+
+// checkBucket notices an outage, or an emptied bucket, with one GET. Once this is the
+// archive's writer, it reads the question in place of the identity.
+func (s *Shipper) checkBucket(ctx context.Context, resumed <-chan struct{}) (err error) {
+	var last archive.Question
 	for {
-		if !wait.Sleep(ctx, checkInterval) {
+		select {
+		case <-ctx.Done():
 			return ctx.Err()
+		case <-resumed:
+			resumed = nil
+		case <-time.After(s.cfg.CheckInterval):
 		}
-		if created, err := s.claim(ctx); err != nil {
+		if resumed == nil {
+			err = s.answer(ctx, &last)
+		} else {
+			err = s.checkIdentity(ctx)
+		}
+		if err != nil {
 			return err
-		} else if created {
-			return fmt.Errorf("the archive at %s was deleted, or only its identity: continuing", s.cfg.Archive.URL())
 		}
 		s.advance(func(*Status) {})
 	}
@@ -94,10 +114,7 @@ func (s *Shipper) resume(ctx context.Context, dir walDir) error {
 			break
 		}
 	}
-	if latest := w.LatestTimeline(); latest > s.cfg.Timeline {
-		return fmt.Errorf("%w: it has timeline %d, and this server is on timeline %d", ErrSuperseded, latest, s.cfg.Timeline)
-	}
-	if err := checkEnd(ctx, w, dir); err != nil {
+	if err := s.admit(ctx, w.Index, dir); err != nil {
 		return err
 	}
 	if err := s.cfg.Archive.PutHistory(ctx, dir.history, last.Timeline); err != nil {
@@ -113,32 +130,6 @@ func (s *Shipper) resume(ctx context.Context, dir walDir) error {
 	stored, _ := w.Reach(next)
 	s.advance(func(st *Status) { st.Archived, st.Stored = next, stored })
 	return nil
-}
-
-// ErrSuperseded means that this server was deposed, or rolled back to an
-// earlier state. The shipper then writes nothing.
-var ErrSuperseded = errors.New("the archive has WAL that this server does not")
-
-// checkEnd compares the end of this timeline in the archive with pg_wal. They
-// differ if the server lost flushed WAL, as after a disk snapshot is restored.
-func checkEnd(ctx context.Context, w *archive.Stream, dir walDir) error {
-	if w.End <= dir.history.Fork() {
-		return nil
-	}
-	segment := w.Segment(w.End - 1)
-	local, err := dir.read(segment.Start, w.End)
-	if errors.Is(err, fs.ErrNotExist) && dir.hasAfter(segment) {
-		return nil
-	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	if err == nil {
-		stored, err := w.ReadSegment(ctx, segment, w.End)
-		if err != nil || bytes.Equal(stored, local) {
-			return ignoreUnreadable(err)
-		}
-	}
-	return fmt.Errorf("%w, in segment %s: restore from the archive, or use another archive URL", ErrSuperseded, segment.Name())
 }
 
 func ignoreUnreadable(err error) error {
@@ -174,7 +165,7 @@ func (s *Shipper) uploadSegments(ctx context.Context, dir walDir) error {
 	// The first goes alone: it may follow a gap or start the archive, where a
 	// reader could not tell an interrupted batch from lost segments.
 	for limit := 1; ; limit = min(archive.MaxBatch, max(1, int(batchBytes/s.size))) {
-		st, target, err := s.await(ctx, func(st Status, target mark) bool { return st.Archived+s.size <= target.lsn })
+		st, target, err := s.awaitUpload(ctx, func(st Status, target mark) bool { return st.Archived+s.size <= target.lsn })
 		if err != nil {
 			return err
 		}
@@ -204,8 +195,10 @@ func (s *Shipper) tailIsDue(st Status, target mark) bool {
 // uploadTails uploads one object at a time, so that losing the host never
 // leaves a hole between tails.
 func (s *Shipper) uploadTails(ctx context.Context, dir walDir) error {
+	var sum archive.RunningDigest
+	var summed xlog.Segment
 	for {
-		st, target, err := s.await(ctx, s.tailIsDue)
+		st, target, err := s.awaitUpload(ctx, s.tailIsDue)
 		if err != nil {
 			return err
 		}
@@ -213,11 +206,15 @@ func (s *Shipper) uploadTails(ctx context.Context, dir walDir) error {
 		if target.lsn > segment.End {
 			target = mark{lsn: segment.End}
 		}
-		data, err := dir.read(st.Stored, target.lsn)
+		if segment != summed {
+			sum, summed = archive.RunningDigest{}, segment
+		}
+		from := segment.Start + sum.Length // before st.Stored after a resume
+		data, err := dir.read(from, target.lsn)
 		if err != nil {
 			return err
 		}
-		if err := s.cfg.Archive.PutTail(ctx, segment, s.cfg.Epoch, st.Stored, data, target.lastCommit); err != nil {
+		if err := s.cfg.Archive.PutTail(ctx, segment, s.cfg.Epoch, st.Stored, data[st.Stored-from:], target.lastCommit, sum.Add(data)); err != nil {
 			return err
 		}
 		s.advance(func(st *Status) { st.Stored, st.LastUpload = max(st.Stored, target.lsn), time.Now() })

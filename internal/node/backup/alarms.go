@@ -14,6 +14,8 @@ var (
 	alarmGap          = alarm.Define("archive-gap")
 	alarmUnrestorable = alarm.Define("archive-unrestorable")
 	alarmNotShared    = alarm.Define("archive-not-shared")
+	alarmDiverged     = alarm.Define("archive-diverged")
+	alarmLost         = alarm.Define("commits-lost")
 	alarmCopy         = alarm.Define("archive-copy-failing")
 	alarmBackup       = alarm.Define("backup-failed")
 	alarmIncomplete   = alarm.Define("backup-incomplete")
@@ -33,7 +35,7 @@ func (s *Service) raiseAlarms() {
 	} else if c.URL != "" {
 		texts = s.alarmsWithoutTerm()
 	}
-	for _, kind := range []alarm.Kind{alarmArchive, alarmGap, alarmUnrestorable, alarmCopy, alarmBackup, alarmIncomplete, alarmVerify} {
+	for _, kind := range []alarm.Kind{alarmArchive, alarmGap, alarmUnrestorable, alarmDiverged, alarmLost, alarmCopy, alarmBackup, alarmIncomplete, alarmVerify} {
 		s.Alarms.Set(kind, texts[kind])
 	}
 }
@@ -50,7 +52,7 @@ func (s *Service) alarmsWithoutTerm() alarmTexts {
 	case time.Since(heard) < silence:
 		return nil
 	}
-	texts := alarmTexts{alarmUnrestorable: st.Unrestorable}
+	texts := alarmTexts{alarmUnrestorable: st.Unrestorable, alarmDiverged: divergedText(st.URL, st.Diverged), alarmLost: st.LostCommits}
 	if st.Failure != "" || st.InUse && !st.Drained && time.Since(active) > maxLag {
 		texts[alarmArchive] = "no primary is archiving WAL, and " + st.unarchived()
 	}
@@ -77,7 +79,14 @@ func (t *term) alarms() alarmTexts {
 		} else if x.Backups == 0 {
 			x.Unrestorable = cmp.Or(x.Unrestorable, "no base backup is known yet")
 		}
-		texts[alarmUnrestorable] = x.Unrestorable
+		if st.Admitted || st.Diverged != nil {
+			x.Diverged = st.Diverged
+		}
+		if x.Diverged != nil {
+			x.Unrestorable = "a restore would bring back another history"
+		}
+		texts[alarmUnrestorable], texts[alarmLost] = x.Unrestorable, x.LostCommits
+		texts[alarmDiverged] = divergedText(clusterURL(t.settings.URL, t.service.Cluster), x.Diverged)
 		if why != "" && t.stopped {
 			texts[alarmArchive] = x.unarchived() + ": " + why
 		} else if why != "" {

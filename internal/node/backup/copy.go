@@ -6,12 +6,13 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
 
 // keepCopy updates archive.copy_to every interval and after each backup.
-func (t *term) keepCopy(ctx context.Context, src *archive.Archive) {
-	s, prunedAfter := t.service, ""
+func (t *term) keepCopy(ctx context.Context, src *archive.Archive, shipper *ship.Shipper) {
+	s, prunedAfter, following := t.service, "", false
 	for delay := time.Duration(0); wait(ctx, delay, t.copyNow); {
 		if delay = tickInterval; !caughtUp(t.shipping()) {
 			continue
@@ -20,14 +21,18 @@ func (t *term) keepCopy(ctx context.Context, src *archive.Archive) {
 		began, newest := time.Now(), s.Status().LastBackupID
 		o := archive.Options{Options: t.settings.CopyTo.Options}
 		dst, err := s.open(ctx, o)
+		seen := archive.Unknown
+		if err == nil && !following {
+			seen, err = shipper.Compare(ctx, dst)
+		}
 		if err == nil && prunedAfter == "" {
 			err = s.markPredecessors(ctx, o)
 		}
 		if err == nil {
 			dst.MayStart = t.mayStart(o)
-			_, err = archive.Copy(ctx, dst, src, nil)
+			_, err = archive.Mirror(ctx, dst, src, seen)
 		}
-		if err != nil {
+		if following = err == nil; !following {
 			t.report(alarmCopy, fmt.Errorf("cannot update the copy at %s: %w", t.settings.CopyTo.URL, err))
 			continue
 		}

@@ -35,12 +35,14 @@ const (
 func (s *Service) retainWAL(ctx context.Context) {
 	builtIn, users := &slot{Service: s, name: archiveSlot}, &slot{Service: s, name: commandSlot}
 	command := &commandWatcher{Service: s, slot: users}
+	var saved Status
 	for tick(ctx, nil) {
 		ctx, cancel := context.WithTimeout(ctx, retainTimeout)
 		state := s.State()
 		s.learnPositions(ctx, state)
 		s.Alarms.Set(alarmCommand, command.check(ctx, state))
 		st := s.Status()
+		s.saveFindings(st, &saved)
 		released := builtIn.maintain(ctx, state.Postgres, st.URL != "", st.ArchivedLSN)
 		if _, t := s.current(); released && t != nil {
 			t.releasedAt.Store(&st.ArchivedLSN)
@@ -76,6 +78,8 @@ func (s *Service) learnPositions(ctx context.Context, state State) {
 		command, copied := cmp.Or(theirs.CommandLSN, x.CommandLSN), x.LastCopy
 		if theirs.URL == own.URL && theirs.ArchivedLSN != 0 {
 			*x = theirs.Shared
+		} else if theirs.URL == own.URL && theirs.Diverged != nil {
+			x.Diverged = theirs.Diverged
 		}
 		if x.CommandLSN = command; theirs.CopyURL != own.CopyURL {
 			x.LastCopy = copied

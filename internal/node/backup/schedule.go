@@ -136,7 +136,10 @@ func (sc *scheduler) load(ctx context.Context) {
 	sc.report(alarmIncomplete, skippedError(sum.LastBackupID, skipped))
 	sc.share(func(x *Shared) { // the verified backup may have been pruned
 		sum.LastVerified = later(sum.LastVerified, x.LastVerified)
-		x.Summary = sum
+		x.Summary, x.LostCommits = sum, ""
+		if err := c.LostError(); err != nil {
+			x.LostCommits = err.Error()
+		}
 	})
 	if latest.Time.After(sc.lastVerify) {
 		sc.report(alarmVerify, verificationError(latest))

@@ -65,6 +65,7 @@ type Service struct {
 	Options
 	wake      chan struct{}
 	abandoned atomic.Bool // the archive was in use, and the present primary has none or another
+	silent    atomic.Pointer[silentArchive]
 
 	mu       sync.Mutex
 	settings *settings // replaced, never changed
@@ -87,16 +88,17 @@ type primaryStatus struct {
 
 // New returns a service that has not started.
 func New(o Options, c config.Archive) *Service {
-	return &Service{Options: o, wake: make(chan struct{}, 1), settings: newSettings(c), inUse: readInUse(o), active: time.Now()}
+	return &Service{Options: o, wake: make(chan struct{}, 1), settings: newSettings(c), inUse: readInUse(o), active: time.Now(),
+		shared: ReadFindings(o.StateDir, clusterURL(c.URL, o.Cluster))}
 }
 
 // Configure applies a reloaded configuration. A change cancels a running backup.
 func (s *Service) Configure(c config.Archive) {
-	next := newSettings(c)
+	next, found := newSettings(c), ReadFindings(s.StateDir, clusterURL(c.URL, s.Cluster))
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if next.URL != s.settings.URL {
-		s.shared = Shared{CommandLSN: s.shared.CommandLSN}
+		s.shared = Shared{CommandLSN: s.shared.CommandLSN, Diverged: found.Diverged, LostCommits: found.LostCommits}
 	}
 	if next.CopyTo.URL != s.settings.CopyTo.URL {
 		s.shared.LastCopy = time.Time{}

@@ -54,6 +54,9 @@ type Shared struct {
 	Drained       bool      `json:"drained,omitempty"`       // the primary is stopped, and all its WAL is archived
 	Failure       string    `json:"failure,omitempty"`       // why WAL is not archived, as the last primary said
 	Unrestorable  string    `json:"unrestorable,omitempty"`  // why a restore would fail
+
+	Diverged    *archive.Divergence `json:"diverged,omitempty"`     // why the cluster keeps out of the archive
+	LostCommits string              `json:"lost_commits,omitempty"` // what only the archive has
 }
 
 // Summary describes the restorable backups.

@@ -100,7 +100,10 @@ func ShipStopped(ctx context.Context, c *config.Node, owner string, epoch cluste
 		a.MayStart = func(context.Context) error { return fmt.Errorf("%s is empty: mount it", a.URL()) }
 		shipper := ship.New(ship.Config{Archive: a, Source: stoppedSource(report.End), WALDir: filepath.Join(c.Postgres.Data, "pg_wal"),
 			Identity: archive.Identity{SystemID: report.System, SegmentSize: report.SegSize, Owner: owner},
-			Timeline: xlog.History(report.History).Timeline(), Epoch: uint64(epoch)})
+			Timeline: xlog.History(report.History).Timeline(), Epoch: uint64(epoch),
+			Standing: func(context.Context) archive.Standing {
+				return archive.Standing{Cold: last.ArchivedLSN == 0, Refused: last.Diverged}
+			}})
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		go func() { _ = shipper.Run(ctx) }() // Flush reports its errors

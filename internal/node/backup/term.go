@@ -98,7 +98,8 @@ func (t *term) archive() error {
 	src := &source{term: t}
 	defer src.close()
 	shipper := ship.New(ship.Config{Archive: a, Source: src, Identity: id, WALDir: s.walDir(),
-		Timeline: t.timeline, Epoch: uint64(t.epoch), Interval: t.settings.policy.Interval, Log: s.Log})
+		Timeline: t.timeline, Epoch: uint64(t.epoch), Interval: t.settings.policy.Interval, Log: s.Log,
+		CheckInterval: t.settings.checkInterval(), Standing: t.standing})
 	onDataDisk := sameFileSystem(t.settings.Directory(), s.DataDir)
 	t.mu.Lock()
 	t.shipper, t.store, t.onDataDisk = shipper, a, onDataDisk
@@ -109,7 +110,7 @@ func (t *term) archive() error {
 		go (&scheduler{term: t, archive: a, uploads: shipper}).run(ctx)
 	}
 	if t.settings.CopyTo.URL != "" {
-		go t.keepCopy(ctx, a)
+		go t.keepCopy(ctx, a, shipper)
 	}
 	return shipper.Run(ctx)
 }

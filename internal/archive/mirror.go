@@ -1,0 +1,123 @@
+package archive
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+)
+
+// This file keeps two histories from meeting in a copy of an archive.
+
+const pairKey = "holdfast/pair.json"
+
+// pair has the same ID in an archive and in its mirror. It vouches for the mirror once the WAL
+// that could has been pruned.
+type pair struct {
+	ID string `json:"id"`
+}
+
+func (a *Archive) readPair(ctx context.Context) (pair, error) {
+	p, err := getJSON[pair](ctx, a, pairKey)
+	if IsDamage(err) {
+		return pair{}, nil
+	}
+	return p, err
+}
+
+// Mirror is Copy for a dst that only ever follows src. It also fails if dst has later WAL, or has
+// followed another archive and cannot be compared. seen is what the caller found by its own comparison.
+func Mirror(ctx context.Context, dst, src *Archive, seen Relation) (CopyResult, error) {
+	c := &copier{dst: dst, src: src}
+	c.admit = func(ctx context.Context, r Relation) (bool, error) {
+		own, srcErr := src.readPair(ctx)
+		theirs, err := dst.readPair(ctx)
+		switch err = errors.Join(srcErr, err); {
+		case err != nil:
+			return false, err
+		case r == Conflict || seen == Conflict: // the refusal must outlast the WAL that shows it
+			_ = src.Bucket.Delete(ctx, pairKey)
+			return false, nil
+		case theirs.ID != "" && theirs == own:
+			return true, nil
+		case theirs.ID != "" && r == Unknown && seen != Contained:
+			return false, nil
+		}
+		own.ID = rand.Text()
+		if err := putJSON(ctx, src, pairKey, own); err != nil {
+			return false, err
+		}
+		return true, putJSON(ctx, dst, pairKey, own)
+	}
+	return c.copy(ctx)
+}
+
+// checkHistory fails unless w may be copied to dst, whose WAL is x.
+func (c *copier) checkHistory(ctx context.Context, w *Stream, x *Index) error {
+	r, err := w.relationOf(ctx, x)
+	if r == Conflict && err == nil { // another copy may have run since w was listed
+		var again *Catalog
+		if again, err = c.src.Load(ctx, 0); err == nil {
+			r, err = again.WAL.relationOf(ctx, x)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	if ok, err := c.admit(ctx, r); ok || err != nil {
+		return err
+	}
+	return fmt.Errorf("%s: %w (it has commits, up to %s, that the source is not seen to have): read them with `holdfast branch create lost --from %[1]s`, and copy to another URL",
+		c.dst.URL(), ErrOtherCluster, x.Tip().Reach())
+}
+
+// admitEitherWay also lets an older copy repair the archive that it came from.
+func (c *copier) admitEitherWay(ctx context.Context, r Relation) (bool, error) {
+	if r != Conflict {
+		return true, nil
+	}
+	src, srcErr := c.src.Load(ctx, 0)
+	dst, err := c.dst.Load(ctx, 0)
+	if err = errors.Join(srcErr, err); err != nil {
+		return false, err
+	}
+	r, err = dst.WAL.relationOf(ctx, src.WAL.Index)
+	return r != Conflict, err
+}
+
+// relationOf finds out whether w has all WAL of another archive. It never returns Forked.
+func (w *Stream) relationOf(ctx context.Context, other *Index) (Relation, error) {
+	for s, e := range other.segments {
+		if own := w.segments[s].sha256; own != "" && e.sha256 != "" && own != e.sha256 {
+			return Conflict, nil
+		}
+	}
+	theirs := other.pieces()
+	if len(theirs) == 0 {
+		return Empty, nil
+	}
+	last := theirs[len(theirs)-1]
+	s := last.segment
+	if w.segments[s].reached(s) < last.end {
+		if last.end > min(w.End, w.History.End(s.Timeline)) {
+			return Conflict, nil
+		}
+		s = w.Segment(s.Start)
+	}
+	if last.digest == "" {
+		return Unknown, nil
+	}
+	if slices.ContainsFunc(w.pieces(), func(p piece) bool { return p.end == last.end && p.digest == last.digest }) {
+		return Contained, nil
+	}
+	switch data, err := w.ReadSegment(ctx, s, last.end); {
+	case IsDamage(err) || errors.Is(err, ErrEncrypted):
+		return Unknown, nil
+	case err != nil:
+		return Unknown, err
+	case Digest(data) != last.digest:
+		return Conflict, nil
+	}
+	return Contained, nil
+}

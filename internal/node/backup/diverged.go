@@ -1,0 +1,160 @@
+package backup
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+)
+
+// A cluster whose hosts came from images may have another history than its archive. Every member
+// keeps that finding on disk, because the WAL that shows it is removed in time.
+
+const (
+	divergedName   = "archive-diverged.json"
+	divergedFormat = 1
+)
+
+type divergedFile struct {
+	Format      int                 `json:"format"`
+	URL         string              `json:"url"` // URL/CLUSTER
+	Divergence  *archive.Divergence `json:"divergence,omitempty"`
+	LostCommits string              `json:"lost_commits,omitempty"`
+}
+
+// ReadFindings returns Diverged and LostCommits for the archive at url, as the member with this
+// state directory last knew them.
+func ReadFindings(stateDir, url string) Shared {
+	var f divergedFile
+	text, _ := os.ReadFile(filepath.Join(stateDir, divergedName))
+	if json.Unmarshal(text, &f) != nil || f.URL != url { // the other members know too
+		return Shared{}
+	}
+	return Shared{Diverged: f.Divergence, LostCommits: f.LostCommits}
+}
+
+// saveFindings makes the file match st. saved is what it holds. A finding about an archive that
+// is no longer configured stays, in case that one is configured again.
+func (s *Service) saveFindings(st Status, saved *Status) {
+	if saved.URL != st.URL {
+		*saved = Status{URL: st.URL, Shared: ReadFindings(s.StateDir, st.URL)}
+	}
+	was, is := saved.Diverged, st.Diverged
+	if saved.LostCommits == st.LostCommits && (was == nil) == (is == nil) && (is == nil || was.Rival == is.Rival) {
+		return
+	}
+	text, err := json.Marshal(divergedFile{divergedFormat, st.URL, is, st.LostCommits})
+	if err == nil && atomicfile.Write(filepath.Join(s.StateDir, divergedName), text, 0o600) == nil { // or the next tick tries again
+		*saved = st
+	}
+}
+
+// standing asks the members what they know of the cluster's right to the archive.
+func (t *term) standing(ctx context.Context) archive.Standing {
+	s := t.service
+	own, state := s.Status(), s.State().ClusterState
+	out := archive.Standing{Cold: own.ArchivedLSN == 0, Refused: own.Diverged}
+	for _, b := range state.Chain {
+		if b.Forced {
+			out.Forced = b.Timeline
+		}
+	}
+	for _, n := range state.Nodes {
+		if !out.Cold || n.ID == s.Self || n.Witness {
+			continue
+		}
+		if theirs, err := s.statusOf(ctx, n.ID); err == nil && theirs.URL == own.URL {
+			if out.Cold = theirs.ArchivedLSN == 0; theirs.Diverged != nil && (out.Refused == nil || theirs.Diverged.Rival) {
+				out.Refused = theirs.Diverged
+			}
+		}
+	}
+	return out
+}
+
+// checkInterval is how often a writer looks whether another primary asks for the archive.
+func (c *settings) checkInterval() time.Duration {
+	return min(archive.WriterCheck, c.policy.CheckEvery)
+}
+
+// newArchiveAdvice says how a cluster that must keep out of its archive gets working backups.
+const newArchiveAdvice = "set another archive.url (and archive.copy_to) in node.yaml on every member, and run `holdfast config reload` on each"
+
+func divergedText(url string, d *archive.Divergence) string {
+	switch {
+	case d == nil:
+		return ""
+	case d.Rival:
+		return fmt.Sprintf("another copy of this cluster was writing to %s, so this one archives nothing. "+
+			"`holdfast branch create lost --from %[1]s` shows that copy's commits. To back up this one, %s", url, newArchiveAdvice)
+	}
+	return fmt.Sprintf("this cluster lacks commits, up to %s, that %s has: its hosts came back from older images, or are copies. It archives nothing. "+
+		"Read the lost commits with `holdfast branch create lost --from %[2]s`. To go on without them, %s. To go back to them, see docs/cluster/images.md",
+		d.Reach(), url, newArchiveAdvice)
+}
+
+// surveyWithin bounds SurveyArchive, and surveyFor is how long a silent archive is not asked again.
+const (
+	surveyWithin = 25 * time.Second
+	surveyFor    = 30 * time.Second
+)
+
+// silentArchive is the last survey that found no writer.
+type silentArchive struct {
+	settings *settings
+	tip      archive.Tip
+	at       time.Time
+}
+
+// SurveyArchive finds out for a recovery where the archive ends, and whether it has a writer.
+func (s *Service) SurveyArchive(ctx context.Context) (out change.Archive) {
+	c, t := s.current()
+	if out.URL = clusterURL(c.URL, s.Cluster); out.URL == "" {
+		return out
+	}
+	ctx, cancel := context.WithTimeout(ctx, surveyWithin)
+	defer cancel()
+	a, x, err := s.listWAL(ctx, c.Archive)
+	if errors.Is(err, archive.ErrNoArchive) || err == nil && x.Identity.Owner != "" && x.Identity.Owner != s.Owner {
+		return out
+	} else if err != nil {
+		out.Error = err.Error()
+		return out
+	}
+	tip := x.Tip()
+	out.Timeline, out.Highest, out.End, out.Until = tip.Timeline, x.HighestTimeline(), cluster.LSN(tip.End), tip.Reach()
+	last := s.silent.Load()
+	if tip.End == 0 || t != nil && t.shipping().Admitted || last != nil && last.settings == c && last.tip == tip && time.Since(last.at) < surveyFor {
+		return out
+	}
+	life, err := a.AskWriter(ctx, x.Identity, tip, c.checkInterval())
+	if out.Written = life != archive.Silent; err != nil {
+		out.Error = err.Error()
+	} else if !out.Written {
+		s.silent.Store(&silentArchive{c, tip, time.Now()})
+	}
+	return out
+}
+
+func (s *Service) listWAL(ctx context.Context, c config.Archive) (*archive.Archive, *archive.Index, error) {
+	a, err := archive.Open(ctx, ArchiveOptions(c), s.Cluster)
+	if err != nil {
+		return nil, nil, err
+	}
+	id, err := a.ReadIdentity(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	x, err := a.ListWAL(ctx, id, xlog.Segment{})
+	return a, x, err
+}
