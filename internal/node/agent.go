@@ -51,6 +51,7 @@ type agent struct {
 	inst     *instance.Instance // nil on a witness
 	archive  *archiveLink
 	pages    *pageLink
+	images   *imageWatch // nil on a witness
 	host     *hostServices
 	members  *memberSync
 	startup  *bootstrapper
@@ -160,6 +161,9 @@ func runOnce(ctx context.Context, o *Options) error {
 	control := Control{p, a.obs, a.store, a.inst, a.reload, make(chan struct{}, 1)}
 	a.work.Go(func() { a.store.recordFormat(ctx, a.obs) })
 	a.work.Go(func() { a.members.run(ctx) })
+	if a.images != nil {
+		go a.images.run(ctx, disk.Promise) // the disk may hang
+	}
 	a.work.Go(func() { a.admin.imports.Run(ctx) })
 	a.work.Go(func() { a.upgrade.run(ctx) })
 	a.work.Go(func() { a.reload.watchNodeFile(ctx) })
@@ -198,6 +202,8 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
 		c, rebuilds := a.instanceConfig(), &rebuilds{p, a.obs}
 		c.Credential, c.Spare, c.Remade, c.Seed = (&credentials{client: a.client}).get, rebuilds.mayDeleteFirst, rebuilds.done, a.archive.seed
 		c.LogLine = a.pages.observeLog
+		a.images = &imageWatch{process: p, obs: a.obs}
+		c.Images = a.images
 		if a.inst, err = instance.New(c); err != nil {
 			return err
 		}
@@ -210,7 +216,7 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
 	a.reload = &reloader{process: p, host: a.host, inst: a.inst, archive: a.archive}
 	a.status = &reporter{process: p, store: a.store, obs: a.obs, client: a.client, inst: a.inst, archive: a.archive, host: a.host, proxies: a.proxies}
 	a.members = &memberSync{process: p, obs: a.obs, store: a.store, client: a.client, peers: a.peers, inst: a.inst, changed: make(chan struct{}, 1)}
-	a.recovery = &recoverer{process: p, obs: a.obs, store: a.store, client: a.client, inst: a.inst}
+	a.recovery = &recoverer{process: p, obs: a.obs, store: a.store, client: a.client, inst: a.inst, archive: a.archive}
 	a.startup = &bootstrapper{process: p, obs: a.obs, store: a.store, client: a.client, members: a.members, inst: a.inst, archive: a.archive, recovery: a.recovery}
 	a.admin = &adminServer{process: p, obs: a.obs, store: a.store, client: a.client, peers: a.peers, inst: a.inst, archive: a.archive,
 		status: a.status, reload: a.reload, recovery: a.recovery, proxies: a.proxies}

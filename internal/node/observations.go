@@ -33,8 +33,9 @@ type observations struct {
 	mu         sync.Mutex
 	latest     observed
 	heartbeats map[cluster.NodeID]heartbeat
-	alarms     map[string]string    // raised by the core
-	cleared    map[string]time.Time // alarms that are over but still shown
+	alarms     map[string]string       // raised by the core
+	cleared    map[string]time.Time    // alarms that are over but still shown
+	streamed   map[cluster.NodeID]bool // seen at either end of a WAL stream
 	journal    journal
 	failedID   uint64 // the effect of latest.failed
 	failedOnce bool
@@ -47,7 +48,7 @@ type heartbeat struct {
 
 func newObservations(p *process) *observations {
 	o := &observations{self: p.self, dir: p.c.State, log: p.log, board: p.board, journal: journal{self: p.self},
-		heartbeats: map[cluster.NodeID]heartbeat{}, alarms: map[string]string{}, cleared: map[string]time.Time{}}
+		heartbeats: map[cluster.NodeID]heartbeat{}, alarms: map[string]string{}, cleared: map[string]time.Time{}, streamed: map[cluster.NodeID]bool{}}
 	if err := o.journal.load(o.dir); err != nil {
 		o.log.Warn("cannot read failover history", "err", err)
 	}
@@ -82,6 +83,7 @@ func (o *observations) recordEvent(e cluster.Event) {
 		o.latest.pg = x.Postgres
 		if x.Postgres.Upstream != "" || x.Postgres.AcceptsClients { // it recovered without a rebuild
 			o.latest.failed, o.failedOnce = nil, false
+			o.streamed[o.self], o.streamed[x.Postgres.Upstream] = true, true
 		}
 	case cluster.Done:
 		if x.Postgres != nil {
@@ -93,6 +95,9 @@ func (o *observations) recordEvent(e cluster.Event) {
 	case cluster.Received:
 		if hb, ok := x.Message.(cluster.Heartbeat); ok {
 			o.heartbeats[x.From] = heartbeat{hb, time.Now()}
+			if !hb.NotStreaming && !hb.Leading && hb.Received != 0 {
+				o.streamed[x.From] = true
+			}
 			if x.From == o.latest.ClusterState.Primary.Node && hb.Healthy {
 				o.journal.heard = time.Now()
 			}

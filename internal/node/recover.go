@@ -26,10 +26,11 @@ import (
 // process: to replace the Raft log, and to run the core on it. Package change orders the steps.
 type recoverer struct {
 	*process
-	obs    *observations
-	store  *stateStore
-	client *transport.Client
-	inst   *instance.Instance
+	obs     *observations
+	store   *stateStore
+	client  *transport.Client
+	inst    *instance.Instance
+	archive *archiveLink
 
 	promise   cluster.Epoch        // at the start
 	saved     recoveryFile         // set by begin or plan
@@ -78,7 +79,7 @@ func (a *recoverer) check(ctx context.Context) (warning string, s change.Survey,
 		s = a.survey(ctx, m, a.lastKnownState(), nil)
 		switch err := change.CheckRecovery(s); {
 		case err == nil:
-			return a.warning(ctx, s), s, nil
+			return a.checkArchive(ctx, s)
 		case errors.Is(err, change.ErrHasQuorum) && m.Generation > 0 && len(m.Hosts) == 1:
 			return "", s, nil
 		case !errors.Is(err, change.ErrAlive) || time.Now().After(deadline) || !wait.Sleep(ctx, 200*time.Millisecond):

@@ -26,7 +26,7 @@ var alarmSetAside = alarm.Define("data-set-aside")
 
 const (
 	setAsideFile   = "set-aside.json"
-	setAsideSuffix = ".set-aside-"
+	setAsideSuffix = instance.SetAsideSuffix
 )
 
 // yieldError ends an agent whose history has lost to another. It is also the content of
@@ -43,7 +43,7 @@ func (e *yieldError) Error() string { return "yield to the cluster of " + string
 
 // yield turns this node into a blank member of the winning cluster, and returns errAgain.
 func yield(ctx context.Context, o Options, y *yieldError) error {
-	o.Log.Error("this node has started a second history; setting its data aside and rejoining the cluster", "met", y.Peer)
+	o.Log.Error("this node has another history than the cluster; setting its data aside and rejoining the cluster", "met", y.Peer)
 	y.Format, y.Suffix = localFormat, setAsideSuffix+time.Now().UTC().Format("20060102T150405Z")
 	return runSteps(ctx, change.SetAside(cluster.Correct), yielder{o, y}.do)
 }
@@ -136,7 +136,7 @@ func (p *process) watchSetAside(ctx context.Context) {
 			p.board.Set(alarmSetAside, "")
 			return
 		}
-		p.board.Set(alarmSetAside, "this node ran a second cluster, and commits that it accepted then are only in "+strings.Join(found, ", ")+
+		p.board.Set(alarmSetAside, "this node had another history than the cluster, as after a revert to disk images or a second bootstrap. Its commits are only in "+strings.Join(found, ", ")+
 			": copy out what you need, then remove it; see docs/cluster/disaster-recovery.md")
 		if !wait.Sleep(ctx, 5*time.Second) {
 			return

@@ -6,6 +6,7 @@ import (
 	"net"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -40,6 +41,17 @@ func (a *recoverer) survey(ctx context.Context, members cluster.Membership, last
 		s.Postgres = *stopped
 	}
 	return s
+}
+
+// checkArchive completes a check that the members have passed. The recovered primary asks the
+// archive again before it writes there.
+func (a *recoverer) checkArchive(ctx context.Context, s change.Survey) (warning string, _ change.Survey, _ error) {
+	found := a.archive.backups.SurveyArchive(ctx)
+	if err := change.CheckArchive(found); err != nil {
+		return "", s, refusal(err)
+	}
+	s.Last.LastTimeline = max(s.Last.LastTimeline, found.Highest)
+	return strings.TrimSpace(a.warning(ctx, s) + "\n" + change.ArchiveExposure(found, s.Postgres)), s, nil
 }
 
 func (a *recoverer) surveyPeer(ctx context.Context, h cluster.Host, ours cluster.Membership) change.Peer {

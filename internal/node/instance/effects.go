@@ -2,6 +2,7 @@ package instance
 
 import (
 	"context"
+	"errors"
 	"path/filepath"
 	"time"
 
@@ -151,7 +152,10 @@ func (i *Instance) follow(x cluster.Follow) task {
 	return task{id: x.ID, long: true, rest: func(ctx context.Context) cluster.Done {
 		ctx, end := p.join(ctx)
 		defer end()
-		err := i.follower.follow(ctx, p, x)
+		err := i.rebuilder.keepLostCommits(ctx, x.Upstream.Node)
+		if err == nil {
+			err = i.follower.follow(ctx, p, x)
+		}
 		i.pollNow()
 		w := i.sessions.acquire(ctx)
 		defer i.sessions.release(w)
@@ -208,13 +212,23 @@ func (i *Instance) fetchWAL(x cluster.FetchWAL) task {
 
 // rewind makes the directory one that can follow x.Upstream.
 func (i *Instance) rewind(x cluster.Rewind) task {
-	return i.rebuildTask(x.ID, func(ctx context.Context) error { return i.rebuilder.rewindTo(ctx, x.Upstream.Node) })
+	return i.rebuildTask(x.ID, func(ctx context.Context) error {
+		if err := i.rebuilder.keepLostCommits(ctx, x.Upstream.Node); err != nil {
+			return err
+		}
+		return i.rebuilder.rewindTo(ctx, x.Upstream.Node)
+	})
 }
 
 // reclone makes a new directory from a base backup. The old one stays where it is
 // until the new one is complete beside it, as long as there is space for both.
 func (i *Instance) reclone(x cluster.Reclone) task {
-	return i.rebuildTask(x.ID, func(ctx context.Context) error { return i.rebuilder.cloneFrom(ctx, x.Upstream.Node, x.From().Node) })
+	return i.rebuildTask(x.ID, func(ctx context.Context) error {
+		if err := i.rebuilder.keepLostCommits(ctx, x.Upstream.Node); err != nil && !errors.Is(err, errSetAside) {
+			return err
+		}
+		return i.rebuilder.cloneFrom(ctx, x.Upstream.Node, x.From().Node)
+	})
 }
 
 // rebuildTask wraps a rewind or clone. The core retries a failure at once, so Config.Remade

@@ -73,6 +73,8 @@ type Config struct {
 	// Spare reports whether the data directory may be removed before its clone is complete:
 	// another standby has all acknowledged commits, or an operator agreed. Nil means no.
 	Spare func() bool `json:"-"`
+	// Images may be nil. No data directory is then set aside for its commits.
+	Images Images `json:"-"`
 	// Remade receives the outcome of a rewind or clone before the core does, unless it was cancelled.
 	Remade func(ctx context.Context, id uint64, took time.Duration, err error) `json:"-"`
 	Exe    string                                                              // this program, for restore_command

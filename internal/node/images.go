@@ -1,0 +1,112 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+// imageWatch implements instance.Images.
+type imageWatch struct {
+	*process
+	obs   *observations
+	found atomic.Bool // a data directory was set aside
+}
+
+// The file has the last cluster.ClusterState.Confirmed position. It is never flushed: an older
+// position is still true, and one that cannot be read counts as none.
+const (
+	confirmedFile   = "confirmed-lsn"
+	confirmedFields = "1 %016X %08X %016X\n" // format, incarnation, timeline, LSN
+)
+
+// wentBackFile holds the text of alarmWentBack, until a person removes it.
+const wentBackFile = "data-went-back"
+
+var alarmWentBack = alarm.Define("data-went-back")
+
+// run records the confirmed position while this node is the primary. It raises an alarm if the data
+// directory is older than the last one, and no other member has brought those commits back.
+// It makes this node yield to a cluster whose Raft log has gone back behind promise.
+func (w *imageWatch) run(ctx context.Context, promise cluster.Epoch) {
+	saved, note := w.confirmed(), filepath.Join(w.c.State, wentBackFile)
+	f, err := os.OpenFile(filepath.Join(w.c.State, confirmedFile), os.O_CREATE|os.O_WRONLY, 0o600)
+	if err != nil {
+		w.log.Warn("cannot record the confirmed WAL position", "error", err)
+	}
+	defer f.Close()
+	text, _ := os.ReadFile(note)
+	w.board.Set(alarmWentBack, string(text))
+	var first cluster.Postgres // before it writes
+	pollUntil(ctx, time.Minute, func() bool { first = w.obs.now().pg; return saved.LSN == 0 || first.Exists && !first.AtLeast })
+	wentBack := saved.LSN != 0 && !first.AtLeast && cluster.WentBack(saved, first)
+	for wait.Sleep(ctx, pulse.Next(time.Now(), time.Second)) {
+		v := w.obs.now()
+		if r := v.ClusterState; v.Known && v.pg.Exists && r.WentOnFromImages(w.ownMember(v), promise) && w.obs.heard(r.Primary.Node).Healthy {
+			if r.Membership.Version == 0 {
+				r.Membership = w.roster.Current()
+			}
+			w.cancel(&yieldError{Peer: r.Primary.Node, Membership: r.Membership, Lineage: w.lineage.get()})
+		}
+		if wentBack && (v.Open || v.pg.Upstream != "") {
+			if wentBack = false; v.ClusterState.GoesOnWithout(saved) {
+				text = fmt.Appendf(nil, "acknowledged commits from %s to at least %s on timeline %d are lost: the data directories came back from older images. "+
+					"Only the archive or a newer image can have them; see docs/cluster/images.md. Remove %s to end this alarm", first.End.Text(), saved.LSN.Text(), saved.Timeline, note)
+				if err := atomicfile.Write(note, text, 0o600); err != nil {
+					w.log.Error("cannot record that commits were lost", "what", string(text), "error", err)
+				}
+			}
+		}
+		if len(text) > 0 {
+			text, _ = os.ReadFile(note)
+			w.board.Set(alarmWentBack, string(text))
+		}
+		if s, ok := v.ClusterState.Confirmed(v.pg); ok && v.Open && s != saved {
+			_, _ = f.WriteAt(fmt.Appendf(nil, confirmedFields, uint64(s.Member.Incarnation), uint32(s.Timeline), uint64(s.LSN)), 0)
+			saved = s
+		}
+		if w.found.Swap(false) {
+			go w.watchSetAside(ctx)
+		}
+	}
+}
+
+// confirmed returns the recorded position, or the zero value.
+func (w *imageWatch) confirmed() (s cluster.Sighting) {
+	text, _ := os.ReadFile(filepath.Join(w.c.State, confirmedFile))
+	if _, err := fmt.Sscanf(string(text), confirmedFields, &s.Member.Incarnation, &s.Timeline, &s.LSN); err != nil {
+		return cluster.Sighting{}
+	}
+	return s
+}
+
+func (w *imageWatch) LostConfirmed(history []cluster.Branch, end cluster.LSN) bool {
+	s, v := w.confirmed(), w.obs.now()
+	return s.Member.Incarnation == v.pg.Incarnation && v.ClusterState.LostConfirmed(s, history, end)
+}
+
+func (w *imageWatch) SharesWAL(upstream cluster.NodeID) bool {
+	w.obs.mu.Lock()
+	defer w.obs.mu.Unlock()
+	return w.obs.streamed[w.self] && w.obs.streamed[upstream]
+}
+
+func (w *imageWatch) ownMember(v observed) cluster.Member {
+	return cluster.Member{Node: w.self, Incarnation: v.pg.Incarnation}
+}
+
+func (w *imageWatch) Synchronous() bool {
+	v := w.obs.now()
+	return v.ClusterState.InS(w.ownMember(v))
+}
+
+func (w *imageWatch) SetAside() { w.found.Store(true) }

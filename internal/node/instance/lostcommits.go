@@ -1,0 +1,183 @@
+package instance
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+)
+
+// If a majority of the members comes back from older images, a member that stayed may hold the
+// only copy of acknowledged commits. Following, rewinding and recloning would all destroy it.
+
+// SetAsideSuffix follows the name of a data directory that was set aside, and precedes the time.
+const SetAsideSuffix = ".set-aside-"
+
+// Images is what the agent knows about disks that went back in time.
+type Images interface {
+	// LostConfirmed reports whether this WAL has confirmed commits that the cluster lacks.
+	LostConfirmed(history []cluster.Branch, end cluster.LSN) bool
+	// SharesWAL reports whether this agent has seen both nodes on one stream of WAL.
+	SharesWAL(upstream cluster.NodeID) bool
+	// Synchronous reports whether this node is a synchronous standby.
+	Synchronous() bool
+	// SetAside is told that the data directory was.
+	SetAside()
+}
+
+const (
+	comparedBytes  = 1024
+	compareTimeout = 3 * time.Second
+)
+
+// walRelation is how a node's WAL relates to its upstream's.
+type walRelation int
+
+const (
+	walFits  walRelation = iota // or they cannot be compared
+	walAhead                    // it has more of the primary's own timeline
+	walDiffers
+)
+
+var errSetAside = errors.New("the data directory has commits that the primary lacks, and was set aside")
+
+// keepLostCommits sets the data directory aside, and returns errSetAside, if it has another history
+// than upstream. A node that only lacks WAL, or has some that was never confirmed, passes.
+func (rb *rebuilder) keepLostCommits(ctx context.Context, upstream cluster.NodeID) error {
+	images, rep := rb.cfg.Images, rb.walCache.lastReport()
+	if images == nil || len(rep.History) == 0 || rb.rewindInterrupted() || rb.hasOtherMajor() || !exists(filepath.Join(rb.cfg.DataDir, "PG_VERSION")) {
+		return nil
+	}
+	compare := func(rep wal.Report) walRelation {
+		switch {
+		case images.LostConfirmed(rep.History, rep.End):
+			return walDiffers
+		case images.SharesWAL(upstream):
+			return walFits
+		}
+		return rb.compareWAL(ctx, upstream, rep)
+	}
+	switch found := compare(rep); {
+	case found == walFits:
+		return nil
+	case found == walAhead && images.Synchronous(): // an election brings the commits back
+		return fmt.Errorf("%s has lost WAL that this standby has", upstream)
+	}
+	rb.upstream.dismiss()
+	if err := rb.postmaster.terminate(ctx, rebuildStopTimeout); err != nil {
+		return err
+	}
+	if err := rb.postmaster.awaitOrphans(ctx); err != nil {
+		return err
+	}
+	if now, err := rb.walCache.scan(ctx, serverWAL{}, scanVerified); err == nil && (now.Replayable < rep.Replayable || !slices.Equal(now.History, rep.History)) && compare(now) == walFits {
+		return nil // the report was outdated
+	}
+	rb.log.Error("the primary lacks commits that this node has; setting the data directory aside", "primary", upstream)
+	if err := SetAside(rb.cfg.DataDir, SetAsideSuffix+time.Now().UTC().Format("20060102T150405Z")); err != nil {
+		return fmt.Errorf("set aside a data directory with commits that the primary lacks: %w", err)
+	}
+	rb.walCache.invalidate()
+	images.SetAside()
+	rb.data.status.awaitFresh(ctx)
+	return errSetAside
+}
+
+// compareWAL compares the last bytes that both should have. A timeline and an LSN identify one
+// record, unless a primary has lost flushed WAL.
+func (rb *rebuilder) compareWAL(ctx context.Context, upstream cluster.NodeID, rep wal.Report) walRelation {
+	chain, _ := rb.walFiles.chain()
+	pos, common, _ := cluster.Locate(chain, rep.History, rep.Replayable)
+	if common == 0 || pos.LSN <= comparedBytes || rep.SegSize == 0 {
+		return walFits
+	}
+	end := wal.LSN(pos.LSN)
+	h, segment := xlog.History(rep.History).Before(end), xlog.History(rep.History).Segment(end-1, wal.LSN(rep.SegSize))
+	from := max(end-comparedBytes, segment.Start, h.Fork())
+	own, err := rb.readOwnWAL(segment, from, end)
+	if err != nil { // it is older than the last checkpoint
+		return walFits
+	}
+	ctx, cancel := context.WithTimeout(ctx, compareTimeout)
+	defer cancel()
+	at, cred, err := rb.peers.resolve(ctx, upstream)
+	if err != nil {
+		return walFits
+	}
+	c, err := rb.peers.dial(ctx, at, cred, true)
+	if err != nil {
+		return walFits
+	}
+	defer func() { _ = c.PgConn().Conn().Close() }() // a streaming connection cannot be closed gracefully
+	if common == len(chain) && flushedLess(ctx, c.PgConn(), h.Timeline(), end) {
+		return walAhead
+	}
+	theirs, err := streamWAL(ctx, c.PgConn(), h.Timeline(), from, len(own))
+	if err != nil {
+		rb.log.Info("cannot compare the WAL with the primary's", "error", err)
+	}
+	if !bytes.HasPrefix(own, theirs) {
+		return walDiffers
+	}
+	return walFits
+}
+
+func (rb *rebuilder) readOwnWAL(s wal.Segment, from, to wal.LSN) ([]byte, error) {
+	f, err := os.Open(filepath.Join(rb.cfg.DataDir, "pg_wal", s.Name()))
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	data := make([]byte, to-from)
+	_, err = f.ReadAt(data, int64(from-s.Start))
+	return data, err
+}
+
+// flushedLess reports whether the server is on timeline t, and is seen to end before end.
+func flushedLess(ctx context.Context, c *pgconn.PgConn, t cluster.Timeline, end wal.LSN) bool {
+	results, err := c.Exec(ctx, "IDENTIFY_SYSTEM").ReadAll()
+	if err != nil || len(results) == 0 || len(results[0].Rows) == 0 {
+		return false
+	}
+	row := results[0].Rows[0]
+	flushed, err := wal.ParseLSN(string(row[2]))
+	return err == nil && string(row[1]) == fmt.Sprint(uint32(t)) && flushed < end
+}
+
+// streamWAL returns up to n bytes of the server's WAL.
+func streamWAL(ctx context.Context, c *pgconn.PgConn, t cluster.Timeline, from wal.LSN, n int) (data []byte, _ error) {
+	f := c.Frontend()
+	f.SendQuery(&pgproto3.Query{String: fmt.Sprintf("START_REPLICATION PHYSICAL %s TIMELINE %d", from, t)})
+	if err := f.Flush(); err != nil {
+		return nil, err
+	}
+	const header = 25 // of XLogData
+	for len(data) < n {
+		message, err := c.ReceiveMessage(ctx)
+		if err != nil {
+			return data, err
+		}
+		switch m := message.(type) {
+		case *pgproto3.ErrorResponse:
+			return data, pgconn.ErrorResponseToPgError(m)
+		case *pgproto3.CopyData:
+			if len(m.Data) > header && m.Data[0] == 'w' {
+				data = append(data, m.Data[header:]...)
+			}
+		case *pgproto3.CopyDone, *pgproto3.ReadyForQuery:
+			return data, nil
+		}
+	}
+	return data[:n], nil
+}
