@@ -26,7 +26,9 @@ type fixture struct {
 }
 
 func newCluster(t *testing.T, o clustertest.Options) fixture {
-	t.Setenv("AWS_EC2_METADATA_DISABLED", "true")
+	if err := os.Setenv("AWS_EC2_METADATA_DISABLED", "true"); err != nil { // t.Setenv would rule out parallel tests
+		t.Fatal(err)
+	}
 	return fixture{clustertest.New(t, o), t}
 }
 

@@ -31,7 +31,7 @@ const noticeWithin = 15 * time.Second
 // TestHistories draws histories and checks the promise: whenever status shows no archive alarm,
 // a restore on another host succeeds and has every commit older than the reported lag.
 //
-//	HOLDFAST_LONG=1 HOLDFAST_HISTORIES=1-50 go test ./internal/e2e/backup -run Histories -timeout 3h
+//	HOLDFAST_LONG=1 HOLDFAST_HISTORIES=1-50 go test ./internal/e2e/backup -run Histories -parallel 3 -timeout 3h
 func TestHistories(t *testing.T) {
 	first, last, steps := 1, 1, 6
 	if testenv.Long() {
@@ -41,7 +41,10 @@ func TestHistories(t *testing.T) {
 		}
 	}
 	for seed := first; seed <= last; seed++ {
-		t.Run(strconv.Itoa(seed), func(t *testing.T) { newHistory(t, uint64(seed)).run(steps) })
+		t.Run(strconv.Itoa(seed), func(t *testing.T) {
+			t.Parallel()
+			newHistory(t, uint64(seed)).run(steps)
+		})
 	}
 }
 
@@ -51,6 +54,7 @@ type history struct {
 	server *s3test.Server
 	store  *s3test.Hosted // what the cluster talks to
 	bucket bucket.Bucket  // the same objects, without faults
+	prefix string         // of the archive in use
 	load   *clustertest.Load
 	disks  string // each node has its own directory here; empty without the right to mount
 
@@ -70,7 +74,7 @@ type timedFact struct {
 }
 
 func newHistory(t *testing.T, seed uint64) *history {
-	h := &history{random: rand.New(rand.NewPCG(seed, 28)), server: s3test.Start(t), facts: map[string]timedFact{}}
+	h := &history{random: rand.New(rand.NewPCG(seed, 28)), server: s3test.Start(t), prefix: "pg", facts: map[string]timedFact{}}
 	h.store = h.server.Hosted(t, s3test.Behaviour{RewriteAcceptEncoding: true})
 	h.fixture = newPatientCluster(t, clustertest.Options{InitFlags: s3Flags(h.server, h.store.Endpoint)})
 	var err error
@@ -88,16 +92,20 @@ func newHistory(t *testing.T, seed uint64) *history {
 }
 
 func (h *history) run(steps int) {
-	events := []struct {
+	type event struct {
 		name string
 		do   func()
-	}{
+	}
+	events := []event{
 		{"fill segments", func() { h.fillSegments(1 + h.random.IntN(2)) }}, {"recycle WAL", h.recycle},
 		{"crash the primary", h.crash}, {"switch over", h.switchOver}, {"stop and start", h.stopAndStart},
 		{"ALTER SYSTEM", h.alterSystem}, {"raise a limit", h.raiseLimit}, {"change tables", h.changeTables}, {"add a tablespace", h.addTablespace},
 		{"back up and prune", h.backUpAndPrune}, {"outage", h.toggleOutage}, {"throttle", h.throttle},
 		{"damage a page", h.damagePage},
 		{"damage", h.damage}, {"damage", h.damage}, {"damage", h.damage}, {"lose the newest tails", h.loseTails},
+	}
+	if testenv.Long() {
+		events = append(events, event{"revert a host", h.revertHost}, event{"revert all hosts", h.revertAll}, event{"a second writer", h.secondWriter})
 	}
 	h.check()
 	for range steps {
@@ -152,7 +160,7 @@ func (h *history) check() {
 
 // from locates the archive. During an outage the other host still reaches it.
 func (h *history) from() []string {
-	o := h.store.Options("pg/" + clustertest.Name)
+	o := h.store.Options(h.prefix + "/" + clustertest.Name)
 	if h.down {
 		o.Endpoint = h.server.Endpoint
 	}

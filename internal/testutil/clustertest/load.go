@@ -88,6 +88,13 @@ func (l *Load) Acks() []Ack {
 	return slices.Clone(l.acks)
 }
 
+// Forget drops the writes that were acknowledged after t, for a test that loses them on purpose.
+func (l *Load) Forget(t time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.acks = slices.DeleteFunc(l.acks, func(a Ack) bool { return a.At.After(t) })
+}
+
 // AwaitWrites waits until ten more writes are acknowledged.
 func (l *Load) AwaitWrites() {
 	l.c.t.Helper()

@@ -1,0 +1,166 @@
+package backup
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+// majority is a cluster without an archive. Two members have an image from before the commit "b".
+type majority struct {
+	imaged
+	image    clustertest.Image
+	reverted []*clustertest.Node
+	stayed   *clustertest.Node
+}
+
+func newMajority(t *testing.T, primaryStays bool, then func(imaged)) majority {
+	testenv.SkipUnlessLong(t)
+	t.Parallel()
+	c := majority{imaged: imaged{fixture: newPatientCluster(t, clustertest.Options{})}}
+	c.Bootstrap()
+	c.Primary().Exec(clustertest.AppUser, "CREATE TABLE public.marks (mark text)")
+	c.mark("a")
+	nodes := append([]*clustertest.Node{c.Primary()}, c.Standbys()...)
+	if c.stayed, c.reverted = nodes[2], nodes[:2]; primaryStays {
+		c.stayed, c.reverted = nodes[0], nodes[1:]
+	}
+	c.awaitMarks(nodes, "a")
+	c.image = c.Snapshot(c.reverted...)
+	then(c.imaged)
+	c.mark("b")
+	c.awaitMarks(nodes, "ab")
+	confirmed := filepath.Join(c.Primary().StateDir(), "confirmed-lsn")
+	for range 2 {
+		before, _ := os.ReadFile(confirmed)
+		c.mark("")
+		c.Eventually("a newer confirmed position", func() error {
+			if now, err := os.ReadFile(confirmed); err == nil && string(now) == string(before) {
+				return os.ErrNotExist
+			}
+			return nil
+		})
+	}
+	return c
+}
+
+func (c imaged) awaitMarks(nodes []*clustertest.Node, want string) {
+	for _, n := range nodes {
+		c.Eventually(want+" on "+n.Name, func() error {
+			if rows, err := n.Query(clustertest.AppUser, marksSQL); err != nil || rows[0] != want {
+				return fmt.Errorf("it has %q: %v", rows, err)
+			}
+			return nil
+		})
+	}
+}
+
+// readSetAside follows the manual's procedure.
+func (c imaged) readSetAside(n *clustertest.Node) string {
+	found, _ := filepath.Glob(n.DataDir() + ".set-aside-*")
+	if len(found) == 0 {
+		return ""
+	}
+	const script = `set -e; tmp=$(mktemp -d); trap '"$1/pg_ctl" -D $tmp -m immediate stop >/dev/null; rm -r $tmp' EXIT
+printf "data_directory='$0'\nhba_file='$tmp/hba'\nlisten_addresses=''\nunix_socket_directories='$tmp'\n" > $tmp/postgresql.conf
+echo 'local all all peer' > $tmp/hba && touch $tmp/pg_ident.conf
+touch $0/standby.signal
+"$1/pg_ctl" -D $tmp -l $tmp/log -o '-c hot_standby=off' start >/dev/null || cat $tmp/log
+"$1/pg_ctl" -D $0 promote >/dev/null || cat $tmp/log
+"$1/psql" -h $tmp -Atc "$2" app`
+	args := []string{"sh", "-c", script, found[0], c.BinDir, marksSQL}
+	if os.Geteuid() == 0 {
+		args = append([]string{"runuser", "-u", "postgres", "--"}, args...)
+	}
+	cmd := exec.CommandContext(c.t.Context(), args[0], args[1:]...)
+	cmd.Dir = "/"
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		c.t.Fatalf("%v: %s", err, out)
+	}
+	return strings.TrimSpace(string(out))
+}
+
+// The third member is off while the reverted majority accepts writes. Either history may win.
+func TestRevertedMajorityGoesOnAlone(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	nothing := func(imaged) {}
+	for name, test := range map[string]struct {
+		primaryStays  bool
+		before, after func(imaged)
+	}{
+		"a standby returns behind":    {false, nothing, func(c imaged) { c.fillSegments(1) }},
+		"a standby returns ahead":     {false, func(c imaged) { c.fillSegments(2) }, nothing},
+		"the primary returns":         {true, nothing, nothing},
+		"after a switchover was lost": {false, imaged.switchOver, nothing},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newMajority(t, test.primaryStays, test.before)
+			c.kill(c.Nodes...)
+			c.revert(c.image, c.reverted...)
+			c.boot(c.reverted...)
+			c.mark("x")
+			test.after(c.imaged)
+			c.boot(c.stayed)
+			c.awaitAlarm("data-set-aside", true)
+			c.AwaitHealthy()
+			kept := c.Primary().Exec(clustertest.AppUser, marksSQL)
+			c.awaitMarks(c.Nodes, kept)
+			other, found := map[string]string{"ab": "ax", "ax": "ab"}[kept], false
+			for _, n := range c.Nodes {
+				found = found || c.readSetAside(n) == other
+			}
+			if other == "" || !found {
+				t.Errorf("the cluster has %q, and no directory that was set aside has the other history", kept)
+			}
+		})
+	}
+}
+
+func TestRevertedMajorityMeetsTheThirdMember(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	for name, since := range map[string]func(imaged){"same epoch": func(imaged) {}, "after a switchover": imaged.switchOver} {
+		t.Run(name, func(t *testing.T) {
+			c := newMajority(t, false, since)
+			c.revert(c.image, c.reverted...)
+			c.boot(c.reverted...)
+			c.Eventually("an alarm or a primary", func() error {
+				s, err := c.stayed.Status()
+				if err == nil && !s.Open && (!hasAlarm(s, "amnesiac") || !hasAlarm(s, "no-promotion")) {
+					err = errors.New(c.stayed.MustRun("status"))
+				} else if err == nil && !s.Open {
+					c.stayed.MustRun("failover", "--allow-data-loss", "--yes", c.stayed.Name)
+				}
+				return err
+			})
+			c.AwaitHealthy()
+			c.awaitMarks(c.Nodes, "ab")
+		})
+	}
+}
+
+// Without an archive, only the primary's state directory remembers the commits.
+func TestAllDataDirectoriesReverted(t *testing.T) {
+	var image clustertest.Image
+	c := newMajority(t, false, func(c imaged) { image = c.Snapshot() })
+	primary := c.Primary()
+	c.kill(c.Nodes...)
+	for _, n := range c.Nodes {
+		n.Revert(image, n.DataDir())
+	}
+	c.boot(c.Nodes...)
+	c.awaitAlarm("data-went-back", true)
+	c.switchOver()
+	primary.Kill()
+	c.boot(primary)
+	c.awaitAlarm("data-went-back", true)
+	c.must(os.Remove(filepath.Join(primary.StateDir(), "data-went-back")))
+	c.awaitAlarm("data-went-back", false)
+}
