@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // restLimits bound the work of an idle agent with an archive, per second. Timers drive all of it,
@@ -83,7 +84,9 @@ func (l restLimits) check(a, b work) (counts string, over []string) {
 	ended := slices.DeleteFunc(slices.Clone(a.threads), func(id string) bool { return slices.Contains(b.threads, id) })
 	count("threads ended", float64(len(ended)), 0)
 	count("page faults of programs that it ran", b.childFaults-a.childFaults, 0)
-	count("MB of its own", b.ownMemory/(1<<20), ownMemoryAtRest>>20)
+	if !testenv.Race() {
+		count("MB of its own", b.ownMemory/(1<<20), ownMemoryAtRest>>20)
+	}
 	return strings.Join(all, ", "), over
 }
 
