@@ -124,7 +124,7 @@ fuzz: ## fuzz every parser for FUZZTIME (default 30s)
 	@scripts/fuzz $${FUZZTIME:-30s}
 
 bench: build ## benchmark the simulated disk and the load client
-	HOLDFAST_BIN=$(CURDIR)/$(BIN) go test -timeout 10m -run '^$$' -bench BenchmarkSpeed ./internal/lab/driver/pg
+	HOLDFAST_BIN=$(CURDIR)/$(BIN) go test -timeout 10m -run '^$$' -bench BenchmarkSpeed -benchtime 15s ./internal/lab/driver/pg
 	go test -timeout 30m -run '^$$' -bench BenchmarkOverhead -benchtime 40x ./internal/lab/disk/fuse
 
 sim: ## the decision core: 10,000 simulated schedules and every mutation
