@@ -1,7 +1,11 @@
 package compat
 
 import (
+	"errors"
+	"net"
+	"os"
 	"path/filepath"
+	"strconv"
 	"syscall"
 	"testing"
 
@@ -70,6 +74,18 @@ func TestUnfinishedMajorUpgrade(t *testing.T) {
 			rebootUpgraded(t, c)
 			finish(t, c, load, cluster.UpgradeRolledBack)
 		})
+		t.Run("cloning", func(t *testing.T) {
+			c := startReleased(t, from)
+			load, primary := c.StartLoad(), c.Primary()
+			obstacle := preventClones(t, primary)
+			background(t, primary, append(upgrade, "--yes")...)
+			c.Await("a failed clone", cloneFailed)
+			for _, n := range c.Nodes {
+				upgradeAgent(t, n)
+			}
+			must(t, os.Remove(obstacle))
+			finish(t, c, load, cluster.UpgradeDone)
+		})
 	})
 }
 
@@ -92,5 +108,37 @@ func TestUnfinishedImport(t *testing.T) {
 		if got := c.Primary().Exec("shop", "INSERT INTO public.orders DEFAULT VALUES", "SELECT string_agg(id::text, '' ORDER BY id) FROM public.orders"); got != "12345" {
 			t.Errorf("the orders are %s, want 12345", got)
 		}
+	})
+}
+
+// The survivor crashes after it has moved its Raft log away, and the majority returns.
+func TestUnfinishedRecovery(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	released.EachWith(t, "state/lineage.json", func(t *testing.T, from released.Release) {
+		c := startReleased(t, from)
+		load, primary, standbys := c.StartLoad(), c.Primary(), c.Standbys()
+		primary.MustRun("pause")
+		survivor := standbys[0]
+		primary.Kill()
+		standbys[1].Kill()
+		// A silent port makes the last check take its timeout, during which the recovery is not final.
+		silent, err := net.Listen("tcp", net.JoinHostPort(primary.Host, strconv.Itoa(c.AgentPort)))
+		must(t, err)
+		defer func() { _ = silent.Close() }()
+		background(t, survivor, "cluster", "recover", "--yes")
+		awaitFile(t, filepath.Join(survivor.StateDir(), "register.before-recovery", "voter"))
+		survivor.Kill()
+		must(t, silent.Close())
+		readFile(t, filepath.Join(survivor.StateDir(), "recovery.json"))
+
+		rebootUpgraded(t, c)
+		c.Eventually("the end of the pause", func() error {
+			if r := primary.Run("resume"); r.Code != 0 {
+				return errors.New(r.String())
+			}
+			return nil
+		})
+		c.AwaitMembers("a", "b", "c")
+		load.Verify()
 	})
 }
