@@ -28,7 +28,7 @@ func newPagesCmd(env Env) *cobra.Command {
 		Args:    knownCommand,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newPagesStatusCmd(env), newPagesCheckCmd(env), newPagesRepairCmd(env))
+	cmd.AddCommand(newPagesStatusCmd(env), newPagesCheckCmd(env), withStatusJSON(env, newPagesRepairCmd))
 	return cmd
 }
 
