@@ -410,7 +410,10 @@ func TestCanary(t *testing.T) {
 	}
 	// A client's cancelled wait is told.
 	c := p.agent(t)
-	go func() { _, _ = c.Exec(context.Background(), "SELECT pg_logical_emit_message(true, 'test', 'x')") }()
+	ctx, cancel := context.WithCancel(t.Context())
+	var client sync.WaitGroup
+	defer func() { cancel(); client.Wait() }() // before the cleanup closes c
+	client.Go(func() { _, _ = c.Exec(ctx, "SELECT pg_logical_emit_message(true, 'test', 'x')") })
 	eventually(t, "a waiting commit", func() bool {
 		var n int
 		must(t, p.ask(t, "SELECT count(pg_cancel_backend(pid)) FROM pg_stat_activity WHERE wait_event = 'SyncRep'", &n))
