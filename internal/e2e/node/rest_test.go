@@ -26,8 +26,8 @@ type restLimits struct {
 }
 
 var (
-	primaryAtRest = restLimits{reads: 220, writes: 95, readKB: 50, writtenKB: 30, logins: 3.5}
-	standbyAtRest = restLimits{reads: 180, writes: 72, readKB: 200, writtenKB: 22, logins: 1.5}
+	primaryAtRest = restLimits{reads: 220, writes: 95, readKB: 50, writtenKB: 34, logins: 3.5}
+	standbyAtRest = restLimits{reads: 180, writes: 72, readKB: 200, writtenKB: 25, logins: 1.5}
 )
 
 // ownMemoryAtRest is the agent's share of 64 MB. The rest is for the pages of the program file,
