@@ -16,9 +16,10 @@ import (
 
 // CopyResult counts what Copy transferred.
 type CopyResult struct {
-	Objects int      `json:"objects"`
-	Bytes   int64    `json:"bytes"`
-	EndLSN  xlog.LSN `json:"end_lsn"` // of the WAL in the copy
+	Objects  int      `json:"objects"`
+	Bytes    int64    `json:"bytes"`
+	EndLSN   xlog.LSN `json:"end_lsn"` // of the WAL in the copy
+	Verified string   `json:"-"`       // see Retention
 }
 
 // Copy transfers what dst lacks, in the order in which a primary writes it, so
@@ -82,6 +83,9 @@ func (c *copier) run(ctx context.Context) error {
 		return err
 	}
 	c.result.EndLSN = w.End
+	if i := catalog.lastVerified(""); i >= 0 {
+		c.result.Verified = catalog.Backups[i].ID
+	}
 	if err := c.transfer(ctx, newestTails); errors.Is(err, bucket.ErrNotFound) {
 		c.result.EndLSN = w.LastArchived().End // the next copy brings the whole segment
 	} else if err != nil {

@@ -16,6 +16,8 @@ import (
 type Retention struct {
 	Backups int           // keep this many of the newest healthy backups
 	Window  time.Duration // keep every point of this period restorable
+	// Verified names the last verified backup for a copy, which has no verifications of its own.
+	Verified string
 }
 
 // abandonedAfter is how long an unfinished backup may go without a new object.
@@ -40,7 +42,7 @@ func (c *Catalog) PlanPrune(r Retention, now time.Time) (PrunePlan, error) {
 		return PrunePlan{}, err
 	}
 	p := PrunePlan{Keep: []string{}, Delete: []string{}}
-	first, verified := c.oldestRetained(r, now), c.lastVerified()
+	first, verified := c.oldestRetained(r, now), c.lastVerified(r.Verified)
 	var pinned []Backup
 	keepFrom := xlog.LSN(math.MaxUint64)
 	if !slices.ContainsFunc(c.Backups, c.healthy) {
@@ -98,9 +100,9 @@ func (c *Catalog) oldestRetained(r Retention, now time.Time) int {
 
 // lastVerified returns the index of the newest restorable backup that passed verification, or -1.
 // It stays with all later WAL, because the newer ones may hold a damaged page.
-func (c *Catalog) lastVerified() int {
+func (c *Catalog) lastVerified(elsewhere string) int {
 	for i, b := range slices.Backward(c.Backups) {
-		if b.Verification != nil && c.healthy(b) {
+		if (b.Verification != nil || b.ID == elsewhere) && c.healthy(b) {
 			return i
 		}
 	}

@@ -43,7 +43,7 @@ func TestRetentionKeepsWhatKeptBackupsNeed(t *testing.T) {
 			c.Backups[i].Pin = rapid.SampledFrom([]Pin{PinNone, PinNone, PinNone, PinStandalone, PinFull}).Draw(t, "pin")
 			c.Backups[i].Verification = rapid.SampledFrom([]*Verification{nil, {OK: true}, {}}).Draw(t, "verification")
 		}
-		r := Retention{rapid.IntRange(0, 3).Draw(t, "backups"), time.Duration(rapid.IntRange(0, 30).Draw(t, "hours")) * time.Hour}
+		r := Retention{Backups: rapid.IntRange(0, 3).Draw(t, "backups"), Window: time.Duration(rapid.IntRange(0, 30).Draw(t, "hours")) * time.Hour}
 		p, err := c.PlanPrune(r, hour(40))
 		if err != nil {
 			t.Fatal(err)

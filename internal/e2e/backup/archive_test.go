@@ -141,16 +141,18 @@ func TestScheduleRetentionAndCopy(t *testing.T) {
 	c.Bootstrap()
 	load := c.StartLoad()
 	first := c.awaitBackupAfter("").Archive.LastBackupID
-	s := c.awaitBackupAfter(c.awaitBackupAfter(first).Archive.LastBackupID)
-	if s.Archive.Backups != 2 || s.Archive.LastVerified.IsZero() {
-		t.Errorf("want two backups and a verification: %+v", s)
+	pruned := c.awaitBackupAfter(first).Archive.LastBackupID
+	s := c.awaitBackupAfter(c.awaitBackupAfter(pruned).Archive.LastBackupID)
+	if s.Archive.Backups != 3 || s.Archive.LastVerified.IsZero() {
+		t.Errorf("want two backups and the verified first one: %+v", s)
 	}
 	load.Verify()
 	c.awaitArchived()
 	now := time.Now()
 	c.Await("the copy", func(s api.Status) bool {
-		_, err := os.Stat(filepath.Join(second, clustertest.Name, "base", first, "backup.info"))
-		return s.Archive.LastCopy.After(now) && os.IsNotExist(err)
+		_, err := os.Stat(filepath.Join(second, clustertest.Name, "base", pruned, "backup.info"))
+		_, kept := os.Stat(filepath.Join(second, clustertest.Name, "base", first, "backup.info"))
+		return s.Archive.LastCopy.After(now) && os.IsNotExist(err) && kept == nil
 	})
 
 	a.EditConfig(func(text string) string { before, _, _ := strings.Cut(text, "\narchive:"); return before })

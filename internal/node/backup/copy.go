@@ -21,7 +21,7 @@ func (t *term) keepCopy(ctx context.Context, src *archive.Archive, shipper *ship
 		began, newest := time.Now(), s.Status().LastBackupID
 		o := archive.Options{Options: t.settings.CopyTo.Options}
 		dst, err := s.open(ctx, o)
-		seen := archive.Unknown
+		seen, copied := archive.Unknown, archive.CopyResult{}
 		if err == nil && !following {
 			seen, err = shipper.Compare(ctx, dst)
 		}
@@ -30,7 +30,7 @@ func (t *term) keepCopy(ctx context.Context, src *archive.Archive, shipper *ship
 		}
 		if err == nil {
 			dst.MayStart = t.mayStart(o)
-			_, err = archive.Mirror(ctx, dst, src, seen)
+			copied, err = archive.Mirror(ctx, dst, src, seen)
 		}
 		if following = err == nil; !following {
 			t.report(alarmCopy, fmt.Errorf("cannot update the copy at %s: %w", t.settings.CopyTo.URL, err))
@@ -40,7 +40,7 @@ func (t *term) keepCopy(ctx context.Context, src *archive.Archive, shipper *ship
 		t.share(func(x *Shared) { x.LastCopy = began })
 		if newest != prunedAfter {
 			prunedAfter = newest
-			t.prune(ctx, dst)
+			t.prune(ctx, dst, copied.Verified)
 		}
 	}
 }
@@ -57,7 +57,7 @@ func (s *Service) memberKeepingMore(ctx context.Context) cluster.NodeID {
 }
 
 // prune applies the retention. A failure is only logged, since some buckets forbid deletion.
-func (t *term) prune(ctx context.Context, a *archive.Archive) {
+func (t *term) prune(ctx context.Context, a *archive.Archive, verified string) {
 	if node := t.service.memberKeepingMore(ctx); node != "" {
 		t.service.Log.Warn("not pruning the archive: another member has a longer retention", "member", node)
 		return
@@ -65,7 +65,7 @@ func (t *term) prune(ctx context.Context, a *archive.Archive) {
 	var plan archive.PrunePlan
 	c, err := a.Load(ctx, 0)
 	if err == nil {
-		plan, err = c.PlanPrune(archive.Retention{Backups: t.settings.policy.Keep, Window: t.settings.policy.KeepFor}, time.Now())
+		plan, err = c.PlanPrune(archive.Retention{Backups: t.settings.policy.Keep, Window: t.settings.policy.KeepFor, Verified: verified}, time.Now())
 	}
 	if err == nil {
 		err = a.Prune(ctx, plan)

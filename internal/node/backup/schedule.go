@@ -199,7 +199,7 @@ func (sc *scheduler) backUp(ctx context.Context) (out Response) {
 	sc.service.Log.Info("base backup finished", "backup", out.Backup.ID, "node", out.Node, "stored_mb", out.Backup.StoredSize>>20)
 	sc.report(alarmBackup, nil)
 	_ = sc.audit(ctx, sc.archive, sc.uploads, false) // the next one reports a failure
-	sc.prune(ctx, sc.archive)
+	sc.prune(ctx, sc.archive, "")
 	sc.load(ctx)
 	sc.backupRetry.record(sc.needsBackup || sc.lastVerdict().needsBackup()) // never loop on backups that do not help
 	notify(sc.copyNow)
