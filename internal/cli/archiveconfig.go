@@ -105,11 +105,10 @@ func (f *archiveFlags) tell(ctx context.Context, a *archive.Archive, op backup.O
 
 // divergence returns why this host's cluster keeps out of the archive, or nil.
 func (f *archiveFlags) divergence(a *archive.Archive) *archive.Divergence {
-	c, err := f.configured()
-	if err != nil {
-		return nil
+	if c, err := f.configured(); err == nil {
+		return backup.ReadFindings(c.State, strings.TrimRight(a.URL(), "/")).Diverged
 	}
-	return backup.ReadFindings(c.State, strings.TrimRight(a.URL(), "/")).Diverged
+	return nil
 }
 
 // retention returns that of node.yaml, unless --from is given.
