@@ -60,6 +60,11 @@ func (a *assessor) slots() {
 		if active == 1 && !grows || active == 0 && !grows && (held < 1<<24 || standby) {
 			continue
 		}
+		// holdfast advances its archive slots by SQL, so they are never active.
+		archives := strings.HasPrefix(r.Text("slot_name"), "holdfast_archive")
+		if archives && held <= limit {
+			continue
+		}
 		h := hazard{cause: CauseSlot, level: Warning, name: "slot holding WAL", grows: grows, severe: held > limit || active == 0}
 		h.text = fmt.Sprintf("The replication slot %q retains %s of WAL and %s", r.Text("slot_name"), units.Bytes(held), who)
 		if grows && a.fullSpan() > 0 {
@@ -72,6 +77,9 @@ func (a *assessor) slots() {
 		if standby { // many managers keep the members' slots on each of them
 			h.level, h.severe = Warning, held > limit
 			h.advice = "Find the slot's owner before dropping it: a standby may keep it for failover. Set max_slot_wal_keep_size to limit retained WAL."
+		}
+		if archives {
+			h.advice = "Do not drop it: it keeps the WAL that is not archived yet. Run `holdfast status` to see why archiving is behind."
 		}
 		a.hazard = append(a.hazard, h)
 	}

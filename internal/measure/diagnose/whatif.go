@@ -133,7 +133,7 @@ func (p parts) sum(names ...string) (ms float64) {
 
 // held is the time for which a transaction can hold a lock.
 func (p parts) held() float64 {
-	return p.sum(PageReads, CommitFlush, OtherWAL, DataWrites, CPU, Replication)
+	return p.sum(PageReads, CommitFlush, OtherWAL, DataWrites, CPU, Replication, Client, Unexplained)
 }
 
 // delay is the time in every part but CPU.
@@ -282,9 +282,24 @@ func residence(n int, cores, demand, delay float64) float64 {
 	return r + fixed
 }
 
+// minIOSamples is how often a session must have been seen waiting for a flush or a read.
+const minIOSamples = 20
+
+func ioSamples(d Diagnosis) (n int) {
+	for _, p := range d.Breakdown {
+		if p.Name == CommitFlush || p.Name == PageReads {
+			n += p.Samples
+		}
+	}
+	return n
+}
+
 func (a *assessor) whatIf() {
 	if a.cpuPressure() != "" && a.d.Verdict.Storage != Yes {
 		return // the measured latencies are not the disk's
+	}
+	if a.d.Verdict.Cause == CauseRowLocks && a.d.Verdict.Storage == No || ioSamples(a.d) < minIOSamples {
+		return // the estimate would be mostly sampling error
 	}
 	if p, ok := Predict(a.d, LocalNVMe()); ok && p.Times >= 1.05 {
 		a.d.WhatIf = append(a.d.WhatIf, p)

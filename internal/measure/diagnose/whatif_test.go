@@ -180,3 +180,28 @@ func TestWakeupAndKernelTime(t *testing.T) {
 		t.Errorf("uncached share %v", share)
 	}
 }
+
+func TestNoEstimateFromNoise(t *testing.T) {
+	for want, every := range map[bool]int{true: 2, false: 1000} {
+		d := Assess(newScene(250, 0, func(i int) []Group {
+			if i%every == 0 {
+				return []Group{client(1, "active", "IO", "WALSync")}
+			}
+			return nil
+		}).counter("pg_stat_wal", "wal_sync", 5000).onHost(4).e)
+		d.Storage.FlushMs, d.WhatIf = ptr(3), nil
+		a := assessor{d: d}
+		if a.whatIf(); (len(a.d.WhatIf) > 0) != want {
+			t.Errorf("with %d samples of I/O: %+v", ioSamples(d), a.d.WhatIf)
+		}
+	}
+}
+
+// Six sessions hold one lock in turn, each for a sleep of 20 ms and a flush of 3 ms.
+func TestLocksHeldWhileSleepingGainLittle(t *testing.T) {
+	d := Diagnosis{Ms: ptr(138), Breakdown: []Part{{Name: CommitFlush, Ms: ptr(3)}, {Name: Unexplained, Ms: ptr(20)}, {Name: RowLocks, Ms: ptr(115)}}}
+	d.Storage.FlushMs = ptr(3)
+	if p, ok := Predict(d, LocalNVMe()); !ok || p.LowMs < 120 || p.HighMs > 124 {
+		t.Errorf("want about 122 ms: %+v", p)
+	}
+}
