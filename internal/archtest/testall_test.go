@@ -81,6 +81,12 @@ func TestTestAllRecordsOnlyWhatTheCommitPassed(t *testing.T) {
 	c := newCheckout(t)
 	c.expect("HOLDFAST_MINUTES=1 scripts/test-all sim", 0, "sim", "not recorded: HOLDFAST_MINUTES is set")
 	c.expect("GOFLAGS='-trimpath -run=One' scripts/test-all sim", 0, "sim", "not recorded: GOFLAGS")
+	c.write("act-sim", `test -z "$MAKEFLAGS"`)
+	c.expect("MAKEFLAGS=i scripts/test-all sim", 0, "sim")
+	c.write("act-sim", "sleep 0.05; touch .gitignore") // file times are as coarse as the kernel's tick
+	c.expect("scripts/test-all sim", 0, "sim", "not recorded: .gitignore changed during the run")
+	c.expect("git update-index --assume-unchanged .gitignore && echo x >> .gitignore && scripts/test-all", 2, "", "uncommitted changes")
+	c.expect("git update-index --no-assume-unchanged .gitignore && git checkout -q .gitignore && git config status.showUntrackedFiles no", 0, "")
 	c.write("act-sim", "touch new.go")
 	c.expect("scripts/test-all sim", 0, "sim", "not recorded: there are uncommitted changes")
 	c.expect("scripts/test-all", 2, "", "uncommitted changes")
