@@ -186,7 +186,8 @@ func newClusterRecoverCmd(env Env) *cobra.Command {
 			"the survivor, with its agent running. The command shows what may be lost and asks for confirmation.\n" +
 			"All other members are removed; add new ones with `holdfast cluster join`.\n\n" +
 			"It refuses while another member's Postgres shows signs of life, or a primary writes to the archive. If the\n" +
-			"agent stops or a member returns before this node accepts writes, the recovery is rolled back.",
+			"agent stops or a member returns before this node is promoted, the recovery is rolled back. After that it is\n" +
+			"final, even if no client has connected yet.",
 		Example: "  holdfast cluster recover",
 	}
 	yes := cmd.Flags().Bool("yes", false, "do not ask for confirmation")
@@ -198,6 +199,10 @@ func newClusterRecoverCmd(env Env) *cobra.Command {
 		})
 		if declined != nil {
 			return "", declined
+		}
+		if _, unknown := errors.AsType[*admin.UnfinishedRecoveryError](err); unknown {
+			fmt.Fprintln(env.Stderr, "Warning: the recovery may already be final. Keep the other members off until `holdfast status` on this node\n"+
+				"says that it was rolled back. Otherwise they would accept writes that the recovered cluster lacks.")
 		}
 		state := "It is accepting writes without a standby"
 		if !s.Open {

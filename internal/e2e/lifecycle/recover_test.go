@@ -133,3 +133,23 @@ func TestTwoRecoveriesMeet(t *testing.T) {
 	}
 	expectRows(t, second, "100")
 }
+
+// The command cannot know whether a recovery became final before its agent died.
+func TestRecoverWarnsWhenItsAgentDies(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := clustertest.Start(t, clustertest.Options{})
+	survivor, lost := loseMajority(c)
+	silent, err := net.Listen("tcp", net.JoinHostPort(lost[0].Host, strconv.Itoa(c.AgentPort))) // see killAt
+	must(t, err)
+	defer func() { _ = silent.Close() }()
+	result := make(chan clustertest.Result, 1)
+	go func() { result <- survivor.Run("cluster", "recover", "--yes") }()
+	c.Eventually("the new Raft log", func() error {
+		_, err := os.Stat(filepath.Join(survivor.StateDir(), "register.before-recovery"))
+		return err
+	})
+	survivor.Kill()
+	if r := <-result; r.Code != 2 || !strings.Contains(r.Stderr, "Keep the other members off") || !strings.Contains(r.Stderr, "stopped answering") {
+		t.Error(r)
+	}
+}

@@ -175,18 +175,39 @@ func (c Client) Recover(ctx context.Context, confirm func(warning string) error)
 	if err == nil && check.Text != "" {
 		err = confirm(check.Text)
 	}
-	if err == nil {
-		_, err = c.step(ctx, api.ClusterRequest{Step: api.StepRecover, Consent: check.Consent})
-	}
 	if err != nil {
 		return before, err
 	}
+	if _, err = c.step(ctx, api.ClusterRequest{Step: api.StepRecover, Consent: check.Consent}); err != nil {
+		return before, err
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	silence := time.AfterFunc(agentGoneAfter, func() { cancel(errAgentGone) })
+	defer silence.Stop()
 	s, err := c.awaitStatus(ctx, stepTimeout, "the promotion", func(s api.Status) bool {
+		silence.Reset(agentGoneAfter)
 		recovered := len(s.Members) == 1 || s.Primary == s.Asked && s.Epoch > before.Epoch // waiting members join at once
 		return !s.Recovering && (s.RecoveryAbandoned != "" || recovered && (s.Open || s.Mode == config.ModeRequired && s.Phase == cluster.PhaseConfirming))
 	})
-	if err == nil && s.RecoveryAbandoned != "" {
+	switch {
+	case err != nil && ctx.Err() != nil:
+		err = &UnfinishedRecoveryError{context.Cause(ctx)}
+	case err != nil:
+		err = &UnfinishedRecoveryError{err}
+	case s.RecoveryAbandoned != "":
 		err = &RefusedError{"the recovery was rolled back: " + s.RecoveryAbandoned}
 	}
 	return s, err
 }
+
+// agentGoneAfter is longer than the agent's own restarts during a recovery.
+const agentGoneAfter = 30 * time.Second
+
+var errAgentGone = errors.New("the agent has stopped answering: start it, and run `holdfast status`")
+
+// UnfinishedRecoveryError means that a recovery has begun and its outcome is unknown.
+type UnfinishedRecoveryError struct{ Cause error }
+
+func (e *UnfinishedRecoveryError) Error() string { return e.Cause.Error() }
+func (e *UnfinishedRecoveryError) Unwrap() error { return e.Cause }
