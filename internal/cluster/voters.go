@@ -124,7 +124,7 @@ func (m *machine) caughtUpToVote(n Node) bool {
 	switch {
 	case m.is(VotesAtOnce):
 		return true
-	case !ok || n.Leaving:
+	case !ok || n.Leaving && n.ID != m.cluster.Primary.Node: // a primary stays until a switchover
 		return false
 	case n.Witness:
 		return true
@@ -188,23 +188,35 @@ func (m *machine) voters(ids []uint64) {
 		return
 	}
 	for _, id := range ids {
-		if !slices.ContainsFunc(m.cluster.Nodes, func(n Node) bool { return n.Voter == id }) {
+		if !slices.ContainsFunc(m.cluster.Nodes, func(n Node) bool { return n.Voter == id }) && !m.majorityNeeds(id, ids) {
 			m.voter.replAt = m.now + m.cfg.Timing.Heartbeat
 			m.emit(ReplaceVoter{Old: id})
 			return
 		}
 	}
-	live := 0
-	for _, n := range m.cluster.Nodes {
-		if slices.Contains(ids, n.Voter) && m.voting(n) {
-			live++
-		}
-	}
-	for _, n := range m.cluster.Nodes { // a voter that the majority needs at once must be running
-		if n.Voter != 0 && !slices.Contains(ids, n.Voter) && (m.voting(n) || 2*live > len(ids)+1) {
+	for _, n := range m.cluster.Nodes { // a voter that never started would only enlarge the majority
+		if !slices.Contains(ids, n.Voter) && m.voting(n) {
 			m.voter.replAt = m.now + m.cfg.Timing.Heartbeat
 			m.emit(ReplaceVoter{Node: n.ID, New: n.Voter})
 			return
 		}
 	}
+}
+
+// majorityNeeds reports whether a voter is running and the others have no running majority
+// without it. Raft could not undo its removal then.
+func (m *machine) majorityNeeds(id uint64, ids []uint64) bool {
+	running := func(v uint64) bool {
+		return v == m.voter.id || slices.ContainsFunc(m.cfg.Peers, func(p NodeID) bool {
+			hb, ok := m.latest(p)
+			return ok && hb.Voter == v
+		})
+	}
+	others := 0
+	for _, v := range ids {
+		if v != id && running(v) {
+			others++
+		}
+	}
+	return running(id) && 2*others <= len(ids)-1 && !m.is(LeavesAnyway)
 }

@@ -395,6 +395,13 @@ func (w *World) mayLose(n *node) bool {
 			sets = append(sets, x.voter.last().voters)
 		}
 	}
+	if m, _ := w.state().Node(n.id); n.voter.id != 0 && m.Voter == n.voter.id {
+		for _, set := range sets { // the leader may add it on the strength of a heartbeat that is already sent
+			if !slices.Contains(set, m.Voter) {
+				sets = append(sets, append(slices.Clip(set), m.Voter))
+			}
+		}
+	}
 	return !slices.ContainsFunc(sets, func(set []uint64) bool {
 		left := 0
 		for _, x := range w.nodes {
