@@ -35,6 +35,35 @@ type Membership struct {
 	// The last recovery, in microseconds since 1970, and the hosts that it removed. Format 2.
 	RecoveredAt int64  `json:"RecoveredAt,omitempty"`
 	Former      []Host `json:"Former,omitempty"`
+
+	// Joins dates the joins since the last recovery, in order. It needs no format: an older
+	// agent may drop it, and a missing entry proves nothing.
+	Joins []Join `json:"Joins,omitempty"`
+}
+
+// Join tells apart two histories that each added a host to the same member list.
+type Join struct {
+	Number int   `json:"Number"` // of hosts ever listed, including this one
+	At     int64 `json:"At"`     // microseconds since 1970
+}
+
+// JoinsOnly returns the part of m that CompareJoins reads.
+func (m Membership) JoinsOnly() Membership {
+	return Membership{Generation: m.Generation, RecoveredAt: m.RecoveredAt, Joins: m.Joins}
+}
+
+// CompareJoins returns 0 unless the two lists have forked. It is then negative if m forked first.
+// That happens when a host joins a voter that was restored from an image.
+func (m Membership) CompareJoins(o Membership) int {
+	if m.RecoveryBefore(o) || o.RecoveryBefore(m) {
+		return 0
+	}
+	for _, x := range m.Joins {
+		if i := slices.IndexFunc(o.Joins, func(y Join) bool { return y.Number == x.Number }); i >= 0 && x.At != o.Joins[i].At {
+			return cmp.Compare(x.At, o.Joins[i].At)
+		}
+	}
+	return 0
 }
 
 // Host returns the member of that name.

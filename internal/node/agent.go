@@ -156,7 +156,7 @@ func runOnce(ctx context.Context, o *Options) error {
 	if err != nil {
 		return err
 	}
-	a.peers.Handshake.Born = a.lineage.get().Born
+	a.peers.Handshake.Born, a.peers.Handshake.Joins = a.lineage.get().Born, a.roster.Current().JoinsOnly()
 	a.peers.Start(mux.Listen(transport.Messages))
 	control := Control{p, a.obs, a.store, a.inst, a.reload, make(chan struct{}, 1)}
 	a.work.Go(func() { a.store.recordFormat(ctx, a.obs) })
@@ -248,7 +248,9 @@ func (a *agent) connect(mux *transport.Mux, conf *tls.Config) {
 	a.peers.Handshake = transport.Handshake{ProcessID: a.id, Since: a.start.UnixNano(), Format: stateFormat}
 	a.peers.AllowCallBacks(mux)
 	a.peers.OnCallBack = func() { a.checkLinks.Store(true) }
-	a.peers.Accept = func(h transport.Handshake) bool { return !a.lineage.get().Differs(change.Lineage{Born: h.Born}) }
+	a.peers.Accept = func(h transport.Handshake) bool {
+		return !a.lineage.get().Differs(change.Lineage{Born: h.Born}) && a.roster.Current().CompareJoins(h.Joins) == 0
+	}
 	a.peers.OnDuplicate = func(by cluster.NodeID) {
 		a.cancel(fmt.Errorf("%w: %s reports that another agent named %s is already running: stop it, or give this host its own name and certificate", ErrRefused, by, a.self))
 	}

@@ -28,6 +28,7 @@ func formatOf(r cluster.ClusterState) int {
 		S: r.S, K: r.K, WantK: r.WantK, Mode: r.Mode, Degraded: r.Degraded, Chain: r.Chain, Nodes: slices.Clone(r.Nodes), Paused: r.Paused,
 		CommonFormat: r.CommonFormat, // an agent that drops it thereby corrects it
 	}
+	r.Membership.Joins = nil // any agent may drop it
 	for i, n := range r.Nodes {
 		base.Nodes[i] = cluster.Node{ID: n.ID, Voter: n.Voter, Witness: n.Witness, NoFailover: n.NoFailover, Reader: n.Reader,
 			Reinit: n.Reinit, Rebuild: n.Rebuild, Leaving: n.Leaving, Fenced: n.Fenced}

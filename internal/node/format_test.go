@@ -11,7 +11,7 @@ func TestFormatRisesOnlyWhenUsed(t *testing.T) {
 	for want, r := range []cluster.ClusterState{
 		{CommonFormat: 1, Paused: true, Nodes: []cluster.Node{{ID: "a", Fenced: true}}},
 		{CommonFormat: 1, Nodes: []cluster.Node{{ID: "a", KeepFenced: true, Zone: "x"}}, CrossZone: true, Settings: cluster.Settings{Revision: 1, HBA: []string{"x"}},
-			Membership: cluster.Membership{Generation: 1, Version: 1, Hosts: []cluster.Host{{Address: "a:1"}}}},
+			Membership: cluster.Membership{Generation: 1, Version: 1, Hosts: []cluster.Host{{Address: "a:1"}}, Joins: []cluster.Join{{Number: 2, At: 1}}}},
 		{CommonFormat: 2, Proxies: []cluster.ProxyCredential{{Name: "web"}}},
 	} {
 		var c content

@@ -102,7 +102,7 @@ func (ms *memberSync) serveJoin(ctx context.Context, from cluster.Identity, q jo
 		return joinResponse{Reply: replyOf(err)}
 	}
 	r, err := ms.store.update(ctx, func(r *cluster.ClusterState) error {
-		return refusal(change.Admit(r, q.Host, ms.roster.Current()))
+		return refusal(change.Admit(r, q.Host, ms.roster.Current(), time.Now()))
 	})
 	if err != nil {
 		return joinResponse{Reply: replyOf(err)}

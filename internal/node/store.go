@@ -210,10 +210,10 @@ func (s *stateStore) firstRead(c content) {
 	}
 }
 
-// isForeign reports whether v belongs to another lineage than this node's.
+// isForeign reports whether v belongs to another lineage than this node's, or to a fork of it.
 func (s *stateStore) isForeign(v quorum.Value) bool {
 	c, _, _ := unpack(v)
-	return s.lineage.get().Differs(change.LineageOf(c.State, c.System))
+	return s.lineage.get().Differs(change.LineageOf(c.State, c.System)) || s.roster.Current().CompareJoins(c.State.Membership) != 0
 }
 
 // loadLogged reads the end of the Raft log before the voter starts.

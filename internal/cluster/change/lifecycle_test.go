@@ -58,6 +58,48 @@ func TestExactlyOneLineageGivesWay(t *testing.T) {
 	}
 }
 
+func TestExactlyOneForkGivesWay(t *testing.T) {
+	grow := func(second int64, joins string) cluster.Membership {
+		r := state("a", "", cluster.Preferred, 1)
+		for i, name := range names(joins) {
+			expect(t, "join", Admit(&r, host(name, ""), cluster.Membership{}, time.Unix(second+int64(i), 0)), "")
+		}
+		return r.Membership
+	}
+	l, first := Lineage{Born: 1}, grow(10, "bc")
+	dropped, recovered := first, grow(50, "b")
+	dropped.Joins, recovered.RecoveredAt = nil, 1
+	for what, c := range map[string]struct {
+		ours, theirs Side
+		want, other  Outcome
+	}{
+		"one history":          {side("b", l, grow(10, "b")), side("c", l, first), Adopt, Ignore},
+		"same hosts":           {side("b", l, grow(50, "bc")), side("c", l, first), Yield, Ignore},
+		"prefix":               {side("b", l, grow(50, "b")), side("c", l, first), Yield, Ignore},
+		"longer fork":          {side("a", l, grow(50, "xyz")), side("c", l, first), Yield, Ignore},
+		"only in the fork":     {side("x", l, grow(50, "x")), side("a", l, first), Withdraw, Ignore},
+		"not yet cloned":       {side("b", Lineage{}, grow(50, "b")), side("c", l, first), Yield, Ignore},
+		"list without lineage": {side("a", l, grow(50, "x")), side("c", Lineage{}, first), Ignore, Ignore},
+		"older agent":          {side("b", l, grow(10, "b")), side("c", l, dropped), Adopt, Ignore},
+		"recovery":             {side("b", l, first), side("a", l, recovered), Adopt, Ignore},
+	} {
+		got, other := Meet(Meeting{Ours: c.ours, Theirs: c.theirs}), Meet(Meeting{Ours: c.theirs, Theirs: c.ours})
+		if got != c.want || other != c.other {
+			t.Errorf("%s: outcomes %d and %d, want %d and %d", what, got, other, c.want, c.other)
+		}
+	}
+}
+
+func TestARepeatedJoinKeepsItsDate(t *testing.T) {
+	r := state("a", "", cluster.Preferred, 1)
+	for second := range int64(2) {
+		expect(t, "join", Admit(&r, host("b", "1"), cluster.Membership{}, time.Unix(1+second, 0)), "")
+	}
+	if got := r.Membership.Joins; !slices.Equal(got, []cluster.Join{{Number: 2, At: 1e6}}) {
+		t.Errorf("joins %v", got)
+	}
+}
+
 func TestLineageIsTheTimeOfInitdb(t *testing.T) {
 	system := fmt.Sprint(uint64(1700000000)<<32 | 250000<<12 | 77)
 	if l := LineageOf(cluster.ClusterState{}, system); l != (Lineage{Born: 1700000000250000}) {

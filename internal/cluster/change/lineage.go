@@ -71,6 +71,14 @@ func Meet(m Meeting) Outcome {
 			return Yield
 		}
 		return Withdraw
+	case ours.Members.CompareJoins(theirs.Members) != 0:
+		switch {
+		case !losesFork(ours, theirs):
+			return Ignore
+		case admitted:
+			return Yield
+		}
+		return Withdraw
 	case admitted && m.forked():
 		return Yield
 	}
@@ -91,6 +99,13 @@ func wins(a, b Side) bool {
 		return !replaces(b, a)
 	}
 	return replaces(a, b)
+}
+
+// losesFork prefers the history that a host joined first. A node that has not seen a cluster
+// state may hold the list of any lineage. It never wins, and follows a side that lists it.
+func losesFork(ours, theirs Side) bool {
+	blank := ours.Lineage.Born == 0 && theirs.Members.Admits(ours.Identity)
+	return theirs.Lineage.Born != 0 && (blank || ours.Members.CompareJoins(theirs.Members) > 0)
 }
 
 // forked reports whether our Raft log cannot be part of theirs although the lineages may be
@@ -126,7 +141,7 @@ func FormerContacts(m cluster.Membership, now time.Time) []cluster.Host {
 // ListFor returns the member list to send to a node. A removed one learns only that it was removed.
 func ListFor(m cluster.Membership, to cluster.Identity) cluster.Membership {
 	if slices.Contains(m.Removed, to) {
-		return cluster.Membership{Generation: m.Generation, Version: m.Version, RecoveredAt: m.RecoveredAt, Removed: []cluster.Identity{to}}
+		return cluster.Membership{Generation: m.Generation, Version: m.Version, RecoveredAt: m.RecoveredAt, Joins: m.Joins, Removed: []cluster.Identity{to}}
 	}
 	return m
 }

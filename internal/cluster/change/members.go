@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
@@ -62,12 +63,19 @@ func Join(r *cluster.ClusterState, h cluster.Host) error {
 	return recordZone(r, h)
 }
 
-// Admit is Join in a cluster whose member list may still be that of node.yaml.
-func Admit(r *cluster.ClusterState, h cluster.Host, static cluster.Membership) error {
+// Admit is Join in a cluster whose member list may still be that of node.yaml. It dates the
+// arrival of a new host.
+func Admit(r *cluster.ClusterState, h cluster.Host, static cluster.Membership, now time.Time) error {
 	if err := Record(r, static); err != nil {
 		return err
 	}
-	return Join(r, h)
+	m := &r.Membership
+	known := m.Admits(h.Identity)
+	if err := Join(r, h); err != nil || known {
+		return err
+	}
+	m.Joins = append(slices.Clip(m.Joins), cluster.Join{Number: len(m.Hosts) + len(m.Removed), At: now.UnixMicro()})
+	return nil
 }
 
 // Leave checks and starts the removal of a member. It returns what protection that gives up.

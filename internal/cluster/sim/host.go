@@ -38,6 +38,7 @@ func (n *node) newProcess() {
 
 func (n *node) startCore() {
 	n.st, n.starting, n.born = cluster.New(n.config()), false, n.w.now
+	n.joins = n.roster.JoinsOnly()
 	disk := n.disk
 	disk.Learners, disk.Recovering = n.voter.last().reg.Learners(), n.recovery != nil
 	if n.i == 0 && n.lineage().Born == 0 && n.roster.Version == 0 {
@@ -194,7 +195,7 @@ func (n *node) send(to cluster.NodeID, m cluster.Message) {
 		w.after(w.delay(), func() {
 			if o.up && o.boot == boot && w.carries(n.i, o.i) {
 				o.on(onHost, 0, func() {
-					if o.alive && admitEachOther(n, o) && !o.lineage().Differs(n.lineage()) {
+					if o.alive && admitEachOther(n, o) && !o.lineage().Differs(n.lineage()) && o.roster.CompareJoins(n.joins) == 0 {
 						o.on(onAgent, 0, func() {
 							o.heardAt[n.i] = w.now
 							o.deliver(cluster.Received{From: n.id, Message: m})

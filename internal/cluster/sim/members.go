@@ -61,6 +61,11 @@ func (n *node) lineage() change.Lineage {
 	return n.history.lineage
 }
 
+// isForeign reports whether n rejects the cluster state of o.
+func (n *node) isForeign(o *node) bool {
+	return n.lineage().Differs(o.lineage()) || n.voter.id == 0 && n.roster.CompareJoins(o.history.committed[len(o.history.committed)-1].reg.Membership) != 0
+}
+
 // rival reports whether n belongs to another history than the one that is meant to win.
 func (n *node) rival() bool { return n.history != nil && n.history != n.w.raft }
 

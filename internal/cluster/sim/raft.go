@@ -273,7 +273,7 @@ func (w *World) leaderFor(n *node) *node {
 		return nil
 	}
 	for _, o := range w.nodes {
-		if o.up && !o.asleep() && o.alive && o.voter.running && o.voter.leader && w.calls(n.i, o.i) && admitEachOther(n, o) && !n.lineage().Differs(o.lineage()) && (o == n || o.deaf <= w.now) {
+		if o.up && !o.asleep() && o.alive && o.voter.running && o.voter.leader && w.calls(n.i, o.i) && admitEachOther(n, o) && !n.isForeign(o) && (o == n || o.deaf <= w.now) {
 			found = append(found, o)
 		}
 	}

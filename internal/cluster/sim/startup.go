@@ -32,6 +32,7 @@ type lifecycleState struct {
 	starting bool // the core is not running yet
 	offline  bool // nor is anything else but a list of steps
 	heardAt  [8]ms
+	joins    cluster.Membership // in its handshake
 	requests map[uint64]func(cluster.Event)
 	consent  consent
 }
@@ -182,7 +183,7 @@ func (n *node) join() {
 			n.startCore()
 		case arrival == change.RequestJoin:
 			n.call([]*node{contact}, func(o *node) {
-				o.update(func(r *cluster.ClusterState) error { return change.Admit(r, n.host(), o.roster) },
+				o.update(func(r *cluster.ClusterState) error { return change.Admit(r, n.host(), o.roster, o.w.wall()) },
 					func(r cluster.ClusterState, _ error) { o.adopt(r.Membership) })
 			}, func() {
 				if !n.interrupted() {

@@ -82,9 +82,8 @@ func TestBlankFounderWaitsForTheOthers(t *testing.T) {
 	}
 }
 
-// The founder is restored from an image of the time when it was alone.
-func TestStaleFounderYields(t *testing.T) {
-	testenv.SkipUnlessLong(t)
+// staleFounder grows a cluster, stops it, and starts the founder from an image of the time when it was alone.
+func staleFounder(t *testing.T) *clustertest.Cluster {
 	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}})
 	a := c.Node("a")
 	a.Kill()
@@ -97,7 +96,25 @@ func TestStaleFounderYields(t *testing.T) {
 	wipe(t, a)
 	must(t, errors.Join(os.Rename(a.StateDir()+"-image", a.StateDir()), os.Rename(a.DataDir()+"-image", a.DataDir())))
 	a.Start()
+	return c
+}
+
+func TestStaleFounderYields(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	expectYield(t, staleFounder(t))
+}
+
+func TestStaleFounderYieldsAfterAJoin(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := staleFounder(t)
+	d := c.AddNode("d")
+	c.StartJoin("d")
+	c.AwaitMembers("a", "d")
 	expectYield(t, c)
+	d.AwaitExit()
+	if _, err := os.Stat(filepath.Join(d.DataDir(), "PG_VERSION")); err != nil {
+		t.Errorf("d did not keep its data: %v", err)
+	}
 }
 
 func TestBootstrapResumesAtEveryStep(t *testing.T) {

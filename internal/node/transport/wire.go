@@ -136,6 +136,8 @@ type Handshake struct {
 	Format int   `json:"format,omitempty"` // the highest format of the cluster state that it supports
 	Born   int64 `json:"born,omitempty"`   // its cluster's lineage, if it knew that when it started
 
+	Joins cluster.Membership `json:"joins,omitzero"` // see Membership.JoinsOnly; as of its start
+
 	CallsBack bool `json:"calls_back,omitempty"` // see callback.go
 }
 
