@@ -47,7 +47,11 @@ func TestAtRest(t *testing.T) {
 		primary := c.Primary()
 		var before []work
 		for _, n := range c.Nodes {
-			before = append(before, workOf(t, n))
+			w, err := workOf(t, n)
+			if err != nil {
+				return err
+			}
+			before = append(before, w)
 		}
 		time.Sleep(restWindow)
 		var errs []error
@@ -56,7 +60,11 @@ func TestAtRest(t *testing.T) {
 			if n == primary {
 				limits = primaryAtRest
 			}
-			counts, over := limits.check(before[i], workOf(t, n))
+			after, err := workOf(t, n)
+			if err != nil {
+				return err
+			}
+			counts, over := limits.check(before[i], after)
 			if last[i] = n.Name + ": " + counts; len(over) > 0 {
 				errs = append(errs, fmt.Errorf("%s: %s", n.Name, strings.Join(over, ", ")))
 			}
@@ -104,7 +112,8 @@ type work struct {
 // loginsSQL finds none before PostgreSQL 14.
 const loginsSQL = `SELECT coalesce(sum((to_jsonb(d) ->> 'sessions')::bigint), 0) FROM pg_stat_database d`
 
-func workOf(t *testing.T, n *clustertest.Node) work {
+// workOf fails while Postgres is down, as after a stall of the machine. The cluster is not at rest then.
+func workOf(t *testing.T, n *clustertest.Node) (work, error) {
 	t.Helper()
 	agents := agentsOf(n.ConfigFile())
 	if len(agents) != 1 {
@@ -124,11 +133,12 @@ func workOf(t *testing.T, n *clustertest.Node) work {
 	w.childFaults = number("stat", `\) (?:\S+ ){8}(\d+)`) // cminflt
 	w.ownMemory = 1024 * number("status", `RssAnon:\s+(\d+) kB`)
 	w.threads, _ = filepath.Glob(agents[0] + "/task/*")
-	if _, err := fmt.Sscan(n.Exec("postgres", loginsSQL), &w.logins); err != nil {
-		t.Fatal(err)
+	logins, err := n.Query("postgres", loginsSQL)
+	if err == nil {
+		w.logins, err = strconv.ParseFloat(logins[0], 64)
 	}
 	w.ended = time.Now()
-	return w
+	return w, err
 }
 
 // BenchmarkAtRest reports the CPU share and memory of the busiest agent in an idle cluster.
