@@ -38,7 +38,9 @@ func (m *machine) opDone(kind opKind, e Done) {
 	case opStart, opPromote:
 		m.leadStarted(kind, e)
 	case opCommitRecovery:
-		m.disk.Recovering = !e.OK
+		if m.disk.Recovering = !e.OK; e.OK && m.lead.phase == leadUp {
+			m.lead.phase = leadSettle // which lifts the block on commits
+		}
 	case opShutdown:
 		m.shutdownDone(e)
 	case opFollow:

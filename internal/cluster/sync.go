@@ -70,7 +70,7 @@ func (s *syncing) is(x SSN) bool {
 // but ourselves. With S empty, nobody is waited for, unless commits must wait.
 func (m *machine) steady() SSN {
 	if len(m.cluster.S) == 0 {
-		if m.cluster.Mode == Required {
+		if m.cluster.Mode == Required || m.disk.Recovering { // a rollback would discard a superuser's commit
 			return SSN{K: 1}
 		}
 		return SSN{}

@@ -134,6 +134,25 @@ func TestTwoRecoveriesMeet(t *testing.T) {
 	expectRows(t, second, "100")
 }
 
+// The superuser's socket is open before a recovery is final, and a rollback discards what it wrote.
+func TestProvisionalRecoveryAcknowledgesNothing(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := clustertest.Start(t, clustertest.Options{})
+	survivor, lost := loseMajority(c)
+	silent, err := net.Listen("tcp", net.JoinHostPort(lost[0].Host, strconv.Itoa(c.AgentPort))) // see killAt
+	must(t, err)
+	defer func() { _ = silent.Close() }()
+	background(t, survivor, "cluster", "recover", "--yes")
+	var names []string
+	for deadline := time.Now().Add(clustertest.Timeout); len(names) == 0 && time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
+		names, _ = survivor.Query("postgres", "SELECT current_setting('synchronous_standby_names') WHERE NOT pg_is_in_recovery()")
+	}
+	if _, err := os.Stat(filepath.Join(survivor.StateDir(), "recovery.json")); err != nil || len(names) == 0 || names[0] == "" {
+		t.Errorf("the promoted survivor has synchronous_standby_names %q; its unfinished recovery: %v", names, err)
+	}
+	insert(c)
+}
+
 // The command cannot know whether a recovery became final before its agent died.
 func TestRecoverWarnsWhenItsAgentDies(t *testing.T) {
 	testenv.SkipUnlessLong(t)
