@@ -201,8 +201,8 @@ func newClusterRecoverCmd(env Env) *cobra.Command {
 			return "", declined
 		}
 		if _, unknown := errors.AsType[*admin.UnfinishedRecoveryError](err); unknown {
-			fmt.Fprintln(env.Stderr, "Warning: the recovery may already be final. Keep the other members off until `holdfast status` on this node\n"+
-				"says that it was rolled back. Otherwise they would accept writes that the recovered cluster lacks.")
+			fmt.Fprintln(env.Stderr, "Warning: the recovery may go on without this command, or be final already. Keep the other members off, or they\n"+
+				"may accept writes that the recovered cluster lacks. With the agent running, run this command again to finish it.")
 		}
 		state := "It is accepting writes without a standby"
 		if !s.Open {

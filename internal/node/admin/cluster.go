@@ -179,6 +179,9 @@ func (c Client) Recover(ctx context.Context, confirm func(warning string) error)
 		return before, err
 	}
 	if _, err = c.step(ctx, api.ClusterRequest{Step: api.StepRecover, Consent: check.Consent}); err != nil {
+		if _, refused := errors.AsType[*RefusedError](err); !refused { // the agent may have got the request
+			err = &UnfinishedRecoveryError{err}
+		}
 		return before, err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
