@@ -87,6 +87,10 @@ func TestTestAllRecordsOnlyWhatTheCommitPassed(t *testing.T) {
 	c.expect("MAKEFLAGS=i scripts/test-all sim", 0, "sim")
 	c.write("bin/act-sim", "sleep 0.05; touch .gitignore") // file times are as coarse as the kernel's tick
 	c.expect("scripts/test-all sim", 0, "sim", "not recorded: .gitignore changed during the run")
+	c.write("bin/act-sim", "sleep 0.05; touch scripts/gone.go; rm scripts/gone.go")
+	c.expect("scripts/test-all sim", 0, "sim", "not recorded: scripts changed during the run")
+	c.write("bin/act-sim", "sleep 0.05; git checkout -q --detach")
+	c.expect("scripts/test-all sim", 0, "sim", "HEAD changed during the run")
 	c.expect("git update-index --assume-unchanged .gitignore && echo x >> .gitignore && scripts/test-all", 2, "", "uncommitted changes")
 	c.expect("git update-index --no-assume-unchanged .gitignore && git checkout -q .gitignore && git config status.showUntrackedFiles no", 0, "")
 	c.write("bin/act-sim", "touch new.go")
