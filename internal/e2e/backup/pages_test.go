@@ -202,11 +202,13 @@ func TestKindsOfDamage(t *testing.T) {
 	tables := []string{"t1", "t2", "t3", "t4", "t5", "t6", "dropped", "rewritten"}
 	c.createTables(tables...)
 	c.Eventually("a visibility map", func() error { // the standbys' feedback holds VACUUM back for a moment
-		if a.Exec(clustertest.AppUser, "VACUUM public.t5", "SELECT pg_relation_size('public.t5', 'vm')") == "0" {
+		// The primary creates the file even if it sets no bit, and then logs nothing.
+		if a.Exec(clustertest.AppUser, "VACUUM public.t5"); b.Exec(clustertest.AppUser, "SELECT pg_relation_size('public.t5', 'vm')") == "0" {
 			return errors.New("it is empty")
 		}
 		return nil
 	})
+	c.flushPages()
 	c.checkPages(0)
 	toast := a.Exec(clustertest.AppUser, "SELECT reltoastrelid::regclass FROM pg_class WHERE relname = 'big'")
 	for _, d := range []struct {
