@@ -24,7 +24,7 @@ func newImportCmd(env Env) *cobra.Command {
 		Short: "Move a database into the cluster while it stays in use",
 		Long: "Copy one database from another PostgreSQL server, follow its changes with logical replication, and switch\n" +
 			"to the copy with a short pause of writes. Run the commands on any member. See docs/cluster/import.md.",
-		Example: "  holdfast import start postgres://app@db.example.com/shop --check\n  holdfast import start postgres://app@db.example.com/shop\n" +
+		Example: "  holdfast import start postgres://holdfast_import@db.example.com/shop --check\n  holdfast import start postgres://holdfast_import@db.example.com/shop\n" +
 			"  holdfast import status\n  holdfast import cutover",
 		Args: knownCommand,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
@@ -74,11 +74,11 @@ func newImportStartCmd(env Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "start SOURCE_DSN",
 		Short: "Check a source database and begin to copy it",
-		Long: "Check the source and every member, then begin the import and return. The primary's agent does the work.\n" +
-			"The command exits with code 4, and changes nothing, if it finds an obstacle.\n\n" +
+		Long: "Check the source and every member, and rehearse the copy in a scratch server. Then begin the import and return.\n" +
+			"The primary's agent does the work. The command exits with code 4, and changes nothing, if it finds an obstacle.\n\n" +
 			"SOURCE_DSN is a postgres:// URI or a keyword string. Give the password in $PGPASSWORD or ~/.pgpass, or pass -\n" +
 			"to read the whole string from standard input. Repeat the command to give a running import a new password or address.",
-		Example: "  holdfast import start postgres://app@db.example.com/shop --check\n  holdfast import start 'host=10.0.0.9 user=app dbname=postgres' --database shop\n" +
+		Example: "  holdfast import start postgres://holdfast_import@db.example.com/shop --check\n  holdfast import start 'host=10.0.0.9 user=holdfast_import dbname=postgres' --database shop --exclude-schema auth\n" +
 			"  holdfast import start - --offline < source.dsn",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 1 { // wantArgs would quote one, which may be the password
@@ -88,9 +88,10 @@ func newImportStartCmd(env Env) *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.BoolVar(&check, "check", false, "only list the obstacles and their fixes")
+	f.BoolVar(&check, "check", false, "only rehearse, and list the obstacles and their fixes")
 	f.BoolVar(&spec.Offline, "offline", false, "dump and restore without logical replication")
 	f.StringVar(&spec.Database, "database", "", "name of the database in this cluster (default: as on the source)")
+	f.StringArrayVar(&spec.ExcludeSchemas, "exclude-schema", nil, "leave out this schema, such as a provider's own; can be repeated")
 	f.IntVarP(&spec.Jobs, "jobs", "j", 0, "tables to copy and compare at a time (default: the primary's CPUs, from 2 to 4)")
 	f.BoolVar(&asJSON, "json", false, "with --check: print JSON")
 	return onImport(env, cmd, func(ctx context.Context, c pgimport.Client, args []string) (err error) {
@@ -169,6 +170,7 @@ func newImportCutoverCmd(env Env) *cobra.Command {
 	}
 	yes := cmd.Flags().Bool("yes", false, "do not ask for confirmation")
 	timeout := cmd.Flags().Duration("timeout", 0, "longest time without writes (default 10s, or 1h for an offline import)")
+	allowed := cmd.Flags().StringArray("allow-superuser", nil, "go on although this superuser, which must not write, has sessions on the source; can be repeated")
 	return onImport(env, cmd, func(ctx context.Context, c pgimport.Client, _ []string) error {
 		if cmd.Flags().Changed("timeout") && *timeout <= 0 {
 			return withCode(exitUsage, errors.New("--timeout must be positive"))
@@ -183,19 +185,20 @@ func newImportCutoverCmd(env Env) *cobra.Command {
 		case s.Phase != pgimport.PhaseStreaming && s.Phase != pgimport.PhaseCopied:
 			return withCode(exitRefused, fmt.Errorf("a cutover cannot begin in phase %s: see `holdfast import status`", s.Phase))
 		}
-		return runCutover(ctx, env, c, s, *yes, *timeout)
+		cutover := c.NewCutover()
+		cutover.AllowSuperusers = *allowed
+		return runCutover(ctx, env, cutover, s, *yes, *timeout)
 	})
 }
 
 // runCutover lets a person choose the moment after the slow part. It asks a script first.
-func runCutover(ctx context.Context, env Env, c pgimport.Client, s pgimport.Status, yes bool, timeout time.Duration) error {
+func runCutover(ctx context.Context, env Env, cutover pgimport.Cutover, s pgimport.Status, yes bool, timeout time.Duration) error {
 	askLate := isTerminal(env.Stdin)
 	if !askLate {
 		if err := confirm(env, yes, cutoverCost(s)); err != nil {
 			return err
 		}
 	}
-	cutover := c.NewCutover()
 	tables, err := cutover.Verify(ctx)
 	if err != nil {
 		return err
@@ -225,8 +228,8 @@ func runCutover(ctx context.Context, env Env, c pgimport.Client, s pgimport.Stat
 	}
 	fmt.Fprintln(env.Stdout, "Point the application at this cluster now; `holdfast dsn` prints the connection strings.")
 	printGoBack(env.Stdout, s)
-	c.Progress = func(string) {}
-	if s, err = c.AwaitCleanup(ctx); err != nil {
+	cutover.Progress = func(string) {}
+	if s, err = cutover.AwaitCleanup(ctx); err != nil {
 		fmt.Fprintf(env.Stderr, "Warning: the source may still have the import's slot (%v). The agent keeps trying to drop it: see `holdfast import status`.\n", err)
 	}
 	printLeftovers(env.Stdout, s)

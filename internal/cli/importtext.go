@@ -53,8 +53,8 @@ func printImportStatus(w io.Writer, s pgimport.Status) {
 		phase += " (" + s.Step + ")"
 	}
 	line("Phase", phase)
-	if s.CopiedBytes != nil && s.DumpBytes != nil {
-		line("Progress", fmt.Sprintf("%s of about %s restored; the compressed dump has %s", units.Bytes(*s.CopiedBytes), units.Bytes(s.SourceBytes), units.Bytes(*s.DumpBytes)))
+	if s.CopiedBytes != nil {
+		line("Progress", fmt.Sprintf("%s of about %s", units.Bytes(*s.CopiedBytes), units.Bytes(s.SourceBytes)))
 	}
 	if s.LagBytes != nil && s.LagSeconds != nil {
 		line("Lag", fmt.Sprintf("%s, %.1f s", units.Bytes(*s.LagBytes), *s.LagSeconds))

@@ -273,8 +273,11 @@ func (m *move) run(n *clustertest.Node, args ...string) clustertest.Result {
 // expect runs a command on a standby, which forwards it, and checks its exit code and output.
 func (m *move) expect(code int, args []string, texts ...string) clustertest.Result {
 	m.t.Helper()
-	standbys := m.Standbys()
-	r := m.run(standbys[slices.IndexFunc(standbys, (*clustertest.Node).Running)], args...)
+	nodes := m.Nodes
+	if len(nodes) > 1 {
+		nodes = m.Standbys()
+	}
+	r := m.run(nodes[slices.IndexFunc(nodes, (*clustertest.Node).Running)], args...)
 	if r.Code != code {
 		m.t.Fatalf("import %v: want exit code %d, got %s", args, code, r)
 	}

@@ -45,8 +45,8 @@ func testImport(t *testing.T, major int) {
 	m.expect(0, m.startArgs(), "under way")
 	m.expect(0, m.startArgs(), "already under way")
 	s := m.awaitReady()
-	if !slices.Equal(s.RolesWithoutPassword, []string{"postgres", "writer"}) || s.LagBytes == nil || s.RetainedWALBytes == nil ||
-		strings.Contains(strings.Join(s.Notes, ""), "did not carry") {
+	if !slices.Equal(s.RolesWithoutPassword, []string{"writer"}) || s.LagBytes == nil || s.RetainedWALBytes == nil ||
+		strings.Contains(strings.Join(s.Notes, ""), "lacks these objects") {
 		t.Errorf("status is %+v", s)
 	}
 	t.Log(m.expect(0, []string{"status"}, "streaming"))
@@ -78,7 +78,10 @@ func testImport(t *testing.T, major int) {
 	if want := `"$user", public, "Odd ""schema"""|German, DMY|t|1|90`; got != want {
 		t.Errorf("the application sees %s, want %s", got, want)
 	}
-	mustQuery(t, target("owner", ownerPassword), "INSERT INTO customers (email) VALUES ('new')")
+	if got := mustQuery(t, target("owner", ownerPassword), "INSERT INTO customers (email) VALUES ('new')",
+		"SELECT rolreplication OR pg_has_role('pg_signal_backend', 'MEMBER') FROM pg_roles WHERE rolname = current_user"); got != "f" {
+		t.Error("the owner has the import's rights in the cluster")
+	}
 	m.goBack("shop")
 	m.awaitWrites()
 }
@@ -112,7 +115,7 @@ func TestObstacles(t *testing.T) {
 		"BEGIN; INSERT INTO parent VALUES (9); PREPARE TRANSACTION 'forgotten'")
 	m.before = m.source.footprint()
 	for _, args := range [][]string{m.startArgs("--check"), m.startArgs()} {
-		t.Log(m.expect(4, args, "already has a database shop", "may not replicate", "GRANT pg_signal_backend", "cannot read public.theirs",
+		t.Log(m.expect(4, args, "already has a database shop", "may not replicate", `"pg_signal_backend"`, "cannot read public.theirs",
 			"cannot publish table public.theirs", "large objects of postgres", "hides rows of public.private", "trigger counted on public.orders_0",
 			"public.deferred has no replica identity", "extension absent is missing on a, b, c", "'forgotten'", "1 free replication slots", "contains *"))
 	}
@@ -228,15 +231,23 @@ func TestAbort(t *testing.T) {
 	m.requireUntouched()
 }
 
-// TestGivesUp: a dump that can never be restored must not be repeated forever, nor keep its slot.
+// TestGivesUp: a copy that can never succeed must not be repeated, nor keep its slot.
 func TestGivesUp(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	m := newMove(t, 0)
-	m.source.exec("CREATE FUNCTION here() RETURNS bool IMMUTABLE LANGUAGE sql AS 'SELECT current_database() = ''shop'''",
-		"ALTER TABLE parent ADD CHECK (public.here())")
+	// The row comes after the rehearsal: the slot waits for its transaction.
+	late := connect(t, m.source.adminDSN("postgres"))
+	must(t, late.Exec(t.Context(), "BEGIN; SELECT txid_current()").Close())
+	reached := m.atStep("creating the slot", func() {})
 	m.expect(0, m.startArgs())
-	if s := m.awaitPhase(pgimport.PhaseFailed); !strings.Contains(s.Error, "violates check constraint") {
+	reached()
+	m.source.admin("shop", "SET session_replication_role = replica", "INSERT INTO orders (customer, amount) VALUES (999, 1)")
+	must(t, late.Exec(t.Context(), "COMMIT").Close())
+	if s := m.awaitPhase(pgimport.PhaseFailed); !strings.Contains(s.Error, "violates foreign key") || !strings.Contains(s.Error, "(999)") || s.Restarted != "" {
 		t.Errorf("status is %+v", s)
+	}
+	if n := strings.Count(readFile(t, m.Primary().LogFile()), "copying the rows"); n != 1 {
+		t.Errorf("the rows were copied %d times", n)
 	}
 	m.awaitAlarm("import-failing", true)
 	m.requireUntouched()

@@ -66,7 +66,8 @@ func requireBackoff(m *move) {
 }
 
 var (
-	copySteps = []string{"creating the database", "creating the publication", "creating the slot", "dumping", "restoring", "gathering statistics", "subscribing"}
+	copySteps = []string{"creating the database", "creating the publication", "creating the slot", "dumping", "restoring the schema", "copying the rows",
+		"restoring indexes", "gathering statistics", "subscribing"}
 	// The import may or may not complete after these.
 	cutoverSteps = []string{"checking the source", "comparing", "rehearsing", "recording the cutover", "closing the source", "ending the source's sessions",
 		"waiting for the last write", "comparing the schemas", "copying what is not replicated", "confirming", "opening the target",

@@ -32,11 +32,13 @@ type Request struct {
 	Version   int           `json:"version"`
 	Op        Op            `json:"op"`
 	Spec      Spec          `json:"spec,omitzero"`
-	Token     string        `json:"token,omitempty"` // ties the jobs of one cutover together
+	Token     string        `json:"token,omitempty"` // ties the jobs of one cutover together, or the repeated requests for one check
 	Timeout   time.Duration `json:"timeout,omitempty"`
 	Force     bool          `json:"force,omitempty"`
 	Needs     *Needs        `json:"needs,omitempty"`
 	Forwarded bool          `json:"forwarded,omitempty"`
+
+	AllowSuperusers []string `json:"allow_superusers,omitempty"` // whose sessions may stay during a cutover
 }
 
 // Reply answers a Request.
@@ -47,9 +49,15 @@ type Reply struct {
 	Job     Job         `json:"job,omitzero"`
 	Settled bool        `json:"settled,omitempty"` // no job runs, and no commit of unknown outcome can change the phase
 	Member  MemberFacts `json:"member,omitzero"`
+
+	// Revision is lost if an older agent answers or forwards, as are the request's newer options.
+	Revision int `json:"revision,omitempty"`
 }
 
-// Job is the latest verification or switch on this primary.
+// revision counts the additions to formatVersion that older agents would silently ignore.
+const revision = 1
+
+// Job is the latest verification or switch on this primary, or a check that has no report yet.
 type Job struct {
 	Op       Op       `json:"op"`
 	Token    string   `json:"token"`
@@ -80,6 +88,11 @@ func (f *Failure) Error() string { return f.Text }
 
 func refuse(format string, args ...any) error {
 	return &Failure{Refused, fmt.Sprintf(format, args...)}
+}
+
+func isRefusal(err error) bool {
+	f, ok := errors.AsType[*Failure](err)
+	return ok && f.Kind == Refused
 }
 
 func mismatch(tables []string) error {

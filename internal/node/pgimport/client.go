@@ -74,15 +74,34 @@ func (c Client) Status(ctx context.Context) (Status, error) {
 
 // Check changes nothing.
 func (c Client) Check(ctx context.Context, spec Spec) (*Report, error) {
-	r, err := c.call(ctx, Request{Op: OpCheck, Spec: spec})
-	return r.Report, err
+	return c.check(ctx, Request{Op: OpCheck, Spec: spec})
 }
 
 // Start begins an import unless the report has obstacles. There is no report if the same import is
 // already under way.
 func (c Client) Start(ctx context.Context, spec Spec) (*Report, error) {
-	r, err := c.call(ctx, Request{Op: OpStart, Spec: spec})
-	return r.Report, err
+	return c.check(ctx, Request{Op: OpStart, Spec: spec})
+}
+
+// check repeats a request until its rehearsal, which can outlast any one request, has ended.
+func (c Client) check(ctx context.Context, q Request) (*Report, error) {
+	if len(q.Spec.ExcludeSchemas) > 0 {
+		if r, err := c.call(ctx, Request{Op: OpProgress}); err != nil {
+			return nil, err
+		} else if r.Revision < revision {
+			return nil, refuse("an agent is too old for --exclude-schema: upgrade holdfast on every member")
+		}
+	}
+	for q.Token = newID(); ; {
+		r, err := c.call(ctx, q)
+		if ctx.Err() != nil {
+			_, _ = c.call(context.WithoutCancel(ctx), Request{Op: OpCancel, Token: q.Token}) // or the agent notices that nobody asks
+		}
+		if err != nil || r.Job.Token != q.Token {
+			return r.Report, err
+		}
+		c.Progress(r.Status.Step)
+	}
 }
 
 // Abort waits until the import is removed.
@@ -100,17 +119,19 @@ func (c Client) Abort(ctx context.Context, force bool) (Status, error) {
 // Cutover is one run of `holdfast import cutover`.
 type Cutover struct {
 	Client
+	AllowSuperusers []string // whose sessions may stay on the source
+
 	token string
 }
 
 // NewCutover begins nothing yet.
-func (c Client) NewCutover() Cutover { return Cutover{c, newID()} }
+func (c Client) NewCutover() Cutover { return Cutover{Client: c, token: newID()} }
 
 // run waits for a job. An interruption cancels it, and still waits for its outcome.
 func (c Cutover) run(ctx context.Context, q Request) (Reply, error) {
-	q.Token = c.token
+	q.Token, q.AllowSuperusers = c.token, c.AllowSuperusers
 	if _, err := c.call(ctx, q); err != nil {
-		if f, ok := errors.AsType[*Failure](err); ok && f.Kind == Refused {
+		if isRefusal(err) {
 			return Reply{}, err
 		}
 		// The job may have begun.

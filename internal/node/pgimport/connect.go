@@ -22,18 +22,19 @@ import (
 )
 
 // sessionSQL makes both servers print values and names alike, whatever their version and the
-// user's settings. A server skips the settings that it does not know.
+// user's settings. A server skips the settings that it does not know. Proxies drop startup parameters.
 const sessionSQL = `SELECT pg_catalog.set_config(n, v, false) FROM (VALUES ('search_path', 'pg_catalog, pg_temp'),
 	('statement_timeout', '0'), ('idle_in_transaction_session_timeout', '0'), ('idle_session_timeout', '0'), ('transaction_timeout', '0'),
 	('DateStyle', 'ISO, MDY'), ('IntervalStyle', 'postgres'), ('TimeZone', 'GMT'), ('extra_float_digits', '3'), ('bytea_output', 'hex'),
 	('lc_monetary', 'C'), ('xmloption', 'content'), ('array_nulls', 'on'), ('standard_conforming_strings', 'on'), ('row_security', 'off'),
-	('default_transaction_isolation', 'read committed'), ('synchronous_commit', 'on'), ('jit', 'off'), ('quote_all_identifiers', 'on')
+	('default_transaction_isolation', 'read committed'), ('synchronous_commit', 'on'), ('jit', 'off'), ('quote_all_identifiers', 'on'),
+	('default_transaction_read_only', 'off'), ('exit_on_error', 'off')
 ) s (n, v) WHERE pg_catalog.current_setting(n, true) IS NOT NULL`
 
-// targetSessionSQL keeps passwords out of the server log, and the user's triggers from firing.
+// targetSessionSQL keeps passwords out of the server log.
 const targetSessionSQL = `SET log_statement = none; SET log_min_error_statement = panic; SET log_min_duration_statement = -1;
 SET log_min_duration_sample = -1; SET log_transaction_sample_rate = 0; SET log_parameter_max_length = 0; SET track_activities = off;
-SET pg_stat_statements.track = none; SET session_replication_role = replica; SET lock_timeout = 0`
+SET pg_stat_statements.track = none; SET lock_timeout = 0`
 
 const (
 	connectTimeout = 10 * time.Second
@@ -42,18 +43,46 @@ const (
 	superuser         = "holdfast"
 )
 
-func (h *Host) targetParams(database string) map[string]string {
-	return map[string]string{"host": h.RunDir, "port": strconv.Itoa(h.Port), "user": superuser, "dbname": database, "sslmode": "disable"}
+// server is where a copy goes: this member, or the scratch server of a rehearsal.
+type server struct {
+	socketDir   string
+	port, major int
 }
 
-// connect opens a superuser's session on this member.
+func (h *Host) local() server {
+	text, _ := os.ReadFile(filepath.Join(h.DataDir, "PG_VERSION")) // without it, no connection succeeds either
+	major, _ := strconv.Atoi(strings.TrimSpace(string(text)))
+	return server{h.RunDir, h.Port, major}
+}
+
 func (h *Host) connect(ctx context.Context, database string, onNotice pgconn.NoticeHandler) (*pgx.Conn, error) {
-	config, err := pgx.ParseConfig(conninfo.Format(h.targetParams(database)))
+	return h.local().connect(ctx, database, onNotice)
+}
+
+func (s server) params(database string) map[string]string {
+	return map[string]string{"host": s.socketDir, "port": strconv.Itoa(s.port), "user": superuser, "dbname": database, "sslmode": "disable"}
+}
+
+// config is for a superuser's session that fires no ordinary triggers, not even at its login.
+func (s server) config(database string) (*pgx.ConnConfig, error) {
+	config, err := pgx.ParseConfig(conninfo.Format(s.params(database)))
+	if err != nil {
+		return nil, err
+	}
+	config.RuntimeParams = map[string]string{"application_name": "holdfast import", "role": superuser, "session_replication_role": "replica",
+		"session_preload_libraries": "", "local_preload_libraries": ""}
+	if s.major >= 17 {
+		config.RuntimeParams["event_triggers"] = "off"
+	}
+	return config, nil
+}
+
+func (s server) connect(ctx context.Context, database string, onNotice pgconn.NoticeHandler) (*pgx.Conn, error) {
+	config, err := s.config(database)
 	if err != nil {
 		return nil, err
 	}
 	config.DefaultQueryExecMode, config.OnNotice = pgx.QueryExecModeExec, onNotice
-	config.RuntimeParams = map[string]string{"application_name": "holdfast import", "role": superuser}
 	c, err := open(ctx, config, targetSessionSQL)
 	if err != nil {
 		return nil, fmt.Errorf("connect to database %s of this cluster: %w", database, err)
@@ -92,8 +121,9 @@ func (h *Host) programs(ctx context.Context) (localpg.Install, error) {
 type source struct {
 	params   map[string]string // for libpq and pgx, without the password
 	password string
-	identity string // if set, a session on another database is refused
-	dir      string // holds the TLS files
+	excluded []string // schemas that catalog queries skip
+	identity string   // if set, a session on another database is refused
+	dir      string   // holds the TLS files
 }
 
 // openSource writes the TLS files to tmpfs. The caller must call close.
@@ -174,6 +204,9 @@ func (s *source) dial(ctx context.Context, database string, startup map[string]s
 	config.Password, config.Database, config.DialFunc = s.password, database, dialer.DialContext
 	config.DefaultQueryExecMode = pgx.QueryExecModeSimpleProtocol
 	maps.Copy(config.RuntimeParams, startup)
+	if len(s.excluded) > 0 {
+		setup += "; " + setListSQL(excludedSetting, s.excluded)
+	}
 	c, err := open(ctx, config, setup)
 	if err != nil {
 		return nil, fmt.Errorf("connect to the source: %w", err)
@@ -233,17 +266,24 @@ func (s *source) connectElsewhere(ctx context.Context) (c *pgx.Conn, err error) 
 // connectPastFence opens a session although the database may be closed. Recent minor versions
 // exempt replication connections from the limit; otherwise the session is in another database.
 func (s *source) connectPastFence(ctx context.Context) (*pgx.Conn, error) {
-	c, err := s.connect(ctx)
-	if sqlState(err) != tooManyConnections {
-		return c, err
+	c, closed := s.connect(ctx)
+	if code := sqlState(closed); code != tooManyConnections && code != internalError {
+		return c, closed
 	}
-	if c, err = s.connectReplication(ctx); !refusedByServer(err) {
-		return c, err
+	c, err := s.connectReplication(ctx)
+	if refusedByServer(err) {
+		c, err = s.connectElsewhere(ctx)
 	}
-	return s.connectElsewhere(ctx)
+	if refusedByServer(err) {
+		return nil, closed
+	}
+	return c, err
 }
 
-const tooManyConnections = "53300"
+const (
+	tooManyConnections = "53300"
+	internalError      = "XX000" // Neon's proxy gives every failed login this code
+)
 
 func sqlState(err error) string {
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
@@ -260,4 +300,23 @@ type pair struct{ source, target *pgx.Conn }
 func (p pair) close() {
 	closeConn(p.source)
 	closeConn(p.target)
+}
+
+// openPairs opens one pair for each job.
+func openPairs(ctx context.Context, src *source, target server, spec Spec) (pairs []pair, closeAll func(), err error) {
+	pairs = make([]pair, spec.Jobs)
+	closeAll = func() {
+		for _, p := range pairs {
+			p.close()
+		}
+	}
+	for i := 0; i < len(pairs) && err == nil; i++ {
+		if pairs[i].source, err = src.connect(ctx); err == nil {
+			pairs[i].target, err = target.connect(ctx, spec.Database, nil)
+		}
+	}
+	if err != nil {
+		closeAll()
+	}
+	return pairs, closeAll, err
 }

@@ -8,15 +8,11 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/holdfast-db/holdfast/internal/node/pgimport/conninfo"
-	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
@@ -38,46 +34,40 @@ func (s *session) copy(ctx context.Context) error {
 		return err
 	}
 	s.setStep("creating the database and the roles")
-	if p.target, err = s.createDatabase(ctx, p.source); err != nil {
+	if err := createDatabase(ctx, p.source, s.host.local(), st.name()); isPermanent(err) {
+		return &giveUp{err.Error()}
+	} else if err != nil {
 		return err
 	}
-	if err := s.syncRoles(ctx, p); err != nil {
+	// The copy runs under its final name, on which extensions and functions may depend.
+	if err := s.place(ctx); err != nil {
 		return err
 	}
-	if !st.Offline {
-		s.setStep("creating the publication")
-		if err := publish(ctx, p.source, st.name()); err != nil {
-			return fmt.Errorf("create the publication: %w", err)
-		}
+	if p.target, err = s.host.connect(ctx, st.Database, nil); err != nil {
+		return err
 	}
-	s.recovered()
-	defer s.watchSource(ctx, nil)()
-	err = s.transfer(ctx, p)
-	if err != nil && ctx.Err() == nil && !errors.Is(err, errStore) && execAll(ctx, p.source, "SELECT") == nil {
-		return &startOver{err.Error()} // it counts as a failure only if neither server went away
+	t := &transfer{Spec: st.Spec, pair: p, source: s.source, target: s.host.local(), dir: s.host.scratchDir(), publication: st.name(), setStep: s.setStep,
+		prepare: func(ctx context.Context) error { return s.prepareTarget(ctx, p) }}
+	if err := s.fill(ctx, t); err != nil {
+		return s.afterFailedCopy(ctx, t, err)
 	}
-	return err
+	return nil
 }
 
-func (s *session) createDatabase(ctx context.Context, source *pgx.Conn) (*pgx.Conn, error) {
+func createDatabase(ctx context.Context, source *pgx.Conn, target server, name string) error {
 	d, err := record[database](ctx, source, databaseSQL)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	admin, err := s.host.connect(ctx, "postgres", nil)
+	admin, err := target.connect(ctx, "postgres", nil)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer closeConn(admin)
-	major, err := value[int](ctx, admin, "SELECT "+majorSQL)
-	if err != nil {
-		return nil, err
+	if err := execAll(ctx, admin, d.createSQL(name, target.major)); err != nil {
+		return fmt.Errorf("create the database: %w", err)
 	}
-	name := s.store.state().name()
-	if err := execAll(ctx, admin, d.createSQL(name, major)); err != nil {
-		return nil, fmt.Errorf("create the database: %w", err)
-	}
-	return s.host.connect(ctx, name, nil)
+	return nil
 }
 
 // publish lists the tables, because FOR ALL TABLES needs a superuser and would include keyless ones.
@@ -122,95 +112,63 @@ func (s *source) createSlot(ctx context.Context, nameAndOptions string) (snap sn
 	return snap, nil
 }
 
-// transfer dumps and restores the database, and ends the phase.
-func (s *session) transfer(ctx context.Context, p pair) error {
+// fill runs the transfer, and ends the phase.
+func (s *session) fill(ctx context.Context, t *transfer) (err error) {
 	st := s.store.state()
-	in, err := s.host.programs(ctx)
-	if err != nil {
+	if t.in, err = s.host.programs(ctx); err != nil {
 		return err
 	}
-	dir := s.host.scratchDir()
-	defer os.RemoveAll(dir) //nolint:errcheck // the next attempt or agent tries again
-	if err := makeScratchDir(in, dir); err != nil {
+	defer os.RemoveAll(t.dir) //nolint:errcheck // the next attempt or agent tries again
+	if err := makeScratchDir(t.in, t.dir); err != nil {
 		return fmt.Errorf("create a directory for the dump: %w", err)
 	}
-	before, err := readSchema(ctx, p.source, st.name())
-	if err != nil {
+	if t.before, err = readSchema(ctx, t.pair.source, st.name()); err != nil {
 		return err
 	}
-	start, err := s.dump(ctx, in, dir)
-	if err != nil {
-		return err
-	}
-	after, err := readSchema(ctx, p.source, st.name())
-	if err != nil {
-		return err
-	}
-	if err := s.syncRoles(ctx, p); err != nil { // the dump may name new ones
-		return err
-	}
-	if err := s.restore(ctx, in, dir); err != nil {
-		return err
-	}
-	if err := execAll(ctx, p.target, "DROP PUBLICATION IF EXISTS "+ident(st.name())); err != nil {
-		return err
-	}
-	restored, err := readSchema(ctx, p.target, st.name())
-	if err != nil {
-		return err
-	}
-	if err := s.store.setDurable(ctx, start); err != nil {
-		return err
-	}
-	return s.store.update(ctx, func(st *state) { st.Phase, st.Baseline = st.waitingPhase(), newBaseline(before, after, restored) })
-}
-
-func makeScratchDir(in localpg.Install, dir string) error {
-	parent, err := os.OpenRoot(filepath.Dir(dir))
-	if err != nil {
-		return err
-	}
-	defer parent.Close() //nolint:errcheck // a directory
-	name := filepath.Base(dir)
-	return errors.Join(parent.RemoveAll(name), parent.Mkdir(name, 0o700), in.Chown(parent, name))
-}
-
-// dump returns the position from which the slot continues.
-func (s *session) dump(ctx context.Context, in localpg.Install, dir string) (wal.LSN, error) {
-	st := s.store.state()
-	params := maps.Clone(s.source.params)
-	maps.Copy(params, map[string]string{"connect_timeout": "10", "keepalives_idle": "10", "keepalives_interval": "5", "keepalives_count": "4",
-		"options": params["options"] + " -c lc_monetary=C -c default_transaction_read_only=off"})
-	args := []string{"--dbname", conninfo.Format(params), "--no-password", "--format=directory", "--file=dump", "--jobs", strconv.Itoa(st.Jobs),
-		"--compress=1", "--no-sync", "--no-subscriptions", "--quote-all-identifiers"}
 	var snap snapshot
 	if !st.Offline {
-		s.setStep("creating the slot, which waits for the source's open transactions")
-		var err error
-		if snap, err = s.source.createSlot(ctx, ident(st.name())); err != nil {
-			return 0, err
+		s.setStep("creating the publication")
+		if err := publish(ctx, t.pair.source, st.name()); err != nil {
+			return fmt.Errorf("create the publication: %w", err)
 		}
-		defer closeConn(snap.conn)
-		args = append(args, "--snapshot", snap.name)
+		s.setStep("creating the slot, which waits for the source's open transactions")
+		if snap, err = s.source.createSlot(ctx, ident(st.name())); err != nil {
+			return err
+		}
 	}
-	s.setStep("dumping")
-	cmd := in.Command(ctx, dir, "pg_dump", args...)
-	cmd.Env = append(cmd.Env, "PGPASSWORD="+s.source.password)
-	_, err := localpg.Output(cmd)
-	return snap.lsn, err
-}
-
-func (s *session) restore(ctx context.Context, in localpg.Install, dir string) error {
-	st := s.store.state()
-	params := s.host.targetParams(st.name())
-	// The commit that ends the phase waits for the standbys.
-	params["options"] = "-c synchronous_commit=off -c lc_monetary=C -c default_transaction_read_only=off -c statement_timeout=0 -c lock_timeout=0"
-	common := []string{"--dbname", conninfo.Format(params), "--no-password", "--jobs", strconv.Itoa(st.Jobs)}
-	s.setStep("restoring")
-	if _, err := localpg.Output(in.Command(ctx, dir, "pg_restore", append(common, "--exit-on-error", "--no-tablespaces", "dump")...)); err != nil {
+	s.recovered()
+	defer s.watchSource(ctx, nil)()
+	o, err := t.run(ctx, snap)
+	if err != nil {
 		return err
 	}
 	s.setStep("gathering statistics")
-	_, err := localpg.Output(in.Command(ctx, dir, "vacuumdb", append(common, "--analyze-only", "--quiet")...))
-	return err
+	failed, err := t.analyze(ctx)
+	if err != nil {
+		return err
+	}
+	if err := s.store.setDurable(ctx, snap.lsn); err != nil {
+		return err
+	}
+	r := Report{Notes: o.notes}
+	r.note("ANALYZE failed for these tables; run it after the cutover", failed)
+	return s.store.update(ctx, func(st *state) {
+		st.Phase, st.Baseline, st.Notes = st.waitingPhase(), o.baseline, union(st.Notes, r.Notes)
+	})
+}
+
+// afterFailedCopy decides whether another attempt could succeed.
+func (s *session) afterFailedCopy(ctx context.Context, t *transfer, err error) error {
+	if ctx.Err() != nil || errors.Is(err, errStore) || execAll(ctx, t.pair.source, "SELECT") != nil || execAll(ctx, t.pair.target, "SELECT") != nil {
+		return err // a server went away, which does not count as a failure
+	}
+	now, readErr := readSchema(ctx, t.pair.source, t.publication)
+	switch {
+	case readErr == nil && maps.Equal(now, t.before) && isPermanent(err):
+		o := t.explain(ctx, err)
+		return &giveUp{o.Problem + ". Fix: " + o.Fix}
+	case t.began:
+		return &startOver{err.Error()}
+	}
+	return err // nothing was read yet, so the source is not burdened
 }

@@ -34,7 +34,7 @@ func (s *session) switchOver(ctx context.Context, q Request, result *Job) error 
 	if s.store.state().Offline {
 		timeout = cmp.Or(q.Timeout, DefaultOfflineTimeout)
 	}
-	pairs, closeAll, err := s.openPairs(ctx)
+	pairs, closeAll, err := s.openPairs(ctx, q)
 	if err != nil {
 		return err
 	}
@@ -56,7 +56,7 @@ func (s *session) switchOver(ctx context.Context, q Request, result *Job) error 
 	}
 
 	began := time.Now()
-	statements, tables, err := s.stopWrites(ctx, control, pairs, f, timeout)
+	final, err := s.stopWrites(ctx, control, pairs, f, timeout)
 	if err != nil {
 		s.setStep("reopening the source")
 		reopenErr := alterSource(ctx, control, f.reopenStatements(s.source.database()))
@@ -67,10 +67,13 @@ func (s *session) switchOver(ctx context.Context, q Request, result *Job) error 
 	s.setStep("opening the target")
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), commitTimeout)
 	defer cancel()
-	if err := s.store.update(ctx, (*state).open, statements...); err != nil {
+	s.preparing.Lock()
+	err = s.store.update(ctx, func(st *state) { st.open(final.cronJobs) }, final.statements...)
+	s.preparing.Unlock()
+	if err != nil {
 		return err
 	}
-	result.Tables, result.GapMS = verified.tables+tables, float64(time.Since(began).Microseconds())/1000
+	result.Tables, result.GapMS = verified.tables+final.tables, float64(time.Since(began).Microseconds())/1000
 	s.host.Log.Info("import cutover done", "database", s.store.state().Database, "gap_ms", result.GapMS)
 	// Old minor versions admit no new session to the closed database. The cleanup repeats or reports a failure.
 	if st := s.store.state(); !st.Offline && alterSource(ctx, control, []string{dropPublicationSQL(st.name())}) == nil {
@@ -79,10 +82,10 @@ func (s *session) switchOver(ctx context.Context, q Request, result *Job) error 
 	return nil
 }
 
-func (s *state) open() {
-	s.Phase, s.Opened = PhaseCleanup, time.Now().UTC().Truncate(time.Second)
+func (s *state) open(cronJobs []int64) {
+	s.Phase, s.CronJobs, s.Opened = PhaseCleanup, cronJobs, time.Now().UTC().Truncate(time.Second)
 	if missing := s.Baseline.missing(); len(missing) > 0 {
-		s.Notes = append(slices.Clone(s.Notes), missingNote(missing))
+		s.Notes = union(s.Notes, []string{missingNote(missing)})
 	}
 	s.Baseline = nil
 }
@@ -103,7 +106,10 @@ func (s *session) rehearse(ctx context.Context, pairs []pair, timeout time.Durat
 		return f, err
 	}
 	if err := execAll(ctx, p.target, slices.Concat([]string{"BEGIN"}, statements, []string{"ROLLBACK"})...); err != nil {
-		return f, fmt.Errorf("copy the database's settings and privileges: %w", err)
+		return f, fmt.Errorf("copy the database's owner and privileges: %w", err)
+	}
+	if _, err := syncPrivileges(ctx, p); err != nil {
+		return f, err
 	}
 	if rel == nil {
 		return f, nil
@@ -126,9 +132,15 @@ func (s *session) rehearse(ctx context.Context, pairs []pair, timeout time.Durat
 	return f, within(ctx, timeout, "catching up", catchUp)
 }
 
-// stopWrites brings the target to the source's final state. It returns the statements that open the
-// target, and the number of tables that it compared.
-func (s *session) stopWrites(ctx context.Context, control *pgx.Conn, pairs []pair, f fence, timeout time.Duration) (statements []string, tables int, err error) {
+// finalState is what remains to be done once the target equals the closed source.
+type finalState struct {
+	statements []string // open the target
+	cronJobs   []int64
+	tables     int // compared while writes were stopped
+}
+
+// stopWrites brings the target to the source's final state.
+func (s *session) stopWrites(ctx context.Context, control *pgx.Conn, pairs []pair, f fence, timeout time.Duration) (final finalState, err error) {
 	limited, cancel := context.WithTimeoutCause(ctx, timeout, errTimeLimit)
 	defer cancel()
 	p, st, rel := pairs[0], s.store.state(), s.monitor.relay.Load()
@@ -148,7 +160,7 @@ func (s *session) stopWrites(ctx context.Context, control *pgx.Conn, pairs []pai
 		run  func(context.Context) error
 	}{
 		{"closing the source", false, func(ctx context.Context) error {
-			return alterSource(ctx, control, closeStatements(s.source.database()))
+			return alterSource(ctx, control, closeStatements(s.source.database(), st.ClosedLimit))
 		}},
 		{"ending the source's sessions", false, noWriters},
 		{"waiting for the last write", rel == nil, func(ctx context.Context) error { return catchUp(ctx, p.source, rel) }},
@@ -159,17 +171,20 @@ func (s *session) stopWrites(ctx context.Context, control *pgx.Conn, pairs []pai
 			}
 			return err
 		}},
-		{"copying the roles", false, func(ctx context.Context) error { return s.syncRoles(ctx, p) }},
+		{"copying the roles and trying their logins", false, func(ctx context.Context) error { return s.proveLogins(ctx, p) }},
 		{"copying what is not replicated", false, func(ctx context.Context) (err error) {
-			tables, err = s.syncRest(ctx, pairs, "for the last time")
+			final.tables, err = s.syncRest(ctx, pairs, "for the last time")
 			return err
 		}},
 		{"refreshing materialized views", rel != nil, func(ctx context.Context) error { return refreshMatviews(ctx, p) }},
 		{"confirming that both sides are still ready", false, func(ctx context.Context) (err error) {
-			if statements, err = openStatements(ctx, p, st.Database, f); err != nil {
+			if final.statements, err = openStatements(ctx, p, st.Database, f); err != nil {
 				return err
 			}
-			return errors.Join(confirmClosed(ctx, p.source), s.store.claim(ctx))
+			if final.cronJobs, err = activeCronJobs(ctx, p.source); err != nil {
+				return err
+			}
+			return errors.Join(confirmClosed(ctx, p.source, st.ClosedLimit), s.store.claim(ctx))
 		}},
 	}
 	for _, step := range steps {
@@ -178,22 +193,22 @@ func (s *session) stopWrites(ctx context.Context, control *pgx.Conn, pairs []pai
 		}
 		s.setStep(step.name)
 		if err = cmp.Or(step.run(limited), limited.Err()); err != nil && timedOut(limited) {
-			return nil, 0, refuse("the cutover did not finish within %s, while %s", timeout, step.name)
+			return final, refuse("the cutover did not finish within %s, while %s", timeout, step.name)
 		} else if err != nil {
-			return nil, 0, err
+			return final, err
 		}
 	}
-	return statements, tables, nil
+	return final, nil
 }
 
 // confirmClosed fails if someone has reopened the source or has entered it as a superuser.
-func confirmClosed(ctx context.Context, source *pgx.Conn) error {
+func confirmClosed(ctx context.Context, source *pgx.Conn, limit int) error {
 	now, err := readFence(ctx, source)
 	if err != nil {
 		return err
 	}
 	writers, err := findWriters(ctx, source)
-	if now.ConnectionLimit != 0 {
+	if now.ConnectionLimit != limit {
 		writers = append(writers, "the source was reopened during the cutover")
 	}
 	if len(writers) > 0 {

@@ -7,9 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -45,74 +43,16 @@ func (d database) createSQL(name string, targetMajor int) string {
 	return sql
 }
 
-// settingNames are the settings that roles and databases can have on the target, in lower case.
-type settingNames []string
-
-func readSettingNames(ctx context.Context, target *pgx.Conn) (settingNames, error) {
-	return column[string](ctx, target, `SELECT lower(name) FROM pg_settings WHERE context IN ('user', 'superuser')
-		AND name NOT IN ('default_tablespace', 'temp_tablespaces') UNION ALL SELECT 'role'`)
-}
-
-func (known settingNames) accepts(setting string) bool {
-	name, _, _ := strings.Cut(setting, "=")
-	return strings.Contains(name, ".") || slices.Contains(known, strings.ToLower(name))
-}
-
-func (known settingNames) filter(settings []string) []string {
-	return slices.DeleteFunc(slices.Clone(settings), func(s string) bool { return !known.accepts(s) })
-}
-
-var listItem = regexp.MustCompile(`"((?:[^"]|"")*)"|[^\s,]+`)
-
-// settingStatements turns stored name=value pairs into statements, as pg_dump does.
-func settingStatements(alter string, settings []string) (statements []string) {
-	for _, setting := range settings {
-		name, text, _ := strings.Cut(setting, "=")
-		values := literal(text)
-		if name == "search_path" || strings.HasSuffix(name, "_preload_libraries") { // Postgres quotes each item itself
-			var items []string
-			for _, m := range listItem.FindAllStringSubmatch(text, -1) {
-				if m[0][0] == '"' {
-					m[0] = strings.ReplaceAll(m[1], `""`, `"`)
-				}
-				items = append(items, literal(m[0]))
-			}
-			values = cmp.Or(strings.Join(items, ", "), "''")
-		}
-		statements = append(statements, alter+" SET "+ident(name)+" = "+values)
-	}
-	return statements
-}
-
-// openStatements give the target the source's owner, privileges, comment, settings and connection
-// limit. They come last, so that no setting affects the copy and no owner can lift the limit early.
+// openStatements give the target the source's owner, privileges, comment and connection limit.
+// They come last, so that no owner can lift the limit early.
 func openStatements(ctx context.Context, p pair, name string, f fence) ([]string, error) {
 	object := "'DATABASE ' || quote_ident($1)"
 	statements, err := value[[]string](ctx, p.source, `SELECT ARRAY[format('ALTER DATABASE %I OWNER TO %I', $1, pg_get_userbyid(datdba)),
 		format('COMMENT ON DATABASE %I IS %L', $1, shobj_description(oid, 'pg_database'))] || `+
 		grantsSQL(object, "datdba", "coalesce(datacl, acldefault('d', datdba))")+` FROM pg_database WHERE datname = current_database()`, name)
-	if err != nil {
-		return nil, err
-	}
-	scopes, err := records[struct {
-		Role     string
-		Settings []string
-	}](ctx, p.source, `SELECT rolname AS role, setconfig AS settings FROM pg_db_role_setting LEFT JOIN pg_roles r ON r.oid = setrole
-		WHERE setdatabase = (SELECT oid FROM pg_database WHERE datname = current_database())`)
-	if err != nil {
-		return nil, err
-	}
-	known, err := readSettingNames(ctx, p.target)
-	for _, scope := range scopes {
-		alter, settings := "ALTER ROLE "+ident(scope.Role)+" IN DATABASE "+ident(name), known.filter(scope.Settings)
-		if scope.Role == "" {
-			alter = "ALTER DATABASE " + ident(name)
-		}
-		statements = append(statements, settingStatements(alter, settings)...)
-	}
-	// The settings include the fence. Users may also have stopped writes in the same way themselves.
+	// Users may have closed the source in the same way themselves.
 	open := fence{ConnectionLimit: cmp.Or(f.ConnectionLimit, -1)}
-	return append(statements, open.reopenStatements(name)...), err
+	return slices.Concat(statements, []string{alterOwnSessions(name) + " RESET ALL"}, open.reopenStatements(name)), err
 }
 
 // occupant is the database that has the target's name.
@@ -165,7 +105,7 @@ func renameSQL(from, to string) string {
 	return "ALTER DATABASE " + ident(from) + " RENAME TO " + ident(to)
 }
 
-// place gives the finished copy its name. An empty database of that name is kept until the end.
+// place gives the copy its name. An empty database of that name is kept until the end.
 func (s *session) place(ctx context.Context) error {
 	st := s.store.state()
 	if st.PlacedOID != 0 {
@@ -246,5 +186,5 @@ func (s *session) unsubscribe(ctx context.Context) error {
 	}
 	defer closeConn(c)
 	alter := "ALTER SUBSCRIPTION " + ident(name)
-	return execAll(ctx, c, alter+" DISABLE", alter+" SET (slot_name = NONE)", "DROP SUBSCRIPTION "+ident(name))
+	return execQuietly(ctx, c, alter+" DISABLE", alter+" SET (slot_name = NONE)", "DROP SUBSCRIPTION "+ident(name))
 }

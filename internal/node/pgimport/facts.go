@@ -9,13 +9,13 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/conninfo"
-	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
 // facts is everything that judge needs. Gathering them changes nothing.
@@ -26,10 +26,10 @@ type facts struct {
 	source            sourceFacts
 	database          database
 	routes            map[route][]table
-	roles             []role
+	roles             carried
+	libraries         []string
 	passwordsReadable bool
 
-	self         string
 	target       targetFacts
 	occupant     occupant
 	settingNames settingNames
@@ -38,16 +38,18 @@ type facts struct {
 
 // sourceFacts has quoted names.
 type sourceFacts struct {
-	Version, ConnectionLimit, FreeSlots, FreeSenders int
-	Bytes, LargeObjects                              int64
-	User, Database                                   string
-	WALLevel, SynchronousNames, SlotCap              string
-	Standby, OwnsDatabase, CanCreate, ColumnVersions bool
+	Version, ConnectionLimit, FreeSlots, FreeSenders               int
+	Bytes, LargeObjects                                            int64
+	User, Database                                                 string
+	WALLevel, SynchronousNames, SlotCap                            string
+	Standby, OwnsDatabase, CanCreate, MayReplicate, HasRowSecurity bool
 
-	Unstoppable, Unreadable, RowSecurity, LargeObjectOwners []string
-	Unowned                                                 map[string]string // owners by table
-	Extensions                                              map[string]string // versions by name
-	Collations, Settings                                    []string
+	Unstoppable, RowSecurity, LargeObjectOwners []string
+	Unowned, Unreadable                         map[string]string // owners by table
+	Groups                                      []string          // providers' roles that stand for REPLICATION
+	Schemas                                     []string          // not quoted
+	Extensions                                  map[string]string // versions by name
+	Collations, Settings                        []string
 
 	Matviews, Tablespaces, Subscriptions, Slots, UserMappings, OtherDatabases []string
 	ExtensionTables, SettingGrants                                            []string
@@ -59,9 +61,15 @@ const (
 	otherClientsSQL = `pg_stat_activity a JOIN pg_roles r ON r.oid = a.usesysid WHERE a.datname = current_database()
 		AND NOT (a.usename = session_user AND a.application_name = current_setting('application_name'))
 		AND a.pid NOT IN (SELECT active_pid FROM pg_replication_slots JOIN pg_stat_replication w ON w.pid = active_pid)`
-	superuserSessionsSQL = `ARRAY(SELECT format('%s (PID %s%s)', rolname, pid, ', ' || nullif(application_name, '')) FROM ` + otherClientsSQL + ` AND rolsuper ORDER BY pid)`
-	preparedSQL          = `ARRAY(SELECT quote_literal(gid) FROM pg_prepared_xacts WHERE database = current_database() ORDER BY 1)`
-	subscriptionsSQL     = `SELECT quote_ident(subname) FROM pg_subscription WHERE subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())`
+	// harmlessSQL is true for a provider's session, pg_cron's scheduler and the sessions that the user
+	// allows, unless they are writing.
+	harmlessSQL = `(rolsuper AND backend_xid IS NULL AND (rolname ~ '` + providerRoles + `' OR application_name = 'pg_cron scheduler'
+		OR rolname = ANY (coalesce(current_setting('` + allowedSetting + `', true), '{}')::name[])))`
+	allowedSetting       = "holdfast.allowed_superusers"
+	superuserSessionsSQL = `ARRAY(SELECT format('%s (PID %s%s)', rolname, pid, ', ' || nullif(application_name, ''))
+		FROM ` + otherClientsSQL + ` AND rolsuper AND NOT ` + harmlessSQL + ` ORDER BY pid)`
+	preparedSQL      = `ARRAY(SELECT quote_literal(gid) FROM pg_prepared_xacts WHERE database = current_database() ORDER BY 1)`
+	subscriptionsSQL = `SELECT quote_ident(subname) FROM pg_subscription WHERE subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())`
 )
 
 const sourceFactsSQL = `SELECT current_setting('server_version_num')::int AS version, quote_ident(current_user) AS user, quote_ident(datname) AS database,
@@ -72,8 +80,12 @@ const sourceFactsSQL = `SELECT current_setting('server_version_num')::int AS ver
 	current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication) AS freesenders,
 	ARRAY(SELECT quote_ident(rolname) FROM pg_roles r WHERE rolcanlogin AND NOT rolsuper AND has_database_privilege(r.oid, d.oid, 'CONNECT')
 		AND NOT pg_has_role(r.oid, 'USAGE') AND NOT pg_has_role('pg_signal_backend', 'USAGE') ORDER BY 1) AS unstoppable,
-	ARRAY(SELECT ` + relationNameSQL + ` FROM ` + userRelationsSQL + ` WHERE relkind IN ('r', 'p', 'S') AND ` + hasUserDataSQL + `
-		AND NOT (has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(n.oid, 'USAGE')) ORDER BY 1) AS unreadable,
+	(SELECT json_object_agg(` + relationNameSQL + `, quote_ident(pg_get_userbyid(CASE WHEN has_table_privilege(c.oid, 'SELECT') THEN nspowner ELSE relowner END)))
+		FROM ` + userRelationsSQL + ` WHERE relkind IN ('r', 'p', 'S') AND ` + hasUserDataSQL + `
+		AND NOT (has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(n.oid, 'USAGE'))) AS unreadable,
+	me.rolsuper OR me.rolreplication OR EXISTS (SELECT FROM pg_roles WHERE rolname = 'rds_replication' AND pg_has_role(oid, 'USAGE')) AS mayreplicate,
+	EXISTS (SELECT FROM ` + userRelationsSQL + ` WHERE relrowsecurity) AS hasrowsecurity,
+	ARRAY(SELECT quote_ident(rolname) FROM pg_roles WHERE rolname = 'rds_replication') AS groups, ARRAY(SELECT nspname FROM pg_namespace) AS schemas,
 	ARRAY(SELECT ` + relationNameSQL + ` FROM ` + userRelationsSQL + ` WHERE relkind = 'r' AND relrowsecurity AND ` + hasUserDataSQL + `
 		AND NOT (me.rolsuper OR me.rolbypassrls OR pg_has_role(relowner, 'USAGE') AND NOT relforcerowsecurity) ORDER BY 1) AS rowsecurity,
 	(SELECT json_object_agg(` + relationNameSQL + `, quote_ident(pg_get_userbyid(relowner))) FROM ` + userRelationsSQL + `
@@ -82,7 +94,7 @@ const sourceFactsSQL = `SELECT current_setting('server_version_num')::int AS ver
 	ARRAY(SELECT DISTINCT quote_ident(pg_get_userbyid(lomowner)) FROM pg_largeobject_metadata WHERE NOT pg_has_role(lomowner, 'USAGE')
 		AND NOT current_setting('lo_compat_privileges')::bool AND NOT EXISTS (SELECT FROM aclexplode(nullif(lomacl, '{}'))
 			WHERE privilege_type = 'SELECT' AND CASE grantee WHEN 0 THEN true ELSE pg_has_role(grantee, 'USAGE') END)) AS largeobjectowners,
-	(SELECT json_object_agg(extname, extversion) FROM pg_extension) AS extensions,
+	(SELECT json_object_agg(extname, extversion) FROM pg_extension e WHERE NOT ` + excludedExtensionSQL + `) AS extensions,
 	ARRAY(SELECT collname FROM pg_collation WHERE collnamespace = 'pg_catalog'::regnamespace
 		AND oid IN (SELECT attcollation FROM pg_attribute UNION SELECT typcollation FROM pg_type UNION SELECT refobjid FROM pg_depend
 			WHERE refclassid = 'pg_collation'::regclass AND objid >= 16384)) AS collations,
@@ -94,12 +106,11 @@ const sourceFactsSQL = `SELECT current_setting('server_version_num')::int AS ver
 	ARRAY(SELECT slot_name FROM pg_replication_slots WHERE database = datname ORDER BY 1) AS slots,
 	ARRAY(SELECT usename || ' on ' || srvname FROM pg_user_mappings WHERE umoptions IS NULL AND NOT me.rolsuper ORDER BY 1) AS usermappings,
 	ARRAY(SELECT quote_ident(o.datname) FROM pg_database o WHERE NOT o.datistemplate AND o.datname NOT IN ('postgres', d.datname) ORDER BY 1) AS otherdatabases,
-	` + superuserSessionsSQL + ` AS superusersessions, ` + preparedSQL + ` AS prepared, ` + postgres.HasColumnVersionsSQL + ` AS columnversions
+	` + superuserSessionsSQL + ` AS superusersessions, ` + preparedSQL + ` AS prepared
 FROM pg_database d, pg_roles me WHERE datname = current_database() AND me.rolname = current_user`
 
 type targetFacts struct {
 	Major, FreeWorkers int
-	ColumnVersions     bool
 	Roles, Superusers  []string
 	Extensions         map[string]string // default versions by name
 }
@@ -108,13 +119,11 @@ const (
 	majorSQL       = `current_setting('server_version_num')::int / 10000`
 	targetFactsSQL = `SELECT ` + majorSQL + ` AS major, ARRAY(SELECT rolname FROM pg_roles) AS roles, ARRAY(SELECT rolname FROM pg_roles WHERE rolsuper) AS superusers,
 	current_setting('max_logical_replication_workers')::int - (SELECT count(*) FROM pg_subscription WHERE subenabled) AS freeworkers,
-	current_setting('` + postgres.ColumnVersionSetting + `', true) IS NOT NULL AS columnversions,
 	(SELECT json_object_agg(name, default_version) FROM pg_available_extensions) AS extensions`
 )
 
-func (r *Runner) gather(ctx context.Context, spec Spec) (f facts, err error) {
+func (r *Runner) gather(ctx context.Context, src *source, spec Spec) (f facts, err error) {
 	h := &r.host
-	f.self = h.Self
 	admin, err := h.connect(ctx, "postgres", nil)
 	if err != nil {
 		return f, err
@@ -131,17 +140,12 @@ func (r *Runner) gather(ctx context.Context, spec Spec) (f facts, err error) {
 			return f, err
 		}
 	}
-	src, err := h.openSource(ctx, spec.Source, "holdfast_import_check")
-	if err != nil {
-		return f, err
-	}
-	defer src.close()
 	if err := f.readSource(ctx, src, spec.Offline); err != nil {
 		return f, fmt.Errorf("examine the source: %w", err)
 	}
 	if f.connectErr == nil {
 		f.members = r.probeMembers(ctx, Needs{Source: spec.Source, Extensions: slices.Sorted(maps.Keys(f.source.Extensions)),
-			Locales: slices.Compact([]string{f.database.Collate, f.database.CType}), Collations: f.source.Collations, ICU: f.database.Provider == "i"})
+			Locales: slices.Compact([]string{f.database.Collate, f.database.CType}), Collations: f.source.Collations, ICU: f.database.Provider == "i", Libraries: f.libraries})
 	}
 	return f, nil
 }
@@ -169,7 +173,10 @@ func (f *facts) readSource(ctx context.Context, src *source, offline bool) (err 
 	if f.database, err = record[database](ctx, c, databaseSQL); err != nil {
 		return err
 	}
-	if f.roles, f.passwordsReadable, err = readRoles(ctx, c); err != nil {
+	if f.roles, f.passwordsReadable, err = readCarriedRoles(ctx, c); err != nil {
+		return err
+	}
+	if f.libraries, err = readLibraries(ctx, c, f.roles.roles, f.target.Roles); err != nil {
 		return err
 	}
 	tables, err := listTables(ctx, c, "")
@@ -195,6 +202,7 @@ type Needs struct {
 	Locales    []string      `json:"locales"`
 	Collations []string      `json:"collations"`
 	ICU        bool          `json:"icu"`
+	Libraries  []string      `json:"libraries,omitempty"`
 }
 
 // MemberFacts is one member's answer to Needs.
@@ -203,6 +211,7 @@ type MemberFacts struct {
 	FreeBytes   int64    `json:"free_bytes"`
 	SourceError string   `json:"source_error,omitempty"`
 	Error       string   `json:"error,omitempty"`
+	Revision    int      `json:"revision,omitempty"`
 }
 
 func (r *Runner) probeMembers(ctx context.Context, needs Needs) map[string]MemberFacts {
@@ -237,7 +246,7 @@ func (h *Host) probe(ctx context.Context, needs Needs) (m MemberFacts) {
 	if err := unix.Statfs(h.DataDir, &fs); err != nil {
 		return MemberFacts{Error: err.Error()}
 	}
-	m.FreeBytes = int64(fs.Bavail) * fs.Bsize
+	m.FreeBytes, m.Revision = int64(fs.Bavail)*fs.Bsize, revision
 	src, err := h.openSource(ctx, needs.Source, "holdfast_import_check")
 	if err != nil {
 		return MemberFacts{Error: err.Error()}
@@ -248,6 +257,32 @@ func (h *Host) probe(ctx context.Context, needs Needs) (m MemberFacts) {
 		m.SourceError = err.Error()
 	}
 	return m
+}
+
+const undefinedFile = "58P01"
+
+// readLibraries returns the libraries of the user's C functions, and those that logins preload.
+// The roles that exist in the cluster keep their own settings.
+func readLibraries(ctx context.Context, source *pgx.Conn, roles []role, existing []string) ([]string, error) {
+	libraries, err := column[string](ctx, source, `SELECT DISTINCT probin FROM pg_proc c JOIN pg_namespace n ON n.oid = pronamespace
+		WHERE c.oid >= 16384 AND probin IS NOT NULL AND NOT `+excludedSQL+` AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = c.tableoid AND objid = c.oid AND deptype = 'e')`)
+	if err != nil {
+		return nil, err
+	}
+	logins, err := listLogins(ctx, source, roles)
+	if err != nil {
+		return nil, err
+	}
+	settings, err := column[string](ctx, source, `SELECT unnest(setconfig) FROM pg_db_role_setting s LEFT JOIN pg_roles r ON r.oid = setrole, pg_database d
+		WHERE datname = current_database() AND (setdatabase = d.oid AND (setrole = 0 OR rolname = ANY ($1::text[]))
+			OR setdatabase = 0 AND rolname = ANY ($1::text[]) AND rolname <> ALL ($2::text[]))`, logins, existing)
+	for _, setting := range settings {
+		if items, ok := strings.CutPrefix(setting, "session_preload_libraries="); ok {
+			libraries = append(libraries, splitList(items)...)
+		}
+	}
+	slices.Sort(libraries)
+	return slices.DeleteFunc(slices.Compact(libraries), func(name string) bool { return name == "" }), err
 }
 
 func (h *Host) findMissing(ctx context.Context, needs Needs) ([]string, error) {
@@ -269,7 +304,14 @@ func (h *Host) findMissing(ctx context.Context, needs Needs) ([]string, error) {
 			return nil, err
 		}
 	}
-	for _, program := range []string{"pg_dump", "pg_restore", "vacuumdb"} {
+	for _, library := range needs.Libraries {
+		if err := execAll(ctx, c, "LOAD "+literal(library)); sqlState(err) == undefinedFile {
+			missing = append(missing, "library "+library)
+		} else if c.IsClosed() {
+			return nil, err
+		}
+	}
+	for _, program := range []string{"pg_dump", "pg_restore"} {
 		if _, err := os.Stat(filepath.Join(h.BinDir, program)); err != nil {
 			missing = append(missing, "program "+program)
 		}

@@ -23,8 +23,9 @@ func readFence(ctx context.Context, source *pgx.Conn) (fence, error) {
 }
 
 // closeStatements lock out everyone but superusers. For those, the default stops accidental writes.
-func closeStatements(database string) []string {
-	return fence{ConnectionLimit: 0, ReadOnly: "on"}.reopenStatements(database)
+// A limit of 1 does the same while the import's own sessions last.
+func closeStatements(database string, limit int) []string {
+	return fence{ConnectionLimit: limit, ReadOnly: "on"}.reopenStatements(database)
 }
 
 func (f fence) reopenStatements(database string) []string {
@@ -52,7 +53,7 @@ func alterSource(ctx context.Context, control *pgx.Conn, statements []string) er
 const loginsSQL = `SELECT virtualtransaction FROM pg_locks WHERE locktype = 'object' AND classid = 'pg_database'::regclass AND mode = 'RowExclusiveLock'
 	AND objid = (SELECT oid FROM pg_database WHERE datname = current_database())`
 
-// drain ends the clients of a closed database, and waits until they and all superusers are gone.
+// drain ends the clients of a closed database, and waits until they and the superusers that may write are gone.
 func drain(ctx context.Context, source *pgx.Conn) error {
 	logins, err := column[string](ctx, source, loginsSQL)
 	for err == nil {
@@ -62,7 +63,7 @@ func drain(ctx context.Context, source *pgx.Conn) error {
 			}
 		}
 		var clients []bool
-		clients, err = column[bool](ctx, source, "SELECT CASE WHEN rolsuper THEN false ELSE pg_terminate_backend(pid) END FROM "+otherClientsSQL)
+		clients, err = column[bool](ctx, source, "SELECT CASE WHEN rolsuper THEN false ELSE pg_terminate_backend(pid) END FROM "+otherClientsSQL+" AND NOT "+harmlessSQL)
 		if err == nil && len(clients) == 0 && len(logins) == 0 {
 			return nil
 		}

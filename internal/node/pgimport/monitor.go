@@ -163,7 +163,7 @@ func (s *session) observeBlockers(ctx context.Context) ([]string, error) {
 		return nil, err
 	}
 	defer closeConn(target)
-	return findBlockers(ctx, pair{s.monitor.source, target}, st)
+	return s.findBlockers(ctx, pair{s.monitor.source, target})
 }
 
 // writers are what can change the source although it is closed to clients.
@@ -174,7 +174,8 @@ func findWriters(ctx context.Context, source *pgx.Conn) ([]string, error) {
 		subscriptionsSQL+" AND subenabled) AS subscriptions")
 	var blockers []string
 	if len(w.SuperuserSessions) > 0 {
-		blockers = append(blockers, "a cutover cannot stop superusers: end the source's sessions of "+shortList(w.SuperuserSessions))
+		blockers = append(blockers, "a cutover cannot stop superusers: end the source's sessions of "+shortList(w.SuperuserSessions)+
+			", or, if they only monitor, run `holdfast import cutover --allow-superuser ROLE`")
 	}
 	if len(w.Prepared) > 0 {
 		blockers = append(blockers, "prepared transactions could commit after the cutover: finish "+shortList(w.Prepared)+" on the source")
@@ -186,12 +187,17 @@ func findWriters(ctx context.Context, source *pgx.Conn) ([]string, error) {
 }
 
 // findBlockers returns the reasons for which a cutover would be refused now.
-func findBlockers(ctx context.Context, p pair, st state) ([]string, error) {
+func (s *session) findBlockers(ctx context.Context, p pair) ([]string, error) {
 	blockers, err := findWriters(ctx, p.source)
 	if err != nil {
 		return nil, err
 	}
-	differences, err := compareSchemas(ctx, p, st)
+	if err := s.proveLogins(ctx, p); isRefusal(err) {
+		blockers = append(blockers, err.Error())
+	} else if err != nil {
+		return nil, err
+	}
+	differences, err := compareSchemas(ctx, p, s.store.state())
 	if len(differences) > 0 {
 		blockers = append(blockers, schemaBlocker(differences))
 	}

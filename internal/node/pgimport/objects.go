@@ -108,7 +108,7 @@ func syncLargeObjects(ctx context.Context, p pair) error {
 			}
 		}
 		for batch := range slices.Chunk(write, 500) {
-			if err := pgx.BeginFunc(ctx, p.target, func(pgx.Tx) (err error) {
+			if err := quietly(ctx, p.target, "", func() (err error) {
 				for i := 0; i < len(batch) && err == nil; i++ {
 					err = batch[i].copy(ctx, p)
 				}
@@ -144,26 +144,35 @@ func (o largeObject) copy(ctx context.Context, p pair) error {
 const matviewsSQL = `WITH RECURSIVE depth (oid, level) AS (SELECT oid, 0 FROM pg_class WHERE relkind = 'm'
 	UNION SELECT ev_class, level + 1 FROM depth JOIN pg_depend ON refclassid = 'pg_class'::regclass AND refobjid = depth.oid AND classid = 'pg_rewrite'::regclass
 	JOIN pg_rewrite r ON r.oid = objid AND ev_class <> depth.oid WHERE level < 100)
-SELECT ` + relationNameSQL + ` AS name, relispopulated AS populated FROM ` + userRelationsSQL + ` JOIN depth ON depth.oid = c.oid
-WHERE relkind = 'm' AND NOT ` + inExtensionSQL + ` GROUP BY 1, 2 ORDER BY max(level), 1`
+SELECT ` + relationNameSQL + ` AS name, relispopulated AS populated, pg_get_userbyid(relowner) AS owner FROM ` + userRelationsSQL + ` JOIN depth ON depth.oid = c.oid
+WHERE relkind = 'm' AND NOT ` + inExtensionSQL + ` GROUP BY 1, 2, 3 ORDER BY max(level), 1`
 
 type matview struct {
-	Name      string
-	Populated bool
+	Name, Owner string
+	Populated   bool
 }
 
-// refreshMatviews recomputes the materialized views, because their rows cannot be written.
+// refreshMatviews recomputes the materialized views, because their rows cannot be written. Each
+// query sees the settings of a session of the view's owner.
 func refreshMatviews(ctx context.Context, p pair) error {
 	views, err := records[matview](ctx, p.source, matviewsSQL)
 	if err != nil {
 		return err
 	}
+	settings := map[string]string{}
 	for _, v := range views {
+		if settings[v.Owner] == "" {
+			if settings[v.Owner], err = actAsSQL(ctx, p.source, v.Owner); err != nil {
+				return err
+			}
+		}
 		sql := "REFRESH MATERIALIZED VIEW " + v.Name
 		if !v.Populated {
 			sql += " WITH NO DATA"
 		}
-		if err := execAll(ctx, p.target, "SET LOCAL row_security = on; "+sql); err != nil {
+		if err := quietly(ctx, p.target, "", func() error {
+			return execAll(ctx, p.target, "SET LOCAL row_security = on; SET LOCAL synchronous_commit = off; "+settings[v.Owner], sql)
+		}); err != nil {
 			return fmt.Errorf("refresh materialized view %s: %w", pretty(v.Name), err)
 		}
 	}

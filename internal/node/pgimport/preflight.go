@@ -57,16 +57,14 @@ func judge(spec Spec, f facts) Report {
 		return r
 	} else if major > f.target.Major {
 		r.refuse(fmt.Sprintf("the source runs PostgreSQL %d, and this cluster the older %d", major, f.target.Major), fmt.Sprintf("use a cluster with PostgreSQL %d or later", major))
-	} else if f.source.ColumnVersions && !f.target.ColumnVersions {
-		r.refuse("this cluster's minor release of PostgreSQL is too old to restore the source's tables (pg_attver)",
-			fmt.Sprintf("install the newest minor release of PostgreSQL %d on every member, then run `holdfast restart --rolling`", f.target.Major))
 	}
+	r.judgeExclusions(spec, f)
 	r.judgePrivileges(spec, f)
 	if !spec.Offline {
-		r.judgeReplication(f)
-		r.judgeTables(f)
+		r.judgeReplication(spec, f)
+		r.judgeTables(spec, f)
 	}
-	r.judgeMembers(f)
+	r.judgeMembers(spec, f)
 	r.describeRoles(spec, f)
 	r.describeRest(f)
 	return r
@@ -82,36 +80,98 @@ func (r *Report) judgeTarget(spec Spec, f facts) {
 	case f.occupant.OID != 0 && !f.occupant.Empty:
 		r.refuse("this cluster already has a database "+name+" that is not empty", "drop it, or "+choose)
 	case f.occupant.OID != 0:
-		r.Notes = append(r.Notes, "The empty database "+name+" of this cluster is replaced. Its sessions end after the first copy.")
+		r.Notes = append(r.Notes, "The empty database "+name+" of this cluster is replaced. Its sessions end when the copy begins.")
 	}
 	if !spec.Offline && f.target.FreeWorkers < 1 {
 		r.refuse("this cluster has no free logical replication worker", "raise max_logical_replication_workers with `holdfast config set`, then `holdfast restart --rolling`")
 	}
 }
 
+func (r *Report) judgeExclusions(spec Spec, f facts) {
+	for _, name := range spec.ExcludeSchemas {
+		if !slices.Contains(f.source.Schemas, name) || strings.HasPrefix(name, "pg_") || name == "information_schema" {
+			r.refuse("the source has no schema "+ident(name)+" that can be left out", "give --exclude-schema the exact name of one schema, and repeat it for more")
+		}
+	}
+	r.note("These schemas are left out, with the extensions in them", spec.ExcludeSchemas)
+}
+
+// grant returns the fix for a right that the import lacks. It never changes another role than the
+// import's own, because the application may use it.
+func (f facts) grant(spec Spec, statement string) string {
+	if f.source.User == ident(importRole) {
+		return statement
+	}
+	s, attributes := f.source, "LOGIN"
+	groups := slices.Concat([]string{s.User, ident(f.database.Owner), ident("pg_signal_backend")}, s.LargeObjectOwners, slices.Collect(maps.Values(s.Unreadable)))
+	if !spec.Offline {
+		for _, t := range slices.Concat(f.routes[replicated], f.routes[keyless]) {
+			groups = append(groups, s.Unowned[t.Name])
+		}
+		if groups = append(groups, s.Groups...); len(s.Groups) == 0 {
+			attributes += " REPLICATION"
+		}
+	}
+	if s.HasRowSecurity {
+		attributes += " BYPASSRLS"
+	}
+	groups = slices.DeleteFunc(groups, func(name string) bool {
+		return name == "" || isProviderRole(pretty(name)) || name == ident("pg_database_owner")
+	})
+	slices.Sort(groups)
+	return "CREATE ROLE " + importRole + " " + attributes + " IN ROLE " + strings.Join(slices.Compact(groups), ", ") + "; set its password, and import as that role"
+}
+
+// join is grant for a membership in the owner of an object.
+func (f facts) join(spec Spec, owner, table string) string {
+	exclude := "leave its schema out with --exclude-schema " + pretty(quotedName.FindString(table))
+	if owner == ident("pg_database_owner") {
+		owner = ident(f.database.Owner)
+	}
+	switch {
+	case table == "":
+		return f.grant(spec, "GRANT "+owner+" TO "+importRole+";")
+	case isProviderRole(pretty(owner)):
+		return exclude
+	}
+	return strings.TrimSuffix(f.join(spec, owner, ""), ";") + "; or, if it is the provider's, " + exclude
+}
+
+// closedLimit is the connection limit that closes the source. An offline import that has no other
+// way back in leaves room for one session.
+func closedLimit(spec Spec, f facts) int {
+	if spec.Offline && refusedByServer(f.elsewhereErr) {
+		return 1
+	}
+	return 0
+}
+
 func (r *Report) judgePrivileges(spec Spec, f facts) {
-	s, user := f.source, f.source.User
+	s, who := f.source, "role "+pretty(f.source.User)
 	if s.Standby {
 		r.refuse("the source is a standby", "connect to its primary")
 	}
 	if !s.OwnsDatabase {
-		r.refuse("role "+pretty(user)+" does not own the database, so it cannot stop writes at the cutover", "GRANT "+ident(f.database.Owner)+" TO "+user+"; or connect as the owner")
+		r.refuse(who+" does not own the database, so it cannot stop writes at the cutover", f.join(spec, ident(f.database.Owner), ""))
 	}
 	if len(s.Unstoppable) > 0 {
-		r.refuse("role "+pretty(user)+" cannot end the sessions of "+shortList(s.Unstoppable)+" at the cutover", "GRANT pg_signal_backend TO "+user+";")
+		r.refuse(who+" cannot end the sessions of "+shortList(s.Unstoppable)+" at the cutover", f.join(spec, "pg_signal_backend", ""))
 	}
-	if f.elsewhereErr != nil && (spec.Offline || f.replicationErr == nil && !exemptsWALSenders(s.Version)) {
-		r.refuse("an interrupted cutover could not reopen the source, because role "+pretty(user)+" cannot log in to another database ("+f.elsewhereErr.Error()+")",
+	if closedLimit(spec, f) > 0 {
+		r.Notes = append(r.Notes, "No other database of the source admits "+who+". The cutover therefore leaves the source read-only and open to one session, "+
+			"so that it can be reopened. Keep the application stopped.")
+	} else if f.elsewhereErr != nil && (spec.Offline || f.replicationErr == nil && !exemptsWALSenders(s.Version)) {
+		r.refuse("an interrupted cutover could not reopen the source, because "+who+" cannot log in to another database ("+f.elsewhereErr.Error()+")",
 			"admit it to database postgres or template1")
 	}
-	for _, name := range s.Unreadable {
-		r.refuse("role "+pretty(user)+" cannot read "+pretty(name), "GRANT SELECT ON "+name+" TO "+user+"; and grant USAGE on its schema")
+	for _, name := range slices.Sorted(maps.Keys(s.Unreadable)) {
+		r.refuse(who+" cannot read "+pretty(name), f.join(spec, s.Unreadable[name], name))
 	}
-	for _, name := range s.RowSecurity {
-		r.refuse("row-level security hides rows of "+pretty(name)+" from role "+pretty(user), "ALTER ROLE "+user+" BYPASSRLS;")
+	if len(s.RowSecurity) > 0 {
+		r.refuse("row-level security hides rows of "+shortList(s.RowSecurity)+" from "+who, f.grant(spec, "ALTER ROLE "+importRole+" BYPASSRLS;"))
 	}
 	for _, owner := range s.LargeObjectOwners {
-		r.refuse("role "+pretty(user)+" cannot read the large objects of "+pretty(owner), "GRANT "+owner+" TO "+user+"; or GRANT SELECT on each large object")
+		r.refuse(who+" cannot read the large objects of "+pretty(owner), f.join(spec, owner, ""))
 	}
 	if need := 2*spec.Jobs + 3; s.ConnectionLimit >= 0 && s.ConnectionLimit < need {
 		r.refuse(fmt.Sprintf("a connection limit of %d on the source's role or database is below the %d that the import may need", s.ConnectionLimit, need), "raise it, or lower --jobs")
@@ -124,15 +184,19 @@ func exemptsWALSenders(version int) bool {
 	return !old || version%10000 >= since
 }
 
-func (r *Report) judgeReplication(f facts) {
+func (r *Report) judgeReplication(spec Spec, f facts) {
 	const orOffline = "; or use --offline"
 	s := f.source
 	if s.WALLevel != "logical" {
 		r.refuse("the source has wal_level = "+s.WALLevel, "set wal_level = logical (on RDS, rds.logical_replication = 1) and restart it"+orOffline)
 	}
 	switch {
-	case sqlState(f.replicationErr) == "42501":
-		r.refuse("role "+pretty(s.User)+" may not replicate", "ALTER ROLE "+s.User+" REPLICATION; (on RDS, GRANT rds_replication)"+orOffline)
+	case f.replicationErr != nil && !s.MayReplicate:
+		statement := "ALTER ROLE " + importRole + " REPLICATION;"
+		if len(s.Groups) > 0 {
+			statement = "GRANT " + s.Groups[0] + " TO " + importRole + ";"
+		}
+		r.refuse("role "+pretty(s.User)+" may not replicate", strings.TrimSuffix(f.grant(spec, statement), ";")+orOffline)
 	case sqlState(f.replicationErr) == "42601":
 		r.refuse("this old minor version rejects SQL on a replication connection", "update the source to a current minor version"+orOffline)
 	case f.replicationErr != nil:
@@ -149,7 +213,7 @@ func (r *Report) judgeReplication(f facts) {
 		r.refuse("synchronous_standby_names on the source contains *, so its commits could wait for the import", "list the standbys by name"+orOffline)
 	}
 	if !s.CanCreate {
-		r.refuse("role "+pretty(s.User)+" may not create a publication", "GRANT CREATE ON DATABASE "+s.Database+" TO "+s.User+";")
+		r.refuse("role "+pretty(s.User)+" may not create a publication", f.grant(spec, "GRANT CREATE ON DATABASE "+s.Database+" TO "+importRole+";"))
 	}
 	if len(s.Prepared) > 0 {
 		r.refuse("a new slot would wait for the prepared transactions "+shortList(s.Prepared), "finish them with COMMIT PREPARED or ROLLBACK PREPARED")
@@ -159,7 +223,7 @@ func (r *Report) judgeReplication(f facts) {
 	}
 }
 
-func (r *Report) judgeTables(f facts) {
+func (r *Report) judgeTables(spec Spec, f facts) {
 	for _, t := range f.routes[keyless] {
 		r.refuse("table "+pretty(t.Name)+" has no replica identity, so the source would reject its updates and deletes once it is published",
 			"ALTER TABLE "+t.Name+" REPLICA IDENTITY FULL; or add a primary key")
@@ -167,13 +231,18 @@ func (r *Report) judgeTables(f facts) {
 	for _, t := range slices.Concat(f.routes[replicated], f.routes[keyless]) {
 		if owner, foreign := f.source.Unowned[t.Name]; foreign {
 			r.refuse("role "+pretty(f.source.User)+" cannot publish table "+pretty(t.Name)+", which belongs to "+pretty(owner),
-				"ALTER TABLE "+t.Name+" OWNER TO "+f.source.User+"; or make it a member of the owner")
+				f.join(spec, owner, t.Name))
 		}
 	}
-	for _, t := range slices.Concat(f.routes[replicated], f.routes[keyless], f.routes[copiedAtCutover]) {
-		for _, trigger := range t.Triggers {
+	for _, t := range slices.Concat(f.routes[replicated], f.routes[keyless]) {
+		for _, trigger := range slices.Sorted(maps.Keys(t.Triggers)) {
+			// The application's own statements must fire it exactly as before.
+			until, after := " ENABLE", " ENABLE ALWAYS"
+			if t.Triggers[trigger] == "R" {
+				until, after = " DISABLE", " ENABLE REPLICA"
+			}
 			r.refuse("trigger "+pretty(trigger)+" on "+pretty(t.Name)+" is enabled for replicas, so it would fire again for each copied row",
-				"ALTER TABLE "+t.Name+" ENABLE TRIGGER "+trigger+"; or use --offline")
+				"ALTER TABLE "+t.Name+until+" TRIGGER "+trigger+"; and"+after+" it here after the cutover; or use --offline")
 		}
 	}
 	var late []string
@@ -183,7 +252,7 @@ func (r *Report) judgeTables(f facts) {
 	r.note("Logical replication cannot carry these tables, so they are compared and copied while writes are stopped", late)
 }
 
-func (r *Report) judgeMembers(f facts) {
+func (r *Report) judgeMembers(spec Spec, f facts) {
 	lacking := map[string][]string{}
 	for _, name := range slices.Sorted(maps.Keys(f.members)) {
 		m := f.members[name]
@@ -194,12 +263,11 @@ func (r *Report) judgeMembers(f facts) {
 		for _, thing := range m.Missing {
 			lacking[thing] = append(lacking[thing], name)
 		}
-		need := f.source.Bytes
-		if name == f.self {
-			need += f.source.Bytes / 2 // the compressed dump
+		if m.FreeBytes < f.source.Bytes {
+			r.refuse(fmt.Sprintf("member %s has %s of disk space, and needs about %s", name, units.Bytes(m.FreeBytes), units.Bytes(f.source.Bytes)), "free or add disk space")
 		}
-		if m.FreeBytes < need {
-			r.refuse(fmt.Sprintf("member %s has %s of disk space, and needs about %s", name, units.Bytes(m.FreeBytes), units.Bytes(need)), "free or add disk space")
+		if m.Revision < revision && (len(spec.ExcludeSchemas) > 0 || closedLimit(spec, f) > 0) {
+			r.refuse("member "+name+" could not continue this import after a failover", "upgrade holdfast on it")
 		}
 		if m.SourceError != "" {
 			r.Notes = append(r.Notes, "Member "+name+" could not continue the import after a failover: "+m.SourceError+".")
@@ -219,9 +287,9 @@ func (r *Report) judgeMembers(f facts) {
 
 func (r *Report) describeRoles(spec Spec, f facts) {
 	var kept, promoted, unknown, supers, skipped []string
-	for _, role := range f.roles {
+	for _, role := range f.roles.roles {
 		if slices.Contains(f.target.Roles, role.Name) {
-			if kept = append(kept, role.Name); !role.Super && slices.Contains(f.target.Superusers, role.Name) {
+			if kept = append(kept, role.Name); !role.WasSuper && slices.Contains(f.target.Superusers, role.Name) {
 				promoted = append(promoted, role.Name)
 			}
 			continue
@@ -233,7 +301,7 @@ func (r *Report) describeRoles(spec Spec, f facts) {
 		case !f.passwordsReadable || role.Password != "":
 			unknown = append(unknown, role.Name)
 		}
-		if role.Super {
+		if role.Super && role.Held {
 			supers = append(supers, role.Name)
 		}
 	}
@@ -246,6 +314,7 @@ func (r *Report) describeRoles(spec Spec, f facts) {
 	r.note("These are superusers here but not on the source, so their members and SECURITY DEFINER functions gain rights", promoted)
 	r.note("The passwords of these roles are unreadable or MD5 hashes; set them here before the cutover", unknown)
 	r.note("These roles become superusers here too", supers)
+	r.Notes = append(r.Notes, f.roles.notes(f.target.Roles)...)
 	r.note("These settings of roles or of the database do not apply here, and are left out", skipped)
 }
 
@@ -255,12 +324,15 @@ func (r *Report) describeRest(f facts) {
 		r.Notes = append(r.Notes, fmt.Sprintf("The large objects (%d) are compared, and copied if they have changed, while writes are stopped.", s.LargeObjects))
 	}
 	r.note("These materialized views are refreshed at the cutover", s.Matviews)
+	if s.Extensions["pg_cron"] != "" {
+		r.Notes = append(r.Notes, "The jobs of pg_cron stay paused here until the cutover. Those for other databases stay paused after it.")
+	}
 	r.note("Extensions create these tables anew, so their rows are not copied", s.ExtensionTables)
 	r.note("Privileges on these server settings are left out", s.SettingGrants)
 	r.note("Objects in these tablespaces move to the default tablespace", s.Tablespaces)
 	r.note("These subscriptions are left out; disable them before the cutover and create them here afterwards", s.Subscriptions)
 	r.note("These logical replication slots stay on the source, so their consumers must start again", s.Slots)
 	r.note("The options of these user mappings are unreadable; set them here after the first copy", s.UserMappings)
-	r.note("A cutover cannot stop superusers, and is refused while these are connected", s.SuperuserSessions)
+	r.note("A cutover cannot stop superusers; without --allow-superuser it is refused while these are connected", s.SuperuserSessions)
 	r.note("These databases of the source are not part of this import", s.OtherDatabases)
 }

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"reflect"
 	"runtime"
+	"slices"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
@@ -48,13 +49,19 @@ func (r *Runner) route(ctx context.Context, q Request) (reply Reply, err error) 
 	case !v.Open:
 		return reply, errNoPrimary
 	}
+	reply.Revision = revision
 	switch q.Op {
 	case OpCheck, OpStart:
-		reply.Report, err = r.start(ctx, q.Spec, q.Op == OpCheck)
+		reply.Report, err = r.start(ctx, q)
+		if pending, ok := errors.AsType[*checkPending](err); ok {
+			reply.Job, reply.Status = Job{Op: OpCheck, Token: q.Token, Running: true}, Status{Step: pending.step}
+			return reply, nil
+		}
 	case OpVerify, OpSwitch:
 		err = r.submit(ctx, q)
 	case OpCancel:
 		r.cancel(q.Token)
+		r.dropCheck(func(c *check) bool { return c.token == q.Token })
 	case OpAbort:
 		err = r.abort(ctx, q.Force)
 	case OpStatus, OpProgress:
@@ -113,7 +120,9 @@ func underWay(st state) error {
 	return refuse("the import of %s into database %s is in phase %s: finish or abort it first", st.Source, st.Database, st.Phase)
 }
 
-func (r *Runner) start(ctx context.Context, spec Spec, onlyCheck bool) (*Report, error) {
+func (r *Runner) start(ctx context.Context, q Request) (*Report, error) {
+	spec, onlyCheck := q.Spec, q.Op == OpCheck
+	spec.ExcludeSchemas = slices.Compact(slices.Sorted(slices.Values(spec.ExcludeSchemas)))
 	spec.Database = cmp.Or(spec.Database, spec.Source.Params["dbname"])
 	if spec.Jobs = min(spec.Jobs, MaxJobs); spec.Jobs <= 0 {
 		spec.Jobs = min(max(runtime.NumCPU(), 2), 4)
@@ -128,11 +137,10 @@ func (r *Runner) start(ctx context.Context, spec Spec, onlyCheck bool) (*Report,
 	case st.Phase.Active():
 		return nil, r.startAgain(ctx, st, spec)
 	}
-	f, err := r.gather(ctx, spec)
+	f, report, err := r.awaitCheck(ctx, q.Token, spec)
 	if err != nil {
 		return nil, err
 	}
-	report := judge(spec, f)
 	if onlyCheck || len(report.Obstacles) > 0 {
 		return &report, nil
 	}
@@ -141,13 +149,14 @@ func (r *Runner) start(ctx context.Context, spec Spec, onlyCheck bool) (*Report,
 			return st, underWay(st)
 		}
 		return state{Version: formatVersion, ID: newID(), Cluster: r.host.Cluster, Phase: PhaseCopying, Started: time.Now().UTC().Truncate(time.Second),
-			Spec: spec, Identity: f.identity, SourceBytes: f.source.Bytes, Notes: report.Notes}, nil
+			Spec: spec, Identity: f.identity, SourceBytes: f.source.Bytes, ClosedLimit: closedLimit(spec, f), Notes: report.Notes}, nil
 	})
 }
 
 // startAgain accepts a repeated start, which may bring a new address or password for the same source.
 func (r *Runner) startAgain(ctx context.Context, st state, spec Spec) error {
-	if spec.Database != st.Database || spec.Offline != st.Offline || spec.Source.Params["user"] != st.Source.Params["user"] {
+	if spec.Database != st.Database || spec.Offline != st.Offline || !slices.Equal(spec.ExcludeSchemas, st.ExcludeSchemas) ||
+		spec.Source.Params["user"] != st.Source.Params["user"] {
 		return underWay(st)
 	}
 	if !reflect.DeepEqual(spec.Source, st.Source) {
@@ -267,7 +276,7 @@ func (s *session) runJob(ctx context.Context, j job) {
 
 	var err error
 	if j.Op == OpVerify {
-		err = s.verify(ctx, j.Token, &result)
+		err = s.verify(ctx, j.Request, &result)
 	} else {
 		err = s.switchOver(ctx, j.Request, &result)
 	}

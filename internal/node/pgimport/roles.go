@@ -3,6 +3,7 @@
 package pgimport
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -19,6 +20,9 @@ type role struct {
 	Attributes string // for CREATE ROLE
 	Login      bool
 	Super      bool
+	WasSuper   bool     // on its own server, whatever carry makes of it
+	Held       bool     // the session's role is a member
+	Named      bool     // by an object, a grant or a policy of this database
 	Password   string   // the stored hash; empty if there is none or it is unreadable
 	Comment    string   // a literal, or NULL
 	Settings   []string // name=value
@@ -33,7 +37,9 @@ type membership struct {
 
 // rolesSQL leaves out the predefined roles and holdfast's own.
 func rolesSQL(catalog, password string) string {
-	return `SELECT rolname AS name, rolcanlogin AS login, rolsuper AS super, ` + password + ` AS password,
+	return `SELECT rolname AS name, rolcanlogin AS login, rolsuper AS super, rolsuper AS wassuper, ` + password + ` AS password, pg_has_role(r.oid, 'MEMBER') AS held,
+	rolname = '` + importRole + `' AND EXISTS (SELECT FROM pg_shdepend, pg_database d WHERE refobjid = r.oid AND datname = current_database()
+		AND (dbid = d.oid AND classid <> 'pg_publication'::regclass OR classid = d.tableoid AND objid = d.oid)) AS named,
 	concat_ws(' ', CASE WHEN rolsuper THEN '' ELSE 'NO' END || 'SUPERUSER', CASE WHEN rolinherit THEN '' ELSE 'NO' END || 'INHERIT',
 		CASE WHEN rolcreaterole THEN '' ELSE 'NO' END || 'CREATEROLE', CASE WHEN rolcreatedb THEN '' ELSE 'NO' END || 'CREATEDB',
 		CASE WHEN rolcanlogin THEN '' ELSE 'NO' END || 'LOGIN', CASE WHEN rolreplication THEN '' ELSE 'NO' END || 'REPLICATION',
@@ -129,24 +135,56 @@ func planMemberships(want, have role, ours bool) (statements []string) {
 	return statements
 }
 
+// readCarriedRoles returns the source's roles as the target gets them.
+func readCarriedRoles(ctx context.Context, source *pgx.Conn) (c carried, passwords bool, err error) {
+	roles, passwords, err := readRoles(ctx, source)
+	if err != nil {
+		return c, false, fmt.Errorf("read the source's roles: %w", err)
+	}
+	facts, err := record[struct {
+		Self      string
+		Delegates []string
+	}](ctx, source, "SELECT session_user AS self, ARRAY("+delegatesSQL+") AS delegates")
+	return carry(roles, facts.Self, facts.Delegates), passwords, err
+}
+
+// roleStatements is planRoles for a server.
+func roleStatements(ctx context.Context, target *pgx.Conn, want []role, owned []string) (statements, created []string, err error) {
+	have, _, err := readRoles(ctx, target)
+	if err != nil {
+		return nil, nil, err
+	}
+	known, err := readSettingNames(ctx, target)
+	statements, created = planRoles(want, have, owned, known)
+	return statements, created, err
+}
+
+// tryRoleStatements finds a rejected statement without harm to the store's connection.
+func tryRoleStatements(ctx context.Context, target *pgx.Conn, statements []string) error {
+	if len(statements) == 0 {
+		return nil
+	}
+	err := execAll(ctx, target, "BEGIN; "+strings.Join(statements, ";\n"))
+	return cmp.Or(rejection("copy the roles", err), execAll(ctx, target, "ROLLBACK"))
+}
+
 // syncRoles creates roles in the transaction that records them, so an abort finds them all.
 func (s *session) syncRoles(ctx context.Context, p pair) error {
 	st := s.store.state()
-	source, readable, err := readRoles(ctx, p.source)
-	if err != nil {
-		return fmt.Errorf("read the source's roles: %w", err)
-	}
-	target, _, err := readRoles(ctx, p.target)
+	c, readable, err := readCarriedRoles(ctx, p.source)
 	if err != nil {
 		return err
 	}
-	known, err := readSettingNames(ctx, p.target)
+	source := c.roles
+	statements, created, err := roleStatements(ctx, p.target, source, st.Roles)
 	if err != nil {
 		return err
 	}
-	statements, created := planRoles(source, target, st.Roles, known)
+	if err := tryRoleStatements(ctx, p.target, statements); err != nil {
+		return err
+	}
 	user := st.Source.Params["user"]
-	unknown := slices.ContainsFunc(source, func(r role) bool { return r.Name == user && !r.usablePassword() })
+	unknown := slices.ContainsFunc(source, func(r role) bool { return r.Name == user && r.Login && !r.usablePassword() })
 	if unknown && st.Source.Password != "" && slices.Contains(created, user) {
 		verifier, err := postgres.SCRAMVerifier(st.Source.Password, "")
 		if err != nil {

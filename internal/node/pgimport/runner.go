@@ -39,8 +39,11 @@ type View struct {
 	DataMembers []string
 }
 
-// scratchDir holds the dump. It is on the data directory's disk.
+// scratchDir holds the dump of the schema. It is on the data directory's disk.
 func (h *Host) scratchDir() string { return filepath.Clean(h.DataDir) + ".import" }
+
+// rehearsalDir holds the scratch server of a check.
+func (h *Host) rehearsalDir() string { return h.scratchDir() + "-check" }
 
 // Runner carries out the stored import while its member is the primary. It recovers from every
 // error and interruption in one way: it drops all connections and resumes from the stored phase.
@@ -59,6 +62,7 @@ type Runner struct {
 	err       error // why the last session ended, until the next makes progress
 	job       Job
 	cancelJob context.CancelFunc
+	check     *check // the one that runs, or waits to be collected
 }
 
 // NewRunner returns a runner that does nothing until Run.
@@ -72,7 +76,7 @@ const watchInterval = 200 * time.Millisecond
 func (r *Runner) Run(ctx context.Context) {
 	leftovers, _ := filepath.Glob(filepath.Join(r.host.RunDir, tlsDirPrefix+"*"))
 	if r.host.DataDir != "" {
-		leftovers = append(leftovers, r.host.scratchDir())
+		leftovers = append(leftovers, r.host.scratchDir(), r.host.rehearsalDir())
 	}
 	for _, path := range leftovers { // of a killed agent
 		_ = os.RemoveAll(path)
@@ -90,6 +94,7 @@ func (r *Runner) Run(ctx context.Context) {
 		}
 		r.control.Unlock()
 		r.raiseAlarms()
+		r.dropCheck(func(c *check) bool { return !alive || c.abandoned() })
 	}
 }
 
@@ -164,7 +169,7 @@ func (r *Runner) runSession(ctx context.Context) (Phase, error) {
 			return now.Phase, err
 		}
 		defer s.source.close()
-		s.source.identity = now.Identity
+		s.source.identity, s.source.excluded = now.Identity, now.ExcludeSchemas
 	}
 	r.mu.Lock()
 	r.session = s
@@ -197,12 +202,20 @@ type session struct {
 
 	monitor  monitor
 	verified verification
+
+	preparing sync.Mutex // held while roles and settings are copied, and while the target opens
+	applied   []string   // the statements that last copied the settings
 }
 
 // startOver is an error after which the copy must be made again.
 type startOver struct{ reason string }
 
 func (e *startOver) Error() string { return e.reason }
+
+// giveUp is an error that another attempt would repeat. It ends the import.
+type giveUp struct{ reason string }
+
+func (e *giveUp) Error() string { return e.reason }
 
 // maxFailures keeps an import that cannot succeed from dumping the source again and again.
 const maxFailures = 3
@@ -221,6 +234,9 @@ func (s *session) run(ctx context.Context) (err error) {
 		return s.undoCutover(ctx)
 	case st.Phase == PhaseCopying:
 		err = s.copy(ctx)
+		if e, ok := errors.AsType[*giveUp](err); ok {
+			return s.store.update(ctx, func(st *state) { st.Phase, st.Failure = PhaseAborting, e.reason })
+		}
 	default:
 		err = s.awaitCutover(ctx)
 	}

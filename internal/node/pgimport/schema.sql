@@ -2,6 +2,7 @@
 -- $1 is the import's own publication. The query must run on PostgreSQL 13 to 18.
 WITH ns AS (
 	SELECT oid FROM pg_namespace WHERE nspname !~ '^pg_' AND nspname <> 'information_schema'
+		AND nspname <> ALL (coalesce(current_setting('holdfast.excluded_schemas', true), '{}')::name[])
 ), generated AS ( -- created by an extension or as a part of another object
 	SELECT classid, objid FROM pg_depend WHERE objid >= 16384 AND objsubid = 0 AND (deptype = 'e' OR deptype = 'i' AND classid <> 'pg_class'::regclass)
 ), rel AS (
@@ -41,7 +42,7 @@ WITH ns AS (
 		ARRAY(SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE contypid = t.oid AND contype <> 'n' ORDER BY conname))
 	FROM pg_type t WHERE typnamespace IN (SELECT oid FROM ns) AND oid NOT IN (SELECT objid FROM generated WHERE classid = 'pg_type'::regclass)
 	UNION ALL SELECT 'pg_extension'::regclass, oid, 0, NULL, NULL, concat_ws(' ', extversion, extnamespace::regnamespace) FROM pg_extension
-	UNION ALL SELECT 'pg_default_acl'::regclass, oid, 0, defaclrole, defaclacl, '' FROM pg_default_acl
+	UNION ALL SELECT 'pg_default_acl'::regclass, oid, 0, defaclrole, defaclacl, '' FROM pg_default_acl WHERE defaclnamespace = 0 OR defaclnamespace IN (SELECT oid FROM ns)
 	UNION ALL SELECT classid::regclass, objid, 0, NULL, NULL, definition FROM (
 		SELECT tableoid, oid, oprcode::text FROM pg_operator
 		UNION ALL SELECT tableoid, oid, concat_ws(' ', castfunc::regprocedure, castcontext) FROM pg_cast
@@ -54,7 +55,7 @@ WITH ns AS (
 		UNION ALL SELECT tableoid, oid, ARRAY(SELECT (maptokentype, mapdict::regdictionary)::text FROM pg_ts_config_map
 			WHERE mapcfg = t.oid ORDER BY maptokentype, mapseqno)::text FROM pg_ts_config t
 		UNION ALL SELECT tableoid, oid, concat_ws(' ', puballtables, pubinsert, pubupdate, pubdelete, pubtruncate,
-			ARRAY(SELECT prrelid::regclass::text COLLATE "C" FROM pg_publication_rel WHERE prpubid = p.oid ORDER BY 1)) FROM pg_publication p WHERE pubname <> $1
+			ARRAY(SELECT prrelid::regclass::text COLLATE "C" FROM pg_publication_rel WHERE prpubid = p.oid AND prrelid IN (SELECT oid FROM rel) ORDER BY 1)) FROM pg_publication p WHERE pubname <> $1
 		UNION ALL SELECT tableoid, oid, '' FROM pg_collation WHERE collnamespace IN (SELECT oid FROM ns)
 		UNION ALL SELECT tableoid, oid, '' FROM pg_opclass
 		UNION ALL SELECT tableoid, oid, '' FROM pg_opfamily
@@ -73,3 +74,4 @@ FROM object o
 CROSS JOIN LATERAL pg_identify_object(classid, objid, objsubid) id
 LEFT JOIN pg_description d ON (d.classoid, d.objoid, d.objsubid) = (o.classid::oid, o.objid, o.objsubid)
 WHERE id.identity IS NOT NULL
+	AND coalesce(id.schema, '') <> ALL (ARRAY(SELECT quote_ident(unnest(current_setting('holdfast.excluded_schemas', true)::text[]))))

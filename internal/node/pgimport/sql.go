@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -43,6 +44,20 @@ func shortList(names []string) string {
 		return fmt.Sprintf("%s and %d more", list(names[:most]), len(names)-most)
 	}
 	return list(names)
+}
+
+// setListSQL stores names in a setting of the session, from which a query reads them as an array.
+func setListSQL(setting string, names []string) string {
+	literals := make([]string, len(names))
+	for i, name := range names {
+		literals[i] = literal(name)
+	}
+	return "SELECT set_config(" + literal(setting) + ", ARRAY[" + strings.Join(literals, ", ") + "]::text[]::text, false)"
+}
+
+// union appends the items of b that a lacks.
+func union(a, b []string) []string {
+	return append(slices.Clone(a), slices.DeleteFunc(slices.Clone(b), func(item string) bool { return slices.Contains(a, item) })...)
 }
 
 func execAll(ctx context.Context, c *pgx.Conn, statements ...string) error {

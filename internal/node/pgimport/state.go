@@ -56,6 +56,8 @@ type Spec struct {
 	Database string        `json:"database"` // in this cluster
 	Offline  bool          `json:"offline,omitempty"`
 	Jobs     int           `json:"jobs"`
+
+	ExcludeSchemas []string `json:"exclude_schemas,omitempty"`
 }
 
 // state is stored in the cluster's postgres database, so it shares the WAL history of the imported rows.
@@ -68,6 +70,8 @@ type state struct {
 	Spec
 	Identity    string `json:"identity"` // of the source database
 	SourceBytes int64  `json:"source_bytes"`
+	// ClosedLimit is the connection limit of the closed source: 1 if there is no other way back in.
+	ClosedLimit int `json:"closed_limit,omitempty"`
 
 	Failures  int    `json:"failures,omitempty"` // copies that failed or lost their slot
 	Restarted string `json:"restarted,omitempty"`
@@ -87,6 +91,7 @@ type state struct {
 
 	Fence     *fence    `json:"fence,omitempty"` // stored before the source is closed
 	Opened    time.Time `json:"opened,omitzero"`
+	CronJobs  []int64   `json:"cron_jobs,omitempty"` // to activate once the target is open
 	Forced    bool      `json:"forced,omitempty"`    // finish even if the source cannot be cleaned
 	Leftovers []string  `json:"leftovers,omitempty"` // statements for the user to run on the source
 }

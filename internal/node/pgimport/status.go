@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
-	"slices"
 
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/relay"
@@ -85,7 +84,7 @@ func (r *Runner) status(ctx context.Context, observe bool) (Status, error) {
 	}
 	defer closeConn(admin)
 	if st.Phase == PhaseCopying { // the database may vanish while it is measured
-		status.CopiedBytes, _ = value[*int64](ctx, admin, "SELECT (SELECT pg_database_size(oid) FROM pg_database WHERE datname = $1)", st.name())
+		status.CopiedBytes, _ = value[*int64](ctx, admin, "SELECT (SELECT pg_database_size(oid) FROM pg_database WHERE oid = $1)", st.PlacedOID)
 		status.DumpBytes = new(dirSize(r.host.scratchDir()))
 	}
 	status.RolesWithoutPassword, err = rolesWithoutPassword(ctx, admin, st.Logins)
@@ -115,6 +114,9 @@ func describe(st state, a activity) Status {
 	s.SourceBytes, s.Restarted, s.Error, s.CleanupSQL = st.SourceBytes, st.Restarted, st.Failure, st.Leftovers
 	if st.Fence != nil {
 		s.ReopenSQL = st.Fence.reopenStatements(st.Source.Params["dbname"])
+		if st.ClosedLimit > 0 { // they run in the closed database
+			s.ReopenSQL = append([]string{"SET default_transaction_read_only = off"}, s.ReopenSQL...)
+		}
 	}
 	if st.Phase.Opened() {
 		s.Opened = st.Opened
@@ -122,7 +124,7 @@ func describe(st state, a activity) Status {
 	if st.Phase.Opened() || st.Phase.Active() && st.Phase != PhaseAborting {
 		s.Notes = st.Notes
 		if missing := st.Baseline.missing(); len(missing) > 0 {
-			s.Notes = append(slices.Clone(s.Notes), missingNote(missing))
+			s.Notes = union(s.Notes, []string{missingNote(missing)})
 		}
 	}
 	if !st.Phase.Active() {
@@ -151,7 +153,7 @@ func describe(st state, a activity) Status {
 }
 
 func missingNote(objects []string) string {
-	return "pg_dump did not carry these objects: " + list(objects) + "."
+	return "The copy lacks these objects of the source: " + list(objects) + "."
 }
 
 func blockers(st state, a activity, failing bool) (reasons []string) {

@@ -146,7 +146,7 @@ func (s *session) subscribe(ctx context.Context) error {
 	case missing:
 		err = createSubscription(ctx, c, name, address)
 	case err == nil && current != address:
-		err = execAll(ctx, c, "ALTER SUBSCRIPTION "+name+" CONNECTION "+literal(address))
+		err = execQuietly(ctx, c, "ALTER SUBSCRIPTION "+name+" CONNECTION "+literal(address))
 	}
 	if err == nil && !st.Subscribed {
 		err = s.store.update(ctx, func(st *state) { st.Subscribed = true })
@@ -154,7 +154,7 @@ func (s *session) subscribe(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return execAll(ctx, c, "ALTER SUBSCRIPTION "+name+" ENABLE")
+	return execQuietly(ctx, c, "ALTER SUBSCRIPTION "+name+" ENABLE")
 }
 
 func createSubscription(ctx context.Context, c *pgx.Conn, name, address string) error {
@@ -170,7 +170,7 @@ func createSubscription(ctx context.Context, c *pgx.Conn, name, address string) 
 	if major >= 16 {
 		options += ", run_as_owner = true" // row-level security must not apply
 	}
-	return execAll(ctx, c, "CREATE SUBSCRIPTION "+name+" CONNECTION "+literal(address)+" PUBLICATION "+name+" WITH ("+options+")")
+	return execQuietly(ctx, c, "CREATE SUBSCRIPTION "+name+" CONNECTION "+literal(address)+" PUBLICATION "+name+" WITH ("+options+")")
 }
 
 type slot struct {

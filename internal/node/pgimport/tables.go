@@ -3,7 +3,9 @@
 package pgimport
 
 import (
+	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -15,11 +17,18 @@ import (
 
 // Fragments of catalog queries. They expect pg_class as c and pg_namespace as n.
 const (
-	userRelationsSQL = `pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace AND nspname !~ '^pg_' AND nspname <> 'information_schema'`
+	userRelationsSQL = `pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace AND nspname !~ '^pg_' AND nspname <> 'information_schema' AND NOT ` + excludedSQL
 	relationNameSQL  = `format('%I.%I', nspname, relname)`
 	inExtensionSQL   = `EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e')`
 	// An extension creates its own relations. pg_dump copies only the rows that it marks as configuration.
 	hasUserDataSQL = `(NOT ` + inExtensionSQL + ` OR c.oid IN (SELECT unnest(extconfig) FROM pg_extension))`
+
+	// excludedSetting holds the schemas of --exclude-schema in each session on the source.
+	excludedSetting = "holdfast.excluded_schemas"
+	excludedSQL     = `(nspname = ANY (coalesce(current_setting('` + excludedSetting + `', true), '{}')::name[]))`
+	// An extension e is excluded with the schema that holds it, or with one that it has created.
+	excludedExtensionSQL = `EXISTS (SELECT FROM pg_namespace n WHERE ` + excludedSQL + ` AND (n.oid = e.extnamespace
+		OR EXISTS (SELECT FROM pg_depend WHERE classid = n.tableoid AND objid = n.oid AND refobjid = e.oid AND deptype = 'e')))`
 )
 
 // table is a table or leaf partition that holds rows.
@@ -29,19 +38,23 @@ type table struct {
 	Stored    []string // without generated columns
 	Filter    string   // the WHERE clause of an extension's configuration table
 	Bytes     int64    // set by routeTables, for tables that are copied at the cutover
+	Pages     int64    // the planner's estimates
+	Rows      float64
 	Unlogged  bool
+	Reserved  bool // it belongs to a provider's role, which the import cannot become
 	Extension bool
 	Published bool // by this import
 
 	HasKey       bool // a primary key or index is the replica identity
 	FullIdentity bool
 	HasPrimary   bool
-	GeneratedKey bool     // the replica identity includes a generated column that cannot be replicated
-	Triggers     []string // that would fire for copied rows
+	GeneratedKey bool              // the replica identity includes a generated column that cannot be replicated
+	Triggers     map[string]string // that would fire for replicated rows: A for always, R for replicas only
 }
 
 const tablesSQL = `SELECT ` + relationNameSQL + ` AS name, a.columns, a.stored,
 	coalesce((SELECT extcondition[array_position(extconfig, c.oid)] FROM pg_extension WHERE c.oid = ANY (extconfig)), '') AS filter,
+	relpages AS pages, reltuples AS rows, pg_get_userbyid(relowner) ~ '` + providerRoles + `' AND NOT pg_has_role(relowner, 'USAGE') AS reserved,
 	relpersistence = 'u' AS unlogged, ` + inExtensionSQL + ` AS extension,
 	EXISTS (SELECT FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid WHERE prrelid = c.oid AND pubname = $1) AS published,
 	k.indkey IS NOT NULL AS haskey, relreplident = 'f' AS fullidentity,
@@ -49,7 +62,7 @@ const tablesSQL = `SELECT ` + relationNameSQL + ` AS name, a.columns, a.stored,
 	EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attgenerated <> '' AND (attnum = ANY (k.indkey)
 		OR relreplident = 'f' AND (current_setting('server_version_num')::int >= 180000
 			OR attnum IN (SELECT unnest(indkey) FROM pg_index WHERE indrelid = c.oid AND indisprimary)))) AS generatedkey,
-	ARRAY(SELECT quote_ident(tgname) FROM pg_trigger WHERE tgrelid = c.oid AND tgenabled IN ('A', 'R') ORDER BY 1) AS triggers
+	(SELECT json_object_agg(quote_ident(tgname), tgenabled) FROM pg_trigger WHERE tgrelid = c.oid AND tgenabled IN ('A', 'R')) AS triggers
 FROM ` + userRelationsSQL + `
 CROSS JOIN LATERAL (SELECT array_agg(quote_ident(attname) ORDER BY attname) AS columns,
 	array_agg(quote_ident(attname) ORDER BY attname) FILTER (WHERE attgenerated = '') AS stored
@@ -79,7 +92,7 @@ const (
 // route decides for a table. comparable is false if a column's type has no equality operator.
 func (t table) route(comparable bool) route {
 	switch {
-	case t.Unlogged || t.Extension || t.GeneratedKey || len(t.Stored) == 0:
+	case t.Unlogged || t.Extension || t.Reserved || t.GeneratedKey || len(t.Stored) == 0:
 		return copiedAtCutover
 	case t.HasKey || t.FullIdentity && (t.HasPrimary || comparable):
 		return replicated
@@ -139,8 +152,8 @@ func splitTables(ctx context.Context, p pair, name string) (streamed, others []t
 }
 
 // checksum is the number of rows and the sum of their 64-bit hashes, so their order does not matter.
-func (t table) checksum(ctx context.Context, c *pgx.Conn) (string, error) {
-	result, err := c.PgConn().Exec(ctx, `SELECT count(*) || '/' || coalesce(sum(hashtextextended(ROW(`+strings.Join(t.Columns, ", ")+
+func (t table) checksum(ctx context.Context, c *pgx.Conn, columns []string) (string, error) {
+	result, err := c.PgConn().Exec(ctx, `SELECT count(*) || '/' || coalesce(sum(hashtextextended(ROW(`+strings.Join(columns, ", ")+
 		`)::text COLLATE "C", 0)), 0) FROM ONLY `+t.Name+" "+t.Filter).ReadAll()
 	if err != nil {
 		return "", fmt.Errorf("read table %s: %w", pretty(t.Name), err)
@@ -152,11 +165,11 @@ func (t table) checksum(ctx context.Context, c *pgx.Conn) (string, error) {
 func (t table) compare(ctx context.Context, p pair) (sourceSum, targetSum string, err error) {
 	var both errgroup.Group
 	both.Go(func() (err error) {
-		sourceSum, err = t.checksum(ctx, p.source)
+		sourceSum, err = t.checksum(ctx, p.source, t.pauseCronJobs(t.Columns))
 		return err
 	})
 	both.Go(func() (err error) {
-		targetSum, err = t.checksum(ctx, p.target)
+		targetSum, err = t.checksum(ctx, p.target, t.Columns)
 		return err
 	})
 	err = both.Wait()
@@ -172,14 +185,14 @@ func (t table) sync(ctx context.Context, p pair) error {
 		if err != nil || want == got {
 			return err
 		}
-		if len(t.Triggers) > 0 {
-			return refuse("table %s has changed, and copying it would fire its trigger %s", pretty(t.Name), list(t.Triggers))
-		}
-		return pgx.BeginFunc(ctx, p.target, func(pgx.Tx) error {
-			if err := t.replace(ctx, p); err != nil {
-				return fmt.Errorf("copy table %s: %w", pretty(t.Name), err)
+		return quietly(ctx, p.target, t.Name, func() error {
+			if err := t.replace(ctx, p, "DELETE FROM ONLY "+t.Name+" "+t.Filter, "", 0); err != nil {
+				return err
 			}
-			if got, err = t.checksum(ctx, p.target); err == nil && got != want {
+			if err := execAll(ctx, p.target, sessionSQL); err != nil {
+				return err
+			}
+			if got, err = t.checksum(ctx, p.target, t.Columns); err == nil && got != want {
 				err = mismatch([]string{t.Name})
 			}
 			return err
@@ -187,31 +200,60 @@ func (t table) sync(ctx context.Context, p pair) error {
 	})
 }
 
-func (t table) replace(ctx context.Context, p pair) error {
-	encoding, err := value[string](ctx, p.target, "SELECT current_setting('server_encoding')")
-	if err != nil {
-		return err
+// fill copies a table that was just created. It takes all rows if limit is 0.
+func (t table) fill(ctx context.Context, p pair, limit int) error {
+	if t.Extension { // its script may have added rows and triggers
+		return quietly(ctx, p.target, t.Name, func() error { return t.replace(ctx, p, "DELETE FROM ONLY "+t.Name+" "+t.Filter, "", limit) })
 	}
-	if err := execAll(ctx, p.target, "DELETE FROM ONLY "+t.Name+" "+t.Filter); err != nil {
-		return err
+	// Frozen rows spare the new database a vacuum that rewrites every page.
+	return pgx.BeginFunc(ctx, p.target, func(pgx.Tx) error { return t.replace(ctx, p, "TRUNCATE ONLY "+t.Name, ", FREEZE", limit) })
+}
+
+// sampleRows estimates how many rows fit in the given space.
+func (t table) sampleRows(bytes int64) int {
+	const pageSize, unknown, most = 8192, 100, 1000
+	if t.Pages <= 0 || t.Rows <= 0 {
+		return unknown
 	}
-	columns, into, options := strings.Join(t.Stored, ", "), t.Name, " (ENCODING "+literal(encoding)+")"
-	if columns != "" {
-		into += " (" + columns + ")"
+	return int(min(max(t.Rows*float64(bytes)/float64(t.Pages*pageSize), 1), most))
+}
+
+// replace empties the target's table with a statement, and streams the source's rows into it. The
+// target must be in a transaction, for the rest of which it has the database's own settings.
+func (t table) replace(ctx context.Context, p pair, empty, moreOptions string, limit int) error {
+	if err := execAll(ctx, p.target, empty+"; "+ownSettingsSQL); err != nil {
+		return fmt.Errorf("empty table %s: %w", pretty(t.Name), err)
+	}
+	into, options := t.Name, " (ENCODING "+literal(p.target.PgConn().ParameterStatus("server_encoding"))
+	if len(t.Stored) > 0 {
+		into += " (" + strings.Join(t.Stored, ", ") + ")"
+	}
+	from, query := into, "SELECT "+strings.Join(t.pauseCronJobs(t.Stored), ", ")+" FROM ONLY "+t.Name+" "+t.Filter
+	if limit > 0 {
+		from = fmt.Sprintf("(%s LIMIT %d)", query, limit)
+	} else if t.Extension {
+		from = "(" + query + ")"
 	}
 	r, w := io.Pipe()
 	var reader errgroup.Group
 	reader.Go(func() error {
-		_, err := p.source.PgConn().CopyTo(ctx, w, "COPY (SELECT "+columns+" FROM ONLY "+t.Name+" "+t.Filter+") TO STDOUT"+options)
+		buffer := bufio.NewWriterSize(w, 64<<10) // the source sends each row as a message
+		_, err := p.source.PgConn().CopyTo(ctx, buffer, "COPY "+from+" TO STDOUT"+options+")")
+		if err == nil {
+			err = buffer.Flush()
+		}
 		w.CloseWithError(err)
 		return err
 	})
-	_, err = p.target.PgConn().CopyFrom(ctx, r, "COPY "+into+" FROM STDIN"+options)
-	r.CloseWithError(err)
-	if readErr := reader.Wait(); err == nil {
-		err = readErr
+	_, err := p.target.PgConn().CopyFrom(ctx, r, "COPY "+into+" FROM STDIN"+options+moreOptions+")")
+	r.Close()
+	if readErr := reader.Wait(); readErr != nil && (err == nil || !errors.Is(readErr, io.ErrClosedPipe)) {
+		err = readErr // the target's error only repeats it
 	}
-	return err
+	if err != nil {
+		return fmt.Errorf("copy table %s: %w", pretty(t.Name), err)
+	}
+	return nil
 }
 
 // eachTable spreads work over the pairs.

@@ -113,6 +113,9 @@ func (s *session) cleanUp(ctx context.Context) error {
 	if err := s.unsubscribe(ctx); err != nil {
 		return err
 	}
+	if err := s.resumeCronJobs(ctx); err != nil {
+		return err
+	}
 	leftovers, err := s.leaveSource(ctx, false)
 	if err != nil {
 		return err

@@ -33,29 +33,21 @@ const (
 	compareRounds = 3
 )
 
-func (s *session) openPairs(ctx context.Context) (pairs []pair, closeAll func(), err error) {
-	st := s.store.state()
-	pairs = make([]pair, st.Jobs)
-	closeAll = func() {
-		for _, p := range pairs {
-			p.close()
+// openPairs lets the cutover overlook the sessions of the superusers that the request allows.
+func (s *session) openPairs(ctx context.Context, q Request) ([]pair, func(), error) {
+	pairs, closeAll, err := openPairs(ctx, s.source, s.host.local(), s.store.state().Spec)
+	if err == nil {
+		if err = execAll(ctx, pairs[0].source, setListSQL(allowedSetting, q.AllowSuperusers)); err != nil {
+			closeAll()
 		}
-	}
-	for i := 0; i < len(pairs) && err == nil; i++ {
-		if pairs[i].source, err = s.source.connect(ctx); err == nil {
-			pairs[i].target, err = s.host.connect(ctx, st.Database, nil)
-		}
-	}
-	if err != nil {
-		closeAll()
 	}
 	return pairs, closeAll, err
 }
 
 // verify does the slow part of a cutover while the source takes writes.
-func (s *session) verify(ctx context.Context, token string, result *Job) error {
+func (s *session) verify(ctx context.Context, q Request, result *Job) error {
 	s.verified = verification{}
-	pairs, closeAll, err := s.openPairs(ctx)
+	pairs, closeAll, err := s.openPairs(ctx, q)
 	if err != nil {
 		return err
 	}
@@ -72,17 +64,14 @@ func (s *session) verify(ctx context.Context, token string, result *Job) error {
 			return err
 		}
 	}
-	s.verified = verification{token, time.Now(), result.Tables}
+	s.verified = verification{q.Token, time.Now(), result.Tables}
 	return nil
 }
 
 // checkBlockers gives monitoring tools that connect as a superuser a moment to leave.
 func (s *session) checkBlockers(ctx context.Context, p pair) error {
-	if err := s.syncRoles(ctx, p); err != nil {
-		return err
-	}
 	return wait.Retry(ctx, time.Second, 300*time.Millisecond, func() error {
-		blockers, err := findBlockers(ctx, p, s.store.state())
+		blockers, err := s.findBlockers(ctx, p)
 		if err == nil && len(blockers) > 0 {
 			err = refuse("%s", strings.Join(blockers, "; "))
 		}

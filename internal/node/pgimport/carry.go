@@ -1,0 +1,105 @@
+//go:build linux
+
+package pgimport
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// This file decides which rights of the source's roles reach the cluster.
+
+// importRole is the role that the manual and every fix create on the source. It is never carried.
+const importRole = "holdfast_import"
+
+// providerRoles matches the roles with which managed services run a server.
+const providerRoles = `^(rds(admin|repladmin|topmgr|proxyadmin)|azuresu|azure_superuser|cloudsql(admin|agent|replica|importexport|observability)|cloud_admin|supabase_.*)$`
+
+var isProviderRole = regexp.MustCompile(providerRoles).MatchString
+
+// The rights that an import needs, and an application does not.
+var (
+	importAttributes = []string{"REPLICATION", "BYPASSRLS"}
+	importGroups     = []string{"pg_signal_backend", "rds_replication"}
+)
+
+// delegatesSQL lists the owners of objects that run with their owner's rights.
+const delegatesSQL = `SELECT DISTINCT pg_get_userbyid(owner) FROM (
+	SELECT tableoid, oid, proowner, pronamespace FROM pg_proc WHERE prosecdef
+	UNION ALL SELECT tableoid, oid, relowner, relnamespace FROM pg_class WHERE relhasrules
+) o (class, oid, owner, namespace) JOIN pg_namespace n ON n.oid = namespace
+WHERE o.oid >= 16384 AND NOT ` + excludedSQL + ` AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = class AND objid = o.oid AND deptype = 'e')`
+
+// carried is the source's roles as the target gets them, and what was taken from them.
+type carried struct {
+	roles []role
+
+	locked    []string // these lose their login, password and attributes
+	delegates []string // likewise, but they stay superusers
+	self      string
+	withheld  []string // from self
+}
+
+// carry takes the role that the import connects as, and the result of delegatesSQL. A superuser
+// counts as the user's own if the import's role is a member of it, which no provider allows.
+func carry(source []role, self string, delegates []string) carried {
+	c := carried{self: self}
+	for _, r := range source {
+		r.MemberOf = slices.DeleteFunc(slices.Clone(r.MemberOf), func(m membership) bool { return m.Role == importRole })
+		switch {
+		case r.Name == importRole && !r.Named:
+			continue
+		case r.Name == importRole:
+			r.lock("SUPERUSER")
+			r.MemberOf = nil
+		case r.Super && !r.Held && slices.Contains(delegates, r.Name) && !isProviderRole(r.Name):
+			r.lock()
+			c.delegates = append(c.delegates, r.Name)
+		case r.Super && !r.Held || r.Name != self && isProviderRole(r.Name) && (r.Login || r.Super):
+			r.lock("SUPERUSER")
+			c.locked = append(c.locked, r.Name)
+		case r.Name == self && !r.Super:
+			c.withheld = r.revoke(importAttributes...)
+			r.MemberOf = slices.DeleteFunc(r.MemberOf, func(m membership) bool {
+				if slices.Contains(importGroups, m.Role) {
+					c.withheld = append(c.withheld, m.Role)
+				}
+				return slices.Contains(importGroups, m.Role)
+			})
+		}
+		c.roles = append(c.roles, r)
+	}
+	return c
+}
+
+// lock leaves a role that nobody can log in as.
+func (r *role) lock(more ...string) {
+	r.revoke(append([]string{"LOGIN", "CREATEROLE", "CREATEDB", "REPLICATION", "BYPASSRLS"}, more...)...)
+	r.Login, r.Password, r.Settings = false, "", nil
+	r.Super = r.Super && !slices.Contains(more, "SUPERUSER")
+}
+
+// revoke returns the attributes that the role had.
+func (r *role) revoke(attributes ...string) (had []string) {
+	words := strings.Split(r.Attributes, " ")
+	for i, word := range words {
+		if slices.Contains(attributes, word) {
+			words[i], had = "NO"+word, append(had, word)
+		}
+	}
+	r.Attributes = strings.Join(words, " ")
+	return had
+}
+
+// notes skips the roles that exist in the cluster, whose attributes do not change.
+func (c carried) notes(existing []string) []string {
+	fresh := func(names []string) []string {
+		return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(existing, name) })
+	}
+	var r Report
+	r.note("These superusers and provider's roles arrive without a login or special attributes; to keep a superuser of yours, grant it to the import's role", fresh(c.locked))
+	r.note("These superusers arrive without a login, and stay superusers because their views or SECURITY DEFINER functions run with their rights", fresh(c.delegates))
+	r.note("Role "+c.self+" does not get the import's rights here; if the application needs them, import as a separate role "+importRole, c.withheld)
+	return r.Notes
+}

@@ -1,0 +1,91 @@
+//go:build linux
+
+package pgimport
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/postgres/logincheck"
+)
+
+// listLogins returns those of the carried roles that can log in to the source's database.
+func listLogins(ctx context.Context, source *pgx.Conn, roles []role) ([]string, error) {
+	names, err := column[string](ctx, source, `SELECT rolname::text FROM pg_roles
+		WHERE rolcanlogin AND (rolconnlimit <> 0 OR rolsuper) AND has_database_privilege(oid, current_database(), 'CONNECT') ORDER BY 1`)
+	return slices.DeleteFunc(names, func(name string) bool {
+		return !slices.ContainsFunc(roles, func(r role) bool { return r.Name == name && r.Login })
+	}), err
+}
+
+// tryLogins starts a session with the settings of each role that can log in to the source.
+func tryLogins(ctx context.Context, source *pgx.Conn, target server, database string) (obstacles []Obstacle, err error) {
+	c, _, err := readCarriedRoles(ctx, source)
+	if err != nil {
+		return nil, err
+	}
+	names, err := listLogins(ctx, source, c.roles)
+	if err != nil {
+		return nil, err
+	}
+	var logins []logincheck.Login
+	for _, name := range names {
+		logins = append(logins, logincheck.Login{Role: name, Database: database})
+	}
+	config, err := target.config("postgres")
+	if err != nil {
+		return nil, err
+	}
+	failures, err := logincheck.Check(ctx, config, logins)
+	// The database is closed until the cutover.
+	failures = slices.DeleteFunc(failures, func(f logincheck.Failure) bool { return f.Kind == logincheck.Limit && f.ForDatabase })
+	for _, f := range logincheck.Distinct(failures) {
+		problem, where := f.Problem(), " in this cluster"
+		if f.Setting != "" && f.SQL() != "" {
+			f.Database, where = source.Config().Database, " on the source (or here, for a role that this cluster had before)"
+		}
+		obstacles = append(obstacles, Obstacle{problem, f.Fix() + where})
+	}
+	return obstacles, err
+}
+
+// prepareTarget copies the roles and the settings, if they have changed.
+func (s *session) prepareTarget(ctx context.Context, p pair) error {
+	s.preparing.Lock()
+	defer s.preparing.Unlock()
+	st := s.store.state()
+	if st.Phase.Opened() { // an observation came too late
+		return nil
+	}
+	if err := s.syncRoles(ctx, p); err != nil {
+		return err
+	}
+	plan, err := planSettings(ctx, p, s.host.local(), st.Database)
+	if err != nil || slices.Equal(plan.statements, s.applied) {
+		return err
+	}
+	if err := plan.apply(ctx, p.target); err != nil {
+		return err
+	}
+	s.applied = plan.statements
+	return nil
+}
+
+// proveLogins refuses if a role of the source could not work on the target.
+func (s *session) proveLogins(ctx context.Context, p pair) error {
+	if err := s.prepareTarget(ctx, p); err != nil {
+		return err
+	}
+	obstacles, err := tryLogins(ctx, p.source, s.host.local(), s.store.state().Database)
+	if err != nil || len(obstacles) == 0 {
+		return err
+	}
+	var texts []string
+	for _, o := range obstacles {
+		texts = append(texts, o.Problem+": "+o.Fix)
+	}
+	return refuse("%s", strings.Join(texts, "; "))
+}

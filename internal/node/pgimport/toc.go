@@ -1,0 +1,135 @@
+//go:build linux
+
+package pgimport
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// This file decides which entries of a dump pg_restore runs, and in which order.
+
+// object identifies a row of one of the source's catalogs.
+type object struct{ Class, OID uint32 }
+
+// The OIDs of catalogs.
+const (
+	classEventTrigger = 3466
+)
+
+// entry is an item of a dump's table of contents.
+type entry struct {
+	id int
+	object
+	label     string // kind, schema, name and owner
+	dependsOn []int
+}
+
+// parseTOC reads the output of `pg_restore --list --verbose`.
+func parseTOC(text string) (entries []entry, err error) {
+	for line := range strings.Lines(text) {
+		line = strings.TrimSuffix(line, "\n")
+		if ids, ok := strings.CutPrefix(line, ";\tdepends on:"); ok && len(entries) > 0 {
+			last := &entries[len(entries)-1]
+			for word := range strings.FieldsSeq(ids) {
+				id, err := strconv.Atoi(word)
+				if err != nil {
+					return nil, fmt.Errorf("pg_restore listed %q: %w", line, err)
+				}
+				last.dependsOn = append(last.dependsOn, id)
+			}
+		} else if line != "" && line[0] != ';' {
+			var e entry
+			words := strings.SplitN(line, " ", 4)
+			if _, err := fmt.Sscanf(line, "%d; %d %d", &e.id, &e.Class, &e.OID); err != nil || len(words) < 4 {
+				return nil, fmt.Errorf("pg_restore listed %q, which is not an entry", line)
+			}
+			e.label = words[3]
+			entries = append(entries, e)
+		}
+	}
+	return entries, nil
+}
+
+// exceptions are the objects that cannot be restored as they are.
+type exceptions struct {
+	LeftOut []object // with everything that belongs to them
+	Adopted []object // only a superuser may own them, and their owner is none
+}
+
+// readExceptions leaves out the import's publication, and the objects outside any schema that need
+// an excluded one. superusers are those of the target.
+func readExceptions(ctx context.Context, source *pgx.Conn, publication string, superusers []string) (exceptions, error) {
+	return record[exceptions](ctx, source, `SELECT ARRAY(SELECT json_build_object('class', classid::int8, 'oid', objid::int8) FROM (
+		SELECT tableoid, oid FROM pg_publication WHERE pubname = $1
+		UNION SELECT tableoid, oid FROM pg_extension e WHERE `+excludedExtensionSQL+`
+		UNION SELECT classid, objid FROM pg_depend JOIN pg_proc p ON refclassid = p.tableoid AND refobjid = p.oid JOIN pg_namespace n ON n.oid = pronamespace
+			WHERE `+excludedSQL+` AND classid = ANY ('{pg_event_trigger, pg_cast, pg_foreign_data_wrapper, pg_language, pg_transform, pg_am}'::regclass[])
+	) o (classid, objid)) AS leftout, ARRAY(SELECT json_build_object('class', classid::int8, 'oid', objid::int8)
+		FROM `+superuserObjectsSQL+` WHERE pg_get_userbyid(owner) <> ALL ($2::text[])) AS adopted`, publication, superusers)
+}
+
+const superuserObjectsSQL = `(SELECT tableoid, oid, evtowner, 'event trigger ' || quote_ident(evtname) FROM pg_event_trigger
+	UNION ALL SELECT tableoid, oid, fdwowner, 'foreign-data wrapper ' || quote_ident(fdwname) FROM pg_foreign_data_wrapper) o (classid, objid, owner, name)`
+
+// batch is one run of pg_restore.
+type batch struct {
+	ids     []int
+	noOwner bool
+}
+
+// restorePlan has the batches before the rows, the entries after them, and the event triggers.
+// Those come last, so that nothing else in the restore fires them.
+type restorePlan struct {
+	before, triggers []batch
+	after            batch
+}
+
+func planRestore(entries []entry, x exceptions) (plan restorePlan) {
+	dumped, leftOut, late := map[int]bool{}, map[int]bool{}, map[int]bool{}
+	for _, e := range entries {
+		dumped[e.id] = true
+	}
+	add := func(batches []batch, e entry) []batch {
+		noOwner := slices.Contains(x.Adopted, e.object)
+		if len(batches) == 0 || batches[len(batches)-1].noOwner != noOwner {
+			batches = append(batches, batch{noOwner: noOwner})
+		}
+		last := &batches[len(batches)-1]
+		last.ids = append(last.ids, e.id)
+		return batches
+	}
+	for _, e := range entries {
+		among := func(set map[int]bool) bool {
+			return slices.ContainsFunc(e.dependsOn, func(id int) bool { return set[id] })
+		}
+		// Comments, grants and a publication's tables are parts. Anything else that needs a left-out object must fail.
+		part := e.OID == 0 || strings.HasPrefix(e.label, "PUBLICATION ")
+		switch {
+		case slices.Contains(x.LeftOut, e.object) || part && among(leftOut):
+			leftOut[e.id] = true
+		case strings.HasPrefix(e.label, "ACL ") && !strings.HasPrefix(e.label, "ACL - SCHEMA public ") && !among(dumped):
+			leftOut[e.id] = true // on a built-in object or an extension's, which may differ here: see syncPrivileges
+		case e.Class == classEventTrigger || part && among(late):
+			late[e.id], plan.triggers = true, add(plan.triggers, e)
+		default:
+			plan.before, plan.after.ids = add(plan.before, e), append(plan.after.ids, e.id)
+		}
+	}
+	return plan
+}
+
+// list is the input of `pg_restore --use-list`.
+func (b batch) list() string {
+	var text strings.Builder
+	for _, id := range b.ids {
+		text.WriteString(strconv.Itoa(id) + ";\n")
+	}
+	return cmp.Or(text.String(), ";\n")
+}

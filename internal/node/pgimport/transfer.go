@@ -1,0 +1,307 @@
+//go:build linux
+
+package pgimport
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/conninfo"
+	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
+)
+
+// transfer fills an empty database from one snapshot of the source. The first copy and its
+// rehearsal run the same code, and differ in the target.
+type transfer struct {
+	Spec
+	pair        pair // neither session is in a transaction
+	source      *source
+	target      server
+	in          localpg.Install
+	dir         string // for the dump of the schema
+	publication string
+	sample      bool // copy a few rows of each table
+	setStep     func(string)
+	prepare     func(context.Context) error // copies the roles and the settings
+
+	before schema // of the source
+	began  bool   // to read the source
+}
+
+// outcome is how the copy differs from the source.
+type outcome struct {
+	baseline baseline
+	notes    []string
+}
+
+// run closes snap's connection. Without one, it takes a snapshot of its own.
+func (t *transfer) run(ctx context.Context, snap snapshot) (o outcome, err error) {
+	t.began = true
+	holder, err := t.source.connect(ctx)
+	if err != nil {
+		closeConn(snap.conn)
+		return o, err
+	}
+	defer closeConn(holder)
+	name, tables, err := holdSnapshot(ctx, holder, snap)
+	if err != nil {
+		return o, err
+	}
+	t.setStep("dumping the schema")
+	if err := t.dump(ctx, name); err != nil {
+		return o, err
+	}
+	after, err := readSchema(ctx, t.pair.source, t.publication)
+	if err != nil {
+		return o, err
+	}
+	if err := t.prepare(ctx); err != nil { // after the dump, which may name new roles
+		return o, err
+	}
+	plan, err := t.plan(ctx, holder)
+	if err != nil {
+		return o, err
+	}
+	t.setStep("restoring the schema")
+	if err := t.restore(ctx, plan.before, "--section=pre-data"); err != nil {
+		return o, err
+	}
+	t.setStep("copying the rows")
+	if err := t.copyRows(ctx, name, tables); err != nil {
+		return o, err
+	}
+	closeConn(holder) // the source can vacuum and alter its tables again
+	if o.notes, err = t.finish(ctx, plan); err != nil {
+		return o, err
+	}
+	restored, err := readSchema(ctx, t.pair.target, t.publication)
+	o.baseline = newBaseline(t.before, after, restored)
+	return o, err
+}
+
+// holdSnapshot keeps a snapshot alive in holder's transaction. Like pg_dump it locks the tables,
+// because TRUNCATE and ALTER TABLE would make them look empty.
+func holdSnapshot(ctx context.Context, holder *pgx.Conn, snap snapshot) (name string, tables []table, err error) {
+	if snap.conn == nil {
+		err = execAll(ctx, holder, beginSnapshotSQL)
+	} else {
+		err = useSnapshot(ctx, holder, snap.name)
+		closeConn(snap.conn)
+	}
+	if err != nil {
+		return "", nil, err
+	}
+	if tables, err = listTables(ctx, holder, ""); err != nil {
+		return "", nil, err
+	}
+	for batch := range slices.Chunk(tableNames(tables), 500) {
+		if err := execAll(ctx, holder, "LOCK ONLY "+strings.Join(batch, ", ONLY ")+" IN ACCESS SHARE MODE"); err != nil {
+			return "", nil, fmt.Errorf("lock the source's tables: %w", err)
+		}
+	}
+	name, err = value[string](ctx, holder, "SELECT pg_export_snapshot()")
+	return name, tables, err
+}
+
+const dumpName = "schema.dump"
+
+func (t *transfer) dump(ctx context.Context, snapshot string) error {
+	params := maps.Clone(t.source.params)
+	maps.Copy(params, map[string]string{"connect_timeout": "10", "keepalives_idle": "10", "keepalives_interval": "5", "keepalives_count": "4",
+		"options": params["options"] + " -c lc_monetary=C"})
+	args := []string{"--dbname", conninfo.Format(params), "--no-password", "--format=custom", "--file", dumpName, "--schema-only",
+		"--snapshot", snapshot, "--no-sync", "--no-subscriptions", "--quote-all-identifiers"}
+	for _, name := range t.ExcludeSchemas {
+		args = append(args, "--exclude-schema", ident(name)) // in quotes, it is no pattern
+	}
+	cmd := t.in.Command(ctx, t.dir, "pg_dump", args...)
+	cmd.Env = append(cmd.Env, "PGPASSWORD="+t.source.password)
+	out, err := localpg.Output(cmd)
+	return programError("dump the schema", out, err)
+}
+
+func (t *transfer) plan(ctx context.Context, source *pgx.Conn) (plan restorePlan, err error) {
+	const listing = "toc"
+	if _, err := localpg.Output(t.in.Command(ctx, t.dir, "pg_restore", "--list", "--verbose", "--file", listing, dumpName)); err != nil {
+		return plan, err
+	}
+	dir, err := os.OpenRoot(t.dir)
+	if err != nil {
+		return plan, err
+	}
+	defer dir.Close() //nolint:errcheck // a directory
+	text, err := dir.ReadFile(listing)
+	if err != nil {
+		return plan, err
+	}
+	entries, err := parseTOC(string(text))
+	if err != nil {
+		return plan, err
+	}
+	superusers, err := column[string](ctx, t.pair.target, "SELECT rolname::text FROM pg_roles WHERE rolsuper")
+	if err != nil {
+		return plan, err
+	}
+	x, err := readExceptions(ctx, source, t.publication, superusers)
+	for _, e := range entries {
+		if t.sample && strings.HasPrefix(e.label, "FK CONSTRAINT ") { // findOrphans tries these on the source
+			x.LeftOut = append(x.LeftOut, e.object)
+		}
+	}
+	return planRestore(entries, x), err
+}
+
+func (t *transfer) restore(ctx context.Context, batches []batch, flags ...string) error {
+	const list = "list"
+	dir, err := os.OpenRoot(t.dir)
+	if err != nil {
+		return err
+	}
+	defer dir.Close() //nolint:errcheck // a directory
+	params := t.target.params(t.Database)
+	// The commit that ends the phase waits for the standbys.
+	params["options"] = "-c synchronous_commit=off -c session_preload_libraries= -c local_preload_libraries="
+	for _, b := range batches {
+		if err := errors.Join(dir.WriteFile(list, []byte(b.list()), 0o600), t.in.Chown(dir, list)); err != nil {
+			return err
+		}
+		args := append([]string{"--dbname", conninfo.Format(params), "--no-password", "--exit-on-error", "--no-tablespaces", "--use-list", list}, flags...)
+		if b.noOwner {
+			args = append(args, "--no-owner")
+		}
+		if out, err := localpg.Output(t.in.Command(ctx, t.dir, "pg_restore", append(args, dumpName)...)); err != nil {
+			return programError("restore the schema", out, err)
+		}
+	}
+	return nil
+}
+
+// copyRows streams each table from the source into the target.
+func (t *transfer) copyRows(ctx context.Context, snapshot string, tables []table) error {
+	pairs, closeAll, err := openPairs(ctx, t.source, t.target, t.Spec)
+	if err != nil {
+		return err
+	}
+	defer closeAll()
+	for _, p := range pairs {
+		if err := errors.Join(useSnapshot(ctx, p.source, snapshot), execAll(ctx, p.target, "SET synchronous_commit = off")); err != nil {
+			return err
+		}
+	}
+	// An extension's tables come first, because the constraints of other tables may look up their rows.
+	for _, extensions := range []bool{true, false} {
+		some := slices.DeleteFunc(slices.Clone(tables), func(x table) bool { return x.Extension != extensions })
+		if err := eachTable(ctx, pairs, some, func(ctx context.Context, p pair, x table) error {
+			limit := 0
+			if t.sample && !x.Extension {
+				limit = x.sampleRows(sampleBytes / int64(len(tables)))
+			}
+			return x.fill(ctx, p, limit)
+		}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// finish does what follows the rows. It returns notes on what differs from the source.
+func (t *transfer) finish(ctx context.Context, plan restorePlan) (notes []string, err error) {
+	p := t.pair
+	if !t.sample {
+		if err := syncLargeObjects(ctx, p); err != nil {
+			return nil, err
+		}
+	}
+	if err := syncSequences(ctx, p); err != nil {
+		return nil, err
+	}
+	t.setStep("restoring indexes and constraints")
+	if err := t.restore(ctx, []batch{plan.after}, "--section=post-data", "--jobs", strconv.Itoa(t.Jobs)); err != nil {
+		return nil, err
+	}
+	lost, err := syncPrivileges(ctx, p)
+	if err != nil {
+		return nil, err
+	}
+	t.setStep("refreshing materialized views")
+	// A view's query may reject a sample that lacks rows, but must be able to find its objects.
+	if err := refreshMatviews(ctx, p); err != nil && (!t.sample || !hasClass(err, "21", "22", "23", "55", "P0")) {
+		return nil, err
+	}
+	if err := t.restore(ctx, plan.triggers); err != nil {
+		return nil, err
+	}
+	var r Report
+	r.note("These objects do not exist in this cluster's version, so their privileges are left out", lost)
+	err = r.describeCopy(ctx, p)
+	return r.Notes, err
+}
+
+// describeCopy notes what pg_restore cannot reproduce.
+func (r *Report) describeCopy(ctx context.Context, p pair) error {
+	const ownersSQL = `SELECT coalesce(json_object_agg(name, pg_get_userbyid(owner)), '{}') FROM ` + superuserObjectsSQL
+	const columnsSQL = `SELECT coalesce(json_object_agg(` + relationNameSQL + `, (SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute
+		WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped)), '{}') FROM ` + userRelationsSQL + ` WHERE c.oid IN (SELECT inhrelid FROM pg_inherits) AND relkind IN ('r', 'f')`
+	for _, x := range []struct{ sql, text string }{
+		{ownersSQL, "Only a superuser may own these objects here, so they belong to " + superuser},
+		{columnsSQL, "These tables get their inherited columns first, which changes SELECT * and INSERT without a column list"},
+	} {
+		source, err1 := value[map[string]string](ctx, p.source, x.sql)
+		target, err2 := value[map[string]string](ctx, p.target, x.sql)
+		if err := errors.Join(err1, err2); err != nil {
+			return err
+		}
+		r.note(x.text, slices.DeleteFunc(slices.Sorted(maps.Keys(source)), func(name string) bool { return target[name] == "" || target[name] == source[name] }))
+	}
+	return nil
+}
+
+// analyze covers partitioned tables, which vacuumdb and autovacuum skip. Each includes its partitions.
+func (t *transfer) analyze(ctx context.Context) (failed []string, err error) {
+	tables, err := records[table](ctx, t.pair.target, `WITH remote AS (SELECT pg_partition_root(oid) FROM pg_class WHERE relkind = 'f' AND relispartition)
+		SELECT `+relationNameSQL+` AS name FROM `+userRelationsSQL+` WHERE CASE WHEN pg_partition_root(c.oid) IN (SELECT * FROM remote) THEN relkind = 'r'
+			ELSE relkind IN ('r', 'p', 'm') AND NOT relispartition END ORDER BY pg_relation_size(c.oid) DESC`)
+	if err != nil {
+		return nil, err
+	}
+	pairs := make([]pair, t.Jobs)
+	for i := range pairs {
+		if pairs[i].target, err = t.target.connect(ctx, t.Database, nil); err != nil {
+			return nil, err
+		}
+		defer pairs[i].close()
+	}
+	rejected := make(chan string, len(tables))
+	err = eachTable(ctx, pairs, tables, func(ctx context.Context, p pair, x table) error {
+		err := execAll(ctx, p.target, ownSettingsSQL+"; SET LOCAL search_path TO DEFAULT; SET LOCAL synchronous_commit = off; ANALYZE "+x.Name)
+		if err != nil && !p.target.IsClosed() { // such as a foreign child that is out of reach
+			rejected <- x.Name
+			return nil
+		}
+		return err
+	})
+	close(rejected)
+	for name := range rejected {
+		failed = append(failed, name)
+	}
+	return failed, err
+}
+
+func makeScratchDir(in localpg.Install, dir string) error {
+	parent, err := os.OpenRoot(filepath.Dir(dir))
+	if err != nil {
+		return err
+	}
+	defer parent.Close() //nolint:errcheck // a directory
+	name := filepath.Base(dir)
+	return errors.Join(parent.RemoveAll(name), parent.Mkdir(name, 0o700), in.Chown(parent, name))
+}

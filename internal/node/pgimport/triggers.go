@@ -1,0 +1,97 @@
+//go:build linux
+
+package pgimport
+
+import (
+	"context"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// This file keeps the user's code from running on the target before the cutover.
+
+// stubbornSQL lists what fires although session_replication_role is replica: event triggers, and
+// the triggers and rules of table $1. Each row has the statements that disable and enable one.
+const stubbornSQL = `SELECT format(template, 'DISABLE') AS off, format(template, CASE mode WHEN 'A' THEN 'ENABLE ALWAYS' ELSE 'ENABLE REPLICA' END) AS on FROM (
+	SELECT 'ALTER EVENT TRIGGER ' || replace(quote_ident(evtname), '%', '%%') || ' %s', evtenabled, 1 FROM pg_event_trigger
+	UNION ALL SELECT 'ALTER TABLE ONLY ' || replace($1, '%', '%%') || ' %s TRIGGER ' || replace(quote_ident(tgname), '%', '%%'), tgenabled, 2
+		FROM pg_trigger WHERE tgrelid = to_regclass(nullif($1, ''))
+	UNION ALL SELECT 'ALTER TABLE ONLY ' || replace($1, '%', '%%') || ' %s RULE ' || replace(quote_ident(rulename), '%', '%%'), ev_enabled, 2
+		FROM pg_rewrite WHERE ev_class = to_regclass(nullif($1, ''))
+) o (template, mode, rank) WHERE mode IN ('A', 'R') ORDER BY rank`
+
+// quietly runs work in a transaction in which no event trigger fires, nor anything on the named
+// table. No other session sees them disabled.
+func quietly(ctx context.Context, target *pgx.Conn, table string, work func() error) error {
+	return pgx.BeginFunc(ctx, target, func(pgx.Tx) error {
+		switches, err := records[struct{ Off, On string }](ctx, target, stubbornSQL, table)
+		if err != nil {
+			return err
+		}
+		var off, on []string
+		for _, s := range switches {
+			off, on = append(off, s.Off), append(on, s.On)
+		}
+		if err := execAll(ctx, target, off...); err != nil {
+			return err
+		}
+		if err := work(); err != nil {
+			return err
+		}
+		slices.Reverse(on) // event triggers last, or they would see the ALTER TABLE
+		return execAll(ctx, target, on...)
+	})
+}
+
+// execQuietly runs each statement in a transaction of its own.
+func execQuietly(ctx context.Context, target *pgx.Conn, statements ...string) error {
+	for _, sql := range statements {
+		if err := quietly(ctx, target, "", func() error { return execAll(ctx, target, sql) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// pauseCronJobs returns what to select from the source for the columns. pg_cron would run its jobs
+// on both sides, so they arrive inactive.
+func (t table) pauseCronJobs(columns []string) []string {
+	if columns = slices.Clone(columns); t.Extension && t.Name == `"cron"."job"` {
+		if i := slices.Index(columns, `"active"`); i >= 0 {
+			columns[i] = "false"
+		}
+	}
+	return columns
+}
+
+// activeCronJobs returns the jobs that run in the source's database.
+func activeCronJobs(ctx context.Context, source *pgx.Conn) ([]int64, error) {
+	installed, err := value[bool](ctx, source, "SELECT EXISTS (SELECT FROM pg_extension e WHERE extname = 'pg_cron' AND NOT "+excludedExtensionSQL+")")
+	if err != nil || !installed {
+		return nil, err
+	}
+	return column[int64](ctx, source, "SELECT jobid FROM cron.job WHERE active AND database = current_database()")
+}
+
+// resumeCronJobs points the jobs at the open target.
+func (s *session) resumeCronJobs(ctx context.Context) error {
+	st := s.store.state()
+	if len(st.CronJobs) == 0 {
+		return nil
+	}
+	c, err := s.host.connect(ctx, st.Database, nil)
+	if err != nil {
+		return err
+	}
+	defer closeConn(c)
+	// The extension's own trigger tells its scheduler.
+	if err := execAll(ctx, c, "SET session_replication_role = origin"); err != nil {
+		return err
+	}
+	if _, err := c.Exec(ctx, `UPDATE cron.job SET active = true, database = current_database(), nodeport = current_setting('port')::int,
+		nodename = coalesce(current_setting('cron.host', true), nodename) WHERE jobid = ANY ($1::int8[])`, st.CronJobs); err != nil && sqlState(err) != undefinedTable {
+		return err
+	}
+	return s.store.update(ctx, func(st *state) { st.CronJobs = nil })
+}
