@@ -21,6 +21,7 @@ func TestHostedStores(t *testing.T) {
 	for name, test := range map[string]func(*testing.T, *s3test.Server){
 		"rewritten Accept-Encoding": testRewrittenHeader, "expired token": testExpiredToken,
 		"throttled upload": testThrottledUpload, "interrupted download": testInterruptedDownload, "endless outage": testEndlessOutage,
+		"load shedding": testLoadShedding, "another region": testOtherRegion,
 	} {
 		t.Run(name, func(t *testing.T) { t.Parallel(); test(t, s) })
 	}
@@ -43,6 +44,27 @@ func testExpiredToken(t *testing.T, s *s3test.Server) {
 		t.Fatal(err)
 	}
 	buckettest.Put(t, b, "key", nil)
+}
+
+func testLoadShedding(t *testing.T, s *s3test.Server) {
+	requests := 0
+	h := s.Hosted(t, s3test.Behaviour{ShedLoad: func(*http.Request) bool { requests++; return requests%2 == 1 }})
+	b := open(t, h.Options("shed"))
+	buckettest.Put(t, b, "key", []byte("x"))
+
+	h.Change(func(b *s3test.Behaviour) { b.ShedLoad = func(*http.Request) bool { return true } })
+	ctx := bucket.WaitOutOutages(t.Context(), time.Minute, func(bucket.Outage) { h.Change(func(b *s3test.Behaviour) { b.ShedLoad = nil }) })
+	if objects, err := b.List(ctx, "", ""); err != nil || len(objects) != 1 {
+		t.Errorf("listed %v: %v", objects, err)
+	}
+}
+
+func testOtherRegion(t *testing.T, s *s3test.Server) {
+	b := open(t, s.Hosted(t, s3test.Behaviour{OtherRegion: true}).Options("region"))
+	buckettest.Put(t, b, "key", []byte("x"))
+	if got := buckettest.Keys(t, b, ""); len(got) != 1 || string(buckettest.Get(t, b, "key")) != "x" {
+		t.Errorf("listed %v", got)
+	}
 }
 
 func randomBytes(n int) []byte {

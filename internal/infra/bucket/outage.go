@@ -55,7 +55,7 @@ func (p *outagePolicy) limitFor(err error) time.Duration {
 		}
 	}
 	if r, ok := errors.AsType[*awshttp.ResponseError](err); ok && r.Response != nil && r.Response.Response != nil {
-		if code := r.HTTPStatusCode(); code == http.StatusTooManyRequests || code >= 500 && code != http.StatusNotImplemented {
+		if code := r.HTTPStatusCode(); code == http.StatusTooManyRequests || code == http.StatusRequestTimeout || code >= 500 && code != http.StatusNotImplemented {
 			return p.limit
 		}
 	}

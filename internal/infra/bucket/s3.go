@@ -79,10 +79,15 @@ func (o Options) configureClient(c *s3.Options) {
 	c.ResponseChecksumValidation = aws.ResponseChecksumValidationWhenRequired
 	c.ContinueHeaderThresholdBytes = -1
 	c.APIOptions = append(c.APIOptions, unsignAcceptEncoding)
+	if c.BaseEndpoint != nil {
+		// Without this header, Tigris may answer from a region that lacks a recent write. It may
+		// be reached under any name, and other stores ignore the header.
+		c.APIOptions = append(c.APIOptions, smithyhttp.SetHeaderValue("X-Tigris-Consistent", "true"))
+	}
 	c.Retryer = retry.NewStandard(func(r *retry.StandardOptions) {
 		r.MaxAttempts, r.RateLimiter = maxAttempts, ratelimit.None
 		r.Retryables = append(r.Retryables, retry.RetryableErrorCode{Codes: map[string]struct{}{"ExpiredToken": {}}}, // with renewed credentials
-			retry.RetryableHTTPStatusCode{Codes: map[int]struct{}{http.StatusTooManyRequests: {}}})
+			retry.RetryableHTTPStatusCode{Codes: map[int]struct{}{http.StatusTooManyRequests: {}, http.StatusRequestTimeout: {}}})
 		r.Backoff = retry.BackoffDelayerFunc(func(attempt int, _ error) (time.Duration, error) {
 			return 100 * time.Millisecond << attempt, nil
 		})

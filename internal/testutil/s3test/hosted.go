@@ -32,6 +32,11 @@ type Behaviour struct {
 	ExpiredToken string
 	// SlowDown selects the requests that are answered with 503 SlowDown.
 	SlowDown func(*http.Request) bool
+	// ShedLoad selects the requests that are answered with 408 RequestCanceled, as Tigris does.
+	ShedLoad func(*http.Request) bool
+	// OtherRegion hides every written object from reads and listings that do not ask for strong
+	// consistency, as a distant region of Tigris may.
+	OtherRegion bool
 	// Down resets every connection, and those of running downloads.
 	Down bool
 }
@@ -117,6 +122,10 @@ func (h *Hosted) judge(r *http.Request) (status int, code string) {
 		return statusReset, ""
 	case b.SlowDown != nil && b.SlowDown(r):
 		return http.StatusServiceUnavailable, "SlowDown"
+	case b.ShedLoad != nil && b.ShedLoad(r):
+		return http.StatusRequestTimeout, "RequestCanceled"
+	case b.OtherRegion && r.Method == http.MethodGet && r.Header.Get("X-Tigris-Consistent") != "true":
+		return http.StatusNotFound, "NoSuchKey"
 	case b.ExpiredToken != "" && r.Header.Get("X-Amz-Security-Token") == b.ExpiredToken:
 		return http.StatusBadRequest, "ExpiredToken"
 	case r.Header.Get("If-None-Match") != "": // Backblaze B2 has no conditional writes
