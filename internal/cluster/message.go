@@ -36,6 +36,8 @@ type Heartbeat struct {
 	ReportsBlocked bool      `json:"ReportsBlocked,omitempty"` // false from agents that predate reach.go
 	Listening      bool      `json:"Listening,omitempty"`      // its Postgres takes connections
 	Blocked        []Blocked `json:"Blocked,omitempty"`
+	// HasSuccessor: it cannot connect to the primary's Postgres, but could elect and follow a standby.
+	HasSuccessor bool `json:"HasSuccessor,omitempty"`
 
 	Pages Pages `json:"Pages,omitzero"`
 }

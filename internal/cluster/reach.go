@@ -288,10 +288,22 @@ func (m *machine) yieldsForLinks() bool {
 	if able, unable := m.followers(m.cfg.Self, ""); able >= m.cluster.K || len(unable) == 0 {
 		return false
 	}
-	return slices.ContainsFunc(m.peers, func(p peer) bool {
-		able, _ := m.followers(p.id, "")
-		return able >= m.cluster.K && m.fresh(p.id) && m.cluster.InS(p.hb.Member) && p.hb.Healthy && p.hb.Qualified
-	})
+	return slices.ContainsFunc(m.peers, func(p peer) bool { return m.couldSucceed(p) || m.fresh(p.id) && p.hb.HasSuccessor })
+}
+
+// couldSucceed reports whether p is a synchronous standby that enough others could follow.
+func (m *machine) couldSucceed(p peer) bool {
+	able, _ := m.followers(p.id, "")
+	return able >= m.cluster.K && m.fresh(p.id) && m.cluster.InS(p.hb.Member) && p.hb.Healthy && p.hb.Qualified
+}
+
+// hasSuccessor tells the primary of a standby that it cannot hear itself.
+func (m *machine) hasSuccessor() bool {
+	primary := m.cluster.Primary.Node
+	if !m.blocked(m.cfg.Self, primary).Postgres || !m.linkedToMajority(m.cfg.Self, primary) || !m.couldElect(m.cfg.Self) {
+		return false
+	}
+	return slices.ContainsFunc(m.peers, func(p peer) bool { return p.id != primary && p.hb.NotStreaming && m.couldSucceed(p) })
 }
 
 // linkObstacle requires a voter that could hold the election without the primary.

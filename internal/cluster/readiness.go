@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"strings"
+	"time"
 )
 
 // FailoverObstacle says why writes would not resume automatically if the primary's host failed
@@ -147,4 +148,12 @@ func (m *machine) commitObstacle() string {
 		return ""
 	}
 	return fmt.Sprintf("commits would block in mode required: the next primary would have %d of %d synchronous standbys", left, m.cluster.K)
+}
+
+// StalledFor returns how long commits have been blocked on this primary, or 0.
+func (s State) StalledFor() time.Duration {
+	if s.alarms&(1<<AlarmStalled) == 0 || s.sync.short == 0 {
+		return 0
+	}
+	return s.now - s.sync.short
 }

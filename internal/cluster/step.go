@@ -311,7 +311,7 @@ func (m *machine) ownHeartbeat() Heartbeat {
 		SelfPromoted: m.selfPromotedTimeline(), KnowsSelfPromotion: true, CannotStart: m.cannotStart(), Pages: m.ownPages(),
 		Qualified: m.qualified(), Broken: m.pg.Exists && m.pg.Replayable < m.pg.End, Fetching: m.op.kind == opReclone || m.op.kind == opRewind,
 		Voter: m.voter.id, VoterIndex: m.voter.index, Received: m.pg.Received, Replayed: m.pg.Replayed, Seen: m.seen,
-		ReportsBlocked: true, Listening: m.pg.Running && !m.pg.Foreign && m.refuses == RefusesNone, Blocked: m.ownBlocked(),
+		ReportsBlocked: true, Listening: m.pg.Running && !m.pg.Foreign && m.refuses == RefusesNone, Blocked: m.ownBlocked(), HasSuccessor: m.hasSuccessor(),
 		Problem: m.pg.Problem, NotStreaming: m.pg.Exists && !m.pg.Primary && m.pg.Upstream == "", Restart: m.restart.turn, Draining: m.now < m.drainUntil}
 }
 
