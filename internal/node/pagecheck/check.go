@@ -108,11 +108,15 @@ func (s *Service) finish(ctx context.Context, run *progress) error {
 	if err := s.recheck(ctx); err != nil {
 		return err
 	}
+	peers := len(s.State().Peers)
 	s.update(func(v *savedState) {
 		if s.restart != nil {
 			return
 		}
 		v.Last = Result{Began: run.Began, Ended: time.Now(), Bytes: run.Done, NotCompared: run.Missed}
+		if len(v.Findings) == 0 && !run.Overflow && (len(run.Missed) == 0 || len(run.Missed) < peers) {
+			v.CleanAt = run.Began
+		}
 		v.Running, v.Overflow, v.Covers, v.Checks = nil, run.Overflow, nil, v.Checks+1
 		for _, node := range slices.Sorted(maps.Keys(run.Cases)) {
 			if !slices.Contains(run.Missed, node) {
@@ -253,10 +257,14 @@ func (s *Service) confirm(ctx context.Context, at Cursor, run *progress) (Findin
 	e, name, err := s.gather(ctx, at, run)
 	for i := 0; i < chunkBlocks && err == nil; i++ {
 		was, _ := before.judge(i)
-		if p, _ := e.judge(i); p != "" && was != "" && e.mine.page(i) == before.mine.page(i) {
+		if p, good := e.judge(i); p != "" && was != "" && e.mine.page(i) == before.mine.page(i) {
 			s.keepCopies(at, e)
 			block := at.Block + uint32(i)
-			return Finding{Relation: name, File: at.Fork, Block: block, Through: block, Problem: p, Page: e.mine.page(i)}, e, nil
+			f := Finding{Relation: name, File: at.Fork, Block: block, Through: block, Problem: p, Page: e.mine.page(i)}
+			if good >= 0 {
+				f.GoodKin = e.peers[good].page(i).Kin
+			}
+			return f, e, nil
 		}
 	}
 	return Finding{}, e, err
@@ -272,7 +280,7 @@ func (s *Service) keepCopies(at Cursor, e evidence) {
 	dir := filepath.Join(s.StateDir, keptDir)
 	kept, _ := os.ReadDir(dir)
 	for i, room := 0, maxKept-len(kept); (i+1)*pageSize <= len(e.mine.Data) && room > 0; i++ {
-		if p, _ := e.judge(i); p == Outvoted || p == Disputed || p == Checksum {
+		if p, _ := e.judge(i); p == Outvoted || p == Outdated || p == Disputed || p == Checksum {
 			name := fmt.Sprintf("%s.block-%d", strings.ReplaceAll(string(at.Fork), "/", "-"), at.Block+uint32(i))
 			if err := errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(filepath.Join(dir, name), e.mine.Data[i*pageSize:][:pageSize], 0o600)); err != nil {
 				s.Log.Warn("cannot keep a copy of a damaged page", "error", err)
@@ -304,9 +312,13 @@ func (s *Service) extendFinding(at Cursor, run *progress) (done bool) {
 
 // record adds a finding, or replaces that of the same fork. New damage calls for a complete check.
 func (s *Service) record(f Finding) {
+	if st := s.State(); st.Primary {
+		f.Led, f.LedEnd = st.Timeline, st.End
+	}
 	s.update(func(v *savedState) {
 		if i := slices.IndexFunc(v.Findings, f.sameSubject); i >= 0 {
-			f.Through, f.Found = max(f.Through, v.Findings[i].Through), v.Findings[i].Found
+			old := v.Findings[i]
+			f.Through, f.Found, f.Led, f.LedEnd = max(f.Through, old.Through), old.Found, old.Led, old.LedEnd
 			v.Findings[i] = f
 			return
 		}
@@ -356,6 +368,9 @@ func (s *Service) isGone(ctx context.Context, f Finding) (bool, error) {
 		f.Problem, f.Relation = p, name
 		s.record(f)
 		return false, nil
+	}
+	if e.overwritten(f, s.State().Chain) {
+		s.noteOverwritten(f)
 	}
 	for ; at.Block <= f.Through; at.Block += chunkBlocks {
 		next, e, err := s.confirm(ctx, at, &progress{})

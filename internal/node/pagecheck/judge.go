@@ -18,6 +18,7 @@ const (
 	Missing    Problem = "missing"
 	Zeroed     Problem = "zeroed"
 	Future     Problem = "future"   // its LSN is beyond the end of the WAL
+	Outdated   Problem = "outdated" // a write was lost
 	Outvoted   Problem = "outvoted" // the other members agree on other contents
 	Disputed   Problem = "disputed" // members differ, and there is no majority
 	Catalog    Problem = "catalog"  // a database's catalog cannot be read
@@ -27,6 +28,7 @@ var problemTexts = map[Problem]string{
 	Checksum: "has a wrong checksum", Header: "has an invalid header", Unreadable: "cannot be read from the disk",
 	Truncated: "is missing from a truncated file", Missing: "is in a missing file", Zeroed: "is zeroed",
 	Future: "is newer than the WAL", Outvoted: "differs from the other members' copies",
+	Outdated: "lacks a change that another member has",
 	Disputed: "differs from another member's copy, and either may be wrong",
 }
 
@@ -54,6 +56,7 @@ type evidence struct {
 func (e evidence) judge(i int) (p Problem, good int) {
 	mine := e.mine.page(i)
 	var agree, differ int
+	newer := -1 // a peer with a later version of this very page
 	good = -1
 	for n, peer := range e.peers {
 		theirs := peer.page(i)
@@ -62,6 +65,10 @@ func (e evidence) judge(i int) (p Problem, good int) {
 		case mine.State == valid && max(mine.LSN, theirs.LSN) > min(e.mine.Redo, peer.Redo): // either may be the later version
 		case mine.State == valid && mine.Content == theirs.Content:
 			agree++
+		case mine.State == valid && mine.Kin != 0 && mine.Kin == theirs.Kin && mine.LSN != theirs.LSN: // several members can lose one write
+			if theirs.LSN > mine.LSN && (newer < 0 || theirs.LSN > e.peers[newer].page(i).LSN) {
+				newer = n
+			}
 		case good < 0 || theirs.Content == e.peers[good].page(i).Content:
 			good, differ = n, differ+1
 		}
@@ -70,6 +77,8 @@ func (e evidence) judge(i int) (p Problem, good int) {
 		return p, good
 	}
 	switch {
+	case newer >= 0:
+		return Outdated, newer
 	case differ == 0 || agree >= differ:
 		return "", -1
 	case mine.State == absent:

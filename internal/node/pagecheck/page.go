@@ -16,6 +16,9 @@ const (
 	validFlags    = 0x0007
 
 	itemNormal = 1
+	tupleXIDs  = 8  // a heap tuple begins with xmin and xmax
+	tupleMask  = 20 // its infomask
+	xminFrozen = 0x0300
 	tupleHoff  = 22 // where a heap tuple stores the length of its header
 
 	btreeSpecial  = pageSize - 16
@@ -48,6 +51,8 @@ type page struct {
 	LSN   cluster.LSN `json:"l,omitempty"`
 	// Content is equal on all members that have the same version of the page.
 	Content uint32 `json:"c,omitempty"`
+	// Kin is equal for most versions of one heap page, and differs for other pages. It is 0 without checksums.
+	Kin uint32 `json:"k,omitempty"`
 	// Logged means that the page came from WAL or initdb, so every member gets it.
 	Logged bool `json:"w,omitempty"`
 }
@@ -67,16 +72,23 @@ func summarize(b []byte, block uint32, checksums bool) page {
 	heap := special == pageSize
 	btree := special == btreeSpecial && order.Uint16(b[pageSize-2:]) <= btreeMaxCycle && order.Uint16(b[pageSize-4:])&btreeNoItems == 0
 	if heap || btree {
-		p.Content = hashItems(b[:special], lower, upper, heap)
+		p.Content, p.Kin = hashItems(b[:special], lower, upper, heap)
+	}
+	if btree { // the links to its siblings
+		p.Content = crc32.Update(p.Content, castagnoli, b[special:special+8])
+	}
+	if !checksums {
+		p.Kin = 0
 	}
 	p.Logged = p.LSN > 1 || (heap || btree) && lower > headerSize // an index build uses LSN 1 before it writes WAL
 	return p
 }
 
 // hashItems hashes the rows of a heap page or the entries of a B-tree page. It leaves out what
-// WAL does not replicate: hint bits, command IDs, dead marks and free space.
-func hashItems(b []byte, lower, upper int, heap bool) uint32 {
-	sum := uint32(len(b))
+// WAL does not replicate: hint bits, command IDs, dead marks and free space. first is the hash of
+// what never changes in the first row.
+func hashItems(b []byte, lower, upper int, heap bool) (sum, first uint32) {
+	sum = uint32(len(b))
 	for at := headerSize; at+4 <= lower; at += 4 {
 		id := order.Uint32(b[at:])
 		start, flags, end := int(id&0x7FFF), id>>15&3, int(id&0x7FFF+id>>17)
@@ -84,11 +96,17 @@ func hashItems(b []byte, lower, upper int, heap bool) uint32 {
 			continue
 		}
 		if heap {
-			start = min(end, start+int(b[start+tupleHoff]))
+			header := b[start:]
+			if sum = crc32.Update(sum, castagnoli, header[:tupleXIDs]); order.Uint16(header[tupleMask:])&xminFrozen == xminFrozen {
+				sum++
+			}
+			if start = min(end, start+int(header[tupleHoff])); first == 0 {
+				first = crc32.Update(order.Uint32(header), castagnoli, b[start:end])
+			}
 		}
 		sum = crc32.Update(sum+uint32(at), castagnoli, b[start:end])
 	}
-	return sum
+	return sum, first
 }
 
 // checksumSeeds is checksumBaseOffsets of PostgreSQL's checksum_impl.h.

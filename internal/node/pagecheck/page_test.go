@@ -31,6 +31,11 @@ func TestSummarize(t *testing.T) {
 	good := heapPage(7, 100, "row")
 	hinted := bytes.Clone(good)
 	hinted[pageSize-7] |= 1 // the infomask
+	deleted, frozen := bytes.Clone(good), bytes.Clone(good)
+	deleted[pageSize-27+4], frozen[pageSize-27+tupleMask+1] = 9, 3
+	for _, b := range [][]byte{hinted, deleted, frozen} {
+		order.PutUint16(b[8:], checksum(b, 7))
+	}
 	for _, c := range []struct {
 		name      string
 		data      []byte
@@ -41,7 +46,9 @@ func TestSummarize(t *testing.T) {
 	}{
 		{"intact", good, 7, true, valid, true},
 		{"misplaced", good, 8, true, badChecksum, false},
-		{"hint bit", hinted, 7, false, valid, true},
+		{"hint bit", hinted, 7, true, valid, true},
+		{"deleted row", deleted, 7, true, valid, false},
+		{"frozen row", frozen, 7, true, valid, false},
 		{"other row", heapPage(7, 100, "raw"), 7, true, valid, false},
 		{"zeros", zeroPage[:], 7, true, zeroed, false},
 		{"zeroed header", append(make([]byte, 512), good[512:]...), 7, true, badHeader, false},
@@ -56,8 +63,9 @@ func TestSummarize(t *testing.T) {
 func TestJudge(t *testing.T) {
 	const redo = 1000
 	of := func(p page) sample { return sample{chunk{Pages: []page{p}}, redo} }
-	version := func(lsn cluster.LSN, content uint32) sample { return of(page{valid, lsn, content, true}) }
+	version := func(lsn cluster.LSN, content uint32) sample { return of(page{valid, lsn, content, 0, true}) }
 	good, other, zero := version(500, 1), version(600, 2), of(page{State: zeroed})
+	kin := func(lsn cluster.LSN, content uint32) sample { return of(page{valid, lsn, content, 7, true}) }
 	lagging := sample{good.chunk, 550}
 	for _, c := range []struct {
 		name  string
@@ -78,6 +86,9 @@ func TestJudge(t *testing.T) {
 		{"no file", sample{chunk{NoFile: true}, redo}, nil, Missing},
 		{"foreign", other, []sample{good, good}, Outvoted},
 		{"one against one", other, []sample{good}, Disputed},
+		{"a lost write", kin(500, 1), []sample{kin(600, 2)}, Outdated},
+		{"a write that two members lost", kin(500, 1), []sample{kin(500, 1), kin(600, 2)}, Outdated},
+		{"the only one with that write", kin(600, 2), []sample{kin(500, 1), kin(500, 1)}, ""},
 		{"three versions", other, []sample{good, version(700, 3)}, Disputed},
 		{"of another cluster", version(9000, 2), nil, Future},
 	} {
@@ -92,7 +103,7 @@ func TestJudge(t *testing.T) {
 }
 
 func TestDamageRemains(t *testing.T) {
-	zero, good := sample{chunk{Pages: []page{{State: zeroed}}}, 9}, sample{chunk{Pages: []page{{valid, 5, 1, true}}}, 9}
+	zero, good := sample{chunk{Pages: []page{{State: zeroed}}}, 9}, sample{chunk{Pages: []page{{valid, 5, 1, 0, true}}}, 9}
 	gone := sample{Redo: 9}
 	for _, c := range []struct {
 		name    string
@@ -108,6 +119,34 @@ func TestDamageRemains(t *testing.T) {
 	} {
 		if _, got := c.e.remains(c.was, 2); got != c.remains {
 			t.Errorf("%s: remains is %t", c.name, got)
+		}
+	}
+}
+
+func TestOverwritten(t *testing.T) {
+	chain := []cluster.Branch{{Timeline: 1}, {Timeline: 2, Fork: 900}}
+	hole := Finding{Problem: Zeroed, Led: 1, LedEnd: 500}
+	at := func(lsn cluster.LSN) evidence {
+		return evidence{mine: sample{chunk: chunk{Pages: []page{{State: valid, LSN: lsn, Kin: 7}}}}, shared: true}
+	}
+	for _, c := range []struct {
+		name string
+		f    Finding
+		e    evidence
+		want bool
+	}{
+		{"reused", hole, at(600), true},
+		{"truncated by vacuum", Finding{Problem: Zeroed, Led: 2, LedEnd: 950}, evidence{shared: true}, true},
+		{"truncated by the next primary", hole, evidence{shared: true}, false},
+		{"repaired", hole, at(400), false},
+		{"replayed from the next primary", hole, at(950), false},
+		{"on a standby", Finding{Problem: Zeroed}, at(600), false},
+		{"dropped", hole, evidence{}, false},
+		{"unreadable, so written from a buffer", Finding{Problem: Checksum, Led: 1, LedEnd: 500}, at(600), false},
+		{"written from a good buffer", Finding{Problem: Zeroed, Led: 1, LedEnd: 500, GoodKin: 7}, at(600), false},
+	} {
+		if got := c.e.overwritten(c.f, chain); got != c.want {
+			t.Errorf("%s: got %t", c.name, got)
 		}
 	}
 }

@@ -3,6 +3,7 @@
 package pagecheck
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -28,6 +29,7 @@ import (
 type State struct {
 	Incarnation cluster.Incarnation // of the data directory; 0 if it is missing or unknown
 	Timeline    cluster.Timeline
+	Chain       []cluster.Branch
 	End         cluster.LSN
 	Running     bool // and is not being rebuilt
 	Serving     bool // it accepts writes or streams, so its pages belong to the cluster's history
@@ -82,6 +84,7 @@ type savedState struct {
 	Wanted  bool      `json:"wanted,omitempty"` // another check, whatever the schedule
 	Last    Result    `json:"last,omitzero"`
 	Covers  []uint64  `json:"covers,omitempty"`
+	CleanAt time.Time `json:"clean_at,omitzero"` // the beginning of the last check that had a peer, if there is one, and found nothing
 
 	Findings []Finding `json:"findings,omitempty"`
 	Overflow bool      `json:"overflow,omitempty"` // there were more than maxFindings
@@ -308,9 +311,15 @@ func (s *Service) due(st State) (run *progress, pause time.Duration) {
 func (s *Service) publish() {
 	s.update(func(v *savedState) {
 		if len(v.Findings) == 0 && !v.Overflow {
-			v.Case = 0
+			if v.Case = 0; !v.Doubt.From.IsZero() && v.Doubt.Until.IsZero() {
+				v.Doubt.Until = time.Now()
+			}
 		} else if v.Case == 0 {
 			v.Case = rand.Uint64() | 1
+			if from := cmp.Or(v.CleanAt, v.Since); from.After(v.Doubt.Until) { // otherwise the last period goes on
+				v.Doubt.From = from
+			}
+			v.Doubt.Until = time.Time{}
 		}
 	})
 	s.raiseAlarms()

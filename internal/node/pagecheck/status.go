@@ -25,6 +25,10 @@ type Finding struct {
 	Detail   string    `json:"detail,omitempty"` // Postgres's error, for Catalog
 	Found    time.Time `json:"found"`
 	Page     page      `json:"page,omitzero"`
+	GoodKin  uint32    `json:"good_kin,omitempty"` // of a peer's good copy
+	// If this member was the primary when it found the damage: its timeline, and the end of its WAL.
+	Led    cluster.Timeline `json:"led,omitempty"`
+	LedEnd cluster.LSN      `json:"led_end,omitempty"`
 }
 
 func (f Finding) sameSubject(g Finding) bool {
@@ -51,6 +55,19 @@ type History struct {
 	Checks int     `json:"checks"` // complete ones
 	Found  int     `json:"found"`  // findings
 	Latest Finding `json:"latest_finding,omitzero"`
+	Doubt  Period  `json:"doubt,omitzero"` // when the latest damage may have been there
+}
+
+// Period begins with the last check that found nothing, and ends with the damage. A backup that the
+// member took meanwhile may hold a damaged page.
+type Period struct {
+	From  time.Time `json:"from"`
+	Until time.Time `json:"until,omitzero"` // zero while the damage lasts
+}
+
+// Overlaps reports whether any time from begin to end is in p.
+func (p Period) Overlaps(begin, end time.Time) bool {
+	return !p.From.IsZero() && end.After(p.From) && (p.Until.IsZero() || begin.Before(p.Until))
 }
 
 // Status is a member's page check, as `status --json` shows it.
@@ -111,6 +128,7 @@ func (s *Service) raiseAlarms() {
 			overdue = "no page check has finished in time, so damage may go unnoticed: " + st.Error
 		}
 	}
+	s.showOverwritten()
 	s.Alarms.Set(alarmDamaged, damaged)
 	s.Alarms.Set(alarmOverdue, overdue)
 }
