@@ -52,6 +52,8 @@ type Backup struct {
 	Verification *Verification `json:"verification,omitempty"` // the latest
 	// Damage is what a listing reveals. Info may be empty if it is set.
 	Damage *DamageError `json:"damage,omitempty"`
+	// Suspect says why it may hold a damaged page. Restores and pruning prefer other backups.
+	Suspect string `json:"suspect,omitempty"`
 	// Skipped has the symbolic links and special files in the data directory, which no backup holds.
 	Skipped []string `json:"skipped_files,omitempty"`
 	Files   []File   `json:"-"`

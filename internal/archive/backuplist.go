@@ -124,6 +124,9 @@ func (b *Backup) loadAnnotations(ctx context.Context, a *Archive, has func(key s
 			return err
 		}
 	}
+	if err := b.loadSuspect(ctx, a, has); err != nil {
+		return err
+	}
 	if key := extrasDir + b.ID + skippedName; has(key) {
 		var err error
 		if b.Skipped, err = getJSON[[]string](ctx, a, key); !IsDamage(err) {

@@ -88,7 +88,7 @@ func (c *Catalog) oldestRetained(r Retention, now time.Time) int {
 	}
 	count := 0
 	for i, b := range slices.Backward(c.Backups) {
-		if !c.healthy(b) {
+		if !c.healthy(b) || b.Suspect != "" {
 			continue
 		}
 		if count++; count >= r.Backups && (r.Window <= 0 || !b.EndTime.After(now.Add(-r.Window))) {
@@ -102,7 +102,7 @@ func (c *Catalog) oldestRetained(r Retention, now time.Time) int {
 // It stays with all later WAL, because the newer ones may hold a damaged page.
 func (c *Catalog) lastVerified(elsewhere string) int {
 	for i, b := range slices.Backward(c.Backups) {
-		if (b.Verification != nil || b.ID == elsewhere) && c.healthy(b) {
+		if (b.Verification != nil || b.ID == elsewhere) && c.healthy(b) && b.Suspect == "" {
 			return i
 		}
 	}

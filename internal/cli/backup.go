@@ -118,6 +118,8 @@ func (b listedBackup) status() string {
 		return "on another timeline"
 	case !b.Restorable:
 		return "WAL MISSING"
+	case b.Suspect != "":
+		return "SUSPECT: " + b.Suspect
 	case v == nil:
 		return "not verified"
 	case v.OK:

@@ -86,6 +86,11 @@ func makePlan(ctx context.Context, c *archive.Catalog, o Options) (plan, error) 
 		return plan{}, p.unreachable(p.tooEarly())
 	}
 	b := p.backups[i]
+	for _, older := range p.backups[i+1:] { // more replay is better than a damaged page
+		if end, _ := c.WAL.Reach(older.BeginLSN); b.Doubt() != "" && older.Doubt() == "" && older.Damage == nil && end >= stop {
+			b = older
+		}
+	}
 	if b.Damage != nil {
 		return plan{}, damagedBackup(b)
 	}

@@ -1,0 +1,38 @@
+package archive
+
+import (
+	"context"
+	"strings"
+)
+
+// suspectName is under extrasDir/ID. It holds Backup.Suspect.
+const suspectName = "/suspect"
+
+// MarkSuspect records that a backup may hold a damaged page. A verification does not end that,
+// because it cannot tell a zeroed or outdated page from a good one.
+func (a *Archive) MarkSuspect(ctx context.Context, id, why string) error {
+	return a.Bucket.Put(ctx, extrasDir+id+suspectName, strings.NewReader(why))
+}
+
+func (b *Backup) loadSuspect(ctx context.Context, a *Archive, has func(key string) bool) error {
+	key := extrasDir + b.ID + suspectName
+	if !has(key) {
+		return nil
+	}
+	text, err := a.readDocument(ctx, File{Key: key})
+	if b.Suspect = strings.TrimSpace(string(text)); b.Suspect == "" {
+		b.Suspect = "its member had a damaged page"
+	}
+	if IsDamage(err) {
+		return nil
+	}
+	return err
+}
+
+// Doubt says why the pages in b may be wrong although its objects are intact, or returns "".
+func (b Backup) Doubt() string {
+	if v := b.Verification; v != nil && v.Failure != "" {
+		return "it failed verification"
+	}
+	return b.Suspect
+}
