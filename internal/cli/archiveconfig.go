@@ -111,6 +111,20 @@ func (f *archiveFlags) divergence(a *archive.Archive) *archive.Divergence {
 	return nil
 }
 
+// checkOwnArchive refuses an archive that only node.yaml names, if this host reaches no primary and
+// yet one writes there. This host may be a copy.
+func (f *archiveFlags) checkOwnArchive(ctx context.Context, a *archive.Archive, catalog *archive.Catalog) error {
+	c, err := f.configured()
+	if err != nil || f.options.URL != "" || catalog.WAL.End == 0 || tellPrimary(ctx, c, backup.OpRefresh) == nil {
+		return nil //nolint:nilerr // without a node.yaml, a person has named the archive
+	}
+	life, err := a.AskWriter(ctx, catalog.WAL.Identity, archive.Tip{Timeline: catalog.Timeline(), End: catalog.WAL.End}, archive.WriterCheck)
+	if err == nil && life != archive.Silent {
+		return withCode(exitRefused, fmt.Errorf("a primary that this host cannot reach writes to %s, so this host may be a copy: prune from a member of that cluster, or name the archive with --from", a.URL()))
+	}
+	return archiveError(err)
+}
+
 // retention returns that of node.yaml, unless --from is given.
 func (f *archiveFlags) retention() archive.Retention {
 	c, err := f.configured()

@@ -52,6 +52,9 @@ Without --from, the default is the retention in node.yaml.`,
 				}
 			}
 			if !dryRun {
+				if err := from.checkOwnArchive(cmd.Context(), a, c); err != nil {
+					return err
+				}
 				if err := a.GiveUp(cmd.Context(), c, giveUp); err != nil {
 					return archiveError(err)
 				}
