@@ -116,10 +116,12 @@ func statusSummary(s api.Status) string {
 		state = "failover in progress"
 	case s.Stopped():
 		state = "STOPPED"
-	case !s.Open:
+	case !s.Open && s.WritesFail == "":
 		state = "NOT accepting writes"
 	case slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Node == s.Primary && m.Alarms[cluster.AlarmStalled.String()] != "" }):
 		state = "commits BLOCKED waiting for standbys"
+	case !s.Open:
+		state = "NOT accepting writes"
 	case slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Node == s.Primary && m.Alarms[instance.AlarmReadOnly.String()] != "" }):
 		state = "READ-ONLY by default"
 	case s.Degraded != nil:

@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
@@ -196,13 +197,14 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
 	a.obs = newObservations(p)
 	a.connect(mux, conf)
 	a.store = newStateStore(p, a.client, a.peers.Formats, 2*wide.Election)
-	a.pages = &pageLink{process: p, obs: a.obs, client: a.client}
+	ask := func(ctx context.Context) (cluster.Membership, []*api.Local, []error) { return a.status.askAll(ctx) }
+	a.pages = &pageLink{process: p, obs: a.obs, client: a.client, askAll: ask}
 	a.archive = &archiveLink{process: p, obs: a.obs, client: a.client, pages: a.pages}
 	if !a.member.Witness {
 		c, rebuilds := a.instanceConfig(), &rebuilds{p, a.obs}
 		c.Credential, c.Spare, c.Remade, c.Seed = (&credentials{client: a.client}).get, rebuilds.mayDeleteFirst, rebuilds.done, a.archive.seed
 		c.LogLine = a.pages.observeLog
-		a.images = &imageWatch{process: p, obs: a.obs}
+		a.images = &imageWatch{process: p, obs: a.obs, askAll: ask}
 		c.Images = a.images
 		if a.inst, err = instance.New(c); err != nil {
 			return err
@@ -214,7 +216,8 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
 	}
 	a.host, a.proxies = newHostServices(p, identity, a.inst), newProxyLink(a, identity)
 	a.reload = &reloader{process: p, host: a.host, inst: a.inst, archive: a.archive}
-	a.status = &reporter{process: p, store: a.store, obs: a.obs, client: a.client, inst: a.inst, archive: a.archive, host: a.host, proxies: a.proxies}
+	a.reload.rules.Store(new(append([]string{}, a.c.Postgres.HBA...)))
+	a.status = &reporter{process: p, reload: a.reload, store: a.store, obs: a.obs, client: a.client, inst: a.inst, archive: a.archive, host: a.host, proxies: a.proxies}
 	a.members = &memberSync{process: p, obs: a.obs, store: a.store, client: a.client, peers: a.peers, inst: a.inst, changed: make(chan struct{}, 1)}
 	a.recovery = &recoverer{process: p, obs: a.obs, store: a.store, client: a.client, inst: a.inst, archive: a.archive}
 	a.startup = &bootstrapper{process: p, obs: a.obs, store: a.store, client: a.client, members: a.members, inst: a.inst, archive: a.archive, recovery: a.recovery}

@@ -18,8 +18,11 @@ import (
 // imageWatch implements instance.Images.
 type imageWatch struct {
 	*process
-	obs   *observations
-	found atomic.Bool // a data directory was set aside
+	obs    *observations
+	found  atomic.Bool // a data directory was set aside
+	askAll askAll
+
+	inDoubt atomic.Bool // inDoubtFile may exist
 }
 
 // The file has the last cluster.ClusterState.Confirmed position. It is never flushed: an older
@@ -46,6 +49,8 @@ func (w *imageWatch) run(ctx context.Context, promise cluster.Epoch) {
 	defer f.Close()
 	text, _ := os.ReadFile(note)
 	w.board.Set(alarmWentBack, string(text))
+	w.inDoubt.Store(true)
+	w.showInDoubt()
 	var first cluster.Postgres // before it writes
 	pollUntil(ctx, time.Minute, func() bool { first = w.obs.now().pg; return saved.LSN == 0 || first.Exists && !first.AtLeast })
 	wentBack := saved.LSN != 0 && !first.AtLeast && cluster.WentBack(saved, first)
@@ -74,7 +79,7 @@ func (w *imageWatch) run(ctx context.Context, promise cluster.Epoch) {
 			_, _ = f.WriteAt(fmt.Appendf(nil, confirmedFields, uint64(s.Member.Incarnation), uint32(s.Timeline), uint64(s.LSN)), 0)
 			saved = s
 		}
-		if w.found.Swap(false) {
+		if w.showInDoubt(); w.found.Swap(false) {
 			go w.watchSetAside(ctx)
 		}
 	}

@@ -19,6 +19,7 @@ type pageLink struct {
 	obs    *observations
 	client *transport.Client
 	check  *pagecheck.Service // nil on a witness
+	askAll askAll
 
 	seen map[cluster.NodeID]pageTrigger // used only by the event loop
 }
@@ -69,7 +70,7 @@ func isServing(hb cluster.Heartbeat) bool {
 
 func (p *pageLink) state() pagecheck.State {
 	v := p.obs.now()
-	st := pagecheck.State{Timeline: v.ClusterState.Timeline, End: v.pg.End, Primary: v.Open, Running: v.pg.Running && !v.pg.Foreign}
+	st := pagecheck.State{Timeline: v.ClusterState.Timeline, Chain: v.ClusterState.Chain, End: v.pg.End, Primary: v.Open, Running: v.pg.Running && !v.pg.Foreign}
 	if v.pg.Exists {
 		st.Incarnation = v.pg.Incarnation
 	}
@@ -122,6 +123,17 @@ func (p *pageLink) damaged(node cluster.NodeID) bool {
 		return p.check != nil && p.check.Pages().Damage != ""
 	}
 	return p.obs.heard(node).Pages.Damage != ""
+}
+
+func (p *pageLink) doubts(ctx context.Context) map[cluster.NodeID]pagecheck.Period {
+	periods := map[cluster.NodeID]pagecheck.Period{}
+	_, answers, _ := p.askAll(ctx)
+	for _, l := range answers {
+		if l != nil && l.Pages != nil {
+			periods[l.Node] = l.Pages.Doubt
+		}
+	}
+	return periods
 }
 
 func (p *pageLink) status() *pagecheck.Status {

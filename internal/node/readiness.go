@@ -17,16 +17,24 @@ var AlarmFailoverNotReady = alarm.Define("failover-not-ready")
 // notReadyAlarmAfter keeps a switchover or an agent restart from raising the alarm.
 const notReadyAlarmAfter = 5 * time.Second
 
+// blockedAfter is when a primary whose commits wait no longer counts as accepting writes. A load
+// balancer then ends its sessions, so the default timing.degrade passes first.
+const blockedAfter = 15 * time.Second
+
+const notReadyPrefix = "automatic failover is not ready: "
+
 // readiness holds the core's latest verdict on whether a failover would work.
 type readiness struct {
 	obstacle atomic.Pointer[string]
-	since    time.Time // of the current obstacle; used only by the event loop
+	blocked  atomic.Bool // commits have been blocked for blockedAfter
+	since    time.Time   // of the current obstacle; used only by the event loop
 }
 
 // update runs at every tick of the event loop.
 func (r *readiness) update(s cluster.State, board *alarm.Board) {
 	obstacle, v := s.FailoverObstacle(), s.View()
 	r.obstacle.Store(&obstacle)
+	r.blocked.Store(s.StalledFor() >= blockedAfter)
 	text := ""
 	switch {
 	case obstacle == "" || !hasStandbys(v.ClusterState):
@@ -34,7 +42,7 @@ func (r *readiness) update(s cluster.State, board *alarm.Board) {
 	case r.since.IsZero():
 		r.since = time.Now()
 	case time.Since(r.since) >= notReadyAlarmAfter && (v.Primary || v.Leads):
-		text = "automatic failover is not ready: " + obstacle
+		text = notReadyPrefix + obstacle
 	}
 	board.Set(AlarmFailoverNotReady, text)
 	board.Set(AlarmLinkBlocked, s.LinkFaults())

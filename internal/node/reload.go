@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
@@ -19,6 +20,8 @@ type reloader struct {
 	host    *hostServices
 	inst    *instance.Instance
 	archive *archiveLink
+
+	rules atomic.Pointer[[]string] // postgres.hba in force; status does not wait for mu
 
 	mu   sync.Mutex
 	last *config.Node
@@ -62,6 +65,7 @@ func (r *reloader) reload(ctx context.Context) (out api.Reload, err error) {
 	c.Archive, c.FromArchive, c.PageCheck = next.Archive, next.FromArchive, next.PageCheck
 	out.Agent = c.Differs(next)
 	r.last = &c
+	r.rules.Store(new(append([]string{}, c.Postgres.HBA...)))
 	if r.inst != nil {
 		r.archive.backups.Configure(c.Archive)
 		r.archive.pages.configure(c.PageCheck)

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"strings"
 	"sync"
 	"time"
 
@@ -21,6 +22,7 @@ type reporter struct {
 	archive   *archiveLink
 	host      *hostServices
 	proxies   *proxyLink
+	reload    *reloader
 	readiness readiness
 }
 
@@ -36,14 +38,19 @@ func (r *reporter) local() api.Local {
 		l.WithoutStateFor = time.Since(r.start)
 	}
 	l.AwaitsRaft, l.Busy = !r.store.votes(), v.Busy
+	l.CommitsBlocked = r.readiness.blocked.Load()
 	l.Failovers, l.Seen = r.obs.failovers()
 	l.Proxies = r.proxies.hub.Proxies()
 	l.Pages = r.archive.pages.status()
 	if r.inst != nil {
+		l.OwnRules = r.reload.rules.Load()
 		l.Lowered, l.Copying, l.Settings = r.inst.Lowered(), r.inst.Copying(), r.inst.SettingsStatus()
 	}
 	return l
 }
+
+// askAll is reporter.askAll, for the parts that the reporter uses itself.
+type askAll func(context.Context) (cluster.Membership, []*api.Local, []error)
 
 // askWithin bounds what status waits for a member that does not answer.
 const askWithin = 700 * time.Millisecond
@@ -54,6 +61,11 @@ func (r *reporter) cluster(ctx context.Context) api.Status {
 	roster, answers, errs := r.askAll(ctx)
 	s := api.Assemble(r.c.Cluster, r.c.Node, api.MembersOf(roster), answers, errs)
 	s.FailoverReady, s.FailoverReason = r.readiness.verdict()
+	for _, m := range s.Members { // the primary or the Raft leader may see an obstacle that this member does not
+		if text := m.Alarms[AlarmFailoverNotReady.String()]; text != "" && s.FailoverReady && m.Node != s.Asked {
+			s.FailoverReady, s.FailoverReason = false, strings.TrimPrefix(text, notReadyPrefix)
+		}
+	}
 	s.Removed = api.RemovedNames(roster)
 	return s
 }

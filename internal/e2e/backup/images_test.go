@@ -176,6 +176,9 @@ func TestRecoveryDrill(t *testing.T) {
 	drill := c.copyOf(c.Snapshot(standby))
 	n := drill.Node(standby.Name)
 	drill.boot(n)
+	if r := n.Run("backup", "prune"); r.Code != 4 {
+		t.Errorf("a prune on the copy: %s", r)
+	}
 	if r := n.Run("cluster", "recover", "--yes"); r.Code != 4 || !strings.Contains(r.Stderr, "archive.url") { // production is idle
 		t.Errorf("a recovery beside production: %s", r)
 	} else {
@@ -306,6 +309,39 @@ func TestImagesLoseNothing(t *testing.T) {
 		t.Errorf("a false alarm:\n%s", c.Primary().MustRun("status"))
 	}
 	c.wantWorkingBackups(want)
+}
+
+// TestCommitsInDoubt reverts the only standby that acknowledged a commit, while nobody runs to notice.
+func TestCommitsInDoubt(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := imaged{fixture: newPatientCluster(t, clustertest.Options{})}
+	c.Bootstrap()
+	a, b, third := c.Primary(), c.Standbys()[0], c.Standbys()[1]
+	a.Exec(clustertest.AppUser, "CREATE TABLE public.marks (mark text)")
+	c.mark("a")
+	c.flushPages()
+	image, confirmed := c.Snapshot(b), filepath.Join(a.StateDir(), "confirmed-lsn")
+	c.AwaitHealthy()
+	var stale []byte
+	c.Eventually("a confirmed position", func() (err error) {
+		if stale, err = os.ReadFile(confirmed); err == nil && len(stale) == 0 {
+			err = os.ErrNotExist
+		}
+		return err
+	})
+	third.Signal(syscall.SIGSTOP)
+	a.Exec(clustertest.AppUser, "INSERT INTO public.marks VALUES ('b')")
+	c.kill(c.Nodes...)
+	c.must(os.WriteFile(confirmed, stale, 0o600)) // it is never flushed
+	b.Revert(image)
+	c.boot(b, third)
+	c.Await("a new primary", func(s api.Status) bool { return s.Open })
+	c.boot(a)
+	c.awaitAlarm("commits-in-doubt", true)
+	c.AwaitHealthy()
+	c.wantMarks("a")
+	c.must(os.Remove(filepath.Join(a.StateDir(), "commits-in-doubt")))
+	c.awaitAlarm("commits-in-doubt", false)
 }
 
 func TestArchiveReverted(t *testing.T) {

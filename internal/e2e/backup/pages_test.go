@@ -285,6 +285,75 @@ func TestDamageAndBackups(t *testing.T) {
 	c.awaitSound("t")
 }
 
+// TestLostWriteOnBothStandbys loses a DELETE, which changes only a row's header. The majority is wrong.
+func TestLostWriteOnBothStandbys(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newPagesCluster(t, clustertest.Options{})
+	c.createTables("t")
+	a := c.Primary()
+	a.MustRun("pause")
+	var old []byte
+	c.damageRelation(a, "public.t", func(file, _ []byte) []byte { old = bytes.Clone(file); return file })
+	a.Exec(clustertest.AppUser, "DELETE FROM public.t WHERE id = 5")
+	c.flushPages()
+	for _, n := range c.Standbys() {
+		c.damageRelation(n, "public.t", func(_, _ []byte) []byte { return old })
+	}
+	out := c.checkPages(3)
+	if c.wantText(out, "b: table public.t", "c: table public.t", "lacks a change"); strings.Contains(out, "a: table") {
+		t.Errorf("the sound primary is outvoted:\n%s", out)
+	}
+}
+
+// TestSuspectBackup zeroes a page, which no verification notices, on the member that takes the backups.
+func TestSuspectBackup(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	dir := t.TempDir()
+	c := newPagesCluster(t, clustertest.Options{InitFlags: []string{"--archive", dir}})
+	c.awaitBackupAfter("")
+	c.createTables("t")
+	a := c.Primary()
+	a.MustRun("backup", "create")
+	c.checkPages(0)
+	for i, n := range c.Standbys() {
+		c.damageRelation(n, "public.t", func(file, _ []byte) []byte { clear(file[(i+1)*pageSize:][:pageSize]); return file })
+	}
+	a.MustRun("backup", "create")
+	bad := c.AwaitHealthy().Archive.LastBackupID
+	c.checkPages(3)
+	c.awaitBackupAfter(bad)
+	c.awaitSound("t")
+	list := a.MustRun("backup", "list")
+	if strings.Count(list, "SUSPECT") != 1 || !regexp.MustCompile(bad+".*SUSPECT").MatchString(list) {
+		t.Errorf("only %s should be suspect:\n%s", bad, list)
+	}
+	archived, err := archive.OpenURL(t.Context(), archive.Options{Options: bucket.Options{URL: c.AwaitHealthy().Archive.URL}})
+	c.must(err)
+	catalog, err := archived.Load(t.Context(), 0)
+	c.must(err)
+	c.must(archived.DeleteBackup(t.Context(), catalog.Backups[len(catalog.Backups)-1].ID)) // the suspect one is now the newest
+	from := "--from=" + c.AwaitHealthy().Archive.URL
+	if err := c.restoreElsewhere([]string{from}, fact("SELECT count(*) = "+tableRows+" FROM public.t WHERE v = md5('t' || id)")); err != nil {
+		t.Error(err)
+	}
+}
+
+// TestReusedHole lets the primary extend a truncated table, which overwrites the standbys' rows.
+func TestReusedHole(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newPagesCluster(t, clustertest.Options{})
+	c.createTables("t")
+	a := c.Primary()
+	c.damageRelation(a, "public.t", cutFile)
+	a.MustRun("cluster", "stop") // empties the buffers
+	a.MustRun("cluster", "start")
+	procedure := c.checkPages(3)
+	c.Primary().Exec(clustertest.AppUser, "INSERT INTO public.t SELECT n, md5(n::text) FROM generate_series(10000, 16000) n")
+	c.follow(procedure)
+	c.awaitAlarm("rows-lost", true)
+	c.wantText(a.MustRun("status"), "table public.t in database app", "--to-time")
+}
+
 func TestDamageOnSingleNode(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	c := newPagesCluster(t, clustertest.Options{Nodes: []string{"a"}})

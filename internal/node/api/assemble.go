@@ -63,7 +63,7 @@ func Assemble(name, asked string, members []Member, answers []*Local, errs []err
 		if l != nil && l.Node == r.Primary.Node {
 			s.Lowered = l.Lowered
 			end, s.Phase, s.Open = l.Postgres.End, l.Phase, l.Open && l.ClusterState.Epoch == r.Epoch
-			if why := l.Postgres.WritesFail(); s.Open && why != "" {
+			if why := l.WritesFail(); s.Open && why != "" {
 				s.Open, s.WritesFail = false, why
 			}
 		}
@@ -76,6 +76,7 @@ func Assemble(name, asked string, members []Member, answers []*Local, errs []err
 	s.waiting(answers)
 	s.describeArchive(answers)
 	s.describeProxies(answers)
+	s.describeRules(answers)
 	s.Failovers = MergeFailovers(answers)
 	return s
 }

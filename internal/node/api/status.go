@@ -34,6 +34,7 @@ type Local struct {
 	Copying      *instance.Copy       `json:"copying,omitempty"`   // likewise
 
 	Busy              bool   `json:"busy,omitempty"`               // it is starting, stopping or rebuilding Postgres
+	CommitsBlocked    bool   `json:"commits_blocked,omitempty"`    // and have been for some time
 	AwaitsRaft        bool   `json:"awaits_raft,omitempty"`        // its voter is not running, or Raft has not added it yet
 	Recovering        bool   `json:"recovering,omitempty"`         // see Status
 	RecoveryAbandoned string `json:"recovery_abandoned,omitempty"` // likewise
@@ -44,11 +45,20 @@ type Local struct {
 	Certificates []Certificate      `json:"certificates,omitempty"`
 
 	Settings instance.SettingsStatus `json:"settings,omitzero"`
+	OwnRules *[]string               `json:"own_hba,omitempty"` // postgres.hba in its node.yaml; nil from an older agent
 
 	Pages *pagecheck.Status `json:"pages,omitempty"`
 
 	Archive backup.Status `json:"archive,omitzero"`
 	Proxies []Proxy       `json:"proxies,omitempty"`
+}
+
+// WritesFail says why a primary that admits clients cannot commit, or returns "".
+func (l *Local) WritesFail() string {
+	if why := l.Postgres.WritesFail(); why != "" || !l.CommitsBlocked {
+		return why
+	}
+	return "too few standbys acknowledge commits"
 }
 
 // Failure is the last attempt to copy or to rewind a data directory, where that

@@ -54,7 +54,7 @@ func (s *Service) alarmsWithoutTerm() alarmTexts {
 	}
 	texts := alarmTexts{alarmUnrestorable: st.Unrestorable, alarmDiverged: divergedText(st.URL, st.Diverged), alarmLost: st.LostCommits}
 	if st.Failure != "" || st.InUse && !st.Drained && time.Since(active) > maxLag {
-		texts[alarmArchive] = "no primary is archiving WAL, and " + st.unarchived()
+		texts[alarmArchive] = "as far as this member can tell, no primary is archiving WAL, and " + st.unarchived()
 	}
 	return texts
 }

@@ -37,7 +37,9 @@ type scheduler struct {
 	lastVerify  time.Time
 
 	distrusted map[string]cluster.NodeID // see noteFailedBackups
-	unprovenBy cluster.NodeID            // took the newest backup, unless that was verified
+	damaged    []cluster.NodeID
+
+	newestSuspect bool
 
 	loadRetry, backupRetry, verifyRetry backoff
 }
@@ -68,6 +70,9 @@ func (sc *scheduler) run(ctx context.Context) {
 				sc.requests.finish(sc.requests.waiting(), Response{Error: "WAL archiving is failing: " + why})
 			}
 			continue
+		}
+		if sc.damageChanged() {
+			sc.loadedAt = time.Time{}
 		}
 		if (sc.stale.Swap(false) || time.Since(sc.loadedAt) > catalogMaxAge || len(st.Gaps) != sc.gapsSeen) && sc.loadRetry.ready() {
 			sc.gapsSeen = len(st.Gaps)
@@ -106,6 +111,9 @@ func nextBackup(p config.ArchivePolicy, last time.Time) time.Time {
 // load reads the catalog and updates the schedule, the status and the alarms.
 func (sc *scheduler) load(ctx context.Context) {
 	c, err := sc.archive.Load(ctx, 0)
+	if err == nil {
+		err = sc.markSuspects(ctx, c)
+	}
 	if sc.loadRetry.record(err != nil); err != nil {
 		sc.loadedAt = time.Time{}
 		sc.report(alarmBackup, fmt.Errorf("cannot list the backups: %w", err))
@@ -199,9 +207,12 @@ func (sc *scheduler) backUp(ctx context.Context) (out Response) {
 	sc.service.Log.Info("base backup finished", "backup", out.Backup.ID, "node", out.Node, "stored_mb", out.Backup.StoredSize>>20)
 	sc.report(alarmBackup, nil)
 	_ = sc.audit(ctx, sc.archive, sc.uploads, false) // the next one reports a failure
+	if sc.damageChanged() || len(sc.damaged) > 0 {   // so that the prune knows which backups are suspect
+		sc.load(ctx)
+	}
 	sc.prune(ctx, sc.archive, "")
 	sc.load(ctx)
-	sc.backupRetry.record(sc.needsBackup || sc.lastVerdict().needsBackup()) // never loop on backups that do not help
+	sc.backupRetry.record(sc.needsBackup || sc.mayHoldDamage() || sc.lastVerdict().needsBackup()) // never loop on backups that do not help
 	notify(sc.copyNow)
 	return out
 }

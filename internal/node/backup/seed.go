@@ -58,6 +58,9 @@ func (s *Service) Seed(ctx context.Context, dir, tablespacePrefix string, tables
 	if err != nil {
 		return 0, err
 	}
+	if why := b.Doubt(); why != "" {
+		return 0, fmt.Errorf("the last backup may hold damaged pages: %s", why)
+	}
 	if replay := int64(catalog.WAL.End - b.BeginLSN); replay > max(maxSeedWAL, b.Size) {
 		return 0, fmt.Errorf("%d MB of WAL follow the last backup", replay>>20)
 	}

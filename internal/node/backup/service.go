@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
@@ -58,6 +59,8 @@ type Options struct {
 	// Damaged reports whether a member has a damaged page. Suspect has one check its pages.
 	Damaged func(cluster.NodeID) bool
 	Suspect func(cluster.NodeID)
+	// Doubts returns when each member that answers last had, or may have had, a damaged page.
+	Doubts func(context.Context) map[cluster.NodeID]pagecheck.Period
 }
 
 // Service runs on every member that holds data. Its methods are safe for concurrent use.

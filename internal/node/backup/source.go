@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"context"
 	"errors"
 	"maps"
 	"slices"
@@ -56,9 +57,6 @@ func backupSources(nodes, readers, distrusted []cluster.NodeID, damaged func(clu
 func (sc *scheduler) noteFailedBackups(c *archive.Catalog) {
 	failed := map[string]cluster.NodeID{}
 	for _, b := range c.Backups {
-		if sc.unprovenBy = ""; b.Verification == nil {
-			sc.unprovenBy = cluster.NodeID(basebackup.MemberOf(b))
-		}
 		if v := b.Verification; v == nil || v.Failure == "" {
 			continue
 		}
@@ -76,11 +74,39 @@ func (sc *scheduler) noteFailedBackups(c *archive.Catalog) {
 	sc.distrusted = failed
 }
 
-// mayHoldDamage reports whether the newest backup is unverified and came from a member that is
-// damaged, while a sound one could take another.
+// markSuspects records in the archive, and in c, which backups were taken by a member that may have
+// had a damaged page at the time.
+func (sc *scheduler) markSuspects(ctx context.Context, c *archive.Catalog) error {
+	doubts := sc.service.Doubts(ctx)
+	for i := range c.Backups {
+		b := &c.Backups[i]
+		if member := basebackup.MemberOf(*b); b.Suspect == "" && doubts[cluster.NodeID(member)].Overlaps(b.BeginTime, b.EndTime) {
+			b.Suspect = "it was taken on " + member + ", whose next page check found damage"
+			if err := sc.archive.MarkSuspect(ctx, b.ID, b.Suspect); err != nil {
+				return err
+			}
+			sc.service.Log.Warn("backup may hold a damaged page", "backup", b.ID, "node", member)
+		}
+		sc.newestSuspect = b.Suspect != ""
+	}
+	return nil
+}
+
+// damageChanged reports whether the damaged members differ from those at the last call.
+func (sc *scheduler) damageChanged() bool {
+	was := sc.damaged
+	sc.damaged = nil
+	for _, n := range sc.service.State().ClusterState.Nodes {
+		if sc.service.Damaged(n.ID) {
+			sc.damaged = append(sc.damaged, n.ID)
+		}
+	}
+	return !slices.Equal(was, sc.damaged)
+}
+
+// mayHoldDamage reports whether the newest backup is suspect, and a sound member could take another.
 func (sc *scheduler) mayHoldDamage() bool {
-	damaged := sc.service.Damaged
-	return sc.unprovenBy != "" && damaged(sc.unprovenBy) && !damaged(sc.workers(OpBackup)[0])
+	return sc.newestSuspect && !sc.service.Damaged(sc.workers(OpBackup)[0])
 }
 
 // suspectAfter has this member check its pages if Postgres failed a backup on one of its files.

@@ -34,6 +34,11 @@ type Images interface {
 	Synchronous() bool
 	// SetAside is told that the data directory was.
 	SetAside()
+	// Unwitnessed returns the standbys that may have lost WAL unnoticed when this node was replaced
+	// as the primary of a timeline.
+	Unwitnessed(context.Context, cluster.Timeline) []string
+	// InDoubt is told of WAL that such standbys may have acknowledged, and where it will be saved.
+	InDoubt(standbys []string, from, to cluster.LSN, dir string)
 }
 
 const (

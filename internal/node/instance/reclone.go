@@ -171,6 +171,8 @@ func (rb *rebuilder) saveOldWAL(ctx context.Context, upstream cluster.NodeID) er
 	if rb.saved.of == kept && rb.saved.complete {
 		return nil // saved by an earlier attempt
 	}
+	chain, _ := rb.walFiles.chain()
+	rb.reportAbandoned(ctx, rep, chain)
 	into := "" // resume if possible: more may fit now
 	if rb.saved.of == kept {
 		into = rb.saved.dir

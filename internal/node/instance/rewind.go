@@ -59,6 +59,7 @@ func (rb *rebuilder) rewindTo(ctx context.Context, upstream cluster.NodeID) erro
 		return errors.New("no timeline history in common with the primary")
 	}
 	if diverged {
+		rb.reportAbandoned(ctx, rep, theirs)
 		note := savedWALNote{Why: "rewind", Member: rb.data.currentIncarnation(), Upstream: upstream}
 		if _, _, err := rb.walFiles.save(ctx, note, rep, pos.LSN, ""); err != nil {
 			return err

@@ -1,0 +1,69 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+)
+
+// inDoubtFile holds the text of alarmInDoubt, until a person removes it.
+const inDoubtFile = "commits-in-doubt"
+
+var alarmInDoubt = alarm.Define("commits-in-doubt")
+
+func (w *imageWatch) Unwitnessed(ctx context.Context, t cluster.Timeline) []string {
+	if s := w.confirmed(); s.Timeline != t || s.Member.Incarnation != w.obs.now().pg.Incarnation { // it was a standby
+		return nil
+	}
+	_, answers, _ := w.askAll(ctx)
+	return unwitnessed(w.self, answers)
+}
+
+// unwitnessed returns the standbys whose agents did not run from former's last heartbeat until the
+// election that replaced it. One that ran throughout has kept its disk.
+func unwitnessed(former cluster.NodeID, answers []*api.Local) (names []string) {
+	var epoch cluster.Epoch
+	others := slices.DeleteFunc(slices.Clone(answers), func(l *api.Local) bool { return l == nil || l.Node == former })
+	for _, l := range others {
+		for _, f := range l.Failovers {
+			if f.From == former {
+				epoch = max(epoch, f.Epoch)
+			}
+		}
+	}
+	for _, l := range others {
+		saw := func(f api.Failover) bool { return f.Epoch == epoch && (f.Began.IsZero() || !f.Silent.IsZero()) }
+		if n, ok := l.ClusterState.Node(l.Node); ok && !n.Witness && !n.Reader && !slices.ContainsFunc(l.Failovers, saw) {
+			names = append(names, string(l.Node))
+		}
+	}
+	return names
+}
+
+func (w *imageWatch) InDoubt(restarted []string, from, to cluster.LSN, dir string) {
+	note := filepath.Join(w.c.State, inDoubtFile)
+	text := fmt.Sprintf("%s had commits between %s and %s that the new primary lacks. No client saw them acknowledged, unless the disk of %s came back from an older image or lost flushed writes during the restart. "+
+		"If so, they are lost: their WAL is in %s; see docs/cluster/images.md. Remove %s to end this alarm", w.self, from.Text(), to.Text(), strings.Join(restarted, " or "), dir, note)
+	if err := atomicfile.Write(note, []byte(text), 0o600); err != nil {
+		w.log.Error("cannot record that commits are in doubt", "what", text, "error", err)
+	}
+	w.inDoubt.Store(true)
+}
+
+// showInDoubt keeps the alarm up while its file exists.
+func (w *imageWatch) showInDoubt() {
+	if w.inDoubt.Swap(false) {
+		text, _ := os.ReadFile(filepath.Join(w.c.State, inDoubtFile))
+		if w.board.Set(alarmInDoubt, string(text)); len(text) > 0 {
+			w.inDoubt.Store(true)
+		}
+	}
+}
