@@ -113,12 +113,13 @@ func (m *machine) choose(reports []Report, hint NodeID) choice {
 		c.need = max(1, c.need-1)
 	}
 	var lost []string
+	m.amnesiacs = nil
 	for _, h := range all {
 		switch {
 		case !m.counts(h.Member):
 		case h.lost:
 			m.mark(MarkAmnesiac)
-			lost = append(lost, string(h.Member.Node))
+			lost, m.amnesiacs = append(lost, string(h.Member.Node)), append(m.amnesiacs, h.Member)
 		case h.common > 0:
 			c.counted++
 		}

@@ -29,6 +29,23 @@ type election struct {
 	outrankedAt, unheardAt, yieldAt time.Duration // see yieldLeadership
 }
 
+// amnesiaShown is how long the alarm stays once the member is synchronous again.
+const amnesiaShown = time.Hour
+
+// endAmnesia ends the alarm once each member that lost WAL was rebuilt, removed or has caught up.
+func (m *machine) endAmnesia() {
+	unresolved := func(x Member) bool {
+		_, member := m.cluster.Node(x.Node)
+		hb, heard := m.latest(x.Node)
+		rebuilt := heard && hb.Member.Incarnation != 0 && hb.Member != x
+		return member && !rebuilt && (!m.cluster.InS(x) || m.now-m.elect.named < amnesiaShown)
+	}
+	if len(m.amnesiacs) > 0 && !slices.ContainsFunc(m.amnesiacs, unresolved) {
+		m.amnesiacs = nil
+		m.alarm(AlarmAmnesiac, false, "")
+	}
+}
+
 func (m *machine) electStep() {
 	if !m.leader || !m.ready || !m.known {
 		return
@@ -46,6 +63,7 @@ func (m *machine) electStep() {
 		}
 		m.alarm(AlarmNoPromotion, false, "")
 	}
+	m.endAmnesia()
 	switch {
 	case m.prop.id != 0 || m.now < m.elect.nextAt:
 	case m.elect.force != nil && m.elect.forceFor == m.cluster.Epoch+1:

@@ -179,7 +179,7 @@ func (m *machine) bringUp() {
 			m.lead.outrunAt = max(m.now, 1)
 		}
 		if !m.pg.Running || m.now-m.lead.outrunAt > m.cfg.Timing.Suspect {
-			m.cannotLead("this node lost flushed WAL: other members have seen a later LSN on its timeline")
+			m.cannotLead("this node lost flushed WAL: other members have seen a later LSN on its timeline. See docs/cluster/images.md")
 		}
 		return
 	}

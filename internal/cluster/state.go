@@ -63,17 +63,18 @@ type State struct {
 
 	agentFault string // see AgentChecked
 
-	leader  bool
-	ready   bool // the cluster state was read since leadership began
-	peers   []peer
-	seen    []Sighting
-	lead    lead
-	sync    syncing
-	follow  following
-	rec     recruiting
-	elect   election
-	streak  electionStreak
-	restart standbyRestart
+	leader    bool
+	ready     bool // the cluster state was read since leadership began
+	peers     []peer
+	seen      []Sighting
+	lead      lead
+	sync      syncing
+	follow    following
+	rec       recruiting
+	elect     election
+	amnesiacs []Member // whom AlarmAmnesiac names
+	streak    electionStreak
+	restart   standbyRestart
 
 	probedAt   time.Duration // see probeLinks
 	checkLinks bool
