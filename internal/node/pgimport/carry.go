@@ -24,10 +24,10 @@ var (
 	importGroups     = []string{"pg_signal_backend", "rds_replication"}
 )
 
-// delegatesSQL lists the owners of objects that run with their owner's rights.
+// delegatesSQL lists the owners of objects that run with their owner's rights, as foreign keys do too.
 const delegatesSQL = `SELECT DISTINCT pg_get_userbyid(owner) FROM (
 	SELECT tableoid, oid, proowner, pronamespace FROM pg_proc WHERE prosecdef
-	UNION ALL SELECT tableoid, oid, relowner, relnamespace FROM pg_class WHERE relhasrules
+	UNION ALL SELECT tableoid, oid, relowner, relnamespace FROM pg_class WHERE relhasrules OR relhastriggers
 ) o (class, oid, owner, namespace) JOIN pg_namespace n ON n.oid = namespace
 WHERE o.oid >= 16384 AND NOT ` + excludedSQL + ` AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = class AND objid = o.oid AND deptype = 'e')`
 
@@ -99,7 +99,7 @@ func (c carried) notes(existing []string) []string {
 	}
 	var r Report
 	r.note("These superusers and provider's roles arrive without a login or special attributes; to keep a superuser of yours, grant it to the import's role", fresh(c.locked))
-	r.note("These superusers arrive without a login, and stay superusers because their views or SECURITY DEFINER functions run with their rights", fresh(c.delegates))
+	r.note("These superusers arrive without a login, and stay superusers because their views, foreign keys or functions run with their rights", fresh(c.delegates))
 	r.note("Role "+c.self+" does not get the import's rights here; if the application needs them, import as a separate role "+importRole, c.withheld)
 	return r.Notes
 }

@@ -119,7 +119,7 @@ func (s *session) rehearse(ctx context.Context, pairs []pair, timeout time.Durat
 		return f, err
 	}
 	s.setStep("refreshing materialized views")
-	if err := refreshMatviews(ctx, p); err != nil {
+	if _, err := refreshMatviews(ctx, p, true); err != nil {
 		return f, err
 	}
 	began := time.Now()
@@ -176,7 +176,10 @@ func (s *session) stopWrites(ctx context.Context, control *pgx.Conn, pairs []pai
 			final.tables, err = s.syncRest(ctx, pairs, "for the last time")
 			return err
 		}},
-		{"refreshing materialized views", rel != nil, func(ctx context.Context) error { return refreshMatviews(ctx, p) }},
+		{"refreshing materialized views", rel != nil, func(ctx context.Context) error {
+			_, err := refreshMatviews(ctx, p, true)
+			return err
+		}},
 		{"confirming that both sides are still ready", false, func(ctx context.Context) (err error) {
 			if final.statements, err = openStatements(ctx, p, st.Database, f); err != nil {
 				return err

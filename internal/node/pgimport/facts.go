@@ -51,9 +51,9 @@ type sourceFacts struct {
 	Extensions                                  map[string]string // versions by name
 	Collations, Settings                        []string
 
-	Matviews, Tablespaces, Subscriptions, Slots, UserMappings, OtherDatabases []string
-	ExtensionTables, SettingGrants                                            []string
-	SuperuserSessions, Prepared                                               []string
+	Matviews, Tablespaces, Subscriptions, Slots, Forbidden, OtherDatabases []string
+	ExtensionTables, SettingGrants                                         []string
+	SuperuserSessions, Prepared                                            []string
 }
 
 // Lists that the cutover checks again. A superuser's import ignores its own sessions.
@@ -104,20 +104,22 @@ const sourceFactsSQL = `SELECT current_setting('server_version_num')::int AS ver
 	ARRAY(SELECT quote_ident(spcname) FROM pg_tablespace WHERE spcname !~ '^pg_' AND oid IN (SELECT reltablespace FROM pg_class UNION SELECT dattablespace) ORDER BY 1) AS tablespaces,
 	ARRAY(` + subscriptionsSQL + ` ORDER BY 1) AS subscriptions,
 	ARRAY(SELECT slot_name FROM pg_replication_slots WHERE database = datname ORDER BY 1) AS slots,
-	ARRAY(SELECT usename || ' on ' || srvname FROM pg_user_mappings WHERE umoptions IS NULL AND NOT me.rolsuper ORDER BY 1) AS usermappings,
+	ARRAY(SELECT oid::regprocedure FROM pg_proc WHERE proname IN ('pg_terminate_backend', 'pg_logical_emit_message') AND oid < 16384
+		AND 'bytea'::regtype <> ALL (proargtypes) AND NOT has_function_privilege(oid, 'EXECUTE')) AS forbidden,
 	ARRAY(SELECT quote_ident(o.datname) FROM pg_database o WHERE NOT o.datistemplate AND o.datname NOT IN ('postgres', d.datname) ORDER BY 1) AS otherdatabases,
 	` + superuserSessionsSQL + ` AS superusersessions, ` + preparedSQL + ` AS prepared
 FROM pg_database d, pg_roles me WHERE datname = current_database() AND me.rolname = current_user`
 
 type targetFacts struct {
-	Major, FreeWorkers int
-	Roles, Superusers  []string
-	Extensions         map[string]string // default versions by name
+	Major, FreeWorkers           int
+	Roles, Superusers, Bypassers []string
+	Extensions                   map[string]string // default versions by name
 }
 
 const (
 	majorSQL       = `current_setting('server_version_num')::int / 10000`
 	targetFactsSQL = `SELECT ` + majorSQL + ` AS major, ARRAY(SELECT rolname FROM pg_roles) AS roles, ARRAY(SELECT rolname FROM pg_roles WHERE rolsuper) AS superusers,
+	ARRAY(SELECT rolname FROM pg_roles WHERE rolbypassrls AND NOT rolsuper) AS bypassers,
 	current_setting('max_logical_replication_workers')::int - (SELECT count(*) FROM pg_subscription WHERE subenabled) AS freeworkers,
 	(SELECT json_object_agg(name, default_version) FROM pg_available_extensions) AS extensions`
 )
@@ -176,7 +178,7 @@ func (f *facts) readSource(ctx context.Context, src *source, offline bool) (err 
 	if f.roles, f.passwordsReadable, err = readCarriedRoles(ctx, c); err != nil {
 		return err
 	}
-	if f.libraries, err = readLibraries(ctx, c, f.roles.roles, f.target.Roles); err != nil {
+	if f.libraries, err = readLibraries(ctx, c, f.roles.roles); err != nil {
 		return err
 	}
 	tables, err := listTables(ctx, c, "")
@@ -262,8 +264,7 @@ func (h *Host) probe(ctx context.Context, needs Needs) (m MemberFacts) {
 const undefinedFile = "58P01"
 
 // readLibraries returns the libraries of the user's C functions, and those that logins preload.
-// The roles that exist in the cluster keep their own settings.
-func readLibraries(ctx context.Context, source *pgx.Conn, roles []role, existing []string) ([]string, error) {
+func readLibraries(ctx context.Context, source *pgx.Conn, roles []role) ([]string, error) {
 	libraries, err := column[string](ctx, source, `SELECT DISTINCT probin FROM pg_proc c JOIN pg_namespace n ON n.oid = pronamespace
 		WHERE c.oid >= 16384 AND probin IS NOT NULL AND NOT `+excludedSQL+` AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = c.tableoid AND objid = c.oid AND deptype = 'e')`)
 	if err != nil {
@@ -274,8 +275,7 @@ func readLibraries(ctx context.Context, source *pgx.Conn, roles []role, existing
 		return nil, err
 	}
 	settings, err := column[string](ctx, source, `SELECT unnest(setconfig) FROM pg_db_role_setting s LEFT JOIN pg_roles r ON r.oid = setrole, pg_database d
-		WHERE datname = current_database() AND (setdatabase = d.oid AND (setrole = 0 OR rolname = ANY ($1::text[]))
-			OR setdatabase = 0 AND rolname = ANY ($1::text[]) AND rolname <> ALL ($2::text[]))`, logins, existing)
+		WHERE datname = current_database() AND (setdatabase = d.oid AND setrole = 0 OR setdatabase IN (0, d.oid) AND rolname = ANY ($1::text[]))`, logins)
 	for _, setting := range settings {
 		if items, ok := strings.CutPrefix(setting, "session_preload_libraries="); ok {
 			libraries = append(libraries, splitList(items)...)

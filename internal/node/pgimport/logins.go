@@ -45,7 +45,7 @@ func tryLogins(ctx context.Context, source *pgx.Conn, target server, database st
 	for _, f := range logincheck.Distinct(failures) {
 		problem, where := f.Problem(), " in this cluster"
 		if f.Setting != "" && f.SQL() != "" {
-			f.Database, where = source.Config().Database, " on the source (or here, for a role that this cluster had before)"
+			f.Database, where = source.Config().Database, " on the source, or wherever it is set"
 		}
 		obstacles = append(obstacles, Obstacle{problem, f.Fix() + where})
 	}

@@ -140,30 +140,66 @@ func (o largeObject) copy(ctx context.Context, p pair) error {
 	}
 }
 
+// completeUserMappings copies the options that only a mapping's own role can read, and pg_dump has
+// therefore left out. It returns the mappings of the roles that the import cannot become.
+func completeUserMappings(ctx context.Context, p pair) (unreadable []string, err error) {
+	mappings, err := records[struct {
+		ID           uint32
+		Role, Server string
+	}](ctx, p.source, `SELECT umid::int8 AS id, usename AS role, srvname AS server FROM pg_user_mappings
+		WHERE umoptions IS NULL AND current_setting('is_superuser') = 'off' ORDER BY 2, 3`)
+	if err != nil {
+		return nil, err
+	}
+	for _, m := range mappings {
+		results, err := p.source.PgConn().Exec(ctx, fmt.Sprintf(`SET LOCAL ROLE %s; SELECT string_agg(format('ADD %%I %%L', option_name, option_value), ', ')
+			FROM pg_user_mappings, pg_options_to_table(umoptions) WHERE umid = %d`, ident(m.Role), m.ID)).ReadAll()
+		if p.source.IsClosed() {
+			return nil, err
+		}
+		if err != nil || results[1].Rows[0][0] == nil {
+			unreadable = append(unreadable, m.Role+" on "+m.Server)
+			continue
+		}
+		err = execQuietly(ctx, p.target, "ALTER USER MAPPING FOR "+ident(m.Role)+" SERVER "+ident(m.Server)+" OPTIONS ("+string(results[1].Rows[0][0])+")")
+		if err != nil && !isUndefined(err) { // its server may be left out
+			return nil, fmt.Errorf("copy the user mapping of %s on %s: %w", m.Role, m.Server, err)
+		}
+	}
+	return unreadable, nil
+}
+
 // matviewsSQL lists materialized views after the views that they read.
-const matviewsSQL = `WITH RECURSIVE depth (oid, level) AS (SELECT oid, 0 FROM pg_class WHERE relkind = 'm'
-	UNION SELECT ev_class, level + 1 FROM depth JOIN pg_depend ON refclassid = 'pg_class'::regclass AND refobjid = depth.oid AND classid = 'pg_rewrite'::regclass
+const matviewsSQL = `WITH RECURSIVE depth (oid, level, remote) AS (SELECT oid, 0, relkind = 'f' FROM pg_class WHERE relkind IN ('m', 'f')
+	UNION SELECT ev_class, level + 1, remote FROM depth JOIN pg_depend ON refclassid = 'pg_class'::regclass AND refobjid = depth.oid AND classid = 'pg_rewrite'::regclass
 	JOIN pg_rewrite r ON r.oid = objid AND ev_class <> depth.oid WHERE level < 100)
-SELECT ` + relationNameSQL + ` AS name, relispopulated AS populated, pg_get_userbyid(relowner) AS owner FROM ` + userRelationsSQL + ` JOIN depth ON depth.oid = c.oid
+SELECT ` + relationNameSQL + ` AS name, relispopulated AS populated, pg_get_userbyid(relowner) AS owner, bool_or(remote) AS remote
+FROM ` + userRelationsSQL + ` JOIN depth ON depth.oid = c.oid
 WHERE relkind = 'm' AND NOT ` + inExtensionSQL + ` GROUP BY 1, 2, 3 ORDER BY max(level), 1`
 
 type matview struct {
 	Name, Owner string
 	Populated   bool
+	Remote      bool // it reads a foreign table
 }
 
 // refreshMatviews recomputes the materialized views, because their rows cannot be written. Each
-// query sees the settings of a session of the view's owner.
-func refreshMatviews(ctx context.Context, p pair) error {
+// query sees the settings of a session of the view's owner. Without remote, it skips those that
+// read another server, whose user mappings may lack their passwords so far.
+func refreshMatviews(ctx context.Context, p pair, remote bool) (skipped []string, err error) {
 	views, err := records[matview](ctx, p.source, matviewsSQL)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	settings := map[string]string{}
 	for _, v := range views {
+		if v.Remote && !remote {
+			skipped = append(skipped, v.Name)
+			continue
+		}
 		if settings[v.Owner] == "" {
 			if settings[v.Owner], err = actAsSQL(ctx, p.source, v.Owner); err != nil {
-				return err
+				return nil, err
 			}
 		}
 		sql := "REFRESH MATERIALIZED VIEW " + v.Name
@@ -173,8 +209,8 @@ func refreshMatviews(ctx context.Context, p pair) error {
 		if err := quietly(ctx, p.target, "", func() error {
 			return execAll(ctx, p.target, "SET LOCAL row_security = on; SET LOCAL synchronous_commit = off; "+settings[v.Owner], sql)
 		}); err != nil {
-			return fmt.Errorf("refresh materialized view %s: %w", pretty(v.Name), err)
+			return skipped, fmt.Errorf("refresh materialized view %s: %w", pretty(v.Name), err)
 		}
 	}
-	return nil
+	return skipped, nil
 }

@@ -173,6 +173,11 @@ func (r *Report) judgePrivileges(spec Spec, f facts) {
 	for _, owner := range s.LargeObjectOwners {
 		r.refuse(who+" cannot read the large objects of "+pretty(owner), f.join(spec, owner, ""))
 	}
+	for _, function := range s.Forbidden {
+		if !spec.Offline || !strings.Contains(function, "pg_logical_") {
+			r.refuse(who+" may not call "+pretty(function)+", which the cutover needs", f.grant(spec, "GRANT EXECUTE ON FUNCTION "+function+" TO "+importRole+";"))
+		}
+	}
 	if need := 2*spec.Jobs + 3; s.ConnectionLimit >= 0 && s.ConnectionLimit < need {
 		r.refuse(fmt.Sprintf("a connection limit of %d on the source's role or database is below the %d that the import may need", s.ConnectionLimit, need), "raise it, or lower --jobs")
 	}
@@ -286,11 +291,14 @@ func (r *Report) judgeMembers(spec Spec, f facts) {
 }
 
 func (r *Report) describeRoles(spec Spec, f facts) {
-	var kept, promoted, unknown, supers, skipped []string
+	var kept, promoted, bypassing, unknown, supers, skipped []string
 	for _, role := range f.roles.roles {
 		if slices.Contains(f.target.Roles, role.Name) {
 			if kept = append(kept, role.Name); !role.WasSuper && slices.Contains(f.target.Superusers, role.Name) {
 				promoted = append(promoted, role.Name)
+			}
+			if !strings.Contains(role.Attributes, " BYPASSRLS") && slices.Contains(f.target.Bypassers, role.Name) {
+				bypassing = append(bypassing, role.Name)
 			}
 			continue
 		}
@@ -310,7 +318,8 @@ func (r *Report) describeRoles(spec Spec, f facts) {
 			skipped = append(skipped, name)
 		}
 	}
-	r.note("These roles exist in this cluster, and keep their passwords, attributes and settings", kept)
+	r.note("These roles exist in this cluster, and keep their passwords and attributes", kept)
+	r.note("These roles have BYPASSRLS here, so row-level security will not apply to them", bypassing)
 	r.note("These are superusers here but not on the source, so their members and SECURITY DEFINER functions gain rights", promoted)
 	r.note("The passwords of these roles are unreadable or MD5 hashes; set them here before the cutover", unknown)
 	r.note("These roles become superusers here too", supers)
@@ -332,7 +341,6 @@ func (r *Report) describeRest(f facts) {
 	r.note("Objects in these tablespaces move to the default tablespace", s.Tablespaces)
 	r.note("These subscriptions are left out; disable them before the cutover and create them here afterwards", s.Subscriptions)
 	r.note("These logical replication slots stay on the source, so their consumers must start again", s.Slots)
-	r.note("The options of these user mappings are unreadable; set them here after the first copy", s.UserMappings)
 	r.note("A cutover cannot stop superusers; without --allow-superuser it is refused while these are connected", s.SuperuserSessions)
 	r.note("These databases of the source are not part of this import", s.OtherDatabases)
 }

@@ -15,14 +15,13 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
-	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
 const (
 	// wholeBytes is the largest database that a rehearsal copies in full.
-	wholeBytes = 256 << 20
+	wholeBytes = 100 << 20
 	// sampleBytes is about what it copies of a larger one.
-	sampleBytes = 64 << 20
+	sampleBytes = 32 << 20
 	// orphanTime is how long it searches a larger one for rows that violate foreign keys.
 	orphanTime = 15 * time.Second
 )
@@ -88,6 +87,14 @@ func (t *transfer) rehearse(ctx context.Context, r *Report) (err error) {
 	if missing := o.baseline.missing(); len(missing) > 0 && !t.sample { // a sample has no foreign keys
 		r.Notes = append(r.Notes, missingNote(missing))
 	}
+	if !t.Offline { // CREATE SUBSCRIPTION locks every table at once
+		if _, _, err := holdSnapshot(ctx, t.pair.target, snapshot{}); err != nil {
+			return fmt.Errorf("in this cluster: %w", err)
+		}
+		if err := execAll(ctx, t.pair.target, "ROLLBACK"); err != nil {
+			return err
+		}
+	}
 	t.setStep("trying the logins")
 	obstacles, err := tryLogins(ctx, t.pair.source, t.target, t.Database)
 	if r.Obstacles = append(r.Obstacles, obstacles...); err != nil {
@@ -97,7 +104,7 @@ func (t *transfer) rehearse(ctx context.Context, r *Report) (err error) {
 	if err = cmp.Or(err, execAll(ctx, t.pair.target, statements...)); err != nil || !t.sample {
 		return err
 	}
-	r.Notes = append(r.Notes, "The database is larger than "+units.Bytes(wholeBytes)+", so the rehearsal copied only the first rows of each table.")
+	r.Notes = append(r.Notes, "The database is large, so the rehearsal copied only the first rows of each table.")
 	t.setStep("checking foreign keys")
 	return r.findOrphans(ctx, t.pair.source)
 }
@@ -148,7 +155,7 @@ func (h *Host) startScratch(ctx context.Context, t *transfer) (_ *localpg.Server
 		return nil, err
 	}
 	scratch, err := t.in.Start(ctx, filepath.Join(t.dir, "data"), "fsync=off", "full_page_writes=off", "wal_level=minimal", "max_wal_senders=0",
-		"max_wal_size=128MB", "dynamic_shared_memory_type=mmap")
+		"max_wal_size=128MB", "shared_buffers=32MB", "maintenance_work_mem=64MB", "dynamic_shared_memory_type=mmap")
 	if err != nil {
 		return nil, err
 	}

@@ -163,18 +163,28 @@ func planSettings(ctx context.Context, p pair, target server, database string) (
 	owners, err4 := roleSettings(ctx, p.source, d.Owner)
 	to, err5 := serverDefaults(ctx, admin)
 	known, err6 := readSettingNames(ctx, admin)
-	roles, err7 := column[string](ctx, admin, "SELECT rolname::text FROM pg_roles WHERE rolname <> $1", superuser)
-	if err := cmp.Or(err1, err2, err3, err4, err5, err6, err7); err != nil {
+	roles, _, err7 := readRoles(ctx, admin)
+	carried, _, err8 := readCarriedRoles(ctx, p.source)
+	if err := cmp.Or(err1, err2, err3, err4, err5, err6, err7, err8); err != nil {
 		return plan, err
 	}
 	plan.pinned = changedDefaults(from, to)
 	alterDatabase := "ALTER DATABASE " + ident(database)
 	plan.statements = settingStatements(alterDatabase, plan.pinned)
+	existing := map[string]role{}
+	for _, r := range roles {
+		existing[r.Name] = r
+	}
+	for _, r := range carried.roles { // a role that the cluster had before gets its settings in this database only
+		if settings := known.filter(r.Settings); !slices.Equal(settings, existing[r.Name].Settings) {
+			scopes = slices.Insert(scopes, 0, scope{r.Name, settings})
+		}
+	}
 	for _, s := range scopes {
 		alter, settings := "ALTER ROLE "+ident(s.Role)+" IN DATABASE "+ident(database), known.filter(s.Settings)
 		if s.Role == "" { // the cutover, or the user, closes the source with this one
 			alter, settings = alterDatabase, slices.DeleteFunc(settings, func(s string) bool { return strings.HasPrefix(s, "default_transaction_read_only=") })
-		} else if !slices.Contains(roles, s.Role) {
+		} else if existing[s.Role].Name == "" {
 			continue
 		}
 		plan.statements = append(plan.statements, settingStatements(alter, settings)...)

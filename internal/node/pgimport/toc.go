@@ -110,7 +110,7 @@ func planRestore(entries []entry, x exceptions) (plan restorePlan) {
 			return slices.ContainsFunc(e.dependsOn, func(id int) bool { return set[id] })
 		}
 		// Comments, grants and a publication's tables are parts. Anything else that needs a left-out object must fail.
-		part := e.OID == 0 || strings.HasPrefix(e.label, "PUBLICATION ")
+		part := slices.ContainsFunc([]string{"COMMENT ", "ACL ", "SECURITY LABEL ", "PUBLICATION "}, func(kind string) bool { return strings.HasPrefix(e.label, kind) })
 		switch {
 		case slices.Contains(x.LeftOut, e.object) || part && among(leftOut):
 			leftOut[e.id] = true

@@ -52,6 +52,9 @@ func (t *transfer) run(ctx context.Context, snap snapshot) (o outcome, err error
 		return o, err
 	}
 	defer closeConn(holder)
+	if t.publication != "" { // only a rehearsal gives up on a table that is locked
+		_ = execAll(ctx, holder, "SET lock_timeout = 0") // the next statement reports a lost connection
+	}
 	name, tables, err := holdSnapshot(ctx, holder, snap)
 	if err != nil {
 		return o, err
@@ -105,7 +108,7 @@ func holdSnapshot(ctx context.Context, holder *pgx.Conn, snap snapshot) (name st
 	}
 	for batch := range slices.Chunk(tableNames(tables), 500) {
 		if err := execAll(ctx, holder, "LOCK ONLY "+strings.Join(batch, ", ONLY ")+" IN ACCESS SHARE MODE"); err != nil {
-			return "", nil, fmt.Errorf("lock the source's tables: %w", err)
+			return "", nil, fmt.Errorf("lock all tables: %w", err)
 		}
 	}
 	name, err = value[string](ctx, holder, "SELECT pg_export_snapshot()")
@@ -119,13 +122,17 @@ func (t *transfer) dump(ctx context.Context, snapshot string) error {
 	maps.Copy(params, map[string]string{"connect_timeout": "10", "keepalives_idle": "10", "keepalives_interval": "5", "keepalives_count": "4",
 		"options": params["options"] + " -c lc_monetary=C"})
 	args := []string{"--dbname", conninfo.Format(params), "--no-password", "--format=custom", "--file", dumpName, "--schema-only",
-		"--snapshot", snapshot, "--no-sync", "--no-subscriptions", "--quote-all-identifiers"}
+		"--snapshot", snapshot, "--no-sync", "--no-subscriptions", "--quote-all-identifiers",
+		"--lock-wait-timeout", sourceLockTimeout} // it could queue behind an ALTER TABLE that waits for the holder
 	for _, name := range t.ExcludeSchemas {
 		args = append(args, "--exclude-schema", ident(name)) // in quotes, it is no pattern
 	}
 	cmd := t.in.Command(ctx, t.dir, "pg_dump", args...)
 	cmd.Env = append(cmd.Env, "PGPASSWORD="+t.source.password)
 	out, err := localpg.Output(cmd)
+	if strings.Contains(out, "LOCK TABLE ") { // another attempt may get the lock
+		return err
+	}
 	return programError("dump the schema", out, err)
 }
 
@@ -232,9 +239,14 @@ func (t *transfer) finish(ctx context.Context, plan restorePlan) (notes []string
 	if err != nil {
 		return nil, err
 	}
+	unreadable, err := completeUserMappings(ctx, p)
+	if err != nil {
+		return nil, err
+	}
 	t.setStep("refreshing materialized views")
 	// A view's query may reject a sample that lacks rows, but must be able to find its objects.
-	if err := refreshMatviews(ctx, p); err != nil && (!t.sample || !hasClass(err, "21", "22", "23", "55", "P0")) {
+	remote, err := refreshMatviews(ctx, p, false)
+	if err != nil && (!t.sample || !hasClass(err, "21", "22", "23", "55", "P0")) {
 		return nil, err
 	}
 	if err := t.restore(ctx, plan.triggers); err != nil {
@@ -242,6 +254,8 @@ func (t *transfer) finish(ctx context.Context, plan restorePlan) (notes []string
 	}
 	var r Report
 	r.note("These objects do not exist in this cluster's version, so their privileges are left out", lost)
+	r.note("These materialized views read foreign tables, so they stay empty until the cutover refreshes them", remote)
+	r.note("The options of these user mappings are unreadable; set them here after the first copy", unreadable)
 	err = r.describeCopy(ctx, p)
 	return r.Notes, err
 }
