@@ -23,13 +23,14 @@ func BenchmarkImport(b *testing.B) {
 			m.source.run("pgbench", "-i", "-q", "-s", strconv.Itoa(scale), m.source.adminDSN("shop")+" options=-crole=owner")
 			m.source.exec("ALTER TABLE pgbench_history REPLICA IDENTITY FULL", "CREATE TABLE probe (id serial PRIMARY KEY)")
 			m.before = m.source.footprint()
-			var copying, peer, gap, longest time.Duration
+			var checking, copying, peer, gap, longest time.Duration
 			for b.Loop() {
 				reached := m.atStep("subscribing", func() {})
 				began := time.Now()
 				m.expect(0, m.startArgs("--jobs", "2"))
+				checked := time.Since(began)
 				reached()
-				copied := time.Since(began)
+				copied := time.Since(began) - checked
 				m.awaitReady()
 				measured := m.measureGap()
 				m.expect(0, cutover)
@@ -37,14 +38,31 @@ func BenchmarkImport(b *testing.B) {
 				m.load.stop()
 				m.goBack("shop")
 				p := m.dumpAndRestore()
-				b.Logf("first copy %s, dump and restore %s, write gap %s; load %s", copied, p, g, strings.TrimSpace(readFile(b, "/proc/loadavg")))
-				copying, peer, gap, longest = copying+copied, peer+p, gap+g, max(longest, g)
+				b.Logf("check %s, first copy %s, dump and restore %s, write gap %s; load %s", checked, copied, p, g, strings.TrimSpace(readFile(b, "/proc/loadavg")))
+				checking, copying, peer, gap, longest = checking+checked, copying+copied, peer+p, gap+g, max(longest, g)
 			}
+			b.ReportMetric(checking.Seconds()/float64(b.N), "check-s")
+			b.ReportMetric((checking+copying).Seconds()/peer.Seconds(), "both/peer")
 			b.ReportMetric(copying.Seconds()/float64(b.N), "copy-s")
 			b.ReportMetric(copying.Seconds()/peer.Seconds(), "copy/peer")
 			b.ReportMetric(gap.Seconds()/float64(b.N), "gap-s")
 			b.ReportMetric(longest.Seconds(), "max-gap-s")
 		})
+	}
+}
+
+// BenchmarkCheck times `import start --check` for 1,000 tables with rows, indexes and foreign keys.
+func BenchmarkCheck(b *testing.B) {
+	s := newSite(b, 0)
+	s.createImportRole()
+	statements := []string{"SET ROLE app; SET synchronous_commit = off"}
+	for n := range 1000 {
+		statements = append(statements, fmt.Sprintf(`CREATE TABLE t%d (id serial PRIMARY KEY, parent int REFERENCES t%d, name text UNIQUE, at timestamptz DEFAULT now());
+			INSERT INTO t%[1]d (parent, name) SELECT 1, md5(n::text) FROM generate_series(1, 100) n; GRANT SELECT ON t%[1]d TO writer`, n, n/2))
+	}
+	s.create("wide", statements...)
+	for b.Loop() {
+		s.expect(0, s.start("--check"), "tables: 1000")
 	}
 }
 
