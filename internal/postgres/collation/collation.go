@@ -1,0 +1,182 @@
+// Package collation finds the stored data whose order depends on ICU or the C library, and the
+// versions of those libraries. An index is valid only under the version that built it.
+//
+// Its queries need a session with search_path = pg_catalog.
+package collation
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+// DefaultOID stands for the database's own collation.
+const DefaultOID = 100
+
+// Unavailable is the version of a collation that the server cannot load.
+const Unavailable = "unavailable"
+
+// The providers that Use.Provider can name, besides "builtin".
+const (
+	ICU  = "ICU"
+	Libc = "libc"
+)
+
+// A Use is a collation on which an index or a range partition of a database depends.
+type Use struct {
+	OID      uint32 `json:"-"`
+	Database string `json:"database"`
+	Name     string `json:"name"` // quoted and qualified
+	Provider string `json:"provider"`
+	Locale   string `json:"locale"`
+	Recorded string `json:"recorded,omitempty"` // the version in the catalog, if it has one
+	Actual   string `json:"actual,omitempty"`   // the version of the server's library, if that has one
+}
+
+// Mismatch reports whether the server has another version than the one that built the indexes.
+func (u Use) Mismatch() bool {
+	return u.Actual == Unavailable || u.Recorded != "" && u.Actual != "" && u.Recorded != u.Actual
+}
+
+func (u Use) String() string {
+	switch {
+	case u.Provider == "": // nobody could log in
+		return "the locale of database " + u.Database
+	case u.OID == DefaultOID:
+		return fmt.Sprintf("the default collation of database %s (%s %s)", u.Database, u.Provider, u.Locale)
+	}
+	return fmt.Sprintf("collation %s in database %s (%s)", u.Name, u.Database, u.Provider)
+}
+
+// dependsSQL defines depends(rel, coll) for users' indexes, and for partitioned tables whose bounds
+// depend on more than equal bytes. A value of a composite or range type, or of jsonb, is compared with
+// collations that no index names.
+const dependsSQL = `WITH RECURSIVE keys (rel, tab, colls, columns, expressions) AS (
+	SELECT indexrelid, indrelid, indcollation::oid[], indkey::int2[], concat(indexprs, indpred) FROM pg_index WHERE indexrelid >= 16384
+	UNION ALL SELECT partrelid, partrelid, partcollation::oid[], partattrs::int2[], concat(partexprs) FROM pg_partitioned_table
+		WHERE partstrat = 'r' OR EXISTS (SELECT FROM pg_collation WHERE oid = ANY (partcollation) AND NOT collisdeterministic)
+), types (rel, type) AS (
+	SELECT rel, atttypid FROM keys JOIN pg_attribute ON attrelid = tab AND attnum = ANY (columns) WHERE atttypid >= 10000 OR atttypid IN (3802, 3807)
+	UNION SELECT rel, atttypid FROM keys JOIN pg_attribute ON attrelid = rel WHERE rel <> tab AND expressions <> ''
+), parts (root, type, coll) AS (
+	SELECT DISTINCT type, type, 0::oid FROM types
+	UNION SELECT root, part.* FROM parts JOIN pg_type t ON t.oid = type, LATERAL (
+		SELECT typbasetype, 0::oid UNION ALL SELECT typelem, 0::oid
+		UNION ALL SELECT atttypid, attcollation FROM pg_attribute WHERE attrelid = typrelid AND attnum > 0
+		UNION ALL SELECT rngsubtype, rngcollation FROM pg_range r WHERE t.oid IN (rngtypid, (to_jsonb(r)->>'rngmultitypid')::oid)) part
+), depends (rel, coll) AS (
+	SELECT rel, unnest(colls) FROM keys
+	UNION SELECT rel, (regexp_matches(expressions, ':inputcollid (\d+)', 'g'))[1]::oid FROM keys WHERE expressions <> ''
+	UNION SELECT rel, CASE WHEN parts.type = 3802 THEN 100 ELSE coll END FROM types JOIN parts ON root = types.type
+		WHERE coll <> 0 OR parts.type = 3802 AND EXISTS (SELECT FROM pg_class WHERE oid = rel AND relam IN (0, 403))
+) `
+
+// collationsSQL reads through jsonb, because the columns differ between major versions.
+const collationsSQL = `SELECT * FROM (SELECT c.oid, current_database()::text, format('%s.%I', collnamespace::regnamespace, collname),
+	CASE provider WHEN 'i' THEN 'ICU' WHEN 'b' THEN 'builtin' ELSE 'libc' END,
+	coalesce(j->>(p || 'locale'), j->>(p || 'iculocale'), j->>(p || 'collate')) AS locale, coalesce(j->>'datcollversion', j->>'collversion', ''), ''
+	FROM pg_collation c,
+	LATERAL (SELECT to_jsonb(c), 'coll' WHERE c.oid <> 100 UNION ALL SELECT to_jsonb(d), 'dat' FROM pg_database d WHERE c.oid = 100 AND datname = current_database()) x (j, p),
+	coalesce(j->>'datlocprovider', j->>'collprovider', 'c') provider
+	WHERE c.oid IN (SELECT coll FROM depends)) used WHERE locale NOT IN ('C', 'POSIX') ORDER BY 3`
+
+// Uses returns the collations that the session's database depends on, except C and POSIX.
+func Uses(ctx context.Context, c *pgx.Conn) ([]Use, error) {
+	rows, _ := c.Query(ctx, dependsSQL+collationsSQL)
+	uses, err := pgx.CollectRows(rows, pgx.RowToStructByPos[Use])
+	for i := 0; i < len(uses) && err == nil; i++ {
+		uses[i].Actual, err = actualVersion(ctx, c, uses[i])
+	}
+	return uses, err
+}
+
+func actualVersion(ctx context.Context, c *pgx.Conn, u Use) (version string, err error) {
+	var row pgx.Row
+	switch {
+	case u.OID != DefaultOID:
+		row = c.QueryRow(ctx, "SELECT coalesce(pg_collation_actual_version($1), '')", u.OID)
+	case major(c) >= 15:
+		row = c.QueryRow(ctx, "SELECT coalesce(pg_database_collation_actual_version(oid), '') FROM pg_database WHERE datname = current_database()")
+	default: // ask through the collation that initdb made for the same locale
+		row = c.QueryRow(ctx, `SELECT coalesce(min(pg_collation_actual_version(oid)), '') FROM pg_collation
+			WHERE collprovider = 'c' AND lower(replace(collcollate, '-', '')) = lower(replace($1, '-', ''))`, u.Locale)
+	}
+	if err = row.Scan(&version); IsUnavailable(err) {
+		return Unavailable, nil
+	}
+	return version, err
+}
+
+// IsUnavailable reports whether a login or a version query failed for lack of a locale or of ICU.
+func IsUnavailable(err error) bool {
+	pg, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && (pg.Routine == "CheckMyDatabase" && pg.Code == "XX000" || slices.Contains([]string{"0A000", "22023"}, pg.Code) && pg.Routine != "set_config_option")
+}
+
+func major(c *pgx.Conn) (n int) {
+	_, _ = fmt.Sscanf(c.PgConn().ParameterStatus("server_version"), "%d", &n)
+	return n
+}
+
+// A Dependent is an index, or a partition.
+type Dependent struct {
+	Name  string // quoted and qualified
+	Bound string // a partition's condition on its rows; empty for an index
+}
+
+const dependentsSQL = `SELECT c.oid::regclass::text, '' FROM pg_class c JOIN pg_index ON indexrelid = c.oid
+	WHERE relkind = 'i' AND relpersistence <> 't' AND indisready AND c.oid IN (SELECT rel FROM depends WHERE coll = ANY ($1))
+UNION SELECT relid::text, coalesce(pg_get_partition_constraintdef(relid), 'true')
+	FROM depends JOIN pg_partitioned_table ON partrelid = rel, pg_partition_tree(rel) JOIN pg_class c ON c.oid = relid
+	WHERE coll = ANY ($1) AND relkind = 'r' AND relpersistence <> 't'
+ORDER BY 1`
+
+// Dependents returns what depends on the collations of the session's database.
+func Dependents(ctx context.Context, c *pgx.Conn, uses []Use) ([]Dependent, error) {
+	var oids []uint32
+	for _, u := range uses {
+		oids = append(oids, u.OID)
+	}
+	rows, _ := c.Query(ctx, dependsSQL+dependentsSQL, oids)
+	return pgx.CollectRows(rows, pgx.RowToStructByPos[Dependent])
+}
+
+// Refresh records the server's versions for the database and its own collations. Unlike ALTER
+// COLLATION, it fires no event trigger.
+func Refresh(ctx context.Context, c *pgx.Conn) error {
+	sql := "UPDATE pg_collation SET collversion = pg_collation_actual_version(oid) WHERE CASE WHEN oid >= 16384 THEN collversion <> pg_collation_actual_version(oid) END"
+	if major(c) >= 15 {
+		sql += `; UPDATE pg_database SET datcollversion = pg_database_collation_actual_version(oid)
+			WHERE CASE WHEN datname = current_database() THEN datcollversion <> pg_database_collation_actual_version(oid) END`
+	}
+	return c.PgConn().Exec(ctx, sql).Close()
+}
+
+// Distinct keeps one use of each locale and pair of versions.
+func Distinct(uses []Use) []Use {
+	key := func(u Use) string { return strings.Join([]string{u.Provider, u.Locale, u.Recorded, u.Actual}, "\x00") }
+	uses = slices.Clone(uses)
+	slices.SortStableFunc(uses, func(a, b Use) int { return cmp.Compare(key(a), key(b)) })
+	return slices.CompactFunc(uses, func(a, b Use) bool { return key(a) == key(b) })
+}
+
+// Differs returns the first collation that a member sorts differently from the primary, and the
+// primary's version. Where that is unknown, the catalog's stands in.
+func Differs(member, primary []Use) (u Use, want string, found bool) {
+	for _, u := range member {
+		i := slices.IndexFunc(primary, func(p Use) bool { return p.Provider == u.Provider && p.Locale == u.Locale })
+		switch {
+		case i >= 0 && primary[i].Actual != u.Actual:
+			return u, primary[i].Actual, true
+		case i < 0 && u.Mismatch():
+			return u, u.Recorded, true
+		}
+	}
+	return Use{}, "", false
+}
