@@ -115,6 +115,7 @@ type Promote struct {
 type StopPostgres struct {
 	ID        uint64
 	Immediate bool
+	Clean     bool // pg_upgrade needs a shutdown checkpoint, so the bound is minutes
 }
 
 // Shutdown makes a checkpoint and stops fast within the bound; Done is OK only

@@ -90,7 +90,8 @@ func (m *machine) stop(immediate bool) {
 	}
 	m.op = operation{id: m.id(), kind: opStop, at: m.now, hard: immediate}
 	m.emit(RejectClients{})
-	m.emit(StopPostgres{ID: m.op.id, Immediate: immediate})
+	upgrading := m.cluster.Upgrade.Phase == UpgradeStopping && m.cluster.Primary == m.self()
+	m.emit(StopPostgres{ID: m.op.id, Immediate: immediate, Clean: upgrading && !immediate})
 }
 
 // fence stops a Postgres that may not run, or not as a primary. It waits for

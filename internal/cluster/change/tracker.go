@@ -9,7 +9,7 @@ import (
 // UpgradeTracker is what one agent process remembers about a major upgrade.
 type UpgradeTracker struct {
 	Silence  time.Duration // longer than a restart of an agent takes
-	Overdue  time.Duration // longer than a shutdown takes
+	Overdue  time.Duration // longer than a standby takes to receive the last WAL; a shutdown gets shutdownFactor times that
 	Mutation cluster.Mutation
 
 	begun    uint64 // the version at which this process began the upgrade; 0: it did not
@@ -17,11 +17,14 @@ type UpgradeTracker struct {
 	phase    phaseProgress
 }
 
+const shutdownFactor = 10
+
 // phaseProgress is forgotten when the phase changes.
 type phaseProgress struct {
 	since            uint64
 	began, primaryAt time.Time
-	started          bool // its task
+	busyAt           time.Time // when the primary was last seen to be stopping
+	started          bool      // its task
 	ended            bool
 	converted        *Converted
 	failure          string // why the task failed, or that the operator aborts
@@ -53,7 +56,7 @@ func (t *UpgradeTracker) Advance(r *cluster.ClusterState, f UpgradeFacts) (steps
 		if p.started {
 			steps = append(steps, CancelTask)
 		}
-		next := phaseProgress{since: u.Since, began: f.Now, primaryAt: f.Now}
+		next := phaseProgress{since: u.Since, began: f.Now, primaryAt: f.Now, busyAt: f.Now}
 		if t.Mutation.Is(cluster.ResultOutlivesPhase) {
 			next.converted = p.converted
 		}
@@ -66,12 +69,15 @@ func (t *UpgradeTracker) Advance(r *cluster.ClusterState, f UpgradeFacts) (steps
 		t.begun, p.since = 0, 0
 		return steps
 	}
-	if _, answers := f.member(r.Primary.Node); answers {
-		p.primaryAt = f.Now
+	if primary, answers := f.member(r.Primary.Node); answers {
+		if p.primaryAt = f.Now; primary.Busy {
+			p.busyAt = f.Now
+		}
 	}
+	overdue := f.Now.Sub(p.busyAt) > t.Overdue || f.Now.Sub(p.began) > shutdownFactor*t.Overdue
 	task := advanceUpgrade(r, trackedFacts{UpgradeFacts: f, Mutation: t.Mutation,
 		Prepared: t.begun != 0, Converted: p.converted, Analyzed: p.ended, Failure: p.failure,
-		PrimarySilent: f.Now.Sub(p.primaryAt) > t.Silence, Restarted: f.Now.Sub(p.began) > t.Silence, Overdue: f.Now.Sub(p.began) > t.Overdue})
+		PrimarySilent: f.Now.Sub(p.primaryAt) > t.Silence, Restarted: f.Now.Sub(p.began) > t.Silence, Overdue: overdue})
 	if task != noTask && !p.started && (task != Analyze || f.Open) {
 		steps, p.started = append(steps, task), true
 	}

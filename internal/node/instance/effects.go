@@ -127,7 +127,7 @@ func (i *Instance) stopPostgres(x cluster.StopPostgres, old *generation) task {
 	}
 	return task{id: x.ID, rest: func(ctx context.Context) cluster.Done {
 		i.upstream.dismiss()
-		err := i.postmaster.stop(ctx, x.Immediate, old)
+		err := i.postmaster.stop(ctx, x, old)
 		return i.doneWithPoll(ctx, err)
 	}}
 }

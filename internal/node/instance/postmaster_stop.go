@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -35,16 +36,21 @@ func (pm *postmaster) signalAll(s *server, sig syscall.Signal) {
 // fastStopTimeout is when a fast stop becomes an immediate one.
 const fastStopTimeout = 5 * time.Second
 
+// cleanStopTimeout replaces fastStopTimeout where only a shutdown checkpoint will do.
+const cleanStopTimeout = 9 * time.Minute
+
 // killAfter is when an immediate stop escalates to SIGKILL, shortly after Postgres does so
 // itself.
 const killAfter = 6 * time.Second
 
-func (pm *postmaster) stop(ctx context.Context, immediate bool, old *generation) error {
+func (pm *postmaster) stop(ctx context.Context, x cluster.StopPostgres, old *generation) error {
 	ended := make(chan struct{})
 	go func() { old.busy.Wait(); close(ended) }()
 	within := fastStopTimeout
-	if immediate {
+	if x.Immediate {
 		within = 0
+	} else if x.Clean {
+		within = cleanStopTimeout
 	}
 	if err := pm.terminate(ctx, within); err != nil {
 		return err
@@ -82,7 +88,7 @@ func (pm *postmaster) terminate(ctx context.Context, fast time.Duration) error {
 	defer pm.setBlocked("")
 	if fast > 0 {
 		pm.keepWAL(s)
-		if err := pm.beginFastStop(s, fast*4/5); err != nil { // there may be no next primary to archive the rest
+		if err := pm.beginFastStop(s, archivePatience(fast)); err != nil { // there may be no next primary to archive the rest
 			return fmt.Errorf("stop Postgres: %w", err)
 		}
 		pm.awaitExit(ctx, s, fast)
@@ -101,6 +107,14 @@ func (pm *postmaster) terminate(ctx context.Context, fast time.Duration) error {
 		pm.awaitExit(ctx, s, time.Second)
 	}
 	return context.Cause(ctx)
+}
+
+// archivePatience is how long archive_command may delay a fast stop. Clients wait during an upgrade.
+func archivePatience(fast time.Duration) time.Duration {
+	if fast == cleanStopTimeout {
+		fast = fastStopTimeout
+	}
+	return fast * 4 / 5
 }
 
 // awaitExit reports whether s exits in time, and meanwhile records which processes block the
