@@ -53,6 +53,7 @@ type Archive struct {
 	// the mount point of the real one.
 	MayStart func(context.Context) error
 
+	parent     bucket.Bucket // has the archives of the other major versions
 	recipients []age.Recipient
 	identities []age.Identity
 }
@@ -63,7 +64,7 @@ func Open(ctx context.Context, o Options, name string) (*Archive, error) {
 	if err != nil {
 		return nil, err
 	}
-	a := &Archive{Cluster: name, Bucket: bucket.Sub(b, name)}
+	a := &Archive{Cluster: name, Bucket: bucket.Sub(b, name), parent: b}
 	if a.recipients, err = o.recipients(); err != nil {
 		return nil, err
 	}

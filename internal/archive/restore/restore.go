@@ -135,7 +135,7 @@ func newJob(ctx context.Context, a *archive.Archive, c *archive.Catalog, o Optio
 	o.TablespacePrefix = cmp.Or(o.TablespacePrefix, o.Dir+"-tablespace-")
 	j = &job{Options: o, archive: a, catalog: c, stream: c.WAL, dirs: map[uint32]*destination{}}
 	if j.plan, err = makePlan(ctx, c, o); err != nil {
-		return nil, err
+		return nil, withEarlierArchive(ctx, a, c, o.Target, err)
 	}
 	major := j.backup.Major()
 	if major < postgres.MinMajor || major > postgres.MaxMajor {
