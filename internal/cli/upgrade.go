@@ -37,8 +37,9 @@ func newUpgradeCmd(env Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "upgrade --bin DIR",
 		Short: "Upgrade the cluster to a later PostgreSQL major version",
-		Long: "Check every member, take a backup, and run pg_upgrade on the primary. Clients are rejected until\n" +
-			"a standby has cloned the result. Until then, a failure rolls the upgrade back.\n\n" +
+		Long: "Check every member, rehearse pg_upgrade on a copy of the schema, take a backup, and run pg_upgrade\n" +
+			"on the primary. Clients are rejected until a standby has cloned the result. Until then, a failure\n" +
+			"rolls the upgrade back.\n\n" +
 			"The agents finish the upgrade if the command is interrupted. Run it again to see the outcome.\n" +
 			"See docs/cluster/major-upgrade.md. For a minor version, use `holdfast restart --rolling`.",
 		Example: "  holdfast upgrade --bin /usr/lib/postgresql/18/bin --check\n  holdfast upgrade --bin /usr/lib/postgresql/18/bin",
@@ -63,7 +64,7 @@ func newUpgradeCmd(env Env) *cobra.Command {
 	}
 	f.flags(cmd)
 	cmd.Flags().StringVar(&u.bin, "bin", "", "`directory` of the new version's programs, the same on every member")
-	cmd.Flags().BoolVar(&u.check, "check", false, "only check the live cluster, and change nothing")
+	cmd.Flags().BoolVar(&u.check, "check", false, "only check and rehearse, and estimate the downtime")
 	cmd.Flags().BoolVar(&u.abort, "abort", false, "roll back an upgrade that has not admitted clients yet")
 	cmd.Flags().BoolVar(&u.yes, "yes", false, "do not ask for confirmation")
 	cmd.Flags().BoolVar(&u.asJSON, "json", false, "print JSON")
@@ -83,27 +84,42 @@ func (u upgradeCmd) run(ctx context.Context) error {
 	} else if last != nil && last.Phase == cluster.UpgradeRolledBack {
 		fmt.Fprintf(u.env.Stderr, "The last upgrade was rolled back: %s.\n", last.Reason)
 	}
-	fmt.Fprintln(u.env.Stderr, "  checking every member")
-	r, err := u.Ask(ctx, api.UpgradeCheck, u.bin)
+	return u.checkAndStart(ctx)
+}
+
+// checkAndStart rehearses for the question, if there is one, and again just before writes stop.
+func (u upgradeCmd) checkAndStart(ctx context.Context) error {
+	const rehearsing = "  checking every member, and rehearsing on a copy of the schema"
+	unattended := u.yes && !u.check
+	if unattended {
+		fmt.Fprintln(u.env.Stderr, "  checking every member")
+	} else {
+		fmt.Fprintln(u.env.Stderr, rehearsing)
+	}
+	r, err := u.Ask(ctx, api.UpgradeRequest{Op: api.UpgradeCheck, Bin: u.bin, NoRehearsal: unattended})
 	if err != nil {
 		return err
 	}
 	if u.check || !r.Passed() {
 		return u.report(r)
 	}
-	if err := u.confirm(r); err != nil {
+	if !unattended {
+		err = u.confirm(r)
+	}
+	if err == nil && r.Archive != "" {
+		err = u.backUp(ctx)
+	}
+	if err != nil {
 		return err
 	}
-	if r.Archive != "" {
-		if err := u.backUp(ctx); err != nil {
-			return err
-		}
-	}
-	fmt.Fprintln(u.env.Stderr, "  preparing the new data directory")
-	if r, err = u.Ask(ctx, api.UpgradeStart, u.bin); err != nil {
+	fmt.Fprintln(u.env.Stderr, rehearsing)
+	if r, err = u.Ask(ctx, api.UpgradeRequest{Op: api.UpgradeStart, Bin: u.bin}); err != nil {
 		return err
 	} else if !r.Passed() {
 		return u.report(r)
+	}
+	if unattended {
+		_ = u.confirm(r) // only prints
 	}
 	return u.follow(ctx, r.Since, r.Members[0].Warnings)
 }
@@ -114,7 +130,7 @@ func (u upgradeCmd) confirm(r api.UpgradeReply) error {
 		env.Stdout = env.Stderr
 	}
 	printUpgradeCheck(env.Stdout, r)
-	text := "Writes stop while pg_upgrade runs and a standby clones " + units.Bytes(r.Members[0].Size) + ". After that there is no way back but a backup."
+	text := "Once the new version admits clients, there is no way back but a backup."
 	if r.Archive == "" {
 		text += "\nThe cluster has no archive, so no backup is taken."
 	}
@@ -169,12 +185,36 @@ func printUpgradeCheck(w io.Writer, r api.UpgradeReply) {
 	for _, p := range r.Problems {
 		fmt.Fprintf(w, "  - %s\n", p)
 	}
-	for _, text := range r.Members[0].Warnings {
+	if d := r.Downtime; d != nil {
+		fmt.Fprintln(w, downtimeText(*d, r.Members[0].Size))
+	}
+	notes := r.Members[0].Warnings
+	if rehearsed := r.Members[0].Rehearsed; rehearsed != nil {
+		notes = slices.Concat(rehearsed.Notes, notes)
+	}
+	for _, text := range notes {
 		fmt.Fprintf(w, "Note: %s.\n", text)
 	}
 	if r.Passed() && r.Archive != "" {
 		fmt.Fprintf(w, "Note: the new version archives to %s. Give that prefix the same bucket rules.\n", r.Archive)
 	}
+}
+
+func downtimeText(d api.Downtime, size int64) string {
+	span := func(seconds int64) string {
+		if seconds >= 120 {
+			return fmt.Sprintf("%d min", (seconds+30)/60)
+		}
+		return fmt.Sprintf("%d s", seconds)
+	}
+	text := fmt.Sprintf("Writes will stop for about %s. In a rehearsal, pg_upgrade took %s.", span(d.Total), span(d.PgUpgrade))
+	if d.Reindex > 0 {
+		text += fmt.Sprintf(" Rebuilding indexes takes about %s.", span(d.Reindex))
+	}
+	if d.Clone > 0 {
+		text += fmt.Sprintf(" Cloning %s takes %s at an assumed %s/s.", units.Bytes(size), span(d.Clone), units.Bytes(api.CopyRate))
+	}
+	return text
 }
 
 func (u upgradeCmd) follow(ctx context.Context, since uint64, notes []string) error {
@@ -186,7 +226,7 @@ func (u upgradeCmd) follow(ctx context.Context, since uint64, notes []string) er
 		return err
 	}
 	if s.Upgrade.Reason != "" {
-		notes = append(notes, "gathering statistics failed, so queries may be slow: run ANALYZE in each database ("+s.Upgrade.Reason+")")
+		notes = append(notes, "statistics are incomplete, so queries may be slow: run ANALYZE in each database ("+s.Upgrade.Reason+")")
 	}
 	return printResult(u.env, u.asJSON, s.Upgrade, func(w io.Writer, done *api.Upgrade) {
 		fmt.Fprintf(w, "Cluster %s runs PostgreSQL %d, and %s accepts writes.\n", s.Cluster, done.To, s.Primary)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgupgrade"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
@@ -23,6 +25,8 @@ const (
 	// upgradeSilence is how long the primary may be unreachable before the others roll back.
 	upgradeSilence = 15 * time.Second
 	upgradeOverdue = time.Minute
+	// upgradeCheckpoint is how long the checkpoint before the stop may take. Clients still write then.
+	upgradeCheckpoint = 10 * time.Minute
 	// upgradeDrain is how long the old archive gets for the last commit.
 	upgradeDrain = 15 * time.Second
 )
@@ -107,9 +111,7 @@ func (u *upgrader) do(ctx context.Context, step change.Step, of cluster.Upgrade)
 	case change.Convert:
 		u.startTask(ctx, of, func(ctx context.Context) (*change.Converted, error) { return u.convert(ctx, conversion, of.Timeline) })
 	case change.Analyze:
-		u.startTask(ctx, of, func(ctx context.Context) (*change.Converted, error) {
-			return nil, wait.Retry(ctx, 10*time.Second, time.Second, func() error { return u.inst.Analyze(ctx) })
-		})
+		u.startTask(ctx, of, func(ctx context.Context) (*change.Converted, error) { return nil, u.analyze(ctx) })
 	default:
 		return change.UnknownStepError{Step: step}
 	}
@@ -144,9 +146,21 @@ func (u *upgrader) convert(ctx context.Context, c *instance.Conversion, t cluste
 	}
 	out, err := c.Run(ctx, t)
 	if err != nil {
-		return nil, err
+		return nil, errors.New(strings.ReplaceAll(err.Error(), "\n", "; "))
 	}
 	return new(change.Converted(out)), nil
+}
+
+// analyze tries again while Postgres is unavailable.
+func (u *upgrader) analyze(ctx context.Context) (tables error) {
+	err := wait.Retry(ctx, 10*time.Second, time.Second, func() error {
+		err := u.inst.Analyze(ctx)
+		if _, final := errors.AsType[*pgupgrade.TablesError](err); final {
+			tables, err = err, nil
+		}
+		return err
+	})
+	return cmp.Or(err, tables)
 }
 
 // discardLeftover deletes the data directory that an upgrade or its rollback has left unused.

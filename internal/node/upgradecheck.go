@@ -40,8 +40,17 @@ func (u *upgrader) checkAndBegin(ctx context.Context, q api.UpgradeRequest) (out
 		return out, err
 	}
 	var conversion *instance.Conversion
-	out.Members, conversion = u.checkMembers(ctx, v.ClusterState, q.Bin)
+	out.Members, conversion = u.checkMembers(ctx, v.ClusterState, q.Bin, q.Op == api.UpgradeStart || !q.NoRehearsal)
 	out.Problems = append(checkCloneSpace(v.ClusterState, out.Members), u.checkArchives(ctx, &out)...)
+	if q.Op == api.UpgradeStart && out.Passed() {
+		early, cancel := context.WithTimeout(ctx, upgradeCheckpoint)
+		_ = u.inst.Checkpoint(early) // it only shortens the shutdown
+		cancel()
+		out.Members[0].Problems = conversion.Recheck(ctx)
+	}
+	if out.Passed() {
+		out.Downtime = api.EstimateDowntime(out.Members)
+	}
 	if q.Op == api.UpgradeCheck || !out.Passed() {
 		return out, u.discard(context.WithoutCancel(ctx))
 	}
@@ -98,7 +107,7 @@ func (u *upgrader) checkCluster(ctx context.Context, r cluster.ClusterState) err
 }
 
 // checkMembers returns this node's result first.
-func (u *upgrader) checkMembers(ctx context.Context, r cluster.ClusterState, bin string) (all []api.UpgradeMember, own *instance.Conversion) {
+func (u *upgrader) checkMembers(ctx context.Context, r cluster.ClusterState, bin string, rehearse bool) (all []api.UpgradeMember, own *instance.Conversion) {
 	others := slices.DeleteFunc(slices.Clone(r.Nodes), func(n cluster.Node) bool { return n.Witness || n.ID == u.self })
 	all = make([]api.UpgradeMember, 1+len(others))
 	var asked sync.WaitGroup
@@ -114,11 +123,13 @@ func (u *upgrader) checkMembers(ctx context.Context, r cluster.ClusterState, bin
 		})
 	}
 	all[0].Node = string(u.self)
-	own, all[0].UpgradeCheck = u.inst.PrepareUpgrade(ctx, bin)
+	own, all[0].UpgradeCheck = u.inst.PrepareUpgrade(ctx, bin, rehearse)
 	asked.Wait()
 	for i := range all {
 		if m := &all[i]; len(m.Problems) == 0 && all[0].To != 0 && m.To != all[0].To {
 			m.Problems = []string{fmt.Sprintf("%s has PostgreSQL %d, and %d on the primary: install the same version", bin, m.To, all[0].To)}
+		} else if len(m.Problems) == 0 {
+			m.Problems = m.SortsDifferently(all[0].UpgradeCheck)
 		}
 	}
 	return all, own
@@ -132,7 +143,7 @@ func (u *upgrader) checkStandby(ctx context.Context, bin string) (m api.UpgradeM
 		err = u.discard(ctx)
 	}
 	if err == nil {
-		_, m.UpgradeCheck = u.inst.PrepareUpgrade(ctx, bin)
+		_, m.UpgradeCheck = u.inst.PrepareUpgrade(ctx, bin, false)
 		err = u.discard(context.WithoutCancel(ctx))
 	}
 	if err != nil {
@@ -173,9 +184,6 @@ func (u *upgrader) checkArchives(ctx context.Context, out *api.UpgradeReply) (pr
 // begin lets the proxies hold their clients, and stops the primary.
 func (u *upgrader) begin(checked change.Checked, to cluster.Release, c *instance.Conversion) (since uint64, err error) {
 	ctx := u.ctx // the upgrade outlasts the command
-	early, cancel := context.WithTimeout(ctx, checkpointWithin)
-	_ = u.inst.Checkpoint(early) // it only shortens the shutdown
-	cancel()
 	u.archive.flushArchive(ctx, u.status.cluster(ctx))
 	undrain, _, err := u.proxies.hub.Drain(ctx)
 	if err != nil {

@@ -2,6 +2,7 @@ package api
 
 import (
 	"fmt"
+	"math"
 	"slices"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -27,6 +28,8 @@ type UpgradeRequest struct {
 	Op        UpgradeOp `json:"op"`
 	Bin       string    `json:"bin,omitempty"`
 	Forwarded bool      `json:"forwarded,omitempty"`
+	// NoRehearsal shortens an UpgradeCheck that an UpgradeStart follows. That always rehearses.
+	NoRehearsal bool `json:"no_rehearsal,omitempty"`
 }
 
 // UpgradeReply answers an UpgradeRequest.
@@ -36,7 +39,42 @@ type UpgradeReply struct {
 	Members  []UpgradeMember `json:"members,omitempty"`  // the primary comes first
 	Problems []string        `json:"problems,omitempty"` // of the cluster as a whole
 	Archive  string          `json:"new_archive,omitempty"`
-	Since    uint64          `json:"since,omitempty"` // the version of the cluster state that began it
+	Since    uint64          `json:"since,omitempty"`    // the version of the cluster state that began it
+	Downtime *Downtime       `json:"downtime,omitempty"` // if the check has passed
+}
+
+// Downtime is an estimate of how long an upgrade stops writes, in seconds.
+type Downtime struct {
+	Total     int64 `json:"total_seconds"`
+	PgUpgrade int64 `json:"pg_upgrade_seconds"` // measured in the rehearsal
+	Reindex   int64 `json:"reindex_seconds"`    // with the copy of the files that this needs
+	Clone     int64 `json:"clone_seconds"`
+}
+
+// The assumptions of a Downtime.
+const (
+	CopyRate       = 100 << 20 // bytes a second
+	reindexRate    = 25 << 20  // bytes of a table a second, for each index
+	cloneFileRate  = 2000      // files a second
+	restartSeconds = 5         // for the stop, the agents' restart and the first commit
+)
+
+// EstimateDowntime takes the members of a check that has passed.
+func EstimateDowntime(members []UpgradeMember) *Downtime {
+	primary := members[0]
+	r := primary.Rehearsed
+	if r == nil {
+		return nil
+	}
+	d := &Downtime{PgUpgrade: int64(math.Ceil(r.Seconds))}
+	if r.Copies {
+		d.Reindex = 1 + primary.Size/CopyRate + r.ReindexBytes/reindexRate
+	}
+	if len(members) > 1 {
+		d.Clone = 1 + primary.Size/CopyRate + int64(r.Files/cloneFileRate)
+	}
+	d.Total = restartSeconds + d.PgUpgrade + d.Reindex + d.Clone
+	return d
 }
 
 // UpgradeMember is one member's check.

@@ -194,7 +194,7 @@ func (ac *clientAccess) open(d accessMode, seq uint64) error {
 
 // writeLocked writes pg_hba.conf on tmpfs. The caller holds mu.
 func (ac *clientAccess) writeLocked(d accessMode) error {
-	if err := ac.writeVolatile(ac.hbaPath(), []byte(hbaText(d, ac.config.clientRules(), false))); err != nil {
+	if err := ac.writeVolatile(ac.hbaPath(), []byte(hbaText(d, ac.config.userConfig().HBA, false))); err != nil {
 		return err
 	}
 	if ac.mode != d { // a repeated request needs no new check
@@ -257,7 +257,7 @@ func (ac *clientAccess) refreshRules() error {
 	ac.mu.Lock()
 	defer ac.mu.Unlock()
 	text, err := os.ReadFile(ac.hbaPath())
-	if err != nil || string(text) != hbaText(ac.mode, ac.config.clientRules(), false) {
+	if err != nil || string(text) != hbaText(ac.mode, ac.config.userConfig().HBA, false) {
 		err = ac.writeLocked(ac.mode)
 		ac.rulesVersion++
 		err = errors.Join(err, ac.writeVolatile(ac.identPath(), []byte(ac.config.identText()))) // an upgrade may add roles

@@ -11,7 +11,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
@@ -24,8 +23,7 @@ type pgConfig struct {
 	ownMu sync.Mutex
 	own   Own // from node.yaml
 
-	shared      clusterSettings
-	installUser atomic.Pointer[string] // see admitInstallUser
+	shared clusterSettings
 
 	mu     sync.Mutex // held across writes to tmpfs, never to the data directory
 	permit permit
@@ -198,9 +196,6 @@ func (cf *pgConfig) identText() string {
 	for _, u := range []string{"root", cf.user.name} {
 		fmt.Fprintf(&b, "%s %q %s\n", identMap, u, roleAgent)
 		fmt.Fprintf(&b, "%s %q %s\n", identMap, u, roleRescue)
-		if name := cf.installUser.Load(); name != nil && *name != "" {
-			fmt.Fprintf(&b, "%s %q \"%s\"\n", identMap, u, *name)
-		}
 	}
 	for _, role := range []string{roleReplication, roleRewind} {
 		for _, peer := range cf.admittedPeers() {
@@ -208,15 +203,6 @@ func (cf *pgConfig) identText() string {
 		}
 	}
 	return b.String()
-}
-
-// clientRules returns the pg_hba.conf rules that apply while client access is open.
-func (cf *pgConfig) clientRules() []string {
-	rules := cf.userConfig().HBA
-	if name := cf.installUser.Load(); name != nil && *name != "" {
-		return append([]string{`local all "` + *name + `" peer map=` + identMap}, rules...)
-	}
-	return rules
 }
 
 // repair undoes overrides of managed settings in postgresql.conf and postgresql.auto.conf.

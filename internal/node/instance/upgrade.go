@@ -8,12 +8,14 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strconv"
 	"strings"
 
+	"github.com/jackc/pgx/v5"
+
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/disklayout"
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgupgrade"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
@@ -23,28 +25,39 @@ import (
 type Conversion struct {
 	old  *Instance
 	next *env // the new programs and directory
-	from upgradeFacts
+	from pgupgrade.Facts
+
+	// copies means that pg_upgrade copies the files instead. Rebuilding an index writes to its
+	// table and truncates its old file, which a rollback needs.
+	copies bool
+}
+
+// sibling returns the environment of another data directory.
+func (en *env) sibling(dir, bin string, major int) *env {
+	cfg := en.cfg
+	cfg.BinDir, cfg.DataDir, cfg.Major = bin, dir, 0
+	return &env{cfg: cfg, log: en.log, user: en.user, ctx: en.ctx, major: major}
 }
 
 // Major returns the major version of the programs that the instance runs.
 func (i *Instance) Major() int { return i.major }
 
-// initdb creates the new directory with the old one's options and configuration.
-func (c *Conversion) initdb(ctx context.Context) error {
-	old, next := c.old, c.next
+// initdb creates a new directory with the old one's options and configuration.
+func (c *Conversion) initdb(ctx context.Context, next *env) error {
+	old := c.old
 	control, err := old.controlData(ctx)
 	if err != nil {
 		return err
 	}
 	segment, _ := strconv.Atoi(control["Bytes per WAL segment"])
-	args := append(c.from.localeOptions(next.major), "-D", next.cfg.DataDir, "-U", c.from.installUser, "-A", "reject", "--no-sync",
+	args := append(c.from.LocaleOptions(next.major), "-D", next.cfg.DataDir, "-U", c.from.Superuser, "-A", "reject", "--no-sync",
 		"--wal-segsize="+strconv.Itoa(segment>>20))
 	if control["Data page checksum version"] != "0" {
 		args = append(args, "--data-checksums")
 	} else if next.major >= 18 {
 		args = append(args, "--no-data-checksums")
 	}
-	if layout, _ := disklayout.Read(old.cfg.DataDir); layout.WAL != "" {
+	if layout, _ := disklayout.Read(old.cfg.DataDir); layout.WAL != "" && next == c.next {
 		args = append(args, "--waldir="+disklayout.Stage(layout.WAL, ""))
 	}
 	if err := next.makeDir(next.cfg.DataDir, 0o700); err != nil {
@@ -53,12 +66,12 @@ func (c *Conversion) initdb(ctx context.Context) error {
 	if _, err := next.output(next.command(ctx, "initdb", args...)); err != nil {
 		return err
 	}
-	return c.carryConfig()
+	return c.carryConfig(next)
 }
 
-// carryConfig links the user's files into the new directory, and writes holdfast's for its version.
-func (c *Conversion) carryConfig() error {
-	from, to := c.old.cfg.DataDir, c.next.cfg.DataDir
+// carryConfig links the user's files into another directory, and writes holdfast's for its version.
+func (c *Conversion) carryConfig(into *env) error {
+	from, to := c.old.cfg.DataDir, into.cfg.DataDir
 	err := c.old.user.as(func() error {
 		return filepath.WalkDir(from, func(path string, e fs.DirEntry, err error) error {
 			name, _ := filepath.Rel(from, path)
@@ -82,7 +95,7 @@ func (c *Conversion) carryConfig() error {
 	if err != nil {
 		return fmt.Errorf("carry the configuration over: %w", err)
 	}
-	return (&pgConfig{env: c.next, own: c.old.config.userConfig()}).write(ssnBlockAll)
+	return (&pgConfig{env: into, own: c.old.config.userConfig()}).write(ssnBlockAll)
 }
 
 // belongsToServer reports whether a path in a data directory is Postgres's or the agent's.
@@ -94,71 +107,15 @@ func belongsToServer(name string, e fs.DirEntry) bool {
 	return filepath.Dir(name) == "." && (strings.HasPrefix(name, "pg_") && !e.Type().IsRegular() || strings.HasPrefix(name, "postmaster.") || strings.HasPrefix(name, "holdfast."))
 }
 
-// upgradePort only names a socket in a private directory.
-const upgradePort = 50432
-
-// pgUpgrade runs pg_upgrade. With live it only checks the running server.
-func (c *Conversion) pgUpgrade(ctx context.Context, live bool) error {
-	old, next := c.old, c.next
-	sockets, work := old.upgradeSocketDir(), filepath.Join(next.cfg.DataDir, "holdfast.work")
-	hba := filepath.Join(sockets, "hba")
-	if err := errors.Join(old.makeDir(sockets, 0o700), next.makeDir(work, 0o700), old.writeVolatile(hba, []byte("local all all trust\n"))); err != nil {
-		return err
+// job prepares pg_upgrade between two directories.
+func (c *Conversion) job(from, to *env) (pgupgrade.Job, error) {
+	dir := func(en *env) pgupgrade.Dir {
+		return pgupgrade.Dir{Path: en.cfg.DataDir, Bin: en.cfg.BinDir, Major: en.major}
 	}
-	options := "-c hba_file=" + hba + " -c ssl=off -c archive_mode=off -c synchronous_standby_names='' -c default_transaction_read_only=off" +
-		" -c statement_timeout=0 -c idle_in_transaction_session_timeout=0"
-	args := []string{"--link", "-b", old.cfg.BinDir, "-B", next.cfg.BinDir, "-d", old.cfg.DataDir, "-D", next.cfg.DataDir, "-U", c.from.installUser,
-		"-s", sockets, "-o", options, "-O", options, "-j", strconv.Itoa(min(runtime.NumCPU(), 8))}
-	oldPort, newPort := upgradePort, upgradePort+1
-	if live {
-		args, oldPort = append(args, "--check"), old.cfg.Port
-	}
-	if oldPort == newPort { // a live check refuses that
-		newPort++
-	}
-	cmd := next.command(ctx, "pg_upgrade", append(args, "-p", strconv.Itoa(oldPort), "-P", strconv.Itoa(newPort))...)
-	cmd.Dir = work
-	var out strings.Builder
-	cmd.Stdout, cmd.Stderr = &out, &out
-	err := run(cmd)
-	report := c.reportFiles(work)
-	_ = writePrivate(old.upgradeLogPath(), []byte(out.String()+report))
-	if err != nil {
-		return fmt.Errorf("pg_upgrade: %s (see %s)", cmp.Or(failureText(out.String(), report), err.Error()), old.upgradeLogPath())
-	}
-	return old.user.as(func() error { return errors.Join(os.RemoveAll(work), os.RemoveAll(sockets)) })
-}
-
-// reportFiles returns pg_upgrade's lists of offending objects and the errors in its logs, which
-// are deleted with the new directory.
-func (c *Conversion) reportFiles(work string) (text string) {
-	output := filepath.Join(c.next.cfg.DataDir, "pg_upgrade_output.d", "*") // from version 15 on
-	for _, pattern := range []string{work + "/*.txt", output + "/*.txt", work + "/*.log", output + "/log/*.log"} {
-		paths, _ := filepath.Glob(pattern)
-		for _, path := range paths {
-			b, _ := c.old.readAsPostgres(path)
-			for line := range strings.Lines(string(b)) {
-				if strings.HasSuffix(path, ".txt") || strings.Contains(line, "ERROR:") || strings.Contains(line, "FATAL:") && !strings.Contains(line, "lock file") { // a live check finds the server that way
-					text += line
-				}
-			}
-		}
-	}
-	return text
-}
-
-// failureText returns pg_upgrade's explanation on one line.
-func failureText(output, report string) string {
-	var words []string
-	for line := range strings.Lines(output) {
-		if line = strings.TrimSpace(line); strings.HasSuffix(line, " ok") {
-			words = nil
-		} else if !strings.Contains(line, "pg_upgrade_output.d") && line != "Failure, exiting" {
-			words = append(words, strings.Fields(line)...)
-		}
-	}
-	text := strings.Join(append(words, strings.Fields(report)...), " ")
-	return strings.ToValidUTF8(text[:min(len(text), 1500)], "")
+	log := c.old.upgradeLogPath()
+	return pgupgrade.Job{Host: pgupgrade.Host{OSUser: to.user.name, AsPostgres: to.user.as, Command: to.command, Run: run},
+		Old: dir(from), New: dir(to), Facts: c.from, Sockets: c.old.upgradeSocketDir(), Copy: c.copies,
+		LogPath: log, Log: func(text string) { _ = writePrivate(log, []byte(text)) }}, c.old.makeDir(c.old.upgradeSocketDir(), 0o700)
 }
 
 // Converted describes a directory that pg_upgrade has filled.
@@ -198,11 +155,14 @@ func (c *Conversion) convert(ctx context.Context, t cluster.Timeline) (out Conve
 	if old.postmaster.current() != nil {
 		return out, errors.New("the old server is running")
 	}
-	if err := cmp.Or(c.carryConfig(), old.writeDurable(old.convertingPath(), nil)); err != nil {
+	job, err := c.job(old.env, next)
+	if err := cmp.Or(err, c.carryConfig(next), old.writeDurable(old.convertingPath(), nil)); err != nil {
 		return out, err
 	}
 	old.converting.Store(true)
-	err = c.pgUpgrade(ctx, false)
+	if err = job.Upgrade(ctx); err == nil {
+		_, err = job.Finish(ctx)
+	}
 	err = errors.Join(err, old.releaseOldDirectory())
 	old.walCache.invalidate()
 	old.converting.Store(false)
@@ -250,12 +210,21 @@ func (i *Instance) Analyze(ctx context.Context) error {
 	if err := c.PgConn().Exec(ctx, "SET lock_timeout = 0;"+rolesSQL).Close(); err != nil {
 		return err
 	}
-	mode := "--analyze-in-stages"
-	if i.major >= 18 { // pg_upgrade has kept statistics that are better than the first stages'
-		mode = "--analyze-only"
+	superuser, err := i.inspection(ctx)
+	if err != nil {
+		return err
 	}
-	cmd := i.command(ctx, "vacuumdb", "--all", mode, "-j", strconv.Itoa(min(runtime.NumCPU(), 4)), "-w", "-h", i.cfg.RunDir, "-p", strconv.Itoa(i.cfg.Port), "-U", roleAgent)
-	cmd.Env = append(cmd.Env, "PGOPTIONS=-c statement_timeout=0 -c default_transaction_read_only=off")
-	_, err = i.output(cmd)
-	return err
+	return pgupgrade.Analyze(ctx, superuser, i.major)
+}
+
+// inspection returns the configuration for agent sessions that visit each database.
+func (i *Instance) inspection(ctx context.Context) (*pgx.ConnConfig, error) {
+	c, err := i.Connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer closeConn(c)
+	cfg := c.Config()
+	cfg.RuntimeParams["application_name"], cfg.RuntimeParams["lock_timeout"] = inspectApplication, "10s"
+	return cfg, nil
 }

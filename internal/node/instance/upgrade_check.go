@@ -5,20 +5,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
-	"syscall"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
-	"github.com/holdfast-db/holdfast/internal/postgres"
-	"github.com/holdfast-db/holdfast/internal/sys/wait"
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgupgrade"
 )
 
 // UpgradeCheck is one member's verdict on a major upgrade.
@@ -30,6 +26,21 @@ type UpgradeCheck struct {
 
 	Size int64 `json:"size_bytes"` // of its databases
 	Free int64 `json:"free_bytes"` // beside its data directory
+
+	Rehearsed *Rehearsed `json:"rehearsed,omitempty"` // on a primary that has passed
+	// Collations has the new version's collation version for each provider that indexes depend on.
+	Collations map[string]string `json:"collations,omitempty"`
+}
+
+// SortsDifferently returns the problems of a standby whose new version would not sort as the primary's.
+func (c UpgradeCheck) SortsDifferently(primary UpgradeCheck) (problems []string) {
+	for _, provider := range slices.Sorted(maps.Keys(c.Collations)) {
+		if want, used := primary.Collations[provider]; used && c.Collations[provider] != want {
+			problems = append(problems, fmt.Sprintf("PostgreSQL %d has the %s collation version %s, and %s on the primary, so indexes would miss rows here: install the same build and OS release",
+				c.To, provider, c.Collations[provider], want))
+		}
+	}
+	return problems
 }
 
 // FitsTwice reports whether a clone fits beside the old data directory.
@@ -42,125 +53,60 @@ func (c *UpgradeCheck) add(err error) (failed bool) {
 	return err != nil
 }
 
-// upgradeFacts is what an upgrade needs to know from the running server.
-type upgradeFacts struct {
-	primary, columnVersions  bool
-	installUser              string
-	encoding, collate, ctype string
-	provider, locale         string
-	size, catalogSize        int64
-	prepared, logicalSlots   []string
-	subscriptions            []string
-	otherSlots               []string
-	extensions               []extension
-	libraries                []string
-}
-
-type extension struct{ Database, Name, Version string }
-
-func (f upgradeFacts) localeOptions(major int) []string {
-	args := []string{"-E", f.encoding, "--locale=C", "--lc-collate=" + f.collate, "--lc-ctype=" + f.ctype}
-	switch {
-	case f.provider == "i":
-		args = append(args, "--locale-provider=icu", "--icu-locale="+f.locale)
-	case f.provider == "b" && major >= 17:
-		args = append(args, "--locale-provider=builtin", "--builtin-locale="+f.locale)
-	}
-	return args
-}
-
-const upgradeFactsSQL = `SELECT NOT pg_is_in_recovery(), pg_get_userbyid(10)::text, pg_encoding_to_char(encoding)::text, datcollate::text, datctype::text,
-	coalesce(j->>'datlocprovider', 'c'), coalesce(j->>'datlocale', j->>'daticulocale', ''),
-	(SELECT sum(pg_database_size(oid))::bigint FROM pg_database),
-	ARRAY(SELECT gid FROM pg_prepared_xacts), ARRAY(SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'logical'),
-	ARRAY(SELECT subname::text FROM pg_subscription), ARRAY(SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary),
-	ARRAY(SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1)
-FROM pg_database d, to_jsonb(d) j WHERE datname = 'template0'`
-
-const databaseFactsSQL = `SELECT ARRAY(SELECT extname::text FROM pg_extension ORDER BY oid), ARRAY(SELECT extversion FROM pg_extension ORDER BY oid),
-	ARRAY(SELECT DISTINCT probin FROM pg_proc p JOIN pg_language l ON l.oid = prolang WHERE lanname = 'c' AND p.oid >= 16384 AND probin IS NOT NULL),
-	(SELECT sum(pg_total_relation_size(oid))::bigint FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind = 'r' AND NOT relisshared AND relname <> 'pg_largeobject'),
-	` + postgres.HasColumnVersionsSQL
-
-func (i *Instance) upgradeFacts(ctx context.Context) (f upgradeFacts, err error) {
-	c, err := i.Connect(ctx)
-	if err != nil {
-		return f, err
-	}
-	defer closeConn(c)
-	var databases []string
-	if err := c.QueryRow(ctx, upgradeFactsSQL).Scan(&f.primary, &f.installUser, &f.encoding, &f.collate, &f.ctype, &f.provider, &f.locale,
-		&f.size, &f.prepared, &f.logicalSlots, &f.subscriptions, &f.otherSlots, &databases); err != nil {
-		return f, err
-	}
-	f.otherSlots = slices.DeleteFunc(f.otherSlots, func(slot string) bool {
-		_, member := ParseSlot(slot)
-		return member || strings.HasPrefix(slot, "holdfast_")
-	})
-	for _, database := range databases {
-		cfg := c.Config()
-		cfg.Database, cfg.RuntimeParams["lock_timeout"] = database, "10s"
-		cfg.RuntimeParams["application_name"] = inspectApplication
-		if err := f.addDatabase(ctx, cfg); err != nil {
-			return f, fmt.Errorf("database %s: %w", database, err)
-		}
-	}
-	return f, nil
-}
-
-func (f *upgradeFacts) addDatabase(ctx context.Context, cfg *pgx.ConnConfig) error {
-	c, err := pgx.ConnectConfig(ctx, cfg)
-	if err != nil {
-		return err
-	}
-	defer closeConn(c)
-	var names, versions, libraries []string
-	var catalog int64
-	var columnVersions bool
-	err = c.QueryRow(ctx, databaseFactsSQL).Scan(&names, &versions, &libraries, &catalog, &columnVersions)
-	f.columnVersions = f.columnVersions || columnVersions
-	for n, name := range names {
-		f.extensions = append(f.extensions, extension{cfg.Database, name, versions[n]})
-	}
-	f.libraries, f.catalogSize = slices.Compact(slices.Sorted(slices.Values(append(f.libraries, libraries...)))), f.catalogSize+catalog
-	return err
-}
-
 // plainPath matches what pg_upgrade passes through a shell unharmed.
 var plainPath = regexp.MustCompile(`^[\w@%+=:,./-]+$`)
 
 // PrepareUpgrade checks this member for an upgrade to the programs in bin, and leaves the
 // running server alone. The caller must call DiscardConversion before, and after unless it runs
-// the result. That is nil if there are problems.
-func (i *Instance) PrepareUpgrade(ctx context.Context, bin string) (*Conversion, UpgradeCheck) {
-	cfg := i.cfg
-	cfg.BinDir, cfg.DataDir, cfg.Major = bin, i.upgradeDir(), 0
-	c := &Conversion{old: i, next: &env{cfg: cfg, log: i.log, user: i.user, ctx: i.ctx}}
+// the result. That is nil if there are problems, or if nothing was rehearsed.
+func (i *Instance) PrepareUpgrade(ctx context.Context, bin string, rehearse bool) (*Conversion, UpgradeCheck) {
+	c := &Conversion{old: i, next: i.sibling(i.upgradeDir(), bin, 0)}
 	check := UpgradeCheck{From: i.major}
 	err := c.checkPrograms(ctx)
 	if check.To = c.next.major; check.add(err) {
 		return nil, check
 	}
-	if c.from, err = i.upgradeFacts(ctx); err != nil {
-		check.add(fmt.Errorf("cannot inspect Postgres: %w", err))
+	superuser, err := c.inspect(ctx)
+	if check.add(err) {
 		return nil, check
 	}
-	check.Size = c.from.size
-	if check.Free, err = freeSpaceFor(i.cfg.DataDir); check.add(cmp.Or(err, c.checkDisk(check.Free))) || check.add(c.initdb(ctx)) {
+	check.Size = c.from.Size
+	if check.Free, err = freeSpaceFor(i.cfg.DataDir); check.add(cmp.Or(err, c.checkDisk(check.Free))) || check.add(c.initdb(ctx, c.next)) {
 		return nil, check
 	}
 	c.checkObjects(&check)
-	check.add(c.checkMinor(ctx))
 	if c.checkSettings(ctx, &check) {
 		c.checkExtensions(ctx, &check)
+		check.Collations, err = c.collationVersions(ctx)
+		check.add(err)
 	}
-	if c.from.primary && len(check.Problems) == 0 {
-		check.add(c.checkLive(ctx))
+	if rehearse && len(check.Problems) == 0 {
+		c.rehearse(ctx, superuser, &check)
 	}
-	if len(check.Problems) > 0 {
+	if len(check.Problems) > 0 || !rehearse {
 		return nil, check
 	}
 	return c, check
+}
+
+func (c *Conversion) inspect(ctx context.Context) (*pgx.ConnConfig, error) {
+	superuser, err := c.old.inspection(ctx)
+	if err == nil {
+		c.from, err = pgupgrade.Inspect(ctx, superuser)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("cannot inspect Postgres: %w", err)
+	}
+	return superuser, nil
+}
+
+// Recheck reads the facts again, and returns the obstacles that have appeared during the rehearsal.
+func (c *Conversion) Recheck(ctx context.Context) (problems []string) {
+	var check UpgradeCheck
+	if _, err := c.inspect(ctx); !check.add(err) {
+		c.checkObjects(&check)
+	}
+	return check.Problems
 }
 
 func (c *Conversion) checkPrograms(ctx context.Context) (err error) {
@@ -191,27 +137,15 @@ func (c *Conversion) checkDisk(free int64) error {
 	if copies := tablespaceCopies(c.old.cfg.DataDir, c.next.major); len(copies) > 0 {
 		return fmt.Errorf("a tablespace already has files of PostgreSQL %d in %s: move them away", c.next.major, resolveSymlinks(copies[0]))
 	}
-	if need := 256<<20 + 3*c.from.catalogSize; free < need { // new catalogs, their dump and their WAL
+	if need := 256<<20 + 6*c.from.CatalogSize; free < need { // a copy of the catalogs, the new ones, their dump and their WAL
 		return fmt.Errorf("%d MB are free beside %s, and the upgrade needs %d MB: free disk space", free>>20, c.old.cfg.DataDir, need>>20)
 	}
 	return nil
 }
 
-// checkMinor finds a failure that pg_upgrade --check misses, because it restores no schema.
-func (c *Conversion) checkMinor(ctx context.Context) error {
-	if !c.from.columnVersions {
-		return nil
-	}
-	// initdb has just written the configuration, so only an unknown name can fail.
-	if _, err := c.next.effectiveSetting(ctx, postgres.ColumnVersionSetting); err == nil || ctx.Err() != nil {
-		return ctx.Err()
-	}
-	return fmt.Errorf("PostgreSQL %d.%d is too old to restore this cluster's tables (pg_attver): install the newest minor release of version %[1]d", c.next.major, c.next.minor)
-}
-
-// checkObjects names what pg_upgrade would refuse only after the stop, or drop without a word.
+// checkObjects names what pg_upgrade would refuse without naming it, or drop without a word.
 func (c *Conversion) checkObjects(check *UpgradeCheck) {
-	if !c.from.primary {
+	if !c.from.Primary {
 		return
 	}
 	note := func(into *[]string, names []string, format string) {
@@ -219,12 +153,16 @@ func (c *Conversion) checkObjects(check *UpgradeCheck) {
 			*into = append(*into, fmt.Sprintf(format, strings.Join(names, ", ")))
 		}
 	}
-	note(&check.Problems, c.from.prepared, "prepared transactions are open (%s): run COMMIT PREPARED or ROLLBACK PREPARED")
-	note(&check.Problems, c.from.logicalSlots, "logical replication slots do not survive the upgrade (%s): let their consumers catch up, drop the slots, and create them again afterwards")
+	note(&check.Problems, c.from.Prepared, "prepared transactions are open (%s): run COMMIT PREPARED or ROLLBACK PREPARED")
+	note(&check.Problems, c.from.LogicalSlots, "logical replication slots do not survive the upgrade (%s): let their consumers catch up, drop the slots, and create them again afterwards")
 	if c.old.major < 17 {
-		note(&check.Problems, c.from.subscriptions, "subscriptions lose their position in an upgrade from before version 17 (%s): drop them, and create them again afterwards")
+		note(&check.Problems, c.from.Subscriptions, "subscriptions lose their position in an upgrade from before version 17 (%s): drop them, and create them again afterwards")
 	}
-	note(&check.Warnings, c.from.otherSlots, "these physical replication slots are dropped, and their standbys need a new base backup: %s")
+	otherSlots := slices.DeleteFunc(slices.Clone(c.from.PhysicalSlots), func(slot string) bool {
+		_, member := ParseSlot(slot)
+		return member || strings.HasPrefix(slot, "holdfast_")
+	})
+	note(&check.Warnings, otherSlots, "these physical replication slots are dropped, and their standbys need a new base backup: %s")
 	if c.old.HasArchiveCommand() {
 		check.Warnings = append(check.Warnings, "archive_command will get WAL of a new system identifier: prepare its repository, as with `pgbackrest stanza-upgrade`")
 	}
@@ -252,74 +190,85 @@ func (c *Conversion) checkSettings(ctx context.Context, check *UpgradeCheck) (ok
 // checkExtensions asks the new version for every extension and library in use. pg_upgrade checks
 // only libraries, and only on the primary.
 func (c *Conversion) checkExtensions(ctx context.Context, check *UpgradeCheck) {
-	list := filepath.Join(c.next.cfg.DataDir, "holdfast.extensions")
-	defer func() { _ = os.Remove(list) }()
-	if check.add(c.next.singleUserIn(ctx, "postgres", "COPY (SELECT name, default_version FROM pg_available_extensions) TO '"+list+"'\n")) {
+	available, err := c.askNew(ctx, "SELECT name, default_version FROM pg_available_extensions")
+	if check.add(err) {
 		return
 	}
-	text, err := c.next.readAsPostgres(list)
-	available := map[string]string{}
-	for line := range strings.Lines(string(text)) {
-		name, version, _ := strings.Cut(strings.TrimSpace(line), "\t")
-		available[name] = version
-	}
-	missing := check.add(err)
-	for _, x := range c.from.extensions {
+	missing := false
+	for _, x := range c.from.Extensions {
 		if version, ok := available[x.Name]; !ok {
 			missing = check.add(fmt.Errorf("database %s uses the extension %s, which PostgreSQL %d lacks: install it, or drop it", x.Database, x.Name, c.next.major))
-		} else if version != x.Version && c.from.primary {
-			check.Warnings = append(check.Warnings, fmt.Sprintf("afterwards, run ALTER EXTENSION %s UPDATE in database %s (%s to %s)", pgx.Identifier{x.Name}.Sanitize(), x.Database, x.Version, version))
+		} else if version != x.Version && c.from.Primary {
+			text := fmt.Sprintf("afterwards, run ALTER EXTENSION %s UPDATE in database %s (%s to %s)", pgx.Identifier{x.Name}.Sanitize(), x.Database, x.Version, version)
+			if len(x.Granted) > 0 {
+				text += ". That may reset the privileges that you have changed on " + someOf(x.Granted) + ", so check them then"
+			}
+			check.Warnings = append(check.Warnings, text)
 		}
 	}
-	var load strings.Builder
-	for _, library := range c.from.libraries {
-		load.WriteString("LOAD E'" + strings.NewReplacer(`\`, `\\`, "'", `\'`, "\n", `\n`).Replace(library) + "'\n")
-	}
-	if missing || load.Len() == 0 {
+	if missing {
 		return
 	}
-	if err := c.next.singleUserIn(ctx, "postgres", load.String()); err != nil {
-		check.add(fmt.Errorf("PostgreSQL %d cannot load a library that functions use: %s: install it, or drop them", c.next.major, lastLines(err.Error(), 1)))
+	if err := c.load(ctx, c.from.Libraries); err != nil {
+		check.add(fmt.Errorf("PostgreSQL %d cannot load a library that functions use: %w: install it, or drop them", c.next.major, err))
+	}
+	if c.from.Primary { // the rehearsal names the role
+		return
+	}
+	if err := c.load(ctx, c.from.Preloads); err != nil {
+		check.add(fmt.Errorf("PostgreSQL %d cannot load a library that a role or a database preloads: %w: install it, or reset that setting", c.next.major, err))
 	}
 }
 
-// checkLive runs pg_upgrade --check, which must log in as the role that initdb created.
-func (c *Conversion) checkLive(ctx context.Context) (err error) {
-	name := c.from.installUser
-	if strings.ContainsAny(name, "\"\n") {
-		return fmt.Errorf("the bootstrap superuser's name %s cannot be used in pg_hba.conf: rename the role", strconv.Quote(name))
+// askNew runs a query of names and values on the empty new directory.
+func (c *Conversion) askNew(ctx context.Context, sql string) (map[string]string, error) {
+	file := filepath.Join(c.next.cfg.DataDir, "holdfast.answer")
+	defer func() { _ = os.Remove(file) }()
+	if err := c.next.singleUserIn(ctx, "postgres", "COPY ("+sql+") TO '"+file+"'\n"); err != nil {
+		return nil, err
 	}
-	defer func() { err = errors.Join(err, c.old.admitInstallUser(context.WithoutCancel(ctx), "")) }()
-	if err := c.old.admitInstallUser(ctx, name); err != nil {
-		return err
+	text, err := c.next.readAsPostgres(file)
+	values := map[string]string{}
+	for line := range strings.Lines(string(text)) {
+		name, value, _ := strings.Cut(strings.TrimSpace(line), "\t")
+		values[name] = value
 	}
-	return c.pgUpgrade(ctx, true)
+	return values, err
 }
 
-// admitInstallUser lets root and the Postgres user log in as name over the socket, until it is
-// called with "".
-func (i *Instance) admitInstallUser(ctx context.Context, name string) error {
-	i.config.installUser.Store(&name)
-	s := i.postmaster.current()
-	if s == nil {
+// collationVersions returns the highest version that initdb has recorded for each provider in use.
+func (c *Conversion) collationVersions(ctx context.Context) (map[string]string, error) {
+	if len(c.from.Collations) == 0 {
+		return nil, nil
+	}
+	recorded, err := c.askNew(ctx, "SELECT CASE collprovider WHEN 'i' THEN 'ICU' ELSE 'libc' END, max(collversion) FROM pg_collation WHERE collprovider IN ('i', 'c') AND collversion <> '' GROUP BY 1")
+	versions := map[string]string{}
+	for _, u := range c.from.Collations {
+		versions[u.Provider] = cmp.Or(recorded[u.Provider], "none")
+	}
+	return versions, err
+}
+
+// load loads libraries into the new version.
+func (c *Conversion) load(ctx context.Context, libraries []string) error {
+	if len(libraries) == 0 {
 		return nil
 	}
-	if err := cmp.Or(i.access.refreshRules(), proc.Signal(s.Process, syscall.SIGHUP)); err != nil || name == "" {
-		return err
+	var sql strings.Builder
+	for _, library := range libraries {
+		sql.WriteString("LOAD " + pgupgrade.Literal(library) + "\n")
 	}
-	c, err := i.Connect(ctx)
-	if err != nil {
-		return err
+	if err := c.next.singleUserIn(ctx, "postgres", sql.String()); err != nil {
+		return errors.New(lastLines(err.Error(), 1))
 	}
-	defer closeConn(c)
-	cfg := c.Config()
-	cfg.User, cfg.RuntimeParams = name, nil
-	return wait.Retry(ctx, 5*time.Second, 20*time.Millisecond, func() error {
-		c, err := pgx.ConnectConfig(ctx, cfg)
-		if err != nil {
-			return fmt.Errorf("pg_upgrade must log in as %s: %w", name, connectCause(err))
-		}
-		closeConn(c)
-		return nil
-	})
+	return nil
+}
+
+// someOf lists the first few names.
+func someOf(names []string) string {
+	const shown = 5
+	if len(names) > shown {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:shown], ", "), len(names)-shown)
+	}
+	return strings.Join(names, ", ")
 }

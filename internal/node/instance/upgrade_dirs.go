@@ -23,6 +23,7 @@ import (
 // This file installs and discards a Conversion's directory. Every step can be repeated after a crash.
 
 func (en *env) upgradeDir() string       { return en.cfg.DataDir + ".holdfast-upgrade" }
+func (en *env) rehearsalDir() string     { return en.upgradeDir() + "-check" }
 func (en *env) upgradeSocketDir() string { return filepath.Join(en.cfg.RunDir, "upgrade") }
 func (en *env) upgradeLogPath() string   { return filepath.Join(en.cfg.StateDir, "pg_upgrade.log") }
 
@@ -118,7 +119,7 @@ func (i *Instance) DiscardConversion() error {
 		return errors.New("a clone is in progress")
 	}
 	defer i.rebuilder.cloneMu.Unlock()
-	if err := stopServersIn(i.upgradeDir()); err != nil {
+	if err := cmp.Or(stopServersIn(i.upgradeDir()), i.discardRehearsal()); err != nil {
 		return err
 	}
 	if layout, _ := disklayout.Read(i.cfg.DataDir); layout.WAL != "" {

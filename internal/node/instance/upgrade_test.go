@@ -1,31 +1,14 @@
 package instance
 
-import (
-	"strings"
-	"testing"
-	"unicode/utf8"
-)
+import "testing"
 
-const failedCheck = `Checking cluster versions                                     ok
-Checking for presence of required libraries                   fatal
-
-Your installation references loadable libraries that are missing:
-    /data/pg_upgrade_output.d/20260301/loadable_libraries.txt
-Failure, exiting
-`
-
-func TestFailureText(t *testing.T) {
-	const want = "Checking for presence of required libraries fatal Your installation references loadable libraries that are missing: In database: shop"
-	if got := failureText(failedCheck, "In database: shop\n"); got != want {
-		t.Errorf("got %q, want %q", got, want)
+func TestSortsDifferently(t *testing.T) {
+	primary := UpgradeCheck{To: 18, Collations: map[string]string{"ICU": "153.136.48"}}
+	standby := UpgradeCheck{To: 18, Collations: map[string]string{"ICU": "153.120.42"}}
+	if problems := standby.SortsDifferently(primary); len(problems) != 1 {
+		t.Errorf("another ICU: %q", problems)
 	}
-}
-
-func FuzzFailureText(f *testing.F) {
-	f.Add(failedCheck, strings.Repeat("é", 1000))
-	f.Fuzz(func(t *testing.T, output, report string) {
-		if got := failureText(output, report); len(got) > 1500 || strings.Contains(got, "\n") || !utf8.ValidString(got) {
-			t.Errorf("not one short line: %q", got)
-		}
-	})
+	if problems := primary.SortsDifferently(primary); len(problems) != 0 {
+		t.Errorf("the same ICU: %q", problems)
+	}
 }

@@ -31,9 +31,9 @@ type Upgrade struct {
 }
 
 // Ask sends one request. Problems that a check finds are in the reply.
-func (u Upgrade) Ask(ctx context.Context, op api.UpgradeOp, bin string) (r api.UpgradeReply, err error) {
+func (u Upgrade) Ask(ctx context.Context, q api.UpgradeRequest) (r api.UpgradeReply, err error) {
 	u.Agent.CommandTimeout = upgradeRequestTimeout
-	switch err := u.Agent.Call(ctx, http.MethodPost, api.PathUpgrade, api.UpgradeRequest{Op: op, Bin: bin}, &r); {
+	switch err := u.Agent.Call(ctx, http.MethodPost, api.PathUpgrade, q, &r); {
 	case err != nil:
 		return r, err
 	case r.Unknown:
@@ -50,7 +50,7 @@ func (u Upgrade) Abort(ctx context.Context) (api.Status, error) {
 	if err != nil {
 		return s, err
 	}
-	_, err = u.Ask(ctx, api.UpgradeAbort, "")
+	_, err = u.Ask(ctx, api.UpgradeRequest{Op: api.UpgradeAbort})
 	if _, refused := errors.AsType[*admin.RefusedError](err); refused || !s.Upgrade.Active() { // otherwise the rollback may have restarted the agent
 		return s, cmp.Or(err, errors.New("no upgrade was in progress"))
 	}
@@ -101,7 +101,7 @@ func upgradeStep(s api.Status) (step, detail string, busy bool) {
 	unhealthy := checkHealth(s, 0)
 	switch {
 	case u.Active():
-		return u.Activity(), detail, busy || s.Majority() && (u.Phase == cluster.UpgradeConverting || u.Phase == cluster.UpgradeAnalyzing && s.Open)
+		return u.Activity(), detail, busy || s.Majority() && (u.Phase == cluster.UpgradeStopping || u.Phase == cluster.UpgradeConverting || u.Phase == cluster.UpgradeAnalyzing && s.Open)
 	case u.Phase == cluster.UpgradeRolledBack && s.Open:
 	case u.Phase == cluster.UpgradeRolledBack:
 		return fmt.Sprintf("starting PostgreSQL %d again", u.From), detail, false

@@ -1,0 +1,136 @@
+package instance
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgupgrade"
+)
+
+// Rehearsed is what an upgrade of a copy without rows has shown.
+type Rehearsed struct {
+	Seconds      float64  `json:"seconds"`
+	Files        int      `json:"files"`                   // in the data directory
+	Copies       bool     `json:"copies,omitempty"`        // the upgrade copies the files, to rebuild indexes
+	ReindexBytes int64    `json:"reindex_bytes,omitempty"` // that this reads
+	Notes        []string `json:"notes,omitempty"`         // about those indexes
+}
+
+func (en *env) rehearsalDirs() (from, to string) {
+	return filepath.Join(en.rehearsalDir(), "old"), filepath.Join(en.rehearsalDir(), "new")
+}
+
+func (en *env) discardRehearsal() error {
+	from, to := en.rehearsalDirs()
+	return cmp.Or(stopServersIn(from), stopServersIn(to), os.RemoveAll(en.rehearsalDir()))
+}
+
+// rehearse upgrades a copy of the primary's schema, exactly as Run would upgrade the real directory.
+func (c *Conversion) rehearse(ctx context.Context, superuser *pgx.ConnConfig, check *UpgradeCheck) {
+	defer func() { check.add(c.old.discardRehearsal()) }()
+	job, files, err := c.copySchema(ctx, superuser)
+	for tries := 1; errors.Is(err, pgupgrade.ErrSchemaChanged) && tries < 3; tries++ {
+		job, files, err = c.copySchema(ctx, superuser)
+	}
+	if err != nil {
+		check.add(fmt.Errorf("cannot copy the schema for a rehearsal: %w", err))
+		return
+	}
+	began := time.Now()
+	if check.add(job.Upgrade(ctx)) {
+		return
+	}
+	resorts, err := job.Finish(ctx)
+	if joined, ok := err.(interface{ Unwrap() []error }); ok { //nolint:errorlint // each is a problem of its own
+		for _, err := range joined.Unwrap() {
+			check.add(err)
+		}
+		return
+	} else if check.add(err) {
+		return
+	}
+	c.copies = len(resorts) > 0
+	check.Rehearsed = &Rehearsed{Seconds: time.Since(began).Seconds(), Files: files, Copies: c.copies}
+	for _, r := range resorts {
+		check.Rehearsed.Notes = append(check.Rehearsed.Notes, describeResort(r))
+		bytes, err := r.Bytes(ctx, superuser)
+		check.add(err)
+		check.Rehearsed.ReindexBytes += bytes
+	}
+	if c.copies {
+		check.add(c.checkCopySpace())
+	}
+}
+
+func (c *Conversion) copySchema(ctx context.Context, superuser *pgx.ConnConfig) (job pgupgrade.Job, files int, err error) {
+	old := c.old
+	fromDir, toDir := old.rehearsalDirs()
+	from, to := old.sibling(fromDir, old.cfg.BinDir, old.major), old.sibling(toDir, c.next.cfg.BinDir, c.next.major)
+	if err := cmp.Or(old.discardRehearsal(), old.makeDir(old.rehearsalDir(), 0o700), old.makeDir(fromDir, 0o700)); err != nil {
+		return job, 0, err
+	}
+	job, err = c.job(from, to)
+	if err = cmp.Or(err, c.carryConfig(from)); err != nil {
+		return job, 0, err
+	}
+	job.Rehearsal = true
+	initialized := make(chan error)
+	go func() { initialized <- c.initdb(ctx, to) }()
+	files, err = job.CopySchema(ctx, old.cfg.DataDir, superuser)
+	return job, files, cmp.Or(err, <-initialized)
+}
+
+func describeResort(r pgupgrade.Resort) string {
+	var changes, indexes, partitions []string
+	for _, u := range r.Collations {
+		if u.Recorded == u.Actual {
+			changes = append(changes, u.String()+" folds case differently")
+		} else {
+			changes = append(changes, fmt.Sprintf("%s changes from version %s to %s", u, cmp.Or(u.Recorded, "unknown"), u.Actual))
+		}
+	}
+	for _, d := range r.Dependents {
+		if d.Bound == "" {
+			indexes = append(indexes, d.Name)
+		} else {
+			partitions = append(partitions, d.Name)
+		}
+	}
+	notes := []string{someOf(changes)}
+	if len(indexes) > 0 {
+		notes = append(notes, "The upgrade rebuilds these indexes before it admits clients: "+someOf(indexes))
+	}
+	if len(partitions) > 0 {
+		notes = append(notes, "It rolls back if rows no longer belong in these partitions: "+someOf(partitions))
+	}
+	return strings.Join(notes, ". ")
+}
+
+// checkCopySpace requires room for a second copy of the data on each file system.
+func (c *Conversion) checkCopySpace() error {
+	data := c.old.cfg.DataDir
+	needs := map[uint64]int64{} // by device
+	for _, dir := range append([]string{filepath.Join(data, "base")}, tablespaceCopies(data, c.old.major)...) {
+		dir = resolveSymlinks(dir)
+		var st syscall.Stat_t
+		free, err := freeSpaceFor(dir)
+		if err = cmp.Or(err, syscall.Stat(dir, &st)); err != nil {
+			return err
+		}
+		needs[st.Dev] += treeSize(dir)
+		if need := needs[st.Dev] + needs[st.Dev]/4 + 256<<20; free < need { // also for sorting, and for the new indexes
+			return fmt.Errorf("to rebuild indexes for a new collation version, the upgrade copies the data. That needs %d MB beside %s, and %d MB are free: "+
+				"free disk space, or install a PostgreSQL %d that is built with the present version's ICU", need>>20, dir, free>>20, c.next.major)
+		}
+	}
+	return nil
+}
