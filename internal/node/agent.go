@@ -167,6 +167,7 @@ func runOnce(ctx context.Context, o *Options) error {
 	}
 	a.work.Go(func() { a.admin.imports.Run(ctx) })
 	a.work.Go(func() { a.upgrade.run(ctx) })
+	a.work.Go(func() { a.status.collations.run(ctx) })
 	a.work.Go(func() { a.reload.watchNodeFile(ctx) })
 	a.work.Go(func() { a.platform().Run(ctx, control) })
 	return newEventLoop(a, control.roleWake).run(ctx, disk)
@@ -223,6 +224,7 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
 	a.startup = &bootstrapper{process: p, obs: a.obs, store: a.store, client: a.client, members: a.members, inst: a.inst, archive: a.archive, recovery: a.recovery}
 	a.admin = &adminServer{process: p, obs: a.obs, store: a.store, client: a.client, peers: a.peers, inst: a.inst, archive: a.archive,
 		status: a.status, reload: a.reload, recovery: a.recovery, proxies: a.proxies}
+	a.status.collations = &collationWatch{process: p, obs: a.obs, client: a.client, inst: a.inst}
 	a.admin.imports = newImporter(p, a.obs, a.client)
 	a.upgrade = &upgrader{process: p, obs: a.obs, store: a.store, client: a.client, status: a.status, inst: a.inst, archive: a.archive,
 		proxies: a.proxies, imports: a.admin.imports, reload: a.reload, tracker: change.UpgradeTracker{Silence: upgradeSilence, Overdue: upgradeOverdue}}

@@ -24,6 +24,8 @@ type reporter struct {
 	proxies   *proxyLink
 	reload    *reloader
 	readiness readiness
+
+	collations *collationWatch
 }
 
 // local returns this node's status. It never waits for I/O.
@@ -45,6 +47,7 @@ func (r *reporter) local() api.Local {
 	if r.inst != nil {
 		l.OwnRules = r.reload.rules.Load()
 		l.Lowered, l.Copying, l.Settings = r.inst.Lowered(), r.inst.Copying(), r.inst.SettingsStatus()
+		l.Collations = r.collations.uses()
 	}
 	return l
 }

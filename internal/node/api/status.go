@@ -10,6 +10,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/diskusage"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
+	"github.com/holdfast-db/holdfast/internal/postgres/collation"
 )
 
 // Local is what one agent says of itself.
@@ -48,6 +49,8 @@ type Local struct {
 	OwnRules *[]string               `json:"own_hba,omitempty"` // postgres.hba in its node.yaml; nil from an older agent
 
 	Pages *pagecheck.Status `json:"pages,omitempty"`
+
+	Collations []collation.Use `json:"collations,omitempty"` // those that indexes depend on, except C
 
 	Archive backup.Status `json:"archive,omitzero"`
 	Proxies []Proxy       `json:"proxies,omitempty"`

@@ -70,9 +70,10 @@ type checker struct {
 		at  time.Time
 	}
 
-	mu       sync.Mutex
-	last     checkResult
-	nodeFile error
+	mu         sync.Mutex
+	last       checkResult
+	nodeFile   error
+	collations string // see ReportCollations
 	// validConf has the texts of the last configuration that could start, and invalidConf says
 	// that the present one cannot.
 	validConf   map[string][]byte
@@ -103,13 +104,16 @@ type checkResult struct {
 // annotate adds the latest result to an observation of s.
 func (ck *checker) annotate(v *cluster.Postgres, s *server) {
 	ck.mu.Lock()
-	r := ck.last
+	r, collations := ck.last, ck.collations
 	ck.mu.Unlock()
 	v.Problem, v.NeedsRestart, v.CannotStart = r.files, cluster.RestartNone, r.start
 	if s == nil {
 		v.Problem = cmp.Or(ck.failures.last(), r.files)
 	} else if s == r.of && !v.Primary {
 		v.Problem, v.NeedsRestart = cmp.Or(r.files, r.replay), r.restart
+	}
+	if !v.Primary {
+		v.Problem = cmp.Or(v.Problem, collations)
 	}
 }
 

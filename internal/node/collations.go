@@ -1,0 +1,123 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
+	"github.com/holdfast-db/holdfast/internal/postgres/collation"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
+)
+
+var alarmCollationVersion = alarm.Define("collation-version")
+
+const (
+	// A library's version changes only with a start of Postgres, but an index can be created at
+	// any time. Scans are this far apart, or further if they would take over 5 % of the time.
+	collationScanEvery  = 20 * time.Second
+	collationScanWithin = time.Minute
+	// collationRetry applies after a failed scan, and to asking the primary while it differs.
+	collationRetry = 2 * time.Second
+)
+
+// collationWatch compares this member's collation versions with the catalog's and the primary's.
+type collationWatch struct {
+	*process
+	obs    *observations
+	client *transport.Client
+	inst   *instance.Instance
+
+	own atomic.Pointer[[]collation.Use]
+
+	// Used only by run.
+	primary  []collation.Use
+	scanned  int // the postmaster's PID
+	nextScan time.Time
+	asked    cluster.NodeID
+	nextAsk  time.Time
+}
+
+func (w *collationWatch) uses() []collation.Use {
+	if own := w.own.Load(); own != nil {
+		return *own
+	}
+	return nil
+}
+
+func (w *collationWatch) run(ctx context.Context) {
+	for w.inst != nil && pulse.Sleep(ctx, time.Second) {
+		if pid := w.inst.ServerPID(); pid != 0 && (pid != w.scanned || time.Now().After(w.nextScan)) {
+			w.scan(ctx, pid)
+		}
+		own, primary := w.uses(), w.obs.now().ClusterState.Primary.Node
+		if primary == w.self {
+			w.primary = own
+		} else if len(own) > 0 && primary != "" && (primary != w.asked || time.Now().After(w.nextAsk)) {
+			w.ask(ctx, primary)
+		}
+		problem, text := judgeCollations(own, w.primary)
+		w.inst.ReportCollations(problem)
+		w.board.Set(alarmCollationVersion, text)
+	}
+}
+
+// scan adds to the last result if it fails, so that a restart ends no alarm.
+func (w *collationWatch) scan(ctx context.Context, pid int) {
+	ctx, cancel := context.WithTimeout(ctx, collationScanWithin)
+	defer cancel()
+	began := time.Now()
+	uses, err := w.inst.Collations(ctx)
+	pause := collationScanEvery
+	if err != nil {
+		w.log.Debug("cannot read the collation versions", "error", err)
+		uses, pause = append(uses, w.uses()...), collationRetry
+	}
+	w.own.Store(new(collation.Distinct(uses)))
+	w.scanned, w.nextScan, w.nextAsk = pid, time.Now().Add(max(pause, 20*time.Since(began))), time.Time{}
+}
+
+func (w *collationWatch) ask(ctx context.Context, primary cluster.NodeID) {
+	ctx, cancel := context.WithTimeout(ctx, askWithin)
+	defer cancel()
+	var l api.Local
+	err := w.client.Post(ctx, primary, pathStatus, struct{}{}, &l)
+	if err == nil {
+		w.primary = l.Collations
+	}
+	w.asked, w.nextAsk = primary, time.Now().Add(collationScanEvery)
+	if _, _, differs := collation.Differs(w.uses(), w.primary); differs || err != nil {
+		w.nextAsk = time.Now().Add(collationRetry)
+	}
+}
+
+// judgeCollations returns what keeps a member from replacing the primary, and the alarm's text.
+func judgeCollations(own, primary []collation.Use) (problem, alarmText string) {
+	if u, want, found := collation.Differs(own, primary); found {
+		if problem = fmt.Sprintf("it sorts text differently: %s has version %s here, and %s on the primary", u, u.Actual, want); u.Actual == collation.Unavailable {
+			problem = fmt.Sprintf("%s is unavailable here", u)
+		}
+		return problem, "indexes can give wrong results on this member, because " + problem + ". Install the primary's locales, C library and ICU, and restart Postgres"
+	}
+	if i := slices.IndexFunc(own, collation.Use.Mismatch); i >= 0 {
+		u := own[i]
+		refresh := "ALTER COLLATION " + u.Name + " REFRESH VERSION"
+		if u.OID == collation.DefaultOID {
+			refresh = "ALTER DATABASE " + pgx.Identifier{u.Database}.Sanitize() + " REFRESH COLLATION VERSION"
+		}
+		if u.Actual == collation.Unavailable {
+			return "", fmt.Sprintf("%s is unavailable: install its locale, and restart Postgres", u)
+		}
+		return "", fmt.Sprintf("indexes can miss rows and admit duplicates: %s has version %s, and they were built with %s. In that database, run REINDEX DATABASE %s, and then %s",
+			u, u.Actual, u.Recorded, pgx.Identifier{u.Database}.Sanitize(), refresh)
+	}
+	return "", ""
+}
