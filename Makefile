@@ -74,7 +74,7 @@ demo: deps-debian build ## compare three setups through a power cut (about 3 min
 	@scripts/demo
 
 # OPTIONAL names the programs that may be missing. No script here can install these two.
-override OPTIONAL := $(sort $(OPTIONAL) rqlited asyncpg-0.28)
+override OPTIONAL := $(sort $(OPTIONAL) rqlited asyncpg-0.28 schemas)
 export OPTIONAL
 
 test: deps-test build lint docs-check ## lint and the default suite (under 15 minutes on two cores)

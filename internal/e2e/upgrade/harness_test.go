@@ -49,7 +49,9 @@ func oldBin(t testing.TB, newBin string) string {
 func start(t testing.TB, o clustertest.Options, archived bool) *fixture {
 	t.Helper()
 	c := &fixture{t: t, bin: testenv.PostgresMajor(t, newMajor)}
-	o.BinDir = oldBin(t, c.bin)
+	if o.BinDir == "" {
+		o.BinDir = oldBin(t, c.bin)
+	}
 	o.InitFlags = []string{"--profile", "patient"} // the checks run initdb on every member at once
 	if c.Cluster = clustertest.New(t, o); archived {
 		c.archive = "file://" + filepath.Join(c.Dir, "archive")

@@ -18,7 +18,11 @@ import (
 
 const app = clustertest.AppUser
 
-const contents = `SELECT (SELECT sum(id) FROM cold) || ' ' || (SELECT count(*) FROM scratch) || ' ' || convert_from(lo_get(4242), 'UTF8') || ' ' || similarity('word', 'word')`
+const contents = `SELECT (SELECT sum(id) FROM cold) || ' ' || (SELECT count(*) FROM scratch) || ' ' || convert_from(lo_get(4242), 'UTF8') || ' ' || similarity('word', 'word')
+	|| ' ' || (SELECT proacl::text FROM pg_proc WHERE proname = 'citext_hash')`
+
+// generatedChildSQL works before PostgreSQL 16.
+const generatedChildSQL = `CREATE TABLE plain (a int, b int); CREATE TABLE derived (a int, b int GENERATED ALWAYS AS (a * 2) STORED) INHERITS (plain)`
 
 func TestUpgradeThenFailOverAndRestore(t *testing.T) {
 	t.Parallel()
@@ -30,12 +34,17 @@ func TestUpgradeThenFailOverAndRestore(t *testing.T) {
 	primary.MustRun("config", "set", "statement_timeout=77s")
 	primary.Exec(app, "CREATE EXTENSION pg_trgm", "CREATE EXTENSION citext", "CREATE TABLE cold AS SELECT generate_series(1, 1000) id",
 		"CREATE UNLOGGED TABLE scratch AS SELECT generate_series(1, 5)", "SELECT lo_from_bytea(4242, 'large')")
+	primary.Exec(app, wordsSQL, "REVOKE ALL ON FUNCTION citext_hash FROM PUBLIC", "GRANT ALL ON FUNCTION citext_hash TO app",
+		"CREATE TABLE parent (n int) PARTITION BY RANGE (n)", "CREATE TABLE part PARTITION OF parent DEFAULT", "INSERT INTO parent VALUES (1)")
 	want := primary.Exec(app, contents)
 	load := c.StartLoad()
 
-	c.expect(standby, 0, c.args("--check"), "Ready to upgrade", "ALTER EXTENSION")
-	c.expect(standby, 4, c.args())
+	primary.Exec(app, generatedChildSQL)
+	c.expect(standby, 4, c.args("--check"), `cannot restore TABLE "public.derived" in database app`)
+	primary.Exec(app, "DROP TABLE derived")
+	c.expect(standby, 4, c.args(), "Ready to upgrade", "Writes will stop for about", "ALTER EXTENSION", "function public.citext_hash(", "needs confirmation")
 	c.expectVersion(c.old)
+	beforeUpgrade := time.Now()
 	c.expect(standby, 0, c.args("--yes"), "runs PostgreSQL 18", "test-pg18")
 	s := c.AwaitHealthy()
 	c.expectVersion("18")
@@ -45,6 +54,10 @@ func TestUpgradeThenFailOverAndRestore(t *testing.T) {
 	if got := primary.Exec(app, "SELECT current_setting('work_mem') || current_setting('statement_timeout') || (last_analyze IS NOT NULL) FROM pg_stat_user_tables WHERE relname = 'cold'"); got != "7MB77strue" {
 		t.Errorf("settings and statistics: %s", got)
 	}
+	if primary.Exec(app, "SELECT count(*) FROM pg_stats WHERE tablename = 'parent'") != "1" {
+		t.Error("the partitioned table has no statistics")
+	}
+	primary.Exec(app, checkIndexesSQL)
 	if s.Archive.Backups == 0 || len(s.Failovers) != 1 {
 		t.Errorf("backups %d, failovers %d", s.Archive.Backups, len(s.Failovers))
 	}
@@ -54,9 +67,12 @@ func TestUpgradeThenFailOverAndRestore(t *testing.T) {
 	c.awaitClean()
 
 	c.Await("readiness", func(s api.Status) bool { return s.FailoverReady })
+	primary.Exec(app, "UPDATE pg_collation SET collversion = '1.0' WHERE collname = 'en-x-icu'")
 	primary.Kill()
 	load.AwaitWrites()
 	primary.Start()
+	c.awaitAlarm(primary, "built with 1.0")
+	c.Primary().Exec(app, `ALTER COLLATION "en-x-icu" REFRESH VERSION`)
 	c.AwaitHealthy()
 	load.Verify()
 
@@ -64,6 +80,7 @@ func TestUpgradeThenFailOverAndRestore(t *testing.T) {
 	if _, got := c.queryRestored(c.bin, rows); got != c.Primary().Exec(app, rows) {
 		t.Errorf("the restored ledger has %s rows, want %s", got, c.Primary().Exec(app, rows))
 	}
+	c.expect(primary, 1, []string{"restore", "--to", filepath.Join(c.Dir, "early"), "--to-time", beforeUpgrade.Format(time.RFC3339Nano)}, "use --from "+c.archive+"/test, which needs PostgreSQL "+c.old)
 	r, got := c.queryRestored(c.BinDir, "SELECT max(id) FROM ledger", "--from", c.archive+"/"+clustertest.Name)
 	if !strings.Contains(r.Stdout, "later commits are in "+c.archive+"/test-pg18") {
 		t.Error("the restore of the old archive does not name the new one")
@@ -107,6 +124,22 @@ func TestCheckNamesEachObstacle(t *testing.T) {
 	primary.Exec(app, "DROP EXTENSION adminpack", "DROP SUBSCRIPTION feed", "CREATE TABLE procs (p regproc)")
 	c.expect(primary, 4, c.args("--check", "--json"), `"ok": false`, "pg_upgrade", "public.procs.p")
 	primary.Exec(app, "DROP TABLE procs")
+
+	// Each of these stops pg_upgrade or a login only after pg_upgrade --check has passed.
+	for _, o := range []struct {
+		cause, fix string
+		texts      []string
+	}{
+		{"ALTER ROLE app SET force_parallel_mode = on", "ALTER ROLE app RESET ALL", []string{`ALTER ROLE "app" SET "force_parallel_mode"`, "unrecognized"}},
+		{"GRANT EXECUTE ON FUNCTION pg_stat_reset_shared TO app; CREATE VIEW writes AS SELECT buffers_backend FROM pg_stat_bgwriter", "DROP VIEW writes", []string{`VIEW "public.writes" in database app`}},
+		{"ALTER ROLE app SET session_preload_libraries = adminpack", `ALTER ROLE "app" RESET "session_preload_libraries"`,
+			[]string{"role app cannot log in", `run ALTER ROLE "app" RESET "session_preload_libraries"`, "that a role or a database preloads"}},
+	} {
+		primary.Exec(app, o.cause)
+		c.expect(primary, 4, c.args("--check"), o.texts...)
+		primary.Exec(app, o.fix)
+	}
+	primary.Exec(app, "CREATE ROLE locked_out LOGIN; ALTER ROLE locked_out SET session_preload_libraries = absent") // no worse afterwards
 
 	standby.Kill()
 	c.expect(primary, 4, c.args("--check"), standby.Name+" is unreachable")
