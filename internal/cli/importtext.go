@@ -91,7 +91,7 @@ func printSQL(w io.Writer, title string, statements []string) {
 }
 
 func printGoBack(w io.Writer, s pgimport.Status) {
-	printSQL(w, "To go back, stop the application and run this in another database of the source, such as postgres.\n"+
+	printSQL(w, "To go back, stop the application and run this on the source, in another database if you can.\n"+
 		"The source does not have the writes made after the cutover.", s.ReopenSQL)
 }
 

@@ -30,6 +30,7 @@ type facts struct {
 	libraries         []string
 	passwordsReadable bool
 
+	self         string
 	target       targetFacts
 	occupant     occupant
 	settingNames settingNames
@@ -126,6 +127,7 @@ const (
 
 func (r *Runner) gather(ctx context.Context, src *source, spec Spec) (f facts, err error) {
 	h := &r.host
+	f.self = h.Self
 	admin, err := h.connect(ctx, "postgres", nil)
 	if err != nil {
 		return f, err

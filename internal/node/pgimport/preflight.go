@@ -268,8 +268,12 @@ func (r *Report) judgeMembers(spec Spec, f facts) {
 		for _, thing := range m.Missing {
 			lacking[thing] = append(lacking[thing], name)
 		}
-		if m.FreeBytes < f.source.Bytes {
-			r.refuse(fmt.Sprintf("member %s has %s of disk space, and needs about %s", name, units.Bytes(m.FreeBytes), units.Bytes(f.source.Bytes)), "free or add disk space")
+		need := f.source.Bytes
+		if name == f.self {
+			need = max(need, scratchBytes)
+		}
+		if m.FreeBytes < need {
+			r.refuse(fmt.Sprintf("member %s has %s of disk space, and needs about %s", name, units.Bytes(m.FreeBytes), units.Bytes(need)), "free or add disk space")
 		}
 		if m.Revision < revision && (len(spec.ExcludeSchemas) > 0 || closedLimit(spec, f) > 0) {
 			r.refuse("member "+name+" could not continue this import after a failover", "upgrade holdfast on it")

@@ -22,6 +22,8 @@ const (
 	wholeBytes = 100 << 20
 	// sampleBytes is about what it copies of a larger one.
 	sampleBytes = 32 << 20
+	// scratchBytes is the room for the scratch server, with its WAL.
+	scratchBytes = 300 << 20
 	// orphanTime is how long it searches a larger one for rows that violate foreign keys.
 	orphanTime = 15 * time.Second
 )

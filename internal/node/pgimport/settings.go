@@ -78,7 +78,7 @@ SET LOCAL extra_float_digits TO DEFAULT; SET LOCAL bytea_output TO DEFAULT; SET 
 
 // neutralSettings override the database's in the import's own sessions, which include those of
 // pg_restore and the apply worker. A server skips the settings that it does not know.
-var neutralSettings = []string{"role=none", "session_replication_role=replica", "event_triggers=off",
+var neutralSettings = []string{"role=none", "event_triggers=off",
 	"default_transaction_read_only=off", "default_transaction_isolation=read committed", "statement_timeout=0", "lock_timeout=0", "transaction_timeout=0",
 	"idle_session_timeout=0", "idle_in_transaction_session_timeout=0", "temp_file_limit=-1", "exit_on_error=off",
 	"lc_messages=C", "lc_monetary=C", "xmloption=content", "array_nulls=on"}

@@ -176,7 +176,7 @@ func (t *transfer) restore(ctx context.Context, batches []batch, flags ...string
 	defer dir.Close() //nolint:errcheck // a directory
 	params := t.target.params(t.Database)
 	// The commit that ends the phase waits for the standbys.
-	params["options"] = "-c synchronous_commit=off -c session_preload_libraries= -c local_preload_libraries="
+	params["options"] = "-c synchronous_commit=off -c session_replication_role=replica -c session_preload_libraries= -c local_preload_libraries="
 	for _, b := range batches {
 		if err := errors.Join(dir.WriteFile(list, []byte(b.list()), 0o600), t.in.Chown(dir, list)); err != nil {
 			return err
