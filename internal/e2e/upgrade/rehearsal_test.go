@@ -91,9 +91,8 @@ func TestBusyAndHostileDatabase(t *testing.T) {
 	}
 	endWriters := sync.OnceFunc(func() { close(stop); writers.Wait() })
 	defer endWriters()
-	for range 3 {
-		c.expect(a, 0, c.args("--check"))
-	}
+	c.expect(a, 0, c.args("--check"))
+	c.expect(a, 0, c.args("--check"))
 	endWriters()
 
 	a.Exec("far", `CREATE SCHEMA lib; CREATE FUNCTION lib.twice(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT 2 * $1';

@@ -130,13 +130,16 @@ func (j Job) Upgrade(ctx context.Context) error {
 	return fmt.Errorf("pg_upgrade: %w (see %s)", err, j.LogPath)
 }
 
+// noVacuum also keeps the vacuum against wraparound from writing to files that the old directory shares.
+var noVacuum = []string{"autovacuum_freeze_max_age=2000000000", "autovacuum_multixact_freeze_max_age=2000000000"}
+
 // withServer runs fn beside a server on d that no client can reach, and stops it cleanly.
 func (j Job) withServer(ctx context.Context, d Dir, settings []string, fn func(superuser *pgx.ConnConfig) error) error {
 	install, err := localpg.Find(ctx, d.Bin, d.Major, j.OSUser)
 	if err != nil {
 		return err
 	}
-	s, err := install.Start(ctx, d.Path, slices.Concat(j.serverSettings(d), settings)...)
+	s, err := install.Start(ctx, d.Path, slices.Concat(j.serverSettings(d), noVacuum, settings)...)
 	if err != nil {
 		return err
 	}

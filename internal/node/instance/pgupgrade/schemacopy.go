@@ -63,7 +63,7 @@ func (s *schemaCopy) backUp(ctx context.Context, c *pgx.Conn) error {
 	var tablespaces []string
 	if err := c.QueryRow(ctx, `SELECT ARRAY(SELECT oid::text FROM pg_tablespace)
 		FROM pg_create_physical_replication_slot('upgrade_check_' || pg_backend_pid(), true, true)`).Scan(&tablespaces); err != nil {
-		return fmt.Errorf("reserve WAL with a temporary slot: %w", err)
+		return fmt.Errorf("the check needs a free replication slot: %w", err)
 	}
 	var first, last, label string
 	if err := c.QueryRow(ctx, "SELECT pg_walfile_name("+start+")").Scan(&first); err != nil {
@@ -93,7 +93,10 @@ func (s *schemaCopy) backUp(ctx context.Context, c *pgx.Conn) error {
 		if slices.ContainsFunc(links, func(e fs.DirEntry) bool { return isNumber(e.Name()) && !slices.Contains(tablespaces, e.Name()) }) || slices.ContainsFunc(s.holes, s.isNeeded) {
 			return ErrSchemaChanged
 		}
-		return cmp.Or(s.copyWAL(first, last), os.WriteFile(filepath.Join(s.Old.Path, "backup_label"), []byte(label), 0o600))
+		// The configuration came with links to the files of any exclusive backup. Its map names the real tablespaces.
+		labelPath := filepath.Join(s.Old.Path, "backup_label")
+		return cmp.Or(os.RemoveAll(filepath.Join(s.Old.Path, "tablespace_map")), os.RemoveAll(labelPath),
+			s.copyWAL(first, last), os.WriteFile(labelPath, []byte(label), 0o600))
 	})
 }
 
