@@ -86,6 +86,8 @@ func (m *migration) psql(dsn string, args ...string) {
 	m.program(m.BinDir, "psql", append([]string{"-Xq", "-v", "ON_ERROR_STOP=1", "-d", dsn}, args...)...)
 }
 
+var createExtension = regexp.MustCompile(`(?m)^CREATE EXTENSION .* WITH SCHEMA public;$`)
+
 func (m *migration) loadSource() {
 	m.source = pgtest.New(m.t, m.BinDir)
 	m.source.Port, m.source.User = testenv.Port(m.t), "postgres"
@@ -93,8 +95,13 @@ func (m *migration) loadSource() {
 	m.source.Start("listen_addresses=127.0.0.1", "wal_level=logical", "fsync=off", "synchronous_commit=on")
 	m.source.Exec("CREATE ROLE shop LOGIN SUPERUSER PASSWORD '"+shopPassword+"'", "CREATE DATABASE shop OWNER shop",
 		"CREATE ROLE mover LOGIN REPLICATION BYPASSRLS PASSWORD 'mover-secret' IN ROLE shop, pg_signal_backend")
-	m.psql(m.sourceApp(), "-f", m.stem+".sql")
-	m.source.Exec("ALTER ROLE shop NOSUPERUSER") // as after a provider has created the extensions
+	script, err := os.ReadFile(m.stem + ".sql")
+	must(m.t, err)
+	for _, sql := range createExtension.FindAll(script, -1) { // they belong to the administrator, as on a managed service
+		m.psql(m.sourceAdmin(), "-c", string(sql))
+	}
+	m.psql(m.sourceApp(), "-f", m.stem+".sql") // as a superuser, for operator classes and the like
+	m.source.Exec("ALTER ROLE shop NOSUPERUSER")
 }
 
 func (m *migration) runImport(args ...string) clustertest.Result {
@@ -113,7 +120,7 @@ func (m *migration) checkImport() (others []pgimport.Obstacle) {
 	if err := json.Unmarshal([]byte(r.Stdout), &report); err != nil || (r.Code == 0) != (len(report.Obstacles) == 0) {
 		m.t.Fatalf("the import's check: %s", r)
 	}
-	m.t.Logf("the import's check took %.0f s for %d tables. Notes: %q", time.Since(began).Seconds(), report.Tables, report.Notes)
+	m.t.Logf("the import's check took %.0f s for %d tables", time.Since(began).Seconds(), report.Tables)
 	var fixes []string
 	for _, o := range report.Obstacles {
 		if sql := printedSQL.FindString(o.Fix); sql != "" && !m.applied[sql] {
