@@ -185,8 +185,8 @@ func printUpgradeCheck(w io.Writer, r api.UpgradeReply) {
 	for _, p := range r.Problems {
 		fmt.Fprintf(w, "  - %s\n", p)
 	}
-	if d := r.Downtime; d != nil {
-		fmt.Fprintln(w, downtimeText(*d, r.Members[0].Size))
+	if d := r.Downtime; d != nil && r.Members[0].Rehearsed != nil {
+		fmt.Fprintln(w, downtimeText(*d, r.Members[0]))
 	}
 	notes := r.Members[0].Warnings
 	if rehearsed := r.Members[0].Rehearsed; rehearsed != nil {
@@ -200,7 +200,7 @@ func printUpgradeCheck(w io.Writer, r api.UpgradeReply) {
 	}
 }
 
-func downtimeText(d api.Downtime, size int64) string {
+func downtimeText(d api.Downtime, primary api.UpgradeMember) string {
 	span := func(seconds int64) string {
 		if seconds >= 120 {
 			return fmt.Sprintf("%d min", (seconds+30)/60)
@@ -212,7 +212,7 @@ func downtimeText(d api.Downtime, size int64) string {
 		text += fmt.Sprintf(" Rebuilding indexes takes about %s.", span(d.Reindex))
 	}
 	if d.Clone > 0 {
-		text += fmt.Sprintf(" Cloning %s takes %s at an assumed %s/s.", units.Bytes(size), span(d.Clone), units.Bytes(api.CopyRate))
+		text += fmt.Sprintf(" Cloning %s in %d files takes about %s, assuming %s/s.", units.Bytes(primary.Size), primary.Rehearsed.Files, span(d.Clone), units.Bytes(api.CopyRate))
 	}
 	return text
 }
