@@ -122,7 +122,7 @@ var dsnTitle = map[dsn.Form]string{
 	dsn.PGX:     "pgx (Go)",
 	dsn.JDBC:    "JDBC",
 	dsn.Psycopg: "psycopg 3 and psycopg2 (Python)",
-	dsn.Django:  "Django, in settings.py",
+	dsn.Django:  "Django, in settings.py after `import os`",
 
 	dsn.SQLAlchemy: "SQLAlchemy with psycopg2",
 	dsn.Asyncpg:    "asyncpg",
@@ -141,6 +141,10 @@ const dsnHostsAdvice = `- Drivers try the hosts in order, and a dead host adds 1
 
 const dsnPoolAdvice = `- This port pools transactions. LISTEN, SET, advisory locks and temporary tables stay on a server
   connection that other clients share. Use --direct for those, for migrations and for dumps.
+`
+
+const dsnIsolatedAdvice = `- This port pools transactions. A session keeps its server connection while it has a LISTEN, an advisory
+  lock, a temporary table or a held cursor, and a switchover then ends it. Use --direct for long ones.
 `
 
 const dsnDefaultAdvice = `- These strings are safe for COPY, pg_restore and long queries, but a statement sent to a host that
@@ -192,6 +196,8 @@ func printDSN(env Env, form string, o dsn.Options, asJSON bool) error {
 		b.WriteString(dsnHostsAdvice + dsnFastAdvice)
 	case o.Proxy == nil:
 		b.WriteString(dsnHostsAdvice + dsnDefaultAdvice)
+	case o.Proxy.Isolated:
+		b.WriteString(dsnIsolatedAdvice)
 	case o.Proxy.Pooled:
 		b.WriteString(dsnPoolAdvice)
 	}

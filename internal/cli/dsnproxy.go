@@ -12,9 +12,11 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/dsn"
-	"github.com/holdfast-db/holdfast/internal/proxy/pooler"
+	"github.com/holdfast-db/holdfast/internal/proxy"
 )
 
 // proxyChoice is what the flags of `holdfast dsn` say about the proxy.
@@ -32,17 +34,15 @@ func (c proxyChoice) find(ctx context.Context, env Env, f *finder) (*dsn.Proxy, 
 	host, _ := os.Hostname()
 	var s api.Status
 	if file != nil {
-		p := api.Proxy{Connected: true, ProxyReport: api.ProxyReport{Host: host, Listen: file.Listen, ReadListen: file.ReadListen, DirectListen: file.DirectListen}}
-		if file.Pool || c.pool {
-			_, info, _ := pooler.Find(ctx) // without one, assume an old version
-			p.Pooler = &info
-		}
-		s.Proxies = []api.Proxy{p}
+		s.Proxies = c.proxiesOf(ctx, env, file, host)
 	} else {
 		err = f.call(ctx, env, http.MethodGet, "/status", nil, &s)
 	}
 	s.Proxies = slices.DeleteFunc(s.Proxies, func(p api.Proxy) bool { return !p.Connected })
 	if c.address != "" && c.address != anyProxy {
+		if c.direct && describePort(c.address, s.Proxies).Pooled {
+			return nil, fmt.Errorf("--direct: %s is a pooled port; name the address of --direct-listen, or none", c.address)
+		}
 		return c.at(s.Proxies)
 	}
 	if err != nil {
@@ -54,6 +54,29 @@ func (c proxyChoice) find(ctx context.Context, env Env, f *finder) (*dsn.Proxy, 
 	return c.portOf(s.Proxies[max(0, slices.IndexFunc(s.Proxies, func(p api.Proxy) bool { return p.Host == host }))], s.Proxies)
 }
 
+// proxiesOf returns the proxies that run on this host with a file's credential, because their flags
+// override the file. Without any, it describes the one that the file alone would start.
+func (c proxyChoice) proxiesOf(ctx context.Context, env Env, file *config.Proxy, host string) []api.Proxy {
+	var running []api.Proxy
+	if readCredential(file) == nil {
+		if conf, err := pki.ProxyClientTLS([]byte(file.CA)); err == nil {
+			running = slices.DeleteFunc(proxy.Running(ctx, file, conf), func(p api.Proxy) bool { return !p.Connected })
+		}
+	}
+	if local := slices.DeleteFunc(slices.Clone(running), func(p api.Proxy) bool { return p.Host != host }); len(local) > 0 {
+		if i := slices.IndexFunc(local, func(p api.Proxy) bool { return p.Listen == file.Listen }); i > 0 {
+			local[0], local[i] = local[i], local[0]
+		}
+		return local
+	}
+	fmt.Fprintln(env.Stderr, "Warning: the agents list no proxy with this file on this host, so the strings follow the file and not the proxy's flags.")
+	p := api.Proxy{Connected: true, ProxyReport: api.ProxyReport{Host: host, Listen: file.Listen, ReadListen: file.ReadListen, DirectListen: file.DirectListen}}
+	if file.Pool || c.pool {
+		p.Pooler = &api.Pooler{} // it may be of an earlier release
+	}
+	return []api.Proxy{p}
+}
+
 // at describes the given address by the running proxies that use its port.
 func (c proxyChoice) at(running []api.Proxy) (*dsn.Proxy, error) {
 	host, port, err := net.SplitHostPort(c.address)
@@ -62,6 +85,7 @@ func (c proxyChoice) at(running []api.Proxy) (*dsn.Proxy, error) {
 	}
 	p := describePort(c.address, running)
 	p.Pooled = (p.Pooled || c.pool) && !c.direct && !c.read
+	p.Isolated = p.Isolated && p.Pooled
 	return p, nil
 }
 
@@ -89,6 +113,7 @@ func describePort(address string, running []api.Proxy) *dsn.Proxy {
 	for _, p := range running {
 		if _, main, _ := net.SplitHostPort(p.Listen); main == port && p.Pooler != nil {
 			out.PreparedStatements = p.Pooler.PreparedStatements && (out.PreparedStatements || !out.Pooled)
+			out.Isolated = p.Pooler.Isolated && (out.Isolated || !out.Pooled)
 			out.Pooled = true
 		}
 	}

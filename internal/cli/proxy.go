@@ -10,8 +10,10 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"os/signal"
 	"path/filepath"
 	"strings"
+	"syscall"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -54,6 +56,7 @@ func newProxyCmd(env Env) *cobra.Command {
 				level = slog.LevelDebug
 			}
 			o.Log = slog.New(slog.NewTextHandler(env.Stderr, &slog.HandlerOptions{Level: level}))
+			signal.Ignore(syscall.SIGHUP) // log rotation and closed terminals send it
 			notifier := sdnotify.Start(o.Log)
 			defer notifier.Close()
 			o.Listening = func() { notifier.Notify("READY=1") }
@@ -70,7 +73,7 @@ func newProxyCmd(env Env) *cobra.Command {
 	f.StringVar(&state, "state", "", "directory for the last epoch and members (default: $STATE_DIRECTORY, the member's, or ~/.local/state/holdfast)")
 	f.BoolVar(&debug, "debug", false, "enable debug logging")
 	proxyFlags(f, config.DefaultProxy())
-	cmd.AddCommand(newProxyIssueCmd(env), newProxyRevokeCmd(env), newProxyListCmd(env))
+	cmd.AddCommand(newProxyIssueCmd(env), newProxyRevokeCmd(env), newProxyListCmd(env), newProxyDisconnectCmd(env))
 	return cmd
 }
 
@@ -78,14 +81,15 @@ func newProxyCmd(env Env) *cobra.Command {
 func proxyFlags(f *pflag.FlagSet, c *config.Proxy) {
 	f.StringVar(&c.Listen, "listen", c.Listen, "address that leads to the primary")
 	f.StringVar(&c.ReadListen, "read-listen", c.ReadListen, "address that leads to a standby within --max-lag, or else to the primary")
-	f.StringVar(&c.DirectListen, "direct-listen", c.DirectListen, "with --pool: an unpooled address for the primary, for LISTEN, session state and migrations")
+	f.StringVar(&c.DirectListen, "direct-listen", c.DirectListen, "with --pool: an unpooled address that leads to the primary")
 	f.StringVar(&c.HTTP.Listen, "http-listen", c.HTTP.Listen, "address for /health, /ready, /live and /metrics (default: none)")
 	f.StringVar(&c.HTTP.Token, "http-token", c.HTTP.Token, "file with the token for /metrics; required unless --http-listen is a loopback address")
 	f.BoolVar(&c.Pool, "pool", c.Pool, "pool transactions on --listen with PgBouncer")
 	f.IntVar(&c.PoolSize, "pool-size", c.PoolSize, "server connections per role and database")
+	f.StringVar(&c.PoolSessions, "pool-sessions", c.PoolSessions, "isolated, or shared between pooled clients")
 	f.StringVar(&c.HoldTimeout, "hold-timeout", c.HoldTimeout, "how long a client waits for a primary")
 	f.IntVar(&c.MaxWaiting, "max-waiting", c.MaxWaiting, "how many unpooled clients may wait for a primary")
-	f.IntVar(&c.MaxConnections, "max-connections", c.MaxConnections, "limit of unpooled clients, and separately of pooled ones")
+	f.IntVar(&c.MaxConnections, "max-connections", c.MaxConnections, "limit of pooled and of unpooled clients")
 	f.StringVar(&c.MaxLag, "max-lag", c.MaxLag, "how much WAL a standby behind --read-listen may have left to replay")
 }
 
@@ -110,18 +114,26 @@ func loadProxyFile(env Env, file string) (*config.Proxy, error) {
 	return nil, nil
 }
 
+// readCredential reads the files that replace the token and the CA.
+func readCredential(c *config.Proxy) error {
+	for path, value := range map[string]*string{c.TokenFile: &c.Token, c.CAFile: &c.CA} {
+		if text, err := config.ReadFile(path); err == nil {
+			*value = strings.TrimSpace(string(text))
+		} else if path != "" {
+			return fmt.Errorf("read the proxy's credential: %w", err)
+		}
+	}
+	return nil
+}
+
 func proxyOptions(env Env, file, state string) (o proxy.Options, err error) {
 	if o.Config, err = loadProxyFile(env, file); err != nil {
 		return o, err
 	}
 	state = cmp.Or(state, env.Getenv("STATE_DIRECTORY"))
 	if o.Config != nil {
-		for path, value := range map[string]*string{o.Config.TokenFile: &o.Config.Token, o.Config.CAFile: &o.Config.CA} {
-			if text, err := config.ReadFile(path); err == nil {
-				*value = strings.TrimSpace(string(text))
-			} else if path != "" {
-				return o, fmt.Errorf("read the proxy's credential: %w", err)
-			}
+		if err := readCredential(o.Config); err != nil {
+			return o, err
 		}
 		o.TLS = func() (*tls.Config, error) { return pki.ProxyClientTLS([]byte(o.Config.CA)) }
 		if home := env.Getenv("HOME"); home != "" || env.Getenv("XDG_STATE_HOME") != "" {

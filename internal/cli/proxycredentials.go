@@ -158,12 +158,54 @@ func newProxyListCmd(env Env) *cobra.Command {
 	return cmd
 }
 
+func newProxyDisconnectCmd(env Env) *cobra.Command {
+	var f finder
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use:   "disconnect ROLE",
+		Short: "Disconnect a role's clients on all proxies",
+		Long: "End the sessions of ROLE on the pooled port of every proxy, and its sessions over TCP on every member.\n" +
+			"Open transactions roll back. The clients can log in again, so first change the password or set NOLOGIN.\n" +
+			"The command fails if a proxy or a member does not confirm.",
+		Example: "  holdfast proxy disconnect app\n  holdfast proxy disconnect app --json",
+		Args:    wantArgs(1, 1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			agent, err := f.client(env)
+			if err != nil {
+				return err
+			}
+			var r api.DisconnectReply
+			if err := agent.Call(cmd.Context(), http.MethodPost, api.PathDisconnect, api.DisconnectRequest{Role: args[0]}, &r); err != nil {
+				return adminError(err)
+			}
+			if !r.KnownRole && r.Pooled == 0 && len(r.Unconfirmed) == 0 {
+				return fmt.Errorf("there is no role %q: list the roles with \\du in psql", args[0])
+			}
+			if asJSON {
+				err = json.NewEncoder(env.Stdout).Encode(r)
+			} else {
+				_, err = fmt.Fprintf(env.Stdout, "Role %s: ended %d on pooled ports and %d in Postgres.\n", r.Role, r.Pooled, r.Sessions)
+			}
+			if len(r.Unconfirmed) > 0 {
+				return infraError(fmt.Errorf("%s may still be connected:\n  %s", r.Role, strings.Join(r.Unconfirmed, "\n  ")))
+			}
+			return err
+		},
+	}
+	f.flags(cmd)
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
+	return cmd
+}
+
 func proxyTable(s api.Status, now time.Time) string {
 	rows := [][]string{{"PROXY", "HOST", "LISTEN", "POOL", "SESSIONS", "WAITING", "STATE"}}
+	var notes strings.Builder
 	for _, p := range s.Proxies {
 		pool, sessions, waiting, state := "", fmt.Sprint(p.Sessions), fmt.Sprint(p.Waiting), "routing to "+p.Primary
 		if p.Pooler != nil {
-			pool = "PgBouncer " + p.Pooler.Version
+			if pool = "PgBouncer " + p.Pooler.Version; !p.Pooler.Isolated {
+				pool += ", shared"
+			}
 		}
 		switch {
 		case !p.Connected:
@@ -172,6 +214,11 @@ func proxyTable(s api.Status, now time.Time) string {
 			state = "UNHEALTHY: " + p.Problem
 		}
 		rows = append(rows, []string{p.Name, p.Host, p.Listen, pool, sessions, waiting, state})
+		for _, text := range p.Refusals {
+			if p.Connected && !strings.HasSuffix(p.Problem, text) {
+				fmt.Fprintf(&notes, "Proxy %s on %s refused %s\n", p.Name, p.Host, text)
+			}
+		}
 	}
-	return optionalTable(rows)
+	return optionalTable(rows) + notes.String()
 }

@@ -18,6 +18,10 @@ const (
 	DefaultProxyMaxConnections = 10000
 	DefaultProxyPoolSize       = 20
 
+	// Values of pool_sessions.
+	IsolatedSessions = "isolated"
+	SharedSessions   = "shared"
+
 	// ProxyFormat is the version of proxy.yaml.
 	ProxyFormat = 1
 )
@@ -39,9 +43,10 @@ type Proxy struct {
 	DirectListen string `yaml:"direct_listen"` // unpooled, beside a pooled Listen
 	HTTP         HTTP   `yaml:"http"`          // off by default
 
-	Pool     bool      `yaml:"pool"`
-	PoolSize int       `yaml:"pool_size"` // server connections per role and database
-	PoolTLS  ServerTLS `yaml:"pool_tls"`  // default: self-signed
+	Pool         bool      `yaml:"pool"`
+	PoolSize     int       `yaml:"pool_size"`     // server connections per role and database
+	PoolTLS      ServerTLS `yaml:"pool_tls"`      // default: self-signed
+	PoolSessions string    `yaml:"pool_sessions"` // IsolatedSessions or SharedSessions
 
 	HoldTimeout    string `yaml:"hold_timeout" config:"duration"`
 	MaxWaiting     int    `yaml:"max_waiting"`
@@ -52,7 +57,7 @@ type Proxy struct {
 // DefaultProxy returns the default settings, without a credential.
 func DefaultProxy() *Proxy {
 	return &Proxy{Format: ProxyFormat, Listen: DefaultProxyListen, PoolSize: DefaultProxyPoolSize, HoldTimeout: DefaultProxyHoldTimeout,
-		MaxWaiting: DefaultProxyMaxWaiting, MaxConnections: DefaultProxyMaxConnections, MaxLag: DefaultProxyMaxLag}
+		PoolSessions: IsolatedSessions, MaxWaiting: DefaultProxyMaxWaiting, MaxConnections: DefaultProxyMaxConnections, MaxLag: DefaultProxyMaxLag}
 }
 
 // IsProxyFile tells a proxy.yaml from a node.yaml.
@@ -160,6 +165,9 @@ func (p *Proxy) validate() error {
 	}
 	if _, err := ParseBytes(p.MaxLag); err != nil {
 		return at("max_lag", err)
+	}
+	if p.PoolSessions != IsolatedSessions && p.PoolSessions != SharedSessions {
+		return at("pool_sessions", fmt.Errorf("unknown value %q; use %s or %s", clip(p.PoolSessions), IsolatedSessions, SharedSessions))
 	}
 	if t := p.PoolTLS; t != (ServerTLS{}) && (t.Cert == "" || t.Key == "") {
 		return at("pool_tls", errors.New("give both cert and key as paths of PEM files"))

@@ -58,6 +58,8 @@ func (a *adminServer) runMemberOp(ctx context.Context, q api.MemberRequest) (r a
 		err = errors.Join(a.inst.CheckBinary(ctx), a.inst.CheckRestart(ctx))
 	case api.OpUnlogged:
 		r.Unlogged, err = a.inst.UnloggedTables(ctx)
+	case api.OpEndSessions:
+		r.Ended, r.KnowsRole, err = a.inst.EndSessions(ctx, q.Role)
 	case api.OpCheckpoint:
 		err = a.inst.Checkpoint(ctx)
 	case api.OpRestartStandby:

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -83,8 +85,30 @@ func (l *proxyLink) Read(ctx context.Context) (cluster.ClusterState, error) {
 	return l.withPlatformToken(c.State), err
 }
 
-func (l *proxyLink) Logins(ctx context.Context) (map[string]string, error) {
-	return l.inst.PoolerLogins(ctx)
+func (l *proxyLink) Logins(ctx context.Context) (*api.ProxyLogins, error) {
+	roles, err := l.inst.PoolerRoles(ctx)
+	out := &api.ProxyLogins{Verifiers: map[string]string{}, NoLogin: map[string]string{}, Excluded: map[string]string{}}
+	for _, r := range roles {
+		switch {
+		case r.Excluded != "":
+			out.Excluded[r.Name] = r.Excluded
+		case r.CanLogin:
+			out.Verifiers[r.Name] = r.Verifier
+		default:
+			out.NoLogin[r.Name] = r.Verifier
+		}
+	}
+	return out, err
+}
+
+func (l *proxyLink) Rejects(from net.IP) bool { return l.inst != nil && l.inst.Rejects(from) }
+
+func (l *proxyLink) Full(ctx context.Context) bool {
+	if pg := l.obs.now().pg; l.inst == nil || !pg.Running || pg.Primary {
+		return false
+	}
+	free, err := l.inst.HasFreeConnection(ctx)
+	return err != nil || !free
 }
 
 func (l *proxyLink) Update() api.ProxyUpdate {
@@ -189,4 +213,28 @@ func (l *proxyLink) drainedCommand(ctx context.Context, c cluster.Command, run f
 		r.Warnings = append(r.Warnings, text+"; its clients may see errors")
 	}
 	return r, err
+}
+
+// disconnect ends a role's pooled clients, and then its sessions on every member, which the unpooled clients are among.
+func (a *adminServer) disconnect(ctx context.Context, q api.DisconnectRequest) api.DisconnectReply {
+	s := a.status.cluster(ctx)
+	out := api.DisconnectReply{Role: q.Role}
+	out.Pooled, out.Unconfirmed = a.proxies.hub.Disconnect(ctx, q.Role, s.Proxies)
+	members := slices.DeleteFunc(s.Members, func(m api.Member) bool { return m.Postgres == "" })
+	replies := make([]api.MemberReply, len(members))
+	var all sync.WaitGroup
+	for i, m := range members {
+		all.Go(func() {
+			ctx, cancel := context.WithTimeout(ctx, answerWithin/3)
+			defer cancel()
+			replies[i] = a.onMember(ctx, api.MemberRequest{Node: cluster.NodeID(m.Node), Op: api.OpEndSessions, Role: q.Role})
+		})
+	}
+	all.Wait()
+	for _, r := range replies {
+		if out.Sessions, out.KnownRole = out.Sessions+r.Ended, out.KnownRole || r.KnowsRole; r.Error != "" {
+			out.Unconfirmed = append(out.Unconfirmed, "member "+r.Node+": "+r.Error)
+		}
+	}
+	return out
 }

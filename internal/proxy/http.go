@@ -20,8 +20,8 @@ func newMetrics(p *proxy) metrics {
 		return prometheus.Opts{Name: "holdfast_proxy_" + name, Help: help, ConstLabels: prometheus.Labels{"cluster": p.o.Config.Cluster}}
 	}
 	m := metrics{registry: prometheus.NewRegistry(),
-		connections: prometheus.NewCounterVec(prometheus.CounterOpts(opts("connections_total", "Connections accepted on the unpooled ports.")), []string{"port"}),
-		refused:     prometheus.NewCounterVec(prometheus.CounterOpts(opts("refused_total", "Connections refused on the unpooled ports.")), []string{"reason"}),
+		connections: prometheus.NewCounterVec(prometheus.CounterOpts(opts("connections_total", "Connections accepted.")), []string{"port"}),
+		refused:     prometheus.NewCounterVec(prometheus.CounterOpts(opts("refused_total", "Connections that the proxy refused before a login.")), []string{"reason"}),
 	}
 	for _, reason := range []string{"hold_timeout", "max_waiting", "max_connections", "invalid", "idle", "trust"} {
 		m.refused.WithLabelValues(reason) // so that increase() sees the first one
@@ -33,7 +33,7 @@ func newMetrics(p *proxy) metrics {
 		m.registry.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts(o), func() float64 { return float64(value()) }))
 	}
 	m.registry.MustRegister(m.connections, m.refused)
-	gauge(opts("healthy", "1 if new connections reach the primary and its agent is heard."), func(s routerState) int { return flag(p.unhealthy(s) == "") })
+	gauge(opts("healthy", "1 if new connections reach the primary, its agent is heard, and the pool serves its clients."), func(s routerState) int { return flag(p.unhealthy(s) == "") })
 	gauge(opts("epoch", "The highest epoch seen."), func(s routerState) int { return int(s.top.term.Epoch) })
 	gauge(opts("members", "Members of the cluster."), func(s routerState) int { return len(s.top.members.Hosts) })
 	gauge(opts("agents_connected", "Members whose agents are heard."), func(s routerState) int { return len(s.connected) })
@@ -50,6 +50,18 @@ func newMetrics(p *proxy) metrics {
 	if p.pooler != nil {
 		gauge(opts("pooler_up", "1 if PgBouncer answers."), func(routerState) int { return flag(p.pooler.Up()) })
 		counter(opts("pooler_restarts_total", "Restarts of PgBouncer."), p.pooler.Restarts)
+		gauge(opts("pool_clients", "Clients of the pooled port."), func(routerState) int { return p.pool.Status().Clients })
+		gauge(opts("pool_waiting", "Pooled clients that wait for a server connection."), func(routerState) int { return p.pool.Status().Waiting })
+		gauge(opts("pool_pinned", "Pooled clients that keep a server connection between transactions."), func(s routerState) int { return s.pinned })
+		counter(opts("pool_timeouts_total", "Pooled clients that waited for hold_timeout."), func() int { return p.pool.Status().Timeouts })
+		counter(opts("pool_refused_total", "Pooled logins refused for another reason than a wrong password."), func() int { return p.pool.Status().Refused })
+		counter(opts("pool_password_failures_total", "Pooled logins with a wrong password or role."), func() int { return p.pool.Status().FailedLogins })
+		counter(opts("pool_handovers_total", "Server connections that were reset for another client."), func() int { return p.pool.Status().Resets })
+		m.registry.MustRegister(
+			prometheus.NewGaugeFunc(prometheus.GaugeOpts(opts("pool_longest_wait_seconds", "How long the first pooled client in the queue has waited.")),
+				func() float64 { return p.pool.Status().LongestWait.Seconds() }),
+			prometheus.NewCounterFunc(prometheus.CounterOpts(opts("pool_wait_seconds_total", "Time that pooled transactions waited before they began.")),
+				func() float64 { return p.pool.Status().Waited.Seconds() }))
 	}
 	return m
 }

@@ -55,15 +55,22 @@ func (p *proxy) problem(s routerState) string {
 		return s.problem
 	case p.pooler != nil && !p.pooler.Up():
 		return "PgBouncer is not running"
+	case p.pool != nil && !p.pool.HasLogins():
+		return "the primary has not sent the roles yet"
+	case s.top.rejects != "":
+		return "pg_hba.conf rejects every client from " + s.top.rejects + " on " + s.top.primary + "; allow that address in postgres.hba"
 	case last != nil && last.err != nil && last.term == s.top.term:
 		return "cannot " + last.err.Error()
 	}
 	return ""
 }
 
-// unhealthy is problem, and also covers a proxy that would not hear of a failover.
+// unhealthy is problem, and also covers a proxy that would not hear of a failover, or whose pooled clients fail.
 func (p *proxy) unhealthy(s routerState) string {
 	problem := p.problem(s)
+	if problem == "" && p.pool != nil {
+		problem = p.pool.Status().Problem
+	}
 	if problem == "" && !slices.Contains(s.connected, s.top.primary) {
 		return "the agent of primary " + s.top.primary + " is unreachable; connections still go there"
 	}
@@ -79,9 +86,10 @@ func (p *proxy) report() api.ProxyReport {
 		r.Problem = r.Problem[:limit]
 	}
 	if p.pooler != nil {
-		r.Pooler = &p.pooler.Info
+		status := p.pool.Status()
+		r.Pooler, r.Waiting, r.Refusals, r.Disconnected = &p.pooler.Info, r.Waiting+status.Waiting, status.Refusals, p.disconnects.recent()
 	}
-	if s.sessions[portPooled] == 0 {
+	if s.sessions[portPooled] == s.pinned {
 		r.Drained = s.top.drain
 	}
 	return r
@@ -100,14 +108,14 @@ func (p *proxy) monitor(ctx context.Context) {
 		}
 		nextLagging, nextDead := map[string]int{}, map[string]int{}
 		for node, address := range p.router.servers(portRead) {
-			if s.top.lag[node] > p.router.maxLag {
+			if s.top.stale(node, p.router.maxLag) {
 				nextLagging[node] = lagging[node] + 1
 			}
 			if !slices.Contains(s.connected, node) && isSilent(ctx, address) {
 				nextDead[node] = dead[node] + 1
 			}
 			if nextLagging[node] >= lagChecks {
-				p.router.resetReaders(node, node+" lags more than max_lag")
+				p.router.resetReaders(node, node+" lags more than max_lag, or its lag is unknown")
 			} else if nextDead[node] >= deadChecks {
 				p.router.resetReaders(node, node+" is unreachable")
 			}

@@ -1,66 +1,99 @@
 package proxy
 
 import (
-	"bufio"
-	"bytes"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/proxy/pool"
+	"github.com/holdfast-db/holdfast/internal/proxy/pooler"
 )
 
-// loginTimeout bounds one attempt to get a server's first answer.
-const loginTimeout = 10 * time.Second
+// handshakeTimeout bounds the start of TLS with Postgres.
+const handshakeTimeout = 10 * time.Second
 
-// servePooled relays one of PgBouncer's server connections to the primary, and adds TLS. It waits
-// without a limit: PgBouncer bounds its clients' waits, and would reject them after a failed login.
-func (p *proxy) servePooled(ctx context.Context, pooler net.Conn) {
-	defer pooler.Close() //nolint:errcheck // nothing is buffered
-	first, ok := p.readFirst(ctx, pooler, portPooled, startupTimeout)
+// newPool prepares PgBouncer and the pool around it. Their connections last until ctx ends.
+func (p *proxy) newPool(ctx context.Context) (err error) {
+	c := p.o.Config
+	p.pooler, err = pooler.New(ctx, pooler.Options{PoolSize: c.PoolSize, MaxClients: int(p.pooled.limit), Wait: p.holdTimeout, Log: p.log,
+		Serve: func(l net.Listener) { p.work.Go(func() { p.accept(ctx, l, p.serveSlot) }) }})
+	if err != nil {
+		return err
+	}
+	p.pooler.Info.Isolated = c.PoolSessions == config.IsolatedSessions
+	p.pool = pool.New(pool.Options{Size: c.PoolSize, Wait: p.holdTimeout, Shared: !p.pooler.Info.Isolated, Log: p.log, DialPooler: p.pooler.Dial,
+		Dial:   func() (pool.Server, <-chan struct{}, error) { return p.dialPooled(ctx) },
+		Outage: func() string { return p.problem(p.router.state()) }})
+	return nil
+}
+
+func (p *proxy) serveSlot(c net.Conn) {
+	if _, err := readPacket(c); err != nil {
+		_ = c.Close()
+		return
+	}
+	p.pool.ServeSlot(c)
+}
+
+// servePooled starts TLS with a client of the pooled port, and hands it to the pool.
+func (p *proxy) servePooled(ctx context.Context, client net.Conn) {
+	stop := context.AfterFunc(ctx, func() { _ = client.Close() })
+	defer stop()
+	p.metrics.connections.WithLabelValues(string(portPooled)).Inc()
+	if !p.pooled.take() {
+		p.serveExcess(ctx, client, portPooled)
+		return
+	}
+	defer p.pooled.give()
+	first, ok := p.readFirst(ctx, client, portPooled, startupTimeout)
 	if !ok {
 		return
 	}
-	connect := p.connectTo(portPooled, func(s *session, raw net.Conn) (net.Conn, error) { return login(s, raw, first) })
-	server, s, changed, err := connect(ctx)
-	for err != nil {
-		if !pause(ctx, pooler, changed, err) {
-			return
-		}
-		server, s, changed, err = connect(ctx)
+	_ = client.SetDeadline(time.Now().Add(startupTimeout))
+	conn, first, err := negotiate(client, first, p.clientTLS)
+	_ = client.SetDeadline(time.Time{})
+	switch {
+	case err == nil && first.kind == packetCancel:
+		p.pool.Cancel(ctx, first.bytes)
+	case err != nil || first.kind != packetStartup:
+	case conn == client && !isLoopback(p.o.Config.Listen):
+		p.refuse(client, first, refusal{"invalid", notAuthorized, "SSL required: the pooled port listens on the network; set sslmode=require"})
+	default:
+		p.pool.Serve(ctx, conn, first.bytes)
 	}
-	defer p.router.release(s)
-	context.AfterFunc(s.ctx, func() { _, _ = pooler.Close(), server.Close() })
-	p.work.Go(func() {
-		_, _ = io.Copy(pooler, server)
-		s.reset()
-	})
-	_, _ = io.Copy(server, pooler)
+	_ = client.Close()
 }
 
-// answeredConn is a server connection whose first answer has been inspected but not consumed.
-type answeredConn struct {
-	*tls.Conn
-	r *bufio.Reader
+func isLoopback(address string) bool {
+	host, _, _ := net.SplitHostPort(address)
+	return host == "localhost" || net.ParseIP(host).IsLoopback()
 }
 
-func (c answeredConn) Read(b []byte) (int, error) { return c.r.Read(b) }
+func (p *proxy) dialPooled(ctx context.Context) (pool.Server, <-chan struct{}, error) {
+	conn, s, changed, err := p.connectTo(portPooled, startTLS)(ctx)
+	if err != nil {
+		return pool.Server{}, changed, err
+	}
+	server := conn.(*tls.Conn)
+	context.AfterFunc(s.ctx, func() { _ = server.NetConn().Close() })
+	return pool.Server{Conn: server, Release: func() { p.router.release(s) }, Pin: func(on bool) { p.router.pin(s, on) }}, changed, nil
+}
 
-// Close does not wait to send a TLS alert to a host that may be dead.
-func (c answeredConn) Close() error { return c.NetConn().Close() }
-
-// login starts TLS, sends the startup packet and waits for the server's first answer. A startup
-// packet executes nothing, so the caller may try again elsewhere. login closes raw if it fails.
-func login(s *session, raw net.Conn, startup packet) (_ net.Conn, err error) {
+// startTLS closes raw if it fails.
+func startTLS(s *session, raw net.Conn) (_ net.Conn, err error) {
 	stop := context.AfterFunc(s.ctx, func() { _ = raw.Close() })
 	defer func() {
 		if stop(); err != nil {
 			_ = raw.Close()
 		}
 	}()
-	_ = raw.SetDeadline(time.Now().Add(loginTimeout))
+	_ = raw.SetDeadline(time.Now().Add(handshakeTimeout))
 	answer := make([]byte, 1)
 	if _, err = raw.Write(sslRequest()); err == nil {
 		_, err = io.ReadFull(raw, answer)
@@ -71,16 +104,9 @@ func login(s *session, raw net.Conn, startup packet) (_ net.Conn, err error) {
 	if answer[0] != 'S' {
 		return nil, errors.New("the server refused TLS")
 	}
-	c := answeredConn{Conn: tls.Client(raw, serverTLS(s.roots))}
-	c.r = bufio.NewReaderSize(c.Conn, 512)
-	if _, err := c.Write(startup.bytes); err != nil {
-		return nil, err
-	}
-	if _, err := c.r.Peek(1); err != nil {
-		return nil, err
-	}
-	if head, _ := c.r.Peek(c.r.Buffered()); head[0] == 'E' && bytes.Contains(head, []byte("\x00C"+cannotConnectNow+"\x00")) {
-		return nil, errors.New("the server is starting or stopping")
+	c := tls.Client(raw, serverTLS(s.roots))
+	if err := c.HandshakeContext(s.ctx); err != nil {
+		return nil, fmt.Errorf("start TLS: %w", err)
 	}
 	return c, raw.SetDeadline(time.Time{})
 }
@@ -99,38 +125,11 @@ func serverTLS(rootsPEM []byte) *tls.Config {
 		}}
 }
 
-// runPooler starts PgBouncer once the roles are known, because it would report a wrong password
-// before that. Until then the proxy holds the port's clients itself, and relays them afterwards.
-func (p *proxy) runPooler(ctx context.Context, early net.Listener) {
-	p.work.Go(func() { p.accept(ctx, early, func(c net.Conn) { p.serveClient(ctx, c, portEarly, p.connectToPooler) }) })
-	select {
-	case <-ctx.Done():
-	case <-p.pooler.HasLogins():
-	}
-	_ = early.Close()
-	if err := p.pooler.Run(ctx); err != nil {
-		p.fail(err)
-	}
-}
-
-func (p *proxy) connectToPooler(ctx context.Context) (net.Conn, *session, <-chan struct{}, error) {
-	if !p.pooler.Up() {
-		return nil, nil, nil, errNoRoute
-	}
-	c, err := serverDialer.DialContext(ctx, "tcp", p.pooler.Address())
-	if err != nil {
-		return nil, nil, nil, err
-	}
-	s := &session{kind: portEarly}
-	s.ctx, s.reset = context.WithCancel(ctx)
-	return c, s, nil, nil
-}
-
-// followDrains tells PgBouncer when to give up its server connections.
+// followDrains tells the pool when to give up its server connections.
 func (p *proxy) followDrains(ctx context.Context) {
 	for ctx.Err() == nil {
 		top, changed := p.router.view()
-		p.pooler.SetDraining(top.drain != 0)
+		p.pool.SetDraining(top.drain != 0)
 		select {
 		case <-ctx.Done():
 		case <-changed:

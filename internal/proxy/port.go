@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast-db/holdfast/internal/proxy/pool"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -31,15 +32,31 @@ const (
 // startupTimeout is how long a client may take to send its first packet. Tests shorten it.
 var startupTimeout = 10 * time.Second
 
-// serverDialer's keepalives end a session with a dead host when no agent can tell.
-var serverDialer = net.Dialer{Timeout: dialTimeout,
-	KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 4}}
+// keepAlive ends a session with a dead host when no agent can tell, and so frees its locks.
+var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 4}
+
+var serverDialer = net.Dialer{Timeout: dialTimeout, KeepAliveConfig: keepAlive}
+
+// deadClientAfter ends a client on another host that takes no data. Keepalives do not cover a host
+// that died before it acknowledged an answer. An answer restarts the wait, so it can take twice as long.
+const deadClientAfter = 55 * time.Second
+
+func limitSilence(c net.Conn) {
+	if tcp, ok := c.(*net.TCPConn); ok && isRemote(c) {
+		if raw, err := tcp.SyscallConn(); err == nil {
+			_ = raw.Control(func(fd uintptr) {
+				_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(deadClientAfter.Milliseconds()))
+			})
+		}
+	}
+}
 
 // accept hands each connection to serve, on a new goroutine, until l is closed.
 func (p *proxy) accept(ctx context.Context, l net.Listener, serve func(net.Conn)) {
 	for {
 		c, err := l.Accept()
 		if err == nil {
+			limitSilence(c)
 			p.work.Go(func() { serve(c) })
 		} else if errors.Is(err, net.ErrClosed) || !wait.Sleep(ctx, 50*time.Millisecond) { // out of descriptors
 			return
@@ -51,7 +68,7 @@ func (p *proxy) accept(ctx context.Context, l net.Listener, serve func(net.Conn)
 // until changed is closed or a moment has passed.
 type connector func(ctx context.Context) (server net.Conn, s *session, changed <-chan struct{}, err error)
 
-var errNoRoute = errors.New("no route")
+var errNoRoute = pool.ErrNoPrimary
 
 // connectTo returns the connector of a port.
 func (p *proxy) connectTo(kind portKind, handshake func(*session, net.Conn) (net.Conn, error)) connector {
@@ -126,6 +143,9 @@ func isRemote(c net.Conn) bool {
 // serveExcess refuses a connection beyond the limit, unless it cancels a query.
 func (p *proxy) serveExcess(ctx context.Context, client net.Conn, kind portKind) {
 	why := refusal{"max_connections", tooManyConnections, fmt.Sprintf("too many connections (max_connections is %d)", p.clients.limit)}
+	if kind == portPooled {
+		why.message += "; PgBouncer calls this max_client_conn"
+	}
 	if !p.excess.take() {
 		p.refuse(client, packet{}, why)
 		return
@@ -147,6 +167,8 @@ func (p *proxy) readFirst(ctx context.Context, client net.Conn, kind portKind, t
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		p.refuse(client, packet{}, refusal{"idle", protocolViolation, fmt.Sprintf("no startup packet within %s", timeout)})
 	case err != nil: // a TCP health check
+	case first.kind == packetCancel && kind == portPooled:
+		p.pool.Cancel(ctx, first.bytes)
 	case first.kind == packetCancel:
 		p.forwardCancel(ctx, kind, first)
 	default:
@@ -165,7 +187,7 @@ func (p *proxy) refuse(client net.Conn, first packet, why refusal) {
 	if interval := time.Now().Unix() / 5; p.refusalLog.Swap(interval) != interval {
 		p.log.Warn("refusing clients", "reason", why.message, "client", client.RemoteAddr())
 	}
-	why.send(client, first, p.refusalTLS)
+	why.send(client, first, p.clientTLS)
 }
 
 // forwardCancel delivers a client's cancel request to every node on which the port has sessions.

@@ -20,6 +20,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
+	"github.com/holdfast-db/holdfast/internal/proxy/pool"
 	"github.com/holdfast-db/holdfast/internal/proxy/pooler"
 	"github.com/holdfast-db/holdfast/internal/proxy/relay"
 )
@@ -49,14 +50,16 @@ type proxy struct {
 	router     *router
 	relay      *relay.Relay
 	pooler     *pooler.Pooler // nil without pooling
+	pool       *pool.Pool     // nil without pooling
 	metrics    metrics
-	refusalTLS *tls.Config
+	clientTLS  *tls.Config
 	refusalLog atomic.Int64 // the last five-second interval in which a refusal was logged
 
-	clients, waiting, excess slots
-	lastDial                 atomic.Pointer[dialResult]
-	started                  atomic.Bool // it has known a writable primary
-	leaving                  atomic.Bool
+	clients, pooled, waiting, excess slots
+	lastDial                         atomic.Pointer[dialResult]
+	started                          atomic.Bool // it has known a writable primary
+	leaving                          atomic.Bool
+	disconnects                      disconnects
 }
 
 // slots counts a limited resource.
@@ -77,11 +80,14 @@ func (s *slots) give() { s.used.Add(-1) }
 
 // Run serves until ctx ends or the credential is revoked. Pooled transactions get a moment to finish.
 func Run(ctx context.Context, o Options) error {
-	p, err := newProxy(ctx, o)
+	serving, stop := context.WithCancel(context.WithoutCancel(ctx))
+	defer stop()
+	p, err := newProxy(serving, o)
 	if err != nil {
 		return err
 	}
 	defer p.close()
+	defer stop() // before close waits
 	listeners, err := p.listen(ctx)
 	if err != nil {
 		return err
@@ -89,13 +95,16 @@ func Run(ctx context.Context, o Options) error {
 	stopping, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	p.fail = fail
-	serving, stop := context.WithCancel(context.WithoutCancel(ctx))
-	defer stop()
 
 	var pooling sync.WaitGroup
 	if p.pooler != nil {
-		pooling.Go(func() { p.runPooler(stopping, listeners[portPooled]) })
-		p.work.Go(func() { p.accept(serving, p.pooler.Upstream, func(c net.Conn) { p.servePooled(serving, c) }) })
+		pooling.Go(func() {
+			if err := p.pooler.Run(stopping); err != nil {
+				fail(err)
+			}
+		})
+		p.work.Go(func() { p.accept(serving, listeners[portPooled], func(c net.Conn) { p.servePooled(serving, c) }) })
+		p.work.Go(func() { p.pool.Run(serving) })
 		p.work.Go(func() { p.followDrains(serving) })
 	}
 	for _, kind := range []portKind{portWrite, portRead} {
@@ -139,6 +148,7 @@ func newProxy(ctx context.Context, o Options) (_ *proxy, err error) {
 	}
 	p.router = newRouter(rand.Text(), top, maxLag, p.log)
 	p.clients.limit, p.waiting.limit, p.excess.limit = p.fitFileLimit(int64(c.MaxConnections)), int64(c.MaxWaiting), excessSlots
+	p.pooled.limit = p.clients.limit
 
 	pair, err := pki.SelfSigned(pki.Request{CommonName: "holdfast proxy", Hosts: []string{"localhost", "127.0.0.1", "::1"}, Server: true,
 		NotBefore: time.Now().AddDate(0, 0, -1), NotAfter: time.Now().AddDate(20, 0, 0)})
@@ -156,13 +166,12 @@ func newProxy(ctx context.Context, o Options) (_ *proxy, err error) {
 	if err != nil {
 		return nil, err
 	}
-	p.refusalTLS = &tls.Config{Certificates: []tls.Certificate{cert}, MinVersion: tls.VersionTLS12}
+	p.clientTLS = &tls.Config{Certificates: []tls.Certificate{cert}, MinVersion: tls.VersionTLS12, NextProtos: []string{"postgresql"}}
 	if p.relay, err = relay.New(min(max(runtime.GOMAXPROCS(0)/2, 1), 8)); err != nil {
 		return nil, fmt.Errorf("start the relay: %w", err)
 	}
 	if c.Pool {
-		p.pooler, err = pooler.New(ctx, pooler.Options{Listen: c.Listen, PoolSize: c.PoolSize, MaxClients: int(p.clients.limit), Wait: p.holdTimeout, TLS: pair, Log: p.log})
-		if err != nil {
+		if err := p.newPool(ctx); err != nil {
 			p.relay.Close()
 			return nil, err
 		}
@@ -172,10 +181,10 @@ func newProxy(ctx context.Context, o Options) (_ *proxy, err error) {
 }
 
 func (p *proxy) close() {
-	if p.pooler != nil {
-		p.pooler.Close()
-	}
 	p.work.Wait()
+	if p.pool != nil {
+		p.pool.Wait()
+	}
 	p.relay.Close()
 }
 
@@ -188,7 +197,11 @@ func (p *proxy) fitFileLimit(clients int64) int64 {
 		return clients
 	}
 	_ = syscall.Setrlimit(syscall.RLIMIT_NOFILE, &files)
-	if fits := max(int64(min(files.Cur, 1<<30))-reserve, 2) / 2; fits < clients {
+	each := int64(2)
+	if c := p.o.Config; c.Pool && c.DirectListen+c.ReadListen != "" { // the limit applies twice
+		each = 4
+	}
+	if fits := max((int64(min(files.Cur, 1<<30))-reserve)/each, 1); fits < clients {
 		p.log.Warn("lowering max_connections to fit the limit of open files; raise LimitNOFILE or ulimit -n", "max_connections", fits)
 		return fits
 	}
@@ -209,7 +222,7 @@ func (p *proxy) listen(ctx context.Context) (map[portKind]net.Listener, error) {
 		if address == "" {
 			continue
 		}
-		l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", address)
+		l, err := (&net.ListenConfig{KeepAliveConfig: keepAlive}).Listen(ctx, "tcp", address)
 		if err != nil {
 			for _, l := range listeners {
 				_ = l.Close()

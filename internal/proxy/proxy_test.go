@@ -76,7 +76,11 @@ func (m *member) Update() api.ProxyUpdate {
 	return api.ProxyUpdate{Term: api.ProxyTerm{Epoch: m.epoch}, Primary: m.primary, Open: m.primary == m.name, Members: m.bed.members}
 }
 
-func (m *member) Logins(context.Context) (map[string]string, error) { return nil, nil }
+func (m *member) Logins(context.Context) (*api.ProxyLogins, error) { return &api.ProxyLogins{}, nil }
+
+func (m *member) Rejects(net.IP) bool { return false }
+
+func (m *member) Full(context.Context) bool { return false }
 
 func (m *member) believe(epoch uint64, primary string) {
 	m.mu.Lock()

@@ -21,8 +21,7 @@ type portKind string
 const (
 	portWrite  portKind = "write"
 	portRead   portKind = "read"
-	portPooled portKind = "pooled" // PgBouncer's connections to the primary
-	portEarly  portKind = "early"  // clients that came before PgBouncer; the router does not track them
+	portPooled portKind = "pooled" // the pool's connections to the primary
 )
 
 // avoidFor is how long the read port skips a standby after a failed dial.
@@ -43,6 +42,7 @@ type router struct {
 	reader   string           // the read port's standby
 	avoid    map[string]time.Time
 	resets   int
+	pinned   int // counts sessions
 }
 
 // agentState is the outcome of the last contact with an agent.
@@ -58,6 +58,7 @@ type session struct {
 	onPrimary     bool
 	roots         []byte
 	trustsLocal   bool
+	pinned        bool // it is pooled, but stays with one client
 
 	ctx   context.Context // ends when the session must be reset
 	reset context.CancelFunc
@@ -159,7 +160,7 @@ func (r *router) acquire(ctx context.Context, kind portKind) (*session, <-chan s
 	defer r.mu.Unlock()
 	s := &session{kind: kind}
 	if kind == portRead {
-		r.reader = r.top.standby(r.reader, r.id, r.maxLag, func(node string) bool { return time.Since(r.avoid[node]) < avoidFor })
+		r.reader = r.top.standby(r.reader, r.id, r.maxLag, func(node string) bool { return r.top.refusing[node] || time.Since(r.avoid[node]) < avoidFor })
 		s.node = r.reader
 	}
 	if s.node == "" {
@@ -180,9 +181,32 @@ func (r *router) release(s *session) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.sessions, s)
-	if r.open[s.kind]--; s.kind == portPooled && r.open[portPooled] == 0 && r.top.drain != 0 {
+	r.open[s.kind]--
+	r.setPinned(s, false)
+}
+
+// pin marks a pooled session that a drain does not wait for: like an unpooled one, it ends with the primary.
+func (r *router) pin(s *session, on bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if _, open := r.sessions[s]; open {
+		r.setPinned(s, on)
+	}
+}
+
+// setPinned also reports a drain that is complete. The caller holds mu.
+func (r *router) setPinned(s *session, on bool) {
+	r.pinned += flag(on) - flag(s.pinned)
+	if s.pinned = on; s.kind == portPooled && r.open[portPooled] == r.pinned && r.top.drain != 0 {
 		r.notify()
 	}
+}
+
+// poke sends the agents a report now.
+func (r *router) poke() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.notify()
 }
 
 // dialFailed releases a session that did not reach its server.
@@ -213,12 +237,13 @@ type routerState struct {
 	sessions  map[portKind]int
 	connected []string // members whose agents are heard
 	resets    int
+	pinned    int
 }
 
 func (r *router) state() routerState {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	s := routerState{top: r.top, problem: r.problemLocked(), sessions: maps.Clone(r.open), resets: r.resets}
+	s := routerState{top: r.top, problem: r.problemLocked(), sessions: maps.Clone(r.open), resets: r.resets, pinned: r.pinned}
 	for _, a := range r.agents {
 		if a.err == nil && !slices.Contains(s.connected, a.node) {
 			s.connected = append(s.connected, a.node)

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"bytes"
 	"crypto/tls"
 	"encoding/binary"
 	"errors"
@@ -91,7 +92,13 @@ const refusalTimeout = 2 * time.Second
 func (r refusal) send(c net.Conn, first packet, conf *tls.Config) {
 	defer c.Close() //nolint:errcheck // the client is turned away
 	_ = c.SetDeadline(time.Now().Add(refusalTimeout))
-	var err error
+	if c, _, err := negotiate(c, first, conf); err == nil {
+		_, _ = c.Write(r.encode())
+	}
+}
+
+// negotiate declines GSS and starts TLS if the client asks for them, and returns the packet that follows.
+func negotiate(c net.Conn, first packet, conf *tls.Config) (_ net.Conn, _ packet, err error) {
 	if first.kind == packetGSS {
 		if _, err = c.Write([]byte{'N'}); err == nil {
 			first, err = readPacket(c)
@@ -102,8 +109,17 @@ func (r refusal) send(c net.Conn, first packet, conf *tls.Config) {
 			c = tls.Server(c, conf)
 			first, err = readPacket(c)
 		}
+	} else if err == nil && first.kind == packetDirectTLS {
+		c = tls.Server(resumedConn{c, io.MultiReader(bytes.NewReader(first.bytes), c)}, conf)
+		first, err = readPacket(c)
 	}
-	if err == nil && first.kind != packetDirectTLS {
-		_, _ = c.Write(r.encode())
-	}
+	return c, first, err
 }
+
+// resumedConn reads again what has been read from its connection.
+type resumedConn struct {
+	net.Conn
+	r io.Reader
+}
+
+func (c resumedConn) Read(b []byte) (int, error) { return c.r.Read(b) }

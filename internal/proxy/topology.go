@@ -18,6 +18,7 @@ type topology struct {
 	members  cluster.Membership
 	resolved map[string]string
 	trusting map[string]bool // see api.ProxyUpdate.TrustsLocal
+	refusing map[string]bool // members that would refuse a new session; see api.ProxyUpdate.Full and Rejects
 
 	// These belong to term.
 	primary   string
@@ -26,6 +27,7 @@ type topology struct {
 	lag       map[string]int64
 	streaming []string
 	roots     []byte
+	rejects   string // see api.ProxyUpdate.Rejects
 }
 
 var errNotMember = errors.New("its certificate is not that of a current member")
@@ -58,7 +60,7 @@ func (t topology) apply(from cluster.Identity, u api.ProxyUpdate) (topology, err
 		return t, staleError{u.Term, t.term}
 	}
 	if u.Term.After(t.term) {
-		t = topology{term: u.Term, members: t.members, resolved: t.resolved, trusting: t.trusting}
+		t = topology{term: u.Term, members: t.members, resolved: t.resolved, trusting: t.trusting, refusing: t.refusing}
 	}
 	t.primary = cmp.Or(t.primary, u.Primary)
 	isPrimary := string(from.Name) == t.primary
@@ -69,14 +71,27 @@ func (t topology) apply(from cluster.Identity, u api.ProxyUpdate) (topology, err
 	if isPrimary || !t.open {
 		t.resolved = u.Resolved
 	}
-	if t.trusting[string(from.Name)] != u.TrustsLocal {
-		t.trusting = maps.Collect(maps.All(t.trusting))
-		t.trusting[string(from.Name)] = u.TrustsLocal
-	}
+	t.trusting, t.refusing = with(t.trusting, string(from.Name), u.TrustsLocal), with(t.refusing, string(from.Name), u.Full || u.Rejects != "")
 	if isPrimary {
-		t.open, t.drain, t.lag, t.streaming, t.roots = u.Open, u.Drain, u.ReplayLag, u.Streaming, u.ServerRoots
+		t.open, t.drain, t.lag, t.streaming, t.roots, t.rejects = u.Open, u.Drain, u.ReplayLag, u.Streaming, u.ServerRoots, u.Rejects
 	}
 	return t, nil
+}
+
+// with does not change set, which earlier topologies share.
+func with(set map[string]bool, node string, on bool) map[string]bool {
+	if set[node] != on {
+		set = maps.Collect(maps.All(set))
+		set[node] = on
+	}
+	return set
+}
+
+// stale reports whether a node's readers may be missing more than maxLag of what the primary accepts.
+// An unknown lag counts, and so does any lag of a standby that has stopped streaming.
+func (t *topology) stale(node string, maxLag int64) bool {
+	lag, known := t.lag[node]
+	return t.open && node != t.primary && (!known || lag > maxLag || lag > 0 && !slices.Contains(t.streaming, node))
 }
 
 // lost returns the topology without what only a connected agent can vouch for. The primary stays

@@ -97,3 +97,15 @@ func FuzzReadPacket(f *testing.F) {
 		}
 	})
 }
+
+func TestUnknownLagIsStale(t *testing.T) {
+	top := topology{primary: "a", open: true, lag: map[string]int64{"near": 5, "far": 11, "stopped": 5, "idle": 0}, streaming: []string{"near", "far"}}
+	for node, want := range map[string]bool{"a": false, "near": false, "idle": false, "far": true, "stopped": true, "unheard": true} {
+		if top.stale(node, 10) != want {
+			t.Errorf("%s: want %v", node, want)
+		}
+	}
+	if top.open = false; top.stale("unheard", 10) {
+		t.Error("a standby is stale although nobody accepts writes")
+	}
+}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -143,8 +144,9 @@ func (p *proxy) follow(ctx context.Context, address string) (heard bool, err err
 			return heard, errVisited
 		}
 		if u.Logins != nil && p.pooler != nil && u.Term == top.term && string(from.Name) == top.primary {
-			p.pooler.SetLogins(u.Logins.Verifiers)
+			p.pool.SetLogins(u.Logins)
 		}
+		p.disconnect(u.Disconnect)
 	}
 }
 
@@ -203,6 +205,28 @@ func (p *proxy) dialAgent(ctx context.Context, address string) (*tls.Conn, error
 		return nil, fmt.Errorf("%w; is this file for another cluster, or is a clock wrong?", err)
 	}
 	return conn, cause(err)
+}
+
+// Running asks the agents which proxies use a credential. Agents of earlier releases list none.
+func Running(ctx context.Context, c *config.Proxy, conf *tls.Config) (all []api.Proxy) {
+	lists := make([][]api.Proxy, len(c.Agents))
+	var asking sync.WaitGroup
+	for i, address := range c.Agents {
+		asking.Go(func() {
+			conn, err := dialTLS(ctx, address, api.ProxyConnection, conf)
+			if err != nil {
+				return
+			}
+			defer conn.NetConn().Close() //nolint:errcheck // the answer has been read
+			_ = conn.SetDeadline(time.Now().Add(api.ProxyTimeout))
+			// An earlier release takes the sender for a proxy, and forgets one that is leaving.
+			_ = json.NewEncoder(conn).Encode(api.ProxyHello{Protocol: api.ProxyProtocol, Token: c.Token, List: true, Report: api.ProxyReport{Leaving: true}})
+			u, _ := api.ReadProxyMessage[api.ProxyUpdate](api.ProxyLines(conn, api.MaxProxyUpdate))
+			lists[i] = u.Proxies
+		})
+	}
+	asking.Wait()
+	return slices.Concat(lists...)
 }
 
 func hungUp(err error) bool {

@@ -14,7 +14,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "The proxy at {{ $labels.instance }} cannot reach the primary of {{ $labels.cluster }} or its agent. See its /health."
+          summary: "The proxy at {{ $labels.instance }} cannot serve its clients, or does not hear the primary of {{ $labels.cluster }}. See its /health."
 
       - alert: HoldfastProxyRefusesClients
         expr: increase(holdfast_proxy_refused_total{reason!~"invalid|idle"}[5m]) > 0
@@ -34,3 +34,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "PgBouncer at {{ $labels.instance }} crashed or hung. See the proxy's log."
+
+      - alert: HoldfastProxyPoolExhausted
+        expr: increase(holdfast_proxy_pool_timeouts_total[5m]) > 0 or min_over_time(holdfast_proxy_pool_longest_wait_seconds[1m]) > 1
+        labels: {severity: warning}
+        annotations:
+          summary: "Pooled clients at {{ $labels.instance }} wait too long for a server connection. Look for long transactions, or raise pool_size."
+
+      - alert: HoldfastProxyLoginsRefused
+        expr: increase(holdfast_proxy_pool_refused_total[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Pooled logins at {{ $labels.instance }} were refused. `holdfast status` and the proxy's log have the reason."

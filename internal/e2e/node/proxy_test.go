@@ -2,13 +2,19 @@ package node
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"github.com/holdfast-db/holdfast/internal/lab/place"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 	"github.com/holdfast-db/holdfast/internal/testutil/drivertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -143,4 +149,77 @@ func (d *proxyDrill) killProxy(int) {
 	d.must(d.proxy.Signal(int(syscall.SIGKILL)))
 	<-d.proxy.Done()
 	d.startProxy()
+}
+
+// TestProxyLeavesWhatIsCutOff silences a standby, for the members only, and a host of clients. The
+// read port must give up the standby, and every lock of those clients must be free within two minutes.
+func TestProxyLeavesWhatIsCutOff(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	d := &proxyDrill{trio: newTrio(t, "local-nvme", "--profile", "patient")}
+	file := d.client.RunDir() + "/proxy.yaml"
+	d.must(d.client.Put(t.Context(), file, []byte(d.holdfast("proxy", "issue", "web", "--out", "-")), 0o600))
+	d.args = []string{"proxy", "--config", file, "--state", d.client.RunDir(), "--pool", "--listen", "0.0.0.0:6432", "--direct-listen", "0.0.0.0:6433", "--read-listen", "0.0.0.0:6434"}
+	d.startProxy()
+	primary := d.index(d.whole().Primary)
+	var reader *pgx.Conn
+	var standby string
+	d.within("a session on a standby", func() bool {
+		reader = d.session(d.client, d.client.Addr()+":6434")
+		return reader != nil && reader.QueryRow(t.Context(), "SELECT host(inet_server_addr()) WHERE pg_is_in_recovery()").Scan(&standby) == nil
+	})
+
+	// The standby's host also has the clients: idle ones, ones that await an answer, and busy ones.
+	lost := d.hosts[slices.IndexFunc(d.hosts, func(h place.Host) bool { return h.Addr() == standby })]
+	const locks = 9
+	for i := range locks {
+		conn := d.session(lost, []string{d.hosts[primary].Addr() + ":5432", d.client.Addr() + ":6432", d.client.Addr() + ":6433"}[i%3])
+		_, err := conn.Exec(t.Context(), fmt.Sprintf("BEGIN; SELECT pg_advisory_xact_lock(%d)", i))
+		d.must(err)
+		if i >= 3 {
+			conn.PgConn().Exec(t.Context(), []string{"SELECT pg_sleep(20)", "SELECT pg_sleep(600)"}[i/6])
+		}
+	}
+	cut := func(other place.Host) {
+		d.must(errors.Join(lost.(place.Partitioner).Cut(t.Context(), other), other.(place.Partitioner).Cut(t.Context(), lost)))
+	}
+	d.nft(slices.Index(d.hosts, lost), "table ip test {\nchain output {\ntype filter hook output priority 0\ntcp dport {5432, 6432, 6433} drop\n}\n}\n")
+	for _, h := range d.hosts {
+		if h != lost {
+			cut(h)
+		}
+	}
+	began := time.Now()
+	d.within("the end of the session on the standby", func() bool { return reader.Ping(t.Context()) != nil })
+	d.within("free locks", func() bool {
+		n, _ := d.local(t.Context(), primary, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'")
+		return n == "0"
+	})
+	if took := time.Since(began) - d.stood(began); took > 2*time.Minute {
+		t.Errorf("the locks were held for %s", took)
+	}
+}
+
+func (d *proxyDrill) within(what string, done func() bool) {
+	d.t.Helper()
+	ctx, cancel := context.WithTimeout(d.t.Context(), 150*time.Second)
+	defer cancel()
+	began := time.Now()
+	if wait.Until(ctx, 500*time.Millisecond, done) != nil {
+		d.t.Fatalf("waited in vain for %s; the proxy logged:\n%s", what, &d.log)
+	}
+	d.t.Logf("%s after %s", what, time.Since(began))
+}
+
+// session returns nil if the port is not open yet.
+func (d *proxyDrill) session(from place.Host, address string) *pgx.Conn {
+	config, err := pgx.ParseConfig("postgres://" + d.user + ":" + d.secret + "@" + address + "/postgres?sslmode=require")
+	d.must(err)
+	config.DialFunc = from.Dial
+	conn, err := pgx.ConnectConfig(d.t.Context(), config)
+	if err != nil {
+		d.t.Log(err)
+		return nil
+	}
+	d.t.Cleanup(func() { _ = conn.PgConn().Conn().Close() })
+	return conn
 }

@@ -10,10 +10,15 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/prometheus/procfs"
 
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 )
 
@@ -42,25 +47,14 @@ func BenchmarkRelay(b *testing.B) {
 				pid     int
 			}{"proxy": {p.Listen, p.Process.Pid}, "haproxy": {haproxyAddress, haproxy.Process.Pid}} {
 				before := stat(b, route.pid).CPUTime()
-				out, err := exec.Command(filepath.Join(c.BinDir, "pgbench"), "-n", "-f", filepath.Join(dir, "select.sql"), "-c", fmt.Sprint(clients), "-t", fmt.Sprint(queries/clients),
-					"postgresql://app:"+clustertest.AppPassword+"@"+route.address+"/app?sslmode=require").CombinedOutput()
-				found := regexp.MustCompile(`(?s)actually processed: (\d+).*tps = ([\d.]+)`).FindSubmatch(out)
-				if found == nil {
-					b.Fatalf("%v\n%s", err, out)
-				}
-				count, _ := strconv.ParseFloat(string(found[1]), 64)
-				tps, _ := strconv.ParseFloat(string(found[2]), 64)
+				count, tps := pgbench(b, c, route.address, filepath.Join(dir, "select.sql"), clients, queries)
 				key := fmt.Sprintf("%s-%d-clients-", name, clients)
 				results[key+"tps"] = append(results[key+"tps"], tps)
 				results[key+"cpu-µs/query"] = append(results[key+"cpu-µs/query"], 1e6*(stat(b, route.pid).CPUTime()-before)/count)
 			}
 		}
 	}
-	for unit, values := range results {
-		slices.Sort(values)
-		b.Logf("%s: %.0f", unit, values)
-		b.ReportMetric(values[rounds/2], unit)
-	}
+	reportMedians(b, results)
 }
 
 func stat(b *testing.B, pid int) procfs.ProcStat {
@@ -102,4 +96,110 @@ func BenchmarkIdleConnections(b *testing.B) {
 		}
 	}
 	b.ReportMetric(float64(stat(b, p.Process.Pid).ResidentMemory())/1e6, "MB")
+}
+
+// BenchmarkIsolation measures what isolating sessions costs, on SELECT 1 over TLS with 20 server
+// connections. With 64 clients nearly every transaction needs a reset. HOLDFAST_OTHER_BIN adds the
+// pooled port of another holdfast. The rounds alternate, and the figures are medians. Run it with -benchtime 1x.
+func BenchmarkIsolation(b *testing.B) {
+	needPooler(b)
+	c := clustertest.Start(b, clustertest.Options{Nodes: []string{"a"}, InitFlags: patient.InitFlags})
+	file, direct, script := c.IssueProxy("web"), c.Address(), filepath.Join(b.TempDir(), "select.sql")
+	_ = os.WriteFile(script, []byte("SELECT 1"), 0o600)
+	ports := map[string]string{"unpooled": direct, "isolated": c.StartProxy(file, "--pool", "--direct-listen", direct).Listen,
+		"shared": c.StartProxy(file, "--pool", "--pool-sessions", "shared").Listen}
+	if other := os.Getenv("HOLDFAST_OTHER_BIN"); other != "" {
+		c.Binary = other
+		ports["other"] = c.StartProxy(file, "--pool").Listen
+	}
+	const rounds, queries = 5, 6400
+	results := map[string][]float64{}
+	for range rounds {
+		for _, clients := range []int{1, 64} {
+			for name, address := range ports {
+				c.Eventually("the previous round's connections to close", func() error {
+					c.Nodes[0].Exec("postgres", "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE usename = 'app'")
+					_, err := once(address, "", "SELECT 1")
+					return err
+				})
+				_, tps := pgbench(b, c, address, script, clients, queries)
+				key := fmt.Sprintf("%s-%d-clients-tps", name, clients)
+				results[key] = append(results[key], tps)
+			}
+		}
+	}
+	reportMedians(b, results)
+}
+
+// BenchmarkPooledPause measures the longest time without a write for one pooled client, while four
+// more server connections are idle. In a failover the primary's host is killed. Run it with -benchtime 1x.
+func BenchmarkPooledPause(b *testing.B) {
+	needPooler(b)
+	c := clustertest.Start(b, clustertest.Options{})
+	if other := os.Getenv("HOLDFAST_OTHER_BIN"); other != "" {
+		c.Binary = other
+	}
+	p := c.StartProxy(c.IssueProxy("web"), "--pool")
+	mustQuery(b, mustConnect(b, p.Listen, ""), "CREATE TABLE t ()")
+	results := map[string][]float64{}
+	for range 5 {
+		c.Await("readiness", func(s api.Status) bool { return s.FailoverReady })
+		gap, failed := longestGap(b, p.Listen, func() { switchover(c) })
+		if results["switchover-ms"] = append(results["switchover-ms"], gap); failed > 0 {
+			b.Errorf("%d writes failed in a switchover", failed)
+		}
+		old := c.Node(c.Await("readiness", func(s api.Status) bool { return s.FailoverReady }).Primary)
+		gap, _ = longestGap(b, p.Listen, func() { old.Kill(); c.Primary() })
+		results["failover-ms"] = append(results["failover-ms"], gap)
+		old.Start()
+		c.AwaitHealthy()
+	}
+	reportMedians(b, results)
+}
+
+func longestGap(b *testing.B, address string, change func()) (ms float64, failed int) {
+	var conns []*pgconn.PgConn
+	for range 5 {
+		conns = append(conns, mustConnect(b, address, ""))
+		mustQuery(b, conns[len(conns)-1], "BEGIN")
+	}
+	for _, conn := range conns {
+		mustQuery(b, conn, "COMMIT")
+	}
+	var changed atomic.Bool
+	var writer sync.WaitGroup
+	writer.Go(func() {
+		for conn, last, done := conns[0], time.Now(), false; !done && b.Context().Err() == nil; time.Sleep(2 * time.Millisecond) {
+			over := changed.Load()
+			if _, err := query(conn, "INSERT INTO t DEFAULT VALUES"); err == nil {
+				ms, last, done = max(ms, time.Since(last).Seconds()*1000), time.Now(), over
+			} else if next, err := connect(b.Context(), address, ""); err == nil {
+				conn, failed = next, failed+1
+			}
+		}
+	})
+	change()
+	changed.Store(true)
+	writer.Wait()
+	return ms, failed
+}
+
+func pgbench(b *testing.B, c *clustertest.Cluster, address, script string, clients, queries int) (count, tps float64) {
+	out, err := exec.Command(filepath.Join(c.BinDir, "pgbench"), "-n", "-f", script, "-c", fmt.Sprint(clients), "-t", fmt.Sprint(queries/clients),
+		"postgresql://app:"+clustertest.AppPassword+"@"+address+"/app?sslmode=require").CombinedOutput()
+	found := regexp.MustCompile(`(?s)actually processed: (\d+).*tps = ([\d.]+)`).FindSubmatch(out)
+	if found == nil || err != nil {
+		b.Fatalf("%v\n%s", err, out)
+	}
+	count, _ = strconv.ParseFloat(string(found[1]), 64)
+	tps, _ = strconv.ParseFloat(string(found[2]), 64)
+	return count, tps
+}
+
+func reportMedians(b *testing.B, results map[string][]float64) {
+	for unit, values := range results {
+		slices.Sort(values)
+		b.Logf("%s: %.0f", unit, values)
+		b.ReportMetric(values[len(values)/2], unit)
+	}
 }

@@ -160,13 +160,21 @@ func TestProxy(t *testing.T) {
 	t.Run("status and dsn", func(t *testing.T) {
 		n := c.Standbys()[0]
 		c.Await("the proxy in the status", func(s api.Status) bool { return len(s.Proxies) == 1 && s.Proxies[0].Problem == "" })
-		for args, want := range map[string]string{"status": p.Listen, "proxy list": "web", "dsn --proxy --for rails": "advisory_locks: false",
+		for args, want := range map[string]string{"status": p.Listen, "proxy list": "web", "dsn --proxy --for django": "DISABLE_SERVER_SIDE_CURSORS",
 			"dsn --for node": p.Listen, "dsn --direct --for libpq": direct, "dsn --proxy --replica --for pgx": read} {
 			if out := n.MustRun(strings.Fields(args)...); !strings.Contains(out, want) {
 				t.Errorf("%s does not show %s:\n%s", args, want, out)
 			}
 		}
 	})
+	t.Run("dsn follows the flags", func(t *testing.T) {
+		for args, want := range map[string]string{"--direct --for libpq": direct, "--replica --for libpq": read, "--for libpq": p.Listen, "--for django": "DISABLE_SERVER_SIDE_CURSORS"} {
+			if out, err := exec.Command(c.Binary, append([]string{"dsn", "--config", file}, strings.Fields(args)...)...).CombinedOutput(); !strings.Contains(string(out), want) || strings.Contains(string(out), "Warning") {
+				t.Errorf("%s does not show %s: %v\n%s", args, want, err, out)
+			}
+		}
+	})
+	t.Run("pool", func(t *testing.T) { testPool(t, c) })
 	t.Run("alert rules", func(t *testing.T) { testAlertRules(t, p) })
 	t.Run("credential", func(t *testing.T) { testCredential(t, c, file) })
 	t.Run("revoke", func(t *testing.T) {

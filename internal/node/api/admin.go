@@ -76,6 +76,7 @@ const (
 	OpCheckpoint     MemberOp = "checkpoint"
 	OpRestartStandby MemberOp = "restart-standby"
 	OpUnlogged       MemberOp = "unlogged-tables"
+	OpEndSessions    MemberOp = "end-sessions" // of Role
 )
 
 // MemberRequest asks for an operation on Node.
@@ -83,13 +84,16 @@ type MemberRequest struct {
 	Node     cluster.NodeID   `json:"node"`
 	Op       MemberOp         `json:"op"`
 	Settings cluster.Settings `json:"settings,omitzero"`
+	Role     string           `json:"role,omitempty"`
 }
 
 // MemberReply is the outcome of a MemberRequest.
 type MemberReply struct {
-	Node     string   `json:"node"`
-	Error    string   `json:"error,omitempty"`
-	Problems []string `json:"problems,omitempty"` // found by OpTrySettings
-	Unlogged []string `json:"unlogged,omitempty"` // found by OpUnlogged
+	Node      string   `json:"node"`
+	Error     string   `json:"error,omitempty"`
+	Problems  []string `json:"problems,omitempty"`   // found by OpTrySettings
+	Unlogged  []string `json:"unlogged,omitempty"`   // found by OpUnlogged
+	Ended     int      `json:"ended,omitempty"`      // by OpEndSessions
+	KnowsRole bool     `json:"knows_role,omitempty"` // found by OpEndSessions
 	instance.SettingsReport
 }

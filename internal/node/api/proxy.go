@@ -36,6 +36,8 @@ type ProxyHello struct {
 	Protocol int         `json:"protocol"`
 	Token    string      `json:"token,omitempty"`
 	Report   ProxyReport `json:"report"`
+	// List asks for one update with the proxies that use the same credential. The sender is no proxy.
+	List bool `json:"list,omitempty"`
 }
 
 // ProxyReport is what a proxy says about itself.
@@ -52,7 +54,10 @@ type ProxyReport struct {
 	Primary  string `json:"primary,omitempty"`
 	Problem  string `json:"problem,omitempty"` // why new connections do not reach the primary now
 	Sessions int    `json:"sessions"`          // connections to Postgres
-	Waiting  int    `json:"waiting"`           // connections that are held
+	Waiting  int    `json:"waiting"`           // connections that are held, and pooled clients in the queue
+
+	Refusals     []string          `json:"refusals,omitempty"`     // why pooled logins failed in the last minute
+	Disconnected []ProxyDisconnect `json:"disconnected,omitempty"` // the latest requests that are complete
 
 	Drained uint64 `json:"drained,omitempty"` // the ProxyUpdate.Drain that is complete
 	Leaving bool   `json:"leaving,omitempty"` // the last report of a proxy that shuts down
@@ -61,7 +66,16 @@ type ProxyReport struct {
 // Pooler describes a proxy's PgBouncer.
 type Pooler struct {
 	Version            string `json:"version"`
-	PreparedStatements bool   `json:"prepared_statements"` // named prepared statements work
+	PreparedStatements bool   `json:"prepared_statements"`   // named prepared statements work
+	Isolated           bool   `json:"isolated,omitempty"`    // each client keeps its own session state
+	Disconnects        bool   `json:"disconnects,omitempty"` // the proxy obeys ProxyUpdate.Disconnect
+}
+
+// ProxyDisconnect asks a proxy to end a role's pooled clients. In a report it says how many there were.
+type ProxyDisconnect struct {
+	ID      string `json:"id"`
+	Role    string `json:"role,omitempty"`
+	Clients int    `json:"clients,omitempty"`
 }
 
 // ProxyTerm orders cluster states. A recovery from one survivor raises Generation.
@@ -86,6 +100,14 @@ type ProxyUpdate struct {
 
 	// TrustsLocal says that this member's pg_hba.conf admits its own host without a password.
 	TrustsLocal bool `json:"trusts_local,omitempty"`
+	// Rejects is the proxy's address, if this member's pg_hba.conf admits nobody from it.
+	Rejects string `json:"rejects,omitempty"`
+	// Full says that this standby has no free connection for an ordinary role.
+	Full bool `json:"full,omitempty"`
+	// Disconnect is repeated until the proxy has reported it.
+	Disconnect *ProxyDisconnect `json:"disconnect,omitempty"`
+	// Proxies answers ProxyHello.List.
+	Proxies []Proxy `json:"proxies,omitempty"`
 
 	// Only the primary sends the rest.
 	Open        bool             `json:"open,omitempty"`         // it accepts writes
@@ -105,6 +127,8 @@ type ProxyRefusal struct {
 // ProxyLogins maps each role that may use a pooler to its SCRAM verifier.
 type ProxyLogins struct {
 	Verifiers map[string]string `json:"verifiers"`
+	NoLogin   map[string]string `json:"no_login,omitempty"` // verifiers of roles that Postgres refuses after the password
+	Excluded  map[string]string `json:"excluded,omitempty"` // why other roles have none
 }
 
 // Proxy is one proxy in a cluster's status.
@@ -134,6 +158,23 @@ type ProxyReply struct {
 	Cluster     string            `json:"cluster"`
 	Agents      []string          `json:"agents"`
 	CA          string            `json:"ca"`
+}
+
+// PathDisconnect takes a DisconnectRequest on the admin socket.
+const PathDisconnect = "/proxies/disconnect"
+
+// DisconnectRequest ends a role's sessions on all proxies and members.
+type DisconnectRequest struct {
+	Role string `json:"role"`
+}
+
+// DisconnectReply is the outcome of a DisconnectRequest.
+type DisconnectReply struct {
+	Role        string   `json:"role"`
+	KnownRole   bool     `json:"known_role"`
+	Pooled      int      `json:"pooled"`      // clients of pooled ports
+	Sessions    int      `json:"sessions"`    // in Postgres
+	Unconfirmed []string `json:"unconfirmed"` // where the role may still be connected, and why
 }
 
 // ProxyCredential is a cluster.ProxyCredential without the token's hash.

@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"net"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
@@ -23,7 +25,8 @@ type pgConfig struct {
 	ownMu sync.Mutex
 	own   Own // from node.yaml
 
-	shared clusterSettings
+	shared   clusterSettings
+	networks atomic.Pointer[[]*net.IPNet] // see Rejects
 
 	mu     sync.Mutex // held across writes to tmpfs, never to the data directory
 	permit permit
@@ -128,6 +131,13 @@ func (cf *pgConfig) walSyncMethod() string {
 	return cmp.Or(cf.userConfig().Settings["wal_sync_method"], settingIn(cf.postgresqlConf(), "wal_sync_method"), "fdatasync")
 }
 
+// deadClientDefaults free the locks of a client whose host has died, within two minutes. Keepalives
+// find an idle one, the timeout one that an answer was sent to, and the check one whose statement still runs.
+var deadClientDefaults = []managedSetting{
+	{name: "tcp_keepalives_idle", value: "15"}, {name: "tcp_keepalives_interval", value: "5"}, {name: "tcp_keepalives_count", value: "4"},
+	{name: "tcp_user_timeout", value: "55s"}, {name: "client_connection_check_interval", value: "5s", since: 14},
+}
+
 // durableText renders holdfast.conf: user settings, forced settings, then the tmpfs includes.
 func (cf *pgConfig) durableText(ssn cluster.SSN) string {
 	own, users := cf.userConfig(), cf.postgresqlConf()
@@ -140,6 +150,11 @@ func (cf *pgConfig) durableText(ssn cluster.SSN) string {
 	}
 	if name := "hot_standby_feedback"; !cf.cfg.Reader && own.Settings[name] == "" && settingIn(users, name) == "" {
 		fmt.Fprintf(&b, "%s = on\n", name) // a default: without it, row cleanup cancels queries on standbys
+	}
+	for _, m := range deadClientDefaults {
+		if m.known(cf.major) && own.Settings[m.name] == "" && settingIn(users, m.name) == "" {
+			fmt.Fprintf(&b, "%s = %s\n", m.name, quoteValue(m.value))
+		}
 	}
 	wal := "replica"
 	if given, ok := own.Settings["wal_level"]; strings.EqualFold(given, "logical") || !ok && settingIn(users, "wal_level") == "logical" {

@@ -8,6 +8,7 @@ import (
 	"crypto/tls"
 	"fmt"
 	"log/slog"
+	"net"
 	"slices"
 	"sync"
 	"time"
@@ -28,16 +29,20 @@ const (
 	maxProxies  = 1000
 )
 
-// Source is the hub's access to the agent. Only Read and Logins may block.
+// Source is the hub's access to the agent. Only the methods with a context may block.
 type Source interface {
 	// State returns the agent's latest cluster state. It is zero until the agent has read one.
 	State() cluster.ClusterState
 	// Read is a linearizable read of the cluster state.
 	Read(context.Context) (cluster.ClusterState, error)
-	// Update returns what proxies need to know, except for Protocol, Drain and Logins.
+	// Update returns what proxies need to know, except for what the hub adds.
 	Update() api.ProxyUpdate
 	// Logins returns the SCRAM verifiers of the roles that a pooler may admit.
-	Logins(context.Context) (map[string]string, error)
+	Logins(context.Context) (*api.ProxyLogins, error)
+	// Full reports whether this is a standby that may have no free connection.
+	Full(context.Context) bool
+	// Rejects reports whether pg_hba.conf admits nobody from an address.
+	Rejects(net.IP) bool
 }
 
 // Hub serves the proxies that watch one agent.
@@ -50,16 +55,19 @@ type Hub struct {
 	tls    *tls.Config
 	log    *slog.Logger
 
-	draining   chan struct{} // held for the length of a drain
-	wakeLogins chan struct{}
-	reported   chan struct{}
+	draining      chan struct{} // held for the length of a drain
+	disconnecting sync.Mutex    // held for the length of a Disconnect
+	wakeLogins    chan struct{}
+	reported      chan struct{}
 
-	mu      sync.Mutex
-	changed chan struct{}     // closed and replaced when the proxies must be told
-	proxies map[string]*entry // by credential and process
-	drain   uint64
-	drains  uint64
-	logins  *api.ProxyLogins // replaced when they change; nil while unknown
+	mu         sync.Mutex
+	changed    chan struct{}     // closed and replaced when the proxies must be told
+	proxies    map[string]*entry // by credential and process
+	drain      uint64
+	drains     uint64
+	logins     *api.ProxyLogins // replaced when they change; nil while unknown
+	full       bool
+	disconnect *api.ProxyDisconnect
 }
 
 type entry struct {

@@ -31,7 +31,7 @@ const (
 func (h *Hub) Serve(ctx context.Context, l net.Listener) {
 	var all sync.WaitGroup
 	defer all.Wait()
-	all.Go(func() { h.pollLogins(ctx) })
+	all.Go(func() { h.poll(ctx) })
 	handshakes := make(chan struct{}, maxHandshakes)
 	for {
 		c, err := l.Accept()
@@ -85,7 +85,9 @@ func (h *Hub) serve(ctx context.Context, raw net.Conn, authenticated func()) {
 			Text: fmt.Sprintf("the agent speaks protocol %d and the proxy %d: run the same version of holdfast on both", api.ProxyProtocol, hello.Protocol)}}
 	}
 	var e *entry
-	if u.Refusal == nil {
+	if u.Refusal == nil && hello.List {
+		u.Proxies = slices.DeleteFunc(h.Proxies(), func(p api.Proxy) bool { return p.Name != credential.Name })
+	} else if u.Refusal == nil {
 		if e = h.register(credential.Name, printable(hello.Report)); e == nil {
 			u = api.ProxyUpdate{Protocol: api.ProxyProtocol, Refusal: &api.ProxyRefusal{Text: fmt.Sprintf("the agent already serves %d proxies", maxProxies)}}
 		}
@@ -119,6 +121,9 @@ func printable(r api.ProxyReport) api.ProxyReport {
 	if r.Pooler != nil {
 		fields = append(fields, &r.Pooler.Version)
 	}
+	for i := range r.Refusals {
+		fields = append(fields, &r.Refusals[i])
+	}
 	for _, f := range fields {
 		*f = strings.Map(func(c rune) rune {
 			if !unicode.IsPrint(c) {
@@ -144,6 +149,9 @@ func (s *stream) push(ctx context.Context) (revoked bool) {
 		changed := s.changed
 		s.mu.Unlock()
 		u, credential := s.next()
+		if from, ok := s.conn.RemoteAddr().(*net.TCPAddr); ok && u.Refusal == nil && s.source.Rejects(from.IP) {
+			u.Rejects = from.IP.String()
+		}
 		if u.Open && s.pooled {
 			u.Logins = s.newLogins(credential.Roles)
 		}
@@ -174,10 +182,10 @@ func (s *stream) send(u api.ProxyUpdate) error {
 // next returns the update to send now, which is a refusal unless the proxy has a valid credential.
 func (s *stream) next() (api.ProxyUpdate, cluster.ProxyCredential) {
 	s.mu.Lock()
-	drain := s.drain // first: once a drain has ended, the update must show why
+	drain, full, disconnect := s.drain, s.full, s.disconnect // first: once a drain has ended, the update must show why
 	s.mu.Unlock()
 	state, u := s.source.State(), s.source.Update()
-	u.Protocol, u.Drain = api.ProxyProtocol, drain
+	u.Protocol, u.Drain, u.Full, u.Disconnect = api.ProxyProtocol, drain, full, disconnect
 	confirmed := s.confirmed.Version != 0
 	if s.confirmed.Version > state.Version {
 		state = s.confirmed
@@ -213,13 +221,30 @@ func (s *stream) newLogins(roles []string) *api.ProxyLogins {
 		return nil
 	}
 	s.sentLogins = all
-	allowed := maps.Clone(all.Verifiers)
-	maps.DeleteFunc(allowed, func(role, _ string) bool { return len(roles) > 0 && !slices.Contains(roles, role) })
-	return &api.ProxyLogins{Verifiers: allowed}
+	allowed := &api.ProxyLogins{Verifiers: maps.Clone(all.Verifiers), NoLogin: maps.Clone(all.NoLogin), Excluded: maps.Clone(all.Excluded)}
+	for _, byRole := range []map[string]string{allowed.Verifiers, allowed.NoLogin, allowed.Excluded} {
+		maps.DeleteFunc(byRole, func(role, _ string) bool { return len(roles) > 0 && !slices.Contains(roles, role) })
+	}
+	return allowed
 }
 
-// pollLogins reads the roles while this node is the primary and a proxy pools.
-func (h *Hub) pollLogins(ctx context.Context) {
+func sameLogins(a, b *api.ProxyLogins) bool {
+	return a != nil && b != nil && maps.Equal(a.Verifiers, b.Verifiers) && maps.Equal(a.NoLogin, b.NoLogin) && maps.Equal(a.Excluded, b.Excluded)
+}
+
+// checkFull counts a standby's connections while a proxy has a read port. Under TLS, that proxy cannot see a refusal.
+func (h *Hub) checkFull(ctx context.Context) {
+	full := slices.ContainsFunc(h.Proxies(), func(p api.Proxy) bool { return p.Connected && p.ReadListen != "" }) && h.source.Full(ctx)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if full != h.full {
+		h.full = full
+		h.notify()
+	}
+}
+
+// poll reads the roles while this node is the primary and a proxy pools, and calls checkFull.
+func (h *Hub) poll(ctx context.Context) {
 	for failing := false; ; {
 		select {
 		case <-ctx.Done():
@@ -227,19 +252,20 @@ func (h *Hub) pollLogins(ctx context.Context) {
 		case <-h.wakeLogins:
 		case <-time.After(loginsInterval):
 		}
+		h.checkFull(ctx)
 		var next *api.ProxyLogins
 		if slices.ContainsFunc(h.Proxies(), func(p api.Proxy) bool { return p.Connected && p.Pooler != nil }) && h.source.Update().Open {
-			verifiers, err := h.source.Logins(ctx)
+			logins, err := h.source.Logins(ctx)
 			if err != nil && !failing {
 				h.log.Warn("cannot read the roles for the proxies' poolers", "err", err)
 			}
 			if failing = err != nil; failing {
 				continue
 			}
-			next = &api.ProxyLogins{Verifiers: verifiers}
+			next = logins
 		}
 		h.mu.Lock()
-		if next == nil || h.logins == nil || !maps.Equal(next.Verifiers, h.logins.Verifiers) {
+		if !sameLogins(next, h.logins) {
 			if h.logins = next; next != nil {
 				h.notify()
 			}

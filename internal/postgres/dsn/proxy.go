@@ -14,10 +14,15 @@ type Proxy struct {
 	Pooled  bool
 	// PreparedStatements says that the pooler supports named prepared statements.
 	PreparedStatements bool
+	// Isolated says that each client of the pool keeps its own session state, as on a direct connection.
+	Isolated bool
 }
 
 // unprepared reports whether drivers must not use named prepared statements.
 func (p *Proxy) unprepared() bool { return p != nil && p.Pooled && !p.PreparedStatements }
+
+// shared reports whether clients must not rely on session state.
+func (p *Proxy) shared() bool { return p != nil && p.Pooled && !p.Isolated }
 
 // Hint returns what the application's code must do besides using the string, or "".
 func Hint(f Form, o Options) string {
@@ -28,7 +33,7 @@ func Hint(f Form, o Options) string {
 		return "pass statement_cache_size=0"
 	case f == Psycopg && o.Proxy.unprepared():
 		return "with psycopg 3, pass prepare_threshold=None"
-	case f == Psycopg && o.Proxy != nil && o.Proxy.Pooled:
+	case f == Psycopg && o.Proxy.shared():
 		return "with psycopg 3 before 3.2, or libpq before 17, pass prepare_threshold=None"
 	}
 	return ""
@@ -75,7 +80,7 @@ func (o Options) rails() string {
 	for _, p := range o.libpq() {
 		lines = append(lines, p.key+": "+p.value)
 	}
-	if o.Proxy != nil && o.Proxy.Pooled { // Rails drops its statements with DEALLOCATE, which no PgBouncer supports
+	if o.Proxy.shared() { // Rails drops its statements with DEALLOCATE, which PgBouncer alone does not support
 		lines = append(lines, "prepared_statements: false", "advisory_locks: false")
 	}
 	return strings.Join(lines, "\n  ")

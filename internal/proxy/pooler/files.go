@@ -1,8 +1,11 @@
 package pooler
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"io/fs"
+	"net"
 	"os"
 	"os/user"
 	"path/filepath"
@@ -74,11 +77,35 @@ func (p *Pooler) share(path string, mode os.FileMode) error {
 	return errors.Join(os.Chown(path, -1, int(p.user.Gid)), os.Chmod(path, mode))
 }
 
-// write replaces a file in one step, because PgBouncer may be reading it.
-func (p *Pooler) write(name, text string) error {
-	path := filepath.Join(p.dir, name)
-	if err := errors.Join(os.WriteFile(path+".new", []byte(text), 0o600), p.share(path+".new", 0o640)); err != nil {
-		return err
+// prepare creates the directory, the configuration and the socket for PgBouncer's server connections.
+func (p *Pooler) prepare(ctx context.Context) (upstream net.Listener, err error) {
+	if err := p.makeDir(); err != nil {
+		return nil, err
 	}
-	return os.Rename(path+".new", path)
+	ini, socket, listen := filepath.Join(p.dir, iniFile), filepath.Join(p.dir, socketFile), filepath.Join(p.dir, listenDir)
+	if err := errors.Join(os.WriteFile(ini, []byte(p.ini()), 0o600), p.share(ini, 0o640), os.Mkdir(listen, 0o700), p.share(listen, 0o770)); err != nil {
+		return nil, err
+	}
+	if upstream, err = (&net.ListenConfig{}).Listen(ctx, "unix", socket); err != nil {
+		return nil, err
+	}
+	if err := p.share(socket, 0o660); err != nil {
+		return nil, errors.Join(err, upstream.Close())
+	}
+	address := filepath.Join(listen, socketFile)
+	p.address.Store(&address)
+	return upstream, nil
+}
+
+// intact reports whether both sockets still have their names. Cleaners of temporary files delete them,
+// and so does systemd's RemoveIPC.
+func (p *Pooler) intact() bool {
+	_, upstream := os.Stat(filepath.Join(p.dir, socketFile))
+	_, own := os.Stat(*p.address.Load())
+	return !errors.Is(errors.Join(upstream, own), fs.ErrNotExist)
+}
+
+func (p *Pooler) removeDir() {
+	_ = os.RemoveAll(p.dir)
+	_ = p.lock.Close()
 }

@@ -1,5 +1,5 @@
-// Package pooler configures and supervises PgBouncer. Clients connect to PgBouncer, and PgBouncer
-// connects to the proxy over a private Unix socket, so its server address never changes.
+// Package pooler configures and supervises PgBouncer. The proxy is both its client and its server, over
+// two private Unix sockets.
 package pooler
 
 import (
@@ -15,12 +15,10 @@ import (
 	"path/filepath"
 	"runtime"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -36,68 +34,47 @@ const (
 
 // Options configure a Pooler.
 type Options struct {
-	Listen     string // host:port
 	PoolSize   int
 	MaxClients int
 	Wait       time.Duration // how long a client may wait for a server
-	TLS        pki.KeyPair
-	Log        *slog.Logger
+	// Serve accepts PgBouncer's server connections until the listener is closed. It must not block.
+	Serve func(net.Listener)
+	Log   *slog.Logger
 }
 
 // Pooler is one PgBouncer. Its methods may be called concurrently.
 type Pooler struct {
-	Info     api.Pooler
-	Upstream net.Listener // accepts PgBouncer's server connections
+	Info api.Pooler
 
-	o         Options
-	program   string
-	user      *syscall.Credential
-	dir       string
-	lock      *os.File
-	hasLogins chan struct{}
-	wake      chan struct{}
-	up        atomic.Bool
-	restarts  atomic.Int64
+	o        Options
+	program  string
+	minor    int
+	user     *syscall.Credential
+	address  atomic.Pointer[string] // of its socket
+	up       atomic.Bool
+	restarts atomic.Int64
 
-	mu        sync.Mutex
-	verifiers map[string]string
-	draining  bool
-
-	written map[string]string // by file name; only New and Run use it
+	// Only Run uses these.
+	dir  string
+	lock *os.File
 }
 
-// New finds PgBouncer and prepares its files. The caller must call Close.
+// New finds PgBouncer.
 func New(ctx context.Context, o Options) (_ *Pooler, err error) {
-	p := &Pooler{o: o, hasLogins: make(chan struct{}), wake: make(chan struct{}, 1), written: map[string]string{}}
+	p := &Pooler{o: o}
 	if p.program, p.Info, err = Find(ctx); err != nil {
 		return nil, err
 	}
-	if !p.Info.PreparedStatements {
-		o.Log.Warn("this PgBouncer cannot pool named prepared statements: install 1.21 or later, or use the strings from `holdfast dsn --proxy`", "version", p.Info.Version,
-			"pgx", "default_query_exec_mode=exec", "jdbc", "prepareThreshold=0", "asyncpg", "statement_cache_size=0", "psycopg3", "prepare_threshold=None", "rails", "prepared_statements: false")
-	}
-	if p.user, err = account(); err != nil {
-		return nil, err
-	}
-	defer func() {
-		if err != nil {
-			p.Close()
-		}
-	}()
-	if err := p.makeDir(); err != nil {
-		return nil, err
-	}
-	socket := filepath.Join(p.dir, fmt.Sprintf(".s.PGSQL.%d", upstreamPort))
-	if p.Upstream, err = (&net.ListenConfig{}).Listen(ctx, "unix", socket); err != nil {
-		return nil, err
-	}
-	return p, errors.Join(p.share(socket, 0o660), p.write(certFile, string(o.TLS.CertPEM)), p.write(keyFile, string(o.TLS.KeyPEM)))
+	_, _ = fmt.Sscanf(p.Info.Version, "%d.%d", new(int), &p.minor) // Find has parsed it
+	p.address.Store(new(string))
+	p.user, err = account()
+	return p, err
 }
 
 // ErrUnusable means that PgBouncer is missing or too old.
 var ErrUnusable = errors.New("pooling needs PgBouncer 1.16 or later")
 
-// Find returns the path and the abilities of the installed PgBouncer.
+// Find returns the path of the installed PgBouncer, and what a proxy can do with it.
 func Find(ctx context.Context) (program string, info api.Pooler, err error) {
 	if program, err = exec.LookPath("pgbouncer"); err != nil {
 		if program, err = exec.LookPath("/usr/sbin/pgbouncer"); err != nil {
@@ -112,51 +89,11 @@ func Find(ctx context.Context) (program string, info api.Pooler, err error) {
 	if err != nil {
 		return "", info, fmt.Errorf("%w, but `%s --version` gives no such version (%v)", ErrUnusable, program, err)
 	}
-	info = api.Pooler{Version: strings.Fields(string(out))[1], PreparedStatements: major > 1 || minor >= 21}
+	info = api.Pooler{Version: strings.Fields(string(out))[1], PreparedStatements: true, Disconnects: true}
 	if major == 1 && minor < 16 {
 		return "", info, fmt.Errorf("%w, but %s is %s: upgrade it", ErrUnusable, program, info.Version)
 	}
 	return program, info, nil
-}
-
-// Close removes the files. Run must have returned.
-func (p *Pooler) Close() {
-	if p.Upstream != nil {
-		_ = p.Upstream.Close()
-	}
-	_ = os.RemoveAll(p.dir)
-	_ = p.lock.Close()
-}
-
-// SetLogins replaces the roles that may log in.
-func (p *Pooler) SetLogins(verifiers map[string]string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.verifiers = verifiers
-	select {
-	case <-p.hasLogins:
-	default:
-		close(p.hasLogins)
-	}
-	p.poke()
-}
-
-// HasLogins is closed by the first SetLogins.
-func (p *Pooler) HasLogins() <-chan struct{} { return p.hasLogins }
-
-// SetDraining makes PgBouncer close each server connection that is not in a transaction.
-func (p *Pooler) SetDraining(on bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.draining = on
-	p.poke()
-}
-
-func (p *Pooler) poke() {
-	select {
-	case p.wake <- struct{}{}:
-	default:
-	}
 }
 
 // Up reports whether PgBouncer answered the last probe.
@@ -165,12 +102,9 @@ func (p *Pooler) Up() bool { return p.up.Load() }
 // Restarts counts the exits that Run did not ask for.
 func (p *Pooler) Restarts() int { return int(p.restarts.Load()) }
 
-// Address returns where this host reaches PgBouncer.
-func (p *Pooler) Address() string {
-	if host, port, _ := net.SplitHostPort(p.o.Listen); net.ParseIP(host).IsUnspecified() {
-		return net.JoinHostPort("127.0.0.1", port)
-	}
-	return p.o.Listen
+// Dial connects to PgBouncer.
+func (p *Pooler) Dial(ctx context.Context) (net.Conn, error) {
+	return (&net.Dialer{Timeout: probeTimeout}).DialContext(ctx, "unix", *p.address.Load())
 }
 
 // Run keeps PgBouncer running until ctx ends. It fails only if the first start does.
@@ -198,9 +132,13 @@ func (p *Pooler) Run(ctx context.Context) error {
 }
 
 func (p *Pooler) runOnce(ctx context.Context) (answered bool, err error) {
-	if _, err := p.configure(); err != nil {
+	defer p.removeDir()
+	upstream, err := p.prepare(ctx)
+	if err != nil {
 		return false, err
 	}
+	defer upstream.Close() //nolint:errcheck // a listener
+	p.o.Serve(upstream)
 	cmd := exec.CommandContext(ctx, p.program, filepath.Join(p.dir, iniFile))
 	cmd.Dir, cmd.Env, cmd.Stderr = "/", []string{}, logWriter{p.o.Log}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: p.user, Setpgid: true, Pdeathsig: syscall.SIGKILL}
@@ -214,45 +152,26 @@ func (p *Pooler) runOnce(ctx context.Context) (answered bool, err error) {
 	probing, stop := context.WithCancel(ctx)
 	defer stop()
 	probes := make(chan bool)
-	go p.probe(probing, probes) // apart, so that a slow answer never delays a drain
+	go p.probe(probing, probes)
 	for heard := time.Now(); ; {
 		select {
 		case err := <-exited:
 			return answered, cmp.Or(err, errors.New("exit status 0"))
-		case <-p.wake:
 		case up := <-probes:
-			if p.up.Store(up); up {
-				answered, heard = true, time.Now()
-			} else if time.Since(heard) > hungAfter {
+			answered = answered || up
+			switch p.up.Store(up); {
+			case answered && !p.intact():
+				p.up.Store(false)
+				p.o.Log.Error("PgBouncer's sockets were deleted; killing it", "dir", p.dir)
+				_ = cmd.Process.Kill()
+			case up:
+				heard = time.Now()
+			case time.Since(heard) > hungAfter:
 				p.o.Log.Error("PgBouncer does not answer; killing it")
 				_ = cmd.Process.Kill()
 			}
 		}
-		if !answered { // it has no signal handlers yet
-			continue
-		}
-		if changed, err := p.configure(); err != nil {
-			p.o.Log.Error("cannot configure PgBouncer", "err", err)
-		} else if changed {
-			_ = cmd.Process.Signal(syscall.SIGHUP)
-		}
 	}
-}
-
-// configure writes the files that are outdated.
-func (p *Pooler) configure() (changed bool, err error) {
-	p.mu.Lock()
-	files := map[string]string{iniFile: p.ini(p.draining), usersFile: users(p.verifiers)}
-	p.mu.Unlock()
-	for name, text := range files {
-		if old, exists := p.written[name]; !exists || old != text {
-			if err := p.write(name, text); err != nil {
-				return changed, err
-			}
-			p.written[name], changed = text, true
-		}
-	}
-	return changed, nil
 }
 
 // probe reports whether PgBouncer answers. Until it first has, it asks often.
@@ -271,7 +190,7 @@ func (p *Pooler) probe(ctx context.Context, results chan<- bool) {
 
 // answers sends a GSSENCRequest, which PgBouncer declines without a login or a log line.
 func (p *Pooler) answers(ctx context.Context) bool {
-	c, err := (&net.Dialer{Timeout: probeTimeout}).DialContext(ctx, "tcp", p.Address())
+	c, err := p.Dial(ctx)
 	if err != nil {
 		return false
 	}
@@ -292,7 +211,8 @@ func (w logWriter) Write(b []byte) (int, error) {
 			line = rest
 		}
 		level := slog.LevelWarn
-		if strings.HasPrefix(line, "LOG ") || strings.HasPrefix(line, "WARNING tls_sbufio_recv") { // the second is a client that hung up
+		// These warnings are routine: the pool ends a slot with its client, and PgBouncer forgets an unused pool.
+		if strings.HasPrefix(line, "LOG ") || strings.Contains(line, "server conn crashed?") || strings.HasPrefix(line, "WARNING dropping database") {
 			level = slog.LevelDebug
 		}
 		w.log.Log(context.Background(), level, "pgbouncer", "message", strings.TrimSpace(line))

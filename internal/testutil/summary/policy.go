@@ -22,6 +22,7 @@ var guards = []guard{
 	{"import under load", []string{"e2e/importdb.TestImport", "e2e/importdb.TestApplicationSeesNoChange"}},
 	{"major upgrade", []string{"e2e/upgrade.TestUpgradeThenFailOverAndRestore", "e2e/upgrade.TestPrimaryLost/installing"}},
 	{"pooled switchover under load", []string{"e2e/proxy.TestProxy/switchover"}},
+	{"pooled clients share no session state", []string{"e2e/proxy.TestProxy/pool/isolation", "e2e/proxy.TestProxy/pool/equals_direct"}},
 	{"SQLite failover", []string{"e2e/sqlite.TestAutomaticFailover/partition"}},
 	{"simulator mutations", []string{"cluster/sim.TestMutationSample"}},
 }

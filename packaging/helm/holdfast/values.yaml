@@ -68,6 +68,7 @@ proxy:
   replicas: 2
   pool: false # pool transactions with PgBouncer; needs image
   poolSize: 20 # per proxy, role and database
+  poolSessions: isolated # or shared: faster, but one client's settings reach others
   # REPOSITORY:TAG, built with `--target proxy`. Default: the database's image, so that an
   # upgrade of the database also replaces the proxies and ends their connections.
   image: ""

@@ -9,6 +9,7 @@ tests:
       - {series: 'holdfast_proxy_agents_connected{instance="p"}', values: 3 3 2x20 3x37}
       - {series: 'holdfast_proxy_members{instance="p"}', values: 3x60}
       - {series: 'holdfast_proxy_refused_total{instance="p",reason="invalid"}', values: 0+1x60}
+      - {series: 'holdfast_proxy_pool_longest_wait_seconds{instance="p"}', values: 0 0 2 0x57}
     promql_expr_test:
       - {expr: 'count_over_time(ALERTS{alertstate="firing"}[15m])', eval_time: 15m}
   - name: each rule fires
@@ -20,6 +21,8 @@ tests:
       - {series: 'holdfast_proxy_members{instance="p"}', values: 3x60}
       - {series: 'holdfast_proxy_refused_total{instance="p",reason="hold_timeout"}', values: 0x50 1x9}
       - {series: 'holdfast_proxy_pooler_restarts_total{instance="p"}', values: 0x50 1x9}
+      - {series: 'holdfast_proxy_pool_timeouts_total{instance="p"}', values: 0x50 1x9}
+      - {series: 'holdfast_proxy_pool_refused_total{instance="p"}', values: 0x50 1x9}
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 15m
@@ -29,3 +32,5 @@ tests:
           - {labels: '{alertname="HoldfastProxyRefusesClients"}', value: 1}
           - {labels: '{alertname="HoldfastProxyMissesAgents"}', value: 1}
           - {labels: '{alertname="HoldfastProxyPoolerRestarts"}', value: 1}
+          - {labels: '{alertname="HoldfastProxyPoolExhausted"}', value: 1}
+          - {labels: '{alertname="HoldfastProxyLoginsRefused"}', value: 1}

@@ -65,6 +65,9 @@ spec:
           direct_listen: "0.0.0.0:6433"
           pool: true
           pool_size: {{ $proxy.poolSize }}
+          {{- if eq ($proxy.poolSessions | default "isolated") "shared" }}
+          pool_sessions: shared
+          {{- end }}
           {{- end }}
           http: {listen: "0.0.0.0:7481", token: /etc/holdfast/metrics-token}
     spec:

@@ -1,0 +1,189 @@
+package pool
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// admissionLife is how long Postgres's consent to one login also admits others like it.
+	admissionLife = time.Second
+	// linger is how long a group keeps its backends after its last client. DROP DATABASE waits 5 s for them.
+	linger = 2 * time.Second
+)
+
+// login names whom Postgres admits or refuses.
+type login struct{ role, database string }
+
+// group is the clients that share backends: those with one role, database and password. So a client
+// never uses a backend that logged in with a newer password than its own.
+type group struct {
+	pool     *Pool
+	name     login
+	alias    string // the database that PgBouncer sees
+	verifier verifier
+	key      []byte
+
+	generation  atomic.Int64 // rises when a login finds other defaults
+	backends    atomic.Int64
+	starvedAt   atomic.Int64  // when a client last gave up, unless a transaction has begun since
+	lastRefusal atomic.Int64  // when Postgres last refused another backend
+	spare       chan *backend // from a slot that has finished, to one that cannot log in
+
+	clients int       // guarded by pool.mu
+	leftAt  time.Time // guarded by pool.mu
+
+	mu         sync.Mutex
+	defaults   string
+	admissions map[string]*admission // by startup parameters
+}
+
+// admission is the outcome of a real login with a client's startup parameters.
+type admission struct {
+	done chan struct{}
+	at   time.Time
+
+	err        error
+	status     map[string]string
+	settings   settings
+	generation int64
+}
+
+func (a *admission) expired() bool {
+	select {
+	case <-a.done:
+		return a.err != nil || time.Since(a.at) > admissionLife
+	default:
+		return false
+	}
+}
+
+// admit asks Postgres whether it would accept this login now. That covers every rule, right and
+// limit, without the pool knowing any of them.
+func (g *group) admit(ctx context.Context, params map[string]string) (*admission, error) {
+	for key := fmt.Sprintf("%q", params); ; {
+		g.mu.Lock()
+		maps.DeleteFunc(g.admissions, func(_ string, a *admission) bool { return a.expired() })
+		a, asked := g.admissions[key]
+		if !asked {
+			a = &admission{done: make(chan struct{})}
+			g.admissions[key] = a
+		}
+		g.mu.Unlock()
+		if !asked {
+			a.err, a.at = g.probe(ctx, params, a), time.Now()
+			a.err = cmp.Or(ctx.Err(), a.err) // why this client has ended is no answer for the others
+			close(a.done)
+		}
+		select {
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		case <-a.done:
+		}
+		if _, refused := errors.AsType[*sqlError](a.err); a.err == nil || refused {
+			return a, a.err
+		}
+		if !asked { // the connection failed; a client that only waited for another's attempt makes its own at once
+			time.Sleep(retryLogin)
+		}
+	}
+}
+
+func (g *group) probe(ctx context.Context, params map[string]string, a *admission) error {
+	b, err := g.login(ctx, params)
+	for isFull(err) { // perhaps only because of the group's own backends
+		own := g.borrow(ctx)
+		if own == nil && g.backends.Load() == 0 || ctx.Err() != nil {
+			break
+		} else if own != nil {
+			own.logout(time.Second)
+		}
+		b, err = g.login(ctx, params)
+	}
+	if err != nil {
+		g.pool.refused(g.name, err)
+		return err
+	}
+	defer b.logout(time.Second)
+	var custom []string
+	for name, value := range params {
+		custom = customNames(custom, []byte(name+" "+strings.ReplaceAll(value, "-c", " ")))
+	}
+	a.status = maps.Clone(b.status)
+	if a.settings = (settings{}); len(params) > 0 {
+		if a.settings, _, err = b.inspect(custom); err != nil {
+			return err
+		}
+	}
+	if a.settings["role"] == "none" {
+		delete(a.settings, "role")
+	}
+	rows, err := b.query(defaultsSQL)
+	if _, refused := errors.AsType[*sqlError](err); refused { // the role cannot read the catalog, so assume a change
+		rows = [][]string{{time.Now().String()}}
+	} else if err != nil {
+		return err
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if defaults := fmt.Sprint(rows); defaults != g.defaults {
+		g.defaults = defaults
+		g.generation.Add(1)
+	}
+	a.generation = g.generation.Load()
+	return nil
+}
+
+func isFull(err error) bool {
+	e, ok := errors.AsType[*sqlError](err)
+	return ok && e.Code == tooManyConnections
+}
+
+// connect returns a new backend. If Postgres refuses one, the group's clients go on with those that
+// they have, as direct sessions would. Once there are none, it returns the refusal.
+func (g *group) connect(ctx context.Context) (*backend, error) {
+	for {
+		if refusal := g.lastRefusal.Load(); time.Since(time.Unix(0, refusal)) < admissionLife {
+			if b := g.borrow(ctx); b != nil {
+				return b, nil
+			}
+		}
+		b, err := g.login(ctx, nil)
+		if _, refused := errors.AsType[*sqlError](err); !refused || ctx.Err() != nil {
+			return b, err
+		}
+		if g.lastRefusal.Store(time.Now().UnixNano()); g.backends.Load() == 0 {
+			g.pool.refused(g.name, err)
+			return nil, err
+		}
+	}
+}
+
+// borrow takes a backend from another slot. It returns nil if none becomes idle soon.
+func (g *group) borrow(ctx context.Context) *backend {
+	for range 10 {
+		for _, s := range g.pool.allSlots() {
+			if b := s.takeIdle(func(b *backend) bool { return b.group == g }); b != nil {
+				return b
+			}
+		}
+		if g.backends.Load() == 0 {
+			return nil
+		}
+		select {
+		case b := <-g.spare:
+			return b
+		case <-ctx.Done():
+			return nil
+		case <-time.After(admissionLife / 10):
+		}
+	}
+	return nil
+}

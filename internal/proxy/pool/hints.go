@@ -1,0 +1,123 @@
+package pool
+
+import (
+	"bytes"
+	"slices"
+	"strings"
+)
+
+// maxNames bounds the custom settings that are looked up after one transaction.
+const maxNames = 256
+
+// hints are what a statement's text suggests about session state. They only decide when the pool
+// asks Postgres, so a false hint costs one query. State that they miss stays with its server
+// connection, and is discarded before another client gets that.
+type hints struct {
+	sets        bool     // a SET command in it may outlast the transaction
+	changes     bool     // it may change the session without such a command
+	taints      bool     // it may leave state that neither a query shows nor DISCARD ALL resets
+	names       []string // words that could name custom settings, which pg_settings does not list
+	resets      []string // what follows RESET, in lower case
+	deallocates string   // the statement that it drops
+}
+
+// scan does not tell code from strings and comments, because DO blocks and set_config have names in strings.
+func scan(sql []byte) (h hints) {
+	var before []byte
+	count, updates := 0, false
+	for word, rest := nextWord(sql); len(word) > 0; word, rest = nextWord(rest) {
+		h.sets = h.sets || is(before, "set") && !is(word, "local", "transaction", "constraints")
+		switch count++; {
+		case is(word, "set_config", "pg_catalog.set_config"):
+			h.changes = h.changes || !isLocalCall(rest)
+		case is(word, "setseed", "pg_catalog.setseed", "dblink_connect", "public.dblink_connect"):
+			h.taints = h.taints || bytes.HasPrefix(bytes.TrimSpace(rest), []byte("("))
+		case is(word, "seed") && is(before, "set") && count == 2, is(word, "load") && count == 1:
+			h.taints = true
+		case is(before, "reset") && len(h.resets) < maxNames:
+			h.resets = append(h.resets, strings.ToLower(string(word)))
+		case is(word, "temp", "temporary"):
+			h.changes = h.changes || is(before, "create", "into", "local", "global", "replace")
+		case len(word) > 7 && is(word[:3], "pg_"):
+			name := strings.ToLower(string(word))
+			h.changes = h.changes || strings.HasPrefix(name, "pg_temp") || strings.Contains(name, "advisory") && !strings.Contains(name, "xact")
+		}
+		if count == 1 {
+			updates = is(word, "update", "insert") && bytes.IndexByte(bytes.TrimRight(rest, "; \n\x00"), ';') < 0
+			if is(word, "deallocate") {
+				h.deallocates = deallocated(rest)
+			}
+		}
+		before = word
+	}
+	if h.changes || h.sets && !updates {
+		h.names = customNames(nil, sql)
+	}
+	return h
+}
+
+func is(word []byte, keywords ...string) bool {
+	return slices.ContainsFunc(keywords, func(k string) bool { return len(k) == len(word) && bytes.EqualFold(word, []byte(k)) })
+}
+
+func nextWord(b []byte) (word, rest []byte) {
+	inWord := func(c byte) bool {
+		return c|0x20 >= 'a' && c|0x20 <= 'z' || c >= '0' && c <= '9' || c == '_' || c == '.' || c == '$' || c >= 0x80
+	}
+	start := 0
+	for start < len(b) && !inWord(b[start]) {
+		start++
+	}
+	end := start
+	for end < len(b) && inWord(b[end]) {
+		end++
+	}
+	return b[start:end], b[end:]
+}
+
+// isLocalCall reports whether set_config's arguments plainly end with true.
+func isLocalCall(arguments []byte) bool {
+	list, _, _ := bytes.Cut(arguments[:min(len(arguments), 512)], []byte(")"))
+	last := list[bytes.LastIndexByte(list, ',')+1:]
+	return bytes.Count(list, []byte("(")) == 1 && bytes.Count(list, []byte("'"))%2 == 0 && is(bytes.TrimSpace(last), "true")
+}
+
+// deallocated returns the name in what follows DEALLOCATE.
+func deallocated(text []byte) string {
+	if _, quoted, ok := bytes.Cut(text, []byte(`"`)); ok {
+		name, _, _ := bytes.Cut(quoted, []byte(`"`))
+		return string(name)
+	}
+	name, rest := nextWord(text)
+	if is(name, "prepare") {
+		name, _ = nextWord(rest)
+	}
+	return strings.ToLower(string(name))
+}
+
+// customNames adds the words with a dot in text to names.
+func customNames(names []string, text []byte) []string {
+	text = bytes.ReplaceAll(text, []byte(`"`), nil)
+	for word, rest := nextWord(text); len(word) > 0 && len(names) < maxNames; word, rest = nextWord(rest) {
+		if bytes.IndexByte(word, '.') > 0 && word[0] > '9' && len(word) < 200 {
+			if name := string(word); !slices.Contains(names, name) {
+				names = append(names, name)
+			}
+		}
+	}
+	return names
+}
+
+// changesSession reports whether a command with this tag may have changed the session's state.
+// Commands that can only release state matter only while the client holds some.
+func changesSession(tag []byte, sets, pinned bool) bool {
+	switch word, _ := nextWord(tag); string(word) {
+	case "SET":
+		return sets
+	case "RESET", "DISCARD", "LISTEN", "DECLARE", "PREPARE", "DO", "CALL":
+		return true
+	case "UNLISTEN", "CLOSE", "DEALLOCATE", "DROP":
+		return pinned
+	}
+	return false
+}

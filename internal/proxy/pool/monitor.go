@@ -1,0 +1,161 @@
+package pool
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+)
+
+const (
+	sweepInterval = 250 * time.Millisecond
+	// slowWait is the wait for a backend from which the pool is unhealthy.
+	slowWait = 5 * time.Second
+	// remember is how long a failure is reported, unless the same clients succeed first.
+	remember = time.Minute
+	// These keep a report within api.MaxProxyReport.
+	maxRefusals, maxRefusalText = 5, 300
+)
+
+// Status is at most sweepInterval old.
+type Status struct {
+	Clients, Waiting int
+	LongestWait      time.Duration
+	Problem          string   // why clients fail although there is a primary
+	Refusals         []string // recent logins that failed for another reason than a wrong password
+
+	// These only rise.
+	Waited                                  time.Duration
+	Resets, Timeouts, Refused, FailedLogins int
+
+	at time.Time
+}
+
+// Status describes the pool.
+func (p *Pool) Status() Status { return *p.status.Load() }
+
+type refusal struct {
+	text    string
+	at      time.Time
+	lockout bool // it makes the proxy unhealthy
+}
+
+func (p *Pool) admitted(name login) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.known[name] = true
+	delete(p.standing, name)
+}
+
+// refused records why a login failed. One client's mistake, such as a wrong database, does not make the
+// proxy unhealthy. A lack of connections does, and so does a rule against clients that worked, or against the first.
+func (p *Pool) refused(name login, err error) {
+	e, ok := errors.AsType[*sqlError](err)
+	if !ok || e.own && e.Code != invalidPassword && e.Code != notAuthorized {
+		return
+	}
+	p.refusals.Add(1)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	text := fmt.Sprintf("role %.63q in database %.63q: %s", name.role, name.database, strings.TrimPrefix(e.Message, ownPrefix))
+	r := refusal{text: strings.ToValidUTF8(text[:min(len(text), maxRefusalText)], ""), at: time.Now(),
+		lockout: e.Code == tooManyConnections || e.beforePassword && (p.known[name] || len(p.known) == 0)}
+	old, listed := p.standing[name]
+	if !listed && len(p.standing) >= maxRefusals && !r.lockout {
+		return
+	}
+	if p.standing[name] = r; old.text != r.text {
+		p.o.Log.Warn("a pooled login was refused", "reason", r.text)
+	}
+}
+
+// Run enforces the pool's time limits until ctx ends.
+func (p *Pool) Run(ctx context.Context) {
+	for {
+		interval := sweepInterval
+		if p.closeIdle(); p.draining.Load() {
+			interval = 5 * time.Millisecond // a slot may have been locked
+		}
+		if time.Since(p.Status().at) >= sweepInterval {
+			p.status.Store(p.check())
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-p.wake:
+		case <-time.After(interval):
+		}
+	}
+}
+
+// closeIdle closes the idle backends that are dead, in the way of a drain, or without clients.
+func (p *Pool) closeIdle() {
+	p.mu.Lock()
+	maps.DeleteFunc(p.groups, func(_ string, g *group) bool { return g.clients == 0 && time.Since(g.leftAt) > linger })
+	groups := maps.Clone(p.groups)
+	p.mu.Unlock()
+	for _, s := range p.allSlots() {
+		if b := s.takeIdle(func(b *backend) bool { return p.draining.Load() || groups[b.group.alias] != b.group || !b.quiet() }); b != nil {
+			b.logout(0)
+		} else if !p.o.Shared {
+			s.scrub()
+		}
+	}
+}
+
+// check ends the clients that have waited too long, and describes the rest.
+func (p *Pool) check() *Status {
+	outage := p.o.Outage()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	s := &Status{at: time.Now(), Clients: len(p.clients)}
+	var slowest *group
+	for _, c := range p.clients {
+		_, waited := c.waiting()
+		if waited > p.o.Wait && c.dequeue(p.timeout(c.group, outage)) {
+			p.timeouts.Add(1)
+			if c.group != nil && outage == "" {
+				c.group.starvedAt.Store(time.Now().UnixNano())
+			}
+		} else if waited > 0 {
+			if s.Waiting++; waited > s.LongestWait {
+				s.LongestWait, slowest = waited, c.group
+			}
+		}
+	}
+	for _, g := range p.groups {
+		if time.Since(time.Unix(0, g.starvedAt.Load())) < remember {
+			s.Problem = "pooled clients timed out: " + g.describe()
+		}
+	}
+	if slowest != nil && s.LongestWait > min(slowWait, p.o.Wait/2) {
+		s.Problem = fmt.Sprintf("pooled clients have waited for %s: %s", s.LongestWait.Round(time.Second), slowest.describe())
+	}
+	maps.DeleteFunc(p.standing, func(_ login, r refusal) bool { return time.Since(r.at) > remember })
+	for _, r := range p.standing {
+		if s.Refusals = append(s.Refusals, r.text); r.lockout {
+			s.Problem = "Postgres refuses " + r.text
+		}
+	}
+	slices.Sort(s.Refusals)
+	s.Refusals = s.Refusals[:min(len(s.Refusals), maxRefusals)]
+	s.Waited, s.Resets, s.Timeouts = time.Duration(p.waited.Load()), int(p.resets.Load()), int(p.timeouts.Load())
+	s.Refused, s.FailedLogins = int(p.refusals.Load()), int(p.failedLogins.Load())
+	return s
+}
+
+func (g *group) describe() string {
+	return fmt.Sprintf("role %.63q in database %.63q is using %d server connections (pool_size is %d)", g.name.role, g.name.database, g.backends.Load(), g.pool.o.Size)
+}
+
+// timeout begins with PgBouncer's name for the error, which applications may look for.
+func (p *Pool) timeout(g *group, outage string) *sqlError {
+	text := fmt.Sprintf("query_wait_timeout: no server connection within %s: ", p.o.Wait)
+	if g == nil || outage != "" {
+		return ownError(cannotConnectNow, text+outage)
+	}
+	return ownError(tooManyConnections, text+g.describe())
+}

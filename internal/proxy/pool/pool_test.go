@@ -1,0 +1,127 @@
+package pool
+
+import (
+	"bufio"
+	"bytes"
+	"io"
+	"net"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5/pgproto3"
+)
+
+// e2e/proxy has the tests with PgBouncer and Postgres.
+
+func TestScan(t *testing.T) {
+	for sql, want := range map[string]hints{
+		"SELECT temp FROM public.weather":               {},
+		"UPDATE s.t SET a = 1;":                         {sets: true},
+		"UPDATE t SET a = 1; SET app.x = 2":             {sets: true, names: []string{"app.x"}},
+		`/* hi */ set session "App"."x" to 1.5`:         {sets: true, names: []string{"App.x"}},
+		"BEGIN; SET LOCAL app.x = 1":                    {},
+		"SELECT set_config('app.x', $1, true)":          {},
+		"SELECT set_config('app.x', f(1, true), false)": {changes: true, names: []string{"app.x"}},
+		"SELECT set_config('app.x', 'a, true)', false)": {changes: true, names: []string{"app.x"}},
+		"SELECT pg_advisory_xact_lock(1)":               {},
+		"SELECT PG_TRY_ADVISORY_LOCK_SHARED(1)":         {changes: true},
+		"SELECT 1 INTO TEMP t":                          {changes: true},
+		"SELECT setseed (0.5)":                          {taints: true},
+		"UPDATE t SET seed = 1":                         {sets: true},
+		"DEALLOCATE PREPARE A1":                         {deallocates: "a1"},
+		`deallocate "A 1"`:                              {deallocates: "A 1"},
+	} {
+		if got := scan([]byte(sql)); got.sets != want.sets || got.taints != want.taints || got.changes != want.changes || got.deallocates != want.deallocates || !slices.Equal(got.names, want.names) {
+			t.Errorf("%s: %+v", sql, got)
+		}
+	}
+}
+
+func newLedger() *ledger {
+	return &ledger{statements: map[string]*statement{}, prepared: map[string]bool{}}
+}
+
+func (l *ledger) send(messages ...pgproto3.Message) (ahead []byte) {
+	for _, m := range messages {
+		whole := encode(m)
+		ahead = append(ahead, l.request(whole[0], whole[headerSize:], whole)...)
+	}
+	return ahead
+}
+
+func TestLedgerPreparesAgain(t *testing.T) {
+	l, parse := newLedger(), &pgproto3.Parse{Name: "a", Query: "SELECT 1"}
+	l.send(parse, &pgproto3.Parse{Name: "failed"}, &pgproto3.Sync{})
+	if !l.parsed() || !l.ready() || l.statements["failed"] != nil {
+		t.Fatalf("%+v", l)
+	}
+	clear(l.prepared) // another backend
+	bind := &pgproto3.Bind{PreparedStatement: "a"}
+	for _, skipped := range []bool{true, false} {
+		if ahead := l.send(bind, bind, &pgproto3.Sync{}); !bytes.Equal(ahead, encode(parse)) || !skipped && l.parsed() || !l.ready() {
+			t.Fatalf("sent %q, %+v", ahead, l)
+		}
+	}
+	if ahead := l.send(bind); ahead != nil {
+		t.Errorf("sent %q", ahead)
+	}
+}
+
+func TestLedgerKeepsTheClientUntilAllIsAnswered(t *testing.T) {
+	l, execute, sync := newLedger(), &pgproto3.Execute{}, &pgproto3.Sync{}
+	l.send(&pgproto3.Query{}, execute, sync, execute)
+	for range 2 {
+		if l.ready() {
+			t.Error("released within a pipeline")
+		}
+	}
+	l.send(sync)
+	l.copying = true // so Postgres ignores that Sync
+	if l.send(&pgproto3.CopyData{}, &pgproto3.CopyDone{}, sync); !l.ready() {
+		t.Errorf("not released after a COPY: %+v", l)
+	}
+}
+
+// script is a peer that has already said everything.
+type script struct {
+	net.Conn
+	r io.Reader
+}
+
+func (s script) Read(b []byte) (int, error)  { return s.r.Read(b) }
+func (s script) Write(b []byte) (int, error) { return len(b), nil }
+
+// FuzzClientInput gives the same bytes to everything that reads what a client sends.
+func FuzzClientInput(f *testing.F) {
+	f.Add(encode(&pgproto3.StartupMessage{ProtocolVersion: pgproto3.ProtocolVersion30, Parameters: map[string]string{"user": "app"}}))
+	f.Add(encode(&pgproto3.SASLInitialResponse{AuthMechanism: mechanism, Data: []byte("n,,n=,r=x")}, &pgproto3.SASLResponse{Data: []byte("c=biws,r=x,p=")}))
+	f.Add(encode(&pgproto3.Parse{Name: "a", Query: "SELECT set_config($1, 'é', false)"}, &pgproto3.Bind{PreparedStatement: "a"}, &pgproto3.Describe{ObjectType: 'S'},
+		&pgproto3.Query{String: "DEALLOCATE a"}, &pgproto3.Sync{}, &pgproto3.CopyDone{}))
+	f.Fuzz(func(t *testing.T, input []byte) {
+		_, _ = parseStartup(input)
+		_, _ = parseVerifier(string(input))
+		if _, err := mockVerifier("secret", "app").challenge(newWire(script{r: bytes.NewReader(input)})); err == nil {
+			t.Error("logged in without a password")
+		}
+		if sql := literal(string(input)); strings.Count(sql, "'") > 4 || strings.ContainsAny(sql, "\\\x00") {
+			t.Errorf("%q is not quoted", sql)
+		}
+		var copied bytes.Buffer
+		out := bufio.NewWriter(&copied)
+		if newWire(script{r: bytes.NewReader(input)}).forward(out, len(input)) != nil || !bytes.Equal(copied.Bytes(), input) {
+			t.Error("forward changed the bytes")
+		}
+		for w, l := newWire(script{r: bytes.NewReader(input)}), newLedger(); ; {
+			kind, body, err := w.receive(maxMessage)
+			if err != nil {
+				return
+			}
+			l.request(kind, body, frame(kind, body))
+			if l.copying = len(body)%2 == 0; len(body)%3 == 0 {
+				l.parsed()
+				l.ready()
+			}
+		}
+	})
+}
