@@ -86,6 +86,9 @@ func (a *adminServer) updateAndShow(ctx context.Context, edit func(*cluster.Clus
 var errChecked = errors.New("checked")
 
 func (a *adminServer) leave(ctx context.Context, s api.Status, q api.ClusterRequest) (warning string, err error) {
+	if s.OnlySound(string(q.Node)) {
+		return "", refusal(fmt.Errorf("%s may hold the only good copy of the other members' damaged pages: run `holdfast pages status` for the procedure", q.Node))
+	}
 	var present []cluster.Member
 	for _, m := range s.Members {
 		if m.Answers {

@@ -68,7 +68,7 @@ func newPagesCluster(t *testing.T, o clustertest.Options) fixture {
 // createTables makes tables whose pages are on every member's disk, and one named other.
 func (c fixture) createTables(names ...string) {
 	for _, name := range append(names, "other") {
-		c.Primary().Exec(clustertest.AppUser, fmt.Sprintf(`DROP TABLE IF EXISTS public.%[1]s; CREATE TABLE public.%[1]s (id int PRIMARY KEY, v text);
+		c.Primary().Exec(clustertest.AppUser, fmt.Sprintf(`DROP TABLE IF EXISTS public.%[1]s; CREATE TABLE public.%[1]s (id int PRIMARY KEY, v text) WITH (autovacuum_enabled = off);
 			INSERT INTO public.%[1]s SELECT n, md5('%[1]s' || n) FROM generate_series(1, %[2]s) n`, name, tableRows), "VACUUM FREEZE public."+name)
 	}
 	c.flushPages()
@@ -183,6 +183,9 @@ func TestDamagedPages(t *testing.T) {
 	c.wantText(a.MustRun("status"), "Pages: DAMAGED on "+a.Name+", "+b.Name, "damaged pages on "+b.Name+": table public.u in database app", "is zeroed")
 	if r := a.Run("switchover", b.Name); r.Code == 0 || !strings.Contains(r.Stderr, "damaged pages in table public.u") {
 		t.Fatalf("a switchover to the damaged standby: %s", r)
+	}
+	if r := a.Run("cluster", "leave", c.Standbys()[1].Name, "--yes"); r.Code != 4 || !strings.Contains(r.Stderr, "only good copy") {
+		t.Fatalf("removing the only sound member: %s", r)
 	}
 	a.MustRun("resume")
 	c.Await("a rebuild beside the damaged primary", func(s api.Status) bool {

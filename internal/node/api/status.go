@@ -162,6 +162,21 @@ func (s *Status) Stopped() bool {
 	return s.Known && !s.Upgrade.Active() && len(s.Members) > 0 && !slices.ContainsFunc(s.Members, func(m Member) bool { return m.Role != RoleWitness && !m.Fenced })
 }
 
+// OnlySound reports whether the named member answers without damaged pages, while another has some
+// and no other is known to have none.
+func (s *Status) OnlySound(name string) bool {
+	var sound []string
+	damaged := false
+	for _, m := range s.Members {
+		if m.Pages != nil && m.Pages.Damaged() {
+			damaged = true
+		} else if m.LSN != "" {
+			sound = append(sound, m.Node)
+		}
+	}
+	return damaged && slices.Equal(sound, []string{name})
+}
+
 // CheckNoFailover returns an error if the node that was restarted as primary has been replaced.
 func (s *Status) CheckNoFailover(restarted string) error {
 	if s.Primary == restarted {
