@@ -9,7 +9,7 @@ import (
 const suspectName = "/suspect"
 
 // MarkSuspect records that a backup may hold a damaged page. A verification does not end that,
-// because it cannot tell a zeroed or outdated page from a good one.
+// because it cannot tell an outdated page from a good one.
 func (a *Archive) MarkSuspect(ctx context.Context, id, why string) error {
 	return a.Bucket.Put(ctx, extrasDir+id+suspectName, strings.NewReader(why))
 }

@@ -30,3 +30,27 @@ func TestCorruptionInTheSource(t *testing.T) {
 	}
 	equal(t, "backups", len(p.catalog().Backups), 1)
 }
+
+// Zeroed and missing pages have no checksum to fail.
+func TestHolesInTheSource(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	p := newSite(t).initdb("autovacuum=off").startShipping(ship.Config{})
+	const page = 8192
+	for _, c := range []struct {
+		setup  []string
+		damage func(*os.File) error
+		code   int
+	}{
+		{[]string{"ALTER TABLE t ADD PRIMARY KEY (id)"}, func(f *os.File) error { _, err := f.WriteAt(make([]byte, page), 3*page); return err }, 3},
+		{[]string{"VACUUM t"}, func(f *os.File) error { _, err := f.WriteAt(make([]byte, page), 3*page); return err }, 3},
+		{[]string{"CREATE INDEX ON t ((id % 2))"}, func(f *os.File) error { return f.Truncate(3 * page) }, 3},
+		{[]string{"ALTER TABLE t ADD PRIMARY KEY (id)", "VACUUM t"}, func(f *os.File) error { return f.Truncate(30 * page) }, 0}, // as after an extension
+	} {
+		p.sql(append(append([]string{"DROP TABLE IF EXISTS t", "CREATE TABLE t AS SELECT generate_series(1, 5000) id"}, c.setup...), "CHECKPOINT")...)
+		f, err := os.OpenFile(filepath.Join(p.Data, p.sql("SELECT pg_relation_filepath('t')")), os.O_WRONLY, 0)
+		check(t, err)
+		check(t, cmp.Or(c.damage(f), f.Close()))
+		p.backup(p)
+		p.verify(c.code, map[int]string{0: "zeroed and missing pages", 3: "table public.t in database postgres has lost rows"}[c.code])
+	}
+}

@@ -171,7 +171,11 @@ func (a *archiveLink) flushArchive(ctx context.Context, s api.Status) {
 }
 
 func (a *archiveLink) seed(ctx context.Context, dir, tablespacePrefix string, tablespaces map[uint32]string, progress func(done, total int64)) (cluster.LSN, error) {
-	return a.backups.Seed(ctx, dir, tablespacePrefix, tablespaces, progress)
+	from, err := a.backups.Seed(ctx, dir, tablespacePrefix, tablespaces, progress)
+	if err == nil && from != 0 { // the backup's member may have had damage that is not known yet
+		a.pages.check.CheckNext()
+	}
+	return from, err
 }
 
 // restoreFirst creates the first data directory from from_archive, if that is set.

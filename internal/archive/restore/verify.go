@@ -162,7 +162,7 @@ func (v *verifier) trialRestore(ctx context.Context, b archive.Backup) (err erro
 	}
 	v.pass("replay")
 	v.result.EndLSN = j.result.EndLSN
-	return v.amcheck(ctx, j)
+	return v.checkContents(ctx, j)
 }
 
 // runCheck runs a program that exits with faultCode when it finds a fault.
@@ -196,11 +196,11 @@ func (v *verifier) verifyBackup(ctx context.Context, j *job) error {
 	return v.runCheck(j.install.Command(ctx, j.Dir, "pg_verifybackup", "--no-parse-wal", "--ignore", workDir, "--manifest-path", manifest, "."), 1)
 }
 
-func (v *verifier) amcheck(ctx context.Context, j *job) error {
-	if j.backup.Major() < 14 {
-		v.skip("pg_amcheck: needs PostgreSQL 14 or later")
-		return nil
-	}
+// scratchOptions override the database's settings. Replica mode keeps event triggers from firing.
+const scratchOptions = "-c statement_timeout=0 -c default_transaction_read_only=off -c session_replication_role=replica"
+
+// checkContents starts the restored server, and checks its tables and indexes.
+func (v *verifier) checkContents(ctx context.Context, j *job) error {
 	role := "verify_" + strings.ToLower(rand.Text())
 	if _, err := j.install.SingleUser(ctx, j.Dir, "CREATE ROLE "+role+" SUPERUSER LOGIN"); err != nil {
 		return err
@@ -213,8 +213,14 @@ func (v *verifier) amcheck(ctx context.Context, j *job) error {
 	if err := server.AwaitReady(); err != nil {
 		return err
 	}
+	if err := v.checkHoles(ctx, j, server.SocketDir, role); err != nil {
+		return err
+	}
+	if j.backup.Major() < 14 {
+		v.skip("pg_amcheck: needs PostgreSQL 14 or later")
+		return nil
+	}
 	cmd := j.install.Command(ctx, j.Dir, "pg_amcheck", "--all", "--install-missing", "--jobs", strconv.Itoa(j.jobs()), "-h", server.SocketDir, "-p", "5432", "-U", role)
-	// Replica mode keeps event triggers from firing on CREATE EXTENSION.
-	cmd.Env = append(cmd.Env, "PGOPTIONS=-c statement_timeout=0 -c default_transaction_read_only=off -c session_replication_role=replica")
+	cmd.Env = append(cmd.Env, "PGOPTIONS="+scratchOptions)
 	return v.runCheck(cmd, 2)
 }

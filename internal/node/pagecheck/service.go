@@ -177,6 +177,11 @@ func (s *Service) Suspect() {
 	s.Wake()
 }
 
+// CheckNext has the data directory that is being built checked as soon as it runs.
+func (s *Service) CheckNext() {
+	s.update(func(v *savedState) { v.Wanted = v.Wanted || s.config.Every > 0 })
+}
+
 func (s *Service) update(change func(*savedState)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
