@@ -89,7 +89,7 @@ func startNeonProxy(t *testing.T, sourcePort int) (port int) {
 	go func() {
 		for client, err := l.Accept(); err == nil; client, err = l.Accept() {
 			go func() {
-				defer client.Close()
+				defer func() { _ = client.Close() }()
 				if server, err := net.Dial("tcp", fmt.Sprintf("127.0.0.1:%d", sourcePort)); err == nil {
 					_ = serve(client, server) // the import reports a lost connection
 					_ = server.Close()

@@ -136,19 +136,21 @@ func testApplicationSeesNoChange(t *testing.T, major int) {
 	s := newSite(t, major, "DateStyle = 'SQL, DMY'")
 	s.create("tenants", readFile(t, "testdata/tenants.sql"))
 	const view = `SELECT concat_ws(E'\n', (SELECT count(*) FROM invoices), ARRAY(SELECT daily FROM daily ORDER BY day), ARRAY(SELECT sales FROM sales ORDER BY at DESC LIMIT 30),
-		ARRAY(SELECT what FROM audit), ARRAY(SELECT id FROM carts), (SELECT umoptions FROM pg_user_mappings),
+		ARRAY(SELECT what FROM audit), ARRAY(SELECT id FROM carts),
+		(SELECT (convalidated, obj_description(oid)) FROM pg_constraint WHERE conname = 'refunds_at_fkey'), (SELECT umoptions FROM pg_user_mappings),
 		 current_setting('search_path'), has_foreign_data_wrapper_privilege('files', 'USAGE'),
 		ARRAY(SELECT (has_function_privilege(f, 'EXECUTE'), has_function_privilege('writer', f, 'EXECUTE'))
 			FROM unnest('{gen_random_bytes(int), gen_salt(text), pg_ls_waldir(), pg_sleep_for(interval)}'::text[]) f),
 		has_column_privilege('pg_buffercache', 'bufferid', 'SELECT'), has_table_privilege('pg_buffercache', 'SELECT'),
-		ARRAY(SELECT evtenabled FROM pg_event_trigger UNION ALL SELECT tgenabled FROM pg_trigger ORDER BY 1),
+		ARRAY(SELECT evtenabled FROM pg_event_trigger UNION ALL SELECT tgenabled FROM pg_trigger WHERE NOT tgisinternal ORDER BY 1),
 		(SELECT (rolsuper, rolreplication, rolbypassrls, pg_has_role('pg_signal_backend', 'MEMBER')) FROM pg_roles WHERE rolname = current_user))`
 	before := s.onSource(view)
 	s.applyFixes(s.check(4, nil, "hides rows of shop.invoices", "may not replicate"))
 	s.require("after the fix, the source shows", s.onSource(view), before)
 
 	notes := strings.Join(s.begin().Notes, "\n")
-	for _, text := range []string{"column list: shop.child", "belong to holdfast: event trigger always, event trigger ordinary, foreign-data wrapper files", "DateStyle=SQL, DMY"} {
+	for _, text := range []string{"column list: shop.child", "drop them: pgcrypto", "belong to holdfast: event trigger always, event trigger ordinary, foreign-data wrapper files",
+		"DateStyle=SQL, DMY"} {
 		if !strings.Contains(notes, text) {
 			t.Errorf("want %q in %s", text, notes)
 		}

@@ -69,7 +69,10 @@ func shorten(text string) string {
 
 // statementError is a statement of pg_dump or pg_restore that a server rejected. Neither program
 // prints the SQLSTATE.
-type statementError struct{ doing, message, context, statement string }
+type statementError struct {
+	doing, message, context, statement string
+	detailed                           bool // a constraint names the row that it rejects
+}
 
 func (e *statementError) Error() string {
 	text := e.doing + ": " + e.message
@@ -104,7 +107,7 @@ func programError(doing, output string, err error) error {
 			rest, _, _ = strings.Cut(rest, "Command was:")
 			e.context = shorten(rest)
 		default:
-			e.message += "; " + shorten(m[2])
+			e.message, e.detailed = e.message+"; "+shorten(m[2]), e.detailed || m[1] == "DETAIL"
 		}
 	}
 	if e.message == "" {
@@ -126,8 +129,9 @@ func fixExcluded(schema string) string {
 func (t *transfer) explain(ctx context.Context, err error) Obstacle {
 	o := Obstacle{Problem: describeError(err)}
 	var where, statement string
+	var detailed bool
 	if e, ok := errors.AsType[*statementError](err); ok {
-		where, statement = e.context, e.statement
+		where, statement, detailed = e.context, e.statement, e.detailed
 	} else if e, ok := errors.AsType[*pgconn.PgError](err); ok && isUndefined(err) {
 		where = e.Where
 	}
@@ -141,9 +145,9 @@ func (t *transfer) explain(ctx context.Context, err error) Obstacle {
 		o.Fix = "add pg_cron to shared_preload_libraries and set cron.database_name=" + t.Database + " with `holdfast config set`, then run `holdfast restart --rolling`"
 	case strings.HasPrefix(statement, "CREATE EXTENSION "):
 		o.Fix = "set the extension up on every member, which may need shared_preload_libraries, or drop it on the source"
-	case hasClass(err, "23") || strings.Contains(statement, " FOREIGN KEY ("):
+	case hasClass(err, "23") || detailed && strings.Contains(statement, " FOREIGN KEY ("):
 		o.Fix = fixRows
-	case strings.HasPrefix(statement, "CREATE UNIQUE INDEX ") || strings.Contains(statement, " ADD CONSTRAINT "):
+	case detailed && (strings.HasPrefix(statement, "CREATE UNIQUE INDEX ") || strings.Contains(statement, " ADD CONSTRAINT ")):
 		o.Fix = "remove the conflicting rows on the source, and REINDEX the table there"
 	case hasClass(err, "53100"):
 		o.Fix = "free or add disk space"

@@ -35,12 +35,21 @@ const listing = `;
 11; 3466 105 EVENT TRIGGER - audit app
 12; 0 0 COMMENT - EVENT TRIGGER audit app
 ;	depends on: 11
+13; 1259 106 INDEX public part_idx app
+14; 0 0 INDEX ATTACH public part_idx app
+;	depends on: 13 7
+15; 2606 107 FK CONSTRAINT public t to_partitions app
+;	depends on: 7
+16; 2606 108 FK CONSTRAINT public t plain app
+17; 0 0 COMMENT public CONSTRAINT to_partitions ON t app
+;	depends on: 15
 `
 
 func TestPlanRestore(t *testing.T) {
 	entries, err := parseTOC(listing)
 	got := planRestore(entries, exceptions{LeftOut: []object{{3079, 100}, {6104, 103}}, Adopted: []object{{2328, 101}, {3466, 105}}})
-	want := restorePlan{before: []batch{{[]int{4}, false}, {[]int{6}, true}, {[]int{7, 8}, false}}, after: batch{ids: []int{4, 6, 7, 8}},
+	want := restorePlan{before: []batch{{[]int{4}, false}, {[]int{6}, true}, {[]int{7, 8, 13}, false}}, indexes: batch{ids: []int{4, 6, 7, 8, 13}},
+		attachments: batch{ids: []int{14}}, partitionKeys: batch{ids: []int{15}}, keys: batch{ids: []int{16, 17}},
 		triggers: []batch{{[]int{11}, true}, {[]int{12}, false}}}
 	if err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, %v", got, err)

@@ -246,7 +246,7 @@ func (t table) replace(ctx context.Context, p pair, empty, moreOptions string, l
 		return err
 	})
 	_, err := p.target.PgConn().CopyFrom(ctx, r, "COPY "+into+" FROM STDIN"+options+moreOptions+")")
-	r.Close()
+	r.CloseWithError(io.ErrClosedPipe)
 	if readErr := reader.Wait(); readErr != nil && (err == nil || !errors.Is(readErr, io.ErrClosedPipe)) {
 		err = readErr // the target's error only repeats it
 	}

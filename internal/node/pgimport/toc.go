@@ -3,7 +3,6 @@
 package pgimport
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -84,17 +83,30 @@ type batch struct {
 	noOwner bool
 }
 
-// restorePlan has the batches before the rows, the entries after them, and the event triggers.
-// Those come last, so that nothing else in the restore fires them.
+// restorePlan has the batches in their order. pg_restore picks the section from each.
 type restorePlan struct {
-	before, triggers []batch
-	after            batch
+	before  []batch // the rows
+	indexes batch   // and whatever else follows the rows
+	// A parallel pg_restore can add a foreign key before the partitioned index that it needs is
+	// complete, and its jobs can deadlock on partitions. So these entries run one at a time.
+	attachments, partitionKeys batch
+	keys                       batch   // the other foreign keys
+	triggers                   []batch // event triggers come last, so that the restore fires none
+}
+
+// is reports whether the entry is of one of the kinds.
+func (e entry) is(kinds ...string) bool {
+	return slices.ContainsFunc(kinds, func(kind string) bool { return strings.HasPrefix(e.label, kind+" ") })
 }
 
 func planRestore(entries []entry, x exceptions) (plan restorePlan) {
 	dumped, leftOut, late := map[int]bool{}, map[int]bool{}, map[int]bool{}
+	partitioned, keys := map[int]bool{}, map[int]bool{}
 	for _, e := range entries {
 		dumped[e.id] = true
+		for _, id := range e.dependsOn {
+			partitioned[id] = partitioned[id] || e.is("TABLE ATTACH", "INDEX ATTACH")
+		}
 	}
 	add := func(batches []batch, e entry) []batch {
 		noOwner := slices.Contains(x.Adopted, e.object)
@@ -110,16 +122,22 @@ func planRestore(entries []entry, x exceptions) (plan restorePlan) {
 			return slices.ContainsFunc(e.dependsOn, func(id int) bool { return set[id] })
 		}
 		// Comments, grants and a publication's tables are parts. Anything else that needs a left-out object must fail.
-		part := slices.ContainsFunc([]string{"COMMENT ", "ACL ", "SECURITY LABEL ", "PUBLICATION "}, func(kind string) bool { return strings.HasPrefix(e.label, kind) })
+		part := e.is("COMMENT", "ACL", "SECURITY LABEL", "PUBLICATION")
 		switch {
 		case slices.Contains(x.LeftOut, e.object) || part && among(leftOut):
 			leftOut[e.id] = true
-		case strings.HasPrefix(e.label, "ACL ") && !strings.HasPrefix(e.label, "ACL - SCHEMA public ") && !among(dumped):
+		case e.is("ACL") && !e.is("ACL - SCHEMA public") && !among(dumped):
 			leftOut[e.id] = true // on a built-in object or an extension's, which may differ here: see syncPrivileges
 		case e.Class == classEventTrigger || part && among(late):
 			late[e.id], plan.triggers = true, add(plan.triggers, e)
+		case e.is("INDEX ATTACH"):
+			plan.attachments.ids = append(plan.attachments.ids, e.id)
+		case e.is("FK CONSTRAINT") && among(partitioned):
+			keys[e.id], plan.partitionKeys.ids = true, append(plan.partitionKeys.ids, e.id)
+		case e.is("FK CONSTRAINT") || part && among(keys):
+			keys[e.id], plan.keys.ids = true, append(plan.keys.ids, e.id)
 		default:
-			plan.before, plan.after.ids = add(plan.before, e), append(plan.after.ids, e.id)
+			plan.before, plan.indexes.ids = add(plan.before, e), append(plan.indexes.ids, e.id)
 		}
 	}
 	return plan
@@ -131,5 +149,5 @@ func (b batch) list() string {
 	for _, id := range b.ids {
 		text.WriteString(strconv.Itoa(id) + ";\n")
 	}
-	return cmp.Or(text.String(), ";\n")
+	return text.String()
 }

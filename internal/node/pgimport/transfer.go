@@ -160,7 +160,7 @@ func (t *transfer) plan(ctx context.Context, source *pgx.Conn) (plan restorePlan
 	}
 	x, err := readExceptions(ctx, source, t.publication, superusers)
 	for _, e := range entries {
-		if t.sample && strings.HasPrefix(e.label, "FK CONSTRAINT ") { // findOrphans tries these on the source
+		if t.sample && e.is("FK CONSTRAINT") { // findOrphans tries these on the source
 			x.LeftOut = append(x.LeftOut, e.object)
 		}
 	}
@@ -178,6 +178,9 @@ func (t *transfer) restore(ctx context.Context, batches []batch, flags ...string
 	// The commit that ends the phase waits for the standbys.
 	params["options"] = "-c synchronous_commit=off -c session_replication_role=replica -c session_preload_libraries= -c local_preload_libraries="
 	for _, b := range batches {
+		if len(b.ids) == 0 {
+			continue
+		}
 		if err := errors.Join(dir.WriteFile(list, []byte(b.list()), 0o600), t.in.Chown(dir, list)); err != nil {
 			return err
 		}
@@ -232,8 +235,13 @@ func (t *transfer) finish(ctx context.Context, plan restorePlan) (notes []string
 		return nil, err
 	}
 	t.setStep("restoring indexes and constraints")
-	if err := t.restore(ctx, []batch{plan.after}, "--section=post-data", "--jobs", strconv.Itoa(t.Jobs)); err != nil {
-		return nil, err
+	for _, step := range []struct {
+		batch
+		jobs int
+	}{{plan.indexes, t.Jobs}, {plan.attachments, 1}, {plan.partitionKeys, 1}, {plan.keys, t.Jobs}} {
+		if err := t.restore(ctx, []batch{step.batch}, "--section=post-data", "--jobs", strconv.Itoa(step.jobs)); err != nil {
+			return nil, err
+		}
 	}
 	lost, err := syncPrivileges(ctx, p)
 	if err != nil {
@@ -265,7 +273,11 @@ func (r *Report) describeCopy(ctx context.Context, p pair) error {
 	const ownersSQL = `SELECT coalesce(json_object_agg(name, pg_get_userbyid(owner)), '{}') FROM ` + superuserObjectsSQL
 	const columnsSQL = `SELECT coalesce(json_object_agg(` + relationNameSQL + `, (SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute
 		WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped)), '{}') FROM ` + userRelationsSQL + ` WHERE c.oid IN (SELECT inhrelid FROM pg_inherits) AND relkind IN ('r', 'f')`
+	const extensionsSQL = `SELECT coalesce(json_object_agg(extname, (rolsuper AND NOT EXISTS (SELECT FROM pg_depend JOIN pg_proc p ON classid = p.tableoid AND objid = p.oid
+		JOIN pg_roles o ON o.oid = proowner WHERE refobjid = e.oid AND deptype = 'e' AND NOT o.rolsuper))::text), '{}')
+		FROM pg_extension e JOIN pg_roles r ON r.oid = extowner`
 	for _, x := range []struct{ sql, text string }{
+		{extensionsSQL, "These extensions belong to " + superuser + " here; their former owners keep their privileges, but cannot update or drop them"},
 		{ownersSQL, "Only a superuser may own these objects here, so they belong to " + superuser},
 		{columnsSQL, "These tables get their inherited columns first, which changes SELECT * and INSERT without a column list"},
 	} {

@@ -24,6 +24,8 @@ CREATE FUNCTION day_of(timestamptz) RETURNS date IMMUTABLE LANGUAGE plpgsql AS '
 CREATE TABLE sales (at timestamptz PRIMARY KEY, day date GENERATED ALWAYS AS (day_of(at)) STORED) PARTITION BY RANGE (at);
 CREATE TABLE sales_all PARTITION OF sales DEFAULT;
 INSERT INTO sales SELECT generate_series(timestamptz '2026-01-01 00:00', '2026-01-02 23:00', '1 hour');
+CREATE TABLE refunds (at timestamptz PRIMARY KEY REFERENCES sales);
+COMMENT ON CONSTRAINT refunds_at_fkey ON refunds IS 'needs a partitioned index';
 CREATE MATERIALIZED VIEW daily AS SELECT at::date AS day, count(*), min(at)::text AS first FROM sales GROUP BY 1;
 
 CREATE TABLE parent (id int PRIMARY KEY);
