@@ -55,17 +55,27 @@ var (
 	restoreFail = regexp.MustCompile(`^(?:pg_restore: error: could not execute query|psql:.*?:\d+): ERROR:  (.*)$`)
 )
 
-// failedObject finds the object at which pg_restore or psql stopped in its log.
+// failedObject finds the object at which pg_restore or psql stopped in its log. The reason
+// includes the server's detail and hint.
 func failedObject(log string) (object, reason string) {
 	for line := range strings.Lines(log) {
 		line = strings.TrimSpace(line)
-		if m := restoring.FindStringSubmatch(line); m != nil {
+		label, text, _ := strings.Cut(line, ":  ")
+		if reason != "" {
+			if label != "DETAIL" && label != "HINT" {
+				break
+			}
+			reason += ". " + strings.TrimSuffix(text, ".")
+		} else if m := restoring.FindStringSubmatch(line); m != nil {
 			object = m[1] + m[2]
 		} else if m := restoreFail.FindStringSubmatch(line); m != nil {
-			return oneLine(object), oneLine(m[1])
+			reason = m[1]
 		}
 	}
-	return "", ""
+	if reason == "" {
+		return "", ""
+	}
+	return oneLine(object), oneLine(reason)
 }
 
 // failureText returns pg_upgrade's explanation on one line.

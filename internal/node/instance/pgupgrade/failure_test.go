@@ -35,6 +35,8 @@ const (
 pg_restore: creating TABLE "public.derived"
 pg_restore: while PROCESSING TOC:
 pg_restore: error: could not execute query: ERROR:  column "b" in child table must not be a generated column
+HINT:  Drop the expression.
+Command was: CREATE TABLE
 `
 	failedRole = `ALTER ROLE "app" WITH LOGIN PASSWORD 'secret';
 ALTER ROLE "app" SET "old_name" TO 'secret';
@@ -46,7 +48,7 @@ func TestReportNamesTheObject(t *testing.T) {
 	var r report
 	r.add("pg_upgrade_dump_16385.log", failedRestore, map[string]string{"16385": "shop"})
 	r.add("pg_upgrade_utility.log", failedRole, nil)
-	const want = `TABLE "public.derived" in database shop (column "b" in child table must not be a generated column); ` +
+	const want = `TABLE "public.derived" in database shop (column "b" in child table must not be a generated column. Drop the expression); ` +
 		`ALTER ROLE "app" SET "old_name" (unrecognized configuration parameter "old_name")`
 	if got := strings.Join(r.objects, "; "); got != want || strings.Contains(r.details, "secret") {
 		t.Errorf("got %s, with the details %s", got, r.details)
