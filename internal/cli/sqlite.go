@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"strings"
+	"text/tabwriter"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -15,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/sqlite"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/text/termtext"
 	"github.com/holdfast-db/holdfast/internal/text/units"
@@ -34,7 +36,7 @@ URL is s3://bucket/prefix or file:///path, one per database.`,
 
 		SuggestionsMinimumDistance: 2,
 	}
-	cmd.AddCommand(newSQLiteRunCmd(env), newSQLiteWatchdogCmd(env), newSQLiteReplicateCmd(env), newSQLiteStatusCmd(env), newSQLiteFollowCmd(env), newSQLitePromoteCmd(env), newSQLiteRestoreCmd(env))
+	cmd.AddCommand(newSQLiteRunCmd(env), newSQLiteWatchdogCmd(), newSQLiteReplicateCmd(env), newSQLiteStatusCmd(env), newSQLiteFollowCmd(env), newSQLitePromoteCmd(env), newSQLiteRestoreCmd(env))
 	return cmd
 }
 
@@ -48,13 +50,15 @@ and one of them takes over when the primary stops or dies. A former primary rejo
 its file as DB.old-TIME if that has commits that were not replicated.
 
 The primary kills its application when it cannot reach the bucket for --fence-after, and starts it again
-when the bucket is back. Start the host that has the database first.`,
+when the bucket is back. With --peer-address it keeps running while the standbys promise not to take over.
+A primary that cannot commit or replicate hands over. Start the host that has the database first.`,
 		Example: `  holdfast sqlite run app.db s3://backups/app --exec ./server --listen 127.0.0.1:7481`,
 		Args:    wantArgs(2, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if strings.TrimSpace(f.Exec) == "" || f.FenceAfter == 0 {
 				return errors.New("automatic failover must be able to stop the application: give --exec, and a --fence-after of at least 5s")
 			}
+			f.Stretch = !cmd.Flags().Changed("fence-after")
 			o, err := f.serviceOptions(env, args[0], args[1])
 			if err != nil {
 				return err
@@ -64,17 +68,18 @@ when the bucket is back. Start the host that has the database first.`,
 	}
 	f.FenceAfter = failover.MinLease
 	f.registerService(cmd)
+	cmd.Flags().StringVar(&f.PeerAddress, "peer-address", "", "`host:port` at which the other hosts reach --listen; their promises then keep the application running in a bucket outage")
 	f.access.registerAccess(cmd, "")
 	return cmd
 }
 
-func newSQLiteWatchdogCmd(env Env) *cobra.Command {
+func newSQLiteWatchdogCmd() *cobra.Command {
 	return &cobra.Command{
-		Use:    sqlite.WatchdogCommand,
-		Short:  "Kill the application at the end of its lease",
+		Use:    guard.Command,
+		Short:  "Run the application, and kill it at the end of its lease",
 		Hidden: true,
 		Args:   cobra.NoArgs,
-		Run:    func(*cobra.Command, []string) { sqlite.Watchdog(env.Stdin) },
+		RunE:   func(*cobra.Command, []string) error { return guard.Serve() },
 	}
 }
 
@@ -229,9 +234,9 @@ func newSQLiteStatusCmd(env Env) *cobra.Command {
 	var asJSON, verify bool
 	cmd := &cobra.Command{
 		Use:   "status URL",
-		Short: "Show the primary and the replica's lag",
+		Short: "Show the hosts, the replica's lag, and whether a failover would work",
 		Long: `Compare the primary's heartbeat with the files in the bucket, and read those that the primary has not verified.
-It needs only read access. It waits for the next heartbeat, usually for a second or two.
+It needs only read access. It waits for the next heartbeat and for the standbys' next reports, usually for two seconds.
 The exit code is 0 if replication is healthy, 3 for an alarm, and 2 if the bucket is unreachable.`,
 		Example: `  holdfast sqlite status s3://backups/app`,
 		Args:    wantArgs(1, 1),
@@ -272,4 +277,31 @@ func printSQLiteStatus(w io.Writer, s replica.Status) {
 		fmt.Fprintf(w, "Verified up to  %s\n", s.Through.UTC().Format(sqliteTime))
 	}
 	fmt.Fprintf(w, "Bucket          %s in %d objects\nLitestream URL  %s\n", units.Bytes(s.Bytes), s.Objects, s.ReplicaURL)
+	if s.Kept > 0 {
+		fmt.Fprintf(w, "Kept files      %d in %s, which may hold lost commits\n", s.Kept, replica.KeptDir)
+	}
+	printSQLiteHosts(w, s)
+}
+
+func printSQLiteHosts(w io.Writer, s replica.Status) {
+	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(table, "\nHOST\tROLE\tEPOCH\tTRANSACTION\tTAKES OVER")
+	for i, h := range s.Hosts {
+		verdict := "no: " + h.Reason
+		switch {
+		case i == 0:
+			verdict = "-"
+		case h.Ready && h.Promises:
+			verdict = "yes, and promises in a bucket outage"
+		case h.Ready:
+			verdict = "yes"
+		}
+		fmt.Fprintf(table, "%s\t%s\t%d\t%d\t%s\n", termtext.Clean(h.Host), termtext.Clean(h.Role), h.Epoch, h.TXID, termtext.Clean(verdict))
+	}
+	_ = table.Flush()
+	if s.FailoverReady {
+		fmt.Fprintln(w, "\nFailover: ready")
+	} else {
+		fmt.Fprintln(w, "\nFailover: not ready:", termtext.Clean(s.FailoverReason))
+	}
 }

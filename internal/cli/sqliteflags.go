@@ -7,10 +7,13 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -49,7 +52,7 @@ func (f *sqliteFlags) registerService(cmd *cobra.Command) {
 	flags.StringVar(&f.tokenFile, "token-file", "", "`file` with the bearer token for /metrics; required unless --listen is on loopback")
 }
 
-func (f *sqliteFlags) serviceOptions(env Env, path, url string) (o sqlite.Options, err error) {
+func (f *sqliteFlags) serviceOptions(env Env, path, location string) (o sqlite.Options, err error) {
 	f.MaxLag = cmp.Or(f.MaxLag, f.Interval+sqlite.LagMargin)
 	switch {
 	case f.Interval < 10*time.Millisecond || f.Interval > time.Hour:
@@ -63,6 +66,9 @@ func (f *sqliteFlags) serviceOptions(env Env, path, url string) (o sqlite.Option
 	case f.StopTimeout < 0 || f.StopTimeout > time.Hour:
 		return o, errors.New("--stop-timeout must be between 0 and 1h")
 	}
+	if err := f.checkPeerAddress(); err != nil {
+		return o, err
+	}
 	if f.tokenFile != "" {
 		token, err := os.ReadFile(f.tokenFile)
 		if err != nil {
@@ -72,13 +78,30 @@ func (f *sqliteFlags) serviceOptions(env Env, path, url string) (o sqlite.Option
 			return o, fmt.Errorf("%s is empty: write a token to it, for example with `openssl rand -hex 32`", f.tokenFile)
 		}
 	}
-	return f.options(env, path, url)
+	return f.options(env, path, location)
 }
 
-func (f *sqliteFlags) options(env Env, path, url string) (o sqlite.Options, err error) {
+func (f *sqliteFlags) checkPeerAddress() error {
+	if f.PeerAddress == "" {
+		return nil
+	}
+	if f.Listen == "" || f.tokenFile == "" {
+		return errors.New("--peer-address needs --listen, and a --token-file with the same token on every host")
+	}
+	u, err := url.Parse("http://" + f.PeerAddress)
+	if err == nil {
+		_, err = strconv.ParseUint(u.Port(), 10, 16)
+	}
+	if err != nil || u.Host != f.PeerAddress || u.Hostname() == "" || net.ParseIP(u.Hostname()).IsUnspecified() {
+		return fmt.Errorf("--peer-address %q is not this host's own address and port: write it like 10.0.0.1:7481", f.PeerAddress)
+	}
+	return nil
+}
+
+func (f *sqliteFlags) options(env Env, path, location string) (o sqlite.Options, err error) {
 	o = f.Options
 	o.Path, o.Bucket = path, f.access.options.Options
-	o.Bucket.URL = url
+	o.Bucket.URL = location
 	o.Environ, o.Stdin, o.Stdout, o.Stderr = os.Environ(), env.Stdin, env.Stdout, env.Stderr
 	o.Log = slog.New(slog.NewTextHandler(env.Stderr, nil))
 	o.Litestream, err = findLitestream(cmp.Or(f.Litestream, env.Getenv("HOLDFAST_LITESTREAM")))

@@ -2,12 +2,17 @@ package sqlite
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -17,24 +22,41 @@ const (
 	takeoverWait = 2 * time.Second
 )
 
+var errCopied = errors.New("the state directory is a copy of the primary's")
+
 // Run takes whichever role is free, and changes it by itself: it is the primary, or a standby
 // that replaces a dead primary. It needs Exec and FenceAfter. It returns when ctx ends, when
 // the application exits, or after an error that waiting cannot fix.
 func Run(ctx context.Context, o Options) error {
-	o.automatic = true
-	return run(ctx, o, func(n *node) error {
-		n.createDirectory()
-		return n.runAutomatic(ctx)
-	})
+	o.automatic, o.follows = true, true
+	for {
+		err := run(ctx, o, func(n *node) error {
+			n.createDirectory()
+			err := n.runAutomatic(ctx)
+			if o.inherited = n.dir.state; errors.Is(err, errCopied) {
+				o.inherited.Node = rand.Text()
+			} else if errors.Is(err, errStateLost) && wait.Sleep(ctx, restartDelay) { // a script may be about to put a directory there
+				_ = os.MkdirAll(filepath.Dir(n.Path), 0o750)
+			}
+			return err
+		})
+		if !errors.Is(err, errStateLost) && !errors.Is(err, errCopied) {
+			return err
+		}
+		o.Log.Warn("starting again", "reason", err)
+	}
 }
 
 func (n *node) runAutomatic(ctx context.Context) error {
 	var last error
 	for wasted := 0; ; {
 		claims, began := n.claims, time.Now()
-		err := n.lead(ctx, n.takeRole)
+		err := n.lead(ctx, func(ctx context.Context) error { return n.takeRole(ctx, last) })
 		if err == nil || ctx.Err() != nil || errors.Is(err, errApplication) || n.dir.stopping {
 			return err
+		}
+		if lost := n.disk.writable(); errors.Is(lost, errStateLost) {
+			return lost
 		}
 		if err = n.makeWay(ctx, err, last); n.permanent(err) {
 			return err
@@ -56,7 +78,8 @@ func (n *node) runAutomatic(ctx context.Context) error {
 }
 
 // takeRole lets a former primary resume, and makes any other host a standby if there is something to follow.
-func (n *node) takeRole(ctx context.Context) error {
+func (n *node) takeRole(ctx context.Context, last error) error {
+	began := time.Now()
 	h, err := n.replica.History(ctx)
 	if err != nil {
 		return err
@@ -65,29 +88,87 @@ func (n *node) takeRole(ctx context.Context) error {
 	if n.disk.present() && n.dir.Role == roleStandby || !n.disk.present() && h.Current != nil {
 		return n.follow(ctx)
 	}
+	if n.Stretch && (errors.Is(last, errLeaseEnded) || errors.Is(last, context.DeadlineExceeded)) {
+		n.stretchLease(ctx, 3*time.Second+2*time.Since(began)) // while only writes hang, it must not delay the resumption
+	}
 	return n.replicate(ctx)
+}
+
+// stretchLease fits the default lease to a bucket that is slow twice in a row. After an outage it is not.
+func (n *node) stretchLease(ctx context.Context, limit time.Duration) {
+	lease := time.Hour
+	for i := 0; i < 2 && lease > n.FenceAfter; i++ {
+		ctx, cancel := context.WithTimeout(ctx, min(limit, 3*requestTimeout))
+		began, err := time.Now(), n.replica.Probe(ctx, fmt.Sprint(n.dir.owner.Node, "-", i))
+		if err == nil {
+			_, err = n.replica.Numbers(ctx)
+		}
+		if cancel(); err != nil {
+			return
+		}
+		lease = min(lease, failover.Stretch(time.Since(began)))
+	}
+	if n.stretched = lease; lease > n.FenceAfter {
+		n.Log.Warn("the bucket is too slow for the default lease, so a failover will take longer; consider --peer-address", "fence_after", lease)
+	}
 }
 
 // makeWay sets aside a file that cannot be the primary's, and returns any other error unchanged.
 func (n *node) makeWay(ctx context.Context, err, last error) error {
+	is := func(target error) bool { return errors.Is(err, target) }
+	copied := is(errRunning) && errors.Is(last, errRunning) && n.disk.present() // from a primary's disk
 	switch {
-	case errors.Is(err, errSuperseded):
-		return n.rejoin(ctx)
-	case errors.Is(err, errStale), errors.Is(err, errRunning) && errors.Is(last, errRunning) && n.disk.present(): // a copy of a primary's disk
-		n.Log.Warn("local file is not the newest state")
-		return n.retire(ctx)
-	case errors.Is(err, errEmptyFile): // of a host that lost the race for the first epoch
+	case is(errResigned):
+		n.reportWaiting(err)
+		n.awaitSuccessor(ctx)
+		return nil
+	case is(errEmptyFile): // of a host that lost the race for the first epoch
 		return n.disk.remove("")
+	case is(errSuperseded):
+		err = n.rejoin(ctx)
+	case is(errStale), copied:
+		n.Log.Warn("local file is not the newest state")
+		err = n.retire(ctx)
+	case n.dir.Role == rolePrimary && (is(errForeign) || is(dbfile.ErrNotDatabase) || is(dbfile.ErrCorrupt)) && n.canRestore(ctx):
+		n.Log.Warn("local file is no longer the database", "error", err)
+		err = n.disk.setAside(datedLabel())
+	default:
+		return err
 	}
-	return err
+	if err != nil || n.disk.present() {
+		return err
+	}
+	if err := n.becomeStandby(); err != nil {
+		return err
+	}
+	if h, err := n.replica.History(ctx); copied && err == nil && h.Current != nil && h.Current.Node == n.dir.Node {
+		return errCopied
+	}
+	return nil
+}
+
+// canRestore reports whether the bucket has a database to replace a local file with.
+func (n *node) canRestore(ctx context.Context) bool {
+	h, err := n.replica.History(ctx)
+	return err == nil && h.Current != nil
+}
+
+// awaitSuccessor gives the standbys time to claim the role that this host gave up.
+func (n *node) awaitSuccessor(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, 2*n.FenceAfter)
+	defer cancel()
+	_ = wait.Until(ctx, claimPoll, func() bool {
+		h, err := n.replica.History(ctx)
+		return n.dir.Role == roleStandby || err == nil && h.Newest != nil && h.Newest.Node != n.dir.Node
+	})
 }
 
 func (n *node) permanent(err error) bool {
 	is := func(target error) bool { return errors.Is(err, target) }
-	if slices.ContainsFunc([]error{errRunning, errInUse}, is) {
+	if is(errRunning) {
 		return false
 	}
-	return slices.ContainsFunc([]error{ErrRefused, ErrInvalid, replica.ErrFormat, dbfile.ErrNotDatabase, dbfile.ErrCorrupt}, is) ||
+	return slices.ContainsFunc([]error{ErrRefused, ErrInvalid, errCopied, replica.ErrFormat, dbfile.ErrNotDatabase, dbfile.ErrCorrupt}, is) ||
 		!n.contacted && (is(bucket.ErrDenied) || is(bucket.ErrNoBucket))
 }
 
@@ -97,6 +178,7 @@ func (n *node) reportWaiting(cause error) {
 		h := starting()
 		if cause != nil {
 			h.raise(replica.AlarmNoRole, cause)
+			h.FailoverReason = cause.Error()
 		}
 		return h
 	})

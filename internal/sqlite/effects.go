@@ -3,11 +3,12 @@ package sqlite
 import (
 	"cmp"
 	"context"
-	"errors"
+	"fmt"
 	"os"
-	"os/exec"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
 
@@ -18,6 +19,8 @@ import (
 type disk interface {
 	present() bool
 	inUse() bool
+	// writable fails if the disk is full, read-only or stuck, or if the state directory is gone.
+	writable() error
 	// inspect fills in what the file says about itself.
 	inspect(ctx context.Context, e *evidence) error
 	// requireEqual compares the file with a restore of p.
@@ -40,6 +43,8 @@ type standbyCopy interface {
 	restore(ctx context.Context, database string, p replica.Point) error
 	// canLead fails if this host lacks the space or the program to be the primary.
 	canLead(ctx context.Context) error
+	// checkReaders fails if a transaction would block a promotion.
+	checkReaders() error
 	hold() error // locks readers out
 	release()
 	makeWritable() error
@@ -50,15 +55,17 @@ type standbyCopy interface {
 type writer interface {
 	prepareWrites() error
 	inPlace() error // fails if the file was moved or replaced
+	// check returns what keeps the primary from committing or from replicating.
+	check(m *monitor) error
 	pinWAL(e *replica.Epoch, txid uint64, beforeResume func()) bool
 	prepareEpoch(e *replica.Epoch, txid uint64) error
 	heartbeat(m *monitor) replica.Heartbeat
 	// replicate runs m's uploads and checks until ctx ends.
 	replicate(ctx context.Context, m *monitor)
 	startLitestream() error
-	startWatchdog() error
 	spawn() (*process, error)
-	flush() error
+	// flush gives up after patience without progress.
+	flush(patience time.Duration) error
 	close()
 	// afterClose returns the revision of the file without its WAL, and whether another program can write to it.
 	afterClose() (checkpointed int64, otherWriter bool)
@@ -72,7 +79,7 @@ func (d localDisk) openCopy(s *standby) standbyCopy { return localCopy{s} }
 
 func (d localDisk) inspect(ctx context.Context, e *evidence) error {
 	if e.current != nil && e.current.Node == d.dir.Node && hasForeignWAL(d.Path, e.beat.Checkpoint) {
-		return refuse("%s was replaced by a stale copy, which %[1]s-wal would corrupt: move the -wal and -shm files away, or open the database once with sqlite3 if they were copied together", d.Path)
+		return classified{refuse("%s was replaced by a stale copy, which %[1]s-wal would corrupt: move the -wal and -shm files away, or open the database once with sqlite3 if they were copied together", d.Path), errForeign}
 	}
 	db, err := dbfile.Open(ctx, d.Path)
 	if err != nil {
@@ -102,7 +109,7 @@ func (d localDisk) remove(label string) error {
 	if label != "" {
 		path += "." + label
 	}
-	return errors.Join(removeIfPresent(path), removeJournals(path))
+	return removeDatabase(path)
 }
 
 func (d localDisk) openWriter(ctx context.Context, p *primary) (_ writer, err error) {
@@ -128,26 +135,41 @@ func (c localCopy) canLead(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return cmp.Or(c.requireSpace(info.Size(), "the first snapshot"), c.checkCommand(ctx))
+	return cmp.Or(mayWrite(c.Path), c.makeRoom(ctx, info.Size(), "the first snapshot"), c.checkPrograms(ctx))
+}
+
+// checkReaders tries the lock only if it has seen a transaction for a while, because that delays other readers.
+func (c localCopy) checkReaders() error {
+	switch {
+	case !c.file.Locked():
+		c.readerCheck, c.readerErr = time.Time{}, nil
+	case c.readerCheck.IsZero():
+		c.readerCheck = time.Now().Add(time.Second / 2)
+	case time.Now().After(c.readerCheck):
+		c.readerErr, c.readerCheck = c.file.Hold(), time.Now().Add(10*time.Second)
+		c.file.Release()
+	}
+	return c.readerErr
 }
 
 type localWriter struct{ *primary }
 
 func (w localWriter) prepareWrites() error                    { return w.db.PrepareWrites() }
+func (localWriter) check(m *monitor) error                    { return m.check() }
 func (localWriter) heartbeat(m *monitor) replica.Heartbeat    { return m.heartbeat() }
 func (localWriter) replicate(ctx context.Context, m *monitor) { m.replicate(ctx) }
 
 func (w localWriter) inPlace() error {
+	if !w.dir.inPlace() {
+		return fmt.Errorf("%s %w", w.dir.path(""), errStateLost)
+	}
+	w.db.CheckOverwritten()
 	_, err := w.db.WAL()
 	return err
 }
 
-func (w localWriter) startWatchdog() error { return w.lease.startWatchdog(w.dir.handle) }
-
 func (w localWriter) spawn() (*process, error) {
-	cmd := exec.CommandContext(context.Background(), "/bin/sh", "-c", w.Exec)
-	cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr = w.Environ, w.Stdin, w.Stdout, w.Stderr
-	return startProcess(cmd, w.dir.handle)
+	return startGuarded(guard.Spec{Command: w.Exec, Until: w.lease.deadline(), Environ: w.Environ, Stdin: w.Stdin, Stdout: w.Stdout, Stderr: w.Stderr, Lock: w.dir.handle})
 }
 
 func (w localWriter) close() { w.db.Close() }

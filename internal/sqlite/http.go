@@ -18,7 +18,10 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
 
-var alarmNames = []string{replica.AlarmBucket, replica.AlarmLag, replica.AlarmUnrestorable, replica.AlarmNoPrimary, replica.AlarmStandby, replica.AlarmNoRole}
+var alarmNames = []string{
+	replica.AlarmBucket, replica.AlarmLag, replica.AlarmUnrestorable, replica.AlarmNoPrimary, replica.AlarmStandby, replica.AlarmNoRole,
+	replica.AlarmUnwritable, replica.AlarmFailover, replica.AlarmExclusive, replica.AlarmWAL,
+}
 
 // Health is the body of /health.
 type Health struct {
@@ -28,11 +31,15 @@ type Health struct {
 	Lag    float64         `json:"lag_seconds"`
 	Alarms []replica.Alarm `json:"alarms"`
 
+	// On a primary, some standby would take over. On a standby, this one would.
+	FailoverReady  bool   `json:"failover_ready"`
+	FailoverReason string `json:"failover_ready_reason,omitempty"`
+
 	ready    bool // a primary's first upload is verified, or a standby's file is complete
 	writable bool
 }
 
-func starting() Health { return Health{Role: roleStarting} }
+func starting() Health { return Health{Role: roleStarting, FailoverReason: "it is starting"} }
 
 func (h *Health) raise(name string, cause error) {
 	h.Alarms = append(h.Alarms, replica.Alarm{Name: name, Message: cause.Error()})
@@ -42,7 +49,10 @@ func (h *Health) has(name string) bool {
 	return slices.ContainsFunc(h.Alarms, func(a replica.Alarm) bool { return a.Name == name })
 }
 
-func (h *Health) healthy() bool { return h.ready && len(h.Alarms) == 0 }
+// healthy is about this host, so a missing standby does not count.
+func (h *Health) healthy() bool {
+	return h.ready && !slices.ContainsFunc(h.Alarms, func(a replica.Alarm) bool { return a.Name != replica.AlarmFailover })
+}
 
 func (n *node) currentHealth() Health {
 	h := (*n.health.Load())()
@@ -122,6 +132,9 @@ func (n *node) monitoringRoutes() http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/health", probe((*Health).healthy))
 	mux.Handle("/primary", probe(func(h *Health) bool { return h.writable }))
+	if n.PeerAddress != "" {
+		mux.HandleFunc("POST "+promiseRoute, n.servePromise)
+	}
 	mux.HandleFunc("GET /metrics", func(w http.ResponseWriter, r *http.Request) {
 		if !authorized(r) {
 			w.Header().Set("WWW-Authenticate", "Bearer")
@@ -142,6 +155,7 @@ func (n *node) collect(out chan<- prometheus.Metric) {
 	flag := map[bool]float64{true: 1}
 	gauge("healthy", "1 if /health returns 200.", flag[h.healthy()])
 	gauge("primary", "1 if this host accepts writes.", flag[h.writable])
+	gauge("failover_ready", "On a primary, 1 if a standby would take over by itself. On a standby, 1 if it would.", flag[h.FailoverReady])
 	gauge("epoch", "The epoch that this host writes or follows.", float64(h.Epoch))
 	gauge("txid", "The last transaction read back from the bucket, or applied to the standby.", float64(h.TXID))
 	gauge("lag_seconds", "How far the bucket is behind the primary, or the standby behind the bucket.", h.Lag)

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net"
 	"net/http"
 	"net/url"
@@ -50,6 +51,7 @@ type litestreamConfig struct {
 		Path     string `json:"path"`
 		MetaPath string `json:"meta-path,omitempty"`
 		Monitor  string `json:"monitor-interval,omitempty"`
+		Truncate int    `json:"truncate-page-n,omitempty"`
 		Replica  struct {
 			Type      string `json:"type"`
 			Path      string `json:"path"`
@@ -131,6 +133,7 @@ func (p *primary) startLitestream() error {
 	// The uploader takes the place of Litestream's two timers.
 	db := &c.DBs[0]
 	db.Monitor, db.Replica.Sync, db.MetaPath = "24h", "24h", p.dir.path(replica.Dir(epoch))
+	db.Truncate = math.MaxInt32 // that checkpoint blocks writers for as long as a reader stays; see tendDatabase
 	data, err := json.MarshalIndent(c, "", "  ")
 	if err != nil {
 		return err

@@ -5,10 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -49,10 +51,11 @@ type monitor struct {
 
 	successor chan *replica.Epoch
 	stalled   chan error // Litestream needs a restart
+	unfit     chan error // the primary must resign
 	damaged   signal     // the epoch needs replacing
 	answer    sync.Once
 
-	beatNow, uploadNow, verifyNow, auditNow signal
+	beatNow, uploadNow, verifyNow, auditNow, hostsNow signal
 
 	mu         sync.Mutex
 	connection context.Context // ends when the bucket returns, to free the requests that the outage swallowed
@@ -76,35 +79,56 @@ type monitor struct {
 	walErr, syncErr, verifyErr, claimErr, beatErr error
 	damage                                        error // of the replica
 	corruption, schemaErr                         error // of the database itself
+	unwritable                                    error
+
+	locked bool // Litestream's restart waits for the application's write transaction
+	usage  usage
 }
 
 // newMonitor continues after the position and the verified files of an earlier run, if any.
 func newMonitor(p *primary, e *replica.Epoch, txid uint64, verified []replica.Verified) *monitor {
-	now := time.Now()
+	now, options := time.Now(), p.Options
+	options.FenceAfter = p.keeper.Lease
 	m := &monitor{
-		p: p, epoch: e, timing: p.timing(), auditor: p.replica.Auditor(e.Number, verified), stop: func() {},
+		p: p, epoch: e, timing: options.timing(), auditor: p.replica.Auditor(e.Number, verified), stop: func() {},
 		txid: txid, audited: txid == 0, state: replica.Running, confirmed: now, announced: now, checkpointed: p.checkpointed,
-		successor: make(chan *replica.Epoch, 1), stalled: make(chan error, 1), damaged: newSignal(),
-		beatNow: newSignal(), uploadNow: newSignal(), verifyNow: newSignal(), auditNow: newSignal(),
+		successor: make(chan *replica.Epoch, 1), stalled: make(chan error, 1), unfit: make(chan error, 1), damaged: newSignal(),
+		beatNow: newSignal(), uploadNow: newSignal(), verifyNow: newSignal(), auditNow: newSignal(), hostsNow: newSignal(),
 	}
 	m.auditor.Inspect = m.inspect
 	m.connection, m.disconnect = context.WithCancel(context.Background())
 	return m
 }
 
+// run keeps the lease until every other job has ended, because one may be waiting for a lock or the disk.
 func (m *monitor) run(ctx context.Context) {
+	renewals, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var jobs sync.WaitGroup
 	jobs.Go(func() { m.watchClaims(ctx) })
-	jobs.Go(func() { m.sendHeartbeats(ctx) })
+	jobs.Go(func() { m.watchFitness(ctx) })
+	jobs.Go(func() { m.sendHeartbeats(renewals) })
+	if m.p.automatic {
+		jobs.Go(func() { m.watchHosts(ctx) })
+	}
+	if m.p.PeerAddress != "" {
+		jobs.Go(func() { m.gatherPromises(renewals) })
+	}
 	m.p.writer.replicate(ctx, m)
+	stop()
 	jobs.Wait()
 }
 
-func (m *monitor) report() replica.Heartbeat { return m.p.writer.heartbeat(m) }
+// report waits for no lock of the database, so the application's transactions cannot delay a renewal.
+func (m *monitor) report() replica.Heartbeat {
+	beat := m.p.writer.heartbeat(m)
+	beat.Automatic = m.p.automatic
+	return beat
+}
 
 func (m *monitor) replicate(ctx context.Context) {
 	var jobs sync.WaitGroup
 	jobs.Go(func() { every(ctx, samplePeriod, m.sample) })
+	jobs.Go(func() { every(ctx, samplePeriod, m.p.db.CheckOverwritten) })
 	jobs.Go(func() { every(ctx, time.Second, m.tendDatabase) })
 	for _, job := range []func(context.Context){m.upload, m.verifyUploads, m.audit, m.prune, m.publish} {
 		jobs.Go(func() { job(ctx) })
@@ -145,18 +169,7 @@ func (m *monitor) sample() {
 	var wal dbfile.WALPosition
 	wal, m.walErr = m.p.db.WAL()
 	m.tracker.observe(wal, now)
-}
-
-// tendDatabase ends a pin that Litestream no longer needs. It also keeps the file
-// recognisable after a crash, and lets Litestream checkpoint.
-func (m *monitor) tendDatabase() {
-	m.p.releasePin(m.epoch)
-	if _, err := m.p.db.WAL(); err != nil { // never write to a file that was moved or replaced
-		return
-	}
-	if repaired, _ := m.p.db.Repair(); repaired { // the next call retries
-		m.p.Log.Warn("recreated replication tables; exclude _holdfast and _litestream_* from migrations")
-	}
+	m.usage.observe(wal, now)
 }
 
 func (m *monitor) publish(ctx context.Context) {
@@ -188,7 +201,7 @@ func (m *monitor) watchClaims(ctx context.Context) {
 func (m *monitor) checkedClaims(ctx context.Context, next *replica.Epoch, began time.Time, err error) {
 	m.update(func() {
 		if m.claimErr = err; err == nil {
-			m.confirmed = began
+			m.confirmed = slices.MaxFunc([]time.Time{m.confirmed, began}, time.Time.Compare)
 		}
 	})
 	if next != nil {
@@ -201,43 +214,66 @@ func (m *monitor) checkedClaims(ctx context.Context, next *replica.Epoch, began 
 	}
 }
 
+// sendHeartbeats does not wait for a slow renewal before it sends the next one.
 func (m *monitor) sendHeartbeats(ctx context.Context) {
-	for pause := m.timing.heartbeat; m.beatNow.await(ctx, pause) && m.p.replica.AwaitHeartbeat(ctx, m.epoch.Number) == nil; {
-		// stop does not cancel the request: it could then land after the final heartbeat.
-		request, cancel := m.connected(context.WithoutCancel(ctx))
-		began := time.Now()
-		next, err := m.p.keeper.Beat(request, m.report)
-		cancel()
-		m.update(func() {
-			if m.beatErr = err; err == nil {
-				m.announced = time.Now()
-			}
-		})
+	requests, abort := context.WithCancel(context.WithoutCancel(ctx))
+	defer abort()
+	var running sync.WaitGroup
+	for pause := m.timing.heartbeat; m.beatNow.await(ctx, pause) && m.p.keeper.AwaitTurn(ctx) == nil; {
+		began, done := time.Now(), make(chan error, 1)
+		running.Go(func() { done <- m.renew(requests) })
+		var overdue <-chan time.Time
 		if m.p.FenceAfter > 0 {
-			m.checkedClaims(ctx, next, began, err)
+			overdue = time.After(m.timing.heartbeat)
 		}
-		if pause = m.timing.heartbeat - time.Since(began); err != nil {
-			pause = claimPoll
+		select {
+		case <-ctx.Done():
+		case <-overdue:
+			pause = 0
+		case err := <-done:
+			if pause = m.timing.heartbeat - time.Since(began); err != nil {
+				pause = claimPoll
+			}
 		}
 	}
+	// A request that is cancelled at once could land after the final heartbeat.
+	if m.p.FenceAfter > 0 {
+		defer time.AfterFunc(failover.RequestLimit(m.p.keeper.Lease), abort).Stop()
+	}
+	running.Wait()
+}
+
+func (m *monitor) renew(ctx context.Context) error {
+	request, cancel := m.connected(ctx)
+	defer cancel()
+	began := time.Now()
+	next, err := m.p.keeper.Renew(request, m.report)
+	var overtaken bool
+	m.update(func() {
+		if overtaken = err != nil && m.confirmed.After(began) && m.p.FenceAfter > 0; !overtaken {
+			m.beatErr = err
+		}
+		if err == nil {
+			m.announced = time.Now()
+		}
+	})
+	if m.p.FenceAfter > 0 && !overtaken {
+		m.checkedClaims(ctx, next, began, err)
+	}
+	return err
 }
 
 func (m *monitor) heartbeat() replica.Heartbeat {
-	marker, err := m.p.db.Marker()
-	m.update(func() {
-		if m.schemaErr = nil; errors.Is(err, dbfile.ErrCorrupt) {
-			m.schemaErr = err
-		}
-	})
+	revision := m.p.db.Revision()
 	m.sample()
 	h := m.health()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if wal, walErr := m.p.db.WAL(); err == nil && walErr == nil {
+	if wal, err := m.p.db.WAL(); err == nil {
 		if wal.Salt != m.salt { // SQLite reuses a WAL only after a complete checkpoint
 			m.checkpointed = max(m.checkpointed, m.revision)
 		}
-		m.revision, m.salt = marker.Revision, wal.Salt
+		m.revision, m.salt = revision, wal.Salt
 	}
 	beat := replica.Heartbeat{
 		State: m.state, TXID: m.txid, Through: m.tracker.through, Lag: h.Lag, Revision: m.revision, Checkpoint: m.checkpointed,
@@ -258,18 +294,25 @@ func (m *monitor) healthAt(now time.Time) Health {
 	lag := m.tracker.lag(now)
 	h := Health{
 		Role: rolePrimary, Epoch: m.epoch.Number, TXID: m.txid, Lag: lag.Seconds(),
-		ready: m.audited && !m.tracker.through.IsZero(), writable: m.state == replica.Running && m.p.lease.Err() == nil,
+		ready: m.audited && !m.tracker.through.IsZero(), writable: m.state == replica.Running && m.p.lease.Err() == nil && m.unwritable == nil,
 	}
 	timeout := replica.Heartbeat{Period: m.timing.heartbeat.Seconds()}.Timeout()
 	if silence := max(now.Sub(m.confirmed), now.Sub(m.announced)); silence > timeout && m.state == replica.Running {
 		h.raise(replica.AlarmBucket, cmp.Or(m.claimErr, m.beatErr, errors.New("the bucket does not answer")))
 	}
+	if m.unwritable != nil {
+		h.raise(replica.AlarmUnwritable, m.unwritable)
+	}
+	m.usage.raise(&h, now)
 	if lag > m.p.MaxLag {
 		cause := errors.New("no error was reported")
 		if m.txid == 0 {
 			cause = errors.New("the first snapshot is still being uploaded and verified")
 		}
-		h.raise(replica.AlarmLag, fmt.Errorf("the commits of the last %s are not in the bucket: %w", lag.Round(time.Second), cmp.Or(m.walErr, m.claimErr, m.syncErr, m.verifyErr, cause)))
+		if cause = cmp.Or(m.walErr, m.claimErr, m.syncErr, m.verifyErr, cause); m.locked {
+			cause = errors.New("Litestream's restart waits for a write transaction to end") //nolint:staticcheck // a name
+		}
+		h.raise(replica.AlarmLag, fmt.Errorf("the commits of the last %s are not in the bucket: %w", lag.Round(time.Second), cause))
 	}
 	if err := cmp.Or(m.corruption, m.schemaErr); err != nil {
 		h.raise(replica.AlarmUnrestorable, fmt.Errorf("repair the primary's file, or roll back with `holdfast sqlite restore --to-time`: %w", err))

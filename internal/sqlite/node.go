@@ -11,11 +11,13 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
 
@@ -51,6 +53,8 @@ type Options struct {
 	MaxLag      time.Duration // raises an alarm
 	Retention   time.Duration
 	FenceAfter  time.Duration // stop the application when the bucket is unreachable this long; 0 never
+	Stretch     bool          // FenceAfter is the default, which a slow bucket may lengthen
+	PeerAddress string        // of Listen, for other hosts; enables promises
 	StopTimeout time.Duration // from SIGTERM to SIGKILL
 	Exec        string        // shell command that runs while this host is the primary
 	Listen      string
@@ -63,7 +67,9 @@ type Options struct {
 	Stdout, Stderr io.Writer
 	Log            *slog.Logger
 
-	automatic bool // set by Run
+	automatic bool  // set by Run
+	follows   bool  // set by Run and Follow
+	inherited state // of a state directory that was deleted
 }
 
 // node is the one process that manages a database file.
@@ -73,12 +79,18 @@ type node struct {
 	replica *replica.Replica
 	disk    disk
 	clock   failover.Clock
+	askPeer func(ctx context.Context, address string, request []byte) ([]byte, error)
 
 	health     atomic.Pointer[func() Health] // of the current role
 	promotions chan promotionRequest
 	observer   *failover.Observer
 	claims     int  // made by this process
 	contacted  bool // the bucket has answered once
+
+	joined     atomic.Bool   // the bucket holds this host's database, so the host may report itself
+	stretched  time.Duration // the lease for a slow bucket; 0 otherwise
+	probe      diskProbe
+	offloading sync.Mutex
 }
 
 // Replicate runs the database as the primary until ctx ends, the application
@@ -99,6 +111,7 @@ func (n *node) createDirectory() {
 
 // Follow keeps a standby up to date, and runs it as the primary once it is promoted.
 func Follow(ctx context.Context, o Options) error {
+	o.follows = true
 	return run(ctx, o, func(n *node) error {
 		if exists(n.Path) && n.dir.Role == "" {
 			return refuse("%s exists and is not a standby: move it away, or choose another path", n.Path)
@@ -125,18 +138,42 @@ func run(ctx context.Context, o Options, role func(*node) error) (err error) {
 	if err != nil {
 		return err
 	}
+	if err := n.checkGuard(); err != nil {
+		return err
+	}
 	if err := n.lock(ctx); err != nil {
 		return err
 	}
 	defer n.dir.close()
-	n.observer = failover.NewObserver(n.replica, n.clock, n.dir.Node, n.FenceAfter)
+	if err := n.dir.inherit(n.inherited); err != nil {
+		return err
+	}
+	n.observer = failover.NewObserver(n.replica, n.clock, n.identity(), n.FenceAfter)
 	n.reportHealth(starting)
 	stop, err := n.serve(ctx)
 	if err != nil {
 		return err
 	}
 	defer stop()
+	if n.follows {
+		defer background(ctx, n.sendReports)()
+		defer background(ctx, n.tidy)()
+	}
 	return role(n)
+}
+
+// checkGuard says at the start what could keep the application running without a lease.
+func (n *node) checkGuard() error {
+	if n.Exec == "" {
+		return nil
+	}
+	if !guard.Possible() {
+		return invalid("holdfast cannot find the application's processes: mount the /proc of this PID namespace")
+	}
+	for _, gap := range guard.Gaps(n.Exec, n.Environ) {
+		n.Log.Warn("cannot guarantee that the application stops", "reason", gap)
+	}
+	return nil
 }
 
 // lock takes the state directory. A deployment may start this process before the last one has ended.
@@ -154,7 +191,7 @@ func (n *node) lock(ctx context.Context) (err error) {
 }
 
 func newNode(ctx context.Context, o Options) (n *node, err error) {
-	n = &node{Options: o, clock: bootClock, promotions: make(chan promotionRequest)}
+	n = &node{Options: o, clock: guard.Clock, askPeer: postToPeer, promotions: make(chan promotionRequest)}
 	n.disk = localDisk{n}
 	if n.Path, err = resolvePath(o.Path); err != nil {
 		return nil, err

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"os/exec"
 	"regexp"
+	"slices"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
@@ -83,7 +84,8 @@ func (s *standby) checkHandover(ctx context.Context, h replica.History, end repl
 	if err != nil || beat.Complete {
 		return err
 	}
-	if alarms := replica.PrimaryAlarms(old, beat); len(alarms) > 0 {
+	harmless := []string{replica.AlarmWAL, replica.AlarmExclusive, replica.AlarmUnwritable} // every commit so far is replicated
+	if alarms := slices.DeleteFunc(replica.PrimaryAlarms(old, beat), func(a replica.Alarm) bool { return slices.Contains(harmless, a.Name) }); len(alarms) > 0 {
 		return refuse("a planned handover could lose commits: %s. Fix that, or promote without --planned", alarms[0].Message)
 	}
 	if !beat.Supervised {
@@ -96,6 +98,15 @@ func (s *standby) checkHandover(ctx context.Context, h replica.History, end repl
 }
 
 var programName = regexp.MustCompile(`^\s*(?:exec\s+)?([\w./][\w./+-]*)(?:\s|$)`)
+
+// checkPrograms fails if Litestream or the application could not start. A standby asks often, so it remembers the answer.
+func (s *standby) checkPrograms(ctx context.Context) error {
+	if time.Since(s.programsChecked) > 2*time.Second {
+		_, err := exec.LookPath(s.Litestream)
+		s.programsErr, s.programsChecked = cmp.Or(err, s.checkCommand(ctx)), time.Now()
+	}
+	return s.programsErr
+}
 
 // checkCommand finds a syntax error or a missing program in --exec without running it.
 func (n *node) checkCommand(ctx context.Context) error {

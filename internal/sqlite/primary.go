@@ -1,6 +1,7 @@
 package sqlite
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -43,6 +44,7 @@ type primary struct {
 	monitor      *monitor
 	keeper       *failover.Keeper
 	lease        *lease
+	hosts        hostWatch
 
 	litestream    *process
 	litestreamPID atomic.Int64
@@ -67,7 +69,7 @@ type tenure struct {
 
 func (n *node) openPrimary(ctx context.Context) (_ *primary, err error) {
 	p := &primary{node: n, lease: newLease(n.clock)}
-	p.keeper = &failover.Keeper{Replica: n.replica, Clock: n.clock, Lease: n.FenceAfter, Extend: p.lease.extend}
+	p.keeper = &failover.Keeper{Replica: n.replica, Clock: n.clock, Lease: max(n.FenceAfter, n.stretched), Member: n.identity().Member(), Extend: p.lease.extend}
 	if p.writer, err = n.disk.openWriter(ctx, p); err != nil {
 		return nil, err
 	}
@@ -87,7 +89,8 @@ func (p *primary) run(ctx context.Context, t tenure) error {
 	defer func() {
 		p.app.kill()
 		p.reportHealth(starting)
-		p.lease.close()
+		p.lease.end()
+		p.dir.releaseReserve()
 		p.litestream.kill()
 		if p.monitor != nil {
 			p.monitor.stop()
@@ -113,6 +116,8 @@ func (p *primary) run(ctx context.Context, t tenure) error {
 			return p.fence(next)
 		case <-p.lease.Done():
 			return p.leaseEnded()
+		case cause := <-p.monitor.unfit:
+			return p.resign(cause)
 		case <-report:
 			if t.probation {
 				t.ready()
@@ -174,6 +179,9 @@ func (p *primary) begin(ctx context.Context, t tenure) error {
 
 // prepareEpoch readies the file and the state directory for a new epoch.
 func (p *primary) prepareEpoch(e *replica.Epoch, txid uint64) error {
+	if p.automatic {
+		p.dir.reserve()
+	}
 	if txid > 0 {
 		p.dir.removeInspections(e.Number)
 		return nil
@@ -188,7 +196,8 @@ func (p *primary) prepareEpoch(e *replica.Epoch, txid uint64) error {
 // launch starts a monitor and its epoch's Litestream.
 func (p *primary) launch(m *monitor) error {
 	p.monitor, m.stop = m, background(context.Background(), m.run)
-	p.reportHealth(m.health)
+	p.reportHealth(m.fullHealth)
+	p.joined.Store(true)
 	if err := p.writer.startLitestream(); err != nil {
 		return fmt.Errorf("start Litestream: %w", err)
 	}
@@ -199,11 +208,6 @@ func (p *primary) launch(m *monitor) error {
 func (p *primary) startApplication() (err error) {
 	if p.Exec == "" {
 		return nil
-	}
-	if p.FenceAfter > 0 {
-		if err := p.writer.startWatchdog(); err != nil {
-			return fmt.Errorf("start the watchdog: %w", err)
-		}
 	}
 	if p.lease.check(); p.lease.Err() != nil {
 		return p.leaseEnded()
@@ -217,7 +221,12 @@ func (p *primary) startApplication() (err error) {
 }
 
 func (p *primary) leaseEnded() error {
-	return fmt.Errorf("stopped the application because %s was unreachable for %s (%w)", p.replica.URL(), p.FenceAfter, errLeaseEnded)
+	cause := errors.New("no answer came in time")
+	if m := p.monitor; m != nil {
+		m.update(func() { cause = cmp.Or(m.claimErr, m.beatErr, cause) })
+	}
+	// Only its text: a refusal by the bucket is no reason to give up.
+	return fmt.Errorf("stopped the application because the lease in %s could not be renewed for %s (%w): %s", p.replica.URL(), p.keeper.Lease, errLeaseEnded, cause.Error())
 }
 
 func (p *primary) applicationEnded(ctx context.Context, onProbation bool, t tenure) error {
@@ -232,6 +241,9 @@ func (p *primary) applicationEnded(ctx context.Context, onProbation bool, t tenu
 		return p.shutDown(ending{})
 	}
 	failure := fmt.Errorf("%w: %w", errApplication, p.app.err)
+	if !p.monitor.sawCommit() {
+		p.Log.Warn(`the application made no commit. If it reported "database is locked": ` + exclusiveHint)
+	}
 	if err := p.shutDown(ending{handBack: onProbation}); err != nil || !onProbation {
 		return errors.Join(failure, err)
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/prometheus/procfs"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -25,24 +26,42 @@ type process struct {
 	err    error // valid once exited is closed
 	end    func(ctx context.Context, grace time.Duration)
 	once   sync.Once
+
+	// Only the application has these.
+	extend   func(until time.Duration)
+	survived bool // a descendant could not be killed; valid after stop
 }
 
-// startProcess starts cmd. Its guard inherits lock.
-func startProcess(cmd *exec.Cmd, lock *os.File) (*process, error) {
-	guard := exec.CommandContext(context.Background(), "/bin/sh", "-c", guardScript, "holdfast-guard")
-	guard.SysProcAttr, guard.ExtraFiles = &syscall.SysProcAttr{Setpgid: true}, []*os.File{lock}
-	pipe, err := guard.StdinPipe()
+// startGuarded starts the application.
+func startGuarded(spec guard.Spec) (*process, error) {
+	app, err := guard.Start(spec)
 	if err != nil {
 		return nil, err
 	}
-	if err := guard.Start(); err != nil {
+	p := &process{pid: app.PID, exited: make(chan struct{}), extend: app.Extend}
+	p.end = func(ctx context.Context, grace time.Duration) { p.survived = !app.Stop(ctx, grace) }
+	go func() {
+		p.err = app.Wait()
+		close(p.exited)
+	}()
+	return p, nil
+}
+
+// startProcess starts a helper such as Litestream. The shell that guards it inherits lock.
+func startProcess(cmd *exec.Cmd, lock *os.File) (*process, error) {
+	shell := exec.CommandContext(context.Background(), "/bin/sh", "-c", guardScript, "holdfast-guard")
+	shell.SysProcAttr, shell.ExtraFiles = &syscall.SysProcAttr{Setpgid: true}, []*os.File{lock}
+	pipe, err := shell.StdinPipe()
+	if err != nil {
 		return nil, err
 	}
-	// A new session, because a background group would be stopped for reading the terminal.
-	cmd.SysProcAttr, cmd.WaitDelay = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}, time.Second
+	if err := shell.Start(); err != nil {
+		return nil, err
+	}
+	cmd.SysProcAttr, cmd.WaitDelay = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}, time.Second
 	if err := cmd.Start(); err != nil {
 		_ = pipe.Close()
-		_ = guard.Wait()
+		_ = shell.Wait()
 		return nil, err
 	}
 	fmt.Fprintln(pipe, cmd.Process.Pid)
@@ -53,7 +72,7 @@ func startProcess(cmd *exec.Cmd, lock *os.File) (*process, error) {
 			<-p.exited
 		}
 		fmt.Fprintln(pipe)
-		_ = guard.Wait()
+		_ = shell.Wait()
 	}
 	go func() {
 		p.err = cmd.Wait()

@@ -10,11 +10,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
-// replicatedLabel names the one kept file that has no commits of its own.
-const replicatedLabel = "replicated"
-
-var errInUse = errors.New("a program still has it open")
-
 // rejoin sets a superseded primary's file aside once another host has started an
 // epoch. If that host gave up instead, the file stays and resumes as the primary.
 func (n *node) rejoin(ctx context.Context) error {
@@ -45,7 +40,14 @@ func (n *node) retire(ctx context.Context) error {
 	briefly, cancel := context.WithTimeout(ctx, requestTimeout) // for a reader that comes and goes
 	defer cancel()
 	if wait.Until(briefly, 10*time.Millisecond, func() bool { return !n.disk.inUse() }) != nil {
-		return refuse("%s is superseded, but %w: stop the application, then rejoin", n.Path, errInUse)
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		if n.automatic { // the application has ended, and the host must not wait for a forgotten shell
+			n.Log.Warn("another program has the superseded file open, and must reconnect", "path", n.Path)
+			return n.disk.setAside(datedLabel())
+		}
+		return refuse("%s is superseded, but a program still has it open: stop the application, then rejoin", n.Path)
 	}
 	if !n.automatic || !n.fullyReplicated(ctx) {
 		return n.disk.setAside(datedLabel())
@@ -54,6 +56,12 @@ func (n *node) retire(ctx context.Context) error {
 		return err
 	}
 	return n.disk.setAside(replicatedLabel)
+}
+
+// becomeStandby follows the removal of a primary's file. Whatever appears at its path from now on is not the database.
+func (n *node) becomeStandby() error {
+	n.dir.removeStaging()
+	return n.dir.save(state{Role: roleStandby, Source: source(n.Bucket)})
 }
 
 // fullyReplicated reports whether the history provably contains every commit of the local file.

@@ -88,7 +88,7 @@ func (n *node) withRestored(ctx context.Context, p replica.Point, use func(file 
 		return err
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
-	if err := n.requireSpace(databaseSize(p), "the restore"); err != nil {
+	if err := n.makeRoom(ctx, databaseSize(p), "the restore"); err != nil {
 		return err
 	}
 	n.Log.Info("restoring", "epoch", p.Epoch, "txid", p.TXID, "bytes", databaseSize(p))
@@ -120,11 +120,8 @@ func (n *node) withRestored(ctx context.Context, p replica.Point, use func(file 
 
 // requireSpace fails unless the database's disk has size bytes free.
 func (n *node) requireSpace(size int64, purpose string) error {
-	var disk unix.Statfs_t
-	if unix.Statfs(n.dir.path(""), &disk) == nil && disk.Blocks > 0 {
-		if free := disk.Bavail * uint64(disk.Bsize); free < uint64(size) {
-			return fmt.Errorf("%w: %s needs %d kB in %s, and %d kB are free", unix.ENOSPC, purpose, size>>10, filepath.Dir(n.Path), free>>10)
-		}
+	if free := n.dir.free(); free < size {
+		return fmt.Errorf("%w: %s needs %d kB in %s, and %d kB are free", unix.ENOSPC, purpose, size>>10, filepath.Dir(n.Path), free>>10)
 	}
 	return nil
 }

@@ -15,6 +15,8 @@ import (
 type ending struct {
 	fenced   bool // by a claim
 	handBack bool // to the primary before it
+	unfit    bool // it cannot commit or replicate
+	resigned bool // and a standby should take over at once
 }
 
 // fence gives way to a newer epoch. If that is still waiting, it gets every commit.
@@ -36,11 +38,19 @@ func (p *primary) fence(next *replica.Epoch) error {
 // shutDown stops the application, uploads its last commits and says so in the heartbeat.
 func (p *primary) shutDown(why ending) error {
 	p.monitor.update(func() { p.monitor.state = replica.Stopping })
-	p.app.stop(p.lease, p.StopTimeout)
-	p.lease.close()
+	grace, patience := p.StopTimeout, flushTimeout
+	if why.unfit {
+		patience = resignFlush
+	}
+	if p.writer.inPlace() != nil { // further commits would be lost
+		grace = min(grace, fenceGrace)
+	}
+	p.app.stop(p.lease, grace)
+	p.lease.end()
+	p.dir.releaseReserve()
 	err := p.writer.inPlace()
 	if err == nil {
-		err = p.writer.flush()
+		err = p.writer.flush(patience)
 	}
 	m := p.monitor
 	m.stop()
@@ -55,7 +65,11 @@ func (p *primary) shutDown(why ending) error {
 	if otherWriter {
 		p.Log.Warn("another program has the database open for writing; its later commits are not replicated", "path", p.Path)
 	}
+	if p.app != nil && p.app.survived { // no host may count this as a fence
+		beat.Supervised, err = false, cmp.Or(err, errors.New("a process of the application survived SIGKILL"))
+	}
 	beat.State, beat.Complete = replica.Stopped, err == nil && !otherWriter && (beat.Supervised || !why.fenced)
+	beat.Resigned = why.resigned
 	beat.Waiting, beat.Probation, beat.HandedBack = why.fenced, false, why.handBack && beat.Complete
 	if why.handBack && otherWriter {
 		err = cmp.Or(err, errors.New("another program has it open"))
@@ -75,7 +89,7 @@ func (p *primary) shutDown(why ending) error {
 func (p *primary) writeLastHeartbeat(e *replica.Epoch, beat replica.Heartbeat) (err error) {
 	saved := p.dir.save(state{Role: rolePrimary, Closing: e.Number}) == nil // a full disk must not block a handover
 	for try := range 3 {
-		if _, err = p.keeper.Beat(context.Background(), func() replica.Heartbeat { return beat }); err == nil && try == 0 && saved {
+		if err = p.keeper.Leave(context.Background(), beat); err == nil && try == 0 && saved {
 			_ = p.dir.save(state{Role: rolePrimary})
 		}
 		if err == nil || !saved {
@@ -86,7 +100,7 @@ func (p *primary) writeLastHeartbeat(e *replica.Epoch, beat replica.Heartbeat) (
 }
 
 // flush waits until every commit so far has been read back from the bucket, and checks that the epoch can be restored.
-func (p *primary) flush() error {
+func (p *primary) flush(patience time.Duration) error {
 	ctx, cancel := context.WithTimeout(context.Background(), flushLimit)
 	defer cancel()
 	marked := p.markEnd()
@@ -97,7 +111,7 @@ func (p *primary) flush() error {
 		var damage error
 		var moved time.Time
 		m.update(func() { done, damage, moved = !m.tracker.through.Before(began), m.damage, m.moved })
-		if !done && time.Since(began) > flushTimeout && time.Since(moved) > flushTimeout {
+		if !done && time.Since(began) > patience && time.Since(moved) > patience {
 			break
 		}
 		if done && damage == nil {
@@ -124,7 +138,7 @@ func (p *primary) flush() error {
 	}
 	var cause error
 	p.monitor.update(func() { cause = cmp.Or(p.monitor.syncErr, p.monitor.verifyErr) })
-	return errors.Join(fmt.Errorf("the upload made no progress for %s", flushTimeout), cause)
+	return errors.Join(fmt.Errorf("the upload made no progress for %s", patience), cause)
 }
 
 // markEnd raises the file's revision: only a file with that revision is known to be complete.

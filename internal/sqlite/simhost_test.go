@@ -11,6 +11,7 @@ import (
 	"log/slog"
 	"maps"
 	"os"
+	"syscall"
 	"time"
 
 	"github.com/superfly/ltx"
@@ -68,6 +69,7 @@ type boot struct {
 	cut     func()
 
 	node      *node
+	listening bool
 	monitor   *monitor
 	terminate func() // SIGTERM
 	app       *lease // nil while no application runs
@@ -76,14 +78,12 @@ type boot struct {
 
 // powerOn runs `holdfast sqlite run` under a service manager that restarts it.
 func (h *host) powerOn() {
-	b := &boot{host: h, files: files{state: state{Node: h.name}, aside: map[string]image{}}}
+	b := &boot{host: h}
 	b.powered, b.cut = context.WithCancel(h.ctx)
 	var owner replica.Owner
 	h.do(func() {
-		if h.boots++; h.boot != nil {
-			b.files = h.boot.files
-			b.aside = maps.Clone(b.aside)
-		}
+		h.boots, b.files = h.boots+1, h.boot.files
+		b.aside = maps.Clone(b.aside)
 		h.boot, owner = b, replica.Owner{Host: h.name, Node: h.name, Instance: fmt.Sprint(h.name, "/", h.boots)}
 	})
 	h.running.Go(func() {
@@ -98,7 +98,9 @@ func (b *boot) run(owner replica.Owner) {
 	defer nowhere.Close()
 	n := &node{replica: replica.New(b), disk: simDisk{b}, clock: b.clock, promotions: make(chan promotionRequest)}
 	n.Options = Options{Path: b.name, Interval: simInterval, MaxLag: time.Minute, FenceAfter: failover.MinLease, Exec: "application", automatic: true, Log: b.logger()}
-	n.observer = failover.NewObserver(n.replica, b.clock, b.name, n.FenceAfter)
+	if n.Stretch, n.askPeer = true, b.askPeer; b.promises {
+		n.PeerAddress, n.Token = b.name, "token"
+	}
 	n.dir = &stateDir{handle: nowhere, owner: owner, write: func(data []byte) error {
 		var saved state
 		err := json.Unmarshal(data, &saved)
@@ -107,7 +109,11 @@ func (b *boot) run(owner replica.Owner) {
 	}}
 	ctx, terminate := context.WithCancel(b.powered)
 	defer terminate()
-	b.do(func() { n.dir.state, b.node, b.terminate = b.state, n, terminate })
+	n.observer = failover.NewObserver(n.replica, b.clock, n.identity(), n.FenceAfter)
+	n.reportHealth(starting)
+	b.do(func() { n.dir.state, b.node, b.terminate, b.listening = b.state, n, terminate, true })
+	defer b.do(func() { b.listening = false })
+	defer background(ctx, n.sendReports)()
 	if err := n.runAutomatic(ctx); err != nil && ctx.Err() == nil {
 		b.do(func() { b.violate("%s needs a person: %v", b.name, err) })
 	}
@@ -168,6 +174,15 @@ type simDisk struct{ *boot }
 func (d simDisk) inUse() bool                     { return false }
 func (d simDisk) openCopy(s *standby) standbyCopy { return simCopy{d.boot, s} }
 
+func (d simDisk) writable() (err error) {
+	d.do(func() {
+		if d.full {
+			err = syscall.ENOSPC
+		}
+	})
+	return err
+}
+
 func (d simDisk) present() (exists bool) {
 	d.do(func() { exists = d.exists })
 	return exists
@@ -226,6 +241,7 @@ type simCopy struct {
 func (c simCopy) usable() bool                  { return simDisk{c.boot}.present() && c.s.dir.Role == roleStandby }
 func (c simCopy) checkFile(bool) error          { return c.powered.Err() }
 func (c simCopy) canLead(context.Context) error { return nil }
+func (c simCopy) checkReaders() error           { return nil }
 func (c simCopy) hold() error                   { return nil }
 func (c simCopy) makeWritable() error           { return nil }
 func (c simCopy) release()                      {}
@@ -260,13 +276,13 @@ type simWriter struct {
 	p *primary
 }
 
+func (w simWriter) check(*monitor) error      { return simDisk{w.boot}.writable() }
 func (w simWriter) inPlace() error            { return nil }
 func (w simWriter) startLitestream() error    { w.p.litestream = newSimProcess(func() {}); return nil }
-func (w simWriter) startWatchdog() error      { return nil }
 func (w simWriter) afterClose() (int64, bool) { return 0, false }
 
 func newSimProcess(kill func()) *process {
-	p := &process{exited: make(chan struct{})}
+	p := &process{exited: make(chan struct{}), extend: func(time.Duration) {}}
 	p.end = func(context.Context, time.Duration) { kill(); close(p.exited) }
 	return p
 }
@@ -367,10 +383,10 @@ func (b *boot) stage(uploaded uint64) stagedUpload {
 	return b.pending
 }
 
-func (w simWriter) flush() error {
+func (w simWriter) flush(patience time.Duration) error {
 	m := w.p.monitor
 	w.mark(m.epoch)
-	for began := time.Now(); time.Since(began) < flushTimeout; {
+	for began := time.Now(); time.Since(began) < patience; {
 		var done bool
 		if w.do(func() { done = w.stagedAt == w.wal && w.staged.TXID == m.position() }); done {
 			return nil
@@ -409,7 +425,7 @@ func (w simWriter) spawn() (*process, error) {
 	w.running.Go(func() {
 		for running := true; running && wait.Sleep(w.powered, commitEvery); {
 			w.do(func() {
-				if running = w.app == w.p.lease && w.writing(); running {
+				if running = w.app == w.p.lease && w.writing(); running && !w.full {
 					w.db.head = &commit{parent: w.db.head, number: len(w.commits)}
 					w.commits, w.unsynced = append(w.commits, w.db.head), w.unsynced+1
 					w.wal.Frames++

@@ -38,9 +38,13 @@ func bubble(t *testing.T, seed uint64, f func(*testing.T)) {
 
 // each runs a scenario in a world whose primary has been running for a while.
 func each(t *testing.T, seeds uint64, scenario func(t *testing.T, seed uint64, w *world, primary *host)) {
+	eachWith(t, seeds, false, scenario)
+}
+
+func eachWith(t *testing.T, seeds uint64, promises bool, scenario func(t *testing.T, seed uint64, w *world, primary *host)) {
 	for seed := range seeds {
 		bubble(t, seed, func(t *testing.T) {
-			w := simulate(t, seed, 2+int(seed%2))
+			w := simulate(t, seed, 2+int(seed%2), promises)
 			time.Sleep(15*time.Second + w.upTo(2*time.Second))
 			scenario(t, seed, w, w.only(t, seed))
 			w.do(func() {
@@ -139,16 +143,27 @@ func route(n network, hosts ...*host) {
 	}
 }
 
-func TestRandomFaults(t *testing.T) {
+func TestRandomFaults(t *testing.T)             { randomFaults(t, false) }
+func TestRandomFaultsWithPromises(t *testing.T) { randomFaults(t, true) }
+
+func (w *world) heal() {
+	w.do(func() {
+		for _, h := range w.hosts {
+			h.network, h.peers, h.full = healthy, healthy, false
+		}
+	})
+}
+
+func randomFaults(t *testing.T, promises bool) {
 	failovers := 0
-	each(t, seeds(10, 500), func(t *testing.T, seed uint64, w *world, _ *host) {
+	eachWith(t, seeds(10, 500), promises, func(t *testing.T, seed uint64, w *world, _ *host) {
 		pick := func(n int) int { return int(w.upTo(time.Duration(n - 1))) }
 		for range 20 {
 			victim := w.hosts[pick(len(w.hosts))]
 			if writers := w.writers(); len(writers) > 0 && pick(2) == 0 {
 				victim = writers[0]
 			}
-			switch pick(11) {
+			switch pick(15) {
 			case 0:
 				victim.powerOff()
 				time.Sleep(w.upTo(10 * time.Second))
@@ -163,16 +178,25 @@ func TestRandomFaults(t *testing.T) {
 			case 5:
 				victim.restart()
 			case 6:
-				planned := pick(2) == 0
+				planned := pick(2) == 0 || promises // by hand, a host without a promise replaces a primary that may run
 				w.running.Go(func() { victim.promote(planned) })
 			case 7:
 				victim.damageReplica()
+			case 8:
+				w.do(func() { victim.full = true })
+			case 9:
+				fault := faults[pick(len(faults))]
+				w.do(func() { victim.peers = fault })
+			case 10:
+				if len(w.hosts) < 4 {
+					w.addHost(promises && pick(2) == 0)
+				}
 			default:
-				route(healthy, w.hosts...)
+				w.heal()
 			}
 			time.Sleep(w.upTo(12 * time.Second))
 		}
-		route(healthy, w.hosts...)
+		w.heal()
 		time.Sleep(70 * time.Second) // late writes arrive for 30 s
 		w.only(t, seed)
 		failovers += len(w.history()) - 1
@@ -280,6 +304,107 @@ func TestSlowBucketKeepsThePrimary(t *testing.T) {
 	})
 }
 
+// The default lease cannot be renewed at all here, so the primary lengthens it after one restart.
+func TestVerySlowBucketStretchesTheLease(t *testing.T) {
+	each(t, seeds(4, 60), func(t *testing.T, seed uint64, w *world, _ *host) {
+		route(network{latency: time.Duration(1500+seed%4*500) * time.Millisecond}, w.hosts...)
+		time.Sleep(4 * time.Minute)
+		starts := len(w.history())
+		time.Sleep(2 * time.Minute)
+		if w.only(t, seed); len(w.history()) != starts {
+			t.Errorf("seed %d: the application is still being restarted", seed)
+		}
+	})
+}
+
+func TestShortPausesOfTheBucketKeepThePrimary(t *testing.T) {
+	each(t, seeds(4, 60), func(t *testing.T, seed uint64, w *world, _ *host) {
+		for range 5 {
+			route(network{hang: true}, w.hosts...)
+			time.Sleep(2200 * time.Millisecond)
+			route(healthy, w.hosts...)
+			time.Sleep(5*time.Second + w.upTo(time.Second))
+		}
+		if w.only(t, seed); len(w.history()) != 1 {
+			t.Errorf("seed %d: the application was restarted", seed)
+		}
+	})
+}
+
+func TestPrimaryWithAFullDiskHandsOver(t *testing.T) {
+	each(t, seeds(4, 100), func(t *testing.T, seed uint64, w *world, primary *host) {
+		w.do(func() {
+			for _, h := range w.hosts {
+				h.full = true
+			}
+		})
+		time.Sleep(10 * time.Second) // within which the standbys report it
+		fit := w.hosts[(slices.Index(w.hosts, primary)+1)%len(w.hosts)]
+		if w.only(t, seed) != primary {
+			t.Fatalf("seed %d: a host with a full disk took over", seed)
+		}
+		w.do(func() { fit.full = false })
+		time.Sleep(10 * time.Second)
+		if w.only(t, seed) != fit || w.lost(fit) > 0 {
+			t.Errorf("seed %d: no handover to the fit host, or %d commits lost", seed, w.lost(fit))
+		}
+	})
+}
+
+func TestPromisesRideOutAnOutage(t *testing.T) {
+	eachWith(t, seeds(6, 300), true, func(t *testing.T, seed uint64, w *world, primary *host) {
+		route([]network{faults[0], faults[1], faults[3], {hang: true, writesOnly: true}, faults[5], faults[7]}[seed%6], w.hosts...)
+		time.Sleep(72 * time.Second)
+		route(healthy, w.hosts...)
+		time.Sleep(30 * time.Second)
+		if w.only(t, seed) != primary || len(w.history()) != 1 {
+			t.Errorf("seed %d: the application was restarted", seed)
+		}
+	})
+}
+
+// The new host reaches the bucket, where the primary is silent, and has promised nothing.
+func TestNewHostDuringAnOutage(t *testing.T) {
+	eachWith(t, seeds(4, 100), true, func(t *testing.T, seed uint64, w *world, primary *host) {
+		route(faults[1], w.hosts...)
+		time.Sleep(w.upTo(10 * time.Second))
+		newcomer := w.addHost(seed/2%2 == 0)
+		time.Sleep(time.Minute)
+		route(healthy, w.hosts...)
+		time.Sleep(30 * time.Second)
+		if w.only(t, seed) != primary || len(w.history()) != 1 {
+			t.Fatalf("seed %d: the application was restarted", seed)
+		}
+		for _, h := range w.hosts { // with the others gone, even a host without the option may take over
+			if h != primary && h != newcomer {
+				h.powerOff()
+			}
+		}
+		time.Sleep(15 * time.Second)
+		primary.powerOff()
+		time.Sleep(15 * time.Second)
+		if w.only(t, seed) != newcomer {
+			t.Errorf("seed %d: the new host did not take over", seed)
+		}
+	})
+}
+
+func TestPromisesDoNotPreventAFailover(t *testing.T) {
+	eachWith(t, seeds(6, 200), true, func(t *testing.T, seed uint64, w *world, primary *host) {
+		limit := 8 * time.Second
+		if seed/2%2 == 0 {
+			primary.powerOff()
+		} else { // it gets promises until a standby claims
+			route(faults[1], primary)
+			limit = 14 * time.Second
+		}
+		time.Sleep(limit)
+		if w.only(t, seed) == primary {
+			t.Errorf("seed %d: no failover", seed)
+		}
+	})
+}
+
 func TestStandbyWithoutTheBucketStaysOne(t *testing.T) {
 	each(t, 5, func(t *testing.T, seed uint64, w *world, primary *host) {
 		route(faults[[]int{0, 1, 3}[seed%3]], w.hosts...)
@@ -297,7 +422,7 @@ func TestStandbyWithoutTheBucketStaysOne(t *testing.T) {
 // The negative control: the simulator must notice a clock that breaks the assumption.
 func TestSlowClockIsCaught(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := simulate(t, 1, 2)
+		w := simulate(t, 1, 2, false)
 		w.do(func() { w.hosts[0].rate = 0.5 })
 		route(faults[0], w.hosts[1])
 		time.Sleep(5 * time.Second)

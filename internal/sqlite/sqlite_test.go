@@ -14,6 +14,8 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
 
@@ -100,7 +102,7 @@ func TestAlarmsWithinTenSeconds(t *testing.T) {
 	} {
 		for after, want := range map[time.Duration]bool{3 * time.Second: false, 10*time.Second - replica.HeartbeatInterval: true} {
 			now := start.Add(after)
-			m := newMonitor(&primary{lease: newLease(bootClock), node: &node{Options: Options{MaxLag: 250*time.Millisecond + LagMargin}}}, &replica.Epoch{}, 1, nil)
+			m := newMonitor(&primary{keeper: &failover.Keeper{}, lease: newLease(guard.Clock), node: &node{Options: Options{MaxLag: 250*time.Millisecond + LagMargin}}}, &replica.Epoch{}, 1, nil)
 			m.audited, m.tracker.through, m.confirmed, m.announced = true, start, now, now
 			c.fault(m)
 			if h := m.healthAt(now); h.has(c.alarm) != want || h.healthy() == want {

@@ -34,12 +34,18 @@ type standby struct {
 	attempts int       // of automatic promotions since the primary was last alive
 	restores int       // failed in a row
 
+	deferred                     time.Time // since when it has left a promotion to fitter standbys
+	readerCheck, programsChecked time.Time
+	readerErr, programsErr       error
+
 	mu       sync.Mutex
 	position replica.Position
 	ready    bool
 	current  time.Time // when the file last had everything that the bucket had
 	failure  error
 	upstream []replica.Alarm
+	unfit    error // why it could not be the primary
+	assessed time.Time
 }
 
 func newStandby(n *node) *standby {
@@ -62,6 +68,7 @@ func (n *node) follow(ctx context.Context) error {
 	if _, err := s.history(ctx); err != nil { // wrong credentials are an error now, and an alarm later
 		return err
 	}
+	n.stretched = 0
 	n.reportHealth(s.health)
 	n.Log.Info("following", "url", n.replica.URL(), "path", n.Path)
 	advice, stopWatching := make(chan failover.Advice, 1), func() {}
@@ -76,7 +83,10 @@ func (n *node) follow(ctx context.Context) error {
 		if errors.Is(err, ErrRefused) {
 			return err
 		}
-		s.record(began, err)
+		if s.record(began, err); n.automatic && errors.Is(n.disk.writable(), errStateLost) {
+			return errStateLost
+		}
+		s.assess(ctx)
 		pause := n.Interval - time.Since(began)
 		if err != nil {
 			s.surveyed, pause = time.Time{}, min(maxRetryWait, 500*time.Millisecond<<min(s.restores, 8))
@@ -92,16 +102,18 @@ func (s *standby) pause(ctx context.Context, d time.Duration, advice <-chan fail
 	if d <= 0 { // a standby that is always behind must still take requests
 		d = time.Millisecond
 	}
-	for end := time.After(d); ; {
+	for end, check := time.After(d), time.Tick(time.Second); ; {
 		select {
 		case <-ctx.Done():
 			return true, nil
 		case <-end:
 			return false, nil
+		case <-check:
+			s.assess(ctx)
 		case request := <-s.promotions:
 			return s.servePromotion(ctx, request)
 		case a := <-advice:
-			if !s.copy.usable() || s.restores > 0 { // not caught up
+			if !s.copy.usable() || s.restores > 0 || a == failover.Claim && s.defers() {
 				continue
 			}
 			if a == failover.Prepare {
@@ -115,6 +127,17 @@ func (s *standby) pause(ctx context.Context, d time.Duration, advice <-chan fail
 			}
 		}
 	}
+}
+
+// defers reports whether this standby leaves the promotion to others. One that lacks only
+// the space for a snapshot or the program tries after a while, in case there is no other.
+func (s *standby) defers() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.deferred.IsZero() {
+		s.deferred = time.Now()
+	}
+	return s.disk.writable() != nil || s.unfit != nil && !errors.Is(s.unfit, dbfile.ErrLocked) && time.Since(s.deferred) < 2*s.FenceAfter
 }
 
 // verifyOnce reads every page, unless that was just done.
@@ -143,6 +166,10 @@ func (s *standby) health() Health {
 		h.raise(replica.AlarmStandby, fmt.Errorf("not up to date for %s: %w", lag.Round(time.Second), cmp.Or(s.failure, errors.New("still downloading"))))
 	}
 	h.Alarms = append(h.Alarms, s.upstream...)
+	if err := s.blocker(); err != nil {
+		h.FailoverReason = err.Error()
+	}
+	h.FailoverReady = h.FailoverReason == ""
 	return h
 }
 
@@ -180,9 +207,13 @@ func (s *standby) survey(ctx context.Context) error {
 		return err
 	}
 	if h.Current != nil {
+		s.joined.Store(true)
 		beat, err := s.replica.Heartbeat(ctx, h.Current)
 		if err != nil {
 			return err
+		}
+		if beat.Alive() && time.Since(beat.Time) < beat.Timeout()/2 {
+			s.deferred = time.Time{}
 		}
 		if beat.Alive() {
 			s.attempts = 0
@@ -306,7 +337,7 @@ func (s *standby) checkFile(always bool) (err error) {
 	}
 	s.Log.Error("standby was modified or damaged, restoring again; readers must open it read-only, and reconnect now")
 	s.close()
-	return s.setAside("modified") // one name, so that a stray writer cannot fill the disk with copies
+	return errors.Join(s.disk.remove(modifiedLabel), s.setAside(modifiedLabel))
 }
 
 func (s *standby) setUpdating(updating bool) error {
@@ -333,6 +364,7 @@ func (s *standby) update(next state, change func() error) error {
 
 func (s *standby) restore(ctx context.Context, database string, p replica.Point) error {
 	s.markUnready()
+	s.dir.removeStaging()
 	return s.withRestored(ctx, p, func(file string) error {
 		sum, err := dbfile.MakeCopy(file)
 		if err := cmp.Or(err, s.checkFile(false)); err != nil {
@@ -349,8 +381,9 @@ func (s *standby) restore(ctx context.Context, database string, p replica.Point)
 		if err := s.dir.save(next); err != nil {
 			return err
 		}
-		s.dir.removeStaging()
-		if err := s.install(file); err != nil {
+		if err := s.install(file); errors.Is(err, ErrRefused) { // the next poll sets it aside
+			return fmt.Errorf("another program created %s during the restore", s.Path)
+		} else if err != nil {
 			return err
 		}
 		return s.checkFile(true)

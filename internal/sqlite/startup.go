@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"time"
 
@@ -18,6 +19,7 @@ var (
 	errSuperseded = errors.New("superseded")
 	errRunning    = errors.New("is running")
 	errStale      = errors.New("stale copy")
+	errForeign    = errors.New("another file is at the path")
 	errEmptyFile  = errors.New("the file is empty")
 	errChanged    = errors.New("another primary was active during the start: try again")
 )
@@ -95,10 +97,15 @@ func (n *node) replicateFile(ctx context.Context, h replica.History) error {
 		if e.marker.Database == "" && h.Current.Node == n.dir.Node {
 			return refuse("%s has lost its _holdfast table or is another database: if a migration dropped the table, give --force once; otherwise move the file away to restore the replica", n.Path)
 		}
-		return refuse("%s holds another database than %s: check the URL, or move the file away to restore that database", n.replica.URL(), n.Path)
+		err := refuse("%s holds another database than %s: check the URL, or move the file away to restore that database", n.replica.URL(), n.Path)
+		if e.marker.Database == "" {
+			return classified{err, errForeign}
+		}
+		return err
 	case otherURL:
 		return refuse("%s was replicated to another URL than %s: check the URL, or give --force to replicate there from now on", n.Path, n.replica.URL())
 	case superseded:
+		n.joined.Store(true)
 		return n.supersededBy(h.Current)
 	}
 	if err := n.requireDown(ctx, h.Newest); err != nil {
@@ -130,7 +137,9 @@ func (n *node) replicateFile(ctx context.Context, h replica.History) error {
 	defer p.writer.close()
 	c := h.Current
 	resumable := v == admitted && !n.Force && c != nil && c == h.Newest && c.Instance == n.dir.owner.Instance && latest.Epoch == c.Number && n.dir.Closing != c.Number
-	if resumable && p.writer.pinWAL(c, latest.TXID, func() {}) {
+	// A delayed heartbeat of the last run must not understate how long the application may run.
+	sameTerms := (e.beat.Promises != nil) == (n.PeerAddress != "") && (e.beat.Lease() == 0 || e.beat.Lease() >= p.keeper.Lease)
+	if resumable && sameTerms && p.writer.pinWAL(c, latest.TXID, func() {}) {
 		n.replica.ContinueAfter(c.Number, e.beat)
 		return p.run(ctx, tenure{epoch: c, txid: latest.TXID, previous: e.beat})
 	}
@@ -225,17 +234,23 @@ func (n *node) requireDown(ctx context.Context, e *replica.Epoch) error {
 // claim takes the next epoch and holds it until settle is called. Unless it
 // was started, settle abandons it, so that the old primary can continue.
 func (n *node) claim(ctx context.Context, h replica.History, database string) (e *replica.Epoch, settle func(), err error) {
+	promiseAgain := n.observer.Withhold()
 	if e, err = n.replica.Claim(ctx, h, database, n.dir.owner); err != nil {
+		promiseAgain()
 		return nil, nil, err
 	}
 	n.claims++
 	release := n.replica.HoldClaim(ctx, e)
 	return e, func() {
-		if release(); e.Started.IsZero() {
-			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
-			defer cancel()
-			_ = n.replica.Abandon(ctx, e) // otherwise the claim times out
+		if release(); !e.Started.IsZero() {
+			n.observer.Started(e.Number)
+			promiseAgain()
+			return
 		}
+		promiseAgain()
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
+		defer cancel()
+		_ = n.replica.Abandon(ctx, e) // otherwise the claim times out
 	}, nil
 }
 
@@ -278,8 +293,10 @@ func (n *node) confirmEvidence(ctx context.Context, claim, current *replica.Epoc
 	if err != nil {
 		return err
 	}
-	if _, _, err := n.awaitHandover(ctx, claim, writer, claimed, nil); err != nil {
+	if last, verdict, err := n.awaitHandover(ctx, claim, writer, claimed, nil); err != nil {
 		return err
+	} else if n.automatic && last.Promises != nil && verdict != failover.Safe {
+		return fmt.Errorf("other hosts may still keep the application on %s running: if it is down, start this host once with `holdfast sqlite replicate`", writer.Host)
 	}
 	beat, err := n.replica.Heartbeat(ctx, judged.current)
 	if err == nil && (beat.Revision != judged.beat.Revision || beat.TXID != judged.beat.TXID || writer.Number > judged.current.Number) {

@@ -27,9 +27,9 @@ const (
 	stoppingFile  = "stopping" // tells the next process that the lock is worth waiting for
 	inspectPrefix = "inspect-"
 
-	roleStarting = "starting"
-	rolePrimary  = "primary"
-	roleStandby  = "standby"
+	roleStarting = replica.RoleStarting
+	rolePrimary  = replica.RolePrimary
+	roleStandby  = replica.RoleStandby
 )
 
 // state is the content of DB-holdfast/state.json.
@@ -67,6 +67,7 @@ type stateDir struct {
 	handle   *os.File // holds the lock
 	write    func(state []byte) error
 	owner    replica.Owner
+	place    string // the boot and the directory
 	stopping bool
 }
 
@@ -111,10 +112,42 @@ func (d *stateDir) load(db string) (err error) {
 		return err
 	}
 	_ = os.Remove(d.path(stoppingFile))
-	host, _ := os.Hostname()
-	instance := sha256.Sum256(fmt.Append(boot, st.Dev, st.Ino, d.Node))
-	d.owner = replica.Owner{Host: host, Node: d.Node, Instance: fmt.Sprintf("%x", instance[:12])}
+	d.releaseReserve()
+	d.place = string(fmt.Append(boot, st.Dev, st.Ino))
+	d.identify()
 	return atomicfile.SyncDir(filepath.Dir(db))
+}
+
+func (d *stateDir) identify() {
+	host, _ := os.Hostname()
+	instance := sha256.Sum256([]byte(d.place + d.Node))
+	d.owner = replica.Owner{Host: host, Node: d.Node, Instance: fmt.Sprintf("%x", instance[:12])}
+}
+
+// inherit continues with the state that this process had before it took the lock again.
+func (d *stateDir) inherit(old state) error {
+	if old.Role == "" {
+		return nil
+	}
+	d.Node = old.Node
+	d.identify()
+	return d.save(old)
+}
+
+// inPlace reports whether the path still names the locked directory.
+func (d *stateDir) inPlace() bool {
+	locked, err := d.handle.Stat()
+	current, pathErr := os.Stat(d.handle.Name())
+	return err == nil && pathErr == nil && os.SameFile(locked, current)
+}
+
+// free returns the bytes that are free on the disk, or a huge number if it does not say.
+func (d *stateDir) free() int64 {
+	var disk unix.Statfs_t
+	if unix.Statfs(d.path(""), &disk) != nil || disk.Blocks == 0 {
+		return 1 << 62
+	}
+	return int64(disk.Bavail * uint64(disk.Bsize))
 }
 
 func readState(db string) (s state, err error) {
@@ -201,7 +234,7 @@ func (d *stateDir) removeStaging() {
 
 func (d *stateDir) size() (bytes int64) {
 	_ = filepath.Walk(d.handle.Name(), func(_ string, info fs.FileInfo, _ error) error {
-		if info != nil && info.Mode().IsRegular() {
+		if info != nil && info.Mode().IsRegular() && info.Name() != reserveFile {
 			bytes += info.Size()
 		}
 		return nil
@@ -260,19 +293,3 @@ func renameNew(from, to string) error {
 	}
 	return atomicfile.SyncDir(filepath.Dir(to))
 }
-
-// setAside renames whatever exists of the database and its journals to DB.label.
-// SQLite would apply a leftover journal to the next file at the path.
-func (n *node) setAside(label string) error {
-	for _, suffix := range []string{"", "-wal", "-shm", "-journal"} {
-		if from, to := n.Path+suffix, n.Path+"."+label+suffix; exists(from) {
-			if err := renameNew(from, to); err != nil {
-				return err
-			}
-			n.Log.Warn("kept old file", "path", to)
-		}
-	}
-	return nil
-}
-
-func datedLabel() string { return "old-" + time.Now().UTC().Format("20060102T150405.000") }

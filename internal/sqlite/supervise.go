@@ -82,6 +82,7 @@ func (p *primary) resumeLitestream() error {
 	err := p.writer.startLitestream()
 	if err == nil {
 		p.Log.Info("Litestream restarted", "litestream_pid", p.litestream.pid)
+		p.monitor.update(func() { p.monitor.locked = false })
 		p.monitor.uploadNow.send()
 	}
 	return err
@@ -89,11 +90,13 @@ func (p *primary) resumeLitestream() error {
 
 // restartLitestream resumes the epoch, or begins a new one if the WAL has moved on.
 func (p *primary) restartLitestream() error {
+	if err := p.writer.inPlace(); err != nil {
+		return err
+	}
 	e, txid := p.monitor.epoch, p.monitor.position()
 	if !p.leaving && (txid == 0 && p.lastStaged(e.Number).MaxTXID == 0 || p.writer.pinWAL(e, txid, func() {})) {
 		return p.resumeLitestream()
 	}
-	p.leaving = true
 	return p.changeEpoch()
 }
 
@@ -121,12 +124,17 @@ func (p *primary) repair() error {
 
 // changeEpoch moves the running primary to a new epoch. The application keeps running.
 func (p *primary) changeEpoch() error {
-	ctx, cancel := context.WithTimeout(context.Background(), epochChangeLimit)
-	defer cancel()
 	old := p.monitor
 	if err := p.writer.inPlace(); err != nil { // the file at the path is no longer the one that was admitted
 		return err
 	}
+	// A new epoch needs the write lock. While a long transaction has it, each attempt would waste one.
+	err := p.writer.prepareWrites()
+	if old.update(func() { old.locked = errors.Is(err, dbfile.ErrLocked) }); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), epochChangeLimit)
+	defer cancel()
 	h, err := p.replica.History(ctx)
 	if err != nil {
 		return err
@@ -149,7 +157,7 @@ func (p *primary) changeEpoch() error {
 	m := newMonitor(p, e, 0, nil)
 	m.state, m.probation, p.leaving = old.state, old.probation, false
 	began := time.Now()
-	next, err := p.keeper.Enter(ctx, e, m.report) // after a failure, the monitor's next heartbeat does the same
+	next, err := p.keeper.Enter(context.Background(), e, m.report) // after a failure, the monitor's next heartbeat does the same
 	m.checkedClaims(context.Background(), next, began, err)
 	if m.beatNow.send(); err == nil {
 		<-m.beatNow

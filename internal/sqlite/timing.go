@@ -21,17 +21,20 @@ type timing struct {
 	list      time.Duration // a listing, in case that hint was not written
 	audit     time.Duration // a listing of the epoch's files
 	survey    time.Duration // a standby's look at the epochs
+	report    time.Duration // a standby's report on itself
 }
 
 func (o *Options) timing() (t timing) {
-	t.heartbeat = min(max(o.Interval/2, replica.HeartbeatInterval), 30*time.Second)
+	t.heartbeat = min(max(o.Interval-replica.HeartbeatInterval, replica.HeartbeatInterval), 30*time.Second)
 	t.list = min(max(6*o.Interval, 10*time.Second), 2*time.Minute)
 	t.audit = min(max(3*o.Interval, 8*time.Second), 2*time.Minute)
 	t.survey = max(t.heartbeat, o.Interval)
+	t.report = 4 * t.heartbeat
 	t.poll = min(max(o.Interval/4, claimPoll), t.heartbeat)
 	if renewal := failover.RenewalPeriod(o.FenceAfter); o.automatic {
 		t.heartbeat = min(renewal, 30*time.Second)
 		t.poll = t.heartbeat // each renewal lists the claims
+		t.report = min(max(renewal, replica.HeartbeatInterval), 5*time.Second)
 	} else if renewal > 0 {
 		t.heartbeat = min(t.heartbeat, renewal)
 	}

@@ -84,9 +84,14 @@ func (m *monitor) upload(ctx context.Context) {
 
 func (u *uploader) start(ctx context.Context) {
 	u.sample()
+	u.p.db.CheckOverwritten()
 	var idle bool
 	u.update(func() { idle = len(u.tracker.pending) == 0 })
 	now := time.Now()
+	if _, err := u.p.db.WAL(); errors.Is(err, dbfile.ErrReplaced) { // its WAL may get pages of the other file
+		u.due = false
+		return
+	}
 	if u.due = false; idle && !u.stall.waiting() && now.Sub(u.last) < idleSync {
 		return
 	}
@@ -139,7 +144,7 @@ func (u *uploader) supervise(ctx context.Context) {
 		u.io, u.seenTXID = io, txid
 		u.stall.progressed(now)
 		u.update(func() {
-			if u.syncErr == nil {
+			if u.syncErr == nil || u.busy && now.Sub(u.last) > probeAfter {
 				u.moved = now
 			}
 		})

@@ -178,6 +178,9 @@ func (m *monitor) prune(ctx context.Context) {
 		if pause = prunePeriod; len(deleted) > 0 {
 			m.p.Log.Info("deleted expired epochs", "epochs", deleted)
 		}
+		if err == nil {
+			err = m.p.replica.PruneReports(ctx, m.epoch.Node, !m.p.automatic || m.readiness().Ready)
+		}
 		if err != nil && ctx.Err() == nil {
 			m.p.Log.Warn("cannot apply retention", "error", err)
 		}

@@ -58,27 +58,69 @@ type start struct {
 
 type host struct {
 	*world
-	name string
-	rate float64 // of its clock
+	name     string
+	rate     float64 // of its clock
+	promises bool    // it runs with --peer-address
 
 	// Guarded by world.mu.
 	network network
 	frozen  time.Time // holdfast is paused until then; the application and the watchdog run
+	full    bool      // its disk
+	peers   network   // its route to the other hosts
 	boots   int
 	boot    *boot
 }
 
-func simulate(t *testing.T, seed uint64, hosts int) *world {
+func simulate(t *testing.T, seed uint64, hosts int, promises bool) *world {
 	ctx, cancel := context.WithCancel(t.Context())
 	w := &world{began: time.Now(), ctx: ctx, random: rand.New(rand.NewPCG(seed, 1)), objects: map[string][]byte{}, beats: map[string]time.Time{}}
-	for i := range hosts {
-		w.hosts = append(w.hosts, &host{world: w, name: fmt.Sprint("host", i), rate: 0.996 + 0.008*w.random.Float64(), network: network{latency: 20 * time.Millisecond}})
-	}
 	t.Cleanup(func() { cancel(); w.running.Wait(); time.Sleep(time.Minute) })
-	for _, h := range w.hosts {
-		h.powerOn()
+	for range hosts {
+		w.addHost(promises)
 	}
 	return w
+}
+
+func (w *world) addHost(promises bool) (h *host) {
+	w.do(func() {
+		h = &host{world: w, name: fmt.Sprint("host", len(w.hosts)), rate: 0.996 + 0.008*w.random.Float64(), promises: promises, network: healthy, peers: healthy}
+		h.boot = &boot{host: h, files: files{state: state{Node: h.name}, aside: map[string]image{}}}
+		w.hosts = append(w.hosts, h)
+	})
+	h.powerOn()
+	return h
+}
+
+// askPeer delivers a request for a promise. It may arrive after its sender has given up, and its answer may be lost.
+func (b *boot) askPeer(ctx context.Context, address string, request []byte) ([]byte, error) {
+	var peer *host
+	var routes [2]network
+	b.do(func() {
+		peer = b.hosts[slices.IndexFunc(b.hosts, func(h *host) bool { return h.name == address })]
+		routes = [2]network{b.peers, peer.peers}
+	})
+	answer := make(chan []byte, 1)
+	delay := b.upTo(routes[0].latency + routes[1].latency + routes[0].late + routes[1].late)
+	time.AfterFunc(delay, func() {
+		var n *node
+		b.do(func() {
+			if p := peer.boot; p.listening && p.powered.Err() == nil && b.powered.Err() == nil && time.Now().After(peer.frozen) && time.Now().After(b.frozen) {
+				n = p.node
+			}
+		})
+		if n != nil && !routes[0].refuse && !routes[1].refuse {
+			if promise, _ := n.answerPromise(request); !routes[0].hang && !routes[1].hang && !routes[0].loseReplies && !routes[1].loseReplies {
+				answer <- promise
+			}
+		}
+	})
+	select {
+	case promise := <-answer:
+		wait.Sleep(ctx, b.upTo(routes[0].latency+routes[1].latency))
+		return promise, ctx.Err()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
 }
 
 func (w *world) do(f func()) {

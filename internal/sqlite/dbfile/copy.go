@@ -276,6 +276,12 @@ func (c *Copy) Hold() error {
 	return err
 }
 
+// Locked reports whether another connection is in a transaction.
+func (c *Copy) Locked() bool {
+	probe := unix.Flock_t{Type: unix.F_WRLCK, Start: pendingByte, Len: 2 + sharedSize}
+	return unix.FcntlFlock(c.f.Fd(), unix.F_OFD_GETLK, &probe) != nil || probe.Type != unix.F_UNLCK
+}
+
 // Release lets readers in again.
 func (c *Copy) Release() {
 	c.held = false

@@ -13,6 +13,7 @@ import (
 	"net/url"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"modernc.org/sqlite"
@@ -28,6 +29,7 @@ const (
 var (
 	ErrNotDatabase = errors.New("not a SQLite database")
 	ErrLocked      = errors.New("locked by another process")
+	ErrReplaced    = errors.New("deleted or replaced while in use")
 	ErrCorrupt     = errors.New("corrupt")
 )
 
@@ -42,8 +44,17 @@ type DB struct {
 	pinned bool
 	marked Marker // the last Mark, with the highest revision seen since
 
+	revision atomic.Int64
+
 	indexMu sync.Mutex
 	index   *os.File // the -shm file
+	main    *os.File
+	log     os.FileInfo // of the -wal file
+
+	watchMu     sync.Mutex
+	first       checkpointState
+	last        fingerprint
+	overwritten atomic.Bool
 }
 
 // Marker says which database a file is, and how recent.
@@ -99,6 +110,7 @@ func (d *DB) Close() {
 	}
 	_ = d.pool.Close()
 	_ = d.index.Close()
+	_ = d.main.Close()
 }
 
 // Marker reads the file's marker.
@@ -107,6 +119,9 @@ func (d *DB) Marker() (Marker, error) {
 	defer d.mu.Unlock()
 	return d.readMarker()
 }
+
+// Revision returns the highest revision that was read or written so far. It never waits.
+func (d *DB) Revision() int64 { return d.revision.Load() }
 
 // readMarker also records the highest revision. The caller holds d.mu.
 func (d *DB) readMarker() (m Marker, err error) {
@@ -123,6 +138,7 @@ func (d *DB) readMarker() (m Marker, err error) {
 	}
 	m.Revision += checkpoints
 	d.marked.Revision = max(d.marked.Revision, m.Revision)
+	d.revision.Store(d.marked.Revision)
 	if errors.Is(err, sql.ErrNoRows) {
 		return m, nil
 	}
@@ -191,10 +207,7 @@ func (d *DB) Repair() (repaired bool, err error) {
 	if m, err := d.readMarker(); err != nil || m == d.marked && d.exec("SELECT 1 FROM _litestream_seq, _litestream_lock") == nil {
 		return false, err
 	}
-	waitUpTo := func(t time.Duration) { _ = d.exec(fmt.Sprintf("PRAGMA busy_timeout=%d", t.Milliseconds())) }
-	waitUpTo(repairTimeout)
-	defer waitUpTo(busyTimeout)
-	err = d.mark(d.marked.Database, d.marked.Epoch)
+	err = d.briefly(func() error { return d.mark(d.marked.Database, d.marked.Epoch) })
 	return err == nil, err
 }
 

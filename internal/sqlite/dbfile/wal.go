@@ -39,17 +39,8 @@ func PositionOf(h ltx.Header) WALPosition {
 func (d *DB) WAL() (p WALPosition, err error) {
 	d.indexMu.Lock()
 	defer d.indexMu.Unlock()
-	if d.index == nil {
-		if d.index, err = os.Open(d.path + "-shm"); err != nil {
-			return p, err
-		}
-	}
-	index, err := d.index.Stat()
-	if err != nil {
+	if err := d.checkInPlace(); err != nil {
 		return p, err
-	}
-	if !isAt(d.file, d.path) || !isAt(index, d.path+"-shm") {
-		return p, fmt.Errorf("%s or its -shm file was deleted or replaced while in use", d.path)
 	}
 	var data [2 * indexHeaderSize]byte
 	for range 20 {
@@ -63,6 +54,39 @@ func (d *DB) WAL() (p WALPosition, err error) {
 		time.Sleep(time.Millisecond)
 	}
 	return p, fmt.Errorf("%s-shm has no valid header", d.path)
+}
+
+// checkInPlace fails with ErrReplaced unless the paths name the files that the connection uses. The caller holds d.indexMu.
+func (d *DB) checkInPlace() (err error) {
+	replaced := fmt.Errorf("%s or its -wal or -shm file was %w", d.path, ErrReplaced)
+	if !isAt(d.file, d.path) {
+		return replaced
+	}
+	if d.index == nil {
+		if d.index, err = os.Open(d.path + "-shm"); err != nil {
+			return err
+		}
+	}
+	if d.main == nil {
+		if d.main, err = os.Open(d.path); err != nil {
+			return err
+		}
+	}
+	if d.log == nil {
+		if d.log, err = os.Stat(d.path + "-wal"); err != nil {
+			return err
+		}
+	}
+	index, err := d.index.Stat()
+	switch {
+	case err != nil:
+		return err
+	case !isAt(index, d.path+"-shm") || !isAt(d.log, d.path+"-wal"):
+		return replaced
+	case d.overwritten.Load():
+		return fmt.Errorf("%s was overwritten, so it counts as %w", d.path, ErrReplaced)
+	}
+	return nil
 }
 
 func isAt(file os.FileInfo, path string) bool {

@@ -9,7 +9,7 @@ type Verdict int
 const (
 	Waiting  Verdict = iota
 	Safe             // the old application has stopped, or its lease has ended
-	Unproven         // the old primary has no lease and does not answer
+	Unproven         // the old primary does not answer, and has no lease or gets it from other hosts
 )
 
 // Handover judges the old primary after a claim. Every report must have been requested after the claim was stored.
@@ -19,6 +19,8 @@ type Handover struct {
 	Patience time.Duration // for a primary that seemed alive to answer
 	Timeout  time.Duration // for the next sign of life from one that is stopping
 	Limit    time.Duration // for all of that
+	Promised Instant       // promises may have renewed the lease until then; see Standing
+	Excluded bool          // and may still do so
 
 	active Instant // the last sign of life, plus Timeout
 	begun  bool
@@ -44,11 +46,11 @@ func (h *Handover) Step(r Report, now Instant) Verdict {
 		return Safe
 	case r.Stopped:
 		return Unproven
-	case r.Lease > 0 && now < expiry(renewed, r.Lease):
+	case r.Lease > 0 && now < expiry(max(renewed, h.Promised), r.Lease):
 		return Waiting
 	case now < min(max(h.Claimed+h.Patience, h.active), h.Claimed+h.Limit):
 		return Waiting
-	case r.Lease > 0:
+	case r.Lease > 0 && !h.Excluded:
 		return Safe
 	}
 	return Unproven

@@ -2,6 +2,7 @@ package failover
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -11,55 +12,96 @@ import (
 // Clock reads a host's monotonic clock.
 type Clock func() Instant
 
-// Keeper writes a primary's heartbeats and renews its lease. It is safe for concurrent use.
+// Keeper writes a primary's heartbeats and renews its lease. Only calls of Renew may overlap.
 type Keeper struct {
 	Replica *replica.Replica
 	Clock   Clock
 	Lease   time.Duration // 0 without one
+	Member  string        // this host's name in rosters, if it accepts promises
 	// Extend is called with each new end of the lease. The application must be dead by then.
 	Extend func(until Instant)
 
-	mu       sync.Mutex // one heartbeat at a time, so that an epoch that was left gets none
+	mu       sync.Mutex
 	epoch    *replica.Epoch
+	sent     Instant // the last heartbeat
+	writing  int
 	failures int
+	renewed  bool // in this epoch
+	roster   Roster
+	stored   bool // the confirmed roster is the newest one in the bucket
+}
+
+func (k *Keeper) update(change func()) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	change()
 }
 
 // Enter moves the heartbeats to e, for good, and looks for claims. The application may start if there is none.
 func (k *Keeper) Enter(ctx context.Context, e *replica.Epoch, report func() replica.Heartbeat) (successor *replica.Epoch, err error) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.epoch = e
-	return k.beat(ctx, report, true)
+	k.update(func() {
+		k.epoch, k.renewed, k.stored = e, false, false
+		k.roster.Reset()
+	})
+	if err := k.Replica.AwaitHeartbeat(ctx, e.Number); err != nil {
+		return nil, err
+	}
+	return k.beat(ctx, report, RequestLimit(k.Lease), true)
 }
 
-// Beat writes a heartbeat. With a lease, it then looks for claims, and renews the lease if there is none.
-func (k *Keeper) Beat(ctx context.Context, report func() replica.Heartbeat) (successor *replica.Epoch, err error) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.beat(ctx, report, k.Lease > 0)
+// Leave writes the last heartbeat.
+func (k *Keeper) Leave(ctx context.Context, beat replica.Heartbeat) error {
+	if err := k.Replica.AwaitHeartbeat(ctx, k.epoch.Number); err != nil {
+		return err
+	}
+	_, err := k.beat(ctx, func() replica.Heartbeat { return beat }, RequestLimit(k.Lease), false)
+	return err
+}
+
+// AwaitTurn returns when the next heartbeat may be sent. A slow one does not hold up a renewal.
+func (k *Keeper) AwaitTurn(ctx context.Context) error {
+	turn, cancel := ctx, func() {}
+	if k.Lease > 0 {
+		k.update(func() { turn, cancel = context.WithTimeout(ctx, k.sent+RenewalPeriod(k.Lease)*6/5-k.Clock()) })
+	}
+	defer cancel()
+	_ = k.Replica.AwaitHeartbeat(turn, k.epoch.Number)
+	return ctx.Err()
+}
+
+// Renew writes a heartbeat. With a lease, it then looks for claims, and renews the lease if there is none.
+// Its requests get as long as they can be of use.
+func (k *Keeper) Renew(ctx context.Context, report func() replica.Heartbeat) (successor *replica.Epoch, err error) {
+	return k.beat(ctx, report, k.Lease, k.Lease > 0)
 }
 
 // beat writes and then lists, while a promotion claims and then reads, so one sees the other.
-func (k *Keeper) beat(ctx context.Context, report func() replica.Heartbeat, list bool) (successor *replica.Epoch, err error) {
-	if err := k.Replica.AwaitHeartbeat(ctx, k.epoch.Number); err != nil {
-		return nil, err
-	}
-	limit := RequestLimit(k.Lease)
-	if k.Lease == 0 {
-		limit = 2 * time.Second << min(k.failures, 2)
-	}
+func (k *Keeper) beat(ctx context.Context, report func() replica.Heartbeat, limit time.Duration, list bool) (successor *replica.Epoch, err error) {
 	beat := report()
-	beat.FenceAfter, beat.Renewal = k.Lease.Seconds(), k.Lease > 0
-	began := k.Clock()
-	if err := k.Replica.WriteHeartbeat(ctx, k.epoch.Number, beat, limit); err != nil {
-		k.failures++
+	beat.FenceAfter, beat.Renewal, beat.Promises = k.Lease.Seconds(), k.Lease > 0, nil
+	began, lease := k.Clock(), k.Lease
+	k.update(func() {
+		if k.Lease == 0 {
+			limit = 2 * time.Second << min(k.failures, 2)
+		}
+		if k.Member != "" { // earlier releases know no promises, and leave a primary without a lease alone
+			beat.FenceAfter, beat.Promises = 0, &replica.Promises{Lease: k.Lease.Seconds(), Primary: k.Member, Roster: k.roster.Members()}
+		}
+		if k.writing > 0 || k.Replica.Crowded(k.epoch.Number) { // the store may keep the other heartbeat
+			lease -= replica.WriteSpacing
+		}
+		k.sent, k.writing = began, k.writing+1
+	})
+	err = k.Replica.WriteHeartbeat(ctx, k.epoch.Number, beat, limit)
+	k.update(func() {
+		if k.writing--; err != nil {
+			k.failures++
+		} else if k.Clock()-began < time.Second {
+			k.failures = 0
+		}
+	})
+	if err != nil || !list {
 		return nil, err
-	}
-	if k.Clock()-began < time.Second {
-		k.failures = 0
-	}
-	if !list || beat.State == replica.Stopped || beat.State == replica.Starting {
-		return nil, nil
 	}
 	if k.Lease > 0 {
 		var cancel func()
@@ -67,7 +109,49 @@ func (k *Keeper) beat(ctx context.Context, report func() replica.Heartbeat, list
 		defer cancel()
 	}
 	if successor, err = k.Replica.Successor(ctx, k.epoch); err == nil && successor == nil && k.Lease > 0 {
-		k.Extend(began + k.Lease)
+		k.update(func() { k.renewed = true })
+		k.Extend(began + lease)
 	}
 	return successor, err
+}
+
+// Promised records a promise that was requested at asked.
+func (k *Keeper) Promised(host string, asked Instant) {
+	k.update(func() {
+		if from, ok := k.roster.Promised(host, asked); ok {
+			k.Extend(from + k.Lease)
+		}
+	})
+}
+
+// Roster returns the hosts on whose promises the lease can rest.
+func (k *Keeper) Roster() (hosts []string) {
+	k.update(func() { hosts = k.roster.Members() })
+	return hosts
+}
+
+// UpdateRoster stores the hosts that promise, if they have changed. It reports whether it did.
+func (k *Keeper) UpdateRoster(ctx context.Context) bool {
+	var hosts []string
+	var due bool
+	k.update(func() {
+		// Before the first renewal, a claimant may still look at the previous epoch's roster.
+		hosts = k.roster.Wanted(k.Clock(), k.Lease)
+		if due = k.renewed && (!k.stored || !slices.Equal(hosts, k.roster.Members())); due {
+			k.stored = false
+			k.roster.Announce(hosts)
+		}
+	})
+	// An epoch lives within one boot, so this host's clock orders its rosters.
+	if !due || k.Replica.WriteRoster(ctx, k.epoch.Number, k.Clock(), hosts) != nil {
+		return false
+	}
+	if successor, err := k.Replica.Successor(ctx, k.epoch); err != nil || successor != nil {
+		return false
+	}
+	k.update(func() {
+		k.stored = true
+		k.roster.Confirm(hosts)
+	})
+	return true
 }

@@ -16,22 +16,40 @@ type Observer struct {
 	replica *replica.Replica
 	clock   Clock
 	name    string
+	member  string
 
-	mu    sync.Mutex
-	watch Watch
+	mu       sync.Mutex
+	watch    Watch
+	promiser Promiser
 }
 
-// NewObserver returns an observer. name tells its probes from those of other hosts.
-func NewObserver(r *replica.Replica, clock Clock, name string, lease time.Duration) *Observer {
-	return &Observer{replica: r, clock: clock, name: name, watch: Watch{Lease: lease}}
+// NewObserver returns the observer of the host that self describes.
+func NewObserver(r *replica.Replica, clock Clock, self replica.Report, lease time.Duration) *Observer {
+	return &Observer{replica: r, clock: clock, name: self.Node, member: self.Member(), watch: Watch{Lease: lease}, promiser: Promiser{Last: clock()}}
 }
 
-func reportOf(e *replica.Epoch, h replica.Heartbeat) Report {
+// Promise reports whether this host promises the primary of epoch not to replace it for one lease.
+func (o *Observer) Promise(epoch uint64) (promised bool) {
+	o.update(func(*Watch) { promised = o.promiser.Promise(epoch, o.clock()) })
+	return promised
+}
+
+// Withhold stops the promises for the time of a claim.
+func (o *Observer) Withhold() (settle func()) {
+	o.update(func(*Watch) { o.promiser.Withhold() })
+	return func() { o.update(func(*Watch) { o.promiser.Settle() }) }
+}
+
+// Started ends the promises to the primaries before epoch.
+func (o *Observer) Started(epoch uint64) { o.update(func(*Watch) { o.promiser.Started(epoch) }) }
+
+func (o *Observer) reportOf(e *replica.Epoch, h replica.Heartbeat) Report {
 	stopped := h.State == replica.Stopped
 	return Report{
-		Epoch: e.Number, Stamp: h.Stamp(), Lease: replica.Seconds(h.FenceAfter), Renewal: h.Renewal, Entering: h.Entering,
-		Recent:   !stopped && time.Since(h.Time).Abs() < replica.Seconds(h.FenceAfter)/2,
+		Epoch: e.Number, Stamp: h.Stamp(), Lease: h.Lease(), Renewal: h.Renewal, Entering: h.Entering,
+		Recent:   !stopped && time.Since(h.Time).Abs() < h.Lease()/2,
 		Stopping: h.State == replica.Stopping, Stopped: stopped, Fenced: stopped && h.Supervised, Complete: h.Complete,
+		Resigned: h.Resigned, Excluded: h.Excludes(o.member),
 	}
 }
 
@@ -86,7 +104,7 @@ func (o *Observer) look(ctx context.Context, writer *replica.Epoch) *replica.Epo
 		ctx, cancel := context.WithTimeout(ctx, w.RequestLimit())
 		defer cancel()
 		if beat, err := o.replica.Heartbeat(ctx, writer); err == nil {
-			s.Writer = reportOf(writer, beat)
+			s.Writer = o.reportOf(writer, beat)
 			o.update(func(w *Watch) { w.Saw(s, o.clock()) })
 		}
 		return writer
@@ -101,7 +119,8 @@ func (o *Observer) look(ctx context.Context, writer *replica.Epoch) *replica.Epo
 	if err != nil {
 		return nil
 	}
-	s = Sighting{Writer: reportOf(writer, beat), Newest: h.Newest.Number}
+	o.Started(writer.Number)
+	s = Sighting{Writer: o.reportOf(writer, beat), Newest: h.Newest.Number}
 	if s.Newest != writer.Number {
 		if beat, err = o.replica.Heartbeat(ctx, h.Newest); err != nil {
 			return nil
@@ -127,6 +146,15 @@ func (o *Observer) AwaitHandover(ctx context.Context, claim, old *replica.Epoch,
 		if beat, err = o.replica.Heartbeat(ctx, old); err != nil {
 			return beat, Waiting, err
 		}
+		if beat.Promises != nil && h.Promised == 0 {
+			roster, err := o.replica.Roster(ctx, old.Number)
+			if err != nil {
+				return beat, Waiting, err
+			}
+			o.update(func(*Watch) {
+				h.Promised, h.Excluded = Standing(roster, o.member, beat.Promises.Primary, o.promiser.Last, o.clock())
+			})
+		}
 		h.Timeout, h.Limit = beat.Timeout(), terms.Limit+replica.Seconds(beat.StopTimeout)
 		if first && beat.Alive() && terms.Patience != nil {
 			h.Patience = terms.Patience(beat)
@@ -135,7 +163,7 @@ func (o *Observer) AwaitHandover(ctx context.Context, claim, old *replica.Epoch,
 			answered = true
 			h.Answered(o.clock())
 		}
-		if v = h.Step(reportOf(old, beat), o.clock()); v != Waiting {
+		if v = h.Step(o.reportOf(old, beat), o.clock()); v != Waiting {
 			return beat, v, nil
 		}
 		if !wait.Sleep(ctx, handoverPoll) {

@@ -1,6 +1,6 @@
 // Package failover decides when a SQLite primary must stop and when a standby may replace it.
-// rules.go, watch.go and handover.go are pure: they use no clock and no I/O. keeper.go
-// and observer.go feed them from the bucket. ../DESIGN.md has the argument for their safety.
+// Only keeper.go and observer.go use a clock and the bucket. The other files are
+// pure. ../DESIGN.md has the argument for their safety.
 package failover
 
 import "time"
@@ -11,7 +11,19 @@ type Instant = time.Duration
 // MinLease is the shortest lease, and the default of automatic failover.
 const MinLease = 5 * time.Second
 
-// RenewalPeriod lets a lease survive one request that is never answered.
+// maxStretched bounds what a slow bucket makes of the default lease.
+const maxStretched = 8 * MinLease
+
+// Stretch returns the default lease for a bucket in which a write and a listing together take roundTrip.
+func Stretch(roundTrip time.Duration) time.Duration {
+	lease := MinLease
+	for lease < maxStretched && roundTrip > lease/3 {
+		lease *= 2
+	}
+	return lease
+}
+
+// RenewalPeriod lets a lease survive two requests that are never answered.
 func RenewalPeriod(lease time.Duration) time.Duration { return lease / 4 }
 
 // RequestLimit is how long a request that concerns the lease may take.
@@ -36,6 +48,8 @@ type Report struct {
 	Stopped  bool // holdfast has ended
 	Fenced   bool // and has stopped the application, or never started one
 	Complete bool // and has uploaded every commit
+	Resigned bool // or could not, and leaves the role to a standby
+	Excluded bool // the primary seems to rely on the promises of other hosts
 }
 
 // Seen remembers when a heartbeat was first read. It was written before then.

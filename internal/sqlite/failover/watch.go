@@ -95,7 +95,9 @@ func (w *Watch) Advice(now Instant) Advice {
 		return Follow
 	case !r.Fenced && (r.Lease == 0 || r.Stopped): // nothing stops that application
 		return Follow
-	case r.Fenced && r.Complete && w.last.Claim == "":
+	case !r.Fenced && r.Excluded:
+		return Follow
+	case r.Fenced && (r.Complete || r.Resigned) && w.last.Claim == "":
 		return Claim
 	case now-w.quiet < lease/2:
 		return Follow

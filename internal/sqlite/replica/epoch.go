@@ -39,6 +39,7 @@ var (
 type Replica struct {
 	bucket.Bucket
 	once      bucket.Bucket // never repeats a request
+	plain     bucket.Bucket // for large objects
 	directory bool          // Litestream names its levels differently in a directory
 
 	mu        sync.Mutex
@@ -48,7 +49,7 @@ type Replica struct {
 
 // New returns the replica in an S3 bucket.
 func New(b bucket.Bucket) *Replica {
-	return &Replica{Bucket: impatient{b}, once: bucket.Once(b), written: map[string]time.Time{}, abandoned: map[uint64]*Epoch{}}
+	return &Replica{Bucket: impatient{b}, once: bucket.Once(b), plain: b, written: map[string]time.Time{}, abandoned: map[uint64]*Epoch{}}
 }
 
 // Open returns the replica that o names. It sends no request.
@@ -277,7 +278,11 @@ func (r *Replica) read(ctx context.Context, key string) (data []byte, err error)
 	return data, err
 }
 
-func readRecord[T Epoch | Heartbeat](ctx context.Context, r *Replica, key string) (record T, err error) {
+type record interface {
+	Epoch | Heartbeat | Report | rosterRecord
+}
+
+func readRecord[T record](ctx context.Context, r *Replica, key string) (record T, err error) {
 	data, err := r.read(ctx, key)
 	if err != nil {
 		return record, err
@@ -292,7 +297,7 @@ func readRecord[T Epoch | Heartbeat](ctx context.Context, r *Replica, key string
 	return record, nil
 }
 
-func writeRecord[T Epoch | Heartbeat](ctx context.Context, r *Replica, key string, record *T) error {
+func writeRecord[T record](ctx context.Context, r *Replica, key string, record *T) error {
 	data, err := json.Marshal(record)
 	if err != nil {
 		return err

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
@@ -44,6 +45,10 @@ const (
 	AlarmNoPrimary    = "no_primary"
 	AlarmStandby      = "standby_stalled"
 	AlarmNoRole       = "no_role"
+	AlarmUnwritable   = "cannot_write"
+	AlarmFailover     = "failover_not_ready"
+	AlarmExclusive    = "exclusive_locking"
+	AlarmWAL          = "wal_growing"
 )
 
 // Heartbeat is the primary's report on its epoch.
@@ -72,6 +77,23 @@ type Heartbeat struct {
 	Waiting    bool `json:"waiting,omitempty"`     // stopped by a claim, and resumes if that promotion fails
 	Probation  bool `json:"probation,omitempty"`   // hands the database back if the application fails now
 	HandedBack bool `json:"handed_back,omitempty"` // it did
+
+	Automatic bool      `json:"automatic,omitempty"` // the owner runs `holdfast sqlite run`
+	Resigned  bool      `json:"resigned,omitempty"`  // stopped because it could not work, and waits for a standby
+	Promises  *Promises `json:"promises,omitempty"`  // in every heartbeat of an epoch, or in none
+}
+
+// Lease is the time for which a renewal lets the application run, or 0 if it runs without a lease.
+func (h Heartbeat) Lease() time.Duration {
+	if h.Promises != nil {
+		return Seconds(h.Promises.Lease)
+	}
+	return Seconds(h.FenceAfter)
+}
+
+// Excludes reports whether the primary relies on the promises of other hosts than member.
+func (h Heartbeat) Excludes(member string) bool {
+	return h.Promises != nil && len(h.Promises.Roster) > 0 && !slices.Contains(h.Promises.Roster, member)
 }
 
 // Seconds converts a heartbeat's field.
@@ -109,6 +131,13 @@ func (r *Replica) AwaitHeartbeat(ctx context.Context, epoch uint64) error {
 	return r.awaitSpacing(ctx, heartbeatKey(epoch))
 }
 
+// Crowded reports whether AwaitHeartbeat would wait.
+func (r *Replica) Crowded(epoch uint64) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return !r.directory && time.Since(r.written[heartbeatKey(epoch)]) < WriteSpacing
+}
+
 // ContinueAfter spaces the next heartbeat from one that an earlier process on this host wrote.
 func (r *Replica) ContinueAfter(epoch uint64, h Heartbeat) {
 	r.noteWrite(heartbeatKey(epoch), h.Time.Add(WriteSpacing/4)) // Time is from before the request
@@ -118,9 +147,6 @@ func (r *Replica) ContinueAfter(epoch uint64, h Heartbeat) {
 // bucket. It sends one request, so the stored heartbeat never returns to an earlier ID.
 func (r *Replica) WriteHeartbeat(ctx context.Context, epoch uint64, h Heartbeat, limit time.Duration) error {
 	key := heartbeatKey(epoch)
-	if err := r.awaitSpacing(ctx, key); err != nil {
-		return err
-	}
 	h.Version, h.Time, h.ID = formatVersion, time.Now().UTC(), rand.Text()
 	data, err := json.Marshal(h)
 	if err != nil {

@@ -28,7 +28,7 @@ func (r *Replica) Prune(ctx context.Context, current *Epoch, cutoff time.Time) (
 			break
 		}
 		// The record goes last, so that an interrupted deletion is repeated.
-		for _, prefix := range []string{Dir(n), bidsDir(n), heartbeatKey(n), claimBeatKey(n), answerKey(n), outcomeKey(n), epochKey(n)} {
+		for _, prefix := range []string{Dir(n), bidsDir(n), rostersDir(n), heartbeatKey(n), claimBeatKey(n), answerKey(n), outcomeKey(n), epochKey(n)} {
 			if err := r.deletePrefix(ctx, prefix); err != nil {
 				return deleted, err
 			}

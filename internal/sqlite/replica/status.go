@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -28,6 +31,11 @@ type Status struct {
 	Bytes      int64     `json:"bytes"`
 	Alarms     []Alarm   `json:"alarms"`
 	Unverified int64     `json:"unverified_bytes"` // needed by a restore, and read back by nobody
+
+	FailoverReady  bool   `json:"failover_ready"` // writes would resume automatically after the loss of the primary
+	FailoverReason string `json:"failover_ready_reason,omitempty"`
+	Hosts          []Host `json:"hosts"`
+	Kept           int    `json:"kept_files"` // of former primaries, under KeptDir
 }
 
 // statusLimit is the most that Status downloads unless it is asked to verify everything.
@@ -46,8 +54,14 @@ func (r *Replica) Status(ctx context.Context, verify bool) (Status, error) {
 	if e == nil {
 		return Status{}, fmt.Errorf("%w: %s holds no SQLite replica; check the URL", ErrEmpty, r.URL())
 	}
+	var others []Sighting
+	var reports errgroup.Group
+	reports.Go(func() (err error) {
+		others, err = r.sightHosts(ctx, e.Node)
+		return err
+	})
 	beat, lag, err := r.currentHeartbeat(ctx, e)
-	if err != nil {
+	if err := cmp.Or(err, reports.Wait()); err != nil {
 		return Status{}, err
 	}
 	s := Status{
@@ -71,12 +85,33 @@ func (r *Replica) Status(ctx context.Context, verify bool) (Status, error) {
 	if !alive && !beat.Complete && !s.Through.IsZero() {
 		s.Lag = max(s.Lag, time.Since(s.Through).Seconds())
 	}
+	s.addHosts(e, beat, others)
 	objects, err := r.List(ctx, "", "")
 	for _, o := range objects {
-		s.Bytes += o.Size
+		if s.Bytes += o.Size; strings.HasPrefix(o.Key, KeptDir) {
+			s.Kept++
+		}
 	}
 	s.Objects, s.Healthy = len(objects), len(s.Alarms) == 0
 	return s, err
+}
+
+// addHosts sets the fields of s that describe the hosts.
+func (s *Status) addHosts(e *Epoch, beat Heartbeat, others []Sighting) {
+	primary := Host{Host: e.Host, Node: e.Node, Role: RolePrimary, Reported: beat.Time, Position: Position{e.Number, beat.TXID}, Lag: s.Lag}
+	if beat.State == Stopped {
+		primary.Role = RoleStopped
+	} else if !beat.Alive() {
+		primary.Role, beat.State = "unknown", Stopped
+	}
+	r := Assess(e, beat, others)
+	if r.Ready && !s.Restorable { // a promotion may still work, but nothing proves it
+		r.Ready, r.Reason = false, "the replica cannot be restored"
+	}
+	s.Hosts, s.FailoverReady, s.FailoverReason = append([]Host{primary}, r.Hosts...), r.Ready, r.Reason
+	if r.Alarm {
+		s.Alarms = append(s.Alarms, Alarm{AlarmFailover, r.Reason})
+	}
 }
 
 // currentHeartbeat returns a heartbeat, and an age beyond which every commit is in the bucket.

@@ -1,0 +1,170 @@
+package dbfile
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"os"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// Offsets in the WAL index.
+const (
+	indexBackfill  = 96
+	checkpointLock = 121
+	indexAttempted = 128
+	indexInUse     = 128 // a lock that each connection holds
+	indexSize      = 136
+
+	fingerprintSize = 1 << 20
+)
+
+// checkpointState changes with every checkpoint that writes to the database file.
+type checkpointState struct {
+	salt                uint64
+	backfill, attempted uint32
+}
+
+// fingerprint describes the database file between two checkpoints.
+type fingerprint struct {
+	state checkpointState
+	info  os.FileInfo // nil if there is no fingerprint
+	sum   uint32
+}
+
+// CheckOverwritten notices a change of the database file that no checkpoint explains, as cp
+// makes it. The WAL does not fit such a file, so WAL fails from then on.
+func (d *DB) CheckOverwritten() {
+	if _, err := d.WAL(); err != nil {
+		return
+	}
+	d.watchMu.Lock()
+	defer d.watchMu.Unlock()
+	state, idle := d.checkpointState()
+	info, err := d.main.Stat()
+	last := d.last
+	if idle && err == nil && last.info != nil && state == last.state && info.Size() == last.info.Size() && info.ModTime().Equal(last.info.ModTime()) {
+		return
+	}
+	if d.last.info = nil; !idle || err != nil {
+		return
+	}
+	sum := crc32.New(castagnoli)
+	_, err = io.Copy(sum, io.NewSectionReader(d.main, 0, fingerprintSize))
+	if after, idle := d.checkpointState(); err != nil || !idle || after != state {
+		return
+	}
+	if d.last = (fingerprint{state, info, sum.Sum32()}); last.info != nil && state == last.state && (last.sum != d.last.sum || last.info.Size() != info.Size()) {
+		d.overwritten.Store(true)
+	}
+}
+
+// checkpointState also reports whether no checkpoint is under way or was cut short. The caller holds d.watchMu.
+func (d *DB) checkpointState() (s checkpointState, idle bool) {
+	var data [indexSize]byte
+	if _, err := d.index.ReadAt(data[:], 0); err != nil || lockedByOther(d.index, checkpointLock) {
+		return s, false
+	}
+	s = checkpointState{binary.BigEndian.Uint64(data[32:]), binary.NativeEndian.Uint32(data[indexBackfill:]), binary.NativeEndian.Uint32(data[indexAttempted:])}
+	if d.first.salt == 0 { // recovery of the WAL counts as an attempt
+		d.first = s
+	}
+	return s, s.backfill == s.attempted || s == d.first
+}
+
+func lockedByOther(f *os.File, offset int64) bool {
+	probe := unix.Flock_t{Type: unix.F_WRLCK, Start: offset, Len: 1}
+	return unix.FcntlFlock(f.Fd(), unix.F_GETLK, &probe) != nil || probe.Type != unix.F_UNLCK
+}
+
+// ExclusiveLocker returns a process that is trying to use locking_mode=EXCLUSIVE, or 0. Such a connection
+// locks the database but not the WAL index, or holds the pending lock. Others do so only for an instant.
+func (d *DB) ExclusiveLocker() int {
+	if _, err := d.WAL(); err != nil {
+		return 0
+	}
+	index, err := d.index.Stat()
+	table, tableErr := os.ReadFile("/proc/locks")
+	if err != nil || tableErr != nil {
+		return 0
+	}
+	return exclusiveLocker(string(table), inode(d.file), inode(index), os.Getpid())
+}
+
+func inode(info os.FileInfo) uint64 { return info.Sys().(*syscall.Stat_t).Ino }
+
+// exclusiveLocker reads lines such as "1: POSIX ADVISORY READ 42 fe:00:1234 128 128".
+func exclusiveLocker(table string, database, index uint64, self int) int {
+	var device string // stat may report another one, but the index is beside the database
+	var lockers []int
+	normal := map[int]bool{}
+	each := func(visit func(pid int, device, inode, start string)) {
+		for line := range strings.Lines(table) {
+			if f := strings.Fields(line); len(f) == 8 && f[1] == "POSIX" && strings.Contains(f[5], ":") {
+				pid, _ := strconv.Atoi(f[4])
+				at := strings.LastIndexByte(f[5], ':')
+				visit(pid, f[5][:at], f[5][at+1:], f[6])
+			}
+		}
+	}
+	each(func(pid int, dev, ino, _ string) {
+		if ino == strconv.FormatUint(index, 10) {
+			if normal[pid] = true; pid == self {
+				device = dev
+			}
+		}
+	})
+	each(func(pid int, dev, ino, start string) {
+		if dev == device && ino == strconv.FormatUint(database, 10) && pid > 0 && (!normal[pid] || start == strconv.Itoa(pendingByte)) {
+			lockers = append(lockers, pid)
+		}
+	})
+	if len(lockers) == 0 {
+		return 0
+	}
+	return lockers[0]
+}
+
+// ShrinkWAL gives back the space of a WAL file that is larger than limit and mostly unused, as journal_size_limit
+// would on the application's connections. salt is that of the last upload: Litestream still needs an earlier WAL's end.
+func (d *DB) ShrinkWAL(limit int64, salt uint64) error {
+	if info, err := os.Stat(d.path + "-wal"); err != nil || info.Size() <= 2*limit {
+		return err
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	var pageSize int64
+	if err := d.conn.QueryRowContext(context.Background(), "PRAGMA page_size").Scan(&pageSize); err != nil || d.pinned {
+		return err
+	}
+	unused := func() bool {
+		wal, err := d.WAL()
+		return err == nil && wal.Salt == salt && walHeaderSize+wal.Frames*(pageSize+frameHeaderSize) < limit
+	}
+	if !unused() {
+		return nil
+	}
+	return d.briefly(func() (err error) {
+		if err := d.exec("BEGIN IMMEDIATE"); err != nil {
+			return err
+		}
+		if unused() {
+			err = os.Truncate(d.path+"-wal", limit)
+		}
+		return errors.Join(err, d.exec("ROLLBACK"))
+	})
+}
+
+// briefly runs f with a short wait for the write lock. The caller holds d.mu.
+func (d *DB) briefly(f func() error) error {
+	_ = d.exec(fmt.Sprintf("PRAGMA busy_timeout=%d", repairTimeout.Milliseconds()))
+	defer func() { _ = d.exec(fmt.Sprintf("PRAGMA busy_timeout=%d", busyTimeout.Milliseconds())) }()
+	return f()
+}

@@ -1,0 +1,180 @@
+package sqlite
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+)
+
+const (
+	fitnessPoll = 250 * time.Millisecond
+	probeSize   = 256 << 10
+	probeLimit  = 30 * time.Second // a disk that is only busy answers sooner
+	reserveFile = "reserve"
+	reserveSize = 32 << 20
+	resignFlush = 2 * time.Second // without progress of the last upload
+)
+
+var (
+	errResigned  = errors.New("gave up the primary role")
+	errStateLost = errors.New("was deleted or replaced while in use")
+	errUpload    = errors.New("uploads fail although the bucket answers")
+)
+
+// faultOf classifies the result of writer.check.
+func faultOf(err error) failover.Fault {
+	switch {
+	case err == nil:
+		return failover.Fit
+	case errors.Is(err, dbfile.ErrReplaced), errors.Is(err, errStateLost):
+		return failover.FileLost
+	case errors.Is(err, errUpload):
+		return failover.CannotUpload
+	}
+	return failover.CannotCommit
+}
+
+// watchFitness raises the alarm of a primary that cannot work, and has it resign.
+func (m *monitor) watchFitness(ctx context.Context) {
+	var fitness failover.Fitness
+	every(ctx, fitnessPoll, func() {
+		cause := m.p.writer.check(m)
+		fitness.Observe(faultOf(cause), m.p.clock())
+		unwritable := cause
+		if !fitness.Unwritable(m.p.clock()) {
+			unwritable = nil
+		}
+		m.update(func() {
+			if (m.unwritable == nil) != (unwritable == nil) {
+				m.beatNow.send()
+			}
+			m.unwritable = unwritable
+		})
+		if cause != nil && !fitness.Resign(true, m.p.clock()) { // the decision needs current reports
+			m.hostsNow.send()
+		}
+		if cause != nil && m.p.automatic && fitness.Resign(m.readiness().Ready, m.p.clock()) {
+			offer(m.unfit, cause)
+		}
+	})
+}
+
+// check returns what keeps the primary from committing or from replicating.
+func (m *monitor) check() error {
+	var lost, upload error
+	m.update(func() {
+		if errors.Is(m.walErr, dbfile.ErrReplaced) {
+			lost = m.walErr
+		}
+		now := time.Now()
+		bucketWorks := m.beatErr == nil && m.claimErr == nil && now.Sub(m.announced) < 2*m.timing.heartbeat
+		if m.syncErr != nil && m.tracker.lag(now) > m.p.MaxLag && bucketWorks && !m.locked && now.Sub(m.moved) > requestTimeout {
+			upload = fmt.Errorf("%w: %w", errUpload, m.syncErr)
+		}
+	})
+	return cmp.Or(lost, m.p.disk.writable(), mayWrite(m.p.Path), upload)
+}
+
+func mayWrite(path string) error {
+	for _, p := range []string{path, filepath.Dir(path)} {
+		if err := unix.Access(p, unix.R_OK|unix.W_OK); err != nil && !errors.Is(err, unix.ENOENT) {
+			return fmt.Errorf("cannot write to %s: %w", p, err)
+		}
+	}
+	return nil
+}
+
+// resign stops the primary so that a standby takes over.
+func (p *primary) resign(cause error) error {
+	p.Log.Error("giving up the primary role", "reason", cause)
+	// Only this host has the commits that it can no longer upload. With its file intact, it should resume.
+	if err := p.shutDown(ending{unfit: true, resigned: !errors.Is(cause, errStateLost)}); err != nil {
+		p.Log.Error("handover incomplete", "error", err)
+	}
+	if errors.Is(cause, dbfile.ErrReplaced) {
+		return errors.Join(fmt.Errorf("%w: %w", errResigned, cause), p.abandonFile())
+	}
+	return fmt.Errorf("%w: %w", errResigned, cause)
+}
+
+// abandonFile keeps whatever is left of a lost file from becoming the primary's again.
+func (n *node) abandonFile() error {
+	return errors.Join(n.disk.setAside(datedLabel()), n.becomeStandby())
+}
+
+// diskProbe tests whether a directory takes writes. It is safe for concurrent use.
+type diskProbe struct {
+	mu      sync.Mutex
+	began   time.Time
+	running bool
+	err     error
+}
+
+// result returns the last result, and starts a new test if that is a second old.
+func (p *diskProbe) result(test func() error) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch age := time.Since(p.began); {
+	case p.running && age > probeLimit:
+		return fmt.Errorf("the disk has not finished a write for %s", age.Round(time.Second))
+	case !p.running && age > time.Second-fitnessPoll/2:
+		p.began, p.running = time.Now(), true
+		go func() {
+			err := test()
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			p.err, p.running = err, false
+		}()
+	}
+	return p.err
+}
+
+func (d localDisk) writable() error {
+	if !d.dir.inPlace() {
+		return fmt.Errorf("%s %w", d.dir.path(""), errStateLost)
+	}
+	return d.probe.result(func() error {
+		err := d.dir.tryWrite()
+		if errors.Is(err, unix.ENOSPC) && d.discardCopies() {
+			err = d.dir.tryWrite()
+		}
+		if err != nil {
+			return fmt.Errorf("cannot write to %s: %w", filepath.Dir(d.Path), err)
+		}
+		return nil
+	})
+}
+
+// tryWrite takes some space and gives it back. Unlike statfs, that also sees quotas and a read-only disk.
+func (d *stateDir) tryWrite() error {
+	f, err := os.Create(d.path("probe"))
+	if err != nil {
+		return errors.Unwrap(err)
+	}
+	defer f.Close()
+	_ = os.Remove(f.Name())
+	if err = unix.Fallocate(int(f.Fd()), 0, 0, probeSize); errors.Is(err, unix.EOPNOTSUPP) {
+		_, err = f.Write(make([]byte, probeSize))
+	}
+	return err
+}
+
+// reserve sets space aside, so that the last commits can be uploaded from a full disk.
+func (d *stateDir) reserve() {
+	if f, err := os.Create(d.path(reserveFile)); err == nil {
+		_ = unix.Fallocate(int(f.Fd()), 0, 0, min(d.free()/16, reserveSize))
+		_ = f.Close()
+	}
+}
+
+func (d *stateDir) releaseReserve() { _ = os.Remove(d.path(reserveFile)) }

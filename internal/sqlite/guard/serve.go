@@ -1,0 +1,104 @@
+package guard
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"runtime"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	ordersFD = 3 + iota
+	eventsFD
+	lockFD
+
+	watchPeriod = 50 * time.Millisecond
+)
+
+// Serve is the guard. It runs the application, kills it at the end of its lease or when
+// holdfast ends, and returns once no descendant is left.
+func Serve() error {
+	var st unix.Stat_t
+	if unix.Fstat(ordersFD, &st) != nil || st.Mode&unix.S_IFMT != unix.S_IFIFO {
+		return errors.New("only holdfast itself runs this command")
+	}
+	for fd := ordersFD; fd <= lockFD; fd++ {
+		syscall.CloseOnExec(fd)
+	}
+	runtime.GOMAXPROCS(1)
+	runtime.LockOSThread() // the parent-death signal belongs to a thread
+	orders, events := json.NewDecoder(os.NewFile(ordersFD, "orders")), json.NewEncoder(os.NewFile(eventsFD, "events"))
+	var first order
+	if err := orders.Decode(&first); err != nil {
+		return err
+	}
+	pid, err := launch(first)
+	if err != nil {
+		return events.Encode(event{Error: err.Error()})
+	}
+	_ = events.Encode(event{PID: pid})
+	go func() {
+		awaitEnd(orders, first.Until)
+		_ = syscall.Kill(-pid, syscall.SIGKILL)
+		for pause := time.Millisecond; ; pause = min(2*pause, time.Second) { // a process may fork while it is being killed
+			signalAll(childrenOf(os.Getpid()), syscall.SIGKILL)
+			time.Sleep(pause)
+		}
+	}()
+	for {
+		var status syscall.WaitStatus
+		switch ended, err := syscall.Wait4(-1, &status, syscall.WALL, nil); {
+		case errors.Is(err, syscall.ECHILD):
+			return nil
+		case ended != pid:
+		case status.Signaled():
+			_ = events.Encode(event{Error: "signal: " + status.Signal().String()})
+		case status.ExitStatus() != 0:
+			_ = events.Encode(event{Error: fmt.Sprint("exit status ", status.ExitStatus())})
+		default:
+			_ = events.Encode(event{})
+		}
+	}
+}
+
+func launch(o order) (pid int, err error) {
+	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
+		return 0, fmt.Errorf("become a subreaper: %w", err)
+	}
+	if o.Until > 0 && Clock() >= o.Until {
+		return 0, errors.New("the lease has ended")
+	}
+	// A new session, because a background group would be stopped for reading the terminal.
+	return syscall.ForkExec("/bin/sh", []string{"/bin/sh", "-c", o.Command}, &syscall.ProcAttr{
+		Env: os.Environ(), Files: []uintptr{0, 1, 2}, Sys: &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL},
+	})
+}
+
+// awaitEnd returns when the orders end, or when the clock passes the last deadline.
+func awaitEnd(orders *json.Decoder, until time.Duration) {
+	deadlines := make(chan time.Duration)
+	go func() {
+		defer close(deadlines)
+		for o := (order{}); orders.Decode(&o) == nil; {
+			deadlines <- o.Until
+		}
+	}()
+	var tick <-chan time.Time
+	if until > 0 {
+		tick = time.Tick(watchPeriod)
+	}
+	for late, open := 0, true; open && late < 2; { // twice, so that waiting orders are read after a pause
+		select {
+		case until, open = <-deadlines:
+		case <-tick:
+			if late++; Clock() < until {
+				late = 0
+			}
+		}
+	}
+}

@@ -1,0 +1,167 @@
+package sqlite
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+const (
+	reportPoll = 250 * time.Millisecond
+	// readinessGrace is how long a primary waits for a standby before it raises the alarm.
+	readinessGrace = 10 * time.Second
+)
+
+// identity is the part of this host's report that never changes.
+func (n *node) identity() replica.Report {
+	return replica.Report{Host: n.dir.owner.Host, Node: n.dir.owner.Node, Automatic: n.automatic, Address: n.PeerAddress, Period: n.timing().report.Seconds()}
+}
+
+// sendReports tells the bucket about this host: regularly while it is not the primary, and after each change.
+func (n *node) sendReports(ctx context.Context) {
+	var last replica.Report
+	var sent time.Time
+	send := func(ctx context.Context, r replica.Report, limit time.Duration) {
+		ctx, cancel := context.WithTimeout(ctx, limit)
+		defer cancel()
+		if began := time.Now(); n.replica.WriteReport(ctx, r) == nil {
+			last, sent = r, began
+		}
+	}
+	for wait.Sleep(ctx, reportPoll) && n.replica.AwaitReport(ctx, n.dir.owner.Node) == nil {
+		h, r := n.currentHealth(), n.identity()
+		r.Role, r.Position, r.Lag = h.Role, replica.Position{Epoch: h.Epoch, TXID: h.TXID}, h.Lag
+		if h.Role != rolePrimary {
+			r.Blocker = h.FailoverReason
+		}
+		changed := r.Role != last.Role || r.Epoch != last.Epoch || (r.Blocker == "") != (last.Blocker == "")
+		if due := h.Role != rolePrimary && time.Since(sent) > n.timing().report-reportPoll/2; n.joined.Load() && (changed || due) {
+			send(ctx, r, n.timing().report+time.Second)
+		}
+	}
+	if last.Role != "" {
+		last.Role = replica.RoleStopped
+		send(context.WithoutCancel(ctx), last, time.Second)
+	}
+}
+
+// hostWatch is what a primary knows about the other hosts. It is safe for concurrent use.
+type hostWatch struct {
+	mu       sync.Mutex
+	reports  map[string]replica.Report
+	changed  map[string]time.Time // when each report was last seen to change
+	lastGood time.Time
+}
+
+func (w *hostWatch) record(reports []replica.Report, now time.Time) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	next, changed := map[string]replica.Report{}, map[string]time.Time{}
+	for _, r := range reports {
+		if old, known := w.reports[r.Node]; known && old.ID != r.ID {
+			changed[r.Node] = now
+		} else {
+			changed[r.Node] = w.changed[r.Node]
+		}
+		next[r.Node] = r
+	}
+	w.reports, w.changed = next, changed
+}
+
+func (w *hostWatch) sightings(now time.Time) (all []replica.Sighting) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, node := range slices.Sorted(maps.Keys(w.reports)) {
+		r := w.reports[node]
+		all = append(all, replica.Sighting{Report: r, Fresh: now.Sub(w.changed[node]) < r.Timeout()})
+	}
+	return all
+}
+
+// watchHosts reads the other hosts' reports. Listings cost more than reads, so it looks for new hosts less often.
+func (m *monitor) watchHosts(ctx context.Context) {
+	var nodes []string
+	for listed, pause := (time.Time{}), time.Duration(0); m.hostsNow.await(ctx, pause); pause = m.timing.report {
+		request, cancel := m.connected(ctx)
+		if rounds := time.Since(listed) / m.timing.report; rounds >= 5 || rounds >= 2 && !m.readiness().Ready {
+			if all, err := m.p.replica.Nodes(request); err == nil {
+				nodes, listed = slices.DeleteFunc(all, func(node string) bool { return node == m.epoch.Node }), time.Now()
+			}
+		}
+		if reports, err := m.p.replica.Reports(request, nodes); err == nil {
+			m.p.hosts.record(reports, time.Now())
+		}
+		cancel()
+		m.readiness()
+	}
+}
+
+// readiness judges the other hosts as `status` does, but raises the alarm only after a grace.
+func (m *monitor) readiness() replica.Readiness {
+	k, w, now := m.p.keeper, &m.p.hosts, time.Now()
+	beat := replica.Heartbeat{FenceAfter: k.Lease.Seconds(), Automatic: m.p.automatic}
+	if m.update(func() { beat.State = m.state }); k.Member != "" {
+		beat.Promises = &replica.Promises{Lease: k.Lease.Seconds(), Roster: k.Roster()}
+	}
+	r := replica.Assess(m.epoch, beat, w.sightings(now))
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if r.Ready || w.lastGood.IsZero() {
+		w.lastGood = now
+	}
+	r.Alarm = r.Alarm && now.Sub(w.lastGood) > max(readinessGrace, 5*m.timing.report)
+	return r
+}
+
+// fullHealth adds to the primary's health what does not go into its heartbeats.
+func (m *monitor) fullHealth() Health {
+	h := m.health()
+	if !m.p.automatic {
+		h.FailoverReason = "only `holdfast sqlite run` watches the standbys: see `holdfast sqlite status`"
+		return h
+	}
+	r := m.readiness()
+	if h.FailoverReady, h.FailoverReason = r.Ready, r.Reason; r.Alarm {
+		h.raise(replica.AlarmFailover, errors.New(r.Reason))
+	}
+	return h
+}
+
+// assess records whether this standby could take over now.
+func (s *standby) assess(ctx context.Context) {
+	if !s.automatic {
+		return
+	}
+	err := s.copy.checkFile(false)
+	if err == nil && (!s.copy.usable() || s.restores > 0) {
+		err = errors.New("its file is not restored yet")
+	}
+	if err == nil {
+		err = cmp.Or(s.disk.writable(), s.copy.checkReaders(), s.copy.canLead(ctx))
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.unfit, s.assessed = err, time.Now()
+}
+
+// blocker says why the standby could not take over, or is nil. The caller holds s.mu.
+func (s *standby) blocker() error {
+	switch {
+	case !s.automatic:
+		return errors.New("it runs `follow`, and takes over only after `promote`")
+	case s.failure != nil:
+		return s.failure
+	case !s.ready:
+		return errors.New("it is restoring its file")
+	case time.Since(s.current) > s.MaxLag || time.Since(s.assessed) > LagMargin:
+		return errors.New("it is not caught up")
+	}
+	return s.unfit
+}

@@ -1,0 +1,147 @@
+package sqlite
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+)
+
+// Each of these labels names one kept file, which the next one replaces.
+const (
+	replicatedLabel = "replicated" // has no commits of its own
+	modifiedLabel   = "modified"   // a standby's file that another program changed
+)
+
+const (
+	keptLocally = 3 // dated files; older ones move to the bucket
+	tidyPeriod  = 10 * time.Second
+)
+
+var (
+	journalSuffixes = []string{"", "-wal", "-shm", "-journal"}
+	datedName       = regexp.MustCompile(`^old-\d{8}T\d{6}\.\d{3}`)
+)
+
+func datedLabel() string { return "old-" + time.Now().UTC().Format("20060102T150405.000") }
+
+// setAside renames whatever exists of the database and its journals to DB.label.
+// SQLite would apply a leftover journal to the next file at the path.
+func (n *node) setAside(label string) error {
+	for _, suffix := range journalSuffixes {
+		if from, to := n.Path+suffix, n.Path+"."+label+suffix; exists(from) {
+			if err := renameNew(from, to); err != nil {
+				return err
+			}
+			n.Log.Warn("kept old file", "path", to)
+		}
+	}
+	return nil
+}
+
+func removeDatabase(path string) error {
+	return errors.Join(removeIfPresent(path), removeJournals(path))
+}
+
+// discardCopies deletes the kept files that hold none of the application's commits, and reports whether there were any.
+func (n *node) discardCopies() (found bool) {
+	for _, label := range []string{replicatedLabel, modifiedLabel} {
+		if path := n.Path + "." + label; exists(path) && removeDatabase(path) == nil {
+			n.Log.Warn("deleted a kept file to free disk space", "path", path)
+			found = true
+		}
+	}
+	return found
+}
+
+// datedLabels returns the labels of the kept files that may hold unique commits, oldest first.
+func (n *node) datedLabels() (labels []string) {
+	entries, _ := os.ReadDir(filepath.Dir(n.Path))
+	for _, e := range entries {
+		if rest, ok := strings.CutPrefix(e.Name(), filepath.Base(n.Path)+"."); ok && datedName.MatchString(rest) {
+			labels = append(labels, datedName.FindString(rest))
+		}
+	}
+	return slices.Compact(labels)
+}
+
+// makeRoom frees size bytes for a standby if its own kept files are in the way.
+func (n *node) makeRoom(ctx context.Context, size int64, purpose string) error {
+	if n.dir.free() < size && n.follows {
+		n.discardCopies()
+	}
+	err := n.offloadWhile(ctx, func(int) bool { return n.dir.free() < size })
+	return errors.Join(n.requireSpace(size, purpose), err)
+}
+
+// tidy bounds the number of kept files.
+func (n *node) tidy(ctx context.Context) {
+	every(ctx, tidyPeriod, func() {
+		if err := n.offloadWhile(ctx, func(kept int) bool { return kept > keptLocally }); err != nil && ctx.Err() == nil {
+			n.Log.Warn("cannot move a kept file to the bucket", "error", err)
+		}
+	})
+}
+
+// offloadWhile moves dated files to the bucket, oldest first. They may be the only copy of a commit, so none is ever deleted.
+func (n *node) offloadWhile(ctx context.Context, needed func(kept int) bool) error {
+	if !n.automatic || !n.joined.Load() || !needed(len(n.datedLabels())) {
+		return nil
+	}
+	n.offloading.Lock()
+	defer n.offloading.Unlock()
+	for _, label := range n.datedLabels() {
+		if !needed(len(n.datedLabels())) {
+			break
+		}
+		if err := n.offload(ctx, n.Path+"."+label); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// offload leaves a file alone while a program has it open.
+func (n *node) offload(ctx context.Context, path string) error {
+	if dbfile.InUse(path) {
+		return nil
+	}
+	name := n.dir.owner.Node + "/" + filepath.Base(path)
+	for _, suffix := range []string{"", "-wal", "-journal"} {
+		if exists(path + suffix) {
+			if err := n.upload(ctx, path+suffix, name+suffix); err != nil {
+				return fmt.Errorf("move %s to the bucket: %w", path+suffix, err)
+			}
+		}
+	}
+	n.Log.Warn("moved a kept file to the bucket", "path", path, "url", n.replica.URL()+"/"+replica.KeptDir+name)
+	return removeDatabase(path)
+}
+
+func (n *node) upload(ctx context.Context, path, name string) error {
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return n.replica.Keep(ctx, name, f, func(stored io.Reader) error {
+		want, got := sha256.New(), sha256.New()
+		_, err := io.Copy(want, io.NewSectionReader(f, 0, 1<<62))
+		_, readErr := io.Copy(got, stored)
+		if err = errors.Join(err, readErr); err == nil && !bytes.Equal(want.Sum(nil), got.Sum(nil)) {
+			err = errors.New("the bucket returns other contents")
+		}
+		return err
+	})
+}

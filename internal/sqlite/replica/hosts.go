@@ -1,0 +1,258 @@
+package replica
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+const (
+	hostsDir = controlDir + "hosts/"
+
+	// reportWait is the longest period of reports for which Status waits for the next one.
+	reportWait = 5 * time.Second
+	// reportExpiry is the silence after which a host is forgotten, unless its absence is an alarm.
+	reportExpiry = time.Hour
+)
+
+// The roles in a report.
+const (
+	RoleStarting = "starting"
+	RolePrimary  = "primary"
+	RoleStandby  = "standby"
+	RoleStopped  = "stopped"
+)
+
+// Report is what a host says about itself. A primary writes it once, and then only heartbeats.
+type Report struct {
+	Version   int       `json:"version"`
+	ID        string    `json:"id"` // never repeats
+	Time      time.Time `json:"time"`
+	Period    float64   `json:"period_seconds"`
+	Host      string    `json:"host"`
+	Node      string    `json:"node"`
+	Role      string    `json:"role"`
+	Automatic bool      `json:"automatic"`
+	Address   string    `json:"address,omitempty"` // for requests of promises
+	Position
+	Lag     float64 `json:"lag_seconds"`
+	Blocker string  `json:"blocker,omitempty"` // why it could not take over
+}
+
+// Member is the host's name in rosters. A copy of its disk has the same node, but another address.
+func (r Report) Member() string {
+	if r.Address == "" {
+		return ""
+	}
+	return r.Node + "@" + r.Address
+}
+
+// Timeout is the silence after which the host counts as down.
+func (r Report) Timeout() time.Duration { return max(HeartbeatTimeout, 3*Seconds(r.Period)) }
+
+func hostKey(node string) string { return hostsDir + node + ".json" }
+
+// AwaitReport returns when the next report of a node may be written.
+func (r *Replica) AwaitReport(ctx context.Context, node string) error {
+	return r.awaitSpacing(ctx, hostKey(node))
+}
+
+// WriteReport stores a report with the current time and a new ID, in one request.
+func (r *Replica) WriteReport(ctx context.Context, report Report) error {
+	report.Version, report.Time, report.ID = formatVersion, time.Now().UTC(), rand.Text()
+	data, err := json.Marshal(report)
+	if err != nil {
+		return err
+	}
+	defer func() { r.noteWrite(hostKey(report.Node), time.Now()) }()
+	return r.once.Put(ctx, hostKey(report.Node), bytes.NewReader(append(data, '\n')))
+}
+
+// Nodes lists the nodes that have a report.
+func (r *Replica) Nodes(ctx context.Context) (nodes []string, err error) {
+	objects, err := r.List(ctx, hostsDir, "")
+	for _, o := range objects {
+		if node, ok := strings.CutSuffix(strings.TrimPrefix(o.Key, hostsDir), ".json"); ok {
+			nodes = append(nodes, node)
+		}
+	}
+	return nodes, err
+}
+
+// Reports reads the reports of nodes, and leaves out those that are gone or unreadable.
+func (r *Replica) Reports(ctx context.Context, nodes []string) ([]Report, error) {
+	reports, errs := make([]Report, len(nodes)), make([]error, len(nodes))
+	var reads sync.WaitGroup
+	for i, node := range nodes {
+		reads.Go(func() {
+			report, err := readRecord[Report](ctx, r, hostKey(node))
+			if err == nil && report.Node == node {
+				reports[i] = report
+			} else if !errors.Is(err, bucket.ErrNotFound) && !errors.Is(err, ErrDamaged) && !errors.Is(err, ErrFormat) {
+				errs[i] = err
+			}
+		})
+	}
+	reads.Wait()
+	return slices.DeleteFunc(reports, func(r Report) bool { return r.Node == "" }), cmp.Or(errs...)
+}
+
+// PruneReports forgets the hosts that have long been silent. Unless all is set, the latest
+// one that could have taken over stays, because the alarm rests on it.
+func (r *Replica) PruneReports(ctx context.Context, primary string, all bool) error {
+	nodes, err := r.Nodes(ctx)
+	if err != nil {
+		return err
+	}
+	reports, err := r.Reports(ctx, slices.DeleteFunc(nodes, func(node string) bool { return node == primary }))
+	slices.SortFunc(reports, func(a, b Report) int { return b.Time.Compare(a.Time) })
+	for _, report := range reports {
+		if report.Automatic && !all {
+			all = true
+		} else if err == nil && time.Since(report.Time) > reportExpiry {
+			err = r.Delete(ctx, hostKey(report.Node))
+		}
+	}
+	return err
+}
+
+// Sighting is a report, and whether it was recently seen to change.
+type Sighting struct {
+	Report
+	Fresh bool
+}
+
+// Host is a row of the status.
+type Host struct {
+	Host     string    `json:"host"`
+	Node     string    `json:"node"`
+	Role     string    `json:"role"` // "unknown" if the host is silent
+	Reported time.Time `json:"reported_at"`
+	Position
+	Lag      float64 `json:"lag_seconds"`
+	Ready    bool    `json:"failover_ready"` // it would take over by itself
+	Reason   string  `json:"reason,omitempty"`
+	Promises bool    `json:"promises"` // it keeps the primary running in a bucket outage
+}
+
+// Readiness says whether writes would resume by themselves after the loss of the primary.
+type Readiness struct {
+	Ready  bool
+	Reason string
+	Alarm  bool // there should be a standby: another host has run `holdfast sqlite run`
+	Hosts  []Host
+}
+
+// Assess is pure. beat is the last heartbeat of e, and others are the reports of all other hosts.
+func Assess(e *Epoch, beat Heartbeat, others []Sighting) (r Readiness) {
+	var reasons []string
+	for _, s := range others {
+		h := Host{Host: s.Host, Node: s.Node, Role: s.Role, Reported: s.Time, Position: s.Position, Lag: s.Lag, Reason: s.blocker(e, beat)}
+		if !s.Fresh && s.Role != RoleStopped || s.Role == RolePrimary {
+			h.Role = "unknown"
+		}
+		h.Promises = s.Fresh && beat.Promises != nil && slices.Contains(beat.Promises.Roster, s.Member())
+		h.Ready = h.Reason == ""
+		r.Hosts, r.Ready, r.Alarm = append(r.Hosts, h), r.Ready || h.Ready, r.Alarm || s.Automatic && beat.Automatic
+		reasons = append(reasons, s.Host+": "+h.Reason)
+	}
+	switch {
+	case beat.State != Running:
+		r.Reason = "no primary is running"
+	case beat.Lease() == 0:
+		r.Reason = "the primary has no lease, so a standby takes over only after `holdfast sqlite promote`"
+	case len(others) == 0:
+		r.Reason = "no standby has reported: start `holdfast sqlite run` on another host"
+	case !r.Ready:
+		r.Reason = "no standby can take over (" + strings.Join(reasons, "; ") + ")"
+	}
+	r.Ready = r.Reason == ""
+	r.Alarm = r.Alarm && !r.Ready && beat.State == Running
+	return r
+}
+
+func (s Sighting) blocker(e *Epoch, beat Heartbeat) string {
+	switch {
+	case s.Role == RoleStopped:
+		return "stopped at " + s.Time.UTC().Format(time.RFC3339)
+	case s.Role == RolePrimary:
+		return fmt.Sprintf("no report since it was the primary of epoch %d", s.Epoch)
+	case !s.Fresh:
+		return "no report since " + s.Time.UTC().Format(time.RFC3339)
+	case !s.Automatic:
+		return "it runs `follow`, and takes over only after `promote`"
+	case s.Blocker != "":
+		return s.Blocker
+	case s.Role != RoleStandby || s.Epoch != e.Number:
+		return fmt.Sprintf("it has not restored epoch %d yet", e.Number)
+	case beat.Excludes(s.Member()):
+		return "the primary has no promise from it: check --peer-address, the token and the firewall"
+	}
+	return ""
+}
+
+// sightHosts reads the reports of all hosts but the primary. An old report says
+// nothing about a host that has just died, so it waits for the next ones.
+func (r *Replica) sightHosts(ctx context.Context, primary string) ([]Sighting, error) {
+	nodes, err := r.Nodes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	reports, err := r.Reports(ctx, slices.DeleteFunc(nodes, func(node string) bool { return node == primary }))
+	sightings, errs := make([]Sighting, len(reports)), make([]error, len(reports))
+	var waits sync.WaitGroup
+	for i, report := range reports {
+		waits.Go(func() { sightings[i], errs[i] = r.awaitReport(ctx, report) })
+	}
+	waits.Wait()
+	slices.SortStableFunc(sightings, func(a, b Sighting) int { return strings.Compare(a.Host, b.Host) })
+	return sightings, cmp.Or(err, cmp.Or(errs...))
+}
+
+func (r *Replica) awaitReport(ctx context.Context, old Report) (Sighting, error) {
+	age := time.Since(old.Time)
+	switch {
+	case old.Role == RoleStopped, old.Role == RolePrimary, age > time.Minute+old.Timeout(): // a minute for the clocks
+		return Sighting{old, false}, nil
+	case !old.Automatic || Seconds(old.Period) > reportWait:
+		return Sighting{old, age.Abs() < old.Timeout()}, nil
+	}
+	for deadline := time.Now().Add(2 * Seconds(old.Period)); time.Now().Before(deadline) && wait.Sleep(ctx, 100*time.Millisecond); {
+		next, err := r.Reports(ctx, []string{old.Node})
+		if err != nil {
+			return Sighting{}, err
+		}
+		if len(next) == 1 && next[0].ID != old.ID {
+			return Sighting{next[0], true}, nil
+		}
+	}
+	return Sighting{old, false}, ctx.Err()
+}
+
+// KeptDir holds the files of former primaries for which their hosts had no room.
+const KeptDir = controlDir + "kept/"
+
+// Keep stores a file of any size under KeptDir, and passes what it reads back to verify.
+func (r *Replica) Keep(ctx context.Context, name string, body io.Reader, verify func(io.Reader) error) error {
+	if err := r.plain.Put(ctx, KeptDir+name, body); err != nil {
+		return err
+	}
+	stored, err := r.plain.Get(ctx, KeptDir+name)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = stored.Close() }()
+	return verify(stored)
+}

@@ -1,0 +1,89 @@
+package sqlite
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+)
+
+const (
+	exclusiveHint = "locking_mode=EXCLUSIVE cannot work, because Litestream must read the database too; set locking_mode=NORMAL"
+
+	// A WAL that stays above walAlarmFrames for walAlarmAfter is held by a reader. Litestream's checkpoints begin at 1000.
+	walAlarmFrames = 100_000
+	walAlarmAfter  = 10 * time.Second
+	walKept        = 32 << 20 // of a file that has grown
+
+	exclusiveMemory = time.Minute // the application may connect only now and then
+)
+
+// usage notices the ways in which an application works against replication. It is pure.
+type usage struct {
+	last    dbfile.WALPosition
+	commits bool      // were seen
+	large   time.Time // since when the WAL has been too long; zero if it is not
+
+	suspect, locker int // process IDs
+	locked          time.Time
+}
+
+func (u *usage) observe(wal dbfile.WALPosition, now time.Time) {
+	if wal.Salt == 0 {
+		return
+	}
+	if wal.Frames < walAlarmFrames || wal.Salt != u.last.Salt {
+		u.large = time.Time{}
+	} else if u.large.IsZero() {
+		u.large = now
+	}
+	u.commits, u.last = u.commits || u.last.Salt != 0 && wal != u.last, wal
+}
+
+// observeLocker takes a process that wants the exclusive lock, or 0. It must be seen twice in a row.
+func (u *usage) observeLocker(pid int, now time.Time) {
+	if pid != 0 && pid == u.suspect {
+		u.locker, u.locked = pid, now
+	}
+	u.suspect = pid
+}
+
+func (u *usage) raise(h *Health, now time.Time) {
+	if !u.large.IsZero() && now.Sub(u.large) > walAlarmAfter {
+		h.raise(replica.AlarmWAL, fmt.Errorf("the WAL has grown to %d pages, because a transaction blocks checkpoints: end the long read transaction", u.last.Frames))
+	}
+	if u.locker != 0 && now.Sub(u.locked) < exclusiveMemory {
+		h.raise(replica.AlarmExclusive, fmt.Errorf(`process %d gets "database is locked": %s`, u.locker, exclusiveHint))
+	}
+}
+
+func (m *monitor) sawCommit() (seen bool) {
+	m.sample()
+	m.update(func() { seen = m.usage.commits })
+	return seen
+}
+
+// tendDatabase ends a pin that Litestream no longer needs. It also keeps the file
+// recognisable after a crash, lets Litestream checkpoint, and shrinks the WAL afterwards.
+func (m *monitor) tendDatabase() {
+	m.p.releasePin(m.epoch)
+	if _, err := m.p.db.WAL(); err != nil { // never write to a file that was moved or replaced
+		return
+	}
+	if repaired, _ := m.p.db.Repair(); repaired { // the next call retries
+		m.p.Log.Warn("recreated replication tables; exclude _holdfast and _litestream_* from migrations")
+	}
+	_, err := m.p.db.Marker()
+	locker := m.p.db.ExclusiveLocker()
+	var salt uint64
+	m.update(func() {
+		if m.schemaErr = nil; errors.Is(err, dbfile.ErrCorrupt) {
+			m.schemaErr = err
+		}
+		m.usage.observeLocker(locker, time.Now())
+		salt = m.tracker.uploaded.Salt
+	})
+	_ = m.p.db.ShrinkWAL(walKept, salt)
+}
