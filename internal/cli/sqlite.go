@@ -29,7 +29,8 @@ func newSQLiteCmd(env Env) *cobra.Command {
 		Use:   "sqlite",
 		Short: "Replicate SQLite with Litestream, with alarms, standbys and failover",
 		Long: `Replicate a SQLite database to a bucket with Litestream 0.5, keep standbys, and promote them.
-URL is s3://bucket/prefix or file:///path, one per database.`,
+DB is a database file, or a directory whose databases are replicated together.
+URL is s3://bucket/prefix or file:///path, one per DB.`,
 		Example: "  holdfast sqlite replicate app.db s3://backups/app --exec ./server\n  holdfast sqlite status s3://backups/app",
 		Args:    knownCommand,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
@@ -52,8 +53,10 @@ its file as DB.old-TIME if that has commits that were not replicated.
 The primary kills its application when it cannot reach the bucket for --fence-after, and starts it again
 when the bucket is back. With --peer-address it keeps running while the standbys promise not to take over.
 A primary that cannot commit or replicate hands over. Start the host that has the database first.`,
-		Example: `  holdfast sqlite run app.db s3://backups/app --exec ./server --listen 127.0.0.1:7481`,
-		Args:    wantArgs(2, 2),
+		Example: `  holdfast sqlite run app.db s3://backups/app --exec ./server --listen 127.0.0.1:7481
+  holdfast sqlite run storage/ s3://backups/shop --exec "bin/rails server"
+  holdfast sqlite run app.db s3://backups/app --exec ./server --listen :7481 --token-file token --peer-address 10.0.0.1:7481`,
+		Args: wantArgs(2, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if strings.TrimSpace(f.Exec) == "" || f.FenceAfter == 0 {
 				return errors.New("automatic failover must be able to stop the application: give --exec, and a --fence-after of at least 5s")
@@ -200,7 +203,8 @@ func newSQLiteRestoreCmd(env Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "restore URL DB",
 		Short: "Restore a database to a new file",
-		Long:  `Restore the latest state, or the last one before a time in any epoch, and check it. DB must not exist.`,
+		Long: `Restore the latest state, or the last one before a time in any epoch, and check it. DB must not exist,
+or be a directory without databases if URL holds a directory.`,
 		Example: `  holdfast sqlite restore s3://backups/app copy.db
   holdfast sqlite restore s3://backups/app copy.db --to-time "10 minutes ago"`,
 		Args: wantArgs(2, 2),
@@ -216,6 +220,9 @@ func newSQLiteRestoreCmd(env Env) *cobra.Command {
 			return printResult(env, asJSON, r, func(w io.Writer, r sqlite.Restored) {
 				fmt.Fprintf(w, "Restored %s as of %s (epoch %d, transaction %d): %s in %.1f s.\n",
 					r.Path, r.Time.Format(sqliteTime), r.Epoch, r.TXID, units.Bytes(r.Bytes), r.Seconds)
+				for _, file := range r.Files {
+					fmt.Fprintf(w, "  %s: %s, last changed %s\n", termtext.Clean(file.Name), units.Bytes(file.Bytes), file.Time.Format(sqliteTime))
+				}
 			})
 		},
 	}
@@ -276,7 +283,13 @@ func printSQLiteStatus(w io.Writer, s replica.Status) {
 	if !s.Through.IsZero() {
 		fmt.Fprintf(w, "Verified up to  %s\n", s.Through.UTC().Format(sqliteTime))
 	}
-	fmt.Fprintf(w, "Bucket          %s in %d objects\nLitestream URL  %s\n", units.Bytes(s.Bytes), s.Objects, s.ReplicaURL)
+	fmt.Fprintf(w, "Bucket          %s in %d objects\n", units.Bytes(s.Bytes), s.Objects)
+	if len(s.Files) == 0 {
+		fmt.Fprintln(w, "Litestream URL ", s.ReplicaURL)
+	}
+	for _, f := range s.Files {
+		fmt.Fprintf(w, "Database        %s, transaction %d, Litestream URL %s\n", termtext.Clean(f.Name), f.TXID, f.ReplicaURL)
+	}
 	if s.Kept > 0 {
 		fmt.Fprintf(w, "Kept files      %d in %s, which may hold lost commits\n", s.Kept, replica.KeptDir)
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
@@ -25,6 +26,8 @@ type disk interface {
 	inspect(ctx context.Context, e *evidence) error
 	// requireEqual compares the file with a restore of p.
 	requireEqual(ctx context.Context, p replica.Point) error
+	// admitMembers checks the other files of a directory.
+	admitMembers(ctx context.Context, catalog evidence) error
 	// stagedEnd returns the upload that has the file's last commit, if Litestream prepared one.
 	stagedEnd(ctx context.Context) (replica.Position, bool)
 	setAside(label string) error
@@ -76,6 +79,8 @@ type localDisk struct{ *node }
 func (d localDisk) present() bool                   { return exists(d.Path) }
 func (d localDisk) inUse() bool                     { return dbfile.InUse(d.Path) }
 func (d localDisk) openCopy(s *standby) standbyCopy { return localCopy{s} }
+
+func (localDisk) admitMembers(context.Context, evidence) error { return nil }
 
 func (d localDisk) inspect(ctx context.Context, e *evidence) error {
 	if e.current != nil && e.current.Node == d.dir.Node && hasForeignWAL(d.Path, e.beat.Checkpoint) {
@@ -165,6 +170,9 @@ func (w localWriter) inPlace() error {
 	}
 	w.db.CheckOverwritten()
 	_, err := w.db.WAL()
+	if err == nil && w.monitor != nil {
+		err = w.monitor.files.inPlace()
+	}
 	return err
 }
 
@@ -176,5 +184,5 @@ func (w localWriter) close() { w.db.Close() }
 
 func (w localWriter) afterClose() (checkpointed int64, otherWriter bool) {
 	checkpointed, _ = dbfile.CheckpointedRevision(w.Path)
-	return checkpointed, dbfile.HasWriter(w.Path)
+	return checkpointed, dbfile.HasWriter(w.Path) || slices.ContainsFunc(w.monitor.files.list(), func(f *member) bool { return dbfile.HasWriter(f.Path) })
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"time"
 
@@ -71,18 +72,26 @@ func (m *monitor) watchFitness(ctx context.Context) {
 
 // check returns what keeps the primary from committing or from replicating.
 func (m *monitor) check() error {
-	var lost, upload error
+	var lost error
+	var bucketWorks bool
 	m.update(func() {
 		if errors.Is(m.walErr, dbfile.ErrReplaced) {
 			lost = m.walErr
 		}
-		now := time.Now()
-		bucketWorks := m.beatErr == nil && m.claimErr == nil && now.Sub(m.announced) < 2*m.timing.heartbeat
-		if m.syncErr != nil && m.tracker.lag(now) > m.p.MaxLag && bucketWorks && !m.locked && now.Sub(m.moved) > requestTimeout {
-			upload = fmt.Errorf("%w: %w", errUpload, m.syncErr)
+		bucketWorks = m.beatErr == nil && m.claimErr == nil && time.Since(m.announced) < 2*m.timing.heartbeat
+	})
+	faults := []error{lost, m.p.disk.writable(), mayWrite(m.p.Path), m.uploadFault(bucketWorks), m.files.check(bucketWorks)}
+	return slices.MaxFunc(faults, func(a, b error) int { return cmp.Compare(faultOf(a), faultOf(b)) })
+}
+
+// uploadFault ignores an upload that is only slow, or that waits for the application.
+func (m *monitor) uploadFault(bucketWorks bool) (err error) {
+	m.update(func() {
+		if now := time.Now(); m.syncErr != nil && m.tracker.lag(now) > m.p.MaxLag && bucketWorks && !m.locked && now.Sub(m.moved) > requestTimeout {
+			err = fmt.Errorf("%w: %w", errUpload, m.syncErr)
 		}
 	})
-	return cmp.Or(lost, m.p.disk.writable(), mayWrite(m.p.Path), upload)
+	return err
 }
 
 func mayWrite(path string) error {
@@ -149,7 +158,7 @@ func (d localDisk) writable() error {
 			err = d.dir.tryWrite()
 		}
 		if err != nil {
-			return fmt.Errorf("cannot write to %s: %w", filepath.Dir(d.Path), err)
+			return fmt.Errorf("cannot write to %s: %w", cmp.Or(d.root, filepath.Dir(d.Path)), err)
 		}
 		return nil
 	})

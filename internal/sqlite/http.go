@@ -159,7 +159,7 @@ func (n *node) collect(out chan<- prometheus.Metric) {
 	gauge("epoch", "The epoch that this host writes or follows.", float64(h.Epoch))
 	gauge("txid", "The last transaction read back from the bucket, or applied to the standby.", float64(h.TXID))
 	gauge("lag_seconds", "How far the bucket is behind the primary, or the standby behind the bucket.", h.Lag)
-	gauge("local_bytes", "Size of the state directory, including files that wait for upload.", float64(n.dir.size()))
+	gauge("local_bytes", "Size of the state directory, including files that wait for upload.", float64(n.stateSize()))
 	for _, name := range alarmNames {
 		labels["alarm"] = name
 		gauge("alarm", "1 while the alarm is raised.", flag[h.has(name)])

@@ -2,11 +2,14 @@ package sqlite
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -25,13 +28,13 @@ const (
 )
 
 const (
-	keptLocally = 3 // dated files; older ones move to the bucket
-	tidyPeriod  = 10 * time.Second
+	keptLocally = 3 // dated copies; older ones move to the bucket
+	tidyPeriod  = time.Minute
 )
 
 var (
 	journalSuffixes = []string{"", "-wal", "-shm", "-journal"}
-	datedName       = regexp.MustCompile(`^old-\d{8}T\d{6}\.\d{3}`)
+	keptName        = regexp.MustCompile(`^(.+)\.(old-\d{8}T\d{6}\.\d{3}|` + replicatedLabel + `|` + modifiedLabel + `)(-wal|-shm|-journal)?$`)
 )
 
 func datedLabel() string { return "old-" + time.Now().UTC().Format("20060102T150405.000") }
@@ -54,10 +57,40 @@ func removeDatabase(path string) error {
 	return errors.Join(removeIfPresent(path), removeJournals(path))
 }
 
+// keptFiles returns the paths of the files that were set aside, by label.
+func (n *node) keptFiles() map[string][]string {
+	kept, dir := map[string][]string{}, cmp.Or(n.root, filepath.Dir(n.Path))
+	visit := func(name string, e fs.DirEntry) {
+		m := keptName.FindStringSubmatch(name)
+		if m == nil || !e.Type().IsRegular() || n.root == "" && m[1] != filepath.Base(n.Path) {
+			return
+		}
+		// In a directory, a file of the application may have such a name too.
+		if path := filepath.Join(dir, m[1]+"."+m[2]); !slices.Contains(kept[m[2]], path) && (n.root == "" || m[3] != "" || isDatabase(path)) {
+			kept[m[2]] = append(kept[m[2]], path)
+		}
+	}
+	if n.root != "" {
+		walk(dir, true, visit)
+		return kept
+	}
+	entries, _ := os.ReadDir(dir)
+	for _, e := range entries {
+		visit(e.Name(), e)
+	}
+	return kept
+}
+
+func isDatabase(path string) bool {
+	found, _ := dbfile.Sniff(path)
+	return found
+}
+
 // discardCopies deletes the kept files that hold none of the application's commits, and reports whether there were any.
 func (n *node) discardCopies() (found bool) {
-	for _, label := range []string{replicatedLabel, modifiedLabel} {
-		if path := n.Path + "." + label; exists(path) && removeDatabase(path) == nil {
+	kept := n.keptFiles()
+	for _, path := range slices.Concat(kept[replicatedLabel], kept[modifiedLabel]) {
+		if removeDatabase(path) == nil {
 			n.Log.Warn("deleted a kept file to free disk space", "path", path)
 			found = true
 		}
@@ -65,48 +98,46 @@ func (n *node) discardCopies() (found bool) {
 	return found
 }
 
-// datedLabels returns the labels of the kept files that may hold unique commits, oldest first.
-func (n *node) datedLabels() (labels []string) {
-	entries, _ := os.ReadDir(filepath.Dir(n.Path))
-	for _, e := range entries {
-		if rest, ok := strings.CutPrefix(e.Name(), filepath.Base(n.Path)+"."); ok && datedName.MatchString(rest) {
-			labels = append(labels, datedName.FindString(rest))
-		}
-	}
-	return slices.Compact(labels)
-}
-
 // makeRoom frees size bytes for a standby if its own kept files are in the way.
 func (n *node) makeRoom(ctx context.Context, size int64, purpose string) error {
-	if n.dir.free() < size && n.follows {
-		n.discardCopies()
+	if n.parent != nil {
+		return n.parent.makeRoom(ctx, size, purpose)
 	}
+	if n.dir.free() >= size || !n.follows {
+		return n.requireSpace(size, purpose)
+	}
+	n.discardCopies()
 	err := n.offloadWhile(ctx, func(int) bool { return n.dir.free() < size })
 	return errors.Join(n.requireSpace(size, purpose), err)
 }
 
 // tidy bounds the number of kept files.
 func (n *node) tidy(ctx context.Context) {
-	every(ctx, tidyPeriod, func() {
+	for n.tidyNow.await(ctx, tidyPeriod) {
 		if err := n.offloadWhile(ctx, func(kept int) bool { return kept > keptLocally }); err != nil && ctx.Err() == nil {
 			n.Log.Warn("cannot move a kept file to the bucket", "error", err)
 		}
-	})
+	}
 }
 
 // offloadWhile moves dated files to the bucket, oldest first. They may be the only copy of a commit, so none is ever deleted.
 func (n *node) offloadWhile(ctx context.Context, needed func(kept int) bool) error {
-	if !n.automatic || !n.joined.Load() || !needed(len(n.datedLabels())) {
+	if !n.automatic || !n.joined.Load() {
 		return nil
 	}
 	n.offloading.Lock()
 	defer n.offloading.Unlock()
-	for _, label := range n.datedLabels() {
-		if !needed(len(n.datedLabels())) {
+	kept := n.keptFiles()
+	delete(kept, replicatedLabel)
+	delete(kept, modifiedLabel)
+	for i, label := range slices.Sorted(maps.Keys(kept)) {
+		if !needed(len(kept) - i) {
 			break
 		}
-		if err := n.offload(ctx, n.Path+"."+label); err != nil {
-			return err
+		for _, path := range kept[label] {
+			if err := n.offload(ctx, path); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
@@ -117,7 +148,7 @@ func (n *node) offload(ctx context.Context, path string) error {
 	if dbfile.InUse(path) {
 		return nil
 	}
-	name := n.dir.owner.Node + "/" + filepath.Base(path)
+	name := n.dir.owner.Node + strings.TrimPrefix(path, cmp.Or(n.root, filepath.Dir(n.Path)))
 	for _, suffix := range []string{"", "-wal", "-journal"} {
 		if exists(path + suffix) {
 			if err := n.upload(ctx, path+suffix, name+suffix); err != nil {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
@@ -47,6 +46,7 @@ type monitor struct {
 	epoch   *replica.Epoch
 	timing  timing
 	auditor *replica.Auditor
+	files   *fileSet // the other databases, if this one is a catalog
 	stop    func()
 
 	successor chan *replica.Epoch
@@ -95,7 +95,7 @@ func newMonitor(p *primary, e *replica.Epoch, txid uint64, verified []replica.Ve
 		successor: make(chan *replica.Epoch, 1), stalled: make(chan error, 1), unfit: make(chan error, 1), damaged: newSignal(),
 		beatNow: newSignal(), uploadNow: newSignal(), verifyNow: newSignal(), auditNow: newSignal(), hostsNow: newSignal(),
 	}
-	m.auditor.Inspect = m.inspect
+	m.auditor.Inspect, m.files = m.inspect, newFileSet(m)
 	m.connection, m.disconnect = context.WithCancel(context.Background())
 	return m
 }
@@ -130,7 +130,11 @@ func (m *monitor) replicate(ctx context.Context) {
 	jobs.Go(func() { every(ctx, samplePeriod, m.sample) })
 	jobs.Go(func() { every(ctx, samplePeriod, m.p.db.CheckOverwritten) })
 	jobs.Go(func() { every(ctx, time.Second, m.tendDatabase) })
-	for _, job := range []func(context.Context){m.upload, m.verifyUploads, m.audit, m.prune, m.publish} {
+	all := []func(context.Context){m.upload, m.verifyUploads, m.audit}
+	if m.p.parent == nil {
+		all = append(all, m.prune, m.publish, m.files.run)
+	}
+	for _, job := range all {
 		jobs.Go(func() { job(ctx) })
 	}
 	jobs.Wait()
@@ -201,7 +205,7 @@ func (m *monitor) watchClaims(ctx context.Context) {
 func (m *monitor) checkedClaims(ctx context.Context, next *replica.Epoch, began time.Time, err error) {
 	m.update(func() {
 		if m.claimErr = err; err == nil {
-			m.confirmed = slices.MaxFunc([]time.Time{m.confirmed, began}, time.Time.Compare)
+			m.confirmed = later(m.confirmed, began)
 		}
 	})
 	if next != nil {
@@ -263,30 +267,47 @@ func (m *monitor) renew(ctx context.Context) error {
 	return err
 }
 
-func (m *monitor) heartbeat() replica.Heartbeat {
+// noteRevision reads the file's revision, and what follows for its checkpoints. The caller holds m.mu.
+func (m *monitor) noteRevision() {
 	revision := m.p.db.Revision()
-	m.sample()
-	h := m.health()
-	m.mu.Lock()
-	defer m.mu.Unlock()
 	if wal, err := m.p.db.WAL(); err == nil {
 		if wal.Salt != m.salt { // SQLite reuses a WAL only after a complete checkpoint
 			m.checkpointed = max(m.checkpointed, m.revision)
 		}
 		m.revision, m.salt = revision, wal.Salt
 	}
-	beat := replica.Heartbeat{
-		State: m.state, TXID: m.txid, Through: m.tracker.through, Lag: h.Lag, Revision: m.revision, Checkpoint: m.checkpointed,
-		Supervised: m.p.Exec != "", Alarms: h.Alarms, Probation: m.probation,
-		Period: m.timing.heartbeat.Seconds(), Poll: m.timing.poll.Seconds(), StopTimeout: m.p.StopTimeout.Seconds(),
-	}
-	if m.corruption == nil { // the next run must find it again
-		beat.Verified = m.auditor.Verified()
-	}
-	return beat
 }
 
-func (m *monitor) health() Health { return m.healthAt(time.Now()) }
+// verified returns the large files that the next run need not read again. It must find a corruption again.
+func (m *monitor) verified() (files []replica.Verified) {
+	m.update(func() {
+		if m.corruption == nil {
+			files = m.auditor.Verified()
+		}
+	})
+	return files
+}
+
+func (m *monitor) heartbeat() replica.Heartbeat {
+	m.sample()
+	through, _ := m.replicatedThrough()
+	h, verified, streams := m.health(), m.verified(), m.files.streams()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.noteRevision()
+	return replica.Heartbeat{
+		State: m.state, TXID: m.txid, Through: through, Lag: h.Lag, Revision: m.revision, Checkpoint: m.checkpointed,
+		Supervised: m.p.Exec != "", Alarms: h.Alarms, Probation: m.probation, Verified: verified, Streams: streams,
+		Period: m.timing.heartbeat.Seconds(), Poll: m.timing.poll.Seconds(), StopTimeout: m.p.StopTimeout.Seconds(),
+	}
+}
+
+func (m *monitor) health() Health {
+	now := time.Now()
+	h := m.healthAt(now)
+	m.files.amend(&h, now)
+	return h
+}
 
 func (m *monitor) healthAt(now time.Time) Health {
 	m.mu.Lock()
@@ -297,7 +318,7 @@ func (m *monitor) healthAt(now time.Time) Health {
 		ready: m.audited && !m.tracker.through.IsZero(), writable: m.state == replica.Running && m.p.lease.Err() == nil && m.unwritable == nil,
 	}
 	timeout := replica.Heartbeat{Period: m.timing.heartbeat.Seconds()}.Timeout()
-	if silence := max(now.Sub(m.confirmed), now.Sub(m.announced)); silence > timeout && m.state == replica.Running {
+	if silence := max(now.Sub(m.confirmed), now.Sub(m.announced)); silence > timeout && m.state == replica.Running && m.p.parent == nil {
 		h.raise(replica.AlarmBucket, cmp.Or(m.claimErr, m.beatErr, errors.New("the bucket does not answer")))
 	}
 	if m.unwritable != nil {

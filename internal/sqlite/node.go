@@ -75,6 +75,8 @@ type Options struct {
 // node is the one process that manages a database file.
 type node struct {
 	Options
+	root    string // the directory whose catalog is at Path; empty for a single file
+	parent  *node  // of one database in a directory
 	dir     *stateDir
 	replica *replica.Replica
 	disk    disk
@@ -91,6 +93,7 @@ type node struct {
 	stretched  time.Duration // the lease for a slow bucket; 0 otherwise
 	probe      diskProbe
 	offloading sync.Mutex
+	tidyNow    signal
 }
 
 // Replicate runs the database as the primary until ctx ends, the application
@@ -113,8 +116,8 @@ func (n *node) createDirectory() {
 func Follow(ctx context.Context, o Options) error {
 	o.follows = true
 	return run(ctx, o, func(n *node) error {
-		if exists(n.Path) && n.dir.Role == "" {
-			return refuse("%s exists and is not a standby: move it away, or choose another path", n.Path)
+		if n.disk.present() && n.dir.Role == "" {
+			return refuse("%s exists and is not a standby: move it away, or choose another path", n.shown())
 		}
 		for {
 			start := n.follow
@@ -133,7 +136,22 @@ func Follow(ctx context.Context, o Options) error {
 	})
 }
 
-func run(ctx context.Context, o Options, role func(*node) error) (err error) {
+// run holds the lock and serves requests while role runs.
+func run(ctx context.Context, o Options, role func(*node) error) error {
+	return eitherLayout(o, func(o Options) error { return runLocked(ctx, o, role) })
+}
+
+// eitherLayout calls f again with a directory if the path is free and the bucket turns out to hold one.
+func eitherLayout(o Options, f func(Options) error) error {
+	err := f(o)
+	if errors.Is(err, replica.ErrDirectory) && !exists(o.Path) {
+		o.Path += "/"
+		err = f(o)
+	}
+	return err
+}
+
+func runLocked(ctx context.Context, o Options, role func(*node) error) (err error) {
 	n, err := newNode(ctx, o)
 	if err != nil {
 		return err
@@ -141,6 +159,7 @@ func run(ctx context.Context, o Options, role func(*node) error) (err error) {
 	if err := n.checkGuard(); err != nil {
 		return err
 	}
+	defer n.createRoot()()
 	if err := n.lock(ctx); err != nil {
 		return err
 	}
@@ -185,13 +204,13 @@ func (n *node) lock(ctx context.Context) (err error) {
 			return err
 		}
 		if !logged {
-			n.Log.Info("waiting for another holdfast process to end", "path", n.Path)
+			n.Log.Info("waiting for another holdfast process to end", "path", n.shown())
 		}
 	}
 }
 
 func newNode(ctx context.Context, o Options) (n *node, err error) {
-	n = &node{Options: o, clock: guard.Clock, askPeer: postToPeer, promotions: make(chan promotionRequest)}
+	n = &node{Options: o, clock: guard.Clock, askPeer: postToPeer, tidyNow: newSignal(), promotions: make(chan promotionRequest)}
 	n.disk = localDisk{n}
 	if n.Path, err = resolvePath(o.Path); err != nil {
 		return nil, err
@@ -202,7 +221,25 @@ func newNode(ctx context.Context, o Options) (n *node, err error) {
 	if n.replica, err = replica.Open(ctx, n.Bucket); err != nil {
 		return nil, invalid("%w", err)
 	}
+	if n.root, n.replica.Layout = rootOf(n.Path), replica.SingleFile; n.root != "" {
+		n.disk, n.replica.Layout = directoryDisk{localDisk{n}}, replica.Directory
+	}
 	return n, n.checkLitestream(ctx)
+}
+
+// createRoot creates a directory and its hidden part. undo removes what it has created, if that stays empty.
+func (n *node) createRoot() (undo func()) {
+	if n.root == "" {
+		return func() {}
+	}
+	created := os.Mkdir(n.root, 0o777) == nil // the lock reports a failure
+	_ = os.Mkdir(filepath.Dir(n.Path), 0o700)
+	return func() {
+		_ = os.Remove(filepath.Join(n.root, hiddenDir, membersDir))
+		if _ = os.Remove(filepath.Dir(n.Path)); created {
+			_ = os.Remove(n.root)
+		}
+	}
 }
 
 func (n *node) reportHealth(f func() Health) { n.health.Store(&f) }

@@ -45,6 +45,7 @@ type primary struct {
 	keeper       *failover.Keeper
 	lease        *lease
 	hosts        hostWatch
+	replaceEpoch func() error // while the application keeps running
 
 	litestream    *process
 	litestreamPID atomic.Int64
@@ -69,6 +70,7 @@ type tenure struct {
 
 func (n *node) openPrimary(ctx context.Context) (_ *primary, err error) {
 	p := &primary{node: n, lease: newLease(n.clock)}
+	p.replaceEpoch = p.changeEpoch
 	p.keeper = &failover.Keeper{Replica: n.replica, Clock: n.clock, Lease: max(n.FenceAfter, n.stretched), Member: n.identity().Member(), Extend: p.lease.extend}
 	if p.writer, err = n.disk.openWriter(ctx, p); err != nil {
 		return nil, err
@@ -135,10 +137,7 @@ func (p *primary) run(ctx context.Context, t tenure) error {
 		case <-p.monitor.damaged:
 			repair = time.After(p.repairDelay())
 		case <-repair:
-			if err := p.repair(); err != nil {
-				p.Log.Error("cannot replace the damaged epoch", "error", err)
-				repair = time.After(5 * restartDelay)
-			}
+			repair = p.tryRepair()
 		}
 	}
 }
@@ -149,7 +148,9 @@ func (p *primary) begin(ctx context.Context, t tenure) error {
 		return err
 	}
 	m := newMonitor(p, t.epoch, t.txid, t.previous.Verified)
-	m.probation = t.probation
+	if m.probation = t.probation; m.files != nil {
+		m.files.previous = t.previous.Streams
+	}
 	next, err := p.keeper.Enter(ctx, t.epoch, func() replica.Heartbeat {
 		beat := m.report()
 		beat.Entering = true
@@ -162,6 +163,9 @@ func (p *primary) begin(ctx context.Context, t tenure) error {
 		err = &fencedError{next: next, refusal: p.supersededBy(next)}
 	} else {
 		err = p.launch(m)
+	}
+	if err == nil {
+		err = m.files.awaitStart()
 	}
 	if err == nil {
 		err = p.startApplication()
@@ -179,7 +183,7 @@ func (p *primary) begin(ctx context.Context, t tenure) error {
 
 // prepareEpoch readies the file and the state directory for a new epoch.
 func (p *primary) prepareEpoch(e *replica.Epoch, txid uint64) error {
-	if p.automatic {
+	if p.automatic && p.parent == nil {
 		p.dir.reserve()
 	}
 	if txid > 0 {
@@ -201,7 +205,7 @@ func (p *primary) launch(m *monitor) error {
 	if err := p.writer.startLitestream(); err != nil {
 		return fmt.Errorf("start Litestream: %w", err)
 	}
-	p.Log.Info("replicating", "path", p.Path, "url", p.replica.URL(), "epoch", m.epoch.Number, "litestream_pid", p.litestream.pid)
+	p.Log.Info("replicating", "path", p.shown(), "url", p.replica.URL(), "epoch", m.epoch.Number, "litestream_pid", p.litestream.pid)
 	return nil
 }
 

@@ -1,6 +1,7 @@
 package sqlite
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,19 +26,43 @@ type Restored struct {
 	Time    time.Time `json:"time"`
 	Bytes   int64     `json:"bytes"`
 	Seconds float64   `json:"seconds"`
+
+	Files []RestoredFile `json:"files,omitempty"` // of a directory
+}
+
+// RestoredFile is one database of a directory.
+type RestoredFile struct {
+	Name  string    `json:"name"`
+	Time  time.Time `json:"time"` // of its last upload
+	Bytes int64     `json:"bytes"`
 }
 
 // Restore writes the database as of a time, or its latest state for the zero
 // time, to a new file. It only reads the bucket.
-func Restore(ctx context.Context, o Options, at time.Time) (Restored, error) {
+func Restore(ctx context.Context, o Options, at time.Time) (r Restored, err error) {
+	err = eitherLayout(o, func(o Options) error {
+		r, err = restore(ctx, o, at)
+		return err
+	})
+	return r, err
+}
+
+func restore(ctx context.Context, o Options, at time.Time) (Restored, error) {
 	began := time.Now()
 	n, err := newNode(ctx, o)
 	if err != nil {
 		return Restored{}, err
 	}
-	if exists(n.Path) {
-		return Restored{}, refuse("%s exists, and a restore never overwrites: move it away, or choose another path", n.Path)
+	taken := n.Path
+	if n.root != "" {
+		if taken = ""; len(n.databases()) > 0 {
+			taken = filepath.Join(n.root, n.databases()[0])
+		}
 	}
+	if exists(taken) {
+		return Restored{}, neverOverwrites(taken)
+	}
+	defer n.createRoot()()
 	if n.dir, err = lockStateDir(n.Path); err != nil {
 		return Restored{}, err
 	}
@@ -46,14 +71,57 @@ func Restore(ctx context.Context, o Options, at time.Time) (Restored, error) {
 	if err != nil {
 		return Restored{}, err
 	}
+	r := Restored{Path: n.shown(), Position: p.Position, Time: p.Time(), Bytes: databaseSize(p)}
 	err = n.withRestored(ctx, p, func(file string) error {
+		if n.root != "" {
+			if err := n.restoreMembers(ctx, file, at, &r); err != nil {
+				return err
+			}
+		}
 		// The state described an earlier file at this path.
 		if err := os.RemoveAll(n.dir.path(stateFile)); err != nil {
 			return err
 		}
 		return n.install(file)
 	})
-	return Restored{n.Path, p.Position, p.Time(), databaseSize(p), time.Since(began).Seconds()}, err
+	r.Seconds = time.Since(began).Seconds()
+	return r, err
+}
+
+func neverOverwrites(path string) error {
+	return refuse("%s exists, and a restore never overwrites: move it away, or choose another path", path)
+}
+
+// restoreMembers restores every database that a catalog names, and only then moves them into place.
+func (n *node) restoreMembers(ctx context.Context, catalog string, at time.Time, r *Restored) error {
+	entries, err := dbfile.ReadCatalog(ctx, catalog)
+	if err != nil {
+		return err
+	}
+	for _, e := range entries {
+		if path := n.memberFile(e.Name).Path; exists(path) {
+			return neverOverwrites(path)
+		}
+	}
+	states := filepath.Join(n.root, hiddenDir, membersDir)
+	defer func() { _ = os.RemoveAll(states) }()
+	r.Bytes = 0
+	for i, e := range entries {
+		err := n.withMember(e, func(m *node) error {
+			p, err := m.restoreEntry(ctx, e, at, func(file string) error { return os.Rename(file, fmt.Sprint(catalog, i)) })
+			r.Files, r.Bytes = append(r.Files, RestoredFile{e.Name, p.Time(), databaseSize(p)}), r.Bytes+databaseSize(p)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	for i, e := range entries {
+		if err := n.memberFile(e.Name).installMember(fmt.Sprint(catalog, i)); err != nil {
+			return err
+		}
+	}
+	return removeDatabase(n.Path) // an earlier catalog
 }
 
 func databaseSize(p replica.Point) int64 { return int64(p.Header.Commit) * int64(p.Header.PageSize) }
@@ -121,7 +189,7 @@ func (n *node) withRestored(ctx context.Context, p replica.Point, use func(file 
 // requireSpace fails unless the database's disk has size bytes free.
 func (n *node) requireSpace(size int64, purpose string) error {
 	if free := n.dir.free(); free < size {
-		return fmt.Errorf("%w: %s needs %d kB in %s, and %d kB are free", unix.ENOSPC, purpose, size>>10, filepath.Dir(n.Path), free>>10)
+		return fmt.Errorf("%w: %s needs %d kB in %s, and %d kB are free", unix.ENOSPC, purpose, size>>10, cmp.Or(n.root, filepath.Dir(n.Path)), free>>10)
 	}
 	return nil
 }

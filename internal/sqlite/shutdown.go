@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -63,7 +64,7 @@ func (p *primary) shutDown(why ending) error {
 	checkpointed, otherWriter := p.writer.afterClose()
 	beat.Checkpoint = max(beat.Checkpoint, checkpointed)
 	if otherWriter {
-		p.Log.Warn("another program has the database open for writing; its later commits are not replicated", "path", p.Path)
+		p.Log.Warn("another program has the database open for writing; its later commits are not replicated", "path", p.shown())
 	}
 	if p.app != nil && p.app.survived { // no host may count this as a fence
 		beat.Supervised, err = false, cmp.Or(err, errors.New("a process of the application survived SIGKILL"))
@@ -75,7 +76,7 @@ func (p *primary) shutDown(why ending) error {
 		err = cmp.Or(err, errors.New("another program has it open"))
 	}
 	if err = cmp.Or(err, p.writeLastHeartbeat(m.epoch, beat)); err != nil {
-		return fmt.Errorf("the last commits may be only in %s; start again to upload them: %w", p.Path, err)
+		return fmt.Errorf("the last commits may be only in %s; start again to upload them: %w", p.shown(), err)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()
@@ -103,14 +104,17 @@ func (p *primary) writeLastHeartbeat(e *replica.Epoch, beat replica.Heartbeat) (
 func (p *primary) flush(patience time.Duration) error {
 	ctx, cancel := context.WithTimeout(context.Background(), flushLimit)
 	defer cancel()
-	marked := p.markEnd()
+	marked := cmp.Or(p.monitor.files.finish(ctx), p.markEnd())
+	if errors.Is(marked, dbfile.ErrReplaced) {
+		return marked
+	}
 	for began := time.Now(); ctx.Err() == nil; {
 		m := p.monitor
 		m.uploadNow.send()
-		var done bool
 		var damage error
-		var moved time.Time
-		m.update(func() { done, damage, moved = !m.tracker.through.Before(began), m.damage, m.moved })
+		m.update(func() { damage = m.damage })
+		through, moved := m.replicatedThrough()
+		done := !through.Before(began)
 		if !done && time.Since(began) > patience && time.Since(moved) > patience {
 			break
 		}
@@ -161,6 +165,9 @@ func (p *primary) checkRestorable(ctx context.Context) error {
 	_, err := p.replica.Successor(ctx, m.epoch)
 	if err == nil {
 		_, err = m.auditor.Audit(ctx, m.position(), replica.Minimal, 64<<20)
+	}
+	if err == nil {
+		err = m.files.audit(ctx)
 	}
 	return err
 }

@@ -183,6 +183,8 @@ func (d simDisk) writable() (err error) {
 	return err
 }
 
+func (d simDisk) admitMembers(context.Context, evidence) error { return nil }
+
 func (d simDisk) present() (exists bool) {
 	d.do(func() { exists = d.exists })
 	return exists

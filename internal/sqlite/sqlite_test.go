@@ -1,6 +1,7 @@
 package sqlite
 
 import (
+	"encoding/json"
 	"errors"
 	"net/http"
 	"net/http/httptest"
@@ -163,6 +164,57 @@ func TestStopWaitsForTheWholeGroup(t *testing.T) {
 		p.stop(t.Context(), grace)
 		if groupRunning(p.pid) || exists(cmd.Dir+"/done") != (handler != "") {
 			t.Errorf("handler %q: the group was not stopped in order", handler)
+		}
+	}
+}
+
+func FuzzPromiseRequest(f *testing.F) {
+	n := &node{Options: Options{Token: "secret", PeerAddress: "b:1"}, dir: &stateDir{owner: replica.Owner{Node: "b"}}}
+	n.observer = failover.NewObserver(nil, guard.Clock, n.identity(), failover.MinLease)
+	want := map[string]int{}
+	for _, c := range []struct {
+		member, purpose, token string
+		status                 int
+	}{
+		{"b@b:1", requestPurpose, "secret", http.StatusOK}, {"b@b:1", requestPurpose, "wrong", http.StatusUnauthorized},
+		{"b@b:1", replyPurpose, "secret", http.StatusUnauthorized}, {"c@b:1", requestPurpose, "secret", http.StatusConflict},
+	} {
+		r := promiseRequest{Member: c.member, Epoch: 1, Nonce: "n"}
+		r.MAC = r.sign(c.purpose, c.token)
+		body, _ := json.Marshal(r)
+		want[string(body)] = c.status
+		f.Add(body)
+	}
+	f.Fuzz(func(t *testing.T, body []byte) {
+		promise, status := n.answerPromise(body)
+		if expected, known := want[string(body)]; known && status != expected || (status == http.StatusOK) != (promise != nil) {
+			t.Errorf("status %d with the promise %x", status, promise)
+		}
+	})
+}
+
+func TestFailoverReadiness(t *testing.T) {
+	for name, c := range map[string]struct {
+		change       func(*replica.Heartbeat, *replica.Sighting)
+		ready, alarm bool
+	}{
+		"caught up":       {func(*replica.Heartbeat, *replica.Sighting) {}, true, false},
+		"silent":          {func(_ *replica.Heartbeat, s *replica.Sighting) { s.Fresh = false }, false, true},
+		"stopped":         {func(_ *replica.Heartbeat, s *replica.Sighting) { s.Role = replica.RoleStopped }, false, true},
+		"former primary":  {func(_ *replica.Heartbeat, s *replica.Sighting) { s.Role = rolePrimary }, false, true},
+		"an older epoch":  {func(_ *replica.Heartbeat, s *replica.Sighting) { s.Epoch = 1 }, false, true},
+		"full disk":       {func(_ *replica.Heartbeat, s *replica.Sighting) { s.Blocker = "no space" }, false, true},
+		"follow":          {func(_ *replica.Heartbeat, s *replica.Sighting) { s.Automatic = false }, false, false},
+		"without a lease": {func(b *replica.Heartbeat, _ *replica.Sighting) { b.FenceAfter, b.Automatic = 0, false }, false, false},
+		"not on the roster": {func(b *replica.Heartbeat, _ *replica.Sighting) {
+			b.Promises = &replica.Promises{Lease: 5, Roster: []string{"other"}}
+		}, false, true},
+	} {
+		beat := replica.Heartbeat{State: replica.Running, FenceAfter: 5, Automatic: true}
+		s := replica.Sighting{Report: replica.Report{Role: roleStandby, Automatic: true, Position: replica.Position{Epoch: 2}}, Fresh: true}
+		c.change(&beat, &s)
+		if r := replica.Assess(&replica.Epoch{Number: 2}, beat, []replica.Sighting{s}); r.Ready != c.ready || r.Alarm != c.alarm {
+			t.Errorf("%s: %+v", name, r)
 		}
 	}
 }

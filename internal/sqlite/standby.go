@@ -70,7 +70,7 @@ func (n *node) follow(ctx context.Context) error {
 	}
 	n.stretched = 0
 	n.reportHealth(s.health)
-	n.Log.Info("following", "url", n.replica.URL(), "path", n.Path)
+	n.Log.Info("following", "url", n.replica.URL(), "path", n.shown())
 	advice, stopWatching := make(chan failover.Advice, 1), func() {}
 	if n.automatic {
 		stopWatching = background(ctx, func(ctx context.Context) { n.observer.Run(ctx, func(a failover.Advice) { offer(advice, a) }) })
@@ -181,7 +181,7 @@ func (s *standby) history(ctx context.Context) (replica.History, error) {
 	}
 	// A plain Litestream replica has no ID, so its URL stands in.
 	if id := s.dir.Database; id != "" && id != h.Newest.Database || id == "" && s.dir.Source.URL != s.Bucket.URL {
-		return h, refuse("%s holds another database than the standby %s: check the URL, or move the file away", s.replica.URL(), s.Path)
+		return h, refuse("%s holds another database than the standby %s: check the URL, or move the file away", s.replica.URL(), s.shown())
 	}
 	return h, nil
 }
@@ -337,7 +337,7 @@ func (s *standby) checkFile(always bool) (err error) {
 	}
 	s.Log.Error("standby was modified or damaged, restoring again; readers must open it read-only, and reconnect now")
 	s.close()
-	return errors.Join(s.disk.remove(modifiedLabel), s.setAside(modifiedLabel))
+	return errors.Join(removeDatabase(s.Path+"."+modifiedLabel), s.setAside(modifiedLabel))
 }
 
 func (s *standby) setUpdating(updating bool) error {

@@ -1,6 +1,7 @@
 package sqlite
 
 import (
+	"cmp"
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/json"
@@ -97,7 +98,7 @@ func (d *stateDir) load(db string) (err error) {
 			break
 		}
 		if time.Now().After(deadline) {
-			return refuse("%w %s: stop it first", errManaged, db)
+			return refuse("%w %s: stop it first", errManaged, cmp.Or(rootOf(db), db))
 		}
 	}
 	var st unix.Stat_t
@@ -182,7 +183,7 @@ func StandbySource(path string) (bucket.Options, error) {
 }
 
 func notStandby(path string) error {
-	return refuse("%s is not a standby: `holdfast sqlite follow` creates one, and `holdfast sqlite replicate` starts a primary", path)
+	return refuse("%s is not a standby: `holdfast sqlite follow` creates one, and `holdfast sqlite replicate` starts a primary", cmp.Or(rootOf(path), path))
 }
 
 func (d *stateDir) save(s state) error {
@@ -232,8 +233,13 @@ func (d *stateDir) removeStaging() {
 	}
 }
 
-func (d *stateDir) size() (bytes int64) {
-	_ = filepath.Walk(d.handle.Name(), func(_ string, info fs.FileInfo, _ error) error {
+// stateSize returns the bytes in the state directories.
+func (n *node) stateSize() (bytes int64) {
+	dir := n.dir.path("")
+	if n.root != "" {
+		dir = filepath.Dir(n.Path)
+	}
+	_ = filepath.Walk(dir, func(_ string, info fs.FileInfo, _ error) error {
 		if info != nil && info.Mode().IsRegular() && info.Name() != reserveFile {
 			bytes += info.Size()
 		}
@@ -247,11 +253,12 @@ func socketPath(dir *os.File, name string) string {
 	return fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), name)
 }
 
-// resolvePath follows symbolic links, as SQLite does when it names the WAL.
+// resolvePath follows symbolic links, as SQLite does when it names the WAL. For a directory it returns the catalog.
 func resolvePath(path string) (string, error) {
 	if path == "" || strings.Contains(path, "://") {
-		return "", invalid("expected the path of a database file: check the order of the arguments")
+		return "", invalid("expected the path of a database file or a directory: check the order of the arguments")
 	}
+	directory := strings.HasSuffix(path, "/")
 	path, err := filepath.Abs(path)
 	if err != nil {
 		return "", err
@@ -264,8 +271,10 @@ func resolvePath(path string) (string, error) {
 		return "", invalid("%w: check the path, or create the directory", err)
 	}
 	path = filepath.Join(dir, name)
-	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
-		return "", invalid("%s is %w: name a file", path, dbfile.ErrNotDatabase)
+	if info, err := os.Stat(path); err == nil && info.IsDir() || err != nil && directory {
+		path = filepath.Join(path, hiddenDir, catalogName)
+	} else if err == nil && !info.Mode().IsRegular() {
+		return "", invalid("%s is %w: name a file or a directory", path, dbfile.ErrNotDatabase)
 	}
 	if strings.ContainsAny(path, "?#%") {
 		return "", invalid("Litestream cannot open %s: choose a path without ?, # and %%", path)

@@ -97,7 +97,7 @@ func (p *primary) restartLitestream() error {
 	if !p.leaving && (txid == 0 && p.lastStaged(e.Number).MaxTXID == 0 || p.writer.pinWAL(e, txid, func() {})) {
 		return p.resumeLitestream()
 	}
-	return p.changeEpoch()
+	return p.replaceEpoch()
 }
 
 // repairDelay keeps a bucket that damages every upload from getting one snapshot after another.
@@ -108,6 +108,15 @@ func (p *primary) repairDelay() time.Duration {
 	return p.repairPause - time.Since(p.repaired)
 }
 
+// tryRepair returns when to try again, or nil.
+func (p *primary) tryRepair() <-chan time.Time {
+	if err := p.repair(); err != nil {
+		p.Log.Error("cannot replace the damaged epoch", "error", err)
+		return time.After(5 * restartDelay)
+	}
+	return nil
+}
+
 // repair replaces a damaged epoch with a new one, which begins with a snapshot of the local file.
 func (p *primary) repair() error {
 	var damage error
@@ -115,22 +124,28 @@ func (p *primary) repair() error {
 		return nil
 	}
 	p.Log.Warn("replica is damaged, starting a new epoch", "error", damage)
-	err := p.changeEpoch()
+	err := p.replaceEpoch()
 	if err == nil {
 		p.repaired, p.repairPause = time.Now(), min(max(2*p.repairPause, 5*time.Second), time.Hour)
 	}
 	return err
 }
 
+// checkReplaceable fails if the file at the path is no longer the one that was admitted. It also
+// tries the write lock: while a long transaction has that, each attempt would waste an epoch.
+func (p *primary) checkReplaceable() error {
+	if err := p.writer.inPlace(); err != nil {
+		return err
+	}
+	err := p.writer.prepareWrites()
+	p.monitor.update(func() { p.monitor.locked = errors.Is(err, dbfile.ErrLocked) })
+	return err
+}
+
 // changeEpoch moves the running primary to a new epoch. The application keeps running.
 func (p *primary) changeEpoch() error {
 	old := p.monitor
-	if err := p.writer.inPlace(); err != nil { // the file at the path is no longer the one that was admitted
-		return err
-	}
-	// A new epoch needs the write lock. While a long transaction has it, each attempt would waste one.
-	err := p.writer.prepareWrites()
-	if old.update(func() { old.locked = errors.Is(err, dbfile.ErrLocked) }); err != nil {
+	if err := p.checkReplaceable(); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), epochChangeLimit)

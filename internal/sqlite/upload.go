@@ -88,7 +88,7 @@ func (u *uploader) start(ctx context.Context) {
 	var idle bool
 	u.update(func() { idle = len(u.tracker.pending) == 0 })
 	now := time.Now()
-	if _, err := u.p.db.WAL(); errors.Is(err, dbfile.ErrReplaced) { // its WAL may get pages of the other file
+	if _, err := u.p.db.WAL(); errors.Is(err, dbfile.ErrReplaced) || !u.files.recorded() { // the WAL of a replaced file may get pages of the other one
 		u.due = false
 		return
 	}

@@ -61,7 +61,10 @@ func (u *usage) raise(h *Health, now time.Time) {
 
 func (m *monitor) sawCommit() (seen bool) {
 	m.sample()
-	m.update(func() { seen = m.usage.commits })
+	m.update(func() { seen = m.usage.commits && m.files == nil })
+	for _, f := range m.files.list() {
+		seen = seen || f.current.Load().sawCommit()
+	}
 	return seen
 }
 

@@ -117,7 +117,9 @@ func (m *monitor) audit(ctx context.Context) {
 				m.txid = max(m.txid, result.TXID-1)
 			}
 		})
-		_ = m.p.replica.Publish(ctx, m.epoch) // the next audit tries again
+		if m.p.parent == nil {
+			_ = m.p.replica.Publish(ctx, m.epoch) // the next audit tries again
+		}
 		if level := compactions.observe(result.Files, m.p.snapshotPeriod(), time.Now()); level > 0 {
 			offer(m.stalled, fmt.Errorf("the compaction to level %d does not finish", level))
 		}
@@ -179,7 +181,7 @@ func (m *monitor) prune(ctx context.Context) {
 			m.p.Log.Info("deleted expired epochs", "epochs", deleted)
 		}
 		if err == nil {
-			err = m.p.replica.PruneReports(ctx, m.epoch.Node, !m.p.automatic || m.readiness().Ready)
+			err = errors.Join(m.files.prune(ctx, time.Now().Add(-m.p.Retention)), m.p.replica.PruneReports(ctx, m.epoch.Node, !m.p.automatic || m.readiness().Ready))
 		}
 		if err != nil && ctx.Err() == nil {
 			m.p.Log.Warn("cannot apply retention", "error", err)

@@ -3,9 +3,11 @@ package sqlite
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"database/sql"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -38,6 +40,9 @@ const (
 
 // TestMain doubles as the application: `PROGRAM write DB` commits rows and logs each to DB.acked.
 func TestMain(m *testing.M) {
+	if len(os.Args) > 2 && os.Args[1] == "serve" {
+		serve(os.Args[2:])
+	}
 	if len(os.Args) != 3 || os.Args[1] != "write" {
 		os.Exit(m.Run())
 	}
@@ -58,9 +63,30 @@ func TestMain(m *testing.M) {
 	os.Exit(1)
 }
 
+// serve is an application that outlasts errors, as a web server does. It connects to each database anew for each commit.
+func serve(paths []string) {
+	times, _ := os.OpenFile(os.Getenv("COMMIT_LOG"), os.O_APPEND|os.O_WRONLY, 0)
+	for i := range 20000 {
+		value := fmt.Sprintf("%d/%d", os.Getpid(), i)
+		var err error
+		for _, path := range paths {
+			db, _ := sql.Open("sqlite", "file:"+path+"?_pragma=busy_timeout(20000)")
+			_, failed := db.ExecContext(context.Background(), schema+"INSERT INTO t (value) VALUES (?)", value)
+			err = errors.Join(err, failed, db.Close())
+		}
+		if err == nil {
+			fmt.Fprintln(times, time.Now().UnixNano(), os.Getpid(), value)
+		} else {
+			fmt.Fprintln(os.Stderr, "failed commit:", err)
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+	os.Exit(1)
+}
+
 // site is a bucket and the hosts that use it.
 type site struct {
-	*testing.T
+	testing.TB
 	url, litestream string
 	dir             string // of a file:// bucket
 	s3              *s3test.Server
@@ -69,12 +95,12 @@ type site struct {
 func onDirectory(t *testing.T) *site {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "bucket")
-	return &site{T: t, url: "file://" + dir, dir: dir, litestream: testenv.Litestream(t)}
+	return &site{TB: t, url: "file://" + dir, dir: dir, litestream: testenv.Litestream(t)}
 }
 
 func onS3(t *testing.T, start func(testing.TB) *s3test.Server) *site {
 	t.Parallel()
-	return &site{T: t, url: "s3://" + s3test.Bucket + "/app", litestream: testenv.Litestream(t), s3: start(t)}
+	return &site{TB: t, url: "s3://" + s3test.Bucket + "/app", litestream: testenv.Litestream(t), s3: start(t)}
 }
 
 func (s *site) check(err error) {
@@ -98,6 +124,7 @@ type host struct {
 	*site
 	db, address string
 	env         []string
+	program     string                                   // of a release; empty for today's
 	route       atomic.Pointer[func(*http.Request) bool] // false drops the request
 
 	cmd    *exec.Cmd
@@ -133,7 +160,7 @@ func (h *host) disconnect()                          { h.filter(func(*http.Reque
 func (h *host) reconnect()                           { h.route.Store(nil) }
 
 func (h *host) command(ctx context.Context, args ...string) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, testbin.Build(h), append([]string{"sqlite"}, args...)...)
+	cmd := exec.CommandContext(ctx, cmp.Or(h.program, testbin.Build(h)), append([]string{"sqlite"}, args...)...)
 	cmd.Env, cmd.SysProcAttr = h.env, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	return cmd
 }

@@ -2,13 +2,17 @@ package sqlite
 
 import (
 	"net/http"
+	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
+	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -31,7 +35,7 @@ func TestRecordFiles(t *testing.T) {
 	primary.answers("/primary", http.StatusOK, `"epoch":2`).insert("b").insert("c")
 	first.receives("c")
 	first.healthy().stop()
-	s.await("a heartbeat with every commit", func() bool { st := primary.status(); return st.Healthy && st.Unverified == 0 })
+	s.await("a heartbeat with every commit", func() bool { st := primary.status(); return st.Restorable && st.Lag == 0 && st.Unverified == 0 })
 	primary.kill()
 	record("sqlite-lease", primary, first)
 
@@ -97,5 +101,62 @@ func TestReleasedLease(t *testing.T) {
 		}
 		a.automatic(idleApplication).receives("d")
 		a.has("a b c d ")
+	})
+}
+
+// buildRelease builds a release from git history.
+func buildRelease(t *testing.T, r released.Release) string {
+	dir := t.TempDir()
+	out, err := exec.CommandContext(t.Context(), "bash", "-euo", "pipefail", "-c", `
+		git -C ../../.. archive "$2" | tar -x -C "$1"
+		cat ../../../go.sum >> "$1/go.sum"
+		cd "$1"
+		go mod edit -dropreplace github.com/hashicorp/go-metrics \
+			-require github.com/hashicorp/raft@v1.7.2 -require github.com/hashicorp/go-metrics@v0.5.4
+		CGO_ENABLED=0 go build -mod=mod ./cmd/holdfast`, "bash", dir, string(r)).CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	return filepath.Join(dir, "holdfast")
+}
+
+// A released host and one of today replace each other. The released one knows no promises and no directories.
+func TestReleasedHostBesideTodays(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	t.Parallel()
+	released.EachWith(t, "sqlite-lease", func(t *testing.T, r released.Release) {
+		program := buildRelease(t, r)
+		f := onS3(t, s3test.Start).fleet("app.db")
+		old, current := f.add(), f.add()
+		old.program = program
+		f.launch(old).healthy()
+		f.launch(current)
+		for _, victim := range []*host{old, current} {
+			safe := f.replicated()
+			powerOn := f.powerCut(victim)
+			f.holds(f.primary(victim), []commit{safe})
+			powerOn()
+		}
+		f.replicated()
+
+		f.promises = true
+		current.stop()
+		f.launch(current)
+		f.launch(f.add())
+		f.ready()
+		old.stop()
+		primary := f.primary(old)
+		old.automatic("--exec", f.application(old))
+		f.await("a promise", func() bool {
+			return slices.ContainsFunc(f.host().status().Hosts, func(h replica.Host) bool { return h.Promises })
+		})
+		f.replicated()
+		f.hosts = f.hosts[1:] // only the released host reaches the bucket
+		if f.outage(20*time.Second, nothing); !primary.isPrimary() || strings.Contains(old.output(), "claimed") {
+			t.Error("the released host tried to replace a primary that had promises")
+		}
+
+		current.run(0, "", "replicate", t.TempDir(), f.url+"2", "--exec", "true")
+		old.run(1, "upgrade holdfast", "restore", f.url+"2", old.db+"2")
 	})
 }

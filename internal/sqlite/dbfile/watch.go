@@ -20,7 +20,6 @@ const (
 	indexBackfill  = 96
 	checkpointLock = 121
 	indexAttempted = 128
-	indexInUse     = 128 // a lock that each connection holds
 	indexSize      = 136
 
 	fingerprintSize = 1 << 20

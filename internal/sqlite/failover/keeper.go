@@ -24,7 +24,7 @@ type Keeper struct {
 	mu       sync.Mutex
 	epoch    *replica.Epoch
 	sent     Instant // the last heartbeat
-	writing  int
+	writing  bool    // it is still under way
 	failures int
 	renewed  bool // in this epoch
 	roster   Roster
@@ -87,14 +87,14 @@ func (k *Keeper) beat(ctx context.Context, report func() replica.Heartbeat, limi
 		if k.Member != "" { // earlier releases know no promises, and leave a primary without a lease alone
 			beat.FenceAfter, beat.Promises = 0, &replica.Promises{Lease: k.Lease.Seconds(), Primary: k.Member, Roster: k.roster.Members()}
 		}
-		if k.writing > 0 || k.Replica.Crowded(k.epoch.Number) { // the store may keep the other heartbeat
+		if k.writing || k.Replica.Crowded(k.epoch.Number) { // the store may keep the other heartbeat
 			lease -= replica.WriteSpacing
 		}
-		k.sent, k.writing = began, k.writing+1
+		k.sent, k.writing = began, true
 	})
 	err = k.Replica.WriteHeartbeat(ctx, k.epoch.Number, beat, limit)
 	k.update(func() {
-		if k.writing--; err != nil {
+		if k.writing = k.writing && k.sent != began; err != nil {
 			k.failures++
 		} else if k.Clock()-began < time.Second {
 			k.failures = 0

@@ -40,6 +40,9 @@ func (r *Replica) Claim(ctx context.Context, h History, database string, owner O
 			continue // a silent rival may have won n, so that number is never used again
 		}
 		e := &Epoch{Version: formatVersion, Database: database, Number: n, Owner: owner, Claimed: time.Now().UTC()}
+		if r.Layout == Directory {
+			e.Version, e.Directory = directoryVersion, true
+		}
 		if err := writeRecord(ctx, r, epochKey(n), e); err != nil {
 			return nil, err
 		}

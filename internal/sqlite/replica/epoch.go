@@ -20,7 +20,9 @@ import (
 
 const (
 	formatVersion = 1
-	maxRecordSize = 1 << 20
+	// directoryVersion is that of a directory's epochs, which earlier releases must refuse.
+	directoryVersion = 2
+	maxRecordSize    = 1 << 20
 
 	controlDir = "holdfast/"
 	epochsDir  = controlDir + "epochs/"
@@ -38,6 +40,8 @@ var (
 // Replica is the bucket prefix of one database.
 type Replica struct {
 	bucket.Bucket
+	Layout Layout // History fails if the bucket has another one
+
 	once      bucket.Bucket // never repeats a request
 	plain     bucket.Bucket // for large objects
 	directory bool          // Litestream names its levels differently in a directory
@@ -88,6 +92,7 @@ type Epoch struct {
 	Started time.Time `json:"started_at,omitzero"`
 	Parent  *Position `json:"parent,omitempty"` // later uploads to that epoch are not part of the history
 
+	Directory bool      `json:"directory,omitempty"`
 	Forced    bool      `json:"forced,omitempty"`      // its first snapshot need not continue the parent
 	Abandoned time.Time `json:"abandoned_at,omitzero"` // the owner will never start it, so it fences nobody
 }
@@ -159,7 +164,15 @@ func (r *Replica) Epoch(ctx context.Context, n uint64) (*Epoch, error) {
 }
 
 // History reads the epochs from the newest back to the current one.
-func (r *Replica) History(ctx context.Context) (h History, err error) {
+func (r *Replica) History(ctx context.Context) (History, error) {
+	h, err := r.history(ctx)
+	if err == nil {
+		err = r.checkLayout(h.Newest)
+	}
+	return h, err
+}
+
+func (r *Replica) history(ctx context.Context) (h History, err error) {
 	if h.Numbers, err = r.Numbers(ctx); err != nil {
 		return h, err
 	}
@@ -287,8 +300,15 @@ func readRecord[T record](ctx context.Context, r *Replica, key string) (record T
 	if err != nil {
 		return record, err
 	}
-	var header struct{ Version int }
-	if json.Unmarshal(data, &header) == nil && header.Version > formatVersion {
+	var header struct {
+		Version   int
+		Directory bool
+	}
+	err, newest := json.Unmarshal(data, &header), formatVersion
+	if header.Directory {
+		newest = directoryVersion
+	}
+	if err == nil && header.Version > newest {
 		return record, fmt.Errorf("%s is %w: it has format version %d; upgrade holdfast", r.URL(), ErrFormat, header.Version)
 	}
 	if header.Version < 1 || json.Unmarshal(data, &record) != nil {

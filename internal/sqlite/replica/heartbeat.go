@@ -81,6 +81,7 @@ type Heartbeat struct {
 	Automatic bool      `json:"automatic,omitempty"` // the owner runs `holdfast sqlite run`
 	Resigned  bool      `json:"resigned,omitempty"`  // stopped because it could not work, and waits for a standby
 	Promises  *Promises `json:"promises,omitempty"`  // in every heartbeat of an epoch, or in none
+	Streams   []Stream  `json:"files,omitempty"`     // of a directory
 }
 
 // Lease is the time for which a renewal lets the application run, or 0 if it runs without a lease.
@@ -154,8 +155,12 @@ func (r *Replica) WriteHeartbeat(ctx context.Context, epoch uint64, h Heartbeat,
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	defer func() { r.noteWrite(key, time.Now()) }()
-	return explainTimeout(r, r.once.Put(ctx, key, bytes.NewReader(append(data, '\n'))))
+	began := time.Now()
+	err = r.once.Put(ctx, key, bytes.NewReader(append(data, '\n')))
+	if err == nil || time.Since(began) < 3*WriteSpacing { // a request that was lost long ago delays no other
+		r.noteWrite(key, time.Now())
+	}
+	return explainTimeout(r, err)
 }
 
 // Answer tells the owner of a claim that the primary has seen it and is stopping.

@@ -36,6 +36,8 @@ type Status struct {
 	FailoverReason string `json:"failover_ready_reason,omitempty"`
 	Hosts          []Host `json:"hosts"`
 	Kept           int    `json:"kept_files"` // of former primaries, under KeptDir
+
+	Files []FileStatus `json:"files,omitempty"` // of a directory
 }
 
 // statusLimit is the most that Status downloads unless it is asked to verify everything.
@@ -160,6 +162,8 @@ func (r *Replica) checkRestorable(ctx context.Context, e *Epoch, beat Heartbeat,
 			depth, limit = Full, math.MaxInt64
 		}
 		audit, err = r.Auditor(e.Number, beat.Verified).Audit(ctx, p.TXID, depth, limit)
+		unread, streamErr := r.auditStreams(ctx, beat, depth, limit, s)
+		audit.Unread, err = audit.Unread+unread, cmp.Or(err, streamErr)
 	}
 	switch {
 	case errors.Is(err, ErrDamaged):

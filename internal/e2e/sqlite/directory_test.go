@@ -1,0 +1,121 @@
+package sqlite
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+// restoredDirectory restores to a path that does not exist.
+func (s *site) restoredDirectory(flags ...string) *host {
+	s.Helper()
+	h := s.host().beside("copy/app.db")
+	s.host().run(0, "Restored", append([]string{"restore", s.url, filepath.Dir(h.db)}, flags...)...)
+	return h
+}
+
+func present(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
+}
+
+func TestDirectoryFailsOverTogether(t *testing.T) {
+	f := onS3(t, s3test.Start).fleet(fourFiles...)
+	hosts := f.start(2)
+	a, b := hosts[0], hosts[1]
+	f.check(os.Mkdir(a.beside("tenants").db, 0o700))
+	a.beside("tenants/é 1.sqlite3").insert("later")
+	b.beside("tenants/é 1.sqlite3").receives("later")
+
+	a.stop()
+	before := f.commits()
+	f.holds(f.primary(a), before)
+	f.launch(a).beside("cable.db").receives(f.commit().value)
+	if kept, _ := filepath.Glob(a.beside("*.old-*").db); kept != nil {
+		t.Errorf("a clean stop left %q", kept)
+	}
+	b.run(0, "tenants/é 1.sqlite3", "status", f.url, "--verify")
+	restored := f.restoredDirectory()
+	f.holds(restored, before)
+	restored.beside("tenants/é 1.sqlite3").has("later ")
+	if !testenv.Long() {
+		return
+	}
+	a.run(0, "Nothing was lost", "promote", f.path(a), "--planned")
+	f.holds(a, f.commits())
+	f.ready()
+	safe := f.commit()
+	b.beside("cable.db").receives(safe.value)
+	f.ready()
+	a.kill()
+	f.holds(f.primary(a), []commit{safe})
+	f.launch(a)
+	f.ready()
+}
+
+func TestDirectoryByHand(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := onDirectory(t)
+	a, b := s.host().insert("a"), s.host()
+	dir := func(h *host) string { return filepath.Dir(h.db) }
+	once := func(h *host, code int, text string, flags ...string) {
+		t.Helper()
+		h.run(code, text, append([]string{"replicate", dir(h), s.url, "--exec", "true"}, flags...)...)
+	}
+	a.beside("gone.db").insert("g")
+	s.copyFiles(a.db, a.db+".bak")
+	s.check(os.WriteFile(a.beside("notes.txt").db, []byte("text"), 0o600))
+	a.start("replicate", dir(a), s.url).healthy()
+	b.start("follow", s.url, dir(b)).healthy().beside("gone.db").has("g ")
+	if files := a.status().Files; len(files) != 2 {
+		t.Errorf("replicated: %+v", files)
+	}
+
+	// A deletion is followed, and can be undone.
+	earlier := "--to-time=" + time.Now().Format(time.RFC3339Nano)
+	s.check(os.Remove(a.beside("gone.db").db))
+	s.await("the deletion", func() bool { return !present(b.beside("gone.db").db) })
+	a.insert("b").healthy()
+	b.receives("b")
+	if present(s.restoredDirectory().beside("gone.db").db) || present(a.beside("gone.db-wal").db) {
+		t.Error("the deleted database is still there")
+	}
+	past := s.restoredDirectory(earlier)
+	past.has("a ")
+	past.beside("gone.db").has("g ")
+
+	// A database that cannot be replicated is an alarm, and a damaged stream is replaced.
+	s.check(os.Symlink(past.db, a.beside("link.db").db))
+	a.answers("/health", 503, "link.db is not replicated")
+	s.check(os.Remove(a.beside("link.db").db))
+	s.check(os.RemoveAll(strings.TrimPrefix(a.healthy().status().Files[0].ReplicaURL, "file://")))
+	a.logged("replica is damaged")
+	a.insert("c")
+	b.receives("c")
+	a.answers("/health", 200, `"epoch":1`).stop()
+
+	// A restart continues the streams, and checks each file.
+	streams := a.status().Files[0].ReplicaURL
+	if once(a, 0, "complete=true"); a.status().Files[0].ReplicaURL != streams {
+		t.Error("the restart took a new snapshot")
+	}
+	s.copyFiles(a.db+".bak", a.db)
+	once(a, 4, "stale copy")
+	s.check(os.Remove(a.db))
+	once(a, 0, "restoring")
+	a.has("a b c ")
+	b.run(0, "Nothing was lost", "promote", dir(b), "--planned")
+	b.insert("d").stop()
+	once(a, 4, "superseded")
+
+	once(s.host().insert("other"), 4, "another database")
+	a.run(4, "never overwrites", "restore", s.url, dir(a))
+	s.host().insert("one").once(1, "name a directory")
+	a.run(0, "complete=true", "replicate", dir(past), s.url, "--exec", "true", "--force")
+	s.restoredDirectory().has("a ")
+}

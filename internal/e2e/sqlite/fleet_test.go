@@ -1,0 +1,155 @@
+package sqlite
+
+import (
+	"crypto/rand"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+var fourFiles = []string{"app.db", "cache.db", "queue.db", "cable.db"}
+
+// fleet is a group whose application outlasts errors, and may have several databases.
+type fleet struct {
+	*group
+	files    []string // more than one means a directory
+	promises bool
+	diskMB   int                // of a file system for each host; 0 shares the test's
+	command  func(*host) string // replaces the application
+	token    string
+}
+
+func (s *site) fleet(files ...string) *fleet {
+	f := &fleet{group: s.group(0), files: files, token: filepath.Join(s.TempDir(), "token")}
+	s.check(os.WriteFile(f.token, []byte(rand.Text()), 0o600))
+	return f
+}
+
+// add prepares a host, but does not start it. Its db is the first file.
+func (f *fleet) add() *host {
+	h := f.host()
+	h.env = append(h.env, "COMMIT_LOG="+f.log)
+	disk := filepath.Dir(h.db)
+	if f.diskMB > 0 {
+		if err := syscall.Mount("tmpfs", disk, "tmpfs", 0, fmt.Sprintf("size=%dm", f.diskMB)); err != nil {
+			testenv.SkipMissing(f, "root", "mounting a small file system needs it")
+		}
+		f.Cleanup(func() { _ = syscall.Unmount(disk, syscall.MNT_DETACH) })
+	}
+	h.db = filepath.Join(disk, "storage", f.files[0])
+	f.check(os.Mkdir(filepath.Dir(h.db), 0o700))
+	f.hosts = append(f.hosts, h)
+	return h
+}
+
+// path is the argument DB.
+func (f *fleet) path(h *host) string {
+	if len(f.files) > 1 {
+		return filepath.Dir(h.db)
+	}
+	return h.db
+}
+
+// beside returns another database of the host's directory.
+func (h *host) beside(name string) *host {
+	return &host{site: h.site, db: filepath.Join(filepath.Dir(h.db), name)}
+}
+
+func (f *fleet) application(h *host) string {
+	self, err := os.Executable()
+	f.check(err)
+	command := fmt.Sprintf("'%s' serve", self)
+	for _, name := range f.files {
+		command += " '" + h.beside(name).db + "'"
+	}
+	return command
+}
+
+func (f *fleet) launch(h *host) *host {
+	command := f.application
+	if f.command != nil {
+		command = f.command
+	}
+	args := []string{"run", f.path(h), f.url, "--exec", command(h)}
+	if f.promises {
+		args = append(args, "--token-file", f.token, "--peer-address", h.address)
+	}
+	return h.start(args...)
+}
+
+// start starts one host as the primary and the others as standbys, and returns them when all are ready.
+func (f *fleet) start(size int) []*host {
+	f.Helper()
+	f.launch(f.add()).healthy()
+	for range size - 1 {
+		f.launch(f.add())
+	}
+	f.ready()
+	return f.hosts
+}
+
+// ready waits until every standby could take over.
+func (f *fleet) ready() (s replica.Status) {
+	f.Helper()
+	observer := f.host()
+	defer func() {
+		if f.Failed() {
+			f.Logf("last status: %+v", s)
+		}
+	}()
+	f.await("standbys that are ready", func() bool {
+		s = observer.status()
+		ready := slices.DeleteFunc(slices.Clone(s.Hosts), func(h replica.Host) bool { return !h.Ready || f.promises && !h.Promises })
+		return s.Healthy && s.FailoverReady && len(ready) == len(f.hosts)-1
+	})
+	return s
+}
+
+// commit waits for a new commit to every file, and returns it.
+func (f *fleet) commit() commit {
+	f.Helper()
+	n := len(f.commits())
+	f.await("a commit", func() bool { return len(f.commits()) > n })
+	return f.commits()[n]
+}
+
+// holds requires that each file of the host has every commit so far.
+func (f *fleet) holds(h *host, commits []commit) {
+	f.Helper()
+	for _, name := range f.files {
+		rows := " " + h.beside(name).rows()
+		if i := slices.IndexFunc(commits, func(c commit) bool { return !strings.Contains(rows, " "+c.value+" ") }); i >= 0 {
+			f.Fatalf("%s lacks commit %s", name, commits[i].value)
+		}
+	}
+}
+
+// fill uses up the disk of a host.
+func (h *host) fill() (free func()) {
+	log, err := os.Create(filepath.Join(filepath.Dir(filepath.Dir(h.db)), "log"))
+	h.check(err)
+	for block := make([]byte, 64<<10); err == nil; {
+		_, err = log.Write(block)
+	}
+	h.check(log.Close())
+	return func() { h.check(os.Remove(log.Name())) }
+}
+
+func (h *host) isPrimary() bool {
+	code, _ := h.get("/primary")
+	return code == http.StatusOK
+}
+
+// onS3For is onS3 for a benchmark.
+func onS3For(b *testing.B) *site {
+	return &site{TB: b, url: "s3://" + s3test.Bucket + "/app", litestream: testenv.Litestream(b), s3: s3test.Start(b)}
+}

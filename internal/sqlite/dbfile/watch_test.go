@@ -1,0 +1,56 @@
+package dbfile
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+func TestOverwrittenFileIsNoticed(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "db")
+	d, err := Open(t.Context(), path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer d.Close()
+	step := func(what string, err, want error) {
+		t.Helper()
+		d.CheckOverwritten()
+		if _, got := d.WAL(); err != nil || !errors.Is(got, want) {
+			t.Fatalf("after %s (%v): %v", what, err, got)
+		}
+	}
+	step("the start", errors.Join(d.PrepareWrites(), d.Mark("db", 1)), nil)
+	step("a checkpoint", d.exec("PRAGMA wal_checkpoint"), nil)
+	old, err := os.ReadFile(path)
+	step("a backup", err, nil)
+	step("a restart of the WAL", errors.Join(d.Mark("db", 1), d.exec("PRAGMA wal_checkpoint(TRUNCATE)"), d.Mark("db", 1)), nil)
+	step("a copy", os.WriteFile(path, old, 0o600), ErrReplaced)
+}
+
+const lockTable = `1: POSIX  ADVISORY  READ 10 fe:00:2 128 128
+2: POSIX  ADVISORY  READ 10 fe:00:1 1073741826 1073742335
+3: POSIX  ADVISORY  READ 11 fe:00:2 128 128
+4: POSIX  ADVISORY  READ 11 fe:00:1 1073741826 1073742335
+5: POSIX  ADVISORY  READ 12 08:01:1 1073741826 1073742335
+6: FLOCK  ADVISORY  WRITE 13 fe:00:1 0 EOF
+`
+
+var extraLocks = map[string]int{
+	"": 0,
+	"7: POSIX  ADVISORY  READ 14 fe:00:1 1073741826 1073742335\n":  14,
+	"7: POSIX  ADVISORY  WRITE 11 fe:00:1 1073741824 1073741824\n": 11,
+}
+
+func FuzzExclusiveLocker(f *testing.F) {
+	for line := range extraLocks {
+		f.Add(line)
+	}
+	f.Fuzz(func(t *testing.T, line string) {
+		got := exclusiveLocker(lockTable+line, 1, 2, 10)
+		if want, known := extraLocks[line]; got < 0 || known && got != want {
+			t.Errorf("process %d", got)
+		}
+	})
+}

@@ -1,0 +1,276 @@
+package sqlite
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+)
+
+// A directory is replicated through its catalog, a small database that says how far each of the
+// others is in the bucket. The role loop knows only the catalog. See DESIGN.md.
+const (
+	hiddenDir   = ".holdfast"
+	catalogName = "catalog.db"
+	membersDir  = "files"
+)
+
+var (
+	databaseName = regexp.MustCompile(`(?i)\.(db|db3|sqlite|sqlite3)$`)
+	ignoredName  = regexp.MustCompile(`(?i)(~|\.(bak|backup|old|orig|tmp|` + replicatedLabel + `|` + modifiedLabel + `|old-\d{8}T[\d.]+)|-wal|-shm|-journal)$`)
+)
+
+// rootOf returns the directory whose catalog is at path, or "" for any other file.
+func rootOf(path string) string {
+	root, ok := strings.CutSuffix(path, "/"+hiddenDir+"/"+catalogName)
+	if !ok {
+		return ""
+	}
+	return cmp.Or(root, "/")
+}
+
+// shown is the path that the user gave.
+func (n *node) shown() string { return cmp.Or(n.root, n.Path) }
+
+// walk visits the files under root by their relative names. It skips what is hidden, and our own state.
+func walk(root string, deep bool, visit func(name string, e fs.DirEntry)) {
+	_ = filepath.WalkDir(root, func(path string, e fs.DirEntry, err error) error {
+		name, _ := filepath.Rel(root, path)
+		switch {
+		case err != nil || name == ".":
+		case e.IsDir() && (!deep || strings.HasPrefix(e.Name(), ".") || strings.HasSuffix(name, stateSuffix)):
+			return fs.SkipDir
+		case !e.IsDir() && !strings.HasPrefix(e.Name(), "."):
+			visit(name, e)
+		}
+		return nil
+	})
+}
+
+// candidates returns the files that may be databases. Subdirectories often hold
+// uploads, which holdfast must not change, so there the name must say so.
+func candidates(root string, deep bool) (names []string) {
+	walk(root, deep, func(name string, e fs.DirEntry) {
+		if databaseName.MatchString(name) || e.Type().IsRegular() && !strings.Contains(name, "/") && !ignoredName.MatchString(name) {
+			names = append(names, name)
+		}
+	})
+	return names
+}
+
+// databases returns the names of the databases in the directory. None of them may be open in this process.
+func (n *node) databases() []string {
+	return slices.DeleteFunc(candidates(n.root, true), func(name string) bool {
+		if info, err := os.Lstat(filepath.Join(n.root, name)); err != nil || !info.Mode().IsRegular() {
+			return true
+		}
+		return !isDatabase(filepath.Join(n.root, name))
+	})
+}
+
+// memberState is the path from which a member's state directory takes its name.
+func (n *node) memberState(name string) string {
+	return filepath.Join(n.root, hiddenDir, membersDir, fmt.Sprintf("%.12x", sha256.Sum256([]byte(name))))
+}
+
+// memberFile returns a node that can only work on one file of the directory.
+func (n *node) memberFile(name string) *node {
+	m := &node{Options: n.Options, parent: n, clock: n.clock}
+	m.Path, m.Exec, m.Log, m.disk = filepath.Join(n.root, name), "", n.Log.With("file", name), localDisk{m}
+	return m
+}
+
+// openMember also locks the file's state directory, and points it at the streams of an epoch.
+func (n *node) openMember(name string, epoch uint64) (m *node, err error) {
+	m = n.memberFile(name)
+	m.useEpoch(epoch)
+	if err := os.MkdirAll(filepath.Dir(n.memberState(name)), 0o700); err != nil {
+		return nil, err
+	}
+	if m.dir, err = lockStateDir(n.memberState(name)); errors.Is(err, ErrInvalid) { // it describes only a copy
+		_ = os.RemoveAll(n.memberState(name) + stateSuffix)
+		m.dir, err = lockStateDir(n.memberState(name))
+	}
+	return m, err
+}
+
+func (n *node) useEpoch(epoch uint64) {
+	n.replica, n.Bucket.URL = n.parent.replica.Streams(epoch), strings.TrimSuffix(n.parent.Bucket.URL, "/")+"/"+replica.StreamsDir(epoch)
+}
+
+// streamOf returns what stands for an epoch in the marker and the replica of one file.
+func streamOf(database, name string, stream uint64) *replica.Epoch {
+	return &replica.Epoch{Database: database + "/" + name, Number: stream}
+}
+
+// directoryDisk is a directory while it has no role.
+type directoryDisk struct{ localDisk }
+
+// present counts databases that holdfast has never seen, so that they are not replaced unasked.
+func (d directoryDisk) present() bool {
+	return exists(d.Path) || d.dir.Role == "" && len(d.databases()) > 0
+}
+
+func (d directoryDisk) inUse() bool {
+	return slices.ContainsFunc(d.databases(), func(name string) bool { return dbfile.InUse(filepath.Join(d.root, name)) })
+}
+
+func (d directoryDisk) inspect(ctx context.Context, e *evidence) (err error) {
+	if e.empty = true; exists(d.Path) {
+		err = d.localDisk.inspect(ctx, e)
+	}
+	e.empty = e.empty && len(d.databases()) == 0
+	return err
+}
+
+func (d directoryDisk) entries(ctx context.Context) ([]dbfile.Entry, error) {
+	if !exists(d.Path) {
+		return nil, nil
+	}
+	db, err := dbfile.Open(ctx, d.Path)
+	if err != nil {
+		return nil, err
+	}
+	defer db.Close()
+	return db.Catalog()
+}
+
+// withMember runs f on the file of an entry.
+func (n *node) withMember(e dbfile.Entry, f func(m *node) error) error {
+	m, err := n.openMember(e.Name, e.Epoch)
+	if err != nil {
+		return err
+	}
+	defer m.dir.close()
+	return f(m)
+}
+
+// admitMembers compares each file with the catalog, which has been admitted. It restores those that are missing or stale.
+func (d directoryDisk) admitMembers(ctx context.Context, catalog evidence) error {
+	entries, err := d.entries(ctx)
+	for _, entry := range entries {
+		if err != nil {
+			break
+		}
+		err = d.withMember(entry, func(m *node) error {
+			switch {
+			case d.Force && d.dir.Role == roleStandby && m.dir.Updating:
+				return refuse("%s is a torn standby: run without --force to restore it again", m.Path)
+			case d.Force:
+				return nil
+			case exists(m.Path):
+				err := m.admitMember(ctx, entry, catalog)
+				stale := errors.Is(err, ErrRefused) || errors.Is(err, dbfile.ErrNotDatabase) || errors.Is(err, dbfile.ErrCorrupt)
+				if !stale || !d.automatic && (!errors.Is(err, errStale) || d.Exec == "") {
+					return err
+				}
+				m.Log.Warn("local file is not the newest state", "error", err)
+			}
+			if err := m.setAside(datedLabel()); err != nil {
+				return err
+			}
+			_, err := m.restoreEntry(ctx, entry, time.Time{}, m.installMember)
+			return err
+		})
+	}
+	return err
+}
+
+// admitMember applies admit to one file. It returns errStale for one that only lost the end of its WAL.
+func (n *node) admitMember(ctx context.Context, entry dbfile.Entry, catalog evidence) error {
+	e := evidence{current: streamOf(catalog.marker.Database, entry.Name, entry.Stream), uploaded: entry.WAL, node: n.dir.Node}
+	e.beat = replica.Heartbeat{State: replica.Running, Revision: entry.Revision, Checkpoint: entry.Checkpoint, Complete: catalog.beat.Complete}
+	if catalog.current != nil && catalog.current.Node == catalog.node {
+		e.current.Node = e.node
+	}
+	if err := n.disk.inspect(ctx, &e); err != nil {
+		return err
+	}
+	v := admit(e)
+	if v == admitted || e.marker.Database == e.current.Database && e.marker.Epoch > entry.Stream { // its next stream had begun
+		return nil
+	}
+	p, err := n.replica.Near(ctx, replica.Position{Epoch: entry.Stream, TXID: entry.TXID}, time.Time{})
+	if err == nil {
+		err = n.requireEqual(ctx, p)
+	}
+	if errors.Is(err, ErrRefused) && v == truncated {
+		return classified{err, errStale}
+	}
+	return err
+}
+
+// restoreEntry restores one database of a directory to a temporary file, and passes that to use.
+func (n *node) restoreEntry(ctx context.Context, e dbfile.Entry, at time.Time, use func(file string) error) (replica.Point, error) {
+	p, err := n.replica.Near(ctx, replica.Position{Epoch: e.Stream, TXID: e.TXID}, at)
+	if err == nil {
+		err = n.withRestored(ctx, p, use)
+	}
+	if err != nil {
+		return p, fmt.Errorf("%s: %w", e.Name, err)
+	}
+	return p, nil
+}
+
+func (n *node) installMember(file string) error {
+	if err := os.MkdirAll(filepath.Dir(n.Path), 0o777); err != nil {
+		return err
+	}
+	return n.install(file)
+}
+
+// stagedEnd also requires that the catalog names every database with its last commit.
+func (d directoryDisk) stagedEnd(ctx context.Context) (replica.Position, bool) {
+	end, ok := d.localDisk.stagedEnd(ctx)
+	entries, err := d.entries(ctx)
+	for _, name := range d.databases() {
+		i := slices.IndexFunc(entries, func(e dbfile.Entry) bool { return e.Name == name })
+		ok = ok && err == nil && i >= 0 && d.withMember(entries[i], func(m *node) error {
+			if at, whole := m.disk.stagedEnd(ctx); !whole || at != (replica.Position{Epoch: entries[i].Stream, TXID: entries[i].TXID}) {
+				return errStale
+			}
+			return nil
+		}) == nil
+	}
+	return end, ok
+}
+
+// setAside renames every database. The catalog goes last, and holds nothing worth keeping.
+func (d directoryDisk) setAside(label string) error {
+	entries, _ := d.entries(context.Background())
+	names := d.databases()
+	for _, e := range entries { // what is at their paths may no longer be a database
+		names = append(names, e.Name)
+	}
+	for _, name := range names {
+		if err := d.memberFile(name).setAside(label); err != nil {
+			return err
+		}
+	}
+	return errors.Join(os.RemoveAll(filepath.Join(d.root, hiddenDir, membersDir)), removeDatabase(d.Path))
+}
+
+func (d directoryDisk) remove(label string) (err error) {
+	if label == "" {
+		return removeDatabase(d.Path)
+	}
+	for _, path := range d.keptFiles()[label] {
+		err = errors.Join(err, removeDatabase(path))
+	}
+	return err
+}
+
+func (d directoryDisk) openCopy(s *standby) standbyCopy {
+	return &directoryCopy{localCopy: localCopy{s}, members: map[string]*standby{}}
+}

@@ -1,0 +1,314 @@
+package sqlite
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+)
+
+const (
+	scanPeriod = 250 * time.Millisecond
+	maxMembers = 100 // each has a Litestream process
+
+	// deleteAfter is how long a database's path must stay empty. A file that appears there sooner
+	// is what an application makes of a database that a script has removed.
+	deleteAfter = 3 * time.Second
+)
+
+// fileSet is the databases of a directory during one epoch of a primary. It finds them,
+// and records their progress in the catalog. A nil fileSet is that of a single file.
+type fileSet struct {
+	monitor  *monitor // of the catalog
+	previous []replica.Stream
+	started  chan error
+
+	scanning sync.Mutex
+	nested   []string // the candidates in subdirectories
+	nextWalk time.Time
+
+	mu      sync.Mutex
+	members map[string]*member
+	waiting map[string]waitingFile
+	retired map[uint64]time.Time // streams
+	fault   error                // a database was lost
+	progress
+}
+
+// waitingFile is a database that cannot be replicated yet.
+type waitingFile struct {
+	since time.Time
+	cause error
+}
+
+func newFileSet(m *monitor) *fileSet {
+	if m.p.root == "" {
+		return nil
+	}
+	return &fileSet{
+		monitor: m, started: make(chan error, 1), progress: progress{began: time.Now()},
+		members: map[string]*member{}, waiting: map[string]waitingFile{}, retired: map[uint64]time.Time{},
+	}
+}
+
+func (s *fileSet) update(change func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	change()
+}
+
+// list returns the members by name.
+func (s *fileSet) list() (members []*member) {
+	if s != nil {
+		s.update(func() { members = slices.Collect(maps.Values(s.members)) })
+	}
+	slices.SortFunc(members, func(a, b *member) int { return strings.Compare(a.name, b.name) })
+	return members
+}
+
+func (s *fileSet) run(ctx context.Context) {
+	if s == nil {
+		return
+	}
+	entries, err := s.monitor.p.db.Catalog()
+	s.update(func() { s.saved, s.fault = entries, err })
+	if err == nil {
+		s.scan(ctx, scanFirst)
+	}
+	s.update(func() {
+		for _, e := range entries {
+			err = cmp.Or(err, s.waiting[e.Name].cause)
+		}
+	})
+	s.started <- err
+	var jobs sync.WaitGroup
+	jobs.Go(func() { every(ctx, scanPeriod, func() { s.scan(ctx, scanRoutine) }) })
+	jobs.Go(func() { every(ctx, samplePeriod, s.record) })
+	jobs.Wait()
+	for _, f := range s.list() {
+		jobs.Go(f.close)
+	}
+	jobs.Wait()
+}
+
+// awaitStart returns once the databases are open, so that the application cannot lock holdfast out.
+func (s *fileSet) awaitStart() error {
+	if s == nil {
+		return nil
+	}
+	return <-s.started
+}
+
+type scanKind int
+
+const (
+	scanFirst scanKind = iota
+	scanRoutine
+	scanLast // after the application has ended
+)
+
+// scan lets go of the databases that were deleted, and starts to replicate the new ones.
+func (s *fileSet) scan(ctx context.Context, kind scanKind) {
+	s.scanning.Lock()
+	defer s.scanning.Unlock()
+	began, root := time.Now(), s.monitor.p.root
+	s.checkMembers(kind)
+	if kind != scanRoutine || began.After(s.nextWalk) { // a large tree takes a fiftieth of the time
+		s.nested = slices.DeleteFunc(candidates(root, true), func(name string) bool { return !strings.Contains(name, "/") })
+		s.nextWalk = time.Now().Add(50 * time.Since(began))
+	}
+	names, known := slices.Concat(candidates(root, false), s.nested), map[string]dbfile.Entry{}
+	var before map[string]waitingFile
+	s.update(func() {
+		for _, e := range s.saved {
+			known[e.Name], names = e, append(names, e.Name)
+		}
+		before = maps.Clone(s.waiting)
+	})
+	var starts sync.WaitGroup
+	var seen []os.FileInfo
+	members, waiting := s.list(), map[string]waitingFile{}
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
+		info, found, err := s.examine(name, members)
+		if !found && (known[name].Name == "" || info == nil) || slices.ContainsFunc(seen, func(other os.FileInfo) bool { return os.SameFile(info, other) }) {
+			continue
+		}
+		if seen = append(seen, info); len(members)+len(seen) > maxMembers {
+			err = fmt.Errorf("a directory can have %d databases", maxMembers)
+		}
+		file := waitingFile{cmp.Or(before[name].since, began), cmp.Or(err, before[name].cause, errors.New("it is being opened"))}
+		if s.update(func() { s.waiting[name], waiting[name] = file, file }); err == nil {
+			starts.Go(func() { s.adopt(ctx, name, known[name], kind) })
+		}
+	}
+	starts.Wait()
+	s.update(func() {
+		maps.DeleteFunc(s.waiting, func(name string, _ waitingFile) bool { return waiting[name].cause == nil })
+	})
+}
+
+// examine reports whether name is a database that has no member. It returns no info for a member's file, or for none.
+func (s *fileSet) examine(name string, members []*member) (info os.FileInfo, found bool, err error) {
+	path := filepath.Join(s.monitor.p.root, name)
+	// Opening a member's file, under any name, would drop this process's locks on it.
+	if info, err = os.Stat(path); err != nil || !info.Mode().IsRegular() || slices.ContainsFunc(members, func(f *member) bool { return f.name == name || f.db.Is(info) }) {
+		return nil, false, nil
+	}
+	found, err = dbfile.Sniff(path)
+	return info, found || errors.Is(err, fs.ErrPermission) && databaseName.MatchString(name), err
+}
+
+func (s *fileSet) adopt(ctx context.Context, name string, known dbfile.Entry, kind scanKind) {
+	f, err := s.startMember(ctx, name, known)
+	s.update(func() {
+		file := s.waiting[name]
+		if err != nil {
+			if file.cause.Error() != err.Error() {
+				s.monitor.p.Log.Warn("cannot replicate a database", "file", name, "error", err)
+			}
+			s.waiting[name] = waitingFile{file.since, err}
+			return
+		}
+		if kind != scanFirst && known.Name == "" {
+			f.through = file.since.Add(-scanPeriod) // it did not exist before
+		}
+		s.members[name] = f
+		delete(s.waiting, name)
+	})
+}
+
+// checkMembers tells a database that the application has deleted from one that was lost.
+func (s *fileSet) checkMembers(kind scanKind) {
+	var missing []*member
+	var fault error
+	members := s.list()
+	for _, f := range members {
+		_, err := f.db.WAL()
+		s.update(func() {
+			if !errors.Is(err, dbfile.ErrReplaced) {
+				f.lost = time.Time{}
+			} else if f.lost = cmp.Or(f.lost, time.Now()); exists(f.Path) {
+				fault = err
+			} else {
+				missing = append(missing, f)
+			}
+		})
+	}
+	for _, f := range missing {
+		_, err := f.db.WAL()
+		if len(missing) == len(members) { // no application deletes all that it has
+			fault = err
+		} else if fault == nil && (kind == scanLast || time.Since(f.lost) > deleteAfter) {
+			if f.halt(); f.db.Shared() {
+				s.update(func() { s.fault = err })
+			} else {
+				s.drop(f)
+			}
+		}
+	}
+	s.update(func() { s.misplaced = fault })
+}
+
+func (s *fileSet) drop(f *member) {
+	f.Log.Warn("database was deleted, and the standbys delete it too; `holdfast sqlite restore --to-time` brings it back")
+	f.db.Release()
+	f.dir.close()
+	_ = os.RemoveAll(f.dir.path(""))
+	s.retire(f.current.Load().epoch.Number)
+	s.update(func() { delete(s.members, f.name) })
+}
+
+func (s *fileSet) retire(stream uint64) { s.update(func() { s.retired[stream] = time.Now() }) }
+
+// prune deletes the streams that were replaced before cutoff.
+func (s *fileSet) prune(ctx context.Context, cutoff time.Time) error {
+	if s == nil {
+		return nil
+	}
+	var retired map[uint64]time.Time
+	s.update(func() {
+		for _, e := range s.saved { // its successor has no snapshot yet
+			if _, ok := s.retired[e.Stream]; ok {
+				s.retired[e.Stream] = time.Now().Add(prunePeriod)
+			}
+		}
+		retired = maps.Clone(s.retired)
+	})
+	for stream, at := range retired {
+		if at.Add(prunePeriod).Before(cutoff) {
+			if err := s.monitor.p.replica.DeleteStream(ctx, s.monitor.epoch.Number, stream); err != nil {
+				return err
+			}
+			s.update(func() { delete(s.retired, stream) })
+		}
+	}
+	return nil
+}
+
+// inPlace fails if a database was lost.
+func (s *fileSet) inPlace() (err error) {
+	if s != nil {
+		s.update(func() { err = cmp.Or(s.fault, s.misplaced) })
+	}
+	return err
+}
+
+// check returns the worst fault of any database.
+func (s *fileSet) check(bucketWorks bool) error {
+	worst := s.inPlace()
+	for _, f := range s.list() {
+		if err := cmp.Or(mayWrite(f.Path), f.current.Load().uploadFault(bucketWorks)); faultOf(err) > faultOf(worst) {
+			worst = err
+		}
+	}
+	return worst
+}
+
+// finish marks the end of every database. It fails if one cannot be replicated.
+func (s *fileSet) finish(ctx context.Context) (err error) {
+	if s == nil {
+		return nil
+	}
+	s.scan(ctx, scanLast)
+	for _, f := range s.list() {
+		err = cmp.Or(err, f.finish())
+	}
+	s.update(func() {
+		for name, file := range s.waiting {
+			err = cmp.Or(err, fmt.Errorf("%s is not replicated: %w", name, file.cause))
+		}
+	})
+	return cmp.Or(s.inPlace(), err)
+}
+
+// audit fails if a file of any stream is missing or damaged.
+func (s *fileSet) audit(ctx context.Context) error {
+	for _, f := range s.list() {
+		m := f.current.Load()
+		if _, err := m.auditor.Audit(ctx, m.position(), replica.Minimal, 64<<20); err != nil {
+			return fmt.Errorf("%s: %w", f.name, err)
+		}
+	}
+	return nil
+}
+
+// verifiedEarlier returns the files of a stream that the last run has read back.
+func (s *fileSet) verifiedEarlier(e dbfile.Entry) []replica.Verified {
+	for _, stream := range s.previous {
+		if stream.Number == e.Stream {
+			return stream.Verified
+		}
+	}
+	return nil
+}
