@@ -25,7 +25,7 @@ type directoryCopy struct {
 	entries []dbfile.Entry
 	read    replica.Position // of the catalog when entries were read
 
-	restoring sync.Mutex // each restore needs space for a copy
+	restoring sync.Mutex // each restore needs space for a copy, so large ones take turns
 }
 
 func (c *directoryCopy) advance(ctx context.Context, limit uint64) error {
@@ -145,8 +145,10 @@ func (c *directoryCopy) restoreMember(ctx context.Context, e dbfile.Entry, m *st
 		return err
 	}
 	c.markUnready()
-	c.restoring.Lock()
-	defer c.restoring.Unlock()
+	if databaseSize(p) > c.dir.free()/int64(2*len(c.entries)) {
+		c.restoring.Lock()
+		defer c.restoring.Unlock()
+	}
 	if m.dir.Role != roleStandby { // the file at its path never was a copy
 		err = m.setAside(datedLabel())
 	}
@@ -154,6 +156,9 @@ func (c *directoryCopy) restoreMember(ctx context.Context, e dbfile.Entry, m *st
 		err = m.restore(ctx, fmt.Sprint(e.Epoch), p)
 	}
 	if err != nil {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.restores++
 		return fmt.Errorf("%s: %w", e.Name, err)
 	}
 	return nil

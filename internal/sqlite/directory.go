@@ -98,7 +98,7 @@ func (n *node) openMember(name string, epoch uint64) (m *node, err error) {
 	if err := os.MkdirAll(filepath.Dir(n.memberState(name)), 0o700); err != nil {
 		return nil, err
 	}
-	if m.dir, err = lockStateDir(n.memberState(name)); errors.Is(err, ErrInvalid) { // it describes only a copy
+	if m.dir, err = lockStateDir(n.memberState(name)); errors.Is(err, errStateDamaged) { // it describes only a copy
 		_ = os.RemoveAll(n.memberState(name) + stateSuffix)
 		m.dir, err = lockStateDir(n.memberState(name))
 	}
@@ -119,7 +119,7 @@ type directoryDisk struct{ localDisk }
 
 // present counts databases that holdfast has never seen, so that they are not replaced unasked.
 func (d directoryDisk) present() bool {
-	return exists(d.Path) || d.dir.Role == "" && len(d.databases()) > 0
+	return exists(d.Path) || (d.dir.Role == "" || d.Force) && len(d.databases()) > 0
 }
 
 func (d directoryDisk) inUse() bool {

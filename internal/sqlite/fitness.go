@@ -18,12 +18,13 @@ import (
 )
 
 const (
-	fitnessPoll = 250 * time.Millisecond
-	probeSize   = 256 << 10
-	probeLimit  = 30 * time.Second // a disk that is only busy answers sooner
-	reserveFile = "reserve"
-	reserveSize = 32 << 20
-	resignFlush = 2 * time.Second // without progress of the last upload
+	fitnessPoll   = 250 * time.Millisecond
+	probeSize     = 256 << 10
+	probeLimit    = 30 * time.Second // a disk that is only busy answers sooner
+	reserveFile   = "reserve"
+	reserveSize   = 32 << 20
+	slowestUpload = 64 << 10        // bytes per second
+	resignFlush   = 2 * time.Second // without progress of the last upload
 )
 
 var (
@@ -84,14 +85,39 @@ func (m *monitor) check() error {
 	return slices.MaxFunc(faults, func(a, b error) int { return cmp.Compare(faultOf(a), faultOf(b)) })
 }
 
-// uploadFault ignores an upload that is only slow, or that waits for the application.
-func (m *monitor) uploadFault(bucketWorks bool) (err error) {
+// uploadFault ignores an upload that is only slow, or that waits for the application. Litestream
+// may repeat a failing request for minutes without an error, so the file's size limits its time too.
+func (m *monitor) uploadFault(bucketWorks bool) error {
+	var cause error
+	var lag, stuck, still time.Duration
+	var txid uint64
 	m.update(func() {
-		if now := time.Now(); m.syncErr != nil && m.tracker.lag(now) > m.p.MaxLag && bucketWorks && !m.locked && now.Sub(m.moved) > requestTimeout {
-			err = fmt.Errorf("%w: %w", errUpload, m.syncErr)
+		now := time.Now()
+		if bucketWorks && !m.locked {
+			lag = m.tracker.lag(now)
 		}
+		cause, txid, stuck, still = m.syncErr, m.txid, min(lag, now.Sub(m.advanced)), now.Sub(m.moved)
 	})
-	return err
+	if stuck <= m.p.MaxLag {
+		return nil
+	}
+	if cause == nil || still < requestTimeout {
+		size := fileSize(m.p.stagedFile(m.epoch.Number, txid+1))
+		if size == 0 { // Litestream may be writing a snapshot
+			size = fileSize(m.p.Path) + fileSize(m.p.Path+"-wal")
+		}
+		if stuck < m.p.MaxLag+time.Duration(size/slowestUpload)*time.Second {
+			return nil
+		}
+	}
+	return fmt.Errorf("%w: %w", errUpload, cmp.Or(cause, fmt.Errorf("none has finished for %s", stuck.Round(time.Second))))
+}
+
+func fileSize(path string) int64 {
+	if info, err := os.Stat(path); err == nil {
+		return info.Size()
+	}
+	return 0
 }
 
 func mayWrite(path string) error {
@@ -149,7 +175,7 @@ func (p *diskProbe) result(test func() error) error {
 }
 
 func (d localDisk) writable() error {
-	if !d.dir.inPlace() {
+	if !d.dir.inPlace() || !exists(d.dir.path(controlSocket)) {
 		return fmt.Errorf("%s %w", d.dir.path(""), errStateLost)
 	}
 	return d.probe.result(func() error {

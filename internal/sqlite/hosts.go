@@ -113,7 +113,7 @@ func (m *monitor) readiness() replica.Readiness {
 	r := replica.Assess(m.epoch, beat, w.sightings(now))
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if r.Ready || w.lastGood.IsZero() {
+	if !r.Alarm || w.lastGood.IsZero() {
 		w.lastGood = now
 	}
 	r.Alarm = r.Alarm && now.Sub(w.lastGood) > max(readinessGrace, 5*m.timing.report)

@@ -200,7 +200,12 @@ func (n *node) lock(ctx context.Context) (err error) {
 	for logged := false; ; logged = true {
 		stopping := func() bool { return exists(filepath.Join(n.Path+stateSuffix, stoppingFile)) }
 		wasStopping := stopping()
-		if n.dir, err = lockStateDir(n.Path); !errors.Is(err, errManaged) || ctx.Err() != nil || !n.automatic && !wasStopping && !stopping() {
+		if n.dir, err = lockStateDir(n.Path); n.automatic && errors.Is(err, errStateDamaged) { // the file is then judged as a stranger's
+			n.Log.Warn("removing a damaged state file", "error", err)
+			_ = os.Remove(filepath.Join(n.Path+stateSuffix, stateFile))
+			n.dir, err = lockStateDir(n.Path)
+		}
+		if !errors.Is(err, errManaged) || ctx.Err() != nil || !n.automatic && !wasStopping && !stopping() {
 			return err
 		}
 		if !logged {

@@ -147,7 +147,7 @@ func (s *standby) record(began time.Time, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.position, s.failure = s.dir.Position, err; err == nil {
-		s.ready, s.current = true, began
+		s.ready, s.current, s.restores = true, began, 0
 	}
 }
 

@@ -72,7 +72,10 @@ type stateDir struct {
 	stopping bool
 }
 
-var errManaged = errors.New("another holdfast process manages")
+var (
+	errManaged      = errors.New("another holdfast process manages")
+	errStateDamaged = errors.New("damaged")
+)
 
 func lockStateDir(db string) (*stateDir, error) {
 	if err := os.Mkdir(db+stateSuffix, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
@@ -164,7 +167,7 @@ func readState(db string) (s state, err error) {
 		return s, invalid("%s has format version %d: upgrade holdfast", path, s.Version)
 	}
 	if err != nil || s.Node == "" || s.Role != rolePrimary && s.Role != roleStandby {
-		return s, invalid("%s is damaged: remove it and start again", path)
+		return s, invalid("%s is %w: remove it and start again", path, errStateDamaged)
 	}
 	return s, nil
 }

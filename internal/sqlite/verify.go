@@ -59,7 +59,7 @@ func (m *monitor) verifyNext(ctx context.Context) bool {
 	m.update(func() {
 		for i := 0; i < len(errs) && err == nil; i++ {
 			if err = errs[i]; err == nil && uint64(headers[i].MaxTXID) > m.txid {
-				m.txid = uint64(headers[i].MaxTXID)
+				m.txid, m.advanced = uint64(headers[i].MaxTXID), time.Now()
 				m.tracker.confirm(dbfile.PositionOf(headers[i]))
 			}
 		}

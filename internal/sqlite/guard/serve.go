@@ -41,6 +41,7 @@ func Serve() error {
 	if err != nil {
 		return events.Encode(event{Error: err.Error()})
 	}
+	_ = os.Chdir("/")
 	_ = events.Encode(event{PID: pid})
 	go func() {
 		awaitEnd(orders, first.Until)

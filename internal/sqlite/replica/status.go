@@ -63,7 +63,11 @@ func (r *Replica) Status(ctx context.Context, verify bool) (Status, error) {
 		return err
 	})
 	beat, lag, err := r.currentHeartbeat(ctx, e)
-	if err := cmp.Or(err, reports.Wait()); err != nil {
+	read := time.Now()
+	if err = cmp.Or(err, reports.Wait()); err == nil && time.Since(read) > HeartbeatInterval { // a silent host took that long
+		beat, lag, err = r.currentHeartbeat(ctx, e)
+	}
+	if err != nil {
 		return Status{}, err
 	}
 	s := Status{
@@ -87,7 +91,7 @@ func (r *Replica) Status(ctx context.Context, verify bool) (Status, error) {
 	if !alive && !beat.Complete && !s.Through.IsZero() {
 		s.Lag = max(s.Lag, time.Since(s.Through).Seconds())
 	}
-	s.addHosts(e, beat, others)
+	s.addHosts(e, beat, alive, others)
 	objects, err := r.List(ctx, "", "")
 	for _, o := range objects {
 		if s.Bytes += o.Size; strings.HasPrefix(o.Key, KeptDir) {
@@ -99,11 +103,11 @@ func (r *Replica) Status(ctx context.Context, verify bool) (Status, error) {
 }
 
 // addHosts sets the fields of s that describe the hosts.
-func (s *Status) addHosts(e *Epoch, beat Heartbeat, others []Sighting) {
+func (s *Status) addHosts(e *Epoch, beat Heartbeat, alive bool, others []Sighting) {
 	primary := Host{Host: e.Host, Node: e.Node, Role: RolePrimary, Reported: beat.Time, Position: Position{e.Number, beat.TXID}, Lag: s.Lag}
 	if beat.State == Stopped {
 		primary.Role = RoleStopped
-	} else if !beat.Alive() {
+	} else if !alive {
 		primary.Role, beat.State = "unknown", Stopped
 	}
 	r := Assess(e, beat, others)

@@ -23,7 +23,7 @@ var guards = []guard{
 	{"major upgrade", []string{"e2e/upgrade.TestUpgradeThenFailOverAndRestore", "e2e/upgrade.TestPrimaryLost/installing"}},
 	{"pooled switchover under load", []string{"e2e/proxy.TestProxy/switchover"}},
 	{"pooled clients share no session state", []string{"e2e/proxy.TestProxy/pool/isolation", "e2e/proxy.TestProxy/pool/equals_direct"}},
-	{"SQLite failover", []string{"e2e/sqlite.TestAutomaticFailover/partition"}},
+	{"SQLite failover", []string{"e2e/sqlite.TestAutomaticFailover/partition", "e2e/sqlite.TestSecondFailure", "e2e/sqlite.TestDirectoryFailsOverTogether"}},
 	{"simulator mutations", []string{"cluster/sim.TestMutationSample"}},
 }
 
