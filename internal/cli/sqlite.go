@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -82,7 +83,7 @@ func newSQLiteWatchdogCmd() *cobra.Command {
 		Short:  "Run the application, and kill it at the end of its lease",
 		Hidden: true,
 		Args:   cobra.NoArgs,
-		RunE:   func(*cobra.Command, []string) error { return guard.Serve() },
+		RunE:   func(*cobra.Command, []string) error { return guard.Serve(os.Environ()) },
 	}
 }
 
@@ -243,7 +244,7 @@ func newSQLiteStatusCmd(env Env) *cobra.Command {
 		Use:   "status URL",
 		Short: "Show the hosts, the replica's lag, and whether a failover would work",
 		Long: `Compare the primary's heartbeat with the files in the bucket, and read those that the primary has not verified.
-It needs only read access. It waits for the next heartbeat and for the standbys' next reports, usually for two seconds.
+It needs only read access. It waits for the next heartbeat and for the standbys' next reports, usually for about three seconds.
 The exit code is 0 if replication is healthy, 3 for an alarm, and 2 if the bucket is unreachable.`,
 		Example: `  holdfast sqlite status s3://backups/app`,
 		Args:    wantArgs(1, 1),

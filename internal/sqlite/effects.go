@@ -143,15 +143,12 @@ func (c localCopy) canLead(ctx context.Context) error {
 	return cmp.Or(mayWrite(c.Path), c.makeRoom(ctx, info.Size(), "the first snapshot"), c.checkPrograms(ctx))
 }
 
-// checkReaders tries the lock only if it has seen a transaction for a while, because that delays other readers.
+// checkReaders seldom waits again for a transaction that has outlasted one attempt, because that delays other readers.
 func (c localCopy) checkReaders() error {
-	switch {
-	case !c.file.Locked():
-		c.readerCheck, c.readerErr = time.Time{}, nil
-	case c.readerCheck.IsZero():
-		c.readerCheck = time.Now().Add(time.Second / 2)
-	case time.Now().After(c.readerCheck):
-		c.readerErr, c.readerCheck = c.file.Hold(), time.Now().Add(10*time.Second)
+	if !c.file.Locked() {
+		c.readerErr = nil
+	} else if c.readerErr == nil || time.Since(c.readerCheck) > 10*time.Second {
+		c.readerErr, c.readerCheck = c.file.Hold(), time.Now()
 		c.file.Release()
 	}
 	return c.readerErr

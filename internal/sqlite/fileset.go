@@ -34,9 +34,9 @@ type fileSet struct {
 	previous []replica.Stream
 	started  chan error
 
-	scanning sync.Mutex
-	nested   []string // the candidates in subdirectories
-	nextWalk time.Time
+	scanning           sync.Mutex
+	nested             []string // the candidates in subdirectories
+	nextScan, nextWalk time.Time
 
 	mu      sync.Mutex
 	members map[string]*member
@@ -123,7 +123,9 @@ func (s *fileSet) scan(ctx context.Context, kind scanKind) {
 	s.scanning.Lock()
 	defer s.scanning.Unlock()
 	began, root := time.Now(), s.monitor.p.root
-	s.checkMembers(kind)
+	if s.checkMembers(kind); kind == scanRoutine && began.Before(s.nextScan) {
+		return
+	}
 	if kind != scanRoutine || began.After(s.nextWalk) { // a large tree takes a fiftieth of the time
 		s.nested = slices.DeleteFunc(candidates(root, true), func(name string) bool { return !strings.Contains(name, "/") })
 		s.nextWalk = time.Now().Add(50 * time.Since(began))
@@ -152,6 +154,7 @@ func (s *fileSet) scan(ctx context.Context, kind scanKind) {
 			starts.Go(func() { s.adopt(ctx, name, known[name], kind) })
 		}
 	}
+	s.nextScan = time.Now().Add(min(10*time.Since(began), 5*time.Second)) // later than the next tick only among thousands of files
 	starts.Wait()
 	s.update(func() {
 		maps.DeleteFunc(s.waiting, func(name string, _ waitingFile) bool { return waiting[name].cause == nil })
@@ -165,7 +168,9 @@ func (s *fileSet) examine(name string, members []*member) (info os.FileInfo, fou
 	if info, err = os.Stat(path); err != nil || !info.Mode().IsRegular() || slices.ContainsFunc(members, func(f *member) bool { return f.name == name || f.db.Is(info) }) {
 		return nil, false, nil
 	}
-	found, err = dbfile.Sniff(path)
+	if found, err = dbfile.Sniff(path); !found && err == nil && info.Size() > 0 && exists(path+"-wal") {
+		return info, true, fmt.Errorf("it has a WAL, but is %w or is encrypted", dbfile.ErrNotDatabase)
+	}
 	return info, found || errors.Is(err, fs.ErrPermission) && databaseName.MatchString(name), err
 }
 

@@ -155,14 +155,14 @@ type diskProbe struct {
 	err     error
 }
 
-// result returns the last result, and starts a new test if that is a second old.
+// result returns the last result, and starts a new test if that is old.
 func (p *diskProbe) result(test func() error) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch age := time.Since(p.began); {
 	case p.running && age > probeLimit:
 		return fmt.Errorf("the disk has not finished a write for %s", age.Round(time.Second))
-	case !p.running && age > time.Second-fitnessPoll/2:
+	case !p.running && age > 3*fitnessPoll/2:
 		p.began, p.running = time.Now(), true
 		go func() {
 			err := test()

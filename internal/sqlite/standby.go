@@ -102,7 +102,7 @@ func (s *standby) pause(ctx context.Context, d time.Duration, advice <-chan fail
 	if d <= 0 { // a standby that is always behind must still take requests
 		d = time.Millisecond
 	}
-	for end, check := time.After(d), time.Tick(time.Second); ; {
+	for end, check := time.After(d), time.Tick(reportPoll); ; {
 		select {
 		case <-ctx.Done():
 			return true, nil

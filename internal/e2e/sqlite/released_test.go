@@ -143,7 +143,7 @@ func TestReleasedHostBesideTodays(t *testing.T) {
 		current.stop()
 		f.launch(current)
 		f.launch(f.add())
-		f.ready()
+		f.replicated()
 		old.stop()
 		primary := f.primary(old)
 		old.automatic("--exec", f.application(old))

@@ -22,7 +22,7 @@ const (
 
 // Serve is the guard. It runs the application, kills it at the end of its lease or when
 // holdfast ends, and returns once no descendant is left.
-func Serve() error {
+func Serve(environ []string) error {
 	var st unix.Stat_t
 	if unix.Fstat(ordersFD, &st) != nil || st.Mode&unix.S_IFMT != unix.S_IFIFO {
 		return errors.New("only holdfast itself runs this command")
@@ -37,7 +37,7 @@ func Serve() error {
 	if err := orders.Decode(&first); err != nil {
 		return err
 	}
-	pid, err := launch(first)
+	pid, err := launch(first, environ)
 	if err != nil {
 		return events.Encode(event{Error: err.Error()})
 	}
@@ -67,7 +67,7 @@ func Serve() error {
 	}
 }
 
-func launch(o order) (pid int, err error) {
+func launch(o order, environ []string) (pid int, err error) {
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		return 0, fmt.Errorf("become a subreaper: %w", err)
 	}
@@ -76,7 +76,7 @@ func launch(o order) (pid int, err error) {
 	}
 	// A new session, because a background group would be stopped for reading the terminal.
 	return syscall.ForkExec("/bin/sh", []string{"/bin/sh", "-c", o.Command}, &syscall.ProcAttr{
-		Env: os.Environ(), Files: []uintptr{0, 1, 2}, Sys: &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL},
+		Env: environ, Files: []uintptr{0, 1, 2}, Sys: &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL},
 	})
 }
 

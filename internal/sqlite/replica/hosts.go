@@ -23,6 +23,8 @@ const (
 
 	// reportWait is the longest period of reports for which Status waits for the next one.
 	reportWait = 5 * time.Second
+	// reportDelay is the longest time that a standby needs to notice that it could not take over.
+	reportDelay = 1500 * time.Millisecond
 	// reportExpiry is the silence after which a host is forgotten, unless its absence is an alarm.
 	reportExpiry = time.Hour
 )
@@ -221,6 +223,7 @@ func (r *Replica) sightHosts(ctx context.Context, primary string) ([]Sighting, e
 	return sightings, cmp.Or(err, cmp.Or(errs...))
 }
 
+// awaitReport returns a report that covers what had happened on its host before this call.
 func (r *Replica) awaitReport(ctx context.Context, old Report) (Sighting, error) {
 	age := time.Since(old.Time)
 	switch {
@@ -229,13 +232,17 @@ func (r *Replica) awaitReport(ctx context.Context, old Report) (Sighting, error)
 	case !old.Automatic || Seconds(old.Period) > reportWait:
 		return Sighting{old, age.Abs() < old.Timeout()}, nil
 	}
-	for deadline := time.Now().Add(2 * Seconds(old.Period)); time.Now().Before(deadline) && wait.Sleep(ctx, 100*time.Millisecond); {
+	began := time.Now()
+	for changed := began; time.Since(changed) < 2*Seconds(old.Period) && wait.Sleep(ctx, 100*time.Millisecond); {
 		next, err := r.Reports(ctx, []string{old.Node})
 		if err != nil {
 			return Sighting{}, err
 		}
-		if len(next) == 1 && next[0].ID != old.ID {
-			return Sighting{next[0], true}, nil
+		if len(next) == 0 || next[0].ID == old.ID {
+			continue
+		}
+		if old, changed = next[0], time.Now(); old.Role != RoleStandby || old.Blocker != "" || changed.Sub(began) > reportDelay {
+			return Sighting{old, true}, nil
 		}
 	}
 	return Sighting{old, false}, ctx.Err()

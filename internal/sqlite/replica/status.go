@@ -63,21 +63,17 @@ func (r *Replica) Status(ctx context.Context, verify bool) (Status, error) {
 		return err
 	})
 	beat, lag, err := r.currentHeartbeat(ctx, e)
-	read := time.Now()
-	if err = cmp.Or(err, reports.Wait()); err == nil && time.Since(read) > HeartbeatInterval { // a silent host took that long
-		beat, lag, err = r.currentHeartbeat(ctx, e)
-	}
-	if err != nil {
+	alive, alarms := beat.Alive(), PrimaryAlarms(e, beat) // the rest may take longer than a heartbeat lasts
+	if err := cmp.Or(err, reports.Wait()); err != nil {
 		return Status{}, err
 	}
 	s := Status{
 		Host: e.Host, Epoch: e.Number, Lag: lag.Seconds(), Through: beat.Through, Epochs: len(h.Numbers),
-		ReplicaURL: strings.TrimSuffix(r.URL()+"/"+Dir(e.Number), "/"), Alarms: append([]Alarm{}, PrimaryAlarms(e, beat)...),
+		ReplicaURL: strings.TrimSuffix(r.URL()+"/"+Dir(e.Number), "/"), Alarms: append([]Alarm{}, alarms...),
 	}
 	if e.Number > 0 {
 		s.State = beat.State
 	}
-	alive := beat.Alive()
 	if alive && beat.State == Running && h.Newest != e {
 		s.Alarms = append(s.Alarms, Alarm{AlarmNoPrimary, fmt.Sprintf("%s has claimed epoch %d, which stops this primary", h.Newest.Host, h.Newest.Number)})
 	}
