@@ -54,7 +54,7 @@ func walk(root string, deep bool, visit func(name string, e fs.DirEntry)) {
 		case !e.IsDir() && !strings.HasPrefix(e.Name(), "."):
 			visit(name, e)
 		}
-		return nil
+		return nil //nolint:nilerr // an unreadable subdirectory must not hide the other files
 	})
 }
 

@@ -166,7 +166,7 @@ func (s *fileSet) examine(name string, members []*member) (info os.FileInfo, fou
 	path := filepath.Join(s.monitor.p.root, name)
 	// Opening a member's file, under any name, would drop this process's locks on it.
 	if info, err = os.Stat(path); err != nil || !info.Mode().IsRegular() || slices.ContainsFunc(members, func(f *member) bool { return f.name == name || f.db.Is(info) }) {
-		return nil, false, nil
+		return nil, false, nil //nolint:nilerr // it was deleted since the listing
 	}
 	if found, err = dbfile.Sniff(path); !found && err == nil && info.Size() > 0 && exists(path+"-wal") {
 		return info, true, fmt.Errorf("it has a WAL, but is %w or is encrypted", dbfile.ErrNotDatabase)
