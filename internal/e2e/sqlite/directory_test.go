@@ -39,6 +39,7 @@ func TestDirectoryFailsOverTogether(t *testing.T) {
 	if kept, _ := filepath.Glob(a.beside("*.old-*").db); kept != nil {
 		t.Errorf("a clean stop left %q", kept)
 	}
+	b.await("the report of the former primary", func() bool { return b.status().FailoverReady })
 	b.run(0, "tenants/é 1.sqlite3", "status", f.url, "--verify")
 	restored := f.restoredDirectory()
 	f.holds(restored, before)
