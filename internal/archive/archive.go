@@ -56,6 +56,7 @@ type Archive struct {
 	parent     bucket.Bucket // has the archives of the other major versions
 	recipients []age.Recipient
 	identities []age.Identity
+	page       int // replaces the default of pageSize in tests
 }
 
 // Open returns the archive of the named cluster under o.URL. It sends no request.

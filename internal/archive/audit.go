@@ -10,7 +10,6 @@ import (
 	"io"
 	"io/fs"
 	"maps"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -35,8 +34,11 @@ type Auditor struct {
 	// ReadWAL returns WAL of one segment from pg_wal, or fs.ErrNotExist.
 	ReadWAL func(from, to xlog.LSN) ([]byte, error)
 
-	older    xlog.Timeline // the earlier history file that was checked last
-	download sync.Mutex    // bounds memory to one segment
+	older     xlog.Timeline // the earlier history file that was checked last
+	backup    string        // the ID of the one that was checked last
+	listed    *Index
+	soundRuns map[run]bool
+	download  sync.Mutex // bounds memory to one segment
 
 	mu               sync.Mutex
 	sound, wereSound map[string]bucket.Object // as listed in this run and the one before
@@ -55,10 +57,16 @@ type Audit struct {
 const modifiedSlack = time.Second
 
 // Run audits the WAL up to stored, which is in complete segments up to archived. It checks one
-// earlier history file, or all if thorough is set. An error means that there is no verdict.
+// earlier history file and one older page of WAL, or all if thorough is set. An error means that there is no verdict.
 func (u *Auditor) Run(ctx context.Context, archived, stored xlog.LSN, thorough bool) (Audit, error) {
 	u.wereSound, u.sound, u.found = u.sound, map[string]bucket.Object{}, Audit{}
+	if u.soundRuns == nil {
+		u.soundRuns = map[run]bool{}
+	}
 	err := u.run(ctx, archived, stored, thorough)
+	if len(u.found.Repaired) > 0 || u.found.Problem != nil {
+		u.listed = nil // it would show the fault after that is gone
+	}
 	if err != nil {
 		maps.Copy(u.sound, u.wereSound)
 	}
@@ -79,7 +87,7 @@ func (u *Auditor) run(ctx context.Context, archived, stored xlog.LSN, thorough b
 	} else if err != nil {
 		return err
 	}
-	x, err := u.Archive.ListWAL(ctx, u.Identity, u.History.Segment(from, u.Identity.segmentSize()))
+	x, err := u.listWAL(ctx, u.History.Segment(from, u.Identity.segmentSize()), thorough)
 	if err != nil {
 		return err
 	}
@@ -98,12 +106,10 @@ func (u *Auditor) run(ctx context.Context, archived, stored xlog.LSN, thorough b
 			return nil
 		}
 	}
-	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(8)
-	for s := w.Segment(from); s.Start < stored; s = w.Segment(s.End) {
-		g.Go(func() error { return u.checkSegment(ctx, w, s, archived, min(stored, s.End)) })
+	if err := u.checkRuns(ctx, w, from, archived, stored); err != nil {
+		return err
 	}
-	return g.Wait()
+	return u.checkSegments(ctx, w, from, archived, stored, func(s xlog.Segment) bool { _, folded := w.runOf(s); return !folded })
 }
 
 func (u *Auditor) checkHistories(ctx context.Context, all bool) error {
@@ -128,22 +134,65 @@ func (u *Auditor) checkHistories(ctx context.Context, all bool) error {
 
 // newestBackup returns the backup that a restore of the latest commit chooses.
 func (u *Auditor) newestBackup(ctx context.Context) (Backup, error) {
-	byID, err := u.Archive.listBackups(ctx, "")
-	if err != nil {
-		return Backup{}, err
-	}
 	newest := true
-	for _, id := range slices.Backward(slices.Sorted(maps.Keys(byID))) {
-		b := Backup{ID: id, objects: byID[id]}
-		switch err := b.load(ctx, u.Archive); {
-		case errors.Is(err, errUnfinished):
-			continue
-		case err != nil && !IsDamage(err), err != nil && b.EndLSN == 0 && newest, b.SystemID == u.Identity.SystemID && b.On(u.History):
-			return b, err
-		}
+	b, err := u.Archive.findBackup(ctx, u.backup, func(b Backup) bool {
+		unreadable := newest && b.Damage != nil && b.EndLSN == 0
 		newest = false
+		return unreadable || b.SystemID == u.Identity.SystemID && b.On(u.History)
+	})
+	if u.backup = b.ID; err == nil && b.Damage != nil {
+		return b, b.Damage
 	}
-	return Backup{}, fmt.Errorf("%w yet", ErrNoBackup)
+	return b, err
+}
+
+// listWAL lists all WAL from a segment on if it must, and otherwise refreshes the last listing.
+func (u *Auditor) listWAL(ctx context.Context, from xlog.Segment, all bool) (x *Index, err error) {
+	if all || u.listed == nil || u.listed.from != from {
+		x, err = u.Archive.ListWAL(ctx, u.Identity, from)
+	} else {
+		x, err = u.listed.refresh(ctx)
+	}
+	if err == nil {
+		u.listed = x
+	}
+	return x, err
+}
+
+// checkRuns checks the segments of the runs that are new or have changed.
+func (u *Auditor) checkRuns(ctx context.Context, w *Stream, from, archived, stored xlog.LSN) error {
+	for _, r := range w.runs {
+		if u.soundRuns[r] {
+			continue
+		}
+		entries, err := w.unfold(ctx, r)
+		if err != nil {
+			return err
+		}
+		part := &Stream{newIndex(u.Archive, u.Identity), w.History, w.End}
+		part.segments = entries
+		if err := u.checkSegments(ctx, part, max(from, r.first.Start), archived, min(stored, r.last.End), func(s xlog.Segment) bool { return s.Timeline == r.first.Timeline }); err != nil {
+			return err
+		}
+		if u.soundRuns[r] = u.found.Problem == nil; u.soundRuns[r] {
+			for _, e := range entries {
+				delete(u.sound, e.key)
+			}
+		}
+	}
+	maps.DeleteFunc(u.soundRuns, func(r run, _ bool) bool { now, _ := w.runOf(r.first); return now != r })
+	return nil
+}
+
+func (u *Auditor) checkSegments(ctx context.Context, w *Stream, from, archived, end xlog.LSN, wanted func(xlog.Segment) bool) error {
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(8)
+	for s := w.Segment(from); s.Start < end; s = w.Segment(s.End) {
+		if wanted(s) {
+			g.Go(func() error { return u.checkSegment(ctx, w, s, archived, min(end, s.End)) })
+		}
+	}
+	return g.Wait()
 }
 
 // checkBackup reads the files that were written after the backup finished. The listing has

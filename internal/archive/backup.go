@@ -114,7 +114,7 @@ func (a *Archive) BeginBackup(ctx context.Context, now time.Time) (string, error
 		if err := a.putMarker(ctx, marker); err != nil {
 			return "", err
 		}
-		objects, err := a.listBackups(ctx, id+"/")
+		objects, err := a.listBackups(ctx, id+"/", "")
 		if err != nil || len(objects[id]) <= 1 {
 			return id, err
 		}
@@ -147,7 +147,7 @@ func (a *Archive) DeleteBackup(ctx context.Context, id string) error {
 			return err
 		}
 	}
-	objects, err := a.listBackups(ctx, id+"/")
+	objects, err := a.listBackups(ctx, id+"/", "")
 	if err != nil {
 		return err
 	}

@@ -15,12 +15,21 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 )
 
-// listBackups returns objects by backup ID. The extras come first, so that a
-// backup that finishes meanwhile never looks done without its backup.info.
-func (a *Archive) listBackups(ctx context.Context, prefix string) (map[string][]bucket.Object, error) {
-	byID := map[string][]bucket.Object{}
+// backupObjects has the objects of backups by their IDs.
+type backupObjects map[string][]bucket.Object
+
+func (o backupObjects) ids() []string { return slices.Sorted(maps.Keys(o)) }
+
+// listBackups lists the backups whose IDs start with prefix and are not before from. The extras come
+// first, so that a backup that finishes meanwhile never looks done without its backup.info.
+func (a *Archive) listBackups(ctx context.Context, prefix, from string) (backupObjects, error) {
+	byID := backupObjects{}
 	for _, dir := range []string{extrasDir, baseDir} {
-		objects, err := a.Bucket.List(ctx, dir+prefix, "")
+		after := ""
+		if from != "" {
+			after = dir + from
+		}
+		objects, err := a.Bucket.List(ctx, dir+prefix, after)
 		if err != nil {
 			return nil, err
 		}
@@ -34,23 +43,60 @@ func (a *Archive) listBackups(ctx context.Context, prefix string) (map[string][]
 	return byID, nil
 }
 
-// loadBackups returns the backups, oldest first.
-func (a *Archive) loadBackups(ctx context.Context) (finished, unfinished []Backup, err error) {
-	byID, err := a.listBackups(ctx, "")
+// findBackup returns the newest finished backup that accept selects, which may be damaged, or
+// ErrNoBackup. It lists the backups from ID from on, and goes further back only if it must.
+func (a *Archive) findBackup(ctx context.Context, from string, accept func(Backup) bool) (Backup, error) {
+	const day = 24 * time.Hour
+	seen, now := "~", time.Now().UTC()
+	for _, from := range []string{from, now.Add(-2 * day).Format(idFormat), now.Add(-8 * day).Format(idFormat), now.Add(-64 * day).Format(idFormat), "0"} {
+		if from == "" || from >= seen {
+			continue
+		}
+		byID, err := a.listBackups(ctx, "", from)
+		if err != nil {
+			return Backup{}, err
+		}
+		for _, id := range slices.Backward(byID.ids()) {
+			if id >= seen {
+				continue
+			}
+			switch b, err := a.loadBackup(ctx, id, byID[id]); {
+			case errors.Is(err, errUnfinished):
+			case err != nil || accept(b):
+				return b, err
+			}
+		}
+		seen = from
+	}
+	return Backup{}, fmt.Errorf("%w yet", ErrNoBackup)
+}
+
+// loadBackup reads a backup's descriptions. Damage is no error.
+func (a *Archive) loadBackup(ctx context.Context, id string, objects []bucket.Object) (Backup, error) {
+	b := Backup{ID: id, objects: objects, StoredSize: sizeOf(objects)}
+	err := b.load(ctx, a)
+	if errors.As(err, &b.Damage) {
+		err = nil
+	}
+	return b, err
+}
+
+// loadBackups returns the backups from ID from on, oldest first.
+func (a *Archive) loadBackups(ctx context.Context, from string) (finished, unfinished []Backup, err error) {
+	byID, err := a.listBackups(ctx, "", from)
 	if err != nil {
 		return nil, nil, err
 	}
 	all, errs := make([]Backup, len(byID)), make([]error, len(byID))
 	var g errgroup.Group
 	g.SetLimit(8)
-	for i, id := range slices.Sorted(maps.Keys(byID)) {
-		all[i] = Backup{ID: id, objects: byID[id], StoredSize: sizeOf(byID[id])}
-		g.Go(func() error { errs[i] = all[i].load(ctx, a); return nil })
+	for i, id := range byID.ids() {
+		g.Go(func() error { all[i], errs[i] = a.loadBackup(ctx, id, byID[id]); return nil })
 	}
 	_ = g.Wait()
 	for i, b := range all {
 		switch err := errs[i]; {
-		case err == nil || errors.As(err, &b.Damage):
+		case err == nil:
 			finished = append(finished, b)
 		case errors.Is(err, errUnfinished):
 			unfinished = append(unfinished, b)

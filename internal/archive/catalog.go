@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -27,29 +28,77 @@ type Catalog struct {
 	settings   []Settings
 }
 
-// Load lists the archive along a timeline; 0 is the latest that has WAL. It
-// needs no private key. It costs two requests per 1,000 segments, up to four
-// per backup, and one per timeline.
+// Load lists the whole archive along a timeline; 0 is the latest that has WAL. It
+// needs no private key. It costs two requests per 840 segments, up to four
+// per backup, and one per timeline. LoadFrom and Tracker cost less.
 func (a *Archive) Load(ctx context.Context, timeline xlog.Timeline) (*Catalog, error) {
 	id, err := a.ReadIdentity(ctx)
 	if err != nil {
 		return nil, err
 	}
 	c := &Catalog{}
-	if c.Backups, c.unfinished, err = a.loadBackups(ctx); err != nil {
+	if c.Backups, c.unfinished, err = a.loadBackups(ctx, ""); err != nil {
 		return nil, err
 	}
 	x, err := a.ListWAL(ctx, id, xlog.Segment{})
 	if err != nil {
 		return nil, err
 	}
+	return a.complete(ctx, c, x, timeline)
+}
+
+// Start selects the newest backup that meets every condition which is not zero.
+type Start struct {
+	Backup   string        // the ID
+	Timeline xlog.Timeline // to follow, as for Load
+	Time     time.Time     // by which the backup ends
+	LSN      xlog.LSN      // likewise
+}
+
+func (s Start) accepts(b Backup) bool {
+	return (s.Backup == "" || b.ID == s.Backup) && (s.Timeline == 0 || b.EndTimeline <= s.Timeline) &&
+		(s.Time.IsZero() || !b.EndTime.After(s.Time)) && (s.LSN == 0 || b.EndLSN <= s.LSN)
+}
+
+// LoadFrom lists one backup, and the backups and WAL after it, so its cost does not depend on the
+// archive's age. If there is no such backup, or it does not precede the timeline, it is Load.
+func (a *Archive) LoadFrom(ctx context.Context, s Start) (*Catalog, error) {
+	id, err := a.ReadIdentity(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var later []Backup
+	b, err := a.findBackup(ctx, s.Backup, func(b Backup) bool { later = append(later, b); return s.accepts(b) })
+	if errors.Is(err, ErrNoBackup) || err == nil && b.EndLSN == 0 {
+		return a.Load(ctx, s.Timeline)
+	} else if err != nil {
+		return nil, err
+	}
+	x, err := a.ListWAL(ctx, id, wal.SegmentAt(b.Timeline, b.BeginLSN, id.segmentSize()))
+	if err != nil {
+		return nil, err
+	}
+	if x.LatestTimeline() >= b.EndTimeline {
+		slices.Reverse(later)
+		if c, err := a.complete(ctx, &Catalog{Backups: later}, x, s.Timeline); err != nil || c.OnTimeline(b) {
+			return c, err
+		}
+	}
+	return a.Load(ctx, s.Timeline)
+}
+
+// Partial reports whether the catalog may lack older backups and WAL.
+func (c *Catalog) Partial() bool { return c.WAL.from.End != 0 }
+
+// complete adds the WAL and the other objects to a catalog that has its backups.
+func (a *Archive) complete(ctx context.Context, c *Catalog, x *Index, timeline xlog.Timeline) (_ *Catalog, err error) {
 	if err := x.addPartial(ctx); err != nil {
 		return nil, err
 	}
 	timeline = cmp.Or(timeline, x.LatestTimeline())
 	c.WAL, err = x.follow(ctx, timeline)
 	if slices.ContainsFunc(c.Backups, func(b Backup) bool { return b.Timeline == timeline }) && errors.As(err, &c.LostHistory) {
-		c.WAL, err = x.Stream(standInHistory(timeline, id.segmentSize())), nil
+		c.WAL, err = x.Stream(standInHistory(timeline, x.Identity.segmentSize())), nil
 	}
 	if err != nil {
 		return nil, err

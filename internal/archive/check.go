@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -22,6 +23,7 @@ func (a *Archive) Check(ctx context.Context, c *Catalog, backups []Backup, jobs 
 	var mu sync.Mutex
 	var done int64
 	found := map[string]*DamageError{}
+	caller := ctx
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(min(jobs, 1+int(2*readAhead/c.WAL.Identity.SegmentSize)))
 	check := func(size int64, read func() error) {
@@ -50,9 +52,9 @@ func (a *Archive) Check(ctx context.Context, c *Catalog, backups []Backup, jobs 
 			from = min(from, b.BeginLSN)
 		}
 	}
-	for s, e := range c.WAL.segments {
-		if end, _ := e.stored(s); end > max(from, s.Start) && s == c.WAL.Segment(s.Start) {
-			check(sizeOf(e.objects), func() error { _, err := c.WAL.ReadSegment(ctx, s, end); return err })
+	for s := range c.WAL.except(func(r run) bool { return r.last.End <= from }) {
+		if end, _ := c.WAL.entry(s).stored(s); end > max(from, s.Start) && s == c.WAL.Segment(s.Start) && ctx.Err() == nil {
+			check(c.WAL.storedSize(s), func() error { _, err := c.WAL.ReadSegment(ctx, s, end); return err })
 		}
 	}
 	for t := c.Timeline(); t > 1; t-- {
@@ -63,7 +65,7 @@ func (a *Archive) Check(ctx context.Context, c *Catalog, backups []Backup, jobs 
 	if native {
 		check(0, func() error { _, err := getJSON[Identity](ctx, a, identityKey); return err })
 	}
-	if err := g.Wait(); err != nil {
+	if err := cmp.Or(g.Wait(), caller.Err()); err != nil {
 		return nil, err
 	}
 	return slices.SortedFunc(maps.Values(found), func(a, b *DamageError) int { return strings.Compare(a.Key, b.Key) }), nil

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -87,10 +88,10 @@ type piece struct {
 	lastCommit time.Time
 }
 
-// pieces returns them by timeline, and then by their end.
+// pieces returns them by timeline, and then by their end. Of a run it returns the last.
 func (x *Index) pieces() (all []piece) {
-	for _, s := range x.sorted() {
-		e, first := x.segments[s], len(all)
+	for _, s := range x.sortedEnds() {
+		e, first := x.entry(s), len(all)
 		for _, t := range e.tails {
 			if e.sha256 == "" {
 				all = append(all, piece{s, t.end, t.digest, t.lastCommit})
@@ -117,7 +118,16 @@ func (x *Index) Tip() (t Tip) {
 // Compare finds out whether a primary has the archive's WAL. The index must reach back to the
 // primary's oldest segment, or to the archive's newest.
 func (x *Index) Compare(ctx context.Context, own LocalWAL) (c Comparison, err error) {
-	h, all := own.History, x.pieces()
+	h := own.History
+	var atForks []xlog.Segment
+	for _, b := range h[:len(h)-1] {
+		s := wal.SegmentAt(b.Timeline, h.End(b.Timeline), x.Identity.segmentSize())
+		atForks = append(atForks, s, wal.SegmentAt(s.Timeline, s.Start-1, s.Size()))
+	}
+	if x, err = x.unfoldAt(ctx, atForks); err != nil {
+		return c, err
+	}
+	all := x.pieces()
 	if c.Tip = x.Tip(); len(all) == 0 {
 		return c, nil
 	}

@@ -106,7 +106,7 @@ func TestTwoHistoriesAreNeverMixed(t *testing.T) {
 			t.Errorf("a copy to %s: %v", other, err)
 		}
 	}
-	if _, err := Mirror(ctx, writtenArchive(t, "ABC", false), a, Unknown); !errors.Is(err, ErrOtherCluster) {
+	if _, err := new(Mirror).Update(ctx, writtenArchive(t, "ABC", false), a, Unknown); !errors.Is(err, ErrOtherCluster) {
 		t.Errorf("a mirror that is ahead: %v", err)
 	}
 	mirror, unreadable := writtenArchive(t, "", true), writtenArchive(t, "", true)
@@ -114,7 +114,7 @@ func TestTwoHistoriesAreNeverMixed(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i, want := range []error{nil, ErrOtherCluster} {
-		if _, err := Mirror(ctx, mirror, []*Archive{writtenArchive(t, "A", true), unreadable}[i], Unknown); !errors.Is(err, want) {
+		if _, err := new(Mirror).Update(ctx, mirror, []*Archive{writtenArchive(t, "A", true), unreadable}[i], Unknown); !errors.Is(err, want) {
 			t.Errorf("source %d of a mirror: %v", i, err)
 		}
 	}

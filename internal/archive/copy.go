@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -27,32 +28,34 @@ type CopyResult struct {
 //
 // It refuses a dst with another history. Deletions do not propagate: prune dst with a retention at least as long as src's.
 func Copy(ctx context.Context, dst, src *Archive, progress ProgressFunc) (CopyResult, error) {
-	c := &copier{dst: dst, src: src, progress: progress}
+	c := &copier{dst: dst, src: src, listings: &Mirror{}, progress: progress}
 	c.admit = c.admitEitherWay
 	return c.copy(ctx)
 }
 
 func (c *copier) copy(ctx context.Context) (CopyResult, error) {
-	c.have = map[string]int64{}
 	for attempt := 1; ; attempt++ {
 		// The primary deletes tails, and prune deletes backups, while the copy runs.
 		if err := c.run(ctx); !errors.Is(err, bucket.ErrNotFound) || attempt == 5 {
 			return c.result, err
+		}
+		if c.listings.src.ResetBackups(); attempt > 1 {
+			c.listings.src.Reset()
 		}
 	}
 }
 
 type copier struct {
 	dst, src *Archive
+	listings *Mirror
 	progress ProgressFunc
-	have     map[string]int64 // the sizes of the objects in dst
 	result   CopyResult
 
 	admit func(context.Context, Relation) (bool, error) // is told how dst's WAL relates to src's
 }
 
 func (c *copier) run(ctx context.Context) error {
-	catalog, err := c.src.Load(ctx, 0)
+	catalog, err := c.listings.src.Load(ctx, c.src)
 	if err != nil {
 		return err
 	}
@@ -60,89 +63,143 @@ func (c *copier) run(ctx context.Context) error {
 	if _, err := c.dst.claim(ctx, w.Identity); err != nil {
 		return err
 	}
-	x, err := c.dst.ListWAL(ctx, w.Identity, xlog.Segment{})
+	theirs, x, err := c.listings.dst.list(ctx, c.dst, w.Identity)
 	if err != nil {
 		return err
 	}
 	if err := c.checkHistory(ctx, w, x); err != nil {
 		return err
 	}
-	listed, err := c.listDestination(ctx, x)
+	have, err := c.listDestination(ctx, theirs, x)
 	if err != nil {
 		return err
 	}
-	steps, newestTails := w.copySteps()
-	steps = append([]copyStep{catalog.lost}, steps...)
-	for _, s := range catalog.settings {
-		steps = append(steps, copyStep{s.Object})
+	steps := []copyStep{catalog.lost}
+	for _, t := range slices.Backward(slices.Sorted(maps.Keys(w.histories))) {
+		steps = append(steps, copyStep{w.histories[t]})
 	}
-	for _, b := range catalog.Backups {
-		steps = append(steps, b.copySteps()...)
+	if err := c.transfer(ctx, steps, have); err != nil {
+		return err
 	}
-	if err := c.transfer(ctx, steps); err != nil {
+	newestTails, err := c.transferWAL(ctx, w, x)
+	if err != nil {
+		return err
+	}
+	if err := c.transferBackups(ctx, catalog, have); err != nil {
 		return err
 	}
 	c.result.EndLSN = w.End
 	if i := catalog.lastVerified(""); i >= 0 {
 		c.result.Verified = catalog.Backups[i].ID
 	}
-	if err := c.transfer(ctx, newestTails); errors.Is(err, bucket.ErrNotFound) {
+	if err := c.transfer(ctx, newestTails, have); errors.Is(err, bucket.ErrNotFound) {
 		c.result.EndLSN = w.LastArchived().End // the next copy brings the whole segment
 	} else if err != nil {
 		return err
 	}
-	return c.dst.DeleteTails(ctx, w.Identity, w.History, listed)
+	return c.dst.DeleteTails(ctx, w.Identity, w.History, x.firstWithTails())
 }
 
-// listDestination fills c.have, and returns the first segment that has tails.
-func (c *copier) listDestination(ctx context.Context, x *Index) (withTails xlog.Segment, err error) {
-	objects := slices.Collect(maps.Values(x.histories))
-	for _, s := range slices.Backward(x.sorted()) {
-		if objects = append(objects, x.segments[s].objects...); len(x.segments[s].tails) > 0 || withTails.End == 0 {
-			withTails = s
-		}
-	}
-	for _, dir := range []string{extrasDir, baseDir, settingsDir, lostDir} {
-		more, err := c.dst.Bucket.List(ctx, dir, "")
-		if err != nil {
-			return withTails, err
-		}
-		objects = append(objects, more...)
-	}
+// sizes has the sizes of objects by their keys.
+type sizes map[string]int64
+
+func (s sizes) add(objects ...bucket.Object) {
 	for _, o := range objects {
-		c.have[o.Key] = o.Size
+		s[o.Key] = o.Size
 	}
-	return withTails, nil
+}
+
+// listDestination returns the objects of dst other than folded WAL.
+func (c *copier) listDestination(ctx context.Context, theirs *Catalog, x *Index) (sizes, error) {
+	have := sizes{}
+	have.add(slices.Collect(maps.Values(x.histories))...)
+	for _, e := range x.segments {
+		have.add(e.objects...)
+	}
+	for _, b := range slices.Concat(theirs.Backups, theirs.unfinished) {
+		have.add(b.objects...)
+	}
+	for _, dir := range []string{settingsDir, lostDir} {
+		objects, err := c.dst.Bucket.List(ctx, dir, "")
+		if err != nil {
+			return nil, err
+		}
+		have.add(objects...)
+	}
+	return have, nil
+}
+
+// firstWithTails returns the first segment that has tails, or else the last one.
+func (x *Index) firstWithTails() (first xlog.Segment) {
+	for _, s := range slices.Backward(x.sorted()) {
+		if len(x.segments[s].tails) > 0 || first.End == 0 {
+			first = s
+		}
+	}
+	return first
 }
 
 // copyStep is a set of objects that may be copied in parallel.
 type copyStep []bucket.Object
 
-func (w *Stream) copySteps() (steps, newestTails []copyStep) {
-	for _, t := range slices.Backward(slices.Sorted(maps.Keys(w.histories))) {
-		steps = append(steps, copyStep{w.histories[t]})
-	}
+// transferWAL copies all but the tails after the last archived segment, which it returns. x is dst's WAL.
+func (c *copier) transferWAL(ctx context.Context, w *Stream, x *Index) (newestTails []copyStep, err error) {
 	archived := w.LastArchived()
-	for batch := range slices.Chunk(w.sorted(), MaxBatch) {
-		var files copyStep
-		var ordered []copyStep
+	batch := make([]xlog.Segment, 0, MaxBatch)
+	flush := func() error {
+		steps, there := []copyStep{nil}, sizes{}
 		for _, s := range batch {
-			e := w.segments[s]
+			e, srcErr := w.resolve(ctx, s)
+			theirs, err := x.resolve(ctx, s)
+			if err = cmp.Or(srcErr, err); err != nil {
+				return err
+			}
+			there.add(theirs.objects...)
 			for _, o := range e.objects {
 				switch isTail := strings.HasPrefix(o.Key, tailDir); {
 				case strings.HasPrefix(o.Key, walDir):
-					files = append(files, o)
+					steps[0] = append(steps[0], o)
 				case isTail && e.key != "":
 				case isTail && s.Compare(archived) > 0:
 					newestTails = append(newestTails, copyStep{o})
 				default:
-					ordered = append(ordered, copyStep{o})
+					steps = append(steps, copyStep{o})
 				}
 			}
 		}
-		steps = append(append(steps, files), ordered...)
+		before := c.result.Objects
+		err := c.transfer(ctx, steps, there)
+		if c.result.Objects > before && batch[0].Compare(x.recent) < 0 {
+			c.listings.dst.Reset() // or its next listing would still lack these
+		}
+		batch = batch[:0]
+		return err
 	}
-	return steps, newestTails
+	for s := range w.except(x.hasRun) {
+		if batch = append(batch, s); len(batch) == MaxBatch {
+			if err := flush(); err != nil {
+				return nil, err
+			}
+		}
+	}
+	err = flush()
+	return newestTails, err
+}
+
+func (c *copier) transferBackups(ctx context.Context, catalog *Catalog, have sizes) error {
+	var steps []copyStep
+	for _, s := range catalog.settings {
+		steps = append(steps, copyStep{s.Object})
+	}
+	for _, b := range catalog.Backups {
+		steps = append(steps, b.copySteps()...)
+	}
+	before := c.result.Objects
+	err := c.transfer(ctx, steps, have)
+	if c.result.Objects > before {
+		c.listings.dst.ResetBackups()
+	}
+	return err
 }
 
 func (b Backup) copySteps() []copyStep {
@@ -166,12 +223,12 @@ func (b Backup) copySteps() []copyStep {
 
 // transfer replaces an object only if it is shorter than in src, so that truncation in dst is
 // repaired and damage in src does not spread.
-func (c *copier) transfer(ctx context.Context, steps []copyStep) error {
+func (c *copier) transfer(ctx context.Context, steps []copyStep, have sizes) error {
 	for _, step := range steps {
 		g, ctx := errgroup.WithContext(ctx)
 		g.SetLimit(2) // each upload may buffer 32 MB
 		for _, o := range step {
-			if size, ok := c.have[o.Key]; ok && size >= o.Size {
+			if size, ok := have[o.Key]; ok && size >= o.Size {
 				continue
 			}
 			g.Go(func() error {

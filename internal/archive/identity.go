@@ -55,7 +55,7 @@ func (a *Archive) readIdentity(ctx context.Context) (id Identity, stored bool, e
 }
 
 func (a *Archive) inferIdentity(ctx context.Context) (id Identity, err error) {
-	backups, _, err := a.loadBackups(ctx)
+	backups, _, err := a.loadBackups(ctx, "")
 	if err != nil {
 		return id, err
 	}
@@ -95,7 +95,7 @@ func (a *Archive) checkStart(ctx context.Context) error {
 	if a.MayStart == nil {
 		return nil
 	}
-	if backups, _, err := a.loadBackups(ctx); err != nil || len(backups) > 0 {
+	if backups, _, err := a.loadBackups(ctx, ""); err != nil || len(backups) > 0 {
 		return err
 	}
 	return a.MayStart(ctx)

@@ -1,11 +1,14 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
 	"slices"
+
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
 // This file keeps two histories from meeting in a copy of an archive.
@@ -26,10 +29,24 @@ func (a *Archive) readPair(ctx context.Context) (pair, error) {
 	return p, err
 }
 
-// Mirror is Copy for a dst that only ever follows src. It also fails if dst has later WAL, or has
+// Mirror keeps one archive a copy of another. It lists both as a Tracker does.
+type Mirror struct{ src, dst Tracker }
+
+// ResetBackups makes the next update list all backups of both archives.
+func (m *Mirror) ResetBackups() {
+	m.src.ResetBackups()
+	m.dst.ResetBackups()
+}
+
+// Catalog returns that of the copy.
+func (m *Mirror) Catalog(ctx context.Context, dst *Archive) (*Catalog, error) {
+	return m.dst.Load(ctx, dst)
+}
+
+// Update is Copy for a dst that only ever follows src. It also fails if dst has later WAL, or has
 // followed another archive and cannot be compared. seen is what the caller found by its own comparison.
-func Mirror(ctx context.Context, dst, src *Archive, seen Relation) (CopyResult, error) {
-	c := &copier{dst: dst, src: src}
+func (m *Mirror) Update(ctx context.Context, dst, src *Archive, seen Relation) (CopyResult, error) {
+	c := &copier{dst: dst, src: src, listings: m}
 	c.admit = func(ctx context.Context, r Relation) (bool, error) {
 		own, srcErr := src.readPair(ctx)
 		theirs, err := dst.readPair(ctx)
@@ -58,7 +75,7 @@ func (c *copier) checkHistory(ctx context.Context, w *Stream, x *Index) error {
 	r, err := w.relationOf(ctx, x)
 	if r == Conflict && err == nil { // another copy may have run since w was listed
 		var again *Catalog
-		if again, err = c.src.Load(ctx, 0); err == nil {
+		if again, err = c.listings.src.Load(ctx, c.src); err == nil {
 			r, err = again.WAL.relationOf(ctx, x)
 		}
 	}
@@ -88,8 +105,15 @@ func (c *copier) admitEitherWay(ctx context.Context, r Relation) (bool, error) {
 
 // relationOf finds out whether w has all WAL of another archive. It never returns Forked.
 func (w *Stream) relationOf(ctx context.Context, other *Index) (Relation, error) {
-	for s, e := range other.segments {
-		if own := w.segments[s].sha256; own != "" && e.sha256 != "" && own != e.sha256 {
+	for s := range other.except(w.hasRun) {
+		if w.entry(s).sha256 == "" {
+			continue
+		}
+		own, ownErr := w.resolve(ctx, s)
+		e, err := other.resolve(ctx, s)
+		if err = cmp.Or(ownErr, err); err != nil {
+			return Unknown, err
+		} else if own.sha256 != "" && e.sha256 != "" && own.sha256 != e.sha256 {
 			return Conflict, nil
 		}
 	}
@@ -99,7 +123,7 @@ func (w *Stream) relationOf(ctx context.Context, other *Index) (Relation, error)
 	}
 	last := theirs[len(theirs)-1]
 	s := last.segment
-	if w.segments[s].reached(s) < last.end {
+	if w.entry(s).reached(s) < last.end {
 		if last.end > min(w.End, w.History.End(s.Timeline)) {
 			return Conflict, nil
 		}
@@ -108,7 +132,11 @@ func (w *Stream) relationOf(ctx context.Context, other *Index) (Relation, error)
 	if last.digest == "" {
 		return Unknown, nil
 	}
-	if slices.ContainsFunc(w.pieces(), func(p piece) bool { return p.end == last.end && p.digest == last.digest }) {
+	x, err := w.unfoldAt(ctx, []xlog.Segment{s})
+	if err != nil {
+		return Unknown, err
+	}
+	if slices.ContainsFunc(x.pieces(), func(p piece) bool { return p.end == last.end && p.digest == last.digest }) {
 		return Contained, nil
 	}
 	switch data, err := w.ReadSegment(ctx, s, last.end); {

@@ -2,7 +2,9 @@ package archive
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"iter"
 	"math"
 	"slices"
 	"time"
@@ -30,13 +32,18 @@ type PrunePlan struct {
 	Segments int      `json:"deleted_wal_segments"`
 	Bytes    int64    `json:"deleted_bytes"`
 
-	walKeys []string
+	wal      *Index
+	obsolete func(xlog.Segment) bool
+	settings []string // keys
 }
 
 // PlanPrune applies r to the catalog of the latest timeline. It does no I/O.
 func (c *Catalog) PlanPrune(r Retention, now time.Time) (PrunePlan, error) {
 	if c.LostHistory != nil {
 		return PrunePlan{}, fmt.Errorf("%w, so it is unknown what older backups need: a running cluster uploads it again", c.LostHistory)
+	}
+	if c.Partial() {
+		return PrunePlan{}, errors.New("a prune needs the listing of the whole archive")
 	}
 	if err := c.LostError(); err != nil {
 		return PrunePlan{}, err
@@ -70,16 +77,29 @@ func (c *Catalog) PlanPrune(r Retention, now time.Time) (PrunePlan, error) {
 			keepFrom = 0 // it may still be running, and began before every retained backup
 		}
 	}
-	for _, s := range c.WAL.sorted() {
-		if s.End > keepFrom || slices.ContainsFunc(pinned, func(b Backup) bool { return s.End > b.BeginLSN && s.Start <= b.EndLSN }) {
-			continue
-		}
-		objects := c.WAL.segments[s].objects
-		p.Segments, p.Bytes, p.walKeys = p.Segments+1, p.Bytes+sizeOf(objects), append(p.walKeys, keysOf(objects)...)
+	p.wal, p.settings = c.WAL.Index, keysOf(c.obsoleteSettings(keepFrom, pinned))
+	p.obsolete = func(s xlog.Segment) bool {
+		return s.End <= keepFrom && !slices.ContainsFunc(pinned, func(b Backup) bool { return s.End > b.BeginLSN && s.Start <= b.EndLSN })
 	}
-	p.walKeys = append(p.walKeys, keysOf(c.obsoleteSettings(keepFrom, pinned))...)
+	for s := range p.segments() {
+		p.Segments, p.Bytes = p.Segments+1, p.Bytes+p.wal.storedSize(s)
+	}
 	return p, nil
 }
+
+// segments yields the WAL to delete.
+func (p PrunePlan) segments() iter.Seq[xlog.Segment] {
+	return func(yield func(xlog.Segment) bool) {
+		for s := range p.wal.except(func(run) bool { return false }) {
+			if p.obsolete(s) && !yield(s) {
+				return
+			}
+		}
+	}
+}
+
+// Empty reports whether the plan deletes nothing.
+func (p PrunePlan) Empty() bool { return len(p.Delete)+p.Segments+len(p.settings) == 0 }
 
 // oldestRetained returns the index of the oldest backup that r needs.
 func (c *Catalog) oldestRetained(r Retention, now time.Time) int {
@@ -117,5 +137,15 @@ func (a *Archive) Prune(ctx context.Context, p PrunePlan) error {
 			return err
 		}
 	}
-	return a.Bucket.Delete(ctx, p.walKeys...)
+	var keys []string
+	for s := range p.segments() {
+		e, err := p.wal.resolve(ctx, s)
+		if keys = append(keys, keysOf(e.objects)...); err == nil && len(keys) >= a.pageSize() {
+			keys, err = nil, a.Bucket.Delete(ctx, keys...)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return a.Bucket.Delete(ctx, append(keys, p.settings...)...)
 }

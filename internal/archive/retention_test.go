@@ -48,7 +48,7 @@ func TestRetentionKeepsWhatKeptBackupsNeed(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		maps.DeleteFunc(c.WAL.segments, func(_ xlog.Segment, e entry) bool { return slices.Contains(p.walKeys, e.key) })
+		maps.DeleteFunc(c.WAL.segments, func(s xlog.Segment, _ entry) bool { return p.obsolete(s) })
 		newer, covered, verified := 0, false, false
 		for _, b := range slices.Backward(c.Backups) {
 			needed := r == Retention{} || newer < max(r.Backups, 1) || !covered

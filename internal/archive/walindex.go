@@ -1,7 +1,6 @@
 package archive
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -20,8 +19,14 @@ type Index struct {
 	Identity Identity
 
 	archive   *Archive
-	segments  map[xlog.Segment]entry
+	segments  map[xlog.Segment]entry // those that are not in a run
+	runs      []run                  // in order
 	histories map[xlog.Timeline]bucket.Object
+	unfolded  *unfolded
+
+	from   xlog.Segment // where the listing begins
+	recent xlog.Segment // nothing is folded from here on
+	sweep  xlog.Segment // the older page that refresh lists next
 }
 
 // entry is what the archive has of one segment.
@@ -88,59 +93,7 @@ func (e entry) reached(s xlog.Segment) (end xlog.LSN) {
 }
 
 func newIndex(a *Archive, id Identity) *Index {
-	return &Index{Identity: id, archive: a, segments: map[xlog.Segment]entry{}, histories: map[xlog.Timeline]bucket.Object{}}
-}
-
-// ListWAL lists the WAL from segment from on, including all later timelines. The
-// zero Segment lists everything.
-//
-// The order of the listings makes the result consistent while a primary writes:
-// a tail is deleted only after its checksum is stored, which follows its segment.
-func (a *Archive) ListWAL(ctx context.Context, id Identity, from xlog.Segment) (*Index, error) {
-	x := newIndex(a, id)
-	var after string
-	if from.End != 0 {
-		after = segmentPath(from)
-		after = after[:len(after)-1] // include an uncompressed from
-	}
-	err := x.list(ctx, checksumDir, after, x.addChecksum)
-	later := after
-	if archived := x.sorted(); len(archived) > 0 {
-		later = segmentPath(successor(archived[len(archived)-1]))
-	}
-	if err == nil {
-		err = x.listTails(ctx, from)
-	}
-	if err == nil {
-		err = x.list(ctx, checksumDir, later, x.addChecksum)
-	}
-	if err == nil {
-		err = x.list(ctx, walDir, after, x.addFile)
-	}
-	if err == nil {
-		err = x.listGaps(ctx, from)
-	}
-	if err != nil {
-		return nil, err
-	}
-	for _, e := range x.segments { // a tail that replaces damaged ones goes first
-		slices.SortStableFunc(e.tails, func(a, b tail) int {
-			return cmp.Or(cmp.Compare(a.start, b.start), cmp.Compare(a.size, b.size), cmp.Compare(b.end, a.end))
-		})
-	}
-	x.dropInterruptedBatch()
-	return x, nil
-}
-
-// listGaps adds the recorded gaps, and the tails that precede them.
-func (x *Index) listGaps(ctx context.Context, from xlog.Segment) error {
-	err := x.list(ctx, gapDir, "", x.addGap)
-	for _, s := range x.sorted() {
-		if err == nil && x.segments[s].gapEnd != 0 && s.Compare(from) >= 0 {
-			err = x.listRun(ctx, s)
-		}
-	}
-	return err
+	return &Index{Identity: id, archive: a, segments: map[xlog.Segment]entry{}, histories: map[xlog.Timeline]bucket.Object{}, unfolded: &unfolded{}}
 }
 
 func (x *Index) list(ctx context.Context, dir, after string, add func(bucket.Object)) error {
@@ -214,7 +167,7 @@ func (x *Index) addFile(o bucket.Object) {
 	})
 }
 
-// sorted returns the listed segments in the order of their names.
+// sorted returns the segments that are not folded, in the order of their names.
 func (x *Index) sorted() []xlog.Segment {
 	return slices.SortedFunc(maps.Keys(x.segments), xlog.Segment.Compare)
 }
@@ -260,7 +213,7 @@ func (x *Index) addPartial(ctx context.Context) error {
 // LatestTimeline is the highest timeline that has WAL, and at least 1.
 func (x *Index) LatestTimeline() xlog.Timeline {
 	latest := xlog.Timeline(1)
-	for s, e := range x.segments {
+	for s, e := range x.ends() {
 		if e.hasWAL() {
 			latest = max(latest, s.Timeline)
 		}

@@ -36,7 +36,33 @@ func (x *Index) Stream(h xlog.History) *Stream {
 			w.End = max(w.End, e.reached(s))
 		}
 	}
+	w.End = max(w.End, w.lastFolded().End)
 	return w
+}
+
+// lastFolded returns the newest segment of the stream that is in a run, or the zero Segment.
+func (w *Stream) lastFolded() xlog.Segment {
+	for _, r := range slices.Backward(w.runs) {
+		if s, ok := w.lastOf(r); ok {
+			return s
+		}
+	}
+	return xlog.Segment{}
+}
+
+// lastOf returns the last segment of r that belongs to the stream.
+func (w *Stream) lastOf(r run) (xlog.Segment, bool) {
+	end := min(r.last.End, w.History.End(r.last.Timeline).Floor(r.last.Size()))
+	s := w.Segment(end - 1)
+	return s, end > r.first.Start && s.Timeline == r.last.Timeline
+}
+
+// skipRun returns s, or if that is folded, the stream's last segment in its run.
+func (w *Stream) skipRun(s xlog.Segment) xlog.Segment {
+	if r, folded := w.runOf(s); folded {
+		s, _ = w.lastOf(r)
+	}
+	return s
 }
 
 // Segment returns the segment that holds the byte at l.
@@ -48,7 +74,8 @@ func (w *Stream) Segment(l xlog.LSN) xlog.Segment {
 // time of the last commit there. For barman's WAL that is the time of upload.
 func (w *Stream) Reach(from xlog.LSN) (end xlog.LSN, until time.Time) {
 	for s := w.Segment(from); ; s = w.Segment(s.End) {
-		end, t := w.segments[s].stored(s)
+		s = w.skipRun(s)
+		end, t := w.entry(s).stored(s)
 		if until = later(until, t); end < s.End || end >= w.End {
 			return max(from, min(end, w.End)), until
 		}
@@ -57,7 +84,8 @@ func (w *Stream) Reach(from xlog.LSN) (end xlog.LSN, until time.Time) {
 
 // LastArchived returns the newest segment of the stream that has a checksum, or
 // the zero Segment.
-func (w *Stream) LastArchived() (last xlog.Segment) {
+func (w *Stream) LastArchived() xlog.Segment {
+	last := w.lastFolded()
 	for s, e := range w.segments {
 		if e.sha256 != "" && s.End > last.End && s == w.Segment(s.Start) {
 			last = s
@@ -69,7 +97,7 @@ func (w *Stream) LastArchived() (last xlog.Segment) {
 // HasSegments reports whether complete segments cover the WAL from start to end.
 func (w *Stream) HasSegments(start, end xlog.LSN) bool {
 	for s := w.Segment(start); s.Start < end; s = w.Segment(s.End) {
-		if w.segments[s].key == "" {
+		if w.entry(s).key == "" {
 			return false
 		}
 	}
@@ -78,17 +106,17 @@ func (w *Stream) HasSegments(start, end xlog.LSN) bool {
 
 // SeekTime returns a position, not before from, that precedes every commit
 // after from that is later than t.
-func (w *Stream) SeekTime(from xlog.LSN, t time.Time) xlog.LSN {
+func (w *Stream) SeekTime(ctx context.Context, from xlog.LSN, t time.Time) (xlog.LSN, error) {
 	for s := w.Segment(from); s.Start < w.End; s = w.Segment(s.End) {
-		e := w.segments[s]
+		e, err := w.resolve(ctx, s)
 		if e.sha256 == "" || e.lastCommit.After(t) {
-			break
+			return from, err
 		}
 		if !e.lastCommit.IsZero() {
 			from = max(from, s.Start)
 		}
 	}
-	return from
+	return from, nil
 }
 
 // Gap is WAL that the archive lacks.
@@ -113,7 +141,8 @@ func (g Gap) Damage() *DamageError {
 func (w *Stream) Gaps(from xlog.LSN) (gaps []Gap) {
 	var recordedTo xlog.LSN
 	for s := w.Segment(from); s.Start < w.End; s = w.Segment(s.End) {
-		e := w.segments[s]
+		s = w.skipRun(s)
+		e := w.entry(s)
 		recordedTo = max(recordedTo, e.gapEnd)
 		start, _ := e.stored(s)
 		g := Gap{Start: start, End: min(s.End, w.End), Recorded: s.Start < recordedTo && e.sha256 == ""}
@@ -152,7 +181,11 @@ func (w *Stream) Key(l xlog.LSN) string {
 
 // ReadSegment returns the bytes of s before end, from the segment or its tails.
 func (w *Stream) ReadSegment(ctx context.Context, s xlog.Segment, end xlog.LSN) ([]byte, error) {
-	e, end := w.segments[s], min(end, s.End)
+	e, err := w.resolve(ctx, s)
+	if err != nil {
+		return nil, err
+	}
+	end = min(end, s.End)
 	if have, _ := e.stored(s); have < end {
 		return nil, missing(w.Key(have))
 	}
@@ -186,10 +219,11 @@ func (w *Stream) relist(ctx context.Context, s xlog.Segment, end xlog.LSN) (entr
 		return entry{}, err
 	}
 	h, err := w.archive.ReadHistory(ctx, x.LatestTimeline())
-	if x.segments[s].key == "" && h.End(s.Timeline) >= end {
+	if x.entry(s).key == "" && h.End(s.Timeline) >= end {
 		s = h.Segment(s.Start, s.Size())
 	}
-	return x.segments[s], err
+	e, listErr := x.resolve(ctx, s)
+	return e, cmp.Or(err, listErr)
 }
 
 func (w *Stream) readTails(ctx context.Context, s xlog.Segment, tails []tail, data []byte) error {
@@ -264,7 +298,7 @@ func (w *Stream) Walk(ctx context.Context, start, end xlog.LSN, visit func(xlog.
 // LastAbandonedCommit returns the time of the newest commit on an ancestor
 // timeline whose archived WAL runs past the fork, or the zero time.
 func (w *Stream) LastAbandonedCommit(t xlog.Timeline) (last time.Time) {
-	for s, e := range w.segments {
+	for s, e := range w.ends() {
 		if s.Timeline != t || !e.confirmed() {
 			continue
 		}
@@ -278,7 +312,7 @@ func (w *Stream) LastAbandonedCommit(t xlog.Timeline) (last time.Time) {
 // WrittenByHoldfast reports whether a holdfast primary archived WAL on the
 // stream's newest timeline.
 func (w *Stream) WrittenByHoldfast() bool {
-	for s, e := range w.segments {
+	for s, e := range w.ends() {
 		if s.Timeline == w.History.Timeline() && e.confirmed() {
 			return true
 		}

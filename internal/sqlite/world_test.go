@@ -238,6 +238,11 @@ func (b *boot) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 	return io.NopCloser(bytes.NewReader(data)), nil
 }
 
+func (b *boot) ListFirst(ctx context.Context, prefix, after string, n int) ([]bucket.Object, error) {
+	objects, err := b.List(ctx, prefix, after)
+	return objects[:min(n, len(objects))], err
+}
+
 func (b *boot) List(ctx context.Context, prefix, after string) (objects []bucket.Object, err error) {
 	err = b.request(ctx, false, func() {
 		for i, _ := slices.BinarySearch(b.keys, max(prefix, after+"\x00")); i < len(b.keys) && strings.HasPrefix(b.keys[i], prefix); i++ {

@@ -79,11 +79,7 @@ func execute(ctx context.Context, a *archive.Archive, o Options, finish func(*jo
 		return Result{}, err
 	}
 	ctx = o.Progress.WaitOutOutages(ctx, o.Wait)
-	c, err := a.Load(ctx, o.Timeline)
-	if err != nil {
-		return Result{}, err
-	}
-	j, err := newJob(ctx, a, c, o)
+	j, err := planJob(ctx, a, o)
 	if err != nil {
 		return Result{}, err
 	}
@@ -109,6 +105,24 @@ func execute(ctx context.Context, a *archive.Archive, o Options, finish func(*jo
 		return Result{}, errors.Join(err, j.rollBack())
 	}
 	return j.result, nil
+}
+
+// planJob lists the archive from the backup that the restore most likely needs. It lists the rest
+// only to search older WAL, or to say what can be restored instead.
+func planJob(ctx context.Context, a *archive.Archive, o Options) (*job, error) {
+	c, err := a.LoadFrom(ctx, archive.Start{Backup: o.Backup, Timeline: o.Timeline, Time: o.Target.Time, LSN: o.Target.LSN})
+	if err != nil {
+		return nil, err
+	}
+	j, err := newJob(ctx, a, c, o)
+	if !c.Partial() || !errors.Is(err, ErrUnreachable) && !archive.IsDamage(err) {
+		return j, err
+	}
+	o.Progress.Report("listing the archive", 0, 0)
+	if c, err = a.Load(ctx, o.Timeline); err != nil {
+		return nil, err
+	}
+	return newJob(ctx, a, c, o)
 }
 
 // job is one restore in progress.

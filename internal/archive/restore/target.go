@@ -174,7 +174,11 @@ func (p *planner) locateTime(ctx context.Context) (stop xlog.LSN, err error) {
 	end, _ := w.Reach(b.BeginLSN)
 	var lastCommit time.Time
 	drops := dropTracker{backup: b}
-	err = p.scan(ctx, min(w.SeekTime(b.BeginLSN, target), end), end, func(r xlog.Record) bool {
+	start, err := w.SeekTime(ctx, b.BeginLSN, target)
+	if err != nil {
+		return 0, err
+	}
+	err = p.scan(ctx, min(start, end), end, func(r xlog.Record) bool {
 		if t, ok := r.CommitTime(); ok && t.After(lastCommit) {
 			lastCommit = t
 		}

@@ -74,7 +74,12 @@ func (v *verifier) run(ctx context.Context) (err error) {
 	if err := checkSettings(v.Settings); err != nil {
 		return err
 	}
-	if v.catalog, err = v.archive.Load(ctx, v.Timeline); err != nil {
+	if v.Backup == "" {
+		v.catalog, err = v.archive.Load(ctx, v.Timeline)
+	} else {
+		v.catalog, err = v.archive.LoadFrom(ctx, archive.Start{Backup: v.Backup, Timeline: v.Timeline})
+	}
+	if err != nil {
 		return err
 	}
 	b, err := v.chooseBackups()

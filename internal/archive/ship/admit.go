@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
-	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -70,11 +69,15 @@ func (s *Shipper) Compare(ctx context.Context, a *archive.Archive) (archive.Rela
 	if err != nil {
 		return archive.Unknown, err
 	}
-	x, err := a.ListWAL(ctx, s.cfg.Identity, xlog.Segment{})
+	oldest, err := dir.oldest(s.Status().Durable)
 	if err != nil {
 		return archive.Unknown, err
 	}
-	c, err := x.Compare(ctx, dir.local())
+	w, err := s.listFrom(ctx, a, dir, oldest)
+	if err != nil {
+		return archive.Unknown, err
+	}
+	c, err := w.Compare(ctx, dir.local())
 	return c.Relation, err
 }
 

@@ -102,18 +102,11 @@ func (s *Shipper) resume(ctx context.Context, dir walDir) error {
 	if err != nil {
 		return err
 	}
-	var w *archive.Stream
-	var last xlog.Segment
-	for _, from := range []xlog.Segment{dir.segment(oldest - 1), {}} { // the short listing usually suffices
-		x, err := s.cfg.Archive.ListWAL(ctx, s.cfg.Identity, from)
-		if err != nil {
-			return err
-		}
-		w = x.Stream(dir.history)
-		if last = w.LastArchived(); last.End != 0 {
-			break
-		}
+	w, err := s.listFrom(ctx, s.cfg.Archive, dir, oldest)
+	if err != nil {
+		return err
 	}
+	last := w.LastArchived()
 	if err := s.admit(ctx, w.Index, dir); err != nil {
 		return err
 	}
@@ -130,6 +123,20 @@ func (s *Shipper) resume(ctx context.Context, dir walDir) error {
 	stored, _ := w.Reach(next)
 	s.advance(func(st *Status) { st.Archived, st.Stored = next, stored })
 	return nil
+}
+
+// listFrom lists a from pg_wal's oldest position on, or all of it if it ends before that.
+func (s *Shipper) listFrom(ctx context.Context, a *archive.Archive, dir walDir, oldest xlog.LSN) (w *archive.Stream, err error) {
+	for _, from := range []xlog.Segment{dir.segment(oldest - 1), {}} {
+		x, err := a.ListWAL(ctx, s.cfg.Identity, from)
+		if err != nil {
+			return nil, err
+		}
+		if w = x.Stream(dir.history); w.LastArchived().End != 0 {
+			break
+		}
+	}
+	return w, nil
 }
 
 func ignoreUnreadable(err error) error {

@@ -28,6 +28,8 @@ type Bucket interface {
 	// List returns, in key order, the objects whose keys start with prefix and
 	// sort after the key after. Both may be empty.
 	List(ctx context.Context, prefix, after string) ([]Object, error)
+	// ListFirst returns the first n objects of List. Fewer mean that there are no more.
+	ListFirst(ctx context.Context, prefix, after string, n int) ([]Object, error)
 	// Delete removes objects in no particular order. Missing keys are ignored.
 	Delete(ctx context.Context, keys ...string) error
 	// URL names the bucket in messages. It contains no credentials.

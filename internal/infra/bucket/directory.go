@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"math"
 	"os"
 	"path"
 	"slices"
@@ -180,31 +181,57 @@ func (r *fileReader) Read(p []byte) (int, error) {
 func (r *fileReader) Close() error { return r.file.Close() }
 
 func (d directory) List(ctx context.Context, prefix, after string) ([]Object, error) {
-	return persist(ctx, unchanged, func() ([]Object, error) { return d.list(ctx, prefix, after) })
+	return d.ListFirst(ctx, prefix, after, math.MaxInt)
 }
 
-func (d directory) list(ctx context.Context, prefix, after string) (objects []Object, err error) {
-	err = d.do(ctx, "list", prefix, func(root *os.Root) error {
-		start := path.Dir(prefix)
-		return fs.WalkDir(root.FS(), start, func(key string, e fs.DirEntry, err error) error {
-			switch {
-			case err != nil:
-			case key != start && e.IsDir() && !strings.HasPrefix(key, prefix):
-				return fs.SkipDir
-			case !e.IsDir() && key > after && strings.HasPrefix(key, prefix) && !strings.HasPrefix(e.Name(), uploadPrefix):
-				var info fs.FileInfo
-				if info, err = e.Info(); err == nil {
-					objects = append(objects, Object{key, info.Size(), info.ModTime()})
-				}
-			}
-			if errors.Is(err, fs.ErrNotExist) {
-				return nil
-			}
-			return cmp.Or(err, ctx.Err())
-		})
+func (d directory) ListFirst(ctx context.Context, prefix, after string, n int) ([]Object, error) {
+	return persist(ctx, unchanged, func() ([]Object, error) {
+		l := listing{prefix: prefix, after: after, limit: n}
+		err := d.do(ctx, "list", prefix, func(root *os.Root) error { return l.walk(ctx, root, path.Dir(prefix)) })
+		return l.objects, err
 	})
-	slices.SortFunc(objects, func(a, b Object) int { return strings.Compare(a.Key, b.Key) })
-	return objects, err
+}
+
+// listing collects files in key order, and reads only the directories that can hold one.
+type listing struct {
+	prefix, after string
+	limit         int
+	objects       []Object
+}
+
+func (l *listing) walk(ctx context.Context, root *os.Root, dir string) error {
+	entries, err := fs.ReadDir(root.FS(), dir)
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) && dir != "." {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	suffix := func(e fs.DirEntry) string {
+		if e.IsDir() {
+			return "/"
+		}
+		return ""
+	}
+	slices.SortFunc(entries, func(a, b fs.DirEntry) int { return strings.Compare(a.Name()+suffix(a), b.Name()+suffix(b)) })
+	for _, e := range entries {
+		name := path.Join(dir, e.Name())
+		switch key := name + suffix(e); {
+		case len(l.objects) >= l.limit:
+			return nil
+		case !strings.HasPrefix(key, l.prefix):
+		case e.IsDir() && (key > l.after || strings.HasPrefix(l.after, key)):
+			err = l.walk(ctx, root, name)
+		case !e.IsDir() && key > l.after && !strings.HasPrefix(e.Name(), uploadPrefix):
+			var info fs.FileInfo
+			if info, err = e.Info(); err == nil {
+				l.objects = append(l.objects, Object{key, info.Size(), info.ModTime()})
+			}
+		}
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	return ctx.Err()
 }
 
 func (d directory) Delete(ctx context.Context, keys ...string) error {

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"net/http"
 	"net/url"
@@ -174,12 +175,16 @@ func (b *s3Bucket) explain(verb, key string, err error) error {
 }
 
 func (b *s3Bucket) List(ctx context.Context, prefix, after string) ([]Object, error) {
+	return b.ListFirst(ctx, prefix, after, math.MaxInt)
+}
+
+func (b *s3Bucket) ListFirst(ctx context.Context, prefix, after string, n int) ([]Object, error) {
 	in := &s3.ListObjectsV2Input{Bucket: &b.name, Prefix: &prefix}
 	if after != "" {
 		in.StartAfter = &after
 	}
 	var objects []Object
-	for pages := s3.NewListObjectsV2Paginator(b.client, in); pages.HasMorePages(); {
+	for pages := s3.NewListObjectsV2Paginator(b.client, in); pages.HasMorePages() && len(objects) < n; {
 		page, err := persist(ctx, b.explainer("list", prefix), func() (*s3.ListObjectsV2Output, error) { return pages.NextPage(ctx) })
 		if err != nil {
 			return nil, err
@@ -190,7 +195,7 @@ func (b *s3Bucket) List(ctx context.Context, prefix, after string) ([]Object, er
 			}
 		}
 	}
-	return objects, nil
+	return objects[:min(n, len(objects))], nil
 }
 
 // Delete sends one request per key: stores disagree on the checksum that

@@ -30,10 +30,21 @@ func (s sub) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 }
 
 func (s sub) List(ctx context.Context, prefix, after string) ([]Object, error) {
-	if after != "" {
-		after = s.prefix + after
+	return s.trim(s.parent.List(ctx, s.prefix+prefix, s.after(after)))
+}
+
+func (s sub) ListFirst(ctx context.Context, prefix, after string, n int) ([]Object, error) {
+	return s.trim(s.parent.ListFirst(ctx, s.prefix+prefix, s.after(after), n))
+}
+
+func (s sub) after(key string) string {
+	if key == "" {
+		return ""
 	}
-	objects, err := s.parent.List(ctx, s.prefix+prefix, after)
+	return s.prefix + key
+}
+
+func (s sub) trim(objects []Object, err error) ([]Object, error) {
 	for i := range objects {
 		objects[i].Key = strings.TrimPrefix(objects[i].Key, s.prefix)
 	}

@@ -13,6 +13,7 @@ import (
 // keepCopy updates archive.copy_to every interval and after each backup.
 func (t *term) keepCopy(ctx context.Context, src *archive.Archive, shipper *ship.Shipper) {
 	s, prunedAfter, following := t.service, "", false
+	var mirror archive.Mirror
 	for delay := time.Duration(0); wait(ctx, delay, t.copyNow); {
 		if delay = tickInterval; !caughtUp(t.shipping()) {
 			continue
@@ -30,7 +31,7 @@ func (t *term) keepCopy(ctx context.Context, src *archive.Archive, shipper *ship
 		}
 		if err == nil {
 			dst.MayStart = t.mayStart(o)
-			copied, err = archive.Mirror(ctx, dst, src, seen)
+			copied, err = mirror.Update(ctx, dst, src, seen)
 		}
 		if following = err == nil; !following {
 			t.report(alarmCopy, fmt.Errorf("cannot update the copy at %s: %w", t.settings.CopyTo.URL, err))
@@ -40,7 +41,8 @@ func (t *term) keepCopy(ctx context.Context, src *archive.Archive, shipper *ship
 		t.share(func(x *Shared) { x.LastCopy = began })
 		if newest != prunedAfter {
 			prunedAfter = newest
-			t.prune(ctx, dst, copied.Verified)
+			t.prune(ctx, dst, mirror.Catalog, copied.Verified)
+			mirror.ResetBackups()
 		}
 	}
 }
@@ -56,19 +58,27 @@ func (s *Service) memberKeepingMore(ctx context.Context) cluster.NodeID {
 	return ""
 }
 
+// loadFunc returns the catalog of an archive.
+type loadFunc func(context.Context, *archive.Archive) (*archive.Catalog, error)
+
 // prune applies the retention. A failure is only logged, since some buckets forbid deletion.
-func (t *term) prune(ctx context.Context, a *archive.Archive, verified string) {
+// The tracked catalog shows whether anything is due, and only a new listing what may be deleted.
+func (t *term) prune(ctx context.Context, a *archive.Archive, tracked loadFunc, verified string) {
 	if node := t.service.memberKeepingMore(ctx); node != "" {
 		t.service.Log.Warn("not pruning the archive: another member has a longer retention", "member", node)
 		return
 	}
-	var plan archive.PrunePlan
-	c, err := a.Load(ctx, 0)
-	if err == nil {
-		plan, err = c.PlanPrune(archive.Retention{Backups: t.settings.policy.Keep, Window: t.settings.policy.KeepFor, Verified: verified}, time.Now())
+	planFor := func(c *archive.Catalog, err error) (archive.PrunePlan, error) {
+		if err != nil {
+			return archive.PrunePlan{}, err
+		}
+		return c.PlanPrune(archive.Retention{Backups: t.settings.policy.Keep, Window: t.settings.policy.KeepFor, Verified: verified}, time.Now())
 	}
-	if err == nil {
-		err = a.Prune(ctx, plan)
+	plan, err := planFor(tracked(ctx, a))
+	if err == nil && !plan.Empty() {
+		if plan, err = planFor(a.Load(ctx, 0)); err == nil {
+			err = a.Prune(ctx, plan)
+		}
 	}
 	if err != nil {
 		t.service.Log.Warn("cannot prune the archive", "archive", a.URL(), "error", err)

@@ -13,7 +13,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
@@ -155,6 +154,6 @@ func (s *Service) listWAL(ctx context.Context, c config.Archive) (*archive.Archi
 	if err != nil {
 		return nil, nil, err
 	}
-	x, err := a.ListWAL(ctx, id, xlog.Segment{})
+	x, err := a.ListEnd(ctx, id)
 	return a, x, err
 }

@@ -86,7 +86,7 @@ func (s *Service) openShared(ctx context.Context, c *settings, req Request) (*ar
 	if err != nil {
 		return nil, nil, err
 	}
-	catalog, err := a.Load(ctx, 0)
+	catalog, err := a.LoadFrom(ctx, archive.Start{Backup: req.Backup})
 	if errors.Is(err, archive.ErrNoArchive) || err == nil && (catalog.WAL.End < req.Stored || catalog.WAL.Identity.Owner != s.Owner) {
 		err = fmt.Errorf("%s does not see the primary's WAL in %s: every member must reach the same storage", s.Self, a.URL())
 	}

@@ -29,9 +29,11 @@ type scheduler struct {
 	*term
 	archive *archive.Archive
 	uploads *ship.Shipper
+	tracker archive.Tracker
 
 	loadedAt    time.Time // zero when the fields below are stale
 	gapsSeen    int
+	hasGaps     bool
 	needsBackup bool
 	nextBackup  time.Time // zero: never
 	lastVerify  time.Time
@@ -74,7 +76,13 @@ func (sc *scheduler) run(ctx context.Context) {
 		if sc.damageChanged() {
 			sc.loadedAt = time.Time{}
 		}
-		if (sc.stale.Swap(false) || time.Since(sc.loadedAt) > catalogMaxAge || len(st.Gaps) != sc.gapsSeen) && sc.loadRetry.ready() {
+		stale := sc.stale.Swap(false)
+		if stale && sc.hasGaps { // they may have been repaired
+			sc.tracker.Reset()
+		} else if stale {
+			sc.tracker.ResetBackups()
+		}
+		if (stale || time.Since(sc.loadedAt) > catalogMaxAge || len(st.Gaps) != sc.gapsSeen) && sc.loadRetry.ready() {
 			sc.gapsSeen = len(st.Gaps)
 			sc.load(ctx)
 		}
@@ -110,7 +118,7 @@ func nextBackup(p config.ArchivePolicy, last time.Time) time.Time {
 
 // load reads the catalog and updates the schedule, the status and the alarms.
 func (sc *scheduler) load(ctx context.Context) {
-	c, err := sc.archive.Load(ctx, 0)
+	c, err := sc.tracker.Load(ctx, sc.archive)
 	if err == nil {
 		err = sc.markSuspects(ctx, c)
 	}
@@ -124,6 +132,7 @@ func (sc *scheduler) load(ctx context.Context) {
 	}
 	sc.noteFailedBackups(c)
 	gaps := c.Gaps()
+	sc.hasGaps = len(gaps) > 0
 	sum := Summary{Gaps: len(gaps)}
 	var latest archive.Verification
 	var skipped []string
@@ -210,7 +219,8 @@ func (sc *scheduler) backUp(ctx context.Context) (out Response) {
 	if sc.damageChanged() || len(sc.damaged) > 0 {   // so that the prune knows which backups are suspect
 		sc.load(ctx)
 	}
-	sc.prune(ctx, sc.archive, "")
+	sc.prune(ctx, sc.archive, sc.tracker.Load, "")
+	sc.tracker.ResetBackups()
 	sc.load(ctx)
 	sc.backupRetry.record(sc.needsBackup || sc.mayHoldDamage() || sc.lastVerdict().needsBackup()) // never loop on backups that do not help
 	notify(sc.copyNow)

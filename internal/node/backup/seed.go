@@ -50,7 +50,7 @@ func (s *Service) Seed(ctx context.Context, dir, tablespacePrefix string, tables
 	if err != nil {
 		return 0, err
 	}
-	a, catalog, err := s.openShared(report.WaitOutOutages(ctx, listWait), c, Request{URL: primary.URL, Stored: primary.StoredLSN})
+	a, catalog, err := s.openShared(report.WaitOutOutages(ctx, listWait), c, Request{URL: primary.URL, Stored: primary.StoredLSN, Backup: primary.LastBackupID})
 	if err != nil {
 		return 0, err
 	}
@@ -156,7 +156,10 @@ func CheckSource(ctx context.Context, c config.FromArchive) error {
 	if err != nil {
 		return err
 	}
-	catalog, err := a.Load(ctx, 0)
+	catalog, err := a.LoadFrom(ctx, archive.Start{})
+	if err == nil && len(catalog.Ranges()) == 0 {
+		catalog, err = a.Load(ctx, 0)
+	}
 	if err == nil && len(catalog.Ranges()) == 0 {
 		err = fmt.Errorf("%w in %s", archive.ErrNoBackup, a.URL())
 	}

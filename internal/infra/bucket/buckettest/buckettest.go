@@ -114,6 +114,10 @@ func list(t *testing.T, b bucket.Bucket) {
 		if err != nil || strings.Join(got, " ") != c.want {
 			t.Errorf("List(%q, %q) = %v, %v; want %s", c.prefix, c.after, got, err, c.want)
 		}
+		first, err := b.ListFirst(t.Context(), c.prefix, c.after, 2)
+		if err != nil || !slices.EqualFunc(first, objects[:min(2, len(objects))], func(a, b bucket.Object) bool { return a.Key == b.Key }) {
+			t.Errorf("ListFirst(%q, %q, 2) = %v, %v", c.prefix, c.after, first, err)
+		}
 	}
 }
 

@@ -59,6 +59,13 @@ func (f *Faulty) List(ctx context.Context, prefix, after string) ([]bucket.Objec
 	return f.Bucket.List(ctx, prefix, after)
 }
 
+func (f *Faulty) ListFirst(ctx context.Context, prefix, after string, n int) ([]bucket.Object, error) {
+	if err := f.before(OpList, prefix); err != nil {
+		return nil, err
+	}
+	return f.Bucket.ListFirst(ctx, prefix, after, n)
+}
+
 func (f *Faulty) Delete(ctx context.Context, keys ...string) error {
 	for _, key := range keys {
 		if err := f.before(OpDelete, key); err != nil {

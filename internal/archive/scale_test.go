@@ -1,0 +1,302 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+type fataler interface{ Fatal(...any) }
+
+func must(t fataler, err error) {
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// putBackup stores a backup that begins and ends in segment n.
+func putBackup(t fataler, a *Archive, at time.Time, timeline xlog.Timeline, n int) Backup {
+	ctx, begin := context.Background(), xlog.LSN(n*testSegment+40)
+	b := Backup{ID: at.UTC().Format(idFormat), Info: Info{
+		SystemID: 1, SegmentSize: testSegment, Timeline: timeline, EndTimeline: timeline, BeginLSN: begin, EndLSN: begin + 100, BeginTime: at, EndTime: at,
+	}}
+	f := File{baseDir + b.ID + "/data.tar", 0, checksum(nil)}
+	b.Files = []File{f}
+	must(t, cmp.Or(a.putMarker(ctx, f.Key), a.FinishBackup(ctx, b)))
+	return b
+}
+
+// agedArchive has a backup a day, and perDay segments after each.
+func agedArchive(t *testing.T, now time.Time, days, perDay int) (*Archive, *memoryBucket) {
+	a, store := newMemoryArchive(0)
+	_, err := a.Claim(t.Context(), testIdentity)
+	must(t, err)
+	store.oldest, store.end = 1, 1+days*perDay
+	for day := range days {
+		putBackup(t, a, now.AddDate(0, 0, day-days).Add(time.Hour), 1, 1+day*perDay)
+	}
+	return a, store
+}
+
+// routineCosts returns the cost of what an agent does again and again, or a restore does first.
+func routineCosts(t *testing.T, days, perDay int) map[string]cost {
+	ctx, now := t.Context(), time.Now()
+	a, store := agedArchive(t, now, days, perDay)
+	dst, copied := agedArchive(t, now, days, perDay)
+	var tracker Tracker
+	var mirror Mirror
+	auditor := &Auditor{Archive: a, Identity: testIdentity, History: xlog.History{{Timeline: 1}}}
+	end := func() xlog.LSN { return xlog.LSN(store.end * testSegment) }
+	costs := map[string]cost{}
+	for range 2 { // the first round lists everything
+		store.end += 3
+		for name, run := range map[string]func(){
+			"restore": func() {
+				c, err := a.LoadFrom(ctx, Start{})
+				if must(t, err); c.NeedsBackup() || c.WAL.End != end() {
+					t.Fatalf("the WAL ends at %s", c.WAL.End)
+				}
+			},
+			"survey": func() {
+				x, err := a.ListEnd(ctx, testIdentity)
+				if must(t, err); x.Tip().End != end() {
+					t.Fatal(x.Tip())
+				}
+			},
+			"schedule": func() {
+				c, err := tracker.Load(ctx, a)
+				if must(t, err); len(c.Backups) != days || len(c.Ranges()) != 1 || c.Ranges()[0].ToLSN != end() {
+					t.Fatal(c.Ranges())
+				}
+			},
+			"audit": func() {
+				found, err := auditor.Run(ctx, end(), end(), false)
+				must(t, cmp.Or(err, found.Problem))
+			},
+			"copy": func() {
+				costs["copy's destination"] = copied.measure(func() {
+					r, err := mirror.Update(ctx, dst, a, Contained)
+					if must(t, err); r.Objects != 6 {
+						t.Fatalf("%+v", r)
+					}
+				})
+			},
+		} {
+			costs[name] = store.measure(run)
+		}
+	}
+	return costs
+}
+
+func TestRoutineCostsDoNotGrowWithAge(t *testing.T) {
+	days := 30
+	if testenv.Long() {
+		days = 2000
+	}
+	young, old := routineCosts(t, 10, 500), routineCosts(t, days, 500)
+	for name, c := range old {
+		t.Logf("%s: %+v after 10 days, %+v after %d", name, young[name], c, days)
+		// The end of the WAL is anything up to one page of each kind.
+		if c.requests > young[name].requests+6 || c.keys > young[name].keys+2000 || c.requests > 70 {
+			t.Errorf("%s costs too much", name)
+		}
+	}
+}
+
+// The audit finds a lost segment in any page, and does not list them all for that.
+func TestAuditSweepsOlderWAL(t *testing.T) {
+	a, store := agedArchive(t, time.Now(), 1, 4000)
+	store.deleted = map[string]bool{}
+	auditor := &Auditor{Archive: a, Identity: testIdentity, History: xlog.History{{Timeline: 1}}, ReadWAL: func(_, _ xlog.LSN) ([]byte, error) { return nil, fs.ErrNotExist }}
+	audit := func(thorough bool) error {
+		end := xlog.LSN(store.end * testSegment)
+		found, err := auditor.Run(t.Context(), end, end, thorough)
+		must(t, err)
+		return found.Problem
+	}
+	for _, c := range []struct {
+		segment, within int
+		thorough        bool
+	}{{3950, 1, false}, {1, 5, false}, {2000, 5, false}, {3000, 1, true}} {
+		must(t, audit(false))
+		if cost := store.measure(func() { must(t, audit(false)) }); cost.requests > 20 || cost.keys > 4100 {
+			t.Errorf("one audit costs %+v", cost)
+		}
+		key := segmentKey(walDir, nthSegment(1, c.segment))
+		store.deleted[key] = true
+		for n := 1; audit(c.thorough) == nil; n++ {
+			if n == c.within {
+				t.Fatalf("%d audits missed the loss of %s", n, key)
+			}
+		}
+		if problem := audit(false); !strings.Contains(fmt.Sprint(problem), key) {
+			t.Errorf("the next audit reports %v", problem)
+		}
+		clear(store.deleted)
+	}
+}
+
+func TestMemoryStaysFlat(t *testing.T) {
+	days := 3
+	if testenv.Long() {
+		days = 100
+	}
+	a, store := agedArchive(t, time.Now(), days, 10_000)
+	heap := func() int64 {
+		var m runtime.MemStats
+		runtime.GC()
+		runtime.ReadMemStats(&m)
+		return int64(m.HeapAlloc)
+	}
+	before, peak, listings := heap(), int64(0), 0
+	store.onList = func() {
+		if listings++; listings%(5*days) == 0 {
+			peak = max(peak, heap()-before)
+		}
+	}
+	c, err := a.Load(t.Context(), 0)
+	must(t, err)
+	plan, err := c.PlanPrune(Retention{Backups: 1}, time.Now())
+	must(t, cmp.Or(err, a.Prune(t.Context(), plan)))
+	if want := (days - 1) * 10_000; plan.Segments != want || store.deletions < 2*want {
+		t.Errorf("pruned %d segments with %d deletions", plan.Segments, store.deletions)
+	}
+	if t.Logf("%d segments took %d kB", store.end, peak>>10); peak > 5<<20 {
+		t.Error("that is over 5 MB")
+	}
+}
+
+// drawWAL stores segments on up to three timelines, with lost objects and recorded gaps.
+func drawWAL(t *rapid.T, a *Archive) xlog.History {
+	ctx, h, n := context.Background(), xlog.History{{Timeline: 1}}, rapid.IntRange(1, 4200).Draw(t, "first")
+	for timelines := rapid.IntRange(1, 3).Draw(t, "timelines"); ; {
+		first, length := n, rapid.IntRange(2, 150).Draw(t, "length")
+		for ; n < first+length; n++ {
+			for _, dir := range []string{checksumDir, walDir} {
+				must(t, a.putMarker(ctx, segmentKey(dir, nthSegment(h.Timeline(), n))))
+			}
+		}
+		for _, at := range rapid.SliceOfN(rapid.IntRange(first, n-1), 0, 3).Draw(t, "backups") {
+			putBackup(t, a, hour(at), h.Timeline(), at)
+		}
+		for _, at := range rapid.SliceOfN(rapid.IntRange(first+1, n-1), 0, 2).Draw(t, "faults") {
+			s := nthSegment(h.Timeline(), at)
+			must(t, a.Bucket.Delete(ctx, segmentKey(walDir, s)))
+			if rapid.Bool().Draw(t, "recorded") {
+				must(t, cmp.Or(a.Bucket.Delete(ctx, segmentKey(checksumDir, s)), a.PutTail(ctx, s, 1, s.Start, []byte("x"), time.Time{}, "d"), a.PutGap(ctx, s, s.End)))
+			}
+		}
+		if len(h) == timelines {
+			must(t, a.PutHistory(ctx, h, 0))
+			return h
+		}
+		n -= rapid.IntRange(0, length-1).Draw(t, "abandoned")
+		next, err := xlog.ParseHistory(h.Timeline()+1, fmt.Appendf(h.File(h.Timeline()), "%d\t%s\tx\n", h.Timeline(), xlog.LSN(n*testSegment+500)))
+		must(t, err)
+		h = next
+	}
+}
+
+// describe returns what a catalog tells its users. A run gives all its segments one commit time.
+func describe(t fataler, c *Catalog) string {
+	w := c.WAL
+	text := fmt.Sprintln(w.End, w.LastArchived(), w.Tip(), w.HighestTimeline(), c.NeedsBackup(), c.Gaps(), slices.Sorted(maps.Keys(w.histories)))
+	for _, r := range c.Ranges() {
+		text += fmt.Sprintln(r.From, r.FromLSN, r.ToLSN)
+	}
+	for _, b := range c.Backups {
+		from, err := w.SeekTime(context.Background(), b.BeginLSN, time.Unix(int64(b.BeginLSN/testSegment)+20, 0))
+		must(t, err)
+		text += fmt.Sprintln(b.ID, c.Restorable(b), w.Gaps(b.BeginLSN), from, w.HasSegments(b.BeginLSN, b.BeginLSN+30*testSegment))
+	}
+	return text
+}
+
+// Small pages, which fold most of the WAL, give the same results as one large page.
+func TestFoldingChangesNoResult(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		ctx := context.Background()
+		a, store := newMemoryArchive(40)
+		_, err := a.Claim(ctx, testIdentity)
+		must(t, err)
+		h := drawWAL(t, a)
+		whole, wholeStore := newMemoryArchive(0)
+		wholeStore.objects = maps.Clone(store.objects)
+		load := func(a *Archive, timeline xlog.Timeline) *Catalog {
+			c, err := a.Load(ctx, timeline)
+			must(t, err)
+			return c
+		}
+		same := func(what string, got, want *Catalog) {
+			if got, want := describe(t, got), describe(t, want); got != want {
+				t.Fatalf("%s:\n%s\nwant:\n%s", what, got, want)
+			}
+		}
+		for _, b := range h {
+			same("catalog", load(a, b.Timeline), load(whole, b.Timeline))
+		}
+
+		dst, _ := newMemoryArchive(40)
+		_, err = Copy(ctx, dst, a, nil)
+		must(t, err)
+		same("copy", load(dst, 0), load(whole, 0))
+
+		var tracker Tracker
+		_, err = tracker.Load(ctx, a)
+		must(t, err)
+		for _, a := range []*Archive{a, whole} {
+			plan, err := load(a, 0).PlanPrune(Retention{Backups: 2}, hour(0))
+			must(t, cmp.Or(err, a.Prune(ctx, plan)))
+		}
+		if got, want := slices.Sorted(maps.Keys(store.objects)), slices.Sorted(maps.Keys(wholeStore.objects)); !slices.Equal(got, want) {
+			t.Fatalf("a prune left %d objects, want %d", len(got), len(want))
+		}
+		var tracked *Catalog
+		for range len(store.objects)/20 + 3 {
+			tracked, err = tracker.Load(ctx, a)
+			must(t, err)
+		}
+		same("tracked catalog", tracked, load(whole, 0))
+	})
+}
+
+// A mirror repairs an old segment of the copy, and finds one of another history.
+func TestMirrorSweepsOlderWAL(t *testing.T) {
+	ctx, now := t.Context(), time.Now()
+	a, _ := agedArchive(t, now, 1, 3000)
+	dst, store := agedArchive(t, now, 1, 3000)
+	var mirror Mirror
+	sweep := func() (objects int, err error) {
+		for n := 0; n < 5 && err == nil; n++ {
+			var r CopyResult
+			r, err = mirror.Update(ctx, dst, a, Contained)
+			objects += r.Objects
+		}
+		return objects, err
+	}
+	_, err := sweep()
+	must(t, err)
+	s := nthSegment(1, 1000)
+	store.deleted = map[string]bool{segmentKey(walDir, s): true}
+	if objects, err := sweep(); objects != 1 || err != nil {
+		t.Errorf("copied %d objects: %v", objects, err)
+	}
+	store.deleted[segmentKey(checksumDir, s)] = true
+	must(t, store.Put(ctx, segmentKey(checksumDir, s)+"1", io.MultiReader()))
+	if _, err := sweep(); !strings.Contains(fmt.Sprint(err), ErrOtherCluster.Error()) {
+		t.Errorf("with another segment: %v", err)
+	}
+}

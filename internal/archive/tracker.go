@@ -1,0 +1,104 @@
+package archive
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+)
+
+const (
+	recentBackups = 8             // that a Tracker lists every time
+	olderBackups  = 6 * time.Hour // between its listings of the others
+)
+
+// Tracker loads the catalog of the latest timeline again and again. Only the first time costs as
+// much as Load. Later it lists the newest backups, the end of the WAL, and one older page of WAL
+// in turn, so what it says of older objects may be out of date. The zero value is ready to use,
+// for one archive and by one goroutine.
+type Tracker struct {
+	last          *Catalog
+	backupsListed time.Time // all of them
+}
+
+// Reset makes the next Load list everything.
+func (t *Tracker) Reset() { t.last = nil }
+
+// ResetBackups makes the next Load list all backups.
+func (t *Tracker) ResetBackups() { t.backupsListed = time.Time{} }
+
+// Load returns the catalog of a.
+func (t *Tracker) Load(ctx context.Context, a *Archive) (*Catalog, error) {
+	id, err := a.ReadIdentity(ctx)
+	if err != nil {
+		return nil, err
+	}
+	c, x, err := t.list(ctx, a, id)
+	if err == nil {
+		c, err = a.complete(ctx, c, x, 0)
+	}
+	return c, err
+}
+
+// list returns a catalog that has only the backups, and the WAL.
+func (t *Tracker) list(ctx context.Context, a *Archive, id Identity) (c *Catalog, x *Index, err error) {
+	if t.last != nil && t.last.WAL.Identity != id {
+		t.Reset()
+	}
+	c = &Catalog{}
+	if err := t.listBackups(ctx, a, c); err != nil {
+		return nil, nil, err
+	}
+	if t.last == nil {
+		x, err = a.ListWAL(ctx, id, xlog.Segment{})
+	} else {
+		x = t.last.WAL.clone()
+		if slices.ContainsFunc(t.last.Backups, func(b Backup) bool { _, err := c.Backup(b.ID); return err != nil }) {
+			x.sweep = x.from // one page passes over all that was pruned
+		}
+		x.archive = a
+		x, err = x.refresh(ctx)
+	}
+	if err != nil {
+		t.ResetBackups()
+		return nil, nil, err
+	}
+	t.last = &Catalog{Backups: c.Backups, unfinished: c.unfinished, WAL: &Stream{Index: x}}
+	return c, x, nil
+}
+
+// listBackups takes the older backups from the last catalog, unless the newer ones have changed.
+func (t *Tracker) listBackups(ctx context.Context, a *Archive, c *Catalog) (err error) {
+	if t.last != nil && len(t.last.Backups) > recentBackups && time.Since(t.backupsListed) < olderBackups {
+		n := len(t.last.Backups) - recentBackups
+		from := t.last.Backups[n].ID
+		recent, unfinished, err := a.loadBackups(ctx, from)
+		if err != nil {
+			return err
+		}
+		if slices.EqualFunc(recent, t.last.Backups[n:], func(a, b Backup) bool { return a.ID == b.ID }) {
+			c.Backups = slices.Concat(t.last.Backups[:n], recent)
+			c.unfinished = append(slices.DeleteFunc(slices.Clone(t.last.unfinished), func(b Backup) bool { return b.ID >= from }), unfinished...)
+			return nil
+		}
+	}
+	began := time.Now()
+	if c.Backups, c.unfinished, err = a.loadBackups(ctx, ""); err == nil {
+		t.backupsListed = began
+	}
+	return err
+}
+
+// ListEnd lists enough WAL to show where the archive ends.
+func (a *Archive) ListEnd(ctx context.Context, id Identity) (*Index, error) {
+	b, err := a.findBackup(ctx, "", func(b Backup) bool { return b.SystemID == id.SystemID })
+	if err == nil {
+		x, err := a.ListWAL(ctx, id, wal.SegmentAt(b.Timeline, b.BeginLSN, id.segmentSize()))
+		if err != nil || x.Tip().End != 0 {
+			return x, err
+		}
+	}
+	return a.ListWAL(ctx, id, xlog.Segment{})
+}
