@@ -9,8 +9,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"strings"
+	"sync"
 	"time"
 
 	"filippo.io/age"
@@ -53,10 +55,11 @@ type Archive struct {
 	// the mount point of the real one.
 	MayStart func(context.Context) error
 
-	parent     bucket.Bucket // has the archives of the other major versions
-	recipients []age.Recipient
-	identities []age.Identity
-	page       int // replaces the default of pageSize in tests
+	parent        bucket.Bucket // has the archives of the other major versions
+	recipients    []age.Recipient
+	recipientKeys []string // as configured
+	identities    []age.Identity
+	page          int // replaces the default of pageSize in tests
 }
 
 // Open returns the archive of the named cluster under o.URL. It sends no request.
@@ -65,7 +68,7 @@ func Open(ctx context.Context, o Options, name string) (*Archive, error) {
 	if err != nil {
 		return nil, err
 	}
-	a := &Archive{Cluster: name, Bucket: bucket.Sub(b, name), parent: b}
+	a := &Archive{Cluster: name, Bucket: bucket.Sub(b, name), parent: b, recipientKeys: o.AgeRecipients}
 	if a.recipients, err = o.recipients(); err != nil {
 		return nil, err
 	}
@@ -137,6 +140,8 @@ type Progress struct {
 	Phase string `json:"phase"`
 	Done  int64  `json:"done_bytes"`
 	Total int64  `json:"total_bytes"`
+	// SecondsLeft estimates the rest of the phase, or is 0. See ProgressFunc.Timed.
+	SecondsLeft int64 `json:"seconds_left,omitempty"`
 }
 
 // ProgressFunc receives progress often, and possibly from several goroutines.
@@ -145,7 +150,25 @@ type ProgressFunc func(Progress)
 // Report calls f unless it is nil.
 func (f ProgressFunc) Report(phase string, done, total int64) {
 	if f != nil {
-		f(Progress{phase, done, total})
+		f(Progress{Phase: phase, Done: done, Total: total})
+	}
+}
+
+// Timed returns a function that adds the time left, at the pace of the phase so far, and calls f.
+func (f ProgressFunc) Timed(now func() time.Time) ProgressFunc {
+	var mu sync.Mutex
+	var first Progress
+	var began time.Time
+	return func(p Progress) {
+		mu.Lock()
+		if p.Total > 0 && p.Phase != first.Phase {
+			first, began = p, now()
+		}
+		if spent := now().Sub(began); p.Done < p.Total && p.Done > first.Done && spent >= time.Second {
+			p.SecondsLeft = int64(math.Ceil(spent.Seconds() * float64(p.Total-p.Done) / float64(p.Done-first.Done)))
+		}
+		mu.Unlock()
+		f(p)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"io"
 	"io/fs"
 	"maps"
+	"path"
 	"strconv"
 	"strings"
 	"sync"
@@ -35,7 +36,7 @@ type Auditor struct {
 	ReadWAL func(from, to xlog.LSN) ([]byte, error)
 
 	older     xlog.Timeline // the earlier history file that was checked last
-	backup    string        // the ID of the one that was checked last
+	backup    Backup        // that was checked last
 	listed    *Index
 	soundRuns map[run]bool
 	download  sync.Mutex // bounds memory to one segment
@@ -135,15 +136,22 @@ func (u *Auditor) checkHistories(ctx context.Context, all bool) error {
 // newestBackup returns the backup that a restore of the latest commit chooses.
 func (u *Auditor) newestBackup(ctx context.Context) (Backup, error) {
 	newest := true
-	b, err := u.Archive.findBackup(ctx, u.backup, func(b Backup) bool {
+	b, listed, err := u.Archive.findBackup(ctx, u.backup.Full().ID, func(b Backup) bool {
 		unreadable := newest && b.Damage != nil && b.EndLSN == 0
 		newest = false
 		return unreadable || b.SystemID == u.Identity.SystemID && b.On(u.History)
 	})
-	if u.backup = b.ID; err == nil && b.Damage != nil {
-		return b, b.Damage
+	if err != nil {
+		return b, err
 	}
-	return b, err
+	ancestors, err := u.Archive.loadAncestors(ctx, []Backup{b}, listed, u.backup.ancestors)
+	if err != nil {
+		return b, err
+	}
+	if u.backup = b.linked(ancestors); u.backup.Damage != nil {
+		return u.backup, u.backup.Damage
+	}
+	return u.backup, nil
 }
 
 // listWAL lists all WAL from a segment on if it must, and otherwise refreshes the last listing.
@@ -195,17 +203,26 @@ func (u *Auditor) checkSegments(ctx context.Context, w *Stream, from, archived, 
 	return g.Wait()
 }
 
-// checkBackup reads the files that were written after the backup finished. The listing has
-// shown that none is missing or has another size.
+// checkBackup reads those files of the chain that were written after their backup finished. The
+// listing has shown that none is missing or has another size.
 func (u *Auditor) checkBackup(ctx context.Context, b Backup) error {
 	if v := b.Verification; v != nil && !v.OK {
-		return &DamageError{baseDir + b.ID, "unusable: it failed verification"}
+		return &DamageError{path.Dir(b.infoKey()), "unusable: it failed verification"}
 	}
+	for _, part := range b.Chain() {
+		if err := u.checkFiles(ctx, part); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (u *Auditor) checkFiles(ctx context.Context, b Backup) error {
 	listed := map[string]bucket.Object{}
 	for _, o := range b.objects {
 		listed[o.Key] = o
 	}
-	finished := listed[baseDir+b.ID+infoName].Modified
+	finished := listed[b.infoKey()].Modified
 	for _, f := range b.Files {
 		o := listed[f.Key]
 		if before, known := u.wereSound[f.Key]; f.SHA256 != "" && (known && !unchanged(before, o) || !known && o.Modified.After(finished.Add(modifiedSlack))) {

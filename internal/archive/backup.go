@@ -20,10 +20,10 @@ const (
 	extrasDir = "holdfast/backups/"
 	idFormat  = "20060102T150405"
 
-	// Under baseDir/ID.
+	// Under the first of backupDirs.
 	infoName = "/backup.info"
 	pinName  = "/annotations/keep"
-	// Under extrasDir/ID.
+	// Under the second.
 	startedName      = "/started-"
 	filesName        = "/files.json"
 	doneName         = "/done"
@@ -47,6 +47,7 @@ const (
 type Backup struct {
 	ID string `json:"id"`
 	Info
+	Parent       string        `json:"parent,omitempty"` // of an incremental backup
 	StoredSize   int64         `json:"stored_bytes"`
 	Pin          Pin           `json:"pin,omitempty"`
 	Verification *Verification `json:"verification,omitempty"` // the latest
@@ -58,7 +59,12 @@ type Backup struct {
 	Skipped []string `json:"skipped_files,omitempty"`
 	Files   []File   `json:"-"`
 
-	objects []bucket.Object
+	// FullBecause says of a new backup why it is not incremental, although that was asked for.
+	FullBecause string `json:"full_because,omitempty"`
+
+	objects   []bucket.Object
+	links     []link   // to the ancestors, newest first
+	ancestors []Backup // likewise; see linked
 }
 
 // Verification is the result of verifying a backup.
@@ -89,6 +95,17 @@ func TarName(oid uint32, n int) string {
 	return name + ".tar"
 }
 
+// PagesName returns the name of an incremental backup's nth page list, counted from 0.
+func PagesName(n int) string { return fmt.Sprintf("data_%04d.pages", n) }
+
+// IsPages reports whether f is a page list.
+func (f File) IsPages() bool { return strings.HasSuffix(f.Name(), ".pages") }
+
+func validID(id string) bool {
+	_, err := time.Parse(idFormat, strings.TrimSuffix(id, incrementalSuffix))
+	return err == nil
+}
+
 // Name is the file's name without suffixes for compression and encryption.
 func (f File) Name() string {
 	name, _ := splitKey(f.Key)
@@ -106,16 +123,25 @@ func (f File) Tar() (oid uint32, ok bool) {
 }
 
 // BeginBackup reserves a backup ID, normally now in UTC. A process keeps an ID
-// only if its own marker is the only object there, so two never share one.
-func (a *Archive) BeginBackup(ctx context.Context, now time.Time) (string, error) {
+// only if its own marker is the only object there, so two never share one. parent is the ID
+// of the backup on which an incremental one builds, or "".
+func (a *Archive) BeginBackup(ctx context.Context, now time.Time, parent string) (string, error) {
 	for ; ; now = now.Add(time.Second) {
-		id := now.UTC().Format(idFormat)
-		marker := extrasDir + id + startedName + rand.Text()
+		second := now.UTC().Format(idFormat)
+		id := second
+		if parent != "" {
+			if id += incrementalSuffix; id <= parent { // the parent's host had a fast clock
+				now, _ = time.Parse(idFormat, strings.TrimSuffix(parent, incrementalSuffix))
+				continue
+			}
+		}
+		_, extras := backupDirs(id)
+		marker := extras + startedName + rand.Text()
 		if err := a.putMarker(ctx, marker); err != nil {
 			return "", err
 		}
-		objects, err := a.listBackups(ctx, id+"/", "")
-		if err != nil || len(objects[id]) <= 1 {
+		objects, err := a.listBackups(ctx, second, "")
+		if err != nil || len(objects[second])+len(objects[second+incrementalSuffix]) <= 1 {
 			return id, err
 		}
 		_ = a.Bucket.Delete(ctx, marker) // a leftover marker is harmless
@@ -124,25 +150,32 @@ func (a *Archive) BeginBackup(ctx context.Context, now time.Time) (string, error
 
 // FinishBackup makes a backup visible. Its files and WAL must be stored.
 func (a *Archive) FinishBackup(ctx context.Context, b Backup) error {
+	_, extras := backupDirs(b.ID)
 	if len(b.Skipped) > 0 {
-		if err := putJSON(ctx, a, extrasDir+b.ID+skippedName, b.Skipped); err != nil {
+		if err := putJSON(ctx, a, extras+skippedName, b.Skipped); err != nil {
+			return err
+		}
+	}
+	if b.Incremental() {
+		if err := putJSON(ctx, a, extras+chainName, b.links); err != nil {
 			return err
 		}
 	}
 	text := b.format(a.Cluster)
-	info := File{baseDir + b.ID + infoName, int64(len(text)), checksum(text)}
-	if err := putJSON(ctx, a, extrasDir+b.ID+filesName, append(slices.Clip(b.Files), info)); err != nil {
+	info := File{b.infoKey(), int64(len(text)), checksum(text)}
+	if err := putJSON(ctx, a, extras+filesName, append(slices.Clip(b.Files), info)); err != nil {
 		return err
 	}
 	if err := a.Bucket.Put(ctx, info.Key, bytes.NewReader(text)); err != nil {
 		return err
 	}
-	return a.putMarker(ctx, extrasDir+b.ID+doneName)
+	return a.putMarker(ctx, extras+doneName)
 }
 
 // DeleteBackup deletes a backup. An interruption leaves it intact or unfinished.
 func (a *Archive) DeleteBackup(ctx context.Context, id string) error {
-	for _, key := range []string{extrasDir + id + doneName, baseDir + id + infoName} {
+	base, extras := backupDirs(id)
+	for _, key := range []string{extras + doneName, base + infoName} {
 		if err := a.Bucket.Delete(ctx, key); err != nil {
 			return err
 		}
@@ -154,20 +187,23 @@ func (a *Archive) DeleteBackup(ctx context.Context, id string) error {
 	return a.Bucket.Delete(ctx, keysOf(objects[id])...)
 }
 
-// SetPin pins or unpins a backup.
+// SetPin pins or unpins a backup. A pin also keeps the backup's ancestors.
 func (a *Archive) SetPin(ctx context.Context, id string, pin Pin) error {
+	base, _ := backupDirs(id)
 	if pin == PinNone {
-		return a.Bucket.Delete(ctx, baseDir+id+pinName)
+		return a.Bucket.Delete(ctx, base+pinName)
 	}
-	return a.Bucket.Put(ctx, baseDir+id+pinName, strings.NewReader(string(pin)))
+	return a.Bucket.Put(ctx, base+pinName, strings.NewReader(string(pin)))
 }
 
 // PutVerification records a backup's latest verification.
 func (a *Archive) PutVerification(ctx context.Context, v Verification) error {
-	return putJSON(ctx, a, extrasDir+v.Backup+verificationName, v)
+	_, extras := backupDirs(v.Backup)
+	return putJSON(ctx, a, extras+verificationName, v)
 }
 
 // DeleteVerification marks a backup as not verified.
 func (a *Archive) DeleteVerification(ctx context.Context, id string) error {
-	return a.Bucket.Delete(ctx, extrasDir+id+verificationName)
+	_, extras := backupDirs(id)
+	return a.Bucket.Delete(ctx, extras+verificationName)
 }

@@ -24,7 +24,7 @@ func (o backupObjects) ids() []string { return slices.Sorted(maps.Keys(o)) }
 // first, so that a backup that finishes meanwhile never looks done without its backup.info.
 func (a *Archive) listBackups(ctx context.Context, prefix, from string) (backupObjects, error) {
 	byID := backupObjects{}
-	for _, dir := range []string{extrasDir, baseDir} {
+	for _, dir := range []string{extrasDir, baseDir, incrementsDir} {
 		after := ""
 		if from != "" {
 			after = dir + from
@@ -35,7 +35,7 @@ func (a *Archive) listBackups(ctx context.Context, prefix, from string) (backupO
 		}
 		for _, o := range objects {
 			id, _, _ := strings.Cut(strings.TrimPrefix(o.Key, dir), "/")
-			if _, err := time.Parse(idFormat, id); err == nil {
+			if validID(id) && isIncremental(id) == (dir == incrementsDir) {
 				byID[id] = append(byID[id], o)
 			}
 		}
@@ -45,7 +45,8 @@ func (a *Archive) listBackups(ctx context.Context, prefix, from string) (backupO
 
 // findBackup returns the newest finished backup that accept selects, which may be damaged, or
 // ErrNoBackup. It lists the backups from ID from on, and goes further back only if it must.
-func (a *Archive) findBackup(ctx context.Context, from string, accept func(Backup) bool) (Backup, error) {
+// It also returns its last listing.
+func (a *Archive) findBackup(ctx context.Context, from string, accept func(Backup) bool) (Backup, backupObjects, error) {
 	const day = 24 * time.Hour
 	seen, now := "~", time.Now().UTC()
 	for _, from := range []string{from, now.Add(-2 * day).Format(idFormat), now.Add(-8 * day).Format(idFormat), now.Add(-64 * day).Format(idFormat), "0"} {
@@ -54,7 +55,7 @@ func (a *Archive) findBackup(ctx context.Context, from string, accept func(Backu
 		}
 		byID, err := a.listBackups(ctx, "", from)
 		if err != nil {
-			return Backup{}, err
+			return Backup{}, nil, err
 		}
 		for _, id := range slices.Backward(byID.ids()) {
 			if id >= seen {
@@ -63,16 +64,25 @@ func (a *Archive) findBackup(ctx context.Context, from string, accept func(Backu
 			switch b, err := a.loadBackup(ctx, id, byID[id]); {
 			case errors.Is(err, errUnfinished):
 			case err != nil || accept(b):
-				return b, err
+				return b, byID, err
 			}
 		}
 		seen = from
 	}
-	return Backup{}, fmt.Errorf("%w yet", ErrNoBackup)
+	return Backup{}, nil, fmt.Errorf("%w yet", ErrNoBackup)
 }
 
 // loadBackup reads a backup's descriptions. Damage is no error.
 func (a *Archive) loadBackup(ctx context.Context, id string, objects []bucket.Object) (Backup, error) {
+	has := func(name string) bool {
+		return slices.ContainsFunc(objects, func(o bucket.Object) bool { return o.Key == incrementsDir+id+name })
+	}
+	if has(doneName) && !has(infoName) { // one listing has both, so it may have finished in between
+		var err error
+		if objects, err = a.Bucket.List(ctx, incrementsDir+id+"/", ""); err != nil {
+			return Backup{}, err
+		}
+	}
 	b := Backup{ID: id, objects: objects, StoredSize: sizeOf(objects)}
 	err := b.load(ctx, a)
 	if errors.As(err, &b.Damage) {
@@ -107,6 +117,10 @@ func (a *Archive) loadBackups(ctx context.Context, from string) (finished, unfin
 	return finished, unfinished, nil
 }
 
+func sameObjects(a, b []bucket.Object) bool {
+	return slices.EqualFunc(a, b, func(a, b bucket.Object) bool { return a.Key == b.Key && unchanged(a, b) })
+}
+
 func sizeOf(objects []bucket.Object) (size int64) {
 	for _, o := range objects {
 		size += o.Size
@@ -115,7 +129,7 @@ func sizeOf(objects []bucket.Object) (size int64) {
 }
 
 func (b *Backup) load(ctx context.Context, a *Archive) error {
-	base, extras := baseDir+b.ID, extrasDir+b.ID
+	base, extras := backupDirs(b.ID)
 	sizes := map[string]int64{}
 	for _, o := range b.objects {
 		sizes[o.Key] = o.Size
@@ -124,11 +138,14 @@ func (b *Backup) load(ctx context.Context, a *Archive) error {
 		}
 	}
 	has := func(key string) bool { _, ok := sizes[key]; return ok }
-	if !has(base+infoName) && (!has(extras+doneName) || len(b.Files) == 0) { // or deleted by barman
+	if !has(base+infoName) && (!has(extras+doneName) || len(b.Files) == 0 && !b.Incremental()) { // or deleted by barman
 		return errUnfinished
 	}
 	err := b.loadAnnotations(ctx, a, has)
-	if err == nil && (has(extras+filesName) || has(extras+doneName)) {
+	if err == nil && b.Incremental() {
+		err = b.loadLinks(ctx, a)
+	}
+	if err == nil && (has(extras+filesName) || has(extras+doneName) || b.Incremental()) {
 		b.Files, err = getJSON[[]File](ctx, a, extras+filesName)
 	}
 	if err != nil {
@@ -153,7 +170,8 @@ func (b *Backup) load(ctx context.Context, a *Archive) error {
 }
 
 func (b *Backup) loadAnnotations(ctx context.Context, a *Archive, has func(key string) bool) error {
-	if key := baseDir + b.ID + pinName; has(key) {
+	base, extras := backupDirs(b.ID)
+	if key := base + pinName; has(key) {
 		text, err := a.readDocument(ctx, File{Key: key})
 		if err != nil {
 			return err
@@ -162,7 +180,7 @@ func (b *Backup) loadAnnotations(ctx context.Context, a *Archive, has func(key s
 			b.Pin = PinFull
 		}
 	}
-	if key := extrasDir + b.ID + verificationName; has(key) {
+	if key := extras + verificationName; has(key) {
 		v, err := getJSON[Verification](ctx, a, key)
 		if err == nil {
 			b.Verification = &v
@@ -173,7 +191,7 @@ func (b *Backup) loadAnnotations(ctx context.Context, a *Archive, has func(key s
 	if err := b.loadSuspect(ctx, a, has); err != nil {
 		return err
 	}
-	if key := extrasDir + b.ID + skippedName; has(key) {
+	if key := extras + skippedName; has(key) {
 		var err error
 		if b.Skipped, err = getJSON[[]string](ctx, a, key); !IsDamage(err) {
 			return err
@@ -195,6 +213,9 @@ func (b *Backup) checkListing(sizes map[string]int64) error {
 			tars[oid]++
 			names[f.Name()] = true
 		}
+	}
+	if b.Incremental() {
+		return nil
 	}
 	for _, t := range append([]Tablespace{{}}, b.Tablespaces...) {
 		for n := range max(tars[t.OID], 1) {

@@ -32,8 +32,9 @@ const childEnv = "HOLDFAST_BENCH_BACKUP"
 
 // childBackup is the job of a child process, whose memory can be measured alone.
 type childBackup struct {
-	Options archive.Options
-	DSN     string
+	Options     archive.Options
+	DSN         string
+	Incremental bool
 }
 
 func TestMain(m *testing.M) {
@@ -45,7 +46,7 @@ func TestMain(m *testing.M) {
 	a, openErr := archive.Open(context.Background(), job.Options, "shop")
 	source, err := pgconn.ParseConfig(job.DSN)
 	if err = cmp.Or(jobErr, openErr, err); err == nil {
-		_, err = basebackup.Create(context.Background(), a, basebackup.Options{Server: source, Jobs: 2})
+		_, err = basebackup.Create(context.Background(), a, basebackup.Options{Server: source, Jobs: 2, Incremental: job.Incremental})
 	}
 	if err != nil {
 		fmt.Println(err)
@@ -61,6 +62,22 @@ func TestMain(m *testing.M) {
 //
 //	HOLDFAST_BENCH_MB=1024 go test ./internal/archive -run '^$' -bench BackupRestore -benchtime 1x -timeout 1h
 func BenchmarkBackupRestore(b *testing.B) {
+	p, gateway, newArchive, rows := benchServer(b)
+	for _, tool := range []struct {
+		name    string
+		prepare func(*server, *s3test.Server) contender
+	}{{"holdfast", benchHoldfast}, {"pgbackrest", benchPgBackRest}, {"barman-cloud", benchBarman}} {
+		b.Run(tool.name, func(b *testing.B) {
+			p.t = b
+			p.use(newArchive())
+			p.archiveWith("true")
+			compete(b, p.site, tool.prepare(p, gateway), rows)
+		})
+	}
+}
+
+// benchServer starts the database and the S3 server.
+func benchServer(b *testing.B) (p *server, gateway *s3test.Server, newArchive func() archive.Options, rows string) {
 	megabytes, err := strconv.Atoi(cmp.Or(os.Getenv("HOLDFAST_BENCH_MB"), "100"))
 	check(b, err)
 	s, gateway := newSiteWith(b, os.Getenv("HOLDFAST_PG_BINDIR"), b.TempDir()), s3test.Start(b)
@@ -70,22 +87,71 @@ func BenchmarkBackupRestore(b *testing.B) {
 	ca, data := s.newPath(), s.newPath()
 	check(b, os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: front.Certificate().Raw}), 0o644))
 	s.newServer(data).Init("-k", "-N")
-	rows := loadOrders(s, data, megabytes)
+	rows = loadOrders(s, data, megabytes)
 	s.configure(data, "wal_level=replica", "max_wal_senders=10", "fsync=on", "archive_mode=on", "archive_command='true'")
-	p := s.start(data)
-	for _, tool := range []struct {
-		name    string
-		prepare func(*server, *s3test.Server) contender
-	}{{"holdfast", benchHoldfast}, {"pgbackrest", benchPgBackRest}, {"barman-cloud", benchBarman}} {
-		b.Run(tool.name, func(b *testing.B) {
-			s.t = b
-			o := gateway.Options(rand.Text())
-			o.Endpoint, o.CAFile = front.URL, ca
-			s.use(archive.Options{Options: o})
-			p.archiveWith("true")
-			compete(b, s, tool.prepare(p, gateway), rows)
+	return s.start(data), gateway, func() archive.Options {
+		o := gateway.Options(rand.Text())
+		o.Endpoint, o.CAFile = front.URL, ca
+		return archive.Options{Options: o}
+	}, rows
+}
+
+// BenchmarkIncremental takes a full backup with holdfast and with pgBackRest's block increments.
+// Each round then updates 1 % of the rows, takes an incremental backup with both, and restores it.
+// The stored size leaves out the WAL. The rest is as in BenchmarkBackupRestore.
+//
+//	HOLDFAST_BENCH_MB=1024 go test ./internal/archive -run '^$' -bench Incremental -benchtime 1x -timeout 2h
+func BenchmarkIncremental(b *testing.B) {
+	p, gateway, newArchive, rows := benchServer(b)
+	pages, _ := strconv.Atoi(p.sql("SELECT pg_relation_size('orders') / 8192"))
+	for _, pattern := range []string{"adjacent", "scattered"} {
+		b.Run(pattern, func(b *testing.B) {
+			p.t = b
+			p.use(newArchive())
+			theirs, peer := p.store, pgBackRest(p, "repo1-block=y\nbeta=y\n") // 2.45 calls them beta
+			p.use(newArchive())
+			ours, own := p.store, benchHoldfast(p, gateway)
+			p.sql("ALTER SYSTEM SET wal_keep_size = '32GB'", "SELECT pg_reload_conf()")
+			peakMemory(b, own.backup())
+			peakMemory(b, peer.backup())
+			sums := map[string]float64{"ns/op": 0}
+			for round := 0; b.Loop(); round++ {
+				where := "random() < 0.01"
+				if pattern == "adjacent" {
+					where = fmt.Sprintf("ctid >= '(%d,0)' AND ctid < '(%d,0)'", round*pages/100, (round+1)*pages/100)
+				}
+				p.sql("UPDATE orders SET total = total + 1 WHERE "+where, "SELECT count(*) FROM orders", "CHECKPOINT", "SELECT pg_switch_wal()")
+				check(b, p.shipper.Flush(b.Context(), p.lsn()))
+				p.shell("while ls " + p.Data + "/pg_wal/archive_status | grep -q ready; do sleep 0.05; done")
+				measureIncrement(b, p.site, "holdfast", own, sums, rows, func() float64 { return storedMB(b, ours, "holdfast/increments/") })
+				measureIncrement(b, p.site, "pgbackrest", peer, sums, rows, func() float64 { return storedMB(b, theirs, "backup/") })
+			}
+			for unit, sum := range sums {
+				b.ReportMetric(sum/float64(b.N), unit)
+			}
 		})
 	}
+}
+
+func measureIncrement(b *testing.B, s *site, name string, c contender, sums map[string]float64, rows string, stored func() float64) {
+	before := stored()
+	c.backup = c.increment
+	for unit, value := range backUpAndRestore(b, s, c, rows) {
+		sums[name+"-"+unit] += value
+	}
+	after := stored()
+	if sums[name+"-stored-MB"] += after - before; after == before {
+		b.Fatalf("%s stored no increment", name)
+	}
+}
+
+func storedMB(b *testing.B, a *archive.Archive, prefix string) (sum float64) {
+	objects, err := a.Bucket.List(b.Context(), prefix, "")
+	check(b, err)
+	for _, o := range objects {
+		sum += float64(o.Size) / (1 << 20)
+	}
+	return sum
 }
 
 // loadOrders fills a stopped server with copies of a 32 MB table, which is more than any
@@ -108,35 +174,38 @@ func loadOrders(s *site, data string, megabytes int) (rows string) {
 
 // contender is one tool's commands.
 type contender struct {
-	backup  func() *exec.Cmd
-	restore func(dir string) *exec.Cmd
-	start   func(dir string) *server
+	backup, increment func() *exec.Cmd
+	restore           func(dir string) *exec.Cmd
+	start             func(dir string) *server
 }
 
 func compete(b *testing.B, s *site, c contender, rows string) {
 	sums := map[string]float64{"ns/op": 0}
 	for b.Loop() {
-		unix.Sync()
-		began := time.Now()
-		sums["backup-peak-MB"] += peakMemory(b, c.backup())
-		sums["backup-s"] += time.Since(began).Seconds()
-		unix.Sync()
-		began, dir := time.Now(), s.newPath()
-		sums["restore-peak-MB"] += peakMemory(b, c.restore(dir))
-		r := c.start(dir)
-		sums["restore-s"] += time.Since(began).Seconds()
-		equal(b, "rows", r.sql("SELECT count(*) FROM orders"), rows)
-		r.Kill()
-		check(b, os.RemoveAll(dir))
+		for unit, value := range backUpAndRestore(b, s, c, rows) {
+			sums[unit] += value
+		}
 	}
-	objects, err := s.store.Bucket.List(b.Context(), "", "")
-	check(b, err)
-	for _, o := range objects {
-		sums["stored-MB"] += float64(o.Size) / (1 << 20)
-	}
+	sums["stored-MB"] = storedMB(b, s.store, "")
 	for unit, sum := range sums {
 		b.ReportMetric(sum/float64(b.N), unit)
 	}
+}
+
+func backUpAndRestore(b *testing.B, s *site, c contender, rows string) map[string]float64 {
+	unix.Sync()
+	began, m := time.Now(), map[string]float64{}
+	m["backup-peak-MB"] = peakMemory(b, c.backup())
+	m["backup-s"] = time.Since(began).Seconds()
+	unix.Sync()
+	began, dir := time.Now(), s.newPath()
+	m["restore-peak-MB"] = peakMemory(b, c.restore(dir))
+	r := c.start(dir)
+	m["restore-s"] = time.Since(began).Seconds()
+	equal(b, "rows", r.sql("SELECT count(*) FROM orders"), rows)
+	r.Kill()
+	check(b, os.RemoveAll(dir))
+	return m
 }
 
 func (p *server) archiveWith(command string) {
@@ -152,14 +221,16 @@ func benchHoldfast(p *server, _ *s3test.Server) contender {
 	p.sql("ALTER SYSTEM SET wal_keep_size = '64MB'", "SELECT pg_reload_conf()")
 	p.startShipping(ship.Config{Interval: 250 * time.Millisecond})
 	check(p.t, p.shipper.Flush(p.t.Context(), p.lsn()))
-	job, err := json.Marshal(childBackup{o, p.DSN()})
-	check(p.t, err)
+	child := func(incremental bool) *exec.Cmd {
+		job, err := json.Marshal(childBackup{o, p.DSN(), incremental})
+		check(p.t, err)
+		cmd := exec.Command(os.Args[0])
+		cmd.Env = append(os.Environ(), childEnv+"="+string(job))
+		return cmd
+	}
 	return contender{
-		backup: func() *exec.Cmd {
-			cmd := exec.Command(os.Args[0])
-			cmd.Env = append(os.Environ(), childEnv+"="+string(job))
-			return cmd
-		},
+		backup:    func() *exec.Cmd { return child(false) },
+		increment: func() *exec.Cmd { return child(true) },
 		restore: func(dir string) *exec.Cmd {
 			return exec.Command(program, "restore", "--from", p.store.URL(), "--to", dir, "--jobs", "2", "--endpoint", o.Endpoint, "--ca-file", o.CAFile, "--credentials-file", o.CredentialsFile)
 		},
@@ -184,25 +255,28 @@ start-fast=y
 log-level-file=off
 lock-path=%s
 spool-path=%[3]s
-[shop]
+%s[shop]
 pg1-path=%s
 pg1-socket-path=%s
 pg1-user=postgres
 `
 
-func benchPgBackRest(p *server, _ *s3test.Server) contender {
+func benchPgBackRest(p *server, _ *s3test.Server) contender { return pgBackRest(p, "") }
+
+func pgBackRest(p *server, settings string) contender {
 	if _, err := exec.LookPath("pgbackrest"); err != nil {
 		p.t.Skip("needs pgbackrest")
 	}
 	conf := p.newPath()
-	check(p.t, os.WriteFile(conf, fmt.Appendf(nil, pgBackRestConf, strings.TrimPrefix(p.store.URL(), "s3://"+s3test.Bucket), p.options.Endpoint, p.mkdir(), p.Data, p.Socket), 0o644))
+	check(p.t, os.WriteFile(conf, fmt.Appendf(nil, pgBackRestConf, strings.TrimPrefix(p.store.URL(), "s3://"+s3test.Bucket), p.options.Endpoint, p.mkdir(), settings, p.Data, p.Socket), 0o644))
 	command := "pgbackrest --stanza=shop --config=" + conf
 	p.shell(command + " stanza-create")
 	p.archiveWith(command + " archive-push %p")
 	return contender{
-		backup:  func() *exec.Cmd { return p.shellCommand(command + " --type=full backup") },
-		restore: func(dir string) *exec.Cmd { return p.shellCommand(command + " --pg1-path=" + dir + " restore") },
-		start:   func(dir string) *server { return p.recoverWith(dir, command+" --pg1-path="+dir+" archive-get ") },
+		backup:    func() *exec.Cmd { return p.shellCommand(command + " --type=full backup") },
+		increment: func() *exec.Cmd { return p.shellCommand(command + " --type=incr backup") },
+		restore:   func(dir string) *exec.Cmd { return p.shellCommand(command + " --pg1-path=" + dir + " restore") },
+		start:     func(dir string) *server { return p.recoverWith(dir, command+" --pg1-path="+dir+" archive-get ") },
 	}
 }
 

@@ -40,6 +40,7 @@ func (a *Archive) Load(ctx context.Context, timeline xlog.Timeline) (*Catalog, e
 	if c.Backups, c.unfinished, err = a.loadBackups(ctx, ""); err != nil {
 		return nil, err
 	}
+	c.Backups = linkAll(c.Backups, nil)
 	x, err := a.ListWAL(ctx, id, xlog.Segment{})
 	if err != nil {
 		return nil, err
@@ -68,10 +69,14 @@ func (a *Archive) LoadFrom(ctx context.Context, s Start) (*Catalog, error) {
 		return nil, err
 	}
 	var later []Backup
-	b, err := a.findBackup(ctx, s.Backup, func(b Backup) bool { later = append(later, b); return s.accepts(b) })
+	b, listed, err := a.findBackup(ctx, s.Backup, func(b Backup) bool { later = append(later, b); return s.accepts(b) })
 	if errors.Is(err, ErrNoBackup) || err == nil && b.EndLSN == 0 {
 		return a.Load(ctx, s.Timeline)
 	} else if err != nil {
+		return nil, err
+	}
+	ancestors, err := a.loadAncestors(ctx, later, listed, later)
+	if err != nil {
 		return nil, err
 	}
 	x, err := a.ListWAL(ctx, id, wal.SegmentAt(b.Timeline, b.BeginLSN, id.segmentSize()))
@@ -80,7 +85,7 @@ func (a *Archive) LoadFrom(ctx context.Context, s Start) (*Catalog, error) {
 	}
 	if x.LatestTimeline() >= b.EndTimeline {
 		slices.Reverse(later)
-		if c, err := a.complete(ctx, &Catalog{Backups: later}, x, s.Timeline); err != nil || c.OnTimeline(b) {
+		if c, err := a.complete(ctx, &Catalog{Backups: linkAll(later, ancestors)}, x, s.Timeline); err != nil || c.OnTimeline(b) {
 			return c, err
 		}
 	}
@@ -144,12 +149,26 @@ func (x *Index) follow(ctx context.Context, t xlog.Timeline) (*Stream, error) {
 
 // Backup returns the backup with this ID.
 func (c *Catalog) Backup(id string) (Backup, error) {
-	for _, b := range c.Backups {
-		if b.ID == id {
-			return b, nil
-		}
+	if i, found := slices.BinarySearchFunc(c.Backups, id, compareID); found {
+		return c.Backups[i], nil
 	}
-	return Backup{}, fmt.Errorf("%w with ID %q: `holdfast backup list` shows the IDs", ErrNoBackup, id)
+	return Backup{}, unknownBackup(id)
+}
+
+func unknownBackup(id string) error {
+	return fmt.Errorf("%w with ID %q: `holdfast backup list` shows the IDs", ErrNoBackup, id)
+}
+
+// Backup returns one backup without its ancestors, and lists no WAL.
+func (a *Archive) Backup(ctx context.Context, id string) (Backup, error) {
+	if _, err := a.ReadIdentity(ctx); err != nil {
+		return Backup{}, err
+	}
+	b, _, err := a.findBackup(ctx, id, func(b Backup) bool { return b.ID == id })
+	if errors.Is(err, ErrNoBackup) {
+		err = unknownBackup(id)
+	}
+	return b, err
 }
 
 // OnTimeline reports whether b is a backup of this database that precedes the
@@ -231,5 +250,5 @@ func (c *Catalog) Gaps() []Gap {
 
 // standsAlone reports whether retention may have deleted the WAL after b.
 func (c *Catalog) standsAlone(b Backup) bool {
-	return b.Pin == PinStandalone && b.ID != c.Backups[len(c.Backups)-1].ID
+	return b.ID != c.Backups[len(c.Backups)-1].ID && slices.ContainsFunc(c.Backups, func(p Backup) bool { return p.Pin == PinStandalone && p.needs(b.ID) })
 }

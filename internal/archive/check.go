@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"iter"
 	"maps"
 	"path"
 	"slices"
@@ -14,14 +15,15 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
-// Check downloads the given backups, and the WAL from the oldest of them on, and
+// Check downloads the given backups with their ancestors, and the WAL from the oldest of them on, and
 // returns every object that is missing or corrupt. An error means that it could
 // not find out.
 func (a *Archive) Check(ctx context.Context, c *Catalog, backups []Backup, jobs int, progress ProgressFunc) ([]*DamageError, error) {
 	var mu sync.Mutex
-	var done int64
+	var done, total int64
 	found := map[string]*DamageError{}
 	caller := ctx
 	g, ctx := errgroup.WithContext(ctx)
@@ -32,7 +34,7 @@ func (a *Archive) Check(ctx context.Context, c *Catalog, backups []Backup, jobs 
 			mu.Lock()
 			defer mu.Unlock()
 			done += size
-			progress.Report("checking objects", done, 0)
+			progress.Report("checking objects", done, total)
 			if d, ok := errors.AsType[*DamageError](err); ok {
 				found[d.Key], err = d, nil
 			}
@@ -44,16 +46,24 @@ func (a *Archive) Check(ctx context.Context, c *Catalog, backups []Backup, jobs 
 		for _, d := range c.listedDamage(b) {
 			check(0, func() error { return d })
 		}
-		for _, f := range b.Files {
-			native = native || f.SHA256 != ""
-			check(f.Size, func() error { return a.Read(ctx, f, func(io.Reader) error { return nil }) })
-		}
 		if c.OnTimeline(b) {
 			from = min(from, b.BeginLSN)
 		}
 	}
-	for s := range c.WAL.except(func(r run) bool { return r.last.End <= from }) {
-		if end, _ := c.WAL.entry(s).stored(s); end > max(from, s.Start) && s == c.WAL.Segment(s.Start) && ctx.Err() == nil {
+	files := filesOf(backups)
+	mu.Lock()
+	for _, f := range files {
+		native, total = native || f.SHA256 != "", total+f.Size
+	}
+	for s := range c.WAL.storedFrom(from) {
+		total += c.WAL.storedSize(s)
+	}
+	mu.Unlock()
+	for _, f := range files {
+		check(f.Size, func() error { return a.Read(ctx, f, func(io.Reader) error { return nil }) })
+	}
+	for s, end := range c.WAL.storedFrom(from) {
+		if ctx.Err() == nil {
 			check(c.WAL.storedSize(s), func() error { _, err := c.WAL.ReadSegment(ctx, s, end); return err })
 		}
 	}
@@ -69,6 +79,30 @@ func (a *Archive) Check(ctx context.Context, c *Catalog, backups []Backup, jobs 
 		return nil, err
 	}
 	return slices.SortedFunc(maps.Values(found), func(a, b *DamageError) int { return strings.Compare(a.Key, b.Key) }), nil
+}
+
+// filesOf returns the files of the backups and of their ancestors, each once.
+func filesOf(backups []Backup) (files []File) {
+	seen := map[string]bool{}
+	for _, b := range backups {
+		for _, part := range b.Chain() {
+			if !seen[part.ID] {
+				seen[part.ID], files = true, append(files, part.Files...)
+			}
+		}
+	}
+	return files
+}
+
+// storedFrom yields the stream's segments that have WAL after from, and where that ends in each.
+func (w *Stream) storedFrom(from xlog.LSN) iter.Seq2[xlog.Segment, xlog.LSN] {
+	return func(yield func(xlog.Segment, xlog.LSN) bool) {
+		for s := range w.except(func(r run) bool { return r.last.End <= from }) {
+			if end, _ := w.entry(s).stored(s); end > max(from, s.Start) && s == w.Segment(s.Start) && !yield(s, end) {
+				return
+			}
+		}
+	}
 }
 
 // listedDamage returns what b needs and the listing lacks. A recorded gap is
@@ -95,5 +129,5 @@ func (c *Catalog) Needs(b Backup, key string) bool {
 	if s, ok := wal.ParseSegment(name[:min(len(name), segmentNameLength)], c.WAL.Identity.SegmentSize); ok {
 		return s.End > b.BeginLSN
 	}
-	return path.Base(path.Dir(key)) == b.ID
+	return b.needs(path.Base(path.Dir(key)))
 }

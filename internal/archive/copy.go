@@ -50,6 +50,7 @@ type copier struct {
 	listings *Mirror
 	progress ProgressFunc
 	result   CopyResult
+	total    int64 // an estimate of result.Bytes at the end
 
 	admit func(context.Context, Relation) (bool, error) // is told how dst's WAL relates to src's
 }
@@ -74,6 +75,7 @@ func (c *copier) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	c.total = c.result.Bytes + bytesToCopy(catalog, x, have)
 	steps := []copyStep{catalog.lost}
 	for _, t := range slices.Backward(slices.Sorted(maps.Keys(w.histories))) {
 		steps = append(steps, copyStep{w.histories[t]})
@@ -98,6 +100,21 @@ func (c *copier) run(ctx context.Context) error {
 		return err
 	}
 	return c.dst.DeleteTails(ctx, w.Identity, w.History, x.firstWithTails())
+}
+
+// bytesToCopy estimates what the destination lacks. x is its WAL.
+func bytesToCopy(c *Catalog, x *Index, have sizes) (total int64) {
+	for _, b := range c.Backups {
+		if _, there := have[b.infoKey()]; !there && b.Damage == nil {
+			total += b.StoredSize
+		}
+	}
+	for s := range c.WAL.except(x.hasRun) {
+		if x.entry(s).key == "" {
+			total += c.WAL.storedSize(s)
+		}
+	}
+	return total
 }
 
 // sizes has the sizes of objects by their keys.
@@ -203,7 +220,7 @@ func (c *copier) transferBackups(ctx context.Context, catalog *Catalog, have siz
 }
 
 func (b Backup) copySteps() []copyStep {
-	if b.Damage != nil {
+	if b.Damage != nil { // which includes that of an ancestor
 		return nil
 	}
 	var files, info, done copyStep
@@ -240,7 +257,7 @@ func (c *copier) transfer(ctx context.Context, steps []copyStep, have sizes) err
 			})
 			c.result.Objects++
 			c.result.Bytes += o.Size
-			c.progress.Report("copying", c.result.Bytes, 0)
+			c.progress.Report("copying", c.result.Bytes, max(c.total, c.result.Bytes))
 		}
 		if err := g.Wait(); err != nil {
 			return err

@@ -29,6 +29,7 @@ import (
 
 const (
 	gzipSuffix  = ".gz"
+	zstdSuffix  = ".zst"
 	ageSuffix   = ".age"
 	maxDocument = 16 << 20 // bytes of a metadata object
 )
@@ -52,7 +53,7 @@ func (a *Archive) dataSuffix() string {
 // encryption, and the former suffix.
 func splitKey(key string) (name, compression string) {
 	name = strings.TrimSuffix(path.Base(key), ageSuffix)
-	if ext := path.Ext(name); slices.Contains([]string{gzipSuffix, ".bz2", ".snappy", ".zst", ".lz4", ".xz"}, ext) {
+	if ext := path.Ext(name); slices.Contains([]string{gzipSuffix, ".bz2", ".snappy", zstdSuffix, ".lz4", ".xz"}, ext) {
 		return strings.TrimSuffix(name, ext), ext
 	}
 	return name, ""
@@ -126,14 +127,22 @@ func (m *meter) Read(p []byte) (int, error) {
 
 func (m *meter) file(key string) File { return File{key, m.size, hex.EncodeToString(m.sum.Sum(nil))} }
 
-// PutBackupFile streams what write produces into a file of backup id: a tar or
-// ManifestName. It compresses on up to jobs CPUs into a single gzip member,
-// because barman misreads concatenated members.
+// PutBackupFile streams what write produces into a file of backup id: a tar, a
+// page list or ManifestName. It compresses on up to jobs CPUs.
 func (a *Archive) PutBackupFile(ctx context.Context, id, name string, jobs int, write func(io.Writer) error) (File, error) {
-	key := baseDir + id + "/" + name + a.dataSuffix()
+	dir, extras := backupDirs(id)
+	suffix := a.dataSuffix()
 	if name == ManifestName {
-		key = extrasDir + id + "/" + name + a.dataSuffix()
+		dir = extras
 	}
+	if isIncremental(id) { // barman does not read these
+		suffix = zstdSuffix + strings.TrimPrefix(suffix, gzipSuffix)
+	}
+	return a.putStream(ctx, dir+"/"+name+suffix, jobs, write)
+}
+
+// putStream compresses and encrypts as the key says.
+func (a *Archive) putStream(ctx context.Context, key string, jobs int, write func(io.Writer) error) (File, error) {
 	r, w := io.Pipe()
 	body := &meter{r: r, sum: sha256.New()}
 	stored := make(chan error, 1)
@@ -153,6 +162,14 @@ func (a *Archive) compressStream(key string, w io.Writer, jobs int, write func(i
 	if err != nil {
 		return err
 	}
+	if _, compression := splitKey(key); compression == zstdSuffix {
+		z, err := zstd.NewWriter(encrypted, zstd.WithEncoderConcurrency(jobs), zstd.WithWindowSize(1<<20))
+		if err != nil {
+			return err
+		}
+		return cmp.Or(write(z), z.Close(), encrypted.Close())
+	}
+	// The result is a single gzip member, because barman misreads concatenated ones.
 	// pgzip leaks a goroutine if its output fails, so the error goes around it.
 	var failed atomic.Pointer[error]
 	z, _ := pgzip.NewWriterLevel(writerFunc(func(p []byte) (int, error) {
@@ -250,7 +267,7 @@ func decompress(key string, r io.Reader) (io.Reader, error) {
 		return bzip2.NewReader(r), nil
 	case ".snappy":
 		return snappy.NewReader(r), nil
-	case ".zst":
+	case zstdSuffix:
 		return zstd.NewReader(r, zstd.WithDecoderConcurrency(1)) // starts no goroutine
 	default:
 		return nil, fmt.Errorf("%s: %s compression is not supported: restore this archive with barman-cloud-restore", key, compression)

@@ -284,3 +284,35 @@ func testCopy(t *testing.T, s *site) {
 	equal(t, "objects", fmt.Sprint(second.keys("")), fmt.Sprint(data))
 	second.restores("abcdefg")
 }
+
+func TestRestoreReadsFoldedWAL(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := newSite(t)
+	s.store.SetPageSize(40)
+	p := s.initdb().startShipping(ship.Config{})
+	p.backup(p)
+	var target time.Time
+	for i := range 90 {
+		if p.write("a"); i == 19 {
+			target = time.Now()
+		}
+		p.sql("SELECT pg_switch_wal()")
+	}
+	p.shipped()
+	for at, want := range map[time.Time]int{target: 20, {}: 90} {
+		r, err := restore.Run(t.Context(), s.store, restore.Options{Dir: s.newPath(), BinDir: s.install.BinDir, Target: restore.Target{Time: at}})
+		check(t, err)
+		equal(t, "entries", len(s.start(r.Dir).ledger()), want)
+	}
+
+	check(t, p.audit().Problem)
+	check(t, s.faults.Delete(t.Context(), s.keys("wals/")[30]))
+	var repaired []string
+	for range 4 {
+		repaired = append(repaired, p.audit().Repaired...)
+	}
+	equal(t, "repairs of an older segment", len(repaired), 1)
+	v, err := restore.Verify(t.Context(), s.store, restore.VerifyOptions{ChecksumsOnly: true})
+	check(t, err)
+	equal(t, "verification", v.OK, true)
+}

@@ -14,9 +14,10 @@ import (
 )
 
 // Retention says which backups to keep. A backup stays if either rule needs it.
+// Incremental backups stay as long as their full backup.
 // The zero value keeps every backup.
 type Retention struct {
-	Backups int           // keep this many of the newest healthy backups
+	Backups int           // keep this many of the newest healthy full backups
 	Window  time.Duration // keep every point of this period restorable
 	// Verified names the last verified backup for a copy, which has no verifications of its own.
 	Verified string
@@ -49,21 +50,23 @@ func (c *Catalog) PlanPrune(r Retention, now time.Time) (PrunePlan, error) {
 		return PrunePlan{}, err
 	}
 	p := PrunePlan{Keep: []string{}, Delete: []string{}}
-	first, verified := c.oldestRetained(r, now), c.lastVerified(r.Verified)
+	first := c.oldestRetained(r, now)
+	chains := c.needed(first, c.lastVerified(r.Verified))
 	var pinned []Backup
 	keepFrom := xlog.LSN(math.MaxUint64)
 	if !slices.ContainsFunc(c.Backups, c.healthy) {
 		keepFrom = 0
 	}
 	for i, b := range c.Backups {
+		withLaterWAL, needed := chains[b.ID]
 		switch {
 		case b.Damage == nil && b.SystemID != c.WAL.Identity.SystemID:
 			return PrunePlan{}, fmt.Errorf("backup %s has system identifier %d, so part of %w: give each cluster its own prefix before pruning", b.ID, b.SystemID, ErrOtherCluster)
-		case i < first && b.Pin == PinNone && i != verified:
+		case !needed:
 			p.Delete, p.Bytes = append(p.Delete, b.ID), p.Bytes+b.StoredSize
 			continue
 		case b.EndLSN == 0 && i > first: // unreadable, but an older backup keeps its WAL
-		case i < first && b.Pin == PinStandalone && b.EndLSN != 0 && i != verified:
+		case !withLaterWAL && b.EndLSN != 0:
 			pinned = append(pinned, b)
 		default:
 			keepFrom = min(keepFrom, b.BeginLSN)
@@ -87,6 +90,20 @@ func (c *Catalog) PlanPrune(r Retention, now time.Time) (PrunePlan, error) {
 	return p, nil
 }
 
+// needed returns the IDs in the chains of the backups that stay, and for each whether all later WAL
+// stays too. first and verified are indexes of backups.
+func (c *Catalog) needed(first, verified int) map[string]bool {
+	withLaterWAL := map[string]bool{}
+	for i, b := range c.Backups {
+		if retained := i >= first || i == verified; retained || b.Pin != PinNone {
+			for _, l := range append([]link{{ID: b.ID}}, b.links...) {
+				withLaterWAL[l.ID] = withLaterWAL[l.ID] || retained || b.Pin == PinFull
+			}
+		}
+	}
+	return withLaterWAL
+}
+
 // segments yields the WAL to delete.
 func (p PrunePlan) segments() iter.Seq[xlog.Segment] {
 	return func(yield func(xlog.Segment) bool) {
@@ -101,14 +118,14 @@ func (p PrunePlan) segments() iter.Seq[xlog.Segment] {
 // Empty reports whether the plan deletes nothing.
 func (p PrunePlan) Empty() bool { return len(p.Delete)+p.Segments+len(p.settings) == 0 }
 
-// oldestRetained returns the index of the oldest backup that r needs.
+// oldestRetained returns the index of the oldest full backup that r needs.
 func (c *Catalog) oldestRetained(r Retention, now time.Time) int {
 	if r.Backups <= 0 && r.Window <= 0 {
 		return 0
 	}
 	count := 0
 	for i, b := range slices.Backward(c.Backups) {
-		if !c.healthy(b) || b.Suspect != "" {
+		if b.Incremental() || !c.healthy(b) || b.Suspect != "" {
 			continue
 		}
 		if count++; count >= r.Backups && (r.Window <= 0 || !b.EndTime.After(now.Add(-r.Window))) {
@@ -129,10 +146,10 @@ func (c *Catalog) lastVerified(elsewhere string) int {
 	return -1
 }
 
-// Prune carries out a plan. Backups go before their WAL, so an interruption
-// never leaves a backup that cannot be restored.
+// Prune carries out a plan. Backups go before their parents and their WAL, so an
+// interruption never leaves a backup that cannot be restored.
 func (a *Archive) Prune(ctx context.Context, p PrunePlan) error {
-	for _, id := range p.Delete {
+	for _, id := range slices.Backward(p.Delete) {
 		if err := a.DeleteBackup(ctx, id); err != nil {
 			return err
 		}

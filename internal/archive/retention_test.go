@@ -86,3 +86,51 @@ func TestPruneSparesARunningBackup(t *testing.T) {
 		}
 	}
 }
+
+func TestRetentionFollowsChains(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		starts := rapid.SliceOfNDistinct(rapid.IntRange(1, 38), 1, 10, rapid.ID).Draw(t, "starts")
+		slices.Sort(starts)
+		c := syntheticCatalog(starts)
+		for i := range c.Backups {
+			b := &c.Backups[i]
+			b.Pin = rapid.SampledFrom([]Pin{PinNone, PinNone, PinNone, PinNone, PinStandalone, PinFull}).Draw(t, "pin")
+			b.Verification = rapid.SampledFrom([]*Verification{nil, nil, {OK: true}, {}}).Draw(t, "verification")
+			if back := rapid.IntRange(0, min(i, 2)).Draw(t, "parent"); back > 0 {
+				b.ID += incrementalSuffix
+				b.BuildOn(c.Backups[i-back])
+			}
+		}
+		r := Retention{Backups: rapid.IntRange(1, 3).Draw(t, "backups"), Window: time.Duration(rapid.IntRange(0, 30).Draw(t, "hours")) * time.Hour}
+		p, err := c.PlanPrune(r, hour(40))
+		if err != nil {
+			t.Fatal(err)
+		}
+		before := slices.Clone(c.Backups)
+		maps.DeleteFunc(c.WAL.segments, func(s xlog.Segment, _ entry) bool { return p.obsolete(s) })
+		c.Backups = linkAll(slices.DeleteFunc(c.Backups, func(b Backup) bool { return slices.Contains(p.Delete, b.ID) }), nil)
+		fulls, covered, verified, required := 0, false, false, map[string]bool{}
+		for _, b := range slices.Backward(before) {
+			needed := fulls < r.Backups || !covered
+			if v := b.Verification; v != nil && v.OK && !verified {
+				needed, verified = true, true
+			}
+			if needed || b.Pin != PinNone {
+				for _, part := range b.Chain() {
+					required[part.ID] = true
+				}
+			}
+			kept, err := c.Backup(b.ID)
+			switch {
+			case required[b.ID] != (err == nil):
+				t.Fatalf("backup %s: kept %v, deleted %v", b.ID, p.Keep, p.Delete)
+			case err == nil && (!c.Restorable(kept) || len(c.listedDamage(kept)) > 0):
+				t.Fatalf("backup %s is broken: %v", b.ID, c.listedDamage(kept))
+			case (needed || b.Pin == PinFull) && len(c.WAL.Gaps(b.Full().BeginLSN)) > 0:
+				t.Fatalf("backup %s lost WAL", b.ID)
+			case !b.Incremental() && c.healthy(b):
+				fulls, covered = fulls+1, hour(40).Sub(b.EndTime) >= r.Window
+			}
+		}
+	})
+}

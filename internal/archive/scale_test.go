@@ -110,7 +110,7 @@ func TestRoutineCostsDoNotGrowWithAge(t *testing.T) {
 	for name, c := range old {
 		t.Logf("%s: %+v after 10 days, %+v after %d", name, young[name], c, days)
 		// The end of the WAL is anything up to one page of each kind.
-		if c.requests > young[name].requests+6 || c.keys > young[name].keys+2000 || c.requests > 70 {
+		if c.requests > young[name].requests+6 || c.keys > young[name].keys+2000 || c.requests > 75 {
 			t.Errorf("%s costs too much", name)
 		}
 	}
@@ -225,6 +225,17 @@ func describe(t fataler, c *Catalog) string {
 	return text
 }
 
+// compareWithFork describes what a primary finds that left the archive's timeline at fork, and
+// which of its WAL it is asked for.
+func compareWithFork(t fataler, c *Catalog, fork xlog.LSN) (text string) {
+	h := c.WAL.History
+	own, err := xlog.ParseHistory(9, fmt.Appendf(h.File(h.Timeline()), "%d\t%s\tx\n", h.Timeline(), fork))
+	must(t, err)
+	read := func(from, to xlog.LSN) ([]byte, error) { text += fmt.Sprintln(from, to); return nil, fs.ErrNotExist }
+	result, err := c.WAL.Compare(context.Background(), LocalWAL{own, read, func(xlog.Segment) bool { return true }})
+	return fmt.Sprint(text, result, err)
+}
+
 // Small pages, which fold most of the WAL, give the same results as one large page.
 func TestFoldingChangesNoResult(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
@@ -247,6 +258,11 @@ func TestFoldingChangesNoResult(t *testing.T) {
 		}
 		for _, b := range h {
 			same("catalog", load(a, b.Timeline), load(whole, b.Timeline))
+		}
+
+		fork := max(h.Fork(), load(a, 0).WAL.End-min(load(a, 0).WAL.End, 120*testSegment)) + xlog.LSN(rapid.IntRange(1, 300).Draw(t, "fork"))*testSegment/2
+		if got, want := compareWithFork(t, load(a, 0), fork), compareWithFork(t, load(whole, 0), fork); got != want {
+			t.Fatalf("comparison: %s, want %s", got, want)
 		}
 
 		dst, _ := newMemoryArchive(40)

@@ -5,17 +5,19 @@ import (
 	"strings"
 )
 
-// suspectName is under extrasDir/ID. It holds Backup.Suspect.
+// suspectName is under the second of backupDirs. It holds Backup.Suspect.
 const suspectName = "/suspect"
 
 // MarkSuspect records that a backup may hold a damaged page. A verification does not end that,
 // because it cannot tell an outdated page from a good one.
 func (a *Archive) MarkSuspect(ctx context.Context, id, why string) error {
-	return a.Bucket.Put(ctx, extrasDir+id+suspectName, strings.NewReader(why))
+	_, extras := backupDirs(id)
+	return a.Bucket.Put(ctx, extras+suspectName, strings.NewReader(why))
 }
 
 func (b *Backup) loadSuspect(ctx context.Context, a *Archive, has func(key string) bool) error {
-	key := extrasDir + b.ID + suspectName
+	_, extras := backupDirs(b.ID)
+	key := extras + suspectName
 	if !has(key) {
 		return nil
 	}

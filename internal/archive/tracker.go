@@ -36,13 +36,14 @@ func (t *Tracker) Load(ctx context.Context, a *Archive) (*Catalog, error) {
 		return nil, err
 	}
 	c, x, err := t.list(ctx, a, id)
-	if err == nil {
-		c, err = a.complete(ctx, c, x, 0)
+	if err != nil {
+		return nil, err
 	}
-	return c, err
+	c.Backups = linkAll(c.Backups, nil)
+	return a.complete(ctx, c, x, 0)
 }
 
-// list returns a catalog that has only the backups, and the WAL.
+// list returns a catalog that has only the backups, not yet linked, and the WAL.
 func (t *Tracker) list(ctx context.Context, a *Archive, id Identity) (c *Catalog, x *Index, err error) {
 	if t.last != nil && t.last.WAL.Identity != id {
 		t.Reset()
@@ -93,7 +94,7 @@ func (t *Tracker) listBackups(ctx context.Context, a *Archive, c *Catalog) (err 
 
 // ListEnd lists enough WAL to show where the archive ends.
 func (a *Archive) ListEnd(ctx context.Context, id Identity) (*Index, error) {
-	b, err := a.findBackup(ctx, "", func(b Backup) bool { return b.SystemID == id.SystemID })
+	b, _, err := a.findBackup(ctx, "", func(b Backup) bool { return b.SystemID == id.SystemID })
 	if err == nil {
 		x, err := a.ListWAL(ctx, id, wal.SegmentAt(b.Timeline, b.BeginLSN, id.segmentSize()))
 		if err != nil || x.Tip().End != 0 {

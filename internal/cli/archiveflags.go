@@ -104,10 +104,10 @@ func archiveProgress(env Env) (report archive.ProgressFunc, done func()) {
 	line := newProgress(env.Stderr)
 	var mu sync.Mutex
 	next := time.Now().Add(2 * time.Second)
-	return func(p archive.Progress) {
+	report = func(p archive.Progress) {
 		text := p.Phase
 		if p.Total > 0 {
-			text += fmt.Sprintf(": %s of %s (%d%%)", units.Bytes(p.Done), units.Bytes(p.Total), 100*p.Done/p.Total)
+			text += fmt.Sprintf(": %s of %s %s", units.Bytes(p.Done), units.Bytes(p.Total), percentDone(p))
 		} else if p.Done > 0 {
 			text += ": " + units.Bytes(p.Done)
 		}
@@ -118,5 +118,14 @@ func archiveProgress(env Env) (report archive.ProgressFunc, done func()) {
 			next = time.Now().Add(10 * time.Second)
 			line.Step(text)
 		}
-	}, line.done
+	}
+	return report.Timed(time.Now), line.done
+}
+
+// percentDone describes progress with a total, such as "(40%, 3m20s left)".
+func percentDone(p archive.Progress) string {
+	if p.SecondsLeft == 0 {
+		return fmt.Sprintf("(%d%%)", 100*p.Done/p.Total)
+	}
+	return fmt.Sprintf("(%d%%, %s left)", 100*p.Done/p.Total, time.Duration(p.SecondsLeft)*time.Second)
 }

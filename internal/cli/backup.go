@@ -93,7 +93,7 @@ func printBackups(w io.Writer, l backupListing) {
 		return
 	}
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "\nBACKUP\tFINISHED\tTIMELINE\tDATABASE\tSTORED\tSTATUS")
+	fmt.Fprintln(table, "\nBACKUP\tFINISHED\tTIMELINE\tDATABASE\tSTORED\tPARENT\tSTATUS")
 	for _, b := range l.Backups {
 		finished, size, status := "-", "-", b.status()
 		if !b.EndTime.IsZero() {
@@ -105,7 +105,7 @@ func printBackups(w io.Writer, l backupListing) {
 		if b.Pin != archive.PinNone {
 			status += ", pinned"
 		}
-		fmt.Fprintf(table, "%s\t%s\t%d\t%s\t%s\t%s\n", b.ID, finished, b.Timeline, size, units.Bytes(b.StoredSize), status)
+		fmt.Fprintf(table, "%s\t%s\t%d\t%s\t%s\t%s\t%s\n", b.ID, finished, b.Timeline, size, units.Bytes(b.StoredSize), cmp.Or(b.Parent, "-"), status)
 	}
 	_ = table.Flush()
 }

@@ -3,6 +3,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,15 +29,30 @@ type createdBackup struct {
 	Node cluster.NodeID `json:"node"`
 }
 
+func (b createdBackup) print(w io.Writer, url string) {
+	fmt.Fprintf(w, "Created backup %s from %s in %.1f s: %s, stored as %s in %s.\n",
+		b.ID, b.Node, b.EndTime.Sub(b.BeginTime).Seconds(), units.Bytes(b.Size), units.Bytes(b.StoredSize), url)
+	if b.Incremental() {
+		fmt.Fprintf(w, "It is incremental and builds on backup %s.\n", b.Parent)
+	} else if b.FullBecause != "" {
+		fmt.Fprintf(w, "It is a full backup: %s.\n", b.FullBecause)
+	}
+	if len(b.Skipped) > 0 {
+		fmt.Fprintf(w, "Warning: it lacks these symbolic links or special files, and what they point to: %s.\n", strings.Join(b.Skipped, ", "))
+	}
+}
+
 func newBackupCreateCmd(env Env) *cobra.Command {
 	var f finder
-	var asJSON, newArchive bool
+	var asJSON, newArchive, incremental bool
 	cmd := &cobra.Command{
 		Use:   "create",
 		Short: "Take a base backup now",
 		Long: "Take a base backup from a standby, or from the primary if no standby can, then apply the retention.\n" +
-			"Run it on any member. It returns once the backup can be restored. After Ctrl-C the backup continues.",
-		Example: "  holdfast backup create",
+			"Run it on any member. It returns once the backup can be restored. After Ctrl-C the backup continues.\n\n" +
+			"With --incremental, only the pages that differ from the last backup are stored.\n" +
+			"If that backup cannot be built on, the new one is full, and the command says why.",
+		Example: "  holdfast backup create\n  holdfast backup create --incremental",
 		Args:    wantArgs(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx := cmd.Context()
@@ -47,6 +63,7 @@ func newBackupCreateCmd(env Env) *cobra.Command {
 				return backup.ErrNotConfigured
 			}
 			send := func(req backup.Request) (out backup.Response, err error) {
+				req.Incremental = incremental
 				err = f.call(ctx, env, http.MethodPost, backup.Path, req, &out)
 				return out, err
 			}
@@ -62,17 +79,15 @@ func newBackupCreateCmd(env Env) *cobra.Command {
 			if done(); err != nil {
 				return infraError(err)
 			}
-			return printResult(env, asJSON, createdBackup{*out.Backup, out.Node}, func(w io.Writer, b createdBackup) {
-				fmt.Fprintf(w, "Created backup %s from %s in %.1f s: %s, stored as %s in %s.\n",
-					b.ID, b.Node, b.EndTime.Sub(b.BeginTime).Seconds(), units.Bytes(b.Size), units.Bytes(b.StoredSize), s.Archive.URL)
-				if len(b.Skipped) > 0 {
-					fmt.Fprintf(w, "Warning: it lacks these symbolic links or special files, and what they point to: %s.\n", strings.Join(b.Skipped, ", "))
-				}
-			})
+			if b := out.Backup; incremental && !b.Incremental() {
+				b.FullBecause = cmp.Or(b.FullBecause, "a member runs an earlier version of holdfast")
+			}
+			return printResult(env, asJSON, createdBackup{*out.Backup, out.Node}, func(w io.Writer, b createdBackup) { b.print(w, s.Archive.URL) })
 		},
 	}
 	f.flags(cmd)
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
+	cmd.Flags().BoolVar(&incremental, "incremental", false, "store only what has changed since the last backup")
 	cmd.Flags().BoolVar(&newArchive, "new-archive", false, "start over if the archive is lost and its place is empty")
 	return cmd
 }
@@ -130,11 +145,15 @@ func archiveSummary(a backup.Status, now time.Time) string {
 	if a.Backups == 0 {
 		text += "\nBackups: none known yet"
 	} else {
-		text += fmt.Sprintf("\nBackups: %d, newest %s, last verified %s", a.Backups, ago(a.LastBackup), ago(a.LastVerified))
+		text += fmt.Sprintf("\nBackups: %d, newest %s", a.Backups, ago(a.LastBackup))
+		if !a.LastFullBackup.IsZero() && a.LastFullBackup.Before(a.LastBackup) {
+			text += ", last full " + ago(a.LastFullBackup)
+		}
+		text += ", last verified " + ago(a.LastVerified)
 	}
 	if j := a.Job; j != nil {
 		if text += fmt.Sprintf("; %s running on %s, %s", j.Op, j.Node, j.Phase); j.Total > 0 {
-			text += fmt.Sprintf(" (%d%%)", 100*j.Done/j.Total)
+			text += " " + percentDone(j.Progress)
 		}
 	}
 	return text + "\n"

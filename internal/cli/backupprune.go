@@ -27,7 +27,7 @@ func newBackupPruneCmd(env Env) *cobra.Command {
 		Short: "Delete old backups and the WAL that only they need",
 		Long: `Delete the backups that neither --keep nor --keep-for needs, and the WAL before the oldest kept backup.
 The newest healthy backup, the last verified one with its later WAL, and pinned backups always stay.
-Damaged backups do not count as kept.
+So do the backups that these build on. Damaged and incremental backups do not count towards --keep.
 Without --from, the default is the retention in node.yaml.`,
 		Example: "  holdfast backup prune --from s3://backups/pg/shop --keep-for 14d --keep 2 --dry-run",
 		Args:    wantArgs(0, 0),
@@ -75,7 +75,7 @@ Without --from, the default is the retention in node.yaml.`,
 		},
 	}
 	from.register(cmd, env)
-	cmd.Flags().IntVar(&keep.Backups, "keep", 0, "keep at least this `number` of backups")
+	cmd.Flags().IntVar(&keep.Backups, "keep", 0, "keep at least this `number` of full backups")
 	cmd.Flags().Func("keep-for", "keep every point of this `period` restorable, such as 14d", func(text string) (err error) {
 		keep.Window, err = config.ParseDuration(text)
 		return err
@@ -92,15 +92,15 @@ func newBackupPinCmd(env Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "pin BACKUP",
 		Short:   "Exempt a backup from retention",
-		Long:    "Keep a backup, and the WAL that makes it consistent, until the pin is released.",
+		Long:    "Keep a backup, those that it builds on, and the WAL that makes them consistent, until the pin is released.",
 		Example: "  holdfast backup pin 20260301T020000 --from s3://backups/pg/shop",
 		Args:    wantArgs(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			a, c, err := from.load(cmd.Context(), 0)
+			a, err := from.open(cmd.Context())
 			if err != nil {
 				return err
 			}
-			b, err := c.Backup(args[0])
+			b, err := a.Backup(cmd.Context(), args[0])
 			pin, verb := cmp.Or(b.Pin, archive.PinStandalone), "Pinned"
 			if release {
 				pin, verb = archive.PinNone, "Released"

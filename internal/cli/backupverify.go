@@ -23,7 +23,7 @@ func newBackupVerifyCmd(env Env) *cobra.Command {
 		Short: "Prove that a backup restores",
 		Long: `Check the checksums of all backups and WAL. Then restore the newest backup to scratch space,
 run pg_verifybackup, replay the WAL, run pg_amcheck, and record the result in the archive.
-With a backup ID, check and restore only that backup and the WAL after it.
+With a backup ID, check and restore only that backup, those that it builds on, and the WAL after it.
 
 Exit code 3 means that a check failed. Exit code 2 means that a check could not run.`,
 		Example: "  holdfast backup verify --from s3://backups/pg/shop\n  holdfast backup verify --from s3://backups/pg/shop --checksums-only",

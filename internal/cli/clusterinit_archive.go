@@ -19,6 +19,7 @@ import (
 type initArchiveFlags struct {
 	to, from         archiveFlags
 	location, verify string
+	full             string
 	recovery         recoveryFlags
 }
 
@@ -27,6 +28,7 @@ func (f *initArchiveFlags) register(cmd *cobra.Command) {
 	flags.Func("archive", "store WAL and backups under `URL`/NAME: s3://bucket/prefix or file:///path", setArchiveURL(&f.to.options.URL))
 	f.to.registerAccess(cmd, "archive-")
 	flags.StringVar(&f.location, "archive-location", "", "`zone` or region of the archive; status warns if members are there too")
+	flags.StringVar(&f.full, "archive-full-every", "", "`period` between full backups, with incremental ones in between; off makes all full (default 7d)")
 	flags.StringVar(&f.verify, "archive-verify-every", "", "`period` between trial restores, or off (default 7d; off if the archive is encrypted)")
 	flags.StringArrayVar(&f.to.options.AgeRecipients, "archive-age-recipient", nil, "encrypt the archive for this age public `key`; repeatable")
 	flags.Func("from-archive", "start with the data of another cluster's archive at `URL/CLUSTER`", setArchiveURL(&f.from.options.URL))
@@ -49,7 +51,7 @@ func setArchiveURL(into *string) func(string) error {
 
 func (f *initArchiveFlags) apply(s *clustergen.Spec) error {
 	to, from, target := f.to.options, f.from.options, f.recovery.options.Target
-	s.Archive = config.Archive{Options: to.Options, Location: f.location, AgeRecipients: to.AgeRecipients, VerifyEvery: f.verify}
+	s.Archive = config.Archive{Options: to.Options, Location: f.location, AgeRecipients: to.AgeRecipients, FullEvery: f.full, VerifyEvery: f.verify}
 	s.FromArchive = config.FromArchive{Options: from.Options, AgeIdentityFile: from.AgeIdentityFile, ToName: target.Name, BeforeXID: int64(target.BeforeXID)}
 	if !target.Time.IsZero() {
 		s.FromArchive.ToTime = target.Time.Format(time.RFC3339Nano)
@@ -64,6 +66,9 @@ func (f *initArchiveFlags) apply(s *clustergen.Spec) error {
 	}
 	if err := to.Validate(); to.URL != "" && err != nil {
 		return fmt.Errorf("--archive: %w", err)
+	}
+	if _, err := (config.Archive{FullEvery: f.full}).Policy(); err != nil {
+		return fmt.Errorf("--archive-full-every: %w", err)
 	}
 	if _, err := s.Archive.Policy(); err != nil {
 		return fmt.Errorf("--archive-verify-every: %w", err)

@@ -26,6 +26,7 @@ type Archive struct {
 	Interval    string `yaml:"interval,omitempty"`
 	CheckEvery  string `yaml:"check_every,omitempty"`
 	BackupEvery string `yaml:"backup_every,omitempty"`
+	FullEvery   string `yaml:"full_every,omitempty"`
 	BackupAt    string `yaml:"backup_at,omitempty"`
 	VerifyEvery string `yaml:"verify_every,omitempty"`
 	VerifyDir   string `yaml:"verify_dir,omitempty"`
@@ -60,6 +61,7 @@ type ArchivePolicy struct {
 	Interval, CopyInterval   time.Duration
 	CheckEvery               time.Duration
 	BackupEvery, VerifyEvery time.Duration
+	FullEvery                time.Duration  // scheduled backups in between are incremental; zero makes all full
 	BackupAt                 *time.Duration // after midnight UTC; nil counts from the last backup
 	VerifyDir                string
 	Keep                     int // with KeepFor also zero, nothing is pruned
@@ -70,6 +72,7 @@ func (a *Archive) setDefaults() {
 	setDefault(&a.Interval, "250ms")
 	setDefault(&a.CheckEvery, "15s")
 	setDefault(&a.BackupEvery, "24h")
+	setDefault(&a.FullEvery, "off")
 	setDefault(&a.VerifyEvery, "off")
 	setDefault(&a.VerifyDir, "/var/tmp")
 	if a.Keep == 0 && a.KeepFor == "" {
@@ -99,6 +102,7 @@ func (a Archive) Policy() (ArchivePolicy, error) {
 		{"copy_to.interval", a.CopyTo.Interval, &p.CopyInterval, time.Second, 24 * time.Hour, false, "1s to 24h"},
 		{"check_every", a.CheckEvery, &p.CheckEvery, time.Second, time.Hour, false, "1s to 1h"},
 		{"backup_every", a.BackupEvery, &p.BackupEvery, time.Second, year, true, "1s to 365d, or off"},
+		{"full_every", a.FullEvery, &p.FullEvery, time.Second, year, true, "1s to 365d, or off"},
 		{"verify_every", a.VerifyEvery, &p.VerifyEvery, time.Second, year, true, "1s to 365d, or off"},
 		{"keep_for", a.KeepFor, &p.KeepFor, time.Second, 100 * year, false, "a period such as 14d, or forever"},
 	} {

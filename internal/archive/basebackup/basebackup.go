@@ -1,4 +1,4 @@
-// Package basebackup streams a base backup from a primary or a standby into an
+// Package basebackup streams a full or incremental base backup from a primary or a standby into an
 // archive, without a local copy.
 package basebackup
 
@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/pagelist"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
@@ -31,9 +32,16 @@ type Options struct {
 	Owner     string // see archive.Identity
 	Member    string // recorded in the label; see MemberOf
 
+	// Incremental stores only the pages that differ from the newest backup's. If that backup
+	// cannot be built on, the result is a full backup with FullBecause.
+	Incremental  bool
+	ScratchDir   string                  // for the parent's page hashes, 0.2 % of its size; default: the temporary directory
+	CheckScratch func(bytes int64) error // if set, may refuse that space
+	Secret       []byte                  // see archive.Archive.NewHashKey
+
 	Jobs             int           // CPUs that compress; default: all, up to 4
 	SpreadCheckpoint bool          // start later, with less I/O
-	PartSize         int64         // start a new tar after this many bytes; default 128 MB
+	PartSize         int64         // start a new object after this many bytes; default 128 MB
 	WALTimeout       time.Duration // how long to wait for the backup's WAL; default 10 minutes
 	Progress         archive.ProgressFunc
 }
@@ -50,13 +58,20 @@ func Create(ctx context.Context, a *archive.Archive, o Options) (archive.Backup,
 		return archive.Backup{}, fmt.Errorf("connect for a base backup: %w", err)
 	}
 	defer server.close()
-	j := &job{Options: o, archive: a, server: server, copied: map[string]bool{}}
+	j := &job{Options: o, archive: a, server: server, copied: map[string]bool{}, hashKey: a.NewHashKey(o.Secret)}
 	j.identity = archive.Identity{SystemID: server.systemID, SegmentSize: server.segmentSize, Owner: o.Owner}
 	if _, err := a.Claim(ctx, j.identity); err != nil {
 		return archive.Backup{}, err
 	}
+	if o.Incremental {
+		if err := j.chooseParent(ctx); err != nil {
+			j.backup.FullBecause = err.Error()
+		} else {
+			defer func() { _ = j.parent.Close() }()
+		}
+	}
 	j.backup.Info = archive.Info{SystemID: server.systemID, SegmentSize: server.segmentSize, Version: server.version, BeginTime: now()}
-	if j.backup.ID, err = a.BeginBackup(ctx, j.backup.BeginTime); err != nil {
+	if j.backup.ID, err = a.BeginBackup(ctx, j.backup.BeginTime, j.backup.Parent); err != nil {
 		return archive.Backup{}, err
 	}
 	if err := j.run(ctx); err != nil {
@@ -94,6 +109,12 @@ type job struct {
 	backup   archive.Backup
 	estimate int64
 	copied   map[string]bool // see noteEntry
+
+	parent  *pagelist.Table // nil for a full backup
+	hashKey archive.HashKey
+	hasher  *pagelist.Hasher
+	hashes  *pagelist.Writer
+	page    [pagelist.PageSize]byte
 }
 
 func (j *job) run(ctx context.Context) (err error) {
@@ -107,13 +128,20 @@ func (j *job) run(ctx context.Context) (err error) {
 		return err
 	}
 	j.estimate = estimate
-	for _, t := range spaces {
-		if t.OID != 0 {
-			b.Tablespaces = append(b.Tablespaces, t)
+	size, err := j.archive.PutHashes(ctx, b.ID, j.hashKey, func(w io.Writer) error {
+		j.hasher, j.hashes = pagelist.NewHasher(j.hashKey), pagelist.NewWriter(w, pagelist.Hashes)
+		for _, t := range spaces {
+			if t.OID != 0 {
+				b.Tablespaces = append(b.Tablespaces, t)
+			}
+			if err := j.uploadTablespace(ctx, t.OID); err != nil {
+				return err
+			}
 		}
-		if err := j.uploadTablespace(ctx, t.OID); err != nil {
-			return err
-		}
+		return j.hashes.Close()
+	})
+	if b.StoredSize += size; err != nil {
+		return err
 	}
 	if err := j.server.nextFile(); err != nil {
 		return err
@@ -132,6 +160,9 @@ func (j *job) run(ctx context.Context) (err error) {
 	if err := j.awaitWAL(ctx); err != nil {
 		return err
 	}
+	if err := j.archive.CheckChain(ctx, *b); err != nil {
+		return err
+	}
 	return j.archive.FinishBackup(ctx, *b)
 }
 
@@ -142,29 +173,62 @@ func (j *job) upload(ctx context.Context, name string, write func(io.Writer) err
 	return err
 }
 
-// uploadTablespace splits the server's tar at file boundaries, so that a restore
-// can extract the parts in parallel.
-func (j *job) uploadTablespace(ctx context.Context, oid uint32) error {
+// entries is the server's tar of one tablespace, positioned at an entry unless err is set.
+type entries struct {
+	*tar.Reader
+	header *tar.Header
+	err    error
+	seen   func(name string)
+}
+
+// next skips what no backup holds. A restore links tablespaces itself, and decides whether it is a standby.
+func (in *entries) next() {
+	for in.header, in.err = in.Next(); in.err == nil; in.header, in.err = in.Next() {
+		if in.seen(in.header.Name); in.header.Typeflag != tar.TypeSymlink && in.header.Name != "standby.signal" {
+			return
+		}
+	}
+}
+
+func (j *job) uploadTablespace(ctx context.Context, oid uint32) (err error) {
 	if err := j.server.nextFile(); err != nil {
 		return err
 	}
-	in, buf := tar.NewReader(j.server), make([]byte, 64<<10)
-	header, readErr := in.Next()
-	for part := 0; part == 0 || readErr == nil; part++ {
+	in := &entries{Reader: tar.NewReader(j.server), seen: func(name string) { j.noteEntry(oid, name) }}
+	if in.next(); j.parent != nil {
+		err = j.uploadChanges(ctx, oid, in)
+	} else {
+		err = j.uploadTars(ctx, oid, in)
+	}
+	if err != nil || !errors.Is(in.err, io.EOF) {
+		return cmp.Or(err, in.err)
+	}
+	_, err = io.Copy(io.Discard, j.server)
+	return err
+}
+
+// uploadTars splits the server's tar at file boundaries, so that a restore
+// can extract the parts in parallel.
+func (j *job) uploadTars(ctx context.Context, oid uint32, in *entries) error {
+	for part := 0; part == 0 || in.err == nil; part++ {
 		err := j.upload(ctx, archive.TarName(oid, part), func(w io.Writer) error {
 			out := tar.NewWriter(w)
-			if part == 0 && readErr == nil { // barman takes the directory's mode and owner from this entry
-				top := &tar.Header{Name: "./", Typeflag: tar.TypeDir, Mode: 0o700, Uid: header.Uid, Gid: header.Gid, Uname: header.Uname, Gname: header.Gname, ModTime: header.ModTime}
+			if h := in.header; part == 0 && in.err == nil { // barman takes the directory's mode and owner from this entry
+				top := &tar.Header{Name: "./", Typeflag: tar.TypeDir, Mode: 0o700, Uid: h.Uid, Gid: h.Gid, Uname: h.Uname, Gname: h.Gname, ModTime: h.ModTime}
 				if err := out.WriteHeader(top); err != nil {
 					return err
 				}
 			}
-			for size := int64(0); readErr == nil && (size == 0 || size+header.Size <= j.PartSize); header, readErr = in.Next() {
-				if err := j.copyEntry(out, header, in, buf); err != nil {
+			for size := int64(0); in.err == nil && (size == 0 || size+in.header.Size <= j.PartSize); in.next() {
+				in.header.Format = tar.FormatUnknown
+				err := out.WriteHeader(in.header)
+				if err == nil {
+					err = j.readEntry(entryOf(oid, in.header), in, func(_ int64, page []byte) error { _, err := out.Write(page); return err })
+				}
+				if err != nil {
 					return err
 				}
-				j.noteEntry(oid, header.Name)
-				size += header.Size
+				size += in.header.Size
 			}
 			return out.Close()
 		})
@@ -172,38 +236,7 @@ func (j *job) uploadTablespace(ctx context.Context, oid uint32) error {
 			return err
 		}
 	}
-	if !errors.Is(readErr, io.EOF) {
-		return readErr
-	}
-	_, err := io.Copy(io.Discard, j.server)
-	return err
-}
-
-func (j *job) copyEntry(out *tar.Writer, header *tar.Header, in io.Reader, buf []byte) error {
-	// A restore links tablespaces itself, and decides whether it is a standby.
-	if header.Typeflag == tar.TypeSymlink || header.Name == "standby.signal" {
-		return nil
-	}
-	header.Format = tar.FormatUnknown
-	if err := out.WriteHeader(header); err != nil {
-		return err
-	}
-	for {
-		n, err := in.Read(buf)
-		if _, err := out.Write(buf[:n]); err != nil {
-			return err
-		}
-		if header.Name == "backup_label" {
-			j.backup.Label += string(buf[:n])
-		}
-		j.backup.Size += int64(n)
-		j.Progress.Report("copying data", j.backup.Size, max(j.estimate, j.backup.Size))
-		if errors.Is(err, io.EOF) {
-			return nil
-		} else if err != nil {
-			return err
-		}
-	}
+	return nil
 }
 
 // awaitWAL waits for complete segments, because barman cannot read tails.

@@ -30,7 +30,9 @@ func (j *job) extract(ctx context.Context) error {
 	if err == nil && len(j.dirs) == 1 { // tablespaces may be on other disks
 		err = checkSpace(j.Dir, j.backup.Size+3*int64(j.backup.SegmentSize))
 	}
-	if err == nil {
+	if err == nil && j.backup.Incremental() {
+		err = j.extractChain(ctx)
+	} else if err == nil {
 		err = j.extractTars(ctx)
 	}
 	if err != nil {
@@ -53,12 +55,21 @@ func (j *job) extract(ctx context.Context) error {
 	return err
 }
 
+func largestFirst(files []archive.File) []archive.File {
+	return slices.SortedFunc(slices.Values(files), func(a, b archive.File) int { return cmp.Compare(b.Size, a.Size) })
+}
+
+// extractionProgress returns a function that reports each write.
+func (j *job) extractionProgress() func(bytes int) {
+	var done atomic.Int64
+	return func(n int) { j.Progress.Report("extracting the backup", done.Add(int64(n)), j.backup.Size) }
+}
+
 func (j *job) extractTars(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(j.jobs())
-	var done atomic.Int64
-	largestFirst := slices.SortedFunc(slices.Values(j.backup.Files), func(a, b archive.File) int { return cmp.Compare(b.Size, a.Size) })
-	for _, f := range largestFirst {
+	wrote := j.extractionProgress()
+	for _, f := range largestFirst(j.backup.Files) {
 		oid, ok := f.Tar()
 		if !ok {
 			continue
@@ -67,9 +78,7 @@ func (j *job) extractTars(ctx context.Context) error {
 			if j.dirs[oid] == nil {
 				return archive.Corrupt(f.Key, errors.New("backup.info does not list its tablespace"))
 			}
-			u := unpacker{root: j.dirs[oid].Root, key: f.Key, buf: make([]byte, 512<<10), wrote: func(n int) {
-				j.Progress.Report("extracting the backup", done.Add(int64(n)), j.backup.Size)
-			}}
+			u := unpacker{root: j.dirs[oid].Root, key: f.Key, buf: make([]byte, 512<<10), wrote: wrote}
 			return j.archive.Read(ctx, f, u.unpack)
 		})
 	}

@@ -108,14 +108,15 @@ func execute(ctx context.Context, a *archive.Archive, o Options, finish func(*jo
 }
 
 // planJob lists the archive from the backup that the restore most likely needs. It lists the rest
-// only to search older WAL, or to say what can be restored instead.
+// only to search older WAL, to avoid a doubtful backup, or to say what can be restored instead.
 func planJob(ctx context.Context, a *archive.Archive, o Options) (*job, error) {
 	c, err := a.LoadFrom(ctx, archive.Start{Backup: o.Backup, Timeline: o.Timeline, Time: o.Target.Time, LSN: o.Target.LSN})
 	if err != nil {
 		return nil, err
 	}
 	j, err := newJob(ctx, a, c, o)
-	if !c.Partial() || !errors.Is(err, ErrUnreachable) && !archive.IsDamage(err) {
+	doubted := err == nil && o.Backup == "" && j.backup.Doubt() != ""
+	if !c.Partial() || !doubted && !errors.Is(err, ErrUnreachable) && !archive.IsDamage(err) {
 		return j, err
 	}
 	o.Progress.Report("listing the archive", 0, 0)

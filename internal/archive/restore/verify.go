@@ -21,7 +21,7 @@ import (
 // VerifyOptions configures Verify.
 type VerifyOptions struct {
 	// Options.Dir is where the scratch copy goes; default /var/tmp.
-	// Options.Backup limits all checks to that backup and the WAL after it.
+	// Options.Backup limits all checks to that backup's chain and the WAL after it.
 	// Targets and tablespace locations are ignored.
 	Options
 	ChecksumsOnly bool // read every object, but restore nothing
@@ -137,6 +137,25 @@ func (v *verifier) record(ctx context.Context) (err error) {
 			err = cmp.Or(err, v.archive.PutVerification(ctx, r))
 		} else if b.Verification != nil && len(b.Verification.Damage) > 0 { // repaired since
 			err = cmp.Or(err, v.archive.DeleteVerification(ctx, b.ID))
+		}
+	}
+	if v.Backup != "" && len(v.backups) > 0 {
+		err = cmp.Or(err, v.recordAncestors(ctx, v.backups[0]))
+	}
+	return err
+}
+
+// recordAncestors does the same for faults in the files of b's ancestors. Their WAL was not checked.
+func (v *verifier) recordAncestors(ctx context.Context, b archive.Backup) (err error) {
+	for _, ancestor := range b.Chain()[1:] {
+		elsewhere := func(d *archive.DamageError) bool { return !ancestor.Owns(d.Key) }
+		r := archive.Verification{Backup: ancestor.ID, Time: v.result.Time, Damage: slices.DeleteFunc(slices.Clone(v.result.Damage), elsewhere)}
+		switch was := ancestor.Verification; {
+		case len(ancestor.Files) == 0: // it is gone
+		case len(r.Damage) > 0:
+			err = cmp.Or(err, v.archive.PutVerification(ctx, r))
+		case was != nil && len(was.Damage) > 0 && !slices.ContainsFunc(was.Damage, elsewhere):
+			err = cmp.Or(err, v.archive.DeleteVerification(ctx, ancestor.ID))
 		}
 	}
 	return err

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket/buckettest"
@@ -101,11 +102,16 @@ func (h *history) run(steps int) {
 		{"crash the primary", h.crash}, {"switch over", h.switchOver}, {"stop and start", h.stopAndStart},
 		{"ALTER SYSTEM", h.alterSystem}, {"raise a limit", h.raiseLimit}, {"change tables", h.changeTables}, {"add a tablespace", h.addTablespace},
 		{"back up and prune", h.backUpAndPrune}, {"outage", h.toggleOutage}, {"throttle", h.throttle},
-		{"damage a page", h.damagePage},
+		{"damage a page", h.damagePage}, {"back up incrementally", h.backUpIncrementally}, {"back up incrementally", h.backUpIncrementally},
+		{"damage the chain", h.damageChain}, {"damage the chain", h.damageChain},
 		{"damage", h.damage}, {"damage", h.damage}, {"damage", h.damage}, {"lose the newest tails", h.loseTails},
 	}
 	if testenv.Long() {
 		events = append(events, event{"revert a host", h.revertHost}, event{"revert all hosts", h.revertAll}, event{"a second writer", h.secondWriter})
+	}
+	if h.awaitBackupAfter(""); !testenv.Long() || h.random.IntN(4) > 0 {
+		h.createTable("t0", "pg_default")
+		h.wantText(h.Primary().MustRun("backup", "create", "--incremental"), "It is incremental")
 	}
 	h.check()
 	for range steps {
@@ -297,6 +303,13 @@ func (h *history) backUpAndPrune() {
 	}
 }
 
+// backUpIncrementally may fail too.
+func (h *history) backUpIncrementally() {
+	if !h.down {
+		h.t.Log("  ", h.Primary().Run("backup", "create", "--incremental"))
+	}
+}
+
 func (h *history) toggleOutage() {
 	h.down = !h.down
 	h.store.Change(func(b *s3test.Behaviour) { b.Down = h.down })
@@ -317,8 +330,28 @@ func (h *history) damage() {
 	keys := slices.DeleteFunc(buckettest.Keys(h.t, h.bucket, ""), func(key string) bool { return !strings.Contains(key, kind) })
 	if len(keys) == 0 {
 		return
+	} else if kind == "holdfast/backups/" {
+		choice = h.random.IntN(6) // the objects of one backup
 	}
-	key := keys[max(0, len(keys)-1-choice)]
+	h.damageObject(keys[max(0, len(keys)-1-choice)], truncate)
+}
+
+// damageChain damages any object of an incremental backup, or deletes a full backup as barman
+// and earlier versions do, which know of no increments.
+func (h *history) damageChain() {
+	choice, how := h.random.IntN(1000), h.random.IntN(5)
+	keys, full := buckettest.Keys(h.t, h.bucket, "holdfast/increments/"), buckettest.Keys(h.t, h.bucket, "base/")
+	if how == 0 && len(full) > 0 {
+		id := strings.Split(full[len(full)-1], "/")[1]
+		h.t.Log("   deleting backup", id)
+		h.must((&archive.Archive{Bucket: h.bucket}).DeleteBackup(h.t.Context(), id))
+		h.disturbed = time.Now()
+	} else if len(keys) > 0 {
+		h.damageObject(keys[choice%len(keys)], how%2 == 0)
+	}
+}
+
+func (h *history) damageObject(key string, truncate bool) {
 	objects, err := h.bucket.List(h.t.Context(), key, "")
 	h.must(err)
 	if h.t.Log("  ", key, "truncated:", truncate); truncate && len(objects) > 0 {

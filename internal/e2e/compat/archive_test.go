@@ -2,8 +2,10 @@ package compat
 
 import (
 	"encoding/json"
+	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -64,5 +66,86 @@ func testArchiveAcrossAnUpgrade(t *testing.T, from released.Release) {
 		if primary.MustRun("branch", "drop", "check", dir); strings.TrimSpace(string(got)) != want {
 			t.Errorf("%s restored %s rows of %s: %v", primary.Binary, got, want, err)
 		}
+	}
+}
+
+// A release knows no incremental backups. Whatever it prunes or copies, a backup that either
+// version lists as restorable restores.
+func TestReleasesPruneAnArchiveWithIncrements(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	dir, current := t.TempDir(), testbin.Build(t)
+	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}, InitFlags: []string{"--archive", dir, "--profile", "patient"}})
+	ids, n := []string{c.Await("a backup", func(s api.Status) bool { return s.Archive.Backups == 1 }).Archive.LastBackupID}, c.Primary()
+	for _, flag := range []string{"--incremental", "--incremental=false", "--incremental"} {
+		n.Exec("postgres", "SELECT pg_logical_emit_message(true, 'test', '')", "SELECT pg_switch_wal()")
+		var b listedBackup
+		must(t, json.Unmarshal([]byte(n.MustRun("backup", "create", flag, "--json")), &b))
+		ids = append(ids, b.ID)
+	}
+	n.MustRun("cluster", "stop")
+	n.Kill()
+	released.EachWith(t, "archives", func(t *testing.T, from released.Release) {
+		old := buildReleased(t, from)
+		for _, pin := range []string{ids[0], ids[1]} { // the first loses the increment's WAL, the second its parent
+			a := archiveCopy{t, filepath.Join(t.TempDir(), clustertest.Name), c.BinDir, c.Dir}
+			must(t, os.CopyFS(a.dir, os.DirFS(filepath.Join(dir, clustertest.Name))))
+			a.run(current, "backup", "pin", pin)
+			a.run(old, "backup", "verify", "--checksums-only")
+			a.run(old, "backup", "prune", "--keep", "1")
+			want := []string{ids[0], ids[2], ids[3]}
+			if pin == ids[1] {
+				want = want[1:]
+			}
+			a.wantRestorable(current, want)
+			a.wantRestorable(old, want[:len(want)-1])
+			copied := archiveCopy{t, filepath.Join(t.TempDir(), clustertest.Name), c.BinDir, c.Dir}
+			a.run(old, "backup", "copy", "--to", copied.dir)
+			if got := copied.restorable(current); len(got) != len(want)-1 {
+				t.Errorf("the release's copy has %v", got)
+			}
+		}
+	})
+}
+
+type archiveCopy struct {
+	t                    *testing.T
+	dir, binDir, scratch string
+}
+
+func (a archiveCopy) run(binary string, args ...string) []byte {
+	a.t.Helper()
+	var stderr strings.Builder
+	cmd := exec.Command(binary, append(args, "--from", a.dir)...)
+	cmd.Stderr, cmd.Env = &stderr, append(os.Environ(), "HOLDFAST_CONFIG="+os.DevNull, "HOLDFAST_PG_BINDIR="+a.binDir)
+	out, err := cmd.Output()
+	if err != nil {
+		a.t.Fatalf("%s %v: %v\n%s%s", binary, args, err, out, &stderr)
+	}
+	return out
+}
+
+type listedBackup struct {
+	ID         string
+	Restorable bool
+	EndLSN     string `json:"end_lsn"`
+}
+
+func (a archiveCopy) restorable(binary string) []listedBackup {
+	var listing struct{ Backups []listedBackup }
+	must(a.t, json.Unmarshal(a.run(binary, "backup", "list", "--json"), &listing))
+	return slices.DeleteFunc(listing.Backups, func(b listedBackup) bool { return !b.Restorable })
+}
+
+func (a archiveCopy) wantRestorable(binary string, want []string) {
+	a.t.Helper()
+	var got []string
+	for _, b := range a.restorable(binary) {
+		got = append(got, b.ID)
+		target := filepath.Join(a.scratch, "restored")
+		a.run(binary, "restore", "--backup", b.ID, "--to-lsn", b.EndLSN, "--to", target)
+		must(a.t, os.RemoveAll(target))
+	}
+	if !slices.Equal(got, want) {
+		a.t.Errorf("%s lists %v as restorable, want %v", binary, got, want)
 	}
 }

@@ -3,6 +3,7 @@ package backup
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"os"
@@ -17,6 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 // replayWait is how far behind a standby may be and still take the backup.
@@ -43,7 +45,8 @@ func (s *Service) beginJob(op Op) (progress archive.ProgressFunc, done func(), e
 			s.job = job
 		}
 	}
-	return func(p archive.Progress) { set(&Job{op, s.Self, p}) }, func() { set(nil); debug.FreeOSMemory() }, nil
+	progress = func(p archive.Progress) { set(&Job{op, s.Self, p}) }
+	return progress.Timed(time.Now), func() { set(nil); debug.FreeOSMemory() }, nil
 }
 
 // work runs a job for the primary.
@@ -71,7 +74,7 @@ func (s *Service) work(ctx context.Context, c *settings, req Request) (Response,
 	if req.Op == OpVerify {
 		out.Verification, err = s.verify(ctx, a, catalog, c.policy.VerifyDir, req.Backup, progress)
 	} else {
-		out.Backup, err = s.baseBackup(ctx, a, req.Checkpoint, progress)
+		out.Backup, err = s.baseBackup(ctx, a, c, req, progress)
 	}
 	return out, err
 }
@@ -93,16 +96,26 @@ func (s *Service) openShared(ctx context.Context, c *settings, req Request) (*ar
 	return a, catalog, err
 }
 
-func (s *Service) baseBackup(ctx context.Context, a *archive.Archive, checkpoint int64, progress archive.ProgressFunc) (*archive.Backup, error) {
+func (s *Service) baseBackup(ctx context.Context, a *archive.Archive, c *settings, req Request, progress archive.ProgressFunc) (*archive.Backup, error) {
 	o := basebackup.Options{Owner: s.Owner, Member: string(s.Self), Jobs: jobCPUs(), Progress: progress, SwitchWAL: func(ctx context.Context) error {
 		_, err := s.call(ctx, s.State().ClusterState.Primary.Node, Request{Op: OpSwitch})
 		return err
 	}}
+	o.Incremental, o.ScratchDir = req.Incremental, c.policy.VerifyDir
+	o.CheckScratch = func(bytes int64) error {
+		if err := s.checkScratchSpace(o.ScratchDir, bytes); s.scratchIsShared(o.ScratchDir) && errors.Is(err, restore.ErrNoSpace) {
+			return fmt.Errorf("archive.verify_dir has no room for %d MB of page hashes", bytes>>20+1)
+		}
+		return nil
+	}
+	if len(c.AgeRecipients) > 0 {
+		o.Secret = s.hashSecret()
+	}
 	err := s.withConn(ctx, func(c *pgx.Conn) error {
 		o.Server = &c.Config().Config
 		for began := time.Now(); time.Since(began) < replayWait; wait(ctx, 50*time.Millisecond, nil) {
 			var replayed bool
-			err := c.QueryRow(ctx, "SELECT NOT pg_is_in_recovery() OR pg_last_wal_replay_lsn() - '0/0' > $1::bigint", checkpoint).Scan(&replayed)
+			err := c.QueryRow(ctx, "SELECT NOT pg_is_in_recovery() OR pg_last_wal_replay_lsn() - '0/0' > $1::bigint", req.Checkpoint).Scan(&replayed)
 			if err != nil || replayed {
 				return err
 			}
@@ -117,6 +130,20 @@ func (s *Service) baseBackup(ctx context.Context, a *archive.Archive, checkpoint
 	return &b, err
 }
 
+// hashSecret returns this member's secret for the page hashes in an encrypted archive. Losing it
+// costs one full backup.
+func (s *Service) hashSecret() []byte {
+	path := filepath.Join(s.StateDir, "page-hash-secret")
+	secret, _ := os.ReadFile(path)
+	if len(secret) == 0 {
+		secret = []byte(rand.Text())
+		if err := atomicfile.Write(path, secret, 0o600); err != nil {
+			s.Log.Warn("cannot save the secret for page hashes", "error", err)
+		}
+	}
+	return secret
+}
+
 func (s *Service) verify(ctx context.Context, a *archive.Archive, catalog *archive.Catalog, dir, id string, progress archive.ProgressFunc) (*archive.Verification, error) {
 	// The name is fixed so that the next run removes what a killed agent left.
 	scratch := filepath.Join(dir, fmt.Sprintf("holdfast-verify-%.8s-%s", s.Owner, s.Self))
@@ -129,7 +156,7 @@ func (s *Service) verify(ctx context.Context, a *archive.Archive, catalog *archi
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	if s.InPod || sameFileSystem(scratch, s.DataDir) || sameFileSystem(scratch, s.walDir()) {
+	if s.scratchIsShared(scratch) {
 		b, _ := catalog.Backup(id) // Verify reports an unknown ID
 		if err := s.checkScratchSpace(scratch, b.Size); err != nil {
 			return nil, err
@@ -147,6 +174,11 @@ func (s *Service) verify(ctx context.Context, a *archive.Archive, catalog *archi
 		Settings: map[string]string{"shared_buffers": "128MB", "huge_pages": "off"}, // it runs beside the real server
 	}})
 	return &v, cmp.Or(context.Cause(ctx), err)
+}
+
+// scratchIsShared reports whether filling dir would harm this member.
+func (s *Service) scratchIsShared(dir string) bool {
+	return s.InPod || sameFileSystem(dir, s.DataDir) || sameFileSystem(dir, s.walDir())
 }
 
 // checkScratchSpace fails if writing need more bytes to dir would leave Postgres short of space.

@@ -42,6 +42,8 @@ const (
 type Request struct {
 	Op     Op     `json:"op"`
 	Ticket string `json:"ticket,omitempty"`
+	// Incremental applies to OpCreate and OpBackup. Earlier versions ignore it and take a full backup.
+	Incremental bool `json:"incremental,omitempty"`
 
 	URL        string   `json:"url,omitempty"`            // the primary's archive
 	Stored     xlog.LSN `json:"stored_lsn,omitempty"`     // how far it reaches
@@ -81,7 +83,7 @@ func (s *Service) Serve(ctx context.Context, req Request) (out Response) {
 	case t == nil || t.stopped && req.Op != OpFlush:
 		err = fmt.Errorf("%s is not accepting writes: see `holdfast status`", s.Self)
 	case req.Op == OpCreate:
-		out = t.requests.poll(req.Ticket)
+		out = t.requests.poll(req.Ticket, req.Incremental)
 	case req.Op == OpStartAnew:
 		err = t.allowNewArchive(ctx)
 	case req.Op == OpSwitch:
@@ -125,19 +127,22 @@ const keptOutcomes = 256
 type requestQueue struct {
 	wake chan struct{}
 
-	mu       sync.Mutex
-	pending  []string
-	outcomes []Response
-	job      *Job
+	mu          sync.Mutex
+	pending     []string
+	incremental []string // those of pending that need no full backup
+	outcomes    []Response
+	job         *Job
 }
 
 // poll returns a ticket's state. An empty ticket makes a new request.
-func (q *requestQueue) poll(ticket string) Response {
+func (q *requestQueue) poll(ticket string, incremental bool) Response {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if ticket == "" {
 		ticket = rand.Text()
-		q.pending = append(q.pending, ticket)
+		if q.pending = append(q.pending, ticket); incremental {
+			q.incremental = append(q.incremental, ticket)
+		}
 		notify(q.wake)
 	}
 	if slices.Contains(q.pending, ticket) {
@@ -155,10 +160,18 @@ func (q *requestQueue) waiting() []string {
 	return slices.Clone(q.pending)
 }
 
+// allIncremental reports whether an incremental backup serves all of these tickets.
+func (q *requestQueue) allIncremental(tickets []string) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return !slices.ContainsFunc(tickets, func(t string) bool { return !slices.Contains(q.incremental, t) })
+}
+
 func (q *requestQueue) finish(tickets []string, outcome Response) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.pending = slices.DeleteFunc(q.pending, func(t string) bool { return slices.Contains(tickets, t) })
+	finished := func(t string) bool { return slices.Contains(tickets, t) }
+	q.pending, q.incremental = slices.DeleteFunc(q.pending, finished), slices.DeleteFunc(q.incremental, finished)
 	q.outcomes = q.outcomes[max(0, len(q.outcomes)-keptOutcomes):]
 	for _, outcome.Ticket = range tickets {
 		q.outcomes = append(q.outcomes, outcome)

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
@@ -36,9 +37,11 @@ type scheduler struct {
 	hasGaps     bool
 	needsBackup bool
 	nextBackup  time.Time // zero: never
+	nextFull    time.Time // scheduled backups before it are incremental
 	lastVerify  time.Time
 
 	distrusted map[string]cluster.NodeID // see noteFailedBackups
+	lastBy     cluster.NodeID            // took the newest backup
 	damaged    []cluster.NodeID
 
 	newestSuspect bool
@@ -87,20 +90,35 @@ func (sc *scheduler) run(ctx context.Context) {
 			sc.load(ctx)
 		}
 		now, every := time.Now(), sc.settings.policy.VerifyEvery
-		needsBackup := sc.needsBackup || sc.lastVerdict().needsBackup() || sc.mayHoldDamage()
+		needsBackup := sc.needsFullBackup()
 		switch tickets := sc.requests.waiting(); {
 		case len(tickets) > 0:
-			sc.requests.finish(tickets, sc.backUp(ctx))
+			sc.requests.finish(tickets, sc.backUp(ctx, sc.requests.allIncremental(tickets)))
 		case sc.loadedAt.IsZero() || sc.awaitsStandby():
 		case !needsBackup && every > 0 && now.Sub(sc.lastVerify) >= every && sc.verifyRetry.ready():
 			sc.verify(ctx)
 			fallthrough // so that neither job starves the other
 		default:
 			if (needsBackup || sc.backupRetry.delay > 0 || !sc.nextBackup.IsZero() && now.After(sc.nextBackup)) && sc.backupRetry.ready() {
-				sc.backUp(ctx)
+				sc.backUp(ctx, sc.settings.policy.FullEvery > 0 && now.Before(sc.nextFull))
 			}
 		}
 	}
+}
+
+// needsFullBackup reports whether the newest backup cannot be relied on.
+func (sc *scheduler) needsFullBackup() bool {
+	return sc.needsBackup || sc.lastVerdict().needsBackup() || sc.mayHoldDamage()
+}
+
+// nextBackups returns when the next backup of either kind is due, and when the next full one is.
+// Incremental backups never put off a full one.
+func nextBackups(p config.ArchivePolicy, last, lastFull time.Time) (next, full time.Time) {
+	next, full = nextBackup(p, last), nextBackup(p, lastFull.Add(max(p.FullEvery-p.BackupEvery, 0)))
+	if full.Before(next) {
+		return full, full
+	}
+	return next, full
 }
 
 // nextBackup returns when the backup after one that began at last is due, or zero for never.
@@ -139,7 +157,9 @@ func (sc *scheduler) load(ctx context.Context) {
 	for _, b := range c.Backups {
 		if c.Restorable(b) {
 			sum.Backups, skipped = sum.Backups+1, b.Skipped
-			sum.LastBackupID, sum.LastBackup, sum.NextBackup = b.ID, b.EndTime, nextBackup(sc.settings.policy, b.BeginTime)
+			sum.LastBackupID, sum.LastBackup, sum.LastFullBackup = b.ID, b.EndTime, b.Full().EndTime
+			sum.NextBackup, sc.nextFull = nextBackups(sc.settings.policy, b.BeginTime, b.Full().BeginTime)
+			sc.lastBy = cluster.NodeID(basebackup.MemberOf(b))
 		}
 		if v := b.Verification; v != nil && !v.Time.Before(latest.Time) {
 			if latest = *v; v.OK {
@@ -194,10 +214,10 @@ func verificationError(v archive.Verification) error {
 	return fmt.Errorf("backup %s failed verification: %s; see `holdfast backup verify`", v.Backup, v.Failure)
 }
 
-func (sc *scheduler) backUp(ctx context.Context) (out Response) {
-	req := Request{Op: OpBackup}
+func (sc *scheduler) backUp(ctx context.Context, incremental bool) (out Response) {
 	sc.config.forget()
 	_ = sc.audit(ctx, sc.archive, sc.uploads, true) // puts back what the backup needs; the backup reports what is still wrong
+	req := Request{Op: OpBackup, Incremental: incremental && !sc.needsFullBackup()}
 	// A standby's backup starts at the last checkpoint, which must be inside the archive.
 	err := sc.service.withConn(ctx, func(c *pgx.Conn) error {
 		if _, err := c.Exec(ctx, "CHECKPOINT"); err != nil {
@@ -214,6 +234,13 @@ func (sc *scheduler) backUp(ctx context.Context) (out Response) {
 		return Response{Error: err.Error()}
 	}
 	sc.service.Log.Info("base backup finished", "backup", out.Backup.ID, "node", out.Node, "stored_mb", out.Backup.StoredSize>>20)
+	if b := out.Backup; incremental && !b.Incremental() {
+		if !req.Incremental {
+			b.FullBecause = "there is no sound backup to build on"
+		}
+		b.FullBecause = cmp.Or(b.FullBecause, string(out.Node)+" runs an earlier version of holdfast")
+		sc.service.Log.Info("took a full backup in place of an incremental one", "backup", b.ID, "reason", b.FullBecause)
+	}
 	sc.report(alarmBackup, nil)
 	_ = sc.audit(ctx, sc.archive, sc.uploads, false) // the next one reports a failure
 	if sc.damageChanged() || len(sc.damaged) > 0 {   // so that the prune knows which backups are suspect

@@ -18,10 +18,14 @@ import (
 func (sc *scheduler) workers(op Op) []cluster.NodeID {
 	s := sc.service
 	state := s.State()
-	nodes := append(standbys(state), s.Self)
+	nodes := standbys(state)
 	if op != OpBackup {
-		return nodes
+		return append(nodes, s.Self)
 	}
+	if i := slices.Index(nodes, sc.lastBy); i > 0 { // members' pages differ in hint bits, which an increment would store
+		nodes[0], nodes[i] = nodes[i], nodes[0]
+	}
+	nodes = append(nodes, s.Self)
 	var readers []cluster.NodeID
 	for _, x := range state.Postgres.Senders {
 		if n, _ := state.ClusterState.Node(x.Member.Node); x.Named && x.Streaming && n.Reader {
@@ -85,6 +89,7 @@ func (sc *scheduler) markSuspects(ctx context.Context, c *archive.Catalog) error
 			if err := sc.archive.MarkSuspect(ctx, b.ID, b.Suspect); err != nil {
 				return err
 			}
+			sc.tracker.ResetBackups()
 			sc.service.Log.Warn("backup may hold a damaged page", "backup", b.ID, "node", member)
 		}
 		sc.newestSuspect = b.Suspect != ""

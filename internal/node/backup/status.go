@@ -64,6 +64,7 @@ type Summary struct {
 	Backups        int       `json:"backups,omitempty"`
 	LastBackupID   string    `json:"last_backup_id,omitempty"`
 	LastBackup     time.Time `json:"last_backup,omitzero"`
+	LastFullBackup time.Time `json:"last_full_backup,omitzero"` // on which the last backup builds
 	NextBackup     time.Time `json:"next_backup,omitzero"`
 	LastVerified   time.Time `json:"last_verified,omitzero"`
 	RestorableFrom time.Time `json:"restorable_from,omitzero"` // the start of the newest range

@@ -1,6 +1,8 @@
 package clustergen
 
 import (
+	"cmp"
+
 	"github.com/goccy/go-yaml"
 
 	"github.com/holdfast-db/holdfast/internal/config"
@@ -8,7 +10,7 @@ import (
 
 // archiveYAML returns the archive sections of a data member's node.yaml.
 func (s Spec) archiveYAML() string {
-	text := "\n# Without an archive there are no backups. See docs/cluster/backups.md.\n# archive:\n#   url: s3://bucket/prefix\n#   verify_every: " + verifyEvery + "\n"
+	text := "\n# Without an archive there are no backups. See docs/cluster/backups.md.\n# archive:\n#   url: s3://bucket/prefix\n#   full_every: " + fullEvery + "\n#   verify_every: " + verifyEvery + "\n"
 	if s.Archive.URL != "" {
 		text = "\n# WAL and a daily base backup go to URL/" + s.Name + " and stay for 14 days. Keep it identical on every node.\n" + archiveSection(s.Archive)
 	}
@@ -21,8 +23,15 @@ func (s Spec) archiveYAML() string {
 // verifyEvery is how often a new cluster tries a restore. A node.yaml without the key never does.
 const verifyEvery = "7d"
 
-// archiveSection turns verification on, unless the user chose otherwise or no member could decrypt.
+// fullEvery is how often a new cluster takes a full backup. Without the key, every backup is full.
+const fullEvery = "7d"
+
+// archiveSection turns incremental backups and verification on, unless the user chose otherwise
+// or no member could decrypt.
 func archiveSection(a config.Archive) string {
+	if a.FullEvery = cmp.Or(a.FullEvery, fullEvery); a.FullEvery == "off" {
+		a.FullEvery = ""
+	}
 	switch {
 	case a.VerifyEvery == "off":
 		a.VerifyEvery = ""

@@ -22,3 +22,12 @@ func TestNewClustersVerifyBackups(t *testing.T) {
 		}
 	}
 }
+
+func TestNewClustersTakeIncrementalBackups(t *testing.T) {
+	for given, want := range map[string]string{"": "7d", "30d": "30d", "off": ""} {
+		_, rest, _ := strings.Cut(archiveSection(config.Archive{FullEvery: given}), "\n  full_every: ")
+		if got, _, _ := strings.Cut(rest, "\n"); got != want {
+			t.Errorf("with %q, full_every is %q", given, got)
+		}
+	}
+}

@@ -52,7 +52,7 @@ ca:
   existingSecret: "" # with tls.crt and an ECDSA tls.key
 
 # The archive section of node.yaml, such as {url: "s3://backups/pg", endpoint: "https://..."}.
-# A new cluster gets verify_every: 7d, unless you set that key.
+# A new cluster gets full_every: 7d and verify_every: 7d, unless you set those keys.
 archive: {}
 # The from_archive section of node.yaml: a new cluster restores it.
 fromArchive: {}

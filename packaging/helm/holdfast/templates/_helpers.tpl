@@ -55,6 +55,9 @@ postgres:
 {{- $encrypted := and .age_recipients (not .age_identity_file) }}
 {{- $archive := deepCopy . }}
 {{- if not (or $unchanged $encrypted (hasKey . "verify_every")) }}{{ $_ := set $archive "verify_every" "7d" }}{{ end }}
+{{- /* The same goes for incremental backups. */}}
+{{- $allFull := and $running.archive (not (dig "archive" "full_every" "" $running)) }}
+{{- if not (or $allFull (hasKey . "full_every")) }}{{ $_ := set $archive "full_every" "7d" }}{{ end }}
 archive: {{- toYaml $archive | nindent 2 }}
 {{- end }}
 {{- with .Values.fromArchive }}

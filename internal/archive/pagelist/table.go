@@ -1,0 +1,90 @@
+package pagelist
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"crypto/sha256"
+	"hash"
+	"io"
+	"os"
+)
+
+// Hasher hashes pages: the first HashSize bytes of the SHA-256 of a key and the page.
+type Hasher struct {
+	key []byte
+	sum hash.Hash
+	out []byte
+}
+
+// NewHasher returns a Hasher. The key may be empty.
+func NewHasher(key []byte) *Hasher { return &Hasher{key: key, sum: sha256.New()} }
+
+// Hash returns a result that is valid until the next call.
+func (h *Hasher) Hash(page []byte) []byte {
+	h.sum.Reset()
+	h.sum.Write(h.key)
+	h.sum.Write(page)
+	h.out = h.sum.Sum(h.out[:0])
+	return h.out[:HashSize]
+}
+
+// Table has the hash of every page of one backup. It keeps them in a temporary file, because
+// they take 2 GB per terabyte, and a server sends its files in no fixed order.
+type Table struct {
+	files   Assembly
+	spool   *os.File
+	streams int
+	buf     []byte
+	reader  *bufio.Reader
+}
+
+// NewTable returns an empty table. Its file in dir has no name, so a crash leaves nothing behind.
+func NewTable(dir string) (*Table, error) {
+	f, err := os.CreateTemp(dir, "holdfast-hashes-")
+	if err != nil {
+		return nil, err
+	}
+	if err := os.Remove(f.Name()); err != nil {
+		return nil, cmp.Or(err, f.Close())
+	}
+	return &Table{spool: f, buf: make([]byte, 64<<10), reader: bufio.NewReaderSize(nil, 64<<10)}, nil
+}
+
+// Close frees the disk space.
+func (t *Table) Close() error { return t.spool.Close() }
+
+// Add reads the hashes of one backup of the chain, newest first.
+func (t *Table) Add(stream io.Reader) error {
+	t.streams++
+	return Read(stream, Hashes, func(e Entry, pages Source) (err error) {
+		f := t.files.File(e.Path)
+		if t.streams == 1 {
+			f, err = t.files.Add(e)
+		}
+		if f == nil {
+			return err
+		}
+		return f.Fill(io.NewOffsetWriter(t.spool, f.First*HashSize), Hashes, pages, t.buf, func(int) {})
+	})
+}
+
+// Check fails unless the table has the hash of every page.
+func (t *Table) Check() error { return t.files.Check() }
+
+// Compare returns a function that takes the hashes of a file's pages in order, and reports for
+// each whether the table has the same. It is valid until the next call.
+func (t *Table) Compare(p Path) func(hash []byte) (bool, error) {
+	var first, left int64
+	if f := t.files.File(p); f != nil {
+		first, left = f.First, f.Pages()
+	}
+	t.reader.Reset(io.NewSectionReader(t.spool, first*HashSize, left*HashSize))
+	return func(hash []byte) (bool, error) {
+		if left--; left < 0 {
+			return false, nil
+		}
+		_, err := io.ReadFull(t.reader, t.buf[:HashSize])
+		return err == nil && bytes.Equal(hash, t.buf[:HashSize]), err
+	}
+}

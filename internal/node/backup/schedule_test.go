@@ -1,0 +1,51 @@
+package backup
+
+import (
+	"testing"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/config"
+)
+
+// Each case runs the schedule for 15 backups. A backup begins a minute after it is due.
+func TestFullAndIncrementalBackupsAlternate(t *testing.T) {
+	for _, c := range []struct {
+		archive config.Archive
+		want    string
+	}{
+		{config.Archive{}, "FFFFFFFFFFFFFFF"},
+		{config.Archive{FullEvery: "7d"}, "iiiiiiFiiiiiiFi"},
+		{config.Archive{FullEvery: "7d", BackupAt: "02:30"}, "iiiiiiFiiiiiiFi"},
+		{config.Archive{FullEvery: "1d", BackupEvery: "6h"}, "iiiFiiiFiiiFiii"},
+		{config.Archive{FullEvery: "1h"}, "FFFFFFFFFFFFFFF"},
+	} {
+		p, err := c.archive.Policy()
+		if err != nil {
+			t.Fatal(err)
+		}
+		last := time.Date(2026, 3, 1, 1, 30, 0, 0, time.UTC)
+		lastFull, got := last, ""
+		for range 15 {
+			next, full := nextBackups(p, last, lastFull)
+			if last = next.Add(time.Minute); last.Before(full) {
+				got += "i"
+			} else {
+				got, lastFull = got+"F", last
+			}
+		}
+		if got != c.want {
+			t.Errorf("%+v: got %s", c.archive, got)
+		}
+	}
+}
+
+func TestRequestedIncrementsDoNotPutOffTheFullBackup(t *testing.T) {
+	full := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
+	for every, days := range map[string]int{"off": 1, "7d": 7} {
+		p, _ := config.Archive{FullEvery: every}.Policy()
+		due := full.AddDate(0, 0, days)
+		if next, _ := nextBackups(p, due.Add(-time.Hour), full); !next.Equal(due) {
+			t.Errorf("with full_every %s, the next backup is at %s", every, next)
+		}
+	}
+}
