@@ -96,8 +96,8 @@ func (b *memoryBucket) ListFirst(_ context.Context, prefix, after string, n int)
 		b.sorted = slices.Sorted(maps.Keys(b.objects))
 	}
 	objects := b.generated(prefix, after, n)
-	for _, key := range b.sorted[sort.SearchStrings(b.sorted, max(prefix, after+"\x00")):] {
-		if !strings.HasPrefix(key, prefix) {
+	for i, key := range b.sorted[sort.SearchStrings(b.sorted, max(prefix, after+"\x00")):] {
+		if i == n || !strings.HasPrefix(key, prefix) {
 			break
 		}
 		objects = append(objects, bucket.Object{Key: key, Size: int64(len(b.objects[key].data)), Modified: b.objects[key].modified})

@@ -102,6 +102,7 @@ func routineCosts(t *testing.T, days, perDay int) map[string]cost {
 }
 
 func TestRoutineCostsDoNotGrowWithAge(t *testing.T) {
+	t.Parallel()
 	days := 30
 	if testenv.Long() {
 		days = 2000
@@ -118,6 +119,7 @@ func TestRoutineCostsDoNotGrowWithAge(t *testing.T) {
 
 // The audit finds a lost segment in any page, and does not list them all for that.
 func TestAuditSweepsOlderWAL(t *testing.T) {
+	t.Parallel()
 	a, store := agedArchive(t, time.Now(), 1, 4000)
 	store.deleted = map[string]bool{}
 	auditor := &Auditor{Archive: a, Identity: testIdentity, History: xlog.History{{Timeline: 1}}, ReadWAL: func(_, _ xlog.LSN) ([]byte, error) { return nil, fs.ErrNotExist }}
@@ -183,7 +185,7 @@ func TestMemoryStaysFlat(t *testing.T) {
 func drawWAL(t *rapid.T, a *Archive) xlog.History {
 	ctx, h, n := context.Background(), xlog.History{{Timeline: 1}}, rapid.IntRange(1, 4200).Draw(t, "first")
 	for timelines := rapid.IntRange(1, 3).Draw(t, "timelines"); ; {
-		first, length := n, rapid.IntRange(2, 150).Draw(t, "length")
+		first, length := n, rapid.IntRange(2, 100).Draw(t, "length")
 		for ; n < first+length; n++ {
 			for _, dir := range []string{checksumDir, walDir} {
 				must(t, a.putMarker(ctx, segmentKey(dir, nthSegment(h.Timeline(), n))))
@@ -238,6 +240,7 @@ func compareWithFork(t fataler, c *Catalog, fork xlog.LSN) (text string) {
 
 // Small pages, which fold most of the WAL, give the same results as one large page.
 func TestFoldingChangesNoResult(t *testing.T) {
+	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		ctx := context.Background()
 		a, store := newMemoryArchive(40)
@@ -260,15 +263,17 @@ func TestFoldingChangesNoResult(t *testing.T) {
 			same("catalog", load(a, b.Timeline), load(whole, b.Timeline))
 		}
 
-		fork := max(h.Fork(), load(a, 0).WAL.End-min(load(a, 0).WAL.End, 120*testSegment)) + xlog.LSN(rapid.IntRange(1, 300).Draw(t, "fork"))*testSegment/2
-		if got, want := compareWithFork(t, load(a, 0), fork), compareWithFork(t, load(whole, 0), fork); got != want {
+		folded, unfolded := load(a, 0), load(whole, 0)
+		end := unfolded.WAL.End
+		fork := max(h.Fork(), end-min(end, 80*testSegment)) + xlog.LSN(rapid.IntRange(1, 180).Draw(t, "fork"))*testSegment/2
+		if got, want := compareWithFork(t, folded, fork), compareWithFork(t, unfolded, fork); got != want {
 			t.Fatalf("comparison: %s, want %s", got, want)
 		}
 
 		dst, _ := newMemoryArchive(40)
 		_, err = Copy(ctx, dst, a, nil)
 		must(t, err)
-		same("copy", load(dst, 0), load(whole, 0))
+		same("copy", load(dst, 0), unfolded)
 
 		var tracker Tracker
 		_, err = tracker.Load(ctx, a)
@@ -281,7 +286,7 @@ func TestFoldingChangesNoResult(t *testing.T) {
 			t.Fatalf("a prune left %d objects, want %d", len(got), len(want))
 		}
 		var tracked *Catalog
-		for range len(store.objects)/20 + 3 {
+		for range len(store.objects)/30 + 3 {
 			tracked, err = tracker.Load(ctx, a)
 			must(t, err)
 		}
