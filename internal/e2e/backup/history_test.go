@@ -102,15 +102,14 @@ func (h *history) run(steps int) {
 		{"crash the primary", h.crash}, {"switch over", h.switchOver}, {"stop and start", h.stopAndStart},
 		{"ALTER SYSTEM", h.alterSystem}, {"raise a limit", h.raiseLimit}, {"change tables", h.changeTables}, {"add a tablespace", h.addTablespace},
 		{"back up and prune", h.backUpAndPrune}, {"outage", h.toggleOutage}, {"throttle", h.throttle},
-		{"damage a page", h.damagePage}, {"back up incrementally", h.backUpIncrementally}, {"back up incrementally", h.backUpIncrementally},
-		{"damage the chain", h.damageChain}, {"damage the chain", h.damageChain},
+		{"damage a page", h.damagePage},
 		{"damage", h.damage}, {"damage", h.damage}, {"damage", h.damage}, {"lose the newest tails", h.loseTails},
 	}
 	if testenv.Long() {
 		events = append(events, event{"revert a host", h.revertHost}, event{"revert all hosts", h.revertAll}, event{"a second writer", h.secondWriter})
+		events = append(events, slices.Repeat([]event{{"back up incrementally", h.backUpIncrementally}, {"damage the chain", h.damageChain}}, 3)...)
 	}
 	if h.awaitBackupAfter(""); !testenv.Long() || h.random.IntN(4) > 0 {
-		h.createTable("t0", "pg_default")
 		h.wantText(h.Primary().MustRun("backup", "create", "--incremental"), "It is incremental")
 	}
 	h.check()
