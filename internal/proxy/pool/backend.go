@@ -73,8 +73,10 @@ func (g *group) login(ctx context.Context, params map[string]string) (*backend, 
 			return nil, e
 		}
 		delay := retryLogin
-		if !rejected.IsZero() || errors.Is(err, ErrNoPrimary) {
-			delay = confirmRejection / 2
+		if errors.Is(err, ErrNoPrimary) {
+			delay = time.Second // changed ends it
+		} else if !rejected.IsZero() {
+			delay = max(delay, time.Since(rejected)) // a new primary may be about to open
 		}
 		select {
 		case <-ctx.Done():
