@@ -325,6 +325,7 @@ func (s *Service) record(f Finding) {
 		f.Found = time.Now()
 		v.Findings, v.Wanted = append(v.Findings, f), v.Wanted || !s.proceeds()
 		v.Found, v.Latest = v.Found+1, f
+		v.keepWatched(f)
 		s.Log.Error("damaged page", "relation", f.Relation, "file", f.File, "block", f.Block, "problem", f.Problem)
 	})
 }
@@ -369,8 +370,11 @@ func (s *Service) isGone(ctx context.Context, f Finding) (bool, error) {
 		s.record(f)
 		return false, nil
 	}
-	if e.overwritten(f, s.State().Chain) {
-		s.noteOverwritten(f)
+	if st := s.State(); st.Timeline == f.Led { // otherwise checkWatched decides
+		if e.overwritten(f, st.Chain) {
+			s.noteOverwritten(f)
+		}
+		s.unwatch(f)
 	}
 	for ; at.Block <= f.Through; at.Block += chunkBlocks {
 		next, e, err := s.confirm(ctx, at, &progress{})

@@ -1,6 +1,7 @@
 package pagecheck
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -36,6 +37,41 @@ func (e evidence) overwritten(f Finding, chain []cluster.Branch) bool {
 		return false
 	}
 	return now.State == valid && now.LSN > f.LedEnd && (later < 0 || now.LSN <= chain[later].Fork)
+}
+
+// keepWatched copies a finding that this member made as the primary to where a rebuild leaves it.
+func (v *savedState) keepWatched(f Finding) {
+	if f.Led != 0 && f.Problem != Catalog && len(v.Watched) < maxFindings {
+		v.Watched = append(v.Watched, f)
+	}
+}
+
+func (s *Service) unwatch(f Finding) {
+	s.update(func(v *savedState) { v.Watched = slices.DeleteFunc(v.Watched, f.sameSubject) })
+}
+
+// checkWatched asks the other members what became of the pages that were damaged here, once one of
+// them has taken over. This member may be being rebuilt. It reports whether any is still unknown.
+func (s *Service) checkWatched(ctx context.Context, st State) (pending bool) {
+	var watched []Finding
+	s.update(func(v *savedState) { watched = slices.Clone(v.Watched) })
+	for _, f := range watched {
+		later := slices.IndexFunc(st.Chain, func(b cluster.Branch) bool { return b.Timeline > f.Led })
+		if later < 0 {
+			continue
+		}
+		fork := st.Chain[later].Fork
+		samples, _ := s.askPeers(ctx, st.Peers, Request{From: Cursor{f.File, f.Block - f.Block%chunkBlocks}, Timeline: st.Timeline, After: fork, Checkpoint: fork})
+		if len(samples) == 0 {
+			pending = true
+			continue
+		}
+		if (evidence{mine: samples[0], shared: true}).overwritten(f, st.Chain) {
+			s.noteOverwritten(f)
+		}
+		s.unwatch(f)
+	}
+	return pending
 }
 
 func (s *Service) noteOverwritten(f Finding) {

@@ -87,6 +87,7 @@ type savedState struct {
 	CleanAt time.Time `json:"clean_at,omitzero"` // the beginning of the last check that had a peer, if there is one, and found nothing
 
 	Findings []Finding `json:"findings,omitempty"`
+	Watched  []Finding `json:"watched,omitempty"`  // see keepWatched
 	Overflow bool      `json:"overflow,omitempty"` // there were more than maxFindings
 	Case     uint64    `json:"case,omitempty"`
 
@@ -151,7 +152,7 @@ func parseState(text []byte) (x savedState, err error) {
 		return x, err
 	}
 	invalid := func(f Finding) bool { return f.Problem != Catalog && !f.File.valid() }
-	if x.Format != stateFormat || slices.ContainsFunc(x.Findings, invalid) || x.Running != nil && x.Running.At.Block%chunkBlocks != 0 {
+	if x.Format != stateFormat || slices.ContainsFunc(slices.Concat(x.Findings, x.Watched), invalid) || x.Running != nil && x.Running.At.Block%chunkBlocks != 0 {
 		return x, errors.New("unknown format")
 	}
 	return x, nil
@@ -215,9 +216,10 @@ func (s *Service) start(ctx context.Context, rate int64) (n int, err error) {
 // Run works until ctx ends.
 func (s *Service) Run(ctx context.Context) {
 	for ctx.Err() == nil {
+		unknown := s.checkWatched(ctx, s.State())
 		pause, err := s.work(ctx)
-		if errors.Is(err, errNotRunning) && s.Status().Running {
-			pause = retryInterval
+		if unknown || errors.Is(err, errNotRunning) && s.Status().Running {
+			pause = min(pause, retryInterval)
 		}
 		if ctx.Err() != nil {
 			break
@@ -265,7 +267,7 @@ func (s *Service) work(ctx context.Context) (pause time.Duration, err error) {
 func (s *Service) adopt(n cluster.Incarnation) {
 	s.update(func(v *savedState) {
 		if n != 0 && n != v.Of {
-			*v = savedState{Of: n, Since: time.Now(), Wanted: v.Wanted || v.Case != 0 || v.Running != nil, History: v.History}
+			*v = savedState{Of: n, Since: time.Now(), Wanted: v.Wanted || v.Case != 0 || v.Running != nil, Watched: v.Watched, History: v.History}
 		}
 	})
 }
