@@ -20,6 +20,12 @@ const inDoubtFile = "commits-in-doubt"
 var alarmInDoubt = alarm.Define("commits-in-doubt")
 
 func (w *imageWatch) Unwitnessed(ctx context.Context, t cluster.Timeline) []string {
+	own := w.ownMember(w.obs.now())
+	for _, h := range w.roster.Current().Hosts { // a member that has seen this data directory on a later timeline
+		if slices.ContainsFunc(w.obs.heard(h.Name).Seen, func(s cluster.Sighting) bool { return s.Member == own && s.Timeline > t }) {
+			return []string{string(w.self)}
+		}
+	}
 	if s := w.confirmed(); s.Timeline != t || s.Member.Incarnation != w.obs.now().pg.Incarnation { // it was a standby
 		return nil
 	}
@@ -52,6 +58,10 @@ func (w *imageWatch) InDoubt(restarted []string, from, to cluster.LSN, dir strin
 	note := filepath.Join(w.c.State, inDoubtFile)
 	text := fmt.Sprintf("%s had commits between %s and %s that the new primary lacks. No client saw them acknowledged, unless the disk of %s came back from an older image or lost flushed writes during the restart. "+
 		"If so, they are lost: their WAL is in %s; see docs/cluster/images.md. Remove %s to end this alarm", w.self, from.Text(), to.Text(), strings.Join(restarted, " or "), dir, note)
+	if restarted[0] == string(w.self) {
+		text = fmt.Sprintf("%s came back from an image with commits between %s and %s that the cluster lacks, and that may have been acknowledged. "+
+			"That image has them, and their WAL is in %s; see docs/cluster/images.md. Remove %s to end this alarm", w.self, from.Text(), to.Text(), dir, note)
+	}
 	if err := atomicfile.Write(note, []byte(text), 0o600); err != nil {
 		w.log.Error("cannot record that commits are in doubt", "what", text, "error", err)
 	}

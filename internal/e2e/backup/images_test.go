@@ -344,6 +344,25 @@ func TestCommitsInDoubt(t *testing.T) {
 	c.awaitAlarm("commits-in-doubt", false)
 }
 
+// TestNewerImageReturns brings back a primary with a commit, after the reverted cluster has left its timeline.
+func TestNewerImageReturns(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := imaged{fixture: newPatientCluster(t, clustertest.Options{})}
+	c.Bootstrap()
+	n := c.Primary()
+	n.Exec(clustertest.AppUser, "CREATE TABLE public.marks (mark text)")
+	older := c.Snapshot()
+	n.Exec(clustertest.AppUser, "INSERT INTO public.marks SELECT 'b' FROM generate_series(1, 10000)")
+	newer := c.Snapshot(n)
+	c.revert(older, c.Nodes...)
+	c.boot(c.Nodes...)
+	c.switchOver()
+	c.revert(newer, n)
+	c.must(os.WriteFile(filepath.Join(n.StateDir(), "confirmed-lsn"), nil, 0o600)) // it is never flushed
+	c.boot(n)
+	c.Await("an alarm", func(s api.Status) bool { return hasAlarm(s, "commits-in-doubt") || hasAlarm(s, "data-set-aside") })
+}
+
 func TestArchiveReverted(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	c := newImaged(t, clustertest.Options{})

@@ -350,9 +350,12 @@ func TestReusedHole(t *testing.T) {
 	c.damageRelation(a, "public.t", cutFile)
 	a.MustRun("cluster", "stop") // empties the buffers
 	a.MustRun("cluster", "start")
-	procedure := c.checkPages(3)
+	c.checkPages(3)
+	c.Await("the standbys' checks", func(s api.Status) bool {
+		return !slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Pages.Running })
+	})
 	c.Primary().Exec(clustertest.AppUser, "INSERT INTO public.t SELECT n, md5(n::text) FROM generate_series(10000, 16000) n")
-	c.follow(procedure)
+	a.MustRun("switchover") // its rebuild follows at once
 	c.awaitAlarm("rows-lost", true)
 	c.wantText(a.MustRun("status"), "table public.t in database app", "--to-time")
 }

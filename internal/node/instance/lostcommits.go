@@ -35,7 +35,7 @@ type Images interface {
 	// SetAside is told that the data directory was.
 	SetAside()
 	// Unwitnessed returns the standbys that may have lost WAL unnoticed when this node was replaced
-	// as the primary of a timeline.
+	// as the primary of a timeline. It returns only this node if that has been on a later timeline.
 	Unwitnessed(context.Context, cluster.Timeline) []string
 	// InDoubt is told of WAL that such standbys may have acknowledged, and where it will be saved.
 	InDoubt(standbys []string, from, to cluster.LSN, dir string)
