@@ -73,9 +73,7 @@ func (h *healthServer) public(token string) http.Handler {
 			_, _ = fmt.Fprintln(w, word)
 		})
 	}
-	say("/primary", func() (bool, string) {
-		return h.isPrimary() && h.obs.now().pg.WritesFail() == "" && !h.status.readiness.blocked.Load(), h.word()
-	})
+	say("/primary", func() (bool, string) { return h.isPrimary() && new(h.status.local()).WritesFail() == "", h.word() })
 	say("/replica", func() (bool, string) { return h.isReplica(), h.word() })
 	say("/health", func() (bool, string) { return h.isHealthy(), h.word() })
 	say("/live", func() (bool, string) { return h.isLive(), h.word() })

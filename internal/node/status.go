@@ -66,7 +66,10 @@ func (r *reporter) cluster(ctx context.Context) api.Status {
 	s.FailoverReady, s.FailoverReason = r.readiness.verdict()
 	for _, m := range s.Members { // the primary or the Raft leader may see an obstacle that this member does not
 		if text := m.Alarms[AlarmFailoverNotReady.String()]; text != "" && s.FailoverReady && m.Node != s.Asked {
-			s.FailoverReady, s.FailoverReason = false, strings.TrimPrefix(text, notReadyPrefix)
+			s.FailoverReady, s.FailoverReason = false, "as seen from "+m.Node+", "+strings.TrimPrefix(text, notReadyPrefix)
+		}
+		if text := m.Alarms[instance.AlarmReadOnly.String()]; text != "" && s.FailoverReady && m.InS {
+			s.FailoverReady, s.FailoverReason = false, m.Node+": "+text
 		}
 	}
 	s.Removed = api.RemovedNames(roster)

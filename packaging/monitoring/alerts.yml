@@ -52,14 +52,14 @@ groups:
           summary: "{{ $labels.cluster }} has fewer synchronous standbys than within the last day."
 
       - alert: HoldfastCriticalAlarm
-        expr: holdfast_alarm{kind=~"stalled|no-register|no-promotion|cannot-lead|amnesiac|disk|wraparound|duplicate-name|hook-failed|service-update|server-cert|archive-gap|archive-diverged|commits-lost|data-set-aside|data-went-back|archive-unrestorable|backup-verify-failed|pages-damaged|rows-lost"} == 1
+        expr: holdfast_alarm{kind=~"stalled|no-register|no-promotion|cannot-lead|amnesiac|disk|wraparound|duplicate-name|hook-failed|service-update|server-cert|archive-gap|archive-diverged|commits-lost|data-set-aside|data-went-back|archive-unrestorable|backup-verify-failed|pages-damaged|rows-lost|logins-fail"} == 1
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.cluster }}/{{ $labels.node }} has the alarm {{ $labels.kind }}. Run `holdfast status`."
 
       - alert: HoldfastAlarm
-        expr: holdfast_alarm{kind!~"stalled|no-register|no-promotion|cannot-lead|amnesiac|disk|wraparound|duplicate-name|hook-failed|service-update|server-cert|archive-gap|archive-diverged|commits-lost|data-set-aside|data-went-back|archive-unrestorable|backup-verify-failed|pages-damaged|rows-lost|degraded|failover-not-ready"} == 1
+        expr: holdfast_alarm{kind!~"stalled|no-register|no-promotion|cannot-lead|amnesiac|disk|wraparound|duplicate-name|hook-failed|service-update|server-cert|archive-gap|archive-diverged|commits-lost|data-set-aside|data-went-back|archive-unrestorable|backup-verify-failed|pages-damaged|rows-lost|logins-fail|degraded|failover-not-ready"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -44,6 +44,14 @@ func TestWraparound(t *testing.T) {
 	}
 	primary.Exec("postgres", "ALTER SYSTEM RESET default_transaction_read_only", "SELECT pg_reload_conf()")
 	d.awaitAlarm(primary, "read-only", "")
+	standby := d.Standbys()[0]
+	standby.Exec("postgres", "ALTER SYSTEM SET default_transaction_read_only = on", "SELECT pg_reload_conf()")
+	primary.Exec("postgres", "ALTER SYSTEM SET session_preload_libraries = absent", "SELECT pg_reload_conf()")
+	d.awaitAlarm(standby, "read-only", "after a failover")
+	d.Await("failing logins", func(s api.Status) bool { return !s.Open && strings.Contains(s.WritesFail, `"absent"`) })
+	primary.Exec("postgres options=-csession_preload_libraries=", "ALTER SYSTEM RESET session_preload_libraries", "SELECT pg_reload_conf()")
+	d.Await("the standby as the obstacle", func(s api.Status) bool { return s.Open && strings.Contains(s.FailoverReason, "read_only") })
+	standby.Exec("postgres", "ALTER SYSTEM RESET default_transaction_read_only", "SELECT pg_reload_conf()")
 	d.awaitAlarm(primary, "wraparound", "1544 million transaction IDs")
 	d.load.AwaitWrites()
 

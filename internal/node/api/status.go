@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -58,7 +59,7 @@ type Local struct {
 
 // WritesFail says why a primary that admits clients cannot commit, or returns "".
 func (l *Local) WritesFail() string {
-	if why := l.Postgres.WritesFail(); why != "" || !l.CommitsBlocked {
+	if why := cmp.Or(l.Postgres.WritesFail(), l.Alarms[instance.AlarmLoginsFail.String()]); why != "" || !l.CommitsBlocked {
 		return why
 	}
 	return "too few standbys acknowledge commits"

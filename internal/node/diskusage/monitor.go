@@ -119,6 +119,9 @@ func (m *Monitor) update(now time.Time, found []measurement) {
 		if text := m.trends[f.Name].warning(v, m.alarmed); text != "" {
 			warnings = append(warnings, text+": free space or enlarge it")
 		}
+		if f.fewInodes {
+			warnings = append(warnings, "the disk of "+f.Path+" has used over 95% of its inodes: delete files")
+		}
 	}
 	m.volumes.Store(&volumes)
 	m.bucket, m.alarmed = now.Truncate(bucket), len(warnings) > 0
@@ -135,6 +138,8 @@ type measurement struct {
 	Volume
 	device uint64
 	wal    int64 // the size of pg_wal, if it is here
+
+	fewInodes bool
 }
 
 // measure reports each file system once.
@@ -150,7 +155,7 @@ func (m *Monitor) measure() (found []measurement) {
 			return true
 		}
 		free, used := int64(space.Bavail)*space.Frsize, int64(space.Blocks-space.Bfree)*space.Frsize
-		found = append(found, measurement{Volume{Name: name, Path: path, Size: used + free, Free: free}, st.Dev, wal})
+		found = append(found, measurement{Volume{Name: name, Path: path, Size: used + free, Free: free}, st.Dev, wal, space.Ffree < space.Files/20})
 		return true
 	}
 	if m.DataDir != "" {
