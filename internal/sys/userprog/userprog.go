@@ -1,0 +1,52 @@
+// Package userprog runs a program that the user has configured.
+package userprog
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os/exec"
+	"runtime"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/text/termtext"
+)
+
+// Run runs argv without a shell. prepare may set its environment and input. The time limit kills
+// its whole process group. An error ends with the program's standard error.
+func Run(ctx context.Context, argv []string, limit time.Duration, prepare func(*exec.Cmd)) error {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	var stderr tail
+	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
+	cmd.Dir, cmd.Stderr, cmd.SysProcAttr = "/", &stderr, attributes()
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	cmd.WaitDelay = 100 * time.Millisecond // a daemon that the program started may keep stderr open
+	prepare(cmd)
+
+	runtime.LockOSThread() // Pdeathsig follows the thread, not the process
+	defer runtime.UnlockOSThread()
+	err := cmd.Run()
+	if err == nil || errors.Is(err, exec.ErrWaitDelay) {
+		return nil
+	}
+	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		err = fmt.Errorf("timed out after %s", limit)
+	}
+	if text := strings.Join(strings.Fields(string(stderr)), " "); text != "" {
+		return fmt.Errorf("%w: %s", err, termtext.Clean(text))
+	}
+	return err
+}
+
+// tail keeps the last bytes written to it.
+type tail []byte
+
+func (t *tail) Write(p []byte) (int, error) {
+	const limit = 300
+	*t = append(*t, p...)
+	*t = (*t)[max(0, len(*t)-limit):]
+	return len(p), nil
+}
