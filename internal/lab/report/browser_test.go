@@ -11,6 +11,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/lab/report"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
+	"github.com/holdfast-db/holdfast/internal/testutil/browsertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/resulttest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -19,18 +20,18 @@ import (
 // With HOLDFAST_SCREENSHOTS=DIR it leaves pictures there.
 func TestInBrowser(t *testing.T) {
 	file := writePage(t, html(t, resulttest.Sample(20260314, 6))) // few enough cells for them all to be in sight
-	b := startBrowser(t)
+	b := browsertest.Start(t)
 	for _, width := range []int{400, 1400} {
 		for _, scheme := range []string{"light", "dark"} {
 			t.Run(fmt.Sprintf("%s at %d", scheme, width), func(t *testing.T) {
-				b.t = t
-				b.open(file, width, scheme)
+				b.T = t
+				b.Open(file, width, scheme)
 				checkPage(t, b, file, width)
 				if dir := os.Getenv("HOLDFAST_SCREENSHOTS"); dir != "" {
-					b.screenshots(filepath.Join(dir, fmt.Sprintf("%s-%d", scheme, width)), width)
+					b.Screenshots(filepath.Join(dir, fmt.Sprintf("%s-%d", scheme, width)), width)
 				}
 			})
-			b.t = t
+			b.T = t
 		}
 	}
 }
@@ -52,22 +53,22 @@ func TestStatesInBrowser(t *testing.T) {
 		}
 	}
 	runs["long"] = long
-	b := startBrowser(t)
+	b := browsertest.Start(t)
 	for _, name := range []string{"empty", "interrupted", "failed", "mixed", "odd", "selftest", "long"} {
 		t.Run(name, func(t *testing.T) {
-			b.t = t
+			b.T = t
 			file := writePage(t, html(t, runs[name]))
-			b.open(file, 400, "light")
+			b.Open(file, 400, "light")
 			checkPage(t, b, file, 400)
 			if dir := os.Getenv("HOLDFAST_SCREENSHOTS"); dir != "" {
-				b.screenshots(filepath.Join(dir, name), 400)
+				b.Screenshots(filepath.Join(dir, name), 400)
 			}
 		})
-		b.t = t
+		b.T = t
 	}
 }
 
-func checkPage(t *testing.T, b *browser, file string, width int) {
+func checkPage(t *testing.T, b *browsertest.Browser, file string, width int) {
 	t.Helper()
 	var m struct {
 		Page, View int
@@ -75,7 +76,7 @@ func checkPage(t *testing.T, b *browser, file string, width int) {
 		Tiny       []string
 	}
 	// Whatever sticks out must be within something that scrolls or clips.
-	b.eval(`(() => {
+	b.Eval(`(() => {
 		const view = document.documentElement.clientWidth, outside = [], tiny = [];
 		for (const e of document.querySelectorAll('main *')) {
 			if (e.closest('.scroll') && !e.matches('.scroll') || e.closest('svg svg')) continue;
@@ -95,11 +96,11 @@ func checkPage(t *testing.T, b *browser, file string, width int) {
 	for _, o := range m.Tiny {
 		t.Errorf("too small to read: %s", o)
 	}
-	for _, e := range b.events {
+	for _, e := range b.Events {
 		switch e.Method {
 		case "Network.requestWillBeSent":
 			var p struct{ Request struct{ URL string } }
-			unmarshal(t, e.Params, &p)
+			browsertest.Unmarshal(t, e.Params, &p)
 			if p.Request.URL != "file://"+file && !strings.HasPrefix(p.Request.URL, "data:") {
 				t.Errorf("the page asked for %s", p.Request.URL)
 			}
@@ -112,10 +113,10 @@ func checkPage(t *testing.T, b *browser, file string, width int) {
 // TestDeepLinkOpensItsCell follows a link into a closed <details>.
 func TestDeepLinkOpensItsCell(t *testing.T) {
 	file := writePage(t, html(t, resulttest.Sample(20260314, 20)))
-	b := startBrowser(t)
-	b.open(file+"#cell-pg-any1-local-nvme-power-off-r17", 1400, "light")
+	b := browsertest.Start(t)
+	b.Open(file+"#cell-pg-any1-local-nvme-power-off-r17", 1400, "light")
 	var visible bool
-	b.eval(`document.getElementById('cell-pg-any1-local-nvme-power-off-r17').checkVisibility()`, &visible)
+	b.Eval(`document.getElementById('cell-pg-any1-local-nvme-power-off-r17').checkVisibility()`, &visible)
 	if !visible {
 		t.Error("a link to a cell does not show it")
 	}
@@ -124,11 +125,11 @@ func TestDeepLinkOpensItsCell(t *testing.T) {
 // TestCommitLinkOpensItsRow follows a link to one measurement in a closed list.
 func TestCommitLinkOpensItsRow(t *testing.T) {
 	file := writePage(t, html(t, resulttest.Sample(20260314, 2)))
-	b := startBrowser(t)
+	b := browsertest.Start(t)
 	for _, id := range []string{"cell-pg-any1-local-nvme-commit-clients8-r3", "cell-disk-local-nvme-flush-patternappend-callfsync-r1", "cell-pg-any1-local-nvme-round-trip-r1"} {
-		b.open(file+"#"+id, 400, "dark")
+		b.Open(file+"#"+id, 400, "dark")
 		var at struct{ There, Visible bool }
-		b.eval(`(e => ({there: !!e, visible: !!e && e.checkVisibility()}))(document.getElementById('`+id+`'))`, &at)
+		b.Eval(`(e => ({there: !!e, visible: !!e && e.checkVisibility()}))(document.getElementById('`+id+`'))`, &at)
 		if !at.There || !at.Visible && !strings.Contains(id, "flush") { // an anchor in a table has no extent
 			t.Errorf("a link to %s does not show it (there: %v)", id, at.There)
 		}
@@ -138,7 +139,7 @@ func TestCommitLinkOpensItsRow(t *testing.T) {
 // TestCellInBrowser opens the pages of one fault and of one measurement.
 func TestCellInBrowser(t *testing.T) {
 	run := resulttest.Sample(20260314, 6)
-	b := startBrowser(t)
+	b := browsertest.Start(t)
 	for _, id := range []string{"cell-pg-any1-local-nvme-power-off-lag1500-r2", "cell-pg-any1-local-nvme-commit-clients8-r3", "cell-disk-cloud-volume-flush-patternappend-callfsync-r1"} {
 		var page bytes.Buffer
 		if err := report.HTMLCell(&page, run, id); err != nil {
@@ -148,14 +149,14 @@ func TestCellInBrowser(t *testing.T) {
 		for _, width := range []int{400, 1400} {
 			for _, scheme := range []string{"light", "dark"} {
 				t.Run(fmt.Sprintf("%s, %s at %d", id, scheme, width), func(t *testing.T) {
-					b.t = t
-					b.open(file, width, scheme)
+					b.T = t
+					b.Open(file, width, scheme)
 					checkPage(t, b, file, width)
 					if dir := os.Getenv("HOLDFAST_SCREENSHOTS"); dir != "" {
-						b.screenshots(filepath.Join(dir, fmt.Sprintf("%s-%s-%d", id, scheme, width)), width)
+						b.Screenshots(filepath.Join(dir, fmt.Sprintf("%s-%s-%d", id, scheme, width)), width)
 					}
 				})
-				b.t = t
+				b.T = t
 			}
 		}
 	}
@@ -172,13 +173,13 @@ func TestRealRunInBrowser(t *testing.T) {
 		t.Fatal(err)
 	}
 	file := writePage(t, html(t, run))
-	b := startBrowser(t)
+	b := browsertest.Start(t)
 	for _, width := range []int{400, 1400} {
 		for _, scheme := range []string{"light", "dark"} {
-			b.open(file, width, scheme)
+			b.Open(file, width, scheme)
 			checkPage(t, b, file, width)
 			if shots := os.Getenv("HOLDFAST_SCREENSHOTS"); shots != "" {
-				b.screenshots(filepath.Join(shots, fmt.Sprintf("real-%s-%d", scheme, width)), width)
+				b.Screenshots(filepath.Join(shots, fmt.Sprintf("real-%s-%d", scheme, width)), width)
 			}
 		}
 	}
@@ -187,24 +188,34 @@ func TestRealRunInBrowser(t *testing.T) {
 // TestPrints makes a PDF of the page.
 func TestPrints(t *testing.T) {
 	file := writePage(t, html(t, resulttest.Sample(20260314, 20)))
-	b := startBrowser(t)
-	b.open(file, 1400, "dark")
+	b := browsertest.Start(t)
+	b.Open(file, 1400, "dark")
 	var out struct{ Data json.RawMessage }
-	unmarshal(t, b.call("Page.printToPDF", map[string]any{"printBackground": false, "paperWidth": 8.27, "paperHeight": 11.69}), &out)
+	browsertest.Unmarshal(t, b.Call("Page.printToPDF", map[string]any{"printBackground": false, "paperWidth": 8.27, "paperHeight": 11.69}), &out)
 	if len(out.Data) < 20_000 {
 		t.Errorf("the PDF has %d bytes", len(out.Data))
 	}
-	b.call("Emulation.setEmulatedMedia", map[string]any{"media": "print", "features": []map[string]string{{"name": "prefers-color-scheme", "value": "dark"}}})
-	b.call("Emulation.setDeviceMetricsOverride", map[string]any{"width": 1032, "height": 700, "deviceScaleFactor": 1, "mobile": false}) // A4 across, less margins
+	b.Call("Emulation.setEmulatedMedia", map[string]any{"media": "print", "features": []map[string]string{{"name": "prefers-color-scheme", "value": "dark"}}})
+	b.Call("Emulation.setDeviceMetricsOverride", map[string]any{"width": 1032, "height": 700, "deviceScaleFactor": 1, "mobile": false}) // A4 across, less margins
 	var wide struct {
 		Page   int
 		Colour string
 	}
-	b.eval(`({page: document.documentElement.scrollWidth, colour: getComputedStyle(document.body).backgroundColor})`, &wide)
+	b.Eval(`({page: document.documentElement.scrollWidth, colour: getComputedStyle(document.body).backgroundColor})`, &wide)
 	if wide.Page > 1032 {
 		t.Errorf("on paper the page is %d px wide, A4 across holds 1032", wide.Page)
 	}
 	if wide.Colour != "rgb(255, 255, 255)" {
 		t.Errorf("on paper the background is %s", wide.Colour)
 	}
+}
+
+// writePage puts a page where a browser can open it.
+func writePage(t *testing.T, html string) string {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "report.html")
+	if err := os.WriteFile(file, []byte(html), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return file
 }
