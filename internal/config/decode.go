@@ -27,6 +27,7 @@ func decodeFile[T any](name string, data []byte, dst *T, ifEmpty string) (*sourc
 		return nil, err
 	}
 	src := &source{name: name, lines: strings.Split(text, "\n"), values: map[string]*value{}}
+	src.hideSecrets()
 	const maxTabs = 500 // the lexer takes quadratic time for tabs in quotes
 	if i := slices.IndexFunc(src.lines, func(l string) bool { return strings.Count(l, "\t") > maxTabs }); i >= 0 {
 		return nil, src.locate(position{i + 1, 1}.errorf("more than %d tabs in one line; remove them", maxTabs))

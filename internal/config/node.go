@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
 )
 
 // Node is the configuration of one node of a cluster: what `holdfast node --config` reads.
@@ -38,7 +40,8 @@ type Node struct {
 	Timing   Timing   `yaml:"timing"`
 	Hooks    Hooks    `yaml:"hooks"`
 
-	PageCheck PageCheck `yaml:"page_check,omitempty"`
+	PageCheck PageCheck       `yaml:"page_check,omitempty"`
+	Notify    notify.Settings `yaml:"notify,omitempty"`
 
 	Archive     Archive     `yaml:"archive,omitempty" config:"url"`
 	FromArchive FromArchive `yaml:"from_archive,omitempty" config:"url"` // read at bootstrap
@@ -217,7 +220,7 @@ func (n *Node) validate() error {
 	if n.CrossZone && !n.hasZones() {
 		return at("cross_zone", errors.New("give every member except witnesses and read replicas a zone, or set this to false"))
 	}
-	if err := first(n.validatePostgres(), n.validateArchive(), n.validateReplicationPort(), n.Postgres.TLS.validate(n.Postgres.Data), n.Hooks.validate(), n.PageCheck.validate()); err != nil {
+	if err := first(n.validatePostgres(), n.validateArchive(), n.validateReplicationPort(), n.Postgres.TLS.validate(n.Postgres.Data), n.Hooks.validate(), n.PageCheck.validate(), notifyError(n.Notify.Validate())); err != nil {
 		return err
 	}
 	if n.HTTP.Listen != httpOff {

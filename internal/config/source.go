@@ -14,6 +14,8 @@ type source struct {
 	name   string
 	lines  []string
 	values map[string]*value // by path, such as experiments[1].repeat
+	// secrets are kept out of errors. The longest comes first.
+	secrets []string
 }
 
 // position counts lines and characters from 1. The zero value is unknown.
@@ -70,6 +72,9 @@ func (src *source) locate(err error) error {
 		}
 	}
 	err = e.err
+	if text := src.withoutSecrets(err.Error()); text != err.Error() {
+		err = errors.New(text)
+	}
 	if e.path != "" {
 		err = fmt.Errorf("%s: %w", e.path, err)
 	}

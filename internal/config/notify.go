@@ -1,0 +1,80 @@
+package config
+
+import (
+	"errors"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
+)
+
+// ParseNotify reads a file that holds only a notify section. file appears in errors only.
+func ParseNotify(file string, data []byte) (notify.Settings, error) {
+	var doc struct {
+		Notify notify.Settings `yaml:"notify"`
+	}
+	src, err := decodeFile(file, data, &doc, "the file is empty; see docs/notifications.md for a notify section")
+	if err != nil {
+		return doc.Notify, err
+	}
+	if err = notifyError(doc.Notify.Validate()); err == nil && !doc.Notify.Enabled() {
+		err = at("notify", errors.New("nobody would be told; set webhook, email, command or ping"))
+	}
+	if err != nil {
+		return doc.Notify, src.locate(err)
+	}
+	return doc.Notify, nil
+}
+
+func notifyError(e *notify.KeyError) error {
+	if e == nil {
+		return nil
+	}
+	return at("notify."+e.Key, e)
+}
+
+// CheckNotifyFiles checks the files that the notify section names on this host.
+func (n *Node) CheckNotifyFiles() error { return n.At("", notifyError(n.Notify.CheckHost())) }
+
+var (
+	// secretKey also matches typing mistakes, since those are what an error quotes.
+	secretKey   = regexp.MustCompile(`(?i)^[\s"'-]*(web.?ho\w*|ping)\b|\bpass(word|wd)?["']?\s*[:=]`)
+	sectionKey  = regexp.MustCompile(`^["']?\w`)
+	notifyKey   = regexp.MustCompile(`(?i)^\W*notif`)
+	notifyValue = regexp.MustCompile(`[^\s"'\[\]{},]*\w/[^\s"'\[\]{},]{4,}`)
+	keyAndValue = regexp.MustCompile(`^(.*?\bpass\w*\W?\s*[:=]?|[\s"'-]*[\w-]+["']?\s*[:=]?)\s*(.*)`)
+)
+
+// hideSecrets replaces the URLs and passwords of notifications in the lines that errors quote.
+func (src *source) hideSecrets() {
+	inSection := false
+	for i, line := range src.lines {
+		if notifyKey.MatchString(line) || sectionKey.MatchString(line) {
+			inSection = notifyKey.MatchString(line)
+		}
+		var found []string
+		if inSection || secretKey.MatchString(line) {
+			found = notifyValue.FindAllString(line, -1)
+		}
+		if m := keyAndValue.FindStringSubmatch(withoutComment(line)); m != nil && (secretKey.MatchString(line) || inSection && strings.Contains(m[1], "pas")) {
+			found = append(found, strings.Trim(m[2], "\"' \t\r"))
+		}
+		for _, secret := range found {
+			if len(secret) >= 4 && secret[0] != '/' {
+				src.secrets = append(src.secrets, secret)
+			}
+		}
+		slices.SortFunc(src.secrets, func(a, b string) int { return len(b) - len(a) })
+		if len(found) > 0 {
+			src.lines[i] = src.withoutSecrets(line)
+		}
+	}
+}
+
+func (src *source) withoutSecrets(text string) string {
+	for _, secret := range src.secrets {
+		text = strings.ReplaceAll(text, secret, "(hidden)")
+	}
+	return text
+}

@@ -1,0 +1,270 @@
+package notify
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"maps"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
+)
+
+// Options connect a Notifier to its host.
+type Options struct {
+	Subject, Host string // names the cluster or database, and this host
+	File          string // keeps what was told across restarts; optional
+	Observe       func(context.Context) Observation
+	// OnFailure receives the text of an alarm about failed deliveries, or "". It must not block.
+	OnFailure func(string)
+	Log       *slog.Logger
+}
+
+// Status is one host's notifications, as `status --json` shows them.
+type Status struct {
+	Receivers []Receiver `json:"receivers,omitempty"`
+	Failures  []Failure  `json:"failures,omitempty"`
+	// PingWithheld says why the uptime service is not being called.
+	PingWithheld string `json:"ping_withheld,omitempty"`
+	Dropped      int    `json:"dropped,omitempty"` // faults that were given up since the start
+}
+
+// Failure is a receiver to which the last delivery failed.
+type Failure struct {
+	Receiver
+	Since    time.Time `json:"since"`
+	Attempts int       `json:"attempts"`
+	Error    string    `json:"error"`
+
+	retryAt time.Time
+}
+
+// Serious is false for a ping that failed once or twice, since another follows soon.
+func (f Failure) Serious() bool { return f.Channel != ByPing || f.Attempts > 2 }
+
+// Notifier watches for faults and tells them. Its methods are safe for concurrent use, and
+// only Test waits for a receiver.
+type Notifier struct {
+	Options
+	configured, changed chan struct{}
+
+	mu       sync.Mutex
+	settings Settings
+	tracker  *tracker
+	failures map[Receiver]Failure
+	sending  map[Receiver]bool
+	dropped  int
+}
+
+const fileFormat = 1
+
+// saved is the content of Options.File.
+type saved struct {
+	Format   int       `json:"format"`
+	At       time.Time `json:"at"`
+	Told     []Record  `json:"told"`
+	Failures []Failure `json:"failures"`
+}
+
+// New returns a notifier that has not started. Without its file, it may repeat a message.
+func New(o Options, s Settings) *Notifier {
+	n := &Notifier{Options: o, tracker: newTracker(0), failures: map[Receiver]Failure{}, sending: map[Receiver]bool{},
+		configured: make(chan struct{}, 1), changed: make(chan struct{}, 1)}
+	var x saved
+	text, err := os.ReadFile(o.File)
+	if err == nil {
+		err = json.Unmarshal(text, &x)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		o.Log.Warn("cannot read which notifications were sent", "error", err)
+	}
+	if err == nil && x.Format == fileFormat {
+		n.tracker.merge(time.Now().Add(-max(time.Since(x.At), 0)), x.Told)
+		for _, f := range x.Failures {
+			n.failures[f.Receiver] = f
+		}
+	}
+	n.Configure(s)
+	return n
+}
+
+func signal(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// Configure replaces the settings. A new receiver is told of the faults that last.
+func (n *Notifier) Configure(s Settings) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.settings, n.tracker.repeat = s, s.repeat()
+	maps.DeleteFunc(n.failures, func(to Receiver, _ Failure) bool { return !slices.Contains(s.Receivers(), to) })
+	n.reportFailures()
+	signal(n.configured)
+}
+
+// Report returns what the other hosts and status need. It does no I/O.
+func (n *Notifier) Report() Report {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	r := Report{Status: Status{Receivers: n.settings.Receivers(), Dropped: n.dropped}}
+	if len(r.Receivers) == 0 {
+		return r
+	}
+	if n.settings.Ping != "" {
+		r.PingWithheld = n.tracker.seen.Unhealthy
+	}
+	if time.Since(n.tracker.now) < 4*Interval {
+		r.Active = n.tracker.active()
+	}
+	r.Failures, r.Told = n.sortedFailures(), n.tracker.records(time.Now())
+	return r
+}
+
+func (n *Notifier) sortedFailures() (all []Failure) {
+	for _, to := range n.settings.Receivers() {
+		if f, ok := n.failures[to]; ok {
+			all = append(all, f)
+		}
+	}
+	return all
+}
+
+// reportFailures needs n.mu.
+func (n *Notifier) reportFailures() {
+	text := ""
+	for _, f := range n.sortedFailures() {
+		if f.Serious() {
+			text += "cannot deliver to notify." + string(f.Channel) + ": " + f.Error + "; "
+		}
+	}
+	if text != "" {
+		text += "fix that, then run `holdfast notify test`"
+	}
+	n.OnFailure(text)
+}
+
+// Run works until ctx ends. It does nothing while nobody is to be told.
+func (n *Notifier) Run(ctx context.Context) {
+	go n.save(ctx) // the disk may hang
+	for ctx.Err() == nil {
+		if len(n.Report().Receivers) == 0 {
+			select {
+			case <-n.configured:
+			case <-ctx.Done():
+			}
+		} else if pulse.Sleep(ctx, Interval) {
+			if o := n.Observe(ctx); ctx.Err() == nil { // a host that stops hears from nobody
+				n.step(ctx, time.Now(), o)
+			}
+		}
+	}
+}
+
+func (n *Notifier) step(ctx context.Context, now time.Time, o Observation) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	s := n.settings
+	if dropped := n.tracker.observe(now, o, s.Receivers()); dropped > 0 {
+		n.dropped += dropped
+		n.Log.Warn("gave up notifications that could not be delivered", "count", dropped)
+	}
+	for _, to := range s.Receivers() {
+		notices := n.tracker.due(to)
+		if len(notices) == 0 || n.sending[to] || now.Before(n.failures[to].retryAt) {
+			continue
+		}
+		n.sending[to] = true
+		go func() {
+			sent, err := s.send(ctx, to.Channel, message{n.Subject, n.Host, notices})
+			n.mu.Lock()
+			defer n.mu.Unlock()
+			delete(n.sending, to)
+			if n.tracker.delivered(to, notices[:sent], now, n.Host); ctx.Err() == nil {
+				n.recordOutcome(to, err)
+			}
+		}()
+	}
+}
+
+// recordOutcome needs n.mu.
+func (n *Notifier) recordOutcome(to Receiver, err error) {
+	f, failed := n.failures[to]
+	if to.Channel != ByPing || failed != (err != nil) {
+		signal(n.changed)
+	}
+	if delete(n.failures, to); err != nil {
+		if !failed {
+			f = Failure{Receiver: to, Since: time.Now()}
+			n.Log.Warn("cannot deliver a notification", "channel", to.Channel, "error", err)
+		}
+		busy, _ := errors.AsType[busyError](err)
+		f.Attempts, f.Error = f.Attempts+1, err.Error()
+		f.retryAt = n.tracker.retryAt(to, f.Attempts, time.Now().Add(busy.wait))
+		n.failures[to] = f
+	}
+	n.reportFailures()
+}
+
+func (n *Notifier) save(ctx context.Context) {
+	for n.File != "" {
+		select {
+		case <-ctx.Done():
+			return
+		case <-n.changed:
+		}
+		r := n.Report()
+		text, _ := json.Marshal(saved{fileFormat, time.Now(), r.Told, r.Failures}) // plain fields cannot fail
+		if err := atomicfile.Write(n.File, text, 0o600); err != nil {
+			n.Log.Warn("cannot save which notifications were sent", "error", err)
+		}
+	}
+}
+
+// Result is the outcome of a test of one channel.
+type Result struct {
+	Host    string  `json:"host"`
+	Channel Channel `json:"channel,omitempty"`
+	Error   string  `json:"error,omitempty"`
+	Skipped string  `json:"skipped,omitempty"` // why nothing was sent
+}
+
+// Test sends a message to every receiver. It calls the uptime service only if all is well.
+func (n *Notifier) Test(ctx context.Context) []Result {
+	n.mu.Lock()
+	s := n.settings
+	n.mu.Unlock()
+	m := message{n.Subject, n.Host, []Notice{{State: Happened, Since: time.Now(), Fault: Fault{Key: "test", Kind: "test", Node: n.Host, Severity: Info,
+		Text: "Somebody ran `holdfast notify test`. Alarms from this host will arrive here.", Meaning: "This message says nothing about it.", Action: "None."}}}}
+	results := make([]Result, len(s.Receivers()))
+	var all sync.WaitGroup
+	for i, to := range s.Receivers() {
+		all.Go(func() {
+			r := &results[i]
+			if r.Host, r.Channel = n.Host, to.Channel; to.Channel == ByPing {
+				if r.Skipped = n.Observe(ctx).Unhealthy; r.Skipped != "" {
+					return
+				}
+			}
+			_, err := s.send(ctx, to.Channel, m)
+			if err != nil {
+				r.Error = err.Error()
+			}
+			n.mu.Lock()
+			defer n.mu.Unlock()
+			if ctx.Err() == nil {
+				n.recordOutcome(to, err)
+			}
+		})
+	}
+	all.Wait()
+	return results
+}

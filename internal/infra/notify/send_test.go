@@ -1,0 +1,274 @@
+package notify
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"mime/quotedprintable"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+	"unicode/utf8"
+
+	"github.com/emersion/go-sasl"
+	"github.com/emersion/go-smtp"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+const (
+	secretPath = "/services/T0001/s3cr3tT0ken"
+	hostile    = "table ```\n<!channel> @everyone <http://x|y> & \x1b[31m\r\nBcc: x@example.com \xff"
+)
+
+func sample(n int) message {
+	m := message{subject: "shop", sender: "a"}
+	for i := range n {
+		m.notices = append(m.notices, Notice{State: Firing, Fault: Fault{Key: fmt.Sprint(i), Kind: "disk", Node: "b", Severity: Critical,
+			Text: fmt.Sprintf("fault%d %s%s", i, hostile, strings.Repeat("é<", 2000*(i%2))), Meaning: "Safe.", Action: "Free space."}})
+	}
+	return m
+}
+
+var outsideCode = regexp.MustCompile("(?s)```.*?```")
+
+// service answers as each format's service documents it, and returns the text that it would show.
+func service(f Format, r *http.Request) (status int, shown string) {
+	body, _ := io.ReadAll(r.Body)
+	var v struct {
+		Text, Content string
+		Version       int
+		Mentions      *struct{ Parse []string } `json:"allowed_mentions"`
+	}
+	isJSON := r.Header.Get("Content-Type") == "application/json" && json.Unmarshal(body, &v) == nil
+	switch {
+	case r.Method != http.MethodPost || !utf8.Valid(body):
+	case f == Slack && isJSON && v.Text != "" && len(v.Text) <= 4000 && !strings.Contains(v.Text, "<") && !strings.Contains(outsideCode.ReplaceAllString(v.Text, ""), "@"):
+		return http.StatusOK, v.Text
+	case f == Discord && isJSON && utf8.RuneCountInString(v.Content) <= 2000 && v.Mentions != nil && len(v.Mentions.Parse) == 0 && r.URL.Query().Get("wait") == "true":
+		return http.StatusOK, v.Content
+	case f == Ntfy && len(body) <= 4096 && strings.HasPrefix(r.Header.Get("Title"), "shop: CRITICAL disk on b") && r.Header.Get("Priority") == "urgent":
+		return http.StatusOK, string(body)
+	case f == JSON && isJSON && v.Version == 1:
+		return http.StatusNoContent, v.Text
+	}
+	return http.StatusBadRequest, ""
+}
+
+func TestFormats(t *testing.T) {
+	for _, f := range []Format{Slack, Discord, Ntfy, JSON} {
+		t.Run(string(f), func(t *testing.T) {
+			t.Parallel()
+			shown := make(chan string, 10)
+			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				status, text := service(f, r)
+				shown <- text
+				w.WriteHeader(status)
+			}))
+			defer server.Close()
+			sent, err := Settings{Webhook: server.URL + secretPath, Format: f}.send(t.Context(), ByWebhook, sample(4))
+			var all string
+			for range len(shown) {
+				all += <-shown
+			}
+			if sent != 4 || err != nil || strings.Count(all, "Next step: Free space.") != 4 || !strings.Contains(all, "fault3") || strings.ContainsAny(all, "\x1b\r") {
+				t.Errorf("sent %d: %v\n%s", sent, err, all)
+			}
+		})
+	}
+}
+
+func TestFormatByHost(t *testing.T) {
+	for address, want := range map[string]Format{"https://hooks.slack.com/x": Slack, "https://chat.example.com/hooks/x": Slack, "https://ntfy.sh/x": Ntfy,
+		"https://discord.com/api/webhooks/1/x": Discord, "https://discord.com/api/webhooks/1/x/slack": Slack, "https://notdiscord.com/x": Slack} {
+		if got := (Settings{Webhook: address}).format(); got != want {
+			t.Errorf("%s: got %s", address, got)
+		}
+	}
+}
+
+func TestFailedDeliveries(t *testing.T) {
+	for _, c := range []struct {
+		channel    Channel
+		status     int
+		body, want string
+		wait       time.Duration
+	}{
+		{ByWebhook, 404, "no_service at " + secretPath, "404 Not Found: no_service", 0},
+		{ByWebhook, 429, "rate_limited", "429", 7 * time.Second},
+		{ByWebhook, 302, "", "final URL", 0},
+		{ByWebhook, 200, "<!DOCTYPE html><title>Sign in</title>", "a web page", 0},
+		{ByPing, 200, "OK (not found)", "does not know", 0},
+		{ByWebhook, 0, "", "connection refused", 0},
+	} {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			if w.Header().Set("Location", "/"); c.wait > 0 {
+				w.Header().Set("Retry-After", "7")
+			}
+			w.WriteHeader(c.status)
+			fmt.Fprint(w, c.body)
+		}))
+		if c.status == 0 {
+			server.Close()
+		}
+		sent, err := Settings{Webhook: server.URL + secretPath, Ping: server.URL + secretPath}.send(t.Context(), c.channel, sample(1))
+		if busy, _ := errors.AsType[busyError](err); sent != 0 || err == nil || !strings.Contains(err.Error(), c.want) || strings.Contains(err.Error(), "s3cr3t") || busy.wait != c.wait {
+			t.Errorf("status %d: sent %d: %v", c.status, sent, err)
+		}
+		server.Close()
+	}
+}
+
+func TestCommand(t *testing.T) {
+	out := filepath.Join(t.TempDir(), "out")
+	if _, err := (Settings{Command: []string{"/bin/sh", "-c", `{ echo "$HOLDFAST_TITLE"; cat; } >"$0"`, out}}).send(t.Context(), ByCommand, sample(1)); err != nil {
+		t.Fatal(err)
+	}
+	text, _ := os.ReadFile(out)
+	title, input, _ := strings.Cut(string(text), "\n")
+	var p Payload
+	if err := json.Unmarshal([]byte(input), &p); err != nil || title != "shop: CRITICAL disk on b" || p.Events[0].State != Firing {
+		t.Errorf("got %s: %v", text, err)
+	}
+	if _, err := (Settings{Command: []string{"/bin/sh", "-c", "echo cannot post to $0 >&2; exit 7", "https://h" + secretPath}}).send(t.Context(), ByCommand, sample(1)); err == nil ||
+		!strings.Contains(err.Error(), "cannot post") || strings.Contains(err.Error(), "s3cr3t") {
+		t.Errorf("got %v", err)
+	}
+}
+
+// mailbox is the session of an SMTP server that needs a login.
+type mailbox struct {
+	loggedIn bool
+	got      chan string
+}
+
+func (*mailbox) Reset()                   {}
+func (*mailbox) Logout() error            { return nil }
+func (*mailbox) AuthMechanisms() []string { return []string{sasl.Plain} }
+
+func (m *mailbox) Auth(string) (sasl.Server, error) {
+	return sasl.NewPlainServer(func(_, user, password string) error {
+		if m.loggedIn = user == "ops" && password == "test-only"; !m.loggedIn {
+			return smtp.ErrAuthFailed
+		}
+		return nil
+	}), nil
+}
+
+func (m *mailbox) Mail(string, *smtp.MailOptions) error {
+	if !m.loggedIn {
+		return smtp.ErrAuthRequired
+	}
+	return nil
+}
+
+func (*mailbox) Rcpt(to string, _ *smtp.RcptOptions) error {
+	if to == "gone@example.com" {
+		return &smtp.SMTPError{Code: 550, Message: "no such user"}
+	}
+	return nil
+}
+
+func (m *mailbox) Data(r io.Reader) error {
+	text, err := io.ReadAll(quotedprintable.NewReader(r))
+	m.got <- string(text)
+	return err
+}
+
+func TestEmail(t *testing.T) {
+	borrowed := httptest.NewTLSServer(nil) // for its certificate
+	borrowed.Close()
+	secure := &tls.Config{Certificates: borrowed.TLS.Certificates, MinVersion: tls.VersionTLS12}
+	mailRoots = x509.NewCertPool()
+	mailRoots.AddCert(borrowed.Certificate())
+	for _, c := range []struct {
+		server, client TLSMode
+		password, to   string
+		mails          int
+		failure        string
+	}{
+		{NoTLS, "", "test-only", "b@example.com", 2, ""},
+		{StartTLS, StartTLS, "test-only", "b@example.com", 2, ""},
+		{ImplicitTLS, ImplicitTLS, "test-only", "b@example.com", 2, ""},
+		{NoTLS, StartTLS, "test-only", "b@example.com", 0, "STARTTLS"},
+		{StartTLS, StartTLS, "mistaken", "b@example.com", 0, "535"},
+		{StartTLS, StartTLS, "test-only", "gone@example.com", 1, "no such user"},
+	} {
+		got := make(chan string, 2)
+		server := smtp.NewServer(smtp.BackendFunc(func(*smtp.Conn) (smtp.Session, error) { return &mailbox{got: got}, nil }))
+		l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if server.AllowInsecureAuth = c.server == NoTLS; c.server == StartTLS {
+			server.TLSConfig = secure
+		} else if c.server == ImplicitTLS {
+			l = tls.NewListener(l, secure)
+		}
+		go func() { _ = server.Serve(l) }()
+		s := Settings{Email: Email{Server: l.Addr().String(), TLS: c.client, From: "holdfast@example.com", To: []string{c.to, "a@example.com"}, User: "ops", Password: c.password}}
+		sent, err := s.send(t.Context(), ByEmail, sample(1))
+		if len(got) != c.mails || (sent == 1) != (c.mails > 0) || (err == nil) != (c.failure == "") || !strings.Contains(fmt.Sprint(err), c.failure) {
+			t.Errorf("%+v: %d mails, sent %d: %v", c, len(got), sent, err)
+		} else if c.mails > 0 {
+			if text := <-got; !strings.Contains(text, "Subject: [holdfast] shop: CRITICAL disk on b") || strings.Contains(text, "\nBcc:") {
+				t.Errorf("got %s", text)
+			}
+		}
+		_ = server.Close()
+	}
+}
+
+// A receiver that hangs holds up neither the notifier nor another receiver, and a restart repeats nothing.
+func TestNotifier(t *testing.T) {
+	hang := make(chan struct{})
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		<-hang
+		w.WriteHeader(http.StatusGone)
+	}))
+	defer server.Close()
+	release := sync.OnceFunc(func() { close(hang) })
+	defer release()
+	dir, alarms := t.TempDir(), make(chan string, 100)
+	s := Settings{Webhook: server.URL, Command: []string{"/bin/sh", "-c", `echo >>"$0"`, dir + "/runs"}}
+	o := Options{File: dir + "/saved", OnFailure: func(text string) { alarms <- text }, Log: slog.New(slog.DiscardHandler)}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	await := func(what string, done func() bool) {
+		t.Helper()
+		if wait.Until(ctx, 10*time.Millisecond, done) != nil {
+			t.Fatal("timed out waiting for " + what)
+		}
+	}
+	n, seen := New(o, s), Observation{Faults: []Fault{{Key: "disk"}}}
+	go n.save(ctx)
+	n.step(ctx, time.Now(), seen)
+	n.step(ctx, time.Now(), seen)
+	await("the command", func() bool { return len(n.Report().Told) == 1 })
+	release()
+	await("the alarm", func() bool { return len(alarms) > 0 && strings.Contains(<-alarms, "410 Gone") })
+	await("the saved failure", func() bool {
+		n = New(Options{File: o.File, OnFailure: func(string) {}, Log: o.Log}, s)
+		return len(n.Report().Failures) == 1
+	})
+	n.tracker.observe(time.Now(), seen, s.Receivers())
+	n.tracker.observe(time.Now(), seen, s.Receivers())
+	if webhook, command := n.tracker.due(s.Receivers()[0]), n.tracker.due(s.Receivers()[1]); len(webhook) != 1 || len(command) != 0 {
+		t.Errorf("after a restart, %v and %v are due", webhook, command)
+	}
+	if n.Configure(Settings{Webhook: server.URL + "/other"}); len(n.Report().Failures) != 0 {
+		t.Error("a new receiver has inherited the failure")
+	}
+}

@@ -1,0 +1,298 @@
+package notify
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+)
+
+// Severity says how soon somebody must act.
+type Severity string
+
+// The severities.
+const (
+	Info     Severity = "info"
+	Warning  Severity = "warning"
+	Critical Severity = "critical" // writes fail, or data is lost or about to be
+)
+
+// Fault is something to tell. Only Text may hold names that users chose.
+type Fault struct {
+	Key      string   `json:"key"` // equal on all hosts that see this fault
+	Kind     string   `json:"kind"`
+	Node     string   `json:"node,omitempty"`
+	Severity Severity `json:"severity"`
+	Text     string   `json:"text"`    // what is wrong
+	Meaning  string   `json:"meaning"` // for the data
+	Action   string   `json:"action"`
+
+	Source string  `json:"source,omitempty"` // whose word can end it; see Observation.Silent
+	Event  bool    `json:"event,omitempty"`  // it happened, and has no end
+	Except Channel `json:"except,omitempty"` // the channel that this is about
+}
+
+// Observation is one look at the system.
+type Observation struct {
+	Faults []Fault
+	// Silent lists the sources that cannot be asked now. Their faults do not end.
+	Silent []string
+	// Unhealthy says why the uptime service must not be called. It is empty if all is well.
+	Unhealthy string
+	// Before and After are the other hosts that notify. Those before this one have the first turn.
+	Before, After []Report
+}
+
+// Report is what a host shares with the others.
+type Report struct {
+	Status
+	Active []string `json:"active,omitempty"` // the keys of the faults that it sees
+	Told   []Record `json:"told,omitempty"`
+}
+
+// Record is the last message about one fault to one receiver.
+type Record struct {
+	ID     string   `json:"id"`
+	To     Receiver `json:"to"`
+	Fault  Fault    `json:"fault"`
+	Firing bool     `json:"firing,omitempty"`
+	Ends   int      `json:"ends,omitempty"` // told in a row, each within flapWindow of the last
+	// Age replaces a time, because the hosts' clocks may differ.
+	Age time.Duration `json:"age_ns"`
+
+	at time.Time
+}
+
+// State is what a message says about a fault.
+type State string
+
+// The states.
+const (
+	Firing   State = "firing"
+	Resolved State = "resolved"
+	Happened State = "event"
+)
+
+// Notice is one item of a message.
+type Notice struct {
+	Fault
+	State    State
+	Since    time.Time // when this host first saw the fault
+	Repeated bool      // it was told before, and still lasts
+	Missed   bool      // it ended before it could be told
+	Flapping bool      // its end will be told only after flapQuiet
+}
+
+const (
+	// Interval is the time between observations.
+	Interval = 5 * time.Second
+
+	pingEvery  = 30 * time.Second
+	turn       = Interval * 3 / 2 // by then a host has seen the record of the one before it
+	endQuiet   = Interval * 5 / 2
+	flapEnds   = 3
+	flapWindow = time.Hour
+	flapQuiet  = 15 * time.Minute
+	retryFor   = time.Hour // after a fault has ended
+	retryEvery = 30 * time.Second
+	pingKey    = "ping"
+)
+
+// episode is a fault from its first sighting until its end has been told.
+type episode struct {
+	Fault
+	first, last time.Time // sightings
+	doubted     time.Time // when it may last have been there
+	sightings   int
+}
+
+type recordKey struct {
+	to  Receiver
+	key string
+}
+
+// tracker decides what to tell whom. It does no I/O and reads no clock.
+type tracker struct {
+	repeat   time.Duration
+	now      time.Time // of the last observation
+	seen     Observation
+	episodes map[string]*episode
+	told     map[recordKey]Record
+	dueSince map[recordKey]time.Time
+}
+
+func newTracker(repeat time.Duration) *tracker {
+	return &tracker{repeat: repeat, episodes: map[string]*episode{}, told: map[recordKey]Record{}, dueSince: map[recordKey]time.Time{}}
+}
+
+// merge takes the records that are newer than this host's.
+func (t *tracker) merge(now time.Time, records []Record) {
+	for _, r := range records {
+		r.at = now.Add(-max(r.Age, 0))
+		if own, ok := t.told[recordKey{r.To, r.Fault.Key}]; !ok || own.ID != r.ID && r.at.After(own.at) {
+			t.told[recordKey{r.To, r.Fault.Key}] = r
+		}
+	}
+}
+
+// observe takes an observation, and returns how many faults were given up without being told.
+func (t *tracker) observe(now time.Time, o Observation, receivers []Receiver) (dropped int) {
+	t.now, t.seen = now, o
+	var elsewhere []string
+	for _, peer := range slices.Concat(o.Before, o.After) {
+		t.merge(now, peer.Told)
+		elsewhere = append(elsewhere, peer.Active...)
+	}
+	maps.DeleteFunc(t.told, func(_ recordKey, r Record) bool { return now.Sub(r.at) > maxRepeat+flapWindow })
+	for k, r := range t.told { // told by another host, or before a restart
+		if r.Firing && t.episodes[k.key] == nil && slices.Contains(receivers, k.to) {
+			t.episodes[k.key] = &episode{Fault: r.Fault, first: r.at, doubted: now}
+		}
+	}
+	for _, f := range o.Faults {
+		e := cmp.Or(t.episodes[f.Key], &episode{first: now})
+		e.Fault, e.last, e.doubted, t.episodes[f.Key] = f, now, now, e
+		e.sightings++
+	}
+	for key, e := range t.episodes {
+		if !e.Event && (slices.Contains(o.Silent, e.Source) || slices.Contains(elsewhere, key)) {
+			e.doubted = now
+		}
+		pending := slices.ContainsFunc(receivers, func(to Receiver) bool { _, due := t.notice(to, e); return due })
+		if !t.ended(e) || pending && now.Sub(e.doubted) < retryFor {
+			continue
+		}
+		if delete(t.episodes, key); pending {
+			dropped++
+			maps.DeleteFunc(t.told, func(k recordKey, _ Record) bool { return k.key == key })
+		}
+	}
+	return dropped
+}
+
+// ends counts the recent ends of a fault.
+func (t *tracker) ends(key string) (n int) {
+	for k, r := range t.told {
+		if k.key == key && (r.Firing || t.now.Sub(r.at) < flapWindow) {
+			n = max(n, r.Ends)
+		}
+	}
+	return n
+}
+
+func (t *tracker) ended(e *episode) bool {
+	quiet := t.now.Sub(e.doubted)
+	return quiet >= flapQuiet || quiet >= endQuiet && t.ends(e.Key) < flapEnds
+}
+
+// notice returns what a receiver has yet to learn about a fault.
+func (t *tracker) notice(to Receiver, e *episode) (n Notice, due bool) {
+	r, known := t.told[recordKey{to, e.Key}]
+	n = Notice{Fault: e.Fault, State: Firing, Since: e.first, Flapping: t.ends(e.Key) >= flapEnds}
+	switch {
+	case to.Channel == ByPing || to.Channel == e.Except:
+		return n, false
+	case e.Event:
+		n.State = Happened
+		return n, !known
+	case t.ended(e):
+		n.State, n.Flapping, n.Missed = Resolved, false, !r.Firing
+		return n, r.Firing || e.sightings > 1 && e.last.After(r.at)
+	case r.Firing:
+		worse := e.Severity == Critical && r.Fault.Severity != Critical
+		n.Repeated = true
+		return n, e.last.Equal(t.now) && (worse || t.now.Sub(r.at) >= t.repeat)
+	}
+	return n, e.sightings > 1 && e.last.After(r.at)
+}
+
+// due returns what this host should send now, the most urgent first. For the uptime service that
+// is one notice or none.
+func (t *tracker) due(to Receiver) (notices []Notice) {
+	for _, e := range t.episodes {
+		if n, due := t.notice(to, e); due {
+			notices = append(notices, n)
+		}
+	}
+	if to.Channel == ByPing && t.seen.Unhealthy == "" && t.now.Sub(t.told[recordKey{to, pingKey}].at) >= pingEvery-Interval/2 {
+		notices = []Notice{{Fault: Fault{Key: pingKey, Event: true}, State: Happened}}
+	}
+	maps.DeleteFunc(t.dueSince, func(k recordKey, _ time.Time) bool {
+		return k.to == to && !slices.ContainsFunc(notices, func(n Notice) bool { return n.Key == k.key })
+	})
+	wait := t.rank(to) * turn
+	notices = slices.DeleteFunc(notices, func(n Notice) bool {
+		k := recordKey{to, n.Key}
+		if t.dueSince[k].IsZero() {
+			t.dueSince[k] = t.now
+		}
+		return t.now.Sub(t.dueSince[k]) < wait
+	})
+	slices.SortFunc(notices, func(a, b Notice) int { return cmp.Or(b.urgency()-a.urgency(), cmp.Compare(a.Key, b.Key)) })
+	return notices
+}
+
+// rank counts the hosts whose turn with a receiver comes first.
+func (t *tracker) rank(to Receiver) (n time.Duration) {
+	for _, peer := range t.seen.Before {
+		if slices.Contains(peer.Receivers, to) {
+			n++
+		}
+	}
+	return n
+}
+
+// retryAt returns when to try again. After the first attempts each host has its own third of
+// retryEvery, so that they do not all deliver at once when the receiver is back.
+func (t *tracker) retryAt(to Receiver, attempts int, now time.Time) time.Time {
+	if attempts < 3 {
+		return now
+	}
+	at := now.Truncate(retryEvery).Add(t.rank(to)*retryEvery/3 - Interval/2)
+	for !at.After(now) {
+		at = at.Add(retryEvery)
+	}
+	return at
+}
+
+func (n Notice) urgency() int {
+	if n.State == Resolved {
+		return -1
+	}
+	return slices.Index([]Severity{Info, Warning, Critical}, n.Severity)
+}
+
+// delivered records notices that were due at the given time. host makes the record's ID unique.
+func (t *tracker) delivered(to Receiver, notices []Notice, at time.Time, host string) {
+	for _, n := range notices {
+		k := recordKey{to, n.Key}
+		r := Record{ID: fmt.Sprintf("%s/%d", host, at.UnixNano()), To: to, Fault: n.Fault, Firing: n.State == Firing, at: at}
+		if old := t.told[k]; old.Firing || at.Sub(old.at) < flapWindow {
+			r.Ends = old.Ends
+		}
+		if n.State == Resolved {
+			r.Ends++
+		}
+		t.told[k] = r
+		delete(t.dueSince, k)
+	}
+}
+
+// records returns the ledger as of now.
+func (t *tracker) records(now time.Time) (all []Record) {
+	for _, r := range t.told {
+		if r.Age = now.Sub(r.at); !r.Firing { // only its key matters
+			r.Fault = Fault{Key: r.Fault.Key}
+		}
+		all = append(all, r)
+	}
+	return all
+}
+
+func (t *tracker) active() (keys []string) {
+	for _, f := range t.seen.Faults {
+		keys = append(keys, f.Key)
+	}
+	return keys
+}

@@ -1,0 +1,200 @@
+package notify
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+var hook, uptime = Receiver{ByWebhook, "1"}, Receiver{ByPing, "2"}
+
+// world runs three hosts' trackers, whose clocks are hours apart, against one receiver.
+type world struct {
+	hosts     [3]*tracker
+	elapsed   time.Duration
+	faults    []string
+	silent    []string
+	unhealthy string
+	dead, cut [3]bool // the host is off; it cannot reach the receiver
+	attempts  [3]int
+	retryAt   [3]time.Time
+	got       []string
+	dropped   int
+}
+
+func newWorld() *world {
+	return &world{hosts: [3]*tracker{newTracker(4 * time.Hour), newTracker(4 * time.Hour), newTracker(4 * time.Hour)}}
+}
+
+func (w *world) clock(host int) time.Time {
+	return time.Unix(1e9, 0).Add(w.elapsed + time.Duration(host*7%5)*time.Hour)
+}
+
+// run returns what the receiver got meanwhile.
+func (w *world) run(d time.Duration) string {
+	w.got = nil
+	for end := w.elapsed + d; w.elapsed < end; {
+		w.elapsed += Interval
+		var reports [3]Report // all look at the same moment, before any has sent
+		for i, t := range w.hosts {
+			reports[i] = Report{Status{Receivers: []Receiver{hook, uptime}}, t.active(), t.records(w.clock(i))}
+		}
+		for i := range w.hosts {
+			if !w.dead[i] {
+				w.step(i, reports)
+			}
+		}
+	}
+	return strings.Join(w.got, ", ")
+}
+
+func (w *world) step(i int, reports [3]Report) {
+	o := Observation{Silent: w.silent, Unhealthy: w.unhealthy}
+	for _, key := range w.faults {
+		o.Faults = append(o.Faults, Fault{Key: key, Source: "b", Event: key == "event"})
+	}
+	for j, r := range reports {
+		if !w.dead[j] && j < i {
+			o.Before = append(o.Before, r)
+		} else if !w.dead[j] && j > i {
+			o.After = append(o.After, r)
+		}
+	}
+	w.dropped += w.hosts[i].observe(w.clock(i), o, []Receiver{hook, uptime})
+	for _, to := range []Receiver{hook, uptime} {
+		switch notices := w.hosts[i].due(to); {
+		case len(notices) == 0 || w.clock(i).Before(w.retryAt[i]):
+		case w.cut[i]:
+			w.attempts[i]++
+			w.retryAt[i] = w.hosts[i].retryAt(to, w.attempts[i], w.clock(i))
+		default:
+			w.attempts[i] = 0
+			w.hosts[i].delivered(to, notices, w.clock(i), fmt.Sprint(i))
+			for _, n := range notices {
+				w.got = append(w.got, n.Key+" "+string(n.State)+map[bool]string{true: " again"}[n.Repeated]+map[bool]string{true: " untold"}[n.Missed])
+			}
+		}
+	}
+}
+
+func (w *world) want(t *testing.T, d time.Duration, want string) {
+	t.Helper()
+	if got := w.run(d); got != want {
+		t.Errorf("until %s: got %q, want %q", w.elapsed, got, want)
+	}
+}
+
+func sickWorld(faults ...string) *world {
+	w := newWorld()
+	w.unhealthy, w.faults = "yes", faults
+	return w
+}
+
+func TestToldOnceRepeatedAndEnded(t *testing.T) {
+	w := sickWorld("disk", "event")
+	w.want(t, 2*Interval, "event event, disk firing")
+	w.want(t, 4*time.Hour-Interval, "")
+	w.want(t, time.Minute, "disk firing again")
+	w.faults, w.silent = nil, []string{"b"}
+	w.want(t, 5*time.Hour, "")
+	w.silent = nil
+	w.want(t, 3*Interval, "disk resolved")
+	w.want(t, 2*time.Hour, "")
+}
+
+func TestBlipIsNotTold(t *testing.T) {
+	w := sickWorld("blip")
+	w.want(t, Interval, "")
+	w.faults = nil
+	w.want(t, time.Hour, "")
+}
+
+func TestAnotherHostTakesOver(t *testing.T) {
+	w := sickWorld("disk")
+	w.cut[0], w.cut[1] = true, true
+	w.want(t, 30*time.Second, "disk firing")
+	w.cut[0], w.cut[1], w.dead[2] = false, false, false
+	w.want(t, time.Minute, "")
+	w.faults, w.dead[0], w.dead[2] = nil, true, true
+	w.want(t, time.Minute, "disk resolved")
+	w.dead[0], w.dead[2] = false, false
+	w.want(t, time.Hour, "")
+}
+
+func TestReceiverOutage(t *testing.T) {
+	for outage, want := range map[time.Duration]string{10 * time.Minute: "disk resolved untold", 2 * time.Hour: ""} {
+		w := sickWorld("disk")
+		w.cut = [3]bool{true, true, true}
+		w.run(time.Minute)
+		w.faults = nil
+		w.run(outage)
+		w.cut = [3]bool{}
+		if w.want(t, time.Minute, want); (w.dropped > 0) != (want == "") {
+			t.Errorf("after %s, %d were dropped", outage, w.dropped)
+		}
+	}
+}
+
+func TestFlappingIsNoFlood(t *testing.T) {
+	for _, period := range []time.Duration{Interval, 20 * time.Second, time.Minute, 10 * time.Minute} {
+		w, messages := sickWorld(), 0
+		for w.elapsed < 3*time.Hour {
+			for _, w.faults = range [][]string{{"disk"}, nil} {
+				w.run(period)
+				messages += len(w.got)
+			}
+		}
+		if messages == 0 || messages > 2*flapEnds+1 {
+			t.Errorf("period %s: %d messages", period, messages)
+		}
+		w.want(t, flapQuiet+time.Minute, "disk resolved")
+	}
+}
+
+func TestPing(t *testing.T) {
+	w := newWorld()
+	for _, change := range []func(){func() {}, func() { w.dead[0] = true }} {
+		change()
+		if w.run(10 * time.Minute); len(w.got) != 20 {
+			t.Errorf("%d pings in 10 minutes", len(w.got))
+		}
+	}
+	w.unhealthy = "no backup"
+	w.want(t, time.Hour, "")
+}
+
+// Whatever fails in between, the receiver's last word on each fault is true in the end.
+func TestLastWordIsTrue(t *testing.T) {
+	for seed := range uint64(100) {
+		r, w, last := rand.New(rand.NewPCG(seed, 0)), sickWorld(), map[string]string{}
+		run := func(d time.Duration) {
+			w.run(d)
+			for _, text := range w.got {
+				last[strings.Fields(text)[0]] = strings.Fields(text)[1]
+			}
+		}
+		for range 30 {
+			switch host, key := r.IntN(3), fmt.Sprint(r.IntN(3)); r.IntN(4) {
+			case 0:
+				w.dead[host] = !w.dead[host]
+			case 1:
+				w.cut[host] = !w.cut[host]
+			case 2:
+				w.faults = slices.DeleteFunc(w.faults, func(k string) bool { return k == key })
+			case 3:
+				w.faults = slices.Compact(slices.Sorted(slices.Values(append(w.faults, key))))
+			}
+			run(time.Duration(1+r.IntN(8)) * Interval)
+		}
+		w.dead, w.cut = [3]bool{}, [3]bool{}
+		run(flapQuiet + 2*time.Minute)
+		for _, key := range []string{"0", "1", "2"} {
+			if (last[key] == "firing") != slices.Contains(w.faults, key) {
+				t.Errorf("seed %d: the last word on %s is %q, and the faults are %v", seed, key, last[key], w.faults)
+			}
+		}
+	}
+}
