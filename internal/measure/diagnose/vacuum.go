@@ -3,13 +3,15 @@ package diagnose
 import (
 	"fmt"
 	"slices"
+
+	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
 // overdueTable describes a table with over three times the dead rows that should start autovacuum.
 func (a *assessor) overdueTable(tables []Row) (name, text string) {
 	factor, base := a.number("autovacuum_vacuum_scale_factor", 0.2), a.number("autovacuum_vacuum_threshold", 50)
 	for _, r := range tables {
-		if dead, live := mustNum(r, "dead"), mustNum(r, "live"); dead > 3*(base+factor*live) && dead > 10000 {
+		if dead, live := mustNum(r, "dead"), mustNum(r, "live"); postgres.VacuumOverdue(dead, live, base, factor) {
 			return r.Text("table"), fmt.Sprintf("%s has %s dead and %s live rows, over three times the autovacuum threshold", r.Text("table"), count(dead), count(live))
 		}
 	}

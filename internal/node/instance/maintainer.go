@@ -11,6 +11,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance/catalog"
+	"github.com/holdfast-db/holdfast/internal/node/instance/usage"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -37,6 +38,7 @@ type maintainer struct {
 	logical      logicalSlots
 	xmins        xminReleaser
 	writable     writability
+	usage        usage.Watch
 	conn         *pgx.Conn
 	login        login // of conn
 	system       string
@@ -50,6 +52,7 @@ func newMaintainer(i *Instance) *maintainer {
 	return &maintainer{env: i.env, config: i.config, observed: i.observed, postmaster: i.postmaster, sessions: i.sessions,
 		catalog:  catalog.Repairer{Log: i.log},
 		writable: writability{board: i.cfg.Alarms},
+		usage:    usage.Watch{Alarms: i.cfg.Alarms, Connect: connectToInspect},
 		logical:  logicalSlots{env: i.env, config: i.config, postmaster: i.postmaster},
 		xmins:    xminReleaser{env: i.env, certs: i.certs, peers: i.peers}}
 }
@@ -60,6 +63,7 @@ func (mt *maintainer) run(ctx context.Context) {
 		if s := mt.postmaster.current(); s == nil || !s.managed {
 			mt.disconnect()
 			mt.logical.report(nil, nil, nil)
+			mt.usage.Stopped()
 			mt.report(nil)
 			continue
 		}
@@ -129,7 +133,7 @@ func (mt *maintainer) round(ctx context.Context) error {
 	if f.primary {
 		errs = append(errs, mt.catalog.Repair(ctx, mt.conn))
 	}
-	errs = append(errs, mt.resetOverrides(ctx, loadedAt), mt.maintainSlots(ctx, f))
+	errs = append(errs, mt.resetOverrides(ctx, loadedAt), mt.maintainSlots(ctx, f), mt.usage.Check(ctx, mt.conn, f.primary))
 	if mt.sessions.logins.current() != defaultLogin {
 		if c, err := mt.sessions.connectAs(ctx, defaultLogin); err == nil {
 			errs = append(errs, mt.adopt(ctx, c), mt.evict(ctx))

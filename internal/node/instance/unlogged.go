@@ -28,10 +28,7 @@ func (i *Instance) UnloggedTables(ctx context.Context) (tables []string, err err
 		return nil, err
 	}
 	for _, database := range databases {
-		cfg := c.Config()
-		cfg.Database, cfg.RuntimeParams["lock_timeout"], cfg.RuntimeParams["statement_timeout"] = database, "100ms", "2s"
-		cfg.RuntimeParams["application_name"] = inspectApplication
-		found, err := unloggedIn(ctx, cfg)
+		found, err := unloggedIn(ctx, c, database)
 		if tables = append(tables, found...); err != nil && sqlState(err) != "3D000" { // not just dropped
 			return tables, fmt.Errorf("database %s: %w", database, err)
 		}
@@ -39,8 +36,16 @@ func (i *Instance) UnloggedTables(ctx context.Context) (tables []string, err err
 	return tables, nil
 }
 
-func unloggedIn(ctx context.Context, cfg *pgx.ConnConfig) (tables []string, err error) {
-	c, err := pgx.ConnectConfig(ctx, cfg)
+// connectToInspect opens a session in a user's database, which waits for nobody.
+func connectToInspect(ctx context.Context, like *pgx.Conn, database string) (*pgx.Conn, error) {
+	cfg := like.Config()
+	cfg.Database, cfg.RuntimeParams["lock_timeout"], cfg.RuntimeParams["statement_timeout"] = database, "100ms", "2s"
+	cfg.RuntimeParams["application_name"] = inspectApplication
+	return pgx.ConnectConfig(ctx, cfg)
+}
+
+func unloggedIn(ctx context.Context, like *pgx.Conn, database string) (tables []string, err error) {
+	c, err := connectToInspect(ctx, like, database)
 	if err != nil {
 		return nil, err
 	}
