@@ -21,6 +21,7 @@ type clusterInit struct {
 	layout          clustergen.Layout
 	nodes           []string
 	out, memory     string
+	notify          string
 	port, agentPort int
 	archives        initArchiveFlags
 	asJSON          bool
@@ -75,6 +76,7 @@ func newClusterInitCmd(env Env) *cobra.Command {
 	f.IntVar(&o.layout.HTTPPort, "http-port", 7480, "port for health checks and metrics, on 127.0.0.1")
 	f.StringArrayVar(&o.spec.HBA, "hba", nil, "pg_hba.conf rule for clients; repeatable (default: password logins from the members' subnet and private network)")
 	f.StringVar(&o.memory, "memory", "", "RAM of each host, such as 16GB, to size shared_buffers and other memory settings")
+	f.StringVar(&o.notify, "notify", "", notifyFileUsage)
 	f.BoolVar(&o.asJSON, "json", false, "print JSON")
 	o.archives.register(cmd)
 	_ = cmd.MarkFlagRequired("node")
@@ -113,8 +115,11 @@ func runClusterInit(env Env, o clusterInit, name string) error {
 	if o.spec.HBA == nil {
 		o.spec.HBA = clustergen.DefaultHBA(o.spec.Nodes)
 	}
+	var err error
+	if o.spec.Notify, err = loadNotify(o.notify); err != nil {
+		return err
+	}
 	if o.memory != "" {
-		var err error
 		if o.spec.Settings, err = clustergen.MemorySettings(o.memory); err != nil {
 			return fmt.Errorf("--memory: %w", err)
 		}

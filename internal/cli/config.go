@@ -134,6 +134,7 @@ func newConfigShowCmd(env Env) *cobra.Command {
 			if err != nil {
 				return err
 			}
+			c.Notify = c.Notify.Redacted()
 			b, err := yaml.Marshal(c)
 			if err == nil && asJSON {
 				if b, err = yaml.YAMLToJSON(b); err == nil {

@@ -106,6 +106,10 @@ func explainClusterDemo(ctx context.Context, env Env, c *localcluster.Cluster, k
 	if err != nil {
 		return err
 	}
+	page, err := servePage(ctx, "", c.Status)
+	if err != nil {
+		return err
+	}
 	alias, files := "", "removes its files"
 	if program, err := os.Executable(); err == nil && !inPath(env, program) {
 		alias = "  alias holdfast=" + program + "\n"
@@ -114,6 +118,8 @@ func explainClusterDemo(ctx context.Context, env Env, c *localcluster.Cluster, k
 		files = "keeps " + c.Dir
 	}
 	_, err = fmt.Fprintf(env.Stdout, `%[1]s
+Status page: %[8]s
+
 In another terminal:
 
 %[4]s  export HOLDFAST_CONFIG=%[2]s PGPASSFILE=%[3]s
@@ -136,7 +142,7 @@ Things to try (the primary is %[6]s):
   holdfast backup list
 
 Ctrl-C stops the cluster and %[7]s.
-`, renderStatus(s, time.Now(), false), c.Nodes[0].ConfigFile(), c.PassFile(), alias, filepath.Join(c.Dir, s.Primary), s.Primary, files)
+`, renderStatus(s, time.Now(), false), c.Nodes[0].ConfigFile(), c.PassFile(), alias, filepath.Join(c.Dir, s.Primary), s.Primary, files, page)
 	return err
 }
 

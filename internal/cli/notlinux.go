@@ -50,6 +50,7 @@ func newDSNCmd(Env) *cobra.Command            { return linuxOnly("dsn") }
 func newImportCmd(Env) *cobra.Command         { return linuxOnly("import") }
 func newUpgradeCmd(Env) *cobra.Command        { return linuxOnly("upgrade") }
 func newNodeCmd(Env) *cobra.Command           { return linuxOnly("node") }
+func newNotifyCmd(Env) *cobra.Command         { return linuxOnly("notify") }
 func newPagesCmd(Env) *cobra.Command          { return linuxOnly("pages") }
 func newProxyCmd(Env) *cobra.Command          { return linuxOnly("proxy") }
 func newSimdiskCmd(Env) *cobra.Command        { return linuxOnly("simdisk") }

@@ -5,6 +5,7 @@ package cli
 import (
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"net/http"
@@ -23,16 +24,26 @@ import (
 
 func newStatusCmd(env Env) *cobra.Command {
 	var f finder
-	var asJSON, watch, verbose bool
+	var asJSON, watch, verbose, web bool
+	var html, listen string
 	cmd := &cobra.Command{
 		Use:   "status",
 		Short: "Show cluster members, replication lag and alarms",
 		Long: "Show each member's role, state, timeline (TL) and lag, then alarms and recent primary changes.\n\n" +
 			"FLUSH LAG is WAL that a standby does not have on disk yet; REPLAY LAG is WAL it has not applied.\n" +
-			"--verbose adds each member's LSN, whether it can be promoted without data loss, its Raft role and version.",
-		Example: "  holdfast status\n  holdfast status --watch\n  holdfast status --json | jq .primary",
+			"--verbose adds each member's LSN, whether it can be promoted without data loss, its Raft role and version.\n\n" +
+			"--web serves a read-only page that updates itself, and prints its address. It listens on loopback only.",
+		Example: "  holdfast status\n  holdfast status --watch\n  holdfast status --web\n  holdfast status --json | jq .primary",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			switch {
+			case web:
+				return runStatusWeb(cmd.Context(), env, &f, listen, asJSON)
+			case listen != "":
+				return errors.New("--listen is the address of the page: add --web")
+			case html != "":
+				return writeStatusHTML(cmd.Context(), env, &f, html)
+			}
 			for {
 				var s api.Status
 				err := f.call(cmd.Context(), env, http.MethodGet, "/status", nil, &s)
@@ -60,6 +71,11 @@ func newStatusCmd(env Env) *cobra.Command {
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	cmd.Flags().BoolVar(&watch, "watch", false, "refresh every second until interrupted")
 	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false, "show more columns and up to ten primary changes")
+	cmd.Flags().BoolVar(&web, "web", false, "serve a status page until interrupted")
+	cmd.Flags().StringVar(&listen, "listen", "", "loopback `address` for --web (default "+defaultPageAddress+", or a free port)")
+	cmd.Flags().StringVar(&html, "html", "", "write the status page to this `file` once; - is standard output")
+	cmd.MarkFlagsMutuallyExclusive("web", "html", "watch")
+	cmd.MarkFlagsMutuallyExclusive("html", "json")
 	return cmd
 }
 
@@ -80,7 +96,7 @@ func showStatus(env Env, s api.Status, asJSON, again, verbose bool) error {
 
 // renderStatus formats a status for people.
 func renderStatus(s api.Status, now time.Time, verbose bool) string {
-	text := statusSummary(s) + archiveSummary(s.Archive, now) + failoverLine(s) + pagesLine(s, now)
+	text := statusSummary(s) + archiveSummary(s.Archive, now) + failoverLine(s) + pagesLine(s, now) + notifyLine(s)
 	if zones := s.ZoneSummary(); zones != "" {
 		text += "Zones: " + zones + "\n"
 	}
@@ -118,11 +134,11 @@ func statusSummary(s api.Status) string {
 		state = "STOPPED"
 	case !s.Open && s.WritesFail == "":
 		state = "NOT accepting writes"
-	case slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Node == s.Primary && m.Alarms[cluster.AlarmStalled.String()] != "" }):
+	case s.PrimaryAlarm(cluster.AlarmStalled.String()) != "":
 		state = "commits BLOCKED waiting for standbys"
 	case !s.Open:
 		state = "NOT accepting writes"
-	case slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Node == s.Primary && m.Alarms[instance.AlarmReadOnly.String()] != "" }):
+	case s.PrimaryAlarm(instance.AlarmReadOnly.String()) != "":
 		state = "READ-ONLY by default"
 	case s.Degraded != nil:
 		state += ", DEGRADED"

@@ -89,6 +89,7 @@ func (a *adminServer) listen() (func(), error) {
 	mux.HandleFunc("POST "+api.PathUpgrade, fromAdmin(a.upgrade.serve))
 	mux.HandleFunc("POST "+api.PathProxies, fromAdmin(a.proxies.serveAdmin))
 	mux.HandleFunc("POST "+api.PathDisconnect, fromAdmin(a.disconnect))
+	mux.HandleFunc("POST "+api.PathNotifyTest, fromAdmin(a.status.notify.serveTest))
 	mux.HandleFunc("POST /command", func(w http.ResponseWriter, r *http.Request) {
 		var c cluster.Command
 		b, err := io.ReadAll(io.LimitReader(r.Body, transport.MaxBody))

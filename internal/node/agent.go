@@ -150,6 +150,7 @@ func runOnce(ctx context.Context, o *Options) error {
 		}
 		cleanups = append(cleanups, stop)
 	}
+	a.work.Go(func() { a.status.notify.notifier.Run(ctx) })
 	if err := a.listenReplication(ctx); err != nil {
 		return err
 	}
@@ -219,6 +220,8 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
 	a.reload = &reloader{process: p, host: a.host, inst: a.inst, archive: a.archive}
 	a.reload.rules.Store(new(append([]string{}, a.c.Postgres.HBA...)))
 	a.status = &reporter{process: p, reload: a.reload, store: a.store, obs: a.obs, client: a.client, inst: a.inst, archive: a.archive, host: a.host, proxies: a.proxies}
+	a.status.notify = newNotifications(p, a.status)
+	a.reload.notify = a.status.notify
 	a.members = &memberSync{process: p, obs: a.obs, store: a.store, client: a.client, peers: a.peers, inst: a.inst, changed: make(chan struct{}, 1)}
 	a.recovery = &recoverer{process: p, obs: a.obs, store: a.store, client: a.client, inst: a.inst, archive: a.archive}
 	a.startup = &bootstrapper{process: p, obs: a.obs, store: a.store, client: a.client, members: a.members, inst: a.inst, archive: a.archive, recovery: a.recovery}

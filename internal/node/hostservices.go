@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
@@ -31,7 +32,7 @@ func (h *hostServices) run(ctx context.Context) {
 
 // reload changes nothing if it returns an error.
 func (h *hostServices) reload(c *config.Node) error {
-	if err := rolehook.Check(c); err != nil {
+	if err := errors.Join(rolehook.Check(c), c.CheckNotifyFiles()); err != nil {
 		return err
 	}
 	if err := h.certs.reload(c); err != nil {
@@ -41,10 +42,10 @@ func (h *hostServices) reload(c *config.Node) error {
 	return nil
 }
 
-// CheckHostServices reports errors in postgres.tls and hooks. They do not keep an agent from starting.
+// CheckHostServices reports errors in postgres.tls, hooks and notify. They do not keep an agent from starting.
 func CheckHostServices(c *config.Node) error {
 	if _, err := loadServerCertificate(c); err != nil {
 		return c.At("postgres.tls", err)
 	}
-	return rolehook.Check(c)
+	return errors.Join(rolehook.Check(c), c.CheckNotifyFiles())
 }

@@ -2,6 +2,7 @@ package node
 
 import (
 	"strings"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -63,6 +64,9 @@ func (collector) Describe(chan<- *prometheus.Desc) {}
 // Collect reports the current values.
 func (c collector) Collect(ch chan<- prometheus.Metric) {
 	l := c.r.local()
+	if c.r.notify != nil {
+		c.r.notify.scrapedAt.Store(time.Now().Unix())
+	}
 	for _, source := range metricSources {
 		source(c.r, l, metrics{cluster: c.r.c.Cluster, node: c.r.c.Node, samples: ch})
 	}

@@ -53,10 +53,13 @@ func (a *agent) listenPeers(m *transport.Mux, conf *tls.Config) (stop func()) {
 	handle(mux, api.PathUpgrade, func(ctx context.Context, _ cluster.Identity, q api.UpgradeRequest) (api.UpgradeReply, error) {
 		return a.upgrade.serve(ctx, q), nil
 	})
+	handle(mux, api.PathNotifyTest, infallible(a.status.notify.servePeerTest))
 	handle(mux, pathRead, a.store.serveRead)
 	handle(mux, pathPropose, a.store.servePropose)
-	handle(mux, pathStatus, func(context.Context, cluster.Identity, struct{}) (api.Local, error) {
-		a.checkLinks.Store(true)
+	handle(mux, pathStatus, func(_ context.Context, _ cluster.Identity, req statusRequest) (api.Local, error) {
+		if !req.Routine {
+			a.checkLinks.Store(true)
+		}
 		return a.status.local(), nil
 	})
 	handle(mux, pathCommand, func(ctx context.Context, _ cluster.Identity, c cluster.Command) (api.Reply, error) {

@@ -20,6 +20,7 @@ type reloader struct {
 	host    *hostServices
 	inst    *instance.Instance
 	archive *archiveLink
+	notify  *notifications
 
 	rules atomic.Pointer[[]string] // postgres.hba in force; status does not wait for mu
 
@@ -60,12 +61,13 @@ func (r *reloader) reload(ctx context.Context) (out api.Reload, err error) {
 		return out, fmt.Errorf("%w: %w", errConfig, err)
 	}
 	c := *r.c
-	c.Postgres.TLS, c.Hooks = next.Postgres.TLS, next.Hooks
+	c.Postgres.TLS, c.Hooks, c.Notify = next.Postgres.TLS, next.Hooks, next.Notify
 	c.Postgres.Settings, c.Postgres.HBA, c.Postgres.SlotCap = next.Postgres.Settings, next.Postgres.HBA, next.Postgres.SlotCap
 	c.Archive, c.FromArchive, c.PageCheck = next.Archive, next.FromArchive, next.PageCheck
 	out.Agent = c.Differs(next)
 	r.last = &c
 	r.rules.Store(new(append([]string{}, c.Postgres.HBA...)))
+	r.notify.configure(c.Notify)
 	if r.inst != nil {
 		r.archive.backups.Configure(c.Archive)
 		r.archive.pages.configure(c.PageCheck)

@@ -23,6 +23,7 @@ type reporter struct {
 	host      *hostServices
 	proxies   *proxyLink
 	reload    *reloader
+	notify    *notifications
 	readiness readiness
 
 	collations *collationWatch
@@ -43,7 +44,13 @@ func (r *reporter) local() api.Local {
 	l.CommitsBlocked = r.readiness.blocked.Load()
 	l.Failovers, l.Seen = r.obs.failovers()
 	l.Proxies = r.proxies.hub.Proxies()
-	l.Pages = r.archive.pages.status()
+	l.Pages, l.Uptime = r.archive.pages.status(), time.Since(r.start)
+	if r.archive.backups != nil {
+		l.Backups = r.archive.backups.Overview()
+	}
+	if r.notify != nil {
+		r.notify.describe(&l)
+	}
 	if r.inst != nil {
 		l.OwnRules = r.reload.rules.Load()
 		l.Lowered, l.Copying, l.Settings = r.inst.Lowered(), r.inst.Copying(), r.inst.SettingsStatus()
@@ -58,10 +65,21 @@ type askAll func(context.Context) (cluster.Membership, []*api.Local, []error)
 // askWithin bounds what status waits for a member that does not answer.
 const askWithin = 700 * time.Millisecond
 
+// statusRequest is the body of pathStatus.
+type statusRequest struct {
+	Routine bool `json:"routine,omitempty"` // nobody is waiting, so the links need no new probe
+}
+
 // cluster asks every member and combines the answers.
 func (r *reporter) cluster(ctx context.Context) api.Status {
 	r.checkLinks.Store(true)
-	roster, answers, errs := r.askAll(ctx)
+	s, _ := r.assemble(ctx, statusRequest{})
+	return s
+}
+
+// assemble also returns the answers, in the order of the members.
+func (r *reporter) assemble(ctx context.Context, req statusRequest) (api.Status, []*api.Local) {
+	roster, answers, errs := r.ask(ctx, req)
 	s := api.Assemble(r.c.Cluster, r.c.Node, api.MembersOf(roster), answers, errs)
 	s.FailoverReady, s.FailoverReason = r.readiness.verdict()
 	for _, m := range s.Members { // the primary or the Raft leader may see an obstacle that this member does not
@@ -73,11 +91,15 @@ func (r *reporter) cluster(ctx context.Context) api.Status {
 		}
 	}
 	s.Removed = api.RemovedNames(roster)
-	return s
+	return s, answers
 }
 
 // askAll returns the members, and for each its answer or why there is none.
 func (r *reporter) askAll(ctx context.Context) (cluster.Membership, []*api.Local, []error) {
+	return r.ask(ctx, statusRequest{})
+}
+
+func (r *reporter) ask(ctx context.Context, req statusRequest) (cluster.Membership, []*api.Local, []error) {
 	ctx, cancel := context.WithTimeout(ctx, askWithin)
 	defer cancel()
 	roster := r.roster.Current()
@@ -89,7 +111,7 @@ func (r *reporter) askAll(ctx context.Context) (cluster.Membership, []*api.Local
 			var l api.Local
 			if m.Name == r.self {
 				l = r.local()
-			} else if errs[i] = r.client.Post(ctx, m.Name, pathStatus, struct{}{}, &l); errs[i] != nil {
+			} else if errs[i] = r.client.Post(ctx, m.Name, pathStatus, req, &l); errs[i] != nil {
 				return
 			}
 			answers[i] = &l

@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	_ "github.com/holdfast-db/holdfast/internal/node" // defines its alarms
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/faults"
 )
 
 const monitoringDir = "../../../packaging/monitoring/"
@@ -111,6 +112,11 @@ func TestMonitoringFilesUseRealNames(t *testing.T) {
 func TestTroubleshootingHasEveryAlarm(t *testing.T) {
 	_, section, _ := strings.Cut(fileText(t, "../../../docs/cluster/troubleshooting.md"), "\n## Alarms\n")
 	documented, raised := captures("(?m)^\\| `([a-z-]+)` \\|", section), alarmKinds()
+	for _, kind := range raised {
+		if !faults.HasAdvice(kind) {
+			t.Errorf("a notification of %s would give no next step: add it to internal/node/faults", kind)
+		}
+	}
 	slices.Sort(documented)
 	if slices.Sort(raised); !slices.Equal(documented, raised) {
 		t.Errorf("the page explains\n%v\nand the agent raises\n%v", documented, raised)

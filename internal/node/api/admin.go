@@ -62,6 +62,9 @@ type ClusterRequest struct {
 	CrossZone *bool         `json:"cross_zone,omitempty"`
 }
 
+// PathNotifyTest sends test notifications, on the admin socket and between agents.
+const PathNotifyTest = "/notify/test"
+
 // PathMember takes a MemberRequest, on the admin socket and between agents.
 const PathMember = "/member"
 

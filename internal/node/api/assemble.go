@@ -61,7 +61,7 @@ func Assemble(name, asked string, members []Member, answers []*Local, errs []err
 			s.Recovering, s.RecoveryAbandoned = l.Recovering, l.RecoveryAbandoned
 		}
 		if l != nil && l.Node == r.Primary.Node {
-			s.Lowered = l.Lowered
+			s.Lowered, s.Backups = l.Lowered, l.Backups
 			end, s.Phase, s.Open = l.Postgres.End, l.Phase, l.Open && l.ClusterState.Epoch == r.Epoch
 			if why := l.WritesFail(); s.Open && why != "" {
 				s.Open, s.WritesFail = false, why
@@ -77,6 +77,7 @@ func Assemble(name, asked string, members []Member, answers []*Local, errs []err
 	s.describeArchive(answers)
 	s.describeProxies(answers)
 	s.describeRules(answers)
+	s.describeNotifications(answers)
 	s.Failovers = MergeFailovers(answers)
 	return s
 }
@@ -97,7 +98,9 @@ func describeMember(m *Member, l *Local, err error, r cluster.ClusterState, end 
 	m.Answers, m.Leads, m.Version, m.Alarms = true, l.Leads, l.Version, l.Alarms
 	m.Failed, m.Copying, m.SettingsStatus = l.Failed, l.Copying, l.Settings
 	m.Disks, m.Certificates = l.Disks, l.Certificates
-	m.Pages = l.Pages
+	if m.Pages = l.Pages; l.Notify != nil {
+		m.Notify = l.Notify.Status
+	}
 	p := l.Postgres
 	m.noSpace = p.DiskFull
 	if p.Exists {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/diskusage"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
@@ -53,8 +54,13 @@ type Local struct {
 
 	Collations []collation.Use `json:"collations,omitempty"` // those that indexes depend on, except C
 
-	Archive backup.Status `json:"archive,omitzero"`
-	Proxies []Proxy       `json:"proxies,omitempty"`
+	Notify  *notify.Report `json:"notify,omitempty"`    // absent for an agent without notifications
+	Scraped bool           `json:"scraped,omitempty"`   // somebody has read its metrics lately
+	Uptime  time.Duration  `json:"uptime_ns,omitempty"` // of the agent
+
+	Archive backup.Status    `json:"archive,omitzero"`
+	Backups *backup.Overview `json:"backup_overview,omitempty"`
+	Proxies []Proxy          `json:"proxies,omitempty"`
 }
 
 // WritesFail says why a primary that admits clients cannot commit, or returns "".
@@ -107,6 +113,8 @@ type Member struct {
 
 	Pages *pagecheck.Status `json:"pages,omitempty"` // absent for a witness, and for an agent without the page check
 
+	Notify notify.Status `json:"notify,omitzero"`
+
 	instance.SettingsStatus
 
 	noSpace bool
@@ -148,8 +156,9 @@ type Status struct {
 	Proxies []Proxy  `json:"proxies,omitempty"`
 	Upgrade *Upgrade `json:"upgrade,omitempty"`
 
-	Archive  backup.Status `json:"archive,omitzero"`
-	Warnings []string      `json:"warnings,omitempty"` // risks in the configuration; the cluster may still be healthy
+	Archive  backup.Status    `json:"archive,omitzero"`
+	Backups  *backup.Overview `json:"backup_overview,omitempty"` // absent unless the primary answers
+	Warnings []string         `json:"warnings,omitempty"`        // risks in the configuration; the cluster may still be healthy
 }
 
 // Degraded says since when, and from where on, the primary has been confirming alone.

@@ -98,3 +98,8 @@ func (t *term) alarms() alarmTexts {
 	}
 	return texts
 }
+
+// RestoreAlarms are the primary's alarms under which the latest commits may not be restorable.
+func RestoreAlarms() []alarm.Kind {
+	return []alarm.Kind{alarmUnrestorable, alarmDiverged, alarmGap, alarmArchive, alarmVerify}
+}

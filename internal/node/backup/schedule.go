@@ -149,6 +149,7 @@ func (sc *scheduler) load(ctx context.Context) {
 		sc.report(alarmBackup, nil)
 	}
 	sc.noteFailedBackups(c)
+	sc.overview.Store(overviewOf(c))
 	gaps := c.Gaps()
 	sc.hasGaps = len(gaps) > 0
 	sum := Summary{Gaps: len(gaps)}

@@ -47,6 +47,7 @@ type term struct {
 	startAnew  atomic.Pointer[time.Time] // when a user allowed a new archive
 	stale      atomic.Bool               // a user has changed the archive
 	releasedAt atomic.Pointer[xlog.LSN]  // the archive's end when the slot gave up its WAL
+	overview   atomic.Pointer[Overview]
 
 	mu         sync.Mutex
 	shipper    *ship.Shipper // nil until the archive is open

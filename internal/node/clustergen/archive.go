@@ -6,6 +6,7 @@ import (
 	"github.com/goccy/go-yaml"
 
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
 )
 
 // archiveYAML returns the archive sections of a data member's node.yaml.
@@ -44,7 +45,7 @@ func archiveSection(a config.Archive) string {
 	return section("archive", a)
 }
 
-func section[T config.Archive | config.FromArchive](key string, value T) string {
+func section[T config.Archive | config.FromArchive | notify.Settings](key string, value T) string {
 	text, _ := yaml.MarshalWithOptions(map[string]T{key: value}, yaml.IndentSequence(true)) // plain fields cannot fail
 	return string(text)
 }

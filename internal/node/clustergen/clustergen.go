@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 )
 
@@ -31,6 +32,7 @@ type Spec struct {
 
 	Archive     config.Archive
 	FromArchive config.FromArchive
+	Notify      notify.Settings
 }
 
 // Node is a member and the layout of its host.
@@ -161,6 +163,11 @@ func (s Spec) NodeYAML(self Node) []byte {
 			p("    - %q", l)
 		}
 		b.WriteString(s.archiveYAML())
+	}
+	if s.Notify.Enabled() {
+		p("\n# Who is told of alarms. These URLs and passwords are secrets.\n%s", strings.TrimSpace(section("notify", s.Notify)))
+	} else {
+		p("\n# Without this, alarms show only in status and metrics. See docs/notifications.md.\n# notify:\n#   webhook: URL\n#   ping: URL")
 	}
 	p("\nhttp:\n  listen: 127.0.0.1:%d", self.HTTPPort)
 	return []byte(b.String())

@@ -1,0 +1,127 @@
+//go:build linux
+
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+)
+
+func newNotifyCmd(env Env) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:     "notify",
+		Short:   "Test notifications",
+		Example: "  holdfast notify test",
+		Args:    knownCommand,
+		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+	}
+	cmd.AddCommand(newNotifyTestCmd(env))
+	return cmd
+}
+
+func newNotifyTestCmd(env Env) *cobra.Command {
+	var f finder
+	var file string
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use:   "test",
+		Short: "Send a test message from every member",
+		Long: `Have every member's agent send a test message to each receiver in its notify section. The uptime
+service is called only if the cluster is healthy. With --notify, this command sends the message
+itself, and needs no agent.
+
+Exit code 2 means that a delivery failed. Exit code 1 means that there was nothing to send.`,
+		Example: "  holdfast notify test\n  holdfast notify test --notify notify.yaml",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) (err error) {
+			var results []notify.Result
+			if file != "" {
+				results, err = testNotifyFile(cmd.Context(), file)
+			} else {
+				err = f.call(cmd.Context(), env, http.MethodPost, api.PathNotifyTest, struct{}{}, &results)
+			}
+			if err != nil {
+				return err
+			}
+			return printNotifyResults(env, results, asJSON)
+		},
+	}
+	f.flags(cmd)
+	cmd.Flags().StringVar(&file, "notify", "", notifyFileUsage)
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
+	cmd.MarkFlagsMutuallyExclusive("config", "notify")
+	return cmd
+}
+
+func testNotifyFile(ctx context.Context, file string) ([]notify.Result, error) {
+	settings, err := loadNotify(file)
+	if err != nil {
+		return nil, err
+	}
+	host, _ := os.Hostname()
+	return notify.New(notify.Options{Subject: "holdfast", Host: host, OnFailure: func(string) {}, Log: slog.New(slog.DiscardHandler),
+		Observe: func(context.Context) notify.Observation {
+			return notify.Observation{Unhealthy: "a call would report a healthy database"}
+		}}, settings).Test(ctx), nil
+}
+
+func printNotifyResults(env Env, results []notify.Result, asJSON bool) error {
+	rows := [][]string{{"FROM", "TO", "RESULT"}}
+	for _, r := range results {
+		outcome := "delivered"
+		if r.Error != "" {
+			outcome = "FAILED: " + r.Error
+		} else if r.Skipped != "" {
+			outcome = "not sent: " + r.Skipped
+		}
+		rows = append(rows, []string{r.Host, string(r.Channel), outcome})
+	}
+	if err := printJSONOrText(env.Stdout, asJSON, map[string][]notify.Result{"results": results}, columns(rows)); err != nil {
+		return err
+	}
+	if slices.ContainsFunc(results, func(r notify.Result) bool { return r.Error != "" }) {
+		return infraError(errSilent)
+	}
+	if !slices.ContainsFunc(results, func(r notify.Result) bool { return r.Skipped == "" }) {
+		return errors.New("nothing was sent; see docs/notifications.md")
+	}
+	return nil
+}
+
+// notifyLine is empty if no member notifies.
+func notifyLine(s api.Status) string {
+	var channels []string
+	var withheld string
+	for _, m := range s.Members {
+		for _, to := range m.Notify.Receivers {
+			text := string(to.Channel)
+			if slices.ContainsFunc(s.Members, func(m api.Member) bool {
+				return slices.ContainsFunc(m.Notify.Failures, func(f notify.Failure) bool { return f.Channel == to.Channel })
+			}) {
+				text += " FAILING"
+			}
+			if !slices.Contains(channels, text) {
+				channels = append(channels, text)
+			}
+		}
+		withheld = cmp.Or(withheld, m.Notify.PingWithheld)
+	}
+	if len(channels) == 0 {
+		return ""
+	}
+	if withheld != "" {
+		withheld = "; ping WITHHELD, because " + withheld
+	}
+	return "Notifications: " + strings.Join(channels, ", ") + withheld + "\n"
+}

@@ -1,0 +1,219 @@
+package notify
+
+import (
+	"bufio"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/testutil/browsertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+// TestFailoverIsToldAndShown watches one failover through the webhook and in a browser.
+func TestFailoverIsToldAndShown(t *testing.T) {
+	t.Parallel()
+	c := start(t)
+	old, observer := c.Primary(), c.Standbys()[0]
+	p := c.openPage(observer)
+	p.await("three times yes", "YesYesYes")
+	c.awaitPings(1)
+	if events, _ := c.received(); len(events) > 0 {
+		t.Errorf("a new cluster sent %q", events)
+	}
+
+	old.Kill()
+	s := c.Await("a failover", func(s api.Status) bool { return s.Open && s.Primary != old.Name })
+	p.await("the loss of a standby", "YesNoYes")
+	c.awaitEvent("firing member-down/" + old.Name)
+	c.awaitEvent(fmt.Sprintf("event primary-changed/%d/%s", s.Epoch, s.Primary))
+	if events, _ := c.received(); len(slices.Compact(slices.Sorted(slices.Values(events)))) != len(events) {
+		t.Errorf("something was told twice: %q", events)
+	}
+	p.check(old.Name + " (")
+
+	c.setDown(true)
+	r := observer.Run("notify", "test")
+	status := observer.MustRun("status")
+	if r.Code != 2 || !strings.Contains(r.Stdout, "502") || !strings.Contains(status, "webhook FAILING") || !strings.Contains(status, "ping WITHHELD") {
+		t.Errorf("notify test: %s\n%s", r, status)
+	}
+	log, _ := os.ReadFile(observer.LogFile())
+	if strings.Contains(r.String()+status+observer.MustRun("status", "--json")+observer.MustRun("config", "show")+string(log), secret) {
+		t.Error("the URL's secret is shown")
+	}
+	observer.StopAgent()
+	p.await("a stale page", "stale")
+}
+
+// page is `holdfast status --web` in a browser.
+type page struct {
+	*fixture
+	browser *browsertest.Browser
+	url     string
+}
+
+func (f *fixture) openPage(n *clustertest.Node) page {
+	cmd := exec.CommandContext(f.t.Context(), f.Binary, "status", "--web", "--listen", "127.0.0.1:0", "--config", n.ConfigFile())
+	out, err := cmd.StdoutPipe()
+	f.must(err)
+	f.must(cmd.Start())
+	f.t.Cleanup(func() { _ = cmd.Wait() })
+	line, err := bufio.NewReader(out).ReadString('\n')
+	f.must(err)
+	p := page{f, browsertest.Start(f.t), strings.TrimSpace(line)}
+	req, _ := http.NewRequestWithContext(f.t.Context(), http.MethodGet, p.url[:len(p.url)-1], nil)
+	resp, err := http.DefaultClient.Do(req)
+	f.must(err)
+	if _ = resp.Body.Close(); resp.StatusCode != http.StatusNotFound {
+		f.t.Errorf("a wrong token got %s", resp.Status)
+	}
+	p.browser.Open(p.url, 375, "light")
+	return p
+}
+
+// await waits, without a reload, for the three answers or for "stale".
+func (p page) await(what, want string) {
+	p.t.Helper()
+	p.Eventually(what, func() error {
+		var got string
+		p.browser.Eval(`document.getElementById("stale").checkVisibility() && !document.querySelector(".new").checkVisibility() ? "stale"
+			: [...document.querySelectorAll(".new b")].map(b => b.textContent).join("")`, &got)
+		if got != want {
+			return fmt.Errorf("the page says %s", got)
+		}
+		return nil
+	})
+	if dir := os.Getenv("HOLDFAST_SCREENSHOTS"); dir != "" {
+		p.browser.Screenshots(filepath.Join(dir, want), 375)
+		_ = p.Standbys()[0].Run("status", "--html", filepath.Join(dir, want+".html"))
+	}
+}
+
+// check requires a text, no sideways scrolling, and no request to anywhere else.
+func (p page) check(text string) {
+	var got struct {
+		Text    string
+		Width   int
+		Foreign []string
+	}
+	p.browser.Eval(`({Text: document.body.innerText, Width: document.documentElement.scrollWidth,
+		Foreign: performance.getEntriesByType("resource").map(r => r.name).filter(name => name != location.href)})`, &got)
+	if !strings.Contains(got.Text, text) || !strings.Contains(got.Text, "Next step") || got.Width > 375 || len(got.Foreign) > 0 {
+		p.t.Errorf("the page is %+v", got)
+	}
+}
+
+// A fault returns its key and what ends it.
+type fault func(*fixture, *clustertest.Node) (key string, undo func())
+
+func (f *fixture) session(n *clustertest.Node) *pgx.Conn {
+	conn, err := pgx.Connect(f.t.Context(), n.SuperuserDSN(clustertest.AppUser))
+	f.must(err)
+	return conn
+}
+
+var faults = []fault{
+	func(_ *fixture, n *clustertest.Node) (string, func()) {
+		n.Kill()
+		return "member-down/" + n.Name, func() { n.Start() }
+	},
+	func(c *fixture, _ *clustertest.Node) (string, func()) {
+		lost := []*clustertest.Node{c.Primary(), c.Standbys()[0]}
+		lost[0].Kill()
+		lost[1].Kill()
+		return "no-majority", func() { lost[0].Start(); lost[1].Start() }
+	},
+	func(c *fixture, _ *clustertest.Node) (string, func()) {
+		n := c.Standbys()[0]
+		n.MustRun("fence", n.Name, "--yes")
+		return "standby-down/" + n.Name, func() { n.MustRun("unfence", n.Name) }
+	},
+	func(_ *fixture, n *clustertest.Node) (string, func()) {
+		n.MustRun("cluster", "stop")
+		return "no-writes", func() { n.MustRun("cluster", "start") }
+	},
+	func(_ *fixture, n *clustertest.Node) (string, func()) {
+		n.MustRun("config", "set", "default_transaction_read_only=on")
+		return "read-only", func() { n.MustRun("config", "unset", "default_transaction_read_only") }
+	},
+	func(_ *fixture, n *clustertest.Node) (string, func()) {
+		n.EditConfig(func(text string) string { return text + "typo: 1\n" })
+		return "config-invalid/" + n.Name, func() { n.EditConfig(strings.NewReplacer("typo: 1\n", "").Replace) }
+	},
+	func(c *fixture, n *clustertest.Node) (string, func()) {
+		conn := c.session(n)
+		_, err := conn.Exec(c.t.Context(), "BEGIN")
+		c.must(err)
+		n.MustRun("config", "set", "holdfast.long_transaction=3s")
+		return "long-transaction/" + n.Name, func() { _ = conn.Close(c.t.Context()); n.MustRun("config", "unset", "holdfast.long_transaction") }
+	},
+	func(c *fixture, n *clustertest.Node) (string, func()) {
+		var all []*pgx.Conn
+		for range 88 {
+			all = append(all, c.session(n))
+		}
+		return "connections/" + n.Name, func() {
+			for _, conn := range all {
+				_ = conn.Close(c.t.Context())
+			}
+		}
+	},
+	func(c *fixture, _ *clustertest.Node) (string, func()) {
+		c.Primary().Exec(clustertest.AppUser, `CREATE TABLE public."<!channel>" WITH (autovacuum_enabled = off) AS SELECT generate_series(1, 120000)`, `DELETE FROM public."<!channel>"`)
+		return "vacuum-behind", func() { c.Primary().Exec(clustertest.AppUser, `DROP TABLE public."<!channel>"`) }
+	},
+	func(c *fixture, _ *clustertest.Node) (string, func()) {
+		c.must(os.Rename(c.archive, c.archive+".away"))
+		c.must(os.WriteFile(c.archive, nil, 0o600))
+		c.Primary().Exec(clustertest.AppUser, "CREATE TEMP TABLE t ()")
+		return "archive-failing", func() { c.must(os.Remove(c.archive)); c.must(os.Rename(c.archive+".away", c.archive)) }
+	},
+}
+
+// TestRandomFaults logs how long each of 30 faults takes to be told. No fault is drawn more than
+// three times, since a fourth would count as flapping.
+func TestRandomFaults(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	t.Parallel()
+	r := rand.New(rand.NewPCG(1, 0))
+	for round := range 3 {
+		order, nodes := r.Perm(len(faults)), r.Perm(len(faults))
+		t.Run(fmt.Sprint(round), func(t *testing.T) {
+			t.Parallel()
+			c := start(t)
+			for i, n := range order {
+				c.AwaitHealthy()
+				c.forget()
+				key, undo := faults[n](c, c.Nodes[nodes[i]%len(c.Nodes)])
+				t.Logf("%s was told after %s", key, c.awaitEvent("firing "+key).Round(time.Second))
+				undo()
+				c.awaitEvent("resolved " + key)
+			}
+		})
+	}
+}
+
+// TestQuietCluster has one member, which needs no failover to be healthy.
+func TestQuietCluster(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	t.Parallel()
+	c := start(t, "a")
+	c.awaitPings(2)
+	if events, _ := c.received(); len(events) > 0 {
+		t.Errorf("it sent %q", events)
+	}
+	c.Nodes[0].MustRun("notify", "test")
+	c.awaitEvent("event test")
+}

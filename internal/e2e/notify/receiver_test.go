@@ -1,0 +1,111 @@
+// Package notify tests notifications and the status page on real clusters.
+package notify
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+)
+
+const secret = "s3cr3tT0ken"
+
+// fixture is a cluster with an archive, and the webhook and uptime service that it calls.
+type fixture struct {
+	*clustertest.Cluster
+	t       *testing.T
+	archive string
+
+	mu     sync.Mutex
+	events []notify.PayloadEvent
+	pings  int
+	down   bool
+}
+
+func start(t *testing.T, nodes ...string) *fixture {
+	f := &fixture{t: t}
+	server := httptest.NewServer(f)
+	t.Cleanup(server.Close)
+	file := filepath.Join(t.TempDir(), "notify.yaml")
+	f.must(os.WriteFile(file, fmt.Appendf(nil, "notify:\n  webhook: %s/hook/%s\n  format: json\n  ping: %[1]s/ping/%[2]s\n", server.URL, secret), 0o600))
+	f.archive = filepath.Join(t.TempDir(), "archive")
+	f.Cluster = clustertest.Start(t, clustertest.Options{Nodes: nodes, InitFlags: []string{"--notify", file, "--archive", f.archive, "--profile", "patient"}})
+	f.Await("a backup", func(s api.Status) bool { return s.Restore().Answer == api.Yes })
+	return f
+}
+
+func (f *fixture) must(err error) {
+	f.t.Helper()
+	if err != nil {
+		f.t.Fatal(err)
+	}
+}
+
+func (f *fixture) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	var p notify.Payload
+	switch {
+	case r.URL.Path == "/ping/"+secret:
+		f.pings++
+	case f.down || json.NewDecoder(r.Body).Decode(&p) != nil:
+		http.Error(w, "cannot serve "+r.URL.Path, http.StatusBadGateway)
+	default:
+		f.events = append(f.events, p.Events...)
+	}
+}
+
+func (f *fixture) setDown(down bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.down = down
+}
+
+// received returns the events so far as "STATE KEY", and the number of pings.
+func (f *fixture) received() (events []string, pings int) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, e := range f.events {
+		events = append(events, string(e.State)+" "+e.Key)
+	}
+	return events, f.pings
+}
+
+func (f *fixture) forget() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.events, f.pings = nil, 0
+}
+
+// awaitEvent returns how long it waited.
+func (f *fixture) awaitEvent(want string) time.Duration {
+	f.t.Helper()
+	began := time.Now()
+	f.Eventually(want, func() error {
+		if events, _ := f.received(); !slices.Contains(events, want) {
+			return fmt.Errorf("got %q", events)
+		}
+		return nil
+	})
+	return time.Since(began)
+}
+
+func (f *fixture) awaitPings(n int) {
+	f.t.Helper()
+	f.Eventually("a ping", func() error {
+		if _, pings := f.received(); pings < n {
+			return fmt.Errorf("got %d", pings)
+		}
+		return nil
+	})
+}

@@ -1,0 +1,117 @@
+package api
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+)
+
+// Answer has three values, because unknown is never good.
+type Answer string
+
+// The answers.
+const (
+	Yes     Answer = "yes"
+	No      Answer = "no"
+	Unknown Answer = "unknown"
+)
+
+// Verdict answers a question about the cluster.
+type Verdict struct {
+	Answer Answer
+	Why    string // empty for Yes
+}
+
+// PrimaryAlarm returns the text of an alarm on the primary, or "".
+func (s *Status) PrimaryAlarm(kind string) string {
+	if i := slices.IndexFunc(s.Members, func(m Member) bool { return m.Node == s.Primary }); i >= 0 {
+		return s.Members[i].Alarms[kind]
+	}
+	return ""
+}
+
+// Writes says whether a commit would succeed.
+func (s *Status) Writes() Verdict {
+	why := "the cluster state is unknown"
+	if len(s.Waiting) > 0 {
+		why = s.Waiting[0]
+	}
+	switch {
+	case !s.Known || !s.Open && !s.Majority():
+		return Verdict{Unknown, why}
+	case !s.Open || s.Electing:
+		return Verdict{No, why}
+	}
+	if why := cmp.Or(s.PrimaryAlarm(cluster.AlarmStalled.String()), s.PrimaryAlarm(instance.AlarmReadOnly.String())); why != "" {
+		return Verdict{No, why}
+	}
+	return Verdict{Answer: Yes}
+}
+
+// HasStandbys reports whether the cluster is meant to fail over at all.
+func (s *Status) HasStandbys() bool {
+	return slices.ContainsFunc(s.Members, func(m Member) bool { return m.Role == RoleStandby })
+}
+
+// Failover says whether writes would resume by themselves after the loss of the primary.
+func (s *Status) Failover() Verdict {
+	switch {
+	case s.FailoverReady:
+		return Verdict{Answer: Yes}
+	case !s.Known || s.FailoverReason == "":
+		return Verdict{Unknown, "the cluster state is unknown"}
+	case !s.HasStandbys():
+		return Verdict{No, "the cluster has no standby"}
+	}
+	return Verdict{No, s.FailoverReason}
+}
+
+// Restore says whether the latest commits could be restored from the archive.
+func (s *Status) Restore() Verdict {
+	a := s.Archive
+	var problems []string
+	for _, kind := range backup.RestoreAlarms() {
+		problems = append(problems, s.PrimaryAlarm(kind.String()))
+	}
+	switch why := cmp.Or(a.Unrestorable, cmp.Or(problems...), a.Error, a.Failure); {
+	case !s.Known:
+		return Verdict{Unknown, "the cluster state is unknown"}
+	case a.URL == "" && a.Command:
+		return Verdict{Unknown, "your archive_command takes the backups, so holdfast cannot check them"}
+	case a.URL == "":
+		return Verdict{No, "there is no archive, so there are no backups"}
+	case why != "":
+		return Verdict{No, why}
+	case a.Drained && a.Backups > 0:
+	case a.LagSeconds == nil || a.CompleteUntil.IsZero():
+		return Verdict{Unknown, "no primary is checking the archive"}
+	case a.Backups == 0:
+		return Verdict{No, "there is no base backup yet"}
+	}
+	return Verdict{Answer: Yes}
+}
+
+// describeNotifications warns of a cluster that nobody would hear from.
+func (s *Status) describeNotifications(answers []*Local) {
+	var without []string
+	notifies, heard := false, false
+	for _, l := range answers {
+		switch {
+		case l == nil || l.Notify == nil: // it may be the one that notifies or is scraped
+			heard = true
+		case len(l.Notify.Receivers) > 0:
+			notifies = true
+		default:
+			without, heard = append(without, string(l.Node)), heard || l.Scraped
+		}
+	}
+	if notifies && len(without) > 0 {
+		s.Warnings = append(s.Warnings, "notify is not set on "+strings.Join(without, ", ")+", so nobody is told if the other members are lost: add it to node.yaml and run `holdfast config reload`")
+	} else if !notifies && !heard {
+		s.Warnings = append(s.Warnings, "nobody would hear of an alarm: set notify in node.yaml on every member, or scrape /metrics")
+	}
+}

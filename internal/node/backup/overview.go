@@ -1,0 +1,49 @@
+package backup
+
+import (
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+)
+
+// Overview is the archive as the primary last listed it.
+type Overview struct {
+	Ranges  []Span   `json:"ranges"`
+	Backups []Listed `json:"backups"` // the newest maxListed, oldest first
+}
+
+// Span is a period in which every point can be restored.
+type Span struct {
+	From time.Time `json:"from"`
+	To   time.Time `json:"to"`
+}
+
+// Listed is one backup of an Overview.
+type Listed struct {
+	ID         string    `json:"id"`
+	Finished   time.Time `json:"finished"`
+	Restorable bool      `json:"restorable"` // and not in doubt
+	Verified   bool      `json:"verified,omitempty"`
+}
+
+const maxListed = 60
+
+func overviewOf(c *archive.Catalog) *Overview {
+	o := &Overview{}
+	for _, r := range c.Ranges() {
+		o.Ranges = append(o.Ranges, Span{r.From, r.To})
+	}
+	for _, b := range c.Backups[max(0, len(c.Backups)-maxListed):] {
+		v := b.Verification
+		o.Backups = append(o.Backups, Listed{b.ID, b.EndTime, c.Restorable(b) && b.Doubt() == "" && (v == nil || v.OK), v != nil && v.OK})
+	}
+	return o
+}
+
+// Overview returns nil unless this member archives. It does no I/O.
+func (s *Service) Overview() *Overview {
+	if c, t := s.current(); t != nil && t.settings == c {
+		return t.overview.Load()
+	}
+	return nil
+}

@@ -1,0 +1,194 @@
+// Package faults turns a cluster's status into what people should be told.
+package faults
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+)
+
+// The kinds that are no member's alarm.
+const (
+	NoMajority     = "no-majority"
+	NoWrites       = "no-writes"
+	MemberDown     = "member-down"
+	StandbyDown    = "standby-down"
+	ProxyFailing   = "proxy-failing"
+	PrimaryChanged = "primary-changed"
+	notifyFailing  = "notify-failing"
+)
+
+// The sources of faults, besides the members' names.
+const (
+	byMajority = "(majority)"
+	byPrimary  = "(primary)"
+)
+
+// newFault returns a fault on a node, which may be empty.
+func newFault(kind, node, source, text string) notify.Fault {
+	a := adviceFor(kind)
+	f := notify.Fault{Key: kind, Kind: kind, Node: node, Source: source, Text: text, Severity: a.severity, Meaning: a.meaning, Action: a.action}
+	if a.scope == ofCluster {
+		f.Source = byPrimary
+	} else if node != "" {
+		f.Key += "/" + node
+	}
+	return f
+}
+
+// Of returns the faults that last, each once.
+func Of(s api.Status) (all []notify.Fault) {
+	var down []string
+	for _, m := range s.Members {
+		if !m.Answers && !m.Leaving {
+			down = append(down, m.Node)
+		}
+	}
+	switch writes := s.Writes(); {
+	case !s.Majority():
+		all = append(all, newFault(NoMajority, "", "", fmt.Sprintf("%s cannot reach a majority of the members: no answer from %s", s.Asked, strings.Join(down, ", "))))
+	case !s.Known:
+		all = append(all, newFault(NoMajority, "", "", writes.Why))
+	case !s.Open || s.Electing:
+		all = append(all, newFault(NoWrites, "", byMajority, "the cluster accepts no writes: "+writes.Why))
+	}
+	for _, m := range s.Members {
+		all = append(all, memberFaults(s, m)...)
+	}
+	for _, p := range s.Proxies {
+		if p.Connected && p.Problem != "" && s.Open {
+			all = append(all, newFault(ProxyFailing, p.Host, byPrimary, fmt.Sprintf("proxy %s on %s: %s", p.Name, p.Host, p.Problem)))
+		}
+	}
+	seen := map[string]bool{}
+	return slices.DeleteFunc(all, func(f notify.Fault) bool {
+		repeated := seen[f.Key]
+		seen[f.Key] = true
+		return repeated
+	})
+}
+
+func memberFaults(s api.Status, m api.Member) (all []notify.Fault) {
+	switch replicates := m.Role == api.RoleStandby || m.Role == api.RoleReader; {
+	case m.Leaving:
+	case !m.Answers && s.Majority():
+		all = append(all, newFault(MemberDown, m.Node, byMajority, fmt.Sprintf("the agent on %s (%s) does not answer: %s", m.Node, m.Address, m.Error)))
+	case m.Answers && replicates && m.State != api.StateStreaming && s.Open && !m.Learner:
+		all = append(all, newFault(StandbyDown, m.Node, m.Node, fmt.Sprintf("%s does not replicate: it is %s", m.Node, m.State.Label())))
+	}
+	for _, kind := range slices.Sorted(maps.Keys(m.Alarms)) {
+		a := adviceFor(kind)
+		if kind == notifyFailing || a.scope == ofMajority && (!s.Majority() || !s.Known) || a.needsStandby && !s.HasStandbys() {
+			continue
+		}
+		all = append(all, newFault(kind, m.Node, m.Node, m.Alarms[kind]))
+	}
+	for _, failure := range m.Notify.Failures {
+		if failure.Serious() {
+			f := newFault(notifyFailing, m.Node, m.Node, fmt.Sprintf("%s cannot deliver to notify.%s: %s", m.Node, failure.Channel, failure.Error))
+			f.Key, f.Except = notifyFailing+"/"+string(failure.Channel), failure.Channel
+			all = append(all, f)
+		}
+	}
+	return all
+}
+
+const (
+	// startGrace is how long a restarted agent may take to raise its alarms again.
+	startGrace = 20 * time.Second
+	// bootstrapGrace is how long a new cluster may take to get its standbys and first backup.
+	bootstrapGrace = 5 * time.Minute
+	// eventAge keeps a member that was away from telling old news.
+	eventAge = time.Hour
+)
+
+// Observe returns what a member's notifier needs. answers are in the order of s.Members, and
+// primary changes before since are not told.
+func Observe(s api.Status, answers []*api.Local, since, now time.Time) notify.Observation {
+	o := notify.Observation{Faults: Of(s), Unhealthy: unhealthy(s)}
+	if !s.Known || !s.Majority() {
+		o.Silent = append(o.Silent, byMajority)
+	}
+	peers, isNew := &o.Before, s.Epoch <= 1
+	for i, m := range s.Members {
+		l := answers[i]
+		if l == nil || l.Uptime != 0 && l.Uptime < startGrace {
+			if o.Silent = append(o.Silent, m.Node); m.Node == s.Primary {
+				o.Silent = append(o.Silent, byPrimary)
+			}
+		}
+		if m.Node == s.Asked {
+			peers, isNew = &o.After, isNew && l != nil && l.Uptime < bootstrapGrace
+		} else if l != nil && l.Notify != nil {
+			*peers = append(*peers, *l.Notify)
+		}
+	}
+	if !s.Open {
+		o.Silent = append(o.Silent, byPrimary)
+	}
+	if isNew {
+		o.Faults = slices.DeleteFunc(o.Faults, func(f notify.Fault) bool { return isBootstrap(s, answers, f) })
+	}
+	for _, p := range s.Failovers {
+		if p.To != "" && p.From != "" && p.From != p.To && p.At.After(since) && now.Sub(p.At) < eventAge {
+			o.Faults = append(o.Faults, primaryChange(p))
+		}
+	}
+	return o
+}
+
+// isBootstrap reports whether f is only a step in the creation of a cluster.
+func isBootstrap(s api.Status, answers []*api.Local, f notify.Fault) bool {
+	if !s.Known {
+		return slices.ContainsFunc(answers, func(l *api.Local) bool { return l != nil && l.Startup != "" })
+	}
+	noStandbyYet := s.Degraded != nil && s.Degraded.Since.IsZero()
+	cloning := func(m api.Member) bool {
+		return m.Answers && m.Role != api.RoleWitness && m.Failed == nil && (m.LSN == "" || m.Copying != nil)
+	}
+	switch f.Kind {
+	case NoWrites:
+		return noStandbyYet && s.Phase != ""
+	case "degraded", "failover-not-ready", "stalled", "zone-degraded":
+		return noStandbyYet
+	case StandbyDown:
+		return noStandbyYet || slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Node == f.Node && cloning(m) })
+	case "archive-unrestorable":
+		return s.Archive.LastBackup.IsZero()
+	}
+	return false
+}
+
+func primaryChange(p api.Phases) notify.Fault {
+	text := fmt.Sprintf("%s replaced %s as the primary at %s", p.To, p.From, p.At.UTC().Format(time.TimeOnly+" MST"))
+	if p.Opened != nil {
+		text += fmt.Sprintf(", and accepted writes after %.1f s", *p.Opened/1000)
+	}
+	f := newFault(PrimaryChanged, "", "", text)
+	f.Key, f.Event = fmt.Sprintf("%s/%d/%s", PrimaryChanged, p.Epoch, p.To), true
+	return f
+}
+
+// unhealthy says why the uptime service must not be called.
+func unhealthy(s api.Status) string {
+	writes, restore, failover := s.Writes(), s.Restore(), s.Failover()
+	if s.Archive.URL == "" && s.Archive.Command { // all that holdfast can know is that it succeeds
+		restore.Why = s.PrimaryAlarm("archive-command-failing")
+	}
+	if len(s.Members) == 1 {
+		failover.Why = ""
+	}
+	prefixed := func(prefix string, v api.Verdict) string {
+		if v.Why == "" {
+			return ""
+		}
+		return prefix + v.Why
+	}
+	return cmp.Or(prefixed("writes may fail: ", writes), prefixed("a restore may fail: ", restore), prefixed("a failover would not work: ", failover))
+}

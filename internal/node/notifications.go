@@ -1,0 +1,88 @@
+package node
+
+import (
+	"context"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/faults"
+)
+
+var alarmNotifyFailing = alarm.Define("notify-failing")
+
+// scrapeValid is how long one request for /metrics shows that somebody is watching.
+const scrapeValid = 10 * time.Minute
+
+// notifications connect the notifier to the cluster.
+type notifications struct {
+	*process
+	status   *reporter
+	notifier *notify.Notifier
+
+	enabledAt atomic.Pointer[time.Time] // nil while nobody is to be told
+	scrapedAt atomic.Int64
+}
+
+func newNotifications(p *process, status *reporter) *notifications {
+	n := &notifications{process: p, status: status}
+	n.notifier = notify.New(notify.Options{Subject: p.c.Cluster, Host: p.c.Node, File: filepath.Join(p.c.State, "notifications.json"),
+		Observe: n.observe, OnFailure: func(text string) { p.board.Set(alarmNotifyFailing, text) }, Log: p.log}, p.c.Notify)
+	n.configure(p.c.Notify)
+	return n
+}
+
+func (n *notifications) configure(s notify.Settings) {
+	if n.notifier.Configure(s); s.Enabled() {
+		n.enabledAt.CompareAndSwap(nil, new(time.Now()))
+	} else {
+		n.enabledAt.Store(nil)
+	}
+}
+
+func (n *notifications) observe(ctx context.Context) notify.Observation {
+	since := time.Now()
+	if t := n.enabledAt.Load(); t != nil {
+		since = *t
+	}
+	s, answers := n.status.assemble(ctx, statusRequest{Routine: true})
+	return faults.Observe(s, answers, since, time.Now())
+}
+
+func (n *notifications) describe(l *api.Local) {
+	l.Notify, l.Scraped = new(n.notifier.Report()), time.Since(time.Unix(n.scrapedAt.Load(), 0)) < scrapeValid
+}
+
+func (n *notifications) servePeerTest(ctx context.Context, _ cluster.Identity, _ struct{}) []notify.Result {
+	if results := n.notifier.Test(ctx); len(results) > 0 {
+		return results
+	}
+	return []notify.Result{{Host: n.c.Node, Skipped: "its node.yaml had no notify section at the last start or `holdfast config reload`"}}
+}
+
+// serveTest has every member send a test, because any of them may be the last one left.
+func (n *notifications) serveTest(ctx context.Context, _ struct{}) []notify.Result {
+	ctx, cancel := context.WithTimeout(ctx, answerWithin)
+	defer cancel()
+	hosts := n.roster.Current().Hosts
+	results := make([][]notify.Result, len(hosts))
+	var all sync.WaitGroup
+	for i, h := range hosts {
+		all.Go(func() {
+			time.Sleep(time.Duration(i) * time.Second) // chat services accept one message a second
+			if h.Name == n.self {
+				results[i] = n.servePeerTest(ctx, cluster.Identity{}, struct{}{})
+			} else if err := n.status.client.Post(ctx, h.Name, api.PathNotifyTest, struct{}{}, &results[i]); err != nil {
+				results[i] = []notify.Result{{Host: string(h.Name), Error: "the agent is unreachable or needs an upgrade (" + api.ShortError(err) + ")"}}
+			}
+		})
+	}
+	all.Wait()
+	return slices.Concat(results...)
+}

@@ -1,0 +1,66 @@
+package statuspage
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/subtle"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/node/api"
+)
+
+// ErrNotLoopback is returned for an address that other hosts could reach.
+var ErrNotLoopback = errors.New("the page has no TLS, so it listens only on loopback: use 127.0.0.1:PORT, and reach it with `ssh -L` or `kubectl port-forward`")
+
+// statusTimeout is shorter than the time after which page.js calls the data stale.
+const statusTimeout = 4 * time.Second
+
+// Serve shows the result of status on a loopback address until ctx ends. It returns at once, with
+// the page's URL, whose path is a random token.
+func Serve(ctx context.Context, address string, status func(context.Context) (api.Status, error)) (url string, err error) {
+	if host, _, err := net.SplitHostPort(address); err != nil || host != "localhost" && !net.ParseIP(host).IsLoopback() {
+		return "", ErrNotLoopback
+	}
+	l, err := new(net.ListenConfig).Listen(ctx, "tcp", address)
+	if err != nil {
+		return "", err
+	}
+	path := "/" + rand.Text()
+	s := &http.Server{Handler: handler(path, status), ReadHeaderTimeout: 10 * time.Second}
+	go func() { _ = s.Serve(l) }()
+	context.AfterFunc(ctx, func() { _ = s.Close() })
+	return "http://" + l.Addr().String() + path, nil
+}
+
+func handler(path string, status func(context.Context) (api.Status, error)) http.Handler {
+	sum := sha256.Sum256([]byte(script))
+	policy := fmt.Sprintf("default-src 'none'; style-src 'unsafe-inline'; img-src data:; connect-src 'self'; script-src 'sha256-%s'; frame-ancestors 'none'", base64.StdEncoding.EncodeToString(sum[:]))
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if subtle.ConstantTimeCompare([]byte(r.URL.Path), []byte(path)) != 1 {
+			http.Error(w, "Open the whole address that `holdfast status --web` printed. It changes with each start.", http.StatusNotFound)
+			return
+		}
+		if r.Method != http.MethodGet && r.Method != http.MethodHead {
+			http.Error(w, "This page is read-only.", http.StatusMethodNotAllowed)
+			return
+		}
+		ctx, cancel := context.WithTimeout(r.Context(), statusTimeout)
+		defer cancel()
+		s, err := status(ctx)
+		v := newView(s, time.Now())
+		for name, value := range map[string]string{"Content-Type": "text/html; charset=utf-8", "Content-Security-Policy": policy, "Cache-Control": "no-store", "Referrer-Policy": "no-referrer"} {
+			w.Header().Set(name, value)
+		}
+		if v.Live = true; err != nil {
+			v.Error = err.Error()
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+		_ = page.Execute(w, v) // the browser has gone
+	})
+}
