@@ -27,7 +27,7 @@ type file struct {
 	hostSum  string   // empty if the host lacks it
 }
 
-const hookKey = "hooks.on_role_change"
+const programMode = 0o755
 
 func namedFiles(c *config.Node) (files []*file) {
 	add := func(key, name string, mode fs.FileMode) {
@@ -39,6 +39,7 @@ func namedFiles(c *config.Node) (files []*file) {
 	// Secrets come first, because one PEM file can hold a key and its certificate.
 	add("postgres.tls.key", c.Postgres.TLS.Key, 0o600)
 	add("http.token", c.HTTP.Token, 0o600)
+	add("notify.email.password_file", c.Notify.Email.PasswordFile, 0o600)
 	add("archive.credentials_file", c.Archive.CredentialsFile, 0o600)
 	add("archive.age_identity_file", c.Archive.AgeIdentityFile, 0o600)
 	add("archive.copy_to.credentials_file", c.Archive.CopyTo.CredentialsFile, 0o600)
@@ -50,7 +51,10 @@ func namedFiles(c *config.Node) (files []*file) {
 	add("from_archive.age_identity_file", c.FromArchive.AgeIdentityFile, 0o600)
 	add("from_archive.ca_file", c.FromArchive.CAFile, 0o644)
 	if hook := c.Hooks.OnRoleChange; len(hook) > 0 {
-		add(hookKey, hook[0], 0o755)
+		add("hooks.on_role_change", hook[0], programMode)
+	}
+	if command := c.Notify.Command; len(command) > 0 {
+		add("notify.command", command[0], programMode)
 	}
 	return files
 }
@@ -67,7 +71,7 @@ func (d *Deployment) findFiles(n *node) error {
 	for _, f := range n.files {
 		if relative, inside := n.inIdentity(f.path); inside {
 			f.searched = []string{filepath.Join(n.dir, relative), filepath.Join(d.Dir, relative)}
-		} else if f.key != hookKey { // this machine's programs may not run there
+		} else if f.mode != programMode { // this machine's programs may not run there
 			f.searched = []string{f.path}
 		}
 		for _, source := range f.searched {
