@@ -42,6 +42,9 @@ func TestFailoverIsToldAndShown(t *testing.T) {
 		t.Errorf("something was told twice: %q", events)
 	}
 	p.check(old.Name + " (")
+	if html := observer.MustRun("status", "--html", "-"); !strings.Contains(html, "member-down") || strings.Contains(html, "<script") {
+		t.Errorf("the snapshot is:\n%s", html)
+	}
 
 	c.setDown(true)
 	r := observer.Run("notify", "test")
@@ -97,7 +100,6 @@ func (p page) await(what, want string) {
 	})
 	if dir := os.Getenv("HOLDFAST_SCREENSHOTS"); dir != "" {
 		p.browser.Screenshots(filepath.Join(dir, want), 375)
-		_ = p.Standbys()[0].Run("status", "--html", filepath.Join(dir, want+".html"))
 	}
 }
 

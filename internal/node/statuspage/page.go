@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"html/template"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -129,6 +130,9 @@ func memberBox(s api.Status, m api.Member) box {
 	}
 	if b.Facts = append(b.Facts, cmp.Or(m.Postgres, m.Address)); m.Zone != "" {
 		b.Facts = append(b.Facts, "zone "+m.Zone)
+	}
+	if len(m.Alarms) > 0 {
+		b.Facts = append(b.Facts, "alarms: "+strings.Join(slices.Sorted(maps.Keys(m.Alarms)), ", "))
 	}
 	return b
 }

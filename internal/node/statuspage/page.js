@@ -7,7 +7,7 @@ function judge() {
   const stale = why !== "" || age > 8 || age < 0;
   document.body.classList.toggle("stale", stale);
   document.getElementById("age").textContent = shown ? "Nothing has been received for " + age + " s." : "Nothing has been received.";
-  document.getElementById("why").textContent = why;
+  document.getElementById("why").textContent = why.charAt(0).toUpperCase() + why.slice(1);
   document.title = (stale ? "Stale: " : "") + document.querySelector("main").dataset.title;
 }
 

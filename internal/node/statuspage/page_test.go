@@ -1,0 +1,37 @@
+package statuspage
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/node/api"
+)
+
+func TestNamesStayText(t *testing.T) {
+	const name = "<script>`<img src=x>`</script>"
+	s := api.Status{Cluster: name, Known: true, Warnings: []string{name}, Waiting: []string{name}, Proxies: []api.Proxy{{Name: name}},
+		Members: []api.Member{{Node: name, Zone: name, Answers: true, Alarms: map[string]string{"disk": name}}}}
+	var b strings.Builder
+	if err := Write(&b, s, time.Now()); err != nil || strings.Contains(b.String(), "<script") || strings.Contains(b.String(), "<img") {
+		t.Errorf("%v:\n%s", err, b.String())
+	}
+}
+
+func TestUnknownIsNeverGreen(t *testing.T) {
+	for _, a := range answers(api.Status{}) {
+		if a.Word != "Unknown" {
+			t.Errorf("without a status: %+v", a)
+		}
+	}
+}
+
+func TestLoopbackOnly(t *testing.T) {
+	for _, address := range []string{":0", "0.0.0.0:0", "[::]:0", "example.com:0", "7488"} {
+		if _, err := Serve(t.Context(), address, func(context.Context) (api.Status, error) { return api.Status{}, nil }); !errors.Is(err, ErrNotLoopback) {
+			t.Errorf("%s: %v", address, err)
+		}
+	}
+}
