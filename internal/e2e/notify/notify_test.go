@@ -148,7 +148,7 @@ var faults = []fault{
 	},
 	func(_ *fixture, n *clustertest.Node) (string, func()) {
 		n.MustRun("config", "set", "default_transaction_read_only=on")
-		return "read-only", func() { n.MustRun("config", "unset", "default_transaction_read_only") }
+		return "read-only/" + n.Name, func() { n.MustRun("config", "unset", "default_transaction_read_only") }
 	},
 	func(_ *fixture, n *clustertest.Node) (string, func()) {
 		n.EditConfig(func(text string) string { return text + "typo: 1\n" })
