@@ -49,9 +49,14 @@ func Run(ctx context.Context, o Options) error {
 
 func (n *node) runAutomatic(ctx context.Context) error {
 	var last error
-	for wasted := 0; ; {
+	for wasted, lapses := 0, 0; ; {
 		claims, began := n.claims, time.Now()
-		err := n.lead(ctx, func(ctx context.Context) error { return n.takeRole(ctx, last) })
+		err := n.lead(ctx, func(ctx context.Context) error { return n.takeRole(ctx, lapses) })
+		if lapses++; !errors.Is(err, errLeaseEnded) && !errors.Is(err, context.DeadlineExceeded) {
+			lapses = 0
+		} else if time.Since(began) > time.Minute {
+			lapses = 1
+		}
 		if err == nil || ctx.Err() != nil || errors.Is(err, errApplication) || n.dir.stopping {
 			return err
 		}
@@ -78,7 +83,8 @@ func (n *node) runAutomatic(ctx context.Context) error {
 }
 
 // takeRole lets a former primary resume, and makes any other host a standby if there is something to follow.
-func (n *node) takeRole(ctx context.Context, last error) error {
+// lapses counts the attempts in a row that the bucket was too slow for.
+func (n *node) takeRole(ctx context.Context, lapses int) error {
 	began := time.Now()
 	h, err := n.replica.History(ctx)
 	if err != nil {
@@ -88,8 +94,11 @@ func (n *node) takeRole(ctx context.Context, last error) error {
 	if n.disk.present() && n.dir.Role == roleStandby || !n.disk.present() && h.Current != nil {
 		return n.follow(ctx)
 	}
-	if n.Stretch && (errors.Is(last, errLeaseEnded) || errors.Is(last, context.DeadlineExceeded)) {
-		n.stretchLease(ctx, 3*time.Second+2*time.Since(began)) // while only writes hang, it must not delay the resumption
+	// After a short outage, a test that hangs would let a standby be first.
+	if took := time.Since(began); n.Stretch && (lapses > 3 || lapses > 0 && took > time.Second) {
+		n.stretchLease(ctx, 3*time.Second+2*took)
+	} else {
+		n.stretched = 0
 	}
 	return n.replicate(ctx)
 }

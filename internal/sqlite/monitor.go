@@ -242,7 +242,10 @@ func (m *monitor) sendHeartbeats(ctx context.Context) {
 		}
 	}
 	// A request that is cancelled at once could land after the final heartbeat.
-	if m.p.FenceAfter > 0 {
+	var final bool
+	if m.update(func() { final = m.state != replica.Running }); m.p.lease.Err() != nil && !final {
+		abort() // none follows, and the host must be quick to resume
+	} else if m.p.FenceAfter > 0 {
 		defer time.AfterFunc(failover.RequestLimit(m.p.keeper.Lease), abort).Stop()
 	}
 	running.Wait()

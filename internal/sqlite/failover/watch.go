@@ -90,6 +90,11 @@ func (w *Watch) Advice(now Instant) Advice {
 	if w.trusted {
 		grace = lease / 2
 	}
+	// An early probe fails if the next attempt of a primary that is trying to resume could still fail.
+	silence := lease / 2
+	if r.Entering {
+		silence, grace = lease/4, grace+lease/4
+	}
 	switch {
 	case !w.sighted || now-w.looked > lease/2: // cannot read the bucket
 		return Follow
@@ -99,7 +104,7 @@ func (w *Watch) Advice(now Instant) Advice {
 		return Follow
 	case r.Fenced && (r.Complete || r.Resigned) && w.last.Claim == "":
 		return Claim
-	case now-w.quiet < lease/2:
+	case now-w.quiet < silence:
 		return Follow
 	case !w.probed:
 		return Probe
