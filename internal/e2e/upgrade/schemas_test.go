@@ -51,6 +51,7 @@ type migration struct {
 	stem    string
 	source  *pgtest.Server
 	applied map[string]bool // the fixes
+	notes   []string        // of the import's last check
 }
 
 const shopPassword = "shop-secret"
@@ -121,6 +122,7 @@ func (m *migration) checkImport() (others []pgimport.Obstacle) {
 		m.t.Fatalf("the import's check: %s", r)
 	}
 	m.t.Logf("the import's check took %.0f s for %d tables", time.Since(began).Seconds(), report.Tables)
+	m.notes = report.Notes
 	var fixes []string
 	for _, o := range report.Obstacles {
 		if sql := printedSQL.FindString(o.Fix); sql != "" && !m.applied[sql] {
@@ -149,7 +151,7 @@ func (m *migration) importSource() {
 	if len(obstacles) > 0 {
 		m.t.Fatalf("obstacles: %q", obstacles)
 	}
-	schema, rows := m.dump(m.BinDir, m.sourceAdmin()), m.rows(m.sourceApp())
+	schema, rows := m.asAnnounced(m.dump(m.BinDir, m.sourceAdmin())), m.rows(m.sourceApp())
 	if r := m.runImport("start", m.sourceDSN("mover")); r.Code != 0 {
 		m.t.Fatalf("the check passed, and the start: %s", r)
 	}
@@ -166,6 +168,19 @@ func (m *migration) importSource() {
 	}
 	m.compare("the schema after the import", schema, m.dump(m.BinDir, m.targetAdmin()))
 	m.compare("the rows after the import", rows, m.rows(m.targetApp()))
+}
+
+var announcedWrapper = regexp.MustCompile(`foreign-data wrapper (\w+)`)
+
+// asAnnounced gives each foreign-data wrapper the owner that the check said it would get.
+func (m *migration) asAnnounced(dump []string) []string {
+	for _, wrapper := range announcedWrapper.FindAllStringSubmatch(strings.Join(m.notes, " "), -1) {
+		owner := regexp.MustCompile(`^(ALTER FOREIGN DATA WRAPPER ` + wrapper[1] + ` OWNER TO |-- Name: (?:FOREIGN DATA WRAPPER )?` + wrapper[1] + `; Type: (?:FOREIGN DATA WRAPPER|COMMENT); .* Owner: )shop`)
+		for i := range dump {
+			dump[i] = owner.ReplaceAllString(dump[i], "${1}holdfast")
+		}
+	}
+	return dump
 }
 
 func (m *migration) upgrade() {

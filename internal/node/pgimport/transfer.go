@@ -3,6 +3,7 @@
 package pgimport
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -230,6 +231,12 @@ func (t *transfer) finish(ctx context.Context, plan restorePlan) (notes []string
 		if err := syncLargeObjects(ctx, p); err != nil {
 			return nil, err
 		}
+	}
+	// With --quote-all-identifiers, pg_dump does not notice that initdb's comment was removed.
+	uncomment, err := column[string](ctx, p.source, `SELECT 'COMMENT ON SCHEMA public IS NULL' FROM pg_namespace WHERE nspname = 'public' AND oid < 16384
+		AND obj_description(oid, 'pg_namespace') IS NULL`)
+	if err = cmp.Or(err, execAll(ctx, p.target, uncomment...)); err != nil {
+		return nil, err
 	}
 	if err := syncSequences(ctx, p); err != nil {
 		return nil, err
