@@ -65,7 +65,7 @@ func (s *site) check(code int, flags []string, texts ...string) (r pgimport.Repo
 	return r
 }
 
-var fixStatement = regexp.MustCompile(`\b(?:CREATE|ALTER|GRANT) [^;]*?(?:;| on the source)`)
+var fixStatement = regexp.MustCompile(`\b(?:CREATE|ALTER|GRANT|UPDATE) [^;]*?(?:;| on the source)`)
 
 // applyFixes runs the printed statements on the source.
 func (s *site) applyFixes(r pgimport.Report) {

@@ -96,7 +96,8 @@ func isRefusal(err error) bool {
 }
 
 func mismatch(tables []string) error {
-	return &Failure{Mismatched, "the contents of " + shortList(tables) + " differ between the source and the target: abort the import and start again"}
+	return &Failure{Mismatched, "the contents of " + shortList(tables) + " differ between the source and the target: abort the import and start again. " +
+		"If that recurs for a table without a primary key, add one or use --offline"}
 }
 
 func failureOf(err error) *Failure {

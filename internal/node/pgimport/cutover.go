@@ -111,6 +111,9 @@ func (s *session) rehearse(ctx context.Context, pairs []pair, timeout time.Durat
 	if _, err := syncPrivileges(ctx, p); err != nil {
 		return f, err
 	}
+	if err := recheckUndumped(ctx, p); err != nil {
+		return f, err
+	}
 	if rel == nil {
 		return f, nil
 	}

@@ -34,6 +34,9 @@ func isPermanent(err error) bool {
 	if _, rejected := errors.AsType[*statementError](err); rejected || isRefusal(err) {
 		return true
 	}
+	if _, known := errors.AsType[*obstacleError](err); known {
+		return true
+	}
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && e.SeverityUnlocalized == "ERROR" && !hasClass(err, "08", "40", "53300", "53400", "55006", "55P03", "57", "58030", "72")
 }
@@ -127,6 +130,9 @@ func fixExcluded(schema string) string {
 
 // explain finds the fix for an error of the transfer.
 func (t *transfer) explain(ctx context.Context, err error) Obstacle {
+	if e, ok := errors.AsType[*obstacleError](err); ok {
+		return e.Obstacle
+	}
 	o := Obstacle{Problem: describeError(err)}
 	var where, statement string
 	var detailed bool

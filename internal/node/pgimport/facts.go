@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/conninfo"
+	"github.com/holdfast-db/holdfast/internal/postgres/undumped"
 )
 
 // facts is everything that judge needs. Gathering them changes nothing.
@@ -29,6 +30,8 @@ type facts struct {
 	roles             carried
 	libraries         []string
 	passwordsReadable bool
+	undumped          []undumped.Change
+	roleGrants        []undumped.Grant
 
 	self         string
 	target       targetFacts
@@ -44,6 +47,7 @@ type sourceFacts struct {
 	User, Database                                                 string
 	WALLevel, SynchronousNames, SlotCap                            string
 	Standby, OwnsDatabase, CanCreate, MayReplicate, HasRowSecurity bool
+	ConfigReadable                                                 bool
 
 	Unstoppable, RowSecurity, LargeObjectOwners []string
 	Unowned, Unreadable                         map[string]string // owners by table
@@ -108,7 +112,7 @@ const sourceFactsSQL = `SELECT current_setting('server_version_num')::int AS ver
 	ARRAY(SELECT oid::regprocedure FROM pg_proc WHERE proname IN ('pg_terminate_backend', 'pg_logical_emit_message') AND oid < 16384
 		AND 'bytea'::regtype <> ALL (proargtypes) AND NOT has_function_privilege(oid, 'EXECUTE')) AS forbidden,
 	ARRAY(SELECT quote_ident(o.datname) FROM pg_database o WHERE NOT o.datistemplate AND o.datname NOT IN ('postgres', d.datname) ORDER BY 1) AS otherdatabases,
-	` + superuserSessionsSQL + ` AS superusersessions, ` + preparedSQL + ` AS prepared
+	` + superuserSessionsSQL + ` AS superusersessions, ` + preparedSQL + ` AS prepared, ` + configReadableSQL + ` AS configreadable
 FROM pg_database d, pg_roles me WHERE datname = current_database() AND me.rolname = current_user`
 
 type targetFacts struct {
@@ -181,6 +185,12 @@ func (f *facts) readSource(ctx context.Context, src *source, offline bool) (err 
 		return err
 	}
 	if f.libraries, err = readLibraries(ctx, c, f.roles.roles); err != nil {
+		return err
+	}
+	if f.undumped, err = findUndumped(ctx, c); err != nil {
+		return err
+	}
+	if f.roleGrants, err = undumped.RoleGrants(ctx, c, f.target.Major); err != nil {
 		return err
 	}
 	tables, err := listTables(ctx, c, "")
@@ -277,7 +287,7 @@ func readLibraries(ctx context.Context, source *pgx.Conn, roles []role) ([]strin
 		return nil, err
 	}
 	settings, err := column[string](ctx, source, `SELECT unnest(setconfig) FROM pg_db_role_setting s LEFT JOIN pg_roles r ON r.oid = setrole, pg_database d
-		WHERE datname = current_database() AND (setdatabase = d.oid AND setrole = 0 OR setdatabase IN (0, d.oid) AND rolname = ANY ($1::text[]))`, logins)
+		WHERE datname = current_database() AND setdatabase IN (0, d.oid) AND (setrole = 0 OR rolname = ANY ($1::text[]))`, logins)
 	for _, setting := range settings {
 		if items, ok := strings.CutPrefix(setting, "session_preload_libraries="); ok {
 			libraries = append(libraries, splitList(items)...)

@@ -35,10 +35,11 @@ func tryLogins(ctx context.Context, source *pgx.Conn, target server, database st
 	for _, name := range names {
 		logins = append(logins, logincheck.Login{Role: name, Database: database})
 	}
-	config, err := target.config("postgres")
+	config, err := target.config(database) // the settings are stored in its encoding
 	if err != nil {
 		return nil, err
 	}
+	config.RuntimeParams["client_encoding"] = "UTF8"
 	failures, err := logincheck.Check(ctx, config, logins)
 	// The database is closed until the cutover.
 	failures = slices.DeleteFunc(failures, func(f logincheck.Failure) bool { return f.Kind == logincheck.Limit && f.ForDatabase })

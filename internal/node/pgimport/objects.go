@@ -173,7 +173,8 @@ func completeUserMappings(ctx context.Context, p pair) (unreadable []string, err
 const matviewsSQL = `WITH RECURSIVE depth (oid, level, remote) AS (SELECT oid, 0, relkind = 'f' FROM pg_class WHERE relkind IN ('m', 'f')
 	UNION SELECT ev_class, level + 1, remote FROM depth JOIN pg_depend ON refclassid = 'pg_class'::regclass AND refobjid = depth.oid AND classid = 'pg_rewrite'::regclass
 	JOIN pg_rewrite r ON r.oid = objid AND ev_class <> depth.oid WHERE level < 100)
-SELECT ` + relationNameSQL + ` AS name, relispopulated AS populated, pg_get_userbyid(relowner) AS owner, bool_or(remote) AS remote
+SELECT ` + relationNameSQL + ` AS name, relispopulated AS populated, pg_get_userbyid(relowner) AS owner, bool_or(remote) AS remote,
+	bool_or(has_schema_privilege(relowner, n.oid, 'USAGE')) AS visible
 FROM ` + userRelationsSQL + ` JOIN depth ON depth.oid = c.oid
 WHERE relkind = 'm' AND NOT ` + inExtensionSQL + ` GROUP BY 1, 2, 3 ORDER BY max(level), 1`
 
@@ -181,10 +182,11 @@ type matview struct {
 	Name, Owner string
 	Populated   bool
 	Remote      bool // it reads a foreign table
+	Visible     bool // its owner may use its schema
 }
 
 // refreshMatviews recomputes the materialized views, because their rows cannot be written. Each
-// query sees the settings of a session of the view's owner. Without remote, it skips those that
+// query sees the user and the settings of a session of the view's owner. Without remote, it skips those that
 // read another server, whose user mappings may lack their passwords so far.
 func refreshMatviews(ctx context.Context, p pair, remote bool) (skipped []string, err error) {
 	views, err := records[matview](ctx, p.source, matviewsSQL)
@@ -205,6 +207,9 @@ func refreshMatviews(ctx context.Context, p pair, remote bool) (skipped []string
 		sql := "REFRESH MATERIALIZED VIEW " + v.Name
 		if !v.Populated {
 			sql += " WITH NO DATA"
+		}
+		if v.Visible { // REFRESH itself changes only current_user
+			sql = "SET LOCAL SESSION AUTHORIZATION " + ident(v.Owner) + "; " + sql + "; SET LOCAL SESSION AUTHORIZATION DEFAULT"
 		}
 		if err := quietly(ctx, p.target, "", func() error {
 			return execAll(ctx, p.target, "SET LOCAL row_security = on; SET LOCAL synchronous_commit = off; "+settings[v.Owner], sql)

@@ -65,7 +65,9 @@ func judge(spec Spec, f facts) Report {
 		r.judgeTables(spec, f)
 	}
 	r.judgeMembers(spec, f)
+	r.judgeUndumped(f.undumped, f.roles.roles)
 	r.describeRoles(spec, f)
+	r.describeRoleGrants(f.roleGrants, f.roles.roles)
 	r.describeRest(f)
 	return r
 }
@@ -250,7 +252,14 @@ func (r *Report) judgeTables(spec Spec, f facts) {
 				"ALTER TABLE "+t.Name+until+" TRIGGER "+trigger+"; and"+after+" it here after the cutover; or use --offline")
 		}
 	}
-	var late []string
+	var late, ambiguous []string
+	for _, t := range f.routes[replicated] {
+		if !t.HasKey && !t.HasPrimary && t.LooseEquality {
+			ambiguous = append(ambiguous, t.Name)
+		}
+	}
+	r.note("These tables have no key, and types whose equal values can differ, such as 1.0 and 1.00. If two rows differ only in that way, "+
+		"replication may change the wrong one, and the cutover then refuses; a primary key or --offline avoids that", ambiguous)
 	for _, t := range f.routes[copiedAtCutover] {
 		late = append(late, t.Name+" ("+units.Bytes(t.Bytes)+")")
 	}
@@ -335,6 +344,10 @@ func (r *Report) describeRest(f facts) {
 	s := f.source
 	if s.LargeObjects > 0 {
 		r.Notes = append(r.Notes, fmt.Sprintf("The large objects (%d) are compared, and copied if they have changed, while writes are stopped.", s.LargeObjects))
+	}
+	if !s.ConfigReadable {
+		r.Notes = append(r.Notes, "The source's configuration files are unreadable, so a custom setting in them, such as app.tenant, is carried only if the schema or an extension names it. "+
+			"Repeat any other with ALTER DATABASE ... SET on the source.")
 	}
 	r.note("These materialized views are refreshed at the cutover", s.Matviews)
 	if s.Extensions["pg_cron"] != "" {

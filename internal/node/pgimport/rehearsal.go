@@ -75,7 +75,7 @@ func (t *transfer) rehearse(ctx context.Context, r *Report) (err error) {
 		if err != nil {
 			return err
 		}
-		r.note("These settings of the source's server differ from this cluster's, so they become settings of the database", plan.pinned)
+		r.note("These settings of the source's server differ from this cluster's, so they become settings of the database", withoutSecrets(plan.pinned))
 		return plan.apply(ctx, t.pair.target)
 	}
 	if t.before, err = readSchema(ctx, t.pair.source, ""); err != nil {
@@ -97,6 +97,9 @@ func (t *transfer) rehearse(ctx context.Context, r *Report) (err error) {
 			return err
 		}
 	}
+	if err := tryComparison(ctx, t.pair); err != nil {
+		return err
+	}
 	t.setStep("trying the logins")
 	obstacles, err := tryLogins(ctx, t.pair.source, t.target, t.Database)
 	if r.Obstacles = append(r.Obstacles, obstacles...); err != nil {
@@ -109,6 +112,23 @@ func (t *transfer) rehearse(ctx context.Context, r *Report) (err error) {
 	r.Notes = append(r.Notes, "The database is large, so the rehearsal copied only the first rows of each table.")
 	t.setStep("checking foreign keys")
 	return r.findOrphans(ctx, t.pair.source)
+}
+
+// tryComparison runs the cutover's query of each table on both sides, for one row.
+func tryComparison(ctx context.Context, p pair) error {
+	tables, err := listTables(ctx, p.source, "")
+	if err != nil {
+		return err
+	}
+	for _, t := range tables {
+		for _, c := range []*pgx.Conn{p.source, p.target} {
+			_, err := t.checksumOf(ctx, c, t.Columns, "(SELECT * FROM ONLY "+t.Name+" "+t.Filter+" LIMIT 1) sample")
+			if err != nil && sqlState(err) != undefinedTable { // it was created or dropped during the rehearsal
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // createRoles leaves the passwords out of the scratch server.

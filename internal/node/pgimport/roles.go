@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"unicode"
 
 	"github.com/jackc/pgx/v5"
 
@@ -27,6 +28,8 @@ type role struct {
 	Comment    string   // a literal, or NULL
 	Settings   []string // name=value
 	MemberOf   []membership
+
+	encoded []string // settings that only make sense in the encoding of the imported database
 }
 
 type membership struct {
@@ -145,7 +148,27 @@ func readCarriedRoles(ctx context.Context, source *pgx.Conn) (c carried, passwor
 		Self      string
 		Delegates []string
 	}](ctx, source, "SELECT session_user AS self, ARRAY("+delegatesSQL+") AS delegates")
-	return carry(roles, facts.Self, facts.Delegates), passwords, err
+	c = carry(roles, facts.Self, facts.Delegates)
+	if source.PgConn().ParameterStatus("server_encoding") != "UTF8" {
+		for i := range c.roles {
+			c.roles[i].confineEncoded()
+		}
+	}
+	return c, passwords, err
+}
+
+// confineEncoded sets aside the settings that are not ASCII. Postgres stores a role's settings as
+// bytes, which each database reads in its own encoding.
+func (r *role) confineEncoded() {
+	all := r.Settings
+	r.Settings = nil
+	for _, setting := range all {
+		if strings.ContainsFunc(setting, func(c rune) bool { return c > unicode.MaxASCII }) {
+			r.encoded = append(r.encoded, setting)
+		} else {
+			r.Settings = append(r.Settings, setting)
+		}
+	}
 }
 
 // roleStatements is planRoles for a server.

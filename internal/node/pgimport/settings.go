@@ -70,7 +70,7 @@ func settingValue(name, text string) string {
 // resultSettings change what a query returns.
 var resultSettings = []string{"TimeZone", "timezone_abbreviations", "DateStyle", "IntervalStyle", "search_path", "default_text_search_config", "lc_monetary",
 	"lc_numeric", "lc_time", "extra_float_digits", "bytea_output", "xmlbinary", "xmloption", "array_nulls", "transform_null_equals",
-	"standard_conforming_strings", "default_transaction_isolation"}
+	"standard_conforming_strings", "default_transaction_isolation", "backslash_quote", "gin_fuzzy_search_limit", "lo_compat_privileges"}
 
 // ownSettingsSQL undoes sessionSQL for one transaction, where that cannot change how rows are read in.
 const ownSettingsSQL = `SET LOCAL TimeZone TO DEFAULT; SET LOCAL DateStyle TO DEFAULT; SET LOCAL IntervalStyle TO DEFAULT;
@@ -87,12 +87,15 @@ func alterOwnSessions(database string) string {
 	return "ALTER ROLE " + superuser + " IN DATABASE " + ident(database)
 }
 
+// ownScopesSQL selects the rows of pg_db_role_setting that apply to this session.
+const ownScopesSQL = `setrole IN (0, (SELECT oid FROM pg_roles WHERE rolname = session_user))
+	AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))`
+
 // serverDefaults returns the resultSettings of the server, except those that this session's role or database hides.
 func serverDefaults(ctx context.Context, c *pgx.Conn) (map[string]string, error) {
 	return value[map[string]string](ctx, c, `SELECT coalesce(json_object_agg(name, reset_val), '{}') FROM pg_settings WHERE name = ANY ($1::text[]) AND name NOT IN (
 		SELECT split_part(unnest(setconfig), '=', 1) FROM pg_db_role_setting WHERE (setrole, setdatabase) <> (0::oid, 0::oid)
-		AND setrole IN (0, (SELECT oid FROM pg_roles WHERE rolname = session_user))
-		AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database())))`, resultSettings)
+		AND `+ownScopesSQL+`)`, resultSettings)
 }
 
 // changedDefaults returns the source's values that would give other results than the target's.
@@ -126,7 +129,10 @@ func roleSettings(ctx context.Context, source *pgx.Conn, role string) ([]string,
 func actAsSQL(ctx context.Context, source *pgx.Conn, role string) (string, error) {
 	defaults, err1 := serverDefaults(ctx, source)
 	settings, err2 := roleSettings(ctx, source, role)
-	sql := ownSettingsSQL + "; SET LOCAL search_path TO DEFAULT; SELECT NULL"
+	// The target's session can be older than the custom settings of its database.
+	sql := ownSettingsSQL + `; SELECT set_config(name, substr(item, length(name) + 2), true) FROM pg_db_role_setting, unnest(setconfig) item, split_part(item, '=', 1) name
+		WHERE setrole = 0 AND setdatabase = (SELECT oid FROM pg_database WHERE datname = current_database()) AND name LIKE '%.%';
+		SET LOCAL search_path TO DEFAULT; SELECT NULL`
 	for _, setting := range append(changedDefaults(defaults, neutralDefaults), settings...) {
 		if name, text, _ := strings.Cut(setting, "="); name != "default_transaction_isolation" && name != "standard_conforming_strings" {
 			sql += ", pg_catalog.set_config(" + literal(name) + ", " + literal(text) + ", true)"
@@ -142,6 +148,11 @@ var neutralDefaults = map[string]string{"lc_monetary": "C", "lc_numeric": "C", "
 type settingsPlan struct {
 	statements []string
 	pinned     []string // settings of the source's server that become the database's
+}
+
+// closesSource matches the setting with which the cutover, or the user, stops writes.
+func closesSource(setting string) bool {
+	return strings.HasPrefix(setting, "default_transaction_read_only=")
 }
 
 // planSettings needs the roles on the target.
@@ -165,10 +176,14 @@ func planSettings(ctx context.Context, p pair, target server, database string) (
 	known, err6 := readSettingNames(ctx, admin)
 	roles, _, err7 := readRoles(ctx, admin)
 	carried, _, err8 := readCarriedRoles(ctx, p.source)
-	if err := cmp.Or(err1, err2, err3, err4, err5, err6, err7, err8); err != nil {
+	everyone, err9 := column[string](ctx, p.source, "SELECT unnest(setconfig) FROM pg_db_role_setting WHERE setrole = 0 AND setdatabase = 0")
+	custom, err10 := changedCustomSettings(ctx, p.source, admin)
+	if err := cmp.Or(err1, err2, err3, err4, err5, err6, err7, err8, err9, err10); err != nil {
 		return plan, err
 	}
-	plan.pinned = changedDefaults(from, to)
+	// ALTER ROLE ALL ranks between the server and the database, whose own settings follow below.
+	everyone = slices.DeleteFunc(known.filter(everyone), closesSource)
+	plan.pinned = union(slices.Concat(changedDefaults(from, to), custom), everyone)
 	alterDatabase := "ALTER DATABASE " + ident(database)
 	plan.statements = settingStatements(alterDatabase, plan.pinned)
 	existing := map[string]role{}
@@ -179,11 +194,12 @@ func planSettings(ctx context.Context, p pair, target server, database string) (
 		if settings := known.filter(r.Settings); !slices.Equal(settings, existing[r.Name].Settings) {
 			scopes = slices.Insert(scopes, 0, scope{r.Name, settings})
 		}
+		scopes = slices.Insert(scopes, 0, scope{r.Name, r.encoded})
 	}
 	for _, s := range scopes {
 		alter, settings := "ALTER ROLE "+ident(s.Role)+" IN DATABASE "+ident(database), known.filter(s.Settings)
-		if s.Role == "" { // the cutover, or the user, closes the source with this one
-			alter, settings = alterDatabase, slices.DeleteFunc(settings, func(s string) bool { return strings.HasPrefix(s, "default_transaction_read_only=") })
+		if s.Role == "" {
+			alter, settings = alterDatabase, slices.DeleteFunc(settings, closesSource)
 		} else if existing[s.Role].Name == "" {
 			continue
 		}

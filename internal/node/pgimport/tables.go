@@ -33,32 +33,39 @@ const (
 
 // table is a table or leaf partition that holds rows.
 type table struct {
-	Name      string   // quoted
-	Columns   []string // quoted, by name
-	Stored    []string // without generated columns
-	Filter    string   // the WHERE clause of an extension's configuration table
-	Bytes     int64    // set by routeTables, for tables that are copied at the cutover
-	Pages     int64    // the planner's estimates
-	Rows      float64
-	Unlogged  bool
-	Reserved  bool // it belongs to a provider's role, which the import cannot become
-	Extension bool
-	Published bool // by this import
+	Name        string   // quoted
+	Columns     []string // quoted, by name
+	Stored      []string // without generated columns
+	Filter      string   // the WHERE clause of an extension's configuration table
+	Bytes       int64    // set by routeTables, for tables that are copied at the cutover
+	Pages       int64    // the planner's estimates
+	Rows        float64
+	Unlogged    bool
+	Reserved    bool // it belongs to a provider's role, which the import cannot become
+	Extension   bool
+	Published   bool // by this import
+	Expressions bool // in an index
 
-	HasKey       bool // a primary key or index is the replica identity
-	FullIdentity bool
-	HasPrimary   bool
-	GeneratedKey bool              // the replica identity includes a generated column that cannot be replicated
-	Triggers     map[string]string // that would fire for replicated rows: A for always, R for replicas only
+	HasKey        bool // a primary key or index is the replica identity
+	FullIdentity  bool
+	HasPrimary    bool
+	LooseEquality bool              // a column can hold values that are equal but not identical
+	GeneratedKey  bool              // the replica identity includes a generated column that cannot be replicated
+	Triggers      map[string]string // that would fire for replicated rows: A for always, R for replicas only
 }
 
 const tablesSQL = `SELECT ` + relationNameSQL + ` AS name, a.columns, a.stored,
 	coalesce((SELECT extcondition[array_position(extconfig, c.oid)] FROM pg_extension WHERE c.oid = ANY (extconfig)), '') AS filter,
 	relpages AS pages, reltuples AS rows, pg_get_userbyid(relowner) ~ '` + providerRoles + `' AND NOT pg_has_role(relowner, 'USAGE') AS reserved,
+	EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND (indexprs IS NOT NULL OR indpred IS NOT NULL)) AS expressions,
 	relpersistence = 'u' AS unlogged, ` + inExtensionSQL + ` AS extension,
 	EXISTS (SELECT FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid WHERE prrelid = c.oid AND pubname = $1) AS published,
 	k.indkey IS NOT NULL AS haskey, relreplident = 'f' AS fullidentity,
 	EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisprimary AND indimmediate) AS hasprimary,
+	relreplident = 'f' AND EXISTS (SELECT FROM pg_attribute JOIN pg_type y ON y.oid = atttypid LEFT JOIN pg_collation l ON l.oid = attcollation
+		WHERE attrelid = c.oid AND attnum > 0 AND (NOT collisdeterministic OR NOT (typcategory IN ('B', 'D', 'E', 'I', 'V')
+			OR typname IN ('int2', 'int4', 'int8', 'oid', 'money', 'text', 'varchar', 'name', 'uuid', 'bytea')
+			OR typname IN ('numeric', 'bpchar') AND atttypmod >= 0))) AS looseequality,
 	EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attgenerated <> '' AND (attnum = ANY (k.indkey)
 		OR relreplident = 'f' AND (current_setting('server_version_num')::int >= 180000
 			OR attnum IN (SELECT unnest(indkey) FROM pg_index WHERE indrelid = c.oid AND indisprimary)))) AS generatedkey,
@@ -108,7 +115,7 @@ func routeTables(ctx context.Context, c *pgx.Conn, tables []table) (map[route][]
 	for _, t := range tables {
 		comparable := true
 		if t.route(true) != t.route(false) { // DISTINCT needs the same operators as the apply worker
-			err := execAll(ctx, c, "SELECT DISTINCT "+strings.Join(t.Columns, ", ")+" FROM ONLY "+t.Name+" WHERE false")
+			err := execAll(ctx, c, t.preludeSQL()+"SELECT DISTINCT "+strings.Join(t.Columns, ", ")+" FROM ONLY "+t.Name+" WHERE false")
 			if comparable = err == nil; !comparable && !refusedByServer(err) {
 				return nil, err
 			}
@@ -151,14 +158,29 @@ func splitTables(ctx context.Context, p pair, name string) (streamed, others []t
 	return streamed, others, err
 }
 
+// preludeSQL must precede a query of the table, in the same transaction. The planner inlines the
+// functions of its indexes, and those of some extensions, such as earthdistance 1.1, need their schema
+// in the search_path. The session caches the result, so the query itself keeps the fixed search_path.
+func (t table) preludeSQL() string {
+	if !t.Expressions {
+		return ""
+	}
+	return `SELECT set_config('search_path', concat_ws(', ', 'pg_catalog', string_agg(DISTINCT extnamespace::regnamespace::text, ', '), 'pg_temp'), true) FROM pg_extension;
+		SELECT FROM ONLY ` + t.Name + ` LIMIT 0; SET LOCAL search_path = pg_catalog, pg_temp; `
+}
+
 // checksum is the number of rows and the sum of their 64-bit hashes, so their order does not matter.
 func (t table) checksum(ctx context.Context, c *pgx.Conn, columns []string) (string, error) {
-	result, err := c.PgConn().Exec(ctx, `SELECT count(*) || '/' || coalesce(sum(hashtextextended(ROW(`+strings.Join(columns, ", ")+
-		`)::text COLLATE "C", 0)), 0) FROM ONLY `+t.Name+" "+t.Filter).ReadAll()
+	return t.checksumOf(ctx, c, columns, "ONLY "+t.Name+" "+t.Filter)
+}
+
+func (t table) checksumOf(ctx context.Context, c *pgx.Conn, columns []string, rows string) (string, error) {
+	result, err := c.PgConn().Exec(ctx, t.preludeSQL()+`SELECT count(*) || '/' || coalesce(sum(hashtextextended(ROW(`+strings.Join(columns, ", ")+
+		`)::text COLLATE "C", 0)), 0) FROM `+rows).ReadAll()
 	if err != nil {
 		return "", fmt.Errorf("read table %s: %w", pretty(t.Name), err)
 	}
-	return string(result[0].Rows[0][0]), nil
+	return string(result[len(result)-1].Rows[0][0]), nil
 }
 
 // compare reads both sides at the same time.
@@ -233,6 +255,11 @@ func (t table) replace(ctx context.Context, p pair, empty, moreOptions string, l
 		from = fmt.Sprintf("(%s LIMIT %d)", query, limit)
 	} else if t.Extension {
 		from = "(" + query + ")"
+	}
+	if from != into && t.Expressions {
+		if err := execAll(ctx, p.source, t.preludeSQL()); err != nil {
+			return fmt.Errorf("read table %s: %w", pretty(t.Name), err)
+		}
 	}
 	r, w := io.Pipe()
 	var reader errgroup.Group

@@ -79,6 +79,9 @@ func (t *transfer) run(ctx context.Context, snap snapshot) (o outcome, err error
 	if err := t.restore(ctx, plan.before, "--section=pre-data"); err != nil {
 		return o, err
 	}
+	if _, err := syncUndumped(ctx, t.pair); err != nil {
+		return o, err
+	}
 	t.setStep("copying the rows")
 	if err := t.copyRows(ctx, name, tables); err != nil {
 		return o, err
@@ -207,6 +210,11 @@ func (t *transfer) copyRows(ctx context.Context, snapshot string, tables []table
 		if err := errors.Join(useSnapshot(ctx, p.source, snapshot), execAll(ctx, p.target, "SET synchronous_commit = off")); err != nil {
 			return err
 		}
+		if t.sample {
+			if err := execAll(ctx, p.source, sameSampleSQL); err != nil {
+				return err
+			}
+		}
 	}
 	// An extension's tables come first, because the constraints of other tables may look up their rows.
 	for _, extensions := range []bool{true, false} {
@@ -216,7 +224,10 @@ func (t *transfer) copyRows(ctx context.Context, snapshot string, tables []table
 			if t.sample && !x.Extension {
 				limit = x.sampleRows(sampleBytes / int64(len(tables)))
 			}
-			return x.fill(ctx, p, limit)
+			if err := x.fill(ctx, p, limit); err != nil {
+				return err
+			}
+			return x.checkGenerated(ctx, p, limit)
 		}); err != nil {
 			return err
 		}
@@ -268,6 +279,14 @@ func (t *transfer) finish(ctx context.Context, plan restorePlan) (notes []string
 		return nil, err
 	}
 	var r Report
+	if !t.sample {
+		changed, err := changedMatviews(ctx, p)
+		if err != nil {
+			return nil, err
+		}
+		r.note("These materialized views get another number of rows here. Either the source's are out of date, or they depend on the session that "+
+			"refreshes them; then refresh them yourself after the cutover", changed)
+	}
 	r.note("These objects do not exist in this cluster's version, so their privileges are left out", lost)
 	r.note("These materialized views read foreign tables, so they stay empty until the cutover refreshes them", remote)
 	r.note("The options of these user mappings are unreadable; set them here after the first copy", unreadable)

@@ -1,0 +1,58 @@
+package importdb_test
+
+import (
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+// TestBeyondTheDump has what pg_dump leaves out, and what the target computes itself. The
+// application must see the same on both sides, after the printed fixes.
+func TestBeyondTheDump(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	t.Setenv("HOLDFAST_PG_BINDIR", testenv.PostgresMajor(t, 18))
+	s := newSite(t, 14, "app.tenant = '7'", "app.key = 'hush'", "app.unnamed = 'x'", "pg_trgm.similarity_threshold = 0.1", "shared_preload_libraries = pg_stat_statements")
+	s.createImportRole()
+	s.source.admin("postgres", "ALTER ROLE ALL SET app.region = 'eu'", "ALTER ROLE ALL SET work_mem = '7MB'", "ALTER ROLE ALL SET app.rank = 'all'", "ALTER ROLE app CREATEROLE")
+
+	s.create("beyond", readFile(t, "testdata/beyond.sql"))
+	s.onSource("REFRESH MATERIALIZED VIEW mine", "SET app.tenant = 8; REFRESH MATERIALIZED VIEW by_session; RESET app.tenant")
+	const view = `SELECT concat_ws(' ', current_setting('app.region'), current_setting('work_mem'), current_setting('app.rank'), key(), ARRAY(SELECT id FROM tenants),
+		show_limit(), (SELECT count(*) FROM docs WHERE words @@ to_tsquery('english', 'hôtel')), ts_lexize('intdict', '123456789'), nvl(NULL, 2),
+		has_table_privilege('information_schema.tables', 'SELECT'), ARRAY(TABLE mine))`
+	const want = "eu 7MB database hush {1} 0.1 1 {123} 2 f {1}"
+	s.require("the source shows", s.onSource(view), want)
+	s.applyFixes(s.check(4, nil, "pg_catalog.nvl(integer,integer) is in a system schema"))
+	s.applyFixes(s.check(4, nil, "generated column gross of public.invoices"))
+	notes := strings.Join(s.begin().Notes, "\n")
+	for _, text := range []string{"app.key", "app.region", "the changes to function public.unaccent(", "configuration files are unreadable", "avoids that: public.loose.", "cutover: public.by_session (1, was 2)."} {
+		if !strings.Contains(notes, text) || strings.Contains(notes, "hush") {
+			t.Errorf("want %q and no secret in %s", text, notes)
+		}
+	}
+	s.source.admin("beyond", "CREATE FUNCTION pg_catalog.late() RETURNS int LANGUAGE sql AS 'SELECT 1'")
+	s.expect(4, cutover, "pg_catalog.late()")
+	s.source.admin("beyond", "DROP FUNCTION late")
+	s.finish()
+	s.require("the target shows", s.onTarget(view), want)
+	s.Primary().Exec("postgres", strings.Join(regexp.MustCompile(`GRANT [^;]*;`).FindAllString(notes, -1), " "))
+	s.onTarget("ALTER ROLE writer CONNECTION LIMIT 3")
+
+	s.create("large", `SET ROLE app; CREATE FUNCTION tax(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT $1 + 1';
+		CREATE UNLOGGED TABLE ballast (n int PRIMARY KEY, pad text, gross int GENERATED ALWAYS AS (tax(n)) STORED) WITH (fillfactor = 10);
+		INSERT INTO ballast SELECT n, repeat('x', 500) FROM generate_series(40000, 1, -1) n; CREATE INDEX ON ballast (gross)`, "VACUUM ANALYZE")
+	s.check(0, nil, "only the first rows")
+	s.onSource("CREATE OR REPLACE FUNCTION tax(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT $1 + 2'")
+	s.check(4, nil, "generated column gross of public.ballast")
+
+	s.database = "latin"
+	s.source.admin("postgres", "CREATE DATABASE latin OWNER app ENCODING 'LATIN1' TEMPLATE template0", "GRANT postgres TO holdfast_import")
+	s.source.admin("latin", "SET client_encoding = UTF8", `CREATE SCHEMA "Größe" AUTHORIZATION app; ALTER ROLE app IN DATABASE latin SET search_path = "Größe";
+		ALTER DATABASE latin SET app.greeting = 'grüß'; ALTER ROLE app SET app.drink = 'café'`)
+	s.begin("--offline")
+	s.finish()
+	s.require("in LATIN1", s.onTarget("SET client_encoding = UTF8",
+		"SELECT concat_ws(' ', current_schema, current_setting('app.greeting'), current_setting('app.drink'), current_setting('app.unnamed'))"), "Größe grüß café x")
+}
