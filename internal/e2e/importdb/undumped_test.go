@@ -27,7 +27,7 @@ func TestBeyondTheDump(t *testing.T) {
 	s.applyFixes(s.check(4, nil, "pg_catalog.nvl(integer,integer) is in a system schema"))
 	s.applyFixes(s.check(4, nil, "generated column gross of public.invoices"))
 	notes := strings.Join(s.begin().Notes, "\n")
-	for _, text := range []string{"app.key", "app.region", "the changes to function public.unaccent(", "configuration files are unreadable", "avoids that: public.loose.", "cutover: public.by_session (1, was 2)."} {
+	for _, text := range []string{"app.key", "app.region", "before the cutover: public.unaccent(", "configuration files are unreadable", "avoids that: public.loose.", "cutover: public.by_session (1, was 2)."} {
 		if !strings.Contains(notes, text) || strings.Contains(notes, "hush") {
 			t.Errorf("want %q and no secret in %s", text, notes)
 		}

@@ -302,7 +302,11 @@ func (r *Report) describeCopy(ctx context.Context, p pair) error {
 	const extensionsSQL = `SELECT coalesce(json_object_agg(extname, (rolsuper AND NOT EXISTS (SELECT FROM pg_depend JOIN pg_proc p ON classid = p.tableoid AND objid = p.oid
 		JOIN pg_roles o ON o.oid = proowner WHERE refobjid = e.oid AND deptype = 'e' AND NOT o.rolsuper))::text), '{}')
 		FROM pg_extension e JOIN pg_roles r ON r.oid = extowner`
+	// findUndumped cannot see a change in the transaction that created the extension.
+	const functionsSQL = `SELECT coalesce(json_object_agg(format('%s (%s %s)', p.oid::regprocedure, extname, extversion), concat(provolatile, proisstrict, prosecdef, proconfig)), '{}')
+		FROM pg_proc p JOIN pg_depend ON classid = p.tableoid AND objid = p.oid AND deptype = 'e' JOIN pg_extension e ON e.oid = refobjid`
 	for _, x := range []struct{ sql, text string }{
+		{functionsSQL, "These functions of extensions have other attributes here, such as IMMUTABLE; if you altered them, repeat that as " + superuser + " before the cutover"},
 		{extensionsSQL, "These extensions belong to " + superuser + " here; their former owners keep their privileges, but cannot update or drop them"},
 		{ownersSQL, "Only a superuser may own these objects here, so they belong to " + superuser},
 		{columnsSQL, "These tables get their inherited columns first, which changes SELECT * and INSERT without a column list"},

@@ -67,14 +67,14 @@ UNION ALL SELECT 'altered', f.tableoid, f.oid, '' FROM pg_proc f -- or after its
 	JOIN pg_depend p ON (classid, objid, deptype) = (f.tableoid, f.oid, 'e') JOIN pg_extension x ON x.oid = refobjid
 WHERE proacl IS NULL AND f.oid >= 16384 AND age(f.xmin) BETWEEN 0 AND least(age(p.xmin), age(x.xmin)) - 1`
 
-// dictionariesSQL uses that ALTER writes a dictionary's row and not its dependencies. Its statement
-// first removes the options that a stock dictionary can have.
+// dictionariesSQL uses that ALTER writes a dictionary's row and not its dependencies, even in the
+// transaction that created it. Its statement first removes the options that a stock dictionary can have.
 const dictionariesSQL = `SELECT 'text search', d.tableoid, d.oid, format('ALTER TEXT SEARCH DICTIONARY %s.%I (%s)', dictnamespace::regnamespace, dictname,
 	concat_ws(', ', 'stopwords', dictinitoption))
 FROM pg_ts_dict d WHERE CASE WHEN d.oid = 3765 THEN dictinitoption IS NOT NULL ELSE
 	(d.oid < 16384 OR (d.tableoid, d.oid) IN (SELECT class, id FROM members))
 	AND (dictname::text, coalesce(dictinitoption, '')) NOT IN (('unaccent', 'rules = ''unaccent'''), ('intdict', ''), ('xsyn', ''))
-	AND EXISTS (SELECT FROM pg_depend p WHERE (classid, objid) = (d.tableoid, d.oid) AND NOT p.xmin = d.xmin) END`
+	AND EXISTS (SELECT FROM pg_depend p WHERE (classid, objid) = (d.tableoid, d.oid) AND NOT (p.xmin = d.xmin AND p.cmin = d.cmin)) END`
 
 // configurationsSQL knows initdb's mappings: 19 token types, of which the six kinds of word go to
 // the language's stemmer. Languages in other scripts may stem ASCII words as English.
