@@ -91,6 +91,9 @@ func (n *node) takeRole(ctx context.Context, lapses int) error {
 		return err
 	}
 	n.contacted = true
+	if err := n.recoverCatalog(ctx, h); err != nil {
+		return err
+	}
 	if n.disk.present() && n.dir.Role == roleStandby || !n.disk.present() && h.Current != nil {
 		return n.follow(ctx)
 	}
@@ -127,6 +130,8 @@ func (n *node) makeWay(ctx context.Context, err, last error) error {
 	is := func(target error) bool { return errors.Is(err, target) }
 	copied := is(errRunning) && errors.Is(last, errRunning) && n.disk.present() // from a primary's disk
 	switch {
+	case is(errResigned) && is(errStateLost): // the standbys wait for this host
+		return err
 	case is(errResigned):
 		n.reportWaiting(err)
 		n.awaitSuccessor(ctx)

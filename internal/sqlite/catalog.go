@@ -77,6 +77,14 @@ func (s *fileSet) survey(now time.Time) (entries []dbfile.Entry, through time.Ti
 			through = f.through
 		}
 	}
+	if s.fault != nil { // whatever took one database may have taken the others that are gone
+		for _, e := range s.saved {
+			if s.members[e.Name] == nil {
+				entries = append(entries, e)
+			}
+		}
+		slices.SortFunc(entries, func(a, b dbfile.Entry) int { return cmp.Compare(a.Name, b.Name) })
+	}
 	return entries, through, idle
 }
 
@@ -90,7 +98,8 @@ func (s *fileSet) record() {
 	s.update(func() {
 		entries, through, idle = s.survey(now)
 		changed = s.savedAt.IsZero() || !slices.Equal(entries, s.saved)
-		due = changed && !through.IsZero() && s.fault == nil && (stopping || now.Sub(s.savedAt) >= min(m.p.Interval/2, time.Second))
+		readable := s.fault == nil || errors.Is(s.fault, dbfile.ErrReplaced)
+		due = changed && !through.IsZero() && readable && (stopping || now.Sub(s.savedAt) >= min(m.p.Interval/2, time.Second))
 	})
 	var err error
 	if due {

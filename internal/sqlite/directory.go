@@ -187,6 +187,22 @@ func (d directoryDisk) admitMembers(ctx context.Context, catalog evidence) error
 	return err
 }
 
+// recoverCatalog restores the catalog of a primary that has lost only that, so that admit can judge
+// its databases. They may have commits that the bucket lacks.
+func (n *node) recoverCatalog(ctx context.Context, h replica.History) error {
+	if n.root == "" || exists(n.Path) || n.dir.Role != rolePrimary || h.Current == nil || h.Current.Node != n.dir.Node || len(n.databases()) == 0 {
+		return nil
+	}
+	p, err := n.replica.Resolve(ctx, h.Current, time.Time{})
+	if errors.Is(err, replica.ErrEmpty) || errors.Is(err, replica.ErrDamaged) {
+		return nil
+	}
+	if err = cmp.Or(err, removeJournals(n.Path)); err != nil {
+		return err
+	}
+	return n.withRestored(ctx, p, n.install)
+}
+
 // admitMember applies admit to one file. It returns errStale for one that only lost the end of its WAL.
 func (n *node) admitMember(ctx context.Context, entry dbfile.Entry, catalog evidence) error {
 	e := evidence{current: streamOf(catalog.marker.Database, entry.Name, entry.Stream), uploaded: entry.WAL, node: n.dir.Node}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -36,6 +37,7 @@ type fileSet struct {
 
 	scanning           sync.Mutex
 	nested             []string // the candidates in subdirectories
+	strays             map[string]error
 	nextScan, nextWalk time.Time
 
 	mu      sync.Mutex
@@ -127,7 +129,7 @@ func (s *fileSet) scan(ctx context.Context, kind scanKind) {
 		return
 	}
 	if kind != scanRoutine || began.After(s.nextWalk) { // a large tree takes a fiftieth of the time
-		s.nested = slices.DeleteFunc(candidates(root, true), func(name string) bool { return !strings.Contains(name, "/") })
+		s.nested, s.strays = searchTree(root)
 		s.nextWalk = time.Now().Add(50 * time.Since(began))
 	}
 	names, known := slices.Concat(candidates(root, false), s.nested), map[string]dbfile.Entry{}
@@ -141,13 +143,20 @@ func (s *fileSet) scan(ctx context.Context, kind scanKind) {
 	var starts sync.WaitGroup
 	var seen []os.FileInfo
 	members, waiting := s.list(), map[string]waitingFile{}
-	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
+	names = slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(names))), func(name string) bool { return s.strays[name] != nil })
+	for _, name := range slices.Concat(names, slices.Sorted(maps.Keys(s.strays))) { // a stray may be another name of a database
 		info, found, err := s.examine(name, members)
+		if stray := s.strays[name]; stray != nil {
+			found, err = found || errors.Is(stray, errUnlisted), stray
+		}
 		if !found && (known[name].Name == "" || info == nil) || slices.ContainsFunc(seen, func(other os.FileInfo) bool { return os.SameFile(info, other) }) {
 			continue
 		}
 		if seen = append(seen, info); len(members)+len(seen) > maxMembers {
 			err = fmt.Errorf("a directory can have %d databases", maxMembers)
+		}
+		if err != nil && before[name].cause == nil && !errors.Is(err, dbfile.ErrIncomplete) {
+			s.monitor.p.Log.Warn("cannot replicate a database", "file", name, "error", err)
 		}
 		file := waitingFile{cmp.Or(before[name].since, began), cmp.Or(err, before[name].cause, errors.New("it is being opened"))}
 		if s.update(func() { s.waiting[name], waiting[name] = file, file }); err == nil {
@@ -197,6 +206,8 @@ func (s *fileSet) adopt(ctx context.Context, name string, known dbfile.Entry, ki
 func (s *fileSet) checkMembers(kind scanKind) {
 	var missing []*member
 	var fault error
+	var failed bool // then no missing file counts as deleted
+	s.update(func() { failed = s.fault != nil })
 	members := s.list()
 	for _, f := range members {
 		_, err := f.db.WAL()
@@ -214,15 +225,31 @@ func (s *fileSet) checkMembers(kind scanKind) {
 		_, err := f.db.WAL()
 		if len(missing) == len(members) { // no application deletes all that it has
 			fault = err
-		} else if fault == nil && (kind == scanLast || time.Since(f.lost) > deleteAfter) {
+		} else if name := s.reopenedAs(f); name != "" {
+			fault = fmt.Errorf("%s was renamed to %s and opened without its WAL, so it counts as %w", f.Path, name, dbfile.ErrReplaced)
+			s.update(func() { s.fault = fault })
+		} else if fault == nil && !failed && (kind == scanLast || time.Since(f.lost) > deleteAfter) {
 			if f.halt(); f.db.Shared() {
-				s.update(func() { s.fault = err })
+				s.update(func() { s.fault, failed = err, true })
 			} else {
 				s.drop(f)
 			}
 		}
 	}
 	s.update(func() { s.misplaced = fault })
+}
+
+// reopenedAs returns the new name of a member's file, if a program has opened it there. That program
+// misses the commits in the WAL under the old name, and its own cannot be replicated.
+func (s *fileSet) reopenedAs(f *member) string {
+	root := s.monitor.p.root
+	for _, name := range slices.Concat(candidates(root, false), s.nested) {
+		path := filepath.Join(root, name)
+		if info, err := os.Lstat(path); err == nil && name != f.name && f.db.Is(info) && exists(path+"-wal") {
+			return name
+		}
+	}
+	return ""
 }
 
 func (s *fileSet) drop(f *member) {
@@ -273,7 +300,11 @@ func (s *fileSet) inPlace() (err error) {
 func (s *fileSet) check(bucketWorks bool) error {
 	worst := s.inPlace()
 	for _, f := range s.list() {
-		if err := cmp.Or(mayWrite(f.Path), f.current.Load().uploadFault(bucketWorks)); faultOf(err) > faultOf(worst) {
+		var lost error
+		if !f.dir.inPlace() {
+			lost = fmt.Errorf("%s %w", f.dir.path(""), errStateLost)
+		}
+		if err := cmp.Or(lost, mayWrite(f.Path), f.current.Load().uploadFault(bucketWorks)); faultOf(err) > faultOf(worst) {
 			worst = err
 		}
 	}
@@ -295,6 +326,48 @@ func (s *fileSet) finish(ctx context.Context) (err error) {
 		}
 	})
 	return cmp.Or(s.inPlace(), err)
+}
+
+// salvage uploads the last commits of the intact databases after another one was lost.
+// The catalog keeps that one at its last upload, so the directory's lag does not fall.
+func (s *fileSet) salvage(ctx context.Context, patience time.Duration) error {
+	if s == nil {
+		return nil
+	}
+	s.scan(ctx, scanLast)
+	intact := slices.DeleteFunc(s.list(), func(f *member) bool {
+		f.db.CheckOverwritten()
+		_, err := f.db.WAL()
+		return err != nil
+	})
+	for _, f := range intact {
+		_ = f.finish() // without the mark, its commits are uploaded all the same
+	}
+	for began := time.Now(); wait.Sleep(ctx, 10*time.Millisecond); {
+		if s.uploaded(intact, began) {
+			return nil
+		}
+		if _, moved := s.monitor.replicatedThrough(); time.Since(later(began, moved)) > patience {
+			break
+		}
+	}
+	return fmt.Errorf("the upload of the intact databases made no progress for %s", patience)
+}
+
+// uploaded reports whether the catalog in the bucket names every commit that members made before a time.
+func (s *fileSet) uploaded(members []*member, before time.Time) (done bool) {
+	for _, f := range members {
+		if through, _ := f.current.Load().replicatedThrough(); through.Before(before) {
+			return false
+		}
+	}
+	var catalog time.Time
+	s.monitor.update(func() { catalog = s.monitor.tracker.through })
+	s.update(func() {
+		entries, _, _ := s.survey(time.Now())
+		done = slices.Equal(entries, s.saved) && !s.savedAt.IsZero() && catalog.After(s.savedAt)
+	})
+	return done
 }
 
 // audit fails if a file of any stream is missing or damaged.

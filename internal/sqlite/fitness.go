@@ -23,6 +23,8 @@ const (
 	probeLimit    = 30 * time.Second // a disk that is only busy answers sooner
 	reserveFile   = "reserve"
 	reserveSize   = 32 << 20
+	reserveDir    = "reserve-inodes"
+	reserveInodes = 256
 	slowestUpload = 64 << 10        // bytes per second
 	resignFlush   = 2 * time.Second // without progress of the last upload
 )
@@ -81,6 +83,9 @@ func (m *monitor) check() error {
 		}
 		bucketWorks = m.beatErr == nil && m.claimErr == nil && time.Since(m.announced) < 2*m.timing.heartbeat
 	})
+	if m.files != nil && !exists(m.p.Path) && m.files.inPlace() == nil { // the bucket has the catalog, and the databases are intact
+		lost = fmt.Errorf("%s %w", m.p.Path, errStateLost)
+	}
 	faults := []error{lost, m.p.disk.writable(), mayWrite(m.p.Path), m.uploadFault(bucketWorks), m.files.check(bucketWorks)}
 	return slices.MaxFunc(faults, func(a, b error) int { return cmp.Compare(faultOf(a), faultOf(b)) })
 }
@@ -121,7 +126,7 @@ func fileSize(path string) int64 {
 }
 
 func mayWrite(path string) error {
-	for _, p := range []string{path, filepath.Dir(path)} {
+	for _, p := range []string{path, path + "-wal", path + "-shm", filepath.Dir(path)} {
 		if err := unix.Access(p, unix.R_OK|unix.W_OK); err != nil && !errors.Is(err, unix.ENOENT) {
 			return fmt.Errorf("cannot write to %s: %w", p, err)
 		}
@@ -212,4 +217,18 @@ func (d *stateDir) reserve() {
 	}
 }
 
-func (d *stateDir) releaseReserve() { _ = os.Remove(d.path(reserveFile)) }
+// reserveInodes does the same for a disk that runs out of files: each database of a directory needs some.
+func (d *stateDir) reserveInodes() {
+	var disk unix.Statfs_t
+	if unix.Statfs(d.path(""), &disk) != nil || os.Mkdir(d.path(reserveDir), 0o700) != nil {
+		return
+	}
+	for i := range min(disk.Ffree/8, reserveInodes) {
+		_ = os.WriteFile(d.path(fmt.Sprint(reserveDir, "/", i)), nil, 0o600)
+	}
+}
+
+func (d *stateDir) releaseReserve() {
+	_ = os.Remove(d.path(reserveFile))
+	_ = os.RemoveAll(d.path(reserveDir))
+}

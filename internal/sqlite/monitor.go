@@ -174,6 +174,7 @@ func (m *monitor) sample() {
 	var wal dbfile.WALPosition
 	wal, m.walErr = m.p.db.WAL()
 	m.tracker.observe(wal, now)
+	m.usage.observeWriter(m.p.db.Writer(), wal, now)
 	m.usage.observe(wal, now)
 }
 

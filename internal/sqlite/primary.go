@@ -184,7 +184,9 @@ func (p *primary) begin(ctx context.Context, t tenure) error {
 // prepareEpoch readies the file and the state directory for a new epoch.
 func (p *primary) prepareEpoch(e *replica.Epoch, txid uint64) error {
 	if p.automatic && p.parent == nil {
-		p.dir.reserve()
+		if p.dir.reserve(); p.root != "" {
+			p.dir.reserveInodes()
+		}
 	}
 	if txid > 0 {
 		p.dir.removeInspections(e.Number)

@@ -49,10 +49,7 @@ func (p *primary) shutDown(why ending) error {
 	p.app.stop(p.lease, grace)
 	p.lease.end()
 	p.dir.releaseReserve()
-	err := p.writer.inPlace()
-	if err == nil {
-		err = p.writer.flush(patience)
-	}
+	err := p.writer.flush(patience)
 	m := p.monitor
 	m.stop()
 	if err != nil {
@@ -104,9 +101,14 @@ func (p *primary) writeLastHeartbeat(e *replica.Epoch, beat replica.Heartbeat) (
 func (p *primary) flush(patience time.Duration) error {
 	ctx, cancel := context.WithTimeout(context.Background(), flushLimit)
 	defer cancel()
-	marked := cmp.Or(p.monitor.files.finish(ctx), p.markEnd())
-	if errors.Is(marked, dbfile.ErrReplaced) {
+	marked := p.writer.inPlace()
+	if marked == nil {
+		marked = cmp.Or(p.monitor.files.finish(ctx), p.markEnd())
+	} else if _, err := p.db.WAL(); err != nil || !errors.Is(marked, dbfile.ErrReplaced) {
 		return marked
+	}
+	if errors.Is(marked, dbfile.ErrReplaced) {
+		return errors.Join(marked, p.monitor.files.salvage(ctx, patience))
 	}
 	for began := time.Now(); ctx.Err() == nil; {
 		m := p.monitor

@@ -18,6 +18,10 @@ const (
 	walKept        = 32 << 20 // of a file that has grown
 
 	exclusiveMemory = time.Minute // the application may connect only now and then
+
+	// No other commit succeeds while one transaction has the write lock. It may be a migration, so it is never ended.
+	idleWriterAfter = 10 * time.Second // if it writes nothing
+	busyWriterAfter = time.Minute
 )
 
 // usage notices the ways in which an application works against replication. It is pure.
@@ -28,6 +32,19 @@ type usage struct {
 
 	suspect, locker int // process IDs
 	locked          time.Time
+
+	writer         dbfile.Transaction
+	begun, written time.Time // when it was first seen, and last seen to write
+}
+
+// observeWriter must precede observe, which records the last commit.
+func (u *usage) observeWriter(t dbfile.Transaction, wal dbfile.WALPosition, now time.Time) {
+	if !u.writer.Open || t.PID != u.writer.PID || wal != u.last {
+		u.begun, u.written = now, now
+	} else if !t.Written.Equal(u.writer.Written) {
+		u.written = now
+	}
+	u.writer = t
 }
 
 func (u *usage) observe(wal dbfile.WALPosition, now time.Time) {
@@ -53,6 +70,13 @@ func (u *usage) observeLocker(pid int, now time.Time) {
 func (u *usage) raise(h *Health, now time.Time) {
 	if !u.large.IsZero() && now.Sub(u.large) > walAlarmAfter {
 		h.raise(replica.AlarmWAL, fmt.Errorf("the WAL has grown to %d pages, because a transaction blocks checkpoints: end the long read transaction", u.last.Frames))
+	}
+	if u.writer.Open && (now.Sub(u.written) > idleWriterAfter || now.Sub(u.begun) > busyWriterAfter) {
+		holder := "a process"
+		if u.writer.PID > 0 {
+			holder = fmt.Sprint("process ", u.writer.PID)
+		}
+		h.raise(replica.AlarmWriteLock, fmt.Errorf("%s has held the write lock for %s, so no other commit succeeds: end its transaction unless it is meant to take that long", holder, now.Sub(u.begun).Round(time.Second)))
 	}
 	if u.locker != 0 && now.Sub(u.locked) < exclusiveMemory {
 		h.raise(replica.AlarmExclusive, fmt.Errorf(`process %d gets "database is locked": %s`, u.locker, exclusiveHint))

@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -18,6 +19,7 @@ import (
 // Offsets in the WAL index.
 const (
 	indexBackfill  = 96
+	writeLock      = 120
 	checkpointLock = 121
 	indexAttempted = 128
 	indexSize      = 136
@@ -81,6 +83,28 @@ func (d *DB) checkpointState() (s checkpointState, idle bool) {
 func lockedByOther(f *os.File, offset int64) bool {
 	probe := unix.Flock_t{Type: unix.F_WRLCK, Start: offset, Len: 1}
 	return unix.FcntlFlock(f.Fd(), unix.F_GETLK, &probe) != nil || probe.Type != unix.F_UNLCK
+}
+
+// Transaction describes the write transaction of another process. The zero value means that there is none.
+type Transaction struct {
+	Open    bool
+	PID     int       // 0 or less if the kernel does not say
+	Written time.Time // when the WAL file last changed
+}
+
+// Writer returns the transaction that has the write lock. It takes no lock itself.
+func (d *DB) Writer() Transaction {
+	d.indexMu.Lock()
+	defer d.indexMu.Unlock()
+	probe := unix.Flock_t{Type: unix.F_WRLCK, Start: writeLock, Len: 1}
+	if d.index == nil || unix.FcntlFlock(d.index.Fd(), unix.F_GETLK, &probe) != nil || probe.Type == unix.F_UNLCK {
+		return Transaction{}
+	}
+	t := Transaction{Open: true, PID: int(probe.Pid)}
+	if info, err := os.Stat(d.path + "-wal"); err == nil {
+		t.Written = info.ModTime()
+	}
+	return t
 }
 
 // ExclusiveLocker returns a process that is trying to use locking_mode=EXCLUSIVE, or 0. Such a connection

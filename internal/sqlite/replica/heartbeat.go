@@ -48,6 +48,7 @@ const (
 	AlarmUnwritable   = "cannot_write"
 	AlarmFailover     = "failover_not_ready"
 	AlarmExclusive    = "exclusive_locking"
+	AlarmWriteLock    = "write_locked"
 	AlarmWAL          = "wal_growing"
 )
 

@@ -1,0 +1,87 @@
+package sqlite
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+func TestTroubleWithOneFileCostsTheOthersNothing(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	for name, fault := range map[string]func(a *host) error{
+		"replaced": func(a *host) error {
+			return os.Rename(a.beside("other.tmp").insert("new").db, a.beside("other.db").db)
+		},
+		"renamed and reopened": func(a *host) error {
+			renamed := a.beside("renamed.db")
+			err := os.Rename(a.beside("other.db").db, renamed.db)
+			db := renamed.open("rw")
+			a.Cleanup(func() { _ = db.Close() })
+			_, writeErr := db.ExecContext(a.Context(), "CREATE TABLE later (x)")
+			return errors.Join(err, writeErr)
+		},
+		"state deleted":   func(a *host) error { return os.Rename(a.beside(".holdfast").db, a.beside("../trash").db) },
+		"catalog deleted": func(a *host) error { return os.Remove(a.beside(".holdfast/catalog.db").db) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := onDirectory(t).fleet("app.db", "cache.db")
+			hosts := f.start(2)
+			a := hosts[0]
+			a.beside("other.db").insert("other")
+			hosts[1].beside("other.db").receives("other")
+			f.check(fault(a))
+			a.logged("handover incomplete")
+			before := f.commits()
+			f.commit()
+			f.ready()
+			for _, h := range hosts {
+				if h.isPrimary() {
+					f.holds(h, before)
+					h.beside("other.db").has("other ")
+					return
+				}
+			}
+			t.Error("no primary")
+		})
+	}
+}
+
+func TestDatabaseOutOfReachIsAnAlarm(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := onDirectory(t)
+	a, volume := s.host().insert("a"), s.host().insert("v")
+	dir := filepath.Dir(a.db)
+	s.check(os.Symlink(".", a.beside("self").db))
+	a.start("replicate", dir, s.url).healthy()
+
+	s.check(os.Symlink(filepath.Dir(volume.db), a.beside("tenants").db))
+	a.answers("/health", 503, "tenants/app.db is not replicated")
+	s.check(os.Remove(a.beside("tenants").db))
+	a.healthy()
+
+	s.check(os.Mkdir(a.beside("tenants").db, 0o700))
+	db := a.beside("tenants/data").insert("d").open("rw")
+	defer func() { _ = db.Close() }()
+	_, err := db.ExecContext(t.Context(), "PRAGMA journal_mode=WAL; CREATE TABLE u (x)")
+	s.check(err)
+	a.answers("/health", 503, "tenants/data is not replicated")
+}
+
+func TestForgottenWriteLock(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	a := onDirectory(t).host().insert("a").replicate("--exec", "sleep 100").healthy()
+	db := a.open("rw")
+	defer func() { _ = db.Close() }()
+	_, err := db.ExecContext(t.Context(), "BEGIN IMMEDIATE; INSERT INTO t (value) VALUES ('slow')")
+	a.check(err)
+	a.answers("/health", 503, "write_locked").run(3, "has held the write lock", "status", a.url)
+	_, err = db.ExecContext(t.Context(), "COMMIT")
+	a.check(err)
+	if a.healthy(); strings.Count(a.output(), "application started") != 1 {
+		t.Error("the application was restarted")
+	}
+}
