@@ -323,7 +323,8 @@ func (m *monitor) healthAt(now time.Time) Health {
 		ready: m.audited && !m.tracker.through.IsZero(), writable: m.state == replica.Running && m.p.lease.Err() == nil && m.unwritable == nil,
 	}
 	timeout := replica.Heartbeat{Period: m.timing.heartbeat.Seconds()}.Timeout()
-	if silence := max(now.Sub(m.confirmed), now.Sub(m.announced)); silence > timeout && m.state == replica.Running && m.p.parent == nil {
+	expected := m.state == replica.Running || m.claimErr != nil || m.beatErr != nil // the heartbeats of a stopping primary end
+	if silence := max(now.Sub(m.confirmed), now.Sub(m.announced)); silence > timeout && expected && m.p.parent == nil {
 		h.raise(replica.AlarmBucket, cmp.Or(m.claimErr, m.beatErr, errors.New("the bucket does not answer")))
 	}
 	if m.unwritable != nil {

@@ -126,6 +126,9 @@ func (m *monitor) gatherPromises(ctx context.Context) {
 			}
 			jobs.Go(func() {
 				err := m.askPromise(ctx, host.Report, asked)
+				if err != nil && host.Role == replica.RoleStopped {
+					m.p.keeper.Forget(host.Member())
+				}
 				m.update(func() {
 					if err != nil && host.Fresh && !failing[host.Node] && ctx.Err() == nil {
 						m.p.Log.Warn("no promise", "host", host.Host, "address", host.Address, "error", err)

@@ -6,7 +6,10 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -83,5 +86,21 @@ func TestForgottenWriteLock(t *testing.T) {
 	a.check(err)
 	if a.healthy(); strings.Count(a.output(), "application started") != 1 {
 		t.Error("the application was restarted")
+	}
+}
+
+func TestTroubleWithTheBucketAfterAStandbyHasStopped(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.Start).fleet("app.db")
+	f.promises = true
+	hosts := f.start(3)
+	a := hosts[0]
+	rosters := func() int { return strings.Count(a.output(), "hosts that promise") }
+	before := rosters()
+	hosts[2].stop()
+	f.await("a roster without the host", func() bool { return rosters() > before })
+	f.outage(failover.MinLease+time.Second, func() {})
+	if f.commit(); strings.Count(a.output(), "application started") != 1 || !a.isPrimary() {
+		t.Error("the application was disturbed")
 	}
 }

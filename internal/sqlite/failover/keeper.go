@@ -130,6 +130,9 @@ func (k *Keeper) Roster() (hosts []string) {
 	return hosts
 }
 
+// Forget records that a host has stopped, and promises no more.
+func (k *Keeper) Forget(host string) { k.update(func() { k.roster.Forget(host) }) }
+
 // UpdateRoster stores the hosts that promise, if they have changed. It reports whether it did.
 func (k *Keeper) UpdateRoster(ctx context.Context) bool {
 	var hosts []string

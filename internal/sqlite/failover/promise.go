@@ -75,6 +75,9 @@ func (r *Roster) Wanted(now Instant, lease time.Duration) (hosts []string) {
 	return hosts
 }
 
+// Forget keeps a host that has stopped out of the next roster. Its promise is required until that one is confirmed.
+func (r *Roster) Forget(host string) { delete(r.promised, host) }
+
 // Announce must come before hosts are written as the newest roster.
 func (r *Roster) Announce(hosts []string) {
 	r.required = slices.Compact(slices.Sorted(slices.Values(slices.Concat(r.required, hosts))))

@@ -165,7 +165,10 @@ func Assess(e *Epoch, beat Heartbeat, others []Sighting) (r Readiness) {
 		if !s.Fresh && s.Role != RoleStopped || s.Role == RolePrimary {
 			h.Role = "unknown"
 		}
-		h.Promises = s.Fresh && beat.Promises != nil && slices.Contains(beat.Promises.Roster, s.Member())
+		listed := beat.Promises != nil && slices.Contains(beat.Promises.Roster, s.Member())
+		if h.Promises = s.Fresh && listed; listed && !s.Fresh {
+			h.Reason += ", so for now a bucket outage would stop the application"
+		}
 		h.Ready = h.Reason == ""
 		r.Hosts, r.Ready, r.Alarm = append(r.Hosts, h), r.Ready || h.Ready, r.Alarm || s.Automatic && beat.Automatic
 		reasons = append(reasons, s.Host+": "+h.Reason)
