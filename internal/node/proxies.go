@@ -133,13 +133,14 @@ func (l *proxyLink) Update() api.ProxyUpdate {
 	if u.Open = u.Primary == l.c.Node && acceptsWrites(v); !u.Open {
 		return u
 	}
-	u.ServerRoots, u.ReplayLag = l.inst.ServerRoots(), map[string]int64{}
+	u.ServerRoots, u.ReplayLag, u.Replayed = l.inst.ServerRoots(), map[string]int64{}, map[string]uint64{}
 	for _, n := range v.ClusterState.Nodes {
 		hb := l.obs.heard(n.ID)
 		if n.Witness || hb.Replayed == 0 || time.Since(hb.at) > 2*l.timing.Suspect {
 			continue
 		}
 		u.ReplayLag[string(n.ID)] = max(int64(v.pg.End)-int64(hb.Replayed), 0)
+		u.Replayed[string(n.ID)] = uint64(hb.Replayed)
 		if hb.Healthy && !hb.Leading && !hb.NotStreaming && !hb.Draining && !n.Fenced && !n.Leaving && hb.Timeline == v.ClusterState.Timeline {
 			u.Streaming = append(u.Streaming, string(n.ID))
 		}

@@ -99,6 +99,7 @@ func (p *proxy) report() api.ProxyReport {
 func (p *proxy) monitor(ctx context.Context) {
 	var lagging, dead map[string]int
 	for problems := 0; wait.Sleep(ctx, monitorInterval); {
+		p.router.checkLag()
 		s := p.router.state()
 		p.probePrimary(ctx, s.top)
 		if problem := p.unhealthy(s); problem == "" {
@@ -115,7 +116,7 @@ func (p *proxy) monitor(ctx context.Context) {
 				nextDead[node] = dead[node] + 1
 			}
 			if nextLagging[node] >= lagChecks {
-				p.router.resetReaders(node, node+" lags more than max_lag, or its lag is unknown")
+				p.router.resetReaders(node, node+" lags more than max_lag or has stopped replaying, or its lag is unknown")
 			} else if nextDead[node] >= deadChecks {
 				p.router.resetReaders(node, node+" is unreachable")
 			}

@@ -146,6 +146,13 @@ func (r *router) resetLocked(reason string, match func(*session) bool) {
 	}
 }
 
+// checkLag is called once per monitorInterval.
+func (r *router) checkLag() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.top = r.top.checked()
+}
+
 // resetReaders resets the read port's sessions on a standby.
 func (r *router) resetReaders(node, reason string) {
 	r.mu.Lock()

@@ -26,6 +26,8 @@ type topology struct {
 	drain     uint64
 	lag       map[string]int64
 	streaming []string
+	replayed  map[string]uint64
+	stalls    map[string]stall
 	roots     []byte
 	rejects   string // see api.ProxyUpdate.Rejects
 }
@@ -74,6 +76,7 @@ func (t topology) apply(from cluster.Identity, u api.ProxyUpdate) (topology, err
 	t.trusting, t.refusing = with(t.trusting, string(from.Name), u.TrustsLocal), with(t.refusing, string(from.Name), u.Full || u.Rejects != "")
 	if isPrimary {
 		t.open, t.drain, t.lag, t.streaming, t.roots, t.rejects = u.Open, u.Drain, u.ReplayLag, u.Streaming, u.ServerRoots, u.Rejects
+		t.replayed = u.Replayed
 	}
 	return t, nil
 }
@@ -88,11 +91,37 @@ func with(set map[string]bool, node string, on bool) map[string]bool {
 }
 
 // stale reports whether a node's readers may be missing more than maxLag of what the primary accepts.
-// An unknown lag counts, and so does any lag of a standby that has stopped streaming.
+// An unknown lag counts, and so does any lag of a standby that has stopped streaming or replaying.
 func (t *topology) stale(node string, maxLag int64) bool {
 	lag, known := t.lag[node]
-	return t.open && node != t.primary && (!known || lag > maxLag || lag > 0 && !slices.Contains(t.streaming, node))
+	return t.open && node != t.primary && (!known || lag > maxLag || t.stalled(node) || lag > 0 && !slices.Contains(t.streaming, node))
 }
+
+// stallChecks is how many checks in a row must find a standby behind, and at the same LSN.
+const stallChecks = 5
+
+// stall is how far a standby had replayed at the last check, and for how many checks it has been behind there.
+type stall struct {
+	replayed uint64
+	checks   int
+}
+
+// checked returns the topology after one of the periodic looks at the standbys' replay.
+func (t topology) checked() topology {
+	next := map[string]stall{}
+	for node, replayed := range t.replayed {
+		if last := t.stalls[node]; t.lag[node] > 0 && replayed == last.replayed {
+			next[node] = stall{replayed, last.checks + 1}
+		} else {
+			next[node] = stall{replayed: replayed}
+		}
+	}
+	t.stalls = next
+	return t
+}
+
+// stalled reports whether a standby is behind and replays nothing, however little WAL that is.
+func (t *topology) stalled(node string) bool { return t.stalls[node].checks >= stallChecks }
 
 // lost returns the topology without what only a connected agent can vouch for. The primary stays
 // open: its Postgres outlives the agent, and cannot acknowledge a commit once it is deposed.
@@ -122,7 +151,7 @@ func (t *topology) standby(current, seed string, maxLag int64, avoid func(node s
 	var bestScore uint64
 	for _, h := range t.members.Hosts {
 		node := string(h.Name)
-		if lag, known := t.lag[node]; !known || lag > maxLag || !slices.Contains(t.streaming, node) || avoid(node) {
+		if lag, known := t.lag[node]; !known || lag > maxLag || t.stalled(node) || !slices.Contains(t.streaming, node) || avoid(node) {
 			continue
 		}
 		if node == current {

@@ -109,3 +109,23 @@ func TestUnknownLagIsStale(t *testing.T) {
 		t.Error("a standby is stale although nobody accepts writes")
 	}
 }
+
+func TestReadPortLeavesAStandbyThatReplaysNothing(t *testing.T) {
+	top := topology{members: membersOf(1, "a", "b", "c"), primary: "a", open: true, streaming: []string{"b", "c"}}
+	never := func(string) bool { return false }
+	for i := range int64(4 * stallChecks) {
+		top.lag = map[string]int64{"b": 100 + i/2, "c": 500 + i} // c is further behind, but replays
+		top.replayed = map[string]uint64{"b": 7, "c": uint64(7 + i)}
+		top = top.checked()
+		want := "b"
+		if i >= stallChecks {
+			want = "c"
+		}
+		if got := top.standby("b", "", 1000, never); got != want || top.stale("b", 1000) != (want == "c") || top.stale("c", 1000) {
+			t.Fatalf("check %d: chose %q, %+v", i, got, top.stalls)
+		}
+	}
+	if top.lag["b"] = 0; top.checked().stalls["b"].checks != 0 {
+		t.Error("a standby that has caught up is still avoided")
+	}
+}

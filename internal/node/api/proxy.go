@@ -110,12 +110,13 @@ type ProxyUpdate struct {
 	Proxies []Proxy `json:"proxies,omitempty"`
 
 	// Only the primary sends the rest.
-	Open        bool             `json:"open,omitempty"`         // it accepts writes
-	Drain       uint64           `json:"drain,omitempty"`        // not 0 before and during a planned stop
-	ReplayLag   map[string]int64 `json:"replay_lag,omitempty"`   // bytes, by standby; absent if unknown
-	Streaming   []string         `json:"streaming,omitempty"`    // standbys that can take new sessions
-	ServerRoots []byte           `json:"server_roots,omitempty"` // PEM; verifies the primary's Postgres
-	Logins      *ProxyLogins     `json:"logins,omitempty"`       // for a pooler, when they change
+	Open        bool              `json:"open,omitempty"`         // it accepts writes
+	Drain       uint64            `json:"drain,omitempty"`        // not 0 before and during a planned stop
+	ReplayLag   map[string]int64  `json:"replay_lag,omitempty"`   // bytes, by standby; absent if unknown
+	Replayed    map[string]uint64 `json:"replayed,omitempty"`     // LSN, by standby; earlier releases send none
+	Streaming   []string          `json:"streaming,omitempty"`    // standbys that can take new sessions
+	ServerRoots []byte            `json:"server_roots,omitempty"` // PEM; verifies the primary's Postgres
+	Logins      *ProxyLogins      `json:"logins,omitempty"`       // for a pooler, when they change
 }
 
 // ProxyRefusal says why an agent does not serve a proxy.
