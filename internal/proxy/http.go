@@ -53,7 +53,7 @@ func newMetrics(p *proxy) metrics {
 		gauge(opts("pool_clients", "Clients of the pooled port."), func(routerState) int { return p.pool.Status().Clients })
 		gauge(opts("pool_waiting", "Pooled clients that wait for a server connection."), func(routerState) int { return p.pool.Status().Waiting })
 		gauge(opts("pool_pinned", "Pooled clients that keep a server connection between transactions."), func(s routerState) int { return s.pinned })
-		counter(opts("pool_timeouts_total", "Pooled clients that waited for hold_timeout."), func() int { return p.pool.Status().Timeouts })
+		counter(opts("pool_timeouts_total", "Pooled clients that waited for hold_timeout, or gave up waiting."), func() int { return p.pool.Status().Timeouts })
 		counter(opts("pool_refused_total", "Pooled logins refused for another reason than a wrong password."), func() int { return p.pool.Status().Refused })
 		counter(opts("pool_password_failures_total", "Pooled logins with a wrong password or role."), func() int { return p.pool.Status().FailedLogins })
 		counter(opts("pool_handovers_total", "Server connections that were reset for another client."), func() int { return p.pool.Status().Resets })

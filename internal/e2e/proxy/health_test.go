@@ -49,16 +49,16 @@ func TestFailingClientsAreNotGreen(t *testing.T) {
 	unpooled := c.StartProxy(c.IssueProxy("jobs"))
 	reject(n, "all")
 	awaitProblem(c, unpooled, "pg_hba.conf rejects") // before any client has tried
-	awaitProblemOfLogin := func(options, code, want string) {
+	awaitRefusal := func(options, code, want string) {
 		c.Eventually("a refusal", func() error {
 			if _, err := once(p.Listen, options, "SELECT 1"); sqlState(err) != code || !strings.Contains(err.Error(), want) {
 				return fmt.Errorf("got %v", err)
 			}
 			return nil
 		})
-		awaitProblem(c, p, want)
 	}
-	awaitProblemOfLogin("", "28000", "pg_hba.conf rejects")
+	awaitRefusal("", "28000", "pg_hba.conf rejects")
+	awaitProblem(c, p, "pg_hba.conf rejects")
 	mustQuery(t, holders[0], "SELECT 1")
 	unpooled.Stop()
 	reject(n, "")
@@ -75,7 +75,18 @@ func TestFailingClientsAreNotGreen(t *testing.T) {
 		t.Error("the second client did not get the first one's connection")
 	}
 	n.Exec("postgres", "ALTER ROLE limited CONNECTION LIMIT 0")
-	awaitProblemOfLogin("user=limited", "53300", "too many connections for role")
+	awaitRefusal("user=limited", "53300", "too many connections for role")
+	c.Eventually("one role's limit to be shown, but not as the proxy's problem", func() error {
+		if out := n.Run("status").Stdout; !strings.Contains(out, "too many connections for role") || strings.Contains(out, "UNHEALTHY") {
+			return fmt.Errorf("%s", out)
+		}
+		return nil
+	})
+	n.Exec("postgres", "ALTER ROLE app CONNECTION LIMIT 0") // now nobody is served
+	awaitRefusal("", "53300", "too many connections for role")
+	awaitProblem(c, p, "too many connections for role")
+	n.Exec("postgres", "ALTER ROLE app CONNECTION LIMIT -1")
+	awaitValue(c, p.Listen, "", "SELECT 1", "1")
 	n.Exec("postgres", "ALTER ROLE limited CONNECTION LIMIT -1")
 	awaitValue(c, p.Listen, "user=limited", "SELECT 1", "1")
 
@@ -92,7 +103,7 @@ func TestFailingClientsAreNotGreen(t *testing.T) {
 	})
 }
 
-// TestReadPortAvoidsAFullStandby uses up one standby's connections.
+// TestReadPortAvoidsAFullStandby uses up one standby's connections, and pauses the other's replay.
 func TestReadPortAvoidsAFullStandby(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	c := clustertest.Start(t, patient)
@@ -110,6 +121,15 @@ func TestReadPortAvoidsAFullStandby(t *testing.T) {
 		defer conn.Close(t.Context()) //nolint:errcheck // a test's
 	}
 	awaitValue(c, read, "", "SELECT pg_is_in_recovery() AND host(inet_server_addr()) <> '"+full+"'", "t")
+
+	// The other standby stops replaying, far below max_lag. Only the primary is left.
+	for _, n := range c.Standbys() {
+		if n.Host != full {
+			n.Exec("postgres", "SELECT pg_wal_replay_pause()")
+		}
+	}
+	c.Primary().Exec("app", "CREATE TABLE unseen ()")
+	awaitValue(c, read, "", "SELECT pg_is_in_recovery()", "f")
 }
 
 // TestSharedSessions: the option skips the reset, but clients keep their own settings and statements.

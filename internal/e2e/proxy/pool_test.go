@@ -68,7 +68,8 @@ func testIsolation(t *testing.T, c *clustertest.Cluster, p *clustertest.Proxy) {
 	expect(t, other, "SELECT current_setting('synchronous_commit') || pg_backend_pid()", "on"+backend)
 	expect(t, batch, "SHOW synchronous_commit", "off")
 	mustQuery(t, batch, "SELECT hidden()")
-	expect(t, other, "SELECT current_setting('synchronous_commit') || count(*) FROM pg_locks WHERE locktype = 'advisory'", "on0")
+	expect(t, other, "SELECT current_setting('synchronous_commit') || pg_try_advisory_lock(7)", "onfalse")
+	expect(t, batch, "SELECT pg_advisory_unlock(7)", "t")
 
 	mustQuery(t, batch, "LISTEN news")
 	awaitMetric(c, p, "pool_pinned", "1")

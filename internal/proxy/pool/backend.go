@@ -49,6 +49,11 @@ type backend struct {
 	restored string          // the settings that it has, as SQL
 	prepared map[string]bool // which of the owner's statements it has
 
+	database string  // its OID, unless the role cannot read that
+	residue  residue // what the owner has left
+	cleanup  string  // SQL that resets what DISCARD ALL does not
+	kept     bool    // it is idle, but pinned to its owner
+
 	notifications [][]byte // arrived during the pool's own query
 	counted       bool     // it has logged in
 	closing       sync.Once
@@ -127,10 +132,22 @@ func (g *group) tryLogin(ctx context.Context, params map[string]string) (_ *back
 			e := decodeError(body)
 			e.beforePassword, err = !asked, e
 		case 'Z':
-			return b, changed, b.SetDeadline(time.Time{})
+			return b, changed, b.identify()
 		}
 	}
 	return nil, changed, err
+}
+
+// identify finds out which database has the name now.
+func (b *backend) identify() error {
+	rows, err := b.query("SELECT oid FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database()")
+	if e, refused := errors.AsType[*sqlError](err); refused && e.SeverityUnlocalized == "ERROR" {
+		return nil
+	}
+	if len(rows) == 1 {
+		b.database = rows[0][0]
+	}
+	return err
 }
 
 func (b *backend) noteStatus(body []byte) {

@@ -45,6 +45,7 @@ type client struct {
 	// The session's state. Only the slot uses it.
 	backend    *backend // the last one that had it
 	generation int64
+	database   string // see backend
 	startup    settings
 	custom     []string          // the custom settings that it has
 	restore    string            // its settings, as SQL
@@ -71,6 +72,7 @@ func (p *Pool) Serve(ctx context.Context, conn net.Conn, startup []byte) {
 	pooler, err := c.login(startup)
 	if err == nil {
 		err = c.relay(pooler)
+		c.noteGivingUp()
 	}
 	if e, ok := errors.AsType[*sqlError](cmp.Or(context.Cause(c.ctx), err)); ok && !errors.Is(err, errMidMessage) {
 		_ = c.out.Flush()
@@ -100,7 +102,7 @@ func (c *client) login(startup []byte) (pooler wire, err error) {
 		return pooler, err
 	}
 	c.queued.Store(0)
-	c.generation, c.startup, c.status = a.generation, maps.Clone(a.settings), maps.Clone(a.status)
+	c.generation, c.database, c.startup, c.status = a.generation, a.database, maps.Clone(a.settings), maps.Clone(a.status)
 	if application != "" {
 		c.status["application_name"] = strings.Map(func(r rune) rune { // as Postgres does
 			if r < ' ' || r > '~' {

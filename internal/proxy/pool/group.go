@@ -17,6 +17,8 @@ const (
 	admissionLife = time.Second
 	// linger is how long a group keeps its backends after its last client. DROP DATABASE waits 5 s for them.
 	linger = 2 * time.Second
+	// oldPasswordWait is how long a client waits for a backend if its password no longer opens one.
+	oldPasswordWait = 2 * time.Second
 )
 
 // login names whom Postgres admits or refuses.
@@ -33,9 +35,8 @@ type group struct {
 
 	generation  atomic.Int64 // rises when a login finds other defaults
 	backends    atomic.Int64
-	starvedAt   atomic.Int64  // when a client last gave up, unless a transaction has begun since
-	lastRefusal atomic.Int64  // when Postgres last refused another backend
-	spare       chan *backend // from a slot that has finished, to one that cannot log in
+	starvedAt   atomic.Int64 // when a client last gave up, unless a transaction has begun since
+	lastRefusal atomic.Int64 // when Postgres last refused another backend
 
 	clients int       // guarded by pool.mu
 	leftAt  time.Time // guarded by pool.mu
@@ -54,6 +55,7 @@ type admission struct {
 	status     map[string]string
 	settings   settings
 	generation int64
+	database   string
 }
 
 func (a *admission) expired() bool {
@@ -99,7 +101,7 @@ func (g *group) admit(ctx context.Context, params map[string]string) (*admission
 func (g *group) probe(ctx context.Context, params map[string]string, a *admission) error {
 	b, err := g.login(ctx, params)
 	for isFull(err) { // perhaps only because of the group's own backends
-		own := g.borrow(ctx)
+		own := g.borrow(ctx, nil)
 		if own == nil && g.backends.Load() == 0 || ctx.Err() != nil {
 			break
 		} else if own != nil {
@@ -116,7 +118,7 @@ func (g *group) probe(ctx context.Context, params map[string]string, a *admissio
 	for name, value := range params {
 		custom = customNames(custom, []byte(name+" "+strings.ReplaceAll(value, "-c", " ")))
 	}
-	a.status = maps.Clone(b.status)
+	a.status, a.database = maps.Clone(b.status), b.database
 	if a.settings = (settings{}); len(params) > 0 {
 		if a.settings, _, err = b.inspect(custom); err != nil {
 			return err
@@ -146,44 +148,48 @@ func isFull(err error) bool {
 	return ok && e.Code == tooManyConnections
 }
 
-// connect returns a new backend. If Postgres refuses one, the group's clients go on with those that
-// they have, as direct sessions would. Once there are none, it returns the refusal.
-func (g *group) connect(ctx context.Context) (*backend, error) {
-	for {
+// connect returns an idle backend, or else a fresh one. If Postgres refuses that, the group's clients
+// go on with those that they have, as direct sessions would. Once there are none, it returns the refusal.
+func (g *group) connect(c *client) (b *backend, fresh bool, err error) {
+	if b = g.pool.take(g, c); b != nil {
+		return b, false, nil
+	}
+	for began := time.Now(); ; {
 		if refusal := g.lastRefusal.Load(); time.Since(time.Unix(0, refusal)) < admissionLife {
-			if b := g.borrow(ctx); b != nil {
-				return b, nil
+			if b = g.borrow(c.ctx, c); b != nil {
+				return b, false, nil
 			}
 		}
-		b, err := g.login(ctx, nil)
-		if _, refused := errors.AsType[*sqlError](err); !refused || ctx.Err() != nil {
-			return b, err
+		b, err = g.login(c.ctx, nil)
+		e, refused := errors.AsType[*sqlError](err)
+		if !refused || c.ctx.Err() != nil {
+			return b, true, err
 		}
-		if g.lastRefusal.Store(time.Now().UnixNano()); g.backends.Load() == 0 {
+		g.lastRefusal.Store(time.Now().UnixNano())
+		none := g.backends.Load() == 0
+		if e.Code == invalidPassword && (none || time.Since(began) > oldPasswordWait) { // a new session would not have to wait
+			err, none = ownError(invalidPassword, "the role's password was set again or has expired since this session began, so it gets no further server connection; connect again"), true
+		}
+		if none {
 			g.pool.refused(g.name, err)
-			return nil, err
+			return nil, false, err
 		}
 	}
 }
 
-// borrow takes a backend from another slot. It returns nil if none becomes idle soon.
-func (g *group) borrow(ctx context.Context) *backend {
-	for range 10 {
-		for _, s := range g.pool.allSlots() {
-			if b := s.takeIdle(func(b *backend) bool { return b.group == g }); b != nil {
-				return b
-			}
-		}
-		if g.backends.Load() == 0 {
-			return nil
+// borrow is Pool.take, but gives a busy backend some time to become idle.
+func (g *group) borrow(ctx context.Context, c *client) *backend {
+	for timeout := time.After(admissionLife); ; {
+		changed := g.pool.idle.watch()
+		if b := g.pool.take(g, c); b != nil || g.backends.Load() == 0 {
+			return b
 		}
 		select {
-		case b := <-g.spare:
-			return b
+		case <-changed:
 		case <-ctx.Done():
 			return nil
-		case <-time.After(admissionLife / 10):
+		case <-timeout:
+			return nil
 		}
 	}
-	return nil
 }

@@ -2,6 +2,7 @@ package pool
 
 import (
 	"bytes"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -10,8 +11,8 @@ import (
 const maxNames = 256
 
 // hints are what a statement's text suggests about session state. They only decide when the pool
-// asks Postgres, so a false hint costs one query. State that they miss stays with its server
-// connection, and is discarded before another client gets that.
+// asks Postgres, so a false hint costs one query. Before a backend passes to another client, the pool
+// asks regardless of them: see residue.
 type hints struct {
 	sets        bool     // a SET command in it may outlast the transaction
 	changes     bool     // it may change the session without such a command
@@ -29,7 +30,13 @@ func scan(sql []byte) (h hints) {
 		h.sets = h.sets || is(before, "set") && !is(word, "local", "transaction", "constraints")
 		switch count++; {
 		case is(word, "set_config", "pg_catalog.set_config"):
-			h.changes = h.changes || !isLocalCall(rest)
+			if !isLocalCall(rest) { // Postgres lists no custom settings, so one whose name is computed cannot move
+				h.changes, h.taints = true, h.taints || computedName(rest)
+			}
+		case is(word, "pg_settings", "pg_catalog.pg_settings"):
+			h.changes = true
+		case is(word, "u") && bytes.HasPrefix(rest, []byte(`&"`)) && (is(before, "set", "session") || bytes.HasSuffix(before, []byte("."))):
+			h.taints = true
 		case is(word, "setseed", "pg_catalog.setseed", "dblink_connect", "public.dblink_connect"):
 			h.taints = h.taints || bytes.HasPrefix(bytes.TrimSpace(rest), []byte("("))
 		case is(word, "seed") && is(before, "set") && count == 2, is(word, "load") && count == 1:
@@ -52,6 +59,7 @@ func scan(sql []byte) (h hints) {
 	}
 	if h.changes || h.sets && !updates {
 		h.names = customNames(nil, sql)
+		h.taints = h.taints || h.changes && len(h.names) == maxNames
 	}
 	return h
 }
@@ -82,6 +90,17 @@ func isLocalCall(arguments []byte) bool {
 	return bytes.Count(list, []byte("(")) == 1 && bytes.Count(list, []byte("'"))%2 == 0 && is(bytes.TrimSpace(last), "true")
 }
 
+var (
+	call      = regexp.MustCompile(`^"?\s*\(`)
+	plainName = regexp.MustCompile(`^"?\s*\(\s*('[^'\\]*'|\$\d+)(::\w+)?\s*,`)
+)
+
+// computedName reports whether set_config's first argument is neither a plain string nor a parameter.
+func computedName(arguments []byte) bool {
+	arguments = arguments[:min(len(arguments), 512)]
+	return call.Match(arguments) && !plainName.Match(arguments)
+}
+
 // deallocated returns the name in what follows DEALLOCATE.
 func deallocated(text []byte) string {
 	if _, quoted, ok := bytes.Cut(text, []byte(`"`)); ok {
@@ -109,15 +128,12 @@ func customNames(names []string, text []byte) []string {
 }
 
 // changesSession reports whether a command with this tag may have changed the session's state.
-// Commands that can only release state matter only while the client holds some.
-func changesSession(tag []byte, sets, pinned bool) bool {
+func changesSession(tag []byte, sets bool) bool {
 	switch word, _ := nextWord(tag); string(word) {
 	case "SET":
 		return sets
 	case "RESET", "DISCARD", "LISTEN", "DECLARE", "PREPARE", "DO", "CALL":
 		return true
-	case "UNLISTEN", "CLOSE", "DEALLOCATE", "DROP":
-		return pinned
 	}
 	return false
 }

@@ -12,18 +12,28 @@ import (
 type statement struct {
 	parse []byte // the whole message
 	hints
+	described bool   // parse names the type of each parameter, and columns is known
+	columns   string // see columnsOf
 }
 
 // ledger follows one transaction's messages. It knows when the backend owes no more answers, and
 // prepares the client's statements on a backend that lacks them. It does no I/O.
 type ledger struct {
 	statements map[string]*statement // the client's
-	prepared   map[string]bool       // the backend's
+	prepared   map[string]bool       // the backend's; false for a placeholder
 
 	owed     []debt // in the order of the answers
 	unsynced bool   // extended-query messages have no Sync yet
 	syncs    int    // since the last Execute; Postgres ignores them during a COPY
 	copying  bool
+	failed   bool // Postgres has sent an error, and skips everything until a Sync
+
+	describing *debt // its ParameterDescription has arrived, and its columns have not
+	verifying  bool  // the client's message must wait for the columns of a statement that was prepared again
+	changed    *debt // that statement has other columns now
+	refusing   bool  // the next error is the answer to the use of that statement
+
+	behind []byte // to be sent after the client's message
 
 	sets    bool     // see hints
 	resets  []string // see hints
@@ -32,9 +42,10 @@ type ledger struct {
 	names   []string // see hints
 }
 
-// debt is a ReadyForQuery, or else a ParseComplete.
+// debt is an answer that the backend owes.
 type debt struct {
-	ready    bool
+	kind     byte       // ReadyForQuery, ParseComplete, CloseComplete or ParameterDescription
+	about    *statement // what is described
 	name     string
 	added    *statement // forgotten if the Parse fails
 	injected bool       // the client must not see the answer
@@ -49,10 +60,10 @@ func (l *ledger) request(kind byte, body, whole []byte) (ahead []byte) {
 		delete(l.statements, "")
 		fallthrough
 	case 'F':
-		l.owed, l.unsynced, l.syncs = append(l.owed, debt{ready: true}), false, 0
+		l.owed, l.unsynced, l.syncs = append(l.owed, debt{kind: 'Z'}), false, 0
 		return ahead
 	case 'S':
-		l.owed, l.unsynced = append(l.owed, debt{ready: true}), false
+		l.owed, l.unsynced = append(l.owed, debt{kind: 'Z'}), false
 		l.syncs++
 		return nil
 	case 'c', 'f':
@@ -78,13 +89,16 @@ func (l *ledger) request(kind byte, body, whole []byte) (ahead []byte) {
 				l.names = customNames(l.names, values)
 			}
 		}
-	case 'D', 'C':
+	case 'D':
 		if len(body) > 0 && body[0] == 'S' {
-			if name, _ := cString(body[1:]); kind == 'D' {
-				ahead = l.ensure(string(name))
-			} else {
-				l.forget(string(name))
-			}
+			name, _ := cString(body[1:])
+			ahead = l.ensure(string(name))
+			l.owed = append(l.owed, debt{kind: 't', about: l.statements[string(name)]})
+		}
+	case 'C':
+		if l.owed = append(l.owed, debt{kind: '3'}); len(body) > 0 && body[0] == 'S' {
+			name, _ := cString(body[1:])
+			l.forget(string(name))
 		}
 	}
 	l.unsynced = true
@@ -95,26 +109,55 @@ func (l *ledger) parse(body, whole []byte) (ahead []byte) {
 	b, rest := cString(body)
 	name := string(b)
 	if name != "" && l.statements[name] != nil { // let Postgres refuse the duplicate
-		ahead = l.ensure(name)
-		l.owed = append(l.owed, debt{name: name})
+		ahead = l.placeholder(name)
+		l.owed = append(l.owed, debt{kind: '1', name: name})
 		return ahead
 	}
 	sql, _ := cString(rest)
-	s := &statement{whole, scan(sql)}
+	s := &statement{parse: whole, hints: scan(sql)}
 	l.statements[name], l.prepared[name] = s, true
-	l.owed = append(l.owed, debt{name: name, added: s})
+	l.owed = append(l.owed, debt{kind: '1', name: name, added: s})
+	if name != "" { // a client may keep the columns of a portal, and never describe the statement
+		l.behind = l.describe(name, s)
+	}
 	return nil
 }
 
-// ensure returns the Parse of a statement that the client has and the backend lacks.
-func (l *ledger) ensure(name string) []byte {
+// ensure returns the Parse of a statement that the client has and the backend lacks. If that has
+// columns, the backend must describe them before the client's message is sent: see verified.
+func (l *ledger) ensure(name string) (ahead []byte) {
 	s := l.statements[name]
 	if s == nil || l.prepared[name] {
 		return nil
 	}
+	ahead = l.vacate(name)
 	l.prepared[name] = true
-	l.owed = append(l.owed, debt{name: name, injected: true})
-	return slices.Clip(s.parse)
+	l.owed = append(l.owed, debt{kind: '1', name: name, injected: true})
+	if s.columns == "" {
+		return append(ahead, s.parse...)
+	}
+	l.verifying = true
+	return slices.Concat(ahead, s.parse, l.describe(name, s), encode(&pgproto3.Flush{}))
+}
+
+// placeholder returns the Parse of an empty statement, if the backend lacks the name.
+func (l *ledger) placeholder(name string) []byte {
+	if l.prepared[name] {
+		return nil
+	}
+	ahead := l.vacate(name)
+	l.prepared[name] = false
+	l.owed = append(l.owed, debt{kind: '1', name: name, injected: true})
+	return append(ahead, encode(&pgproto3.Parse{Name: name})...)
+}
+
+// vacate returns the Close of a placeholder, if there is one.
+func (l *ledger) vacate(name string) []byte {
+	if _, ok := l.prepared[name]; !ok {
+		return nil
+	}
+	l.owed = append(l.owed, debt{kind: '3', injected: true})
+	return encode(&pgproto3.Close{ObjectType: 'S', Name: name})
 }
 
 func (l *ledger) forget(name string) {
@@ -135,17 +178,15 @@ func (l *ledger) note(h hints) (ahead []byte) {
 		}
 	}
 	if name := h.deallocates; name != "" && l.statements[name] != nil {
-		if !l.prepared[name] {
-			ahead, l.owed = encode(&pgproto3.Parse{Name: name}), append(l.owed, debt{name: name, injected: true})
-		}
+		ahead = l.placeholder(name)
 		l.forget(name)
 	}
 	return ahead
 }
 
-// parsed records a ParseComplete, and reports whether it is the client's.
-func (l *ledger) parsed() bool {
-	if len(l.owed) == 0 || l.owed[0].ready {
+// answered records a ParseComplete or a CloseComplete, and reports whether it is the client's.
+func (l *ledger) answered(kind byte) bool {
+	if len(l.owed) == 0 || l.owed[0].kind != kind {
 		return true
 	}
 	d := l.owed[0]
@@ -154,8 +195,8 @@ func (l *ledger) parsed() bool {
 }
 
 // completed records a CommandComplete.
-func (l *ledger) completed(tag []byte, pinned bool) {
-	l.dirty = l.dirty || changesSession(tag, l.sets, pinned)
+func (l *ledger) completed(tag []byte) {
+	l.dirty = l.dirty || changesSession(tag, l.sets)
 	if string(tag) == "DISCARD ALL" {
 		l.resets = []string{"all", "role"}
 	}
@@ -174,15 +215,16 @@ func (l *ledger) completed(tag []byte, pinned bool) {
 func (l *ledger) ready() (settled bool) {
 	for done := false; !done && len(l.owed) > 0; l.owed = l.owed[1:] {
 		switch d := l.owed[0]; {
-		case d.ready:
+		case d.kind == 'Z':
 			done = true
+		case d.kind != '1':
 		case d.injected:
 			delete(l.prepared, d.name)
 		case d.added != nil && l.statements[d.name] == d.added:
 			l.forget(d.name)
 		}
 	}
-	l.copying = false
+	l.copying, l.failed, l.describing = false, false, nil
 	return len(l.owed) == 0 && !l.unsynced
 }
 

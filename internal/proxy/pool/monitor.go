@@ -14,6 +14,8 @@ const (
 	sweepInterval = 250 * time.Millisecond
 	// slowWait is the wait for a backend from which the pool is unhealthy.
 	slowWait = 5 * time.Second
+	// briefWait is the wait within which a client may leave without that counting as a failure.
+	briefWait = 100 * time.Millisecond
 	// remember is how long a failure is reported, unless the same clients succeed first.
 	remember = time.Minute
 	// These keep a report within api.MaxProxyReport.
@@ -40,18 +42,47 @@ func (p *Pool) Status() Status { return *p.status.Load() }
 type refusal struct {
 	text    string
 	at      time.Time
-	lockout bool // it makes the proxy unhealthy
+	full    bool // the server has no connection for anybody
+	lockout bool // it makes the proxy unhealthy, unless other logins work
 }
 
 func (p *Pool) admitted(name login) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.known[name] = true
-	delete(p.standing, name)
+	p.known[name] = time.Now()
+	maps.DeleteFunc(p.standing, func(other login, r refusal) bool { return other == name || r.full })
+}
+
+// servesOthers reports whether a login that Postgres does not refuse has worked lately. The caller holds mu.
+func (p *Pool) servesOthers() bool {
+	for _, g := range p.groups {
+		if _, refused := p.standing[g.name]; !refused && g.backends.Load() > 0 {
+			return true
+		}
+	}
+	for name, at := range p.known {
+		if _, refused := p.standing[name]; !refused && time.Since(at) < remember {
+			return true
+		}
+	}
+	return false
+}
+
+// noteGivingUp counts a client that cancelled or left while it waited for a backend, like one that timed out.
+func (c *client) noteGivingUp() {
+	since := c.queued.Load()
+	if e, ended := errors.AsType[*sqlError](context.Cause(c.ctx)); ended && e.Code != queryCanceled {
+		return
+	}
+	if since != 0 && time.Since(time.Unix(0, since)) > briefWait && c.pool.o.Outage() == "" {
+		c.pool.timeouts.Add(1)
+		c.group.starvedAt.Store(time.Now().UnixNano())
+	}
 }
 
 // refused records why a login failed. One client's mistake, such as a wrong database, does not make the
-// proxy unhealthy. A lack of connections does, and so does a rule against clients that worked, or against the first.
+// proxy unhealthy. A full server does. So does a limit or a rule against clients that worked, or against the first,
+// if it leaves nobody who is served.
 func (p *Pool) refused(name login, err error) {
 	e, ok := errors.AsType[*sqlError](err)
 	if !ok || e.own && e.Code != invalidPassword && e.Code != notAuthorized {
@@ -62,7 +93,8 @@ func (p *Pool) refused(name login, err error) {
 	defer p.mu.Unlock()
 	text := fmt.Sprintf("role %.63q in database %.63q: %s", name.role, name.database, strings.TrimPrefix(e.Message, ownPrefix))
 	r := refusal{text: strings.ToValidUTF8(text[:min(len(text), maxRefusalText)], ""), at: time.Now(),
-		lockout: e.Code == tooManyConnections || e.beforePassword && (p.known[name] || len(p.known) == 0)}
+		full:    e.Code == tooManyConnections && e.Routine != "InitializeSessionUserId" && e.Routine != "CheckMyDatabase", // these check a role's and a database's limit
+		lockout: e.Code == tooManyConnections || e.beforePassword && (!p.known[name].IsZero() || len(p.known) == 0)}
 	old, listed := p.standing[name]
 	if !listed && len(p.standing) >= maxRefusals && !r.lockout {
 		return
@@ -76,8 +108,8 @@ func (p *Pool) refused(name login, err error) {
 func (p *Pool) Run(ctx context.Context) {
 	for {
 		interval := sweepInterval
-		if p.closeIdle(); p.draining.Load() {
-			interval = 5 * time.Millisecond // a slot may have been locked
+		if p.sweep(); p.draining.Load() {
+			interval = 5 * time.Millisecond // a backend may have been in use
 		}
 		if time.Since(p.Status().at) >= sweepInterval {
 			p.status.Store(p.check())
@@ -87,21 +119,6 @@ func (p *Pool) Run(ctx context.Context) {
 			return
 		case <-p.wake:
 		case <-time.After(interval):
-		}
-	}
-}
-
-// closeIdle closes the idle backends that are dead, in the way of a drain, or without clients.
-func (p *Pool) closeIdle() {
-	p.mu.Lock()
-	maps.DeleteFunc(p.groups, func(_ string, g *group) bool { return g.clients == 0 && time.Since(g.leftAt) > linger })
-	groups := maps.Clone(p.groups)
-	p.mu.Unlock()
-	for _, s := range p.allSlots() {
-		if b := s.takeIdle(func(b *backend) bool { return p.draining.Load() || groups[b.group.alias] != b.group || !b.quiet() }); b != nil {
-			b.logout(0)
-		} else if !p.o.Shared {
-			s.scrub()
 		}
 	}
 }
@@ -136,7 +153,7 @@ func (p *Pool) check() *Status {
 	}
 	maps.DeleteFunc(p.standing, func(_ login, r refusal) bool { return time.Since(r.at) > remember })
 	for _, r := range p.standing {
-		if s.Refusals = append(s.Refusals, r.text); r.lockout {
+		if s.Refusals = append(s.Refusals, r.text); r.full || r.lockout && !p.servesOthers() {
 			s.Problem = "Postgres refuses " + r.text
 		}
 	}

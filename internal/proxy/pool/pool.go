@@ -12,9 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"net"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -44,6 +42,7 @@ type Pool struct {
 	secret   string // begins each client's tag
 	handover []byte // begins PgBouncer's query that announces a client
 	work     sync.WaitGroup
+	idle     idleList
 
 	hasLogins chan struct{}
 	logins    atomic.Pointer[api.ProxyLogins]
@@ -54,24 +53,28 @@ type Pool struct {
 	waited, resets, timeouts, refusals, failedLogins atomic.Int64
 
 	mu       sync.Mutex
-	clients  map[string]*client // by tag
-	groups   map[string]*group  // by alias
-	slots    map[*slot]struct{}
-	known    map[login]bool // Postgres has admitted them
+	clients  map[string]*client  // by tag
+	groups   map[string]*group   // by alias
+	known    map[login]time.Time // when Postgres last admitted them
 	standing map[login]refusal
 }
 
 // New returns a pool that needs Run, and holds its clients until SetLogins.
 func New(o Options) *Pool {
 	p := &Pool{o: o, secret: rand.Text(), hasLogins: make(chan struct{}), wake: make(chan struct{}, 1), clients: map[string]*client{},
-		groups: map[string]*group{}, slots: map[*slot]struct{}{}, known: map[login]bool{}, standing: map[login]refusal{}}
+		groups: map[string]*group{}, known: map[login]time.Time{}, standing: map[login]refusal{}}
 	p.handover = []byte("SET application_name='" + p.secret)
 	p.status.Store(&Status{})
 	return p
 }
 
 // Wait returns when the goroutines that Serve and ServeSlot left behind have ended.
-func (p *Pool) Wait() { p.work.Wait() }
+func (p *Pool) Wait() {
+	p.work.Wait()
+	for _, e := range p.idle.entries {
+		e.backend.close()
+	}
+}
 
 // SetLogins replaces the roles that may log in.
 func (p *Pool) SetLogins(logins *api.ProxyLogins) {
@@ -92,10 +95,14 @@ func (p *Pool) verifierOf(role string) (verifier, excluded string) {
 // SetDraining makes the pool close each backend that is not in a transaction.
 func (p *Pool) SetDraining(on bool) {
 	if !p.draining.Swap(on) && on {
-		select {
-		case p.wake <- struct{}{}:
-		default:
-		}
+		p.sweepNow()
+	}
+}
+
+func (p *Pool) sweepNow() {
+	select {
+	case p.wake <- struct{}{}:
+	default:
 	}
 }
 
@@ -124,7 +131,7 @@ func (p *Pool) join(c *client, name login, v verifier, key []byte) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.groups[alias] == nil {
-		p.groups[alias] = &group{pool: p, name: name, alias: alias, verifier: v, key: key, spare: make(chan *backend), admissions: map[string]*admission{}}
+		p.groups[alias] = &group{pool: p, name: name, alias: alias, verifier: v, key: key, admissions: map[string]*admission{}}
 	}
 	c.group = p.groups[alias]
 	c.group.clients++
@@ -156,22 +163,4 @@ func (p *Pool) clientByKey(key []byte) *client {
 		}
 	}
 	return nil
-}
-
-func (p *Pool) addSlot(s *slot) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.slots[s] = struct{}{}
-}
-
-func (p *Pool) removeSlot(s *slot) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	delete(p.slots, s)
-}
-
-func (p *Pool) allSlots() []*slot {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return slices.Collect(maps.Keys(p.slots))
 }

@@ -27,6 +27,9 @@ func TestScan(t *testing.T) {
 		"SELECT pg_advisory_xact_lock(1)":               {},
 		"SELECT PG_TRY_ADVISORY_LOCK_SHARED(1)":         {changes: true},
 		"SELECT 1 INTO TEMP t":                          {changes: true},
+		"SELECT set_config('app.' || 'x', 'a', false)":  {changes: true, taints: true, names: []string{"app."}},
+		`SET U&"\0078" = 1`:                             {sets: true, taints: true},
+		"UPDATE pg_settings SET setting = '1'":          {sets: true, changes: true},
 		"SELECT setseed (0.5)":                          {taints: true},
 		"UPDATE t SET seed = 1":                         {sets: true},
 		"DEALLOCATE PREPARE A1":                         {deallocates: "a1"},
@@ -53,13 +56,13 @@ func (l *ledger) send(messages ...pgproto3.Message) (ahead []byte) {
 func TestLedgerPreparesAgain(t *testing.T) {
 	l, parse := newLedger(), &pgproto3.Parse{Name: "a", Query: "SELECT 1"}
 	l.send(parse, &pgproto3.Parse{Name: "failed"}, &pgproto3.Sync{})
-	if !l.parsed() || !l.ready() || l.statements["failed"] != nil {
+	if !l.answered('1') || !l.ready() || l.statements["failed"] != nil {
 		t.Fatalf("%+v", l)
 	}
 	clear(l.prepared) // another backend
 	bind := &pgproto3.Bind{PreparedStatement: "a"}
 	for _, skipped := range []bool{true, false} {
-		if ahead := l.send(bind, bind, &pgproto3.Sync{}); !bytes.Equal(ahead, encode(parse)) || !skipped && l.parsed() || !l.ready() {
+		if ahead := l.send(bind, bind, &pgproto3.Sync{}); !bytes.Equal(ahead, encode(parse)) || !skipped && l.answered('1') || !l.ready() {
 			t.Fatalf("sent %q, %+v", ahead, l)
 		}
 	}
@@ -119,7 +122,9 @@ func FuzzClientInput(f *testing.F) {
 			}
 			l.request(kind, body, frame(kind, body))
 			if l.copying = len(body)%2 == 0; len(body)%3 == 0 {
-				l.parsed()
+				l.answered('1')
+				l.description(frame("tTn"[len(body)/3%3], body))
+				l.verified()
 				l.ready()
 			}
 		}

@@ -29,7 +29,7 @@ func (s settings) restoreSQL() string {
 		return ""
 	}
 	for i, name := range names {
-		names[i] = "pg_catalog.set_config(" + literal(name) + ", " + literal(s[name]) + ", false)"
+		names[i] = "pg_catalog.set_config(" + literal(name) + ", " + literal(s[name]) + ", false) IS NULL" // the value may not fit client_encoding
 	}
 	return "SELECT " + strings.Join(names, ", ")
 }
@@ -41,22 +41,24 @@ func inspectSQL(custom []string) string {
 	for _, name := range custom {
 		names = append(names, literal(name))
 	}
-	return fmt.Sprintf(`WITH known AS (SELECT name, setting, source FROM pg_catalog.pg_settings)
+	return fmt.Sprintf(`WITH known AS (SELECT name, setting, source FROM pg_catalog.pg_show_all_settings())
 SELECT pg_catalog.encode(pg_catalog.convert_to(pg_catalog.lower(name), pg_catalog.getdatabaseencoding()), 'hex'),
 	pg_catalog.encode(pg_catalog.convert_to(setting, pg_catalog.getdatabaseencoding()), 'hex') FROM (
 	SELECT name, setting FROM known WHERE source IN ('client', 'session') AND name NOT IN ('transaction_isolation', 'transaction_read_only', 'transaction_deferrable')
 	UNION ALL SELECT n, pg_catalog.current_setting(n, true) FROM pg_catalog.unnest(ARRAY[%s]) n WHERE pg_catalog.lower(n) NOT IN (SELECT name FROM known)
-	UNION ALL SELECT '', '' WHERE EXISTS (SELECT FROM pg_catalog.pg_listening_channels())
-		OR EXISTS (SELECT FROM pg_catalog.pg_cursors WHERE is_holdable)
-		OR EXISTS (SELECT FROM pg_catalog.pg_prepared_statements WHERE from_sql)
-		OR EXISTS (SELECT FROM pg_catalog.pg_depend WHERE refclassid = 'pg_catalog.pg_namespace'::pg_catalog.regclass AND refobjid = pg_catalog.pg_my_temp_schema())
-		OR EXISTS (SELECT FROM pg_catalog.pg_locks WHERE locktype = 'advisory' AND pid = pg_catalog.pg_backend_pid())
-) s WHERE setting IS NOT NULL`, strings.Join(names, ", "))
+	UNION ALL SELECT '', '' WHERE %s
+) s WHERE setting IS NOT NULL`, strings.Join(names, ", "), holdsSQL)
 }
 
 // inspect returns the session's settings, and whether it holds state that cannot move.
 func (b *backend) inspect(custom []string) (s settings, holds bool, err error) {
 	rows, err := b.query(inspectSQL(custom))
+	s, holds = parseSettings(rows)
+	return s, holds, err
+}
+
+// parseSettings reads the rows of inspectSQL.
+func parseSettings(rows [][]string) (s settings, holds bool) {
 	s = settings{}
 	for _, row := range rows {
 		name, _ := hex.DecodeString(row[0])
@@ -65,7 +67,7 @@ func (b *backend) inspect(custom []string) (s settings, holds bool, err error) {
 	}
 	_, holds = s[""]
 	delete(s, "")
-	return s, holds, err
+	return s, holds
 }
 
 // defaultsSQL describes what Postgres reads only at a login. When it changes, older server connections are outdated.

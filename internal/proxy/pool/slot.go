@@ -1,11 +1,13 @@
 package pool
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"errors"
 	"maps"
 	"net"
+	"strings"
 	"sync"
 	"time"
 
@@ -19,9 +21,6 @@ const (
 	statusIdle   = "idle"
 )
 
-// maxScanned is the size up to which a simple query is read whole, to look for hints.
-const maxScanned = 1 << 20
-
 var (
 	readyIdle = encode(&pgproto3.ReadyForQuery{TxStatus: 'I'})
 	readyKept = encode(&pgproto3.ParameterStatus{Name: statusIdle}, &pgproto3.ReadyForQuery{TxStatus: 'T'})
@@ -31,22 +30,22 @@ var (
 // login fail or the primary change.
 type slot struct {
 	wire
-	pool *Pool
+	pool     *Pool
+	progress chan struct{} // the ledger has recorded an answer
+	// requests buffers what goes to the backend. A flush may return after another slot has that.
+	requests *bufio.Writer
 
 	mu      sync.Mutex
-	client  *client // to whom PgBouncer has given the slot; nil if that session has ended
-	backend *backend
-	busy    bool // from a transaction's first message until the client is released
-	pinned  bool // the client holds state that cannot move
+	client  *client  // to whom PgBouncer has given the slot; nil if that session has ended
+	backend *backend // from a transaction's first message until the client is released
+	pinned  bool     // the client holds state that cannot move
 	ledger  ledger
 	untold  []byte // messages for the client, ahead of the backend's next
 }
 
 // ServeSlot serves one of PgBouncer's server connections, whose startup packet has been read.
 func (p *Pool) ServeSlot(conn net.Conn) {
-	s := &slot{wire: newWire(conn), pool: p}
-	p.addSlot(s)
-	defer p.removeSlot(s)
+	s := &slot{wire: newWire(conn), pool: p, progress: make(chan struct{}, 1), requests: bufio.NewWriterSize(nil, bufferSize)}
 	defer s.close()
 	err := s.send(&pgproto3.AuthenticationOk{}, &pgproto3.ParameterStatus{Name: "application_name", Value: "none"},
 		&pgproto3.BackendKeyData{SecretKey: make([]byte, 4)}, &pgproto3.ReadyForQuery{TxStatus: 'I'})
@@ -59,13 +58,11 @@ func (s *slot) close() {
 	_ = s.Close()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.busy {
+	if s.backend != nil {
 		s.client.leave()
 		s.backend.close()
-	} else if s.backend != nil {
-		s.backend.logout(0)
 	}
-	s.backend, s.busy = nil, false
+	s.backend = nil
 }
 
 // request passes on one message from PgBouncer.
@@ -77,7 +74,7 @@ func (s *slot) request() error {
 		return err
 	case kind == 'X':
 		return net.ErrClosed
-	case kind == 'P' || kind == 'Q' && size <= maxScanned:
+	case kind == 'P' || kind == 'Q':
 		if whole, err = s.take(size); err != nil {
 			return err
 		}
@@ -90,13 +87,14 @@ func (s *slot) request() error {
 	if tag, ok := bytes.CutPrefix(body, s.pool.handover); ok && kind == 'Q' {
 		return s.assign(s.pool.secret + string(bytes.TrimRight(tag, "';\x00")))
 	}
-	b, ahead, err := s.record(kind, body, whole)
+	ahead, behind, err := s.record(kind, body, whole)
 	if err != nil {
 		return err
 	}
-	_, _ = b.out.Write(ahead)
-	_, _ = b.out.Write(whole)
-	if err = s.forward(b.out, size); isData(kind) {
+	_, _ = s.requests.Write(ahead)
+	_, _ = s.requests.Write(whole)
+	_, _ = s.requests.Write(behind) // only after a whole message
+	if err = s.forward(s.requests, size); isData(kind) {
 		s.client.flow.dataArrived()
 	}
 	return err
@@ -106,68 +104,91 @@ func (s *slot) request() error {
 func (s *slot) assign(tag string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.busy {
+	if s.backend != nil {
 		return errors.New("PgBouncer changed clients within a transaction")
 	}
 	s.client = s.pool.clientByTag(tag)
 	return s.send(&pgproto3.ParameterStatus{Name: "application_name", Value: tag}, &pgproto3.CommandComplete{CommandTag: []byte("SET")}, &pgproto3.ReadyForQuery{TxStatus: 'I'})
 }
 
-// record returns the backend for a message, and what must be sent ahead of it.
-func (s *slot) record(kind byte, body, whole []byte) (b *backend, ahead []byte, err error) {
+// record returns what must be sent ahead of a message, and behind it.
+func (s *slot) record(kind byte, body, whole []byte) (ahead, behind []byte, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.client == nil {
+	c := s.client
+	if c == nil {
 		return nil, nil, net.ErrClosed
 	}
-	if !s.busy {
+	if s.backend == nil {
 		if err := s.begin(); err != nil {
-			s.client.end(err)
+			c.end(err)
 			return nil, nil, err
 		}
 	}
-	if s.client.queued.Store(0); !isData(kind) {
-		s.client.flow.requestArrived()
+	if c.queued.Store(0); !isData(kind) {
+		c.flow.requestArrived()
 	}
-	s.ledger.dirty = s.ledger.dirty || kind == 'Q' && whole == nil
-	return s.backend, s.ledger.request(kind, body, whole), nil
+	ahead = s.ledger.request(kind, body, whole)
+	behind, s.ledger.behind = s.ledger.behind, nil
+	for first := true; s.ledger.verifying; first = false {
+		s.mu.Unlock()
+		if first {
+			_, _ = s.requests.Write(ahead)
+			_ = s.requests.Flush()
+		} else {
+			select {
+			case <-s.progress:
+			case <-c.ctx.Done():
+			}
+		}
+		if s.mu.Lock(); c.ctx.Err() != nil {
+			return nil, nil, net.ErrClosed
+		}
+		ahead = s.ledger.verified()
+	}
+	return ahead, behind, nil
 }
 
 // begin gets a backend that has the client's state and nobody else's. The caller holds mu.
-func (s *slot) begin() (err error) {
+func (s *slot) begin() error {
 	c := s.client
-	for fresh := false; ; fresh = true {
-		if b := s.backend; b != nil {
-			if b.group == c.group && b.generation >= c.generation && !s.pool.draining.Load() && b.quiet() {
-				fresh = fresh && b.owner == nil
-				if err = s.handOver(); err == nil {
-					break
-				}
-			}
-			s.backend = nil
+	c.queued.CompareAndSwap(0, time.Now().UnixNano())
+	for s.backend == nil {
+		b, fresh, err := c.group.connect(c)
+		if err != nil {
+			return err
+		}
+		if b.database != c.database && b.database != "" && c.database != "" {
+			b.logout(0)
+			return ownError(adminShutdown, "terminating connection because its database was dropped or renamed")
+		}
+		if err = s.handOver(b); err != nil {
 			b.logout(0)
 			if _, refused := errors.AsType[*sqlError](err); refused && fresh { // Postgres no longer allows one of its settings
 				return err
 			}
+			continue
 		}
-		c.queued.CompareAndSwap(0, time.Now().UnixNano())
-		if s.backend, err = c.group.connect(c.ctx); err != nil {
-			return err
+		if !c.enter(s) {
+			s.pool.idle.put(b)
+			return net.ErrClosed
 		}
-	}
-	if !c.enter(s) {
-		return net.ErrClosed
+		s.backend = b
 	}
 	b := s.backend
+	s.requests.Reset(b.Conn)
+	s.tellStatus()
+	s.tellNotifications()
 	c.group.starvedAt.Store(0)
-	s.busy, s.ledger = true, ledger{statements: c.statements, prepared: b.prepared}
+	s.pinned, s.ledger = b.kept, ledger{statements: c.statements, prepared: b.prepared}
+	b.kept, b.residue = false, unknown
 	s.pool.work.Go(func() { s.answer(b) })
 	return nil
 }
 
 // handOver replaces the previous client's state. The caller holds mu.
-func (s *slot) handOver() error {
-	b, c := s.backend, s.client
+func (s *slot) handOver(b *backend) error {
+	c := s.client
 	c.mu.Lock() // another slot may have written the client's state
 	restore := c.restore
 	c.mu.Unlock()
@@ -176,7 +197,7 @@ func (s *slot) handOver() error {
 	}
 	reset, apply := "", restore
 	if delete(b.prepared, ""); b.owner != nil && !s.pool.o.Shared {
-		reset = "DISCARD ALL"
+		reset, apply = "DISCARD ALL", b.resetSQL()+restore
 		s.pool.resets.Add(1)
 	} else if len(b.prepared) > 0 {
 		reset = "DEALLOCATE ALL"
@@ -189,8 +210,15 @@ func (s *slot) handOver() error {
 	}
 	clear(b.prepared)
 	b.owner, b.restored, b.notifications, c.backend = c, restore, nil, b
-	s.tellStatus()
 	return nil
+}
+
+// tellNotifications sends the client those that arrived during the pool's own queries. The caller holds mu.
+func (s *slot) tellNotifications() {
+	for _, body := range s.backend.notifications {
+		s.untold = append(s.untold, frame('A', body)...)
+	}
+	s.backend.notifications = nil
 }
 
 // tellStatus sends the client each reported setting that it knows otherwise. The caller holds mu.
@@ -208,7 +236,7 @@ func (s *slot) answer(b *backend) {
 	for first := true; ; first = false {
 		kind, size, err := b.next()
 		pass, released := true, false
-		if err == nil && (first || kind == '1' || kind == 'C' || kind == 'G' || kind == 'S' || kind == 'Z') {
+		if err == nil && (first || strings.IndexByte("13CEGSTZnt", kind) >= 0) {
 			pass, released, err = s.observe(b, kind, size)
 		}
 		if released {
@@ -228,7 +256,12 @@ func (s *slot) answer(b *backend) {
 
 // observe records a message of the backend. Unless that is to be passed on, it has been consumed.
 func (s *slot) observe(b *backend, kind byte, size int) (pass, released bool, err error) {
-	body, err := b.peek(size)
+	var body, message []byte
+	if kind == 't' || kind == 'T' || kind == 'n' { // these are needed whole
+		message, err = b.take(size)
+	} else {
+		body, err = b.peek(size)
+	}
 	if err != nil {
 		return false, false, err
 	}
@@ -238,11 +271,19 @@ func (s *slot) observe(b *backend, kind byte, size int) (pass, released bool, er
 		return false, false, net.ErrClosed
 	}
 	switch pass = true; kind {
-	case '1':
-		pass = s.ledger.parsed()
+	case '1', '3':
+		pass = s.ledger.answered(kind)
+	case 't', 'T', 'n':
+		if pass = false; s.ledger.description(message) {
+			s.untold = append(s.untold, message...)
+		}
+	case 'E':
+		if pass = !s.ledger.failure(body); !pass {
+			s.untold = append(s.untold, resultTypeChanged...)
+		}
 	case 'C':
 		tag, _ := cString(body)
-		s.ledger.completed(tag, s.pinned)
+		s.ledger.completed(tag)
 	case 'G':
 		s.ledger.copying = true
 	case 'S':
@@ -251,7 +292,13 @@ func (s *slot) observe(b *backend, kind byte, size int) (pass, released bool, er
 		pass = !bytes.Equal(body, []byte{'I'})
 		released = s.ledger.ready() && !pass
 	}
-	if !pass {
+	if s.ledger.verifying {
+		select {
+		case s.progress <- struct{}{}:
+		default:
+		}
+	}
+	if !pass && message == nil {
 		message, err := b.take(size)
 		if err != nil {
 			return false, false, err
@@ -300,8 +347,8 @@ func (s *slot) finish() (free bool, err error) {
 // without this backend. The caller holds mu.
 func (s *slot) capture() (free bool, err error) {
 	b, c := s.backend, s.client
-	if !s.ledger.dirty {
-		return !s.pinned, nil
+	if !s.ledger.dirty && !s.pinned {
+		return true, nil
 	}
 	now, holds, err := b.inspect(append(s.ledger.names, c.custom...))
 	lost := settings{}
@@ -313,10 +360,7 @@ func (s *slot) capture() (free bool, err error) {
 	if err == nil {
 		_, err = b.query(lost.restoreSQL())
 	}
-	for _, body := range b.notifications {
-		s.untold = append(s.untold, frame('A', body)...)
-	}
-	b.notifications = nil
+	s.tellNotifications()
 	if _, refused := errors.AsType[*sqlError](err); refused { // by its statement_timeout, for example
 		return false, nil
 	} else if err != nil {
@@ -336,62 +380,21 @@ func (s *slot) capture() (free bool, err error) {
 // release lets PgBouncer give the slot to another client. The caller holds mu.
 func (s *slot) release() {
 	b := s.backend
-	s.busy = false
+	s.backend = nil
+	b.group.starvedAt.Store(0)
 	s.client.leave()
-	if s.pool.draining.Load() {
-		s.backend = nil
-		b.logout(0)
-	} else {
-		select {
-		case b.group.spare <- b:
-			s.backend = nil
-		default:
-		}
+	if s.pool.idle.put(b); s.pool.draining.Load() {
+		s.pool.sweepNow()
 	}
 	_, _ = s.out.Write(readyIdle)
 	_ = s.out.Flush()
-}
-
-// takeIdle removes the slot's backend, if it is idle and wanted.
-func (s *slot) takeIdle(wanted func(*backend) bool) *backend {
-	if !s.mu.TryLock() {
-		return nil
-	}
-	defer s.mu.Unlock()
-	b := s.backend
-	if b == nil || s.busy || !wanted(b) {
-		return nil
-	}
-	s.backend = nil
-	return b
-}
-
-// scrub resets an idle backend whose last client has gone, which may have left a lock that no hint showed.
-func (s *slot) scrub() {
-	if !s.mu.TryLock() {
-		return
-	}
-	b := s.backend
-	if b == nil || s.busy || b.owner == nil || b.owner.ctx.Err() == nil {
-		s.mu.Unlock()
-		return
-	}
-	s.pool.work.Go(func() {
-		defer s.mu.Unlock()
-		b.owner = nil
-		clear(b.prepared)
-		if _, err := b.query("DISCARD ALL"); err != nil {
-			s.backend = nil
-			b.close()
-		}
-	})
 }
 
 // cancel holds mu, so that the request cannot reach another client's statement.
 func (s *slot) cancel(ctx context.Context, c *client) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.busy && s.client == c {
+	if s.backend != nil && s.client == c {
 		s.backend.cancel(ctx)
 	}
 }

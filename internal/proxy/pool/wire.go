@@ -145,6 +145,7 @@ func parseStartup(packet []byte) (map[string]string, error) {
 const (
 	protocolViolation  = "08P01"
 	notSupported       = "0A000"
+	unknownStatement   = "26000"
 	notAuthorized      = "28000"
 	invalidPassword    = "28P01"
 	tooManyConnections = "53300"
