@@ -53,8 +53,8 @@ func (l *idleList) notify() {
 	}
 }
 
-// claim prefers the client's own backend, then one without an owner, then the oldest. If it returns
-// none, wait is nil unless one may become free in a moment.
+// claim prefers the client's own backend, then one without an owner, then the oldest, or the newest
+// if sessions are shared. If it returns none, wait is nil unless one may become free in a moment.
 func (l *idleList) claim(g *group, c *client) (best *idleEntry, wait <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -68,7 +68,7 @@ func (l *idleList) claim(g *group, c *client) (best *idleEntry, wait <-chan stru
 		case e.backend.group != g:
 		case e.claimed:
 			soon = true
-		case !e.backend.kept && (best == nil || e.owner == nil):
+		case !e.backend.kept && (best == nil || e.owner == nil || g.pool.o.Shared):
 			best = e
 		}
 	}

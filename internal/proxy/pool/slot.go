@@ -61,6 +61,10 @@ func (s *slot) close() {
 	if s.backend != nil {
 		s.client.leave()
 		s.backend.close()
+	} else if s.client != nil { // a backend goes with the slot, so PgBouncer's lifetimes and shutdown apply to backends
+		if b := s.pool.take(s.client.group, nil); b != nil {
+			b.logout(0)
+		}
 	}
 	s.backend = nil
 }
