@@ -32,6 +32,10 @@ type Options struct {
 	Owner     string // see archive.Identity
 	Member    string // recorded in the label; see MemberOf
 
+	// Zeroed, if set, is told of each stored page that is all zeros, which no checksum covers. file is
+	// relative to the data directory. It must not block.
+	Zeroed func(file string, block int64)
+
 	// Incremental stores only the pages that differ from the newest backup's. If that backup
 	// cannot be built on, the result is a full backup with FullBecause.
 	Incremental  bool

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"path"
+	"slices"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/pagelist"
@@ -64,6 +65,7 @@ func (j *job) readEntry(e pagelist.Entry, contents io.Reader, store func(n int64
 		same, err := unchanged(hash)
 		if err == nil && !same {
 			err = errors.Join(j.hashes.Page(n, hash), store(n, page))
+			j.noteZeroed(e, n, page)
 		}
 		if err != nil {
 			return err
@@ -75,6 +77,16 @@ func (j *job) readEntry(e pagelist.Entry, contents io.Reader, store func(n int64
 			j.Progress.Report("copying data", j.backup.Size, max(j.estimate, j.backup.Size))
 		}
 	}
+}
+
+func (j *job) noteZeroed(e pagelist.Entry, n int64, page []byte) {
+	if j.Zeroed == nil || len(page) < pagelist.PageSize || slices.ContainsFunc(page, func(b byte) bool { return b != 0 }) {
+		return
+	}
+	if e.Tablespace != 0 {
+		e.Name = fmt.Sprintf("pg_tblspc/%d/%s", e.Tablespace, e.Name)
+	}
+	j.Zeroed(e.Name, n)
 }
 
 func entryOf(oid uint32, h *tar.Header) pagelist.Entry {

@@ -321,10 +321,9 @@ func TestSuspectBackup(t *testing.T) {
 	for i, n := range c.Standbys() {
 		c.damageRelation(n, "public.t", func(file, _ []byte) []byte { clear(file[(i+1)*pageSize:][:pageSize]); return file })
 	}
-	a.MustRun("backup", "create")
-	bad := c.AwaitHealthy().Archive.LastBackupID
-	c.checkPages(3)
-	c.awaitBackupAfter(bad)
+	bad := regexp.MustCompile(`\d{8}T\d{6}`).FindString(a.MustRun("backup", "create")) // it has its member look at the page
+	c.awaitAlarm(pagesDamaged, true)
+	c.Await("a backup from a sound member", func(s api.Status) bool { return s.Archive.LastBackupID > bad })
 	c.awaitSound("t")
 	list := a.MustRun("backup", "list")
 	if strings.Count(list, "SUSPECT") != 1 || !regexp.MustCompile(bad+".*SUSPECT").MatchString(list) {

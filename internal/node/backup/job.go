@@ -101,7 +101,7 @@ func (s *Service) baseBackup(ctx context.Context, a *archive.Archive, c *setting
 		_, err := s.call(ctx, s.State().ClusterState.Primary.Node, Request{Op: OpSwitch})
 		return err
 	}}
-	o.Incremental, o.ScratchDir = req.Incremental, c.policy.VerifyDir
+	o.Incremental, o.ScratchDir, o.Zeroed = req.Incremental, c.policy.VerifyDir, s.Zeroed
 	o.CheckScratch = func(bytes int64) error {
 		if err := s.checkScratchSpace(o.ScratchDir, bytes); s.scratchIsShared(o.ScratchDir) && errors.Is(err, restore.ErrNoSpace) {
 			return fmt.Errorf("archive.verify_dir has no room for %d MB of page hashes", bytes>>20+1)

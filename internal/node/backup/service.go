@@ -59,6 +59,8 @@ type Options struct {
 	// Damaged reports whether a member has a damaged page. Suspect has one check its pages.
 	Damaged func(cluster.NodeID) bool
 	Suspect func(cluster.NodeID)
+	// Zeroed has this member compare a page that a backup has found zeroed.
+	Zeroed func(file string, block int64)
 	// Doubts returns when each member that answers last had, or may have had, a damaged page.
 	Doubts func(context.Context) map[cluster.NodeID]pagecheck.Period
 }

@@ -66,3 +66,22 @@ func (s *Service) ObserveLog(line string) {
 	}
 	s.Wake()
 }
+
+// ObserveZeroed takes a zeroed block that a backup has stored. Extending a relation leaves such blocks
+// too, so it only says where to look. It never blocks.
+func (s *Service) ObserveZeroed(file string, block int64) {
+	f, first, ok := parseFile(file)
+	if !ok || f != f.main() {
+		return
+	}
+	at, repeated := Cursor{f, first + uint32(block-block%chunkBlocks)}, false
+	if s.update(func(*savedState) { repeated, s.lastZeroed = s.lastZeroed == at, at }); repeated {
+		return
+	}
+	select {
+	case s.hints <- at:
+		s.Wake()
+	default:
+		s.Suspect()
+	}
+}

@@ -128,6 +128,7 @@ type Service struct {
 	suspected   bool
 	suspectedAt time.Time // when that last started a check
 	failure     string
+	lastZeroed  Cursor
 }
 
 // New loads the stored state. The service has not started.
