@@ -22,6 +22,9 @@ const upgradeRequestTimeout = time.Hour
 // upgradeStall is how long the command waits for an agent or a member that makes no progress.
 const upgradeStall = 2 * time.Minute
 
+// agentRestart is how long an agent may be silent without a remark. It restarts to change versions.
+const agentRestart = 15 * time.Second
+
 var errRolledBack = errors.New("the upgrade was rolled back")
 
 // Upgrade is the client's side of a major upgrade. The agents carry it out.
@@ -64,8 +67,14 @@ func (u Upgrade) Abort(ctx context.Context) (api.Status, error) {
 // cluster is healthy again.
 func (u Upgrade) Follow(ctx context.Context, since uint64) (api.Status, error) {
 	var told, detail string
+	answeredAt := time.Now()
 	for changedAt, toldAt := time.Now(), time.Now(); wait.Sleep(ctx, pollInterval); {
 		s, err := u.Agent.Status(ctx)
+		if err == nil {
+			answeredAt = time.Now()
+		} else if time.Since(answeredAt) < agentRestart {
+			continue
+		}
 		step, now, busy := told, detail, false
 		if err == nil && s.Upgrade != nil && s.Upgrade.Since >= since {
 			if step, now, busy = upgradeStep(s); step == "" {
