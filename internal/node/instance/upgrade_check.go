@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgupgrade"
+	"github.com/holdfast-db/holdfast/internal/postgres/undumped"
 )
 
 // UpgradeCheck is one member's verdict on a major upgrade.
@@ -163,8 +164,41 @@ func (c *Conversion) checkObjects(check *UpgradeCheck) {
 		return member || strings.HasPrefix(slot, "holdfast_")
 	})
 	note(&check.Warnings, otherSlots, "these physical replication slots are dropped, and their standbys need a new base backup: %s")
+	for _, d := range c.from.Databases {
+		c.checkDatabase(d, check)
+	}
+	var grants []string
+	for _, g := range c.from.RoleGrants {
+		if c.next.major >= 16 && g.Role != "holdfast_rewind" {
+			grants = append(grants, g.SQL)
+		}
+	}
+	if len(grants) > 0 {
+		check.Warnings = append(check.Warnings, "from version 16 on, CREATEROLE manages only roles on which it has the ADMIN option. "+
+			"To keep the present powers, run this afterwards as a superuser: "+strings.Join(grants, "; "))
+	}
 	if c.old.HasArchiveCommand() {
 		check.Warnings = append(check.Warnings, "archive_command will get WAL of a new system identifier: prepare its repository, as with `pgbackrest stanza-upgrade`")
+	}
+}
+
+func (c *Conversion) checkDatabase(d pgupgrade.Database, check *UpgradeCheck) {
+	note := func(into *[]string, names []string, format string) {
+		if len(names) > 0 {
+			*into = append(*into, "in database "+d.Name+", "+fmt.Sprintf(format, strings.Join(names, ", ")))
+		}
+	}
+	objects := map[undumped.Kind][]string{}
+	for _, change := range d.Undumped {
+		objects[change.Kind] = append(objects[change.Kind], change.Object)
+	}
+	note(&check.Problems, objects[undumped.Created], "pg_upgrade would drop %s: move each to a schema of your own with ALTER ... SET SCHEMA, or drop it")
+	note(&check.Warnings, objects[undumped.Altered], "the upgrade undoes your changes to %s: repeat them afterwards")
+	note(&check.Warnings, d.Generated, "these generated columns keep their stored values, though the new version may compute others: %s. "+
+		"To compute one again, run UPDATE table SET column = DEFAULT afterwards")
+	if c.old.major < 17 && c.next.major >= 17 {
+		note(&check.Warnings, d.PathUsers, "indexes or materialized views call %s. From version 17 on, REFRESH, REINDEX and ANALYZE fail "+
+			"if such a function uses a name without its schema: then run ALTER FUNCTION ... SET search_path = SCHEMA")
 	}
 }
 

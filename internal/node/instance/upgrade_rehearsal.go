@@ -105,6 +105,9 @@ func describeResort(r pgupgrade.Resort) string {
 			partitions = append(partitions, d.Name)
 		}
 	}
+	if len(changes) == 0 {
+		changes = []string{"in database " + r.Database + ", text search, Unicode functions and your own functions may give other results"}
+	}
 	notes := []string{someOf(changes)}
 	if len(indexes) > 0 {
 		notes = append(notes, "The upgrade rebuilds these indexes before it admits clients: "+someOf(indexes))
@@ -128,8 +131,8 @@ func (c *Conversion) checkCopySpace() error {
 		}
 		needs[st.Dev] += treeSize(dir)
 		if need := needs[st.Dev] + needs[st.Dev]/4 + 256<<20; free < need { // also for sorting, and for the new indexes
-			return fmt.Errorf("to rebuild indexes for a new collation version, the upgrade copies the data. That needs %d MB beside %s, and %d MB are free: "+
-				"free disk space, or install a PostgreSQL %d that is built with the present version's ICU", need>>20, dir, free>>20, c.next.major)
+			return fmt.Errorf("to rebuild indexes, the upgrade copies the data. That needs %d MB beside %s, and %d MB are free: "+
+				"free disk space, or drop the indexes that the notes name and create them again afterwards", need>>20, dir, free>>20)
 		}
 	}
 	return nil

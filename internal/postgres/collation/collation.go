@@ -22,11 +22,16 @@ const DefaultOID = 100
 // Unavailable is the version of a collation that the server cannot load.
 const Unavailable = "unavailable"
 
-// The providers that Use.Provider can name, besides "builtin".
+// The providers that Use.Provider can name.
 const (
-	ICU  = "ICU"
-	Libc = "libc"
+	ICU     = "ICU"
+	Libc    = "libc"
+	Builtin = "builtin"
 )
+
+// opaqueSQL selects the functions whose results any major version may change, through its Unicode
+// tables and stemmers or through a collation that no catalog names.
+const opaqueSQL = `SELECT oid FROM pg_proc WHERE oid >= 16384 OR proname ~ 'to_tsvector$|to_tsquery$|^ts_|normalize|^unicode_'`
 
 // A Use is a collation on which an index or a range partition of a database depends.
 type Use struct {
@@ -56,11 +61,12 @@ func (u Use) String() string {
 
 // dependsSQL defines depends(rel, coll) for users' indexes, and for partitioned tables whose bounds
 // depend on more than equal bytes. A value of a composite or range type, or of jsonb, is compared with
-// collations that no index names.
+// collations that no index names. Text search, and extensions such as citext and pg_trgm, fold case
+// with the database's collation, whatever the column's is. A coll of 1 stands for opaque functions.
 const dependsSQL = `WITH RECURSIVE keys (rel, tab, colls, columns, expressions) AS (
 	SELECT indexrelid, indrelid, indcollation::oid[], indkey::int2[], concat(indexprs, indpred) FROM pg_index WHERE indexrelid >= 16384
 	UNION ALL SELECT partrelid, partrelid, partcollation::oid[], partattrs::int2[], concat(partexprs) FROM pg_partitioned_table
-		WHERE partstrat = 'r' OR EXISTS (SELECT FROM pg_collation WHERE oid = ANY (partcollation) AND NOT collisdeterministic)
+		WHERE partstrat = 'r' OR partexprs IS NOT NULL OR EXISTS (SELECT FROM pg_collation WHERE oid = ANY (partcollation) AND NOT collisdeterministic)
 ), types (rel, type) AS (
 	SELECT rel, atttypid FROM keys JOIN pg_attribute ON attrelid = tab AND attnum = ANY (columns) WHERE atttypid >= 10000 OR atttypid IN (3802, 3807)
 	UNION SELECT rel, atttypid FROM keys JOIN pg_attribute ON attrelid = rel WHERE rel <> tab AND expressions <> ''
@@ -68,10 +74,16 @@ const dependsSQL = `WITH RECURSIVE keys (rel, tab, colls, columns, expressions) 
 	SELECT DISTINCT type, type, 0::oid FROM types
 	UNION SELECT root, part.* FROM parts JOIN pg_type t ON t.oid = type, LATERAL (
 		SELECT typbasetype, 0::oid UNION ALL SELECT typelem, 0::oid
+		UNION ALL SELECT 0, 100 WHERE t.oid >= 16384 AND typtype = 'b' AND typcategory = 'S'
 		UNION ALL SELECT atttypid, attcollation FROM pg_attribute WHERE attrelid = typrelid AND attnum > 0
 		UNION ALL SELECT rngsubtype, rngcollation FROM pg_range r WHERE t.oid IN (rngtypid, (to_jsonb(r)->>'rngmultitypid')::oid)) part
+), classes (rel, family, type) AS (
+	SELECT indexrelid, opcfamily, opcintype FROM pg_index JOIN pg_opclass o ON o.oid = ANY (indclass) WHERE o.oid >= 16384
 ), depends (rel, coll) AS (
 	SELECT rel, unnest(colls) FROM keys
+	UNION SELECT rel, unnest('{1,100}'::oid[]) FROM keys, regexp_matches(expressions, 'funcid (\d+)', 'g') f WHERE expressions <> '' AND f[1]::oid IN (` + opaqueSQL + `)
+	UNION SELECT rel, 100 FROM classes JOIN pg_type t ON t.oid = type WHERE typcategory = 'S' OR typname IN ('ltree', '_ltree')
+	UNION SELECT rel, 1 FROM classes JOIN pg_amproc ON amprocfamily = family JOIN pg_proc p ON p.oid = amproc WHERE p.oid >= 16384 AND prolang NOT IN (12, 13)
 	UNION SELECT rel, (regexp_matches(expressions, ':inputcollid (\d+)', 'g'))[1]::oid FROM keys WHERE expressions <> ''
 	UNION SELECT rel, CASE WHEN parts.type = 3802 THEN 100 ELSE coll END FROM types JOIN parts ON root = types.type
 		WHERE coll <> 0 OR parts.type = 3802 AND EXISTS (SELECT FROM pg_class WHERE oid = rel AND relam IN (0, 403))
@@ -79,14 +91,14 @@ const dependsSQL = `WITH RECURSIVE keys (rel, tab, colls, columns, expressions) 
 
 // collationsSQL reads through jsonb, because the columns differ between major versions.
 const collationsSQL = `SELECT * FROM (SELECT c.oid, current_database()::text, format('%s.%I', collnamespace::regnamespace, collname),
-	CASE provider WHEN 'i' THEN 'ICU' WHEN 'b' THEN 'builtin' ELSE 'libc' END,
+	CASE provider WHEN 'i' THEN 'ICU' WHEN 'b' THEN 'builtin' ELSE 'libc' END AS library,
 	coalesce(j->>(p || 'locale'), j->>(p || 'iculocale'), j->>(p || 'collate')) AS locale, coalesce(j->>'datcollversion', j->>'collversion', ''), ''
 	FROM pg_collation c,
 	LATERAL (SELECT to_jsonb(c), 'coll' WHERE c.oid <> 100 UNION ALL SELECT to_jsonb(d), 'dat' FROM pg_database d WHERE c.oid = 100 AND datname = current_database()) x (j, p),
 	coalesce(j->>'datlocprovider', j->>'collprovider', 'c') provider
-	WHERE c.oid IN (SELECT coll FROM depends)) used WHERE locale NOT IN ('C', 'POSIX') ORDER BY 3`
+	WHERE c.oid IN (SELECT coll FROM depends)) used WHERE locale NOT IN ('C', 'POSIX') OR oid = 100 AND library = 'builtin' ORDER BY 3`
 
-// Uses returns the collations that the session's database depends on, except C and POSIX.
+// Uses returns the collations that the session's database depends on, except libc's C and POSIX.
 func Uses(ctx context.Context, c *pgx.Conn) ([]Use, error) {
 	rows, _ := c.Query(ctx, dependsSQL+collationsSQL)
 	uses, err := pgx.CollectRows(rows, pgx.RowToStructByPos[Use])
@@ -137,14 +149,30 @@ UNION SELECT relid::text, coalesce(pg_get_partition_constraintdef(relid), 'true'
 	WHERE coll = ANY ($1) AND relkind = 'r' AND relpersistence <> 't'
 ORDER BY 1`
 
-// Dependents returns what depends on the collations of the session's database.
+// Dependents returns what a major upgrade can invalidate in the session's database: what depends
+// on the given collations, and what calls functions for which such a dependence cannot be ruled out.
 func Dependents(ctx context.Context, c *pgx.Conn, uses []Use) ([]Dependent, error) {
-	var oids []uint32
+	oids := []uint32{1}
 	for _, u := range uses {
 		oids = append(oids, u.OID)
 	}
 	rows, _ := c.Query(ctx, dependsSQL+dependentsSQL, oids)
 	return pgx.CollectRows(rows, pgx.RowToStructByPos[Dependent])
+}
+
+const generatedSQL = `SELECT format('%s.%I', attrelid::regclass, attname) FROM pg_attribute
+	JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum) JOIN pg_class c ON c.oid = attrelid
+WHERE attgenerated = 's' AND relkind = 'r' AND relpersistence <> 't' AND EXISTS (
+	SELECT FROM regexp_matches(adbin::text, '(funcid|inputcollid) (\d+)', 'g') m WHERE CASE m[1] WHEN 'funcid' THEN m[2]::oid IN (` + opaqueSQL + `)
+	ELSE m[2]::oid IN (SELECT oid FROM pg_collation WHERE collprovider IN ('i', 'b')
+		UNION ALL SELECT 100 FROM pg_database d WHERE datname = current_database() AND to_jsonb(d)->>'datlocprovider' <> 'c') END)
+ORDER BY 1`
+
+// GeneratedColumns returns the stored generated columns that another major version may compute
+// differently. It leaves out libc's collations, which come with the operating system.
+func GeneratedColumns(ctx context.Context, c *pgx.Conn) ([]string, error) {
+	rows, _ := c.Query(ctx, generatedSQL)
+	return pgx.CollectRows(rows, pgx.RowTo[string])
 }
 
 // Refresh records the server's versions for the database and its own collations. Unlike ALTER

@@ -1,6 +1,7 @@
 package collation
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -24,11 +25,13 @@ func TestDependents(t *testing.T) {
 		CREATE TABLE t (n int, plain text COLLATE "C", w word, p pair[], s span, idle text COLLATE "de-x-icu");
 		CREATE INDEX yes_column ON t (w); CREATE INDEX yes_clause ON t (plain COLLATE icu); CREATE INDEX yes_expression ON t (length(upper(w)));
 		CREATE INDEX yes_predicate ON t (n) WHERE w > 'm'; CREATE INDEX yes_composite ON t (p); CREATE INDEX yes_range ON t USING gist (s);
+		CREATE FUNCTION own(text) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT lower($1 COLLATE icu)'; CREATE INDEX yes_function ON t (own(plain));
 		CREATE INDEX no_number ON t (n); CREATE INDEX no_c ON t (lower(plain));
 		CREATE TABLE ranges (w word) PARTITION BY RANGE (w); CREATE TABLE yes_partition PARTITION OF ranges FOR VALUES FROM ('a') TO ('m');
 		CREATE TABLE lists (w word) PARTITION BY LIST (w); CREATE TABLE no_list PARTITION OF lists FOR VALUES IN ('a');
 		UPDATE pg_collation SET collversion = '1.0' WHERE collname = 'icu'`)
 	uses, err := Uses(t.Context(), c)
+	uses = slices.DeleteFunc(uses, func(u Use) bool { return u.OID == DefaultOID }) // the function may use it
 	if err != nil || len(uses) != 1 || uses[0].Name != "public.icu" || !uses[0].Mismatch() {
 		t.Fatalf("uses: %+v, %v", uses, err)
 	}
@@ -37,13 +40,13 @@ func TestDependents(t *testing.T) {
 	for _, d := range dependents {
 		names = append(names, d.Name)
 	}
-	if got := strings.Join(names, " "); err != nil || got != "yes_clause yes_column yes_composite yes_expression yes_partition yes_predicate yes_range" {
+	if got := strings.Join(names, " "); err != nil || got != "yes_clause yes_column yes_composite yes_expression yes_function yes_partition yes_predicate yes_range" {
 		t.Errorf("dependents: %s, %v", got, err)
 	}
 	if err := Refresh(t.Context(), c); err != nil {
 		t.Fatal(err)
 	}
-	if uses, err = Uses(t.Context(), c); err != nil || uses[0].Mismatch() {
+	if uses, err = Uses(t.Context(), c); err != nil || slices.ContainsFunc(uses, Use.Mismatch) {
 		t.Errorf("after a refresh: %+v, %v", uses, err)
 	}
 }

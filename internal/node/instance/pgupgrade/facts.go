@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/postgres/collation"
 	"github.com/holdfast-db/holdfast/internal/postgres/logincheck"
+	"github.com/holdfast-db/holdfast/internal/postgres/undumped"
 )
 
 // Facts is what an upgrade needs to know from the running server.
@@ -25,11 +26,24 @@ type Facts struct {
 	Libraries  []string // of functions
 	Preloads   []string // the libraries that roles and databases preload, and that work now
 
+	// These two are read only on a primary.
+	Databases  []Database
+	RoleGrants []undumped.Grant // that version 16 and later need
+
 	encoding, collate, ctype, provider, locale string
 	connections, locks                         int               // max_connections and max_locks_per_transaction
 	databaseNames                              map[string]string // by OID
 
+	allRoles      []string             // the settings of ALTER ROLE ALL, which pg_dumpall leaves out
 	loginFailures []logincheck.Failure // only on a primary
+}
+
+// Database lists what pg_upgrade accepts in one database, but does not keep working as before.
+type Database struct {
+	Name      string
+	Undumped  []undumped.Change // to built-in objects
+	Generated []string          // the stored columns that the new version may compute differently
+	PathUsers []string          // the functions of indexes and materialized views that use the caller's search_path
 }
 
 // Extension is an extension in one database.
@@ -67,7 +81,8 @@ const factsSQL = `SELECT NOT pg_is_in_recovery(), pg_get_userbyid(10)::text, pg_
 	ARRAY(SELECT subname::text FROM pg_subscription), ARRAY(SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary),
 	ARRAY(SELECT DISTINCT CASE WHEN item LIKE 'local%' AND library NOT LIKE '%/%' THEN '$libdir/plugins/' ELSE '' END || library
 		FROM pg_db_role_setting, unnest(setconfig) item, regexp_split_to_table(substring(item FROM '^(?:session|local)_preload_libraries=(.*)'), ',') quoted,
-		btrim(quoted, ' "') library WHERE library <> '')
+		btrim(quoted, ' "') library WHERE library <> ''),
+	(SELECT setconfig FROM pg_db_role_setting WHERE setrole = 0 AND setdatabase = 0)
 FROM pg_database d, to_jsonb(d) j WHERE datname = 'template0'`
 
 const databaseFactsSQL = `SELECT
@@ -89,7 +104,7 @@ func Inspect(ctx context.Context, superuser *pgx.ConnConfig) (f Facts, err error
 	}
 	defer func() { _ = c.Close(ctx) }()
 	if err := c.QueryRow(ctx, factsSQL).Scan(&f.Primary, &f.Superuser, &f.encoding, &f.collate, &f.ctype, &f.provider, &f.locale, &f.Size, &f.databaseNames,
-		&f.connections, &f.locks, &f.Prepared, &f.LogicalSlots, &f.Subscriptions, &f.PhysicalSlots, &f.Preloads); err != nil {
+		&f.connections, &f.locks, &f.Prepared, &f.LogicalSlots, &f.Subscriptions, &f.PhysicalSlots, &f.Preloads, &f.allRoles); err != nil {
 		return f, err
 	}
 	databases, err := listDatabases(ctx, c)
@@ -103,6 +118,9 @@ func Inspect(ctx context.Context, superuser *pgx.ConnConfig) (f Facts, err error
 	}
 	if f.Primary {
 		if f.loginFailures, err = tryLogins(ctx, c, superuser); err != nil {
+			return f, err
+		}
+		if f.RoleGrants, err = undumped.RoleGrants(ctx, c, 16); err != nil {
 			return f, err
 		}
 	}
@@ -125,8 +143,32 @@ func (f *Facts) addDatabase(ctx context.Context, c *pgx.Conn) error {
 	f.Libraries = slices.Compact(slices.Sorted(slices.Values(append(f.Libraries, libraries...))))
 	uses, err := collation.Uses(ctx, c)
 	f.Collations = append(f.Collations, uses...)
+	if err != nil || !f.Primary {
+		return err
+	}
+	d := Database{Name: c.Config().Database}
+	if d.Undumped, err = undumped.Find(ctx, c); err != nil {
+		return err
+	}
+	d.Undumped = slices.DeleteFunc(d.Undumped, func(change undumped.Change) bool { return change.Extension != "" })
+	if d.Generated, err = collation.GeneratedColumns(ctx, c); err != nil {
+		return err
+	}
+	err = c.QueryRow(ctx, pathUsersSQL).Scan(&d.PathUsers)
+	f.Databases = append(f.Databases, d)
 	return err
 }
+
+// usesCallersPathSQL is true for a row of pg_proc that is not written in C and sets no search_path.
+const usesCallersPathSQL = `prolang NOT IN (12, 13) AND NOT EXISTS (SELECT FROM unnest(proconfig) item WHERE item LIKE 'search_path=%')`
+
+// pathUsersSQL follows views, operators and functions to the functions that they call.
+const pathUsersSQL = `WITH RECURSIVE used (class, id) AS (
+	SELECT tableoid, oid FROM pg_class WHERE relkind IN ('m', 'i') AND oid >= 16384
+	UNION SELECT next.* FROM used, LATERAL (
+		SELECT tableoid, oid FROM pg_rewrite WHERE class = 'pg_class'::regclass AND ev_class = id AND ev_type = '1'
+		UNION ALL SELECT refclassid, refobjid FROM pg_depend WHERE (classid, objid, deptype) = (class, id, 'n')) next
+) SELECT ARRAY(SELECT oid::regprocedure::text FROM pg_proc WHERE (tableoid, oid) IN (TABLE used) AND oid >= 16384 AND prosrc <> '' AND ` + usesCallersPathSQL + ` ORDER BY 1)`
 
 func tryLogins(ctx context.Context, c *pgx.Conn, superuser *pgx.ConnConfig) ([]logincheck.Failure, error) {
 	logins, err := logincheck.List(ctx, c)

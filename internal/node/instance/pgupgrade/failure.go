@@ -78,6 +78,17 @@ func failedObject(log string) (object, reason string) {
 	return oneLine(object), oneLine(reason)
 }
 
+// unresolved matches the errors of a name that is not on the search_path, with lc_messages = C.
+var unresolved = regexp.MustCompile(`(function|relation|type|collation|dictionary|configuration) .* does not exist|operator does not exist`)
+
+// pathAdvice returns the usual fix for a name that the server did not find, or "" for another error.
+func pathAdvice(reason string) string {
+	if !unresolved.MatchString(reason) {
+		return ""
+	}
+	return "if a function of yours uses that name without its schema, run ALTER FUNCTION ... SET search_path = SCHEMA on that function"
+}
+
 // failureText returns pg_upgrade's explanation on one line.
 func failureText(output, details string) string {
 	var kept []string

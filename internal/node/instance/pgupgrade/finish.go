@@ -1,10 +1,12 @@
 package pgupgrade
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 
@@ -12,7 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres/logincheck"
 )
 
-// A Resort is the work in one database whose collations sort differently in the new version.
+// A Resort is the work in one database whose indexes the new version may read differently.
 type Resort struct {
 	Database   string
 	Collations []collation.Use // Recorded is the version before the upgrade
@@ -32,8 +34,9 @@ func (r Resort) Bytes(ctx context.Context, superuser *pgx.ConnConfig) (bytes int
 	return bytes, err
 }
 
-// Finish starts the upgraded directory without clients. It proves that every role that could log in
-// still can, and rebuilds the indexes whose collation has changed. Its error may join several.
+// Finish starts the upgraded directory without clients. It adds what pg_upgrade leaves out, proves
+// that every role that could log in still can, and rebuilds the indexes that may have become wrong.
+// Its error may join several.
 func (j Job) Finish(ctx context.Context) (resorts []Resort, err error) {
 	settings := []string{"fsync=on"}
 	if j.Rehearsal {
@@ -45,6 +48,9 @@ func (j Job) Finish(ctx context.Context) (resorts []Resort, err error) {
 			return err
 		}
 		defer func() { _ = c.Close(ctx) }()
+		if err := j.carryUndumped(ctx, c); err != nil {
+			return err
+		}
 		failures, err := tryLogins(ctx, c, superuser)
 		if err != nil {
 			return err
@@ -68,6 +74,33 @@ func (j Job) Finish(ctx context.Context) (resorts []Resort, err error) {
 	return resorts, err
 }
 
+// Event triggers are muted by giving them an event that the server does not know. Before version
+// 17, no setting stops those that are enabled ALWAYS.
+const (
+	muteSQL   = "UPDATE pg_event_trigger SET evtevent = '-' || evtevent; "
+	unmuteSQL = "; UPDATE pg_event_trigger SET evtevent = ltrim(evtevent, '-')"
+)
+
+// carryUndumped repeats the changes to built-in objects, and the settings for all roles. Those are
+// copied as stored, so that the trial logins judge them.
+func (j Job) carryUndumped(ctx context.Context, c *pgx.Conn) error {
+	for _, d := range j.Facts.Databases {
+		for _, change := range d.Undumped {
+			if change.SQL == "" {
+				continue
+			}
+			if err := inDatabase(ctx, c.Config(), d.Name, func(c *pgx.Conn) error { return c.PgConn().Exec(ctx, muteSQL+change.SQL+unmuteSQL).Close() }); err != nil {
+				return fmt.Errorf("PostgreSQL %d cannot keep %s (%w): undo that, and repeat it after the upgrade", j.New.Major, change, err)
+			}
+		}
+	}
+	if len(j.Facts.allRoles) == 0 {
+		return nil
+	}
+	_, err := c.Exec(ctx, "INSERT INTO pg_db_role_setting SELECT 0, 0, $1::text[] WHERE NOT EXISTS (SELECT FROM pg_db_role_setting WHERE setrole = 0 AND setdatabase = 0)", j.Facts.allRoles)
+	return err
+}
+
 // changed returns those of the new version's collations that may sort differently than before.
 // The new catalog does not tell: initdb has recorded the new versions for its own collations.
 func changed(before, after []collation.Use, oldMajor, newMajor int) (uses []collation.Use) {
@@ -82,7 +115,8 @@ func changed(before, after []collation.Use, oldMajor, newMajor int) (uses []coll
 			}
 		}
 		// From 18 on, text search and pg_trgm fold case with the database's provider instead of libc.
-		if differs || u.OID == collation.DefaultOID && u.Provider != collation.Libc && oldMajor < 18 && newMajor >= 18 {
+		// The builtin provider folds case with each major version's own Unicode tables.
+		if differs || u.Provider == collation.Builtin && u.Locale != "C" || u.OID == collation.DefaultOID && u.Provider != collation.Libc && oldMajor < 18 && newMajor >= 18 {
 			uses = append(uses, u)
 		}
 	}
@@ -95,14 +129,12 @@ func (j Job) resort(ctx context.Context, c *pgx.Conn) (r Resort, err error) {
 		return r, err
 	}
 	r = Resort{Database: c.Config().Database, Collations: changed(j.Facts.Collations, uses, j.Old.Major, j.New.Major)}
-	if len(r.Collations) > 0 {
-		if r.Dependents, err = collation.Dependents(ctx, c, r.Collations); err != nil {
-			return r, err
-		}
+	if r.Dependents, err = collation.Dependents(ctx, c, r.Collations); err != nil {
+		return r, err
 	}
 	if len(r.Dependents) > 0 {
 		if !j.Copy && !j.Rehearsal {
-			return r, fmt.Errorf("%s was created after the check, and its collation changes: run the command again", r.Dependents[0].Name)
+			return r, fmt.Errorf("%s was created after the check, and the new version may read it differently: run the command again", r.Dependents[0].Name)
 		}
 		if err := inDatabase(ctx, withOwnSettings(c.Config(), j.New.Major), r.Database, func(c *pgx.Conn) error { return j.rebuild(ctx, c, r.Dependents) }); err != nil {
 			return r, errors.Unwrap(err) // the caller names the database
@@ -117,11 +149,11 @@ func (j Job) rebuild(ctx context.Context, c *pgx.Conn, all []collation.Dependent
 		if d.Bound != "" {
 			continue
 		}
-		if _, err := c.Exec(ctx, "REINDEX INDEX "+d.Name); err != nil {
-			return fmt.Errorf("index %s cannot be rebuilt with the new collation version (%w): correct its rows or its definition, or drop it", d.Name, err)
+		if err := withOwnersPath(ctx, c, d, func() error { return c.PgConn().Exec(ctx, "REINDEX INDEX "+d.Name).Close() }); err != nil {
+			return fmt.Errorf("index %s cannot be rebuilt with PostgreSQL %d (%w): %s", d.Name, j.New.Major, err, cmp.Or(pathAdvice(err.Error()), "correct its rows or its definition, or drop it"))
 		}
 	}
-	if _, err := c.Exec(ctx, "SET search_path = pg_catalog; SET constraint_exclusion = off; SET standard_conforming_strings = on"); err != nil {
+	if _, err := c.Exec(ctx, "SET constraint_exclusion = off; SET standard_conforming_strings = on"); err != nil {
 		return err
 	}
 	for _, d := range all {
@@ -129,12 +161,51 @@ func (j Job) rebuild(ctx context.Context, c *pgx.Conn, all []collation.Dependent
 			continue
 		}
 		var misplaced int64
-		if err := c.QueryRow(ctx, "SELECT count(*) FROM ONLY "+d.Name+" WHERE NOT ("+d.Bound+")").Scan(&misplaced); err != nil {
+		if err := withOwnersPath(ctx, c, d, func() error {
+			return c.QueryRow(ctx, "SELECT count(*) FROM ONLY "+d.Name+" WHERE NOT ("+d.Bound+")").Scan(&misplaced)
+		}); err != nil {
 			return fmt.Errorf("check the bounds of partition %s: %w", d.Name, err)
 		}
 		if misplaced > 0 {
-			return fmt.Errorf("with the new collation version, %d rows of partition %s are outside its bounds: move them out, and insert them again after the upgrade", misplaced, d.Name)
+			return fmt.Errorf("with PostgreSQL %d, %d rows of partition %s are outside its bounds: move them out, and insert them again after the upgrade", j.New.Major, misplaced, d.Name)
 		}
 	}
 	return nil
+}
+
+// pinPathSQL gives the functions of the relation $1 the search_path of its owner's sessions, or
+// else $2, followed by their own schema. With $3, they run as their owners and not as a superuser.
+const pinPathSQL = `UPDATE pg_proc p SET prosecdef = prosecdef OR $3, proconfig = CASE WHEN ` + usesCallersPathSQL + ` THEN
+	proconfig || format('search_path=%s, %s', coalesce((SELECT substr(item, 13) FROM pg_db_role_setting, unnest(setconfig) item
+		WHERE item LIKE 'search_path=%' AND setrole = (SELECT relowner FROM pg_class WHERE oid = $1::text::regclass)
+			AND setdatabase IN (SELECT 0::oid UNION SELECT oid FROM pg_database WHERE datname = current_database())
+		ORDER BY setdatabase DESC LIMIT 1), nullif($2, ''), 'pg_catalog'), pronamespace::regnamespace) ELSE proconfig END
+FROM (SELECT oid, prosecdef, proconfig FROM pg_proc) was (id, definer, config)
+WHERE p.oid = id AND id >= 16384 AND prolang NOT IN (12, 13) AND id IN (
+	SELECT coalesce(oprcode::oid, refobjid) FROM pg_depend LEFT JOIN pg_operator o ON (o.tableoid, o.oid) = (refclassid, refobjid)
+	WHERE refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass) AND classid = 'pg_class'::regclass
+	AND objid IN (SELECT $1::text::regclass UNION SELECT pg_partition_ancestors($1::text::regclass)))
+RETURNING format('UPDATE pg_proc SET prosecdef = %L, proconfig = %L WHERE oid = %s', definer, config, id)`
+
+// withOwnersPath runs fn in a transaction whose search_path is pg_catalog, while d's functions find
+// names as they do for the application. From version 17 on, REINDEX ignores the session's path.
+func withOwnersPath(ctx context.Context, c *pgx.Conn, d collation.Dependent, fn func() error) error {
+	return pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
+		var path string
+		if err := tx.QueryRow(ctx, "SHOW search_path").Scan(&path); err != nil {
+			return err
+		}
+		if _, err := tx.Exec(ctx, "SET LOCAL search_path = pg_catalog"); err != nil {
+			return err
+		}
+		rows, _ := tx.Query(ctx, pinPathSQL, d.Name, path, d.Bound != "")
+		undo, err := pgx.CollectRows(rows, pgx.RowTo[string])
+		if err == nil {
+			err = fn()
+		}
+		if err == nil && len(undo) > 0 {
+			_, err = tx.Exec(ctx, strings.Join(undo, ";"))
+		}
+		return err
+	})
 }

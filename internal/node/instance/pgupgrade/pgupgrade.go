@@ -121,8 +121,11 @@ func (j Job) Upgrade(ctx context.Context) error {
 	r := j.readReport(work)
 	j.Log(out.String() + r.details)
 	if len(r.objects) > 0 {
-		return fmt.Errorf("PostgreSQL %d cannot restore %s. Change or drop that. If it should work, install the newest minor release of version %[1]d",
-			j.New.Major, strings.Join(r.objects, ", nor "))
+		objects := strings.Join(r.objects, ", nor ")
+		if advice := pathAdvice(objects); advice != "" {
+			return fmt.Errorf("PostgreSQL %d cannot restore %s: %s. Otherwise, change or drop the object", j.New.Major, objects, advice)
+		}
+		return fmt.Errorf("PostgreSQL %d cannot restore %s. Change or drop that. If it should work, install the newest minor release of version %[1]d", j.New.Major, objects)
 	}
 	if text := failureText(out.String(), r.details); text != "" {
 		err = errors.New(text)
