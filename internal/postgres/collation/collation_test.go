@@ -12,7 +12,10 @@ import (
 )
 
 func TestDependents(t *testing.T) {
-	s := pgtest.Start(t)
+	testenv.SkipUnlessLong(t)
+	s := pgtest.New(t, pgtest.BinDir(t))
+	s.InitFromTemplate("-E", "UTF8") // ICU does not work with SQL_ASCII
+	s.Start()
 	c, err := pgx.Connect(t.Context(), s.DSN())
 	if err != nil {
 		t.Fatal(err)
