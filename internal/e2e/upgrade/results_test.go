@@ -15,13 +15,13 @@ const (
 		INSERT INTO letters SELECT chr(n) FROM generate_series(42944, 42975) n UNION ALL VALUES ('a'), ('z'), (chr(612)), ('İstanbul'), ('ΟΔΟΣ'), ('hôtel')`
 	functionsSQL = `CREATE EXTENSION unaccent;
 		CREATE FUNCTION fold(text) RETURNS text IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN lower(unaccent($1) COLLATE "en-x-icu"); END';
-		CREATE INDEX ON letters (fold(s));
+		CREATE INDEX ON letters (fold(s)); CREATE INDEX ON letters (s) WHERE (s COLLATE "en-x-icu", 1) < ('a', 1);
 		CREATE TABLE lists (s text) PARTITION BY LIST (fold(s)); CREATE TABLE list_a PARTITION OF lists FOR VALUES IN ('a'); INSERT INTO lists VALUES ('A');
-		CREATE TABLE stored (s text, folded text GENERATED ALWAYS AS (lower(s COLLATE "en-x-icu")) STORED);
+		CREATE TABLE stored (s text, folded text GENERATED ALWAYS AS (lower(s COLLATE "en-x-icu")) STORED, CONSTRAINT late CHECK (s COLLATE "en-x-icu" > 'a'));
 		CREATE FUNCTION total() RETURNS bigint LANGUAGE sql AS 'SELECT count(*) FROM letters'; CREATE VIEW v AS SELECT total(); CREATE MATERIALIZED VIEW m AS TABLE v`
 	builtInSQL = `ALTER TEXT SEARCH CONFIGURATION english ALTER MAPPING FOR word WITH unaccent, english_stem;
 		CREATE INDEX ON letters USING gin (to_tsvector('english', s));
-		REVOKE SELECT ON information_schema.tables FROM PUBLIC;
+		REVOKE SELECT ON information_schema.tables FROM PUBLIC; COMMENT ON SCHEMA public IS NULL;
 		CREATE FUNCTION pg_catalog.nvl(int) RETURNS int LANGUAGE sql AS 'SELECT 1';
 		CREATE ROLE manager CREATEROLE; CREATE ROLE managed; ALTER ROLE ALL SET shop.region = 'e,u'`
 	foldingSQL = `CREATE EXTENSION pg_trgm; CREATE EXTENSION citext;
@@ -39,8 +39,11 @@ func TestSameResults(t *testing.T) {
 
 	c.expect(a, 4, c.args("--yes"), "would drop function pg_catalog.nvl(integer)")
 	a.Exec(app, "ALTER FUNCTION nvl SET SCHEMA public")
+	a.Exec(app, `CREATE DATABASE "café" TEMPLATE template0 ENCODING LATIN1 LOCALE 'C'`)
+	c.expect(a, 4, c.args("--check"), "give it an ASCII name")
+	a.Exec(app, `ALTER DATABASE "café" RENAME TO cafe`)
 	const grant = "GRANT managed TO manager WITH ADMIN TRUE, INHERIT FALSE, SET FALSE"
-	r := c.expect(a, 0, c.args("--yes"), grant, "public.stored.folded", "call public.fold(text), public.total()", "public.list_a")
+	r := c.expect(a, 0, c.args("--yes"), grant, "public.stored.folded", "call public.fold(text), public.total()", "public.list_a", "late on public.stored")
 	if strings.Contains(r.Stdout+r.Stderr, "no agent answers") || strings.Contains(r.Stdout, "GRANT holdfast") {
 		t.Error("the output mentions the agent's restart, or its roles")
 	}
@@ -52,6 +55,7 @@ func TestSameResults(t *testing.T) {
 	for _, q := range []struct{ database, sql, want string }{
 		{app, "SELECT current_setting('shop.region')", "e,u"},
 		{app, "SELECT has_table_privilege('managed', 'information_schema.tables', 'SELECT')", "f"},
+		{app, "SELECT obj_description('public'::regnamespace, 'pg_namespace') IS NULL", "t"},
 		{app, "SELECT prosecdef FROM pg_proc WHERE proname = 'fold'", "f"},
 		{app, "SELECT count(*) FROM letters WHERE to_tsvector('english', s) @@ to_tsquery('english', 'hotel')", "1"},
 		{"icu", "SELECT count(*) FROM letters WHERE to_tsvector('simple', s) @@ to_tsquery('simple', 'İstanbul | ΟΔΟΣ')", "2"},

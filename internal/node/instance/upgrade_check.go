@@ -196,6 +196,8 @@ func (c *Conversion) checkDatabase(d pgupgrade.Database, check *UpgradeCheck) {
 	note(&check.Warnings, objects[undumped.Altered], "the upgrade undoes your changes to %s: repeat them afterwards")
 	note(&check.Warnings, d.Generated, "these generated columns keep their stored values, though the new version may compute others: %s. "+
 		"To compute one again, run UPDATE table SET column = DEFAULT afterwards")
+	note(&check.Warnings, d.Checks, "these CHECK constraints order text or fold its case, which the new version may do differently: %s. "+
+		"The upgrade does not check their rows again: drop and add each afterwards to do that")
 	if c.old.major < 17 && c.next.major >= 17 {
 		note(&check.Warnings, d.PathUsers, "indexes or materialized views call %s. From version 17 on, REFRESH, REINDEX and ANALYZE fail "+
 			"if such a function uses a name without its schema: then run ALTER FUNCTION ... SET search_path = SCHEMA")

@@ -33,6 +33,10 @@ const (
 // tables and stemmers or through a collation that no catalog names.
 const opaqueSQL = `SELECT oid FROM pg_proc WHERE oid >= 16384 OR proname ~ 'to_tsvector$|to_tsquery$|^ts_|normalize|^unicode_'`
 
+// anyCollation matches each field of a stored expression that holds one collation. A comparison of
+// rows has no inputcollid, and uses the collations of its fields.
+const anyCollation = `:[a-z_]*coll[a-zA-Z]*`
+
 // A Use is a collation on which an index or a range partition of a database depends.
 type Use struct {
 	OID      uint32 `json:"-"`
@@ -70,6 +74,8 @@ const dependsSQL = `WITH RECURSIVE keys (rel, tab, colls, columns, expressions) 
 ), types (rel, type) AS (
 	SELECT rel, atttypid FROM keys JOIN pg_attribute ON attrelid = tab AND attnum = ANY (columns) WHERE atttypid >= 10000 OR atttypid IN (3802, 3807)
 	UNION SELECT rel, atttypid FROM keys JOIN pg_attribute ON attrelid = rel WHERE rel <> tab AND expressions <> ''
+	UNION SELECT rel, m[1]::oid FROM keys, regexp_matches(expressions, ':(?:var|const|result|funcresult)type (\d+)', 'g') m
+		WHERE expressions <> '' AND (m[1]::oid >= 10000 OR m[1]::oid IN (3802, 3807))
 ), parts (root, type, coll) AS (
 	SELECT DISTINCT type, type, 0::oid FROM types
 	UNION SELECT root, part.* FROM parts JOIN pg_type t ON t.oid = type, LATERAL (
@@ -85,6 +91,7 @@ const dependsSQL = `WITH RECURSIVE keys (rel, tab, colls, columns, expressions) 
 	UNION SELECT rel, 100 FROM classes JOIN pg_type t ON t.oid = type WHERE typcategory = 'S' OR typname IN ('ltree', '_ltree')
 	UNION SELECT rel, 1 FROM classes JOIN pg_amproc ON amprocfamily = family JOIN pg_proc p ON p.oid = amproc WHERE p.oid >= 16384 AND prolang NOT IN (12, 13)
 	UNION SELECT rel, (regexp_matches(expressions, ':inputcollid (\d+)', 'g'))[1]::oid FROM keys WHERE expressions <> ''
+	UNION SELECT rel, (regexp_matches(expressions, '` + anyCollation + ` (\d+)', 'g'))[1]::oid FROM keys WHERE expressions LIKE '%{ROW%'
 	UNION SELECT rel, CASE WHEN parts.type = 3802 THEN 100 ELSE coll END FROM types JOIN parts ON root = types.type
 		WHERE coll <> 0 OR parts.type = 3802 AND EXISTS (SELECT FROM pg_class WHERE oid = rel AND relam IN (0, 403))
 ) `
@@ -100,7 +107,19 @@ const collationsSQL = `SELECT * FROM (SELECT c.oid, current_database()::text, fo
 
 // Uses returns the collations that the session's database depends on, except libc's C and POSIX.
 func Uses(ctx context.Context, c *pgx.Conn) ([]Use, error) {
-	rows, _ := c.Query(ctx, dependsSQL+collationsSQL)
+	return list(ctx, c, dependsSQL)
+}
+
+const referencedSQL = `WITH depends (coll) AS (
+	SELECT 100::oid UNION SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_collation'::regclass AND objid >= 16384) `
+
+// Referenced is like Uses, for the database's default and every collation that a user's object names.
+func Referenced(ctx context.Context, c *pgx.Conn) ([]Use, error) {
+	return list(ctx, c, referencedSQL)
+}
+
+func list(ctx context.Context, c *pgx.Conn, depends string) ([]Use, error) {
+	rows, _ := c.Query(ctx, depends+collationsSQL)
 	uses, err := pgx.CollectRows(rows, pgx.RowToStructByPos[Use])
 	for i := 0; i < len(uses) && err == nil; i++ {
 		uses[i].Actual, err = actualVersion(ctx, c, uses[i])
@@ -160,18 +179,37 @@ func Dependents(ctx context.Context, c *pgx.Conn, uses []Use) ([]Dependent, erro
 	return pgx.CollectRows(rows, pgx.RowToStructByPos[Dependent])
 }
 
+// bundledSQL selects the collations that can change with the server's programs.
+const bundledSQL = `SELECT oid FROM pg_collation WHERE collprovider IN ('i', 'b')
+	UNION ALL SELECT 100 FROM pg_database d WHERE datname = current_database() AND to_jsonb(d)->>'datlocprovider' <> 'c'`
+
 const generatedSQL = `SELECT format('%s.%I', attrelid::regclass, attname) FROM pg_attribute
 	JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum) JOIN pg_class c ON c.oid = attrelid
 WHERE attgenerated = 's' AND relkind = 'r' AND relpersistence <> 't' AND EXISTS (
-	SELECT FROM regexp_matches(adbin::text, '(funcid|inputcollid) (\d+)', 'g') m WHERE CASE m[1] WHEN 'funcid' THEN m[2]::oid IN (` + opaqueSQL + `)
-	ELSE m[2]::oid IN (SELECT oid FROM pg_collation WHERE collprovider IN ('i', 'b')
-		UNION ALL SELECT 100 FROM pg_database d WHERE datname = current_database() AND to_jsonb(d)->>'datlocprovider' <> 'c') END)
+	SELECT FROM regexp_matches(adbin::text, '(funcid|' || CASE WHEN adbin::text LIKE '%{ROW%' THEN '` + anyCollation + `' ELSE 'inputcollid' END || ') (\d+)', 'g') m
+	WHERE CASE m[1] WHEN 'funcid' THEN m[2]::oid IN (` + opaqueSQL + `)
+	ELSE m[2]::oid IN (` + bundledSQL + `) END)
 ORDER BY 1`
 
 // GeneratedColumns returns the stored generated columns that another major version may compute
 // differently. It leaves out libc's collations, which come with the operating system.
 func GeneratedColumns(ctx context.Context, c *pgx.Conn) ([]string, error) {
 	rows, _ := c.Query(ctx, generatedSQL)
+	return pgx.CollectRows(rows, pgx.RowTo[string])
+}
+
+// checksSQL leaves out the many constraints that only test text for equality or length.
+const checksSQL = `SELECT format('%I on %s', conname, CASE conrelid WHEN 0 THEN contypid::regtype::text ELSE conrelid::regclass::text END)
+FROM pg_constraint WHERE contype = 'c' AND oid >= 16384 AND convalidated AND conislocal
+	AND EXISTS (SELECT FROM regexp_matches(conbin::text, '` + anyCollation + ` (\d+)', 'g') m WHERE m[1]::oid IN (` + bundledSQL + `))
+	AND (conbin::text ~ '[{](ROWCOMPARE|MINMAX)' OR EXISTS (SELECT FROM regexp_matches(conbin::text, 'funcid (\d+)', 'g') m JOIN pg_proc p ON p.oid = m[1]::oid
+		WHERE p.oid >= 16384 OR proname ~ '^(text_|bpchar)[lg][te]$|^(lower|upper|initcap)$|regex|icn?like'))
+ORDER BY 1`
+
+// Checks returns the CHECK constraints that another major version may judge differently, because
+// they order text or fold its case. Like GeneratedColumns, it leaves out libc's collations.
+func Checks(ctx context.Context, c *pgx.Conn) ([]string, error) {
+	rows, _ := c.Query(ctx, checksSQL)
 	return pgx.CollectRows(rows, pgx.RowTo[string])
 }
 

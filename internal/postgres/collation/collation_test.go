@@ -29,6 +29,10 @@ func TestDependents(t *testing.T) {
 		CREATE INDEX yes_column ON t (w); CREATE INDEX yes_clause ON t (plain COLLATE icu); CREATE INDEX yes_expression ON t (length(upper(w)));
 		CREATE INDEX yes_predicate ON t (n) WHERE w > 'm'; CREATE INDEX yes_composite ON t (p); CREATE INDEX yes_range ON t USING gist (s);
 		CREATE FUNCTION own(text) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT lower($1 COLLATE icu)'; CREATE INDEX yes_function ON t (own(plain));
+		CREATE INDEX yes_row ON t (n) WHERE (plain COLLATE icu, 1) < ('a', 1); CREATE INDEX yes_row_column ON t (((n, w) < (1, 'a')));
+		CREATE INDEX yes_where_composite ON t (n) WHERE p[1] < '(1,a)'::pair; CREATE INDEX yes_where_range ON t (n) WHERE plain <@ '[a,m)'::span;
+		CREATE TABLE g (w word, low bool GENERATED ALWAYS AS ((w, 1) < ('a', 1)) STORED); CREATE INDEX no_row ON t (n) WHERE (n, n) < (1, 2);
+		ALTER TABLE t ADD CONSTRAINT ordered CHECK (w > 'a'), ADD CHECK (w <> ''), ADD CHECK (n > 0);
 		CREATE INDEX no_number ON t (n); CREATE INDEX no_c ON t (lower(plain));
 		CREATE TABLE ranges (w word) PARTITION BY RANGE (w); CREATE TABLE yes_partition PARTITION OF ranges FOR VALUES FROM ('a') TO ('m');
 		CREATE TABLE lists (w word) PARTITION BY LIST (w); CREATE TABLE no_list PARTITION OF lists FOR VALUES IN ('a');
@@ -43,8 +47,18 @@ func TestDependents(t *testing.T) {
 	for _, d := range dependents {
 		names = append(names, d.Name)
 	}
-	if got := strings.Join(names, " "); err != nil || got != "yes_clause yes_column yes_composite yes_expression yes_function yes_partition yes_predicate yes_range" {
+	if got := strings.Join(names, " "); err != nil || got != "yes_clause yes_column yes_composite yes_expression yes_function yes_partition yes_predicate yes_range "+
+		"yes_row yes_row_column yes_where_composite yes_where_range" {
 		t.Errorf("dependents: %s, %v", got, err)
+	}
+	if got, err := GeneratedColumns(t.Context(), c); err != nil || !slices.Equal(got, []string{"g.low"}) {
+		t.Errorf("generated columns: %s, %v", got, err)
+	}
+	if got, err := Checks(t.Context(), c); err != nil || !slices.Equal(got, []string{"ordered on t"}) {
+		t.Errorf("checks: %s, %v", got, err)
+	}
+	if all, err := Referenced(t.Context(), c); err != nil || !slices.ContainsFunc(all, func(u Use) bool { return strings.Contains(u.Name, "de-x-icu") }) {
+		t.Errorf("referenced: %+v, %v", all, err)
 	}
 	if err := Refresh(t.Context(), c); err != nil {
 		t.Fatal(err)

@@ -43,6 +43,7 @@ type Database struct {
 	Name      string
 	Undumped  []undumped.Change // to built-in objects
 	Generated []string          // the stored columns that the new version may compute differently
+	Checks    []string          // the constraints that it may judge differently
 	PathUsers []string          // the functions of indexes and materialized views that use the caller's search_path
 }
 
@@ -153,6 +154,16 @@ func (f *Facts) addDatabase(ctx context.Context, c *pgx.Conn) error {
 	d.Undumped = slices.DeleteFunc(d.Undumped, func(change undumped.Change) bool { return change.Extension != "" })
 	if d.Generated, err = collation.GeneratedColumns(ctx, c); err != nil {
 		return err
+	}
+	if d.Checks, err = collation.Checks(ctx, c); err != nil {
+		return err
+	}
+	var uncommented bool // pg_upgrade would bring initdb's comment back
+	if err := c.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_namespace WHERE nspname = 'public' AND obj_description(oid, 'pg_namespace') IS NULL)").Scan(&uncommented); err != nil {
+		return err
+	}
+	if uncommented {
+		d.Undumped = append(d.Undumped, undumped.Change{Object: "the comment on schema public", SQL: "COMMENT ON SCHEMA public IS NULL"})
 	}
 	err = c.QueryRow(ctx, pathUsersSQL).Scan(&d.PathUsers)
 	f.Databases = append(f.Databases, d)

@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"unicode"
 )
 
 // report is what pg_upgrade's files say about its failure. They are deleted with the new directory.
@@ -89,13 +90,25 @@ func pathAdvice(reason string) string {
 	return "if a function of yours uses that name without its schema, run ALTER FUNCTION ... SET search_path = SCHEMA on that function"
 }
 
+// lostDatabases returns the databases that pg_restore created under another name, and then could not
+// find. It converts a name from the database's encoding, although the catalog has it in another.
+func lostDatabases(details string, databaseNames map[string]string) (names []string) {
+	for _, name := range databaseNames {
+		if strings.ContainsFunc(name, func(r rune) bool { return r > unicode.MaxASCII }) && strings.Contains(details, `database "`+name+`" does not exist`) {
+			names = append(names, `"`+name+`"`)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
 // failureText returns pg_upgrade's explanation on one line.
 func failureText(output, details string) string {
 	var kept []string
 	for line := range strings.Lines(output) {
 		if line = strings.TrimSpace(line); strings.HasSuffix(line, " ok") {
 			kept = nil
-		} else if !strings.Contains(line, "pg_upgrade_output.d") && line != "Failure, exiting" {
+		} else if !strings.Contains(line, "pg_upgrade_output.d") && !slices.Contains([]string{"Failure, exiting", "*failure*", "the probable cause of the failure."}, line) {
 			kept = append(kept, line)
 		}
 	}

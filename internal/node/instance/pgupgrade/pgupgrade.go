@@ -120,6 +120,10 @@ func (j Job) Upgrade(ctx context.Context) error {
 	}
 	r := j.readReport(work)
 	j.Log(out.String() + r.details)
+	if names := lostDatabases(r.details, j.Facts.databaseNames); len(names) > 0 {
+		return fmt.Errorf("pg_upgrade cannot restore database %s, whose name is in another encoding than its contents: "+
+			"give it an ASCII name with ALTER DATABASE ... RENAME TO, and rename it back after the upgrade", strings.Join(names, ", "))
+	}
 	if len(r.objects) > 0 {
 		objects := strings.Join(r.objects, ", nor ")
 		if advice := pathAdvice(objects); advice != "" {
