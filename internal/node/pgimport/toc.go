@@ -126,7 +126,7 @@ func planRestore(entries []entry, x exceptions) (plan restorePlan) {
 		switch {
 		case slices.Contains(x.LeftOut, e.object) || part && among(leftOut):
 			leftOut[e.id] = true
-		case e.is("ACL") && !e.is("ACL - SCHEMA public") && !among(dumped):
+		case e.is("ACL") && !e.is("ACL - SCHEMA public", `ACL - SCHEMA "public"`) && !among(dumped):
 			leftOut[e.id] = true // on a built-in object or an extension's, which may differ here: see syncPrivileges
 		case e.Class == classEventTrigger || part && among(late):
 			late[e.id], plan.triggers = true, add(plan.triggers, e)
