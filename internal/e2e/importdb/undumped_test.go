@@ -27,7 +27,8 @@ func TestBeyondTheDump(t *testing.T) {
 	s.applyFixes(s.check(4, nil, "pg_catalog.nvl(integer,integer) is in a system schema"))
 	s.applyFixes(s.check(4, nil, "generated column gross of public.invoices"))
 	notes := strings.Join(s.begin().Notes, "\n")
-	for _, text := range []string{"app.key", "app.region", "before the cutover: public.unaccent(", "configuration files are unreadable", "avoids that: public.loose.", "cutover: public.by_session (1, was 2)."} {
+	for _, text := range []string{"app.key", "app.region", "before the cutover: public.unaccent(", "configuration files are unreadable", "avoids that: public.loose.", "cutover: public.by_session (1, was 2).",
+		"late on public.debts, positive on public.amount."} {
 		if !strings.Contains(notes, text) || strings.Contains(notes, "hush") {
 			t.Errorf("want %q and no secret in %s", text, notes)
 		}
@@ -39,6 +40,13 @@ func TestBeyondTheDump(t *testing.T) {
 	s.require("the target shows", s.onTarget(view), want)
 	s.Primary().Exec("postgres", strings.Join(regexp.MustCompile(`GRANT [^;]*;`).FindAllString(notes, -1), " "))
 	s.onTarget("ALTER ROLE writer CONNECTION LIMIT 3")
+	s.Primary().Exec("beyond", regexp.MustCompile(`ALTER TEXT SEARCH [^;]*;`).FindString(notes))
+	s.onTarget("ALTER TEXT SEARCH DICTIONARY intdict (maxlen = 4)")
+
+	s.database = "bytes"
+	s.source.admin("postgres", "CREATE DATABASE bytes OWNER app ENCODING 'SQL_ASCII' LOCALE 'C' TEMPLATE template0")
+	s.source.admin("bytes", `SET ROLE app; DO $$BEGIN EXECUTE E'CREATE TABLE "caf\xe9" (id int PRIMARY KEY)'; END$$`)
+	s.check(4, nil, `table public."caf?"`, "rename each")
 
 	s.create("large", `SET ROLE app; CREATE FUNCTION tax(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT $1 + 1';
 		CREATE UNLOGGED TABLE ballast (n int PRIMARY KEY, pad text, gross int GENERATED ALWAYS AS (tax(n)) STORED) WITH (fillfactor = 10);
@@ -55,4 +63,29 @@ func TestBeyondTheDump(t *testing.T) {
 	s.finish()
 	s.require("in LATIN1", s.onTarget("SET client_encoding = UTF8",
 		"SELECT concat_ws(' ', current_schema, current_setting('app.greeting'), current_setting('app.drink'), current_setting('app.unnamed'))"), "Größe grüß café x")
+}
+
+// TestPublicSchema needs version 15, from which a dump has the schema's privileges without the schema.
+// Its source also has ICU.
+func TestPublicSchema(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	t.Setenv("HOLDFAST_PG_BINDIR", testenv.PostgresMajor(t, 18))
+	s := newSite(t, 15)
+	s.createImportRole()
+	const icuSQL = `SELECT pg_collation_actual_version(oid) FROM pg_collation WHERE collname = 'en-x-icu'`
+	const rightsSQL = "SELECT ARRAY(SELECT unnest(nspacl)::text ORDER BY 1) FROM pg_namespace WHERE nspname = 'public'"
+	for database, change := range map[string]string{
+		"wider":    "GRANT CREATE ON SCHEMA public TO PUBLIC",
+		"narrower": "REVOKE ALL ON SCHEMA public FROM PUBLIC; GRANT ALL ON SCHEMA public TO app",
+	} {
+		s.create(database, change, `SET ROLE app; CREATE TABLE t (s text PRIMARY KEY); CREATE VIEW v AS SELECT s < 'a' COLLATE "en-x-icu" FROM t`)
+		want, from := s.onSource(rightsSQL), s.onSource(icuSQL)
+		notes := strings.Join(s.begin().Notes, "\n")
+		s.finish()
+		to := s.onTarget(icuSQL)
+		if t.Logf("ICU %s to %s", from, to); strings.Contains(notes, `"en-x-icu" (ICU `+from+" to "+to+")") != (from != to) {
+			t.Errorf("the notes are wrong about ICU: %s", notes)
+		}
+		s.require("the rights on schema public", s.onTarget(rightsSQL), want)
+	}
 }

@@ -172,12 +172,17 @@ func (m *migration) importSource() {
 
 var announcedWrapper = regexp.MustCompile(`foreign-data wrapper (\w+)`)
 
-// asAnnounced gives each foreign-data wrapper the owner that the check said it would get.
+// asAnnounced gives each foreign-data wrapper the owner that the check said it would get. The
+// former owner keeps its use of the wrapper through a grant.
 func (m *migration) asAnnounced(dump []string) []string {
 	for _, wrapper := range announcedWrapper.FindAllStringSubmatch(strings.Join(m.notes, " "), -1) {
 		owner := regexp.MustCompile(`^(ALTER FOREIGN DATA WRAPPER ` + wrapper[1] + ` OWNER TO |-- Name: (?:FOREIGN DATA WRAPPER )?` + wrapper[1] + `; Type: (?:FOREIGN DATA WRAPPER|COMMENT); .* Owner: )shop`)
 		for i := range dump {
 			dump[i] = owner.ReplaceAllString(dump[i], "${1}holdfast")
+		}
+		name := "FOREIGN DATA WRAPPER " + wrapper[1]
+		if grant := "GRANT ALL ON " + name + " TO shop;"; !slices.Contains(dump, grant) {
+			dump = append(dump, "--", "-- Name: "+name+"; Type: ACL; Schema: -; Owner: holdfast", "--", "", grant, "", "")
 		}
 	}
 	return dump

@@ -108,7 +108,10 @@ func (r *Runner) examine(ctx context.Context, spec Spec, setStep func(string)) (
 	}
 	defer src.close()
 	src.excluded = spec.ExcludeSchemas
-	if f, err = r.gather(ctx, src, spec); err != nil {
+	f, err = r.gather(ctx, src, spec)
+	if e, ok := errors.AsType[*obstacleError](err); ok {
+		return f, Report{Source: spec.Source.String(), Database: spec.Database, Bytes: f.source.Bytes, Obstacles: []Obstacle{e.Obstacle}, Notes: []string{}}, nil
+	} else if err != nil {
 		return f, report, err
 	}
 	if report = judge(spec, f); len(report.Obstacles) > 0 {

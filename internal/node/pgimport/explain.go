@@ -133,6 +133,9 @@ func (t *transfer) explain(ctx context.Context, err error) Obstacle {
 	if e, ok := errors.AsType[*obstacleError](err); ok {
 		return e.Obstacle
 	}
+	if o, found := explainNames(ctx, t.pair.source, err); found {
+		return o
+	}
 	o := Obstacle{Problem: describeError(err)}
 	var where, statement string
 	var detailed bool

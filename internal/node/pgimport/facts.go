@@ -51,13 +51,14 @@ type sourceFacts struct {
 
 	Unstoppable, RowSecurity, LargeObjectOwners []string
 	Unowned, Unreadable                         map[string]string // owners by table
+	UncheckedTables                             map[string]string // the NOT VALID constraints by table
 	Groups                                      []string          // providers' roles that stand for REPLICATION
 	Schemas                                     []string          // not quoted
 	Extensions                                  map[string]string // versions by name
 	Collations, Settings                        []string
 
 	Matviews, Tablespaces, Subscriptions, Slots, Forbidden, OtherDatabases []string
-	ExtensionTables, SettingGrants                                         []string
+	ExtensionTables, ExtensionOwners, SettingGrants, UncheckedDomains      []string
 	SuperuserSessions, Prepared                                            []string
 }
 
@@ -106,6 +107,13 @@ const sourceFactsSQL = `SELECT current_setting('server_version_num')::int AS ver
 	ARRAY(SELECT unnest(setconfig) FROM pg_db_role_setting WHERE setdatabase IN (0, d.oid)) AS settings,
 	ARRAY(SELECT ` + relationNameSQL + ` FROM ` + userRelationsSQL + ` WHERE relkind = 'm' ORDER BY 1) AS matviews,
 	ARRAY(SELECT ` + relationNameSQL + ` FROM ` + userRelationsSQL + ` WHERE relkind = 'r' AND NOT ` + hasUserDataSQL + ` ORDER BY 1) AS extensiontables,
+	ARRAY(SELECT format('ALTER %s %s OWNER TO %I;', upper(o.type), o.identity, rolname) FROM pg_depend m JOIN pg_extension e ON e.oid = m.refobjid
+		JOIN pg_shdepend s ON (s.dbid, s.classid, s.objid, s.deptype) = (d.oid, m.classid, m.objid, 'o') JOIN pg_roles r ON r.oid = s.refobjid, pg_identify_object(m.classid, m.objid, 0) o
+		WHERE m.deptype = 'e' AND r.oid <> extowner AND NOT rolsuper AND rolname !~ '` + providerRoles + `' AND NOT ` + excludedExtensionSQL + ` ORDER BY 1) AS extensionowners,
+	ARRAY(SELECT format('%I on %s', conname, contypid::regtype) FROM pg_constraint JOIN pg_namespace n ON n.oid = connamespace
+		WHERE contypid <> 0 AND NOT convalidated AND NOT ` + excludedSQL + ` ORDER BY 1) AS uncheckeddomains,
+	(SELECT json_object_agg(` + relationNameSQL + `, names) FROM ` + userRelationsSQL + ` JOIN (SELECT conrelid, string_agg(quote_ident(conname), ' and ' ORDER BY conname) AS names
+		FROM pg_constraint WHERE contype IN ('c', 'n') AND NOT convalidated GROUP BY 1) k ON conrelid = c.oid) AS uncheckedtables,
 	ARRAY(SELECT quote_ident(spcname) FROM pg_tablespace WHERE spcname !~ '^pg_' AND oid IN (SELECT reltablespace FROM pg_class UNION SELECT dattablespace) ORDER BY 1) AS tablespaces,
 	ARRAY(` + subscriptionsSQL + ` ORDER BY 1) AS subscriptions,
 	ARRAY(SELECT slot_name FROM pg_replication_slots WHERE database = datname ORDER BY 1) AS slots,
@@ -164,6 +172,11 @@ func (f *facts) readSource(ctx context.Context, src *source, offline bool) (err 
 		return nil
 	}
 	defer closeConn(c)
+	defer func() {
+		if o, found := explainNames(ctx, c, err); found {
+			err = &obstacleError{o}
+		}
+	}()
 	if f.source.Version, err = value[int](ctx, c, "SELECT current_setting('server_version_num')::int"); err != nil || f.source.Version/10000 < minSourceMajor {
 		return err
 	}

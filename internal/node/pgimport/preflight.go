@@ -68,6 +68,7 @@ func judge(spec Spec, f facts) Report {
 	r.judgeUndumped(f.undumped, f.roles.roles)
 	r.describeRoles(spec, f)
 	r.describeRoleGrants(f.roleGrants, f.roles.roles)
+	r.describeUnchecked(spec, f)
 	r.describeRest(f)
 	return r
 }
@@ -340,6 +341,22 @@ func (r *Report) describeRoles(spec Spec, f facts) {
 	r.note("These settings of roles or of the database do not apply here, and are left out", skipped)
 }
 
+// describeUnchecked names the NOT VALID constraints that an old row can meet after the first copy.
+// Replication checks the domain of every column, and a second copy of a table checks every row.
+func (r *Report) describeUnchecked(spec Spec, f facts) {
+	names := slices.Clone(f.source.UncheckedDomains)
+	for route, tables := range f.routes {
+		for _, t := range tables {
+			if constraints := f.source.UncheckedTables[t.Name]; constraints != "" && (spec.Offline || route == copiedAtCutover) {
+				names = append(names, constraints+" on "+t.Name)
+			}
+		}
+	}
+	slices.Sort(names)
+	r.note("If old rows violate these NOT VALID constraints, a write to their table can stop replication or the cutover. "+
+		"Correct the rows on the source and run VALIDATE CONSTRAINT, or drop each constraint until after the cutover", names)
+}
+
 func (r *Report) describeRest(f facts) {
 	s := f.source
 	if s.LargeObjects > 0 {
@@ -354,6 +371,9 @@ func (r *Report) describeRest(f facts) {
 		r.Notes = append(r.Notes, "The jobs of pg_cron stay paused here until the cutover. Those for other databases stay paused after it.")
 	}
 	r.note("Extensions create these tables anew, so their rows are not copied", s.ExtensionTables)
+	if len(s.ExtensionOwners) > 0 {
+		r.Notes = append(r.Notes, "The objects of extensions belong to "+superuser+" here. To keep their owners, run this here after the cutover: "+strings.Join(s.ExtensionOwners, " "))
+	}
 	r.note("Privileges on these server settings are left out", s.SettingGrants)
 	r.note("Objects in these tablespaces move to the default tablespace", s.Tablespaces)
 	r.note("These subscriptions are left out; disable them before the cutover and create them here afterwards", s.Subscriptions)

@@ -100,6 +100,9 @@ func (t *transfer) rehearse(ctx context.Context, r *Report) (err error) {
 	if err := tryComparison(ctx, t.pair); err != nil {
 		return err
 	}
+	if err := r.describeCollations(ctx, t.pair); err != nil {
+		return err
+	}
 	t.setStep("trying the logins")
 	obstacles, err := tryLogins(ctx, t.pair.source, t.target, t.Database)
 	if r.Obstacles = append(r.Obstacles, obstacles...); err != nil {

@@ -8,8 +8,15 @@ ALTER TEXT SEARCH CONFIGURATION pg_catalog.english ALTER MAPPING FOR word, hword
 ALTER TEXT SEARCH DICTIONARY intdict (maxlen = 3);
 CREATE FUNCTION pg_catalog.nvl(int, int) RETURNS int LANGUAGE sql AS 'SELECT coalesce($1, $2)';
 REVOKE SELECT ON information_schema.tables FROM PUBLIC;
+ALTER TEXT SEARCH DICTIONARY intdict OWNER TO app;
 
 SET ROLE app;
+CREATE DOMAIN amount AS int;
+CREATE UNLOGGED TABLE debts (id int PRIMARY KEY, n amount);
+INSERT INTO debts VALUES (1, -1);
+ALTER DOMAIN amount ADD CONSTRAINT positive CHECK (VALUE > 0) NOT VALID;
+ALTER TABLE debts ADD CONSTRAINT late CHECK (id > 1) NOT VALID;
+
 CREATE FUNCTION key() RETURNS text LANGUAGE plpgsql AS $$BEGIN RETURN current_setting('app.key'); END$$;
 CREATE TABLE docs (id int PRIMARY KEY, body text, words tsvector GENERATED ALWAYS AS (to_tsvector('english', body)) STORED);
 INSERT INTO docs VALUES (1, 'Hôtel café');
