@@ -44,6 +44,8 @@ type backend struct {
 	generation int64 // the group's, before the login
 	key        pgproto3.BackendKeyData
 	status     map[string]string // what Postgres has reported in ParameterStatus
+	initial    settings          // the lasting settings at its login
+	fixed      settings          // those of them that do not follow the configuration
 
 	owner    *client         // whose state it has; nil if nobody's
 	restored string          // the settings that it has, as SQL
@@ -132,7 +134,10 @@ func (g *group) tryLogin(ctx context.Context, params map[string]string) (_ *back
 			e := decodeError(body)
 			e.beforePassword, err = !asked, e
 		case 'Z':
-			return b, changed, b.identify()
+			if err = b.identify(); err == nil {
+				err = b.readDefaults()
+			}
+			return b, changed, err
 		}
 	}
 	return nil, changed, err

@@ -47,6 +47,8 @@ type client struct {
 	generation int64
 	database   string // see backend
 	startup    settings
+	initial    settings          // see backend; read-only
+	settings   settings          // all that it has set; read-only
 	custom     []string          // the custom settings that it has
 	restore    string            // its settings, as SQL
 	status     map[string]string // what it was told in ParameterStatus
@@ -113,11 +115,13 @@ func (c *client) login(startup []byte) (pooler wire, err error) {
 		c.startup["application_name"] = c.status["application_name"]
 	}
 	if c.pool.o.Shared { // without a reset, these must replace the previous client's
-		for _, name := range []string{"application_name", "client_encoding", "DateStyle", "TimeZone", "standard_conforming_strings"} {
+		for _, name := range []string{"application_name", "client_encoding", "DateStyle", "IntervalStyle", "TimeZone", "standard_conforming_strings"} {
 			c.startup[strings.ToLower(name)] = c.status[name]
 		}
 	}
-	c.setSettings(c.startup)
+	c.initial = a.initial
+	c.setSettings(maps.Clone(c.startup))
+	c.keepInitial(a.fixed)
 	welcome := []pgproto3.Message{&pgproto3.AuthenticationOk{}}
 	for name, value := range c.status {
 		welcome = append(welcome, &pgproto3.ParameterStatus{Name: name, Value: value})
@@ -278,7 +282,7 @@ func (c *client) relayRequests(pooler wire) {
 }
 
 func (c *client) setSettings(s settings) {
-	c.restore, c.custom = s.restoreSQL(), nil
+	c.settings, c.restore, c.custom = s, s.restoreSQL(), nil
 	for name := range s {
 		if strings.Contains(name, ".") {
 			c.custom = append(c.custom, name)

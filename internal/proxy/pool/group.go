@@ -51,11 +51,12 @@ type admission struct {
 	done chan struct{}
 	at   time.Time
 
-	err        error
-	status     map[string]string
-	settings   settings
-	generation int64
-	database   string
+	err            error
+	status         map[string]string
+	settings       settings
+	initial, fixed settings // see backend
+	generation     int64
+	database       string
 }
 
 func (a *admission) expired() bool {
@@ -119,6 +120,7 @@ func (g *group) probe(ctx context.Context, params map[string]string, a *admissio
 		custom = customNames(custom, []byte(name+" "+strings.ReplaceAll(value, "-c", " ")))
 	}
 	a.status, a.database = maps.Clone(b.status), b.database
+	a.initial, a.fixed = b.initial, b.fixed
 	if a.settings = (settings{}); len(params) > 0 {
 		if a.settings, _, err = b.inspect(custom); err != nil {
 			return err

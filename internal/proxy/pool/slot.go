@@ -194,6 +194,7 @@ func (s *slot) begin() error {
 func (s *slot) handOver(b *backend) error {
 	c := s.client
 	c.mu.Lock() // another slot may have written the client's state
+	c.keepInitial(b.fixed)
 	restore := c.restore
 	c.mu.Unlock()
 	if b.owner == c && c.backend == b {
