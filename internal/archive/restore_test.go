@@ -207,6 +207,11 @@ func (st story) testDamage(t *testing.T, s *site) {
 				name = key[:min(len(key), 73)] // a tail's time is lost with it
 			}
 			s.verify(3, name)
+			if strings.HasSuffix(key, ".tar.gz") {
+				s.restoreFails(3, name, "--backup", st.second.ID)
+				s.restores("abcdefg") // from the first backup
+				continue
+			}
 			if !strings.Contains(key, ".history") {
 				s.restoreFails(3, name)
 				continue

@@ -31,9 +31,9 @@ func (b *Backup) loadSuspect(ctx context.Context, a *Archive, has func(key strin
 	return err
 }
 
-// Doubt says why the pages in b may be wrong although its objects are intact, or returns "".
+// Doubt says why b may not restore correctly although its listing is complete, or returns "".
 func (b Backup) Doubt() string {
-	if v := b.Verification; v != nil && v.Failure != "" {
+	if v := b.Verification; v != nil && !v.OK {
 		return "it failed verification"
 	}
 	return b.Suspect

@@ -161,6 +161,9 @@ func newJob(ctx context.Context, a *archive.Archive, c *archive.Catalog, o Optio
 	}
 	j.history = c.WAL.History.Before(j.stop)
 	j.result = Result{Dir: o.Dir, Backup: j.backup.ID, BinDir: j.install.BinDir, OSUser: j.install.User}
+	if j.newest.ID != j.backup.ID {
+		j.note("Backup %s was not used: %s.", j.newest.ID, j.newest.Doubt())
+	}
 	if why := j.backup.Suspect; why != "" {
 		j.warn("backup %s may hold damaged pages, so rows may be missing or wrong: %s", j.backup.ID, why)
 	}

@@ -56,6 +56,7 @@ func (t Target) stopAt(r xlog.Record) xlog.LSN {
 type plan struct {
 	backup archive.Backup
 	stop   xlog.LSN
+	newest archive.Backup // the one that would need the least replay
 }
 
 // planner turns every kind of target into an LSN before anything is written.
@@ -97,7 +98,7 @@ func makePlan(ctx context.Context, c *archive.Catalog, o Options) (plan, error) 
 	if gaps := c.WAL.Gaps(b.BeginLSN); len(gaps) > 0 && gaps[0].Start < stop {
 		return plan{}, p.gapError(b, gaps[0])
 	}
-	return plan{b, stop}, nil
+	return plan{b, stop, p.backups[i]}, nil
 }
 
 func (p *planner) findCandidates() error {

@@ -101,5 +101,5 @@ func (t *term) alarms() alarmTexts {
 
 // RestoreAlarms are the primary's alarms under which the latest commits may not be restorable.
 func RestoreAlarms() []alarm.Kind {
-	return []alarm.Kind{alarmUnrestorable, alarmDiverged, alarmGap, alarmArchive, alarmVerify}
+	return []alarm.Kind{alarmUnrestorable, alarmDiverged, alarmGap, alarmArchive}
 }
