@@ -1,7 +1,12 @@
 package instance
 
 import (
+	"bytes"
 	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
@@ -22,18 +27,50 @@ func (lc *lifecycle) startPrimary(ctx context.Context) error {
 	if !lockedOut(refused) {
 		return nil
 	}
-	lc.log.Warn("cannot log in to Postgres, restoring access in single-user mode", "error", refused)
 	if err := lc.postmaster.terminate(ctx, fastStopTimeout); err != nil {
 		return err
 	}
 	if err := lc.postmaster.awaitOrphans(ctx); err != nil {
 		return err
 	}
+	if err := checkSharedCatalogs(lc.cfg.DataDir); err != nil {
+		return fmt.Errorf("cannot log in to Postgres (%w): %w", refused, err)
+	}
+	lc.log.Warn("cannot log in to Postgres, restoring access in single-user mode", "error", refused)
 	if err := lc.singleUser(ctx, catalog.UnlockSQL); err != nil {
 		return err
 	}
 	return lc.start(ctx)
 }
+
+// checkSharedCatalogs refuses a zeroed page among the roles and databases. A new row would reuse it,
+// and the WAL record for that would replace the standbys' good copies. Zeroed pages at the end of a
+// file are left by a crash while it was extended.
+func checkSharedCatalogs(dataDir string) error {
+	entries, err := os.ReadDir(filepath.Join(dataDir, "global"))
+	if err != nil {
+		return err
+	}
+	for _, e := range entries {
+		if _, err := strconv.ParseUint(e.Name(), 10, 32); err != nil {
+			continue
+		}
+		file, err := os.ReadFile(filepath.Join(dataDir, "global", e.Name()))
+		if err != nil {
+			return err
+		}
+		used := len(bytes.TrimRight(file, "\x00"))
+		for at := 0; at+catalogPage <= len(file) && (at == 0 || at < used); at += catalogPage {
+			if len(bytes.TrimRight(file[at:at+catalogPage], "\x00")) == 0 {
+				return fmt.Errorf("block %d of global/%s is zeroed: promote a standby, or restore a backup", at/catalogPage, e.Name())
+			}
+		}
+	}
+	return nil
+}
+
+// catalogPage is Postgres's default block size.
+const catalogPage = 8192
 
 // singleUser runs statements, one per line, in the postgres database of a stopped server, and
 // creates that database if it is missing. Without statements it only performs crash recovery.

@@ -4,6 +4,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // damageMessages are parts of the messages in which Postgres reports damage to a query, a backup
@@ -12,7 +13,7 @@ var damageMessages = []string{
 	"invalid page in block", "page verification failed", "checksum verification failed", "could not verify checksum", "could not read block",
 	`could not open file "base/`, `could not open file "global/`, `could not open file "pg_tblspc/`, "unexpected zero page", "contains corrupted page",
 	"missing chunk number", "unexpected chunk", "compressed pglz data is corrupt", "compressed lz4 data is corrupt", "is not a btree",
-	"unexpected data beyond EOF", "could not access status of transaction",
+	"unexpected data beyond EOF", "could not access status of transaction", "relation mapping file",
 }
 
 var (
@@ -49,6 +50,7 @@ func parseHint(line string) (at Cursor, suspect bool) {
 func (s *Service) ObserveLog(line string) {
 	at, suspect := parseHint(line)
 	if !suspect {
+		s.observeRefusal(line)
 		return
 	}
 	known := at.Fork == ""
@@ -61,6 +63,29 @@ func (s *Service) ObserveLog(line string) {
 	if !known {
 		select {
 		case s.hints <- at:
+		default:
+		}
+	}
+	s.Wake()
+}
+
+// unknownName matches the refusal of a login. A zeroed page of a catalog causes no other error.
+var unknownName = regexp.MustCompile(`(?i)(?:FATAL|DETAIL):  (?:role|database) ".*" does not exist`)
+
+// observeRefusal has the first pages of pg_authid, pg_database and their indexes by name compared.
+func (s *Service) observeRefusal(line string) {
+	due := unknownName.MatchString(line)
+	s.update(func(*savedState) {
+		if due = due && time.Since(s.refusalAt) > time.Minute; due {
+			s.refusalAt = time.Now()
+		}
+	})
+	if !due {
+		return
+	}
+	for _, f := range []fork{"global/1260", "global/2676", "global/1262", "global/2671"} {
+		select {
+		case s.hints <- Cursor{Fork: f}:
 		default:
 		}
 	}

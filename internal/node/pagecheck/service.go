@@ -128,6 +128,7 @@ type Service struct {
 	suspected   bool
 	suspectedAt time.Time // when that last started a check
 	failure     string
+	refusalAt   time.Time // when a refused login last gave a hint
 	lastZeroed  Cursor
 }
 
