@@ -224,6 +224,8 @@ func better(a, b holder, hint NodeID) bool {
 		return b.backlog()
 	case a.Priority != b.Priority:
 		return a.Priority > b.Priority
+	case a.Replayed != b.Replayed: // the other's replay may hang
+		return a.Replayed > b.Replayed
 	}
 	return compareMembers(a.Member, b.Member) < 0
 }

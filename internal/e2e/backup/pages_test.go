@@ -9,10 +9,13 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
@@ -318,9 +321,7 @@ func TestSuspectBackup(t *testing.T) {
 	a := c.Primary()
 	a.MustRun("backup", "create")
 	c.checkPages(0)
-	for i, n := range c.Standbys() {
-		c.damageRelation(n, "public.t", func(file, _ []byte) []byte { clear(file[(i+1)*pageSize:][:pageSize]); return file })
-	}
+	c.damageRelation(c.Node(c.lastBackupMember()), "public.t", zeroBlock)
 	bad := regexp.MustCompile(`\d{8}T\d{6}`).FindString(a.MustRun("backup", "create")) // it has its member look at the page
 	c.awaitAlarm(pagesDamaged, true)
 	c.Await("a backup from a sound member", func(s api.Status) bool { return s.Archive.LastBackupID > bad })
@@ -357,6 +358,58 @@ func TestReusedHole(t *testing.T) {
 	a.MustRun("switchover") // its rebuild follows at once
 	c.awaitAlarm("rows-lost", true)
 	c.wantText(a.MustRun("status"), "table public.t in database app", "--to-time")
+}
+
+// TestZeroedRoles causes no error in Postgres's log but a refused login.
+func TestZeroedRoles(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newPagesCluster(t, clustertest.Options{})
+	c.createTables()
+	a := c.Primary()
+	c.damageRelation(a, "pg_authid", func(file, _ []byte) []byte { clear(file[:pageSize]); return file })
+	if _, err := pgconn.Connect(t.Context(), a.AppDSN()+" user=absent"); err == nil {
+		t.Fatal("an unknown role has logged in")
+	}
+	c.awaitAlarm(pagesDamaged, true)
+}
+
+// TestZeroedRolesAtARestart locks the agent out, which must not make it write into the zeroed page.
+func TestZeroedRolesAtARestart(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newPagesCluster(t, clustertest.Options{})
+	c.createTables()
+	const roles = "SELECT string_agg(rolname, ',' ORDER BY rolname) FROM pg_authid"
+	a := c.Primary()
+	want := a.Exec("postgres", roles)
+	pid, err := strconv.Atoi(a.Exec("postgres", "SELECT split_part(pg_read_file('postmaster.pid'), E'\\n', 1)"))
+	c.damageRelation(a, "pg_authid", func(file, _ []byte) []byte { clear(file[:pageSize]); return file })
+	c.must(errors.Join(err, syscall.Kill(pid, syscall.SIGKILL)))
+	c.Await("a new primary", func(s api.Status) bool { return s.Open && s.Primary != a.Name })
+	if got := c.Primary().Exec("postgres", roles); got != want {
+		t.Fatalf("roles = %s, want %s", got, want)
+	}
+	c.Await("both standbys back", func(s api.Status) bool { return len(s.S) == 2 })
+	if got := a.Exec("postgres", roles); got != want {
+		t.Errorf("roles on the former primary = %s, want %s", got, want)
+	}
+}
+
+// TestHangingReplay freezes the replay of the standby that an election would take by its name.
+func TestHangingReplay(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newPagesCluster(t, clustertest.Options{})
+	a, b, third := c.Primary(), c.Standbys()[0], c.Standbys()[1]
+	pid, err := strconv.Atoi(b.Exec("postgres", "SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'"))
+	c.must(errors.Join(err, syscall.Kill(pid, syscall.SIGSTOP)))
+	a.Exec(clustertest.AppUser, "CREATE TABLE public.t ()")
+	c.Await("a failover that is not ready", func(s api.Status) bool { return strings.Contains(s.FailoverReason, "stands still") })
+	third.Signal(syscall.SIGSTOP) // only b gets the next commit, so it must be promoted
+	a.Exec(clustertest.AppUser, "CREATE TABLE public.u AS SELECT generate_series(1, 100000)")
+	a.Kill()
+	third.Kill()
+	third.Start()
+	c.Await("a new primary", func(s api.Status) bool { return s.Open && s.Primary != a.Name })
+	c.Primary().Exec(clustertest.AppUser, "TABLE public.u LIMIT 1")
 }
 
 func TestDamageOnSingleNode(t *testing.T) {

@@ -35,6 +35,8 @@ const (
 	reprobeInterval = time.Minute
 	// maxReplayDelay is how long received WAL may wait for replay before a failover counts as slow.
 	maxReplayDelay = 30 * time.Second
+	// maxReplayPause is longer than a query may hold replay up.
+	maxReplayPause = 12 * time.Second
 )
 
 // checker looks for what a running Postgres tolerates, but its next start, promotion or rewind
@@ -68,6 +70,9 @@ type checker struct {
 	received struct { // the oldest sampled position that is not replayed
 		lsn cluster.LSN
 		at  time.Time
+
+		replayed cluster.LSN // when it last moved
+		movedAt  time.Time
 	}
 
 	mu         sync.Mutex
@@ -294,6 +299,9 @@ func (ck *checker) checkStandby(ctx context.Context, limits *serverLimits, seen 
 	if need == cluster.RestartRequired || ck.cfg.Reader { // a read replica may lag on purpose
 		return need, stalled
 	}
+	if seen.Replayed != ck.received.replayed || seen.Replayed >= ck.received.lsn {
+		ck.received.replayed, ck.received.movedAt = seen.Replayed, time.Now()
+	}
 	if seen.Replayed >= ck.received.lsn {
 		ck.received.lsn, ck.received.at = seen.End, time.Now()
 		return need, ""
@@ -309,6 +317,8 @@ func (ck *checker) checkStandby(ctx context.Context, limits *serverLimits, seen 
 			defer ck.postmaster.reload()
 			return ck.config.repair()
 		}})
+	case time.Since(ck.received.movedAt) > maxReplayPause+ck.cfg.Patience:
+		stalled = "WAL replay stands still, and a promotion would wait for it"
 	case time.Since(ck.received.at) > maxReplayDelay:
 		stalled = fmt.Sprintf("WAL replay is more than %s behind, and a promotion would wait for it", maxReplayDelay)
 	}

@@ -27,6 +27,8 @@ type promoter struct {
 	sessions   *sessions
 	walCache   *walCache
 	lifecycle  *lifecycle
+
+	restartedFor cluster.LSN // the fork before which replay stood still
 }
 
 // replayStallTimeout is how long replay may stand still before a promotion gives up.
@@ -151,6 +153,11 @@ func (pr *promoter) replayTo(ctx context.Context, w *pollSession, fork cluster.L
 			last, since = s.replayed, time.Now()
 		}
 		if time.Since(since) > replayStallTimeout {
+			if pr.restartedFor != fork { // only once, since one record can take that long
+				pr.restartedFor = fork
+				pr.log.Warn("replay stands still; restarting Postgres for the promotion")
+				_ = pr.postmaster.terminate(ctx, 0) // the next attempt reports a failure
+			}
 			return rep, fmt.Errorf("replay is stalled at %s, before %s: see the Postgres log", wal.Text(s.replayed), wal.Text(fork))
 		}
 	}
