@@ -87,7 +87,7 @@ func (m *machine) probeLinks() {
 			case !m.fresh(p.id):
 			case !p.probed || x.failures > 0 && !x.blocked:
 				every = retry
-			case x.blocked:
+			case x.blocked || m.blocked(p.id, m.cfg.Self).Agent: // the way back may be broken too
 				every = min(every, 4*retry)
 			}
 		}
