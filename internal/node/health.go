@@ -14,6 +14,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
@@ -73,7 +74,10 @@ func (h *healthServer) public(token string) http.Handler {
 			_, _ = fmt.Fprintln(w, word)
 		})
 	}
-	say("/primary", func() (bool, string) { return h.isPrimary() && new(h.status.local()).WritesFail() == "", h.word() })
+	say("/primary", func() (bool, string) {
+		l := h.status.local()
+		return h.isPrimary() && l.WritesFail() == "" && l.Alarms[instance.AlarmReadOnly.String()] == "", h.word()
+	})
 	say("/replica", func() (bool, string) { return h.isReplica(), h.word() })
 	say("/health", func() (bool, string) { return h.isHealthy(), h.word() })
 	say("/live", func() (bool, string) { return h.isLive(), h.word() })

@@ -39,6 +39,9 @@ func TestWraparound(t *testing.T) {
 	age(primary, 600_000_000)
 	primary.Exec("postgres", "ALTER SYSTEM SET default_transaction_read_only = on", "SELECT pg_reload_conf()")
 	d.awaitAlarm(primary, "read-only", "postgresql.auto.conf")
+	if code, _, _ := primary.Get("/primary"); code != http.StatusServiceUnavailable {
+		t.Errorf("/primary answers %d while it is read-only", code)
+	}
 	if text := primary.MustRun("status"); strings.Contains(text, "accepting writes") {
 		t.Errorf("status:\n%s", text)
 	}
