@@ -132,6 +132,8 @@ func statusSummary(s api.Status) string {
 		state = "failover in progress"
 	case s.Stopped():
 		state = "STOPPED"
+	case !s.Open && s.Majority() && s.Writes().Answer == api.Unknown:
+		state = "primary UNREACHABLE from here"
 	case !s.Open && s.WritesFail == "":
 		state = "NOT accepting writes"
 	case s.PrimaryAlarm(cluster.AlarmStalled.String()) != "":

@@ -105,6 +105,7 @@ type episode struct {
 	first, last time.Time // sightings
 	doubted     time.Time // when it may last have been there
 	sightings   int
+	backAt      time.Time // when it returned after a pause that would have been an end
 }
 
 type recordKey struct {
@@ -152,6 +153,9 @@ func (t *tracker) observe(now time.Time, o Observation, receivers []Receiver) (d
 	}
 	for _, f := range o.Faults {
 		e := cmp.Or(t.episodes[f.Key], &episode{first: now})
+		if now.Sub(e.doubted) >= endQuiet {
+			e.backAt = now
+		}
 		e.Fault, e.last, e.doubted, t.episodes[f.Key] = f, now, now, e
 		e.sightings++
 	}
@@ -201,8 +205,9 @@ func (t *tracker) notice(to Receiver, e *episode) (n Notice, due bool) {
 		return n, r.Firing || e.sightings > 1 && e.last.After(r.at)
 	case r.Firing:
 		worse := e.Severity == Critical && r.Fault.Severity != Critical
-		n.Repeated = true
-		return n, e.last.Equal(t.now) && (worse || t.now.Sub(r.at) >= t.repeat)
+		relapse := e.backAt.After(r.at) && t.now.Sub(e.backAt) >= endQuiet && t.now.Sub(r.at) >= flapQuiet/3
+		n.Repeated = !relapse
+		return n, e.last.Equal(t.now) && (worse || relapse || t.now.Sub(r.at) >= t.repeat)
 	}
 	return n, e.sightings > 1 && e.last.After(r.at)
 }

@@ -147,11 +147,23 @@ func TestFlappingIsNoFlood(t *testing.T) {
 				messages += len(w.got)
 			}
 		}
-		if messages == 0 || messages > 2*flapEnds+1 {
+		if messages == 0 || messages > 2*flapEnds+int(w.elapsed/(flapQuiet/3)) {
 			t.Errorf("period %s: %d messages", period, messages)
 		}
 		w.want(t, flapQuiet+time.Minute, "disk resolved")
 	}
+}
+
+func TestRelapseOfAFlappingFault(t *testing.T) {
+	w := sickWorld()
+	for range flapEnds + 1 {
+		for _, w.faults = range [][]string{{"disk"}, nil} {
+			w.run(time.Minute)
+		}
+	}
+	w.want(t, 5*time.Minute, "")
+	w.faults = []string{"disk"}
+	w.want(t, time.Minute, "disk firing")
 }
 
 func TestPing(t *testing.T) {

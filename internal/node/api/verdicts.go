@@ -41,7 +41,7 @@ func (s *Status) Writes() Verdict {
 		why = s.Waiting[0]
 	}
 	switch {
-	case !s.Known || !s.Open && !s.Majority():
+	case !s.Known || !s.Open && !s.Majority() || s.primaryUnheard():
 		return Verdict{Unknown, why}
 	case !s.Open || s.Electing:
 		return Verdict{No, why}
@@ -50,6 +50,21 @@ func (s *Status) Writes() Verdict {
 		return Verdict{No, why}
 	}
 	return Verdict{Answer: Yes}
+}
+
+// primaryUnheard reports whether only the asked member may be missing the primary. If the Raft leader
+// missed it too, there would be an election.
+func (s *Status) primaryUnheard() bool {
+	heardLeader := slices.ContainsFunc(s.Members, func(m Member) bool { return m.Leads })
+	return !s.Electing && !s.Paused && s.Degraded == nil && slices.ContainsFunc(s.Members, func(m Member) bool {
+		return m.Node == s.Primary && !m.Answers && (heardLeader || s.othersHaveQuorum())
+	})
+}
+
+func (s *Status) othersHaveQuorum() bool {
+	return slices.ContainsFunc(s.Members, func(m Member) bool {
+		return m.Answers && m.Node != s.Asked && m.Alarms[cluster.AlarmNoQuorum.String()] == ""
+	})
 }
 
 // HasStandbys reports whether the cluster is meant to fail over at all.

@@ -55,7 +55,7 @@ func Of(s api.Status) (all []notify.Fault) {
 		all = append(all, newFault(NoMajority, "", "", fmt.Sprintf("%s cannot reach a majority of the members: no answer from %s", s.Asked, strings.Join(down, ", "))))
 	case !s.Known:
 		all = append(all, newFault(NoMajority, "", "", writes.Why))
-	case !s.Open || s.Electing:
+	case writes.Answer == api.No && (!s.Open || s.Electing):
 		all = append(all, newFault(NoWrites, "", byMajority, "the cluster accepts no writes: "+writes.Why))
 	}
 	for _, m := range s.Members {
@@ -86,6 +86,9 @@ func memberFaults(s api.Status, m api.Member) (all []notify.Fault) {
 		a := adviceFor(kind)
 		if kind == notifyFailing || a.scope == ofMajority && (!s.Majority() || !s.Known) || a.needsStandby && !s.HasStandbys() {
 			continue
+		}
+		if strings.HasPrefix(kind, "archive-") && a.scope == ofCluster && m.Node != s.Primary && (s.Open || s.Writes().Answer == api.Unknown && s.Majority()) {
+			continue // a standby raises these when it does not hear the primary, which knows better
 		}
 		all = append(all, newFault(kind, m.Node, m.Node, m.Alarms[kind]))
 	}
@@ -136,7 +139,7 @@ func Observe(s api.Status, answers []*api.Local, since, now time.Time) notify.Ob
 		o.Faults = slices.DeleteFunc(o.Faults, func(f notify.Fault) bool { return isBootstrap(s, answers, f) })
 	}
 	for _, p := range s.Failovers {
-		if p.To != "" && p.From != "" && p.From != p.To && p.At.After(since) && now.Sub(p.At) < eventAge {
+		if (p.Opened != nil || s.Open && p.Epoch == s.Epoch) && p.To != "" && p.From != "" && p.From != p.To && p.At.After(since) && now.Sub(p.At) < eventAge {
 			o.Faults = append(o.Faults, primaryChange(p))
 		}
 	}
