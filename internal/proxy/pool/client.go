@@ -222,7 +222,7 @@ var errMidMessage = errors.New("interrupted within a message")
 // relay copies messages in both directions. It undoes what a slot does to get them past PgBouncer.
 func (c *client) relay(pooler wire) error {
 	c.pool.work.Go(func() { c.relayRequests(pooler) })
-	for idle := false; ; {
+	for marker := ""; ; {
 		kind, size, err := pooler.next()
 		switch {
 		case err != nil:
@@ -239,19 +239,22 @@ func (c *client) relay(pooler wire) error {
 			if value, _ := cString(rest); bytes.HasPrefix(name, []byte(statusPrefix)) {
 				_, _ = c.out.Write(encode(&pgproto3.ParameterStatus{Name: string(name[len(statusPrefix):]), Value: string(value)}))
 			}
-			idle, size = string(name) == statusIdle, 0
+			marker, size = string(name), 0
 		case kind == 'Z':
 			message, err := pooler.take(size)
 			if err != nil {
 				return err
 			}
-			if bytes.Equal(message, readyIdle) {
+			switch {
+			case bytes.Equal(message, readyIdle):
 				c.flow.resume()
-			} else if idle {
+			case marker == statusIdle:
 				message = readyIdle
+			case marker == statusSkipped:
+				message = nil
 			}
 			_, _ = c.out.Write(message)
-			idle, size = false, 0
+			marker, size = "", 0
 		}
 		if pooler.forward(c.out, size) != nil {
 			return errMidMessage

@@ -54,6 +54,20 @@ func (s *statement) fixParameters(description []byte) {
 	s.parse = frame('P', slices.Concat(name, []byte{0}, sql, []byte{0}, description)) // both list the types alike
 }
 
+// reading returns the current values of the settings that decide what a statement's text means, or ""
+// if none does. A Parse under other values would give another statement.
+func (l *ledger) reading(s *statement) (values string) {
+	_, rest := cString(s.parse[headerSize:])
+	sql, _ := cString(rest)
+	if slices.ContainsFunc(sql, func(c byte) bool { return c >= 0x80 }) {
+		values = l.status["client_encoding"]
+	}
+	if slices.Contains(sql, '\\') {
+		values += " " + l.status["standard_conforming_strings"]
+	}
+	return values
+}
+
 // columnsOf returns the names and types in a RowDescription, or "" for a NoData.
 func columnsOf(body []byte) string {
 	var row pgproto3.RowDescription
@@ -71,7 +85,7 @@ func columnsOf(body []byte) string {
 // a Close. Postgres then refuses the client's message, and aborts the transaction without running it.
 func (l *ledger) verified() (ahead []byte) {
 	owes := func(match func(debt) bool) bool { return slices.ContainsFunc(l.owed, match) }
-	skipped := l.failed && !owes(func(d debt) bool { return d.kind == 'Z' })
+	skipped := l.failed && !owes(isReady)
 	if !skipped && (l.describing != nil || owes(func(d debt) bool { return d.kind == 't' && d.injected })) {
 		return nil
 	}
@@ -89,5 +103,6 @@ func (l *ledger) verified() (ahead []byte) {
 func (l *ledger) failure(body []byte) (replace bool) {
 	replace = l.refusing && decodeError(body).Code == unknownStatement
 	l.failed, l.refusing = true, false
+	l.skipQueries()
 	return replace
 }

@@ -37,6 +37,7 @@ type group struct {
 	backends    atomic.Int64
 	starvedAt   atomic.Int64 // when a client last gave up, unless a transaction has begun since
 	lastRefusal atomic.Int64 // when Postgres last refused another backend
+	lastLoss    atomic.Int64 // see noteLoss
 
 	clients int       // guarded by pool.mu
 	leftAt  time.Time // guarded by pool.mu
@@ -59,10 +60,14 @@ type admission struct {
 	database       string
 }
 
-func (a *admission) expired() bool {
+// noteLoss outdates the admissions, because a backend has ended unasked. That precedes the dropping or
+// renaming of its database, after which the name may belong to another.
+func (g *group) noteLoss() { g.lastLoss.Store(time.Now().UnixNano()) }
+
+func (a *admission) expired(lastLoss int64) bool {
 	select {
 	case <-a.done:
-		return a.err != nil || time.Since(a.at) > admissionLife
+		return a.err != nil || time.Since(a.at) > admissionLife || a.at.UnixNano() < lastLoss
 	default:
 		return false
 	}
@@ -71,9 +76,12 @@ func (a *admission) expired() bool {
 // admit asks Postgres whether it would accept this login now. That covers every rule, right and
 // limit, without the pool knowing any of them.
 func (g *group) admit(ctx context.Context, params map[string]string) (*admission, error) {
+	if g.pool.idle.hasDead(g) {
+		g.noteLoss()
+	}
 	for key := fmt.Sprintf("%q", params); ; {
 		g.mu.Lock()
-		maps.DeleteFunc(g.admissions, func(_ string, a *admission) bool { return a.expired() })
+		maps.DeleteFunc(g.admissions, func(_ string, a *admission) bool { return a.expired(g.lastLoss.Load()) })
 		a, asked := g.admissions[key]
 		if !asked {
 			a = &admission{done: make(chan struct{})}

@@ -82,6 +82,14 @@ func (l *idleList) claim(g *group, c *client) (best *idleEntry, wait <-chan stru
 	return nil, wait
 }
 
+// hasDead reports whether Postgres has ended the group's oldest idle backend.
+func (l *idleList) hasDead(g *group) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	i := slices.IndexFunc(l.entries, func(e *idleEntry) bool { return e.backend.group == g && !e.claimed })
+	return i >= 0 && !l.entries[i].backend.quiet()
+}
+
 // settle ends a claim.
 func (l *idleList) settle(e *idleEntry, stays bool) {
 	l.mu.Lock()
@@ -116,6 +124,9 @@ func (p *Pool) take(g *group, c *client) *backend {
 // retire closes a claimed backend, or pins it to its owner if that still needs it.
 func (p *Pool) retire(e *idleEntry) {
 	b := e.backend
+	if !b.quiet() {
+		b.group.noteLoss()
+	}
 	if b.kept = b.owner != nil && b.owner.ctx.Err() == nil && b.findResidue() == held; b.kept {
 		b.server.Pin(true)
 		p.idle.settle(e, true)

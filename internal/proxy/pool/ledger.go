@@ -14,6 +14,7 @@ type statement struct {
 	hints
 	described bool   // parse names the type of each parameter, and columns is known
 	columns   string // see columnsOf
+	reading   string // see ledger.reading
 }
 
 // ledger follows one transaction's messages. It knows when the backend owes no more answers, and
@@ -21,12 +22,17 @@ type statement struct {
 type ledger struct {
 	statements map[string]*statement // the client's
 	prepared   map[string]bool       // the backend's; false for a placeholder
+	status     map[string]string     // the client's
 
 	owed     []debt // in the order of the answers
 	unsynced bool   // extended-query messages have no Sync yet
 	syncs    int    // since the last Execute; Postgres ignores them during a COPY
 	copying  bool
-	failed   bool // Postgres has sent an error, and skips everything until a Sync
+	failed   bool            // Postgres has sent an error, and skips everything until a Sync
+	skipping bool            // that Sync has not been sent
+	skipped  int             // Query and FunctionCall messages among them, which PgBouncer expects an answer to
+	changing map[string]bool // the statements that owed may create or drop
+	dropping *dropped        // by the DEALLOCATE that is about to run
 
 	describing *debt // its ParameterDescription has arrived, and its columns have not
 	verifying  bool  // the client's message must wait for the columns of a statement that was prepared again
@@ -44,37 +50,43 @@ type ledger struct {
 
 // debt is an answer that the backend owes.
 type debt struct {
-	kind     byte       // ReadyForQuery, ParseComplete, CloseComplete or ParameterDescription
+	kind     byte       // ReadyForQuery, ParseComplete, CloseComplete, ParameterDescription, an Execute's CommandComplete, or 0 for none
 	about    *statement // what is described
 	name     string
 	added    *statement // forgotten if the Parse fails
 	injected bool       // the client must not see the answer
+	dropped  *dropped   // restored if there is no answer
+	simple   bool       // the ReadyForQuery of a Query or a FunctionCall
+	inCopy   bool       // that of a Sync which a CopyDone or a CopyFail has followed
 }
 
 // request records a client's message, of which body may be only the start unless it is a Parse. It
 // returns what must be sent ahead of it.
 func (l *ledger) request(kind byte, body, whole []byte) (ahead []byte) {
+	if l.skipping && (kind == 'Q' || kind == 'F') {
+		l.skipped++
+		return nil
+	}
 	switch kind {
 	case 'Q':
 		ahead = l.note(scan(body))
 		delete(l.statements, "")
 		fallthrough
 	case 'F':
-		l.owed, l.unsynced, l.syncs = append(l.owed, debt{kind: 'Z'}), false, 0
+		l.owed = append(l.owed, debt{kind: 'Z', simple: true, dropped: l.dropping})
+		l.unsynced, l.syncs, l.dropping = false, 0, nil
 		return ahead
 	case 'S':
 		l.owed, l.unsynced = append(l.owed, debt{kind: 'Z'}), false
-		l.syncs++
+		l.syncs, l.skipping, l.dropping = l.syncs+1, false, nil
 		return nil
 	case 'c', 'f':
-		for ; l.copying && l.syncs > 0 && len(l.owed) > 0; l.syncs-- {
-			l.owed, l.unsynced = l.owed[:len(l.owed)-1], true
-		}
+		l.copyEnded()
 		return nil
 	case 'd', 'H':
 		return nil
 	case 'E':
-		l.syncs = 0
+		l.owed, l.syncs, l.dropping = append(l.owed, debt{kind: 'C', dropped: l.dropping}), 0, nil
 	case 'P':
 		ahead = l.parse(body, whole)
 	case 'B':
@@ -96,10 +108,11 @@ func (l *ledger) request(kind byte, body, whole []byte) (ahead []byte) {
 			l.owed = append(l.owed, debt{kind: 't', about: l.statements[string(name)]})
 		}
 	case 'C':
-		if l.owed = append(l.owed, debt{kind: '3'}); len(body) > 0 && body[0] == 'S' {
-			name, _ := cString(body[1:])
-			l.forget(string(name))
+		d := debt{kind: '3'}
+		if name, ok := statementOf(kind, body); ok {
+			d.dropped = l.drop(name)
 		}
+		l.owed = append(l.owed, d)
 	}
 	l.unsynced = true
 	return ahead
@@ -110,12 +123,14 @@ func (l *ledger) parse(body, whole []byte) (ahead []byte) {
 	name := string(b)
 	if name != "" && l.statements[name] != nil { // let Postgres refuse the duplicate
 		ahead = l.placeholder(name)
+		l.change(name)
 		l.owed = append(l.owed, debt{kind: '1', name: name})
 		return ahead
 	}
 	sql, _ := cString(rest)
 	s := &statement{parse: whole, hints: scan(sql)}
 	l.statements[name], l.prepared[name] = s, true
+	l.change(name)
 	l.owed = append(l.owed, debt{kind: '1', name: name, added: s})
 	if name != "" { // a client may keep the columns of a portal, and never describe the statement
 		l.behind = l.describe(name, s)
@@ -131,7 +146,12 @@ func (l *ledger) ensure(name string) (ahead []byte) {
 		return nil
 	}
 	ahead = l.vacate(name)
+	if s.reading != "" && s.reading != l.reading(s) { // Postgres then refuses the client's message
+		l.refusing = true
+		return ahead
+	}
 	l.prepared[name] = true
+	l.change(name)
 	l.owed = append(l.owed, debt{kind: '1', name: name, injected: true})
 	if s.columns == "" {
 		return append(ahead, s.parse...)
@@ -147,6 +167,7 @@ func (l *ledger) placeholder(name string) []byte {
 	}
 	ahead := l.vacate(name)
 	l.prepared[name] = false
+	l.change(name)
 	l.owed = append(l.owed, debt{kind: '1', name: name, injected: true})
 	return append(ahead, encode(&pgproto3.Parse{Name: name})...)
 }
@@ -156,7 +177,8 @@ func (l *ledger) vacate(name string) []byte {
 	if _, ok := l.prepared[name]; !ok {
 		return nil
 	}
-	l.owed = append(l.owed, debt{kind: '3', injected: true})
+	l.owed = append(l.owed, debt{kind: '3', injected: true, dropped: &dropped{name: name, listed: true}})
+	delete(l.prepared, name)
 	return encode(&pgproto3.Close{ObjectType: 'S', Name: name})
 }
 
@@ -179,29 +201,39 @@ func (l *ledger) note(h hints) (ahead []byte) {
 	}
 	if name := h.deallocates; name != "" && l.statements[name] != nil {
 		ahead = l.placeholder(name)
-		l.forget(name)
+		l.dropping = l.drop(name)
 	}
 	return ahead
 }
 
-// answered records a ParseComplete or a CloseComplete, and reports whether it is the client's.
+// answered records a ParseComplete, a CloseComplete or the end of an Execute, and reports whether it is the client's.
 func (l *ledger) answered(kind byte) bool {
 	if len(l.owed) == 0 || l.owed[0].kind != kind {
 		return true
 	}
 	d := l.owed[0]
 	l.owed = l.owed[1:]
+	if d.added != nil {
+		d.added.reading = l.reading(d.added)
+	}
 	return !d.injected
 }
 
 // completed records a CommandComplete.
 func (l *ledger) completed(tag []byte) {
+	if string(tag) == "DEALLOCATE" && len(l.owed) > 0 {
+		l.owed[0].dropped = nil
+	}
+	l.answered('C')
 	l.dirty = l.dirty || changesSession(tag, l.sets)
 	if string(tag) == "DISCARD ALL" {
 		l.resets = []string{"all", "role"}
 	}
 	if string(tag) != "DISCARD ALL" && string(tag) != "DEALLOCATE ALL" {
 		return
+	}
+	for i := range l.owed { // a Close that is skipped has nothing left to restore
+		l.owed[i].dropped = nil
 	}
 	for name := range l.statements { // except those that the client has already sent after it
 		if name != "" && !slices.ContainsFunc(l.owed, func(d debt) bool { return d.name == name && d.added != nil }) {
@@ -210,20 +242,17 @@ func (l *ledger) completed(tag []byte) {
 	}
 }
 
-// ready records a ReadyForQuery, and reports whether the backend owes nothing more. Each Parse before
+// ready records a ReadyForQuery, and reports whether the backend owes nothing more. Each message before
 // it that had no answer has failed or was skipped.
 func (l *ledger) ready() (settled bool) {
-	for done := false; !done && len(l.owed) > 0; l.owed = l.owed[1:] {
-		switch d := l.owed[0]; {
-		case d.kind == 'Z':
-			done = true
-		case d.kind != '1':
-		case d.injected:
-			delete(l.prepared, d.name)
-		case d.added != nil && l.statements[d.name] == d.added:
-			l.forget(d.name)
-		}
+	end := len(l.owed)
+	if i := slices.IndexFunc(l.owed, isReady); i >= 0 {
+		end = i + 1
 	}
+	for _, d := range slices.Backward(l.owed[:end]) {
+		l.undo(d)
+	}
+	l.owed = l.owed[end:]
 	l.copying, l.failed, l.describing = false, false, nil
 	return len(l.owed) == 0 && !l.unsynced
 }

@@ -16,14 +16,18 @@ import (
 
 // PgBouncer would track some ParameterStatus messages itself, so a slot renames them all. To keep
 // its client, a slot reports an open transaction after statusIdle. The client's relay undoes both.
+// PgBouncer counts ReadyForQuery messages, so it gets one after statusSkipped for each Query that
+// Postgres has skipped. The relay drops that.
 const (
-	statusPrefix = "pg:"
-	statusIdle   = "idle"
+	statusPrefix  = "pg:"
+	statusIdle    = "idle"
+	statusSkipped = "skipped"
 )
 
 var (
-	readyIdle = encode(&pgproto3.ReadyForQuery{TxStatus: 'I'})
-	readyKept = encode(&pgproto3.ParameterStatus{Name: statusIdle}, &pgproto3.ReadyForQuery{TxStatus: 'T'})
+	readyIdle    = encode(&pgproto3.ReadyForQuery{TxStatus: 'I'})
+	readyKept    = encode(&pgproto3.ParameterStatus{Name: statusIdle}, &pgproto3.ReadyForQuery{TxStatus: 'T'})
+	readySkipped = encode(&pgproto3.ParameterStatus{Name: statusSkipped}, &pgproto3.ReadyForQuery{TxStatus: 'T'})
 )
 
 // slot is one of PgBouncer's server connections. It outlives its backends, so PgBouncer never sees a
@@ -129,7 +133,19 @@ func (s *slot) record(kind byte, body, whole []byte) (ahead, behind []byte, err 
 			return nil, nil, err
 		}
 	}
-	if c.queued.Store(0); !isData(kind) {
+	c.queued.Store(0)
+	for s.ledger.undecided(kind, body) { // the message counts as on its way, so the backend stays
+		s.mu.Unlock()
+		_ = s.requests.Flush()
+		select {
+		case <-s.progress:
+		case <-c.ctx.Done():
+		}
+		if s.mu.Lock(); c.ctx.Err() != nil {
+			return nil, nil, net.ErrClosed
+		}
+	}
+	if !isData(kind) {
 		c.flow.requestArrived()
 	}
 	ahead = s.ledger.request(kind, body, whole)
@@ -164,6 +180,7 @@ func (s *slot) begin() error {
 		}
 		if b.database != c.database && b.database != "" && c.database != "" {
 			b.logout(0)
+			c.group.noteLoss()
 			return ownError(adminShutdown, "terminating connection because its database was dropped or renamed")
 		}
 		if err = s.handOver(b); err != nil {
@@ -184,7 +201,7 @@ func (s *slot) begin() error {
 	s.tellStatus()
 	s.tellNotifications()
 	c.group.starvedAt.Store(0)
-	s.pinned, s.ledger = b.kept, ledger{statements: c.statements, prepared: b.prepared}
+	s.pinned, s.ledger = b.kept, ledger{statements: c.statements, prepared: b.prepared, status: c.status}
 	b.kept, b.residue = false, unknown
 	s.pool.work.Go(func() { s.answer(b) })
 	return nil
@@ -241,7 +258,7 @@ func (s *slot) answer(b *backend) {
 	for first := true; ; first = false {
 		kind, size, err := b.next()
 		pass, released := true, false
-		if err == nil && (first || strings.IndexByte("13CEGSTZnt", kind) >= 0) {
+		if err == nil && (first || strings.IndexByte("13CEGISTZnst", kind) >= 0) {
 			pass, released, err = s.observe(b, kind, size)
 		}
 		if released {
@@ -251,6 +268,7 @@ func (s *slot) answer(b *backend) {
 			size = 0
 		}
 		if err != nil || b.forward(s.out, size) != nil {
+			b.group.noteLoss()
 			_ = s.out.Flush()
 			_ = s.Close()
 			b.close() // request may be writing to it
@@ -290,18 +308,19 @@ func (s *slot) observe(b *backend, kind byte, size int) (pass, released bool, er
 		tag, _ := cString(body)
 		s.ledger.completed(tag)
 	case 'G':
-		s.ledger.copying = true
+		s.ledger.copyBegan()
+	case 'I', 's': // EmptyQueryResponse and PortalSuspended
+		s.ledger.answered('C')
 	case 'S':
 		pass = false
 	case 'Z':
+		s.untold, s.ledger.skipped = append(s.untold, bytes.Repeat(readySkipped, s.ledger.skipped)...), 0
 		pass = !bytes.Equal(body, []byte{'I'})
 		released = s.ledger.ready() && !pass
 	}
-	if s.ledger.verifying {
-		select {
-		case s.progress <- struct{}{}:
-		default:
-		}
+	select {
+	case s.progress <- struct{}{}:
+	default:
 	}
 	if !pass && message == nil {
 		message, err := b.take(size)
