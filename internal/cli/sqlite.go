@@ -277,6 +277,9 @@ func printSQLiteStatus(w io.Writer, s replica.Status) {
 	for _, a := range s.Alarms {
 		fmt.Fprintln(w, termtext.Clean("ALARM "+a.Name+": "+a.Message))
 	}
+	if len(s.Hosts) == 0 { // an emptied prefix names no primary
+		return
+	}
 	if s.Unverified > 0 {
 		fmt.Fprintf(w, "Nobody has read back %s of the replica; --verify does.\n", units.Bytes(s.Unverified))
 	}

@@ -56,3 +56,31 @@ func TestLateAnnouncementsDoNotDelayAHandover(t *testing.T) {
 		t.Errorf("waited %s", now)
 	}
 }
+
+// The manual's takeover times rest on these. A standby that could not read the bucket cannot
+// know that the primary could, and a claim right after an outage would lose the outage's commits.
+func TestTimeUntilAClaim(t *testing.T) {
+	const s = time.Second
+	for name, c := range map[string]struct{ blindFrom, blindUntil, want Instant }{
+		"the standby reads the bucket throughout": {0, 0, 5 * s},
+		"its reads pause for 2 s":                 {3 * s, 5 * s, 5 * s},
+		"its reads stall for 5 s":                 {4500 * time.Millisecond, 9500 * time.Millisecond, 22 * s},
+		"an outage of an hour":                    {s, time.Hour, time.Hour + 12500*time.Millisecond},
+	} {
+		w, now := Watch{Lease: MinLease}, Instant(0)
+		for ; now < 2*time.Hour; now += w.Period() {
+			if now >= c.blindFrom && now < c.blindUntil {
+				continue
+			}
+			if w.Saw(Sighting{Writer: Report{Stamp: "a", Lease: MinLease, Recent: true}}, now); w.Advice(now) == Probe {
+				w.Probed(true, now, now)
+			}
+			if w.Advice(now) == Claim {
+				break
+			}
+		}
+		if now != c.want {
+			t.Errorf("%s: claims after %s, want %s", name, now, c.want)
+		}
+	}
+}

@@ -112,7 +112,9 @@ func (h Heartbeat) Alive() bool {
 // Stamp differs between any two heartbeats.
 func (h Heartbeat) Stamp() string { return h.ID + h.Time.Format(time.RFC3339Nano) }
 
-func heartbeatKey(n uint64) string { return fmt.Sprintf("%sheartbeats/%010d.json", controlDir, n) }
+const heartbeatsDir = controlDir + "heartbeats/"
+
+func heartbeatKey(n uint64) string { return fmt.Sprintf("%s%010d.json", heartbeatsDir, n) }
 func claimBeatKey(n uint64) string { return fmt.Sprintf("%sclaims/%010d.json", controlDir, n) }
 func answerKey(n uint64) string    { return fmt.Sprintf("%sanswers/%010d", controlDir, n) }
 

@@ -54,7 +54,7 @@ func (r *Replica) Status(ctx context.Context, verify bool) (Status, error) {
 	}
 	e := h.Current
 	if e == nil {
-		return Status{}, fmt.Errorf("%w: %s holds no SQLite replica; check the URL", ErrEmpty, r.URL())
+		return r.statusWithoutEpoch(first)
 	}
 	var others []Sighting
 	var reports errgroup.Group
@@ -96,6 +96,34 @@ func (r *Replica) Status(ctx context.Context, verify bool) (Status, error) {
 	}
 	s.Objects, s.Healthy = len(objects), len(s.Alarms) == 0
 	return s, err
+}
+
+// statusWithoutEpoch tells a prefix that was emptied under its hosts from one that shows no sign of use.
+func (r *Replica) statusWithoutEpoch(ctx context.Context) (Status, error) {
+	beats, err := r.List(ctx, heartbeatsDir, "")
+	if err != nil {
+		return Status{}, err
+	}
+	nodes, err := r.Nodes(ctx)
+	if err != nil {
+		return Status{}, err
+	}
+	reports, err := r.Reports(ctx, nodes)
+	if err != nil {
+		return Status{}, err
+	}
+	// An epoch's record is stored before anything names the epoch, so a first start is never taken for a loss.
+	numbers, err := r.Numbers(ctx)
+	if err != nil {
+		return Status{}, err
+	}
+	used := len(beats) > 0 || slices.ContainsFunc(reports, func(report Report) bool { return report.Epoch > 0 })
+	if !used || len(numbers) > 0 {
+		return Status{}, fmt.Errorf("%w: %s holds no SQLite replica; check the URL, and whether the prefix was emptied", ErrEmpty, r.URL())
+	}
+	message := fmt.Sprintf("hosts have replicated to %s, but its epoch records are gone: the prefix was emptied, and the hosts' files may be the only copies. "+
+		"Keep those files, check the mount or lifecycle rules, and start the last primary with a new URL and --force", r.URL())
+	return Status{Alarms: []Alarm{{AlarmUnrestorable, message}}, Hosts: []Host{}, FailoverReason: "the replica cannot be restored"}, nil
 }
 
 // addHosts sets the fields of s that describe the hosts.
