@@ -33,6 +33,7 @@ func (n *node) sendReports(ctx context.Context) {
 		defer cancel()
 		if began := time.Now(); n.replica.WriteReport(ctx, r) == nil {
 			last, sent = r, began
+			n.reported.Store(r.Role == roleStandby)
 		}
 	}
 	for wait.Sleep(ctx, reportPoll) && n.replica.AwaitReport(ctx, n.dir.owner.Node) == nil {
@@ -149,6 +150,22 @@ func (s *standby) assess(ctx context.Context) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.unfit, s.assessed = err, time.Now()
+}
+
+// waitingFor names what must happen before `status` and the primary count on the standby. The caller holds s.mu.
+func (s *standby) waitingFor() string {
+	switch {
+	case s.automatic && !s.reported.Load():
+		return "its first report to reach the bucket"
+	case s.uncounted:
+		return "the primary to count its promise: if this lasts, check --peer-address, the token and the firewall"
+	}
+	return ""
+}
+
+// uncounted reports whether a running primary asks for promises, but does not rely on those of member.
+func uncounted(beat replica.Heartbeat, member string) bool {
+	return member != "" && beat.Alive() && beat.Promises != nil && !slices.Contains(beat.Promises.Roster, member)
 }
 
 // blocker says why the standby could not take over, or is nil. The caller holds s.mu.

@@ -34,6 +34,8 @@ type Health struct {
 	// On a primary, some standby would take over. On a standby, this one would.
 	FailoverReady  bool   `json:"failover_ready"`
 	FailoverReason string `json:"failover_ready_reason,omitempty"`
+	// WaitingFor says why a standby with a complete file and no alarm is not healthy yet.
+	WaitingFor string `json:"waiting_for,omitempty"`
 
 	ready    bool // a primary's first upload is verified, or a standby's file is complete
 	writable bool
@@ -51,7 +53,7 @@ func (h *Health) has(name string) bool {
 
 // healthy is about this host, so a missing standby does not count.
 func (h *Health) healthy() bool {
-	return h.ready && !slices.ContainsFunc(h.Alarms, func(a replica.Alarm) bool { return a.Name != replica.AlarmFailover })
+	return h.ready && h.WaitingFor == "" && !slices.ContainsFunc(h.Alarms, func(a replica.Alarm) bool { return a.Name != replica.AlarmFailover })
 }
 
 func (n *node) currentHealth() Health {

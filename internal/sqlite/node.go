@@ -90,6 +90,7 @@ type node struct {
 	contacted  bool // the bucket has answered once
 
 	joined     atomic.Bool   // the bucket holds this host's database, so the host may report itself
+	reported   atomic.Bool   // the bucket has its report as a standby
 	stretched  time.Duration // the lease for a slow bucket; 0 otherwise
 	probe      diskProbe
 	offloading sync.Mutex

@@ -180,6 +180,7 @@ func (s *standby) promote(ctx context.Context, request promotionRequest) (e *rep
 	defer func() {
 		if err != nil {
 			s.copy.release()
+			s.markClaimed(0)
 		}
 	}()
 	h, err := s.preparePromotion(ctx, request)
@@ -192,6 +193,7 @@ func (s *standby) promote(ctx context.Context, request promotionRequest) (e *rep
 	}
 	defer settle()
 	s.Log.Info("claimed epoch", "epoch", e.Number)
+	s.markClaimed(e.Number)
 	if result, err = s.drain(ctx, e, request); err == nil {
 		err = s.replica.Start(ctx, e, &result.Parent)
 	}

@@ -46,6 +46,9 @@ type standby struct {
 	upstream []replica.Alarm
 	unfit    error // why it could not be the primary
 	assessed time.Time
+
+	uncounted bool   // the primary does not rely on its promises yet
+	claimed   uint64 // the epoch of a promotion that is under way
 }
 
 func newStandby(n *node) *standby {
@@ -151,6 +154,12 @@ func (s *standby) record(began time.Time, err error) {
 	}
 }
 
+func (s *standby) markClaimed(epoch uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.claimed = epoch
+}
+
 func (s *standby) markUnready() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -162,10 +171,14 @@ func (s *standby) health() Health {
 	defer s.mu.Unlock()
 	lag := time.Since(s.current)
 	h := Health{Role: roleStandby, Epoch: s.position.Epoch, TXID: s.position.TXID, Lag: lag.Seconds(), ready: s.ready}
-	if lag > s.MaxLag {
+	h.WaitingFor = s.waitingFor()
+	if lag > s.MaxLag && s.claimed == 0 {
 		h.raise(replica.AlarmStandby, fmt.Errorf("not up to date for %s: %w", lag.Round(time.Second), cmp.Or(s.failure, errors.New("still downloading"))))
 	}
 	h.Alarms = append(h.Alarms, s.upstream...)
+	if lag > s.MaxLag && s.claimed > 0 && !h.has(replica.AlarmNoPrimary) { // it does not poll during a promotion
+		h.raise(replica.AlarmNoPrimary, fmt.Errorf("this host has claimed epoch %d and is taking over", s.claimed))
+	}
 	if err := s.blocker(); err != nil {
 		h.FailoverReason = err.Error()
 	}
@@ -219,7 +232,7 @@ func (s *standby) survey(ctx context.Context) error {
 			s.attempts = 0
 		}
 		s.mu.Lock()
-		s.upstream = replica.PrimaryAlarms(h.Current, beat)
+		s.upstream, s.uncounted = replica.PrimaryAlarms(h.Current, beat), uncounted(beat, s.identity().Member())
 		s.mu.Unlock()
 		if s.copy.usable() && h.Current.Number == s.dir.Position.Epoch {
 			if done, err := s.advanceToEnd(ctx, beat); done || err != nil {

@@ -104,3 +104,49 @@ func TestTroubleWithTheBucketAfterAStandbyHasStopped(t *testing.T) {
 		t.Error("the application was disturbed")
 	}
 }
+
+func TestEmptiedPrefix(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onDirectory(t).fleet("app.db")
+	hosts := f.start(2)
+	a, b := hosts[0], hosts[1]
+	entries, err := os.ReadDir(f.dir)
+	f.check(err)
+	for _, entry := range entries {
+		f.check(os.Rename(filepath.Join(f.dir, entry.Name()), filepath.Join(t.TempDir(), entry.Name())))
+	}
+	a.answers("/health", 503, "no_role").run(3, "the prefix was emptied", "status", f.url)
+
+	// The manual's steps lose nothing.
+	b.stop()
+	a.stop()
+	f.url += "2"
+	a.once(0, "", "--force")
+	f.check(os.Rename(filepath.Dir(b.db), filepath.Dir(b.db)+".old"))
+	f.check(os.Mkdir(filepath.Dir(b.db), 0o700))
+	commits := f.commits()
+	f.launch(a).healthy()
+	f.launch(b).healthy().receives(f.commit().value)
+	f.holds(b, commits)
+}
+
+func TestOutageAsSoonAsAStandbyIsHealthy(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.Start).fleet("app.db")
+	f.promises = true
+	a := f.launch(f.add()).healthy()
+	f.launch(f.add()).healthy()
+	f.outage(failover.MinLease+time.Second, func() {})
+	if strings.Count(a.output(), "application started") != 1 || !a.isPrimary() {
+		t.Fatal("the application was disturbed")
+	}
+}
+
+func TestStatusListsAStandbyAsSoonAsItIsHealthy(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onDirectory(t).fleet("app.db")
+	f.launch(f.add()).healthy()
+	if s := f.launch(f.add()).healthy().status(); len(s.Hosts) != 2 {
+		t.Errorf("%+v", s)
+	}
+}
