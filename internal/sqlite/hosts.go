@@ -150,6 +150,7 @@ func (s *standby) assess(ctx context.Context) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.unfit, s.assessed = err, time.Now()
+	s.fit.Store(s.blocker() == nil)
 }
 
 // waitingFor names what must happen before `status` and the primary count on the standby. The caller holds s.mu.

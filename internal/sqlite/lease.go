@@ -40,6 +40,17 @@ func (l *lease) extend(until failover.Instant) {
 	}
 }
 
+// shorten brings the end of the lease forward.
+func (l *lease) shorten(until failover.Instant) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.Err() == nil && until < l.until {
+		if l.until = until; l.app != nil {
+			l.app.extend(until + guardDelay)
+		}
+	}
+}
+
 // check ends the lease if its time is over.
 func (l *lease) check() {
 	l.mu.Lock()

@@ -91,6 +91,7 @@ type node struct {
 
 	joined     atomic.Bool   // the bucket holds this host's database, so the host may report itself
 	reported   atomic.Bool   // the bucket has its report as a standby
+	fit        atomic.Bool   // as a standby, it could take over when it last checked
 	stretched  time.Duration // the lease for a slow bucket; 0 otherwise
 	probe      diskProbe
 	offloading sync.Mutex

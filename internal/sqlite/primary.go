@@ -71,7 +71,7 @@ type tenure struct {
 func (n *node) openPrimary(ctx context.Context) (_ *primary, err error) {
 	p := &primary{node: n, lease: newLease(n.clock)}
 	p.replaceEpoch = p.changeEpoch
-	p.keeper = &failover.Keeper{Replica: n.replica, Clock: n.clock, Lease: max(n.FenceAfter, n.stretched), Member: n.identity().Member(), Extend: p.lease.extend}
+	p.keeper = &failover.Keeper{Replica: n.replica, Clock: n.clock, Lease: max(n.FenceAfter, n.stretched), Member: n.identity().Member(), Extend: p.lease.extend, Shorten: p.lease.shorten}
 	if p.writer, err = n.disk.openWriter(ctx, p); err != nil {
 		return nil, err
 	}

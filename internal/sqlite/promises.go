@@ -23,6 +23,7 @@ const (
 	promiseLimit   = 4 << 10
 	requestPurpose = "holdfast sqlite promise request 1"
 	replyPurpose   = "holdfast sqlite promise 1"
+	declinePurpose = "holdfast sqlite takeover 1"
 )
 
 // promiseRequest asks one host for a promise. The token itself never crosses the network.
@@ -40,7 +41,7 @@ func (r promiseRequest) sign(purpose, token string) []byte {
 	return mac.Sum(nil)
 }
 
-// answerPromise returns the signed promise, or the status of a refusal.
+// answerPromise returns the signed promise or notice of a takeover, or the status of a refusal.
 func (n *node) answerPromise(body []byte) (promise []byte, status int) {
 	var r promiseRequest
 	switch {
@@ -48,10 +49,17 @@ func (n *node) answerPromise(body []byte) (promise []byte, status int) {
 		return nil, http.StatusBadRequest
 	case !hmac.Equal(r.MAC, r.sign(requestPurpose, n.Token)):
 		return nil, http.StatusUnauthorized
-	case r.Member != n.identity().Member() || !n.observer.Promise(r.Epoch):
+	case r.Member != n.identity().Member():
 		return nil, http.StatusConflict
 	}
-	return r.sign(replyPurpose, n.Token), http.StatusOK
+	switch n.observer.Promise(r.Epoch, n.fit.Load()) {
+	case failover.Promised:
+		return r.sign(replyPurpose, n.Token), http.StatusOK
+	case failover.TakingOver:
+		return r.sign(declinePurpose, n.Token), http.StatusOK
+	default:
+		return nil, http.StatusConflict
+	}
 }
 
 func (n *node) servePromise(w http.ResponseWriter, r *http.Request) {
@@ -93,6 +101,10 @@ func (m *monitor) askPromise(ctx context.Context, host replica.Report, asked fai
 	promise, err := m.p.askPeer(ctx, host.Address, body)
 	if err != nil {
 		return err
+	}
+	if hmac.Equal(promise, r.sign(declinePurpose, m.p.Token)) {
+		m.p.keeper.Declined(r.Member, asked)
+		return errors.New("it reaches the bucket while this host does not, and is about to take over")
 	}
 	if !hmac.Equal(promise, r.sign(replyPurpose, m.p.Token)) {
 		return errors.New("its answer has a wrong signature")

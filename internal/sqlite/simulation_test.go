@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -401,6 +402,51 @@ func TestPromisesDoNotPreventAFailover(t *testing.T) {
 		time.Sleep(limit)
 		if w.only(t, seed) == primary {
 			t.Errorf("seed %d: no failover", seed)
+		}
+	})
+}
+
+// A standby that reaches the bucket says so, and the primary stops as soon as it would without promises.
+func TestPromisesDoNotAddToTheLossOfACutOffPrimary(t *testing.T) {
+	eachWith(t, seeds(8, 200), true, func(t *testing.T, seed uint64, w *world, primary *host) {
+		route([]network{faults[0], faults[1], faults[3], {hang: true, writesOnly: true}}[seed/2%4], primary)
+		time.Sleep(failover.MinLease + 250*time.Millisecond) // the simulated primary checks its lease every 200 ms
+		if slices.Contains(w.writers(), primary) {
+			t.Errorf("seed %d: the old application still writes", seed)
+		}
+		time.Sleep(5 * time.Second)
+		if w.only(t, seed) == primary {
+			t.Errorf("seed %d: no failover", seed)
+		}
+	})
+}
+
+// A standby that is first to notice the end of a pause must not take the primary for cut off.
+func TestPromisesRideOutPausesOfAnyLength(t *testing.T) {
+	eachWith(t, seeds(6, 300), true, func(t *testing.T, seed uint64, w *world, _ *host) {
+		for range 6 {
+			route([]network{faults[0], faults[1], {hang: true, writesOnly: true}}[seed%3], w.hosts...)
+			time.Sleep(time.Second + w.upTo(5*time.Second))
+			route(healthy, w.hosts...)
+			time.Sleep(5*time.Second + w.upTo(time.Second))
+		}
+		if w.only(t, seed); len(w.history()) != 1 {
+			t.Errorf("seed %d: the application was restarted", seed)
+		}
+	})
+}
+
+func TestStandbyThatCannotTakeOverKeepsPromising(t *testing.T) {
+	eachWith(t, seeds(2, 50), true, func(t *testing.T, seed uint64, w *world, primary *host) {
+		w.do(func() {
+			for _, h := range w.hosts {
+				h.full = h != primary
+			}
+		})
+		route(faults[1], primary)
+		time.Sleep(30 * time.Second)
+		if w.only(t, seed) != primary || len(w.history()) != 1 {
+			t.Errorf("seed %d: the application was stopped", seed)
 		}
 	})
 }

@@ -68,6 +68,7 @@ func (s *standby) close() {
 func (n *node) follow(ctx context.Context) error {
 	s := newStandby(n)
 	defer s.copy.close()
+	defer n.fit.Store(false)
 	if _, err := s.history(ctx); err != nil { // wrong credentials are an error now, and an alarm later
 		return err
 	}

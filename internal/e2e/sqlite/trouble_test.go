@@ -2,6 +2,7 @@ package sqlite
 
 import (
 	"errors"
+	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -102,6 +103,29 @@ func TestTroubleWithTheBucketAfterAStandbyHasStopped(t *testing.T) {
 	f.outage(failover.MinLease+time.Second, func() {})
 	if f.commit(); strings.Count(a.output(), "application started") != 1 || !a.isPrimary() {
 		t.Error("the application was disturbed")
+	}
+}
+
+func TestCutOffPrimaryStopsInSpiteOfPromises(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.Start).fleet("app.db")
+	f.promises = true
+	hosts := f.start(2)
+	a, first := hosts[0], f.commit()
+	a.filter(func(*http.Request) bool { return a.swallow() })
+	a.logged("is about to take over")
+	f.primary(a)
+	var wrote time.Duration
+	for _, c := range f.commits() {
+		if c.pid == first.pid {
+			wrote = time.Duration(c.at - first.at)
+		}
+	}
+	if t.Log("the old application wrote for", wrote); wrote > failover.MinLease+time.Second/2 {
+		t.Error("that is longer than the lease")
+	}
+	if strings.Contains(hosts[1].output(), "standby_stalled") {
+		t.Error("the takeover raised a false alarm")
 	}
 }
 

@@ -20,13 +20,16 @@ type Keeper struct {
 	Member  string        // this host's name in rosters, if it accepts promises
 	// Extend is called with each new end of the lease. The application must be dead by then.
 	Extend func(until Instant)
+	// Shorten brings the end of the lease forward.
+	Shorten func(until Instant)
 
 	mu       sync.Mutex
 	epoch    *replica.Epoch
 	sent     Instant // the last heartbeat
 	writing  bool    // it is still under way
 	failures int
-	renewed  bool // in this epoch
+	renewed  bool    // in this epoch
+	earned   Instant // the end of the lease without promises
 	roster   Roster
 	stored   bool // the confirmed roster is the newest one in the bucket
 }
@@ -109,7 +112,7 @@ func (k *Keeper) beat(ctx context.Context, report func() replica.Heartbeat, limi
 		defer cancel()
 	}
 	if successor, err = k.Replica.Successor(ctx, k.epoch); err == nil && successor == nil && k.Lease > 0 {
-		k.update(func() { k.renewed = true })
+		k.update(func() { k.renewed, k.earned = true, max(k.earned, began+lease) })
 		k.Extend(began + lease)
 	}
 	return successor, err
@@ -120,6 +123,16 @@ func (k *Keeper) Promised(host string, asked Instant) {
 	k.update(func() {
 		if from, ok := k.roster.Promised(host, asked); ok {
 			k.Extend(from + k.Lease)
+		}
+	})
+}
+
+// Declined records a TakingOver that was requested at asked. Every further commit would be lost in that
+// takeover, so the primary gives up the time that promises have added. It keeps time for one more renewal.
+func (k *Keeper) Declined(host string, asked Instant) {
+	k.update(func() {
+		if k.roster.Declined(host, asked) {
+			k.Shorten(max(k.earned, asked+RenewalPeriod(k.Lease)))
 		}
 	})
 }

@@ -18,9 +18,10 @@ type Observer struct {
 	name    string
 	member  string
 
-	mu       sync.Mutex
-	watch    Watch
-	promiser Promiser
+	mu        sync.Mutex
+	watch     Watch
+	promiser  Promiser
+	replacing bool // it has claimed because the primary is silent
 }
 
 // NewObserver returns the observer of the host that self describes.
@@ -28,16 +29,31 @@ func NewObserver(r *replica.Replica, clock Clock, self replica.Report, lease tim
 	return &Observer{replica: r, clock: clock, name: self.Node, member: self.Member(), watch: Watch{Lease: lease}, promiser: Promiser{Last: clock()}}
 }
 
-// Promise reports whether this host promises the primary of epoch not to replace it for one lease.
-func (o *Observer) Promise(epoch uint64) (promised bool) {
-	o.update(func(*Watch) { promised = o.promiser.Promise(epoch, o.clock()) })
-	return promised
+// Promise answers the primary of epoch. A host that is not fit to take over promises until it claims.
+func (o *Observer) Promise(epoch uint64, fit bool) (a Answer) {
+	o.update(func(w *Watch) {
+		switch now := o.clock(); {
+		case epoch == w.last.Writer.Epoch && (o.replacing || fit && w.CutOff(now)):
+			a = TakingOver
+		case o.promiser.Promise(epoch, now):
+			a = Promised
+		}
+	})
+	return a
 }
 
 // Withhold stops the promises for the time of a claim.
 func (o *Observer) Withhold() (settle func()) {
-	o.update(func(*Watch) { o.promiser.Withhold() })
-	return func() { o.update(func(*Watch) { o.promiser.Settle() }) }
+	o.update(func(w *Watch) {
+		o.promiser.Withhold()
+		o.replacing = w.Advice(o.clock()) == Claim
+	})
+	return func() {
+		o.update(func(*Watch) {
+			o.promiser.Settle()
+			o.replacing = false
+		})
+	}
 }
 
 // Started ends the promises to the primaries before epoch.

@@ -5,6 +5,16 @@ import (
 	"time"
 )
 
+// Answer is a host's reply to a request for a promise.
+type Answer int
+
+// The answers.
+const (
+	Refused    Answer = iota
+	Promised          // see Promiser
+	TakingOver        // no promise: the host reaches the bucket, and is about to replace the primary
+)
+
 // Promiser is a host's side of the promises that keep a primary's lease alive without the bucket.
 // A promise says: I will not start an application for one lease from now.
 type Promiser struct {
@@ -37,6 +47,7 @@ func (p *Promiser) Started(epoch uint64) { p.floor = max(p.floor, epoch) }
 // primary, or is empty. The zero Roster extends nothing.
 type Roster struct {
 	promised  map[string]Instant // when each host's last promise was requested
+	declined  map[string]Instant // and its last TakingOver
 	required  []string           // the hosts of the confirmed roster and of every later one
 	confirmed []string
 	usable    bool    // no claimant can read an empty roster
@@ -55,10 +66,26 @@ func (r *Roster) Promised(host string, asked Instant) (from Instant, ok bool) {
 	}
 	from = asked
 	for _, member := range r.required {
+		if r.declined[member] > r.promised[member] {
+			return 0, false
+		}
 		from = min(from, r.promised[member])
 	}
 	r.granted = max(r.granted, from)
 	return from, true
+}
+
+// Declined records a TakingOver that was requested at asked. It reports whether earlier promises are
+// void, which they stay until the host promises again.
+func (r *Roster) Declined(host string, asked Instant) bool {
+	if !slices.Contains(r.required, host) || asked <= r.promised[host] {
+		return false
+	}
+	if r.declined == nil {
+		r.declined = map[string]Instant{}
+	}
+	r.declined[host] = max(r.declined[host], asked)
+	return true
 }
 
 // Wanted returns the hosts that have promised lately. One that is new must have promised

@@ -53,6 +53,21 @@ func TestPromisesNeverOutlastAClaimant(t *testing.T) {
 	})
 }
 
+func TestTakeoverVoidsPromisesUntilTheNextOne(t *testing.T) {
+	var r Roster
+	r.Confirm([]string{"a", "b"})
+	r.Promised("a", 2)
+	if r.Declined("a", 1) || r.Declined("stranger", 3) || !r.Declined("a", 3) {
+		t.Error("only the latest answer of a host on the roster may count")
+	}
+	if _, ok := r.Promised("b", 4); ok {
+		t.Error("another host's promise extends the lease")
+	}
+	if from, ok := r.Promised("a", 5); !ok || from != 4 {
+		t.Errorf("after a new promise: from %d, %t", from, ok)
+	}
+}
+
 func TestClaimantPromisesNothing(t *testing.T) {
 	var p Promiser
 	answers := []bool{p.Promise(1, 1)}
