@@ -390,6 +390,36 @@ func TestNewHostDuringAnOutage(t *testing.T) {
 	})
 }
 
+// The last heartbeat may be older than the roster, so only a claim shows a new host that it is not on it.
+func TestHostOutsideTheRosterClaimsOnlyOnce(t *testing.T) {
+	eachWith(t, 2, true, func(t *testing.T, seed uint64, w *world, primary *host) {
+		others := slices.Clone(w.hosts)
+		route(faults[1], others...)
+		time.Sleep(time.Second)
+		newcomer := w.addHost(false)
+		var b *boot
+		w.do(func() { b = newcomer.boot })
+		r := replica.New(b)
+		beat, err := r.Heartbeat(t.Context(), &replica.Epoch{Number: w.history()[0].epoch})
+		if err != nil {
+			t.Fatal(err)
+		}
+		beat.Promises.Roster = nil
+		if err := r.WriteHeartbeat(t.Context(), w.history()[0].epoch, beat, time.Second); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Minute)
+		if numbers, err := r.Numbers(t.Context()); err != nil || slices.Max(numbers) != w.history()[0].epoch+1 {
+			t.Errorf("seed %d: epochs %v, %v", seed, numbers, err)
+		}
+		route(healthy, others...)
+		time.Sleep(40 * time.Second)
+		if w.only(t, seed) != primary {
+			t.Errorf("seed %d: the primary was replaced", seed)
+		}
+	})
+}
+
 func TestPromisesDoNotPreventAFailover(t *testing.T) {
 	eachWith(t, seeds(6, 200), true, func(t *testing.T, seed uint64, w *world, primary *host) {
 		limit := 8 * time.Second

@@ -21,7 +21,8 @@ type Observer struct {
 	mu        sync.Mutex
 	watch     Watch
 	promiser  Promiser
-	replacing bool // it has claimed because the primary is silent
+	replacing bool   // it has claimed because the primary is silent
+	barred    string // the stamp of a heartbeat whose epoch has a roster without this host
 }
 
 // NewObserver returns the observer of the host that self describes.
@@ -60,12 +61,13 @@ func (o *Observer) Withhold() (settle func()) {
 func (o *Observer) Started(epoch uint64) { o.update(func(*Watch) { o.promiser.Started(epoch) }) }
 
 func (o *Observer) reportOf(e *replica.Epoch, h replica.Heartbeat) Report {
-	stopped := h.State == replica.Stopped
+	stopped, excluded := h.State == replica.Stopped, h.Excludes(o.member)
+	o.update(func(*Watch) { excluded = excluded || o.barred == h.Stamp() })
 	return Report{
 		Epoch: e.Number, Stamp: h.Stamp(), Lease: h.Lease(), Renewal: h.Renewal, Entering: h.Entering,
 		Recent:   !stopped && time.Since(h.Time).Abs() < h.Lease()/2,
 		Stopping: h.State == replica.Stopping, Stopped: stopped, Fenced: stopped && h.Supervised, Complete: h.Complete,
-		Resigned: h.Resigned, Excluded: h.Excludes(o.member),
+		Resigned: h.Resigned, Excluded: excluded,
 	}
 }
 
@@ -169,6 +171,9 @@ func (o *Observer) AwaitHandover(ctx context.Context, claim, old *replica.Epoch,
 			}
 			o.update(func(*Watch) {
 				h.Promised, h.Excluded = Standing(roster, o.member, beat.Promises.Primary, o.promiser.Last, o.clock())
+				if h.Excluded { // the heartbeat may predate the roster, and further claims would only keep the others out
+					o.barred = beat.Stamp()
+				}
 			})
 		}
 		h.Timeout, h.Limit = beat.Timeout(), terms.Limit+replica.Seconds(beat.StopTimeout)
