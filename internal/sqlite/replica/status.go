@@ -67,6 +67,11 @@ func (r *Replica) Status(ctx context.Context, verify bool) (Status, error) {
 	if err := cmp.Or(err, reports.Wait()); err != nil {
 		return Status{}, err
 	}
+	if beat.Promises != nil { // the roster may have changed during the wait for the reports
+		if latest, err := r.Heartbeat(ctx, e); err == nil && latest.Promises != nil {
+			beat.Promises = latest.Promises
+		}
+	}
 	s := Status{
 		Host: e.Host, Epoch: e.Number, Lag: lag.Seconds(), Through: beat.Through, Epochs: len(h.Numbers),
 		ReplicaURL: strings.TrimSuffix(r.URL()+"/"+Dir(e.Number), "/"), Alarms: append([]Alarm{}, alarms...),
