@@ -204,7 +204,7 @@ func (s *fileSet) adopt(ctx context.Context, name string, known dbfile.Entry, ki
 
 // checkMembers tells a database that the application has deleted from one that was lost.
 func (s *fileSet) checkMembers(kind scanKind) {
-	var missing []*member
+	var missing, replaced []*member
 	var fault error
 	var failed bool // then no missing file counts as deleted
 	s.update(func() { failed = s.fault != nil })
@@ -212,14 +212,21 @@ func (s *fileSet) checkMembers(kind scanKind) {
 	for _, f := range members {
 		_, err := f.db.WAL()
 		s.update(func() {
-			if !errors.Is(err, dbfile.ErrReplaced) {
+			if !errors.Is(err, dbfile.ErrReplaced) && !f.suspended {
 				f.lost = time.Time{}
 			} else if f.lost = cmp.Or(f.lost, time.Now()); exists(f.Path) {
-				fault = err
+				replaced = append(replaced, f)
 			} else {
 				missing = append(missing, f)
 			}
 		})
+	}
+	for _, f := range replaced {
+		if err := s.checkReplacement(f, members, kind == scanLast); err != nil {
+			if fault = err; f.suspended {
+				s.update(func() { s.fault, failed = cmp.Or(s.fault, err), true })
+			}
+		}
 	}
 	for _, f := range missing {
 		_, err := f.db.WAL()
@@ -232,11 +239,41 @@ func (s *fileSet) checkMembers(kind scanKind) {
 			if f.halt(); f.db.Shared() {
 				s.update(func() { s.fault, failed = err, true })
 			} else {
+				f.Log.Warn("database was deleted, and the standbys delete it too; `holdfast sqlite restore --to-time` brings it back")
 				s.drop(f)
 			}
 		}
 	}
 	s.update(func() { s.misplaced = fault })
+}
+
+// checkReplacement lets a copy of another database of the directory, as VACUUM INTO makes it, replace a
+// file that nothing has open. Any other file at a member's path means that the database was lost.
+func (s *fileSet) checkReplacement(f *member, members []*member, final bool) error {
+	_, lost := f.db.WAL()
+	lost = cmp.Or(lost, fmt.Errorf("%s was %w", f.Path, dbfile.ErrReplaced))
+	info, err := os.Lstat(f.Path)
+	if err != nil || !info.Mode().IsRegular() || slices.ContainsFunc(members, func(m *member) bool { return m.db.Is(info) }) {
+		return lost
+	}
+	marker, err := dbfile.CheckpointedMarker(f.Path)
+	unfinished := err != nil || info.Size() == 0 || exists(f.Path+"-journal")
+	copied := slices.ContainsFunc(members, func(m *member) bool {
+		_, err := m.db.WAL()
+		return err == nil && m != f && marker.Database == m.current.Load().epoch.Database
+	})
+	if unfinished && (final || time.Since(info.ModTime()).Abs() > deleteAfter) || !unfinished && !copied || s.inPlace() != nil {
+		return lost
+	}
+	f.halt() // Litestream has the file open too
+	if s.update(func() { f.suspended = true }); f.db.Shared() {
+		return lost
+	}
+	if !unfinished {
+		f.Log.Info("database was replaced by a copy of another one, which the standbys now get")
+		s.drop(f)
+	}
+	return nil
 }
 
 // reopenedAs returns the new name of a member's file, if a program has opened it there. That program
@@ -253,7 +290,6 @@ func (s *fileSet) reopenedAs(f *member) string {
 }
 
 func (s *fileSet) drop(f *member) {
-	f.Log.Warn("database was deleted, and the standbys delete it too; `holdfast sqlite restore --to-time` brings it back")
 	f.db.Release()
 	f.dir.close()
 	_ = os.RemoveAll(f.dir.path(""))

@@ -26,8 +26,9 @@ type member struct {
 	current atomic.Pointer[monitor]
 
 	// Guarded by set.mu.
-	through time.Time // every earlier commit is in one of its streams
-	lost    time.Time // since when its file has not been in place
+	through   time.Time // every earlier commit is in one of its streams
+	lost      time.Time // since when its file has not been in place
+	suspended bool      // its replication has ended, because another file is at its path
 }
 
 // startMember opens a database and starts its Litestream. known is its entry in the catalog, if any.

@@ -20,6 +20,20 @@ func TestTroubleWithOneFileCostsTheOthersNothing(t *testing.T) {
 		"replaced": func(a *host) error {
 			return os.Rename(a.beside("other.tmp").insert("new").db, a.beside("other.db").db)
 		},
+		"replaced by a stale copy of itself": func(a *host) error {
+			a.beside("other.db").exec("VACUUM INTO '" + a.beside("other.tmp").db + "'")
+			return os.Rename(a.beside("other.tmp").db, a.beside("other.db").db)
+		},
+		"replaced by a copy of another file while open": func(a *host) error {
+			db := a.beside("other.db").open("rw")
+			a.Cleanup(func() { _ = db.Close() })
+			values(db)
+			a.exec("VACUUM INTO '" + a.beside("other.tmp").db + "'")
+			return os.Rename(a.beside("other.tmp").db, a.beside("other.db").db)
+		},
+		"replaced by an empty file": func(a *host) error {
+			return errors.Join(os.Remove(a.beside("other.db").db), os.WriteFile(a.beside("other.db").db, nil, 0o600))
+		},
 		"renamed and reopened": func(a *host) error {
 			renamed := a.beside("renamed.db")
 			err := os.Rename(a.beside("other.db").db, renamed.db)
@@ -51,6 +65,39 @@ func TestTroubleWithOneFileCostsTheOthersNothing(t *testing.T) {
 			}
 			t.Error("no primary")
 		})
+	}
+}
+
+func TestReplacedCopyDisturbsNothing(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onDirectory(t).fleet("app.db", "cache.db")
+	hosts := f.start(2)
+	a, b := hosts[0], hosts[1]
+	report, temporary := a.beside("report.db").db, a.beside("report.tmp").db
+	vacuum := func(to string) { a.exec("VACUUM INTO '" + to + "'") }
+	for _, replace := range []func(){
+		func() { vacuum(report) },
+		func() { f.check(os.Remove(report)); vacuum(report) },
+		func() { vacuum(temporary); f.check(os.Rename(temporary, report)) },
+		func() { // a slow copy
+			vacuum(temporary)
+			data, err := os.ReadFile(temporary)
+			f.check(errors.Join(err, os.Remove(temporary), os.Remove(report), os.WriteFile(report, data[:len(data)/2], 0o600)))
+			time.Sleep(1500 * time.Millisecond)
+			f.check(os.WriteFile(report, data, 0o600))
+		},
+	} {
+		value := f.commit().value
+		replace()
+		b.beside("report.db").receives(value)
+		a.healthy()
+	}
+	if strings.Count(a.output(), "application started") != 1 || strings.Contains(a.output(), "giving up") {
+		t.Fatal("the application was disturbed")
+	}
+	a.run(0, "report.db", "status", f.url, "--verify")
+	if got, want := f.restoredDirectory().beside("report.db").rows(), a.beside("report.db").rows(); got != want {
+		t.Errorf("restored %q, want %q", got, want)
 	}
 }
 

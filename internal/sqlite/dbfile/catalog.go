@@ -137,11 +137,11 @@ func Sniff(path string) (bool, error) {
 // Is reports whether info describes the connection's file, whatever its name is now.
 func (d *DB) Is(info os.FileInfo) bool { return os.SameFile(d.file, info) }
 
-// Shared reports whether another process has a connection to the file, whatever its name is now.
+// Shared reports whether another process has a connection to the file or its WAL, whatever their names are now.
 func (d *DB) Shared() bool {
 	d.indexMu.Lock()
 	defer d.indexMu.Unlock()
-	return d.main == nil || lockedByOther(d.main, sharedFirst)
+	return d.main == nil || lockedByOther(d.main, sharedFirst) || lockedByOther(d.index, indexUsers)
 }
 
 // Release lets go of a file that was deleted or renamed. It moves the WAL's commits

@@ -156,16 +156,21 @@ func (d *DB) Empty() bool {
 
 // CheckpointedRevision returns the revision of a file without its WAL, and changes neither.
 func CheckpointedRevision(path string) (revision int64, err error) {
+	m, err := CheckpointedMarker(path)
+	return m.Revision, err
+}
+
+// CheckpointedMarker returns the marker of a file without its WAL, and changes neither.
+func CheckpointedMarker(path string) (m Marker, err error) {
 	d := &DB{path: path}
 	if d.pool, err = connect(path, "immutable=1&mode=ro"); err != nil {
-		return 0, err
+		return m, err
 	}
 	defer d.Close()
 	if d.conn, err = d.pool.Conn(context.Background()); err != nil {
-		return 0, err
+		return m, err
 	}
-	m, err := d.Marker()
-	return m.Revision, err
+	return d.Marker()
 }
 
 // Litestream would create its tables itself, but a busy application can keep it from getting the write lock.

@@ -21,6 +21,7 @@ const (
 	indexBackfill  = 96
 	writeLock      = 120
 	checkpointLock = 121
+	indexUsers     = 128 // every connection has a shared lock here
 	indexAttempted = 128
 	indexSize      = 136
 
