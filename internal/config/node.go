@@ -67,7 +67,7 @@ type Postgres struct {
 	User     string            `yaml:"user"`     // the system user that Postgres runs as when the agent is root; default postgres
 	Settings map[string]string `yaml:"settings"` // server settings of the user's own
 	HBA      []string          `yaml:"hba"`      // lines of pg_hba.conf, applied while client access is open
-	SlotCap  string            `yaml:"slot_cap"` // how much WAL a slot may hold back; default 10GB
+	SlotCap  string            `yaml:"slot_cap"` // how much WAL a slot may hold back; default auto, by the disk's size
 
 	ReplicationPort int       `yaml:"replication_port,omitempty"` // for external replication clients; 0 is off
 	TLS             ServerTLS `yaml:"tls"`
@@ -96,7 +96,8 @@ const (
 	DefaultHTTP = "127.0.0.1:7480"
 	httpOff     = "off"
 
-	minSlotCap = 64 << 20
+	SlotCapAuto = "auto"
+	minSlotCap  = 64 << 20
 )
 
 // Profiles returns the valid values of Node.Profile.
@@ -123,7 +124,7 @@ func ParseNode(file string, data []byte) (*Node, error) {
 		n.Postgres.Settings[name] = settingText(name, src.values[join("postgres.settings", name)])
 	}
 	setDefault(&n.Postgres.User, "postgres")
-	setDefault(&n.Postgres.SlotCap, "10GB")
+	setDefault(&n.Postgres.SlotCap, SlotCapAuto)
 	setDefault(&n.HTTP.Listen, DefaultHTTP)
 	setDefault(&n.Timing.Degrade, "10s")
 	setDefault(&n.Timing.Remove, "2s")
@@ -324,14 +325,16 @@ func (n *Node) validatePostgres() error {
 			}
 		}
 		for _, o := range []string{n.State, n.Run, n.Identity} {
-			if inside(o, d) || inside(o, d+".holdfast-new") || inside(o, d+".holdfast-old") {
+			if inside(o, d) || inside(o, d+".holdfast-new") || inside(o, d+".holdfast-old") || inside(o, d+".holdfast-wal") {
 				return at("postgres.data", fmt.Errorf("a reclone would delete %s; move it elsewhere", o))
 			}
 		}
 	}
-	if size, err := ParseBytes(n.Postgres.SlotCap); err != nil {
+	switch size, err := ParseBytes(n.Postgres.SlotCap); {
+	case strings.EqualFold(n.Postgres.SlotCap, SlotCapAuto):
+	case err != nil:
 		return at("postgres.slot_cap", err)
-	} else if size < minSlotCap {
+	case size < minSlotCap:
 		return at("postgres.slot_cap", fmt.Errorf("%s is too little WAL for a standby to catch up after a short outage; use at least 64MB", n.Postgres.SlotCap))
 	}
 	for i, l := range n.Postgres.HBA {

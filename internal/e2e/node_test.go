@@ -215,7 +215,7 @@ func TestNodeCheckGood(t *testing.T) {
 		}
 	}
 	l.run("config", "check", l.dir+"/etc/b/node.yaml").want(t, 0)
-	if o := l.run("config", "show", "--config", l.dir+"/etc/b/node.yaml"); o.code != 0 || !strings.Contains(o.stdout, "slot_cap: 10GB") {
+	if o := l.run("config", "show", "--config", l.dir+"/etc/b/node.yaml"); o.code != 0 || !strings.Contains(o.stdout, "slot_cap: auto") {
 		t.Errorf("config show: %+v", o)
 	}
 	if o := l.run("config", "show", "--json", "--config", l.dir+"/etc/b/node.yaml"); o.code != 0 || !strings.Contains(o.stdout, `"degrade": "10s"`) {

@@ -205,7 +205,7 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
 	if !a.member.Witness {
 		c, rebuilds := a.instanceConfig(), &rebuilds{p, a.obs}
 		c.Credential, c.Spare, c.Remade, c.Seed = (&credentials{client: a.client}).get, rebuilds.mayDeleteFirst, rebuilds.done, a.archive.seed
-		c.LogLine = a.pages.observeLog
+		c.LogLine, c.ArchivedWAL = a.pages.observeLog, a.archive.readWAL
 		a.images = &imageWatch{process: p, obs: a.obs, askAll: ask}
 		c.Images = a.images
 		if a.inst, err = instance.New(c); err != nil {

@@ -24,6 +24,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -176,6 +177,14 @@ func (a *archiveLink) seed(ctx context.Context, dir, tablespacePrefix string, ta
 		a.pages.check.CheckNext()
 	}
 	return from, err
+}
+
+func (a *archiveLink) readWAL(ctx context.Context, h xlog.History, from, to wal.LSN, visit func(wal.Segment, []byte) error) error {
+	err := a.backups.ReadWAL(ctx, h, from, to, visit)
+	if errors.Is(err, backup.ErrNotInArchive) {
+		return fmt.Errorf("%w: %w", instance.ErrNoCatchUp, err)
+	}
+	return err
 }
 
 // restoreFirst creates the first data directory from from_archive, if that is set.

@@ -78,6 +78,6 @@ func (r *reloader) reload(ctx context.Context) (out api.Reload, err error) {
 }
 
 func ownOf(c *config.Node) instance.Own {
-	slots, _ := config.ParseBytes(c.Postgres.SlotCap) // was checked
+	slots, _ := config.ParseBytes(c.Postgres.SlotCap) // 0 for config.SlotCapAuto
 	return instance.Own{Settings: c.Postgres.Settings, HBA: c.Postgres.HBA, SlotCap: slots}
 }

@@ -54,7 +54,7 @@ func (r *reporter) local() api.Local {
 	if r.inst != nil {
 		l.OwnRules = r.reload.rules.Load()
 		l.Lowered, l.Copying, l.Settings = r.inst.Lowered(), r.inst.Copying(), r.inst.SettingsStatus()
-		l.Collations = r.collations.uses()
+		l.Collations, l.CatchUp = r.collations.uses(), r.inst.CatchingUp()
 	}
 	return l
 }

@@ -35,6 +35,7 @@ type Local struct {
 	Startup      string               `json:"beginning,omitempty"` // what it does before there is a cluster state to read, in words
 	Failed       *Failure             `json:"failed,omitempty"`    // see Member
 	Copying      *instance.Copy       `json:"copying,omitempty"`   // likewise
+	CatchUp      *instance.CatchUp    `json:"catch_up,omitempty"`  // likewise
 
 	Busy              bool   `json:"busy,omitempty"`               // it is starting, stopping or rebuilding Postgres
 	CommitsBlocked    bool   `json:"commits_blocked,omitempty"`    // and have been for some time
@@ -105,8 +106,9 @@ type Member struct {
 	Leaving     bool                `json:"leaving,omitempty"`
 	Version     string              `json:"version,omitempty"`
 	Alarms      map[string]string   `json:"alarms,omitempty"`
-	Failed      *Failure            `json:"failed,omitempty"`  // its last attempt to make its directory from the primary's
-	Copying     *instance.Copy      `json:"copying,omitempty"` // the copy that is under way
+	Failed      *Failure            `json:"failed,omitempty"`   // its last attempt to make its directory from the primary's
+	Copying     *instance.Copy      `json:"copying,omitempty"`  // the copy that is under way
+	CatchUp     *instance.CatchUp   `json:"catch_up,omitempty"` // the WAL that it replays before it can stream
 
 	Disks        []diskusage.Volume `json:"disks,omitempty"`
 	Certificates []Certificate      `json:"certificates,omitempty"`

@@ -8,6 +8,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
 // phaseWords explain why a primary is not accepting writes yet.
@@ -46,6 +47,8 @@ func (m Member) waiting(s *Status) string {
 		return "has no data directory yet and will clone the primary" + m.lastFailure()
 	case s.Electing:
 		return ""
+	case m.CatchUp != nil:
+		return describeCatchUp(*m.CatchUp)
 	}
 	if m.State == StateNotStreaming {
 		return "is running but not streaming"
@@ -61,6 +64,17 @@ func howFar(c instance.Copy) string {
 		return string(c.From)
 	}
 	return fmt.Sprintf("%s: %.0f %% of %.1f GB", c.From, 100*float64(c.Done)/float64(c.Total), float64(c.Total)/1e9)
+}
+
+func describeCatchUp(c instance.CatchUp) string {
+	text, left := "is replaying WAL before it streams", "not gaining on the primary yet"
+	if c.Archive {
+		text = "is catching up from the archive"
+	}
+	if c.SecondsLeft > 0 {
+		left = fmt.Sprintf("about %s left", time.Duration(c.SecondsLeft)*time.Second)
+	}
+	return fmt.Sprintf("%s: %s of %s, %s", text, units.Bytes(c.Done), units.Bytes(c.Total), left)
 }
 
 func (m Member) lastFailure() string {

@@ -59,6 +59,8 @@ type clonePlan struct {
 	owned  []string // locations that only the old data directory uses
 	wal    placement
 	spaces []placement
+
+	size, walBytes int64 // of the databases, and of the WAL that arrives during their copy
 }
 
 func (p *clonePlan) all() []placement { return append([]placement{p.wal}, p.spaces...) }
@@ -138,7 +140,7 @@ func (rb *rebuilder) deleteFirst(p *clonePlan, size int64) (first bool, err erro
 		return disks[st.Dev]
 	}
 	diskOf("").clone, diskOf("").old = size, treeSize(rb.cfg.DataDir)
-	diskOf(p.wal.location).clone += min(max(256<<20, size/20), defaultSlotCap) // WAL that is streamed during the copy
+	diskOf(p.wal.location).clone += p.walBytes
 	for _, x := range p.spaces {
 		diskOf("").clone -= x.size
 		diskOf(x.location).clone += x.size

@@ -88,9 +88,6 @@ const reservedConnections = 8
 // minimumSettings may be raised by the user, but not lowered.
 var minimumSettings = map[string]int{"max_wal_senders": 16, "max_replication_slots": 16}
 
-// defaultSlotCap is the default limit on the WAL that a slot retains, in bytes.
-const defaultSlotCap = 16 << 30
-
 func (m managedSetting) known(major int) bool {
 	return (m.since == 0 || major >= m.since) && (m.until == 0 || major <= m.until)
 }
@@ -168,7 +165,7 @@ func (cf *pgConfig) durableText(ssn cluster.SSN) string {
 	}
 	slotCap := own.SlotCap
 	if slotCap <= 0 {
-		slotCap = defaultSlotCap
+		slotCap = slotCapFor(cf.walDiskSize())
 	}
 	for _, m := range durableSettings(ssnText(cf.cfg.Cluster, ssn), slotCap, cf.cfg.Reader) {
 		if m.known(cf.major) {

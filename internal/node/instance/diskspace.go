@@ -1,9 +1,11 @@
 package instance
 
 import (
+	"context"
 	"fmt"
 	"path/filepath"
 
+	"github.com/jackc/pgx/v5"
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/dircheck"
@@ -38,6 +40,37 @@ func freeSpaceFor(path string) (int64, error) {
 		path = filepath.Dir(path)
 	}
 	return freeSpace(path)
+}
+
+// walDiskSize returns the size of the file system that has or will have pg_wal, or 0.
+func (en *env) walDiskSize() int64 {
+	for path := filepath.Join(en.cfg.DataDir, "pg_wal"); ; path = filepath.Dir(path) {
+		if _, size, err := diskSpace(path); err == nil || path == filepath.Dir(path) {
+			return size
+		}
+	}
+}
+
+// slotCapFor returns the default limit on the WAL that a slot retains: a tenth of the disk, or on a
+// small one a quarter, up to 10 GB. Whole gigabytes keep it steady where the size varies, as on ZFS.
+func slotCapFor(diskSize int64) int64 {
+	const gb = 1 << 30
+	return max(diskSize/10, min(diskSize/4, 10*gb), gb) / gb * gb
+}
+
+// walRate returns the bytes per second that a primary has written since its last checkpoint, or 0.
+// A short time counts as a minute, so that one burst is not taken for the rule.
+func walRate(ctx context.Context, c *pgx.Conn) (rate int64) {
+	_ = c.QueryRow(ctx, `SELECT ((pg_current_wal_lsn() - redo_lsn) / greatest(extract(epoch FROM now() - checkpoint_time), 60))::bigint
+		FROM pg_control_checkpoint()`).Scan(&rate)
+	return rate
+}
+
+// walDuringCopy estimates the WAL that a node stores while it copies size bytes. The upper bound
+// keeps a bulk load, which will end, from refusing a clone that fits.
+func walDuringCopy(size, rate int64) int64 {
+	const copyRate = 200 << 20 // bytes per second
+	return max(256<<20, size/20, min(size/copyRate*rate, size/2))
 }
 
 func checkFreeSpace(path string) error {

@@ -45,7 +45,7 @@ func (en *env) writeIfChanged(path, text string) error {
 
 // inPostgresDir reports whether path is inside a directory of the Postgres user.
 func (en *env) inPostgresDir(path string) bool {
-	for _, dir := range []string{en.cfg.DataDir, en.newDir(), en.oldDir(), en.cfg.RunDir} {
+	for _, dir := range []string{en.cfg.DataDir, en.newDir(), en.oldDir(), en.spoolRoot(), en.cfg.RunDir} {
 		if strings.HasPrefix(path, dir+"/") {
 			return true
 		}

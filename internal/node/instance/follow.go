@@ -28,6 +28,7 @@ type follower struct {
 	access     *clientAccess
 	walCache   *walCache
 	lifecycle  *lifecycle
+	catchUp    *catchUp
 
 	fence fence
 }
@@ -150,6 +151,7 @@ func (fo *follower) checkRunningNotDiverged(ctx context.Context, next string) er
 	if s := fo.postmaster.current(); s == nil || same {
 		return nil
 	}
+	fo.upstream.dismiss() // a catch-up adds WAL too
 	if len(fo.postmaster.receivers()) > 0 {
 		if err := fo.config.clearUpstream(); err != nil {
 			return err

@@ -60,6 +60,7 @@ func (fo *follower) supervise(p fenceToken, x cluster.Follow, at Endpoint, cred 
 		}
 		slot := SlotName(x.Name)
 		made, _ := fo.isStreaming(p.ctx)
+		fo.catchUp.ensure(p, seq, x, made)
 		waits := ""
 		for backoff := time.Duration(0); ; backoff = 300 * time.Millisecond {
 			if !wait.Sleep(p.ctx, backoff) || !fo.upstream.isCurrent(seq) {
@@ -74,6 +75,7 @@ func (fo *follower) supervise(p fenceToken, x cluster.Follow, at Endpoint, cred 
 				continue
 			}
 			s, ok := fo.isStreaming(p.ctx)
+			fo.catchUp.ensure(p, seq, x, s)
 			if was := waits; !ok { // not accepting connections yet
 				if waits = fo.postmaster.awaitedSegment(); waits != "" && waits == was {
 					fo.checkSegment(p.ctx, at, cred, waits)
@@ -151,7 +153,11 @@ func (fo *follower) diagnoseStream(ctx context.Context, at Endpoint, cred Creden
 // undefinedFile is the SQLSTATE for a removed WAL segment.
 const undefinedFile = "58P01"
 
+// noteMissingWAL asks for a clone, unless a catch-up may still supply the WAL.
 func (fo *follower) noteMissingWAL(err error) {
+	if fo.catchUp.mayHelp() {
+		return
+	}
 	fo.log.Warn("the upstream no longer has the WAL that this standby needs", "error", err)
 	fo.upstream.setLacksWAL(true)
 }

@@ -38,7 +38,7 @@ type Credential struct {
 type Own struct {
 	Settings map[string]string // see CheckSettings
 	HBA      []string          // pg_hba.conf rules that apply while client access is open; see CheckHBA
-	SlotCap  int64             // maximum WAL that a slot retains, in bytes; 0 selects the default
+	SlotCap  int64             // maximum WAL that a slot retains, in bytes; 0 sizes it from the disk
 }
 
 // Config is fixed for the lifetime of the agent. Own is only the initial value; see Renew.
@@ -81,6 +81,8 @@ type Config struct {
 	Log    *slog.Logger                                                        `json:"-"`
 	// Seed provides a new member's data without loading the primary. It may be nil.
 	Seed SeedFunc `json:"-"`
+	// ArchivedWAL provides WAL that the primary has removed. It may be nil.
+	ArchivedWAL ArchivedWALFunc `json:"-"`
 	// LogLine receives each new line of the server log, and must not block. It may be nil.
 	LogLine func(string) `json:"-"`
 	// Alarms receives the alarms that the parts raise. It may be nil.
@@ -111,6 +113,7 @@ type Instance struct {
 	audit      *commitAudit
 	slots      *slotManager
 	lifecycle  *lifecycle
+	catchUp    *catchUp
 	follower   *follower
 	promoter   *promoter
 	rebuilder  *rebuilder
@@ -197,9 +200,11 @@ func assemble(cfg Config, user osUser) *Instance {
 	i.lifecycle = &lifecycle{env: en, failures: failures, certs: i.certs, config: i.config, serverLog: i.serverLog,
 		walFiles: i.walFiles, upstream: i.upstream, data: i.data, postmaster: i.postmaster, sessions: i.sessions,
 		access: i.access, walCache: i.walCache}
+	i.catchUp = &catchUp{env: en, observed: i.observed, walFiles: i.walFiles, peers: i.peers, upstream: i.upstream,
+		postmaster: i.postmaster, walCache: i.walCache}
 	i.follower = &follower{env: en, config: i.config, observed: i.observed, walFiles: i.walFiles, peers: i.peers,
 		upstream: i.upstream, data: i.data, postmaster: i.postmaster, sessions: i.sessions, access: i.access,
-		walCache: i.walCache, lifecycle: i.lifecycle}
+		walCache: i.walCache, lifecycle: i.lifecycle, catchUp: i.catchUp}
 	i.promoter = &promoter{env: en, config: i.config, serverLog: i.serverLog, walFiles: i.walFiles,
 		postmaster: i.postmaster, sessions: i.sessions, walCache: i.walCache, lifecycle: i.lifecycle}
 	i.rebuilder = &rebuilder{env: en, config: i.config, walFiles: i.walFiles, peers: i.peers,
@@ -208,7 +213,7 @@ func assemble(cfg Config, user osUser) *Instance {
 		sessions: i.sessions, failures: failures, work: i.work}
 	i.monitor = &monitor{env: en, promotions: &promotionWatch{env: en}, checker: i.checker, observed: i.observed, walFiles: i.walFiles, upstream: i.upstream, data: i.data,
 		postmaster: i.postmaster, sessions: i.sessions, access: i.access, walCache: i.walCache, syncRep: i.syncRep,
-		audit: i.audit, slots: i.slots, conflicts: &conflictResolver{env: en, postmaster: i.postmaster}}
+		audit: i.audit, slots: i.slots, catchUp: i.catchUp, conflicts: &conflictResolver{env: en, postmaster: i.postmaster}}
 	i.prober = &prober{env: en, observed: i.observed, postmaster: i.postmaster, sessions: i.sessions}
 
 	i.postmaster.onExit = i.access.writeClosed

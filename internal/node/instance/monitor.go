@@ -27,6 +27,7 @@ type monitor struct {
 	syncRep    *syncReplication
 	audit      *commitAudit
 	slots      *slotManager
+	catchUp    *catchUp
 	conflicts  *conflictResolver
 
 	order   eventOrder

@@ -155,6 +155,7 @@ func (mo *monitor) pollDetails(ctx context.Context, w *pollSession, s *server, p
 	}
 	if primary {
 		mo.audit.refreshIfDue(s)
+		mo.catchUp.discard()
 		if free, size := mo.data.status.walSpace(); size > 0 {
 			mo.slots.dropForSpace(ctx, w.conn, slots, free, size)
 		}
@@ -202,7 +203,7 @@ func (mo *monitor) pollRefusing(ctx context.Context, of *server, v cluster.Postg
 		return v, false
 	}
 	s := serverWAL{running: true, written: len(mo.postmaster.receivers()) > 0}
-	if s.written {
+	if mo.upstream.fed.Swap(false) || s.written {
 		written = of
 	}
 	if len(v.History) > 0 && written != of {

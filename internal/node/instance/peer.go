@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
@@ -125,6 +127,42 @@ func (pc *peerClient) dropSlot(ctx context.Context, at Endpoint, cred Credential
 		return nil
 	}
 	return err
+}
+
+// sendFeedback attaches to an idle slot and sends one message. Its name is a tool's, so it
+// acknowledges no commit.
+func (pc *peerClient) sendFeedback(ctx context.Context, at Endpoint, cred Credential, slot string, feedback []byte) error {
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
+	c, err := pc.dial(ctx, at, cred, true)
+	if err != nil {
+		return err
+	}
+	defer closeConn(c)
+	var position string
+	if err := c.QueryRow(ctx, "IDENTIFY_SYSTEM").Scan(nil, nil, &position, nil); err != nil {
+		return err
+	}
+	f := c.PgConn().Frontend()
+	f.Send(&pgproto3.Query{String: `START_REPLICATION SLOT "` + slot + `" PHYSICAL ` + position})
+	for {
+		if err := f.Flush(); err != nil {
+			return err
+		}
+		m, err := c.PgConn().ReceiveMessage(ctx)
+		if err != nil {
+			return err
+		}
+		switch m := m.(type) {
+		case *pgproto3.CopyBothResponse:
+			f.Send(&pgproto3.CopyData{Data: feedback})
+			f.Send(&pgproto3.CopyDone{})
+		case *pgproto3.ErrorResponse:
+			return pgconn.ErrorResponseToPgError(m)
+		case *pgproto3.ReadyForQuery:
+			return nil
+		}
+	}
 }
 
 // The files that a walreceiver reads whenever it connects.

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -325,6 +326,21 @@ func (pm *postmaster) awaitedSegment() string {
 	}
 	return ""
 }
+
+// replayedSegment returns the WAL segment that replay reads or waits for, or "". It works while the
+// server refuses connections.
+func (pm *postmaster) replayedSegment() string {
+	if s := pm.current(); s != nil {
+		for _, p := range proc.Children(pm.cfg.DataDir, s.PID) {
+			if p.IsStartup() {
+				return segmentName.FindString(p.Title)
+			}
+		}
+	}
+	return ""
+}
+
+var segmentName = regexp.MustCompile(`[0-9A-F]{24}`)
 
 // requireNotPrimary fails if a server is running out of recovery.
 func (pm *postmaster) requireNotPrimary() error {

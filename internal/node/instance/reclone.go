@@ -78,6 +78,7 @@ func (rb *rebuilder) cloneFrom(ctx context.Context, upstream, from cluster.NodeI
 	if err := rb.postmaster.awaitOrphans(ctx); err != nil {
 		return err
 	}
+	rb.removeSpool()
 	// Remove what a killed attempt left.
 	if err := rb.removeLeftovers(); err != nil {
 		return err
@@ -119,7 +120,7 @@ func (rb *rebuilder) cloneFrom(ctx context.Context, upstream, from cluster.NodeI
 	}
 	rb.setCloneProgress(&Copy{From: from})
 	defer rb.setCloneProgress(nil)
-	if err = rb.fillNewDir(ctx, at, cred, upstream, slot, plan, source); err == nil {
+	if err = rb.fillNewDir(ctx, upstream, slot, plan, source); err == nil {
 		err = rb.installClone(ctx, n, plan)
 	}
 	if err != nil {
@@ -224,6 +225,7 @@ func (rb *rebuilder) planClone(ctx context.Context, at Endpoint, cred Credential
 			}
 		}
 	}
+	rate := walRate(ctx, c)
 	if source.standby { // its tablespaces may be elsewhere
 		if c, err = rb.peers.dial(ctx, source.at, source.cred, false); err != nil {
 			return nil, false, err
@@ -241,6 +243,7 @@ func (rb *rebuilder) planClone(ctx context.Context, at Endpoint, cred Credential
 		return nil, false, fmt.Errorf("get database size from %s: %w", upstream, err)
 	}
 	if plan, err = rb.planLayout(ctx, c); err == nil {
+		plan.size, plan.walBytes = size, walDuringCopy(size, rate)
 		oldFirst, err = rb.deleteFirst(plan, size)
 	}
 	return plan, oldFirst, err

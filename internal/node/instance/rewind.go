@@ -73,6 +73,11 @@ func (rb *rebuilder) rewindTo(ctx context.Context, upstream cluster.NodeID) erro
 	if err := rb.restoreWAL(held, rep.SegSize); err != nil {
 		rb.log.Warn("cannot restore WAL that pg_rewind deleted", "error", err)
 	}
+	if diverged {
+		if err := rb.fetchFork(ctx, theirs, wal.LSN(pos.LSN), rep); err != nil {
+			rb.log.Warn("cannot fetch the WAL at the fork from the archive", "error", err)
+		}
+	}
 	after, err := rb.walCache.scanRewound(ctx)
 	if errors.Is(err, wal.ErrGone) {
 		rb.upstream.setLacksWAL(true) // only a clone helps

@@ -1,13 +1,16 @@
 package instance
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
 // pg_rewind 13 deletes the WAL segments that its source no longer has, even those between the
@@ -70,4 +73,26 @@ func (rb *rebuilder) restoreWAL(held heldWAL, segSize uint64) error {
 		_ = f.Close() // frees the deleted copy
 	}
 	return nil
+}
+
+// fetchFork gets the first records after fork from the archive if the rewind's source had removed
+// them. Without them the directory still counts as diverged. A catch-up fetches the rest.
+func (rb *rebuilder) fetchFork(ctx context.Context, h xlog.History, fork wal.LSN, rep wal.Report) error {
+	size, dir := wal.LSN(rep.SegSize), filepath.Join(rb.cfg.DataDir, "pg_wal")
+	from := fork.Floor(size)
+	to := from
+	for to <= fork+pageSize && !exists(filepath.Join(dir, h.Segment(to, size).Name())) {
+		to += size
+	}
+	if to == from || rb.cfg.ArchivedWAL == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, catchUpPatience)
+	defer cancel()
+	return rb.cfg.ArchivedWAL(ctx, h, from, to, func(seg wal.Segment, data []byte) error {
+		if !wal.StartsSegment(data, seg, rep.System) {
+			return fmt.Errorf("segment %s is of another cluster", seg.Name())
+		}
+		return rb.writeDurable(filepath.Join(dir, seg.Name()), data)
+	})
 }

@@ -24,9 +24,9 @@ func (i *Instance) TablespacePrefix() string { return i.cfg.DataDir + tablespace
 
 // fillNewDir seeds newDir from the archive, or else takes a base backup. Only a member's first
 // directory is seeded, so a seed that turns out unusable is replaced by a clone.
-func (rb *rebuilder) fillNewDir(ctx context.Context, at Endpoint, cred Credential, upstream cluster.NodeID, slot string, plan *clonePlan, source cloneSource) error {
+func (rb *rebuilder) fillNewDir(ctx context.Context, upstream cluster.NodeID, slot string, plan *clonePlan, source cloneSource) error {
 	if rb.cfg.Seed != nil && rb.data.currentIncarnation() == 0 && plan.wal.dir == "" {
-		seeded, err := rb.seed(ctx, at, cred, upstream, slot, plan)
+		seeded, err := rb.seed(ctx, upstream, slot, plan)
 		if seeded {
 			rb.log.Info("seeded the data directory from the archive")
 			return nil
@@ -38,10 +38,13 @@ func (rb *rebuilder) fillNewDir(ctx context.Context, at Endpoint, cred Credentia
 			}
 		}
 	}
+	if source.standby {
+		return rb.spoolDuring(ctx, upstream, slot, plan.size, func() error { return rb.baseBackup(ctx, source, slot, plan) })
+	}
 	return rb.baseBackup(ctx, source, slot, plan)
 }
 
-func (rb *rebuilder) seed(ctx context.Context, at Endpoint, cred Credential, upstream cluster.NodeID, slot string, plan *clonePlan) (bool, error) {
+func (rb *rebuilder) seed(ctx context.Context, upstream cluster.NodeID, slot string, plan *clonePlan) (bool, error) {
 	if err := rb.makeDir(rb.newDir(), 0o700); err != nil {
 		return false, err
 	}
@@ -50,22 +53,12 @@ func (rb *rebuilder) seed(ctx context.Context, at Endpoint, cred Credential, ups
 	for _, x := range plan.spaces {
 		tablespaces[x.oid] = x.dir
 	}
-	end, err := rb.cfg.Seed(ctx, rb.newDir(), prefix, tablespaces, func(done, total int64) {
-		rb.setCloneProgress(&Copy{From: upstream, Archive: true, Done: done, Total: total})
+	var end cluster.LSN
+	err := rb.spoolDuring(ctx, upstream, slot, plan.size, func() (err error) {
+		end, err = rb.cfg.Seed(ctx, rb.newDir(), prefix, tablespaces, func(done, total int64) {
+			rb.setCloneProgress(&Copy{From: upstream, Archive: true, Done: done, Total: total})
+		})
+		return err
 	})
-	if err != nil || end == 0 {
-		return false, err
-	}
-	c, err := rb.peers.dial(ctx, at, cred, false)
-	if err != nil {
-		return false, err
-	}
-	defer closeConn(c)
-	var kept bool
-	err = c.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1 AND wal_status <> 'lost'
-		AND restart_lsn - '0/0' < $2::bigint + pg_size_bytes(current_setting('wal_segment_size')))`, slot, int64(end)).Scan(&kept)
-	if err == nil && !kept {
-		err = errors.New("the primary does not keep the WAL that follows the archive's")
-	}
-	return kept, err
+	return err == nil && end != 0, err
 }

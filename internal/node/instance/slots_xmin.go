@@ -8,8 +8,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
@@ -86,34 +84,6 @@ func (xr *xminReleaser) release(ctx context.Context, slot string) error {
 	if !ok {
 		self = Endpoint{xr.cfg.Address, xr.cfg.Port}
 	}
-	c, err := xr.peers.dial(ctx, self, cred, true)
-	if err != nil {
-		return err
-	}
-	defer closeConn(c)
-	var position string
-	if err := c.QueryRow(ctx, "IDENTIFY_SYSTEM").Scan(nil, nil, &position, nil); err != nil {
-		return err
-	}
-	f := c.PgConn().Frontend()
-	f.Send(&pgproto3.Query{String: `START_REPLICATION SLOT "` + slot + `" PHYSICAL ` + position})
-	for {
-		if err := f.Flush(); err != nil {
-			return err
-		}
-		m, err := c.PgConn().ReceiveMessage(ctx)
-		if err != nil {
-			return err
-		}
-		switch m := m.(type) {
-		case *pgproto3.CopyBothResponse:
-			feedback := [25]byte{'h'} // then the time, xmin and catalog_xmin with their epochs
-			f.Send(&pgproto3.CopyData{Data: feedback[:]})
-			f.Send(&pgproto3.CopyDone{})
-		case *pgproto3.ErrorResponse:
-			return pgconn.ErrorResponseToPgError(m)
-		case *pgproto3.ReadyForQuery:
-			return nil
-		}
-	}
+	feedback := [25]byte{'h'} // then the time, xmin and catalog_xmin with their epochs
+	return xr.peers.sendFeedback(ctx, self, cred, slot, feedback[:])
 }

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
@@ -21,6 +22,10 @@ type upstreamState struct {
 	needsClone bool   // the upstream lacks WAL that this node needs
 	seq        uint64 // incremented by each follow, stop and rebuild
 	supervised uint64 // the seq that has a supervisor, or 0
+	leftAt     uint64 // the seq of the last stop, rebuild or change of upstream
+	endCatchUp func() // see onLeave; may be nil
+
+	fed atomic.Bool // a catch-up has added WAL since pollRefusing last read it
 }
 
 func (up *upstreamState) path() string { return filepath.Join(up.cfg.RunDir, "upstream") }
@@ -29,11 +34,11 @@ func (up *upstreamState) path() string { return filepath.Join(up.cfg.RunDir, "up
 func (up *upstreamState) set(node cluster.NodeID, at Endpoint) error {
 	up.mu.Lock()
 	defer up.mu.Unlock()
-	if up.node != node {
+	if up.seq++; up.node != node {
 		up.needsClone = false
+		up.leave()
 	}
 	up.node, up.at = node, at
-	up.seq++
 	return up.writeVolatile(up.path(), fmt.Appendf(nil, "%s %d %s\n", node, at.Port, at.Host))
 }
 
@@ -59,6 +64,24 @@ func (up *upstreamState) dismiss() {
 	up.mu.Lock()
 	defer up.mu.Unlock()
 	up.seq++
+	up.leave()
+}
+
+// onLeave has end called when the standby leaves the upstream of supervisor seq, which may be at once.
+func (up *upstreamState) onLeave(seq uint64, end func()) {
+	up.mu.Lock()
+	defer up.mu.Unlock()
+	if up.endCatchUp = end; up.leftAt > seq {
+		end()
+	}
+}
+
+// leave ends the catch-up. The caller holds mu, and has incremented seq.
+func (up *upstreamState) leave() {
+	up.leftAt = up.seq
+	if up.endCatchUp != nil {
+		up.endCatchUp()
+	}
 }
 
 // lacksWAL reports whether the upstream no longer has WAL that this node needs.

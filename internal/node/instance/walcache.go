@@ -233,6 +233,14 @@ func (wc *walCache) invalidate() {
 	wc.stamp, wc.verified, wc.live = "", walRange{}, serverWAL{}
 }
 
+// modify runs change, which adds WAL to a running standby, between two scans.
+func (wc *walCache) modify(change func() error) error {
+	wc.mu.Lock()
+	defer wc.mu.Unlock()
+	wc.stamp, wc.live = "", serverWAL{}
+	return change()
+}
+
 // fingerprint changes whenever a scan's result may change. It is empty, which disables
 // caching, while a walreceiver writes or if a file changed after before.
 func (wc *walCache) fingerprint(r wal.Report, s serverWAL, before time.Time) string {

@@ -1,0 +1,206 @@
+package backup
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+// newCatchUpCluster has the smallest slot cap, and a table that churn changes.
+func newCatchUpCluster(t *testing.T, archived bool) fixture {
+	c := newPatientCluster(t, clustertest.Options{})
+	c.add("postgres", "slot_cap: 64MB")
+	if archived {
+		c.add("archive", "url: file://"+filepath.Join(c.Dir, "archive"))
+	}
+	c.Bootstrap()
+	c.Primary().Exec("postgres", "CREATE EXTENSION amcheck", "CREATE TABLE public.items (id int PRIMARY KEY, v text)", "CREATE INDEX ON public.items (v)",
+		"INSERT INTO public.items SELECT n, md5(n::text) FROM generate_series(1, 5000) n")
+	if archived {
+		c.awaitBackupAfter("")
+	}
+	return c
+}
+
+// churn changes rows in each of n segments.
+func (c fixture) churn(n int) {
+	c.Primary().Exec("postgres", slices.Repeat([]string{"UPDATE public.items SET v = md5(v) WHERE random() < 0.1", "SELECT pg_switch_wal()"}, n)...)
+}
+
+// removeWAL has the primary remove the segment that holds lsn.
+func (c fixture) removeWAL(lsn string) {
+	c.t.Helper()
+	c.Eventually("the removal of "+lsn, func() error {
+		if c.Primary().Exec("postgres", "SELECT pg_logical_emit_message(true, 'test', '')", "CHECKPOINT",
+			"SELECT count(*) FROM pg_ls_waldir() WHERE length(name) = 24 AND substr(name, 9) <= substr(pg_walfile_name('"+lsn+"'), 9)") != "0" {
+			return errors.New("the primary still has it")
+		}
+		return nil
+	})
+}
+
+func (c fixture) walEnd() string {
+	return c.Primary().Exec("postgres", "SELECT pg_current_wal_flush_lsn()")
+}
+
+func (c fixture) incarnation(n *clustertest.Node) string {
+	text, err := os.ReadFile(filepath.Join(n.DataDir(), "holdfast.incarnation"))
+	c.must(err)
+	return string(text)
+}
+
+func (c fixture) awaitLog(n *clustertest.Node, text string) {
+	c.t.Helper()
+	c.Eventually(fmt.Sprintf("%q in the log of %s", text, n.Name), func() error {
+		if !strings.Contains(c.log(n), text) {
+			return errors.New("it is not there")
+		}
+		return nil
+	})
+}
+
+// promoteAndCheck makes n the primary, and checks its rows and indexes, and that it was not cloned.
+func (c fixture) promoteAndCheck(n *clustertest.Node, incarnation string) {
+	c.t.Helper()
+	const digest = "SELECT count(*) || ' ' || md5(string_agg(id || v, '' ORDER BY id)) FROM public.items"
+	c.AwaitHealthy()
+	want := c.Primary().Exec("postgres", digest)
+	n.MustRun("switchover", n.Name)
+	if got := n.Exec("postgres", digest); got != want || c.Primary() != n {
+		c.t.Errorf("%s has the rows %s, want %s; the primary is %s", n.Name, got, want, c.Primary().Name)
+	}
+	if c.incarnation(n) != incarnation {
+		c.t.Errorf("%s was cloned", n.Name)
+	}
+	n.Exec("postgres", "SELECT bt_index_parent_check(indexrelid, true) FROM pg_index WHERE indrelid = 'public.items'::regclass")
+	amcheck := exec.CommandContext(c.t.Context(), filepath.Join(c.BinDir, "pg_amcheck"), "--heapallindexed", n.SuperuserDSN("postgres"))
+	if out, err := amcheck.CombinedOutput(); err != nil && !errors.Is(err, os.ErrNotExist) { // PostgreSQL 13 has only the function
+		c.t.Errorf("pg_amcheck: %v\n%s", err, out)
+	}
+	c.Eventually("the removal of the spool", func() error {
+		if _, err := os.Stat(n.DataDir() + ".holdfast-wal"); err == nil {
+			return errors.New("it is still there")
+		}
+		return nil
+	})
+}
+
+// A standby misses more WAL than slot_cap and a switchover, and its host dies during the catch-up.
+func TestCatchUpFromArchive(t *testing.T) {
+	c := newCatchUpCluster(t, true)
+	away, other := c.Standbys()[0], c.Standbys()[1]
+	incarnation := c.incarnation(away)
+	away.Kill()
+	c.Await("one synchronous standby", func(s api.Status) bool { return slices.Equal(s.S, []string{other.Name}) })
+	c.churn(2)
+	other.MustRun("switchover", other.Name)
+	c.churn(4)
+	missed := c.walEnd()
+	c.churn(6)
+	c.awaitArchived()
+	c.removeWAL(missed)
+
+	away.Start()
+	c.awaitLog(away, "catching up from the archive")
+	away.Kill()
+	away.Start()
+	c.promoteAndCheck(away, incarnation)
+}
+
+// A former primary is rewound, and the WAL after the fork is only in the archive.
+func TestCatchUpAfterRewind(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newCatchUpCluster(t, true)
+	old := c.Primary()
+	incarnation := c.incarnation(old)
+	for _, n := range c.Standbys() {
+		n.Kill()
+	}
+	old.Exec("postgres", "SET synchronous_commit = local", "UPDATE public.items SET v = 'diverged'")
+	old.Kill()
+	for _, n := range c.Nodes {
+		if n != old {
+			n.Start()
+		}
+	}
+	c.churn(4)
+	missed := c.walEnd()
+	c.churn(20)
+	c.awaitArchived()
+	c.removeWAL(missed)
+	old.Start()
+	c.promoteAndCheck(old, incarnation)
+	c.wantText(c.log(old), "catching up from the archive")
+}
+
+// An archive that lacks a segment, or has another one under its name, leads to a clone.
+func TestCatchUpFallsBackToClone(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newCatchUpCluster(t, true)
+	for _, damage := range []func(files []string) error{
+		func(files []string) error { return os.Remove(files[1]) },
+		func(files []string) error { return errors.Join(os.Remove(files[1]), os.Link(files[0], files[1])) },
+	} {
+		c.AwaitHealthy()
+		away := c.Standbys()[0]
+		incarnation := c.incarnation(away)
+		away.Kill()
+		c.churn(4)
+		missed := c.walEnd()
+		c.churn(8)
+		c.awaitArchived()
+		c.removeWAL(missed)
+		files, err := filepath.Glob(filepath.Join(c.Dir, "archive", clustertest.Name, "wals", "*", "*.gz"))
+		c.must(err)
+		c.must(damage(files[len(files)-11:]))
+		away.Start()
+		c.awaitLog(away, "the archive cannot supply it")
+		c.AwaitHealthy()
+		if c.incarnation(away) == incarnation {
+			t.Fatal("the standby was not cloned")
+		}
+		c.promoteAndCheck(away, c.incarnation(away))
+	}
+}
+
+// Postgres starts no walreceiver while it has WAL to replay. There is no archive to fall back on.
+func TestSlowReplayKeepsSlot(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newCatchUpCluster(t, false)
+	primary, slow := c.Primary(), c.Standbys()[0]
+	incarnation := c.incarnation(slow)
+	slow.Exec("postgres", "SELECT pg_wal_replay_pause()")
+	c.churn(2)
+	c.awaitTrue(slow, "SELECT pg_last_wal_receive_lsn() >= '"+c.walEnd()+"'")
+	slow.Exec("postgres", "SELECT pg_terminate_backend(pid) FROM pg_stat_wal_receiver")
+	c.Await("one synchronous standby", func(s api.Status) bool { return len(s.S) == 1 })
+	missed := c.walEnd()
+	for i := range 10 {
+		c.churn(2)
+		c.awaitTrue(primary, "SELECT bool_and(pg_current_wal_lsn() - restart_lsn < 64 << 20) FROM pg_replication_slots")
+		primary.Exec("postgres", "CHECKPOINT")
+		if i == 5 {
+			slow.StopAgent()
+			slow.Start()
+		}
+	}
+	c.removeWAL(missed)
+	s := c.Await("progress in the status", func(s api.Status) bool {
+		return slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.CatchUp != nil && m.CatchUp.Total > 300<<20 })
+	})
+	if slices.Contains(s.S, slow.Name) {
+		t.Errorf("%s counts as synchronous without streaming", slow.Name)
+	}
+	c.wantText(primary.MustRun("status"), slow.Name+" is replaying WAL before it streams")
+	slow.Exec("postgres", "SELECT pg_wal_replay_resume()")
+	c.promoteAndCheck(slow, incarnation)
+}
