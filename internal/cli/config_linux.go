@@ -18,8 +18,8 @@ func newConfigReloadCmd(env Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "reload",
 		Short: "Apply changes in node.yaml without a restart",
-		Long: "Make the agent on this host read its node.yaml again. Changes to postgres.settings, postgres.hba\n" +
-			"and postgres.slot_cap apply without closing sessions. Changes that need a restart are listed.\n" +
+		Long: "Make the agent on this host read its node.yaml again. Changes to postgres.settings, postgres.hba,\n" +
+			"postgres.slot_cap and replay apply without closing sessions. Changes that need a restart are listed.\n" +
 			"Hooks and certificates are reloaded too. If the file has an error, nothing changes.",
 		Example: "  holdfast config reload",
 		Args:    cobra.NoArgs,

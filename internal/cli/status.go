@@ -160,14 +160,24 @@ func statusSummary(s api.Status) string {
 }
 
 // failoverLine is empty for an agent that does not report readiness.
-func failoverLine(s api.Status) string {
+func failoverLine(s api.Status) (text string) {
+	t := s.ExpectedFailover
 	switch {
+	case s.FailoverReady && t != nil && t.Seconds == nil:
+		text = "Failover: UNKNOWN, it would take " + t.String() + "\n"
+	case s.FailoverReady && t != nil:
+		text = "Failover: ready\nExpected failover time: " + t.String() + "\n"
 	case s.FailoverReady:
-		return "Failover: ready\n"
+		text = "Failover: ready\n"
 	case s.Known && s.FailoverReason != "":
-		return "Failover: NOT READY, " + s.FailoverReason + "\n"
+		if text = "Failover: NOT READY, " + s.FailoverReason + "\n"; t != nil && t.ReplaySeconds >= 1 {
+			text += "Expected failover time: " + t.String() + "\n"
+		}
 	}
-	return ""
+	if s.CommitDelay > 0 {
+		text += fmt.Sprintf("Commits: delayed by %.1f ms, so that the standbys' replay keeps up\n", 1000*s.CommitDelay)
+	}
+	return text
 }
 
 func memberTable(members []api.Member, verbose bool) string {

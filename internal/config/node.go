@@ -40,6 +40,7 @@ type Node struct {
 	Timing   Timing   `yaml:"timing"`
 	Hooks    Hooks    `yaml:"hooks"`
 
+	Replay    Replay          `yaml:"replay,omitempty"`
 	PageCheck PageCheck       `yaml:"page_check,omitempty"`
 	Notify    notify.Settings `yaml:"notify,omitempty"`
 
@@ -237,7 +238,8 @@ func (n *Node) validate() error {
 			return at(d.key, fmt.Errorf("%s is out of range; use a duration between 100ms and 1h", d.value))
 		}
 	}
-	return nil
+	_, err := n.Replay.Limit()
+	return err
 }
 
 func (n *Node) hasZones() bool {

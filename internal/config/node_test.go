@@ -62,6 +62,7 @@ func TestNodeErrors(t *testing.T) {
 		{"hba", "hostssl all all 10.0.0.0/8 scram-sha-256", "trust", "one line of pg_hba.conf"},
 		{"http", "postgres:\n  data", "http:\n  listen: 0.0.0.0:7480\npostgres:\n  data", "set http.token"},
 		{"slot cap", "  data: /var/lib", "  slot_cap: lots\n  data: /var/lib", "invalid size"},
+		{"replay limit", "\npostgres:", "\nreplay: {max_delay: 5ms}\npostgres:", "100ms to 24h"},
 		{"small slot cap", "  data: /var/lib", "  slot_cap: 512kB\n  data: /var/lib", "at least 64MB"},
 		{"degrade", "postgres:\n  data", "timing:\n  degrade: soon\npostgres:\n  data", "invalid duration"},
 		{"cluster missing", "cluster: orders\n", "", "missing: the cluster's name"},

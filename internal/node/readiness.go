@@ -65,9 +65,16 @@ func hasStandbys(r cluster.ClusterState) bool {
 	return false
 }
 
-func readinessMetrics(r *reporter, _ api.Local, m metrics) {
+func readinessMetrics(r *reporter, l api.Local, m metrics) {
 	ready, _ := r.readiness.verdict()
 	m.flag("failover_ready", "1 if writes would resume automatically after the loss of the primary; `holdfast status` gives the reason for 0.", ready)
+	if l.Replay == nil {
+		return
+	}
+	m.value("commit_delay_seconds", "How long replay.throttle_commits delays each commit.", l.Replay.CommitDelay)
+	if l.Replay.Seconds != nil {
+		m.value("replay_backlog_seconds", "Time that this standby needs to replay the WAL that it has; absent if unknown.", *l.Replay.Seconds)
+	}
 }
 
 // CheckFiles says why Postgres would not start with its configuration and data directory.

@@ -63,7 +63,7 @@ func (r *reloader) reload(ctx context.Context) (out api.Reload, err error) {
 	c := *r.c
 	c.Postgres.TLS, c.Hooks, c.Notify = next.Postgres.TLS, next.Hooks, next.Notify
 	c.Postgres.Settings, c.Postgres.HBA, c.Postgres.SlotCap = next.Postgres.Settings, next.Postgres.HBA, next.Postgres.SlotCap
-	c.Archive, c.FromArchive, c.PageCheck = next.Archive, next.FromArchive, next.PageCheck
+	c.Archive, c.FromArchive, c.PageCheck, c.Replay = next.Archive, next.FromArchive, next.PageCheck, next.Replay
 	out.Agent = c.Differs(next)
 	r.last = &c
 	r.rules.Store(new(append([]string{}, c.Postgres.HBA...)))
@@ -79,5 +79,6 @@ func (r *reloader) reload(ctx context.Context) (out api.Reload, err error) {
 
 func ownOf(c *config.Node) instance.Own {
 	slots, _ := config.ParseBytes(c.Postgres.SlotCap) // 0 for config.SlotCapAuto
-	return instance.Own{Settings: c.Postgres.Settings, HBA: c.Postgres.HBA, SlotCap: slots}
+	limit, _ := c.Replay.Limit()                      // was checked
+	return instance.Own{Settings: c.Postgres.Settings, HBA: c.Postgres.HBA, SlotCap: slots, MaxReplayDelay: limit, ThrottleCommits: c.Replay.ThrottleCommits}
 }

@@ -54,7 +54,7 @@ func (r *reporter) local() api.Local {
 	if r.inst != nil {
 		l.OwnRules = r.reload.rules.Load()
 		l.Lowered, l.Copying, l.Settings = r.inst.Lowered(), r.inst.Copying(), r.inst.SettingsStatus()
-		l.Collations, l.CatchUp = r.collations.uses(), r.inst.CatchingUp()
+		l.Collations, l.CatchUp, l.Replay = r.collations.uses(), r.inst.CatchingUp(), r.inst.Replay()
 	}
 	return l
 }
@@ -90,6 +90,7 @@ func (r *reporter) assemble(ctx context.Context, req statusRequest) (api.Status,
 			s.FailoverReady, s.FailoverReason = false, m.Node+": "+text
 		}
 	}
+	s.EstimateFailover(r.timing.Suspect)
 	s.Removed = api.RemovedNames(roster)
 	return s, answers
 }

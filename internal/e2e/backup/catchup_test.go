@@ -3,21 +3,29 @@ package backup
 import (
 	"errors"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
+	"sync"
+	"syscall"
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // newCatchUpCluster has the smallest slot cap, and a table that churn changes.
-func newCatchUpCluster(t *testing.T, archived bool) fixture {
-	c := newPatientCluster(t, clustertest.Options{})
+func newCatchUpCluster(t *testing.T, archived bool, initFlags ...string) fixture {
+	c := newCluster(t, clustertest.Options{InitFlags: initFlags})
 	c.add("postgres", "slot_cap: 64MB")
 	if archived {
 		c.add("archive", "url: file://"+filepath.Join(c.Dir, "archive"))
@@ -181,7 +189,9 @@ func TestSlowReplayKeepsSlot(t *testing.T) {
 	slow.Exec("postgres", "SELECT pg_wal_replay_pause()")
 	c.churn(2)
 	c.awaitTrue(slow, "SELECT pg_last_wal_receive_lsn() >= '"+c.walEnd()+"'")
-	slow.Exec("postgres", "SELECT pg_terminate_backend(pid) FROM pg_stat_wal_receiver")
+	receiver, err := strconv.Atoi(slow.Exec("postgres", "SELECT pid FROM pg_stat_wal_receiver"))
+	c.must(err)
+	c.must(syscall.Kill(receiver, syscall.SIGTERM))
 	c.Await("one synchronous standby", func(s api.Status) bool { return len(s.S) == 1 })
 	missed := c.walEnd()
 	for i := range 10 {
@@ -203,4 +213,50 @@ func TestSlowReplayKeepsSlot(t *testing.T) {
 	c.wantText(primary.MustRun("status"), slow.Name+" is replaying WAL before it streams")
 	slow.Exec("postgres", "SELECT pg_wal_replay_resume()")
 	c.promoteAndCheck(slow, incarnation)
+}
+
+// The bucket holds a seed up while the primary writes more than slot_cap.
+func TestSeedKeepsSlot(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s3 := s3test.Start(t)
+	target, _ := url.Parse(s3.Endpoint)
+	seeding, release := make(chan struct{}), make(chan struct{})
+	began := sync.OnceFunc(func() { close(seeding) })
+	proxy := httptest.NewServer(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
+		r.Out.URL.Scheme, r.Out.URL.Host = target.Scheme, target.Host
+		if r.In.Method == http.MethodGet && strings.Contains(r.In.URL.Path, "data.tar") {
+			began()
+			select {
+			case <-release:
+			case <-r.In.Context().Done():
+			}
+		}
+	}})
+	t.Cleanup(proxy.Close)
+	c := newCatchUpCluster(t, false, s3Flags(s3, proxy.URL)...)
+	c.awaitBackupAfter("")
+	primary, d := c.Primary(), c.AddNode("d")
+	c.StartJoin("d")
+	c.Await("the seed", func(api.Status) bool {
+		select {
+		case <-seeding:
+			return true
+		default:
+			return false
+		}
+	})
+	missed := c.walEnd()
+	for range 4 {
+		c.churn(2)
+		c.awaitTrue(primary, "SELECT pg_current_wal_lsn() - restart_lsn < 64 << 20 FROM pg_replication_slots WHERE slot_name ~ '^d_'")
+	}
+	c.removeWAL(missed)
+	close(release)
+	c.awaitLog(d, "seeded the data directory")
+	c.Await("the new directory", func(s api.Status) bool {
+		return slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Node == d.Name && m.LSN != "" })
+	})
+	incarnation := c.incarnation(d)
+	c.AwaitMembers("a", "b", "c", "d")
+	c.promoteAndCheck(d, incarnation)
 }

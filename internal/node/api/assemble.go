@@ -61,7 +61,9 @@ func Assemble(name, asked string, members []Member, answers []*Local, errs []err
 			s.Recovering, s.RecoveryAbandoned = l.Recovering, l.RecoveryAbandoned
 		}
 		if l != nil && l.Node == r.Primary.Node {
-			s.Lowered, s.Backups = l.Lowered, l.Backups
+			if s.Lowered, s.Backups = l.Lowered, l.Backups; l.Replay != nil {
+				s.CommitDelay = l.Replay.CommitDelay
+			}
 			end, s.Phase, s.Open = l.Postgres.End, l.Phase, l.Open && l.ClusterState.Epoch == r.Epoch
 			if why := l.WritesFail(); s.Open && why != "" {
 				s.Open, s.WritesFail = false, why
@@ -116,7 +118,7 @@ func describeMember(m *Member, l *Local, err error, r cluster.ClusterState, end 
 	}
 	m.LSN, m.Follows = lsn(p.End), string(p.Upstream)
 	if m.Role != RolePrimary {
-		m.Replayed = lsn(p.Replayed)
+		m.Replayed, m.ReplaySeconds = lsn(p.Replayed), replaySeconds(l)
 		if end != 0 {
 			lag := max(int64(end)-int64(p.End), 0)
 			unreplayed := max(int64(end)-int64(p.Replayed), 0)

@@ -36,6 +36,7 @@ type Local struct {
 	Failed       *Failure             `json:"failed,omitempty"`    // see Member
 	Copying      *instance.Copy       `json:"copying,omitempty"`   // likewise
 	CatchUp      *instance.CatchUp    `json:"catch_up,omitempty"`  // likewise
+	Replay       *instance.Replay     `json:"replay,omitempty"`    // nil from an older agent
 
 	Busy              bool   `json:"busy,omitempty"`               // it is starting, stopping or rebuilding Postgres
 	CommitsBlocked    bool   `json:"commits_blocked,omitempty"`    // and have been for some time
@@ -110,6 +111,8 @@ type Member struct {
 	Copying     *instance.Copy      `json:"copying,omitempty"`  // the copy that is under way
 	CatchUp     *instance.CatchUp   `json:"catch_up,omitempty"` // the WAL that it replays before it can stream
 
+	ReplaySeconds *float64 `json:"replay_seconds,omitempty"` // to replay the WAL that it has; nil if unknown
+
 	Disks        []diskusage.Volume `json:"disks,omitempty"`
 	Certificates []Certificate      `json:"certificates,omitempty"`
 
@@ -154,6 +157,9 @@ type Status struct {
 
 	FailoverReady  bool   `json:"failover_ready"`                  // writes would resume automatically after the loss of the primary
 	FailoverReason string `json:"failover_ready_reason,omitempty"` // why not
+
+	ExpectedFailover *FailoverTime `json:"expected_failover,omitempty"`    // absent without a reachable synchronous standby
+	CommitDelay      float64       `json:"commit_delay_seconds,omitempty"` // see replay.throttle_commits
 
 	Proxies []Proxy  `json:"proxies,omitempty"`
 	Upgrade *Upgrade `json:"upgrade,omitempty"`

@@ -75,6 +75,8 @@ func (s *Status) HasStandbys() bool {
 // Failover says whether writes would resume by themselves after the loss of the primary.
 func (s *Status) Failover() Verdict {
 	switch {
+	case s.FailoverReady && s.ExpectedFailover != nil && s.ExpectedFailover.Seconds == nil:
+		return Verdict{Unknown, "it would take " + s.ExpectedFailover.String()}
 	case s.FailoverReady:
 		return Verdict{Answer: Yes}
 	case !s.Known || s.FailoverReason == "":

@@ -33,8 +33,6 @@ const (
 	slowCheckInterval = 5 * time.Second
 	// reprobeInterval is the time between start probes of a configuration that is valid and unchanged.
 	reprobeInterval = time.Minute
-	// maxReplayDelay is how long received WAL may wait for replay before a failover counts as slow.
-	maxReplayDelay = 30 * time.Second
 	// maxReplayPause is longer than a query may hold replay up.
 	maxReplayPause = 12 * time.Second
 )
@@ -74,6 +72,7 @@ type checker struct {
 		replayed cluster.LSN // when it last moved
 		movedAt  time.Time
 	}
+	slow slowReplay
 
 	mu         sync.Mutex
 	last       checkResult
@@ -299,12 +298,14 @@ func (ck *checker) checkStandby(ctx context.Context, limits *serverLimits, seen 
 	if need == cluster.RestartRequired || ck.cfg.Reader { // a read replica may lag on purpose
 		return need, stalled
 	}
+	limit := ck.config.nodeConfig().replayLimit()
+	slow := ck.slow.check(ck.observed.replay.current(), limit)
 	if seen.Replayed != ck.received.replayed || seen.Replayed >= ck.received.lsn {
 		ck.received.replayed, ck.received.movedAt = seen.Replayed, time.Now()
 	}
 	if seen.Replayed >= ck.received.lsn {
 		ck.received.lsn, ck.received.at = seen.End, time.Now()
-		return need, ""
+		return need, slow
 	}
 	var paused, delayed bool
 	ck.query(ctx, "SELECT pg_is_in_recovery() AND pg_is_wal_replay_paused(), current_setting('recovery_min_apply_delay') <> '0'", nil, &paused, &delayed)
@@ -318,9 +319,11 @@ func (ck *checker) checkStandby(ctx context.Context, limits *serverLimits, seen 
 			return ck.config.repair()
 		}})
 	case time.Since(ck.received.movedAt) > maxReplayPause+ck.cfg.Patience:
-		stalled = "WAL replay stands still, and a promotion would wait for it"
-	case time.Since(ck.received.at) > maxReplayDelay:
-		stalled = fmt.Sprintf("WAL replay is more than %s behind, and a promotion would wait for it", maxReplayDelay)
+		stalled = replayStandsStill
+	case slow != "":
+		stalled = slow
+	case time.Since(ck.received.at) > limit:
+		stalled = fmt.Sprintf("WAL replay is more than %s behind, and a promotion would wait for it", limit)
 	}
 	return cluster.RestartNone, stalled
 }

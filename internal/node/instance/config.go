@@ -135,6 +135,14 @@ var deadClientDefaults = []managedSetting{
 	{name: "tcp_user_timeout", value: "55s"}, {name: "client_connection_check_interval", value: "5s", since: 14},
 }
 
+// replayDefaults let replay read more blocks ahead. A promotion waits for replay, which is one process.
+var replayDefaults = []managedSetting{
+	{name: "recovery_prefetch", value: "try", since: 15}, {name: "maintenance_io_concurrency", value: "64", since: 15},
+	{name: decodeBufferSetting, value: "4MB", since: 15},
+}
+
+const decodeBufferSetting = "wal_decode_buffer_size"
+
 // durableText renders holdfast.conf: user settings, forced settings, then the tmpfs includes.
 func (cf *pgConfig) durableText(ssn cluster.SSN) string {
 	own, users := cf.userConfig(), cf.postgresqlConf()
@@ -148,7 +156,7 @@ func (cf *pgConfig) durableText(ssn cluster.SSN) string {
 	if name := "hot_standby_feedback"; !cf.cfg.Reader && own.Settings[name] == "" && settingIn(users, name) == "" {
 		fmt.Fprintf(&b, "%s = on\n", name) // a default: without it, row cleanup cancels queries on standbys
 	}
-	for _, m := range deadClientDefaults {
+	for _, m := range slices.Concat(deadClientDefaults, replayDefaults) {
 		if m.known(cf.major) && own.Settings[m.name] == "" && settingIn(users, m.name) == "" {
 			fmt.Fprintf(&b, "%s = %s\n", m.name, quoteValue(m.value))
 		}

@@ -39,7 +39,12 @@ type Own struct {
 	Settings map[string]string // see CheckSettings
 	HBA      []string          // pg_hba.conf rules that apply while client access is open; see CheckHBA
 	SlotCap  int64             // maximum WAL that a slot retains, in bytes; 0 sizes it from the disk
+
+	MaxReplayDelay  time.Duration // how long a promotion may wait for replay; 0 selects the default
+	ThrottleCommits bool          // a primary slows commits to keep standbys within that
 }
+
+func (o Own) replayLimit() time.Duration { return cmp.Or(o.MaxReplayDelay, 30*time.Second) }
 
 // Config is fixed for the lifetime of the agent. Own is only the initial value; see Renew.
 type Config struct {
@@ -289,6 +294,9 @@ func (i *Instance) Watch(ctx context.Context, tell func(cluster.Event)) {
 	var wg sync.WaitGroup
 	wg.Go(func() { i.prober.run(ctx, tell) })
 	wg.Go(func() { newMaintainer(i).run(ctx) })
+	wg.Go(func() {
+		(&throttle{env: i.env, config: i.config, observed: i.observed, postmaster: i.postmaster, sessions: i.sessions}).run(ctx)
+	})
 	go i.serverLog.rotateLoop(ctx) // not waited for: its disk may hang
 	go i.watchSettings(ctx)
 	go i.checker.run(ctx) // likewise

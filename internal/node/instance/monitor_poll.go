@@ -189,6 +189,7 @@ func (mo *monitor) pollStandby(ctx context.Context, x standbyRow, v *cluster.Pos
 	applyWALReport(v, rep)
 	mo.discountInterruptedRewind(v)
 	v.Replayed = min(s.replayed, v.End)
+	mo.observed.replay.observe(time.Now(), v.End, v.Replayed)
 	v.Inconsistent = false // an inconsistent standby refuses connections
 	return nil
 }

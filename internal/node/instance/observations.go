@@ -12,6 +12,7 @@ import (
 type observations struct {
 	*env
 	progress walProgress
+	replay   replayWatch
 
 	mu         sync.Mutex
 	seen       cluster.Postgres

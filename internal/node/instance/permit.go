@@ -7,7 +7,9 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
+	"time"
 )
 
 // permit holds the settings on tmpfs that override the durable configuration. A missing file
@@ -21,13 +23,15 @@ type permit struct {
 	KeepWAL         bool // keep WAL through the shutdown checkpoint, for a rewind
 	SparseWAL       bool // see endSparseWAL
 	SlotSync        slotSync
+	CommitDelay     time.Duration // see throttle
 }
 
 const (
-	ssnSetting  = "synchronous_standby_names"
-	keepSetting = "wal_keep_size"
-	zeroSetting = "wal_init_zero"
-	keepAll     = "1000000" // MB
+	ssnSetting   = "synchronous_standby_names"
+	keepSetting  = "wal_keep_size"
+	zeroSetting  = "wal_init_zero"
+	delaySetting = "commit_delay"
+	keepAll      = "1000000" // MB
 )
 
 func (p permit) text() string {
@@ -47,6 +51,9 @@ func (p permit) text() string {
 	}
 	if p.SparseWAL {
 		fmt.Fprintf(&b, "%s = 'off'\n", zeroSetting)
+	}
+	if p.CommitDelay > 0 {
+		fmt.Fprintf(&b, "%s = '%d'\ncommit_siblings = '0'\n", delaySetting, p.CommitDelay.Microseconds())
 	}
 	if p.KeepWAL {
 		fmt.Fprintf(&b, "%s = %s\n", keepSetting, quoteValue(keepAll))
@@ -78,6 +85,9 @@ func parsePermit(text string) permit {
 			p.SlotSync.Enabled = true
 		case zeroSetting:
 			p.SparseWAL = true
+		case delaySetting:
+			micros, _ := strconv.Atoi(value)
+			p.CommitDelay = time.Duration(micros) * time.Microsecond
 		case keepSetting:
 			p.KeepWAL = true
 		}
@@ -118,6 +128,12 @@ func (cf *pgConfig) wantedSSNLocked() string {
 		return cf.permit.SSN
 	}
 	return ssnText(cf.cfg.Cluster, cf.durSSN)
+}
+
+func (cf *pgConfig) commitDelay() time.Duration {
+	cf.mu.Lock()
+	defer cf.mu.Unlock()
+	return cf.permit.CommitDelay
 }
 
 func (cf *pgConfig) keepsWAL() bool {

@@ -128,6 +128,8 @@ func (sr *settingsReporter) report(ctx context.Context) SettingsReport {
 			r.PostgresVersion, _, _ = strings.Cut(row.Running, " ")
 		case row.Name == "wal_sync_method":
 			row.Pending = !strings.EqualFold(row.Running, sr.config.walSyncMethod())
+		case row.Name == decodeBufferSetting: // an agent's upgrade brings its default, which is worth no restart
+			row.Pending = row.Pending && (sr.config.userConfig().Settings[row.Name] != "" || r.AlterSystem[row.Name] != "" || settingIn(sr.config.postgresqlConf(), row.Name) != "")
 		case slices.Contains(wal.LimitNames[:], row.Name):
 			change := sr.limitChange(row)
 			if row.Pending = change != 0; change < 0 {

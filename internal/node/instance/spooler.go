@@ -67,9 +67,10 @@ type primaryWAL struct {
 	end, size wal.LSN
 	system    uint64
 	retained  wal.LSN // how much WAL is left to the slot
-	restart   wal.LSN // 0 if the slot is lost or missing
-	active    bool    // a walreceiver uses the slot
-	awaited   bool    // logical consumers take the slot's position for an acknowledgement
+	restart   wal.LSN // 0 if the slot is missing
+	lost      bool
+	active    bool // a walreceiver uses the slot
+	awaited   bool // logical consumers take the slot's position for an acknowledgement
 }
 
 // run fills the spool until ctx ends.
@@ -151,9 +152,10 @@ func (sp *spooler) step(ctx context.Context) (time.Duration, error) {
 
 const primaryWALSQL = `SELECT (pg_current_wal_flush_lsn() - '0/0')::bigint, left(pg_walfile_name(pg_current_wal_flush_lsn()), 8),
 	pg_size_bytes(current_setting('wal_segment_size')), (pg_control_system()).system_identifier,
-	pg_size_bytes(current_setting('max_slot_wal_keep_size')), coalesce(s.restart_lsn - '0/0', 0)::bigint, coalesce(s.active, false),
+	pg_size_bytes(current_setting('max_slot_wal_keep_size')), coalesce(s.restart_lsn - '0/0', 0)::bigint,
+	coalesce(s.wal_status = 'lost', false), coalesce(s.active, false),
 	strpos(coalesce(current_setting('synchronized_standby_slots', true), ''), $1::text) > 0
-	FROM (SELECT) x LEFT JOIN pg_replication_slots s ON s.slot_name = $1::text AND s.wal_status IS DISTINCT FROM 'lost'`
+	FROM (SELECT) x LEFT JOIN pg_replication_slots s ON s.slot_name = $1::text`
 
 func (sp *spooler) askPrimary(ctx context.Context) (p primaryWAL, err error) {
 	ctx, cancel := context.WithTimeout(ctx, spoolTimeout)
@@ -168,7 +170,7 @@ func (sp *spooler) askPrimary(ctx context.Context) (p primaryWAL, err error) {
 	}
 	var timeline string
 	var system, slotCap int64
-	if err := sp.conn.QueryRow(ctx, primaryWALSQL, sp.spool.slot).Scan(&p.end, &timeline, &p.size, &system, &slotCap, &p.restart, &p.active, &p.awaited); err != nil {
+	if err := sp.conn.QueryRow(ctx, primaryWALSQL, sp.spool.slot).Scan(&p.end, &timeline, &p.size, &system, &slotCap, &p.restart, &p.lost, &p.active, &p.awaited); err != nil {
 		return p, fmt.Errorf("query Postgres on %s: %w", sp.upstream, err)
 	}
 	if p.system, p.retained = uint64(system), maxSlotRetained; slotCap > 0 {
@@ -304,8 +306,11 @@ func (sp *spooler) store(p primaryWAL, seg wal.Segment, data []byte) error {
 // moveSlot lets the primary remove what is spooled, except the last segment, which verifySpool
 // compares. It recreates a lost slot.
 func (sp *spooler) moveSlot(ctx context.Context, p primaryWAL) error {
+	if p.lost {
+		return sp.peers.dropSlot(ctx, sp.at, sp.cred, sp.spool.slot)
+	}
 	if p.restart == 0 {
-		return errors.Join(sp.peers.dropSlot(ctx, sp.at, sp.cred, sp.spool.slot), sp.peers.createSlot(ctx, sp.at, sp.cred, sp.spool.slot))
+		return sp.peers.createSlot(ctx, sp.at, sp.cred, sp.spool.slot)
 	}
 	if p.awaited || sp.next <= p.restart+p.size || !sp.spool.has(p.history.Segment(sp.next-p.size, p.size)) {
 		return nil

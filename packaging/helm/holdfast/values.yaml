@@ -21,6 +21,7 @@ k: 1
 # As in node.yaml; see docs/reference/configuration.md.
 profile: default
 timing: {}
+replay: {}
 
 # Fixed after the installation.
 storage:

@@ -36,6 +36,9 @@ state: /var/lib/holdfast/state
 run: /run/holdfast/agent
 identity: /run/holdfast/identity
 {{ pick .Values "profile" "mode" "k" "timing" | toYaml }}
+{{- with .Values.replay }}
+replay: {{ toJson . }}
+{{- end }}
 http:
   listen: 0.0.0.0:7480
   token: /etc/holdfast/metrics-token

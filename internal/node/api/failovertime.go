@@ -1,0 +1,68 @@
+package api
+
+import (
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+)
+
+// electionAndPromotion is a generous time for the steps of a failover other than detection and replay.
+const electionAndPromotion = 500 * time.Millisecond
+
+// FailoverTime is how long writes would stop if the primary's host failed now.
+type FailoverTime struct {
+	Seconds       *float64 `json:"seconds"`                  // nil if it is unknown
+	ReplaySeconds float64  `json:"replay_seconds,omitempty"` // the part that Standby spends on replay
+	Standby       string   `json:"standby,omitempty"`        // the slowest synchronous standby, or one whose time is unknown
+}
+
+// replaySeconds returns how long a standby needs for the WAL that it has, or nil if that is unknown.
+func replaySeconds(l *Local) *float64 {
+	p := l.Postgres
+	switch {
+	case l.Replay != nil:
+		return l.Replay.Seconds
+	case p.Running && !p.Primary && p.End <= p.Replayed+instance.TrivialBacklog: // an older agent measures nothing
+		return new(0.0)
+	}
+	return nil
+}
+
+// EstimateFailover sets ExpectedFailover. Any synchronous standby may have the most WAL and win the
+// election, so the slowest counts. detection is the silence that starts an election.
+func (s *Status) EstimateFailover(detection time.Duration) {
+	for _, m := range s.Members {
+		if !m.InS || !m.Answers || m.Role == RolePrimary {
+			continue
+		}
+		if m.ReplaySeconds == nil {
+			s.ExpectedFailover = &FailoverTime{Standby: m.Node}
+			return
+		}
+		if t := s.ExpectedFailover; t == nil || *m.ReplaySeconds > t.ReplaySeconds {
+			total := math.Ceil(10*((detection+electionAndPromotion).Seconds()+*m.ReplaySeconds)) / 10
+			s.ExpectedFailover = &FailoverTime{Seconds: &total, ReplaySeconds: *m.ReplaySeconds, Standby: m.Node}
+		}
+	}
+}
+
+// String completes "A failover would take".
+func (t FailoverTime) String() string {
+	switch {
+	case t.Seconds == nil:
+		return fmt.Sprintf("an unknown time: %s has WAL to replay, and no speed was measured", t.Standby)
+	case t.ReplaySeconds < 1:
+		return "about " + roundSeconds(*t.Seconds)
+	}
+	return fmt.Sprintf("about %s, of which %s replays WAL for %s", roundSeconds(*t.Seconds), t.Standby, roundSeconds(t.ReplaySeconds))
+}
+
+func roundSeconds(seconds float64) string {
+	d := time.Duration(seconds * float64(time.Second))
+	if d < 10*time.Second {
+		return d.Round(100 * time.Millisecond).String()
+	}
+	return d.Round(time.Second).String()
+}

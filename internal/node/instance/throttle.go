@@ -1,0 +1,133 @@
+package instance
+
+import (
+	"context"
+	"math"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
+)
+
+// The throttle sets commit_delay, a pause before each flush of WAL. It changes nothing about what
+// a commit waits for, and Postgres limits it to maxCommitDelay, so writes never stop.
+const (
+	maxCommitDelay = 100 * time.Millisecond
+	throttleLevels = 10 // each doubles the delay
+	// throttleRelease is the time between two steps down. Faster ones would overshoot, because
+	// each doubles the rate of commits.
+	throttleRelease = time.Second
+)
+
+// throttleState decides how much commits are delayed.
+type throttleState struct {
+	level     int
+	changedAt time.Time
+	worst     time.Duration // the longest estimate at the previous step
+}
+
+// step returns the delay for the synchronous standbys' meters. It sets in at half the limit, and is
+// at its maximum at the limit. A standby whose replay is paused or stuck does not count, because
+// slower commits would not help it.
+func (t *throttleState) step(now time.Time, limit time.Duration, standbys []replayMeter) time.Duration {
+	var worst time.Duration
+	counted := false
+	for _, m := range standbys {
+		if m.stalled() {
+			continue
+		}
+		counted = true
+		if takes, known := m.estimate(); known && m.behind && m.movedAt.Equal(m.at) {
+			worst = max(worst, takes)
+		} else if m.behind { // it has just stopped, perhaps for one long record
+			worst = max(worst, min(t.worst, limit/2))
+		}
+	}
+	wanted := int(math.Ceil(throttleLevels * min(2*worst.Seconds()/limit.Seconds()-1, 1)))
+	switch {
+	case !counted:
+		t.level = 0
+	case wanted > t.level:
+		t.level, t.changedAt = min(wanted, t.level+2), now
+	case wanted < t.level && t.level > 0 && worst <= t.worst && now.Sub(t.changedAt) >= throttleRelease:
+		t.level, t.changedAt = t.level-1, now
+	}
+	if t.worst = worst; t.level == 0 {
+		return 0
+	}
+	return (maxCommitDelay >> (throttleLevels - t.level)).Truncate(time.Microsecond)
+}
+
+// throttle slows a primary's commits while a synchronous standby's replay falls behind.
+type throttle struct {
+	*env
+	config     *pgConfig
+	observed   *observations
+	postmaster *postmaster
+	sessions   *sessions
+
+	// Used only by run.
+	state  throttleState
+	meters map[int32]replayMeter // by walsender
+}
+
+func (th *throttle) run(ctx context.Context) {
+	for every := time.Second; pulse.Sleep(ctx, every); {
+		own, delay := th.config.nodeConfig(), time.Duration(0)
+		if seen, _ := th.observed.last(); own.ThrottleCommits && seen.Running && seen.Primary && !seen.Foreign {
+			every, delay = replaySampleInterval, th.state.step(time.Now(), own.replayLimit(), th.sample(ctx))
+		} else {
+			every, th.state, th.meters = time.Second, throttleState{}, nil
+		}
+		th.apply(delay)
+	}
+}
+
+// replaySQL uses the standby's clock, because its positions are as old as its last reply.
+const replaySQL = `SELECT pid, reply_time, (flush_lsn - '0/0')::bigint, (replay_lsn - '0/0')::bigint FROM pg_stat_replication
+	WHERE sync_state <> 'async' AND reply_time IS NOT NULL AND flush_lsn IS NOT NULL AND replay_lsn IS NOT NULL`
+
+// sample returns the meters of the synchronous standbys that are connected.
+func (th *throttle) sample(ctx context.Context) (standbys []replayMeter) {
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
+	meters := map[int32]replayMeter{}
+	err := th.sessions.withSpare(ctx, func(c *pgx.Conn) error {
+		var pid int32
+		var at time.Time
+		var flushed, replayed int64
+		rows, _ := c.Query(ctx, replaySQL)
+		_, err := pgx.ForEachRow(rows, []any{&pid, &at, &flushed, &replayed}, func() error {
+			m := th.meters[pid]
+			m.observe(at, cluster.LSN(flushed), cluster.LSN(replayed))
+			meters[pid], standbys = m, append(standbys, m)
+			return nil
+		})
+		return err
+	})
+	if err != nil {
+		th.log.Debug("cannot read the standbys' replay positions", "error", err)
+	}
+	th.meters = meters
+	return standbys
+}
+
+// apply also withdraws a delay that an earlier agent process left.
+func (th *throttle) apply(delay time.Duration) {
+	was := th.config.commitDelay()
+	if delay == was {
+		return
+	}
+	if err := th.config.editPermit(func(p *permit) { p.CommitDelay = delay }); err != nil {
+		th.log.Warn("cannot change commit_delay", "error", err)
+		return
+	}
+	th.postmaster.reload()
+	if was == 0 {
+		th.log.Warn("slowing commits, because a synchronous standby's replay falls behind")
+	} else if delay == 0 {
+		th.log.Info("no longer slowing commits")
+	}
+}
