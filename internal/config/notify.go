@@ -42,7 +42,7 @@ var (
 	secretKey   = regexp.MustCompile(`(?i)^[\s"'-]*(web.?ho\w*|ping)\b|\bpass(word|wd)?["']?\s*[:=]`)
 	sectionKey  = regexp.MustCompile(`^["']?\w`)
 	notifyKey   = regexp.MustCompile(`(?i)^\W*notif`)
-	notifyValue = regexp.MustCompile(`[^\s"'\[\]{},]*\w/[^\s"'\[\]{},]{4,}`)
+	notifyValue = regexp.MustCompile(`[^\s\pZ"'\[\]{},]*\w/[^\s"'\[\]{},]{4,}`)
 	keyAndValue = regexp.MustCompile(`^(.*?\bpass\w*\W?\s*[:=]?|[\s"'-]*[\w-]+["']?\s*[:=]?)\s*(.*)`)
 )
 
@@ -64,6 +64,9 @@ func (src *source) hideSecrets() {
 			if len(secret) >= 4 && secret[0] != '/' {
 				src.secrets = append(src.secrets, secret)
 			}
+			if name, isAlias := strings.CutPrefix(secret, "*"); isAlias && len(name) >= 3 { // its error names the anchor
+				src.secrets = append(src.secrets, "&"+name)
+			}
 		}
 		slices.SortFunc(src.secrets, func(a, b string) int { return len(b) - len(a) })
 		if len(found) > 0 {
@@ -72,9 +75,14 @@ func (src *source) hideSecrets() {
 	}
 }
 
+// withoutSecrets leaves a pasted character in sight, because it may be the cause of the error.
 func (src *source) withoutSecrets(text string) string {
 	for _, secret := range src.secrets {
-		text = strings.ReplaceAll(text, secret, "(hidden)")
+		shown := "(hidden)"
+		if column, _ := pastedCharacter(secret); column > 0 {
+			shown = string([]rune(secret)[column-1]) + shown
+		}
+		text = strings.ReplaceAll(text, secret, shown)
 	}
 	return text
 }

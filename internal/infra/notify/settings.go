@@ -164,6 +164,8 @@ func validateURL(key, text string) *KeyError {
 		return nil
 	case strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' || r == '<' || r == '"' }):
 		return keyError(key, "the URL contains a space or a special character; copy it again")
+	case strings.Contains(text, "${"):
+		return keyError(key, "holdfast does not expand variables; write the URL itself")
 	case err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "":
 		return keyError(key, "give the whole URL, beginning with https://")
 	case u.Port() != "" && !isPort(u.Port()):
@@ -196,8 +198,10 @@ func (e Email) validate() *KeyError {
 		return keyError("email.password_file", "give either password or password_file")
 	case e.PasswordFile != "" && !filepath.IsAbs(e.PasswordFile):
 		return keyError("email.password_file", "use an absolute path")
+	case strings.HasPrefix(e.Password, "${") && strings.HasSuffix(e.Password, "}"):
+		return keyError("email.password", "holdfast does not expand variables; use password_file")
 	case hasPassword != (e.User != ""):
-		return keyError("email.user", "a login needs both user and a password")
+		return keyError("email.user", "a login needs both user and a password; put one with special characters in quotes")
 	case hasPassword && e.tls() == NoTLS && !isLoopback(host):
 		return keyError("email.tls", "the password would cross the network unencrypted; use starttls or implicit")
 	}
