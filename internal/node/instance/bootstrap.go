@@ -60,6 +60,14 @@ func (dd *dataDirectory) initdb(ctx context.Context) (cluster.Incarnation, error
 	if err != nil {
 		return 0, err
 	}
+	conf := filepath.Join(work, "postgresql.conf")
+	text, err := dd.config.readAsPostgres(conf)
+	if err == nil {
+		err = dd.config.writeDurable(conf, append(text, localDiskSettings...))
+	}
+	if err != nil {
+		return 0, err
+	}
 	entries, err := os.ReadDir(work)
 	for _, e := range entries {
 		err = errors.Join(err, os.Rename(filepath.Join(work, e.Name()), filepath.Join(dir, e.Name())))
@@ -75,6 +83,18 @@ func (dd *dataDirectory) initdb(ctx context.Context) (cluster.Incarnation, error
 	}
 	return dd.assignIncarnation()
 }
+
+// localDiskSettings go into postgresql.conf once. Clones and backups inherit them, every other source
+// overrides them, and a data directory that already exists never gets them.
+const localDiskSettings = `
+# holdfast chose these for local NVMe when it created the cluster. "holdfast config set" overrides them.
+# A random read costs about as much as a sequential one. At 4, the planner passes over useful indexes.
+random_page_cost = 1.1
+# The drive serves many reads at once, so bitmap scans may ask for pages ahead.
+effective_io_concurrency = 64
+# The same for vacuum, ANALYZE and a standby's replay.
+maintenance_io_concurrency = 64
+`
 
 // initdbDir is where initdb runs. While it exists, the data directory is unfinished and has
 // never been started.
