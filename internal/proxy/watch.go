@@ -183,13 +183,22 @@ func (p *proxy) sendReports(ctx context.Context, conn *tls.Conn) {
 	}
 }
 
+// dialAgent prefers the IP that the agents gave. Once all of them have moved, only DNS knows where to.
 func (p *proxy) dialAgent(ctx context.Context, address string) (*tls.Conn, error) {
+	top, _ := p.router.view()
+	known := top.resolve(address)
+	conn, err := p.dialAgentAt(ctx, known)
+	if err != nil && known != address && len(p.router.state().connected) == 0 {
+		return p.dialAgentAt(ctx, address)
+	}
+	return conn, err
+}
+
+func (p *proxy) dialAgentAt(ctx context.Context, address string) (*tls.Conn, error) {
 	conf, err := p.o.TLS()
 	if err != nil {
 		return nil, err
 	}
-	top, _ := p.router.view()
-	address = top.resolve(address)
 	conn, err := dialTLS(ctx, address, api.ProxyConnection, conf)
 	// A released agent hangs up on the unknown first byte, but completes a handshake after a known
 	// one. The second try rules out an agent that was only starting.
