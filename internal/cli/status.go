@@ -142,6 +142,8 @@ func statusSummary(s api.Status) string {
 		state = "NOT accepting writes"
 	case s.PrimaryAlarm(instance.AlarmReadOnly.String()) != "":
 		state = "READ-ONLY by default"
+	case s.Single() && s.Degraded != nil && s.Degraded.Since.IsZero():
+		state += ", SINGLE NODE"
 	case s.Degraded != nil:
 		state += ", DEGRADED"
 	}
@@ -151,6 +153,8 @@ func statusSummary(s api.Status) string {
 	replication := fmt.Sprintf("synchronous, commits wait for %d of (%s)", s.K, strings.Join(s.S, ", "))
 	switch d := s.Degraded; {
 	case d == nil:
+	case d.Since.IsZero() && s.Single():
+		replication = "none, the data is on one disk"
 	case d.Since.IsZero():
 		replication = "no synchronous standby yet"
 	default:

@@ -77,6 +77,7 @@ func Assemble(name, asked string, members []Member, answers []*Local, errs []err
 	s.describeZones(r)
 	s.waiting(answers)
 	s.describeArchive(answers)
+	s.describeSingle()
 	s.describeProxies(answers)
 	s.describeRules(answers)
 	s.describeNotifications(answers)

@@ -74,6 +74,10 @@ var errRefused = errors.New("connect: connection refused")
 // troubles are clusters in every kind of trouble.
 var troubles = map[string]func(*looked){
 	"calm": func(*looked) {},
+	"single": func(l *looked) {
+		l.members, l.answers, l.errs = l.members[:1], l.answers[:1], l.errs[:1]
+		l.register(func(r *cluster.ClusterState) { r.S, r.K, r.Nodes = nil, 0, r.Nodes[:1] })
+	},
 	"replay-paused": func(l *looked) {
 		l.answers[2].Postgres.Replayed = 0x4000000
 	},

@@ -72,6 +72,24 @@ func (s *Status) HasStandbys() bool {
 	return slices.ContainsFunc(s.Members, func(m Member) bool { return m.Role == RoleStandby })
 }
 
+// Single reports whether only one member holds the data.
+func (s *Status) Single() bool {
+	return s.Known && !slices.ContainsFunc(s.Members, func(m Member) bool { return m.Role != RoleWitness && m.Node != s.Primary })
+}
+
+// describeSingle says what one node does not protect against.
+func (s *Status) describeSingle() {
+	if !s.Single() {
+		return
+	}
+	loss := "you must restore a backup, and commits that were not yet archived are lost"
+	if s.Archive.URL == "" && !s.Archive.Command {
+		loss = "all data is lost"
+	}
+	s.Warnings = append(s.Warnings, s.Primary+" is the only node with data, so nothing takes over: the database is down during each of its restarts, "+
+		"upgrades and outages. If its disk is lost, "+loss+". For automatic failover, grow to three members")
+}
+
 // Failover says whether writes would resume by themselves after the loss of the primary.
 func (s *Status) Failover() Verdict {
 	switch {

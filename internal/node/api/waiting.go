@@ -155,7 +155,7 @@ func (s *Status) waiting(answers []*Local) {
 		}
 	}
 	s.describeLearners()
-	if s.Degraded != nil {
+	if s.Degraded != nil && !s.Single() {
 		say("%s has no synchronous standby: no automatic failover until one catches up", s.Primary)
 	}
 	for _, l := range answers {
