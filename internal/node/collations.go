@@ -1,9 +1,11 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -15,10 +17,14 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 	"github.com/holdfast-db/holdfast/internal/postgres/collation"
+	"github.com/holdfast-db/holdfast/internal/postgres/extension"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
-var alarmCollationVersion = alarm.Define("collation-version")
+var (
+	alarmCollationVersion = alarm.Define("collation-version")
+	alarmExtensionMissing = alarm.Define("extension-missing")
+)
 
 const (
 	// A library's version changes only with a start of Postgres, but an index can be created at
@@ -30,6 +36,7 @@ const (
 )
 
 // collationWatch compares this member's collation versions with the catalog's and the primary's.
+// The same scan finds the extensions whose files it lacks.
 type collationWatch struct {
 	*process
 	obs    *observations
@@ -40,6 +47,7 @@ type collationWatch struct {
 
 	// Used only by run.
 	primary  []collation.Use
+	lacking  []extension.Lack
 	scanned  int // the postmaster's PID
 	nextScan time.Time
 	asked    cluster.NodeID
@@ -65,8 +73,10 @@ func (w *collationWatch) run(ctx context.Context) {
 			w.ask(ctx, primary)
 		}
 		problem, text := judgeCollations(own, w.primary)
-		w.inst.ReportCollations(problem)
+		lack, lackText := judgeExtensions(w.lacking)
+		w.inst.ReportDependencies(cmp.Or(problem, lack))
 		w.board.Set(alarmCollationVersion, text)
+		w.board.Set(alarmExtensionMissing, lackText)
 	}
 }
 
@@ -75,12 +85,18 @@ func (w *collationWatch) scan(ctx context.Context, pid int) {
 	ctx, cancel := context.WithTimeout(ctx, collationScanWithin)
 	defer cancel()
 	began := time.Now()
-	uses, err := w.inst.Collations(ctx)
-	pause := collationScanEvery
+	found, err := w.inst.Dependencies(ctx)
+	uses, pause := found.Collations, collationScanEvery
 	if err != nil {
-		w.log.Debug("cannot read the collation versions", "error", err)
+		w.log.Debug("cannot read the collation versions and extensions", "error", err)
 		uses, pause = append(uses, w.uses()...), collationRetry
+		for _, l := range w.lacking {
+			if !slices.Contains(found.Lacking, l) {
+				found.Lacking = append(found.Lacking, l)
+			}
+		}
 	}
+	w.lacking = found.Lacking
 	w.own.Store(new(collation.Distinct(uses)))
 	w.scanned, w.nextScan, w.nextAsk = pid, time.Now().Add(max(pause, 20*time.Since(began))), time.Time{}
 }
@@ -120,4 +136,19 @@ func judgeCollations(own, primary []collation.Use) (problem, alarmText string) {
 			u, u.Actual, u.Recorded, pgx.Identifier{u.Database}.Sanitize(), refresh)
 	}
 	return "", ""
+}
+
+// judgeExtensions is judgeCollations for extensions. It names each one once.
+func judgeExtensions(lacking []extension.Lack) (problem, alarmText string) {
+	var list []string
+	for i, l := range lacking {
+		if !slices.ContainsFunc(lacking[:i], func(o extension.Lack) bool { return o.Name == l.Name }) {
+			list = append(list, l.String())
+		}
+	}
+	if len(list) == 0 {
+		return "", ""
+	}
+	return "it lacks the files of " + list[0], "this member lacks the files of " + strings.Join(list, ", and ") +
+		". Install the same packages on every member, as with `holdfast cluster deploy --extension` or a new image"
 }

@@ -94,6 +94,7 @@ var advices = map[string]advice{
 	"disk":               critical("This member cannot write. Committed data is safe on the others.", "Free space, but never in pg_wal, or replace the disk. If the disk is fine, Postgres hangs: restart it."),
 	"disk-space":         warning(nothingLost+"Writes stop when the disk is full, and all members fill up together.", "Free space, but never in pg_wal, or enlarge the disk."),
 	"pages-damaged":      critical("Queries on this member may fail or miss rows. The other members probably have good copies.", "Follow the steps that `holdfast pages status` prints. On the primary, do so at once."),
+	"extension-missing":  warning(nothingLost+"Queries that use the extension fail on this member, also after a failover to it.", "Install the extension's package on this member."),
 	"collation-version":  warning("Queries on this member can miss rows, and unique indexes can accept duplicates.", "Install the primary's C library and ICU, or reindex. See docs/cluster/upgrade.md."),
 	"rows-lost":          critical("Rows may be missing on every member. Backups from before the damage have them.", "Copy them back from a branch. See docs/cluster/damaged-pages.md."),
 	"page-check-overdue": warning("Damaged pages may go unnoticed.", "Run `holdfast pages check`."),
@@ -110,6 +111,7 @@ var advices = map[string]advice{
 	"server-cert":        critical(nothingLost+"Clients that verify the certificate cannot connect.", "Fix the files, and run `holdfast config reload`."),
 	"hook-failed":        critical(nothingLost+"Clients may still be sent to a former primary.", "Fix the error in the text. The agent retries."),
 	"service-update":     critical(nothingLost+"The Services may lead to a former primary.", "Restore the Kubernetes API server or the chart's Role."),
+	"notify-secret":      warning(nothingLost+"Alarms may reach nobody.", "Correct the Secret. The pods apply it within about a minute.").of(ofCluster),
 	"app-role":           warning(nothingLost+"The application may be unable to log in.", readText).of(ofCluster),
 
 	"archive-failing":         warning(noRestore, "Restore access to the bucket.").of(ofCluster),

@@ -74,10 +74,10 @@ type checker struct {
 	}
 	slow slowReplay
 
-	mu         sync.Mutex
-	last       checkResult
-	nodeFile   error
-	collations string // see ReportCollations
+	mu           sync.Mutex
+	last         checkResult
+	nodeFile     error
+	dependencies string // see ReportDependencies
 	// validConf has the texts of the last configuration that could start, and invalidConf says
 	// that the present one cannot.
 	validConf   map[string][]byte
@@ -108,7 +108,7 @@ type checkResult struct {
 // annotate adds the latest result to an observation of s.
 func (ck *checker) annotate(v *cluster.Postgres, s *server) {
 	ck.mu.Lock()
-	r, collations := ck.last, ck.collations
+	r, dependencies := ck.last, ck.dependencies
 	ck.mu.Unlock()
 	v.Problem, v.NeedsRestart, v.CannotStart = r.files, cluster.RestartNone, r.start
 	if s == nil {
@@ -117,7 +117,7 @@ func (ck *checker) annotate(v *cluster.Postgres, s *server) {
 		v.Problem, v.NeedsRestart = cmp.Or(r.files, r.replay), r.restart
 	}
 	if !v.Primary {
-		v.Problem = cmp.Or(v.Problem, collations)
+		v.Problem = cmp.Or(v.Problem, dependencies)
 	}
 }
 

@@ -1,0 +1,73 @@
+package instance
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/postgres/collation"
+	"github.com/holdfast-db/holdfast/internal/postgres/extension"
+)
+
+// ServerPID returns the running postmaster's process ID, or 0.
+func (i *Instance) ServerPID() int {
+	if s := i.postmaster.current(); s != nil && s.managed {
+		return s.PID
+	}
+	return 0
+}
+
+// Dependencies is what the databases need from their host.
+type Dependencies struct {
+	Collations []collation.Use  // on which indexes depend, with this server's versions
+	Lacking    []extension.Lack // extensions whose files are not here
+}
+
+// Dependencies reads every database. With an error, it returns those of the databases that it could read.
+func (i *Instance) Dependencies(ctx context.Context) (all Dependencies, err error) {
+	c, err := i.Connect(ctx)
+	if err != nil {
+		return all, err
+	}
+	defer closeConn(c)
+	rows, _ := c.Query(ctx, "SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2 AND datname <> 'template1' ORDER BY 1")
+	databases, err := pgx.CollectRows(rows, pgx.RowTo[string])
+	if err != nil {
+		return all, err
+	}
+	for _, database := range databases {
+		cfg := c.Config()
+		cfg.Database, cfg.RuntimeParams["application_name"] = database, inspectApplication
+		if failed := all.read(ctx, cfg); failed != nil && sqlState(failed) != "3D000" { // not just dropped
+			err = fmt.Errorf("database %s: %w", database, failed)
+		}
+	}
+	return all, err
+}
+
+func (d *Dependencies) read(ctx context.Context, cfg *pgx.ConnConfig) error {
+	c, err := pgx.ConnectConfig(ctx, cfg)
+	if collation.IsUnavailable(err) {
+		d.Collations = append(d.Collations, collation.Use{OID: collation.DefaultOID, Database: cfg.Database, Actual: collation.Unavailable})
+		return nil
+	} else if err != nil {
+		return err
+	}
+	defer closeConn(c)
+	uses, err := collation.Uses(ctx, c)
+	if err == nil {
+		d.Collations = append(d.Collations, uses...)
+	}
+	lacking, failed := extension.Lacking(ctx, c)
+	d.Lacking = append(d.Lacking, lacking...)
+	return cmp.Or(err, failed)
+}
+
+// ReportDependencies records why this member would serve its databases wrongly as the primary, or "".
+func (i *Instance) ReportDependencies(problem string) {
+	i.checker.mu.Lock()
+	defer i.checker.mu.Unlock()
+	i.checker.dependencies = problem
+}
