@@ -17,6 +17,7 @@ import (
 
 type clusterDeploy struct {
 	deploy.Options
+	notify         string
 	timeout        time.Duration
 	dryRun, asJSON bool
 }
@@ -30,10 +31,10 @@ func newClusterDeployCmd(env Env) *cobra.Command {
 			"on Debian or Ubuntu hosts. Then start the agents, create a first database and print its connection string.\n\n" +
 			"Files that node.yaml names, such as S3 credentials, are uploaded too. For /etc/holdfast/NAME/FILE it\n" +
 			"takes DIR/NODE/FILE or DIR/FILE; for any other path, the same path on this machine.\n\n" +
-			"All hosts are checked before any is changed. Running it again adds only what is missing: it never\n" +
+			"All hosts are checked before any is changed. Running it again adds what is missing: it never\n" +
 			"restarts or upgrades a node, and never touches another Postgres.\n" +
 			"It uses your ssh configuration, and needs root or sudo without a password.",
-		Example: "  holdfast cluster deploy orders --ssh-user root\n  holdfast cluster deploy orders --ssh a=admin@db1 --ssh b=admin@db2 --ssh c=admin@db3 --dry-run",
+		Example: "  holdfast cluster deploy orders --ssh-user root\n  holdfast cluster deploy orders --pgdg --extension pgvector\n  holdfast cluster deploy orders --ssh a=admin@db1 --ssh b=admin@db2 --ssh c=admin@db3 --dry-run",
 		Args:    wantArgs(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o.Dir = args[0]
@@ -48,7 +49,9 @@ func newClusterDeployCmd(env Env) *cobra.Command {
 	f.StringVar(&o.Binary, "binary", "", "Linux build for hosts without holdfast (default: this program)")
 	f.IntVar(&o.Postgres, "postgres", 0, "PostgreSQL `major` version (default: the installed one, or the distribution's)")
 	f.BoolVar(&o.PGDG, "pgdg", false, "add the PGDG apt repository, which has every major version (default: the newest supported)")
+	f.StringSliceVar(&o.Extensions, "extension", nil, "install the package postgresql-MAJOR-`NAME` on every host, such as pgvector; DIR remembers it for hosts added later")
 	f.StringVar(&o.Database, "database", "app", "role and database to create if the cluster has no database yet")
+	f.StringVar(&o.notify, "notify", "", notifyFileUsage+"; it is set on running nodes too, and tested")
 	f.DurationVar(&o.timeout, "timeout", 10*time.Minute, "how long to wait for the cluster after starting it")
 	f.BoolVar(&o.dryRun, "dry-run", false, "check the hosts and list the changes without making them")
 	f.BoolVar(&o.asJSON, "json", false, "print JSON")
@@ -69,6 +72,9 @@ func (o clusterDeploy) run(ctx context.Context, env Env) (err error) {
 		if o.Binary, err = os.Executable(); err != nil {
 			return err
 		}
+	}
+	if o.Notify, err = loadNotify(o.notify); err != nil {
+		return err
 	}
 	var mu sync.Mutex
 	o.Progress = func(text string) {
@@ -126,6 +132,9 @@ func (r deployReport) text(dryRun bool) string {
 	}
 	if r.Archive != "" {
 		text += "Backups are in " + r.Archive + ".\n"
+	}
+	if !r.Notifies {
+		text += "Nobody is told of alarms. Unless you scrape the metrics, add --notify FILE; see docs/notifications.md.\n"
 	}
 	return text + "To connect an application, run `holdfast proxy` beside it; see docs/cluster/proxy.md.\n"
 }

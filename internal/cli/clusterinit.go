@@ -175,6 +175,9 @@ func initSteps(o clusterInit) string {
 		p("\nOther clients get \"no pg_hba.conf entry\". To allow them,\n" +
 			"add a rule such as `hostssl all all 203.0.113.7/32 scram-sha-256` before you copy the directories.")
 	}
+	if !o.spec.Notify.Enabled() {
+		p("\nWithout --notify, nobody is told of alarms unless you scrape the metrics; see docs/notifications.md.")
+	}
 	if o.memory == "" {
 		p("\nWithout --memory, Postgres keeps its small default memory settings (shared_buffers = 128MB).")
 	}

@@ -2,6 +2,8 @@ package clustergen
 
 import (
 	"cmp"
+	"strconv"
+	"strings"
 
 	"github.com/goccy/go-yaml"
 
@@ -46,6 +48,16 @@ func archiveSection(a config.Archive) string {
 }
 
 func section[T config.Archive | config.FromArchive | notify.Settings](key string, value T) string {
-	text, _ := yaml.MarshalWithOptions(map[string]T{key: value}, yaml.IndentSequence(true)) // plain fields cannot fail
+	text, _ := yaml.MarshalWithOptions(map[string]T{key: value}, yaml.IndentSequence(true), exactStrings) // plain fields cannot fail
 	return string(text)
 }
+
+// exactStrings quotes the strings that the library would write so that they read differently, such as "? x".
+var exactStrings = yaml.CustomMarshaler(func(s string) ([]byte, error) {
+	text, err := yaml.Marshal(s)
+	var back map[string]string
+	if err != nil || strings.Contains(s, "\n") || yaml.Unmarshal(append([]byte("key: "), text...), &back) != nil || back["key"] != s {
+		return []byte(strconv.Quote(s)), nil //nolint:nilerr // quoting always works
+	}
+	return text, nil
+})

@@ -165,9 +165,9 @@ func (s Spec) NodeYAML(self Node) []byte {
 		b.WriteString(s.archiveYAML())
 	}
 	if s.Notify.Enabled() {
-		p("\n# Who is told of alarms. These URLs and passwords are secrets.\n%s", strings.TrimSpace(section("notify", s.Notify)))
+		b.WriteString("\n" + notifyComment + section("notify", s.Notify))
 	} else {
-		p("\n# Without this, alarms show only in status and metrics. See docs/notifications.md.\n# notify:\n#   webhook: URL\n#   ping: URL")
+		b.WriteString("\n" + notifyExample)
 	}
 	p("\nhttp:\n  listen: 127.0.0.1:%d", self.HTTPPort)
 	return []byte(b.String())

@@ -174,7 +174,7 @@ func joinYAML(c *config.Node) ([]byte, error) {
 	if plain.Postgres.SlotCap == config.SlotCapAuto { // the default, which earlier versions cannot read
 		plain.Postgres.SlotCap = ""
 	}
-	full, err := yaml.Marshal(&plain)
+	full, err := yaml.MarshalWithOptions(&plain, exactStrings)
 	if err != nil {
 		return nil, err
 	}
@@ -183,7 +183,7 @@ func joinYAML(c *config.Node) ([]byte, error) {
 		return nil, err
 	}
 	doc = slices.DeleteFunc(withoutEmpty(doc), func(item yaml.MapItem) bool { return item.Key == "mode" || item.Key == "k" })
-	body, err := yaml.MarshalWithOptions(doc, yaml.IndentSequence(true))
+	body, err := yaml.MarshalWithOptions(doc, yaml.IndentSequence(true), exactStrings)
 	return fmt.Appendf(nil, "# Node %s of cluster %s. See docs/reference/configuration.md for all keys.\n"+
 		"# The other members are only contacts for joining; `holdfast status` has the current list.\n%s", c.Node, c.Cluster, body), err
 }

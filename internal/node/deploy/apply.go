@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path"
+	"slices"
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/infra/remote"
@@ -22,6 +23,8 @@ const (
 	needrestartPath = "/etc/needrestart/conf.d/holdfast.conf"
 )
 
+const addPGDG = "add the PGDG apt repository"
+
 type step struct {
 	what string
 	do   func(context.Context) error
@@ -31,7 +34,7 @@ type step struct {
 func (d *Deployment) steps(n *node) (steps []step) {
 	if d.needsPostgres(n) {
 		if d.PGDG {
-			steps = append(steps, step{"add the PGDG apt repository", n.ssh.AddPGDG})
+			steps = append(steps, step{addPGDG, n.ssh.AddPGDG})
 		}
 		name := remote.PostgresPackage(d.major())
 		steps = append(steps, step{"install " + name, func(ctx context.Context) error {
@@ -56,7 +59,7 @@ func (d *Deployment) steps(n *node) (steps []step) {
 	if !n.found.started() {
 		steps = append(steps, step{"write " + n.config.Identity, n.configure})
 	}
-	return append(steps, n.fileSteps()...)
+	return slices.Concat(steps, n.fileSteps(), d.notifySteps(n))
 }
 
 func (n *node) write(file, text string) step {
@@ -73,10 +76,9 @@ func (n *node) put(ctx context.Context, file string, data []byte, mode fs.FileMo
 	return n.ssh.Put(ctx, file, bytes.NewReader(data), int64(len(data)), mode)
 }
 
-// Apply installs what is missing. It starts the agents once all of them pass `holdfast node --check`.
-func (d *Deployment) Apply(ctx context.Context) error {
-	err := remote.Each(d.nodes, func(_ int, n *node) error {
-		for _, s := range d.steps(n) {
+func (d *Deployment) runSteps(ctx context.Context, steps func(*node) []step) error {
+	return remote.Each(d.nodes, func(_ int, n *node) error {
+		for _, s := range steps(n) {
 			d.Progress(n.Name + ": " + s.what)
 			if err := s.do(ctx); err != nil {
 				return err
@@ -84,6 +86,14 @@ func (d *Deployment) Apply(ctx context.Context) error {
 		}
 		return nil
 	})
+}
+
+// Apply installs what is missing. It starts the agents once all of them pass `holdfast node --check`.
+func (d *Deployment) Apply(ctx context.Context) error {
+	if err := d.saveNotify(); err != nil {
+		return err
+	}
+	err := d.runSteps(ctx, d.steps)
 	if err == nil {
 		err = d.checkInstalled(ctx)
 	}
@@ -102,12 +112,16 @@ func (d *Deployment) Apply(ctx context.Context) error {
 }
 
 // checkInstalled looks at the hosts again, because their apt sources may have given them different versions.
+// The extensions follow from the version, and the check needs those that are preloaded.
 func (d *Deployment) checkInstalled(ctx context.Context) error {
 	if err := d.inspect(ctx); err != nil {
 		return err
 	}
 	if problems := d.problems(); len(problems) > 0 {
 		return fmt.Errorf("%w: %s", ErrRefused, strings.Join(problems, "\n"))
+	}
+	if err := d.installExtensions(ctx); err != nil {
+		return err
 	}
 	for _, n := range d.nodes {
 		if first := d.nodes[0]; n.found.version != first.found.version {

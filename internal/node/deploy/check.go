@@ -2,6 +2,7 @@ package deploy
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -22,7 +23,7 @@ func (d *Deployment) Check(ctx context.Context) (plan []string, err error) {
 		return nil, fmt.Errorf("%w, and no host was changed:\n  %s", ErrRefused, strings.Join(problems, "\n  "))
 	}
 	for _, n := range d.nodes {
-		for _, s := range d.steps(n) {
+		for _, s := range slices.Concat(d.steps(n), d.extensionSteps(n)) {
 			plan = append(plan, n.Name+": "+s.what)
 		}
 		if n.needsStart() {
@@ -40,7 +41,12 @@ func (d *Deployment) Check(ctx context.Context) (plan []string, err error) {
 }
 
 func (d *Deployment) inspect(ctx context.Context) error {
-	return remote.Each(d.nodes, func(_ int, n *node) error { return n.inspect(ctx) })
+	if err := remote.Each(d.nodes, func(_ int, n *node) error { return n.inspect(ctx) }); err != nil {
+		return err
+	}
+	return remote.Each(d.nodes, func(_ int, n *node) error {
+		return errors.Join(d.inspectExtensions(ctx, n), d.inspectNotify(ctx, n))
+	})
 }
 
 // major returns the PostgreSQL version that the node's agent would choose, or 0 if that is not known.
@@ -106,6 +112,9 @@ func (d *Deployment) softwareProblems(n *node) (list []string) {
 		add("postgres.bin %q has no server; install it first", bin)
 	case d.needsPostgres(n) && !h.Apt:
 		add("%s has no apt-get; install PostgreSQL yourself and set postgres.bin", h.OS)
+	}
+	if problem := d.extensionProblem(n); problem != "" {
+		add("%s", problem)
 	}
 	return list
 }

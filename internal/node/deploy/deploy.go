@@ -1,9 +1,10 @@
 // Package deploy installs the output of `holdfast cluster init` on hosts over ssh.
-// It only adds what is missing, and never stops or restarts anything.
+// It adds what is missing and sets notifications, and never stops or restarts anything.
 // It runs on workstations too, so it must not import Linux-only packages.
 package deploy
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -17,23 +18,27 @@ import (
 	"slices"
 
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/infra/remote"
+	"github.com/holdfast-db/holdfast/internal/node/clustergen"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
 // Options describe a deployment.
 type Options struct {
-	Dir       string
-	Only      []string          // node names; all if empty
-	Targets   map[string]string // ssh destinations by node name; default the member's address
-	SSHUser   string            // for default destinations
-	SSHConfig string
-	Binary    string // a Linux build, for hosts without holdfast
-	Postgres  int    // the major version; 0 follows the hosts or their distribution
-	PGDG      bool   // install PostgreSQL from the PostgreSQL project's apt repository
-	Database  string // the application's role and database
-	Progress  func(text string)
+	Dir        string
+	Only       []string          // node names; all if empty
+	Targets    map[string]string // ssh destinations by node name; default the member's address
+	SSHUser    string            // for default destinations
+	SSHConfig  string
+	Binary     string          // a Linux build, for hosts without holdfast
+	Postgres   int             // the major version; 0 follows the hosts or their distribution
+	PGDG       bool            // install PostgreSQL from the PostgreSQL project's apt repository
+	Extensions []string        // NAME of the packages postgresql-MAJOR-NAME; later runs remember them
+	Database   string          // the application's role and database
+	Notify     notify.Settings // if enabled, it replaces the section of every node.yaml
+	Progress   func(text string)
 }
 
 // ErrRefused is wrapped by the errors of safety checks.
@@ -44,12 +49,14 @@ type Deployment struct {
 	Options
 	Warnings []string
 	nodes    []*node
+	saved    savedExtensions
 }
 
 type node struct {
 	config.Member
 	config *config.Node
 	yaml   []byte
+	edited bool // yaml has a new notify section
 	cert   []byte
 	dir    string // on this machine
 	files  []*file
@@ -94,6 +101,9 @@ func Load(o Options) (*Deployment, error) {
 		}
 	}
 	d := &Deployment{Options: o}
+	if err := d.loadExtensions(); err != nil {
+		return nil, err
+	}
 	for _, name := range names {
 		if len(o.Only) > 0 && !slices.Contains(o.Only, name) {
 			continue
@@ -104,6 +114,12 @@ func Load(o Options) (*Deployment, error) {
 		}
 		d.nodes = append(d.nodes, n)
 	}
+	if len(o.Extensions) > 0 && !slices.ContainsFunc(d.nodes, func(n *node) bool { return !n.Witness }) {
+		return nil, errors.New("--extension: a witness runs no Postgres; leave out --only")
+	}
+	if len(d.nodes) < len(names) && !slices.Equal(d.Extensions, d.saved.Extensions) {
+		d.warn("the nodes outside --only do not get the new extensions; run the command again without it")
+	}
 	return d, nil
 }
 
@@ -112,6 +128,13 @@ func (d *Deployment) loadNode(name string) (_ *node, err error) {
 	file := filepath.Join(n.dir, "node.yaml")
 	if n.yaml, err = config.ReadFile(file); err != nil {
 		return nil, err
+	}
+	if d.Notify.Enabled() {
+		was := n.yaml
+		if n.yaml, err = clustergen.WithNotify(file, was, d.Notify); err != nil {
+			return nil, err
+		}
+		n.edited = !bytes.Equal(was, n.yaml)
 	}
 	if n.config, err = config.ParseNode(file, n.yaml); err != nil {
 		return nil, err

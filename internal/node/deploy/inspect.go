@@ -16,17 +16,19 @@ import (
 // host is what a node's host already has.
 type host struct {
 	remote.Facts
-	version         string // of holdfast; empty if it is not installed
-	unit            bool
-	needrestart     bool // holdfast's exemption is installed
-	enabled, active bool
-	ours, foreign   bool // the configuration directory has this node's key, or another
-	sameConfig      bool
-	hasState        bool
-	hasData         bool
-	hasBin          bool           // postgres.bin has a server
-	dataMajor       int            // of the data directory
-	clusters        map[int]string // the postgresql.conf of Debian's clusters, by port
+	version              string // of holdfast; empty if it is not installed
+	unit                 bool
+	needrestart          bool // holdfast's exemption is installed
+	enabled, active      bool
+	ours, foreign        bool // the configuration directory has this node's key, or another
+	sameConfig           bool
+	oldConfig, newConfig []byte // node.yaml, if its notify section changes
+	hasState             bool
+	hasData              bool
+	hasBin               bool           // postgres.bin has a server
+	dataMajor            int            // of the data directory
+	lacks                []string       // extension packages
+	clusters             map[int]string // the postgresql.conf of Debian's clusters, by port
 }
 
 // started reports whether the node has ever run on this host.

@@ -20,6 +20,7 @@ type Result struct {
 	DSN          string `json:"dsn,omitempty"`
 	PasswordFile string `json:"password_file,omitempty"` // in the format of ~/.pgpass
 	Archive      string `json:"archive,omitempty"`       // its URL, once it holds a backup
+	Notifies     bool   `json:"notifies,omitempty"`      // a member has somebody to tell of alarms
 }
 
 // status is part of `holdfast status --json`.
@@ -40,6 +41,7 @@ type member struct {
 	Node, Role, State, Postgres string
 	Answers                     bool
 	Alarms                      map[string]string
+	Notify                      struct{ Receivers []json.RawMessage }
 }
 
 // pending says what the nodes are not ready for, and is empty when they are.
@@ -135,6 +137,10 @@ func (d *Deployment) finish(ctx context.Context, s status) (r Result, err error)
 		for _, name := range slices.Sorted(maps.Keys(m.Alarms)) {
 			d.warn("%s has the alarm %s: %s", m.Node, name, m.Alarms[name])
 		}
+	}
+	r.Notifies = slices.ContainsFunc(s.Members, func(m member) bool { return len(m.Notify.Receivers) > 0 })
+	if d.Notify.Enabled() {
+		return r, d.testNotify(ctx)
 	}
 	return r, nil
 }

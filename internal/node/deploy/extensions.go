@@ -1,0 +1,121 @@
+package deploy
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/infra/remote"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+)
+
+// savedExtensions is the file that makes later runs install the same packages, also on new hosts.
+type savedExtensions struct {
+	Format     int      `json:"format"`
+	Extensions []string `json:"extensions"`
+	PGDG       bool     `json:"pgdg,omitempty"` // they may come from that repository
+}
+
+const extensionsFormat = 1
+
+// extensionName leaves out what apt would read as a pattern, a version or a removal.
+var extensionName = regexp.MustCompile(`^[a-z0-9]+(-[a-z0-9]+)*$`)
+
+const extensionAdvice = "give NAME of the package postgresql-MAJOR-NAME, such as pgvector, postgis-3 or cron"
+
+func (d *Deployment) extensionsFile() string { return filepath.Join(d.Dir, "extensions.json") }
+
+// loadExtensions adds the saved extensions to those of the options.
+func (d *Deployment) loadExtensions() error {
+	for _, name := range d.Extensions {
+		if !extensionName.MatchString(name) || strings.HasPrefix(name, "postgresql-") {
+			return fmt.Errorf("--extension %q: %s", name, extensionAdvice)
+		}
+	}
+	switch text, err := os.ReadFile(d.extensionsFile()); {
+	case errors.Is(err, fs.ErrNotExist):
+	case err != nil:
+		return err
+	case json.Unmarshal(text, &d.saved) != nil || d.saved.Format != extensionsFormat ||
+		slices.ContainsFunc(d.saved.Extensions, func(name string) bool { return !extensionName.MatchString(name) }):
+		return fmt.Errorf("%s is damaged or from a later holdfast: delete it, and name each extension with --extension", d.extensionsFile())
+	}
+	d.Extensions = slices.Compact(slices.Sorted(slices.Values(slices.Concat(d.Extensions, d.saved.Extensions))))
+	return nil
+}
+
+// extensionPackages has a placeholder for the version until a host has PostgreSQL.
+func (d *Deployment) extensionPackages() (packages []string) {
+	server := "postgresql-MAJOR"
+	if major := d.major(); major != 0 {
+		server = remote.PostgresPackage(major)
+	}
+	for _, name := range d.Extensions {
+		packages = append(packages, server+"-"+name)
+	}
+	return packages
+}
+
+// inspectExtensions runs after all hosts were inspected, because any of them may decide the version.
+func (d *Deployment) inspectExtensions(ctx context.Context, n *node) (err error) {
+	if !n.Witness && n.found.Apt {
+		n.found.lacks, err = n.ssh.Missing(ctx, d.extensionPackages()...)
+	}
+	return err
+}
+
+// extensionProblem says why a package would not reach the node's Postgres.
+func (d *Deployment) extensionProblem(n *node) string {
+	switch bin := n.config.Postgres.Bin; {
+	case len(d.Extensions) == 0 || n.Witness:
+	case !n.found.Apt:
+		return n.found.OS + " has no apt-get; install the extensions yourself"
+	case bin != "" && filepath.Clean(bin) != remote.PostgresBinDir(d.major()):
+		return fmt.Sprintf("postgres.bin %q would not use extension packages; install the extensions yourself", bin)
+	}
+	return ""
+}
+
+func (d *Deployment) extensionSteps(n *node) (steps []step) {
+	if len(n.found.lacks) == 0 {
+		return nil
+	}
+	pgdg := d.PGDG || d.saved.PGDG
+	if pgdg && !(d.PGDG && d.needsPostgres(n)) {
+		steps = append(steps, step{addPGDG, n.ssh.AddPGDG})
+	}
+	return append(steps, step{"install " + strings.Join(n.found.lacks, ", "), func(ctx context.Context) error {
+		err := n.ssh.Install(ctx, n.found.lacks...)
+		switch {
+		case err == nil:
+			return nil
+		case pgdg:
+			return fmt.Errorf("%w\nFor --extension, %s", err, extensionAdvice)
+		}
+		return fmt.Errorf("%w\nFor --extension, %s. If the distribution lacks it, add --pgdg", err, extensionAdvice)
+	}})
+}
+
+// installExtensions runs once every host has PostgreSQL. It saves only names that could be installed.
+func (d *Deployment) installExtensions(ctx context.Context) error {
+	if err := d.runSteps(ctx, d.extensionSteps); err != nil {
+		return err
+	}
+	next := savedExtensions{extensionsFormat, d.Extensions, d.PGDG || d.saved.PGDG}
+	unchanged := slices.Equal(next.Extensions, d.saved.Extensions) && next.PGDG == d.saved.PGDG
+	if unchanged || len(d.Extensions) == 0 {
+		return nil
+	}
+	text, err := json.MarshalIndent(next, "", "  ")
+	if err != nil {
+		return err
+	}
+	return atomicfile.Write(d.extensionsFile(), append(text, '\n'), 0o644)
+}
