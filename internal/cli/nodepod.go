@@ -45,6 +45,7 @@ func newNodePodCmd(env Env) *cobra.Command {
 	f.Int64Var(&o.Memory, "memory", 0, "the container's memory request, in bytes")
 	f.StringVar(&o.BaseConfig, "base-config", "", "the chart's part of node.yaml")
 	f.StringVar(&o.CADir, "ca-dir", "", "directory with ca.crt and ca.key")
+	f.StringVar(&o.NotifyDir, "notify-dir", "", "directory with the files webhook, ping or notify.yaml")
 	f.StringVar(&o.AppUser, "app-user", "app", "the application's role")
 	f.StringVar(&o.AppDatabase, "app-database", "app", "the application's database")
 	f.StringVar(&o.AppPasswordFile, "app-password-file", "", "file with that role's password")

@@ -166,6 +166,9 @@ func (a *bootstrapper) awaitFounders(ctx context.Context) (change.Startup, error
 	for told := ""; ; {
 		a.members.exchangeWithSilent(ctx)
 		for _, theirs := range a.members.askContacts(ctx) {
+			if change.BootstrappedWithout(a.ownHost().Identity, theirs.side(theirs.from)) {
+				return change.Wait, refusal(change.NotMember(a.self))
+			}
 			a.members.meet(theirs.from, theirs.rosterMessage)
 		}
 		others := a.askFounders(ctx)

@@ -140,8 +140,8 @@ func (ms *memberSync) newestRoster(ctx context.Context) (newest cluster.Membersh
 	return newest, nil
 }
 
-// askContacts returns the committed member lists of the platform's contacts. After a
-// recovery, they may be the only members left.
+// askContacts returns the member lists of those of the platform's contacts that belong to a cluster.
+// After a recovery, they may be the only members left.
 func (ms *memberSync) askContacts(ctx context.Context) (answers []rosterAnswer) {
 	ctx, cancel := context.WithTimeout(ctx, 2*transport.DialTimeout)
 	defer cancel()
@@ -150,7 +150,7 @@ func (ms *memberSync) askContacts(ctx context.Context) (answers []rosterAnswer) 
 	for id, address := range ms.platform().Contacts() {
 		all.Go(func() {
 			var theirs rosterMessage
-			if ms.client.PostByName(ctx, id, address, pathMembers, rosterMessage{}, &theirs) == nil && theirs.Membership.Version > 0 {
+			if ms.client.PostByName(ctx, id, address, pathMembers, rosterMessage{}, &theirs) == nil && (theirs.Membership.Version > 0 || theirs.Lineage.Born != 0) {
 				mu.Lock()
 				defer mu.Unlock()
 				h, _ := theirs.Membership.Host(id)

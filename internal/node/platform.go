@@ -14,13 +14,14 @@ import (
 var (
 	AlarmServiceUpdate = alarm.Define("service-update")
 	AlarmAppRole       = alarm.Define("app-role")
+	AlarmNotifySecret  = alarm.Define("notify-secret")
 )
 
 // Platform connects the agent to an orchestrator. It takes no part in elections.
 type Platform interface {
 	// Resolve returns the host:port to dial for a member's address. It must not block.
 	Resolve(address string) string
-	// Contacts returns the agent addresses of possible members that node.yaml does not list.
+	// Contacts returns the agent addresses of pods or hosts whose member list may differ from node.yaml.
 	Contacts() map[cluster.NodeID]string
 	// CheckBootstrap returns why members that are all empty must not create a cluster now.
 	CheckBootstrap(ctx context.Context) error

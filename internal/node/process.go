@@ -112,7 +112,10 @@ func (p *process) tell(e cluster.Event) {
 	}
 }
 
-func (p *process) voterDir() string { return filepath.Join(p.c.State, "register") }
+// VoterDir returns the directory of a node's Raft files.
+func VoterDir(c *config.Node) string { return filepath.Join(c.State, "register") }
+
+func (p *process) voterDir() string { return VoterDir(p.c) }
 
 // instanceConfig lacks the callbacks that only a running agent has.
 func (p *process) instanceConfig() instance.Config {

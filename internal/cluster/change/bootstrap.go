@@ -68,6 +68,12 @@ func DecideStartup(members cluster.Membership, others []Founder, objection strin
 	return Bootstrap, ""
 }
 
+// BootstrappedWithout reports whether a blank node that expects to be an initial member has met a
+// cluster that began without it. It must then join as a new member. Meet handles changed lists.
+func BootstrappedWithout(self cluster.Identity, theirs Side) bool {
+	return theirs.Lineage.Born != 0 && theirs.Members.Version == 0 && !theirs.Members.Admits(self)
+}
+
 // FirstState returns the cluster state that makes primary's new data directory the first
 // primary. nodes are the initial members with their voter IDs.
 func FirstState(primary cluster.Member, history []cluster.Branch, nodes []cluster.Node, mode cluster.Mode, k int) cluster.ClusterState {

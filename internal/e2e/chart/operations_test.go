@@ -197,6 +197,10 @@ func TestInvalidValues(t *testing.T) {
 	kubetest.Use(t)
 	for set, want := range map[string]string{
 		"replicas=2":                             "replicas",
+		"replicas=0":                             "replicas",
+		"replicas=1,mode=required":               "preferred",
+		"notify.webhook=https://example.com/x":   "webhook",
+		"proxy.poolSessions=none":                "poolSessions",
 		"replica=3":                              "replica",
 		"mode=strict":                            "mode",
 		"archive.endpoint=http://localhost":      "url",

@@ -12,6 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/kubetest"
 )
@@ -155,4 +156,27 @@ func TestSidecar(t *testing.T) {
 		r.kubectl("exec", "shop", "-c", "app", "--", "psql", "-c", "INSERT INTO orders DEFAULT VALUES")
 	}
 	r.awaitResult(r.uri(), "SELECT count(*)::text FROM orders", "3")
+}
+
+// TestPoolValues reads the rendered proxy.yaml as the proxy does. A release from before
+// poolSessions that is upgraded with --reuse-values lacks the key.
+func TestPoolValues(t *testing.T) {
+	c := kubetest.Use(t)
+	for set, want := range map[string]string{
+		"proxy.pool=true": "true 20 isolated",
+		"proxy.pool=true,proxy.poolSessions=null,notify=null":            "true 20 isolated",
+		"proxy.pool=true,proxy.poolSessions=shared,proxy.poolSize=10000": "true 10000 shared",
+		"proxy.poolSessions=shared":                                      "false 20 isolated",
+	} {
+		manifest := c.Run("helm", "template", "db", chartDir, "--show-only", "templates/proxy.yaml", "--set", set,
+			"--set", "image.repository=r,image.tag=1,storage.className=c,proxy.enabled=true,proxy.image=p:1")
+		_, text, _ := strings.Cut(manifest, "holdfast/config: |\n")
+		text, _, _ = strings.Cut(text, "    spec:")
+		p, err := config.ParseProxy("proxy.yaml", []byte(text))
+		if err != nil {
+			t.Errorf("%s: %v", set, err)
+		} else if got := fmt.Sprint(p.Pool, " ", p.PoolSize, " ", p.PoolSessions); got != want {
+			t.Errorf("%s: got %s, want %s", set, got, want)
+		}
+	}
 }

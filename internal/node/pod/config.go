@@ -19,12 +19,14 @@ const (
 	postgresPort = 5432
 )
 
-// initialMembers bootstrap the cluster. Pods with a higher ordinal join it, so that no pod's
-// configuration depends on the number of replicas.
+// initialMembers bootstrap the cluster, unless the first pod does so alone. Other pods join it, so
+// that no pod's configuration depends on the number of replicas.
 const initialMembers = 3
 
 // maxMembers is the chart's limit on replicas.
 const maxMembers = 9
+
+func podName(cluster string, ordinal int) string { return cluster + "-" + strconv.Itoa(ordinal) }
 
 // nodeConfig completes the chart's part of node.yaml.
 func (o Options) nodeConfig() (*config.Node, error) {
@@ -47,7 +49,7 @@ func (o Options) nodeConfig() (*config.Node, error) {
 		members = append(members, ordinal)
 	}
 	for _, i := range members {
-		name := fmt.Sprintf("%s-%d", cluster, i)
+		name := podName(cluster, i)
 		host := fmt.Sprintf("%s.%s-pods.%s.svc", name, cluster, o.Namespace)
 		text = fmt.Appendf(text, "  - {name: %q, address: '%s:%d', postgres: '%[2]s:%[4]d'}\n", name, host, agentPort, postgresPort)
 	}

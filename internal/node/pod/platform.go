@@ -12,11 +12,13 @@ import (
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -37,25 +39,64 @@ type platform struct {
 	appReady atomic.Bool // this process has seen the application's role and database
 }
 
-func newPlatform(o Options, c *config.Node) (*platform, error) {
+// newPlatform completes c from the volume, the release and its Secrets, and saves it.
+func newPlatform(ctx context.Context, o Options, c *config.Node) (*platform, error) {
 	api, err := connect(o.Namespace)
-	peers := loadPeers(filepath.Join(filepath.Dir(o.Config), "pods.json"), o.Name, o.IP.String(), o.Log)
-	return &platform{Options: o, config: c, api: api, peers: peers}, err
+	if err != nil {
+		return nil, err
+	}
+	p := &platform{Options: o, config: c, api: api}
+	p.peers = loadPeers(filepath.Join(filepath.Dir(o.Config), "pods.json"), o.Name, o.IP.String(), o.Log)
+	alone, err := volume{c}.bootstrapsAlone(func() (bool, error) { return p.isSingle(ctx) })
+	if err != nil {
+		return nil, err
+	}
+	if alone {
+		c.Members = c.Members[:1]
+	}
+	c.Notify, _ = readNotify(o.NotifyDir) // a mistake must not keep the database down; followNotify reports it
+	p.config, err = o.writeConfig(c)
+	return p, err
+}
+
+// isSingle reports whether the release has one replica. The chart says so on a Service, because a
+// change of the pod would restart it.
+func (p *platform) isSingle(ctx context.Context) (bool, error) {
+	for told := false; ; told = true {
+		each, cancel := context.WithTimeout(ctx, 5*time.Second)
+		service, err := p.api.services.Get(each, p.config.Cluster+"-rw", metav1.GetOptions{})
+		if cancel(); err == nil {
+			return service.GetAnnotations()["holdfast/single"] == "true", nil
+		}
+		if !told {
+			p.Log.Warn("waiting for the API server to tell the number of replicas", "err", err)
+		}
+		if !wait.Sleep(ctx, time.Second) {
+			return false, ctx.Err()
+		}
+	}
 }
 
 func (p *platform) Resolve(address string) string { return p.peers.resolve(address) }
 
-// Contacts returns the other pods after the initial members.
+// Contacts returns the other pods after the initial members, and the first pod, which may have
+// bootstrapped alone.
 func (p *platform) Contacts() map[cluster.NodeID]string {
 	contacts := map[cluster.NodeID]string{}
-	for i := initialMembers; i < maxMembers; i++ {
-		name := fmt.Sprintf("%s-%d", p.config.Cluster, i)
+	for i := range maxMembers {
+		if i > 0 && i < p.founders() {
+			continue
+		}
+		name := podName(p.config.Cluster, i)
 		if _, seen := p.peers.get(name); seen && name != p.Name {
 			contacts[cluster.NodeID(name)] = fmt.Sprintf("%s:%d", name, agentPort)
 		}
 	}
 	return contacts
 }
+
+// founders is the number of pods that this one would bootstrap with.
+func (p *platform) founders() int { return min(len(p.config.Members), initialMembers) }
 
 func (p *platform) PrimaryReady() bool { return p.routed.Load() && p.appReady.Load() }
 
@@ -86,12 +127,13 @@ func (p *platform) checkOtherClaims(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("cannot tell whether this release is new: %w", err)
 	}
-	for i := initialMembers; i < maxMembers; i++ {
-		pod := fmt.Sprintf("%s-%d", p.config.Cluster, i)
+	for i := p.founders(); i < maxMembers; i++ {
+		pod := podName(p.config.Cluster, i)
 		switch claim, err := p.api.claims.Get(ctx, "data-"+pod, metav1.GetOptions{}); {
 		case apierrors.IsNotFound(err):
 		case err != nil:
 			return fmt.Errorf("cannot tell whether this release is new: %w", err)
+		case !isBound(claim): // its pod never found a node
 		case service.GetCreationTimestamp().After(claim.GetCreationTimestamp().Time):
 			return fmt.Errorf("the claim data-%s is older than this release and may hold its database: "+
 				"run `holdfast cluster recover` in %[1]s, or delete the claim to start without it", pod)
@@ -100,10 +142,16 @@ func (p *platform) checkOtherClaims(ctx context.Context) error {
 	return nil
 }
 
+func isBound(claim *unstructured.Unstructured) bool {
+	name, _, _ := unstructured.NestedString(claim.Object, "spec", "volumeName")
+	return name != ""
+}
+
 func (p *platform) Run(ctx context.Context, agent node.Control) {
 	var work sync.WaitGroup
 	work.Go(func() { p.maintainApp(ctx, agent) })
 	work.Go(func() { p.reloadSecrets(ctx, agent) })
+	work.Go(func() { p.followNotify(ctx, agent) })
 	p.maintainServices(ctx, agent)
 	work.Wait()
 }
@@ -117,13 +165,13 @@ type published struct {
 func (p *platform) maintainServices(ctx context.Context, agent node.Control) {
 	last := map[string]published{}
 	for working := time.Now(); ; {
-		wait := routeInterval
+		pause := routeInterval
 		switch err := p.updateServices(ctx, agent, last); {
 		case err == nil:
 			working = time.Now()
 			agent.Alarms().Set(node.AlarmServiceUpdate, "")
 		case time.Since(working) < alarmAfter:
-			wait = retryInterval
+			pause = retryInterval
 		default:
 			agent.Alarms().Set(node.AlarmServiceUpdate, err.Error())
 		}
@@ -131,7 +179,7 @@ func (p *platform) maintainServices(ctx context.Context, agent node.Control) {
 		case <-ctx.Done():
 			return
 		case <-agent.RoleChanged():
-		case <-time.After(wait):
+		case <-time.After(pause):
 		}
 	}
 }

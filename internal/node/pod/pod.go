@@ -31,6 +31,7 @@ type Options struct {
 	BaseConfig string // node.yaml without cluster, node, listen and members
 	Config     string // where the complete node.yaml is written, on tmpfs
 	CADir      string // holds ca.crt and ca.key
+	NotifyDir  string // holds the keys of the Secret in notify.existingSecret, or is empty
 
 	AppUser, AppDatabase, AppPasswordFile string
 
@@ -53,13 +54,11 @@ func Run(ctx context.Context, o Options) error {
 		return err
 	}
 	c.Postgres.Bin = cmp.Or(c.Postgres.Bin, v.firstPrograms(o.ImageMajor))
-	if c, err = o.writeConfig(c); err != nil {
-		return err
-	}
-	p, err := newPlatform(o, c)
+	p, err := newPlatform(ctx, o, c)
 	if err != nil {
 		return err
 	}
+	c = p.config
 	var work sync.WaitGroup
 	defer work.Wait()
 	running, stop := context.WithCancel(context.WithoutCancel(ctx))
@@ -84,7 +83,7 @@ func Run(ctx context.Context, o Options) error {
 			return fmt.Errorf("%s %w, and its volume still has data: "+
 				"lower replicas, or delete this pod and the claim data-%[1]s to join again. After a recovery, first copy out the commits that the cluster lacks", c.Node, change.ErrRemoved)
 		}
-		o.Log.Info("an earlier member of this name was removed; joining as a new one")
+		o.Log.Info("the cluster does not list this pod, which has no data; joining as a new member")
 		if err := v.nextMember(); err != nil {
 			return err
 		}

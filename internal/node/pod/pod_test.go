@@ -7,11 +7,14 @@ import (
 	"log/slog"
 	"net/netip"
 	"os"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
+	"github.com/holdfast-db/holdfast/internal/node"
 )
 
 func check(t *testing.T, err error) {
@@ -110,6 +113,59 @@ func TestPeersOutliveTheContainer(t *testing.T) {
 	for address, want := range map[string]string{"db-0.x:1": "192.0.2.9:1", "db-1.x:1": "[2001:db8::2]:1", "db-2.x:1": "db-2.x:1", "": ""} {
 		if got := second.resolve(address); got != want {
 			t.Errorf("resolve(%q) = %q, want %q", address, got, want)
+		}
+	}
+}
+
+func TestBootstrapsAlone(t *testing.T) {
+	expect := func(c *config.Node, single, want bool) {
+		t.Helper()
+		if got, err := (volume{c}).bootstrapsAlone(func() (bool, error) { return single, nil }); got != want || err != nil {
+			t.Errorf("%s with single = %v: got %v, %v", c.Node, single, got, err)
+		}
+	}
+	_, second := testPod(t, "db-1")
+	expect(second, true, false)
+	for _, single := range []bool{true, false} {
+		_, c := testPod(t, "db-0")
+		expect(c, !single, !single)
+		expect(c, single, single)
+		check(t, errors.Join(os.MkdirAll(node.VoterDir(c), 0o700), os.WriteFile(node.VoterDir(c)+"/voter", nil, 0o600)))
+		expect(c, !single, single)
+		check(t, errors.Join(os.RemoveAll(c.State), os.Mkdir(c.Postgres.Data, 0o700)))
+		expect(c, !single, single)
+		check(t, volume{c}.nextMember())
+		expect(c, true, false)
+	}
+}
+
+func TestReadNotify(t *testing.T) {
+	const url, email = "https://h.example.com/s3cr3t", "notify: {email: {server: 'h:587', from: a@h, to: b@h, user: u, password_file: DIR/smtp}}"
+	for _, c := range []struct {
+		keys map[string]string
+		want string // the error, or else the receivers
+	}{
+		{nil, "missing or empty"},
+		{map[string]string{"webhook": url + "\n", "ping": url + "2"}, "[webhook ping]"},
+		{map[string]string{"webhook": url, "Ping": url}, "unknown key Ping"},
+		{map[string]string{"webhook": url, "ping": "\n"}, "ping is empty"},
+		{map[string]string{"webhook": "s3cr3t"}, "webhook: give the whole URL"},
+		{map[string]string{"notify.yaml": "webhook: " + url}, "unknown key"},
+		{map[string]string{"notify.yaml": email}, "email.password_file"},
+		{map[string]string{"notify.yaml": email, "smtp": "s3cr3t", "ping": url}, "[email ping]"},
+	} {
+		dir := t.TempDir()
+		check(t, os.Mkdir(dir+"/..data", 0o700))
+		for key, text := range c.keys {
+			check(t, os.WriteFile(dir+"/"+key, []byte(strings.ReplaceAll(text, "DIR", dir)), 0o600))
+		}
+		s, err := readNotify(dir)
+		var channels []notify.Channel
+		for _, r := range s.Receivers() {
+			channels = append(channels, r.Channel)
+		}
+		if got := fmt.Sprint(channels, err); !strings.Contains(got, c.want) || strings.Contains(got, "s3cr3t") || s.Enabled() == (err != nil) {
+			t.Errorf("%v: got %s, want %s", c.keys, got, c.want)
 		}
 	}
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
+	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
@@ -26,6 +27,8 @@ const (
 	lockFile = "pod.lock"
 	// memberFile holds the member ID as a decimal number, if it is not the pod's first.
 	memberFile = "member-id"
+	// singleFile is empty. It exists if the first pod is the only initial member.
+	singleFile = "single"
 
 	certificateLifetime = 10 * 365 * 24 * time.Hour
 )
@@ -123,6 +126,29 @@ func (v volume) member() (int, error) {
 		return 0, fmt.Errorf("%s is damaged: delete this pod and its claim to clone the primary", v.path(memberFile))
 	}
 	return number, nil
+}
+
+// bootstrapsAlone reports whether the first pod is the only initial member. Until the volume has
+// Raft files or data, it follows the release's number of replicas, which single reports.
+func (v volume) bootstrapsAlone(single func() (bool, error)) (bool, error) {
+	if number, err := v.member(); err != nil || number > 0 || v.Node.Node != podName(v.Cluster, 0) {
+		return false, err
+	}
+	marker := v.path(singleFile)
+	if raft, _ := os.ReadDir(node.VoterDir(v.Node)); len(raft) > 0 || v.hasData() {
+		_, err := os.Stat(marker)
+		if errors.Is(err, fs.ErrNotExist) {
+			return false, nil
+		}
+		return err == nil, err
+	}
+	switch alone, err := single(); {
+	case err != nil:
+		return false, err
+	case alone:
+		return true, atomicfile.Write(marker, nil, 0o600)
+	}
+	return false, cmp.Or(os.RemoveAll(marker), atomicfile.SyncDir(filepath.Dir(marker)))
 }
 
 // nextMember forgets a removed member that has no data.

@@ -10,7 +10,8 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# From 3 to 9. Run `holdfast cluster leave` before you lower it.
+# 1, or from 3 to 9. One has no failover; raise it later without downtime.
+# Run `holdfast cluster leave` before you lower it.
 replicas: 3
 
 # Each commit waits for k standbys. Without them, "preferred" degrades to asynchronous and
@@ -62,6 +63,10 @@ s3:
   existingSecret: ""
   accessKeyIdKey: AWS_ACCESS_KEY_ID
   secretAccessKeyKey: AWS_SECRET_ACCESS_KEY
+
+# Whom to tell of alarms; see docs/notifications.md.
+notify:
+  existingSecret: "" # with the keys "webhook" and "ping", or a notify section in "notify.yaml"
 
 # Proxies behind the Service NAME-proxy; see docs/cluster/proxy.md.
 proxy:

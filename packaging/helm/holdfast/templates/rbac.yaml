@@ -24,7 +24,7 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     resourceNames:
-      {{- range untilStep 3 9 1 }}
+      {{- range untilStep 1 9 1 }}
       - data-{{ $name }}-{{ . }}
       {{- end }}
     verbs: [get]

@@ -21,6 +21,9 @@ spec:
 {{- $ro = merge $ro (pick $rw "type" "annotations") }}
 {{- end }}
 {{- range $suffix, $service := dict "rw" $rw "ro" $ro }}
+{{- $annotations := deepCopy ($service.annotations | default dict) }}
+{{- /* An empty first pod reads this. In the pod's template, it would restart the pod when the cluster grows. */}}
+{{- if and (eq $suffix "rw") (eq (int $.Values.replicas) 1) }}{{ $_ := set $annotations "holdfast/single" "true" }}{{ end }}
 ---
 # No selector: the primary writes the EndpointSlice, without waiting for a kubelet or a controller.
 apiVersion: v1
@@ -29,7 +32,7 @@ metadata:
   name: {{ $name }}-{{ $suffix }}
   namespace: {{ quote $.Release.Namespace }}
   labels: {{- include "holdfast.labels" $ | nindent 4 }}
-  annotations: {{- toYaml ($service.annotations | default dict) | nindent 4 }}
+  annotations: {{- toYaml $annotations | nindent 4 }}
 spec:
   type: {{ $service.type | default "ClusterIP" }}
   ports:

@@ -1,5 +1,15 @@
 {{- $name := include "holdfast.name" . }}
 {{- $user := .Values.podSecurityContext.runAsUser }}
+{{- $replicas := int .Values.replicas }}
+{{- if eq $replicas 2 }}
+{{- fail "replicas: two members stop when either fails; use 1, or 3 and more" }}
+{{- end }}
+{{- if and (eq .Values.mode "required") (eq $replicas 1) }}
+{{- fail "mode: required blocks every commit without a standby; with replicas: 1, use preferred" }}
+{{- end }}
+{{- if and (eq $replicas 1) (gt (lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "status" "readyReplicas" 0 | int) 1) }}
+{{- fail (printf "replicas: 1 would leave the cluster without a majority; first run `holdfast cluster leave` for every pod but %s-0" $name) }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -56,6 +66,9 @@ spec:
             - --app-user={{ .Values.app.user }}
             - --app-database={{ .Values.app.database }}
             - --app-password-file=/etc/holdfast/app-password
+            {{- if (.Values.notify).existingSecret }}
+            - --notify-dir=/etc/holdfast-notify
+            {{- end }}
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
@@ -102,6 +115,9 @@ spec:
             - {name: tmp, mountPath: /tmp}
             - {name: tmp, mountPath: /var/tmp}
             - {name: config, mountPath: /etc/holdfast, readOnly: true}
+            {{- if (.Values.notify).existingSecret }}
+            - {name: notify, mountPath: /etc/holdfast-notify, readOnly: true}
+            {{- end }}
             {{- if $user }}
             - {name: passwd, mountPath: /etc/passwd, subPath: passwd, readOnly: true}
             {{- end }}
@@ -133,6 +149,10 @@ spec:
                   name: {{ quote . }}
                   items: [{key: tls.crt, path: server/tls.crt}, {key: tls.key, path: server/tls.key}, {key: ca.crt, path: server/ca.crt}]
               {{- end }}
+        {{- with (.Values.notify).existingSecret }}
+        - name: notify # optional, so that the database starts without it and raises an alarm
+          secret: {secretName: {{ quote . }}, optional: true, defaultMode: 288}
+        {{- end }}
         {{- if $user }}
         - name: passwd
           downwardAPI:
