@@ -77,4 +77,9 @@ func TestDeployExtensionsAndNotify(t *testing.T) {
 	if d := deploy(t, args...); len(d.Changes) > 0 {
 		t.Errorf("the last run changed %q", d.Changes)
 	}
+
+	s[2].Shell(t, "chmod 600 /usr/share/postgresql/*/extension/demo.control")
+	eventually(t, "the unreadable file", func(context.Context) bool {
+		return strings.Contains(s[0].Shell(t, status), "NOT READY, c: it lacks the files")
+	})
 }

@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 )
 
 // Lack is an extension that would not work on this host.
@@ -39,6 +40,9 @@ FROM pg_extension e WHERE extname <> 'plpgsql' ORDER BY 1`
 const hostSQL = `SELECT (SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'), current_setting('dynamic_library_path'),
 	(SELECT json_object_agg(name, default_version) FROM pg_available_extensions)`
 
+// fileErrors are the SQLSTATEs of a control file that is unreadable or invalid. One hides all the others.
+var fileErrors = []string{"42501", "42601", "22023", "58P01", "58030"}
+
 // host is what the server can load.
 type host struct {
 	libdir, libraryPath string
@@ -54,7 +58,10 @@ func Lacking(ctx context.Context, c *pgx.Conn) (all []Lack, err error) {
 		return nil, err
 	}
 	var h host
-	if err := c.QueryRow(ctx, hostSQL).Scan(&h.libdir, &h.libraryPath, &h.defaults); err != nil {
+	err = c.QueryRow(ctx, hostSQL).Scan(&h.libdir, &h.libraryPath, &h.defaults)
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok && slices.Contains(fileErrors, e.Code) {
+		return []Lack{{uses[0].Name, c.Config().Database, "they cannot be checked: " + e.Message}}, nil
+	} else if err != nil {
 		return nil, err
 	}
 	for _, u := range uses {
