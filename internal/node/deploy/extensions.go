@@ -88,7 +88,7 @@ func (d *Deployment) extensionSteps(n *node) (steps []step) {
 		return nil
 	}
 	pgdg := d.PGDG || d.saved.PGDG
-	if pgdg && !(d.PGDG && d.needsPostgres(n)) {
+	if pgdg && (!d.PGDG || !d.needsPostgres(n)) {
 		steps = append(steps, step{addPGDG, n.ssh.AddPGDG})
 	}
 	return append(steps, step{"install " + strings.Join(n.found.lacks, ", "), func(ctx context.Context) error {
