@@ -16,6 +16,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/sqlite"
 )
 
 func newNotifyCmd(env Env) *cobra.Command {
@@ -32,23 +33,28 @@ func newNotifyCmd(env Env) *cobra.Command {
 
 func newNotifyTestCmd(env Env) *cobra.Command {
 	var f finder
-	var file string
+	var file, database string
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "test",
 		Short: "Send a test message from every member",
 		Long: `Have every member's agent send a test message to each receiver in its notify section. The uptime
 service is called only if the cluster is healthy. With --notify, this command sends the message
-itself, and needs no agent.
+itself, and needs no agent. With --sqlite, the "holdfast sqlite" process of that database sends it.
 
 Exit code 2 means that a delivery failed. Exit code 1 means that there was nothing to send.`,
-		Example: "  holdfast notify test\n  holdfast notify test --notify notify.yaml",
+		Example: "  holdfast notify test\n  holdfast notify test --notify notify.yaml\n  holdfast notify test --sqlite app.db",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			var results []notify.Result
-			if file != "" {
+			switch {
+			case file != "":
 				results, err = testNotifyFile(cmd.Context(), file)
-			} else {
+			case database != "":
+				if results, err = sqlite.SendTestNotification(cmd.Context(), database); err != nil {
+					return sqliteError(err)
+				}
+			default:
 				err = f.call(cmd.Context(), env, http.MethodPost, api.PathNotifyTest, struct{}{}, &results)
 			}
 			if err != nil {
@@ -59,8 +65,9 @@ Exit code 2 means that a delivery failed. Exit code 1 means that there was nothi
 	}
 	f.flags(cmd)
 	cmd.Flags().StringVar(&file, "notify", "", notifyFileUsage)
+	cmd.Flags().StringVar(&database, "sqlite", "", "`DB` of a running \"holdfast sqlite\" on this host")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
-	cmd.MarkFlagsMutuallyExclusive("config", "notify")
+	cmd.MarkFlagsMutuallyExclusive("config", "notify", "sqlite")
 	return cmd
 }
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/sqlite"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
@@ -297,7 +299,29 @@ func printSQLiteStatus(w io.Writer, s replica.Status) {
 	if s.Kept > 0 {
 		fmt.Fprintf(w, "Kept files      %d in %s, which may hold lost commits\n", s.Kept, replica.KeptDir)
 	}
+	printSQLiteNotifications(w, s)
 	printSQLiteHosts(w, s)
+}
+
+func printSQLiteNotifications(w io.Writer, s replica.Status) {
+	if len(s.Notifications) == 0 {
+		fmt.Fprintln(w, "Notifications   none: no running host has --notify")
+	}
+	for _, n := range s.Notifications {
+		var channels []string
+		for _, to := range n.Receivers {
+			text := string(to.Channel)
+			if slices.ContainsFunc(n.Failures, func(f notify.Failure) bool { return f.Channel == to.Channel }) {
+				text += " FAILING"
+			}
+			channels = append(channels, text)
+		}
+		line := n.Host + ": " + strings.Join(channels, ", ")
+		if n.PingWithheld != "" && n.Role == replica.RolePrimary {
+			line += "; ping WITHHELD: " + n.PingWithheld
+		}
+		fmt.Fprintln(w, "Notifications  ", termtext.Clean(line))
+	}
 }
 
 func printSQLiteHosts(w io.Writer, s replica.Status) {

@@ -30,8 +30,9 @@ import (
 // sqliteFlags are the flags that the sqlite commands share.
 type sqliteFlags struct {
 	sqlite.Options
-	access    archiveFlags
-	tokenFile string
+	access     archiveFlags
+	tokenFile  string
+	notifyFile string
 }
 
 func (f *sqliteFlags) registerLitestream(cmd *cobra.Command) {
@@ -49,6 +50,7 @@ func (f *sqliteFlags) registerService(cmd *cobra.Command) {
 	flags.DurationVar(&f.FenceAfter, "fence-after", f.FenceAfter, "kill the application when the bucket is unreachable this long, or never if 0; a failover waits as long")
 	flags.DurationVar(&f.StopTimeout, "stop-timeout", sqlite.DefaultStopTimeout, "time that the application gets between SIGTERM and SIGKILL")
 	flags.StringVar(&f.Listen, "listen", "", "`address` for /health, /primary and /metrics, such as 127.0.0.1:7481")
+	flags.StringVar(&f.notifyFile, "notify", "", notifyFileUsage)
 	flags.StringVar(&f.tokenFile, "token-file", "", "`file` with the bearer token for /metrics; required unless --listen is on loopback")
 }
 
@@ -68,6 +70,12 @@ func (f *sqliteFlags) serviceOptions(env Env, path, location string) (o sqlite.O
 	}
 	if err := f.checkPeerAddress(); err != nil {
 		return o, err
+	}
+	if f.Notify, err = loadNotify(f.notifyFile); err != nil {
+		return o, err
+	}
+	if problem := f.Notify.CheckHost(); problem != nil {
+		return o, fmt.Errorf("%s: notify.%s: %w", f.notifyFile, problem.Key, problem)
 	}
 	if f.tokenFile != "" {
 		token, err := os.ReadFile(f.tokenFile)

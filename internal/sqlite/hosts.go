@@ -59,6 +59,16 @@ type hostWatch struct {
 	reports  map[string]replica.Report
 	changed  map[string]time.Time // when each report was last seen to change
 	lastGood time.Time
+	known    bool // the reports have been listed and read
+}
+
+// standbyView is what a primary's notifications need to know about the other hosts.
+type standbyView struct {
+	known     bool
+	sightings []replica.Sighting
+	reasons   map[string]string // why each node would not take over by itself
+	reason    string            // why none would
+	alarming  bool              // that is an alarm, or will be after the grace
 }
 
 func (w *hostWatch) record(reports []replica.Report, now time.Time) {
@@ -73,7 +83,7 @@ func (w *hostWatch) record(reports []replica.Report, now time.Time) {
 		}
 		next[r.Node] = r
 	}
-	w.reports, w.changed = next, changed
+	w.reports, w.changed, w.known = next, changed, true
 }
 
 func (w *hostWatch) sightings(now time.Time) (all []replica.Sighting) {
@@ -96,7 +106,7 @@ func (m *monitor) watchHosts(ctx context.Context) {
 				nodes, listed = slices.DeleteFunc(all, func(node string) bool { return node == m.epoch.Node }), time.Now()
 			}
 		}
-		if reports, err := m.p.replica.Reports(request, nodes); err == nil {
+		if reports, err := m.p.replica.Reports(request, nodes); err == nil && !listed.IsZero() {
 			m.p.hosts.record(reports, time.Now())
 		}
 		cancel()
@@ -106,29 +116,42 @@ func (m *monitor) watchHosts(ctx context.Context) {
 
 // readiness judges the other hosts as `status` does, but raises the alarm only after a grace.
 func (m *monitor) readiness() replica.Readiness {
+	r, _ := m.assessHosts()
+	return r
+}
+
+func (m *monitor) assessHosts() (replica.Readiness, standbyView) {
 	k, w, now := m.p.keeper, &m.p.hosts, time.Now()
 	beat := replica.Heartbeat{FenceAfter: k.Lease.Seconds(), Automatic: m.p.automatic}
 	if m.update(func() { beat.State = m.state }); k.Member != "" {
 		beat.Promises = &replica.Promises{Lease: k.Lease.Seconds(), Roster: k.Roster()}
 	}
-	r := replica.Assess(m.epoch, beat, w.sightings(now))
+	w.mu.Lock()
+	view := standbyView{known: w.known, reasons: map[string]string{}}
+	w.mu.Unlock()
+	view.sightings = w.sightings(now)
+	r := replica.Assess(m.epoch, beat, view.sightings)
+	view.reason, view.alarming = r.Reason, r.Alarm
+	for _, h := range r.Hosts {
+		view.reasons[h.Node] = h.Reason
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if !r.Alarm || w.lastGood.IsZero() {
 		w.lastGood = now
 	}
 	r.Alarm = r.Alarm && now.Sub(w.lastGood) > max(readinessGrace, 5*m.timing.report)
-	return r
+	return r, view
 }
 
 // fullHealth adds to the primary's health what does not go into its heartbeats.
 func (m *monitor) fullHealth() Health {
 	h := m.health()
-	if !m.p.automatic {
+	r, view := m.assessHosts()
+	if h.standbys = view; !m.p.automatic {
 		h.FailoverReason = "only `holdfast sqlite run` watches the standbys: see `holdfast sqlite status`"
 		return h
 	}
-	r := m.readiness()
 	if h.FailoverReady, h.FailoverReason = r.Ready, r.Reason; r.Alarm {
 		h.raise(replica.AlarmFailover, errors.New(r.Reason))
 	}

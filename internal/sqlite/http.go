@@ -20,7 +20,7 @@ import (
 
 var alarmNames = []string{
 	replica.AlarmBucket, replica.AlarmLag, replica.AlarmUnrestorable, replica.AlarmNoPrimary, replica.AlarmStandby, replica.AlarmNoRole,
-	replica.AlarmUnwritable, replica.AlarmFailover, replica.AlarmExclusive, replica.AlarmWAL, replica.AlarmWriteLock,
+	replica.AlarmUnwritable, replica.AlarmFailover, replica.AlarmExclusive, replica.AlarmWAL, replica.AlarmWriteLock, replica.AlarmNotify,
 }
 
 // Health is the body of /health.
@@ -39,6 +39,8 @@ type Health struct {
 
 	ready    bool // a primary's first upload is verified, or a standby's file is complete
 	writable bool
+	primary  string      // the host that a standby follows
+	standbys standbyView // of a primary
 }
 
 func starting() Health { return Health{Role: roleStarting, FailoverReason: "it is starting"} }
@@ -51,14 +53,17 @@ func (h *Health) has(name string) bool {
 	return slices.ContainsFunc(h.Alarms, func(a replica.Alarm) bool { return a.Name == name })
 }
 
-// healthy is about this host, so a missing standby does not count.
+// healthy is about this host, so a missing standby or a dead receiver does not count.
 func (h *Health) healthy() bool {
-	return h.ready && h.WaitingFor == "" && !slices.ContainsFunc(h.Alarms, func(a replica.Alarm) bool { return a.Name != replica.AlarmFailover })
+	return h.ready && h.WaitingFor == "" && !slices.ContainsFunc(h.Alarms, func(a replica.Alarm) bool {
+		return a.Name != replica.AlarmFailover && a.Name != replica.AlarmNotify
+	})
 }
 
 func (n *node) currentHealth() Health {
 	h := (*n.health.Load())()
 	h.Alarms = append([]replica.Alarm{}, h.Alarms...)
+	n.notices.amend(&h)
 	return h
 }
 
@@ -86,6 +91,7 @@ func (n *node) serve(ctx context.Context) (stop func(), err error) {
 		}
 		_ = json.NewEncoder(w).Encode(n.submitPromotion(r, request))
 	})
+	control.HandleFunc("POST "+notifyTestRoute, func(w http.ResponseWriter, r *http.Request) { _ = json.NewEncoder(w).Encode(n.testNotifications(r)) })
 	_ = os.Remove(n.dir.path(controlSocket))
 	stopControl, err := serveHTTP(ctx, "unix", socketPath(n.dir.handle, controlSocket), control)
 	if err != nil {

@@ -108,7 +108,7 @@ func (m *monitor) run(ctx context.Context) {
 	jobs.Go(func() { m.watchClaims(ctx) })
 	jobs.Go(func() { m.watchFitness(ctx) })
 	jobs.Go(func() { m.sendHeartbeats(renewals) })
-	if m.p.automatic {
+	if m.p.automatic || m.p.Notify.Enabled() {
 		jobs.Go(func() { m.watchHosts(ctx) })
 	}
 	if m.p.PeerAddress != "" {

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
@@ -59,8 +60,9 @@ type Options struct {
 	Exec        string        // shell command that runs while this host is the primary
 	Listen      string
 	Token       string // for /metrics
-	Force       bool   // make the local file the newest state
-	Rejoin      bool   // set a superseded primary's file aside and follow
+	Notify      notify.Settings
+	Force       bool // make the local file the newest state
+	Rejoin      bool // set a superseded primary's file aside and follow
 
 	Environ        []string
 	Stdin          io.Reader
@@ -86,6 +88,7 @@ type node struct {
 	health     atomic.Pointer[func() Health] // of the current role
 	promotions chan promotionRequest
 	observer   *failover.Observer
+	notices    *notifications
 	claims     int  // made by this process
 	contacted  bool // the bucket has answered once
 
@@ -171,11 +174,13 @@ func runLocked(ctx context.Context, o Options, role func(*node) error) (err erro
 	}
 	n.observer = failover.NewObserver(n.replica, n.clock, n.identity(), n.FenceAfter)
 	n.reportHealth(starting)
+	n.notices = newNotifications(n)
 	stop, err := n.serve(ctx)
 	if err != nil {
 		return err
 	}
 	defer stop()
+	defer background(ctx, n.notices.run)()
 	if n.follows {
 		defer background(ctx, n.sendReports)()
 		defer background(ctx, n.tidy)()

@@ -52,6 +52,7 @@ func (n *node) answerPromise(body []byte) (promise []byte, status int) {
 	case r.Member != n.identity().Member():
 		return nil, http.StatusConflict
 	}
+	n.notices.heardPrimary()
 	switch n.observer.Promise(r.Epoch, n.fit.Load()) {
 	case failover.Promised:
 		return r.sign(replyPurpose, n.Token), http.StatusOK

@@ -171,6 +171,7 @@ func (s *standby) runPromoted(ctx context.Context, e *replica.Epoch, result Prom
 	defer p.writer.close()
 	return p.run(ctx, tenure{epoch: e, probation: result.probation, ready: sync.OnceFunc(func() {
 		s.Log.Info("promoted", "epoch", e.Number, "lossless", result.Lossless, "replicated_through", result.Through)
+		s.notices.promoted(result)
 		done(result)
 	})})
 }

@@ -44,7 +44,8 @@ type standby struct {
 	current  time.Time // when the file last had everything that the bucket had
 	failure  error
 	upstream []replica.Alarm
-	unfit    error // why it could not be the primary
+	primary  string // the host whose alarms those are
+	unfit    error  // why it could not be the primary
 	assessed time.Time
 
 	uncounted bool   // the primary does not rely on its promises yet
@@ -171,7 +172,7 @@ func (s *standby) health() Health {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	lag := time.Since(s.current)
-	h := Health{Role: roleStandby, Epoch: s.position.Epoch, TXID: s.position.TXID, Lag: lag.Seconds(), ready: s.ready}
+	h := Health{Role: roleStandby, Epoch: s.position.Epoch, TXID: s.position.TXID, Lag: lag.Seconds(), ready: s.ready, primary: s.primary}
 	h.WaitingFor = s.waitingFor()
 	if lag > s.MaxLag && s.claimed == 0 {
 		h.raise(replica.AlarmStandby, fmt.Errorf("not up to date for %s: %w", lag.Round(time.Second), cmp.Or(s.failure, errors.New("still downloading"))))
@@ -233,6 +234,7 @@ func (s *standby) survey(ctx context.Context) error {
 			s.attempts = 0
 		}
 		s.mu.Lock()
+		s.primary = h.Current.Host
 		s.upstream, s.uncounted = replica.PrimaryAlarms(h.Current, beat), uncounted(beat, s.identity().Member())
 		s.mu.Unlock()
 		if s.copy.usable() && h.Current.Number == s.dir.Position.Epoch {

@@ -26,6 +26,7 @@ type fleet struct {
 	diskMB   int                // of a file system for each host; 0 shares the test's
 	command  func(*host) string // replaces the application
 	token    string
+	flags    []string
 }
 
 func (s *site) fleet(files ...string) *fleet {
@@ -83,7 +84,7 @@ func (f *fleet) launch(h *host) *host {
 	if f.promises {
 		args = append(args, "--token-file", f.token, "--peer-address", h.address)
 	}
-	return h.start(args...)
+	return h.start(append(args, f.flags...)...)
 }
 
 // start starts one host as the primary and the others as standbys, and returns them when all are ready.

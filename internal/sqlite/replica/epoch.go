@@ -292,7 +292,7 @@ func (r *Replica) read(ctx context.Context, key string) (data []byte, err error)
 }
 
 type record interface {
-	Epoch | Heartbeat | Report | rosterRecord
+	Epoch | Heartbeat | Report | Notifier | rosterRecord
 }
 
 func readRecord[T record](ctx context.Context, r *Replica, key string) (record T, err error) {

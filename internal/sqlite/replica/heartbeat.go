@@ -50,6 +50,7 @@ const (
 	AlarmExclusive    = "exclusive_locking"
 	AlarmWriteLock    = "write_locked"
 	AlarmWAL          = "wal_growing"
+	AlarmNotify       = "notify_failing"
 )
 
 // Heartbeat is the primary's report on its epoch.

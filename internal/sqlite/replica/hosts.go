@@ -35,6 +35,8 @@ const (
 	RolePrimary  = "primary"
 	RoleStandby  = "standby"
 	RoleStopped  = "stopped"
+
+	roleUnknown = "unknown" // of a silent host in a status
 )
 
 // Report is what a host says about itself. A primary writes it once, and then only heartbeats.
@@ -83,10 +85,12 @@ func (r *Replica) WriteReport(ctx context.Context, report Report) error {
 }
 
 // Nodes lists the nodes that have a report.
-func (r *Replica) Nodes(ctx context.Context) (nodes []string, err error) {
-	objects, err := r.List(ctx, hostsDir, "")
+func (r *Replica) Nodes(ctx context.Context) ([]string, error) { return r.nodesIn(ctx, hostsDir) }
+
+func (r *Replica) nodesIn(ctx context.Context, dir string) (nodes []string, err error) {
+	objects, err := r.List(ctx, dir, "")
 	for _, o := range objects {
-		if node, ok := strings.CutSuffix(strings.TrimPrefix(o.Key, hostsDir), ".json"); ok {
+		if node, ok := strings.CutSuffix(strings.TrimPrefix(o.Key, dir), ".json"); ok {
 			nodes = append(nodes, node)
 		}
 	}
@@ -163,7 +167,7 @@ func Assess(e *Epoch, beat Heartbeat, others []Sighting) (r Readiness) {
 	for _, s := range others {
 		h := Host{Host: s.Host, Node: s.Node, Role: s.Role, Reported: s.Time, Position: s.Position, Lag: s.Lag, Reason: s.blocker(e, beat)}
 		if !s.Fresh && s.Role != RoleStopped || s.Role == RolePrimary {
-			h.Role = "unknown"
+			h.Role = roleUnknown
 		}
 		listed := beat.Promises != nil && slices.Contains(beat.Promises.Roster, s.Member())
 		if h.Promises = s.Fresh && listed; listed && !s.Fresh {

@@ -37,6 +37,8 @@ type Status struct {
 	Hosts          []Host `json:"hosts"`
 	Kept           int    `json:"kept_files"` // of former primaries, under KeptDir
 
+	Notifications []NotifierStatus `json:"notifications,omitempty"` // of the running hosts that have --notify
+
 	Files []FileStatus `json:"files,omitempty"` // of a directory
 }
 
@@ -93,6 +95,9 @@ func (r *Replica) Status(ctx context.Context, verify bool) (Status, error) {
 		s.Lag = max(s.Lag, time.Since(s.Through).Seconds())
 	}
 	s.addHosts(e, beat, alive, others)
+	if err := r.addNotifiers(ctx, &s); err != nil {
+		return s, err
+	}
 	objects, err := r.List(ctx, "", "")
 	for _, o := range objects {
 		if s.Bytes += o.Size; strings.HasPrefix(o.Key, KeptDir) {
@@ -137,7 +142,7 @@ func (s *Status) addHosts(e *Epoch, beat Heartbeat, alive bool, others []Sightin
 	if beat.State == Stopped {
 		primary.Role = RoleStopped
 	} else if !alive {
-		primary.Role, beat.State = "unknown", Stopped
+		primary.Role, beat.State = roleUnknown, Stopped
 	}
 	r := Assess(e, beat, others)
 	if r.Ready && !s.Restorable { // a promotion may still work, but nothing proves it

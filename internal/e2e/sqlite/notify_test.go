@@ -1,0 +1,247 @@
+package sqlite
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
+	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
+	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+const hookSecret = "s3cr3tT0ken"
+
+// receiver is a webhook and an uptime service.
+type receiver struct {
+	*site
+	file       string // for --notify
+	down, slow atomic.Bool
+	pings      atomic.Int64
+
+	mu     sync.Mutex
+	events []string // "STATE KIND"
+}
+
+func (s *site) receiver(more string) *receiver {
+	r := &receiver{site: s, file: filepath.Join(s.TempDir(), "notify.yaml")}
+	server := httptest.NewServer(r)
+	s.Cleanup(server.Close)
+	s.check(os.WriteFile(r.file, fmt.Appendf(nil, "notify:\n  webhook: %s/hook/%s\n  format: json\n  ping: %[1]s/ping/%[2]s\n%s", server.URL, hookSecret, more), 0o600))
+	return r
+}
+
+func (r *receiver) ServeHTTP(w http.ResponseWriter, request *http.Request) {
+	var p notify.Payload
+	switch err := json.NewDecoder(request.Body).Decode(&p); {
+	case r.slow.Load():
+		<-request.Context().Done()
+	case request.URL.Path == "/ping/"+hookSecret:
+		r.pings.Add(1)
+	case r.down.Load() || err != nil:
+		http.Error(w, "cannot serve "+request.URL.Path, http.StatusBadGateway)
+	default:
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		for _, e := range p.Events {
+			r.events = append(r.events, string(e.State)+" "+e.Kind)
+		}
+	}
+}
+
+func (r *receiver) received() []string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.events)
+}
+
+func (r *receiver) hears(event string) {
+	r.Helper()
+	began := time.Now()
+	for !slices.Contains(r.received(), event) {
+		if time.Sleep(50 * time.Millisecond); time.Since(began) > time.Minute {
+			r.Fatalf("no %q in %q", event, r.received())
+		}
+	}
+	r.Logf("%s after %s", event, time.Since(began).Round(time.Second))
+}
+
+// heardOnly gives every host its turn, and then requires exactly these events in any order.
+func (r *receiver) heardOnly(want ...string) {
+	r.Helper()
+	time.Sleep(5 * notify.Interval)
+	if got := r.received(); !slices.Equal(slices.Sorted(slices.Values(got)), slices.Sorted(slices.Values(want))) {
+		r.Fatalf("got %q, want %q", got, want)
+	}
+}
+
+func (r *receiver) pinged() {
+	r.Helper()
+	before := r.pings.Load()
+	for began := time.Now(); r.pings.Load() == before; time.Sleep(50 * time.Millisecond) {
+		if time.Since(began) > time.Minute {
+			r.Fatal("no ping")
+		}
+	}
+}
+
+func (h *host) notifyTest(code int, text string) {
+	h.Helper()
+	cmd := exec.CommandContext(h.Context(), testbin.Build(h), "notify", "test", "--sqlite", h.db)
+	cmd.Env = h.env
+	out, _ := cmd.CombinedOutput()
+	if got := strings.Join(strings.Fields(string(out)), " "); cmd.ProcessState.ExitCode() != code || !strings.Contains(got, text) || strings.Contains(got, hookSecret) {
+		h.Fatalf("exit %d, want %d and %q without the secret:\n%s", cmd.ProcessState.ExitCode(), code, text, out)
+	}
+}
+
+func (h *host) awaitStatus(text string) {
+	h.Helper()
+	h.await("a status with "+text, func() bool {
+		_, out, _ := h.try("status", h.url)
+		return strings.Contains(out, text) && !strings.Contains(out, hookSecret)
+	})
+}
+
+func (f *fleet) notifying(more string) *receiver {
+	r := f.receiver(more)
+	f.flags = []string{"--notify", r.file}
+	return r
+}
+
+func TestNotifications(t *testing.T) {
+	f := onDirectory(t).fleet("app.db")
+	written := filepath.Join(t.TempDir(), "messages")
+	r := f.notifying(fmt.Sprintf("  command: [/usr/bin/tee, -a, %q]\n", written))
+	hosts := f.start(2)
+	a, b := hosts[0], hosts[1]
+	r.down.Store(true)
+	b.notifyTest(2, "webhook FAILED")
+	b.healthy().awaitStatus("ALARM notify_failing")
+	r.down.Store(false)
+	b.notifyTest(0, "webhook delivered")
+	b.notifyTest(0, "ping not sent: only the primary")
+	r.pinged()
+
+	a.stop()
+	r.hears("event primary_changed")
+	b.awaitStatus("ping WITHHELD")
+	b.await("the command", func() bool {
+		text, _ := os.ReadFile(written)
+		return strings.Contains(string(text), "Nothing was lost.")
+	})
+	a.notifyTest(1, "no `holdfast sqlite` process")
+	if stored, _ := exec.CommandContext(t.Context(), "grep", "-rl", hookSecret, f.dir, filepath.Dir(b.db), a.log, b.log).Output(); len(stored) > 0 {
+		t.Errorf("the secret is in %s", stored)
+	}
+}
+
+func TestNotifyOnceForAllHosts(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.Start).fleet("app.db")
+	r := f.notifying("")
+	a := f.start(3)[0]
+	r.pinged()
+	r.heardOnly()
+
+	// Every host sees this alarm.
+	db := a.open("rw")
+	defer func() { _ = db.Close() }()
+	_, err := db.ExecContext(t.Context(), "BEGIN IMMEDIATE")
+	f.check(err)
+	r.hears("firing write_locked")
+	pings := r.pings.Load()
+	r.heardOnly("firing write_locked")
+	if r.pings.Load() != pings {
+		t.Error("a ping was sent while no commit succeeds")
+	}
+	_, err = db.ExecContext(t.Context(), "ROLLBACK")
+	f.check(err)
+	r.hears("resolved write_locked")
+	r.pinged()
+
+	a.kill()
+	r.hears("event primary_changed")
+	r.hears("firing standby_down")
+	f.launch(a)
+	r.hears("resolved standby_down")
+	r.heardOnly("firing write_locked", "resolved write_locked", "event primary_changed", "firing standby_down", "resolved standby_down")
+}
+
+func TestNotifyOfABucketOutageOnce(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	for kind, promises := range map[string]bool{"no_role": false, "bucket_unreachable": true} {
+		t.Run(kind, func(t *testing.T) {
+			f := onS3(t, s3test.Start).fleet("app.db")
+			r := f.notifying("")
+			f.promises = promises
+			f.start(3)
+			r.pinged()
+			f.outage(0, func() {
+				r.hears("firing " + kind)
+				time.Sleep(2 * notify.Interval)
+			})
+			r.hears("resolved " + kind)
+			r.heardOnly("firing "+kind, "resolved "+kind)
+		})
+	}
+}
+
+func TestNotifyWhenThePrimaryIsGone(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := onDirectory(t)
+	r := s.receiver("")
+	a := s.host().insert("a").replicate("--notify", r.file).healthy()
+	for range 2 {
+		s.host().follow("--notify", r.file).healthy()
+	}
+	r.pinged()
+	a.kill()
+	pings := r.pings.Load()
+	r.hears("firing no_primary")
+	if r.heardOnly("firing no_primary"); r.pings.Load() != pings {
+		t.Error("a ping was sent without a primary")
+	}
+	a.replicate("--notify", r.file)
+	r.hears("resolved no_primary")
+	r.heardOnly("firing no_primary", "resolved no_primary")
+}
+
+func TestNotifyToASlowReceiverKeepsTheLease(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onDirectory(t).fleet("app.db")
+	r := f.notifying("  command: [/usr/bin/sleep, '60']\n")
+	r.slow.Store(true)
+	hosts := f.start(2)
+	a := hosts[0]
+	hosts[1].kill()
+	a.notifyTest(2, "command FAILED")
+	a.awaitStatus("webhook FAILING")
+	a.logged("alarm=failover_not_ready")
+	r.slow.Store(false)
+	r.hears("firing failover_not_ready")
+	if strings.Count(a.output(), "application started") != 1 || !a.isPrimary() || r.pings.Load() > 0 {
+		t.Errorf("the application was disturbed, or %d pings were sent without a standby", r.pings.Load())
+	}
+}
+
+func TestNotifyBadInput(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := onDirectory(t)
+	a := s.host().insert("a")
+	a.once(1, "takes a file", "--notify", "http://127.0.0.1:1/hook")
+	a.once(1, "notify.command", "--notify", s.receiver("  command: [/missing]\n").file)
+	a.once(1, "repeat", "--notify", s.receiver("  repeat: 1s\n").file)
+	a.replicate().healthy().notifyTest(1, "it runs without --notify")
+}

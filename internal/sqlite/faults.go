@@ -1,0 +1,275 @@
+package sqlite
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+)
+
+// The kinds of notification that are no alarm.
+const (
+	kindStandbyDown    = "standby_down"
+	kindPrimaryChanged = "primary_changed"
+)
+
+// The sources of faults, besides the nodes.
+const (
+	byPrimary = "(primary)" // its own alarms, which its heartbeats repeat
+	byReports = "(reports)" // its view of the standbys
+	byBucket  = "(bucket)"
+)
+
+const (
+	// roleGrace is how long a host may take in a new role to raise its alarms again, or to see its standbys.
+	roleGrace = 20 * time.Second
+	// startLimit is how long a host may have no role without being told of.
+	startLimit = time.Minute
+	// outageHold is how long a standby leaves it to the primary to tell of a bucket outage.
+	outageHold = time.Minute
+	// contactLimit is the time without an answer after which the bucket counts as down.
+	contactLimit = 8 * time.Second
+)
+
+type advice struct {
+	severity        notify.Severity
+	meaning, action string
+}
+
+var adviceFor = map[string]advice{
+	replica.AlarmBucket: {notify.Critical, "New commits exist only on the primary's disk.",
+		"Check the network, the credentials and the store's status page. Uploads resume by themselves."},
+	replica.AlarmLag: {notify.Critical, "The latest commits exist only on the primary's disk, and a failover would lose them.",
+		"Fix the cause in the message, and check with `holdfast sqlite status`."},
+	replica.AlarmUnrestorable: {notify.Critical, "A restore may fail, so the hosts' files may be the only copies.",
+		"Keep the database files, and run `holdfast sqlite status --verify`. A running primary replaces damaged files in the bucket by itself."},
+	replica.AlarmNoPrimary: {notify.Critical, "The application is down, or its commits are not replicated. The bucket has everything up to the last upload.",
+		"Start the primary's host, or see in `holdfast sqlite status` why no standby takes over. A standby of `follow` needs `holdfast sqlite promote`."},
+	replica.AlarmNoRole: {notify.Critical, "This host neither runs the application nor could take over. If it was the primary, its file may have commits that the bucket lacks.",
+		"Keep its files, and fix the cause in the message. The host keeps trying."},
+	replica.AlarmUnwritable: {notify.Critical, "The application's commits fail, or are not replicated.",
+		"Free disk space, or find what changed the file. `holdfast sqlite run` hands over once a standby is ready."},
+	replica.AlarmWriteLock: {notify.Critical, "Nothing is lost, but no other commit succeeds.",
+		"End the process that the message names, unless it is a migration."},
+	replica.AlarmExclusive: {notify.Critical, "Nothing is lost, but that process cannot use the database.",
+		"Remove locking_mode=EXCLUSIVE from its settings."},
+	replica.AlarmWAL: {notify.Warning, "Nothing is lost. Queries slow down, and the disk may fill.",
+		"End the long read transaction."},
+	replica.AlarmFailover: {notify.Warning, "Nothing is lost. If the primary fails, the application stays down.",
+		"Fix each host's reason in `holdfast sqlite status`."},
+	replica.AlarmStandby: {notify.Warning, "Nothing is lost. This standby's readers see old data, and it cannot take over.",
+		"Fix the cause in the message, and check the primary with `holdfast sqlite status`."},
+	replica.AlarmNotify: {notify.Warning, "This says nothing about it, but alarms may not reach you.",
+		"Fix the receiver, then run `holdfast notify test --sqlite DB` on that host."},
+	kindStandbyDown: {notify.Warning, "Nothing is lost. There is one standby fewer.",
+		"Check the host, and start holdfast there. It rejoins by itself."},
+}
+
+func newFault(kind, host, source, text string) notify.Fault {
+	a := adviceFor[kind]
+	return notify.Fault{Key: kind, Kind: kind, Node: host, Source: source, Text: text, Severity: a.severity, Meaning: a.meaning, Action: a.action}
+}
+
+// hostFault has one key for all that keeps a host from being a standby, so that the host and the primary do not both tell it.
+func hostFault(kind, host, node, text string) notify.Fault {
+	f := newFault(kind, host, node, text)
+	f.Key = "host/" + node
+	return f
+}
+
+func primaryChange(p Promotion, host string) notify.Fault {
+	f := notify.Fault{Key: fmt.Sprint(kindPrimaryChanged, "/", p.Epoch), Kind: kindPrimaryChanged, Node: host, Event: true,
+		Text:     fmt.Sprintf("%s replaced %s as the primary, in epoch %d", host, p.OldHost, p.Epoch),
+		Severity: notify.Info, Meaning: "Nothing was lost.", Action: "If nobody planned this, read the old primary's log."}
+	if !p.Lossless {
+		f.Severity = notify.Critical
+		f.Meaning = "Commits after " + p.Through.UTC().Format("Jan 2 15:04:05 MST") + " may be missing. The old primary's file still has them."
+		f.Action = "Bring the old primary back, and take what you need from its file, which it renames to DB.old-TIME when it rejoins."
+	}
+	if !p.Fenced {
+		f.Action = "Make sure that the old primary's application is stopped. " + f.Action
+	}
+	return f
+}
+
+// peer is another host's record, and how old that is.
+type peer struct {
+	replica.Notifier
+	age time.Duration
+}
+
+// situation is what one host knows when it decides what to tell. Its methods are pure.
+type situation struct {
+	self     replica.Notifier
+	health   Health
+	peers    []peer
+	inRole   time.Duration // in this role and epoch
+	writable time.Duration // without a break
+	noBucket time.Duration // since the bucket last answered
+	asked    bool          // the primary has just asked for a promise
+	maxLag   time.Duration
+}
+
+func (s situation) observation() notify.Observation {
+	o := notify.Observation{Faults: s.faults(), Silent: s.silent(), Unhealthy: s.unhealthy()}
+	for _, p := range s.peers {
+		r := notify.Report{Told: slices.Clone(p.Told)}
+		for i := range r.Told {
+			r.Told[i].Age += p.age
+		}
+		gone := !p.Live(p.age) || p.Role == rolePrimary && s.health.has(replica.AlarmNoPrimary)
+		if !gone {
+			r.Status, r.Active = p.Status, p.Active
+		}
+		// Without the bucket, waiting for a turn would show nothing.
+		if !gone && !s.cutOff() && s.health.Role != rolePrimary && (p.Role == rolePrimary || p.Node < s.self.Node) {
+			o.Before = append(o.Before, r)
+		} else {
+			o.After = append(o.After, r)
+		}
+	}
+	return o
+}
+
+func (s situation) cutOff() bool {
+	return s.noBucket > contactLimit || s.health.Role == rolePrimary && s.health.has(replica.AlarmBucket)
+}
+
+func (s situation) faults() (all []notify.Fault) {
+	h := &s.health
+	for _, a := range h.Alarms {
+		switch own := a.Name == replica.AlarmStandby || a.Name == replica.AlarmNoRole; {
+		case a.Name == replica.AlarmNotify, adviceFor[a.Name].action == "": // or of a later release, whose host tells it
+		case a.Name == replica.AlarmStandby && s.leavesOutageToPrimary():
+		case own:
+			all = append(all, hostFault(a.Name, s.self.Host, s.self.Node, a.Message))
+		case h.Role != rolePrimary && s.cutOff(): // what it read about the primary is old
+		case h.has(replica.AlarmBucket) && (a.Name == replica.AlarmLag || a.Name == replica.AlarmFailover): // these follow from it
+		default:
+			source := map[string]string{replica.AlarmNoPrimary: byBucket, replica.AlarmFailover: byReports}[a.Name]
+			all = append(all, newFault(a.Name, cmp.Or(h.primary, s.self.Host), cmp.Or(source, byPrimary), a.Message))
+		}
+	}
+	if h.Role == roleStarting && len(all) == 0 && s.inRole > startLimit {
+		all = append(all, hostFault(replica.AlarmNoRole, s.self.Host, s.self.Node, fmt.Sprintf("%s has been starting for %s: see its log", s.self.Host, s.inRole.Round(time.Second))))
+	}
+	if s.seesStandbys() && !h.standbys.alarming {
+		for _, host := range h.standbys.sightings {
+			if why := s.trouble(host); why != "" && !s.replaced(host) {
+				all = append(all, hostFault(kindStandbyDown, host.Host, host.Node, host.Host+" cannot take over: "+why))
+			}
+		}
+	}
+	return append(all, s.undelivered()...)
+}
+
+// leavesOutageToPrimary keeps every standby from telling of an outage, in which the hosts cannot
+// share their ledgers. The primary may be gone too, so that lasts only while it is heard, or for a while.
+func (s situation) leavesOutageToPrimary() bool {
+	return s.cutOff() && (s.asked || s.noBucket < outageHold) && slices.ContainsFunc(s.peers, func(p peer) bool {
+		reaches := slices.ContainsFunc(p.Receivers, func(to notify.Receiver) bool { return to.Channel != notify.ByPing && p.Undelivered()[to.Channel] == "" })
+		return p.Role == rolePrimary && reaches && p.Live(p.age-s.noBucket)
+	})
+}
+
+func (s situation) seesStandbys() bool {
+	return s.health.standbys.known && s.inRole > roleGrace && !s.cutOff()
+}
+
+// trouble says why a host could not replace the primary, by itself or after `promote`.
+func (s situation) trouble(host replica.Sighting) string {
+	switch {
+	case host.Automatic || !host.Fresh || host.Role == replica.RoleStopped:
+		return s.health.standbys.reasons[host.Node]
+	case host.Role != roleStandby || host.Epoch != s.health.Epoch || replica.Seconds(host.Lag) > s.maxLag:
+		return "it is not caught up"
+	}
+	return ""
+}
+
+// replaced reports whether a silent host lives on under another node, as a pod without a volume does.
+func (s situation) replaced(host replica.Sighting) bool {
+	last := host.Time
+	if i := slices.IndexFunc(s.peers, func(p peer) bool { return p.Node == host.Node }); i >= 0 {
+		last = later(last, s.peers[i].Time)
+	} else if host.Role == rolePrimary { // a primary reports only once
+		return false
+	}
+	return !host.Fresh && slices.ContainsFunc(append([]peer{{Notifier: s.self}}, s.peers...), func(p peer) bool {
+		return p.Live(p.age) && p.Host == host.Host && p.Node != host.Node && p.Started.After(last)
+	})
+}
+
+func (s situation) undelivered() (all []notify.Fault) {
+	for _, p := range append([]peer{{Notifier: s.self}}, s.peers...) {
+		for channel, text := range p.Undelivered() {
+			f := newFault(replica.AlarmNotify, p.Host, p.Node, text)
+			f.Key, f.Except = f.Key+"/"+string(channel), channel
+			if p.Live(p.age) && !slices.ContainsFunc(all, func(other notify.Fault) bool { return other.Key == f.Key }) {
+				all = append(all, f)
+			}
+		}
+	}
+	return all
+}
+
+// silent lists the sources whose faults this host cannot show to be gone.
+func (s situation) silent() (sources []string) {
+	h := &s.health
+	blind := s.cutOff() || !h.ready
+	if blind {
+		sources = append(sources, byBucket)
+	}
+	if blind || h.has(replica.AlarmNoPrimary) || s.inRole < roleGrace {
+		sources = append(sources, byPrimary)
+	}
+	if !s.seesStandbys() || h.standbys.alarming {
+		sources = append(sources, byReports)
+	}
+	if h.Role != rolePrimary && blind {
+		sources = append(sources, s.self.Node)
+	}
+	for _, p := range s.peers {
+		if !p.Live(p.age) || p.Role == roleStarting || s.cutOff() {
+			sources = append(sources, p.Node)
+		}
+	}
+	for _, host := range h.standbys.sightings {
+		if s.trouble(host) != "" {
+			sources = append(sources, host.Node)
+		}
+	}
+	return sources
+}
+
+// unhealthy says why the uptime service must not be called. Only the primary has the proof.
+func (s situation) unhealthy() string {
+	h := &s.health
+	if h.Role != rolePrimary {
+		return "only the primary calls it"
+	}
+	for _, a := range h.Alarms {
+		if a.Name != replica.AlarmWAL && a.Name != replica.AlarmNotify {
+			return a.Name + ": " + a.Message
+		}
+	}
+	hosts := h.standbys.sightings
+	switch {
+	case !h.writable:
+		return "the primary accepts no writes"
+	case !h.ready:
+		return "the first snapshot is not verified yet"
+	case s.writable < notify.Interval: // an application that crashes at each start is not healthy
+		return "the primary has only just started"
+	case !h.standbys.known:
+		return "the standbys' reports have not been read yet"
+	case slices.ContainsFunc(hosts, func(host replica.Sighting) bool { return host.Automatic }):
+		return h.standbys.reason
+	case len(hosts) > 0 && !slices.ContainsFunc(hosts, func(host replica.Sighting) bool { return s.trouble(host) == "" }):
+		return "no standby could be promoted (" + hosts[0].Host + ": " + s.trouble(hosts[0]) + ")"
+	}
+	return ""
+}

@@ -1,0 +1,121 @@
+package sqlite
+
+import (
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+)
+
+func settled(role string) situation {
+	return situation{self: replica.Notifier{Host: "b", Node: "b"}, inRole: time.Hour, writable: time.Hour, maxLag: time.Minute,
+		health: Health{Role: role, Epoch: 1, ready: true, writable: role == rolePrimary, standbys: standbyView{known: role == rolePrimary}}}
+}
+
+func notifyingPeer(node, role string, age time.Duration) peer {
+	p := peer{replica.Notifier{Host: node, Node: node, Role: role}, age}
+	p.Receivers = []notify.Receiver{{Channel: notify.ByWebhook}}
+	return p
+}
+
+func raised(name string) func(*situation) {
+	return func(s *situation) { s.health.raise(name, errors.New("cause")) }
+}
+
+func withStandby(automatic, fresh bool, lag float64) func(*situation) {
+	return func(s *situation) {
+		all := []replica.Sighting{{Fresh: fresh, Report: replica.Report{Host: "c", Node: "c", Role: roleStandby, Automatic: automatic, Lag: lag, Position: replica.Position{Epoch: 1}}}}
+		r := replica.Assess(&replica.Epoch{Number: 1}, replica.Heartbeat{State: replica.Running, FenceAfter: 5, Automatic: true}, all)
+		s.health.standbys = standbyView{true, all, map[string]string{"c": r.Hosts[0].Reason}, r.Reason, r.Alarm}
+	}
+}
+
+func TestPingNeedsProof(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(*situation)
+		ping   bool
+	}{
+		"one host":             {func(*situation) {}, true},
+		"a ready standby":      {withStandby(true, true, 0), true},
+		"a silent standby":     {withStandby(true, false, 0), false},
+		"a follower":           {withStandby(false, true, 0), true},
+		"a silent follower":    {withStandby(false, false, 0), false},
+		"a lagging follower":   {withStandby(false, true, 100), false},
+		"unknown standbys":     {func(s *situation) { s.health.standbys.known = false }, false},
+		"a standby itself":     {func(s *situation) { s.health.Role = roleStandby }, false},
+		"no writes":            {func(s *situation) { s.health.writable = false }, false},
+		"no verified snapshot": {func(s *situation) { s.health.ready = false }, false},
+		"a crash loop":         {func(s *situation) { s.writable = time.Second }, false},
+	} {
+		s := settled(rolePrimary)
+		if c.change(&s); (s.unhealthy() == "") != c.ping {
+			t.Errorf("%s: %q", name, s.unhealthy())
+		}
+	}
+}
+
+func TestEveryAlarmIsTold(t *testing.T) {
+	for _, name := range slices.DeleteFunc(slices.Clone(alarmNames), func(name string) bool { return name == replica.AlarmNotify }) {
+		s := settled(rolePrimary)
+		raised(name)(&s)
+		o := s.observation()
+		if len(o.Faults) != 1 || o.Faults[0].Kind != name || o.Faults[0].Meaning == "" || (o.Unhealthy == "") != (name == replica.AlarmWAL) {
+			t.Errorf("%s: %+v", name, o)
+		}
+	}
+}
+
+func TestStandbyLeavesAnOutageToThePrimaryForAWhile(t *testing.T) {
+	for name, c := range map[string]struct {
+		noBucket, age time.Duration
+		asked, told   bool
+	}{
+		"the bucket answers":             {0, 0, false, true},
+		"an outage":                      {30 * time.Second, 40 * time.Second, false, false},
+		"a long one":                     {time.Hour, time.Hour, false, true},
+		"in which the primary is heard":  {time.Hour, time.Hour, true, false},
+		"the primary was gone before it": {30 * time.Second, time.Hour, false, true},
+	} {
+		s := settled(roleStandby)
+		raised(replica.AlarmStandby)(&s)
+		s.noBucket, s.asked, s.peers = c.noBucket, c.asked, []peer{notifyingPeer("a", rolePrimary, c.age)}
+		if faults := s.faults(); (len(faults) > 0) != c.told {
+			t.Errorf("%s: %+v", name, faults)
+		}
+	}
+}
+
+func TestDeadHostsHaveNoTurnAndEndNoFault(t *testing.T) {
+	s := settled(roleStandby)
+	s.peers = []peer{notifyingPeer("z", rolePrimary, 0), notifyingPeer("a", roleStandby, time.Hour), notifyingPeer("c", roleStandby, 0)}
+	if o := s.observation(); len(o.Before) != 1 || !slices.Equal(o.Silent, []string{byReports, "a"}) {
+		t.Errorf("with a primary: %+v", o)
+	}
+	cut := s
+	if cut.noBucket = time.Minute; len(cut.observation().Before) != 0 {
+		t.Error("a host without the bucket waits for its turn")
+	}
+	raised(replica.AlarmNoPrimary)(&s)
+	if o := s.observation(); len(o.Before) != 0 || !slices.Contains(o.Silent, byPrimary) {
+		t.Errorf("without one: %+v", o)
+	}
+}
+
+func TestReplacedPodIsNoLostStandby(t *testing.T) {
+	s := settled(rolePrimary)
+	withStandby(false, false, 0)(&s)
+	if faults := s.faults(); len(faults) != 1 || faults[0].Kind != kindStandbyDown {
+		t.Errorf("lost: %+v", faults)
+	}
+	s.peers = []peer{{Notifier: replica.Notifier{Host: "c", Node: "new", Role: roleStandby, Started: time.Now()}}}
+	if faults := s.faults(); len(faults) != 0 {
+		t.Errorf("replaced: %+v", faults)
+	}
+	s.peers = append(s.peers, peer{replica.Notifier{Host: "c", Node: "c", Time: time.Now().Add(time.Minute)}, time.Hour})
+	if faults := s.faults(); len(faults) != 1 {
+		t.Errorf("lost after another of that name had started: %+v", faults)
+	}
+}

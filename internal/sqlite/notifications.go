@@ -1,0 +1,276 @@
+package sqlite
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+const (
+	notifyTestRoute = "/notify-test"
+	ledgerFile      = "notifications.json"
+
+	ledgerPoll  = 500 * time.Millisecond
+	idleRead    = 4 * time.Second // of the other hosts' records
+	activeRead  = 2 * time.Second // while this host sees a fault
+	idleListing = time.Minute
+	eventKept   = 3 * notify.Interval
+)
+
+// notifications connect the notifier to a host, and share its ledger with the others through the
+// bucket. They only read the host's health, so no receiver can delay its work. nil means no --notify.
+type notifications struct {
+	*node
+	notifier *notify.Notifier
+	started  time.Time
+	failure  atomic.Pointer[string] // the text of the alarm, or ""
+
+	mu            sync.Mutex
+	others        map[string]heardPeer
+	contact       time.Time // when the bucket last answered
+	asked         time.Time // for a promise
+	role          string    // with its epoch
+	roleSince     time.Time
+	writableSince time.Time
+	event         notify.Fault
+	eventAt       time.Time
+}
+
+// heardPeer is a record, and when it was written by this host's clock.
+type heardPeer struct {
+	replica.Notifier
+	written time.Time
+}
+
+func newNotifications(n *node) *notifications {
+	if !n.Notify.Enabled() {
+		return nil
+	}
+	now := time.Now()
+	s := &notifications{node: n, started: now, contact: now, roleSince: now}
+	_, location, _ := strings.Cut(n.replica.URL(), "://")
+	parts := strings.Split(strings.Trim(location, "/"), "/")
+	s.notifier = notify.New(notify.Options{
+		Subject: strings.Join(parts[max(len(parts)-2, 0):], "/"), Host: n.dir.owner.Host, File: n.dir.path(ledgerFile),
+		Observe: s.observe, OnFailure: func(text string) { s.failure.Store(&text) }, Log: n.Log,
+	}, n.Notify)
+	return s
+}
+
+func (s *notifications) update(change func()) {
+	if s != nil {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		change()
+	}
+}
+
+func (s *notifications) run(ctx context.Context) {
+	if s == nil {
+		return
+	}
+	var jobs sync.WaitGroup
+	jobs.Go(func() { s.notifier.Run(ctx) })
+	jobs.Go(func() { s.publish(ctx) })
+	jobs.Go(func() { s.readOthers(ctx) })
+	jobs.Go(func() { every(ctx, ledgerPoll, func() { s.situation() }) })
+	jobs.Wait()
+}
+
+func (s *notifications) promoted(p Promotion) {
+	s.update(func() { s.event, s.eventAt = primaryChange(p, s.dir.owner.Host), time.Now() })
+}
+
+func (s *notifications) heardPrimary() { s.update(func() { s.asked = time.Now() }) }
+
+// amend adds the alarm about this host's own deliveries.
+func (s *notifications) amend(h *Health) {
+	if s == nil {
+		return
+	}
+	if text := *s.failure.Load(); text != "" {
+		h.raise(replica.AlarmNotify, errors.New(strings.Replace(text, "notify test`", "notify test --sqlite DB`", 1)))
+	}
+}
+
+func (s *notifications) record(role string) replica.Notifier {
+	return replica.Notifier{Time: time.Now().UTC(), Started: s.started.UTC(), Host: s.dir.owner.Host, Node: s.dir.owner.Node, Role: role, Report: s.notifier.Report()}
+}
+
+// situation also notes changes of the role, so it is called more often than faults are observed.
+func (s *notifications) situation() situation {
+	h, now := s.currentHealth(), time.Now()
+	current := situation{self: s.record(h.Role), health: h, maxLag: s.MaxLag}
+	s.update(func() {
+		if role := fmt.Sprint(h.Role, h.Epoch); role != s.role {
+			s.role, s.roleSince = role, now
+		}
+		if s.writableSince = cmp.Or(s.writableSince, now); !h.writable {
+			s.writableSince = now
+		}
+		current.inRole, current.writable, current.noBucket, current.asked = now.Sub(s.roleSince), now.Sub(s.writableSince), now.Sub(s.contact), now.Sub(s.asked) < s.FenceAfter
+		for _, node := range slices.Sorted(maps.Keys(s.others)) {
+			current.peers = append(current.peers, peer{s.others[node].Notifier, now.Sub(s.others[node].written)})
+		}
+	})
+	return current
+}
+
+func (s *notifications) observe(context.Context) notify.Observation {
+	o := s.situation().observation()
+	s.update(func() {
+		if time.Since(s.eventAt) < eventKept {
+			o.Faults = append(o.Faults, s.event)
+		}
+	})
+	return o
+}
+
+// gist is what the other hosts and status must learn at once. Ages and texts change all the time.
+func gist(n replica.Notifier) string {
+	parts := slices.Concat(n.Active, []string{n.Role, fmt.Sprint(n.PingWithheld == "", n.Dropped)})
+	for _, r := range n.Told {
+		parts = append(parts, r.ID+r.Fault.Key+string(r.To.Channel))
+	}
+	for _, f := range n.Failures {
+		parts = append(parts, fmt.Sprint(f.Channel, f.Serious()))
+	}
+	slices.Sort(parts)
+	return strings.Join(parts, "\n")
+}
+
+// publish writes this host's record after each change, and regularly as a sign of life.
+func (s *notifications) publish(ctx context.Context) {
+	var last replica.Notifier
+	write := func(ctx context.Context, r replica.Notifier, limit time.Duration) error {
+		ctx, cancel := context.WithTimeout(ctx, limit)
+		defer cancel()
+		return s.replica.WriteNotifier(ctx, r)
+	}
+	for pause := ledgerPoll; wait.Sleep(ctx, pause); {
+		r := s.situation()
+		r.self.PingWithheld = ""
+		if s.Notify.Ping != "" { // the notifier's own answer is up to an observation old
+			r.self.PingWithheld = r.unhealthy()
+		}
+		if pause = ledgerPoll; !s.joined.Load() || gist(r.self) == gist(last) && time.Since(last.Time) < last.Period() {
+			continue
+		}
+		if write(ctx, r.self, requestTimeout) == nil {
+			last = r.self
+		} else {
+			pause = activeRead
+		}
+	}
+	if last.Role != "" {
+		_ = write(context.WithoutCancel(ctx), s.record(replica.RoleStopped), time.Second) // without it, the record only ages
+	}
+}
+
+// readOthers keeps the other hosts' records. Listings cost more than reads, so a host that sees no fault seldom lists.
+func (s *notifications) readOthers(ctx context.Context) {
+	var listed, read time.Time
+	for ; ctx.Err() == nil; wait.Sleep(ctx, ledgerPoll) {
+		now := s.situation()
+		active := len(now.health.Alarms) > 0 || len(now.self.Active) > 0
+		if time.Since(read) < activeRead || !active && time.Since(read) < idleRead {
+			continue
+		}
+		read = time.Now()
+		list := time.Since(listed) > idleListing || (active || now.inRole < roleGrace) && time.Since(listed) > notify.Interval
+		if s.readRecords(ctx, now.peers, list) == nil && list {
+			listed = read
+		}
+	}
+}
+
+// readRecords reads every record after a listing, and otherwise those of the hosts that ran lately.
+func (s *notifications) readRecords(ctx context.Context, known []peer, list bool) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, contactLimit)
+	defer cancel()
+	var nodes []string
+	for _, p := range known {
+		if p.age < time.Hour {
+			nodes = append(nodes, p.Node)
+		}
+	}
+	if list {
+		if nodes, err = s.replica.NotifierNodes(ctx); err != nil {
+			return err
+		}
+	}
+	records, err := s.replica.Notifiers(ctx, slices.DeleteFunc(nodes, func(node string) bool { return node == s.dir.owner.Node }))
+	if err != nil {
+		return err
+	}
+	s.update(func() { s.absorb(records, list, time.Now()) })
+	for _, r := range records {
+		if time.Since(r.Time) > replica.NotifierExpiry && s.joined.Load() {
+			_ = s.replica.DeleteNotifier(ctx, r.Node) // the next listing tries again
+		}
+	}
+	return nil
+}
+
+// absorb trusts another host's clock only for the first record that it reads. The caller holds s.mu.
+func (s *notifications) absorb(records []replica.Notifier, complete bool, now time.Time) {
+	before := s.others
+	if s.others = maps.Clone(before); complete || before == nil {
+		s.others = map[string]heardPeer{}
+	}
+	for _, r := range records {
+		switch old, known := before[r.Node]; {
+		case known && old.Time.Equal(r.Time):
+			s.others[r.Node] = old
+		case known && now.Sub(s.contact) < contactLimit:
+			s.others[r.Node] = heardPeer{r, now}
+		default:
+			s.others[r.Node] = heardPeer{r, now.Add(-max(now.Sub(r.Time), 0))}
+		}
+	}
+	s.contact = now
+}
+
+func (n *node) testNotifications(r *http.Request) []notify.Result {
+	if n.notices == nil {
+		return []notify.Result{{Host: n.dir.owner.Host, Skipped: "it runs without --notify"}}
+	}
+	return n.notices.notifier.Test(r.Context())
+}
+
+// SendTestNotification has the process that manages path send a test message to each of its receivers.
+func SendTestNotification(ctx context.Context, path string) (results []notify.Result, err error) {
+	resolved, err := resolvePath(path)
+	if err != nil {
+		return nil, err
+	}
+	dir, err := os.Open(resolved + stateSuffix)
+	if err == nil {
+		defer dir.Close()
+		err = postJSON(ctx, socketPath(dir, controlSocket), notifyTestRoute, struct{}{}, &results)
+	}
+	switch {
+	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
+		return nil, invalid("no `holdfast sqlite` process manages %s: start it, or test a file with --notify", path)
+	case errors.Is(err, fs.ErrPermission):
+		return nil, invalid("%w: run as the user of `holdfast sqlite`", err)
+	case err != nil:
+		return nil, fmt.Errorf("the process that manages %s gave no result, and may need an upgrade: %w", path, err)
+	}
+	return results, nil
+}
