@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"encoding/pem"
 	"fmt"
+	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
@@ -15,6 +16,7 @@ import (
 	"os/exec"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -76,13 +78,23 @@ func BenchmarkBackupRestore(b *testing.B) {
 	}
 }
 
+// benchDownloaded counts the bytes that were requested from the S3 server.
+var benchDownloaded atomic.Int64
+
 // benchServer starts the database and the S3 server.
 func benchServer(b *testing.B) (p *server, gateway *s3test.Server, newArchive func() archive.Options, rows string) {
 	megabytes, err := strconv.Atoi(cmp.Or(os.Getenv("HOLDFAST_BENCH_MB"), "100"))
 	check(b, err)
 	s, gateway := newSiteWith(b, os.Getenv("HOLDFAST_PG_BINDIR"), b.TempDir()), s3test.Start(b)
 	backend, _ := url.Parse(gateway.Endpoint)
-	front := httptest.NewTLSServer(httputil.NewSingleHostReverseProxy(backend)) // pgBackRest requires TLS
+	proxy := httputil.NewSingleHostReverseProxy(backend)
+	proxy.ModifyResponse = func(r *http.Response) error {
+		if r.Request.Method == http.MethodGet {
+			benchDownloaded.Add(max(r.ContentLength, 0))
+		}
+		return nil
+	}
+	front := httptest.NewTLSServer(proxy) // pgBackRest requires TLS
 	b.Cleanup(front.Close)
 	ca, data := s.newPath(), s.newPath()
 	check(b, os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: front.Certificate().Raw}), 0o644))

@@ -82,6 +82,7 @@ func TestIncrementalBackups(t *testing.T) {
 	s := newSite(t)
 	c := writeChain(s)
 	s.sub("restore", c.testRestore)
+	s.sub("delta", c.testDelta)
 	s.sub("lost objects", c.testLostObjects)
 	s.sub("flipped bits", c.testFlippedBits)
 	s.sub("copy", c.testCopy)

@@ -6,6 +6,7 @@ import (
 	"crypto/hmac"
 	"crypto/rand"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -27,6 +28,13 @@ type hashesInfo struct {
 	KeyID  string `json:"key_id,omitempty"`
 	// Recipients identifies the age recipients. A chain has one set of them.
 	Recipients string `json:"recipients,omitempty"`
+	Parts      []Part `json:"parts,omitempty"`
+}
+
+// Part says that the next so many entries of a backup's hashes are in one of its tars or page lists.
+type Part struct {
+	Key     string `json:"key"`
+	Entries int    `json:"entries"`
 }
 
 // HashKey is the key of a chain's page hashes, and empty unless the archive is encrypted. A writer
@@ -62,14 +70,18 @@ func (a *Archive) recipientsID() string {
 }
 
 // PutHashes stores the stream that write produces as the hashes of backup id. It returns the object's size.
-func (a *Archive) PutHashes(ctx context.Context, id string, key HashKey, write func(io.Writer) error) (int64, error) {
+func (a *Archive) PutHashes(ctx context.Context, id string, key HashKey, write func(io.Writer) ([]Part, error)) (int64, error) {
 	_, extras := backupDirs(id)
-	f, err := a.putStream(ctx, extras+hashesName, 1, write)
+	var parts []Part
+	f, err := a.putStream(ctx, extras+hashesName, 1, func(w io.Writer) (err error) {
+		parts, err = write(w)
+		return err
+	})
 	if err == nil && len(key) > 0 && !isIncremental(id) {
 		_, err = a.putCompressed(ctx, extras+hashKeyName, key)
 	}
 	if err == nil {
-		err = putJSON(ctx, a, extras+hashesInfoName, hashesInfo{f, key.id(), a.recipientsID()})
+		err = putJSON(ctx, a, extras+hashesInfoName, hashesInfo{f, key.id(), a.recipientsID(), parts})
 	}
 	return f.Size, err
 }
@@ -101,4 +113,56 @@ func (a *Archive) ReadHashes(ctx context.Context, b Backup, secret []byte, table
 		}
 	}
 	return key, table.Check()
+}
+
+// ErrNoHashes means that a backup's page hashes are missing or damaged. The backup may be intact.
+var ErrNoHashes = errors.New("it has no usable page hashes")
+
+func orNoHashes(err error) error {
+	if IsDamage(err) || errors.Is(err, pagelist.ErrInvalid) {
+		return fmt.Errorf("%w (%s)", ErrNoHashes, err.Error()) // not wrapped: it is no damage to the backup
+	}
+	return err
+}
+
+func (a *Archive) readHashesInfo(ctx context.Context, id string) (hashesInfo, error) {
+	_, extras := backupDirs(id)
+	info, err := getJSON[hashesInfo](ctx, a, extras+hashesInfoName)
+	if IsDamage(err) || err == nil && len(info.Parts) == 0 {
+		err = ErrNoHashes
+	}
+	return info, err
+}
+
+// ReadHashKey returns the key of the page hashes of b. An encrypted archive needs the private key.
+func (a *Archive) ReadHashKey(ctx context.Context, b Backup) (key HashKey, err error) {
+	info, err := a.readHashesInfo(ctx, b.ID)
+	if err != nil || info.KeyID == "" {
+		return nil, err
+	}
+	if key, err = a.readDocument(ctx, File{Key: extrasDir + b.Full().ID + hashKeyName}); err == nil && key.id() != info.KeyID {
+		err = ErrNoHashes
+	}
+	return key, orNoHashes(err)
+}
+
+// WalkHashes visits each entry of one backup with the hashes of the pages that it stores, and the
+// key of the object that has them. What visit saw is trustworthy only if WalkHashes returns nil.
+func (a *Archive) WalkHashes(ctx context.Context, b Backup, visit func(object string, e pagelist.Entry, hashes pagelist.Source) error) error {
+	info, err := a.readHashesInfo(ctx, b.ID)
+	if err != nil {
+		return err
+	}
+	return orNoHashes(a.Read(ctx, info.Hashes, func(r io.Reader) error {
+		return pagelist.Read(r, pagelist.Hashes, func(e pagelist.Entry, hashes pagelist.Source) error {
+			for len(info.Parts) > 0 && info.Parts[0].Entries <= 0 {
+				info.Parts = info.Parts[1:]
+			}
+			if len(info.Parts) == 0 || !slices.ContainsFunc(b.Files, func(f File) bool { return f.Key == info.Parts[0].Key }) {
+				return ErrNoHashes
+			}
+			info.Parts[0].Entries--
+			return visit(info.Parts[0].Key, e, hashes)
+		})
+	}))
 }

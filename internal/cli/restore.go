@@ -18,6 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/text/shellword"
+	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
 // recoveryFlags are the flags of every command that recovers a backup.
@@ -119,7 +120,8 @@ func newRestoreCmd(env Env) *cobra.Command {
 The result is a recovered, stopped data directory that pg_ctl starts.
 
 The command needs read access to the archive and PostgreSQL of the same major version.
-It needs no running cluster and changes none. If it fails, it removes what it wrote.`,
+It needs no running cluster and changes none. If it fails, it removes what it wrote.
+With --delta, it overwrites a stopped data directory of that cluster; after a failure, run it again.`,
 		Example: `  holdfast restore --from s3://backups/pg/shop --to /srv/restored
   holdfast restore --from file:///backups/shop --to /srv/restored --to-time "10 minutes ago"`,
 		Args: wantArgs(0, 0),
@@ -147,6 +149,7 @@ It needs no running cluster and changes none. If it fails, it removes what it wr
 	recovery.register(cmd, env)
 	recovery.registerTarget(cmd)
 	cmd.Flags().StringVar(&recovery.options.Dir, "to", "", "new or empty data `directory`")
+	cmd.Flags().BoolVar(&recovery.options.Delta, "delta", false, "reuse an existing data directory, writing only what differs")
 	recovery.options.Tablespaces = pairsFlag(cmd, "tablespace", "where a tablespace goes, as `NAME=DIR`; repeatable (default: beside the data directory)")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
@@ -154,6 +157,9 @@ It needs no running cluster and changes none. If it fails, it removes what it wr
 
 func printRestored(w io.Writer, r restore.Result, root bool) {
 	fmt.Fprintf(w, "Restored %s from backup %s.\nLast commit: %s (LSN %s, new timeline %d)\n", r.Dir, r.Backup, lastCommitText(r), r.EndLSN, r.Timeline)
+	if d := r.Delta; d != nil {
+		fmt.Fprintf(w, "Wrote %s of the backup's %s, and downloaded %s.\n", units.Bytes(d.Written), units.Bytes(d.Size), units.Bytes(d.Downloaded))
+	}
 	for _, t := range r.Tablespaces {
 		fmt.Fprintf(w, "Tablespace %s is in %s.\n", t.Name, t.Location)
 	}

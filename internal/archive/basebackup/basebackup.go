@@ -118,6 +118,8 @@ type job struct {
 	hashKey archive.HashKey
 	hasher  *pagelist.Hasher
 	hashes  *pagelist.Writer
+	parts   []archive.Part
+	entries int // of the object that is being uploaded
 	page    [pagelist.PageSize]byte
 }
 
@@ -132,17 +134,17 @@ func (j *job) run(ctx context.Context) (err error) {
 		return err
 	}
 	j.estimate = estimate
-	size, err := j.archive.PutHashes(ctx, b.ID, j.hashKey, func(w io.Writer) error {
+	size, err := j.archive.PutHashes(ctx, b.ID, j.hashKey, func(w io.Writer) ([]archive.Part, error) {
 		j.hasher, j.hashes = pagelist.NewHasher(j.hashKey), pagelist.NewWriter(w, pagelist.Hashes)
 		for _, t := range spaces {
 			if t.OID != 0 {
 				b.Tablespaces = append(b.Tablespaces, t)
 			}
 			if err := j.uploadTablespace(ctx, t.OID); err != nil {
-				return err
+				return nil, err
 			}
 		}
-		return j.hashes.Close()
+		return j.parts, j.hashes.Close()
 	})
 	if b.StoredSize += size; err != nil {
 		return err
@@ -173,6 +175,7 @@ func (j *job) run(ctx context.Context) (err error) {
 func (j *job) upload(ctx context.Context, name string, write func(io.Writer) error) error {
 	f, err := j.archive.PutBackupFile(ctx, j.backup.ID, name, j.Jobs, write)
 	j.backup.Files = append(j.backup.Files, f)
+	j.parts, j.entries = append(j.parts, archive.Part{Key: f.Key, Entries: j.entries}), 0
 	j.backup.StoredSize += f.Size
 	return err
 }

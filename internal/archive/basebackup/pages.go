@@ -46,10 +46,10 @@ func (j *job) chooseParent(ctx context.Context) error {
 
 // readEntry reads a tar entry, and passes the pages that this backup stores to store.
 func (j *job) readEntry(e pagelist.Entry, contents io.Reader, store func(n int64, page []byte) error) error {
-	if e.Dir {
+	j.hashes.Begin(e)
+	if j.entries++; e.Dir {
 		return nil
 	}
-	j.hashes.Begin(e)
 	unchanged := func([]byte) (bool, error) { return false, nil }
 	if j.parent != nil {
 		unchanged = j.parent.Compare(e.Path)

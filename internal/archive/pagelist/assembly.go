@@ -65,6 +65,16 @@ func (f *File) Complete() bool {
 	return f.missing == 0
 }
 
+// Keep marks page n as written.
+func (f *File) Keep(n int64) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.have[n/64]&(1<<(n%64)) == 0 {
+		f.have[n/64] |= 1 << (n % 64)
+		f.missing--
+	}
+}
+
 // Fill writes those pages that the file still lacks, each at its place in w. It joins neighbours
 // in buf, which must hold a page, and tells wrote of each write.
 func (f *File) Fill(w io.WriterAt, k Kind, next Source, buf []byte, wrote func(bytes int)) error {

@@ -31,6 +31,8 @@ type Kind string
 const (
 	Contents Kind = "holdfast-pages-1\n"
 	Hashes   Kind = "holdfast-page-hashes-1\n"
+	// Changes has up to a page's length for each page, after that length. It is never stored.
+	Changes Kind = "holdfast-page-changes-1\n"
 )
 
 // width is the length of the data for a whole page.
@@ -46,7 +48,7 @@ func (k Kind) length(e Entry, n int64) int {
 	if k == Hashes {
 		return HashSize
 	}
-	return int(min(PageSize, e.Size-n*PageSize))
+	return e.PageLength(n)
 }
 
 // Path names a file in a backup.
@@ -65,16 +67,20 @@ type Entry struct {
 // Pages counts the pages of e, of which the last may be short.
 func (e Entry) Pages() int64 { return (e.Size + PageSize - 1) / PageSize }
 
+// PageLength is the length of page n.
+func (e Entry) PageLength(n int64) int { return int(min(PageSize, e.Size-n*PageSize)) }
+
 // Writer writes a stream. Close reports any error.
 type Writer struct {
 	w      *bufio.Writer
+	kind   Kind
 	inFile bool
 	next   int64 // the page after the last one written
 }
 
 // NewWriter begins a stream.
 func NewWriter(w io.Writer, k Kind) *Writer {
-	out := &Writer{w: bufio.NewWriterSize(w, 64<<10)}
+	out := &Writer{w: bufio.NewWriterSize(w, 64<<10), kind: k}
 	_, _ = out.w.WriteString(string(k))
 	return out
 }
@@ -108,10 +114,15 @@ func (w *Writer) Begin(e Entry) {
 // Page adds page n of the last entry. Pages must be in ascending order.
 func (w *Writer) Page(n int64, data []byte) error {
 	w.number(n - w.next + 1)
-	w.next = n + 1
+	if w.next = n + 1; w.kind == Changes {
+		w.number(int64(len(data)))
+	}
 	_, err := w.w.Write(data)
 	return err
 }
+
+// Flush passes on what is buffered.
+func (w *Writer) Flush() error { return w.w.Flush() }
 
 // Close ends the stream.
 func (w *Writer) Close() error {
@@ -212,7 +223,11 @@ func (r *reader) page() (int64, []byte, error) {
 		return 0, nil, cmp.Or(r.err, io.EOF)
 	}
 	r.next += step
-	data := r.bytes(r.kind.length(r.entry, r.next-1))
+	length := r.kind.length(r.entry, r.next-1)
+	if r.kind == Changes {
+		length = int(r.number(int64(length)))
+	}
+	data := r.bytes(length)
 	return r.next - 1, data, r.err
 }
 

@@ -7,6 +7,7 @@ import (
 	"io"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 
 	"pgregory.net/rapid"
@@ -138,6 +139,23 @@ func TestVersion1(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
+}
+
+func FuzzReadChanges(f *testing.F) {
+	f.Add("f\x00\x01a\x05\x01\x02ab\x00e")
+	f.Fuzz(func(t *testing.T, stream string) {
+		err := Read(strings.NewReader(string(Changes)+stream), Changes, func(e Entry, changes Source) error {
+			for n, data, err := changes(); err == nil; n, data, err = changes() {
+				if n >= e.Pages() || len(data) > e.PageLength(n) {
+					t.Errorf("%d bytes for page %d of %+v", len(data), n, e)
+				}
+			}
+			return nil
+		})
+		if err != nil && !errors.Is(err, ErrInvalid) {
+			t.Error(err)
+		}
+	})
 }
 
 func FuzzRead(f *testing.F) {

@@ -58,6 +58,9 @@ func (t *Table) Close() error { return t.spool.Close() }
 func (t *Table) Add(stream io.Reader) error {
 	t.streams++
 	return Read(stream, Hashes, func(e Entry, pages Source) (err error) {
+		if e.Dir {
+			return nil
+		}
 		f := t.files.File(e.Path)
 		if t.streams == 1 {
 			f, err = t.files.Add(e)
@@ -72,19 +75,28 @@ func (t *Table) Add(stream io.Reader) error {
 // Check fails unless the table has the hash of every page.
 func (t *Table) Check() error { return t.files.Check() }
 
-// Compare returns a function that takes the hashes of a file's pages in order, and reports for
-// each whether the table has the same. It is valid until the next call.
-func (t *Table) Compare(p Path) func(hash []byte) (bool, error) {
+// Hashes returns a function that gives the hashes of a file's pages in order, and then nil. It is
+// valid until the next call.
+func (t *Table) Hashes(p Path) func() ([]byte, error) {
 	var first, left int64
 	if f := t.files.File(p); f != nil {
 		first, left = f.First, f.Pages()
 	}
 	t.reader.Reset(io.NewSectionReader(t.spool, first*HashSize, left*HashSize))
-	return func(hash []byte) (bool, error) {
+	return func() ([]byte, error) {
 		if left--; left < 0 {
-			return false, nil
+			return nil, nil
 		}
 		_, err := io.ReadFull(t.reader, t.buf[:HashSize])
-		return err == nil && bytes.Equal(hash, t.buf[:HashSize]), err
+		return t.buf[:HashSize], err
+	}
+}
+
+// Compare is Hashes with a function that reports whether the next page has this hash.
+func (t *Table) Compare(p Path) func(hash []byte) (bool, error) {
+	next := t.Hashes(p)
+	return func(hash []byte) (bool, error) {
+		stored, err := next()
+		return err == nil && stored != nil && bytes.Equal(hash, stored), err
 	}
 }

@@ -14,12 +14,15 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/pagelist"
+	"github.com/holdfast-db/holdfast/internal/archive/repair"
 )
 
-// extractChain puts an incremental backup together, from it back to its full backup. It writes each
+// applyChain puts an incremental backup together, from it back to its full backup. It writes each
 // page once and creates no file that the backup lacks, so it needs no more space than the result.
-func (j *job) extractChain(ctx context.Context) error {
-	files, wrote := &pagelist.Assembly{}, j.extractionProgress()
+//
+// If needed is set, files are already defined, and only the objects that it accepts are read.
+func (j *job) applyChain(ctx context.Context, files *pagelist.Assembly, needed func(archive.File) bool, total int64) error {
+	wrote := j.extractionProgress(total)
 	for i, b := range j.backup.Chain() {
 		g, ctx := errgroup.WithContext(ctx)
 		g.SetLimit(j.jobs())
@@ -28,8 +31,12 @@ func (j *job) extractChain(ctx context.Context) error {
 			if !f.IsPages() && (!isTar || j.dirs[oid] == nil) { // a dropped tablespace is not needed
 				continue
 			}
+			if needed != nil && !needed(f) {
+				continue
+			}
+			j.downloaded.Add(f.Size)
 			g.Go(func() error {
-				a := assembler{dirs: j.dirs, files: files, newest: i == 0, buf: make([]byte, 512<<10), wrote: wrote}
+				a := assembler{dirs: j.dirs, repair: j.repair, files: files, newest: i == 0 && needed == nil, buf: make([]byte, 512<<10), wrote: wrote}
 				err := j.archive.Read(ctx, f, func(r io.Reader) error {
 					if isTar {
 						return a.readTar(oid, r)
@@ -55,6 +62,7 @@ func (j *job) extractChain(ctx context.Context) error {
 // assembler applies one object of a chain.
 type assembler struct {
 	dirs   map[uint32]*destination
+	repair *repair.Dir // nil unless dirs have files already
 	files  *pagelist.Assembly
 	newest bool // the object defines files
 	buf    []byte
@@ -89,6 +97,10 @@ func (a assembler) entry(e pagelist.Entry, pages pagelist.Source) error {
 	if e.Dir || file == nil || file.Complete() {
 		return nil
 	}
+	if a.repair != nil {
+		out := a.repair.Open(e.Path)
+		return cmp.Or(file.Fill(out, pagelist.Contents, pages, a.buf, a.wrote), out.Close())
+	}
 	out := &lazyFile{root: a.dirs[e.Tablespace].Root, name: e.Name}
 	return cmp.Or(file.Fill(out, pagelist.Contents, pages, a.buf, a.wrote), out.Close())
 }
@@ -98,8 +110,14 @@ func (a assembler) create(e pagelist.Entry) error {
 	switch {
 	case d == nil:
 		return fmt.Errorf("%w: backup.info does not list tablespace %d", pagelist.ErrInvalid, e.Tablespace)
-	case e.Name == lostFound:
+	case e.Name == lostFound, a.repair != nil && a.repair.Ignores(e.Path):
 		return nil
+	case a.repair != nil:
+		_, err := a.repair.Place(e)
+		if err == nil && !e.Dir {
+			_, err = a.files.Add(e)
+		}
+		return err
 	case e.Dir:
 		return d.MkdirAll(e.Name, 0o700)
 	}
@@ -116,7 +134,7 @@ func (a assembler) create(e pagelist.Entry) error {
 	if err != nil {
 		return err
 	}
-	reserve(f, e.Size)
+	repair.Reserve(f, e.Size)
 	return f.Close()
 }
 

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast-db/holdfast/internal/archive/repair"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
@@ -25,8 +26,7 @@ var (
 )
 
 const (
-	// workDir is in each destination while a restore runs. Creating it is the
-	// lock against a second restore.
+	// workDir is in each destination from the start of a restore until its success.
 	workDir   = "holdfast-restore"
 	lostFound = "lost+found"
 )
@@ -36,6 +36,8 @@ type destination struct {
 	*os.Root
 	created []string // it and its parents, innermost first
 	before  fs.FileInfo
+	lock    *os.File // against a second restore
+	resumed bool     // an earlier restore left its workDir
 }
 
 func checkEmpty(dir string) error {
@@ -47,8 +49,8 @@ func checkEmpty(dir string) error {
 		return nil
 	case errors.Is(err, syscall.ENOTDIR):
 		return fmt.Errorf("%w: %s is not a directory", ErrInvalid, dir)
-	case slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() == workDir }):
-		return fmt.Errorf("%s %w: a restore is running there or was killed; if it was killed, delete the directory's contents", dir, ErrNotEmpty)
+	case slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() == workDir || e.Name() == repair.HeldDir }):
+		return fmt.Errorf("%s %w: a restore is running there or was killed; if it was killed, continue with `holdfast restore --delta`, or delete the directory's contents", dir, ErrNotEmpty)
 	case slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() != lostFound }):
 		return fmt.Errorf("%s %w: choose a new or empty directory", dir, ErrNotEmpty)
 	}
@@ -66,9 +68,14 @@ func checkSpace(dir string, need int64) error {
 	return nil
 }
 
-// claimDir takes an empty directory for a tablespace, or for OID 0 the data.
+// claimDir takes a directory for a tablespace, or for OID 0 the data. It must be empty, unless a
+// delta restore may reuse it.
 func (j *job) claimDir(ctx context.Context, oid uint32, dir string) (err error) {
-	if err := checkEmpty(dir); err != nil {
+	if j.Delta && oid != 0 && isWithin(dir, j.Dir) {
+		return fmt.Errorf("%w: with --delta, %s cannot be inside the data directory", ErrInvalid, dir)
+	}
+	reuse := j.Delta && (oid == 0 || j.mayReuse(oid, dir))
+	if err := checkEmpty(dir); err != nil && !reuse {
 		return err
 	}
 	d := &destination{}
@@ -89,8 +96,8 @@ func (j *job) claimDir(ctx context.Context, oid uint32, dir string) (err error) 
 		d.Root, err = os.OpenRoot(dir)
 	}
 	if err == nil {
-		if err = d.Mkdir(workDir, 0o700); err != nil {
-			err = cmp.Or(checkEmpty(dir), fmt.Errorf("write to %s: %w", dir, err), d.Close())
+		if err = d.take(reuse); err != nil {
+			_ = d.Close()
 		}
 	}
 	if err != nil {
@@ -105,6 +112,37 @@ func (j *job) claimDir(ctx context.Context, oid uint32, dir string) (err error) 
 		return cmp.Or(ctx.Err(), fmt.Errorf("%w: user %s cannot reach %s: choose a directory whose parents that user may enter", ErrInvalid, j.install.User, dir))
 	}
 	return nil
+}
+
+// take locks the directory and makes the work directory.
+func (d *destination) take(reuse bool) (err error) {
+	if d.lock, err = d.Open("."); err != nil {
+		return err
+	}
+	if errors.Is(unix.Flock(int(d.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB), unix.EWOULDBLOCK) {
+		return fmt.Errorf("%s %w: another restore is running there", d.Name(), ErrNotEmpty)
+	}
+	if d.resumed = reuse && exists(d.Name(), workDir); d.resumed {
+		if err := d.RemoveAll(workDir); err != nil {
+			return err
+		}
+	}
+	if err := d.Mkdir(workDir, 0o700); err != nil {
+		return cmp.Or(checkEmpty(d.Name()), fmt.Errorf("write to %s: %w", d.Name(), err))
+	}
+	return nil
+}
+
+// Close releases the directory.
+func (d *destination) Close() error {
+	_ = d.lock.Close()
+	return d.Root.Close()
+}
+
+func (d *destination) restoreOwner() {
+	if st, ok := d.before.Sys().(*syscall.Stat_t); ok {
+		_ = cmp.Or(d.Chmod(".", d.before.Mode()), d.Lchown(".", int(st.Uid), int(st.Gid))) // fails only where the change did
+	}
 }
 
 func (d *destination) removeCreated() {
@@ -148,6 +186,9 @@ func (j *job) commit(ctx context.Context) error {
 			return err
 		}
 	}
+	if j.Delta {
+		return repair.Unblock(j.data)
+	}
 	return nil
 }
 
@@ -169,9 +210,7 @@ func (j *job) rollBack() (err error) {
 				err = errors.Join(err, d.RemoveAll(e.Name()))
 			}
 		}
-		if st, ok := d.before.Sys().(*syscall.Stat_t); ok {
-			_ = cmp.Or(d.Chmod(".", d.before.Mode()), d.Lchown(".", int(st.Uid), int(st.Gid))) // fails only where the change did
-		}
+		d.restoreOwner()
 	}
 	for range 2 { // one may have created another's parent
 		for _, d := range j.dirs {

@@ -18,10 +18,12 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/pagelist"
+	"github.com/holdfast-db/holdfast/internal/archive/repair"
 )
 
-// extract unpacks the base backup into its destinations.
-func (j *job) extract(ctx context.Context) error {
+// extractNew unpacks the base backup into empty destinations.
+func (j *job) extractNew(ctx context.Context) error {
 	if err := j.claimDir(ctx, 0, j.Dir); err != nil {
 		return err
 	}
@@ -30,16 +32,31 @@ func (j *job) extract(ctx context.Context) error {
 	if err == nil && len(j.dirs) == 1 { // tablespaces may be on other disks
 		err = checkSpace(j.Dir, j.backup.Size+3*int64(j.backup.SegmentSize))
 	}
-	if err == nil && j.backup.Incremental() {
-		err = j.extractChain(ctx)
-	} else if err == nil {
-		err = j.extractTars(ctx)
+	if err != nil {
+		return err
 	}
+	return j.extractAll(ctx)
+}
+
+func (j *job) extractAll(ctx context.Context) error {
+	if j.backup.Incremental() {
+		return j.applyChain(ctx, &pagelist.Assembly{}, nil, j.backup.Size)
+	}
+	return j.extractTars(ctx)
+}
+
+// extract puts the base backup into its destinations.
+func (j *job) extract(ctx context.Context) error {
+	fill, hasControl := j.extractNew, func() bool { return exists(j.Dir, "global/pg_control") }
+	if j.Delta {
+		fill, hasControl = j.extractDelta, func() bool { return j.repair.Has(pagelist.Path{Name: "global/pg_control"}) }
+	}
+	err := fill(ctx)
 	if err != nil {
 		return err
 	}
 	// It is the last file of a backup, which is all that reveals a lost last tar of barman's.
-	if _, err := j.data.Stat("global/pg_control"); err != nil {
+	if !hasControl() {
 		return &archive.DamageError{Key: path.Dir(j.backup.Files[0].Key), Reason: "incomplete: no tar contains global/pg_control"}
 	}
 	err = cmp.Or(j.data.MkdirAll("pg_wal/archive_status", 0o700), j.data.MkdirAll("pg_tblspc", 0o700))
@@ -60,15 +77,15 @@ func largestFirst(files []archive.File) []archive.File {
 }
 
 // extractionProgress returns a function that reports each write.
-func (j *job) extractionProgress() func(bytes int) {
+func (j *job) extractionProgress(total int64) func(bytes int) {
 	var done atomic.Int64
-	return func(n int) { j.Progress.Report("extracting the backup", done.Add(int64(n)), j.backup.Size) }
+	return func(n int) { j.Progress.Report("extracting the backup", min(done.Add(int64(n)), total), total) }
 }
 
 func (j *job) extractTars(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(j.jobs())
-	wrote := j.extractionProgress()
+	wrote := j.extractionProgress(j.backup.Size)
 	for _, f := range largestFirst(j.backup.Files) {
 		oid, ok := f.Tar()
 		if !ok {
@@ -78,7 +95,8 @@ func (j *job) extractTars(ctx context.Context) error {
 			if j.dirs[oid] == nil {
 				return archive.Corrupt(f.Key, errors.New("backup.info does not list its tablespace"))
 			}
-			u := unpacker{root: j.dirs[oid].Root, key: f.Key, buf: make([]byte, 512<<10), wrote: wrote}
+			u := unpacker{root: j.dirs[oid].Root, oid: oid, repair: j.repair, key: f.Key, buf: make([]byte, 512<<10), wrote: wrote}
+			j.downloaded.Add(f.Size)
 			return j.archive.Read(ctx, f, u.unpack)
 		})
 	}
@@ -87,10 +105,12 @@ func (j *job) extractTars(ctx context.Context) error {
 
 // unpacker extracts one tar. It never writes outside root.
 type unpacker struct {
-	root  *os.Root
-	key   string
-	buf   []byte
-	wrote func(n int)
+	root   *os.Root
+	oid    uint32
+	repair *repair.Dir // nil unless root has files already
+	key    string
+	buf    []byte
+	wrote  func(n int)
 }
 
 func (u unpacker) unpack(r io.Reader) error {
@@ -124,6 +144,10 @@ func (u unpacker) entry(h *tar.Header, contents io.Reader) error {
 		return u.corrupt(fmt.Errorf("entry %q points outside the target directory", h.Name))
 	case name == lostFound:
 		return nil
+	case u.repair != nil && (h.Typeflag == tar.TypeDir || h.Typeflag == tar.TypeReg):
+		return u.repairEntry(pagelist.Entry{Path: pagelist.Path{Tablespace: u.oid, Name: name}, Dir: h.Typeflag == tar.TypeDir, Size: h.Size}, contents)
+	case u.repair != nil && link:
+		return u.repair.PlaceLink(pagelist.Path{Tablespace: u.oid, Name: name}, h.Linkname)
 	case h.Typeflag == tar.TypeDir:
 		return u.root.MkdirAll(name, 0o700)
 	case link:
@@ -141,7 +165,18 @@ func (u unpacker) entry(h *tar.Header, contents io.Reader) error {
 	return cmp.Or(u.copy(f, contents, h.Size), f.Close())
 }
 
-func (u unpacker) copy(f *os.File, contents io.Reader, size int64) error {
+func (u unpacker) repairEntry(e pagelist.Entry, contents io.Reader) error {
+	if u.repair.Ignores(e.Path) {
+		return nil
+	}
+	if _, err := u.repair.Place(e); err != nil || e.Dir {
+		return err
+	}
+	f := u.repair.Open(e.Path)
+	return cmp.Or(u.copy(io.NewOffsetWriter(f, 0), contents, e.Size), f.Close())
+}
+
+func (u unpacker) copy(f io.Writer, contents io.Reader, size int64) error {
 	for size > 0 {
 		n, err := io.ReadFull(contents, u.buf[:min(size, int64(len(u.buf)))])
 		if err != nil {

@@ -24,8 +24,11 @@ func (j *job) recover(ctx context.Context) error {
 		return err
 	}
 	configured, err := j.configure(ctx)
+	if err = cmp.Or(err, j.writeFile("recovery.signal", nil)); err == nil && j.Delta {
+		err = j.allowReplay(ctx)
+	}
 	limits, limitsErr := wal.ReadLimits(j.Dir)
-	if err := cmp.Or(err, limitsErr, j.writeFile("recovery.signal", nil)); err != nil {
+	if err := cmp.Or(err, limitsErr); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -52,7 +55,10 @@ func (j *job) recover(ctx context.Context) error {
 	case err != nil:
 		return fmt.Errorf("%w: %w", ErrRecovery, err)
 	}
-	if err := j.checkEnd(feed); err != nil {
+	if err = j.checkEnd(feed); err == nil && j.Delta {
+		err = j.endReplay()
+	}
+	if err != nil {
 		return err
 	}
 	for _, oid := range feed.tablespaces {

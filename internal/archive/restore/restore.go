@@ -10,10 +10,12 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/repair"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
@@ -22,7 +24,8 @@ import (
 
 // Options configures a restore. Only Dir is required.
 type Options struct {
-	Dir      string // missing or empty
+	Dir      string // missing or empty, unless Delta is set
+	Delta    bool   // repair a stopped data directory of the same cluster in place; only for Run
 	Target   Target
 	Backup   string        // ID; default: the newest that precedes the target
 	Timeline xlog.Timeline // default: the latest
@@ -55,13 +58,15 @@ type Result struct {
 	OSUser      string               `json:"os_user"`
 	Notes       []string             `json:"notes,omitempty"`    // changes that the user should know of
 	Warnings    []string             `json:"warnings,omitempty"` // reasons to doubt the data
+	Delta       *DeltaResult         `json:"delta,omitempty"`    // if an existing directory was repaired
 }
 
 // Run restores to o.Target. It leaves a recovered, cleanly stopped and flushed
 // primary, on a timeline that the archive does not use, with archiving and
 // replication settings removed. A cluster can adopt that directory.
 //
-// Run only reads the archive. After an error the target is as it was before.
+// Run only reads the archive. After an error the target is as it was before, or
+// with o.Delta does not start.
 func Run(ctx context.Context, a *archive.Archive, o Options) (Result, error) {
 	return execute(ctx, a, o, (*job).recover)
 }
@@ -75,7 +80,11 @@ func Seed(ctx context.Context, a *archive.Archive, o Options) (Result, error) {
 }
 
 func execute(ctx context.Context, a *archive.Archive, o Options, finish func(*job, context.Context) error) (Result, error) {
-	if err := cmp.Or(checkSettings(o.Settings), checkEmpty(o.Dir)); err != nil {
+	unusable := checkEmpty(o.Dir)
+	if o.Delta = o.Delta && errors.Is(unusable, ErrNotEmpty); o.Delta {
+		unusable = nil
+	}
+	if err := cmp.Or(checkSettings(o.Settings), unusable); err != nil {
 		return Result{}, err
 	}
 	ctx = o.Progress.WaitOutOutages(ctx, o.Wait)
@@ -101,7 +110,9 @@ func execute(ctx context.Context, a *archive.Archive, o Options, finish func(*jo
 	if errors.Is(err, syscall.ENOSPC) {
 		err = fmt.Errorf("the disk of %s is full: free some space or choose another directory (%w)", j.Dir, err)
 	}
-	if err != nil {
+	if err != nil && j.Delta {
+		return Result{}, j.abandonDelta(err)
+	} else if err != nil {
 		return Result{}, errors.Join(err, j.rollBack())
 	}
 	return j.result, nil
@@ -141,6 +152,11 @@ type job struct {
 	result Result
 
 	hasUnlogged bool
+	downloaded  atomic.Int64 // of the backup
+
+	// Set by a delta restore.
+	repair  *repair.Dir
+	changed bool // the former contents are gone
 }
 
 func newJob(ctx context.Context, a *archive.Archive, c *archive.Catalog, o Options) (j *job, err error) {
@@ -205,10 +221,13 @@ func (j *job) fillWAL(ctx context.Context) error {
 	return cmp.Or(err, j.removeSourceState(), j.restoreConfigFiles(ctx), j.writeFile("standby.signal", nil))
 }
 
+// incarnationName is in the data directory of a cluster member.
+const incarnationName = "holdfast.incarnation"
+
 // removeSourceState removes what describes the server that was backed up. Its
 // tablespace_map would make PostgreSQL link to the original directories.
 func (j *job) removeSourceState() (err error) {
-	for _, name := range []string{"holdfast.incarnation", "tablespace_map", "standby.signal", "recovery.signal", "postmaster.pid", "postmaster.opts"} {
+	for _, name := range []string{incarnationName, "tablespace_map", "standby.signal", "recovery.signal", "postmaster.pid", "postmaster.opts"} {
 		err = cmp.Or(err, j.data.RemoveAll(name))
 	}
 	return err

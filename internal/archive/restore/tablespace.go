@@ -56,6 +56,12 @@ func (j *job) moveOut(ctx context.Context, oid uint32) error {
 	if err := j.claimDir(ctx, oid, t.Location); err != nil {
 		return fmt.Errorf("tablespace %d: %w", oid, err)
 	}
+	left, _ := fs.Glob(j.dirs[oid].FS(), "PG_*") // by an interrupted delta restore
+	for _, name := range left {
+		if err := j.dirs[oid].RemoveAll(name); err != nil {
+			return err
+		}
+	}
 	// mv also works across file systems.
 	if _, err := localpg.Output(j.install.Command(ctx, j.Dir, "/bin/sh", "-c", `mv -- "$0"/* "$1"`, link, t.Location)); err != nil {
 		return fmt.Errorf("move tablespace %d: %w", oid, err)

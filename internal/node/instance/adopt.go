@@ -126,6 +126,9 @@ func (en *env) checkAdopt(ctx context.Context, dir string) error {
 		return fmt.Errorf("%s has no postgresql.conf, so its settings (on Debian in /etc/postgresql) would be lost: copy postgresql.conf and its includes there "+
 			"or create an empty file, put the pg_hba.conf rules in postgres.hba, and run systemctl mask postgresql", dir)
 	}
+	if exists(filepath.Join(dir, "holdfast-restore")) {
+		return fmt.Errorf("a restore into %s has not finished: continue it with `holdfast restore --delta`", dir)
+	}
 	for _, name := range []string{"standby.signal", "recovery.signal", "backup_label"} {
 		if exists(filepath.Join(dir, name)) {
 			return fmt.Errorf("%s is a standby or an unrecovered backup (%s exists): adopt the primary's directory; the other nodes clone it", dir, name)

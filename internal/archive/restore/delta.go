@@ -1,0 +1,332 @@
+package restore
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/pagelist"
+	"github.com/holdfast-db/holdfast/internal/archive/repair"
+)
+
+// A delta restore repairs an existing data directory. It compares the pages with the backup's page
+// hashes, and downloads only the objects that have a differing one. Without hashes it downloads
+// everything, and still writes only what differs.
+
+// DeltaResult says how much work a delta restore did, without the WAL.
+type DeltaResult struct {
+	Size       int64 `json:"backup_bytes"`
+	Written    int64 `json:"written_bytes"`
+	Downloaded int64 `json:"downloaded_bytes"`
+}
+
+// extractDelta leaves the directory equal to the backup, and blocked.
+func (j *job) extractDelta(ctx context.Context) (err error) {
+	if err := j.claimExisting(ctx); err != nil {
+		return err
+	}
+	roots := map[uint32]*os.Root{}
+	for oid, d := range j.dirs {
+		roots[oid] = d.Root
+	}
+	j.changed = true
+	if err := cmp.Or(repair.Block(j.data), j.releaseLinks()); err != nil {
+		return err
+	}
+	if j.repair, err = repair.Begin(ctx, roots, workDir); err != nil {
+		return err
+	}
+	j.result.Delta = &DeltaResult{Size: j.backup.Size}
+	c := &comparison{job: j, missing: &pagelist.Assembly{}, needed: map[string]bool{}}
+	switch err = c.run(ctx); {
+	case err == nil:
+		err = j.applyChain(ctx, c.missing, func(f archive.File) bool { return c.needed[f.Key] }, j.backup.Size-c.matched.Load())
+	case !errors.Is(err, archive.ErrNoHashes):
+	default:
+		j.note("The whole backup was downloaded: %v.", err)
+		if j.repair, err = repair.Begin(ctx, roots, workDir); err == nil { // forget what the hashes listed
+			err = j.extractAll(ctx)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	j.result.Delta.Written, j.result.Delta.Downloaded = j.repair.Written(), j.downloaded.Load()
+	return j.repair.Prune(ctx)
+}
+
+// comparison finds the pages that differ from the backup's hashes.
+type comparison struct {
+	*job
+	listed  pagelist.Assembly  // has the pages whose newest hash has been read
+	missing *pagelist.Assembly // has those that match
+	key     archive.HashKey
+	group   *errgroup.Group
+
+	compared, matched atomic.Int64
+	mu                sync.Mutex
+	needed            map[string]bool // by key, the objects that have a page that differs
+}
+
+func (c *comparison) run(ctx context.Context) (err error) {
+	if c.key, err = c.archive.ReadHashKey(ctx, c.backup); err != nil {
+		return err
+	}
+	c.group = &errgroup.Group{}
+	c.group.SetLimit(c.jobs())
+	for i, b := range c.backup.Chain() {
+		err = c.archive.WalkHashes(ctx, b, func(object string, e pagelist.Entry, hashes pagelist.Source) error {
+			if i == 0 {
+				if err := c.define(e); err != nil {
+					return err
+				}
+			}
+			if f := c.listed.File(e.Path); f != nil && !e.Dir {
+				return f.Fill(hashWriter{c, object, f.Entry}, pagelist.Hashes, hashes, make([]byte, 512*pagelist.HashSize), func(int) {})
+			}
+			return nil
+		})
+		if err != nil {
+			break
+		}
+	}
+	if err = cmp.Or(c.group.Wait(), err); err != nil {
+		return err
+	}
+	if err := c.listed.Check(); err != nil {
+		return fmt.Errorf("%w: %w", archive.ErrNoHashes, err)
+	}
+	return c.repair.Prune(ctx) // first, to make room
+}
+
+func (c *comparison) define(e pagelist.Entry) error {
+	if c.repair.Ignores(e.Path) {
+		return nil
+	}
+	if _, err := c.repair.Place(e); err != nil || e.Dir {
+		return err
+	}
+	_, listedErr := c.listed.Add(e)
+	_, err := c.missing.Add(e)
+	return cmp.Or(listedErr, err)
+}
+
+// hashWriter takes runs of a file's hashes, and compares the pages in the background.
+type hashWriter struct {
+	*comparison
+	object string
+	entry  pagelist.Entry
+}
+
+func (w hashWriter) WriteAt(hashes []byte, offset int64) (int, error) {
+	hashes = bytes.Clone(hashes)
+	w.group.Go(func() error {
+		file, hasher, n := w.repair.Open(w.entry.Path), pagelist.NewHasher(w.key), offset/pagelist.HashSize
+		state, differs, done := w.missing.File(w.entry.Path), false, int64(0)
+		for hash := range slices.Chunk(hashes, pagelist.HashSize) {
+			length := w.entry.PageLength(n)
+			if page := file.Page(n, length); page != nil && bytes.Equal(hasher.Hash(page), hash) {
+				state.Keep(n)
+				w.matched.Add(int64(length))
+			} else {
+				differs = true
+			}
+			n, done = n+1, done+int64(length)
+		}
+		w.Progress.Report("comparing the files with the backup", w.compared.Add(done), w.backup.Size)
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.needed[w.object] = w.needed[w.object] || differs
+		return file.Close()
+	})
+	return len(hashes), nil
+}
+
+// claimExisting checks that the directory may be overwritten, and takes it and the tablespaces.
+func (j *job) claimExisting(ctx context.Context) error {
+	if err := j.checkOverwritable(); err != nil {
+		return err
+	}
+	for _, b := range j.backup.Chain() { // a missing key must not cost the user the directory
+		if i := slices.IndexFunc(b.Files, isData); i >= 0 {
+			if err := j.archive.Read(ctx, b.Files[i], func(io.Reader) error { return errOpened }); !errors.Is(err, errOpened) {
+				return err
+			}
+		}
+	}
+	if err := j.claimDir(ctx, 0, j.Dir); err != nil {
+		return err
+	}
+	j.data = j.dirs[0].Root
+	if err := j.claimTablespaces(ctx); err != nil || len(j.dirs) > 1 {
+		return err
+	}
+	need := j.backup.Size + 3*int64(j.backup.SegmentSize)
+	err := j.dirs[0].walk(func(_ string, e fs.DirEntry) error {
+		if info, err := e.Info(); err == nil {
+			need -= info.Size()
+		}
+		return nil
+	})
+	return cmp.Or(err, checkSpace(j.Dir, need))
+}
+
+var errOpened = errors.New("the object opens")
+
+func isData(f archive.File) bool {
+	_, isTar := f.Tar()
+	return isTar || f.IsPages()
+}
+
+func exists(path ...string) bool {
+	_, err := os.Lstat(filepath.Join(path...))
+	return err == nil
+}
+
+// checkOverwritable accepts only a stopped data directory of the archive's cluster, or what a restore left.
+func (j *job) checkOverwritable() error {
+	refuse := func(format string, args ...any) error {
+		return fmt.Errorf("%s %w, and --delta cannot overwrite it: %s", j.Dir, ErrNotEmpty, fmt.Sprintf(format, args...))
+	}
+	lock, _ := os.ReadFile(filepath.Join(j.Dir, "postmaster.pid"))
+	first, _, _ := strings.Cut(string(lock), "\n")
+	pid, _ := strconv.Atoi(strings.TrimPrefix(first, "-")) // negative in single-user mode
+	version, system := repair.Identify(j.Dir)
+	resumed := exists(j.Dir, repair.HeldDir) || exists(j.Dir, workDir) && !exists(j.Dir, "global", "pg_control")
+	switch {
+	case len(lock) > 0 && (pid <= 0 || !errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) || !exists(j.Dir, workDir)):
+		return refuse("PostgreSQL may be running there. Stop it, or delete postmaster.pid if you are sure that it has crashed")
+	case version == "" && !resumed:
+		return refuse("it is not a data directory")
+	case system != 0 && system != j.backup.SystemID:
+		return refuse("it belongs to another cluster (system identifier %d, and the backup has %d)", system, j.backup.SystemID)
+	case version != strconv.Itoa(j.backup.Major()) && !resumed:
+		return refuse("it is of PostgreSQL %s, and the backup of %d", version, j.backup.Major())
+	case exists(j.Dir, incarnationName) && !resumed && !exists(j.Dir, workDir):
+		return refuse("it belongs to a cluster member, and may have commits that the archive lacks. Use `holdfast reinit`. "+
+			"To give up the member and those commits, stop its agent and delete %s", incarnationName)
+	case isWithin(strings.TrimPrefix(j.archive.URL(), "file://"), j.Dir):
+		return refuse("the archive is inside it")
+	}
+	return nil
+}
+
+// isWithin reports whether path is dir or below it. Both may have symbolic links, or be missing.
+func isWithin(path, dir string) bool {
+	want, err := os.Stat(dir)
+	if real, linkErr := filepath.EvalSymlinks(path); linkErr == nil {
+		path = real
+	}
+	for ; err == nil && filepath.IsAbs(path) && path != "/"; path = filepath.Dir(path) {
+		if have, err := os.Stat(path); err == nil && os.SameFile(want, have) {
+			return true
+		}
+	}
+	return false
+}
+
+// mayReuse reports whether a directory that is not empty is this data directory's tablespace. The
+// links alone never choose where a restore writes: a copied data directory has the original's.
+func (j *job) mayReuse(oid uint32, dir string) bool {
+	link, linkErr := os.Stat(filepath.Join(j.Dir, tablespaceLink(oid)))
+	info, err := os.Stat(dir)
+	interrupted := exists(dir, workDir) && (exists(j.Dir, repair.HeldDir) || !exists(j.Dir, tablespaceLink(oid)))
+	entries, _ := os.ReadDir(dir)
+	return (err == nil && linkErr == nil && os.SameFile(link, info) || interrupted) && !slices.ContainsFunc(entries, func(e fs.DirEntry) bool {
+		return e.Name() != workDir && e.Name() != lostFound && !strings.HasPrefix(e.Name(), fmt.Sprintf("PG_%d_", j.backup.Major()))
+	})
+}
+
+// releaseLinks deals with the directories that the data directory links to and the backup does not
+// use. One that an earlier restore made for a tablespace is emptied, because replay may need it.
+func (j *job) releaseLinks() error {
+	links := []string{"pg_wal"}
+	entries, _ := os.ReadDir(filepath.Join(j.Dir, "pg_tblspc"))
+	for _, e := range entries {
+		links = append(links, "pg_tblspc/"+e.Name())
+	}
+	for _, link := range links {
+		target, err := j.data.Readlink(link)
+		oid, _ := strconv.ParseUint(filepath.Base(link), 10, 32)
+		d := j.dirs[uint32(oid)]
+		switch {
+		case err != nil || oid != 0 && d != nil && isWithin(target, d.Name()):
+		case d == nil && target == fmt.Sprint(j.TablespacePrefix, oid) && j.mayReuse(uint32(oid), target):
+			if err := emptyDir(target); err != nil {
+				return err
+			}
+			_ = os.Remove(target) // unless it is a mount point
+		default:
+			j.note("%s no longer links to %s. The files there were not changed.", link, target)
+		}
+	}
+	return nil
+}
+
+func emptyDir(dir string) error {
+	entries, err := os.ReadDir(dir)
+	for _, e := range entries {
+		if e.Name() != lostFound {
+			err = cmp.Or(err, os.RemoveAll(filepath.Join(dir, e.Name())))
+		}
+	}
+	return err
+}
+
+// startGuard keeps every server but the restore's own, which overrides it, from starting.
+const startGuard = "hba_file = '" + workDir + "/the-restore-has-not-finished'\n"
+
+// allowReplay lets the restore's own server use the directory.
+func (j *job) allowReplay(ctx context.Context) error {
+	j.Progress.Report("flushing to disk", 0, 0)
+	text, err := j.data.ReadFile(autoConf)
+	if err == nil {
+		err = j.writeFile(autoConf, append(text, startGuard...))
+	}
+	if err = cmp.Or(err, j.repair.Flush(ctx)); err != nil {
+		return err
+	}
+	return repair.Unblock(j.data)
+}
+
+// endReplay blocks the directory again until commit has flushed it.
+func (j *job) endReplay() error {
+	if err := repair.Block(j.data); err != nil {
+		return err
+	}
+	text, err := j.data.ReadFile(autoConf)
+	if err != nil {
+		return err
+	}
+	return j.writeFile(autoConf, bytes.TrimSuffix(text, []byte(startGuard)))
+}
+
+// abandonDelta cannot bring the former contents back, so it leaves a directory that does not start.
+func (j *job) abandonDelta(cause error) error {
+	if j.changed {
+		return errors.Join(cause, repair.Block(j.data), fmt.Errorf("%s is partly restored and does not start: run the restore again with --delta", j.Dir))
+	}
+	for _, d := range j.dirs {
+		if !d.resumed {
+			cause = errors.Join(cause, d.RemoveAll(workDir))
+		}
+		d.restoreOwner()
+		d.removeCreated()
+	}
+	return cause
+}

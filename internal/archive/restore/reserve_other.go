@@ -1,7 +1,0 @@
-//go:build !linux
-
-package restore
-
-import "os"
-
-func reserve(*os.File, int64) {}
