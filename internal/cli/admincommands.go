@@ -39,7 +39,8 @@ func adminCmds(env Env) []*cobra.Command {
 			"A fenced standby leaves the synchronous standbys after timing.remove.\n\n"+
 			"To stop Postgres on every member, use `holdfast cluster stop`.", cluster.Fence, "", fenced),
 		simple("unfence NODE", "Start Postgres on a fenced node", "Start Postgres on NODE in its current role. A standby is rewound first if it has diverged.", cluster.Unfence, "Unfenced. Follow the startup with `holdfast status`."),
-		simple("reinit NODE", "Rebuild a standby from the primary", "Replace the data directory of NODE with a new clone of the primary. NODE first leaves the\n"+
+		simple("reinit NODE", "Rebuild a standby from the primary", "Make the data directory of NODE a new copy of the primary. Every page is compared, and only\n"+
+			"those that differ are fetched, unless you give --full. NODE first leaves the\n"+
 			"synchronous standbys, so no acknowledged commit is at risk, and rejoins once it has caught up.\n"+
 			"If the primary has damaged pages, a sound standby is cloned instead.\n"+
 			"The command asks for confirmation on a terminal.", cluster.Reinit, "Rebuild scheduled. Follow its progress with `holdfast status`."),
@@ -56,9 +57,9 @@ func newAdminCmd(env Env, use, short, long string, kind cluster.CommandKind, don
 	if needsNode {
 		args = wantArgs(1, 1)
 	}
-	var yes bool
+	var yes, full bool
 	cmd := &cobra.Command{Use: use, Short: short, Long: long, Example: example, Args: args, RunE: func(cmd *cobra.Command, args []string) error {
-		c := cluster.Command{Kind: kind}
+		c := cluster.Command{Kind: kind, FullCopy: full}
 		var target string
 		if costs := costsOf[kind]; needsNode || costs != nil || kind == cluster.Restart {
 			s, err := resolveTarget(cmd.Context(), env, &f, &c, args)
@@ -92,6 +93,9 @@ func newAdminCmd(env Env, use, short, long string, kind cluster.CommandKind, don
 	f.flags(cmd)
 	if needsNode {
 		cmd.ValidArgsFunction = completeNodes(env, &f)
+	}
+	if kind == cluster.Reinit {
+		cmd.Flags().BoolVar(&full, "full", false, "copy everything into new files")
 	}
 	if costsOf[kind] != nil {
 		cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")

@@ -228,6 +228,8 @@ type Command struct {
 	Forwarded bool `json:"Forwarded"`
 	// RequireDrain makes the agent refuse a planned stop unless every proxy has drained.
 	RequireDrain bool `json:"RequireDrain,omitempty"`
+	// FullCopy makes the agent of Node copy everything for a Reinit.
+	FullCopy bool `json:"FullCopy,omitempty"`
 }
 
 // Announcement is what FailoverAllowDataLoss may cost: everything beyond LSN on

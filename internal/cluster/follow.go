@@ -225,5 +225,11 @@ func (r ClusterState) MayDeleteBeforeClone(self NodeID, alive func(Member) bool)
 	if u := r.Upgrade; u.RejectsClients() {
 		return u.Keeper.Node != "" && u.Keeper.Node != self
 	}
-	return n.Reinit || slices.ContainsFunc(r.S, func(m Member) bool { return m.Node != self && m.Node != r.Primary.Node && alive(m) })
+	return n.Reinit || r.HasOtherCopy(self, alive)
+}
+
+// HasOtherCopy reports whether a live synchronous standby could replace the primary without self.
+// During an upgrade none could.
+func (r ClusterState) HasOtherCopy(self NodeID, alive func(Member) bool) bool {
+	return !r.Upgrade.RejectsClients() && slices.ContainsFunc(r.S, func(m Member) bool { return m.Node != self && m.Node != r.Primary.Node && alive(m) })
 }

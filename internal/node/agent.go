@@ -7,6 +7,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"slices"
@@ -205,6 +206,10 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
 	if !a.member.Witness {
 		c, rebuilds := a.instanceConfig(), &rebuilds{p, a.obs}
 		c.Credential, c.Spare, c.Remade, c.Seed = (&credentials{client: a.client}).get, rebuilds.mayDeleteFirst, rebuilds.done, a.archive.seed
+		c.Redundant = rebuilds.isRedundant
+		c.Repair = func(ctx context.Context, of cluster.NodeID, request io.Reader) (io.ReadCloser, error) {
+			return a.client.Stream(ctx, of, a.addressOf(of), pathRepair, request)
+		}
 		c.LogLine, c.ArchivedWAL = a.pages.observeLog, a.archive.readWAL
 		a.images = &imageWatch{process: p, obs: a.obs, askAll: ask}
 		c.Images = a.images

@@ -36,6 +36,9 @@ func (a *adminServer) command(ctx context.Context, c cluster.Command) (api.Reply
 		}
 	}
 	c.Forwarded = true // it is where it can be carried out
+	if c.Kind == cluster.Reinit && c.FullCopy {
+		return a.reinitInFull(ctx, c)
+	}
 	if a.inst != nil && c.Kind == cluster.Restart {
 		if err := a.inst.CheckRestart(ctx); err != nil {
 			return api.Reply{Text: fmt.Sprintf("Postgres on %s was not restarted: %v", a.self, err)}, nil

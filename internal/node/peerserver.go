@@ -54,6 +54,8 @@ func (a *agent) listenPeers(m *transport.Mux, conf *tls.Config) (stop func()) {
 		return a.upgrade.serve(ctx, q), nil
 	})
 	handle(mux, api.PathNotifyTest, infallible(a.status.notify.servePeerTest))
+	mux.HandleFunc("POST "+pathRepair, a.serveRepair)
+	handle(mux, pathFullCopy, a.admin.serveFullCopy)
 	handle(mux, pathRead, a.store.serveRead)
 	handle(mux, pathPropose, a.store.servePropose)
 	handle(mux, pathStatus, func(_ context.Context, _ cluster.Identity, req statusRequest) (api.Local, error) {
@@ -78,7 +80,7 @@ func (a *agent) listenPeers(m *transport.Mux, conf *tls.Config) (stop func()) {
 		return a.inst.Issue(from.Name)
 	})
 	s := &http.Server{Handler: a.host.withRenewal(a.membersOnly(mux)), TLSConfig: conf, ReadHeaderTimeout: transport.FirstByteTimeout,
-		ErrorLog: slog.NewLogLogger(a.log.Handler(), slog.LevelDebug)}
+		ConnContext: transport.WithConn, ErrorLog: slog.NewLogLogger(a.log.Handler(), slog.LevelDebug)}
 	a.work.Go(func() { _ = s.Serve(tls.NewListener(m.Listen(transport.Requests), conf)) })
 	return func() { _ = s.Close() }
 }

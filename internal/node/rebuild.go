@@ -27,9 +27,16 @@ func (r *rebuilds) done(ctx context.Context, id uint64, took time.Duration, err 
 
 // mayDeleteFirst reports whether the data directory may be deleted before its replacement exists.
 func (r *rebuilds) mayDeleteFirst() bool {
-	return r.obs.now().ClusterState.MayDeleteBeforeClone(r.self, func(m cluster.Member) bool {
-		hb := r.obs.heard(m.Node)
-		return hb.Member == m && time.Since(hb.at) < 2*r.timing.Suspect && hb.Pages.Damage == "" &&
-			r.obs.heard(r.obs.now().ClusterState.Primary.Node).Pages.Damage == ""
-	})
+	return r.obs.now().ClusterState.MayDeleteBeforeClone(r.self, r.isSound)
+}
+
+// isRedundant is mayDeleteFirst without an operator's consent, which counts only if space is short.
+func (r *rebuilds) isRedundant() bool {
+	return r.obs.now().ClusterState.HasOtherCopy(r.self, r.isSound)
+}
+
+func (r *rebuilds) isSound(m cluster.Member) bool {
+	hb := r.obs.heard(m.Node)
+	return hb.Member == m && time.Since(hb.at) < 2*r.timing.Suspect && hb.Pages.Damage == "" &&
+		r.obs.heard(r.obs.now().ClusterState.Primary.Node).Pages.Damage == ""
 }

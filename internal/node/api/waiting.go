@@ -41,6 +41,8 @@ func (m Member) waiting(s *Status) string {
 		return "is catching up and will then become synchronous"
 	case m.State == StateStreaming:
 		return ""
+	case m.Copying != nil && m.Copying.Phase != "":
+		return "is being repaired from " + howFar(*m.Copying)
 	case m.Copying != nil:
 		return "is cloning from " + howFar(*m.Copying)
 	case m.LSN == "":
@@ -60,10 +62,17 @@ func howFar(c instance.Copy) string {
 	if c.Archive {
 		c.From = "the archive"
 	}
-	if c.Total == 0 {
-		return string(c.From)
+	text := string(c.From)
+	if c.Phase != "" {
+		text += ", " + c.Phase
 	}
-	return fmt.Sprintf("%s: %.0f %% of %.1f GB", c.From, 100*float64(c.Done)/float64(c.Total), float64(c.Total)/1e9)
+	if c.Total > 0 {
+		text += fmt.Sprintf(": %.0f %% of %.1f GB", 100*float64(c.Done)/float64(c.Total), float64(c.Total)/1e9)
+	}
+	if c.SecondsLeft > 0 {
+		text += fmt.Sprintf(", %s left", time.Duration(c.SecondsLeft)*time.Second)
+	}
+	return text
 }
 
 func describeCatchUp(c instance.CatchUp) string {

@@ -61,13 +61,14 @@ type clonePlan struct {
 	spaces []placement
 
 	size, walBytes int64 // of the databases, and of the WAL that arrives during their copy
+	tight          bool  // the old and the new copy do not both fit
 }
 
 func (p *clonePlan) all() []placement { return append([]placement{p.wal}, p.spaces...) }
 
 // planLayout keeps the WAL and each tablespace where this host has them. A tablespace that is
 // new here goes to its location on the upstream.
-func (rb *rebuilder) planLayout(ctx context.Context, c *pgx.Conn) (*clonePlan, error) {
+func (rb *rebuilder) planLayout(ctx context.Context, c *pgx.Conn, b basis) (*clonePlan, error) {
 	old, current := rb.recordLayout()
 	p := &clonePlan{old: old}
 	known := append(slices.Collect(maps.Values(old.Tablespaces)), old.WAL)
@@ -104,6 +105,10 @@ func (rb *rebuilder) planLayout(ctx context.Context, c *pgx.Conn) (*clonePlan, e
 	if err != nil {
 		return nil, fmt.Errorf("list tablespaces: %w", err)
 	}
+	if b == fromLeftover {
+		rb.adoptStages(p)
+		return p, nil
+	}
 	return p, rb.removeStages(p)
 }
 
@@ -139,11 +144,11 @@ func (rb *rebuilder) deleteFirst(p *clonePlan, size int64) (first bool, err erro
 		disks[st.Dev] = cmp.Or(disks[st.Dev], &disk{path: path})
 		return disks[st.Dev]
 	}
-	diskOf("").clone, diskOf("").old = size, treeSize(rb.cfg.DataDir)
+	diskOf("").clone, diskOf("").old = size-treeSize(rb.newDir()), treeSize(rb.cfg.DataDir) // a clone may be resumed
 	diskOf(p.wal.location).clone += p.walBytes
 	for _, x := range p.spaces {
 		diskOf("").clone -= x.size
-		diskOf(x.location).clone += x.size
+		diskOf(x.location).clone += x.size - treeSize(x.dir)
 	}
 	for _, location := range p.owned {
 		copies, _ := disklayout.Copies(location, rb.tablespaceVersion())
@@ -170,7 +175,7 @@ func (rb *rebuilder) deleteFirst(p *clonePlan, size int64) (first bool, err erro
 func (rb *rebuilder) makeStages(p *clonePlan) (err error) {
 	for _, x := range p.all() {
 		if x.location != "" {
-			err = cmp.Or(err, rb.user.as(func() error { return os.Mkdir(x.dir, 0o700) }))
+			err = cmp.Or(err, rb.user.as(func() error { return makeDirNoFollow(x.dir, 0o700, osUser{}) }))
 		} else if x.dir != "" {
 			err = cmp.Or(err, rb.makeDir(x.dir, 0o700))
 		}

@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -78,6 +79,11 @@ type Config struct {
 	// Spare reports whether the data directory may be removed before its clone is complete:
 	// another standby has all acknowledged commits, or an operator agreed. Nil means no.
 	Spare func() bool `json:"-"`
+	// Redundant reports whether another standby has all acknowledged commits, so that the data
+	// directory may be repaired in place. Nil means no.
+	Redundant func() bool `json:"-"`
+	// Repair calls ServeRepair on another node; see repair.Exchange. If it is nil, clones copy everything.
+	Repair func(ctx context.Context, of cluster.NodeID, request io.Reader) (io.ReadCloser, error) `json:"-"`
 	// Images may be nil. No data directory is then set aside for its commits.
 	Images Images `json:"-"`
 	// Remade receives the outcome of a rewind or clone before the core does, unless it was cancelled.

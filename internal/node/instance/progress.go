@@ -2,9 +2,12 @@ package instance
 
 import (
 	"bytes"
+	"cmp"
 	"regexp"
 	"strconv"
+	"time"
 
+	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
 
@@ -15,6 +18,9 @@ type Copy struct {
 	Total int64          `json:"total_bytes"` // as pg_basebackup estimates it; 0: not known yet
 
 	Archive bool `json:"archive,omitempty"` // the data comes from the archive, and only later WAL from From
+
+	Phase       string `json:"phase,omitempty"`        // of a repair; Done and Total then count that phase
+	SecondsLeft int64  `json:"seconds_left,omitempty"` // an estimate, or 0
 }
 
 // cloneProgress returns the progress of the running clone, or nil.
@@ -31,7 +37,13 @@ func (rb *rebuilder) cloneProgress() *Copy {
 func (rb *rebuilder) setCloneProgress(c *Copy) {
 	rb.mu.Lock()
 	defer rb.mu.Unlock()
-	rb.copying = c
+	if rb.copying = c; c == nil {
+		rb.timed = nil
+		return
+	} else if rb.timed == nil {
+		rb.timed = archive.ProgressFunc(func(p archive.Progress) { rb.copying.SecondsLeft = p.SecondsLeft }).Timed(time.Now)
+	}
+	rb.timed.Report(cmp.Or(c.Phase, strconv.FormatBool(c.Archive)), c.Done, c.Total)
 }
 
 var progressForm = regexp.MustCompile(`^\s*(\d+)/(\d+) kB \(`)

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -16,6 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/dircheck"
 	"github.com/holdfast-db/holdfast/internal/node/instance/disklayout"
@@ -36,11 +38,13 @@ type rebuilder struct {
 	postmaster *postmaster
 	walCache   *walCache
 
-	cloneMu sync.Mutex // held during a clone or cleanup
-	saved   savedWAL
+	cloneMu       sync.Mutex // held during a clone or cleanup
+	saved         savedWAL
+	failedRepairs int // since the last clone that succeeded
 
 	mu      sync.Mutex
 	copying *Copy
+	timed   archive.ProgressFunc // sets copying.SecondsLeft
 }
 
 // cloneSource is the server whose files a clone copies.
@@ -49,10 +53,11 @@ type cloneSource struct {
 	at      Endpoint
 	cred    Credential
 	standby bool
+	basis   basis
 }
 
 // cloneFrom replaces the data directory with a base backup of from, which is upstream or one of
-// its standbys. The old one stays until the new one is complete, if both fit.
+// its standbys. The old one stays until the new one is complete, if both fit and it may be needed.
 func (rb *rebuilder) cloneFrom(ctx context.Context, upstream, from cluster.NodeID) error {
 	if err := wait.Until(ctx, 20*time.Millisecond, rb.cloneMu.TryLock); err != nil {
 		return err
@@ -71,6 +76,10 @@ func (rb *rebuilder) cloneFrom(ctx context.Context, upstream, from cluster.NodeI
 	if err := disklayout.CheckMounts(rb.cfg.DataDir); err != nil {
 		return err
 	}
+	wantsFull := exists(rb.fullCopyPath())
+	if source.basis, err = rb.chooseBasis(ctx, from); err != nil {
+		return err
+	}
 	rb.upstream.dismiss()
 	if err := rb.postmaster.terminate(ctx, rebuildStopTimeout); err != nil {
 		return err
@@ -79,12 +88,8 @@ func (rb *rebuilder) cloneFrom(ctx context.Context, upstream, from cluster.NodeI
 		return err
 	}
 	rb.removeSpool()
-	// Remove what a killed attempt left.
-	if err := rb.removeLeftovers(); err != nil {
+	if err := rb.clearForClone(source.basis); err != nil {
 		return err
-	}
-	if err := rb.removeUnusedTablespaces(); err != nil {
-		rb.log.Warn("cannot remove unused tablespace copies", "error", err)
 	}
 	if err := rb.saveOldWAL(ctx, upstream); err != nil {
 		return err
@@ -94,7 +99,7 @@ func (rb *rebuilder) cloneFrom(ctx context.Context, upstream, from cluster.NodeI
 	if err != nil {
 		return err
 	}
-	if oldFirst {
+	if plan.tight = oldFirst; oldFirst && source.basis == fromNothing {
 		rb.log.Warn("not enough disk space for two copies, removing old data directory before clone")
 		if err := rb.removeData(); err != nil {
 			return err
@@ -125,9 +130,12 @@ func (rb *rebuilder) cloneFrom(ctx context.Context, upstream, from cluster.NodeI
 	}
 	if err != nil {
 		drop(slot)
-		return errors.Join(err, rb.removeLeftovers(), rb.removeStages(plan), rb.removeUnusedTablespaces())
+		return errors.Join(err, rb.clearAfterFailure(plan))
 	}
 	drop(was)
+	if rb.failedRepairs = 0; wantsFull {
+		return remove(rb.fullCopyPath())
+	}
 	return nil
 }
 
@@ -242,7 +250,7 @@ func (rb *rebuilder) planClone(ctx context.Context, at Endpoint, cred Credential
 	if err != nil {
 		return nil, false, fmt.Errorf("get database size from %s: %w", upstream, err)
 	}
-	if plan, err = rb.planLayout(ctx, c); err == nil {
+	if plan, err = rb.planLayout(ctx, c, source.basis); err == nil {
 		plan.size, plan.walBytes = size, walDuringCopy(size, rate)
 		oldFirst, err = rb.deleteFirst(plan, size)
 	}
@@ -301,7 +309,7 @@ func (rb *rebuilder) baseBackup(ctx context.Context, source cloneSource, slot st
 		return err
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
-	args := []string{"-D", rb.newDir(), "-c", "fast", "-X", "stream", "--progress", "--no-password", "-d", rb.peers.toolConninfo(at, dir, roleReplication, "replication", "clone")}
+	args := []string{"-D", rb.newDir(), "-c", "fast", "-X", "stream", "--progress", "--no-clean", "--no-password", "-d", rb.peers.toolConninfo(at, dir, roleReplication, "replication", "clone")}
 	if !source.standby {
 		args = append(args, "--slot", slot)
 	}
@@ -344,6 +352,11 @@ func (rb *rebuilder) removeUnusedTablespaces() error {
 		err = errors.Join(err, os.RemoveAll(dir))
 	}
 	return err
+}
+
+func (rb *rebuilder) isUnusedTablespace(dir string) bool {
+	unused, _ := dircheck.UnusedTablespaces(rb.cfg.DataDir, rb.cfg.DataDir+tablespaceSuffix)
+	return slices.Contains(unused, dir)
 }
 
 // installClone swaps the clone into place and records its incarnation.

@@ -22,14 +22,20 @@ func (i *Instance) AsPostgres(fn func() error) error { return i.user.as(fn) }
 // TablespacePrefix starts the path of every tablespace that the agent places.
 func (i *Instance) TablespacePrefix() string { return i.cfg.DataDir + tablespaceSuffix }
 
-// fillNewDir seeds newDir from the archive, or else takes a base backup. Only a member's first
-// directory is seeded, so a seed that turns out unusable is replaced by a clone.
+// fillNewDir repairs newDir, seeds it from the archive, or else takes a base backup. Only a member's
+// first directory is seeded, so a seed that turns out unusable is replaced by a clone.
 func (rb *rebuilder) fillNewDir(ctx context.Context, upstream cluster.NodeID, slot string, plan *clonePlan, source cloneSource) error {
-	if rb.cfg.Seed != nil && rb.data.currentIncarnation() == 0 && plan.wal.dir == "" {
+	fill := func() error { return rb.baseBackup(ctx, source, slot, plan) }
+	if source.basis != fromNothing {
+		fill = func() error { return rb.repairNewDir(ctx, source, slot, plan) }
+	} else if rb.cfg.Seed != nil && rb.data.currentIncarnation() == 0 && plan.wal.dir == "" {
 		seeded, err := rb.seed(ctx, upstream, slot, plan)
 		if seeded {
 			rb.log.Info("seeded the data directory from the archive")
 			return nil
+		}
+		if ctx.Err() != nil { // the next attempt repairs what is there
+			return context.Cause(ctx)
 		}
 		if err != nil {
 			rb.log.Warn("cannot seed from the archive, cloning the primary instead", "error", err)
@@ -39,9 +45,9 @@ func (rb *rebuilder) fillNewDir(ctx context.Context, upstream cluster.NodeID, sl
 		}
 	}
 	if source.standby {
-		return rb.spoolDuring(ctx, upstream, slot, plan.size, func() error { return rb.baseBackup(ctx, source, slot, plan) })
+		return rb.spoolDuring(ctx, upstream, slot, plan.size, fill)
 	}
-	return rb.baseBackup(ctx, source, slot, plan)
+	return fill()
 }
 
 func (rb *rebuilder) seed(ctx context.Context, upstream cluster.NodeID, slot string, plan *clonePlan) (bool, error) {

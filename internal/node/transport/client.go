@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -121,9 +122,73 @@ func postWith(ctx context.Context, cl *http.Client, to cluster.NodeID, path stri
 		return err
 	}
 	if resp.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s returned %s: %s", to, resp.Status, bytes.TrimSpace(b))
+		return refusal(to, resp, b)
 	}
 	return json.Unmarshal(b, out)
+}
+
+// statusError is a response other than 200. It is errors.ErrUnsupported if the path is unknown there.
+type statusError struct {
+	text string
+	code int
+}
+
+func refusal(to cluster.NodeID, resp *http.Response, body []byte) error {
+	return statusError{fmt.Sprintf("%s returned %s: %s", to, resp.Status, bytes.TrimSpace(body)), resp.StatusCode}
+}
+
+func (e statusError) Error() string { return e.text }
+
+func (e statusError) Is(target error) bool {
+	return target == errors.ErrUnsupported && e.code == http.StatusNotFound
+}
+
+// streamPatience replaces deadPeer for a stream, whose reader may wait for its disk.
+const streamPatience = 2 * time.Minute
+
+type connKey struct{}
+
+// WithConn is an http.Server's ConnContext, which ServeStream needs.
+func WithConn(ctx context.Context, c net.Conn) context.Context {
+	return context.WithValue(ctx, connKey{}, c)
+}
+
+// ServeStream prepares the connection of a request that Stream sent. After a call back, this side
+// has dialed it.
+func ServeStream(r *http.Request) {
+	if c, ok := r.Context().Value(connKey{}).(*tls.Conn); ok {
+		setPatience(c.NetConn(), streamPatience)
+	}
+}
+
+// Stream sends a request of any length to a peer at address, on a connection of its own. The caller
+// closes the response.
+func (c *Client) Stream(ctx context.Context, to cluster.NodeID, address, path string, body io.Reader) (io.ReadCloser, error) {
+	cl := c.client(to, address, c.admits)
+	t := cl.Transport.(*http.Transport)
+	dial := t.DialTLSContext
+	t.DisableKeepAlives = true
+	t.DialTLSContext = func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := dial(ctx, network, address)
+		if err == nil {
+			setPatience(conn.(*tls.Conn).NetConn(), streamPatience)
+		}
+		return conn, err
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+string(to)+path, body)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := cl.Do(req)
+	if err != nil {
+		return nil, err
+	}
+	if resp.StatusCode != http.StatusOK {
+		text, _ := io.ReadAll(io.LimitReader(resp.Body, MaxBody))
+		_ = resp.Body.Close()
+		return nil, refusal(to, resp, text)
+	}
+	return resp.Body, nil
 }
 
 // PostByName is Post to whoever has a certificate of the cluster's CA with this name.

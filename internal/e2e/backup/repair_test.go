@@ -1,0 +1,125 @@
+package backup
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+var repairedLine = regexp.MustCompile(`repaired the data directory.* bytes=(\d+) written_bytes=(\d+) network_bytes=(\d+) wal_bytes=(\d+)`)
+
+// repairs returns what the agent has logged of each repair: the size, and the bytes written, exchanged and of WAL.
+func repairs(n *clustertest.Node) (all [][4]float64) {
+	log, _ := os.ReadFile(n.LogFile())
+	for _, m := range repairedLine.FindAllStringSubmatch(string(log), -1) {
+		var numbers [4]float64
+		for i := range numbers {
+			numbers[i], _ = strconv.ParseFloat(m[i+1], 64)
+		}
+		all = append(all, numbers)
+	}
+	return all
+}
+
+func TestReinitRepairs(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newPatientCluster(t, clustertest.Options{})
+	c.Bootstrap()
+	c.FillForRebuild(30)
+	load, n := c.StartLoad(), c.Standbys()[0]
+	reinit := func(flags ...string) (former string) {
+		c.AwaitHealthy()
+		former = n.Incarnation()
+		c.Primary().MustRun(append([]string{"reinit", n.Name}, flags...)...)
+		return former
+	}
+	work := n.DataDir() + ".holdfast-new"
+	for _, step := range []string{work + "/holdfast-repair", work + "/pg_wal/archive_status", work + "/backup_label", n.StateDir() + "/incarnation.next"} {
+		former := reinit()
+		n.KillAt(step, former)
+		if _, err := os.Stat(work + "/holdfast-repair/pg_control"); err == nil && c.asOwnerOf(work, "pg_ctl", "start", "-l", os.DevNull, "-D", work) == nil {
+			t.Fatalf("pg_ctl started what was left at %s", step)
+		}
+		n.Start()
+		n.AwaitRebuild(former)
+	}
+	n.CheckRebuilt()
+	c.wantText(c.log(n), "resumed=true")
+	if done := repairs(n); len(done) < 4 || done[0][2] > done[0][0]/10 {
+		t.Errorf("want four repairs that exchange less than a tenth of the data, got %.0f", done)
+	}
+
+	n = c.Standbys()[0]
+	if n.AwaitRebuild(reinit("--full")); len(repairs(n)) != 0 {
+		t.Error("--full made a repair")
+	}
+	if n.AwaitRebuild(reinit()); len(repairs(n)) != 1 {
+		t.Error("--full outlasted its rebuild")
+	}
+	n.CheckRebuilt()
+	load.Verify()
+}
+
+// BenchmarkRepair rebuilds a standby that has missed an update of 1 % of the rows and whose hint bits
+// differ on every page, and then rebuilds it with --full. A rebuild ends when its directory is installed.
+// Memory is the peak resident size of the two agents. All three members share this machine.
+//
+//	HOLDFAST_BENCH_MB=1024 go test ./internal/e2e/backup -run '^$' -bench Repair -benchtime 1x -timeout 2h
+func BenchmarkRepair(b *testing.B) {
+	megabytes, err := strconv.Atoi(cmp.Or(os.Getenv("HOLDFAST_BENCH_MB"), "100"))
+	if err != nil {
+		b.Fatal(err)
+	}
+	c := clustertest.Start(b, clustertest.Options{InitFlags: []string{"--profile", "patient"}})
+	c.FillForRebuild(megabytes)
+	primary, n := c.Primary(), c.Standbys()[0]
+	rebuild := func(flags ...string) float64 {
+		former, began := n.Incarnation(), time.Now()
+		primary.MustRun(append([]string{"reinit", n.Name}, flags...)...)
+		primary.Run("unfence", n.Name)
+		for now := former; now == former || now == ""; now = n.Incarnation() {
+			if time.Sleep(20 * time.Millisecond); time.Since(began) > time.Hour {
+				b.Fatal("the rebuild has not ended")
+			}
+		}
+		return time.Since(began).Seconds()
+	}
+	c.AwaitHealthy()
+	primary.MustRun("fence", n.Name)
+	for from := 0; from < megabytes*7000; from += 700000 {
+		primary.Exec("postgres", fmt.Sprintf("UPDATE public.bulk SET v = reverse(v) WHERE n > %d AND n <= %d", from, from+min(7000, megabytes*70)))
+	}
+	b.ReportMetric(rebuild(), "repair-s")
+	r := repairs(n)[0]
+	b.ReportMetric(100*r[1]/r[0], "%-written")
+	b.ReportMetric(100*(r[2]+r[3])/r[0], "%-network")
+	b.ReportMetric(peakOfAgent(n), "standby-peak-MB")
+	b.ReportMetric(peakOfAgent(primary), "source-peak-MB")
+	n.CheckRebuilt()
+	primary, n = n, primary
+	b.ReportMetric(rebuild("--full"), "full-s")
+	b.ReportMetric(0, "ns/op")
+}
+
+func peakOfAgent(n *clustertest.Node) (megabytes float64) {
+	processes, _ := filepath.Glob("/proc/[0-9]*")
+	for _, p := range processes {
+		if args, _ := os.ReadFile(p + "/cmdline"); strings.Contains(string(args), "\x00node\x00--config\x00"+n.ConfigFile()) {
+			var kilobytes float64
+			status, _ := os.ReadFile(p + "/status")
+			_, peak, _ := strings.Cut(string(status), "VmHWM:")
+			_, _ = fmt.Sscan(peak, &kilobytes)
+			megabytes = max(megabytes, kilobytes/1024)
+		}
+	}
+	return megabytes
+}
