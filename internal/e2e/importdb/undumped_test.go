@@ -89,3 +89,16 @@ func TestPublicSchema(t *testing.T) {
 		s.require("the rights on schema public", s.onTarget(rightsSQL), want)
 	}
 }
+
+func TestNamesThatTheNewVersionTakes(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	t.Setenv("HOLDFAST_PG_BINDIR", testenv.PostgresMajor(t, 18))
+	s := newSite(t, 15)
+	s.createImportRole()
+	s.create("clash", `CREATE EXTENSION citext; SET ROLE app; CREATE TABLE jobs (id int PRIMARY KEY, system_user text);
+		CREATE FUNCTION array_sort(anyarray) RETURNS anyarray LANGUAGE sql AS 'SELECT $1'; CREATE FUNCTION lower(int) RETURNS int LANGUAGE sql AS 'SELECT 4'`)
+	notes := strings.Join(s.begin().Notes, "\n")
+	if !strings.Contains(notes, "of these: function public.array_sort(anyarray).") || !strings.Contains(notes, "of these: column public.jobs.system_user.") || strings.Contains(notes, "other argument types") {
+		t.Errorf("the notes are: %s", notes)
+	}
+}

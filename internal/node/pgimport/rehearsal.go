@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
+	"github.com/holdfast-db/holdfast/internal/postgres/nameclash"
 )
 
 const (
@@ -103,6 +104,9 @@ func (t *transfer) rehearse(ctx context.Context, r *Report) (err error) {
 	if err := r.describeCollations(ctx, t.pair); err != nil {
 		return err
 	}
+	if err := r.describeNameClashes(ctx, t.pair, t.target.major); err != nil {
+		return err
+	}
 	t.setStep("trying the logins")
 	obstacles, err := tryLogins(ctx, t.pair.source, t.target, t.Database)
 	if r.Obstacles = append(r.Obstacles, obstacles...); err != nil {
@@ -115,6 +119,19 @@ func (t *transfer) rehearse(ctx context.Context, r *Report) (err error) {
 	r.Notes = append(r.Notes, "The database is large, so the rehearsal copied only the first rows of each table.")
 	t.setStep("checking foreign keys")
 	return r.findOrphans(ctx, t.pair.source)
+}
+
+// describeNameClashes notes the names that the cluster's version takes for itself.
+func (r *Report) describeNameClashes(ctx context.Context, p pair, major int) error {
+	builtins, err := nameclash.Read(ctx, p.source)
+	if err != nil {
+		return err
+	}
+	clashes, err := nameclash.Find(ctx, p.target, builtins)
+	for _, text := range clashes.Notes(major) {
+		r.Notes = append(r.Notes, pretty(text)+".")
+	}
+	return err
 }
 
 // tryComparison runs the cutover's query of each table on both sides, for one row.
