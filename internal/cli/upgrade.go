@@ -28,6 +28,7 @@ type upgradeCmd struct {
 	maintenance.Upgrade
 	env                       Env
 	bin                       string
+	primary                   string // when the command began
 	check, yes, abort, asJSON bool
 }
 
@@ -72,12 +73,12 @@ func newUpgradeCmd(env Env) *cobra.Command {
 }
 
 func (u upgradeCmd) run(ctx context.Context) error {
-	if u.abort {
-		return u.rollBack(ctx)
-	}
 	s, err := u.Agent.Status(ctx)
 	if err != nil {
 		return err
+	}
+	if u.primary = s.Primary; u.abort {
+		return u.rollBack(ctx)
 	}
 	if last := s.Upgrade; !u.check && last != nil && last.Bin == u.bin && last.Phase != cluster.UpgradeRolledBack {
 		return u.follow(ctx, last.Since, nil)
@@ -121,6 +122,7 @@ func (u upgradeCmd) checkAndStart(ctx context.Context) error {
 	if unattended {
 		_ = u.confirm(r) // only prints
 	}
+	u.primary = r.Members[0].Node
 	return u.follow(ctx, r.Since, r.Members[0].Warnings)
 }
 
@@ -195,6 +197,10 @@ func printUpgradeCheck(w io.Writer, r api.UpgradeReply) {
 	for _, text := range notes {
 		fmt.Fprintf(w, "Note: %s.\n", text)
 	}
+	if tables := r.Members[0].Unlogged; len(tables) > 0 {
+		fmt.Fprintf(w, "Note: a rollback that promotes a standby or follows a crash empties these unlogged tables, and no backup has their rows: %s. "+
+			"To keep them in any case, first run ALTER TABLE ... SET LOGGED.\n", admin.ListTables(tables))
+	}
 	if r.Passed() && r.Archive != "" {
 		fmt.Fprintf(w, "Note: the new version archives to %s. Give that prefix the same bucket rules.\n", r.Archive)
 	}
@@ -222,6 +228,8 @@ func (u upgradeCmd) follow(ctx context.Context, since uint64, notes []string) er
 	if err != nil {
 		if ctx.Err() != nil {
 			fmt.Fprintln(u.env.Stderr, "The agents go on with the upgrade. Run the command again to follow it, or use --abort.")
+		} else if s.Open && s.Upgrade != nil && s.Upgrade.Phase == cluster.UpgradeRolledBack {
+			u.warnOfUnlogged(ctx, s)
 		}
 		return err
 	}
@@ -231,7 +239,7 @@ func (u upgradeCmd) follow(ctx context.Context, since uint64, notes []string) er
 	return printResult(u.env, u.asJSON, s.Upgrade, func(w io.Writer, done *api.Upgrade) {
 		fmt.Fprintf(w, "Cluster %s runs PostgreSQL %d, and %s accepts writes.\n", s.Cluster, done.To, s.Primary)
 		if s.Archive.URL != "" {
-			fmt.Fprintf(w, "Backups now go to %s. The old archive stays restorable, and is no longer pruned.\n", s.Archive.URL)
+			fmt.Fprintf(w, "Backups now go to %s. The old archive is no longer pruned, and a restore of it needs PostgreSQL %d.\n", s.Archive.URL, done.From)
 		}
 		for _, text := range notes {
 			fmt.Fprintf(w, "Note: %s.\n", text)
@@ -244,9 +252,16 @@ func (u upgradeCmd) rollBack(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	defer u.warnOfUnlogged(ctx, s)
 	return printResult(u.env, u.asJSON, s.Upgrade, func(w io.Writer, last *api.Upgrade) {
 		fmt.Fprintf(w, "Rolled back: %s accepts writes on PostgreSQL %d.\n", s.Primary, last.From)
 	})
+}
+
+func (u upgradeCmd) warnOfUnlogged(ctx context.Context, s api.Status) {
+	if text := u.Agent.UnloggedAfterRollback(ctx, u.primary, s); text != "" {
+		fmt.Fprintln(u.env.Stderr, text)
+	}
 }
 
 func archiveName(c *config.Node) string { return node.ArchiveName(c) }

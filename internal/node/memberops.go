@@ -56,6 +56,8 @@ func (a *adminServer) runMemberOp(ctx context.Context, q api.MemberRequest) (r a
 		r.Problems, err = a.inst.TrySettings(ctx, q.Settings)
 	case api.OpCheckRestart:
 		err = errors.Join(a.inst.CheckBinary(ctx), a.inst.CheckRestart(ctx))
+	case api.OpAllUnlogged:
+		r.Unlogged, err = a.inst.AllUnloggedTables(ctx)
 	case api.OpUnlogged:
 		r.Unlogged, err = a.inst.UnloggedTables(ctx)
 	case api.OpEndSessions:

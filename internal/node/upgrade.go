@@ -210,7 +210,9 @@ func (u *upgrader) abort(ctx context.Context) error {
 	})
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if u.tracker.WithdrawAbort(); state().Phase != cluster.UpgradeRolledBack {
+	if u.tracker.WithdrawAbort(); state().Phase == cluster.UpgradeRollingBack {
+		return errors.New("the rollback has begun, and waits for the standby with the old data: see `holdfast status`")
+	} else if state().Phase != cluster.UpgradeRolledBack {
 		return fmt.Errorf("the upgrade is in phase %s and was not rolled back: that needs a Raft majority and a standby with the old data; see `holdfast status`", state().Phase)
 	}
 	return nil

@@ -79,6 +79,7 @@ const (
 	OpCheckpoint     MemberOp = "checkpoint"
 	OpRestartStandby MemberOp = "restart-standby"
 	OpUnlogged       MemberOp = "unlogged-tables"
+	OpAllUnlogged    MemberOp = "all-unlogged-tables"
 	OpEndSessions    MemberOp = "end-sessions" // of Role
 )
 
@@ -95,7 +96,7 @@ type MemberReply struct {
 	Node      string   `json:"node"`
 	Error     string   `json:"error,omitempty"`
 	Problems  []string `json:"problems,omitempty"`   // found by OpTrySettings
-	Unlogged  []string `json:"unlogged,omitempty"`   // found by OpUnlogged
+	Unlogged  []string `json:"unlogged,omitempty"`   // found by OpUnlogged or OpAllUnlogged
 	Ended     int      `json:"ended,omitempty"`      // by OpEndSessions
 	KnowsRole bool     `json:"knows_role,omitempty"` // found by OpEndSessions
 	instance.SettingsReport

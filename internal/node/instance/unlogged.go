@@ -12,11 +12,20 @@ const inspectApplication = "holdfast.inspect"
 
 const unloggedSQL = `SELECT format('%I.%I', nspname, relname), format('%I.%I.%I', current_database(), nspname, relname)
 FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
-WHERE relpersistence = 'u' AND relkind = 'r' AND (pg_stat_file(pg_relation_filepath(c.oid), true)).size > 0 ORDER BY 1`
+WHERE relpersistence = 'u' AND relkind = 'r' AND ($1 OR (pg_stat_file(pg_relation_filepath(c.oid), true)).size > 0) ORDER BY 1`
 
 // UnloggedTables returns the unlogged tables that have rows, as database.schema.table. Standbys
 // and backups have none of those rows. A table that cannot be read at once counts.
-func (i *Instance) UnloggedTables(ctx context.Context) (tables []string, err error) {
+func (i *Instance) UnloggedTables(ctx context.Context) ([]string, error) {
+	return i.unloggedTables(ctx, false)
+}
+
+// AllUnloggedTables also returns the empty ones.
+func (i *Instance) AllUnloggedTables(ctx context.Context) ([]string, error) {
+	return i.unloggedTables(ctx, true)
+}
+
+func (i *Instance) unloggedTables(ctx context.Context, all bool) (tables []string, err error) {
 	c, err := i.Connect(ctx)
 	if err != nil {
 		return nil, err
@@ -28,7 +37,7 @@ func (i *Instance) UnloggedTables(ctx context.Context) (tables []string, err err
 		return nil, err
 	}
 	for _, database := range databases {
-		found, err := unloggedIn(ctx, c, database)
+		found, err := unloggedIn(ctx, c, database, all)
 		if tables = append(tables, found...); err != nil && sqlState(err) != "3D000" { // not just dropped
 			return tables, fmt.Errorf("database %s: %w", database, err)
 		}
@@ -44,17 +53,17 @@ func connectToInspect(ctx context.Context, like *pgx.Conn, database string) (*pg
 	return pgx.ConnectConfig(ctx, cfg)
 }
 
-func unloggedIn(ctx context.Context, like *pgx.Conn, database string) (tables []string, err error) {
+func unloggedIn(ctx context.Context, like *pgx.Conn, database string, all bool) (tables []string, err error) {
 	c, err := connectToInspect(ctx, like, database)
 	if err != nil {
 		return nil, err
 	}
 	defer closeConn(c)
-	rows, _ := c.Query(ctx, unloggedSQL)
+	rows, _ := c.Query(ctx, unloggedSQL, all)
 	candidates, err := pgx.CollectRows(rows, pgx.RowToStructByPos[struct{ Quoted, Name string }])
 	for _, t := range candidates {
 		var hasRows bool
-		if c.QueryRow(ctx, "SELECT EXISTS (SELECT FROM ONLY "+t.Quoted+")").Scan(&hasRows) != nil || hasRows {
+		if all || c.QueryRow(ctx, "SELECT EXISTS (SELECT FROM ONLY "+t.Quoted+")").Scan(&hasRows) != nil || hasRows {
 			tables = append(tables, t.Name)
 		}
 	}

@@ -24,6 +24,7 @@ type UpgradeCheck struct {
 	To       int      `json:"to"`
 	Problems []string `json:"problems,omitempty"`
 	Warnings []string `json:"warnings,omitempty"`
+	Unlogged []string `json:"unlogged_tables,omitempty"` // those with rows, which a rollback may empty
 
 	Size int64 `json:"size_bytes"` // of its databases
 	Free int64 `json:"free_bytes"` // beside its data directory
@@ -76,6 +77,7 @@ func (i *Instance) PrepareUpgrade(ctx context.Context, bin string, rehearse bool
 		return nil, check
 	}
 	c.checkObjects(&check)
+	c.checkLosses(ctx, &check)
 	if c.checkSettings(ctx, &check) {
 		c.checkExtensions(ctx, &check)
 		check.Collations, err = c.collationVersions(ctx)

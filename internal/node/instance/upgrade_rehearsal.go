@@ -45,6 +45,7 @@ func (c *Conversion) rehearse(ctx context.Context, superuser *pgx.ConnConfig, ch
 		check.add(fmt.Errorf("cannot copy the schema for a rehearsal: %w", err))
 		return
 	}
+	job.Note = func(text string) { check.Warnings = append(check.Warnings, text) }
 	began := time.Now()
 	if check.add(job.Upgrade(ctx)) {
 		return
@@ -110,7 +111,7 @@ func describeResort(r pgupgrade.Resort) string {
 	}
 	notes := []string{someOf(changes)}
 	if len(indexes) > 0 {
-		notes = append(notes, "The upgrade rebuilds these indexes before it admits clients: "+someOf(indexes))
+		notes = append(notes, "The upgrade rebuilds these indexes before it admits clients, and rolls back if a row no longer fits: "+someOf(indexes))
 	}
 	if len(partitions) > 0 {
 		notes = append(notes, "It rolls back if rows no longer belong in these partitions: "+someOf(partitions))

@@ -124,7 +124,7 @@ func upgradeStep(s api.Status) (step, detail string, busy bool) {
 
 func upgradeOutcome(s api.Status) error {
 	if u := s.Upgrade; u.Phase == cluster.UpgradeRolledBack {
-		return fmt.Errorf("%w, and %s accepts writes on PostgreSQL %d with all data. The reason: %s", errRolledBack, s.Primary, u.From, u.Reason)
+		return fmt.Errorf("%w, and %s accepts writes on PostgreSQL %d. The reason: %s", errRolledBack, s.Primary, u.From, u.Reason)
 	}
 	return nil
 }

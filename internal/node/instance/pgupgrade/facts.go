@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/postgres/collation"
 	"github.com/holdfast-db/holdfast/internal/postgres/logincheck"
+	"github.com/holdfast-db/holdfast/internal/postgres/nameclash"
 	"github.com/holdfast-db/holdfast/internal/postgres/undumped"
 )
 
@@ -26,9 +27,13 @@ type Facts struct {
 	Libraries  []string // of functions
 	Preloads   []string // the libraries that roles and databases preload, and that work now
 
-	// These two are read only on a primary.
-	Databases  []Database
-	RoleGrants []undumped.Grant // that version 16 and later need
+	// These are read only on a primary.
+	CommitTimestamps bool
+	Memberships      []Membership
+	origins          map[uint16]string // the replication origins, by ID
+	builtins         nameclash.Builtins
+	Databases        []Database
+	RoleGrants       []undumped.Grant // that version 16 and later need
 
 	encoding, collate, ctype, provider, locale string
 	connections, locks                         int               // max_connections and max_locks_per_transaction
@@ -118,10 +123,7 @@ func Inspect(ctx context.Context, superuser *pgx.ConnConfig) (f Facts, err error
 		}
 	}
 	if f.Primary {
-		if f.loginFailures, err = tryLogins(ctx, c, superuser); err != nil {
-			return f, err
-		}
-		if f.RoleGrants, err = undumped.RoleGrants(ctx, c, 16); err != nil {
+		if err := f.addPrimary(ctx, c, superuser); err != nil {
 			return f, err
 		}
 	}
@@ -130,6 +132,23 @@ func Inspect(ctx context.Context, superuser *pgx.ConnConfig) (f Facts, err error
 		return err != nil
 	})
 	return f, ctx.Err()
+}
+
+func (f *Facts) addPrimary(ctx context.Context, c *pgx.Conn, superuser *pgx.ConnConfig) (err error) {
+	if f.loginFailures, err = tryLogins(ctx, c, superuser); err != nil {
+		return err
+	}
+	if f.RoleGrants, err = undumped.RoleGrants(ctx, c, 16); err != nil {
+		return err
+	}
+	if f.builtins, err = nameclash.Read(ctx, c); err != nil {
+		return err
+	}
+	rows, _ := c.Query(ctx, membershipsSQL)
+	if f.Memberships, err = pgx.CollectRows(rows, pgx.RowToStructByPos[Membership]); err != nil {
+		return err
+	}
+	return c.QueryRow(ctx, "SELECT current_setting('track_commit_timestamp')::bool, json_object_agg(roident, roname) FROM pg_replication_origin").Scan(&f.CommitTimestamps, &f.origins)
 }
 
 func (f *Facts) addDatabase(ctx context.Context, c *pgx.Conn) error {
@@ -164,6 +183,13 @@ func (f *Facts) addDatabase(ctx context.Context, c *pgx.Conn) error {
 	}
 	if uncommented {
 		d.Undumped = append(d.Undumped, undumped.Change{Object: "the comment on schema public", SQL: "COMMENT ON SCHEMA public IS NULL"})
+	}
+	owners := undumped.Change{Object: "the owners of extensions"}
+	if err := c.QueryRow(ctx, extensionOwnersSQL).Scan(&owners.SQL); err != nil {
+		return err
+	}
+	if owners.SQL != "" {
+		d.Undumped = append(d.Undumped, owners)
 	}
 	err = c.QueryRow(ctx, pathUsersSQL).Scan(&d.PathUsers)
 	f.Databases = append(f.Databases, d)

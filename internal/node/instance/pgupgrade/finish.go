@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/postgres/collation"
 	"github.com/holdfast-db/holdfast/internal/postgres/logincheck"
+	"github.com/holdfast-db/holdfast/internal/postgres/nameclash"
 )
 
 // A Resort is the work in one database whose indexes the new version may read differently.
@@ -48,8 +49,10 @@ func (j Job) Finish(ctx context.Context) (resorts []Resort, err error) {
 			return err
 		}
 		defer func() { _ = c.Close(ctx) }()
-		if err := j.carryUndumped(ctx, c); err != nil {
-			return err
+		for _, carry := range []func(context.Context, *pgx.Conn) error{j.carryUndumped, j.carryGrantors, j.carryOrigins} {
+			if err := carry(ctx, c); err != nil {
+				return err
+			}
 		}
 		failures, err := tryLogins(ctx, c, superuser)
 		if err != nil {
@@ -65,6 +68,13 @@ func (j Job) Finish(ctx context.Context) (resorts []Resort, err error) {
 				r, err := j.resort(ctx, c)
 				if len(r.Dependents) > 0 {
 					resorts = append(resorts, r)
+				}
+				if err != nil || j.Note == nil {
+					return err
+				}
+				clashes, err := nameclash.Find(ctx, c, j.Facts.builtins)
+				for _, text := range clashes.Notes(j.New.Major) {
+					j.Note("in database " + database + ", " + text)
 				}
 				return err
 			}))

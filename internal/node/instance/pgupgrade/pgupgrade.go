@@ -49,6 +49,8 @@ type Job struct {
 	Copy bool
 	// Rehearsal means that Old is a copy beside a running server, and has no rows.
 	Rehearsal bool
+	// Note, if set, is told about the names that the new version takes for itself.
+	Note func(string)
 }
 
 // sessionSettings overrides what roles and databases may set to stop maintenance or to run
