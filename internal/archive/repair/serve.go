@@ -86,11 +86,12 @@ func (s Source) Serve(ctx context.Context, in io.Reader, out io.Writer) error {
 
 func (s Source) send(ctx context.Context, in *bufio.Reader, x *sender) (end basebackup.End, err error) {
 	req, err := readLine[request](in)
-	if err != nil {
+	switch {
+	case err != nil:
 		return end, err
-	} else if req.Probe {
+	case req.Probe:
 		return end, s.Check()
-	} else if req.Format != format {
+	case req.Format != format:
 		return end, fmt.Errorf("repair format %d is unknown here", req.Format)
 	}
 	if err := s.CheckScratch(req.Bytes / pageSize * pagelist.HashSize); err != nil {
