@@ -187,7 +187,11 @@ func (o Options) addresses() string {
 }
 
 func (o Options) url(scheme string, pairs []pair) string {
-	return scheme + "://" + strings.ReplaceAll(url.PathEscape(o.User), ":", "%3A") + "@" + o.addresses() + "/" + url.PathEscape(o.Database) + "?" + query(pairs)
+	return o.urlWithPath(scheme, escape(o.Database), pairs)
+}
+
+func (o Options) urlWithPath(scheme, path string, pairs []pair) string {
+	return scheme + "://" + escape(o.User) + "@" + o.addresses() + "/" + path + "?" + query(pairs)
 }
 
 func (o Options) jdbc() string {
@@ -207,7 +211,7 @@ func (o Options) jdbc() string {
 	if o.Proxy.unprepared() {
 		pairs = append(pairs, pair{"prepareThreshold", "0"})
 	}
-	return "jdbc:postgresql://" + o.addresses() + "/" + url.PathEscape(o.Database) + "?" + query(pairs)
+	return "jdbc:postgresql://" + o.addresses() + "/" + escape(o.Database) + "?" + query(pairs)
 }
 
 // django is the entry of DATABASES. Host and port are lists here too.

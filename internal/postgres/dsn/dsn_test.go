@@ -25,7 +25,7 @@ func TestOrder(t *testing.T) {
 		{Libpq, Options{Hosts: three, User: "app", Database: "shop", Replica: true},
 			"postgresql://app@10.0.0.4:5432,10.0.0.1:5432,[2001:db8::2]:5433/shop?target_session_attrs=prefer-standby&sslmode=require&"},
 		{PGX, Options{Hosts: three[1:2], User: "a b&c", Database: "x/y", SSLMode: "verify-full"},
-			"postgres://a%20b&c@10.0.0.1:5432/x%2Fy?target_session_attrs=read-write&sslmode=verify-full&connect_timeout=2"},
+			"postgres://a%20b%26c@10.0.0.1:5432/x%2Fy?target_session_attrs=read-write&sslmode=verify-full&connect_timeout=2"},
 		{JDBC, Options{Hosts: three[1:], User: "a b&c", Database: "shop"},
 			"jdbc:postgresql://[2001:db8::2]:5433,10.0.0.1:5432/shop?user=a%20b%26c&targetServerType=primary&"},
 		{Django, Options{Hosts: three[1:], User: `a"b`, Database: "shop"}, `"HOST": "2001:db8::2,10.0.0.1",

@@ -3,7 +3,7 @@ package dsn
 import (
 	"fmt"
 	"net"
-	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -48,18 +48,28 @@ func (o Options) nodeURL() (string, error) {
 	if mode == "allow" || mode == "prefer" || mode == "require" {
 		mode = "no-verify"
 	}
-	return o.url("postgresql", []pair{{"sslmode", mode}}), nil
+	// It reads the path with decodeURI, which leaves reserved characters escaped.
+	segments := strings.Split(o.Database, "/")
+	if strings.ContainsAny(o.Database, "?#") || slices.Contains(segments, ".") || slices.Contains(segments, "..") {
+		return "", fmt.Errorf("node-postgres cannot read the database name %q from a URL: pass host, port, user and database as options", o.Database)
+	}
+	path := strings.NewReplacer("%24", "$", "%26", "&", "%2B", "+", "%2C", ",", "%2F", "/", "%3A", ":", "%3B", ";", "%3D", "=", "%40", "@").Replace(escape(o.Database))
+	return o.urlWithPath("postgresql", path, []pair{{"sslmode", mode}}), nil
 }
 
 // sqlAlchemyURL names several hosts in the query, because SQLAlchemy's URLs take only one.
 func (o Options) sqlAlchemyURL() string {
 	const scheme = "postgresql+psycopg2"
+	path, pairs := o.Database, o.libpq()
+	if escape(path) != path { // before 2.1, SQLAlchemy does not decode the path
+		path, pairs = "", append([]pair{{"dbname", path}}, pairs...)
+	}
 	if o.Proxy != nil {
-		return o.url(scheme, o.libpq())
+		return o.urlWithPath(scheme, path, pairs)
 	}
 	hosts, ports := o.hostsAndPorts()
-	pairs := append([]pair{{"host", hosts}, {"port", ports}}, o.libpq()...)
-	return scheme + "://" + escape(o.User) + "@/" + url.PathEscape(o.Database) + "?" + strings.ReplaceAll(query(pairs), "%2C", ",")
+	pairs = append([]pair{{"host", hosts}, {"port", ports}}, pairs...)
+	return scheme + "://" + escape(o.User) + "@/" + path + "?" + strings.ReplaceAll(query(pairs), "%2C", ",")
 }
 
 // hostsAndPorts returns libpq's two lists. String has checked the addresses.
