@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"crypto/tls"
+	"encoding/hex"
 	"errors"
 	"io"
 	"maps"
@@ -45,6 +46,8 @@ type backend struct {
 	key        pgproto3.BackendKeyData
 	status     map[string]string // what Postgres has reported in ParameterStatus
 	initial    settings          // the lasting settings at its login
+	defaults   string            // see describeLogin
+	warnings   []byte            // the NoticeResponse messages of its login
 	fixed      settings          // those of them that do not follow the configuration
 
 	owner    *client         // whose state it has; nil if nobody's
@@ -128,6 +131,8 @@ func (g *group) tryLogin(ctx context.Context, params map[string]string) (_ *back
 			}
 		case 'S':
 			b.noteStatus(body)
+		case 'N':
+			b.warnings = append(b.warnings, frame(kind, body)...)
 		case 'K':
 			err = b.key.Decode(body)
 		case 'E':
@@ -137,6 +142,9 @@ func (g *group) tryLogin(ctx context.Context, params map[string]string) (_ *back
 			if err = b.identify(); err == nil {
 				err = b.readDefaults()
 			}
+			if err == nil {
+				err = b.describeLogin()
+			}
 			return b, changed, err
 		}
 	}
@@ -145,7 +153,7 @@ func (g *group) tryLogin(ctx context.Context, params map[string]string) (_ *back
 
 // identify finds out which database has the name now.
 func (b *backend) identify() error {
-	rows, err := b.query("SELECT oid FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database()")
+	rows, err := b.read("SELECT oid FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database()")
 	if e, refused := errors.AsType[*sqlError](err); refused && e.SeverityUnlocalized == "ERROR" {
 		return nil
 	}
@@ -204,6 +212,28 @@ func (b *backend) query(statements ...string) (rows [][]string, err error) {
 		}
 	}
 	return rows, cmp.Or(b.SetDeadline(time.Time{}), err)
+}
+
+// read is query for statements that change nothing. If the session's statement_timeout cancels
+// them, it runs them without one. A row of inspectSQL still has the session's value.
+func (b *backend) read(sql string) (rows [][]string, err error) {
+	rows, err = b.query(sql)
+	for range 5 { // the timeout still applies to SHOW and SET
+		if e, ok := errors.AsType[*sqlError](err); !ok || e.Code != queryCanceled {
+			break
+		}
+		if rows, err = b.query("SHOW statement_timeout", "SET LOCAL statement_timeout = 0; "+sql); err != nil {
+			continue
+		}
+		name, timeout := hex.EncodeToString([]byte("statement_timeout")), rows[0][0]
+		for _, row := range rows {
+			if row[0] == name {
+				row[len(row)-1] = hex.EncodeToString([]byte(timeout))
+			}
+		}
+		rows = rows[1:]
+	}
+	return rows, err
 }
 
 // quiet reports whether an idle backend is still there. One that Postgres has ended has an error to read.

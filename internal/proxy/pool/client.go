@@ -1,7 +1,6 @@
 package pool
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
@@ -37,7 +36,10 @@ type client struct {
 	end    context.CancelCauseFunc
 	queued atomic.Int64 // since when it waits for an answer that no backend works on, or 0
 
-	flow flow
+	flow       flow
+	writing    sync.Mutex  // guards wire.out and mute once the client has logged in
+	mute       bool        // it has a fatal error or part of a message, so no error can follow
+	terminated atomic.Bool // it has sent Terminate
 
 	mu   sync.Mutex
 	slot *slot // runs its transaction
@@ -76,7 +78,10 @@ func (p *Pool) Serve(ctx context.Context, conn net.Conn, startup []byte) {
 		err = c.relay(pooler)
 		c.noteGivingUp()
 	}
-	if e, ok := errors.AsType[*sqlError](cmp.Or(context.Cause(c.ctx), err)); ok && !errors.Is(err, errMidMessage) {
+	c.end(err)
+	c.writing.Lock()
+	defer c.writing.Unlock()
+	if e, ok := errors.AsType[*sqlError](context.Cause(c.ctx)); ok && !c.mute {
 		_ = c.out.Flush()
 		_ = c.send(e.fatal())
 	}
@@ -88,9 +93,12 @@ func (c *client) login(startup []byte) (pooler wire, err error) {
 	if err != nil {
 		return pooler, err
 	}
-	name, application := login{params["user"], cmp.Or(params["database"], params["user"])}, params["application_name"]
+	name, application := login{clip(params["user"]), clip(cmp.Or(params["database"], params["user"]))}, params["application_name"]
 	for _, own := range []string{"user", "database", "application_name"} {
 		delete(params, own)
+	}
+	if strings.ContainsFunc(application, func(r rune) bool { return r < ' ' || r > '~' }) { // each major version cleans it differently
+		params["application_name"], application = application, ""
 	}
 	if err := c.authenticate(name); err != nil {
 		return pooler, err
@@ -106,12 +114,7 @@ func (c *client) login(startup []byte) (pooler wire, err error) {
 	c.queued.Store(0)
 	c.generation, c.database, c.startup, c.status = a.generation, a.database, maps.Clone(a.settings), maps.Clone(a.status)
 	if application != "" {
-		c.status["application_name"] = strings.Map(func(r rune) rune { // as Postgres does
-			if r < ' ' || r > '~' {
-				return '?'
-			}
-			return r
-		}, application[:min(len(application), 63)])
+		c.status["application_name"] = clip(application)
 		c.startup["application_name"] = c.status["application_name"]
 	}
 	if c.pool.o.Shared { // without a reset, these must replace the previous client's
@@ -122,13 +125,17 @@ func (c *client) login(startup []byte) (pooler wire, err error) {
 	c.initial = a.initial
 	c.setSettings(maps.Clone(c.startup))
 	c.keepInitial(a.fixed)
-	welcome := []pgproto3.Message{&pgproto3.AuthenticationOk{}}
+	_, _ = c.Write(append(encode(&pgproto3.AuthenticationOk{}), a.warnings...))
+	var welcome []pgproto3.Message
 	for name, value := range c.status {
 		welcome = append(welcome, &pgproto3.ParameterStatus{Name: name, Value: value})
 	}
 	_ = c.send(append(welcome, &pgproto3.BackendKeyData{ProcessID: binary.BigEndian.Uint32(c.key[:]), SecretKey: c.key[4:]}, &pgproto3.ReadyForQuery{TxStatus: 'I'})...) // relay notices a failure
 	return pooler, nil
 }
+
+// clip shortens a name in a startup packet, as Postgres does.
+func clip(name string) string { return name[:min(len(name), 63)] }
 
 // negotiate returns the startup parameters, and tells a newer client that the pool speaks protocol 3.0.
 func (c *client) negotiate(startup []byte) (map[string]string, error) {
@@ -212,74 +219,6 @@ func (c *client) joinPooler() (wire, error) {
 		}
 		if !wait.Sleep(c.ctx, retryLogin) {
 			return wire{}, context.Cause(c.ctx)
-		}
-	}
-}
-
-// errMidMessage means that the client has part of a message, so no error can follow.
-var errMidMessage = errors.New("interrupted within a message")
-
-// relay copies messages in both directions. It undoes what a slot does to get them past PgBouncer.
-func (c *client) relay(pooler wire) error {
-	c.pool.work.Go(func() { c.relayRequests(pooler) })
-	for marker := ""; ; {
-		kind, size, err := pooler.next()
-		switch {
-		case err != nil:
-			_ = c.out.Flush()
-			return err
-		case kind == 'E' && c.ctx.Err() != nil: // PgBouncer's, which would hide the reason
-			return context.Cause(c.ctx)
-		case kind == 'S':
-			message, err := pooler.take(size)
-			if err != nil {
-				return err
-			}
-			name, rest := cString(message[headerSize:])
-			if value, _ := cString(rest); bytes.HasPrefix(name, []byte(statusPrefix)) {
-				_, _ = c.out.Write(encode(&pgproto3.ParameterStatus{Name: string(name[len(statusPrefix):]), Value: string(value)}))
-			}
-			marker, size = string(name), 0
-		case kind == 'Z':
-			message, err := pooler.take(size)
-			if err != nil {
-				return err
-			}
-			switch {
-			case bytes.Equal(message, readyIdle):
-				c.flow.resume()
-			case marker == statusIdle:
-				message = readyIdle
-			case marker == statusSkipped:
-				message = nil
-			}
-			_, _ = c.out.Write(message)
-			marker, size = "", 0
-		}
-		if pooler.forward(c.out, size) != nil {
-			return errMidMessage
-		}
-	}
-}
-
-func (c *client) relayRequests(pooler wire) {
-	defer c.end(nil)
-	for {
-		kind, size, err := c.next()
-		if err != nil {
-			return
-		}
-		if !c.flow.send(kind, pooler.out.Flush) {
-			_ = pooler.out.Flush()
-			_, err = c.in.Discard(size)
-		} else {
-			if kind == 'Q' || kind == 'S' || kind == 'H' || kind == 'F' {
-				c.queued.CompareAndSwap(0, time.Now().UnixNano())
-			}
-			err = c.forward(pooler.out, size)
-		}
-		if err != nil {
-			return
 		}
 	}
 }

@@ -48,6 +48,13 @@ func (f *flow) send(kind byte, flush func() error) bool {
 	return true
 }
 
+// idle reports whether each of the client's requests has been answered.
+func (f *flow) idle() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return !f.expectsData && !f.releasing
+}
+
 func (f *flow) requestArrived() { f.update(func() { f.requests-- }) }
 func (f *flow) dataArrived()    { f.update(func() { f.data-- }) }
 func (f *flow) resume()         { f.update(func() { f.releasing = false }) }

@@ -39,6 +39,9 @@ type group struct {
 	lastRefusal atomic.Int64 // when Postgres last refused another backend
 	lastLoss    atomic.Int64 // see noteLoss
 
+	busy  atomic.Int64  // slots that have a backend
+	spare chan struct{} // held by the client that uses the spare slot
+
 	clients int       // guarded by pool.mu
 	leftAt  time.Time // guarded by pool.mu
 
@@ -58,11 +61,17 @@ type admission struct {
 	initial, fixed settings // see backend
 	generation     int64
 	database       string
+	warnings       []byte
 }
 
 // noteLoss outdates the admissions, because a backend has ended unasked. That precedes the dropping or
 // renaming of its database, after which the name may belong to another.
 func (g *group) noteLoss() { g.lastLoss.Store(time.Now().UnixNano()) }
+
+func (g *group) slotFreed() {
+	g.busy.Add(-1)
+	g.starvedAt.Store(0)
+}
 
 func (a *admission) expired(lastLoss int64) bool {
 	select {
@@ -127,30 +136,51 @@ func (g *group) probe(ctx context.Context, params map[string]string, a *admissio
 	for name, value := range params {
 		custom = customNames(custom, []byte(name+" "+strings.ReplaceAll(value, "-c", " ")))
 	}
-	a.status, a.database = maps.Clone(b.status), b.database
+	a.status, a.database, a.warnings = maps.Clone(b.status), b.database, b.warnings
 	a.initial, a.fixed = b.initial, b.fixed
-	if a.settings = (settings{}); len(params) > 0 {
-		if a.settings, _, err = b.inspect(custom); err != nil {
-			return err
-		}
-	}
-	if a.settings["role"] == "none" {
-		delete(a.settings, "role")
-	}
-	rows, err := b.query(defaultsSQL)
-	if _, refused := errors.AsType[*sqlError](err); refused { // the role cannot read the catalog, so assume a change
-		rows = [][]string{{time.Now().String()}}
-	} else if err != nil {
+	if a.settings, err = b.rehearse(custom, len(params) > 0); err != nil {
+		g.pool.refused(g.name, err)
 		return err
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if defaults := fmt.Sprint(rows); defaults != g.defaults {
-		g.defaults = defaults
+	if b.defaults != g.defaults {
+		g.defaults = b.defaults
 		g.generation.Add(1)
 	}
 	a.generation = g.generation.Load()
 	return nil
+}
+
+// rehearse returns the startup settings of a new backend, and runs what a change of clients would. A
+// session that the pool could not serve is then refused at its login, with the reason.
+func (b *backend) rehearse(custom []string, hasOptions bool) (s settings, err error) {
+	if s, _, err = b.inspect(custom); s["role"] == "none" || !hasOptions {
+		delete(s, "role")
+	}
+	if err == nil && !b.group.pool.o.Shared {
+		_, err = b.read(memorySQL)
+	}
+	if err == nil && len(s) > 0 {
+		_, err = b.read("SET ROLE NONE; " + s.restoreSQL())
+	}
+	switch e, refused := errors.AsType[*sqlError](err); {
+	case refused && e.Code == insufficientPrivilege:
+		err = ownError(e.Code, "the pool cannot keep this session's state: "+e.Message+"; grant that right, or use the direct port")
+	case refused && e.Code == cannotChangeSetting:
+		err = ownError(e.Code, "the pool cannot apply a startup option: "+e.Message+"; use the direct port")
+	}
+	return s, err
+}
+
+// noteDefaults makes the next login outdate the backends if b differs from them, even if the change
+// is undone before that login.
+func (g *group) noteDefaults(b *backend) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if b.defaults != g.defaults {
+		g.defaults = ""
+	}
 }
 
 func isFull(err error) bool {
@@ -170,7 +200,9 @@ func (g *group) connect(c *client) (b *backend, fresh bool, err error) {
 				return b, false, nil
 			}
 		}
-		b, err = g.login(c.ctx, nil)
+		if b, err = g.login(c.ctx, nil); err == nil {
+			g.noteDefaults(b)
+		}
 		e, refused := errors.AsType[*sqlError](err)
 		if !refused || c.ctx.Err() != nil {
 			return b, true, err

@@ -39,6 +39,14 @@ type Status struct {
 // Status describes the pool.
 func (p *Pool) Status() Status { return *p.status.Load() }
 
+// Problem is Status.Problem, but never one that has ended.
+func (p *Pool) Problem() string {
+	if p.Status().Problem == "" {
+		return ""
+	}
+	return p.check().Problem
+}
+
 type refusal struct {
 	text    string
 	at      time.Time
@@ -85,7 +93,7 @@ func (c *client) noteGivingUp() {
 // if it leaves nobody who is served.
 func (p *Pool) refused(name login, err error) {
 	e, ok := errors.AsType[*sqlError](err)
-	if !ok || e.own && e.Code != invalidPassword && e.Code != notAuthorized {
+	if !ok || e.own && e.Code != invalidPassword && e.Code != notAuthorized && e.Code != insufficientPrivilege && e.Code != cannotChangeSetting {
 		return
 	}
 	p.refusals.Add(1)
@@ -94,7 +102,7 @@ func (p *Pool) refused(name login, err error) {
 	text := fmt.Sprintf("role %.63q in database %.63q: %s", name.role, name.database, strings.TrimPrefix(e.Message, ownPrefix))
 	r := refusal{text: strings.ToValidUTF8(text[:min(len(text), maxRefusalText)], ""), at: time.Now(),
 		full:    e.Code == tooManyConnections && e.Routine != "InitializeSessionUserId" && e.Routine != "CheckMyDatabase", // these check a role's and a database's limit
-		lockout: e.Code == tooManyConnections || e.beforePassword && (!p.known[name].IsZero() || len(p.known) == 0)}
+		lockout: e.Code == tooManyConnections || e.own && e.Code == insufficientPrivilege || e.beforePassword && (!p.known[name].IsZero() || len(p.known) == 0)}
 	old, listed := p.standing[name]
 	if !listed && len(p.standing) >= maxRefusals && !r.lockout {
 		return

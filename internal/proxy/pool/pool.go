@@ -131,7 +131,7 @@ func (p *Pool) join(c *client, name login, v verifier, key []byte) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.groups[alias] == nil {
-		p.groups[alias] = &group{pool: p, name: name, alias: alias, verifier: v, key: key, admissions: map[string]*admission{}}
+		p.groups[alias] = &group{pool: p, name: name, alias: alias, verifier: v, key: key, spare: make(chan struct{}, 1), admissions: map[string]*admission{}}
 	}
 	c.group = p.groups[alias]
 	c.group.clients++

@@ -48,8 +48,8 @@ func (b *backend) askResidue() residue {
 	if b.owner == nil || b.group.pool.o.Shared {
 		return resettable
 	}
-	rows, err := b.query(inspectSQL(b.owner.custom), memorySQL)
-	if e, refused := errors.AsType[*sqlError](err); refused && e.SeverityUnlocalized == "ERROR" { // by the owner's statement_timeout, for example
+	rows, err := b.read(inspectSQL(b.owner.custom) + "; " + memorySQL)
+	if e, refused := errors.AsType[*sqlError](err); refused && e.SeverityUnlocalized == "ERROR" { // the owner's role may lack a right
 		return held
 	} else if err != nil {
 		return indelible
@@ -91,5 +91,5 @@ func (b *backend) askResidue() residue {
 func (b *backend) resetSQL() string {
 	var seed [8]byte
 	_, _ = rand.Read(seed[:])
-	return fmt.Sprintf("%sSELECT pg_catalog.setseed(%.17f); ", b.cleanup, float64(int64(binary.BigEndian.Uint64(seed[:])))/math.MaxInt64)
+	return fmt.Sprintf("%sSET seed = %.17f; ", b.cleanup, float64(int64(binary.BigEndian.Uint64(seed[:])))/math.MaxInt64)
 }

@@ -4,6 +4,7 @@ import (
 	"encoding/hex"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -19,40 +20,94 @@ func literal(s string) string {
 	return "pg_catalog.convert_from(pg_catalog.decode('" + hex.EncodeToString([]byte(s)) + "', 'hex'), pg_catalog.getdatabaseencoding())"
 }
 
-// restoreSQL applies the settings, or is empty. The role comes last, because it may lack the right to the others.
-func (s settings) restoreSQL() string {
-	names := slices.DeleteFunc(slices.Sorted(maps.Keys(s)), func(name string) bool { return name == "role" })
-	if _, ok := s["role"]; ok {
-		names = append(names, "role")
+// constant is literal for SET, which takes no expression. Postgres reads the escapes in the database's encoding.
+func constant(s string) string {
+	text := []byte("E'")
+	for _, c := range []byte(s) {
+		if c < ' ' || c > '~' || c == '\'' || c == '\\' {
+			text = fmt.Appendf(text, `\x%02x`, c)
+		} else {
+			text = append(text, c)
+		}
 	}
-	if len(names) == 0 {
-		return ""
-	}
-	for i, name := range names {
-		names[i] = "pg_catalog.set_config(" + literal(name) + ", " + literal(s[name]) + ", false) IS NULL" // the value may not fit client_encoding
-	}
-	return "SELECT " + strings.Join(names, ", ")
+	return string(text) + "'"
 }
+
+const listItem = `(?:[a-z_][a-z0-9_]*|"(?:[^"]|"")*")`
+
+var (
+	// quotedLists are the settings whose items SET quotes one by one.
+	quotedLists = []string{"search_path", "temp_tablespaces", "local_preload_libraries", "session_preload_libraries"}
+	listItems   = regexp.MustCompile(listItem)
+	listAsSet   = regexp.MustCompile(`^` + listItem + `(?:, ` + listItem + `)*$`)
+	identifier  = regexp.MustCompile(`^[a-z0-9_.]{1,63}$`)
+)
+
+// setSQL applies one setting. It prefers SET, which needs neither a plan nor the right to a function.
+func setSQL(name, value string) string {
+	isList := slices.Contains(quotedLists, name)
+	if !identifier.MatchString(name) || isList && !listAsSet.MatchString(value) {
+		return "SELECT pg_catalog.set_config(" + literal(name) + ", " + literal(value) + ", false) IS NULL" // the value may not fit client_encoding
+	}
+	items := []string{value}
+	if isList {
+		items = listItems.FindAllString(value, -1)
+	}
+	for i, item := range items {
+		if isList && item[0] == '"' {
+			item = strings.ReplaceAll(item[1:len(item)-1], `""`, `"`)
+		}
+		items[i] = constant(item)
+	}
+	return `SET "` + name + `" = ` + strings.Join(items, ", ")
+}
+
+// restoreSQL applies the settings, or is empty. The role may lack the right to the others, and the
+// timeout could cancel them, so these two come last.
+func (s settings) restoreSQL() string {
+	last := []string{"role", "statement_timeout"}
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(s)), func(name string) bool { return slices.Contains(last, name) })
+	var statements []string
+	for _, name := range append(names, last...) {
+		if value, ok := s[name]; ok {
+			statements = append(statements, setSQL(name, value))
+		}
+	}
+	return strings.Join(statements, "; ")
+}
+
+// notSet is the value in a row of inspectSQL that withdraws an earlier row.
+const notSet = "-"
 
 // inspectSQL lists what the client has set, among it the given custom settings. A row without a name
 // means that the session holds something that cannot move to another connection.
+//
+// It runs at each change of clients, and most of its cost is pg_show_all_settings. Storing that
+// function's rows for a join would triple the cost, so a later row withdraws a custom name that
+// turns out to be an extension's setting at its default.
 func inspectSQL(custom []string) string {
-	names := []string{"'role'"}
-	for _, name := range custom {
-		names = append(names, literal(name))
+	encoded := func(text string) string {
+		return "pg_catalog.encode(pg_catalog.convert_to(" + text + ", pg_catalog.getdatabaseencoding()), 'hex')"
 	}
-	return fmt.Sprintf(`WITH known AS (SELECT name, setting, source FROM pg_catalog.pg_show_all_settings())
-SELECT pg_catalog.encode(pg_catalog.convert_to(pg_catalog.lower(name), pg_catalog.getdatabaseencoding()), 'hex'),
-	pg_catalog.encode(pg_catalog.convert_to(setting, pg_catalog.getdatabaseencoding()), 'hex') FROM (
-	SELECT name, setting FROM known WHERE source IN ('client', 'session') AND name NOT IN ('transaction_isolation', 'transaction_read_only', 'transaction_deferrable')
-	UNION ALL SELECT n, pg_catalog.current_setting(n, true) FROM pg_catalog.unnest(ARRAY[%s]) n WHERE pg_catalog.lower(n) NOT IN (SELECT name FROM known)
-	UNION ALL SELECT '', '' WHERE %s
-) s WHERE setting IS NOT NULL`, strings.Join(names, ", "), holdsSQL)
+	const isSet = "source IN ('client', 'session')"
+	names, listed := []string{"'role'"}, isSet
+	for _, name := range custom {
+		names = append(names, "pg_catalog.lower("+literal(name)+")")
+	}
+	if len(custom) > 0 {
+		listed += " OR name = ANY (ARRAY[" + strings.Join(names, ", ") + "])"
+	}
+	return "SELECT " + encoded("n") + ", " + encoded("pg_catalog.current_setting(n, true)") +
+		" FROM pg_catalog.unnest(ARRAY[" + strings.Join(names, ", ") + "]) n WHERE pg_catalog.current_setting(n, true) IS NOT NULL;\n" +
+		"SELECT " + encoded("pg_catalog.lower(name)") + ", CASE WHEN " + isSet + " THEN " + encoded("setting") + " ELSE '" + notSet + "' END" +
+		" FROM pg_catalog.pg_show_all_settings() WHERE (" + listed + ") AND setting IS NOT NULL" +
+		" AND name NOT IN ('transaction_isolation', 'transaction_read_only', 'transaction_deferrable');\n" +
+		"SELECT '', '' WHERE " + holdsSQL
 }
 
 // inspect returns the session's settings, and whether it holds state that cannot move.
 func (b *backend) inspect(custom []string) (s settings, holds bool, err error) {
-	rows, err := b.query(inspectSQL(custom))
+	rows, err := b.read(inspectSQL(custom))
 	s, holds = parseSettings(rows)
 	return s, holds, err
 }
@@ -63,14 +118,11 @@ func parseSettings(rows [][]string) (s settings, holds bool) {
 	for _, row := range rows {
 		name, _ := hex.DecodeString(row[0])
 		value, _ := hex.DecodeString(row[len(row)-1])
-		s[string(name)] = string(value)
+		if s[string(name)] = string(value); row[len(row)-1] == notSet {
+			delete(s, string(name))
+		}
 	}
 	_, holds = s[""]
 	delete(s, "")
 	return s, holds
 }
-
-// defaultsSQL describes what Postgres reads only at a login. When it changes, older server connections are outdated.
-const defaultsSQL = `SELECT pg_catalog.concat(r.oid, ' ', d.oid, ' ', EXTRACT(epoch FROM pg_catalog.pg_conf_load_time()), ARRAY(
-	SELECT s::pg_catalog.text FROM pg_catalog.pg_db_role_setting s WHERE setrole IN (0, r.oid) AND setdatabase IN (0, d.oid) ORDER BY 1))
-FROM pg_catalog.pg_roles r, pg_catalog.pg_database d WHERE rolname = SESSION_USER AND datname = pg_catalog.current_database()`

@@ -35,6 +35,7 @@ var (
 type slot struct {
 	wire
 	pool     *Pool
+	spare    bool          // see prepareAside
 	progress chan struct{} // the ledger has recorded an answer
 	// requests buffers what goes to the backend. A flush may return after another slot has that.
 	requests *bufio.Writer
@@ -47,9 +48,13 @@ type slot struct {
 	untold  []byte // messages for the client, ahead of the backend's next
 }
 
+func (p *Pool) newSlot(conn net.Conn) *slot {
+	return &slot{wire: newWire(conn), pool: p, progress: make(chan struct{}, 1), requests: bufio.NewWriterSize(nil, bufferSize)}
+}
+
 // ServeSlot serves one of PgBouncer's server connections, whose startup packet has been read.
 func (p *Pool) ServeSlot(conn net.Conn) {
-	s := &slot{wire: newWire(conn), pool: p, progress: make(chan struct{}, 1), requests: bufio.NewWriterSize(nil, bufferSize)}
+	s := p.newSlot(conn)
 	defer s.close()
 	err := s.send(&pgproto3.AuthenticationOk{}, &pgproto3.ParameterStatus{Name: "application_name", Value: "none"},
 		&pgproto3.BackendKeyData{SecretKey: make([]byte, 4)}, &pgproto3.ReadyForQuery{TxStatus: 'I'})
@@ -65,7 +70,8 @@ func (s *slot) close() {
 	if s.backend != nil {
 		s.client.leave()
 		s.backend.close()
-	} else if s.client != nil { // a backend goes with the slot, so PgBouncer's lifetimes and shutdown apply to backends
+		s.backend.group.slotFreed()
+	} else if s.client != nil && !s.spare { // a backend goes with the slot, so PgBouncer's lifetimes and shutdown apply to backends
 		if b := s.pool.take(s.client.group, nil); b != nil {
 			b.logout(0)
 		}
@@ -186,6 +192,7 @@ func (s *slot) begin() error {
 		if err = s.handOver(b); err != nil {
 			b.logout(0)
 			if _, refused := errors.AsType[*sqlError](err); refused && fresh { // Postgres no longer allows one of its settings
+				s.pool.refused(c.group.name, err)
 				return err
 			}
 			continue
@@ -200,6 +207,7 @@ func (s *slot) begin() error {
 	s.requests.Reset(b.Conn)
 	s.tellStatus()
 	s.tellNotifications()
+	c.group.busy.Add(1)
 	c.group.starvedAt.Store(0)
 	s.pinned, s.ledger = b.kept, ledger{statements: c.statements, prepared: b.prepared, status: c.status}
 	b.kept, b.residue = false, unknown
@@ -371,6 +379,10 @@ func (s *slot) finish() (free bool, err error) {
 // without this backend. The caller holds mu.
 func (s *slot) capture() (free bool, err error) {
 	b, c := s.backend, s.client
+	if s.spare { // nothing was executed, and a backend that was pinned waits for its owner again
+		b.kept = s.pinned
+		return true, nil
+	}
 	if !s.ledger.dirty && !s.pinned {
 		return true, nil
 	}
@@ -385,7 +397,7 @@ func (s *slot) capture() (free bool, err error) {
 		_, err = b.query(lost.restoreSQL())
 	}
 	s.tellNotifications()
-	if _, refused := errors.AsType[*sqlError](err); refused { // by its statement_timeout, for example
+	if _, refused := errors.AsType[*sqlError](err); refused { // its role may lack a right
 		return false, nil
 	} else if err != nil {
 		return false, err
@@ -405,7 +417,7 @@ func (s *slot) capture() (free bool, err error) {
 func (s *slot) release() {
 	b := s.backend
 	s.backend = nil
-	b.group.starvedAt.Store(0)
+	b.group.slotFreed()
 	s.client.leave()
 	if s.pool.idle.put(b); s.pool.draining.Load() {
 		s.pool.sweepNow()

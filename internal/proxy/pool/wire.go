@@ -143,15 +143,18 @@ func parseStartup(packet []byte) (map[string]string, error) {
 
 // SQLSTATEs that the pool sends or acts on.
 const (
-	protocolViolation  = "08P01"
-	notSupported       = "0A000"
-	unknownStatement   = "26000"
-	notAuthorized      = "28000"
-	invalidPassword    = "28P01"
-	tooManyConnections = "53300"
-	queryCanceled      = "57014"
-	adminShutdown      = "57P01"
-	cannotConnectNow   = "57P03"
+	protocolViolation     = "08P01"
+	connectionFailure     = "08006"
+	notSupported          = "0A000"
+	unknownStatement      = "26000"
+	notAuthorized         = "28000"
+	invalidPassword       = "28P01"
+	insufficientPrivilege = "42501"
+	tooManyConnections    = "53300"
+	cannotChangeSetting   = "55P02"
+	queryCanceled         = "57014"
+	adminShutdown         = "57P01"
+	cannotConnectNow      = "57P03"
 )
 
 // sqlError is an ErrorResponse from Postgres, or for a client.
