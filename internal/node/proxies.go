@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,6 +36,7 @@ type proxyLink struct {
 	inst     *instance.Instance
 	identity *pki.LiveIdentity
 	hub      *proxyhub.Hub
+	blocked  func() bool // commits have long waited for standbys
 
 	// What the hub was last told. Only the event loop uses these.
 	version uint64
@@ -43,6 +45,7 @@ type proxyLink struct {
 
 func newProxyLink(a *agent, identity *pki.LiveIdentity) *proxyLink {
 	l := &proxyLink{process: a.process, obs: a.obs, store: a.store, inst: a.inst, identity: identity}
+	l.blocked = func() bool { return a.status.readiness.blocked.Load() }
 	l.hub = proxyhub.New(l, identity.ProxyServerTLS(), a.log)
 	l.hub.Patience = profileOf(a.c).patience
 	return l
@@ -104,7 +107,7 @@ func (l *proxyLink) Logins(ctx context.Context) (*api.ProxyLogins, error) {
 func (l *proxyLink) Rejects(from net.IP) bool { return l.inst != nil && l.inst.Rejects(from) }
 
 func (l *proxyLink) Full(ctx context.Context) bool {
-	if pg := l.obs.now().pg; l.inst == nil || !pg.Running || pg.Primary {
+	if pg := l.obs.now().pg; l.inst == nil || !pg.Running {
 		return false
 	}
 	free, err := l.inst.HasFreeConnection(ctx)
@@ -133,6 +136,8 @@ func (l *proxyLink) Update() api.ProxyUpdate {
 	if u.Open = u.Primary == l.c.Node && acceptsWrites(v); !u.Open {
 		return u
 	}
+	local := api.Local{Postgres: v.pg, Alarms: l.obs.activeAlarms(), CommitsBlocked: l.blocked()}
+	u.WritesFail = cmp.Or(local.WritesFail(), local.Alarms[instance.AlarmReadOnly.String()])
 	u.ServerRoots, u.ReplayLag, u.Replayed = l.inst.ServerRoots(), map[string]int64{}, map[string]uint64{}
 	for _, n := range v.ClusterState.Nodes {
 		hb := l.obs.heard(n.ID)

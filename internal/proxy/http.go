@@ -58,6 +58,8 @@ func newMetrics(p *proxy) metrics {
 		counter(opts("pool_password_failures_total", "Pooled logins with a wrong password or role."), func() int { return p.pool.Status().FailedLogins })
 		counter(opts("pool_handovers_total", "Server connections that were reset for another client."), func() int { return p.pool.Status().Resets })
 		m.registry.MustRegister(
+			prometheus.NewGaugeFunc(prometheus.GaugeOpts(opts("certificate_expiry_timestamp_seconds", "When the pooled port's certificate, or one in its chain, expires.")),
+				func() float64 { return float64(p.certificate.expiry().Unix()) }),
 			prometheus.NewGaugeFunc(prometheus.GaugeOpts(opts("pool_longest_wait_seconds", "How long the first pooled client in the queue has waited.")),
 				func() float64 { return p.pool.Status().LongestWait.Seconds() }),
 			prometheus.NewCounterFunc(prometheus.CounterOpts(opts("pool_wait_seconds_total", "Time that pooled transactions waited before they began.")),

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -65,16 +66,27 @@ func (p *proxy) problem(s routerState) string {
 	return ""
 }
 
-// unhealthy is problem, and also covers a proxy that would not hear of a failover, or whose pooled clients fail.
+// unhealthy is problem, and also covers a proxy that would not hear of a failover, or whose clients fail.
 func (p *proxy) unhealthy(s routerState) string {
 	problem := p.problem(s)
 	if problem == "" && p.pool != nil {
-		problem = p.pool.Status().Problem
+		problem = cmp.Or(p.certificate.problem(time.Now()), p.pool.Problem())
 	}
-	if problem == "" && !slices.Contains(s.connected, s.top.primary) {
+	switch {
+	case problem != "":
+		return problem
+	case !slices.Contains(s.connected, s.top.primary):
 		return "the agent of primary " + s.top.primary + " is unreachable; connections still go there"
+	case s.top.writesFail != "":
+		return "writes fail on " + s.top.primary + ": " + s.top.writesFail
+	case s.top.full:
+		return "Postgres on " + s.top.primary + " has no free connection, or does not answer; see its max_connections"
+	case p.pooled.full():
+		return fmt.Sprintf("new pooled clients are refused: the proxy's max_connections is %d", p.pooled.limit)
+	case p.clients.full():
+		return fmt.Sprintf("new unpooled clients are refused: the proxy's max_connections is %d", p.clients.limit)
 	}
-	return problem
+	return ""
 }
 
 func (p *proxy) report() api.ProxyReport {
@@ -100,6 +112,7 @@ func (p *proxy) monitor(ctx context.Context) {
 	var lagging, dead map[string]int
 	for problems := 0; wait.Sleep(ctx, monitorInterval); {
 		p.router.checkLag()
+		p.certificate.reload(time.Now())
 		s := p.router.state()
 		p.probePrimary(ctx, s.top)
 		if problem := p.unhealthy(s); problem == "" {

@@ -21,7 +21,7 @@ const handshakeTimeout = 10 * time.Second
 // newPool prepares PgBouncer and the pool around it. Their connections last until ctx ends.
 func (p *proxy) newPool(ctx context.Context) (err error) {
 	c := p.o.Config
-	p.pooler, err = pooler.New(ctx, pooler.Options{PoolSize: c.PoolSize, MaxClients: int(p.pooled.limit), Wait: p.holdTimeout, Log: p.log,
+	p.pooler, err = pooler.New(ctx, pooler.Options{PoolSize: c.PoolSize, MaxClients: int(p.pooled.limit), Wait: p.holdTimeout, Log: p.log, Changed: p.router.poke,
 		Serve: func(l net.Listener) { p.work.Go(func() { p.accept(ctx, l, p.serveSlot) }) }})
 	if err != nil {
 		return err

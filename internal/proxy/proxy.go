@@ -19,7 +19,6 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/proxy/pool"
 	"github.com/holdfast-db/holdfast/internal/proxy/pooler"
 	"github.com/holdfast-db/holdfast/internal/proxy/relay"
@@ -47,13 +46,14 @@ type proxy struct {
 	fail        context.CancelCauseFunc // ends Run
 	work        sync.WaitGroup
 
-	router     *router
-	relay      *relay.Relay
-	pooler     *pooler.Pooler // nil without pooling
-	pool       *pool.Pool     // nil without pooling
-	metrics    metrics
-	clientTLS  *tls.Config
-	refusalLog atomic.Int64 // the last five-second interval in which a refusal was logged
+	router      *router
+	relay       *relay.Relay
+	pooler      *pooler.Pooler // nil without pooling
+	pool        *pool.Pool     // nil without pooling
+	metrics     metrics
+	certificate *certificate
+	clientTLS   *tls.Config
+	refusalLog  atomic.Int64 // the last five-second interval in which a refusal was logged
 
 	clients, pooled, waiting, excess slots
 	lastDial                         atomic.Pointer[dialResult]
@@ -77,6 +77,8 @@ func (s *slots) take() bool {
 }
 
 func (s *slots) give() { s.used.Add(-1) }
+
+func (s *slots) full() bool { return s.used.Load() >= s.limit }
 
 // Run serves until ctx ends or the credential is revoked. Pooled transactions get a moment to finish.
 func Run(ctx context.Context, o Options) error {
@@ -150,23 +152,10 @@ func newProxy(ctx context.Context, o Options) (_ *proxy, err error) {
 	p.clients.limit, p.waiting.limit, p.excess.limit = p.fitFileLimit(int64(c.MaxConnections)), int64(c.MaxWaiting), excessSlots
 	p.pooled.limit = p.clients.limit
 
-	pair, err := pki.SelfSigned(pki.Request{CommonName: "holdfast proxy", Hosts: []string{"localhost", "127.0.0.1", "::1"}, Server: true,
-		NotBefore: time.Now().AddDate(0, 0, -1), NotAfter: time.Now().AddDate(20, 0, 0)})
-	if err != nil {
+	if p.certificate, err = newCertificate(c.PoolTLS.Cert, c.PoolTLS.Key, c.PoolTLS.CA, p.log, time.Now()); err != nil {
 		return nil, err
 	}
-	if c.PoolTLS.Cert != "" {
-		own, err := pki.LoadServerCertificate(c.PoolTLS.Cert, c.PoolTLS.Key, c.PoolTLS.CA, time.Now())
-		if err != nil {
-			return nil, fmt.Errorf("pool_tls: %w", err)
-		}
-		pair = own.KeyPair
-	}
-	cert, err := tls.X509KeyPair(pair.CertPEM, pair.KeyPEM)
-	if err != nil {
-		return nil, err
-	}
-	p.clientTLS = &tls.Config{Certificates: []tls.Certificate{cert}, MinVersion: tls.VersionTLS12, NextProtos: []string{"postgresql"}}
+	p.clientTLS = &tls.Config{GetCertificate: p.certificate.get, MinVersion: tls.VersionTLS12, NextProtos: []string{"postgresql"}}
 	if p.relay, err = relay.New(min(max(runtime.GOMAXPROCS(0)/2, 1), 8)); err != nil {
 		return nil, fmt.Errorf("start the relay: %w", err)
 	}

@@ -21,15 +21,17 @@ type topology struct {
 	refusing map[string]bool // members that would refuse a new session; see api.ProxyUpdate.Full and Rejects
 
 	// These belong to term.
-	primary   string
-	open      bool
-	drain     uint64
-	lag       map[string]int64
-	streaming []string
-	replayed  map[string]uint64
-	stalls    map[string]stall
-	roots     []byte
-	rejects   string // see api.ProxyUpdate.Rejects
+	primary    string
+	open       bool
+	drain      uint64
+	lag        map[string]int64
+	streaming  []string
+	replayed   map[string]uint64
+	stalls     map[string]stall
+	roots      []byte
+	rejects    string // see api.ProxyUpdate.Rejects
+	writesFail string // see api.ProxyUpdate.WritesFail
+	full       bool
 }
 
 var errNotMember = errors.New("its certificate is not that of a current member")
@@ -76,7 +78,7 @@ func (t topology) apply(from cluster.Identity, u api.ProxyUpdate) (topology, err
 	t.trusting, t.refusing = with(t.trusting, string(from.Name), u.TrustsLocal), with(t.refusing, string(from.Name), u.Full || u.Rejects != "")
 	if isPrimary {
 		t.open, t.drain, t.lag, t.streaming, t.roots, t.rejects = u.Open, u.Drain, u.ReplayLag, u.Streaming, u.ServerRoots, u.Rejects
-		t.replayed = u.Replayed
+		t.replayed, t.writesFail, t.full = u.Replayed, u.WritesFail, u.Full
 	}
 	return t, nil
 }

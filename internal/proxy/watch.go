@@ -145,6 +145,7 @@ func (p *proxy) follow(ctx context.Context, address string) (heard bool, err err
 		}
 		if u.Logins != nil && p.pooler != nil && u.Term == top.term && string(from.Name) == top.primary {
 			p.pool.SetLogins(u.Logins)
+			p.router.poke()
 		}
 		p.disconnect(u.Disconnect)
 	}

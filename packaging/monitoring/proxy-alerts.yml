@@ -46,3 +46,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Pooled logins at {{ $labels.instance }} were refused. `holdfast status` and the proxy's log have the reason."
+
+      - alert: HoldfastProxyCertificateExpiresSoon
+        expr: holdfast_proxy_certificate_expiry_timestamp_seconds - time() < 7 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The pool_tls certificate at {{ $labels.instance }} expires within a week. Renew its files. If you have, see the proxy's log."

@@ -100,6 +100,7 @@ func sessionCases(remote string) map[string][]string {
 		"quoted name":   {`SELECT pg_catalog."set_config"($$app.tenant$$, 'a', false)`, tenant},
 		"escaped name":  {`SET U&"app.t\0065nant" = 'a'`, tenant},
 		"long query":    {"SELECT length('" + strings.Repeat("x", 2<<20) + "'); SET app.tenant = 'a'", tenant},
+		"extension's":   {"DO $$ BEGIN END $$; SET plpgsql.check_asserts = off", "RESET plpgsql.check_asserts", "DO $$ BEGIN END $$; SELECT source FROM pg_settings WHERE name = 'plpgsql.check_asserts'"},
 		"pg_settings":   {"UPDATE pg_settings SET setting = '7000' WHERE name = 'work_mem'", "SHOW work_mem"},
 		"encoding":      {"SET app.tenant = '€表'", "SET client_encoding = LATIN1", "SELECT 1"},
 	}

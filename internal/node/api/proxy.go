@@ -102,7 +102,7 @@ type ProxyUpdate struct {
 	TrustsLocal bool `json:"trusts_local,omitempty"`
 	// Rejects is the proxy's address, if this member's pg_hba.conf admits nobody from it.
 	Rejects string `json:"rejects,omitempty"`
-	// Full says that this standby has no free connection for an ordinary role.
+	// Full says that this member has no free connection for an ordinary role.
 	Full bool `json:"full,omitempty"`
 	// Disconnect is repeated until the proxy has reported it.
 	Disconnect *ProxyDisconnect `json:"disconnect,omitempty"`
@@ -111,6 +111,7 @@ type ProxyUpdate struct {
 
 	// Only the primary sends the rest.
 	Open        bool              `json:"open,omitempty"`         // it accepts writes
+	WritesFail  string            `json:"writes_fail,omitempty"`  // why clients cannot write although it is open
 	Drain       uint64            `json:"drain,omitempty"`        // not 0 before and during a planned stop
 	ReplayLag   map[string]int64  `json:"replay_lag,omitempty"`   // bytes, by standby; absent if unknown
 	Replayed    map[string]uint64 `json:"replayed,omitempty"`     // LSN, by standby; earlier releases send none

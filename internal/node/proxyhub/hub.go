@@ -39,7 +39,7 @@ type Source interface {
 	Update() api.ProxyUpdate
 	// Logins returns the SCRAM verifiers of the roles that a pooler may admit.
 	Logins(context.Context) (*api.ProxyLogins, error)
-	// Full reports whether this is a standby that may have no free connection.
+	// Full reports whether this member may have no free connection.
 	Full(context.Context) bool
 	// Rejects reports whether pg_hba.conf admits nobody from an address.
 	Rejects(net.IP) bool

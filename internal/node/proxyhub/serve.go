@@ -232,9 +232,10 @@ func sameLogins(a, b *api.ProxyLogins) bool {
 	return a != nil && b != nil && maps.Equal(a.Verifiers, b.Verifiers) && maps.Equal(a.NoLogin, b.NoLogin) && maps.Equal(a.Excluded, b.Excluded)
 }
 
-// checkFull counts a standby's connections while a proxy has a read port. Under TLS, that proxy cannot see a refusal.
+// checkFull counts the connections of the primary while there is a proxy, and those of a standby while
+// one has a read port. A proxy cannot see a refusal under TLS, or before a client comes.
 func (h *Hub) checkFull(ctx context.Context) {
-	full := slices.ContainsFunc(h.Proxies(), func(p api.Proxy) bool { return p.Connected && p.ReadListen != "" }) && h.source.Full(ctx)
+	full := slices.ContainsFunc(h.Proxies(), func(p api.Proxy) bool { return p.Connected && (p.ReadListen != "" || h.source.Update().Open) }) && h.source.Full(ctx)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if full != h.full {

@@ -38,8 +38,9 @@ type Options struct {
 	MaxClients int
 	Wait       time.Duration // how long a client may wait for a server
 	// Serve accepts PgBouncer's server connections until the listener is closed. It must not block.
-	Serve func(net.Listener)
-	Log   *slog.Logger
+	Serve   func(net.Listener)
+	Changed func() // called when Up changes
+	Log     *slog.Logger
 }
 
 // Pooler is one PgBouncer. Its methods may be called concurrently.
@@ -99,6 +100,12 @@ func Find(ctx context.Context) (program string, info api.Pooler, err error) {
 // Up reports whether PgBouncer answered the last probe.
 func (p *Pooler) Up() bool { return p.up.Load() }
 
+func (p *Pooler) setUp(up bool) {
+	if p.up.Swap(up) != up {
+		p.o.Changed()
+	}
+}
+
 // Restarts counts the exits that Run did not ask for.
 func (p *Pooler) Restarts() int { return int(p.restarts.Load()) }
 
@@ -148,7 +155,7 @@ func (p *Pooler) runOnce(ctx context.Context) (answered bool, err error) {
 	}
 	exited := make(chan error, 1)
 	go func() { exited <- cmd.Wait() }()
-	defer p.up.Store(false)
+	defer p.setUp(false)
 	probing, stop := context.WithCancel(ctx)
 	defer stop()
 	probes := make(chan bool)
@@ -159,9 +166,9 @@ func (p *Pooler) runOnce(ctx context.Context) (answered bool, err error) {
 			return answered, cmp.Or(err, errors.New("exit status 0"))
 		case up := <-probes:
 			answered = answered || up
-			switch p.up.Store(up); {
+			switch p.setUp(up); {
 			case answered && !p.intact():
-				p.up.Store(false)
+				p.setUp(false)
 				p.o.Log.Error("PgBouncer's sockets were deleted; killing it", "dir", p.dir)
 				_ = cmd.Process.Kill()
 			case up:

@@ -10,6 +10,7 @@ tests:
       - {series: 'holdfast_proxy_members{instance="p"}', values: 3x60}
       - {series: 'holdfast_proxy_refused_total{instance="p",reason="invalid"}', values: 0+1x60}
       - {series: 'holdfast_proxy_pool_longest_wait_seconds{instance="p"}', values: 0 0 2 0x57}
+      - {series: 'holdfast_proxy_certificate_expiry_timestamp_seconds{instance="p"}', values: 700000x60}
     promql_expr_test:
       - {expr: 'count_over_time(ALERTS{alertstate="firing"}[15m])', eval_time: 15m}
   - name: each rule fires
@@ -22,6 +23,7 @@ tests:
       - {series: 'holdfast_proxy_refused_total{instance="p",reason="hold_timeout"}', values: 0x50 1x9}
       - {series: 'holdfast_proxy_pooler_restarts_total{instance="p"}', values: 0x50 1x9}
       - {series: 'holdfast_proxy_pool_timeouts_total{instance="p"}', values: 0x50 1x9}
+      - {series: 'holdfast_proxy_certificate_expiry_timestamp_seconds{instance="p"}', values: 600000x60}
       - {series: 'holdfast_proxy_pool_refused_total{instance="p"}', values: 0x50 1x9}
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -34,3 +36,4 @@ tests:
           - {labels: '{alertname="HoldfastProxyPoolerRestarts"}', value: 1}
           - {labels: '{alertname="HoldfastProxyPoolExhausted"}', value: 1}
           - {labels: '{alertname="HoldfastProxyLoginsRefused"}', value: 1}
+          - {labels: '{alertname="HoldfastProxyCertificateExpiresSoon"}', value: 1}
