@@ -266,6 +266,11 @@ func newImportAbortCmd(env Env) *cobra.Command {
 		default:
 			fmt.Fprintln(env.Stdout, "The import is aborted. The source is as it was, and the copy is dropped.")
 		}
+		if !s.Phase.Opened() {
+			for _, note := range s.Notes {
+				fmt.Fprintln(env.Stdout, note)
+			}
+		}
 		printLeftovers(env.Stdout, s)
 		return nil
 	})

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -43,16 +44,43 @@ func (d database) createSQL(name string, targetMajor int) string {
 	return sql
 }
 
+// databaseRightsSQL returns statements that give database $1 the owner and the privileges of the current one.
+var databaseRightsSQL = `SELECT format('ALTER DATABASE %I OWNER TO %I', $1::text, pg_get_userbyid(datdba)) || ` +
+	grantsSQL("'DATABASE ' || quote_ident($1::text)", "datdba", "coalesce(datacl, acldefault('d', datdba))") + ` FROM pg_database WHERE datname = current_database()`
+
+// planDatabaseRights returns nothing if the target has the source's owner and privileges.
+func planDatabaseRights(ctx context.Context, p pair, name string) ([]string, error) {
+	want, err1 := value[[]string](ctx, p.source, databaseRightsSQL, name)
+	have, err2 := value[[]string](ctx, p.target, databaseRightsSQL, name)
+	if err := cmp.Or(err1, err2); err != nil || slices.Equal(want, have) {
+		return nil, err
+	}
+	revokes, err := column[string](ctx, p.target, `SELECT DISTINCT format('REVOKE ALL ON DATABASE %I FROM %I CASCADE', datname, pg_get_userbyid(grantee))
+		FROM pg_database, aclexplode(nullif(datacl, '{}')) WHERE datname = current_database() AND grantee NOT IN (0, datdba)`)
+	return append(revokes, want...), err
+}
+
+// syncDatabaseRights precedes the restore, because the owner has the rights of pg_database_owner.
+// An owner can lift the connection limit, so this also closes the copy again.
+func syncDatabaseRights(ctx context.Context, p pair, name string) error {
+	statements, err1 := planDatabaseRights(ctx, p, name)
+	closing, err2 := column[string](ctx, p.target, `SELECT format('ALTER DATABASE %I CONNECTION LIMIT 0', datname) FROM pg_database
+		WHERE datname = current_database() AND datconnlimit <> 0`)
+	if statements = append(statements, closing...); cmp.Or(err1, err2) != nil || len(statements) == 0 {
+		return cmp.Or(err1, err2)
+	}
+	// The commit that ends the phase waits for the standbys.
+	return rejection("copy the database's owner and privileges", execAll(ctx, p.target, "SET LOCAL synchronous_commit = off; "+strings.Join(statements, "; ")))
+}
+
 // openStatements give the target the source's owner, privileges, comment and connection limit.
-// They come last, so that no owner can lift the limit early.
 func openStatements(ctx context.Context, p pair, name string, f fence) ([]string, error) {
-	object := "'DATABASE ' || quote_ident($1)"
-	statements, err := value[[]string](ctx, p.source, `SELECT ARRAY[format('ALTER DATABASE %I OWNER TO %I', $1, pg_get_userbyid(datdba)),
-		format('COMMENT ON DATABASE %I IS %L', $1, shobj_description(oid, 'pg_database'))] || `+
-		grantsSQL(object, "datdba", "coalesce(datacl, acldefault('d', datdba))")+` FROM pg_database WHERE datname = current_database()`, name)
+	statements, err1 := planDatabaseRights(ctx, p, name)
+	comment, err2 := value[string](ctx, p.source, `SELECT format('COMMENT ON DATABASE %I IS %L', $1::text, shobj_description(oid, 'pg_database'))
+		FROM pg_database WHERE datname = current_database()`, name)
 	// Users may have closed the source in the same way themselves.
 	open := fence{ConnectionLimit: cmp.Or(f.ConnectionLimit, -1)}
-	return slices.Concat(statements, []string{alterOwnSessions(name) + " RESET ALL"}, open.reopenStatements(name)), err
+	return slices.Concat(statements, []string{comment, alterOwnSessions(name) + " RESET ALL"}, open.reopenStatements(name)), cmp.Or(err1, err2)
 }
 
 // occupant is the database that has the target's name.

@@ -59,14 +59,13 @@ func TestPlanRoles(t *testing.T) {
 		{Name: "ours", Attributes: "LOGIN", Password: scram, Comment: "NULL", MemberOf: []membership{{Role: "revoked"}}},
 		{Name: "theirs", MemberOf: []membership{{Role: "local"}}},
 	}
-	got, created := planRoles(source, target, []string{"ours", "dropped"}, settingNames{"work_mem"})
+	got, created := planRoles(newRoleSets(source, target, []string{"ours", "dropped"}, 15), settingNames{"work_mem"})
 	want := []string{`CREATE ROLE "new'"`, `ALTER ROLE "new'" LOGIN`, `ALTER ROLE "new'" PASSWORD 'SCRAM-SHA-256$x'`, `ALTER ROLE "dropped" NOLOGIN`,
-		`GRANT "theirs" TO "new'" WITH ADMIN OPTION`, `ALTER ROLE "new'" RESET ALL`, `ALTER ROLE "new'" SET "work_mem" = '1MB'`,
-		`REVOKE "revoked" FROM "ours" CASCADE`, `GRANT "pg_monitor" TO "theirs" WITH ADMIN false, INHERIT false, SET true`}
+		`REVOKE "revoked" FROM "ours" CASCADE`, `GRANT "theirs" TO "new'" WITH ADMIN OPTION`, `ALTER ROLE "new'" RESET ALL`, `ALTER ROLE "new'" SET "work_mem" = '1MB'`}
 	if !slices.Equal(got, want) || !slices.Equal(created, []string{"new'"}) {
 		t.Errorf("created %q with\n%s", created, strings.Join(got, "\n"))
 	}
-	if again, _ := planRoles(source[1:], source[1:], []string{"ours", "theirs"}, nil); len(again) > 0 {
+	if again, _ := planRoles(newRoleSets(source[1:], source[1:], []string{"ours", "theirs"}, 17), nil); len(again) > 0 {
 		t.Errorf("equal roles need %q", again)
 	}
 }

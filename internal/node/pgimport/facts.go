@@ -35,6 +35,7 @@ type facts struct {
 
 	self         string
 	target       targetFacts
+	roleSets     roleSets
 	occupant     occupant
 	settingNames settingNames
 	members      map[string]MemberFacts
@@ -158,6 +159,9 @@ func (r *Runner) gather(ctx context.Context, src *source, spec Spec) (f facts, e
 	}
 	if err := f.readSource(ctx, src, spec.Offline); err != nil {
 		return f, fmt.Errorf("examine the source: %w", err)
+	}
+	if f.roleSets, err = readRoleSets(ctx, admin, f.roles.roles, nil); err != nil {
+		return f, err
 	}
 	if f.connectErr == nil {
 		f.members = r.probeMembers(ctx, Needs{Source: spec.Source, Extensions: slices.Sorted(maps.Keys(f.source.Extensions)),

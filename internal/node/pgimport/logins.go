@@ -53,7 +53,7 @@ func tryLogins(ctx context.Context, source *pgx.Conn, target server, database st
 	return obstacles, err
 }
 
-// prepareTarget copies the roles and the settings, if they have changed.
+// prepareTarget copies the roles, the rights on the database and the settings, if they have changed.
 func (s *session) prepareTarget(ctx context.Context, p pair) error {
 	s.preparing.Lock()
 	defer s.preparing.Unlock()
@@ -62,6 +62,9 @@ func (s *session) prepareTarget(ctx context.Context, p pair) error {
 		return nil
 	}
 	if err := s.syncRoles(ctx, p); err != nil {
+		return err
+	}
+	if err := syncDatabaseRights(ctx, p, st.Database); err != nil {
 		return err
 	}
 	plan, err := planSettings(ctx, p, s.host.local(), st.Database)
@@ -75,13 +78,24 @@ func (s *session) prepareTarget(ctx context.Context, p pair) error {
 	return nil
 }
 
-// proveLogins refuses if a role of the source could not work on the target.
+// proveLogins refuses if a role of the source could not work on the target, or would have other memberships.
 func (s *session) proveLogins(ctx context.Context, p pair) error {
 	if err := s.prepareTarget(ctx, p); err != nil {
 		return err
 	}
-	obstacles, err := tryLogins(ctx, p.source, s.host.local(), s.store.state().Database)
-	if err != nil || len(obstacles) == 0 {
+	st := s.store.state()
+	c, _, err := readCarriedRoles(ctx, p.source)
+	if err != nil {
+		return err
+	}
+	sets, err := readRoleSets(ctx, p.target, c.roles, st.Roles)
+	if err != nil {
+		return err
+	}
+	var r Report
+	r.judgeMemberships(sets)
+	obstacles, err := tryLogins(ctx, p.source, s.host.local(), st.Database)
+	if obstacles = append(r.Obstacles, obstacles...); err != nil || len(obstacles) == 0 {
 		return err
 	}
 	var texts []string

@@ -37,12 +37,17 @@ func syncSequences(ctx context.Context, p pair) error {
 	return nil
 }
 
-// grantsSQL returns statements that give an object exactly the privileges in acl.
+// grantsSQL returns statements that give an object exactly the privileges in acl. Each is granted by
+// its grantor, who alone can revoke it, after the grant that gave the grantor the option.
 func grantsSQL(object, owner, acl string) string {
-	return `ARRAY[format('REVOKE ALL ON %s FROM PUBLIC, %I', ` + object + `, pg_get_userbyid(` + owner + `))] || ARRAY(
-		SELECT DISTINCT format('GRANT %s ON %s TO %s%s', privilege_type, ` + object + `,
-			CASE grantee WHEN 0 THEN 'PUBLIC' ELSE quote_ident(pg_get_userbyid(grantee)) END, CASE WHEN is_grantable THEN ' WITH GRANT OPTION' END) COLLATE "C"
-		FROM aclexplode(nullif(` + acl + `, '{}')) ORDER BY 1)`
+	return `(ARRAY[format('REVOKE ALL ON %s FROM PUBLIC, %I', ` + object + `, pg_get_userbyid(` + owner + `))] || ARRAY(
+		WITH RECURSIVE item AS (SELECT * FROM aclexplode(nullif(` + acl + `, '{}'))),
+		holder (id, privilege, depth) AS (SELECT ` + owner + `, privilege_type, 0 FROM item
+			UNION SELECT grantee, privilege, depth + 1 FROM holder JOIN item ON grantor = id AND privilege_type = privilege AND is_grantable AND depth < 20)
+		SELECT format(CASE WHEN depth > 0 THEN 'SET ROLE %5$I; GRANT %1$s ON %2$s TO %3$s%4$s; RESET ROLE' ELSE 'GRANT %s ON %s TO %s%s' END, privilege_type, ` + object + `,
+			CASE grantee WHEN 0 THEN 'PUBLIC' ELSE quote_ident(pg_get_userbyid(grantee)) END, CASE WHEN is_grantable THEN ' WITH GRANT OPTION' END,
+			pg_get_userbyid(grantor)) COLLATE "C"
+		FROM item, LATERAL (SELECT min(depth) AS depth FROM holder WHERE id = grantor AND privilege = privilege_type) d ORDER BY depth, 1))`
 }
 
 const largeObjectChunk = 4 << 20

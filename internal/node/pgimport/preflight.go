@@ -67,6 +67,8 @@ func judge(spec Spec, f facts) Report {
 	r.judgeMembers(spec, f)
 	r.judgeUndumped(f.undumped, f.roles.roles)
 	r.describeRoles(spec, f)
+	r.judgeMemberships(f.roleSets)
+	r.describeMemberships(f.roleSets)
 	r.describeRoleGrants(f.roleGrants, f.roles.roles)
 	r.describeUnchecked(spec, f)
 	r.describeRest(f)
@@ -333,6 +335,7 @@ func (r *Report) describeRoles(spec Spec, f facts) {
 		}
 	}
 	r.note("These roles exist in this cluster, and keep their passwords and attributes", kept)
+	r.note("These attributes of theirs differ from the source's; change them here with ALTER ROLE if they should not", f.roleSets.changedAttributes())
 	r.note("These roles have BYPASSRLS here, so row-level security will not apply to them", bypassing)
 	r.note("These are superusers here but not on the source, so their members and SECURITY DEFINER functions gain rights", promoted)
 	r.note("The passwords of these roles are unreadable or MD5 hashes; set them here before the cutover", unknown)

@@ -72,11 +72,16 @@ func (t *transfer) rehearse(ctx context.Context, r *Report) (err error) {
 		if err := createRoles(ctx, t.pair.target, c.roles); err != nil {
 			return err
 		}
+		if err := syncDatabaseRights(ctx, t.pair, t.Database); err != nil {
+			return err
+		}
 		plan, err := planSettings(ctx, t.pair, t.target, t.Database)
 		if err != nil {
 			return err
 		}
 		r.note("These settings of the source's server differ from this cluster's, so they become settings of the database", withoutSecrets(plan.pinned))
+		r.note("These settings of this cluster's roles get the source's values in the imported database", plan.overridden)
+		r.note("These settings of this cluster's roles are not set on the source, and apply in the imported database too", plan.inherited)
 		return plan.apply(ctx, t.pair.target)
 	}
 	if t.before, err = readSchema(ctx, t.pair.source, ""); err != nil {

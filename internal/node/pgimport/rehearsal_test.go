@@ -123,8 +123,8 @@ definer SUPERUSER NOLOGIN NOREPLICATION NOBYPASSRLS "" []
 rdsadmin NOSUPERUSER NOLOGIN NOREPLICATION NOBYPASSRLS "" []
 `
 	for self, app := range map[string]string{
-		importRole: `app NOSUPERUSER LOGIN REPLICATION BYPASSRLS "x" [{pg_signal_backend false } {readers false }]`,
-		"app":      `app NOSUPERUSER LOGIN NOREPLICATION NOBYPASSRLS "x" [{readers false }]`,
+		importRole: `app NOSUPERUSER LOGIN REPLICATION BYPASSRLS "x" [{pg_signal_backend false  } {readers false  }]`,
+		"app":      `app NOSUPERUSER LOGIN NOREPLICATION NOBYPASSRLS "x" [{readers false  }]`,
 	} {
 		got := ""
 		for _, r := range carry(source, self, []string{"definer", "rdsadmin"}).roles {

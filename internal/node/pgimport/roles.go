@@ -22,6 +22,7 @@ type role struct {
 	Login      bool
 	Super      bool
 	WasSuper   bool     // on its own server, whatever carry makes of it
+	Bootstrap  bool     // initdb created it
 	Held       bool     // the session's role is a member
 	Named      bool     // by an object, a grant or a policy of this database
 	Password   string   // the stored hash; empty if there is none or it is unreadable
@@ -32,15 +33,9 @@ type role struct {
 	encoded []string // settings that only make sense in the encoding of the imported database
 }
 
-type membership struct {
-	Role    string
-	Admin   bool
-	Options string // of PostgreSQL 16 and later
-}
-
 // rolesSQL leaves out the predefined roles and holdfast's own.
 func rolesSQL(catalog, password string) string {
-	return `SELECT rolname AS name, rolcanlogin AS login, rolsuper AS super, rolsuper AS wassuper, ` + password + ` AS password, pg_has_role(r.oid, 'MEMBER') AS held,
+	return `SELECT rolname AS name, rolcanlogin AS login, rolsuper AS super, rolsuper AS wassuper, r.oid = 10 AS bootstrap, ` + password + ` AS password, pg_has_role(r.oid, 'MEMBER') AS held,
 	rolname = '` + importRole + `' AND EXISTS (SELECT FROM pg_shdepend, pg_database d WHERE refobjid = r.oid AND datname = current_database()
 		AND (dbid = d.oid AND classid <> 'pg_publication'::regclass OR classid = d.tableoid AND objid = d.oid)) AS named,
 	concat_ws(' ', CASE WHEN rolsuper THEN '' ELSE 'NO' END || 'SUPERUSER', CASE WHEN rolinherit THEN '' ELSE 'NO' END || 'INHERIT',
@@ -50,9 +45,10 @@ func rolesSQL(catalog, password string) string {
 		'VALID UNTIL', quote_literal(coalesce(rolvaliduntil, 'infinity'))) AS attributes,
 	quote_nullable(shobj_description(r.oid, 'pg_authid')) AS comment,
 	ARRAY(SELECT unnest(setconfig) FROM pg_db_role_setting WHERE setrole = r.oid AND setdatabase = 0) AS settings,
-	ARRAY(SELECT json_build_object('role', pg_get_userbyid(roleid), 'admin', bool_or(admin_option), 'options',
-			'INHERIT ' || max(to_json(m) ->> 'inherit_option') || ', SET ' || max(to_json(m) ->> 'set_option'))
-		FROM pg_auth_members m WHERE member = r.oid GROUP BY roleid) AS memberof
+	ARRAY(SELECT json_build_object('role', pg_get_userbyid(roleid), 'admin', admin_option,
+			'options', 'INHERIT ' || (to_json(m) ->> 'inherit_option') || ', SET ' || (to_json(m) ->> 'set_option'),
+			'grantor', (SELECT g.rolname FROM pg_roles g WHERE g.oid = grantor AND g.oid <> 10))
+		FROM pg_auth_members m WHERE member = r.oid ORDER BY pg_get_userbyid(roleid), grantor) AS memberof
 FROM ` + catalog + ` r WHERE rolname !~ '^(pg_|holdfast$|holdfast_(replication|rewind|rescue)$)' ORDER BY rolname`
 }
 
@@ -73,18 +69,12 @@ func readRoles(ctx context.Context, c *pgx.Conn) (roles []role, passwords bool, 
 func (r role) usablePassword() bool { return strings.HasPrefix(r.Password, "SCRAM-SHA-256$") }
 
 // planRoles returns the statements that give the target the source's roles, and the roles that they
-// create. owned are those of earlier runs. Other roles that exist only gain memberships.
-func planRoles(source, target []role, owned []string, known settingNames) (statements, created []string) {
-	existing := map[string]role{}
-	for _, r := range target {
-		existing[r.Name] = r
-	}
-	var later []string // these may name any role
-	for _, want := range source {
-		have, exists := existing[want.Name]
-		ours := !exists || slices.Contains(owned, want.Name)
-		later = append(later, planMemberships(want, have, ours)...)
-		if !ours {
+// create. Roles that the cluster had before only join new ones.
+func planRoles(s roleSets, known settingNames) (statements, created []string) {
+	later := s.planMemberships() // these may name any role
+	for _, want := range s.source {
+		have, exists := s.onTarget[want.Name]
+		if !s.ours(want.Name) {
 			continue
 		}
 		name := ident(want.Name)
@@ -105,37 +95,12 @@ func planRoles(source, target []role, owned []string, known settingNames) (state
 			later = append(append(later, "ALTER ROLE "+name+" RESET ALL"), settingStatements("ALTER ROLE "+name, settings)...)
 		}
 	}
-	for _, have := range target { // dropped on the source; it may own something here by now
-		gone := slices.Contains(owned, have.Name) && !slices.ContainsFunc(source, func(r role) bool { return r.Name == have.Name })
-		if gone && have.Login {
+	for _, have := range s.target { // dropped on the source; it may own something here by now
+		if s.ours(have.Name) && !s.inSource(have.Name) && have.Login {
 			statements = append(statements, "ALTER ROLE "+ident(have.Name)+" NOLOGIN")
 		}
 	}
 	return append(statements, later...), created
-}
-
-func planMemberships(want, have role, ours bool) (statements []string) {
-	same := func(a, b membership) bool {
-		return a.Role == b.Role && (!ours || a.Admin == b.Admin && (a.Options == "" || b.Options == "" || a.Options == b.Options))
-	}
-	for _, m := range have.MemberOf {
-		if ours && !slices.ContainsFunc(want.MemberOf, func(w membership) bool { return same(w, m) }) {
-			statements = append(statements, "REVOKE "+ident(m.Role)+" FROM "+ident(want.Name)+" CASCADE")
-		}
-	}
-	for _, m := range want.MemberOf {
-		if slices.ContainsFunc(have.MemberOf, func(h membership) bool { return same(h, m) }) {
-			continue
-		}
-		sql := "GRANT " + ident(m.Role) + " TO " + ident(want.Name)
-		if m.Options != "" {
-			sql += fmt.Sprintf(" WITH ADMIN %t, %s", m.Admin, m.Options)
-		} else if m.Admin {
-			sql += " WITH ADMIN OPTION"
-		}
-		statements = append(statements, sql)
-	}
-	return statements
 }
 
 // readCarriedRoles returns the source's roles as the target gets them.
@@ -173,12 +138,12 @@ func (r *role) confineEncoded() {
 
 // roleStatements is planRoles for a server.
 func roleStatements(ctx context.Context, target *pgx.Conn, want []role, owned []string) (statements, created []string, err error) {
-	have, _, err := readRoles(ctx, target)
+	sets, err := readRoleSets(ctx, target, want, owned)
 	if err != nil {
 		return nil, nil, err
 	}
 	known, err := readSettingNames(ctx, target)
-	statements, created = planRoles(want, have, owned, known)
+	statements, created = planRoles(sets, known)
 	return statements, created, err
 }
 
@@ -228,6 +193,23 @@ func (s *session) syncRoles(ctx context.Context, p pair) error {
 		return fmt.Errorf("copy the roles: %w", err)
 	}
 	return nil
+}
+
+// dropRoles undoes syncRoles. It returns the roles that something else in the cluster has come to
+// depend on, which stay without a login and memberships.
+func dropRoles(ctx context.Context, admin *pgx.Conn, owned []string) (kept []string, err error) {
+	statements, _, err := roleStatements(ctx, admin, nil, owned)
+	if err = cmp.Or(err, execAll(ctx, admin, strings.Join(statements, ";\n"))); err != nil {
+		return nil, err
+	}
+	for _, name := range owned {
+		if err := execAll(ctx, admin, "DROP ROLE IF EXISTS "+ident(name)); refusedByServer(err) && !admin.IsClosed() {
+			kept = append(kept, name)
+		} else if err != nil {
+			return nil, err
+		}
+	}
+	return kept, nil
 }
 
 // rolesWithoutPassword returns those of the given roles that cannot log in with a password yet.

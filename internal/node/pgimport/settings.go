@@ -148,6 +148,9 @@ var neutralDefaults = map[string]string{"lc_monetary": "C", "lc_numeric": "C", "
 type settingsPlan struct {
 	statements []string
 	pinned     []string // settings of the source's server that become the database's
+
+	// Settings that only the cluster's role has, as "name of role".
+	overridden, inherited []string
 }
 
 // closesSource matches the setting with which the cutover, or the user, stops writes.
@@ -190,11 +193,21 @@ func planSettings(ctx context.Context, p pair, target server, database string) (
 	for _, r := range roles {
 		existing[r.Name] = r
 	}
+	var shared []string // what the source's sessions get without a setting of their role
+	for _, name := range slices.Sorted(maps.Keys(from)) {
+		shared = append(shared, name+"="+from[name])
+	}
+	shared = slices.Concat([]string{"role=none"}, shared, plan.pinned)
+	for _, s := range scopes {
+		if s.Role == "" {
+			shared = append(shared, slices.DeleteFunc(slices.Clone(s.Settings), closesSource)...)
+		}
+	}
 	for _, r := range carried.roles { // a role that the cluster had before gets its settings in this database only
 		if settings := known.filter(r.Settings); !slices.Equal(settings, existing[r.Name].Settings) {
 			scopes = slices.Insert(scopes, 0, scope{r.Name, settings})
 		}
-		scopes = slices.Insert(scopes, 0, scope{r.Name, r.encoded})
+		scopes = slices.Insert(scopes, 0, scope{r.Name, r.encoded}, scope{r.Name, plan.override(existing[r.Name], r, shared)})
 	}
 	for _, s := range scopes {
 		alter, settings := "ALTER ROLE "+ident(s.Role)+" IN DATABASE "+ident(database), known.filter(s.Settings)
@@ -207,6 +220,30 @@ func planSettings(ctx context.Context, p pair, target server, database string) (
 	}
 	plan.statements = append(plan.statements, settingStatements(alterOwnSessions(database), known.filter(slices.Concat(owners, neutralSettings)))...)
 	return plan, nil
+}
+
+// override returns the values in shared, of which later ones win, for the settings that a role has
+// only in the cluster. They would otherwise reach its sessions in the imported database.
+func (plan *settingsPlan) override(have, want role, shared []string) (settings []string) {
+	last := func(all []string, name string) string {
+		for _, setting := range slices.Backward(all) {
+			if n, _, _ := strings.Cut(setting, "="); strings.EqualFold(n, name) {
+				return setting
+			}
+		}
+		return ""
+	}
+	for _, setting := range have.Settings {
+		name, _, _ := strings.Cut(setting, "=")
+		switch theirs := last(shared, name); {
+		case last(slices.Concat(want.Settings, want.encoded), name) != "" || theirs == setting:
+		case theirs == "":
+			plan.inherited = append(plan.inherited, withoutSecrets([]string{setting})[0]+" of "+have.Name)
+		default:
+			settings, plan.overridden = append(settings, theirs), append(plan.overridden, name+" of "+have.Name)
+		}
+	}
+	return settings
 }
 
 // apply replaces the settings of the target's database. The commit that ends the phase waits for the standbys.

@@ -78,6 +78,7 @@ type state struct {
 	Failure   string `json:"failure,omitempty"` // why the agent gave up
 
 	Roles       []string `json:"roles,omitempty"`        // created by this import
+	KeptRoles   []string `json:"kept_roles,omitempty"`   // those that an abort could not drop
 	Logins      []string `json:"logins,omitempty"`       // the source's roles that may log in with a password
 	PlacedOID   uint32   `json:"placed_oid,omitempty"`   // the copy, once it has its final name
 	ReplacedOID uint32   `json:"replaced_oid,omitempty"` // the empty database that had that name

@@ -127,6 +127,9 @@ func describe(st state, a activity) Status {
 			s.Notes = union(s.Notes, []string{missingNote(missing)})
 		}
 	}
+	if len(st.KeptRoles) > 0 {
+		s.Notes = []string{"These roles of the import have objects or privileges in other databases, so they stay, without a login or memberships: " + list(st.KeptRoles) + "."}
+	}
 	if !st.Phase.Active() {
 		return s
 	}

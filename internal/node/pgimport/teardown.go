@@ -160,15 +160,12 @@ func (s *session) tearDown(ctx context.Context) error {
 		return err
 	}
 	defer closeConn(admin)
-	for _, name := range s.store.state().Roles {
-		if err := execAll(ctx, admin, "DROP ROLE IF EXISTS "+ident(name)); refusedByServer(err) && !admin.IsClosed() {
-			s.host.Log.Warn("import keeps a role that is in use", "role", name, "err", err)
-		} else if err != nil {
-			return err
-		}
+	kept, err := dropRoles(ctx, admin, s.store.state().Roles)
+	if err != nil {
+		return err
 	}
 	return s.store.update(ctx, func(st *state) {
-		st.Leftovers, st.Fence, st.Roles = leftovers, nil, nil
+		st.Leftovers, st.Fence, st.Roles, st.KeptRoles = leftovers, nil, nil, kept
 		if st.finish(PhaseAborted); st.Failure != "" {
 			st.Phase = PhaseFailed
 		}

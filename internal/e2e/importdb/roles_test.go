@@ -1,0 +1,96 @@
+package importdb_test
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/node/pgimport"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+// applyHere runs the printed statements in the cluster.
+func (s *site) applyHere(r pgimport.Report) {
+	for _, o := range r.Obstacles {
+		sql, _, _ := strings.Cut(o.Fix, " in this cluster")
+		s.Primary().Exec("postgres", sql)
+	}
+}
+
+// TestExistingRoles imports into a cluster whose roles have the source's names, and other rights.
+func TestExistingRoles(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := newSite(t, 0)
+	s.createImportRole()
+	here := func(sql string) string { return s.Primary().Exec("postgres", sql) }
+	here(`CREATE ROLE app LOGIN CREATEDB; CREATE ROLE admins; CREATE ROLE report; CREATE ROLE payroll; CREATE ROLE bob IN ROLE payroll; CREATE ROLE eve IN ROLE payroll;
+		ALTER ROLE app SET search_path = one, public; ALTER ROLE app SET TimeZone = 'Asia/Tokyo'; ALTER ROLE app SET work_mem = '5MB'`)
+	s.create("blog", oneTable, "RESET ROLE", `CREATE ROLE admins; CREATE ROLE fresh IN ROLE admins; CREATE ROLE report IN ROLE admins, fresh; CREATE ROLE payroll; CREATE ROLE bob`)
+	s.applyHere(s.check(4, nil, "report exists in this cluster without the membership in admins", `REVOKE "payroll" FROM "bob"`, `REVOKE "payroll" FROM "eve"`))
+
+	const memberships = "SELECT ARRAY(SELECT member::regrole || ' in ' || roleid::regrole FROM pg_auth_members ORDER BY 1)"
+	before := here(memberships)
+	s.begin()
+	here("GRANT CONNECT ON DATABASE postgres TO fresh")
+	s.expect(0, abort, "without a login or memberships: fresh.")
+	s.require("after an abort", here(memberships), before)
+	here("DROP OWNED BY fresh; DROP ROLE fresh")
+
+	notes := strings.Join(s.begin().Notes, "\n")
+	for _, text := range []string{"app (CREATEDB)", "other databases too: fresh in admins", "until an abort: report in fresh", "search_path of app", "too: work_mem=5MB of app"} {
+		if !strings.Contains(notes, text) {
+			t.Errorf("want %q in %s", text, notes)
+		}
+	}
+	s.source.admin("postgres", "GRANT pg_monitor TO bob", "REVOKE fresh FROM report")
+	s.expect(4, cutover, `GRANT "pg_monitor" TO "bob"`)
+	s.source.admin("postgres", "REVOKE pg_monitor FROM bob")
+	const view = `SELECT concat_ws(' ', current_setting('search_path'), timestamptz '2026-01-01 00:00Z', pg_has_role('bob', 'payroll', 'MEMBER'),
+		pg_has_role('bob', 'pg_monitor', 'MEMBER'), pg_has_role('report', 'fresh', 'MEMBER'), pg_has_role('report', 'admins', 'MEMBER'))`
+	want := s.onSource(view)
+	s.finish()
+	s.require("the target shows", s.onTarget(view), want)
+	s.database = "postgres"
+	s.require("in another database", s.onTarget("SHOW search_path"), "one, public")
+}
+
+// TestOwnersAndGrantors has rights that come from owning the database, and grants that others than
+// the owner must be able to revoke.
+func TestOwnersAndGrantors(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	t.Setenv("HOLDFAST_PG_BINDIR", testenv.PostgresMajor(t, 18))
+	for name, major := range map[string]int{"15": 15, "18": 0} {
+		t.Run(name, func(t *testing.T) { testOwnersAndGrantors(t, major) })
+	}
+}
+
+func testOwnersAndGrantors(t *testing.T, major int) {
+	s := newSite(t, major)
+	s.createImportRole()
+	s.create("rights", `REVOKE ALL ON SCHEMA public FROM PUBLIC; CREATE ROLE o ROLE holdfast_import; CREATE EXTENSION pgcrypto;
+		CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1), (2); ALTER TABLE t OWNER TO o, ENABLE ROW LEVEL SECURITY;
+		CREATE POLICY p ON t TO pg_database_owner USING (true); GRANT SELECT ON t TO app;
+		CREATE ROLE ro; CREATE ROLE lead; CREATE ROLE intern; GRANT ro TO lead WITH ADMIN OPTION; GRANT CREATE ON DATABASE rights TO lead WITH GRANT OPTION;
+		SET ROLE app; CREATE MATERIALIZED VIEW m AS SELECT count(*) FROM t; SELECT lo_create(7); GRANT SELECT ON LARGE OBJECT 7 TO lead WITH GRANT OPTION;
+		SET ROLE lead; GRANT ro TO intern; GRANT CREATE ON DATABASE rights TO intern; GRANT SELECT ON LARGE OBJECT 7 TO intern`)
+	if major == 0 {
+		s.source.admin("postgres", `CREATE ROLE master CREATEROLE; SET ROLE master; SET createrole_self_grant = 'set, inherit'; CREATE ROLE svc; GRANT svc TO intern WITH INHERIT false`)
+	}
+	s.begin()
+	s.expect(0, abort)
+	s.require("roles after an abort", s.Primary().Exec("postgres", "SELECT count(*) FROM pg_roles WHERE rolname IN ('lead', 'master', 'app')"), "0")
+	s.begin()
+	const late = "SET ROLE app; CREATE TABLE late (id int PRIMARY KEY)"
+	s.source.admin("rights", late, "RESET ROLE; REVOKE EXECUTE ON FUNCTION gen_salt(text) FROM PUBLIC; REVOKE TEMP ON DATABASE rights FROM PUBLIC")
+	s.Primary().Exec("rights", late)
+	s.finish()
+	s.require("the application sees", s.onTarget(`SELECT concat(count, has_function_privilege('gen_salt(text)', 'EXECUTE'),
+		has_database_privilege('ro', 'rights', 'TEMP')) FROM m`), "2ff")
+	const rights = `SELECT concat(pg_has_role('intern', 'ro', 'MEMBER'), has_database_privilege('intern', 'rights', 'CREATE'), lomacl::text LIKE '%intern%') FROM pg_largeobject_metadata`
+	s.require("before the revokes", s.Primary().Exec("rights", rights), "ttt")
+	s.Primary().Exec("rights", "SET ROLE lead; REVOKE ro FROM intern; REVOKE CREATE ON DATABASE rights FROM intern; REVOKE SELECT ON LARGE OBJECT 7 FROM intern")
+	s.require("after them", s.Primary().Exec("rights", rights), "fff")
+	if major == 0 {
+		const svc = `SELECT ARRAY(SELECT (member::regrole, grantor = 10, admin_option, inherit_option, set_option)::text FROM pg_auth_members WHERE roleid = 'svc'::regrole ORDER BY 1)`
+		s.require("the grants of svc", s.Primary().Exec("rights", svc), s.source.admin("postgres", svc))
+	}
+}
