@@ -211,6 +211,7 @@ func TestCron(t *testing.T) {
 	s.require("schedulers", s.source.admin("jobs", "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'pg_cron scheduler'"), "1")
 	s.finish()
 	s.require("after the cutover", s.Primary().Exec("jobs", active), "{t,f}")
+	s.require("jobs with another port", s.Primary().Exec("jobs", "SELECT count(*) FROM cron.job WHERE nodeport <> current_setting('port')::int"), "0")
 	before := s.onTarget("SELECT n FROM t")
 	s.Eventually("a run of the job", func() error {
 		if s.onTarget("SELECT n FROM t") == before {

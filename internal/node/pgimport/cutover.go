@@ -82,8 +82,8 @@ func (s *session) switchOver(ctx context.Context, q Request, result *Job) error 
 	return nil
 }
 
-func (s *state) open(cronJobs []int64) {
-	s.Phase, s.CronJobs, s.Opened = PhaseCleanup, cronJobs, time.Now().UTC().Truncate(time.Second)
+func (s *state) open(jobs cronJobs) {
+	s.Phase, s.CronJobs, s.IdleCronJobs, s.Opened = PhaseCleanup, jobs.Active, jobs.Idle, time.Now().UTC().Truncate(time.Second)
 	if missing := s.Baseline.missing(); len(missing) > 0 {
 		s.Notes = union(s.Notes, []string{missingNote(missing)})
 	}
@@ -138,7 +138,7 @@ func (s *session) rehearse(ctx context.Context, pairs []pair, timeout time.Durat
 // finalState is what remains to be done once the target equals the closed source.
 type finalState struct {
 	statements []string // open the target
-	cronJobs   []int64
+	cronJobs   cronJobs
 	tables     int // compared while writes were stopped
 }
 
@@ -176,6 +176,9 @@ func (s *session) stopWrites(ctx context.Context, control *pgx.Conn, pairs []pai
 		}},
 		{"copying the roles and trying their logins", false, func(ctx context.Context) error { return s.proveLogins(ctx, p) }},
 		{"copying what is not replicated", false, func(ctx context.Context) (err error) {
+			if _, err := syncPrivileges(ctx, p); err != nil { // the comparison of the schemas leaves these out
+				return err
+			}
 			final.tables, err = s.syncRest(ctx, pairs, "for the last time")
 			return err
 		}},
@@ -187,7 +190,7 @@ func (s *session) stopWrites(ctx context.Context, control *pgx.Conn, pairs []pai
 			if final.statements, err = openStatements(ctx, p, st.Database, f); err != nil {
 				return err
 			}
-			if final.cronJobs, err = activeCronJobs(ctx, p.source); err != nil {
+			if final.cronJobs, err = readCronJobs(ctx, p.source); err != nil {
 				return err
 			}
 			return errors.Join(confirmClosed(ctx, p.source, st.ClosedLimit), s.store.claim(ctx))

@@ -32,9 +32,11 @@ type facts struct {
 	passwordsReadable bool
 	undumped          []undumped.Change
 	roleGrants        []undumped.Grant
+	hazards           hazards
 
 	self         string
 	target       targetFacts
+	features     features
 	roleSets     roleSets
 	occupant     occupant
 	settingNames settingNames
@@ -149,6 +151,9 @@ func (r *Runner) gather(ctx context.Context, src *source, spec Spec) (f facts, e
 	if f.target, err = record[targetFacts](ctx, admin, targetFactsSQL); err != nil {
 		return f, err
 	}
+	if f.features, err = record[features](ctx, admin, featuresSQL); err != nil {
+		return f, err
+	}
 	if f.settingNames, err = readSettingNames(ctx, admin); err != nil {
 		return f, err
 	}
@@ -157,7 +162,7 @@ func (r *Runner) gather(ctx context.Context, src *source, spec Spec) (f facts, e
 			return f, err
 		}
 	}
-	if err := f.readSource(ctx, src, spec.Offline); err != nil {
+	if err := f.readSource(ctx, src, spec); err != nil {
 		return f, fmt.Errorf("examine the source: %w", err)
 	}
 	if f.roleSets, err = readRoleSets(ctx, admin, f.roles.roles, nil); err != nil {
@@ -170,7 +175,7 @@ func (r *Runner) gather(ctx context.Context, src *source, spec Spec) (f facts, e
 	return f, nil
 }
 
-func (f *facts) readSource(ctx context.Context, src *source, offline bool) (err error) {
+func (f *facts) readSource(ctx context.Context, src *source, spec Spec) (err error) {
 	var c, other *pgx.Conn
 	if c, f.connectErr = src.connect(ctx); c == nil {
 		return nil
@@ -210,6 +215,9 @@ func (f *facts) readSource(ctx context.Context, src *source, offline bool) (err 
 	if f.roleGrants, err = undumped.RoleGrants(ctx, c, f.target.Major); err != nil {
 		return err
 	}
+	if f.hazards, err = readHazards(ctx, c, spec); err != nil {
+		return err
+	}
 	tables, err := listTables(ctx, c, "")
 	if err != nil {
 		return err
@@ -219,7 +227,7 @@ func (f *facts) readSource(ctx context.Context, src *source, offline bool) (err 
 	}
 	other, f.elsewhereErr = src.connectElsewhere(ctx)
 	closeConn(other)
-	if !offline {
+	if !spec.Offline {
 		other, f.replicationErr = src.connectReplication(ctx)
 		closeConn(other)
 	}

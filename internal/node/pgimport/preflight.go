@@ -59,6 +59,7 @@ func judge(spec Spec, f facts) Report {
 		r.refuse(fmt.Sprintf("the source runs PostgreSQL %d, and this cluster the older %d", major, f.target.Major), fmt.Sprintf("use a cluster with PostgreSQL %d or later", major))
 	}
 	r.judgeExclusions(spec, f)
+	r.judgeLeftovers(f)
 	r.judgePrivileges(spec, f)
 	if !spec.Offline {
 		r.judgeReplication(spec, f)
@@ -71,6 +72,7 @@ func judge(spec Spec, f facts) Report {
 	r.describeMemberships(f.roleSets)
 	r.describeRoleGrants(f.roleGrants, f.roles.roles)
 	r.describeUnchecked(spec, f)
+	r.describeHazards(spec, f)
 	r.describeRest(f)
 	return r
 }
@@ -380,7 +382,7 @@ func (r *Report) describeRest(f facts) {
 	r.note("Privileges on these server settings are left out", s.SettingGrants)
 	r.note("Objects in these tablespaces move to the default tablespace", s.Tablespaces)
 	r.note("These subscriptions are left out; disable them before the cutover and create them here afterwards", s.Subscriptions)
-	r.note("These logical replication slots stay on the source, so their consumers must start again", s.Slots)
+	r.note("These logical replication slots stay on the source, so their consumers must start again", slices.DeleteFunc(slices.Clone(s.Slots), isImportName))
 	r.note("A cutover cannot stop superusers; without --allow-superuser it is refused while these are connected", s.SuperuserSessions)
 	r.note("These databases of the source are not part of this import", s.OtherDatabases)
 }

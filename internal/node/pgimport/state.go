@@ -90,11 +90,12 @@ type state struct {
 	Notes    []string `json:"notes,omitempty"`
 	Mismatch []string `json:"mismatch,omitempty"` // tables that failed the last comparison
 
-	Fence     *fence    `json:"fence,omitempty"` // stored before the source is closed
-	Opened    time.Time `json:"opened,omitzero"`
-	CronJobs  []int64   `json:"cron_jobs,omitempty"` // to activate once the target is open
-	Forced    bool      `json:"forced,omitempty"`    // finish even if the source cannot be cleaned
-	Leftovers []string  `json:"leftovers,omitempty"` // statements for the user to run on the source
+	Fence        *fence    `json:"fence,omitempty"` // stored before the source is closed
+	Opened       time.Time `json:"opened,omitzero"`
+	CronJobs     []int64   `json:"cron_jobs,omitempty"`      // to activate once the target is open
+	IdleCronJobs []int64   `json:"idle_cron_jobs,omitempty"` // only to point at the target
+	Forced       bool      `json:"forced,omitempty"`         // finish even if the source cannot be cleaned
+	Leftovers    []string  `json:"leftovers,omitempty"`      // statements for the user to run on the source
 }
 
 // name is that of the slot, publication, subscription, sessions and temporary database.

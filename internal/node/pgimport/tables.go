@@ -45,6 +45,7 @@ type table struct {
 	Extension   bool
 	Published   bool // by this import
 	Expressions bool // in an index
+	Lookups     bool // see lookupsSQL
 
 	HasKey        bool // a primary key or index is the replica identity
 	FullIdentity  bool
@@ -58,7 +59,7 @@ const tablesSQL = `SELECT ` + relationNameSQL + ` AS name, a.columns, a.stored,
 	coalesce((SELECT extcondition[array_position(extconfig, c.oid)] FROM pg_extension WHERE c.oid = ANY (extconfig)), '') AS filter,
 	relpages AS pages, reltuples AS rows, pg_get_userbyid(relowner) ~ '` + providerRoles + `' AND NOT pg_has_role(relowner, 'USAGE') AS reserved,
 	EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND (indexprs IS NOT NULL OR indpred IS NOT NULL)) AS expressions,
-	relpersistence = 'u' AS unlogged, ` + inExtensionSQL + ` AS extension,
+	` + lookupsSQL + ` AS lookups, relpersistence = 'u' AS unlogged, ` + inExtensionSQL + ` AS extension,
 	EXISTS (SELECT FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid WHERE prrelid = c.oid AND pubname = $1) AS published,
 	k.indkey IS NOT NULL AS haskey, relreplident = 'f' AS fullidentity,
 	EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisprimary AND indimmediate) AS hasprimary,
@@ -273,6 +274,9 @@ func (t table) replace(ctx context.Context, p pair, empty, moreOptions string, l
 		return err
 	})
 	_, err := p.target.PgConn().CopyFrom(ctx, r, "COPY "+into+" FROM STDIN"+options+moreOptions+")")
+	if limit > 0 && refusedByServer(err) { // a COPY that is cut short closes the source's session
+		_, _ = io.Copy(io.Discard, r) // the reader returns its error
+	}
 	r.CloseWithError(io.ErrClosedPipe)
 	if readErr := reader.Wait(); readErr != nil && (err == nil || !errors.Is(readErr, io.ErrClosedPipe)) {
 		err = readErr // the target's error only repeats it

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/jackc/pgx/v5"
 
@@ -34,8 +35,9 @@ type transfer struct {
 	setStep     func(string)
 	prepare     func(context.Context) error // copies the roles and the settings
 
-	before schema // of the source
-	began  bool   // to read the source
+	before  schema   // of the source
+	began   bool     // to read the source
+	untried []string // tables whose checks need rows that the sample lacks
 }
 
 // outcome is how the copy differs from the source.
@@ -216,15 +218,20 @@ func (t *transfer) copyRows(ctx context.Context, snapshot string, tables []table
 			}
 		}
 	}
-	// An extension's tables come first, because the constraints of other tables may look up their rows.
-	for _, extensions := range []bool{true, false} {
-		some := slices.DeleteFunc(slices.Clone(tables), func(x table) bool { return x.Extension != extensions })
+	var mu sync.Mutex
+	for wave := range 3 {
+		some := slices.DeleteFunc(slices.Clone(tables), func(x table) bool { return x.wave() != wave })
 		if err := eachTable(ctx, pairs, some, func(ctx context.Context, p pair, x table) error {
 			limit := 0
 			if t.sample && !x.Extension {
 				limit = x.sampleRows(sampleBytes / int64(len(tables)))
 			}
-			if err := x.fill(ctx, p, limit); err != nil {
+			if err := x.fill(ctx, p, limit); x.blamesSample(ctx, p.source, limit, err) {
+				mu.Lock()
+				defer mu.Unlock()
+				t.untried = append(t.untried, x.Name)
+				return nil
+			} else if err != nil {
 				return err
 			}
 			return x.checkGenerated(ctx, p, limit)
@@ -272,7 +279,7 @@ func (t *transfer) finish(ctx context.Context, plan restorePlan) (notes []string
 	t.setStep("refreshing materialized views")
 	// A view's query may reject a sample that lacks rows, but must be able to find its objects.
 	remote, err := refreshMatviews(ctx, p, false)
-	if err != nil && (!t.sample || !hasClass(err, "21", "22", "23", "55", "P0")) {
+	if err != nil && (!t.sample || !rejectsRows(err)) {
 		return nil, err
 	}
 	if err := t.restore(ctx, plan.triggers); err != nil {
@@ -287,6 +294,8 @@ func (t *transfer) finish(ctx context.Context, plan restorePlan) (notes []string
 		r.note("These materialized views get another number of rows here. Either the source's are out of date, or they depend on the session that "+
 			"refreshes them; then refresh them yourself after the cutover", changed)
 	}
+	slices.Sort(t.untried)
+	r.note("The check constraints of these tables reject the rehearsal's sample, probably because they read other rows, so only the first copy tests them", t.untried)
 	r.note("These objects do not exist in this cluster's version, so their privileges are left out", lost)
 	r.note("These materialized views read foreign tables, so they stay empty until the cutover refreshes them", remote)
 	r.note("The options of these user mappings are unreadable; set them here after the first copy", unreadable)

@@ -65,19 +65,23 @@ func (t table) pauseCronJobs(columns []string) []string {
 	return columns
 }
 
-// activeCronJobs returns the jobs that run in the source's database.
-func activeCronJobs(ctx context.Context, source *pgx.Conn) ([]int64, error) {
+// cronJobs are the jobs of the source's database.
+type cronJobs struct{ Active, Idle []int64 }
+
+func readCronJobs(ctx context.Context, source *pgx.Conn) (cronJobs, error) {
 	installed, err := value[bool](ctx, source, "SELECT EXISTS (SELECT FROM pg_extension e WHERE extname = 'pg_cron' AND NOT "+excludedExtensionSQL+")")
 	if err != nil || !installed {
-		return nil, err
+		return cronJobs{}, err
 	}
-	return column[int64](ctx, source, "SELECT jobid FROM cron.job WHERE active AND database = current_database()")
+	return record[cronJobs](ctx, source, `SELECT array_agg(jobid) FILTER (WHERE active) AS active, array_agg(jobid) FILTER (WHERE NOT active) AS idle
+		FROM cron.job WHERE database = current_database()`)
 }
 
 // resumeCronJobs points the jobs at the open target.
 func (s *session) resumeCronJobs(ctx context.Context) error {
 	st := s.store.state()
-	if len(st.CronJobs) == 0 {
+	jobs := slices.Concat(st.CronJobs, st.IdleCronJobs)
+	if len(jobs) == 0 {
 		return nil
 	}
 	c, err := s.host.connect(ctx, st.Database, nil)
@@ -89,9 +93,9 @@ func (s *session) resumeCronJobs(ctx context.Context) error {
 	if err := execAll(ctx, c, "SET session_replication_role = origin"); err != nil {
 		return err
 	}
-	if _, err := c.Exec(ctx, `UPDATE cron.job SET active = true, database = current_database(), nodeport = current_setting('port')::int,
-		nodename = coalesce(current_setting('cron.host', true), nodename) WHERE jobid = ANY ($1::int8[])`, st.CronJobs); err != nil && sqlState(err) != undefinedTable {
+	if _, err := c.Exec(ctx, `UPDATE cron.job SET active = active OR coalesce(jobid = ANY ($2::int8[]), false), database = current_database(), nodeport = current_setting('port')::int,
+		nodename = coalesce(current_setting('cron.host', true), nodename) WHERE jobid = ANY ($1::int8[])`, jobs, st.CronJobs); err != nil && sqlState(err) != undefinedTable {
 		return err
 	}
-	return s.store.update(ctx, func(st *state) { st.CronJobs = nil })
+	return s.store.update(ctx, func(st *state) { st.CronJobs, st.IdleCronJobs = nil, nil })
 }

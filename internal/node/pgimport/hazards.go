@@ -1,0 +1,131 @@
+//go:build linux
+
+package pgimport
+
+import (
+	"context"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// This file finds what arrives intact, and still works differently on another server.
+
+// hazards has quoted names.
+type hazards struct {
+	TransactionIDs, ObjectIDs []string // columns
+	IDReaders                 []string // functions that read the current transaction ID
+	Functions                 []function
+	Delegates                 []struct{ Name, Owner string } // run with their owner's rights
+	Publications              []string                       // not quoted
+	ActiveSlots               []string                       // not quoted
+	Features                  features
+}
+
+type function struct{ Name, Body string }
+
+// features are the server settings without which some statements fail.
+type features struct{ Prepare, CommitTimes, Logical bool }
+
+const (
+	featuresSQL = `SELECT current_setting('max_prepared_transactions')::int > 0 AS prepare, current_setting('track_commit_timestamp')::bool AS committimes,
+		current_setting('wal_level') = 'logical' AS logical`
+	readsIDSQL = `~* '\m(txid_current|pg_current_xact_id|pg_current_snapshot)'`
+
+	// hazardsSQL returns the functions whose bodies match one of the names in $1.
+	hazardsSQL = `WITH RECURSIVE typed (oid, base) AS (
+		SELECT oid, typname FROM pg_type WHERE oid < 16384 AND typname IN ('xid', 'xid8', 'pg_snapshot', 'txid_snapshot', 'pg_lsn', 'oid')
+		UNION SELECT t.oid, base FROM typed JOIN pg_type t ON typed.oid IN (t.typbasetype, t.typelem)
+	), col AS (
+		SELECT ` + relationNameSQL + ` || '.' || quote_ident(attname) AS name, base, pg_get_expr(adbin, adrelid) AS fallback
+		FROM ` + userRelationsSQL + ` JOIN pg_attribute ON attrelid = c.oid AND attnum > 0 AND NOT attisdropped
+		LEFT JOIN typed ON typed.oid = atttypid LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
+		WHERE relkind IN ('r', 'p') AND NOT relispartition AND NOT ` + inExtensionSQL + `
+	), fn AS (
+		SELECT p.oid::regprocedure::text AS name, prosrc, prosecdef, proowner FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace
+		WHERE p.oid >= 16384 AND NOT ` + excludedSQL + ` AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = p.tableoid AND objid = p.oid AND deptype = 'e')
+	) SELECT ARRAY(SELECT name FROM col WHERE base <> 'oid' OR fallback ` + readsIDSQL + ` ORDER BY 1) AS transactionids,
+		ARRAY(SELECT name FROM col WHERE base = 'oid' ORDER BY 1) AS objectids,
+		ARRAY(SELECT name FROM fn WHERE prosrc ` + readsIDSQL + ` ORDER BY 1) AS idreaders,
+		ARRAY(SELECT json_build_object('name', name, 'body', prosrc) FROM fn
+			WHERE EXISTS (SELECT FROM unnest($1::text[]) word WHERE strpos(lower(prosrc), lower(word)) > 0) ORDER BY name) AS functions,
+		ARRAY(SELECT json_build_object('name', name, 'owner', pg_get_userbyid(proowner)) FROM (SELECT name, proowner FROM fn WHERE prosecdef
+			UNION SELECT ` + relationNameSQL + `, relowner FROM ` + userRelationsSQL + ` WHERE relhasrules AND NOT ` + inExtensionSQL + `) o ORDER BY name) AS delegates,
+		ARRAY(SELECT pubname FROM pg_publication ORDER BY 1) AS publications, ARRAY(SELECT slot_name FROM pg_replication_slots WHERE active) AS activeslots,
+		(SELECT to_json(f) FROM (` + featuresSQL + `) f) AS features`
+)
+
+func readHazards(ctx context.Context, source *pgx.Conn, spec Spec) (hazards, error) {
+	words := append([]string{}, spec.ExcludeSchemas...)
+	if name := spec.Source.Params["dbname"]; name != spec.Database {
+		words = append(words, name)
+	}
+	return record[hazards](ctx, source, hazardsSQL, words)
+}
+
+// qualifiedBy returns the functions whose bodies have a name of so many parts that begins with prefix.
+func (h hazards) qualifiedBy(prefix string, parts int) (names []string) {
+	pattern := regexp.MustCompile(`(?i)(?:^|[^\pL\pN_$])"?` + regexp.QuoteMeta(prefix) + `"?` + strings.Repeat(`\s*\.\s*(?:"[^"]+"|[\pL\pN_$%]+)`, parts-1))
+	for _, f := range h.Functions {
+		if pattern.MatchString(f.Body) {
+			names = append(names, f.Name)
+		}
+	}
+	return names
+}
+
+func (r *Report) describeHazards(spec Spec, f facts) {
+	h := f.hazards
+	r.note("These columns hold transaction IDs or WAL positions of the source. This cluster counts on its own, so new rows can sort before old ones, and old ones can "+
+		"seem uncommitted. Let their consumers finish before the cutover, and reset the values and the consumers' positions after it", h.TransactionIDs)
+	r.note("These functions read transaction IDs, which do not continue from the source's here; check what they store", h.IDReaders)
+	r.note("These columns have type oid. Large objects keep their OIDs, but tables, roles and other objects get new ones; a type such as regclass is carried by name", h.ObjectIDs)
+	for _, schema := range spec.ExcludeSchemas {
+		r.note("These functions name the excluded schema "+schema+", and fail here when they use it", h.qualifiedBy(schema, 2))
+	}
+	if name := spec.Source.Params["dbname"]; name != spec.Database {
+		r.note("These functions name objects with the database "+name+", and fail under another database name", h.qualifiedBy(name, 3))
+	}
+	var weakened []string
+	for _, d := range h.Delegates {
+		if slices.Contains(f.roles.locked, d.Owner) && !slices.Contains(f.target.Superusers, d.Owner) {
+			weakened = append(weakened, d.Name+" of "+d.Owner)
+		}
+	}
+	r.note("These functions and views run with the rights of an owner that loses its special attributes here, so they can fail or see fewer rows. "+
+		"After the cutover, grant the owner what they need, or give them another owner", weakened)
+
+	var settings []string
+	if h.Features.Prepare && !f.features.Prepare {
+		settings = append(settings, "max_prepared_transactions (for PREPARE TRANSACTION)")
+	}
+	if h.Features.CommitTimes && !f.features.CommitTimes {
+		settings = append(settings, "track_commit_timestamp")
+	}
+	if own := slices.DeleteFunc(slices.Clone(h.Publications), isImportName); len(own) > 0 && h.Features.Logical && !f.features.Logical {
+		settings = append(settings, "wal_level=logical (for the publications "+strings.Join(own, " and ")+")")
+	}
+	r.note("These features are on at the source and off here. If the application needs them, use `holdfast config set` and `holdfast restart --rolling` before the cutover", settings)
+	if h.Features.CommitTimes {
+		r.Notes = append(r.Notes, "The commit timestamps of existing rows are not carried.")
+	}
+}
+
+// isImportName matches what state.name returns.
+var isImportName = regexp.MustCompile(`^holdfast_import_[a-z2-7]{8}$`).MatchString
+
+// judgeLeftovers recognizes the slots and publications of other imports.
+func (r *Report) judgeLeftovers(f facts) {
+	for _, name := range union(f.source.Slots, f.hazards.Publications) {
+		switch {
+		case !isImportName(name):
+		case slices.Contains(f.hazards.ActiveSlots, name):
+			r.refuse("another cluster is importing this database through slot "+name, "finish or abort that import first")
+		default:
+			r.refuse("an earlier import has left "+name+" on the source; a slot of that name retains WAL until the disk is full",
+				dropSlotSQL(name)+"; "+dropPublicationSQL(name)+"; in the source database, unless another cluster is still importing it")
+		}
+	}
+}
