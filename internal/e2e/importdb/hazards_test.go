@@ -18,7 +18,7 @@ func TestHazards(t *testing.T) {
 		CREATE FUNCTION who() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN "auth".uid(); END';
 		CREATE FUNCTION fine() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN oauth.uid() + old.id; END';
 		CREATE FUNCTION far() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT id FROM old.public.outbox); END'`,
-		"SELECT pg_create_logical_replication_slot('holdfast_import_abcd2345', 'pgoutput')")
+		"RESET ROLE", "SELECT pg_create_logical_replication_slot('holdfast_import_abcd2345', 'pgoutput')")
 	flags := []string{"--exclude-schema", "auth", "--database", "new"}
 	r := s.check(4, flags, "an earlier import has left holdfast_import_abcd2345")
 	sql, _, _ := strings.Cut(r.Obstacles[0].Fix, " in the source database")

@@ -70,8 +70,9 @@ func testOwnersAndGrantors(t *testing.T, major int) {
 		CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1), (2); ALTER TABLE t OWNER TO o, ENABLE ROW LEVEL SECURITY;
 		CREATE POLICY p ON t TO pg_database_owner USING (true); GRANT SELECT ON t TO app;
 		CREATE ROLE ro; CREATE ROLE lead; CREATE ROLE intern; GRANT ro TO lead WITH ADMIN OPTION; GRANT CREATE ON DATABASE rights TO lead WITH GRANT OPTION;
+		GRANT EXECUTE ON FUNCTION pg_ls_waldir TO lead WITH GRANT OPTION;
 		SET ROLE app; CREATE MATERIALIZED VIEW m AS SELECT count(*) FROM t; SELECT lo_create(7); GRANT SELECT ON LARGE OBJECT 7 TO lead WITH GRANT OPTION;
-		SET ROLE lead; GRANT ro TO intern; GRANT CREATE ON DATABASE rights TO intern; GRANT SELECT ON LARGE OBJECT 7 TO intern`)
+		SET ROLE lead; GRANT ro TO intern; GRANT CREATE ON DATABASE rights TO intern; GRANT SELECT ON LARGE OBJECT 7 TO intern; GRANT EXECUTE ON FUNCTION pg_ls_waldir TO intern`)
 	if major == 0 {
 		s.source.admin("postgres", `CREATE ROLE master CREATEROLE; SET ROLE master; SET createrole_self_grant = 'set, inherit'; CREATE ROLE svc; GRANT svc TO intern WITH INHERIT false`)
 	}
@@ -85,10 +86,12 @@ func testOwnersAndGrantors(t *testing.T, major int) {
 	s.finish()
 	s.require("the application sees", s.onTarget(`SELECT concat(count, has_function_privilege('gen_salt(text)', 'EXECUTE'),
 		has_database_privilege('ro', 'rights', 'TEMP')) FROM m`), "2ff")
-	const rights = `SELECT concat(pg_has_role('intern', 'ro', 'MEMBER'), has_database_privilege('intern', 'rights', 'CREATE'), lomacl::text LIKE '%intern%') FROM pg_largeobject_metadata`
-	s.require("before the revokes", s.Primary().Exec("rights", rights), "ttt")
-	s.Primary().Exec("rights", "SET ROLE lead; REVOKE ro FROM intern; REVOKE CREATE ON DATABASE rights FROM intern; REVOKE SELECT ON LARGE OBJECT 7 FROM intern")
-	s.require("after them", s.Primary().Exec("rights", rights), "fff")
+	const rights = `SELECT concat(pg_has_role('intern', 'ro', 'MEMBER'), has_database_privilege('intern', 'rights', 'CREATE'), lomacl::text LIKE '%intern%',
+		has_function_privilege('intern', 'pg_ls_waldir()', 'EXECUTE')) FROM pg_largeobject_metadata`
+	s.require("before the revokes", s.Primary().Exec("rights", rights), "tttt")
+	s.Primary().Exec("rights", "SET ROLE lead; REVOKE ro FROM intern; REVOKE CREATE ON DATABASE rights FROM intern; REVOKE SELECT ON LARGE OBJECT 7 FROM intern"+
+		"; REVOKE EXECUTE ON FUNCTION pg_ls_waldir FROM intern")
+	s.require("after them", s.Primary().Exec("rights", rights), "ffff")
 	if major == 0 {
 		const svc = `SELECT ARRAY(SELECT (member::regrole, grantor = 10, admin_option, inherit_option, set_option)::text FROM pg_auth_members WHERE roleid = 'svc'::regrole ORDER BY 1)`
 		s.require("the grants of svc", s.Primary().Exec("rights", svc), s.source.admin("postgres", svc))

@@ -232,7 +232,8 @@ func (r *Report) judgeMemberships(s roleSets) {
 		}
 		locally := strings.Join(fix, "; ") + "; in this cluster, which applies to all its databases. Or "
 		switch {
-		case exceeds && !here.Super && (s.inSource(e.Role) || slices.Contains(dataRoles, e.Role)):
+		case here.Super: // it has every role's rights anyway
+		case exceeds && (s.inSource(e.Role) || slices.Contains(dataRoles, e.Role)):
 			r.refuse("role "+e.Member+" of this cluster has rights of role "+e.Role+" that the source does not give it, and would have them in the imported database",
 				locally+"give it the same membership on the source, or rename one side's role")
 		case lacks:
@@ -269,11 +270,12 @@ func (r *Report) describeMemberships(s roleSets) {
 var attribute = regexp.MustCompile(`CONNECTION LIMIT \S+|VALID UNTIL '[^']*'|\S+`)
 
 // changedAttributes names the attributes that existing roles have here, and not as the source's would arrive.
+// Superusers have a note of their own.
 func (s roleSets) changedAttributes() (changed []string) {
 	for _, want := range s.source {
 		theirs := attribute.FindAllString(want.Attributes, -1)
 		ours := slices.DeleteFunc(attribute.FindAllString(s.onTarget[want.Name].Attributes, -1), func(a string) bool { return slices.Contains(theirs, a) })
-		if len(ours) > 0 && !s.ours(want.Name) {
+		if len(ours) > 0 && !s.ours(want.Name) && !s.onTarget[want.Name].Super {
 			changed = append(changed, want.Name+" ("+strings.Join(ours, " ")+")")
 		}
 	}

@@ -28,6 +28,22 @@ type privileges struct {
 type grant struct {
 	Privilege, Grantee string
 	Grantable          bool
+	Grantor            string // empty for the owner
+}
+
+// inGrantOrder puts each grant after the one that gave its grantor the option. If there is none, the owner grants it.
+func inGrantOrder(grants []grant) (ordered []grant) {
+	for pending := slices.Clone(grants); len(pending) > 0; {
+		i := slices.IndexFunc(pending, func(g grant) bool {
+			return g.Grantor == "" || slices.ContainsFunc(ordered, func(o grant) bool { return o.Grantable && o.Grantee == g.Grantor && o.Privilege == g.Privilege })
+		})
+		if i < 0 {
+			i, pending[0].Grantor = 0, ""
+		}
+		ordered = append(ordered, pending[i])
+		pending = slices.Delete(pending, i, i+1)
+	}
+	return ordered
 }
 
 const privilegesSQL = `WITH object (classid, objid, objsubid, kind, owner, acl, defaults, col) AS (
@@ -49,6 +65,7 @@ const privilegesSQL = `WITH object (classid, objid, objsubid, kind, owner, acl, 
 )
 SELECT kind || ' ' || identity AS name, bool_or(objid < 16384) AS builtin, bool_or(NOT (now @> initial AND initial @> now)) AS changed,
 	jsonb_agg(DISTINCT jsonb_build_object('privilege', privilege_type || col, 'grantable', is_grantable,
+		'grantor', quote_ident(pg_get_userbyid(nullif(grantor, owner))),
 		'grantee', CASE grantee WHEN 0 THEN 'PUBLIC' ELSE quote_ident(pg_get_userbyid(grantee)) END))
 		FILTER (WHERE (grantee <> owner OR NOT rolsuper) AND privilege_type <> 'MAINTAIN') AS grants
 FROM chosen JOIN pg_roles r ON r.oid = owner CROSS JOIN LATERAL pg_identify_object(classid, objid, 0) LEFT JOIN LATERAL aclexplode(nullif(now, '{}')) ON true
@@ -77,10 +94,13 @@ func planPrivileges(source, target map[string]privileges) map[string][]string {
 			grantees = append(grantees, g.Grantee)
 		}
 		statements := []string{"REVOKE ALL ON " + name + " FROM " + strings.Join(grantees, ", ") + " CASCADE"}
-		for _, g := range want.Grants {
+		for _, g := range inGrantOrder(want.Grants) {
 			sql := "GRANT " + g.Privilege + " ON " + name + " TO " + g.Grantee
 			if g.Grantable {
 				sql += " WITH GRANT OPTION"
+			}
+			if g.Grantor != "" {
+				sql = "SET ROLE " + g.Grantor + "; " + sql + "; RESET ROLE"
 			}
 			statements = append(statements, sql)
 		}
