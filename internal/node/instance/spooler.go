@@ -179,7 +179,10 @@ func (sp *spooler) askPrimary(ctx context.Context) (p primaryWAL, err error) {
 	if p.history, err = sp.walFiles.chain(); err != nil {
 		return p, err
 	}
-	if len(p.history) == 0 || fmt.Sprintf("%08X", p.history.Timeline()) != timeline {
+	if len(p.history) == 0 { // it is saved before each follow and clone
+		return p, fmt.Errorf("%w: the cluster's timeline history could not be saved", ErrNoCatchUp)
+	}
+	if fmt.Sprintf("%08X", p.history.Timeline()) != timeline {
 		return p, fmt.Errorf("%s is not on the cluster's newest timeline", sp.upstream)
 	}
 	return p, nil
