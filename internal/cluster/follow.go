@@ -54,6 +54,9 @@ func (m *machine) followStep() {
 	if !m.mayFollow() || m.op.id != 0 || m.destroyV != 0 {
 		return
 	}
+	if m.pg.AtLeast && len(m.pg.History) == 0 && !m.pg.Running && !m.pg.NeedsClone {
+		return // the WAL of a new directory has not been read yet, which is no reason to replace it
+	}
 	if want := m.wantsRebuild(); want != rebuildNone {
 		if m.mayRebuild() || m.is(RecloneInS) {
 			m.askRebuild(want)

@@ -1,0 +1,18 @@
+package cluster
+
+import "testing"
+
+// A slow disk can leave the first look at a cloned or linked directory without its WAL.
+func TestUnreadDirectoryIsNotRebuilt(t *testing.T) {
+	for _, unread := range []bool{true, false} {
+		primary := Member{Node: "a", Incarnation: 1}
+		m := &machine{State: State{cfg: Config{Self: "b"}, known: true, pgKnown: true, disk: Disk{Incarnation: 2},
+			cluster: ClusterState{Epoch: 1, Named: 1, Primary: primary, Nodes: []Node{{ID: "a"}, {ID: "b"}}, Chain: []Branch{{Epoch: 1, Timeline: 1}}},
+			peers:   []peer{{id: "a", heard: true, hb: Heartbeat{Member: primary}}},
+			pg:      Postgres{Exists: true, Incarnation: 2, AtLeast: unread}}}
+		m.cfg.Timing.Suspect = 1
+		if m.followStep(); (m.destroyR == rebuildClone) == unread {
+			t.Errorf("unread %v: the rebuild is %d", unread, m.destroyR)
+		}
+	}
+}
