@@ -39,8 +39,8 @@ func newUpgradeCmd(env Env) *cobra.Command {
 		Use:   "upgrade --bin DIR",
 		Short: "Upgrade the cluster to a later PostgreSQL major version",
 		Long: "Check every member, rehearse pg_upgrade on a copy of the schema, take a backup, and run pg_upgrade\n" +
-			"on the primary. Clients are rejected until a standby has cloned the result. Until then, a failure\n" +
-			"rolls the upgrade back.\n\n" +
+			"on the primary. The standbys link their own files, or else clone the result. Clients are rejected\n" +
+			"until one of them is ready. Until then, a failure rolls the upgrade back.\n\n" +
 			"The agents finish the upgrade if the command is interrupted. Run it again to see the outcome.\n" +
 			"See docs/cluster/major-upgrade.md. For a minor version, use `holdfast restart --rolling`.",
 		Example: "  holdfast upgrade --bin /usr/lib/postgresql/18/bin --check\n  holdfast upgrade --bin /usr/lib/postgresql/18/bin",
@@ -217,8 +217,14 @@ func downtimeText(d api.Downtime, primary api.UpgradeMember) string {
 	if d.Reindex > 0 {
 		text += fmt.Sprintf(" Rebuilding indexes takes about %s.", span(d.Reindex))
 	}
+	if d.Link > 0 {
+		text += fmt.Sprintf(" Linking a standby takes about %s.\nIf it has to clone %s instead, that adds about %s, assuming %s/s.", span(d.Link), units.Bytes(primary.Size), span(d.Fallback), units.Bytes(api.CopyRate))
+	}
 	if d.Clone > 0 {
 		text += fmt.Sprintf(" Cloning %s in %d files takes about %s, assuming %s/s.", units.Bytes(primary.Size), primary.Rehearsed.Files, span(d.Clone), units.Bytes(api.CopyRate))
+	}
+	if len(d.Cloning) > 0 {
+		text += fmt.Sprintf("\nThese standbys must clone, because they have damaged pages or an earlier holdfast: %s.", strings.Join(d.Cloning, ", "))
 	}
 	return text
 }

@@ -81,6 +81,8 @@ const (
 	YieldEndsEarly                     // setting data aside is over before the winner's lineage is saved
 	DamagedPromoted                    // an election ignores damaged pages
 	RebuildFromUnchecked               // a damaged standby is rebuilt from a member that was not checked since
+	LinksUnwritten                     // a standby links its files in an upgrade, whatever its pg_control says
+	LinksDamaged                       // a standby links its files although some are known to be damaged
 	MutationEnd
 )
 

@@ -22,6 +22,7 @@ var mutationNames = [MutationEnd]string{
 	"log-before-revocation", "former-log-not-kept", "former-log-discarded-early", "rollback-always-removes-log", "rollback-ends-early",
 	"yield-not-saved", "moves-running-data", "members-moved-aside", "yield-ends-early",
 	"damaged-promoted", "rebuild-from-unchecked",
+	"links-unwritten", "links-damaged",
 }
 
 func (m Mutation) String() string {

@@ -96,7 +96,7 @@ func Run(ctx context.Context, o Options) error {
 			err = yield(ctx, o, y)
 		}
 		if c, ok := errors.AsType[*releaseChange](err); ok {
-			err = switchRelease(ctx, &o, c.state)
+			err = switchRelease(ctx, &o, *c)
 		}
 		switch {
 		case errors.Is(err, errRemoved):
@@ -211,6 +211,7 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
 			return a.client.Stream(ctx, of, a.addressOf(of), pathRepair, request)
 		}
 		c.LogLine, c.ArchivedWAL = a.pages.observeLog, a.archive.readWAL
+		c.LinkSet = a.openLinkSet
 		a.images = &imageWatch{process: p, obs: a.obs, askAll: ask}
 		c.Images = a.images
 		if a.inst, err = instance.New(c); err != nil {

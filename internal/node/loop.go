@@ -128,7 +128,7 @@ func (l *eventLoop) step(s cluster.State, e cluster.Event) cluster.State {
 	s, effects := cluster.Step(s, e)
 	v := s.View()
 	if l.inst != nil && v.Known && v.ClusterState.Release != l.release.Release { // these effects would use the wrong programs
-		l.cancel(&releaseChange{v.ClusterState})
+		l.cancel(&releaseChange{v.ClusterState, l.soundDirectory()})
 		return s
 	}
 	l.viewChanged(l.obs.recordView(v), v)

@@ -53,6 +53,7 @@ func (a *agent) listenPeers(m *transport.Mux, conf *tls.Config) (stop func()) {
 	handle(mux, api.PathUpgrade, func(ctx context.Context, _ cluster.Identity, q api.UpgradeRequest) (api.UpgradeReply, error) {
 		return a.upgrade.serve(ctx, q), nil
 	})
+	mux.HandleFunc("GET "+pathLinkSet, a.upgrade.serveLinkSet)
 	handle(mux, api.PathNotifyTest, infallible(a.status.notify.servePeerTest))
 	mux.HandleFunc("POST "+pathRepair, a.serveRepair)
 	handle(mux, pathFullCopy, a.admin.serveFullCopy)

@@ -122,7 +122,7 @@ func (p *process) instanceConfig() instance.Config {
 	host, port := splitAddress(p.c.BindAddress(p.member.Postgres))
 	return instance.Config{
 		Cluster: p.c.Cluster, Self: p.self, BinDir: p.o.BinDir, DataDir: p.c.Postgres.Data, StateDir: p.c.State, RunDir: p.c.Run,
-		Major: p.release.Release.Major, Elected: p.release.Elected,
+		Major: p.release.Release.Major, Elected: p.release.Elected, Sound: p.release.Sound,
 		Address: host, Port: port, OSUser: p.o.OSUser, Reader: p.member.Reader, Own: ownOf(p.c), Patience: profileOf(p.c).patience,
 		Peer: func(id cluster.NodeID) (instance.Endpoint, bool) {
 			m, ok := p.roster.Current().Host(id)

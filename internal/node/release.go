@@ -22,6 +22,7 @@ type releaseFile struct {
 	Release cluster.Release     `json:"release"`
 	Bins    map[int]string      `json:"bins"`              // the programs of each major version that this node has run
 	Elected cluster.Incarnation `json:"elected,omitempty"` // the primary's data directory at the switch
+	Sound   cluster.Incarnation `json:"sound,omitempty"`   // this node's, unless it had damaged pages then
 }
 
 func releasePath(c *config.Node) string { return filepath.Join(c.State, "postgres-version.json") }
@@ -67,19 +68,32 @@ func (f releaseFile) findPrograms(ctx context.Context, c *config.Node) (string, 
 }
 
 // releaseChange ends a run of the agent that has read another release than its own.
-type releaseChange struct{ state cluster.ClusterState }
+type releaseChange struct {
+	state cluster.ClusterState
+	sound cluster.Incarnation // see releaseFile.Sound
+}
+
+// soundDirectory returns the data directory that has run until now, unless it has known damage.
+// The page check forgets a directory of another version.
+func (a *agent) soundDirectory() cluster.Incarnation {
+	if a.inst.HasOtherMajor() || a.pages.damaged(a.self) {
+		return 0
+	}
+	return a.inst.Incarnation()
+}
 
 func (e *releaseChange) Error() string {
 	return fmt.Sprintf("switch to PostgreSQL %d", e.state.Release.Major)
 }
 
 // switchRelease stops Postgres, records the release for the next run, and returns errAgain.
-func switchRelease(ctx context.Context, o *Options, r cluster.ClusterState) error {
-	s, err := newReleaseSwitch(ctx, o, r)
+func switchRelease(ctx context.Context, o *Options, c releaseChange) error {
+	s, err := newReleaseSwitch(ctx, o, c.state)
 	if err != nil {
 		return err
 	}
-	o.Log.Info("switching to the cluster's PostgreSQL version", "major", r.Release.Major, "bin", s.bin)
+	s.next.Sound = c.sound
+	o.Log.Info("switching to the cluster's PostgreSQL version", "major", c.state.Release.Major, "bin", s.bin)
 	return runSteps(ctx, change.SwitchRelease(cluster.Correct), s.do)
 }
 

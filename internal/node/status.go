@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -25,6 +26,7 @@ type reporter struct {
 	reload    *reloader
 	notify    *notifications
 	readiness readiness
+	flushes   atomic.Int32 // running calls of upgrader.flushReplay
 
 	collations *collationWatch
 }
@@ -41,6 +43,7 @@ func (r *reporter) local() api.Local {
 		l.WithoutStateFor = time.Since(r.start)
 	}
 	l.AwaitsRaft, l.Busy = !r.store.votes(), v.Busy
+	l.Flushing = r.flushes.Load() > 0
 	l.CommitsBlocked = r.readiness.blocked.Load()
 	l.Failovers, l.Seen = r.obs.failovers()
 	l.Proxies = r.proxies.hub.Proxies()

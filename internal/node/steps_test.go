@@ -341,7 +341,7 @@ func TestReleaseSwitchInterruptedAfterEveryStep(t *testing.T) {
 		s.restore(crashed)
 		f, err := loadRelease(c)
 		if succeed(t, err); f.Release != r.Release { // the agent reads the cluster state again
-			restarts(t, switchRelease(t.Context(), &s.o, r))
+			restarts(t, switchRelease(t.Context(), &s.o, releaseChange{state: r}))
 		}
 		s.agent(nil, func(a *agent) {
 			if a.release.Release != r.Release || a.inst.Incarnation() != r.Primary.Incarnation {

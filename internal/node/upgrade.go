@@ -48,6 +48,10 @@ type upgrader struct {
 	directory sync.Mutex // held while a check or a task uses the new data directory
 	clean     bool       // there is none; guarded by directory
 
+	// Only run uses these.
+	linkSetGone bool
+	admittedAt  time.Time // when this process last saw an upgrade reject clients, or else its start
+
 	mu         sync.Mutex
 	tracker    change.UpgradeTracker
 	conversion *instance.Conversion // of the last upgrade that this agent began
@@ -67,19 +71,30 @@ func (u *upgrader) run(ctx context.Context) {
 		} else if v.Known {
 			u.discardLeftover(ctx)
 		}
+		if v.Known {
+			u.discardLinkSet(ctx, v.ClusterState)
+		}
 	}
 }
 
-// step collects the facts and writes the next phase, if there is one.
-func (u *upgrader) step(ctx context.Context) {
+// facts asks every member.
+func (u *upgrader) facts(ctx context.Context) change.UpgradeFacts {
 	f := change.UpgradeFacts{Self: u.self, Now: time.Now(), Open: acceptsWrites(u.obs.now())}
+	f.OffersLinks = u.inst != nil && u.inst.OffersLinks()
 	_, answers, _ := u.status.askAll(ctx)
 	for _, l := range answers {
 		if l != nil && l.Known {
 			_, cannotLead := l.Alarms[cluster.AlarmCannotLead.String()]
-			f.Members = append(f.Members, change.UpgradeMember{Node: l.Node, Version: l.ClusterState.Version, Busy: l.Busy, Failing: l.Failed != nil || cannotLead, Postgres: l.Postgres})
+			f.Members = append(f.Members, change.UpgradeMember{Node: l.Node, Version: l.ClusterState.Version, Busy: l.Busy, Failing: l.Failed != nil || cannotLead,
+				Cloning: l.Copying != nil, Flushing: l.Flushing, Postgres: l.Postgres})
 		}
 	}
+	return f
+}
+
+// step writes the next phase, if there is one.
+func (u *upgrader) step(ctx context.Context) {
+	f := u.facts(ctx)
 	var before cluster.ClusterState
 	r, err := u.store.tryUpdate(ctx, func(r *cluster.ClusterState) error {
 		before, *r = *r, r.Clone()
@@ -110,6 +125,8 @@ func (u *upgrader) do(ctx context.Context, step change.Step, of cluster.Upgrade)
 		u.undrain()
 	case change.Convert:
 		u.startTask(ctx, of, func(ctx context.Context) (*change.Converted, error) { return u.convert(ctx, conversion, of.Timeline) })
+	case change.FlushReplay:
+		u.startTask(ctx, of, func(ctx context.Context) (*change.Converted, error) { u.flushReplay(ctx); return nil, nil })
 	case change.Analyze:
 		u.startTask(ctx, of, func(ctx context.Context) (*change.Converted, error) { return nil, u.analyze(ctx) })
 	default:
@@ -226,6 +243,8 @@ func (u *upgrader) serve(ctx context.Context, q api.UpgradeRequest) (out api.Upg
 		err = u.abort(ctx)
 	case q.Op == api.UpgradeCheckMember && u.inst != nil:
 		out.Members = []api.UpgradeMember{u.checkStandby(ctx, q.Bin)}
+	case q.Op == api.UpgradeFlushMember:
+		u.flushReplay(ctx)
 	case q.Op != api.UpgradeCheck && q.Op != api.UpgradeStart:
 		err = fmt.Errorf("%s does not support %q: upgrade holdfast there", u.self, q.Op)
 	case primary == u.self:

@@ -43,13 +43,14 @@ func (u *upgrader) checkAndBegin(ctx context.Context, q api.UpgradeRequest) (out
 	out.Members, conversion = u.checkMembers(ctx, v.ClusterState, q.Bin, q.Op == api.UpgradeStart || !q.NoRehearsal)
 	out.Problems = append(checkCloneSpace(v.ClusterState, out.Members), u.checkArchives(ctx, &out)...)
 	if q.Op == api.UpgradeStart && out.Passed() {
-		early, cancel := context.WithTimeout(ctx, upgradeCheckpoint)
-		_ = u.inst.Checkpoint(early) // it only shortens the shutdown
-		cancel()
+		if slices.ContainsFunc(out.Members, func(m api.UpgradeMember) bool { return m.Links }) {
+			conversion.LinkStandbys()
+		}
+		u.checkpointAll(ctx, out.Members)
 		out.Members[0].Problems = conversion.Recheck(ctx)
 	}
 	if out.Passed() {
-		out.Downtime = api.EstimateDowntime(out.Members)
+		out.Downtime = u.estimate(v.ClusterState, out.Members)
 	}
 	if q.Op == api.UpgradeCheck || !out.Passed() {
 		return out, u.discard(context.WithoutCancel(ctx))
@@ -70,6 +71,14 @@ func (u *upgrader) checkAndBegin(ctx context.Context, q api.UpgradeRequest) (out
 		err = errors.New(replyOf(err).Text)
 	}
 	return out, err
+}
+
+func (u *upgrader) estimate(r cluster.ClusterState, members []api.UpgradeMember) *api.Downtime {
+	standbys, needed := promotable(r, members), change.StandbysToAdmit(r)
+	if r.CrossZone { // not just any will do
+		needed = len(standbys)
+	}
+	return api.EstimateDowntime(members[0], standbys, needed, profileOf(u.c).patience)
 }
 
 // lockDirectory waits for another check, or for the removal of a leftover.
@@ -136,7 +145,7 @@ func (u *upgrader) checkMembers(ctx context.Context, r cluster.ClusterState, bin
 }
 
 func (u *upgrader) checkStandby(ctx context.Context, bin string) (m api.UpgradeMember) {
-	m.Node = string(u.self)
+	m.Node, m.Links = string(u.self), !u.archive.pages.damaged(u.self)
 	err := u.lockDirectory(ctx)
 	if err == nil {
 		defer u.directory.Unlock()
@@ -152,15 +161,21 @@ func (u *upgrader) checkStandby(ctx context.Context, bin string) (m api.UpgradeM
 	return m
 }
 
-// checkCloneSpace refuses an upgrade that needs the keeper's clone, if that might not fit.
-func checkCloneSpace(r cluster.ClusterState, members []api.UpgradeMember) (problems []string) {
-	standbys := slices.DeleteFunc(slices.Clone(members[1:]), func(m api.UpgradeMember) bool {
+// promotable returns the standbys for which clients may have to wait.
+func promotable(r cluster.ClusterState, members []api.UpgradeMember) []api.UpgradeMember {
+	return slices.DeleteFunc(slices.Clone(members[1:]), func(m api.UpgradeMember) bool {
 		n, _ := r.Node(cluster.NodeID(m.Node))
 		return n.Reader
 	})
+}
+
+// checkCloneSpace refuses an upgrade that needs the keeper, if its clone might not fit. Whether it
+// can link instead is certain only after writes have stopped.
+func checkCloneSpace(r cluster.ClusterState, members []api.UpgradeMember) (problems []string) {
+	standbys := promotable(r, members)
 	for _, m := range standbys {
 		if (len(standbys) <= change.StandbysToAdmit(r) || r.CrossZone) && m.Size > 0 && !m.FitsTwice() {
-			problems = append(problems, fmt.Sprintf("%s has %d MB free, and must keep its old data while it clones %d MB: free disk space, or add a standby", m.Node, m.Free>>20, m.Size>>20))
+			problems = append(problems, fmt.Sprintf("%s has %d MB free, and must keep its old data if it has to clone %d MB: free disk space, or add a standby", m.Node, m.Free>>20, m.Size>>20))
 		}
 	}
 	return problems

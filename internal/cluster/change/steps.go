@@ -47,11 +47,12 @@ const (
 	ForgetYield  Step = "forget-yield"
 )
 
-// Steps of a major upgrade. Convert and Analyze start a task; see UpgradeTracker.TaskEnded.
+// Steps of a major upgrade. Convert, FlushReplay and Analyze start a task; see UpgradeTracker.TaskEnded.
 const (
 	CancelTask    Step = "cancel-task"
 	ResumeProxies Step = "resume-proxies"
-	Convert       Step = "convert" // finish the old archive and run pg_upgrade
+	Convert       Step = "convert"      // finish the old archive and run pg_upgrade
+	FlushReplay   Step = "flush-replay" // on a standby: replay all WAL and run a restartpoint; a failure is no result
 	Analyze       Step = "analyze"
 	SaveRelease   Step = "save-release" // whatever opens the data directory next installs the elected one
 )

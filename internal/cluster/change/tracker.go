@@ -30,7 +30,7 @@ type phaseProgress struct {
 	failure          string // why the task failed, or that the operator aborts
 }
 
-// TaskResult is the outcome of Convert or Analyze.
+// TaskResult is the outcome of Convert, FlushReplay or Analyze.
 type TaskResult struct {
 	Of        cluster.Upgrade // when the task started
 	Converted *Converted
@@ -74,10 +74,11 @@ func (t *UpgradeTracker) Advance(r *cluster.ClusterState, f UpgradeFacts) (steps
 			p.busyAt = f.Now
 		}
 	}
-	overdue := f.Now.Sub(p.busyAt) > t.Overdue || f.Now.Sub(p.began) > shutdownFactor*t.Overdue
+	expired := f.Now.Sub(p.began) > shutdownFactor*t.Overdue
+	overdue := f.Now.Sub(p.busyAt) > t.Overdue || expired
 	task := advanceUpgrade(r, trackedFacts{UpgradeFacts: f, Mutation: t.Mutation,
 		Prepared: t.begun != 0, Converted: p.converted, Analyzed: p.ended, Failure: p.failure,
-		PrimarySilent: f.Now.Sub(p.primaryAt) > t.Silence, Restarted: f.Now.Sub(p.began) > t.Silence, Overdue: overdue})
+		PrimarySilent: f.Now.Sub(p.primaryAt) > t.Silence, Restarted: f.Now.Sub(p.began) > t.Silence, Overdue: overdue, Expired: expired})
 	if task != noTask && !p.started && (task != Analyze || f.Open) {
 		steps, p.started = append(steps, task), true
 	}

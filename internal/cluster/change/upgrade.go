@@ -79,6 +79,8 @@ type UpgradeFacts struct {
 	Members []UpgradeMember // those that answer, with this one
 	Now     time.Time
 	Open    bool // this node accepts writes
+
+	OffersLinks bool // this node keeps the files with which standbys link
 }
 
 // trackedFacts adds what an UpgradeTracker remembers.
@@ -93,6 +95,7 @@ type trackedFacts struct {
 	PrimarySilent bool // for longer than a restart of its agent takes
 	Restarted     bool // the phase has lasted that long, so silent or failing members are not just restarting
 	Overdue       bool // the phase has lasted longer than a shutdown takes
+	Expired       bool // the phase has lasted longer than the slowest shutdown may take
 	Mutation      cluster.Mutation
 }
 
@@ -102,6 +105,8 @@ type UpgradeMember struct {
 	Version  uint64 // of the cluster state on which it acts
 	Busy     bool   // it is starting, stopping or rebuilding Postgres
 	Failing  bool   // its last clone failed, or it cannot lead
+	Cloning  bool   // it copies all data
+	Flushing bool   // it runs FlushReplay
 	Postgres cluster.Postgres
 }
 
@@ -149,12 +154,16 @@ func advanceOld(r *cluster.ClusterState, f trackedFacts) Step {
 		why = "a failover interrupted it"
 	case !mine && f.PrimarySilent:
 		why = "the primary became unreachable"
+	case !mine && u.Phase == cluster.UpgradeConverting:
+		return FlushReplay
 	case !mine:
 		return noTask
 	case !f.Prepared:
 		why = "the primary's agent was restarted"
 	case u.Phase == cluster.UpgradeConverting && f.Converted == nil:
 		return Convert
+	case u.Phase == cluster.UpgradeConverting && !f.Expired && standbyFlushes(*r, f):
+		return noTask // it would have to clone, which takes longer
 	case u.Phase == cluster.UpgradeConverting:
 		old := cluster.Postgres{History: r.Chain, End: u.End}
 		if u.Keeper, kept = chooseKeeper(*r, f, old); kept {
@@ -175,6 +184,13 @@ func advanceOld(r *cluster.ClusterState, f trackedFacts) Step {
 	setFenced(r, r.Primary.Node, false)
 	endRollback(r, why)
 	return noTask
+}
+
+func standbyFlushes(r cluster.ClusterState, f trackedFacts) bool {
+	return slices.ContainsFunc(standbysOf(r), func(n cluster.Node) bool {
+		m, _ := f.member(n.ID)
+		return m.Flushing
+	})
 }
 
 // chooseKeeper finds a standby that could replace a primary that has stopped. A cluster without
@@ -223,7 +239,7 @@ func elect(r *cluster.ClusterState, primary cluster.Member, chain []cluster.Bran
 	}
 }
 
-// canSpareKeeper reports whether the keeper can wait, so that the other clones finish sooner.
+// canSpareKeeper reports whether the keeper can wait, so that the way back lasts and other clones finish sooner.
 func canSpareKeeper(r cluster.ClusterState, f trackedFacts) bool {
 	others := 0
 	for _, n := range standbysOf(r) {
@@ -234,7 +250,7 @@ func canSpareKeeper(r cluster.ClusterState, f trackedFacts) bool {
 	return !r.CrossZone && others >= StandbysToAdmit(r)
 }
 
-// StandbysToAdmit is how many standbys must have cloned an upgraded primary before it admits clients.
+// StandbysToAdmit is how many standbys must have the new version before the primary admits clients.
 func StandbysToAdmit(r cluster.ClusterState) int {
 	if r.Mode == cluster.Required {
 		return r.WantK
@@ -264,7 +280,7 @@ func advanceCloning(r *cluster.ClusterState, f trackedFacts) {
 		u.Reason = why
 		setFenced(r, u.Keeper.Node, true)
 		enter(r, cluster.UpgradeRollingBack)
-	} else if mine && f.Restarted && !canSpareKeeper(*r, f) {
+	} else if mine && (f.Restarted && !canSpareKeeper(*r, f) || keeperIsFaster(*r, f)) {
 		setFenced(r, u.Keeper.Node, false)
 	}
 }

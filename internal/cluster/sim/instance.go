@@ -376,12 +376,16 @@ func (n *node) reclone(x cluster.Reclone) {
 	p := &n.pg
 	n.halt()
 	n.w.discards(n, 0)
+	if n.link(x) {
+		return
+	}
 	n.checkKeepsGoodPages(x)
 	if r := n.st.View().ClusterState; !r.Upgrade.RejectsClients() || r.MayDeleteBeforeClone(n.id, nil) {
 		n.w.checkKeepsOldData(n, false)
 		p.exists, p.wal, p.hist, p.durable, p.replayed = false, nil, nil, 0, 0
 	}
 	src := n.cloneSource(x)
+	n.job.cloning = src != nil
 	var s *sender
 	if src != nil && src.pg.primary {
 		s = &sender{name: x.Name, from: n.i, ssn: src.pg.pmSSN}
@@ -389,7 +393,7 @@ func (n *node) reclone(x cluster.Reclone) {
 		n.backupStream(src, s)
 	}
 	n.copyFrom(x.From(), x.ID, n.w.rnd.between(300, 2000), func() cluster.Done {
-		if s != nil {
+		if n.job.cloning = false; s != nil {
 			s.dead = true
 		}
 		up := n.cloneSource(x)

@@ -56,6 +56,8 @@ var likely = map[cluster.Mutation]uint64{
 var stories = map[cluster.Mutation]story{
 	cluster.ResultOutlivesPhase:      keeperLostStory,
 	cluster.ReleaseBeforeStop:        standbyUpgradeStory,
+	cluster.LinksUnwritten:           laggingStandbyStory,
+	cluster.LinksDamaged:             damagedStandbyStory,
 	cluster.LogBeforeRevocation:      recoveryStory,
 	cluster.FormerLogNotKept:         recoveryStory,
 	cluster.FormerLogDiscardedEarly:  recoveryStory,
@@ -85,7 +87,7 @@ func TestMutationSample(t *testing.T) {
 		"failover":  {cluster.NamingDropsX, cluster.QuorumOffByOne, cluster.NoRecruit, cluster.PriorityFirst, cluster.PromiseNotSynced, cluster.RemoveWithoutWait, cluster.DegradeBeforeCommit},
 		"recovery":  {cluster.RecoveryIgnoresLife, cluster.LogBeforeRevocation, cluster.FormerLogNotKept, cluster.FormerLogDiscardedEarly, cluster.RollbackAlwaysRemovesLog, cluster.RollbackEndsEarly},
 		"set-aside": {cluster.LineageIgnored, cluster.YieldNotSaved, cluster.MovesRunningData, cluster.MembersMovedAside, cluster.YieldEndsEarly},
-		"upgrade":   {cluster.AdmitsBeforeCopy, cluster.ResultOutlivesPhase, cluster.ReleaseBeforeStop},
+		"upgrade":   {cluster.AdmitsBeforeCopy, cluster.ResultOutlivesPhase, cluster.ReleaseBeforeStop, cluster.LinksUnwritten, cluster.LinksDamaged},
 	} {
 		for _, m := range sample {
 			t.Run(area+"/"+m.String(), func(t *testing.T) { find(t, m, 300) })

@@ -30,6 +30,7 @@ type postgres struct {
 	born      int64  // the time of initdb
 	pages     pageState
 	major     int // 0: firstMajor
+	files     tableFiles
 
 	running   bool
 	instance  uint64
@@ -186,6 +187,7 @@ func (n *node) launch(primary bool) {
 	p := &n.pg
 	n.w.nextUID++
 	p.instance, p.restart, n.spoiled = n.w.nextUID, cluster.RestartNone, true
+	p.files.clean = false
 	p.running, p.primary, p.foreign, p.starting, p.stopping = true, primary, false, false, false
 	p.recv, p.senders, p.waiting, p.canaryID = nil, nil, nil, 0
 	p.pmSSN, p.upstream, p.open = p.durSSN, upstream{}, false

@@ -41,6 +41,12 @@ var (
 	keeperLostStory     = story{"upgrade that loses its keeper", Schedule{Seed: 1, Nodes: 3, Witness: true, K: 1, Faults: []Fault{
 		{3000, "upgrade", 0, 0, 0}, {3900, "power-off", 1, 0, 6000}, {20000, "upgrade", 0, 0, 0},
 	}}, 1, 2000, 3, 2, upgradeStory.reaches}
+	laggingStandbyStory = story{"upgrade of a standby with unwritten pages", Schedule{Seed: 1, Nodes: 3, K: 1, Faults: []Fault{
+		{2500, "lag-replay", 1, 0, 9000}, {3000, "upgrade", 0, 0, 0},
+	}}, 1, 2000, 3, 0, upgradeStory.reaches}
+	damagedStandbyStory = story{"upgrade of a damaged standby", Schedule{Seed: 1, Nodes: 3, Witness: true, K: 1, Faults: []Fault{
+		{2500, "damage-page", 1, 0, 0}, {6000, "upgrade", 0, 0, 0},
+	}}, 1, 2000, 3, 0, upgradeStory.reaches}
 	abortStory = story{"upgrade that is aborted while cloning", Schedule{Seed: 1, Nodes: 3, K: 1, Faults: []Fault{
 		{2000, "no-clone", 1, 0, 14000}, {2000, "no-clone", 2, 0, 14000}, {3000, "upgrade", 0, 0, 0}, {10000, "abort-upgrade", 0, 0, 0},
 	}}, 2, 9000, 5, 2, upgradeStory.reaches}
@@ -66,8 +72,20 @@ func (s story) crashes() iter.Seq[Schedule] {
 	}
 }
 
+// An undisturbed upgrade links both standbys, twice. An unfit one clones.
+func TestStandbysLink(t *testing.T) {
+	for _, x := range []struct {
+		story
+		links int
+	}{{upgradeStory, 4}, {laggingStandbyStory, 1}, {damagedStandbyStory, 0}} {
+		if r := Run(x.schedule, nil); r.Broken != "" || r.Cover.Events["Linked"] != x.links {
+			t.Errorf("%s: %d links, want %d; %s", x.name, r.Cover.Events["Linked"], x.links, r.Broken)
+		}
+	}
+}
+
 func TestCrashAfterEveryStep(t *testing.T) {
-	for _, s := range []story{recoveryStory, lonePrimaryStory, staleFounderStory, upgradeStory, standbyUpgradeStory, keeperLostStory, abortStory} {
+	for _, s := range []story{recoveryStory, lonePrimaryStory, staleFounderStory, upgradeStory, standbyUpgradeStory, keeperLostStory, laggingStandbyStory, damagedStandbyStory, abortStory} {
 		t.Run(s.name, func(t *testing.T) {
 			cover := NewCoverage()
 			for x := range s.crashes() {

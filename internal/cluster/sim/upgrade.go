@@ -26,6 +26,8 @@ type upgradeState struct {
 	elected cluster.Incarnation // the converted directory that version elects
 	staged  *postgres           // beside the data directory, sharing its files
 	spoiled bool                // the old directory has run since, so staged is unusable
+	sound   cluster.Incarnation // the directory at the last switch, unless it had known damage
+	linkSet *linkSet
 
 	job upgradeJob
 }
@@ -34,6 +36,8 @@ type upgradeState struct {
 type upgradeJob struct {
 	change.UpgradeTracker
 	beginning bool // `holdfast upgrade` is writing the first phase
+	cloning   bool
+	flushing  bool
 }
 
 func newUpgradeJob(m cluster.Mutation) upgradeJob {
@@ -72,12 +76,13 @@ func (n *node) requestUpgrade() {
 // switchRelease restarts the agent with the programs of r.
 func (n *node) switchRelease(r cluster.ClusterState) {
 	n.w.logf("%s: switches to version %d", n.id, majorOf(r.Release))
+	sound := n.soundDirectory()
 	n.executeOffline(change.SwitchRelease(n.w.sch.Mutation), func(step change.Step, next func()) {
 		switch step {
 		case change.StopPostgres:
-			n.halt()
+			n.stopForRelease()
 		case change.SaveRelease:
-			n.version, n.elected = r.Release, r.Primary.Incarnation
+			n.version, n.elected, n.sound = r.Release, r.Primary.Incarnation, sound
 		default:
 			n.unknownStep(step)
 		}
@@ -109,10 +114,10 @@ func (n *node) driveUpgrade() {
 		again()
 		return
 	}
-	f := change.UpgradeFacts{Self: n.id, Now: n.w.wall(), Open: n.st.View().Open}
+	f := change.UpgradeFacts{Self: n.id, Now: n.w.wall(), Open: n.st.View().Open, OffersLinks: n.linkSet != nil}
 	n.call(append(n.hostsOf(n.roster.Hosts), n), func(o *node) {
 		if v := o.st.View(); v.Known && !o.starting && admitEachOther(n, o) {
-			f.Members = append(f.Members, change.UpgradeMember{Node: o.id, Version: v.ClusterState.Version, Busy: v.Busy, Postgres: o.look(),
+			f.Members = append(f.Members, change.UpgradeMember{Node: o.id, Version: v.ClusterState.Version, Busy: v.Busy, Cloning: o.job.cloning, Flushing: o.job.flushing, Postgres: o.look(),
 				Failing: o.cannotClone || slices.Contains(v.Alarms, cluster.AlarmCannotLead)})
 		}
 	}, func() {
@@ -146,6 +151,8 @@ func (n *node) advanceUpgrade(r cluster.ClusterState, f change.UpgradeFacts) clu
 		case change.CancelTask, change.ResumeProxies: // a task may end before it is cancelled, and there are no proxies
 		case change.Convert:
 			n.convert(r.Upgrade)
+		case change.FlushReplay:
+			n.flushReplay(r.Upgrade)
 		case change.Analyze:
 			n.tell(n.w.lifecycleRnd.between(0, 300), func() {
 				result := change.TaskResult{Of: r.Upgrade, Open: n.st.View().Open}
@@ -168,6 +175,7 @@ func (n *node) convert(u cluster.Upgrade) {
 		if p.running || p.starting || !p.exists || n.diskFull {
 			return
 		}
+		set := newLinkSet(p, next.inc)
 		p.append(rec{tl: n.tl(), uid: n.w.uid()}) // it starts and stops the old server
 		p.durable, p.replayed = len(p.wal), len(p.wal)
 		for _, x := range p.wal {
@@ -176,6 +184,7 @@ func (n *node) convert(u cluster.Upgrade) {
 		next.append(rec{tl: u.Timeline, uid: n.w.uid()})
 		next.durable, next.replayed = len(next.wal), len(next.wal)
 		n.staged, n.spoiled = next, false
+		set.wal, n.linkSet = slices.Clone(next.wal), set
 	}, func() {
 		n.tell(n.w.lifecycleRnd.between(0, 2500), func() {
 			result := change.TaskResult{Of: u, Failure: "pg_upgrade failed"}
@@ -261,6 +270,9 @@ func generateUpgrade(seed uint64) Schedule {
 	s.addInterruptions(at, int(seed/21)%s.Nodes, 8)
 	for range r.n(5) {
 		s.Faults = append(s.Faults, Fault{At: at + r.between(-500, 7000), What: upgradeFaults[r.n(len(upgradeFaults))], Node: r.n(s.Nodes), To: r.n(s.Nodes), For: r.between(300, 12000)})
+	}
+	if r.chance(0.3) { // a standby that must not link its files
+		s.Faults = append(s.Faults, Fault{At: at - r.between(0, 2000), What: []string{"lag-replay", "damage-page"}[r.n(2)], Node: 1 + r.n(s.Nodes-1), For: r.between(1000, 9000)})
 	}
 	return s
 }

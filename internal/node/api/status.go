@@ -39,6 +39,7 @@ type Local struct {
 	Replay       *instance.Replay     `json:"replay,omitempty"`    // nil from an older agent
 
 	Busy              bool   `json:"busy,omitempty"`               // it is starting, stopping or rebuilding Postgres
+	Flushing          bool   `json:"flushing,omitempty"`           // it writes its pages before a major upgrade
 	CommitsBlocked    bool   `json:"commits_blocked,omitempty"`    // and have been for some time
 	AwaitsRaft        bool   `json:"awaits_raft,omitempty"`        // its voter is not running, or Raft has not added it yet
 	Recovering        bool   `json:"recovering,omitempty"`         // see Status

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
@@ -21,6 +22,7 @@ const (
 	UpgradeStart       UpgradeOp = "start" // check, and begin if that passes
 	UpgradeAbort       UpgradeOp = "abort"
 	UpgradeCheckMember UpgradeOp = "check-member" // from the primary to a standby
+	UpgradeFlushMember UpgradeOp = "flush-member" // likewise: run a restartpoint
 )
 
 // UpgradeRequest is a step of `holdfast upgrade`.
@@ -49,6 +51,11 @@ type Downtime struct {
 	PgUpgrade int64 `json:"pg_upgrade_seconds"` // measured in the rehearsal
 	Reindex   int64 `json:"reindex_seconds"`    // with the copy of the files that this needs
 	Clone     int64 `json:"clone_seconds"`
+	Link      int64 `json:"link_seconds"` // in place of Clone
+	// Fallback is what a clone adds to Total, if a standby turns out to need one.
+	Fallback int64 `json:"fallback_seconds"`
+	// Cloning names the standbys that are known to need one, unless all do because of Reindex.
+	Cloning []string `json:"cloning,omitempty"`
 }
 
 // The assumptions of a Downtime.
@@ -56,12 +63,13 @@ const (
 	CopyRate       = 100 << 20 // bytes a second
 	reindexRate    = 25 << 20  // bytes of a table a second, for each index
 	cloneFileRate  = 2000      // files a second
+	linkFileRate   = 5000      // files a second
 	restartSeconds = 5         // for the stop, the agents' restart and the first commit
 )
 
-// EstimateDowntime takes the members of a check that has passed.
-func EstimateDowntime(members []UpgradeMember) *Downtime {
-	primary := members[0]
+// EstimateDowntime takes the primary of a check that has passed, and the standbys that can be synchronous,
+// of which clients wait for needed. The timing profile's patience delays the Raft election after the restart.
+func EstimateDowntime(primary UpgradeMember, standbys []UpgradeMember, needed int, patience time.Duration) *Downtime {
 	r := primary.Rehearsed
 	if r == nil {
 		return nil
@@ -70,16 +78,27 @@ func EstimateDowntime(members []UpgradeMember) *Downtime {
 	if r.Copies {
 		d.Reindex = 1 + primary.Size/CopyRate + r.ReindexBytes/reindexRate
 	}
-	if len(members) > 1 {
-		d.Clone = 1 + primary.Size/CopyRate + int64(r.Files/cloneFileRate)
+	for _, m := range standbys {
+		if !m.Links && !r.Copies {
+			d.Cloning = append(d.Cloning, m.Node)
+		}
 	}
-	d.Total = restartSeconds + d.PgUpgrade + d.Reindex + d.Clone
+	switch clone := 1 + primary.Size/CopyRate + int64(r.Files/cloneFileRate); {
+	case len(standbys) == 0:
+	case r.Copies || len(standbys)-len(d.Cloning) < min(needed, len(standbys)):
+		d.Clone = clone
+	default:
+		d.Link, d.Fallback = 1+r.CatalogBytes/CopyRate+int64(r.Files/linkFileRate), clone
+	}
+	d.Total = restartSeconds + int64(math.Ceil(patience.Seconds())) + d.PgUpgrade + d.Reindex + d.Clone + d.Link
 	return d
 }
 
 // UpgradeMember is one member's check.
 type UpgradeMember struct {
 	Node string `json:"node"`
+	// Links means that this standby expects to link its files: it has no known damage, and its agent can.
+	Links bool `json:"links,omitempty"`
 	instance.UpgradeCheck
 }
 
@@ -120,7 +139,7 @@ func (u *Upgrade) Activity() string {
 		if u.Keeper == "" {
 			return fmt.Sprintf("starting PostgreSQL %d", u.To)
 		}
-		return fmt.Sprintf("starting PostgreSQL %d and cloning a standby; %s keeps the old data", u.To, u.Keeper)
+		return fmt.Sprintf("starting PostgreSQL %d and upgrading a standby; %s keeps the old data", u.To, u.Keeper)
 	case cluster.UpgradeRollingBack:
 		return fmt.Sprintf("rolling back to the old data on %s, because %s", u.Keeper, u.Reason)
 	case cluster.UpgradeAnalyzing:

@@ -45,6 +45,8 @@ func (m Member) waiting(s *Status) string {
 		return "is being repaired from " + howFar(*m.Copying)
 	case m.Copying != nil:
 		return "is cloning from " + howFar(*m.Copying)
+	case m.LSN == "" && s.Upgrade.Active():
+		return "is linking its files to the new version, or will clone the primary" + m.lastFailure()
 	case m.LSN == "":
 		return "has no data directory yet and will clone the primary" + m.lastFailure()
 	case s.Electing:

@@ -227,6 +227,9 @@ func (i *Instance) reclone(x cluster.Reclone) task {
 		if err := i.rebuilder.keepLostCommits(ctx, x.Upstream.Node); err != nil && !errors.Is(err, errSetAside) {
 			return err
 		}
+		if linked, err := i.rebuilder.linkFrom(ctx, x.Upstream); linked || err != nil {
+			return err
+		}
 		return i.rebuilder.cloneFrom(ctx, x.Upstream.Node, x.From().Node)
 	})
 }

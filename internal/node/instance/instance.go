@@ -57,6 +57,9 @@ type Config struct {
 	// counts as missing. Elected is the primary's directory at that change.
 	Major   int
 	Elected cluster.Incarnation
+	// Sound is this node's directory at that change, if it had no known damage. LinkSet may be nil.
+	Sound   cluster.Incarnation
+	LinkSet LinkSetFunc `json:"-"`
 	// StateDir holds the replication CA, the incarnation, the server log and saved WAL.
 	StateDir string
 	// RunDir is on tmpfs and holds what must not survive a reboot. It also holds

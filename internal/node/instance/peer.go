@@ -68,6 +68,13 @@ func (pc *peerClient) resolve(ctx context.Context, node cluster.NodeID) (Endpoin
 
 // dial connects to another node's Postgres as the replication or the rewind role.
 func (pc *peerClient) dial(ctx context.Context, at Endpoint, cred Credential, replication bool) (*pgx.Conn, error) {
+	if replication {
+		return pc.dialAs(ctx, at, cred, roleReplication, true)
+	}
+	return pc.dialAs(ctx, at, cred, roleRewind, false)
+}
+
+func (pc *peerClient) dialAs(ctx context.Context, at Endpoint, cred Credential, role string, replication bool) (*pgx.Conn, error) {
 	cfg, err := pgx.ParseConfig("host=/nowhere port=1 sslmode=disable user=x dbname=postgres")
 	if err != nil {
 		return nil, err
@@ -77,11 +84,11 @@ func (pc *peerClient) dial(ctx context.Context, at Endpoint, cred Credential, re
 	}
 	cfg.Host, cfg.Port, cfg.Fallbacks, cfg.Password = at.Host, uint16(at.Port), nil, ""
 	cfg.ConnectTimeout = 2 * time.Second
-	cfg.User = roleRewind
+	cfg.User = role
 	cfg.RuntimeParams = peerSettings(pc.major)
 	cfg.RuntimeParams["application_name"] = ToolName("agent", pc.cfg.Self)
 	if replication {
-		cfg.User, cfg.RuntimeParams["replication"] = roleReplication, "true"
+		cfg.RuntimeParams["replication"] = "true"
 		cfg.DefaultQueryExecMode = pgx.QueryExecModeSimpleProtocol
 	}
 	c, err := pgx.ConnectConfig(ctx, cfg)

@@ -41,6 +41,7 @@ type rebuilder struct {
 	cloneMu       sync.Mutex // held during a clone or cleanup
 	saved         savedWAL
 	failedRepairs int // since the last clone that succeeded
+	link          linkProgress
 
 	mu      sync.Mutex
 	copying *Copy
@@ -142,7 +143,7 @@ func (rb *rebuilder) cloneFrom(ctx context.Context, upstream, from cluster.NodeI
 // removeLeftovers removes the directories of interrupted clones.
 func (rb *rebuilder) removeLeftovers() error {
 	rb.killOrphanedBackups()
-	return errors.Join(rb.removeDirectory(rb.newDir()), rb.removeDirectory(rb.oldDir()))
+	return errors.Join(rb.discardLinked(), rb.removeDirectory(rb.newDir()), rb.removeDirectory(rb.oldDir()))
 }
 
 // killOrphanedBackups kills pg_basebackup's WAL streamer, which outlives a killed agent.

@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/instance/disklayout"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgupgrade"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
@@ -30,6 +31,7 @@ type Conversion struct {
 	// copies means that pg_upgrade copies the files instead. Rebuilding an index writes to its
 	// table and truncates its old file, which a rollback needs.
 	copies bool
+	links  bool // some standby can link its files
 }
 
 // sibling returns the environment of another data directory.
@@ -155,6 +157,7 @@ func (c *Conversion) convert(ctx context.Context, t cluster.Timeline) (out Conve
 	if old.postmaster.current() != nil {
 		return out, errors.New("the old server is running")
 	}
+	origin := c.surveyForLinks()
 	job, err := c.job(old.env, next)
 	if err := cmp.Or(err, c.carryConfig(next), old.writeDurable(old.convertingPath(), nil)); err != nil {
 		return out, err
@@ -169,6 +172,12 @@ func (c *Conversion) convert(ctx context.Context, t cluster.Timeline) (out Conve
 	if err = cmp.Or(err, ctx.Err()); err == nil {
 		err = c.setTimeline(ctx, t)
 	}
+	if err == nil {
+		out.Incarnation, err = newIncarnation()
+	}
+	if err == nil && origin != nil {
+		err = c.keepLinkSet(ctx, job, origin.files, change.LinkSource{Old: origin.stopped, Incarnation: out.Incarnation})
+	}
 	if err != nil {
 		return out, err
 	}
@@ -177,9 +186,6 @@ func (c *Conversion) convert(ctx context.Context, t cluster.Timeline) (out Conve
 		return out, err
 	}
 	out.History, out.System = report.History, strconv.FormatUint(report.System, 10)
-	if out.Incarnation, err = newIncarnation(); err != nil {
-		return out, err
-	}
 	return out, next.writeDurable(filepath.Join(next.cfg.DataDir, incarnationName), fmt.Appendln(nil, uint64(out.Incarnation)))
 }
 

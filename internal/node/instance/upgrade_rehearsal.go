@@ -20,6 +20,7 @@ import (
 type Rehearsed struct {
 	Seconds      float64  `json:"seconds"`
 	Files        int      `json:"files"`                   // in the data directory
+	CatalogBytes int64    `json:"catalog_bytes,omitempty"` // that standbys receive even if they link
 	Copies       bool     `json:"copies,omitempty"`        // the upgrade copies the files, to rebuild indexes
 	ReindexBytes int64    `json:"reindex_bytes,omitempty"` // that this reads
 	Notes        []string `json:"notes,omitempty"`         // about those indexes
@@ -60,7 +61,7 @@ func (c *Conversion) rehearse(ctx context.Context, superuser *pgx.ConnConfig, ch
 		return
 	}
 	c.copies = len(resorts) > 0
-	check.Rehearsed = &Rehearsed{Seconds: time.Since(began).Seconds(), Files: files, Copies: c.copies}
+	check.Rehearsed = &Rehearsed{Seconds: time.Since(began).Seconds(), Files: files, CatalogBytes: c.from.CatalogSize, Copies: c.copies}
 	for _, r := range resorts {
 		check.Rehearsed.Notes = append(check.Rehearsed.Notes, describeResort(r))
 		bytes, err := r.Bytes(ctx, superuser)

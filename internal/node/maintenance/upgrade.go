@@ -115,7 +115,7 @@ func upgradeStep(s api.Status) (step, detail string, busy bool) {
 	case u.Phase == cluster.UpgradeRolledBack:
 		return fmt.Sprintf("starting PostgreSQL %d again", u.From), detail, false
 	case unhealthy != nil:
-		return "cloning the other standbys", unhealthy.Error(), busy
+		return "upgrading the other standbys", unhealthy.Error(), busy
 	case s.Archive.URL != "" && (s.Archive.Backups == 0 || s.Archive.Unrestorable != "" || s.Archive.Error != ""):
 		return "taking the first backup in " + s.Archive.URL, s.Archive.Error + s.Archive.Unrestorable, busy
 	}

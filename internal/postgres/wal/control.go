@@ -33,7 +33,11 @@ type Control struct {
 	// 0: of a primary.
 	MinRecovery         cluster.LSN
 	MinRecoveryTimeline cluster.Timeline
+
+	Checksums bool // of data pages
 }
+
+const checksumsOffset = 252
 
 // ParseControl reads the beginning of pg_control.
 func ParseControl(b []byte) (Control, error) {
@@ -48,6 +52,7 @@ func ParseControl(b []byte) (Control, error) {
 		Redo: cluster.LSN(order.Uint64(b[40:])), Timeline: cluster.Timeline(order.Uint32(b[48:])),
 		MinRecovery: cluster.LSN(order.Uint64(b[136:])), MinRecoveryTimeline: cluster.Timeline(order.Uint32(b[144:])),
 	}
+	c.Checksums = len(b) >= checksumsOffset+4 && order.Uint32(b[checksumsOffset:]) != 0
 	if c.Timeline == 0 || c.Redo > c.Checkpoint {
 		return Control{}, fmt.Errorf("invalid pg_control: checkpoint %s, redo %s, timeline %d", Text(c.Checkpoint), Text(c.Redo), c.Timeline)
 	}

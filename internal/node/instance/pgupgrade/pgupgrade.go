@@ -168,6 +168,18 @@ func (j Job) withServer(ctx context.Context, d Dir, settings []string, fn func(s
 	return s.Stop()
 }
 
+// PrepareForStandbys starts and stops New, and creates a slot that retains its WAL from then on.
+// pg_resetwal has recorded wal_level = minimal, with which no standby starts.
+func (j Job) PrepareForStandbys(ctx context.Context, slot string) error {
+	j.Facts = Facts{Superuser: j.Facts.Superuser} // standbys would inherit a raised max_locks_per_transaction
+	return j.withServer(ctx, j.New, nil, func(superuser *pgx.ConnConfig) error {
+		return inDatabase(ctx, superuser, superuser.Database, func(c *pgx.Conn) error {
+			_, err := c.Exec(ctx, "SELECT pg_create_physical_replication_slot($1, true)", slot)
+			return err
+		})
+	})
+}
+
 // inDatabase runs fn in a session like those of cfg.
 func inDatabase(ctx context.Context, cfg *pgx.ConnConfig, database string, fn func(*pgx.Conn) error) error {
 	cfg = cfg.Copy()

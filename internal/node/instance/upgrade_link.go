@@ -1,0 +1,261 @@
+package instance
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
+	"github.com/holdfast-db/holdfast/internal/node/instance/disklayout"
+	"github.com/holdfast-db/holdfast/internal/node/instance/linkset"
+	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+// This file upgrades a standby by hard links, in place of a clone. The old data directory is only
+// read until the new one replaces it, so a rollback can use it for as long as with a clone.
+
+// LinkSetFunc opens the set of an upgraded primary. Its error wraps os.ErrNotExist if there is none.
+type LinkSetFunc func(ctx context.Context, of cluster.NodeID) (io.ReadCloser, error)
+
+const (
+	// replayPatience is how long replay may stand still before FlushReplay gives up.
+	replayPatience = 3 * time.Second
+	// upstreamStartWait covers the start of the upgraded primary, which begins with this agent's.
+	upstreamStartWait = 10 * time.Second
+	// linkTries bounds the attempts that fail for a reason which may pass.
+	linkTries = 4
+	// trialStartTimeout bounds the start of a linked directory, which has no WAL to replay.
+	trialStartTimeout = time.Minute
+)
+
+// FlushReplay lets a standby replay what it has received, and write that to its tables' files.
+// A shutdown is then quick and clean.
+func (i *Instance) FlushReplay(ctx context.Context) error {
+	err := i.sessions.withNew(ctx, func(c *pgx.Conn) error {
+		var target, last int64
+		err := c.QueryRow(ctx, "SELECT coalesce(pg_last_wal_receive_lsn() - '0/0', 0)::bigint").Scan(&target)
+		for movedAt := time.Now(); err == nil; wait.Sleep(ctx, 20*time.Millisecond) {
+			var replayed int64
+			if err = c.QueryRow(ctx, "SELECT (pg_last_wal_replay_lsn() - '0/0')::bigint").Scan(&replayed); replayed > last {
+				last, movedAt = replayed, time.Now()
+			}
+			if last >= target || time.Since(movedAt) > replayPatience {
+				break
+			}
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return i.lifecycle.checkpoint(ctx)
+}
+
+// linkProgress is the rebuilder's memory of its attempts. It requires cloneMu.
+type linkProgress struct {
+	of       cluster.Member // the upstream
+	failures int
+}
+
+// errInterrupted marks a failure that another attempt may not meet.
+var errInterrupted = errors.New("cannot reach the primary")
+
+// linkFrom reports whether it has replaced an old version's data directory. Without an error, the
+// caller clones otherwise.
+func (rb *rebuilder) linkFrom(ctx context.Context, upstream cluster.Member) (linked bool, err error) {
+	if rb.cfg.LinkSet == nil || !rb.hasOtherMajor() || majorIn(rb.cfg.DataDir) > rb.major {
+		return false, nil
+	}
+	if err := wait.Until(ctx, 20*time.Millisecond, rb.cloneMu.TryLock); err != nil {
+		return false, err
+	}
+	defer rb.cloneMu.Unlock()
+	if rb.link.of != upstream {
+		rb.link = linkProgress{of: upstream}
+	} else if rb.link.failures >= linkTries {
+		return false, nil
+	}
+	at, cred, err := rb.peers.resolve(ctx, upstream.Node)
+	if err != nil {
+		return false, err
+	}
+	var c *pgx.Conn
+	err = wait.Retry(ctx, upstreamStartWait, 50*time.Millisecond, func() (err error) {
+		c, err = rb.peers.dial(ctx, at, cred, false)
+		return err
+	})
+	if err != nil {
+		return false, err
+	}
+	defer closeConn(c)
+	began := time.Now()
+	switch err = rb.linkWith(ctx, c, cloneSource{node: upstream.Node, at: at, cred: cred}, upstream); {
+	case err == nil:
+		rb.log.Info("linked the data directory to the new version", "took", time.Since(began))
+		return true, nil
+	case ctx.Err() != nil || !rb.hasOtherMajor():
+		return false, err
+	case errors.Is(err, errInterrupted) || c.IsClosed():
+		if rb.link.failures++; rb.link.failures < linkTries {
+			return false, fmt.Errorf("link the data directory: %w", err)
+		}
+	}
+	rb.link.failures = linkTries
+	rb.log.Warn("cannot link the data directory, cloning instead", "reason", err)
+	return false, nil
+}
+
+// linkWith builds and installs the new directory. c is a session on the upstream.
+func (rb *rebuilder) linkWith(ctx context.Context, c *pgx.Conn, source cloneSource, upstream cluster.Member) error {
+	if err := cmp.Or(disklayout.CheckMounts(rb.cfg.DataDir), stopServersIn(rb.cfg.DataDir), rb.discardLinked()); err != nil {
+		return err
+	}
+	body, err := rb.cfg.LinkSet(ctx, upstream.Node)
+	if errors.Is(err, os.ErrNotExist) {
+		return fmt.Errorf("%s keeps no files for that", upstream.Node)
+	} else if err != nil {
+		return fmt.Errorf("%w: %w", errInterrupted, err)
+	}
+	defer body.Close() //nolint:errcheck // only read
+	set, err := linkset.Open(interruptible{body})
+	if err != nil {
+		return err
+	}
+	defer set.Close()
+	if err := rb.checkLink(set.Source, upstream); err != nil {
+		return err
+	}
+	n, err := newIncarnation()
+	if err = cmp.Or(err, rb.removeLeftovers(), rb.removeUnusedTablespaces()); err != nil {
+		return err
+	}
+	plan, err := rb.planLayout(ctx, c, fromNothing)
+	if err != nil {
+		return err
+	}
+	slot := SlotName(cluster.Member{Node: rb.cfg.Self, Incarnation: n})
+	if err = rb.buildLinked(ctx, set, plan); err == nil {
+		err = rb.copyLinkSlot(ctx, source, slot)
+	}
+	if err == nil {
+		err = os.Rename(rb.linkedDir(), rb.newDir())
+	}
+	if err == nil {
+		err = rb.installClone(ctx, n, plan)
+	}
+	if err != nil && rb.hasOtherMajor() { // the primary drops the slot when it sees another incarnation
+		err = errors.Join(err, rb.removeLeftovers(), rb.removeStages(plan), rb.removeUnusedTablespaces())
+	}
+	return err
+}
+
+// interruptible tells a broken connection from a damaged set.
+type interruptible struct{ io.Reader }
+
+func (r interruptible) Read(p []byte) (int, error) {
+	n, err := r.Reader.Read(p)
+	if err != nil && !errors.Is(err, io.EOF) {
+		err = fmt.Errorf("%w: %w", errInterrupted, err)
+	}
+	return n, err
+}
+
+func (rb *rebuilder) checkLink(source change.LinkSource, upstream cluster.Member) error {
+	dir := rb.cfg.DataDir
+	control, err := wal.ReadControl(dir)
+	if err != nil {
+		return err
+	}
+	own := stoppedAt(control, wal.ShutDownInRecovery)
+	own.Clean = own.Clean && !rb.rewindInterrupted() && !exists(filepath.Join(dir, "backup_label"))
+	return change.CheckLink(change.LinkFacts{Source: source, Upstream: upstream, Own: own,
+		Sound: rb.cfg.Sound != 0 && rb.cfg.Sound == directoryIncarnation(dir)})
+}
+
+// linkedDir shares its tables with the data directory, so nothing may write to them.
+func (en *env) linkedDir() string { return en.upgradeDir() + "-link" }
+
+// discardLinked removes an unfinished attempt. Its stages go with the next plan.
+func (rb *rebuilder) discardLinked() error {
+	if !exists(rb.linkedDir()) {
+		return nil
+	}
+	return cmp.Or(stopServersIn(rb.linkedDir()), os.RemoveAll(rb.linkedDir()))
+}
+
+// buildLinked fills linkedDir, and proves that it starts.
+func (rb *rebuilder) buildLinked(ctx context.Context, set *linkset.Set, plan *clonePlan) error {
+	t := linkset.Target{Old: rb.cfg.DataDir, OldMajor: majorIn(rb.cfg.DataDir), New: rb.linkedDir(), Elsewhere: map[string]string{"pg_wal": plan.wal.dir}}
+	var spaces []uint32
+	for _, x := range plan.spaces {
+		spaces, t.Elsewhere[fmt.Sprint("pg_tblspc/", x.oid)] = append(spaces, x.oid), x.dir
+	}
+	if slices.Sort(spaces); !slices.Equal(spaces, set.Tablespaces) {
+		return errors.New("a tablespace was created or dropped since the upgrade")
+	}
+	if err := cmp.Or(rb.makeDir(t.New, 0o700), rb.makeStages(plan)); err != nil {
+		return err
+	}
+	if err := rb.user.as(func() error { return set.Build(t) }); err != nil {
+		return err
+	}
+	next := rb.sibling(t.New, rb.cfg.BinDir, rb.major)
+	err := rb.user.as(func() error { return plan.old.CopyLinks(t.New) })
+	if err = cmp.Or(err, next.writeDurable(filepath.Join(t.New, "standby.signal"), nil), (&pgConfig{env: next, own: rb.config.userConfig()}).write(ssnBlockAll)); err != nil {
+		return err
+	}
+	return next.tryStandby(ctx)
+}
+
+// tryStandby starts a standby that has no source of WAL, and so writes to no table.
+func (en *env) tryStandby(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, trialStartTimeout)
+	defer cancel()
+	limits, err := wal.ReadLimits(en.cfg.DataDir)
+	if err != nil {
+		return err
+	}
+	settings := []string{"data_directory=" + en.cfg.DataDir, "external_pid_file=", "primary_conninfo=", "restore_command=", "hot_standby=on"}
+	for i, name := range wal.LimitNames {
+		settings = append(settings, fmt.Sprintf("%s=%d", name, limits[i]))
+	}
+	install, err := localpg.Find(ctx, en.cfg.BinDir, en.major, en.user.name)
+	if err != nil {
+		return err
+	}
+	s, err := install.Start(ctx, en.cfg.DataDir, settings...)
+	if err != nil {
+		return err
+	}
+	defer s.Kill()
+	if err := s.AwaitReady(); err != nil {
+		return fmt.Errorf("the linked directory does not start: %w", err)
+	}
+	return s.Stop()
+}
+
+// copyLinkSlot makes the upstream retain all WAL of the new version for slot.
+func (rb *rebuilder) copyLinkSlot(ctx context.Context, on cloneSource, slot string) error {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	c, err := rb.peers.dialAs(ctx, on.at, on.cred, roleReplication, false)
+	if err != nil {
+		return fmt.Errorf("%w: %w", errInterrupted, err)
+	}
+	defer closeConn(c)
+	if _, err := c.Exec(ctx, "SELECT pg_catalog.pg_copy_physical_replication_slot($1, $2)", linkSlot, slot); err != nil {
+		return fmt.Errorf("reserve the WAL since the upgrade: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,118 @@
+package instance
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"syscall"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
+	"github.com/holdfast-db/holdfast/internal/node/instance/linkset"
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgupgrade"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+)
+
+// This file is the primary's part in linking its standbys. upgrade_link.go has theirs.
+
+// linkSlot retains the new version's WAL from its beginning, for standbys that link later.
+const linkSlot = "holdfast_upgrade"
+
+// linkSetPath exists whenever linkSlot may. It is empty unless the set is complete.
+func (en *env) linkSetPath() string { return en.upgradeDir() + "-files" }
+
+// LinkStandbys makes Run keep the files with which standbys can link their data.
+func (c *Conversion) LinkStandbys() { c.links = true }
+
+// linkOrigin is the old data directory before pg_upgrade, which starts a server on it.
+type linkOrigin struct {
+	stopped change.Stopped
+	files   linkset.Before
+}
+
+// surveyForLinks returns nil if the standbys will clone.
+func (c *Conversion) surveyForLinks() *linkOrigin {
+	if !c.links || c.copies {
+		return nil
+	}
+	old, o := c.old, &linkOrigin{}
+	report, err := wal.Inspect(old.cfg.DataDir, wal.Options{})
+	if err == nil {
+		o.stopped = stoppedAt(report.Control, wal.ShutDown)
+		o.stopped.End = report.End
+		err = old.user.as(func() (err error) {
+			o.files, err = linkset.Survey(old.cfg.DataDir, old.major)
+			return err
+		})
+	}
+	if err != nil {
+		old.log.Warn("cannot list the old files, so the standbys will clone", "error", err)
+		return nil
+	}
+	return o
+}
+
+func stoppedAt(c wal.Control, clean wal.State) change.Stopped {
+	return change.Stopped{System: c.System, Clean: c.State == clean, Checkpoint: c.Checkpoint, Timeline: c.Timeline, End: c.MinRecovery, Checksums: c.Checksums}
+}
+
+// keepLinkSet fails only if the new directory is unusable. Without a set, the standbys clone.
+func (c *Conversion) keepLinkSet(ctx context.Context, job pgupgrade.Job, files linkset.Before, source change.LinkSource) error {
+	old, next := c.old, c.next
+	if err := remove(old.linkSetPath()); err != nil {
+		return err
+	}
+	f, err := os.OpenFile(old.linkSetPath(), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if err := cmp.Or(atomicfile.SyncDir(filepath.Dir(f.Name())), job.PrepareForStandbys(ctx, linkSlot)); err != nil {
+		return err
+	}
+	err = old.user.as(func() error { return files.Write(f, next.cfg.DataDir, next.major, source) })
+	if err = cmp.Or(err, f.Sync()); err != nil {
+		old.log.Warn("cannot keep the new version's files, so the standbys will clone", "error", err)
+		return f.Truncate(0)
+	}
+	return nil
+}
+
+// HasLinkSet reports whether DiscardLinkSet has work to do.
+func (i *Instance) HasLinkSet() bool { return exists(i.linkSetPath()) }
+
+// OffersLinks reports whether there is a set.
+func (i *Instance) OffersLinks() bool {
+	info, err := os.Lstat(i.linkSetPath())
+	return err == nil && info.Size() > 0
+}
+
+// OpenLinkSet returns the set for a standby, or an error that wraps os.ErrNotExist.
+func (i *Instance) OpenLinkSet() (io.ReadCloser, error) {
+	if !i.OffersLinks() {
+		return nil, os.ErrNotExist
+	}
+	return os.OpenFile(i.linkSetPath(), os.O_RDONLY|syscall.O_NOFOLLOW, 0)
+}
+
+// DiscardLinkSet releases the WAL and the files that were kept for standbys.
+func (i *Instance) DiscardLinkSet(ctx context.Context) error {
+	if i.postmaster.current() == nil {
+		return errors.New("the server is not running")
+	}
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
+	err := i.sessions.withNew(ctx, func(c *pgx.Conn) error {
+		_, err := c.Exec(ctx, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1", linkSlot)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return remove(i.linkSetPath())
+}
