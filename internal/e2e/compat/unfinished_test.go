@@ -64,6 +64,7 @@ func TestUnfinishedMajorUpgrade(t *testing.T) {
 			if got := c.Primary().Exec("postgres", "SELECT current_setting('server_version_num')::int / 10000"); got != "15" {
 				t.Errorf("the primary runs PostgreSQL %s", got)
 			}
+			c.PromoteAndCheck(c.Primary(), upgrade[2], c.Rows())
 		}
 		t.Run("converting", func(t *testing.T) {
 			c := startReleased(t, from)
@@ -86,6 +87,35 @@ func TestUnfinishedMajorUpgrade(t *testing.T) {
 			must(t, os.Remove(obstacle))
 			finish(t, c, load, cluster.UpgradeDone)
 		})
+	})
+}
+
+// A standby links its files only if both its agent and the primary's can.
+func TestMajorUpgradeWithMixedAgents(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	t.Setenv("HOLDFAST_PG_BINDIR", testenv.PostgresMajor(t, 14))
+	bin := testenv.PostgresMajor(t, 15)
+	testbin.Build(t)
+	released.EachWith(t, "upgrade", func(t *testing.T, from released.Release) {
+		for stays, links := range map[string]int{"standby": 1, "primary": 0} {
+			t.Run(stays, func(t *testing.T) {
+				c := startReleased(t, from)
+				old := map[string]*clustertest.Node{"standby": c.Standbys()[0], "primary": c.Primary()}[stays]
+				for _, n := range c.Nodes {
+					if n != old {
+						upgradeAgent(t, n)
+						c.AwaitHealthy()
+					}
+				}
+				load := c.StartLoad()
+				t.Log(c.Primary().MustRun("upgrade", "--bin", bin, "--yes"))
+				load.Verify()
+				c.AwaitHealthy()
+				if got := c.PromoteLinked(bin); got != links {
+					t.Errorf("%d standbys have linked their files, want %d", got, links)
+				}
+			})
+		}
 	})
 }
 

@@ -52,7 +52,9 @@ func start(t testing.TB, o clustertest.Options, archived bool) *fixture {
 	if o.BinDir == "" {
 		o.BinDir = oldBin(t, c.bin)
 	}
-	o.InitFlags = []string{"--profile", "patient"} // the checks run initdb on every member at once
+	if o.InitFlags == nil {
+		o.InitFlags = []string{"--profile", "patient"} // the checks run initdb on every member at once
+	}
 	if c.Cluster = clustertest.New(t, o); archived {
 		c.archive = "file://" + filepath.Join(c.Dir, "archive")
 		for _, n := range c.Nodes {
@@ -148,17 +150,22 @@ func (c *fixture) postgresDir(path string) string {
 	return path
 }
 
+func asPostgres(args ...string) *exec.Cmd {
+	if os.Geteuid() == 0 {
+		args = append([]string{"setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"}, args...)
+	}
+	cmd := exec.Command(args[0], args[1:]...)
+	cmd.Dir = "/"
+	return cmd
+}
+
 // queryRestored restores with the given flags, and runs sql on the result.
 func (c *fixture) queryRestored(bin, sql string, flags ...string) (clustertest.Result, string) {
 	c.t.Helper()
 	dir := filepath.Join(c.Dir, fmt.Sprint("restored", time.Now().UnixNano()))
 	r := c.expect(c.Primary(), 0, append([]string{"restore", "--to", dir}, flags...))
-	args := []string{filepath.Join(bin, "postgres"), "--single", "-D", dir, clustertest.AppUser}
-	if os.Geteuid() == 0 {
-		args = append([]string{"setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"}, args...)
-	}
-	cmd := exec.Command(args[0], args[1:]...)
-	cmd.Dir, cmd.Stdin = "/", strings.NewReader("SELECT ("+sql+") AS answer\n")
+	cmd := asPostgres(filepath.Join(bin, "postgres"), "--single", "-D", dir, clustertest.AppUser)
+	cmd.Stdin = strings.NewReader("SELECT (" + sql + ") AS answer\n")
 	out, err := cmd.CombinedOutput()
 	_, answer, found := strings.Cut(string(out), `answer = "`)
 	if !found {

@@ -4,6 +4,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -25,6 +26,20 @@ func inLog(text string) func(*clustertest.Node) bool {
 	return func(n *clustertest.Node) bool { return logged(n, text) }
 }
 
+func onAnyMember(path string) func(*clustertest.Node) bool {
+	return func(n *clustertest.Node) bool {
+		found, _ := filepath.Glob(filepath.Join(n.Dir(), "..", "*", path))
+		return len(found) > 0
+	}
+}
+
+func stepNamed(name string) step {
+	return steps[slices.IndexFunc(steps, func(s step) bool { return s.name == name })]
+}
+
+// rebuiltIndexSQL makes every upgrade copy the data, and so every standby clone.
+const rebuiltIndexSQL = "CREATE TABLE texts AS SELECT 'some words' body; CREATE INDEX ON texts USING gin (to_tsvector('english', body))"
+
 var steps = []step{
 	{"stopping", inLog("phase=stopping"), true},
 	{"dumping", func(n *clustertest.Node) bool {
@@ -34,13 +49,16 @@ var steps = []step{
 		return exists(filepath.Join(n.StateDir(), "converting")) && exists(n.DataDir()+".holdfast-upgrade/postmaster.pid")
 	}, true},
 	{"linking", func(n *clustertest.Node) bool { return exists(filepath.Join(n.DataDir(), "global", "pg_control.old")) }, true},
+	{"keeping-files", func(n *clustertest.Node) bool {
+		return exists(n.DataDir()+".holdfast-upgrade-files") && exists(n.DataDir()+".holdfast-upgrade/postmaster.pid")
+	}, true},
 	{"converted", func(n *clustertest.Node) bool { return exists(n.DataDir() + ".holdfast-upgrade/holdfast.incarnation") }, false},
 	{"committed", inLog("switching to the cluster's PostgreSQL version"), false},
 	{"installing", inLog("installing the upgraded data directory"), false},
-	{"cloning", func(n *clustertest.Node) bool {
-		found, _ := filepath.Glob(filepath.Join(n.Dir(), "..", "*", "pg.holdfast-new", "base"))
-		return len(found) > 0
-	}, false},
+	{"standby-extracting", onAnyMember("pg.holdfast-upgrade-link/base"), false},
+	{"standby-trying", onAnyMember("pg.holdfast-upgrade-link/standby.signal"), false},
+	{"standby-installing", onAnyMember("pg.holdfast-new/base"), false},
+	{"cloning", onAnyMember("pg.holdfast-new/base"), false}, // of a cluster that must rebuild an index
 	{"analyzing", func(n *clustertest.Node) bool {
 		s, _ := n.Status()
 		return s.Upgrade != nil && s.Upgrade.Phase == cluster.UpgradeAnalyzing
@@ -56,6 +74,7 @@ func (c *fixture) finish(load *clustertest.Load) {
 	c.expectVersion("18")
 	load.Verify()
 	c.awaitClean()
+	c.t.Logf("%d standbys have linked their files", c.PromoteLinked(c.bin))
 }
 
 func TestInterruptedAtEveryStep(t *testing.T) {
@@ -75,13 +94,29 @@ func TestInterruptedAtEveryStep(t *testing.T) {
 				n.Start()
 			}
 		},
+		"standbys": func(c *fixture, primary *clustertest.Node) {
+			for _, n := range c.Nodes {
+				if n != primary {
+					n.Kill()
+					n.Start()
+				}
+			}
+		},
 	}
 	for name, fault := range faults {
-		// Steps that roll back share a cluster.
-		for _, group := range [][]step{steps[:5], steps[5:6], steps[6:7], steps[7:8], steps[8:]} {
+		groups := slices.Collect(slices.Chunk(steps[6:], 1))
+		if name == "standbys" {
+			groups = append(groups, steps[2:3])
+		} else {
+			groups = append(groups, steps[:6]) // steps that roll back share a cluster
+		}
+		for _, group := range groups {
 			t.Run(name+"/"+group[len(group)-1].name, func(t *testing.T) {
 				t.Parallel()
 				c := start(t, clustertest.Options{}, false)
+				if c.Primary().Exec(app, churnSQL); group[0].name == "cloning" {
+					c.Primary().Exec(app, rebuiltIndexSQL)
+				}
 				load := c.StartLoad()
 				for _, s := range group {
 					c.awaitClean()
@@ -97,7 +132,7 @@ func TestInterruptedAtEveryStep(t *testing.T) {
 					end := c.awaitEnd()
 					if t.Logf("interrupted while %s, the upgrade ended in phase %s", s.name, end); end == cluster.UpgradeRolledBack {
 						c.expectVersion(c.old)
-					} else if s.undone {
+					} else if s.undone && name != "standbys" {
 						t.Fatal("want a rollback")
 					}
 				}
@@ -110,7 +145,7 @@ func TestInterruptedAtEveryStep(t *testing.T) {
 // The primary stays away, so the others roll back without it.
 func TestPrimaryLost(t *testing.T) {
 	t.Parallel()
-	for _, s := range []step{steps[3], steps[6]} {
+	for _, s := range []step{stepNamed("linking"), stepNamed("installing")} {
 		t.Run(s.name, func(t *testing.T) {
 			if s.undone {
 				testenv.SkipUnlessLong(t)
@@ -129,7 +164,9 @@ func TestPrimaryLost(t *testing.T) {
 			primary.Start()
 			c.awaitClean()
 			c.Await("a restorable archive", func(s api.Status) bool { return s.Archive.Unrestorable == "" && s.Archive.StoredLSN != 0 })
+			c.Primary().Exec(app, wordsSQL, rebuiltIndexSQL) // this attempt rebuilds indexes and clones
 			c.finish(load)
+			c.Primary().Exec(app, checkIndexesSQL)
 		})
 	}
 }

@@ -31,6 +31,7 @@ func TestManyTables(t *testing.T) {
 		t.Errorf("a row and the number of tables: %s", got)
 	}
 	c.awaitClean()
+	c.expectLinked(1)
 }
 
 // A stopped checkpointer makes the shutdown checkpoint take longer than any other stop may.
@@ -59,6 +60,8 @@ func TestSlowShutdownCheckpoint(t *testing.T) {
 	must(t, command.Wait())
 	c.expectVersion("18")
 	load.Verify()
+	c.awaitClean()
+	c.expectLinked(2)
 }
 
 // The schema is copied while it changes, and the database's settings would stop any other session.

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -34,15 +34,16 @@ func TestUpgradeThenFailOverAndRestore(t *testing.T) {
 	primary.MustRun("config", "set", "statement_timeout=77s")
 	primary.Exec(app, "CREATE EXTENSION pg_trgm", "CREATE EXTENSION citext", "CREATE TABLE cold AS SELECT generate_series(1, 1000) id",
 		"CREATE UNLOGGED TABLE scratch AS SELECT generate_series(1, 5)", "SELECT lo_from_bytea(4242, 'large')")
-	primary.Exec(app, wordsSQL, "REVOKE ALL ON FUNCTION citext_hash FROM PUBLIC", "GRANT ALL ON FUNCTION citext_hash TO app",
+	primary.Exec(app, churnSQL, "REVOKE ALL ON FUNCTION citext_hash FROM PUBLIC", "GRANT ALL ON FUNCTION citext_hash TO app",
 		"CREATE TABLE parent (n int) PARTITION BY RANGE (n)", "CREATE TABLE part PARTITION OF parent DEFAULT", "INSERT INTO parent VALUES (1)")
 	want := primary.Exec(app, contents)
+	isLinked := c.pin(standby, "churn")
 	load := c.StartLoad()
 
 	primary.Exec(app, generatedChildSQL)
 	c.expect(standby, 4, c.args("--check"), `cannot restore TABLE "public.derived" in database app`)
 	primary.Exec(app, "DROP TABLE derived")
-	c.expect(standby, 4, c.args(), "Ready to upgrade", "Writes will stop for about", "ALTER EXTENSION", "function public.citext_hash(", "needs confirmation")
+	c.expect(standby, 4, c.args(), "Ready to upgrade", "Writes will stop for about", "Linking a standby takes", "ALTER EXTENSION", "function public.citext_hash(", "needs confirmation")
 	c.expectVersion(c.old)
 	beforeUpgrade := time.Now()
 	c.expect(standby, 0, c.args("--yes"), "runs PostgreSQL 18", "test-pg18")
@@ -57,7 +58,10 @@ func TestUpgradeThenFailOverAndRestore(t *testing.T) {
 	if primary.Exec(app, "SELECT count(*) FROM pg_stats WHERE tablename = 'parent'") != "1" {
 		t.Error("the partitioned table has no statistics")
 	}
-	primary.Exec(app, checkIndexesSQL)
+	if !isLinked() {
+		t.Errorf("%s has copied its tables", standby.Name)
+	}
+	primary.Exec(app, wordsSQL)
 	if s.Archive.Backups == 0 || len(s.Failovers) != 1 {
 		t.Errorf("backups %d, failovers %d", s.Archive.Backups, len(s.Failovers))
 	}
@@ -75,6 +79,7 @@ func TestUpgradeThenFailOverAndRestore(t *testing.T) {
 	c.Primary().Exec(app, `ALTER COLLATION "en-x-icu" REFRESH VERSION`)
 	c.AwaitHealthy()
 	load.Verify()
+	c.checkLinkedAfterFailover(primary)
 
 	const rows = "SELECT count(*) FROM ledger"
 	if _, got := c.queryRestored(c.bin, rows); got != c.Primary().Exec(app, rows) {
@@ -97,6 +102,25 @@ func TestUpgradeThenFailOverAndRestore(t *testing.T) {
 	c.Await("its absence", func(s api.Status) bool { return len(s.S) == 1 })
 	blank.Start()
 	c.awaitClean()
+}
+
+// checkLinkedAfterFailover compares the linked standby that a failover has promoted with the former
+// primary, and then promotes the other.
+func (c *fixture) checkLinkedAfterFailover(former *clustertest.Node) {
+	if promoted := c.Primary(); promoted != former {
+		want := c.Rows()
+		c.Eventually("the same rows on "+former.Name, func() error {
+			got, err := former.Query(app, clustertest.RowsSQL)
+			if err == nil && !slices.Equal(got, want) {
+				err = fmt.Errorf("it has %q, and %s has %q", got, promoted.Name, want)
+			}
+			return err
+		})
+		c.PromoteAndCheck(promoted, c.bin, want)
+		c.expectLinked(1)
+	} else {
+		c.expectLinked(2)
+	}
 }
 
 func lastBeforeLongestGap(acks []clustertest.Ack) (id int) {
@@ -197,6 +221,7 @@ func TestWitnessAndDiskLayout(t *testing.T) {
 			t.Errorf("the tablespace of %s has %v", n.Name, copies)
 		}
 	}
+	c.expectLinked(1)
 }
 
 func TestSingleNodeTwiceBehindAProxy(t *testing.T) {
@@ -240,28 +265,4 @@ func writeUntil(t testing.TB, stop chan struct{}, address string) error {
 		}
 	}
 	return err
-}
-
-// BenchmarkDowntime reports the write gap of an upgrade. HOLDFAST_UPGRADE_GB sets the size.
-// A witness saves a third copy. The first clone ends the gap either way.
-func BenchmarkDowntime(b *testing.B) {
-	gb := 1
-	_, _ = fmt.Sscan(os.Getenv("HOLDFAST_UPGRADE_GB"), &gb)
-	for b.Loop() {
-		c := start(b, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}}, false)
-		for i := range 4 * gb {
-			c.Primary().Exec(app, fmt.Sprintf("CREATE TABLE t%d AS SELECT g, repeat(md5(g::text), 30) FROM generate_series(1, 250000) g", i))
-		}
-		c.Primary().Exec(app, "CHECKPOINT")
-		c.AwaitHealthy()
-		load := c.StartLoad()
-		c.begin(c.Primary())
-		for s := (api.Status{}); s.Upgrade == nil || s.Upgrade.Active(); time.Sleep(time.Second) {
-			s, _ = c.Nodes[0].Status()
-		}
-		c.expectVersion("18")
-		b.ReportMetric(load.Verify().Seconds(), "s-downtime")
-		text, _ := os.ReadFile(c.Primary().LogFile())
-		b.Log(regexp.MustCompile(`(?m)^.*(major upgrade|installing|start Postgres|first commit|client access").*\n`).FindAllString(string(text), -1))
-	}
 }
