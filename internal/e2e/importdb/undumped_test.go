@@ -86,6 +86,9 @@ func TestPublicSchema(t *testing.T) {
 		if t.Logf("ICU %s to %s", from, to); strings.Contains(notes, `"en-x-icu" (ICU `+from+" to "+to+")") != (from != to) {
 			t.Errorf("the notes are wrong about ICU: %s", notes)
 		}
+		if strings.Contains(notes, "other privileges") {
+			t.Errorf("the notes report rights that were kept: %s", notes)
+		}
 		s.require("the rights on schema public", s.onTarget(rightsSQL), want)
 	}
 }

@@ -3,9 +3,11 @@
 package pgimport
 
 import (
+	"cmp"
 	"context"
 	_ "embed"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/jackc/pgx/v5"
@@ -20,10 +22,14 @@ var schemaSQL string
 type schema map[string]int64
 
 func readSchema(ctx context.Context, c *pgx.Conn, publication string) (schema, error) {
+	return readHashes(ctx, c, publication, false)
+}
+
+func readHashes(ctx context.Context, c *pgx.Conn, publication string, onlyRights bool) (schema, error) {
 	s := schema{}
 	var name string
 	var hash int64
-	rows, _ := c.Query(ctx, schemaSQL, publication) // ForEachRow returns the error
+	rows, _ := c.Query(ctx, schemaSQL, publication, onlyRights) // ForEachRow returns the error
 	if _, err := pgx.ForEachRow(rows, []any{&name, &hash}, func() error {
 		s[name] = hash | 1
 		return nil
@@ -63,6 +69,22 @@ func (b baseline) missing() (names []string) {
 	}
 	slices.Sort(names)
 	return names
+}
+
+// rightsNotes names the objects whose owner or privileges differ, which no way of printing explains.
+func (b baseline) rightsNotes(ctx context.Context, p pair, publication string) ([]string, error) {
+	if len(b) == 0 {
+		return nil, nil
+	}
+	source, sourceErr := readHashes(ctx, p.source, publication, true)
+	target, targetErr := readHashes(ctx, p.target, publication, true)
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(b)), func(name string) bool {
+		return source[name] == 0 || target[name] == 0 || source[name] == target[name]
+	})
+	if err := cmp.Or(sourceErr, targetErr); err != nil || len(names) == 0 {
+		return nil, err
+	}
+	return []string{"These objects have another owner or other privileges than on the source, so compare them in psql: " + list(names) + "."}, nil
 }
 
 func (b baseline) differing(source, target schema) (names []string) {

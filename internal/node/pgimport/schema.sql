@@ -1,5 +1,6 @@
 -- One row for each object that users have created: its name and a hash of its definition.
--- $1 is the import's own publication. The query must run on PostgreSQL 13 to 18.
+-- $1 is the import's own publication. If $2 is true, the hash covers only the owner and the privileges.
+-- The query must run on PostgreSQL 13 to 18.
 WITH ns AS (
 	SELECT oid FROM pg_namespace WHERE nspname !~ '^pg_' AND nspname <> 'information_schema'
 		AND nspname <> ALL (coalesce(current_setting('holdfast.excluded_schemas', true), '{}')::name[])
@@ -67,7 +68,7 @@ WITH ns AS (
 		UNION ALL SELECT tableoid, oid, '' FROM pg_ts_template
 	) other (classid, objid, definition) WHERE objid >= 16384 AND (classid, objid) NOT IN (SELECT * FROM generated)
 )
-SELECT id.type || ' ' || id.identity, hashtextextended(concat_ws(' ', definition, pg_get_userbyid(owner), description,
+SELECT id.type || ' ' || id.identity, hashtextextended(concat_ws(' ', CASE WHEN NOT $2 THEN definition END, pg_get_userbyid(owner), CASE WHEN NOT $2 THEN description END,
 	(SELECT string_agg(DISTINCT (grantee::regrole, privilege_type, is_grantable)::text COLLATE "C", ' ') FROM aclexplode(nullif(acl, '{}'))
 		WHERE grantee <> owner AND privilege_type <> 'MAINTAIN')) COLLATE "C", 0)
 FROM object o

@@ -93,7 +93,12 @@ func (t *transfer) run(ctx context.Context, snap snapshot) (o outcome, err error
 		return o, err
 	}
 	restored, err := readSchema(ctx, t.pair.target, t.publication)
+	if err != nil {
+		return o, err
+	}
 	o.baseline = newBaseline(t.before, after, restored)
+	notes, err := o.baseline.rightsNotes(ctx, t.pair, t.publication)
+	o.notes = append(o.notes, notes...)
 	return o, err
 }
 
