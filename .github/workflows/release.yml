@@ -11,13 +11,19 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 40
+    timeout-minutes: 90
+    strategy:
+      matrix:
+        target: [test, race, sim]
     steps:
       - uses: actions/checkout@v5
         with: {fetch-depth: 0, persist-credentials: false}
       - uses: actions/setup-go@v6
-        with: {go-version-file: go.mod}
-      - run: make lint docs-check unit
+        with: {go-version: "1.26", check-latest: true} # the newest patch release
+      - name: Test as root, which installs packages and makes network namespaces
+        run: |
+          sudo git config --system --add safe.directory "$GITHUB_WORKSPACE"
+          sudo env "PATH=$PATH" GOTOOLCHAIN=local make ${{ matrix.target }}
 
   release:
     needs: test
@@ -30,7 +36,7 @@ jobs:
       - uses: actions/checkout@v5
         with: {fetch-depth: 0, persist-credentials: false}
       - uses: actions/setup-go@v6
-        with: {go-version-file: go.mod}
+        with: {go-version: "1.26", check-latest: true} # the newest patch release
       - uses: azure/setup-helm@v4
       - name: Install the image tools
         run: sudo apt-get update && sudo apt-get install -y buildah skopeo qemu-user-static
