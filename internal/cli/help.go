@@ -6,7 +6,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const rootHelp = `holdfast runs PostgreSQL on fast local disks, with quorum replication and automatic failover.
+const rootHelp = `holdfast runs PostgreSQL on fast local disks, with quorum replication, automatic failover and
+continuous backups. It replicates SQLite to a bucket, with standbys and failover.
 It also measures what your storage costs each commit, and tests what a setup loses in a power cut.`
 
 const rootExample = `  holdfast demo                                 # compare setups and cut their power
@@ -20,7 +21,9 @@ var jobs = []struct {
 	commands  []string
 }{
 	{"measure", "Measure and choose a setup:", []string{"measure", "diagnose", "advise", "check"}},
-	{"run", "Run a cluster:", nil},
+	{"setup", "Set up a cluster and connect to it:", []string{"cluster", "node", "config", "cert", "notify", "proxy", "dsn"}},
+	{"run", "Operate a cluster:", nil},
+	{"data", "Back up, restore and move data:", []string{"backup", "restore", "branch", "import", "upgrade"}},
 	{"sqlite", "Run SQLite:", []string{"sqlite"}},
 	{"prove", "Prove what survives a failure:", []string{"demo", "lab", "simdisk"}},
 	{"other", "Other commands:", []string{"version"}},
