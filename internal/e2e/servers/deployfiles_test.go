@@ -66,7 +66,7 @@ const fakeApt = `rm -f /etc/apt/sources.list /etc/apt/sources.list.d/*
 mv /usr/lib/postgresql /usr/lib/postgresql.hidden
 cat >/usr/local/sbin/apt-get <<'END'
 #!/bin/sh
-case "$*" in *--simulate*) ;; *"install -- postgresql-18")
+case "$*" in indextargets*) exec /usr/bin/apt-get "$@" ;; *--simulate*) ;; *"install -- postgresql-18")
 	grep -rq apt.postgresql.org /etc/apt/sources.list.d || { echo "E: Unable to locate package postgresql-18"; exit 100; }
 	mkdir -p /usr/lib/postgresql/18/bin && ln -s /bin/false /usr/lib/postgresql/18/bin/postgres ;;
 esac
@@ -83,6 +83,7 @@ func TestDeployAddsPGDG(t *testing.T) {
 	}
 	contains(t, holdfast(t, 2, append(args, "--postgres", "18")...), "Unable to locate package", "--pgdg")
 
+	s[0].Shell(t, `printf 'Types: deb\nURIs: https://apt.postgresql.org/pub/repos/apt\nSuites: bookworm-pgdg\nComponents: main\nEnabled: no\n' >/etc/apt/sources.list.d/off.sources`)
 	s[1].Shell(t, "echo deb https://apt.postgresql.org/pub/repos/apt bookworm-pgdg main >/etc/apt/sources.list.d/own.list")
 	contains(t, holdfast(t, 0, append(args, "--pgdg", "--dry-run")...), "a: add the PGDG apt repository", "a: install postgresql-18")
 	contains(t, holdfast(t, 4, append(args, "--pgdg")...), "no agent was started") // the package is a stand-in

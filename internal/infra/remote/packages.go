@@ -89,10 +89,10 @@ func (h Host) Install(ctx context.Context, packages ...string) error {
 
 // pgdgScript runs the set-up script of postgresql-common, which has the repository's key. apt refuses
 // a repository that is listed twice with different keys.
-const pgdgScript = `grep -qs '^[^#]*apt\.postgresql\.org' /etc/apt/sources.list /etc/apt/sources.list.d/*.list /etc/apt/sources.list.d/*.sources ||
+const pgdgScript = `apt-get indextargets --no-release-info | grep '^URI: .*apt\.postgresql\.org' >/dev/null ||
 	echo | /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh`
 
-// AddPGDG adds the PostgreSQL project's apt repository, unless the server has it.
+// AddPGDG adds the PostgreSQL project's apt repository, unless the server has it enabled.
 func (h Host) AddPGDG(ctx context.Context) error {
 	if err := h.Install(ctx, "postgresql-common", "ca-certificates", "gnupg"); err != nil {
 		return err
