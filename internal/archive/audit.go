@@ -34,6 +34,7 @@ type Auditor struct {
 	Epoch    uint64
 	// ReadWAL returns WAL of one segment from pg_wal, or fs.ErrNotExist.
 	ReadWAL func(from, to xlog.LSN) ([]byte, error)
+	Starts  []ColdStart
 
 	older     xlog.Timeline // the earlier history file that was checked last
 	backup    Backup        // that was checked last
@@ -97,14 +98,18 @@ func (u *Auditor) run(ctx context.Context, archived, stored xlog.LSN, thorough b
 		return nil
 	}
 	w := x.Stream(u.History)
-	if w.End > stored || w.segments[w.Segment(w.End-1)].overlaps() {
-		own := LocalWAL{u.History, u.ReadWAL, func(s xlog.Segment) bool { return s.End <= stored }}
+	// An archive that lacks WAL may have been replaced, and must not be repaired if it has another history.
+	if reach, _ := w.Reach(from); thorough || reach < stored || w.End > stored || w.segments[w.Segment(w.End-1)].overlaps() {
+		own := LocalWAL{u.History, u.ReadWAL, func(s xlog.Segment) bool { return s.End <= stored }, u.Starts}
 		c, err := x.Compare(ctx, own)
 		if err != nil {
 			return err
 		} else if c.Relation == Conflict {
 			u.found.Problem = fmt.Errorf("part of %w: another server has written timeline %d", ErrOtherCluster, c.Tip.Timeline)
 			return nil
+		}
+		if err := x.recordLost(ctx, own); err != nil {
+			return err
 		}
 	}
 	if err := u.checkRuns(ctx, w, from, archived, stored); err != nil {

@@ -45,6 +45,7 @@ type LocalWAL struct {
 	Read func(from, to xlog.LSN) ([]byte, error)
 	// Passed reports whether there is WAL after a segment that Read does not find.
 	Passed func(xlog.Segment) bool
+	Starts []ColdStart
 }
 
 // Relation is how the archive's WAL relates to a primary's.
@@ -119,12 +120,7 @@ func (x *Index) Tip() (t Tip) {
 // primary's oldest segment, or to the archive's newest.
 func (x *Index) Compare(ctx context.Context, own LocalWAL) (c Comparison, err error) {
 	h := own.History
-	var atForks []xlog.Segment
-	for _, b := range h[:len(h)-1] {
-		s := wal.SegmentAt(b.Timeline, h.End(b.Timeline), x.Identity.segmentSize())
-		atForks = append(atForks, s, wal.SegmentAt(s.Timeline, s.Start-1, s.Size()))
-	}
-	if x, err = x.unfoldAt(ctx, atForks); err != nil {
+	if x, err = x.unfoldForks(ctx, h); err != nil {
 		return c, err
 	}
 	all := x.pieces()
@@ -146,6 +142,9 @@ func (x *Index) Compare(ctx context.Context, own LocalWAL) (c Comparison, err er
 	} else if len(theirs) > 1 && !bytes.Equal(theirs.File(c.Shared), h.File(c.Shared)) {
 		return c, nil
 	}
+	if other, err := x.differsAtStarts(ctx, own); other || err != nil {
+		return c, err
+	}
 	fork := h.End(c.Shared)
 	var common, beyond []piece
 	for _, p := range all {
@@ -162,6 +161,15 @@ func (x *Index) Compare(ctx context.Context, own LocalWAL) (c Comparison, err er
 		c.Relation = Forked
 	}
 	return c, nil
+}
+
+func (x *Index) unfoldForks(ctx context.Context, h xlog.History) (*Index, error) {
+	var atForks []xlog.Segment
+	for _, b := range h[:len(h)-1] {
+		s := wal.SegmentAt(b.Timeline, h.End(b.Timeline), x.Identity.segmentSize())
+		atForks = append(atForks, s, wal.SegmentAt(s.Timeline, s.Start-1, s.Size()))
+	}
+	return x.unfoldAt(ctx, atForks)
 }
 
 // compareBytes checks the last segment that both should have. WAL that has diverged stays different.

@@ -153,3 +153,25 @@ func TestOneOfTwoStartingWritersYields(t *testing.T) {
 		t.Errorf("both were admitted: %t", first)
 	}
 }
+
+func TestStartsTellAnotherHistoryFromAGap(t *testing.T) {
+	x, err := writtenArchive(t, "aBCd", false).ListWAL(t.Context(), testIdentity, xlog.Segment{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, c := range map[string]struct {
+		start ColdStart
+		want  Relation
+	}{
+		"the archive has that commit":       {ColdStart{1, firstSegment.Start + 3, hour(2)}, Unknown},
+		"the archive ends before the start": {ColdStart{1, firstSegment.Start + 5, hour(9)}, Unknown},
+		"a start of another timeline":       {ColdStart{2, firstSegment.Start + 2, hour(9)}, Unknown},
+		"only older commits follow it":      {ColdStart{1, firstSegment.Start + 2, hour(9)}, Conflict},
+	} {
+		own := LocalWAL{History: xlog.History{{Timeline: 1}}, Passed: func(xlog.Segment) bool { return true }, Starts: []ColdStart{c.start},
+			Read: func(_, _ xlog.LSN) ([]byte, error) { return nil, fs.ErrNotExist }}
+		if got, err := x.Compare(t.Context(), own); err != nil || got.Relation != c.want {
+			t.Errorf("%s: %+v, %v", name, got, err)
+		}
+	}
+}

@@ -28,6 +28,37 @@ func lostKey(t Tip) string {
 // PutLost records that the cluster goes on without the last commits before t.
 func (a *Archive) PutLost(ctx context.Context, t Tip) error { return a.putMarker(ctx, lostKey(t)) }
 
+// recordLost calls PutLost for each ancestor timeline that has commits beyond its fork and no
+// record. An archive that returns from an image can bring those under a running primary.
+func (x *Index) recordLost(ctx context.Context, own LocalWAL) error {
+	h := own.History
+	x, err := x.unfoldForks(ctx, h)
+	if err != nil {
+		return err
+	}
+	all := x.pieces()
+	common := slices.DeleteFunc(slices.Clone(all), func(p piece) bool { return p.end > h.End(p.segment.Timeline) })
+	for _, b := range h[:len(h)-1] {
+		tip, fork := Tip{Timeline: b.Timeline}, h.End(b.Timeline)
+		beyond := slices.DeleteFunc(slices.Clone(all), func(p piece) bool { return p.segment.Timeline != b.Timeline || p.end <= fork })
+		before := slices.DeleteFunc(slices.Clone(common), func(p piece) bool { return p.end > fork })
+		if !commitsAfterFork(own, before, beyond, fork) {
+			continue
+		}
+		for _, p := range beyond {
+			tip.End, tip.LastCommit = p.end, later(tip.LastCommit, p.lastCommit)
+		}
+		records, err := x.archive.Bucket.List(ctx, fmt.Sprintf("%s%08X-", lostDir, uint32(b.Timeline)), "")
+		if err == nil && len(records) == 0 {
+			err = x.archive.PutLost(ctx, tip)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // parseLost returns the records that nobody has given up.
 func parseLost(objects []bucket.Object) (lost []Tip) {
 	keys := keysOf(objects)

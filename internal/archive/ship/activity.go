@@ -25,6 +25,7 @@ type activity struct {
 	lastWrite  xlog.LSN
 	switchedTo xlog.LSN
 	lastCommit time.Time
+	commitEnd  xlog.LSN
 }
 
 func (a *activity) advance(end xlog.LSN) {
@@ -55,7 +56,7 @@ func (a *activity) visit(record wal.Record) {
 	r := xlog.Record{Record: record}
 	t, commit := r.CommitTime()
 	if t.After(a.lastCommit) {
-		a.lastCommit = t
+		a.lastCommit, a.commitEnd = t, r.End
 	}
 	switch {
 	case r.MessagePrefix() == probePrefix && r.XID() != 0:

@@ -25,7 +25,7 @@ var errResume = errors.New("the archive may have another writer")
 
 // admit returns nil if this primary may continue the archive.
 func (s *Shipper) admit(ctx context.Context, x *archive.Index, dir walDir) error {
-	c, err := x.Compare(ctx, dir.local())
+	c, err := x.Compare(ctx, s.local(dir))
 	if err != nil {
 		return err
 	}
@@ -77,7 +77,7 @@ func (s *Shipper) Compare(ctx context.Context, a *archive.Archive) (archive.Rela
 	if err != nil {
 		return archive.Unknown, err
 	}
-	c, err := w.Compare(ctx, dir.local())
+	c, err := w.Compare(ctx, s.local(dir))
 	return c.Relation, err
 }
 
@@ -121,4 +121,12 @@ func (s *Shipper) awaitUpload(ctx context.Context, ready func(Status, mark) bool
 		err = errResume
 	}
 	return st, target, err
+}
+
+func (s *Shipper) local(dir walDir) archive.LocalWAL {
+	own := archive.LocalWAL{History: dir.history, Read: dir.read, Passed: dir.hasAfter}
+	if s.cfg.Starts != nil {
+		own.Starts = s.cfg.Starts()
+	}
+	return own
 }

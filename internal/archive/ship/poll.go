@@ -5,6 +5,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -100,7 +101,9 @@ func (p *poller) observe(durable xlog.LSN) (busy bool) {
 	if segment > p.durable {
 		p.unfinished = time.Time{}
 	}
-	p.activity.advance(durable)
+	if p.activity.advance(durable); p.cfg.Committed != nil {
+		p.cfg.Committed(archive.ColdStart{Timeline: p.cfg.Timeline, End: p.activity.commitEnd, Commit: p.activity.lastCommit})
+	}
 	if p.unfinished.IsZero() && p.activity.lastWrite > segment {
 		p.unfinished = time.Now()
 	}

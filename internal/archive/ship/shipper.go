@@ -50,7 +50,11 @@ type Config struct {
 	CheckInterval time.Duration
 	// Standing is asked before the first write. Nil stands for the zero value.
 	Standing func(context.Context) archive.Standing
-	Log      *slog.Logger
+	// Starts returns those that the cluster remembers. It may be nil.
+	Starts func() []archive.ColdStart
+	// Committed, if set, is offered the latest commit whenever the quorum holds new WAL.
+	Committed func(archive.ColdStart)
+	Log       *slog.Logger
 }
 
 // Status is a shipper's state. Positions are 0 until they are known.
@@ -177,6 +181,9 @@ func (s *Shipper) Audit(ctx context.Context, thorough bool) (archive.Audit, erro
 	}
 	if _, err := s.cfg.Archive.Claim(ctx, s.cfg.Identity); err != nil { // repairs must not go to an empty mount point
 		return archive.Audit{}, err
+	}
+	if s.cfg.Starts != nil {
+		s.auditor.Starts = s.cfg.Starts()
 	}
 	found, err := s.auditor.Run(ctx, st.Archived, st.Stored, thorough)
 	if errors.Is(found.Problem, archive.ErrOtherCluster) {

@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
@@ -38,10 +37,6 @@ func openWALDir(cfg Config) (d walDir, err error) {
 }
 
 func (d walDir) segment(l xlog.LSN) xlog.Segment { return d.history.Segment(l, d.size) }
-
-func (d walDir) local() archive.LocalWAL {
-	return archive.LocalWAL{History: d.history, Read: d.read, Passed: d.hasAfter}
-}
 
 // read returns WAL of one segment, or fs.ErrNotExist if pg_wal no longer has it.
 func (d walDir) read(from, to xlog.LSN) ([]byte, error) {

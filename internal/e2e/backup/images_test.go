@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -378,4 +379,69 @@ func TestArchiveReverted(t *testing.T) {
 		return c.restoreElsewhere([]string{c.from()}, fact("SELECT ("+marksSQL+") = 'abc'"))
 	})
 	c.wantWorkingBackups("abc")
+}
+
+// TestOtherHistoryIsPutBack replaces the archive when pg_wal no longer shows the difference. An
+// older image of the cluster's own archive is only a gap.
+func TestOtherHistoryIsPutBack(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	t.Run("on the same timeline", func(t *testing.T) {
+		c := newImaged(t, clustertest.Options{Nodes: []string{"a"}})
+		c.putBackOtherHistory()
+		c.Await("archive-diverged", func(s api.Status) bool { return hasAlarm(s, "archive-diverged") })
+		c.kill(c.Nodes...)
+		c.boot(c.Nodes...)
+		c.awaitRefusal()
+	})
+	t.Run("on an earlier timeline", func(t *testing.T) {
+		c := newImaged(t, clustertest.Options{})
+		c.putBackOtherHistory()
+		c.Await("an alarm about the lost commits", func(s api.Status) bool { return hasAlarm(s, "commits-lost") || hasAlarm(s, "archive-diverged") })
+		c.wantRestore("ab", "--timeline", "1")
+	})
+}
+
+func (c imaged) putBackOtherHistory() {
+	t := c.t
+	save := func(name string) {
+		c.must(exec.CommandContext(t.Context(), "cp", "-a", c.archive, c.archive+name).Run())
+	}
+	putBack := func(name string) {
+		c.must(os.Rename(c.archive, c.archive+name+".replaced"))
+		c.must(os.Rename(c.archive+name, c.archive))
+	}
+	removeWAL := func() {
+		segment := c.Primary().Exec("postgres", "SELECT pg_walfile_name(pg_current_wal_lsn())")
+		c.Eventually("the removal of "+segment, func() error {
+			c.fillSegments(2)
+			c.Primary().Exec("postgres", "CHECKPOINT")
+			if c.Primary().Exec("postgres", "SELECT min(name) > '"+segment+"' FROM pg_ls_waldir() WHERE name ~ '^"+segment[:8]+"\\w+$'") != "t" {
+				return errors.New("pg_wal has it")
+			}
+			return nil
+		})
+	}
+	save(".image")
+	image := c.Snapshot()
+	c.mark("b")
+	c.fillSegments(1)
+	c.awaitArchived()
+	c.revert(image, c.Nodes...)
+	save(".lost")
+	putBack(".image")
+	c.boot(c.Nodes...)
+	c.mark("x")
+	c.fillSegments(3)
+	c.awaitArchived()
+	save(".own")
+	removeWAL()
+
+	putBack(".own")
+	c.mark("y")
+	c.Eventually("a restore of every commit", func() error {
+		return c.restoreElsewhere([]string{c.from()}, fact("SELECT ("+marksSQL+") = 'axy'"))
+	})
+
+	putBack(".lost")
+	c.mark("z")
 }

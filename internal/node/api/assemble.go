@@ -186,7 +186,7 @@ func (s *Status) describeArchive(answers []*Local) {
 		x := backup.Member{Name: m.Node, Zone: m.Zone}
 		if l := answers[i]; l != nil {
 			x.Status, answered = &l.Archive, true
-			if m.Role == RolePrimary || !final && s.Archive == (backup.Status{}) {
+			if m.Role == RolePrimary || !final && s.Archive.URL == "" && !s.Archive.Command {
 				s.Archive, final = l.Archive, m.Role == RolePrimary
 			}
 			if l.Archive.Job != nil {

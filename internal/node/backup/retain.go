@@ -36,6 +36,7 @@ func (s *Service) retainWAL(ctx context.Context) {
 	builtIn, users := &slot{Service: s, name: archiveSlot}, &slot{Service: s, name: commandSlot}
 	command := &commandWatcher{Service: s, slot: users}
 	var saved Status
+	savedStarts := s.starts()
 	for tick(ctx, nil) {
 		ctx, cancel := context.WithTimeout(ctx, retainTimeout)
 		state := s.State()
@@ -43,6 +44,7 @@ func (s *Service) retainWAL(ctx context.Context) {
 		s.Alarms.Set(alarmCommand, command.check(ctx, state))
 		st := s.Status()
 		s.saveFindings(st, &saved)
+		savedStarts = s.saveStarts(st.Starts, savedStarts)
 		released := builtIn.maintain(ctx, state.Postgres, st.URL != "", st.ArchivedLSN)
 		if _, t := s.current(); released && t != nil {
 			t.releasedAt.Store(&st.ArchivedLSN)
@@ -77,7 +79,7 @@ func (s *Service) learnPositions(ctx context.Context, state State) {
 		}
 		command, copied := cmp.Or(theirs.CommandLSN, x.CommandLSN), x.LastCopy
 		if theirs.URL == own.URL && theirs.ArchivedLSN != 0 {
-			*x = theirs.Shared
+			*x, s.coldSince = theirs.Shared, time.Time{}
 		} else if theirs.URL == own.URL && theirs.Diverged != nil {
 			x.Diverged = theirs.Diverged
 		}

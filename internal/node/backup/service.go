@@ -82,6 +82,8 @@ type Service struct {
 	heard    time.Time // when another member last said that it archives
 	active   time.Time // when any member last did
 
+	coldSince time.Time // when this agent started; zero once the cluster has noted a start
+
 	inUseMu sync.Mutex // held while inUse is saved
 }
 
@@ -93,8 +95,10 @@ type primaryStatus struct {
 
 // New returns a service that has not started.
 func New(o Options, c config.Archive) *Service {
+	shared := ReadFindings(o.StateDir, clusterURL(c.URL, o.Cluster))
+	shared.Starts = readStarts(o.StateDir)
 	return &Service{Options: o, wake: make(chan struct{}, 1), settings: newSettings(c), inUse: readInUse(o), active: time.Now(),
-		shared: ReadFindings(o.StateDir, clusterURL(c.URL, o.Cluster))}
+		coldSince: time.Now(), shared: shared}
 }
 
 // Configure applies a reloaded configuration. A change cancels a running backup.
@@ -103,7 +107,7 @@ func (s *Service) Configure(c config.Archive) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if next.URL != s.settings.URL {
-		s.shared = Shared{CommandLSN: s.shared.CommandLSN, Diverged: found.Diverged, LostCommits: found.LostCommits}
+		s.shared = Shared{CommandLSN: s.shared.CommandLSN, Diverged: found.Diverged, LostCommits: found.LostCommits, Starts: s.shared.Starts}
 	}
 	if next.CopyTo.URL != s.settings.CopyTo.URL {
 		s.shared.LastCopy = time.Time{}

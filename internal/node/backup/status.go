@@ -57,6 +57,7 @@ type Shared struct {
 
 	Diverged    *archive.Divergence `json:"diverged,omitempty"`     // why the cluster keeps out of the archive
 	LostCommits string              `json:"lost_commits,omitempty"` // what only the archive has
+	Starts      []archive.ColdStart     `json:"starts,omitempty"`       // replaced, never changed
 }
 
 // Summary describes the restorable backups.
