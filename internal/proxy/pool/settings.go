@@ -83,7 +83,7 @@ const notSet = "-"
 // means that the session holds something that cannot move to another connection.
 //
 // It runs at each change of clients, and most of its cost is pg_show_all_settings. Storing that
-// function's rows for a join would triple the cost, so a later row withdraws a custom name that
+// function's rows for a join would add to it, so a later row withdraws a custom name that
 // turns out to be an extension's setting at its default.
 func inspectSQL(custom []string) string {
 	encoded := func(text string) string {
