@@ -86,7 +86,7 @@ spec:
         secretAccessKey: {name: s3, key: ACCESS_SECRET_KEY}
 `
 
-// TestMigrateFromCloudNativePG follows the procedure in docs/kubernetes.md.
+// TestMigrateFromCloudNativePG follows the procedure in docs/reference/chart.md.
 func TestMigrateFromCloudNativePG(t *testing.T) {
 	t.Parallel()
 	r := newRelease(t, "db")

@@ -14,7 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/testutil/kubetest"
 )
 
-// TestStartSmall follows "Start with one node" in docs/kubernetes.md.
+// TestStartSmall follows "Start with one node" in docs/reference/chart.md.
 func TestStartSmall(t *testing.T) {
 	t.Parallel()
 	r := newRelease(t, "db")
