@@ -11,7 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
-// TestMoveOut follows the section "Move out" of docs/cluster/import.md.
+// TestMoveOut follows "Move out with logical replication" in docs/reference/import-and-upgrade.md.
 func TestMoveOut(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	c := clustertest.Start(t, clustertest.Options{InitFlags: []string{"--profile", "patient"}})
