@@ -107,10 +107,13 @@ func guessCommands(parent *cobra.Command, word string) []string {
 	return nil
 }
 
-// job is the group of cmd in the top-level help.
+// job is the group of cmd in the top-level help. A cluster's groups count as one.
 func job(cmd *cobra.Command) string {
 	for cmd.GroupID == "" && cmd.HasParent() {
 		cmd = cmd.Parent()
+	}
+	if cmd.GroupID == "setup" || cmd.GroupID == "data" {
+		return "run"
 	}
 	return cmd.GroupID
 }

@@ -8,7 +8,7 @@ import (
 
 func TestHelpAndReference(t *testing.T) {
 	for line, want := range map[string]string{
-		"--help":          `(?s)\nMeasure .*\n  diagnose .*\nRun .*\n  switchover .*\nProve .*\n  lab .*\nOther .*\n  version `,
+		"--help":          `(?s)\nMeasure .*\n  diagnose .*\nSet up .*\n  cluster .*\nOperate .*\n  switchover .*\nBack up.*\n  restore .*\nProve .*\n  lab .*\nOther .*\n  version `,
 		"reference":       `(?s)\| 130 \|.*\n### holdfast cluster init\n.*--node`,
 		"reference --man": `(?s)^\.TH HOLDFAST 1.*\n\.SS holdfast cluster init\n.*\\-\\-node.*EXIT STATUS`,
 	} {
