@@ -68,7 +68,7 @@ type Postgres struct {
 	User     string            `yaml:"user"`     // the system user that Postgres runs as when the agent is root; default postgres
 	Settings map[string]string `yaml:"settings"` // server settings of the user's own
 	HBA      []string          `yaml:"hba"`      // lines of pg_hba.conf, applied while client access is open
-	SlotCap  string            `yaml:"slot_cap"` // how much WAL a slot may hold back; default auto, by the disk's size
+	SlotCap  string            `yaml:"slot_cap"` // how much WAL a slot may hold back; default 10GB, or auto by the disk's size
 
 	ReplicationPort int       `yaml:"replication_port,omitempty"` // for external replication clients; 0 is off
 	TLS             ServerTLS `yaml:"tls"`
@@ -125,7 +125,7 @@ func ParseNode(file string, data []byte) (*Node, error) {
 		n.Postgres.Settings[name] = settingText(name, src.values[join("postgres.settings", name)])
 	}
 	setDefault(&n.Postgres.User, "postgres")
-	setDefault(&n.Postgres.SlotCap, SlotCapAuto)
+	setDefault(&n.Postgres.SlotCap, "10GB")
 	setDefault(&n.HTTP.Listen, DefaultHTTP)
 	setDefault(&n.Timing.Degrade, "10s")
 	setDefault(&n.Timing.Remove, "2s")

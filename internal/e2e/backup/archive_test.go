@@ -86,7 +86,7 @@ func TestBucketOutage(t *testing.T) {
 
 	// Past the cap there is a gap and a new backup.
 	c.AwaitHealthy()
-	c.add("postgres", "slot_cap: 64MB")
+	c.capSlots("64MB")
 	c.reload()
 	s3.Stop()
 	c.fillSegments(20)

@@ -26,7 +26,7 @@ import (
 // newCatchUpCluster has the smallest slot cap, and a table that churn changes.
 func newCatchUpCluster(t *testing.T, archived bool, initFlags ...string) fixture {
 	c := newCluster(t, clustertest.Options{InitFlags: initFlags})
-	c.add("postgres", "slot_cap: 64MB")
+	c.capSlots("64MB")
 	if archived {
 		c.add("archive", "url: file://"+filepath.Join(c.Dir, "archive"))
 	}

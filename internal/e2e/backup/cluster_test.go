@@ -52,6 +52,12 @@ func (c fixture) add(section string, lines ...string) {
 	}
 }
 
+func (c fixture) capSlots(size string) {
+	for _, n := range c.Nodes {
+		n.EditConfig(strings.NewReplacer("slot_cap: auto", "slot_cap: "+size).Replace)
+	}
+}
+
 func (c fixture) reload() {
 	for _, n := range c.Nodes {
 		n.MustRun("config", "reload")

@@ -150,6 +150,7 @@ func (s Spec) NodeYAML(self Node) []byte {
 		if self.Bin != "" {
 			p("  bin: %s", self.Bin)
 		}
+		p("  slot_cap: %s # WAL kept for an absent standby: a share of the disk", config.SlotCapAuto)
 		if len(s.Settings) == 0 {
 			p("  # settings:\n  #   shared_buffers: 2GB")
 		} else {

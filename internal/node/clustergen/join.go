@@ -170,11 +170,7 @@ func withContacts(self config.Member, known []*config.Node) []config.Member {
 
 // joinYAML renders c without empty values and without the keys that only a bootstrap reads.
 func joinYAML(c *config.Node) ([]byte, error) {
-	plain := *c
-	if plain.Postgres.SlotCap == config.SlotCapAuto { // the default, which earlier versions cannot read
-		plain.Postgres.SlotCap = ""
-	}
-	full, err := yaml.MarshalWithOptions(&plain, exactStrings)
+	full, err := yaml.MarshalWithOptions(c, exactStrings)
 	if err != nil {
 		return nil, err
 	}
