@@ -14,6 +14,7 @@ import (
 const (
 	kindStandbyDown    = "standby_down"
 	kindPrimaryChanged = "primary_changed"
+	kindReplicaDamaged = "replica_damaged"
 )
 
 // The sources of faults, besides the nodes.
@@ -64,6 +65,8 @@ var adviceFor = map[string]advice{
 		"Fix the cause in the message, and check the primary with `holdfast sqlite status`."},
 	replica.AlarmNotify: {notify.Warning, "This says nothing about it, but alarms may not reach you.",
 		"Fix the receiver, then run `holdfast notify test --sqlite DB` on that host."},
+	kindReplicaDamaged: {notify.Critical, "The live database is safe, and holdfast uploads a new snapshot. Earlier restore points may be gone for good.",
+		"Run `holdfast sqlite status --verify` to see what can be restored. Find out what deleted or changed the files, such as a lifecycle rule or a cleanup job."},
 	kindStandbyDown: {notify.Warning, "Nothing is lost. There is one standby fewer.",
 		"Check the host, and start holdfast there. It rejoins by itself."},
 }
@@ -92,6 +95,13 @@ func primaryChange(p Promotion, host string) notify.Fault {
 	if !p.Fenced {
 		f.Action = "Make sure that the old primary's application is stopped. " + f.Action
 	}
+	return f
+}
+
+// replicaDamage is an event, because the repair can end the alarm before anybody is told.
+func replicaDamage(host string, at time.Time, cause error) notify.Fault {
+	f := newFault(kindReplicaDamaged, host, "", fmt.Sprintf("at %s, files in the bucket were found missing or changed: %v", at.UTC().Format(time.TimeOnly+" MST"), cause))
+	f.Key, f.Event = fmt.Sprint(kindReplicaDamaged, "/", at.Unix()), true
 	return f
 }
 

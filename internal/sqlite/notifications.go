@@ -29,6 +29,7 @@ const (
 	idleRead    = 4 * time.Second // of the other hosts' records
 	activeRead  = 2 * time.Second // while this host sees a fault
 	idleListing = time.Minute
+	sameDamage  = time.Minute // the databases of a directory find it one by one
 	eventKept   = 3 * notify.Interval
 )
 
@@ -49,6 +50,8 @@ type notifications struct {
 	writableSince time.Time
 	event         notify.Fault
 	eventAt       time.Time
+	damage        notify.Fault
+	damageAt      time.Time
 }
 
 // heardPeer is a record, and when it was written by this host's clock.
@@ -96,6 +99,14 @@ func (s *notifications) promoted(p Promotion) {
 	s.update(func() { s.event, s.eventAt = primaryChange(p, s.dir.owner.Host), time.Now() })
 }
 
+func (s *notifications) foundDamage(cause error) {
+	s.update(func() {
+		if now := time.Now(); now.Sub(s.damageAt) >= sameDamage {
+			s.damage, s.damageAt = replicaDamage(s.dir.owner.Host, now, cause), now
+		}
+	})
+}
+
 func (s *notifications) heardPrimary() { s.update(func() { s.asked = time.Now() }) }
 
 // amend adds the alarm about this host's own deliveries.
@@ -136,6 +147,9 @@ func (s *notifications) observe(context.Context) notify.Observation {
 	s.update(func() {
 		if time.Since(s.eventAt) < eventKept {
 			o.Faults = append(o.Faults, s.event)
+		}
+		if time.Since(s.damageAt) < sameDamage {
+			o.Faults = append(o.Faults, s.damage)
 		}
 	})
 	return o

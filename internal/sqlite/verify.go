@@ -80,13 +80,17 @@ func (m *monitor) verifyNext(ctx context.Context) bool {
 
 // reportDamage raises the alarm and asks for a new epoch.
 func (m *monitor) reportDamage(err error) {
+	var first bool
 	m.update(func() {
-		if m.damage == nil {
+		if first = m.damage == nil; first {
 			m.damage = err
 			m.beatNow.send()
 			m.damaged.send()
 		}
 	})
+	if first {
+		cmp.Or(m.p.parent, m.p.node).notices.foundDamage(err)
+	}
 }
 
 // audit keeps checking that the epoch can be restored.

@@ -207,6 +207,28 @@ func TestRandomFaults(t *testing.T) {
 	}
 }
 
+// TestLostBackupIsTold deletes a part of the only backup, which the agent replaces within seconds.
+func TestLostBackupIsTold(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	t.Parallel()
+	c := start(t, "a")
+	c.Nodes[0].MustRun("backup", "verify")
+	before := c.Await("a verified backup", func(s api.Status) bool { return !s.Archive.LastVerified.IsZero() }).Archive
+	files, _ := filepath.Glob(filepath.Join(c.archive, "*", "base", "*", "data.tar*"))
+	if len(files) == 0 {
+		t.Fatal("the backup has no data file")
+	}
+	c.must(os.Remove(files[0]))
+	s := c.Await("a new backup", func(s api.Status) bool { return s.Archive.LastBackup.After(before.LastBackup) })
+	if v := s.Archive.LastVerified; !v.IsZero() && v.Before(s.Archive.LastBackup) {
+		t.Errorf("the last verification, at %s, is that of the lost backup", v)
+	}
+	if s.Archive.LastLoss == nil || !strings.Contains(strings.Join(s.Warnings, ""), "restore points") {
+		t.Fatalf("the warnings are %q", s.Warnings)
+	}
+	c.awaitEvent(fmt.Sprint("event archive-damaged/", s.Archive.LastLoss.At.UnixMilli()))
+}
+
 // TestQuietCluster has one member, which needs no failover to be healthy.
 func TestQuietCluster(t *testing.T) {
 	testenv.SkipUnlessLong(t)

@@ -236,6 +236,15 @@ func TestNotifyToASlowReceiverKeepsTheLease(t *testing.T) {
 	}
 }
 
+func TestNotifyOfARepairedReplica(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := onDirectory(t)
+	r := s.receiver("")
+	s.host().insert("a").replicate("--notify", r.file).healthy()
+	s.check(exec.CommandContext(t.Context(), "find", s.dir, "-name", "*.ltx", "-delete").Run())
+	r.hears("event replica_damaged")
+}
+
 func TestNotifyBadInput(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)

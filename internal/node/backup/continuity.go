@@ -98,6 +98,7 @@ func (t *term) mayStart(o archive.Options) func(context.Context) error {
 			return fmt.Errorf("%s is empty, but the cluster has archived there: mount it or, if it is lost, run `holdfast backup create --new-archive`", url)
 		}
 		s.Log.Error("the archive is gone; starting a new one", "archive", url)
+		t.noteLoss(url+" was found empty, and a new archive was started there", false)
 		return nil
 	}
 }

@@ -149,7 +149,7 @@ func (sc *scheduler) load(ctx context.Context) {
 		sc.report(alarmBackup, nil)
 	}
 	sc.noteFailedBackups(c)
-	sc.overview.Store(overviewOf(c))
+	listed, was := sc.overview.Swap(overviewOf(c)), sc.service.Status().Summary
 	gaps := c.Gaps()
 	sc.hasGaps = len(gaps) > 0
 	sum := Summary{Gaps: len(gaps)}
@@ -162,7 +162,7 @@ func (sc *scheduler) load(ctx context.Context) {
 			sum.NextBackup, sc.nextFull = nextBackups(sc.settings.policy, b.BeginTime, b.Full().BeginTime)
 			sc.lastBy = cluster.NodeID(basebackup.MemberOf(b))
 		}
-		if v := b.Verification; v != nil && !v.Time.Before(latest.Time) {
+		if v := b.Verification; v != nil && !v.Time.Before(latest.Time) && (!v.OK || c.Restorable(b)) {
 			if latest = *v; v.OK {
 				sum.LastVerified = v.Time
 			}
@@ -172,8 +172,8 @@ func (sc *scheduler) load(ctx context.Context) {
 		sum.RestorableFrom = ranges[len(ranges)-1].From
 	}
 	sc.report(alarmIncomplete, skippedError(sum.LastBackupID, skipped))
-	sc.share(func(x *Shared) { // the verified backup may have been pruned
-		sum.LastVerified = later(sum.LastVerified, x.LastVerified)
+	sc.noteLoss(catalogLoss(listed, was, sum, c), false)
+	sc.share(func(x *Shared) {
 		x.Summary, x.LostCommits = sum, ""
 		if err := c.LostError(); err != nil {
 			x.LostCommits = err.Error()
@@ -181,6 +181,9 @@ func (sc *scheduler) load(ctx context.Context) {
 	})
 	if latest.Time.After(sc.lastVerify) {
 		sc.report(alarmVerify, verificationError(latest))
+	}
+	if sum.LastVerified.Before(was.LastVerified) { // the verified backup is gone, so another one is due
+		sc.lastVerify = time.Time{}
 	}
 	sc.loadedAt, sc.nextBackup, sc.lastVerify = time.Now(), sum.NextBackup, later(sc.lastVerify, latest.Time)
 	sc.needsBackup = c.NeedsBackup() || !latest.OK && latest.Backup == sum.LastBackupID

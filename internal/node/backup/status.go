@@ -57,7 +57,8 @@ type Shared struct {
 
 	Diverged    *archive.Divergence `json:"diverged,omitempty"`     // why the cluster keeps out of the archive
 	LostCommits string              `json:"lost_commits,omitempty"` // what only the archive has
-	Starts      []archive.ColdStart     `json:"starts,omitempty"`       // replaced, never changed
+	LastLoss    *Loss               `json:"last_loss,omitempty"`    // replaced, never changed
+	Starts      []archive.ColdStart `json:"starts,omitempty"`       // replaced, never changed
 }
 
 // Summary describes the restorable backups.
@@ -141,6 +142,9 @@ func Warnings(st Status, members []Member) (warnings []string) {
 	}
 	if !st.LastVerified.IsZero() && time.Since(st.LastVerified) > staleVerification && (st.Keep > 0 || st.KeepForSeconds > 0) {
 		warnings = append(warnings, "the last verified backup is over 35 days old, and pruning keeps all WAL after it: run `holdfast backup verify`, and set archive.verify_every")
+	}
+	if st.LastLoss != nil && time.Since(st.LastLoss.At) < lossShownFor {
+		warnings = append(warnings, st.LastLoss.warning())
 	}
 	if len(differing) > 0 {
 		warnings = append(warnings, "archive.url or archive_command differs on "+strings.Join(differing, ", ")+": a failover would interrupt archiving")

@@ -11,6 +11,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
 )
 
 // The kinds that are no member's alarm.
@@ -21,6 +22,7 @@ const (
 	StandbyDown    = "standby-down"
 	ProxyFailing   = "proxy-failing"
 	PrimaryChanged = "primary-changed"
+	ArchiveDamaged = "archive-damaged"
 	notifyFailing  = "notify-failing"
 )
 
@@ -143,7 +145,19 @@ func Observe(s api.Status, answers []*api.Local, since, now time.Time) notify.Ob
 			o.Faults = append(o.Faults, primaryChange(p))
 		}
 	}
+	if l := s.Archive.LastLoss; l != nil && now.Sub(l.At) < eventAge {
+		o.Faults = append(o.Faults, archiveLoss(*l))
+	}
 	return o
+}
+
+func archiveLoss(l backup.Loss) notify.Fault {
+	f := newFault(ArchiveDamaged, "", "", fmt.Sprintf("at %s, %s", l.At.UTC().Format(time.TimeOnly+" MST"), l.Text))
+	f.Key, f.Event = fmt.Sprintf("%s/%d", ArchiveDamaged, l.At.UnixMilli()), true
+	if l.Repaired {
+		f.Severity, f.Meaning = notify.Warning, "The live data is safe, and the latest commits can be restored again. Older objects may be missing too."
+	}
+	return f
 }
 
 // isBootstrap reports whether f is only a step in the creation of a cluster.

@@ -1,0 +1,84 @@
+package backup
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+)
+
+// Loss records that objects in the archive were deleted or changed. A repair can end the alarm
+// within seconds, but it does not bring back earlier restore points, or remove the cause.
+type Loss struct {
+	At       time.Time `json:"at"`
+	Text     string    `json:"text"`
+	Repaired bool      `json:"repaired,omitempty"` // all that was found missing was uploaded again
+}
+
+const (
+	// Findings this close together are one loss.
+	sameLoss   = time.Minute
+	sameRepair = 15 * time.Minute
+	// lossShownFor is how long status warns of a loss.
+	lossShownFor = 24 * time.Hour
+)
+
+// then returns the loss to keep after another finding. l may be nil.
+func (l *Loss) then(next Loss) *Loss {
+	switch {
+	case l == nil:
+	case next.Repaired && next.At.Sub(l.At) < sameRepair, !l.Repaired && next.At.Sub(l.At) < sameLoss:
+		return l
+	}
+	return &next
+}
+
+func (l *Loss) warning() string {
+	text := fmt.Sprintf("at %s, %s", l.At.UTC().Format("Jan 2 15:04:05 MST"), l.Text)
+	if !l.Repaired {
+		text += ". Earlier restore points may be gone: see `holdfast backup list`"
+	}
+	return text + ". Find out what deletes or changes the archive's objects"
+}
+
+func (t *term) noteLoss(text string, repaired bool) {
+	if text != "" {
+		t.share(func(x *Shared) { x.LastLoss = x.LastLoss.then(Loss{time.Now(), text, repaired}) })
+	}
+}
+
+// auditLoss describes what an audit found lost since the verdict before it, or returns "".
+func auditLoss(before verdict, found archive.Audit) (text string, repaired bool) {
+	wasSound := !before.began.IsZero() && before.problem == nil
+	switch now := (verdict{problem: found.Problem}); {
+	case archive.IsDamage(found.Problem) && !archive.IsDamage(before.problem):
+		return fmt.Sprintf("the archive was found damaged: %v", found.Problem), false
+	case now.needsBackup() && wasSound:
+		return "the archive had lost its base backups", false
+	case len(found.Repaired) > 0 && found.Problem == nil && wasSound:
+		return fmt.Sprintf("the archive had lost %d of its WAL files, beginning with %s, and they were uploaded again", len(found.Repaired), slices.Min(found.Repaired)), true
+	}
+	return "", false
+}
+
+// catalogLoss describes what c lacks of an earlier listing, or returns "". Audits cover only the
+// newest backup. An older one that is gone entirely may have been pruned from another host.
+func catalogLoss(before *Overview, was, is Summary, c *archive.Catalog) string {
+	if before == nil {
+		before = &Overview{}
+	}
+	for _, b := range c.Backups {
+		if b.Damage != nil && slices.ContainsFunc(before.Backups, func(l Listed) bool { return l.ID == b.ID && l.Restorable }) {
+			return fmt.Sprintf("backup %s was found damaged: %v", b.ID, b.Damage)
+		}
+	}
+	switch {
+	case is.LastBackup.Before(was.LastBackup) && !slices.ContainsFunc(c.Backups, func(b archive.Backup) bool { return b.ID == was.LastBackupID }):
+		return fmt.Sprintf("the archive had lost its newest base backup, %s", was.LastBackupID)
+	case is.Gaps > was.Gaps && was.Backups > 0:
+		gaps := c.Gaps()
+		return fmt.Sprintf("the archive was found to lack WAL from %s to %s", gaps[len(gaps)-1].Start, gaps[len(gaps)-1].End)
+	}
+	return ""
+}
