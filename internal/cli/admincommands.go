@@ -157,6 +157,9 @@ func fenceCost(s api.Status, target string) string {
 	if s.Primary != target || s.Electing || slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Node == target && m.Fenced }) {
 		return ""
 	}
+	if s.Single() {
+		return fmt.Sprintf("%s is the only node with data: fencing it stops the database until `holdfast unfence %[1]s`.", target)
+	}
 	return fmt.Sprintf("%s is the primary: fencing it stops all writes until `holdfast unfence %[1]s`.\n"+
 		"Run `holdfast switchover` first to stay available.", target)
 }

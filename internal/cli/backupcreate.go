@@ -145,7 +145,10 @@ func archiveSummary(a backup.Status, now time.Time) string {
 	if a.Backups == 0 {
 		text += "\nBackups: none known yet"
 	} else {
-		text += fmt.Sprintf("\nBackups: %d, newest %s", a.Backups, ago(a.LastBackup))
+		if text += "\nBackups: "; a.Error != "" || a.Failure != "" || a.Unrestorable != "" {
+			text += "NOT CONFIRMED; last seen "
+		}
+		text += fmt.Sprintf("%d, newest %s", a.Backups, ago(a.LastBackup))
 		if !a.LastFullBackup.IsZero() && a.LastFullBackup.Before(a.LastBackup) {
 			text += ", last full " + ago(a.LastFullBackup)
 		}

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"os/exec"
 	"path/filepath"
 	"strings"
 
@@ -66,6 +67,9 @@ func newConfigCheckCmd(env Env) *cobra.Command {
 			} else if err == nil {
 				result.Complete, result.Notes, err = checkSettings(cmd.Context(), c)
 			}
+			if err == nil {
+				err = result.checkFiles(c)
+			}
 			if err != nil {
 				return err
 			}
@@ -80,6 +84,19 @@ func newConfigCheckCmd(env Env) *cobra.Command {
 	cmd.Flags().StringVar(&file, "config", "", nodeFileUsage)
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
+}
+
+// checkFiles looks for the programs and the password file, without which the agent does not start.
+func (r *configCheck) checkFiles(c *config.Node) error {
+	if hook := c.Hooks.OnRoleChange; len(hook) > 0 {
+		if _, err := exec.LookPath(hook[0]); err != nil {
+			r.Complete, r.Notes = false, append(r.Notes, fmt.Sprintf("hooks.on_role_change cannot run on this host: %v", err))
+		}
+	}
+	if err := c.CheckNotifyFiles(); err != nil {
+		return fmt.Errorf("%w\nIf the file is for another host or user, run this command there", err)
+	}
+	return nil
 }
 
 // checkSettings asks PostgreSQL about postgres.settings. complete says that it accepted all of them.

@@ -22,6 +22,9 @@ func TestConfigCheckAsksPostgres(t *testing.T) {
 	}{
 		{"shared_buffers: 2GB", exitOK, "is good"},
 		{"fsync: on\n    synchronous_commit: On\n    full_page_writes: true", exitOK, "is good"},
+		{"jit: off\nnotify: {command: [/nonexistent]}", exitUsage, "notify.command"},
+		{"jit: off\nnotify: {email: {server: '127.0.0.1:1', from: a@example.com, to: [b@example.com], user: a, password_file: /nonexistent}}", exitUsage, "notify.email.password_file"},
+		{"jit: off\nhooks: {on_role_change: [/nonexistent]}", exitOK, "hooks.on_role_change cannot run"},
 		{"fsync: off", exitUsage, "postgres.settings.fsync"},
 		{"shared_bufers: 2GB", exitUsage, `unrecognized configuration parameter "shared_bufers"`},
 		{"shared_buffers: 2gb", exitUsage, "Valid units"},

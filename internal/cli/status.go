@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -173,6 +172,8 @@ func failoverLine(s api.Status) (text string) {
 		text = "Failover: ready\nExpected failover time: " + t.String() + "\n"
 	case s.FailoverReady:
 		text = "Failover: ready\n"
+	case s.Single() && s.FailoverReason != "":
+		text = "Failover: none, with a single node\n"
 	case s.Known && s.FailoverReason != "":
 		if text = "Failover: NOT READY, " + s.FailoverReason + "\n"; t != nil && t.ReplaySeconds >= 1 {
 			text += "Expected failover time: " + t.String() + "\n"
@@ -223,7 +224,7 @@ func memberTable(members []api.Member, verbose bool) string {
 
 func statusAlarms(s api.Status) (lines []string) {
 	for _, m := range s.Members {
-		for _, kind := range slices.Sorted(maps.Keys(m.Alarms)) {
+		for _, kind := range s.AlarmKinds(m) {
 			text := m.Alarms[kind]
 			if kind == node.AlarmFailoverNotReady.String() {
 				text = strings.TrimSuffix(text, ": "+s.FailoverReason) // shown in the summary

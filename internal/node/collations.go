@@ -96,7 +96,9 @@ func (w *collationWatch) scan(ctx context.Context, pid int) {
 			}
 		}
 	}
-	w.lacking = found.Lacking
+	if w.lacking = found.Lacking; len(w.lacking) > 0 { // somebody is waiting for the alarm to end
+		pause = collationRetry
+	}
 	w.own.Store(new(collation.Distinct(uses)))
 	w.scanned, w.nextScan, w.nextAsk = pid, time.Now().Add(max(pause, 20*time.Since(began))), time.Time{}
 }

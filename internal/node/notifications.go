@@ -28,6 +28,7 @@ type notifications struct {
 
 	enabledAt atomic.Pointer[time.Time] // nil while nobody is to be told
 	scrapedAt atomic.Int64
+	wasOpen   atomic.Bool
 }
 
 func newNotifications(p *process, status *reporter) *notifications {
@@ -52,7 +53,8 @@ func (n *notifications) observe(ctx context.Context) notify.Observation {
 		since = *t
 	}
 	s, answers := n.status.assemble(ctx, statusRequest{Routine: true})
-	return faults.Observe(s, answers, since, time.Now())
+	n.wasOpen.CompareAndSwap(false, s.Open)
+	return faults.Observe(s, answers, faults.Past{Since: since, WasOpen: n.wasOpen.Load()}, time.Now())
 }
 
 func (n *notifications) describe(l *api.Local) {

@@ -107,6 +107,14 @@ func (s *notifications) foundDamage(cause error) {
 	})
 }
 
+// foundDamageAtStart tells only once, because a host that is refused tries again.
+func (s *notifications) foundDamageAtStart(cause error) {
+	var first bool
+	if s.update(func() { first = s.damageAt.IsZero() }); first {
+		s.foundDamage(cause)
+	}
+}
+
 func (s *notifications) heardPrimary() { s.update(func() { s.asked = time.Now() }) }
 
 // amend adds the alarm about this host's own deliveries.

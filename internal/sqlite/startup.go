@@ -160,7 +160,9 @@ func (n *node) gatherEvidence(ctx context.Context, h replica.History) (e evidenc
 			return e, latest, err
 		}
 		if latest, err = n.replica.Resolve(ctx, h.Current, time.Time{}); errors.Is(err, replica.ErrEmpty) || errors.Is(err, replica.ErrDamaged) {
-			latest = replica.Point{}
+			if latest = (replica.Point{}); h.Current.Node == n.dir.Node && (e.beat.TXID > 0 || errors.Is(err, replica.ErrDamaged)) {
+				n.notices.foundDamageAtStart(err)
+			}
 		} else if err != nil {
 			return e, latest, err
 		}

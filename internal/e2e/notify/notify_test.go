@@ -240,4 +240,9 @@ func TestQuietCluster(t *testing.T) {
 	}
 	c.Nodes[0].MustRun("notify", "test")
 	c.awaitEvent("event test")
+	if out := c.Nodes[0].MustRun("status"); strings.Contains(out, "Alarms:") || strings.Contains(out, "NOT READY") {
+		t.Errorf("the status is:\n%s", out)
+	}
+	c.Nodes[0].MustRun("fence", "a", "--yes")
+	c.awaitEvent("firing no-writes")
 }

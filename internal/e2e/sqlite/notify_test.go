@@ -245,6 +245,17 @@ func TestNotifyOfARepairedReplica(t *testing.T) {
 	r.hears("event replica_damaged")
 }
 
+func TestNotifyOfDamageWhileStopped(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := onDirectory(t)
+	r := s.receiver("")
+	a := s.host().insert("a").replicate("--notify", r.file).healthy()
+	a.stop()
+	s.check(exec.CommandContext(t.Context(), "find", s.dir, "-name", "*.ltx", "-delete").Run())
+	a.replicate("--notify", r.file)
+	r.hears("event replica_damaged")
+}
+
 func TestNotifyBadInput(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)

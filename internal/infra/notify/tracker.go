@@ -201,7 +201,9 @@ func (t *tracker) notice(to Receiver, e *episode) (n Notice, due bool) {
 		n.State = Happened
 		return n, !known
 	case t.ended(e):
-		n.State, n.Flapping, n.Missed = Resolved, false, !r.Firing
+		if n.State, n.Flapping, n.Missed = Resolved, false, !r.Firing; r.Firing {
+			n.Node, n.Text = r.Fault.Node, r.Fault.Text // the fault may have moved since it was told
+		}
 		return n, r.Firing || e.sightings > 1 && e.last.After(r.at)
 	case r.Firing:
 		worse := e.Severity == Critical && r.Fault.Severity != Critical

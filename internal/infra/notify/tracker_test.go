@@ -210,3 +210,23 @@ func TestLastWordIsTrue(t *testing.T) {
 		}
 	}
 }
+
+func TestAnEndNamesWhatWasTold(t *testing.T) {
+	tr, now := newTracker(time.Hour), time.Unix(1e9, 0)
+	var last Notice
+	for _, node := range []string{"a", "a", "c", "", "", "", ""} {
+		var o Observation
+		if node != "" {
+			o.Faults = []Fault{{Key: "key", Node: node, Text: node}}
+		}
+		now = now.Add(Interval)
+		tr.observe(now, o, []Receiver{hook})
+		if due := tr.due(hook); len(due) > 0 {
+			last = due[0]
+			tr.delivered(hook, due, now, "host")
+		}
+	}
+	if last.State != Resolved || last.Node != "a" || last.Text != "a" {
+		t.Errorf("the last notice is %+v", last)
+	}
+}

@@ -2,6 +2,7 @@ package api
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"strings"
 
@@ -75,6 +76,12 @@ func (s *Status) HasStandbys() bool {
 // Single reports whether only one member holds the data.
 func (s *Status) Single() bool {
 	return s.Known && !slices.ContainsFunc(s.Members, func(m Member) bool { return m.Role != RoleWitness && m.Node != s.Primary })
+}
+
+// AlarmKinds returns a member's alarms for display, sorted. A single node is always degraded,
+// which is no fault there; describeSingle says what it means.
+func (s *Status) AlarmKinds(m Member) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(m.Alarms)), func(kind string) bool { return kind == cluster.AlarmDegraded.String() && s.Single() })
 }
 
 // describeSingle says what one node does not protect against.

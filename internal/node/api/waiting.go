@@ -118,6 +118,10 @@ func (s *Status) describeStartup(answers []*Local) {
 	const recover = "run `holdfast cluster recover` on the member with the most recent data"
 	switch s.NoQuorum = len(s.Waiting) == 0 && (!s.Majority() || 2*waited > len(answers)); {
 	case len(s.Waiting) > 0:
+	case len(s.Members) == 1 && s.NoQuorum:
+		s.Waiting = append(s.Waiting, "the agent cannot read or write the cluster state: check the disk of its state directory and its log; if the state is lost, run `holdfast cluster recover`")
+	case len(s.Members) == 1:
+		s.Waiting = append(s.Waiting, "the agent is starting; this takes a few seconds")
 	case s.Majority() && s.NoQuorum && len(idle) > 0:
 		s.Waiting = append(s.Waiting, "Raft has no majority, because the Raft state of "+strings.Join(idle, ", ")+
 			" is lost or outdated, and only a majority can admit a member again: start any member that is down; if that is not enough, "+recover)

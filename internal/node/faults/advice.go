@@ -116,7 +116,7 @@ var advices = map[string]advice{
 	"notify-secret":      warning(nothingLost+"Alarms may reach nobody.", "Correct the Secret. The pods apply it within about a minute.").of(ofCluster),
 	"app-role":           warning(nothingLost+"The application may be unable to log in.", readText).of(ofCluster),
 
-	"archive-failing":         warning(noRestore, "Restore access to the bucket.").of(ofCluster),
+	"archive-failing":         warning(noRestore, "Fix the cause that the text names. If it names none, check the network, the archive's storage and its credentials.").of(ofCluster),
 	"archive-gap":             critical(noRestore, "Check that the next base backup succeeds. It starts by itself.").of(ofCluster),
 	"archive-unrestorable":    critical("The live data is safe, but a restore would fail.", "Check that the next base backup succeeds, and find out what deleted any missing object.").of(ofCluster),
 	"archive-diverged":        critical("The archive and the cluster have different commits, and nothing is being backed up.", "Choose a history. See docs/cluster/images.md.").of(ofCluster),

@@ -23,6 +23,7 @@ const (
 	ProxyFailing   = "proxy-failing"
 	PrimaryChanged = "primary-changed"
 	ArchiveDamaged = "archive-damaged"
+	archiveFailing = "archive-failing"
 	notifyFailing  = "notify-failing"
 )
 
@@ -55,6 +56,8 @@ func Of(s api.Status) (all []notify.Fault) {
 	switch writes := s.Writes(); {
 	case !s.Majority():
 		all = append(all, newFault(NoMajority, "", "", fmt.Sprintf("%s cannot reach a majority of the members: no answer from %s", s.Asked, strings.Join(down, ", "))))
+	case !s.Known && len(s.Members) == 1:
+		all = append(all, newFault(NoWrites, "", byMajority, "the cluster accepts no writes: "+writes.Why))
 	case !s.Known:
 		all = append(all, newFault(NoMajority, "", "", writes.Why))
 	case writes.Answer == api.No && (!s.Open || s.Electing):
@@ -67,6 +70,9 @@ func Of(s api.Status) (all []notify.Fault) {
 		if p.Connected && p.Problem != "" && s.Open {
 			all = append(all, newFault(ProxyFailing, p.Host, byPrimary, fmt.Sprintf("proxy %s on %s: %s", p.Name, p.Host, p.Problem)))
 		}
+	}
+	for i, f := range all {
+		all[i] = fit(s, f)
 	}
 	seen := map[string]bool{}
 	return slices.DeleteFunc(all, func(f notify.Fault) bool {
@@ -109,13 +115,20 @@ const (
 	startGrace = 20 * time.Second
 	// bootstrapGrace is how long a new cluster may take to get its standbys and first backup.
 	bootstrapGrace = 5 * time.Minute
+	// singleGrace is how long the only node with data may take to start Postgres.
+	singleGrace = time.Minute
 	// eventAge keeps a member that was away from telling old news.
 	eventAge = time.Hour
 )
 
-// Observe returns what a member's notifier needs. answers are in the order of s.Members, and
-// primary changes before since are not told.
-func Observe(s api.Status, answers []*api.Local, since, now time.Time) notify.Observation {
+// Past is what the observing agent remembers.
+type Past struct {
+	Since   time.Time // earlier primary changes are not told
+	WasOpen bool      // it has seen the cluster accept writes
+}
+
+// Observe returns what a member's notifier needs. answers are in the order of s.Members.
+func Observe(s api.Status, answers []*api.Local, past Past, now time.Time) notify.Observation {
 	o := notify.Observation{Faults: Of(s), Unhealthy: unhealthy(s)}
 	if !s.Known || !s.Majority() {
 		o.Silent = append(o.Silent, byMajority)
@@ -138,10 +151,10 @@ func Observe(s api.Status, answers []*api.Local, since, now time.Time) notify.Ob
 		o.Silent = append(o.Silent, byPrimary)
 	}
 	if isNew {
-		o.Faults = slices.DeleteFunc(o.Faults, func(f notify.Fault) bool { return isBootstrap(s, answers, f) })
+		o.Faults = slices.DeleteFunc(o.Faults, func(f notify.Fault) bool { return isBootstrap(s, answers, past, f) })
 	}
 	for _, p := range s.Failovers {
-		if (p.Opened != nil || s.Open && p.Epoch == s.Epoch) && p.To != "" && p.From != "" && p.From != p.To && p.At.After(since) && now.Sub(p.At) < eventAge {
+		if (p.Opened != nil || s.Open && p.Epoch == s.Epoch) && p.To != "" && p.From != "" && p.From != p.To && p.At.After(past.Since) && now.Sub(p.At) < eventAge {
 			o.Faults = append(o.Faults, primaryChange(p))
 		}
 	}
@@ -161,9 +174,10 @@ func archiveLoss(l backup.Loss) notify.Fault {
 }
 
 // isBootstrap reports whether f is only a step in the creation of a cluster.
-func isBootstrap(s api.Status, answers []*api.Local, f notify.Fault) bool {
+func isBootstrap(s api.Status, answers []*api.Local, past Past, f notify.Fault) bool {
 	if !s.Known {
-		return slices.ContainsFunc(answers, func(l *api.Local) bool { return l != nil && l.Startup != "" })
+		firstElection := !past.WasOpen && s.Majority() && !s.NoQuorum
+		return firstElection || slices.ContainsFunc(answers, func(l *api.Local) bool { return l != nil && l.Startup != "" })
 	}
 	noStandbyYet := s.Degraded != nil && s.Degraded.Since.IsZero()
 	cloning := func(m api.Member) bool {
@@ -171,7 +185,7 @@ func isBootstrap(s api.Status, answers []*api.Local, f notify.Fault) bool {
 	}
 	switch f.Kind {
 	case NoWrites:
-		return noStandbyYet && s.Phase != ""
+		return noStandbyYet && s.Phase != "" && !past.WasOpen && primaryStarts(s, answers)
 	case "degraded", "failover-not-ready", "stalled", "zone-degraded":
 		return noStandbyYet
 	case StandbyDown:
@@ -180,6 +194,15 @@ func isBootstrap(s api.Status, answers []*api.Local, f notify.Fault) bool {
 		return s.Archive.LastBackup.IsZero()
 	}
 	return false
+}
+
+// primaryStarts reports whether the primary may still be on its way to its first commit.
+func primaryStarts(s api.Status, answers []*api.Local) bool {
+	i := slices.IndexFunc(s.Members, func(m api.Member) bool { return m.Node == s.Primary })
+	if i < 0 || answers[i] == nil || s.Members[i].Fenced {
+		return false
+	}
+	return !s.Single() || s.Members[i].LSN == "" || answers[i].Uptime < singleGrace
 }
 
 func primaryChange(p api.Phases) notify.Fault {

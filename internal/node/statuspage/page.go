@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"html/template"
 	"io"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -122,7 +121,7 @@ func memberBox(s api.Status, m api.Member) box {
 	switch {
 	case !m.Answers || m.State == api.StateStopped || m.Role == api.RolePrimary && s.Writes().Answer == api.No:
 		b.Class = "broken"
-	case len(m.Alarms) == 0 && s.Known && slices.Contains([]api.State{api.StateOpen, api.StateStreaming, api.StateVoting}, m.State):
+	case len(s.AlarmKinds(m)) == 0 && s.Known && slices.Contains([]api.State{api.StateOpen, api.StateStreaming, api.StateVoting}, m.State):
 		b.Class = "held"
 	}
 	if m.LagBytes != nil && m.Unreplayed != nil {
@@ -131,8 +130,8 @@ func memberBox(s api.Status, m api.Member) box {
 	if b.Facts = append(b.Facts, cmp.Or(m.Postgres, m.Address)); m.Zone != "" {
 		b.Facts = append(b.Facts, "zone "+m.Zone)
 	}
-	if len(m.Alarms) > 0 {
-		b.Facts = append(b.Facts, "alarms: "+strings.Join(slices.Sorted(maps.Keys(m.Alarms)), ", "))
+	if kinds := s.AlarmKinds(m); len(kinds) > 0 {
+		b.Facts = append(b.Facts, "alarms: "+strings.Join(kinds, ", "))
 	}
 	return b
 }

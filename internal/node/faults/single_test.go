@@ -1,0 +1,73 @@
+package faults
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
+)
+
+func oneNode() api.Status {
+	return api.Status{Known: true, Open: true, Epoch: 1, Primary: "a", Asked: "a", Degraded: &api.Degraded{},
+		Members: []api.Member{{Node: "a", Role: api.RolePrimary, Answers: true, LSN: "0/1", Alarms: map[string]string{"degraded": "text"}}}}
+}
+
+func TestOneNodeHearsOfNoOtherMembers(t *testing.T) {
+	needOthers := []string{PrimaryChanged, StandbyDown, "degraded", "failover-not-ready", "zone-degraded", "link-blocked", "replay-stalled",
+		"replay-broken", "wait-cancelled", "duplicate-name", "slot-unsynced"}
+	others := regexp.MustCompile(`(?i)members|others|other (agent|member)|every member|standby|failover|copy fewer|former primary`)
+	for kind := range advices {
+		if f := fit(oneNode(), newFault(kind, "a", "a", "")); !slices.Contains(needOthers, kind) && others.MatchString(f.Meaning+f.Action) {
+			t.Errorf("%s: %s %s", kind, f.Meaning, f.Action)
+		}
+	}
+}
+
+func TestWhatOneNodeTells(t *testing.T) {
+	now := time.Now()
+	closed := func(s *api.Status) { s.Open, s.Phase = false, cluster.PhaseOff }
+	for name, c := range map[string]struct {
+		change  func(*api.Status)
+		uptime  time.Duration
+		wasOpen bool
+		want    string
+	}{
+		"healthy":              {func(*api.Status) {}, time.Hour, true, ""},
+		"electing itself":      {func(s *api.Status) { s.Known, s.Open = false, false }, 9 * time.Second, false, ""},
+		"never elected":        {func(s *api.Status) { s.Known, s.Open, s.NoQuorum = false, false, true }, 30 * time.Second, false, NoWrites},
+		"starting":             {closed, 15 * time.Second, false, ""},
+		"starting for long":    {closed, 2 * time.Minute, false, NoWrites},
+		"down after its start": {closed, 30 * time.Second, true, NoWrites},
+		"fenced":               {func(s *api.Status) { closed(s); s.Members[0].Fenced = true }, 15 * time.Second, false, NoWrites},
+		"a repaired archive":   {func(s *api.Status) { s.Archive.LastLoss = &backup.Loss{At: now} }, time.Minute, true, ArchiveDamaged},
+		"an old loss":          {func(s *api.Status) { s.Archive.LastLoss = &backup.Loss{At: now.Add(-2 * eventAge)} }, time.Hour, true, ""},
+	} {
+		s, got := oneNode(), ""
+		c.change(&s)
+		for _, f := range Observe(s, []*api.Local{{Uptime: c.uptime}}, Past{WasOpen: c.wasOpen}, now).Faults {
+			got += f.Kind
+		}
+		if got != c.want {
+			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+func TestArchiveAdviceFollowsTheCause(t *testing.T) {
+	s := oneNode()
+	s.Members[0].Alarms[archiveFailing] = "text"
+	for _, open := range []bool{true, false} {
+		s.Open = open
+		if !slices.ContainsFunc(Of(s), func(f notify.Fault) bool {
+			return f.Kind == archiveFailing && strings.Contains(f.Action, "primary working first") != open
+		}) {
+			t.Errorf("open %t: %+v", open, Of(s))
+		}
+	}
+}
