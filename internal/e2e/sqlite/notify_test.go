@@ -241,6 +241,7 @@ func TestNotifyOfARepairedReplica(t *testing.T) {
 	s := onDirectory(t)
 	r := s.receiver("")
 	s.host().insert("a").replicate("--notify", r.file).healthy()
+	r.pinged() // by now Litestream has written its first snapshot, which would make up for the loss
 	s.check(exec.CommandContext(t.Context(), "find", s.dir, "-name", "*.ltx", "-delete").Run())
 	r.hears("event replica_damaged")
 }
