@@ -20,7 +20,7 @@ const (
 )
 
 type startsFile struct {
-	Format int             `json:"format"`
+	Format int                 `json:"format"`
 	Starts []archive.ColdStart `json:"starts"`
 }
 
