@@ -141,6 +141,10 @@ func statusSummary(s api.Status) string {
 		state = "NOT accepting writes"
 	case s.PrimaryAlarm(instance.AlarmReadOnly.String()) != "":
 		state = "READ-ONLY by default"
+	case s.ClientsRefused() != "":
+		state = "running, but applications CANNOT WRITE"
+	case s.Unproven:
+		state = "running, but NO RECENT COMMIT"
 	case s.Single() && s.Degraded != nil && s.Degraded.Since.IsZero():
 		state += ", SINGLE NODE"
 	case s.Degraded != nil:

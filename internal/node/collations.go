@@ -36,7 +36,7 @@ const (
 )
 
 // collationWatch compares this member's collation versions with the catalog's and the primary's.
-// The same scan finds the extensions whose files it lacks.
+// The same scan finds the extensions, dictionaries and preloaded libraries that it lacks.
 type collationWatch struct {
 	*process
 	obs    *observations
@@ -48,6 +48,7 @@ type collationWatch struct {
 	// Used only by run.
 	primary  []collation.Use
 	lacking  []extension.Lack
+	preload  string
 	scanned  int // the postmaster's PID
 	nextScan time.Time
 	asked    cluster.NodeID
@@ -74,7 +75,8 @@ func (w *collationWatch) run(ctx context.Context) {
 		}
 		problem, text := judgeCollations(own, w.primary)
 		lack, lackText := judgeExtensions(w.lacking)
-		w.inst.ReportDependencies(cmp.Or(problem, lack))
+		w.inst.ReportDependencies(cmp.Or(problem, lack, w.preload, w.board.Active()[instance.AlarmLoginsFail.String()]))
+		w.board.Set(instance.AlarmPreloadFails, w.preload)
 		w.board.Set(alarmCollationVersion, text)
 		w.board.Set(alarmExtensionMissing, lackText)
 	}
@@ -90,13 +92,14 @@ func (w *collationWatch) scan(ctx context.Context, pid int) {
 	if err != nil {
 		w.log.Debug("cannot read the collation versions and extensions", "error", err)
 		uses, pause = append(uses, w.uses()...), collationRetry
+		found.Preload = cmp.Or(found.Preload, w.preload)
 		for _, l := range w.lacking {
 			if !slices.Contains(found.Lacking, l) {
 				found.Lacking = append(found.Lacking, l)
 			}
 		}
 	}
-	if w.lacking = found.Lacking; len(w.lacking) > 0 { // somebody is waiting for the alarm to end
+	if w.lacking, w.preload = found.Lacking, found.Preload; len(w.lacking) > 0 || w.preload != "" { // somebody is waiting for the alarm to end
 		pause = collationRetry
 	}
 	w.own.Store(new(collation.Distinct(uses)))
@@ -144,7 +147,7 @@ func judgeCollations(own, primary []collation.Use) (problem, alarmText string) {
 func judgeExtensions(lacking []extension.Lack) (problem, alarmText string) {
 	var list []string
 	for i, l := range lacking {
-		if !slices.ContainsFunc(lacking[:i], func(o extension.Lack) bool { return o.Name == l.Name }) {
+		if !slices.ContainsFunc(lacking[:i], func(o extension.Lack) bool { return o.Name == l.Name && o.Dictionary == l.Dictionary }) {
 			list = append(list, l.String())
 		}
 	}

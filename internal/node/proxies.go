@@ -136,7 +136,7 @@ func (l *proxyLink) Update() api.ProxyUpdate {
 	if u.Open = u.Primary == l.c.Node && acceptsWrites(v); !u.Open {
 		return u
 	}
-	local := api.Local{Postgres: v.pg, Alarms: l.obs.activeAlarms(), CommitsBlocked: l.blocked()}
+	local := api.Local{Postgres: v.pg, Alarms: l.obs.activeAlarms(), CommitsBlocked: l.blocked(), Unproven: l.inst.Unproven()}
 	u.WritesFail = cmp.Or(local.WritesFail(), local.Alarms[instance.AlarmReadOnly.String()])
 	u.ServerRoots, u.ReplayLag, u.Replayed = l.inst.ServerRoots(), map[string]int64{}, map[string]uint64{}
 	for _, n := range v.ClusterState.Nodes {

@@ -58,6 +58,9 @@ func (r *reporter) local() api.Local {
 		l.OwnRules = r.reload.rules.Load()
 		l.Lowered, l.Copying, l.Settings = r.inst.Lowered(), r.inst.Copying(), r.inst.SettingsStatus()
 		l.Collations, l.CatchUp, l.Replay = r.collations.uses(), r.inst.CatchingUp(), r.inst.Replay()
+		if v.Open {
+			l.Unproven = r.inst.Unproven()
+		}
 	}
 	return l
 }

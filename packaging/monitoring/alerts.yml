@@ -52,7 +52,7 @@ groups:
           summary: "{{ $labels.cluster }} has fewer synchronous standbys than within the last day."
 
       - alert: HoldfastCriticalAlarm
-        expr: holdfast_alarm{kind=~"stalled|no-register|no-promotion|cannot-lead|amnesiac|disk|wraparound|duplicate-name|hook-failed|service-update|server-cert|archive-gap|archive-diverged|commits-lost|data-set-aside|data-went-back|archive-unrestorable|backup-verify-failed|pages-damaged|rows-lost|logins-fail"} == 1
+        expr: holdfast_alarm{kind=~"stalled|no-register|no-promotion|cannot-lead|amnesiac|disk|wraparound|duplicate-name|hook-failed|service-update|server-cert|archive-gap|archive-diverged|commits-lost|data-set-aside|data-went-back|archive-unrestorable|backup-verify-failed|pages-damaged|rows-lost|logins-fail|preload-fails|databases-read-only|connections-full"} == 1
         for: 1m
         labels: {severity: critical}
         annotations:

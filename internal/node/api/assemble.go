@@ -68,6 +68,7 @@ func Assemble(name, asked string, members []Member, answers []*Local, errs []err
 			if why := l.WritesFail(); s.Open && why != "" {
 				s.Open, s.WritesFail = false, why
 			}
+			s.Unproven = s.Open && l.Unproven != ""
 		}
 	}
 	for i := range members {

@@ -45,6 +45,8 @@ type Local struct {
 	Recovering        bool   `json:"recovering,omitempty"`         // see Status
 	RecoveryAbandoned string `json:"recovery_abandoned,omitempty"` // likewise
 
+	Unproven instance.Unproven `json:"commits_unproven,omitempty"` // why it is Open without a recent commit
+
 	WithoutStateFor time.Duration `json:"without_state_ns,omitempty"` // how long it has run without Known
 
 	Disks        []diskusage.Volume `json:"disks,omitempty"`
@@ -68,10 +70,16 @@ type Local struct {
 
 // WritesFail says why a primary that admits clients cannot commit, or returns "".
 func (l *Local) WritesFail() string {
-	if why := cmp.Or(l.Postgres.WritesFail(), l.Alarms[instance.AlarmLoginsFail.String()]); why != "" || !l.CommitsBlocked {
+	if why := cmp.Or(l.Postgres.WritesFail(), l.Alarms[instance.AlarmLoginsFail.String()]); why != "" {
 		return why
 	}
-	return "too few standbys acknowledge commits"
+	switch {
+	case l.Unproven == instance.ProbesFail:
+		return "test commits time out or fail, so Postgres or its disk hangs"
+	case l.CommitsBlocked:
+		return "too few standbys acknowledge commits"
+	}
+	return ""
 }
 
 // Failure is the last attempt to copy or to rewind a data directory, where that
@@ -133,10 +141,11 @@ type Status struct {
 	Known      bool          `json:"known"`
 	NoQuorum   bool          `json:"no_quorum,omitempty"` // not Known, and waiting will not change that
 	Epoch      uint64        `json:"epoch"`
-	Primary    string        `json:"primary"`               // the last one named
-	Open       bool          `json:"open"`                  // it takes writes
-	Phase      cluster.Phase `json:"phase"`                 // of the primary, as it says
-	WritesFail string        `json:"writes_fail,omitempty"` // why Open is false although the primary admits clients
+	Primary    string        `json:"primary"`                    // the last one named
+	Open       bool          `json:"open"`                       // it takes writes
+	Phase      cluster.Phase `json:"phase"`                      // of the primary, as it says
+	WritesFail string        `json:"writes_fail,omitempty"`      // why Open is false although the primary admits clients
+	Unproven   bool          `json:"commits_unproven,omitempty"` // Open, but no commit was seen lately
 	Electing   bool          `json:"electing"`
 	Timeline   uint32        `json:"timeline"`
 	S          []string      `json:"s"` // who may confirm a commit

@@ -9,6 +9,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/usage"
 )
 
 // Answer has three values, because unknown is never good.
@@ -47,10 +48,19 @@ func (s *Status) Writes() Verdict {
 	case !s.Open || s.Electing:
 		return Verdict{No, why}
 	}
-	if why := cmp.Or(s.PrimaryAlarm(cluster.AlarmStalled.String()), s.PrimaryAlarm(instance.AlarmReadOnly.String())); why != "" {
+	if why := cmp.Or(s.PrimaryAlarm(cluster.AlarmStalled.String()), s.PrimaryAlarm(instance.AlarmReadOnly.String()), s.ClientsRefused()); why != "" {
 		return Verdict{No, why}
 	}
+	if s.Unproven {
+		return Verdict{Unknown, "the primary's agent has not seen a commit lately"}
+	}
 	return Verdict{Answer: Yes}
+}
+
+// ClientsRefused says why applications cannot write on a primary that commits, or returns "". Load
+// balancers and proxies keep such a primary, because its open sessions and reads still work.
+func (s *Status) ClientsRefused() string {
+	return cmp.Or(s.PrimaryAlarm(usage.AlarmUnwritable.String()), s.PrimaryAlarm(usage.AlarmNoConnections.String()), s.PrimaryAlarm(instance.AlarmPreloadFails.String()))
 }
 
 // primaryUnheard reports whether only the asked member may be missing the primary. If the Raft leader

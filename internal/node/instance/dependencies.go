@@ -23,6 +23,7 @@ func (i *Instance) ServerPID() int {
 type Dependencies struct {
 	Collations []collation.Use  // on which indexes depend, with this server's versions
 	Lacking    []extension.Lack // extensions whose files are not here
+	Preload    string           // why the logins of a database or role fail
 }
 
 // Dependencies reads every database. With an error, it returns those of the databases that it could read.
@@ -37,6 +38,7 @@ func (i *Instance) Dependencies(ctx context.Context) (all Dependencies, err erro
 	if err != nil {
 		return all, err
 	}
+	all.Preload, err = extension.FailingPreload(ctx, c)
 	for _, database := range databases {
 		cfg := c.Config()
 		cfg.Database, cfg.RuntimeParams["application_name"] = database, inspectApplication

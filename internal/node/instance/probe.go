@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -34,7 +35,9 @@ type prober struct {
 	postmaster *postmaster
 	sessions   *sessions
 
-	flush diskProbe
+	flush   diskProbe
+	proof   commitProof
+	commits atomic.Uint64 // of probes
 
 	mu      sync.Mutex
 	loginAt time.Time // last probe on a new connection
@@ -46,13 +49,14 @@ type prober struct {
 func (pb *prober) run(ctx context.Context, tell func(cluster.Event)) {
 	hung, judge := 0, probeJudge{patience: pb.cfg.Patience}
 	for {
-		began, activity := time.Now(), pb.postmasterActivity()
+		began, activity, commits := time.Now(), pb.postmasterActivity(), pb.commits.Load()
 		ok, refuses := pb.probe(ctx)
 		if ctx.Err() != nil {
 			return
 		}
 		ok = judge.healthy(probeOutcome{ok: ok, began: began, ended: time.Now(),
 			walAdvanced: pb.observed.progress.since(began), accepting: ok || pb.postmasterActivity() != activity})
+		pb.proof.record(ok, pb.commits.Load() != commits || pb.observed.progress.since(began), time.Now())
 		tell(cluster.Probed{OK: ok, Refuses: refuses})
 		var every time.Duration
 		every, hung = probeNext(ok, refuses, time.Since(began), hung)
@@ -164,8 +168,15 @@ func (pb *prober) writeOnSpare(ctx context.Context, s *server) (answered, wrote 
 		return false, false
 	}
 	err := c.QueryRow(ctx, probeSQL).Scan(&wrote)
+	pb.countCommit(wrote, err)
 	pb.sessions.release(&pollSession{conn: c, of: s}) // an election may need it
 	return err == nil, wrote
+}
+
+func (pb *prober) countCommit(wrote bool, err error) {
+	if wrote && err == nil {
+		pb.commits.Add(1)
+	}
 }
 
 // probeFresh probes on a new connection. An SQL error shows a live server, and the next primary
@@ -208,6 +219,7 @@ func (pb *prober) probeOnce(ctx context.Context) (ok bool, err error) {
 	}
 	wrote := false
 	err = c.QueryRow(ctx, probeSQL, pgx.QueryExecModeExec).Scan(&wrote) // preparing it would take another round trip
+	pb.countCommit(wrote, err)
 	pb.sessions.offerSpare(ctx, c, s)
 	if err == nil || sqlState(err) == programLimitExceeded {
 		s.noXIDs.Store(err != nil)

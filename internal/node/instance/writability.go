@@ -2,15 +2,13 @@ package instance
 
 import (
 	"context"
-	"errors"
-	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance/wraparound"
+	"github.com/holdfast-db/holdfast/internal/postgres/extension"
 )
 
 var (
@@ -19,6 +17,8 @@ var (
 	AlarmReadOnly = alarm.Define("read-only")
 	// AlarmLoginsFail is raised on a member whose configuration makes every client's login fail.
 	AlarmLoginsFail = alarm.Define("logins-fail")
+	// AlarmPreloadFails is raised on a member where the logins of a database or role fail.
+	AlarmPreloadFails = alarm.Define("preload-fails")
 )
 
 const writabilityInterval = 15 * time.Second
@@ -33,6 +33,7 @@ type writability struct {
 	primary   bool
 	alarmed   bool
 	noLogins  bool
+	preloads  bool // a library can vanish without a reload
 }
 
 // sessionSettingsSQL asks the files, because the agent's sessions override these settings.
@@ -43,13 +44,14 @@ const sessionSettingsSQL = `SELECT coalesce((SELECT sourcefile FROM pg_file_sett
 // check runs in each round of the maintainer. After an error the alarms stay as they were.
 func (w *writability) check(ctx context.Context, conn *pgx.Conn, primary bool, loadedAt time.Time) error {
 	changed := !loadedAt.Equal(w.loadedAt) || primary != w.primary
-	if changed || w.noLogins {
+	due := time.Since(w.checkedAt) >= writabilityInterval
+	if changed || w.noLogins || w.preloads && due {
 		if err := w.checkSettings(ctx, conn, primary); err != nil {
 			return err
 		}
 	}
 	text := ""
-	if primary && !changed && !w.alarmed && time.Since(w.checkedAt) < writabilityInterval {
+	if !changed && !w.alarmed && !due {
 		return nil
 	} else if primary {
 		var err error
@@ -78,7 +80,7 @@ func (w *writability) checkSettings(ctx context.Context, conn *pgx.Conn, primary
 	}
 	w.board.Set(AlarmReadOnly, readOnly)
 	w.board.Set(AlarmLoginsFail, noLogins)
-	w.noLogins = noLogins != ""
+	w.noLogins, w.preloads = noLogins != "", preloads
 	return nil
 }
 
@@ -91,8 +93,8 @@ func tryPreloads(ctx context.Context, like *pgx.Conn) string {
 	if err == nil {
 		closeConn(c)
 	}
-	if refusal, ok := errors.AsType[*pgconn.PgError](err); ok && slices.Contains([]string{"58P01", "XX000", "42501", "55000"}, refusal.Code) {
-		return "no client can log in, because a library in session_preload_libraries or local_preload_libraries does not load: " + refusal.Message
+	if why := extension.LoadError(err); why != "" {
+		return "no client can log in, because a library in session_preload_libraries or local_preload_libraries does not load: " + why
 	}
 	return ""
 }

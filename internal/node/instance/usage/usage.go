@@ -17,6 +17,10 @@ var (
 	alarmConnections = alarm.Define("connections")
 	alarmTransaction = alarm.Define("long-transaction")
 	alarmVacuum      = alarm.Define("vacuum-behind")
+	// AlarmNoConnections is raised while only superusers can log in.
+	AlarmNoConnections = alarm.Define("connections-full")
+	// AlarmUnwritable is raised on a primary where every application database is read-only or closed.
+	AlarmUnwritable = alarm.Define("databases-read-only")
 )
 
 const (
@@ -25,15 +29,16 @@ const (
 	defaultLongTransaction = 2 * time.Hour
 )
 
-// Watch is used by one goroutine. An idle server costs it one query per interval.
+// Watch is used by one goroutine. An idle server costs it two queries per interval.
 type Watch struct {
 	Alarms *alarm.Board
 	// Connect opens a session in another database.
 	Connect func(ctx context.Context, like *pgx.Conn, database string) (*pgx.Conn, error)
 
-	checkedAt time.Time
-	crowded   bool
-	databases map[string]*database
+	checkedAt  time.Time
+	crowded    bool
+	unwritable bool
+	databases  map[string]*database
 }
 
 // activitySQL leaves out vacuum and replication, which hold no snapshot of a client.
@@ -56,12 +61,12 @@ const busiestSQL = `SELECT format('%s are of %I in database %I, and %s of those 
 
 // Check does what is due. After an error the alarms stay as they were.
 func (w *Watch) Check(ctx context.Context, conn *pgx.Conn, primary bool) error {
-	if time.Since(w.checkedAt) < interval-time.Second/2 && !w.crowded {
+	if time.Since(w.checkedAt) < interval-time.Second/2 && !w.crowded && !w.unwritable {
 		return nil
 	}
 	w.checkedAt = time.Now()
 	var sessions, limit int
-	var setting, oldest, text string
+	var setting, oldest, text, full string
 	var age float64
 	var names []string
 	var changes []int64
@@ -76,13 +81,29 @@ func (w *Watch) Check(ctx context.Context, conn *pgx.Conn, primary bool) error {
 		if err := conn.QueryRow(ctx, busiestSQL).Scan(&text); err != nil {
 			return err
 		}
-		text = fmt.Sprintf("%d of %d connections are in use; %s", sessions, limit, text)
+		text = fmt.Sprintf("%d of %d connections are in use; %s", min(sessions, limit), limit, text) // superusers may exceed it
+	}
+	if sessions >= limit {
+		full = "new clients are refused: " + text
 	}
 	w.Alarms.Set(alarmConnections, text)
+	w.Alarms.Set(AlarmNoConnections, full)
 	if !primary { // a standby keeps no statistics on dead rows
 		names = nil
 	}
 	w.Alarms.Set(alarmVacuum, w.checkVacuum(ctx, conn, names, changes))
+	return w.checkWritable(ctx, conn, primary)
+}
+
+func (w *Watch) checkWritable(ctx context.Context, conn *pgx.Conn, primary bool) (err error) {
+	text := ""
+	if primary {
+		if text, err = unwritable(ctx, conn); err != nil {
+			return err
+		}
+	}
+	w.unwritable = text != ""
+	w.Alarms.Set(AlarmUnwritable, text)
 	return nil
 }
 
@@ -90,6 +111,7 @@ func (w *Watch) Check(ctx context.Context, conn *pgx.Conn, primary bool) error {
 func (w *Watch) Stopped() {
 	w.crowded = false
 	w.Alarms.Set(alarmConnections, "")
+	w.Alarms.Set(AlarmNoConnections, "")
 	w.Alarms.Set(alarmTransaction, "")
 }
 
