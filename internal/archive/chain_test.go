@@ -125,6 +125,9 @@ func (c chain) testLostObjects(t *testing.T, s *site) {
 				t.Errorf("%s looks restorable without %s", b.ID, key)
 			}
 			s.holdfast(3, key, "restore", "--to", s.newPath())
+			if key == c.second.Files[0].Key {
+				s.holdfast(3, "add --backup "+c.first.ID, "restore", "--to", s.newPath())
+			}
 		}
 		buckettest.Put(t, s.faults, key, intact)
 	}

@@ -87,12 +87,17 @@ func makePlan(ctx context.Context, c *archive.Catalog, o Options) (plan, error) 
 		return plan{}, p.unreachable(p.tooEarly())
 	}
 	b := p.backups[i]
-	for _, older := range p.backups[i+1:] { // more replay is better than a damaged page
-		if end, _ := c.WAL.Reach(older.BeginLSN); b.Doubt() != "" && older.Doubt() == "" && older.Damage == nil && end >= stop {
-			b = older
-		}
-	}
-	if b.Damage != nil {
+	older := p.backups[i+1:]
+	sound := slices.IndexFunc(older, func(x archive.Backup) bool {
+		end, _ := c.WAL.Reach(x.BeginLSN)
+		return x.Doubt() == "" && x.Damage == nil && end >= stop
+	})
+	switch {
+	case sound >= 0 && b.Doubt() != "": // more replay is better than a damaged page
+		b = older[sound]
+	case sound >= 0 && b.Damage != nil:
+		return plan{}, fmt.Errorf("%w; add --backup %s, which reaches the same point with more WAL", b.Damage, older[sound].ID)
+	case b.Damage != nil:
 		return plan{}, damagedBackup(b)
 	}
 	if gaps := c.WAL.Gaps(b.BeginLSN); len(gaps) > 0 && gaps[0].Start < stop {
