@@ -69,6 +69,23 @@ func TestReinitRepairs(t *testing.T) {
 	load.Verify()
 }
 
+func TestStandbyWithoutControlFile(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newPatientCluster(t, clustertest.Options{})
+	c.Bootstrap()
+	c.FillForRebuild(5)
+	n := c.Standbys()[0]
+	for _, damage := range []func(string) error{os.Remove, func(path string) error { return os.WriteFile(path, make([]byte, 8192), 0o600) }} {
+		c.AwaitHealthy()
+		former := n.Incarnation()
+		n.Kill()
+		c.must(damage(filepath.Join(n.DataDir(), "global", "pg_control")))
+		n.Start()
+		n.AwaitRebuild(former)
+	}
+	n.CheckRebuilt()
+}
+
 // BenchmarkRepair rebuilds a standby that has missed an update of 1 % of the rows and whose hint bits
 // differ on every page, and then rebuilds it with --full. A rebuild ends when its directory is installed.
 // Memory is the peak resident size of the two agents. All three members share this machine.

@@ -155,6 +155,18 @@ func (dd *dataDirectory) readStatus() (dirStatus, error) {
 	return v, err
 }
 
+// lostControlFile reports whether pg_control is missing or invalid. An I/O error proves neither,
+// and pg_upgrade only renames the file.
+func (dd *dataDirectory) lostControlFile() bool {
+	path := filepath.Join(dd.cfg.DataDir, "global", "pg_control")
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return errors.Is(err, fs.ErrNotExist) && !exists(path+".old")
+	}
+	_, err = wal.ParseControl(text)
+	return err != nil
+}
+
 // load reads the stored incarnation.
 func (dd *dataDirectory) load() (err error) {
 	dd.mu.Lock()

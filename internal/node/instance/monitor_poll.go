@@ -242,6 +242,9 @@ func (mo *monitor) pollStopped(ctx context.Context, v cluster.Postgres) cluster.
 	v = mo.data.status.stopped(v)
 	v.NeedsClone = mo.upstream.lacksWAL() || mo.rewindInterrupted()
 	rep, fresh, err := mo.walCache.scanWithin(ctx, serverWAL{}, diskWait)
+	if err != nil && fresh && !v.Primary && !mo.rewindInterrupted() && mo.data.lostControlFile() {
+		return cluster.Postgres{NeedsClone: true, Headroom: v.Headroom} // it can neither start nor say what it holds
+	}
 	if err != nil || !fresh {
 		mo.log.Debug("cannot read WAL of stopped server", "error", err)
 		v = mo.observed.withLastWAL(v)
