@@ -42,7 +42,7 @@ func adminCmds(env Env) []*cobra.Command {
 		simple("reinit NODE", "Rebuild a standby from the primary", "Make the data directory of NODE a new copy of the primary. Every page is compared, and only\n"+
 			"those that differ are fetched, unless you give --full. NODE first leaves the\n"+
 			"synchronous standbys, so no acknowledged commit is at risk, and rejoins once it has caught up.\n"+
-			"If the primary has damaged pages, a sound standby is cloned instead.\n"+
+			"If NODE is streaming, the primary's pages are checked first. If some are damaged, a sound\nstandby is cloned instead.\n"+
 			"The command asks for confirmation on a terminal.", cluster.Reinit, "Rebuild scheduled. Follow its progress with `holdfast status`."),
 	}
 }
@@ -57,7 +57,7 @@ func newAdminCmd(env Env, use, short, long string, kind cluster.CommandKind, don
 	if needsNode {
 		args = wantArgs(1, 1)
 	}
-	var yes, full bool
+	var yes, full, noCheck bool
 	cmd := &cobra.Command{Use: use, Short: short, Long: long, Example: example, Args: args, RunE: func(cmd *cobra.Command, args []string) error {
 		c := cluster.Command{Kind: kind, FullCopy: full}
 		var target string
@@ -73,6 +73,11 @@ func newAdminCmd(env Env, use, short, long string, kind cluster.CommandKind, don
 			}
 			if cost != "" {
 				if err := confirm(env, yes || !isTerminal(env.Stdin), cost); err != nil { // only a terminal is prompted
+					return err
+				}
+			}
+			if kind == cluster.Reinit && !noCheck {
+				if err := (&pagesClient{f, env}).checkBeforeReinit(cmd.Context(), s, target); err != nil {
 					return err
 				}
 			}
@@ -96,6 +101,7 @@ func newAdminCmd(env Env, use, short, long string, kind cluster.CommandKind, don
 	}
 	if kind == cluster.Reinit {
 		cmd.Flags().BoolVar(&full, "full", false, "copy everything into new files")
+		cmd.Flags().BoolVar(&noCheck, "no-check", false, "do not check the primary's pages first")
 	}
 	if costsOf[kind] != nil {
 		cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")

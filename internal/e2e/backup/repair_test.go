@@ -69,6 +69,22 @@ func TestReinitRepairs(t *testing.T) {
 	load.Verify()
 }
 
+// TestReinitKeepsTheOnlyGoodPage rebuilds both standbys after damage that no check has found yet.
+func TestReinitKeepsTheOnlyGoodPage(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newPagesCluster(t, clustertest.Options{})
+	c.createTables("t1")
+	primary, standbys := c.Primary(), c.Standbys()
+	c.damageRelation(primary, "public.t1", zeroBlock)
+	for _, n := range standbys {
+		c.AwaitHealthy()
+		former := n.Incarnation()
+		primary.MustRun("reinit", n.Name)
+		n.AwaitRebuild(former)
+		c.awaitRows(n, "t1")
+	}
+}
+
 func TestStandbyWithoutControlFile(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	c := newPatientCluster(t, clustertest.Options{})

@@ -1,0 +1,39 @@
+//go:build linux
+
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
+)
+
+// reinitCheckRate is about the rate at which the rebuild itself reads the primary, in bytes a second.
+const reinitCheckRate = 300e6
+
+// checkBeforeReinit checks the primary's pages while the target can still be compared with it. The
+// agents then know of any damage, and choose another source or refuse.
+func (c *pagesClient) checkBeforeReinit(ctx context.Context, s api.Status, target string) error {
+	streams := func(m api.Member) bool { return m.Node == target && m.State == api.StateStreaming }
+	checks := func(m api.Member) bool { return m.Node == s.Primary && m.Pages != nil }
+	if !s.Open || !slices.ContainsFunc(s.Members, streams) || !slices.ContainsFunc(s.Members, checks) {
+		return nil
+	}
+	fmt.Fprintf(c.env.Stderr, "Checking the pages of %s first, because %s may hold the only good copy of one. --no-check skips this.\n", s.Primary, target)
+	awaited, notStarted := c.start(ctx, s, cluster.NodeID(s.Primary), pagecheck.Request{Op: pagecheck.OpStart, Rate: reinitCheckRate})
+	after, unfinished := c.await(ctx, awaited)
+	switch err := errors.Join(notStarted, unfinished); {
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case err != nil:
+		fmt.Fprintln(c.env.Stderr, "warning: the primary's pages were not checked:", err)
+	case foundSince(s, after):
+		fmt.Fprintln(c.env.Stderr, "warning: the check found damaged pages: see `holdfast pages status`")
+	}
+	return nil
+}
