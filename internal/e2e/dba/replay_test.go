@@ -137,7 +137,13 @@ func BenchmarkFailoverUnderBacklog(b *testing.B) {
 			shortTransactions(b, primary)
 			time.Sleep(20 * time.Second)
 			s := c.Await("an expected failover time", func(s api.Status) bool { return s.ExpectedFailover != nil && s.ExpectedFailover.Seconds != nil })
+			standby := c.Standbys()[0]
 			primary.Kill()
+			for began := time.Now(); time.Since(began) < 10*time.Minute; time.Sleep(100 * time.Millisecond) { // longer than Verify waits
+				if now, err := standby.Status(); err == nil && now.Open && now.Epoch > s.Epoch {
+					break
+				}
+			}
 			b.ReportMetric(load.Verify().Seconds(), "failover-s")
 			b.ReportMetric(*s.ExpectedFailover.Seconds, "expected-s")
 			b.ReportMetric(1000*s.CommitDelay, "commit-delay-ms")
