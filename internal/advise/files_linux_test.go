@@ -185,6 +185,26 @@ func TestWrittenPatroni(t *testing.T) {
 	h.backUpAndRestore("a", ports["a"])
 }
 
+// TestReadmeUsesSudo checks the commands that need root. A study on Kubernetes uses the user's own context.
+func TestReadmeUsesSudo(t *testing.T) {
+	for _, n := range []Needs{{Engine: Postgres}, {Engine: SQLite}, {Engine: Postgres, Kubernetes: true}, {Engine: SQLite, Kubernetes: true}} {
+		a := Advise(n.WithDefaults(), &Inputs{}, builtInPrices(t))
+		for _, o := range a.Setups {
+			files, err := a.Files(&o, Target{Name: "db", Archive: "s3://backups"})
+			if err != nil {
+				continue // these needs rule it out
+			}
+			readme, want := string(files["README.md"]), "\nsudo holdfast lab run "
+			if describe(&o, a.Needs).Place == "kubernetes" {
+				want = "\nholdfast lab run "
+			}
+			if !strings.Contains(readme, want) || strings.Contains(readme, "`systemctl") {
+				t.Errorf("%s: want %q, and systemctl under sudo:\n%s", o.Name, want, readme)
+			}
+		}
+	}
+}
+
 // TestWrittenStudies runs each study of the place local once, and gives its result back to advise.
 func TestWrittenStudies(t *testing.T) {
 	testenv.SkipUnlessLong(t)
