@@ -1,6 +1,7 @@
 package dba
 
 import (
+	"bytes"
 	"os"
 	"path/filepath"
 	"strings"
@@ -42,9 +43,17 @@ func TestMissingExtension(t *testing.T) {
 		t.Errorf("a switchover to the standby: %s", r)
 	}
 
-	install(standby)
+	code, err := os.ReadFile(library)
+	d.must(err)
+	own := filepath.Join(standby.Dir(), "own.so")
+	d.must(os.WriteFile(own, bytes.ReplaceAll(code, []byte("libc.so.6\x00"), []byte("gone.so.6\x00")), 0o644))
 	primary.Exec(clustertest.AppUser, `DROP EXTENSION "not ""here""", ltree`)
 	rescan("second")
+	d.awaitAlarm(standby, "extension-missing", "gone.so.6: cannot open shared object file")
+
+	d.must(os.Remove(own))
+	install(standby)
+	rescan("third")
 	d.awaitAlarm(standby, "extension-missing", "")
 	d.awaitReady()
 }

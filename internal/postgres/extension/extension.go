@@ -54,7 +54,7 @@ type host struct {
 }
 
 // Lacking checks the database of c, a superuser's connection to a server on this host. It works on
-// a standby, and loads no library.
+// a standby, and loads a library only if it cannot find one that it depends on.
 func Lacking(ctx context.Context, c *pgx.Conn) ([]Lack, error) {
 	extensions, err := lackingExtensions(ctx, c)
 	dictionaries, failed := lackingDictionaries(ctx, c)
@@ -94,6 +94,9 @@ func (h host) lacks(ctx context.Context, c *pgx.Conn, u use) (string, error) {
 	for _, library := range u.Libraries {
 		if fault := h.libraryFault(library); fault != "" {
 			return "the library " + library + " is " + fault, nil
+		}
+		if why, err := h.loadFailure(ctx, c, library); why != "" || err != nil {
+			return why, err
 		}
 	}
 	if !isOlder(have, u.Version) { // later files serve earlier versions

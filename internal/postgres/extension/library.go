@@ -11,9 +11,20 @@ import (
 	"strings"
 )
 
-// libraryFault returns "missing", "damaged" or "". It searches as Postgres does. From version 18 on,
-// $libdir/NAME also means the whole path.
+// libraryFault returns "missing", "damaged" or "".
 func (h host) libraryFault(name string) string {
+	switch file := h.find(name); {
+	case file == "":
+		return "missing"
+	case isDamaged(file):
+		return damaged
+	}
+	return ""
+}
+
+// find returns a library's file, or "". It searches as Postgres does. From version 18 on,
+// $libdir/NAME also means the whole path.
+func (h host) find(name string) string {
 	places := []string{name}
 	if bare := strings.TrimPrefix(name, "$libdir/"); !strings.Contains(bare, "/") {
 		for _, dir := range filepath.SplitList(h.libraryPath) {
@@ -25,14 +36,12 @@ func (h host) libraryFault(name string) string {
 			path = h.libdir + rest
 		}
 		for _, file := range []string{path, path + ".so"} {
-			if isFile(file) && isDamaged(file) {
-				return damaged
-			} else if isFile(file) {
-				return ""
+			if isFile(file) {
+				return file
 			}
 		}
 	}
-	return "missing"
+	return ""
 }
 
 const damaged = "damaged"
