@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"strings"
 	"sync"
@@ -92,7 +93,7 @@ func (r *reporter) assemble(ctx context.Context, req statusRequest) (api.Status,
 		if text := m.Alarms[AlarmFailoverNotReady.String()]; text != "" && s.FailoverReady && m.Node != s.Asked {
 			s.FailoverReady, s.FailoverReason = false, "as seen from "+m.Node+", "+strings.TrimPrefix(text, notReadyPrefix)
 		}
-		if text := m.Alarms[instance.AlarmReadOnly.String()]; text != "" && s.FailoverReady && m.InS {
+		if text := cmp.Or(m.Alarms[instance.AlarmReadOnly.String()], m.Alarms[instance.AlarmReplayStalled.String()]); text != "" && s.FailoverReady && m.InS {
 			s.FailoverReady, s.FailoverReason = false, m.Node+": "+text
 		}
 	}

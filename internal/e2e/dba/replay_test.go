@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -94,6 +95,9 @@ func TestReplayBacklog(t *testing.T) {
 	shortTransactions(t, primary)
 	limitReplay(d.Cluster, "1s", false)
 	s := d.Await("a slow expected failover", func(s api.Status) bool {
+		if s.FailoverReady && slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.InS && m.Alarms["replay-stalled"] != "" }) {
+			t.Error("failover is ready beside the alarm replay-stalled")
+		}
 		return !s.FailoverReady && strings.Contains(s.FailoverReason, "more than 1s") && s.ExpectedFailover != nil && s.ExpectedFailover.ReplaySeconds > 1
 	})
 	if s.CommitDelay != 0 {

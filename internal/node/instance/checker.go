@@ -22,9 +22,11 @@ import (
 var (
 	alarmConfigInvalid   = alarm.Define("config-invalid")
 	alarmDataDirectory   = alarm.Define("data-directory")
-	alarmReplayStalled   = alarm.Define("replay-stalled")
 	alarmLimitsInherited = alarm.Define("limits-inherited")
 )
+
+// AlarmReplayStalled is raised on a standby whose promotion would wait too long for replay.
+var AlarmReplayStalled = alarm.Define("replay-stalled")
 
 const (
 	checkInterval = time.Second
@@ -170,7 +172,7 @@ func (ck *checker) check(ctx context.Context, previous checkResult) (r checkResu
 	if ctx.Err() == nil {
 		ck.cfg.Alarms.Set(alarmConfigInvalid, cmp.Or(invalid, nodeFile, edited))
 		ck.cfg.Alarms.Set(alarmDataDirectory, cmp.Or(ck.data.status.shortage().text, files.Text, unportable))
-		ck.cfg.Alarms.Set(alarmReplayStalled, r.replay)
+		ck.cfg.Alarms.Set(AlarmReplayStalled, r.replay)
 		ck.cfg.Alarms.Set(alarmLimitsInherited, inherited)
 	}
 	return r
