@@ -37,6 +37,8 @@ func (m Member) waiting(s *Status) string {
 		return "has a full disk and stays stopped, so that clients try the other hosts; it starts once 16 MB are free"
 	case m.Role != RoleStandby && m.Role != RoleReader || !m.Answers || m.InS && m.Follows != "":
 		return ""
+	case m.CatchUp != nil && m.CatchUp.Blocked != "" && m.Copying == nil && !s.Electing: // each attempt to stream looks like streaming
+		return "cannot get the WAL that it lacks, and will be repaired from the primary if that lasts: " + m.CatchUp.Blocked
 	case m.State == StateStreaming && m.Role == RoleStandby && !m.InS && !m.SameZone:
 		return "is catching up and will then become synchronous"
 	case m.State == StateStreaming:

@@ -30,10 +30,11 @@ const (
 
 // CatchUp is the progress of a standby that replays WAL before it can stream.
 type CatchUp struct {
-	Done        int64 `json:"done_bytes"`
-	Total       int64 `json:"total_bytes"`            // grows with the primary's WAL
-	SecondsLeft int64 `json:"seconds_left,omitempty"` // 0 until replay is seen to gain on the primary
-	Archive     bool  `json:"archive,omitempty"`      // WAL comes from the archive
+	Done        int64  `json:"done_bytes"`
+	Total       int64  `json:"total_bytes"`            // grows with the primary's WAL
+	SecondsLeft int64  `json:"seconds_left,omitempty"` // 0 until replay is seen to gain on the primary
+	Archive     bool   `json:"archive,omitempty"`      // WAL comes from the archive
+	Blocked     string `json:"blocked,omitempty"`      // why no WAL arrives, once replay has none left
 }
 
 // CatchingUp returns the progress of a running catch-up, or nil.
@@ -152,7 +153,7 @@ func (r *catchUpRun) run(startSpooler func()) (done bool) {
 			r.busyAt.Store(int64(time.Since(clockZero)))
 		}
 		r.trim(h, end, size)
-		r.report(replaying)
+		r.report(replaying, replaying.End > end)
 		if err := r.feed(h, rep, replaying); err != nil && r.ctx.Err() == nil && err.Error() != logged {
 			logged = err.Error()
 			r.refused.Store(errors.Is(err, ErrNoCatchUp))
@@ -169,8 +170,13 @@ func (r *catchUpRun) trim(h xlog.History, end, size wal.LSN) {
 	}
 }
 
-func (r *catchUpRun) report(replaying wal.Segment) {
+// report publishes the progress. starved means that replay has reached the last local segment.
+func (r *catchUpRun) report(replaying wal.Segment, starved bool) {
 	target := wal.LSN(r.spooler.primaryEnd.Load())
+	if why := r.spooler.failure.Load(); why != nil && starved && target > replaying.End {
+		r.progress.Store(&CatchUp{Total: int64(target - replaying.Start), Blocked: *why})
+		return
+	}
 	if target <= replaying.End+replaying.Size() || r.spooler.hopeless.Load() || r.refused.Load() {
 		r.progress.Store(nil)
 		return

@@ -48,10 +48,11 @@ type spooler struct {
 
 	needed      atomic.Uint64 // the first position that is not in pg_wal; 0: where the slot stands
 	primaryEnd  atomic.Uint64
-	fetchedAt   atomic.Int64 // nanoseconds since clockZero
-	fromArchive atomic.Bool  // the latest segment came from there
-	verified    atomic.Bool  // what an earlier spooler left may be used
-	hopeless    atomic.Bool  // the last attempt ended with ErrNoCatchUp
+	fetchedAt   atomic.Int64           // nanoseconds since clockZero
+	fromArchive atomic.Bool            // the latest segment came from there
+	verified    atomic.Bool            // what an earlier spooler left may be used
+	hopeless    atomic.Bool            // the last attempt ended with ErrNoCatchUp
+	failure     atomic.Pointer[string] // why the last attempt failed, or nil
 
 	// Used only by run.
 	conn        *pgx.Conn
@@ -79,7 +80,10 @@ func (sp *spooler) run(ctx context.Context) {
 	for logged := ""; ; {
 		pause, err := sp.step(ctx)
 		sp.hopeless.Store(errors.Is(err, ErrNoCatchUp))
-		if err != nil && ctx.Err() == nil {
+		if err == nil {
+			sp.failure.Store(nil)
+		} else if ctx.Err() == nil {
+			sp.failure.Store(new(err.Error()))
 			sp.disconnect()
 			if pause = spoolRetry; sp.hopeless.Load() {
 				pause = hopelessRetry
@@ -302,6 +306,7 @@ func (sp *spooler) store(p primaryWAL, seg wal.Segment, data []byte) error {
 	}
 	sp.next = seg.End
 	sp.hopeless.Store(false)
+	sp.failure.Store(nil)
 	sp.fetchedAt.Store(int64(time.Since(clockZero)))
 	return nil
 }
