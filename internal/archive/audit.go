@@ -11,6 +11,7 @@ import (
 	"io/fs"
 	"maps"
 	"path"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -35,7 +36,10 @@ type Auditor struct {
 	// ReadWAL returns WAL of one segment from pg_wal, or fs.ErrNotExist.
 	ReadWAL func(from, to xlog.LSN) ([]byte, error)
 	Starts  []ColdStart
+	// Reports name objects in which a reader found damage that no listing shows.
+	Reports []Report
 
+	reported  []Report
 	older     xlog.Timeline // the earlier history file that was checked last
 	backup    Backup        // that was checked last
 	listed    *Index
@@ -45,6 +49,12 @@ type Auditor struct {
 	mu               sync.Mutex
 	sound, wereSound map[string]bucket.Object // as listed in this run and the one before
 	found            Audit
+}
+
+// Report says that an object could not be read.
+type Report struct {
+	Key    string `json:"key"`
+	AtUnix int64  `json:"at_unix"`
 }
 
 // Audit is the result of one run.
@@ -65,6 +75,7 @@ func (u *Auditor) Run(ctx context.Context, archived, stored xlog.LSN, thorough b
 	if u.soundRuns == nil {
 		u.soundRuns = map[run]bool{}
 	}
+	u.doubtReported()
 	err := u.run(ctx, archived, stored, thorough)
 	if len(u.found.Repaired) > 0 || u.found.Problem != nil {
 		u.listed = nil // it would show the fault after that is gone
@@ -73,6 +84,20 @@ func (u *Auditor) Run(ctx context.Context, archived, stored xlog.LSN, thorough b
 		maps.Copy(u.sound, u.wereSound)
 	}
 	return u.found, err
+}
+
+// doubtReported has this run download the objects of the new reports.
+func (u *Auditor) doubtReported() {
+	if u.wereSound == nil {
+		u.wereSound = map[string]bucket.Object{}
+	}
+	for _, r := range u.Reports {
+		if !slices.Contains(u.reported, r) {
+			u.wereSound[r.Key] = bucket.Object{}
+			clear(u.soundRuns)
+		}
+	}
+	u.reported = u.Reports
 }
 
 func (u *Auditor) run(ctx context.Context, archived, stored xlog.LSN, thorough bool) error {

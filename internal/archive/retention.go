@@ -149,6 +149,9 @@ func (c *Catalog) lastVerified(elsewhere string) int {
 // Prune carries out a plan. Backups go before their parents and their WAL, so an
 // interruption never leaves a backup that cannot be restored.
 func (a *Archive) Prune(ctx context.Context, p PrunePlan) error {
+	if len(p.Delete) > 0 && a.notePruned(ctx, p.Delete) != nil {
+		defer func() { _ = a.notePruned(ctx, p.Delete) }() // a full store must still be pruned
+	}
 	for _, id := range slices.Backward(p.Delete) {
 		if err := a.DeleteBackup(ctx, id); err != nil {
 			return err
@@ -165,4 +168,33 @@ func (a *Archive) Prune(ctx context.Context, p PrunePlan) error {
 		}
 	}
 	return a.Bucket.Delete(ctx, append(keys, p.settings...)...)
+}
+
+const (
+	prunedKey = "holdfast/pruned.json"
+	// keptPruned bounds the record, unless the last prune deleted more backups.
+	keptPruned = 200
+)
+
+// pruned lets a primary tell a prune on another host from a loss.
+type pruned struct {
+	Backups []string `json:"backups"`
+}
+
+// Pruned returns the IDs of the backups that the latest prunes deleted.
+func (a *Archive) Pruned(ctx context.Context) ([]string, error) {
+	p, err := getJSON[pruned](ctx, a, prunedKey)
+	if IsDamage(err) {
+		return nil, nil
+	}
+	return p.Backups, err
+}
+
+func (a *Archive) notePruned(ctx context.Context, ids []string) error {
+	earlier, err := a.Pruned(ctx)
+	if err != nil {
+		return err
+	}
+	earlier = slices.DeleteFunc(earlier, func(id string) bool { return slices.Contains(ids, id) })
+	return putJSON(ctx, a, prunedKey, pruned{append(earlier[max(0, len(earlier)-keptPruned):], ids...)})
 }

@@ -52,6 +52,8 @@ type Config struct {
 	Standing func(context.Context) archive.Standing
 	// Starts returns those that the cluster remembers. It may be nil.
 	Starts func() []archive.ColdStart
+	// Reports returns the damage that readers have found. It may be nil.
+	Reports func() []archive.Report
 	// Committed, if set, is offered the latest commit whenever the quorum holds new WAL.
 	Committed func(archive.ColdStart)
 	Log       *slog.Logger
@@ -184,6 +186,9 @@ func (s *Shipper) Audit(ctx context.Context, thorough bool) (archive.Audit, erro
 	}
 	if s.cfg.Starts != nil {
 		s.auditor.Starts = s.cfg.Starts()
+	}
+	if s.cfg.Reports != nil {
+		s.auditor.Reports = s.cfg.Reports()
 	}
 	found, err := s.auditor.Run(ctx, st.Archived, st.Stored, thorough)
 	if errors.Is(found.Problem, archive.ErrOtherCluster) {

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/http"
@@ -16,8 +17,10 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -124,6 +127,60 @@ func TestCatchUpFromArchive(t *testing.T) {
 	c.promoteAndCheck(away, incarnation)
 }
 
+// The standby's host dies at each step of a catch-up, and then the primary's dies during one.
+func TestCatchUpInterruptedAtEveryStep(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newCatchUpCluster(t, true)
+	away := c.Standbys()[0]
+	incarnation := c.incarnation(away)
+	var missed []string // the segments that only the archive has
+	miss := func() {
+		c.AwaitHealthy()
+		away.Kill()
+		c.churn(2)
+		missed = nil
+		for range 8 {
+			missed = append(missed, c.Primary().Exec("postgres", "SELECT pg_walfile_name(pg_current_wal_insert_lsn())"))
+			c.churn(1)
+		}
+		last := c.walEnd()
+		c.churn(6)
+		c.awaitArchived()
+		c.removeWAL(last)
+	}
+	// reach waits until the segment is spooled, or has gone on to pg_wal.
+	reach := func(segment string, spooled bool) {
+		c.t.Helper()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		c.must(wait.Until(ctx, time.Millisecond, func() bool {
+			inSpool, _ := filepath.Glob(filepath.Join(away.DataDir()+".holdfast-wal", "*", segment))
+			later, _ := filepath.Glob(filepath.Join(away.DataDir(), "pg_wal", "archive_status", "*.done"))
+			return spooled && len(inSpool) > 0 || slices.ContainsFunc(later, func(f string) bool { return filepath.Base(f) >= segment })
+		}))
+	}
+
+	miss()
+	for _, step := range []struct {
+		segment int
+		spooled bool
+	}{{0, true}, {0, false}, {4, true}, {4, false}, {7, true}, {7, false}} {
+		away.Start()
+		reach(missed[step.segment], step.spooled)
+		away.Kill()
+	}
+	away.Start()
+
+	miss()
+	old := c.Primary()
+	away.Start()
+	reach(missed[0], true)
+	old.Kill()
+	c.Await("another primary", func(s api.Status) bool { return s.Open && s.Primary != old.Name })
+	old.Start()
+	c.promoteAndCheck(away, incarnation)
+}
+
 // A former primary is rewound, and the WAL after the fork is only in the archive.
 func TestCatchUpAfterRewind(t *testing.T) {
 	testenv.SkipUnlessLong(t)
@@ -178,6 +235,61 @@ func TestCatchUpFallsBackToClone(t *testing.T) {
 		}
 		c.promoteAndCheck(away, c.incarnation(away))
 	}
+}
+
+// The primary cannot confirm its archive, so waiting for that is no progress.
+func TestCatchUpSaysWhyItWaits(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newCatchUpCluster(t, true)
+	away, dir := c.Standbys()[0], filepath.Join(c.Dir, "archive")
+	away.Kill()
+	c.must(errors.Join(os.Rename(dir, dir+".away"), os.WriteFile(dir, nil, 0o644)))
+	c.churn(4)
+	missed := c.walEnd()
+	c.churn(8)
+	c.removeWAL(missed)
+	away.Start()
+	c.Await("the reason in the status", func(s api.Status) bool {
+		return slices.ContainsFunc(s.Waiting, func(text string) bool {
+			return strings.HasPrefix(text, away.Name+" cannot get the WAL that it lacks") && strings.Contains(text, "has removed segment")
+		})
+	})
+	c.must(errors.Join(os.Remove(dir), os.Rename(dir+".away", dir)))
+	c.AwaitHealthy()
+	c.promoteAndCheck(away, c.incarnation(away))
+}
+
+// Only a download shows a segment whose size and time are unchanged to be corrupt.
+func TestCatchUpReportsCorruptSegment(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newCatchUpCluster(t, true)
+	first := c.awaitBackupAfter("").Archive.LastBackupID
+	away := c.Standbys()[0]
+	away.Kill()
+	c.churn(4)
+	missed := c.walEnd()
+	c.churn(8)
+	c.awaitArchived()
+	c.removeWAL(missed)
+	files, err := filepath.Glob(filepath.Join(c.Dir, "archive", clustertest.Name, "wals", "*", "*.gz"))
+	c.must(err)
+	file := files[len(files)-10]
+	info, err := os.Stat(file)
+	c.must(err)
+	data, err := os.ReadFile(file)
+	c.must(err)
+	data[len(data)/2] ^= 0xff
+	c.must(errors.Join(os.WriteFile(file+"~", data, 0o644), os.Chtimes(file+"~", info.ModTime(), info.ModTime()), os.Rename(file+"~", file)))
+
+	away.Start()
+	c.Await("the damage in the status", func(s api.Status) bool {
+		return s.Archive.LastLoss != nil && strings.Contains(s.Archive.LastLoss.Text, filepath.Base(file))
+	})
+	c.awaitBackupAfter(first)
+	c.AwaitHealthy()
+	c.awaitArchived()
+	c.must(c.restoreElsewhere([]string{"--from", "file://" + filepath.Join(c.Dir, "archive", clustertest.Name)}))
+	c.promoteAndCheck(away, c.incarnation(away))
 }
 
 // Postgres starts no walreceiver while it has WAL to replay. There is no archive to fall back on.

@@ -31,6 +31,7 @@ func (s *Service) ReadWAL(ctx context.Context, h xlog.History, from, to xlog.LSN
 	if err == nil {
 		err = stream.Walk(ctx, from, to, visit)
 	}
+	s.reportDamage(ctx, err)
 	if archive.IsDamage(err) || errors.Is(err, archive.ErrEncrypted) || errors.Is(err, archive.ErrNoArchive) || errors.Is(err, archive.ErrOtherCluster) {
 		return fmt.Errorf("%w: %w", ErrNotInArchive, err)
 	}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
@@ -29,17 +30,19 @@ type divergedFile struct {
 	URL         string              `json:"url"` // URL/CLUSTER
 	Divergence  *archive.Divergence `json:"divergence,omitempty"`
 	LostCommits string              `json:"lost_commits,omitempty"`
+	LastLoss    *Loss               `json:"last_loss,omitempty"`
+	Reports     []archive.Report    `json:"damage_reports,omitempty"`
 }
 
-// ReadFindings returns Diverged and LostCommits for the archive at url, as the member with this
-// state directory last knew them.
+// ReadFindings returns what is wrong with the archive at url, as the member with this state
+// directory last knew it.
 func ReadFindings(stateDir, url string) Shared {
 	var f divergedFile
 	text, _ := os.ReadFile(filepath.Join(stateDir, divergedName))
 	if json.Unmarshal(text, &f) != nil || f.URL != url { // the other members know too
 		return Shared{}
 	}
-	return Shared{Diverged: f.Divergence, LostCommits: f.LostCommits}
+	return Shared{Diverged: f.Divergence, LostCommits: f.LostCommits, LastLoss: f.LastLoss, Reports: f.Reports}
 }
 
 // saveFindings makes the file match st. saved is what it holds. A finding about an archive that
@@ -49,10 +52,11 @@ func (s *Service) saveFindings(st Status, saved *Status) {
 		*saved = Status{URL: st.URL, Shared: ReadFindings(s.StateDir, st.URL)}
 	}
 	was, is := saved.Diverged, st.Diverged
-	if saved.LostCommits == st.LostCommits && (was == nil) == (is == nil) && (is == nil || was.Rival == is.Rival) {
+	if saved.LostCommits == st.LostCommits && (was == nil) == (is == nil) && (is == nil || was.Rival == is.Rival) &&
+		saved.LastLoss.time().Equal(st.LastLoss.time()) && slices.Equal(saved.Reports, st.Reports) {
 		return
 	}
-	text, err := json.Marshal(divergedFile{divergedFormat, st.URL, is, st.LostCommits})
+	text, err := json.Marshal(divergedFile{divergedFormat, st.URL, is, st.LostCommits, st.LastLoss, st.Reports})
 	if err == nil && atomicfile.Write(filepath.Join(s.StateDir, divergedName), text, 0o600) == nil { // or the next tick tries again
 		*saved = st
 	}

@@ -1,11 +1,14 @@
 package backup
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 )
 
 // Loss records that objects in the archive were deleted or changed. A repair can end the alarm
@@ -34,6 +37,14 @@ func (l *Loss) then(next Loss) *Loss {
 	return &next
 }
 
+// time returns zero for nil.
+func (l *Loss) time() time.Time {
+	if l == nil {
+		return time.Time{}
+	}
+	return l.At
+}
+
 func (l *Loss) warning() string {
 	text := fmt.Sprintf("at %s, %s", l.At.UTC().Format("Jan 2 15:04:05 MST"), l.Text)
 	if !l.Repaired {
@@ -46,6 +57,38 @@ func (t *term) noteLoss(text string, repaired bool) {
 	if text != "" {
 		t.share(func(x *Shared) { x.LastLoss = x.LastLoss.then(Loss{time.Now(), text, repaired}) })
 	}
+}
+
+// keptReports bounds Shared.Reports.
+const keptReports = 8
+
+// reportDamage tells the primary if err is about a corrupt object. Audits find missing ones by themselves.
+func (s *Service) reportDamage(ctx context.Context, err error) {
+	damage, ok := errors.AsType[*archive.DamageError](err)
+	if !ok || errors.Is(damage, bucket.ErrNotFound) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, flushTimeout)
+	defer cancel()
+	if _, err := s.call(ctx, s.State().ClusterState.Primary.Node, Request{Op: opDamaged, Damage: damage}); err != nil {
+		s.Log.Warn("cannot tell the primary of a corrupt archive object", "key", damage.Key, "error", err)
+	}
+}
+
+// noteDamage has the audits of this primary and of its successors read a reported object.
+func (t *term) noteDamage(damage *archive.DamageError) {
+	t.noteLoss(fmt.Sprintf("the archive was found damaged: %v", damage), false)
+	t.share(func(x *Shared) {
+		others := slices.DeleteFunc(slices.Clone(x.Reports), func(r archive.Report) bool { return r.Key == damage.Key })
+		x.Reports = append(others[max(0, len(others)+1-keptReports):], archive.Report{Key: damage.Key, AtUnix: time.Now().Unix()})
+	})
+	notify(t.auditNow)
+}
+
+func (s *Service) reports() []archive.Report {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.shared.Reports
 }
 
 // auditLoss describes what an audit found lost since the verdict before it, or returns "".
@@ -63,11 +106,12 @@ func auditLoss(before verdict, found archive.Audit) (text string, repaired bool)
 }
 
 // catalogLoss describes what c lacks of an earlier listing, or returns "". Audits cover only the
-// newest backup. An older one that is gone entirely may have been pruned from another host.
-func catalogLoss(before *Overview, was, is Summary, c *archive.Catalog) string {
+// newest backup. pruned has the IDs of the backups that were deleted on purpose.
+func catalogLoss(before *Overview, was, is Summary, c *archive.Catalog, pruned []string) string {
 	if before == nil {
 		before = &Overview{}
 	}
+	gone := slices.DeleteFunc(before.goneFrom(c), func(id string) bool { return slices.Contains(pruned, id) })
 	for _, b := range c.Backups {
 		if b.Damage != nil && slices.ContainsFunc(before.Backups, func(l Listed) bool { return l.ID == b.ID && l.Restorable }) {
 			return fmt.Sprintf("backup %s was found damaged: %v", b.ID, b.Damage)
@@ -76,6 +120,8 @@ func catalogLoss(before *Overview, was, is Summary, c *archive.Catalog) string {
 	switch {
 	case is.LastBackup.Before(was.LastBackup) && !slices.ContainsFunc(c.Backups, func(b archive.Backup) bool { return b.ID == was.LastBackupID }):
 		return fmt.Sprintf("the archive had lost its newest base backup, %s", was.LastBackupID)
+	case len(gone) > 0:
+		return fmt.Sprintf("the archive had lost %d of its base backups, beginning with %s", len(gone), gone[0])
 	case is.Gaps > was.Gaps && was.Backups > 0:
 		gaps := c.Gaps()
 		return fmt.Sprintf("the archive was found to lack WAL from %s to %s", gaps[len(gaps)-1].Start, gaps[len(gaps)-1].End)

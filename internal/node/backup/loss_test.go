@@ -31,13 +31,17 @@ func TestCatalogLoss(t *testing.T) {
 	listed, was := &Overview{Backups: []Listed{{ID: "1", Restorable: true}}}, Summary{Backups: 2, LastBackupID: "2", LastBackup: time.Now()}
 	var old archive.Backup
 	old.ID, old.Damage = "1", &archive.DamageError{}
-	if catalogLoss(listed, was, was, &archive.Catalog{Backups: []archive.Backup{old}}) == "" {
+	if catalogLoss(listed, was, was, &archive.Catalog{Backups: []archive.Backup{old}}, nil) == "" {
 		t.Error("damage to an older backup is no loss")
 	}
-	if catalogLoss(listed, was, Summary{}, &archive.Catalog{}) == "" {
+	if catalogLoss(listed, was, Summary{}, &archive.Catalog{}, []string{"1"}) == "" {
 		t.Error("a deleted newest backup is no loss")
 	}
-	if text := catalogLoss(listed, was, Summary{Backups: 1, LastBackup: was.LastBackup.Add(time.Hour)}, &archive.Catalog{}); text != "" {
+	later := Summary{Backups: 1, LastBackup: was.LastBackup.Add(time.Hour)}
+	if catalogLoss(listed, was, later, &archive.Catalog{}, []string{"0"}) == "" {
+		t.Error("a deleted older backup is no loss")
+	}
+	if text := catalogLoss(listed, was, later, &archive.Catalog{}, []string{"1"}); text != "" {
 		t.Errorf("a prune is a loss: %s", text)
 	}
 }
@@ -48,5 +52,14 @@ func TestOneLossIsOneEvent(t *testing.T) {
 	loss := repair.then(Loss{At: now.Add(time.Second)})
 	if loss == repair || loss.then(Loss{At: now.Add(2 * time.Second)}) != loss || loss.then(Loss{At: now.Add(2 * sameLoss)}) == loss {
 		t.Error("only a worse or a later finding is a new loss")
+	}
+}
+
+func TestLossOutlastsARestart(t *testing.T) {
+	s := &Service{Options: Options{StateDir: t.TempDir()}}
+	st := Status{URL: "file:///archive", Shared: Shared{LastLoss: &Loss{At: time.Now(), Text: "gone"}, Reports: []archive.Report{{Key: "key"}}}}
+	s.saveFindings(st, &Status{})
+	if got := ReadFindings(s.StateDir, st.URL); !got.LastLoss.time().Equal(st.LastLoss.At) || len(got.Reports) != 1 {
+		t.Errorf("read %+v", got)
 	}
 }

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"slices"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
@@ -38,6 +39,19 @@ func overviewOf(c *archive.Catalog) *Overview {
 		o.Backups = append(o.Backups, Listed{b.ID, b.EndTime, c.Restorable(b) && b.Doubt() == "" && (v == nil || v.OK), v != nil && v.OK})
 	}
 	return o
+}
+
+// goneFrom returns the IDs of the restorable backups that a later listing lacks. o may be nil.
+func (o *Overview) goneFrom(c *archive.Catalog) (ids []string) {
+	if o == nil {
+		return nil
+	}
+	for _, l := range o.Backups {
+		if l.Restorable && !slices.ContainsFunc(c.Backups, func(b archive.Backup) bool { return b.ID == l.ID }) {
+			ids = append(ids, l.ID)
+		}
+	}
+	return ids
 }
 
 // Overview returns nil unless this member archives. It does no I/O.

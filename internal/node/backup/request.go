@@ -31,6 +31,7 @@ const (
 	OpRefresh   Op = "refresh"    // list the archive again
 	OpDrain     Op = "drain"      // archive the last commit of a stopped primary
 	OpStartAnew Op = "start-anew" // allow a new archive in place of a lost one
+	opDamaged   Op = "damaged"    // a member has read a corrupt object
 
 	// Jobs. The response comes when the job ends.
 	OpBackup Op = "backup"
@@ -49,6 +50,8 @@ type Request struct {
 	Stored     xlog.LSN `json:"stored_lsn,omitempty"`     // how far it reaches
 	Checkpoint int64    `json:"checkpoint_lsn,omitempty"` // to replay before a backup
 	Backup     string   `json:"backup,omitempty"`         // to verify
+
+	Damage *archive.DamageError `json:"damage,omitempty"`
 }
 
 // Response answers a Request.
@@ -86,6 +89,8 @@ func (s *Service) Serve(ctx context.Context, req Request) (out Response) {
 		out = t.requests.poll(req.Ticket, req.Incremental)
 	case req.Op == OpStartAnew:
 		err = t.allowNewArchive(ctx)
+	case req.Op == opDamaged && req.Damage != nil:
+		t.noteDamage(req.Damage)
 	case req.Op == OpSwitch:
 		err = s.switchWAL(ctx)
 	case req.Op == OpRefresh:

@@ -140,6 +140,10 @@ func (sc *scheduler) load(ctx context.Context) {
 	if err == nil {
 		err = sc.markSuspects(ctx, c)
 	}
+	var pruned []string
+	if err == nil && len(sc.overview.Load().goneFrom(c)) > 0 {
+		pruned, err = sc.archive.Pruned(ctx)
+	}
 	if sc.loadRetry.record(err != nil); err != nil {
 		sc.loadedAt = time.Time{}
 		sc.report(alarmBackup, fmt.Errorf("cannot list the backups: %w", err))
@@ -172,7 +176,7 @@ func (sc *scheduler) load(ctx context.Context) {
 		sum.RestorableFrom = ranges[len(ranges)-1].From
 	}
 	sc.report(alarmIncomplete, skippedError(sum.LastBackupID, skipped))
-	sc.noteLoss(catalogLoss(listed, was, sum, c), false)
+	sc.noteLoss(catalogLoss(listed, was, sum, c, pruned), false)
 	sc.share(func(x *Shared) {
 		x.Summary, x.LostCommits = sum, ""
 		if err := c.LostError(); err != nil {

@@ -77,6 +77,7 @@ func (s *Service) Seed(ctx context.Context, dir, tablespacePrefix string, tables
 				progress(p.Done, p.Total)
 			}
 		}})
+	s.reportDamage(ctx, err)
 	return cluster.LSN(r.EndLSN), err
 }
 

@@ -107,7 +107,8 @@ func (s *Service) Configure(c config.Archive) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if next.URL != s.settings.URL {
-		s.shared = Shared{CommandLSN: s.shared.CommandLSN, Diverged: found.Diverged, LostCommits: found.LostCommits, Starts: s.shared.Starts}
+		found.CommandLSN, found.Starts = s.shared.CommandLSN, s.shared.Starts
+		s.shared = found
 	}
 	if next.CopyTo.URL != s.settings.CopyTo.URL {
 		s.shared.LastCopy = time.Time{}

@@ -55,10 +55,11 @@ type Shared struct {
 	Failure       string    `json:"failure,omitempty"`       // why WAL is not archived, as the last primary said
 	Unrestorable  string    `json:"unrestorable,omitempty"`  // why a restore would fail
 
-	Diverged    *archive.Divergence `json:"diverged,omitempty"`     // why the cluster keeps out of the archive
-	LostCommits string              `json:"lost_commits,omitempty"` // what only the archive has
-	LastLoss    *Loss               `json:"last_loss,omitempty"`    // replaced, never changed
-	Starts      []archive.ColdStart `json:"starts,omitempty"`       // replaced, never changed
+	Diverged    *archive.Divergence `json:"diverged,omitempty"`       // why the cluster keeps out of the archive
+	LostCommits string              `json:"lost_commits,omitempty"`   // what only the archive has
+	LastLoss    *Loss               `json:"last_loss,omitempty"`      // replaced, never changed
+	Starts      []archive.ColdStart `json:"starts,omitempty"`         // replaced, never changed
+	Reports     []archive.Report    `json:"damage_reports,omitempty"` // replaced, never changed
 }
 
 // Summary describes the restorable backups.

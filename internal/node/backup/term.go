@@ -100,7 +100,7 @@ func (t *term) archive() error {
 	defer src.close()
 	shipper := ship.New(ship.Config{Archive: a, Source: src, Identity: id, WALDir: s.walDir(),
 		Timeline: t.timeline, Epoch: uint64(t.epoch), Interval: t.settings.policy.Interval, Log: s.Log,
-		CheckInterval: t.settings.checkInterval(), Standing: t.standing, Starts: s.starts, Committed: s.noteStart})
+		CheckInterval: t.settings.checkInterval(), Standing: t.standing, Starts: s.starts, Reports: s.reports, Committed: s.noteStart})
 	onDataDisk := sameFileSystem(t.settings.Directory(), s.DataDir)
 	t.mu.Lock()
 	t.shipper, t.store, t.onDataDisk = shipper, a, onDataDisk
