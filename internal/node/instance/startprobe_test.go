@@ -56,3 +56,18 @@ func TestStartProbe(t *testing.T) {
 		t.Error("the real server was restarted")
 	}
 }
+
+// TestCheckBeforeTheFirstStart checks a host on which no agent has written the server's certificate.
+func TestCheckBeforeTheFirstStart(t *testing.T) {
+	t.Parallel()
+	cfg := newPeers(t, "a").all["a"].cfg
+	cfg.RunDir = filepath.Join(cfg.RunDir, "absent")
+	cfg.Own = Own{Settings: map[string]string{"work_mem": "8MB"}, HBA: []string{"hostssl all all 10.0.0.0/8 scram-sha-256"}}
+	if err := CheckFiles(t.Context(), cfg); err != nil {
+		t.Errorf("a rule for TLS: %v", err)
+	}
+	cfg.Settings["ssl_ciphers"] = "absent"
+	if got := errorText(CheckFiles(t.Context(), cfg)); !strings.Contains(got, "cipher") {
+		t.Errorf("an unknown cipher: got %q", got)
+	}
+}

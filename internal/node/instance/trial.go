@@ -19,6 +19,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/pgsettings"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -112,6 +113,10 @@ type trialServer struct {
 // trialRule admits the agent. Only root and the Postgres user can reach the socket.
 const trialRule = "local all " + roleAgent + " trust\n"
 
+// trialCertificate holds a key and its certificate, for a host that has none yet. Without TLS,
+// Postgres would report every hostssl rule as an error.
+const trialCertificate = "trial.pem"
+
 func (t trialServer) run(ctx context.Context) (problems []string, err error) {
 	err = t.user.as(func() (err error) {
 		t.dir, err = os.MkdirTemp("", "holdfast-trial-")
@@ -124,7 +129,9 @@ func (t trialServer) run(ctx context.Context) (problems []string, err error) {
 	if _, err := t.output(t.command(ctx, "initdb", "-D", t.dir, "-U", roleAgent, "-A", "reject", "-E", "UTF8", "--locale=C", "--no-sync")); err != nil {
 		return nil, err
 	}
-	if err := errors.Join(t.write("postgresql.conf", t.configuration()), t.write("pg_hba.conf", trialRule)); err != nil {
+	pair, err := pki.SelfSigned(certRequest("holdfast-trial"))
+	if err := errors.Join(err, t.write(trialCertificate, string(pair.KeyPEM)+string(pair.CertPEM)),
+		t.write("postgresql.conf", t.configuration()), t.write("pg_hba.conf", trialRule)); err != nil {
 		return nil, err
 	}
 	running, stop := context.WithCancel(ctx)
@@ -175,7 +182,7 @@ func (t trialServer) configuration() string {
 		settings[name] = commandLineSettings[name](t.env)
 	}
 	if !exists(settings["ssl_key_file"]) { // no agent has run
-		settings["ssl"] = "off"
+		settings["ssl_ca_file"], settings["ssl_cert_file"], settings["ssl_key_file"] = "", trialCertificate, trialCertificate
 	}
 	for _, name := range fileSettings {
 		if path := settings[name]; path != "" && !filepath.IsAbs(path) {
