@@ -7,9 +7,11 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strconv"
 
 	"github.com/wneessen/go-mail"
+	"github.com/wneessen/go-mail/smtp"
 )
 
 // mailRoots replaces the system's certificates in tests.
@@ -65,11 +67,24 @@ func (e Email) client(ctx context.Context) (*mail.Client, error) {
 	}
 	options := []mail.Option{mail.WithTLSPolicy(policy), mail.WithTLSConfig(secure), mail.WithPort(port), mail.WithDialContextFunc(dial), mail.WithTimeout(sendTimeout)}
 	if e.User != "" {
-		auth := mail.SMTPAuthAutoDiscover
+		auth := mail.WithSMTPAuth(mail.SMTPAuthAutoDiscover)
 		if e.tls() != StartTLS { // it is on loopback, or dial encrypts it without the library's knowledge
-			auth = mail.SMTPAuthPlainNoEnc
+			auth = mail.WithSMTPAuthCustom(&plainOrLogin{smtp.PlainAuth("", e.User, password, host, true), smtp.LoginAuth(e.User, password, host, true)})
 		}
-		options = append(options, mail.WithSMTPAuth(auth), mail.WithUsername(e.User), mail.WithPassword(password))
+		options = append(options, auth, mail.WithUsername(e.User), mail.WithPassword(password))
 	}
 	return mail.NewClient(host, options...)
+}
+
+// plainOrLogin uses LOGIN if the server does not offer PLAIN.
+type plainOrLogin struct {
+	smtp.Auth
+	login smtp.Auth
+}
+
+func (a *plainOrLogin) Start(server *smtp.ServerInfo) (string, []byte, error) {
+	if !slices.Contains(server.Auth, "PLAIN") {
+		a.Auth = a.login
+	}
+	return a.Auth.Start(server)
 }

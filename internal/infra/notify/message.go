@@ -71,6 +71,8 @@ func (m message) body(quote func(string) string) string {
 			b.WriteString("This began at " + since + ", and ended before it could be reported:\n")
 		case n.State == Resolved:
 			b.WriteString("This has ended:\n")
+		case n.Changed:
+			b.WriteString("This still lasts, and has changed:\n")
 		case n.Repeated:
 			b.WriteString("This still lasts:\n")
 		}

@@ -150,15 +150,39 @@ func TestCommand(t *testing.T) {
 
 // mailbox is the session of an SMTP server that needs a login.
 type mailbox struct {
-	loggedIn bool
-	got      chan string
+	loggedIn  bool
+	mechanism string
+	got       chan string
 }
 
-func (*mailbox) Reset()                   {}
-func (*mailbox) Logout() error            { return nil }
-func (*mailbox) AuthMechanisms() []string { return []string{sasl.Plain} }
+func (*mailbox) Reset()                     {}
+func (*mailbox) Logout() error              { return nil }
+func (m *mailbox) AuthMechanisms() []string { return []string{m.mechanism} }
 
-func (m *mailbox) Auth(string) (sasl.Server, error) {
+// loginServer is the LOGIN mechanism.
+type loginServer struct {
+	*mailbox
+	answers []string
+}
+
+func (s *loginServer) Next(response []byte) (challenge []byte, done bool, err error) {
+	if response != nil {
+		s.answers = append(s.answers, string(response))
+	}
+	if len(s.answers) < 2 {
+		return []byte([]string{"Username:", "Password:"}[len(s.answers)]), false, nil
+	} else if s.loggedIn = s.answers[0] == "ops" && s.answers[1] == "test-only"; !s.loggedIn {
+		return nil, true, smtp.ErrAuthFailed
+	}
+	return nil, true, nil
+}
+
+func (m *mailbox) Auth(mechanism string) (sasl.Server, error) {
+	if mechanism != m.mechanism {
+		return nil, smtp.ErrAuthUnknownMechanism
+	} else if mechanism == sasl.Login {
+		return &loginServer{mailbox: m}, nil
+	}
 	return sasl.NewPlainServer(func(_, user, password string) error {
 		if m.loggedIn = user == "ops" && password == "test-only"; !m.loggedIn {
 			return smtp.ErrAuthFailed
@@ -188,6 +212,16 @@ func (m *mailbox) Data(r io.Reader) error {
 }
 
 func TestEmail(t *testing.T) {
+	for _, mechanism := range []string{sasl.Plain, sasl.Login} {
+		t.Run(mechanism, func(t *testing.T) { testEmail(t, mechanism) })
+	}
+	s := Settings{Email: Email{User: "u", Password: "SECRETPW"}}
+	if got := s.scrub("535 AUTH PLAIN AHUAU0VDUkVUUFc="); got != "535 AUTH PLAIN "+hidden {
+		t.Errorf("an echo of the login is shown as %q", got)
+	}
+}
+
+func testEmail(t *testing.T, mechanism string) {
 	borrowed := httptest.NewTLSServer(nil) // for its certificate
 	borrowed.Close()
 	secure := &tls.Config{Certificates: borrowed.TLS.Certificates, MinVersion: tls.VersionTLS12}
@@ -207,7 +241,7 @@ func TestEmail(t *testing.T) {
 		{StartTLS, StartTLS, "test-only", "gone@example.com", 1, "no such user"},
 	} {
 		got := make(chan string, 2)
-		server := smtp.NewServer(smtp.BackendFunc(func(*smtp.Conn) (smtp.Session, error) { return &mailbox{got: got}, nil }))
+		server := smtp.NewServer(smtp.BackendFunc(func(*smtp.Conn) (smtp.Session, error) { return &mailbox{got: got, mechanism: mechanism}, nil }))
 		l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 		if err != nil {
 			t.Fatal(err)

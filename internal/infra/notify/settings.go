@@ -5,6 +5,7 @@ package notify
 import (
 	"cmp"
 	"crypto/sha256"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"net"
@@ -256,6 +257,9 @@ func (s Settings) Redacted() Settings {
 func (s Settings) scrub(text string) string {
 	password, _ := s.Email.password()
 	secrets := []string{password}
+	if encode := base64.StdEncoding.EncodeToString; password != "" { // as AUTH LOGIN and PLAIN send it
+		secrets = append(secrets, encode([]byte(password)), encode([]byte("\x00"+s.Email.User+"\x00"+password)))
+	}
 	for _, address := range slices.Concat([]string{s.Webhook, s.Ping}, s.Command[min(1, len(s.Command)):]) {
 		if u, err := url.Parse(address); err == nil && u.Host != "" {
 			login, _ := u.User.Password()

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"time"
 )
@@ -33,6 +34,12 @@ type Fault struct {
 	Except Channel `json:"except,omitempty"` // the channel that this is about
 }
 
+// figure matches a word with a digit, and the unit after it.
+var figure = regexp.MustCompile(`\S*\d\S*( [kMGT]?i?B\b)?`)
+
+// cause is the text without the figures that change while a fault lasts.
+func (f Fault) cause() string { return figure.ReplaceAllString(f.Text, "") }
+
 // Observation is one look at the system.
 type Observation struct {
 	Faults []Fault
@@ -53,11 +60,12 @@ type Report struct {
 
 // Record is the last message about one fault to one receiver.
 type Record struct {
-	ID     string   `json:"id"`
-	To     Receiver `json:"to"`
-	Fault  Fault    `json:"fault"`
-	Firing bool     `json:"firing,omitempty"`
-	Ends   int      `json:"ends,omitempty"` // told in a row, each within flapWindow of the last
+	ID      string   `json:"id"`
+	To      Receiver `json:"to"`
+	Fault   Fault    `json:"fault"`
+	Firing  bool     `json:"firing,omitempty"`
+	Ends    int      `json:"ends,omitempty"`    // told in a row, each within flapWindow of the last
+	Changes int      `json:"changes,omitempty"` // told in a row only because the cause had changed
 	// Age replaces a time, because the hosts' clocks may differ.
 	Age time.Duration `json:"age_ns"`
 
@@ -80,6 +88,7 @@ type Notice struct {
 	State    State
 	Since    time.Time // when this host first saw the fault
 	Repeated bool      // it was told before, and still lasts
+	Changed  bool      // it is repeated early, because it has another cause now
 	Missed   bool      // it ended before it could be told
 	Flapping bool      // its end will be told only after flapQuiet
 }
@@ -88,15 +97,17 @@ const (
 	// Interval is the time between observations.
 	Interval = 5 * time.Second
 
-	pingEvery  = 30 * time.Second
-	turn       = Interval * 3 / 2 // by then a host has seen the record of the one before it
-	endQuiet   = Interval * 5 / 2
-	flapEnds   = 3
-	flapWindow = time.Hour
-	flapQuiet  = 15 * time.Minute
-	retryFor   = time.Hour // after a fault has ended
-	retryEvery = 30 * time.Second
-	pingKey    = "ping"
+	pingEvery   = 30 * time.Second
+	turn        = Interval * 3 / 2 // by then a host has seen the record of the one before it
+	endQuiet    = Interval * 5 / 2
+	changeQuiet = time.Minute
+	maxChanges  = 3
+	flapEnds    = 3
+	flapWindow  = time.Hour
+	flapQuiet   = 15 * time.Minute
+	retryFor    = time.Hour // after a fault has ended
+	retryEvery  = 30 * time.Second
+	pingKey     = "ping"
 )
 
 // episode is a fault from its first sighting until its end has been told.
@@ -105,6 +116,7 @@ type episode struct {
 	first, last time.Time // sightings
 	doubted     time.Time // when it may last have been there
 	sightings   int
+	causeSince  time.Time
 	backAt      time.Time // when it returned after a pause that would have been an end
 }
 
@@ -155,6 +167,9 @@ func (t *tracker) observe(now time.Time, o Observation, receivers []Receiver) (d
 		e := cmp.Or(t.episodes[f.Key], &episode{first: now})
 		if now.Sub(e.doubted) >= endQuiet {
 			e.backAt = now
+		}
+		if e.cause() != f.cause() {
+			e.causeSince = now
 		}
 		e.Fault, e.last, e.doubted, t.episodes[f.Key] = f, now, now, e
 		e.sightings++
@@ -209,7 +224,9 @@ func (t *tracker) notice(to Receiver, e *episode) (n Notice, due bool) {
 		worse := e.Severity == Critical && r.Fault.Severity != Critical
 		relapse := e.backAt.After(r.at) && t.now.Sub(e.backAt) >= endQuiet && t.now.Sub(r.at) >= flapQuiet/3
 		n.Repeated = !relapse
-		return n, e.last.Equal(t.now) && (worse || relapse || t.now.Sub(r.at) >= t.repeat)
+		due = worse || relapse || t.now.Sub(r.at) >= t.repeat
+		n.Changed = !due && r.Changes < maxChanges && t.now.Sub(r.at) >= changeQuiet && t.now.Sub(e.causeSince) >= 2*endQuiet && e.cause() != r.Fault.cause()
+		return n, e.last.Equal(t.now) && (due || n.Changed)
 	}
 	return n, e.sightings > 1 && e.last.After(r.at)
 }
@@ -280,6 +297,8 @@ func (t *tracker) delivered(to Receiver, notices []Notice, at time.Time, host st
 		}
 		if n.State == Resolved {
 			r.Ends++
+		} else if n.Changed {
+			r.Changes = t.told[k].Changes + 1
 		}
 		t.told[k] = r
 		delete(t.dueSince, k)

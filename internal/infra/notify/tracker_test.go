@@ -18,6 +18,7 @@ type world struct {
 	faults    []string
 	silent    []string
 	unhealthy string
+	text      string
 	dead, cut [3]bool // the host is off; it cannot reach the receiver
 	attempts  [3]int
 	retryAt   [3]time.Time
@@ -54,7 +55,7 @@ func (w *world) run(d time.Duration) string {
 func (w *world) step(i int, reports [3]Report) {
 	o := Observation{Silent: w.silent, Unhealthy: w.unhealthy}
 	for _, key := range w.faults {
-		o.Faults = append(o.Faults, Fault{Key: key, Source: "b", Event: key == "event"})
+		o.Faults = append(o.Faults, Fault{Key: key, Text: w.text, Source: "b", Event: key == "event"})
 	}
 	for j, r := range reports {
 		if !w.dead[j] && j < i {
@@ -228,5 +229,17 @@ func TestAnEndNamesWhatWasTold(t *testing.T) {
 	}
 	if last.State != Resolved || last.Node != "a" || last.Text != "a" {
 		t.Errorf("the last notice is %+v", last)
+	}
+}
+
+func TestAnotherCauseIsToldAFewTimes(t *testing.T) {
+	w := sickWorld("disk")
+	w.text = "900 MB are free"
+	w.want(t, time.Minute, "disk firing")
+	w.text = "1.1 GB are free"
+	w.want(t, 10*time.Minute, "")
+	for i, cause := range []string{"timeout", "refused", "timeout", "refused", "timeout"} {
+		w.text = cause
+		w.want(t, 2*time.Minute, map[bool]string{true: "disk firing again"}[i < maxChanges])
 	}
 }
