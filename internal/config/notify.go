@@ -4,6 +4,7 @@ import (
 	"errors"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
@@ -43,6 +44,7 @@ var (
 	sectionKey  = regexp.MustCompile(`^["']?\w`)
 	notifyKey   = regexp.MustCompile(`(?i)^\W*notif`)
 	notifyValue = regexp.MustCompile(`[^\s\pZ"'\[\]{},]*\w/[^\s"'\[\]{},]{4,}`)
+	loginInURL  = regexp.MustCompile(`[^\s"'/:@]+:[^\s"'/]+@`)
 	keyAndValue = regexp.MustCompile(`^(.*?\bpass\w*\W?\s*[:=]?|[\s"'-]*[\w-]+["']?\s*[:=]?)\s*(.*)`)
 )
 
@@ -55,14 +57,19 @@ func (src *source) hideSecrets() {
 		}
 		var found []string
 		if inSection || secretKey.MatchString(line) {
-			found = notifyValue.FindAllString(line, -1)
+			found = append(notifyValue.FindAllString(line, -1), loginInURL.FindAllString(line, -1)...)
 		}
 		if m := keyAndValue.FindStringSubmatch(withoutComment(line)); m != nil && (secretKey.MatchString(line) || inSection && strings.Contains(m[1], "pas")) {
 			found = append(found, strings.Trim(m[2], "\"' \t\r"))
+			for _, part := range strings.FieldsFunc(m[2], func(r rune) bool { return strings.ContainsRune("|>,[]{}", r) }) { // as YAML's errors quote them
+				if part = strings.TrimSpace(part); part != "" && !strings.Contains(part, ":") {
+					src.secrets = append(src.secrets, strconv.Quote(part))
+				}
+			}
 		}
 		for _, secret := range found {
 			if len(secret) >= 4 && secret[0] != '/' {
-				src.secrets = append(src.secrets, secret)
+				src.secrets = append(src.secrets, secret, strings.TrimSuffix(secret, ":")) // it may have been taken for a key
 			}
 			if name, isAlias := strings.CutPrefix(secret, "*"); isAlias && len(name) >= 3 { // its error names the anchor
 				src.secrets = append(src.secrets, "&"+name)

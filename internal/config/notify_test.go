@@ -57,3 +57,17 @@ func FuzzParseNotify(f *testing.F) {
 		}
 	})
 }
+
+func TestErrorsHidePartsOfSecrets(t *testing.T) {
+	for _, section := range []string{
+		"email:\n    server: smtp://u:SECRET@127.0.0.1:2525",
+		"email:\n    password: |SECRET",
+		"email: {user: u, password: SEC,RET}",
+		"http://127.0.0.1/hooks/SECRET: 1",
+		"http://127.0.0.1/hooks/SECRET:",
+	} {
+		if _, err := ParseNotify("notify.yaml", []byte("notify:\n  "+section+"\n")); err == nil || strings.Contains(err.Error(), "RET") {
+			t.Errorf("%s: %v", section, err)
+		}
+	}
+}
