@@ -1,6 +1,7 @@
 package dba
 
 import (
+	"context"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -79,6 +80,52 @@ func TestReadOnlyDatabases(t *testing.T) {
 	d.awaitUnwritable(n, kind, "no application database")
 	n.Exec("postgres", "ALTER ROLE app"+readOnly+"off") // overrides the database's setting
 	d.awaitWritable()
+}
+
+func TestEmptyDatabaseHidesNoReadOnlyOne(t *testing.T) {
+	d, n := startSingle(t)
+	n.Exec("app", "CREATE TABLE public.orders ()")
+	n.Exec("postgres", "CREATE DATABASE other", "ALTER DATABASE app SET default_transaction_read_only = on")
+	d.awaitUnwritable(n, "databases-read-only", "in database app, ALTER")
+	n.Exec("other", "CREATE TABLE public.orders ()")
+	d.awaitWritable()
+}
+
+func TestConnectionLimitReached(t *testing.T) {
+	d, n := startSingle(t)
+	for range 5 {
+		c, err := pgconn.Connect(t.Context(), n.AppDSN())
+		d.must(err)
+		t.Cleanup(func() { _ = c.Close(context.Background()) })
+	}
+	for _, kind := range []string{"role", "database"} {
+		n.Exec("postgres", "ALTER "+kind+" app CONNECTION LIMIT 5")
+		d.awaitUnwritable(n, "connections-full", "the "+kind+"'s CONNECTION LIMIT of 5 is reached")
+		d.awaitAlarm(n, "connections", kind+" app uses")
+		n.Exec("postgres", "ALTER "+kind+" app CONNECTION LIMIT -1")
+		d.awaitWritable()
+		d.awaitAlarm(n, "connections", "")
+	}
+}
+
+func TestOldTransactions(t *testing.T) {
+	d, n := startSingle(t)
+	for _, setting := range []string{"holdfast.long_transaction=banana", "holdfast.long_transactions=8h"} {
+		if r := n.Run("config", "set", setting); r.Code == 0 {
+			t.Errorf("%s is accepted: %s", setting, r)
+		}
+	}
+	n.MustRun("config", "set", "holdfast.long_transaction=1s", "max_prepared_transactions=5")
+	n.MustRun("restart", "--yes")
+	d.awaitWritable()
+	n.Exec("postgres", "BEGIN", `PREPARE TRANSACTION E'two\nlines  é''s'`)
+	n.Exec("postgres", "BEGIN", "PREPARE TRANSACTION 'plain'")
+	d.awaitAlarm(n, "long-transaction", "2 transactions are older than 1s")
+	s, err := n.Status()
+	d.must(err)
+	_, statement, _ := strings.Cut(s.PrimaryAlarm("long-transaction"), " or ")
+	n.Exec("postgres", strings.TrimSuffix(statement, " ends it"))
+	d.awaitAlarm(n, "long-transaction", "ROLLBACK PREPARED 'plain'")
 }
 
 func TestNoFreeConnection(t *testing.T) {

@@ -6,7 +6,9 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
+	"unicode"
 )
 
 // Kind names a condition. Users alert on it, so a released name never changes.
@@ -47,6 +49,12 @@ func (b *Board) Set(k Kind, text string) {
 	if b == nil {
 		return
 	}
+	text = strings.Map(func(r rune) rune { // names from the database must not forge lines or move the cursor
+		if unicode.IsControl(r) {
+			return ' '
+		}
+		return r
+	}, text)
 	b.mu.Lock()
 	_, wasActive := b.active[k.name]
 	if text == "" {

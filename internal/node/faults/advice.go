@@ -105,7 +105,7 @@ var advices = map[string]advice{
 	"logins-fail":         critical("Committed data is safe, but no client can connect to this member.", "Install the library, or correct the setting."),
 	"preload-fails":       critical("Committed data is safe, but those clients cannot connect to this member.", "Install the library on this member, or reset the setting with ALTER DATABASE or ALTER ROLE."),
 	"databases-read-only": critical(writesStop, "Undo the setting with ALTER DATABASE or ALTER ROLE, unless you meant to stop writes.").of(ofCluster),
-	"connections-full":    critical(nothingLost+"Open sessions work, but only superusers can start one on this member.", "Close idle connections, pool them with `holdfast proxy --pool`, or raise max_connections."),
+	"connections-full":    critical(nothingLost+"Open sessions work, but applications cannot start one on this member.", "Close idle connections, pool them with `holdfast proxy --pool`, or raise the limit."),
 	"connections":         warning(nothingLost+"New clients are refused at the limit.", "Close idle connections, or pool them with `holdfast proxy --pool`."),
 	"long-transaction":    warning(nothingLost+"Vacuum cannot remove dead rows, so tables grow, and migrations may wait for its locks.", "Commit it, or end it with the statement in the text."),
 	"vacuum-behind":       warning(nothingLost+"The table grows and its queries slow down.", "End any long transaction, then run VACUUM on the table.").of(ofCluster),

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/hba"
+	"github.com/holdfast-db/holdfast/internal/node/instance/usage"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
@@ -119,7 +120,14 @@ func checkValue(name, value string) (Problem, bool) {
 	n, err := strconv.Atoi(strings.TrimSpace(value))
 	off := canonicalBool(value) == "off"
 	const most = 4 * reservedConnections
+	if strings.HasPrefix(name, "holdfast.long") && name != usage.LongTransactionSetting {
+		return Problem{name, "holdfast has no such setting", "Use " + usage.LongTransactionSetting}, true
+	}
 	switch name {
+	case usage.LongTransactionSetting:
+		if _, ok := usage.ParseLongTransaction(value); !ok {
+			return Problem{name, "this is no duration", "Use a value such as 8h, or off"}, true
+		}
 	case "wal_level":
 		if !strings.EqualFold(value, "replica") && !strings.EqualFold(value, "logical") {
 			return Problem{name, "standbys need replica or logical", "Remove the setting or set it to logical"}, true

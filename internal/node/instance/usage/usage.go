@@ -5,6 +5,7 @@ package usage
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -17,7 +18,7 @@ var (
 	alarmConnections = alarm.Define("connections")
 	alarmTransaction = alarm.Define("long-transaction")
 	alarmVacuum      = alarm.Define("vacuum-behind")
-	// AlarmNoConnections is raised while only superusers can log in.
+	// AlarmNoConnections is raised while only superusers can log in, or no application can that may write.
 	AlarmNoConnections = alarm.Define("connections-full")
 	// AlarmUnwritable is raised on a primary where every application database is read-only or closed.
 	AlarmUnwritable = alarm.Define("databases-read-only")
@@ -35,48 +36,59 @@ type Watch struct {
 	// Connect opens a session in another database.
 	Connect func(ctx context.Context, like *pgx.Conn, database string) (*pgx.Conn, error)
 
-	checkedAt  time.Time
-	crowded    bool
-	unwritable bool
-	databases  map[string]*database
+	checkedAt    time.Time
+	crowded      bool
+	ownLimitNear bool // of a role or database
+	refusing     bool
+	tables       map[string]tablesSeen
+	databases    map[string]*database
 }
 
-// activitySQL leaves out vacuum and replication, which hold no snapshot of a client.
-const activitySQL = `SELECT (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend'),
-	current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int - coalesce(current_setting('reserved_connections', true)::int, 0),
-	coalesce(current_setting('holdfast.long_transaction', true), ''), coalesce(age, 0), coalesce(what, ''),
-	ARRAY(SELECT datname::text FROM pg_database WHERE datallowconn ORDER BY oid),
-	ARRAY(SELECT pg_stat_get_db_tuples_updated(oid) + pg_stat_get_db_tuples_deleted(oid) FROM pg_database WHERE datallowconn ORDER BY oid)
-	FROM (SELECT) one LEFT JOIN (
+// activitySQL leaves out vacuum and replication, which hold no snapshot of a client. It ignores
+// small limits of roles and databases, which one job can use up on purpose.
+const activitySQL = `WITH clients AS (SELECT * FROM pg_stat_activity WHERE backend_type = 'client backend'),
+	transactions (age, what) AS (
 		SELECT extract(epoch FROM now() - xact_start)::float8, format('a transaction of %I in database %I (%s) has been open since %s. SELECT pg_terminate_backend(%s) ends it',
 				usename, datname, state, date_trunc('second', xact_start), pid)
-			FROM pg_stat_activity WHERE backend_type = 'client backend' AND xact_start IS NOT NULL AND query !~* '^\s*vacuum'
-		UNION ALL SELECT extract(epoch FROM now() - prepared)::float8, format('the transaction %L in database %I has been prepared since %s. COMMIT PREPARED %1$L or ROLLBACK PREPARED %1$L ends it',
-				gid, database, date_trunc('second', prepared))
-			FROM pg_prepared_xacts WHERE NOT pg_is_in_recovery()
-		ORDER BY 1 DESC LIMIT 1) oldest (age, what) ON true`
+			FROM clients WHERE xact_start IS NOT NULL AND query !~* '^\s*vacuum'
+		UNION ALL SELECT extract(epoch FROM now() - prepared)::float8, format('the transaction %s in database %I has been prepared since %s. COMMIT PREPARED %1$s or ROLLBACK PREPARED %1$s ends it',
+				CASE WHEN gid ~ '[^ -~]|  ' THEN 'E''' || (SELECT string_agg(CASE WHEN c ~ '[a-zA-Z0-9_-]' OR ascii(c) > 160 THEN c ELSE '\u' || lpad(to_hex(ascii(c)), 4, '0') END, '') FROM regexp_split_to_table(gid, '') c) || '''' ELSE quote_literal(gid) END,
+				database, date_trunc('second', prepared))
+			FROM pg_prepared_xacts WHERE NOT pg_is_in_recovery()),
+	limits (used, most, whose) AS (
+		SELECT (SELECT count(*) FROM clients WHERE usesysid = r.oid), rolconnlimit, format('role %I', rolname) FROM pg_authid r WHERE rolconnlimit >= 5 AND NOT rolsuper
+		UNION ALL SELECT (SELECT count(*) FROM clients WHERE datid = d.oid), datconnlimit, format('database %I', datname) FROM pg_database d WHERE datconnlimit >= 5)
+SELECT (SELECT count(*) FROM clients),
+	current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int - coalesce(current_setting('reserved_connections', true)::int, 0),
+	coalesce(used, 0), coalesce(most, 1), coalesce(whose, ''),
+	coalesce(current_setting('holdfast.long_transaction', true), ''), ARRAY(SELECT age FROM transactions), coalesce((SELECT what FROM transactions ORDER BY age DESC LIMIT 1), ''),
+	ARRAY(SELECT datname::text FROM pg_database WHERE datallowconn ORDER BY oid),
+	ARRAY(SELECT pg_stat_get_db_tuples_updated(oid) + pg_stat_get_db_tuples_deleted(oid) FROM pg_database WHERE datallowconn ORDER BY oid)
+	FROM (SELECT) one LEFT JOIN (TABLE limits ORDER BY used::float8 / most DESC LIMIT 1) tightest ON true`
 
 const busiestSQL = `SELECT format('%s are of %I in database %I, and %s of those are idle', count(*), usename, datname, count(*) FILTER (WHERE state = 'idle'))
 	FROM pg_stat_activity WHERE backend_type = 'client backend' AND usename IS NOT NULL GROUP BY usename, datname ORDER BY count(*) DESC LIMIT 1`
 
 // Check does what is due. After an error the alarms stay as they were.
-func (w *Watch) Check(ctx context.Context, conn *pgx.Conn, primary bool) error {
-	if time.Since(w.checkedAt) < interval-time.Second/2 && !w.crowded && !w.unwritable {
+func (w *Watch) Check(ctx context.Context, conn *pgx.Conn, primary bool) (err error) {
+	if time.Since(w.checkedAt) < interval-time.Second/2 && !w.crowded && !w.refusing {
 		return nil
 	}
 	w.checkedAt = time.Now()
-	var sessions, limit int
-	var setting, oldest, text, full string
-	var age float64
+	var sessions, limit, used, ownLimit int
+	var whose, setting, oldest, text, full, unwritable string
+	var ages []float64
 	var names []string
 	var changes []int64
-	if err := conn.QueryRow(ctx, activitySQL).Scan(&sessions, &limit, &setting, &age, &oldest, &names, &changes); err != nil {
+	if err := conn.QueryRow(ctx, activitySQL).Scan(&sessions, &limit, &used, &ownLimit, &whose, &setting, &ages, &oldest, &names, &changes); err != nil {
 		return err
 	}
-	if after := longTransaction(setting); after == 0 || age < after.Seconds() {
-		oldest = ""
+	w.Alarms.Set(alarmTransaction, describeTransactions(ages, oldest, longTransaction(setting)))
+	if primary {
+		if full, unwritable, err = w.checkAccess(ctx, conn); err != nil {
+			return err
+		}
 	}
-	w.Alarms.Set(alarmTransaction, oldest)
 	if w.crowded = isCrowded(sessions, limit, w.crowded); w.crowded {
 		if err := conn.QueryRow(ctx, busiestSQL).Scan(&text); err != nil {
 			return err
@@ -86,30 +98,34 @@ func (w *Watch) Check(ctx context.Context, conn *pgx.Conn, primary bool) error {
 	if sessions >= limit {
 		full = "new clients are refused: " + text
 	}
+	if w.ownLimitNear = isCrowded(used, ownLimit, w.ownLimitNear); w.ownLimitNear && text == "" {
+		text = fmt.Sprintf("%s uses %d connections, and its CONNECTION LIMIT is %d", whose, used, ownLimit)
+	}
+	w.refusing = full+unwritable != ""
 	w.Alarms.Set(alarmConnections, text)
 	w.Alarms.Set(AlarmNoConnections, full)
+	w.Alarms.Set(AlarmUnwritable, unwritable)
 	if !primary { // a standby keeps no statistics on dead rows
 		names = nil
 	}
 	w.Alarms.Set(alarmVacuum, w.checkVacuum(ctx, conn, names, changes))
-	return w.checkWritable(ctx, conn, primary)
+	return nil
 }
 
-func (w *Watch) checkWritable(ctx context.Context, conn *pgx.Conn, primary bool) (err error) {
-	text := ""
-	if primary {
-		if text, err = unwritable(ctx, conn); err != nil {
-			return err
-		}
+// describeTransactions returns the text of alarmTransaction. ages are in seconds, and a limit of 0 is off.
+func describeTransactions(ages []float64, oldest string, limit time.Duration) string {
+	switch n := len(slices.DeleteFunc(ages, func(age float64) bool { return age < limit.Seconds() })); {
+	case limit == 0 || n == 0:
+		return ""
+	case n > 1:
+		return fmt.Sprintf("%d transactions are older than %s; %s", n, limit, oldest)
 	}
-	w.unwritable = text != ""
-	w.Alarms.Set(AlarmUnwritable, text)
-	return nil
+	return oldest
 }
 
 // Stopped ends the alarms whose sessions have ended with the server.
 func (w *Watch) Stopped() {
-	w.crowded = false
+	w.crowded, w.ownLimitNear = false, false
 	w.Alarms.Set(alarmConnections, "")
 	w.Alarms.Set(AlarmNoConnections, "")
 	w.Alarms.Set(alarmTransaction, "")
@@ -120,12 +136,17 @@ func isCrowded(sessions, limit int, was bool) bool {
 	return 10*sessions >= 9*limit || was && 10*sessions >= 8*limit
 }
 
-// longTransaction returns 0 for off.
+// LongTransactionSetting is the Postgres setting with the age at which a transaction raises an alarm.
+const LongTransactionSetting = "holdfast.long_transaction"
+
+// ParseLongTransaction returns 0 for off, and false for a value that is neither that nor a duration.
+func ParseLongTransaction(setting string) (time.Duration, bool) {
+	d, err := config.ParseDuration(setting)
+	return d, setting == "off" || err == nil && d > 0
+}
+
 func longTransaction(setting string) time.Duration {
-	if setting == "off" {
-		return 0
-	}
-	if d, err := config.ParseDuration(setting); err == nil && d > 0 {
+	if d, ok := ParseLongTransaction(setting); ok {
 		return d
 	}
 	return defaultLongTransaction
