@@ -118,7 +118,7 @@ func (b listedBackup) status() string {
 		return "on another timeline"
 	case !b.Restorable:
 		return "WAL MISSING"
-	case b.Suspect != "":
+	case b.Suspect != "" && (v == nil || v.OK):
 		return "SUSPECT: " + b.Suspect
 	case v == nil:
 		return "not verified"

@@ -16,12 +16,16 @@ import (
 // reinitCheckRate is about the rate at which the rebuild itself reads the primary, in bytes a second.
 const reinitCheckRate = 300e6
 
-// checkBeforeReinit checks the primary's pages while the target can still be compared with it. The
+// checkBeforeReinit checks the primary's pages while the standbys can still be compared with it. The
 // agents then know of any damage, and choose another source or refuse.
 func (c *pagesClient) checkBeforeReinit(ctx context.Context, s api.Status, target string) error {
-	streams := func(m api.Member) bool { return m.Node == target && m.State == api.StateStreaming }
+	streams := func(m api.Member) bool { return m.State == api.StateStreaming }
 	checks := func(m api.Member) bool { return m.Node == s.Primary && m.Pages != nil }
-	if !s.Open || !slices.ContainsFunc(s.Members, streams) || !slices.ContainsFunc(s.Members, checks) {
+	hasData := func(m api.Member) bool { return m.Node == target && m.LSN != "" }
+	if !s.Open || !slices.ContainsFunc(s.Members, hasData) || !slices.ContainsFunc(s.Members, checks) {
+		return nil
+	} else if !slices.ContainsFunc(s.Members, streams) {
+		fmt.Fprintln(c.env.Stderr, "warning: the primary's pages were not checked, because no standby streams to compare them with")
 		return nil
 	}
 	fmt.Fprintf(c.env.Stderr, "Checking the pages of %s first, because %s may hold the only good copy of one. --no-check skips this.\n", s.Primary, target)

@@ -206,7 +206,7 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
 	if !a.member.Witness {
 		c, rebuilds := a.instanceConfig(), &rebuilds{p, a.obs}
 		c.Credential, c.Spare, c.Remade, c.Seed = (&credentials{client: a.client}).get, rebuilds.mayDeleteFirst, rebuilds.done, a.archive.seed
-		c.Redundant = rebuilds.isRedundant
+		c.Redundant, c.Suspect = rebuilds.isRedundant, a.pages.suspect
 		c.Repair = func(ctx context.Context, of cluster.NodeID, request io.Reader) (io.ReadCloser, error) {
 			return a.client.Stream(ctx, of, a.addressOf(of), pathRepair, request)
 		}

@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"regexp"
 
 	"github.com/klauspost/compress/zstd"
 
@@ -104,6 +105,8 @@ type Steps struct {
 	Read     func() error // the local files have been read, and the backup is about to begin
 	Started  func(basebackup.Start) error
 	Progress archive.ProgressFunc
+	// Emptied gets a table's or index's page before the source's page of zeros replaces it. It may be nil.
+	Emptied func(file pagelist.Path, n int64, page []byte) error
 }
 
 // Fetch makes d equal to a base backup that the source takes now, but for the WAL. Files are read
@@ -122,7 +125,7 @@ func (d *Dir) Fetch(ctx context.Context, x Exchange, on Steps) (Fetched, error) 
 	if err != nil {
 		return Fetched{}, err
 	}
-	a := &applier{dir: d, splitter: newSplitter(key), estimate: g.Start.Size, progress: on.Progress}
+	a := &applier{dir: d, splitter: newSplitter(key), estimate: g.Start.Size, progress: on.Progress, emptied: on.Emptied}
 	if err := pagelist.Read(r.Reader, pagelist.Changes, a.entry); err != nil {
 		return Fetched{}, cmp.Or(r.broken, err)
 	}
@@ -204,6 +207,7 @@ type applier struct {
 	dir            *Dir
 	splitter       *splitter
 	progress       archive.ProgressFunc
+	emptied        func(pagelist.Path, int64, []byte) error
 	done, estimate int64
 	lacking        string // a file with new pages that were not sent, as after an error at the source
 }
@@ -229,7 +233,7 @@ func (a *applier) entry(e pagelist.Entry, changes pagelist.Source) (err error) {
 		}
 		if len(change) == e.PageLength(n) {
 			missing -= min(max(n*pageSize+int64(len(change))-kept, 0), int64(len(change)))
-			err = f.write(n, change)
+			err = a.replace(f, n, change, n*pageSize < kept)
 		} else if len(change) > 0 {
 			err = a.patch(f, n, change)
 		}
@@ -247,6 +251,23 @@ func (a *applier) entry(e pagelist.Entry, changes pagelist.Source) (err error) {
 }
 
 func (a *applier) report(done int64) { a.progress.Report(PhaseComparing, done, max(done, a.estimate)) }
+
+// mainFork matches the files that hold rows. Their maps can be emptied at any time.
+var mainFork = regexp.MustCompile(`/\d+(\.\d+)?$`)
+
+// replace writes a page. existed says whether the file had one there.
+func (a *applier) replace(f *File, n int64, page []byte, existed bool) error {
+	if existed && a.emptied != nil && len(page) == pageSize && isZero(page) && mainFork.MatchString(f.path.Name) {
+		if own := f.Page(n, pageSize); !isZero(own) {
+			if err := a.emptied(f.path, n, own); err != nil {
+				return err
+			}
+		}
+	}
+	return f.write(n, page)
+}
+
+func isZero(page []byte) bool { return len(bytes.TrimLeft(page, "\x00")) == 0 }
 
 func (a *applier) patch(f *File, n int64, patch []byte) error {
 	page := f.Page(n, pageSize)

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"os"
@@ -83,6 +84,28 @@ func TestReinitKeepsTheOnlyGoodPage(t *testing.T) {
 		n.AwaitRebuild(former)
 		c.awaitRows(n, "t1")
 	}
+}
+
+// A rebuild that nobody checked for keeps the page that it empties, and the damage is found.
+func TestRepairKeepsAnEmptiedPage(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newPagesCluster(t, clustertest.Options{})
+	c.createTables("t1")
+	primary, n := c.Primary(), c.Standbys()[0]
+	n.Exec("postgres", "CHECKPOINT")
+	own, err := os.ReadFile(filepath.Join(n.DataDir(), n.Exec(clustertest.AppUser, "SELECT pg_relation_filepath('public.t1')")))
+	c.must(err)
+	c.damageRelation(primary, "public.t1", zeroBlock)
+	primary.MustRun("reinit", n.Name, "--no-check")
+	c.awaitLog(n, "repaired the data directory")
+	kept, err := filepath.Glob(filepath.Join(n.Dir(), "state", "replaced-pages", "*"))
+	if err != nil || len(kept) != 1 {
+		t.Fatalf("kept %v: %v", kept, err)
+	}
+	if page, err := os.ReadFile(kept[0]); err != nil || len(page) != 8192 || !bytes.Contains(own, page) {
+		t.Errorf("%s is not the standby's page: %v", kept[0], err)
+	}
+	c.awaitLog(primary, "pages-damaged")
 }
 
 func TestStandbyWithoutControlFile(t *testing.T) {

@@ -71,7 +71,11 @@ func howFar(c instance.Copy) string {
 		text += ", " + c.Phase
 	}
 	if c.Total > 0 {
-		text += fmt.Sprintf(": %.0f %% of %.1f GB", 100*float64(c.Done)/float64(c.Total), float64(c.Total)/1e9)
+		size := fmt.Sprintf("%.1f GB", float64(c.Total)/1e9)
+		if c.Total < 1e9 {
+			size = units.Bytes(c.Total)
+		}
+		text += fmt.Sprintf(": %.0f %% of %s", 100*float64(c.Done)/float64(c.Total), size)
 	}
 	if c.SecondsLeft > 0 {
 		text += fmt.Sprintf(", %s left", time.Duration(c.SecondsLeft)*time.Second)

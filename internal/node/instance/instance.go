@@ -85,6 +85,8 @@ type Config struct {
 	// Redundant reports whether another standby has all acknowledged commits, so that the data
 	// directory may be repaired in place. Nil means no.
 	Redundant func() bool `json:"-"`
+	// Suspect asks a member to check its pages soon. It may be nil, and does not block.
+	Suspect func(cluster.NodeID) `json:"-"`
 	// Repair calls ServeRepair on another node; see repair.Exchange. If it is nil, clones copy everything.
 	Repair func(ctx context.Context, of cluster.NodeID, request io.Reader) (io.ReadCloser, error) `json:"-"`
 	// Images may be nil. No data directory is then set aside for its commits.

@@ -187,7 +187,7 @@ func (rb *rebuilder) gather(ctx context.Context, source cloneSource, plan *clone
 		}
 	}
 	for from := range trees {
-		total += treeSize(from)
+		total += treeSize(from) - treeSize(filepath.Join(from, "pg_wal"))
 	}
 	return rb.user.as(func() (err error) {
 		for from, to := range trees {
@@ -336,6 +336,7 @@ func (rb *rebuilder) repairRoots(ctx context.Context, roots map[uint32]*os.Root,
 			stream.start(ctx, start, cancel)
 			return nil
 		},
+		Emptied: rb.keepEmptiedPages(source.node),
 		Progress: func(p archive.Progress) {
 			rb.setCloneProgress(&Copy{From: source.node, Phase: p.Phase, Done: p.Done, Total: p.Total})
 		},
