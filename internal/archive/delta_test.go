@@ -124,6 +124,10 @@ func (c chain) testDeltaCases(t *testing.T, s *site, dir string) {
 	// A copy has the links of the original, whose tablespaces must stay as they are.
 	copied := s.newPath()
 	s.run("/bin/cp", "-a", dir, copied)
+	links, _ := filepath.Glob(dir + "/pg_tblspc/*")
+	shared, err := os.Readlink(links[0])
+	check(t, err)
+	s.holdfast(exitRefused, dir+" has a tablespace there", "restore", "--delta", "--to", copied, "--tablespace", filepath.Base(links[0])+"="+shared)
 	s.delta(copied, "", "", "--to-lsn", c.full.EndLSN.String())
 	r := s.start(dir)
 	equal(t, "the original's tablespace", r.sql("SELECT count(*) FROM there"), "500")

@@ -252,6 +252,29 @@ func (j *job) mayReuse(oid uint32, dir string) bool {
 	})
 }
 
+// otherUser returns another data directory that links to a tablespace's directory, or "". It finds
+// those of running servers, and those beside this one.
+func (j *job) otherUser(oid uint32, dir string) string {
+	own, _ := os.Stat(j.Dir)
+	space, err := os.Stat(dir)
+	if err != nil {
+		return ""
+	}
+	candidates, _ := filepath.Glob("/proc/[0-9]*/cwd")
+	siblings, _ := os.ReadDir(filepath.Dir(j.Dir))
+	for _, e := range siblings {
+		candidates = append(candidates, filepath.Join(filepath.Dir(j.Dir), e.Name()))
+	}
+	for _, other := range candidates {
+		link, err := os.Stat(filepath.Join(other, tablespaceLink(oid)))
+		if info, _ := os.Stat(other); err == nil && os.SameFile(link, space) && !os.SameFile(info, own) {
+			real, _ := filepath.EvalSymlinks(other)
+			return cmp.Or(real, other)
+		}
+	}
+	return ""
+}
+
 // releaseLinks deals with the directories that the data directory links to and the backup does not
 // use. One that an earlier restore made for a tablespace is emptied, because replay may need it.
 func (j *job) releaseLinks() error {
@@ -266,7 +289,7 @@ func (j *job) releaseLinks() error {
 		d := j.dirs[uint32(oid)]
 		switch {
 		case err != nil || oid != 0 && d != nil && isWithin(target, d.Name()):
-		case d == nil && target == fmt.Sprint(j.TablespacePrefix, oid) && j.mayReuse(uint32(oid), target):
+		case d == nil && target == fmt.Sprint(j.TablespacePrefix, oid) && j.mayReuse(uint32(oid), target) && j.otherUser(uint32(oid), target) == "":
 			if err := emptyDir(target); err != nil {
 				return err
 			}

@@ -78,6 +78,11 @@ func (j *job) claimDir(ctx context.Context, oid uint32, dir string) (err error) 
 	if err := checkEmpty(dir); err != nil && !reuse {
 		return err
 	}
+	if reuse && oid != 0 {
+		if other := j.otherUser(oid, dir); other != "" {
+			return fmt.Errorf("%s %w, and --delta cannot overwrite it: %s has a tablespace there. Name another directory with --tablespace", dir, ErrNotEmpty, other)
+		}
+	}
 	d := &destination{}
 	for p := dir; ; p = filepath.Dir(p) {
 		if _, err := os.Lstat(p); !errors.Is(err, fs.ErrNotExist) {
