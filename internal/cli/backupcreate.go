@@ -37,6 +37,9 @@ func (b createdBackup) print(w io.Writer, url string) {
 	} else if b.FullBecause != "" {
 		fmt.Fprintf(w, "It is a full backup: %s.\n", b.FullBecause)
 	}
+	if b.Suspect != "" {
+		fmt.Fprintf(w, "Warning: it may hold a damaged page: %s. See `holdfast pages status`.\n", b.Suspect)
+	}
 	if len(b.Skipped) > 0 {
 		fmt.Fprintf(w, "Warning: it lacks these symbolic links or special files, and what they point to: %s.\n", strings.Join(b.Skipped, ", "))
 	}

@@ -322,7 +322,9 @@ func TestSuspectBackup(t *testing.T) {
 	a.MustRun("backup", "create")
 	c.checkPages(0)
 	c.damageRelation(c.Node(c.lastBackupMember()), "public.t", zeroBlock)
-	bad := regexp.MustCompile(`\d{8}T\d{6}`).FindString(a.MustRun("backup", "create")) // it has its member look at the page
+	created := a.MustRun("backup", "create") // it has its member look at the page
+	c.wantText(created, "Warning: it may hold a damaged page")
+	bad := regexp.MustCompile(`\d{8}T\d{6}`).FindString(created)
 	c.awaitAlarm(pagesDamaged, true)
 	c.Await("a backup from a sound member", func(s api.Status) bool { return s.Archive.LastBackupID > bad })
 	c.awaitSound("t")

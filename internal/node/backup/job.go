@@ -126,7 +126,9 @@ func (s *Service) baseBackup(ctx context.Context, a *archive.Archive, c *setting
 		return nil, err
 	}
 	b, err := basebackup.Create(ctx, a, o)
-	s.suspectAfter(err)
+	if s.suspectAfter(err); err == nil && s.AwaitZeroed != nil { // so that the result says whether the backup is suspect
+		s.AwaitZeroed(ctx)
+	}
 	return &b, err
 }
 

@@ -251,8 +251,10 @@ func (sc *scheduler) backUp(ctx context.Context, incremental bool) (out Response
 	}
 	sc.report(alarmBackup, nil)
 	_ = sc.audit(ctx, sc.archive, sc.uploads, false) // the next one reports a failure
-	if sc.damageChanged() || len(sc.damaged) > 0 {   // so that the prune knows which backups are suspect
-		sc.load(ctx)
+	sc.damageChanged()
+	sc.load(ctx) // so that the prune knows which backups are suspect
+	if sc.newestSuspect && !sc.loadedAt.IsZero() {
+		out.Backup.Suspect = suspectBecause(string(out.Node))
 	}
 	sc.prune(ctx, sc.archive, sc.tracker.Load, "")
 	sc.tracker.ResetBackups()

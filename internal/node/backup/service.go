@@ -61,6 +61,8 @@ type Options struct {
 	Suspect func(cluster.NodeID)
 	// Zeroed has this member compare a page that a backup has found zeroed.
 	Zeroed func(file string, block int64)
+	// AwaitZeroed waits for those comparisons. It may be nil.
+	AwaitZeroed func(context.Context)
 	// Doubts returns when each member that answers last had, or may have had, a damaged page.
 	Doubts func(context.Context) map[cluster.NodeID]pagecheck.Period
 }

@@ -85,7 +85,7 @@ func (sc *scheduler) markSuspects(ctx context.Context, c *archive.Catalog) error
 	for i := range c.Backups {
 		b := &c.Backups[i]
 		if member := basebackup.MemberOf(*b); b.Suspect == "" && doubts[cluster.NodeID(member)].Overlaps(b.BeginTime, b.EndTime) {
-			b.Suspect = "it was taken on " + member + ", whose next page check found damage"
+			b.Suspect = suspectBecause(member)
 			if err := sc.archive.MarkSuspect(ctx, b.ID, b.Suspect); err != nil {
 				return err
 			}
@@ -95,6 +95,10 @@ func (sc *scheduler) markSuspects(ctx context.Context, c *archive.Catalog) error
 		sc.newestSuspect = b.Suspect != ""
 	}
 	return nil
+}
+
+func suspectBecause(member string) string {
+	return "it was taken on " + member + ", whose next page check found damage"
 }
 
 // damageChanged reports whether the damaged members differ from those at the last call.

@@ -133,7 +133,9 @@ func (s *Service) finish(ctx context.Context, run *progress) error {
 
 // attend does what cannot wait for the end of a check: it follows hints and rechecks known damage.
 func (s *Service) attend(ctx context.Context) error {
+	defer s.following.Store(false)
 	for range len(s.hints) {
+		s.following.Store(true)
 		if _, err := s.queryServer(ctx); err != nil {
 			return err
 		}

@@ -1,10 +1,13 @@
 package pagecheck
 
 import (
+	"context"
 	"regexp"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // damageMessages are parts of the messages in which Postgres reports damage to a query, a backup
@@ -109,4 +112,11 @@ func (s *Service) ObserveZeroed(file string, block int64) {
 	default:
 		s.Suspect()
 	}
+}
+
+// AwaitHints returns once the hints so far have been followed, or after a minute.
+func (s *Service) AwaitHints(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	_ = wait.Until(ctx, 20*time.Millisecond, func() bool { return len(s.hints) == 0 && !s.following.Load() })
 }

@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -114,6 +115,8 @@ type Service struct {
 	limit limiter
 	wake  chan struct{}
 	hints chan Cursor
+	// following is set before a hint is taken, and until it has been followed.
+	following atomic.Bool
 
 	// Used only by Run.
 	recheckedAt, savedAt, coverAt time.Time
