@@ -125,6 +125,9 @@ type situation struct {
 
 func (s situation) observation() notify.Observation {
 	o := notify.Observation{Faults: s.faults(), Silent: s.silent(), Unhealthy: s.unhealthy()}
+	if s.cutOff() || !s.health.ready {
+		o.Only = s.self.Node
+	}
 	for _, p := range s.peers {
 		r := notify.Report{Told: slices.Clone(p.Told)}
 		for i := range r.Told {

@@ -119,3 +119,11 @@ func TestReplacedPodIsNoLostStandby(t *testing.T) {
 		t.Errorf("lost after another of that name had started: %+v", faults)
 	}
 }
+
+// A host that has never reached the bucket is another node after each start.
+func TestBlindHostEndsNoFaultOfAnUnknownNode(t *testing.T) {
+	s := settled(roleStarting)
+	if s.health.ready = false; s.observation().Only != s.self.Node {
+		t.Errorf("it observes %+v", s.observation())
+	}
+}

@@ -79,6 +79,8 @@ func (m message) body(quote func(string) string) string {
 		b.WriteString(quote(oneLine(n.Text, maxText)) + "\n")
 		if n.State != Resolved {
 			b.WriteString("Your data: " + n.Meaning + "\nNext step: " + n.Action + "\n")
+		} else if n.Caveat != "" {
+			b.WriteString(n.Caveat + "\n")
 		}
 		if n.Flapping {
 			fmt.Fprintf(&b, "This comes and goes. Its end is reported once it has stayed away for %.0f minutes.\n", flapQuiet.Minutes())

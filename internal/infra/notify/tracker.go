@@ -28,6 +28,7 @@ type Fault struct {
 	Text     string   `json:"text"`    // what is wrong
 	Meaning  string   `json:"meaning"` // for the data
 	Action   string   `json:"action"`
+	Caveat   string   `json:"caveat,omitempty"` // why its end may not be one
 
 	Source string  `json:"source,omitempty"` // whose word can end it; see Observation.Silent
 	Event  bool    `json:"event,omitempty"`  // it happened, and has no end
@@ -45,6 +46,8 @@ type Observation struct {
 	Faults []Fault
 	// Silent lists the sources that cannot be asked now. Their faults do not end.
 	Silent []string
+	// Only, unless it is empty, is the only source that can be asked. A host may not know all others.
+	Only string
 	// Unhealthy says why the uptime service must not be called. It is empty if all is well.
 	Unhealthy string
 	// Before and After are the other hosts that notify. Those before this one have the first turn.
@@ -175,7 +178,7 @@ func (t *tracker) observe(now time.Time, o Observation, receivers []Receiver) (d
 		e.sightings++
 	}
 	for key, e := range t.episodes {
-		if !e.Event && (slices.Contains(o.Silent, e.Source) || slices.Contains(elsewhere, key)) {
+		if !e.Event && (slices.Contains(o.Silent, e.Source) || o.Only != "" && e.Source != o.Only || slices.Contains(elsewhere, key)) {
 			e.doubted = now
 		}
 		pending := slices.ContainsFunc(receivers, func(to Receiver) bool { _, due := t.notice(to, e); return due })

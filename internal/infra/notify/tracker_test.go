@@ -13,17 +13,17 @@ var hook, uptime = Receiver{ByWebhook, "1"}, Receiver{ByPing, "2"}
 
 // world runs three hosts' trackers, whose clocks are hours apart, against one receiver.
 type world struct {
-	hosts     [3]*tracker
-	elapsed   time.Duration
-	faults    []string
-	silent    []string
-	unhealthy string
-	text      string
-	dead, cut [3]bool // the host is off; it cannot reach the receiver
-	attempts  [3]int
-	retryAt   [3]time.Time
-	got       []string
-	dropped   int
+	hosts      [3]*tracker
+	elapsed    time.Duration
+	faults     []string
+	silent     []string
+	unhealthy  string
+	only, text string
+	dead, cut  [3]bool // the host is off; it cannot reach the receiver
+	attempts   [3]int
+	retryAt    [3]time.Time
+	got        []string
+	dropped    int
 }
 
 func newWorld() *world {
@@ -53,7 +53,7 @@ func (w *world) run(d time.Duration) string {
 }
 
 func (w *world) step(i int, reports [3]Report) {
-	o := Observation{Silent: w.silent, Unhealthy: w.unhealthy}
+	o := Observation{Silent: w.silent, Only: w.only, Unhealthy: w.unhealthy}
 	for _, key := range w.faults {
 		o.Faults = append(o.Faults, Fault{Key: key, Text: w.text, Source: "b", Event: key == "event"})
 	}
@@ -101,7 +101,9 @@ func TestToldOnceRepeatedAndEnded(t *testing.T) {
 	w.want(t, time.Minute, "disk firing again")
 	w.faults, w.silent = nil, []string{"b"}
 	w.want(t, 5*time.Hour, "")
-	w.silent = nil
+	w.silent, w.only = nil, "a"
+	w.want(t, time.Hour, "")
+	w.only = ""
 	w.want(t, 3*Interval, "disk resolved")
 	w.want(t, 2*time.Hour, "")
 }

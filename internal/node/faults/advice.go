@@ -16,6 +16,7 @@ type advice struct {
 	scope           scope
 	needsStandby    bool // a cluster without standbys always has it
 	meaning, action string
+	caveat          string
 }
 
 func warning(meaning, action string) advice {
@@ -28,6 +29,11 @@ func critical(meaning, action string) advice {
 
 func (a advice) of(s scope) advice {
 	a.scope = s
+	return a
+}
+
+func (a advice) endingWith(caveat string) advice {
+	a.caveat = caveat
 	return a
 }
 
@@ -108,16 +114,17 @@ var advices = map[string]advice{
 	"connections-full":    critical(nothingLost+"Open sessions work, but applications cannot start one on this member.", "Close idle connections, pool them with `holdfast proxy --pool`, or raise the limit."),
 	"connections":         warning(nothingLost+"New clients are refused at the limit.", "Close idle connections, or pool them with `holdfast proxy --pool`."),
 	"long-transaction":    warning(nothingLost+"Vacuum cannot remove dead rows, so tables grow, and migrations may wait for its locks.", "Commit it, or end it with the statement in the text."),
-	"vacuum-behind":       warning(nothingLost+"The table grows and its queries slow down.", "End any long transaction, then run VACUUM on the table.").of(ofCluster),
-	"shutdown-blocked":    warning(nothingLost+"This member cannot restart.", "Check the process that the text names."),
-	"foreign":             warning(nothingLost+"That Postgres admits no clients.", "Run `systemctl mask postgresql` on that host."),
-	"agent-sql":           warning(nothingLost+"The agent cannot manage this Postgres.", readText),
-	"cert-expiry":         warning(nothingLost+"Members or clients cannot connect once it has expired.", "Renew it. See docs/cluster/certificates.md."),
-	"server-cert":         critical(nothingLost+"Clients that verify the certificate cannot connect.", "Fix the files, and run `holdfast config reload`."),
-	"hook-failed":         critical(nothingLost+"Clients may still be sent to a former primary.", "Fix the error in the text. The agent retries."),
-	"service-update":      critical(nothingLost+"The Services may lead to a former primary.", "Restore the Kubernetes API server or the chart's Role."),
-	"notify-secret":       warning(nothingLost+"Alarms may reach nobody.", "Correct the Secret. The pods apply it within about a minute.").of(ofCluster),
-	"app-role":            warning(nothingLost+"The application may be unable to log in.", readText).of(ofCluster),
+	"vacuum-behind": warning(nothingLost+"The table grows and its queries slow down.", "End any long transaction, then run VACUUM on the table.").of(ofCluster).
+		endingWith("Postgres forgets its count of dead rows in a failover or a crash. If one came first, the table still needs VACUUM."),
+	"shutdown-blocked": warning(nothingLost+"This member cannot restart.", "Check the process that the text names."),
+	"foreign":          warning(nothingLost+"That Postgres admits no clients.", "Run `systemctl mask postgresql` on that host."),
+	"agent-sql":        warning(nothingLost+"The agent cannot manage this Postgres.", readText),
+	"cert-expiry":      warning(nothingLost+"Members or clients cannot connect once it has expired.", "Renew it. See docs/cluster/certificates.md."),
+	"server-cert":      critical(nothingLost+"Clients that verify the certificate cannot connect.", "Fix the files, and run `holdfast config reload`."),
+	"hook-failed":      critical(nothingLost+"Clients may still be sent to a former primary.", "Fix the error in the text. The agent retries."),
+	"service-update":   critical(nothingLost+"The Services may lead to a former primary.", "Restore the Kubernetes API server or the chart's Role."),
+	"notify-secret":    warning(nothingLost+"Alarms may reach nobody.", "Correct the Secret. The pods apply it within about a minute.").of(ofCluster),
+	"app-role":         warning(nothingLost+"The application may be unable to log in.", readText).of(ofCluster),
 
 	"archive-failing":         warning(noRestore, "Fix the cause that the text names. If it names none, check the network, the archive's storage and its credentials.").of(ofCluster),
 	"archive-gap":             critical(noRestore, "Check that the next base backup succeeds. It starts by itself.").of(ofCluster),

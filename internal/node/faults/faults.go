@@ -36,7 +36,7 @@ const (
 // newFault returns a fault on a node, which may be empty.
 func newFault(kind, node, source, text string) notify.Fault {
 	a := adviceFor(kind)
-	f := notify.Fault{Key: kind, Kind: kind, Node: node, Source: source, Text: text, Severity: a.severity, Meaning: a.meaning, Action: a.action}
+	f := notify.Fault{Key: kind, Kind: kind, Node: node, Source: source, Text: text, Severity: a.severity, Meaning: a.meaning, Action: a.action, Caveat: a.caveat}
 	if a.scope == ofCluster {
 		f.Source = byPrimary
 	} else if node != "" {
