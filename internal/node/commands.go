@@ -45,6 +45,9 @@ func (a *adminServer) command(ctx context.Context, c cluster.Command) (api.Reply
 		}
 	}
 	if a.inst != nil && (c.Kind == cluster.Switchover || c.Kind == cluster.Restart) {
+		if c.Kind == cluster.Switchover {
+			a.archive.backups.AwaitFirstUpload(ctx)
+		}
 		if why := a.prepareShutdown(ctx); why != "" {
 			return api.Reply{Text: why}, nil
 		}

@@ -1,9 +1,11 @@
 package backup
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -214,5 +216,38 @@ func TestArchiveAcrossAManualPromotion(t *testing.T) {
 			former.MustRun("backup", "verify", "--checksums-only")
 			load.Verify()
 		})
+	}
+}
+
+// After a cold start only the primary has the unarchived WAL, and it first looks for another writer.
+func TestSwitchoverToACloneAfterAColdStart(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newCluster(t, clustertest.Options{})
+	dir := filepath.Join(c.Dir, "archive")
+	c.add("archive", "url: file://"+dir)
+	c.Bootstrap()
+	c.awaitBackupAfter("")
+	primary, clone := c.Primary(), c.Standbys()[0]
+	c.must(os.Rename(dir, dir+".away"))
+	primary.Exec("postgres", "CREATE TABLE public.one ()", "SELECT pg_switch_wal()", "CREATE TABLE public.two ()", "SELECT pg_switch_wal()", "CHECKPOINT")
+	clone.Kill()
+	c.Await("one synchronous standby", func(s api.Status) bool { return len(s.S) == 1 })
+	for _, n := range c.Nodes {
+		n.Kill()
+	}
+	c.must(errors.Join(os.RemoveAll(dir), os.Rename(dir+".away", dir), os.RemoveAll(clone.DataDir())))
+	for _, n := range c.Nodes {
+		n.Start()
+	}
+	c.Await("the clone", func(s api.Status) bool { return s.Open && slices.Contains(s.S, clone.Name) })
+	c.Eventually("the switchover", func() error {
+		if r := clone.Run("switchover", clone.Name); r.Code != 0 {
+			return errors.New(r.Stderr)
+		}
+		return nil
+	})
+	c.awaitArchived()
+	if list := clone.MustRun("backup", "list"); strings.Contains(list, "Gap") {
+		t.Errorf("the archive has a gap:\n%s", list)
 	}
 }

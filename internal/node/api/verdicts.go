@@ -42,6 +42,9 @@ func (s *Status) Writes() Verdict {
 	if len(s.Waiting) > 0 {
 		why = s.Waiting[0]
 	}
+	if s.Known && !s.Open && !s.Majority() {
+		why = s.Asked + " cannot reach a majority of the members"
+	}
 	switch {
 	case !s.Known || !s.Open && !s.Majority() || s.primaryUnheard():
 		return Verdict{Unknown, why}
@@ -136,6 +139,8 @@ func (s *Status) Restore() Verdict {
 		return Verdict{Unknown, "your archive_command takes the backups, so holdfast cannot check them"}
 	case a.URL == "":
 		return Verdict{No, "there is no archive, so there are no backups"}
+	case why != "" && !s.Open && a.LagSeconds == nil && a.Backups > 0 && a.Unrestorable+a.Failure == "" && a.Diverged == nil:
+		return Verdict{Unknown, "the archive was complete when a primary last checked it, but " + a.Unarchived()}
 	case why != "":
 		return Verdict{No, why}
 	case a.Drained && a.Backups > 0:

@@ -54,7 +54,7 @@ func (s *Service) alarmsWithoutTerm() alarmTexts {
 	}
 	texts := alarmTexts{alarmUnrestorable: st.Unrestorable, alarmDiverged: divergedText(st.URL, st.Diverged), alarmLost: st.LostCommits}
 	if st.Failure != "" || st.InUse && !st.Drained && time.Since(active) > maxLag {
-		texts[alarmArchive] = "as far as this member can tell, no primary is archiving WAL, and " + st.unarchived()
+		texts[alarmArchive] = "as far as this member can tell, no primary is archiving WAL, and " + st.Unarchived()
 	}
 	return texts
 }
@@ -88,7 +88,7 @@ func (t *term) alarms() alarmTexts {
 		texts[alarmUnrestorable], texts[alarmLost] = x.Unrestorable, x.LostCommits
 		texts[alarmDiverged] = divergedText(clusterURL(t.settings.URL, t.service.Cluster), x.Diverged)
 		if why != "" && t.stopped {
-			texts[alarmArchive] = x.unarchived() + ": " + why
+			texts[alarmArchive] = x.Unarchived() + ": " + why
 		} else if why != "" {
 			texts[alarmArchive] = "cannot archive WAL (it is held up to postgres.slot_cap): " + why
 		}

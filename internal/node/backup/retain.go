@@ -69,7 +69,8 @@ func (s *Service) learnPositions(ctx context.Context, state State) {
 		return
 	}
 	s.markInUse(slices.DeleteFunc([]string{c.URL, c.CopyTo.URL}, func(url string) bool { return !theirs.uses(clusterURL(url, s.Cluster)) })...)
-	s.abandoned.Store(theirs.URL != own.URL && (own.InUse || own.ArchivedLSN != 0))
+	// A major upgrade gives the archive a new name, which the members learn one by one.
+	s.abandoned.Store(theirs.URL != own.URL && (own.InUse || own.ArchivedLSN != 0) && !state.ClusterState.Upgrade.Active())
 	s.share(func(x *Shared) {
 		if s.settings != c {
 			return

@@ -39,13 +39,13 @@ func (s *Service) drain(ctx context.Context) error {
 		c, t := s.current()
 		switch state := s.State(); {
 		case ctx.Err() != nil:
-			return errors.New(s.Status().unarchived() + ": Postgres has not stopped on the primary")
+			return errors.New(s.Status().Unarchived() + ": Postgres has not stopped on the primary")
 		case !state.stoppedPrimary(s.Self):
 		case c.URL == "":
 			return s.commandBacklog()
 		case t != nil && t.stopped:
 			if err := t.flush(ctx); err != nil {
-				return fmt.Errorf("%s: %w", s.Status().unarchived(), cmp.Or(t.shipping().Err, err))
+				return fmt.Errorf("%s: %w", s.Status().Unarchived(), cmp.Or(t.shipping().Err, err))
 			}
 			if text := t.lastVerdict().text(); text != "" {
 				return errors.New(text)
@@ -55,8 +55,24 @@ func (s *Service) drain(ctx context.Context) error {
 	}
 }
 
-// unarchived says which commits the archive may lack.
-func (x Shared) unarchived() string {
+// firstUploadWait covers the look for another writer after a cold start.
+const firstUploadWait = 15 * time.Second
+
+// AwaitFirstUpload delays a switchover while this primary is about to archive the WAL that it had
+// at its start. A successor that was cloned since lacks that WAL. A failing archive delays nothing.
+func (s *Service) AwaitFirstUpload(ctx context.Context) {
+	for ; ctx.Err() == nil; wait(ctx, 20*time.Millisecond, nil) {
+		_, t := s.current()
+		if t == nil || time.Since(t.began) > firstUploadWait {
+			return
+		} else if st := t.shipping(); st.CaughtUp || st.Err != nil || st.Diverged != nil {
+			return
+		}
+	}
+}
+
+// Unarchived says which commits the archive may lack.
+func (x Shared) Unarchived() string {
 	if x.CompleteUntil.IsZero() {
 		return "the last commits are not archived"
 	}
@@ -112,7 +128,7 @@ func ShipStopped(ctx context.Context, c *config.Node, owner string, epoch cluste
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("%s: %w", last.unarchived(), err)
+		return fmt.Errorf("%s: %w", last.Unarchived(), err)
 	}
 	return nil
 }
