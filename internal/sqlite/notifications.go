@@ -9,6 +9,7 @@ import (
 	"maps"
 	"net/http"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -280,6 +281,9 @@ func SendTestNotification(ctx context.Context, path string) (results []notify.Re
 	resolved, err := resolvePath(path)
 	if err != nil {
 		return nil, err
+	}
+	if catalog := filepath.Join(filepath.Dir(resolved), hiddenDir, catalogName); exists(catalog + stateSuffix) { // a file of a replicated directory
+		resolved = catalog
 	}
 	dir, err := os.Open(resolved + stateSuffix)
 	if err == nil {
