@@ -42,7 +42,7 @@ func adminCmds(env Env) []*cobra.Command {
 		simple("reinit NODE", "Rebuild a standby from the primary", "Make the data directory of NODE a new copy of the primary. Every page is compared, and only\n"+
 			"those that differ are fetched, unless you give --full. NODE first leaves the\n"+
 			"synchronous standbys, so no acknowledged commit is at risk, and rejoins once it has caught up.\n"+
-			"The primary's pages are checked first, if any standby streams. If some are damaged, a sound\nstandby is cloned instead.\n"+
+			"The primary's pages are checked first, if any standby streams. If some are damaged, a sound\nstandby is cloned instead. Without one, the command refuses.\n"+
 			"The command asks for confirmation on a terminal.", cluster.Reinit, "Rebuild scheduled. Follow its progress with `holdfast status`."),
 	}
 }

@@ -3,6 +3,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -36,8 +37,26 @@ func (c *pagesClient) checkBeforeReinit(ctx context.Context, s api.Status, targe
 		return ctx.Err()
 	case err != nil:
 		fmt.Fprintln(c.env.Stderr, "warning: the primary's pages were not checked:", err)
-	case foundSince(s, after):
+	case foundSince(s, after) || slices.ContainsFunc(after.Members, func(m api.Member) bool { return checks(m) && m.Pages.Damaged() }):
 		fmt.Fprintln(c.env.Stderr, "warning: the check found damaged pages: see `holdfast pages status`")
+		return c.needSoundSource(ctx, after, target)
 	}
 	return nil
+}
+
+// needSoundSource checks the other standbys until one is sound, unless the primary is.
+func (c *pagesClient) needSoundSource(ctx context.Context, s api.Status, target string) error {
+	for _, m := range s.Members {
+		if m.Node == target || m.Pages == nil || m.Pages.Damaged() || m.Node != s.Primary && m.State != api.StateStreaming {
+			continue
+		} else if m.Node == s.Primary {
+			return nil
+		}
+		awaited, notStarted := c.start(ctx, s, cluster.NodeID(m.Node), pagecheck.Request{Op: pagecheck.OpStart, Rate: reinitCheckRate})
+		after, unfinished := c.await(ctx, awaited)
+		if notStarted == nil && unfinished == nil && slices.ContainsFunc(after.Members, func(x api.Member) bool { return x.Node == m.Node && x.Pages != nil && !x.Pages.Damaged() }) {
+			return nil
+		}
+	}
+	return cmp.Or(ctx.Err(), withCode(exitRefused, fmt.Errorf("%s was not rebuilt, because every other member has damaged pages or cannot be checked: see `holdfast pages status`. --no-check copies the damage", target)))
 }

@@ -106,6 +106,21 @@ func TestRepairKeepsAnEmptiedPage(t *testing.T) {
 		t.Errorf("%s is not the standby's page: %v", kept[0], err)
 	}
 	c.awaitLog(primary, "pages-damaged")
+	c.awaitAlarm("pages-replaced", true)
+	c.must(os.RemoveAll(filepath.Dir(kept[0])))
+	c.awaitAlarm("pages-replaced", false)
+}
+
+func TestReinitRefusesWithoutASoundSource(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newPagesCluster(t, clustertest.Options{})
+	c.createTables("t1", "t2")
+	primary, standbys := c.Primary(), c.Standbys()
+	c.damageRelation(primary, "public.t1", zeroBlock)
+	c.damageRelation(standbys[0], "public.t2", zeroBlock)
+	if r := primary.Run("reinit", standbys[1].Name); r.Code != 4 || !strings.Contains(r.Stderr, "every other member has damaged pages") {
+		t.Errorf("reinit of the only sound member: %s", r)
+	}
 }
 
 func TestStandbyWithoutControlFile(t *testing.T) {

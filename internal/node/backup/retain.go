@@ -126,7 +126,9 @@ func (sl *slot) maintain(ctx context.Context, pg cluster.Postgres, wanted bool, 
 	case !wanted:
 		err = sl.drop(ctx, c)
 	case released:
-		sl.Log.Error("releasing unarchived WAL: it exceeds postgres.slot_cap or the free disk space", "slot", sl.name)
+		if pg.Primary || xlog.LSN(pg.End) > target { // a standby that catches up has only archived WAL
+			sl.Log.Error("releasing unarchived WAL: it exceeds postgres.slot_cap or the free disk space", "slot", sl.name)
+		}
 		if err = sl.drop(ctx, c); err == nil && !pg.Slots[i].Lost {
 			_, err = c.Exec(ctx, "CHECKPOINT") // removes the WAL
 		}

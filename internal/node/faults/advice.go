@@ -77,7 +77,7 @@ var advices = map[string]advice{
 	notifyFailing: warning("The data is not affected, but you may miss alarms.", "Fix the receiver or the notify section, then run `holdfast notify test`."),
 
 	"degraded":           critical("Commits are on one disk only. If the primary fails now, the latest ones can be lost, and there is no automatic failover.", "Bring a standby back.").withStandbys(),
-	"failover-not-ready": critical(nothingLost+"If the primary fails now, writes stop until somebody acts.", readText).withStandbys(),
+	"failover-not-ready": critical(nothingLost+"If the primary fails now, writes may stop until somebody acts, or a standby may take over with its fault.", readText).withStandbys(),
 	"zone-degraded":      warning("Commits are in one zone only, and can be lost with it.", "Bring back a standby in another zone.").of(ofCluster),
 	"stalled":            critical("Commits hang, because too few standbys acknowledge them. Acknowledged ones are safe.", "Bring back the standbys that the text names.").of(ofCluster),
 	"no-register":        critical(nothingLost+"This member cannot accept writes or vote.", "Restore the other agents or the network.").of(ofMajority),
@@ -101,6 +101,7 @@ var advices = map[string]advice{
 	"data-directory":      warning(nothingLost+"A restart, rewind or clone of this member could fail.", "Fix the path that the text names."),
 	"disk":                critical("This member cannot write. Committed data is safe on the others.", "Free space, but never in pg_wal, or replace the disk. If the disk is fine, Postgres hangs: restart it."),
 	"disk-space":          warning(nothingLost+"Writes stop when the disk is full, and all members fill up together.", "Free space, but never in pg_wal, or enlarge the disk."),
+	"pages-replaced":      warning("Rows may be missing, and the kept pages may be their only copy outside the backups. If vacuum had shortened the table, or the pages were of an abandoned timeline, this is harmless.", "Compare the tables with a backup, then remove the directory in the text."),
 	"pages-damaged":       critical("Queries on this member may fail or miss rows. The other members probably have good copies.", "Follow the steps that `holdfast pages status` prints. On the primary, do so at once."),
 	"extension-missing":   warning(nothingLost+"Queries that use the extension fail on this member, also after a failover to it.", "Install the extension's package on this member."),
 	"collation-version":   warning("Queries on this member can miss rows, and unique indexes can accept duplicates.", "Install the primary's C library and ICU, or reindex. See docs/cluster/upgrade.md."),

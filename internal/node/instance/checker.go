@@ -74,7 +74,8 @@ type checker struct {
 		replayed cluster.LSN // when it last moved
 		movedAt  time.Time
 	}
-	slow slowReplay
+	slow              slowReplay
+	noReplacedPagesAt int64 // one more than pagesKept when their directory was last empty
 
 	mu           sync.Mutex
 	last         checkResult
@@ -174,6 +175,7 @@ func (ck *checker) check(ctx context.Context, previous checkResult) (r checkResu
 		ck.cfg.Alarms.Set(alarmDataDirectory, cmp.Or(ck.data.status.shortage().text, files.Text, unportable))
 		ck.cfg.Alarms.Set(AlarmReplayStalled, r.replay)
 		ck.cfg.Alarms.Set(alarmLimitsInherited, inherited)
+		ck.checkReplacedPages()
 	}
 	return r
 }

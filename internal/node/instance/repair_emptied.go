@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive/pagelist"
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
@@ -18,9 +19,29 @@ import (
 // maxEmptiedPages bounds the pages that are kept, over all repairs.
 const maxEmptiedPages = 4096
 
+var alarmPagesReplaced = alarm.Define("pages-replaced")
+
+func (en *env) replacedPagesDir() string { return filepath.Join(en.cfg.StateDir, "replaced-pages") }
+
+// checkReplacedPages keeps the alarm up until a user has removed the pages. It does no I/O while there are none.
+func (ck *checker) checkReplacedPages() {
+	kept := ck.pagesKept.Load()
+	if ck.noReplacedPagesAt == kept+1 {
+		return
+	}
+	text := ""
+	if entries, _ := os.ReadDir(ck.replacedPagesDir()); len(entries) > 0 {
+		text = fmt.Sprintf("a rebuild replaced %d of this member's pages with its source's zeros, which may be damage there. The former pages, such as %s, are in %s: check those tables for missing rows, then remove that directory",
+			len(entries), entries[len(entries)-1].Name(), ck.replacedPagesDir())
+	} else {
+		ck.noReplacedPagesAt = kept + 1
+	}
+	ck.cfg.Alarms.Set(alarmPagesReplaced, text)
+}
+
 // keepEmptiedPages returns repair.Steps.Emptied for one repair. The first page has the source check its own.
 func (rb *rebuilder) keepEmptiedPages(source cluster.NodeID) func(pagelist.Path, int64, []byte) error {
-	dir, began, saved := filepath.Join(rb.cfg.StateDir, "replaced-pages"), time.Now().UTC().Format("20060102T150405"), 0
+	dir, began, saved := rb.replacedPagesDir(), time.Now().UTC().Format("20060102T150405"), 0
 	save := func(file pagelist.Path, n int64, page []byte) error {
 		if saved++; saved > maxEmptiedPages {
 			return nil
@@ -37,6 +58,7 @@ func (rb *rebuilder) keepEmptiedPages(source cluster.NodeID) func(pagelist.Path,
 			keepNewest(dir, maxEmptiedPages-256)
 		}
 		name := fmt.Sprintf("%s-%d-%s-block-%d", began, file.Tablespace, strings.ReplaceAll(file.Name, "/", "-"), n)
+		defer rb.pagesKept.Add(1)
 		return atomicfile.Write(filepath.Join(dir, name), page, 0o600)
 	}
 	return func(file pagelist.Path, n int64, page []byte) error {
