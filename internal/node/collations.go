@@ -21,10 +21,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
-var (
-	alarmCollationVersion = alarm.Define("collation-version")
-	alarmExtensionMissing = alarm.Define("extension-missing")
-)
+var alarmCollationVersion = alarm.Define("collation-version")
 
 const (
 	// A library's version changes only with a start of Postgres, but an index can be created at
@@ -78,7 +75,7 @@ func (w *collationWatch) run(ctx context.Context) {
 		w.inst.ReportDependencies(cmp.Or(problem, lack, w.preload, w.board.Active()[instance.AlarmLoginsFail.String()]))
 		w.board.Set(instance.AlarmPreloadFails, w.preload)
 		w.board.Set(alarmCollationVersion, text)
-		w.board.Set(alarmExtensionMissing, lackText)
+		w.board.Set(instance.AlarmExtensionMissing, lackText)
 	}
 }
 

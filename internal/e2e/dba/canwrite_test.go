@@ -192,6 +192,7 @@ func TestDamagedLibraryAndMissingDictionary(t *testing.T) {
 		"UPDATE pg_proc SET probin = '"+library+"' WHERE proname = 'hstore_in'; UPDATE pg_ts_dict SET dictinitoption = $$rules = 'absent'$$ WHERE dictname = 'unaccent'")
 	d.awaitAlarm(n, "extension-missing", `empty.so is damaged), and text search dictionary "unaccent" in database "app"`)
 	d.awaitAlarm(n, "extension-missing", "/tsearch_data/absent.rules is missing). Install")
+	d.Await("doubt about writes", func(s api.Status) bool { return s.Writes().Answer == api.Unknown })
 	n.Exec("app", "CREATE TABLE public.posts (body text)", "CREATE INDEX ON public.posts USING gin (to_tsvector('german', body))",
 		"UPDATE pg_ts_dict SET dictinitoption = $$language = 'german', stopwords = 'absent'$$ WHERE dictname = 'german_stem'")
 	d.awaitAlarm(n, "extension-missing", "/tsearch_data/absent.stop is missing")

@@ -54,6 +54,9 @@ func (s *Status) Writes() Verdict {
 	if why := cmp.Or(s.PrimaryAlarm(cluster.AlarmStalled.String()), s.PrimaryAlarm(instance.AlarmReadOnly.String()), s.ClientsRefused()); why != "" {
 		return Verdict{No, why}
 	}
+	if s.PrimaryAlarm(instance.AlarmExtensionMissing.String()) != "" {
+		return Verdict{Unknown, "the primary lacks an extension's files, and statements that need them fail"}
+	}
 	if s.Unproven {
 		return Verdict{Unknown, "the primary's agent has not seen a commit lately"}
 	}

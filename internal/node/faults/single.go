@@ -5,6 +5,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
 )
 
 // singleAdvice replaces the advice that counts on other members, where one node holds the data.
@@ -40,6 +41,11 @@ func oneCopy(s api.Status) bool { return len(s.Members) == 1 || s.Single() }
 func fit(s api.Status, f notify.Fault) notify.Fault {
 	if a := singleAdvice[f.Kind]; oneCopy(s) {
 		f.Severity, f.Meaning, f.Action = cmp.Or(a.severity, f.Severity), cmp.Or(a.meaning, f.Meaning), cmp.Or(a.action, f.Action)
+	}
+	if f.Kind == instance.AlarmExtensionMissing.String() && f.Node == s.Primary {
+		if f.Severity = notify.Critical; s.FailoverReady {
+			f.Action += " Until then, run `holdfast switchover`."
+		}
 	}
 	if f.Kind == archiveFailing && (!s.Open || !s.Majority() || s.PrimaryAlarm("disk") != "") {
 		f.Action = "Get the primary working first, since archiving needs it. If this alarm then stays, fix the cause that its text names."

@@ -71,3 +71,14 @@ func TestArchiveAdviceFollowsTheCause(t *testing.T) {
 		}
 	}
 }
+
+func TestArchiveWithoutAPrimaryIsUnknown(t *testing.T) {
+	s := oneNode()
+	s.Open, s.Archive.URL, s.Archive.Backups, s.Members[0].Alarms[archiveFailing] = false, "file:///archive", 1, "no primary is archiving WAL"
+	if got := s.Restore(); got.Answer != api.Unknown {
+		t.Errorf("an archive that was sound: %+v", got)
+	}
+	if s.Archive.Unrestorable = "damaged"; s.Restore().Answer != api.No {
+		t.Errorf("a damaged archive: %+v", s.Restore())
+	}
+}

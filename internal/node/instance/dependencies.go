@@ -7,9 +7,13 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/postgres/collation"
 	"github.com/holdfast-db/holdfast/internal/postgres/extension"
 )
+
+// AlarmExtensionMissing is raised while Dependencies.Lacking is not empty.
+var AlarmExtensionMissing = alarm.Define("extension-missing")
 
 // ServerPID returns the running postmaster's process ID, or 0.
 func (i *Instance) ServerPID() int {
