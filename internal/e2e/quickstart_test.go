@@ -13,23 +13,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/testutil/manualtest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // quickstart returns the shell blocks of the page's numbered section.
-func quickstart(t *testing.T, number int) (blocks []string) {
+func quickstart(t *testing.T, number int) []string {
 	t.Helper()
-	page, err := os.ReadFile("../../docs/quickstart.md")
-	must(t, err)
-	_, section, _ := strings.Cut(string(page), fmt.Sprintf("\n## %d. ", number))
-	section, _, _ = strings.Cut(section, "\n## ")
-	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(section, -1) {
-		blocks = append(blocks, block[1])
-	}
-	if len(blocks) == 0 {
-		t.Fatalf("section %d of the quickstart has no commands", number)
-	}
-	return blocks
+	return manualtest.Read(t, "quickstart.md").Scripts(fmt.Sprintf("%d. ", number))
 }
 
 // shell prepares a script that ends at its first error.

@@ -35,22 +35,12 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// oldBin returns the distribution's programs, unless they are a later minor release than the new
-// version knows, as Debian's 15.20 is for 18.6.
-func oldBin(t testing.TB, newBin string) string {
-	t.Helper()
-	if bin := testenv.PostgresMajor(t, oldMajor); !testenv.KnowsColumnVersions(t, bin) || testenv.KnowsColumnVersions(t, newBin) {
-		return bin
-	}
-	return testenv.PinnedPostgres(t, oldMajor)
-}
-
 // start starts a cluster. If archived is set, it has a directory archive.
 func start(t testing.TB, o clustertest.Options, archived bool) *fixture {
 	t.Helper()
 	c := &fixture{t: t, bin: testenv.PostgresMajor(t, newMajor)}
 	if o.BinDir == "" {
-		o.BinDir = oldBin(t, c.bin)
+		o.BinDir = testenv.UpgradablePostgres(t, oldMajor, c.bin)
 	}
 	if o.InitFlags == nil {
 		o.InitFlags = []string{"--profile", "patient"} // the checks run initdb on every member at once

@@ -43,6 +43,8 @@ AuthorizedKeysFile /etc/sshtest/authorized_keys
 AuthenticationMethods publickey
 StrictModes no
 PidFile none
+Subsystem sftp internal-sftp
+SetEnv AWS_EC2_METADATA_DISABLED=true
 MaxStartups 100
 KexAlgorithms ecdh-sha2-nistp256
 Ciphers aes128-gcm@openssh.com

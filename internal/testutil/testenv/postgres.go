@@ -32,6 +32,16 @@ func PinnedPostgres(t testing.TB, major int) string {
 	return ""
 }
 
+// UpgradablePostgres returns the distribution's programs of a major version, unless they are a later
+// minor release than the server in newBin knows, as Debian's 15.20 is for 18.6.
+func UpgradablePostgres(t testing.TB, major int, newBin string) string {
+	t.Helper()
+	if bin := PostgresMajor(t, major); !KnowsColumnVersions(t, bin) || KnowsColumnVersions(t, newBin) {
+		return bin
+	}
+	return PinnedPostgres(t, major)
+}
+
 // AddColumnVersionsSQL marks the columns of the table "versioned" as a recent minor release does.
 const AddColumnVersionsSQL = `CREATE TABLE versioned (n int PRIMARY KEY);
 UPDATE pg_attribute SET attoptions = '{pg_attver=1}' WHERE attrelid = 'versioned'::regclass AND attnum > 0`

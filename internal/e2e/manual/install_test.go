@@ -1,0 +1,90 @@
+package manual
+
+import (
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/manualtest"
+)
+
+func TestInstallPage(t *testing.T) {
+	s, page := newSite(t), manualtest.Read(t, "cluster/install.md")
+	hosts := s.addThree("10.0.0")
+	deployOverSSH(s, page, hosts[2])
+	connectTheApplication(s, page, hosts[1])
+
+	for _, h := range hosts {
+		h.useRepository()
+	}
+	s.workstation.run(page.Block("--extension").Text)
+	hosts[0].primary().sql("app", page.Span("CREATE EXTENSION vector"))
+	for _, h := range hosts {
+		h.await(psql("app", "SELECT name FROM pg_available_extensions WHERE installed_version IS NOT NULL"), "vector")
+	}
+
+	s.powerOff(hosts...)
+	s.workstation.run("mv orders deployed; rm -r /mnt/disk/s3/backups/pg")
+	setUpByHand(s, page)
+	page.RequireAll()
+}
+
+func deployOverSSH(s *site, page *manualtest.Page, member *host) {
+	w := s.workstation
+	w.run(page.Block("holdfast cluster init").Text)
+	w.write(page.Span("orders/s3-credentials"), page.Block("[default]").Text)
+	w.write(page.Span("notify.yaml"), page.Block("webhook:").Text)
+	s.shows(w.run(page.Block("--ssh-user").Text), page.Block("is accepting writes").Output)
+	if _, sent := s.requests.Load("/services/T000/B000/XXXX"); !sent {
+		s.t.Error("the webhook got no test notification")
+	}
+	status := member.run(page.Span("holdfast status"))
+	s.shows(status, page.Span("Failover: ready"))
+	s.shows(status, page.Block("sync standby").Output)
+}
+
+// connectTheApplication uses the workstation as the application's host.
+func connectTheApplication(s *site, page *manualtest.Page, member *host) {
+	w := s.workstation
+	member.run(page.Block("holdfast proxy issue").Text)
+	w.run("scp " + member.Addr + ":proxy.yaml .")
+	w.run(page.Block("holdfast-proxy@").Text)
+	const query = ` -XAtw -c "SELECT current_user, pg_is_in_recovery()"`
+	address := strings.Replace(page.Span("127.0.0.1:6432"), ":", " -p ", 1)
+	w.await("PGPASSFILE=orders/app.pgpass psql -U app -h "+address+query, "app|f")
+	dsn := page.Span("holdfast dsn --config proxy.yaml")
+	s.shows(w.run(dsn), "…jdbc:postgresql://127.0.0.1:6432/app…")
+	s.shows(w.run(`PGPASSFILE=orders/app.pgpass psql "$(`+dsn+` --for libpq)"`+query), "app|f")
+	w.run("systemctl stop holdfast-proxy@orders")
+}
+
+func setUpByHand(s *site, page *manualtest.Page) {
+	hosts, w := s.addThree("10.0.0"), s.workstation
+	for _, h := range hosts {
+		h.installTarball()
+		h.useRepository()
+		h.run(page.Block("postgresql-common").Text)
+		h.expectNoDebianCluster()
+	}
+	s.copyNodeDirectories(w.run(strings.TrimSpace(page.Block("holdfast cluster init").Text) + " " + page.Span("--notify notify.yaml")))
+	for _, h := range hosts {
+		h.writeCredentials("/etc/holdfast/orders/" + page.Span("s3-credentials"))
+		h.run(page.Block("--no-block").Text)
+	}
+	hosts[0].awaitReady()
+	hosts[0].primary().answer(page.Block("CREATE ROLE").Text, "example\nexample\n", 0)
+	s.shows(w.run(`PGPASSWORD=example psql -XAtw -h 10.0.0.1,10.0.0.2,10.0.0.3 "user=app target_session_attrs=primary" -c "SELECT current_database()"`), "app")
+}
+
+// copyNodeDirectories runs the commands that `cluster init` has printed for that.
+func (s *site) copyNodeDirectories(printed string) {
+	s.t.Helper()
+	s.workstation.run(strings.Join(regexp.MustCompile(`(?m)^ +ssh root@.*$`).FindAllString(printed, -1), "\n"))
+}
+
+func (h *host) expectNoDebianCluster() {
+	h.site.t.Helper()
+	if clusters := h.run("pg_lsclusters -h"); clusters != "" {
+		h.site.t.Errorf("the package created a cluster of its own on %s: %s", h.Name, clusters)
+	}
+}
