@@ -31,6 +31,8 @@ const (
 	startLimit = time.Minute
 	// outageHold is how long a standby leaves it to the primary to tell of a bucket outage.
 	outageHold = time.Minute
+	// crashLoopRepeat keeps an application that fails on every host from causing a flood.
+	crashLoopRepeat = 10 * time.Minute
 	// contactLimit is the time without an answer after which the bucket counts as down.
 	contactLimit = 8 * time.Second
 )
@@ -49,7 +51,7 @@ var adviceFor = map[string]advice{
 		"Keep the database files, and run `holdfast sqlite status --verify`. A running primary replaces damaged files in the bucket by itself."},
 	replica.AlarmNoPrimary: {notify.Critical, "The application is down, or its commits are not replicated. The bucket has everything up to the last upload.",
 		"Start the primary's host, or see in `holdfast sqlite status` why no standby takes over. A standby of `follow` needs `holdfast sqlite promote`."},
-	replica.AlarmNoRole: {notify.Critical, "This host neither runs the application nor could take over. If it was the primary, its file may have commits that the bucket lacks.",
+	replica.AlarmNoRole: {notify.Critical, "This host neither runs the application nor could take over. If no host reaches the bucket, the application is down on all of them. If this one was the primary, its file may have commits that the bucket lacks.",
 		"Keep its files, and fix the cause in the message. The host keeps trying."},
 	replica.AlarmUnwritable: {notify.Critical, "The application's commits fail, or are not replicated.",
 		"Free disk space, or find what changed the file. `holdfast sqlite run` hands over once a standby is ready."},
@@ -87,6 +89,13 @@ func primaryChange(p Promotion, host string) notify.Fault {
 	f := notify.Fault{Key: fmt.Sprint(kindPrimaryChanged, "/", p.Epoch), Kind: kindPrimaryChanged, Node: host, Event: true,
 		Text:     fmt.Sprintf("%s replaced %s as the primary, in epoch %d", host, p.OldHost, p.Epoch),
 		Severity: notify.Info, Meaning: "Nothing was lost.", Action: "If nobody planned this, read the old primary's log."}
+	if !p.crashed.IsZero() {
+		f.Text += ", because the application there exited with an error"
+		f.Severity, f.Action = notify.Warning, "Read the application's log on "+p.OldHost+". If it keeps failing, the hosts keep taking turns, and that is told every 10 minutes."
+		if p.Lossless {
+			f.Key = fmt.Sprint(kindPrimaryChanged, "/crash/", p.crashed.Truncate(crashLoopRepeat).Unix())
+		}
+	}
 	if !p.Lossless {
 		f.Severity = notify.Critical
 		f.Meaning = "Commits after " + p.Through.UTC().Format("Jan 2 15:04:05 MST") + " may be missing. The old primary's file still has them."

@@ -127,3 +127,13 @@ func TestBlindHostEndsNoFaultOfAnUnknownNode(t *testing.T) {
 		t.Errorf("it observes %+v", s.observation())
 	}
 }
+
+func TestCrashLoopIsAWarningAndNoFlood(t *testing.T) {
+	at := time.Unix(6000, 0)
+	first := primaryChange(Promotion{Epoch: 2, Lossless: true, Fenced: true, crashed: at}, "b")
+	next := primaryChange(Promotion{Epoch: 3, Lossless: true, Fenced: true, crashed: at.Add(time.Minute)}, "a")
+	lossy := primaryChange(Promotion{Epoch: 4, Fenced: true, crashed: at.Add(time.Minute)}, "b")
+	if first.Severity != notify.Warning || next.Key != first.Key || lossy.Key == first.Key || lossy.Severity != notify.Critical {
+		t.Errorf("told as %+v, %+v and %+v", first, next, lossy)
+	}
+}

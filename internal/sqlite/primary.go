@@ -250,7 +250,7 @@ func (p *primary) applicationEnded(ctx context.Context, onProbation bool, t tenu
 	if !p.monitor.sawCommit() {
 		p.Log.Warn(`the application made no commit. If it reported "database is locked": ` + exclusiveHint)
 	}
-	if err := p.shutDown(ending{handBack: onProbation}); err != nil || !onProbation {
+	if err := p.shutDown(ending{handBack: onProbation, crashed: true}); err != nil || !onProbation {
 		return errors.Join(failure, err)
 	}
 	return errors.Join(fmt.Errorf("%w; the database goes back to the old primary", failure), p.disk.setAside(datedLabel()))

@@ -39,6 +39,7 @@ type Promotion struct {
 	Supervised bool             `json:"supervised"` // this host has started an application
 
 	probation bool
+	crashed   time.Time // when the old primary stopped, if that was because its application failed
 }
 
 type promotionRequest struct {
@@ -235,6 +236,9 @@ func (s *standby) drain(ctx context.Context, e *replica.Epoch, request promotion
 	result = Promotion{
 		Epoch: e.Number, Parent: end.Position, OldHost: old.Host, Through: end.Time(), Fenced: verdict == failover.Safe,
 		Supervised: s.Exec != "", probation: request.Planned && beat.Waiting && s.Exec != "",
+	}
+	if beat.Crashed {
+		result.crashed = beat.Time
 	}
 	if end.Epoch == old.Number && end.TXID >= beat.TXID {
 		result.Lossless = beat.Complete

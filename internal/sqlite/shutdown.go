@@ -18,6 +18,7 @@ type ending struct {
 	handBack bool // to the primary before it
 	unfit    bool // it cannot commit or replicate
 	resigned bool // and a standby should take over at once
+	crashed  bool // the application exited with an error
 }
 
 // fence gives way to a newer epoch. If that is still waiting, it gets every commit.
@@ -67,7 +68,7 @@ func (p *primary) shutDown(why ending) error {
 		beat.Supervised, err = false, cmp.Or(err, errors.New("a process of the application survived SIGKILL"))
 	}
 	beat.State, beat.Complete = replica.Stopped, err == nil && !otherWriter && (beat.Supervised || !why.fenced)
-	beat.Resigned = why.resigned
+	beat.Resigned, beat.Crashed = why.resigned, why.crashed
 	beat.Waiting, beat.Probation, beat.HandedBack = why.fenced, false, why.handBack && beat.Complete
 	if why.handBack && otherWriter {
 		err = cmp.Or(err, errors.New("another program has it open"))

@@ -74,11 +74,12 @@ type Heartbeat struct {
 	StopTimeout float64    `json:"stop_timeout_seconds,omitempty"`
 	Verified    []Verified `json:"verified,omitempty"`
 
-	Renewal    bool `json:"renewal,omitempty"`     // the lease of FenceAfter is renewed only by heartbeats
-	Entering   bool `json:"entering,omitempty"`    // the first of a run, written before the application starts
-	Waiting    bool `json:"waiting,omitempty"`     // stopped by a claim, and resumes if that promotion fails
-	Probation  bool `json:"probation,omitempty"`   // hands the database back if the application fails now
-	HandedBack bool `json:"handed_back,omitempty"` // it did
+	Renewal    bool `json:"renewal,omitempty"`            // the lease of FenceAfter is renewed only by heartbeats
+	Entering   bool `json:"entering,omitempty"`           // the first of a run, written before the application starts
+	Waiting    bool `json:"waiting,omitempty"`            // stopped by a claim, and resumes if that promotion fails
+	Probation  bool `json:"probation,omitempty"`          // hands the database back if the application fails now
+	HandedBack bool `json:"handed_back,omitempty"`        // it did
+	Crashed    bool `json:"application_failed,omitempty"` // stopped because the application exited with an error
 
 	Automatic bool      `json:"automatic,omitempty"` // the owner runs `holdfast sqlite run`
 	Resigned  bool      `json:"resigned,omitempty"`  // stopped because it could not work, and waits for a standby
