@@ -63,6 +63,7 @@ func TestErrorsHidePartsOfSecrets(t *testing.T) {
 		"email:\n    server: smtp://u:SECRET@127.0.0.1:2525",
 		"email:\n    password: |SECRET",
 		"email: {user: u, password: SEC,RET}",
+		"email: {user: u, password: *SECRET}",
 		"http://127.0.0.1/hooks/SECRET: 1",
 		"http://127.0.0.1/hooks/SECRET:",
 	} {
