@@ -136,7 +136,7 @@ func reinitCost(s api.Status, target string) string {
 	if s.Primary == target {
 		return ""
 	}
-	return fmt.Sprintf("This replaces the data directory of %s with a new clone of the primary.", target)
+	return fmt.Sprintf("This replaces the data directory of %s with a copy of the primary, or of a sound standby if the primary has damaged pages.", target)
 }
 
 // unseenPrimary returns a warning if the primary's agent is unreachable. Its Postgres may still be

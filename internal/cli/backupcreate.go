@@ -112,7 +112,11 @@ func awaitLastCommit(ctx context.Context, c admin.Client, s api.Status) error {
 
 // tellPrimary sends a request through c's agent.
 func tellPrimary(ctx context.Context, c *config.Node, op backup.Op) error {
-	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+	within := 3 * time.Second
+	if op == backup.OpFlush {
+		within += backup.FirstUploadWait
+	}
+	ctx, cancel := context.WithTimeout(ctx, within)
 	defer cancel()
 	out, err := admin.Client{Socket: api.AdminSocket(c.Run)}.Backup(ctx, backup.Request{Op: op})
 	if err == nil && out.Error != "" {

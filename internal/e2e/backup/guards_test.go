@@ -11,8 +11,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -249,5 +251,30 @@ func TestSwitchoverToACloneAfterAColdStart(t *testing.T) {
 	c.awaitArchived()
 	if list := clone.MustRun("backup", "list"); strings.Contains(list, "Gap") {
 		t.Errorf("the archive has a gap:\n%s", list)
+	}
+}
+
+// The command may come before the primary has noticed the loss.
+func TestNewArchiveRightAfterTheLoss(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s3 := s3test.Start(t)
+	c := newCluster(t, clustertest.Options{InitFlags: s3Flags(s3, s3.Endpoint)})
+	c.Bootstrap()
+	c.awaitBackupAfter("")
+	for range 3 {
+		c.AwaitHealthy()
+		c.Primary().Exec("postgres", "SELECT pg_logical_emit_message(true, 'test', '')")
+		c.awaitArchived()
+		objects, err := bucket.Open(t.Context(), s3.Options("pg"))
+		c.must(err)
+		all, err := objects.List(t.Context(), "", "")
+		c.must(err)
+		var keys []string
+		for _, o := range all {
+			keys = append(keys, o.Key)
+		}
+		c.must(objects.Delete(t.Context(), keys...))
+		c.Primary().MustRun("backup", "create", "--new-archive")
+		c.Primary().MustRun("backup", "verify")
 	}
 }

@@ -98,6 +98,7 @@ func (s *Service) Serve(ctx context.Context, req Request) (out Response) {
 		notify(t.auditNow)
 		notify(t.requests.wake)
 	case req.Op == OpFlush:
+		s.AwaitFirstUpload(ctx)
 		ctx, cancel := context.WithTimeout(ctx, flushTimeout)
 		defer cancel()
 		err = t.flush(ctx)

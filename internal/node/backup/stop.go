@@ -55,15 +55,15 @@ func (s *Service) drain(ctx context.Context) error {
 	}
 }
 
-// firstUploadWait covers the look for another writer after a cold start.
-const firstUploadWait = 15 * time.Second
+// FirstUploadWait covers the look for another writer after a cold start.
+const FirstUploadWait = 15 * time.Second
 
-// AwaitFirstUpload delays a switchover while this primary is about to archive the WAL that it had
-// at its start. A successor that was cloned since lacks that WAL. A failing archive delays nothing.
+// AwaitFirstUpload waits while this primary is about to archive the WAL that it had at its start. A
+// restore would lack that WAL, and so would a successor that was cloned since. A failing archive delays nothing.
 func (s *Service) AwaitFirstUpload(ctx context.Context) {
 	for ; ctx.Err() == nil; wait(ctx, 20*time.Millisecond, nil) {
 		_, t := s.current()
-		if t == nil || time.Since(t.began) > firstUploadWait {
+		if t == nil || time.Since(t.began) > FirstUploadWait {
 			return
 		} else if st := t.shipping(); st.CaughtUp || st.Err != nil || st.Diverged != nil {
 			return
