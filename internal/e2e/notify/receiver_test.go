@@ -41,6 +41,9 @@ func start(t *testing.T, nodes ...string) *fixture {
 	f.archive = filepath.Join(t.TempDir(), "archive")
 	f.Cluster = clustertest.Start(t, clustertest.Options{Nodes: nodes, InitFlags: []string{"--notify", file, "--archive", f.archive, "--profile", "patient"}})
 	f.Await("a backup", func(s api.Status) bool { return s.Restore().Answer == api.Yes })
+	for _, n := range f.Standbys() { // a synchronous standby has flushed its creation, but may not have replayed it
+		f.Eventually("the application's database on "+n.Name, func() error { _, err := n.Query(clustertest.AppUser, "SELECT 1"); return err })
+	}
 	return f
 }
 
