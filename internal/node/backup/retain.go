@@ -126,7 +126,7 @@ func (sl *slot) maintain(ctx context.Context, pg cluster.Postgres, wanted bool, 
 	case !wanted:
 		err = sl.drop(ctx, c)
 	case released:
-		if pg.Primary || xlog.LSN(pg.End) > target { // a standby that catches up has only archived WAL
+		if !pg.Slots[i].Lost || !sl.hasUnarchived(ctx, c, pg, target) {
 			sl.Log.Error("releasing unarchived WAL: it exceeds postgres.slot_cap or the free disk space", "slot", sl.name)
 		}
 		if err = sl.drop(ctx, c); err == nil && !pg.Slots[i].Lost {
@@ -142,6 +142,13 @@ func (sl *slot) maintain(ctx context.Context, pg cluster.Postgres, wanted bool, 
 		sl.Log.Warn("cannot maintain the slot for unarchived WAL", "slot", sl.name, "error", err)
 	}
 	return released
+}
+
+// hasUnarchived reports whether all WAL from target on is here or yet to come. A standby that
+// catches up loses the slot although it does.
+func (sl *slot) hasUnarchived(ctx context.Context, c *pgx.Conn, pg cluster.Postgres, target xlog.LSN) bool {
+	var size xlog.LSN
+	return target != 0 && (xlog.LSN(pg.End) <= target || c.QueryRow(ctx, "SELECT "+segmentSizeSQL).Scan(&size) == nil && sl.hasSegment(target, size))
 }
 
 func (sl *slot) fillsDisk(kept int64) bool {
