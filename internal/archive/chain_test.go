@@ -168,6 +168,12 @@ func (c chain) testCopy(t *testing.T, s *site) {
 	s.holdfast(0, "Copied", "backup", "copy", "--to", second.store.URL())
 	equal(t, "increments", fmt.Sprint(second.keys("holdfast/increments/")), fmt.Sprint(s.keys("holdfast/increments/")))
 	second.verify(0, "match", "--checksums-only")
+
+	key := c.second.Files[0].Key
+	flipped := []byte(buckettest.Get(t, second.faults, key))
+	flipped[len(flipped)/2] ^= 1
+	check(t, second.faults.Put(t.Context(), key, strings.NewReader(string(flipped))))
+	second.holdfast(3, key+" is corrupt in the source", "backup", "copy", "--to", newSite(t).store.URL())
 }
 
 func (c chain) testAudit(t *testing.T, s *site) {

@@ -3,11 +3,13 @@ package archive
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"maps"
 	"path"
 	"slices"
 	"strings"
+	"sync"
 
 	"golang.org/x/sync/errgroup"
 
@@ -21,6 +23,8 @@ type CopyResult struct {
 	Bytes    int64    `json:"bytes"`
 	EndLSN   xlog.LSN `json:"end_lsn"` // of the WAL in the copy
 	Verified string   `json:"-"`       // see Retention
+	// Corrupt has the keys of backups' files that were copied although they do not match their checksums.
+	Corrupt []string `json:"corrupt,omitempty"`
 }
 
 // Copy transfers what dst lacks, in the order in which a primary writes it, so
@@ -50,7 +54,9 @@ type copier struct {
 	listings *Mirror
 	progress ProgressFunc
 	result   CopyResult
-	total    int64 // an estimate of result.Bytes at the end
+	files    map[string]File // of the source's backups, by key
+	mu       sync.Mutex      // guards result.Corrupt
+	total    int64           // an estimate of result.Bytes at the end
 
 	admit func(context.Context, Relation) (bool, error) // is told how dst's WAL relates to src's
 }
@@ -208,8 +214,12 @@ func (c *copier) transferBackups(ctx context.Context, catalog *Catalog, have siz
 	for _, s := range catalog.settings {
 		steps = append(steps, copyStep{s.Object})
 	}
+	c.files = map[string]File{}
 	for _, b := range catalog.Backups {
 		steps = append(steps, b.copySteps()...)
+		for _, f := range b.Files {
+			c.files[f.Key] = f
+		}
 	}
 	before := c.result.Objects
 	err := c.transfer(ctx, steps, have)
@@ -248,13 +258,7 @@ func (c *copier) transfer(ctx context.Context, steps []copyStep, have sizes) err
 			if size, ok := have[o.Key]; ok && size >= o.Size {
 				continue
 			}
-			g.Go(func() error {
-				body, err := c.src.Bucket.Get(ctx, o.Key)
-				if err != nil {
-					return err
-				}
-				return errors.Join(c.dst.Bucket.Put(ctx, o.Key, body), body.Close())
-			})
+			g.Go(func() error { return c.transferObject(ctx, o.Key) })
 			c.result.Objects++
 			c.result.Bytes += o.Size
 			c.progress.Report("copying", c.result.Bytes, max(c.total, c.result.Bytes))
@@ -264,4 +268,23 @@ func (c *copier) transfer(ctx context.Context, steps []copyStep, have sizes) err
 		}
 	}
 	return nil
+}
+
+// transferObject copies a corrupt file too, so that it does not hold up the later backups.
+func (c *copier) transferObject(ctx context.Context, key string) error {
+	body, err := c.src.Bucket.Get(ctx, key)
+	if err != nil {
+		return err
+	}
+	want := c.files[key]
+	if want.SHA256 == "" {
+		return errors.Join(c.dst.Bucket.Put(ctx, key, body), body.Close())
+	}
+	read := &meter{r: body, sum: sha256.New()}
+	if err = errors.Join(c.dst.Bucket.Put(ctx, key, read), body.Close()); err == nil && read.file(key) != want {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.result.Corrupt = append(c.result.Corrupt, key)
+	}
+	return err
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strings"
 	"text/tabwriter"
 	"time"
 
@@ -153,9 +154,13 @@ func newBackupCopyCmd(env Env) *cobra.Command {
 			if done(); err != nil {
 				return archiveError(err)
 			}
-			return printResult(env, asJSON, copied, func(w io.Writer, r archive.CopyResult) {
+			err = printResult(env, asJSON, copied, func(w io.Writer, r archive.CopyResult) {
 				fmt.Fprintf(w, "Copied %d objects (%s). %s has WAL up to LSN %s.\n", r.Objects, units.Bytes(r.Bytes), dst.URL(), r.EndLSN)
 			})
+			if err == nil && len(copied.Corrupt) > 0 {
+				err = withCode(exitBroken, fmt.Errorf("%s is corrupt in the source, and so in the copy: run `holdfast backup verify` there, and take a new backup", strings.Join(copied.Corrupt, ", ")))
+			}
+			return err
 		},
 	}
 	from.register(cmd, env)
