@@ -170,7 +170,7 @@ func (c chain) testCopy(t *testing.T, s *site) {
 	second.verify(0, "match", "--checksums-only")
 
 	key := c.second.Files[0].Key
-	flipped := []byte(buckettest.Get(t, second.faults, key))
+	flipped := buckettest.Get(t, second.faults, key)
 	flipped[len(flipped)/2] ^= 1
 	check(t, second.faults.Put(t.Context(), key, strings.NewReader(string(flipped))))
 	second.holdfast(3, key+" is corrupt in the source", "backup", "copy", "--to", newSite(t).store.URL())

@@ -80,7 +80,8 @@ func (t *term) noteDamage(damage *archive.DamageError) {
 	t.noteLoss(fmt.Sprintf("the archive was found damaged: %v", damage), false)
 	t.share(func(x *Shared) {
 		others := slices.DeleteFunc(slices.Clone(x.Reports), func(r archive.Report) bool { return r.Key == damage.Key })
-		x.Reports = append(others[max(0, len(others)+1-keptReports):], archive.Report{Key: damage.Key, AtUnix: time.Now().Unix()})
+		others = append(others, archive.Report{Key: damage.Key, AtUnix: time.Now().Unix()})
+		x.Reports = others[max(0, len(others)-keptReports):]
 	})
 	notify(t.auditNow)
 }
