@@ -33,6 +33,8 @@ const (
 	outageHold = time.Minute
 	// crashLoopRepeat keeps an application that fails on every host from causing a flood.
 	crashLoopRepeat = 10 * time.Minute
+	// resumeGrace is how long a lag after a bucket outage counts as part of it. Litestream retries after a pause.
+	resumeGrace = 20 * time.Second
 	// contactLimit is the time without an answer after which the bucket counts as down.
 	contactLimit = 8 * time.Second
 )
@@ -129,6 +131,7 @@ type situation struct {
 	writable time.Duration // without a break
 	noBucket time.Duration // since the bucket last answered
 	asked    bool          // the primary has just asked for a promise
+	resuming bool          // a bucket outage ended within resumeGrace
 	maxLag   time.Duration
 }
 
@@ -165,11 +168,13 @@ func (s situation) faults() (all []notify.Fault) {
 	for _, a := range h.Alarms {
 		switch own := a.Name == replica.AlarmStandby || a.Name == replica.AlarmNoRole; {
 		case a.Name == replica.AlarmNotify, adviceFor[a.Name].action == "": // or of a later release, whose host tells it
-		case a.Name == replica.AlarmStandby && s.leavesOutageToPrimary():
+		case a.Name == replica.AlarmStandby && (s.leavesOutageToPrimary() || s.resuming && !s.cutOff()):
 		case own:
 			all = append(all, hostFault(a.Name, s.self.Host, s.self.Node, a.Message))
 		case h.Role != rolePrimary && s.cutOff(): // what it read about the primary is old
 		case h.has(replica.AlarmBucket) && (a.Name == replica.AlarmLag || a.Name == replica.AlarmFailover): // these follow from it
+		case a.Name == replica.AlarmLag && s.resuming:
+			all = append(all, newFault(replica.AlarmBucket, cmp.Or(h.primary, s.self.Host), byPrimary, a.Message))
 		default:
 			source := map[string]string{replica.AlarmNoPrimary: byBucket, replica.AlarmFailover: byReports}[a.Name]
 			all = append(all, newFault(a.Name, cmp.Or(h.primary, s.self.Host), cmp.Or(source, byPrimary), a.Message))
@@ -251,7 +256,7 @@ func (s situation) silent() (sources []string) {
 	if !s.seesStandbys() || h.standbys.alarming {
 		sources = append(sources, byReports)
 	}
-	if h.Role != rolePrimary && blind {
+	if h.Role != rolePrimary && (blind || s.resuming && h.has(replica.AlarmStandby)) {
 		sources = append(sources, s.self.Node)
 	}
 	for _, p := range s.peers {

@@ -137,3 +137,23 @@ func TestCrashLoopIsAWarningAndNoFlood(t *testing.T) {
 		t.Errorf("told as %+v, %+v and %+v", first, next, lossy)
 	}
 }
+
+func TestLagAfterAnOutageIsPartOfIt(t *testing.T) {
+	s := settled(rolePrimary)
+	raised(replica.AlarmLag)(&s)
+	for resuming, want := range map[bool]string{true: replica.AlarmBucket, false: replica.AlarmLag} {
+		s.resuming = resuming
+		if got := s.faults(); len(got) != 1 || got[0].Key != want {
+			t.Errorf("resuming %t: %+v", resuming, got)
+		}
+	}
+}
+
+// The bucket answers a moment before the standby is up to date again.
+func TestStallAfterAnOutageNeitherBeginsNorEnds(t *testing.T) {
+	s := settled(roleStandby)
+	raised(replica.AlarmStandby)(&s)
+	if s.resuming = true; len(s.faults()) != 0 || !slices.Contains(s.silent(), s.self.Node) {
+		t.Errorf("it observes %+v", s.observation())
+	}
+}

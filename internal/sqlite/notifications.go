@@ -49,6 +49,7 @@ type notifications struct {
 	role          string    // with its epoch
 	roleSince     time.Time
 	writableSince time.Time
+	outageAt      time.Time // when this host last knew of a bucket outage
 	event         notify.Fault
 	eventAt       time.Time
 	damage        notify.Fault
@@ -144,6 +145,10 @@ func (s *notifications) situation() situation {
 			s.writableSince = now
 		}
 		current.inRole, current.writable, current.noBucket, current.asked = now.Sub(s.roleSince), now.Sub(s.writableSince), now.Sub(s.contact), now.Sub(s.asked) < s.FenceAfter
+		if current.cutOff() || current.health.has(replica.AlarmBucket) {
+			s.outageAt = now
+		}
+		current.resuming = now.Sub(s.outageAt) < resumeGrace
 		for _, node := range slices.Sorted(maps.Keys(s.others)) {
 			current.peers = append(current.peers, peer{s.others[node].Notifier, now.Sub(s.others[node].written)})
 		}
