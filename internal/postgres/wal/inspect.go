@@ -94,10 +94,20 @@ type Report struct {
 
 // Inspect reads what dataDir holds.
 func Inspect(dataDir string, o Options) (Report, error) {
-	ctl, err := ReadControl(dataDir)
-	if err != nil {
-		return Report{}, err
+	for {
+		ctl, err := ReadControl(dataDir)
+		if err != nil {
+			return Report{}, err
+		}
+		rep, err := inspectFrom(dataDir, ctl, o)
+		// A checkpoint updates pg_control and then removes older segments, which would look like damage.
+		if now, again := ReadControl(dataDir); again == nil && now.Redo == ctl.Redo {
+			return rep, err
+		}
 	}
+}
+
+func inspectFrom(dataDir string, ctl Control, o Options) (Report, error) {
 	redo, base := ctl.Redo, ctl.Timeline
 	if label, err := os.ReadFile(filepath.Join(dataDir, "backup_label")); err == nil {
 		if at, t, ok := ParseLabel(string(label)); ok && at <= redo {

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -290,5 +291,41 @@ func TestListing(t *testing.T) {
 	}
 	if kept == 0 {
 		t.Error("nothing was ever remembered")
+	}
+}
+
+// A checkpoint removes or recycles the segments that Inspect is reading.
+func TestInspectDuringCheckpoints(t *testing.T) {
+	if testing.Short() {
+		t.Skip("needs Postgres")
+	}
+	s := pgtest.Start(t, "fsync=off")
+	s.Exec("CREATE TABLE t (id int)")
+	c, err := pgx.Connect(t.Context(), s.DSN())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = c.Close(context.Background()) }()
+	for round := range 5 {
+		s.Exec(slices.Repeat([]string{"INSERT INTO t SELECT generate_series(1, 20000)", "SELECT pg_switch_wal()"}, 4)...)
+		var end int64
+		if err := c.QueryRow(t.Context(), "SELECT (pg_current_wal_flush_lsn() - '0/0')::bigint").Scan(&end); err != nil {
+			t.Fatal(err)
+		}
+		s.Exec("INSERT INTO t VALUES (1)")
+		done := make(chan error, 1)
+		go func() {
+			_, err := c.Exec(t.Context(), "CHECKPOINT")
+			done <- err
+		}()
+		for len(done) == 0 {
+			got, err := Inspect(s.Data, Options{Received: cluster.LSN(end)})
+			if err != nil || got.Replayable != got.End || got.End < cluster.LSN(end) {
+				t.Errorf("round %d: WAL is whole up to %s, but Inspect reports %+v, %v", round, Text(cluster.LSN(end)), got, err)
+			}
+		}
+		if err := <-done; err != nil {
+			t.Fatal(err)
+		}
 	}
 }
