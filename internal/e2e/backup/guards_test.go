@@ -261,10 +261,14 @@ func TestNewArchiveRightAfterTheLoss(t *testing.T) {
 	c := newCluster(t, clustertest.Options{InitFlags: s3Flags(s3, s3.Endpoint)})
 	c.Bootstrap()
 	c.awaitBackupAfter("")
-	for range 3 {
+	for round := range 4 {
 		c.AwaitHealthy()
-		c.Primary().Exec("postgres", "SELECT pg_logical_emit_message(true, 'test', '')")
-		c.awaitArchived()
+		if round%2 == 0 {
+			c.Primary().Exec("postgres", "SELECT pg_logical_emit_message(true, 'test', '')")
+			c.awaitArchived()
+		} else { // a backup ends a segment, so no part of the next one is stored
+			c.Primary().MustRun("backup", "create")
+		}
 		objects, err := bucket.Open(t.Context(), s3.Options("pg"))
 		c.must(err)
 		all, err := objects.List(t.Context(), "", "")

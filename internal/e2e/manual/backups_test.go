@@ -46,8 +46,6 @@ func TestBackupsPage(t *testing.T) {
 
 	encrypt(s, page, hosts)
 	s.workstation.run("mv /mnt/disk/s3/backups /mnt/disk/lost; mkdir /mnt/disk/s3/backups")
-	// The primary must have noticed the loss, as it has by the time that a person does.
-	s.workstation.await("find /mnt/disk/s3/backups/pg -type f", "…wal…")
 	a.run(page.Span("holdfast backup create --new-archive"))
 	a.run("holdfast backup verify")
 	page.RequireAll()

@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
 const (
@@ -233,6 +234,12 @@ func (sc *scheduler) backUp(ctx context.Context, incremental bool) (out Response
 		}
 		return c.QueryRow(ctx, "SELECT (checkpoint_lsn - '0/0')::bigint FROM pg_control_checkpoint()").Scan(&req.Checkpoint)
 	})
+	if err == nil && sc.lastVerdict().needsBackup() {
+		// An archive that was emptied has no WAL yet, by which the worker could recognize it.
+		ctx, cancel := context.WithTimeout(ctx, workerSilence)
+		_ = sc.uploadPast(ctx, sc.uploads, xlog.LSN(req.Checkpoint)) // the worker reports what is missing
+		cancel()
+	}
 	if err == nil {
 		out, err = sc.delegate(ctx, req)
 	}

@@ -196,19 +196,14 @@ func (t *term) flush(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	src := &source{term: t}
-	defer src.close()
-	var marker, durable xlog.LSN
+	var marker xlog.LSN
 	if !t.stopped {
 		err = t.service.withConn(ctx, func(c *pgx.Conn) error {
 			return c.QueryRow(ctx, "SELECT (pg_logical_emit_message(true, 'holdfast', '') - '0/0')::bigint").Scan(&marker)
 		})
 	}
-	for ; err == nil && durable <= marker; wait(ctx, 5*time.Millisecond, nil) {
-		durable, err = src.DurableLSN(ctx)
-	}
 	if err == nil {
-		err = shipper.Flush(ctx, durable)
+		err = t.uploadPast(ctx, shipper, marker)
 	}
 	if err != nil {
 		return err
@@ -319,4 +314,20 @@ func (s *Service) switchWAL(ctx context.Context) error {
 		_, err := c.Exec(ctx, "SELECT pg_switch_wal()")
 		return err
 	})
+}
+
+// uploadPast waits until the quorum holds WAL beyond lsn, and uploads it at once.
+func (t *term) uploadPast(ctx context.Context, shipper *ship.Shipper, lsn xlog.LSN) error {
+	src := &source{term: t}
+	defer src.close()
+	for {
+		switch durable, err := src.DurableLSN(ctx); {
+		case err != nil:
+			return err
+		case durable > lsn:
+			return shipper.Flush(ctx, durable)
+		case !wait(ctx, 5*time.Millisecond, nil):
+			return ctx.Err()
+		}
+	}
 }
