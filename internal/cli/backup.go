@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
@@ -148,6 +149,10 @@ func newBackupCopyCmd(env Env) *cobra.Command {
 			dst, err := to.open(cmd.Context())
 			if err = cmp.Or(srcErr, err); err != nil {
 				return err
+			}
+			// Once the source has answered, a missing directory would count as an outage.
+			if _, err := dst.ReadIdentity(cmd.Context()); errors.Is(err, bucket.ErrNoBucket) {
+				return archiveError(err)
 			}
 			show, done := archiveProgress(env)
 			copied, err := archive.Copy(show.WaitOutOutages(cmd.Context(), wait), dst, src, show)
