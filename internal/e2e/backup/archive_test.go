@@ -48,7 +48,9 @@ func TestArchiveAddedToRunningCluster(t *testing.T) {
 	c.wantText(metrics, "holdfast_archive_lag_seconds{", "holdfast_backup_last_timestamp_seconds{")
 
 	a.MustRun("backup", "prune", "--keep", "1")
-	c.Await("the prune in status", func(s api.Status) bool { return s.Archive.Backups == 1 })
+	if s := c.Await("the prune in status", func(s api.Status) bool { return s.Archive.Backups == 1 }); s.Archive.LastLoss != nil {
+		t.Errorf("the prune is reported as a loss: %+v", s.Archive.LastLoss)
+	}
 
 	c.Primary().Kill()
 	load.Verify()

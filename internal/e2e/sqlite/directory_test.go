@@ -26,11 +26,13 @@ func present(path string) bool {
 
 func TestDirectoryFailsOverTogether(t *testing.T) {
 	f := onS3(t, s3test.Start).fleet(fourFiles...)
+	f.notifying("")
 	hosts := f.start(2)
 	a, b := hosts[0], hosts[1]
 	f.check(os.Mkdir(a.beside("tenants").db, 0o700))
 	a.beside("tenants/é 1.sqlite3").insert("later")
 	b.beside("tenants/é 1.sqlite3").receives("later")
+	b.beside("cable.db").notifyTest(0, "webhook delivered") // it finds the directory's process
 
 	a.stop()
 	before := f.commits()
