@@ -89,6 +89,7 @@ spec:
 // TestMigrateFromCloudNativePG follows the procedure in docs/reference/chart.md.
 func TestMigrateFromCloudNativePG(t *testing.T) {
 	t.Parallel()
+	kubetest.Use(t).NeedOperator()
 	r := newRelease(t, "db")
 	endpoint := r.startS3()
 	r.Kubectl("-n", "cnpg-system", "wait", "deployment", "--all", "--for=condition=Available", "--timeout=3m")

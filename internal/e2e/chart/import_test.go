@@ -23,6 +23,7 @@ spec:
 
 // TestImportFromCloudNativePG moves the schema of e2e/importdb under load, as its non-superuser owner.
 func TestImportFromCloudNativePG(t *testing.T) {
+	kubetest.Use(t).NeedOperator()
 	r := install(t, "")
 	r.Apply(r.namespace, cnpgSource)
 	r.kubectl("wait", "--for=condition=Ready", "clusters.postgresql.cnpg.io/old", "--timeout=5m")

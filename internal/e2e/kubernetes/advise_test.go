@@ -46,6 +46,9 @@ func TestWrittenStudies(t *testing.T) {
 	for _, option := range []string{"holdfast", "cnpg", "pg-volume", "sqlite-drbd", "holdfast-volumes", "sqlite-volume", "pg-drbd", "pg-local", "cnpg-volumes"} {
 		t.Run(option, func(t *testing.T) {
 			l, binary, dir := newLab(t), testbin.Build(t), t.TempDir()
+			if strings.HasPrefix(option, "cnpg") || strings.HasPrefix(option, "pg-") {
+				l.NeedOperator()
+			}
 			l.standInClasses()
 			ask := []string{"advise", "--kubernetes", "--has-drbd", "--max-downtime", "1h"}
 			if strings.HasPrefix(option, "sqlite") {

@@ -11,6 +11,7 @@ import (
 
 func TestInterruptDuringPowerCutLeavesNothing(t *testing.T) {
 	l := newLab(t)
+	l.NeedOperator()
 	l.Apply("default", `
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
@@ -47,6 +48,7 @@ func TestCleanAfterKill(t *testing.T) {
 
 func TestUnknownStorageClass(t *testing.T) {
 	l := newLab(t)
+	l.NeedOperator()
 	study := l.study("setups: [{setup: cnpg, disk: fast}]\nexperiments: [{experiment: commit}]")
 	l.holdfast(2, `there is no StorageClass "fast"`, "lab", "run", study, "--place", l.place, "--out", l.out)
 	l.assertClean()
@@ -54,6 +56,7 @@ func TestUnknownStorageClass(t *testing.T) {
 
 func TestDryRunNeedsNoConfiguration(t *testing.T) {
 	l := newLab(t)
+	l.NeedOperator()
 	l.holdfast(0, "power control", "lab", "run", "published-kubernetes", "--dry-run")
 	if left := l.Kubectl("get", "clusters", "-n", "default", "-o", "name"); left != "" {
 		t.Errorf("asking for the default image created %s", left)

@@ -10,6 +10,7 @@ const load = "seconds: 2, after: 3, rate: 100"
 
 func TestCloudNativePG(t *testing.T) {
 	l := newLab(t)
+	l.NeedOperator()
 	l.start(`
 setups: [{setup: cnpg}]
 experiments:
@@ -34,6 +35,7 @@ experiments:
 
 func TestRequiredDurabilityBlocksWithoutStandbys(t *testing.T) {
 	l := newLab(t)
+	l.NeedOperator()
 	l.start(`
 setups: [{setup: cnpg-required}]
 experiments:
@@ -50,6 +52,7 @@ experiments:
 
 func TestOperatorDiesWithThePrimary(t *testing.T) {
 	l := newLab(t)
+	l.NeedOperator()
 	l.start("setups: [{setup: cnpg}]\nexperiments: [{experiment: operator-power-off, " + load + "}]")
 	ms := assertTimeline(t, cell(t, l.finish(), "operator-power-off", nil), result.EventFailoverStarted, result.EventFirstAck, result.EventRejoined)
 	if ms[0] < 300_000 {
@@ -59,6 +62,7 @@ func TestOperatorDiesWithThePrimary(t *testing.T) {
 
 func TestSingleInstancesOnLocalPath(t *testing.T) {
 	l := newLab(t)
+	l.NeedOperator()
 	l.start(`
 setups: [{setup: cnpg-single}, {setup: sqlite-pod}]
 experiments:

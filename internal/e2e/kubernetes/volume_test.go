@@ -44,6 +44,7 @@ func TestPodFollowsItsVolume(t *testing.T) {
 	for setup, pod := range map[string]string{"cnpg-single": "pg-1", "sqlite-pod": "app-0"} {
 		t.Run(setup, func(t *testing.T) {
 			l := newLab(t)
+			l.NeedOperator()
 			l.sharedVolume()
 			l.start("setups: [{setup: " + setup + ", disk: shared}]\nexperiments: [{experiment: power-off, " + load + "}]")
 			dead := l.awaitCut()

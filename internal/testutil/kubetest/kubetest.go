@@ -39,6 +39,14 @@ func Use(t testing.TB) *Cluster {
 	return &Cluster{Script: script, t: t}
 }
 
+// NeedOperator skips the test if the cluster was installed without CloudNativePG.
+func (c *Cluster) NeedOperator() {
+	c.t.Helper()
+	if c.Kubectl("get", "namespace", "cnpg-system", "--ignore-not-found") == "" {
+		testenv.SkipMissing(c.t, "cloudnative-pg", "scripts/kubernetes/install builds it unless OPTIONAL names it")
+	}
+}
+
 // Run runs a program, such as helm, and returns its trimmed standard output.
 func (c *Cluster) Run(program string, args ...string) string {
 	c.t.Helper()

@@ -56,6 +56,7 @@ func checkLive(t *testing.T, namespace, asUser string) (*audit.Report, error) {
 
 func TestPrintedFixesWorkOnALiveCluster(t *testing.T) {
 	k := kubetest.Use(t)
+	k.NeedOperator()
 	namespace := k.Namespace()
 	k.Apply(namespace, mistakes)
 	for _, want := range []string{
@@ -86,6 +87,7 @@ func TestPrintedFixesWorkOnALiveCluster(t *testing.T) {
 
 func TestMissingPermissionsAreReported(t *testing.T) {
 	k := kubetest.Use(t)
+	k.NeedOperator()
 	namespace := k.Namespace()
 	k.Kubectl("-n", namespace, "create", "role", "reader", "--verb=list", "--resource="+clusterResource)
 	k.Kubectl("-n", namespace, "create", "rolebinding", "reader", "--role=reader", "--user=reader")
