@@ -14,7 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 )
 
-// standInClasses gives the classes of Hetzner and Piraeus to local-path-provisioner.
+// standInClasses gives the classes of Hetzner and Piraeus to the provisioner of local-path.
 func (l *lab) standInClasses() {
 	l.t.Cleanup(func() { l.Kubectl("delete", "storageclasses", "-l", "stand-in") })
 	for _, name := range []string{"hcloud-volumes", "piraeus-replicated"} {
