@@ -169,6 +169,7 @@ func (s situation) faults() (all []notify.Fault) {
 		switch own := a.Name == replica.AlarmStandby || a.Name == replica.AlarmNoRole; {
 		case a.Name == replica.AlarmNotify, adviceFor[a.Name].action == "": // or of a later release, whose host tells it
 		case a.Name == replica.AlarmStandby && (s.leavesOutageToPrimary() || s.resuming && !s.cutOff()):
+		case s.mayBeOutage() && (a.Name == replica.AlarmStandby || a.Name == replica.AlarmLag):
 		case own:
 			all = append(all, hostFault(a.Name, s.self.Host, s.self.Node, a.Message))
 		case h.Role != rolePrimary && s.cutOff(): // what it read about the primary is old
@@ -191,6 +192,13 @@ func (s situation) faults() (all []notify.Fault) {
 		}
 	}
 	return append(all, s.undelivered()...)
+}
+
+// mayBeOutage reports whether the bucket has been silent since this host's lag became an alarm,
+// but not yet for long enough to count as down.
+func (s situation) mayBeOutage() bool {
+	alarming := replica.Seconds(s.health.Lag) - s.maxLag
+	return alarming > 0 && s.noBucket > alarming && !s.cutOff()
 }
 
 // leavesOutageToPrimary keeps every standby from telling of an outage, in which the hosts cannot

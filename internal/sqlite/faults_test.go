@@ -157,3 +157,17 @@ func TestStallAfterAnOutageNeitherBeginsNorEnds(t *testing.T) {
 		t.Errorf("it observes %+v", s.observation())
 	}
 }
+
+// A lag becomes an alarm a few seconds before a silent bucket counts as down.
+func TestLagAtTheStartOfAnOutageIsNotTold(t *testing.T) {
+	for role, alarm := range map[string]string{roleStandby: replica.AlarmStandby, rolePrimary: replica.AlarmLag} {
+		for noBucket, told := range map[time.Duration]int{time.Second: 1, 7 * time.Second: 0} {
+			s := settled(role)
+			raised(alarm)(&s)
+			s.maxLag, s.health.Lag, s.noBucket = 5*time.Second, 7, noBucket
+			if faults := s.faults(); len(faults) != told {
+				t.Errorf("a %s that heard the bucket %s ago observes %+v", role, noBucket, faults)
+			}
+		}
+	}
+}
