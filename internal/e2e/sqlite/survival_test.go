@@ -120,12 +120,16 @@ func TestFormerPrimaryRejoinsOnASmallDisk(t *testing.T) {
 	f.diskMB = 100
 	f.launch(f.add().exec("CREATE TABLE big AS WITH n(i) AS (VALUES (1) UNION ALL SELECT i+1 FROM n WHERE i < 36) SELECT randomblob(1<<20) FROM n")).healthy()
 	f.launch(f.add())
+	var lost []commit
 	for round := range 4 {
 		f.ready()
 		old := f.primary(nil)
 		if round < 2 {
 			old.stop()
 		} else {
+			old.signalLitestream(syscall.SIGSTOP)
+			f.commit() // this one may have begun earlier
+			lost = append(lost, f.commit())
 			old.kill()
 		}
 		f.primary(old)
@@ -134,8 +138,14 @@ func TestFormerPrimaryRejoinsOnASmallDisk(t *testing.T) {
 	// Each killed primary had commits of its own, and no room for them.
 	f.ready()
 	kept, _ := filepath.Glob(f.dir + "/holdfast/kept/*/app.db.old-*[0-9]")
-	if len(kept) != 2 || !strings.Contains((&host{site: f.site, db: kept[0]}).rows(), f.commits()[0].value) {
-		t.Errorf("the bucket keeps %q", kept)
+	if len(kept) != 2 {
+		t.Fatalf("the bucket keeps %q", kept)
+	}
+	rows := " " + (&host{site: f.site, db: kept[0]}).rows() + (&host{site: f.site, db: kept[1]}).rows()
+	for _, c := range append(lost, f.commits()[0]) {
+		if !strings.Contains(rows, " "+c.value+" ") {
+			t.Errorf("the kept files lack commit %s", c.value)
+		}
 	}
 }
 
