@@ -70,7 +70,8 @@ func isServing(hb cluster.Heartbeat) bool {
 
 func (p *pageLink) state() pagecheck.State {
 	v := p.obs.now()
-	st := pagecheck.State{Timeline: v.ClusterState.Timeline, Chain: v.ClusterState.Chain, End: v.pg.End, Primary: v.Open, Running: v.pg.Running && !v.pg.Foreign}
+	known := len(v.ClusterState.Nodes) > 0 // until then it would seem to have no peers to differ from
+	st := pagecheck.State{Timeline: v.ClusterState.Timeline, Chain: v.ClusterState.Chain, End: v.pg.End, Primary: v.Open, Running: known && v.pg.Running && !v.pg.Foreign}
 	if v.pg.Exists {
 		st.Incarnation = v.pg.Incarnation
 	}

@@ -32,7 +32,7 @@ type State struct {
 	Timeline    cluster.Timeline
 	Chain       []cluster.Branch
 	End         cluster.LSN
-	Running     bool // and is not being rebuilt
+	Running     bool // and is not being rebuilt, and Peers is known
 	Serving     bool // it accepts writes or streams, so its pages belong to the cluster's history
 	Primary     bool
 	Fenced      bool // and stopped, without WAL that the cluster lacks
