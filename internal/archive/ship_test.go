@@ -30,6 +30,23 @@ func TestShipping(t *testing.T) {
 	}
 }
 
+// A history that was lost may end before the segment that clients have reached by the first look.
+func TestFirstCommitIsOffered(t *testing.T) {
+	t.Parallel()
+	p := newSite(t).initdb()
+	p.sql("SELECT pg_switch_wal()", "CHECKPOINT")
+	began := p.lsn()
+	p.write("a")
+	want := p.lsn()
+	p.sql("SELECT pg_switch_wal()")
+	p.write("b")
+	var first atomic.Pointer[archive.ColdStart]
+	p.startShipping(ship.Config{Began: began, Committed: func(s archive.ColdStart) { first.CompareAndSwap(nil, &s) }}).shipped()
+	if got := first.Load(); got.End <= began || got.End > want {
+		t.Errorf("the first commit that was offered ends at %s, want one from %s to %s", got.End, began, want)
+	}
+}
+
 func (p *server) probe() {
 	p.sql("SELECT pg_logical_emit_message(true, 'holdfast', 'probe')")
 	end := p.lsn()

@@ -101,14 +101,24 @@ func (p *poller) observe(durable xlog.LSN) (busy bool) {
 	if segment > p.durable {
 		p.unfinished = time.Time{}
 	}
-	if p.activity.advance(durable); p.cfg.Committed != nil {
-		p.cfg.Committed(archive.ColdStart{Timeline: p.cfg.Timeline, End: p.activity.commitEnd, Commit: p.activity.lastCommit})
+	if began := p.cfg.Began; p.durable == 0 && began != 0 && began < durable { // clients may be segments ahead by now
+		early := activity{dir: p.activity.dir}
+		early.advance(min(durable, began+maxInspected/2, began.Floor(p.size)+p.size))
+		p.offer(early)
 	}
+	p.activity.advance(durable)
+	p.offer(p.activity)
 	if p.unfinished.IsZero() && p.activity.lastWrite > segment {
 		p.unfinished = time.Now()
 	}
 	busy, p.durable = p.activity.lastWrite > p.durable, durable
 	return busy
+}
+
+func (p *poller) offer(a activity) {
+	if p.cfg.Committed != nil {
+		p.cfg.Committed(archive.ColdStart{Timeline: p.cfg.Timeline, End: a.commitEnd, Commit: a.lastCommit})
+	}
 }
 
 func (p *poller) schedule() { p.setTarget(mark{p.durable, time.Now(), p.activity.lastCommit}) }

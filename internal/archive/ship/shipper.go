@@ -56,7 +56,9 @@ type Config struct {
 	Reports func() []archive.Report
 	// Committed, if set, is offered the latest commit whenever the quorum holds new WAL.
 	Committed func(archive.ColdStart)
-	Log       *slog.Logger
+	// Began, if known, is where the server started. Committed is first offered a commit soon after it.
+	Began xlog.LSN
+	Log   *slog.Logger
 }
 
 // Status is a shipper's state. Positions are 0 until they are known.
