@@ -327,10 +327,16 @@ func (m *machine) healthy() bool {
 	if m.cfg.Witness {
 		return true
 	}
-	if !m.probeOK || m.now < m.lead.broken || m.yieldsForSpace() || m.yieldsForLinks() {
+	if !m.probeOK || m.now < m.lead.broken || m.yieldsForSpace() || m.yieldsForLinks() || m.misses(m.promise) {
 		return false
 	}
 	return m.pg.Running || m.announced()
+}
+
+// misses reports whether this standby has long been unable to read the outcome of an election.
+// If it was elected, it will never know.
+func (m *machine) misses(election Epoch) bool {
+	return m.alarms&(1<<AlarmNoQuorum) != 0 && !m.pg.Primary && election > m.cluster.Epoch
 }
 
 // announced says that our Postgres is down, or comes up, because somebody wanted that.
