@@ -380,20 +380,42 @@ func TestZeroedRolesAtARestart(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	c := newPagesCluster(t, clustertest.Options{})
 	c.createTables()
-	const roles = "SELECT string_agg(rolname, ',' ORDER BY rolname) FROM pg_authid"
 	a := c.Primary()
-	want := a.Exec("postgres", roles)
+	want := a.Exec("postgres", rolesSQL)
 	pid, err := strconv.Atoi(a.Exec("postgres", "SELECT split_part(pg_read_file('postmaster.pid'), E'\\n', 1)"))
 	c.damageRelation(a, "pg_authid", func(file, _ []byte) []byte { clear(file[:pageSize]); return file })
 	c.must(errors.Join(err, syscall.Kill(pid, syscall.SIGKILL)))
 	c.Await("a new primary", func(s api.Status) bool { return s.Open && s.Primary != a.Name })
-	if got := c.Primary().Exec("postgres", roles); got != want {
+	if got := c.Primary().Exec("postgres", rolesSQL); got != want {
 		t.Fatalf("roles = %s, want %s", got, want)
 	}
-	c.Await("both standbys back", func(s api.Status) bool { return len(s.S) == 2 })
-	if got := a.Exec("postgres", roles); got != want {
-		t.Errorf("roles on the former primary = %s, want %s", got, want)
+	c.awaitRoles(a, want)
+}
+
+const rolesSQL = "SELECT string_agg(rolname, ',' ORDER BY rolname) FROM pg_authid"
+
+func (c fixture) awaitRoles(n *clustertest.Node, want string) {
+	c.t.Helper()
+	c.Eventually("a login on "+n.Name, func() error { _, err := n.Query("postgres", rolesSQL); return err })
+	c.Await("both standbys back", func(s api.Status) bool { return len(s.S) == 2 && s.FailoverReady })
+	if got := n.Exec("postgres", rolesSQL); got != want {
+		c.t.Errorf("roles on %s = %s, want %s", n.Name, got, want)
 	}
+}
+
+// TestZeroedRolesOnAStandby locks out the page check too.
+func TestZeroedRolesOnAStandby(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newPagesCluster(t, clustertest.Options{})
+	c.createTables()
+	b := c.Standbys()[0]
+	want := b.Exec("postgres", rolesSQL)
+	pid, err := strconv.Atoi(b.Exec("postgres", "SELECT split_part(pg_read_file('postmaster.pid'), E'\\n', 1)"))
+	c.damageRelation(b, "pg_authid", func(file, _ []byte) []byte { clear(file[:pageSize]); return file })
+	former := b.Incarnation()
+	c.must(errors.Join(err, syscall.Kill(pid, syscall.SIGKILL)))
+	b.AwaitRebuild(former)
+	c.awaitRoles(b, want)
 }
 
 // TestHangingReplay freezes the replay of the standby that an election would take by its name.

@@ -3,6 +3,7 @@ package instance
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -34,7 +35,7 @@ func (lc *lifecycle) startPrimary(ctx context.Context) error {
 		return err
 	}
 	if err := checkSharedCatalogs(lc.cfg.DataDir); err != nil {
-		return fmt.Errorf("cannot log in to Postgres (%w): %w", refused, err)
+		return fmt.Errorf("cannot log in to Postgres (%w): %w: promote a standby, or restore a backup", refused, err)
 	}
 	lc.log.Warn("cannot log in to Postgres, restoring access in single-user mode", "error", refused)
 	if err := lc.singleUser(ctx, catalog.UnlockSQL); err != nil {
@@ -42,6 +43,20 @@ func (lc *lifecycle) startPrimary(ctx context.Context) error {
 	}
 	return lc.start(ctx)
 }
+
+// hasZeroedCatalog reports whether a standby refuses logins because of damage. The page check
+// cannot find that out, since it needs a login.
+func (mo *monitor) hasZeroedCatalog(s *server) bool {
+	if s.zeroed.Load() == nil {
+		err := checkSharedCatalogs(mo.cfg.DataDir)
+		if s.zeroed.Store(new(errors.Is(err, errZeroed))); *s.zeroed.Load() {
+			mo.log.Error("this standby needs a rebuild", "error", err)
+		}
+	}
+	return *s.zeroed.Load()
+}
+
+var errZeroed = errors.New("is zeroed")
 
 // checkSharedCatalogs refuses a zeroed page among the roles and databases. A new row would reuse it,
 // and the WAL record for that would replace the standbys' good copies. Zeroed pages at the end of a
@@ -62,7 +77,7 @@ func checkSharedCatalogs(dataDir string) error {
 		used := len(bytes.TrimRight(file, "\x00"))
 		for at := 0; at+catalogPage <= len(file) && (at == 0 || at < used); at += catalogPage {
 			if len(bytes.TrimRight(file[at:at+catalogPage], "\x00")) == 0 {
-				return fmt.Errorf("block %d of global/%s is zeroed: promote a standby, or restore a backup", at/catalogPage, e.Name())
+				return fmt.Errorf("block %d of global/%s %w", at/catalogPage, e.Name(), errZeroed)
 			}
 		}
 	}

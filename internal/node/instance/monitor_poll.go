@@ -64,7 +64,9 @@ func (mo *monitor) pollRunning(ctx context.Context, w *pollSession, s *server, v
 		return v
 	}
 	w.drop()
-	defer func() { seen.NeedsClone = seen.NeedsClone || !seen.Primary && mo.upstream.lacksWAL() }()
+	defer func() {
+		seen.NeedsClone = seen.NeedsClone || !seen.Primary && (mo.upstream.lacksWAL() || lockedOut(err) && mo.hasZeroedCatalog(s))
+	}()
 	last, of := mo.observed.last()
 	closed := sqlState(err) == cannotConnectNow && !v.Primary && (of != s || !last.Primary)
 	if closed && of == s {

@@ -47,6 +47,7 @@ type server struct {
 	noXIDs       atomic.Bool // the last probe was refused a transaction ID
 
 	limits atomic.Pointer[serverLimits] // nil until known
+	zeroed atomic.Pointer[bool]         // see hasZeroedCatalog; nil until a login is refused
 }
 
 // current returns the running server, or nil.
