@@ -284,6 +284,7 @@ func testCopy(t *testing.T, s *site) {
 	wantError(t, err, errOutage)
 	equal(t, "backups after an interrupted copy", len(second.catalog().Backups), 0)
 	s.holdfast(1, "create or mount the directory", "backup", "copy", "--to", "file:///nonexistent/orders")
+	s.holdfast(1, "is the source", "backup", "copy", "--to", s.store.URL())
 	s.holdfast(0, "Copied", "backup", "copy", "--to", second.store.URL())
 	s.holdfast(0, "Copied 0 objects", "backup", "copy", "--to", second.store.URL())
 	data := slices.DeleteFunc(s.keys(""), func(key string) bool { return key == "holdfast/writer.json" }) // a copy has no writer

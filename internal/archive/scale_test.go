@@ -321,3 +321,29 @@ func TestMirrorSweepsOlderWAL(t *testing.T) {
 		t.Errorf("with another segment: %v", err)
 	}
 }
+
+// A copy or an outage may leave a timeline with tails only, and its first segment much later.
+func TestTailsOfANewTimelineBeforeAGap(t *testing.T) {
+	for _, fork := range []int{2, 3} { // the old timeline has no tail, or has one in segment 2
+		ctx := t.Context()
+		a, _ := newMemoryArchive(0)
+		_, err := a.Claim(ctx, testIdentity)
+		must(t, err)
+		h, err := xlog.ParseHistory(2, fmt.Appendf(nil, "1\t%s\tx\n", xlog.LSN(fork*testSegment+8)))
+		must(t, cmp.Or(err, a.PutHistory(ctx, h, 0)))
+		for _, s := range []xlog.Segment{nthSegment(1, 1), nthSegment(2, 9)} {
+			must(t, cmp.Or(a.putMarker(ctx, segmentKey(walDir, s)), a.putMarker(ctx, segmentKey(checksumDir, s))))
+		}
+		if s := nthSegment(1, 2); fork == 3 {
+			must(t, a.PutTail(ctx, s, 1, s.Start, make([]byte, testSegment), time.Time{}, "d"))
+		}
+		s := nthSegment(2, fork)
+		must(t, a.PutTail(ctx, s, 2, s.Start, make([]byte, 64), time.Time{}, "d"))
+		b := putBackup(t, a, time.Now(), 1, 1)
+		c, err := a.Load(ctx, 0)
+		must(t, err)
+		if end, _ := c.WAL.Reach(b.BeginLSN); end != s.Start+64 {
+			t.Errorf("with a fork in segment %d, the backup reaches %s, want %s", fork, end, s.Start+64)
+		}
+	}
+}

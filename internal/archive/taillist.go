@@ -62,6 +62,21 @@ func (x *Index) listHole(ctx context.Context, from, next xlog.Segment) error {
 			x.addTail(o)
 		}
 	}
+	// After a gap, next's own timeline may begin with tails, where an earlier one has them or ends.
+	forks := []xlog.LSN{from.Start}
+	for s, e := range x.segments {
+		if len(e.tails) > 0 && within(s, from, next) {
+			forks = append(forks, s.Start, s.End)
+		}
+	}
+	slices.Sort(forks)
+	for _, at := range slices.Compact(forks) {
+		if s := wal.SegmentAt(next.Timeline, at, next.Size()); at < next.Start && len(x.segments[s].tails) == 0 {
+			if err := x.listRun(ctx, s); err != nil {
+				return err
+			}
+		}
+	}
 	return nil
 }
 

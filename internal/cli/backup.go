@@ -150,6 +150,9 @@ func newBackupCopyCmd(env Env) *cobra.Command {
 			if err = cmp.Or(srcErr, err); err != nil {
 				return err
 			}
+			if strings.HasPrefix(dst.URL()+"/", src.URL()+"/") {
+				return fmt.Errorf("%s is the source, or inside it: name another place with --to", dst.URL())
+			}
 			// Once the source has answered, a missing directory would count as an outage.
 			if _, err := dst.ReadIdentity(cmd.Context()); errors.Is(err, bucket.ErrNoBucket) {
 				return archiveError(err)
