@@ -117,6 +117,8 @@ const (
 	bootstrapGrace = 5 * time.Minute
 	// singleGrace is how long the only node with data may take to start Postgres.
 	singleGrace = time.Minute
+	// archiveGrace is how long a primary may take to read the archive after a cold start.
+	archiveGrace = time.Minute
 	// eventAge keeps a member that was away from telling old news.
 	eventAge = time.Hour
 )
@@ -152,6 +154,10 @@ func Observe(s api.Status, answers []*api.Local, past Past, now time.Time) notif
 	}
 	if isNew {
 		o.Faults = slices.DeleteFunc(o.Faults, func(f notify.Fault) bool { return isBootstrap(s, answers, past, f) })
+	}
+	if i := slices.IndexFunc(o.Faults, func(f notify.Fault) bool { return f.Kind == "archive-unrestorable" }); i >= 0 && archiveIsUnread(s, answers) {
+		o.Silent = append(o.Silent, o.Faults[i].Source)
+		o.Faults = slices.Delete(o.Faults, i, i+1)
 	}
 	for _, p := range s.Failovers {
 		if (p.Opened != nil || s.Open && p.Epoch == s.Epoch) && p.To != "" && p.From != "" && p.From != p.To && p.At.After(past.Since) && now.Sub(p.At) < eventAge {
@@ -194,6 +200,12 @@ func isBootstrap(s api.Status, answers []*api.Local, past Past, f notify.Fault) 
 		return s.Archive.LastBackup.IsZero()
 	}
 	return false
+}
+
+// archiveIsUnread reports whether a primary that has just started may not have listed its backups yet.
+func archiveIsUnread(s api.Status, answers []*api.Local) bool {
+	i := slices.IndexFunc(s.Members, func(m api.Member) bool { return m.Node == s.Primary })
+	return s.Archive.LastBackup.IsZero() && i >= 0 && answers[i] != nil && answers[i].Uptime != 0 && answers[i].Uptime < archiveGrace
 }
 
 // primaryStarts reports whether the primary may still be on its way to its first commit.

@@ -82,3 +82,13 @@ func TestArchiveWithoutAPrimaryIsUnknown(t *testing.T) {
 		t.Errorf("a damaged archive: %+v", s.Restore())
 	}
 }
+
+func TestUnreadArchiveIsToldOnlyAfterTheStart(t *testing.T) {
+	s := oneNode()
+	s.Epoch, s.Members[0].Alarms["archive-unrestorable"] = 2, "no base backup is known yet"
+	for uptime, want := range map[time.Duration]int{30 * time.Second: 0, 2 * time.Minute: 1} {
+		if o := Observe(s, []*api.Local{{Uptime: uptime}}, Past{}, time.Now()); len(o.Faults) != want || len(o.Silent) == want {
+			t.Errorf("after %s: %+v", uptime, o)
+		}
+	}
+}

@@ -92,6 +92,9 @@ func (mt *maintainer) report(err error) {
 	case time.Since(mt.failingSince) > sqlAlarmAfter:
 		first, _, _ := strings.Cut(err.Error(), "\n")
 		text = "Postgres refuses the agent's SQL, so a failover or rebuild may fail: " + first
+		if lockedOut(err) {
+			text += ". If its roles were locked or dropped, run `holdfast restart` on the primary"
+		}
 	}
 	mt.cfg.Alarms.Set(alarmAgentSQL, text)
 }
