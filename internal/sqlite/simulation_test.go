@@ -229,6 +229,10 @@ func TestStandbyTakesOverAfterTheLastHeartbeat(t *testing.T) {
 		fault, cut := faults[seed%5], time.Now()
 		route(fault, primary)
 		time.Sleep(fault.late + 20*time.Second)
+		// The old primary tries to resume, and those heartbeats arrive late too.
+		for len(w.history()) < 2 && time.Since(cut) < 3*fault.late+20*time.Second {
+			time.Sleep(time.Second)
+		}
 		if w.only(t, seed) == primary {
 			t.Fatalf("seed %d: no failover", seed)
 		}
