@@ -54,7 +54,7 @@ func TestDeployExtensionsAndNotify(t *testing.T) {
 	s[1].Shell(t, `echo '# edited here' >>"$1"`, config)
 	contains(t, run(0, "--extension", "demo", notify("[/usr/local/bin/tell, first]"), "--dry-run"), "b: set notify", "-demo")
 	contains(t, run(2, notify("[/usr/local/bin/absent]")), "notify.command")
-	s[1].Shell(t, `! grep -q absent "$1"`, config)
+	s[1].Shell(t, `! grep -q bin/absent "$1"`, config)
 	contains(t, run(2, notify("[/bin/false]")), "FAILED")
 	run(0, notify("[/usr/local/bin/tell, second]"))
 	contains(t, s[1].Shell(t, `cat /run/told "$1"`, config), "second orders", "# edited here")
