@@ -81,5 +81,5 @@ func joinSteps(dir string, c *config.Node) string {
 	}
 	return fmt.Sprintf("Wrote %[1]s. Install %[2]s on %[3]s, then run:\n\n"+
 		"  ssh root@%[3]s mkdir -p %[4]s && scp -r %[1]s/. root@%[5]s:%[4]s/\n  ssh root@%[3]s %[6]s\n  ssh root@%[3]s %[7]s\n",
-		filepath.Join(dir, c.Node), software, host, c.Identity, scpHost, check, start)
+		shellWord(filepath.Join(dir, c.Node)), software, host, c.Identity, scpHost, check, start)
 }
