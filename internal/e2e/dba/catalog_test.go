@@ -2,10 +2,12 @@ package dba
 
 import (
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -130,9 +132,14 @@ func TestLockout(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	s := startScenario(t, clustertest.Options{})
 	p := s.Primary()
+	began := time.Now()
 	p.Exec("app", "SET synchronous_commit = local", "ALTER ROLE holdfast NOLOGIN; ALTER ROLE holdfast_rescue NOLOGIN", terminateAgent)
 	s.awaitAlarm(p, "agent-sql", "not permitted to log in")
 	s.load.AwaitWrites()
+	log, err := os.ReadFile(filepath.Join(p.StateDir(), "postgres.log"))
+	if n := strings.Count(string(log), "not permitted to log in"); err != nil || n > 10+int(5*time.Since(began).Seconds()) {
+		t.Errorf("%d logins were refused in %s (%v)", n, time.Since(began), err)
+	}
 	p.MustRun("restart")
 	s.awaitTrue(s.Primary(), "SELECT true")
 	s.AwaitHealthy()

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -30,7 +31,19 @@ type loginState struct {
 	working   login
 	databases []string // users' databases, the last resort
 	blocked   bool     // a login has waited for a lock since defaultLogin last worked
+
+	refusal atomic.Pointer[lockout]
 }
+
+// lockout is a server's refusal of every role.
+type lockout struct {
+	of  *server
+	at  time.Time
+	err error
+}
+
+// refusalPause keeps the agent's many polls from filling the server log with refused logins.
+const refusalPause = time.Second
 
 func (ls *loginState) current() login {
 	ls.mu.Lock()
@@ -75,8 +88,13 @@ func (ls *loginState) wasBlocked() bool {
 // connect opens an agent session with agentSettings and the given names and values. If the
 // role or the database is unusable, it tries the others.
 func (ss *sessions) connect(ctx context.Context, params ...string) (*pgx.Conn, error) {
+	s := ss.postmaster.current()
+	if r := ss.logins.refusal.Load(); r != nil && r.of == s && time.Since(r.at) < refusalPause {
+		return nil, r.err
+	}
 	var first error
-	for roles, databases := ss.logins.candidates(); len(roles) > 0 && len(databases) > 0; {
+	roles, databases := ss.logins.candidates()
+	for len(roles) > 0 && len(databases) > 0 {
 		c, err := ss.connectAs(ctx, login{roles[0], databases[0]}, params...)
 		switch {
 		case roleRefused(err):
@@ -87,6 +105,9 @@ func (ss *sessions) connect(ctx context.Context, params ...string) (*pgx.Conn, e
 			return c, err
 		}
 		first = cmp.Or(first, err)
+	}
+	if len(roles) == 0 {
+		ss.logins.refusal.Store(&lockout{s, time.Now(), first})
 	}
 	return nil, first
 }
