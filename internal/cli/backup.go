@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
+	"path/filepath"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -131,6 +133,20 @@ func (b listedBackup) status() string {
 	}
 }
 
+// checkCopyDestination refuses a place that would not outlast the source or a rebuild.
+func checkCopyDestination(dst, src string) error {
+	if strings.HasPrefix(dst+"/", src+"/") {
+		return fmt.Errorf("%s is the source, or inside it", dst)
+	}
+	dir, local := strings.CutPrefix(dst, "file://")
+	for ; local && dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		if _, err := os.Stat(filepath.Join(dir, "global", "pg_control")); err == nil {
+			return fmt.Errorf("%s is inside the Postgres data directory %s, which a rebuild would replace", dst, dir)
+		}
+	}
+	return nil
+}
+
 func newBackupCopyCmd(env Env) *cobra.Command {
 	var from, to archiveFlags
 	var wait time.Duration
@@ -150,8 +166,8 @@ func newBackupCopyCmd(env Env) *cobra.Command {
 			if err = cmp.Or(srcErr, err); err != nil {
 				return err
 			}
-			if strings.HasPrefix(dst.URL()+"/", src.URL()+"/") {
-				return fmt.Errorf("%s is the source, or inside it: name another place with --to", dst.URL())
+			if err := checkCopyDestination(dst.URL(), src.URL()); err != nil {
+				return fmt.Errorf("%w: name another place with --to", err)
 			}
 			// Once the source has answered, a missing directory would count as an outage.
 			if _, err := dst.ReadIdentity(cmd.Context()); errors.Is(err, bucket.ErrNoBucket) {
