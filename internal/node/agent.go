@@ -211,7 +211,7 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
 			return a.client.Stream(ctx, of, a.addressOf(of), pathRepair, request)
 		}
 		c.LogLine, c.ArchivedWAL = a.pages.observeLog, a.archive.readWAL
-		c.LinkSet = a.openLinkSet
+		c.LinkSet, c.Zeroed = a.openLinkSet, a.pages.recordZeroed
 		a.images = &imageWatch{process: p, obs: a.obs, askAll: ask}
 		c.Images = a.images
 		if a.inst, err = instance.New(c); err != nil {

@@ -46,6 +46,8 @@ func (p *pageLink) configure(c config.PageCheck) {
 
 func (p *pageLink) observeLog(line string) { p.check.ObserveLog(line) }
 
+func (p *pageLink) recordZeroed(file string, block uint32) { p.check.RecordZeroed(file, block) }
+
 // observe wakes the check when an event matters to it, so that it need not poll.
 func (p *pageLink) observe(e cluster.Event) {
 	var of cluster.NodeID

@@ -416,6 +416,11 @@ func TestZeroedRolesOnAStandby(t *testing.T) {
 	c.must(errors.Join(err, syscall.Kill(pid, syscall.SIGKILL)))
 	b.AwaitRebuild(former)
 	c.awaitRoles(b, want)
+	c.Await("the damage to be recorded as gone", func(s api.Status) bool {
+		return slices.ContainsFunc(s.Members, func(m api.Member) bool {
+			return m.Node == b.Name && m.Pages != nil && !m.Pages.Damaged() && m.Pages.Latest.File == "global/1260"
+		})
+	})
 }
 
 // TestHangingReplay freezes the replay of the standby that an election would take by its name.

@@ -74,6 +74,7 @@ var advices = map[string]advice{
 	PrimaryChanged: warning("Every acknowledged commit was kept, unless somebody forced the failover. Open transactions were rolled back, and unlogged tables are empty.", "If you did not plan this, check the former primary's host and its log."),
 	ArchiveDamaged: critical("The live data is safe, but earlier restore points may be gone for good. If the newest backup is affected, holdfast takes another.",
 		"Run `holdfast backup list` to see which times can be restored. Find out what deleted or changed the objects, such as a lifecycle rule or a cleanup job."),
+	DamageGone:    warning("The damage that was found is gone, but its cause may remain.", "Check this host's disk and memory, and run `holdfast pages check`."),
 	notifyFailing: warning("The data is not affected, but you may miss alarms.", "Fix the receiver or the notify section, then run `holdfast notify test`."),
 
 	"degraded":           critical("Commits are on one disk only. If the primary fails now, the latest ones can be lost, and there is no automatic failover.", "Bring a standby back.").withStandbys(),

@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 )
 
 // The kinds that are no member's alarm.
@@ -23,6 +24,7 @@ const (
 	ProxyFailing   = "proxy-failing"
 	PrimaryChanged = "primary-changed"
 	ArchiveDamaged = "archive-damaged"
+	DamageGone     = "damage-gone"
 	archiveFailing = "archive-failing"
 	notifyFailing  = "notify-failing"
 )
@@ -119,6 +121,8 @@ const (
 	singleGrace = time.Minute
 	// archiveGrace is how long a primary may take to read the archive after a cold start.
 	archiveGrace = time.Minute
+	// briefDamage is how long pages-damaged may last without being told.
+	briefDamage = 30 * time.Second
 	// eventAge keeps a member that was away from telling old news.
 	eventAge = time.Hour
 )
@@ -167,7 +171,18 @@ func Observe(s api.Status, answers []*api.Local, past Past, now time.Time) notif
 	if l := s.Archive.LastLoss; l != nil && now.Sub(l.At) < eventAge {
 		o.Faults = append(o.Faults, archiveLoss(*l))
 	}
+	for _, m := range s.Members {
+		if p := m.Pages; p != nil && !p.Damaged() && now.Sub(p.Latest.Found) < eventAge && p.Doubt.Until.Sub(p.Latest.Found) < briefDamage {
+			o.Faults = append(o.Faults, damageGone(m.Node, p.Latest))
+		}
+	}
 	return o
+}
+
+func damageGone(node string, damage pagecheck.Finding) notify.Fault {
+	f := newFault(DamageGone, node, node, fmt.Sprintf("%s had damage at %s, which is gone now: %s", node, damage.Found.UTC().Format(time.TimeOnly+" MST"), damage))
+	f.Key, f.Event = fmt.Sprintf("%s/%d", f.Key, damage.Found.UnixMilli()), true
+	return f
 }
 
 func archiveLoss(l backup.Loss) notify.Fault {

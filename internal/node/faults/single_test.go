@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 )
 
 func oneNode() api.Status {
@@ -32,6 +33,10 @@ func TestOneNodeHearsOfNoOtherMembers(t *testing.T) {
 func TestWhatOneNodeTells(t *testing.T) {
 	now := time.Now()
 	closed := func(s *api.Status) { s.Open, s.Phase = false, cluster.PhaseOff }
+	damaged := func(age, lasted time.Duration) func(*api.Status) {
+		h := pagecheck.History{Found: 1, Latest: pagecheck.Finding{Found: now.Add(-age)}, Doubt: pagecheck.Period{Until: now.Add(lasted - age)}}
+		return func(s *api.Status) { s.Members[0].Pages = &pagecheck.Status{History: h} }
+	}
 	for name, c := range map[string]struct {
 		change  func(*api.Status)
 		uptime  time.Duration
@@ -46,6 +51,10 @@ func TestWhatOneNodeTells(t *testing.T) {
 		"down after its start": {closed, 30 * time.Second, true, NoWrites},
 		"fenced":               {func(s *api.Status) { closed(s); s.Members[0].Fenced = true }, 15 * time.Second, false, NoWrites},
 		"a repaired archive":   {func(s *api.Status) { s.Archive.LastLoss = &backup.Loss{At: now} }, time.Minute, true, ArchiveDamaged},
+		"brief damage":         {damaged(time.Minute, 5*time.Second), time.Hour, true, DamageGone},
+		"damage that was told": {damaged(10*time.Minute, 5*time.Minute), time.Hour, true, ""},
+		"old damage":           {damaged(2*eventAge, 5*time.Second), time.Hour, true, ""},
+		"no damage ever":       {func(s *api.Status) { s.Members[0].Pages = &pagecheck.Status{} }, time.Hour, true, ""},
 		"an old loss":          {func(s *api.Status) { s.Archive.LastLoss = &backup.Loss{At: now.Add(-2 * eventAge)} }, time.Hour, true, ""},
 	} {
 		s, got := oneNode(), ""

@@ -101,6 +101,8 @@ type Config struct {
 	ArchivedWAL ArchivedWALFunc `json:"-"`
 	// LogLine receives each new line of the server log, and must not block. It may be nil.
 	LogLine func(string) `json:"-"`
+	// Zeroed is told of a zeroed block that keeps the agent from logging in. It may be nil.
+	Zeroed func(file string, block uint32) `json:"-"`
 	// Alarms receives the alarms that the parts raise. It may be nil.
 	Alarms *alarm.Board `json:"-"`
 }

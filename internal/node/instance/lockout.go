@@ -48,15 +48,23 @@ func (lc *lifecycle) startPrimary(ctx context.Context) error {
 // cannot find that out, since it needs a login.
 func (mo *monitor) hasZeroedCatalog(s *server) bool {
 	if s.zeroed.Load() == nil {
-		err := checkSharedCatalogs(mo.cfg.DataDir)
-		if s.zeroed.Store(new(errors.Is(err, errZeroed))); *s.zeroed.Load() {
-			mo.log.Error("this standby needs a rebuild", "error", err)
+		z, zeroed := errors.AsType[zeroedError](checkSharedCatalogs(mo.cfg.DataDir))
+		if s.zeroed.Store(&zeroed); zeroed {
+			mo.log.Error("this standby needs a rebuild", "error", z)
+			if mo.cfg.Zeroed != nil {
+				mo.cfg.Zeroed(z.file, z.block)
+			}
 		}
 	}
 	return *s.zeroed.Load()
 }
 
-var errZeroed = errors.New("is zeroed")
+type zeroedError struct {
+	file  string
+	block uint32
+}
+
+func (z zeroedError) Error() string { return fmt.Sprintf("block %d of %s is zeroed", z.block, z.file) }
 
 // checkSharedCatalogs refuses a zeroed page among the roles and databases. A new row would reuse it,
 // and the WAL record for that would replace the standbys' good copies. Zeroed pages at the end of a
@@ -77,7 +85,7 @@ func checkSharedCatalogs(dataDir string) error {
 		used := len(bytes.TrimRight(file, "\x00"))
 		for at := 0; at+catalogPage <= len(file) && (at == 0 || at < used); at += catalogPage {
 			if len(bytes.TrimRight(file[at:at+catalogPage], "\x00")) == 0 {
-				return fmt.Errorf("block %d of global/%s %w", at/catalogPage, e.Name(), errZeroed)
+				return zeroedError{"global/" + e.Name(), uint32(at / catalogPage)}
 			}
 		}
 	}

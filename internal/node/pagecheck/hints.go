@@ -114,6 +114,15 @@ func (s *Service) ObserveZeroed(file string, block int64) {
 	}
 }
 
+// RecordZeroed takes a zeroed block of a shared catalog that prevents logins, and so a check.
+func (s *Service) RecordZeroed(file string, block uint32) {
+	if f, _, ok := parseFile(file); ok {
+		s.adopt(s.State().Incarnation)
+		s.record(Finding{Relation: "a catalog of roles or databases", File: f, Block: block, Through: block, Problem: Zeroed})
+		s.Wake()
+	}
+}
+
 // AwaitHints returns once the hints so far have been followed, or after a minute.
 func (s *Service) AwaitHints(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
