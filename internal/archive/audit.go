@@ -207,7 +207,7 @@ func (u *Auditor) checkRuns(ctx context.Context, w *Stream, from, archived, stor
 		if err != nil {
 			return err
 		}
-		part := &Stream{newIndex(u.Archive, u.Identity), w.History, w.End}
+		part := &Stream{Index: newIndex(u.Archive, u.Identity), History: w.History, End: w.End}
 		part.segments = entries
 		if err := u.checkSegments(ctx, part, max(from, r.first.Start), archived, min(stored, r.last.End), func(s xlog.Segment) bool { return s.Timeline == r.first.Timeline }); err != nil {
 			return err

@@ -108,6 +108,7 @@ func (a *Archive) complete(ctx context.Context, c *Catalog, x *Index, timeline x
 	if err != nil {
 		return nil, err
 	}
+	c.WAL.inherits = true
 	if c.settings, err = a.listSettings(ctx); err != nil {
 		return nil, err
 	}

@@ -98,7 +98,10 @@ func filesOf(backups []Backup) (files []File) {
 func (w *Stream) storedFrom(from xlog.LSN) iter.Seq2[xlog.Segment, xlog.LSN] {
 	return func(yield func(xlog.Segment, xlog.LSN) bool) {
 		for s := range w.except(func(r run) bool { return r.last.End <= from }) {
-			if end, _ := w.entry(s).stored(s); end > max(from, s.Start) && s == w.Segment(s.Start) && !yield(s, end) {
+			if child := w.Segment(s.Start); !w.entry(child).hasWAL() {
+				s = child // it may inherit the tails of s
+			}
+			if end, _ := w.inherited(s, w.entry(s)).stored(s); end > max(from, s.Start) && s == w.Segment(s.Start) && !yield(s, end) {
 				return
 			}
 		}

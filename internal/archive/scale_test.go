@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"fmt"
@@ -344,6 +345,38 @@ func TestTailsOfANewTimelineBeforeAGap(t *testing.T) {
 		must(t, err)
 		if end, _ := c.WAL.Reach(b.BeginLSN); end != s.Start+64 {
 			t.Errorf("with a fork in segment %d, the backup reaches %s, want %s", fork, end, s.Start+64)
+		}
+	}
+}
+
+// A copy may lack the segment in which the next timeline began, if its source has pruned that.
+func TestTailsBeforeAForkWhoseSegmentIsMissing(t *testing.T) {
+	for _, children := range []xlog.Timeline{1, 2} {
+		ctx := t.Context()
+		a, _ := newMemoryArchive(0)
+		_, err := a.Claim(ctx, testIdentity)
+		must(t, err)
+		s, text := nthSegment(1, 2), []byte{}
+		for parent := xlog.Timeline(1); parent <= children; parent++ {
+			text = fmt.Appendf(text, "%d\t%s\tx\n", parent, s.Start+xlog.LSN(parent)*80)
+		}
+		h, err := xlog.ParseHistory(children+1, text)
+		must(t, cmp.Or(err, a.PutHistory(ctx, h, 0)))
+		for _, s := range []xlog.Segment{nthSegment(1, 1), nthSegment(children+1, 9)} {
+			must(t, cmp.Or(a.putMarker(ctx, segmentKey(walDir, s)), a.putMarker(ctx, segmentKey(checksumDir, s))))
+		}
+		kept := bytes.Repeat([]byte{7}, 64)
+		must(t, a.PutTail(ctx, s, 1, s.Start, kept, time.Time{}, Digest(kept)))
+		must(t, a.PutTail(ctx, s, 1, s.Start+64, kept, time.Time{}, "d")) // runs past the fork
+		b := putBackup(t, a, time.Now(), 1, 1)
+		c, err := a.Load(ctx, 0)
+		must(t, err)
+		end, _ := c.WAL.Reach(b.BeginLSN)
+		if gap := c.WAL.Gaps(b.BeginLSN)[0]; end != s.Start+64 || gap.Start != end {
+			t.Fatalf("the backup reaches %s, and the gap begins at %s, want %s", end, gap.Start, s.Start+64)
+		}
+		if data, err := c.WAL.ReadSegment(ctx, c.WAL.Segment(s.Start), end); err != nil || !bytes.Equal(data, kept) {
+			t.Errorf("read %x, %v", data, err)
 		}
 	}
 }

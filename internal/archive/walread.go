@@ -26,6 +26,22 @@ type Stream struct {
 	// End is the furthest position known to have been archived. WAL that is
 	// absent before it is a gap, never the end of the archive.
 	End xlog.LSN
+
+	// inherits lets a parent's tails stand in for the start of a timeline's lost first segment.
+	// A writer must not rely on them, because they are deleted once that segment is stored.
+	inherits bool
+}
+
+// inherited returns e, which the archive has of s, with the tails that stand in for it.
+func (w *Stream) inherited(s xlog.Segment, e entry) entry {
+	if !w.inherits || e.hasWAL() {
+		return e
+	}
+	for h := w.History.Before(s.End); len(h) > 1 && h.Fork() > s.Start && len(e.tails) == 0; h = h[:len(h)-1] {
+		parent := w.segments[wal.SegmentAt(h[len(h)-2].Timeline, s.Start, s.Size())]
+		e.tails = slices.DeleteFunc(slices.Clone(parent.tails), func(t tail) bool { return t.end > h.Fork() })
+	}
+	return e
 }
 
 // Stream returns the WAL along h.
@@ -75,7 +91,7 @@ func (w *Stream) Segment(l xlog.LSN) xlog.Segment {
 func (w *Stream) Reach(from xlog.LSN) (end xlog.LSN, until time.Time) {
 	for s := w.Segment(from); ; s = w.Segment(s.End) {
 		s = w.skipRun(s)
-		end, t := w.entry(s).stored(s)
+		end, t := w.inherited(s, w.entry(s)).stored(s)
 		if until = later(until, t); end < s.End || end >= w.End {
 			return max(from, min(end, w.End)), until
 		}
@@ -142,7 +158,7 @@ func (w *Stream) Gaps(from xlog.LSN) (gaps []Gap) {
 	var recordedTo xlog.LSN
 	for s := w.Segment(from); s.Start < w.End; s = w.Segment(s.End) {
 		s = w.skipRun(s)
-		e := w.entry(s)
+		e := w.inherited(s, w.entry(s))
 		recordedTo = max(recordedTo, e.gapEnd)
 		start, _ := e.stored(s)
 		g := Gap{Start: start, End: min(s.End, w.End), Recorded: s.Start < recordedTo && e.sha256 == ""}
@@ -161,7 +177,7 @@ func (w *Stream) Gaps(from xlog.LSN) (gaps []Gap) {
 // Key names the object that holds, or should hold, the byte at l.
 func (w *Stream) Key(l xlog.LSN) string {
 	s := w.Segment(l)
-	e := w.segments[s]
+	e := w.inherited(s, w.segments[s])
 	if e.key != "" {
 		return e.key
 	}
@@ -185,7 +201,7 @@ func (w *Stream) ReadSegment(ctx context.Context, s xlog.Segment, end xlog.LSN) 
 	if err != nil {
 		return nil, err
 	}
-	end = min(end, s.End)
+	e, end = w.inherited(s, e), min(end, s.End)
 	if have, _ := e.stored(s); have < end {
 		return nil, missing(w.Key(have))
 	}
