@@ -135,16 +135,27 @@ func (b listedBackup) status() string {
 
 // checkCopyDestination refuses a place that would not outlast the source or a rebuild.
 func checkCopyDestination(dst, src string) error {
-	if strings.HasPrefix(dst+"/", src+"/") {
+	if strings.HasPrefix(withoutLinks(dst)+"/", withoutLinks(src)+"/") {
 		return fmt.Errorf("%s is the source, or inside it", dst)
 	}
-	dir, local := strings.CutPrefix(dst, "file://")
+	dir, local := strings.CutPrefix(withoutLinks(dst), "file://")
 	for ; local && dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
 		if _, err := os.Stat(filepath.Join(dir, "global", "pg_control")); err == nil {
 			return fmt.Errorf("%s is inside the Postgres data directory %s, which a rebuild would replace", dst, dir)
 		}
 	}
 	return nil
+}
+
+// withoutLinks resolves the symbolic links in the part of a file:// URL that exists.
+func withoutLinks(url string) string {
+	path, local := strings.CutPrefix(url, "file://")
+	for dir := path; local && dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		if resolved, err := filepath.EvalSymlinks(dir); err == nil {
+			return "file://" + resolved + path[len(dir):]
+		}
+	}
+	return url
 }
 
 func newBackupCopyCmd(env Env) *cobra.Command {
@@ -179,7 +190,7 @@ func newBackupCopyCmd(env Env) *cobra.Command {
 				return archiveError(err)
 			}
 			err = printResult(env, asJSON, copied, func(w io.Writer, r archive.CopyResult) {
-				fmt.Fprintf(w, "Copied %d objects (%s). %s has WAL up to LSN %s.\n", r.Objects, units.Bytes(r.Bytes), dst.URL(), r.EndLSN)
+				fmt.Fprintf(w, "Copied %d objects (%s). %s has the source's WAL up to LSN %s.\n", r.Objects, units.Bytes(r.Bytes), dst.URL(), r.EndLSN)
 			})
 			if err == nil && len(copied.Corrupt) > 0 {
 				err = withCode(exitBroken, fmt.Errorf("%s is corrupt in the source, and so in the copy: run `holdfast backup verify` there, and take a new backup", strings.Join(copied.Corrupt, ", ")))
