@@ -154,6 +154,9 @@ func damageProcedure(s api.Status) string {
 	case s.Paused || damaged[0].InS && len(s.S) <= s.K:
 		why = damaged[0].Node + " is not rebuilt automatically while failover is paused or commits need it. Repair it in place; commits may wait while it is fenced."
 		steps = repair(damaged[0].Node)
+	case damaged[0].State != api.StateStreaming && damaged[0].Copying == nil:
+		why = damaged[0].Node + " is not rebuilt automatically while it is not seen to stream, because the others cannot compare their pages with it. Run `holdfast reinit " + damaged[0].Node + "`, or repair it in place:"
+		steps = repair(damaged[0].Node)
 	default:
 		why = damaged[0].Node + " is rebuilt automatically once a sound member has passed a new check. To repair it sooner, in place:"
 		steps = repair(damaged[0].Node)
