@@ -131,6 +131,8 @@ func statusSummary(s api.Status) string {
 		state = "failover in progress"
 	case s.Stopped():
 		state = "STOPPED"
+	case s.AgentLockedOut():
+		state = "writes UNKNOWN, because the primary's agent is locked out"
 	case !s.Open && s.Majority() && s.Writes().Answer == api.Unknown:
 		state = "primary UNREACHABLE from here"
 	case !s.Open && s.WritesFail == "":

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -135,6 +136,7 @@ func TestLockout(t *testing.T) {
 	began := time.Now()
 	p.Exec("app", "SET synchronous_commit = local", "ALTER ROLE holdfast NOLOGIN; ALTER ROLE holdfast_rescue NOLOGIN", terminateAgent)
 	s.awaitAlarm(p, "agent-sql", "not permitted to log in")
+	s.Await("unknown writes", func(st api.Status) bool { return st.AgentLockedOut() && st.Writes().Answer == api.Unknown })
 	s.load.AwaitWrites()
 	log, err := os.ReadFile(filepath.Join(p.StateDir(), "postgres.log"))
 	if n := strings.Count(string(log), "not permitted to log in"); err != nil || n > 10+int(5*time.Since(began).Seconds()) {

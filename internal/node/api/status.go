@@ -76,6 +76,8 @@ func (l *Local) WritesFail() string {
 	switch {
 	case l.Unproven == instance.ProbesFail:
 		return "test commits time out or fail, so Postgres or its disk hangs"
+	case l.CommitsBlocked && l.Alarms[instance.AlarmAgentSQL.String()] != "":
+		return lockedOutText
 	case l.CommitsBlocked:
 		return "too few standbys acknowledge commits"
 	}

@@ -36,6 +36,13 @@ func (s *Status) PrimaryAlarm(kind string) string {
 	return ""
 }
 
+const lockedOutText = "Postgres refuses the primary's agent, which cannot see whether standbys acknowledge commits"
+
+// AgentLockedOut reports whether the primary's agent takes commits for blocked while it cannot query Postgres.
+func (s *Status) AgentLockedOut() bool {
+	return !s.Electing && s.PrimaryAlarm(cluster.AlarmStalled.String()) != "" && s.PrimaryAlarm(instance.AlarmAgentSQL.String()) != ""
+}
+
 // Writes says whether a commit would succeed.
 func (s *Status) Writes() Verdict {
 	why := "the cluster state is unknown"
@@ -48,6 +55,8 @@ func (s *Status) Writes() Verdict {
 	switch {
 	case !s.Known || !s.Open && !s.Majority() || s.primaryUnheard():
 		return Verdict{Unknown, why}
+	case s.AgentLockedOut():
+		return Verdict{Unknown, lockedOutText}
 	case !s.Open || s.Electing:
 		return Verdict{No, why}
 	}
@@ -150,7 +159,7 @@ func (s *Status) Restore() Verdict {
 	case a.LagSeconds == nil || a.CompleteUntil.IsZero():
 		return Verdict{Unknown, "no primary is checking the archive"}
 	case a.Backups == 0:
-		return Verdict{No, "there is no base backup yet"}
+		return Verdict{No, "no base backup is known yet"}
 	}
 	return Verdict{Answer: Yes}
 }

@@ -71,7 +71,7 @@ var advices = map[string]advice{
 	MemberDown:     warning(oneCopyLess, "Check the host, and start its agent. It rejoins by itself."),
 	StandbyDown:    warning(oneCopyLess, "Run `holdfast status`. It shows the progress of a rebuild, or why the standby is stopped."),
 	ProxyFailing:   critical("The data is safe, but clients of this proxy may fail.", "Run `holdfast status`, and read the proxy's log."),
-	PrimaryChanged: warning("Every acknowledged commit was kept, unless somebody forced the failover. Open transactions were rolled back, and unlogged tables are empty.", "If you did not plan this, check the former primary's host and its log."),
+	PrimaryChanged: warning("Every acknowledged commit was kept, unless somebody forced the failover or reverted the hosts. Open transactions were rolled back, and unlogged tables are empty.", "If you did not plan this, check the former primary's host and its log."),
 	ArchiveDamaged: critical("The live data is safe, but earlier restore points may be gone for good. If the newest backup is affected, holdfast takes another.",
 		"Run `holdfast backup list` to see which times can be restored. Find out what deleted or changed the objects, such as a lifecycle rule or a cleanup job."),
 	DamageGone:    warning("The damage that was found is gone, but its cause may remain.", "Check this host's disk and memory, and run `holdfast pages check`."),

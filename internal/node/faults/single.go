@@ -2,7 +2,9 @@ package faults
 
 import (
 	"cmp"
+	"slices"
 
+	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
@@ -46,6 +48,13 @@ func fit(s api.Status, f notify.Fault) notify.Fault {
 		if f.Severity = notify.Critical; s.FailoverReady {
 			f.Action += " Until then, run `holdfast switchover`."
 		}
+	}
+	if f.Kind == "disk" && slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Node == f.Node && m.Pages != nil && m.Pages.Damaged() }) {
+		f.Action = "A damaged page can fail the test write too, so run `holdfast pages status` first. " + f.Action
+	}
+	if f.Kind == cluster.AlarmStalled.String() && s.AgentLockedOut() {
+		f.Text, f.Meaning = s.Writes().Why, "Commits may still succeed, but health checks fail. Acknowledged commits are safe."
+		f.Action = "Follow the alarm agent-sql, which `holdfast status` shows."
 	}
 	if f.Kind == archiveFailing && (!s.Open || !s.Majority() || s.PrimaryAlarm("disk") != "") {
 		f.Action = "Get the primary working first, since archiving needs it. If this alarm then stays, fix the cause that its text names."

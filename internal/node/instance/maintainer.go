@@ -16,7 +16,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
-var alarmAgentSQL = alarm.Define("agent-sql")
+// AlarmAgentSQL means that Postgres refuses the agent's logins or statements.
+var AlarmAgentSQL = alarm.Define("agent-sql")
 
 const (
 	maintainInterval = time.Second
@@ -96,7 +97,7 @@ func (mt *maintainer) report(err error) {
 			text += ". If its roles were locked or dropped, run `holdfast restart` on the primary"
 		}
 	}
-	mt.cfg.Alarms.Set(alarmAgentSQL, text)
+	mt.cfg.Alarms.Set(AlarmAgentSQL, text)
 }
 
 // serverFacts describes the server at the start of a round.
