@@ -325,6 +325,9 @@ func describe(cells []result.Cell) string {
 		} else if outage := c.OutageText(); outage != "" {
 			text += ", " + outage
 		}
+		if c.Metrics["not_rejoined"] > 0 {
+			text += "; " + c.Recovery
+		}
 	default:
 		if v, ok := c.Metrics["latency_mean_ms"]; ok {
 			text += fmt.Sprintf(", %.2f ms per transaction, %.0f tps", v, c.Metrics["tps"])

@@ -88,7 +88,7 @@ func (l *lab) finish() *result.Run {
 	}
 	for _, c := range run.Cells {
 		if c.Fault != "" && (c.Verdict != result.Held || c.Metrics["acked"] == 0 || c.Metrics["lost"]+c.Metrics["not_writable"]+c.Metrics["not_rejoined"] > 0) {
-			l.t.Errorf("%s %s: %s (%s): %v", c.Setup, c.Experiment, c.Verdict, c.Why, c.Metrics)
+			l.t.Errorf("%s %s: %s (%s; %s): %v", c.Setup, c.Experiment, c.Verdict, c.Why, c.Recovery, c.Metrics)
 		}
 	}
 	return run

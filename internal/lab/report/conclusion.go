@@ -27,7 +27,7 @@ func (h *headline) conclusion(run *result.Run) string {
 		}
 		sentences = append(sentences, s+".")
 	}
-	var broken, lossy, safe, stopped []string
+	var broken, lossy, safe, stopped, incomplete []string
 	subject := cmp.Or(h.row(holdfastSetup), h.row("holdfast"), h.row(quorumSetup))
 	for i := range h.Rows {
 		r := &h.Rows[i]
@@ -48,10 +48,13 @@ func (h *headline) conclusion(run *result.Run) string {
 		}
 		if r.faults.Stopped() {
 			stopped = append(stopped, r.name)
+		} else if away, _ := r.faults.Spread("not_rejoined"); away.Sum > 0 {
+			incomplete = append(incomplete, r.name)
 		}
 	}
 	say(listed("Durability promise BROKEN by %s", broken))
 	say(listed("After at least one fault, writes did not resume on %s", stopped))
+	say(listed("After at least one fault, a node did not rejoin on %s", incomplete))
 	say(cmp.Or(h.archivingCostSentence(run), h.latencySentence(run, subject)))
 	if subject != nil && subject.faults != nil {
 		say(subject.faultSentence())

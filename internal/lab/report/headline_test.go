@@ -77,6 +77,7 @@ func TestShortAnswerFollowsTheData(t *testing.T) {
 			}
 		}, []string{"BROKEN by the holdfast cluster", "cluster lost 3 acknowledged writes"}, []string{"lost no"}},
 		{"stayed down", func(c *result.Cell) { c.Metrics["not_writable"] = 1 }, []string{"did not recover"}, []string{"recovered automatically"}},
+		{"a node stayed away", func(c *result.Cell) { c.Metrics["not_rejoined"] = 1 }, []string{"a node did not rejoin on"}, nil},
 		{"lab failed", func(c *result.Cell) { c.Verdict = result.Unknown }, []string{"6 of 18 measurements gave no valid result"}, []string{"cluster lost no"}},
 		{"process kill", func(c *result.Cell) { c.Evidence = result.EvidenceProcessKill }, []string{"a process kill, not a power cut"}, nil},
 		{"all manual", func(c *result.Cell) { c.RecoveryMode = result.RecoveryManual }, []string{"operator + 111 ms"}, []string{"automatic"}},
