@@ -169,11 +169,27 @@ func (c chain) testCopy(t *testing.T, s *site) {
 	equal(t, "increments", fmt.Sprint(second.keys("holdfast/increments/")), fmt.Sprint(s.keys("holdfast/increments/")))
 	second.verify(0, "match", "--checksums-only")
 
-	key := c.second.Files[0].Key
-	flipped := buckettest.Get(t, second.faults, key)
+	second.testCopyOfDamage(t, c.second.Files[0].Key)
+	second.testCopyOfDamage(t, second.catalog().WAL.Key(c.second.BeginLSN))
+}
+
+// testCopyOfDamage corrupts and then deletes an object that a restore of the latest commit needs.
+// Each copy fails until the object is sound again.
+func (s *site) testCopyOfDamage(t *testing.T, key string) {
+	to := newSite(t)
+	copyTo := []string{"backup", "copy", "--to", to.store.URL()}
+	sound := buckettest.Get(t, s.faults, key)
+	flipped := slices.Clone(sound)
 	flipped[len(flipped)/2] ^= 1
-	check(t, second.faults.Put(t.Context(), key, strings.NewReader(string(flipped))))
-	second.holdfast(3, key+" is corrupt in the source", "backup", "copy", "--to", newSite(t).store.URL())
+	check(t, s.faults.Put(t.Context(), key, strings.NewReader(string(flipped))))
+	s.holdfast(3, key+" is corrupt in the source", copyTo...)
+	s.holdfast(3, key+" is corrupt in the source", copyTo...)
+	equal(t, "the copy needs a backup", to.catalog().NeedsBackup(), true)
+	check(t, s.faults.Delete(t.Context(), key))
+	s.holdfast(3, "has no backup that leads to the latest commit", copyTo...)
+	check(t, s.faults.Put(t.Context(), key, strings.NewReader(string(sound))))
+	s.holdfast(0, "can be restored up to", copyTo...)
+	to.verify(0, "match", "--checksums-only")
 }
 
 func (c chain) testAudit(t *testing.T, s *site) {

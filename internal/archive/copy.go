@@ -3,7 +3,6 @@ package archive
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"maps"
 	"path"
@@ -23,7 +22,7 @@ type CopyResult struct {
 	Bytes    int64    `json:"bytes"`
 	EndLSN   xlog.LSN `json:"end_lsn"` // of the WAL in the copy
 	Verified string   `json:"-"`       // see Retention
-	// Corrupt has the keys of backups' files that were copied although they do not match their checksums.
+	// Corrupt has the keys of the objects that were left out because they do not match their checksums.
 	Corrupt []string `json:"corrupt,omitempty"`
 }
 
@@ -32,15 +31,21 @@ type CopyResult struct {
 //
 // It refuses a dst with another history. Deletions do not propagate: prune dst with a retention at least as long as src's.
 func Copy(ctx context.Context, dst, src *Archive, progress ProgressFunc) (CopyResult, error) {
-	c := &copier{dst: dst, src: src, listings: &Mirror{}, progress: progress}
+	c := &copier{dst: dst, src: src, listings: &Mirror{}, progress: progress, checks: true}
 	c.admit = c.admitEitherWay
 	return c.copy(ctx)
 }
 
 func (c *copier) copy(ctx context.Context) (CopyResult, error) {
+	c.corrupt = sizes{}
 	for attempt := 1; ; attempt++ {
 		// The primary deletes tails, and prune deletes backups, while the copy runs.
 		if err := c.run(ctx); !errors.Is(err, bucket.ErrNotFound) || attempt == 5 {
+			c.result.Corrupt = slices.Sorted(maps.Keys(c.corrupt))
+			for _, size := range c.corrupt {
+				c.result.Objects--
+				c.result.Bytes -= size
+			}
 			return c.result, err
 		}
 		if c.listings.src.ResetBackups(); attempt > 1 {
@@ -55,7 +60,9 @@ type copier struct {
 	progress ProgressFunc
 	result   CopyResult
 	files    map[string]File // of the source's backups, by key
-	mu       sync.Mutex      // guards result.Corrupt
+	checks   bool            // leave out corrupt objects; a Mirror would fetch them again in each update
+	mu       sync.Mutex      // guards corrupt
+	corrupt  sizes           // of the objects left out
 	total    int64           // an estimate of result.Bytes at the end
 
 	admit func(context.Context, Relation) (bool, error) // is told how dst's WAL relates to src's
@@ -104,6 +111,9 @@ func (c *copier) run(ctx context.Context) error {
 		c.result.EndLSN = w.LastArchived().End // the next copy brings the whole segment
 	} else if err != nil {
 		return err
+	}
+	if len(c.corrupt) > 0 { // the tails may be all that dst has of a segment
+		return nil
 	}
 	return c.dst.DeleteTails(ctx, w.Identity, w.History, x.firstWithTails())
 }
@@ -258,7 +268,7 @@ func (c *copier) transfer(ctx context.Context, steps []copyStep, have sizes) err
 			if size, ok := have[o.Key]; ok && size >= o.Size {
 				continue
 			}
-			g.Go(func() error { return c.transferObject(ctx, o.Key) })
+			g.Go(func() error { return c.transferObject(ctx, o) })
 			c.result.Objects++
 			c.result.Bytes += o.Size
 			c.progress.Report("copying", c.result.Bytes, max(c.total, c.result.Bytes))
@@ -268,23 +278,4 @@ func (c *copier) transfer(ctx context.Context, steps []copyStep, have sizes) err
 		}
 	}
 	return nil
-}
-
-// transferObject copies a corrupt file too, so that it does not hold up the later backups.
-func (c *copier) transferObject(ctx context.Context, key string) error {
-	body, err := c.src.Bucket.Get(ctx, key)
-	if err != nil {
-		return err
-	}
-	want := c.files[key]
-	if want.SHA256 == "" {
-		return errors.Join(c.dst.Bucket.Put(ctx, key, body), body.Close())
-	}
-	read := &meter{r: body, sum: sha256.New()}
-	if err = errors.Join(c.dst.Bucket.Put(ctx, key, read), body.Close()); err == nil && read.file(key) != want {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.result.Corrupt = append(c.result.Corrupt, key)
-	}
-	return err
 }

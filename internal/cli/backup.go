@@ -2,19 +2,14 @@ package cli
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"io"
-	"os"
-	"path/filepath"
-	"strings"
 	"text/tabwriter"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
-	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
@@ -131,77 +126,4 @@ func (b listedBackup) status() string {
 	default:
 		return "FAILED verification " + v.Time.Local().Format(time.DateTime)
 	}
-}
-
-// checkCopyDestination refuses a place that would not outlast the source or a rebuild.
-func checkCopyDestination(dst, src string) error {
-	if strings.HasPrefix(withoutLinks(dst)+"/", withoutLinks(src)+"/") {
-		return fmt.Errorf("%s is the source, or inside it", dst)
-	}
-	dir, local := strings.CutPrefix(withoutLinks(dst), "file://")
-	for ; local && dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
-		if _, err := os.Stat(filepath.Join(dir, "global", "pg_control")); err == nil {
-			return fmt.Errorf("%s is inside the Postgres data directory %s, which a rebuild would replace", dst, dir)
-		}
-	}
-	return nil
-}
-
-// withoutLinks resolves the symbolic links in the part of a file:// URL that exists.
-func withoutLinks(url string) string {
-	path, local := strings.CutPrefix(url, "file://")
-	for dir := path; local && dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
-		if resolved, err := filepath.EvalSymlinks(dir); err == nil {
-			return "file://" + resolved + path[len(dir):]
-		}
-	}
-	return url
-}
-
-func newBackupCopyCmd(env Env) *cobra.Command {
-	var from, to archiveFlags
-	var wait time.Duration
-	var asJSON bool
-	cmd := &cobra.Command{
-		Use:     "copy --to URL/CLUSTER",
-		Short:   "Copy an archive to another bucket",
-		Long:    "Copy the backups and WAL that the destination lacks. The cluster can keep running.\nRun it again to update the copy. Backups deleted from the source stay in the copy.",
-		Example: "  holdfast backup copy --from s3://backups/pg/shop --to file:///mnt/offsite/shop",
-		Args:    wantArgs(0, 0),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			if to.options.URL == "" {
-				return errors.New("name the destination with --to URL/CLUSTER")
-			}
-			src, srcErr := from.open(cmd.Context())
-			dst, err := to.open(cmd.Context())
-			if err = cmp.Or(srcErr, err); err != nil {
-				return err
-			}
-			if err := checkCopyDestination(dst.URL(), src.URL()); err != nil {
-				return fmt.Errorf("%w: name another place with --to", err)
-			}
-			// Once the source has answered, a missing directory would count as an outage.
-			if _, err := dst.ReadIdentity(cmd.Context()); errors.Is(err, bucket.ErrNoBucket) {
-				return archiveError(err)
-			}
-			show, done := archiveProgress(env)
-			copied, err := archive.Copy(show.WaitOutOutages(cmd.Context(), wait), dst, src, show)
-			if done(); err != nil {
-				return archiveError(err)
-			}
-			err = printResult(env, asJSON, copied, func(w io.Writer, r archive.CopyResult) {
-				fmt.Fprintf(w, "Copied %d objects (%s). %s has the source's WAL up to LSN %s.\n", r.Objects, units.Bytes(r.Bytes), dst.URL(), r.EndLSN)
-			})
-			if err == nil && len(copied.Corrupt) > 0 {
-				err = withCode(exitBroken, fmt.Errorf("%s is corrupt in the source, and so in the copy: run `holdfast backup verify` there, and take a new backup", strings.Join(copied.Corrupt, ", ")))
-			}
-			return err
-		},
-	}
-	from.register(cmd, env)
-	cmd.Flags().StringVar(&to.options.URL, "to", "", "the destination, as `URL/CLUSTER`")
-	to.registerAccess(cmd, "to-")
-	waitFlag(cmd, &wait)
-	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
-	return cmd
 }

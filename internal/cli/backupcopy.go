@@ -1,0 +1,119 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/text/units"
+)
+
+// checkCopyDestination refuses a place that would not outlast the source or a rebuild.
+func checkCopyDestination(dst, src string) error {
+	if strings.HasPrefix(withoutLinks(dst)+"/", withoutLinks(src)+"/") {
+		return fmt.Errorf("%s is the source, or inside it", dst)
+	}
+	dir, local := strings.CutPrefix(withoutLinks(dst), "file://")
+	for ; local && dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		if _, err := os.Stat(filepath.Join(dir, "global", "pg_control")); err == nil {
+			return fmt.Errorf("%s is inside the Postgres data directory %s, which a rebuild would replace", dst, dir)
+		}
+	}
+	return nil
+}
+
+// withoutLinks resolves the symbolic links in the part of a file:// URL that exists.
+func withoutLinks(url string) string {
+	path, local := strings.CutPrefix(url, "file://")
+	for dir := path; local && dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		if resolved, err := filepath.EvalSymlinks(dir); err == nil {
+			return "file://" + resolved + path[len(dir):]
+		}
+	}
+	return url
+}
+
+func newBackupCopyCmd(env Env) *cobra.Command {
+	var from, to archiveFlags
+	var wait time.Duration
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use:     "copy --to URL/CLUSTER",
+		Short:   "Copy an archive to another bucket",
+		Long:    "Copy the backups and WAL that the destination lacks. The cluster can keep running.\nRun it again to update the copy. Backups deleted from the source stay in the copy.",
+		Example: "  holdfast backup copy --from s3://backups/pg/shop --to file:///mnt/offsite/shop",
+		Args:    wantArgs(0, 0),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if to.options.URL == "" {
+				return errors.New("name the destination with --to URL/CLUSTER")
+			}
+			src, srcErr := from.open(cmd.Context())
+			dst, err := to.open(cmd.Context())
+			if err = cmp.Or(srcErr, err); err != nil {
+				return err
+			}
+			if err := checkCopyDestination(dst.URL(), src.URL()); err != nil {
+				return fmt.Errorf("%w: name another place with --to", err)
+			}
+			// Once the source has answered, a missing directory would count as an outage.
+			if _, err := dst.ReadIdentity(cmd.Context()); errors.Is(err, bucket.ErrNoBucket) {
+				return archiveError(err)
+			}
+			show, done := archiveProgress(env)
+			copied, err := archive.Copy(show.WaitOutOutages(cmd.Context(), wait), dst, src, show)
+			if done(); err != nil {
+				return archiveError(err)
+			}
+			c, err := dst.Load(cmd.Context(), 0)
+			if err != nil {
+				return archiveError(err)
+			}
+			r := copyReport{copied, dst.URL(), append([]archive.Gap{}, c.Gaps()...), c.NeedsBackup()}
+			return cmp.Or(printResult(env, asJSON, r, printCopy), r.problem())
+		},
+	}
+	from.register(cmd, env)
+	cmd.Flags().StringVar(&to.options.URL, "to", "", "the destination, as `URL/CLUSTER`")
+	to.registerAccess(cmd, "to-")
+	waitFlag(cmd, &wait)
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
+	return cmd
+}
+
+// copyReport is the JSON of `backup copy`.
+type copyReport struct {
+	archive.CopyResult
+	Archive     string        `json:"archive"`
+	Gaps        []archive.Gap `json:"gaps"`
+	NeedsBackup bool          `json:"needs_backup"`
+}
+
+func printCopy(w io.Writer, r copyReport) {
+	fmt.Fprintf(w, "Copied %d objects (%s).", r.Objects, units.Bytes(r.Bytes))
+	if r.problem() == nil {
+		fmt.Fprintf(w, " %s can be restored up to LSN %s.", r.Archive, r.EndLSN)
+	}
+	fmt.Fprintln(w)
+	for _, g := range r.Gaps {
+		fmt.Fprintf(w, "The copy has a gap from LSN %s to %s, which cannot be restored.\n", g.Start, g.End)
+	}
+}
+
+func (r copyReport) problem() error {
+	switch {
+	case len(r.Corrupt) > 0:
+		return withCode(exitBroken, fmt.Errorf("%s is corrupt in the source, and was not copied: run `holdfast backup verify` there, take a new backup, and copy again", strings.Join(r.Corrupt, ", ")))
+	case r.NeedsBackup:
+		return withCode(exitBroken, fmt.Errorf("%s has no backup that leads to the latest commit: take one with `holdfast backup create`, and copy again", r.Archive))
+	}
+	return nil
+}
