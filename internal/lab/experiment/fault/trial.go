@@ -41,7 +41,9 @@ func (t *trial) outcome(failed error) ([]result.Cell, error) {
 		}
 		cell.Why += " Then the lab itself failed: " + failed.Error()
 	}
-	if failed != nil || t.noStart != nil || t.notWhole != nil || t.env.Kind.Control || t.drill.archive {
+	// Two primaries can leave a setup unable to fail over, as when Patroni's sync key names the loser.
+	splitBrain := t.drill.beside != nil && t.drill.beside(t.env.Params) && cell.Metrics["lost"] > 0
+	if failed != nil || t.noStart != nil || t.notWhole != nil || t.env.Kind.Control || t.drill.archive || splitBrain {
 		return []result.Cell{*cell}, experiment.ErrSpent
 	}
 	return []result.Cell{*cell}, nil
