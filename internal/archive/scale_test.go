@@ -182,15 +182,17 @@ func TestMemoryStaysFlat(t *testing.T) {
 	}
 }
 
+// emptyGzip stands for a segment, because Copy leaves out one that is not valid gzip.
+const emptyGzip = "\x1f\x8b\x08\x00\x00\x00\x00\x00\x00\x03\x03\x00\x00\x00\x00\x00\x00\x00\x00\x00"
+
 // drawWAL stores segments on up to three timelines, with lost objects and recorded gaps.
 func drawWAL(t *rapid.T, a *Archive) xlog.History {
 	ctx, h, n := context.Background(), xlog.History{{Timeline: 1}}, rapid.IntRange(1, 4200).Draw(t, "first")
 	for timelines := rapid.IntRange(1, 3).Draw(t, "timelines"); ; {
 		first, length := n, rapid.IntRange(2, 100).Draw(t, "length")
 		for ; n < first+length; n++ {
-			for _, dir := range []string{checksumDir, walDir} {
-				must(t, a.putMarker(ctx, segmentKey(dir, nthSegment(h.Timeline(), n))))
-			}
+			s := nthSegment(h.Timeline(), n)
+			must(t, cmp.Or(a.putMarker(ctx, segmentKey(checksumDir, s)), a.Bucket.Put(ctx, segmentKey(walDir, s), strings.NewReader(emptyGzip))))
 		}
 		for _, at := range rapid.SliceOfN(rapid.IntRange(first, n-1), 0, 3).Draw(t, "backups") {
 			putBackup(t, a, hour(at), h.Timeline(), at)
