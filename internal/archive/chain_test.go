@@ -2,6 +2,7 @@ package archive_test
 
 import (
 	"bytes"
+	"encoding/json"
 	"fmt"
 	"os"
 	"slices"
@@ -17,6 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/bucket/buckettest"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -169,21 +171,37 @@ func (c chain) testCopy(t *testing.T, s *site) {
 	equal(t, "increments", fmt.Sprint(second.keys("holdfast/increments/")), fmt.Sprint(s.keys("holdfast/increments/")))
 	second.verify(0, "match", "--checksums-only")
 
-	second.testCopyOfDamage(t, c.second.Files[0].Key)
-	second.testCopyOfDamage(t, second.catalog().WAL.Key(c.second.BeginLSN))
+	gateway := s3test.Start(t)
+	for gaps, key := range []string{c.second.Files[0].Key, second.catalog().WAL.Key(c.second.BeginLSN)} {
+		onS3 := newSite(t)
+		onS3.use(archive.Options{Options: gateway.Options("copy" + strconv.Itoa(gaps))})
+		second.testCopyOfDamage(t, newSite(t), key, gaps)
+		second.testCopyOfDamage(t, onS3, key, gaps)
+	}
 }
 
 // testCopyOfDamage corrupts and then deletes an object that a restore of the latest commit needs.
-// Each copy fails until the object is sound again.
-func (s *site) testCopyOfDamage(t *testing.T, key string) {
-	to := newSite(t)
-	copyTo := []string{"backup", "copy", "--to", to.store.URL()}
+// Each copy fails, and reports that many gaps, until the object is sound again.
+func (s *site) testCopyOfDamage(t *testing.T, to *site, key string, gaps int) {
+	copyTo := []string{"backup", "copy", "--to", to.options.URL + "/shop", "--to-endpoint", to.options.Endpoint, "--to-credentials-file", to.options.CredentialsFile}
 	sound := buckettest.Get(t, s.faults, key)
 	flipped := slices.Clone(sound)
 	flipped[len(flipped)/2] ^= 1
 	check(t, s.faults.Put(t.Context(), key, strings.NewReader(string(flipped))))
-	s.holdfast(3, key+" is corrupt in the source", copyTo...)
-	s.holdfast(3, key+" is corrupt in the source", copyTo...)
+	text := s.holdfast(3, key+" is corrupt in the source", copyTo...)
+	equal(t, "printed gaps", strings.Count(text, "The copy has a gap"), gaps)
+	var report struct {
+		Archive     string        `json:"archive"`
+		Corrupt     []string      `json:"corrupt"`
+		Gaps        []archive.Gap `json:"gaps"`
+		NeedsBackup bool          `json:"needs_backup"`
+	}
+	check(t, json.Unmarshal([]byte(s.holdfast(3, key+" is corrupt in the source", append(copyTo, "--json")...)), &report))
+	equal(t, "archive", report.Archive, to.store.URL())
+	equal(t, "corrupt", strings.Join(report.Corrupt, " "), key)
+	equal(t, "gaps", len(report.Gaps), gaps)
+	equal(t, "needs_backup", report.NeedsBackup, true)
+	equal(t, "the copy has the corrupt object", slices.Contains(to.keys(""), key), false)
 	equal(t, "the copy needs a backup", to.catalog().NeedsBackup(), true)
 	check(t, s.faults.Delete(t.Context(), key))
 	s.holdfast(3, "has no backup that leads to the latest commit", copyTo...)
