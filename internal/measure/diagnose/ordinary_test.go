@@ -95,7 +95,8 @@ func truthSpill(t *testing.T, s *server) {
 	for _, seconds := range []float64{0.1, 60} { // sorts that finish, and one that outlasts the run
 		end := s.load("-f", s.script(fmt.Sprintf(sort, seconds)))
 		s.awaitSessions(1, "wait_event = 'PgSleep'")
-		d := s.diagnose(time.Second)
+		// A backend reports temp_bytes between transactions, and at most once a second.
+		d := s.diagnose(2500 * time.Millisecond)
 		if !slices.ContainsFunc(d.Traps, func(tr Trap) bool { return tr.Name == "temporary files" }) {
 			t.Errorf("%v s: %+v", seconds, d.Traps)
 		}
