@@ -121,7 +121,7 @@ func (a *Archive) complete(ctx context.Context, c *Catalog, x *Index, timeline x
 			c.WAL.End = max(c.WAL.End, b.EndLSN)
 		}
 	}
-	return c, nil
+	return c, a.omitPruned(ctx, c)
 }
 
 func (x *Index) follow(ctx context.Context, t xlog.Timeline) (*Stream, error) {

@@ -190,6 +190,35 @@ func (a *Archive) Pruned(ctx context.Context) ([]string, error) {
 	return p.Backups, err
 }
 
+// omitPruned takes the backups out of c that a prune has deleted since they were listed. Their
+// missing files and WAL would pass for a loss.
+func (a *Archive) omitPruned(ctx context.Context, c *Catalog) error {
+	if len(c.Gaps()) == 0 && !slices.ContainsFunc(c.Backups, func(b Backup) bool { return b.Damage != nil }) {
+		return nil
+	}
+	ids, err := a.Pruned(ctx)
+	if err != nil {
+		return err
+	}
+	var kept []Backup
+	for _, b := range c.Backups {
+		if slices.Contains(ids, b.ID) { // the prune may have been interrupted before it
+			objects, err := a.listBackups(ctx, b.ID+"/", "")
+			if err == nil {
+				_, err = a.loadBackup(ctx, b.ID, objects[b.ID])
+			}
+			if errors.Is(err, errUnfinished) {
+				continue
+			} else if err != nil {
+				return err
+			}
+		}
+		kept = append(kept, b)
+	}
+	c.Backups = kept
+	return nil
+}
+
 func (a *Archive) notePruned(ctx context.Context, ids []string) error {
 	earlier, err := a.Pruned(ctx)
 	if err != nil {
