@@ -5,13 +5,18 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"net"
 	"os"
 	"strconv"
+	"strings"
+	"sync"
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/branch"
+	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -71,4 +76,37 @@ func testTablespacesAndBranch(t *testing.T, s *site) {
 	check(t, cmp.Or(os.Remove(s.dir+"/branches"), os.Remove(late))) // both are empty
 	equal(t, "source", p.ledger(), "a")
 	equal(t, "archive", fmt.Sprint(s.keys("")), objects)
+}
+
+// A restore can take hours, and another program may take the branch's port meanwhile.
+func TestBranchOutlivesTheLossOfItsPort(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	p := s.initdb().startShipping(ship.Config{})
+	p.backup(p)
+	store := branch.Store(s.dir + "/branches")
+	create := func(name string, port int) (b branch.Branch, rival net.Listener, err error) {
+		t.Cleanup(func() { _ = store.Drop(context.Background(), name) })
+		var rivalErr error
+		takePort := sync.OnceFunc(func() {
+			reserved, _ := store.Get(t.Context(), name)
+			rival, rivalErr = new(net.ListenConfig).Listen(t.Context(), "tcp", fmt.Sprint("127.0.0.1:", reserved.Port))
+		})
+		b, err = store.Create(t.Context(), s.store, name, port, restore.Options{BinDir: s.install.BinDir, Progress: func(archive.Progress) { takePort() }})
+		check(t, rivalErr)
+		t.Cleanup(func() { _ = rival.Close() })
+		return b, rival, err
+	}
+
+	b, rival, err := create("any", 0)
+	check(t, cmp.Or(err, rival.Close()))
+	equal(t, "port", s.run("psql", b.DSN, "-XAtc", "SHOW port"), fmt.Sprintln(b.Port))
+	s.holdfast(0, strconv.Itoa(b.Port), "branch", "list")
+
+	_, rival, err = create("chosen", testenv.Port(t))
+	if err == nil || !strings.Contains(err.Error(), "branch start chosen") {
+		t.Fatalf("the error is %v", err)
+	}
+	check(t, rival.Close())
+	s.holdfast(0, "is running", "branch", "start", "chosen")
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/text/shellword"
 )
 
 const (
@@ -71,7 +72,8 @@ func (s Store) dir(name string) (string, error) {
 }
 
 // Create restores a branch and starts it. Port 0 picks a free port. It ignores
-// o.Dir and tablespace locations. After an error nothing is left.
+// o.Dir and tablespace locations. After an error nothing is left, except that a branch
+// stays stopped if the given port was taken during the restore.
 func (s Store) Create(ctx context.Context, a *archive.Archive, name string, port int, o restore.Options) (b Branch, err error) {
 	dir, err := s.dir(name)
 	if err != nil {
@@ -94,15 +96,47 @@ func (s Store) Create(ctx context.Context, a *archive.Archive, name string, port
 		err = b.populate(ctx, a, o)
 	}
 	if err == nil {
-		err = cmp.Or(b.start(context.WithoutCancel(ctx)), ctx.Err()) // an interrupted pg_ctl would leave the server behind
+		err = s.startNew(context.WithoutCancel(ctx), &b, port == 0) // an interrupted pg_ctl would leave the server behind
+		err = cmp.Or(ctx.Err(), err)
 	}
-	if err != nil {
+	if errors.Is(err, errPortTaken) {
+		return Branch{}, fmt.Errorf("branch %s is restored, but %w: free port %d, then run `%s`",
+			name, err, b.Port, shellword.Join("holdfast", "branch", "start", name, "--dir", filepath.Dir(dir)))
+	} else if err != nil {
 		return Branch{}, errors.Join(err, b.remove(context.WithoutCancel(ctx)))
 	}
 	return b, nil
 }
 
-// reservePort saves the branch's first record, under a lock on the store.
+var errPortTaken = errors.New("another program has taken its port")
+
+// startNew starts a restored branch. Only the branches of this store know that its port is reserved.
+func (s Store) startNew(ctx context.Context, b *Branch, anyPort bool) error {
+	for {
+		if isFree(ctx, b.Port) {
+			if err := b.start(ctx); err == nil || isFree(ctx, b.Port) || b.isRunning(ctx) {
+				return err
+			}
+		}
+		if !anyPort {
+			return errPortTaken
+		}
+		b.Port = 0
+		if err := s.reservePort(ctx, b); err != nil {
+			return err
+		}
+		if err := b.applyPort(); err != nil {
+			return err
+		}
+	}
+}
+
+func isFree(ctx context.Context, port int) bool {
+	l, err := new(net.ListenConfig).Listen(ctx, "tcp", fmt.Sprint("127.0.0.1:", port))
+	return err == nil && l.Close() == nil
+}
+
+// reservePort saves the branch's record with a free port, under a lock on the store.
 func (s Store) reservePort(ctx context.Context, b *Branch) error {
 	lock, err := os.Open(string(s))
 	if err != nil {
@@ -120,9 +154,9 @@ func (s Store) reservePort(ctx context.Context, b *Branch) error {
 		if slices.ContainsFunc(others, func(o Branch) bool { return o.Port == port }) {
 			continue
 		}
-		if l, err := new(net.ListenConfig).Listen(ctx, "tcp", fmt.Sprint("127.0.0.1:", port)); err == nil {
+		if isFree(ctx, port) {
 			b.Port = port
-			return cmp.Or(l.Close(), b.save())
+			return b.save()
 		}
 	}
 	return fmt.Errorf("%w: port %d is not available: choose another, or omit --port", restore.ErrInvalid, b.Port)

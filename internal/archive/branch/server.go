@@ -63,6 +63,22 @@ func (b *Branch) populate(ctx context.Context, a *archive.Archive, o restore.Opt
 	return b.save()
 }
 
+// applyPort moves a stopped branch to b.Port.
+func (b *Branch) applyPort() error {
+	data, err := os.OpenRoot(b.Dir)
+	if err != nil {
+		return err
+	}
+	defer data.Close()
+	conf, err := data.OpenFile("postgresql.auto.conf", os.O_WRONLY|os.O_APPEND, 0)
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintf(conf, "port = '%d'\n", b.Port)
+	b.DSN = strings.TrimRight(b.DSN, "0123456789") + strconv.Itoa(b.Port)
+	return cmp.Or(err, conf.Sync(), conf.Close(), b.save())
+}
+
 // pgCtl uses relative paths, because pg_ctl passes them through a shell.
 func (b *Branch) pgCtl(ctx context.Context, args ...string) error {
 	in, err := localpg.Find(ctx, b.BinDir, 0, b.OSUser)
