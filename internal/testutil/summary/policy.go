@@ -46,7 +46,7 @@ type verdict struct {
 func (p policy) judge(r *results) (v verdict) {
 	for _, t := range r.with(failed) {
 		if !slices.ContainsFunc(t.subtests, func(sub *test) bool { return sub.outcome == failed }) {
-			v.problems = append(v.problems, t.id()+" failed")
+			v.problems = append(v.problems, t.id()+" failed"+t.headlines())
 		}
 	}
 	v.problems = append(v.problems, r.errors...)

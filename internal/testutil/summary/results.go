@@ -71,6 +71,23 @@ func (t *test) message() string {
 	return "no reason given"
 }
 
+// headlines returns the start of the test's last messages, indented. The end of a run repeats
+// them, because server logs bury them where the failure is printed.
+func (t *test) headlines() string {
+	const messages, linesEach, width = 12, 3, 300
+	var heads []string
+	left := 0
+	for _, line := range t.output {
+		if logLine.MatchString(line) {
+			heads, left = append(heads, ""), linesEach
+		}
+		if left--; left >= 0 {
+			heads[len(heads)-1] += fmt.Sprintf("\n%.*s", width, strings.TrimRight(line, "\n"))
+		}
+	}
+	return strings.Join(heads[max(0, len(heads)-messages):], "")
+}
+
 // results collects events. It prints each failure, and each package as it ends.
 type results struct {
 	out    io.Writer

@@ -37,7 +37,7 @@ func TestRun(t *testing.T) {
 	}{
 		"skips by reason": {only("Passes|Skip"), 0, []string{"2  long: make test-all\n", "1  needs frob: get it (", "1  needs root (", "1  not applicable",
 			"1  another suite: make test-vm", "\n1 passed, 0 failed, 6 skipped\n"}},
-		"a failure":           {only("Passes|Fails"), 1, []string{"the evidence", "sample.TestFails/sub failed", "1 passed, 1 failed, 0 skipped"}},
+		"a failure":           {only("Passes|Fails"), 1, []string{"the evidence", "sample.TestFails/sub failed\n    sample_test.go:", "1 passed, 1 failed, 0 skipped"}},
 		"an exit":             {only("Exits"), 1, []string{"sample failed outside its tests"}},
 		"a kill":              {only("Killed"), 1, []string{"sample.TestKilled failed", "0 passed, 1 failed"}},
 		"no test":             {only("Nothing"), 1, []string{"no test ran"}},
