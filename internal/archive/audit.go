@@ -342,16 +342,9 @@ func (u *Auditor) checkTails(ctx context.Context, w *Stream, s xlog.Segment, end
 var errSize = errors.New("it is not of the size that was uploaded")
 
 func (u *Auditor) checkFile(ctx context.Context, w *Stream, s xlog.Segment) (err error) {
-	var file, marker bucket.Object
-	for _, o := range w.segments[s].objects {
-		if o.Key == w.segments[s].key {
-			file = o
-		} else if strings.HasPrefix(o.Key, checksumDir) {
-			marker = o
-		}
-	}
+	file, marker := w.segments[s].fileAndMarker()
 	if before, known := u.wereSound[file.Key]; !known || !unchanged(before, file) {
-		size, sizeErr := u.uploadedSize(ctx, marker)
+		size, sizeErr := u.Archive.uploadedSize(ctx, marker)
 		switch {
 		case sizeErr != nil:
 			return sizeErr
@@ -372,11 +365,11 @@ func (u *Auditor) checkFile(ctx context.Context, w *Stream, s xlog.Segment) (err
 }
 
 // uploadedSize returns the size that a checksum object records, or 0.
-func (u *Auditor) uploadedSize(ctx context.Context, marker bucket.Object) (int64, error) {
+func (a *Archive) uploadedSize(ctx context.Context, marker bucket.Object) (int64, error) {
 	if marker.Size == 0 {
 		return 0, nil
 	}
-	text, err := u.Archive.readDocument(ctx, File{Key: marker.Key})
+	text, err := a.readDocument(ctx, File{Key: marker.Key})
 	if IsDamage(err) {
 		return 0, nil
 	}

@@ -206,7 +206,7 @@ func (s *site) testCopyOfDamage(t *testing.T, to *site, key string, gaps int) {
 	check(t, s.faults.Delete(t.Context(), key))
 	s.holdfast(3, "has no backup that leads to the latest commit", copyTo...)
 	check(t, s.faults.Put(t.Context(), key, strings.NewReader(string(sound))))
-	s.holdfast(0, "can be restored up to", copyTo...)
+	s.holdfast(0, "has a backup and its WAL up to", copyTo...)
 	to.verify(0, "match", "--checksums-only")
 }
 

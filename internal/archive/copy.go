@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -24,6 +25,8 @@ type CopyResult struct {
 	Verified string   `json:"-"`       // see Retention
 	// Corrupt has the keys of the objects that were left out because they do not match their checksums.
 	Corrupt []string `json:"corrupt,omitempty"`
+	// Damaged has the IDs of the backups that were left out because the listing shows damage.
+	Damaged []string `json:"damaged_backups,omitempty"`
 }
 
 // Copy transfers what dst lacks, in the order in which a primary writes it, so
@@ -60,7 +63,8 @@ type copier struct {
 	progress ProgressFunc
 	result   CopyResult
 	files    map[string]File // of the source's backups, by key
-	checks   bool            // leave out corrupt objects; a Mirror would fetch them again in each update
+	checks   bool            // check all contents; a Mirror would fetch a corrupt backup again in each update
+	misSized map[string]bool // the keys of the source's WAL that is not of the size that was uploaded
 	mu       sync.Mutex      // guards corrupt
 	corrupt  sizes           // of the objects left out
 	total    int64           // an estimate of result.Bytes at the end
@@ -74,6 +78,7 @@ func (c *copier) run(ctx context.Context) error {
 		return err
 	}
 	w := catalog.WAL
+	c.misSized, c.result.Damaged = map[string]bool{}, nil
 	if _, err := c.dst.claim(ctx, w.Identity); err != nil {
 		return err
 	}
@@ -112,10 +117,14 @@ func (c *copier) run(ctx context.Context) error {
 	} else if err != nil {
 		return err
 	}
-	if len(c.corrupt) > 0 { // the tails may be all that dst has of a segment
-		return nil
+	from := x.firstWithTails()
+	for key := range c.corrupt { // the tails may be all that dst has of such a segment
+		name, _ := splitKey(key)
+		if s, ok := wal.ParseSegment(name, w.Identity.SegmentSize); ok && s.Compare(from) >= 0 {
+			from = successor(s)
+		}
 	}
-	return c.dst.DeleteTails(ctx, w.Identity, w.History, x.firstWithTails())
+	return c.dst.DeleteTails(ctx, w.Identity, w.History, from)
 }
 
 // bytesToCopy estimates what the destination lacks. x is its WAL.
@@ -147,7 +156,7 @@ func (c *copier) listDestination(ctx context.Context, theirs *Catalog, x *Index)
 	have := sizes{}
 	have.add(slices.Collect(maps.Values(x.histories))...)
 	for _, e := range x.segments {
-		have.add(e.objects...)
+		have.addWAL(e)
 	}
 	for _, b := range slices.Concat(theirs.Backups, theirs.unfinished) {
 		have.add(b.objects...)
@@ -187,7 +196,10 @@ func (c *copier) transferWAL(ctx context.Context, w *Stream, x *Index) (newestTa
 			if err = cmp.Or(srcErr, err); err != nil {
 				return err
 			}
-			there.add(theirs.objects...)
+			there.addWAL(theirs)
+			if err := c.compareSizes(ctx, e, theirs, there); err != nil {
+				return err
+			}
 			for _, o := range e.objects {
 				switch isTail := strings.HasPrefix(o.Key, tailDir); {
 				case strings.HasPrefix(o.Key, walDir):
@@ -226,6 +238,9 @@ func (c *copier) transferBackups(ctx context.Context, catalog *Catalog, have siz
 	}
 	c.files = map[string]File{}
 	for _, b := range catalog.Backups {
+		if _, there := have[b.infoKey()]; b.Damage != nil && !there {
+			c.result.Damaged = append(c.result.Damaged, b.ID)
+		}
 		steps = append(steps, b.copySteps()...)
 		for _, f := range b.Files {
 			c.files[f.Key] = f
@@ -258,8 +273,7 @@ func (b Backup) copySteps() []copyStep {
 	return []copyStep{files, info, done}
 }
 
-// transfer replaces an object only if it is shorter than in src, so that truncation in dst is
-// repaired and damage in src does not spread.
+// transfer replaces an object only if have says that it is shorter than in src.
 func (c *copier) transfer(ctx context.Context, steps []copyStep, have sizes) error {
 	for _, step := range steps {
 		g, ctx := errgroup.WithContext(ctx)

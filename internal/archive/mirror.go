@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
@@ -41,6 +42,23 @@ func (m *Mirror) ResetBackups() {
 // Catalog returns that of the copy.
 func (m *Mirror) Catalog(ctx context.Context, dst *Archive) (*Catalog, error) {
 	return m.dst.Load(ctx, dst)
+}
+
+// CheckComplete fails if a restore of the latest commit from dst needs WAL that an update left out.
+func (m *Mirror) CheckComplete(ctx context.Context, dst *Archive, r CopyResult) error {
+	if len(r.Corrupt) == 0 {
+		return nil
+	}
+	c, err := m.Catalog(ctx, dst)
+	if err == nil && (c.NeedsBackup() || c.WAL.End < r.EndLSN || slices.ContainsFunc(r.Corrupt, c.latestNeeds)) {
+		err = fmt.Errorf("%s is corrupt in the source: if that lasts, run `holdfast backup create`", r.Corrupt[len(r.Corrupt)-1])
+	}
+	return err
+}
+
+// latestNeeds reports whether a restore from the newest backup reads this complete segment.
+func (c *Catalog) latestNeeds(key string) bool {
+	return strings.HasPrefix(key, walDir) && c.Needs(c.Backups[len(c.Backups)-1], key)
 }
 
 // Update is Copy for a dst that only ever follows src. It also fails if dst has later WAL, or has

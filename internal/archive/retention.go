@@ -196,27 +196,32 @@ func (a *Archive) omitPruned(ctx context.Context, c *Catalog) error {
 	if len(c.Gaps()) == 0 && !slices.ContainsFunc(c.Backups, func(b Backup) bool { return b.Damage != nil }) {
 		return nil
 	}
+	gone, err := a.PrunedSince(ctx, c.Backups)
+	c.Backups = slices.DeleteFunc(slices.Clone(c.Backups), func(b Backup) bool { return slices.Contains(gone, b.ID) })
+	return err
+}
+
+// PrunedSince returns the IDs of the listed backups that a prune has deleted meanwhile.
+func (a *Archive) PrunedSince(ctx context.Context, listed []Backup) (gone []string, err error) {
 	ids, err := a.Pruned(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	var kept []Backup
-	for _, b := range c.Backups {
-		if slices.Contains(ids, b.ID) { // the prune may have been interrupted before it
-			objects, err := a.listBackups(ctx, b.ID+"/", "")
-			if err == nil {
-				_, err = a.loadBackup(ctx, b.ID, objects[b.ID])
-			}
-			if errors.Is(err, errUnfinished) {
-				continue
-			} else if err != nil {
-				return err
-			}
+	for _, b := range listed {
+		if !slices.Contains(ids, b.ID) {
+			continue
 		}
-		kept = append(kept, b)
+		objects, err := a.listBackups(ctx, b.ID+"/", "") // the prune may have been interrupted
+		if err == nil {
+			_, err = a.loadBackup(ctx, b.ID, objects[b.ID])
+		}
+		if errors.Is(err, errUnfinished) {
+			gone = append(gone, b.ID)
+		} else if err != nil {
+			return nil, err
+		}
 	}
-	c.Backups = kept
-	return nil
+	return gone, nil
 }
 
 func (a *Archive) notePruned(ctx context.Context, ids []string) error {

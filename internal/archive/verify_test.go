@@ -2,13 +2,18 @@ package archive_test
 
 import (
 	"cmp"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
+	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
+	"github.com/holdfast-db/holdfast/internal/infra/bucket/buckettest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -53,4 +58,24 @@ func TestHolesInTheSource(t *testing.T) {
 		p.backup(p)
 		p.verify(c.code, map[int]string{0: "zeroed and missing pages", 3: "table public.t in database postgres has lost rows"}[c.code])
 	}
+}
+
+func TestPruneDuringAVerificationIsNoDamage(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	p := s.initdb().startShipping(ship.Config{})
+	old := p.backup(p)
+	p.backup(p)
+	plan, err := s.catalog().PlanPrune(archive.Retention{Backups: 1}, time.Now())
+	check(t, err)
+	s.faults.SetHook(func(op buckettest.Op, key string) error {
+		if op == buckettest.OpGet && old.Owns(key) && strings.HasSuffix(key, "/data.tar.gz") {
+			return s.store.Prune(t.Context(), plan)
+		}
+		return nil
+	})
+	v, err := restore.Verify(t.Context(), s.store, restore.VerifyOptions{ChecksumsOnly: true})
+	check(t, err)
+	equal(t, "damage", fmt.Sprint(v.Damage), "[]")
+	equal(t, "backups", len(s.catalog().Backups), 1)
 }

@@ -64,6 +64,18 @@ func (e entry) confirmed() bool { return e.sha256 != "" || len(e.tails) > 0 }
 
 func (e entry) hasWAL() bool { return e.confirmed() || e.key != "" }
 
+// fileAndMarker returns the complete segment and its checksum object. Either may be zero.
+func (e entry) fileAndMarker() (file, marker bucket.Object) {
+	for _, o := range e.objects {
+		if o.Key == e.key {
+			file = o
+		} else if strings.HasPrefix(o.Key, checksumDir) {
+			marker = o
+		}
+	}
+	return file, marker
+}
+
 // stored returns where the unbroken run of bytes from the start of s ends, and
 // the time that it reaches.
 func (e entry) stored(s xlog.Segment) (end xlog.LSN, until time.Time) {

@@ -91,6 +91,7 @@ func printBackups(w io.Writer, l backupListing) {
 	if len(l.Backups) == 0 {
 		return
 	}
+	fmt.Fprintln(w, "This listing shows which objects exist. `holdfast backup verify` checks their contents.")
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "\nBACKUP\tFINISHED\tTIMELINE\tDATABASE\tSTORED\tPARENT\tSTATUS")
 	for _, b := range l.Backups {

@@ -77,7 +77,10 @@ func newBackupCopyCmd(env Env) *cobra.Command {
 			if err != nil {
 				return archiveError(err)
 			}
-			r := copyReport{copied, dst.URL(), append([]archive.Gap{}, c.Gaps()...), c.NeedsBackup()}
+			r := copyReport{copied, dst.URL(), append([]archive.Gap{}, c.Gaps()...), c.NeedsBackup(), false}
+			if n := len(c.Backups); n > 0 && c.Backups[n-1].Verification != nil {
+				r.failedVerification = !c.Backups[n-1].Verification.OK
+			}
 			return cmp.Or(printResult(env, asJSON, r, printCopy), r.problem())
 		},
 	}
@@ -95,12 +98,14 @@ type copyReport struct {
 	Archive     string        `json:"archive"`
 	Gaps        []archive.Gap `json:"gaps"`
 	NeedsBackup bool          `json:"needs_backup"`
+
+	failedVerification bool // the copy's newest backup
 }
 
 func printCopy(w io.Writer, r copyReport) {
 	fmt.Fprintf(w, "Copied %d objects (%s).", r.Objects, units.Bytes(r.Bytes))
 	if r.problem() == nil {
-		fmt.Fprintf(w, " %s can be restored up to LSN %s.", r.Archive, r.EndLSN)
+		fmt.Fprintf(w, " %s has a backup and its WAL up to LSN %s.\nTo prove that it restores, run `holdfast backup verify` on it.", r.Archive, r.EndLSN)
 	}
 	fmt.Fprintln(w)
 	for _, g := range r.Gaps {
@@ -112,8 +117,12 @@ func (r copyReport) problem() error {
 	switch {
 	case len(r.Corrupt) > 0:
 		return withCode(exitBroken, fmt.Errorf("%s is corrupt in the source, and was not copied: run `holdfast backup verify` there, take a new backup, and copy again", strings.Join(r.Corrupt, ", ")))
+	case r.NeedsBackup && r.failedVerification:
+		return withCode(exitBroken, fmt.Errorf("the newest backup in %s failed its last verification: run `holdfast backup verify` on the copy to see whether it is repaired", r.Archive))
 	case r.NeedsBackup:
 		return withCode(exitBroken, fmt.Errorf("%s has no backup that leads to the latest commit: take one with `holdfast backup create`, and copy again", r.Archive))
+	case len(r.Damaged) > 0:
+		return withCode(exitBroken, fmt.Errorf("these backups are damaged in the source, and were not copied: %s. See `holdfast backup list` there", strings.Join(r.Damaged, ", ")))
 	}
 	return nil
 }

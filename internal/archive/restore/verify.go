@@ -51,6 +51,11 @@ func Verify(ctx context.Context, a *archive.Archive, o VerifyOptions) (archive.V
 	} else if err != nil && len(r.Damage) == 0 {
 		return *r, err
 	}
+	if len(r.Damage) > 0 {
+		if gone, _ := a.PrunedSince(ctx, v.backups); len(gone) > 0 { // after an error, the damage stands
+			return Verify(ctx, a, o)
+		}
+	}
 	r.OK, r.Seconds = len(r.Damage) == 0 && r.Failure == "", time.Since(r.Time).Seconds()
 	if ctx.Err() != nil {
 		return *r, ctx.Err()

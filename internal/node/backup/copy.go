@@ -33,6 +33,9 @@ func (t *term) keepCopy(ctx context.Context, src *archive.Archive, shipper *ship
 			dst.MayStart = t.mayStart(o)
 			copied, err = mirror.Update(ctx, dst, src, seen)
 		}
+		if err == nil {
+			err = mirror.CheckComplete(ctx, dst, copied)
+		}
 		if following = err == nil; !following {
 			t.report(alarmCopy, fmt.Errorf("cannot update the copy at %s: %w", t.settings.CopyTo.URL, err))
 			continue
