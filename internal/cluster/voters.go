@@ -87,7 +87,8 @@ func (m *machine) remember(from NodeID, r Remember) {
 	}
 	if r.Index > m.disk.VoterIndex {
 		m.mark(MarkVoterBehind)
-		m.alarm(AlarmVoterBehind, true, "this node's Raft log is older than its peers last saw; it will rejoin as a new voter")
+		m.alarm(AlarmVoterBehind, true, "this node's Raft log is older than its peers last saw; it will rejoin as a new voter. "+
+			"If most members have this alarm, none can: stop their agents, and run `holdfast cluster recover` on a member without it")
 		m.voter.asking, m.voter.joining = false, true
 		return
 	}

@@ -7,8 +7,10 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -133,7 +135,9 @@ func TestRevertedMajorityMeetsTheThirdMember(t *testing.T) {
 			c.boot(c.reverted...)
 			c.Eventually("an alarm or a primary", func() error {
 				s, err := c.stayed.Status()
-				if err == nil && !s.Open && (!hasAlarm(s, "amnesiac") || !hasAlarm(s, "no-promotion")) {
+				if err == nil && votersBehind(s) == len(c.reverted) { // both heard from the third member first
+					c.recoverAndReplace()
+				} else if err == nil && !s.Open && (!hasAlarm(s, "amnesiac") || !hasAlarm(s, "no-promotion")) {
 					err = errors.New(c.stayed.MustRun("status"))
 				} else if err == nil && !s.Open {
 					c.stayed.MustRun("failover", "--allow-data-loss", "--yes", c.stayed.Name)
@@ -141,9 +145,58 @@ func TestRevertedMajorityMeetsTheThirdMember(t *testing.T) {
 				return err
 			})
 			c.AwaitHealthy()
-			c.awaitMarks(c.Nodes, "ab")
+			c.awaitMarks(append(c.Standbys(), c.Primary()), "ab")
 		})
 	}
+}
+
+// Each reverted member learns that its Raft log is old before it hears from the other.
+func TestRevertedMajorityCannotVote(t *testing.T) {
+	c := newMajority(t, false, imaged.switchOver)
+	c.revert(c.image, c.reverted...)
+	for _, n := range c.reverted {
+		c.boot(n)
+		c.Eventually("the alarm of "+n.Name, func() error {
+			if !strings.Contains(c.log(n), "kind=voter-behind") {
+				return os.ErrNotExist
+			}
+			return nil
+		})
+		n.SignalAgent(syscall.SIGSTOP)
+	}
+	for _, n := range c.reverted {
+		n.SignalAgent(syscall.SIGCONT)
+	}
+	c.Eventually("both alarms", func() error {
+		s, err := c.stayed.Status()
+		if err == nil && votersBehind(s) < len(c.reverted) {
+			err = errors.New(c.stayed.MustRun("status"))
+		}
+		return err
+	})
+	c.recoverAndReplace()
+	c.AwaitHealthy()
+	c.awaitMarks(append(c.Standbys(), c.Primary()), "ab")
+}
+
+func votersBehind(s api.Status) (n int) {
+	for _, m := range s.Members {
+		if m.Alarms["voter-behind"] != "" {
+			n++
+		}
+	}
+	return n
+}
+
+// recoverAndReplace does what the alarm says, and adds two members.
+func (c majority) recoverAndReplace() {
+	c.wantText(c.stayed.MustRun("status"), "holdfast cluster recover")
+	c.kill(c.reverted...)
+	c.stayed.MustRun("cluster", "recover", "--yes")
+	c.Primary()
+	c.StartJoin(c.AddNode("d").Name)
+	c.StartJoin(c.AddNode("e").Name)
+	c.AwaitMembers(c.stayed.Name, "d", "e")
 }
 
 // Without an archive, only the primary's state directory remembers the commits.
