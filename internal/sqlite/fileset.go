@@ -26,6 +26,11 @@ const (
 	// deleteAfter is how long a database's path must stay empty. A file that appears there sooner
 	// is what an application makes of a database that a script has removed.
 	deleteAfter = 3 * time.Second
+
+	// A new database is opened once it has rested, or after maxSettle. Opening it writes to it, which
+	// would fail a migration's transaction that has read and is about to write.
+	settleRest = 500 * time.Millisecond
+	maxSettle  = 3 * time.Second
 )
 
 // fileSet is the databases of a directory during one epoch of a primary. It finds them,
@@ -159,7 +164,8 @@ func (s *fileSet) scan(ctx context.Context, kind scanKind) {
 			s.monitor.p.Log.Warn("cannot replicate a database", "file", name, "error", err)
 		}
 		file := waitingFile{cmp.Or(before[name].since, began), cmp.Or(err, before[name].cause, errors.New("it is being opened"))}
-		if s.update(func() { s.waiting[name], waiting[name] = file, file }); err == nil {
+		settling := kind == scanRoutine && known[name].Name == "" && began.Sub(file.since) < maxSettle && writtenLately(filepath.Join(root, name))
+		if s.update(func() { s.waiting[name], waiting[name] = file, file }); err == nil && !settling {
 			starts.Go(func() { s.adopt(ctx, name, known[name], kind) })
 		}
 	}
@@ -167,6 +173,13 @@ func (s *fileSet) scan(ctx context.Context, kind scanKind) {
 	starts.Wait()
 	s.update(func() {
 		maps.DeleteFunc(s.waiting, func(name string, _ waitingFile) bool { return waiting[name].cause == nil })
+	})
+}
+
+func writtenLately(path string) bool {
+	return slices.ContainsFunc([]string{"", "-wal", "-journal"}, func(suffix string) bool {
+		info, err := os.Stat(path + suffix)
+		return err == nil && time.Since(info.ModTime()).Abs() < settleRest
 	})
 }
 

@@ -122,3 +122,30 @@ func TestDirectoryByHand(t *testing.T) {
 	a.run(0, "complete=true", "replicate", dir(past), s.url, "--exec", "true", "--force")
 	s.restoredDirectory().has("a ")
 }
+
+// A transaction that reads and then writes fails at once, whatever its busy timeout, if holdfast writes in between.
+func TestNewDatabaseIsMigratedUndisturbed(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := onDirectory(t)
+	a, b := s.host().insert("a"), s.host()
+	a.start("replicate", filepath.Dir(a.db), s.url).healthy()
+	b.start("follow", s.url, filepath.Dir(b.db)).healthy()
+	db := a.beside("new.db").open("rwc")
+	defer func() { _ = db.Close() }()
+	exec := func(query string) {
+		t.Helper()
+		_, err := db.ExecContext(t.Context(), query)
+		s.check(err)
+	}
+	exec("PRAGMA synchronous=OFF; PRAGMA journal_mode=WAL; " + schema)
+	for began := time.Now(); time.Since(began) < time.Second; {
+		exec("BEGIN; SELECT count(*) FROM t")
+		time.Sleep(20 * time.Millisecond)
+		exec("INSERT INTO t (value) VALUES ('migrated'); COMMIT")
+	}
+	s.await("the replication of a database that never rests", func() bool {
+		exec("INSERT INTO t (value) VALUES ('busy')")
+		return present(b.beside("new.db").db)
+	})
+	b.beside("new.db").receives("migrated")
+}
