@@ -87,13 +87,15 @@ func TestBranchOutlivesTheLossOfItsPort(t *testing.T) {
 	store := branch.Store(s.dir + "/branches")
 	create := func(name string, port int) (b branch.Branch, rival net.Listener, err error) {
 		t.Cleanup(func() { _ = store.Drop(context.Background(), name) })
-		var rivalErr error
+		var rivalErr, dropErr error
 		takePort := sync.OnceFunc(func() {
 			reserved, _ := store.Get(t.Context(), name)
 			rival, rivalErr = new(net.ListenConfig).Listen(t.Context(), "tcp", fmt.Sprint("127.0.0.1:", reserved.Port))
+			dropErr = store.Drop(t.Context(), name)
 		})
 		b, err = store.Create(t.Context(), s.store, name, port, restore.Options{BinDir: s.install.BinDir, Progress: func(archive.Progress) { takePort() }})
 		check(t, rivalErr)
+		wantError(t, dropErr, branch.ErrBusy)
 		t.Cleanup(func() { _ = rival.Close() })
 		return b, rival, err
 	}

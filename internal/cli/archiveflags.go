@@ -89,7 +89,7 @@ func archiveError(err error) error {
 	switch {
 	case archive.IsDamage(err), is(restore.ErrRecovery):
 		return withCode(exitBroken, err)
-	case is(archive.ErrOtherCluster, archive.ErrLostCommits, restore.ErrNotEmpty, restore.ErrNoSpace, branch.ErrExists):
+	case is(archive.ErrOtherCluster, archive.ErrLostCommits, restore.ErrNotEmpty, restore.ErrNoSpace, branch.ErrExists, branch.ErrBusy):
 		return withCode(exitRefused, err)
 	case is(bucket.ErrDenied, bucket.ErrNoBucket, archive.ErrNoArchive, archive.ErrNoBackup, archive.ErrEncrypted,
 		restore.ErrUnreachable, restore.ErrInvalid, branch.ErrNotFound):

@@ -36,6 +36,7 @@ const (
 var (
 	ErrExists   = errors.New("already exists")
 	ErrNotFound = errors.New("does not exist")
+	ErrBusy     = errors.New("is being created or dropped")
 )
 
 // State is what a branch's server is doing.
@@ -90,6 +91,11 @@ func (s Store) Create(ctx context.Context, a *archive.Archive, name string, port
 	} else if err != nil {
 		return b, err
 	}
+	lock, err := lockBranch(dir)
+	if err != nil {
+		return b, errors.Join(err, os.Remove(dir))
+	}
+	defer lock.Close()
 	b = Branch{Format: recordFormat, Name: name, Source: a.URL(), Created: time.Now().UTC(), Port: port, State: Incomplete}
 	b.Dir = filepath.Join(dir, "data")
 	if err = cmp.Or(os.Chmod(dir, 0o755), s.reservePort(ctx, &b)); err == nil {
@@ -228,5 +234,25 @@ func (s Store) Drop(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
+	lock, err := lockBranch(filepath.Dir(b.Dir))
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
 	return b.remove(ctx)
+}
+
+// lockBranch keeps other commands from a branch's directory until the result is closed.
+func lockBranch(dir string) (*os.File, error) {
+	lock, err := os.Open(dir)
+	if err != nil {
+		return nil, err
+	}
+	if err = unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); errors.Is(err, unix.EWOULDBLOCK) {
+		err = fmt.Errorf("branch %s %w: wait for that command, or interrupt it", filepath.Base(dir), ErrBusy)
+	}
+	if err != nil {
+		return nil, errors.Join(err, lock.Close())
+	}
+	return lock, nil
 }

@@ -69,7 +69,7 @@ func (b *Branch) applyPort() error {
 	if err != nil {
 		return err
 	}
-	defer data.Close()
+	defer func() { _ = data.Close() }()
 	conf, err := data.OpenFile("postgresql.auto.conf", os.O_WRONLY|os.O_APPEND, 0)
 	if err != nil {
 		return err
