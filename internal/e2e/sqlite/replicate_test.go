@@ -132,6 +132,7 @@ func TestFullDisk(t *testing.T) {
 	free = fill(a.insert("c"))
 	a.signalLitestream(syscall.SIGCONT)
 	a.answers("/health", 503, "no space left")
+	a.answers("/health", 503, "replica_lag") // a shorter lag is healthy once there is space
 	free()
 	a.healthy().restored().has("a b c ")
 }
