@@ -88,7 +88,7 @@ var advices = map[string]advice{
 	"replay-stalled":     warning(nothingLost+"A failover to this standby would be slow, and its readers see old data.", readText),
 	"replay-broken":      warning(oneCopyLess, "None. The standby is recloned when that is safe."),
 	"amnesiac":           critical("This member has lost WAL that it had flushed. The other members may hold the only copy.", "After restoring a snapshot, follow docs/cluster/images.md. Otherwise replace its disk."),
-	"voter-behind":       warning(nothingLost+"This member does not vote for now.", "None, unless most members have this alarm. Then follow its text."),
+	"voter-behind":       warning(nothingLost+"This member does not vote for now.", "None while the cluster accepts writes. Otherwise, do what the text says."),
 	"wait-cancelled":     warning("Some commits returned before a standby had them. A failover at that time could have lost them.", "Find the session that cancels commits."),
 	"duplicate-name":     critical("A stranger may be acknowledging commits, so a failover could lose them.", "Look for a copy of a host, or a stolen certificate."),
 	"data-went-back":     critical("Acknowledged commits are missing from the cluster.", "Get them from the archive or a newer image. See docs/cluster/images.md."),
