@@ -1,12 +1,41 @@
 package e2e
 
 import (
+	"os/exec"
+	"strconv"
 	"strings"
 	"testing"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
+
+// keepCPUsAwake runs a loop at idle priority on each CPU until the test or its process ends.
+// An idle virtual CPU can take milliseconds to wake, which the lab would measure as noise.
+func keepCPUsAwake(t *testing.T) {
+	t.Helper()
+	var cpus unix.CPUSet
+	if err := unix.SchedGetaffinity(0, &cpus); err != nil {
+		t.Fatal(err)
+	}
+	for cpu := 0; cpus.Count() > 0; cpu++ {
+		if !cpus.IsSet(cpu) {
+			continue
+		}
+		cpus.Clear(cpu)
+		loop := exec.CommandContext(t.Context(), "taskset", "-c", strconv.Itoa(cpu), "chrt", "-i", "0", "sh", "-c", "while kill -0 $PPID; do :; done")
+		if err := loop.Start(); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() {
+			if err := loop.Wait(); loop.ProcessState.Exited() {
+				t.Errorf("the loop on CPU %d ended early: %v", cpu, err)
+			}
+		})
+	}
+}
 
 // TestAA runs the study `aa` for real, a quarter of an hour, best on a quiet
 // machine: of ten pairs of equal cells at most one is declared different, flushes
@@ -14,6 +43,7 @@ import (
 func TestAA(t *testing.T) {
 	needLab(t)
 	testenv.SkipUnlessLong(t)
+	keepCPUsAwake(t)
 	b := newBench(t)
 	b.deadline = longDeadline
 	b.labRun("aa").want(t, 0)
@@ -25,7 +55,7 @@ func TestAA(t *testing.T) {
 			continue
 		}
 		differs := c.Note == ""
-		t.Logf("%s over %s: %.3f (%.3f to %.3f), %s", c.A, c.B, c.Ratio, c.Lo, c.Hi, c.Note)
+		t.Logf("%s over %s: %.3f (%.3f to %.3f), noise %.3f, %s", c.A, c.B, c.Ratio, c.Lo, c.Hi, c.Noise, c.Note)
 		switch {
 		case strings.Contains(c.A, "A/A twin"):
 			pairs++
