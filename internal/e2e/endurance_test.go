@@ -117,10 +117,14 @@ type watch struct {
 	pids    map[int]uint64  // its processes and when they began
 	labs    []string
 	samples []sample
+
+	running  map[int]uint64  // its processes at the last look
+	segments map[string]bool // whether it created each memory segment
 }
 
 func newWatch(b *bench, pid int) *watch {
-	w := &watch{b: b, pid: pid, own: map[string]bool{}, spaces: map[string]bool{}, pids: map[int]uint64{}}
+	w := &watch{b: b, pid: pid, own: map[string]bool{}, spaces: map[string]bool{}, pids: map[int]uint64{}, segments: map[string]bool{}}
+	w.noteSegments(nil)
 	for _, ns := range namespaces(os.Getpid()) {
 		w.own[ns] = true
 	}
@@ -177,6 +181,7 @@ func descendants(root int) map[int]uint64 {
 
 func (w *watch) look() {
 	all := descendants(w.pid)
+	w.noteSegments(all)
 	for pid, began := range all {
 		if w.pids[pid] == began {
 			continue
@@ -283,17 +288,37 @@ func (w *watch) left(t *testing.T) {
 			}
 		}
 	}
-	// Memory segments are told by who made them: columns are key shmid perms size cpid.
-	segments, err := os.ReadFile("/proc/sysvipc/shm")
+	w.noteSegments(nil)
+	for id, pid := range memorySegments(t) {
+		if w.segments[id] {
+			t.Errorf("memory segment %s of process %d is left", id, pid)
+		}
+	}
+}
+
+// noteSegments decides who owns a memory segment when it appears, because process ids are reused later.
+func (w *watch) noteSegments(running map[int]uint64) {
+	for id, pid := range memorySegments(w.b.t) {
+		if _, known := w.segments[id]; !known {
+			w.segments[id] = running[pid] != 0 || w.running[pid] != 0
+		}
+	}
+	w.running = running
+}
+
+// memorySegments returns the creator of each System V memory segment.
+func memorySegments(t testing.TB) map[string]int {
+	table, err := os.ReadFile("/proc/sysvipc/shm")
 	if err != nil {
 		t.Fatal(err)
 	}
-	for line := range strings.Lines(string(segments)) {
-		f := strings.Fields(line)
-		if len(f) > 4 {
-			if pid, err := strconv.Atoi(f[4]); err == nil && w.pids[pid] != 0 {
-				t.Errorf("memory segment %s of process %d is left", f[1], pid)
+	creators := map[string]int{}
+	for line := range strings.Lines(string(table)) {
+		if f := strings.Fields(line); len(f) > 4 { // key shmid perms size cpid
+			if pid, err := strconv.Atoi(f[4]); err == nil {
+				creators[f[1]] = pid
 			}
 		}
 	}
+	return creators
 }
