@@ -136,6 +136,10 @@ func (p *peers) open(name cluster.NodeID, dir, run, address string) {
 // killTree ends every process on the directory at once, as a loss of power would. It returns
 // when the instance has noticed, which is later than the processes leave /proc.
 func killTree(i *Instance) {
+	for _, p := range proc.InDataDir(i.cfg.DataDir) {
+		release := testenv.SharedMemory(p.PID)
+		defer release()
+	}
 	for deadline := time.Now().Add(patience); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
 		left := proc.InDataDir(i.cfg.DataDir)
 		if len(left) == 0 && (i.postmaster.current() == nil || i.ctx.Err() != nil) {

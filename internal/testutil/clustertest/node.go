@@ -6,14 +6,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // Node is one member's host.
@@ -140,7 +139,10 @@ func (n *Node) processes() (pids []int) {
 // that unflushed data survives and connections are reset.
 func (n *Node) Kill() {
 	n.Signal(syscall.SIGSTOP) // so that none reacts to the death of another
-	n.releaseSharedMemory()
+	for _, pid := range n.processes() {
+		release := testenv.SharedMemory(pid)
+		release()
+	}
 	for deadline := time.Now().Add(Timeout); n.Signal(syscall.SIGKILL) > 0 || n.Running(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			n.c.t.Errorf("processes of %s survive SIGKILL", n.Name)
@@ -148,22 +150,6 @@ func (n *Node) Kill() {
 		}
 	}
 	_ = os.RemoveAll(n.RunDir())
-}
-
-var sharedMemory = regexp.MustCompile(`(\d+) +(/SYSV|/dev/shm/PostgreSQL\.\d+)`)
-
-// releaseSharedMemory removes the segments that a killed Postgres would leave behind.
-func (n *Node) releaseSharedMemory() {
-	for _, pid := range n.processes() {
-		maps, _ := os.ReadFile(fmt.Sprintf("/proc/%d/maps", pid))
-		for _, m := range sharedMemory.FindAllStringSubmatch(string(maps), -1) {
-			if id, _ := strconv.Atoi(m[1]); m[2] == "/SYSV" {
-				_, _ = unix.SysvShmCtl(id, unix.IPC_RMID, nil)
-			} else {
-				_ = os.Remove(m[2])
-			}
-		}
-	}
 }
 
 // Result is the outcome of a command.
