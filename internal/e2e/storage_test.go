@@ -86,6 +86,7 @@ func TestWhatIf(t *testing.T) {
 	needLab(t)
 	testenv.SkipUnlessLong(t)
 	b := newBench(t)
+	b.deadline = longDeadline
 	b.labRun("what-if").want(t, 0)
 	volume, local := map[float64]result.Cell{}, map[float64]result.Cell{} // by the ratio of data to memory
 	for _, c := range b.result().Cells {
