@@ -18,7 +18,7 @@ const RowsSQL = `SELECT oid::regclass || ' ' || query_to_xml(format('SELECT coun
 // Rows returns RowsSQL of the application's database on the primary.
 func (c *Cluster) Rows() []string {
 	c.t.Helper()
-	rows, err := c.Primary().Query(AppUser, RowsSQL)
+	rows, err := c.Primary().queryWithin(10*Timeout, AppUser, RowsSQL) // a benchmark has gigabytes
 	if err != nil {
 		c.t.Fatal(err)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 )
@@ -21,7 +22,11 @@ func (n *Node) AppDSN() string {
 // Query runs statements as the superuser in one session, and returns the first column
 // of the last one's rows as text.
 func (n *Node) Query(database string, statements ...string) (column []string, err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
+	return n.queryWithin(Timeout, database, statements...)
+}
+
+func (n *Node) queryWithin(timeout time.Duration, database string, statements ...string) (column []string, err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	conn, err := pgconn.Connect(ctx, n.SuperuserDSN(database))
 	if err != nil {
