@@ -35,22 +35,26 @@ func repeat(t testing.TB, step func(context.Context)) (stop func()) {
 }
 
 // slowReplay lets each standby's startup process run for a fortieth of the time, until it is
-// told to end recovery.
-func slowReplay(t testing.TB, c *clustertest.Cluster) {
+// told to end recovery. On a busy machine its turns last longer than planned. With even, so do the pauses.
+func slowReplay(t testing.TB, c *clustertest.Cluster, even bool) {
 	for _, n := range c.Standbys() {
 		pid, err := strconv.Atoi(n.Exec("postgres", "SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'"))
 		if err != nil {
 			t.Fatal(err)
 		}
 		startup, _ := os.FindProcess(pid) // never fails on Linux, and keeps to this process
+		pause := 40 * time.Millisecond
 		repeat(t, func(ctx context.Context) {
 			if _, err := os.Stat(filepath.Join(n.DataDir(), "promote")); err == nil || startup.Signal(syscall.SIGSTOP) != nil {
 				<-ctx.Done()
 				return
 			}
-			time.Sleep(40 * time.Millisecond)
+			time.Sleep(pause)
+			began := time.Now()
 			_ = startup.Signal(syscall.SIGCONT)
-			time.Sleep(time.Millisecond)
+			if time.Sleep(time.Millisecond); even {
+				pause = min(40*time.Since(began), 400*time.Millisecond)
+			}
 		})
 	}
 }
@@ -91,7 +95,7 @@ func TestReplayBacklog(t *testing.T) {
 	if out := primary.MustRun("status"); !strings.Contains(out, "Expected failover time: about") {
 		t.Errorf("status has no expected failover time:\n%s", out)
 	}
-	slowReplay(t, d.Cluster)
+	slowReplay(t, d.Cluster, false)
 	shortTransactions(t, primary)
 	limitReplay(d.Cluster, "1s", false)
 	s := d.Await("a slow expected failover", func(s api.Status) bool {
@@ -129,7 +133,7 @@ func TestReplayBacklog(t *testing.T) {
 	})
 }
 
-// BenchmarkFailoverUnderBacklog kills the primary after 20 s of a load that its standbys cannot
+// BenchmarkFailoverUnderBacklog kills the primary after 10 s of a load that its standbys cannot
 // replay as fast, and reports how long writes stopped beside what status expected.
 func BenchmarkFailoverUnderBacklog(b *testing.B) {
 	for _, throttle := range []bool{true, false} {
@@ -137,9 +141,9 @@ func BenchmarkFailoverUnderBacklog(b *testing.B) {
 			c := clustertest.Start(b, clustertest.Options{})
 			primary, load := c.Primary(), c.StartLoad()
 			limitReplay(c, "500ms", throttle)
-			slowReplay(b, c)
+			slowReplay(b, c, true)
 			shortTransactions(b, primary)
-			time.Sleep(20 * time.Second)
+			time.Sleep(10 * time.Second)
 			s := c.Await("an expected failover time", func(s api.Status) bool { return s.ExpectedFailover != nil && s.ExpectedFailover.Seconds != nil })
 			standby := c.Standbys()[0]
 			primary.Kill()
