@@ -26,6 +26,15 @@ func (h *host) alarms(name string, fault func()) {
 	}
 }
 
+// announces waits for an alarm of the primary, and requires its text in status from the first
+// heartbeat that is composed afterwards. Each status waits for one heartbeat.
+func (h *host) announces(alarm, text string) {
+	h.Helper()
+	h.answers("/health", 503, alarm)
+	h.status() // this heartbeat may have been on its way already
+	h.run(3, text, "status", h.url)
+}
+
 func TestCaseLitestream1083SilentStall(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	a := onDirectory(t).host().insert("a").replicate().healthy()

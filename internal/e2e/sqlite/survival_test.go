@@ -213,7 +213,7 @@ func TestExclusiveLockingIsNamed(t *testing.T) {
 	a := onDirectory(t).host().insert("a")
 	for _, first := range []string{"", "SELECT count(*) FROM t;"} {
 		a.replicate("--exec", fmt.Sprintf(`(echo "%s PRAGMA locking_mode=EXCLUSIVE; INSERT INTO t (value) VALUES (1);"; sleep 100) | %s '%s'`, first, sqlite3, a.db))
-		a.answers("/health", 503, "exclusive_locking").run(3, "locking_mode=EXCLUSIVE", "status", a.url)
+		a.announces("exclusive_locking", "locking_mode=EXCLUSIVE")
 		a.stop()
 	}
 	a.once(2, "locking_mode=NORMAL", "--exec", fmt.Sprintf(`%s '%s' "PRAGMA locking_mode=EXCLUSIVE; INSERT INTO t (value) VALUES (1)"`, sqlite3, a.db))

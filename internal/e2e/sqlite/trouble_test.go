@@ -129,7 +129,7 @@ func TestForgottenWriteLock(t *testing.T) {
 	defer func() { _ = db.Close() }()
 	_, err := db.ExecContext(t.Context(), "BEGIN IMMEDIATE; INSERT INTO t (value) VALUES ('slow')")
 	a.check(err)
-	a.answers("/health", 503, "write_locked").run(3, "has held the write lock", "status", a.url)
+	a.announces("write_locked", "has held the write lock")
 	_, err = db.ExecContext(t.Context(), "COMMIT")
 	a.check(err)
 	if a.healthy(); strings.Count(a.output(), "application started") != 1 {
