@@ -75,8 +75,10 @@ printf "data_directory='$0'\nhba_file='$tmp/hba'\nlisten_addresses=''\nunix_sock
 echo 'local all all peer' > $tmp/hba && touch $tmp/pg_ident.conf
 touch $0/standby.signal
 "$1/pg_ctl" -D $tmp -l $tmp/log -o '-c hot_standby=off' start >/dev/null || cat $tmp/log
-"$1/pg_ctl" -D $0 promote >/dev/null || cat $tmp/log
-"$1/psql" -h $tmp -Atc "$2" app`
+while [ -e $0/postmaster.pid ] && ! "$1/pg_isready" -q -h $tmp; do
+  "$1/pg_ctl" -D $0 promote >>$tmp/log 2>&1 || sleep 1
+done
+"$1/psql" -h $tmp -Atc "$2" app || { cat $tmp/log; exit 1; }`
 	args := []string{"sh", "-c", script, found[0], c.BinDir, marksSQL}
 	if os.Geteuid() == 0 {
 		args = append([]string{"runuser", "-u", "postgres", "--"}, args...)
@@ -98,9 +100,12 @@ func TestRevertedMajorityGoesOnAlone(t *testing.T) {
 		primaryStays  bool
 		before, after func(imaged)
 	}{
-		"a standby returns behind":    {false, nothing, func(c imaged) { c.fillSegments(1) }},
-		"a standby returns ahead":     {false, func(c imaged) { c.fillSegments(2) }, nothing},
-		"the primary returns":         {true, nothing, nothing},
+		"a standby returns behind": {false, nothing, func(c imaged) { c.fillSegments(1) }},
+		"a standby returns ahead":  {false, func(c imaged) { c.fillSegments(2) }, nothing},
+		"the primary returns":      {true, nothing, nothing},
+		"the primary has much to redo": {true, func(c imaged) {
+			c.Primary().Exec(clustertest.AppUser, "CHECKPOINT", "CREATE TABLE bulk AS SELECT generate_series(1, 1000000)")
+		}, nothing},
 		"after a switchover was lost": {false, imaged.switchOver, nothing},
 	} {
 		t.Run(name, func(t *testing.T) {
