@@ -73,8 +73,23 @@ func (c fixture) createTables(names ...string) {
 	for _, name := range append(names, "other") {
 		c.Primary().Exec(clustertest.AppUser, fmt.Sprintf(`DROP TABLE IF EXISTS public.%[1]s; CREATE TABLE public.%[1]s (id int PRIMARY KEY, v text) WITH (autovacuum_enabled = off);
 			INSERT INTO public.%[1]s SELECT n, md5('%[1]s' || n) FROM generate_series(1, %[2]s) n`, name, tableRows), "VACUUM FREEZE public."+name)
+		if len(c.Nodes) == 1 {
+			c.awaitAllVisible("public." + name)
+		}
 	}
 	c.flushPages()
+}
+
+// awaitAllVisible fills the visibility map, a single node's only evidence of a missing page.
+// An older snapshot in the same database keeps a vacuum from doing that.
+func (c fixture) awaitAllVisible(table string) {
+	c.Eventually("the visibility map of "+table, func() error {
+		left := c.Primary().Exec(clustertest.AppUser, "VACUUM FREEZE "+table, "SELECT relpages - relallvisible FROM pg_class WHERE oid = '"+table+"'::regclass")
+		if left != "0" {
+			return fmt.Errorf("%s pages are not all-visible", left)
+		}
+		return nil
+	})
 }
 
 func (c fixture) flushPages() {
