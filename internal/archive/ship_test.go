@@ -1,6 +1,7 @@
 package archive_test
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -144,6 +145,45 @@ func deposedPrimaryDoesNoHarm(t *testing.T, old *server) {
 	eventually(t, "the old primary gives up", func() bool { return errors.Is(old.shipper.Status().Err, ship.ErrSuperseded) })
 	p.restores("abcde")
 	p.holdfast(0, "To restore them, add --timeline 1", "restore", "--to", p.newPath(), "--to-time", afterX)
+}
+
+// A standby counts a switched segment as complete before the padding has arrived. If the primary
+// fails then, the standby's file keeps what it held before it was recycled.
+func TestFailoverDuringASegmentSwitch(t *testing.T) {
+	t.Parallel()
+	const size = 1 << 20
+	for name, archived := range map[string]xlog.LSN{"some padding": size - wal.PageSize, "all padding": size} {
+		t.Run(name, func(t *testing.T) {
+			old := newSite(t).initdb().startShipping(ship.Config{})
+			old.backup(old)
+			p := old.seedStandby()
+			segment := wal.SegmentAt(1, old.lsn(), size)
+			old.quorum.Store(uint64(old.lsn()))
+			old.write("a")
+			switched, err := wal.ParseLSN(old.sql("SELECT pg_switch_wal()"))
+			check(t, err)
+			old.quorum.Store(uint64(segment.Start + archived))
+			check(t, old.shipper.Flush(t.Context(), segment.Start+archived))
+			p.catchUp(old)
+			old.stopShipping()
+			old.Kill()
+			p.promote()
+
+			path := "/pg_wal/" + segment.Name()
+			data, err := os.ReadFile(old.Data + path)
+			check(t, err)
+			stale := slices.Concat(data[:switched-segment.Start], bytes.Repeat([]byte("old"), size))[:size]
+			check(t, os.WriteFile(p.Data+path, stale, 0o600))
+			p.startShipping(ship.Config{}).write("b")
+			eventually(t, "the shipper decides", func() bool { st := p.shipper.Status(); return st.Admitted || st.Err != nil })
+			check(t, p.shipper.Status().Err)
+			p.shipped()
+			equal(t, "objects with the old primary's checksum", len(slices.DeleteFunc(p.keys("holdfast/checksums/"), func(key string) bool {
+				return !strings.Contains(key, segment.Name()) || !strings.Contains(key, archive.Digest(data))
+			})), 1)
+			p.restores("ab")
+		})
+	}
 }
 
 func TestRolledBackPrimaryIsRefused(t *testing.T) {

@@ -39,6 +39,7 @@ func openWALDir(cfg Config) (d walDir, err error) {
 func (d walDir) segment(l xlog.LSN) xlog.Segment { return d.history.Segment(l, d.size) }
 
 // read returns WAL of one segment, or fs.ErrNotExist if pg_wal no longer has it.
+// A read from the segment's start gives the same bytes on every member, since it zeroes the padding.
 func (d walDir) read(from, to xlog.LSN) ([]byte, error) {
 	s := d.segment(from)
 	f, err := os.Open(filepath.Join(d.path, s.Name()))
@@ -54,6 +55,9 @@ func (d walDir) read(from, to xlog.LSN) ([]byte, error) {
 	}
 	if errors.Is(err, io.EOF) || err == nil && !wal.StartsSegment(header, s, d.systemID) {
 		return nil, fmt.Errorf("%s holds other WAL: %w", f.Name(), fs.ErrNotExist)
+	}
+	if from == s.Start {
+		clear(data[len(s.WithoutPadding(data)):])
 	}
 	return data, err
 }

@@ -91,3 +91,16 @@ func (s *Scanner) consume(data []byte, visit func(Record)) (int, error) {
 	}
 	return n, err
 }
+
+// WithoutPadding returns data, which begins at the start of s, up to the end of its switch record.
+// It returns all of it if there is none. The primary pads a switched segment with zeros, but a standby
+// that is cut off meanwhile never asks for the rest, and keeps what its recycled file held before.
+func (s Segment) WithoutPadding(data []byte) []byte {
+	used := LSN(len(data))
+	_ = NewScanner(s.Start, s.Size()).Scan(data, func(r Record) { // damage is for the reader to find
+		if r.IsSwitch() {
+			used = min(used, r.End-s.Start)
+		}
+	})
+	return data[:used]
+}
