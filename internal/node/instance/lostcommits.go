@@ -109,8 +109,14 @@ func (rb *rebuilder) compareWAL(ctx context.Context, upstream cluster.NodeID, re
 	}
 	end := wal.LSN(pos.LSN)
 	h, segment := xlog.History(rep.History).Before(end), xlog.History(rep.History).Segment(end-1, wal.LSN(rep.SegSize))
-	from := max(end-comparedBytes, segment.Start, h.Fork())
-	own, err := rb.readOwnWAL(segment, from, end)
+	to := end
+	if end == segment.End {
+		if data, err := rb.readOwnWAL(segment, segment.Start, end); err == nil {
+			to = segment.Start + wal.LSN(len(segment.WithoutPadding(data)))
+		}
+	}
+	from := max(to-comparedBytes, segment.Start, h.Fork())
+	own, err := rb.readOwnWAL(segment, from, max(from, to))
 	if err != nil { // it is older than the last checkpoint
 		return walFits
 	}

@@ -203,7 +203,7 @@ func (sp *spooler) verifySpool(ctx context.Context, p primaryWAL) error {
 		if ours, err = sp.readAsPostgres(sp.spool.path(last)); err == nil {
 			theirs, err = sp.readPrimary(ctx, last, last.Size())
 		}
-		if err == nil && (last.End > p.end || theirs != nil && !bytes.Equal(ours, theirs)) {
+		if err == nil && (last.End > p.end || theirs != nil && !bytes.HasPrefix(theirs, last.WithoutPadding(ours))) {
 			sp.log.Warn("discarding WAL that was received ahead of replay: the primary has other WAL", "segment", last.Name())
 			_, err = sp.spool.prune(uint64(p.size), func(wal.Segment) bool { return false })
 		}
