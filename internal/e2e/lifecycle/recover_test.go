@@ -46,8 +46,9 @@ func killAt(t *testing.T, c *clustertest.Cluster, n, lost *clustertest.Node, pat
 }
 
 // interruptedRecovery lets the majority go on after a recovery was killed.
+// Only two voters run meanwhile, so a stall of either would interrupt a command under the default timeouts.
 func interruptedRecovery(t *testing.T, pattern string) {
-	c := clustertest.Start(t, clustertest.Options{})
+	c := clustertest.Start(t, clustertest.Options{InitFlags: []string{"--profile", "patient"}})
 	survivor, lost := loseMajority(c)
 	killAt(t, c, survivor, lost[0], pattern)
 	for _, n := range lost {
