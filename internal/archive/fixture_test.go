@@ -105,7 +105,15 @@ func (s *site) sub(name string, test func(*testing.T, *site)) {
 		c, o := *s, s.options
 		c.t = t
 		dir := c.newPath()
-		check(t, os.CopyFS(dir, os.DirFS(o.Directory())))
+		// A running shipper renames its uploads and deletes tails, so a listed file may be gone.
+		eventually(t, "no file vanishes during the copy", func() bool {
+			check(t, os.RemoveAll(dir))
+			err := os.CopyFS(dir, os.DirFS(o.Directory()))
+			if !errors.Is(err, os.ErrNotExist) {
+				check(t, err)
+			}
+			return err == nil
+		})
 		o.URL = "file://" + dir
 		c.use(o)
 		test(t, &c)
