@@ -205,15 +205,15 @@ func TestTakeover(t *testing.T) {
 	p.watch(t)
 	p.begin(cluster.AllowClients{})
 	p.looks(t, "an open door", func(v cluster.Postgres) bool { return v.AcceptsClients })
-	pids := pidsOn(p.cfg.DataDir)
+	before := postmaster(t, p)
 	p.restart(t)
 	p.watch(t)
 	v := p.looks(t, "the Postgres of the life before", func(v cluster.Postgres) bool { return v.Running && v.End > 0 })
 	if v.Foreign || !v.Primary || !v.AcceptsClients || v.Incarnation != d.Postgres.Incarnation {
 		t.Errorf("taken over as %+v", v)
 	}
-	if now := pidsOn(p.cfg.DataDir); len(now) == 0 || now[0] != pids[0] {
-		t.Errorf("processes were %v, are %v", pids, now)
+	if now, running := postmaster(t, p), pidsOn(p.cfg.DataDir); now != before || !slices.Contains(running, before) {
+		t.Errorf("the postmaster was %d and is %d; running: %v", before, now, running)
 	}
 	c, err := p.client(t.Context())
 	must(t, err)
