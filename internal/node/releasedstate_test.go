@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/certrenew"
 	"github.com/holdfast-db/holdfast/internal/node/membership"
+	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
@@ -42,7 +43,8 @@ func TestReleasedRequests(t *testing.T) {
 	s.Add("renewal", reflect.TypeFor[pki.Renewal]())
 	released.Keeps(t, "fields/requests.txt", s.Fields)
 	released.Keeps(t, "peer-routes.txt", []string{pathFounding, pathRead, pathPropose, pathStatus, pathAttend, pathCommand,
-		pathCredential, pathMembers, pathJoin, api.PathMember, backup.Path, pgimport.Path, api.PathUpgrade, certrenew.Path})
+		pathCredential, pathMembers, pathJoin, api.PathMember, backup.Path, pgimport.Path, api.PathUpgrade, certrenew.Path,
+		pathRepair, pathFullCopy, pathLinkSet, pagecheck.Path})
 }
 
 func TestReleasedFileFields(t *testing.T) {

@@ -15,6 +15,9 @@ func TestReleasedFields(t *testing.T) {
 	s.Add("heartbeat", reflect.TypeFor[replica.Heartbeat]())
 	s.Add("promotion-request", reflect.TypeFor[promotionRequest]())
 	s.Add("promotion-reply", reflect.TypeFor[promotionReply]())
+	s.Add("report", reflect.TypeFor[replica.Report]())
+	s.Add("notifier", reflect.TypeFor[replica.Notifier]())
+	s.Add("promise-request", reflect.TypeFor[promiseRequest]())
 	states := released.Values("heartbeat.state", replica.Starting, replica.Running, replica.Stopping, replica.Stopped)
 	released.Keeps(t, "fields/sqlite.txt", append(s.Fields, states...))
 }
