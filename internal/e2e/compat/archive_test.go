@@ -69,8 +69,8 @@ func testArchiveAcrossAnUpgrade(t *testing.T, from released.Release) {
 	}
 }
 
-// A release knows no incremental backups. Whatever it prunes or copies, a backup that either
-// version lists as restorable restores.
+// The first three releases know no incremental backups. Whatever one of them prunes or copies, a
+// backup that either version lists as restorable restores.
 func TestReleasesPruneAnArchiveWithIncrements(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	dir, current := t.TempDir(), testbin.Build(t)
@@ -85,6 +85,9 @@ func TestReleasesPruneAnArchiveWithIncrements(t *testing.T) {
 	n.MustRun("cluster", "stop")
 	n.Kill()
 	released.EachWith(t, "archives", func(t *testing.T, from released.Release) {
+		if !from.Before(released.Fourth) {
+			testenv.SkipNotApplicable(t, "this release knows incremental backups")
+		}
 		old := buildReleased(t, from)
 		for _, pin := range []string{ids[0], ids[1]} { // the first loses the increment's WAL, the second its parent
 			a := archiveCopy{t, filepath.Join(t.TempDir(), clustertest.Name), c.BinDir, c.Dir}

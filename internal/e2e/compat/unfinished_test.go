@@ -97,7 +97,11 @@ func TestMajorUpgradeWithMixedAgents(t *testing.T) {
 	bin := testenv.PostgresMajor(t, 15)
 	testbin.Build(t)
 	released.EachWith(t, "upgrade", func(t *testing.T, from released.Release) {
-		for stays, links := range map[string]int{"standby": 1, "primary": 0} {
+		linksIfStays := map[string]int{"standby": 2, "primary": 2}
+		if from.Before(released.Fourth) { // its agents cannot link
+			linksIfStays = map[string]int{"standby": 1, "primary": 0}
+		}
+		for stays, links := range linksIfStays {
 			t.Run(stays, func(t *testing.T) {
 				c := startReleased(t, from)
 				old := map[string]*clustertest.Node{"standby": c.Standbys()[0], "primary": c.Primary()}[stays]

@@ -120,7 +120,8 @@ func buildRelease(t *testing.T, r released.Release) string {
 	return filepath.Join(dir, "holdfast")
 }
 
-// A released host and one of today replace each other. The released one knows no promises and no directories.
+// A released host and one of today replace each other. Before released.Fourth, a release
+// knows no promises and no directories.
 func TestReleasedHostBesideTodays(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	t.Parallel()
@@ -138,6 +139,9 @@ func TestReleasedHostBesideTodays(t *testing.T) {
 			powerOn()
 		}
 		f.replicated()
+		if !r.Before(released.Fourth) {
+			return
+		}
 
 		f.promises = true
 		current.stop()

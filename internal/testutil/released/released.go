@@ -24,10 +24,14 @@ type Release string
 const (
 	First  Release = "4d807f9"
 	Second Release = "daba46d"
+	Fourth Release = "117dbc9a"
 )
 
 // all lists the releases, oldest first.
-var all = []Release{First, Second, "17a95f6"}
+var all = []Release{First, Second, "17a95f6", Fourth}
+
+// Before reports whether r is older than other.
+func (r Release) Before(other Release) bool { return slices.Index(all, r) < slices.Index(all, other) }
 
 // Each runs f as a subtest for every release, oldest first.
 func Each(t *testing.T, f func(*testing.T, Release)) {
