@@ -1,6 +1,8 @@
 package sqlite
 
 import (
+	"os"
+	"path/filepath"
 	"reflect"
 	"testing"
 
@@ -30,6 +32,25 @@ func TestReleasedLocalState(t *testing.T) {
 			if err != nil || s.Role != role || role == roleStandby && (s.Position.Epoch != 2 || s.Checksum == 0 || s.Source.URL == "") {
 				t.Errorf("the %s has %+v, %v", role, s, err)
 			}
+		}
+	})
+}
+
+// Each host has a state for the catalog, and the standby has one for each of the two databases.
+func TestReleasedDirectoryState(t *testing.T) {
+	released.EachWith(t, "sqlite-directory", func(t *testing.T, r released.Release) {
+		dir := r.Copy(t, "sqlite-directory")
+		catalogs, _ := filepath.Glob(dir + "/*/.holdfast/catalog.db-holdfast/state.json")
+		databases, _ := filepath.Glob(dir + "/standby/.holdfast/files/*/state.json")
+		if len(catalogs) != 2 || len(databases) != 2 {
+			t.Fatalf("states %q and %q", catalogs, databases)
+		}
+		for _, file := range append(catalogs, databases...) {
+			text, err := os.ReadFile(file)
+			if err != nil {
+				t.Fatal(err)
+			}
+			released.Decode[state](t, text)
 		}
 	})
 }

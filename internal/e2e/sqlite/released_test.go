@@ -2,6 +2,7 @@ package sqlite
 
 import (
 	"net/http"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -41,6 +42,62 @@ func TestRecordFiles(t *testing.T) {
 
 	primary.automatic(idleApplication).answers("/primary", http.StatusOK, `"epoch":2`).healthy().stop()
 	record("sqlite", primary, first)
+}
+
+// TestRecordDirectory is TestRecordFiles for a directory whose hosts use promises and notifications.
+func TestRecordDirectory(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onDirectory(t).fleet("app.db", "tenants/one.db")
+	f.promises, f.command = true, func(*host) string { return "exec sleep 1000" }
+	f.notifying("")
+	primary, standby := f.add(), f.add()
+	f.check(os.Mkdir(primary.beside("tenants").db, 0o700))
+	primary.insert("a").beside("tenants/one.db").insert("x")
+	f.launch(primary).healthy()
+	f.launch(standby)
+	primary.insert("b").beside("tenants/one.db").insert("y")
+	standby.receives("b")
+	standby.beside("tenants/one.db").receives("y")
+	f.ready()
+	f.await("a heartbeat with every commit, and both notifiers", func() bool {
+		st := primary.status()
+		return st.Restorable && st.Lag == 0 && st.Unverified == 0 && len(st.Notifications) == 2
+	})
+	standby.kill()
+	primary.kill()
+	stored := regexp.MustCompile(`\.(db|db-wal|json|ltx)$`).MatchString
+	released.RecordDir(t, "sqlite-directory/bucket", f.dir, func(string) bool { return true })
+	released.RecordDir(t, "sqlite-directory/primary", f.path(primary), stored)
+	released.RecordDir(t, "sqlite-directory/standby", f.path(standby), stored)
+}
+
+// The files are those of a directory's killed primary, its standby, and their bucket.
+func TestReleasedDirectory(t *testing.T) {
+	t.Parallel()
+	released.EachWith(t, "sqlite-directory", func(t *testing.T, r released.Release) {
+		s := onDirectory(t)
+		a, b := s.restoreHosts(r.Copy(t, "sqlite-directory"))
+		restored := s.restoredDirectory()
+		restored.has("a b ")
+		restored.beside("tenants/one.db").has("x y ")
+
+		b.start("follow", s.url, filepath.Dir(b.db))
+		b.answers("/health", http.StatusServiceUnavailable, `"standby","epoch":1,"txid":2`) // it has no primary yet
+		if strings.Contains(b.output(), "restoring") {
+			t.Error("the standby's files were not recognised")
+		}
+		b.beside("tenants/one.db").has("x y ")
+		if !testenv.Long() { // the primary first waits for a heartbeat of its original
+			return
+		}
+
+		// A copy is another instance. With `run`, it would wait for the hosts that gave promises.
+		a.start("replicate", filepath.Dir(a.db), s.url).answers("/primary", http.StatusOK, "")
+		a.beside("tenants/one.db").insert("z")
+		b.beside("tenants/one.db").receives("z")
+		b.beside("tenants/one.db").has("x y z ")
+		b.has("a b ")
+	})
 }
 
 func TestReleasedMetricsAndRoutes(t *testing.T) {

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -32,6 +33,50 @@ func TestReleasedLease(t *testing.T) {
 			released.Decode[Epoch](t, release.Read(t, dir+epochKey(n)))
 			released.Decode[Epoch](t, release.Read(t, dir+outcomeKey(n)))
 			released.Decode[Heartbeat](t, release.Read(t, dir+heartbeatKey(n)))
+		}
+	})
+}
+
+// The primary of a directory and its standby ran with promises and notifications, and were killed.
+func TestReleasedDirectoryRecords(t *testing.T) {
+	const dir = "sqlite-directory/bucket/"
+	released.EachWith(t, "sqlite-directory", func(t *testing.T, release released.Release) {
+		ctx := t.Context()
+		r := must(Open(ctx, bucket.Options{URL: "file://" + release.Copy(t, "sqlite-directory/bucket")}))
+		e := must(r.History(ctx)).Current
+		if e.Number != 1 || !e.Directory {
+			t.Fatalf("current epoch %+v", e)
+		}
+		released.Decode[Epoch](t, release.Read(t, dir+epochKey(1)))
+		released.Decode[Heartbeat](t, release.Read(t, dir+heartbeatKey(1)))
+		beat := must(r.Heartbeat(ctx, e))
+		if len(beat.Streams) != 2 || beat.Promises == nil || beat.Lease() == 0 {
+			t.Fatalf("heartbeat %+v", beat)
+		}
+
+		roster := must(r.Roster(ctx, 1))
+		for _, o := range must(r.List(ctx, rostersDir(1), "")) {
+			released.Decode[rosterRecord](t, release.Read(t, dir+o.Key))
+		}
+		reports := must(r.Reports(ctx, must(r.Nodes(ctx))))
+		notifiers := must(r.Notifiers(ctx, must(r.NotifierNodes(ctx))))
+		if len(reports) != 2 || len(notifiers) != 2 {
+			t.Fatalf("reports %+v, notifiers %+v", reports, notifiers)
+		}
+		for _, report := range reports {
+			released.Decode[Report](t, release.Read(t, dir+hostKey(report.Node)))
+			if report.Node == e.Node {
+				continue
+			}
+			if report.Role != RoleStandby || !report.Automatic || report.Epoch != 1 || !slices.Contains(roster, report.Member()) {
+				t.Errorf("the standby reports %+v, and the roster is %q", report, roster)
+			}
+		}
+		for _, n := range notifiers {
+			released.Decode[Notifier](t, release.Read(t, dir+notifierKey(n.Node)))
+			if len(n.Receivers) != 2 {
+				t.Errorf("notifier %+v", n)
+			}
 		}
 	})
 }
