@@ -4,6 +4,8 @@ import (
 	"os/exec"
 	"runtime"
 	"sync"
+
+	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
 // starter runs functions on a thread that lives as long as the process. The parent-death signal
@@ -22,7 +24,7 @@ var starter = sync.OnceValue(func() chan<- func() {
 // startCommand replaces cmd.Start for the commands of this package.
 func startCommand(cmd *exec.Cmd) error {
 	done := make(chan error, 1)
-	starter() <- func() { done <- cmd.Start() }
+	starter() <- func() { done <- priority.Start(cmd) }
 	return <-done
 }
 

@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sys/priority"
 	"github.com/holdfast-db/holdfast/internal/text/termtext"
 )
 
@@ -28,7 +29,10 @@ func Run(ctx context.Context, argv []string, limit time.Duration, prepare func(*
 
 	runtime.LockOSThread() // Pdeathsig follows the thread, not the process
 	defer runtime.UnlockOSThread()
-	err := cmd.Run()
+	err := priority.Start(cmd)
+	if err == nil {
+		err = cmd.Wait()
+	}
 	if err == nil || errors.Is(err, exec.ErrWaitDelay) {
 		return nil
 	}

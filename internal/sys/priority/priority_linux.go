@@ -1,0 +1,145 @@
+package priority
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"runtime"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// Raise gives this process as much precedence as it may have. Only the first call has an effect.
+func Raise(n Neighbours) Levels {
+	if l, raised := Current(); raised {
+		return l
+	}
+	self := os.Getpid()
+	l := Levels{Initial: Of(self)}
+	nice := max(l.Initial.Nice-raiseBy, minNice)
+	reniceThreads(nice)
+	if l.Initial.OOMScore > protected {
+		_ = writeProc(self, "oom_score_adj", protected)
+	}
+	if session, _ := unix.Getsid(0); session == self { // otherwise the group has other programs in it
+		l.OwnGroup = writeProc(self, "autogroup", nice) == nil && nice < 0
+	}
+	lockProgram()
+	l.Own = Of(self)
+	l.Supervised = supervised(l.Initial, l.Own, n)
+	current.Store(&l)
+	return l
+}
+
+// Of returns the level of a process.
+func Of(pid int) (l Level) {
+	if inverted, err := unix.Getpriority(unix.PRIO_PROCESS, pid); err == nil {
+		l.Nice = 20 - inverted // the system call avoids negative results
+	}
+	text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/oom_score_adj", pid))
+	l.OOMScore, _ = strconv.Atoi(strings.TrimSpace(string(text)))
+	return l
+}
+
+// reniceThreads repeats until it finds no new thread. Later ones inherit the value.
+func reniceThreads(nice int) {
+	done := map[string]bool{}
+	for found := true; found; {
+		found = false
+		threads, _ := os.ReadDir("/proc/self/task")
+		for _, thread := range threads {
+			if tid, err := strconv.Atoi(thread.Name()); err == nil && !done[thread.Name()] {
+				done[thread.Name()], found = true, true
+				_ = unix.Setpriority(unix.PRIO_PROCESS, tid, nice)
+			}
+		}
+	}
+}
+
+// lockProgram keeps the pages of this program that are in use from being evicted when the page
+// cache thrashes. It needs CAP_IPC_LOCK, or an RLIMIT_MEMLOCK of the program's size.
+func lockProgram() {
+	const onFault = 1 // MLOCK_ONFAULT
+	program, err := os.Readlink("/proc/self/exe")
+	maps, _ := os.ReadFile("/proc/self/maps")
+	for line := range strings.Lines(string(maps)) {
+		var from, to uintptr
+		if _, scanErr := fmt.Sscanf(line, "%x-%x", &from, &to); err == nil && scanErr == nil && strings.HasSuffix(line, " "+program+"\n") {
+			_, _, _ = unix.Syscall(unix.SYS_MLOCK2, from, to-from, onFault)
+		}
+	}
+}
+
+// Lower takes a process down to a level, and leaves what is below it already. If the process
+// leads a process group, its children in that group get the same nice value.
+func Lower(pid int, to Level) {
+	now := Of(pid)
+	if now.OOMScore < to.OOMScore {
+		_ = writeProc(pid, "oom_score_adj", to.OOMScore)
+	}
+	if now.Nice >= to.Nice {
+		return
+	}
+	which := unix.PRIO_PROCESS
+	if group, _ := unix.Getpgid(pid); group == pid {
+		which = unix.PRIO_PGRP
+	}
+	renice := func() error { return unix.Setpriority(which, pid, to.Nice) }
+	if errors.Is(renice(), unix.EPERM) && os.Geteuid() == 0 {
+		asOwnerOf(pid, renice)
+	}
+}
+
+// asOwnerOf lets root without CAP_SYS_NICE act on another user's process.
+func asOwnerOf(pid int, fn func() error) {
+	var st unix.Stat_t
+	if unix.Stat("/proc/"+strconv.Itoa(pid), &st) != nil {
+		return
+	}
+	setThreadEUID := func(uid uint32) bool {
+		const keep = ^uintptr(0)
+		_, _, errno := unix.RawSyscall(unix.SYS_SETRESUID, keep, uintptr(uid), keep)
+		return errno == 0
+	}
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		runtime.LockOSThread()
+		if setThreadEUID(st.Uid) {
+			_ = fn()
+		}
+		if setThreadEUID(0) { // otherwise the thread ends with the goroutine
+			runtime.UnlockOSThread()
+		}
+	}()
+	<-done
+}
+
+// LowerGroup lowers the autogroup of a process that has a session of its own. Where the kernel
+// schedules by session, nice values count only within one. It returns false if the kernel wants a
+// pause: without CAP_SYS_ADMIN it allows ten changes a second.
+func LowerGroup(pid int) bool {
+	text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/autogroup", pid))
+	if session, _ := unix.Getsid(pid); session != pid || !strings.HasSuffix(string(text), " nice 0\n") {
+		return true
+	}
+	return !errors.Is(writeProc(pid, "autogroup", minNiceGap), unix.EAGAIN)
+}
+
+// WithLowIO runs fn with the lowest best-effort I/O priority. fn must do its I/O on this goroutine.
+func WithLowIO(fn func() error) error {
+	const thread, lowest = 1, 2<<13 | 7 // IOPRIO_WHO_PROCESS, and level 7 of IOPRIO_CLASS_BE
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	if before, _, errno := unix.RawSyscall(unix.SYS_IOPRIO_GET, thread, 0, 0); errno == 0 && before < lowest {
+		_, _, _ = unix.RawSyscall(unix.SYS_IOPRIO_SET, thread, 0, lowest)
+		defer unix.RawSyscall(unix.SYS_IOPRIO_SET, thread, 0, before) //nolint:errcheck // it was allowed above
+	}
+	return fn()
+}
+
+func writeProc(pid int, file string, value int) error {
+	return os.WriteFile(fmt.Sprintf("/proc/%d/%s", pid, file), []byte(strconv.Itoa(value)), 0)
+}

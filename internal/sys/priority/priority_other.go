@@ -1,0 +1,9 @@
+//go:build !linux
+
+package priority
+
+// Raise does nothing on this system.
+func Raise(Neighbours) Levels { return Levels{} }
+
+// Lower does nothing on this system.
+func Lower(int, Level) {}
