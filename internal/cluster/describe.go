@@ -17,6 +17,9 @@ func Describe(e Effect) string {
 		if x.Fresh {
 			return "start a new Raft voter with an empty log"
 		}
+		if x.Patient {
+			return "restart the Raft voter with longer timeouts, because hosts are overloaded"
+		}
 		return "start the Raft voter"
 	case ReplaceVoter:
 		return fmt.Sprintf("change Raft voters: remove %d, add %d", x.Old, x.New)

@@ -37,9 +37,11 @@ type Propose struct {
 type TransferLeadership struct{ To NodeID }
 
 // StartVoter lets the voter with this id take part. Fresh: with empty state.
+// A running voter is restarted if Patient has changed.
 type StartVoter struct {
-	Voter uint64
-	Fresh bool
+	Voter   uint64
+	Fresh   bool
+	Patient bool // add Timing.RaftPatience to Raft's timeouts
 }
 
 // ReplaceVoter makes the set of voters hold New for Node and not Old (0: none;
@@ -235,6 +237,7 @@ func (Shutdown) effect()           {}
 func (WriteRow) effect()           {}
 func (Follow) effect()             {}
 func (Rewind) effect()             {}
+func (Ping) effect()               {}
 func (ProbeLink) effect()          {}
 func (Reclone) effect()            {}
 func (FetchWAL) effect()           {}
@@ -280,7 +283,7 @@ func (k AlarmKind) String() string {
 
 // Effects returns one of each kind, for whoever wants to list them.
 func Effects() []Effect {
-	return []Effect{SaveDurable{}, ReadState{}, Propose{}, TransferLeadership{}, StartVoter{}, ReplaceVoter{}, CommitRecovery{}, Send{}, ProbeLink{},
+	return []Effect{SaveDurable{}, ReadState{}, Propose{}, TransferLeadership{}, StartVoter{}, ReplaceVoter{}, CommitRecovery{}, Send{}, ProbeLink{}, Ping{},
 		SavePromise{}, UnlinkCredential{}, StopReceivers{}, InspectWAL{}, SetSSN{}, SampleLSN{}, Canary{}, AllowClients{},
 		RejectClients{}, StartPrimary{}, Promote{}, StopPostgres{}, Shutdown{}, WriteRow{}, Follow{}, Rewind{}, Reclone{},
 		FetchWAL{}, EnsureSlot{}, Archive{}, EndSenders{}, Alarm{}, Answer{}}

@@ -115,7 +115,7 @@ func (m *machine) suspects() bool {
 	return m.couldElect(m.cfg.Self)
 }
 
-// suspicious is silence, or bad news first-hand that lasts longer than a
+// suspicious is silence without other signs of life, or bad news first-hand that lasts longer than a
 // restart in place would take.
 func (m *machine) suspicious() bool {
 	t := m.cfg.Timing
@@ -139,8 +139,8 @@ func (m *machine) suspicious() bool {
 	if !p.heard {
 		return m.now > t.Suspect
 	}
-	if m.now-p.heardAt > t.Suspect {
-		return true
+	if !m.fresh(p.id) {
+		return !m.alive(p.id)
 	}
 	if p.hb.Member != m.cluster.Primary {
 		return p.hb.Member.Incarnation != 0 || p.hb.Version >= m.cluster.Version
@@ -202,10 +202,10 @@ func (m *machine) bump(why string) {
 }
 
 // giveLeadership keeps the cluster state's leadership with the primary, so that the
-// loss of one host costs one election.
+// loss of one host costs one election. A busy primary would only lose it again.
 func (m *machine) giveLeadership() {
 	p := m.peer(m.cluster.Primary.Node)
-	well := p != nil && m.fresh(p.id) && p.hb.Healthy && p.hb.Disk && p.hb.Voter != 0 && m.linkedToMajority(p.id, "")
+	well := p != nil && m.fresh(p.id) && p.hb.Healthy && p.hb.Disk && p.hb.Voter != 0 && m.linkedToMajority(p.id, "") && !m.busy(p.id)
 	if !well {
 		m.elect.calmAt = 0
 		return

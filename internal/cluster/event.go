@@ -174,10 +174,11 @@ type Reloaded struct{ ID uint64 }
 type RowCommitted struct{ ID uint64 }
 
 // Probed is the outcome of a write on a fresh connection with
-// synchronous_commit = local, within its deadline.
+// synchronous_commit = local. ProbeLate precedes it if it takes long.
 type Probed struct {
 	OK      bool
 	Refuses Refusal
+	Load    Load // sampled only while View.Overloaded
 }
 
 // AgentChecked says why this node's agent could not start again or reconnect to its peers.
@@ -261,4 +262,6 @@ func (RowCommitted) event() {}
 func (LinkProbed) event()   {}
 func (CheckLinks) event()   {}
 func (Probed) event()       {}
+func (ProbeLate) event()    {}
+func (Pinged) event()       {}
 func (Command) event()      {}

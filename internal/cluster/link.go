@@ -62,7 +62,7 @@ func (m *machine) linksSeen() {
 		}
 		m.noteHeartbeat(l, n > 0)
 		l.twice = n > 1
-		ok = ok && n == 1 && m.now-l.moved <= m.cfg.Timing.Suspect
+		ok = ok && n == 1 && m.now-l.moved <= m.linkPatience(l.member)
 		if ok != l.ok {
 			l.ok, l.since = ok, m.now
 		}
@@ -71,6 +71,20 @@ func (m *machine) linksSeen() {
 		}
 	}
 	m.sync.links, m.sync.end = links, m.pg.End
+}
+
+// linkPatience is how long a stream may stand still behind this primary.
+func (m *machine) linkPatience(x Member) time.Duration {
+	if m.busyLink(x.Node) {
+		return m.cfg.Timing.Stall
+	}
+	return m.cfg.Timing.Suspect
+}
+
+// merelyBusy reports whether a standby that acknowledges nothing is probably just short of CPU or disk time.
+func (m *machine) merelyBusy(l link) bool {
+	p := m.peer(l.member.Node)
+	return p != nil && p.hb.Healthy && m.busyLink(p.id) && !l.twice && m.now-max(l.since, l.advanced) < m.cfg.Timing.SlowLimit()
 }
 
 func (m *machine) link(x Member) link {

@@ -115,10 +115,12 @@ func (m *machine) fence() {
 	switch {
 	case m.pg.Primary && superseded:
 		m.mark(MarkFenceEpoch)
+		m.overload.deposedAt = max(m.now, 1)
 		m.cutWell = m.cutWell || m.healthy() && !m.starting()
 		m.stop(true)
 	case m.pg.Primary && m.lost():
 		m.mark(MarkFenceLost)
+		m.overload.deposedAt = max(m.now, 1)
 		m.stop(false)
 	case m.pg.Foreign && m.known && !m.is(ForeignKept):
 		m.mark(MarkForeign)
@@ -144,5 +146,5 @@ func (m *machine) promisedEpoch() Epoch {
 	return m.cluster.Epoch
 }
 
-// lost says that the cluster state has not been reached for the self-fence time.
-func (m *machine) lost() bool { return m.now-m.contact > m.cfg.Timing.SelfFence }
+// lost says that the cluster state has not been reached for the self-fence time, and that load does not explain it.
+func (m *machine) lost() bool { return m.now-m.contact > m.cfg.Timing.SelfFence && !m.raftMerelySlow() }

@@ -40,6 +40,10 @@ type Heartbeat struct {
 	HasSuccessor bool `json:"HasSuccessor,omitempty"`
 
 	Pages Pages `json:"Pages,omitzero"`
+
+	Overloaded bool `json:"Overloaded,omitempty"`
+	// DeposedInVain: it was lately replaced as the primary, although it was only overloaded.
+	DeposedInVain bool `json:"DeposedInVain,omitempty"`
 }
 
 // Sighting is a position that a member was seen to hold on disk. It is kept in

@@ -83,6 +83,8 @@ const (
 	RebuildFromUnchecked               // a damaged standby is rebuilt from a member that was not checked since
 	LinksUnwritten                     // a standby links its files in an upgrade, whatever its pg_control says
 	LinksDamaged                       // a standby links its files although some are known to be damaged
+	SlowIsDead                         // a silent or late host gets no more time for its other signs of life
+	RepeatsVainFailover                // an overloaded primary is replaced although that did not help the last time
 	MutationEnd
 )
 

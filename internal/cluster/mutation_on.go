@@ -23,6 +23,7 @@ var mutationNames = [MutationEnd]string{
 	"yield-not-saved", "moves-running-data", "members-moved-aside", "yield-ends-early",
 	"damaged-promoted", "rebuild-from-unchecked",
 	"links-unwritten", "links-damaged",
+	"slow-is-dead", "repeats-vain-failover",
 }
 
 func (m Mutation) String() string {

@@ -66,9 +66,10 @@ func (m *machine) linkProbed(e LinkProbed) {
 	m.peers = slices.Clone(m.peers)
 	if p := m.peer(e.To); p != nil {
 		p.probing = false
-		m.notePort(&p.agent, e.Agent, m.fresh(p.id))
-		m.notePort(&p.either, e.Either, m.fresh(p.id))
-		m.notePort(&p.postgres, e.Postgres || m.cfg.Witness, m.fresh(p.id) && p.hb.Listening)
+		prompt := m.fresh(p.id) && !m.busyLink(p.id) // otherwise a timeout says nothing about the network
+		m.notePort(&p.agent, e.Agent, prompt)
+		m.notePort(&p.either, e.Either, prompt)
+		m.notePort(&p.postgres, e.Postgres || m.cfg.Witness, prompt && p.hb.Listening)
 	}
 }
 

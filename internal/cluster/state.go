@@ -19,6 +19,7 @@ type Config struct {
 type Timing struct {
 	Heartbeat  time.Duration // ticks come about this often
 	Suspect    time.Duration // silence of the primary before an election
+	Stall      time.Duration // the same for a host whose kernel still answers
 	Veto       time.Duration // how long advancing WAL may hold an election up
 	Grace      time.Duration // a dead Postgres may be restarted in place for so long
 	SelfFence  time.Duration // a primary without the cluster state stops after this
@@ -34,7 +35,9 @@ type Timing struct {
 // changes the one it is given.
 type State struct {
 	cfg       Config
-	now       time.Duration
+	now       time.Duration // see advanceClock
+	skipped   time.Duration
+	stalledAt time.Duration // when this agent last ran late
 	wall      time.Duration
 	processID uint64
 	seq       uint64
@@ -47,19 +50,22 @@ type State struct {
 	version uint64
 	// floor is the version that the cluster state must exceed before nothing that this
 	// node may have proposed with unknown outcome can still take hold.
-	floor   uint64
-	contact time.Duration // when the last answered read or write was asked for
-	read    request
-	readAt  time.Duration
-	prop    pending
+	floor     uint64
+	contact   time.Duration // when the last answered read or write was asked for
+	read      request
+	readAt    time.Duration
+	readTries int // since one was answered
+	prop      pending
 
-	pg        Postgres
-	pgKnown   bool
-	pages     Pages
-	op        operation
-	probeOK   bool
-	refuses   Refusal // as last probed, and since when
-	refusesAt time.Duration
+	pg         Postgres
+	pgKnown    bool
+	pages      Pages
+	op         operation
+	probeOK    bool
+	refuses    Refusal // as last probed, and since when
+	refusesAt  time.Duration
+	overload   overload
+	receivedAt time.Duration // when this standby's WAL last grew
 
 	agentFault string // see AgentChecked
 
@@ -156,6 +162,8 @@ type peer struct {
 	hb       Heartbeat
 	grewAt   time.Duration // its WAL was last seen to grow
 	grew     bool
+	pingedAt time.Duration // its kernel last answered
+	silentAt time.Duration // and did so while its agent was silent
 	startAt  time.Duration // since when its Postgres recovers; 0: it does not
 	sickAt   time.Duration // since when it has called itself unhealthy; 0: healthy
 	voterID  uint64        // the voter it last spoke for, and the highest
@@ -263,6 +271,8 @@ type View struct {
 	Primary      bool // acts as the named primary
 	Open         bool // accepts writes
 	Busy         bool // an operation on Postgres is under way
+	Overloaded   bool // this host is too busy to answer promptly
+	ProbeFails   bool // the write probe fails or hangs
 	Phase        Phase
 	Promise      Epoch
 	Recruited    Epoch // reported to this epoch's election; 0: none
@@ -274,6 +284,7 @@ type View struct {
 func (s State) View() View {
 	v := View{ClusterState: s.cluster, Known: s.known, Leads: s.leader, Primary: s.lead.phase != leadOff,
 		Open: s.lead.phase == leadOpen, Phase: leadNames[s.lead.phase], Busy: s.op.id != 0, Promise: s.promise, Marks: s.marks}
+	v.Overloaded, v.ProbeFails = s.overload.at != 0 && s.now-s.overload.at < s.cfg.Timing.SlowLimit(), !s.probeOK
 	if s.rec.stage == recDone {
 		v.Recruited = s.rec.epoch
 	}

@@ -9,7 +9,7 @@ func Step(s State, ev Event) (State, []Effect) {
 	case Started:
 		m.started(e)
 	case Tick:
-		m.now, m.wall = e.Now, e.Wall
+		m.advanceClock(e)
 		m.tick()
 	case ReadDone:
 		m.readDone(e)
@@ -57,14 +57,15 @@ func Step(s State, ev Event) (State, []Effect) {
 			m.lead.byCommit = true
 		}
 	case Probed:
-		m.probeOK = e.OK
 		if m.refuses != e.Refuses {
 			m.refuses, m.refusesAt = e.Refuses, m.now
 		}
-		m.alarm(AlarmDisk, !e.OK || m.pg.Exists && !m.pg.Headroom, "a test write timed out, or the disk is full")
-		if to := m.answering(); !e.OK && m.leader && to != "" {
-			m.emit(TransferLeadership{To: to}) // whoever leads needs a disk that answers
-		}
+		m.probeEnded(e)
+	case ProbeLate:
+		m.probeLate(e)
+	case Pinged:
+		m.peers = slices.Clone(m.peers)
+		m.pinged(e.To)
 	case LinkProbed:
 		m.linkProbed(e)
 	case CheckLinks:
@@ -98,8 +99,11 @@ func (m *machine) tick() {
 	if m.contact == 0 {
 		m.contact = m.now // a new process gets one self-fence time
 	}
+	m.trackVainFailover()
 	m.sendHeartbeats()
+	m.pingSilent()
 	m.voterTick()
+	m.adaptRaftTimeouts()
 	m.probeLinks()
 	if m.wantsRead() {
 		m.startRead()
@@ -126,7 +130,7 @@ func (m *machine) wantsRead() bool {
 }
 
 func (m *machine) startRead() {
-	m.read = request{m.id(), m.now}
+	m.read, m.readTries = request{m.id(), m.now}, m.readTries+1
 	m.emit(ReadState{ID: m.read.id, Local: m.is(LocalRead)})
 }
 
@@ -154,7 +158,7 @@ func (m *machine) readDone(e ReadDone) {
 		}
 	}
 	m.contact = max(m.contact, asked)
-	m.readAt = m.now
+	m.readAt, m.readTries = m.now, 0
 	if m.leader {
 		m.ready = true
 	}
@@ -312,7 +316,8 @@ func (m *machine) ownHeartbeat() Heartbeat {
 		Qualified: m.qualified(), Broken: m.pg.Exists && m.pg.Replayable < m.pg.End, Fetching: m.op.kind == opReclone || m.op.kind == opRewind,
 		Voter: m.voter.id, VoterIndex: m.voter.index, Received: m.pg.Received, Replayed: m.pg.Replayed, Seen: m.seen,
 		ReportsBlocked: true, Listening: m.pg.Running && !m.pg.Foreign && m.refuses == RefusesNone, Blocked: m.ownBlocked(), HasSuccessor: m.hasSuccessor(),
-		Problem: m.pg.Problem, NotStreaming: m.pg.Exists && !m.pg.Primary && m.pg.Upstream == "", Restart: m.restart.turn, Draining: m.now < m.drainUntil}
+		Problem: m.pg.Problem, NotStreaming: m.pg.Exists && !m.pg.Primary && m.pg.Upstream == "", Restart: m.restart.turn, Draining: m.now < m.drainUntil,
+		Overloaded: m.overloaded(), DeposedInVain: m.deposedInVain()}
 }
 
 func (m *machine) sendHeartbeats() {
@@ -409,6 +414,9 @@ func (m *machine) observe(pg Postgres) {
 		m.spaceAt = m.now
 	}
 	m.noSpace = pg.NoSpace || m.noSpace && pg.DiskFull
+	if m.pgKnown && pg.Upstream != "" && pg.End > m.pg.End {
+		m.receivedAt = m.now
+	}
 	m.pg, m.pgKnown = pg, true
 	if pg.Made != 0 { // told each time: the answer to a Reclone may come when nobody waits for it any more
 		m.disk.Incarnation = pg.Made

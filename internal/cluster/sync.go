@@ -235,7 +235,10 @@ func (m *machine) gone(x Member) bool {
 		return true
 	}
 	l := m.link(x)
-	return !l.ok && !m.advancing(l, m.cfg.Timing.Remove) && !m.flushingBulk(l) && (m.cluster.InS(m.self()) || m.now-l.since >= m.cfg.Timing.Remove)
+	if l.ok || m.advancing(l, m.cfg.Timing.Remove) || m.flushingBulk(l) {
+		return false
+	}
+	return m.cluster.InS(m.self()) || m.now-l.since >= m.cfg.Timing.Remove && !m.merelyBusy(l)
 }
 
 // wantedOut says whether a person wants a member rebuilt or gone.
@@ -296,13 +299,16 @@ func (m *machine) mayGoShort() bool {
 	if m.cluster.Mode != Preferred || m.cluster.Paused {
 		return false
 	}
+	if m.overload.lateSince != 0 && !m.probeOK {
+		return false // this server hangs, and without standbys nobody could replace it
+	}
 	if m.now-m.sync.short >= m.cfg.Timing.Degrade {
 		return true
 	}
 	// Just promoted with nobody left who could ever confirm: no use waiting.
 	return m.cluster.InS(m.self()) && m.now >= m.cfg.Timing.Suspect &&
 		!slices.ContainsFunc(m.cluster.Nodes, func(n Node) bool {
-			return n.ID != m.cfg.Self && !n.Witness && !n.Reader && m.fresh(n.ID)
+			return n.ID != m.cfg.Self && !n.Witness && !n.Reader && m.alive(n.ID)
 		})
 }
 

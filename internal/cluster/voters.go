@@ -15,6 +15,7 @@ type voting struct {
 	fresh   uint64 // the id to take if the old one is not good
 	joining bool
 	asking  bool
+	patient bool     // see adaptRaftTimeouts
 	heard   []NodeID // peers that said what they remember
 	replAt  time.Duration
 
@@ -39,7 +40,7 @@ func (m *machine) startVoter(id uint64, fresh bool) {
 	if fresh {
 		m.voter.index = 0
 	}
-	m.voter.asking, m.voter.joining = false, false
+	m.voter.asking, m.voter.joining, m.voter.patient = false, false, false
 	m.alarm(AlarmVoterBehind, false, "")
 	m.emit(StartVoter{Voter: id, Fresh: fresh})
 }

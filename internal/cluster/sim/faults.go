@@ -50,6 +50,11 @@ func (w *World) apply(f Fault) {
 	case "bulk-load", "catch-up":
 		n.startLoad(f.What)
 		w.after(f.For, func() { n.load = loadState{} })
+	case "overload":
+		if n.up {
+			n.overload(bearableStall)
+			w.after(f.For, n.relieve)
+		}
 	case "power-all":
 		for _, x := range w.nodes {
 			w.off(x, w.rnd.between(100, int(f.For)+200))
@@ -91,7 +96,7 @@ func (w *World) apply(f Fault) {
 	case "split":
 		w.split(f)
 	default:
-		if !w.block(f.What, n, o) {
+		if !w.block(f.What, n, o) && !w.storm(f) {
 			w.applyProcess(f, n, primary)
 		}
 	}

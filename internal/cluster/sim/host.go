@@ -72,7 +72,7 @@ func (n *node) tick() {
 	if !n.witness {
 		n.deliver(cluster.PostgresSeen{Postgres: n.look()})
 		n.checkPages()
-		n.deliver(cluster.Probed{OK: n.probe(), Refuses: n.refuses()})
+		n.deliver(n.probe())
 	}
 	n.deliver(cluster.Tick{Now: n.clock(), Wall: time.Duration(n.w.now) * time.Millisecond})
 	n.on(onAgent, ms(500/n.rate), n.tick)
@@ -86,12 +86,6 @@ func (n *node) refuses() cluster.Refusal {
 		return cluster.RefusesStarting
 	}
 	return cluster.RefusesNone
-}
-
-// probe is the write on a fresh connection.
-func (n *node) probe() bool {
-	p := &n.pg
-	return !n.diskHung && (!p.running || !n.pgFrozen && (!p.primary || !n.diskFull))
 }
 
 // seen shows the agent the instance soon, if something changed.
@@ -267,6 +261,8 @@ func (n *node) do(e cluster.Effect) {
 		n.send(x.To, x.Message)
 	case cluster.ProbeLink:
 		n.probeLink(x)
+	case cluster.Ping:
+		n.ping(x)
 	case cluster.SavePromise:
 		n.op(x.ID, n.flushTime(), true, func() cluster.Done {
 			n.disk.Promise, n.disk.HasPromise = max(n.disk.Promise, x.Epoch), true
@@ -303,7 +299,7 @@ func (n *node) powerOff() {
 	n.end(true)
 	n.stopAgent()
 	n.up, n.frozen, n.agentFrozen, n.pgFrozen = false, false, false, false
-	n.held = nil
+	n.held, n.slow = nil, overloadState{}
 	n.boot = n.w.uid()
 	p := &n.pg
 	p.truncate(p.durable)

@@ -86,6 +86,7 @@ func TestMutationSample(t *testing.T) {
 	for area, sample := range map[string][]cluster.Mutation{
 		"failover":  {cluster.NamingDropsX, cluster.QuorumOffByOne, cluster.NoRecruit, cluster.PriorityFirst, cluster.PromiseNotSynced, cluster.RemoveWithoutWait, cluster.DegradeBeforeCommit},
 		"recovery":  {cluster.RecoveryIgnoresLife, cluster.LogBeforeRevocation, cluster.FormerLogNotKept, cluster.FormerLogDiscardedEarly, cluster.RollbackAlwaysRemovesLog, cluster.RollbackEndsEarly},
+		"overload":  {cluster.SlowIsDead, cluster.RepeatsVainFailover},
 		"set-aside": {cluster.LineageIgnored, cluster.YieldNotSaved, cluster.MovesRunningData, cluster.MembersMovedAside, cluster.YieldEndsEarly},
 		"upgrade":   {cluster.AdmitsBeforeCopy, cluster.ResultOutlivesPhase, cluster.ReleaseBeforeStop, cluster.LinksUnwritten, cluster.LinksDamaged},
 	} {
@@ -119,6 +120,8 @@ func candidates(t *testing.T, m cluster.Mutation, seeds uint64) iter.Seq[Schedul
 		generate = generateFirewall
 	case cluster.DamagedPromoted, cluster.RebuildFromUnchecked:
 		generate = withDamagedPages
+	case cluster.SlowIsDead, cluster.RepeatsVainFailover:
+		generate = generateStorm
 	}
 	return func(yield func(Schedule) bool) {
 		for s := range stories[m].crashes() {

@@ -32,12 +32,13 @@ type voter struct {
 	term int
 	running,
 	leader bool
-	commit  int
-	told    int // commit that the agent has been told of
-	heard   ms  // from a leader
-	tried   ms  // its last campaign
-	quorum  ms  // as leader: when a majority last answered
-	timeout ms
+	commit   int
+	told     int // commit that the agent has been told of
+	heard    ms  // from a leader
+	tried    ms  // its last campaign
+	quorum   ms  // as leader: when a majority last answered
+	timeout  ms
+	patience ms // added to its timeouts
 }
 
 func (v *voter) last() entry {
@@ -62,14 +63,21 @@ func (n *node) voterDown() {
 
 func (n *node) startVoter(x cluster.StartVoter) {
 	v := &n.voter
-	if v.running && v.id == x.Voter {
+	var patience ms
+	if x.Patient {
+		patience = Timing().RaftPatience().Milliseconds()
+	}
+	if v.running && v.id == x.Voter && v.patience == patience {
 		return
+	}
+	if v.running {
+		n.stepDown()
 	}
 	if x.Fresh {
 		*v = voter{id: x.Voter}
 		n.disk.Voter, n.disk.HasVoter, n.disk.HasPromise = x.Voter, true, true
 	}
-	v.running, v.leader, v.heard = true, false, n.w.now
+	v.running, v.leader, v.heard, v.patience = true, false, n.w.now, patience
 	v.timeout = n.w.rnd.between(500, 1000)
 	v.commit = max(0, min(v.commit, len(v.log))-3) // the local copy begins stale
 	v.told = 0
@@ -84,10 +92,10 @@ func (w *World) raftTick() {
 		}
 		if v.leader {
 			w.replicate(n)
-			if w.now-v.quorum > 700 {
+			if w.now-v.quorum > 700+v.patience {
 				n.stepDown()
 			}
-		} else if w.now-max(v.heard, v.tried) > v.timeout {
+		} else if w.now-max(v.heard, v.tried) > v.timeout+v.patience {
 			w.campaign(n)
 		}
 		if v.commit > v.told {

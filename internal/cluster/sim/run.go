@@ -165,6 +165,7 @@ func (w *World) repair() {
 		if !n.alive {
 			n.on(onHost, 50, n.startAgent)
 		}
+		n.relieve()
 		w.unfreeze(n)
 	}
 	w.after(3000, func() {

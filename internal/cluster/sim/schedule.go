@@ -70,6 +70,9 @@ func Generate(seed uint64) Schedule {
 	if seed%21 == 2 {
 		return generateFirewall(seed)
 	}
+	if seed%21 == 9 {
+		return generateStorm(seed)
+	}
 	r := random{s: seed}
 	s := Schedule{Seed: seed, K: 1}
 	switch r.n(10) {
@@ -154,6 +157,9 @@ func Generate(seed uint64) Schedule {
 	if family > 2 && r.chance(0.2) { // just before another fault
 		next := s.Faults[r.n(len(s.Faults))]
 		s.Faults = append(s.Faults, Fault{At: max(0, next.At-r.between(0, 500)), What: "drain", Node: next.Node, To: next.Node})
+	}
+	if family > 2 {
+		s.addOverload(&r)
 	}
 	return s
 }

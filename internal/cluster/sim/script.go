@@ -102,6 +102,7 @@ func (s *Script) do(cmd string, args []string) error {
 			n.dba, n.load = dbaState{}, loadState{}
 			n.busy = 0
 			n.pg.lagging, n.pg.blocked = false, ""
+			n.relieve()
 			s.w.unfreeze(n)
 		}
 		return nil
@@ -275,6 +276,9 @@ func (s *Script) describe(n *node) string {
 	for _, k := range n.st.View().Alarms {
 		what += ", " + k.String()
 	}
+	if o, overloaded := n.st.Overload(); overloaded && n.alive {
+		what += ", overloaded" + map[bool]string{true: " and kept"}[o.Kept] + map[bool]string{true: " and deposed"}[o.Deposed]
+	}
 	return what
 }
 
@@ -389,6 +393,12 @@ func (s *Script) fault(what string, args []string) error {
 		n.pgFrozen, n.diskFull = true, true
 	case "freeze":
 		n.frozen = true
+	case "overload":
+		n.overload(bearableStall)
+	case "starve":
+		n.overload(unbearableStall)
+	case "relieve":
+		n.relieve()
 	case "freeze-agent":
 		n.agentFrozen = true
 	case "freeze-postgres":

@@ -23,7 +23,7 @@ type ms = int64
 // Timing that all simulated agents use: the defaults' proportions.
 func Timing() cluster.Timing {
 	return cluster.Timing{
-		Heartbeat: 500 * time.Millisecond, Suspect: 1200 * time.Millisecond, Veto: 2500 * time.Millisecond,
+		Heartbeat: 500 * time.Millisecond, Suspect: 1200 * time.Millisecond, Stall: 3500 * time.Millisecond, Veto: 2500 * time.Millisecond,
 		Grace: 1500 * time.Millisecond, SelfFence: 2500 * time.Millisecond, Remove: 2 * time.Second,
 		Steady: 800 * time.Millisecond, Degrade: 3 * time.Second, Retry: 1500 * time.Millisecond,
 		Handover: 2 * time.Second, BackupStop: time.Second,
@@ -194,6 +194,7 @@ type node struct {
 	allowedTo int
 
 	load   loadState
+	slow   overloadState
 	pg     postgres
 	voter  voter
 	report lastReport

@@ -1,0 +1,45 @@
+package cluster
+
+import (
+	"testing"
+	"time"
+)
+
+func TestLateProbe(t *testing.T) {
+	const s, every, never = time.Second, time.Second / 3, 5 * time.Minute
+	storm, blocked := Load{CPUs: 1, Runnable: 45}, Load{CPUs: 2, Blocked: 3}
+	for _, c := range []struct {
+		name       string
+		suspect    time.Duration
+		late       ProbeLate
+		fails      time.Duration // since the probe began, to the nearest second
+		overloaded bool
+	}{
+		{"hung disk", s / 2, ProbeLate{Accepting: true, Load: blocked}, s, false},
+		{"hung disk, patient", 5 * s, ProbeLate{Accepting: true, Load: blocked}, 6 * s, false},
+		{"hung disk without counters", s / 2, ProbeLate{Accepting: true, Unmetered: true, Load: blocked}, 4 * s, false},
+		{"hung disk in a storm", s / 2, ProbeLate{Accepting: true, Load: storm}, 4 * s, true},
+		{"commit hangs on an idle host", s / 2, ProbeLate{Accepting: true, DiskWorks: true}, s, false},
+		{"slow disk", s / 2, ProbeLate{WALAdvanced: true, Load: blocked}, never, true},
+		{"saturated disk", s / 2, ProbeLate{Accepting: true, DiskWorks: true, Load: blocked}, 64 * s, true},
+		{"frozen postmaster", s / 2, ProbeLate{LoggingIn: true, WALAdvanced: true, DiskWorks: true}, 3 * s, false},
+		{"frozen postmaster in a storm", s / 2, ProbeLate{LoggingIn: true, WALAdvanced: true, Load: storm}, 4 * s, true},
+		{"slow logins", s / 2, ProbeLate{LoggingIn: true, Accepting: true, WALAdvanced: true}, 31 * s, false},
+		{"storm", s / 2, ProbeLate{Accepting: true, DiskWorks: true, Load: storm}, 64 * s, true},
+		{"other programs take the CPUs", s / 2, ProbeLate{Accepting: true, DiskWorks: true, Load: Load{CPUs: 2, Runnable: 1, RunQueue: 30}}, 64 * s, true},
+	} {
+		m := &machine{State: New(Config{Self: "a", Timing: Timing{Suspect: c.suspect, Stall: 3 * s, Grace: s}})}
+		for round := range 2 {
+			began := m.now
+			for m.probeOK && m.now-began < never {
+				m.now += every
+				m.probeLate(c.late)
+			}
+			if took := (m.now - began).Round(s); took != c.fails || m.overloaded() != c.overloaded {
+				t.Errorf("%s, round %d: fails after %v, overloaded %v; want %v, %v", c.name, round, took, m.overloaded(), c.fails, c.overloaded)
+			}
+			m.probeEnded(Probed{OK: true})
+			m.now += time.Minute
+		}
+	}
+}

@@ -1,0 +1,147 @@
+package cluster
+
+import "time"
+
+// This file tells a slow host from a dead one. A host without power is silent on every channel at
+// once. One whose kernel still answers, or that still moves WAL, gets more time. Only availability
+// rests on it.
+
+// Ping asks whether a peer's kernel accepts a connection to the agent's port within Timing.Suspect.
+// That needs no CPU time from the agent. With Postgres set, that port will do too.
+type Ping struct {
+	To       NodeID
+	Postgres bool
+}
+
+// Pinged answers a Ping that succeeded.
+type Pinged struct{ To NodeID }
+
+// SlowLimit is how long a sign of life other than a heartbeat can excuse a host, and for how long
+// an overload is remembered.
+func (t Timing) SlowLimit() time.Duration { return 3 * t.Stall }
+
+// RaftPatience is added to the timeouts of a voter among overloaded hosts.
+func (t Timing) RaftPatience() time.Duration { return t.Stall / 2 }
+
+// overloadLimit is how long an overloaded host may be silent where replacing it would not help.
+func (t Timing) overloadLimit() time.Duration { return 20 * t.Stall }
+
+// recently reports whether something that happened at t, or never if t is 0, was within SlowLimit.
+func (m *machine) recently(t time.Duration) bool {
+	return t != 0 && m.now-t < m.cfg.Timing.SlowLimit()
+}
+
+// advanceClock leaves out the time in which this agent did not run: it could not have heard anybody
+// then. The self-fence time still counts it, because the others may have held an election.
+func (m *machine) advanceClock(e Tick) {
+	now, interval := e.Now-m.skipped, m.cfg.Timing.Heartbeat
+	if stall := now - m.now - interval; stall > interval && m.contact != 0 && !m.is(SlowIsDead) {
+		now, m.skipped = now-stall, m.skipped+stall
+		m.contact, m.read.at, m.prop.at = m.contact-stall, m.read.at-stall, m.prop.at-stall
+		m.stalledAt = now
+	}
+	m.now, m.wall = now, e.Wall
+}
+
+// pingSilent pings peers early enough for an answer to arrive before they count as dead.
+func (m *machine) pingSilent() {
+	for _, p := range m.peers {
+		if m.now-max(p.heardAt, p.pingedAt) > m.cfg.Timing.Suspect/2 && m.alive(p.id) {
+			m.emit(Ping{To: p.id, Postgres: p.hb.Overloaded && p.hb.Listening}) // a restart of its agent takes long there
+		}
+	}
+}
+
+// alive reports whether a peer is heard, or is silent but has earned more time.
+func (m *machine) alive(id NodeID) bool {
+	if m.fresh(id) {
+		return true
+	}
+	t, p := m.cfg.Timing, m.peer(id)
+	if p == nil || !p.heard || m.now-p.pingedAt > t.Suspect || m.is(SlowIsDead) {
+		return false
+	}
+	silence := m.now - p.heardAt
+	if p.hb.Overloaded && (id != m.cluster.Primary.Node || m.failoverWasVain()) {
+		return silence < t.overloadLimit()
+	}
+	return silence < t.Stall || silence < t.SlowLimit() && m.now-m.walMovedAt(p) < t.Stall
+}
+
+// walMovedAt returns when a peer's Postgres was last seen to send or to acknowledge WAL.
+func (m *machine) walMovedAt(p *peer) time.Duration {
+	if p.id != m.cluster.Primary.Node {
+		return m.link(p.hb.Member).moved
+	}
+	last := m.receivedAt
+	for _, standby := range m.peers {
+		last = max(last, standby.grewAt)
+	}
+	return last
+}
+
+// busy reports whether a host is alive, but cannot be expected to answer promptly.
+func (m *machine) busy(id NodeID) bool {
+	if id == m.cfg.Self {
+		return m.overloaded() || m.recently(m.stalledAt)
+	}
+	p := m.peer(id)
+	return p != nil && m.alive(id) && (p.hb.Overloaded || m.recently(p.silentAt))
+}
+
+// pinged also notes a silence that outlasts Suspect. The peer is busy for a while after it.
+func (m *machine) pinged(id NodeID) {
+	if p := m.peer(id); p != nil {
+		if p.pingedAt = m.now; !m.fresh(id) {
+			p.silentAt = m.now
+		}
+	}
+}
+
+// busyLink reports whether load at either end explains a slow connection to a live peer.
+func (m *machine) busyLink(id NodeID) bool {
+	return m.busy(id) || m.busy(m.cfg.Self) && m.alive(id)
+}
+
+// countVoters also counts the live ones, and reports whether one of those is busy.
+func (m *machine) countVoters() (voters, alive int, busy bool) {
+	for _, n := range m.cluster.Nodes {
+		if n.Voter == 0 {
+			continue
+		}
+		if voters++; m.alive(n.ID) {
+			alive, busy = alive+1, busy || m.busy(n.ID)
+		}
+	}
+	return voters, alive, busy
+}
+
+// raftMerelySlow reports whether this primary cannot read the cluster state only because hosts are
+// busy. An election would have left fewer than k standbys connected, so its clients read nothing stale.
+func (m *machine) raftMerelySlow() bool {
+	voters, alive, busy := m.countVoters()
+	connected := 0
+	for _, s := range m.pg.Senders {
+		if s.Named && m.cluster.InS(s.Member) {
+			connected++
+		}
+	}
+	notReplaced := len(m.cluster.S) == 0 || connected >= m.cluster.K || m.pg.SendersUnknown && m.overloaded()
+	return m.lead.phase != leadOff && busy && 2*alive > voters && notReplaced
+}
+
+// raftFailsAfter is how many reads in a row go unanswered only if Raft keeps losing its leader.
+const raftFailsAfter = 4
+
+// adaptRaftTimeouts gives Raft longer timeouts while it cannot keep a leader among busy hosts. Without a
+// leader nobody could replace a dead primary. Raft's lease cannot change while the voter runs.
+func (m *machine) adaptRaftTimeouts() {
+	if m.voter.id == 0 || m.voter.asking || m.voter.joining || !m.voter.patient && m.readTries < raftFailsAfter {
+		return
+	}
+	voters, alive, busy := m.countVoters()
+	if want := busy && (m.voter.patient || 2*alive > voters); want != m.voter.patient && (want || !m.cluster.Electing()) {
+		m.voter.patient = want
+		m.emit(StartVoter{Voter: m.voter.id, Patient: want})
+	}
+}
