@@ -5,7 +5,6 @@ package cli
 import (
 	"context"
 	"fmt"
-	"io"
 	"log/slog"
 	"os"
 	"os/exec"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
 // newNodeGuardCmd is the process that outlives an agent to fence its Postgres.
@@ -26,6 +26,7 @@ func newNodeGuardCmd(env Env) *cobra.Command {
 		Hidden: true,
 		Args:   cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			priority.Raise(priority.Shared)
 			o, err := stopOptions(cmd.Context(), env, file)
 			if err != nil {
 				return err
@@ -56,7 +57,7 @@ func stopOptions(ctx context.Context, env Env, file string) (node.Options, error
 
 // startGuard starts it; what it returns tells it whether Postgres has to be stopped
 // once this process is gone.
-func startGuard(exe, file string) (tell func(stop bool), err error) {
+func startGuard(exe, file string) (tell func(node.GuardOrder), err error) {
 	cmd := exec.Command(exe, "node-guard", "--config", file) //nolint:noctx // it outlives us
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}     // a terminal's Ctrl-C is for the agent
 	cmd.Env = append(os.Environ(), "GOMAXPROCS=1")
@@ -68,5 +69,5 @@ func startGuard(exe, file string) (tell func(stop bool), err error) {
 		return nil, fmt.Errorf("start the guard: %w", err)
 	}
 	go func() { _ = cmd.Wait() }()
-	return func(stop bool) { _, _ = in.(io.Writer).Write(node.Guarded(stop)) }, nil
+	return func(order node.GuardOrder) { _, _ = in.Write([]byte{byte(order)}) }, nil
 }

@@ -25,6 +25,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/sdnotify"
+	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
 func newNodeCmd(env Env) *cobra.Command {
@@ -209,6 +210,11 @@ func agentRuns(ctx context.Context, c *config.Node) bool {
 }
 
 func runNode(ctx context.Context, env Env, c *config.Node, file string, debug bool, platform node.Platform) error {
+	neighbours := priority.Shared
+	if platform != nil {
+		neighbours = priority.Alone
+	}
+	levels := priority.Raise(neighbours)
 	o, err := nodeOptions(ctx, env, c)
 	if err != nil {
 		return err
@@ -234,6 +240,7 @@ func runNode(ctx context.Context, env Env, c *config.Node, file string, debug bo
 		}
 		return c, err
 	}
+	o.Log.Info("process priorities", "agent_nice", levels.Own.Nice, "postgres_nice", levels.Supervised.Nice)
 	o.Calm = tuneRuntime()
 	if self, _ := c.Self(); !self.Witness && env.Getenv(node.UnguardedEnv) == "" {
 		if o.Guard, err = startGuard(o.Exe, file); err != nil {

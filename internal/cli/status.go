@@ -251,6 +251,9 @@ func statusNotes(s api.Status) []string {
 	var notes settingsNotes
 	for _, m := range s.Members {
 		notes.add(m.Node, m.SettingsStatus)
+		if m.Overloaded != "" && m.Alarms[api.AlarmOverloaded.String()] == "" {
+			lines = append(lines, m.Node+": "+m.Overloaded)
+		}
 	}
 	lines = append(lines, notes.lines()...)
 	for _, l := range s.Lowered {

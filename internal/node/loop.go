@@ -16,7 +16,7 @@ type eventLoop struct {
 	*agent
 	pace     pacer
 	logged   map[string]time.Time // see worthLogging
-	guarded  *bool                // what the guard was last told
+	guarded  GuardOrder           // what the guard was last told
 	fault    string               // the last AgentChecked
 	roleWake chan struct{}        // see Control.RoleChanged
 }
@@ -65,6 +65,7 @@ func (l *eventLoop) run(ctx context.Context, disk cluster.Disk) error {
 				l.fault, s = fault, l.step(s, cluster.AgentChecked{CannotStart: fault})
 			}
 			l.status.readiness.update(s, l.board)
+			l.status.overload.update(s, l.inst, l.board)
 			if l.pace.updateIdle() { // a failover needs the disk for itself
 				l.obs.saveJournal()
 			}
@@ -141,6 +142,12 @@ func (l *eventLoop) step(s cluster.State, e cluster.Event) cluster.State {
 // viewChanged notifies the parts that follow the core's view.
 func (l *eventLoop) viewChanged(before, v cluster.View) {
 	l.tellGuard(v)
+	if l.inst != nil {
+		l.inst.SetVerdicts(v)
+	}
+	if v.Overloaded { // with one thread, each page fault would stop the whole agent
+		l.pace.noteActivity()
+	}
 	if v.Open != before.Open && l.archive.backups != nil {
 		l.archive.backups.Wake()
 	}
@@ -221,6 +228,8 @@ func (l *eventLoop) do(e cluster.Effect) {
 		l.peers.Send(x.To, x.Message)
 	case cluster.ProbeLink:
 		l.work.Go(func() { l.probeLink(l.ctx, l.peers, x) })
+	case cluster.Ping:
+		l.work.Go(func() { l.ping(l.ctx, x) })
 	case cluster.SavePromise:
 		l.work.Go(func() {
 			err := l.startup.promises.save(x.Epoch)

@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
+	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
 // pageLink connects the page check to the cluster.
@@ -34,7 +35,10 @@ type pageTrigger struct {
 func (p *pageLink) assemble(inst *instance.Instance) {
 	policy, _ := p.c.PageCheck.Policy() // validated by config
 	p.seen = map[cluster.NodeID]pageTrigger{}
-	p.check = pagecheck.New(pagecheck.Options{Self: p.self, DataDir: inst.DataDir(), StateDir: p.c.State, AsPostgres: inst.AsPostgres,
+	p.check = pagecheck.New(pagecheck.Options{Self: p.self, DataDir: inst.DataDir(), StateDir: p.c.State, Yield: inst.Yield,
+		AsPostgres: func(read func() error) error {
+			return inst.AsPostgres(func() error { return priority.WithLowIO(read) })
+		},
 		Connect: inst.Connect, State: p.state, Send: p.send, Alarms: p.board, Log: p.log,
 		Report: func(x cluster.Pages) { p.tell(cluster.PagesChecked{Pages: x}) }}, policy)
 }

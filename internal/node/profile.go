@@ -47,7 +47,8 @@ func (p profile) timing(flush time.Duration, c config.Timing) cluster.Timing {
 		Suspect:   silence,
 		SelfFence: max(4*unit, 3*silence), // outlasts the loss of the Raft leader
 		Remove:    max(remove, 2*unit), Degrade: max(degrade, 2*unit),
-		Veto: 4 * unit, Grace: 2 * unit, Steady: 2 * unit, Retry: unit,
+		Stall: 6*unit + p.patience,
+		Veto:  4 * unit, Grace: 2 * unit, Steady: 2 * unit, Retry: unit,
 		Handover: 10*unit + p.patience, BackupStop: 6*unit + p.patience,
 	}
 }

@@ -27,6 +27,7 @@ type reporter struct {
 	reload    *reloader
 	notify    *notifications
 	readiness readiness
+	overload  overloadReport
 	flushes   atomic.Int32 // running calls of upgrader.flushReplay
 
 	collations *collationWatch
@@ -45,6 +46,7 @@ func (r *reporter) local() api.Local {
 	}
 	l.AwaitsRaft, l.Busy = !r.store.votes(), v.Busy
 	l.Flushing = r.flushes.Load() > 0
+	l.Overloaded = r.overload.String()
 	l.CommitsBlocked = r.readiness.blocked.Load()
 	l.Failovers, l.Seen = r.obs.failovers()
 	l.Proxies = r.proxies.hub.Proxies()

@@ -18,6 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // content is the cluster state as Raft stores it.
@@ -61,19 +62,21 @@ type stateStore struct {
 	open        func(voter uint64, fresh bool, founders []quorum.Voter) (*quorum.Node, error)
 	checkSystem func(system string) // called after the first read
 	within      time.Duration       // bounds a read or a write
+	patience    atomic.Int64        // the time that the core has added to Raft's timeouts
 
 	running  context.Context
 	end      context.CancelFunc
 	requests sync.WaitGroup
 	lastRead atomic.Pointer[unpacked]
 
-	mu       sync.Mutex
-	voter    *quorum.Node
-	voterID  uint64
-	opening  bool
-	system   string
-	onDisk   cluster.ClusterState // the end of the Raft log at startup
-	lastPeer cluster.NodeID       // answered the last read
+	mu         sync.Mutex
+	voter      *quorum.Node
+	voterID    uint64
+	opening    bool
+	openedWith time.Duration // the voter's extraTime
+	system     string
+	onDisk     cluster.ClusterState // the end of the Raft log at startup
+	lastPeer   cluster.NodeID       // answered the last read
 }
 
 func newStateStore(p *process, client *transport.Client, formats func() map[cluster.NodeID]int, within time.Duration) *stateStore {
@@ -118,6 +121,9 @@ func (s *stateStore) watch(n *quorum.Node) {
 			if last.Leads {
 				s.voters(n)
 			}
+		case <-n.Closing():
+			s.tell(cluster.Leadership{})
+			return
 		case <-s.running.Done():
 			return
 		}
@@ -156,7 +162,7 @@ func (s *stateStore) value(ctx context.Context) (quorum.Value, error) {
 
 func (s *stateStore) read(e cluster.ReadState) {
 	s.requests.Go(func() {
-		ctx, cancel := context.WithTimeout(s.running, s.within)
+		ctx, cancel := context.WithTimeout(s.running, s.within+s.extraTime())
 		defer cancel()
 		done := cluster.ReadDone{ID: e.ID}
 		if v, err := s.value(ctx); err == nil {
@@ -280,7 +286,7 @@ func (s *stateStore) propose(e cluster.Propose) {
 			s.log.Error("cannot encode cluster state update", "err", err)
 			return
 		}
-		ctx, cancel := context.WithTimeout(s.running, s.within)
+		ctx, cancel := context.WithTimeout(s.running, s.within+s.extraTime())
 		defer cancel()
 		p := quorum.Proposal{Epoch: uint64(e.Proposal.ExpectEpoch), Version: e.Proposal.Expect, NextEpoch: uint64(e.Proposal.Next.Epoch), Data: data}
 		res := s.put(ctx, p)
@@ -317,39 +323,44 @@ func (s *stateStore) transfer(to uint64) {
 	})
 }
 
+func (s *stateStore) extraTime() time.Duration { return time.Duration(s.patience.Load()) }
+
 // startVoter starts the local voter and retries until that works.
 func (s *stateStore) startVoter(e cluster.StartVoter) {
-	s.mu.Lock()
-	skip := s.opening || s.voter != nil && s.voterID == e.Voter
-	old := s.voter
-	if !skip {
-		s.opening, s.voter = true, nil
+	var patience time.Duration
+	if e.Patient {
+		patience = s.timing.RaftPatience()
 	}
-	s.mu.Unlock()
-	if skip {
+	s.patience.Store(int64(patience))
+	s.reopen(e.Voter, e.Fresh)
+}
+
+// reopen replaces the running voter if it has another ID or other timeouts.
+func (s *stateStore) reopen(id uint64, fresh bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.opening || s.voter != nil && s.voterID == id && s.openedWith == s.extraTime() {
 		return
 	}
+	old := s.voter
+	s.opening, s.voter, s.openedWith = true, nil, s.extraTime()
 	s.requests.Go(func() {
-		defer func() {
-			s.mu.Lock()
-			s.opening = false
-			s.mu.Unlock()
-		}()
 		if old != nil {
 			_ = old.Close()
 		}
-		for {
-			n, err := s.open(e.Voter, e.Fresh, nil)
-			if err == nil {
-				s.take(n, e.Voter)
+		n, err := s.open(id, fresh, nil)
+		for ; err != nil; n, err = s.open(id, fresh, nil) {
+			s.log.Error("cannot start Raft voter", "voter", id, "err", err)
+			if !wait.Sleep(s.running, time.Second) {
 				return
 			}
-			s.log.Error("cannot start Raft voter", "voter", e.Voter, "err", err)
-			select {
-			case <-s.running.Done():
-				return
-			case <-time.After(time.Second):
-			}
+		}
+		s.take(n, id)
+		s.mu.Lock()
+		s.opening = false
+		s.mu.Unlock()
+		if s.running.Err() == nil {
+			s.reopen(id, false) // the timeouts may have changed meanwhile
 		}
 	})
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/diskusage"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
@@ -45,6 +46,8 @@ type Local struct {
 	Recovering        bool   `json:"recovering,omitempty"`         // see Status
 	RecoveryAbandoned string `json:"recovery_abandoned,omitempty"` // likewise
 
+	Overloaded string `json:"overloaded,omitempty"` // see Member
+
 	Unproven instance.Unproven `json:"commits_unproven,omitempty"` // why it is Open without a recent commit
 
 	WithoutStateFor time.Duration `json:"without_state_ns,omitempty"` // how long it has run without Known
@@ -67,6 +70,10 @@ type Local struct {
 	Backups *backup.Overview `json:"backup_overview,omitempty"`
 	Proxies []Proxy          `json:"proxies,omitempty"`
 }
+
+// AlarmOverloaded is raised for a load that no ordinary work causes, or that has caused a failover.
+// Status shows any other overload as a note.
+var AlarmOverloaded = alarm.Define("overloaded")
 
 // WritesFail says why a primary that admits clients cannot commit, or returns "".
 func (l *Local) WritesFail() string {
@@ -123,6 +130,7 @@ type Member struct {
 	CatchUp     *instance.CatchUp   `json:"catch_up,omitempty"` // the WAL that it replays before it can stream
 
 	ReplaySeconds *float64 `json:"replay_seconds,omitempty"` // to replay the WAL that it has; nil if unknown
+	Overloaded    string   `json:"overloaded,omitempty"`     // what its host is short of, and which sessions are active
 
 	Disks        []diskusage.Volume `json:"disks,omitempty"`
 	Certificates []Certificate      `json:"certificates,omitempty"`

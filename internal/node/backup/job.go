@@ -67,6 +67,9 @@ func (s *Service) work(ctx context.Context, c *settings, req Request) (Response,
 			}
 		}
 	}()
+	if report := progress; s.Yield != nil {
+		progress = func(p archive.Progress) { report(p); s.Yield(ctx) }
+	}
 	a, catalog, err := s.openShared(progress.WaitOutOutages(ctx, listWait), c, req)
 	if err != nil {
 		return out, err

@@ -20,8 +20,10 @@ type env struct {
 	ctx context.Context // cancelled by Close
 	wg  sync.WaitGroup  // goroutines that Close waits for
 
-	pagesKept  atomic.Int64 // by repairs of this process
-	converting atomic.Bool  // pg_upgrade is starting and stopping servers on the data directory
+	pagesKept    atomic.Int64 // by repairs of this process
+	converting   atomic.Bool  // pg_upgrade is starting and stopping servers on the data directory
+	overloaded   atomic.Bool  // the core's verdict
+	busySessions atomic.Pointer[string]
 
 	pollRequests  chan struct{}
 	fastPollUntil atomic.Int64 // nanoseconds since clockZero

@@ -13,8 +13,7 @@ import (
 
 // Probe is one write probe.
 func (i *Instance) Probe(ctx context.Context) bool {
-	ok, _ := i.prober.probe(ctx)
-	return ok
+	return i.prober.probe(ctx).OK
 }
 
 // GoodRules are taken by CheckHBA and the server, BadRules by neither.

@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -85,16 +86,17 @@ func TestHungDisk(t *testing.T) {
 		sessions = append(sessions, c)
 	}
 	p.mu.Lock()
-	p.probes = nil
+	p.late = nil
 	p.mu.Unlock()
 	pm := postmaster(t, p)
 	set("hang=true")
 	defer set("hang=false")
 	began := time.Now()
-	eventually(t, "a probe that fails", func() bool {
+	eventually(t, "a second in which the probe is late and nothing makes progress", func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		return len(p.probes) > 0 && !p.probes[len(p.probes)-1]
+		n := len(p.late)
+		return n >= 3 && !slices.ContainsFunc(p.late[n-3:], func(e cluster.ProbeLate) bool { return e.DiskWorks || e.WALAdvanced })
 	})
 	t.Logf("the probe found it after %v", time.Since(began).Round(time.Millisecond))
 	p.mu.Lock()

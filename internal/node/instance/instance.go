@@ -70,7 +70,7 @@ type Config struct {
 	// OSUser runs Postgres when the agent is root. Otherwise empty, or the agent's own user.
 	OSUser string
 	Reader bool // a read replica: never promoted automatically, so queries may delay replay
-	// Patience is added to the timeouts of the health probe and of replication connections.
+	// Patience is added to the timeouts of replication connections.
 	Patience time.Duration
 	Own
 	// Peer is where another node's Postgres listens.
@@ -138,6 +138,7 @@ type Instance struct {
 	checker    *checker
 	monitor    *monitor
 	prober     *prober
+	hostLoad   *loadWatch
 }
 
 // errClosed cancels running operations when the agent stops.
@@ -232,7 +233,9 @@ func assemble(cfg Config, user osUser) *Instance {
 	i.monitor = &monitor{env: en, promotions: &promotionWatch{env: en}, checker: i.checker, observed: i.observed, walFiles: i.walFiles, upstream: i.upstream, data: i.data,
 		postmaster: i.postmaster, sessions: i.sessions, access: i.access, walCache: i.walCache, syncRep: i.syncRep,
 		audit: i.audit, slots: i.slots, catchUp: i.catchUp, conflicts: &conflictResolver{env: en, postmaster: i.postmaster}}
-	i.prober = &prober{env: en, observed: i.observed, postmaster: i.postmaster, sessions: i.sessions}
+	i.hostLoad = &loadWatch{env: en, postmaster: i.postmaster}
+	i.hostLoad.pacer.Competitors = i.hostLoad.competitors
+	i.prober = &prober{env: en, observed: i.observed, postmaster: i.postmaster, sessions: i.sessions, load: i.hostLoad, disk: &diskProbe{env: en}}
 
 	i.postmaster.onExit = i.access.writeClosed
 	i.data.status.read, i.data.status.log = i.data.readStatus, cfg.Log

@@ -45,6 +45,7 @@ type testNode struct {
 	done   map[uint64]cluster.Done
 	seen   []cluster.Postgres
 	probes []bool
+	late   []cluster.ProbeLate
 	id     uint64
 	kick   chan struct{}
 }
@@ -217,6 +218,8 @@ func (p *testNode) tell(e cluster.Event) {
 		p.seen = append(p.seen, x.Postgres)
 	case cluster.Probed:
 		p.probes = append(p.probes, x.OK)
+	case cluster.ProbeLate:
+		p.late = append(p.late, x)
 	}
 	select {
 	case p.kick <- struct{}{}:

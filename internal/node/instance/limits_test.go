@@ -35,7 +35,7 @@ func TestProbeFull(t *testing.T) {
 	a.observed.mu.Lock()
 	a.observed.wroteAt = time.Time{}
 	a.observed.mu.Unlock()
-	if ok, _ := a.prober.probe(t.Context()); !ok {
+	if !a.prober.probe(t.Context()).OK {
 		t.Error("it is taken for sick")
 	}
 }

@@ -35,18 +35,19 @@ type maintainer struct {
 	postmaster *postmaster
 	sessions   *sessions
 
-	catalog      catalog.Repairer
-	logical      logicalSlots
-	xmins        xminReleaser
-	writable     writability
-	usage        usage.Watch
-	conn         *pgx.Conn
-	login        login // of conn
-	system       string
-	roleOIDs     string    // of the agent's roles
-	loadedAt     time.Time // of the configuration that was last checked
-	evictUntil   time.Time
-	failingSince time.Time
+	catalog       catalog.Repairer
+	logical       logicalSlots
+	xmins         xminReleaser
+	writable      writability
+	usage         usage.Watch
+	conn          *pgx.Conn
+	login         login // of conn
+	system        string
+	roleOIDs      string    // of the agent's roles
+	loadedAt      time.Time // of the configuration that was last checked
+	evictUntil    time.Time
+	failingSince  time.Time
+	wasOverloaded bool
 }
 
 func newMaintainer(i *Instance) *maintainer {
@@ -122,6 +123,7 @@ func (mt *maintainer) round(ctx context.Context) error {
 	if err := mt.connect(ctx); err != nil {
 		return err
 	}
+	mt.nameBusySessions(ctx)
 	f := serverFacts{system: mt.system}
 	var loadedAt time.Time
 	var databases []string
@@ -144,6 +146,17 @@ func (mt *maintainer) round(ctx context.Context) error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// nameBusySessions keeps the last names when the sessions have ended, as in a failover.
+func (mt *maintainer) nameBusySessions(ctx context.Context) {
+	was, is := mt.wasOverloaded, mt.overloaded.Load()
+	if mt.wasOverloaded = is; !is {
+		return
+	}
+	if text, err := usage.ActiveSessions(ctx, mt.conn, agentApplication); err == nil && (text != "" || !was) {
+		mt.busySessions.Store(&text)
+	}
 }
 
 func (mt *maintainer) maintainSlots(ctx context.Context, f serverFacts) error {

@@ -55,7 +55,7 @@ func (mo *monitor) pollWith(ctx context.Context, w *pollSession) cluster.Postgre
 // answer.
 func (mo *monitor) pollRunning(ctx context.Context, w *pollSession, s *server, v cluster.Postgres) (seen cluster.Postgres) {
 	v.Running, v.Foreign, v.Exists = true, !s.managed, true
-	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
+	ctx, cancel := context.WithTimeout(ctx, mo.patiently(pollTimeout))
 	defer cancel()
 	ctx, end := untilExit(ctx, s)
 	defer end()
@@ -118,7 +118,7 @@ func (mo *monitor) queryServer(ctx context.Context, w *pollSession, s *server, v
 		return err
 	}
 	mo.observed.recordAnswer()
-	mo.observed.progress.record(max(cluster.LSN(a.flushed), a.standby.replayed), time.Now())
+	mo.observed.progress.record(cluster.LSN(a.flushed)+a.standby.received+a.standby.replayed, time.Now())
 	v.Primary = a.primary
 	if time.Since(w.detailsAt) > time.Second || w.details.of != s {
 		if err := mo.pollDetails(ctx, w, s, v.Primary); err != nil {

@@ -21,6 +21,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
 // postmaster starts, finds, signals and stops the Postgres process. It uses no SQL.
@@ -125,15 +126,17 @@ func (pm *postmaster) launch(ctx context.Context) (started *server, err error) {
 	args = append(args, "-c", "wal_sync_method="+walSync)
 	args = append(args, limits.args()...)
 	pidfd := -1
+	levels, _ := priority.Current()
 	pid, err := syscall.ForkExec(path, args, &syscall.ProcAttr{
 		// The postmaster inherits the agent's OOM protection, but its backends must not.
-		Dir: "/", Env: append(pm.serverEnv(), proc.StartMarkerEnv+"="+mark, "PG_OOM_ADJUST_FILE=/proc/self/oom_score_adj", "PG_OOM_ADJUST_VALUE=0"),
+		Dir: "/", Env: append(pm.serverEnv(), proc.StartMarkerEnv+"="+mark, "PG_OOM_ADJUST_FILE=/proc/self/oom_score_adj", "PG_OOM_ADJUST_VALUE="+strconv.Itoa(levels.Supervised.OOMScore)),
 		Files: []uintptr{null.Fd(), log.Fd(), log.Fd(), lock.Fd()},
 		Sys:   &syscall.SysProcAttr{Setsid: true, Credential: pm.user.credential(), PidFD: &pidfd},
 	})
 	if err != nil {
 		return nil, fmt.Errorf("start %s: %w", path, err)
 	}
+	lowerServer(pm.cfg.DataDir, pid)
 	p, err := identifyChild(pid)
 	if err != nil {
 		_ = unix.Close(pidfd)
@@ -232,6 +235,9 @@ func (pm *postmaster) discover() {
 			pm.log.Warn("found unmanaged Postgres running on the data directory", "pid", p.PID)
 		} else if err := pm.writeListenConf(); err != nil {
 			pm.log.Warn("cannot write listen settings", "error", err)
+		}
+		if s.managed { // perhaps by a release that did not lower it
+			lowerServer(pm.cfg.DataDir, p.PID)
 		}
 		known, err := os.ReadFile(pm.syncVerifiedPath())
 		s.syncVerified.Store(s.managed && err == nil && string(known) == s.ID())

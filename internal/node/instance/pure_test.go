@@ -329,30 +329,3 @@ func TestWhole(t *testing.T) {
 	look(s, 2*pageSize+40, 2*pageSize+80, 120, 2*pageSize+80, 2*pageSize+80, 120) // b was asked later
 	look(&server{}, 3*pageSize, 3*pageSize, 130, 3*pageSize, 0, 130)              // another run: nothing is known yet
 }
-
-// TestProbeNext: the end of a start or a stop is told soon, since a refusal that is
-// no longer true costs an election; a server that lets probes hang is left in peace.
-func TestProbeNext(t *testing.T) {
-	for _, c := range []struct {
-		ok      bool
-		refuses cluster.Refusal
-		took    time.Duration
-		hung    int
-		every   time.Duration
-		then    int
-	}{
-		{ok: true, every: probeInterval},
-		{ok: true, hung: 5, every: probeInterval},
-		{ok: true, refuses: cluster.RefusesStarting, took: 900 * time.Millisecond, every: probeFastInterval},
-		{refuses: cluster.RefusesStopping, every: probeFastInterval},
-		{took: 10 * time.Millisecond, hung: 3, every: probeInterval},
-		{took: probeTimeout, hung: 2, every: probeInterval, then: 3},
-		{took: probeTimeout, hung: 3, every: probeSlowInterval, then: 4},
-		{refuses: cluster.RefusesStarting, took: probeTimeout, hung: 9, every: probeSlowInterval, then: 10},
-	} {
-		every, then := probeNext(c.ok, c.refuses, c.took, c.hung)
-		if every != c.every || then != c.then {
-			t.Errorf("%+v: every %v with %d hung", c, every, then)
-		}
-	}
-}

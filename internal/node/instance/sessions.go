@@ -30,8 +30,8 @@ type sessions struct {
 // errNotRunning is returned where a running Postgres is needed.
 var errNotRunning = errors.New("postgres is not running")
 
-// connectTimeout bounds a login, which takes long on a busy host.
-const connectTimeout = loginTimeout
+// connectTimeout bounds a login.
+const connectTimeout = 3 * time.Second
 
 // agentConfig is parsed once: pgx looks for a user's own files each time.
 var agentConfig = sync.OnceValues(func() (*pgx.ConnConfig, error) {
@@ -60,7 +60,7 @@ func (ss *sessions) dial(ctx context.Context, l login, params []string) (*pgx.Co
 	for n := 0; n+1 < len(params); n += 2 {
 		cfg.RuntimeParams[params[n]] = params[n+1]
 	}
-	cfg.ConnectTimeout = connectTimeout
+	cfg.ConnectTimeout = ss.patiently(connectTimeout)
 	cfg.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "unix", path)
 	}

@@ -77,7 +77,7 @@ func (ss *sessions) acquire(ctx context.Context) *pollSession {
 	if c == nil {
 		return w
 	}
-	ctx, cancel := context.WithTimeout(ctx, sparePingTimeout)
+	ctx, cancel := context.WithTimeout(ctx, ss.patiently(sparePingTimeout))
 	defer cancel()
 	if err := c.Ping(ctx); err != nil {
 		closeConn(c)

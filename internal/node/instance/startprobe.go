@@ -16,6 +16,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
 // startProbe finds out whether Postgres would start on this host with a configuration, and leaves
@@ -84,7 +86,7 @@ func (p startProbe) run(ctx context.Context) error {
 func runExpendable(c *exec.Cmd) error {
 	runtime.LockOSThread() // for Pdeathsig
 	defer runtime.UnlockOSThread()
-	if err := c.Start(); err != nil {
+	if err := priority.Start(c); err != nil {
 		return err
 	}
 	preferForOOMKill(c.Process.Pid)

@@ -14,6 +14,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
 // command prepares a PostgreSQL tool to run as the Postgres user. The tool dies with the
@@ -46,7 +48,14 @@ func toolEnv(tmp string) []string {
 func run(c *exec.Cmd) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	return c.Run()
+	start := priority.Start
+	if filepath.Base(c.Path) == "pg_waldump" { // an election waits for it
+		start = (*exec.Cmd).Start
+	}
+	if err := start(c); err != nil {
+		return err
+	}
+	return c.Wait()
 }
 
 // output runs c and returns its stdout. An error includes the end of stderr.

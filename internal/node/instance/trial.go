@@ -18,6 +18,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/holdfast-db/holdfast/internal/sys/priority"
+
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/pgsettings"
@@ -142,7 +144,7 @@ func (t trialServer) run(ctx context.Context) (problems []string, err error) {
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGQUIT) }
 	runtime.LockOSThread() // for Pdeathsig
 	defer runtime.UnlockOSThread()
-	if err := cmd.Start(); err != nil {
+	if err := priority.Start(cmd); err != nil {
 		return nil, err
 	}
 	preferForOOMKill(cmd.Process.Pid)

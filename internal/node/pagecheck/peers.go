@@ -132,6 +132,9 @@ func (s *Service) sample(ctx context.Context, at Cursor, rate int64, withData bo
 	}); err != nil {
 		return x, err
 	}
+	if s.Yield != nil {
+		s.Yield(ctx)
+	}
 	if !wait.Sleep(ctx, s.limit.take(int64(max(len(x.Pages), 2))*pageSize, max(rate, s.policy().Rate))) {
 		return x, context.Cause(ctx)
 	}

@@ -52,9 +52,11 @@ type Options struct {
 	DataDir, StateDir string
 	// AsPostgres runs a function with the file permissions of the Postgres user.
 	AsPostgres func(func() error) error
-	Connect    func(context.Context) (*pgx.Conn, error)
-	State      func() State
-	Send       func(context.Context, cluster.NodeID, Request) (Response, error)
+	// Yield pauses a check that has had its share of the CPU. It may be nil.
+	Yield   func(context.Context)
+	Connect func(context.Context) (*pgx.Conn, error)
+	State   func() State
+	Send    func(context.Context, cluster.NodeID, Request) (Response, error)
 	// Report receives each new result for the decision core.
 	Report func(cluster.Pages)
 	Alarms *alarm.Board

@@ -190,7 +190,7 @@ func (n *Node) startRaft(o Options) error {
 		HeartbeatTimeout: c.HeartbeatTimeout, ElectionTimeout: c.ElectionTimeout,
 	}
 	n.wire = newWire(o.Listener, o.TLS, o.Dial)
-	n.wire.isMember, n.wire.isAt = o.IsMember, o.IsAt
+	n.wire.isMember, n.wire.isAt, n.wire.dialTime = o.IsMember, o.IsAt, n.tryTime()
 	net := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream: advertised{n.wire, o.Address}, MaxPool: pooled, Timeout: max(2*n.timers.Election, time.Second), Logger: logger,
 		ServerAddressProvider: addresses{n},
@@ -239,6 +239,9 @@ func (n *Node) Close() error {
 	})
 	return n.closed
 }
+
+// Closing is closed when Close begins.
+func (n *Node) Closing() <-chan struct{} { return n.closing.Done() }
 
 // pause waits for d. It returns false if the voter is closing.
 func (n *Node) pause(d time.Duration) bool { return wait.Sleep(n.closing, d) }

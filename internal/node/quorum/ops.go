@@ -19,6 +19,9 @@ const retryEvery = 10 * time.Millisecond
 // tryTime bounds one attempt at an idempotent request, whose answer may be lost in a partition.
 const tryTime = time.Second
 
+// tryTime grows with the voter's timeouts.
+func (n *Node) tryTime() time.Duration { return max(tryTime, n.timers.Election) }
+
 // future is what all of raft's futures have.
 type future interface{ Error() error }
 
@@ -130,7 +133,7 @@ func (n *Node) proposeHere(ctx context.Context, p Proposal) (r Result, begun boo
 // Read implements Store.
 func (n *Node) Read(ctx context.Context) (Value, error) {
 	for {
-		try, cancel := context.WithTimeout(ctx, tryTime)
+		try, cancel := context.WithTimeout(ctx, n.tryTime())
 		v, err := n.read(try)
 		cancel()
 		if err == nil {
@@ -199,8 +202,8 @@ func (n *Node) confirmTerm(ctx context.Context, term uint64) error {
 		return err
 	}
 	// Cancelling at the majority would close the slower peer's connection every time.
-	asking, cancel := context.WithTimeout(context.WithoutCancel(ctx), tryTime)
-	late := time.AfterFunc(tryTime, cancel)
+	asking, cancel := context.WithTimeout(context.WithoutCancel(ctx), n.tryTime())
+	late := time.AfterFunc(n.tryTime(), cancel)
 	answers := make(chan error, len(voters))
 	var left atomic.Int32
 	left.Store(int32(len(voters)))

@@ -117,7 +117,7 @@ func (n *Node) preconnect() {
 			if v.ID == n.id || n.wire.ready(v.Address) {
 				continue
 			}
-			ctx, cancel := context.WithTimeout(n.closing, tryTime)
+			ctx, cancel := context.WithTimeout(n.closing, n.tryTime())
 			if _, _, err := n.wire.ask(ctx, v.Address, request{Kind: askTerm}); err != nil {
 				n.slog.Debug("cannot contact Raft voter", "voter", v.ID, "err", err)
 			}

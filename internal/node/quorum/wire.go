@@ -62,6 +62,7 @@ type wire struct {
 	cancel context.CancelFunc
 
 	isMember func(*x509.Certificate) bool // see Options
+	dialTime time.Duration
 	isAt     func(string, *x509.Certificate) bool
 
 	mu   sync.Mutex
@@ -71,7 +72,7 @@ type wire struct {
 }
 
 func newWire(l net.Listener, c *tls.Config, dial func(context.Context, string) (net.Conn, error)) *wire {
-	w := &wire{Listener: l, config: c, dial: dial, raft: make(chan net.Conn), open: map[net.Conn]bool{}, idle: map[string][]net.Conn{}}
+	w := &wire{Listener: l, config: c, dial: dial, dialTime: tryTime, raft: make(chan net.Conn), open: map[net.Conn]bool{}, idle: map[string][]net.Conn{}}
 	w.ctx, w.cancel = context.WithCancel(context.Background())
 	return w
 }
@@ -194,7 +195,7 @@ func (w *wire) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn
 }
 
 func (w *wire) connect(ctx context.Context, address string, kind byte) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, tryTime)
+	ctx, cancel := context.WithTimeout(ctx, w.dialTime)
 	defer cancel()
 	c, err := w.dial(ctx, address)
 	if err != nil {

@@ -138,12 +138,8 @@ func (p Process) IsPostmaster() bool {
 // children.
 func Children(dir string, postmaster int) []Process {
 	var out []Process
-	if list, err := entry(os.ReadFile, postmaster, fmt.Sprintf("task/%d/children", postmaster)); err == nil {
-		for _, f := range strings.Fields(string(list)) {
-			pid, err := strconv.Atoi(f)
-			if err != nil {
-				continue
-			}
+	if pids, listed := childPIDs(postmaster); listed {
+		for _, pid := range pids {
 			if p, _, ok := ReadStat(pid); ok && p.PPID == postmaster {
 				p.Title = Title(pid)
 				out = append(out, p)
@@ -157,6 +153,17 @@ func Children(dir string, postmaster int) []Process {
 		}
 	}
 	return out
+}
+
+// childPIDs returns false if the kernel has no list of children.
+func childPIDs(parent int) (pids []int, listed bool) {
+	list, err := entry(os.ReadFile, parent, fmt.Sprintf("task/%d/children", parent))
+	for _, f := range strings.Fields(string(list)) {
+		if pid, err := strconv.Atoi(f); err == nil {
+			pids = append(pids, pid)
+		}
+	}
+	return pids, err == nil
 }
 
 // ClientUser is the role of the client that a child serves; ok is false for

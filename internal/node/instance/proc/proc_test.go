@@ -17,3 +17,16 @@ func TestNewBackendIsNoPostmaster(t *testing.T) {
 		t.Errorf("want only the parent as the postmaster: %+v", all)
 	}
 }
+
+func FuzzParseActivity(f *testing.F) {
+	const stat = "7 (a) R b) D 1 7 7 0 -1 4194304 100 0 5 0"
+	if got, want := parseActivity(stat), (Activity{Blocked: true, Faults: 105}); got != want {
+		f.Errorf("got %+v, want %+v", got, want)
+	}
+	f.Add(stat)
+	f.Fuzz(func(t *testing.T, stat string) {
+		if a := parseActivity(stat); a.Runnable && a.Blocked {
+			t.Errorf("%q is in two states", stat)
+		}
+	})
+}

@@ -1,0 +1,69 @@
+package proc
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+)
+
+// Activity is what the scheduler knows of a process.
+type Activity struct {
+	Runnable bool // it runs or waits for a CPU
+	Blocked  bool // it waits for a disk or for memory
+	// Faults counts page faults. Every fork causes some in the parent, which its CPU time is too coarse to show.
+	Faults uint64
+}
+
+// ActivityOf returns the zero value for a process that has ended.
+func ActivityOf(pid int) Activity {
+	data, _ := entry(os.ReadFile, pid, "stat")
+	return parseActivity(string(data))
+}
+
+func parseActivity(stat string) Activity {
+	const state, minorFaults, majorFaults = 0, 7, 9
+	fields := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:])
+	if len(fields) <= majorFaults {
+		return Activity{}
+	}
+	minor, _ := strconv.ParseUint(fields[minorFaults], 10, 64)
+	major, _ := strconv.ParseUint(fields[majorFaults], 10, 64)
+	return Activity{Runnable: fields[state] == "R", Blocked: fields[state] == "D", Faults: minor + major}
+}
+
+// Waiting returns the runnable processes of a server, and counts those that are blocked.
+func Waiting(dir string, postmaster int) (runnable []int, blocked int) {
+	pids, listed := childPIDs(postmaster)
+	if !listed {
+		for _, p := range Children(dir, postmaster) {
+			pids = append(pids, p.PID)
+		}
+	}
+	for _, pid := range append(pids, postmaster) {
+		if a := ActivityOf(pid); a.Runnable {
+			runnable = append(runnable, pid)
+		} else if a.Blocked {
+			blocked++
+		}
+	}
+	return runnable, blocked
+}
+
+var machineCPUs = sync.OnceValue(func() int {
+	all, _ := filepath.Glob("/sys/devices/system/cpu/cpu[0-9]*")
+	return len(all)
+})
+
+// RunQueue returns the machine's runnable processes for each of its CPUs, or 0 if that is unknown.
+func RunQueue() int {
+	data, _ := os.ReadFile("/proc/loadavg")
+	var average float64
+	var runnable int
+	if _, err := fmt.Sscanf(string(data), "%f %f %f %d/", &average, &average, &average, &runnable); err != nil || machineCPUs() == 0 {
+		return 0
+	}
+	return runnable / machineCPUs()
+}
