@@ -54,6 +54,7 @@ type trio struct {
 	bin    string                              // where PostgreSQL's programs are
 	env    []string                            // of the agents
 	stood  func(since time.Time) time.Duration // for how long the machine stood still
+	slack  time.Duration                       // added to the writer's timeouts
 }
 
 // newTrio founds a cluster on disks of a kind and waits until both standbys may
@@ -175,10 +176,10 @@ type status struct {
 	Ready   bool `json:"failover_ready"`
 	Waiting []string
 	Members []struct {
-		Node, Role, State, Follows string
-		Answers                    bool
-		Timeline                   uint32
-		Alarms                     map[string]string
+		Node, Role, State, Follows, Overloaded string
+		Answers                                bool
+		Timeline                               uint32
+		Alarms                                 map[string]string
 	}
 	Failovers []phases
 }
@@ -358,7 +359,7 @@ func (w *writer) run(ctx context.Context, i int) {
 }
 
 func (w *writer) session(ctx context.Context, i int) {
-	each, cancel := context.WithTimeout(ctx, time.Second)
+	each, cancel := context.WithTimeout(ctx, time.Second+w.c.slack)
 	conn, err := w.c.connect(each, w.c.client, i)
 	cancel()
 	if err != nil {
@@ -376,7 +377,7 @@ func (w *writer) session(ctx context.Context, i int) {
 		id := w.next
 		w.mu.Unlock()
 		sent := time.Now()
-		each, cancel := context.WithTimeout(ctx, 2*time.Second)
+		each, cancel := context.WithTimeout(ctx, 2*time.Second+w.c.slack)
 		_, err := conn.Exec(each, "INSERT INTO public.ledger VALUES ($1)", id)
 		cancel()
 		var pg *pgconn.PgError

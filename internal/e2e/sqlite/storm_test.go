@@ -1,0 +1,56 @@
+package sqlite
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/prometheus/procfs"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+// processes returns holdfast and its descendants.
+func (h *host) processes() []int {
+	all, err := procfs.AllProcs()
+	h.check(err)
+	tree := []int{h.cmd.Process.Pid}
+	for i := 0; i < len(tree); i++ {
+		for _, p := range all {
+			if stat, err := p.Stat(); err == nil && stat.PPID == tree[i] {
+				tree = append(tree, p.PID)
+			}
+		}
+	}
+	return tree
+}
+
+// The application starts 100 busy processes in a container with half a CPU. It must only get slow.
+func TestBusyApplicationKeepsItsLease(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	g := &group{site: onS3(t, s3test.Start), log: t.TempDir() + "/commits"}
+	g.check(os.WriteFile(g.log, nil, 0o600))
+	trigger := t.TempDir() + "/storm"
+	storm := fmt.Sprintf(`--exec=(until [ -e %s ]; do sleep 0.1; done; for i in $(seq 100); do (while [ -e %[1]s ]; do :; done) & done) & `, trigger)
+	for range 2 {
+		h := g.host()
+		h.env = append(h.env, "COMMIT_LOG="+g.log)
+		g.hosts = append(g.hosts, h.automatic(storm+strings.TrimPrefix(h.writer(), "--exec=")))
+	}
+	primary := g.settled()
+	testenv.LimitCPU(t, 500, primary.processes()...)
+	g.check(os.WriteFile(trigger, nil, 0o600))
+	for began, logged := time.Now(), len(primary.output()); time.Since(began) < testenv.StormLength(); time.Sleep(time.Second) {
+		if text := primary.output()[logged:]; strings.Contains(text, "level=WARN") || strings.Contains(text, "level=ERROR") {
+			t.Fatalf("the primary has trouble after %v", time.Since(began))
+		}
+	}
+	g.check(os.Remove(trigger))
+	g.settled()
+	if commits := g.commits(); commits[0].pid != commits[len(commits)-1].pid {
+		t.Error("the application was restarted")
+	}
+}
