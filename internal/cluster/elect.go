@@ -142,6 +142,9 @@ func (m *machine) suspicious() bool {
 	if !m.fresh(p.id) {
 		return !m.alive(p.id)
 	}
+	if p.hb.Unpolled && m.recently(p.sickAt) {
+		return false
+	}
 	if p.hb.Member != m.cluster.Primary {
 		return p.hb.Member.Incarnation != 0 || p.hb.Version >= m.cluster.Version
 	}

@@ -171,11 +171,18 @@ func (m *machine) advancing(l link, d time.Duration) bool {
 	return l.advanced != 0 && m.now-l.advanced < d && !l.twice
 }
 
+// waitsForThisHost reports whether a standby is well, and probably gets no WAL because this primary is overloaded.
+func (m *machine) waitsForThisHost(l link) bool {
+	hb, heard := m.latest(l.member.Node)
+	well := heard && hb.Member == l.member && hb.Healthy && !hb.Overloaded
+	return well && m.overloaded() && m.now-l.since < m.cfg.Timing.overloadLimit()
+}
+
 // worthWaitingFor counts the standbys in S that acknowledge commits or are on their way to it.
 func (m *machine) worthWaitingFor() int {
 	n := 0
 	for _, x := range m.others(m.cluster.S) {
-		if l := m.link(x); l.ok || m.advancing(l, m.cfg.Timing.Degrade) {
+		if l := m.link(x); l.ok || m.advancing(l, m.cfg.Timing.Degrade) || m.waitsForThisHost(l) {
 			n++
 		}
 	}

@@ -153,7 +153,7 @@ type Overload struct {
 	Load Load // the latest sample
 
 	Deposed bool // it has just been stopped as the primary
-	Kept    bool // it stays the primary, because the last failover did not help
+	Kept    bool // it is far too slow, but stays the primary because the last failover did not help
 	Lasting bool // far more processes than CPUs have been runnable for a while
 }
 
@@ -167,7 +167,7 @@ func (s State) Overload() (Overload, bool) {
 	x := Overload{
 		Load:    o.load,
 		Deposed: !isPrimary && m.deposedInVain() && m.now-o.deposedAt < deposedShown,
-		Kept:    isPrimary && m.overloaded() && m.failoverWasVain(),
+		Kept:    isPrimary && m.overloaded() && m.failoverWasVain() && (m.recently(o.severeAt) || m.recently(m.stalledAt)),
 		Lasting: m.recently(o.severeAt) && o.severeAt-o.severeSince >= m.cfg.Timing.overloadLimit()/2,
 	}
 	return x, x.Deposed || m.overloaded()

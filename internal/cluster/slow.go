@@ -7,14 +7,17 @@ import "time"
 // rests on it.
 
 // Ping asks whether a peer's kernel accepts a connection to the agent's port within Timing.Suspect.
-// That needs no CPU time from the agent. With Postgres set, that port will do too.
+// That needs no CPU time from the agent. If it refuses and Postgres is set, that port is tried.
 type Ping struct {
 	To       NodeID
 	Postgres bool
 }
 
 // Pinged answers a Ping that succeeded.
-type Pinged struct{ To NodeID }
+type Pinged struct {
+	To        NodeID
+	AgentGone bool // only Postgres's port took the connection
+}
 
 // SlowLimit is how long a sign of life other than a heartbeat can excuse a host, and for how long
 // an overload is remembered.
@@ -47,7 +50,7 @@ func (m *machine) advanceClock(e Tick) {
 func (m *machine) pingSilent() {
 	for _, p := range m.peers {
 		if m.now-max(p.heardAt, p.pingedAt) > m.cfg.Timing.Suspect/2 && m.alive(p.id) {
-			m.emit(Ping{To: p.id, Postgres: p.hb.Overloaded && p.hb.Listening}) // a restart of its agent takes long there
+			m.emit(Ping{To: p.id, Postgres: p.hb.Listening})
 		}
 	}
 }
@@ -65,7 +68,8 @@ func (m *machine) alive(id NodeID) bool {
 	if p.hb.Overloaded && (id != m.cluster.Primary.Node || m.failoverWasVain()) {
 		return silence < t.overloadLimit()
 	}
-	return silence < t.Stall || silence < t.SlowLimit() && m.now-m.walMovedAt(p) < t.Stall
+	serving := m.now-m.walMovedAt(p) < t.Stall || p.agentGoneAt > p.heardAt // a new agent may be starting; if not, the guard stops Postgres
+	return silence < t.Stall || serving && silence < t.SlowLimit()
 }
 
 // walMovedAt returns when a peer's Postgres was last seen to send or to acknowledge WAL.
@@ -90,17 +94,32 @@ func (m *machine) busy(id NodeID) bool {
 }
 
 // pinged also notes a silence that outlasts Suspect. The peer is busy for a while after it.
-func (m *machine) pinged(id NodeID) {
-	if p := m.peer(id); p != nil {
-		if p.pingedAt = m.now; !m.fresh(id) {
-			p.silentAt = m.now
-		}
+func (m *machine) pinged(e Pinged) {
+	p := m.peer(e.To)
+	if p == nil {
+		return
+	}
+	if p.pingedAt = m.now; e.AgentGone {
+		p.agentGoneAt = m.now
+	} else if !m.fresh(e.To) {
+		p.silentAt = m.now
 	}
 }
 
 // busyLink reports whether load at either end explains a slow connection to a live peer.
 func (m *machine) busyLink(id NodeID) bool {
 	return m.busy(id) || m.busy(m.cfg.Self) && m.alive(id)
+}
+
+// SlowPeers returns the live peers whose answers may take seconds.
+func (s State) SlowPeers() (slow []NodeID) {
+	m := &machine{State: s}
+	for _, p := range m.peers {
+		if m.busyLink(p.id) && p.agentGoneAt <= p.heardAt {
+			slow = append(slow, p.id)
+		}
+	}
+	return slow
 }
 
 // countVoters also counts the live ones, and reports whether one of those is busy.
@@ -116,22 +135,32 @@ func (m *machine) countVoters() (voters, alive int, busy bool) {
 	return voters, alive, busy
 }
 
+// loadExplainsNoQuorum reports whether a majority is alive but busy, or this agent too starved to tell.
+func (m *machine) loadExplainsNoQuorum() bool {
+	voters, alive, busy := m.countVoters()
+	return busy && 2*alive > voters || m.overloaded() && m.recently(m.stalledAt)
+}
+
 // raftMerelySlow reports whether this primary cannot read the cluster state only because hosts are
 // busy. An election would have left fewer than k standbys connected, so its clients read nothing stale.
 func (m *machine) raftMerelySlow() bool {
-	voters, alive, busy := m.countVoters()
 	connected := 0
 	for _, s := range m.pg.Senders {
 		if s.Named && m.cluster.InS(s.Member) {
 			connected++
 		}
 	}
-	notReplaced := len(m.cluster.S) == 0 || connected >= m.cluster.K || m.pg.SendersUnknown && m.overloaded()
-	return m.lead.phase != leadOff && busy && 2*alive > voters && notReplaced
+	notReplaced := len(m.cluster.S) == 0 || connected >= m.cluster.K || m.pg.SendersUnknown && m.busy(m.cfg.Self)
+	return m.lead.phase != leadOff && notReplaced && m.loadExplainsNoQuorum()
+}
+
+// raftMayCatchUp reports whether load explains that the cluster state has been unread for that long.
+func (m *machine) raftMayCatchUp(unread time.Duration) bool {
+	return m.loadExplainsNoQuorum() && unread < m.cfg.Timing.overloadLimit()/2 && m.alarms&(1<<AlarmNoQuorum) == 0
 }
 
 // raftFailsAfter is how many reads in a row go unanswered only if Raft keeps losing its leader.
-const raftFailsAfter = 4
+const raftFailsAfter = 7
 
 // adaptRaftTimeouts gives Raft longer timeouts while it cannot keep a leader among busy hosts. Without a
 // leader nobody could replace a dead primary. Raft's lease cannot change while the voter runs.

@@ -156,18 +156,19 @@ type operation struct {
 }
 
 type peer struct {
-	id       NodeID
-	heardAt  time.Duration
-	heard    bool
-	hb       Heartbeat
-	grewAt   time.Duration // its WAL was last seen to grow
-	grew     bool
-	pingedAt time.Duration // its kernel last answered
-	silentAt time.Duration // and did so while its agent was silent
-	startAt  time.Duration // since when its Postgres recovers; 0: it does not
-	sickAt   time.Duration // since when it has called itself unhealthy; 0: healthy
-	voterID  uint64        // the voter it last spoke for, and the highest
-	voterIdx uint64        // index seen of that voter's log
+	id          NodeID
+	heardAt     time.Duration
+	heard       bool
+	hb          Heartbeat
+	grewAt      time.Duration // its WAL was last seen to grow
+	grew        bool
+	pingedAt    time.Duration // its kernel last answered
+	agentGoneAt time.Duration // only its Postgres's port answered
+	silentAt    time.Duration // and did so while its agent was silent
+	startAt     time.Duration // since when its Postgres recovers; 0: it does not
+	sickAt      time.Duration // since when it has called itself unhealthy; 0: healthy
+	voterID     uint64        // the voter it last spoke for, and the highest
+	voterIdx    uint64        // index seen of that voter's log
 
 	agent, either, postgres port
 	probing                 bool

@@ -65,7 +65,7 @@ func Step(s State, ev Event) (State, []Effect) {
 		m.probeLate(e)
 	case Pinged:
 		m.peers = slices.Clone(m.peers)
-		m.pinged(e.To)
+		m.pinged(e)
 	case LinkProbed:
 		m.linkProbed(e)
 	case CheckLinks:
@@ -317,7 +317,7 @@ func (m *machine) ownHeartbeat() Heartbeat {
 		Voter: m.voter.id, VoterIndex: m.voter.index, Received: m.pg.Received, Replayed: m.pg.Replayed, Seen: m.seen,
 		ReportsBlocked: true, Listening: m.pg.Running && !m.pg.Foreign && m.refuses == RefusesNone, Blocked: m.ownBlocked(), HasSuccessor: m.hasSuccessor(),
 		Problem: m.pg.Problem, NotStreaming: m.pg.Exists && !m.pg.Primary && m.pg.Upstream == "", Restart: m.restart.turn, Draining: m.now < m.drainUntil,
-		Overloaded: m.overloaded(), DeposedInVain: m.deposedInVain()}
+		Unpolled: !m.pgKnown && !m.cfg.Witness && m.probeOK, Overloaded: m.overloaded(), DeposedInVain: m.deposedInVain()}
 }
 
 func (m *machine) sendHeartbeats() {

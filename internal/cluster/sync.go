@@ -238,7 +238,7 @@ func (m *machine) gone(x Member) bool {
 	if l.ok || m.advancing(l, m.cfg.Timing.Remove) || m.flushingBulk(l) {
 		return false
 	}
-	return m.cluster.InS(m.self()) || m.now-l.since >= m.cfg.Timing.Remove && !m.merelyBusy(l)
+	return m.cluster.InS(m.self()) || m.now-l.since >= m.cfg.Timing.Remove && !m.merelyBusy(l) && !m.waitsForThisHost(l)
 }
 
 // wantedOut says whether a person wants a member rebuilt or gone.

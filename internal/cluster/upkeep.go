@@ -16,7 +16,7 @@ const cancelsTold = time.Hour
 // upkeep repairs what is ours and tells of what only people can repair.
 func (m *machine) upkeep() {
 	unread := m.now - m.contact - m.cfg.Timing.SelfFence // at rest it is read now and then only
-	m.alarm(AlarmNoQuorum, m.known && unread > 8*m.cfg.Timing.Suspect, "no Raft quorum: this agent cannot reach a majority of the members")
+	m.alarm(AlarmNoQuorum, m.known && unread > 8*m.cfg.Timing.Suspect && !m.raftMayCatchUp(unread), "no Raft quorum: this agent cannot reach a majority of the members")
 	if m.cfg.Witness || !m.pgKnown || !m.pg.Exists {
 		return
 	}

@@ -148,7 +148,8 @@ func (n *node) probe() cluster.Event {
 // ping is answered by a frozen host too, as if only its processes were stopped.
 func (n *node) ping(x cluster.Ping) {
 	w, o := n.w, n.w.find(x.To)
-	if o.up && (o.alive && w.dials(agentPort, n.i, o.i) || x.Postgres && o.pg.running && w.dials(postgresPort, n.i, o.i)) {
-		n.tell(2, func() { n.deliver(cluster.Pinged{To: x.To}) })
+	postgres := x.Postgres && o.pg.running && w.dials(postgresPort, n.i, o.i)
+	if gone := !o.alive; o.up && w.dials(agentPort, n.i, o.i) && (!gone || postgres) {
+		n.tell(2, func() { n.deliver(cluster.Pinged{To: x.To, AgentGone: gone}) })
 	}
 }
