@@ -74,7 +74,7 @@ func newRoot(env Env) *cobra.Command {
 		newBackupCmd(env), newRestoreCmd(env), newBranchCmd(env),
 		newLabDriverCmd(env), newLabRunnerCmd(env),
 		newSQLiteCmd(env),
-		newWALRestoreCmd(env), newNodeGuardCmd(env),
+		newWALRestoreCmd(env), newNodeGuardCmd(env), newNodeBackupCmd(env),
 		newNodeCmd(env), newClusterCmd(env), newStatusCmd(env),
 		newDSNCmd(env), newConfigCmd(env), newCertCmd(env),
 		newImportCmd(env), newUpgradeCmd(env), newPagesCmd(env), newNotifyCmd(env), newProxyCmd(env),

@@ -14,12 +14,15 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
 // newNodeGuardCmd is the process that outlives an agent to fence its Postgres.
 func newNodeGuardCmd(env Env) *cobra.Command {
 	var file string
+	var lowerSessions bool
 	cmd := &cobra.Command{
 		Use:    "node-guard --config FILE",
 		Short:  "Stop the primary's Postgres if its agent stays down",
@@ -31,11 +34,29 @@ func newNodeGuardCmd(env Env) *cobra.Command {
 			if err != nil {
 				return err
 			}
+			if lowerSessions {
+				priority.WakePromptly()
+				go instance.LowerBusySessions(cmd.Context(), o.Config.Postgres.Data)
+			}
 			return infraError(node.Guard(cmd.Context(), o, env.Stdin))
 		},
 	}
 	cmd.Flags().StringVar(&file, "config", "", "path to node.yaml")
+	cmd.Flags().BoolVar(&lowerSessions, "lower-sessions", false, "lower the autogroups of busy backends")
 	return cmd
+}
+
+// newNodeBackupCmd is the process in which an agent takes or verifies a backup.
+func newNodeBackupCmd(env Env) *cobra.Command {
+	return &cobra.Command{
+		Use:    backup.WorkerCommand,
+		Short:  "Take or verify a backup for the agent",
+		Hidden: true,
+		Args:   cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return backup.Work(cmd.Context(), env.Stdin, env.Stdout)
+		},
+	}
 }
 
 // stopOptions returns what is needed to stop Postgres, without the checks of a start.
@@ -57,9 +78,12 @@ func stopOptions(ctx context.Context, env Env, file string) (node.Options, error
 
 // startGuard starts it; what it returns tells it whether Postgres has to be stopped
 // once this process is gone.
-func startGuard(exe, file string) (tell func(node.GuardOrder), err error) {
+func startGuard(exe, file string) (tell func(stop bool), err error) {
 	cmd := exec.Command(exe, "node-guard", "--config", file) //nolint:noctx // it outlives us
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}     // a terminal's Ctrl-C is for the agent
+	if levels, _ := priority.Current(); levels.GroupNotRaised {
+		cmd.Args = append(cmd.Args, "--lower-sessions")
+	}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // a terminal's Ctrl-C is for the agent
 	cmd.Env = append(os.Environ(), "GOMAXPROCS=1")
 	in, err := cmd.StdinPipe()
 	if err != nil {
@@ -69,5 +93,5 @@ func startGuard(exe, file string) (tell func(node.GuardOrder), err error) {
 		return nil, fmt.Errorf("start the guard: %w", err)
 	}
 	go func() { _ = cmd.Wait() }()
-	return func(order node.GuardOrder) { _, _ = in.Write([]byte{byte(order)}) }, nil
+	return func(stop bool) { _, _ = in.Write(node.Guarded(stop)) }, nil
 }

@@ -58,6 +58,7 @@ func newSQLiteCmd(Env) *cobra.Command         { return linuxOnly("sqlite") }
 func newStatusCmd(Env) *cobra.Command         { return linuxOnly("status") }
 func newLabAgentCmd(Env) *cobra.Command       { return hiddenLinuxOnly("lab-agent") }
 func newLabHostCmd(Env) *cobra.Command        { return hiddenLinuxOnly("lab-host") }
+func newNodeBackupCmd(Env) *cobra.Command     { return hiddenLinuxOnly("node-backup") }
 func newNodeGuardCmd(Env) *cobra.Command      { return hiddenLinuxOnly("node-guard") }
 func newWALRestoreCmd(Env) *cobra.Command     { return hiddenLinuxOnly("wal-restore") }
 

@@ -31,7 +31,7 @@ type Options struct {
 	Version string
 	OSUser  string // runs Postgres when the agent is root; empty otherwise
 	Log     *slog.Logger
-	Guard   func(GuardOrder)   // tells the process that outlives this one whether to stop Postgres then; may be nil
+	Guard   func(stop bool)    // tells the process that outlives this one whether to stop Postgres then; may be nil
 	Calm    func(calm bool)    // tells whether the cluster is at rest, so that this process may be too; may be nil
 	Notify  func(state string) // tells the service manager: READY=1, WATCHDOG=1, STATUS=…; may be nil
 
@@ -245,9 +245,10 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
 				return nil, err
 			}
 		}
+		extra := a.store.extraTime()
 		return quorum.Open(quorum.Options{
 			Dir: a.voterDir(), ID: voter, Fresh: fresh, Founders: founders, Address: a.member.Address, AddressOf: a.members.voterAddress, Listener: mux.Listen(transport.Raft),
-			Dial: a.dialRaft, IsMember: a.isMember, IsAt: a.isAt, TLS: conf, Timers: timers.Extend(a.store.extraTime()), Flush: flush, Reserve: quorum.DefaultReserve, Log: a.log,
+			Dial: a.dialRaft, IsMember: a.isMember, IsAt: a.isAt, TLS: conf, Timers: timers.Extend(extra), Eager: extra > 0, Flush: flush, Reserve: quorum.DefaultReserve, Log: a.log,
 		})
 	}
 	return nil

@@ -79,7 +79,7 @@ func (a *archiveLink) assemble(inst *instance.Instance) error {
 		Cluster: a.release.Release.ArchiveName(a.c.Cluster), Predecessors: earlierArchives(a.c.Cluster, a.release.Release),
 		Self: a.self, Owner: owner, DataDir: a.inst.DataDir(), StateDir: a.c.State, BinDir: a.o.BinDir, OSUser: a.o.OSUser,
 		Damaged: a.pages.damaged, Suspect: a.pages.suspect, Doubts: a.pages.doubts, Zeroed: a.pages.check.ObserveZeroed, AwaitZeroed: a.pages.check.AwaitHints,
-		InPod: a.o.Platform != nil, Postgres: a.inst, Yield: a.inst.Yield, State: a.backupState, Send: a.sendBackup, Alarms: a.board, Log: a.log,
+		InPod: a.o.Platform != nil, Postgres: a.inst, State: a.backupState, Send: a.sendBackup, Alarms: a.board, Log: a.log,
 	}, a.c.Archive)
 	return err
 }

@@ -34,37 +34,38 @@ const guardPatience = 2 * time.Second
 // guardStop bounds the stop.
 const guardStop = 30 * time.Second
 
-// GuardOrder is a byte on the guard's input. It says whether Postgres may go on without the agent.
-type GuardOrder byte
-
+// What the agent writes when it changes: whether its Postgres may go on without it.
 const (
-	guardKeep  GuardOrder = 'k'
-	guardFence GuardOrder = 's'
-	// guardFenceOverloaded gives the next agent more time to start, as the other members do.
-	guardFenceOverloaded GuardOrder = 'o'
+	guardKeep  = 'k'
+	guardFence = 's'
 )
+
+// Guarded is what to say to a guard's input.
+func Guarded(stop bool) []byte {
+	if stop {
+		return []byte{guardFence}
+	}
+	return []byte{guardKeep}
+}
 
 // Guard reads what the agent last said until its input is closed, which is when
 // the agent is gone, however it went. Unless another one comes, it stops a Postgres that
 // should not go on alone.
 func Guard(ctx context.Context, o Options, input io.Reader) error {
-	order := guardKeep
+	last := byte(guardKeep)
 	for b := make([]byte, 1); ; {
 		n, err := input.Read(b)
 		if n == 1 {
-			order = GuardOrder(b[0])
+			last = b[0]
 		}
 		if err != nil {
 			break
 		}
 	}
-	if order == guardKeep {
+	if last != guardFence {
 		return nil
 	}
-	profile, mayWait := profileOf(o.Config), func() bool { return false }
-	if order == guardFenceOverloaded {
-		mayWait = instance.StillStreams(o.Config.Postgres.Data)
-	}
+	profile, busyPrimary := profileOf(o.Config), instance.WatchBusyPrimary(o.Config.Postgres.Data)
 	for away, taken, last := time.Duration(0), time.Duration(0), time.Now(); ; {
 		passed := min(time.Since(last), 4*guardLooks) // a machine that stood still kept everybody from coming
 		last = time.Now()
@@ -79,7 +80,7 @@ func Guard(ctx context.Context, o Options, input io.Reader) error {
 				return nil
 			}
 		case there: // perhaps it comes only to be refused, again and again
-		case away < profile.guardTimeout(), away < profile.timing(0, o.Config.Timing).SlowLimit() && mayWait():
+		case away < profile.guardTimeout(), away < profile.timing(0, o.Config.Timing).SlowLimit() && busyPrimary(): // a new agent starts slowly there
 			away += passed
 		default:
 			acted, err := actAlone(ctx, o)
@@ -225,16 +226,10 @@ func (l *eventLoop) logGuardNote() {
 // tellGuard says whether Postgres may go on if this agent is gone: not where others
 // would elect another primary.
 func (l *eventLoop) tellGuard(v cluster.View) {
-	order := guardFence
-	switch {
-	case !v.Primary || len(v.ClusterState.S) == 0 || v.ClusterState.Paused:
-		order = guardKeep
-	case v.Overloaded:
-		order = guardFenceOverloaded
-	}
-	if l.o.Guard != nil && v.Known && order != l.guarded {
-		l.guarded = order
-		l.o.Guard(order)
+	stop := v.Primary && len(v.ClusterState.S) > 0 && !v.ClusterState.Paused
+	if l.o.Guard != nil && v.Known && (l.guarded == nil || stop != *l.guarded) {
+		l.guarded = &stop
+		l.o.Guard(stop)
 	}
 }
 

@@ -2,8 +2,10 @@ package node
 
 import (
 	"context"
+	"errors"
 	"net"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -20,7 +22,7 @@ func (p *process) probeLink(ctx context.Context, peers *transport.Peers, e clust
 	var both sync.WaitGroup
 	both.Go(func() { result.Agent, result.Either = peers.Probe(ctx, e.To) })
 	if h, ok := p.roster.Current().Host(e.To); ok && e.Postgres {
-		result.Postgres = p.accepts(ctx, h.Postgres, transport.DialTimeout)
+		result.Postgres = p.knock(ctx, h.Postgres, transport.DialTimeout) == nil
 	}
 	both.Wait()
 	if ctx.Err() == nil {
@@ -31,18 +33,24 @@ func (p *process) probeLink(ctx context.Context, peers *transport.Peers, e clust
 // ping tells the core if a peer's kernel answers.
 func (p *process) ping(ctx context.Context, e cluster.Ping) {
 	h, ok := p.roster.Current().Host(e.To)
-	if ok && (p.accepts(ctx, h.Address, p.timing.Suspect) || e.Postgres && p.accepts(ctx, h.Postgres, p.timing.Suspect)) {
+	if !ok {
+		return
+	}
+	switch err := p.knock(ctx, h.Address, p.timing.Suspect); {
+	case err == nil:
 		p.tell(cluster.Pinged{To: e.To})
+	case errors.Is(err, syscall.ECONNREFUSED) && e.Postgres && p.knock(ctx, h.Postgres, p.timing.Suspect) == nil:
+		p.tell(cluster.Pinged{To: e.To, AgentGone: true})
 	}
 }
 
-// accepts opens a connection and closes it. Neither an agent nor Postgres logs one without data.
-func (p *process) accepts(ctx context.Context, address string, within time.Duration) bool {
+// knock opens a connection and closes it. Neither an agent nor Postgres logs one without data.
+func (p *process) knock(ctx context.Context, address string, within time.Duration) error {
 	c, err := (&net.Dialer{Timeout: within}).DialContext(ctx, "tcp", p.platform().Resolve(address))
 	if err == nil {
 		_ = c.Close()
 	}
-	return err == nil
+	return err
 }
 
 // probeStandbys gives the core current results before it picks the target of a switchover.

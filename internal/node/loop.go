@@ -16,7 +16,7 @@ type eventLoop struct {
 	*agent
 	pace     pacer
 	logged   map[string]time.Time // see worthLogging
-	guarded  GuardOrder           // what the guard was last told
+	guarded  *bool                // what the guard was last told
 	fault    string               // the last AgentChecked
 	roleWake chan struct{}        // see Control.RoleChanged
 }

@@ -2,6 +2,7 @@ package node
 
 import (
 	"fmt"
+	"slices"
 	"sync/atomic"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -11,8 +12,11 @@ import (
 	"github.com/holdfast-db/holdfast/internal/text/termtext"
 )
 
-// overloadReport holds the description of this host's overload.
-type overloadReport struct{ text atomic.Pointer[string] }
+// overloadReport holds what the core knows of slow hosts.
+type overloadReport struct {
+	text atomic.Pointer[string] // describes this host's overload
+	slow atomic.Pointer[[]cluster.NodeID]
+}
 
 // update runs at every tick of the event loop.
 func (r *overloadReport) update(s cluster.State, inst *instance.Instance, board *alarm.Board) {
@@ -23,7 +27,13 @@ func (r *overloadReport) update(s cluster.State, inst *instance.Instance, board 
 		}
 	}
 	r.text.Store(&text)
+	r.slow.Store(new(s.SlowPeers()))
 	board.Set(api.AlarmOverloaded, alarmText)
+}
+
+func (r *overloadReport) isSlow(peer cluster.NodeID) bool {
+	slow := r.slow.Load()
+	return slow != nil && slices.Contains(*slow, peer)
 }
 
 func (r *overloadReport) String() string {

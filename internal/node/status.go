@@ -74,6 +74,9 @@ type askAll func(context.Context) (cluster.Membership, []*api.Local, []error)
 // askWithin bounds what status waits for a member that does not answer.
 const askWithin = 700 * time.Millisecond
 
+// askSlowWithin replaces it for a member that is known to be alive and slow.
+const askSlowWithin = 6 * time.Second
+
 // statusRequest is the body of pathStatus.
 type statusRequest struct {
 	Routine bool `json:"routine,omitempty"` // nobody is waiting, so the links need no new probe
@@ -110,14 +113,18 @@ func (r *reporter) askAll(ctx context.Context) (cluster.Membership, []*api.Local
 }
 
 func (r *reporter) ask(ctx context.Context, req statusRequest) (cluster.Membership, []*api.Local, []error) {
-	ctx, cancel := context.WithTimeout(ctx, askWithin)
-	defer cancel()
 	roster := r.roster.Current()
 	answers := make([]*api.Local, len(roster.Hosts))
 	errs := make([]error, len(roster.Hosts))
 	var all sync.WaitGroup
 	for i, m := range roster.Hosts {
 		all.Go(func() {
+			within := askWithin
+			if r.overload.isSlow(m.Name) {
+				within = askSlowWithin
+			}
+			ctx, cancel := context.WithTimeout(ctx, within)
+			defer cancel()
 			var l api.Local
 			if m.Name == r.self {
 				l = r.local()

@@ -16,7 +16,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
-	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
@@ -67,17 +66,14 @@ func (s *Service) work(ctx context.Context, c *settings, req Request) (Response,
 			}
 		}
 	}()
-	if report := progress; s.Yield != nil {
-		progress = func(p archive.Progress) { report(p); s.Yield(ctx) }
-	}
-	a, catalog, err := s.openShared(progress.WaitOutOutages(ctx, listWait), c, req)
+	_, catalog, err := s.openShared(progress.WaitOutOutages(ctx, listWait), c, req)
 	if err != nil {
 		return out, err
 	}
 	if req.Op == OpVerify {
-		out.Verification, err = s.verify(ctx, a, catalog, c.policy.VerifyDir, req.Backup, progress)
+		out.Verification, err = s.verify(ctx, ArchiveOptions(c.Archive), catalog, c.policy.VerifyDir, req.Backup, progress)
 	} else {
-		out.Backup, err = s.baseBackup(ctx, a, c, req, progress)
+		out.Backup, err = s.baseBackup(ctx, c, req, progress)
 	}
 	return out, err
 }
@@ -99,23 +95,13 @@ func (s *Service) openShared(ctx context.Context, c *settings, req Request) (*ar
 	return a, catalog, err
 }
 
-func (s *Service) baseBackup(ctx context.Context, a *archive.Archive, c *settings, req Request, progress archive.ProgressFunc) (*archive.Backup, error) {
-	o := basebackup.Options{Owner: s.Owner, Member: string(s.Self), Jobs: jobCPUs(), Progress: progress, SwitchWAL: func(ctx context.Context) error {
-		_, err := s.call(ctx, s.State().ClusterState.Primary.Node, Request{Op: OpSwitch})
-		return err
-	}}
-	o.Incremental, o.ScratchDir, o.Zeroed = req.Incremental, c.policy.VerifyDir, s.Zeroed
-	o.CheckScratch = func(bytes int64) error {
-		if err := s.checkScratchSpace(o.ScratchDir, bytes); s.scratchIsShared(o.ScratchDir) && errors.Is(err, restore.ErrNoSpace) {
-			return fmt.Errorf("archive.verify_dir has no room for %d MB of page hashes", bytes>>20+1)
-		}
-		return nil
-	}
+func (s *Service) baseBackup(ctx context.Context, c *settings, req Request, progress archive.ProgressFunc) (*archive.Backup, error) {
+	o := backupOrder{Owner: s.Owner, Member: string(s.Self), Incremental: req.Incremental}
 	if len(c.AgeRecipients) > 0 {
 		o.Secret = s.hashSecret()
 	}
 	err := s.withConn(ctx, func(c *pgx.Conn) error {
-		o.Server = &c.Config().Config
+		o.Socket, o.User, o.Database = c.PgConn().Conn().RemoteAddr().String(), c.Config().User, c.Config().Database
 		for began := time.Now(); time.Since(began) < replayWait; wait(ctx, 50*time.Millisecond, nil) {
 			var replayed bool
 			err := c.QueryRow(ctx, "SELECT NOT pg_is_in_recovery() OR pg_last_wal_replay_lsn() - '0/0' > $1::bigint", req.Checkpoint).Scan(&replayed)
@@ -128,11 +114,14 @@ func (s *Service) baseBackup(ctx context.Context, a *archive.Archive, c *setting
 	if err != nil {
 		return nil, err
 	}
-	b, err := basebackup.Create(ctx, a, o)
-	if s.suspectAfter(err); err == nil && s.AwaitZeroed != nil { // so that the result says whether the backup is suspect
+	r, err := s.runWorker(ctx, order{Archive: ArchiveOptions(c.Archive), ScratchDir: c.policy.VerifyDir, Backup: &o}, progress)
+	if r.Damaged {
+		s.Suspect(s.Self)
+	}
+	if err == nil && s.AwaitZeroed != nil { // so that the result says whether the backup is suspect
 		s.AwaitZeroed(ctx)
 	}
-	return &b, err
+	return r.Backup, err
 }
 
 // hashSecret returns this member's secret for the page hashes in an encrypted archive. Losing it
@@ -149,7 +138,7 @@ func (s *Service) hashSecret() []byte {
 	return secret
 }
 
-func (s *Service) verify(ctx context.Context, a *archive.Archive, catalog *archive.Catalog, dir, id string, progress archive.ProgressFunc) (*archive.Verification, error) {
+func (s *Service) verify(ctx context.Context, a archive.Options, catalog *archive.Catalog, dir, id string, progress archive.ProgressFunc) (*archive.Verification, error) {
 	// The name is fixed so that the next run removes what a killed agent left.
 	scratch := filepath.Join(dir, fmt.Sprintf("holdfast-verify-%.8s-%s", s.Owner, s.Self))
 	if err := cmp.Or(os.RemoveAll(scratch), os.Mkdir(scratch, 0o755)); err != nil {
@@ -174,11 +163,8 @@ func (s *Service) verify(ctx context.Context, a *archive.Archive, catalog *archi
 			}
 		}()
 	}
-	v, err := restore.Verify(ctx, a, restore.VerifyOptions{Options: restore.Options{
-		Dir: scratch, Backup: id, BinDir: s.BinDir, OSUser: s.OSUser, Jobs: jobCPUs(), Progress: progress,
-		Settings: map[string]string{"shared_buffers": "128MB", "huge_pages": "off"}, // it runs beside the real server
-	}})
-	return &v, cmp.Or(context.Cause(ctx), err)
+	r, err := s.runWorker(ctx, order{Archive: a, ScratchDir: scratch, Verify: id}, progress)
+	return r.Verification, cmp.Or(context.Cause(ctx), err)
 }
 
 // scratchIsShared reports whether filling dir would harm this member.

@@ -12,7 +12,7 @@ import (
 func TestVerifyLeavesSpaceForPostgres(t *testing.T) {
 	s, scratch := &Service{Options: Options{DataDir: t.TempDir()}}, t.TempDir()
 	catalog := &archive.Catalog{Backups: []archive.Backup{{ID: "huge", Info: archive.Info{Size: 1 << 60}}}}
-	if _, err := s.verify(t.Context(), nil, catalog, scratch, "huge", nil); !errors.Is(err, restore.ErrNoSpace) {
+	if _, err := s.verify(t.Context(), archive.Options{}, catalog, scratch, "huge", nil); !errors.Is(err, restore.ErrNoSpace) {
 		t.Errorf("got %v, want a refusal before the archive is read", err)
 	}
 	if left, _ := os.ReadDir(scratch); len(left) > 0 {
@@ -27,7 +27,7 @@ func TestVerifyStaysAboveTheKubeletsThreshold(t *testing.T) {
 	}
 	s := &Service{Options: Options{DataDir: "/proc", InPod: true}} // the data is on another file system
 	catalog := &archive.Catalog{Backups: []archive.Backup{{ID: "huge", Info: archive.Info{Size: 1 << 60}}}}
-	if _, err := s.verify(t.Context(), nil, catalog, t.TempDir(), "huge", nil); !errors.Is(err, restore.ErrNoSpace) {
+	if _, err := s.verify(t.Context(), archive.Options{}, catalog, t.TempDir(), "huge", nil); !errors.Is(err, restore.ErrNoSpace) {
 		t.Errorf("got %v, want a refusal", err)
 	}
 }

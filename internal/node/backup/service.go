@@ -56,9 +56,6 @@ type Options struct {
 	Alarms *alarm.Board
 	Log    *slog.Logger
 
-	// Yield pauses a job that has had its share of the CPU. It may be nil.
-	Yield func(context.Context)
-
 	// Damaged reports whether a member has a damaged page. Suspect has one check its pages.
 	Damaged func(cluster.NodeID) bool
 	Suspect func(cluster.NodeID)

@@ -118,9 +118,8 @@ func (sc *scheduler) mayHoldDamage() bool {
 	return sc.newestSuspect && !sc.service.Damaged(sc.workers(OpBackup)[0])
 }
 
-// suspectAfter has this member check its pages if Postgres failed a backup on one of its files.
-func (s *Service) suspectAfter(err error) {
-	if e, ok := errors.AsType[*pgconn.PgError](err); ok && (strings.HasPrefix(e.Code, "XX") || strings.HasPrefix(e.Code, "58")) {
-		s.Suspect(s.Self)
-	}
+// suggestsDamage reports whether Postgres failed a backup on one of its files.
+func suggestsDamage(err error) bool {
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && (strings.HasPrefix(e.Code, "XX") || strings.HasPrefix(e.Code, "58"))
 }

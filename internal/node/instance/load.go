@@ -3,7 +3,7 @@ package instance
 import (
 	"context"
 	"runtime"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -11,57 +11,50 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
-	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
-// loadWatch samples how busy Postgres is, and keeps it below the agent's priority.
+// loadWatch samples how busy Postgres is.
 type loadWatch struct {
 	*env
 	postmaster *postmaster
 
-	pacer    priority.Pacer
-	sweeping atomic.Bool
+	pacer priority.Pacer
+
+	mu        sync.Mutex
+	last      cluster.Load
+	sampledAt time.Time
 }
 
 // cpuLimit is read before the agent changes it. The Go runtime derives it from a cgroup's CPU limit.
 var cpuLimit = runtime.GOMAXPROCS(0)
 
-// sample reads only /proc.
+// loadOf reads only /proc. It also returns the runnable processes.
+func loadOf(dir string, postmaster int) (cluster.Load, []int) {
+	runnable, blocked := proc.Waiting(dir, postmaster)
+	l := cluster.Load{CPUs: cpuLimit, Runnable: len(runnable), Blocked: blocked, RunQueue: proc.RunQueue()}
+	if allowed := new(unix.CPUSet); unix.SchedGetaffinity(postmaster, allowed) == nil {
+		l.CPUs = min(l.CPUs, allowed.Count())
+	}
+	return l, runnable
+}
+
+// cpuBoundFor is how long a sample that found the CPUs short is reused. It reads a file for each
+// process, which can take all the CPU time that the agent gets.
+const cpuBoundFor = 3 * time.Second
+
 func (lw *loadWatch) sample() cluster.Load {
 	s := lw.postmaster.current()
 	if s == nil {
 		return cluster.Load{}
 	}
-	runnable, blocked := proc.Waiting(lw.cfg.DataDir, s.PID)
-	l := cluster.Load{CPUs: cpuLimit, Runnable: len(runnable), Blocked: blocked, RunQueue: proc.RunQueue()}
-	if allowed := new(unix.CPUSet); unix.SchedGetaffinity(s.PID, allowed) == nil {
-		l.CPUs = min(l.CPUs, allowed.Count())
+	lw.mu.Lock()
+	defer lw.mu.Unlock()
+	if lw.last.CPUBound() && time.Since(lw.sampledAt) < cpuBoundFor {
+		return lw.last
 	}
-	if levels, raised := priority.Current(); raised && !levels.OwnGroup && l.Runnable >= sweepAbove*l.CPUs && lw.sweeping.CompareAndSwap(false, true) {
-		go func() {
-			defer lw.sweeping.Store(false)
-			lw.lowerGroups(runnable)
-		}()
-	}
-	return l
-}
-
-// sweepAbove is the number of runnable processes for each CPU at which their autogroups are lowered.
-const sweepAbove = 8
-
-// lowerGroups is for an agent whose own autogroup could not be raised. Each backend begins a session, so
-// it gets an autogroup of full weight, whatever nice value it inherits.
-func (lw *loadWatch) lowerGroups(runnable []int) {
-	const allowedEvery = 110 * time.Millisecond
-	for _, pid := range runnable {
-		p := proc.Process{PID: pid, Title: proc.Title(pid)}
-		if !isClient(p) && !proc.IsAuxiliary(p.Title, "parallel worker") {
-			continue
-		}
-		if !priority.LowerGroup(pid) && wait.Sleep(lw.ctx, allowedEvery) {
-			priority.LowerGroup(pid)
-		}
-	}
+	lw.last, _ = loadOf(lw.cfg.DataDir, s.PID)
+	lw.sampledAt = time.Now()
+	return lw.last
 }
 
 func (lw *loadWatch) competitors() (runnable, cpus int) {
@@ -108,5 +101,5 @@ func (i *Instance) BusySessions() string {
 	return ""
 }
 
-// Yield keeps a backup, a verification or a page check from using the agent's precedence over Postgres.
+// Yield keeps the page check from using the agent's precedence over Postgres.
 func (i *Instance) Yield(ctx context.Context) { i.hostLoad.pacer.Yield(ctx) }

@@ -104,7 +104,7 @@ func (pb *prober) await(ctx context.Context, tell func(cluster.Event)) cluster.P
 			return <-outcome
 		}
 		reported, written = now, writtenNow
-		pb.disk.begin()
+		pb.disk.begin(pb.postmaster.current() != nil) // a rebuild must not find our file in pg_wal
 	}
 }
 

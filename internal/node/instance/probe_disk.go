@@ -37,14 +37,15 @@ type disks struct {
 // probeName has a prefix that base backups and pg_rewind skip.
 const probeName = "pgsql_tmp_holdfast_probe"
 
-// begin starts a flush unless one is under way. The channel is closed at its end.
-func (d *diskProbe) begin() <-chan struct{} {
+// begin starts a flush unless one is under way. The channel is closed at its end. withWAL includes
+// a separate disk for the WAL.
+func (d *diskProbe) begin(withWAL bool) <-chan struct{} {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.busy == nil {
 		d.busy, d.began = make(chan struct{}), time.Now()
 		go func() {
-			err := d.flush()
+			err := d.flush(withWAL)
 			d.mu.Lock()
 			defer d.mu.Unlock()
 			if d.ok = err == nil; d.ok {
@@ -60,7 +61,7 @@ func (d *diskProbe) begin() <-chan struct{} {
 // works waits for a flush.
 func (d *diskProbe) works(ctx context.Context) bool {
 	select {
-	case <-d.begin():
+	case <-d.begin(false):
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		return d.ok
@@ -82,13 +83,13 @@ func (d *diskProbe) flushedSince(t time.Time) bool {
 	return d.flushedAt.After(t)
 }
 
-// flush writes to the data directory and to the WAL's disk, or to the state directory if there is no data yet.
-func (d *diskProbe) flush() error {
+// flush writes to the data directory, or to the state directory if there is no data yet.
+func (d *diskProbe) flush(withWAL bool) error {
 	if !exists(filepath.Join(d.cfg.DataDir, "PG_VERSION")) { // an empty data directory must stay empty
 		return touch(filepath.Join(d.cfg.StateDir, probeName))
 	}
 	return d.user.as(func() error {
-		if err := touch(filepath.Join(d.cfg.DataDir, probeName)); err != nil || !d.located().walApart {
+		if err := touch(filepath.Join(d.cfg.DataDir, probeName)); err != nil || !withWAL || !d.located().walApart {
 			return err
 		}
 		inWAL := filepath.Join(d.cfg.DataDir, "pg_wal", probeName)

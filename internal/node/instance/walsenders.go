@@ -2,14 +2,11 @@ package instance
 
 import (
 	"context"
-	"slices"
-	"strings"
 	"sync"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 )
 
 // sendersSQL reports 0 until a standby's first reply. Its positions are NULL then, and least()
@@ -107,15 +104,4 @@ func (x *flushTracker) end(s *server, flushed cluster.LSN, senders []cluster.Sen
 		end = max(end, w.Flush)
 	}
 	return end
-}
-
-// StillStreams returns a function that reports whether all of the members' present WAL senders still
-// run. An election ends some of them. It is always false if there is none.
-func StillStreams(dataDir string) func() bool {
-	senders := slices.DeleteFunc(proc.InDataDir(resolveSymlinks(dataDir)), func(p proc.Process) bool {
-		return !proc.IsAuxiliary(p.Title, "walsender "+roleReplication+" ") || !strings.Contains(p.Title, " streaming ")
-	})
-	return func() bool {
-		return len(senders) > 0 && !slices.ContainsFunc(senders, func(p proc.Process) bool { return !p.Alive() })
-	}
 }

@@ -25,7 +25,7 @@ import (
 // DefaultReserve is enough for a whole cycle from one snapshot to the next.
 const DefaultReserve = 16 << 20
 
-// Options of a node's voter. All but Dial, Flush and Log are required.
+// Options of a node's voter. All but Dial, Eager, Flush and Log are required.
 type Options struct {
 	Dir string // its own, mode 0700, outside of Postgres's data directory
 	ID  uint64 // drawn once for these files
@@ -42,6 +42,7 @@ type Options struct {
 	Dial      func(ctx context.Context, address string) (net.Conn, error)
 	TLS       *tls.Config // for both ends; Identity.TLS makes one
 	Timers    Timers
+	Eager     bool          // campaign at the start, without first waiting for a leader
 	Flush     time.Duration // what a flush takes in Dir; 0: it is measured
 	Reserve   int64         // bytes kept for when the disk is full; 0: none
 	Log       *slog.Logger
@@ -62,6 +63,7 @@ type Node struct {
 	spare         *reserve
 	wire          *wire
 	timers        Timers
+	eager         bool
 	pulse         time.Duration // between a leader's heartbeats; others expect it whatever the disk here is like
 	addressOf     func(uint64) string
 	reload        raft.ReloadableConfig
@@ -143,7 +145,7 @@ func open(o Options) (_ *Node, err error) {
 		}
 	}
 	n := &Node{
-		id: o.ID, fsm: newMachine(), slog: o.Log, timers: o.Timers.Widen(o.Flush), pulse: o.Timers.Pulse(), addressOf: o.AddressOf,
+		id: o.ID, fsm: newMachine(), slog: o.Log, timers: o.Timers.Widen(o.Flush), pulse: o.Timers.Pulse(), addressOf: o.AddressOf, eager: o.Eager,
 		spare: &reserve{path: filepath.Join(o.Dir, ballastFile), bytes: o.Reserve},
 		leads: make(chan bool, 1), notify: make(chan bool, 8), roleChanged: make(chan struct{}, 1),
 	}

@@ -77,6 +77,10 @@ func (n *Node) checkLeader(w *leaderWatch, now time.Time) time.Duration {
 		w.followed = now // a former leader's last contact is from before it led
 	}
 	last := n.raft.LastContact()
+	if n.eager && last.IsZero() && w.poked.IsZero() && now.Sub(w.followed) >= time.Duration(n.rank())*n.timers.Lease/3 {
+		w.poked = now
+		n.poke()
+	}
 	if n.timers.NoPoke || last.IsZero() {
 		return idle
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
-// Pacer holds background work inside a raised process to the CPU time that it would get without
+// Pacer holds one goroutine of a raised process to the CPU time that it would get without
 // the precedence. Such work cannot simply run on threads of a lower priority: the Go runtime would
 // wait for those, and stop every other goroutine meanwhile.
 type Pacer struct {
@@ -25,8 +25,6 @@ type Pacer struct {
 
 const (
 	turn = 20 * time.Millisecond
-	// weight is how many of the supervised processes the work counts as.
-	weight = 2
 	// maxPause keeps the work's connections from timing out.
 	maxPause = 2 * time.Second
 	recount  = 500 * time.Millisecond
@@ -56,7 +54,7 @@ func pause(used, elapsed time.Duration, runnable, cpus int) time.Duration {
 	if runnable < cpus { // there is a CPU to spare
 		return 0
 	}
-	fair := used * time.Duration(runnable+weight) / time.Duration(weight*max(cpus, 1))
+	fair := used * time.Duration(runnable+1) / time.Duration(max(cpus, 1))
 	return min(max(fair-elapsed, 0), maxPause)
 }
 

@@ -32,8 +32,8 @@ type Levels struct {
 	// Supervised is for the programs that this process runs. It is below Initial only if the
 	// kernel refused to raise this process.
 	Supervised Level
-	// OwnGroup means that the kernel's autogroup of this process was raised too.
-	OwnGroup bool
+	// GroupNotRaised means that the kernel may schedule by session, and that this one has no precedence.
+	GroupNotRaised bool
 }
 
 // Neighbours says who else competes with the supervised programs for the same share of the CPU.

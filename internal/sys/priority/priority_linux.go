@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"strconv"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -19,12 +20,13 @@ func Raise(n Neighbours) Levels {
 	self := os.Getpid()
 	l := Levels{Initial: Of(self)}
 	nice := max(l.Initial.Nice-raiseBy, minNice)
-	reniceThreads(nice)
+	Renice(nice)
 	if l.Initial.OOMScore > protected {
 		_ = writeProc(self, "oom_score_adj", protected)
 	}
-	if session, _ := unix.Getsid(0); session == self { // otherwise the group has other programs in it
-		l.OwnGroup = writeProc(self, "autogroup", nice) == nil && nice < 0
+	if enabled, _ := os.ReadFile("/proc/sys/kernel/sched_autogroup_enabled"); string(enabled) == "1\n" {
+		session, _ := unix.Getsid(0) // another's session has other programs in it
+		l.GroupNotRaised = session != self || nice >= 0 || writeProc(self, "autogroup", nice) != nil
 	}
 	lockProgram()
 	l.Own = Of(self)
@@ -43,8 +45,25 @@ func Of(pid int) (l Level) {
 	return l
 }
 
-// reniceThreads repeats until it finds no new thread. Later ones inherit the value.
-func reniceThreads(nice int) {
+// Renice sets the nice value of this process.
+func Renice(nice int) {
+	eachThread(func(tid int) { _ = unix.Setpriority(unix.PRIO_PROCESS, tid, nice) })
+}
+
+// WakePromptly asks for short time slices, which Linux 6.12 and later schedule sooner. It needs no
+// privileges, and suits a process that uses almost no CPU time.
+func WakePromptly() {
+	const shortest = 100 * time.Microsecond
+	eachThread(func(tid int) {
+		if attr, err := unix.SchedGetAttr(tid, 0); err == nil {
+			attr.Runtime = uint64(shortest)
+			_ = unix.SchedSetAttr(tid, attr, 0)
+		}
+	})
+}
+
+// eachThread repeats until it finds no new thread. Later ones inherit what fn has set.
+func eachThread(fn func(tid int)) {
 	done := map[string]bool{}
 	for found := true; found; {
 		found = false
@@ -52,7 +71,7 @@ func reniceThreads(nice int) {
 		for _, thread := range threads {
 			if tid, err := strconv.Atoi(thread.Name()); err == nil && !done[thread.Name()] {
 				done[thread.Name()], found = true, true
-				_ = unix.Setpriority(unix.PRIO_PROCESS, tid, nice)
+				fn(tid)
 			}
 		}
 	}

@@ -7,3 +7,6 @@ func Raise(Neighbours) Levels { return Levels{} }
 
 // Lower does nothing on this system.
 func Lower(int, Level) {}
+
+// Renice does nothing on this system.
+func Renice(int) {}

@@ -30,9 +30,9 @@ func TestPause(t *testing.T) {
 		runnable, cpus int
 		want           time.Duration
 	}{
-		"a CPU is idle":            {40 * ms, 20 * ms, 1, 2, 0},
-		"two backends on two CPUs": {40 * ms, 20 * ms, 2, 2, 20 * ms},
-		"a storm":                  {20 * ms, 20 * ms, 98, 1, 980 * ms},
+		"a CPU is idle":            {20 * ms, 20 * ms, 1, 2, 0},
+		"two backends on two CPUs": {20 * ms, 20 * ms, 2, 2, 10 * ms},
+		"a storm":                  {20 * ms, 20 * ms, 49, 1, 980 * ms},
 		"below its share":          {ms, 20 * ms, 8, 2, 0},
 		"never for long":           {80 * ms, 20 * ms, 1000, 4, maxPause},
 	} {

@@ -57,13 +57,18 @@ var machineCPUs = sync.OnceValue(func() int {
 	return len(all)
 })
 
-// RunQueue returns the machine's runnable processes for each of its CPUs, or 0 if that is unknown.
-func RunQueue() int {
+// Runnable returns how many threads on the machine run or wait for a CPU, or 0 if that is unknown.
+func Runnable() (n int) {
 	data, _ := os.ReadFile("/proc/loadavg")
 	var average float64
-	var runnable int
-	if _, err := fmt.Sscanf(string(data), "%f %f %f %d/", &average, &average, &average, &runnable); err != nil || machineCPUs() == 0 {
+	_, _ = fmt.Sscanf(string(data), "%f %f %f %d/", &average, &average, &average, &n)
+	return n
+}
+
+// RunQueue is Runnable for each of the machine's CPUs.
+func RunQueue() int {
+	if machineCPUs() == 0 {
 		return 0
 	}
-	return runnable / machineCPUs()
+	return Runnable() / machineCPUs()
 }

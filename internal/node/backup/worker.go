@@ -1,0 +1,234 @@
+package backup
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os/exec"
+	"runtime"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
+	"github.com/holdfast-db/holdfast/internal/archive/restore"
+	"github.com/holdfast-db/holdfast/internal/sys/priority"
+)
+
+// A backup or a verification keeps several CPUs busy, so it runs in a child process at Postgres's
+// priority. That is the agent's own program file, so their messages need no version.
+
+// WorkerCommand is the hidden command that calls Work.
+const WorkerCommand = "node-backup"
+
+// order is the first line of a worker's input. Each later line is a switchResult.
+type order struct {
+	Archive        archive.Options
+	Cluster        string
+	Nice           int
+	DataDir        string
+	InPod          bool
+	ScratchDir     string
+	BinDir, OSUser string
+
+	Verify string       // a backup's ID
+	Backup *backupOrder // if it is no verification
+}
+
+type backupOrder struct {
+	Socket, User, Database string
+	Owner, Member          string
+	Incremental            bool
+	Secret                 []byte
+}
+
+type switchResult struct{ Error string }
+
+// report is a line of a worker's output. It has one field set.
+type report struct {
+	Progress  *archive.Progress `json:",omitempty"`
+	Zeroed    *zeroedPage       `json:",omitempty"`
+	SwitchWAL bool              `json:",omitempty"`
+	Result    *result           `json:",omitempty"`
+}
+
+type zeroedPage struct {
+	File  string
+	Block int64
+}
+
+type result struct {
+	Response
+	Damaged bool // Postgres could not read its own files
+}
+
+// workerStopTimeout lets a cancelled worker delete its uploads or stop its scratch server.
+const workerStopTimeout = 25 * time.Second
+
+// runWorker returns when the worker has exited.
+func (s *Service) runWorker(ctx context.Context, o order, progress archive.ProgressFunc) (result, error) {
+	levels, _ := priority.Current()
+	o.Cluster, o.Nice, o.DataDir, o.InPod, o.BinDir, o.OSUser = s.Cluster, levels.Supervised.Nice, s.DataDir, s.InPod, s.BinDir, s.OSUser
+	cmd := exec.CommandContext(ctx, "/proc/self/exe", WorkerCommand)
+	var stderr strings.Builder
+	cmd.Args[0], cmd.Stderr, cmd.SysProcAttr, cmd.WaitDelay = "holdfast", &stderr, workerAttributes(), workerStopTimeout
+	stdin, inErr := cmd.StdinPipe()
+	stdout, outErr := cmd.StdoutPipe()
+	if err := errors.Join(inErr, outErr); err != nil {
+		return result{}, fmt.Errorf("start the backup worker: %w", err)
+	}
+	cmd.Cancel = stdin.Close
+	runtime.LockOSThread() // for Pdeathsig
+	defer runtime.UnlockOSThread()
+	if err := priority.Start(cmd); err != nil {
+		return result{}, fmt.Errorf("start the backup worker: %w", err)
+	}
+	outcome := s.serveWorker(ctx, o, json.NewEncoder(stdin), json.NewDecoder(stdout), progress)
+	exit := cmd.Wait()
+	switch {
+	case outcome == nil && ctx.Err() != nil:
+		return result{}, context.Cause(ctx)
+	case outcome == nil:
+		first, _, _ := strings.Cut(stderr.String(), "\n")
+		return result{}, fmt.Errorf("the backup worker ended without a result: %w %s", exit, first)
+	case outcome.Error != "":
+		return *outcome, errors.New(outcome.Error)
+	}
+	return *outcome, nil
+}
+
+// serveWorker returns nil if the worker's output ends without a result.
+func (s *Service) serveWorker(ctx context.Context, o order, to *json.Encoder, from *json.Decoder, progress archive.ProgressFunc) *result {
+	_ = to.Encode(o) // a worker that has ended shows in its output
+	for {
+		var r report
+		switch err := from.Decode(&r); {
+		case err != nil || r.Result != nil:
+			return r.Result
+		case r.Progress != nil:
+			progress(*r.Progress)
+		case r.Zeroed != nil && s.Zeroed != nil:
+			s.Zeroed(r.Zeroed.File, r.Zeroed.Block)
+		case r.SwitchWAL:
+			var answer switchResult
+			if _, err := s.call(ctx, s.State().ClusterState.Primary.Node, Request{Op: OpSwitch}); err != nil {
+				answer.Error = err.Error()
+			}
+			_ = to.Encode(answer)
+		}
+	}
+}
+
+// worker is the child's side.
+type worker struct {
+	order
+	switched chan switchResult
+
+	mu         sync.Mutex
+	out        *json.Encoder
+	phase      string
+	reportedAt time.Time
+}
+
+// Work carries out the order on its input, and gives up when that is closed.
+func Work(ctx context.Context, input io.Reader, output io.Writer) error {
+	in, w := json.NewDecoder(input), &worker{out: json.NewEncoder(output), switched: make(chan switchResult, 1)}
+	if err := in.Decode(&w.order); err != nil {
+		return fmt.Errorf("only the agent runs this command: %w", err)
+	}
+	priority.Renice(w.Nice) // a thread may have been starting when the agent did so
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go func() {
+		defer cancel()
+		for answer := (switchResult{}); in.Decode(&answer) == nil; {
+			w.switched <- answer
+		}
+	}()
+	var r result
+	a, err := archive.Open(ctx, w.Archive, w.Cluster)
+	if err == nil && w.Backup != nil {
+		r.Backup, err = w.backUp(ctx, a)
+	} else if err == nil {
+		r.Verification, err = w.verify(ctx, a)
+	}
+	if err != nil {
+		r.Error, r.Damaged = err.Error(), w.Backup != nil && suggestsDamage(err)
+	}
+	w.send(report{Result: &r})
+	return nil
+}
+
+func (w *worker) send(r report) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	_ = w.out.Encode(r) // without the agent, the input ends too
+}
+
+// progress sends each new phase, and otherwise ten reports a second.
+func (w *worker) progress(p archive.Progress) {
+	w.mu.Lock()
+	due := p.Phase != w.phase || time.Since(w.reportedAt) > time.Second/10
+	if due {
+		w.phase, w.reportedAt = p.Phase, time.Now()
+	}
+	w.mu.Unlock()
+	if due {
+		w.send(report{Progress: &p})
+	}
+}
+
+func (w *worker) switchWAL(ctx context.Context) error {
+	select {
+	case <-w.switched: // the answer to a request that timed out
+	default:
+	}
+	w.send(report{SwitchWAL: true})
+	select {
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	case answer := <-w.switched:
+		if answer.Error != "" {
+			return errors.New(answer.Error)
+		}
+		return nil
+	}
+}
+
+func (w *worker) backUp(ctx context.Context, a *archive.Archive) (*archive.Backup, error) {
+	server, err := pgconn.ParseConfig("host=/nowhere port=1 sslmode=disable user=nobody") // DialFunc supplies the real address
+	if err != nil {
+		return nil, fmt.Errorf("prepare the backup's connection: %w", err)
+	}
+	server.User, server.Database, server.Password, server.Fallbacks = w.Backup.User, w.Backup.Database, "", nil
+	server.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "unix", w.Backup.Socket)
+	}
+	host := &Service{Options: Options{DataDir: w.DataDir, InPod: w.InPod}}
+	b, err := basebackup.Create(ctx, a, basebackup.Options{
+		Server: server, SwitchWAL: w.switchWAL, Owner: w.Backup.Owner, Member: w.Backup.Member, Jobs: jobCPUs(), Progress: w.progress,
+		Incremental: w.Backup.Incremental, Secret: w.Backup.Secret, ScratchDir: w.ScratchDir,
+		Zeroed: func(file string, block int64) { w.send(report{Zeroed: &zeroedPage{file, block}}) },
+		CheckScratch: func(bytes int64) error {
+			if err := host.checkScratchSpace(w.ScratchDir, bytes); host.scratchIsShared(w.ScratchDir) && errors.Is(err, restore.ErrNoSpace) {
+				return fmt.Errorf("archive.verify_dir has no room for %d MB of page hashes", bytes>>20+1)
+			}
+			return nil
+		},
+	})
+	return &b, err
+}
+
+func (w *worker) verify(ctx context.Context, a *archive.Archive) (*archive.Verification, error) {
+	v, err := restore.Verify(ctx, a, restore.VerifyOptions{Options: restore.Options{
+		Dir: w.ScratchDir, Backup: w.Verify, BinDir: w.BinDir, OSUser: w.OSUser, Jobs: jobCPUs(), Progress: w.progress,
+		Settings: map[string]string{"shared_buffers": "128MB", "huge_pages": "off"}, // it runs beside the real server
+	}})
+	return &v, err
+}

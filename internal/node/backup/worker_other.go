@@ -1,0 +1,8 @@
+//go:build !linux
+
+package backup
+
+import "syscall"
+
+// workerAttributes is unused: only Linux runs an agent.
+func workerAttributes() *syscall.SysProcAttr { return nil }
