@@ -32,11 +32,7 @@ func TestRestoresAfterFaults(t *testing.T) {
 	rounds, seed = cmp.Or(rounds, 50), cmp.Or(seed, rand.Uint64())
 	t.Logf("HOLDFAST_SEED=%d", seed)
 	random := rand.New(rand.NewPCG(seed, 0))
-	dir, err := os.MkdirTemp("/var/tmp", "holdfast-archive-") // the hosts share /var/tmp
-	if err = cmp.Or(err, os.Chmod(dir, 0o777)); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	dir := sharedArchive(t)
 	c := newTrio(t, "local-nvme", "--archive", dir)
 	from := "--from=" + dir + "/drill"
 	c.order("backup", "create")
@@ -159,4 +155,14 @@ func (w *writer) checkRestore(from string, p restorePoint) {
 	if c.t.Logf("%s %s: %d rows", p.flag, p.value, len(ids)); missing+extra > 0 {
 		c.t.Errorf("%s %s: %d acknowledged writes are missing, and %d later ones are present", p.flag, p.value, missing, extra)
 	}
+}
+
+// sharedArchive returns a directory that all hosts can write to.
+func sharedArchive(t *testing.T) string {
+	dir, err := os.MkdirTemp("/var/tmp", "holdfast-archive-") // the hosts share /var/tmp
+	if err = cmp.Or(err, os.Chmod(dir, 0o777)); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	return dir
 }

@@ -2,12 +2,16 @@ package node
 
 import (
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
+	"time"
 
+	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -42,16 +46,43 @@ func checkNice(n *clustertest.Node, agent, postgres int) error {
 	return nil
 }
 
+// niceOfBackup takes a backup, and returns the last nice value that it saw on the agent's worker.
+func niceOfBackup(t *testing.T, n *clustertest.Node) (nice int) {
+	agent, nice := filepath.Base(agentsOf(n.ConfigFile())[0]), math.MinInt
+	done := make(chan clustertest.Result, 1)
+	go func() { done <- n.Run("backup", "create") }()
+	for ; len(done) == 0; time.Sleep(20 * time.Millisecond) {
+		lists, _ := filepath.Glob("/proc/" + agent + "/task/*/children")
+		for _, list := range lists {
+			children, _ := os.ReadFile(list)
+			for child := range strings.FieldsSeq(string(children)) {
+				pid, _ := strconv.Atoi(child)
+				level := priority.Of(pid)
+				if args, _ := os.ReadFile("/proc/" + child + "/cmdline"); strings.Contains(string(args), backup.WorkerCommand) {
+					nice = level.Nice
+				}
+			}
+		}
+	}
+	if r := <-done; r.Code != 0 {
+		t.Fatal(r)
+	}
+	return nice
+}
+
 // Root raises the agent. Without CAP_SYS_NICE, the next agent lowers the Postgres that it finds.
 func TestAgentHasPrecedence(t *testing.T) {
 	if os.Geteuid() != 0 || priority.Of(os.Getpid()).Nice > 4 {
 		testenv.SkipMissing(t, "root", "run it as root, without nice")
 	}
 	setpriv, usual := testenv.Program(t, "setpriv"), priority.Of(os.Getpid()).Nice
-	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}})
+	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}, InitFlags: []string{"--archive", t.TempDir()}})
 	n := c.Nodes[0]
 	c.Eventually("a raised agent", func() error { return checkNice(n, max(usual-15, -20), usual) })
 	before := postgresOf(n)
+	if nice := niceOfBackup(t, n); nice != usual {
+		t.Errorf("a backup runs at the nice value %d, want %d", nice, usual)
+	}
 
 	n.StopAgent()
 	n.Start(setpriv, "--bounding-set=-sys_nice")

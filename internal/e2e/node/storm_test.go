@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -67,8 +68,22 @@ func TestStorms(t *testing.T) {
 	}
 }
 
+// A new agent needs time to start on an overloaded host. The standbys and the guard wait for it.
+func TestAgentRestartInAStorm(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := newStorm(t, false)
+	s.busyQueries(45)
+	s.repeat(s.primary, 1, "INSERT INTO public.ledger SELECT min(id) - 1 FROM (TABLE public.ledger UNION SELECT 0) ids", "SELECT pg_sleep(0.1)")
+	s.await("overloaded", func(x status) bool { return x.Members[s.primary].Overloaded != "" })
+	s.must(s.procs[s.primary].Signal(int(syscall.SIGKILL)))
+	time.Sleep(4 * time.Second) // twice what the guard allows on a calm host
+	s.start(s.primary)
+	s.endure(10*time.Second, func() {})
+}
+
 func newStorm(t *testing.T, onStandbys bool) *storm {
-	s := &storm{trio: newTrio(t, "local-nvme"), onStandbys: onStandbys, ended: make(chan error, 1)}
+	oneCPU := []string{"GOMAXPROCS=1"} // as if the agents had been confined before their start
+	s := &storm{trio: newTrioWith(t, oneCPU, "local-nvme", "--archive", sharedArchive(t)), onStandbys: onStandbys, ended: make(chan error, 1)}
 	s.slack = time.Minute
 	s.findTargets()
 	var stop context.CancelFunc

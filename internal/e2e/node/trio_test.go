@@ -95,7 +95,7 @@ func newTrioWith(t testing.TB, env []string, disk string, flags ...string) *trio
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &trio{t: t, hosts: all[:3], client: all[3], procs: make([]place.Process, 3), logs: make([]*tail, 3), user: "app", secret: "drill-only", bin: bin, stood: standstill.Watch(t)}
+	c := &trio{t: t, hosts: all[:3], client: all[3], procs: make([]place.Process, 3), logs: make([]*tail, 3), user: "app", secret: "drill-only", bin: bin, env: env, stood: standstill.Watch(t)}
 	for i := range c.logs {
 		c.logs[i] = &tail{}
 	}
