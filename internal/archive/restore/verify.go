@@ -251,5 +251,10 @@ func (v *verifier) checkContents(ctx context.Context, j *job) error {
 	}
 	cmd := j.install.Command(ctx, j.Dir, "pg_amcheck", "--all", "--install-missing", "--jobs", strconv.Itoa(j.jobs()), "-h", server.SocketDir, "-p", "5432", "-U", role)
 	cmd.Env = append(cmd.Env, "PGOPTIONS="+scratchOptions)
-	return v.runCheck(cmd, 2)
+	if err = v.runCheck(cmd, 2); err != nil {
+		if server.Kill(); server.Starved() {
+			return errors.New("pg_amcheck did not finish: its server ran out of disk space or memory")
+		}
+	}
+	return err
 }

@@ -123,9 +123,11 @@ func (s *Server) Kill() {
 }
 
 // Starved reports whether a stopped server had run out of disk space or memory.
+// The OOM killer leaves nothing in the log if it takes the postmaster.
 func (s *Server) Starved() bool {
 	<-s.done
-	return starvation.Match(s.log)
+	status, _ := s.cmd.ProcessState.Sys().(syscall.WaitStatus)
+	return status.Signal() == syscall.SIGKILL || starvation.Match(s.log)
 }
 
 var starvation = regexp.MustCompile(`No space left on device|quota exceeded|out of memory|terminated by signal 9`)
