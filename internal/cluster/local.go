@@ -115,12 +115,12 @@ func (m *machine) fence() {
 	switch {
 	case m.pg.Primary && superseded:
 		m.mark(MarkFenceEpoch)
-		m.overload.deposedAt = max(m.now, 1)
+		m.noteDeposed()
 		m.cutWell = m.cutWell || m.healthy() && !m.starting()
 		m.stop(true)
 	case m.pg.Primary && m.lost():
 		m.mark(MarkFenceLost)
-		m.overload.deposedAt = max(m.now, 1)
+		m.noteDeposed()
 		m.stop(false)
 	case m.pg.Foreign && m.known && !m.is(ForeignKept):
 		m.mark(MarkForeign)

@@ -46,7 +46,9 @@ type overload struct {
 	lateLoad   Load          // at its last report
 	progressAt time.Duration // when it was last excused
 
-	deposedAt time.Duration // when Postgres was last stopped as a primary without a request
+	silentAt  time.Duration // when this agent last stalled for longer than Suspect
+	hungAt    time.Duration // when a late probe last failed
+	deposedAt time.Duration // when Postgres was last stopped as a primary after one of those
 	vainAt    time.Duration // when such a stop was last seen not to have helped
 }
 
@@ -84,7 +86,9 @@ func (m *machine) probeLate(e ProbeLate) {
 	}
 	postmasterHangs := !e.Accepting && late > max(allowed, t.Stall-t.Grace)
 	loginHangs := e.LoggingIn && (postmasterHangs || !starved && late > t.overloadLimit()/2)
-	m.probed(m.now-o.progressAt <= allowed && !loginHangs)
+	if m.probed(m.now-o.progressAt <= allowed && !loginHangs); !m.probeOK {
+		o.hungAt = max(m.now, 1)
+	}
 }
 
 // waitsForDisk reports whether the probe is very late, and processes wait for the disk.
@@ -122,6 +126,13 @@ func (m *machine) noteOverload(l Load) {
 			o.severeSince = o.at
 		}
 		o.severeAt = o.at
+	}
+}
+
+// noteDeposed notes the stop of a primary that was too slow, as opposed to one that crashed or was cut off.
+func (m *machine) noteDeposed() {
+	if o := &m.overload; m.recently(o.silentAt) || m.recently(o.hungAt) {
+		o.deposedAt = max(m.now, 1)
 	}
 }
 

@@ -41,7 +41,9 @@ func (m *machine) advanceClock(e Tick) {
 	if stall := now - m.now - interval; stall > interval && m.contact != 0 && !m.is(SlowIsDead) {
 		now, m.skipped = now-stall, m.skipped+stall
 		m.contact, m.read.at, m.prop.at = m.contact-stall, m.read.at-stall, m.prop.at-stall
-		m.stalledAt = now
+		if m.stalledAt = now; stall > m.cfg.Timing.Suspect {
+			m.overload.silentAt = now
+		}
 	}
 	m.now, m.wall = now, e.Wall
 }

@@ -143,7 +143,11 @@ func (m *machine) tellStall() {
 		m.sync.short = max(m.now, 1)
 	}
 	if stalled := short && m.now-m.sync.short >= m.cfg.Timing.Heartbeat && !m.merelySlow(); stalled != (m.alarms&(1<<AlarmStalled) != 0) {
-		m.alarm(AlarmStalled, stalled, "commits are blocked waiting for "+m.steady().String())
+		text := "commits are blocked waiting for " + m.steady().String()
+		if m.overloaded() {
+			text += ", probably because this host is overloaded"
+		}
+		m.alarm(AlarmStalled, stalled, text)
 	}
 	m.alarm(AlarmDegraded, len(m.cluster.S) == 0 && m.sync.is(SSN{}), "no synchronous standby: new commits are on the primary only")
 }

@@ -115,7 +115,7 @@ var advices = map[string]advice{
 	"databases-read-only": critical(writesStop, "Undo the setting with ALTER DATABASE or ALTER ROLE, unless you meant to stop writes.").of(ofCluster),
 	"connections-full":    critical(nothingLost+"Open sessions work, but applications cannot start one on this member.", "Close idle connections, pool them with `holdfast proxy --pool`, or raise the limit."),
 	"connections":         warning(nothingLost+"New clients are refused at the limit.", "Close idle connections, or pool them with `holdfast proxy --pool`."),
-	"overloaded":          warning(nothingLost+"Queries on this host are slow, and may time out.", "Look up the sessions that the text names in pg_stat_activity. Stop their application, or cancel their queries."),
+	"overloaded":          warning(nothingLost+"Queries on this host are slow, and may time out.", "Stop what loads the host. If the text names sessions, pg_stat_activity has their queries."),
 	"long-transaction":    warning(nothingLost+"Vacuum cannot remove dead rows, so tables grow, and migrations may wait for its locks.", "Commit it, or end it with the statement in the text."),
 	"vacuum-behind": warning(nothingLost+"The table grows and its queries slow down.", "End any long transaction, then run VACUUM on the table.").of(ofCluster).
 		endingWith("Postgres forgets its count of dead rows in a failover or a crash. If one came first, the table still needs VACUUM."),
