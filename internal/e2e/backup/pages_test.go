@@ -358,9 +358,8 @@ func TestSuspectBackup(t *testing.T) {
 	}
 }
 
-// TestReusedHole lets the primary extend a truncated table, which overwrites the standbys' rows.
-func TestReusedHole(t *testing.T) {
-	testenv.SkipUnlessLong(t)
+// newTruncatedTable returns a cluster whose page check has found public.t truncated, and that node.
+func newTruncatedTable(t *testing.T) (fixture, *clustertest.Node) {
 	c := newPagesCluster(t, clustertest.Options{})
 	c.createTables("t")
 	a := c.Primary()
@@ -371,6 +370,13 @@ func TestReusedHole(t *testing.T) {
 	c.Await("the standbys' checks", func(s api.Status) bool {
 		return !slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Pages.Running })
 	})
+	return c, a
+}
+
+// TestReusedHole lets the primary extend a truncated table, which overwrites the standbys' rows.
+func TestReusedHole(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c, a := newTruncatedTable(t)
 	c.Primary().Exec(clustertest.AppUser, "INSERT INTO public.t SELECT n, md5(n::text) FROM generate_series(10000, 16000) n")
 	a.MustRun("switchover") // its rebuild follows at once
 	c.awaitAlarm("rows-lost", true)

@@ -3,11 +3,9 @@ package backup
 import (
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
-	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -31,16 +29,7 @@ func (c fixture) recordStateFile(n *clustertest.Node, dir, name, text string) {
 // The primary finds that a table is truncated, and then writes over the missing pages.
 func TestRecordPageCheck(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := newPagesCluster(t, clustertest.Options{})
-	c.createTables("t")
-	a := c.Primary()
-	c.damageRelation(a, "public.t", cutFile)
-	a.MustRun("cluster", "stop") // empties the buffers
-	a.MustRun("cluster", "start")
-	c.checkPages(3)
-	c.Await("the standbys' checks", func(s api.Status) bool {
-		return !slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Pages.Running })
-	})
+	c, a := newTruncatedTable(t)
 	c.recordStateFile(a, "page-check/damaged", "pages.json", `"ended"`)
 	c.Primary().Exec(clustertest.AppUser, "INSERT INTO public.t SELECT n, md5(n::text) FROM generate_series(10000, 16000) n")
 	a.MustRun("switchover")
