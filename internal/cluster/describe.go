@@ -44,6 +44,9 @@ func Describe(e Effect) string {
 	case AllowClients:
 		return "enable client access"
 	case RejectClients:
+		if x.ForFailover {
+			return "disable client access, because the sessions on this overloaded standby delay the failover"
+		}
 		return "disable client access"
 	case StartPrimary:
 		return "start Postgres as primary, client access disabled"

@@ -97,7 +97,9 @@ type Canary struct{ ID uint64 }
 // Postgres that is started rejects clients.
 type (
 	AllowClients  struct{}
-	RejectClients struct{}
+	RejectClients struct {
+		ForFailover bool // their load on this standby delays one
+	}
 )
 
 // StartPrimary rejects clients and starts Postgres out of recovery, on the timeline it had.

@@ -15,6 +15,7 @@ type following struct {
 	retryAt time.Duration
 	failed  Epoch         // whose primary a rebuild failed from, which is tried again at retryAt
 	loneAt  time.Duration // since when no stream is seen; 0: there is one
+
 }
 
 // later puts the next try off; another primary is tried at once.
@@ -51,7 +52,7 @@ func (m *machine) followStep() {
 		m.mark(MarkOtherUpstream)
 		m.stop(true) // what it copies from no longer leads, and may never answer again
 	}
-	if !m.mayFollow() || m.op.id != 0 || m.destroyV != 0 {
+	if !m.mayFollow() || m.op.id != 0 || m.destroyV != 0 || m.overload.shedding {
 		return
 	}
 	if m.pg.AtLeast && len(m.pg.History) == 0 && !m.pg.Running && !m.pg.NeedsClone {

@@ -84,7 +84,14 @@ func (m *machine) linkPatience(x Member) time.Duration {
 // merelyBusy reports whether a standby that acknowledges nothing is probably just short of CPU or disk time.
 func (m *machine) merelyBusy(l link) bool {
 	p := m.peer(l.member.Node)
-	return p != nil && p.hb.Healthy && m.busyLink(p.id) && !l.twice && m.now-max(l.since, l.advanced) < m.cfg.Timing.SlowLimit()
+	return m.saysOverloaded(l) || p != nil && p.hb.Healthy && m.busyLink(p.id) && !l.twice && m.now-max(l.since, l.advanced) < m.cfg.Timing.SlowLimit()
+}
+
+// saysOverloaded reports whether a standby's own agent vouches that it is only slow.
+func (m *machine) saysOverloaded(l link) bool {
+	p := m.peer(l.member.Node)
+	vouches := p != nil && m.alive(p.id) && p.hb.Member == l.member && p.hb.Healthy && p.hb.Overloaded
+	return vouches && !l.twice && m.now-max(l.since, l.advanced) < m.cfg.Timing.flushLimit()
 }
 
 func (m *machine) link(x Member) link {
@@ -182,7 +189,7 @@ func (m *machine) waitsForThisHost(l link) bool {
 func (m *machine) worthWaitingFor() int {
 	n := 0
 	for _, x := range m.others(m.cluster.S) {
-		if l := m.link(x); l.ok || m.advancing(l, m.cfg.Timing.Degrade) || m.waitsForThisHost(l) {
+		if l := m.link(x); l.ok || m.advancing(l, m.cfg.Timing.Degrade) || m.waitsForThisHost(l) || m.saysOverloaded(l) {
 			n++
 		}
 	}

@@ -45,11 +45,14 @@ type overload struct {
 	lateSince  time.Duration // since when the write probe has had no outcome
 	lateLoad   Load          // at its last report
 	progressAt time.Duration // when it was last excused
+	slowDiskAt time.Duration // when the disk was last seen to delay a probe, and to work
 
 	silentAt  time.Duration // when this agent last stalled for longer than Suspect
 	hungAt    time.Duration // when a late probe last failed
 	deposedAt time.Duration // when Postgres was last stopped as a primary after one of those
 	vainAt    time.Duration // when such a stop was last seen not to have helped
+
+	shedding bool // see shedStep
 }
 
 // minProbeWait is how long a late probe may show no progress with the shortest timeouts.
@@ -69,7 +72,13 @@ func (m *machine) probeLate(e ProbeLate) {
 	if m.refuses == RefusesStarting {
 		m.refuses, m.refusesAt = RefusesNone, m.now // a refusal would have come by now
 	}
-	if o.lateLoad = e.Load; e.Load.CPUBound() || m.waitsForDisk() && (e.WALAdvanced || e.DiskWorks) {
+	o.lateLoad = e.Load
+	waitsForWorkingDisk := m.waitsForDisk() && (e.WALAdvanced || e.DiskWorks)
+	if waitsForWorkingDisk || e.WALAdvanced && !e.LoggingIn {
+		m.noteSlowDisk()
+	}
+	longFlush := e.Unmetered && m.inLongFlush()
+	if e.Load.CPUBound() || waitsForWorkingDisk || longFlush {
 		m.noteOverload(e.Load)
 	}
 	late, vain := m.now-o.lateSince, m.overloaded() && m.failoverWasVain()
@@ -79,7 +88,9 @@ func (m *machine) probeLate(e ProbeLate) {
 	}
 	allowed := max(t.Suspect, minProbeWait)
 	switch {
-	case vain, e.Unmetered && m.overloaded() && !o.load.CPUBound():
+	case longFlush:
+		allowed = t.flushLimit()
+	case vain:
 		allowed = t.SlowLimit()
 	case m.overloaded(), e.Unmetered:
 		allowed = t.Stall
@@ -97,6 +108,21 @@ func (m *machine) waitsForDisk() bool {
 	return o.lateSince != 0 && m.now-o.lateSince >= minProbeWait && o.lateLoad.Blocked > 0
 }
 
+// noteSlowDisk blames the disk for a late probe, unless the CPUs explain it.
+func (m *machine) noteSlowDisk() {
+	if !m.overload.lateLoad.CPUBound() {
+		m.overload.slowDiskAt = max(m.now, 1)
+	}
+}
+
+// inLongFlush reports whether a disk that shows nothing is probably saturated. Such a disk delays
+// probes before it stalls them, while one that hangs was prompt until then.
+func (m *machine) inLongFlush() bool {
+	o, limit := m.overload, m.cfg.Timing.flushLimit()
+	wasSlow := o.slowDiskAt != 0 && o.lateSince-o.slowDiskAt < limit
+	return wasSlow && m.waitsForDisk() && m.now-o.progressAt <= limit
+}
+
 // probeEnded takes the outcome of the write probe.
 func (m *machine) probeEnded(e Probed) {
 	switch {
@@ -104,6 +130,7 @@ func (m *machine) probeEnded(e Probed) {
 		m.noteOverload(e.Load)
 	case e.OK && m.waitsForDisk():
 		m.noteOverload(m.overload.lateLoad)
+		m.noteSlowDisk()
 	}
 	m.overload.lateSince = 0
 	m.probed(e.OK)

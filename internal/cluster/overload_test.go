@@ -43,3 +43,34 @@ func TestLateProbe(t *testing.T) {
 		}
 	}
 }
+
+// A disk without counters gets time for a long flush only if it was slow before.
+func TestStallOfADiskWithoutCounters(t *testing.T) {
+	const s, every = time.Second, time.Second / 3
+	stall := ProbeLate{Accepting: true, Unmetered: true, Load: Load{CPUs: 2, Blocked: 2}}
+	for _, c := range []struct {
+		name    string
+		earlier ProbeLate
+		ago     time.Duration
+		fails   time.Duration
+	}{
+		{"slow commits before", ProbeLate{WALAdvanced: true}, 15 * s, 31 * s},
+		{"slow commits long ago", ProbeLate{WALAdvanced: true}, 31 * s, 4 * s},
+		{"a slow login before", ProbeLate{WALAdvanced: true, LoggingIn: true, Accepting: true}, s, 4 * s},
+		{"busy CPUs before", ProbeLate{WALAdvanced: true, Load: Load{CPUs: 1, Runnable: 45}}, s, 4 * s},
+	} {
+		m := &machine{State: New(Config{Self: "a", Timing: Timing{Suspect: s / 2, Stall: 3 * s, Grace: s}})}
+		m.now = time.Hour
+		m.probeLate(c.earlier)
+		m.probeEnded(Probed{OK: true})
+		m.now += c.ago
+		began := m.now
+		for m.probeOK && m.now-began < time.Hour {
+			m.now += every
+			m.probeLate(stall)
+		}
+		if took := (m.now - began).Round(s); took != c.fails {
+			t.Errorf("%s: fails after %v, want %v", c.name, took, c.fails)
+		}
+	}
+}

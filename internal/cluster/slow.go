@@ -29,6 +29,9 @@ func (t Timing) RaftPatience() time.Duration { return t.Stall / 2 }
 // overloadLimit is how long an overloaded host may be silent where replacing it would not help.
 func (t Timing) overloadLimit() time.Duration { return 20 * t.Stall }
 
+// flushLimit is how long a saturated disk, or an overloaded standby, may show no progress.
+func (t Timing) flushLimit() time.Duration { return t.overloadLimit() / 2 }
+
 // recently reports whether something that happened at t, or never if t is 0, was within SlowLimit.
 func (m *machine) recently(t time.Duration) bool {
 	return t != 0 && m.now-t < m.cfg.Timing.SlowLimit()

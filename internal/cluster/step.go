@@ -253,6 +253,7 @@ func (m *machine) reconcile() {
 	m.leadStep()
 	m.syncStep()
 	m.restartStandby()
+	m.shedStep()
 	m.followStep()
 	m.countElections()
 	m.electStep()

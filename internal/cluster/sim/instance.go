@@ -20,6 +20,9 @@ func (n *node) doPG(e cluster.Effect) {
 		if p.permit.there {
 			p.permit.open = false
 		}
+		if x.ForFailover {
+			n.shed()
+		}
 		n.ifRunning(func() { n.reload(func() {}, func() {}) })
 	case cluster.SampleLSN:
 		n.op(x.ID, n.w.delay(), false, func() cluster.Done {

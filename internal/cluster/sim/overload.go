@@ -62,6 +62,7 @@ func (w *World) storm(f Fault) bool {
 			n.overload(bearableStall)
 		}
 	}
+	w.undisturbed = w.primary()
 	w.checkUndisturbed(w.state(), w.primary(), w.primary().pg.instance)
 	return true
 }
@@ -70,6 +71,7 @@ func (w *World) storm(f Fault) bool {
 func (w *World) checkUndisturbed(before cluster.ClusterState, primary *node, server uint64) {
 	switch now := w.state(); {
 	case w.calm || !primary.up:
+		w.undisturbed = nil
 		return
 	case now.Epoch != before.Epoch:
 		w.fail("load alone began an election")
@@ -129,6 +131,14 @@ func (n *node) relieve() {
 		n.slow = overloadState{}
 		n.w.unfreeze(n)
 	}
+}
+
+// shed ends the sessions that overload a standby. In a storm, only the primary's loss justifies that.
+func (n *node) shed() {
+	if w := n.w; w.undisturbed != nil && w.undisturbed.up {
+		w.fail("load alone ended the sessions of a standby")
+	}
+	n.relieve()
 }
 
 // probe is the write on a fresh connection.

@@ -129,8 +129,10 @@ type World struct {
 	cut   [8][8]bool // cut[i][j]: nothing gets from i to j
 	rules firewall
 	calm  bool // faults are over
-	whole ms   // until when the network is not to be cut
-	steps int
+
+	undisturbed *node // the primary of a storm, until it loses power
+	whole       ms    // until when the network is not to be cut
+	steps       int
 
 	noCallBacks bool
 
