@@ -11,17 +11,23 @@ type electionStreak struct {
 	count int
 	named Epoch         // of the last one
 	at    time.Duration // when this node learned of it
+
+	primary Member // whom it named
+	repeats int    // elections in a row that named the same primary again
 }
 
 func (m *machine) countElections() {
 	switch e := &m.streak; {
 	case e.named == 0:
-		e.named = m.cluster.Named
+		e.named, e.primary = m.cluster.Named, m.cluster.Primary
 	case e.named != m.cluster.Named:
-		*e = electionStreak{e.count + 1, m.cluster.Named, m.now}
+		if e.repeats++; e.primary != m.cluster.Primary {
+			e.repeats = 0
+		}
+		e.count, e.named, e.at, e.primary = e.count+1, m.cluster.Named, m.now, m.cluster.Primary
 	case e.count > 0 && m.now-e.at > m.cfg.Timing.Veto && !m.cluster.Electing() && !m.cluster.InS(m.cluster.Primary):
 		if hb, ok := m.latest(m.cluster.Primary.Node); ok && hb.Leading && hb.Healthy && !hb.Starting {
-			e.count = 0
+			e.count, e.repeats = 0, 0
 		}
 	}
 }
@@ -31,4 +37,10 @@ func (m *machine) countElections() {
 func (m *machine) backingOff() bool {
 	delay := min(m.cfg.Timing.Retry<<min(m.streak.count, 8), maxElectionDelay)
 	return m.streak.count >= 2 && m.now-m.streak.at < delay && m.fresh(m.cluster.Primary.Node)
+}
+
+// electionsOnlyRestart reports whether elections keep naming the same primary. Each one makes
+// it begin its crash recovery again.
+func (m *machine) electionsOnlyRestart() bool {
+	return m.streak.repeats >= 2 && m.now-m.streak.at < vainRemembered
 }

@@ -155,6 +155,9 @@ func (m *machine) suspicious() bool {
 // successor says whether a member of S serves now and could be promoted: then it
 // is quicker than a primary that recovers. Where all have to recover, it is not.
 func (m *machine) successor() bool {
+	if m.electionsOnlyRestart() {
+		return false
+	}
 	for _, s := range m.cluster.S {
 		if s.Node == m.cfg.Self {
 			if m.healthy() && m.qualified() && m.refuses == RefusesNone {

@@ -130,6 +130,8 @@ func (m *machine) probeEnded(e Probed) {
 		m.noteOverload(e.Load)
 	case e.OK && m.waitsForDisk():
 		m.noteOverload(m.overload.lateLoad)
+	}
+	if o := m.overload; e.OK && o.lateSince != 0 && o.lateLoad.Blocked > 0 {
 		m.noteSlowDisk()
 	}
 	m.overload.lateSince = 0

@@ -92,7 +92,7 @@ func (m *machine) walMovedAt(p *peer) time.Duration {
 // busy reports whether a host is alive, but cannot be expected to answer promptly.
 func (m *machine) busy(id NodeID) bool {
 	if id == m.cfg.Self {
-		return m.overloaded() || m.recently(m.stalledAt)
+		return m.overloaded() || m.recently(m.stalledAt) || m.recently(m.overload.slowDiskAt)
 	}
 	p := m.peer(id)
 	return p != nil && m.alive(id) && (p.hb.Overloaded || m.recently(p.silentAt))
@@ -148,6 +148,7 @@ func (m *machine) loadExplainsNoQuorum() bool {
 
 // raftMerelySlow reports whether this primary cannot read the cluster state only because hosts are
 // busy. An election would have left fewer than k standbys connected, so its clients read nothing stale.
+// Before it opens it has no clients, and it opens only once k standbys hold its first commit.
 func (m *machine) raftMerelySlow() bool {
 	connected := 0
 	for _, s := range m.pg.Senders {
@@ -156,7 +157,7 @@ func (m *machine) raftMerelySlow() bool {
 		}
 	}
 	notReplaced := len(m.cluster.S) == 0 || connected >= m.cluster.K || m.pg.SendersUnknown && m.busy(m.cfg.Self)
-	return m.lead.phase != leadOff && notReplaced && m.loadExplainsNoQuorum()
+	return m.lead.phase != leadOff && (notReplaced || m.lead.phase < leadOpen) && m.loadExplainsNoQuorum()
 }
 
 // raftMayCatchUp reports whether load explains that the cluster state has been unread for that long.

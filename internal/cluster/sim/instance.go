@@ -206,6 +206,7 @@ func (n *node) startTime(chance float64) ms {
 	if p.recovers > 0 {
 		d, p.recovers = p.recovers, 0
 	}
+	d = max(d, p.slowStart)
 	if !n.w.quiet && n.w.rnd.chance(0.5) {
 		return d // the time goes by before there is a server, as where an earlier one is waited for
 	}

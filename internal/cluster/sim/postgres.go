@@ -38,6 +38,7 @@ type postgres struct {
 	foreign   bool
 	starting  bool          // recovers, and lets nobody in
 	recovers  ms            // how long its next start takes; 0: drawn
+	slowStart ms            // the least that every start takes
 	stopping  bool          // a stop was begun that does not come to its end: nobody new is let in
 	epoch     cluster.Epoch // that it leads
 	recovery  int           // end of recovery of this run

@@ -454,6 +454,8 @@ func (s *Script) lesser(what string, n, o *node) error {
 		n.pg.slots = append(n.pg.slots, cluster.Slot{Name: "cdc", Logical: true, Lost: true})
 	case "long-recovery":
 		n.pg.recovers = 30000
+	case "slow-starts":
+		n.pg.slowStart = 30000
 	case "begin-stop":
 		n.pg.stopping = n.pg.running
 	case "block-stop":
