@@ -19,6 +19,9 @@ type link struct {
 	replayed LSN           // likewise
 	advanced time.Duration // when it last made progress
 	behind   time.Duration // when it was last not near
+
+	reported   LSN           // the last Sender.Received
+	reportedAt time.Duration // when that changed, or there was no stream
 }
 
 // linksSeen judges every stream. A standby that is connected but that
@@ -38,7 +41,7 @@ func (m *machine) linksSeen() {
 		}
 		i := slices.IndexFunc(links, func(l link) bool { return l.member == s.Member })
 		if i < 0 {
-			links = append(links, link{member: s.Member, since: m.now, moved: m.now})
+			links = append(links, link{member: s.Member, since: m.now, moved: m.now, reportedAt: m.now})
 		}
 	}
 	for i := range links {
@@ -49,6 +52,9 @@ func (m *machine) linksSeen() {
 				n++
 				ok = s.Streaming
 				l.noteReceived(s.Received, m.now)
+				if s.Received != l.reported {
+					l.reported, l.reportedAt = s.Received, m.now
+				}
 				if s.Flush != l.flush || s.Flush >= m.pg.End {
 					l.moved = m.now
 				}
@@ -67,10 +73,25 @@ func (m *machine) linksSeen() {
 			l.ok, l.since = ok, m.now
 		}
 		if n == 0 {
-			l.flush = 0
+			l.flush, l.reportedAt = 0, m.now
+		}
+		if m.streamIsDead(*l) {
+			l.reportedAt = m.now
+			m.emit(EndSenders{Member: l.member})
 		}
 	}
 	m.sync.links, m.sync.end = links, m.pg.End
+}
+
+// streamIsDead reports whether a walsender only keeps its slot from a standby that may return.
+// Postgres's own timeout cannot tell that from a long flush, after which the standby would replay
+// all that it has before it connects again.
+func (m *machine) streamIsDead(l link) bool {
+	t, silence := m.cfg.Timing, m.now-max(l.moved, l.reportedAt)
+	if !m.alive(l.member.Node) {
+		return silence > 2*t.Suspect
+	}
+	return silence > t.Stall+2*t.Grace && !m.saysOverloaded(l) && !m.waitsForThisHost(l)
 }
 
 // linkPatience is how long a stream may stand still behind this primary.

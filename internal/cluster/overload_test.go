@@ -74,3 +74,32 @@ func TestStallOfADiskWithoutCounters(t *testing.T) {
 		}
 	}
 }
+
+func TestSilentStreamIsEnded(t *testing.T) {
+	const s, every, never = time.Second, time.Second / 10, time.Minute
+	b := Member{Node: "b", Incarnation: 1}
+	for _, c := range []struct {
+		name   string
+		agent  *Heartbeat
+		resent LSN // at each poll, below what the standby had before
+		ended  time.Duration
+	}{
+		{"host is gone", nil, 0, s},
+		{"Postgres is frozen", &Heartbeat{Member: b}, 0, 5 * s},
+		{"long flush", &Heartbeat{Member: b, Healthy: true, Overloaded: true}, 0, 33 * s},
+		{"WAL is sent again over a slow link", &Heartbeat{Member: b, Healthy: true}, 1, never},
+	} {
+		m := &machine{State: New(Config{Self: "a", Peers: []NodeID{"b"}, Timing: Timing{Suspect: s / 2, Stall: 3 * s, Grace: s}})}
+		m.pg = Postgres{Running: true, Primary: true, End: 9000, Senders: []Sender{{Member: b, Named: true, Streaming: true, Flush: 10, Received: 5000}}}
+		m.linksSeen()
+		for m.pg.Senders[0].Received = 10; len(m.out) == 0 && m.now < never; m.linksSeen() {
+			if m.now += every; c.agent != nil {
+				m.heartbeat("b", *c.agent)
+			}
+			m.pg.Senders[0].Received += c.resent
+		}
+		if took := m.now.Round(s); took != c.ended || took < never && m.out[0] != (EndSenders{Member: b}) {
+			t.Errorf("%s: %v after %v, want the end of the stream after %v", c.name, m.out, took, c.ended)
+		}
+	}
+}

@@ -209,7 +209,7 @@ func (pc *peerClient) streamConninfo(at Endpoint, name string, file func(string)
 	return conninfo("host", at.Host, "port", strconv.Itoa(at.Port), "user", roleReplication, "dbname", pc.streamDatabase(),
 		"application_name", name, "sslmode", "verify-ca", "sslcert", file(clientCert), "sslkey", file(clientKey),
 		"sslrootcert", file(serverRoot), "gssencmode", "disable", "connect_timeout", "2", "tcp_user_timeout", millis(3*time.Second),
-		"keepalives_idle", "1", "keepalives_interval", "1", "keepalives_count", "3", "options", "-c wal_sender_timeout="+millis(5*time.Second))
+		"keepalives_idle", "1", "keepalives_interval", "1", "keepalives_count", "3", "options", "-c wal_sender_timeout=60s") // the primary's agent ends a dead stream sooner
 }
 
 // conninfo joins keywords and values as libpq reads them.
