@@ -48,11 +48,12 @@ type overload struct {
 	slowDiskAt time.Duration // when the disk was last seen to delay a probe, and to work
 
 	silentAt  time.Duration // when this agent last stalled for longer than Suspect
-	hungAt    time.Duration // when a late probe last failed
+	hungAt    time.Duration // when a late probe last failed under load
 	deposedAt time.Duration // when Postgres was last stopped as a primary after one of those
 	vainAt    time.Duration // when such a stop was last seen not to have helped
 
-	shedding bool // see shedStep
+	diskHangs bool // the probe has failed, and no flush completes
+	shedding  bool // see shedStep
 }
 
 // minProbeWait is how long a late probe may show no progress with the shortest timeouts.
@@ -97,9 +98,10 @@ func (m *machine) probeLate(e ProbeLate) {
 	}
 	postmasterHangs := !e.Accepting && late > max(allowed, t.Stall-t.Grace)
 	loginHangs := e.LoggingIn && (postmasterHangs || !starved && late > t.overloadLimit()/2)
-	if m.probed(m.now-o.progressAt <= allowed && !loginHangs); !m.probeOK {
+	if m.probed(m.now-o.progressAt <= allowed && !loginHangs); !m.probeOK && m.overloaded() {
 		o.hungAt = max(m.now, 1)
 	}
+	o.diskHangs = !m.probeOK && !e.DiskWorks
 }
 
 // waitsForDisk reports whether the probe is very late, and processes wait for the disk.
@@ -128,13 +130,13 @@ func (m *machine) probeEnded(e Probed) {
 	switch {
 	case e.Load.severe():
 		m.noteOverload(e.Load)
-	case e.OK && m.waitsForDisk():
+	case e.OK && m.probeOK && m.waitsForDisk(): // otherwise it hung
 		m.noteOverload(m.overload.lateLoad)
 	}
-	if o := m.overload; e.OK && o.lateSince != 0 && o.lateLoad.Blocked > 0 {
+	if o := m.overload; e.OK && m.probeOK && o.lateSince != 0 && o.lateLoad.Blocked > 0 {
 		m.noteSlowDisk()
 	}
-	m.overload.lateSince = 0
+	m.overload.lateSince, m.overload.diskHangs = 0, false
 	m.probed(e.OK)
 }
 

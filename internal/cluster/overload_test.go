@@ -103,3 +103,22 @@ func TestSilentStreamIsEnded(t *testing.T) {
 		}
 	}
 }
+
+// A standby that makes progress keeps its place, but commits wait for its backlog.
+func TestBacklogStallsCommits(t *testing.T) {
+	const s = time.Second
+	b := Member{Node: "b", Incarnation: 1}
+	for behind, want := range map[LSN]bool{5: false, 30: true} { // in seconds of WAL
+		m := &machine{State: New(Config{Self: "a", Peers: []NodeID{"b"}, Timing: Timing{Suspect: s / 2, Stall: 3 * s, Grace: s}})}
+		m.cluster.S, m.cluster.K, m.lead.phase = []Member{b}, 1, leadOpen
+		for second := LSN(1); second <= 20; second++ {
+			m.now += s
+			m.pg = Postgres{Running: true, Primary: true, End: 100 + second, Senders: []Sender{{Member: b, Named: true, Streaming: true, Flush: 1, Received: 100 + second - behind}}}
+			m.linksSeen()
+			m.tellStall()
+		}
+		if stalled := m.alarms&(1<<AlarmStalled) != 0; stalled != want || !m.link(b).ok {
+			t.Errorf("%d s behind: stalled is %v, and the stream is %+v", behind, stalled, m.link(b))
+		}
+	}
+}

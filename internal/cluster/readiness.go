@@ -78,6 +78,8 @@ func (m *machine) raftObstacle() string {
 			causes = append(causes, "the agent on "+string(n.ID)+" is unreachable")
 		case hb.Voter != n.Voter || hb.VoterIndex == 0: // Raft sends its log once it has added the voter
 			causes = append(causes, string(n.ID)+" is not voting")
+		case hb.DiskHangs: // a vote must be flushed
+			causes = append(causes, "the disk of "+string(n.ID)+" hangs")
 		default:
 			left++
 		}

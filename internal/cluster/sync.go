@@ -43,23 +43,25 @@ const (
 )
 
 type syncing struct {
-	ssn     SSN // last asked for
-	set     bool
-	inForce bool
-	ssnID   uint64
-	ssnAt   time.Duration
-	change  change
-	stage   syncStage
-	s       []Member // S and K after the change
-	k       int
-	l       LSN
-	id      uint64 // of the sample or canary under way
-	since   time.Duration
-	end     LSN           // ours, at the last look
-	short   time.Duration // since when too few members confirm; 0: enough do
-	vain    int           // returns that were given up since the last that came about
-	again   time.Duration // when the next may begin
-	links   []link
+	ssn       SSN // last asked for
+	set       bool
+	inForce   bool
+	ssnID     uint64
+	ssnAt     time.Duration
+	change    change
+	stage     syncStage
+	s         []Member // S and K after the change
+	k         int
+	l         LSN
+	id        uint64 // of the sample or canary under way
+	since     time.Duration
+	end       LSN           // ours, at the last look
+	short     time.Duration // since when too few members confirm; 0: enough do
+	awaited   LSN           // the end of WAL at awaitedAt, until k members have it
+	awaitedAt time.Duration
+	vain      int           // returns that were given up since the last that came about
+	again     time.Duration // when the next may begin
+	links     []link
 }
 
 func (s *syncing) is(x SSN) bool {
@@ -142,7 +144,8 @@ func (m *machine) tellStall() {
 	} else if m.sync.short == 0 {
 		m.sync.short = max(m.now, 1)
 	}
-	if stalled := short && m.now-m.sync.short >= m.cfg.Timing.Heartbeat && !m.merelySlow(); stalled != (m.alarms&(1<<AlarmStalled) != 0) {
+	stalled := short && m.now-m.sync.short >= m.cfg.Timing.Heartbeat && !m.merelySlow()
+	if stalled = m.trackBacklog() > m.cfg.Timing.SlowLimit() || stalled; stalled != (m.alarms&(1<<AlarmStalled) != 0) {
 		text := "commits are blocked waiting for " + m.steady().String()
 		if m.overloaded() {
 			text += ", probably because this host is overloaded"
@@ -150,6 +153,16 @@ func (m *machine) tellStall() {
 		m.alarm(AlarmStalled, stalled, text)
 	}
 	m.alarm(AlarmDegraded, len(m.cluster.S) == 0 && m.sync.is(SSN{}), "no synchronous standby: new commits are on the primary only")
+}
+
+// trackBacklog returns for at least how long commits have waited, although standbys may make progress.
+// After a bulk load they have to flush all of its WAL first.
+func (m *machine) trackBacklog() time.Duration {
+	confirming := without(m.others(m.cluster.S), func(x Member) bool { return max(m.link(x).flush, m.link(x).reported) < m.sync.awaited })
+	if m.sync.awaitedAt == 0 || m.lead.phase != leadOpen || m.pg.SendersUnknown || len(confirming) >= min(m.cluster.K, len(m.cluster.S)) {
+		m.sync.awaited, m.sync.awaitedAt = m.pg.End, max(m.now, 1)
+	}
+	return m.now - m.sync.awaitedAt
 }
 
 // nextChange picks what to do next, if anything.

@@ -3,6 +3,7 @@ package api
 import (
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/node/instance"
@@ -16,6 +17,7 @@ type FailoverTime struct {
 	Seconds       *float64 `json:"seconds"`                  // nil if it is unknown
 	ReplaySeconds float64  `json:"replay_seconds,omitempty"` // the part that Standby spends on replay
 	Standby       string   `json:"standby,omitempty"`        // the slowest synchronous standby, or one whose time is unknown
+	Overloaded    string   `json:"overloaded,omitempty"`     // a synchronous standby whose load would add to Seconds
 }
 
 // replaySeconds returns how long a standby needs for the WAL that it has, or nil if that is unknown.
@@ -46,6 +48,9 @@ func (s *Status) EstimateFailover(detection time.Duration) {
 			s.ExpectedFailover = &FailoverTime{Seconds: &total, ReplaySeconds: *m.ReplaySeconds, Standby: m.Node}
 		}
 	}
+	if i := slices.IndexFunc(s.Members, func(m Member) bool { return m.InS && m.Role != RolePrimary && m.Overloaded != "" }); i >= 0 && s.ExpectedFailover != nil {
+		s.ExpectedFailover.Overloaded = s.Members[i].Node
+	}
 }
 
 // String completes "A failover would take".
@@ -53,6 +58,8 @@ func (t FailoverTime) String() string {
 	switch {
 	case t.Seconds == nil:
 		return fmt.Sprintf("an unknown time: %s has WAL to replay, and no speed was measured", t.Standby)
+	case t.Overloaded != "":
+		return fmt.Sprintf("at least %s, and up to a minute more because %s is overloaded", roundSeconds(*t.Seconds), t.Overloaded)
 	case t.ReplaySeconds < 1:
 		return "about " + roundSeconds(*t.Seconds)
 	}

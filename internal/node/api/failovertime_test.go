@@ -23,4 +23,8 @@ func TestExpectedFailover(t *testing.T) {
 			t.Errorf("got %q and %+v, want %q", s.ExpectedFailover, s.Failover(), want)
 		}
 	}
+	s := Status{Members: []Member{{Node: "b", InS: true, Answers: true, ReplaySeconds: new(0.0), Overloaded: "its disk is saturated"}}}
+	if s.EstimateFailover(500 * time.Millisecond); s.ExpectedFailover.String() != "at least 1s, and up to a minute more because b is overloaded" {
+		t.Errorf("with an overloaded standby: %s", s.ExpectedFailover)
+	}
 }

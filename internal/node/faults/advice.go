@@ -80,7 +80,7 @@ var advices = map[string]advice{
 	"degraded":           critical("Commits are on one disk only. If the primary fails now, the latest ones can be lost, and there is no automatic failover.", "Bring a standby back.").withStandbys(),
 	"failover-not-ready": critical(nothingLost+"If the primary fails now, writes may stop until somebody acts, or a standby may take over with its fault.", readText).withStandbys(),
 	"zone-degraded":      warning("Commits are in one zone only, and can be lost with it.", "Bring back a standby in another zone.").of(ofCluster),
-	"stalled":            critical("Commits hang, because too few standbys acknowledge them. Acknowledged ones are safe.", "Bring back the standbys that the text names.").of(ofCluster),
+	"stalled":            critical("Commits hang, because too few standbys acknowledge them. Acknowledged ones are safe.", "Bring back the standbys that the text names. If they are streaming, reduce the write load.").of(ofCluster),
 	"no-register":        critical(nothingLost+"This member cannot accept writes or vote.", "Restore the other agents or the network.").of(ofMajority),
 	"link-blocked":       warning(nothingLost+"A failover may not work.", "Open the agent and Postgres ports in both directions."),
 	"no-promotion":       critical(writesStop, "Bring back the members that the text names. A forced failover can lose commits.").of(ofCluster),
