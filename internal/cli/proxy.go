@@ -25,6 +25,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/sdnotify"
 	"github.com/holdfast-db/holdfast/internal/proxy"
 	"github.com/holdfast-db/holdfast/internal/proxy/pooler"
+	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
 func newProxyCmd(env Env) *cobra.Command {
@@ -57,6 +58,7 @@ func newProxyCmd(env Env) *cobra.Command {
 			}
 			o.Log = slog.New(slog.NewTextHandler(env.Stderr, &slog.HandlerOptions{Level: level}))
 			signal.Ignore(syscall.SIGHUP) // log rotation and closed terminals send it
+			priority.LockProgram()
 			notifier := sdnotify.Start(o.Log)
 			defer notifier.Close()
 			o.Listening = func() { notifier.Notify("READY=1") }

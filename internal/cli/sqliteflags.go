@@ -25,6 +25,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
 // sqliteFlags are the flags that the sqlite commands share.
@@ -67,6 +68,9 @@ func (f *sqliteFlags) serviceOptions(env Env, path, location string) (o sqlite.O
 		return o, errors.New("--fence-after must be at least 5s, and needs --exec")
 	case f.StopTimeout < 0 || f.StopTimeout > time.Hour:
 		return o, errors.New("--stop-timeout must be between 0 and 1h")
+	}
+	if f.FenceAfter > 0 { // a renewal of the lease must not wait for the disk
+		priority.LockProgram()
 	}
 	if err := f.checkPeerAddress(); err != nil {
 		return o, err

@@ -28,7 +28,7 @@ func Raise(n Neighbours) Levels {
 		session, _ := unix.Getsid(0) // another's session has other programs in it
 		l.GroupNotRaised = session != self || nice >= 0 || writeProc(self, "autogroup", nice) != nil
 	}
-	lockProgram()
+	LockProgram()
 	l.Own = Of(self)
 	l.Supervised = supervised(l.Initial, l.Own, n)
 	current.Store(&l)
@@ -77,15 +77,18 @@ func eachThread(fn func(tid int)) {
 	}
 }
 
-// lockProgram keeps the pages of this program that are in use from being evicted when the page
+// LockProgram keeps the pages of this program that are in use from being evicted when the page
 // cache thrashes. It needs CAP_IPC_LOCK, or an RLIMIT_MEMLOCK of the program's size.
-func lockProgram() {
+func LockProgram() {
 	const onFault = 1 // MLOCK_ONFAULT
 	program, err := os.Readlink("/proc/self/exe")
 	maps, _ := os.ReadFile("/proc/self/maps")
 	for line := range strings.Lines(string(maps)) {
 		var from, to uintptr
 		if _, scanErr := fmt.Sscanf(line, "%x-%x", &from, &to); err == nil && scanErr == nil && strings.HasSuffix(line, " "+program+"\n") {
+			if strings.Contains(line, " r-") { // what only the start has used need not stay
+				_, _, _ = unix.Syscall(unix.SYS_MADVISE, from, to-from, unix.MADV_DONTNEED)
+			}
 			_, _, _ = unix.Syscall(unix.SYS_MLOCK2, from, to-from, onFault)
 		}
 	}

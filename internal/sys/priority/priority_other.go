@@ -10,3 +10,6 @@ func Lower(int, Level) {}
 
 // Renice does nothing on this system.
 func Renice(int) {}
+
+// LockProgram does nothing on this system.
+func LockProgram() {}
