@@ -15,8 +15,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/faults"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
@@ -143,7 +146,7 @@ func statusSummary(s api.Status) string {
 		state = "NOT accepting writes"
 	case s.PrimaryAlarm(instance.AlarmReadOnly.String()) != "":
 		state = "READ-ONLY by default"
-	case s.ClientsRefused() != "":
+	case s.Writes().Answer == api.No:
 		state = "running, but applications CANNOT WRITE"
 	case s.Unproven:
 		state = "running, but NO RECENT COMMIT"
@@ -228,14 +231,32 @@ func memberTable(members []api.Member, verbose bool) string {
 	return columns(rows)
 }
 
+// statusAlarms lists each cause with its symptoms below it. The effects of planned work are no alarms.
 func statusAlarms(s api.Status) (lines []string) {
+	line := func(member, kind, text string) string {
+		if kind == node.AlarmFailoverNotReady.String() {
+			text = strings.TrimSuffix(text, ": "+s.FailoverReason) // shown in the summary
+		}
+		return strings.TrimPrefix(fmt.Sprintf("%s: %s [%s]", member, text, kind), ": ")
+	}
+	covered := map[string]bool{}
+	for _, incident := range faults.Incidents(s) {
+		var parts []string
+		hasAlarm := false // otherwise the table and the notes say it all
+		for _, f := range append([]notify.Fault{incident.Fault}, incident.Symptoms...) {
+			if covered[f.Key] = true; f.Planned == "" && f.Except == "" {
+				parts, hasAlarm = append(parts, line(f.Node, f.Kind, f.Text)), hasAlarm || alarm.OfMember(f.Kind)
+			}
+		}
+		if hasAlarm {
+			lines = append(lines, strings.Join(parts, "\n    - "))
+		}
+	}
 	for _, m := range s.Members {
 		for _, kind := range s.AlarmKinds(m) {
-			text := m.Alarms[kind]
-			if kind == node.AlarmFailoverNotReady.String() {
-				text = strings.TrimSuffix(text, ": "+s.FailoverReason) // shown in the summary
+			if !covered[kind] && !covered[kind+"/"+m.Node] {
+				lines = append(lines, line(m.Node, kind, m.Alarms[kind]))
 			}
-			lines = append(lines, fmt.Sprintf("%s: %s [%s]", m.Node, text, kind))
 		}
 	}
 	return lines
@@ -248,6 +269,7 @@ func statusNotes(s api.Status) []string {
 			lines = slices.DeleteFunc(lines, func(l string) bool { return l == m.Node+": "+text })
 		}
 	}
+	lines = append(lines, faults.PlanNotes(s)...)
 	var notes settingsNotes
 	for _, m := range s.Members {
 		notes.add(m.Node, m.SettingsStatus)

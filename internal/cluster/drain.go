@@ -6,6 +6,7 @@ package cluster
 
 func (m *machine) drain(c Command) {
 	m.drainUntil = m.now + 2*m.cfg.Timing.Handover
+	m.sendHeartbeats() // the agent may be stopped before its next tick
 	m.answer(c.ID, true, "done")
 }
 

@@ -46,6 +46,10 @@ type Heartbeat struct {
 	DiskHangs  bool `json:"DiskHangs,omitempty"`
 	// DeposedInVain: it was lately replaced as the primary, although it was only overloaded.
 	DeposedInVain bool `json:"DeposedInVain,omitempty"`
+
+	// Unready is an alarm that this member would bring along as the primary. The agent adds it, for
+	// reports only.
+	Unready string `json:"Unready,omitempty"`
 }
 
 // Sighting is a position that a member was seen to hold on disk. It is kept in

@@ -52,6 +52,18 @@ func (m *machine) cannotStart() string {
 	return cmp.Or(m.agentFault, m.pg.CannotStart)
 }
 
+// Heartbeats returns the latest heartbeat of this node and of each peer that it hears.
+func (s State) Heartbeats() map[NodeID]Heartbeat {
+	m := &machine{State: s}
+	all := map[NodeID]Heartbeat{m.cfg.Self: m.ownHeartbeat()}
+	for _, p := range m.peers {
+		if m.fresh(p.id) {
+			all[p.id] = p.hb
+		}
+	}
+	return all
+}
+
 // latest returns a node's current heartbeat, and false if its agent is silent.
 func (m *machine) latest(id NodeID) (Heartbeat, bool) {
 	switch {

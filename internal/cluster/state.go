@@ -274,6 +274,8 @@ type View struct {
 	Busy         bool // an operation on Postgres is under way
 	Overloaded   bool // this host is too busy to answer promptly
 	ProbeFails   bool // the write probe fails or hangs
+	HandingOver  bool // a switchover from this node is under way
+	Restarting   bool // an announced restart is under way
 	Phase        Phase
 	Promise      Epoch
 	Recruited    Epoch // reported to this epoch's election; 0: none
@@ -286,6 +288,8 @@ func (s State) View() View {
 	v := View{ClusterState: s.cluster, Known: s.known, Leads: s.leader, Primary: s.lead.phase != leadOff,
 		Open: s.lead.phase == leadOpen, Phase: leadNames[s.lead.phase], Busy: s.op.id != 0, Promise: s.promise, Marks: s.marks}
 	v.Overloaded, v.ProbeFails = s.overload.at != 0 && s.now-s.overload.at < s.cfg.Timing.SlowLimit(), !s.probeOK
+	v.HandingOver = s.hand.phase != handNone && !s.hand.restart
+	v.Restarting = s.hand.restart || s.restart.turn == TurnTaken
 	if s.rec.stage == recDone {
 		v.Recruited = s.rec.epoch
 	}

@@ -14,7 +14,6 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
@@ -76,7 +75,7 @@ func (h *healthServer) public(token string) http.Handler {
 	}
 	say("/primary", func() (bool, string) {
 		l := h.status.local()
-		return h.isPrimary() && l.WritesFail() == "" && l.Alarms[instance.AlarmReadOnly.String()] == "", h.word()
+		return h.isPrimary() && l.RefusesClients() == "", h.word()
 	})
 	say("/replica", func() (bool, string) { return h.isReplica(), h.word() })
 	say("/health", func() (bool, string) { return h.isHealthy(), h.word() })

@@ -24,7 +24,12 @@ type journal struct {
 	saved []api.Failover // as on disk
 	seen  int            // all that there were since the agent started
 	heard time.Time
+
+	announced time.Time // when the primary was last known to be handing over
 }
+
+// announcedFor is how long after that an election is taken for its switchover.
+const announcedFor = 2 * time.Second
 
 func (j *journal) last() *api.Failover {
 	if len(j.all) == 0 {
@@ -97,8 +102,11 @@ func (j *journal) see(before, after cluster.View, now time.Time) {
 	if !before.Known || !after.Known {
 		return
 	}
+	if before.HandingOver {
+		j.announced = now
+	}
 	if r.Epoch > old.Epoch {
-		f := api.Failover{Epoch: r.Epoch, From: old.Primary.Node}
+		f := api.Failover{Epoch: r.Epoch, From: old.Primary.Node, Planned: now.Sub(j.announced) < announcedFor}
 		if r.Electing() { // who learns of it when it is over has not seen when it was
 			f.Began = now
 			if f.From != j.self { // it does not hear itself

@@ -64,7 +64,9 @@ func (l *eventLoop) run(ctx context.Context, disk cluster.Disk) error {
 			if fault := expiredCertificate(l.host.certs.list(), time.Now()); fault != l.fault {
 				l.fault, s = fault, l.step(s, cluster.AgentChecked{CannotStart: fault})
 			}
-			l.status.readiness.update(s, l.board)
+			heard := s.Heartbeats()
+			l.status.readiness.update(l.self, s, heard, l.board)
+			l.obs.updatePlans(heard)
 			l.status.overload.update(s, l.inst, l.board)
 			if l.pace.updateIdle() { // a failover needs the disk for itself
 				l.obs.saveJournal()
@@ -225,6 +227,10 @@ func (l *eventLoop) do(e cluster.Effect) {
 	case cluster.CommitRecovery:
 		l.work.Go(func() { l.tell(cluster.Done{ID: x.ID, OK: l.recovery.commit(l.ctx)}) })
 	case cluster.Send:
+		if hb, ok := x.Message.(cluster.Heartbeat); ok {
+			hb.Unready = l.status.readiness.unready
+			x.Message = hb
+		}
 		l.peers.Send(x.To, x.Message)
 	case cluster.ProbeLink:
 		l.work.Go(func() { l.probeLink(l.ctx, l.peers, x) })

@@ -66,6 +66,7 @@ func (a *adminServer) runMemberOp(ctx context.Context, q api.MemberRequest) (r a
 		err = a.inst.Checkpoint(ctx)
 	case api.OpRestartStandby:
 		err = a.inst.RestartStandby(ctx)
+		a.obs.notePlan(api.PlanRestart)
 	default:
 		err = fmt.Errorf("unknown operation %q: upgrade holdfast on %s", q.Op, a.self)
 	}

@@ -88,7 +88,7 @@ func alarmMetrics(_ *reporter, l api.Local, m metrics) {
 func clusterMetrics(_ *reporter, l api.Local, m metrics) {
 	_, cut := l.Alarms[cluster.AlarmNoQuorum.String()]
 	m.flag("up", "1 if the agent can read the cluster state from Raft.", l.Known && !cut)
-	m.flag("primary_open", "1 if this node is the primary and accepts writes.", l.Open && l.WritesFail() == "")
+	m.flag("primary_open", "1 if this node is the primary and accepts writes.", l.Open && l.RefusesClients() == "")
 	m.flag("register_leader", "1 if this node is the Raft leader.", l.Leads)
 	m.value("epoch_changes_total", "Epoch changes since the agent started: failovers, switchovers and re-elections of the same primary.", float64(l.Seen))
 	if !l.Known {

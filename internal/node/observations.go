@@ -10,6 +10,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/faults"
 )
 
 // observed is the agent's latest knowledge of the cluster and of its own Postgres.
@@ -37,6 +38,7 @@ type observations struct {
 	cleared    map[string]time.Time    // alarms that are over but still shown
 	streamed   map[cluster.NodeID]bool // seen at either end of a WAL stream
 	journal    journal
+	planLog    faults.PlanLog
 	failedID   uint64 // the effect of latest.failed
 	failedOnce bool
 }
@@ -101,6 +103,9 @@ func (o *observations) recordEvent(e cluster.Event) {
 			if x.From == o.latest.ClusterState.Primary.Node && hb.Healthy {
 				o.journal.heard = time.Now()
 			}
+			if x.From == o.latest.ClusterState.Primary.Node && hb.Leading && hb.Draining {
+				o.journal.announced = time.Now()
+			}
 		}
 	}
 }
@@ -112,6 +117,25 @@ func (o *observations) recordView(v cluster.View) (before cluster.View) {
 	before, o.latest.View, o.latest.steppedAt = o.latest.View, v, time.Now()
 	o.journal.see(before, v, o.latest.steppedAt)
 	return before
+}
+
+func (o *observations) updatePlans(heard map[cluster.NodeID]cluster.Heartbeat) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.planLog.Update(o.self, o.latest.View, heard, time.Now())
+}
+
+// notePlan records work on this member that the core does not know of.
+func (o *observations) notePlan(kind api.PlanKind) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.planLog.Note(kind, o.self, time.Now())
+}
+
+func (o *observations) plans() []api.Plan {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.planLog.Plans(time.Now())
 }
 
 func (o *observations) recordEffect(e cluster.Effect) {

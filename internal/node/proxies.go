@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -137,7 +136,7 @@ func (l *proxyLink) Update() api.ProxyUpdate {
 		return u
 	}
 	local := api.Local{Postgres: v.pg, Alarms: l.obs.activeAlarms(), CommitsBlocked: l.blocked(), Unproven: l.inst.Unproven()}
-	u.WritesFail = cmp.Or(local.WritesFail(), local.Alarms[instance.AlarmReadOnly.String()])
+	u.WritesFail = local.RefusesClients()
 	u.ServerRoots, u.ReplayLag, u.Replayed = l.inst.ServerRoots(), map[string]int64{}, map[string]uint64{}
 	for _, n := range v.ClusterState.Nodes {
 		hb := l.obs.heard(n.ID)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
@@ -26,14 +27,26 @@ const notReadyPrefix = "automatic failover is not ready: "
 // readiness holds the core's latest verdict on whether a failover would work.
 type readiness struct {
 	obstacle atomic.Pointer[string]
+	unready  string      // this member's cluster.Heartbeat.Unready; used only by the event loop
 	blocked  atomic.Bool // commits have been blocked for blockedAfter
 	since    time.Time   // of the current obstacle; used only by the event loop
 }
 
 // update runs at every tick of the event loop.
-func (r *readiness) update(s cluster.State, board *alarm.Board) {
+func (r *readiness) update(self cluster.NodeID, s cluster.State, heard map[cluster.NodeID]cluster.Heartbeat, board *alarm.Board) {
 	obstacle, v := s.FailoverObstacle(), s.View()
-	r.obstacle.Store(&obstacle)
+	r.unready = alarm.First(board.Active(), func(rule alarm.Rule) bool { return rule.Blocks&notify.Failover != 0 && !rule.Global })
+	verdict := obstacle
+	for _, m := range v.ClusterState.S { // these have alarms of their own
+		text := heard[m.Node].Unready
+		if m.Node == self {
+			text = r.unready
+		}
+		if verdict == "" && text != "" {
+			verdict = string(m.Node) + ": " + text
+		}
+	}
+	r.obstacle.Store(&verdict)
 	r.blocked.Store(s.StalledFor() >= blockedAfter)
 	text := ""
 	switch {

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"strings"
 	"sync"
@@ -49,6 +48,7 @@ func (r *reporter) local() api.Local {
 	l.Overloaded = r.overload.String()
 	l.CommitsBlocked = r.readiness.blocked.Load()
 	l.Failovers, l.Seen = r.obs.failovers()
+	l.Plans = r.obs.plans()
 	l.Proxies = r.proxies.hub.Proxies()
 	l.Pages, l.Uptime = r.archive.pages.status(), time.Since(r.start)
 	if r.archive.backups != nil {
@@ -97,9 +97,6 @@ func (r *reporter) assemble(ctx context.Context, req statusRequest) (api.Status,
 	for _, m := range s.Members { // the primary or the Raft leader may see an obstacle that this member does not
 		if text := m.Alarms[AlarmFailoverNotReady.String()]; text != "" && s.FailoverReady && m.Node != s.Asked {
 			s.FailoverReady, s.FailoverReason = false, "as seen from "+m.Node+", "+strings.TrimPrefix(text, notReadyPrefix)
-		}
-		if text := cmp.Or(m.Alarms[instance.AlarmReadOnly.String()], m.Alarms[instance.AlarmReplayStalled.String()]); text != "" && s.FailoverReady && m.InS {
-			s.FailoverReady, s.FailoverReason = false, m.Node+": "+text
 		}
 	}
 	s.EstimateFailover(r.timing.Suspect)

@@ -39,45 +39,43 @@ const (
 	contactLimit = 8 * time.Second
 )
 
-type advice struct {
-	severity        notify.Severity
-	meaning, action string
+func rule(severity notify.Severity, meaning, action string, causes ...string) notify.Rule {
+	return notify.Rule{Severity: severity, Meaning: meaning, Action: action, Causes: causes, Global: true}
 }
 
-var adviceFor = map[string]advice{
-	replica.AlarmBucket: {notify.Critical, "New commits exist only on the primary's disk.",
-		"Check the network, the credentials and the store's status page. Uploads resume by themselves."},
-	replica.AlarmLag: {notify.Critical, "The latest commits exist only on the primary's disk, and a failover would lose them.",
-		"Fix the cause in the message, and check with `holdfast sqlite status`."},
-	replica.AlarmUnrestorable: {notify.Critical, "A restore may fail, so the hosts' files may be the only copies.",
-		"Keep the database files, and run `holdfast sqlite status --verify`. A running primary replaces damaged files in the bucket by itself."},
-	replica.AlarmNoPrimary: {notify.Critical, "The application is down, or its commits are not replicated. The bucket has everything up to the last upload.",
-		"Start the primary's host, or see in `holdfast sqlite status` why no standby takes over. A standby of `follow` needs `holdfast sqlite promote`."},
-	replica.AlarmNoRole: {notify.Critical, "This host neither runs the application nor could take over. If no host reaches the bucket, the application is down on all of them. If this one was the primary, its file may have commits that the bucket lacks.",
-		"Keep its files, and fix the cause in the message. The host keeps trying."},
-	replica.AlarmUnwritable: {notify.Critical, "The application's commits fail, or are not replicated.",
-		"Free disk space, or find what changed the file. `holdfast sqlite run` hands over once a standby is ready."},
-	replica.AlarmWriteLock: {notify.Critical, "Nothing is lost, but no other commit succeeds.",
-		"End the process that the message names, unless it is a migration."},
-	replica.AlarmExclusive: {notify.Critical, "Nothing is lost, but that process cannot use the database.",
-		"Remove locking_mode=EXCLUSIVE from its settings."},
-	replica.AlarmWAL: {notify.Warning, "Nothing is lost. Queries slow down, and the disk may fill.",
-		"End the long read transaction."},
-	replica.AlarmFailover: {notify.Warning, "Nothing is lost. If the primary fails, the application stays down.",
-		"Fix each host's reason in `holdfast sqlite status`."},
-	replica.AlarmStandby: {notify.Warning, "Nothing is lost. This standby's readers see old data, and it cannot take over.",
-		"Fix the cause in the message, and check the primary with `holdfast sqlite status`."},
-	replica.AlarmNotify: {notify.Warning, "This says nothing about it, but alarms may not reach you.",
-		"Fix the receiver, then run `holdfast notify test --sqlite DB` on that host."},
-	kindReplicaDamaged: {notify.Critical, "The live database is safe, and holdfast uploads a new snapshot. Earlier restore points may be gone for good.",
-		"Run `holdfast sqlite status --verify` to see what can be restored. Find out what deleted or changed the files, such as a lifecycle rule or a cleanup job."},
-	kindStandbyDown: {notify.Warning, "Nothing is lost. There is one standby fewer.",
-		"Check the host, and start holdfast there. It rejoins by itself."},
+var rules = notify.Rules{
+	replica.AlarmBucket: rule(notify.Critical, "New commits exist only on the primary's disk.",
+		"Check the network, the credentials and the store's status page. Uploads resume by themselves."),
+	replica.AlarmLag: rule(notify.Critical, "The latest commits exist only on the primary's disk, and a failover would lose them.",
+		"Fix the cause in the message, and check with `holdfast sqlite status`.", replica.AlarmUnwritable),
+	replica.AlarmUnrestorable: rule(notify.Critical, "A restore may fail, so the hosts' files may be the only copies.",
+		"Keep the database files, and run `holdfast sqlite status --verify`. A running primary replaces damaged files in the bucket by itself."),
+	replica.AlarmNoPrimary: rule(notify.Critical, "The application is down, or its commits are not replicated. The bucket has everything up to the last upload.",
+		"Start the primary's host, or see in `holdfast sqlite status` why no standby takes over. A standby of `follow` needs `holdfast sqlite promote`."),
+	replica.AlarmNoRole: rule(notify.Critical, "This host neither runs the application nor could take over. If no host reaches the bucket, the application is down on all of them. If this one was the primary, its file may have commits that the bucket lacks.",
+		"Keep its files, and fix the cause in the message. The host keeps trying."),
+	replica.AlarmUnwritable: rule(notify.Critical, "The application's commits fail, or are not replicated.",
+		"Free disk space, or find what changed the file. `holdfast sqlite run` hands over once a standby is ready."),
+	replica.AlarmWriteLock: rule(notify.Critical, "Nothing is lost, but no other commit succeeds.",
+		"End the process that the message names, unless it is a migration."),
+	replica.AlarmExclusive: rule(notify.Critical, "Nothing is lost, but that process cannot use the database.",
+		"Remove locking_mode=EXCLUSIVE from its settings."),
+	replica.AlarmWAL: rule(notify.Warning, "Nothing is lost. Queries slow down, and the disk may fill.",
+		"End the long read transaction."),
+	replica.AlarmFailover: rule(notify.Warning, "Nothing is lost. If the primary fails, the application stays down.",
+		"Fix each host's reason in `holdfast sqlite status`.", replica.AlarmNoPrimary, replica.AlarmLag, replica.AlarmUnrestorable),
+	replica.AlarmStandby: rule(notify.Warning, "Nothing is lost. This standby's readers see old data, and it cannot take over.",
+		"Fix the cause in the message, and check the primary with `holdfast sqlite status`.", replica.AlarmNoPrimary, replica.AlarmUnrestorable),
+	replica.AlarmNotify: rule(notify.Warning, "This says nothing about it, but alarms may not reach you.",
+		"Fix the receiver, then run `holdfast notify test --sqlite DB` on that host."),
+	kindReplicaDamaged: rule(notify.Critical, "The live database is safe, and holdfast uploads a new snapshot. Earlier restore points may be gone for good.",
+		"Run `holdfast sqlite status --verify` to see what can be restored. Find out what deleted or changed the files, such as a lifecycle rule or a cleanup job."),
+	kindStandbyDown: rule(notify.Warning, "Nothing is lost. There is one standby fewer.",
+		"Check the host, and start holdfast there. It rejoins by itself."),
 }
 
 func newFault(kind, host, source, text string) notify.Fault {
-	a := adviceFor[kind]
-	return notify.Fault{Key: kind, Kind: kind, Node: host, Source: source, Text: text, Severity: a.severity, Meaning: a.meaning, Action: a.action}
+	return rules[kind].Fault(kind, host, source, text)
 }
 
 // hostFault has one key for all that keeps a host from being a standby, so that the host and the primary do not both tell it.
@@ -136,7 +134,7 @@ type situation struct {
 }
 
 func (s situation) observation() notify.Observation {
-	o := notify.Observation{Faults: s.faults(), Silent: s.silent(), Unhealthy: s.unhealthy()}
+	o := notify.Observation{Faults: s.faults(), Explains: rules.Explains, Silent: s.silent(), Unhealthy: s.unhealthy()}
 	if s.cutOff() || !s.health.ready {
 		o.Only = s.self.Node
 	}
@@ -167,7 +165,7 @@ func (s situation) faults() (all []notify.Fault) {
 	h := &s.health
 	for _, a := range h.Alarms {
 		switch own := a.Name == replica.AlarmStandby || a.Name == replica.AlarmNoRole; {
-		case a.Name == replica.AlarmNotify, adviceFor[a.Name].action == "": // or of a later release, whose host tells it
+		case a.Name == replica.AlarmNotify, rules[a.Name].Action == "": // or of a later release, whose host tells it
 		case a.Name == replica.AlarmStandby && (s.leavesOutageToPrimary() || s.resuming && !s.cutOff()):
 		case s.mayBeOutage() && (a.Name == replica.AlarmStandby || a.Name == replica.AlarmLag):
 		case own:

@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/faults"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
@@ -61,7 +62,7 @@ func TestFrozenSingleNode(t *testing.T) {
 	}
 	signal(syscall.SIGSTOP)
 	defer signal(syscall.SIGCONT)
-	d.awaitUnwritable(n, faults.NoWrites, "test commits")
+	d.awaitUnwritable(n, alarm.NoWrites, "test commits")
 	if code, _, _ := n.Get("/primary"); code != http.StatusServiceUnavailable {
 		t.Errorf("/primary answers %d", code)
 	}

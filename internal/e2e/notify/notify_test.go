@@ -15,6 +15,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/browsertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
@@ -184,8 +185,43 @@ var faults = []fault{
 	},
 }
 
-// TestRandomFaults logs how long each of 30 faults takes to be told. No fault is drawn more than
-// three times, since a fourth would count as flapping.
+func texts(messages []notify.Payload) (all string) {
+	for _, m := range messages {
+		all += m.Title + "\n" + m.Text + "\n\n"
+	}
+	return all
+}
+
+// TestRoutineWakesNobody does what a team does in an ordinary week.
+func TestRoutineWakesNobody(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	t.Parallel()
+	c := start(t)
+	for _, n := range c.Nodes {
+		n.MustRun("node", "stop")
+		time.Sleep(30 * time.Second) // the reboot
+		n.Start()
+		c.AwaitHealthy()
+	}
+	c.Nodes[0].MustRun("restart", "--rolling")
+	c.Nodes[0].MustRun("switchover", "--yes")
+	c.AwaitHealthy()
+	for _, n := range c.Standbys() { // as for a new version of holdfast
+		n.StopAgent()
+		n.Start()
+		c.AwaitHealthy()
+	}
+	c.Primary().Exec(clustertest.AppUser, "CREATE TABLE public.big AS SELECT g AS id, repeat('x', 80) AS pad FROM generate_series(1, 2000000) g",
+		"CREATE INDEX ON public.big (id)", "ALTER TABLE public.big ALTER id TYPE bigint", "COPY public.big TO '/dev/null'")
+	messages := c.settled()
+	if len(messages) == 0 || slices.ContainsFunc(messages, func(m notify.Payload) bool { return m.Severity != notify.Info }) {
+		t.Errorf("it sent:\n%s", texts(messages))
+	}
+	t.Log(texts(messages))
+}
+
+// TestRandomFaults requires one message and one end for each of 30 faults. No fault is drawn more
+// than three times, since a fourth would count as flapping.
 func TestRandomFaults(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	t.Parallel()
@@ -200,8 +236,12 @@ func TestRandomFaults(t *testing.T) {
 				c.forget()
 				key, undo := faults[n](c, c.Nodes[nodes[i]%len(c.Nodes)])
 				t.Logf("%s was told after %s", key, c.awaitEvent("firing "+key).Round(time.Second))
+				time.Sleep(2 * notify.Gather) // for its symptoms to show
 				undo()
 				c.awaitEvent("resolved " + key)
+				if messages := c.settled(); len(messages) != 2 {
+					t.Errorf("%s sent %d messages:\n%s", key, len(messages), texts(messages))
+				}
 			}
 		})
 	}

@@ -4,11 +4,13 @@ package notify
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -26,10 +28,10 @@ type fixture struct {
 	t       *testing.T
 	archive string
 
-	mu     sync.Mutex
-	events []notify.PayloadEvent
-	pings  int
-	down   bool
+	mu       sync.Mutex
+	messages []notify.Payload
+	pings    int
+	down     bool
 }
 
 func start(t *testing.T, nodes ...string) *fixture {
@@ -64,7 +66,7 @@ func (f *fixture) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case f.down || json.NewDecoder(r.Body).Decode(&p) != nil:
 		http.Error(w, "cannot serve "+r.URL.Path, http.StatusBadGateway)
 	default:
-		f.events = append(f.events, p.Events...)
+		f.messages = append(f.messages, p)
 	}
 }
 
@@ -78,16 +80,40 @@ func (f *fixture) setDown(down bool) {
 func (f *fixture) received() (events []string, pings int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for _, e := range f.events {
-		events = append(events, string(e.State)+" "+e.Key)
+	for _, m := range f.messages {
+		for _, e := range m.Events {
+			events = append(events, string(e.State)+" "+e.Key)
+		}
 	}
 	return events, f.pings
+}
+
+// settled returns the messages so far, once no member sees a fault or has one to end.
+func (f *fixture) settled() []notify.Payload {
+	f.t.Helper()
+	f.AwaitHealthy()
+	f.Eventually("the end of all that was told", func() error {
+		lasting := map[string]bool{}
+		events, _ := f.received()
+		for _, e := range events {
+			state, key, _ := strings.Cut(e, " ")
+			lasting[key] = state == string(notify.Firing)
+		}
+		if slices.Contains(slices.Collect(maps.Values(lasting)), true) {
+			return fmt.Errorf("got %q", events)
+		}
+		return nil
+	})
+	time.Sleep(notify.Gather + 2*notify.Interval) // anything further would be told by then
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.Clone(f.messages)
 }
 
 func (f *fixture) forget() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.events, f.pings = nil, 0
+	f.messages, f.pings = nil, 0
 }
 
 // awaitEvent returns how long it waited.

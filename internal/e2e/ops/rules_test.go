@@ -14,8 +14,8 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	_ "github.com/holdfast-db/holdfast/internal/node" // defines its alarms
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
-	"github.com/holdfast-db/holdfast/internal/node/faults"
 )
 
 const monitoringDir = "../../../packaging/monitoring/"
@@ -111,15 +111,34 @@ func TestMonitoringFilesUseRealNames(t *testing.T) {
 
 func TestTroubleshootingHasEveryAlarm(t *testing.T) {
 	_, section, _ := strings.Cut(fileText(t, "../../../docs/cluster/troubleshooting.md"), "\n## Alarms\n")
-	documented, raised := captures("(?m)^\\| `([a-z-]+)` \\|", section), alarmKinds()
-	for _, kind := range raised {
-		if !faults.HasAdvice(kind) {
-			t.Errorf("a notification of %s would give no next step: add it to internal/node/faults", kind)
+	documented := captures("(?m)^\\| `([a-z-]+` \\| [a-z]+) \\|", section)
+	var raised []string
+	for _, kind := range alarmKinds() {
+		r, known := alarm.Lookup(kind)
+		if raised = append(raised, kind+"` | "+string(r.Severity)); !known {
+			t.Errorf("a notification of %s would give no next step: add it to the table in internal/node/alarm", kind)
 		}
 	}
 	slices.Sort(documented)
 	if slices.Sort(raised); !slices.Equal(documented, raised) {
 		t.Errorf("the page explains\n%v\nand the agent raises\n%v", documented, raised)
+	}
+}
+
+// Each alarm fires one rule, with the severity that a notification has.
+func TestAlertRulesFollowTheAlarmTable(t *testing.T) {
+	text := fileText(t, monitoringDir+"alerts.yml")
+	ownRule := []string{"degraded", "failover-not-ready"}
+	var critical []string
+	for _, kind := range slices.Sorted(slices.Values(alarmKinds())) {
+		if r, _ := alarm.Lookup(kind); r.Severity == notify.Critical && !slices.Contains(ownRule, kind) {
+			critical = append(critical, kind)
+		}
+	}
+	for _, want := range []string{`kind=~"` + strings.Join(critical, "|") + `"`, `kind!~"` + strings.Join(append(critical, ownRule...), "|") + `"`} {
+		if !strings.Contains(text, "holdfast_alarm{"+want+"}") {
+			t.Errorf("alerts.yml lacks holdfast_alarm{%s}", want)
+		}
 	}
 }
 

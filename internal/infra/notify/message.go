@@ -28,15 +28,36 @@ func oneLine(text string, limit int) string {
 	return text
 }
 
-func (n Notice) label() string {
-	label := strings.ToUpper(string(n.Severity))
-	if n.State == Resolved {
-		label = "RESOLVED"
+// name is the notice's kind and host.
+func (n Notice) name() string {
+	if n.Node == "" {
+		return n.Kind
 	}
-	if label += " " + n.Kind; n.Node != "" {
-		label += " on " + plainName(n.Node)
+	return n.Kind + " on " + plainName(n.Node)
+}
+
+// label names an incident's cause, with the severity of its worst part.
+func label(incident []Notice) string {
+	switch worst := mostUrgent(incident); {
+	case incident[0].State == Resolved:
+		return "RESOLVED " + incident[0].name()
+	case worst.Planned != "":
+		return "PLANNED " + incident[0].name()
+	default:
+		return strings.ToUpper(string(worst.Severity)) + " " + incident[0].name()
 	}
-	return label
+}
+
+// incidents splits the notices where a new cause begins.
+func (m message) incidents() (all [][]Notice) {
+	for _, n := range m.notices {
+		if last := len(all) - 1; last >= 0 && n.Cause != "" && n.Cause == all[last][0].Key {
+			all[last] = append(all[last], n)
+		} else {
+			all = append(all, []Notice{n})
+		}
+	}
+	return all
 }
 
 // plainName keeps the characters of a name that are markup in no format.
@@ -51,8 +72,9 @@ func plainName(name string) string {
 
 // title is never empty, because a message has at least one notice.
 func (m message) title() string {
-	title := plainName(m.subject) + ": " + m.notices[0].label()
-	if more := len(m.notices) - 1; more > 0 {
+	incidents := m.incidents()
+	title := plainName(m.subject) + ": " + label(incidents[0])
+	if more := len(incidents) - 1; more > 0 {
 		title += fmt.Sprintf(", and %d more", more)
 	}
 	return title
@@ -61,22 +83,26 @@ func (m message) title() string {
 // body passes each fault's own text through quote.
 func (m message) body(quote func(string) string) string {
 	var b strings.Builder
-	for _, n := range m.notices {
-		if len(m.notices) > 1 {
-			b.WriteString(n.label() + "\n")
+	incidents := m.incidents()
+	for _, incident := range incidents {
+		if len(incidents) > 1 {
+			b.WriteString(label(incident) + "\n")
 		}
+		n := incident[0]
 		since := n.Since.UTC().Format("Jan 2 15:04 MST")
 		switch {
 		case n.Missed:
 			b.WriteString("This began at " + since + ", and ended before it could be reported:\n")
 		case n.State == Resolved:
 			b.WriteString("This has ended:\n")
+		case n.Worse:
+			b.WriteString("This still lasts, and has become worse:\n")
 		case n.Changed:
 			b.WriteString("This still lasts, and has changed:\n")
 		case n.Repeated:
 			b.WriteString("This still lasts:\n")
 		}
-		b.WriteString(quote(oneLine(n.Text, maxText)) + "\n")
+		b.WriteString(quote(oneLine(n.Text, maxText)) + "\n" + listSymptoms(incident, quote))
 		if n.State != Resolved {
 			b.WriteString("Your data: " + n.Meaning + "\nNext step: " + n.Action + "\n")
 		} else if n.Caveat != "" {
@@ -90,6 +116,25 @@ func (m message) body(quote func(string) string) string {
 	return b.String() + "Sent by holdfast on " + plainName(m.sender) + "."
 }
 
+// maxSymptom bounds a symptom's text in bytes. The JSON format has all of it.
+const maxSymptom = 200
+
+func listSymptoms(incident []Notice, quote func(string) string) string {
+	var lines []string
+	for _, n := range incident[1:] {
+		switch {
+		case n.State == Resolved:
+			lines = append(lines, "- "+n.name()+" has ended")
+		default:
+			lines = append(lines, "- "+n.name()+": "+oneLine(n.Text, maxSymptom))
+		}
+	}
+	if len(lines) == 0 {
+		return ""
+	}
+	return "Symptoms:\n" + quote(strings.Join(lines, "\n")) + "\n"
+}
+
 func (m message) plain() string { return m.body(func(text string) string { return text }) }
 
 // markdown puts faults' texts into code blocks, where chat services see no mention, link or style.
@@ -99,10 +144,10 @@ func (m message) markdown() string {
 
 // severity is that of the most urgent notice.
 func (m message) severity() Severity {
-	if m.notices[0].State == Resolved {
-		return Info
+	if n := mostUrgent(m.notices); n.State != Resolved {
+		return n.Severity
 	}
-	return m.notices[0].Severity
+	return Info
 }
 
 // PayloadVersion is the version of Payload. Fields may be added without changing it.
@@ -132,13 +177,15 @@ type PayloadEvent struct {
 	Action   string    `json:"action"`
 	Repeated bool      `json:"repeated,omitempty"`
 	Flapping bool      `json:"flapping,omitempty"`
+	Cause    string    `json:"cause,omitempty"`
+	Planned  string    `json:"planned,omitempty"`
 }
 
 func (m message) json() []byte {
 	p := Payload{Version: PayloadVersion, Cluster: m.subject, Sender: m.sender, Severity: m.severity(), Title: m.title(), Text: m.plain()}
 	for _, n := range m.notices {
 		p.Events = append(p.Events, PayloadEvent{Key: n.Key, State: n.State, Kind: n.Kind, Node: n.Node, Severity: n.Severity, Since: n.Since.UTC().Truncate(time.Second),
-			Text: oneLine(n.Text, maxText), Meaning: n.Meaning, Action: n.Action, Repeated: n.Repeated, Flapping: n.Flapping})
+			Text: oneLine(n.Text, maxText), Meaning: n.Meaning, Action: n.Action, Repeated: n.Repeated, Flapping: n.Flapping, Cause: n.Cause, Planned: n.Planned})
 	}
 	text, _ := json.Marshal(p) // plain fields cannot fail
 	return text

@@ -33,17 +33,24 @@ type Fault struct {
 	Source string  `json:"source,omitempty"` // whose word can end it; see Observation.Silent
 	Event  bool    `json:"event,omitempty"`  // it happened, and has no end
 	Except Channel `json:"except,omitempty"` // the channel that this is about
+
+	Cause   string        `json:"cause,omitempty"`   // the key of the fault that explains it; set by this package
+	Planned string        `json:"planned,omitempty"` // the work, asked for by a person, that explains it
+	Blocks  Verdicts      `json:"blocks,omitempty"`
+	Delay   time.Duration `json:"-"` // see Rule
 }
 
 // figure matches a word with a digit, and the unit after it.
 var figure = regexp.MustCompile(`\S*\d\S*( [kMGT]?i?B\b)?`)
 
-// cause is the text without the figures that change while a fault lasts.
-func (f Fault) cause() string { return figure.ReplaceAllString(f.Text, "") }
+// gist is the text without the figures that change while a fault lasts.
+func (f Fault) gist() string { return figure.ReplaceAllString(f.Text, "") }
 
 // Observation is one look at the system.
 type Observation struct {
 	Faults []Fault
+	// Explains reports whether one fault can be the cause of another. It is optional.
+	Explains func(cause, symptom Fault) bool
 	// Silent lists the sources that cannot be asked now. Their faults do not end.
 	Silent []string
 	// Only, unless it is empty, is the only source that can be asked. A host may not know all others.
@@ -92,6 +99,7 @@ type Notice struct {
 	Since    time.Time // when this host first saw the fault
 	Repeated bool      // it was told before, and still lasts
 	Changed  bool      // it is repeated early, because it has another cause now
+	Worse    bool      // it is repeated early, because it or a symptom is more severe now
 	Missed   bool      // it ended before it could be told
 	Flapping bool      // its end will be told only after flapQuiet
 }
@@ -117,9 +125,12 @@ const (
 type episode struct {
 	Fault
 	first, last time.Time // sightings
-	doubted     time.Time // when it may last have been there
+	lasted      time.Time // when it may last have been there
+	doubted     time.Time // likewise, or a part of its incident
 	sightings   int
-	causeSince  time.Time
+	severeSince time.Time // when its severity last rose
+	gistSince   time.Time
+	explained   bool      // a fault that was told accounts for it
 	backAt      time.Time // when it returned after a pause that would have been an end
 }
 
@@ -163,7 +174,7 @@ func (t *tracker) observe(now time.Time, o Observation, receivers []Receiver) (d
 	maps.DeleteFunc(t.told, func(_ recordKey, r Record) bool { return now.Sub(r.at) > maxRepeat+flapWindow })
 	for k, r := range t.told { // told by another host, or before a restart
 		if r.Firing && t.episodes[k.key] == nil && slices.Contains(receivers, k.to) {
-			t.episodes[k.key] = &episode{Fault: r.Fault, first: r.at, doubted: now}
+			t.episodes[k.key] = &episode{Fault: r.Fault, first: r.at, lasted: now, doubted: now}
 		}
 	}
 	for _, f := range o.Faults {
@@ -171,16 +182,22 @@ func (t *tracker) observe(now time.Time, o Observation, receivers []Receiver) (d
 		if now.Sub(e.doubted) >= endQuiet {
 			e.backAt = now
 		}
-		if e.cause() != f.cause() {
-			e.causeSince = now
+		if e.gist() != f.gist() {
+			e.gistSince = now
 		}
-		e.Fault, e.last, e.doubted, t.episodes[f.Key] = f, now, now, e
+		if e.sightings == 0 || f.Severity.rank() > e.Severity.rank() {
+			e.severeSince = now
+		}
+		e.Fault, e.last, e.lasted, e.doubted, t.episodes[f.Key] = f, now, now, now, e
 		e.sightings++
 	}
 	for key, e := range t.episodes {
 		if !e.Event && (slices.Contains(o.Silent, e.Source) || o.Only != "" && e.Source != o.Only || slices.Contains(elsewhere, key)) {
-			e.doubted = now
+			e.lasted, e.doubted = now, now
 		}
+	}
+	t.link()
+	for key, e := range t.episodes {
 		pending := slices.ContainsFunc(receivers, func(to Receiver) bool { _, due := t.notice(to, e); return due })
 		if !t.ended(e) || pending && now.Sub(e.doubted) < retryFor {
 			continue
@@ -212,52 +229,58 @@ func (t *tracker) ended(e *episode) bool {
 func (t *tracker) notice(to Receiver, e *episode) (n Notice, due bool) {
 	r, known := t.told[recordKey{to, e.Key}]
 	n = Notice{Fault: e.Fault, State: Firing, Since: e.first, Flapping: t.ends(e.Key) >= flapEnds}
+	ripe := e.last.Sub(e.severeSince) > e.Delay-Interval/2
+	untold := ripe && e.sightings > 1 && e.last.After(r.at)
 	switch {
 	case to.Channel == ByPing || to.Channel == e.Except:
 		return n, false
 	case e.Event:
 		n.State = Happened
-		return n, !known
+		return n, !known && ripe
 	case t.ended(e):
 		if n.State, n.Flapping, n.Missed = Resolved, false, !r.Firing; r.Firing {
-			n.Node, n.Text = r.Fault.Node, r.Fault.Text // the fault may have moved since it was told
+			n.Node, n.Text, n.Cause = r.Fault.Node, r.Fault.Text, r.Fault.Cause // the fault may have moved since it was told
 		}
-		return n, r.Firing || e.sightings > 1 && e.last.After(r.at)
+		return n, r.Firing || untold && !e.explained
 	case r.Firing:
-		worse := e.Severity == Critical && r.Fault.Severity != Critical
+		n.Worse = ripe && e.Severity.rank() > r.Fault.Severity.rank()
 		relapse := e.backAt.After(r.at) && t.now.Sub(e.backAt) >= endQuiet && t.now.Sub(r.at) >= flapQuiet/3
 		n.Repeated = !relapse
-		due = worse || relapse || t.now.Sub(r.at) >= t.repeat
-		n.Changed = !due && r.Changes < maxChanges && t.now.Sub(r.at) >= changeQuiet && t.now.Sub(e.causeSince) >= 2*endQuiet && e.cause() != r.Fault.cause()
+		due = n.Worse || relapse || t.now.Sub(r.at) >= t.repeat
+		n.Changed = !due && e.Planned == "" && r.Changes < maxChanges && t.now.Sub(r.at) >= changeQuiet && t.now.Sub(e.gistSince) >= 2*endQuiet && e.gist() != r.Fault.gist()
 		return n, e.last.Equal(t.now) && (due || n.Changed)
 	}
-	return n, e.sightings > 1 && e.last.After(r.at)
+	return n, untold
 }
 
-// due returns what this host should send now, the most urgent first. For the uptime service that
-// is one notice or none.
-func (t *tracker) due(to Receiver) (notices []Notice) {
-	for _, e := range t.episodes {
-		if n, due := t.notice(to, e); due {
-			notices = append(notices, n)
+// due returns what this host should send now: the most urgent incident first, and each cause before
+// its symptoms. For the uptime service that is one notice or none.
+func (t *tracker) due(to Receiver) []Notice {
+	incidents := map[string][]Notice{}
+	for key, e := range t.episodes {
+		if e.Cause != "" && t.episodes[e.Cause] != nil {
+			continue
+		}
+		if notices := t.incidentNotices(to, e); len(notices) > 0 {
+			incidents[key] = notices
 		}
 	}
 	if to.Channel == ByPing && t.seen.Unhealthy == "" && t.now.Sub(t.told[recordKey{to, pingKey}].at) >= pingEvery-Interval/2 {
-		notices = []Notice{{Fault: Fault{Key: pingKey, Event: true}, State: Happened}}
+		incidents[pingKey] = []Notice{{Fault: Fault{Key: pingKey, Event: true}, State: Happened}}
 	}
-	maps.DeleteFunc(t.dueSince, func(k recordKey, _ time.Time) bool {
-		return k.to == to && !slices.ContainsFunc(notices, func(n Notice) bool { return n.Key == k.key })
-	})
-	wait := t.rank(to) * turn
-	notices = slices.DeleteFunc(notices, func(n Notice) bool {
-		k := recordKey{to, n.Key}
+	maps.DeleteFunc(t.dueSince, func(k recordKey, _ time.Time) bool { return k.to == to && incidents[k.key] == nil })
+	var ready [][]Notice
+	for _, key := range slices.Sorted(maps.Keys(incidents)) {
+		k := recordKey{to, key}
 		if t.dueSince[k].IsZero() {
 			t.dueSince[k] = t.now
 		}
-		return t.now.Sub(t.dueSince[k]) < wait
-	})
-	slices.SortFunc(notices, func(a, b Notice) int { return cmp.Or(b.urgency()-a.urgency(), cmp.Compare(a.Key, b.Key)) })
-	return notices
+		if t.now.Sub(t.dueSince[k]) >= t.rank(to)*turn {
+			ready = append(ready, incidents[key])
+		}
+	}
+	slices.SortStableFunc(ready, func(a, b []Notice) int { return mostUrgent(b).urgency() - mostUrgent(a).urgency() })
+	return slices.Concat(ready...)
 }
 
 // rank counts the hosts whose turn with a receiver comes first.
@@ -287,7 +310,11 @@ func (n Notice) urgency() int {
 	if n.State == Resolved {
 		return -1
 	}
-	return slices.Index([]Severity{Info, Warning, Critical}, n.Severity)
+	return n.Severity.rank()
+}
+
+func mostUrgent(notices []Notice) Notice {
+	return slices.MaxFunc(notices, func(a, b Notice) int { return a.urgency() - b.urgency() })
 }
 
 // delivered records notices that were due at the given time. host makes the record's ID unique.

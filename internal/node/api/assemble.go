@@ -45,7 +45,7 @@ func Assemble(name, asked string, members []Member, answers []*Local, errs []err
 		s.Mode = "required"
 	}
 	s.Quorum, _ = r.Quorum()
-	s.Upgrade = upgradeOf(r.Upgrade)
+	s.Upgrade, s.Planned = upgradeOf(r.Upgrade), mergePlans(answers)
 	for _, m := range r.S {
 		s.S = append(s.S, string(m.Node))
 	}

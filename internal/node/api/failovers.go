@@ -18,6 +18,7 @@ type Failover struct {
 	Named    time.Time      `json:"named,omitzero"`    // the new one was named
 	Promoted time.Time      `json:"promoted,omitzero"` // its Postgres takes writes; seen by itself
 	Opened   time.Time      `json:"opened,omitzero"`   // k standbys confirmed, clients are let in; seen by itself
+	Planned  bool           `json:"planned,omitempty"` // it was a switchover
 }
 
 // Phases are a failover's, in milliseconds since the former primary was last
@@ -31,6 +32,7 @@ type Phases struct {
 	Named    *float64  `json:"named_ms,omitempty"`
 	Promoted *float64  `json:"promoted_ms,omitempty"`
 	Opened   *float64  `json:"opened_ms,omitempty"`
+	Planned  bool      `json:"planned,omitempty"` // it was a switchover
 }
 
 // MergeFailovers puts the nodes' records together, newest first.
@@ -42,7 +44,7 @@ func MergeFailovers(answers []*Local) []Phases {
 		}
 		for _, f := range l.Failovers {
 			m := merged[f.Epoch]
-			m.Epoch = f.Epoch
+			m.Epoch, m.Planned = f.Epoch, m.Planned || f.Planned
 			if f.From != "" {
 				m.From = f.From
 			}
@@ -73,7 +75,7 @@ func MergeFailovers(answers []*Local) []Phases {
 			v := float64(t.Sub(since)) / float64(time.Millisecond)
 			return &v
 		}
-		out = append(out, Phases{Epoch: uint64(f.Epoch), From: string(f.From), To: string(f.To), At: f.Began,
+		out = append(out, Phases{Epoch: uint64(f.Epoch), From: string(f.From), To: string(f.To), At: f.Began, Planned: f.Planned,
 			Detected: ms(f.Began), Named: ms(f.Named), Promoted: ms(f.Promoted), Opened: ms(f.Opened)})
 	}
 	slices.SortFunc(out, func(x, y Phases) int { return int(y.Epoch) - int(x.Epoch) })

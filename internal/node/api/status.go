@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -47,6 +46,7 @@ type Local struct {
 	RecoveryAbandoned string `json:"recovery_abandoned,omitempty"` // likewise
 
 	Overloaded string `json:"overloaded,omitempty"` // see Member
+	Plans      []Plan `json:"planned,omitempty"`
 
 	Unproven instance.Unproven `json:"commits_unproven,omitempty"` // why it is Open without a recent commit
 
@@ -74,22 +74,6 @@ type Local struct {
 // AlarmOverloaded is raised for a load that no ordinary work causes, or that has caused a failover.
 // Status shows any other overload as a note.
 var AlarmOverloaded = alarm.Define("overloaded")
-
-// WritesFail says why a primary that admits clients cannot commit, or returns "".
-func (l *Local) WritesFail() string {
-	if why := cmp.Or(l.Postgres.WritesFail(), l.Alarms[instance.AlarmLoginsFail.String()]); why != "" {
-		return why
-	}
-	switch {
-	case l.Unproven == instance.ProbesFail:
-		return "test commits time out or fail, so Postgres or its disk hangs"
-	case l.CommitsBlocked && l.Alarms[instance.AlarmAgentSQL.String()] != "":
-		return lockedOutText
-	case l.CommitsBlocked:
-		return "too few standbys acknowledge commits"
-	}
-	return ""
-}
 
 // Failure is the last attempt to copy or to rewind a data directory, where that
 // failed and none has succeeded since.
@@ -181,6 +165,7 @@ type Status struct {
 	ExpectedFailover *FailoverTime `json:"expected_failover,omitempty"`    // absent without a reachable synchronous standby
 	CommitDelay      float64       `json:"commit_delay_seconds,omitempty"` // see replay.throttle_commits
 
+	Planned []Plan   `json:"planned,omitempty"`
 	Proxies []Proxy  `json:"proxies,omitempty"`
 	Upgrade *Upgrade `json:"upgrade,omitempty"`
 

@@ -7,9 +7,9 @@ import (
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
-	"github.com/holdfast-db/holdfast/internal/node/instance/usage"
 )
 
 // Answer has three values, because unknown is never good.
@@ -29,11 +29,13 @@ type Verdict struct {
 }
 
 // PrimaryAlarm returns the text of an alarm on the primary, or "".
-func (s *Status) PrimaryAlarm(kind string) string {
+func (s *Status) PrimaryAlarm(kind string) string { return s.primaryAlarms()[kind] }
+
+func (s *Status) primaryAlarms() map[string]string {
 	if i := slices.IndexFunc(s.Members, func(m Member) bool { return m.Node == s.Primary }); i >= 0 {
-		return s.Members[i].Alarms[kind]
+		return s.Members[i].Alarms
 	}
-	return ""
+	return nil
 }
 
 const lockedOutText = "Postgres refuses the primary's agent, which cannot see whether standbys acknowledge commits"
@@ -41,6 +43,28 @@ const lockedOutText = "Postgres refuses the primary's agent, which cannot see wh
 // AgentLockedOut reports whether the primary's agent takes commits for blocked while it cannot query Postgres.
 func (s *Status) AgentLockedOut() bool {
 	return !s.Electing && s.PrimaryAlarm(cluster.AlarmStalled.String()) != "" && s.PrimaryAlarm(instance.AlarmAgentSQL.String()) != ""
+}
+
+// WritesFail says why a primary that admits clients cannot commit, or returns "".
+func (l *Local) WritesFail() string {
+	if why := cmp.Or(l.Postgres.WritesFail(), l.Alarms[instance.AlarmLoginsFail.String()]); why != "" {
+		return why
+	}
+	switch {
+	case l.Unproven == instance.ProbesFail:
+		return "test commits time out or fail, so Postgres or its disk hangs"
+	case l.CommitsBlocked && l.Alarms[instance.AlarmAgentSQL.String()] != "":
+		return lockedOutText
+	case l.CommitsBlocked:
+		return "too few standbys acknowledge commits"
+	}
+	return ""
+}
+
+// RefusesClients says why health checks, metrics and proxies must not take a primary that admits
+// clients for writable, or returns "". Status.Writes is never Yes then.
+func (l *Local) RefusesClients() string {
+	return cmp.Or(l.WritesFail(), alarm.First(l.Alarms, func(r alarm.Rule) bool { return r.Unroutes }))
 }
 
 // Writes says whether a commit would succeed.
@@ -60,7 +84,7 @@ func (s *Status) Writes() Verdict {
 	case !s.Open || s.Electing:
 		return Verdict{No, why}
 	}
-	if why := cmp.Or(s.PrimaryAlarm(cluster.AlarmStalled.String()), s.PrimaryAlarm(instance.AlarmReadOnly.String()), s.ClientsRefused()); why != "" {
+	if why := alarm.Blocking(s.primaryAlarms(), notify.Writes); why != "" {
 		return Verdict{No, why}
 	}
 	if s.PrimaryAlarm(instance.AlarmExtensionMissing.String()) != "" {
@@ -70,12 +94,6 @@ func (s *Status) Writes() Verdict {
 		return Verdict{Unknown, "the primary's agent has not seen a commit lately"}
 	}
 	return Verdict{Answer: Yes}
-}
-
-// ClientsRefused says why applications cannot write on a primary that commits, or returns "". Load
-// balancers and proxies keep such a primary, because its open sessions and reads still work.
-func (s *Status) ClientsRefused() string {
-	return cmp.Or(s.PrimaryAlarm(usage.AlarmUnwritable.String()), s.PrimaryAlarm(usage.AlarmNoConnections.String()), s.PrimaryAlarm(instance.AlarmPreloadFails.String()))
 }
 
 // primaryUnheard reports whether only the asked member may be missing the primary. If the Raft leader
@@ -140,11 +158,7 @@ func (s *Status) Failover() Verdict {
 // Restore says whether the latest commits could be restored from the archive.
 func (s *Status) Restore() Verdict {
 	a := s.Archive
-	var problems []string
-	for _, kind := range backup.RestoreAlarms() {
-		problems = append(problems, s.PrimaryAlarm(kind.String()))
-	}
-	switch why := cmp.Or(a.Unrestorable, cmp.Or(problems...), a.Error, a.Failure); {
+	switch why := cmp.Or(a.Unrestorable, alarm.Blocking(s.primaryAlarms(), notify.Restore), a.Error, a.Failure); {
 	case !s.Known:
 		return Verdict{Unknown, "the cluster state is unknown"}
 	case a.URL == "" && a.Command:

@@ -10,24 +10,21 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 )
 
-// The kinds that are no member's alarm.
 const (
-	NoMajority     = "no-majority"
-	NoWrites       = "no-writes"
-	MemberDown     = "member-down"
-	StandbyDown    = "standby-down"
-	ProxyFailing   = "proxy-failing"
-	PrimaryChanged = "primary-changed"
-	ArchiveDamaged = "archive-damaged"
-	DamageGone     = "damage-gone"
 	archiveFailing = "archive-failing"
 	notifyFailing  = "notify-failing"
 )
+
+// clock is how messages give a time.
+const clock = time.TimeOnly + " MST"
+
+var rules = alarm.Rules()
 
 // The sources of faults, besides the members' names.
 const (
@@ -35,17 +32,32 @@ const (
 	byPrimary  = "(primary)"
 )
 
+// byStream is the source of a standby's replication, which cannot be judged without it and a primary.
+func byStream(node string) string { return "(stream)/" + node }
+
 // newFault returns a fault on a node, which may be empty.
 func newFault(kind, node, source, text string) notify.Fault {
-	a := adviceFor(kind)
-	f := notify.Fault{Key: kind, Kind: kind, Node: node, Source: source, Text: text, Severity: a.severity, Meaning: a.meaning, Action: a.action, Caveat: a.caveat}
-	if a.scope == ofCluster {
-		f.Source = byPrimary
+	r, _ := alarm.Lookup(kind)
+	f := r.Fault(kind, node, source, text)
+	if r.Global && node != "" {
+		f.Source = byPrimary // it moves with the primary
 	} else if node != "" {
 		f.Key += "/" + node
 	}
 	return f
 }
+
+// Explains returns the test of whether one fault can be the cause of another.
+func Explains(s api.Status) func(cause, symptom notify.Fault) bool {
+	return func(cause, symptom notify.Fault) bool {
+		standbyFault := cause.Node != "" && cause.Node != s.Primary && !rules[cause.Kind].Global
+		needsPrimary := symptom.Kind == archiveFailing || symptom.Kind == alarm.NoWrites && !s.Electing
+		return rules.Explains(cause, symptom) && (!needsPrimary || !standbyFault || cause.Planned != "")
+	}
+}
+
+// Incidents returns the faults that last, grouped by their causes.
+func Incidents(s api.Status) []notify.Incident { return notify.Incidents(Of(s), Explains(s)) }
 
 // Of returns the faults that last, each once.
 func Of(s api.Status) (all []notify.Fault) {
@@ -57,47 +69,49 @@ func Of(s api.Status) (all []notify.Fault) {
 	}
 	switch writes := s.Writes(); {
 	case !s.Majority():
-		all = append(all, newFault(NoMajority, "", "", fmt.Sprintf("%s cannot reach a majority of the members: no answer from %s", s.Asked, strings.Join(down, ", "))))
+		all = append(all, newFault(alarm.NoMajority, "", "", fmt.Sprintf("%s cannot reach a majority of the members: no answer from %s", s.Asked, strings.Join(down, ", "))))
 	case !s.Known && len(s.Members) == 1:
-		all = append(all, newFault(NoWrites, "", byMajority, "the cluster accepts no writes: "+writes.Why))
+		all = append(all, newFault(alarm.NoWrites, "", byMajority, "the cluster accepts no writes: "+writes.Why))
 	case !s.Known:
-		all = append(all, newFault(NoMajority, "", "", writes.Why))
+		all = append(all, newFault(alarm.NoMajority, "", "", writes.Why))
 	case writes.Answer == api.No && (!s.Open || s.Electing):
-		all = append(all, newFault(NoWrites, "", byMajority, "the cluster accepts no writes: "+writes.Why))
+		all = append(all, newFault(alarm.NoWrites, "", byMajority, "the cluster accepts no writes: "+writes.Why))
 	}
 	for _, m := range s.Members {
 		all = append(all, memberFaults(s, m)...)
 	}
 	for _, p := range s.Proxies {
 		if p.Connected && p.Problem != "" && s.Open {
-			all = append(all, newFault(ProxyFailing, p.Host, byPrimary, fmt.Sprintf("proxy %s on %s: %s", p.Name, p.Host, p.Problem)))
+			all = append(all, newFault(alarm.ProxyFailing, p.Host, byPrimary, fmt.Sprintf("proxy %s on %s: %s", p.Name, p.Host, p.Problem)))
 		}
 	}
 	for i, f := range all {
 		all[i] = fit(s, f)
 	}
 	seen := map[string]bool{}
-	return slices.DeleteFunc(all, func(f notify.Fault) bool {
+	all = slices.DeleteFunc(all, func(f notify.Fault) bool {
 		repeated := seen[f.Key]
 		seen[f.Key] = true
 		return repeated
 	})
+	markPlanned(s, all)
+	return all
 }
 
 func memberFaults(s api.Status, m api.Member) (all []notify.Fault) {
 	switch replicates := m.Role == api.RoleStandby || m.Role == api.RoleReader; {
 	case m.Leaving:
 	case !m.Answers && s.Majority():
-		all = append(all, newFault(MemberDown, m.Node, byMajority, fmt.Sprintf("the agent on %s (%s) does not answer: %s", m.Node, m.Address, m.Error)))
+		all = append(all, newFault(alarm.MemberDown, m.Node, byMajority, fmt.Sprintf("the agent on %s (%s) does not answer: %s", m.Node, m.Address, m.Error)))
 	case m.Answers && replicates && m.State != api.StateStreaming && s.Open && !m.Learner:
-		all = append(all, newFault(StandbyDown, m.Node, m.Node, fmt.Sprintf("%s does not replicate: it is %s", m.Node, m.State.Label())))
+		all = append(all, newFault(alarm.StandbyDown, m.Node, byStream(m.Node), fmt.Sprintf("%s does not replicate: it is %s", m.Node, m.State.Label())))
 	}
 	for _, kind := range slices.Sorted(maps.Keys(m.Alarms)) {
-		a := adviceFor(kind)
-		if kind == notifyFailing || a.scope == ofMajority && (!s.Majority() || !s.Known) || a.needsStandby && !s.HasStandbys() {
+		r, _ := alarm.Lookup(kind)
+		if kind == notifyFailing || kind == "no-register" && (!s.Majority() || !s.Known) || r.NeedsStandby && !s.HasStandbys() {
 			continue
 		}
-		if strings.HasPrefix(kind, "archive-") && a.scope == ofCluster && m.Node != s.Primary && (s.Open || s.Writes().Answer == api.Unknown && s.Majority()) {
+		if strings.HasPrefix(kind, "archive-") && r.Global && m.Node != s.Primary && (s.Open || s.Writes().Answer == api.Unknown && s.Majority()) {
 			continue // a standby raises these when it does not hear the primary, which knows better
 		}
 		all = append(all, newFault(kind, m.Node, m.Node, m.Alarms[kind]))
@@ -135,7 +149,8 @@ type Past struct {
 
 // Observe returns what a member's notifier needs. answers are in the order of s.Members.
 func Observe(s api.Status, answers []*api.Local, past Past, now time.Time) notify.Observation {
-	o := notify.Observation{Faults: Of(s), Unhealthy: unhealthy(s)}
+	o := notify.Observation{Faults: Of(s), Explains: Explains(s)}
+	o.Unhealthy = unhealthy(s, excused(o.Faults, s))
 	if !s.Known || !s.Majority() {
 		o.Silent = append(o.Silent, byMajority)
 	}
@@ -146,6 +161,9 @@ func Observe(s api.Status, answers []*api.Local, past Past, now time.Time) notif
 			if o.Silent = append(o.Silent, m.Node); m.Node == s.Primary {
 				o.Silent = append(o.Silent, byPrimary)
 			}
+		}
+		if l == nil || !s.Open {
+			o.Silent = append(o.Silent, byStream(m.Node))
 		}
 		if m.Node == s.Asked {
 			peers, isNew = &o.After, isNew && l != nil && l.Uptime < bootstrapGrace
@@ -180,16 +198,16 @@ func Observe(s api.Status, answers []*api.Local, past Past, now time.Time) notif
 }
 
 func damageGone(node string, damage pagecheck.Finding) notify.Fault {
-	f := newFault(DamageGone, node, node, fmt.Sprintf("%s had damage at %s, which is gone now: %s", node, damage.Found.UTC().Format(time.TimeOnly+" MST"), damage))
+	f := newFault(alarm.DamageGone, node, node, fmt.Sprintf("%s had damage at %s, which is gone now: %s", node, damage.Found.UTC().Format(clock), damage))
 	f.Key, f.Event = fmt.Sprintf("%s/%d", f.Key, damage.Found.UnixMilli()), true
 	return f
 }
 
 func archiveLoss(l backup.Loss) notify.Fault {
-	f := newFault(ArchiveDamaged, "", "", fmt.Sprintf("at %s, %s", l.At.UTC().Format(time.TimeOnly+" MST"), l.Text))
-	f.Key, f.Event = fmt.Sprintf("%s/%d", ArchiveDamaged, l.At.UnixMilli()), true
+	f := newFault(alarm.ArchiveDamaged, "", "", fmt.Sprintf("at %s, %s", l.At.UTC().Format(clock), l.Text))
+	f.Key, f.Event = fmt.Sprintf("%s/%d", alarm.ArchiveDamaged, l.At.UnixMilli()), true
 	if l.Repaired {
-		f.Severity, f.Meaning = notify.Warning, "The live data is safe, and the latest commits can be restored again. Older objects may be missing too."
+		f.Severity, f.Meaning = notify.Warning, "The latest commits can be restored again. Older objects may be missing too."
 	}
 	return f
 }
@@ -205,11 +223,11 @@ func isBootstrap(s api.Status, answers []*api.Local, past Past, f notify.Fault) 
 		return m.Answers && m.Role != api.RoleWitness && m.Failed == nil && (m.LSN == "" || m.Copying != nil)
 	}
 	switch f.Kind {
-	case NoWrites:
+	case alarm.NoWrites:
 		return noStandbyYet && s.Phase != "" && !past.WasOpen && primaryStarts(s, answers)
 	case "degraded", "failover-not-ready", "stalled", "zone-degraded":
 		return noStandbyYet
-	case StandbyDown:
+	case alarm.StandbyDown:
 		return noStandbyYet || slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Node == f.Node && cloning(m) })
 	case "archive-unrestorable":
 		return s.Archive.LastBackup.IsZero()
@@ -233,29 +251,36 @@ func primaryStarts(s api.Status, answers []*api.Local) bool {
 }
 
 func primaryChange(p api.Phases) notify.Fault {
-	text := fmt.Sprintf("%s replaced %s as the primary at %s", p.To, p.From, p.At.UTC().Format(time.TimeOnly+" MST"))
+	text := fmt.Sprintf("%s replaced %s as the primary at %s", p.To, p.From, p.At.UTC().Format(clock))
 	if p.Opened != nil {
 		text += fmt.Sprintf(", and accepted writes after %.1f s", *p.Opened/1000)
 	}
-	f := newFault(PrimaryChanged, "", "", text)
-	f.Key, f.Event = fmt.Sprintf("%s/%d/%s", PrimaryChanged, p.Epoch, p.To), true
+	f := newFault(alarm.PrimaryChanged, "", "", text)
+	f.Key, f.Event = fmt.Sprintf("%s/%d/%s", alarm.PrimaryChanged, p.Epoch, p.To), true
+	if p.Planned {
+		f.Severity, f.Planned, f.Meaning, f.Action = notify.Info, string(api.PlanSwitchover), "Every commit was kept.", "None. This was a planned switchover."
+	}
 	return f
 }
 
 // unhealthy says why the uptime service must not be called.
-func unhealthy(s api.Status) string {
+func unhealthy(s api.Status, excused notify.Verdicts) string {
 	writes, restore, failover := s.Writes(), s.Restore(), s.Failover()
 	if s.Archive.URL == "" && s.Archive.Command { // all that holdfast can know is that it succeeds
 		restore.Why = s.PrimaryAlarm("archive-command-failing")
 	}
 	if len(s.Members) == 1 {
-		failover.Why = ""
+		excused |= notify.Failover
 	}
-	prefixed := func(prefix string, v api.Verdict) string {
-		if v.Why == "" {
+	if s.Archive.URL == "" && !s.Archive.Command {
+		excused &^= notify.Restore
+	}
+	prefixed := func(which notify.Verdicts, prefix string, v api.Verdict) string {
+		if v.Why == "" || excused&which != 0 {
 			return ""
 		}
 		return prefix + v.Why
 	}
-	return cmp.Or(prefixed("writes may fail: ", writes), prefixed("a restore may fail: ", restore), prefixed("a failover would not work: ", failover))
+	return cmp.Or(prefixed(notify.Writes, "writes may fail: ", writes), prefixed(notify.Restore, "a restore may fail: ", restore),
+		prefixed(notify.Failover, "a failover would not work: ", failover))
 }

@@ -6,34 +6,42 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 )
 
+type advice struct {
+	severity        notify.Severity
+	meaning, action string
+}
+
+const writesStop = "The application cannot write."
+
 // singleAdvice replaces the advice that counts on other members, where one node holds the data.
 // An empty field keeps the usual text.
 var singleAdvice = map[string]advice{
-	NoMajority:           {meaning: writesStop, action: "Start the witnesses, or repair the network. If they are gone for good, follow docs/cluster/disaster-recovery.md."},
-	MemberDown:           {meaning: nothingLost + "Writes stop if the node with the data or the majority is down."},
-	NoWrites:             {action: "Run `holdfast status`. It says what the cluster waits for."},
-	"stalled":            {meaning: "Commits hang. Acknowledged ones are safe.", action: "Run `holdfast status`. It says what commits wait for."},
+	alarm.NoMajority:     {meaning: writesStop, action: "Start the witnesses, or repair the network. If they are gone for good, follow docs/cluster/disaster-recovery.md."},
+	alarm.MemberDown:     {meaning: "Writes stop if the node with the data or the majority is down."},
+	alarm.NoWrites:       {action: "Run `holdfast status`. It says what the cluster waits for."},
+	"stalled":            {meaning: "Commits hang.", action: "Run `holdfast status`. It says what commits wait for."},
 	"no-register":        {meaning: writesStop, action: "Check the disk of the state directory, and read the agent's log."},
 	"no-promotion":       {action: "Run `holdfast status`, and read postgres.log."},
 	"cannot-lead":        {action: "Read postgres.log."},
 	"amnesiac":           {meaning: "This node has lost WAL that it had flushed. The archive may hold the only copy."},
 	"start-failed":       {severity: notify.Critical, meaning: "The database is down until Postgres starts."},
-	"data-directory":     {meaning: nothingLost + "A restart could fail."},
-	"disk":               {meaning: "The application cannot write. If the disk is lost, only what was archived can be restored."},
-	"disk-space":         {meaning: nothingLost + "Writes stop when the disk is full."},
+	"data-directory":     {meaning: "A restart could fail."},
+	"disk":               {meaning: writesStop},
+	"disk-space":         {meaning: "Writes stop when the disk is full."},
 	"pages-damaged":      {meaning: "Queries may fail or miss rows. Only a backup from before the damage has good copies.", action: "Follow the steps that `holdfast pages status` prints, at once."},
-	"extension-missing":  {meaning: nothingLost + "Queries that use the extension fail.", action: "Install the extension's package."},
+	"extension-missing":  {meaning: "Queries that use the extension fail.", action: "Install the extension's package."},
 	"collation-version":  {action: "Install the former C library and ICU, or reindex. See docs/cluster/upgrade.md."},
 	"rows-lost":          {meaning: "Rows may be missing. Backups from before the damage have them."},
 	"read-only":          {meaning: writesStop},
-	"cert-expiry":        {meaning: nothingLost + "Clients cannot connect once it has expired."},
-	"hook-failed":        {meaning: nothingLost + "Clients may not find the database."},
-	"service-update":     {meaning: nothingLost + "The Services may not lead to the database."},
-	"archive-not-shared": {meaning: noRestore, action: "Check the archive's storage, credentials and keys."},
+	"cert-expiry":        {meaning: "Clients cannot connect once it has expired."},
+	"hook-failed":        {meaning: "Clients may not find the database."},
+	"service-update":     {meaning: "The Services may not lead to the database."},
+	"archive-not-shared": {meaning: "A restore could fail or miss recent commits.", action: "Check the archive's storage, credentials and keys."},
 }
 
 // oneCopy is api.Status.Single, but also answers while the cluster state is unknown.
@@ -53,11 +61,15 @@ func fit(s api.Status, f notify.Fault) notify.Fault {
 		f.Action = "A damaged page can fail the test write too, so run `holdfast pages status` first. " + f.Action
 	}
 	if f.Kind == cluster.AlarmStalled.String() && s.AgentLockedOut() {
-		f.Text, f.Meaning = s.Writes().Why, "Commits may still succeed, but health checks fail. Acknowledged commits are safe."
+		f.Text, f.Meaning = s.Writes().Why, "Commits may still succeed, but health checks fail."
 		f.Action = "Follow the alarm agent-sql, which `holdfast status` shows."
 	}
 	if f.Kind == archiveFailing && (!s.Open || !s.Majority() || s.PrimaryAlarm("disk") != "") {
 		f.Action = "Get the primary working first, since archiving needs it. If this alarm then stays, fix the cause that its text names."
+	}
+	r, _ := alarm.Lookup(f.Kind)
+	if f.Action += discardAdvice(s, r, f.Node); !r.AboutData {
+		f.Meaning = whereCommitsAre(s) + " " + f.Meaning
 	}
 	return f
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
@@ -20,10 +21,10 @@ func oneNode() api.Status {
 }
 
 func TestOneNodeHearsOfNoOtherMembers(t *testing.T) {
-	needOthers := []string{PrimaryChanged, StandbyDown, "degraded", "failover-not-ready", "zone-degraded", "link-blocked", "replay-stalled",
+	needOthers := []string{alarm.PrimaryChanged, alarm.StandbyDown, "degraded", "failover-not-ready", "zone-degraded", "link-blocked", "replay-stalled",
 		"replay-broken", "wait-cancelled", "duplicate-name", "slot-unsynced"}
 	others := regexp.MustCompile(`(?i)members|others|other (agent|member)|every member|standby|failover|copy fewer|former primary`)
-	for kind := range advices {
+	for kind := range rules {
 		if f := fit(oneNode(), newFault(kind, "a", "a", "")); !slices.Contains(needOthers, kind) && others.MatchString(f.Meaning+f.Action) {
 			t.Errorf("%s: %s %s", kind, f.Meaning, f.Action)
 		}
@@ -45,13 +46,13 @@ func TestWhatOneNodeTells(t *testing.T) {
 	}{
 		"healthy":              {func(*api.Status) {}, time.Hour, true, ""},
 		"electing itself":      {func(s *api.Status) { s.Known, s.Open = false, false }, 9 * time.Second, false, ""},
-		"never elected":        {func(s *api.Status) { s.Known, s.Open, s.NoQuorum = false, false, true }, 30 * time.Second, false, NoWrites},
+		"never elected":        {func(s *api.Status) { s.Known, s.Open, s.NoQuorum = false, false, true }, 30 * time.Second, false, alarm.NoWrites},
 		"starting":             {closed, 15 * time.Second, false, ""},
-		"starting for long":    {closed, 2 * time.Minute, false, NoWrites},
-		"down after its start": {closed, 30 * time.Second, true, NoWrites},
-		"fenced":               {func(s *api.Status) { closed(s); s.Members[0].Fenced = true }, 15 * time.Second, false, NoWrites},
-		"a repaired archive":   {func(s *api.Status) { s.Archive.LastLoss = &backup.Loss{At: now} }, time.Minute, true, ArchiveDamaged},
-		"brief damage":         {damaged(time.Minute, 5*time.Second), time.Hour, true, DamageGone},
+		"starting for long":    {closed, 2 * time.Minute, false, alarm.NoWrites},
+		"down after its start": {closed, 30 * time.Second, true, alarm.NoWrites},
+		"fenced":               {func(s *api.Status) { closed(s); s.Members[0].Fenced = true }, 15 * time.Second, false, alarm.NoWrites},
+		"a repaired archive":   {func(s *api.Status) { s.Archive.LastLoss = &backup.Loss{At: now} }, time.Minute, true, alarm.ArchiveDamaged},
+		"brief damage":         {damaged(time.Minute, 5*time.Second), time.Hour, true, alarm.DamageGone},
 		"damage that was told": {damaged(10*time.Minute, 5*time.Minute), time.Hour, true, ""},
 		"old damage":           {damaged(2*eventAge, 5*time.Second), time.Hour, true, ""},
 		"no damage ever":       {func(s *api.Status) { s.Members[0].Pages = &pagecheck.Status{} }, time.Hour, true, ""},

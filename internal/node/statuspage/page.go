@@ -41,7 +41,8 @@ type view struct {
 	CSS     template.CSS
 	Script  template.JS
 	Answers []answer
-	Faults  []notify.Fault
+	Faults  []notify.Incident
+	Plans   []string
 	Leader  []box
 	Others  []box
 	Clients []box
@@ -71,8 +72,8 @@ type disk struct {
 func Write(w io.Writer, s api.Status, now time.Time) error { return page.Execute(w, newView(s, now)) }
 
 func newView(s api.Status, now time.Time) view {
-	v := view{Status: s, Now: now, CSS: pagestyle.CSS() + template.CSS(style), Script: template.JS(script), Faults: faults.Of(s), Answers: answers(s), Chart: newTimeline(s, now)}
-	slices.SortStableFunc(v.Faults, func(a, b notify.Fault) int { return cmp.Compare(a.Severity, b.Severity) }) // critical first
+	v := view{Status: s, Now: now, CSS: pagestyle.CSS() + template.CSS(style), Script: template.JS(script), Plans: faults.PlanNotes(s), Answers: answers(s), Chart: newTimeline(s, now)}
+	v.Faults = slices.DeleteFunc(faults.Incidents(s), func(i notify.Incident) bool { return i.Worst() == notify.Info })
 	for _, m := range s.Members {
 		if m.Role == api.RolePrimary {
 			v.Leader = append(v.Leader, memberBox(s, m))

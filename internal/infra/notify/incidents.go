@@ -1,0 +1,110 @@
+package notify
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+)
+
+// This file makes the tracker tell a cause and its symptoms together, and end them together.
+
+const (
+	// symptomsWithin is how long after its cause a symptom may begin. A later one has another cause.
+	symptomsWithin = 5 * time.Minute
+	// aftermath is how long symptoms may outlast their cause before they count as faults of their own.
+	aftermath = time.Minute
+)
+
+// link sets each episode's cause, and keeps an incident from ending before its last part.
+func (t *tracker) link() {
+	all := slices.SortedFunc(maps.Values(t.episodes), func(a, b *episode) int { return cmp.Or(a.first.Compare(b.first), cmp.Compare(a.Key, b.Key)) })
+	roots := rootsOf(len(all), func(cause, symptom int) bool { return t.explains(all[cause], all[symptom]) })
+	for i, e := range all {
+		root := all[roots[i]]
+		if e.Cause = ""; root == e {
+			e.explained = e.explained && !e.last.Equal(t.now)
+			continue
+		}
+		e.Cause, e.explained = root.Key, e.explained || t.wasTold(root.Key)
+		if !e.Event && e.lasted.After(root.doubted) {
+			root.doubted = e.lasted
+		}
+	}
+	for i, e := range all {
+		root := all[roots[i]]
+		writesResume := e.Blocks&Writes != 0 && root.last.Equal(t.now) // that is news by itself
+		if !writesResume && !e.Event && root.doubted.After(e.doubted) {
+			e.doubted = root.doubted
+		}
+	}
+}
+
+func (t *tracker) explains(cause, symptom *episode) bool {
+	present := cause.last.Equal(t.now) || t.wasTold(cause.Key) && t.now.Sub(cause.lasted) < aftermath
+	timely := func(began time.Time) bool {
+		lead, afterEnd := began.Sub(cause.first), began.After(cause.last) && !cause.last.IsZero()
+		return lead >= -Gather-Interval/2 && (lead <= symptomsWithin || afterEnd)
+	}
+	return present && (timely(symptom.first) || timely(symptom.severeSince)) && t.seen.Explains != nil && t.seen.Explains(cause.Fault, symptom.Fault)
+}
+
+// wasTold reports whether a receiver takes a fault for lasting.
+func (t *tracker) wasTold(key string) bool {
+	for k, r := range t.told {
+		if k.key == key && r.Firing {
+			return true
+		}
+	}
+	return false
+}
+
+// incidentNotices returns what a receiver has yet to learn about a cause and its symptoms. Once the
+// cause is told, a new symptom waits for the next message, unless it makes things worse.
+func (t *tracker) incidentNotices(to Receiver, cause *episode) []Notice {
+	head, due := t.notice(to, cause)
+	var lasting, events, ended []Notice
+	worse := false
+	for _, key := range slices.Sorted(maps.Keys(t.episodes)) {
+		e := t.episodes[key]
+		if e.Cause != cause.Key {
+			continue
+		}
+		_, known := t.told[recordKey{to, key}]
+		switch n, news := t.notice(to, e); {
+		case e.Event && !known:
+			events, worse = append(events, n), worse || news && cause.last.Equal(t.now)
+		case n.State == Resolved && news:
+			ended = append(ended, n)
+		case !e.Event && e.last.Equal(t.now):
+			n.Changed = false
+			lasting, worse = append(lasting, n), worse || news && t.worsens(to, e)
+		}
+	}
+	switch told := t.told[recordKey{to, cause.Key}].Firing; {
+	case due && head.State == Resolved:
+		return slices.Concat([]Notice{head}, events, ended)
+	case due, told && worse:
+		head.Worse = head.Worse || !due
+		return slices.Concat([]Notice{head}, lasting, events, ended)
+	case told:
+		return ended
+	}
+	return nil
+}
+
+// worsens reports whether a symptom is more severe than all that was told of its incident, or
+// critical for a verdict that held until now.
+func (t *tracker) worsens(to Receiver, symptom *episode) bool {
+	worst, blocked := Info, Verdicts(0)
+	for _, e := range t.episodes {
+		r := t.told[recordKey{to, e.Key}]
+		if !r.Firing || e.Key != symptom.Cause && e.Cause != symptom.Cause {
+			continue
+		}
+		if blocked |= r.Fault.Blocks; r.Fault.Severity.rank() > worst.rank() {
+			worst = r.Fault.Severity
+		}
+	}
+	return symptom.Severity.rank() > worst.rank() || symptom.Severity == Critical && symptom.Blocks&^blocked != 0
+}

@@ -1,0 +1,107 @@
+package faults
+
+import (
+	"slices"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+)
+
+// PlanLog is one agent's record of the work that people asked for. A plan lasts until its members
+// do their jobs again. It does no I/O and reads no clock.
+type PlanLog struct{ entries []planEntry }
+
+type planEntry struct {
+	api.Plan
+	first, last time.Time // when it was seen to be asked for
+}
+
+const (
+	// planSettle lets the work show its effects before the cluster can count as whole again.
+	planSettle = 2 * time.Second
+	// firstBackupWithin is how long an upgrade explains that the new archive has no backup.
+	firstBackupWithin = time.Hour
+)
+
+// Note records that the work is asked for now.
+func (l *PlanLog) Note(kind api.PlanKind, node cluster.NodeID, now time.Time) {
+	i := slices.IndexFunc(l.entries, func(e planEntry) bool { return e.Kind == kind && e.Node == string(node) })
+	if i < 0 {
+		l.entries, i = append(l.entries, planEntry{}), len(l.entries)
+	}
+	e := &l.entries[i]
+	if now.Sub(e.last) > planSettle { // asked for again
+		*e = planEntry{Plan: api.Plan{Kind: kind, Node: string(node)}, first: now}
+	}
+	e.last = now
+}
+
+// Update takes this agent's view, and the latest heartbeats of the members that it hears, with its own.
+func (l *PlanLog) Update(self cluster.NodeID, v cluster.View, heard map[cluster.NodeID]cluster.Heartbeat, now time.Time) {
+	l.noteRequests(self, v, heard, now)
+	kept := l.entries[:0]
+	for _, e := range l.entries {
+		hb, answers := heard[cluster.NodeID(e.Node)]
+		whole := now.Sub(e.last) > planSettle && isWhole(v, heard, e)
+		switch e.Kind {
+		case api.PlanStop:
+			e.Back = e.Back || answers && !hb.Draining
+		case api.PlanUpgrade:
+			e.Back, whole = e.Back || whole, now.Sub(e.last) > firstBackupWithin
+		default:
+		}
+		if !whole && now.Sub(e.last) < e.Kind.Limit()+eventAge {
+			kept = append(kept, e)
+		}
+	}
+	l.entries = kept
+}
+
+func (l *PlanLog) noteRequests(self cluster.NodeID, v cluster.View, heard map[cluster.NodeID]cluster.Heartbeat, now time.Time) {
+	note := func(asked bool, kind api.PlanKind, node cluster.NodeID) {
+		if asked {
+			l.Note(kind, node, now)
+		}
+	}
+	r := v.ClusterState
+	note(v.HandingOver, api.PlanSwitchover, self)
+	note(v.Restarting, api.PlanRestart, self)
+	note(r.Paused, api.PlanPause, "")
+	note(r.Upgrade.Active(), api.PlanUpgrade, "")
+	for _, n := range r.Nodes {
+		note(heard[n.ID].Draining, api.PlanStop, n.ID)
+		note(n.Fenced && !r.Upgrade.Active(), api.PlanFence, n.ID)
+		note(n.Reinit, api.PlanRebuild, n.ID)
+	}
+}
+
+// isWhole reports whether the primary and the members that a plan concerns do their jobs.
+func isWhole(v cluster.View, heard map[cluster.NodeID]cluster.Heartbeat, e planEntry) bool {
+	r := v.ClusterState
+	if !v.Known || r.Electing() || r.InS(r.Primary) {
+		return false
+	}
+	return !slices.ContainsFunc(r.Nodes, func(n cluster.Node) bool {
+		hb, answers := heard[n.ID]
+		switch {
+		case n.ID == r.Primary.Node:
+			return !hb.Leading || !hb.Listening
+		case e.Node != string(n.ID) && e.Kind != api.PlanUpgrade:
+			return false
+		case !answers || n.Witness:
+			return !answers
+		}
+		mayBeSynchronous := !n.Reader && !r.SameZoneSpare(n.ID)
+		return !hb.Healthy || hb.NotStreaming || mayBeSynchronous && !r.InS(hb.Member)
+	})
+}
+
+// Plans returns the plans that last.
+func (l *PlanLog) Plans(now time.Time) (all []api.Plan) {
+	for _, e := range l.entries {
+		e.Age = now.Sub(e.first)
+		all = append(all, e.Plan)
+	}
+	return all
+}

@@ -1,0 +1,105 @@
+package faults
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+)
+
+// This file turns the effects of planned work into information.
+
+// The effects of a member that is away, and of a primary that is away.
+var (
+	withoutStandby = []string{"failover-not-ready", "degraded", "zone-degraded"}
+	withoutPrimary = []string{alarm.NoWrites, alarm.ProxyFailing, "stalled", "no-promotion", "shutdown-blocked", "app-role", archiveFailing, "archive-not-shared"}
+)
+
+// expects reports whether a plan accounts for a fault.
+func expects(s api.Status, p api.Plan, f notify.Fault) bool {
+	own, all := f.Node == p.Node, p.Kind == api.PlanUpgrade && !p.Back
+	switch {
+	case f.Kind == alarm.MemberDown:
+		return own && p.Kind == api.PlanStop && !p.Back || all && s.Upgrade.Active()
+	case f.Kind == alarm.StandbyDown, f.Kind == "shutdown-blocked" && own:
+		return own || all || p.Kind == api.PlanSwitchover
+	case f.Kind == "archive-unrestorable":
+		return p.Kind == api.PlanUpgrade && s.Archive.LastBackup.IsZero()
+	case f.Kind == "failover-not-ready" && p.Kind == api.PlanPause:
+		return true
+	case slices.Contains(withoutStandby, f.Kind):
+		return p.Kind != api.PlanPause && (p.Kind != api.PlanUpgrade || all)
+	case slices.Contains(withoutPrimary, f.Kind):
+		return all || p.Node == s.Primary || p.Kind == api.PlanSwitchover
+	}
+	return false
+}
+
+// markPlanned lowers the faults that a plan accounts for, unless another fault explains them too.
+func markPlanned(s api.Status, all []notify.Fault) {
+	plans := make([]*api.Plan, len(all))
+	for i, f := range all {
+		inTime := slices.IndexFunc(s.Planned, func(p api.Plan) bool { return !p.Overdue() && expects(s, p, f) })
+		late := slices.IndexFunc(s.Planned, func(p api.Plan) bool { return expects(s, p, f) })
+		if inTime >= 0 {
+			plans[i] = &s.Planned[inTime]
+		} else if late >= 0 && f.Node == s.Planned[late].Node {
+			all[i].Text += fmt.Sprintf("; the planned %s has taken more than %s", s.Planned[late], limit(s.Planned[late]))
+		}
+	}
+	explains := Explains(s)
+	for changed := true; changed; {
+		changed = false
+		for i, cause := range all {
+			for j, f := range all {
+				if plans[i] == nil && plans[j] != nil && explains(cause, f) {
+					plans[j], changed = nil, true
+				}
+			}
+		}
+	}
+	for i, p := range plans {
+		if f := &all[i]; p != nil {
+			f.Severity, f.Planned = notify.Info, string(p.Kind)
+			f.Action = fmt.Sprintf("None. This is the planned %s. It counts as a fault if it takes more than %s.", p, limit(*p))
+		}
+	}
+}
+
+// excused returns the verdicts that only planned work blocks.
+func excused(all []notify.Fault, s api.Status) (v notify.Verdicts) {
+	for _, p := range s.Planned {
+		for _, kind := range []string{alarm.NoWrites, "failover-not-ready", "archive-unrestorable"} {
+			if r, _ := alarm.Lookup(kind); !p.Overdue() && expects(s, p, notify.Fault{Kind: kind}) {
+				v |= r.Blocks
+			}
+		}
+	}
+	for _, f := range all {
+		if f.Planned == "" {
+			v &^= f.Blocks
+		}
+	}
+	return v
+}
+
+// PlanNotes describes the planned work that accounts for a fault.
+func PlanNotes(s api.Status) (notes []string) {
+	all := Of(s)
+	for _, p := range s.Planned {
+		if !p.Overdue() && slices.ContainsFunc(all, func(f notify.Fault) bool { return f.Planned == string(p.Kind) && expects(s, p, f) }) {
+			notes = append(notes, fmt.Sprintf("the planned %s began %s ago, and counts as a fault after %s", p, p.Age.Round(time.Second), limit(p)))
+		}
+	}
+	return notes
+}
+
+func limit(p api.Plan) string {
+	if d := p.Kind.Limit(); d > time.Minute {
+		return fmt.Sprintf("%.0f minutes", d.Minutes())
+	}
+	return "a minute"
+}
