@@ -8,6 +8,8 @@ import (
 	"net/http"
 	"os"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -21,7 +23,7 @@ func TestHostedStores(t *testing.T) {
 	for name, test := range map[string]func(*testing.T, *s3test.Server){
 		"rewritten Accept-Encoding": testRewrittenHeader, "expired token": testExpiredToken,
 		"throttled upload": testThrottledUpload, "interrupted download": testInterruptedDownload, "endless outage": testEndlessOutage,
-		"load shedding": testLoadShedding, "another region": testOtherRegion,
+		"load shedding": testLoadShedding, "another region": testOtherRegion, "rotated key": testRotatedKey, "quota": testQuota,
 	} {
 		t.Run(name, func(t *testing.T) { t.Parallel(); test(t, s) })
 	}
@@ -44,6 +46,42 @@ func testExpiredToken(t *testing.T, s *s3test.Server) {
 		t.Fatal(err)
 	}
 	buckettest.Put(t, b, "key", nil)
+}
+
+func testRotatedKey(t *testing.T, s *s3test.Server) {
+	for _, old := range []string{"revoked\naws_secret_access_key=old", s3test.AccessKey + "\naws_secret_access_key=old"} {
+		o := s.Options("rotated")
+		o.CredentialsFile = tempFile(t, []byte("[default]\naws_access_key_id="+old+"\n"))
+		b := open(t, o)
+		write := func(text string) {
+			if err := os.WriteFile(o.CredentialsFile, []byte(text), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		write("") // an editor is rewriting it
+		if _, err := b.List(t.Context(), "", ""); !errors.Is(err, bucket.ErrDenied) {
+			t.Errorf("with the old key: %v", err)
+		}
+		write("[default]\naws_access_key_id=" + s3test.AccessKey + "\naws_secret_access_key=" + s3test.SecretKey + "\n")
+		var uploads sync.WaitGroup
+		for _, key := range []string{"a", "b", "c", "d"} {
+			uploads.Go(func() {
+				if err := b.Put(t.Context(), key, strings.NewReader(key)); err != nil {
+					t.Errorf("with the new key: %v", err)
+				}
+			})
+		}
+		uploads.Wait()
+	}
+}
+
+func testQuota(t *testing.T, s *s3test.Server) {
+	var requests atomic.Int32
+	b := open(t, s.Hosted(t, s3test.Behaviour{Refuse: func(*http.Request) bool { return requests.Add(1) > 0 }}).Options("quota"))
+	err := b.Put(t.Context(), "key", strings.NewReader("x"))
+	if !errors.Is(err, bucket.ErrDenied) || !strings.Contains(err.Error(), "injected by the test") || requests.Load() != 1 {
+		t.Errorf("after %d requests: %v; want one, and the store's message", requests.Load(), err)
+	}
 }
 
 func testLoadShedding(t *testing.T, s *s3test.Server) {

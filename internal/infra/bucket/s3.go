@@ -34,8 +34,9 @@ const (
 )
 
 type s3Bucket struct {
-	client *s3.Client
-	name   string
+	client      *s3.Client
+	name        string
+	credentials *credentials
 }
 
 func openS3(ctx context.Context, name string, o Options) (*s3Bucket, error) {
@@ -64,7 +65,7 @@ func openS3(ctx context.Context, name string, o Options) (*s3Bucket, error) {
 		return nil, fmt.Errorf("load the S3 configuration: %w", err)
 	}
 	creds.provider, cfg.Credentials = cfg.Credentials, creds
-	return &s3Bucket{name: name, client: s3.NewFromConfig(cfg, o.configureClient)}, nil
+	return &s3Bucket{name: name, credentials: creds, client: s3.NewFromConfig(cfg, o.configureClient)}, nil
 }
 
 func (o Options) configureClient(c *s3.Options) {
@@ -79,6 +80,7 @@ func (o Options) configureClient(c *s3.Options) {
 	c.RequestChecksumCalculation = aws.RequestChecksumCalculationWhenRequired
 	c.ResponseChecksumValidation = aws.ResponseChecksumValidationWhenRequired
 	c.ContinueHeaderThresholdBytes = -1
+	c.HTTPSignerV4 = uncachedSigner{}
 	c.APIOptions = append(c.APIOptions, unsignAcceptEncoding)
 	if c.BaseEndpoint != nil {
 		// Without this header, Tigris may answer from a region that lacks a recent write. It may
@@ -140,10 +142,6 @@ func (c stallConn) Write(p []byte) (int, error) {
 
 func (b *s3Bucket) URL() string { return "s3://" + b.name }
 
-func (b *s3Bucket) explainer(verb, key string) func(error) error {
-	return func(err error) error { return b.explain(verb, key, err) }
-}
-
 // explain classifies an SDK error and removes the layers that tell users nothing.
 func (b *s3Bucket) explain(verb, key string, err error) error {
 	if err == nil {
@@ -160,9 +158,10 @@ func (b *s3Bucket) explain(verb, key string, err error) error {
 			err = fmt.Errorf("check the region: %w", api)
 		case code == "ExpiredToken":
 			err = fmt.Errorf("%w (%s): renew the S3 session token", ErrDenied, code)
-		case code == "XAdminUserNotFound", // versitygw, for an unknown key
+		case code == versityUnknownKey,
 			code != "RequestTimeTooSkewed" && response != nil && response.HTTPStatusCode() == http.StatusForbidden:
-			err = fmt.Errorf("%w (%s): check the S3 credentials and the bucket's policy", ErrDenied, code)
+			answer := strings.TrimRight(code+": "+api.ErrorMessage(), ":. ") // only the message tells a full bucket from a wrong key
+			err = fmt.Errorf("%w (%s): check the S3 credentials, and the bucket's policy and quota", ErrDenied, answer)
 		default:
 			err = api
 		}
@@ -185,7 +184,7 @@ func (b *s3Bucket) ListFirst(ctx context.Context, prefix, after string, n int) (
 	}
 	var objects []Object
 	for pages := s3.NewListObjectsV2Paginator(b.client, in); pages.HasMorePages() && len(objects) < n; {
-		page, err := persist(ctx, b.explainer("list", prefix), func() (*s3.ListObjectsV2Output, error) { return pages.NextPage(ctx) })
+		page, err := send(ctx, b, "list", prefix, func() (*s3.ListObjectsV2Output, error) { return pages.NextPage(ctx) })
 		if err != nil {
 			return nil, err
 		}
@@ -208,7 +207,7 @@ func (b *s3Bucket) Delete(ctx context.Context, keys ...string) error {
 	g.SetLimit(deleteWorkers)
 	for _, key := range keys {
 		g.Go(func() error {
-			_, err := persist(ctx, b.explainer("delete", key), func() (*s3.DeleteObjectOutput, error) {
+			_, err := send(ctx, b, "delete", key, func() (*s3.DeleteObjectOutput, error) {
 				return b.client.DeleteObject(ctx, &s3.DeleteObjectInput{Bucket: &b.name, Key: &key})
 			})
 			if !errors.Is(err, ErrNotFound) {

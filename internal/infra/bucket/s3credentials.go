@@ -2,19 +2,28 @@ package bucket
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"net/http"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
+	v4 "github.com/aws/aws-sdk-go-v2/aws/signer/v4"
+	awshttp "github.com/aws/aws-sdk-go-v2/aws/transport/http"
+	"github.com/aws/smithy-go"
 )
 
-// credentials looks for credentials anew after the store has called them expired. That renews
-// those of a role, and rereads a file in which another program rotates session tokens.
+// credentials looks for credentials anew after the store has refused them. That renews those of
+// a role, and rereads a file in which the key or the session token was rotated.
 type credentials struct {
 	load func(context.Context) (aws.Config, error)
 
 	mu       sync.Mutex
-	provider aws.CredentialsProvider // nil after a rejection
+	provider aws.CredentialsProvider // nil once they have expired
+
+	rotations atomic.Uint64 // how often reread has found another key
 }
 
 func (p *credentials) current(ctx context.Context) (aws.CredentialsProvider, error) {
@@ -46,6 +55,66 @@ func (p *credentials) InvalidateCredentials(aws.Credentials) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.provider = nil
+}
+
+// reread switches to the configured key if that has changed. It keeps the present one while the
+// file cannot be read, and leaves a role's temporary credentials to InvalidateCredentials.
+func (p *credentials) reread(ctx context.Context) {
+	used, err := p.Retrieve(ctx)
+	if err != nil || used.CanExpire {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	cfg, err := p.load(ctx)
+	if err != nil {
+		return
+	}
+	if found, err := cfg.Credentials.Retrieve(ctx); err == nil && found != used {
+		p.provider = cfg.Credentials
+		p.rotations.Add(1)
+	}
+}
+
+// uncachedSigner signs each request anew. The SDK's signer caches its key by the key's ID, and so
+// would go on using a secret that has changed.
+type uncachedSigner struct{}
+
+func (uncachedSigner) SignHTTP(ctx context.Context, c aws.Credentials, r *http.Request, hash, service, region string, at time.Time, o ...func(*v4.SignerOptions)) error {
+	signer := v4.NewSigner(func(o *v4.SignerOptions) { o.DisableURIPathEscaping = true }) // as S3 requires
+	return signer.SignHTTP(ctx, c, r, hash, service, region, at, o...)
+}
+
+// mayBeRevoked reports whether err may be a store's answer to a key that is no longer valid.
+func mayBeRevoked(err error) bool {
+	api, ok := errors.AsType[smithy.APIError](err)
+	if !ok {
+		return false
+	}
+	if code := api.ErrorCode(); code == "InvalidToken" || code == versityUnknownKey {
+		return true
+	}
+	r, ok := errors.AsType[*awshttp.ResponseError](err)
+	return ok && (r.HTTPStatusCode() == http.StatusUnauthorized || r.HTTPStatusCode() == http.StatusForbidden)
+}
+
+const versityUnknownKey = "XAdminUserNotFound"
+
+// send is persist for a request to b. It repeats a refused request if the key has been rotated.
+func send[T any](ctx context.Context, b *s3Bucket, verb, key string, request func() (T, error)) (T, error) {
+	explain := func(err error) error { return b.explain(verb, key, err) }
+	return persist(ctx, explain, func() (T, error) {
+		before := b.credentials.rotations.Load()
+		out, err := request()
+		if !mayBeRevoked(err) {
+			return out, err
+		}
+		b.credentials.reread(ctx)
+		if b.credentials.rotations.Load() == before { // a concurrent request may have found the new key
+			return out, err
+		}
+		return request()
+	})
 }
 
 // credentialsError says where credentials go when the SDK finds none.

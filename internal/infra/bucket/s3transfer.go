@@ -40,14 +40,14 @@ func (b *s3Bucket) Put(ctx context.Context, key string, body io.Reader) error {
 	if len(first) == partSize {
 		return b.putMultipart(ctx, key, first, body)
 	}
-	_, err = persist(ctx, b.explainer("write", key), func() (*s3.PutObjectOutput, error) {
+	_, err = send(ctx, b, "write", key, func() (*s3.PutObjectOutput, error) {
 		return b.client.PutObject(ctx, &s3.PutObjectInput{Bucket: &b.name, Key: &key, Body: bytes.NewReader(first), ContentMD5: contentMD5(first)})
 	})
 	return err
 }
 
 func (b *s3Bucket) putMultipart(ctx context.Context, key string, first []byte, rest io.Reader) error {
-	upload, err := persist(ctx, b.explainer("write", key), func() (*s3.CreateMultipartUploadOutput, error) {
+	upload, err := send(ctx, b, "write", key, func() (*s3.CreateMultipartUploadOutput, error) {
 		return b.client.CreateMultipartUpload(ctx, &s3.CreateMultipartUploadInput{Bucket: &b.name, Key: &key})
 	})
 	if err != nil {
@@ -55,7 +55,7 @@ func (b *s3Bucket) putMultipart(ctx context.Context, key string, first []byte, r
 	}
 	parts, err := b.putParts(ctx, key, upload.UploadId, first, rest)
 	if err == nil {
-		_, err = persist(ctx, b.explainer("write", key), func() (*s3.CompleteMultipartUploadOutput, error) {
+		_, err = send(ctx, b, "write", key, func() (*s3.CompleteMultipartUploadOutput, error) {
 			return b.client.CompleteMultipartUpload(ctx, &s3.CompleteMultipartUploadInput{
 				Bucket: &b.name, Key: &key, UploadId: upload.UploadId, MultipartUpload: &types.CompletedMultipartUpload{Parts: parts},
 			})
@@ -78,7 +78,7 @@ func (b *s3Bucket) putParts(ctx context.Context, key string, id *string, next []
 		data, part := next, types.CompletedPart{PartNumber: aws.Int32(int32(len(parts) + 1)), ETag: new(string)}
 		parts = append(parts, part)
 		g.Go(func() error {
-			out, err := persist(ctx, b.explainer("write", key), func() (*s3.UploadPartOutput, error) {
+			out, err := send(ctx, b, "write", key, func() (*s3.UploadPartOutput, error) {
 				return b.client.UploadPart(ctx, &s3.UploadPartInput{
 					Bucket: &b.name, Key: &key, UploadId: id, PartNumber: part.PartNumber, Body: bytes.NewReader(data), ContentMD5: contentMD5(data),
 				})
@@ -99,7 +99,7 @@ func (b *s3Bucket) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 	if err := checkKeys(key); err != nil {
 		return nil, err
 	}
-	out, err := persist(ctx, b.explainer("read", key), func() (*s3.GetObjectOutput, error) {
+	out, err := send(ctx, b, "read", key, func() (*s3.GetObjectOutput, error) {
 		return b.client.GetObject(ctx, &s3.GetObjectInput{Bucket: &b.name, Key: &key})
 	})
 	if err != nil {
@@ -128,7 +128,7 @@ func (d *download) Read(p []byte) (int, error) {
 		}
 	}
 	var end error
-	n, err := persist(d.ctx, d.from.explainer("read", d.key), func() (n int, err error) {
+	n, err := send(d.ctx, d.from, "read", d.key, func() (n int, err error) {
 		for range maxAttempts {
 			if err := d.resume(); err != nil {
 				return 0, err

@@ -30,6 +30,9 @@ type Behaviour struct {
 	MaxDeleteMarkers int
 	// ExpiredToken is a session token that is answered with ExpiredToken.
 	ExpiredToken string
+	// Refuse selects the requests that are answered with 403 AccessDenied, as for a revoked key or
+	// at Garage's quota.
+	Refuse func(*http.Request) bool
 	// SlowDown selects the requests that are answered with 503 SlowDown.
 	SlowDown func(*http.Request) bool
 	// ShedLoad selects the requests that are answered with 408 RequestCanceled, as Tigris does.
@@ -120,6 +123,8 @@ func (h *Hosted) judge(r *http.Request) (status int, code string) {
 	switch {
 	case b.Down:
 		return statusReset, ""
+	case b.Refuse != nil && b.Refuse(r):
+		return http.StatusForbidden, "AccessDenied"
 	case b.SlowDown != nil && b.SlowDown(r):
 		return http.StatusServiceUnavailable, "SlowDown"
 	case b.ShedLoad != nil && b.ShedLoad(r):
