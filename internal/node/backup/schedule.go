@@ -112,6 +112,13 @@ func (sc *scheduler) needsFullBackup() bool {
 	return sc.needsBackup || sc.lastVerdict().needsBackup() || sc.mayHoldDamage()
 }
 
+// backupIsDue needs no catalog: it uses what this primary or an earlier one last read.
+func (sc *scheduler) backupIsDue() bool {
+	var last Summary
+	sc.service.share(func(x *Shared) { last = x.Summary })
+	return last.Backups == 0 || sc.needsFullBackup() || !last.NextBackup.IsZero() && time.Now().After(last.NextBackup)
+}
+
 // nextBackups returns when the next backup of either kind is due, and when the next full one is.
 // Incremental backups never put off a full one.
 func nextBackups(p config.ArchivePolicy, last, lastFull time.Time) (next, full time.Time) {
@@ -147,7 +154,10 @@ func (sc *scheduler) load(ctx context.Context) {
 	}
 	if sc.loadRetry.record(err != nil); err != nil {
 		sc.loadedAt = time.Time{}
-		sc.report(alarmBackup, fmt.Errorf("cannot list the backups: %w", err))
+		sc.service.Log.Warn("cannot list the backups", "error", err)
+		if sc.backupIsDue() || sc.loadRetry.delay > catalogMaxAge { // by then, it holds up verification and pruning too
+			sc.report(alarmBackup, fmt.Errorf("cannot list the backups: %w", err))
+		}
 		return
 	}
 	if sc.backupRetry.delay == 0 {

@@ -1,10 +1,14 @@
 package backup
 
 import (
+	"log/slog"
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 )
 
 // Each case runs the schedule for 15 backups. A backup begins a minute after it is due.
@@ -46,6 +50,35 @@ func TestRequestedIncrementsDoNotPutOffTheFullBackup(t *testing.T) {
 		due := full.AddDate(0, 0, days)
 		if next, _ := nextBackups(p, due.Add(-time.Hour), full); !next.Equal(due) {
 			t.Errorf("with full_every %s, the next backup is at %s", every, next)
+		}
+	}
+}
+
+func TestBucketErrorsFailOnlyABackupThatIsDue(t *testing.T) {
+	unmounted, err := archive.Open(t.Context(), archive.Options{Options: bucket.Options{URL: "file://" + t.TempDir() + "/unmounted"}}, "orders")
+	if err != nil {
+		t.Fatal(err)
+	}
+	tomorrow := Summary{Backups: 1, NextBackup: time.Now().Add(24 * time.Hour)}
+	for name, c := range map[string]struct {
+		known    Summary
+		failures int
+		alarm    bool
+	}{
+		"due tomorrow":        {tomorrow, 3, false},
+		"no schedule":         {Summary{Backups: 1}, 3, false},
+		"due":                 {Summary{Backups: 1, NextBackup: time.Now()}, 1, true},
+		"no backup yet":       {Summary{}, 1, true},
+		"errors that persist": {tomorrow, 9, true},
+	} {
+		s := New(Options{StateDir: t.TempDir(), Log: slog.New(slog.DiscardHandler)}, config.Archive{})
+		s.shared.Summary = c.known
+		sc := &scheduler{term: newTerm(t.Context(), s, s.settings, cluster.ClusterState{}), archive: unmounted}
+		for range c.failures {
+			sc.load(t.Context())
+		}
+		if text := sc.problems[alarmBackup]; (text != "") != c.alarm {
+			t.Errorf("%s: the alarm is %q", name, text)
 		}
 	}
 }
