@@ -19,9 +19,10 @@ const (
 	lowShare  = 0.15
 	alarmDays = 14
 	// maxExtrapolation limits an alarm to this multiple of the observed time, so that a new
-	// cluster's initial load is not taken for a trend.
+	// cluster's initial load is not taken for a trend. In the first day it limits the forecast too.
 	maxExtrapolation = 12
 	maxDays          = 3650
+	alarmSlack       = 1.1 // widens the limits of an active alarm, so that it does not flap
 )
 
 // Volume is the usage of one file system.
@@ -93,19 +94,22 @@ func (t trend) forecast(v Volume, wal int64) Volume {
 	if t.days == 0 {
 		return v
 	}
-	v.Growth = &t.growth
-	left := max(0, v.Free-reserve-max(0, t.peakWAL-wal))
-	if days := float64(left) / t.growth; t.growth > 0 && days <= maxDays {
+	days := float64(max(0, v.Free-reserve-max(0, t.peakWAL-wal))) / t.growth
+	fills := t.growth > 0 && days <= maxDays
+	if fills && t.days < 1 && days > alarmSlack*maxExtrapolation*t.days {
+		return v
+	}
+	if v.Growth = &t.growth; fills {
 		v.DaysUntilFull = &days
 	}
 	return v
 }
 
-// warning returns the alarm text for v, or "". An active alarm has wider limits, so that it does not flap.
+// warning returns the alarm text for v, or "".
 func (t trend) warning(v Volume, active bool) string {
 	slack := 1.0
 	if active {
-		slack = 1.1
+		slack = alarmSlack
 	}
 	text := fmt.Sprintf("the disk of %s is %.0f%% full (%d MB free)", v.Path, v.UsedPercent(), v.Free>>20)
 	switch {
