@@ -13,7 +13,8 @@ import (
 // damageMessages are parts of the messages in which Postgres reports damage to a query, a backup
 // or a clone. Its log is in English.
 var damageMessages = []string{
-	"invalid page in block", "page verification failed", "checksum verification failed", "could not verify checksum", "could not read block",
+	"invalid page in block", "invalid pages among blocks", "checksum failure",
+	"page verification failed", "checksum verification failed", "could not verify checksum", "could not read block",
 	`could not open file "base/`, `could not open file "global/`, `could not open file "pg_tblspc/`, "unexpected zero page", "contains corrupted page",
 	"missing chunk number", "unexpected chunk", "compressed pglz data is corrupt", "compressed lz4 data is corrupt", "is not a btree",
 	"unexpected data beyond EOF", "could not access status of transaction", "relation mapping file",

@@ -195,6 +195,9 @@ var logLines = map[string]Cursor{
 	`ERROR:  invalid page in block 3 of relation "global/1260_vm"`:                             {"global/1260_vm", 0},
 	`WARNING:  checksum verification failed in file "./base/5/9.2", block 130: calculated 1AB`: {"base/5/9", 2*segmentBlocks + 128},
 	`ERROR:  could not read block 131200 in file "base/5/9.1": read only 0 of 8192 bytes`:      {"base/5/9", segmentBlocks + 128},
+	`ERROR:  16 invalid pages among blocks 300..315 of relation "base/5/16384"`:                {"base/5/16384", 256},
+	`WARNING:  ignoring checksum failure in block 300 of relation "base/5/16384"`:              {"base/5/16384", 256},
+	`WARNING:  ignoring 2 checksum failures among blocks 1..4 of relation "base/5/9"`:          {"base/5/9", 0},
 	`ERROR:  index "i" contains unexpected zero page at block 1`:                               {},
 }
 
