@@ -67,24 +67,34 @@ func (e Email) client(ctx context.Context) (*mail.Client, error) {
 	}
 	options := []mail.Option{mail.WithTLSPolicy(policy), mail.WithTLSConfig(secure), mail.WithPort(port), mail.WithDialContextFunc(dial), mail.WithTimeout(sendTimeout)}
 	if e.User != "" {
-		auth := mail.WithSMTPAuth(mail.SMTPAuthAutoDiscover)
-		if e.tls() != StartTLS { // it is on loopback, or dial encrypts it without the library's knowledge
-			auth = mail.WithSMTPAuthCustom(&plainOrLogin{smtp.PlainAuth("", e.User, password, host, true), smtp.LoginAuth(e.User, password, host, true)})
-		}
-		options = append(options, auth, mail.WithUsername(e.User), mail.WithPassword(password))
+		options = append(options, mail.WithSMTPAuthCustom(&passwordAuth{user: e.User, password: password}))
 	}
 	return mail.NewClient(host, options...)
 }
 
-// plainOrLogin uses LOGIN if the server does not offer PLAIN.
-type plainOrLogin struct {
+// passwordAuth prefers the mechanisms that send the password, because some servers offer others
+// that cannot succeed. The connection is encrypted or on loopback, which the library does not always know.
+type passwordAuth struct {
 	smtp.Auth
-	login smtp.Auth
+	user, password string
 }
 
-func (a *plainOrLogin) Start(server *smtp.ServerInfo) (string, []byte, error) {
-	if !slices.Contains(server.Auth, "PLAIN") {
-		a.Auth = a.login
+func (a *passwordAuth) Start(server *smtp.ServerInfo) (string, []byte, error) {
+	switch offers := func(mechanism string) bool { return slices.Contains(server.Auth, mechanism) }; {
+	case offers("PLAIN"):
+		a.Auth = smtp.PlainAuth("", a.user, a.password, server.Name, true)
+	case offers("LOGIN"):
+		a.Auth = smtp.LoginAuth(a.user, a.password, server.Name, true)
+	case offers("SCRAM-SHA-256"):
+		a.Auth = smtp.ScramSHA256Auth(a.user, a.password)
+	case offers("SCRAM-SHA-1"):
+		a.Auth = smtp.ScramSHA1Auth(a.user, a.password)
+	case offers("NTLM"):
+		a.Auth = smtp.NTLMAuth(a.user, a.password, "")
+	case offers("CRAM-MD5"):
+		a.Auth = smtp.CRAMMD5Auth(a.user, a.password)
+	default:
+		return "", nil, errors.New("the server offers no login with a password here; check email.tls, or use another server")
 	}
 	return a.Auth.Start(server)
 }

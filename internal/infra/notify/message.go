@@ -203,4 +203,5 @@ func (m message) first(f Format) message {
 	return m
 }
 
-var slackEscape = strings.NewReplacer("&", "&amp;", "<", "&lt;", ">", "&gt;").Replace
+// slackEscape escapes only what Slack would interpret, because Mattermost shows the escapes in a code block.
+var slackEscape = strings.NewReplacer("<", "&lt;", "&amp;", "&amp;amp;", "&lt;", "&amp;lt;", "&gt;", "&amp;gt;").Replace

@@ -1,6 +1,7 @@
 package notify
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -13,6 +14,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -99,6 +101,29 @@ func TestFormatByHost(t *testing.T) {
 	}
 }
 
+// These requests are only built, because their hosts are those of the real services.
+func TestRequestsForKnownServices(t *testing.T) {
+	m := message{subject: "shop", notices: []Notice{{State: Firing, Fault: Fault{Kind: "disk", Text: "read 10.0.0.1:5->10.0.0.2:7400 && <!here> &lt;"}}}}
+	for _, c := range []struct{ address, sentTo, agent, text string }{
+		{"https://discord.com/api/webhooks/1/x", "https://discord.com/api/v10/webhooks/1/x?wait=true", "DiscordBot (", "<!here>"},
+		{"https://discord.com/api/v9/webhooks/1/x?thread_id=2", "https://discord.com/api/v9/webhooks/1/x?thread_id=2&wait=true", "DiscordBot (", "<!here>"},
+		{"https://discord.com/api/webhooks/1/x/slack", "https://discord.com/api/v10/webhooks/1/x/slack", "DiscordBot (", "&lt;!here"},
+		{"https://chat.example.com/api/webhooks/x", "", "", "5->10.0.0.2:7400 && &lt;!here> &amp;lt;"},
+		{"https://prod-1.westus.logic.azure.com:443/workflows/1?sp=%2Ftriggers", "", "", "type:TextRun"},
+		{"https://a.1.environment.api.powerplatform.com/powerautomate/1", "", "", "contentType:application/vnd.microsoft.card.adaptive"},
+	} {
+		u, _ := url.Parse(c.address)
+		header, body := encode(u, Settings{Webhook: c.address}.format(), m)
+		var fields map[string]any
+		if err := json.Unmarshal(body, &fields); err != nil || !strings.Contains(fmt.Sprint(fields), c.text) {
+			t.Errorf("%s: the body is %v: %v", c.address, fields, err)
+		}
+		if agent := header.Get("User-Agent"); u.String() != cmp.Or(c.sentTo, c.address) || !strings.HasPrefix(agent, c.agent) {
+			t.Errorf("%s: sent to %s as %q", c.address, u, agent)
+		}
+	}
+}
+
 func TestFailedDeliveries(t *testing.T) {
 	for _, c := range []struct {
 		channel    Channel
@@ -157,7 +182,7 @@ type mailbox struct {
 
 func (*mailbox) Reset()                     {}
 func (*mailbox) Logout() error              { return nil }
-func (m *mailbox) AuthMechanisms() []string { return []string{m.mechanism} }
+func (m *mailbox) AuthMechanisms() []string { return []string{"CRAM-MD5", m.mechanism} } // the first never succeeds
 
 // loginServer is the LOGIN mechanism.
 type loginServer struct {

@@ -108,11 +108,10 @@ func (s Settings) format() Format {
 	if s.Format != "" || err != nil {
 		return s.Format
 	}
-	host := "." + strings.ToLower(u.Hostname())
 	switch {
-	case (strings.HasSuffix(host, ".discord.com") || strings.HasSuffix(host, ".discordapp.com")) && !strings.HasSuffix(u.Path, "/slack"):
+	case isDiscord(u) && !strings.HasSuffix(u.Path, "/slack"):
 		return Discord
-	case strings.HasPrefix(host, ".ntfy."):
+	case strings.HasPrefix(strings.ToLower(u.Hostname()), "ntfy."):
 		return Ntfy
 	}
 	return Slack

@@ -2,6 +2,7 @@ package notify
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -10,6 +11,7 @@ import (
 	"mime"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -25,32 +27,65 @@ type busyError struct {
 }
 
 func postWebhook(ctx context.Context, address string, f Format, m message) error {
-	header, body := http.Header{"Content-Type": {"application/json"}}, m.json()
+	u, err := url.Parse(address)
+	if err != nil {
+		return errors.New("invalid URL")
+	}
+	header, body := encode(u, f, m)
+	answer, err := request(ctx, http.MethodPost, u.String(), header, body)
+	if page := strings.ToLower(answer); err == nil && f != JSON && (strings.HasPrefix(page, "<!doctype html") || strings.HasPrefix(page, "<html")) {
+		return errors.New("the answer is a web page, so this is not a webhook's URL")
+	}
+	return err
+}
+
+// hostIn reports whether u's host is one of the domains, or below one.
+func hostIn(u *url.URL, domains ...string) bool {
+	return slices.ContainsFunc(domains, func(d string) bool { return strings.HasSuffix("."+strings.ToLower(u.Hostname()), "."+d) })
+}
+
+func isDiscord(u *url.URL) bool { return hostIn(u, "discord.com", "discordapp.com") }
+
+// encode returns the request that the service at u expects, and adjusts u.
+func encode(u *url.URL, f Format, m message) (header http.Header, body []byte) {
+	header, body = http.Header{"Content-Type": {"application/json"}}, m.json()
 	switch f {
 	case Slack:
-		body, _ = json.Marshal(map[string]string{"text": slackEscape(m.markdown())})
+		fields := map[string]any{"text": slackEscape(m.markdown())}
+		if hostIn(u, "logic.azure.com", "api.powerplatform.com") { // a Teams workflow accepts anything, and posts only cards
+			fields["type"], fields["attachments"] = "message", []any{adaptiveCard(m)}
+		}
+		body, _ = json.Marshal(fields)
 	case Discord:
 		body, _ = json.Marshal(struct {
 			Content  string              `json:"content"`
 			Mentions map[string][]string `json:"allowed_mentions"`
 		}{m.markdown(), map[string][]string{"parse": {}}})
-		if u, err := url.Parse(address); err == nil { // without it, Discord reports no failure to store the message
-			query := u.Query()
-			query.Set("wait", "true")
-			u.RawQuery = query.Encode()
-			address = u.String()
-		}
+		query := u.Query()
+		query.Set("wait", "true") // without it, Discord reports no failure to store the message
+		u.RawQuery = query.Encode()
 	case Ntfy:
 		body = []byte(m.plain())
 		header = http.Header{"Content-Type": {"text/plain; charset=utf-8"}, "Title": {mime.BEncoding.Encode("utf-8", m.title())},
 			"Priority": {map[Severity]string{Critical: "urgent", Warning: "high", Info: "default"}[m.severity()]}}
 	case JSON:
 	}
-	answer, err := request(ctx, http.MethodPost, address, header, body)
-	if page := strings.ToLower(answer); err == nil && f != JSON && (strings.HasPrefix(page, "<!doctype html") || strings.HasPrefix(page, "<html")) {
-		return errors.New("the answer is a web page, so this is not a webhook's URL")
+	if isDiscord(u) {
+		// A URL without a version gets version 6, whose Retry-After counts milliseconds.
+		u.Path = strings.Replace(u.Path, "/api/webhooks/", "/api/v10/webhooks/", 1)
+		header.Set("User-Agent", "DiscordBot (https://github.com/holdfast-db/holdfast, 1)") // Discord may block other forms
 	}
-	return err
+	return header, body
+}
+
+// adaptiveCard has a block for each line. A TextRun is never read as Markdown.
+func adaptiveCard(m message) map[string]any {
+	var blocks []any
+	for _, line := range strings.FieldsFunc(m.title()+"\n"+m.plain(), func(r rune) bool { return r == '\n' }) {
+		blocks = append(blocks, map[string]any{"type": "RichTextBlock", "inlines": []any{map[string]string{"type": "TextRun", "text": line}}})
+	}
+	return map[string]any{"contentType": "application/vnd.microsoft.card.adaptive",
+		"content": map[string]any{"type": "AdaptiveCard", "version": "1.2", "body": blocks}}
 }
 
 func ping(ctx context.Context, address string) error {
@@ -68,7 +103,7 @@ func request(ctx context.Context, method, address string, header http.Header, bo
 		return "", errors.New("invalid URL")
 	}
 	req.Header = header
-	req.Header.Set("User-Agent", "holdfast")
+	req.Header.Set("User-Agent", cmp.Or(header.Get("User-Agent"), "holdfast"))
 	resp, err := client.Do(req)
 	if failed, ok := errors.AsType[*url.Error](err); ok {
 		if err = failed.Err; errors.Is(err, context.DeadlineExceeded) {
