@@ -6,7 +6,9 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -32,7 +34,7 @@ func TestStandbyReads(t *testing.T) {
 	}
 	readers.Wait()
 
-	// The agent ends such a session with 57P01. Postgres would wait for 10 s and send 40001.
+	// The agent ends such a session with 57P01. Postgres would wait for 30 s and send 40001.
 	blockReplay := func() {
 		s.awaitReplay()
 		for _, n := range standbys {
@@ -48,11 +50,47 @@ func TestStandbyReads(t *testing.T) {
 		p.Exec("app", "TRUNCATE hot")
 	}
 	blockReplay()
-	p.Exec("app", "SELECT count(pg_logical_emit_message(true, 'backlog', repeat('x', 1 << 20))) FROM generate_series(1, 20)")
+	p.Exec("app", "SELECT count(pg_logical_emit_message(true, 'backlog', repeat('x', 1 << 20))) FROM generate_series(1, 64)")
 	readers.Wait()
 	blockReplay()
 	s.failOverAndRewind()
 	readers.Wait()
+}
+
+// VACUUM locks a table to shorten it, and replay of that lock waits for the report.
+func TestReportOnAStandbyOutlastsVacuum(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := startScenario(t, clustertest.Options{})
+	p, n := s.Primary(), s.Standbys()[0]
+	p.Exec("app", "CREATE TABLE hot WITH (autovacuum_enabled = off) AS SELECT generate_series(1, 100000) n", "DELETE FROM hot WHERE n > 100")
+	xid := p.Exec("app", "SELECT txid_current()")
+	s.awaitTrue(p, "SELECT count(xmin) = 2 AND min(xmin::text::bigint) >= "+xid+" FROM pg_replication_slots")
+	s.awaitReplay()
+	done := make(chan error, 1)
+	go func() {
+		_, err := n.Query("app", "SELECT count(*), pg_sleep(27) FROM hot")
+		done <- err
+	}()
+	s.awaitTrue(n, "SELECT count(*) = 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'")
+	p.Exec("app", "VACUUM hot", "SELECT count(pg_logical_emit_message(true, 'backlog', repeat('x', 1 << 20))) FROM generate_series(1, 20)")
+	s.awaitTrue(n, "SELECT count(*) = 1 FROM pg_stat_activity WHERE backend_type = 'startup' AND wait_event_type = 'Lock'")
+	s.Await("an estimate for the WAL that waits", func(st api.Status) bool {
+		return st.ExpectedFailover != nil && st.ExpectedFailover.ReplaySeconds >= 10
+	})
+	for {
+		select {
+		case err := <-done:
+			if err != nil {
+				t.Fatalf("the report ended with %v", err)
+			}
+			s.awaitReplay()
+			return
+		case <-time.After(time.Second):
+		}
+		if st, err := p.Status(); err != nil || !st.FailoverReady {
+			t.Fatalf("during the report, a failover is not ready: %s %v", st.FailoverReason, err)
+		}
+	}
 }
 
 func TestSlotsDoNotBlockVacuum(t *testing.T) {

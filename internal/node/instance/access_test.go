@@ -124,7 +124,7 @@ func TestReaderSettings(t *testing.T) {
 		_, p := startedPrimary(t, func(c *instance.Config) { c.Reader = reader; c.Settings["max_standby_archive_delay"] = "7s" })
 		var streaming, archive string
 		must(t, p.ask(t, "SELECT current_setting('max_standby_streaming_delay'), current_setting('max_standby_archive_delay')", &streaming, &archive))
-		want := [2]string{"10s", "200ms"}
+		want := [2]string{"30s", "200ms"}
 		if reader {
 			want = [2]string{"30s", "7s"}
 		}

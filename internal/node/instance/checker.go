@@ -35,7 +35,7 @@ const (
 	slowCheckInterval = 5 * time.Second
 	// reprobeInterval is the time between start probes of a configuration that is valid and unchanged.
 	reprobeInterval = time.Minute
-	// maxReplayPause is longer than a query may hold replay up.
+	// maxReplayPause is how long replay may stand still, unless a query holds it up.
 	maxReplayPause = 12 * time.Second
 )
 
@@ -311,8 +311,16 @@ func (ck *checker) checkStandby(ctx context.Context, limits *serverLimits, seen 
 		ck.received.lsn, ck.received.at = seen.End, time.Now()
 		return need, slow
 	}
-	var paused, delayed bool
-	ck.query(ctx, "SELECT pg_is_in_recovery() AND pg_is_wal_replay_paused(), current_setting('recovery_min_apply_delay') <> '0'", nil, &paused, &delayed)
+	var paused, delayed, held bool
+	ck.query(ctx, "SELECT pg_is_in_recovery() AND pg_is_wal_replay_paused(), current_setting('recovery_min_apply_delay') <> '0', EXISTS (SELECT "+replayIsHeldSQL+")",
+		nil, &paused, &delayed, &held)
+	if held {
+		ck.observed.replay.noteHeld()
+	}
+	var queryDelay time.Duration // a promotion does not wait for that part
+	if ck.observed.replay.wasHeld() {
+		queryDelay = maxQueryDelay
+	}
 	switch {
 	case paused:
 		stalled = "WAL replay is paused: run SELECT pg_wal_replay_resume() on this standby"
@@ -322,11 +330,11 @@ func (ck *checker) checkStandby(ctx context.Context, limits *serverLimits, seen 
 			defer ck.postmaster.reload()
 			return ck.config.repair()
 		}})
-	case time.Since(ck.received.movedAt) > maxReplayPause+ck.cfg.Patience:
+	case time.Since(ck.received.movedAt) > maxReplayPause+ck.cfg.Patience+queryDelay:
 		stalled = replayStandsStill
 	case slow != "":
 		stalled = slow
-	case time.Since(ck.received.at) > limit:
+	case time.Since(ck.received.at) > limit+queryDelay:
 		stalled = fmt.Sprintf("WAL replay is more than %s behind, and a promotion would wait for it", limit)
 	}
 	return cluster.RestartNone, stalled

@@ -76,7 +76,7 @@ func durableSettings(ssn string, slotCap int64, reader bool) []managedSetting {
 		{name: "listen_addresses"},           // managed starts set it on the command line
 	}
 	if !reader { // a read replica is never promoted, so its replay may lag; see also conflictResolver
-		all = append(all, managedSetting{name: "max_standby_streaming_delay", value: "10s"}, managedSetting{name: "max_standby_archive_delay", value: "200ms"},
+		all = append(all, managedSetting{name: "max_standby_streaming_delay", value: maxQueryDelay.String()}, managedSetting{name: "max_standby_archive_delay", value: "200ms"},
 			managedSetting{name: "recovery_min_apply_delay", value: "0"})
 	}
 	return all

@@ -10,10 +10,11 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
 
-// conflictResolver lets queries on a standby hold up replay only while that costs a failover
-// nothing. max_standby_streaming_delay bounds the time, but a promotion waits for bytes.
+// conflictResolver lets queries on a standby hold up replay only while a failover stays within
+// replay.max_delay. max_standby_streaming_delay bounds the time, but a promotion waits for bytes.
 type conflictResolver struct {
 	*env
+	config     *pgConfig
 	postmaster *postmaster
 
 	mu       sync.Mutex
@@ -22,9 +23,21 @@ type conflictResolver struct {
 }
 
 const (
-	maxReplayBacklog = 16 << 20 // bytes
+	// maxQueryDelay is max_standby_streaming_delay, at Postgres's default.
+	maxQueryDelay = 30 * time.Second
+	// heldReplayRate is assumed for WAL that a query holds up, whose rate cannot be measured. It is
+	// in bytes a second, and low enough for replay that reads most pages from disk.
+	heldReplayRate   = 2 << 20
 	conflictInterval = 20 * time.Millisecond
 )
+
+// maxHeldBacklog returns how many bytes of WAL queries may hold up, given replay.max_delay.
+func maxHeldBacklog(limit time.Duration) int64 {
+	return max(16<<20, int64(limit.Seconds()*heldReplayRate))
+}
+
+// replayIsHeldSQL selects the startup process, as s, while it waits for a query.
+const replayIsHeldSQL = `FROM pg_stat_activity s WHERE s.backend_type = 'startup' AND (s.wait_event_type IN ('Lock', 'BufferPin') OR s.wait_event LIKE 'RecoveryConflict%')`
 
 // conflictsSQL ends the sessions that the startup process waits for. Postgres does not show who
 // holds a buffer pin, so conflicts other than locks end all transactions older than $1 ms.
@@ -34,7 +47,7 @@ const conflictsSQL = `SELECT (SELECT count(pg_terminate_backend(a.pid)) FROM pg_
 		AND CASE WHEN s.wait_event = 'relation'
 			THEN a.pid IN (SELECT h.pid FROM pg_locks h JOIN pg_locks w USING (database, relation) WHERE w.pid = s.pid AND NOT w.granted AND h.granted)
 			ELSE coalesce(a.xact_start <= now() - $1::int * interval '1 ms', a.backend_xmin IS NOT NULL) END)
-	FROM pg_stat_activity s WHERE s.backend_type = 'startup' AND (s.wait_event_type IN ('Lock', 'BufferPin') OR s.wait_event LIKE 'RecoveryConflict%')`
+	` + replayIsHeldSQL
 
 // resolve ends the queries that block replay if the backlog is large or the stream is down.
 // Postgres starts a walreceiver only after it has replayed all local WAL.
@@ -66,7 +79,7 @@ func (cr *conflictResolver) due(s serverWAL, now time.Time) bool {
 		return false
 	}
 	// Do not require a standstill here: a series of short conflicts also builds a backlog.
-	if s.received-s.replayed > maxReplayBacklog {
+	if int64(s.received-s.replayed) > maxHeldBacklog(cr.config.nodeConfig().replayLimit()) {
 		return true
 	}
 	if s.streaming || now.Sub(cr.since) < conflictInterval {

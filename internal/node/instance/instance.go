@@ -232,7 +232,7 @@ func assemble(cfg Config, user osUser) *Instance {
 		sessions: i.sessions, failures: failures, work: i.work}
 	i.monitor = &monitor{env: en, promotions: &promotionWatch{env: en}, checker: i.checker, observed: i.observed, walFiles: i.walFiles, upstream: i.upstream, data: i.data,
 		postmaster: i.postmaster, sessions: i.sessions, access: i.access, walCache: i.walCache, syncRep: i.syncRep,
-		audit: i.audit, slots: i.slots, catchUp: i.catchUp, conflicts: &conflictResolver{env: en, postmaster: i.postmaster}}
+		audit: i.audit, slots: i.slots, catchUp: i.catchUp, conflicts: &conflictResolver{env: en, config: i.config, postmaster: i.postmaster}}
 	i.hostLoad = &loadWatch{env: en, postmaster: i.postmaster}
 	i.hostLoad.pacer.Competitors = i.hostLoad.competitors
 	i.prober = &prober{env: en, observed: i.observed, postmaster: i.postmaster, sessions: i.sessions, load: i.hostLoad, disk: &diskProbe{env: en}}

@@ -92,7 +92,7 @@ func (s *slowReplay) check(m replayMeter, limit time.Duration) string {
 	case s.checks < slowReplayChecks:
 	case known && m.movedAt.Equal(m.at):
 		s.why = fmt.Sprintf("WAL replay needs more than %s (replay.max_delay), and a promotion would wait for it", limit)
-	case !known && m.backlog() > maxReplayBacklog:
+	case !known && m.backlog() > maxHeldBacklog(limit):
 		s.why = replayStandsStill
 	}
 	return s.why
@@ -100,8 +100,22 @@ func (s *slowReplay) check(m replayMeter, limit time.Duration) string {
 
 // replayWatch is the local standby's replayMeter.
 type replayWatch struct {
-	mu    sync.Mutex
-	meter replayMeter
+	mu     sync.Mutex
+	meter  replayMeter
+	heldAt time.Time // when replay was last seen to wait for a query
+}
+
+func (w *replayWatch) noteHeld() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.heldAt = time.Now()
+}
+
+// wasHeld reports whether a query holds replay up, or just did.
+func (w *replayWatch) wasHeld() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return time.Since(w.heldAt) < replayStale
 }
 
 func (w *replayWatch) observe(now time.Time, received, replayed cluster.LSN) {
@@ -136,6 +150,8 @@ func (i *Instance) Replay() *Replay {
 	if seen, _ := i.observed.last(); seen.Running && !seen.Primary {
 		if takes, known := meter.estimate(); known {
 			r.Seconds = new(takes.Round(time.Millisecond).Seconds())
+		} else if meter.backlog() > 0 && i.observed.replay.wasHeld() { // a promotion ends that query
+			r.Seconds = new(float64(meter.backlog()) / heldReplayRate)
 		}
 	}
 	return r
