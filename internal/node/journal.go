@@ -1,17 +1,12 @@
 package node
 
 import (
-	"encoding/json"
-	"errors"
-	"io/fs"
-	"os"
-	"path/filepath"
 	"slices"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/statefile"
 )
 
 // kept is how many failovers are remembered.
@@ -40,16 +35,12 @@ func (j *journal) last() *api.Failover {
 
 // journalFile keeps the failovers across restarts: when all agents have been
 // restarted, somebody still wants to know about last night.
-const journalFile = "failovers.json"
+func journalFile(dir string) *statefile.File[[]api.Failover] {
+	return localFile[[]api.Failover](dir, "failovers.json")
+}
 
-func (j *journal) load(dir string) error {
-	b, err := os.ReadFile(filepath.Join(dir, journalFile))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err == nil {
-		err = json.Unmarshal(b, &j.all)
-	}
+func (j *journal) load(dir string) (err error) {
+	j.all, _, err = journalFile(dir).Load()
 	j.all = j.all[:min(len(j.all), kept)]
 	j.saved = slices.Clone(j.all)
 	return err
@@ -62,14 +53,6 @@ func (j *journal) unsaved() []api.Failover {
 	}
 	j.saved = slices.Clone(j.all)
 	return j.saved
-}
-
-func saveFailovers(dir string, all []api.Failover) error {
-	b, err := json.Marshal(all)
-	if err != nil {
-		return err
-	}
-	return atomicfile.Write(filepath.Join(dir, journalFile), b, 0o600)
 }
 
 // saveJournal writes the journal in the background, since a disk may hang.
@@ -89,7 +72,7 @@ func (o *observations) saveJournal() (done chan struct{}) {
 	go func() {
 		defer close(done)
 		defer o.saving.Unlock()
-		if err := saveFailovers(o.dir, all); err != nil {
+		if err := journalFile(o.dir).Save(all); err != nil {
 			o.log.Warn("cannot save failover history", "err", err)
 		}
 	}()

@@ -2,7 +2,6 @@ package node
 
 import (
 	"os"
-	"path/filepath"
 	"testing"
 	"time"
 
@@ -72,7 +71,7 @@ func TestJournalKept(t *testing.T) {
 		t.Fatal(err)
 	}
 	first.see(view(1, true), view(2, false), time.Unix(100, 0))
-	if err := saveFailovers(dir, first.unsaved()); err != nil {
+	if err := journalFile(dir).Save(first.unsaved()); err != nil {
 		t.Fatal(err)
 	}
 	if again := first.unsaved(); again != nil {
@@ -90,7 +89,7 @@ func TestJournalKept(t *testing.T) {
 	if len(next.all) != 2 || next.seen != 1 {
 		t.Errorf("%d kept, %d seen", len(next.all), next.seen)
 	}
-	if err := os.WriteFile(filepath.Join(dir, journalFile), []byte("[{"), 0o600); err != nil {
+	if err := os.WriteFile(journalFile(dir).Path, []byte("[{"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	var torn journal

@@ -1,13 +1,8 @@
 package node
 
 import (
-	"cmp"
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
-	"io/fs"
-	"os"
 	"path/filepath"
 	"sync/atomic"
 	"time"
@@ -16,33 +11,20 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
-	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/statefile"
 )
 
-// localFormat is the format of the small JSON files below, and of recovery.json.
+// localFormat is the format of the agent's small JSON files.
 const localFormat = 1
 
-// readJSON reports whether the file exists.
-func readJSON[T any](path string, into *T) (found bool, err error) {
-	b, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return false, nil
-	}
-	if err = cmp.Or(err, json.Unmarshal(b, into)); err != nil {
-		return true, fmt.Errorf("read %s: %w", path, err)
-	}
-	return true, nil
-}
-
-func writeJSON[T any](path string, v T) error {
-	b, err := json.Marshal(v)
-	return cmp.Or(err, atomicfile.Write(path, append(b, '\n'), 0o600))
+func localFile[T any](dir, name string) *statefile.File[T] {
+	return &statefile.File[T]{Path: filepath.Join(dir, name), Format: localFormat}
 }
 
 // lineageFile is the lineage of the cluster state that this node has seen. It is stored
 // because a learner has no Raft log.
 type lineageFile struct {
-	path  string
+	state string // the directory
 	known atomic.Pointer[change.Lineage]
 }
 
@@ -53,9 +35,8 @@ type storedLineage struct {
 
 // loadLineage ignores a damaged file: the next read of the cluster state rewrites it.
 func loadLineage(state string) *lineageFile {
-	f := &lineageFile{path: filepath.Join(state, "lineage.json")}
-	var s storedLineage
-	if _, err := readJSON(f.path, &s); err == nil && s.Lineage.Born != 0 {
+	f := &lineageFile{state: state}
+	if s, _, _ := f.file().Load(); s.Lineage.Born != 0 {
 		f.known.Store(&s.Lineage)
 	}
 	return f
@@ -68,7 +49,11 @@ func (f *lineageFile) get() (l change.Lineage) {
 	return l
 }
 
-func (f *lineageFile) save() error { return writeJSON(f.path, storedLineage{localFormat, f.get()}) }
+func (f *lineageFile) file() *statefile.File[storedLineage] {
+	return localFile[storedLineage](f.state, "lineage.json")
+}
+
+func (f *lineageFile) save() error { return f.file().Save(storedLineage{localFormat, f.get()}) }
 
 // databaseMarker is kept beside the certificate, where it outlives the loss of the data and
 // state directories.
@@ -78,7 +63,10 @@ type databaseMarker struct {
 	Origin string `json:"origin,omitempty"`
 }
 
-func (p *process) markerPath() string { return filepath.Join(p.c.Identity, "bootstrapped.json") }
+// marker checks no format, because a newer marker must still prevent a bootstrap.
+func (p *process) marker() *statefile.File[databaseMarker] {
+	return &statefile.File[databaseMarker]{Path: filepath.Join(p.c.Identity, "bootstrapped.json")}
+}
 
 // rememberCluster stores what keeps this node from bootstrapping again. Neither file is required.
 func (p *process) rememberCluster() {
@@ -88,7 +76,7 @@ func (p *process) rememberCluster() {
 	if p.memberID != "" || p.earlierDatabase() != "" {
 		return
 	}
-	if err := writeJSON(p.markerPath(), databaseMarker{localFormat, founderID(p.ca, ""), originOf(p.c)}); err != nil {
+	if err := p.marker().Save(databaseMarker{localFormat, founderID(p.ca, ""), originOf(p.c)}); err != nil {
 		p.log.Info("cannot record the bootstrap beside the certificate", "err", err)
 	}
 }
@@ -96,12 +84,11 @@ func (p *process) rememberCluster() {
 // earlierDatabase returns why a blank node must not bootstrap, or "". A new from_archive is
 // the operator's decision to start over.
 func (p *process) earlierDatabase() string {
-	var m databaseMarker
-	if found, err := readJSON(p.markerPath(), &m); !found || err != nil || m.CA != founderID(p.ca, "") || originOf(p.c) != "" && originOf(p.c) != m.Origin {
+	if m, found, err := p.marker().Load(); !found || err != nil || m.CA != founderID(p.ca, "") || originOf(p.c) != "" && originOf(p.c) != m.Origin {
 		return ""
 	}
 	return fmt.Sprintf("%s has been a member of a running cluster, and its data and state directories are empty: mount them, start another member, "+
-		"or restore with from_archive. To create an empty database instead, remove %s", p.self, p.markerPath())
+		"or restore with from_archive. To create an empty database instead, remove %s", p.self, p.marker().Path)
 }
 
 // checkOwnArchiveUnused objects to a bootstrap if the archive was written under this CA.

@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/statefile"
 )
 
 // storedOrigin is the from_archive that was configured when this node first got data.
@@ -21,7 +22,9 @@ type storedOrigin struct {
 	Origin string `json:"origin"`
 }
 
-func originPath(c *config.Node) string { return filepath.Join(c.State, "origin.json") }
+func originFile(c *config.Node) *statefile.File[storedOrigin] {
+	return localFile[storedOrigin](c.State, "origin.json")
+}
 
 // originOf describes from_archive and its target. It is empty if that is not set.
 func originOf(c *config.Node) string {
@@ -44,8 +47,7 @@ func checkOrigin(ctx context.Context, c *config.Node) error {
 	if originOf(c) == "" || noData != nil {
 		return nil //nolint:nilerr // there is nothing to disagree with
 	}
-	var stored storedOrigin
-	found, err := readJSON(originPath(c), &stored)
+	stored, found, err := originFile(c).Load()
 	if err != nil {
 		return err
 	}
@@ -60,13 +62,12 @@ func checkOrigin(ctx context.Context, c *config.Node) error {
 
 // recordOrigin runs after checkOrigin has passed.
 func recordOrigin(c *config.Node) error {
-	var stored storedOrigin
-	found, _ := readJSON(originPath(c), &stored)
+	stored, found, _ := originFile(c).Load()
 	_, noData := os.Stat(filepath.Join(c.Postgres.Data, "PG_VERSION"))
 	if found && (noData == nil || stored.Origin == originOf(c)) {
 		return nil
 	}
-	if err := writeJSON(originPath(c), storedOrigin{localFormat, originOf(c)}); noData != nil {
+	if err := originFile(c).Save(storedOrigin{localFormat, originOf(c)}); noData != nil {
 		return err
 	}
 	return nil // a full disk must not keep an existing member down

@@ -76,7 +76,7 @@ func newProcess(o Options) (*process, error) {
 		return nil, err
 	}
 	p.lineage = loadLineage(p.c.State)
-	_, noRecovery := os.Stat(p.recoveryPath())
+	_, noRecovery := os.Stat(p.storedRecovery().Path)
 	p.recovering.Store(noRecovery == nil)
 	if h, ok := p.roster.Current().Host(p.self); ok {
 		p.member.Reader = h.Reader // a recovery makes a read replica a full member

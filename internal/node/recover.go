@@ -19,6 +19,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/statefile"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -59,7 +60,10 @@ type recoveryFile struct {
 	Roster  cluster.Membership `json:"roster,omitzero"`
 }
 
-func (p *process) recoveryPath() string { return filepath.Join(p.c.State, "recovery.json") }
+// storedRecovery checks no format: that field belongs to the cluster state in it.
+func (p *process) storedRecovery() *statefile.File[recoveryFile] {
+	return &statefile.File[recoveryFile]{Path: filepath.Join(p.c.State, "recovery.json")}
+}
 
 // formerVoterDir holds the Raft log from before a provisional recovery.
 func (p *process) formerVoterDir() string { return p.voterDir() + ".before-recovery" }
@@ -184,8 +188,7 @@ func (a *recoverer) plan() ([]change.Step, error) {
 	if f.FormerLog = err == nil; err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	var saved recoveryFile
-	if found, err := readJSON(a.recoveryPath(), &saved); err != nil {
+	if saved, found, err := a.storedRecovery().Load(); err != nil {
 		return nil, err
 	} else if found {
 		if saved.Version == 0 {
@@ -224,7 +227,7 @@ func (a *recoverer) do(ctx context.Context, step change.Step) error {
 	case change.DiscardFormerLog:
 		return flushed(os.RemoveAll(a.formerVoterDir()))
 	case change.SaveRecovery:
-		return writeJSON(a.recoveryPath(), a.saved)
+		return a.storedRecovery().Save(a.saved)
 	case change.UnlinkCredential:
 		return a.run(ctx, cluster.UnlinkCredential{ID: 1}, nil)
 	case change.StopPostgres:
@@ -243,7 +246,7 @@ func (a *recoverer) do(ctx context.Context, step change.Step) error {
 		p.stage = change.RecoveryPrepared
 		return nil
 	case change.FinishRecovery:
-		if err := flushed(os.Remove(a.recoveryPath())); err != nil {
+		if err := flushed(os.Remove(a.storedRecovery().Path)); err != nil {
 			return err
 		}
 		a.log.Warn("recovered the cluster from this node", "from_timeline", change.TimelineOf(p.postgres), "lsn", p.postgres.End.Text())
@@ -257,7 +260,7 @@ func (a *recoverer) do(ctx context.Context, step change.Step) error {
 	case change.RestoreMembers:
 		return a.roster.Replace(a.saved.Roster)
 	case change.ForgetRecovery:
-		return flushed(os.Remove(a.recoveryPath()))
+		return flushed(os.Remove(a.storedRecovery().Path))
 	}
 	return change.UnknownStepError{Step: step}
 }

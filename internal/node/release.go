@@ -6,13 +6,13 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"path/filepath"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
+	"github.com/holdfast-db/holdfast/internal/sys/statefile"
 )
 
 // releaseFile is this node's copy of ClusterState.Release. One run of the agent acts under one
@@ -25,12 +25,12 @@ type releaseFile struct {
 	Sound   cluster.Incarnation `json:"sound,omitempty"`   // this node's, unless it had damaged pages then
 }
 
-func releasePath(c *config.Node) string { return filepath.Join(c.State, "postgres-version.json") }
+func storedRelease(c *config.Node) *statefile.File[releaseFile] {
+	return localFile[releaseFile](c.State, "postgres-version.json")
+}
 
-func loadRelease(c *config.Node) (f releaseFile, err error) {
-	if _, err = readJSON(releasePath(c), &f); err == nil && f.Format > localFormat {
-		err = fmt.Errorf("%s was written by a newer version of holdfast: upgrade this node", releasePath(c))
-	}
+func loadRelease(c *config.Node) (releaseFile, error) {
+	f, _, err := storedRelease(c).Load()
 	return f, err
 }
 
@@ -129,7 +129,7 @@ func (s releaseSwitch) do(ctx context.Context, step change.Step) error {
 		return stopNow(ctx, *s.o)
 	case change.SaveRelease:
 		s.o.BinDir = s.bin
-		return writeJSON(releasePath(s.o.Config), s.next)
+		return storedRelease(s.o.Config).Save(s.next)
 	}
 	return change.UnknownStepError{Step: step}
 }

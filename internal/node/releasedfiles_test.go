@@ -73,8 +73,7 @@ func TestReleasedLineage(t *testing.T) {
 		if p := (&process{c: c, ca: r.Read(t, "identity/ca.crt")}); p.earlierDatabase() == "" {
 			t.Error("bootstrapped.json does not prevent another bootstrap")
 		}
-		origin := storedOrigin{Origin: "unread"}
-		if found, err := readJSON(originPath(c), &origin); !found || err != nil || origin != (storedOrigin{Format: 1}) {
+		if origin, found, err := originFile(c).Load(); !found || err != nil || origin != (storedOrigin{Format: 1}) {
 			t.Errorf("origin %+v (found %v, %v)", origin, found, err)
 		}
 	})

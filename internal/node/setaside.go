@@ -50,8 +50,8 @@ func yield(ctx context.Context, o Options, y *yieldError) error {
 
 // finishYield carries out setAsideFile, if there is one, before the agent starts.
 func finishYield(ctx context.Context, o Options) error {
-	var y yieldError
-	if found, err := readJSON(filepath.Join(o.Config.State, setAsideFile), &y); err != nil || !found {
+	y, found, err := localFile[yieldError](o.Config.State, setAsideFile).Load()
+	if err != nil || !found {
 		return err
 	}
 	if err := runSteps(ctx, change.ResumeSetAside(cluster.Correct), yielder{o, &y}.do); !errors.Is(err, errAgain) {
@@ -68,11 +68,11 @@ type yielder struct {
 
 // do executes one step. Every step can be repeated.
 func (y yielder) do(ctx context.Context, step change.Step) error {
-	c, saved := y.o.Config, filepath.Join(y.o.Config.State, setAsideFile)
+	c, saved := y.o.Config, localFile[yieldError](y.o.Config.State, setAsideFile)
 	self, _ := c.Self()
 	switch step {
 	case change.SaveYield:
-		if err := writeJSON(saved, y.to); err != nil { // the agent exits, and must not leave a second history writable
+		if err := saved.Save(*y.to); err != nil { // the agent exits, and must not leave a second history writable
 			return errors.Join(err, y.do(ctx, change.StopPostgres))
 		}
 	case change.StopPostgres:
@@ -98,7 +98,7 @@ func (y yielder) do(ctx context.Context, step change.Step) error {
 		lineage.known.Store(&y.to.Lineage)
 		return lineage.save()
 	case change.ForgetYield:
-		return errors.Join(os.Remove(saved), atomicfile.SyncDir(c.State))
+		return errors.Join(os.Remove(saved.Path), atomicfile.SyncDir(c.State))
 	default:
 		return change.UnknownStepError{Step: step}
 	}

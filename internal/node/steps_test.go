@@ -22,6 +22,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/membership"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
+	"github.com/holdfast-db/holdfast/internal/sys/statefile"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -207,7 +208,7 @@ func (s *survivor) checkRecoveryEnds(x image, voter uint64, members cluster.Memb
 			if held.Voter != voter || !reflect.DeepEqual(roster.Current(), members) {
 				s.t.Errorf("%s: voter %d with %+v, want %d with %+v", when, held.Voter, roster.Current(), voter, members)
 			}
-			if present(a.recoveryPath()) || present(a.formerVoterDir()) {
+			if present(a.storedRecovery().Path) || present(a.formerVoterDir()) {
 				s.t.Errorf("%s: files of the recovery remain", when)
 			}
 		})
@@ -264,8 +265,7 @@ func TestReleasedRecoveryIsRolledBack(t *testing.T) {
 	s.root = s.o.Config.State
 	path := filepath.Join(s.root, "recovery.json")
 	succeed(t, os.WriteFile(path, released.Second.Read(t, "recovery.json"), 0o600))
-	var saved content
-	_, err := readJSON(path, &saved)
+	saved, _, err := (&statefile.File[content]{Path: path}).Load()
 	roster, rosterErr := membership.Load(s.o.Config)
 	former := saved.State.Membership
 	succeed(t, errors.Join(err, rosterErr, roster.Replace(former)))

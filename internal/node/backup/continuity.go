@@ -2,18 +2,14 @@ package backup
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
-	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 // One URL can name other storage on each member: an unmounted share is an empty local directory.
@@ -21,8 +17,6 @@ import (
 // exist, and each standby checks that it sees what the primary stores.
 
 const (
-	inUseName   = "archives.json"
-	inUseFormat = 1
 	lookTimeout = 5 * time.Second
 	// startAnewFor is how long `backup create --new-archive` allows a new archive.
 	startAnewFor = 30 * time.Second
@@ -35,17 +29,16 @@ type inUseFile struct {
 	Name   string   `json:"name,omitempty"` // of the archive at those URLs; empty: the cluster's first
 }
 
-func readInUse(o Options) []string {
-	var f inUseFile
-	text, _ := os.ReadFile(filepath.Join(o.StateDir, inUseName))
-	_ = json.Unmarshal(text, &f) // the other members know too
-	if f.Name != o.Cluster && (f.Name != "" || len(o.Predecessors) > 0) {
+func (s *Service) readInUse() []string {
+	f := s.files.inUse.Restore(s.Log) // the other members know too
+	if f.Name != s.Cluster && (f.Name != "" || len(s.Predecessors) > 0) {
 		return nil
 	}
 	return f.URLs
 }
 
 // markInUse records that these archives exist, and forgets those that are no longer configured.
+// It runs at every tick, and so repeats a failed write.
 func (s *Service) markInUse(urls ...string) {
 	s.inUseMu.Lock()
 	defer s.inUseMu.Unlock()
@@ -56,15 +49,8 @@ func (s *Service) markInUse(urls ...string) {
 	})
 	now := s.inUse
 	s.mu.Unlock()
-	if slices.Equal(before, now) {
-		return
-	}
-	text, err := json.Marshal(inUseFile{inUseFormat, now, s.Cluster})
-	if err == nil {
-		err = atomicfile.Write(filepath.Join(s.StateDir, inUseName), text, 0o600)
-	}
-	if err != nil {
-		s.Log.Warn("cannot record that the archive exists", "error", err)
+	if s.inUseUnsaved || !slices.Equal(before, now) {
+		s.inUseUnsaved = !s.files.inUse.Keep(inUseFile{fileFormat, now, s.Cluster}, s.Log)
 	}
 }
 

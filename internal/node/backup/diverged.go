@@ -2,11 +2,8 @@ package backup
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 	"time"
 
@@ -14,16 +11,10 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 // A cluster whose hosts came from images may have another history than its archive. Every member
 // keeps that finding on disk, because the WAL that shows it is removed in time.
-
-const (
-	divergedName   = "archive-diverged.json"
-	divergedFormat = 1
-)
 
 type divergedFile struct {
 	Format      int                 `json:"format"`
@@ -37,9 +28,8 @@ type divergedFile struct {
 // ReadFindings returns what is wrong with the archive at url, as the member with this state
 // directory last knew it.
 func ReadFindings(stateDir, url string) Shared {
-	var f divergedFile
-	text, _ := os.ReadFile(filepath.Join(stateDir, divergedName))
-	if json.Unmarshal(text, &f) != nil || f.URL != url { // the other members know too
+	f, _, _ := filesIn(stateDir).findings.Load() // the other members know too
+	if f.URL != url {
 		return Shared{}
 	}
 	return Shared{Diverged: f.Divergence, LostCommits: f.LostCommits, LastLoss: f.LastLoss, Reports: f.Reports}
@@ -56,8 +46,7 @@ func (s *Service) saveFindings(st Status, saved *Status) {
 		saved.LastLoss.time().Equal(st.LastLoss.time()) && slices.Equal(saved.Reports, st.Reports) {
 		return
 	}
-	text, err := json.Marshal(divergedFile{divergedFormat, st.URL, is, st.LostCommits, st.LastLoss, st.Reports})
-	if err == nil && atomicfile.Write(filepath.Join(s.StateDir, divergedName), text, 0o600) == nil { // or the next tick tries again
+	if s.files.findings.Keep(divergedFile{fileFormat, st.URL, is, st.LostCommits, st.LastLoss, st.Reports}, s.Log) {
 		*saved = st
 	}
 }

@@ -1,6 +1,8 @@
 package backup
 
 import (
+	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -56,10 +58,24 @@ func TestOneLossIsOneEvent(t *testing.T) {
 }
 
 func TestLossOutlastsARestart(t *testing.T) {
-	s := &Service{Options: Options{StateDir: t.TempDir()}}
+	s := serviceIn(t.TempDir())
 	st := Status{URL: "file:///archive", Shared: Shared{LastLoss: &Loss{At: time.Now(), Text: "gone"}, Reports: []archive.Report{{Key: "key"}}}}
 	s.saveFindings(st, &Status{})
 	if got := ReadFindings(s.StateDir, st.URL); !got.LastLoss.time().Equal(st.LastLoss.At) || len(got.Reports) != 1 {
 		t.Errorf("read %+v", got)
+	}
+}
+
+func TestFailedWriteOfTheArchivesInUseIsRepeated(t *testing.T) {
+	const url = "file:///archive"
+	s := serviceIn(filepath.Join(t.TempDir(), "not yet"))
+	s.settings.URL = url
+	s.markInUse(url)
+	if err := os.Mkdir(s.StateDir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	s.markInUse()
+	if got := serviceIn(s.StateDir).inUse; len(got) != 1 || got[0] != url {
+		t.Errorf("after a restart, %v are in use", got)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -18,7 +19,7 @@ func TestReleasedArchivesInUse(t *testing.T) {
 		for dir, o := range map[string]Options{"state": {Cluster: "test"}, "upgrade/done": {Cluster: "test-pg15", Predecessors: []string{"test"}}} {
 			released.Decode[inUseFile](t, r.Read(t, dir+"/archives.json"))
 			o.StateDir = r.Copy(t, dir)
-			if urls := readInUse(o); len(urls) != 1 || !strings.HasPrefix(urls[0], "file:///") {
+			if urls := New(o, config.Archive{}).inUse; len(urls) != 1 || !strings.HasPrefix(urls[0], "file:///") {
 				t.Errorf("%s: archives in use: %v", dir, urls)
 			}
 		}
@@ -39,7 +40,7 @@ func releasedFindings() (Shared, []archive.ColdStart) {
 }
 
 func serviceIn(stateDir string) *Service {
-	return &Service{Options: Options{StateDir: stateDir, Log: slog.New(slog.DiscardHandler)}}
+	return New(Options{StateDir: stateDir, Log: slog.New(slog.DiscardHandler)}, config.Archive{})
 }
 
 // TestRecordArchiveFindings takes the steps that leave a release's files: see released.Record.
@@ -48,7 +49,7 @@ func TestRecordArchiveFindings(t *testing.T) {
 	s := serviceIn(t.TempDir())
 	findings, starts := releasedFindings()
 	s.saveFindings(Status{URL: releasedURL, Shared: findings}, &Status{})
-	s.saveStarts(starts, nil)
+	s.saveStarts(starts)
 	s.hashSecret() // random, and used for no archive
 	released.RecordDir(t, "archive-findings", s.StateDir, func(string) bool { return true })
 }
@@ -63,7 +64,7 @@ func TestReleasedArchiveFindings(t *testing.T) {
 		if got := ReadFindings(dir, releasedURL); !reflect.DeepEqual(got, findings) {
 			t.Errorf("findings %+v, want %+v", got, findings)
 		}
-		if got := readStarts(dir); !reflect.DeepEqual(got, starts) {
+		if got := serviceIn(dir).starts(); !reflect.DeepEqual(got, starts) {
 			t.Errorf("cold starts %+v, want %+v", got, starts)
 		}
 		if string(serviceIn(dir).hashSecret()) != string(r.Read(t, "archive-findings/page-hash-secret")) {

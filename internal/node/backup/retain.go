@@ -36,7 +36,6 @@ func (s *Service) retainWAL(ctx context.Context) {
 	builtIn, users := &slot{Service: s, name: archiveSlot}, &slot{Service: s, name: commandSlot}
 	command := &commandWatcher{Service: s, slot: users}
 	var saved Status
-	savedStarts := s.starts()
 	for tick(ctx, nil) {
 		ctx, cancel := context.WithTimeout(ctx, retainTimeout)
 		state := s.State()
@@ -44,7 +43,7 @@ func (s *Service) retainWAL(ctx context.Context) {
 		s.Alarms.Set(alarmCommand, command.check(ctx, state))
 		st := s.Status()
 		s.saveFindings(st, &saved)
-		savedStarts = s.saveStarts(st.Starts, savedStarts)
+		s.saveStarts(st.Starts)
 		released := builtIn.maintain(ctx, state.Postgres, st.URL != "", st.ArchivedLSN)
 		if _, t := s.current(); released && t != nil {
 			t.releasedAt.Store(&st.ArchivedLSN)

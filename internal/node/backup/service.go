@@ -86,7 +86,9 @@ type Service struct {
 
 	coldSince time.Time // when this agent started; zero once the cluster has noted a start
 
-	inUseMu sync.Mutex // held while inUse is saved
+	files        stateFiles
+	inUseMu      sync.Mutex // held while inUse is saved
+	inUseUnsaved bool
 }
 
 // primaryStatus is a standby's latest copy of the primary's status.
@@ -97,10 +99,10 @@ type primaryStatus struct {
 
 // New returns a service that has not started.
 func New(o Options, c config.Archive) *Service {
-	shared := ReadFindings(o.StateDir, clusterURL(c.URL, o.Cluster))
-	shared.Starts = readStarts(o.StateDir)
-	return &Service{Options: o, wake: make(chan struct{}, 1), settings: newSettings(c), inUse: readInUse(o), active: time.Now(),
-		coldSince: time.Now(), shared: shared}
+	s := &Service{Options: o, wake: make(chan struct{}, 1), settings: newSettings(c), files: filesIn(o.StateDir), active: time.Now(),
+		coldSince: time.Now(), shared: ReadFindings(o.StateDir, clusterURL(c.URL, o.Cluster))}
+	s.inUse, s.shared.Starts = s.readInUse(), s.files.starts.Restore(s.Log).Starts
+	return s
 }
 
 // Configure applies a reloaded configuration. A change cancels a running backup.

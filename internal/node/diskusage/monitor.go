@@ -2,10 +2,6 @@ package diskusage
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
-	"fmt"
-	"io/fs"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -17,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
-	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/statefile"
 )
 
 var alarmSpace = alarm.Define("disk-space")
@@ -60,7 +56,7 @@ func (m *Monitor) Volumes() []Volume {
 
 // Run polls until ctx ends. It blocks while a disk hangs, so do not wait for it.
 func (m *Monitor) Run(ctx context.Context) {
-	if err := m.load(); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := m.load(); err != nil {
 		m.Log.Warn("cannot read disk usage history; starting a new one", "err", err)
 	}
 	for {
@@ -75,32 +71,18 @@ func (m *Monitor) Run(ctx context.Context) {
 
 func (m *Monitor) load() error {
 	m.histories, m.trends = map[string]history{}, map[string]trend{}
-	text, err := os.ReadFile(filepath.Join(m.StateDir, historyFile))
-	if err != nil {
-		return err
-	}
-	var stored storedHistory
-	if err := json.Unmarshal(text, &stored); err != nil {
-		return err
-	}
-	if stored.Format != historyFormat {
-		return fmt.Errorf("unknown format %d", stored.Format)
-	}
+	stored, _, err := m.file().Load()
 	for name, samples := range stored.Volumes {
 		for _, s := range samples { // add enforces order and size
 			m.histories[name] = m.histories[name].add(time.Unix(s.Unix, 0), s.Used+s.WAL, s.WAL)
 		}
 	}
-	return nil
+	return err
 }
 
-// save does not flush: that would compete with commits, and the history is expendable.
-func (m *Monitor) save() error {
-	text, err := json.Marshal(storedHistory{historyFormat, m.histories})
-	if err != nil {
-		return err
-	}
-	return atomicfile.Options{NoSync: true}.Write(filepath.Join(m.StateDir, historyFile), text, 0o600)
+// file is not flushed: that would compete with commits, and the history is expendable.
+func (m *Monitor) file() *statefile.File[storedHistory] {
+	return &statefile.File[storedHistory]{Path: filepath.Join(m.StateDir, historyFile), Format: historyFormat, NoSync: true}
 }
 
 func (m *Monitor) update(now time.Time, found []measurement) {
@@ -126,11 +108,8 @@ func (m *Monitor) update(now time.Time, found []measurement) {
 	m.volumes.Store(&volumes)
 	m.bucket, m.alarmed = now.Truncate(bucket), len(warnings) > 0
 	m.Alarms.Set(alarmSpace, strings.Join(warnings, "; "))
-	if !newBucket {
-		return
-	}
-	if err := m.save(); err != nil {
-		m.Log.Warn("cannot save disk usage history", "err", err)
+	if newBucket {
+		m.file().Keep(storedHistory{historyFormat, m.histories}, m.Log)
 	}
 }
 

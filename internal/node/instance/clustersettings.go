@@ -4,14 +4,13 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"io/fs"
-	"os"
 	"path/filepath"
 	"slices"
 	"sync"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/pgsettings"
+	"github.com/holdfast-db/holdfast/internal/sys/statefile"
 )
 
 // clusterSettings is this node's copy of the cluster-wide settings. It is cached on disk,
@@ -38,14 +37,8 @@ func (en *env) settingsCachePath() string {
 }
 
 func (cs *clusterSettings) load(en *env) {
-	var cache settingsCache
-	b, err := os.ReadFile(en.settingsCachePath())
-	if err == nil {
-		err = json.Unmarshal(b, &cache)
-	}
-	if err == nil {
-		cs.current = cache.Settings
-	} else if !errors.Is(err, fs.ErrNotExist) {
+	cache, _, err := (&statefile.File[settingsCache]{Path: en.settingsCachePath()}).Load()
+	if cs.current = cache.Settings; err != nil {
 		en.log.Warn("cannot read cached cluster-wide settings; waiting for the cluster state", "error", err)
 	}
 }

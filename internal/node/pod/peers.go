@@ -2,10 +2,9 @@ package pod
 
 import (
 	"context"
-	"encoding/json"
 	"log/slog"
+	"maps"
 	"net"
-	"os"
 	"strings"
 	"sync"
 	"time"
@@ -14,7 +13,7 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/client-go/dynamic"
 
-	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/statefile"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -31,7 +30,7 @@ type peer struct {
 // An outdated address is harmless, because every connection verifies the member's certificate.
 type peers struct {
 	self string
-	file string // outlives the container, but not the pod
+	file statefile.File[map[string]peer] // outlives the container, but not the pod
 	log  *slog.Logger
 
 	mu     sync.Mutex
@@ -39,8 +38,9 @@ type peers struct {
 }
 
 func loadPeers(file, self, ip string, log *slog.Logger) *peers {
-	p := &peers{self: self, file: file, log: log}
-	if text, err := os.ReadFile(file); err != nil || json.Unmarshal(text, &p.byName) != nil || p.byName == nil {
+	p := &peers{self: self, log: log}
+	p.file.Path = file
+	if p.byName = p.file.Restore(log); p.byName == nil {
 		p.byName = map[string]peer{}
 	}
 	p.byName[self] = peer{IP: ip, Node: p.byName[self].Node}
@@ -71,13 +71,10 @@ func (p *peers) observe(name string, x peer) {
 	}
 	p.mu.Lock()
 	p.byName[name] = x
-	text, err := json.Marshal(p.byName)
+	all := maps.Clone(p.byName)
 	p.mu.Unlock()
 	p.log.Info("pod address changed", "pod", name, "ip", x.IP)
-	if err == nil {
-		err = atomicfile.Write(p.file, text, 0o600)
-	}
-	if err != nil {
+	if err := p.file.Save(all); err != nil {
 		p.log.Warn("cannot save the pod addresses", "err", err)
 	}
 }
