@@ -29,7 +29,7 @@ func adminCmds(env Env) []*cobra.Command {
 			"Restart Postgres on the primary, for example to apply a setting. The standbys wait instead of\nstarting a failover.", cluster.Restart, "", restarted))
 	}
 	return []*cobra.Command{
-		withStatusJSON(env, newSwitchoverCmd), withStatusJSON(env, newFailoverCmd), withStatusJSON(env, restart),
+		withStatusJSON(env, newSwitchoverCmd), withStatusJSON(env, newFailoverCmd), withStatusJSON(env, restart), withStatusJSON(env, newAcknowledgeCmd),
 		simple("pause", "Pause automatic failover", "Enter maintenance mode. Replication continues, but until `holdfast resume` a failed primary is not\n"+
 			"replaced, and commits block instead of degrading to asynchronous if no standby is left.", cluster.Pause, "Automatic failover is paused until `holdfast resume`."),
 		simple("resume", "Resume automatic failover", "Leave maintenance mode. If the primary is down, a failover starts immediately.", cluster.Resume, "Resumed automatic failover."),

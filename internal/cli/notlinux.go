@@ -63,7 +63,7 @@ func newNodeGuardCmd(Env) *cobra.Command      { return hiddenLinuxOnly("node-gua
 func newWALRestoreCmd(Env) *cobra.Command     { return hiddenLinuxOnly("wal-restore") }
 
 func adminCmds(Env) (cmds []*cobra.Command) {
-	for _, name := range []string{"switchover", "failover", "pause", "resume", "fence", "unfence", "reinit", "restart"} {
+	for _, name := range []string{"switchover", "failover", "pause", "resume", "fence", "unfence", "reinit", "restart", "acknowledge"} {
 		cmds = append(cmds, linuxOnly(name))
 	}
 	return cmds

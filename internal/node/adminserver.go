@@ -36,6 +36,7 @@ type adminServer struct {
 	proxies  *proxyLink
 	recovery *recoverer
 	upgrade  *upgrader
+	images   *imageWatch
 	commands pendingCommands
 }
 

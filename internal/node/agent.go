@@ -212,7 +212,7 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
 		}
 		c.LogLine, c.ArchivedWAL = a.pages.observeLog, a.archive.readWAL
 		c.LinkSet, c.Zeroed = a.openLinkSet, a.pages.recordZeroed
-		a.images = &imageWatch{process: p, obs: a.obs, askAll: ask}
+		a.images = newImageWatch(p, a.obs, ask)
 		c.Images = a.images
 		if a.inst, err = instance.New(c); err != nil {
 			return err
@@ -232,7 +232,7 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
 	a.recovery = &recoverer{process: p, obs: a.obs, store: a.store, client: a.client, inst: a.inst, archive: a.archive}
 	a.startup = &bootstrapper{process: p, obs: a.obs, store: a.store, client: a.client, members: a.members, inst: a.inst, archive: a.archive, recovery: a.recovery}
 	a.admin = &adminServer{process: p, obs: a.obs, store: a.store, client: a.client, peers: a.peers, inst: a.inst, archive: a.archive,
-		status: a.status, reload: a.reload, recovery: a.recovery, proxies: a.proxies}
+		status: a.status, reload: a.reload, recovery: a.recovery, proxies: a.proxies, images: a.images}
 	a.status.collations = &collationWatch{process: p, obs: a.obs, client: a.client, inst: a.inst}
 	a.admin.imports = newImporter(p, a.obs, a.client)
 	a.upgrade = &upgrader{process: p, obs: a.obs, store: a.store, client: a.client, status: a.status, inst: a.inst, archive: a.archive,

@@ -10,7 +10,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
-	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/node/latch"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -22,7 +22,17 @@ type imageWatch struct {
 	found  atomic.Bool // a data directory was set aside
 	askAll askAll
 
-	inDoubt atomic.Bool // inDoubtFile may exist
+	wentBack, inDoubt *latch.Alarm
+}
+
+func newImageWatch(p *process, obs *observations, ask askAll) *imageWatch {
+	return &imageWatch{process: p, obs: obs, askAll: ask,
+		wentBack: latch.New(alarmWentBack, p.c.State, p.board, p.log), inDoubt: latch.New(alarmInDoubt, p.c.State, p.board, p.log)}
+}
+
+func (w *imageWatch) syncAlarms() {
+	w.wentBack.Sync()
+	w.inDoubt.Sync()
 }
 
 // The file has the last cluster.ClusterState.Confirmed position. It is never flushed: an older
@@ -32,25 +42,19 @@ const (
 	confirmedFields = "1 %016X %08X %016X\n" // format, incarnation, timeline, LSN
 )
 
-// wentBackFile holds the text of alarmWentBack, until a person removes it.
-const wentBackFile = "data-went-back"
-
 var alarmWentBack = alarm.Define("data-went-back")
 
 // run records the confirmed position while this node is the primary. It raises an alarm if the data
 // directory is older than the last one, and no other member has brought those commits back.
 // It makes this node yield to a cluster whose Raft log has gone back behind promise.
 func (w *imageWatch) run(ctx context.Context, promise cluster.Epoch) {
-	saved, note := w.confirmed(), filepath.Join(w.c.State, wentBackFile)
+	saved := w.confirmed()
 	f, err := os.OpenFile(filepath.Join(w.c.State, confirmedFile), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {
 		w.log.Warn("cannot record the confirmed WAL position", "error", err)
 	}
 	defer f.Close()
-	text, _ := os.ReadFile(note)
-	w.board.Set(alarmWentBack, string(text))
-	w.inDoubt.Store(true)
-	w.showInDoubt()
+	w.syncAlarms()
 	var first cluster.Postgres // before it writes
 	pollUntil(ctx, time.Minute, func() bool { first = w.obs.now().pg; return saved.LSN == 0 || first.Exists && !first.AtLeast })
 	wentBack := saved.LSN != 0 && !first.AtLeast && cluster.WentBack(saved, first)
@@ -64,22 +68,15 @@ func (w *imageWatch) run(ctx context.Context, promise cluster.Epoch) {
 		}
 		if wentBack && (v.Open || v.pg.Upstream != "") {
 			if wentBack = false; v.ClusterState.GoesOnWithout(saved) {
-				text = fmt.Appendf(nil, "acknowledged commits from %s to at least %s on timeline %d are lost: the data directories came back from older images. "+
-					"Only the archive or a newer image can have them; see docs/cluster/images.md. Remove %s to end this alarm", first.End.Text(), saved.LSN.Text(), saved.Timeline, note)
-				if err := atomicfile.Write(note, text, 0o600); err != nil {
-					w.log.Error("cannot record that commits were lost", "what", string(text), "error", err)
-				}
+				w.wentBack.Raise(fmt.Sprintf("acknowledged commits from %s to at least %s on timeline %d are lost: the data directories came back from older images. "+
+					"Only the archive or a newer image can have them; see docs/cluster/images.md. %s", first.End.Text(), saved.LSN.Text(), saved.Timeline, w.wentBack.HowToEnd()))
 			}
-		}
-		if len(text) > 0 {
-			text, _ = os.ReadFile(note)
-			w.board.Set(alarmWentBack, string(text))
 		}
 		if s, ok := v.ClusterState.Confirmed(v.pg); ok && v.Open && s != saved {
 			_, _ = f.WriteAt(fmt.Appendf(nil, confirmedFields, uint64(s.Member.Incarnation), uint32(s.Timeline), uint64(s.LSN)), 0)
 			saved = s
 		}
-		if w.showInDoubt(); w.found.Swap(false) {
+		if w.syncAlarms(); w.found.Swap(false) {
 			go w.watchSetAside(ctx)
 		}
 	}

@@ -3,19 +3,13 @@ package node
 import (
 	"context"
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
-
-// inDoubtFile holds the text of alarmInDoubt, until a person removes it.
-const inDoubtFile = "commits-in-doubt"
 
 var alarmInDoubt = alarm.Define("commits-in-doubt")
 
@@ -55,25 +49,11 @@ func unwitnessed(former cluster.NodeID, answers []*api.Local) (names []string) {
 }
 
 func (w *imageWatch) InDoubt(restarted []string, from, to cluster.LSN, dir string) {
-	note := filepath.Join(w.c.State, inDoubtFile)
 	text := fmt.Sprintf("%s had commits between %s and %s that the new primary lacks. No client saw them acknowledged, unless the disk of %s came back from an older image or lost flushed writes during the restart. "+
-		"If so, they are lost: their WAL is in %s; see docs/cluster/images.md. Remove %s to end this alarm", w.self, from.Text(), to.Text(), strings.Join(restarted, " or "), dir, note)
+		"If so, they are lost: their WAL is in %s; see docs/cluster/images.md", w.self, from.Text(), to.Text(), strings.Join(restarted, " or "), dir)
 	if restarted[0] == string(w.self) {
 		text = fmt.Sprintf("%s came back from an image with commits between %s and %s that the cluster lacks, and that may have been acknowledged. "+
-			"That image has them, and their WAL is in %s; see docs/cluster/images.md. Remove %s to end this alarm", w.self, from.Text(), to.Text(), dir, note)
+			"That image has them, and their WAL is in %s; see docs/cluster/images.md", w.self, from.Text(), to.Text(), dir)
 	}
-	if err := atomicfile.Write(note, []byte(text), 0o600); err != nil {
-		w.log.Error("cannot record that commits are in doubt", "what", text, "error", err)
-	}
-	w.inDoubt.Store(true)
-}
-
-// showInDoubt keeps the alarm up while its file exists.
-func (w *imageWatch) showInDoubt() {
-	if w.inDoubt.Swap(false) {
-		text, _ := os.ReadFile(filepath.Join(w.c.State, inDoubtFile))
-		if w.board.Set(alarmInDoubt, string(text)); len(text) > 0 {
-			w.inDoubt.Store(true)
-		}
-	}
+	w.inDoubt.Raise(text + ". " + w.inDoubt.HowToEnd())
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/latch"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
@@ -62,6 +63,8 @@ func (a *adminServer) runMemberOp(ctx context.Context, q api.MemberRequest) (r a
 		r.Unlogged, err = a.inst.UnloggedTables(ctx)
 	case api.OpEndSessions:
 		r.Ended, r.KnowsRole, err = a.inst.EndSessions(ctx, q.Role)
+	case api.OpAcknowledge:
+		r.Acknowledged, err = a.acknowledge(q.Alarm)
 	case api.OpCheckpoint:
 		err = a.inst.Checkpoint(ctx)
 	case api.OpRestartStandby:
@@ -71,6 +74,15 @@ func (a *adminServer) runMemberOp(ctx context.Context, q api.MemberRequest) (r a
 		err = fmt.Errorf("unknown operation %q: upgrade holdfast on %s", q.Op, a.self)
 	}
 	return r, err
+}
+
+func (a *adminServer) acknowledge(kind string) (text string, err error) {
+	for _, latched := range []*latch.Alarm{a.images.wentBack, a.images.inDoubt, a.archive.pages.check.RowsLost} {
+		if latched.Name() == kind {
+			return latched.Acknowledge()
+		}
+	}
+	return "", fmt.Errorf("the alarm %q cannot be acknowledged", kind)
 }
 
 // fromAdmin adapts a handler to the admin socket.

@@ -15,7 +15,7 @@ import (
 
 func imageWatchIn(stateDir string) *imageWatch {
 	log := slog.New(slog.DiscardHandler)
-	return &imageWatch{process: &process{c: &config.Node{State: stateDir}, self: "a", log: log, board: alarm.NewBoard(log)}, obs: &observations{}}
+	return newImageWatch(&process{c: &config.Node{State: stateDir}, self: "a", log: log, board: alarm.NewBoard(log)}, &observations{}, nil)
 }
 
 // TestRecordCommitsInDoubt takes the steps that leave a release's files: see released.Record.
@@ -38,6 +38,15 @@ func TestReleasedAlarmFiles(t *testing.T) {
 				t.Errorf("the alarm %s is %q, want %q", kind, got, want)
 			}
 		})
+	}
+}
+
+func TestCommitsInDoubtAreToldWithoutADisk(t *testing.T) {
+	w := imageWatchIn(t.TempDir() + "/gone")
+	w.InDoubt([]string{"b"}, 0x3000000, 0x3000148, "aside")
+	w.syncAlarms()
+	if text := w.board.Active()["commits-in-doubt"]; !strings.Contains(text, "holdfast acknowledge commits-in-doubt") {
+		t.Errorf("the alarm is %q", text)
 	}
 }
 

@@ -381,6 +381,8 @@ func TestReusedHole(t *testing.T) {
 	a.MustRun("switchover") // its rebuild follows at once
 	c.awaitAlarm("rows-lost", true)
 	c.wantText(a.MustRun("status"), "table public.t in database app", "--to-time")
+	c.wantText(c.Primary().MustRun("acknowledge", "rows-lost"), "Acknowledged rows-lost on "+a.Name, "table public.t")
+	c.awaitAlarm("rows-lost", false)
 }
 
 // TestZeroedRoles causes no error in Postgres's log but a refused login.

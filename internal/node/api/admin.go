@@ -81,7 +81,11 @@ const (
 	OpUnlogged       MemberOp = "unlogged-tables"
 	OpAllUnlogged    MemberOp = "all-unlogged-tables"
 	OpEndSessions    MemberOp = "end-sessions" // of Role
+	OpAcknowledge    MemberOp = "acknowledge"  // Alarm
 )
+
+// Acknowledgeable lists the alarms that OpAcknowledge ends.
+var Acknowledgeable = []string{"commits-in-doubt", "data-went-back", "rows-lost"}
 
 // MemberRequest asks for an operation on Node.
 type MemberRequest struct {
@@ -89,6 +93,7 @@ type MemberRequest struct {
 	Op       MemberOp         `json:"op"`
 	Settings cluster.Settings `json:"settings,omitzero"`
 	Role     string           `json:"role,omitempty"`
+	Alarm    string           `json:"alarm,omitempty"`
 }
 
 // MemberReply is the outcome of a MemberRequest.
@@ -99,5 +104,8 @@ type MemberReply struct {
 	Unlogged  []string `json:"unlogged,omitempty"`   // found by OpUnlogged or OpAllUnlogged
 	Ended     int      `json:"ended,omitempty"`      // by OpEndSessions
 	KnowsRole bool     `json:"knows_role,omitempty"` // found by OpEndSessions
+
+	Acknowledged string `json:"acknowledged,omitempty"` // the text of the alarm that OpAcknowledge ended
+
 	instance.SettingsReport
 }

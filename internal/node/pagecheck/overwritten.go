@@ -3,24 +3,17 @@ package pagecheck
 import (
 	"context"
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
-	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 // Postgres takes a zeroed or missing page for free space, and trusts an outdated or foreign one.
 // What a primary then writes there replaces the good copies on every member.
 
 var alarmRowsLost = alarm.Define("rows-lost")
-
-// overwrittenFile has a line for each such relation, until a person removes it.
-const overwrittenFile = "rows-lost"
 
 // overwritten reports whether the block of f, which is no longer damaged, was changed or cut off by
 // this member as the primary.
@@ -75,19 +68,10 @@ func (s *Service) checkWatched(ctx context.Context, st State) (pending bool) {
 }
 
 func (s *Service) noteOverwritten(f Finding) {
-	path := filepath.Join(s.StateDir, overwrittenFile)
-	text, _ := os.ReadFile(path)
-	text = fmt.Appendf(text, "%s from block %d, for which use --to-time %s\n", f.Relation, f.Block, f.Found.UTC().Format(time.RFC3339))
-	if err := atomicfile.Write(path, text, 0o600); err != nil {
-		s.Log.Error("cannot record that a damaged page was overwritten", "relation", f.Relation, "error", err)
-	}
+	s.RowsLost.Raise(fmt.Sprintf("%s from block %d, for which use --to-time %s", f.Relation, f.Block, f.Found.UTC().Format(time.RFC3339)))
 }
 
-func (s *Service) showOverwritten() {
-	path, text := filepath.Join(s.StateDir, overwrittenFile), ""
-	if lines, _ := os.ReadFile(path); len(lines) > 0 {
-		text = fmt.Sprintf("%s wrote over damaged pages while it was the primary, so every member may lack their rows: %s. Compare with a branch from `holdfast branch create` before the retention removes it, or REINDEX an index. "+
-			"Remove %s to end this alarm", s.Self, strings.ReplaceAll(strings.TrimSpace(string(lines)), "\n", "; "), path)
-	}
-	s.Alarms.Set(alarmRowsLost, text)
+func (s *Service) describeOverwritten(relations string) string {
+	return fmt.Sprintf("%s wrote over damaged pages while it was the primary, so every member may lack their rows: %s. "+
+		"Compare with a branch from `holdfast branch create` before the retention removes it, or REINDEX an index. %s", s.Self, relations, s.RowsLost.HowToEnd())
 }

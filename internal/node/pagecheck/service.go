@@ -7,10 +7,8 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"io/fs"
 	"log/slog"
 	"math/rand/v2"
-	"os"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -22,7 +20,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
-	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/node/latch"
+	"github.com/holdfast-db/holdfast/internal/sys/statefile"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -113,6 +112,8 @@ type progress struct {
 // Service runs on every member that holds data. Its methods are safe for concurrent use.
 type Service struct {
 	Options
+	RowsLost *latch.Alarm
+
 	dir   dataDir
 	limit limiter
 	wake  chan struct{}
@@ -123,7 +124,7 @@ type Service struct {
 	// Used only by Run.
 	recheckedAt, savedAt, coverAt time.Time
 	pausedUntil                   map[cluster.NodeID]time.Time
-	written                       []byte
+	file                          statefile.File[json.RawMessage] // encoded under mu, and written without it
 	reported                      cluster.Pages
 
 	mu          sync.Mutex
@@ -141,11 +142,14 @@ type Service struct {
 func New(o Options, c config.PageCheckPolicy) *Service {
 	s := &Service{Options: o, dir: dataDir{o.DataDir, o.AsPostgres}, config: c, wake: make(chan struct{}, 1), hints: make(chan Cursor, 16),
 		pausedUntil: map[cluster.NodeID]time.Time{}}
-	text, err := os.ReadFile(filepath.Join(o.StateDir, stateName))
-	if err == nil {
+	s.RowsLost = latch.New(alarmRowsLost, o.StateDir, o.Alarms, o.Log)
+	s.RowsLost.Describe = s.describeOverwritten
+	s.file.Path = filepath.Join(o.StateDir, stateName)
+	text, found, err := s.file.Load()
+	if found && err == nil {
 		s.saved, err = parseState(text)
 	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err != nil {
 		o.Log.Warn("cannot read the last page check; starting a new one", "error", err)
 		s.saved = savedState{Wanted: true}
 	}
@@ -351,14 +355,9 @@ func (s *Service) save() {
 			text, _ = json.Marshal(v) // plain fields cannot fail
 		}
 	})
-	if s.savedAt = time.Now(); slices.Equal(text, s.written) {
-		return
+	if s.savedAt = time.Now(); text != nil {
+		s.file.Keep(text, s.Log)
 	}
-	if err := atomicfile.Write(filepath.Join(s.StateDir, stateName), text, 0o600); err != nil {
-		s.Log.Warn("cannot save the page check", "error", err)
-		return
-	}
-	s.written = text
 }
 
 // Pages returns the present result for the decision core.

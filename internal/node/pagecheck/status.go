@@ -128,7 +128,7 @@ func (s *Service) raiseAlarms() {
 			overdue = "no page check has finished in time, so damage may go unnoticed: " + st.Error
 		}
 	}
-	s.showOverwritten()
+	s.RowsLost.Sync()
 	s.Alarms.Set(alarmDamaged, damaged)
 	s.Alarms.Set(alarmOverdue, overdue)
 }

@@ -1,0 +1,78 @@
+//go:build linux
+
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+)
+
+func newAcknowledgeCmd(env Env) *cobra.Command {
+	var f finder
+	kinds := strings.Join(api.Acknowledgeable, ", ")
+	cmd := &cobra.Command{
+		Use:   "acknowledge ALARM [NODE]",
+		Short: "End an alarm about lost data",
+		Long: "End an alarm about lost commits or rows, on NODE or on every member that shows it.\nALARM is one of " + kinds + `.
+
+The command prints the alarm's text one last time. It deletes no data and repairs nothing, so first
+do what that text says. Exit code 2 means that a member may still have the alarm.`,
+		Example: "  holdfast acknowledge commits-in-doubt\n  holdfast acknowledge rows-lost b",
+		Args:    wantArgs(1, 2),
+		ValidArgsFunction: func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
+			if len(args) == 0 {
+				return api.Acknowledgeable, cobra.ShellCompDirectiveNoFileComp
+			}
+			return completeNodes(env, &f)(cmd, args[1:], prefix)
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if !slices.Contains(api.Acknowledgeable, args[0]) {
+				return fmt.Errorf("%q cannot be acknowledged: give one of %s. Other alarms end with their cause; see docs/cluster/troubleshooting.md", args[0], kinds)
+			}
+			return acknowledge(cmd.Context(), env, &f, args[0], args[1:])
+		},
+	}
+	f.flags(cmd)
+	return cmd
+}
+
+func acknowledge(ctx context.Context, env Env, f *finder, kind string, node []string) error {
+	var target cluster.Command
+	s, err := resolveTarget(ctx, env, f, &target, node)
+	if err != nil {
+		return err
+	}
+	var lines []string
+	var failed error
+	for _, m := range s.Members {
+		selected := len(node) == 0 || m.Node == node[0]
+		mayHaveIt := m.Alarms[kind] != "" || !m.Answers && m.Role != api.RoleWitness
+		if !selected || !mayHaveIt {
+			continue
+		}
+		var r api.MemberReply
+		if err := f.call(ctx, env, http.MethodPost, api.PathMember, api.MemberRequest{Node: cluster.NodeID(m.Node), Op: api.OpAcknowledge, Alarm: kind}, &r); err != nil {
+			return err
+		}
+		if r.Error != "" {
+			failed = errors.Join(failed, fmt.Errorf("%s: %s", m.Node, r.Error))
+		} else if r.Acknowledged != "" {
+			lines = append(lines, fmt.Sprintf("Acknowledged %s on %s. It said: %s", kind, m.Node, r.Acknowledged))
+		}
+	}
+	if len(lines) > 0 {
+		fmt.Fprintln(env.Stdout, strings.Join(lines, "\n"))
+	} else if failed == nil {
+		fmt.Fprintf(env.Stdout, "There is no alarm %s to acknowledge.\n", kind)
+	}
+	return infraError(failed)
+}
