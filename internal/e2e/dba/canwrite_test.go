@@ -103,6 +103,9 @@ func TestConnectionLimitReached(t *testing.T) {
 		n.Exec("postgres", "ALTER "+kind+" app CONNECTION LIMIT 5")
 		d.awaitUnwritable(n, "connections-full", "the "+kind+"'s CONNECTION LIMIT of 5 is reached")
 		d.awaitAlarm(n, "connections", kind+" app uses")
+		for _, alarm := range []string{"connections", "connections-full"} {
+			d.awaitAlarm(n, alarm, "5 are of role app in database app (application unnamed, from 127.0.0.1)")
+		}
 		n.Exec("postgres", "ALTER "+kind+" app CONNECTION LIMIT -1")
 		d.awaitWritable()
 		d.awaitAlarm(n, "connections", "")
@@ -119,6 +122,12 @@ func TestOldTransactions(t *testing.T) {
 	n.MustRun("config", "set", "holdfast.long_transaction=1s", "max_prepared_transactions=5")
 	n.MustRun("restart", "--yes")
 	d.awaitWritable()
+	report, err := pgconn.Connect(t.Context(), n.AppDSN())
+	d.must(err)
+	defer func() { _ = report.Close(context.Background()) }()
+	d.must(report.Exec(t.Context(), "SET application_name = report; BEGIN").Close())
+	d.awaitAlarm(n, "long-transaction", "role app in database app (application report, from 127.0.0.1) has been open")
+	d.must(report.Close(t.Context()))
 	n.Exec("postgres", "BEGIN", `PREPARE TRANSACTION E'two\nlines  é''s'`)
 	n.Exec("postgres", "BEGIN", "PREPARE TRANSACTION 'plain'")
 	d.awaitAlarm(n, "long-transaction", "2 transactions are older than 1s")
@@ -141,6 +150,7 @@ func TestNoFreeConnection(t *testing.T) {
 		held = append(held, c)
 	}
 	d.awaitUnwritable(n, "connections-full", "new clients are refused")
+	d.awaitAlarm(n, "connections-full", "are of role app in database app (application unnamed, from 127.0.0.1)")
 	for _, c := range held {
 		d.must(c.Close(t.Context()))
 	}

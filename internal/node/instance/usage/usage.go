@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
 var (
@@ -48,12 +49,12 @@ type Watch struct {
 // small limits of roles and databases, which one job can use up on purpose.
 const activitySQL = `WITH clients AS (SELECT * FROM pg_stat_activity WHERE backend_type = 'client backend'),
 	transactions (age, what) AS (
-		SELECT extract(epoch FROM now() - xact_start)::float8, format('a transaction of %I in database %I (%s) has been open since %s. SELECT pg_terminate_backend(%s) ends it',
-				usename, datname, state, date_trunc('second', xact_start), pid)
+		SELECT extract(epoch FROM now() - xact_start)::float8, format('a transaction of %s has been open since %s, and is %s. SELECT pg_terminate_backend(%s) ends it',
+				` + postgres.SessionSQL + `, date_trunc('second', xact_start), state, pid)
 			FROM clients WHERE xact_start IS NOT NULL AND query !~* '^\s*vacuum'
-		UNION ALL SELECT extract(epoch FROM now() - prepared)::float8, format('the transaction %s in database %I has been prepared since %s. COMMIT PREPARED %1$s or ROLLBACK PREPARED %1$s ends it',
+		UNION ALL SELECT extract(epoch FROM now() - prepared)::float8, format('the transaction %s of role %I in database %I has been prepared since %s. COMMIT PREPARED %1$s or ROLLBACK PREPARED %1$s ends it',
 				CASE WHEN gid ~ '[^ -~]|  ' THEN 'E''' || (SELECT string_agg(CASE WHEN c ~ '[a-zA-Z0-9_-]' OR ascii(c) > 160 THEN c ELSE '\u' || lpad(to_hex(ascii(c)), 4, '0') END, '') FROM regexp_split_to_table(gid, '') c) || '''' ELSE quote_literal(gid) END,
-				database, date_trunc('second', prepared))
+				owner, database, date_trunc('second', prepared))
 			FROM pg_prepared_xacts WHERE NOT pg_is_in_recovery()),
 	limits (used, most, whose) AS (
 		SELECT (SELECT count(*) FROM clients WHERE usesysid = r.oid), rolconnlimit, format('role %I', rolname) FROM pg_authid r WHERE rolconnlimit >= 5 AND NOT rolsuper
@@ -66,8 +67,15 @@ SELECT (SELECT count(*) FROM clients),
 	ARRAY(SELECT pg_stat_get_db_tuples_updated(oid) + pg_stat_get_db_tuples_deleted(oid) FROM pg_database WHERE datallowconn ORDER BY oid)
 	FROM (SELECT) one LEFT JOIN (TABLE limits ORDER BY used::float8 / most DESC LIMIT 1) tightest ON true`
 
-const busiestSQL = `SELECT format('%s are of %I in database %I, and %s of those are idle', count(*), usename, datname, count(*) FILTER (WHERE state = 'idle'))
-	FROM pg_stat_activity WHERE backend_type = 'client backend' AND usename IS NOT NULL GROUP BY usename, datname ORDER BY count(*) DESC LIMIT 1`
+// busiestSQL describes the largest groups of sessions. With $1, it counts only those whose role or
+// database is near its own limit.
+const busiestSQL = `WITH clients AS (SELECT *, count(*) OVER (PARTITION BY usesysid) AS of_role, count(*) OVER (PARTITION BY datid) AS of_database
+		FROM pg_stat_activity WHERE backend_type = 'client backend' AND usename IS NOT NULL)
+	SELECT coalesce(string_agg(text, '' ORDER BY n DESC), '') FROM (
+		SELECT count(*), format('; %s are of %s, and %s of those are idle', count(*), ` + postgres.SessionSQL + `, count(*) FILTER (WHERE state = 'idle'))
+		FROM clients WHERE NOT $1 OR EXISTS (SELECT FROM pg_authid WHERE oid = usesysid AND rolconnlimit > 0 AND of_role >= 0.8 * rolconnlimit)
+			OR EXISTS (SELECT FROM pg_database d WHERE d.oid = datid AND datconnlimit > 0 AND of_database >= 0.8 * datconnlimit)
+		GROUP BY ` + postgres.SessionColumns + ` ORDER BY 1 DESC LIMIT 3) groups (n, text)`
 
 // Check does what is due. After an error the alarms stay as they were.
 func (w *Watch) Check(ctx context.Context, conn *pgx.Conn, primary bool) (err error) {
@@ -89,17 +97,22 @@ func (w *Watch) Check(ctx context.Context, conn *pgx.Conn, primary bool) (err er
 			return err
 		}
 	}
-	if w.crowded = isCrowded(sessions, limit, w.crowded); w.crowded {
-		if err := conn.QueryRow(ctx, busiestSQL).Scan(&text); err != nil {
+	w.crowded, w.ownLimitNear = isCrowded(sessions, limit, w.crowded), isCrowded(used, ownLimit, w.ownLimitNear)
+	var busiest string
+	if w.crowded || w.ownLimitNear || full != "" {
+		if err := conn.QueryRow(ctx, busiestSQL, !w.crowded).Scan(&busiest); err != nil {
 			return err
 		}
-		text = fmt.Sprintf("%d of %d connections are in use; %s", min(sessions, limit), limit, text) // superusers may exceed it
+	}
+	if w.crowded {
+		text = fmt.Sprintf("%d of %d connections are in use%s", min(sessions, limit), limit, busiest) // superusers may exceed it
+	} else if w.ownLimitNear {
+		text = fmt.Sprintf("%s uses %d connections, and its CONNECTION LIMIT is %d%s", whose, used, ownLimit, busiest)
 	}
 	if sessions >= limit {
 		full = "new clients are refused: " + text
-	}
-	if w.ownLimitNear = isCrowded(used, ownLimit, w.ownLimitNear); w.ownLimitNear && text == "" {
-		text = fmt.Sprintf("%s uses %d connections, and its CONNECTION LIMIT is %d", whose, used, ownLimit)
+	} else if full != "" {
+		full += busiest
 	}
 	w.refusing = full+unwritable != ""
 	w.Alarms.Set(alarmConnections, text)

@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
 // limit is the age at which Postgres stops assigning IDs, within two million.
@@ -43,7 +45,7 @@ const holdersSQL = `SELECT what FROM (
 		FROM pg_prepared_xacts WHERE prepared < now() - interval '2 seconds'
 	UNION ALL SELECT age, CASE backend_type
 			WHEN 'walsender' THEN format('a query or slot on the standby %I: end it there', application_name)
-			ELSE format('the transaction of %I in database %I: run SELECT pg_terminate_backend(%s)', usename, datname, pid) END
+			ELSE format('the transaction of %s: run SELECT pg_terminate_backend(%s)', ` + postgres.SessionSQL + `, pid) END
 		FROM pg_stat_activity, greatest(age(backend_xid), age(backend_xmin)) age
 		WHERE backend_type <> 'autovacuum worker' AND query !~* '^\s*vacuum' AND (age > 10000000 OR age > 0 AND xact_start < now() - interval '1 hour')
 	UNION ALL SELECT age, format('the replication slot %s: start its consumer, or run SELECT pg_drop_replication_slot(%1$L)', slot_name)
