@@ -11,6 +11,10 @@ func newDiskMonitor(p *process, inst *instance.Instance) *diskusage.Monitor {
 		Cloning: func() bool { return inst != nil && inst.Copying() != nil }}
 	if !p.member.Witness {
 		m.DataDir = p.c.Postgres.Data
+		m.MeasureSavedWAL = func() (d diskusage.Directory) {
+			d.Path, d.Bytes = inst.SavedWAL()
+			return d
+		}
 	}
 	return m
 }

@@ -59,6 +59,7 @@ func (r *reporter) local() api.Local {
 	}
 	if r.inst != nil {
 		l.OwnRules = r.reload.rules.Load()
+		l.Crash, l.SavedWAL = r.inst.LastCrash(), r.host.disks.SavedWAL()
 		l.Lowered, l.Copying, l.Settings = r.inst.Lowered(), r.inst.Copying(), r.inst.SettingsStatus()
 		l.Collations, l.CatchUp, l.Replay = r.collations.uses(), r.inst.CatchingUp(), r.inst.Replay()
 		if v.Open {

@@ -48,6 +48,9 @@ type Local struct {
 	Overloaded string `json:"overloaded,omitempty"` // see Member
 	Plans      []Plan `json:"planned,omitempty"`
 
+	Crash    *instance.Crash     `json:"last_crash,omitempty"` // see Member
+	SavedWAL diskusage.Directory `json:"saved_wal,omitzero"`   // likewise
+
 	Unproven instance.Unproven `json:"commits_unproven,omitempty"` // why it is Open without a recent commit
 
 	WithoutStateFor time.Duration `json:"without_state_ns,omitempty"` // how long it has run without Known
@@ -115,6 +118,9 @@ type Member struct {
 
 	ReplaySeconds *float64 `json:"replay_seconds,omitempty"` // to replay the WAL that it has; nil if unknown
 	Overloaded    string   `json:"overloaded,omitempty"`     // what its host is short of, and which sessions are active
+
+	Crash    *instance.Crash     `json:"last_crash,omitempty"` // the last signal that stopped its Postgres since its agent started
+	SavedWAL diskusage.Directory `json:"saved_wal,omitzero"`   // the diverged WAL that it keeps
 
 	Disks        []diskusage.Volume `json:"disks,omitempty"`
 	Certificates []Certificate      `json:"certificates,omitempty"`

@@ -31,13 +31,15 @@ type storedHistory struct {
 
 // Monitor polls the file systems of one node.
 type Monitor struct {
-	DataDir  string // empty on a witness
-	StateDir string
-	Cloning  func() bool // a clone is not growth
-	Alarms   *alarm.Board
-	Log      *slog.Logger
+	DataDir         string // empty on a witness
+	StateDir        string
+	Cloning         func() bool      // a clone is not growth
+	MeasureSavedWAL func() Directory // optional
+	Alarms          *alarm.Board
+	Log             *slog.Logger
 
-	volumes atomic.Pointer[[]Volume]
+	volumes  atomic.Pointer[[]Volume]
+	savedWAL atomic.Pointer[Directory]
 
 	// Only Run uses these.
 	histories map[string]history
@@ -54,6 +56,23 @@ func (m *Monitor) Volumes() []Volume {
 	return *m.volumes.Load()
 }
 
+// Directory is a directory that takes up space.
+type Directory struct {
+	Path  string `json:"path"`
+	Bytes int64  `json:"bytes"`
+}
+
+// SavedWAL returns the last measurement without waiting for a disk. It is zero if no WAL is saved.
+func (m *Monitor) SavedWAL() Directory {
+	if m == nil {
+		return Directory{}
+	}
+	if d := m.savedWAL.Load(); d != nil && d.Bytes > 0 {
+		return *d
+	}
+	return Directory{}
+}
+
 // Run polls until ctx ends. It blocks while a disk hangs, so do not wait for it.
 func (m *Monitor) Run(ctx context.Context) {
 	if err := m.load(); err != nil {
@@ -61,6 +80,9 @@ func (m *Monitor) Run(ctx context.Context) {
 	}
 	for {
 		m.update(time.Now(), m.measure())
+		if m.MeasureSavedWAL != nil {
+			m.savedWAL.Store(new(m.MeasureSavedWAL()))
+		}
 		select {
 		case <-ctx.Done():
 			return

@@ -24,6 +24,8 @@ type env struct {
 	converting   atomic.Bool  // pg_upgrade is starting and stopping servers on the data directory
 	overloaded   atomic.Bool  // the core's verdict
 	busySessions atomic.Pointer[string]
+	lastCrash    atomic.Pointer[Crash]
+	oomKills     oomWatch
 
 	pollRequests  chan struct{}
 	fastPollUntil atomic.Int64 // nanoseconds since clockZero

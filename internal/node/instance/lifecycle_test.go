@@ -3,6 +3,7 @@ package instance_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"os"
 	"path/filepath"
@@ -414,4 +415,29 @@ func TestStartFails(t *testing.T) {
 	if v := d.Postgres; v.Running || !v.Exists || !v.Primary {
 		t.Errorf("it looks %+v", v)
 	}
+}
+
+func TestCrashIsNoted(t *testing.T) {
+	t.Parallel()
+	_, p := startedPrimary(t)
+	kill := func(pid int, want string) {
+		t.Helper()
+		must(t, syscall.Kill(pid, syscall.SIGKILL))
+		want = fmt.Sprintf("%s (PID %d) was killed by signal 9 (SIGKILL)", want, pid)
+		eventually(t, want, func() bool { c := p.LastCrash(); return c != nil && strings.Contains(c.Text, want) })
+		p.stop(t, true)
+	}
+	p.stop(t, true)
+	p.startPrimary(t)
+	if c := p.LastCrash(); c != nil {
+		t.Errorf("an immediate stop is noted as %+v", c)
+	}
+	kill(postmaster(t, p), "postmaster")
+	p.startPrimary(t)
+	kill(int(p.agent(t).PgConn().PID()), "")
+	p.startPrimary(t)
+	p.restart(t) // the next agent is not the server's parent
+	p.watch(t)
+	p.looks(t, "the running server", func(v cluster.Postgres) bool { return v.Running })
+	kill(int(p.agent(t).PgConn().PID()), "")
 }

@@ -47,6 +47,8 @@ type server struct {
 	syncVerified atomic.Bool // commits are known to wait for the standbys in the SSN
 	noXIDs       atomic.Bool // the last probe was refused a transaction ID
 
+	stopSent atomic.Bool // the agent is stopping it, and may kill it
+
 	limits atomic.Pointer[serverLimits] // nil until known
 	zeroed atomic.Pointer[bool]         // see hasZeroedCatalog; nil until a login is refused
 }
@@ -250,9 +252,12 @@ func (pm *postmaster) discover() {
 // watchExit waits in the background for s to exit. onExit runs before another start is
 // possible.
 func (pm *postmaster) watchExit(s *server, pidfd int) {
+	exit := make(chan *unix.WaitStatus, 1)
+	go pm.watchCrash(s, exit) // not waited for: the log's disk may hang
 	pm.wg.Add(1)
 	go func() {
 		defer pm.wg.Done()
+		defer close(exit)
 		defer func() { _ = unix.Close(pidfd) }()
 		end, err := unix.Eventfd(0, unix.EFD_CLOEXEC)
 		wait := -1
@@ -278,7 +283,11 @@ func (pm *postmaster) watchExit(s *server, pidfd int) {
 				continue
 			}
 			// Reap it if it is our child.
-			_, _ = unix.Wait4(s.PID, nil, unix.WNOHANG, nil)
+			status := new(unix.WaitStatus)
+			if reaped, _ := unix.Wait4(s.PID, status, unix.WNOHANG, nil); reaped != s.PID {
+				status = nil
+			}
+			exit <- status
 			pm.onExit()
 			_ = os.Remove(pm.listenConfPath())
 			close(s.exited)

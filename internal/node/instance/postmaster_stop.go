@@ -86,6 +86,7 @@ func (pm *postmaster) terminate(ctx context.Context, fast time.Duration) error {
 		return nil
 	}
 	defer pm.setBlocked("")
+	s.stopSent.Store(true)
 	if fast > 0 {
 		pm.keepWAL(s)
 		if err := pm.beginFastStop(s, archivePatience(fast)); err != nil { // there may be no next primary to archive the rest

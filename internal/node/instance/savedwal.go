@@ -49,6 +49,12 @@ type savedWALNote struct {
 
 func (wf *walFiles) savedDir() string { return filepath.Join(wf.cfg.StateDir, "aside") }
 
+// SavedWAL returns the directory of the saved WAL, and measures it.
+func (i *Instance) SavedWAL() (dir string, bytes int64) {
+	dir = i.walFiles.savedDir()
+	return dir, treeSize(dir)
+}
+
 // save durably copies WAL from fork onwards into the state directory, oldest first. It returns
 // the location and whether everything fitted. A non-empty dir resumes an earlier attempt.
 func (wf *walFiles) save(ctx context.Context, n savedWALNote, rep wal.Report, fork cluster.LSN, dir string) (at string, whole bool, err error) {

@@ -26,9 +26,12 @@ type serverLog struct {
 // maxLog is the size at which the log is rotated.
 var maxLog int64 = 64 << 20
 
-// rotateLoop keeps the log within its bounds while the server runs.
+// rotateLoop keeps the log within its bounds while the server runs. It also counts OOM kills, which
+// thus need no timer of their own.
 func (lg *serverLog) rotateLoop(ctx context.Context) {
+	lg.oomKills.poll()
 	for pulse.Sleep(ctx, rotateInterval) {
+		lg.oomKills.poll()
 		if err := lg.rotate(); err != nil {
 			lg.log.Warn("cannot rotate Postgres log", "error", err)
 		}
