@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/prometheus/procfs"
@@ -41,6 +42,7 @@ type uploader struct {
 	probed chan probeResult
 
 	due, busy, staging bool
+	refused            bool               // the bucket refused the last request
 	retry, last        time.Time          // the earliest next request, and the last one
 	cut                dbfile.WALPosition // at the last request
 	probes             int
@@ -111,7 +113,8 @@ func (u *uploader) finish(r syncResult) {
 		u.syncErr, u.uploaded = r.err, max(u.uploaded, r.txid)
 		leftOut = r.err == nil && u.walErr == nil && u.txid >= u.uploaded && u.tracker.lag(r.began) > 0
 	})
-	if r.err != nil {
+	// Litestream passes on the text of the AWS SDK's error.
+	if u.refused = r.err != nil && strings.Contains(r.err.Error(), "https response error StatusCode: 4"); r.err != nil {
 		if u.due, u.retry = true, time.Now().Add(time.Second); errors.Is(r.err, errNoLitestream) {
 			u.retry = time.Now().Add(samplePeriod / 2)
 		}
@@ -140,7 +143,9 @@ func (u *uploader) supervise(ctx context.Context) {
 	if !u.stall.waiting() {
 		return
 	}
-	if io := u.transferred(); txid != u.seenTXID || !u.staging && io-u.io > 32<<10 {
+	// Refused requests are no progress. If the key was rotated, only a restart makes Litestream read it.
+	onlyRefusals := u.refused && (!u.busy || now.Sub(u.last) < probeAfter)
+	if io := u.transferred(); txid != u.seenTXID || !u.staging && !onlyRefusals && io-u.io > 32<<10 {
 		u.io, u.seenTXID = io, txid
 		u.stall.progressed(now)
 		u.update(func() {

@@ -221,3 +221,26 @@ func TestStatusListsAStandbyAsSoonAsItIsHealthy(t *testing.T) {
 		t.Errorf("%+v", s)
 	}
 }
+
+// Litestream reads its credentials only when it starts.
+func TestRotatedBucketKey(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := onS3(t, s3test.Start)
+	a, file := s.host().insert("a"), filepath.Join(t.TempDir(), "credentials")
+	writeKey := func(id string) {
+		s.check(os.WriteFile(file, []byte("[default]\naws_access_key_id="+id+"\naws_secret_access_key="+s3test.SecretKey+"\n"), 0o600))
+	}
+	writeKey("old")
+	a.filter(func(r *http.Request) bool { // makes the old key valid; the signature does not cover its ID
+		r.Header.Set("Authorization", strings.Replace(r.Header.Get("Authorization"), "=old/", "="+s3test.AccessKey+"/", 1))
+		return true
+	})
+	a.replicate("--credentials-file", file).healthy()
+	b := s.host().follow()
+	b.receives("a")
+	writeKey(s3test.AccessKey)
+	a.reconnect() // revokes the old key
+	a.insert("b")
+	b.receives("b")
+	a.healthy()
+}
