@@ -107,7 +107,7 @@ func renderStatus(s api.Status, now time.Time, verbose bool) string {
 	if verbose {
 		text += certificateTable(s.Members)
 	}
-	text += bulletList("Alarms", statusAlarms(s)) + bulletList("Warnings", s.Warnings) + bulletList("Notes", statusNotes(s))
+	text += bulletList("Alarms", statusAlarms(s)) + bulletList("Warnings", s.Warnings) + bulletList("Notes", append(statusNotes(s), faults.CrashNotes(s, now)...))
 	changes := s.Failovers
 	if !verbose {
 		changes = changes[:min(len(changes), 3)]

@@ -23,22 +23,7 @@ func diskTable(members []api.Member) string {
 			rows = append(rows, []string{m.Node + ":" + v.Name, fmt.Sprintf("%.0f%%", v.UsedPercent()), units.Bytes(v.Free), days})
 		}
 	}
-	return optionalTable(rows) + bulletList("Saved WAL", savedWALNotes(members))
-}
-
-// savedWALNotes advises a removal only for a member that no longer needs that WAL to rejoin.
-func savedWALNotes(members []api.Member) (notes []string) {
-	for _, m := range members {
-		if m.SavedWAL.Bytes == 0 {
-			continue
-		}
-		advice := "Leave it until " + m.Node + " has rejoined."
-		if m.State == api.StateStreaming || m.State == api.StateOpen {
-			advice = "After a forced failover or an alarm about lost commits, it may be their only copy. Otherwise you can remove that directory."
-		}
-		notes = append(notes, fmt.Sprintf("%s keeps %s of WAL from before a rewind or rebuild in %s. %s", m.Node, units.Bytes(m.SavedWAL.Bytes), m.SavedWAL.Path, advice))
-	}
-	return notes
+	return optionalTable(rows) + bulletList("Saved WAL", api.SavedWALNotes(members))
 }
 
 func certificateTable(members []api.Member) string {

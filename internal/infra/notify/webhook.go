@@ -51,9 +51,13 @@ func encode(u *url.URL, f Format, m message) (header http.Header, body []byte) {
 	header, body = http.Header{"Content-Type": {"application/json"}}, m.json()
 	switch f {
 	case Slack:
-		fields := map[string]any{"text": slackEscape(m.markdown())}
+		fields := struct {
+			Text        string       `json:"text"`
+			Type        string       `json:"type,omitempty"`
+			Attachments []attachment `json:"attachments,omitempty"`
+		}{Text: slackEscape(m.markdown())}
 		if hostIn(u, "logic.azure.com", "api.powerplatform.com") { // a Teams workflow accepts anything, and posts only cards
-			fields["type"], fields["attachments"] = "message", []any{adaptiveCard(m)}
+			fields.Type, fields.Attachments = "message", []attachment{adaptiveCard(m)}
 		}
 		body, _ = json.Marshal(fields)
 	case Discord:
@@ -78,14 +82,26 @@ func encode(u *url.URL, f Format, m message) (header http.Header, body []byte) {
 	return header, body
 }
 
+type attachment struct {
+	ContentType string      `json:"contentType"`
+	Content     cardElement `json:"content"`
+}
+
+type cardElement struct {
+	Type    string        `json:"type"`
+	Version string        `json:"version,omitempty"`
+	Text    string        `json:"text,omitempty"`
+	Body    []cardElement `json:"body,omitempty"`
+	Inlines []cardElement `json:"inlines,omitempty"`
+}
+
 // adaptiveCard has a block for each line. A TextRun is never read as Markdown.
-func adaptiveCard(m message) map[string]any {
-	var blocks []any
+func adaptiveCard(m message) attachment {
+	card := cardElement{Type: "AdaptiveCard", Version: "1.2"}
 	for _, line := range strings.FieldsFunc(m.title()+"\n"+m.plain(), func(r rune) bool { return r == '\n' }) {
-		blocks = append(blocks, map[string]any{"type": "RichTextBlock", "inlines": []any{map[string]string{"type": "TextRun", "text": line}}})
+		card.Body = append(card.Body, cardElement{Type: "RichTextBlock", Inlines: []cardElement{{Type: "TextRun", Text: line}}})
 	}
-	return map[string]any{"contentType": "application/vnd.microsoft.card.adaptive",
-		"content": map[string]any{"type": "AdaptiveCard", "version": "1.2", "body": blocks}}
+	return attachment{"application/vnd.microsoft.card.adaptive", card}
 }
 
 func ping(ctx context.Context, address string) error {

@@ -203,3 +203,18 @@ func (s *Status) describeLearners() {
 		}
 	}
 }
+
+// SavedWALNotes advises a removal only for a member that no longer needs that WAL to rejoin.
+func SavedWALNotes(members []Member) (notes []string) {
+	for _, m := range members {
+		if m.SavedWAL.Bytes == 0 {
+			continue
+		}
+		advice := "Leave it until " + m.Node + " has rejoined."
+		if m.State == StateStreaming || m.State == StateOpen {
+			advice = "After a forced failover or an alarm about lost commits, it may be their only copy. Otherwise you can remove that directory."
+		}
+		notes = append(notes, fmt.Sprintf("%s keeps %s of WAL from before a rewind or rebuild in %s. %s", m.Node, units.Bytes(m.SavedWAL.Bytes), m.SavedWAL.Path, advice))
+	}
+	return notes
+}

@@ -183,7 +183,7 @@ func Observe(s api.Status, answers []*api.Local, past Past, now time.Time) notif
 	}
 	for _, p := range s.Failovers {
 		if (p.Opened != nil || s.Open && p.Epoch == s.Epoch) && p.To != "" && p.From != "" && p.From != p.To && p.At.After(past.Since) && now.Sub(p.At) < eventAge {
-			o.Faults = append(o.Faults, primaryChange(p))
+			o.Faults = append(o.Faults, primaryChange(s, p))
 		}
 	}
 	if l := s.Archive.LastLoss; l != nil && now.Sub(l.At) < eventAge {
@@ -250,10 +250,15 @@ func primaryStarts(s api.Status, answers []*api.Local) bool {
 	return !s.Single() || s.Members[i].LSN == "" || answers[i].Uptime < singleGrace
 }
 
-func primaryChange(p api.Phases) notify.Fault {
+func primaryChange(s api.Status, p api.Phases) notify.Fault {
 	text := fmt.Sprintf("%s replaced %s as the primary at %s", p.To, p.From, p.At.UTC().Format(clock))
 	if p.Opened != nil {
 		text += fmt.Sprintf(", and accepted writes after %.1f s", *p.Opened/1000)
+	}
+	for _, m := range s.Members {
+		if m.Node == p.From && m.Crash != nil && p.At.Sub(m.Crash.At).Abs() < time.Minute && !p.Planned {
+			text += ". On " + m.Node + ", " + m.Crash.Text
+		}
 	}
 	f := newFault(alarm.PrimaryChanged, "", "", text)
 	f.Key, f.Event = fmt.Sprintf("%s/%d/%s", alarm.PrimaryChanged, p.Epoch, p.To), true
@@ -283,4 +288,14 @@ func unhealthy(s api.Status, excused notify.Verdicts) string {
 	}
 	return cmp.Or(prefixed(notify.Writes, "writes may fail: ", writes), prefixed(notify.Restore, "a restore may fail: ", restore),
 		prefixed(notify.Failover, "a failover would not work: ", failover))
+}
+
+// CrashNotes names the recent crashes of Postgres.
+func CrashNotes(s api.Status, now time.Time) (notes []string) {
+	for _, m := range s.Members {
+		if m.Crash != nil && now.Sub(m.Crash.At) < eventAge {
+			notes = append(notes, fmt.Sprintf("%s: at %s, %s", m.Node, m.Crash.At.UTC().Format(clock), m.Crash.Text))
+		}
+	}
+	return notes
 }

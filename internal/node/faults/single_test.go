@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 )
 
@@ -99,6 +100,16 @@ func TestUnreadArchiveIsToldOnlyAfterTheStart(t *testing.T) {
 	for uptime, want := range map[time.Duration]int{30 * time.Second: 0, 2 * time.Minute: 1} {
 		if o := Observe(s, []*api.Local{{Uptime: uptime}}, Past{}, time.Now()); len(o.Faults) != want || len(o.Silent) == want {
 			t.Errorf("after %s: %+v", uptime, o)
+		}
+	}
+}
+
+func TestFailoverNamesTheKilledProcess(t *testing.T) {
+	now := time.Now()
+	for age, want := range map[time.Duration]bool{time.Second: true, time.Hour: false} {
+		s := api.Status{Members: []api.Member{{Node: "a", Crash: &instance.Crash{At: now.Add(-age), Text: "its server process was killed"}}}}
+		if f := primaryChange(s, api.Phases{From: "a", To: "b", At: now}); strings.Contains(f.Text, "was killed") != want {
+			t.Errorf("%s after the crash: %s", age, f.Text)
 		}
 	}
 }
