@@ -41,6 +41,14 @@ func TestBusyApplicationKeepsItsLease(t *testing.T) {
 		g.hosts = append(g.hosts, h.automatic(storm+strings.TrimPrefix(h.writer(), "--exec=")))
 	}
 	primary := g.settled()
+	for _, pid := range primary.processes() { // so that a lack of memory cannot stop holdfast or its guard
+		p, err := procfs.NewProc(pid)
+		if program, _ := p.Executable(); err == nil && os.Geteuid() == 0 && program == primary.cmd.Path {
+			if status, _ := p.NewStatus(); status.VmLck == 0 {
+				t.Errorf("process %d has locked no memory", pid)
+			}
+		}
+	}
 	testenv.LimitCPU(t, 500, primary.processes()...)
 	g.check(os.WriteFile(trigger, nil, 0o600))
 	for began, logged := time.Now(), len(primary.output()); time.Since(began) < testenv.StormLength(); time.Sleep(time.Second) {

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
 const (
@@ -36,6 +38,9 @@ func Serve(environ []string) error {
 	var first order
 	if err := orders.Decode(&first); err != nil {
 		return err
+	}
+	if first.Until > 0 { // the end of the lease must not wait for the disk
+		priority.LockProgram()
 	}
 	pid, err := launch(first, environ)
 	if err != nil {
