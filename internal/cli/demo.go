@@ -19,7 +19,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/localcluster"
 	"github.com/holdfast-db/holdfast/internal/postgres"
-	"github.com/holdfast-db/holdfast/internal/proxy/pooler"
 )
 
 func newClusterDemoCmd(env Env) *cobra.Command {
@@ -38,7 +37,7 @@ func newClusterDemoCmd(env Env) *cobra.Command {
 	f := cmd.Flags()
 	f.StringVar(&o.Dir, "dir", "", "directory for the cluster (default: a new temporary directory)")
 	f.BoolVar(&o.Keep, "keep", false, "keep the files after Ctrl-C")
-	f.BoolVar(&o.Pool, "pool", false, "let the proxy pool transactions; needs PgBouncer")
+	f.BoolVar(&o.Pool, "pool", false, "let the proxy pool, so that sessions outlast a switchover")
 	f.IntVar(&o.Port, "port", 15432, "Postgres port of the first node; up to 22 ports above it are used too")
 	f.StringVar(&o.Profile, "profile", config.ProfileDefault, "failure detection timeouts: default, fast (half as long) or patient (tolerates a 3 s pause of a host)")
 	f.StringVar(&o.User, "user", "postgres", "system user that runs Postgres when started as root")
@@ -71,11 +70,6 @@ func runClusterDemo(ctx context.Context, env Env, o localcluster.Options) error 
 	}
 	if err := checkClusterDemoFlags(env, o); err != nil {
 		return err
-	}
-	if o.Pool {
-		if _, _, err := pooler.Find(ctx); err != nil {
-			return withCode(exitRefused, err)
-		}
 	}
 	say, began := newProgress(env.Stderr), time.Now()
 	defer say.done()

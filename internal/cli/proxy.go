@@ -24,7 +24,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/membership"
 	"github.com/holdfast-db/holdfast/internal/node/sdnotify"
 	"github.com/holdfast-db/holdfast/internal/proxy"
-	"github.com/holdfast-db/holdfast/internal/proxy/pooler"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
@@ -35,8 +34,9 @@ func newProxyCmd(env Env) *cobra.Command {
 		Use:   "proxy --config FILE",
 		Short: "Give applications one address that follows the primary",
 		Long: "Run beside the application, in the foreground. The proxy holds new connections while there is no\n" +
-			"primary, resets connections to a deposed one, and never replays a statement. With --pool it runs\n" +
-			"PgBouncer, and short transactions see no error during a switchover or restart.\n\n" +
+			"primary, resets connections to a deposed one, and never replays a statement. With --pool, sessions\n" +
+			"outlast a switchover or restart, and short transactions see no error. A session that holds a LISTEN,\n" +
+			"an advisory lock, a temporary table or the like ends with an error after its transaction.\n\n" +
 			"FILE is a proxy.yaml from `holdfast proxy issue`, or a member's node.yaml. Flags override proxy.yaml.",
 		Example: "  holdfast proxy issue web --out proxy.yaml    # on a member\n  holdfast proxy --config proxy.yaml --listen 127.0.0.1:6432\n" +
 			"  holdfast proxy --config proxy.yaml --pool --direct-listen 127.0.0.1:6433 --read-listen 127.0.0.1:6434",
@@ -63,7 +63,7 @@ func newProxyCmd(env Env) *cobra.Command {
 			defer notifier.Close()
 			o.Listening = func() { notifier.Notify("READY=1") }
 			err = proxy.Run(cmd.Context(), o)
-			if errors.Is(err, proxy.ErrRefused) || errors.Is(err, pooler.ErrUnusable) {
+			if errors.Is(err, proxy.ErrRefused) {
 				return withCode(exitRefused, err)
 			}
 			return infraError(err)
@@ -86,8 +86,8 @@ func proxyFlags(f *pflag.FlagSet, c *config.Proxy) {
 	f.StringVar(&c.DirectListen, "direct-listen", c.DirectListen, "with --pool: an unpooled address that leads to the primary")
 	f.StringVar(&c.HTTP.Listen, "http-listen", c.HTTP.Listen, "address for /health, /ready, /live and /metrics (default: none)")
 	f.StringVar(&c.HTTP.Token, "http-token", c.HTTP.Token, "file with the token for /metrics; required unless --http-listen is a loopback address")
-	f.BoolVar(&c.Pool, "pool", c.Pool, "pool transactions on --listen with PgBouncer")
-	f.IntVar(&c.PoolSize, "pool-size", c.PoolSize, "server connections per role and database")
+	f.BoolVar(&c.Pool, "pool", c.Pool, "pool the server connections of --listen")
+	f.IntVar(&c.PoolSize, "pool-size", c.PoolSize, "most server connections per role and database (default: only the proxy's share of Postgres's max_connections)")
 	f.StringVar(&c.PoolSessions, "pool-sessions", c.PoolSessions, "isolated, or shared between pooled clients")
 	f.StringVar(&c.HoldTimeout, "hold-timeout", c.HoldTimeout, "how long a client waits for a primary")
 	f.IntVar(&c.MaxWaiting, "max-waiting", c.MaxWaiting, "how many unpooled clients may wait for a primary")

@@ -203,7 +203,10 @@ func proxyTable(s api.Status, now time.Time) string {
 	for _, p := range s.Proxies {
 		pool, sessions, waiting, state := "", fmt.Sprint(p.Sessions), fmt.Sprint(p.Waiting), "routing to "+p.Primary
 		if p.Pooler != nil {
-			if pool = "PgBouncer " + p.Pooler.Version; !p.Pooler.Isolated {
+			if pool = p.Pooler.Version; pool != api.BuiltInPooler {
+				pool = "PgBouncer " + pool
+			}
+			if !p.Pooler.Isolated {
 				pool += ", shared"
 			}
 		}

@@ -16,7 +16,6 @@ const (
 	DefaultProxyMaxLag         = "16MB"
 	DefaultProxyMaxWaiting     = 1000
 	DefaultProxyMaxConnections = 10000
-	DefaultProxyPoolSize       = 20
 
 	// Values of pool_sessions.
 	IsolatedSessions = "isolated"
@@ -44,7 +43,7 @@ type Proxy struct {
 	HTTP         HTTP   `yaml:"http"`          // off by default
 
 	Pool         bool      `yaml:"pool"`
-	PoolSize     int       `yaml:"pool_size"`     // server connections per role and database
+	PoolSize     int       `yaml:"pool_size"`     // server connections per role and database; 0 for no limit of its own
 	PoolTLS      ServerTLS `yaml:"pool_tls"`      // default: self-signed
 	PoolSessions string    `yaml:"pool_sessions"` // IsolatedSessions or SharedSessions
 
@@ -56,7 +55,7 @@ type Proxy struct {
 
 // DefaultProxy returns the default settings, without a credential.
 func DefaultProxy() *Proxy {
-	return &Proxy{Format: ProxyFormat, Listen: DefaultProxyListen, PoolSize: DefaultProxyPoolSize, HoldTimeout: DefaultProxyHoldTimeout,
+	return &Proxy{Format: ProxyFormat, Listen: DefaultProxyListen, HoldTimeout: DefaultProxyHoldTimeout,
 		PoolSessions: IsolatedSessions, MaxWaiting: DefaultProxyMaxWaiting, MaxConnections: DefaultProxyMaxConnections, MaxLag: DefaultProxyMaxLag}
 }
 
@@ -153,11 +152,11 @@ func (p *Proxy) validate() error {
 		return at("direct_listen", errors.New("this is the unpooled port of a proxy that pools; turn on pool, or use listen"))
 	}
 	for _, n := range []struct {
-		key   string
-		value int
-	}{{"pool_size", p.PoolSize}, {"max_waiting", p.MaxWaiting}, {"max_connections", p.MaxConnections}} {
-		if n.value < 1 || n.value > 1_000_000 {
-			return at(n.key, fmt.Errorf("%d is out of range; use 1 to 1000000", n.value))
+		key        string
+		value, min int
+	}{{"pool_size", p.PoolSize, 0}, {"max_waiting", p.MaxWaiting, 1}, {"max_connections", p.MaxConnections, 1}} {
+		if n.value < n.min || n.value > 1_000_000 {
+			return at(n.key, fmt.Errorf("%d is out of range; use %d to 1000000", n.value, n.min))
 		}
 	}
 	if d, err := ParseDuration(p.HoldTimeout); err != nil || d < time.Second || d > time.Hour {
@@ -187,7 +186,7 @@ func (p *Proxy) Encode(name string) []byte {
 	b.WriteString(`
 # Flags override these settings.
 listen: ` + DefaultProxyListen + `
-# pool: true                      # pool transactions with PgBouncer
+# pool: true                      # keep sessions through switchovers
 # direct_listen: 127.0.0.1:6433   # with pool: unpooled, for LISTEN and migrations
 # read_listen: 127.0.0.1:6434     # a standby
 # http:

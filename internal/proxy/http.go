@@ -47,12 +47,13 @@ func newMetrics(p *proxy) metrics {
 		gauge(o, func(s routerState) int { return s.sessions[kind] })
 	}
 	counter(opts("resets_total", "Connections reset because their server was deposed, removed, unreachable or lagging."), func() int { return p.router.state().resets })
-	if p.pooler != nil {
-		gauge(opts("pooler_up", "1 if PgBouncer answers."), func(routerState) int { return flag(p.pooler.Up()) })
-		counter(opts("pooler_restarts_total", "Restarts of PgBouncer."), p.pooler.Restarts)
+	if p.pool != nil {
+		gauge(opts("pooler_up", "Always 1: the pool is part of the proxy."), func(routerState) int { return 1 })
+		counter(opts("pooler_restarts_total", "Always 0: the pool is part of the proxy."), func() int { return 0 })
+		gauge(opts("pool_budget", "Server connections that the pool may have, across roles and databases."), func(routerState) int { return p.pool.Status().Budget })
 		gauge(opts("pool_clients", "Clients of the pooled port."), func(routerState) int { return p.pool.Status().Clients })
 		gauge(opts("pool_waiting", "Pooled clients that wait for a server connection."), func(routerState) int { return p.pool.Status().Waiting })
-		gauge(opts("pool_pinned", "Pooled clients that keep a server connection between transactions."), func(s routerState) int { return s.pinned })
+		gauge(opts("pool_pinned", "Pooled clients that hold state which cannot move to another server connection."), func(routerState) int { return p.pool.Status().Pinned })
 		counter(opts("pool_timeouts_total", "Pooled clients that waited for hold_timeout, or gave up waiting."), func() int { return p.pool.Status().Timeouts })
 		counter(opts("pool_refused_total", "Pooled logins refused for another reason than a wrong password."), func() int { return p.pool.Status().Refused })
 		counter(opts("pool_password_failures_total", "Pooled logins with a wrong password or role."), func() int { return p.pool.Status().FailedLogins })
@@ -118,8 +119,6 @@ func (p *proxy) notReady() string {
 		return "starting: " + p.problem(s)
 	case len(s.connected) == 0:
 		return "no agent is reachable"
-	case p.pooler != nil && !p.pooler.Up():
-		return "PgBouncer is not running"
 	}
 	return ""
 }

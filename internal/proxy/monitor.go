@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -54,8 +55,6 @@ func (p *proxy) problem(s routerState) string {
 	switch last := p.lastDial.Load(); {
 	case s.problem != "":
 		return s.problem
-	case p.pooler != nil && !p.pooler.Up():
-		return "PgBouncer is not running"
 	case p.pool != nil && !p.pool.HasLogins():
 		return "the primary has not sent the roles yet"
 	case s.top.rejects != "":
@@ -97,12 +96,13 @@ func (p *proxy) report() api.ProxyReport {
 	if limit := api.MaxProxyReport / 8; len(r.Problem) > limit {
 		r.Problem = r.Problem[:limit]
 	}
-	if p.pooler != nil {
+	if r.Drained = s.top.drain; p.pool != nil {
 		status := p.pool.Status()
-		r.Pooler, r.Waiting, r.Refusals, r.Disconnected = &p.pooler.Info, r.Waiting+status.Waiting, status.Refusals, p.disconnects.recent()
-	}
-	if s.sessions[portPooled] == s.pinned {
-		r.Drained = s.top.drain
+		r.Waiting, r.Refusals, r.Disconnected = r.Waiting+status.Waiting, status.Refusals, p.disconnects.recent()
+		r.Pooler = &api.Pooler{Version: api.BuiltInPooler, PreparedStatements: true, Isolated: c.PoolSessions == config.IsolatedSessions, Disconnects: true}
+		if p.pool.Drained() != s.top.drain {
+			r.Drained = 0
+		}
 	}
 	return r
 }

@@ -8,37 +8,27 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/proxy/pool"
-	"github.com/holdfast-db/holdfast/internal/proxy/pooler"
 )
 
-// handshakeTimeout bounds the start of TLS with Postgres.
-const handshakeTimeout = 10 * time.Second
+const (
+	// handshakeTimeout bounds the start of TLS with Postgres.
+	handshakeTimeout = 10 * time.Second
+	// stopTimeout is how long pooled transactions may take to finish when the proxy stops.
+	stopTimeout = 5 * time.Second
+)
 
-// newPool prepares PgBouncer and the pool around it. Their connections last until ctx ends.
-func (p *proxy) newPool(ctx context.Context) (err error) {
+// newPool returns a pool whose connections last until ctx ends.
+func (p *proxy) newPool(ctx context.Context) *pool.Pool {
 	c := p.o.Config
-	p.pooler, err = pooler.New(ctx, pooler.Options{PoolSize: c.PoolSize, MaxClients: int(p.pooled.limit), Wait: p.holdTimeout, Log: p.log, Changed: p.router.poke,
-		Serve: func(l net.Listener) { p.work.Go(func() { p.accept(ctx, l, p.serveSlot) }) }})
-	if err != nil {
-		return err
-	}
-	p.pooler.Info.Isolated = c.PoolSessions == config.IsolatedSessions
-	p.pool = pool.New(pool.Options{Size: c.PoolSize, Wait: p.holdTimeout, Shared: !p.pooler.Info.Isolated, Log: p.log, DialPooler: p.pooler.Dial,
-		Dial:   func() (pool.Server, <-chan struct{}, error) { return p.dialPooled(ctx) },
-		Outage: func() string { return p.problem(p.router.state()) }})
-	return nil
-}
-
-func (p *proxy) serveSlot(c net.Conn) {
-	if _, err := readPacket(c); err != nil {
-		_ = c.Close()
-		return
-	}
-	p.pool.ServeSlot(c)
+	return pool.New(pool.Options{Size: c.PoolSize, Wait: p.holdTimeout, Shared: c.PoolSessions == config.SharedSessions, Log: p.log,
+		Dial:    func() (pool.Server, <-chan struct{}, error) { return p.dialPooled(ctx) },
+		Outage:  func() string { return p.problem(p.router.state()) },
+		Outages: p.router.countOutages, Drained: p.router.poke})
 }
 
 // servePooled starts TLS with a client of the pooled port, and hands it to the pool.
@@ -61,11 +51,14 @@ func (p *proxy) servePooled(ctx context.Context, client net.Conn) {
 	switch {
 	case err == nil && first.kind == packetCancel:
 		p.pool.Cancel(ctx, first.bytes)
+	case errors.Is(err, os.ErrDeadlineExceeded):
+		p.refuse(client, packet{}, refusal{"idle", protocolViolation, fmt.Sprintf("no TLS handshake and startup packet within %s", startupTimeout)})
 	case err != nil || first.kind != packetStartup:
 	case conn == client && !isLoopback(p.o.Config.Listen):
 		p.refuse(client, first, refusal{"invalid", notAuthorized, "SSL required: the pooled port listens on the network; set sslmode=require"})
 	default:
-		p.pool.Serve(ctx, conn, first.bytes)
+		stop() // the pool says why a session ends
+		p.pool.Serve(ctx, conn, first.bytes, func() bool { return hasLeft(client) })
 	}
 	_ = client.Close()
 }
@@ -82,7 +75,7 @@ func (p *proxy) dialPooled(ctx context.Context) (pool.Server, <-chan struct{}, e
 	}
 	server := conn.(*tls.Conn)
 	context.AfterFunc(s.ctx, func() { _ = server.NetConn().Close() })
-	return pool.Server{Conn: server, Release: func() { p.router.release(s) }, Pin: func(on bool) { p.router.pin(s, on) }}, changed, nil
+	return pool.Server{Conn: server, Release: func() { p.router.release(s) }}, changed, nil
 }
 
 // startTLS closes raw if it fails.
@@ -129,7 +122,7 @@ func serverTLS(rootsPEM []byte) *tls.Config {
 func (p *proxy) followDrains(ctx context.Context) {
 	for ctx.Err() == nil {
 		top, changed := p.router.view()
-		p.pool.SetDraining(top.drain != 0)
+		p.pool.SetDrain(top.drain)
 		select {
 		case <-ctx.Done():
 		case <-changed:

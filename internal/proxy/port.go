@@ -30,7 +30,7 @@ const (
 )
 
 // startupTimeout is how long a client may take to send its first packet. Tests shorten it.
-var startupTimeout = 10 * time.Second
+var startupTimeout = pool.LoginTimeout
 
 // keepAlive ends a session with a dead host when no agent can tell, and so frees its locks.
 var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 4}
@@ -245,6 +245,11 @@ func pause(ctx context.Context, client net.Conn, changed <-chan struct{}, last e
 	case <-changed:
 	case <-time.After(delay):
 	}
+	return !hasLeft(client)
+}
+
+// hasLeft reports whether a client has closed its connection. It reads nothing.
+func hasLeft(client net.Conn) bool {
 	raw, err := client.(syscall.Conn).SyscallConn()
 	events := []unix.PollFd{{Events: unix.POLLRDHUP}}
 	if err == nil {
@@ -253,7 +258,7 @@ func pause(ctx context.Context, client net.Conn, changed <-chan struct{}, last e
 			_, _ = unix.Poll(events, 0)
 		})
 	}
-	return err == nil && events[0].Revents == 0
+	return err != nil || events[0].Revents != 0
 }
 
 func (p *proxy) explain(err error) string {

@@ -20,7 +20,6 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/proxy/pool"
-	"github.com/holdfast-db/holdfast/internal/proxy/pooler"
 	"github.com/holdfast-db/holdfast/internal/proxy/relay"
 )
 
@@ -48,8 +47,7 @@ type proxy struct {
 
 	router      *router
 	relay       *relay.Relay
-	pooler      *pooler.Pooler // nil without pooling
-	pool        *pool.Pool     // nil without pooling
+	pool        *pool.Pool // nil without pooling
 	metrics     metrics
 	certificate *certificate
 	clientTLS   *tls.Config
@@ -98,13 +96,7 @@ func Run(ctx context.Context, o Options) error {
 	defer fail(nil)
 	p.fail = fail
 
-	var pooling sync.WaitGroup
-	if p.pooler != nil {
-		pooling.Go(func() {
-			if err := p.pooler.Run(stopping); err != nil {
-				fail(err)
-			}
-		})
+	if p.pool != nil {
 		p.work.Go(func() { p.accept(serving, listeners[portPooled], func(c net.Conn) { p.servePooled(serving, c) }) })
 		p.work.Go(func() { p.pool.Run(serving) })
 		p.work.Go(func() { p.followDrains(serving) })
@@ -132,7 +124,11 @@ func Run(ctx context.Context, o Options) error {
 	for _, l := range listeners {
 		_ = l.Close()
 	}
-	pooling.Wait()
+	if p.pool != nil {
+		finishing, cancel := context.WithTimeout(serving, stopTimeout)
+		defer cancel()
+		p.pool.Stop(finishing)
+	}
 	if ctx.Err() != nil {
 		return nil
 	}
@@ -160,10 +156,7 @@ func newProxy(ctx context.Context, o Options) (_ *proxy, err error) {
 		return nil, fmt.Errorf("start the relay: %w", err)
 	}
 	if c.Pool {
-		if err := p.newPool(ctx); err != nil {
-			p.relay.Close()
-			return nil, err
-		}
+		p.pool = p.newPool(ctx)
 	}
 	p.metrics = newMetrics(p)
 	return p, nil
@@ -177,15 +170,13 @@ func (p *proxy) close() {
 	p.relay.Close()
 }
 
-// fitFileLimit lowers a limit of clients to what the process can open. Setting the file limit, even
-// to the same value, makes PgBouncer inherit it.
+// fitFileLimit lowers a limit of clients to what the process can open.
 func (p *proxy) fitFileLimit(clients int64) int64 {
 	const reserve = 2*excessSlots + 256
 	var files syscall.Rlimit
 	if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files) != nil {
 		return clients
 	}
-	_ = syscall.Setrlimit(syscall.RLIMIT_NOFILE, &files)
 	each := int64(2)
 	if c := p.o.Config; c.Pool && c.DirectListen+c.ReadListen != "" { // the limit applies twice
 		each = 4

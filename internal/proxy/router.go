@@ -42,7 +42,7 @@ type router struct {
 	reader   string           // the read port's standby
 	avoid    map[string]time.Time
 	resets   int
-	pinned   int // counts sessions
+	outages  int // times that the primary has changed or closed
 }
 
 // agentState is the outcome of the last contact with an agent.
@@ -58,7 +58,6 @@ type session struct {
 	onPrimary     bool
 	roots         []byte
 	trustsLocal   bool
-	pinned        bool // it is pooled, but stays with one client
 
 	ctx   context.Context // ends when the session must be reset
 	reset context.CancelFunc
@@ -117,6 +116,9 @@ func (r *router) adopt(next topology) {
 	r.top = next
 	if next.term != old.term {
 		r.resetLocked("the primary was deposed", func(s *session) bool { return s.onPrimary || s.node == old.primary })
+	}
+	if next.term != old.term || old.writable() && !next.writable() {
+		r.outages++
 	}
 	moved := !slices.Equal(next.members.Hosts, old.members.Hosts) || !maps.Equal(next.resolved, old.resolved)
 	if moved {
@@ -189,24 +191,12 @@ func (r *router) release(s *session) {
 	defer r.mu.Unlock()
 	delete(r.sessions, s)
 	r.open[s.kind]--
-	r.setPinned(s, false)
 }
 
-// pin marks a pooled session that a drain does not wait for: like an unpooled one, it ends with the primary.
-func (r *router) pin(s *session, on bool) {
+func (r *router) countOutages() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if _, open := r.sessions[s]; open {
-		r.setPinned(s, on)
-	}
-}
-
-// setPinned also reports a drain that is complete. The caller holds mu.
-func (r *router) setPinned(s *session, on bool) {
-	r.pinned += flag(on) - flag(s.pinned)
-	if s.pinned = on; s.kind == portPooled && r.open[portPooled] == r.pinned && r.top.drain != 0 {
-		r.notify()
-	}
+	return r.outages
 }
 
 // poke sends the agents a report now.
@@ -244,13 +234,12 @@ type routerState struct {
 	sessions  map[portKind]int
 	connected []string // members whose agents are heard
 	resets    int
-	pinned    int
 }
 
 func (r *router) state() routerState {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	s := routerState{top: r.top, problem: r.problemLocked(), sessions: maps.Clone(r.open), resets: r.resets, pinned: r.pinned}
+	s := routerState{top: r.top, problem: r.problemLocked(), sessions: maps.Clone(r.open), resets: r.resets}
 	for _, a := range r.agents {
 		if a.err == nil && !slices.Contains(s.connected, a.node) {
 			s.connected = append(s.connected, a.node)

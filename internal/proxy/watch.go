@@ -143,9 +143,11 @@ func (p *proxy) follow(ctx context.Context, address string) (heard bool, err err
 		if isSeed(top, address) {
 			return heard, errVisited
 		}
-		if u.Logins != nil && p.pooler != nil && u.Term == top.term && string(from.Name) == top.primary {
-			p.pool.SetLogins(u.Logins)
-			p.router.poke()
+		if p.pool != nil && u.Term == top.term && string(from.Name) == top.primary {
+			if p.pool.SetPools(u.Pools); u.Logins != nil {
+				p.pool.SetLogins(u.Logins)
+				p.router.poke()
+			}
 		}
 		p.disconnect(u.Disconnect)
 	}

@@ -21,7 +21,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport"
-	"github.com/holdfast-db/holdfast/internal/proxy/pooler"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -72,9 +71,10 @@ func background(t *testing.T, n *clustertest.Node, args ...string) {
 	})
 }
 
+// needPooler is for the released proxies, which pool with PgBouncer.
 func needPooler(t *testing.T) {
 	t.Helper()
-	if _, _, err := pooler.Find(t.Context()); err != nil {
+	if _, err := exec.LookPath("/usr/sbin/pgbouncer"); err != nil {
 		testenv.SkipMissing(t, "pgbouncer", err.Error())
 	}
 }

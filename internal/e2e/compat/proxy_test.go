@@ -5,7 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/holdfast-db/holdfast/internal/proxy/pooler"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
@@ -30,13 +29,7 @@ func checkProxy(t *testing.T, c *clustertest.Cluster) {
 	released.Keeps(t, "output/proxy-metrics.txt", series(p))
 	keepsOutput(t, c, c.Primary(), "output/proxy-list.json", `\.(name|roles\[\]|connected)$`, "proxy", "list")
 
-	if _, _, err := pooler.Find(t.Context()); err == nil {
-		p = c.StartProxy(file, "--pool")
-	}
-	t.Run("pooler", func(t *testing.T) {
-		needPooler(t)
-		released.Keeps(t, "output/pooler-metrics.txt", series(p))
-	})
+	released.Keeps(t, "output/pooler-metrics.txt", series(c.StartProxy(file, "--pool")))
 }
 
 func appDSN(address string) string {

@@ -85,13 +85,6 @@ func drillProxy(t *testing.T, pool bool) {
 	d.fault("frozen primary", d.freeze)
 	d.fault("partition with the primary", d.partition)
 	d.fault("killed proxy", d.killProxy)
-	if pool {
-		d.fault("killed PgBouncer", func(int) {
-			_, err := d.client.Run(t.Context(), place.Cmd{Path: "/bin/sh", Dir: "/", Args: []string{"-c",
-				`for p in /proc/[0-9]*; do [ "$(cat $p/comm)" = holdfast ] && grep -qa -e --pool $p/cmdline && kill -9 $(cat $p/task/*/children) && exit 0; done; exit 1`}})
-			d.must(err)
-		})
-	}
 	d.load.Verify(func() ([]string, error) {
 		out, err := d.local(t.Context(), d.index(d.whole().Primary), drivertest.SelectIDs)
 		return strings.Fields(out), err

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -18,6 +19,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/prometheus/procfs"
 
+	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 )
@@ -47,7 +49,7 @@ func BenchmarkRelay(b *testing.B) {
 				pid     int
 			}{"proxy": {p.Listen, p.Process.Pid}, "haproxy": {haproxyAddress, haproxy.Process.Pid}} {
 				before := stat(b, route.pid).CPUTime()
-				count, tps := pgbench(b, c, route.address, filepath.Join(dir, "select.sql"), clients, queries)
+				count, tps := pgbench(b, c, route.address, clients, queries, "-f", filepath.Join(dir, "select.sql"))
 				key := fmt.Sprintf("%s-%d-clients-", name, clients)
 				results[key+"tps"] = append(results[key+"tps"], tps)
 				results[key+"cpu-µs/query"] = append(results[key+"cpu-µs/query"], 1e6*(stat(b, route.pid).CPUTime()-before)/count)
@@ -98,43 +100,68 @@ func BenchmarkIdleConnections(b *testing.B) {
 	b.ReportMetric(float64(stat(b, p.Process.Pid).ResidentMemory())/1e6, "MB")
 }
 
-// BenchmarkIsolation measures what isolating sessions costs, on SELECT 1 over TLS with 20 server
-// connections. With 64 clients nearly every transaction needs a reset. HOLDFAST_OTHER_BIN adds the
-// pooled port of another holdfast. The rounds alternate, and the figures are medians. Run it with -benchtime 1x.
-func BenchmarkIsolation(b *testing.B) {
-	needPooler(b)
+// BenchmarkPool compares the pooled port with plain PgBouncer in transaction mode, on pgbench -S with
+// TLS on both sides and 20 server connections. PgBouncer must be 1.21 or later for the prepared mode.
+// HOLDFAST_OTHER_BIN adds the pooled port of another holdfast. The rounds alternate, and the figures
+// are medians. Run it with -benchtime 1x.
+func BenchmarkPool(b *testing.B) {
 	c := clustertest.Start(b, clustertest.Options{Nodes: []string{"a"}, InitFlags: patient.InitFlags})
-	file, direct, script := c.IssueProxy("web"), c.Address(), filepath.Join(b.TempDir(), "select.sql")
-	_ = os.WriteFile(script, []byte("SELECT 1"), 0o600)
-	ports := map[string]string{"unpooled": direct, "isolated": c.StartProxy(file, "--pool", "--direct-listen", direct).Listen,
-		"shared": c.StartProxy(file, "--pool", "--pool-sessions", "shared").Listen}
+	file, direct := c.IssueProxy("web"), c.Address()
+	ports := map[string]string{"pgbouncer": startPgBouncer(b, c), "pooled": c.StartProxy(file, "--pool", "--pool-size", "20", "--direct-listen", direct).Listen}
 	if other := os.Getenv("HOLDFAST_OTHER_BIN"); other != "" {
 		c.Binary = other
-		ports["other"] = c.StartProxy(file, "--pool").Listen
+		ports["other"] = c.StartProxy(file, "--pool", "--pool-size", "20").Listen
 	}
-	const rounds, queries = 5, 6400
+	if out, err := exec.Command(filepath.Join(c.BinDir, "pgbench"), "-i", "-q", appURL(direct)).CombinedOutput(); err != nil {
+		b.Fatalf("%v\n%s", err, out)
+	}
+	const rounds, queries = 5, 19200
 	results := map[string][]float64{}
 	for range rounds {
-		for _, clients := range []int{1, 64} {
-			for name, address := range ports {
-				c.Eventually("the previous round's connections to close", func() error {
-					c.Nodes[0].Exec("postgres", "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE usename = 'app'")
-					_, err := once(address, "", "SELECT 1")
-					return err
-				})
-				_, tps := pgbench(b, c, address, script, clients, queries)
-				key := fmt.Sprintf("%s-%d-clients-tps", name, clients)
-				results[key] = append(results[key], tps)
+		for _, mode := range []string{"simple", "prepared"} {
+			for _, clients := range []int{8, 64} {
+				for name, address := range ports {
+					_, tps := pgbench(b, c, address, clients, queries, "-S", "-M", mode)
+					key := fmt.Sprintf("%s-%d-clients-%s-tps", mode, clients, name)
+					results[key] = append(results[key], tps)
+				}
 			}
 		}
 	}
 	reportMedians(b, results)
 }
 
+// startPgBouncer returns the address of the pgbouncer on PATH, which leads to the first member.
+func startPgBouncer(b *testing.B, c *clustertest.Cluster) (address string) {
+	dir, err := os.MkdirTemp("", "pgbouncer") // it runs as nobody, who cannot enter b.TempDir
+	pair, certErr := pki.SelfSigned(pki.Request{CommonName: "db", Hosts: []string{"127.0.0.1"}, Server: true, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour)})
+	if err = errors.Join(err, certErr, os.Chmod(dir, 0o755)); err != nil {
+		b.Fatal(err)
+	}
+	b.Cleanup(func() { _ = os.RemoveAll(dir) })
+	address = c.Address()
+	host, port, _ := net.SplitHostPort(address)
+	ini := fmt.Sprintf("[databases]\napp = host=%s port=%d\n[pgbouncer]\nlisten_addr = %s\nlisten_port = %s\nunix_socket_dir =\nauth_type = scram-sha-256\nauth_file = users\n"+
+		"pool_mode = transaction\ndefault_pool_size = 20\nmax_prepared_statements = 200\nserver_tls_sslmode = require\n"+
+		"client_tls_sslmode = require\nclient_tls_key_file = key\nclient_tls_cert_file = cert\n", c.Nodes[0].Host, c.Port, host, port)
+	for name, text := range map[string]string{"ini": ini, "users": `"app" "` + clustertest.AppPassword + `"`, "key": string(pair.KeyPEM), "cert": string(pair.CertPEM)} {
+		_ = os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644)
+	}
+	cmd := exec.CommandContext(b.Context(), "pgbouncer", "ini")
+	if cmd.Dir = dir; os.Geteuid() == 0 {
+		cmd.Args = append(cmd.Args, "--user", "nobody")
+	}
+	if err := cmd.Start(); err != nil {
+		b.Skip(err)
+	}
+	b.Cleanup(func() { _ = cmd.Wait() })
+	awaitValue(c, address, "", "SELECT 1", "1")
+	return address
+}
+
 // BenchmarkPooledPause measures the longest time without a write for one pooled client, while four
 // more server connections are idle. In a failover the primary's host is killed. Run it with -benchtime 1x.
 func BenchmarkPooledPause(b *testing.B) {
-	needPooler(b)
 	c := clustertest.Start(b, clustertest.Options{})
 	if other := os.Getenv("HOLDFAST_OTHER_BIN"); other != "" {
 		c.Binary = other
@@ -184,9 +211,13 @@ func longestGap(b *testing.B, address string, change func()) (ms float64, failed
 	return ms, failed
 }
 
-func pgbench(b *testing.B, c *clustertest.Cluster, address, script string, clients, queries int) (count, tps float64) {
-	out, err := exec.Command(filepath.Join(c.BinDir, "pgbench"), "-n", "-f", script, "-c", fmt.Sprint(clients), "-t", fmt.Sprint(queries/clients),
-		"postgresql://app:"+clustertest.AppPassword+"@"+address+"/app?sslmode=require").CombinedOutput()
+func appURL(address string) string {
+	return "postgresql://app:" + clustertest.AppPassword + "@" + address + "/app?sslmode=require"
+}
+
+func pgbench(b *testing.B, c *clustertest.Cluster, address string, clients, queries int, flags ...string) (count, tps float64) {
+	flags = append(flags, "-n", "-c", fmt.Sprint(clients), "-t", fmt.Sprint(queries/clients), appURL(address))
+	out, err := exec.Command(filepath.Join(c.BinDir, "pgbench"), flags...).CombinedOutput()
 	found := regexp.MustCompile(`(?s)actually processed: (\d+).*tps = ([\d.]+)`).FindSubmatch(out)
 	if found == nil || err != nil {
 		b.Fatalf("%v\n%s", err, out)

@@ -21,15 +21,18 @@ import (
 )
 
 // TestPooledEqualsDirect adds switchovers, failovers and pg_hba.conf to TestProxy's short comparison.
-// HOLDFAST_POOL_SEED chooses the first of its three seeds.
+// HOLDFAST_POOL_SEED chooses the first of its five seeds.
 func TestPooledEqualsDirect(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	needPooler(t)
 	c := clustertest.Start(t, patient)
-	p := c.StartProxy(c.IssueProxy("web"), "--pool", "--pool-size", "2")
+	file := c.IssueProxy("web")
+	sharing, roomy := c.StartProxy(file, "--pool", "--pool-size", "2"), c.StartProxy(file, "--pool")
 	first, _ := strconv.ParseUint(os.Getenv("HOLDFAST_POOL_SEED"), 10, 64)
 	for seed := first; seed < first+3; seed++ {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) { compareWithDirect(t, c, p, seed, 150, true) })
+		t.Run(fmt.Sprint("sharing ", seed), func(t *testing.T) { compareWithDirect(t, c, sharing, seed, 150, true) })
+	}
+	for seed := first + 3; seed < first+5; seed++ {
+		t.Run(fmt.Sprint("own backends ", seed), func(t *testing.T) { compareWithDirect(t, c, roomy, seed, 150, true) })
 	}
 }
 

@@ -25,7 +25,6 @@ func awaitProblem(c *clustertest.Cluster, p *clustertest.Proxy, want string) {
 // TestFailingClientsAreNotGreen: the client, /health and the status all get the reason.
 func TestFailingClientsAreNotGreen(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	needPooler(t)
 	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}, InitFlags: patient.InitFlags})
 	n := c.Nodes[0]
 	n.Exec("postgres", "CREATE ROLE boss SUPERUSER LOGIN"+password, "CREATE ROLE limited CONNECTION LIMIT 1 LOGIN"+password)
@@ -135,11 +134,12 @@ func TestReadPortAvoidsAFullStandby(t *testing.T) {
 // TestSharedSessions: the option skips the reset, but clients keep their own settings and statements.
 func TestSharedSessions(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	needPooler(t)
 	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}, InitFlags: patient.InitFlags})
 	p := c.StartProxy(c.IssueProxy("web"), "--pool", "--pool-size", "2", "--pool-sessions", "shared")
 	testProtocol(t, p)
+	defer occupy(t, p.Listen)()
 	first, second := mustConnect(t, p.Listen, "timezone=Asia/Tokyo"), mustConnect(t, p.Listen, "timezone=UTC")
+	mustQuery(t, second, "SELECT 1") // see mustShare
 	mustQuery(t, first, "SET work_mem = '7MB'")
 	expect(t, second, "SELECT current_setting('work_mem') || current_setting('timezone')", "7MBUTC")
 	if out := c.Nodes[0].MustRun("dsn", "--proxy", "--for", "rails"); !strings.Contains(out, "advisory_locks: false") {

@@ -22,7 +22,6 @@ import (
 // startOne returns a cluster of one member, and that member's own address.
 func startOne(t *testing.T) (c *clustertest.Cluster, direct string) {
 	testenv.SkipUnlessLong(t)
-	needPooler(t)
 	c = clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}, InitFlags: patient.InitFlags})
 	return c, net.JoinHostPort(c.Nodes[0].Host, fmt.Sprint(c.Port))
 }
@@ -59,12 +58,22 @@ func TestPooledLoginsEqualDirect(t *testing.T) {
 		name := "application_name=" + strings.Repeat("é", 50)
 		expect(t, mustConnect(t, p.Listen, name), "SHOW application_name", mustQuery(t, mustConnect(t, direct, name), "SHOW application_name"))
 		awaitValue(c, p.Listen, "options='-c statement_timeout=1'", "SHOW statement_timeout", "1ms")
-		if _, err := connect(t.Context(), p.Listen, "options='-c ignore_system_indexes=on'"); sqlState(err) != "55P02" || !strings.Contains(err.Error(), "direct port") {
-			t.Errorf("an option that only a login can set: %v", err)
+		special := mustConnect(t, p.Listen, "options='-c ignore_system_indexes=on'") // only a login can set it
+		for range 2 {
+			free := occupy(t, p.Listen)
+			occupy(t, p.Listen)()
+			free()
+			expect(t, special, "SHOW ignore_system_indexes", "on")
 		}
 	})
 	t.Run("revoked functions", func(t *testing.T) {
 		n.Exec("app", "REVOKE EXECUTE ON FUNCTION set_config, setseed FROM PUBLIC")
+		c.Eventually("the change to reach new logins", func() error { // a backend knows the rights of its login
+			n.Exec("postgres", "SELECT pg_terminate_backend(pid, 30000) FROM pg_stat_activity WHERE usename = 'app'")
+			_, err := once(p.Listen, "", "SELECT 1")
+			return err
+		})
+		free := occupy(t, p.Listen)
 		for _, set := range []string{`search_path = "$user", "a ""b", public`, "search_path = ''", `app.tenant = 'it''s \ é'`, "datestyle = sql, dmy", "timezone = -3", "work_mem = '7MB'"} {
 			name, _, _ := strings.Cut(set, " =")
 			steps := []string{"SET " + set, "SELECT coalesce(current_setting('" + name + "', true), '')"}
@@ -72,6 +81,7 @@ func TestPooledLoginsEqualDirect(t *testing.T) {
 				t.Errorf("direct: %s\npooled: %s", want, got)
 			}
 		}
+		free()
 		n.Exec("app", "REVOKE EXECUTE ON FUNCTION pg_lock_status FROM PUBLIC")
 		c.Eventually("a refusal", func() error {
 			if _, err := once(p.Listen, "", "SELECT 1"); sqlState(err) != "42501" || !strings.Contains(err.Error(), "pg_lock_status; grant") {
@@ -118,9 +128,9 @@ func TestPooledLoginsEqualDirect(t *testing.T) {
 		if got := lastErrors(timedOut); got != "25P03" {
 			t.Errorf("after a timeout: %q", got)
 		}
-		_ = syscall.Kill(poolerPID(t, p), syscall.SIGKILL)
-		if got := lastErrors(idle); got != "08006" {
-			t.Errorf("without PgBouncer: %q", got)
+		_ = p.Process.Signal(syscall.SIGTERM)
+		if got := lastErrors(idle); got != "57P01" {
+			t.Errorf("when the proxy stops: %q", got)
 		}
 	})
 }

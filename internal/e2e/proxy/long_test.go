@@ -23,7 +23,6 @@ import (
 // transaction, through 20 switchovers, a rolling restart, a restart in place and a host shutdown.
 func TestPlannedChangesGiveNoError(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	needPooler(t)
 	c := clustertest.Start(t, patient)
 	p := c.StartProxy(c.IssueProxy("web"), "--pool")
 	mustQuery(t, mustConnect(t, p.Listen, ""), drivertest.CreateTable)
@@ -56,7 +55,6 @@ func TestPlannedChangesGiveNoError(t *testing.T) {
 // TestDrainIsBounded: neither a long transaction nor a frozen proxy stops a switchover.
 func TestDrainIsBounded(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	needPooler(t)
 	c := clustertest.Start(t, patient)
 	p := c.StartProxy(c.IssueProxy("web"), "--pool")
 	long := mustConnect(t, p.Listen, "")
@@ -83,19 +81,10 @@ func TestDrainIsBounded(t *testing.T) {
 	_ = p.Process.Signal(syscall.SIGCONT)
 	awaitValue(c, p.Listen, "", "SELECT pg_is_in_recovery()", "f")
 
-	frozen := poolerPID(t, p)
-	_ = syscall.Kill(frozen, syscall.SIGSTOP)
-	c.Await("an unhealthy proxy", func(s api.Status) bool { return strings.Contains(s.Proxies[0].Problem, "PgBouncer") })
-	p.AwaitHealthy()
-
-	orphan := poolerPID(t, p)
 	_ = p.Process.Kill()
 	p.Wait()
 	p.Start()
 	p.AwaitHealthy()
-	if stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", orphan)); strings.Contains(string(stat), "(pgbouncer) S") {
-		t.Error("PgBouncer outlived the proxy")
-	}
 	if code := p.Stop(); code != 0 {
 		t.Errorf("exit code %d", code)
 	}
@@ -196,7 +185,6 @@ func TestFollowsMembership(t *testing.T) {
 // before the roles are known is held, not told that its password is wrong.
 func TestRoleLimitAndEarlyClients(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	needPooler(t)
 	c := clustertest.Start(t, patient)
 	primary, file := c.Primary(), c.IssueProxy("web", "--role", "app")
 	primary.Exec("postgres", "CREATE ROLE other LOGIN PASSWORD '"+clustertest.AppPassword+"'")
@@ -218,7 +206,6 @@ func TestRoleLimitAndEarlyClients(t *testing.T) {
 // TestPooledRefusals: garbage, idle, excess and unserved clients of the pooled port all get an end.
 func TestPooledRefusals(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	needPooler(t)
 	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}, InitFlags: patient.InitFlags})
 	p := c.StartProxy(c.IssueProxy("web"), "--pool", "--hold-timeout", "4s", "--max-connections", "3")
 	for _, text := range []string{"GET / HTTP/1.1\r\n\r\n", ""} {
@@ -252,7 +239,6 @@ func TestPooledRefusals(t *testing.T) {
 // TestFrameworks connects with the configuration that `holdfast dsn` prints.
 func TestFrameworks(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	needPooler(t)
 	c := clustertest.Start(t, patient)
 	c.StartProxy(c.IssueProxy("web"), "--pool", "--direct-listen", c.Address())
 	const recovering = "SELECT pg_is_in_recovery()::text"

@@ -29,7 +29,7 @@ func batch(ready int, parts ...messages) write { return write{ready, slices.Conc
 
 // converse returns the answers. Another client runs a query after each write.
 func converse(t *testing.T, address string, writes ...write) (answers string) {
-	own, other := mustConnect(t, address, ""), mustConnect(t, address, "")
+	own, other := mustShare(t, address, "")
 	ctx, cancel := context.WithTimeout(t.Context(), clustertest.Timeout)
 	defer cancel()
 	defer own.Close(ctx)   //nolint:errcheck // a test's
@@ -80,10 +80,12 @@ func TestPooledPipelines(t *testing.T) {
 		"deallocate":          batch(2, simple("DEALLOCATE s"), parse("s", "SELECT 'B'"), sync),
 		"no CommandComplete": batch(2, parse("", ""), execute(""), parse("", "VALUES (1), (2)"), messages{&pgproto3.Bind{}, &pgproto3.Execute{MaxRows: 1}},
 			execute("s"), simple("SELECT 1/0"), sync),
-		"copy":                batch(3, copyIn("1\n"), copyIn("2\n"), execute("s"), sync),
-		"failed copy":         batch(1, copyIn("x\n")),
-		"query after Parse":   batch(1, bad, simple("SELECT 6"), sync),
-		"query after Execute": batch(2, parse("", "SELECT 1/(random()*0)::int"), execute(""), simple("SELECT 6"), sync, execute("s"), sync),
+		"copy":                 batch(3, copyIn("1\n"), copyIn("2\n"), execute("s"), sync),
+		"failed copy":          batch(1, copyIn("x\n")),
+		"query after Parse":    batch(1, bad, simple("SELECT 6"), sync),
+		"query after Bind":     batch(2, execute("missing")[:1], simple("SELECT 6"), sync, execute("s"), sync),
+		"query after Describe": batch(1, messages{&pgproto3.Describe{ObjectType: 'P', Name: "missing"}}, simple("SELECT 6"), sync),
+		"query after Execute":  batch(2, parse("", "SELECT 1/(random()*0)::int"), execute(""), simple("SELECT 6"), sync, execute("s"), sync),
 	} {
 		t.Run(name, func(t *testing.T) {
 			if want, got := converse(t, direct, prepare, w, use), converse(t, pooled, prepare, w, use); got != want {

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -31,17 +29,28 @@ func testPool(t *testing.T, c *clustertest.Cluster) {
 	t.Run("queue", func(t *testing.T) { testQueue(t, c, p) })
 	t.Run("disconnect", func(t *testing.T) { testDisconnect(t, c, p, direct) })
 	t.Run("equals direct", func(t *testing.T) { compareWithDirect(t, c, p, 1, 40, false) })
-	t.Run("deleted directory and SIGHUP", func(t *testing.T) {
+	t.Run("SIGHUP", func(t *testing.T) {
 		session := mustConnect(t, direct, "")
 		_ = p.Process.Signal(syscall.SIGHUP)
-		args, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", poolerPID(t, p)))
-		dir := filepath.Dir(strings.Split(string(args), "\x00")[1])
-		if !strings.Contains(dir, "holdfast-pooler-") || os.RemoveAll(dir) != nil {
-			t.Fatalf("cannot delete %s", dir)
-		}
 		awaitValue(c, p.Listen, "", "SELECT 1", "1")
 		mustQuery(t, session, "SELECT 1")
 	})
+}
+
+// mustShare connects two clients that have to take turns on one backend. The one that a client has
+// from its login is never passed on, so they use that up first. The pool must have one free place.
+func mustShare(t *testing.T, address, options string) (own, other *pgconn.PgConn) {
+	own, other = mustConnect(t, address, options), mustConnect(t, address, options)
+	mustQuery(t, other, "SELECT 1")
+	mustQuery(t, own, "SELECT 1")
+	return own, other
+}
+
+// occupy takes one of the pool's places until the result is called.
+func occupy(t *testing.T, address string) (free func()) {
+	conn := mustConnect(t, address, "")
+	mustQuery(t, conn, "BEGIN")
+	return func() { _ = conn.Close(context.Background()) }
 }
 
 func expect(t *testing.T, conn *pgconn.PgConn, sql, want string) {
@@ -62,13 +71,21 @@ func awaitMetric(c *clustertest.Cluster, p *clustertest.Proxy, name, value strin
 
 // testIsolation includes state that a function makes, which no statement's text shows.
 func testIsolation(t *testing.T, c *clustertest.Cluster, p *clustertest.Proxy) {
-	batch, other := mustConnect(t, p.Listen, ""), mustConnect(t, p.Listen, "")
+	free := occupy(t, p.Listen)
+	batch, other := mustShare(t, p.Listen, "")
 	mustQuery(t, batch, `CREATE FUNCTION hidden() RETURNS void LANGUAGE sql AS $$ SELECT set_config('synchronous_commit', 'off', false); SELECT pg_advisory_lock(7) $$`)
 	backend := mustQuery(t, batch, "SET synchronous_commit = off; SELECT pg_backend_pid()")
 	expect(t, other, "SELECT current_setting('synchronous_commit') || pg_backend_pid()", "on"+backend)
 	expect(t, batch, "SHOW synchronous_commit", "off")
 	mustQuery(t, batch, "SELECT hidden()")
-	expect(t, other, "SELECT current_setting('synchronous_commit') || pg_try_advisory_lock(7)", "onfalse")
+	tried := make(chan struct{})
+	go func() {
+		defer close(tried)
+		expect(t, other, "SELECT current_setting('synchronous_commit') || pg_try_advisory_lock(7)", "onfalse")
+	}()
+	awaitMetric(c, p, "pool_waiting", "1")
+	free()
+	<-tried
 	expect(t, batch, "SELECT pg_advisory_unlock(7)", "t")
 
 	mustQuery(t, batch, "LISTEN news")

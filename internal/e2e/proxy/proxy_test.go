@@ -10,13 +10,10 @@ import (
 	"net"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"regexp"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
@@ -26,19 +23,11 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
-	"github.com/holdfast-db/holdfast/internal/proxy/pooler"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
-	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // patient keeps a busy machine from causing failovers.
 var patient = clustertest.Options{InitFlags: []string{"--profile", "patient"}}
-
-func needPooler(t testing.TB) {
-	if _, _, err := pooler.Find(t.Context()); err != nil {
-		testenv.SkipMissing(t, "pgbouncer", err.Error())
-	}
-}
 
 func connect(ctx context.Context, address, options string) (*pgconn.PgConn, error) {
 	host, port, _ := net.SplitHostPort(address)
@@ -115,22 +104,8 @@ func switchover(c *clustertest.Cluster) (warnings string) {
 	return warnings
 }
 
-func poolerPID(t *testing.T, p *clustertest.Proxy) int {
-	t.Helper()
-	lists, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", p.Process.Pid))
-	for _, list := range lists {
-		b, _ := os.ReadFile(list)
-		if pid, err := strconv.Atoi(strings.TrimSpace(string(b))); err == nil {
-			return pid
-		}
-	}
-	t.Fatal("the proxy has no child")
-	return 0
-}
-
 // TestProxy shares one cluster between its steps, to keep the default suite short.
 func TestProxy(t *testing.T) {
-	needPooler(t)
 	c := clustertest.Start(t, patient)
 	direct, read := c.Address(), c.Address()
 	file := c.IssueProxy("web")
@@ -146,17 +121,7 @@ func TestProxy(t *testing.T) {
 	})
 	t.Run("roles", func(t *testing.T) { testRoles(t, c, p) })
 	t.Run("switchover", func(t *testing.T) { testSwitchover(t, c, p, direct) })
-	t.Run("killed pooler", func(t *testing.T) {
-		session := mustConnect(t, direct, "")
-		if err := syscall.Kill(poolerPID(t, p), syscall.SIGKILL); err != nil {
-			t.Fatal(err)
-		}
-		awaitValue(c, p.Listen, "", "SELECT 1", "1")
-		mustQuery(t, session, "SELECT 1")
-		if metrics, err := p.Get("/metrics"); !strings.Contains(metrics, `holdfast_proxy_pooler_restarts_total{cluster="test"} 1`) {
-			t.Errorf("%v\n%s", err, metrics)
-		}
-	})
+	t.Run("own backends", func(t *testing.T) { testOwnBackends(t, c, p) })
 	t.Run("status and dsn", func(t *testing.T) {
 		n := c.Standbys()[0]
 		c.Await("the proxy in the status", func(s api.Status) bool { return len(s.Proxies) == 1 && s.Proxies[0].Problem == "" })

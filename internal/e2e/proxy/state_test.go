@@ -17,7 +17,6 @@ import (
 // TestPoolKeepsSessionsApart has the state that the seeded comparison does not draw.
 func TestPoolKeepsSessionsApart(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	needPooler(t)
 	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}, InitFlags: patient.InitFlags})
 	n := c.Nodes[0]
 	direct := net.JoinHostPort(n.Host, fmt.Sprint(c.Port))
@@ -44,9 +43,11 @@ func TestPoolKeepsSessionsApart(t *testing.T) {
 		hidden("SELECT setseed(0.5)"):                         "SELECT random() NOT BETWEEN 0.98516771 AND 0.98516772",
 		hidden("SELECT dblink_connect('" + remote + "')"):     "DO $$ BEGIN PERFORM dblink_exec('SET work_mem = 99'); RAISE 'connected'; EXCEPTION WHEN connection_does_not_exist THEN END $$; SELECT true",
 	} {
-		first, second := mustConnect(t, p.Listen, ""), mustConnect(t, p.Listen, "")
+		free := occupy(t, p.Listen)
+		first, second := mustShare(t, p.Listen, "")
 		mustQuery(t, first, sql)
 		expect(t, second, check, "t")
+		free()
 	}
 	t.Run("dropped database", func(t *testing.T) {
 		n.Exec("postgres", "CREATE DATABASE again")
@@ -60,10 +61,13 @@ func TestPoolKeepsSessionsApart(t *testing.T) {
 	t.Run("password set again", func(t *testing.T) {
 		n.Exec("postgres", "CREATE ROLE deployed LOGIN"+password)
 		awaitValue(c, p.Listen, "user=deployed", "SELECT 1", "1")
-		busy, other := mustConnect(t, p.Listen, "user=deployed"), mustConnect(t, p.Listen, "user=deployed")
+		busy, idle, other := mustConnect(t, p.Listen, "user=deployed"), mustConnect(t, p.Listen, "user=deployed"), mustConnect(t, p.Listen, "user=deployed")
 		mustQuery(t, busy, "BEGIN")
+		backend := mustQuery(t, idle, "SELECT pg_backend_pid()")
 		n.Exec("postgres", "ALTER ROLE deployed"+password)
-		if _, err := query(other, "SELECT 1"); err == nil || !strings.Contains(err.Error(), "connect again") {
+		expect(t, idle, "SELECT pg_backend_pid()", backend)
+		n.Exec("postgres", "SELECT pg_terminate_backend("+backend+", 30000)")
+		if _, err := query(other, "SELECT '"+strings.Repeat("x", 200_000)+"'"); err == nil || !strings.Contains(err.Error(), "connect again") {
 			t.Errorf("got %v", err)
 		}
 		awaitValue(c, p.Listen, "user=deployed", "SELECT 1", "1")
@@ -106,8 +110,17 @@ func sessionCases(remote string) map[string][]string {
 	}
 }
 
+// crowd takes the backend of each client of a pool of two that is not pinned, and then leaves.
+func crowd(t *testing.T, address string) {
+	for range 2 {
+		conn := mustConnect(t, address, "")
+		defer conn.Close(context.Background()) //nolint:errcheck // a test's
+		mustQuery(t, conn, "SELECT 1")
+	}
+}
+
 func takeTurns(t *testing.T, address string, steps []string) (outcome string) {
-	own, other := mustConnect(t, address, ""), mustConnect(t, address, "")
+	own, other := mustShare(t, address, "")
 	defer own.Close(context.Background())   //nolint:errcheck // a test's
 	defer other.Close(context.Background()) //nolint:errcheck // a test's
 	note := func(conn *pgconn.PgConn, sql string) {
@@ -117,6 +130,7 @@ func takeTurns(t *testing.T, address string, steps []string) (outcome string) {
 	for i, sql := range steps {
 		if i == len(steps)-1 {
 			note(other, sql)
+			crowd(t, address)
 		}
 		note(own, sql)
 	}

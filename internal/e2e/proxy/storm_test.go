@@ -15,7 +15,6 @@ import (
 // The proxy shares half a CPU with 100 busy processes of the application. Its clients must only get slow.
 func TestBusyProxyHostEndsNoSession(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	needPooler(t)
 	c := clustertest.Start(t, clustertest.Options{})
 	direct, pooled := c.StartProxy(c.IssueProxy("web")), c.StartProxy(c.IssueProxy("jobs"), "--pool")
 	sessions := []*pgconn.PgConn{mustConnect(t, direct.Listen, ""), mustConnect(t, pooled.Listen, "")}

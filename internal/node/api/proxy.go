@@ -63,7 +63,10 @@ type ProxyReport struct {
 	Leaving bool   `json:"leaving,omitempty"` // the last report of a proxy that shuts down
 }
 
-// Pooler describes a proxy's PgBouncer.
+// BuiltInPooler is the Pooler.Version of a proxy that runs no PgBouncer, as those up to 0.4 do.
+const BuiltInPooler = "built-in"
+
+// Pooler describes a proxy's pool.
 type Pooler struct {
 	Version            string `json:"version"`
 	PreparedStatements bool   `json:"prepared_statements"`   // named prepared statements work
@@ -104,6 +107,8 @@ type ProxyUpdate struct {
 	Rejects string `json:"rejects,omitempty"`
 	// Full says that this member has no free connection for an ordinary role.
 	Full bool `json:"full,omitempty"`
+	// Pools counts the connected proxies that pool, which share max_connections. Earlier releases send none.
+	Pools int `json:"pools,omitempty"`
 	// Disconnect is repeated until the proxy has reported it.
 	Disconnect *ProxyDisconnect `json:"disconnect,omitempty"`
 	// Proxies answers ProxyHello.List.

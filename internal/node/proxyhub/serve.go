@@ -183,9 +183,15 @@ func (s *stream) send(u api.ProxyUpdate) error {
 func (s *stream) next() (api.ProxyUpdate, cluster.ProxyCredential) {
 	s.mu.Lock()
 	drain, full, disconnect := s.drain, s.full, s.disconnect // first: once a drain has ended, the update must show why
+	pools := 0
+	for _, e := range s.proxies {
+		if e.conns > 0 && e.Pooler != nil {
+			pools++
+		}
+	}
 	s.mu.Unlock()
 	state, u := s.source.State(), s.source.Update()
-	u.Protocol, u.Drain, u.Full, u.Disconnect = api.ProxyProtocol, drain, full, disconnect
+	u.Protocol, u.Drain, u.Full, u.Disconnect, u.Pools = api.ProxyProtocol, drain, full, disconnect, pools
 	confirmed := s.confirmed.Version != 0
 	if s.confirmed.Version > state.Version {
 		state = s.confirmed

@@ -1,86 +1,100 @@
 package pool
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
-	"crypto/tls"
-	"encoding/hex"
 	"errors"
+	"fmt"
 	"io"
 	"maps"
 	"net"
-	"sync"
-	"syscall"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
-	"golang.org/x/sys/unix"
 )
 
 const (
-	// exchangeTimeout bounds a login, and each of the pool's own queries.
-	exchangeTimeout = 10 * time.Second
+	// LoginTimeout is Postgres's default authentication_timeout. It also bounds the pool's own queries.
+	LoginTimeout = time.Minute
 	// retryLogin is the pause after a failed attempt, unless the route changes first.
 	retryLogin = 25 * time.Millisecond
 	// confirmRejection is how long pg_hba.conf must reject a login before the client is told. A primary
 	// that steps down rejects everybody, a moment before its agent says so.
 	confirmRejection = 600 * time.Millisecond
+	// cancelTimeout bounds the delivery of a cancel request.
+	cancelTimeout = 5 * time.Second
 )
 
-// Server is a connection to the primary, on which TLS has started.
-type Server struct {
-	Conn *tls.Conn // closed by the proxy if the primary is deposed
-	// Release is called once, when the pool has closed Conn.
-	Release func()
-	// Pin says whether the connection stays with one client. A drain does not wait for such a one.
-	Pin func(bool)
-}
-
-// backend is a session in Postgres. Only the slot that has it uses its fields.
+// backend is a session in Postgres. One goroutine reads from it for as long as it is open.
 type backend struct {
 	wire
-	server     Server
-	group      *group
-	generation int64 // the group's, before the login
-	key        pgproto3.BackendKeyData
-	status     map[string]string // what Postgres has reported in ParameterStatus
-	initial    settings          // the lasting settings at its login
-	defaults   string            // see describeLogin
-	warnings   []byte            // the NoticeResponse messages of its login
-	fixed      settings          // those of them that do not follow the configuration
+	server  Server
+	group   *group
+	login   *profile
+	key     pgproto3.BackendKeyData
+	outages int  // see Options; at its login
+	extra   bool // it is beyond the limits, and is closed when its claim ends
 
-	owner    *client         // whose state it has; nil if nobody's
-	restored string          // the settings that it has, as SQL
-	prepared map[string]bool // which of the owner's statements it has
+	user     atomic.Pointer[client]   // whose transaction it runs
+	exchange atomic.Pointer[exchange] // the pool's own statements, which it answers first
+	fatal    atomic.Pointer[sqlError] // what Postgres said last
+	leaving  atomic.Bool              // the pool has logged out
+	dead     atomic.Bool
+	closed   chan struct{} // after dead is set
 
-	database string  // its OID, unless the role cannot read that
-	residue  residue // what the owner has left
-	cleanup  string  // SQL that resets what DISCARD ALL does not
-	kept     bool    // it is idle, but pinned to its owner
+	claimed   bool    // guarded by pool.mu
+	wasPinned bool    // pinned, when its last claim ended; guarded by pool.mu
+	owner     *client // changes under pool.mu, during a claim
 
-	notifications [][]byte // arrived during the pool's own query
-	counted       bool     // it has logged in
-	closing       sync.Once
+	// Whoever has claimed the backend has the rest. pool.mu guards it while nobody has.
+	status       map[string]string // what Postgres has reported in ParameterStatus
+	prepared     map[string]bool   // see ledger
+	holder       *client           // whose state it has; nil if nobody's
+	idleSince    time.Time
+	scanned      *catalog // by which the statements since the last inspection were judged; nil if there were none
+	announced    bool     // the owner got its process ID at login
+	pinned       bool     // the owner has state in it that cannot move
+	indelible    bool     // a reset would not clean it
+	inspected    bool     // the holder may have left more than DISCARD ALL resets
+	shortTimeout bool     // the holder has set a short statement_timeout
+	cleanup      string   // SQL that resets some of that
 }
 
-// login opens a backend, and waits while there is no primary. Postgres's refusal is an *sqlError.
-func (g *group) login(ctx context.Context, params map[string]string) (*backend, error) {
+// serves reports whether b can be given c's session.
+func (b *backend) serves(c *client) bool {
+	if b.group != c.group || c.login == nil {
+		return false
+	}
+	sameOptions := b.login.options == c.options || b.login.options == "" && c.login.portable
+	return sameOptions && (b.login.defaults == c.login.defaults || b.login.began.After(c.login.began))
+}
+
+// optionsOf returns a key for startup parameters, which is empty if there are none.
+func optionsOf(params map[string]string) string {
+	if len(params) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%q", params)
+}
+
+// open returns a new, claimed backend, and waits while there is no primary. Postgres's refusal is an *sqlError.
+func (g *group) open(ctx context.Context, params map[string]string, extra bool) (*backend, error) {
 	var rejected time.Time
 	for {
-		b, changed, err := g.tryLogin(ctx, params)
+		b, changed, err := g.tryLogin(ctx, params, extra)
 		switch e, refused := errors.AsType[*sqlError](err); {
 		case err == nil:
-			g.pool.admitted(g.name)
 			return b, nil
+		case ctx.Err() != nil:
+			return nil, context.Cause(ctx)
 		case !refused || e.Code == cannotConnectNow || e.Code == adminShutdown:
 			rejected = time.Time{}
-		case e.Code != notAuthorized || !e.beforePassword:
+		case e.Code != notAuthorized || !e.beforePassword, !rejected.IsZero() && time.Since(rejected) > confirmRejection:
+			g.pool.update(func() { g.refuse(e, optionsOf(params)) })
 			return nil, e
 		case rejected.IsZero():
 			rejected = time.Now()
-		case time.Since(rejected) > confirmRejection:
-			return nil, e
 		}
 		delay := retryLogin
 		if errors.Is(err, ErrNoPrimary) {
@@ -97,29 +111,75 @@ func (g *group) login(ctx context.Context, params map[string]string) (*backend, 
 	}
 }
 
-func (g *group) tryLogin(ctx context.Context, params map[string]string) (_ *backend, changed <-chan struct{}, err error) {
-	generation := g.generation.Load()
-	server, changed, err := g.pool.o.Dial()
-	if err != nil {
+// refuse records Postgres's refusal of a login. The caller holds pool.mu.
+func (g *group) refuse(e *sqlError, options string) {
+	p, now := g.pool, time.Now()
+	if e.isServerFull() { // so that the pool closes some of its idle backends
+		p.budget.others, p.budget.measured = p.budget.usable-len(p.backends), now
+	}
+	if e.Code != tooManyConnections {
+		delete(g.admissions, options)
+	}
+	isAboutOptions := e.Code[:min(2, len(e.Code))] == "22" || e.Code == undefinedObject || e.Code == syntaxError || e.Code == cannotChangeSetting
+	if g.countBackends() > 0 && !isAboutOptions {
+		g.refusedUntil = now.Add(admissionLife)
+	}
+}
+
+var errDraining = errors.New("a drain has begun")
+
+func (g *group) tryLogin(ctx context.Context, params map[string]string, extra bool) (_ *backend, changed <-chan struct{}, err error) {
+	p := g.pool
+	b := &backend{group: g, outages: p.o.Outages(), extra: extra, claimed: true, closed: make(chan struct{}),
+		login: &profile{options: optionsOf(params), began: time.Now()}, status: map[string]string{}, prepared: map[string]bool{}}
+	if b.server, changed, err = p.o.Dial(); err != nil {
 		return nil, changed, err
 	}
-	b := &backend{wire: newWire(server.Conn), server: server, group: g, generation: generation, status: map[string]string{}, prepared: map[string]bool{}}
+	b.wire = newWire(b.server.Conn)
 	stop := context.AfterFunc(ctx, b.close)
-	defer func() {
-		if !stop() {
-			err = context.Cause(ctx)
-		}
-		if err != nil {
-			b.close()
-			return
-		}
-		b.counted = true
-		g.backends.Add(1)
-	}()
-	startup := map[string]string{"user": g.name.role, "database": g.name.database}
+	defer stop()
+	if err = b.authenticate(params); err != nil {
+		b.close()
+		b.server.Release()
+		return nil, changed, err
+	}
+	p.work.Go(b.read)
+	usable, sessions, err := b.describeLogin(params)
+	if err == nil {
+		g.watch.load(b)
+		p.update(func() { err = p.register(b, usable, sessions) })
+	}
+	if err != nil {
+		b.logout(false)
+		return nil, changed, err
+	}
+	return b, changed, nil
+}
+
+// register records a successful login, and what it has found out about the server. The caller holds mu.
+func (p *Pool) register(b *backend, usable, sessions int) error {
+	if p.drain != 0 {
+		return errDraining
+	}
+	g, now := b.group, time.Now()
+	p.backends = append(p.backends, b)
+	// Logins that are under way may already count as sessions.
+	p.budget.usable, p.budget.others, p.budget.measured = usable, sessions-max(len(p.backends), p.places), now
+	b.idleSince, b.login.finished, g.refusedUntil = now, now, time.Time{}
+	maps.DeleteFunc(g.admissions, func(options string, _ *profile) bool { return g.admission(options, now) == nil })
+	g.admissions[b.login.options] = b.login
+	p.known[g.login] = now
+	maps.DeleteFunc(p.standing, func(other login, r refusal) bool { return other == g.login || r.full })
+	return nil
+}
+
+// authenticate returns when Postgres is ready for a query.
+func (b *backend) authenticate(params map[string]string) error {
+	g := b.group
+	startup := map[string]string{"user": g.role, "database": g.database}
 	maps.Copy(startup, params)
-	_ = b.SetDeadline(time.Now().Add(exchangeTimeout))
-	err = b.send(&pgproto3.StartupMessage{ProtocolVersion: pgproto3.ProtocolVersion30, Parameters: startup})
+	_ = b.SetDeadline(time.Now().Add(LoginTimeout))
+	err := b.send(&pgproto3.StartupMessage{ProtocolVersion: pgproto3.ProtocolVersion30, Parameters: startup})
 	for asked, nonce := false, rand.Text(); err == nil; {
 		var kind byte
 		var body []byte
@@ -132,121 +192,60 @@ func (g *group) tryLogin(ctx context.Context, params map[string]string) (_ *back
 		case 'S':
 			b.noteStatus(body)
 		case 'N':
-			b.warnings = append(b.warnings, frame(kind, body)...)
+			b.login.warnings = append(b.login.warnings, frame(kind, body)...)
 		case 'K':
 			err = b.key.Decode(body)
 		case 'E':
 			e := decodeError(body)
 			e.beforePassword, err = !asked, e
 		case 'Z':
-			if err = b.identify(); err == nil {
-				err = b.readDefaults()
-			}
-			if err == nil {
-				err = b.describeLogin()
-			}
-			return b, changed, err
+			b.login.status = maps.Clone(b.status)
+			return b.SetDeadline(time.Time{})
 		}
-	}
-	return nil, changed, err
-}
-
-// identify finds out which database has the name now.
-func (b *backend) identify() error {
-	rows, err := b.read("SELECT oid FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database()")
-	if e, refused := errors.AsType[*sqlError](err); refused && e.SeverityUnlocalized == "ERROR" {
-		return nil
-	}
-	if len(rows) == 1 {
-		b.database = rows[0][0]
 	}
 	return err
 }
 
-func (b *backend) noteStatus(body []byte) {
-	name, rest := cString(body)
-	value, _ := cString(rest)
-	b.status[string(name)] = string(value)
+func (b *backend) noteStatus(body []byte) (name, value string) {
+	n, rest := cString(body)
+	v, _ := cString(rest)
+	b.status[string(n)] = string(v)
+	return string(n), string(v)
 }
 
-// query runs the pool's own statements on an idle backend, in one round trip, and returns their rows.
-// After an error that is not an *sqlError, the backend is unusable.
-func (b *backend) query(statements ...string) (rows [][]string, err error) {
-	var request []byte
-	pending := 0
-	for _, sql := range statements {
-		if sql != "" {
-			request, pending = append(request, encode(&pgproto3.Query{String: sql})...), pending+1
+// read hands each of the backend's messages to whoever waits for it, until the connection ends.
+func (b *backend) read() {
+	kind, size, err := b.next()
+	for err == nil {
+		if c, x := b.user.Load(), b.exchange.Load(); c != nil && x == nil {
+			err = c.answer(b, kind, size)
+		} else {
+			err = b.collect(x)
+		}
+		if err == nil {
+			kind, size, err = b.next()
 		}
 	}
-	if pending == 0 {
-		return nil, nil
+	if errors.Is(err, io.EOF) && b.leaving.Load() { // TLS has ended, and the socket does when the process has exited
+		_, _ = io.Copy(io.Discard, b.server.Conn.NetConn())
 	}
-	delete(b.prepared, "") // a simple query drops the unnamed statement
-	_ = b.SetDeadline(time.Now().Add(exchangeTimeout))
-	if _, err := b.Write(request); err != nil {
-		return nil, err
+	b.close()
+	b.dead.Store(true)
+	if c := b.user.Load(); c != nil {
+		c.interrupt(b)
 	}
-	for pending > 0 {
-		kind, body, readErr := b.receive(maxMessage)
-		switch kind {
-		case 0:
-			return nil, cmp.Or(readErr, errMalformed)
-		case 'D':
-			var row pgproto3.DataRow
-			if row.Decode(body) != nil || len(row.Values) == 0 {
-				return nil, errMalformed
-			}
-			rows = append(rows, nil)
-			for _, v := range row.Values {
-				rows[len(rows)-1] = append(rows[len(rows)-1], string(v))
-			}
-		case 'A':
-			b.notifications = append(b.notifications, body)
-		case 'S':
-			b.noteStatus(body)
-		case 'E':
-			err = cmp.Or(err, error(decodeError(body)))
-		case 'Z':
-			pending--
+	p := b.group.pool
+	p.update(func() {
+		if !b.leaving.Load() { // that precedes a failover, and the dropping or renaming of a database
+			clear(b.group.admissions)
 		}
-	}
-	return rows, cmp.Or(b.SetDeadline(time.Time{}), err)
-}
-
-// read is query for statements that change nothing. If the session's statement_timeout cancels
-// them, it runs them without one. A row of inspectSQL still has the session's value.
-func (b *backend) read(sql string) (rows [][]string, err error) {
-	rows, err = b.query(sql)
-	for range 5 { // the timeout still applies to SHOW and SET
-		if e, ok := errors.AsType[*sqlError](err); !ok || e.Code != queryCanceled {
-			break
+		if !b.claimed {
+			b.claimed = true
+			p.remove(b)
 		}
-		if rows, err = b.query("SHOW statement_timeout", "SET LOCAL statement_timeout = 0; "+sql); err != nil {
-			continue
-		}
-		name, timeout := hex.EncodeToString([]byte("statement_timeout")), rows[0][0]
-		for _, row := range rows {
-			if row[0] == name {
-				row[len(row)-1] = hex.EncodeToString([]byte(timeout))
-			}
-		}
-		rows = rows[1:]
-	}
-	return rows, err
-}
-
-// quiet reports whether an idle backend is still there. One that Postgres has ended has an error to read.
-func (b *backend) quiet() bool {
-	raw, err := b.server.Conn.NetConn().(syscall.Conn).SyscallConn()
-	events := []unix.PollFd{{Events: unix.POLLIN | unix.POLLRDHUP}}
-	if err == nil {
-		err = raw.Control(func(fd uintptr) {
-			events[0].Fd = int32(fd)
-			_, _ = unix.Poll(events, 0)
-		})
-	}
-	return err == nil && events[0].Revents == 0 && b.in.Buffered() == 0
+	})
+	b.server.Release()
+	close(b.closed)
 }
 
 // cancel passes on a client's cancel request. Postgres closes the connection once it has signalled the backend.
@@ -256,29 +255,21 @@ func (b *backend) cancel(ctx context.Context) {
 		return
 	}
 	defer c.Close() //nolint:errcheck // there is no reply
-	_ = c.SetDeadline(time.Now().Add(exchangeTimeout / 2))
+	_ = c.SetDeadline(time.Now().Add(cancelTimeout))
 	if _, err := c.Write(encode(&pgproto3.CancelRequest{ProcessID: b.key.ProcessID, SecretKey: b.key.SecretKey})); err == nil {
 		_, _ = io.Copy(io.Discard, c)
 	}
 }
 
 // close does not wait to send a TLS alert to a host that may be dead.
-func (b *backend) close() {
-	b.closing.Do(func() {
-		_ = b.server.Conn.NetConn().Close()
-		if b.counted {
-			b.group.backends.Add(-1)
-		}
-		b.server.Release()
-	})
-}
+func (b *backend) close() { _ = b.server.Conn.NetConn().Close() }
 
-// logout ends an idle backend, and waits for at most patience until Postgres no longer counts it.
-func (b *backend) logout(patience time.Duration) {
+// logout ends an idle backend. If patient, it waits a moment until Postgres no longer counts it.
+func (b *backend) logout(patient bool) {
+	b.leaving.Store(true)
 	_ = b.SetDeadline(time.Now().Add(time.Second))
-	if b.send(&pgproto3.Terminate{}) == nil && patience > 0 {
-		_ = b.SetDeadline(time.Now().Add(patience))
-		_, _ = io.Copy(io.Discard, b.server.Conn.NetConn()) // the socket closes when the process has exited
+	if b.send(&pgproto3.Terminate{}) != nil || !patient {
+		b.close()
 	}
-	b.close()
+	<-b.closed
 }

@@ -1,12 +1,14 @@
 package pool
 
 import (
+	"bufio"
 	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"net"
 	"slices"
@@ -16,6 +18,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+	"golang.org/x/time/rate"
 
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -27,111 +30,139 @@ const newRoleWait = 750 * time.Millisecond
 // client is one application's session.
 type client struct {
 	wire
-	pool  *Pool
-	group *group
-	tag   string  // its application_name in PgBouncer, which tells a slot whom it serves
-	key   [8]byte // for cancel requests: a process ID and a secret
+	pool    *Pool
+	hasLeft func() bool // see Serve
+	params  map[string]string
+	options string   // see optionsOf
+	login   *profile // of its own login, or of one like it
 
 	ctx    context.Context // its cause is the *sqlError to send, if there is one
 	end    context.CancelCauseFunc
-	queued atomic.Int64 // since when it waits for an answer that no backend works on, or 0
+	queued atomic.Int64 // since when it waits for a backend, or 0
 
-	flow       flow
+	// pool.mu guards these.
+	group   *group
+	key     []byte   // for cancel requests: a process ID and a secret
+	backend *backend // the one that it owns
+	lost    loss
+	wake    chan struct{} // its backend or the drain has changed
+
+	// Only its own goroutine uses these.
+	requests    *bufio.Writer // to the active backend
+	unconfirmed *exchange     // the reset ahead of its transaction
+	synced      bool          // its last request was a Sync
+
 	writing    sync.Mutex  // guards wire.out and mute once the client has logged in
 	mute       bool        // it has a fatal error or part of a message, so no error can follow
 	terminated atomic.Bool // it has sent Terminate
 
-	mu   sync.Mutex
-	slot *slot // runs its transaction
-
-	// The session's state. Only the slot uses it.
-	backend    *backend // the last one that had it
-	generation int64
-	database   string // see backend
-	startup    settings
-	initial    settings          // see backend; read-only
-	settings   settings          // all that it has set; read-only
-	custom     []string          // the custom settings that it has
-	restore    string            // its settings, as SQL
-	status     map[string]string // what it was told in ParameterStatus
-	statements map[string]*statement
+	// mu guards the rest during a transaction. Otherwise it goes with the claim on its backend.
+	mu          sync.Mutex
+	active      *backend // runs its transaction
+	ledger      ledger
+	progress    chan struct{} // the ledger has recorded an answer
+	idle        bool          // the backend owes nothing, and has no open transaction
+	sendingData bool
+	retell      bool              // the backend may have reported other settings than the client knows
+	status      map[string]string // what it was told in ParameterStatus
+	settings    settings          // what it has set; read-only
+	inspections *rate.Limiter     // see finish
 }
 
 // Serve authenticates a client whose startup packet has been read, and relays it until either side ends.
-func (p *Pool) Serve(ctx context.Context, conn net.Conn, startup []byte) {
-	defer conn.Close() //nolint:errcheck // the session is over
-	c := &client{wire: newWire(conn), pool: p, tag: p.secret + rand.Text(), statements: map[string]*statement{}}
-	_, _ = rand.Read(c.key[:])
-	c.key[0] &= 0x7f // drivers read a signed number
+// hasLeft reports whether the peer has closed conn, and reads nothing.
+func (p *Pool) Serve(ctx context.Context, conn net.Conn, startup []byte, hasLeft func() bool) {
+	c := &client{wire: newWire(conn), pool: p, hasLeft: hasLeft, requests: bufio.NewWriterSize(nil, bufferSize),
+		wake: make(chan struct{}, 1), progress: make(chan struct{}, 1), inspections: rate.NewLimiter(rate.Every(time.Second), 64)}
 	c.ctx, c.end = context.WithCancelCause(ctx)
-	defer c.end(nil)
-	c.flow.changed.L = &c.flow.mu
+	interrupted := make(chan struct{})
 	context.AfterFunc(c.ctx, func() {
-		c.flow.end()
-		_ = conn.SetDeadline(time.Now().Add(time.Second))
+		defer close(interrupted)
+		_, _ = conn.SetReadDeadline(time.Now()), conn.SetWriteDeadline(time.Now().Add(goodbyeTimeout))
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if c.active != nil { // the client's goroutine may be writing to it
+			_ = c.active.SetWriteDeadline(time.Now())
+		}
 	})
-	p.add(c)
-	defer p.remove(c)
+	p.update(func() { p.clients[c] = struct{}{} })
 
-	pooler, err := c.login(startup)
-	if err == nil {
-		err = c.relay(pooler)
-		c.noteGivingUp()
+	err := c.logIn(startup)
+	for err == nil {
+		err = c.request()
 	}
 	c.end(err)
+	c.noteGivingUp()
+	<-interrupted
+	var leaving sync.WaitGroup
+	leaving.Go(c.leave)
+	c.sayGoodbye()
+	leaving.Wait()
+}
+
+// goodbyeTimeout bounds the delivery of a session's last error.
+const goodbyeTimeout = time.Second
+
+// sayGoodbye sends the reason for the session's end, and closes the connection. It reads what the
+// client still sends, because unread bytes would turn the close into a reset, which overtakes the error.
+func (c *client) sayGoodbye() {
+	defer c.Close() //nolint:errcheck // the session is over
 	c.writing.Lock()
-	defer c.writing.Unlock()
-	if e, ok := errors.AsType[*sqlError](context.Cause(c.ctx)); ok && !c.mute {
+	e, hasReason := errors.AsType[*sqlError](context.Cause(c.ctx))
+	if hasReason && !c.mute {
+		_, _ = c.out.Write(encode(e.fatal()))
 		_ = c.out.Flush()
-		_ = c.send(e.fatal())
+	}
+	c.mute = true
+	c.writing.Unlock()
+	if half, ok := c.Conn.(interface{ CloseWrite() error }); ok && hasReason && half.CloseWrite() == nil {
+		_ = c.SetReadDeadline(time.Now().Add(goodbyeTimeout))
+		_, _ = io.Copy(io.Discard, c.in)
 	}
 }
 
-// login returns the client's connection to PgBouncer, once the client has been told that it is ready.
-func (c *client) login(startup []byte) (pooler wire, err error) {
-	params, err := c.negotiate(startup)
-	if err != nil {
-		return pooler, err
+// noProcess is above every process ID on Linux.
+const noProcess = 1 << 30
+
+// logIn returns once the client has been told that it is ready.
+func (c *client) logIn(startup []byte) (err error) {
+	if c.params, err = c.negotiate(startup); err != nil {
+		return err
 	}
-	name, application := login{clip(params["user"]), clip(cmp.Or(params["database"], params["user"]))}, params["application_name"]
-	for _, own := range []string{"user", "database", "application_name"} {
-		delete(params, own)
-	}
-	if strings.ContainsFunc(application, func(r rune) bool { return r < ' ' || r > '~' }) { // each major version cleans it differently
-		params["application_name"], application = application, ""
-	}
+	name := login{clip(c.params["user"]), clip(cmp.Or(c.params["database"], c.params["user"]))}
+	delete(c.params, "user")
+	delete(c.params, "database")
+	c.options = optionsOf(c.params)
 	if err := c.authenticate(name); err != nil {
-		return pooler, err
+		return err
 	}
-	c.queued.Store(time.Now().UnixNano())
-	a, err := c.group.admit(c.ctx, params)
-	if err == nil {
-		pooler, err = c.joinPooler()
-	}
+	c.markWaiting()
+	b, err := c.admit()
 	if err != nil {
-		return pooler, err
+		return err
 	}
 	c.queued.Store(0)
-	c.generation, c.database, c.startup, c.status = a.generation, a.database, maps.Clone(a.settings), maps.Clone(a.status)
-	if application != "" {
-		c.status["application_name"] = clip(application)
-		c.startup["application_name"] = c.status["application_name"]
-	}
-	if c.pool.o.Shared { // without a reset, these must replace the previous client's
-		for _, name := range []string{"application_name", "client_encoding", "DateStyle", "IntervalStyle", "TimeZone", "standard_conforming_strings"} {
-			c.startup[strings.ToLower(name)] = c.status[name]
+	key := make([]byte, 8)
+	_, _ = rand.Read(key)
+	pid := noProcess | binary.BigEndian.Uint32(key)%noProcess
+	if b != nil {
+		if pid, b.announced = b.key.ProcessID, true; c.login == nil || b.login.options == c.options && b.login.began.After(c.login.began) {
+			c.login = b.login
 		}
+		b.idleSince = time.Now()
 	}
-	c.initial = a.initial
-	c.setSettings(maps.Clone(c.startup))
-	c.keepInitial(a.fixed)
-	_, _ = c.Write(append(encode(&pgproto3.AuthenticationOk{}), a.warnings...))
-	var welcome []pgproto3.Message
-	for name, value := range c.status {
-		welcome = append(welcome, &pgproto3.ParameterStatus{Name: name, Value: value})
+	binary.BigEndian.PutUint32(key, pid)
+	c.status = maps.Clone(c.login.status)
+	c.ledger = ledger{statements: map[string]*statement{}, status: c.status}
+	if c.pool.update(func() { c.key = key }); b != nil {
+		c.pool.put(b)
 	}
-	_ = c.send(append(welcome, &pgproto3.BackendKeyData{ProcessID: binary.BigEndian.Uint32(c.key[:]), SecretKey: c.key[4:]}, &pgproto3.ReadyForQuery{TxStatus: 'I'})...) // relay notices a failure
-	return pooler, nil
+	welcome := append(encode(&pgproto3.AuthenticationOk{}), c.login.warnings...)
+	for name, value := range c.login.status {
+		welcome = append(welcome, encode(&pgproto3.ParameterStatus{Name: name, Value: value})...)
+	}
+	c.tell(slices.Concat(welcome, encode(&pgproto3.BackendKeyData{ProcessID: pid, SecretKey: key[4:]}), readyIdle))
+	return nil
 }
 
 // clip shortens a name in a startup packet, as Postgres does.
@@ -164,7 +195,7 @@ func (c *client) negotiate(startup []byte) (map[string]string, error) {
 // authenticate checks the password, and puts the client into its group.
 func (c *client) authenticate(name login) error {
 	p := c.pool
-	c.queued.Store(time.Now().UnixNano())
+	c.markWaiting()
 	select {
 	case <-p.hasLogins:
 	case <-c.ctx.Done():
@@ -181,7 +212,10 @@ func (c *client) authenticate(name login) error {
 	if !ok {
 		v = mockVerifier(p.secret, name.role)
 	}
-	slow := time.AfterFunc(p.o.Wait, func() { c.end(ownError(protocolViolation, "no password within "+p.o.Wait.String())) })
+	slow := time.AfterFunc(LoginTimeout, func() {
+		p.o.Log.Warn("a pooled client sent no password in time", "role", name.role, "client", c.RemoteAddr())
+		c.end(ownError(protocolViolation, "no password within "+LoginTimeout.String()))
+	})
 	defer slow.Stop()
 	key, err := v.challenge(c.wire)
 	switch {
@@ -195,78 +229,47 @@ func (c *client) authenticate(name login) error {
 		return &sqlError{ErrorResponse: pgproto3.ErrorResponse{Code: invalidPassword, Message: `password authentication failed for user "` + name.role + `"`,
 			Hint: "If the password is right, see `holdfast status`. The pooled port admits no superuser or replication role, and only roles with a SCRAM password that the proxy's credential covers."}}
 	case err == nil:
-		p.join(c, name, v, key)
+		p.join(c, groupKey{name, text}, v, key)
 	}
 	return err
 }
 
-// joinPooler logs in to PgBouncer, and waits while that restarts.
-func (c *client) joinPooler() (wire, error) {
-	for {
-		conn, err := c.pool.o.DialPooler(c.ctx)
-		if err == nil {
-			context.AfterFunc(c.ctx, func() { _ = conn.Close() })
-			pooler := newWire(conn)
-			err = pooler.send(&pgproto3.StartupMessage{ProtocolVersion: pgproto3.ProtocolVersion30,
-				Parameters: map[string]string{"user": "holdfast", "database": c.group.alias, "application_name": c.tag}})
-			for err == nil {
-				var kind byte
-				if kind, _, err = pooler.receive(maxMessage); kind == 'Z' {
-					return pooler, nil
-				}
-			}
-			_ = conn.Close()
-		}
-		if !wait.Sleep(c.ctx, retryLogin) {
-			return wire{}, context.Cause(c.ctx)
+func (c *client) markWaiting() { c.queued.CompareAndSwap(0, time.Now().UnixNano()) }
+
+// endWait reports whether the client still wants the statement that it has a backend for.
+func (c *client) endWait() bool {
+	if waited := c.waiting(); waited > 0 {
+		if c.pool.waited.Add(int64(waited)); waited > briefWait && c.hasLeft() {
+			c.end(nil)
 		}
 	}
+	return c.ctx.Err() == nil
 }
 
-func (c *client) setSettings(s settings) {
-	c.settings, c.restore, c.custom = s, s.restoreSQL(), nil
-	for name := range s {
-		if strings.Contains(name, ".") {
-			c.custom = append(c.custom, name)
-		}
+// waiting returns how long the client has waited for a backend, or 0.
+func (c *client) waiting() time.Duration {
+	if since := c.queued.Load(); since != 0 && c.ctx.Err() == nil {
+		return max(time.Since(time.Unix(0, since)), 1)
 	}
+	return 0
 }
 
-// enter gives the client's transaction to s. It fails if the session has ended.
-func (c *client) enter(s *slot) bool {
+// cancel reports whether the client has a transaction. It holds mu, so that the request cannot reach
+// another client's statement.
+func (c *client) cancel(ctx context.Context) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.ctx.Err() != nil {
-		return false
+	if c.active != nil {
+		c.active.cancel(ctx)
 	}
-	if since := c.queued.Swap(0); since != 0 {
-		c.pool.waited.Add(time.Now().UnixNano() - since)
-	}
-	c.slot = s
-	return true
-}
-
-func (c *client) leave() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.slot = nil
-}
-
-// waiting returns the slot that works for the client, or else how long the client has waited for one.
-func (c *client) waiting() (*slot, time.Duration) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if since := c.queued.Load(); c.slot == nil && since != 0 && c.ctx.Err() == nil {
-		return nil, max(time.Since(time.Unix(0, since)), 1)
-	}
-	return c.slot, 0
+	return c.active != nil
 }
 
 // dequeue ends the session if it is still waiting. Its statement is then never run.
 func (c *client) dequeue(why *sqlError) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.slot != nil || c.queued.Load() == 0 {
+	if c.active != nil || c.queued.Load() == 0 {
 		return false
 	}
 	c.end(why)
@@ -280,11 +283,8 @@ const cancelGrace = 250 * time.Millisecond
 func (p *Pool) Cancel(ctx context.Context, request []byte) {
 	c := p.clientByKey(request[8:])
 	for began := time.Now(); c != nil; {
-		switch s, waited := c.waiting(); {
-		case s != nil:
-			s.cancel(ctx, c)
-			return
-		case waited == 0:
+		switch waited := c.waiting(); {
+		case c.cancel(ctx), waited == 0:
 			return
 		case time.Since(began) > cancelGrace && c.dequeue(ownError(queryCanceled, fmt.Sprintf(
 			"canceling statement due to user request; it waited %s for a server connection and was not run", waited.Round(time.Millisecond)))):

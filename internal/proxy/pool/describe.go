@@ -21,14 +21,13 @@ func (l *ledger) describe(name string, s *statement) []byte {
 }
 
 // description records a ParameterDescription, a RowDescription or a NoData, and reports whether it is the client's.
-func (l *ledger) description(message []byte) bool {
-	kind, body := message[0], message[headerSize:]
+func (l *ledger) description(kind byte, body []byte) bool {
 	if kind == 't' && len(l.owed) > 0 && l.owed[0].kind == 't' {
 		l.describing, l.owed = &l.owed[0], l.owed[1:]
 	}
 	d := l.describing
 	if d == nil { // a portal's or a simple query's
-		return true
+		return l.answered('T')
 	}
 	if kind != 't' {
 		l.describing = nil
@@ -57,8 +56,7 @@ func (s *statement) fixParameters(description []byte) {
 // reading returns the current values of the settings that decide what a statement's text means, or ""
 // if none does. A Parse under other values would give another statement.
 func (l *ledger) reading(s *statement) (values string) {
-	_, rest := cString(s.parse[headerSize:])
-	sql, _ := cString(rest)
+	sql := s.sql()
 	if slices.ContainsFunc(sql, func(c byte) bool { return c >= 0x80 }) {
 		values = l.status["client_encoding"]
 	}

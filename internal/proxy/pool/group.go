@@ -1,22 +1,15 @@
 package pool
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"fmt"
-	"maps"
-	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 )
 
 const (
-	// admissionLife is how long Postgres's consent to one login also admits others like it.
+	// admissionLife is how long Postgres's answer to one login also stands for others like it.
 	admissionLife = time.Second
-	// linger is how long a group keeps its backends after its last client. DROP DATABASE waits 5 s for them.
-	linger = 2 * time.Second
 	// oldPasswordWait is how long a client waits for a backend if its password no longer opens one.
 	oldPasswordWait = 2 * time.Second
 )
@@ -24,214 +17,179 @@ const (
 // login names whom Postgres admits or refuses.
 type login struct{ role, database string }
 
-// group is the clients that share backends: those with one role, database and password. So a client
-// never uses a backend that logged in with a newer password than its own.
+// groupKey keeps a client from using a backend that logged in with a newer password than its own.
+type groupKey struct {
+	login
+	password string // the verifier
+}
+
+// group is the clients that can share backends.
 type group struct {
+	groupKey
 	pool     *Pool
-	name     login
-	alias    string // the database that PgBouncer sees
 	verifier verifier
 	key      []byte
+	watch    catalogWatch
 
-	generation  atomic.Int64 // rises when a login finds other defaults
-	backends    atomic.Int64
-	starvedAt   atomic.Int64 // when a client last gave up, unless a transaction has begun since
-	lastRefusal atomic.Int64 // when Postgres last refused another backend
-	lastLoss    atomic.Int64 // see noteLoss
+	starvedAt atomic.Int64 // when a client last gave up, unless a backend has become free since
 
-	busy  atomic.Int64  // slots that have a backend
-	spare chan struct{} // held by the client that uses the spare slot
-
-	clients int       // guarded by pool.mu
-	leftAt  time.Time // guarded by pool.mu
-
-	mu         sync.Mutex
-	defaults   string
-	admissions map[string]*admission // by startup parameters
+	// pool.mu guards the rest.
+	options      map[string]int // counts the clients by their startup parameters
+	admissions   map[string]*profile
+	places       int // see allocator
+	queue        []*waiter
+	served       time.Time // when a client last got a backend or a place
+	refusedUntil time.Time // Postgres has refused a login, so the clients share what they have
 }
 
-// admission is the outcome of a real login with a client's startup parameters.
-type admission struct {
-	done chan struct{}
-	at   time.Time
-
-	err            error
-	status         map[string]string
-	settings       settings
-	initial, fixed settings // see backend
-	generation     int64
-	database       string
-	warnings       []byte
-}
-
-// noteLoss outdates the admissions, because a backend has ended unasked. That precedes the dropping or
-// renaming of its database, after which the name may belong to another.
-func (g *group) noteLoss() { g.lastLoss.Store(time.Now().UnixNano()) }
-
-func (g *group) slotFreed() {
-	g.busy.Add(-1)
-	g.starvedAt.Store(0)
-}
-
-func (a *admission) expired(lastLoss int64) bool {
-	select {
-	case <-a.done:
-		return a.err != nil || time.Since(a.at) > admissionLife || a.at.UnixNano() < lastLoss
-	default:
-		return false
+// join puts an authenticated client into its group.
+func (p *Pool) join(c *client, key groupKey, v verifier, clientKey []byte) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.groups[key] == nil {
+		p.groups[key] = &group{groupKey: key, pool: p, verifier: v, key: clientKey, options: map[string]int{}, admissions: map[string]*profile{}}
 	}
+	c.group = p.groups[key]
+	c.group.options[c.options]++
 }
 
-// admit asks Postgres whether it would accept this login now. That covers every rule, right and
-// limit, without the pool knowing any of them.
-func (g *group) admit(ctx context.Context, params map[string]string) (*admission, error) {
-	if g.pool.idle.hasDead(g) {
-		g.noteLoss()
-	}
-	for key := fmt.Sprintf("%q", params); ; {
-		g.mu.Lock()
-		maps.DeleteFunc(g.admissions, func(_ string, a *admission) bool { return a.expired(g.lastLoss.Load()) })
-		a, asked := g.admissions[key]
-		if !asked {
-			a = &admission{done: make(chan struct{})}
-			g.admissions[key] = a
+// admit asks Postgres whether it accepts this login. That covers every rule, right and limit, without
+// the pool knowing any of them. It returns a claimed backend unless that would take another client's.
+func (c *client) admit() (*backend, error) {
+	p, g := c.pool, c.group
+	for began := time.Now(); ; {
+		given, ok := c.grantAtLogin()
+		var err error
+		switch {
+		case ok:
+			var b *backend
+			if b, err = c.redeem(given); b != nil || err == nil && c.login != nil {
+				return b, nil
+			}
+		case c.login != nil:
+			return nil, nil
+		default:
+			err = c.probe()
 		}
-		g.mu.Unlock()
-		if !asked {
-			a.err, a.at = g.probe(ctx, params, a), time.Now()
-			a.err = cmp.Or(ctx.Err(), a.err) // why this client has ended is no answer for the others
-			close(a.done)
+		if hasCode(err, tooManyConnections) && c.makeRoom(began) {
+			continue
 		}
-		select {
-		case <-ctx.Done():
-			return nil, context.Cause(ctx)
-		case <-a.done:
-		}
-		if _, refused := errors.AsType[*sqlError](a.err); a.err == nil || refused {
-			return a, a.err
-		}
-		if !asked { // the connection failed; a client that only waited for another's attempt makes its own at once
-			time.Sleep(retryLogin)
+		if err != nil {
+			p.refused(g.login, err)
+			return nil, err
 		}
 	}
 }
 
-func (g *group) probe(ctx context.Context, params map[string]string, a *admission) error {
-	b, err := g.login(ctx, params)
-	for isFull(err) { // perhaps only because of the group's own backends
-		own := g.borrow(ctx, nil)
-		if own == nil && g.backends.Load() == 0 || ctx.Err() != nil {
-			break
-		} else if own != nil {
-			own.logout(time.Second)
-		}
-		b, err = g.login(ctx, params)
+// grantAtLogin also sets c.login, if Postgres has just admitted a client like c.
+func (c *client) grantAtLogin() (given grant, ok bool) {
+	p, g := c.pool, c.group
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now := time.Now()
+	c.login = g.admission(c.options, now)
+	if len(g.queue) > 0 || p.drain != 0 {
+		return grant{}, false
 	}
-	if err != nil {
-		g.pool.refused(g.name, err)
-		return err
+	if given, ok, _ = p.choose(c, now, now, false); ok {
+		p.apply(g, given, now)
 	}
-	defer b.logout(time.Second)
-	var custom []string
-	for name, value := range params {
-		custom = customNames(custom, []byte(name+" "+strings.ReplaceAll(value, "-c", " ")))
+	return given, ok
+}
+
+// admission needs pool.mu.
+func (g *group) admission(options string, now time.Time) *profile {
+	if a := g.admissions[options]; a != nil && now.Sub(a.finished) < admissionLife {
+		return a
 	}
-	a.status, a.database, a.warnings = maps.Clone(b.status), b.database, b.warnings
-	a.initial, a.fixed = b.initial, b.fixed
-	if a.settings, err = b.rehearse(custom, len(params) > 0); err != nil {
-		g.pool.refused(g.name, err)
-		return err
-	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if b.defaults != g.defaults {
-		g.defaults = b.defaults
-		g.generation.Add(1)
-	}
-	a.generation = g.generation.Load()
 	return nil
 }
 
-// rehearse returns the startup settings of a new backend, and runs what a change of clients would. A
-// session that the pool could not serve is then refused at its login, with the reason.
-func (b *backend) rehearse(custom []string, hasOptions bool) (s settings, err error) {
-	if s, _, err = b.inspect(custom); s["role"] == "none" || !hasOptions {
-		delete(s, "role")
+// probe logs in and out again, to get an admission while the pool is full.
+func (c *client) probe() error {
+	p := c.pool
+	select {
+	case p.probing <- struct{}{}:
+		defer func() { <-p.probing }()
+	case <-c.ctx.Done():
+		return context.Cause(c.ctx)
 	}
-	if err == nil && !b.group.pool.o.Shared {
-		_, err = b.read(memorySQL)
+	p.mu.Lock()
+	admitted := c.group.admission(c.options, time.Now()) != nil
+	p.mu.Unlock()
+	if admitted {
+		return nil
 	}
-	if err == nil && len(s) > 0 {
-		_, err = b.read("SET ROLE NONE; " + s.restoreSQL())
+	b, err := c.group.open(c.ctx, c.params, true)
+	if err == nil {
+		p.discard(b)
 	}
-	switch e, refused := errors.AsType[*sqlError](err); {
-	case refused && e.Code == insufficientPrivilege:
-		err = ownError(e.Code, "the pool cannot keep this session's state: "+e.Message+"; grant that right, or use the direct port")
-	case refused && e.Code == cannotChangeSetting:
-		err = ownError(e.Code, "the pool cannot apply a startup option: "+e.Message+"; use the direct port")
-	}
-	return s, err
+	return err
 }
 
-// noteDefaults makes the next login outdate the backends if b differs from them, even if the change
-// is undone before that login.
-func (g *group) noteDefaults(b *backend) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if b.defaults != g.defaults {
-		g.defaults = ""
-	}
-}
-
-func isFull(err error) bool {
-	e, ok := errors.AsType[*sqlError](err)
-	return ok && e.Code == tooManyConnections
-}
-
-// connect returns an idle backend, or else a fresh one. If Postgres refuses that, the group's clients
-// go on with those that they have, as direct sessions would. Once there are none, it returns the refusal.
-func (g *group) connect(c *client) (b *backend, fresh bool, err error) {
-	if b = g.pool.take(g, c); b != nil {
-		return b, false, nil
-	}
-	for began := time.Now(); ; {
-		if refusal := g.lastRefusal.Load(); time.Since(time.Unix(0, refusal)) < admissionLife {
-			if b = g.borrow(c.ctx, c); b != nil {
-				return b, false, nil
+// makeRoom closes one of the group's backends, because they may be what has reached a limit in Postgres.
+// It reports false if there is none.
+func (c *client) makeRoom(since time.Time) bool {
+	p, g := c.pool, c.group
+	for c.ctx.Err() == nil {
+		var victim *backend
+		others := false
+		p.update(func() {
+			for _, b := range p.backends {
+				others = others || b.group == g && (b.claimed || !b.pinned)
+				if b.group == g && !b.claimed && !b.pinned && (victim == nil || givesWayBefore(b, victim)) {
+					victim = b
+				}
 			}
+			if victim != nil {
+				victim.claimed, g.refusedUntil = true, time.Time{}
+			}
+		})
+		switch {
+		case victim != nil && p.retire(victim):
+			return true
+		case !others || time.Since(since) > p.o.Wait/2:
+			return false
 		}
-		if b, err = g.login(c.ctx, nil); err == nil {
-			g.noteDefaults(b)
-		}
-		e, refused := errors.AsType[*sqlError](err)
-		if !refused || c.ctx.Err() != nil {
-			return b, true, err
-		}
-		g.lastRefusal.Store(time.Now().UnixNano())
-		none := g.backends.Load() == 0
-		if e.Code == invalidPassword && (none || time.Since(began) > oldPasswordWait) { // a new session would not have to wait
-			err, none = ownError(invalidPassword, "the role's password was set again or has expired since this session began, so it gets no further server connection; connect again"), true
-		}
-		if none {
-			g.pool.refused(g.name, err)
-			return nil, false, err
-		}
+		time.Sleep(turnGap)
 	}
+	return false
 }
 
-// borrow is Pool.take, but gives a busy backend some time to become idle.
-func (g *group) borrow(ctx context.Context, c *client) *backend {
-	for timeout := time.After(admissionLife); ; {
-		changed := g.pool.idle.watch()
-		if b := g.pool.take(g, c); b != nil || g.backends.Load() == 0 {
-			return b
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return nil
-		case <-timeout:
-			return nil
+// noteRefusal makes the group's clients go on with the backends that they have, as direct sessions would.
+// It returns an error for a client that has waited since then and has no prospect of one.
+func (g *group) noteRefusal(err error, since time.Time) error {
+	p := g.pool
+	if _, refused := errors.AsType[*sqlError](err); !refused {
+		return err
+	}
+	p.mu.Lock()
+	hopeless := g.countBackends() == 0
+	p.mu.Unlock()
+	if hasCode(err, invalidPassword) && (hopeless || time.Since(since) > oldPasswordWait) { // a new session would not have to wait
+		hopeless = true
+		err = ownError(invalidPassword, "the role's password was set again or has expired since this session began, so it gets no further server connection; connect again")
+	}
+	if !hopeless {
+		return nil
+	}
+	p.refused(g.login, err)
+	return err
+}
+
+// countBackends needs pool.mu.
+func (g *group) countBackends() (n int) {
+	for _, b := range g.pool.backends {
+		if b.group == g {
+			n++
 		}
 	}
+	return n
+}
+
+// mayLogIn reports whether nothing is known against another login.
+func (g *group) mayLogIn() bool {
+	g.pool.mu.Lock()
+	defer g.pool.mu.Unlock()
+	return g.pool.logins.Load().Verifiers[g.role] == g.password && time.Now().After(g.refusedUntil)
 }

@@ -10,9 +10,8 @@ import (
 // maxNames bounds the custom settings that are looked up after one transaction.
 const maxNames = 256
 
-// hints are what a statement's text suggests about session state. They only decide when the pool
-// asks Postgres, so a false hint costs one query. Before a backend passes to another client, the pool
-// asks regardless of them: see residue.
+// hints are what a statement's text suggests about session state. They only decide whether the pool
+// inspects the session, so a false hint costs one query. A reset does not depend on them.
 type hints struct {
 	sets        bool     // a SET command in it may outlast the transaction
 	changes     bool     // it may change the session without such a command
@@ -22,22 +21,30 @@ type hints struct {
 	deallocates string   // the statement that it drops
 }
 
+// runsSQL are the built-in functions that run a query from a string.
+var runsSQL = []string{"query_to_xml", "query_to_xml_and_xmlschema", "ts_stat", "ts_rewrite"}
+
 // scan does not tell code from strings and comments, because DO blocks and set_config have names in strings.
-func scan(sql []byte) (h hints) {
+func scan(sql []byte, code *catalog) (h hints) {
 	var before []byte
 	count, updates := 0, false
 	for word, rest := nextWord(sql); len(word) > 0; word, rest = nextWord(rest) {
 		h.sets = h.sets || is(before, "set") && !is(word, "local", "transaction", "constraints")
-		switch count++; {
-		case is(word, "set_config", "pg_catalog.set_config"):
+		if len(code.stateful) > 0 {
+			found, taints := code.find(word)
+			h.changes, h.taints = h.changes || found, h.taints || taints
+		}
+		count++
+		switch name := word[bytes.LastIndexByte(word, '.')+1:]; { // without its schema
+		case is(name, "set_config"):
 			if !isLocalCall(rest) { // Postgres lists no custom settings, so one whose name is computed cannot move
 				h.changes, h.taints = true, h.taints || computedName(rest)
 			}
-		case is(word, "pg_settings", "pg_catalog.pg_settings"):
+		case is(name, "pg_settings"), is(name, runsSQL...), is(word, "execute") && (count == 1 || is(before, "analyze")):
 			h.changes = true
-		case is(word, "u") && bytes.HasPrefix(rest, []byte(`&"`)) && (is(before, "set", "session") || bytes.HasSuffix(before, []byte("."))):
-			h.taints = true
-		case is(word, "setseed", "pg_catalog.setseed", "dblink_connect", "public.dblink_connect"):
+		case is(name, "u") && bytes.HasPrefix(rest, []byte(`&"`)): // the escapes can spell any name
+			h.changes, h.taints = true, h.taints || is(before, "set", "session") || bytes.HasSuffix(before, []byte("."))
+		case is(name, "setseed", "dblink_connect"):
 			h.taints = h.taints || bytes.HasPrefix(bytes.TrimSpace(rest), []byte("("))
 		case is(word, "seed") && is(before, "set") && count == 2, is(word, "load") && count == 1:
 			h.taints = true
@@ -45,9 +52,9 @@ func scan(sql []byte) (h hints) {
 			h.resets = append(h.resets, strings.ToLower(string(word)))
 		case is(word, "temp", "temporary"):
 			h.changes = h.changes || is(before, "create", "into", "local", "global", "replace")
-		case len(word) > 7 && is(word[:3], "pg_"):
-			name := strings.ToLower(string(word))
-			h.changes = h.changes || strings.HasPrefix(name, "pg_temp") || strings.Contains(name, "advisory") && !strings.Contains(name, "xact")
+		case len(word) >= 7 && is(word[:3], "pg_"), len(name) >= 7 && is(name[:3], "pg_"):
+			lower := strings.ToLower(string(word))
+			h.changes = h.changes || strings.HasPrefix(lower, "pg_temp") || strings.Contains(lower, "advisory") && !strings.Contains(lower, "xact")
 		}
 		if count == 1 {
 			updates = is(word, "update", "insert") && bytes.IndexByte(bytes.TrimRight(rest, "; \n\x00"), ';') < 0
@@ -127,13 +134,20 @@ func customNames(names []string, text []byte) []string {
 	return names
 }
 
-// changesSession reports whether a command with this tag may have changed the session's state.
-func changesSession(tag []byte, sets bool) bool {
+// effectOf reports whether a command with this tag may have changed the session's state, and whether
+// it may have changed the catalog. sets is that of the hints.
+func effectOf(tag []byte, sets, pinned bool) (changes, defines bool) {
 	switch word, _ := nextWord(tag); string(word) {
 	case "SET":
-		return sets
-	case "RESET", "DISCARD", "LISTEN", "DECLARE", "PREPARE", "DO", "CALL":
-		return true
+		return sets, false
+	case "RESET", "DISCARD", "LISTEN", "DECLARE", "PREPARE", "CALL":
+		return true, false
+	case "DO":
+		return true, true
+	case "CREATE", "ALTER":
+		return pinned, true
+	case "UNLISTEN", "CLOSE", "DEALLOCATE", "DROP":
+		return pinned, false
 	}
-	return false
+	return false, false
 }

@@ -12,17 +12,26 @@ import (
 type statement struct {
 	parse []byte // the whole message
 	hints
-	described bool   // parse names the type of each parameter, and columns is known
-	columns   string // see columnsOf
-	reading   string // see ledger.reading
+	judgedBy  *catalog // see scan
+	described bool     // parse names the type of each parameter, and columns is known
+	columns   string   // see columnsOf
+	reading   string   // see ledger.reading
 }
 
-// ledger follows one transaction's messages. It knows when the backend owes no more answers, and
+func (s *statement) sql() []byte {
+	_, rest := cString(s.parse[headerSize:])
+	sql, _ := cString(rest)
+	return sql
+}
+
+// ledger follows a client's messages. It knows when the backend owes no more answers, and
 // prepares the client's statements on a backend that lacks them. It does no I/O.
 type ledger struct {
 	statements map[string]*statement // the client's
 	prepared   map[string]bool       // the backend's; false for a placeholder
 	status     map[string]string     // the client's
+	catalog    *catalog
+	pinned     bool
 
 	owed     []debt // in the order of the answers
 	unsynced bool   // extended-query messages have no Sync yet
@@ -30,7 +39,6 @@ type ledger struct {
 	copying  bool
 	failed   bool            // Postgres has sent an error, and skips everything until a Sync
 	skipping bool            // that Sync has not been sent
-	skipped  int             // Query and FunctionCall messages among them, which PgBouncer expects an answer to
 	changing map[string]bool // the statements that owed may create or drop
 	dropping *dropped        // by the DEALLOCATE that is about to run
 
@@ -41,6 +49,9 @@ type ledger struct {
 
 	behind []byte // to be sent after the client's message
 
+	defines bool // the transaction may have changed the catalog
+
+	// These describe the statements since the last inspection.
 	sets    bool     // see hints
 	resets  []string // see hints
 	tainted bool     // see hints; the client then keeps its backend until it leaves
@@ -50,29 +61,36 @@ type ledger struct {
 
 // debt is an answer that the backend owes.
 type debt struct {
-	kind     byte       // ReadyForQuery, ParseComplete, CloseComplete, ParameterDescription, an Execute's CommandComplete, or 0 for none
+	kind     byte       // ReadyForQuery, ParseComplete, BindComplete, CloseComplete, ParameterDescription, a portal's RowDescription, an Execute's CommandComplete, or 0 for none
 	about    *statement // what is described
 	name     string
 	added    *statement // forgotten if the Parse fails
+	replaces *statement // the client's, if SQL has dropped the one of that name unseen
 	injected bool       // the client must not see the answer
 	dropped  *dropped   // restored if there is no answer
 	simple   bool       // the ReadyForQuery of a Query or a FunctionCall
 	inCopy   bool       // that of a Sync which a CopyDone or a CopyFail has followed
 }
 
+// begin starts a transaction on a backend that owes nothing.
+func (l *ledger) begin(prepared map[string]bool, code *catalog, pinned bool) {
+	l.prepared, l.catalog, l.pinned, l.defines = prepared, code, pinned, false
+	clear(l.changing)
+}
+
 // request records a client's message, of which body may be only the start unless it is a Parse. It
 // returns what must be sent ahead of it.
 func (l *ledger) request(kind byte, body, whole []byte) (ahead []byte) {
 	if l.skipping && (kind == 'Q' || kind == 'F') {
-		l.skipped++
 		return nil
 	}
 	switch kind {
 	case 'Q':
-		ahead = l.note(scan(body))
-		delete(l.statements, "")
+		ahead = l.note(scan(body, l.catalog))
+		l.forget("")
 		fallthrough
 	case 'F':
+		l.dirty = l.dirty || kind == 'F'
 		l.owed = append(l.owed, debt{kind: 'Z', simple: true, dropped: l.dropping})
 		l.unsynced, l.syncs, l.dropping = false, 0, nil
 		return ahead
@@ -93,6 +111,9 @@ func (l *ledger) request(kind byte, body, whole []byte) (ahead []byte) {
 		_, rest := cString(body)
 		name, values := cString(rest)
 		if s := l.statements[string(name)]; s != nil {
+			if s.judgedBy != l.catalog {
+				s.hints, s.judgedBy = scan(s.sql(), l.catalog), l.catalog
+			}
 			ahead = append(l.ensure(string(name)), l.note(s.hints)...)
 			if bind := (pgproto3.Bind{}); s.changes {
 				if bind.Decode(body) == nil { // otherwise it is cut short, and the lengths stay between the values
@@ -101,11 +122,14 @@ func (l *ledger) request(kind byte, body, whole []byte) (ahead []byte) {
 				l.names = customNames(l.names, values)
 			}
 		}
+		l.owed = append(l.owed, debt{kind: '2'})
 	case 'D':
 		if len(body) > 0 && body[0] == 'S' {
 			name, _ := cString(body[1:])
 			ahead = l.ensure(string(name))
 			l.owed = append(l.owed, debt{kind: 't', about: l.statements[string(name)]})
+		} else {
+			l.owed = append(l.owed, debt{kind: 'T'})
 		}
 	case 'C':
 		d := debt{kind: '3'}
@@ -119,16 +143,14 @@ func (l *ledger) request(kind byte, body, whole []byte) (ahead []byte) {
 }
 
 func (l *ledger) parse(body, whole []byte) (ahead []byte) {
-	b, rest := cString(body)
-	name := string(b)
+	b, _ := cString(body)
+	name, s := string(b), &statement{parse: whole}
 	if name != "" && l.statements[name] != nil { // let Postgres refuse the duplicate
 		ahead = l.placeholder(name)
 		l.change(name)
-		l.owed = append(l.owed, debt{kind: '1', name: name})
+		l.owed = append(l.owed, debt{kind: '1', name: name, replaces: s})
 		return ahead
 	}
-	sql, _ := cString(rest)
-	s := &statement{parse: whole, hints: scan(sql)}
 	l.statements[name], l.prepared[name] = s, true
 	l.change(name)
 	l.owed = append(l.owed, debt{kind: '1', name: name, added: s})
@@ -206,13 +228,16 @@ func (l *ledger) note(h hints) (ahead []byte) {
 	return ahead
 }
 
-// answered records a ParseComplete, a CloseComplete or the end of an Execute, and reports whether it is the client's.
+// answered records a ParseComplete, a BindComplete, a CloseComplete or the end of an Execute, and reports whether it is the client's.
 func (l *ledger) answered(kind byte) bool {
 	if len(l.owed) == 0 || l.owed[0].kind != kind {
 		return true
 	}
 	d := l.owed[0]
 	l.owed = l.owed[1:]
+	if d.replaces != nil {
+		d.added, l.statements[d.name], l.prepared[d.name] = d.replaces, d.replaces, true
+	}
 	if d.added != nil {
 		d.added.reading = l.reading(d.added)
 	}
@@ -225,7 +250,8 @@ func (l *ledger) completed(tag []byte) {
 		l.owed[0].dropped = nil
 	}
 	l.answered('C')
-	l.dirty = l.dirty || changesSession(tag, l.sets)
+	changes, defines := effectOf(tag, l.sets, l.pinned)
+	l.dirty, l.defines = l.dirty || changes, l.defines || defines
 	if string(tag) == "DISCARD ALL" {
 		l.resets = []string{"all", "role"}
 	}

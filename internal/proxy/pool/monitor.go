@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -25,6 +27,7 @@ const (
 // Status is at most sweepInterval old.
 type Status struct {
 	Clients, Waiting int
+	Pinned, Budget   int
 	LongestWait      time.Duration
 	Problem          string   // why clients fail although there is a primary
 	Refusals         []string // recent logins that failed for another reason than a wrong password
@@ -32,8 +35,6 @@ type Status struct {
 	// These only rise.
 	Waited                                  time.Duration
 	Resets, Timeouts, Refused, FailedLogins int
-
-	at time.Time
 }
 
 // Status describes the pool.
@@ -54,17 +55,10 @@ type refusal struct {
 	lockout bool // it makes the proxy unhealthy, unless other logins work
 }
 
-func (p *Pool) admitted(name login) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.known[name] = time.Now()
-	maps.DeleteFunc(p.standing, func(other login, r refusal) bool { return other == name || r.full })
-}
-
 // servesOthers reports whether a login that Postgres does not refuse has worked lately. The caller holds mu.
 func (p *Pool) servesOthers() bool {
 	for _, g := range p.groups {
-		if _, refused := p.standing[g.name]; !refused && g.backends.Load() > 0 {
+		if _, refused := p.standing[g.login]; !refused && g.countBackends() > 0 {
 			return true
 		}
 	}
@@ -82,7 +76,7 @@ func (c *client) noteGivingUp() {
 	if e, ended := errors.AsType[*sqlError](context.Cause(c.ctx)); ended && e.Code != queryCanceled {
 		return
 	}
-	if since != 0 && time.Since(time.Unix(0, since)) > briefWait && c.pool.o.Outage() == "" {
+	if since != 0 && time.Since(time.Unix(0, since)) > briefWait && c.group != nil && c.pool.o.Outage() == "" {
 		c.pool.timeouts.Add(1)
 		c.group.starvedAt.Store(time.Now().UnixNano())
 	}
@@ -93,7 +87,7 @@ func (c *client) noteGivingUp() {
 // if it leaves nobody who is served.
 func (p *Pool) refused(name login, err error) {
 	e, ok := errors.AsType[*sqlError](err)
-	if !ok || e.own && e.Code != invalidPassword && e.Code != notAuthorized && e.Code != insufficientPrivilege && e.Code != cannotChangeSetting {
+	if !ok || e.own && e.Code != invalidPassword && e.Code != notAuthorized && e.Code != insufficientPrivilege {
 		return
 	}
 	p.refusals.Add(1)
@@ -101,7 +95,7 @@ func (p *Pool) refused(name login, err error) {
 	defer p.mu.Unlock()
 	text := fmt.Sprintf("role %.63q in database %.63q: %s", name.role, name.database, strings.TrimPrefix(e.Message, ownPrefix))
 	r := refusal{text: strings.ToValidUTF8(text[:min(len(text), maxRefusalText)], ""), at: time.Now(),
-		full:    e.Code == tooManyConnections && e.Routine != "InitializeSessionUserId" && e.Routine != "CheckMyDatabase", // these check a role's and a database's limit
+		full:    e.isServerFull(),
 		lockout: e.Code == tooManyConnections || e.own && e.Code == insufficientPrivilege || e.beforePassword && (!p.known[name].IsZero() || len(p.known) == 0)}
 	old, listed := p.standing[name]
 	if !listed && len(p.standing) >= maxRefusals && !r.lockout {
@@ -112,22 +106,14 @@ func (p *Pool) refused(name login, err error) {
 	}
 }
 
-// Run enforces the pool's time limits until ctx ends.
+// Run enforces the pool's limits until ctx ends.
 func (p *Pool) Run(ctx context.Context) {
-	for {
-		interval := sweepInterval
-		if p.sweep(); p.draining.Load() {
-			interval = 5 * time.Millisecond // a backend may have been in use
-		}
-		if time.Since(p.Status().at) >= sweepInterval {
-			p.status.Store(p.check())
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-p.wake:
-		case <-time.After(interval):
-		}
+	for wait.Sleep(ctx, sweepInterval) {
+		p.update(func() {
+			p.sweep(time.Now())
+			maps.DeleteFunc(p.groups, func(_ groupKey, g *group) bool { return len(g.options) == 0 && g.places == 0 })
+		})
+		p.status.Store(p.check())
 	}
 }
 
@@ -136,11 +122,18 @@ func (p *Pool) check() *Status {
 	outage := p.o.Outage()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	s := &Status{at: time.Now(), Clients: len(p.clients)}
+	s := &Status{Clients: len(p.clients), Budget: p.budget.total(time.Now())}
+	for _, b := range p.backends {
+		if b.wasPinned {
+			s.Pinned++
+		}
+	}
 	var slowest *group
-	for _, c := range p.clients {
-		_, waited := c.waiting()
-		if waited > p.o.Wait && c.dequeue(p.timeout(c.group, outage)) {
+	for c := range p.clients {
+		waited := c.waiting()
+		if waited > briefWait && c.hasLeft() {
+			c.end(nil)
+		} else if waited > p.o.Wait && c.dequeue(p.timeout(c.group, outage)) {
 			p.timeouts.Add(1)
 			if c.group != nil && outage == "" {
 				c.group.starvedAt.Store(time.Now().UnixNano())
@@ -172,8 +165,14 @@ func (p *Pool) check() *Status {
 	return s
 }
 
+// describe needs pool.mu.
 func (g *group) describe() string {
-	return fmt.Sprintf("role %.63q in database %.63q is using %d server connections (pool_size is %d)", g.name.role, g.name.database, g.backends.Load(), g.pool.o.Size)
+	p := g.pool
+	limit := fmt.Sprintf("the proxy has %d, and its share of max_connections is %d", p.places, p.budget.total(time.Now()))
+	if size := p.budget.perGroup(); size > 0 && g.places >= size {
+		limit = fmt.Sprintf("pool_size is %d", size)
+	}
+	return fmt.Sprintf("role %.63q in database %.63q is using %d server connections (%s)", g.role, g.database, g.countBackends(), limit)
 }
 
 // timeout begins with PgBouncer's name for the error, which applications may look for.

@@ -92,7 +92,6 @@ func (l *ledger) skipQueries() {
 	for i, d := range l.owed {
 		if d.simple {
 			l.owed[i].kind, l.owed[i].simple = 0, false
-			l.skipped++
 		} else if isReady(d) {
 			return
 		}

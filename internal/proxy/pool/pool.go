@@ -1,6 +1,5 @@
-// Package pool makes PgBouncer's pool behave like Postgres. It stands on both sides of PgBouncer: in
-// front it logs clients in, and behind it gives each transaction a backend that has its own client's
-// state and nobody else's. ../DESIGN.md has the reasons.
+// Package pool serves the pooled port. A client keeps its own backend until a drain or a shortage of
+// connections, and then gets another that has its state and nobody else's. ../DESIGN.md has the reasons.
 package pool
 
 import (
@@ -8,29 +7,38 @@ import (
 	"context"
 	"crypto/rand"
 	"crypto/subtle"
-	"encoding/hex"
+	"crypto/tls"
 	"errors"
-	"fmt"
 	"log/slog"
-	"net"
+	"math"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // ErrNoPrimary is returned by Options.Dial while new connections are held.
 var ErrNoPrimary = errors.New("no route")
 
+// Server is a connection to the primary, on which TLS has started.
+type Server struct {
+	Conn    *tls.Conn // closed by the proxy if the primary is deposed
+	Release func()    // called once, when the pool has closed Conn
+}
+
 // Options configure a Pool.
 type Options struct {
 	// Dial makes one attempt to reach the primary. After an error, changed is closed when another may succeed.
-	Dial       func() (s Server, changed <-chan struct{}, err error)
-	DialPooler func(context.Context) (net.Conn, error)
+	Dial func() (s Server, changed <-chan struct{}, err error)
 	// Outage says why no client would reach the primary now, or returns "".
 	Outage func() string
-	Size   int
+	// Outages counts the times that the primary has changed or has stopped accepting writes.
+	Outages func() int
+	Drained func() // called when a drain is complete; must not call the pool
+
+	Size   int           // backends per role and database; 0 for no limit but the budget
 	Wait   time.Duration // how long a client may wait for a backend
 	Shared bool          // do not reset backends between clients
 	Log    *slog.Logger
@@ -38,41 +46,49 @@ type Options struct {
 
 // Pool serves the pooled port. Its methods may be called concurrently.
 type Pool struct {
-	o        Options
-	secret   string // begins each client's tag
-	handover []byte // begins PgBouncer's query that announces a client
-	work     sync.WaitGroup
-	idle     idleList
+	o      Options
+	secret string // salts the mock verifiers
+	work   sync.WaitGroup
 
 	hasLogins chan struct{}
 	logins    atomic.Pointer[api.ProxyLogins]
-	draining  atomic.Bool
-	wake      chan struct{}
 	status    atomic.Pointer[Status]
+	// Each of these admits one connection beyond the limits: see client.admit and client.await.
+	probing, preparing chan struct{}
 
 	waited, resets, timeouts, refusals, failedLogins atomic.Int64
 
-	mu       sync.Mutex
-	clients  map[string]*client  // by tag
-	groups   map[string]*group   // by alias
-	known    map[login]time.Time // when Postgres last admitted them
-	standing map[login]refusal
+	mu sync.Mutex
+	allocator
+	redispatch *time.Timer
+	drain      uint64 // see SetDrain
+	clients    map[*client]struct{}
+	groups     map[groupKey]*group
+	known      map[login]time.Time // when Postgres last admitted them
+	standing   map[login]refusal
 }
 
 // New returns a pool that needs Run, and holds its clients until SetLogins.
 func New(o Options) *Pool {
-	p := &Pool{o: o, secret: rand.Text(), hasLogins: make(chan struct{}), wake: make(chan struct{}, 1), clients: map[string]*client{},
-		groups: map[string]*group{}, known: map[login]time.Time{}, standing: map[login]refusal{}}
-	p.handover = []byte("SET application_name='" + p.secret)
+	p := &Pool{o: o, secret: rand.Text(), hasLogins: make(chan struct{}), probing: make(chan struct{}, 1), preparing: make(chan struct{}, 1),
+		clients: map[*client]struct{}{}, groups: map[groupKey]*group{}, known: map[login]time.Time{}, standing: map[login]refusal{}}
+	p.budget.size = o.Size
+	p.redispatch = time.AfterFunc(math.MaxInt64, func() { p.update(func() {}) })
 	p.status.Store(&Status{})
 	return p
 }
 
-// Wait returns when the goroutines that Serve and ServeSlot left behind have ended.
-func (p *Pool) Wait() {
-	p.work.Wait()
-	for _, e := range p.idle.entries {
-		e.backend.close()
+// update changes what mu guards, and then serves the queue.
+func (p *Pool) update(change func()) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	change()
+	if p.drain != 0 {
+		if p.isDrained() {
+			p.o.Drained()
+		}
+	} else if len(p.queued) > 0 && p.dispatch(time.Now()) {
+		p.redispatch.Reset(turnGap)
 	}
 }
 
@@ -92,75 +108,94 @@ func (p *Pool) verifierOf(role string) (verifier, excluded string) {
 	return cmp.Or(l.Verifiers[role], l.NoLogin[role]), l.Excluded[role]
 }
 
-// SetDraining makes the pool close each backend that is not in a transaction.
-func (p *Pool) SetDraining(on bool) {
-	if !p.draining.Swap(on) && on {
-		p.sweepNow()
-	}
+// SetPools says how many pools share the server. It is 0 if the agent does not count them.
+func (p *Pool) SetPools(n int) { p.update(func() { p.budget.pools = n }) }
+
+// stopping is the drain that never ends.
+const stopping = math.MaxUint64
+
+// SetDrain begins the drain with this ID, or ends a drain if that is 0. During a drain no transaction
+// begins, and each backend that is not pinned is closed when its transaction ends.
+func (p *Pool) SetDrain(id uint64) {
+	p.update(func() {
+		if p.drain == stopping || p.drain == id {
+			return
+		}
+		p.drain = id
+		p.sweep(time.Now())
+		for _, g := range p.groups {
+			clear(g.admissions)
+		}
+		for c := range p.clients {
+			signal(c.wake)
+		}
+	})
 }
 
-func (p *Pool) sweepNow() {
-	select {
-	case p.wake <- struct{}{}:
-	default:
-	}
-}
-
-// Disconnect ends the sessions of a role, and returns how many there were.
-func (p *Pool) Disconnect(role string) (n int) {
+// Drained returns the ID of the current drain once only idle, pinned backends are left, and else 0.
+func (p *Pool) Drained() uint64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, c := range p.clients {
-		if c.group != nil && c.group.name.role == role && c.ctx.Err() == nil {
-			c.end(ownError(adminShutdown, "terminating connection due to administrator command"))
+	if !p.isDrained() {
+		return 0
+	}
+	return p.drain
+}
+
+// isDrained needs mu.
+func (p *Pool) isDrained() bool {
+	for _, b := range p.backends {
+		if b.claimed || !b.pinned {
+			return false
+		}
+	}
+	return true
+}
+
+// Stop lets the open transactions finish until ctx ends, and then ends all sessions.
+func (p *Pool) Stop(ctx context.Context) {
+	p.SetDrain(stopping)
+	_ = wait.Until(ctx, retryLogin, func() bool { return p.Drained() != 0 })
+	p.endClients(func(*client) bool { return true }, ownError(adminShutdown, "terminating connection because the proxy is shutting down"))
+}
+
+// Wait returns when all backends are closed. Stop and every Serve must have returned.
+func (p *Pool) Wait() { p.work.Wait() }
+
+// Disconnect ends the sessions of a role, and returns how many there were.
+func (p *Pool) Disconnect(role string) int {
+	hasRole := func(c *client) bool { return c.group != nil && c.group.role == role }
+	return p.endClients(hasRole, ownError(adminShutdown, "terminating connection due to administrator command"))
+}
+
+func (p *Pool) endClients(match func(*client) bool, why *sqlError) (n int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for c := range p.clients {
+		if match(c) && c.ctx.Err() == nil {
+			c.end(why)
 			n++
 		}
 	}
 	return n
 }
 
-func (p *Pool) add(c *client) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.clients[c.tag] = c
-}
-
-// join puts an authenticated client into its group.
-func (p *Pool) join(c *client, name login, v verifier, key []byte) {
-	alias := hex.EncodeToString(sign([]byte(p.secret), fmt.Sprintf("%q %q %x", name.role, name.database, v.storedKey))[:16])
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.groups[alias] == nil {
-		p.groups[alias] = &group{pool: p, name: name, alias: alias, verifier: v, key: key, spare: make(chan struct{}, 1), admissions: map[string]*admission{}}
-	}
-	c.group = p.groups[alias]
-	c.group.clients++
-}
-
-func (p *Pool) remove(c *client) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	delete(p.clients, c.tag)
-	if c.group != nil {
-		c.group.clients--
-		c.group.leftAt = time.Now()
-	}
-}
-
-func (p *Pool) clientByTag(tag string) *client {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.clients[tag]
-}
-
 // clientByKey takes the process ID and the secret of a cancel request.
 func (p *Pool) clientByKey(key []byte) *client {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, c := range p.clients {
-		if subtle.ConstantTimeCompare(c.key[:], key) == 1 {
+	for c := range p.clients {
+		if c.key != nil && subtle.ConstantTimeCompare(c.key, key) == 1 {
 			return c
 		}
 	}
 	return nil
+}
+
+// signal wakes whoever waits on a channel with a buffer of one.
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// e2e/proxy has the tests with PgBouncer and Postgres.
+// e2e/proxy has the tests with Postgres.
 
 func TestScan(t *testing.T) {
 	for sql, want := range map[string]hints{
@@ -28,21 +28,26 @@ func TestScan(t *testing.T) {
 		"SELECT PG_TRY_ADVISORY_LOCK_SHARED(1)":         {changes: true},
 		"SELECT 1 INTO TEMP t":                          {changes: true},
 		"SELECT set_config('app.' || 'x', 'a', false)":  {changes: true, taints: true, names: []string{"app."}},
-		`SET U&"\0078" = 1`:                             {sets: true, taints: true},
+		`SET U&"\0078" = 1`:                             {sets: true, changes: true, taints: true},
 		"UPDATE pg_settings SET setting = '1'":          {sets: true, changes: true},
 		"SELECT setseed (0.5)":                          {taints: true},
 		"UPDATE t SET seed = 1":                         {sets: true},
+		`SELECT public."Set_Tenant"(1)`:                 {changes: true, names: []string{"public.Set_Tenant"}},
+		"SELECT reseed()":                               {changes: true, taints: true},
+		"SELECT set_tenant_name FROM t":                 {},
+		"SELECT query_to_xml($1, true, true, '')":       {changes: true},
+		"SELECT app.pg_catalog.pg_advisory_lock(1)":     {changes: true, names: []string{"app.pg_catalog.pg_advisory_lock"}},
 		"DEALLOCATE PREPARE A1":                         {deallocates: "a1"},
 		`deallocate "A 1"`:                              {deallocates: "A 1"},
 	} {
-		if got := scan([]byte(sql)); got.sets != want.sets || got.taints != want.taints || got.changes != want.changes || got.deallocates != want.deallocates || !slices.Equal(got.names, want.names) {
+		if got := scan([]byte(sql), &catalog{stateful: map[string]bool{"set_tenant": false, "reseed": true}}); got.sets != want.sets || got.taints != want.taints || got.changes != want.changes || got.deallocates != want.deallocates || !slices.Equal(got.names, want.names) {
 			t.Errorf("%s: %+v", sql, got)
 		}
 	}
 }
 
 func newLedger() *ledger {
-	return &ledger{statements: map[string]*statement{}, prepared: map[string]bool{}}
+	return &ledger{statements: map[string]*statement{}, prepared: map[string]bool{}, catalog: &catalog{}}
 }
 
 func (l *ledger) send(messages ...pgproto3.Message) (ahead []byte) {
@@ -104,10 +109,11 @@ func FuzzClientInput(f *testing.F) {
 	f.Fuzz(func(t *testing.T, input []byte) {
 		_, _ = parseStartup(input)
 		_, _ = parseVerifier(string(input))
+		newCatalog([]definition{{name: string(input), arguments: string(input), body: string(input)}}).find(input)
 		if _, err := mockVerifier("secret", "app").challenge(newWire(script{r: bytes.NewReader(input)})); err == nil {
 			t.Error("logged in without a password")
 		}
-		if sql := literal(string(input)); strings.Count(sql, "'") > 4 || strings.ContainsAny(sql, "\\\x00") {
+		if sql := constant(string(input)); strings.Count(sql, "'") != 2 || strings.Count(sql, `\`) != strings.Count(sql, `\x`) || strings.Contains(sql, "\x00") {
 			t.Errorf("%q is not quoted", sql)
 		}
 		var copied bytes.Buffer
@@ -123,7 +129,7 @@ func FuzzClientInput(f *testing.F) {
 			l.request(kind, body, frame(kind, body))
 			if l.copying = len(body)%2 == 0; len(body)%3 == 0 {
 				l.answered('1')
-				l.description(frame("tTn"[len(body)/3%3], body))
+				l.description("tTn"[len(body)/3%3], body)
 				l.verified()
 				l.ready()
 			}

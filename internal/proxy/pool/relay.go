@@ -3,195 +3,381 @@ package pool
 import (
 	"bytes"
 	"context"
+	"errors"
 	"io"
 	"net"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// relay copies messages in both directions, until the session ends.
-func (c *client) relay(pooler wire) error {
-	c.pool.work.Go(func() { c.relayRequests(pooler) })
-	for {
-		err := c.relayAnswers(pooler)
-		if err != nil && (c.ctx.Err() != nil || c.terminated.Load()) {
+// The client's goroutine passes on requests, and the backend's goroutine passes on answers. Neither
+// holds client.mu while it writes, because the peer may be waiting for the other.
+
+var readyIdle = encode(&pgproto3.ReadyForQuery{TxStatus: 'I'})
+
+// isData reports whether Postgres ignores such a message when it is idle.
+func isData(kind byte) bool { return kind == 'd' || kind == 'c' || kind == 'f' || kind == 'H' }
+
+// request passes on the client's next message.
+func (c *client) request() error {
+	kind, size, err := c.next()
+	var whole, body []byte
+	switch {
+	case err != nil:
+		return err
+	case isData(kind):
+		return c.requestData(kind, size)
+	case kind == 'X':
+		return c.terminate()
+	case kind == 'P' || kind == 'Q' && size > bufferSize:
+		if whole, err = c.take(size); err != nil {
 			return err
-		} else if err != nil {
-			return ownError(connectionFailure, "the session ended because PgBouncer has stopped or closed it; connect again")
 		}
+		body, size = whole[headerSize:], 0
+	default:
+		if body, err = c.peek(size); err != nil {
+			return err
+		}
+	}
+	if err = c.record(kind, body, whole); err != nil {
+		return err
+	}
+	return c.forward(c.requests, size)
+}
+
+// record notes a request in the ledger, and writes whole and what the ledger adds to it.
+func (c *client) record(kind byte, body, whole []byte) error {
+	if err := c.awaitReset(kind); err != nil {
+		return err
+	}
+	c.mu.Lock()
+	if c.active == nil {
+		c.mu.Unlock()
+		if err := c.begin(kind == 'P' && c.preparesOnly(body)); err != nil {
+			return err
+		}
+		c.mu.Lock()
+		c.synced = kind == 'S'
+	}
+	c.idle, c.sendingData = false, false
+	for c.ledger.undecided(kind, body) {
+		if err := c.awaitProgress(nil); err != nil {
+			return err
+		}
+	}
+	ahead := c.ledger.request(kind, body, whole)
+	behind := c.ledger.behind
+	for c.ledger.behind = nil; c.ledger.verifying; ahead = c.ledger.verified() {
+		if err := c.awaitProgress(ahead); err != nil {
+			return err
+		}
+	}
+	c.mu.Unlock()
+	_, _ = c.requests.Write(ahead)
+	_, _ = c.requests.Write(whole)
+	_, _ = c.requests.Write(behind) // only after a whole message
+	return nil
+}
+
+// awaitProgress sends what is buffered, and waits until the ledger has recorded an answer. The caller
+// holds mu, and still does unless there is an error.
+func (c *client) awaitProgress(send []byte) error {
+	c.mu.Unlock()
+	_, _ = c.requests.Write(send)
+	_ = c.requests.Flush()
+	select {
+	case <-c.progress:
+		c.mu.Lock()
+		return nil
+	case <-c.ctx.Done():
+		return context.Cause(c.ctx)
 	}
 }
 
-// relayAnswers copies a slot's messages until it releases the client.
-func (c *client) relayAnswers(from wire) error {
-	for marker, released := "", false; !released; {
-		kind, size, err := from.next()
-		c.writing.Lock()
-		if err == nil {
-			released, err = c.relayAnswer(from, kind, size, &marker)
+// awaitReset holds what follows the first Sync until the reset has succeeded: see prepareFor.
+func (c *client) awaitReset(kind byte) error {
+	if c.unconfirmed != nil && c.synced {
+		_ = c.requests.Flush()
+		select {
+		case <-c.unconfirmed.done:
+			c.unconfirmed = nil
+		case <-c.ctx.Done():
+			return context.Cause(c.ctx)
 		}
-		if err != nil {
-			_ = c.out.Flush()
-		}
-		if c.writing.Unlock(); err != nil {
-			return err
-		}
+	}
+	c.synced = kind == 'S'
+	return nil
+}
+
+// preparesOnly reports whether a Parse is named, and is followed by a Sync with at most a Describe between.
+func (c *client) preparesOnly(parse []byte) bool {
+	if len(parse) == 0 || parse[0] == 0 {
+		return false
+	}
+	if c.in.Buffered() == 0 { // the client has not finished its batch, so it waits for nothing
+		_, _ = c.in.Peek(1)
+	}
+	rest, _ := c.in.Peek(c.in.Buffered())
+	if kind, size, err := header(rest); err == nil && kind == 'D' && size < len(rest) {
+		rest = rest[size:]
+	}
+	return bytes.Equal(rest, encode(&pgproto3.Sync{}))
+}
+
+// requestData passes on COPY data or a Flush. The backend stays until they are out, even if the COPY has failed.
+func (c *client) requestData(kind byte, size int) error {
+	c.mu.Lock()
+	b := c.active
+	if b != nil {
+		c.sendingData = true
+		c.ledger.request(kind, nil, nil)
+	}
+	c.mu.Unlock()
+	if b == nil {
+		_, err := c.in.Discard(size)
+		return err
+	}
+	if err := c.forward(c.requests, size); err != nil || c.requests.Buffered() > 0 {
+		return err
+	}
+	c.mu.Lock()
+	c.sendingData = false
+	ended := c.endTransaction()
+	c.mu.Unlock()
+	if ended {
+		c.finish(b, nil)
 	}
 	return nil
 }
 
-// relayAnswer undoes what a slot does to get a message past PgBouncer. The caller holds writing.
-func (c *client) relayAnswer(from wire, kind byte, size int, marker *string) (released bool, err error) {
-	var message []byte
-	fatal := false
-	switch kind {
-	case 'E':
-		if c.ctx.Err() != nil { // PgBouncer's, which would hide the reason
-			return false, context.Cause(c.ctx)
-		}
-		body, _ := from.peek(size) // forward notices a failure
-		fatal = isFatal(body)
-	case 'S':
-		if message, err = from.take(size); err != nil {
-			return false, err
-		}
-		name, rest := cString(message[headerSize:])
-		if value, _ := cString(rest); bytes.HasPrefix(name, []byte(statusPrefix)) {
-			_, _ = c.out.Write(encode(&pgproto3.ParameterStatus{Name: string(name[len(statusPrefix):]), Value: string(value)}))
-		}
-		*marker, size = string(name), 0
-	case 'Z':
-		if message, err = from.take(size); err != nil {
-			return false, err
-		}
-		switch released = bytes.Equal(message, readyIdle); {
-		case released:
-			c.flow.resume()
-		case *marker == statusIdle:
-			message = readyIdle
-		case *marker == statusSkipped:
-			message = nil
-		}
-		_, _ = c.out.Write(message)
-		*marker, size = "", 0
-	}
-	if err = from.forward(c.out, size); err != nil || fatal {
-		c.mute = true
-		return false, io.EOF
-	}
-	return released, nil
-}
-
-// isFatal reports whether the start of an ErrorResponse ends the session.
-func isFatal(body []byte) bool {
-	return bytes.HasPrefix(body, []byte("SFATAL\x00")) || bytes.Contains(body, []byte("\x00VFATAL\x00"))
-}
-
-func (c *client) relayRequests(pooler wire) {
-	defer c.end(nil)
-	for {
-		kind, size, err := c.next()
-		if err != nil {
-			return
-		}
-		if kind == 'X' {
-			c.terminated.Store(true)
-		}
-		switch {
-		case c.mayPrepareAside(kind, size):
-			err = c.relayPreparation(pooler)
-		case c.flow.send(kind, pooler.out.Flush):
-			if kind == 'Q' || kind == 'S' || kind == 'H' || kind == 'F' {
-				c.queued.CompareAndSwap(0, time.Now().UnixNano())
-			}
-			err = c.forward(pooler.out, size)
-		default:
-			_ = pooler.out.Flush()
-			_, err = c.in.Discard(size)
-		}
-		if err != nil {
-			return
-		}
-	}
-}
-
-// mayPrepareAside reports whether the next message is a named Parse of an idle client that could have to queue.
-func (c *client) mayPrepareAside(kind byte, size int) bool {
-	if kind != 'P' || !c.flow.idle() {
-		return false
-	}
-	if body, _ := c.peek(size); len(body) == 0 || body[0] == 0 {
-		return false
-	}
-	s, _ := c.waiting()
-	c.pool.mu.Lock()
-	defer c.pool.mu.Unlock()
-	return s == nil && c.group.clients > c.pool.o.Size
-}
-
-// relayPreparation passes on a Parse, and the Describe and the Sync that may follow it.
-func (c *client) relayPreparation(pooler wire) error {
-	var batch []byte
-	complete := false
-	for _, want := range []byte("PDS") {
-		kind, size, err := c.next()
-		if err != nil {
-			return err
-		} else if kind != want {
-			continue
-		}
-		message, err := c.take(size)
-		if err != nil {
-			return err
-		}
-		c.flow.send(kind, pooler.out.Flush)
-		batch, complete = append(batch, message...), kind == 'S'
-	}
-	if complete {
-		if c.queued.Store(time.Now().UnixNano()); c.group.takeSpare(c.ctx) {
-			defer func() { <-c.group.spare }()
-			return c.prepareAside(batch)
-		}
-	}
-	_, _ = pooler.out.Write(batch)
-	return c.forward(pooler.out, 0)
-}
-
-// takeSpare waits for the spare slot, unless one of PgBouncer's is free.
-func (g *group) takeSpare(ctx context.Context) bool {
-	for {
+// terminate lets Postgres finish what the client has sent before its Terminate.
+func (c *client) terminate() error {
+	c.mu.Lock()
+	b := c.active
+	c.idle, c.sendingData = false, true
+	c.mu.Unlock()
+	if b != nil && c.awaitReset('X') == nil {
+		_, _ = c.requests.Write(encode(&pgproto3.Terminate{}))
+		_ = c.requests.Flush()
+		c.terminated.Store(true)
 		select {
-		case g.spare <- struct{}{}:
-			return true
-		case <-ctx.Done():
-			return false
-		case <-time.After(briefWait):
-			if g.busy.Load() < int64(g.pool.o.Size) {
-				return false
-			}
+		case <-b.closed:
+		case <-c.ctx.Done():
+		}
+	}
+	return io.EOF
+}
+
+// begin gives the next transaction a backend that has the client's state and nobody else's.
+func (c *client) begin(preparesOnly bool) error {
+	p := c.pool
+	for {
+		b, err := c.acquire(preparesOnly)
+		if err != nil {
+			return err
+		}
+		if !c.endWait() {
+			p.put(b)
+			return context.Cause(c.ctx)
+		}
+		c.requests.Reset(b.Conn)
+		c.unconfirmed = nil
+		moved := b.holder != c
+		if moved {
+			err = b.prepareFor(c, false)
+		}
+		if err == nil && c.enter(b, moved) {
+			return nil
+		}
+		b.close()
+		<-b.closed
+		p.put(b)
+		if e, refused := errors.AsType[*sqlError](err); refused && e.Code != queryCanceled { // Postgres no longer allows one of its settings
+			p.refused(c.group.login, e)
+			return e
 		}
 	}
 }
 
-// prepareAside runs a batch that executes nothing in a slot that PgBouncer does not know. A program
-// such as pgbench blocks in PQprepare while its other connections hold all of PgBouncer's slots.
-func (c *client) prepareAside(batch []byte) error {
-	near, far := net.Pipe()
-	defer near.Close() //nolint:errcheck // a pipe
-	stop := context.AfterFunc(c.ctx, func() { _ = near.Close() })
-	defer stop()
-	s := c.pool.newSlot(far)
-	s.client, s.spare = c, true
-	c.pool.work.Go(func() {
-		defer s.close()
-		for s.request() == nil {
+// enter directs the backend's answers to the client, unless either has ended.
+func (c *client) enter(b *backend, moved bool) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if b.user.Store(c); b.dead.Load() || c.ctx.Err() != nil {
+		return false
+	}
+	now := c.group.watch.current.Load()
+	if b.scanned == nil {
+		b.scanned = now
+	}
+	c.active, c.idle, c.retell = b, false, c.retell || moved
+	c.ledger.begin(b.prepared, now, b.pinned)
+	c.queued.Store(0)
+	return true
+}
+
+// answer passes on one of the backend's messages.
+func (c *client) answer(b *backend, kind byte, size int) error {
+	var instead []byte
+	if strings.IndexByte("123CEGISTZnst", kind) >= 0 {
+		var body []byte
+		var err error
+		if size > bufferSize && kind != 'E' {
+			if instead, err = b.take(size); err != nil {
+				return err
+			}
+			body, size = instead[headerSize:], 0
+		} else if body, err = b.peek(size); err != nil {
+			return err
 		}
-	})
-	c.pool.work.Go(func() { _, _ = near.Write(batch) })
-	err := c.relayAnswers(newWire(near))
-	if err != nil {
-		c.end(ownError(connectionFailure, "the server connection was lost; connect again"))
+		told, pass, ended := c.observe(b, kind, body)
+		if !pass {
+			_, _ = b.in.Discard(size)
+			instead, size = told, 0
+		}
+		if ended {
+			c.finish(b, instead)
+			return nil
+		}
+	}
+	c.writing.Lock()
+	defer c.writing.Unlock()
+	if c.mute {
+		return net.ErrClosed
+	}
+	fatal := false
+	if kind == 'E' && size > 0 {
+		body, _ := b.peek(size)
+		fatal = isFatal(body)
+	}
+	_, _ = c.out.Write(instead)
+	err := b.forward(c.out, size)
+	if c.mute = err != nil || fatal; fatal {
+		_ = c.out.Flush()
+		return io.EOF
 	}
 	return err
+}
+
+// observe records a message of the backend. Unless that is to be passed on, the client is told what is returned.
+func (c *client) observe(b *backend, kind byte, body []byte) (told []byte, pass, ended bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.active != b { // the session has ended
+		return nil, kind == 'E', false
+	}
+	defer signal(c.progress)
+	l := &c.ledger
+	switch kind {
+	case '1', '2', '3':
+		return nil, l.answered(kind), false
+	case 't', 'T', 'n':
+		return nil, l.description(kind, body), false
+	case 'E':
+		return resultTypeChanged, !l.failure(body), false
+	case 'C':
+		tag, _ := cString(body)
+		l.completed(tag)
+	case 'G':
+		l.copyBegan()
+	case 'I', 's': // EmptyQueryResponse and PortalSuspended
+		l.answered('C')
+	case 'S':
+		name, value := b.noteStatus(body)
+		known, ok := c.status[name]
+		if ok && known == value && c.retell { // the reset has changed it back
+			return nil, false, false
+		}
+		c.status[name], l.dirty = value, true
+	case 'Z':
+		if c.retell {
+			told, c.retell = c.statusChanges(b), false
+		}
+		c.idle = l.ready() && bytes.Equal(body, []byte{'I'})
+		if ended = c.endTransaction(); ended && told == nil {
+			return readyIdle, false, true
+		}
+		return append(told, frame(kind, body)...), false, ended
+	}
+	return nil, true, false
+}
+
+// statusChanges returns a ParameterStatus for each setting that the client knows otherwise.
+func (c *client) statusChanges(b *backend) (messages []byte) {
+	for name, value := range b.status {
+		if known, ok := c.status[name]; !ok || known != value {
+			c.status[name] = value
+			messages = append(messages, encode(&pgproto3.ParameterStatus{Name: name, Value: value})...)
+		}
+	}
+	return messages
+}
+
+// endTransaction reports whether the backend has nothing more to do. If so, finish must follow. The caller holds mu.
+func (c *client) endTransaction() bool {
+	if c.active == nil || !c.idle || c.sendingData {
+		return false
+	}
+	c.active.user.Store(nil)
+	c.active = nil
+	return true
+}
+
+// finish sends the last answer, which ends with ReadyForQuery or is nil, and makes the backend idle.
+//
+// A session that has changed is inspected first, so that it can outlast a failover. That is left to
+// the sweep if it changes all the time, unless a RESET may have exposed the backend's own defaults.
+func (c *client) finish(b *backend, last []byte) {
+	p, l := c.pool, &c.ledger
+	b.idleSince = time.Now()
+	if l.defines {
+		c.group.watch.loaded.Store(0)
+	}
+	if !l.dirty {
+		l.sets, l.resets, l.names = false, nil, nil
+	}
+	changed := l.dirty || b.scanned != l.catalog
+	if !changed || !c.inspections.Allow() && len(l.names) < maxNames/2 && c.login.baseline(b.login) == nil {
+		c.tell(last)
+		p.put(b)
+		return
+	}
+	p.work.Go(func() { // the backend's goroutine must read the answers
+		b.settle()
+		if last != nil {
+			ready := len(last) - len(readyIdle)
+			last = append(append(last[:ready:ready], c.statusChanges(b)...), readyIdle...)
+		} else {
+			c.retell = true
+		}
+		c.tell(last)
+		p.put(b)
+	})
+}
+
+// tell sends the client whole messages.
+func (c *client) tell(messages []byte) {
+	c.writing.Lock()
+	defer c.writing.Unlock()
+	if !c.mute {
+		_, _ = c.out.Write(messages)
+		_ = c.out.Flush() // the client's goroutine notices a failure
+	}
+}
+
+// interrupt ends the session if its transaction ran on b, which has ended.
+func (c *client) interrupt(b *backend) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch e := b.fatal.Load(); {
+	case c.active != b:
+	case c.terminated.Load():
+		c.end(nil)
+	case e != nil:
+		c.end(e)
+	default:
+		c.end(ownError(connectionFailure, "the connection to the primary was lost, so the outcome of the open transaction is unknown; connect again"))
+	}
 }

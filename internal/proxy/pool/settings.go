@@ -1,26 +1,20 @@
 package pool
 
 import (
-	"encoding/hex"
 	"fmt"
 	"maps"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
+	"unicode/utf8"
 )
 
 // settings maps names in lower case to values in the database's encoding.
 type settings map[string]string
 
-// literal writes any text so that no client_encoding or quoting rule can change it.
-func literal(s string) string {
-	if !strings.ContainsFunc(s, func(c rune) bool { return c < ' ' || c > '~' || c == '\'' || c == '\\' }) {
-		return "'" + s + "'"
-	}
-	return "pg_catalog.convert_from(pg_catalog.decode('" + hex.EncodeToString([]byte(s)) + "', 'hex'), pg_catalog.getdatabaseencoding())"
-}
-
-// constant is literal for SET, which takes no expression. Postgres reads the escapes in the database's encoding.
+// constant writes any text so that no client_encoding or quoting rule can change it. Postgres reads the
+// escapes in the database's encoding.
 func constant(s string) string {
 	text := []byte("E'")
 	for _, c := range []byte(s) {
@@ -43,11 +37,16 @@ var (
 	identifier  = regexp.MustCompile(`^[a-z0-9_.]{1,63}$`)
 )
 
-// setSQL applies one setting. It prefers SET, which needs neither a plan nor the right to a function.
+// setConfig returns a call that applies one setting. Its result is not the value, which may not fit client_encoding.
+func setConfig(name, value string) string {
+	return "pg_catalog.set_config(" + constant(name) + ", " + constant(value) + ", false) IS NULL"
+}
+
+// setSQL applies one setting, if possible without the right to a function.
 func setSQL(name, value string) string {
 	isList := slices.Contains(quotedLists, name)
 	if !identifier.MatchString(name) || isList && !listAsSet.MatchString(value) {
-		return "SELECT pg_catalog.set_config(" + literal(name) + ", " + literal(value) + ", false) IS NULL" // the value may not fit client_encoding
+		return "SELECT " + setConfig(name, value)
 	}
 	items := []string{value}
 	if isList {
@@ -62,67 +61,65 @@ func setSQL(name, value string) string {
 	return `SET "` + name + `" = ` + strings.Join(items, ", ")
 }
 
-// restoreSQL applies the settings, or is empty. The role may lack the right to the others, and the
-// timeout could cancel them, so these two come last.
-func (s settings) restoreSQL() string {
+// restoreSQL returns the statements that apply the settings. It prefers set_config, because
+// pg_stat_statements has an entry for each distinct SET. The role may lack the right to the others,
+// and the timeout could cancel them, so these two come last.
+func (s settings) restoreSQL(maySetConfig bool) (statements []string) {
 	last := []string{"role", "statement_timeout"}
 	names := slices.DeleteFunc(slices.Sorted(maps.Keys(s)), func(name string) bool { return slices.Contains(last, name) })
-	var statements []string
 	for _, name := range append(names, last...) {
-		if value, ok := s[name]; ok {
+		if value, ok := s[name]; ok && maySetConfig {
+			statements = append(statements, setConfig(name, value))
+		} else if ok {
 			statements = append(statements, setSQL(name, value))
 		}
 	}
-	return strings.Join(statements, "; ")
+	if maySetConfig && len(statements) > 0 {
+		return []string{"SELECT " + strings.Join(statements, ", ")}
+	}
+	return statements
 }
 
-// notSet is the value in a row of inspectSQL that withdraws an earlier row.
+func (s settings) customNames() []string {
+	return slices.DeleteFunc(slices.Collect(maps.Keys(s)), func(name string) bool { return !strings.Contains(name, ".") })
+}
+
+// hasShortTimeout reports whether statement_timeout is under a second.
+func (s settings) hasShortTimeout() bool {
+	ms, err := strconv.Atoi(strings.TrimSuffix(s["statement_timeout"], "ms"))
+	return err == nil && ms > 0 && ms < 1000
+}
+
+// nameList returns an array whose length does not change the statement's entry in pg_stat_statements.
+func nameList(names []string) string {
+	names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !utf8.ValidString(name) })
+	return "pg_catalog.string_to_array(pg_catalog.lower(" + constant(strings.Join(names, " ")) + "), ' ')"
+}
+
+// customSQL lists the role and those of the custom settings that exist. pg_settings has none of them.
+func customSQL(custom []string) string {
+	return "SELECT " + hexOf("n") + ", " + hexOf("pg_catalog.current_setting(n, true)") +
+		" FROM pg_catalog.unnest(" + nameList(append([]string{"role"}, custom...)) + ") n WHERE pg_catalog.current_setting(n, true) IS NOT NULL"
+}
+
+// notSet is the value in a row of sessionSQL that withdraws a row of customSQL.
 const notSet = "-"
 
-// inspectSQL lists what the client has set, among it the given custom settings. A row without a name
-// means that the session holds something that cannot move to another connection.
-//
-// It runs at each change of clients, and most of its cost is pg_show_all_settings. Storing that
-// function's rows for a join would add to it, so a later row withdraws a custom name that
-// turns out to be an extension's setting at its default.
-func inspectSQL(custom []string) string {
-	encoded := func(text string) string {
-		return "pg_catalog.encode(pg_catalog.convert_to(" + text + ", pg_catalog.getdatabaseencoding()), 'hex')"
-	}
-	const isSet = "source IN ('client', 'session')"
-	names, listed := []string{"'role'"}, isSet
-	for _, name := range custom {
-		names = append(names, "pg_catalog.lower("+literal(name)+")")
-	}
-	if len(custom) > 0 {
-		listed += " OR name = ANY (ARRAY[" + strings.Join(names, ", ") + "])"
-	}
-	return "SELECT " + encoded("n") + ", " + encoded("pg_catalog.current_setting(n, true)") +
-		" FROM pg_catalog.unnest(ARRAY[" + strings.Join(names, ", ") + "]) n WHERE pg_catalog.current_setting(n, true) IS NOT NULL;\n" +
-		"SELECT " + encoded("pg_catalog.lower(name)") + ", CASE WHEN " + isSet + " THEN " + encoded("setting") + " ELSE '" + notSet + "' END" +
-		" FROM pg_catalog.pg_show_all_settings() WHERE (" + listed + ") AND setting IS NOT NULL" +
-		" AND name NOT IN ('transaction_isolation', 'transaction_read_only', 'transaction_deferrable');\n" +
-		"SELECT '', '' WHERE " + holdsSQL
+// sessionSQL lists what the session has set, and withdraws each custom name that turns out to be an
+// extension's setting at its default.
+func sessionSQL(custom []string) string {
+	return "SELECT " + hexOf("pg_catalog.lower(name)") + ", CASE WHEN source = 'session' THEN " + hexOf("setting") + " ELSE '" + notSet + "' END" +
+		" FROM pg_catalog.pg_show_all_settings() WHERE (source = 'session' OR name = ANY (" + nameList(custom) + ")) AND setting IS NOT NULL" +
+		" AND name NOT IN ('transaction_isolation', 'transaction_read_only', 'transaction_deferrable')"
 }
 
-// inspect returns the session's settings, and whether it holds state that cannot move.
-func (b *backend) inspect(custom []string) (s settings, holds bool, err error) {
-	rows, err := b.read(inspectSQL(custom))
-	s, holds = parseSettings(rows)
-	return s, holds, err
-}
-
-// parseSettings reads the rows of inspectSQL.
-func parseSettings(rows [][]string) (s settings, holds bool) {
-	s = settings{}
+// parseSettings reads the rows of customSQL and sessionSQL.
+func parseSettings(rows [][]string) settings {
+	s := settings{}
 	for _, row := range rows {
-		name, _ := hex.DecodeString(row[0])
-		value, _ := hex.DecodeString(row[len(row)-1])
-		if s[string(name)] = string(value); row[len(row)-1] == notSet {
-			delete(s, string(name))
+		if s[unhex(row[0])] = unhex(row[1]); row[1] == notSet {
+			delete(s, unhex(row[0]))
 		}
 	}
-	_, holds = s[""]
-	delete(s, "")
-	return s, holds
+	return s
 }

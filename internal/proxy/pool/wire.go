@@ -15,7 +15,7 @@ import (
 // The formats are in "Message Formats" in the PostgreSQL manual.
 const (
 	headerSize = 5
-	bufferSize = 4096 // as in PgBouncer
+	bufferSize = 8192 // as in Postgres
 	maxMessage = 1 << 30
 	// maxLoginMessage bounds a message from a client that has not authenticated.
 	maxLoginMessage = 2048
@@ -39,6 +39,14 @@ func (w wire) next() (kind byte, size int, err error) {
 	head, err := w.in.Peek(headerSize)
 	if err != nil {
 		return 0, 0, err
+	}
+	return header(head)
+}
+
+// header returns the type and the whole size of the message with which head begins.
+func header(head []byte) (kind byte, size int, err error) {
+	if len(head) < headerSize {
+		return 0, 0, errMalformed
 	}
 	n := binary.BigEndian.Uint32(head[1:])
 	if n < 4 || n > maxMessage {
@@ -149,6 +157,8 @@ const (
 	unknownStatement      = "26000"
 	notAuthorized         = "28000"
 	invalidPassword       = "28P01"
+	syntaxError           = "42601"
+	undefinedObject       = "42704"
 	insufficientPrivilege = "42501"
 	tooManyConnections    = "53300"
 	cannotChangeSetting   = "55P02"
@@ -165,6 +175,21 @@ type sqlError struct {
 }
 
 func (e *sqlError) Error() string { return e.Message }
+
+// isServerFull tells a lack of connections from a role's or a database's limit, which these routines check.
+func (e *sqlError) isServerFull() bool {
+	return e.Code == tooManyConnections && e.Routine != "InitializeSessionUserId" && e.Routine != "CheckMyDatabase"
+}
+
+func hasCode(err error, code string) bool {
+	e, ok := errors.AsType[*sqlError](err)
+	return ok && e.Code == code
+}
+
+// isFatal reports whether the start of an ErrorResponse ends the session.
+func isFatal(body []byte) bool {
+	return bytes.HasPrefix(body, []byte("SFATAL\x00")) || bytes.Contains(body, []byte("\x00VFATAL\x00"))
+}
 
 func decodeError(body []byte) *sqlError {
 	e := &sqlError{}

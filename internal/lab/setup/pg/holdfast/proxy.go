@@ -22,9 +22,6 @@ func proxied(name, about string, pool bool) setup.Kind {
 		c.Router = func(ctx context.Context) (*managed.Route, error) { return c.proxy(ctx, name, pool) }
 		return c
 	}
-	if pool {
-		k.Programs, k.Optional = []setup.Program{{Name: "pgbouncer", Package: "pgbouncer"}}, true
-	}
 	return k
 }
 
@@ -49,8 +46,8 @@ func (c *cluster) proxy(ctx context.Context, name string, pool bool) (*managed.R
 		Service:  setup.Service{Name: "proxy", Cmd: place.Cmd{Path: "holdfast", Dir: dir, Args: []string{"proxy", "--config", "proxy.yaml", "--state", ".", "--listen", address}}},
 		Endpoint: setup.Endpoint{Driver: pgdriver.ApplicationName, Targets: []string{address}, Login: login},
 	}
-	if pool { // as `holdfast dsn` prints it for PgBouncer before 1.21
-		r.Service.Cmd.Args, r.Endpoint.Options = append(r.Service.Cmd.Args, "--pool"), map[string]string{"default_query_exec_mode": "exec"}
+	if pool {
+		r.Service.Cmd.Args = append(r.Service.Cmd.Args, "--pool")
 	}
 	return r, c.Env.Client.Put(ctx, path.Join(dir, "proxy.yaml"), file.Bytes(), 0o600)
 }

@@ -1,0 +1,120 @@
+package pool
+
+import (
+	"testing"
+	"time"
+)
+
+func TestBudget(t *testing.T) {
+	now := time.Now()
+	for name, c := range map[string]struct {
+		budget          budget
+		total, perGroup int
+	}{
+		"before a login":      {budget{pools: 1}, firstBudget, 0},
+		"alone":               {budget{usable: 97, pools: 1}, 75, 0},
+		"three pools":         {budget{usable: 97, pools: 3, size: 50}, 23, 50},
+		"too many pools":      {budget{usable: 97, pools: 90}, 1, 0},
+		"earlier agents":      {budget{usable: 97}, 75, uncountedSize},
+		"crowded":             {budget{usable: 97, pools: 1, others: 60, measured: now}, 32, 0},
+		"crowded a while ago": {budget{usable: 97, pools: 1, others: 60, measured: now.Add(-crowdedFor)}, 75, 0},
+	} {
+		if total, perGroup := c.budget.total(now), c.budget.perGroup(); total != c.total || perGroup != c.perGroup {
+			t.Errorf("%s: %d in all, %d per group", name, total, perGroup)
+		}
+	}
+}
+
+// scene is an allocator with a budget of two, at a fixed time.
+type scene struct {
+	allocator
+	now time.Time
+}
+
+func newScene() *scene { return &scene{allocator{budget: budget{usable: 5, pools: 1}}, time.Now()} }
+
+func (s *scene) idle(g *group, owned bool, unused time.Duration) *backend {
+	b := &backend{group: g, login: &profile{}, idleSince: s.now.Add(-unused)}
+	if owned {
+		b.owner = &client{group: g}
+	}
+	s.backends = append(s.backends, b)
+	s.reserve(g, 1)
+	return b
+}
+
+func (s *scene) wait(g *group, waited time.Duration) *waiter {
+	w := &waiter{client: &client{group: g, login: &profile{}}, since: s.now.Add(-waited), granted: make(chan grant, 1)}
+	s.enqueue(w)
+	return w
+}
+
+func TestAllocatorChooses(t *testing.T) {
+	const long = time.Minute
+	for name, arrange := range map[string]func(s *scene, own, other *group) (want grant){
+		"a new backend before another client's": func(s *scene, own, _ *group) grant {
+			s.idle(own, true, long)
+			return grant{reserved: true}
+		},
+		"the newest without a client": func(s *scene, own, _ *group) grant {
+			s.idle(own, false, long)
+			return grant{backend: s.idle(own, false, time.Second)}
+		},
+		"the one idle longest": func(s *scene, own, _ *group) grant {
+			s.idle(own, true, time.Second)
+			return grant{backend: s.idle(own, true, long)}
+		},
+		"no pinned or busy one": func(s *scene, own, _ *group) grant {
+			s.idle(own, true, long).pinned, s.idle(own, true, long).claimed = true, true
+			return grant{}
+		},
+		"another group's without a client first": func(s *scene, own, other *group) grant {
+			s.idle(own, true, long)
+			return grant{s.idle(other, false, 0), true}
+		},
+		"its own group's at pool_size": func(s *scene, own, other *group) grant {
+			s.budget.size = 1
+			s.idle(other, false, long)
+			return grant{backend: s.idle(own, true, time.Second)}
+		},
+		"no login after a refusal": func(s *scene, own, _ *group) grant {
+			own.refusedUntil = s.now.Add(time.Second)
+			s.idle(own, true, long).login.options = "other"
+			return grant{}
+		},
+		"not from a busy group with an equal share": func(s *scene, own, other *group) grant {
+			s.idle(own, true, 0).claimed = true
+			s.idle(other, true, evictAfter/2)
+			return grant{}
+		},
+		"from a busy group with more than its share": func(s *scene, _, other *group) grant {
+			s.idle(other, true, 0).claimed = true
+			return grant{s.idle(other, true, 0), true}
+		},
+	} {
+		s, own := newScene(), &group{}
+		want := arrange(s, own, &group{})
+		w, got := s.wait(own, 0), grant{}
+		if s.dispatch(s.now); len(w.granted) > 0 {
+			got = <-w.granted
+		}
+		if got != want {
+			t.Errorf("%s: got %+v, want %+v", name, got, want)
+		}
+	}
+}
+
+func TestTurnsEndInOrderOfArrival(t *testing.T) {
+	s, g := newScene(), &group{}
+	s.idle(g, true, 0).claimed = true
+	b := s.idle(g, true, 0)
+	second, first := s.wait(g, 0), s.wait(g, turnWait/2)
+	if again := s.dispatch(s.now); !again || b.claimed {
+		t.Fatal("a busy client lost its backend at once")
+	}
+	s.now = s.now.Add(turnWait / 2)
+	b.idleSince = s.now
+	if again := s.dispatch(s.now); again || len(first.granted) != 1 || len(second.granted) != 0 || !s.dequeue(second) || len(s.queued) != 0 {
+		t.Errorf("the first waiter has %d grants, and the second %d", len(first.granted), len(second.granted))
+	}
+}

@@ -1,0 +1,45 @@
+package pool
+
+import "time"
+
+const (
+	// firstBudget applies until a login has read the server's limits.
+	firstBudget = 10
+	// uncountedSize is pool_size while the agents do not say how many pools share the server.
+	uncountedSize = 20
+	// extras are the connections that a pool may open beyond its budget.
+	extras = 2
+	// minFree is how many connections a pool leaves free when other sessions crowd the server.
+	minFree = 5
+	// crowdedFor is how long a count of the server's sessions is believed.
+	crowdedFor = 5 * time.Second
+)
+
+// budget decides how many backends a pool may have. Its methods do no I/O and read no clock.
+type budget struct {
+	size     int // see Options
+	pools    int // see Pool.SetPools
+	usable   int // max_connections, less the reserved ones; 0 if unknown
+	others   int // sessions that are not this pool's
+	measured time.Time
+}
+
+// total is the limit across roles and databases. The pools share four fifths of the server equally.
+func (b *budget) total(now time.Time) int {
+	if b.usable == 0 {
+		return firstBudget
+	}
+	n := b.usable*4/5/max(b.pools, 1) - extras
+	if now.Sub(b.measured) < crowdedFor {
+		n = min(n, b.usable-b.others-minFree)
+	}
+	return max(n, 1)
+}
+
+// perGroup is the limit for one role and database, or 0 for none.
+func (b *budget) perGroup() int {
+	if b.size == 0 && b.pools == 0 {
+		return uncountedSize
+	}
+	return b.size
+}
