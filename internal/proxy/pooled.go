@@ -13,6 +13,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/proxy/pool"
+	"github.com/holdfast-db/holdfast/internal/proxy/relay"
 )
 
 const (
@@ -46,7 +47,8 @@ func (p *proxy) servePooled(ctx context.Context, client net.Conn) {
 		return
 	}
 	_ = client.SetDeadline(time.Now().Add(startupTimeout))
-	conn, first, err := negotiate(client, first, p.clientTLS)
+	plain := relay.Unscheduled(client)
+	conn, first, err := negotiate(plain, first, p.clientTLS)
 	_ = client.SetDeadline(time.Time{})
 	switch {
 	case err == nil && first.kind == packetCancel:
@@ -54,7 +56,7 @@ func (p *proxy) servePooled(ctx context.Context, client net.Conn) {
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		p.refuse(client, packet{}, refusal{"idle", protocolViolation, fmt.Sprintf("no TLS handshake and startup packet within %s", startupTimeout)})
 	case err != nil || first.kind != packetStartup:
-	case conn == client && !isLoopback(p.o.Config.Listen):
+	case conn == plain && !isLoopback(p.o.Config.Listen):
 		p.refuse(client, first, refusal{"invalid", notAuthorized, "SSL required: the pooled port listens on the network; set sslmode=require"})
 	default:
 		stop() // the pool says why a session ends
@@ -97,7 +99,7 @@ func startTLS(s *session, raw net.Conn) (_ net.Conn, err error) {
 	if answer[0] != 'S' {
 		return nil, errors.New("the server refused TLS")
 	}
-	c := tls.Client(raw, serverTLS(s.roots))
+	c := tls.Client(relay.Unscheduled(raw), serverTLS(s.roots))
 	if err := c.HandshakeContext(s.ctx); err != nil {
 		return nil, fmt.Errorf("start TLS: %w", err)
 	}

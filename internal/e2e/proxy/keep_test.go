@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"net"
 	"os/exec"
@@ -250,8 +251,8 @@ func TestDrainsKeepTheirPromise(t *testing.T) {
 		mustQuery(t, tenant, "BEGIN; INSERT INTO t DEFAULT VALUES")
 		_ = p.Process.Signal(syscall.SIGTERM)
 		c.Eventually("the port to close", func() error {
-			if _, err := once(p.Listen, "", "SELECT 1"); err == nil {
-				return fmt.Errorf("it is open")
+			if conn, err := net.Dial("tcp", p.Listen); err == nil {
+				return errors.Join(errors.New("it is open"), conn.Close())
 			}
 			return nil
 		})

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"testing"
 
@@ -110,31 +111,28 @@ func sessionCases(remote string) map[string][]string {
 	}
 }
 
-// crowd takes the backend of each client of a pool of two that is not pinned, and then leaves.
-func crowd(t *testing.T, address string) {
-	for range 2 {
-		conn := mustConnect(t, address, "")
-		defer conn.Close(context.Background()) //nolint:errcheck // a test's
-		mustQuery(t, conn, "SELECT 1")
-	}
-}
-
+// takeTurns needs a pool of two. Before the last step, two other clients run it, and take each backend
+// that is not pinned.
 func takeTurns(t *testing.T, address string, steps []string) (outcome string) {
-	own, other := mustShare(t, address, "")
-	defer own.Close(context.Background())   //nolint:errcheck // a test's
-	defer other.Close(context.Background()) //nolint:errcheck // a test's
+	sessions := []*pgconn.PgConn{mustConnect(t, address, ""), mustConnect(t, address, ""), mustConnect(t, address, "")}
+	for _, conn := range sessions {
+		defer conn.Close(context.Background()) //nolint:errcheck // a test's
+	}
 	note := func(conn *pgconn.PgConn, sql string) {
 		value, err := query(conn, sql)
 		outcome += fmt.Sprintf("%q %s; ", value, sqlState(err))
 	}
+	for _, conn := range slices.Concat(sessions, sessions) { // see mustShare
+		mustQuery(t, conn, "SELECT 1")
+	}
 	for i, sql := range steps {
 		if i == len(steps)-1 {
-			note(other, sql)
-			crowd(t, address)
+			note(sessions[1], sql)
+			note(sessions[2], sql)
 		}
-		note(own, sql)
+		note(sessions[0], sql)
 	}
-	note(own, "DISCARD ALL")
+	note(sessions[0], "DISCARD ALL")
 	return outcome
 }
 

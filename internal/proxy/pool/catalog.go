@@ -35,7 +35,7 @@ type definition struct {
 
 // catalogSQL lists the definitions: functions, what uses a function or a view, and stored expressions
 // that call a built-in function which leaves state or reads a setting. A body that cannot be read counts as dynamic SQL.
-// Only a volatile function in C can change anything, and those of some common libraries do not.
+// Of the functions in C, only volatile ones and isn_weak change anything, and those of some common libraries do not.
 var catalogSQL = `WITH functions AS (SELECT p.oid AS id, proname, prosrc, probin, provolatile, prorettype, lanname IN ('c', 'internal') AS compiled, lanname IN ('sql', 'plpgsql') AS readable
 	FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_language l ON l.oid = prolang WHERE p.oid >= 16384),
 used AS (SELECT 'pg_catalog.pg_proc'::pg_catalog.regclass AS class, id, proname AS name, compiled FROM functions
@@ -48,7 +48,7 @@ SELECT ` + hexOf("name") + `, ` + hexOf("arguments") + `, ` + hexOf("body") + ` 
 	SELECT CASE WHEN NOT compiled AND prorettype = 'pg_catalog.trigger'::pg_catalog.regtype THEN '' ELSE proname END::pg_catalog.text,
 		pg_catalog.pg_get_function_arguments(id), CASE WHEN compiled THEN 'EXECUTE' WHEN NOT readable THEN 'EXECUTE ' || prosrc
 		WHEN prosrc = '' THEN pg_catalog.substring(pg_catalog.pg_get_functiondef(id), E'\n(?:BEGIN ATOMIC|RETURN) ?.*') ELSE prosrc END
-	FROM functions WHERE NOT compiled OR provolatile = 'v' AND COALESCE(probin, '') !~ '/(uuid-ossp|pgcrypto|pg_uuidv7|moddatetime|insert_username|autoinc|lo)$'
+	FROM functions WHERE NOT compiled OR proname = 'isn_weak' OR provolatile = 'v' AND COALESCE(probin, '') !~ '/(uuid-ossp|pgcrypto|pg_uuidv7|moddatetime|insert_username|autoinc|lo)$'
 	UNION SELECT COALESCE(r.name, f.proname, ''), '', u.name FROM used u
 		JOIN pg_catalog.pg_depend ON refclassid = class AND refobjid = u.id AND deptype = 'n'
 		LEFT JOIN rules r ON classid = 'pg_catalog.pg_rewrite'::pg_catalog.regclass AND r.oid = objid

@@ -60,9 +60,9 @@ type client struct {
 	mu          sync.Mutex
 	active      *backend // runs its transaction
 	ledger      ledger
-	progress    chan struct{} // the ledger has recorded an answer
-	idle        bool          // the backend owes nothing, and has no open transaction
-	sendingData bool
+	progress    chan struct{}     // the ledger has recorded an answer
+	idle        bool              // the backend owes nothing, and has no open transaction
+	sending     bool              // a message is on its way that the ledger does not wait for
 	retell      bool              // the backend may have reported other settings than the client knows
 	status      map[string]string // what it was told in ParameterStatus
 	settings    settings          // what it has set; read-only

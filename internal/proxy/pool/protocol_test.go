@@ -119,7 +119,7 @@ func (r *relayed) send(t *testing.T, message []byte, move bool) {
 		c.active = r.backend
 		c.ledger.begin(r.backend.prepared, &catalog{}, false)
 	}
-	c.idle, c.sendingData = false, true // a request that waits keeps the backend
+	c.idle, c.sending = false, true // a request that waits keeps the backend
 	await := func() {
 		if !r.deliver() {
 			t.Fatal("the client waits for an answer that is not coming")
@@ -135,7 +135,7 @@ func (r *relayed) send(t *testing.T, message []byte, move bool) {
 		}
 	}
 	r.server.receive(append(slices.Clone(message), c.ledger.behind...))
-	c.ledger.behind, c.idle, c.sendingData = nil, false, false
+	c.ledger.behind, c.idle, c.sending = nil, false, false
 }
 
 func drawMessage(draw byte) []byte {

@@ -61,12 +61,13 @@ func (c *client) record(kind byte, body, whole []byte) error {
 		c.mu.Lock()
 		c.synced = kind == 'S'
 	}
-	c.idle, c.sendingData = false, false
+	c.sending = true
 	for c.ledger.undecided(kind, body) {
 		if err := c.awaitProgress(nil); err != nil {
 			return err
 		}
 	}
+	c.idle, c.sending = false, false // the backend now owes an answer
 	ahead := c.ledger.request(kind, body, whole)
 	behind := c.ledger.behind
 	for c.ledger.behind = nil; c.ledger.verifying; ahead = c.ledger.verified() {
@@ -131,7 +132,7 @@ func (c *client) requestData(kind byte, size int) error {
 	c.mu.Lock()
 	b := c.active
 	if b != nil {
-		c.sendingData = true
+		c.sending = true
 		c.ledger.request(kind, nil, nil)
 	}
 	c.mu.Unlock()
@@ -143,7 +144,7 @@ func (c *client) requestData(kind byte, size int) error {
 		return err
 	}
 	c.mu.Lock()
-	c.sendingData = false
+	c.sending = false
 	ended := c.endTransaction()
 	c.mu.Unlock()
 	if ended {
@@ -156,7 +157,7 @@ func (c *client) requestData(kind byte, size int) error {
 func (c *client) terminate() error {
 	c.mu.Lock()
 	b := c.active
-	c.idle, c.sendingData = false, true
+	c.idle, c.sending = false, true
 	c.mu.Unlock()
 	if b != nil && c.awaitReset('X') == nil {
 		_, _ = c.requests.Write(encode(&pgproto3.Terminate{}))
@@ -317,7 +318,7 @@ func (c *client) statusChanges(b *backend) (messages []byte) {
 
 // endTransaction reports whether the backend has nothing more to do. If so, finish must follow. The caller holds mu.
 func (c *client) endTransaction() bool {
-	if c.active == nil || !c.idle || c.sendingData {
+	if c.active == nil || !c.idle || c.sending {
 		return false
 	}
 	c.active.user.Store(nil)
