@@ -13,10 +13,9 @@ ARG TARGETARCH
 ARG VERSION=dev
 RUN CGO_ENABLED=0 GOARCH=$TARGETARCH go build -trimpath -ldflags "-s -w -X main.version=$VERSION" -o /holdfast ./cmd/holdfast
 
-# `--target proxy`: holdfast and PgBouncer, for `holdfast proxy --pool`.
+# `--target proxy`: holdfast without PostgreSQL, for `holdfast proxy`.
 # Before version 1.40, Buildah keeps the platform of the stage above unless a stage names its own.
 FROM --platform=$TARGETPLATFORM docker.io/library/debian:trixie-slim AS proxy
-RUN apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends pgbouncer && rm -rf /var/lib/apt/lists/*
 COPY --from=build /holdfast /usr/local/bin/holdfast
 USER 999:999
 ENTRYPOINT ["holdfast"]

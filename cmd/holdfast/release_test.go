@@ -34,9 +34,9 @@ func TestRelease(t *testing.T) {
 		t.Errorf("the chart does not name the image:\n%s", got)
 	}
 	version := run(t, root, "git", "describe", "--always", "--tags")
-	for pattern, program := range map[string]string{"*-pg15-bookworm.tar": "postgres", "*-proxy.tar": "pgbouncer"} {
+	for pattern, program := range map[string]string{"*-pg15-bookworm.tar": "postgres --version", "*-proxy.tar": "holdfast proxy --help"} {
 		container := run(t, root, buildah, "from", "--quiet", "oci-archive:"+only(pattern))
-		got := run(t, root, buildah, "run", "--isolation=chroot", container, "sh", "-c", "holdfast version && "+program+" --version")
+		got := run(t, root, buildah, "run", "--isolation=chroot", container, "sh", "-c", "holdfast version && "+program)
 		run(t, root, buildah, "rm", container)
 		if !strings.Contains(got, version) {
 			t.Errorf("%s: got %q, want version %s", pattern, got, version)

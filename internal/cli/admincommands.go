@@ -255,7 +255,8 @@ func newSwitchoverCmd(env Env) *cobra.Command {
 	var requireDrain, yes bool
 	cmd := &cobra.Command{
 		Use: "switchover [NODE]", Short: "Switch the primary to a standby without losing a commit",
-		Long: "Drain the proxies, disconnect clients, shut down the primary cleanly and promote NODE (default: the best standby).\nIf a step fails before the election, the old primary resumes.\n\n" +
+		Long: "Drain the proxies, disconnect clients, shut down the primary cleanly and promote NODE (default: the best standby).\nIf a step fails before the election, the old primary resumes.\n" +
+			"Pooled sessions stay, unless they hold a LISTEN, an advisory lock, a temporary table or the like.\n\n" +
 			"Unlogged tables are emptied. The command names those that have rows first, and asks on a terminal.",
 		Example: "  holdfast switchover\n  holdfast switchover b", Args: wantArgs(0, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {

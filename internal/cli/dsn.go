@@ -143,8 +143,8 @@ const dsnPoolAdvice = `- This port pools transactions. LISTEN, SET, advisory loc
   connection that other clients share. Use --direct for those, for migrations and for dumps.
 `
 
-const dsnIsolatedAdvice = `- This port pools transactions. A session keeps its server connection while it has a LISTEN, an advisory
-  lock, a temporary table or a held cursor, and a switchover then ends it. Use --direct for long ones.
+const dsnIsolatedAdvice = `- This port is pooled. A session outlasts a switchover, unless it has a LISTEN, an advisory lock,
+  a temporary table or a held cursor.
 `
 
 const dsnDefaultAdvice = `- These strings are safe for COPY, pg_restore and long queries, but a statement sent to a host that

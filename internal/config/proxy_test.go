@@ -23,7 +23,7 @@ func TestProxyFile(t *testing.T) {
 	}
 	for added, want := range map[string]string{
 		"read_listen: 127.0.0.1:6432": "already used by listen", "read_listen: ':1'": "name the host", "direct_listen: 127.0.0.1:1": "turn on pool",
-		"http: {listen: '0.0.0.0:1'}": "http.token", "hold_timeout: 2h": "out of range", "max_lag: lots": "invalid size", "pool_size: 0": "out of range",
+		"http: {listen: '0.0.0.0:1'}": "http.token", "hold_timeout: 2h": "out of range", "max_lag: lots": "invalid size", "pool_size: -1": "out of range",
 		"pool_tls: {cert: a}": "both cert and key", "tokn: hfp_SECRET": "unknown key",
 	} {
 		if _, err := ParseProxy("f", []byte(text+added)); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "SECRET") {

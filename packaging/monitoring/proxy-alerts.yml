@@ -29,17 +29,11 @@ groups:
         annotations:
           summary: "The proxy at {{ $labels.instance }} does not hear every agent of {{ $labels.cluster }}, and could miss a failover."
 
-      - alert: HoldfastProxyPoolerRestarts
-        expr: increase(holdfast_proxy_pooler_restarts_total[15m]) > 0
-        labels: {severity: warning}
-        annotations:
-          summary: "PgBouncer at {{ $labels.instance }} crashed or hung. See the proxy's log."
-
       - alert: HoldfastProxyPoolExhausted
         expr: increase(holdfast_proxy_pool_timeouts_total[5m]) > 0 or min_over_time(holdfast_proxy_pool_longest_wait_seconds[1m]) > 1
         labels: {severity: warning}
         annotations:
-          summary: "Pooled clients at {{ $labels.instance }} wait too long for a server connection. Look for long transactions, or raise pool_size."
+          summary: "Pooled clients at {{ $labels.instance }} wait too long for a server connection. Look for long transactions, or raise pool_size or Postgres's max_connections."
 
       - alert: HoldfastProxyLoginsRefused
         expr: increase(holdfast_proxy_pool_refused_total[5m]) > 0

@@ -163,13 +163,13 @@ func TestSidecar(t *testing.T) {
 func TestPoolValues(t *testing.T) {
 	c := kubetest.Use(t)
 	for set, want := range map[string]string{
-		"proxy.pool=true": "true 20 isolated",
-		"proxy.pool=true,proxy.poolSessions=null,notify=null":            "true 20 isolated",
+		"proxy.pool=true": "true 0 isolated",
+		"proxy.pool=true,proxy.poolSessions=null,notify=null":            "true 0 isolated",
 		"proxy.pool=true,proxy.poolSessions=shared,proxy.poolSize=10000": "true 10000 shared",
-		"proxy.poolSessions=shared":                                      "false 20 isolated",
+		"proxy.poolSessions=shared":                                      "false 0 isolated",
 	} {
 		manifest := c.Run("helm", "template", "db", chartDir, "--show-only", "templates/proxy.yaml", "--set", set,
-			"--set", "image.repository=r,image.tag=1,storage.className=c,proxy.enabled=true,proxy.image=p:1")
+			"--set", "image.repository=r,image.tag=1,storage.className=c,proxy.enabled=true")
 		_, text, _ := strings.Cut(manifest, "holdfast/config: |\n")
 		text, _, _ = strings.Cut(text, "    spec:")
 		p, err := config.ParseProxy("proxy.yaml", []byte(text))

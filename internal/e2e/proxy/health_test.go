@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -73,6 +74,15 @@ func TestFailingClientsAreNotGreen(t *testing.T) {
 	if mustQuery(t, first, "COMMIT"); <-turn != backend+"<nil>" {
 		t.Error("the second client did not get the first one's connection")
 	}
+	var burst sync.WaitGroup
+	for range 8 {
+		burst.Go(func() {
+			if _, err := once(p.Listen, "user=limited", "SELECT pg_sleep(0.02)"); err != nil {
+				t.Errorf("in a burst beyond the role's limit: %v", err)
+			}
+		})
+	}
+	burst.Wait()
 	n.Exec("postgres", "ALTER ROLE limited CONNECTION LIMIT 0")
 	awaitRefusal("user=limited", "53300", "too many connections for role")
 	c.Eventually("one role's limit to be shown, but not as the proxy's problem", func() error {

@@ -35,7 +35,7 @@ type Options struct {
 	Keep       bool               // Stop keeps Dir
 	Archive    bool               // a new cluster archives to Dir/archive
 	Proxy      bool               // also run a proxy
-	Pool       bool               // with PgBouncer
+	Pool       bool               // the proxy pools
 	Port       int                // first of PortSpan ports; default: a free range
 	Profile    string             // timing profile
 	User       string             // runs Postgres when the caller is root; default postgres

@@ -19,7 +19,7 @@ const (
 type allocator struct {
 	budget   budget
 	backends []*backend
-	places   int      // backends and reserved logins, without the extras
+	places   int      // backends and reserved logins, without the extra ones
 	queued   []*group // those with waiters
 }
 

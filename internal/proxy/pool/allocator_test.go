@@ -12,12 +12,12 @@ func TestBudget(t *testing.T) {
 		total, perGroup int
 	}{
 		"before a login":      {budget{pools: 1}, firstBudget, 0},
-		"alone":               {budget{usable: 97, pools: 1}, 75, 0},
-		"three pools":         {budget{usable: 97, pools: 3, size: 50}, 23, 50},
+		"alone":               {budget{usable: 97, pools: 1}, 77, 0},
+		"three pools":         {budget{usable: 97, pools: 3, size: 50}, 25, 50},
 		"too many pools":      {budget{usable: 97, pools: 90}, 1, 0},
-		"earlier agents":      {budget{usable: 97}, 75, uncountedSize},
+		"earlier agents":      {budget{usable: 97}, 77, uncountedSize},
 		"crowded":             {budget{usable: 97, pools: 1, others: 60, measured: now}, 32, 0},
-		"crowded a while ago": {budget{usable: 97, pools: 1, others: 60, measured: now.Add(-crowdedFor)}, 75, 0},
+		"crowded a while ago": {budget{usable: 97, pools: 1, others: 60, measured: now.Add(-crowdedFor)}, 77, 0},
 	} {
 		if total, perGroup := c.budget.total(now), c.budget.perGroup(); total != c.total || perGroup != c.perGroup {
 			t.Errorf("%s: %d in all, %d per group", name, total, perGroup)
@@ -31,7 +31,7 @@ type scene struct {
 	now time.Time
 }
 
-func newScene() *scene { return &scene{allocator{budget: budget{usable: 5, pools: 1}}, time.Now()} }
+func newScene() *scene { return &scene{allocator{budget: budget{usable: 3, pools: 1}}, time.Now()} }
 
 func (s *scene) idle(g *group, owned bool, unused time.Duration) *backend {
 	b := &backend{group: g, login: &profile{}, idleSince: s.now.Add(-unused)}

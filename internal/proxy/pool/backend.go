@@ -120,10 +120,6 @@ func (g *group) refuse(e *sqlError, options string) {
 	if e.Code != tooManyConnections {
 		delete(g.admissions, options)
 	}
-	isAboutOptions := e.Code[:min(2, len(e.Code))] == "22" || e.Code == undefinedObject || e.Code == syntaxError || e.Code == cannotChangeSetting
-	if g.countBackends() > 0 && !isAboutOptions {
-		g.refusedUntil = now.Add(admissionLife)
-	}
 }
 
 var errDraining = errors.New("a drain has begun")

@@ -7,8 +7,6 @@ const (
 	firstBudget = 10
 	// uncountedSize is pool_size while the agents do not say how many pools share the server.
 	uncountedSize = 20
-	// extras are the connections that a pool may open beyond its budget.
-	extras = 2
 	// minFree is how many connections a pool leaves free when other sessions crowd the server.
 	minFree = 5
 	// crowdedFor is how long a count of the server's sessions is believed.
@@ -29,7 +27,7 @@ func (b *budget) total(now time.Time) int {
 	if b.usable == 0 {
 		return firstBudget
 	}
-	n := b.usable*4/5/max(b.pools, 1) - extras
+	n := b.usable * 4 / 5 / max(b.pools, 1)
 	if now.Sub(b.measured) < crowdedFor {
 		n = min(n, b.usable-b.others-minFree)
 	}

@@ -49,6 +49,7 @@ type client struct {
 
 	// Only its own goroutine uses these.
 	requests    *bufio.Writer // to the active backend
+	last        *backend      // ran its last transaction
 	unconfirmed *exchange     // the reset ahead of its transaction
 	synced      bool          // its last request was a Sync
 

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"sync/atomic"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -71,8 +73,13 @@ func (c *client) admit() (*backend, error) {
 		default:
 			err = c.probe()
 		}
-		if hasCode(err, tooManyConnections) && c.makeRoom(began) {
-			continue
+		if e, ok := errors.AsType[*sqlError](err); ok && e.Code == tooManyConnections {
+			if c.login != nil {
+				return nil, nil
+			}
+			if c.makeRoom(e, began) {
+				continue
+			}
 		}
 		if err != nil {
 			p.refused(g.login, err)
@@ -127,54 +134,67 @@ func (c *client) probe() error {
 	return err
 }
 
-// makeRoom closes one of the group's backends, because they may be what has reached a limit in Postgres.
-// It reports false if there is none.
-func (c *client) makeRoom(since time.Time) bool {
+// makeRoom closes one of the pool's backends, because they may be what has reached a limit in Postgres.
+// It waits a while for one to become idle, and reports false if there is none.
+func (c *client) makeRoom(refusal *sqlError, since time.Time) bool {
 	p, g := c.pool, c.group
-	for c.ctx.Err() == nil {
+	for time.Since(since) < p.o.Wait/2 {
 		var victim *backend
-		others := false
+		movable := 0
 		p.update(func() {
+			movable = g.placesBehind(refusal)
 			for _, b := range p.backends {
-				others = others || b.group == g && (b.claimed || !b.pinned)
-				if b.group == g && !b.claimed && !b.pinned && (victim == nil || givesWayBefore(b, victim)) {
+				switch {
+				case b.claimed || b.group != g && !refusal.isServerFull():
+				case b.pinned:
+					movable--
+				case victim == nil || givesWayBefore(b, victim):
 					victim = b
 				}
 			}
 			if victim != nil {
-				victim.claimed, g.refusedUntil = true, time.Time{}
+				victim.claimed = true
 			}
 		})
-		switch {
-		case victim != nil && p.retire(victim):
+		if victim != nil && p.retire(victim) {
 			return true
-		case !others || time.Since(since) > p.o.Wait/2:
-			return false
 		}
-		time.Sleep(turnGap)
+		if movable <= 0 || !wait.Sleep(c.ctx, turnGap) {
+			break
+		}
 	}
 	return false
 }
 
+// placesBehind counts the pool's places that may have caused a refusal for too many connections. The caller holds pool.mu.
+func (g *group) placesBehind(refusal *sqlError) int {
+	if refusal.isServerFull() {
+		return g.pool.places
+	}
+	return g.places
+}
+
 // noteRefusal makes the group's clients go on with the backends that they have, as direct sessions would.
 // It returns an error for a client that has waited since then and has no prospect of one.
-func (g *group) noteRefusal(err error, since time.Time) error {
-	p := g.pool
-	if _, refused := errors.AsType[*sqlError](err); !refused {
-		return err
-	}
-	p.mu.Lock()
-	hopeless := g.countBackends() == 0
-	p.mu.Unlock()
-	if hasCode(err, invalidPassword) && (hopeless || time.Since(since) > oldPasswordWait) { // a new session would not have to wait
+func (g *group) noteRefusal(e *sqlError, since time.Time) error {
+	p, hopeless := g.pool, false
+	p.update(func() {
+		if hopeless = g.countBackends() == 0; e.Code == tooManyConnections {
+			hopeless = g.placesBehind(e) == 0
+		}
+		if !hopeless && !e.isServerFull() { // the budget has shrunk for that
+			g.refusedUntil = time.Now().Add(admissionLife)
+		}
+	})
+	if e.Code == invalidPassword && (hopeless || time.Since(since) > oldPasswordWait) { // a new session would not have to wait
 		hopeless = true
-		err = ownError(invalidPassword, "the role's password was set again or has expired since this session began, so it gets no further server connection; connect again")
+		e = ownError(invalidPassword, "the role's password was set again or has expired since this session began, so it gets no further server connection; connect again")
 	}
 	if !hopeless {
 		return nil
 	}
-	p.refused(g.login, err)
-	return err
+	p.refused(g.login, e)
+	return e
 }
 
 // countBackends needs pool.mu.

@@ -2,6 +2,7 @@ package pool
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 )
@@ -29,14 +30,14 @@ func (c *client) acquire(preparesOnly bool) (*backend, error) {
 			since = time.Now()
 		}
 		b, err := c.await(since, preparesOnly)
+		if c.ctx.Err() != nil && b == nil {
+			return nil, context.Cause(c.ctx)
+		}
+		if e, refused := errors.AsType[*sqlError](err); refused {
+			err, preparesOnly = c.group.noteRefusal(e, since), false
+		}
 		if err != nil {
-			if c.ctx.Err() != nil {
-				return nil, context.Cause(c.ctx)
-			}
-			if err = c.group.noteRefusal(err, since); err != nil {
-				return nil, err
-			}
-			preparesOnly = false
+			return nil, err
 		}
 		if b != nil {
 			if err = c.checkContinuity(b); err != nil {
@@ -202,7 +203,7 @@ func (p *Pool) put(b *backend) {
 		switch {
 		case b.dead.Load():
 			p.remove(b)
-		case b.extra && !b.pinned, p.drain != 0 && (!b.pinned || b.isSuspect()):
+		case b.extra && !b.pinned, p.drain != 0 && (!b.pinned || b.scanned != nil):
 			p.work.Go(func() { p.retire(b) })
 		default:
 			b.claimed, b.wasPinned = false, b.pinned
@@ -271,8 +272,10 @@ func (c *client) leave() {
 		<-b.closed
 		p.put(b)
 	} else if b, _ = c.claimOwn(false); b != nil {
-		if b.settle(); b.pinned || b.indelible || !p.o.Shared && b.prepareFor(nil, true) != nil {
-			b.pinned = false
+		if !b.pinned {
+			b.settle()
+		}
+		if b.pinned || b.indelible || !p.o.Shared && b.prepareFor(nil, true) != nil {
 			p.discard(b)
 		} else {
 			p.update(func() { p.disown(b); b.idleSince = time.Now() })
@@ -310,7 +313,7 @@ func (p *Pool) sweep(now time.Time) {
 		case !b.pinned && (p.drain != 0 || excess > 0 || b.owner == nil && unused > linger):
 			b.claimed, excess = true, excess-1
 			p.work.Go(func() { p.retire(b) })
-		case b.isSuspect() && (p.drain != 0 || unused > sweepInterval):
+		case p.drain != 0 && b.scanned != nil, b.isSuspect() && unused > sweepInterval:
 			b.claimed = true
 			p.work.Go(func() { b.settle(); p.put(b) })
 		}

@@ -62,6 +62,7 @@ type Pool struct {
 	allocator
 	redispatch *time.Timer
 	drain      uint64 // see SetDrain
+	announced  uint64 // the last drain that was complete
 	clients    map[*client]struct{}
 	groups     map[groupKey]*group
 	known      map[login]time.Time // when Postgres last admitted them
@@ -84,7 +85,8 @@ func (p *Pool) update(change func()) {
 	defer p.mu.Unlock()
 	change()
 	if p.drain != 0 {
-		if p.isDrained() {
+		if p.announced != p.drain && p.isDrained() {
+			p.announced = p.drain
 			p.o.Drained()
 		}
 	} else if len(p.queued) > 0 && p.dispatch(time.Now()) {

@@ -185,8 +185,8 @@ func (c *client) begin(preparesOnly bool) error {
 		}
 		c.requests.Reset(b.Conn)
 		c.unconfirmed = nil
-		moved := b.holder != c
-		if moved {
+		moved := b.holder != c || c.last != b
+		if c.last = b; moved {
 			err = b.prepareFor(c, false)
 		}
 		if err == nil && c.enter(b, moved) {
@@ -332,10 +332,10 @@ func (c *client) endTransaction() bool {
 // the sweep if it changes all the time, unless a RESET may have exposed the backend's own defaults.
 func (c *client) finish(b *backend, last []byte) {
 	p, l := c.pool, &c.ledger
-	b.idleSince = time.Now()
 	if l.defines {
 		c.group.watch.loaded.Store(0)
 	}
+	b.idleSince = time.Now()
 	if !l.dirty {
 		l.sets, l.resets, l.names = false, nil, nil
 	}

@@ -48,7 +48,7 @@ func (b *backend) settle() {
 		now, holdsLock = b.group.watch.check(b, b.idleSince)
 		names = now.names
 	}
-	if holdsLock && !b.pinned || b.isSuspect() {
+	if holdsLock || b.pinned || b.isSuspect() {
 		if err := b.inspect(names); b.dead.Load() {
 			b.owner.ledger.dirty = true
 			return
@@ -86,7 +86,7 @@ func (b *backend) inspect(custom []string) error {
 	}
 	c.settings, l.sets, l.resets, l.names = now, false, nil, nil
 	b.inspected, b.shortTimeout = true, now.hasShortTimeout()
-	if strings.Contains(cmp.Or(now["search_path"], c.login.initial["search_path"]), "pg_temp") { // any new table is temporary
+	if path := cmp.Or(now["search_path"], c.login.initial["search_path"]); strings.HasPrefix(strings.TrimLeft(path, `" `), "pg_temp") { // any new table is temporary
 		l.tainted = true
 	}
 	if b.group.pool.o.Shared {

@@ -13,7 +13,7 @@ const (
 	Postgres  Image = "postgres"
 	TwoMajors Image = "two-majors" // with PostgreSQL 18 too
 	PostGIS   Image = "postgis"
-	Proxy     Image = "proxy" // holdfast and PgBouncer
+	Proxy     Image = "proxy" // only holdfast
 )
 
 var loadingImage sync.Mutex

@@ -24,6 +24,7 @@ var guards = []guard{
 	{"import under load", []string{"e2e/importdb.TestImport", "e2e/importdb.TestApplicationSeesNoChange"}},
 	{"major upgrade", []string{"e2e/upgrade.TestUpgradeThenFailOverAndRestore", "e2e/upgrade.TestPrimaryLost/installing"}},
 	{"pooled switchover under load", []string{"e2e/proxy.TestProxy/switchover"}},
+	{"pooled clients keep their backends", []string{"e2e/proxy.TestProxy/own_backends"}},
 	{"pooled clients share no session state", []string{"e2e/proxy.TestProxy/pool/isolation", "e2e/proxy.TestProxy/pool/equals_direct"}},
 	{"SQLite failover", []string{"e2e/sqlite.TestAutomaticFailover/partition", "e2e/sqlite.TestSecondFailure", "e2e/sqlite.TestDirectoryFailsOverTogether"}},
 	{"simulator mutations", []string{"cluster/sim.TestMutationSample"}},

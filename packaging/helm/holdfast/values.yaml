@@ -72,8 +72,8 @@ notify:
 proxy:
   enabled: false
   replicas: 2
-  pool: false # pool transactions with PgBouncer; needs image
-  poolSize: 20 # per proxy, role and database
+  pool: false # keep sessions through switchovers
+  poolSize: 0 # most server connections per proxy, role and database; 0: a share of max_connections
   poolSessions: isolated # or shared: faster, but one client's settings reach others
   # REPOSITORY:TAG, built with `--target proxy`. Default: the database's image, so that an
   # upgrade of the database also replaces the proxies and ends their connections.

@@ -21,7 +21,6 @@ tests:
       - {series: 'holdfast_proxy_agents_connected{instance="p"}', values: 2x60}
       - {series: 'holdfast_proxy_members{instance="p"}', values: 3x60}
       - {series: 'holdfast_proxy_refused_total{instance="p",reason="hold_timeout"}', values: 0x50 1x9}
-      - {series: 'holdfast_proxy_pooler_restarts_total{instance="p"}', values: 0x50 1x9}
       - {series: 'holdfast_proxy_pool_timeouts_total{instance="p"}', values: 0x50 1x9}
       - {series: 'holdfast_proxy_certificate_expiry_timestamp_seconds{instance="p"}', values: 600000x60}
       - {series: 'holdfast_proxy_pool_refused_total{instance="p"}', values: 0x50 1x9}
@@ -33,7 +32,6 @@ tests:
           - {labels: '{alertname="HoldfastProxyUnhealthy"}', value: 1}
           - {labels: '{alertname="HoldfastProxyRefusesClients"}', value: 1}
           - {labels: '{alertname="HoldfastProxyMissesAgents"}', value: 1}
-          - {labels: '{alertname="HoldfastProxyPoolerRestarts"}', value: 1}
           - {labels: '{alertname="HoldfastProxyPoolExhausted"}', value: 1}
           - {labels: '{alertname="HoldfastProxyLoginsRefused"}', value: 1}
           - {labels: '{alertname="HoldfastProxyCertificateExpiresSoon"}', value: 1}

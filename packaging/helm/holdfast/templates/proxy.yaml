@@ -1,10 +1,6 @@
 {{- if (.Values.proxy).enabled }}
 {{- $name := include "holdfast.name" . }}
 {{- $proxy := .Values.proxy }}
-{{- $image := $proxy.image }}
-{{- if $proxy.pool }}
-{{- $image = required "proxy.pool needs PgBouncer: set proxy.image to an image built with `--target proxy` from holdfast's Dockerfile" $image }}
-{{- end }}
 {{- /* These labels must not match holdfast.selector. */}}
 {{- $selector := dict "app.kubernetes.io/name" "holdfast-proxy" "holdfast/cluster" $name }}
 {{- $labels := merge (deepCopy $selector) (include "holdfast.labels" . | fromYaml) }}
@@ -64,7 +60,9 @@ spec:
           {{- if $proxy.pool }}
           direct_listen: "0.0.0.0:6433"
           pool: true
+          {{- if $proxy.poolSize }}
           pool_size: {{ $proxy.poolSize }}
+          {{- end }}
           {{- if eq ($proxy.poolSessions | default "isolated") "shared" }}
           pool_sessions: shared
           {{- end }}
@@ -85,7 +83,7 @@ spec:
             matchLabels: {{- toYaml $selector | nindent 14 }}
       containers:
         - name: proxy
-          image: {{ $image | default (include "holdfast.image" .) | quote }}
+          image: {{ $proxy.image | default (include "holdfast.image" .) | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [holdfast, proxy, --config=/etc/holdfast/proxy.yaml, --state=/tmp]
           ports:
