@@ -115,7 +115,7 @@ func BenchmarkPool(b *testing.B) {
 	if out, err := exec.Command(filepath.Join(c.BinDir, "pgbench"), "-i", "-q", appURL(direct)).CombinedOutput(); err != nil {
 		b.Fatalf("%v\n%s", err, out)
 	}
-	const rounds, queries = 5, 19200
+	const rounds, queries = 7, 12800
 	results := map[string][]float64{}
 	for range rounds {
 		for _, mode := range []string{"simple", "prepared"} {

@@ -117,9 +117,6 @@ func (c *client) preparesOnly(parse []byte) bool {
 	if len(parse) == 0 || parse[0] == 0 {
 		return false
 	}
-	if c.in.Buffered() == 0 { // the client has not finished its batch, so it waits for nothing
-		_, _ = c.in.Peek(1)
-	}
 	rest, _ := c.in.Peek(c.in.Buffered())
 	if kind, size, err := header(rest); err == nil && kind == 'D' && size < len(rest) {
 		rest = rest[size:]
