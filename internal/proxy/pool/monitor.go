@@ -130,15 +130,15 @@ func (p *Pool) check() *Status {
 	}
 	var slowest *group
 	for c := range p.clients {
-		waited := c.waiting()
-		if waited > briefWait && c.hasLeft() {
+		switch waited := c.waiting(); {
+		case waited > briefWait && c.hasLeft():
 			c.end(nil)
-		} else if waited > p.o.Wait && c.dequeue(p.timeout(c.group, outage)) {
+		case waited > p.o.Wait && c.dequeue(p.timeout(c.group, outage)):
 			p.timeouts.Add(1)
 			if c.group != nil && outage == "" {
 				c.group.starvedAt.Store(time.Now().UnixNano())
 			}
-		} else if waited > 0 {
+		case waited > 0:
 			if s.Waiting++; waited > s.LongestWait {
 				s.LongestWait, slowest = waited, c.group
 			}

@@ -46,7 +46,7 @@ func (b *backend) settle() {
 	if !b.group.pool.o.Shared {
 		var now *catalog
 		now, holdsLock = b.group.watch.check(b, b.idleSince)
-		names = now.names
+		names = slices.Concat(now.names, b.scanned.names)
 	}
 	if holdsLock || b.pinned || b.isSuspect() {
 		if err := b.inspect(names); b.dead.Load() {
@@ -90,6 +90,7 @@ func (b *backend) inspect(custom []string) error {
 		l.tainted = true
 	}
 	if b.group.pool.o.Shared {
+		b.pinned = false
 		return nil
 	}
 	return b.noteResidue(r[2].rows, l.tainted)
