@@ -35,8 +35,7 @@ func newProxyCmd(env Env) *cobra.Command {
 		Short: "Give applications one address that follows the primary",
 		Long: "Run beside the application, in the foreground. The proxy holds new connections while there is no\n" +
 			"primary, resets connections to a deposed one, and never replays a statement. With --pool, sessions\n" +
-			"outlast a switchover or restart, and short transactions see no error. A session that holds a LISTEN,\n" +
-			"an advisory lock, a temporary table or the like ends with an error after its transaction.\n\n" +
+			"and short transactions outlast a switchover or restart, unless a LISTEN or the like pins them.\n\n" +
 			"FILE is a proxy.yaml from `holdfast proxy issue`, or a member's node.yaml. Flags override proxy.yaml.",
 		Example: "  holdfast proxy issue web --out proxy.yaml    # on a member\n  holdfast proxy --config proxy.yaml --listen 127.0.0.1:6432\n" +
 			"  holdfast proxy --config proxy.yaml --pool --direct-listen 127.0.0.1:6433 --read-listen 127.0.0.1:6434",
@@ -87,7 +86,7 @@ func proxyFlags(f *pflag.FlagSet, c *config.Proxy) {
 	f.StringVar(&c.HTTP.Listen, "http-listen", c.HTTP.Listen, "address for /health, /ready, /live and /metrics (default: none)")
 	f.StringVar(&c.HTTP.Token, "http-token", c.HTTP.Token, "file with the token for /metrics; required unless --http-listen is a loopback address")
 	f.BoolVar(&c.Pool, "pool", c.Pool, "pool the server connections of --listen")
-	f.IntVar(&c.PoolSize, "pool-size", c.PoolSize, "most server connections per role and database (default: only the proxy's share of Postgres's max_connections)")
+	f.IntVar(&c.PoolSize, "pool-size", c.PoolSize, "limit of server connections per role and database (default: none)")
 	f.StringVar(&c.PoolSessions, "pool-sessions", c.PoolSessions, "isolated, or shared between pooled clients")
 	f.StringVar(&c.HoldTimeout, "hold-timeout", c.HoldTimeout, "how long a client waits for a primary")
 	f.IntVar(&c.MaxWaiting, "max-waiting", c.MaxWaiting, "how many unpooled clients may wait for a primary")
