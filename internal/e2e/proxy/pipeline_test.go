@@ -80,12 +80,14 @@ func TestPooledPipelines(t *testing.T) {
 		"deallocate":          batch(2, simple("DEALLOCATE s"), parse("s", "SELECT 'B'"), sync),
 		"no CommandComplete": batch(2, parse("", ""), execute(""), parse("", "VALUES (1), (2)"), messages{&pgproto3.Bind{}, &pgproto3.Execute{MaxRows: 1}},
 			execute("s"), simple("SELECT 1/0"), sync),
-		"copy":                 batch(3, copyIn("1\n"), copyIn("2\n"), execute("s"), sync),
-		"failed copy":          batch(1, copyIn("x\n")),
-		"query after Parse":    batch(1, bad, simple("SELECT 6"), sync),
-		"query after Bind":     batch(2, execute("missing")[:1], simple("SELECT 6"), sync, execute("s"), sync),
-		"query after Describe": batch(1, messages{&pgproto3.Describe{ObjectType: 'P', Name: "missing"}}, simple("SELECT 6"), sync),
-		"query after Execute":  batch(2, parse("", "SELECT 1/(random()*0)::int"), execute(""), simple("SELECT 6"), sync, execute("s"), sync),
+		"copy":                      batch(3, copyIn("1\n"), copyIn("2\n"), execute("s"), sync),
+		"failed copy":               batch(1, copyIn("x\n")),
+		"query after Parse":         batch(1, bad, simple("SELECT 6"), sync),
+		"deallocate all":            batch(2, simple("DEALLOCATE ALL"), parse("s", "SELECT 'B'"), sync),
+		"deallocate all in a batch": batch(1, parse("", "DEALLOCATE ALL"), execute(""), parse("s", "SELECT 'B'"), sync),
+		"query after Bind":          batch(2, execute("missing")[:1], simple("SELECT 6"), sync, execute("s"), sync),
+		"query after Describe":      batch(1, messages{&pgproto3.Describe{ObjectType: 'P', Name: "missing"}}, simple("SELECT 6"), sync),
+		"query after Execute":       batch(2, parse("", "SELECT 1/(random()*0)::int"), execute(""), simple("SELECT 6"), sync, execute("s"), sync),
 	} {
 		t.Run(name, func(t *testing.T) {
 			if want, got := converse(t, direct, prepare, w, use), converse(t, pooled, prepare, w, use); got != want {
@@ -93,6 +95,12 @@ func TestPooledPipelines(t *testing.T) {
 			}
 		})
 	}
+	t.Run("skipped replacement of the unnamed statement", func(t *testing.T) {
+		writes := []write{batch(1, parse("", "SELECT 'A'"), execute("missing"), parse("", "SELECT 'B'"), sync), batch(1, execute(""), sync)}
+		if want, got := converse(t, direct, writes...), converse(t, pooled, writes...); got != want {
+			t.Errorf("direct: %s\npooled: %s", want, got)
+		}
+	})
 	for sql, set := range map[string]string{"SELECT ascii('é')": "client_encoding = latin1", `SELECT length('a\n')`: "standard_conforming_strings = off"} {
 		t.Run(set, func(t *testing.T) {
 			first, change := batch(1, parse("s", sql), sync), batch(1, simple("SET escape_string_warning = off; SET "+set))

@@ -101,6 +101,9 @@ func (l *ledger) verified() (ahead []byte) {
 func (l *ledger) failure(body []byte) (replace bool) {
 	replace = l.refusing && decodeError(body).Code == unknownStatement
 	l.failed, l.refusing = true, false
+	if len(l.owed) > 0 && l.owed[0].unnamed != nil { // a Parse drops the unnamed statement before it fails
+		l.owed[0].unnamed = &dropped{}
+	}
 	l.skipQueries()
 	return replace
 }

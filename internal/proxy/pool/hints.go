@@ -18,6 +18,7 @@ type hints struct {
 	taints      bool     // it may leave state that neither a query shows nor DISCARD ALL resets
 	names       []string // words that could name custom settings, which pg_settings does not list
 	resets      []string // what follows RESET, in lower case
+	dropsAll    bool     // it drops all prepared statements
 	deallocates string   // the statement that it drops
 }
 
@@ -56,6 +57,7 @@ func scan(sql []byte, code *catalog) (h hints) {
 			lower := strings.ToLower(string(word))
 			h.changes = h.changes || strings.HasPrefix(lower, "pg_temp") || strings.Contains(lower, "advisory") && !strings.Contains(lower, "xact")
 		}
+		h.dropsAll = h.dropsAll || is(word, "all") && is(before, "deallocate", "prepare", "discard")
 		if count == 1 {
 			updates = is(word, "update", "insert") && bytes.IndexByte(bytes.TrimRight(rest, "; \n\x00"), ';') < 0
 			if is(word, "deallocate") {

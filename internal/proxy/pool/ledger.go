@@ -33,14 +33,16 @@ type ledger struct {
 	catalog    *catalog
 	pinned     bool
 
-	owed     []debt // in the order of the answers
-	unsynced bool   // extended-query messages have no Sync yet
-	syncs    int    // since the last Execute; Postgres ignores them during a COPY
-	copying  bool
-	failed   bool            // Postgres has sent an error, and skips everything until a Sync
-	skipping bool            // that Sync has not been sent
-	changing map[string]bool // the statements that owed may create or drop
-	dropping *dropped        // by the DEALLOCATE that is about to run
+	owed         []debt // in the order of the answers
+	unsynced     bool   // extended-query messages have no Sync yet
+	syncs        int    // since the last Execute; Postgres ignores them during a COPY
+	copying      bool
+	failed       bool            // Postgres has sent an error, and skips everything until a Sync
+	skipping     bool            // that Sync has not been sent
+	changing     map[string]bool // the statements that owed may create or drop
+	droppingAll  bool            // a statement that is about to run drops them all
+	dropsAllOwed bool            // owed may have such a statement
+	dropping     *dropped        // by the DEALLOCATE that is about to run
 
 	describing *debt // its ParameterDescription has arrived, and its columns have not
 	verifying  bool  // the client's message must wait for the columns of a statement that was prepared again
@@ -68,6 +70,8 @@ type debt struct {
 	replaces *statement // the client's, if SQL has dropped the one of that name unseen
 	injected bool       // the client must not see the answer
 	dropped  *dropped   // restored if there is no answer
+	dropsAll bool       // see hints
+	unnamed  *dropped   // the unnamed statement that the message replaces, unless it is skipped
 	simple   bool       // the ReadyForQuery of a Query or a FunctionCall
 	inCopy   bool       // that of a Sync which a CopyDone or a CopyFail has followed
 }
@@ -84,14 +88,18 @@ func (l *ledger) request(kind byte, body, whole []byte) (ahead []byte) {
 	if l.skipping && (kind == 'Q' || kind == 'F') {
 		return nil
 	}
+	var unnamed *dropped
 	switch kind {
 	case 'Q':
 		ahead = l.note(scan(body, l.catalog))
-		l.forget("")
+		if l.statements[""] != nil || len(l.owed) > 0 {
+			unnamed = l.drop("")
+		}
 		fallthrough
 	case 'F':
+		l.dropsAllOwed = l.dropsAllOwed || l.droppingAll
 		l.dirty = l.dirty || kind == 'F'
-		l.owed = append(l.owed, debt{kind: 'Z', simple: true, dropped: l.dropping})
+		l.owed = append(l.owed, debt{kind: 'Z', simple: true, dropped: l.dropping, dropsAll: l.droppingAll, unnamed: unnamed})
 		l.unsynced, l.syncs, l.dropping = false, 0, nil
 		return ahead
 	case 'S':
@@ -104,7 +112,8 @@ func (l *ledger) request(kind byte, body, whole []byte) (ahead []byte) {
 	case 'd', 'H':
 		return nil
 	case 'E':
-		l.owed, l.syncs, l.dropping = append(l.owed, debt{kind: 'C', dropped: l.dropping}), 0, nil
+		l.dropsAllOwed = l.dropsAllOwed || l.droppingAll
+		l.owed, l.syncs, l.dropping = append(l.owed, debt{kind: 'C', dropped: l.dropping, dropsAll: l.droppingAll}), 0, nil
 	case 'P':
 		ahead = l.parse(body, whole)
 	case 'B':
@@ -133,7 +142,9 @@ func (l *ledger) request(kind byte, body, whole []byte) (ahead []byte) {
 		}
 	case 'C':
 		d := debt{kind: '3'}
-		if name, ok := statementOf(kind, body); ok {
+		if name, ok := statementOf(kind, body); ok && name == "" {
+			d.unnamed = l.drop(name)
+		} else if ok {
 			d.dropped = l.drop(name)
 		}
 		l.owed = append(l.owed, d)
@@ -151,9 +162,13 @@ func (l *ledger) parse(body, whole []byte) (ahead []byte) {
 		l.owed = append(l.owed, debt{kind: '1', name: name, replaces: s})
 		return ahead
 	}
+	d := debt{kind: '1', name: name, added: s}
+	if name == "" {
+		d.unnamed = l.drop(name)
+	}
 	l.statements[name], l.prepared[name] = s, true
 	l.change(name)
-	l.owed = append(l.owed, debt{kind: '1', name: name, added: s})
+	l.owed = append(l.owed, d)
 	if name != "" { // a client may keep the columns of a portal, and never describe the statement
 		l.behind = l.describe(name, s)
 	}
@@ -213,6 +228,7 @@ func (l *ledger) forget(name string) {
 // the Parse that gives it something to drop.
 func (l *ledger) note(h hints) (ahead []byte) {
 	l.sets, l.dirty, l.tainted = l.sets || h.sets, l.dirty || h.changes || h.taints, l.tainted || h.taints
+	l.droppingAll = h.dropsAll
 	if len(l.resets) < maxNames {
 		l.resets = append(l.resets, h.resets...)
 	}
@@ -276,7 +292,7 @@ func (l *ledger) ready() (settled bool) {
 		end = i + 1
 	}
 	for _, d := range slices.Backward(l.owed[:end]) {
-		l.undo(d)
+		l.undo(d, l.owed[end:])
 	}
 	l.owed = l.owed[end:]
 	l.copying, l.failed, l.describing = false, false, nil

@@ -30,11 +30,14 @@ func statementOf(kind byte, body []byte) (string, bool) {
 }
 
 // undecided reports whether a client's message must wait, because an error before an earlier Sync
-// could still change whether its statement exists.
+// or a DEALLOCATE ALL could still change whether its statement exists.
 func (l *ledger) undecided(kind byte, body []byte) bool {
 	name, ok := statementOf(kind, body)
 	if !ok || name == "" && kind != 'B' && kind != 'D' { // these replace the unnamed statement either way
 		return false
+	}
+	if l.dropsAllOwed = l.dropsAllOwed && slices.ContainsFunc(l.owed, func(d debt) bool { return d.dropsAll }); l.dropsAllOwed && !l.skipping {
+		return true
 	}
 	if !l.changing[name] { // a long pipeline is not searched for each message
 		return false
@@ -42,7 +45,7 @@ func (l *ledger) undecided(kind byte, body []byte) bool {
 	synced := false
 	for _, d := range slices.Backward(l.owed) {
 		synced = synced || isReady(d)
-		if d.kind == '1' && d.name == name || d.dropped != nil && d.dropped.name == name {
+		if d.kind == '1' && d.name == name || d.dropped != nil && d.dropped.name == name || d.unnamed != nil && name == "" {
 			return synced
 		}
 	}
@@ -66,9 +69,15 @@ func (l *ledger) change(name string) {
 	l.changing[name] = true
 }
 
-// undo takes back a message that has failed or was skipped.
-func (l *ledger) undo(d debt) {
+// undo takes back a message that has failed or was skipped. later are the debts of the following batches.
+func (l *ledger) undo(d debt, later []debt) {
 	switch was := d.dropped; {
+	case d.unnamed != nil && !d.simple:
+		l.restoreUnnamed(d.unnamed, later)
+		d.unnamed = nil
+		if was != nil {
+			l.undo(d, later)
+		}
 	case was != nil:
 		if was.statement != nil && was.name != "" {
 			l.statements[was.name] = was.statement
@@ -81,6 +90,15 @@ func (l *ledger) undo(d debt) {
 		delete(l.prepared, d.name)
 	case d.added != nil && l.statements[d.name] == d.added:
 		l.forget(d.name)
+	}
+}
+
+// restoreUnnamed brings back the unnamed statement, or leaves that to a later message that replaces it.
+func (l *ledger) restoreUnnamed(was *dropped, later []debt) {
+	if i := slices.IndexFunc(later, func(d debt) bool { return d.unnamed != nil }); i >= 0 {
+		later[i].unnamed = was
+	} else if l.forget(""); was.statement != nil {
+		l.statements[""] = was.statement
 	}
 }
 

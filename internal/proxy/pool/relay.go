@@ -63,7 +63,7 @@ func (c *client) record(kind byte, body, whole []byte) error {
 	}
 	c.sending = true
 	for c.ledger.undecided(kind, body) {
-		if err := c.awaitProgress(nil); err != nil {
+		if err := c.awaitProgress(encode(&pgproto3.Flush{})); err != nil {
 			return err
 		}
 	}
