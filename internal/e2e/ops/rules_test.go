@@ -13,8 +13,8 @@ import (
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	_ "github.com/holdfast-db/holdfast/internal/node" // defines its alarms
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
+	_ "github.com/holdfast-db/holdfast/internal/node" // defines its alarms
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 )
 

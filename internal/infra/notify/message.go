@@ -122,12 +122,11 @@ const maxSymptom = 200
 func listSymptoms(incident []Notice, quote func(string) string) string {
 	var lines []string
 	for _, n := range incident[1:] {
-		switch {
-		case n.State == Resolved:
-			lines = append(lines, "- "+n.name()+" has ended")
-		default:
-			lines = append(lines, "- "+n.name()+": "+oneLine(n.Text, maxSymptom))
+		text := ": " + oneLine(n.Text, maxSymptom)
+		if n.State == Resolved {
+			text = " has ended"
 		}
+		lines = append(lines, "- "+n.name()+text)
 	}
 	if len(lines) == 0 {
 		return ""
