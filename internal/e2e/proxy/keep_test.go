@@ -200,6 +200,8 @@ func TestDrainsKeepTheirPromise(t *testing.T) {
 	listener, locker, tenant, fresh := mustConnect(t, p.Listen, ""), mustConnect(t, p.Listen, ""), mustConnect(t, p.Listen, ""), mustConnect(t, p.Listen, "")
 	c.Primary().Exec("app", "CREATE TABLE t (); GRANT ALL ON t TO app", "CREATE FUNCTION take() RETURNS void LANGUAGE sql AS 'SELECT pg_advisory_lock(1)'",
 		"CREATE FUNCTION set_tenant() RETURNS text LANGUAGE sql AS $$ SELECT set_config('app.tenant', '1', false) $$")
+	guard, migration, web := mustConnect(t, p.Listen, "application_name=migrate"), mustConnect(t, p.Listen, "application_name=migrate"), mustConnect(t, p.Listen, "application_name=web")
+	mustQuery(t, guard, "SELECT pg_advisory_lock(9)")
 	mustQuery(t, listener, "LISTEN news")
 	mustQuery(t, locker, "SELECT take()")
 	mustQuery(t, tenant, "SELECT set_tenant()")
@@ -230,6 +232,10 @@ func TestDrainsKeepTheirPromise(t *testing.T) {
 	}
 	expect(t, tenant, "SHOW app.tenant", "1")
 	expect(t, fresh, "SELECT count(*) FROM t", "1")
+	expect(t, web, "SELECT 1", "1")
+	if _, err := query(migration, "SELECT 1"); sqlState(err) != "57P01" {
+		t.Errorf("a session whose program has lost its lock got %v", err)
+	}
 
 	t.Run("failover", func(t *testing.T) {
 		unseen := mustConnect(t, p.Listen, "")
@@ -261,6 +267,32 @@ func TestDrainsKeepTheirPromise(t *testing.T) {
 			t.Errorf("got %q", got)
 		}
 	})
+}
+
+// TestNewSessionsAreNew has one connection for each request, and clients whose options name their tenant.
+func TestNewSessionsAreNew(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c, _ := startOne(t)
+	c.Nodes[0].Exec("app", "CREATE FUNCTION who() RETURNS text LANGUAGE sql AS $$ SELECT coalesce(current_setting('app.who', true), 'nobody') $$",
+		"CREATE ROLE tenant", "GRANT tenant TO app")
+	p := c.StartProxy(c.IssueProxy("web"), "--pool", "--pool-size", "1")
+	for range 3 {
+		if _, err := once(p.Listen, "", "BEGIN; SET LOCAL app.who = 5; COMMIT"); err != nil {
+			t.Fatal(err)
+		}
+		awaitMetric(c, p, "pool_clients", "0")
+		if got, err := once(p.Listen, "", "SELECT who()"); got != "nobody" {
+			t.Errorf("a new session reads %q, %v", got, err)
+		}
+	}
+	own, other := mustConnect(t, p.Listen, "options='-c role=tenant -c app.who=1'"), mustConnect(t, p.Listen, "")
+	for _, reset := range []string{"RESET SESSION AUTHORIZATION", "SELECT set_config('app.who', NULL, false)", "RESET ROLE"} {
+		for _, conn := range []*pgconn.PgConn{other, own, other} {
+			mustQuery(t, conn, "SELECT 1")
+		}
+		mustQuery(t, own, reset)
+		expect(t, own, "SELECT current_user || who()", "tenant1")
+	}
 }
 
 // TestSlowHandshake stalls for longer than the 10 s that earlier releases allowed, and then for good.

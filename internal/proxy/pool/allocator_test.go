@@ -15,6 +15,8 @@ func TestBudget(t *testing.T) {
 		"alone":               {budget{usable: 97, pools: 1}, 77, 0},
 		"three pools":         {budget{usable: 97, pools: 3, size: 50}, 25, 50},
 		"too many pools":      {budget{usable: 97, pools: 90}, 1, 0},
+		"its share is pinned": {budget{usable: 47, pools: 3, pinned: 13}, 18, 0},
+		"all is pinned":       {budget{usable: 47, pools: 3, pinned: 37}, 37, 0},
 		"earlier agents":      {budget{usable: 97}, 77, uncountedSize},
 		"crowded":             {budget{usable: 97, pools: 1, others: 60, measured: now}, 32, 0},
 		"crowded a while ago": {budget{usable: 97, pools: 1, others: 60, measured: now.Add(-crowdedFor)}, 77, 0},

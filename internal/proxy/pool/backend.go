@@ -55,6 +55,7 @@ type backend struct {
 	scanned      *catalog // by which the statements since the last inspection were judged; nil if there were none
 	announced    bool     // the owner got its process ID at login
 	pinned       bool     // the owner has state in it that cannot move
+	holdsLock    bool     // that includes an advisory lock
 	indelible    bool     // a reset would not clean it
 	inspected    bool     // the holder may have left more than DISCARD ALL resets
 	shortTimeout bool     // the holder has set a short statement_timeout

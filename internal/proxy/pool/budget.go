@@ -20,14 +20,21 @@ type budget struct {
 	usable   int // max_connections, less the reserved ones; 0 if unknown
 	others   int // sessions that are not this pool's
 	measured time.Time
+	pinned   int // backends that cannot be shared
 }
 
 // total is the limit across roles and databases. The pools share four fifths of the server equally.
+// One whose share is pinned still gets a few for its other clients.
 func (b *budget) total(now time.Time) int {
 	if b.usable == 0 {
 		return firstBudget
 	}
-	n := b.usable * 4 / 5 / max(b.pools, 1)
+	n := b.usable * 4 / 5
+	if share := n / max(b.pools, 1); b.pinned == 0 {
+		n = share
+	} else {
+		n = min(n, max(share, b.pinned+minFree))
+	}
 	if now.Sub(b.measured) < crowdedFor {
 		n = min(n, b.usable-b.others-minFree)
 	}

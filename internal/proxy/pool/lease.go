@@ -3,6 +3,7 @@ package pool
 import (
 	"context"
 	"errors"
+	"net"
 	"slices"
 	"time"
 )
@@ -247,6 +248,7 @@ func (p *Pool) disown(b *backend) {
 func (p *Pool) remove(b *backend) {
 	if c := b.owner; c != nil && (b.pinned || b.isSuspect()) {
 		c.end(errStateLost)
+		p.endSiblings(b)
 	} else if c != nil {
 		c.lost = loss{b.fatal.Load(), b.outages, b.scanned}
 	}
@@ -258,6 +260,33 @@ func (p *Pool) remove(b *backend) {
 	if b.group.countBackends() == 0 { // so that the waiters learn why
 		b.group.refusedUntil = time.Time{}
 	}
+}
+
+var errLockLost = ownError(adminShutdown, "terminating connection because the primary has stopped, and another session "+
+	"with the same address and application_name has lost an advisory lock; connect again")
+
+// endSiblings ends the other sessions of a program whose advisory lock went with the primary, as a direct
+// connection would. Rails and Flyway keep a migration's lock on a session of its own. The caller holds mu.
+func (p *Pool) endSiblings(b *backend) {
+	owner, fatal := b.owner, b.fatal.Load()
+	terminatedAlone := fatal != nil && p.drain == 0 && b.outages == p.o.Outages()
+	if !b.holdsLock || terminatedAlone || owner.program() == "" {
+		return
+	}
+	for c := range p.clients {
+		if c.group == owner.group && c.key != nil && c.program() == owner.program() {
+			c.end(errLockLost)
+		}
+	}
+}
+
+// program is the client's host and the application_name of its login, or "" if it gave none.
+func (c *client) program() string {
+	host, _, _ := net.SplitHostPort(c.RemoteAddr().String())
+	if name := c.params["application_name"]; name != "" {
+		return host + " " + name
+	}
+	return ""
 }
 
 // leave frees what an ended session has held, and keeps its backend for the next client if a reset cleans that.
@@ -275,7 +304,9 @@ func (c *client) leave() {
 		if !b.pinned {
 			b.settle()
 		}
-		if b.pinned || b.indelible || !p.o.Shared && b.prepareFor(nil, true) != nil {
+		// A reset leaves a custom setting at '', where the database's code may expect NULL of a new session.
+		readsCustomSettings := len(b.group.watch.current.Load().names) > 0
+		if b.pinned || b.indelible || readsCustomSettings || !p.o.Shared && b.prepareFor(nil, true) != nil {
 			p.discard(b)
 		} else {
 			p.update(func() { p.disown(b); b.idleSince = time.Now() })
@@ -295,6 +326,12 @@ func (c *client) leave() {
 // sweep closes the idle backends that have no client, or are in the way of a drain or over the budget.
 // It inspects those that may hold something, so that their owners can outlast a failover. The caller holds mu.
 func (p *Pool) sweep(now time.Time) {
+	p.budget.pinned = 0
+	for _, b := range p.backends {
+		if b.wasPinned {
+			p.budget.pinned++
+		}
+	}
 	excess := len(p.backends) - p.budget.total(now)
 	idle := slices.DeleteFunc(slices.Clone(p.backends), func(b *backend) bool { return b.claimed })
 	slices.SortFunc(idle, func(b, other *backend) int {

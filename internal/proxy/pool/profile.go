@@ -21,7 +21,7 @@ type profile struct {
 	defaults string            // a backend with others must not serve a later session
 
 	startup  settings // from the startup parameters
-	portable bool     // SET can apply all of them
+	portable bool     // SET can stand in for all of them
 	initial  settings // the lasting settings, and statement_timeout
 	fixed    []string // the lasting settings that do not follow the configuration
 
@@ -76,6 +76,7 @@ func (b *backend) describeLogin(params map[string]string) (usable, sessions int,
 	if l.role = l.startup["role"]; l.role == "none" || len(params) == 0 {
 		delete(l.startup, "role")
 	}
+	l.portable = len(l.startup) == 0 // a role or a tenant must be what every kind of reset returns to
 	for _, row := range initial.rows {
 		name, value, source, context := unhex(row[0]), unhex(row[1]), row[2], row[3]
 		l.initial[name] = value

@@ -22,7 +22,8 @@ const holdsSQL = `EXISTS (SELECT FROM pg_catalog.pg_listening_channels())
 
 // residueSQL lists what the session holds, and what may have state in the backend's memory. Once a
 // backend has used a temporary table, its temp_buffers cannot change.
-var residueSQL = `SELECT 'holds', '' WHERE ` + holdsSQL + `
+var residueSQL = `/* holdfast's pool inspects this session */ SELECT 'holds', '' WHERE ` + holdsSQL + `
+UNION ALL SELECT 'locks', '' WHERE EXISTS (SELECT FROM pg_catalog.pg_lock_status() WHERE locktype = 'advisory' AND pid = pg_catalog.pg_backend_pid())
 UNION ALL SELECT 'temporary', '' WHERE pg_catalog.pg_my_temp_schema() <> 0
 UNION ALL SELECT extname::pg_catalog.text, extnamespace::pg_catalog.regnamespace::pg_catalog.text FROM pg_catalog.pg_extension
 	WHERE extname = ANY ('{dblink,isn,plperl,plperlu,plpython3u,pltcl,pltclu,plv8,plr,pllua,orafce,pg_variables}')`
@@ -99,10 +100,13 @@ func (b *backend) inspect(custom []string) error {
 // noteResidue reads the rows of residueSQL.
 func (b *backend) noteResidue(rows [][]string, pinned bool) error {
 	var questions []string
+	b.holdsLock = false
 	for _, row := range rows {
 		switch schema := row[1]; row[0] {
 		case "holds":
 			pinned = true
+		case "locks":
+			b.holdsLock = true
 		case "dblink": // it does not list its unnamed connection
 			questions = append(questions, "SELECT 1 WHERE "+schema+".dblink_get_connections() IS NOT NULL")
 			b.cleanup = "DO " + constant("BEGIN PERFORM "+schema+".dblink_disconnect(); EXCEPTION WHEN connection_does_not_exist THEN END")
