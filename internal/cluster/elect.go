@@ -209,11 +209,11 @@ func (m *machine) bump(why string) {
 
 // giveLeadership keeps the cluster state's leadership with the primary, so that the
 // loss of one host costs one election. A busy primary would only lose it again, and one that is
-// still being promoted needs a leader to open.
+// still being promoted needs a leader to open, which a transfer among slow hosts could cost.
 func (m *machine) giveLeadership() {
 	p := m.peer(m.cluster.Primary.Node)
 	well := p != nil && m.fresh(p.id) && p.hb.Healthy && p.hb.Disk && p.hb.Voter != 0 && m.linkedToMajority(p.id, "") && !m.busy(p.id)
-	if promoting := m.cluster.InS(m.cluster.Primary); !well || promoting {
+	if promoting := m.cluster.InS(m.cluster.Primary); !well || promoting && m.busy(m.cfg.Self) {
 		m.elect.calmAt = 0
 		return
 	}
