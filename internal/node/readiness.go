@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
@@ -35,7 +34,7 @@ type readiness struct {
 // update runs at every tick of the event loop.
 func (r *readiness) update(self cluster.NodeID, s cluster.State, heard map[cluster.NodeID]cluster.Heartbeat, board *alarm.Board) {
 	obstacle, v := s.FailoverObstacle(), s.View()
-	r.unready = alarm.First(board.Active(), func(rule alarm.Rule) bool { return rule.Blocks&notify.Failover != 0 && !rule.Global })
+	r.unready = alarm.Unready(board.Active())
 	verdict := obstacle
 	for _, m := range v.ClusterState.S { // these have alarms of their own
 		text := heard[m.Node].Unready

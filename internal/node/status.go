@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
@@ -98,6 +99,9 @@ func (r *reporter) assemble(ctx context.Context, req statusRequest) (api.Status,
 	for _, m := range s.Members { // the primary or the Raft leader may see an obstacle that this member does not
 		if text := m.Alarms[AlarmFailoverNotReady.String()]; text != "" && s.FailoverReady && m.Node != s.Asked {
 			s.FailoverReady, s.FailoverReason = false, "as seen from "+m.Node+", "+strings.TrimPrefix(text, notReadyPrefix)
+		}
+		if text := alarm.Unready(m.Alarms); text != "" && s.FailoverReady && m.InS { // its next heartbeat will say so too
+			s.FailoverReady, s.FailoverReason = false, m.Node+": "+text
 		}
 	}
 	s.EstimateFailover(r.timing.Suspect)

@@ -18,7 +18,7 @@ const (
 
 // link sets each episode's cause, and keeps an incident from ending before its last part.
 func (t *tracker) link() {
-	all := slices.SortedFunc(maps.Values(t.episodes), func(a, b *episode) int { return cmp.Or(a.first.Compare(b.first), cmp.Compare(a.Key, b.Key)) })
+	all := slices.SortedFunc(maps.Values(t.episodes), func(a, b *episode) int { return cmp.Or(a.began().Compare(b.began()), cmp.Compare(a.Key, b.Key)) })
 	roots := rootsOf(len(all), func(cause, symptom int) bool { return t.explains(all[cause], all[symptom]) })
 	for i, e := range all {
 		root := all[roots[i]]
@@ -40,13 +40,21 @@ func (t *tracker) link() {
 	}
 }
 
+// began is when the episode's latest spell began. One that flaps has several.
+func (e *episode) began() time.Time {
+	if e.backAt.After(e.first) {
+		return e.backAt
+	}
+	return e.first
+}
+
 func (t *tracker) explains(cause, symptom *episode) bool {
 	present := cause.last.Equal(t.now) || t.wasTold(cause.Key) && t.now.Sub(cause.lasted) < aftermath
 	timely := func(began time.Time) bool {
-		lead, afterEnd := began.Sub(cause.first), began.After(cause.last) && !cause.last.IsZero()
+		lead, afterEnd := began.Sub(cause.began()), began.After(cause.last) && !cause.last.IsZero()
 		return lead >= -Gather-Interval/2 && (lead <= symptomsWithin || afterEnd)
 	}
-	return present && (timely(symptom.first) || timely(symptom.severeSince)) && t.seen.Explains != nil && t.seen.Explains(cause.Fault, symptom.Fault)
+	return present && (timely(symptom.began()) || timely(symptom.severeSince)) && t.seen.Explains != nil && t.seen.Explains(cause.Fault, symptom.Fault)
 }
 
 // wasTold reports whether a receiver takes a fault for lasting.
@@ -64,7 +72,7 @@ func (t *tracker) wasTold(key string) bool {
 func (t *tracker) incidentNotices(to Receiver, cause *episode) []Notice {
 	head, due := t.notice(to, cause)
 	var lasting, events, ended []Notice
-	worse := false
+	worse, happened := false, false
 	for _, key := range slices.Sorted(maps.Keys(t.episodes)) {
 		e := t.episodes[key]
 		if e.Cause != cause.Key {
@@ -73,7 +81,7 @@ func (t *tracker) incidentNotices(to Receiver, cause *episode) []Notice {
 		_, known := t.told[recordKey{to, key}]
 		switch n, news := t.notice(to, e); {
 		case e.Event && !known:
-			events, worse = append(events, n), worse || news && cause.last.Equal(t.now)
+			events, happened = append(events, n), happened || news && cause.last.Equal(t.now)
 		case n.State == Resolved && news:
 			ended = append(ended, n)
 		case !e.Event && e.last.Equal(t.now):
@@ -84,8 +92,8 @@ func (t *tracker) incidentNotices(to Receiver, cause *episode) []Notice {
 	switch told := t.told[recordKey{to, cause.Key}].Firing; {
 	case due && head.State == Resolved:
 		return slices.Concat([]Notice{head}, events, ended)
-	case due, told && worse:
-		head.Worse = head.Worse || !due
+	case due, told && (worse || happened):
+		head.Worse = head.Worse || told && worse
 		return slices.Concat([]Notice{head}, lasting, events, ended)
 	case told:
 		return ended
@@ -94,7 +102,7 @@ func (t *tracker) incidentNotices(to Receiver, cause *episode) []Notice {
 }
 
 // worsens reports whether a symptom is more severe than all that was told of its incident, or
-// critical for a verdict that held until now.
+// blocks a verdict that held until now.
 func (t *tracker) worsens(to Receiver, symptom *episode) bool {
 	worst, blocked := Info, Verdicts(0)
 	for _, e := range t.episodes {
@@ -106,5 +114,5 @@ func (t *tracker) worsens(to Receiver, symptom *episode) bool {
 			worst = r.Fault.Severity
 		}
 	}
-	return symptom.Severity.rank() > worst.rank() || symptom.Severity == Critical && symptom.Blocks&^blocked != 0
+	return symptom.Severity.rank() > worst.rank() || symptom.Planned == "" && symptom.Blocks&^blocked != 0
 }

@@ -76,6 +76,8 @@ func (s *scene) do(t *testing.T, line string) string {
 		m.handingOver = true
 	case "close", "open":
 		s.closed = command == "close"
+	case "pause":
+		s.state.Paused = true
 	case "upgrade":
 		s.state.Upgrade.Phase = cluster.UpgradePhase(words[1])
 	case "sync":

@@ -250,7 +250,7 @@ func (t *tracker) notice(to Receiver, e *episode) (n Notice, due bool) {
 		n.Changed = !due && e.Planned == "" && r.Changes < maxChanges && t.now.Sub(r.at) >= changeQuiet && t.now.Sub(e.gistSince) >= 2*endQuiet && e.gist() != r.Fault.gist()
 		return n, e.last.Equal(t.now) && (due || n.Changed)
 	}
-	return n, untold
+	return n, untold && t.now.Sub(e.lasted) < endQuiet // otherwise it is told with its end
 }
 
 // due returns what this host should send now: the most urgent incident first, and each cause before
@@ -325,7 +325,7 @@ func (t *tracker) delivered(to Receiver, notices []Notice, at time.Time, host st
 		if old := t.told[k]; old.Firing || at.Sub(old.at) < flapWindow {
 			r.Ends = old.Ends
 		}
-		if n.State == Resolved {
+		if n.State == Resolved && n.Cause == "" && n.Planned == "" { // only a cause flaps
 			r.Ends++
 		} else if n.Changed {
 			r.Changes = t.told[k].Changes + 1

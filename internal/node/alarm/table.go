@@ -100,15 +100,15 @@ var table = map[string]Rule{
 		"Start the missing members, or repair the network. Do not promote Postgres by hand. If they are gone for good, follow docs/cluster/disaster-recovery.md.").
 		global().blocks(writes | failover | restore | copies),
 	NoWrites: critical(writesStop, "Run `holdfast status` on a member. It says what the cluster waits for.").global().blocks(writes|failover|restore).
-		causedBy(NoMajority, MemberDown, "disk", "start-failed", "cannot-lead", "no-promotion", "stalled", "logins-fail", "wraparound", "overloaded", "agent-sql", "pages-damaged"),
+		causedBy(NoMajority, MemberDown, "disk", "start-failed", "cannot-lead", "no-promotion", "stalled", "logins-fail", "wraparound", "agent-sql", "pages-damaged"),
 	MemberDown: warning(oneCopyLess, "Check the host, and start its agent. It rejoins by itself.").onEachHost().causedBy(NoMajority).
 		orDiscard("If the host is lost for good, run `holdfast cluster leave NODE`, and add another with `holdfast cluster join`. See docs/cluster/members.md."),
 	StandbyDown: warning(oneCopyLess, "Run `holdfast status`. It shows the progress of a rebuild, or why the standby is stopped.").onEachHost().
-		causedBy(NoMajority, MemberDown, "disk", "start-failed", "replay-broken", "link-blocked", "pages-damaged", "overloaded"),
+		causedBy(NoMajority, MemberDown, "disk", "start-failed", "replay-broken", "link-blocked", "pages-damaged"),
 	ProxyFailing: critical("Clients of this proxy may fail.", "Run `holdfast status`, and read the proxy's log.").causedBy(NoMajority, NoWrites, "stalled"),
 	PrimaryChanged: warning("Every acknowledged commit was kept, unless somebody forced the failover or reverted the hosts. Open transactions were rolled back, and unlogged tables are empty.",
 		"Check the former primary's host and its log.").global().aboutData().after(notify.Gather).
-		causedBy(NoMajority, MemberDown, "disk", "start-failed", "overloaded", "link-blocked", "pages-damaged"),
+		causedBy(NoMajority, MemberDown, "disk", "start-failed", "link-blocked", "pages-damaged"),
 	ArchiveDamaged: critical("Earlier restore points may be gone for good. If the newest backup is affected, holdfast takes another.",
 		"Run `holdfast backup list` to see which times can be restored. Find out what deleted or changed the objects, such as a lifecycle rule or a cleanup job.").global().aboutData(),
 	DamageGone:       warning("The damage that was found is gone, but its cause may remain.", "Check this host's disk and memory, and run `holdfast pages check`.").aboutData(),
@@ -118,15 +118,15 @@ var table = map[string]Rule{
 		causedBy(NoMajority, MemberDown, StandbyDown, "disk", "start-failed", "link-blocked", "stalled"),
 	"failover-not-ready": critical("If the primary fails now, writes may stop until somebody acts, or a standby may take over with its fault.", readText).withStandbys().blocks(failover).
 		causedBy(NoMajority, NoWrites, MemberDown, StandbyDown, "degraded", "disk", "link-blocked", "config-invalid", "data-directory", "start-failed", "replay-stalled", "replay-broken",
-			"pages-damaged", "extension-missing", "collation-version", "preload-fails", "logins-fail", "connections-full", "agent-sql", "wraparound", "voter-behind", "overloaded", "cert-expiry"),
+			"pages-damaged", "extension-missing", "collation-version", "preload-fails", "logins-fail", "connections-full", "agent-sql", "wraparound", "voter-behind", "cert-expiry"),
 	"zone-degraded": warning("Commits are in one zone only, and can be lost with it.", "Bring back a standby in another zone.").global().causedBy(NoMajority, MemberDown, StandbyDown),
 	"stalled": critical("Commits hang, because too few standbys acknowledge them.", "Bring back the standbys that the text names. If they are streaming, reduce the write load.").global().blocks(writes|failover).
-		causedBy(NoMajority, MemberDown, StandbyDown, "disk", "link-blocked", "overloaded", "agent-sql"),
+		causedBy(NoMajority, MemberDown, StandbyDown, "disk", "link-blocked", "agent-sql"),
 	"no-register":    critical("This member cannot accept writes or vote.", "Restore the other agents or the network.").causedBy(NoMajority, "disk", "link-blocked"),
-	"link-blocked":   warning("A failover may not work.", "Open the agent and Postgres ports in both directions.").causedBy(NoMajority, "overloaded"),
+	"link-blocked":   warning("A failover may not work.", "Open the agent and Postgres ports in both directions.").causedBy(NoMajority),
 	"no-promotion":   critical(writesStop, "Bring back the members that the text names. A forced failover can lose commits.").global().causedBy(NoMajority, MemberDown, "disk", "start-failed"),
 	"cannot-lead":    critical(writesStop, "Read postgres.log on that member.").causedBy("disk", "start-failed"),
-	"replay-stalled": warning("A failover to this standby would be slow, and its readers see old data.", readText).blocks(failover).causedBy("disk", "overloaded"),
+	"replay-stalled": warning("A failover to this standby would be slow, and its readers see old data.", readText).blocks(failover).causedBy("disk"),
 	"replay-broken":  warning(oneCopyLess, "None. The standby is recloned when that is safe.").causedBy("disk"),
 	"amnesiac": critical("This member has lost WAL that it had flushed. The other members may hold the only copy.", "After restoring a snapshot, follow docs/cluster/images.md.").aboutData().
 		orDiscard("Otherwise replace its disk."),
@@ -160,7 +160,8 @@ var table = map[string]Rule{
 	"databases-read-only": critical(writesStop, "Undo the setting with ALTER DATABASE or ALTER ROLE, unless you meant to stop writes.").global().blocks(writes),
 	"connections-full": critical("Open sessions work, but applications cannot start one on this member.", "Close idle connections, pool them with `holdfast proxy --pool`, or raise the limit.").
 		blocks(writes).causedBy("connections"),
-	"connections":      warning("New clients are refused at the limit.", "Close idle connections, or pool them with `holdfast proxy --pool`.").causedBy("connections-full"),
+	"connections": warning("New clients are refused at the limit.", "Close idle connections, or pool them with `holdfast proxy --pool`.").causedBy("connections-full"),
+	// A host can be overloaded for hours, so that explains no other fault.
 	"overloaded":       warning("Queries on this host are slow, and may time out.", "Stop what loads the host. If the text names sessions, pg_stat_activity has their queries."),
 	"long-transaction": warning("Vacuum cannot remove dead rows, so tables grow, and migrations may wait for its locks.", "Commit it, or end it with the statement in the text."),
 	"vacuum-behind": warning("The table grows and its queries slow down.", "End any long transaction, then run VACUUM on the table.").global().causedBy("long-transaction").
@@ -177,7 +178,7 @@ var table = map[string]Rule{
 
 	// A bulk load can keep the uploads behind for a while.
 	"archive-failing": warning(noRestore, "Fix the cause that the text names. If it names none, check the network, the archive's storage and its credentials.").global().blocks(restore).
-		after(3*notify.Gather).causedBy(NoMajority, NoWrites, MemberDown, "stalled", "disk", "overloaded", "archive-unrestorable", "archive-gap"),
+		after(3*notify.Gather).causedBy(NoMajority, NoWrites, MemberDown, "stalled", "disk", "archive-unrestorable", "archive-gap"),
 	"archive-gap":          critical(noRestore, "Check that the next base backup succeeds. It starts by itself.").global().blocks(restore),
 	"archive-unrestorable": critical("A restore would fail.", "Check that the next base backup succeeds, and find out what deleted any missing object.").global().blocks(restore).causedBy("archive-gap"),
 	"archive-diverged":     critical("The archive and the cluster have different commits, and nothing is being backed up.", "Choose a history. See docs/cluster/images.md.").global().aboutData().blocks(restore),

@@ -64,7 +64,7 @@ func mayDiscard(s api.Status, node string) bool {
 	case node != s.Primary:
 		return s.Open && sound(s.Primary)
 	}
-	return len(s.S) > 0 && !slices.Contains(s.S, node) && !slices.ContainsFunc(s.S, func(name string) bool { return !sound(name) })
+	return sound(node) && len(s.S) > 0 && !slices.Contains(s.S, node) && !slices.ContainsFunc(s.S, func(name string) bool { return !sound(name) })
 }
 
 // discardAdvice completes an action that may end in giving up a member's disk.

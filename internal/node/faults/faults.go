@@ -47,11 +47,17 @@ func newFault(kind, node, source, text string) notify.Fault {
 	return f
 }
 
+// ofStandbysOnly are the obstacles to a failover that do not matter on the primary.
+var ofStandbysOnly = []string{"connections-full", "agent-sql", "logins-fail", "preload-fails", "extension-missing", "collation-version", "pages-damaged"}
+
 // Explains returns the test of whether one fault can be the cause of another.
 func Explains(s api.Status) func(cause, symptom notify.Fault) bool {
 	return func(cause, symptom notify.Fault) bool {
 		standbyFault := cause.Node != "" && cause.Node != s.Primary && !rules[cause.Kind].Global
 		needsPrimary := symptom.Kind == archiveFailing || symptom.Kind == alarm.NoWrites && !s.Electing
+		if symptom.Kind == "failover-not-ready" && cause.Node == s.Primary && slices.Contains(ofStandbysOnly, cause.Kind) {
+			return false
+		}
 		return rules.Explains(cause, symptom) && (!needsPrimary || !standbyFault || cause.Planned != "")
 	}
 }

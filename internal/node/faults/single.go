@@ -67,6 +67,11 @@ func fit(s api.Status, f notify.Fault) notify.Fault {
 	if f.Kind == archiveFailing && (!s.Open || !s.Majority() || s.PrimaryAlarm("disk") != "") {
 		f.Action = "Get the primary working first, since archiving needs it. If this alarm then stays, fix the cause that its text names."
 	}
+	if f.Kind == alarm.MemberDown && f.Node == s.Primary && !oneCopy(s) {
+		if f.Meaning = writesStop; s.Paused {
+			f.Action = "Automatic failover is paused. Run `holdfast resume` to replace this primary, or start its agent."
+		}
+	}
 	r, _ := alarm.Lookup(f.Kind)
 	if f.Action += discardAdvice(s, r, f.Node); !r.AboutData {
 		f.Meaning = whereCommitsAre(s) + " " + f.Meaning

@@ -48,6 +48,7 @@ type maintainer struct {
 	evictUntil    time.Time
 	failingSince  time.Time
 	wasOverloaded bool
+	namedOn       *server // whose sessions busySessions names
 }
 
 func newMaintainer(i *Instance) *maintainer {
@@ -148,13 +149,15 @@ func (mt *maintainer) round(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// nameBusySessions keeps the last names when the sessions have ended, as in a failover.
+// nameBusySessions keeps the last names when a failover has ended the sessions.
 func (mt *maintainer) nameBusySessions(ctx context.Context) {
 	was, is := mt.wasOverloaded, mt.overloaded.Load()
 	if mt.wasOverloaded = is; !is {
 		return
 	}
-	if text, err := usage.ActiveSessions(ctx, mt.conn, agentApplication); err == nil && (text != "" || !was) {
+	s := mt.postmaster.current()
+	if text, err := usage.ActiveSessions(ctx, mt.conn, agentApplication); err == nil && (text != "" || !was || s == mt.namedOn) {
+		mt.namedOn = s
 		mt.busySessions.Store(&text)
 	}
 }
