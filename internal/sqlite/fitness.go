@@ -90,8 +90,8 @@ func (m *monitor) check() error {
 	return slices.MaxFunc(faults, func(a, b error) int { return cmp.Compare(faultOf(a), faultOf(b)) })
 }
 
-// uploadFault ignores an upload that is only slow, or that waits for the application. Litestream
-// may repeat a failing request for minutes without an error, so the file's size limits its time too.
+// uploadFault ignores an upload that is only slow, or that waits for the application or an overloaded host.
+// Litestream may repeat a failing request for minutes without an error, so the file's size limits its time too.
 func (m *monitor) uploadFault(bucketWorks bool) error {
 	var cause error
 	var lag, stuck, still time.Duration
@@ -102,6 +102,9 @@ func (m *monitor) uploadFault(bucketWorks bool) error {
 			lag = m.tracker.lag(now)
 		}
 		cause, txid, stuck, still = m.syncErr, m.txid, min(lag, now.Sub(m.advanced)), now.Sub(m.moved)
+		if cause == nil || errors.Is(cause, errNoLitestream) { // the disk has its own probe
+			stuck = min(stuck, now.Sub(m.starved))
+		}
 	})
 	if stuck <= m.p.MaxLag {
 		return nil

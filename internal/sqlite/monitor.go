@@ -70,6 +70,7 @@ type monitor struct {
 	confirmed  time.Time // when the epoch was last known to be the newest
 	announced  time.Time // when a heartbeat was last stored
 	moved      time.Time // when a long transfer last made progress
+	starved    time.Time // when Litestream last stood still for want of disk or memory
 	advanced   time.Time // when txid last grew
 	inspected  time.Time // when a snapshot's structure was last checked
 

@@ -22,7 +22,8 @@ type stallWatch struct {
 	refused   bool // a probe has failed since contact
 	recovered time.Time
 	latency   time.Duration
-	restarts  int // since the last success
+	restarts  int  // since the last success
+	blocked   bool // Litestream waited for its host at the last look
 }
 
 func (w *stallWatch) waiting() bool { return !w.since.IsZero() }
@@ -37,6 +38,16 @@ func (w *stallWatch) succeeded() { *w = stallWatch{} }
 
 func (w *stallWatch) progressed(now time.Time) {
 	w.progress, w.contact, w.answered, w.refused = now, time.Time{}, false, false
+}
+
+// starved records whether Litestream waits for the disk or for memory, and reports whether it did so at
+// the look before too. That counts as progress: a new process would need more of both.
+func (w *stallWatch) starved(blocked bool, now time.Time) bool {
+	starved := blocked && w.blocked
+	if w.blocked = blocked; starved {
+		w.progressed(now)
+	}
+	return starved
 }
 
 // needsProbe reports whether it matters now if the bucket answers.

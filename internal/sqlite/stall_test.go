@@ -42,6 +42,24 @@ func TestWhenLitestreamIsRestarted(t *testing.T) {
 	}
 }
 
+// For a minute, Litestream waits for its host at every nth look.
+func TestStarvedLitestreamIsLeftAlone(t *testing.T) {
+	for n, want := range map[time.Duration]time.Duration{1: time.Minute + stallLimit, 2: stallLimit} {
+		var w stallWatch
+		start, at := time.Unix(1000, 0), time.Duration(0)
+		for w.began(start); at < 5*time.Minute && w.stalled(start.Add(at), 100) == 0; {
+			at += uploadPoll
+			now := start.Add(at)
+			if w.starved(at <= time.Minute && at%(n*uploadPoll) == 0, now); w.needsProbe(now) {
+				w.probed(true, now, now)
+			}
+		}
+		if at != want {
+			t.Errorf("every %d looks: restarted after %s, want %s", n, at, want)
+		}
+	}
+}
+
 func TestOverdueCompaction(t *testing.T) {
 	for name, c := range map[string]struct {
 		last map[int]uint64

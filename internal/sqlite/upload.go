@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -154,6 +155,9 @@ func (u *uploader) supervise(ctx context.Context) {
 			}
 		})
 	}
+	if u.stall.starved(u.waitsForHost(), now) {
+		u.update(func() { u.starved = now })
+	}
 	if wal, _ := u.p.db.WAL(); !u.staging && (wal.Salt == u.cut.Salt && wal.Frames-u.cut.Frames > stageFrames || wal.Salt != u.cut.Salt && wal.Frames > stageFrames) {
 		u.staging, u.cut = true, wal
 		go func() {
@@ -182,6 +186,15 @@ func (u *uploader) probe(ctx context.Context, name string) {
 	defer cancel()
 	began := time.Now()
 	offer(u.probed, probeResult{began, u.p.replica.Probe(ctx, name)})
+}
+
+// waitsForHost reports whether a thread of Litestream is waiting for the disk or for memory.
+func (u *uploader) waitsForHost() bool {
+	threads, _ := procfs.AllThreads(int(u.p.litestreamPID.Load()))
+	return slices.ContainsFunc(threads, func(thread procfs.Proc) bool {
+		stat, _ := thread.Stat()
+		return stat.State == "D"
+	})
 }
 
 // transferred returns the bytes that Litestream has read and written, sockets included, or 0 if the kernel does not say.
