@@ -88,6 +88,9 @@ func (m *machine) linksSeen() {
 // all that it has before it connects again.
 func (m *machine) streamIsDead(l link) bool {
 	t, silence := m.cfg.Timing, m.now-max(l.moved, l.reportedAt)
+	if m.busy(m.cfg.Self) && silence <= t.flushLimit() { // the silence may be this host's, and a new login would be slow
+		return false
+	}
 	if !m.alive(l.member.Node) {
 		return silence > 2*t.Suspect
 	}

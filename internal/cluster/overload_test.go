@@ -82,12 +82,14 @@ func TestSilentStreamIsEnded(t *testing.T) {
 		name   string
 		agent  *Heartbeat
 		resent LSN // at each poll, below what the standby had before
+		busy   bool
 		ended  time.Duration
 	}{
-		{"host is gone", nil, 0, s},
-		{"Postgres is frozen", &Heartbeat{Member: b}, 0, 5 * s},
-		{"long flush", &Heartbeat{Member: b, Healthy: true, Overloaded: true}, 0, 33 * s},
-		{"WAL is sent again over a slow link", &Heartbeat{Member: b, Healthy: true}, 1, never},
+		{"host is gone", nil, 0, false, s},
+		{"this host is too busy to hear it", nil, 0, true, 30 * s},
+		{"Postgres is frozen", &Heartbeat{Member: b}, 0, false, 5 * s},
+		{"long flush", &Heartbeat{Member: b, Healthy: true, Overloaded: true}, 0, false, 33 * s},
+		{"WAL is sent again over a slow link", &Heartbeat{Member: b, Healthy: true}, 1, false, never},
 	} {
 		m := &machine{State: New(Config{Self: "a", Peers: []NodeID{"b"}, Timing: Timing{Suspect: s / 2, Stall: 3 * s, Grace: s}})}
 		m.pg = Postgres{Running: true, Primary: true, End: 9000, Senders: []Sender{{Member: b, Named: true, Streaming: true, Flush: 10, Received: 5000}}}
@@ -95,6 +97,9 @@ func TestSilentStreamIsEnded(t *testing.T) {
 		for m.pg.Senders[0].Received = 10; len(m.out) == 0 && m.now < never; m.linksSeen() {
 			if m.now += every; c.agent != nil {
 				m.heartbeat("b", *c.agent)
+			}
+			if c.busy {
+				m.noteOverload(Load{CPUs: 1, Runnable: 45})
 			}
 			m.pg.Senders[0].Received += c.resent
 		}
