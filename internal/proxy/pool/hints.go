@@ -10,6 +10,9 @@ import (
 // maxNames bounds the custom settings that are looked up after one transaction.
 const maxNames = 256
 
+// setToNull precedes a name in hints.resets that set_config resets.
+const setToNull = "="
+
 // hints are what a statement's text suggests about session state. They only decide whether the pool
 // inspects the session, so a false hint costs one query. A reset does not depend on them.
 type hints struct {
@@ -17,7 +20,7 @@ type hints struct {
 	changes     bool     // it may change the session without such a command
 	taints      bool     // it may leave state that neither a query shows nor DISCARD ALL resets
 	names       []string // words that could name custom settings, which pg_settings does not list
-	resets      []string // what follows RESET, in lower case
+	resets      []string // the settings that it resets, in lower case
 	dropsAll    bool     // it drops all prepared statements
 	deallocates string   // the statement that it drops
 }
@@ -38,6 +41,9 @@ func scan(sql []byte, code *catalog) (h hints) {
 		count++
 		switch name := word[bytes.LastIndexByte(word, '.')+1:]; { // without its schema
 		case is(name, "set_config"):
+			if m := nullValue.FindSubmatch(rest[:min(len(rest), 512)]); m != nil && len(h.resets) < maxNames {
+				h.resets = append(h.resets, setToNull+strings.ToLower(string(m[1])))
+			}
 			if !isLocalCall(rest) { // Postgres lists no custom settings, so one whose name is computed cannot move
 				h.changes, h.taints = true, h.taints || computedName(rest)
 			}
@@ -49,6 +55,8 @@ func scan(sql []byte, code *catalog) (h hints) {
 			h.taints = h.taints || bytes.HasPrefix(bytes.TrimSpace(rest), []byte("("))
 		case is(word, "seed") && is(before, "set") && count == 2, is(word, "load") && count == 1:
 			h.taints = true
+		case is(word, "session") && is(before, "reset") && len(h.resets) < maxNames: // RESET SESSION AUTHORIZATION
+			h.resets = append(h.resets, "role")
 		case is(before, "reset") && len(h.resets) < maxNames:
 			h.resets = append(h.resets, strings.ToLower(string(word)))
 		case is(word, "temp", "temporary"):
@@ -101,6 +109,7 @@ func isLocalCall(arguments []byte) bool {
 
 var (
 	call      = regexp.MustCompile(`^"?\s*\(`)
+	nullValue = regexp.MustCompile(`^"?\s*\(\s*'([^']*)'\s*,\s*(?i:null)\b`)
 	plainName = regexp.MustCompile(`^"?\s*\(\s*('[^'\\]*'|\$\d+)(::\w+)?\s*,`)
 )
 

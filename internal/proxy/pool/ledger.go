@@ -304,6 +304,9 @@ func (l *ledger) wasReset(name, value string) bool {
 	if name == "role" {
 		return slices.Contains(l.resets, name) && value == "none"
 	}
+	if value == "" && slices.Contains(l.resets, setToNull+name) {
+		return true
+	}
 	return strings.Contains(name, ".") && (slices.Contains(l.resets, name) || slices.Contains(l.resets, "all")) &&
 		!slices.ContainsFunc(l.names, func(set string) bool { return strings.EqualFold(set, name) })
 }

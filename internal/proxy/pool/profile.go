@@ -76,7 +76,6 @@ func (b *backend) describeLogin(params map[string]string) (usable, sessions int,
 	if l.role = l.startup["role"]; l.role == "none" || len(params) == 0 {
 		delete(l.startup, "role")
 	}
-	l.portable = len(l.startup) == 0 // a role or a tenant must be what every kind of reset returns to
 	for _, row := range initial.rows {
 		name, value, source, context := unhex(row[0]), unhex(row[1]), row[2], row[3]
 		l.initial[name] = value
