@@ -13,6 +13,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
@@ -105,6 +106,36 @@ func TestS3BehindUnreliableTLSProxy(t *testing.T) {
 	}
 	if err := b.Delete(t.Context(), "key"); err != nil {
 		t.Error(err)
+	}
+}
+
+// Like Garage, the proxy forgets an upload once it is complete. It loses the first answer to that request.
+func TestLostAnswerToACompletedUpload(t *testing.T) {
+	s := s3test.Start(t)
+	backend, _ := url.Parse(s.Endpoint)
+	proxy := httputil.NewSingleHostReverseProxy(backend)
+	var completed atomic.Bool
+	front := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case r.Method != http.MethodPost || !r.URL.Query().Has("uploadId"):
+			proxy.ServeHTTP(w, r)
+		case completed.Swap(true):
+			http.Error(w, "<Error><Code>NoSuchUpload</Code></Error>", http.StatusNotFound)
+		default:
+			proxy.ServeHTTP(httptest.NewRecorder(), r)
+			panic(http.ErrAbortHandler)
+		}
+	}))
+	defer front.Close()
+	o := s.Options("")
+	o.Endpoint = front.URL
+	b, data := open(t, o), bytes.Repeat([]byte("a"), 9<<20)
+	buckettest.Put(t, b, "key", data)
+	if err := b.Put(t.Context(), "key", bytes.NewReader(bytes.ToUpper(data))); err == nil {
+		t.Error("an upload that was never completed took an older object for its own")
+	}
+	if !bytes.Equal(buckettest.Get(t, b, "key"), data) {
+		t.Error("the object came back changed")
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/md5"
+	"crypto/rand"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/aws/aws-sdk-go-v2/service/s3/types"
+	"github.com/aws/smithy-go"
 	"golang.org/x/sync/errgroup"
 )
 
@@ -47,24 +49,44 @@ func (b *s3Bucket) Put(ctx context.Context, key string, body io.Reader) error {
 }
 
 func (b *s3Bucket) putMultipart(ctx context.Context, key string, first []byte, rest io.Reader) error {
+	mark := rand.Text()
 	upload, err := send(ctx, b, "write", key, func() (*s3.CreateMultipartUploadOutput, error) {
-		return b.client.CreateMultipartUpload(ctx, &s3.CreateMultipartUploadInput{Bucket: &b.name, Key: &key})
+		return b.client.CreateMultipartUpload(ctx, &s3.CreateMultipartUploadInput{Bucket: &b.name, Key: &key, Metadata: map[string]string{uploadMark: mark}})
 	})
 	if err != nil {
 		return err
 	}
 	parts, err := b.putParts(ctx, key, upload.UploadId, first, rest)
 	if err == nil {
-		_, err = send(ctx, b, "write", key, func() (*s3.CompleteMultipartUploadOutput, error) {
-			return b.client.CompleteMultipartUpload(ctx, &s3.CompleteMultipartUploadInput{
-				Bucket: &b.name, Key: &key, UploadId: upload.UploadId, MultipartUpload: &types.CompletedMultipartUpload{Parts: parts},
-			})
-		})
+		err = b.complete(ctx, key, upload.UploadId, mark, parts)
 	}
 	if err != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 		defer cancel()
 		_, _ = b.client.AbortMultipartUpload(ctx, &s3.AbortMultipartUploadInput{Bucket: &b.name, Key: &key, UploadId: upload.UploadId})
+	}
+	return err
+}
+
+// uploadMark is the metadata by which an upload recognizes its own object.
+const uploadMark = "holdfast-upload"
+
+// complete ends an upload. If the answer is lost, the request is repeated, and some stores then no
+// longer know the upload that they have finished.
+func (b *s3Bucket) complete(ctx context.Context, key string, id *string, mark string, parts []types.CompletedPart) error {
+	_, err := send(ctx, b, "write", key, func() (*s3.CompleteMultipartUploadOutput, error) {
+		return b.client.CompleteMultipartUpload(ctx, &s3.CompleteMultipartUploadInput{
+			Bucket: &b.name, Key: &key, UploadId: id, MultipartUpload: &types.CompletedMultipartUpload{Parts: parts},
+		})
+	})
+	if _, refused := errors.AsType[smithy.APIError](err); !refused {
+		return err
+	}
+	object, headErr := send(ctx, b, "read", key, func() (*s3.HeadObjectOutput, error) {
+		return b.client.HeadObject(ctx, &s3.HeadObjectInput{Bucket: &b.name, Key: &key})
+	})
+	if headErr == nil && object.Metadata[uploadMark] == mark {
+		return nil
 	}
 	return err
 }
