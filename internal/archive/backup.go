@@ -29,6 +29,7 @@ const (
 	doneName         = "/done"
 	verificationName = "/verification.json"
 	skippedName      = "/skipped.json"
+	aloneName        = "/alone"
 )
 
 // ManifestName is PostgreSQL's list of a backup's files, which pg_verifybackup reads.
@@ -62,6 +63,7 @@ type Backup struct {
 	// FullBecause says of a new backup why it is not incremental, although that was asked for.
 	FullBecause string `json:"full_because,omitempty"`
 
+	alone     bool // a prune has deleted the WAL after it
 	objects   []bucket.Object
 	links     []link   // to the ancestors, newest first
 	ancestors []Backup // likewise; see linked

@@ -180,6 +180,7 @@ func (b *Backup) loadAnnotations(ctx context.Context, a *Archive, has func(key s
 			b.Pin = PinFull
 		}
 	}
+	b.alone = has(extras + aloneName)
 	if key := extras + verificationName; has(key) {
 		v, err := getJSON[Verification](ctx, a, key)
 		if err == nil {

@@ -251,5 +251,8 @@ func (c *Catalog) Gaps() []Gap {
 
 // standsAlone reports whether retention may have deleted the WAL after b.
 func (c *Catalog) standsAlone(b Backup) bool {
-	return b.ID != c.Backups[len(c.Backups)-1].ID && slices.ContainsFunc(c.Backups, func(p Backup) bool { return p.Pin == PinStandalone && p.needs(b.ID) })
+	return b.ID != c.Backups[len(c.Backups)-1].ID && slices.ContainsFunc(c.Backups, func(p Backup) bool { return p.StandsAlone() && p.needs(b.ID) })
 }
+
+// StandsAlone reports whether b is kept with only the WAL that makes it consistent.
+func (b Backup) StandsAlone() bool { return b.Pin == PinStandalone || b.alone }

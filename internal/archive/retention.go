@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,7 +22,12 @@ type Retention struct {
 	Window  time.Duration // keep every point of this period restorable
 	// Verified names the last verified backup for a copy, which has no verifications of its own.
 	Verified string
+	InUse    string // a backup that is being verified
 }
+
+// VerifiedHold is how long all WAL stays after the last verified backup. It allows for a monthly
+// verification. The backup itself stays until a newer one passes.
+const VerifiedHold = 35 * 24 * time.Hour
 
 // abandonedAfter is how long an unfinished backup may go without a new object.
 const abandonedAfter = 24 * time.Hour
@@ -32,7 +38,10 @@ type PrunePlan struct {
 	Delete   []string `json:"deleted_backups"` // including abandoned uploads
 	Segments int      `json:"deleted_wal_segments"`
 	Bytes    int64    `json:"deleted_bytes"`
+	// KeptBecause has the reason for each of Keep, and for an unfinished backup that holds WAL.
+	KeptBecause map[string]string `json:"kept_because"`
 
+	alone    string // the backup whose later WAL is no longer held
 	wal      *Index
 	obsolete func(xlog.Segment) bool
 	settings []string // keys
@@ -49,16 +58,16 @@ func (c *Catalog) PlanPrune(r Retention, now time.Time) (PrunePlan, error) {
 	if err := c.LostError(); err != nil {
 		return PrunePlan{}, err
 	}
-	p := PrunePlan{Keep: []string{}, Delete: []string{}}
+	p := PrunePlan{Keep: []string{}, Delete: []string{}, KeptBecause: map[string]string{}}
 	first := c.oldestRetained(r, now)
-	chains := c.needed(first, c.lastVerified(r.Verified))
+	holds := c.holds(r, first, now)
 	var pinned []Backup
 	keepFrom := xlog.LSN(math.MaxUint64)
 	if !slices.ContainsFunc(c.Backups, c.healthy) {
 		keepFrom = 0
 	}
 	for i, b := range c.Backups {
-		withLaterWAL, needed := chains[b.ID]
+		h, needed := holds[b.ID]
 		switch {
 		case b.Damage == nil && b.SystemID != c.WAL.Identity.SystemID:
 			return PrunePlan{}, fmt.Errorf("backup %s has system identifier %d, so part of %w: give each cluster its own prefix before pruning", b.ID, b.SystemID, ErrOtherCluster)
@@ -66,18 +75,22 @@ func (c *Catalog) PlanPrune(r Retention, now time.Time) (PrunePlan, error) {
 			p.Delete, p.Bytes = append(p.Delete, b.ID), p.Bytes+b.StoredSize
 			continue
 		case b.EndLSN == 0 && i > first: // unreadable, but an older backup keeps its WAL
-		case !withLaterWAL && b.EndLSN != 0:
+		case !h.laterWAL && b.EndLSN != 0:
 			pinned = append(pinned, b)
+			if h.expired && !b.alone {
+				p.alone = b.ID
+			}
 		default:
 			keepFrom = min(keepFrom, b.BeginLSN)
 		}
-		p.Keep = append(p.Keep, b.ID)
+		p.Keep, p.KeptBecause[b.ID] = append(p.Keep, b.ID), h.reason
 	}
 	for _, b := range c.unfinished {
 		if !slices.ContainsFunc(b.objects, func(o bucket.Object) bool { return now.Sub(o.Modified) < abandonedAfter }) {
 			p.Delete, p.Bytes = append(p.Delete, b.ID), p.Bytes+b.StoredSize
 		} else if first < len(c.Backups) && b.ID < c.Backups[first].ID {
 			keepFrom = 0 // it may still be running, and began before every retained backup
+			p.KeptBecause[b.ID] = "it may still be running, so all WAL stays until it ends or has been silent for a day"
 		}
 	}
 	p.wal, p.settings = c.WAL.Index, keysOf(c.obsoleteSettings(keepFrom, pinned))
@@ -90,19 +103,83 @@ func (c *Catalog) PlanPrune(r Retention, now time.Time) (PrunePlan, error) {
 	return p, nil
 }
 
-// needed returns the IDs in the chains of the backups that stay, and for each whether all later WAL
-// stays too. first and verified are indexes of backups.
-func (c *Catalog) needed(first, verified int) map[string]bool {
-	withLaterWAL := map[string]bool{}
+// hold is why a backup stays.
+type hold struct {
+	reason   string
+	laterWAL bool // all of it stays too
+	expired  bool // it is the last verified backup, and past VerifiedHold
+}
+
+// holds returns the backups that stay, with their ancestors. first is the index of oldestRetained.
+func (c *Catalog) holds(r Retention, first int, now time.Time) map[string]hold {
+	holds, verified := map[string]hold{}, c.lastVerified(r.Verified)
 	for i, b := range c.Backups {
-		if retained := i >= first || i == verified; retained || b.Pin != PinNone {
-			for _, l := range append([]link{{ID: b.ID}}, b.links...) {
-				withLaterWAL[l.ID] = withLaterWAL[l.ID] || retained || b.Pin == PinFull
-			}
+		var h hold
+		switch {
+		case i >= first:
+			h = hold{reason: c.retainedBecause(r, i, now), laterWAL: true}
+		case b.ID == r.InUse:
+			h = hold{reason: "it is being verified", laterWAL: true}
+		case b.Pin == PinFull:
+			h = hold{reason: "it is pinned with all later WAL", laterWAL: true}
+		case i == verified:
+			h = c.holdOfVerified(i, now)
+		case b.Pin != PinNone:
+			h = hold{reason: "it is pinned"}
+		default:
+			continue
+		}
+		holds[b.ID] = h
+		for _, l := range b.links {
+			parent := holds[l.ID]
+			parent.reason, parent.laterWAL = cmp.Or(parent.reason, b.ID+" builds on it"), parent.laterWAL || h.laterWAL
+			holds[l.ID] = parent
 		}
 	}
-	return withLaterWAL
+	return holds
 }
+
+// retainedBecause explains a backup that is no older than oldestRetained.
+func (c *Catalog) retainedBecause(r Retention, i int, now time.Time) string {
+	b, newer := c.Backups[i], 0
+	for _, n := range c.Backups[i+1:] {
+		if c.counts(n) {
+			newer++
+		}
+	}
+	switch {
+	case r.Backups <= 0 && r.Window <= 0:
+		return "no retention is set"
+	case r.Window > 0 && b.EndTime.After(now.Add(-r.Window)):
+		return "it is within keep_for"
+	case b.Incremental():
+		return "it stays as long as its full backup"
+	case !c.counts(b):
+		return "it is damaged or in doubt, and too few sound backups are newer"
+	case newer < r.Backups:
+		return fmt.Sprintf("keep is %d, and %d sound full backups are newer", r.Backups, newer)
+	}
+	return "a restore to the start of keep_for needs it"
+}
+
+// holdOfVerified keeps the WAL after the last verified backup, because the newer ones may hold a
+// damaged page. That has no limit while one of them is known or suspected to.
+func (c *Catalog) holdOfVerified(i int, now time.Time) hold {
+	const until = "it is the last verified backup, and stays until a newer one passes `holdfast backup verify`"
+	b := c.Backups[i]
+	end := b.EndTime.Add(VerifiedHold)
+	switch {
+	case b.alone:
+	case slices.ContainsFunc(c.Backups[i+1:], func(n Backup) bool { return n.Doubt() != "" }):
+		return hold{reason: until + "; all later WAL stays because a newer one is in doubt", laterWAL: true}
+	case now.Before(end):
+		return hold{reason: until + "; all later WAL stays until " + end.Format(time.DateOnly), laterWAL: true}
+	}
+	return hold{reason: until, expired: true}
+}
+
+// counts reports whether b counts towards the retention.
+func (c *Catalog) counts(b Backup) bool { return !b.Incremental() && c.healthy(b) && b.Suspect == "" }
 
 // segments yields the WAL to delete.
 func (p PrunePlan) segments() iter.Seq[xlog.Segment] {
@@ -125,7 +202,7 @@ func (c *Catalog) oldestRetained(r Retention, now time.Time) int {
 	}
 	count := 0
 	for i, b := range slices.Backward(c.Backups) {
-		if b.Incremental() || !c.healthy(b) || b.Suspect != "" {
+		if !c.counts(b) {
 			continue
 		}
 		if count++; count >= r.Backups && (r.Window <= 0 || !b.EndTime.After(now.Add(-r.Window))) {
@@ -136,7 +213,6 @@ func (c *Catalog) oldestRetained(r Retention, now time.Time) int {
 }
 
 // lastVerified returns the index of the newest restorable backup that passed verification, or -1.
-// It stays with all later WAL, because the newer ones may hold a damaged page.
 func (c *Catalog) lastVerified(elsewhere string) int {
 	for i, b := range slices.Backward(c.Backups) {
 		if (b.Verification != nil || b.ID == elsewhere) && c.healthy(b) && b.Suspect == "" {
@@ -155,6 +231,12 @@ func (a *Archive) Prune(ctx context.Context, p PrunePlan) error {
 	for _, id := range slices.Backward(p.Delete) {
 		if err := a.DeleteBackup(ctx, id); err != nil {
 			return err
+		}
+	}
+	if p.alone != "" { // or the deleted WAL would pass for a loss
+		_, extras := backupDirs(p.alone)
+		if err := a.putMarker(ctx, extras+aloneName); err != nil {
+			return fmt.Errorf("record that the WAL after backup %s is pruned: %w", p.alone, err)
 		}
 	}
 	var keys []string

@@ -56,7 +56,7 @@ func TestRetentionKeepsWhatKeptBackupsNeed(t *testing.T) {
 				needed, verified = true, true
 			}
 			kept := slices.Contains(p.Keep, b.ID)
-			if kept != (needed || b.Pin != PinNone) || kept == slices.Contains(p.Delete, b.ID) {
+			if kept != (needed || b.Pin != PinNone) || kept == slices.Contains(p.Delete, b.ID) || kept == (p.KeptBecause[b.ID] == "") {
 				t.Fatalf("backup %s: %+v", b.ID, p)
 			}
 			if kept && !c.Restorable(b) || (needed || b.Pin == PinFull) && len(c.WAL.Gaps(b.BeginLSN)) > 0 {
@@ -133,4 +133,29 @@ func TestRetentionFollowsChains(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestHoldOfTheLastVerifiedBackup(t *testing.T) {
+	for name, c := range map[string]struct {
+		now      time.Time
+		newest   *Verification
+		inUse    string
+		segments int
+	}{
+		"recent":            {hour(40), nil, "", 10},
+		"expired":           {hour(10).Add(VerifiedHold), nil, "", 18},
+		"a newer one fails": {hour(10).Add(VerifiedHold), &Verification{}, "", 10},
+		"being verified":    {hour(10).Add(VerifiedHold), nil, hour(10).Format(idFormat), 10},
+	} {
+		catalog := syntheticCatalog([]int{10, 20, 30})
+		catalog.Backups[0].Verification, catalog.Backups[2].Verification = &Verification{OK: true}, c.newest
+		keep := 2
+		if c.newest != nil {
+			keep = 1
+		}
+		p, err := catalog.PlanPrune(Retention{Backups: keep, InUse: c.inUse}, c.now)
+		if err != nil || len(p.Keep) != 3 || p.Segments != c.segments {
+			t.Errorf("%s: %+v, %v", name, p, err)
+		}
+	}
 }

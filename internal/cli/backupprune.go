@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -26,8 +28,9 @@ func newBackupPruneCmd(env Env) *cobra.Command {
 		Use:   "prune",
 		Short: "Delete old backups and the WAL that only they need",
 		Long: `Delete the backups that neither --keep nor --keep-for needs, and the WAL before the oldest kept backup.
-The newest healthy backup, the last verified one with its later WAL, and pinned backups always stay.
-So do the backups that these build on. Damaged and incremental backups do not count towards --keep.
+The newest healthy backup, the last verified one, pinned backups and those that they build on always stay.
+The WAL after the last verified backup stays for 35 days. The output says what keeps each backup.
+Damaged and incremental backups do not count towards --keep.
 Without --from, the default is the retention in node.yaml.`,
 		Example: "  holdfast backup prune --from s3://backups/pg/shop --keep-for 14d --keep 2 --dry-run",
 		Args:    wantArgs(0, 0),
@@ -69,8 +72,10 @@ Without --from, the default is the retention in node.yaml.`,
 				return archiveError(err)
 			}
 			return printResult(env, asJSON, plan, func(w io.Writer, p archive.PrunePlan) {
-				fmt.Fprintf(w, "%s %s.\n  Backups: %s\n  WAL segments: %d\nKept: %s\n", verb, units.Bytes(p.Bytes),
-					cmp.Or(strings.Join(p.Delete, ", "), "none"), p.Segments, cmp.Or(strings.Join(p.Keep, ", "), "none"))
+				fmt.Fprintf(w, "%s %s.\n  Backups: %s\n  WAL segments: %d\nKept:\n", verb, units.Bytes(p.Bytes), cmp.Or(strings.Join(p.Delete, ", "), "none"), p.Segments)
+				for _, id := range slices.Sorted(maps.Keys(p.KeptBecause)) {
+					fmt.Fprintf(w, "  %s: %s\n", id, p.KeptBecause[id])
+				}
 			})
 		},
 	}

@@ -164,7 +164,7 @@ func (p *planner) gapError(b archive.Backup, g archive.Gap) error {
 	switch {
 	case g.Start < b.EndLSN:
 		return fmt.Errorf("%w, and backup %s needs it; choose another backup with --backup", g.Damage(), b.ID)
-	case (g.Recorded || b.Pin == archive.PinStandalone) && p.Target != Target{}:
+	case (g.Recorded || b.StandsAlone()) && p.Target != Target{}:
 		return p.unreachable("the archive has no WAL there")
 	}
 	return fmt.Errorf("%w; to restore up to the gap, add --to-lsn %s", g.Damage(), g.Start)
