@@ -173,24 +173,10 @@ func BenchmarkRepair(b *testing.B) {
 	r := repairs(n)[0]
 	b.ReportMetric(100*r[1]/r[0], "%-written")
 	b.ReportMetric(100*(r[2]+r[3])/r[0], "%-network")
-	b.ReportMetric(peakOfAgent(n), "standby-peak-MB")
-	b.ReportMetric(peakOfAgent(primary), "source-peak-MB")
+	b.ReportMetric(n.PeakMemory(), "standby-peak-MB")
+	b.ReportMetric(primary.PeakMemory(), "source-peak-MB")
 	n.CheckRebuilt()
 	primary, n = n, primary
 	b.ReportMetric(rebuild("--full"), "full-s")
 	b.ReportMetric(0, "ns/op")
-}
-
-func peakOfAgent(n *clustertest.Node) (megabytes float64) {
-	processes, _ := filepath.Glob("/proc/[0-9]*")
-	for _, p := range processes {
-		if args, _ := os.ReadFile(p + "/cmdline"); strings.Contains(string(args), "\x00node\x00--config\x00"+n.ConfigFile()) {
-			var kilobytes float64
-			status, _ := os.ReadFile(p + "/status")
-			_, peak, _ := strings.Cut(string(status), "VmHWM:")
-			_, _ = fmt.Sscan(peak, &kilobytes)
-			megabytes = max(megabytes, kilobytes/1024)
-		}
-	}
-	return megabytes
 }
