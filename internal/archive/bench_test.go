@@ -20,8 +20,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgconn"
 	"golang.org/x/sys/unix"
+
+	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
@@ -46,7 +47,7 @@ func TestMain(m *testing.M) {
 	var job childBackup
 	jobErr := json.Unmarshal([]byte(os.Getenv(childEnv)), &job)
 	a, openErr := archive.Open(context.Background(), job.Options, "shop")
-	source, err := pgconn.ParseConfig(job.DSN)
+	source, err := pgx.ParseConfig(job.DSN)
 	if err = cmp.Or(jobErr, openErr, err); err == nil {
 		_, err = basebackup.Create(context.Background(), a, basebackup.Options{Server: source, Jobs: 2, Incremental: job.Incremental})
 	}

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
@@ -23,7 +24,7 @@ func TestArchiveOfAnAgentsServer(t *testing.T) {
 	conn, err := pgconn.Connect(t.Context(), n.SuperuserDSN("postgres"))
 	check(t, err)
 	p := (&server{site: s, Server: &pgtest.Server{Data: n.DataDir()}, conn: conn}).startShipping(ship.Config{})
-	standby, err := pgconn.ParseConfig(c.Standbys()[0].SuperuserDSN("postgres"))
+	standby, err := pgx.ParseConfig(c.Standbys()[0].SuperuserDSN("postgres"))
 	check(t, err)
 	_, err = basebackup.Create(t.Context(), s.store, basebackup.Options{Server: standby, SwitchWAL: p.SwitchWAL, WALTimeout: 30 * time.Second})
 	check(t, err)

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"golang.org/x/sync/errgroup"
 
@@ -336,7 +337,7 @@ func (p *server) shipped() {
 
 func (p *server) tryBackup(o basebackup.Options) (archive.Backup, error) {
 	var err error
-	o.Server, err = pgconn.ParseConfig(p.DSN())
+	o.Server, err = pgx.ParseConfig(p.DSN())
 	check(p.t, err)
 	o.PartSize, o.WALTimeout = 10<<20, cmp.Or(o.WALTimeout, 30*time.Second)
 	return basebackup.Create(p.t.Context(), p.store, o)

@@ -31,7 +31,10 @@ func (a *Archive) readPair(ctx context.Context) (pair, error) {
 }
 
 // Mirror keeps one archive a copy of another. It lists both as a Tracker does.
-type Mirror struct{ src, dst Tracker }
+type Mirror struct {
+	Progress ProgressFunc
+	src, dst Tracker
+}
 
 // ResetBackups makes the next update list all backups of both archives.
 func (m *Mirror) ResetBackups() {
@@ -64,7 +67,7 @@ func (c *Catalog) latestNeeds(key string) bool {
 // Update is Copy for a dst that only ever follows src. It also fails if dst has later WAL, or has
 // followed another archive and cannot be compared. seen is what the caller found by its own comparison.
 func (m *Mirror) Update(ctx context.Context, dst, src *Archive, seen Relation) (CopyResult, error) {
-	c := &copier{dst: dst, src: src, listings: m}
+	c := &copier{dst: dst, src: src, listings: m, progress: m.Progress}
 	c.admit = func(ctx context.Context, r Relation) (bool, error) {
 		own, srcErr := src.readPair(ctx)
 		theirs, err := dst.readPair(ctx)

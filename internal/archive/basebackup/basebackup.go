@@ -13,7 +13,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/pagelist"
@@ -25,7 +25,7 @@ import (
 type Options struct {
 	// Server is an ordinary connection to any database, as a superuser or a role
 	// with REPLICATION. It needs no "replication" line in pg_hba.conf.
-	Server *pgconn.Config
+	Server *pgx.ConnConfig
 	// SwitchWAL runs pg_switch_wal() on the primary. A backup from a standby
 	// needs it to get its last segment archived. It is retried on failure.
 	SwitchWAL func(context.Context) error

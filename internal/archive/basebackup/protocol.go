@@ -9,10 +9,12 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
@@ -45,12 +47,9 @@ const describeSQL = `SELECT concat_ws(' ', current_setting('server_version_num')
 	pg_size_bytes(current_setting('wal_segment_size')), pg_is_in_recovery()::text) FROM pg_control_system();
 SELECT oid, spcname FROM pg_tablespace`
 
-func connect(ctx context.Context, cfg *pgconn.Config) (*session, error) {
+func connect(ctx context.Context, cfg *pgx.ConnConfig) (*session, error) {
 	s := &session{ctx: ctx, names: map[string]string{}}
 	cfg = cfg.Copy()
-	// No synchronous standby has this name. The mode allows both SQL and BASE_BACKUP.
-	cfg.RuntimeParams = map[string]string{"replication": "database", "application_name": "holdfast.backup", "search_path": "pg_catalog", "statement_timeout": "0",
-		"client_min_messages": "warning"}
 	cfg.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) {
 		if n.SeverityUnlocalized == "WARNING" && n.Routine == "sendDir" {
 			s.skipped = append(s.skipped, quotedPath(n.Message))
@@ -58,10 +57,12 @@ func connect(ctx context.Context, cfg *pgconn.Config) (*session, error) {
 			s.warning = cmp.Or(s.warning, n.Message)
 		}
 	}
-	var err error
-	if s.conn, err = pgconn.ConnectConfig(ctx, cfg); err != nil {
+	// No synchronous standby has this name. The mode allows both SQL and BASE_BACKUP.
+	conn, err := pgsession.Open(ctx, cfg, "replication", "database", "application_name", "holdfast.backup", "wal_sender_timeout", "0")
+	if err != nil {
 		return nil, err
 	}
+	s.conn = conn.PgConn()
 	var signedID int64
 	results, err := s.conn.Exec(ctx, describeSQL).ReadAll()
 	if err == nil {

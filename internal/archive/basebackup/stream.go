@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/archive/pagelist"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
@@ -29,7 +29,7 @@ type End struct {
 
 // Stream takes a base backup that goes to no archive. It calls begin once, and visit for each file
 // and directory. The backup is valid only if Stream returns no error.
-func Stream(ctx context.Context, cfg *pgconn.Config, begin func(Start) error, visit func(pagelist.Entry, io.Reader) error) (end End, err error) {
+func Stream(ctx context.Context, cfg *pgx.ConnConfig, begin func(Start) error, visit func(pagelist.Entry, io.Reader) error) (end End, err error) {
 	server, err := connect(ctx, cfg)
 	if err != nil {
 		return end, fmt.Errorf("connect for a base backup: %w", err)

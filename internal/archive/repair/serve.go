@@ -10,7 +10,7 @@ import (
 	"io"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5"
 	"github.com/klauspost/compress/zstd"
 
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
@@ -63,10 +63,10 @@ func text(err error) string {
 
 // Source is a server from which others repair their data directories.
 type Source struct {
-	Server       func(context.Context) (*pgconn.Config, error) // see basebackup.Options
-	ScratchDir   string                                        // for the digests, 0.2 % of the other directory's size
-	CheckScratch func(bytes int64) error                       // may refuse that space
-	Check        func() error                                  // tells a probe what would make the backup fail
+	Server       func(context.Context) (*pgx.ConnConfig, error) // see basebackup.Options
+	ScratchDir   string                                         // for the digests, 0.2 % of the other directory's size
+	CheckScratch func(bytes int64) error                        // may refuse that space
+	Check        func() error                                   // tells a probe what would make the backup fail
 }
 
 // Serve answers one request. It reads all of it before it writes. Errors also go to the other side.

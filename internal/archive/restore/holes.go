@@ -12,6 +12,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 // A zeroed or missing page of a table passes every check of PostgreSQL's, because extending a table
@@ -51,49 +53,68 @@ const knownHoleSQL = `WITH size AS MATERIALIZED (SELECT pg_relation_size($1::oid
 	WHERE CASE WHEN block < blocks THEN substring(get_raw_page($1::oid::regclass::text, block::int) FROM 15 FOR 2) = '\x0000' ELSE true END LIMIT 1`
 
 // checkHoles looks for lost pages in every database of the running server.
-func (v *verifier) checkHoles(ctx context.Context, j *job, socketDir, role string) error {
+func (v *verifier) checkHoles(ctx context.Context, dir string, login *pgx.ConnConfig) error {
 	const name = "zeroed and missing pages"
 	v.Progress.Report("looking for "+name, 0, 0)
-	config, err := pgx.ParseConfig("host=/ port=5432 sslmode=disable target_session_attrs=any")
+	databases, err := listDatabases(ctx, login)
 	if err != nil {
-		return err
+		return cannotCheck("list the databases", err)
 	}
-	config.Host, config.User, config.RuntimeParams = socketDir, role, map[string]string{"options": scratchOptions, "search_path": "pg_catalog"}
-	databases := []string{"postgres"}
-	for i := 0; i < len(databases) && err == nil; i++ {
-		config.Database = databases[i]
-		var others []string
-		if others, err = checkDatabaseHoles(ctx, config, j.Dir); i == 0 {
-			databases = append(databases, others...)
+	for _, database := range databases {
+		if err := v.checkDatabaseHoles(ctx, dir, login, database); errors.Is(err, errCheckFailed) {
+			return err
+		} else if err != nil {
+			return cannotCheck("look for "+name+" in database "+database, err)
 		}
 	}
-	if failure, ok := errors.AsType[*pgconn.PgError](err); ok && !errors.Is(err, errCheckFailed) { // such as a missing pageinspect
-		v.skip(name + ": " + failure.Message)
-		return nil
-	} else if err == nil {
-		v.pass(name)
-	}
-	return err
+	v.pass(name)
+	return nil
 }
 
-// checkDatabaseHoles also returns the names of the other databases.
-func checkDatabaseHoles(ctx context.Context, config *pgx.ConnConfig, dir string) (others []string, err error) {
-	conn, err := pgx.ConnectConfig(ctx, config)
+// cannotCheck fails the verification if PostgreSQL reports corruption. Any other error leaves it without a verdict.
+func cannotCheck(what string, err error) error {
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok && (e.Code == "XX001" || e.Code == "XX002") {
+		return fmt.Errorf("%w: %s: %w", errCheckFailed, what, err)
+	}
+	return fmt.Errorf("cannot %s: %w", what, err)
+}
+
+func listDatabases(ctx context.Context, login *pgx.ConnConfig) ([]string, error) {
+	conn, err := pgsession.OpenIn(ctx, login, "template1")
+	if err != nil { // it may have been dropped
+		conn, err = pgsession.OpenIn(ctx, login, "postgres")
+	}
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = conn.Close(ctx) }()
+	rows, _ := conn.Query(ctx, "SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1")
+	return pgx.CollectRows(rows, pgx.RowTo[string])
+}
+
+// checkDatabaseHoles also disables the event triggers, which could refuse the extensions that the checks install.
+func (v *verifier) checkDatabaseHoles(ctx context.Context, dir string, login *pgx.ConnConfig, database string) error {
+	conn, err := pgsession.OpenIn(ctx, login, database)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close(ctx) }()
+	if _, err := conn.Exec(ctx, "UPDATE pg_event_trigger SET evtenabled = 'D'"); err != nil {
+		return err
+	}
 	rows, _ := conn.Query(ctx, tablesSQL)
 	tables, err := pgx.CollectRows(rows, pgx.RowToStructByPos[table])
 	if err != nil {
-		return nil, err
+		return err
 	}
-	inspectable := false
+	inspectable, read := false, int64(0)
 	for _, t := range tables {
 		holes, blocks, err := zeroedBlocks(filepath.Join(dir, t.Path))
 		if err != nil {
-			return nil, err
+			return err
 		}
+		read += blocks * pageBytes
+		v.Progress.Report("looking for zeroed and missing pages in "+database, read, 0)
 		if blocks < t.Pages {
 			holes = append(holes, blocks)
 		}
@@ -102,19 +123,18 @@ func checkDatabaseHoles(ctx context.Context, config *pgx.ConnConfig, dir string)
 		}
 		if !inspectable { // the version that the database has may be too old
 			if _, err := conn.Exec(ctx, "DROP EXTENSION IF EXISTS pageinspect CASCADE; CREATE EXTENSION pageinspect SCHEMA pg_catalog"); err != nil {
-				return nil, err
+				return err
 			}
 			inspectable = true
 		}
 		var block int64
 		if err := conn.QueryRow(ctx, knownHoleSQL, t.OID, holes).Scan(&block); err == nil {
-			return nil, fmt.Errorf("%w: table %s in database %s has lost rows: block %d is zeroed or missing", errCheckFailed, t.Name, config.Database, block)
+			return fmt.Errorf("%w: table %s in database %s has lost rows: block %d is zeroed or missing", errCheckFailed, t.Name, database, block)
 		} else if !errors.Is(err, pgx.ErrNoRows) {
-			return nil, err
+			return err
 		}
 	}
-	rows, _ = conn.Query(ctx, "SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2 AND datname <> current_database()")
-	return pgx.CollectRows(rows, pgx.RowTo[string])
+	return nil
 }
 
 // zeroedBlocks returns a relation's blocks that were never initialized, and its length in blocks.

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 // VerifyOptions configures Verify.
@@ -225,13 +227,10 @@ func (v *verifier) verifyBackup(ctx context.Context, j *job) error {
 	return v.runCheck(j.install.Command(ctx, j.Dir, "pg_verifybackup", "--no-parse-wal", "--ignore", workDir, "--manifest-path", manifest, "."), 1)
 }
 
-// scratchOptions override the database's settings. Replica mode keeps event triggers from firing.
-const scratchOptions = "-c statement_timeout=0 -c default_transaction_read_only=off -c session_replication_role=replica"
-
 // checkContents starts the restored server, and checks its tables and indexes.
 func (v *verifier) checkContents(ctx context.Context, j *job) error {
 	role := "verify_" + strings.ToLower(rand.Text())
-	if _, err := j.install.SingleUser(ctx, j.Dir, "CREATE ROLE "+role+" SUPERUSER LOGIN"); err != nil {
+	if err := j.openToChecks(ctx, role); err != nil {
 		return err
 	}
 	server, err := j.install.Start(ctx, j.Dir, "fsync=off")
@@ -242,7 +241,12 @@ func (v *verifier) checkContents(ctx context.Context, j *job) error {
 	if err := server.AwaitReady(); err != nil {
 		return err
 	}
-	if err := v.checkHoles(ctx, j, server.SocketDir, role); err != nil {
+	settings := pgsession.Superuser(j.backup.Major())
+	login, err := server.Login(role, "template1", settings)
+	if err != nil {
+		return err
+	}
+	if err := v.checkHoles(ctx, j.Dir, login); err != nil {
 		return err
 	}
 	if j.backup.Major() < 14 {
@@ -250,11 +254,28 @@ func (v *verifier) checkContents(ctx context.Context, j *job) error {
 		return nil
 	}
 	cmd := j.install.Command(ctx, j.Dir, "pg_amcheck", "--all", "--install-missing", "--jobs", strconv.Itoa(j.jobs()), "-h", server.SocketDir, "-p", "5432", "-U", role)
-	cmd.Env = append(cmd.Env, "PGOPTIONS="+scratchOptions)
+	cmd.Env = append(cmd.Env, "PGOPTIONS="+settings.Options())
 	if err = v.runCheck(cmd, 2); err != nil {
 		if server.Kill(); server.Starved() {
 			return errors.New("pg_amcheck did not finish: its server ran out of disk space or memory")
 		}
 	}
+	return err
+}
+
+// openToChecks removes from a stopped scratch copy what would keep the checks out, or make them wait.
+func (j *job) openToChecks(ctx context.Context, role string) error {
+	// After a clean stop, a prepared transaction without its file counts as aborted, and holds no locks.
+	prepared, err := fs.Glob(j.data.FS(), "pg_twophase/*")
+	if err != nil {
+		return fmt.Errorf("list the prepared transactions: %w", err)
+	}
+	for _, file := range prepared {
+		if err := j.data.Remove(file); err != nil {
+			return fmt.Errorf("roll back a prepared transaction: %w", err)
+		}
+	}
+	_, err = j.install.SingleUser(ctx, j.Dir, "CREATE ROLE "+role+" SUPERUSER LOGIN\n"+
+		"UPDATE pg_database SET datallowconn = true WHERE NOT datallowconn AND datname <> 'template0'")
 	return err
 }

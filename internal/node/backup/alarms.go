@@ -65,6 +65,11 @@ func (t *term) alarms() alarmTexts {
 	st, v, now := t.shipping(), t.lastVerdict(), time.Now()
 	t.mu.Lock()
 	texts := maps.Clone(t.problems)
+	for kind, d := range t.deadlines {
+		if why := d.overdue(now); why != "" && texts[kind] == "" {
+			texts[kind] = jobNames[kind] + " " + why
+		}
+	}
 	t.mu.Unlock()
 	why, drained := failure(st, now), t.stopped && st.CaughtUp && st.Stored >= st.Durable
 	t.share(func(x *Shared) {

@@ -13,13 +13,15 @@ import (
 // keepCopy updates archive.copy_to every interval and after each backup.
 func (t *term) keepCopy(ctx context.Context, src *archive.Archive, shipper *ship.Shipper) {
 	s, prunedAfter, following := t.service, "", false
-	var mirror archive.Mirror
+	mirror := archive.Mirror{Progress: func(archive.Progress) { t.noteProgress(alarmCopy) }}
 	for delay := time.Duration(0); wait(ctx, delay, t.copyNow); {
 		if delay = tickInterval; !caughtUp(t.shipping()) {
+			t.expect(alarmCopy, time.Time{}, 0)
 			continue
 		}
 		delay = t.settings.policy.CopyInterval
 		began, newest := time.Now(), s.Status().LastBackupID
+		t.expect(alarmCopy, began, maxStall) // one object may take minutes
 		o := archive.Options{Options: t.settings.CopyTo.Options}
 		dst, err := s.open(ctx, o)
 		seen, copied := archive.Unknown, archive.CopyResult{}
@@ -44,9 +46,10 @@ func (t *term) keepCopy(ctx context.Context, src *archive.Archive, shipper *ship
 		t.share(func(x *Shared) { x.LastCopy = began })
 		if newest != prunedAfter {
 			prunedAfter = newest
-			t.prune(ctx, dst, mirror.Catalog, copied.Verified)
+			t.prune(ctx, dst, mirror.Catalog, archive.Retention{Verified: copied.Verified})
 			mirror.ResetBackups()
 		}
+		t.expect(alarmCopy, time.Time{}, 0)
 	}
 }
 
@@ -64,9 +67,10 @@ func (s *Service) memberKeepingMore(ctx context.Context) cluster.NodeID {
 // loadFunc returns the catalog of an archive.
 type loadFunc func(context.Context, *archive.Archive) (*archive.Catalog, error)
 
-// prune applies the retention. A failure is only logged, since some buckets forbid deletion.
+// prune applies the retention, and what keep adds to it. A failure is only logged, since some buckets forbid deletion.
 // The tracked catalog shows whether anything is due, and only a new listing what may be deleted.
-func (t *term) prune(ctx context.Context, a *archive.Archive, tracked loadFunc, verified string) {
+func (t *term) prune(ctx context.Context, a *archive.Archive, tracked loadFunc, keep archive.Retention) {
+	keep.Backups, keep.Window = t.settings.policy.Keep, t.settings.policy.KeepFor
 	if node := t.service.memberKeepingMore(ctx); node != "" {
 		t.service.Log.Warn("not pruning the archive: another member has a longer retention", "member", node)
 		return
@@ -75,7 +79,7 @@ func (t *term) prune(ctx context.Context, a *archive.Archive, tracked loadFunc, 
 		if err != nil {
 			return archive.PrunePlan{}, err
 		}
-		return c.PlanPrune(archive.Retention{Backups: t.settings.policy.Keep, Window: t.settings.policy.KeepFor, Verified: verified}, time.Now())
+		return c.PlanPrune(keep, time.Now())
 	}
 	plan, err := planFor(tracked(ctx, a))
 	if err == nil && !plan.Empty() {

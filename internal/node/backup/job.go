@@ -17,6 +17,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
@@ -29,23 +30,40 @@ const listWait = 30 * time.Second
 // jobCPUs leaves half of a large host to Postgres.
 func jobCPUs() int { return min(max(runtime.NumCPU()/2, 2), 4) }
 
+// slotOf returns where the job of this kind is noted. A verification runs beside any other job.
+func (s *Service) slotOf(op Op) **Job {
+	if op == OpVerify {
+		return &s.verifying
+	}
+	return &s.job
+}
+
 // beginJob marks this node as busy until done is called.
 func (s *Service) beginJob(op Op) (progress archive.ProgressFunc, done func(), err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.job != nil {
-		return nil, nil, fmt.Errorf("%s is still running a %s job", s.Self, s.job.Op)
+	slot := s.slotOf(op)
+	if *slot != nil {
+		return nil, nil, fmt.Errorf("%s is still running a %s job", s.Self, (*slot).Op)
 	}
-	s.job = &Job{op, s.Self, archive.Progress{Phase: "starting"}}
-	set := func(job *Job) {
+	*slot = &Job{Op: op, Node: s.Self, Progress: archive.Progress{Phase: "starting"}}
+	progress = func(p archive.Progress) { s.updateJob(op, func(j *Job) { j.Progress = p }) }
+	return progress.Timed(time.Now), func() {
 		s.mu.Lock()
-		defer s.mu.Unlock()
-		if s.job != nil {
-			s.job = job
-		}
+		*slot = nil
+		s.mu.Unlock()
+		debug.FreeOSMemory()
+	}, nil
+}
+
+func (s *Service) updateJob(op Op, change func(*Job)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if slot := s.slotOf(op); *slot != nil {
+		job := **slot
+		change(&job)
+		*slot = &job
 	}
-	progress = func(p archive.Progress) { set(&Job{op, s.Self, p}) }
-	return progress.Timed(time.Now), func() { set(nil); debug.FreeOSMemory() }, nil
 }
 
 // work runs a job for the primary.
@@ -102,6 +120,7 @@ func (s *Service) baseBackup(ctx context.Context, c *settings, req Request, prog
 	}
 	err := s.withConn(ctx, func(c *pgx.Conn) error {
 		o.Socket, o.User, o.Database = c.PgConn().Conn().RemoteAddr().String(), c.Config().User, c.Config().Database
+		o.Major = pgsession.Major(c)
 		for began := time.Now(); time.Since(began) < replayWait; wait(ctx, 50*time.Millisecond, nil) {
 			var replayed bool
 			err := c.QueryRow(ctx, "SELECT NOT pg_is_in_recovery() OR pg_last_wal_replay_lsn() - '0/0' > $1::bigint", req.Checkpoint).Scan(&replayed)

@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
@@ -181,7 +182,7 @@ func (sl *slot) move(ctx context.Context, c *pgx.Conn, target xlog.LSN) error {
 	case at < target: // a standby stops at its replay position
 		err = c.QueryRow(ctx, "SELECT end_lsn >= $2::text::pg_lsn FROM pg_replication_slot_advance($1, $2::text::pg_lsn)", sl.name, target.String()).Scan(&reached)
 	case at.Floor(size) > target && sl.hasSegment(target, size):
-		err = sl.moveBack(ctx, &c.Config().Config, target)
+		err = sl.moveBack(ctx, c.Config(), target)
 	}
 	if err == nil && reached {
 		sl.settled = target
@@ -199,14 +200,14 @@ func (sl *slot) hasSegment(lsn, size xlog.LSN) bool {
 
 // moveBack sets the slot to an earlier position, which only a stream's feedback can do.
 // pg_rewind deletes slots, and a new one starts at the last checkpoint.
-func (sl *slot) moveBack(ctx context.Context, server *pgconn.Config, target xlog.LSN) error {
-	server.RuntimeParams["replication"] = "database"
-	server.RuntimeParams["application_name"] = "holdfast.retain" // never a synchronous standby's name
-	c, err := pgconn.ConnectConfig(ctx, server)
+func (sl *slot) moveBack(ctx context.Context, server *pgx.ConnConfig, target xlog.LSN) error {
+	conn, err := pgsession.Open(ctx, server, "replication", "database", "wal_sender_timeout", "0",
+		"application_name", "holdfast.retain") // never a synchronous standby's name
 	if err != nil {
 		return err
 	}
-	defer closeConn(c)
+	defer closeConn(conn)
+	c := conn.PgConn()
 	system, err := c.Exec(ctx, "IDENTIFY_SYSTEM").ReadAll()
 	if err != nil {
 		return err

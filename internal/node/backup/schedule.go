@@ -3,7 +3,6 @@ package backup
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -22,10 +21,9 @@ import (
 const (
 	catalogMaxAge = 15 * time.Minute // picks up what users did to the archive
 	standbyWait   = 30 * time.Second // before a new primary takes a backup itself
-	workerSilence = 15 * time.Second
 )
 
-// scheduler runs the primary's jobs, one at a time. It derives what is due from the archive,
+// scheduler takes the base backups and prunes after them. It derives what is due from the archive,
 // so a new primary continues the schedule.
 type scheduler struct {
 	*term
@@ -37,9 +35,7 @@ type scheduler struct {
 	gapsSeen    int
 	hasGaps     bool
 	needsBackup bool
-	nextBackup  time.Time // zero: never
 	nextFull    time.Time // scheduled backups before it are incremental
-	lastVerify  time.Time
 
 	distrusted map[string]cluster.NodeID // see noteFailedBackups
 	lastBy     cluster.NodeID            // took the newest backup
@@ -47,7 +43,7 @@ type scheduler struct {
 
 	newestSuspect bool
 
-	loadRetry, backupRetry, verifyRetry backoff
+	loadRetry, backupRetry backoff
 }
 
 // backoff spaces out the attempts after a failure.
@@ -72,6 +68,7 @@ func (sc *scheduler) run(ctx context.Context) {
 		st := sc.shipping()
 		if !caughtUp(st) {
 			sc.loadedAt = time.Time{}
+			sc.expect(alarmBackup, time.Time{}, 0) // archive-failing tells of it
 			if why := failure(st, time.Now()); why != "" {
 				sc.requests.finish(sc.requests.waiting(), Response{Error: "WAL archiving is failing: " + why})
 			}
@@ -88,23 +85,27 @@ func (sc *scheduler) run(ctx context.Context) {
 		}
 		if (stale || time.Since(sc.loadedAt) > catalogMaxAge || len(st.Gaps) != sc.gapsSeen) && sc.loadRetry.ready() {
 			sc.gapsSeen = len(st.Gaps)
+			sc.expectBackup() // the listing may hang
 			sc.load(ctx)
 		}
-		now, every := time.Now(), sc.settings.policy.VerifyEvery
-		needsBackup := sc.needsFullBackup()
+		sc.expectBackup()
 		switch tickets := sc.requests.waiting(); {
 		case len(tickets) > 0:
 			sc.requests.finish(tickets, sc.backUp(ctx, sc.requests.allIncremental(tickets)))
-		case sc.loadedAt.IsZero() || sc.awaitsStandby():
-		case !needsBackup && every > 0 && now.Sub(sc.lastVerify) >= every && sc.verifyRetry.ready():
-			sc.verify(ctx)
-			fallthrough // so that neither job starves the other
-		default:
-			if (needsBackup || sc.backupRetry.delay > 0 || !sc.nextBackup.IsZero() && now.After(sc.nextBackup)) && sc.backupRetry.ready() {
-				sc.backUp(ctx, sc.settings.policy.FullEvery > 0 && now.Before(sc.nextFull))
-			}
+		case sc.loadedAt.IsZero() || sc.awaitsStandby() || !sc.backupRetry.ready():
+		case sc.backupIsDue() || sc.backupRetry.delay > 0:
+			sc.backUp(ctx, sc.settings.policy.FullEvery > 0 && time.Now().Before(sc.nextFull))
 		}
 	}
+}
+
+// expectBackup sets the deadline of the next backup. The pause after an attempt does not count.
+func (sc *scheduler) expectBackup() {
+	due := sc.service.Status().NextBackup
+	if sc.backupIsDue() {
+		due = later(sc.began, sc.backupRetry.until)
+	}
+	sc.expect(alarmBackup, due, sc.settings.policy.BackupEvery)
 }
 
 // needsFullBackup reports whether the newest backup cannot be relied on.
@@ -194,14 +195,13 @@ func (sc *scheduler) load(ctx context.Context) {
 			x.LostCommits = err.Error()
 		}
 	})
-	if latest.Time.After(sc.lastVerify) {
-		sc.report(alarmVerify, verificationError(latest))
-	}
-	if sum.LastVerified.Before(was.LastVerified) { // the verified backup is gone, so another one is due
-		sc.lastVerify = time.Time{}
-	}
-	sc.loadedAt, sc.nextBackup, sc.lastVerify = time.Now(), sum.NextBackup, later(sc.lastVerify, latest.Time)
+	sc.loadedAt = time.Now()
 	sc.needsBackup = c.NeedsBackup() || !latest.OK && latest.Backup == sum.LastBackupID
+	candidate := sum.LastBackupID
+	if sc.needsFullBackup() {
+		candidate = ""
+	}
+	sc.noteVerifications(candidate, sc.lastBy, latest, sum.LastVerified.Before(was.LastVerified))
 	if n := len(gaps); n > 0 && sc.needsBackup {
 		err = fmt.Errorf("the archive lacks WAL from %s to %s; later commits can be restored once the new base backup finishes", gaps[n-1].Start, gaps[n-1].End)
 	}
@@ -223,18 +223,9 @@ func later(a, b time.Time) time.Time {
 	return a
 }
 
-func verificationError(v archive.Verification) error {
-	switch {
-	case v.OK:
-		return nil
-	case len(v.Damage) > 0:
-		v.Failure = v.Damage[0].Error()
-	}
-	return fmt.Errorf("backup %s failed verification: %s; see `holdfast backup verify`", v.Backup, v.Failure)
-}
-
 func (sc *scheduler) backUp(ctx context.Context, incremental bool) (out Response) {
 	sc.config.forget()
+	sc.noteProgress(alarmBackup)
 	_ = sc.audit(ctx, sc.archive, sc.uploads, true) // puts back what the backup needs; the backup reports what is still wrong
 	req := Request{Op: OpBackup, Incremental: incremental && !sc.needsFullBackup()}
 	// A standby's backup starts at the last checkpoint, which must be inside the archive.
@@ -251,7 +242,7 @@ func (sc *scheduler) backUp(ctx context.Context, incremental bool) (out Response
 		cancel()
 	}
 	if err == nil {
-		out, err = sc.delegate(ctx, req)
+		out, err = sc.delegate(ctx, sc.workers(), req)
 	}
 	if err != nil {
 		sc.backupRetry.record(true)
@@ -273,25 +264,12 @@ func (sc *scheduler) backUp(ctx context.Context, incremental bool) (out Response
 	if sc.newestSuspect && !sc.loadedAt.IsZero() {
 		out.Backup.Suspect = suspectBecause(string(out.Node))
 	}
-	sc.prune(ctx, sc.archive, sc.tracker.Load, "")
+	sc.prune(ctx, sc.archive, sc.tracker.Load, archive.Retention{InUse: sc.beingVerified()})
 	sc.tracker.ResetBackups()
 	sc.load(ctx)
 	sc.backupRetry.record(sc.needsBackup || sc.mayHoldDamage() || sc.lastVerdict().needsBackup()) // never loop on backups that do not help
 	notify(sc.copyNow)
 	return out
-}
-
-func (sc *scheduler) verify(ctx context.Context) {
-	_ = sc.audit(ctx, sc.archive, sc.uploads, true) // the verification reports what is still wrong
-	out, err := sc.delegate(ctx, Request{Op: OpVerify, Backup: sc.service.Status().LastBackupID})
-	if sc.verifyRetry.record(err != nil); err != nil {
-		sc.report(alarmVerify, fmt.Errorf("the scheduled verification could not run: %w", err))
-		return
-	}
-	sc.service.Log.Info("backup verification finished", "backup", out.Verification.Backup, "node", out.Node, "ok", out.Verification.OK)
-	sc.lastVerify = time.Now()
-	sc.report(alarmVerify, verificationError(*out.Verification))
-	sc.load(ctx)
 }
 
 // standbys returns the streaming members that may run a job. Read replicas may delay replay,
@@ -305,41 +283,8 @@ func standbys(s State) (nodes []cluster.NodeID) {
 	return nodes
 }
 
-func (sc *scheduler) awaitsStandby() bool {
-	s := sc.service.State()
-	return time.Since(sc.began) < standbyWait && len(standbys(s)) == 0 &&
-		slices.ContainsFunc(s.ClusterState.Nodes, func(n cluster.Node) bool { return n.ID != sc.service.Self && !n.Witness && !n.Reader })
-}
-
-// delegate tries a job on each standby, and then on the primary.
-func (sc *scheduler) delegate(ctx context.Context, req Request) (out Response, err error) {
-	s := sc.service
-	req.URL, req.Stored = s.Status().URL, sc.shipping().Stored
-	for _, node := range sc.workers(req.Op) {
-		s.Log.Info("starting archive job", "job", req.Op, "node", node)
-		if out, err = sc.runOn(ctx, node, req); err == nil || ctx.Err() != nil {
-			break
-		}
-		s.Log.Warn("archive job failed", "job", req.Op, "node", node, "error", err)
-	}
-	return out, err
-}
-
-// runOn runs a job on one member, follows its progress, and gives up if the member goes silent.
-func (sc *scheduler) runOn(ctx context.Context, node cluster.NodeID, req Request) (Response, error) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	go func() {
-		defer sc.requests.setJob(nil)
-		for heard := time.Now(); wait(ctx, tickInterval/2, nil); {
-			if st, err := sc.service.statusOf(ctx, node); err == nil {
-				heard = time.Now()
-				sc.requests.setJob(st.Job)
-			} else if time.Since(heard) > workerSilence {
-				cancel(errors.New(string(node) + " stopped answering"))
-			}
-		}
-	}()
-	out, err := sc.service.call(ctx, node, req)
-	return out, cmp.Or(context.Cause(ctx), err)
+func (t *term) awaitsStandby() bool {
+	s := t.service.State()
+	return time.Since(t.began) < standbyWait && len(standbys(s)) == 0 &&
+		slices.ContainsFunc(s.ClusterState.Nodes, func(n cluster.Node) bool { return n.ID != t.service.Self && !n.Witness && !n.Reader })
 }

@@ -74,15 +74,16 @@ type Service struct {
 	abandoned atomic.Bool // the archive was in use, and the present primary has none or another
 	silent    atomic.Pointer[silentArchive]
 
-	mu       sync.Mutex
-	settings *settings // replaced, never changed
-	term     *term     // nil unless this node archives
-	shared   Shared
-	job      *Job     // running on this node
-	inUse    []string // see markInUse
-	primary  primaryStatus
-	heard    time.Time // when another member last said that it archives
-	active   time.Time // when any member last did
+	mu        sync.Mutex
+	settings  *settings // replaced, never changed
+	term      *term     // nil unless this node archives
+	shared    Shared
+	job       *Job     // a backup or a seed on this node; replaced, never changed
+	verifying *Job     // likewise
+	inUse     []string // see markInUse
+	primary   primaryStatus
+	heard     time.Time // when another member last said that it archives
+	active    time.Time // when any member last did
 
 	coldSince time.Time // when this agent started; zero once the cluster has noted a start
 
@@ -179,7 +180,7 @@ func (s *Service) Busy() bool {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.job != nil
+	return s.job != nil || s.verifying != nil
 }
 
 func (s *Service) walDir() string { return filepath.Join(s.DataDir, "pg_wal") }

@@ -14,14 +14,11 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
 
-// workers returns the members on which to try a job, in order.
-func (sc *scheduler) workers(op Op) []cluster.NodeID {
+// workers returns the members on which to try a backup, in order.
+func (sc *scheduler) workers() []cluster.NodeID {
 	s := sc.service
 	state := s.State()
 	nodes := standbys(state)
-	if op != OpBackup {
-		return append(nodes, s.Self)
-	}
 	if i := slices.Index(nodes, sc.lastBy); i > 0 { // members' pages differ in hint bits, which an increment would store
 		nodes[0], nodes[i] = nodes[i], nodes[0]
 	}
@@ -115,7 +112,7 @@ func (sc *scheduler) damageChanged() bool {
 
 // mayHoldDamage reports whether the newest backup is suspect, and a sound member could take another.
 func (sc *scheduler) mayHoldDamage() bool {
-	return sc.newestSuspect && !sc.service.Damaged(sc.workers(OpBackup)[0])
+	return sc.newestSuspect && !sc.service.Damaged(sc.workers()[0])
 }
 
 // suggestsDamage reports whether Postgres failed a backup on one of its files.

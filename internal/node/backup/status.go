@@ -30,7 +30,8 @@ type Status struct {
 	Keep           int   `json:"keep,omitempty"`
 	KeepForSeconds int64 `json:"keep_for_seconds,omitempty"`
 	Shared
-	Job *Job `json:"job,omitempty"`
+	Job       *Job `json:"job,omitempty"`       // a backup or a seed, or else Verifying
+	Verifying *Job `json:"verifying,omitempty"` // which may run beside those
 
 	// Only the primary sets these.
 	LagSeconds *float64  `json:"lag_seconds,omitempty"` // age of the oldest write that waits for upload
@@ -79,6 +80,22 @@ type Job struct {
 	Op   Op             `json:"kind"`
 	Node cluster.NodeID `json:"node"`
 	archive.Progress
+	// ProgramsMB is what PostgreSQL's programs have read and written for it. They report no progress.
+	ProgramsMB int64 `json:"programs_mb,omitempty"`
+}
+
+func (j Job) movedSince(before Job) bool {
+	return j.Phase != before.Phase || j.Done != before.Done || j.ProgramsMB != before.ProgramsMB
+}
+
+// running returns the member's job of this kind, or nil.
+func (st Status) running(op Op) *Job {
+	for _, j := range []*Job{st.Job, st.Verifying} {
+		if j != nil && j.Op == op {
+			return j
+		}
+	}
+	return nil
 }
 
 // Status returns the current state without any I/O.
@@ -86,7 +103,7 @@ func (s *Service) Status() Status {
 	s.mu.Lock()
 	c, t := s.settings, s.term
 	st := Status{
-		URL: clusterURL(c.URL, s.Cluster), Location: cmp.Or(c.Location, c.Region), Shared: s.shared, Job: s.job,
+		URL: clusterURL(c.URL, s.Cluster), Location: cmp.Or(c.Location, c.Region), Shared: s.shared, Job: cmp.Or(s.job, s.verifying), Verifying: s.verifying,
 		CopyURL: clusterURL(c.CopyTo.URL, s.Cluster), CopyLocation: cmp.Or(c.CopyTo.Location, c.CopyTo.Region),
 		InUse: slices.Contains(s.inUse, c.URL), CopyInUse: slices.Contains(s.inUse, c.CopyTo.URL),
 	}
@@ -114,9 +131,6 @@ type Member struct {
 	Status     *Status // nil if it is unreachable
 }
 
-// staleVerification allows for a monthly verification.
-const staleVerification = 35 * 24 * time.Hour
-
 // Warnings returns the risks in how a cluster archives. st is the cluster's status.
 func Warnings(st Status, members []Member) (warnings []string) {
 	var differing, otherPolicy, near []string
@@ -141,8 +155,8 @@ func Warnings(st Status, members []Member) (warnings []string) {
 	case st.OnDataDisk:
 		warnings = append(warnings, "the archive is on the primary's data disk: move it to another location, or set archive.copy_to")
 	}
-	if !st.LastVerified.IsZero() && time.Since(st.LastVerified) > staleVerification && (st.Keep > 0 || st.KeepForSeconds > 0) {
-		warnings = append(warnings, "the last verified backup is over 35 days old, and pruning keeps all WAL after it: run `holdfast backup verify`, and set archive.verify_every")
+	if !st.LastVerified.IsZero() && time.Since(st.LastVerified) > archive.VerifiedHold && (st.Keep > 0 || st.KeepForSeconds > 0) {
+		warnings = append(warnings, "the last verified backup is over 35 days old, and stays until a newer one passes: run `holdfast backup verify`")
 	}
 	if st.LastLoss != nil && time.Since(st.LastLoss.At) < lossShownFor {
 		warnings = append(warnings, st.LastLoss.warning())

@@ -56,11 +56,14 @@ type term struct {
 	startErr   error
 	onDataDisk bool
 	problems   alarmTexts
+
+	deadlines     map[alarm.Kind]deadline
+	verifications verifications
 }
 
 func newTerm(ctx context.Context, s *Service, c *settings, r cluster.ClusterState) *term {
 	t := &term{service: s, settings: c, epoch: r.Epoch, timeline: r.Timeline, began: time.Now(),
-		copyNow: make(chan struct{}, 1), auditNow: make(chan struct{}, 1), problems: alarmTexts{}}
+		copyNow: make(chan struct{}, 1), auditNow: make(chan struct{}, 1), problems: alarmTexts{}, deadlines: map[alarm.Kind]deadline{}}
 	t.requests.wake = make(chan struct{}, 1)
 	t.ctx, t.cancel = context.WithCancelCause(ctx)
 	return t
@@ -110,6 +113,9 @@ func (t *term) archive() error {
 	go t.keepAuditing(ctx, a, shipper)
 	if !t.stopped {
 		go (&scheduler{term: t, archive: a, uploads: shipper}).run(ctx)
+	}
+	if !t.stopped && t.settings.policy.VerifyEvery > 0 {
+		go t.keepVerifying(ctx, a, shipper)
 	}
 	if t.settings.CopyTo.URL != "" {
 		go t.keepCopy(ctx, a, shipper)

@@ -6,18 +6,17 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"os/exec"
 	"runtime"
 	"strings"
 	"sync"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgconn"
-
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
+	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
@@ -43,6 +42,7 @@ type order struct {
 
 type backupOrder struct {
 	Socket, User, Database string
+	Major                  int
 	Owner, Member          string
 	Incremental            bool
 	Secret                 []byte
@@ -89,6 +89,11 @@ func (s *Service) runWorker(ctx context.Context, o order, progress archive.Progr
 	if err := priority.Start(cmd); err != nil {
 		return result{}, fmt.Errorf("start the backup worker: %w", err)
 	}
+	if o.Backup == nil {
+		watching, stop := context.WithCancel(ctx)
+		defer stop()
+		go s.watchPrograms(watching, cmd.Process.Pid)
+	}
 	outcome := s.serveWorker(ctx, o, json.NewEncoder(stdin), json.NewDecoder(stdout), progress)
 	exit := cmd.Wait()
 	switch {
@@ -101,6 +106,14 @@ func (s *Service) runWorker(ctx context.Context, o order, progress archive.Progr
 		return *outcome, errors.New(outcome.Error)
 	}
 	return *outcome, nil
+}
+
+// watchPrograms shows that pg_verifybackup, replay and pg_amcheck are at work.
+func (s *Service) watchPrograms(ctx context.Context, worker int) {
+	for wait(ctx, 5*tickInterval, nil) {
+		moved := proc.BytesMovedBelow(worker)
+		s.updateJob(OpVerify, func(j *Job) { j.ProgramsMB = moved >> 20 })
+	}
 }
 
 // serveWorker returns nil if the worker's output ends without a result.
@@ -202,13 +215,9 @@ func (w *worker) switchWAL(ctx context.Context) error {
 }
 
 func (w *worker) backUp(ctx context.Context, a *archive.Archive) (*archive.Backup, error) {
-	server, err := pgconn.ParseConfig("host=/nowhere port=1 sslmode=disable user=nobody") // DialFunc supplies the real address
+	server, err := pgsession.Local(w.Backup.Socket, w.Backup.User, w.Backup.Database, pgsession.Superuser(w.Backup.Major))
 	if err != nil {
 		return nil, fmt.Errorf("prepare the backup's connection: %w", err)
-	}
-	server.User, server.Database, server.Password, server.Fallbacks = w.Backup.User, w.Backup.Database, "", nil
-	server.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "unix", w.Backup.Socket)
 	}
 	host := &Service{Options: Options{DataDir: w.DataDir, InPod: w.InPod}}
 	b, err := basebackup.Create(ctx, a, basebackup.Options{

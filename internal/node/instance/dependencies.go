@@ -10,6 +10,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/postgres/collation"
 	"github.com/holdfast-db/holdfast/internal/postgres/extension"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 // AlarmExtensionMissing is raised while Dependencies.Lacking is not empty.
@@ -54,7 +55,7 @@ func (i *Instance) Dependencies(ctx context.Context) (all Dependencies, err erro
 }
 
 func (d *Dependencies) read(ctx context.Context, cfg *pgx.ConnConfig) error {
-	c, err := pgx.ConnectConfig(ctx, cfg)
+	c, err := pgsession.Open(ctx, cfg)
 	if collation.IsUnavailable(err) {
 		d.Collations = append(d.Collations, collation.Use{OID: collation.DefaultOID, Database: cfg.Database, Actual: collation.Unavailable})
 		return nil

@@ -18,6 +18,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
@@ -75,28 +76,19 @@ func (pc *peerClient) dial(ctx context.Context, at Endpoint, cred Credential, re
 }
 
 func (pc *peerClient) dialAs(ctx context.Context, at Endpoint, cred Credential, role string, replication bool) (*pgx.Conn, error) {
-	cfg, err := pgx.ParseConfig("host=/nowhere port=1 sslmode=disable user=x dbname=postgres")
+	cfg, err := pgsession.Config(role, "postgres", pgsession.AnyRole(pc.major).With("application_name", ToolName("agent", pc.cfg.Self)))
 	if err != nil {
 		return nil, err
 	}
 	if cfg.TLSConfig, err = cred.tlsConfig(); err != nil {
 		return nil, err
 	}
-	cfg.Host, cfg.Port, cfg.Fallbacks, cfg.Password = at.Host, uint16(at.Port), nil, ""
-	cfg.ConnectTimeout = 2 * time.Second
-	cfg.User = role
-	cfg.RuntimeParams = peerSettings(pc.major)
-	cfg.RuntimeParams["application_name"] = ToolName("agent", pc.cfg.Self)
+	cfg.Host, cfg.Port, cfg.ConnectTimeout = at.Host, uint16(at.Port), 2*time.Second
 	if replication {
 		cfg.RuntimeParams["replication"] = "true"
 		cfg.DefaultQueryExecMode = pgx.QueryExecModeSimpleProtocol
 	}
-	c, err := pgx.ConnectConfig(ctx, cfg)
-	if sqlState(err) == "42704" { // an older server lacks a setting; connect so that planClone can name its version
-		delete(cfg.RuntimeParams, "idle_session_timeout")
-		delete(cfg.RuntimeParams, "transaction_timeout")
-		c, err = pgx.ConnectConfig(ctx, cfg)
-	}
+	c, err := pgsession.Open(ctx, cfg)
 	if err != nil {
 		return nil, fmt.Errorf("connect to Postgres at %s:%d: %w", at.Host, at.Port, connectCause(err))
 	}
@@ -232,7 +224,7 @@ func (pc *peerClient) toolConninfo(at Endpoint, dir, role, db, purpose string) s
 		"sslcert", filepath.Join(dir, clientCert), "sslkey", filepath.Join(dir, clientKey), "sslrootcert", filepath.Join(dir, serverRoot),
 		"gssencmode", "disable", "connect_timeout", "3", "tcp_user_timeout", "10000",
 		"keepalives_idle", "2", "keepalives_interval", "2", "keepalives_count", "4",
-		"options", toolOptions(pc.major)+" -c wal_sender_timeout=60s") // a slow local disk must not abort the copy
+		"options", pgsession.AnyRole(pc.major).With("wal_sender_timeout", "60s").Options()) // a slow local disk must not abort the copy
 }
 
 // remoteWAL reads another node's pg_wal through its server.

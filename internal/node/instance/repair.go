@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
@@ -71,13 +71,13 @@ func (i *Instance) ServeRepair(ctx context.Context, request io.Reader, response 
 			}
 			return checkScratch(treeSize(filepath.Join(i.cfg.DataDir, "base")) / pagelist.PageSize * pagelist.HashSize)
 		},
-		Server: func(ctx context.Context) (*pgconn.Config, error) {
+		Server: func(ctx context.Context) (*pgx.ConnConfig, error) {
 			c, err := i.sessions.connect(ctx)
 			if err != nil {
 				return nil, err
 			}
 			defer closeConn(c)
-			return &c.Config().Config, nil
+			return c.Config(), nil
 		},
 	}.Serve(ctx, request, response)
 }

@@ -9,13 +9,13 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 // sessions opens the agent's connections to the local server.
@@ -33,10 +33,14 @@ var errNotRunning = errors.New("postgres is not running")
 // connectTimeout bounds a login.
 const connectTimeout = 3 * time.Second
 
-// agentConfig is parsed once: pgx looks for a user's own files each time.
-var agentConfig = sync.OnceValues(func() (*pgx.ConnConfig, error) {
-	return pgx.ParseConfig("host=/nowhere port=1 sslmode=disable user=" + roleAgent + " dbname=postgres") // DialFunc supplies the real address
-})
+// agentApplication is the application_name of the agent's local sessions.
+const agentApplication = "holdfast"
+
+// agentSettings needs a superuser, so a role that is none fails to log in. A locked catalog must
+// not look like a hung disk.
+func agentSettings(major int) pgsession.Settings {
+	return pgsession.Superuser(major).With("application_name", agentApplication, "lock_timeout", "250ms")
+}
 
 const queryTimeout = 5 * time.Second
 
@@ -50,21 +54,12 @@ func (ss *sessions) dial(ctx context.Context, l login, params []string) (*pgx.Co
 	if !s.managed {
 		path = socketPath(socketOf(ss.cfg.DataDir)) // read each time: postmaster.pid may have been incomplete at discovery
 	}
-	parsed, err := agentConfig()
+	cfg, err := pgsession.Local(path, l.role, l.database, agentSettings(ss.major))
 	if err != nil {
 		return nil, err
 	}
-	cfg := parsed.Copy()
-	cfg.Fallbacks, cfg.TLSConfig, cfg.Password = nil, nil, ""
-	cfg.User, cfg.Database, cfg.RuntimeParams = l.role, l.database, agentSettings(ss.major)
-	for n := 0; n+1 < len(params); n += 2 {
-		cfg.RuntimeParams[params[n]] = params[n+1]
-	}
 	cfg.ConnectTimeout = ss.patiently(connectTimeout)
-	cfg.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return (&net.Dialer{}).DialContext(ctx, "unix", path)
-	}
-	c, err := pgx.ConnectConfig(ctx, cfg)
+	c, err := pgsession.Open(ctx, cfg, params...)
 	if err != nil {
 		return nil, fmt.Errorf("connect to Postgres at %s: %w", path, connectCause(err))
 	}

@@ -18,6 +18,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -213,13 +214,13 @@ const trialSQL = `SELECT format('the extension rejects %s = %L: check the name a
 		FROM pg_hba_file_rules WHERE error IS NOT NULL OR type IS NULL`
 
 func (t trialServer) inspect(ctx context.Context) ([]string, error) {
-	cfg, err := pgx.ParseConfig("port=5432 sslmode=disable dbname=postgres statement_timeout=0 user=" + roleAgent + " host=" + quoteValue(t.dir))
+	cfg, err := pgsession.Local(socketPath(t.dir, 5432), roleAgent, "postgres", pgsession.AnyRole(t.major).Without("local_preload_libraries"))
 	if err != nil {
 		return nil, err
 	}
 	var c *pgx.Conn
 	if timeout := wait.Until(ctx, 25*time.Millisecond, func() bool {
-		c, err = pgx.ConnectConfig(ctx, cfg)
+		c, err = pgsession.Open(ctx, cfg)
 		return err == nil || sqlState(err) != "" && sqlState(err) != cannotConnectNow
 	}); timeout != nil {
 		return nil, timeout

@@ -5,6 +5,8 @@ import (
 	"fmt"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 // inspectApplication names sessions that visit each database. The maintainer would end the agent's own there.
@@ -47,10 +49,7 @@ func (i *Instance) unloggedTables(ctx context.Context, all bool) (tables []strin
 
 // connectToInspect opens a session in a user's database, which waits for nobody.
 func connectToInspect(ctx context.Context, like *pgx.Conn, database string) (*pgx.Conn, error) {
-	cfg := like.Config()
-	cfg.Database, cfg.RuntimeParams["lock_timeout"], cfg.RuntimeParams["statement_timeout"] = database, "100ms", "2s"
-	cfg.RuntimeParams["application_name"] = inspectApplication
-	return pgx.ConnectConfig(ctx, cfg)
+	return pgsession.OpenIn(ctx, like.Config(), database, "application_name", inspectApplication, "lock_timeout", "100ms", "statement_timeout", "2s")
 }
 
 func unloggedIn(ctx context.Context, like *pgx.Conn, database string, all bool) (tables []string, err error) {

@@ -9,6 +9,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance/wraparound"
 	"github.com/holdfast-db/holdfast/internal/postgres/extension"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 var (
@@ -89,7 +90,7 @@ func tryPreloads(ctx context.Context, like *pgx.Conn) string {
 	cfg := like.Config()
 	delete(cfg.RuntimeParams, "session_preload_libraries")
 	delete(cfg.RuntimeParams, "local_preload_libraries")
-	c, err := pgx.ConnectConfig(ctx, cfg)
+	c, err := pgsession.Open(ctx, cfg)
 	if err == nil {
 		closeConn(c)
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 const sqlTimeout = 30 * time.Second
@@ -46,9 +47,7 @@ func (s *Service) withSession(ctx context.Context, fn func(context.Context, *pgx
 
 // inDatabase runs fn in another database, on a connection like c.
 func inDatabase(ctx context.Context, c *pgx.Conn, name string, fn func(*pgx.Conn) error) error {
-	cfg := c.Config()
-	cfg.Database, cfg.RuntimeParams["application_name"] = name, "holdfast.pages"
-	other, err := pgx.ConnectConfig(ctx, cfg)
+	other, err := pgsession.OpenIn(ctx, c.Config(), name, "application_name", "holdfast.pages")
 	if err != nil {
 		return err
 	}

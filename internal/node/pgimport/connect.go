@@ -19,17 +19,14 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/conninfo"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
-// sessionSQL makes both servers print values and names alike, whatever their version and the
-// user's settings. A server skips the settings that it does not know. Proxies drop startup parameters.
-const sessionSQL = `SELECT pg_catalog.set_config(n, v, false) FROM (VALUES ('search_path', 'pg_catalog, pg_temp'),
-	('statement_timeout', '0'), ('idle_in_transaction_session_timeout', '0'), ('idle_session_timeout', '0'), ('transaction_timeout', '0'),
-	('DateStyle', 'ISO, MDY'), ('IntervalStyle', 'postgres'), ('TimeZone', 'GMT'), ('extra_float_digits', '3'), ('bytea_output', 'hex'),
-	('lc_monetary', 'C'), ('xmloption', 'content'), ('array_nulls', 'on'), ('standard_conforming_strings', 'on'), ('row_security', 'off'),
-	('default_transaction_isolation', 'read committed'), ('synchronous_commit', 'on'), ('jit', 'off'), ('quote_all_identifiers', 'on'),
-	('default_transaction_read_only', 'off'), ('exit_on_error', 'off')
-) s (n, v) WHERE pg_catalog.current_setting(n, true) IS NOT NULL`
+// sessionSettings makes both servers print values and names alike, whatever their version and the
+// user's settings.
+var sessionSettings = pgsession.AnyRole(0).Without("lock_timeout", "client_min_messages", "max_parallel_workers_per_gather", "transform_null_equals").With(
+	"search_path", "pg_catalog, pg_temp", "DateStyle", "ISO, MDY", "TimeZone", "GMT", "extra_float_digits", "3", "lc_monetary", "C",
+	"xmloption", "content", "row_security", "off", "synchronous_commit", "on", "quote_all_identifiers", "on")
 
 // targetSessionSQL keeps passwords out of the server log.
 const targetSessionSQL = `SET log_statement = none; SET log_min_error_statement = panic; SET log_min_duration_statement = -1;
@@ -63,18 +60,14 @@ func (s server) params(database string) map[string]string {
 	return map[string]string{"host": s.socketDir, "port": strconv.Itoa(s.port), "user": superuser, "dbname": database, "sslmode": "disable"}
 }
 
-// config is for a superuser's session that fires no ordinary triggers, not even at its login.
+// settings are for a superuser's session that fires no ordinary triggers, not even at its login.
+func (s server) settings() pgsession.Settings {
+	return pgsession.Maintenance(s.major).With("role", superuser, "session_replication_role", "replica")
+}
+
 func (s server) config(database string) (*pgx.ConnConfig, error) {
-	config, err := pgx.ParseConfig(conninfo.Format(s.params(database)))
-	if err != nil {
-		return nil, err
-	}
-	config.RuntimeParams = map[string]string{"application_name": "holdfast import", "role": superuser, "session_replication_role": "replica",
-		"session_preload_libraries": "", "local_preload_libraries": ""}
-	if s.major >= 17 {
-		config.RuntimeParams["event_triggers"] = "off"
-	}
-	return config, nil
+	socket := filepath.Join(s.socketDir, ".s.PGSQL."+strconv.Itoa(s.port))
+	return pgsession.Local(socket, superuser, database, s.settings().With("application_name", "holdfast import"))
 }
 
 func (s server) connect(ctx context.Context, database string, onNotice pgconn.NoticeHandler) (*pgx.Conn, error) {
@@ -96,7 +89,7 @@ func open(ctx context.Context, config *pgx.ConnConfig, setup string) (*pgx.Conn,
 	if config.RuntimeParams["client_encoding"] == "" {
 		config.RuntimeParams["client_encoding"] = "UTF8"
 	}
-	c, err := pgx.ConnectConfig(ctx, config)
+	c, err := pgsession.OpenForeign(ctx, config, sessionSettings)
 	if err != nil {
 		if e, ok := errors.AsType[*pgconn.PgError](err); ok {
 			return nil, e
@@ -106,7 +99,7 @@ func open(ctx context.Context, config *pgx.ConnConfig, setup string) (*pgx.Conn,
 		}
 		return nil, err
 	}
-	if err := execAll(ctx, c, sessionSQL+"; "+setup); err != nil {
+	if err := execAll(ctx, c, setup); err != nil {
 		closeConn(c)
 		return nil, err
 	}

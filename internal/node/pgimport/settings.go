@@ -72,7 +72,7 @@ var resultSettings = []string{"TimeZone", "timezone_abbreviations", "DateStyle",
 	"lc_numeric", "lc_time", "extra_float_digits", "bytea_output", "xmlbinary", "xmloption", "array_nulls", "transform_null_equals",
 	"standard_conforming_strings", "default_transaction_isolation", "backslash_quote", "gin_fuzzy_search_limit", "lo_compat_privileges"}
 
-// ownSettingsSQL undoes sessionSQL for one transaction, where that cannot change how rows are read in.
+// ownSettingsSQL undoes sessionSettings for one transaction, where that cannot change how rows are read in.
 const ownSettingsSQL = `SET LOCAL TimeZone TO DEFAULT; SET LOCAL DateStyle TO DEFAULT; SET LOCAL IntervalStyle TO DEFAULT;
 SET LOCAL extra_float_digits TO DEFAULT; SET LOCAL bytea_output TO DEFAULT; SET LOCAL quote_all_identifiers = off`
 

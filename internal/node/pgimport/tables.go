@@ -212,7 +212,7 @@ func (t table) sync(ctx context.Context, p pair) error {
 			if err := t.replace(ctx, p, "DELETE FROM ONLY "+t.Name+" "+t.Filter, "", 0); err != nil {
 				return err
 			}
-			if err := execAll(ctx, p.target, sessionSQL); err != nil {
+			if err := execAll(ctx, p.target, sessionSettings.SQL()); err != nil {
 				return err
 			}
 			if got, err = t.checksum(ctx, p.target, t.Columns); err == nil && got != want {

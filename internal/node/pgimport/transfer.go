@@ -187,7 +187,7 @@ func (t *transfer) restore(ctx context.Context, batches []batch, flags ...string
 	defer dir.Close() //nolint:errcheck // a directory
 	params := t.target.params(t.Database)
 	// The commit that ends the phase waits for the standbys.
-	params["options"] = "-c synchronous_commit=off -c session_replication_role=replica -c session_preload_libraries= -c local_preload_libraries="
+	params["options"] = t.target.settings().With("synchronous_commit", "off").Options()
 	for _, b := range batches {
 		if len(b.ids) == 0 {
 			continue

@@ -9,6 +9,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 // preload is a list of libraries that ALTER DATABASE or ALTER ROLE makes sessions load.
@@ -74,7 +76,7 @@ func (h host) tryPreload(ctx context.Context, cfg *pgx.ConnConfig, p preload) (s
 		cfg.Database = p.Database
 	}
 	cfg.RuntimeParams["application_name"] += ".preload" // the agent ends its own sessions in other databases
-	c, err := pgx.ConnectConfig(ctx, cfg)
+	c, err := pgsession.Open(ctx, cfg)
 	if err != nil {
 		return LoadError(err), err
 	}

@@ -23,6 +23,7 @@ type Install struct {
 	BinDir string
 	User   string
 
+	major      int
 	credential *syscall.Credential // nil unless this process is root
 }
 
@@ -49,6 +50,7 @@ func Find(ctx context.Context, binDir string, major int, osUser string) (Install
 		_, _ = fmt.Sscanf(version, "postgres (PostgreSQL) %d", &found)
 		switch {
 		case err == nil && (found == major || major == 0):
+			in.major = found
 			return in, nil
 		case binDir != "" && err != nil:
 			return in, fmt.Errorf("user %s cannot run PostgreSQL in %s: %w", in.User, binDir, err)

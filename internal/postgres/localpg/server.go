@@ -13,6 +13,10 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 // isolation keeps a temporary server from reaching anything outside its data
@@ -36,7 +40,7 @@ func serverArgs(dataDir string, settings ...string) []string {
 // SingleUser runs statements, one per line, as the bootstrap superuser on a
 // stopped data directory.
 func (in Install) SingleUser(ctx context.Context, dataDir, sql string) (out string, err error) {
-	args := serverArgs(dataDir, "exit_on_error=on", "search_path=pg_catalog")
+	args := append(serverArgs(dataDir), pgsession.Superuser(in.major).SingleUserArgs()...)
 	for _, database := range []string{"template1", "postgres"} { // either may have been dropped
 		cmd := in.Command(ctx, dataDir, "postgres", slices.Concat([]string{"--single"}, args, []string{database})...)
 		cmd.Stdin = strings.NewReader(sql + "\n")
@@ -86,6 +90,11 @@ func (in Install) Start(ctx context.Context, dataDir string, settings ...string)
 		close(s.done)
 	}()
 	return s, nil
+}
+
+// Login returns the configuration of a session on s.
+func (s *Server) Login(role, database string, settings pgsession.Settings) (*pgx.ConnConfig, error) {
+	return pgsession.Local(filepath.Join(s.SocketDir, ".s.PGSQL.5432"), role, database, settings)
 }
 
 // AwaitReady waits until the server accepts connections. With hot_standby off,

@@ -16,6 +16,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 // A Login is a role in a database.
@@ -132,33 +134,20 @@ var preloads = []string{"session_preload_libraries", "local_preload_libraries"}
 
 // connect logs in without the database's settings, except the preloads that are not in libraries.
 func (t *trials) connect(ctx context.Context, database string, libraries map[string]string) (*pgx.Conn, error) {
-	cfg := t.superuser.Copy()
-	cfg.Database, cfg.DefaultQueryExecMode = database, pgx.QueryExecModeDescribeExec
-	cfg.RuntimeParams = map[string]string{
-		"application_name": cmp.Or(cfg.RuntimeParams["application_name"], "holdfast"), "role": "none", "search_path": "pg_catalog", "client_encoding": "UTF8",
-		"lc_messages": "C", "exit_on_error": "off", "statement_timeout": "0", "lock_timeout": "10s", "post_auth_delay": "0", "jit": "off",
-		"default_transaction_isolation": "read committed", "session_replication_role": "replica",
-		"log_statement": "none", "log_min_error_statement": "panic", "log_min_duration_statement": "-1", // values may be secret
-	}
-	if t.major >= 14 {
-		cfg.RuntimeParams["idle_session_timeout"] = "0"
-	}
-	if t.major >= 17 {
-		cfg.RuntimeParams["event_triggers"], cfg.RuntimeParams["transaction_timeout"] = "off", "0"
-	}
+	cfg := pgsession.Superuser(t.major).Without(preloads...).For(t.superuser)
+	cfg.DefaultQueryExecMode = pgx.QueryExecModeDescribeExec
 	maps.Copy(cfg.RuntimeParams, libraries)
-	return pgx.ConnectConfig(ctx, cfg)
+	return pgsession.OpenIn(ctx, cfg, database, "application_name", cmp.Or(t.superuser.RuntimeParams["application_name"], "holdfast"),
+		"lock_timeout", "10s", "log_min_error_statement", "panic") // values may be secret
 }
 
 func (t *trials) readCatalog(ctx context.Context, logins []Login) ([]facts, error) {
-	c, err := pgx.ConnectConfig(ctx, t.superuser)
+	c, err := pgsession.Open(ctx, t.superuser)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = c.Close(ctx) }()
-	if _, err := fmt.Sscanf(c.PgConn().ParameterStatus("server_version"), "%d", &t.major); err != nil {
-		return nil, fmt.Errorf("read the server's version: %w", err)
-	}
+	t.major = pgsession.Major(c)
 	if _, err := c.Exec(ctx, "SET search_path = pg_catalog; SET jit = off"); err != nil {
 		return nil, err
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres/collation"
 	"github.com/holdfast-db/holdfast/internal/postgres/logincheck"
 	"github.com/holdfast-db/holdfast/internal/postgres/nameclash"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/undumped"
 )
 
@@ -104,7 +105,7 @@ const databaseFactsSQL = `SELECT
 
 // Inspect reads the facts through a superuser's sessions that have search_path = pg_catalog.
 func Inspect(ctx context.Context, superuser *pgx.ConnConfig) (f Facts, err error) {
-	c, err := pgx.ConnectConfig(ctx, superuser)
+	c, err := pgsession.Open(ctx, superuser)
 	if err != nil {
 		return f, err
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres/collation"
 	"github.com/holdfast-db/holdfast/internal/postgres/logincheck"
 	"github.com/holdfast-db/holdfast/internal/postgres/nameclash"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 // A Resort is the work in one database whose indexes the new version may read differently.
@@ -44,7 +45,7 @@ func (j Job) Finish(ctx context.Context) (resorts []Resort, err error) {
 		settings = []string{"fsync=off"}
 	}
 	err = j.withServer(ctx, j.New, settings, func(superuser *pgx.ConnConfig) error {
-		c, err := pgx.ConnectConfig(ctx, superuser)
+		c, err := pgsession.Open(ctx, superuser)
 		if err != nil {
 			return err
 		}

@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -18,6 +17,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 // Dir is a data directory and its programs.
@@ -51,23 +51,6 @@ type Job struct {
 	Rehearsal bool
 	// Note, if set, is told about the names that the new version takes for itself.
 	Note func(string)
-}
-
-// sessionSettings overrides what roles and databases may set to stop maintenance or to run
-// users' code. Their other settings, such as search_path and TimeZone, apply.
-func sessionSettings(major int) map[string]string {
-	s := map[string]string{
-		"role": "none", "session_preload_libraries": "", "local_preload_libraries": "", "exit_on_error": "off", "lc_messages": "C",
-		"default_transaction_read_only": "off", "temp_file_limit": "-1", "post_auth_delay": "0",
-		"statement_timeout": "0", "lock_timeout": "0", "idle_in_transaction_session_timeout": "0",
-	}
-	if major >= 14 {
-		s["idle_session_timeout"] = "0"
-	}
-	if major >= 17 {
-		s["transaction_timeout"], s["event_triggers"] = "0", "off"
-	}
-	return s
 }
 
 // serverSettings keeps a server from touching anything outside d.
@@ -107,12 +90,8 @@ func (j Job) Upgrade(ctx context.Context) error {
 	if !j.Copy {
 		args = append(args, "--link")
 	}
-	var session []string
-	for name, value := range sessionSettings(j.Old.Major) {
-		session = append(session, name+"="+value)
-	}
 	cmd := j.Command(ctx, "pg_upgrade", args...)
-	cmd.Dir, cmd.Env = work, append(cmd.Env, "PGOPTIONS="+options(session), "PGCTLTIMEOUT=3600")
+	cmd.Dir, cmd.Env = work, append(cmd.Env, "PGOPTIONS="+pgsession.Maintenance(j.Old.Major).Options(), "PGCTLTIMEOUT=3600")
 	var out strings.Builder
 	cmd.Stdout, cmd.Stderr = &out, &out
 	err := j.Run(cmd)
@@ -153,12 +132,10 @@ func (j Job) withServer(ctx context.Context, d Dir, settings []string, fn func(s
 		return err
 	}
 	defer s.Kill()
-	cfg, err := pgx.ParseConfig("port=5432 sslmode=disable dbname=template1 host=" + s.SocketDir)
+	cfg, err := s.Login(j.Facts.Superuser, "template1", pgsession.Superuser(d.Major))
 	if err != nil {
 		return err
 	}
-	cfg.User, cfg.RuntimeParams = j.Facts.Superuser, sessionSettings(d.Major)
-	maps.Copy(cfg.RuntimeParams, map[string]string{"search_path": "pg_catalog", "client_encoding": "UTF8", "standard_conforming_strings": "on", "jit": "off"})
 	if err := s.AwaitReady(); err != nil {
 		return err
 	}
@@ -182,9 +159,7 @@ func (j Job) PrepareForStandbys(ctx context.Context, slot string) error {
 
 // inDatabase runs fn in a session like those of cfg.
 func inDatabase(ctx context.Context, cfg *pgx.ConnConfig, database string, fn func(*pgx.Conn) error) error {
-	cfg = cfg.Copy()
-	cfg.Database = database
-	c, err := pgx.ConnectConfig(ctx, cfg)
+	c, err := pgsession.OpenIn(ctx, cfg, database)
 	if err == nil {
 		err = fn(c)
 		_ = c.Close(ctx)
@@ -195,13 +170,9 @@ func inDatabase(ctx context.Context, cfg *pgx.ConnConfig, database string, fn fu
 	return nil
 }
 
-// withOwnSettings returns cfg for statements that evaluate users' expressions, which need the
-// settings of their database. Such statements must qualify every name.
+// withOwnSettings returns cfg for statements that evaluate users' expressions.
 func withOwnSettings(cfg *pgx.ConnConfig, major int) *pgx.ConnConfig {
-	own := cfg.Copy()
-	own.RuntimeParams = sessionSettings(major)
-	maps.Copy(own.RuntimeParams, map[string]string{"application_name": cfg.RuntimeParams["application_name"], "client_encoding": "UTF8", "synchronous_commit": "local"})
-	return own
+	return pgsession.Maintenance(major).With("application_name", cfg.RuntimeParams["application_name"], "client_encoding", "UTF8", "synchronous_commit", "local").For(cfg)
 }
 
 func listDatabases(ctx context.Context, c *pgx.Conn) ([]string, error) {

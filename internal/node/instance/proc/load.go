@@ -72,3 +72,24 @@ func RunQueue() int {
 	}
 	return Runnable() / machineCPUs()
 }
+
+// BytesMovedBelow sums what the living descendants of a process have read and written, which
+// includes their own children that have ended.
+func BytesMovedBelow(ancestor int) (total int64) {
+	children := map[int][]int{}
+	for _, pid := range PIDs() {
+		if p, _, ok := ReadStat(pid); ok {
+			children[p.PPID] = append(children[p.PPID], pid)
+		}
+	}
+	for queue := children[ancestor]; len(queue) > 0; queue = append(queue[1:], children[queue[0]]...) {
+		var read, written int64
+		counters, err := entry(os.ReadFile, queue[0], "io")
+		if err != nil { // this kernel does not count bytes, but a process that works touches new pages
+			read = int64(ActivityOf(queue[0]).Faults) * int64(os.Getpagesize())
+		}
+		_, _ = fmt.Sscanf(string(counters), "rchar: %d\nwchar: %d", &read, &written)
+		total += read + written
+	}
+	return total
+}
