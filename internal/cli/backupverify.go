@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -37,7 +36,9 @@ Exit code 3 means that a check failed. Exit code 2 means that a check could not 
 			if len(args) > 0 {
 				o.Backup = args[0]
 			}
-			o.BinDir = cmp.Or(o.BinDir, from.binDir(cmd.Context()))
+			if o.BinDir == "" {
+				o.BinDir = from.binDir(cmd.Context())
+			}
 			var done func()
 			o.Progress, done = archiveProgress(env)
 			v, err := restore.Verify(cmd.Context(), a, o)

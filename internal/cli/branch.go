@@ -67,7 +67,9 @@ func (f *branchFlags) createCmd() *cobra.Command {
 			}
 			o := recovery.options
 			announceTarget(f.env, a, o.Target)
-			o.BinDir = cmp.Or(o.BinDir, from.binDir(cmd.Context()))
+			if o.BinDir == "" {
+				o.BinDir = from.binDir(cmd.Context())
+			}
 			var done func()
 			o.Progress, done = archiveProgress(f.env)
 			b, err := f.store().Create(cmd.Context(), a, args[0], int(port), o)

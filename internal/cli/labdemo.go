@@ -155,7 +155,8 @@ func demoProcessKill(cmd *cobra.Command, env Env, binDir, out string, p quietPro
 func finishDemo(cmd *cobra.Command, env Env, run *result.Run, failed error, f labRunFlags) error {
 	if run != nil && len(run.Cells) > 0 {
 		lab.Conclude(run)
-		failed = errors.Join(failed, writeReport(f.out, run), printAnswer(env, f.out, run, f))
+		failed = errors.Join(failed, writeReport(f.out, run))
+		failed = errors.Join(failed, printAnswer(env, f.out, run, f))
 		if !f.asJSON {
 			fmt.Fprintf(env.Stdout, "Full text: holdfast lab report %s\nReport:    %s\n", f.out, filepath.Join(f.out, "report.html"))
 		}

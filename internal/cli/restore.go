@@ -135,7 +135,9 @@ With --delta, it overwrites a stopped data directory of that cluster; after a fa
 				return err
 			}
 			announceTarget(env, a, o.Target)
-			o.BinDir = cmp.Or(o.BinDir, from.binDir(cmd.Context()))
+			if o.BinDir == "" {
+				o.BinDir = from.binDir(cmd.Context())
+			}
 			var done func()
 			o.Progress, done = archiveProgress(env)
 			restored, err := restore.Run(cmd.Context(), a, o)

@@ -31,7 +31,10 @@ func (r *Runner) Run(ctx context.Context) (_ *result.Run, err error) {
 	if r.site, err = r.Provider.Open(ctx, r.Plan.Needs(r.Resume)); err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, closeSite(ctx, r.site), r.recordCost()) }()
+	defer func() {
+		err = errors.Join(err, closeSite(ctx, r.site))
+		err = errors.Join(err, r.recordCost())
+	}()
 	r.info = r.site.Info()
 	if err := r.begin(); err != nil {
 		return nil, err

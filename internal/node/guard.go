@@ -109,7 +109,8 @@ func actAlone(ctx context.Context, o Options) (acted bool, err error) {
 	if there, _ := agentThere(ctx, o); there {
 		return false, nil
 	}
-	return true, errors.Join(stopAlone(ctx, o), runOfflineHook(ctx, o, rolehook.Primary))
+	err = stopAlone(ctx, o)
+	return true, errors.Join(err, runOfflineHook(ctx, o, rolehook.Primary))
 }
 
 // agentThere says whether an agent answers, and whether it has read the cluster state: then it
@@ -251,5 +252,7 @@ func StopPostgres(ctx context.Context, o Options, within time.Duration) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(i.StopCleanly(ctx, within), i.Close(), runOfflineHook(ctx, o, ""))
+	err = i.StopCleanly(ctx, within)
+	err = errors.Join(err, i.Close())
+	return errors.Join(err, runOfflineHook(ctx, o, ""))
 }

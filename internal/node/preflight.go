@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"path/filepath"
 	"slices"
@@ -19,7 +18,10 @@ func CheckDirectory(ctx context.Context, o Options) error {
 	if p.member, _ = o.Config.Self(); p.member.Witness {
 		return nil
 	}
-	return refusal(cmp.Or(instance.CheckDirectory(ctx, p.instanceConfig(), firstOf(o.Config) == o.Config.Node), checkOrigin(ctx, o.Config)))
+	if err := instance.CheckDirectory(ctx, p.instanceConfig(), firstOf(o.Config) == o.Config.Node); err != nil {
+		return refusal(err)
+	}
+	return refusal(checkOrigin(ctx, o.Config))
 }
 
 // firstOf is the node that makes the cluster's first data directory.

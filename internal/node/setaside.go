@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -109,7 +108,10 @@ func (y yielder) do(ctx context.Context, step change.Step) error {
 func setStateAside(c *config.Node, suffix string) error {
 	into := filepath.Join(c.State, "state"+suffix)
 	entries, err := os.ReadDir(c.State)
-	if err = cmp.Or(err, os.MkdirAll(into, 0o700)); err != nil {
+	if err != nil {
+		return err
+	}
+	if err = os.MkdirAll(into, 0o700); err != nil {
 		return err
 	}
 	for _, e := range entries {

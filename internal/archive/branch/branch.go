@@ -82,7 +82,10 @@ func (s Store) Create(ctx context.Context, a *archive.Archive, name string, port
 	}
 	if _, err := os.Stat(string(s)); err != nil {
 		// Whatever the umask, PostgreSQL's user must get through.
-		if err := cmp.Or(os.MkdirAll(string(s), 0o755), os.Chmod(string(s), 0o755)); err != nil {
+		if err := os.MkdirAll(string(s), 0o755); err != nil {
+			return b, err
+		}
+		if err := os.Chmod(string(s), 0o755); err != nil {
 			return b, err
 		}
 	}
@@ -98,7 +101,11 @@ func (s Store) Create(ctx context.Context, a *archive.Archive, name string, port
 	defer lock.Close()
 	b = Branch{Format: recordFormat, Name: name, Source: a.URL(), Created: time.Now().UTC(), Port: port, State: Incomplete}
 	b.Dir = filepath.Join(dir, "data")
-	if err = cmp.Or(os.Chmod(dir, 0o755), s.reservePort(ctx, &b)); err == nil {
+	err = os.Chmod(dir, 0o755)
+	if err == nil {
+		err = s.reservePort(ctx, &b)
+	}
+	if err == nil {
 		err = b.populate(ctx, a, o)
 	}
 	if err == nil {

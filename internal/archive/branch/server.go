@@ -76,7 +76,10 @@ func (b *Branch) applyPort() error {
 	}
 	_, err = fmt.Fprintf(conf, "port = '%d'\n", b.Port)
 	b.DSN = strings.TrimRight(b.DSN, "0123456789") + strconv.Itoa(b.Port)
-	return cmp.Or(err, conf.Sync(), conf.Close(), b.save())
+	if err := cmp.Or(err, conf.Sync(), conf.Close()); err != nil {
+		return err
+	}
+	return b.save()
 }
 
 // pgCtl uses relative paths, because pg_ctl passes them through a shell.

@@ -45,7 +45,10 @@ func (j *job) extractDelta(ctx context.Context) (err error) {
 		roots[oid] = d.Root
 	}
 	j.changed = true
-	if err := cmp.Or(repair.Block(j.data), j.releaseLinks()); err != nil {
+	if err := repair.Block(j.data); err != nil {
+		return err
+	}
+	if err := j.releaseLinks(); err != nil {
 		return err
 	}
 	if j.repair, err = repair.Begin(ctx, roots, workDir); err != nil {
@@ -304,8 +307,8 @@ func (j *job) releaseLinks() error {
 func emptyDir(dir string) error {
 	entries, err := os.ReadDir(dir)
 	for _, e := range entries {
-		if e.Name() != lostFound {
-			err = cmp.Or(err, os.RemoveAll(filepath.Join(dir, e.Name())))
+		if e.Name() != lostFound && err == nil {
+			err = os.RemoveAll(filepath.Join(dir, e.Name()))
 		}
 	}
 	return err

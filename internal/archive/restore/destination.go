@@ -92,7 +92,9 @@ func (j *job) claimDir(ctx context.Context, oid uint32, dir string) (err error) 
 	}
 	err = os.MkdirAll(dir, 0o755)
 	for _, p := range d.created {
-		err = cmp.Or(err, os.Chmod(p, 0o755)) // whatever the umask, PostgreSQL's user must get through
+		if err == nil {
+			err = os.Chmod(p, 0o755) // whatever the umask, PostgreSQL's user must get through
+		}
 	}
 	if err == nil {
 		d.before, err = os.Stat(dir)
@@ -110,7 +112,10 @@ func (j *job) claimDir(ctx context.Context, oid uint32, dir string) (err error) 
 		return err
 	}
 	j.dirs[oid] = d
-	if err := cmp.Or(d.Chmod(".", 0o700), j.install.Chown(d.Root, ".")); err != nil {
+	if err := d.Chmod(".", 0o700); err != nil {
+		return fmt.Errorf("make %s private to user %s: %w", dir, j.install.User, err)
+	}
+	if err := j.install.Chown(d.Root, "."); err != nil {
 		return fmt.Errorf("make %s private to user %s: %w", dir, j.install.User, err)
 	}
 	if !j.install.CanWrite(ctx, dir) {
@@ -146,7 +151,8 @@ func (d *destination) Close() error {
 
 func (d *destination) restoreOwner() {
 	if st, ok := d.before.Sys().(*syscall.Stat_t); ok {
-		_ = cmp.Or(d.Chmod(".", d.before.Mode()), d.Lchown(".", int(st.Uid), int(st.Gid))) // fails only where the change did
+		_ = d.Chmod(".", d.before.Mode()) // each fails only where the change did
+		_ = d.Lchown(".", int(st.Uid), int(st.Gid))
 	}
 }
 

@@ -59,17 +59,25 @@ func (j *job) extract(ctx context.Context) error {
 	if !hasControl() {
 		return &archive.DamageError{Key: path.Dir(j.backup.Files[0].Key), Reason: "incomplete: no tar contains global/pg_control"}
 	}
-	err = cmp.Or(j.data.MkdirAll("pg_wal/archive_status", 0o700), j.data.MkdirAll("pg_tblspc", 0o700))
+	for _, dir := range []string{"pg_wal/archive_status", "pg_tblspc"} {
+		if err := j.data.MkdirAll(dir, 0o700); err != nil {
+			return err
+		}
+	}
 	for _, t := range j.result.Tablespaces {
-		err = cmp.Or(err, j.linkTablespace(t))
+		if err := j.linkTablespace(t); err != nil {
+			return err
+		}
 	}
 	for _, d := range j.dirs {
-		err = cmp.Or(err, d.walk(func(name string, _ fs.DirEntry) error {
+		if err := d.walk(func(name string, _ fs.DirEntry) error {
 			j.hasUnlogged = j.hasUnlogged || strings.HasSuffix(name, "_init")
 			return j.install.Chown(d.Root, name)
-		}))
+		}); err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }
 
 func largestFirst(files []archive.File) []archive.File {
@@ -151,7 +159,10 @@ func (u unpacker) entry(h *tar.Header, contents io.Reader) error {
 	case h.Typeflag == tar.TypeDir:
 		return u.root.MkdirAll(name, 0o700)
 	case link:
-		return cmp.Or(u.root.MkdirAll(path.Dir(name), 0o700), u.root.Symlink(h.Linkname, name))
+		if err := u.root.MkdirAll(path.Dir(name), 0o700); err != nil {
+			return err
+		}
+		return u.root.Symlink(h.Linkname, name)
 	case h.Typeflag != tar.TypeReg:
 		return u.corrupt(fmt.Errorf("entry %q is neither a file nor a directory", h.Name))
 	}

@@ -42,7 +42,10 @@ func (j *job) claimTablespaces(ctx context.Context) error {
 func (j *job) linkTablespace(t archive.Tablespace) error {
 	link := tablespaceLink(t.OID)
 	_ = j.data.Remove(link) // the empty directory of an in-place tablespace
-	return cmp.Or(j.data.Symlink(t.Location, link), j.install.Chown(j.data, link))
+	if err := j.data.Symlink(t.Location, link); err != nil {
+		return err
+	}
+	return j.install.Chown(j.data, link)
 }
 
 // moveOut gives a directory of its own to a tablespace that replay created
@@ -78,7 +81,7 @@ func (j *job) forgetDroppedTablespaces() (err error) {
 		}
 		d := j.dirs[t.OID]
 		delete(j.dirs, t.OID)
-		err = cmp.Or(err, d.RemoveAll(workDir), d.Close())
+		err = errors.Join(err, d.RemoveAll(workDir), d.Close())
 		d.removeCreated()
 		return true
 	})

@@ -141,13 +141,13 @@ func (v *verifier) record(ctx context.Context) (err error) {
 			r.OK = v.restored
 		}
 		if r.Damage = v.damageOf(b); r.OK || len(r.Damage) > 0 || r.Failure != "" {
-			err = cmp.Or(err, v.archive.PutVerification(ctx, r))
+			err = errors.Join(err, v.archive.PutVerification(ctx, r))
 		} else if b.Verification != nil && len(b.Verification.Damage) > 0 { // repaired since
-			err = cmp.Or(err, v.archive.DeleteVerification(ctx, b.ID))
+			err = errors.Join(err, v.archive.DeleteVerification(ctx, b.ID))
 		}
 	}
 	if v.Backup != "" && len(v.backups) > 0 {
-		err = cmp.Or(err, v.recordAncestors(ctx, v.backups[0]))
+		err = errors.Join(err, v.recordAncestors(ctx, v.backups[0]))
 	}
 	return err
 }
@@ -160,9 +160,9 @@ func (v *verifier) recordAncestors(ctx context.Context, b archive.Backup) (err e
 		switch was := ancestor.Verification; {
 		case len(ancestor.Files) == 0: // it is gone
 		case len(r.Damage) > 0:
-			err = cmp.Or(err, v.archive.PutVerification(ctx, r))
+			err = errors.Join(err, v.archive.PutVerification(ctx, r))
 		case was != nil && len(was.Damage) > 0 && !slices.ContainsFunc(was.Damage, elsewhere):
-			err = cmp.Or(err, v.archive.DeleteVerification(ctx, ancestor.ID))
+			err = errors.Join(err, v.archive.DeleteVerification(ctx, ancestor.ID))
 		}
 	}
 	return err
@@ -221,7 +221,10 @@ func (v *verifier) verifyBackup(ctx context.Context, j *job) error {
 		return err
 	}
 	err = v.archive.Read(ctx, j.backup.Files[i], func(r io.Reader) error { _, err := io.Copy(out, r); return err })
-	if err = cmp.Or(err, out.Close(), j.install.Chown(j.data, manifest)); err != nil {
+	if err = cmp.Or(err, out.Close()); err != nil {
+		return err
+	}
+	if err := j.install.Chown(j.data, manifest); err != nil {
 		return err
 	}
 	return v.runCheck(j.install.Command(ctx, j.Dir, "pg_verifybackup", "--no-parse-wal", "--ignore", workDir, "--manifest-path", manifest, "."), 1)

@@ -2,7 +2,6 @@ package pki
 
 import (
 	"bytes"
-	"cmp"
 	"crypto/rand"
 	"crypto/x509"
 	"encoding/pem"
@@ -97,6 +96,8 @@ type Renewal struct {
 
 // Save replaces ca.crt and node.crt in dir. A crash between the two leaves a working pair.
 func (r Renewal) Save(dir string) error {
-	return cmp.Or(atomicfile.Write(filepath.Join(dir, CACertFile), r.CAPEM, 0o644),
-		atomicfile.Write(filepath.Join(dir, NodeCertFile), r.CertPEM, 0o644))
+	if err := atomicfile.Write(filepath.Join(dir, CACertFile), r.CAPEM, 0o644); err != nil {
+		return err
+	}
+	return atomicfile.Write(filepath.Join(dir, NodeCertFile), r.CertPEM, 0o644)
 }

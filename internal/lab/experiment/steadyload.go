@@ -30,7 +30,8 @@ func SteadyLoad(ctx context.Context, env Env, during func(*Load) error, visit fu
 		return nil, err
 	}
 	name := filepath.Join(env.Dir, HistoryFile(env.Key))
-	return metrics, errors.Join(eachOutcome(name, visit), os.Remove(name))
+	err = eachOutcome(name, visit)
+	return metrics, errors.Join(err, os.Remove(name))
 }
 
 func eachOutcome(name string, visit func(*history.Event)) error {

@@ -160,7 +160,10 @@ func (s *Service) hashSecret() []byte {
 func (s *Service) verify(ctx context.Context, a archive.Options, catalog *archive.Catalog, dir, id string, progress archive.ProgressFunc) (*archive.Verification, error) {
 	// The name is fixed so that the next run removes what a killed agent left.
 	scratch := filepath.Join(dir, fmt.Sprintf("holdfast-verify-%.8s-%s", s.Owner, s.Self))
-	if err := cmp.Or(os.RemoveAll(scratch), os.Mkdir(scratch, 0o755)); err != nil {
+	if err := os.RemoveAll(scratch); err != nil {
+		return nil, fmt.Errorf("archive.verify_dir: %w", err)
+	}
+	if err := os.Mkdir(scratch, 0o755); err != nil {
 		return nil, fmt.Errorf("archive.verify_dir: %w", err)
 	}
 	defer func() { _ = os.RemoveAll(scratch) }()

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
+	"errors"
 	"os"
 	"slices"
 	"syscall"
@@ -132,7 +133,7 @@ func (sl *slot) maintain(ctx context.Context, pg cluster.Postgres, wanted bool, 
 		if err = sl.drop(ctx, c); err == nil && !pg.Slots[i].Lost {
 			_, err = c.Exec(ctx, "CHECKPOINT") // removes the WAL
 		}
-		err = cmp.Or(err, sl.move(ctx, c, 0))
+		err = errors.Join(err, sl.move(ctx, c, 0))                      // the slot must exist in any case
 		sl.settled, sl.retryAt = target, time.Now().Add(3*tickInterval) // pg.Slots is polled
 	default:
 		err = sl.move(ctx, c, target)

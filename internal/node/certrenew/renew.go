@@ -189,5 +189,8 @@ func (m member) renew(ca *pki.Authority, o Options) (r pki.Renewal, err error) {
 	if r.CertPEM, err = ca.Renew(old, o.NotAfter); err != nil {
 		return r, err
 	}
-	return r, cmp.Or(os.MkdirAll(dir, 0o700), r.Save(dir))
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return r, err
+	}
+	return r, r.Save(dir)
 }

@@ -3,7 +3,6 @@ package clustergen
 import (
 	"cmp"
 	"crypto/rand"
-	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -230,12 +229,18 @@ func installNode(dir string, id pki.Identity, nodeYAML []byte) error {
 		return err
 	}
 	defer os.RemoveAll(tmp) //nolint:errcheck // gone after the rename
-	if err := errors.Join(id.Save(tmp), atomicfile.Write(filepath.Join(tmp, "node.yaml"), nodeYAML, 0o600)); err != nil {
+	if err := id.Save(tmp); err != nil {
+		return err
+	}
+	if err := atomicfile.Write(filepath.Join(tmp, "node.yaml"), nodeYAML, 0o600); err != nil {
 		return err
 	}
 	if _, err := os.Stat(dir); err == nil {
 		old := filepath.Join(parent, ".replaced", filepath.Base(dir)+time.Now().UTC().Format("-20060102T150405.000"))
-		if err := cmp.Or(os.MkdirAll(filepath.Dir(old), 0o700), os.Rename(dir, old)); err != nil {
+		if err := os.MkdirAll(filepath.Dir(old), 0o700); err != nil {
+			return err
+		}
+		if err := os.Rename(dir, old); err != nil {
 			return err
 		}
 	}

@@ -45,7 +45,8 @@ func (d *Deployment) inspect(ctx context.Context) error {
 		return err
 	}
 	return remote.Each(d.nodes, func(_ int, n *node) error {
-		return errors.Join(d.inspectExtensions(ctx, n), d.inspectNotify(ctx, n))
+		err := d.inspectExtensions(ctx, n)
+		return errors.Join(err, d.inspectNotify(ctx, n))
 	})
 }
 

@@ -1,7 +1,6 @@
 package instance
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -134,7 +133,10 @@ func (en *env) checkAdopt(ctx context.Context, dir string) error {
 			return fmt.Errorf("%s is a standby or an unrecovered backup (%s exists): adopt the primary's directory; the other nodes clone it", dir, name)
 		}
 	}
-	if err := cmp.Or(checkFreeSpace(dir), en.checkLayout()); err != nil {
+	if err := checkFreeSpace(dir); err != nil {
+		return err
+	}
+	if err := en.checkLayout(); err != nil {
 		return err
 	}
 	if f := en.scanData(true); f.Linked {

@@ -78,7 +78,13 @@ func (dd *dataDirectory) initdb(ctx context.Context) (cluster.Incarnation, error
 	if err := dd.prepare(ctx); err != nil {
 		return 0, err
 	}
-	if err := errors.Join(atomicfile.SyncDir(dir), os.Remove(work), atomicfile.SyncDir(dir)); err != nil {
+	if err := atomicfile.SyncDir(dir); err != nil {
+		return 0, err
+	}
+	if err := os.Remove(work); err != nil {
+		return 0, err
+	}
+	if err := atomicfile.SyncDir(dir); err != nil {
 		return 0, err
 	}
 	return dd.assignIncarnation()

@@ -274,7 +274,10 @@ func (r *catchUpRun) install(h xlog.History, seg wal.Segment) error {
 				return err
 			}
 			// A walreceiver marks its segments too, so that a promotion does not archive them all again.
-			return errors.Join(atomicfile.SyncDir(dir), os.WriteFile(filepath.Join(dir, "archive_status", seg.Name()+".done"), nil, 0o600))
+			if err := atomicfile.SyncDir(dir); err != nil {
+				return err
+			}
+			return os.WriteFile(filepath.Join(dir, "archive_status", seg.Name()+".done"), nil, 0o600)
 		})
 	})
 }

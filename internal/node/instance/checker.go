@@ -166,7 +166,10 @@ func (ck *checker) check(ctx context.Context, previous checkResult) (r checkResu
 	if r.files = invalid; files.Severity >= dircheck.BreaksCopy {
 		r.files = files.Text
 	}
-	r.files = cmp.Or(r.files, ck.cfg.Alarms.Active()[AlarmAgentSQL.String()], errorText(ck.checkWaldump(ctx)))
+	r.files = cmp.Or(r.files, ck.cfg.Alarms.Active()[AlarmAgentSQL.String()])
+	if r.files == "" {
+		r.files = errorText(ck.checkWaldump(ctx))
+	}
 	if invalid != "" || files.Severity == dircheck.BreaksServer {
 		r.restart = cluster.RestartNone // it would not come back, and it still acknowledges commits
 	}

@@ -78,7 +78,10 @@ func (rb *rebuilder) planLayout(ctx context.Context, c *pgx.Conn, b basis) (*clo
 	round := "-" + strconv.FormatInt(time.Now().UnixNano(), 36)
 	place := func(x *placement, location string) {
 		copies, err := disklayout.Copies(location, rb.tablespaceVersion())
-		switch err = cmp.Or(err, rb.user.as(func() error { return checkWritable(location) })); {
+		if err == nil {
+			err = rb.user.as(func() error { return checkWritable(location) })
+		}
+		switch {
 		case err == nil && (len(copies) == 0 || slices.Contains(p.owned, location)):
 			x.location, x.dir = location, disklayout.Stage(location, "")
 		case err == nil && slices.Contains(known, location) && !usedByAServer(location): // a data directory that was moved away may need them
@@ -175,9 +178,12 @@ func (rb *rebuilder) deleteFirst(p *clonePlan, size int64) (first bool, err erro
 func (rb *rebuilder) makeStages(p *clonePlan) (err error) {
 	for _, x := range p.all() {
 		if x.location != "" {
-			err = cmp.Or(err, rb.user.as(func() error { return makeDirNoFollow(x.dir, 0o700, osUser{}) }))
+			err = rb.user.as(func() error { return makeDirNoFollow(x.dir, 0o700, osUser{}) })
 		} else if x.dir != "" {
-			err = cmp.Or(err, rb.makeDir(x.dir, 0o700))
+			err = rb.makeDir(x.dir, 0o700)
+		}
+		if err != nil {
+			return err
 		}
 	}
 	return err
@@ -187,7 +193,9 @@ func (rb *rebuilder) removeStages(p *clonePlan) error {
 	return rb.user.as(func() (err error) {
 		for _, x := range p.all() {
 			if x.location != "" {
-				err = cmp.Or(err, disklayout.RemoveStages(rb.cfg.DataDir, x.location))
+				if err := disklayout.RemoveStages(rb.cfg.DataDir, x.location); err != nil {
+					return err
+				}
 			}
 		}
 		return err
@@ -199,7 +207,9 @@ func (rb *rebuilder) removeOldCopies(p *clonePlan, keep []placement) error {
 	return rb.user.as(func() (err error) {
 		for _, location := range p.owned {
 			if !slices.ContainsFunc(keep, func(x placement) bool { return x.location == location }) {
-				err = cmp.Or(err, disklayout.RemoveCopies(location, rb.tablespaceVersion()))
+				if err := disklayout.RemoveCopies(location, rb.tablespaceVersion()); err != nil {
+					return err
+				}
 			}
 		}
 		return err

@@ -36,7 +36,10 @@ func CheckFiles(ctx context.Context, cfg Config) error {
 		if all := slices.DeleteFunc(proc.InDataDir(cfg.DataDir), func(p proc.Process) bool { return !p.IsPostmaster() }); len(all) > 0 {
 			running = all[0].PID
 		}
-		return cmp.Or(en.checkLayout(), en.checkFiles(ctx, startProbe{env: en, conf: en.nextStart(own), running: running}, dircheck.BreaksCopy))
+		if err := en.checkLayout(); err != nil {
+			return err
+		}
+		return en.checkFiles(ctx, startProbe{env: en, conf: en.nextStart(own), running: running}, dircheck.BreaksCopy)
 	}
 	if len(own.Settings) == 0 {
 		return nil
@@ -50,7 +53,10 @@ func CheckFiles(ctx context.Context, cfg Config) error {
 
 // CheckRestart says why Postgres should not be restarted, or returns nil.
 func (i *Instance) CheckRestart(ctx context.Context) error {
-	return cmp.Or(i.checkFiles(ctx, i.checker.probe(i.config.userConfig()), dircheck.BreaksServer), i.checker.rejectedRule(ctx))
+	if err := i.checkFiles(ctx, i.checker.probe(i.config.userConfig()), dircheck.BreaksServer); err != nil {
+		return err
+	}
+	return i.checker.rejectedRule(ctx)
 }
 
 func (en *env) checkFiles(ctx context.Context, next startProbe, least dircheck.Severity) error {

@@ -226,7 +226,10 @@ func (cf *pgConfig) identText() string {
 }
 
 // repair undoes overrides of managed settings in postgresql.conf and postgresql.auto.conf.
-func (cf *pgConfig) repair() error { return errors.Join(cf.includeLast(), cf.cleanAutoConf()) }
+func (cf *pgConfig) repair() error {
+	err := cf.includeLast()
+	return errors.Join(err, cf.cleanAutoConf())
+}
 
 // includeLast keeps the holdfast.conf include at the end of postgresql.conf, where nothing
 // overrides it.

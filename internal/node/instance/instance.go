@@ -172,9 +172,11 @@ func New(cfg Config) (*Instance, error) {
 		return nil, err
 	}
 	i.monitor.promotions.load()
-	if err := cmp.Or(i.releaseOldDirectory(), i.installConversion(), i.data.discardUnfinished(), i.data.finishInstall()); err != nil {
-		i.cancel(err)
-		return nil, err
+	for _, step := range []func() error{i.releaseOldDirectory, i.installConversion, i.data.discardUnfinished, i.data.finishInstall} {
+		if err := step(); err != nil {
+			i.cancel(err)
+			return nil, err
+		}
 	}
 	i.wg.Go(i.work.run)
 	i.postmaster.discover()

@@ -167,7 +167,8 @@ func (mt *maintainer) maintainSlots(ctx context.Context, f serverFacts) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(mt.logical.maintain(ctx, mt.conn, f, slots), mt.xmins.maintain(ctx, slots, f.primary))
+	err = mt.logical.maintain(ctx, mt.conn, f, slots)
+	return errors.Join(err, mt.xmins.maintain(ctx, slots, f.primary))
 }
 
 // connect moves the session to the current login. It keeps a live session if no login works,

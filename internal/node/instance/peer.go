@@ -178,9 +178,13 @@ func (pc *peerClient) writeCredential(dir string, c Credential) error {
 	if err := pc.makeDir(dir, 0o700); err != nil {
 		return err
 	}
-	return errors.Join(pc.writeVolatile(filepath.Join(dir, serverRoot), c.RootPEM),
-		pc.writeVolatile(filepath.Join(dir, clientCert), c.CertPEM),
-		pc.writeVolatile(filepath.Join(dir, clientKey), c.KeyPEM))
+	if err := pc.writeVolatile(filepath.Join(dir, serverRoot), c.RootPEM); err != nil {
+		return err
+	}
+	if err := pc.writeVolatile(filepath.Join(dir, clientCert), c.CertPEM); err != nil {
+		return err
+	}
+	return pc.writeVolatile(filepath.Join(dir, clientKey), c.KeyPEM)
 }
 
 // writeToolCredential writes a credential for one run of a tool, where no walreceiver finds

@@ -61,7 +61,8 @@ func (pm *postmaster) stop(ctx context.Context, x cluster.StopPostgres, old *gen
 		return context.Cause(ctx)
 	}
 	// Stop anything that a cancelled task started, and wait for orphans.
-	return errors.Join(pm.terminate(ctx, 0), pm.awaitOrphans(ctx))
+	err := pm.terminate(ctx, 0)
+	return errors.Join(err, pm.awaitOrphans(ctx))
 }
 
 // keepWAL stops the shutdown checkpoint from removing WAL. A deposed primary needs the last
@@ -194,8 +195,10 @@ func (pm *postmaster) removeStaleLocks(ctx context.Context) error {
 	if stale, err := pm.pidFileIsStale(ctx); !stale {
 		return err
 	}
-	return errors.Join(remove(filepath.Join(pm.cfg.DataDir, "postmaster.pid")),
-		remove(filepath.Join(pm.cfg.RunDir, fmt.Sprintf(".s.PGSQL.%d.lock", pm.cfg.Port))))
+	if err := remove(filepath.Join(pm.cfg.DataDir, "postmaster.pid")); err != nil {
+		return err
+	}
+	return remove(filepath.Join(pm.cfg.RunDir, fmt.Sprintf(".s.PGSQL.%d.lock", pm.cfg.Port)))
 }
 
 // stopBlockers names the processes that delay a stop, or returns "".

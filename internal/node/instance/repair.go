@@ -121,7 +121,10 @@ func (rb *rebuilder) chooseBasis(ctx context.Context, source cluster.NodeID) (ba
 func (rb *rebuilder) clearForClone(b basis) error {
 	if b == fromLeftover {
 		rb.killOrphanedBackups()
-		return errors.Join(remove(rb.pendingIncarnationPath()), rb.removeDirectory(rb.oldDir()))
+		if err := remove(rb.pendingIncarnationPath()); err != nil {
+			return err
+		}
+		return rb.removeDirectory(rb.oldDir())
 	}
 	if err := rb.removeLeftovers(); err != nil {
 		return err
@@ -138,7 +141,18 @@ func (rb *rebuilder) clearAfterFailure(plan *clonePlan) error {
 	if rb.cfg.Repair != nil && !rb.hasDataDir() && !full {
 		return nil
 	}
-	return errors.Join(rb.removeLeftovers(), rb.removeStages(plan), rb.removeUnusedTablespaces())
+	return rb.removeUnfinished(plan)
+}
+
+// removeUnfinished removes all that an attempt at a new data directory has written.
+func (rb *rebuilder) removeUnfinished(plan *clonePlan) error {
+	if err := rb.removeLeftovers(); err != nil {
+		return err
+	}
+	if err := rb.removeStages(plan); err != nil {
+		return err
+	}
+	return rb.removeUnusedTablespaces()
 }
 
 func isNearlyFull(dir string) bool {
@@ -191,10 +205,12 @@ func (rb *rebuilder) gather(ctx context.Context, source cloneSource, plan *clone
 	}
 	return rb.user.as(func() (err error) {
 		for from, to := range trees {
-			err = cmp.Or(err, copyForRepair(ctx, from, to, func(bytes int64) {
-				done += bytes
-				rb.setCloneProgress(&Copy{From: source.node, Phase: "copying the local files", Done: done, Total: max(done, total)})
-			}))
+			if err == nil {
+				err = copyForRepair(ctx, from, to, func(bytes int64) {
+					done += bytes
+					rb.setCloneProgress(&Copy{From: source.node, Phase: "copying the local files", Done: done, Total: max(done, total)})
+				})
+			}
 		}
 		return err
 	})
@@ -327,7 +343,10 @@ func (rb *rebuilder) repairRoots(ctx context.Context, roots map[uint32]*os.Root,
 			if source.standby {
 				return nil
 			}
-			return cmp.Or(rb.peers.dropSlot(ctx, source.at, source.cred, slot), rb.peers.createSlot(ctx, source.at, source.cred, slot))
+			if err := rb.peers.dropSlot(ctx, source.at, source.cred, slot); err != nil {
+				return err
+			}
+			return rb.peers.createSlot(ctx, source.at, source.cred, slot)
 		},
 		Started: func(start basebackup.Start) error {
 			if len(start.Tablespaces) != len(plan.spaces) || slices.ContainsFunc(start.Tablespaces, func(oid uint32) bool { return roots[oid] == nil }) {
@@ -346,9 +365,17 @@ func (rb *rebuilder) repairRoots(ctx context.Context, roots map[uint32]*os.Root,
 	}
 	rb.setCloneProgress(&Copy{From: source.node, Phase: "flushing to disk"})
 	for _, x := range plan.spaces {
-		err = cmp.Or(err, data.Symlink(x.dir, fmt.Sprint("pg_tblspc/", x.oid)))
+		if err == nil {
+			err = data.Symlink(x.dir, fmt.Sprint("pg_tblspc/", x.oid))
+		}
 	}
-	if err = cmp.Or(err, data.WriteFile("standby.signal", nil, 0o600), dir.Flush(ctx)); err == nil {
+	if err == nil {
+		err = data.WriteFile("standby.signal", nil, 0o600)
+	}
+	if err == nil {
+		err = dir.Flush(ctx)
+	}
+	if err == nil {
 		err = stream.finish(ctx, got.LSN)
 	}
 	if err != nil {
@@ -363,7 +390,15 @@ func emptyWALDir(data *os.Root, stage string) (string, error) {
 	dir := filepath.Join(data.Name(), "pg_wal")
 	err := data.RemoveAll("pg_wal")
 	if stage != "" {
-		err = cmp.Or(err, emptyDir(stage), data.Symlink(stage, "pg_wal"))
+		if err == nil {
+			err = emptyDir(stage)
+		}
+		if err == nil {
+			err = data.Symlink(stage, "pg_wal")
+		}
 	}
-	return dir, cmp.Or(err, os.MkdirAll(filepath.Join(dir, "archive_status"), 0o700))
+	if err != nil {
+		return dir, err
+	}
+	return dir, os.MkdirAll(filepath.Join(dir, "archive_status"), 0o700)
 }

@@ -56,7 +56,7 @@ func (w *backupWAL) start(ctx context.Context, from basebackup.Start, fail func(
 	w.wg.Go(func() {
 		w.err = w.peers.user.as(func() error {
 			if err := w.receive(ctx, from); ctx.Err() == nil || errors.As(err, new(*os.PathError)) {
-				return cmp.Or(err, w.closeSegment())
+				return errors.Join(err, w.closeSegment())
 			}
 			return cmp.Or(w.closeSegment(), atomicfile.SyncDir(w.dir))
 		})
@@ -111,7 +111,10 @@ func (w *backupWAL) saveHistory(ctx context.Context, t cluster.Timeline) error {
 	} else if len(results) == 0 || len(results[0].Rows) == 0 || len(results[0].Rows[0]) < 2 {
 		return fmt.Errorf("the source has no history of timeline %d", t)
 	}
-	return cmp.Or(writePrivate(filepath.Join(w.dir, wal.HistoryName(t)), results[0].Rows[0][1]), w.markArchived(wal.HistoryName(t)))
+	if err := writePrivate(filepath.Join(w.dir, wal.HistoryName(t)), results[0].Rows[0][1]); err != nil {
+		return err
+	}
+	return w.markArchived(wal.HistoryName(t))
 }
 
 func (w *backupWAL) markArchived(name string) error {
@@ -198,7 +201,13 @@ func (w *backupWAL) write(at wal.LSN, data []byte) (err error) {
 		n, err := w.file.Write(data[:min(len(data), int(w.segment.End-w.at))])
 		data, w.at, w.received = data[n:], w.at+wal.LSN(n), w.received+int64(n)
 		if err == nil && w.at == w.segment.End {
-			err = cmp.Or(w.closeSegment(), w.markArchived(w.segment.Name()), atomicfile.SyncDir(w.dir))
+			err = w.closeSegment()
+			if err == nil {
+				err = w.markArchived(w.segment.Name())
+			}
+			if err == nil {
+				err = atomicfile.SyncDir(w.dir)
+			}
 			w.segment = wal.SegmentAt(w.segment.Timeline, w.at, w.segment.Size())
 		}
 		if err != nil {

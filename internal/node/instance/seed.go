@@ -2,7 +2,6 @@ package instance
 
 import (
 	"context"
-	"errors"
 	"strconv"
 	"time"
 
@@ -39,7 +38,7 @@ func (rb *rebuilder) fillNewDir(ctx context.Context, upstream cluster.NodeID, sl
 		}
 		if err != nil {
 			rb.log.Warn("cannot seed from the archive, cloning the primary instead", "error", err)
-			if err := errors.Join(rb.removeLeftovers(), rb.removeStages(plan), rb.removeUnusedTablespaces()); err != nil {
+			if err := rb.removeUnfinished(plan); err != nil {
 				return err
 			}
 		}

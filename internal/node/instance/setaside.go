@@ -34,7 +34,16 @@ func SetAside(dataDir, suffix string) error {
 			continue // a mount point
 		}
 		_ = os.Remove(link + suffix)
-		if err := errors.Join(os.Symlink(to, link+suffix), os.Rename(link+suffix, link), atomicfile.SyncDir(filepath.Dir(link)), atomicfile.SyncDir(filepath.Dir(to))); err != nil {
+		if err := os.Symlink(to, link+suffix); err != nil {
+			return err
+		}
+		if err := os.Rename(link+suffix, link); err != nil {
+			return err
+		}
+		if err := atomicfile.SyncDir(filepath.Dir(link)); err != nil {
+			return err
+		}
+		if err := atomicfile.SyncDir(filepath.Dir(to)); err != nil {
 			return err
 		}
 	}
@@ -66,7 +75,10 @@ func replaceMoved(dataDir, suffix string) error {
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(os.Mkdir(dataDir, 0o700), os.Chown(dataDir, int(owner(info)), -1)); err != nil {
+	if err := os.Mkdir(dataDir, 0o700); err != nil {
+		return err
+	}
+	if err := os.Chown(dataDir, int(owner(info)), -1); err != nil {
 		return err
 	}
 	return atomicfile.SyncDir(filepath.Dir(dataDir))

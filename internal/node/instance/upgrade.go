@@ -159,7 +159,13 @@ func (c *Conversion) convert(ctx context.Context, t cluster.Timeline) (out Conve
 	}
 	origin := c.surveyForLinks()
 	job, err := c.job(old.env, next)
-	if err := cmp.Or(err, c.carryConfig(next), old.writeDurable(old.convertingPath(), nil)); err != nil {
+	if err != nil {
+		return out, err
+	}
+	if err := c.carryConfig(next); err != nil {
+		return out, err
+	}
+	if err := old.writeDurable(old.convertingPath(), nil); err != nil {
 		return out, err
 	}
 	old.converting.Store(true)

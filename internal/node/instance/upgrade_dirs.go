@@ -119,7 +119,10 @@ func (i *Instance) DiscardConversion() error {
 		return errors.New("a clone is in progress")
 	}
 	defer i.rebuilder.cloneMu.Unlock()
-	if err := cmp.Or(stopServersIn(i.upgradeDir()), i.discardRehearsal()); err != nil {
+	if err := stopServersIn(i.upgradeDir()); err != nil {
+		return err
+	}
+	if err := i.discardRehearsal(); err != nil {
 		return err
 	}
 	if layout, _ := disklayout.Read(i.cfg.DataDir); layout.WAL != "" {
@@ -132,7 +135,10 @@ func (i *Instance) DiscardConversion() error {
 			return err
 		}
 	}
-	return errors.Join(i.removeDirectory(i.upgradeDir()), os.RemoveAll(i.upgradeSocketDir()))
+	if err := i.removeDirectory(i.upgradeDir()); err != nil {
+		return err
+	}
+	return os.RemoveAll(i.upgradeSocketDir())
 }
 
 // removeDirectory deletes a former data directory. Each major version has its own part of a

@@ -1,7 +1,6 @@
 package instance
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -118,7 +117,13 @@ func (rb *rebuilder) linkFrom(ctx context.Context, upstream cluster.Member) (lin
 
 // linkWith builds and installs the new directory. c is a session on the upstream.
 func (rb *rebuilder) linkWith(ctx context.Context, c *pgx.Conn, source cloneSource, upstream cluster.Member) error {
-	if err := cmp.Or(disklayout.CheckMounts(rb.cfg.DataDir), stopServersIn(rb.cfg.DataDir), rb.discardLinked()); err != nil {
+	if err := disklayout.CheckMounts(rb.cfg.DataDir); err != nil {
+		return err
+	}
+	if err := stopServersIn(rb.cfg.DataDir); err != nil {
+		return err
+	}
+	if err := rb.discardLinked(); err != nil {
 		return err
 	}
 	body, err := rb.cfg.LinkSet(ctx, upstream.Node)
@@ -137,7 +142,13 @@ func (rb *rebuilder) linkWith(ctx context.Context, c *pgx.Conn, source cloneSour
 		return err
 	}
 	n, err := newIncarnation()
-	if err = cmp.Or(err, rb.removeLeftovers(), rb.removeUnusedTablespaces()); err != nil {
+	if err != nil {
+		return err
+	}
+	if err = rb.removeLeftovers(); err != nil {
+		return err
+	}
+	if err = rb.removeUnusedTablespaces(); err != nil {
 		return err
 	}
 	plan, err := rb.planLayout(ctx, c, fromNothing)
@@ -155,7 +166,7 @@ func (rb *rebuilder) linkWith(ctx context.Context, c *pgx.Conn, source cloneSour
 		err = rb.installClone(ctx, n, plan)
 	}
 	if err != nil && rb.hasOtherMajor() { // the primary drops the slot when it sees another incarnation
-		err = errors.Join(err, rb.removeLeftovers(), rb.removeStages(plan), rb.removeUnusedTablespaces())
+		err = errors.Join(err, rb.removeUnfinished(plan))
 	}
 	return err
 }
@@ -191,7 +202,10 @@ func (rb *rebuilder) discardLinked() error {
 	if !exists(rb.linkedDir()) {
 		return nil
 	}
-	return cmp.Or(stopServersIn(rb.linkedDir()), os.RemoveAll(rb.linkedDir()))
+	if err := stopServersIn(rb.linkedDir()); err != nil {
+		return err
+	}
+	return os.RemoveAll(rb.linkedDir())
 }
 
 // buildLinked fills linkedDir, and proves that it starts.
@@ -204,7 +218,10 @@ func (rb *rebuilder) buildLinked(ctx context.Context, set *linkset.Set, plan *cl
 	if slices.Sort(spaces); !slices.Equal(spaces, set.Tablespaces) {
 		return errors.New("a tablespace was created or dropped since the upgrade")
 	}
-	if err := cmp.Or(rb.makeDir(t.New, 0o700), rb.makeStages(plan)); err != nil {
+	if err := rb.makeDir(t.New, 0o700); err != nil {
+		return err
+	}
+	if err := rb.makeStages(plan); err != nil {
 		return err
 	}
 	if err := rb.user.as(func() error { return set.Build(t) }); err != nil {
@@ -212,7 +229,13 @@ func (rb *rebuilder) buildLinked(ctx context.Context, set *linkset.Set, plan *cl
 	}
 	next := rb.sibling(t.New, rb.cfg.BinDir, rb.major)
 	err := rb.user.as(func() error { return plan.old.CopyLinks(t.New) })
-	if err = cmp.Or(err, next.writeDurable(filepath.Join(t.New, "standby.signal"), nil), (&pgConfig{env: next, own: rb.config.userConfig()}).write(ssnBlockAll)); err != nil {
+	if err != nil {
+		return err
+	}
+	if err = next.writeDurable(filepath.Join(t.New, "standby.signal"), nil); err != nil {
+		return err
+	}
+	if err = (&pgConfig{env: next, own: rb.config.userConfig()}).write(ssnBlockAll); err != nil {
 		return err
 	}
 	return next.tryStandby(ctx)

@@ -72,7 +72,10 @@ func (c *Conversion) keepLinkSet(ctx context.Context, job pgupgrade.Job, files l
 		return err
 	}
 	defer f.Close()
-	if err := cmp.Or(atomicfile.SyncDir(filepath.Dir(f.Name())), job.PrepareForStandbys(ctx, linkSlot)); err != nil {
+	if err := atomicfile.SyncDir(filepath.Dir(f.Name())); err != nil {
+		return err
+	}
+	if err := job.PrepareForStandbys(ctx, linkSlot); err != nil {
 		return err
 	}
 	err = old.user.as(func() error { return files.Write(f, next.cfg.DataDir, next.major, source) })

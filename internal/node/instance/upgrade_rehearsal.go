@@ -32,7 +32,13 @@ func (en *env) rehearsalDirs() (from, to string) {
 
 func (en *env) discardRehearsal() error {
 	from, to := en.rehearsalDirs()
-	return cmp.Or(stopServersIn(from), stopServersIn(to), os.RemoveAll(en.rehearsalDir()))
+	if err := stopServersIn(from); err != nil {
+		return err
+	}
+	if err := stopServersIn(to); err != nil {
+		return err
+	}
+	return os.RemoveAll(en.rehearsalDir())
 }
 
 // rehearse upgrades a copy of the primary's schema, exactly as Run would upgrade the real directory.
@@ -77,11 +83,20 @@ func (c *Conversion) copySchema(ctx context.Context, superuser *pgx.ConnConfig) 
 	old := c.old
 	fromDir, toDir := old.rehearsalDirs()
 	from, to := old.sibling(fromDir, old.cfg.BinDir, old.major), old.sibling(toDir, c.next.cfg.BinDir, c.next.major)
-	if err := cmp.Or(old.discardRehearsal(), old.makeDir(old.rehearsalDir(), 0o700), old.makeDir(fromDir, 0o700)); err != nil {
+	if err := old.discardRehearsal(); err != nil {
+		return job, 0, err
+	}
+	if err := old.makeDir(old.rehearsalDir(), 0o700); err != nil {
+		return job, 0, err
+	}
+	if err := old.makeDir(fromDir, 0o700); err != nil {
 		return job, 0, err
 	}
 	job, err = c.job(from, to)
-	if err = cmp.Or(err, c.carryConfig(from)); err != nil {
+	if err != nil {
+		return job, 0, err
+	}
+	if err = c.carryConfig(from); err != nil {
 		return job, 0, err
 	}
 	job.Rehearsal = true

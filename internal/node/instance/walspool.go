@@ -30,7 +30,10 @@ func (s walSpool) has(seg wal.Segment) bool { return exists(s.path(seg)) }
 
 func (s walSpool) put(seg wal.Segment, data []byte) error {
 	if !exists(s.dir()) {
-		if err := errors.Join(s.makeDir(s.spoolRoot(), 0o700), s.makeDir(s.dir(), 0o700)); err != nil {
+		if err := s.makeDir(s.spoolRoot(), 0o700); err != nil {
+			return err
+		}
+		if err := s.makeDir(s.dir(), 0o700); err != nil {
 			return err
 		}
 	}

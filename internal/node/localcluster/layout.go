@@ -97,7 +97,10 @@ func (c *Cluster) prepare() error {
 		}
 	}
 	if !resumed {
-		if err := errors.Join(os.WriteFile(marker, []byte(c.run+"\n"), 0o600), c.configure()); err != nil {
+		if err := os.WriteFile(marker, []byte(c.run+"\n"), 0o600); err != nil {
+			return err
+		}
+		if err := c.configure(); err != nil {
 			return err
 		}
 	}

@@ -284,7 +284,11 @@ func (s *Service) keepCopies(at Cursor, e evidence) {
 	for i, room := 0, maxKept-len(kept); (i+1)*pageSize <= len(e.mine.Data) && room > 0; i++ {
 		if p, _ := e.judge(i); p == Outvoted || p == Outdated || p == Disputed || p == Checksum {
 			name := fmt.Sprintf("%s.block-%d", strings.ReplaceAll(string(at.Fork), "/", "-"), at.Block+uint32(i))
-			if err := errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(filepath.Join(dir, name), e.mine.Data[i*pageSize:][:pageSize], 0o600)); err != nil {
+			err := os.MkdirAll(dir, 0o700)
+			if err == nil {
+				err = os.WriteFile(filepath.Join(dir, name), e.mine.Data[i*pageSize:][:pageSize], 0o600)
+			}
+			if err != nil {
 				s.Log.Warn("cannot keep a copy of a damaged page", "error", err)
 				return
 			}

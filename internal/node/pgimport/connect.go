@@ -143,7 +143,12 @@ func (h *Host) openSource(ctx context.Context, info conninfo.Info, name string) 
 	err = run.Mkdir(dir, 0o700)
 	for key, contents := range info.Files {
 		file := filepath.Join(dir, filepath.Base(key))
-		err = errors.Join(err, run.WriteFile(file, contents, 0o600), in.Chown(run, file))
+		if err == nil {
+			err = run.WriteFile(file, contents, 0o600)
+		}
+		if err == nil {
+			err = in.Chown(run, file)
+		}
 		s.params[key] = filepath.Join(h.RunDir, file)
 	}
 	if err = errors.Join(err, in.Chown(run, dir)); err != nil {

@@ -179,7 +179,10 @@ func (s *session) withdraw(ctx context.Context) error {
 	if st.PlacedOID != 0 {
 		placed, err1 := databaseName(ctx, admin, st.PlacedOID)
 		replaced, err2 := databaseName(ctx, admin, st.ReplacedOID)
-		if err := cmp.Or(err1, err2, s.unsubscribe(ctx)); err != nil {
+		if err := cmp.Or(err1, err2); err != nil {
+			return err
+		}
+		if err := s.unsubscribe(ctx); err != nil {
 			return err
 		}
 		var statements []string

@@ -153,7 +153,8 @@ func tryRoleStatements(ctx context.Context, target *pgx.Conn, statements []strin
 		return nil
 	}
 	err := execAll(ctx, target, "BEGIN; "+strings.Join(statements, ";\n"))
-	return cmp.Or(rejection("copy the roles", err), execAll(ctx, target, "ROLLBACK"))
+	rollbackErr := execAll(ctx, target, "ROLLBACK")
+	return cmp.Or(rejection("copy the roles", err), rollbackErr)
 }
 
 // syncRoles creates roles in the transaction that records them, so an abort finds them all.
@@ -199,7 +200,10 @@ func (s *session) syncRoles(ctx context.Context, p pair) error {
 // depend on, which stay without a login and memberships.
 func dropRoles(ctx context.Context, admin *pgx.Conn, owned []string) (kept []string, err error) {
 	statements, _, err := roleStatements(ctx, admin, nil, owned)
-	if err = cmp.Or(err, execAll(ctx, admin, strings.Join(statements, ";\n"))); err != nil {
+	if err != nil {
+		return nil, err
+	}
+	if err = execAll(ctx, admin, strings.Join(statements, ";\n")); err != nil {
 		return nil, err
 	}
 	for _, name := range owned {

@@ -155,7 +155,10 @@ func (s *session) compareAtOneLSN(ctx context.Context, pairs []pair, rel *relay.
 	}
 	var mu sync.Mutex
 	err = eachTable(ctx, pairs, tables, func(ctx context.Context, p pair, t table) error {
-		if err := errors.Join(useSnapshot(ctx, p.source, sourceSnapshot), useSnapshot(ctx, p.target, targetSnapshot)); err != nil {
+		if err := useSnapshot(ctx, p.source, sourceSnapshot); err != nil {
+			return err
+		}
+		if err := useSnapshot(ctx, p.target, targetSnapshot); err != nil {
 			return err
 		}
 		want, got, err := t.compare(ctx, p)
@@ -167,7 +170,8 @@ func (s *session) compareAtOneLSN(ctx context.Context, pairs []pair, rel *relay.
 		if err != nil {
 			return err
 		}
-		return errors.Join(execAll(ctx, p.source, "ROLLBACK"), execAll(ctx, p.target, "ROLLBACK")) // releases the table
+		err = execAll(ctx, p.source, "ROLLBACK")
+		return errors.Join(err, execAll(ctx, p.target, "ROLLBACK")) // releases the table
 	})
 	return differing, err
 }
@@ -195,7 +199,10 @@ func (s *session) alignSnapshots(ctx context.Context, holder pair, rel *relay.Re
 	if source, err = value[string](ctx, holder.source, "SELECT pg_export_snapshot()"); err != nil {
 		return "", "", err
 	}
-	if err := errors.Join(rel.Await(ctx, snap.lsn), execAll(ctx, holder.target, beginSnapshotSQL)); err != nil {
+	if err := rel.Await(ctx, snap.lsn); err != nil {
+		return "", "", err
+	}
+	if err := execAll(ctx, holder.target, beginSnapshotSQL); err != nil {
 		return "", "", err
 	}
 	target, err = value[string](ctx, holder.target, "SELECT pg_export_snapshot()")

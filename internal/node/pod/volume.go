@@ -80,7 +80,13 @@ func (v volume) firstPrograms(major int) string {
 
 // prepare makes a container start look like a host's boot, and issues this member's certificate.
 func (v volume) prepare(caDir string) error {
-	if err := cmp.Or(os.RemoveAll(v.Run), os.RemoveAll(v.Identity), os.MkdirAll(v.Identity, 0o700)); err != nil {
+	if err := os.RemoveAll(v.Run); err != nil {
+		return err
+	}
+	if err := os.RemoveAll(v.Identity); err != nil {
+		return err
+	}
+	if err := os.MkdirAll(v.Identity, 0o700); err != nil {
 		return err
 	}
 	// fsGroup makes the directory group-writable, which Postgres refuses.

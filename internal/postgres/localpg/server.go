@@ -1,7 +1,6 @@
 package localpg
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -74,10 +73,7 @@ func (in Install) Start(ctx context.Context, dataDir string, settings ...string)
 	s := &Server{SocketDir: sockets, dataDir: dataDir, done: make(chan struct{})}
 	s.cmd = in.Command(ctx, dataDir, "postgres", serverArgs(dataDir, append([]string{"unix_socket_directories=" + sockets, "unix_socket_group=", "hba_file=" + hba}, settings...)...)...)
 	s.cmd.Stdout, s.cmd.Stderr = &s.log, &s.log
-	root, err := os.OpenRoot(sockets)
-	if err == nil {
-		err = cmp.Or(os.WriteFile(hba, []byte("local all all trust\n"), 0o600), in.Chown(root, "pg_hba.conf"), in.Chown(root, "."), root.Close())
-	}
+	err = in.trustLocal(sockets)
 	if err == nil {
 		err = startCommand(s.cmd)
 	}
@@ -90,6 +86,22 @@ func (in Install) Start(ctx context.Context, dataDir string, settings ...string)
 		close(s.done)
 	}()
 	return s, nil
+}
+
+// trustLocal writes pg_hba.conf into dir, and gives both to the user.
+func (in Install) trustLocal(dir string) error {
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		return err
+	}
+	defer root.Close() //nolint:errcheck // a directory
+	if err := root.WriteFile("pg_hba.conf", []byte("local all all trust\n"), 0o600); err != nil {
+		return err
+	}
+	if err := in.Chown(root, "pg_hba.conf"); err != nil {
+		return err
+	}
+	return in.Chown(root, ".")
 }
 
 // Login returns the configuration of a session on s.

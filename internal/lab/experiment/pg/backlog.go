@@ -251,7 +251,6 @@ func (b *backlog) same(ctx context.Context) error {
 func (b *backlog) unsubscribe(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 	defer cancel()
-	return errors.Join(
-		b.to.pg.Exec(ctx, "DROP SUBSCRIPTION IF EXISTS "+publication),
-		b.from.pg.Exec(ctx, "DROP PUBLICATION IF EXISTS "+publication))
+	err := b.to.pg.Exec(ctx, "DROP SUBSCRIPTION IF EXISTS "+publication)
+	return errors.Join(err, b.from.pg.Exec(ctx, "DROP PUBLICATION IF EXISTS "+publication))
 }

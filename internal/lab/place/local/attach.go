@@ -52,7 +52,9 @@ func (h *host) Attach(ctx context.Context, from place.Host) error {
 	if m == nil {
 		return nil
 	}
-	if err := errors.Join(m.silence(), m.end(), h.disk.on(ctx)); err != nil {
+	err := m.silence()
+	err = errors.Join(err, m.end())
+	if err := errors.Join(err, h.disk.on(ctx)); err != nil {
 		return fmt.Errorf("%s: %w", what, err)
 	}
 	return h.boot(ctx)

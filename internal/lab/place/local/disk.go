@@ -224,7 +224,8 @@ func (d *disk) destroy() error {
 	if err := errors.Join(errs...); err != nil {
 		return err // never delete through a mount that is still there
 	}
-	return errors.Join(os.RemoveAll(filepath.Dir(d.mount)), os.RemoveAll(d.backing))
+	err := os.RemoveAll(filepath.Dir(d.mount))
+	return errors.Join(err, os.RemoveAll(d.backing))
 }
 
 func (d *disk) endsWithin(t time.Duration) bool {

@@ -213,7 +213,8 @@ func (l *lab) Release(context.Context) error {
 	hosts := append([]*host(nil), l.hosts...)
 	l.mu.Unlock()
 	err := l.dismiss(hosts)
-	return errors.Join(err, l.net.close(), l.state.remove())
+	err = errors.Join(err, l.net.close())
+	return errors.Join(err, l.state.remove())
 }
 
 // peers returns the neighbours of a host with the hardware address under which

@@ -55,7 +55,8 @@ func bootMachine(ctx context.Context, h *host) (_ *machine, err error) {
 		return nil, errors.Join(err, m.freezer.remove())
 	}
 	if err := m.spawn(h); err != nil {
-		return nil, errors.Join(err, m.freezer.remove(), m.memory.remove())
+		err = errors.Join(err, m.freezer.remove())
+		return nil, errors.Join(err, m.memory.remove())
 	}
 	defer func() {
 		if err != nil {
@@ -115,7 +116,13 @@ func (m *machine) spawn(h *host) error {
 		return fmt.Errorf("start the host's init process: %w", err)
 	}
 	go m.watch(h.lab.log)
-	err = errors.Join(h.lab.state.record(m.pid()), m.freezer.adopt(m.pid()), m.memory.adopt(m.pid()))
+	err = h.lab.state.record(m.pid())
+	if err == nil {
+		err = m.freezer.adopt(m.pid())
+	}
+	if err == nil {
+		err = m.memory.adopt(m.pid())
+	}
 	if h.memoryLimit > 0 && err == nil {
 		err = m.memory.limit(h.memoryLimit)
 	}

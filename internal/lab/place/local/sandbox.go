@@ -92,5 +92,6 @@ func (s *Sandbox) SetHosts(text string) error {
 
 // Close kills every program and waits for them. The disk is kept.
 func (s *Sandbox) Close() error {
-	return errors.Join(s.host.destroy(), s.host.lab.state.remove())
+	err := s.host.destroy()
+	return errors.Join(err, s.host.lab.state.remove())
 }

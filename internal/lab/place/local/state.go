@@ -174,7 +174,8 @@ func (s *state) removeLocked() error {
 	if s.left != nil {
 		_ = s.left.Close()
 	}
-	err := errors.Join(os.RemoveAll(s.work), os.RemoveAll(s.dir))
+	err := os.RemoveAll(s.work)
+	err = errors.Join(err, os.RemoveAll(s.dir))
 	for _, l := range s.locks {
 		_ = l.Close()
 	}

@@ -108,7 +108,10 @@ func (s *Server) issueCertificate(ctx context.Context) error {
 		return err
 	}
 	s.caPEM = ca.CertPEM
-	return errors.Join(s.host.Put(ctx, s.file("s3.crt"), pair.CertPEM, 0o600), s.host.Put(ctx, s.file("s3.key"), pair.KeyPEM, 0o600))
+	if err := s.host.Put(ctx, s.file("s3.crt"), pair.CertPEM, 0o600); err != nil {
+		return err
+	}
+	return s.host.Put(ctx, s.file("s3.key"), pair.KeyPEM, 0o600)
 }
 
 // CAFile is where Authorize puts the CA.
@@ -120,7 +123,10 @@ func CredentialsFile(h place.Host) string { return path.Join(h.DataDir(), "s3-cr
 // Authorize gives a host the server's CA and credentials.
 func (s *Server) Authorize(ctx context.Context, h place.Host) error {
 	credentials := fmt.Appendf(nil, "[default]\naws_access_key_id=%s\naws_secret_access_key=%s\n", s.AccessKey, s.SecretKey)
-	return errors.Join(h.Put(ctx, CAFile(h), s.caPEM, 0o600), h.Put(ctx, CredentialsFile(h), credentials, 0o600))
+	if err := h.Put(ctx, CAFile(h), s.caPEM, 0o600); err != nil {
+		return err
+	}
+	return h.Put(ctx, CredentialsFile(h), credentials, 0o600)
 }
 
 // Find runs find(1) in a directory below URL and returns the words that it prints.

@@ -69,7 +69,9 @@ func (*replicated) Start(context.Context) error { return nil }
 
 // Stop also discards the data, because the bucket may be in memory.
 func (r *replicated) Stop(ctx context.Context) error {
-	return errors.Join(r.spare.reset(ctx, r.s3), r.primary.reset(ctx, r.s3), r.s3.Clear(ctx))
+	err := r.spare.reset(ctx, r.s3)
+	err = errors.Join(err, r.primary.reset(ctx, r.s3))
+	return errors.Join(err, r.s3.Clear(ctx))
 }
 
 func (r *replicated) Tune(t setup.Tuning)      { r.tuning = t }

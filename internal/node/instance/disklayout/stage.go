@@ -46,7 +46,9 @@ func RemoveCopies(location, version string) error {
 		return nil
 	}
 	for _, path := range paths {
-		err = cmp.Or(err, os.RemoveAll(path))
+		if err := os.RemoveAll(path); err != nil {
+			return err
+		}
 	}
 	return err
 }
@@ -59,7 +61,9 @@ func RemoveStages(dataDir, location string) error {
 	entries, err := os.ReadDir(location)
 	for _, e := range entries {
 		if isStage(e.Name()) || e.Name() == movingName {
-			err = cmp.Or(err, os.RemoveAll(filepath.Join(location, e.Name())))
+			if err := os.RemoveAll(filepath.Join(location, e.Name())); err != nil {
+				return err
+			}
 		}
 	}
 	return err
@@ -101,14 +105,23 @@ func replaceCopy(stage, moving, version string) error {
 		if err := RemoveCopies(location, version); err != nil {
 			return err
 		}
-		if err := cmp.Or(atomicfile.SyncDir(location), os.Rename(stage, moving), atomicfile.SyncDir(location)); err != nil {
+		if err := atomicfile.SyncDir(location); err != nil {
+			return err
+		}
+		if err := os.Rename(stage, moving); err != nil {
+			return err
+		}
+		if err := atomicfile.SyncDir(location); err != nil {
 			return err
 		}
 	}
 	entries, err := os.ReadDir(moving)
 	for _, e := range entries {
 		if to := filepath.Join(location, e.Name()); err == nil {
-			err = cmp.Or(os.RemoveAll(to), os.Rename(filepath.Join(moving, e.Name()), to))
+			err = os.RemoveAll(to)
+			if err == nil {
+				err = os.Rename(filepath.Join(moving, e.Name()), to)
+			}
 		}
 	}
 	return err
@@ -117,7 +130,10 @@ func replaceCopy(stage, moving, version string) error {
 // relink replaces a link atomically.
 func relink(dataDir, link, to string) error {
 	temp := filepath.Join(dataDir, "holdfast.link")
-	if err := cmp.Or(ignoreMissing(os.Remove(temp)), os.Symlink(to, temp)); err != nil {
+	if err := ignoreMissing(os.Remove(temp)); err != nil {
+		return err
+	}
+	if err := os.Symlink(to, temp); err != nil {
 		return err
 	}
 	return cmp.Or(os.Rename(temp, link), atomicfile.SyncDir(filepath.Dir(link)))

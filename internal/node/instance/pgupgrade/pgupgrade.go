@@ -80,7 +80,10 @@ const port = 50432
 func (j Job) Upgrade(ctx context.Context) error {
 	work, hba := filepath.Join(j.New.Path, "holdfast.work"), filepath.Join(j.Sockets, "hba")
 	if err := j.AsPostgres(func() error {
-		return errors.Join(os.MkdirAll(work, 0o700), os.WriteFile(hba, []byte("local all all trust\n"), 0o600))
+		if err := os.MkdirAll(work, 0o700); err != nil {
+			return err
+		}
+		return os.WriteFile(hba, []byte("local all all trust\n"), 0o600)
 	}); err != nil {
 		return err
 	}

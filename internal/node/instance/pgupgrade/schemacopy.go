@@ -95,8 +95,16 @@ func (s *schemaCopy) backUp(ctx context.Context, c *pgx.Conn) error {
 		}
 		// The configuration came with links to the files of any exclusive backup. Its map names the real tablespaces.
 		labelPath := filepath.Join(s.Old.Path, "backup_label")
-		return cmp.Or(os.RemoveAll(filepath.Join(s.Old.Path, "tablespace_map")), os.RemoveAll(labelPath),
-			s.copyWAL(first, last), os.WriteFile(labelPath, []byte(label), 0o600))
+		if err := os.RemoveAll(filepath.Join(s.Old.Path, "tablespace_map")); err != nil {
+			return err
+		}
+		if err := os.RemoveAll(labelPath); err != nil {
+			return err
+		}
+		if err := s.copyWAL(first, last); err != nil {
+			return err
+		}
+		return os.WriteFile(labelPath, []byte(label), 0o600)
 	})
 }
 
@@ -139,9 +147,18 @@ func (s *schemaCopy) makeDirectories(dir string) error {
 		case temporary.MatchString(e.Name()), filepath.Dir(dir) == "pg_tblspc" && !strings.HasPrefix(e.Name(), fmt.Sprintf("PG_%d_", s.Old.Major)):
 		case e.Type() == fs.ModeSymlink && dir == "pg_tblspc":
 			location := s.Old.Path + "-tablespace-" + e.Name()
-			err = cmp.Or(os.Mkdir(location, 0o700), os.Symlink(location, target), s.makeDirectories(name))
+			err = os.Mkdir(location, 0o700)
+			if err == nil {
+				err = os.Symlink(location, target)
+			}
+			if err == nil {
+				err = s.makeDirectories(name)
+			}
 		case e.IsDir() || e.Type() == fs.ModeSymlink && isDir(filepath.Join(s.live, name)):
-			err = cmp.Or(os.Mkdir(target, 0o700), s.makeDirectories(name))
+			err = os.Mkdir(target, 0o700)
+			if err == nil {
+				err = s.makeDirectories(name)
+			}
 		default:
 			s.files = append(s.files, name)
 		}

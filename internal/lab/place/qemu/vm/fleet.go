@@ -146,12 +146,16 @@ BatchMode yes
 KexAlgorithms curve25519-sha256
 ProxyCommand nsenter --net=%s '%s' nc %%h %%p
 `, f.file("user_key"), f.file("known_hosts"), f.Namespace(), f.opts.Image.file("busybox"))
-	return errors.Join(
-		os.Chmod(userKey+".pub", 0o644),
-		os.Rename(userKey, f.file("user_key")),
-		os.WriteFile(f.file("known_hosts"), append([]byte("* "), public...), 0o600),
-		os.WriteFile(f.SSHConfig(), []byte(config), 0o600),
-	)
+	if err := os.Chmod(userKey+".pub", 0o644); err != nil {
+		return err
+	}
+	if err := os.Rename(userKey, f.file("user_key")); err != nil {
+		return err
+	}
+	if err := os.WriteFile(f.file("known_hosts"), append([]byte("* "), public...), 0o600); err != nil {
+		return err
+	}
+	return os.WriteFile(f.SSHConfig(), []byte(config), 0o600)
 }
 
 // CheckDir checks that a cache or work directory can be named in an ssh configuration.

@@ -219,7 +219,8 @@ func removeRun(ctx context.Context, c Config) error {
 			unmounted = errors.Join(unmounted, fmt.Errorf("%s is not mounted; mount it, and delete %s and %s in %q yourself", d.MountPoint, Subdir, drbd.Subdir, d.Dir))
 			continue
 		}
-		err = errors.Join(err, os.RemoveAll(filepath.Join(d.Dir, Subdir)), os.RemoveAll(filepath.Join(d.Dir, drbd.Subdir)))
+		err = errors.Join(err, os.RemoveAll(filepath.Join(d.Dir, Subdir)))
+		err = errors.Join(err, os.RemoveAll(filepath.Join(d.Dir, drbd.Subdir)))
 		if d.Created {
 			_ = os.Remove(d.Dir) // unless somebody else has used it since
 		}

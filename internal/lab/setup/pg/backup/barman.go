@@ -66,8 +66,13 @@ func (t barmanCloud) Restore(ctx context.Context, a *System) error {
 		return err
 	}
 	_, err = h.Run(ctx, place.Cmd{Path: "chmod", Args: []string{"700", a.Spare.DataDir}})
-	return errors.Join(err, h.Put(ctx, path.Join(a.Spare.DataDir, "recovery.signal"), nil, 0o600),
-		a.Spare.Configure(ctx, pg.Settings{"restore_command": shellLine(t.command(a, h, "wal-restore")) + " %f %p"}))
+	if err != nil {
+		return err
+	}
+	if err := h.Put(ctx, path.Join(a.Spare.DataDir, "recovery.signal"), nil, 0o600); err != nil {
+		return err
+	}
+	return a.Spare.Configure(ctx, pg.Settings{"restore_command": shellLine(t.command(a, h, "wal-restore")) + " %f %p"})
 }
 
 func (barmanCloud) Versions(ctx context.Context, a *System) (map[string]string, error) {

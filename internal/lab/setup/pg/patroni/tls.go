@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
 	"fmt"
 	"path"
 	"sync"
@@ -34,7 +33,13 @@ func (c *certificates) install(ctx context.Context, all []place.Host, h place.Ho
 		return fmt.Errorf("issue certificates: %w", c.err)
 	}
 	ca, cert, key := tlsFiles(h)
-	return errors.Join(h.Put(ctx, ca, c.ca, 0o600), h.Put(ctx, cert, c.cert, 0o600), h.Put(ctx, key, c.key, 0o600))
+	if err := h.Put(ctx, ca, c.ca, 0o600); err != nil {
+		return err
+	}
+	if err := h.Put(ctx, cert, c.cert, 0o600); err != nil {
+		return err
+	}
+	return h.Put(ctx, key, c.key, 0o600)
 }
 
 func (c *certificates) issue(hosts []place.Host) error {

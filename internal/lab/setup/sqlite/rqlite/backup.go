@@ -99,7 +99,10 @@ func (a *archiving) Archived(ctx context.Context) (p setup.Position, err error) 
 // Restore starts a single node with -auto-restore, which replaces the cluster.
 func (a *archiving) Restore(ctx context.Context) (time.Duration, error) {
 	n := a.newNode(a.env.Archive.Spare)
-	if err := errors.Join(a.Stop(ctx), a.install(ctx, n)); err != nil {
+	if err := a.Stop(ctx); err != nil {
+		return 0, err
+	}
+	if err := a.install(ctx, n); err != nil {
 		return 0, err
 	}
 	began := time.Now()
