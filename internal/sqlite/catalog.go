@@ -65,8 +65,7 @@ func (s *fileSet) survey(now time.Time) (entries []dbfile.Entry, through time.Ti
 		m := f.current.Load()
 		m.update(func() {
 			if m.txid > 0 && (e.Stream != m.epoch.Number || m.txid > e.TXID) {
-				m.noteRevision()
-				e = dbfile.Entry{Name: name, Epoch: s.monitor.epoch.Number, Stream: m.epoch.Number, TXID: m.txid, WAL: m.tracker.uploaded, Revision: m.revision, Checkpoint: m.checkpointed}
+				e = dbfile.Entry{Name: name, Epoch: s.monitor.epoch.Number, Stream: m.epoch.Number, TXID: m.txid, WAL: m.tracker.uploaded, Revision: f.db.Revision(), Checkpoint: m.checkpointed}
 			}
 			f.through, idle = later(f.through, m.tracker.through), idle && len(m.tracker.pending) == 0 && m.txid > 0
 		})

@@ -157,7 +157,7 @@ func (c localCopy) checkReaders() error {
 type localWriter struct{ *primary }
 
 func (w localWriter) prepareWrites() error                    { return w.db.PrepareWrites() }
-func (localWriter) check(m *monitor) error                    { return m.check() }
+func (localWriter) check(m *monitor) error                    { return m.checks.result(m.check, 0, fitnessPoll) }
 func (localWriter) heartbeat(m *monitor) replica.Heartbeat    { return m.heartbeat() }
 func (localWriter) replicate(ctx context.Context, m *monitor) { m.replicate(ctx) }
 

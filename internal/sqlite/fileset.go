@@ -45,6 +45,7 @@ type fileSet struct {
 	strays             map[string]error
 	nextScan, nextWalk time.Time
 
+	// A renewal takes mu, so nothing may use a file or the log while it holds mu.
 	mu      sync.Mutex
 	members map[string]*member
 	waiting map[string]waitingFile
@@ -198,12 +199,10 @@ func (s *fileSet) examine(name string, members []*member) (info os.FileInfo, fou
 
 func (s *fileSet) adopt(ctx context.Context, name string, known dbfile.Entry, kind scanKind) {
 	f, err := s.startMember(ctx, name, known)
+	var file waitingFile
 	s.update(func() {
-		file := s.waiting[name]
+		file = s.waiting[name]
 		if err != nil {
-			if file.cause.Error() != err.Error() {
-				s.monitor.p.Log.Warn("cannot replicate a database", "file", name, "error", err)
-			}
 			s.waiting[name] = waitingFile{file.since, err}
 			return
 		}
@@ -213,6 +212,9 @@ func (s *fileSet) adopt(ctx context.Context, name string, known dbfile.Entry, ki
 		s.members[name] = f
 		delete(s.waiting, name)
 	})
+	if err != nil && file.cause.Error() != err.Error() {
+		s.monitor.p.Log.Warn("cannot replicate a database", "file", name, "error", err)
+	}
 }
 
 // checkMembers tells a database that the application has deleted from one that was lost.
@@ -224,10 +226,11 @@ func (s *fileSet) checkMembers(kind scanKind) {
 	members := s.list()
 	for _, f := range members {
 		_, err := f.db.WAL()
+		present := exists(f.Path)
 		s.update(func() {
 			if !errors.Is(err, dbfile.ErrReplaced) && !f.suspended {
 				f.lost = time.Time{}
-			} else if f.lost = cmp.Or(f.lost, time.Now()); exists(f.Path) {
+			} else if f.lost = cmp.Or(f.lost, time.Now()); present {
 				replaced = append(replaced, f)
 			} else {
 				missing = append(missing, f)

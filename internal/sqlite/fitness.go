@@ -15,6 +15,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
 
 const (
@@ -32,6 +33,7 @@ const (
 var (
 	errResigned  = errors.New("gave up the primary role")
 	errStateLost = errors.New("was deleted or replaced while in use")
+	errDiskHung  = errors.New("the disk has not answered")
 	errUpload    = errors.New("uploads fail although the bucket answers")
 )
 
@@ -49,16 +51,23 @@ func faultOf(err error) failover.Fault {
 }
 
 // watchFitness raises the alarm of a primary that cannot work, and has it resign.
-func (m *monitor) watchFitness(ctx context.Context) {
+// A hung disk may block the shutdown too, so it then ends the renewals, even after ctx has ended.
+func (m *monitor) watchFitness(ctx, renewals context.Context, endRenewals func()) {
 	var fitness failover.Fitness
-	every(ctx, fitnessPoll, func() {
+	every(renewals, fitnessPoll, func() {
 		cause := m.p.writer.check(m)
+		hung := errors.Is(cause, errDiskHung)
+		if ctx.Err() != nil && !hung { // the files are being closed
+			return
+		}
 		fitness.Observe(faultOf(cause), m.p.clock())
 		unwritable := cause
 		if !fitness.Unwritable(m.p.clock()) {
 			unwritable = nil
 		}
+		var leaving bool
 		m.update(func() {
+			leaving = m.state != replica.Running || ctx.Err() != nil
 			if (m.unwritable == nil) != (unwritable == nil) {
 				m.beatNow.send()
 			}
@@ -69,12 +78,17 @@ func (m *monitor) watchFitness(ctx context.Context) {
 		}
 		if cause != nil && m.p.automatic && fitness.Resign(m.readiness().Ready, m.p.clock()) {
 			offer(m.unfit, cause)
+			leaving = true
+		}
+		if leaving && hung {
+			endRenewals()
 		}
 	})
 }
 
 // check returns what keeps the primary from committing or from replicating.
 func (m *monitor) check() error {
+	m.sample() // a read that hangs is a fault too
 	var lost error
 	var bucketWorks bool
 	m.update(func() {
@@ -98,6 +112,9 @@ func (m *monitor) uploadFault(bucketWorks bool) error {
 	var txid uint64
 	m.update(func() {
 		now := time.Now()
+		if m.blockedFor(now) > 0 {
+			m.starved = now
+		}
 		if bucketWorks && !m.locked {
 			lag = m.tracker.lag(now)
 		}
@@ -155,7 +172,7 @@ func (n *node) abandonFile() error {
 	return errors.Join(n.disk.setAside(datedLabel()), n.becomeStandby())
 }
 
-// diskProbe tests whether a directory takes writes. It is safe for concurrent use.
+// diskProbe runs a test that may hang on the disk. It is safe for concurrent use.
 type diskProbe struct {
 	mu      sync.Mutex
 	began   time.Time
@@ -163,21 +180,27 @@ type diskProbe struct {
 	err     error
 }
 
-// result returns the last result, and starts a new test if that is old.
-func (p *diskProbe) result(test func() error) error {
+// result starts a new test if the last one began more than rest ago, and waits up to patience for it.
+// It returns the newest result, or errDiskHung.
+func (p *diskProbe) result(test func() error, rest, patience time.Duration) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch age := time.Since(p.began); {
 	case p.running && age > probeLimit:
-		return fmt.Errorf("the disk has not finished a write for %s", age.Round(time.Second))
-	case !p.running && age > 3*fitnessPoll/2:
+		return fmt.Errorf("%w for %s", errDiskHung, age.Round(time.Second))
+	case !p.running && age >= rest:
 		p.began, p.running = time.Now(), true
+		done := newSignal()
 		go func() {
 			err := test()
 			p.mu.Lock()
 			defer p.mu.Unlock()
 			p.err, p.running = err, false
+			done.send()
 		}()
+		p.mu.Unlock()
+		done.await(context.Background(), patience)
+		p.mu.Lock()
 	}
 	return p.err
 }
@@ -195,7 +218,7 @@ func (d localDisk) writable() error {
 			return fmt.Errorf("cannot write to %s: %w", cmp.Or(d.root, filepath.Dir(d.Path)), err)
 		}
 		return nil
-	})
+	}, 3*fitnessPoll/2, 0)
 }
 
 // tryWrite takes some space and gives it back. Unlike statfs, that also sees quotas and a read-only disk.

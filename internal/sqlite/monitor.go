@@ -8,7 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
@@ -57,6 +56,10 @@ type monitor struct {
 
 	beatNow, uploadNow, verifyNow, auditNow, hostsNow signal
 
+	sampling sync.Mutex // keeps the samples in order
+	checks   diskProbe
+
+	// A renewal takes mu, so nothing may use a file or the log while it holds mu.
 	mu         sync.Mutex
 	connection context.Context // ends when the bucket returns, to free the requests that the outage swallowed
 	disconnect context.CancelFunc
@@ -71,6 +74,7 @@ type monitor struct {
 	announced  time.Time // when a heartbeat was last stored
 	moved      time.Time // when a long transfer last made progress
 	starved    time.Time // when Litestream last stood still for want of disk or memory
+	reading    time.Time // when the sample that is under way began; zero if none is
 	advanced   time.Time // when txid last grew
 	inspected  time.Time // when a snapshot's structure was last checked
 
@@ -107,7 +111,7 @@ func (m *monitor) run(ctx context.Context) {
 	renewals, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var jobs sync.WaitGroup
 	jobs.Go(func() { m.watchClaims(ctx) })
-	jobs.Go(func() { m.watchFitness(ctx) })
+	jobs.Go(func() { m.watchFitness(ctx, renewals, stop) })
 	jobs.Go(func() { m.sendHeartbeats(renewals) })
 	if m.p.automatic || m.p.Notify.Enabled() {
 		jobs.Go(func() { m.watchHosts(ctx) })
@@ -120,7 +124,7 @@ func (m *monitor) run(ctx context.Context) {
 	jobs.Wait()
 }
 
-// report waits for no lock of the database, so the application's transactions cannot delay a renewal.
+// report reads only memory, so neither the disk nor the application's transactions can delay a renewal.
 func (m *monitor) report() replica.Heartbeat {
 	beat := m.p.writer.heartbeat(m)
 	beat.Automatic = m.p.automatic
@@ -135,6 +139,7 @@ func (m *monitor) replicate(ctx context.Context) {
 	all := []func(context.Context){m.upload, m.verifyUploads, m.audit}
 	if m.p.parent == nil {
 		all = append(all, m.prune, m.publish, m.files.run)
+		jobs.Go(func() { every(ctx, samplePeriod, m.p.lease.check) })
 	}
 	for _, job := range all {
 		jobs.Go(func() { job(ctx) })
@@ -167,16 +172,35 @@ func (m *monitor) reconnect() {
 	m.verifyNow.send()
 }
 
+// sample reads the position of the last commit. It holds m.mu only before and after the read.
 func (m *monitor) sample() {
-	m.p.lease.check()
+	m.sampling.Lock()
+	defer m.sampling.Unlock()
+	began, revision := time.Now(), m.p.db.Revision()
+	m.update(func() { m.reading = began })
+	wal, err := m.p.db.WAL()
+	writer := m.p.db.Writer()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	now := time.Now()
-	var wal dbfile.WALPosition
-	wal, m.walErr = m.p.db.WAL()
-	m.tracker.observe(wal, now)
-	m.usage.observeWriter(m.p.db.Writer(), wal, now)
-	m.usage.observe(wal, now)
+	m.reading, m.walErr = time.Time{}, err
+	m.tracker.observe(wal, began)
+	m.usage.observeWriter(writer, wal, began)
+	m.usage.observe(wal, began)
+	if err != nil {
+		return
+	}
+	if wal.Salt != m.salt { // SQLite reuses a WAL only after a complete checkpoint
+		m.checkpointed = max(m.checkpointed, m.revision)
+	}
+	m.revision, m.salt = revision, wal.Salt
+}
+
+// blockedFor returns how long a sample has waited for the disk, or 0 if that is not long. The caller holds m.mu.
+func (m *monitor) blockedFor(now time.Time) time.Duration {
+	if m.reading.IsZero() || now.Sub(m.reading) < time.Second {
+		return 0
+	}
+	return now.Sub(m.reading)
 }
 
 func (m *monitor) publish(ctx context.Context) {
@@ -273,17 +297,6 @@ func (m *monitor) renew(ctx context.Context) error {
 	return err
 }
 
-// noteRevision reads the file's revision, and what follows for its checkpoints. The caller holds m.mu.
-func (m *monitor) noteRevision() {
-	revision := m.p.db.Revision()
-	if wal, err := m.p.db.WAL(); err == nil {
-		if wal.Salt != m.salt { // SQLite reuses a WAL only after a complete checkpoint
-			m.checkpointed = max(m.checkpointed, m.revision)
-		}
-		m.revision, m.salt = revision, wal.Salt
-	}
-}
-
 // verified returns the large files that the next run need not read again. It must find a corruption again.
 func (m *monitor) verified() (files []replica.Verified) {
 	m.update(func() {
@@ -295,14 +308,12 @@ func (m *monitor) verified() (files []replica.Verified) {
 }
 
 func (m *monitor) heartbeat() replica.Heartbeat {
-	m.sample()
 	through, _ := m.replicatedThrough()
 	h, verified, streams := m.health(), m.verified(), m.files.streams()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.noteRevision()
 	return replica.Heartbeat{
-		State: m.state, TXID: m.txid, Through: through, Lag: h.Lag, Revision: m.revision, Checkpoint: m.checkpointed,
+		State: m.state, TXID: m.txid, Through: through, Lag: h.Lag, Revision: m.p.db.Revision(), Checkpoint: m.checkpointed,
 		Supervised: m.p.Exec != "", Alarms: h.Alarms, Probation: m.probation, Verified: verified, Streams: streams,
 		Period: m.timing.heartbeat.Seconds(), Poll: m.timing.poll.Seconds(), StopTimeout: m.p.StopTimeout.Seconds(),
 	}
@@ -318,7 +329,8 @@ func (m *monitor) health() Health {
 func (m *monitor) healthAt(now time.Time) Health {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	lag := m.tracker.lag(now)
+	blocked := m.blockedFor(now) // the commits of that time are unknown
+	lag := max(m.tracker.lag(now), blocked)
 	h := Health{
 		Role: rolePrimary, Epoch: m.epoch.Number, TXID: m.txid, Lag: lag.Seconds(),
 		ready: m.audited && !m.tracker.through.IsZero(), writable: m.state == replica.Running && m.p.lease.Err() == nil && m.unwritable == nil,
@@ -334,7 +346,9 @@ func (m *monitor) healthAt(now time.Time) Health {
 	m.usage.raise(&h, now)
 	if lag > m.p.MaxLag {
 		cause := errors.New("no error was reported")
-		if m.txid == 0 {
+		if blocked > 0 {
+			cause = errors.New("a read of the database waits for the disk")
+		} else if m.txid == 0 {
 			cause = errors.New("the first snapshot is still being uploaded and verified")
 		}
 		if cause = cmp.Or(m.walErr, m.claimErr, m.syncErr, m.verifyErr, cause); m.locked {

@@ -115,6 +115,7 @@ func (m *monitor) askPromise(ctx context.Context, host replica.Report, asked fai
 }
 
 // gatherPromises asks every host that has reported an address, and keeps the roster up to date.
+// It does not wait for the log, which may be a file on a busy disk.
 func (m *monitor) gatherPromises(ctx context.Context) {
 	period := failover.RenewalPeriod(m.p.keeper.Lease) / 2
 	var jobs sync.WaitGroup
@@ -125,7 +126,7 @@ func (m *monitor) gatherPromises(ctx context.Context) {
 			defer cancel()
 			var reachable bool // otherwise the roster must stay as it is, for a host that returns
 			if m.update(func() { reachable = m.beatErr == nil && m.claimErr == nil }); reachable && m.p.keeper.UpdateRoster(request) {
-				m.p.Log.Info("hosts that promise", "hosts", m.p.keeper.Roster())
+				go m.p.Log.Info("hosts that promise", "hosts", m.p.keeper.Roster())
 				m.beatNow.send()
 			}
 		})
@@ -142,12 +143,14 @@ func (m *monitor) gatherPromises(ctx context.Context) {
 				if err != nil && host.Role == replica.RoleStopped {
 					m.p.keeper.Forget(host.Member())
 				}
+				var known bool
 				m.update(func() {
-					if err != nil && host.Fresh && !failing[host.Node] && ctx.Err() == nil {
-						m.p.Log.Warn("no promise", "host", host.Host, "address", host.Address, "error", err)
-					}
-					failing[host.Node] = err != nil && (host.Fresh || failing[host.Node])
+					known = failing[host.Node]
+					failing[host.Node] = err != nil && (host.Fresh || known)
 				})
+				if err != nil && host.Fresh && !known && ctx.Err() == nil {
+					go m.p.Log.Warn("no promise", "host", host.Host, "address", host.Address, "error", err)
+				}
 			})
 		}
 	})

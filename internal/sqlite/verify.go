@@ -166,13 +166,15 @@ func (m *monitor) inspect(ctx context.Context, f replica.File, read func(ltxfile
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
+	checked := local == nil || errors.Is(local, dbfile.ErrCorrupt)
 	m.update(func() {
-		if m.inspected = time.Now(); local == nil || errors.Is(local, dbfile.ErrCorrupt) {
+		if m.inspected = time.Now(); checked {
 			m.corruption = local
-		} else {
-			m.p.Log.Warn("cannot check the structure of the snapshot", "error", local)
 		}
 	})
+	if !checked {
+		m.p.Log.Warn("cannot check the structure of the snapshot", "error", local)
+	}
 	return nil
 }
 
