@@ -19,14 +19,20 @@ const (
 // link sets each episode's cause, and keeps an incident from ending before its last part.
 func (t *tracker) link() {
 	all := slices.SortedFunc(maps.Values(t.episodes), func(a, b *episode) int { return cmp.Or(a.began().Compare(b.began()), cmp.Compare(a.Key, b.Key)) })
-	roots := rootsOf(len(all), func(cause, symptom int) bool { return t.explains(all[cause], all[symptom]) })
+	roots := t.findCauses(all)
+	if t.retireEndedCauses() {
+		roots = t.findCauses(all)
+	}
 	for i, e := range all {
 		root := all[roots[i]]
-		if e.Cause = ""; root == e {
+		if root == e {
 			e.explained = e.explained && !e.last.Equal(t.now)
 			continue
 		}
-		e.Cause, e.explained = root.Key, e.explained || t.wasTold(root.Key)
+		if root.lasted.Before(t.now) {
+			e.orphanedAt = t.now
+		}
+		e.explained = e.explained || t.wasTold(root.Key)
 		if !e.Event && e.lasted.After(root.doubted) {
 			root.doubted = e.lasted
 		}
@@ -38,6 +44,51 @@ func (t *tracker) link() {
 			e.doubted = root.doubted
 		}
 	}
+}
+
+func (t *tracker) sees(e *episode) bool { return e.last.Equal(t.now) }
+
+// findCauses sets each episode's Cause, and returns its index. A fault that lasts is a better cause than one that has gone.
+func (t *tracker) findCauses(all []*episode) []int {
+	weight := func(i int) int {
+		if !t.sees(all[i]) {
+			return -1
+		}
+		return all[i].Severity.rank()
+	}
+	roots := rootsOf(len(all), weight, func(cause, symptom int) bool { return t.explains(all[cause], all[symptom]) })
+	for i, e := range all {
+		if e.Cause = ""; roots[i] != i {
+			e.Cause = all[roots[i]].Key
+		}
+	}
+	return roots
+}
+
+// retireEndedCauses splits an incident that gets worse after its cause has gone. A message about it
+// would repeat that cause's advice, and what was true of the data at that time.
+func (t *tracker) retireEndedCauses() (found bool) {
+	for _, symptom := range t.episodes {
+		root := t.episodes[symptom.Cause]
+		if root == nil || t.sees(root) || !t.sees(symptom) || !t.worsensForAny(symptom) {
+			continue
+		}
+		for _, e := range t.episodes {
+			if (e == root || e.Cause == root.Key) && !t.sees(e) {
+				e.retiredAt, found = t.now, true
+			}
+		}
+	}
+	return found
+}
+
+func (t *tracker) worsensForAny(symptom *episode) bool {
+	for k, r := range t.told {
+		if k.key == symptom.Cause && r.Firing && t.worsens(k.to, symptom) {
+			return true
+		}
+	}
+	return false
 }
 
 // began is when the episode's latest spell began. One that flaps has several.
@@ -54,7 +105,13 @@ func (t *tracker) explains(cause, symptom *episode) bool {
 		lead, afterEnd := began.Sub(cause.began()), began.After(cause.last) && !cause.last.IsZero()
 		return lead >= -Gather-Interval/2 && (lead <= symptomsWithin || afterEnd)
 	}
-	return present && (timely(symptom.began()) || timely(symptom.severeSince)) && t.seen.Explains != nil && t.seen.Explains(cause.Fault, symptom.Fault)
+	retired := cause.retiredAt.After(cause.last) && !symptom.last.Before(cause.retiredAt)
+	nextHost := cause.Planned != "" && cause.Kind == symptom.Kind && symptom.began().After(cause.last) && !cause.last.IsZero()
+	if retired || nextHost {
+		return false
+	}
+	inTime := timely(symptom.began()) || timely(symptom.severeSince) || timely(symptom.orphanedAt)
+	return present && inTime && t.seen.Explains != nil && t.seen.Explains(cause.Fault, symptom.Fault)
 }
 
 // wasTold reports whether a receiver takes a fault for lasting.
@@ -86,7 +143,7 @@ func (t *tracker) incidentNotices(to Receiver, cause *episode) []Notice {
 			ended = append(ended, n)
 		case !e.Event && e.last.Equal(t.now):
 			n.Changed = false
-			lasting, worse = append(lasting, n), worse || news && t.worsens(to, e)
+			lasting, worse = append(lasting, n), worse || news && t.sees(cause) && t.worsens(to, e)
 		}
 	}
 	switch told := t.told[recordKey{to, cause.Key}].Firing; {

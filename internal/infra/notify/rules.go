@@ -79,7 +79,8 @@ func (i Incident) Worst() Severity {
 
 // Incidents groups faults by their causes, and puts the most severe group first.
 func Incidents(faults []Fault, explains func(cause, symptom Fault) bool) (all []Incident) {
-	roots := rootsOf(len(faults), func(cause, symptom int) bool { return explains(faults[cause], faults[symptom]) })
+	weight := func(i int) int { return faults[i].Severity.rank() }
+	roots := rootsOf(len(faults), weight, func(cause, symptom int) bool { return explains(faults[cause], faults[symptom]) })
 	for i, f := range faults {
 		if roots[i] != i {
 			continue
@@ -97,14 +98,17 @@ func Incidents(faults []Fault, explains func(cause, symptom Fault) bool) (all []
 }
 
 // rootsOf returns the first cause of each of n faults, which is the fault itself if nothing explains
-// it. Among faults that explain each other, and among several causes, the earliest counts.
-func rootsOf(n int, explains func(cause, symptom int) bool) []int {
+// it. Among faults that explain each other, the earliest counts. Among several causes, the one
+// with the most weight does, and then the earliest.
+func rootsOf(n int, weight func(int) int, explains func(cause, symptom int) bool) []int {
 	roots := make([]int, n)
 	for i := range roots {
 		roots[i] = i
 	}
+	causes := slices.Clone(roots)
+	slices.SortStableFunc(causes, func(a, b int) int { return cmp.Compare(weight(b), weight(a)) })
 	for symptom := n - 1; symptom >= 0; symptom-- {
-		for cause := range n {
+		for _, cause := range causes {
 			if root := roots[cause]; root != symptom && explains(cause, symptom) {
 				for i := range roots {
 					if roots[i] == symptom {

@@ -132,6 +132,8 @@ type episode struct {
 	gistSince   time.Time
 	explained   bool      // a fault that was told accounts for it
 	backAt      time.Time // when it returned after a pause that would have been an end
+	orphanedAt  time.Time // when it last outlasted its cause, so that a later fault may account for it
+	retiredAt   time.Time // from then on it explains nothing that lasts, unless it returns
 }
 
 type recordKey struct {

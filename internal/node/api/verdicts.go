@@ -9,6 +9,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 )
 
@@ -167,6 +168,8 @@ func (s *Status) Restore() Verdict {
 		return Verdict{No, "there is no archive, so there are no backups"}
 	case why != "" && !s.Open && a.LagSeconds == nil && a.Backups > 0 && a.Unrestorable+a.Failure == "" && a.Diverged == nil:
 		return Verdict{Unknown, "the archive was complete when a primary last checked it, but " + a.Unarchived()}
+	case a.Unrestorable == backup.NotListed && !s.Open && a.Diverged == nil:
+		return Verdict{Unknown, "no running primary has listed the backups"}
 	case why != "":
 		return Verdict{No, why}
 	case a.Drained && a.Backups > 0:

@@ -26,6 +26,9 @@ var (
 // silence is how long a standby may go without the primary's status before it speaks for it.
 const silence = 2 * tickInterval
 
+// NotListed is Shared.Unrestorable until a primary has read the archive.
+const NotListed = "no base backup is known yet"
+
 type alarmTexts map[alarm.Kind]string
 
 func (s *Service) raiseAlarms() {
@@ -82,7 +85,7 @@ func (t *term) alarms() alarmTexts {
 		if !v.began.IsZero() || v.text() != "" {
 			x.Unrestorable = v.text()
 		} else if x.Backups == 0 {
-			x.Unrestorable = cmp.Or(x.Unrestorable, "no base backup is known yet")
+			x.Unrestorable = cmp.Or(x.Unrestorable, NotListed)
 		}
 		if st.Admitted || st.Diverged != nil {
 			x.Diverged = st.Diverged
