@@ -19,6 +19,8 @@ var times = map[string]string{
 	"now": "2026-07-01 13:00:00", "2pm": "2026-07-01 12:00:00", "yesterday 9 PM UTC": "2026-06-30 21:00:00", "2026-03-01-14:30": "",
 	"Wed Jul  1 02:00:00 PM CEST 2026": "2026-07-01 12:00:00", "Wed, 01 Jul 2026 14:00:00 +0530": "2026-07-01 08:30:00",
 	"2026-03-29 02:30": "", "2025-10-26 02:30": "",
+	"2026-03-01 14:30:05.123 EST": "2026-03-01 19:30:05.123", "2026-03-01 14:30:05 PST": "2026-03-01 22:30:05", "14:30 acst": "2026-07-01 05:00:00",
+	"Sun Mar  1 02:00:00 PM PST 2026": "2026-03-01 22:00:00", "2026-03-01 14:30 CST": "", "2026-03-01 14:30 XYZ": "",
 }
 
 func TestParseTime(t *testing.T) {
@@ -30,6 +32,29 @@ func TestParseTime(t *testing.T) {
 		got, err := ParseTime(text, time.Date(2026, 7, 1, 15, 0, 0, 0, berlin))
 		if (err != nil) != (want == "") || err == nil && got.UTC().Format(time.DateTime+".999999") != want {
 			t.Errorf("%q: got %s, %v; want %q", text, got.UTC(), err, want)
+		}
+	}
+}
+
+// A time from a server's log means the same instant on a host in UTC, or is refused.
+func TestParseTimeFromLogs(t *testing.T) {
+	for name, ambiguous := range map[string]bool{
+		"Europe/Berlin": false, "Europe/London": false, "Europe/Lisbon": false, "Europe/Athens": false, "Europe/Moscow": false,
+		"America/New_York": false, "America/Denver": false, "America/Los_Angeles": false, "America/Anchorage": false, "America/Halifax": false,
+		"America/St_Johns": false, "America/Sao_Paulo": false, "Pacific/Honolulu": false, "Pacific/Auckland": false, "Australia/Sydney": false,
+		"Australia/Adelaide": false, "Australia/Perth": false, "Asia/Tokyo": false, "Asia/Seoul": false, "Asia/Jakarta": false, "Asia/Kathmandu": false,
+		"Africa/Johannesburg": false, "Africa/Lagos": false, "Africa/Nairobi": false, "America/Chicago": true, "Asia/Shanghai": true, "Asia/Kolkata": true,
+	} {
+		zone, err := time.LoadLocation(name)
+		if err != nil {
+			t.Skip(err)
+		}
+		for _, month := range []time.Month{time.January, time.July} {
+			want := time.Date(2026, month, 15, 14, 30, 5, 0, zone)
+			text := want.Format("2006-01-02 15:04:05.000 MST")
+			if got, err := ParseTime(text, want.UTC()); (err != nil) != ambiguous || err == nil && !got.Equal(want) {
+				t.Errorf("%q from %s: got %s, %v", text, name, got, err)
+			}
 		}
 	}
 }

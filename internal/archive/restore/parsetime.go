@@ -99,12 +99,35 @@ func parseZone(name string, now time.Time) (*time.Location, error) {
 	if zone, err := time.LoadLocation(name); err == nil && strings.Contains(name, "/") {
 		return zone, nil
 	}
-	for months := range 12 { // abbreviations are ambiguous, except this host's own
+	for months := range 12 { // this host's own meaning comes first
 		if local, offset := now.AddDate(0, -months, 0).Zone(); strings.EqualFold(local, name) {
 			return time.FixedZone(local, offset), nil
 		}
 	}
-	return nil, fmt.Errorf("unknown time zone %q: use UTC, an offset such as +02:00, or a name such as Europe/Berlin", name)
+	abbreviation := strings.ToUpper(name)
+	switch offsets := strings.Fields(zoneAbbreviations[abbreviation]); len(offsets) {
+	case 0:
+		return nil, fmt.Errorf("unknown time zone %q: use UTC, an offset such as +02:00, or a name such as Europe/Berlin", name)
+	case 1:
+		t, err := time.Parse("-07:00", offsets[0])
+		_, offset := t.Zone()
+		return time.FixedZone(abbreviation, offset), err
+	default:
+		return nil, fmt.Errorf("time zone %s is ambiguous: replace it with one of the offsets %s", name, strings.Join(offsets, ", "))
+	}
+}
+
+// zoneAbbreviations has the offsets of the abbreviations in the IANA time zone database, which
+// PostgreSQL and date(1) print. Manila's PST is left out, as it is in PostgreSQL's input.
+var zoneAbbreviations = map[string]string{
+	"WET": "+00:00", "WEST": "+01:00", "BST": "+01:00", "CET": "+01:00", "CEST": "+02:00", "MET": "+01:00", "MEST": "+02:00",
+	"EET": "+02:00", "EEST": "+03:00", "MSK": "+03:00",
+	"WAT": "+01:00", "CAT": "+02:00", "SAST": "+02:00", "EAT": "+03:00",
+	"IDT": "+03:00", "PKT": "+05:00", "WIB": "+07:00", "WITA": "+08:00", "WIT": "+09:00", "HKT": "+08:00", "JST": "+09:00", "KST": "+09:00",
+	"AWST": "+08:00", "ACST": "+09:30", "ACDT": "+10:30", "AEST": "+10:00", "AEDT": "+11:00", "CHST": "+10:00", "NZST": "+12:00", "NZDT": "+13:00",
+	"NST": "-03:30", "NDT": "-02:30", "AST": "-04:00", "ADT": "-03:00", "EST": "-05:00", "EDT": "-04:00", "MST": "-07:00", "MDT": "-06:00",
+	"PST": "-08:00", "PDT": "-07:00", "AKST": "-09:00", "AKDT": "-08:00", "HST": "-10:00", "HDT": "-09:00", "SST": "-11:00",
+	"CST": "-06:00 -05:00 +08:00", "CDT": "-05:00 -04:00", "IST": "+01:00 +02:00 +05:30",
 }
 
 var durationUnits = map[time.Duration][]string{
