@@ -148,6 +148,7 @@ func (c chain) testFlippedBits(t *testing.T, s *site) {
 		flipped[len(flipped)/2] ^= 4
 		buckettest.Put(t, s.faults, key, flipped)
 		s.restoreFails(3, key)
+		s.restoreFails(3, []string{"choose another backup", "add --backup " + c.full.ID}[i]) // every backup needs the first
 		s.verify(3, key, verified)
 		equal(t, "failed backups", strings.Count(s.holdfast(0, "", "backup", "list"), "FAILED verification"), 3-i)
 		buckettest.Put(t, s.faults, key, intact)

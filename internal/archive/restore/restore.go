@@ -68,7 +68,9 @@ type Result struct {
 // Run only reads the archive. After an error the target is as it was before, or
 // with o.Delta does not start.
 func Run(ctx context.Context, a *archive.Archive, o Options) (Result, error) {
-	return execute(ctx, a, o, (*job).recover)
+	r, err := execute(ctx, a, o, (*job).recover)
+	offerEarlierBackup(ctx, a, o, err)
+	return r, err
 }
 
 // Seed prepares o.Dir as pg_basebackup would for a standby: the backup with the
@@ -103,6 +105,8 @@ func execute(ctx context.Context, a *archive.Archive, o Options, finish func(*jo
 	}
 	if err = j.extract(ctx); err == nil {
 		err = finish(j, ctx)
+	} else if archive.IsDamage(err) {
+		err = &BackupError{Backup: j.backup.ID, Err: err}
 	}
 	if err == nil {
 		err = j.commit(ctx)

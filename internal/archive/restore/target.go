@@ -95,8 +95,6 @@ func makePlan(ctx context.Context, c *archive.Catalog, o Options) (plan, error) 
 	switch {
 	case sound >= 0 && b.Doubt() != "": // more replay is better than a damaged page
 		b = older[sound]
-	case sound >= 0 && b.Damage != nil:
-		return plan{}, fmt.Errorf("%w; add --backup %s, which reaches the same point with more WAL", b.Damage, older[sound].ID)
 	case b.Damage != nil:
 		return plan{}, damagedBackup(b)
 	}
@@ -138,10 +136,6 @@ func (p *planner) findCandidates() error {
 }
 
 var errNoBackups = fmt.Errorf("%w in the archive yet: take one with `holdfast backup create`", archive.ErrNoBackup)
-
-func damagedBackup(b archive.Backup) error {
-	return fmt.Errorf("%w; choose another backup with --backup", b.Damage)
-}
 
 const tooLate = "the archive ends earlier (omit the target to restore the latest commit)"
 

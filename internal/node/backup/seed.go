@@ -136,15 +136,31 @@ func (s *Service) RestoreFirst(ctx context.Context, c config.FromArchive, tables
 	}
 	defer done()
 	s.Log.Info("restoring the data directory", "archive", a.URL(), "target", target.String())
-	r, err := restore.Run(ctx, a, restore.Options{Dir: work, Target: target, TablespacePrefix: tablespacePrefix, BinDir: s.BinDir, OSUser: s.OSUser, Progress: progress})
+	r, err := s.restorePastDamage(ctx, a, restore.Options{Dir: work, Target: target, TablespacePrefix: tablespacePrefix, BinDir: s.BinDir, OSUser: s.OSUser, Progress: progress})
 	if err != nil {
 		return err
 	}
-	s.Log.Info("restored the data directory", "backup", r.Backup, "lsn", r.EndLSN, "last_commit", r.LastCommit)
+	s.Log.Info("restored the data directory", "backup", r.Backup, "lsn", r.EndLSN, "last_commit", r.LastCommit, "notes", r.Notes)
+	for _, text := range r.Warnings {
+		s.Log.Warn("check the restored data", "warning", text)
+	}
 	if err := os.Rename(work, s.DataDir); err != nil {
 		return err
 	}
 	return atomicfile.SyncDir(filepath.Dir(s.DataDir))
+}
+
+// restorePastDamage turns to earlier backups by itself, because from_archive cannot name one.
+func (s *Service) restorePastDamage(ctx context.Context, a *archive.Archive, o restore.Options) (restore.Result, error) {
+	for {
+		r, err := restore.Run(ctx, a, o)
+		damaged, ok := errors.AsType[*restore.BackupError](err)
+		if !ok || damaged.Instead == "" {
+			return r, err
+		}
+		s.Log.Warn("backup is damaged, restoring an earlier one", "backup", damaged.Backup, "instead", damaged.Instead, "error", damaged.Err)
+		o.Backup = damaged.Instead
+	}
 }
 
 // CheckSource checks that from_archive names an archive with a backup.
