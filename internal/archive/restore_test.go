@@ -21,6 +21,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket/buckettest"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
@@ -89,6 +90,7 @@ func TestRestore(t *testing.T) {
 	st := writeStory(s)
 	s.sub("targets", st.testTargets)
 	s.sub("invalid targets", st.testInvalidTargets)
+	s.sub("another host", testAnotherHost)
 	s.sub("destination", testDestination)
 	s.sub("failed fetch", testFailedFetch)
 	s.sub("damage", st.testDamage)
@@ -105,6 +107,7 @@ func TestEveryMajorVersion(t *testing.T) {
 			bin := testenv.PostgresMajor(t, major)
 			s := newSiteWith(t, bin, testenv.Memory(t))
 			writeStory(s).testTargets(t, s)
+			testAnotherHost(t, s)
 			testTablespacesAndBranch(t, newSiteWith(t, bin, testenv.Memory(t)))
 		})
 	}
@@ -144,6 +147,22 @@ func (st story) testInvalidTargets(_ *testing.T, s *site) {
 	s.restoreFails(1, "backup list", "--backup", "none")
 	s.restoreFails(1, "no tablespace", "--tablespace", "none="+s.newPath())
 	s.restoreFails(2, "--set", "--set", "shared_preload_libraries=absent")
+}
+
+// The printed command must start a copy of a server that had more memory, and other addresses and directories.
+func testAnotherHost(t *testing.T, s *site) {
+	p, sockets := s.restored(), s.mkdir()
+	s.use(archive.Options{Options: bucket.Options{URL: "file://" + s.mkdir()}})
+	s.configure(p.Data, "shared_buffers = 4TB", "huge_pages = on", "listen_addresses = '192.0.2.1'", "unix_socket_directories = '"+sockets+", /absent'")
+	p.startShipping(ship.Config{}).backup(p)
+	p.stopShipping()
+	p.Kill()
+
+	dir := s.newPath()
+	out := s.holdfast(0, "instead of 4TB", "restore", "--to", dir)
+	equal(t, "a note on the address", strings.Contains(out, "listen_addresses is localhost"), true)
+	s.run("pg_ctl", "-D", dir, "-l", dir+"/log", "-o", fmt.Sprint("-p ", testenv.Port(t)), "start")
+	s.run("pg_ctl", "-D", dir, "-m", "immediate", "stop")
 }
 
 func testDestination(t *testing.T, s *site) {

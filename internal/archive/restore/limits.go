@@ -5,7 +5,6 @@ import (
 	"maps"
 	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
@@ -18,12 +17,8 @@ var replayLimits = []string{"max_connections", "max_prepared_transactions", "max
 func (j *job) limitsFor(l wal.Limits, have map[string]string) map[string]string {
 	raised := map[string]string{}
 	for i, name := range wal.LimitNames {
-		given := false
-		for set := range j.Settings {
-			given = given || strings.EqualFold(set, name)
-		}
 		current, _ := strconv.Atoi(cmp.Or(have[name], builtInLimits[name]))
-		if slices.Contains(replayLimits, name) && !given && l[i] > current {
+		if slices.Contains(replayLimits, name) && !j.given(name) && l[i] > current {
 			raised[name] = strconv.Itoa(l[i])
 		}
 	}

@@ -31,6 +31,7 @@ func (j *job) recover(ctx context.Context) error {
 	if err := cmp.Or(err, limitsErr); err != nil {
 		return err
 	}
+	lowered := j.fitMemory(ctx, configured) // now, because endReplay blocks the directory again
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	running := maps.Clone(configured)
@@ -66,6 +67,9 @@ func (j *job) recover(ctx context.Context) error {
 			return err
 		}
 	}
+	if err := j.overrideSettings(lowered); err != nil {
+		return fmt.Errorf("adapt the memory settings to this host: %w", err)
+	}
 	j.addWarnings()
 	return cmp.Or(j.forgetDroppedTablespaces(), j.keepLimits(feed.lastLimits, configured), j.data.RemoveAll("backup_label.old"))
 }
@@ -78,7 +82,10 @@ func (j *job) replay(ctx context.Context, f *feed) (*localpg.Server, error) {
 			"restore_command="+restoreCommand, fmt.Sprint("recovery_target_timeline=", uint32(j.history.Timeline())),
 			"hot_standby=off", "wal_recycle=off", "wal_keep_size=0", "log_checkpoints=off",
 			"fsync=off", // commit flushes everything once
-			"allow_in_place_tablespaces=on")
+			"allow_in_place_tablespaces=on", "wal_buffers=-1")
+		if j.backup.Major() >= 14 {
+			settings = append(settings, "min_dynamic_shared_memory=0")
+		}
 		server, err := j.install.Start(ctx, j.Dir, settings...)
 		if err != nil {
 			return nil, err

@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"maps"
 	"os"
-	"os/user"
 	"path"
 	"path/filepath"
 	"regexp"
@@ -175,32 +174,6 @@ func (j *job) included(from, target string) (files []string, ok bool) {
 		}
 	}
 	return files, err == nil
-}
-
-var isOn = regexp.MustCompile(`(?i)^(on|t(ru?e?)?|y(es?)?|1)$`)
-
-// hostSettings returns what the server needs in addition to start on this host.
-func (j *job) hostSettings(ctx context.Context, kept map[string]string) map[string]string {
-	added := map[string]string{}
-	for _, file := range []string{cmp.Or(kept["ssl_cert_file"], "server.crt"), cmp.Or(kept["ssl_key_file"], "server.key"), kept["ssl_ca_file"], kept["ssl_crl_file"], kept["ssl_dh_params_file"]} {
-		if file != "" && isOn.MatchString(kept["ssl"]) && !j.install.CanRead(ctx, j.Dir, file) {
-			added["ssl"] = "off"
-			j.note("TLS is off, because user %s cannot read %s on this host.", j.install.User, file)
-			break
-		}
-	}
-	if group := kept["unix_socket_group"]; group != "" {
-		if _, err := user.LookupGroup(group); err != nil {
-			added["unix_socket_group"] = ""
-			j.note("unix_socket_group is unset, because this host has no group %s.", group)
-		}
-	}
-	sockets, _, _ := strings.Cut(cmp.Or(kept["unix_socket_directories"], "/var/run/postgresql"), ",")
-	if !j.install.CanWrite(ctx, sockets) {
-		added["unix_socket_directories"] = "/tmp"
-		j.note("The server's Unix socket is in /tmp: give psql -h /tmp, and the port with -p.")
-	}
-	return added
 }
 
 // overrideSettings sets values in postgresql.conf, or in postgresql.auto.conf if that has them.

@@ -17,6 +17,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sys/hostmemory"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
@@ -60,12 +61,12 @@ func (p startProbe) run(ctx context.Context) error {
 		return fmt.Errorf("%w: %w", errProbeFailed, err)
 	}
 	extra := []string{"-c", "shared_buffers=16MB", "-c", "huge_pages=off"}
-	host := readHostMemory(os.DirFS("/"), p.running, p.hugePageSize())
+	host := hostmemory.Read(os.DirFS("/"), p.running, p.hugePageSize())
 	need := p.sharedMemory(ctx, dir)
-	if err := host.check(need, p.needsHugePages()); err != nil {
+	if err := host.Check(need, p.needsHugePages()); err != nil {
 		return err
 	}
-	if !p.light && !host.reservesMemory() { // otherwise the probe would compete with the real server
+	if !p.light && !host.Reserves() { // otherwise the probe would compete with the real server
 		extra = nil
 	}
 	cmd := p.postgres(ctx, dir, extra...)

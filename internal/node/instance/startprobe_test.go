@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/sys/hostmemory"
 )
 
 // TestStartProbe tries settings that parse, beside a running server that must not notice.
@@ -36,7 +37,7 @@ func TestStartProbe(t *testing.T) {
 			t.Errorf("%s = %s: got %q, want %q", c[0], c[1], got, c[2])
 		}
 	}
-	if !readHostMemory(os.DirFS("/"), 0, 0).hugePool {
+	if !hostmemory.Read(os.DirFS("/"), 0, 0).HugePool {
 		if got := errorText(i.checker.probe(Own{Settings: map[string]string{"huge_pages": "on"}}).run(t.Context())); !strings.Contains(got, "huge pages") {
 			t.Errorf("huge_pages = on: got %q", got)
 		}

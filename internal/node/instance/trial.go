@@ -24,6 +24,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/pgsettings"
+	"github.com/holdfast-db/holdfast/internal/sys/hostmemory"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -197,7 +198,7 @@ func (t trialServer) configuration() string {
 		delete(settings, "min_wal_size")
 		delete(settings, "max_wal_size")
 	}
-	if t.probed || readHostMemory(os.DirFS("/"), 0, 0).reservesMemory() {
+	if t.probed || hostmemory.Read(os.DirFS("/"), 0, 0).Reserves() {
 		settings["huge_pages"], settings["shared_buffers"] = "off", "16MB"
 	}
 	var b strings.Builder

@@ -1,4 +1,5 @@
-package instance
+// Package hostmemory reads how much shared memory a Linux host can give to Postgres.
+package hostmemory
 
 import (
 	"cmp"
@@ -10,19 +11,19 @@ import (
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
-// hostMemory is what a host can give to Postgres's shared memory, in bytes, once the running
+// Memory is what a host can give to Postgres's shared memory, in bytes, once the running
 // server has released its own.
-type hostMemory struct {
-	limit       int64 // RAM and swap, or the container's limit; 0 if unknown
-	hugePool    bool  // huge pages are configured
+type Memory struct {
+	Limit       int64 // RAM and swap, or the container's limit; 0 if unknown
+	HugePool    bool  // huge pages are configured
 	hugeFree    int64
 	strict      bool // vm.overcommit_memory is 2
 	commitSpace int64
 }
 
-// readHostMemory reads /proc and /sys under root. postmaster is the running server's process ID or
+// Read reads /proc and /sys under root. postmaster is the running server's process ID or
 // 0, and hugePageKB is 0 for the default size.
-func readHostMemory(root fs.FS, postmaster int, hugePageKB int64) (h hostMemory) {
+func Read(root fs.FS, postmaster int, hugePageKB int64) (h Memory) {
 	read := func(path string) string {
 		b, _ := fs.ReadFile(root, path)
 		return string(b)
@@ -36,16 +37,16 @@ func readHostMemory(root fs.FS, postmaster int, hugePageKB int64) (h hostMemory)
 		name, value, _ := strings.Cut(line, ":")
 		kB[name] = number(value)
 	}
-	h.limit = (kB["MemTotal"] + kB["SwapTotal"]) << 10
+	h.Limit = (kB["MemTotal"] + kB["SwapTotal"]) << 10
 	if container := number(read("sys/fs/cgroup/memory.max")); container > 0 {
-		h.limit = min(h.limit, container+kB["SwapTotal"]<<10)
+		h.Limit = min(h.Limit, container+kB["SwapTotal"]<<10)
 	}
 	held, heldHuge := sharedMappings(read(fmt.Sprintf("proc/%d/maps", postmaster)))
 	hugePageKB = cmp.Or(hugePageKB, kB["Hugepagesize"])
 	pages := func(name string) int64 {
 		return number(read(fmt.Sprintf("sys/kernel/mm/hugepages/hugepages-%dkB/%s_hugepages", hugePageKB, name)))
 	}
-	h.hugePool = pages("nr")+pages("nr_overcommit") > 0
+	h.HugePool = pages("nr")+pages("nr_overcommit") > 0
 	h.hugeFree = (pages("free")-pages("resv")+pages("nr_overcommit")-pages("surplus"))*hugePageKB<<10 + heldHuge
 	h.strict = number(read("proc/sys/vm/overcommit_memory")) == 2
 	h.commitSpace = (kB["CommitLimit"]-kB["Committed_AS"])<<10 + held
@@ -68,22 +69,22 @@ func sharedMappings(maps string) (ordinary, huge int64) {
 	return ordinary, huge
 }
 
-// reservesMemory reports whether a second server would take memory from a fixed pool.
-func (h hostMemory) reservesMemory() bool { return h.hugePool || h.strict }
+// Reserves reports whether a second server would take memory from a fixed pool.
+func (h Memory) Reserves() bool { return h.HugePool || h.strict }
 
-// check says why need bytes of shared memory do not fit, or returns nil.
-func (h hostMemory) check(need int64, onlyHugePages bool) error {
+// Check says why need bytes of shared memory do not fit, or returns nil.
+func (h Memory) Check(need int64, onlyHugePages bool) error {
 	short := func(have int64, what, fix string) error {
 		return fmt.Errorf("Postgres would not start: it needs %s of shared memory, and this host has %s %s: %s", //nolint:staticcheck // a name
 			units.Bytes(need), units.Bytes(max(have, 0)), what, fix)
 	}
 	const lower = "lower shared_buffers, max_connections or max_locks_per_transaction"
 	switch {
-	case need == 0, h.hugePool && need <= h.hugeFree:
+	case need == 0, h.HugePool && need <= h.hugeFree:
 	case onlyHugePages:
 		return short(h.hugeFree, "in huge pages", "raise vm.nr_hugepages or set huge_pages=try")
-	case h.limit > 0 && need > h.limit:
-		return short(h.limit, "of memory", lower)
+	case h.Limit > 0 && need > h.Limit:
+		return short(h.Limit, "of memory", lower)
 	case h.strict && need > h.commitSpace:
 		return short(h.commitSpace, "left under vm.overcommit_memory=2", lower)
 	}

@@ -1,4 +1,4 @@
-package instance
+package hostmemory
 
 import (
 	"strings"
@@ -33,7 +33,10 @@ func TestHostMemory(t *testing.T) {
 		for name, text := range c.files {
 			root[name] = &fstest.MapFile{Data: []byte(text)}
 		}
-		got := errorText(readHostMemory(root, 7, 0).check(c.need, c.huge))
+		got := ""
+		if err := Read(root, 7, 0).Check(c.need, c.huge); err != nil {
+			got = err.Error()
+		}
 		if !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
 			t.Errorf("%d bytes with %v: got %q, want %q", c.need, c.files, got, c.want)
 		}
@@ -43,8 +46,8 @@ func TestHostMemory(t *testing.T) {
 func FuzzHostMemory(f *testing.F) {
 	f.Add("MemTotal: 1 kB\n", "0-1000 rw-s 0 0:0 1 /dev/zero\n")
 	f.Fuzz(func(t *testing.T, meminfo, maps string) {
-		h := readHostMemory(fstest.MapFS{"proc/meminfo": {Data: []byte(meminfo)}, "proc/1/maps": {Data: []byte(maps)}}, 1, 0)
-		if err := h.check(0, true); err != nil {
+		h := Read(fstest.MapFS{"proc/meminfo": {Data: []byte(meminfo)}, "proc/1/maps": {Data: []byte(maps)}}, 1, 0)
+		if err := h.Check(0, true); err != nil {
 			t.Errorf("an unknown size is refused: %v", err)
 		}
 	})
