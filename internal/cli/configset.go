@@ -38,7 +38,7 @@ func newConfigUnsetCmd(env Env) *cobra.Command {
 	return withSettingsChange(env, &cobra.Command{
 		Use:     "unset [NAME …] [--hba RULE]",
 		Short:   "Remove cluster-wide Postgres settings or pg_hba rules",
-		Long:    "Remove what `holdfast config set` added. Each member returns to the value in its node.yaml, or to the default.",
+		Long:    "Remove what `holdfast config set` added. Each member returns to the value in its node.yaml or postgresql.conf, or to the default.",
 		Example: "  holdfast config unset work_mem\n  holdfast config unset --hba 'hostssl app app 10.1.0.0/16 scram-sha-256'",
 	}, pgsettings.ParseUnset)
 }
@@ -81,7 +81,7 @@ func newConfigListCmd(env Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "list",
 		Short:   "List the Postgres settings and pg_hba rules of all members",
-		Long:    "List what ALTER SYSTEM, `holdfast config set` and node.yaml configure, in order of precedence.",
+		Long:    "List what ALTER SYSTEM, `holdfast config set`, node.yaml and postgresql.conf configure, in order of precedence.\nSettings that came with a restored or adopted database are in postgresql.conf.",
 		Example: "  holdfast config list\n  holdfast config list --json | jq .settings",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -167,6 +167,9 @@ func renderSettings(l api.SettingsList) string {
 	add("all", "config set", l.Settings, l.HBA)
 	for _, m := range l.Members {
 		add(m.Node, "node.yaml", m.Settings, m.HBA)
+	}
+	for _, m := range l.Members {
+		add(m.Node, "postgresql.conf", m.ConfFile, nil)
 	}
 	slices.SortStableFunc(settings[1:], func(a, b []string) int { return cmp.Compare(a[0], b[0]) })
 	return columns(settings) + "\n" + columns(rules) + "\nOn each member, the first row that applies wins.\n" + memberSettingsNotes(l.Members)

@@ -26,10 +26,14 @@ type confFiles struct {
 	budget int       // files left to read, which ends include cycles
 }
 
+func (en *env) newConfFiles(next *pgConfig) *confFiles {
+	return &confFiles{values: map[string]string{}, digest: sha256.New(), skip: en.cfg.RunDir, next: next, budget: 200, texts: map[string][]byte{}, stamps: newFileStamps()}
+}
+
 // readConfFiles reads the data directory's configuration, without the files on tmpfs. If next is not
 // nil, the result is that of a managed start with next.
 func (en *env) readConfFiles(next *pgConfig) *confFiles {
-	c := &confFiles{values: map[string]string{}, digest: sha256.New(), skip: en.cfg.RunDir, next: next, budget: 200, texts: map[string][]byte{}, stamps: newFileStamps()}
+	c := en.newConfFiles(next)
 	durable := ""
 	if next != nil {
 		durable = next.durableText(ssnBlockAll)

@@ -2,6 +2,7 @@ package instance
 
 import (
 	"context"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -40,6 +41,7 @@ type SettingsReport struct {
 	Settings    map[string]string `json:"settings,omitempty"` // from node.yaml
 	HBA         []string          `json:"hba,omitempty"`      // from node.yaml
 	AlterSystem map[string]string `json:"alter_system,omitempty"`
+	ConfFile    map[string]string `json:"postgresql_conf,omitempty"` // with its includes; a restore or an adoption brings these
 }
 
 // settingsReporter compares the running server with its configuration and the installed binary.
@@ -87,7 +89,27 @@ func (i *Instance) ReportSettings(ctx context.Context, revision uint64) (Setting
 		s, unsaved := i.config.shared.get()
 		return revision == 0 || s.Revision >= revision && !unsaved
 	})
-	return i.settings.report(ctx), err
+	r := i.settings.report(ctx)
+	r.ConfFile = i.config.confFileSettings()
+	return r, err
+}
+
+// confFileSettings returns the settings in postgresql.conf and its includes, except those that
+// holdfast replaces with values of its own.
+func (cf *pgConfig) confFileSettings() map[string]string {
+	c := cf.newConfFiles(cf)
+	_ = cf.user.as(func() error { // what cannot be read is not listed
+		c.read(filepath.Join(cf.cfg.DataDir, "postgresql.conf"))
+		return nil
+	})
+	own, durable := cf.userConfig().Settings, cf.durableText(ssnBlockAll)
+	maps.DeleteFunc(c.values, func(name, value string) bool {
+		_, managed := managedProblem(name)
+		_, configured := own[name]
+		written := settingIn(durable, name)
+		return managed || !configured && written != "" && written != value
+	})
+	return c.values
 }
 
 // settingsSQL ignores pending_restart for a setting that was added and removed again, since
