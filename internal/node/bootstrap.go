@@ -174,7 +174,7 @@ func (a *bootstrapper) awaitFounders(ctx context.Context) (change.Startup, error
 		others := a.askFounders(ctx)
 		choice, reason := change.DecideStartup(a.roster.Current(), others, self.Objection)
 		if choice == change.Bootstrap {
-			if err := cmp.Or(a.platform().CheckBootstrap(ctx), checkOwnArchiveUnused(ctx, a.c)); err != nil {
+			if err := cmp.Or(a.platform().CheckBootstrap(ctx), checkOwnArchiveUnused(ctx, a.c, a.first())); err != nil {
 				choice, reason = change.DecideStartup(a.roster.Current(), others, err.Error())
 			} else {
 				choice, reason = change.DecideStartup(a.roster.Current(), others, "") // a member may have made contact
@@ -188,9 +188,7 @@ func (a *bootstrapper) awaitFounders(ctx context.Context) (change.Startup, error
 			return choice, nil
 		case choice == change.Refuse:
 			if pause = blockedBootstrapRetry; reason != told {
-				a.log.Error("not creating a new cluster", "err", reason)
-				a.o.Notify("STATUS=not creating a new cluster: see `holdfast status`")
-				a.obs.setStartup("not creating a new cluster: " + reason)
+				a.reportObjection(reason)
 			}
 		case reason != told:
 			a.log.Info("waiting for the other members to bootstrap or join the cluster", "missing", reason)
@@ -204,6 +202,12 @@ func (a *bootstrapper) awaitFounders(ctx context.Context) (change.Startup, error
 		case <-time.After(pause):
 		}
 	}
+}
+
+func (a *bootstrapper) reportObjection(reason string) {
+	a.log.Error("not creating a new cluster", "err", reason)
+	a.o.Notify("STATUS=not creating a new cluster: see `holdfast status`")
+	a.obs.setStartup("not creating a new cluster: " + reason)
 }
 
 // askFounders asks the other members in node.yaml what they hold.

@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // firstWrite makes the first data directory and writes the first cluster
@@ -61,8 +62,11 @@ func (a *bootstrapper) makeFirst(ctx context.Context) (cluster.Incarnation, erro
 	if inc := a.inst.Incarnation(); inc != 0 {
 		return inc, nil
 	}
-	a.obs.setStartup(a.c.Node + " is initializing the first data directory; the other nodes will clone it")
 	defer a.obs.setStartup("")
+	if err := a.awaitUnusedArchive(ctx); err != nil {
+		return 0, err
+	}
+	a.obs.setStartup(a.c.Node + " is initializing the first data directory; the other nodes will clone it")
 	if err := a.archive.restoreFirst(ctx); err != nil {
 		return 0, err
 	}
@@ -72,6 +76,24 @@ func (a *bootstrapper) makeFirst(ctx context.Context) (cluster.Incarnation, erro
 	}
 	a.log.Info("initializing the data directory", "dir", a.c.Postgres.Data)
 	return a.inst.Create(ctx)
+}
+
+// awaitUnusedArchive repeats the check of awaitFounders. The other members may have bootstrapped Raft
+// without seeing the archive, and a bootstrap may resume long after it began.
+func (a *bootstrapper) awaitUnusedArchive(ctx context.Context) error {
+	for told := ""; ; {
+		err := checkOwnArchiveUnused(ctx, a.c, true)
+		if err == nil {
+			return nil
+		}
+		if err.Error() != told {
+			told = err.Error()
+			a.reportObjection(told)
+		}
+		if !wait.Sleep(ctx, blockedBootstrapRetry) {
+			return context.Cause(ctx)
+		}
+	}
 }
 
 func (a *bootstrapper) writeFirst(ctx context.Context, inc cluster.Incarnation) error {

@@ -2,15 +2,15 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"sync/atomic"
-	"time"
 
-	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/statefile"
 )
 
@@ -91,32 +91,26 @@ func (p *process) earlierDatabase() string {
 		"or restore with from_archive. To create an empty database instead, remove %s", p.self, p.marker().Path)
 }
 
-// checkOwnArchiveUnused objects to a bootstrap if the archive was written under this CA.
-// An archive that cannot be read is no objection: a bucket outage must not keep a database down.
-func checkOwnArchiveUnused(ctx context.Context, c *config.Node) error {
-	if c.Archive.URL == "" {
+// checkOwnArchiveUnused objects to a bootstrap if the cluster's archive holds another history.
+//
+// An archive that cannot be read is no objection, because a bucket outage must not keep a database
+// down. The node that restores from_archive does wait: its own archive may have later commits.
+func checkOwnArchiveUnused(ctx context.Context, c *config.Node, first bool) error {
+	adopted, _ := wal.ReadControl(c.Postgres.Data) // zero without a data directory
+	err := backup.CheckUnused(ctx, c, adopted.System)
+	used, isUsed := errors.AsType[*backup.UsedError](err)
+	if !isUsed {
+		if first && c.FromArchive.URL != "" {
+			return err
+		}
 		return nil
 	}
 	owner, _ := archiveOwner(c)
-	if id := archiveIdentity(ctx, backup.ArchiveOptions(c.Archive), c.Cluster); id.Owner == "" || id.Owner != owner {
+	switch {
+	case used.Owner != "" && used.Owner == owner:
+		return fmt.Errorf("%s holds this cluster's backups: start another member, or restore that URL with from_archive and another archive.url", used.URL)
+	case used.Owner == "" && !first: // only the first node knows whether it adopts that server
 		return nil
 	}
-	return fmt.Errorf("%s holds this cluster's backups: start another member, or restore them with from_archive and another archive.url", c.Archive.URL)
-}
-
-// archiveIdentity returns the zero value if the archive cannot be read quickly. Without a
-// cluster name, the URL ends in one.
-func archiveIdentity(ctx context.Context, o archive.Options, cluster string) (id archive.Identity) {
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
-	defer cancel()
-	open := archive.OpenURL
-	if cluster != "" {
-		open = func(ctx context.Context, o archive.Options) (*archive.Archive, error) {
-			return archive.Open(ctx, o, cluster)
-		}
-	}
-	if a, err := open(ctx, o); err == nil {
-		id, _ = a.ReadIdentity(ctx)
-	}
-	return id
+	return err
 }

@@ -7,7 +7,9 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
+	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
@@ -52,12 +54,24 @@ func checkOrigin(ctx context.Context, c *config.Node) error {
 		return err
 	}
 	if !found && instance.IsManaged(c.State) { // an earlier release kept no record
-		source, _, _ := backup.SourceOptions(c.FromArchive)
-		if id := archiveIdentity(ctx, source, ""); id.SystemID == 0 || id.SystemID == control.System {
+		if system := sourceSystemID(ctx, c.FromArchive); system == 0 || system == control.System {
 			return nil
 		}
 	}
 	return change.CheckOrigin(originOf(c), stored.Origin)
+}
+
+// sourceSystemID returns 0 if the archive cannot be read quickly.
+func sourceSystemID(ctx context.Context, from config.FromArchive) uint64 {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	o, _, _ := backup.SourceOptions(from)
+	a, err := archive.OpenURL(ctx, o)
+	if err != nil {
+		return 0
+	}
+	id, _ := a.ReadIdentity(ctx)
+	return id.SystemID
 }
 
 // recordOrigin runs after checkOrigin has passed.

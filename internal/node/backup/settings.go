@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -89,32 +88,62 @@ func Check(ctx context.Context, c *config.Node, owner string, system uint64) err
 		case errors.Is(err, archive.ErrNoArchive):
 			return nil
 		case err == nil && (id.Owner != "" && id.Owner != owner || system != 0 && id.SystemID != system):
-			return fmt.Errorf("%s: %w: use another URL or cluster name", a.URL(), archive.ErrOtherCluster)
+			return fmt.Errorf("%s: %w: use another URL or cluster name. If that is the cluster that you are recovering, restore this archive with --from-archive, because it has the latest commits", a.URL(), archive.ErrOtherCluster)
 		}
 		return err
 	}
 	return errors.Join(c.At("archive.url", check(ArchiveOptions(c.Archive))), c.At("archive.copy_to", check(archive.Options{Options: c.Archive.CopyTo.Options})))
 }
 
-// CheckUnused returns an error unless the cluster's archive is known to be empty, or it has none.
-func CheckUnused(ctx context.Context, c *config.Node) error {
-	if c.Archive.URL == "" {
+// UsedError means that an archive holds a history that a new cluster would not continue.
+type UsedError struct {
+	URL   string
+	Owner string // see archive.Identity
+}
+
+func (e *UsedError) Error() string {
+	return e.URL + " holds the backups of an earlier cluster: to continue from its last commit, restore that URL with from_archive. " +
+		"In any case, give the new cluster another archive.url and archive.copy_to"
+}
+
+// CheckUnused returns an error unless the cluster's archives are known to be empty, or it has none.
+// adopted is the system identifier of the data directory that the cluster takes over, or 0. That
+// server may continue an archive that no cluster has written to.
+func CheckUnused(ctx context.Context, c *config.Node, adopted uint64) error {
+	own := checkUnused(ctx, ArchiveOptions(c.Archive), c.Cluster, adopted)
+	if errors.As(own, new(*UsedError)) {
+		return own
+	}
+	if err := checkUnused(ctx, archive.Options{Options: c.Archive.CopyTo.Options}, c.Cluster, adopted); errors.As(err, new(*UsedError)) {
+		return err
+	}
+	return own // a copy that cannot be read does not keep the database down
+}
+
+func checkUnused(ctx context.Context, o archive.Options, name string, adopted uint64) error {
+	if _, err := os.Stat(o.Directory()); o.URL == "" || o.Directory() != "" && errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
-	a, err := archive.Open(ctx, ArchiveOptions(c.Archive), c.Cluster)
-	if err == nil {
-		_, err = a.ReadIdentity(ctx)
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	unknown := func(err error) error { return fmt.Errorf("cannot tell whether archive.url holds a backup: %w", err) }
+	a, err := archive.Open(ctx, o, name)
+	if err != nil {
+		return unknown(err)
 	}
-	var next string // after a major upgrade, only the pointer to the next archive may be left
+	id, err := a.ReadIdentity(ctx)
 	empty := errors.Is(err, archive.ErrNoArchive)
-	if err == nil || empty {
-		next, err = a.Successor(ctx)
+	if err != nil && !empty {
+		return unknown(err)
 	}
-	switch {
+	continued := id.Owner == "" && id.SystemID == adopted
+	switch next, err := a.Successor(ctx); { // after a major upgrade, only this pointer may be left
+	case next != "":
+		return &UsedError{URL: next, Owner: id.Owner}
+	case !empty && !continued:
+		return &UsedError{URL: a.URL(), Owner: id.Owner}
 	case err != nil:
-		return fmt.Errorf("cannot tell whether archive.url holds a backup: %w", err)
-	case empty && next == "":
-		return nil
+		return unknown(err)
 	}
-	return fmt.Errorf("%s holds the backups of an earlier cluster: restore them, and give the new cluster another archive.url", cmp.Or(next, a.URL()))
+	return nil
 }

@@ -117,7 +117,7 @@ func (p *platform) CheckBootstrap(ctx context.Context) error {
 	if err := p.checkOtherClaims(ctx); err != nil {
 		return err
 	}
-	return backup.CheckUnused(ctx, p.config)
+	return backup.CheckUnused(ctx, p.config, 0)
 }
 
 // checkOtherClaims covers the pods that have no say in a bootstrap. Helm creates Services before
