@@ -50,10 +50,14 @@ const (
 type walRelation int
 
 const (
-	walFits  walRelation = iota // or they cannot be compared
-	walAhead                    // it has more of the primary's own timeline
+	walUnknown walRelation = iota // they cannot be compared
+	walFits
+	walAhead // it has more of the primary's own timeline
 	walDiffers
 )
+
+// conflicts reports whether the node is seen to have WAL that its upstream should have, and lacks.
+func (r walRelation) conflicts() bool { return r == walAhead || r == walDiffers }
 
 var errSetAside = errors.New("the data directory has commits that the primary lacks, and was set aside")
 
@@ -74,7 +78,7 @@ func (rb *rebuilder) keepLostCommits(ctx context.Context, upstream cluster.NodeI
 		return rb.compareWAL(ctx, upstream, rep)
 	}
 	switch found := compare(rep); {
-	case found == walFits:
+	case !found.conflicts():
 		return nil
 	case found == walAhead && images.Synchronous(): // an election brings the commits back
 		return fmt.Errorf("%s has lost WAL that this standby has", upstream)
@@ -86,7 +90,7 @@ func (rb *rebuilder) keepLostCommits(ctx context.Context, upstream cluster.NodeI
 	if err := rb.postmaster.awaitOrphans(ctx); err != nil {
 		return err
 	}
-	if now, err := rb.walCache.scan(ctx, serverWAL{}, scanVerified); err == nil && (now.Replayable < rep.Replayable || !slices.Equal(now.History, rep.History)) && compare(now) == walFits {
+	if now, err := rb.walCache.scan(ctx, serverWAL{}, scanVerified); err == nil && (now.Replayable < rep.Replayable || !slices.Equal(now.History, rep.History)) && !compare(now).conflicts() {
 		return nil // the report was outdated
 	}
 	rb.log.Error("the primary lacks commits that this node has; setting the data directory aside", "primary", upstream)
@@ -105,7 +109,7 @@ func (rb *rebuilder) compareWAL(ctx context.Context, upstream cluster.NodeID, re
 	chain, _ := rb.walFiles.chain()
 	pos, common, _ := cluster.Locate(chain, rep.History, rep.Replayable)
 	if common == 0 || pos.LSN <= comparedBytes || rep.SegSize == 0 {
-		return walFits
+		return walUnknown
 	}
 	end := wal.LSN(pos.LSN)
 	h, segment := xlog.History(rep.History).Before(end), xlog.History(rep.History).Segment(end-1, wal.LSN(rep.SegSize))
@@ -118,17 +122,17 @@ func (rb *rebuilder) compareWAL(ctx context.Context, upstream cluster.NodeID, re
 	from := max(to-comparedBytes, segment.Start, h.Fork())
 	own, err := rb.readOwnWAL(segment, from, max(from, to))
 	if err != nil { // it is older than the last checkpoint
-		return walFits
+		return walUnknown
 	}
 	ctx, cancel := context.WithTimeout(ctx, compareTimeout)
 	defer cancel()
 	at, cred, err := rb.peers.resolve(ctx, upstream)
 	if err != nil {
-		return walFits
+		return walUnknown
 	}
 	c, err := rb.peers.dial(ctx, at, cred, true)
 	if err != nil {
-		return walFits
+		return walUnknown
 	}
 	defer func() { _ = c.PgConn().Conn().Close() }() // a streaming connection cannot be closed gracefully
 	if common == len(chain) && flushedLess(ctx, c.PgConn(), h.Timeline(), end) {
@@ -140,6 +144,9 @@ func (rb *rebuilder) compareWAL(ctx context.Context, upstream cluster.NodeID, re
 	}
 	if !bytes.HasPrefix(own, theirs) {
 		return walDiffers
+	}
+	if len(own) == 0 || len(theirs) < len(own) {
+		return walUnknown
 	}
 	return walFits
 }

@@ -167,7 +167,7 @@ func (rb *rebuilder) cleanUp() {
 	}
 }
 
-// saveOldWAL saves the newest WAL of the directory that is being replaced.
+// saveOldWAL saves the WAL that upstream may lack, from the directory that is being replaced.
 func (rb *rebuilder) saveOldWAL(ctx context.Context, upstream cluster.NodeID) error {
 	if !exists(filepath.Join(rb.cfg.DataDir, "pg_wal")) || rb.rewindInterrupted() || rb.hasOtherMajor() {
 		return nil // after a rewind the WAL is the source's; ours was saved before
@@ -187,9 +187,10 @@ func (rb *rebuilder) saveOldWAL(ctx context.Context, upstream cluster.NodeID) er
 	if rb.saved.of == kept {
 		into = rb.saved.dir
 	}
-	from := cluster.LSN(0)
-	if rep.End > savedMaxEach/2 {
-		from = rep.End - savedMaxEach/2
+	images := rb.cfg.Images
+	from := unsharedFrom(chain, rep, rb.compareWAL(ctx, upstream, rep), images != nil && images.SharesWAL(upstream))
+	if from >= rep.End {
+		return nil
 	}
 	dir, whole, err := rb.walFiles.save(ctx, savedWALNote{Why: "reclone", Member: rb.data.currentIncarnation(), Upstream: upstream}, rep, from, into)
 	rb.saved = savedWAL{of: kept, dir: dir, complete: whole && err == nil}

@@ -55,6 +55,21 @@ func (i *Instance) SavedWAL() (dir string, bytes int64) {
 	return dir, treeSize(dir)
 }
 
+// unsharedFrom returns where a node's WAL may begin to differ from its upstream's. compared is the
+// result of compareWAL, and streamed that of Images.SharesWAL. Without evidence, the newest WAL counts
+// as diverged: after a revert to disk images, equal timelines and positions prove nothing.
+func unsharedFrom(chain []cluster.Branch, rep wal.Report, compared walRelation, streamed bool) cluster.LSN {
+	shared, common, diverged := cluster.Locate(chain, rep.History, rep.End)
+	switch {
+	case common == 0 || compared.conflicts():
+	case streamed:
+		return shared.LSN
+	case compared == walFits || diverged:
+		return min(shared.LSN, rep.Replayable)
+	}
+	return rep.End - min(rep.End, savedMaxEach/2)
+}
+
 // save durably copies WAL from fork onwards into the state directory, oldest first. It returns
 // the location and whether everything fitted. A non-empty dir resumes an earlier attempt.
 func (wf *walFiles) save(ctx context.Context, n savedWALNote, rep wal.Report, fork cluster.LSN, dir string) (at string, whole bool, err error) {
