@@ -1,6 +1,7 @@
 // Package repair makes an existing data directory equal to a base backup, and writes only the pages
 // that differ. It compares contents, never sizes, times, LSNs or data checksums. The result is the
 // backup byte for byte, whatever the directory held, so an interrupted repair is simply repeated.
+// The one exception is a standby's sound page that only lacks some of the source's hint bits.
 package repair
 
 import (

@@ -11,7 +11,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"regexp"
 
 	"github.com/klauspost/compress/zstd"
 
@@ -109,8 +108,8 @@ type Steps struct {
 	Emptied func(file pagelist.Path, n int64, page []byte) error
 }
 
-// Fetch makes d equal to a base backup that the source takes now, but for the WAL. Files are read
-// and written on the calling goroutine only.
+// Fetch makes d equal to a base backup that the source takes now, but for the WAL and missing hint
+// bits. Files are read and written on the calling goroutine only.
 func (d *Dir) Fetch(ctx context.Context, x Exchange, on Steps) (Fetched, error) {
 	key := []byte(rand.Text())
 	r, sent, err := d.ask(ctx, x, key, on)
@@ -209,7 +208,8 @@ type applier struct {
 	progress       archive.ProgressFunc
 	emptied        func(pagelist.Path, int64, []byte) error
 	done, estimate int64
-	lacking        string // a file with new pages that were not sent, as after an error at the source
+	lacking        string         // a file with new pages that were not sent, as after an error at the source
+	before         [pageSize]byte // a page before its patch
 }
 
 func (a *applier) entry(e pagelist.Entry, changes pagelist.Source) (err error) {
@@ -252,9 +252,6 @@ func (a *applier) entry(e pagelist.Entry, changes pagelist.Source) (err error) {
 
 func (a *applier) report(done int64) { a.progress.Report(PhaseComparing, done, max(done, a.estimate)) }
 
-// mainFork matches the files that hold rows. Their maps can be emptied at any time.
-var mainFork = regexp.MustCompile(`/\d+(\.\d+)?$`)
-
 // replace writes a page. existed says whether the file had one there.
 func (a *applier) replace(f *File, n int64, page []byte, existed bool) error {
 	if existed && a.emptied != nil && len(page) == pageSize && isZero(page) && mainFork.MatchString(f.path.Name) {
@@ -271,8 +268,12 @@ func isZero(page []byte) bool { return len(bytes.TrimLeft(page, "\x00")) == 0 }
 
 func (a *applier) patch(f *File, n int64, patch []byte) error {
 	page := f.Page(n, pageSize)
+	own := a.before[:copy(a.before[:], page)]
 	if !a.splitter.apply(page, patch) {
 		return fmt.Errorf("page %d of %s reads differently each time: check the disk", n, f.path.Name)
+	}
+	if block, ok := blockNumber(f.path.Name, n); ok && onlyLacksHints(own, page, block) {
+		return nil
 	}
 	return f.write(n, page)
 }

@@ -11,7 +11,8 @@ import (
 // hint bits. After a bulk load that is nearly every page. A page is therefore split into these
 // volatile bytes and the stable rest, and only the former travel if the rest is equal.
 //
-// A standby's own hint bits are never kept: they may be damaged, or stem from a diverged timeline.
+// A hint bit that only the standby has is never kept: it may be damaged, or stem from a diverged
+// timeline. A page that merely lacks hint bits is not written again; see onlyLacksHints.
 // Knowledge of the page layout only saves traffic, because any split puts together the same page.
 
 // The layout of a page, from PostgreSQL's bufpage.h, itemid.h and htup_details.h.
@@ -26,14 +27,27 @@ const (
 	tupleHeader = 23
 )
 
-// volatile visits the volatile byte ranges of a page. It finds them from bytes outside all of them.
-func volatile(page []byte, visit func(from, to int)) {
+// layout returns where a page's free space and special space are, if its header is plausible.
+func layout(page []byte) (lower, upper, special int, ok bool) {
 	if len(page) != pageSize {
-		return
+		return 0, 0, 0, false
 	}
 	order := binary.NativeEndian
-	lower, upper, special := int(order.Uint16(page[lowerAt:])), int(order.Uint16(page[upperAt:])), int(order.Uint16(page[specialAt:]))
-	if lower < headerSize || lower > upper || upper > special || special > pageSize {
+	lower, upper, special = int(order.Uint16(page[lowerAt:])), int(order.Uint16(page[upperAt:])), int(order.Uint16(page[specialAt:]))
+	return lower, upper, special, headerSize <= lower && lower <= upper && upper <= special && special <= pageSize
+}
+
+// tuple returns the bounds of the row to which a table page's line pointer leads, if there is one.
+func tuple(page []byte, pointerAt, upper int) (start, end int, ok bool) {
+	id := binary.NativeEndian.Uint32(page[pointerAt:])
+	start, end = int(id&0x7FFF), int(id&0x7FFF+id>>17)
+	return start, end, id>>15&3 == itemNormal && start >= upper && end >= start+tupleHeader && end <= pageSize
+}
+
+// volatile visits the volatile byte ranges of a page. It finds them from bytes outside all of them.
+func volatile(page []byte, visit func(from, to int)) {
+	lower, upper, special, ok := layout(page)
+	if !ok {
 		return
 	}
 	visit(0, lowerAt)
@@ -43,9 +57,7 @@ func volatile(page []byte, visit func(from, to int)) {
 			visit(at+2, at+3)
 			continue
 		}
-		id := order.Uint32(page[at:])
-		start, end := int(id&0x7FFF), int(id&0x7FFF+id>>17)
-		if id>>15&3 == itemNormal && start >= upper && end >= start+tupleHeader && end <= pageSize {
+		if start, end, ok := tuple(page, at, upper); ok {
 			visit(start+tupleCIDAt, start+tupleCIDAt+4)
 			visit(start+tupleMaskAt, start+tupleMaskAt+4)
 			visit(end, (end+7)&^7) // padding

@@ -70,6 +70,40 @@ func TestReinitRepairs(t *testing.T) {
 	load.Verify()
 }
 
+// After a bulk load, nearly every page of a standby lacks hint bits that the primary's has, and
+// pg_wal is as large as the database. Neither may be written again to repair one page.
+func TestReinitWritesLittle(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newPagesCluster(t, clustertest.Options{})
+	c.createTables("t1")
+	c.Primary().Exec("postgres", "CREATE EXTENSION amcheck SCHEMA public", `CREATE TABLE public.bulk (n int, v text);
+		INSERT INTO public.bulk SELECT n, encode(sha512(n::text::bytea), 'base64') FROM generate_series(1, 900000) n`,
+		"ALTER TABLE public.bulk ADD PRIMARY KEY (n)")
+	end := c.Primary().Exec("postgres", "SELECT pg_current_wal_flush_lsn()")
+	for i, n := range c.Standbys() {
+		c.awaitTrue(n, "SELECT pg_last_wal_replay_lsn() >= '"+end+"'")
+		c.AwaitHealthy()
+		former, args := n.Incarnation(), []string{"reinit", n.Name}
+		if i == 1 { // the first is healthy
+			n.Exec("postgres", "CHECKPOINT")
+			c.damageRelation(n, "public.t1", zeroBlock)
+			args = append(args, "--no-check")
+		}
+		c.Primary().MustRun(args...)
+		n.AwaitRebuild(former)
+		c.awaitRows(n, "t1")
+		saved, _ := filepath.Glob(filepath.Join(n.StateDir(), "aside", "*", "0*"))
+		done := repairs(n)[0]
+		size, written := done[0], done[1]+done[3]
+		t.Logf("%s: %.0f MB of pages and %.0f MB of WAL for %.0f MB; %d segments saved", n.Name, done[1]/1e6, done[3]/1e6, size/1e6, len(saved))
+		if written > 0.3*size || len(saved) > 0 {
+			t.Errorf("%s wrote %.0f%% of its size, and saved %v", n.Name, 100*written/size, saved)
+		}
+	}
+	c.Standbys()[0].CheckRebuilt()
+	c.checkPages(0)
+}
+
 // TestReinitKeepsTheOnlyGoodPage rebuilds both standbys after damage that no check has found yet.
 func TestReinitKeepsTheOnlyGoodPage(t *testing.T) {
 	testenv.SkipUnlessLong(t)

@@ -6,6 +6,7 @@ import (
 	"hash/crc32"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
 // The layout of a page, from PostgreSQL's bufpage.h, itemid.h, htup_details.h and nbtree.h.
@@ -63,7 +64,7 @@ func summarize(b []byte, block uint32, checksums bool) page {
 	switch {
 	case upper == 0 && bytes.Equal(b, zeroPage[:]):
 		return page{State: zeroed}
-	case upper != 0 && checksums && checksum(b, block) != order.Uint16(b[8:]):
+	case upper != 0 && checksums && postgres.PageChecksum(b, block) != order.Uint16(b[8:]):
 		return page{State: badChecksum, Content: crc32.Checksum(b, castagnoli)}
 	case upper == 0 || flags&^validFlags != 0 || lower > upper || upper > special || special > pageSize || special%4 != 0:
 		return page{State: badHeader, Content: crc32.Checksum(b, castagnoli)}
@@ -107,40 +108,4 @@ func hashItems(b []byte, lower, upper int, heap bool) (sum, first uint32) {
 		sum = crc32.Update(sum+uint32(at), castagnoli, b[start:end])
 	}
 	return sum, first
-}
-
-// checksumSeeds is checksumBaseOffsets of PostgreSQL's checksum_impl.h.
-var checksumSeeds = [32]uint32{
-	0x5B1F36E9, 0xB8525960, 0x02AB50AA, 0x1DE66D2A,
-	0x79FF467A, 0x9BB9F8A3, 0x217E7CD2, 0x83E13D2C,
-	0xF8D4474F, 0xE39EB970, 0x42C6AE16, 0x993216FA,
-	0x7B093B5D, 0x98DAFF3C, 0xF718902A, 0x0B1C9CDB,
-	0xE58F764B, 0x187636BC, 0x5D7B3BB1, 0xE73DE7DE,
-	0x92BEC979, 0xCCA6C0B2, 0x304A0979, 0x85AA43D4,
-	0x783125BB, 0x6CA8EAA2, 0xE407EAC6, 0x4B5CFC3E,
-	0x9FBF8C76, 0x15CA20BE, 0xF2CA9FD3, 0x959BD756,
-}
-
-// checksum is pg_checksum_page: 32 interleaved FNV-1a hashes, mixed with the block number.
-func checksum(b []byte, block uint32) uint16 {
-	const row = 4 * len(checksumSeeds)
-	sums := checksumSeeds
-	mix := func(words *[row]byte) {
-		for i := range sums {
-			x := sums[i] ^ order.Uint32(words[4*i:])
-			sums[i] = x*16777619 ^ x>>17
-		}
-	}
-	first := [row]byte(b)
-	first[8], first[9] = 0, 0 // the stored checksum
-	mix(&first)
-	for at := row; at < pageSize; at += row {
-		mix((*[row]byte)(b[at:]))
-	}
-	mix((*[row]byte)(zeroPage[:]))
-	mix((*[row]byte)(zeroPage[:]))
-	for _, s := range sums {
-		block ^= s
-	}
-	return uint16(block%65535 + 1)
 }

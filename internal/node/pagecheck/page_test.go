@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
 // heapPage returns a page with one row and a correct checksum. End-to-end tests check the
@@ -23,7 +24,7 @@ func heapPage(block uint32, lsn uint32, row string) []byte {
 	order.PutUint32(b[headerSize:], uint32(upper)|itemNormal<<15|uint32(24+len(row))<<17)
 	b[upper+tupleHoff] = 24
 	copy(b[upper+24:], row)
-	order.PutUint16(b[8:], checksum(b, block))
+	order.PutUint16(b[8:], postgres.PageChecksum(b, block))
 	return b
 }
 
@@ -34,7 +35,7 @@ func TestSummarize(t *testing.T) {
 	deleted, frozen := bytes.Clone(good), bytes.Clone(good)
 	deleted[pageSize-27+4], frozen[pageSize-27+tupleMask+1] = 9, 3
 	for _, b := range [][]byte{hinted, deleted, frozen} {
-		order.PutUint16(b[8:], checksum(b, 7))
+		order.PutUint16(b[8:], postgres.PageChecksum(b, 7))
 	}
 	for _, c := range []struct {
 		name      string
