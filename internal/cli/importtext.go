@@ -20,11 +20,46 @@ func printImportReport(w io.Writer, r *pgimport.Report) {
 	}
 	fmt.Fprintf(w, "\nTarget: database %s\n", r.Database)
 	printItems(w, "Notes", r.Notes)
-	if len(r.Obstacles) > 0 {
-		fmt.Fprintln(w, "\nObstacles:")
+	printObstacles(w, r.Obstacles)
+}
+
+// printObstacles prints a fix that several obstacles share once, and their statements as one script.
+func printObstacles(w io.Writer, obstacles []pgimport.Obstacle) {
+	if len(obstacles) == 0 {
+		return
 	}
-	for _, o := range r.Obstacles {
-		fmt.Fprintf(w, "- %s\n  Fix: %s\n", termtext.Clean(o.Problem), termtext.Clean(o.Fix))
+	var script, fixes []string
+	for _, o := range obstacles {
+		if o.SQL != "" {
+			script = append(script, termtext.Clean(o.SQL))
+		}
+	}
+	scripted := len(script) > 1
+	problems := map[string][]string{} // by fix
+	for _, o := range obstacles {
+		if scripted && o.SQL != "" {
+			o.Fix = "run the script below"
+		}
+		if problems[o.Fix] == nil {
+			fixes = append(fixes, o.Fix)
+		}
+		problems[o.Fix] = append(problems[o.Fix], o.Problem)
+	}
+	const shown = 5
+	fmt.Fprintln(w, "\nObstacles:")
+	for _, fix := range fixes {
+		all := problems[fix]
+		for _, problem := range all[:min(len(all), shown)] {
+			fmt.Fprintf(w, "- %s\n", termtext.Clean(problem))
+		}
+		if len(all) > shown {
+			fmt.Fprintf(w, "- and %d more, which --json lists\n", len(all)-shown)
+		}
+		fmt.Fprintf(w, "  Fix: %s\n", termtext.Clean(fix))
+	}
+	if scripted {
+		fmt.Fprintf(w, "\nRun this in the source database, as the owner of the tables. Each statement locks its table briefly.\n  SET lock_timeout = '5s';\n  %s\n",
+			strings.Join(script, "\n  "))
 	}
 }
 

@@ -88,7 +88,10 @@ func (s *site) applyFixes(r pgimport.Report) {
 
 func (s *site) begin(flags ...string) pgimport.Status {
 	s.t.Helper()
-	s.expect(0, s.start(flags...))
+	kept := s.Primary().Exec("postgres", "SELECT count(rolpassword) FROM pg_authid WHERE rolname = 'app'") == "1"
+	if s.expect(0, s.start(flags...)); kept { // from an earlier import
+		s.Primary().Exec("postgres", "ALTER ROLE app PASSWORD '"+clustertest.AppPassword+"'")
+	}
 	status := s.await("the end of the copy", func(s pgimport.Status) bool { return s.Ready || s.Phase == pgimport.PhaseFailed })
 	if !status.Ready || status.Restarted != "" {
 		s.t.Fatalf("status is %+v", status)
@@ -139,6 +142,7 @@ func testApplicationSeesNoChange(t *testing.T, major int) {
 		ARRAY(SELECT what FROM audit), ARRAY(SELECT id FROM carts),
 		(SELECT (convalidated, obj_description(oid)) FROM pg_constraint WHERE conname = 'refunds_at_fkey'), (SELECT umoptions FROM pg_user_mappings),
 		 current_setting('search_path'), has_foreign_data_wrapper_privilege('files', 'USAGE'),
+		(SELECT proowner::regrole FROM pg_proc WHERE proname = 'gen_random_bytes'),
 		ARRAY(SELECT (has_function_privilege(f, 'EXECUTE'), has_function_privilege('writer', f, 'EXECUTE'))
 			FROM unnest('{gen_random_bytes(int), gen_salt(text), pg_ls_waldir(), pg_sleep_for(interval)}'::text[]) f),
 		has_column_privilege('pg_buffercache', 'bufferid', 'SELECT'), has_table_privilege('pg_buffercache', 'SELECT'),
@@ -149,7 +153,7 @@ func testApplicationSeesNoChange(t *testing.T, major int) {
 	s.require("after the fix, the source shows", s.onSource(view), before)
 
 	notes := strings.Join(s.begin().Notes, "\n")
-	for _, text := range []string{"column list: shop.child", "drop them: pgcrypto", "belong to holdfast: event trigger always, event trigger ordinary, foreign-data wrapper files",
+	for _, text := range []string{"column list: shop.child", "belong to holdfast: event trigger always, event trigger ordinary, foreign-data wrapper files",
 		"DateStyle=SQL, DMY"} {
 		if !strings.Contains(notes, text) {
 			t.Errorf("want %q in %s", text, notes)

@@ -1,8 +1,10 @@
 package importdb_test
 
 import (
+	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/node/pgimport"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -96,4 +98,49 @@ func testOwnersAndGrantors(t *testing.T, major int) {
 		const svc = `SELECT ARRAY(SELECT (member::regrole, grantor = 10, admin_option, inherit_option, set_option)::text FROM pg_auth_members WHERE roleid = 'svc'::regrole ORDER BY 1)`
 		s.require("the grants of svc", s.Primary().Exec("rights", svc), s.source.admin("postgres", svc))
 	}
+}
+
+// TestApplicationKeepsWorking follows the manual into a cluster that has its own role app, as
+// `cluster deploy` leaves it. The application has tables without a primary key, and extensions.
+func TestApplicationKeepsWorking(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := newSite(t, 0)
+	s.createImportRole()
+	here := func(sql string) string { return s.Primary().Exec("postgres", sql) }
+	here("CREATE ROLE app LOGIN PASSWORD 'from deploy' VALID UNTIL '2020-01-01'")
+	s.create("blog", `SET ROLE app; CREATE EXTENSION citext; CREATE EXTENSION "uuid-ossp"; CREATE EXTENSION hstore;
+		CREATE TABLE fits (a int NOT NULL, b int NOT NULL, c int, UNIQUE (a, b), CONSTRAINT "By a" UNIQUE (a) INCLUDE (c));
+		CREATE TABLE nothing (a int PRIMARY KEY); ALTER TABLE nothing REPLICA IDENTITY NOTHING;
+		CREATE TABLE slow (a int NOT NULL UNIQUE); ALTER TABLE slow REPLICA IDENTITY FULL;
+		CREATE TABLE unfit (a int NOT NULL UNIQUE DEFERRABLE, b int UNIQUE, UNIQUE (a, b));
+		CREATE UNIQUE INDEX ON unfit (a) WHERE a > 0; CREATE UNIQUE INDEX ON unfit ((a + 1));
+		CREATE TABLE parts (a int NOT NULL UNIQUE) PARTITION BY RANGE (a); CREATE TABLE part PARTITION OF parts DEFAULT;
+		INSERT INTO fits SELECT n, n FROM generate_series(1, 400000) n`)
+	out := s.expect(4, s.start("--check"), `"fits" REPLICA IDENTITY USING INDEX "By a";`, `USING INDEX "nothing_pkey";`, `USING INDEX "part_a_key";`,
+		`"unfit" REPLICA IDENTITY FULL;`, `before you start: ALTER TABLE "public"."slow" REPLICA IDENTITY USING INDEX`, "after the start: app")
+	s.onSource(out.Stdout[strings.Index(out.Stdout, "SET lock_timeout"):])
+	s.applyHere(s.check(4, nil, "app has expired"))
+
+	s.expect(0, s.start())
+	s.await("the password to block", func(s pgimport.Status) bool {
+		return !s.Ready && strings.Contains(strings.Join(s.Blockers, ""), `\password app`)
+	})
+	s.expect(4, cutover, "role app has this cluster's own password")
+	here("ALTER ROLE app PASSWORD '" + ownerPassword + "'")
+	s.awaitReady()
+	s.onSource("UPDATE fits SET c = 1 WHERE a > 395000")
+	began := time.Now()
+	s.Eventually("the updates", func() error {
+		if n := s.Primary().Exec("blog", "SELECT count(c) FROM public.fits"); n != "5000" {
+			return errors.New(n + " have arrived")
+		}
+		return nil
+	})
+	t.Logf("5,000 updates arrived in %s", time.Since(began))
+	s.finish()
+
+	const owners = "SELECT ARRAY(SELECT extname || ' ' || extowner::regrole FROM pg_extension WHERE extname <> 'plpgsql' ORDER BY 1)"
+	got := mustQuery(t, s.Primary().AppDSN()+" dbname=blog password='"+ownerPassword+"'", `ALTER EXTENSION citext UPDATE; ALTER EXTENSION "uuid-ossp" UPDATE`, "DROP EXTENSION hstore", owners)
+	s.require("the extensions", got, `{"citext app","uuid-ossp app"}`)
+	s.require("their owners in pg_shdepend", here("SELECT string_agg(refobjid::regrole::text, ' ') FROM pg_shdepend WHERE classid = 'pg_extension'::regclass"), "app app")
 }

@@ -40,7 +40,6 @@ func TestBeyondTheDump(t *testing.T) {
 	s.require("the target shows", s.onTarget(view), want)
 	s.Primary().Exec("postgres", strings.Join(regexp.MustCompile(`GRANT [^;]*;`).FindAllString(notes, -1), " "))
 	s.onTarget("ALTER ROLE writer CONNECTION LIMIT 3")
-	s.Primary().Exec("beyond", regexp.MustCompile(`ALTER TEXT SEARCH [^;]*;`).FindString(notes))
 	s.onTarget("ALTER TEXT SEARCH DICTIONARY intdict (maxlen = 4)")
 
 	s.database = "bytes"

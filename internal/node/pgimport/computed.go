@@ -57,8 +57,8 @@ func (t table) explainGenerated(ctx context.Context, p pair, name string) error 
 	if input != "" {
 		fix = "UPDATE " + t.Name + " SET " + input + "; recomputes the values on the source, and fires the table's triggers. If they must stay, or still differ, " + fix
 	}
-	return &obstacleError{Obstacle{"generated column " + pretty(name) + " of " + pretty(t.Name) + " gets other values here than the source has stored, " +
-		"because a function, dictionary or setting that it uses has changed or differs", fix}}
+	return &obstacleError{Obstacle{Problem: "generated column " + pretty(name) + " of " + pretty(t.Name) + " gets other values here than the source has stored, " +
+		"because a function, dictionary or setting that it uses has changed or differs", Fix: fix}}
 }
 
 // changedMatviews returns the views whose refresh has changed their number of rows.

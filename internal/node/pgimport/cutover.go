@@ -108,6 +108,9 @@ func (s *session) rehearse(ctx context.Context, pairs []pair, timeout time.Durat
 	if err := execAll(ctx, p.target, slices.Concat([]string{"BEGIN"}, statements, []string{"ROLLBACK"})...); err != nil {
 		return f, fmt.Errorf("copy the database's owner and privileges: %w", err)
 	}
+	if _, err := syncOwners(ctx, p); err != nil {
+		return f, err
+	}
 	if _, err := syncPrivileges(ctx, p); err != nil {
 		return f, err
 	}

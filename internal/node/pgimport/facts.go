@@ -61,7 +61,7 @@ type sourceFacts struct {
 	Collations, Settings                        []string
 
 	Matviews, Tablespaces, Subscriptions, Slots, Forbidden, OtherDatabases []string
-	ExtensionTables, ExtensionOwners, SettingGrants, UncheckedDomains      []string
+	ExtensionTables, SettingGrants, UncheckedDomains                       []string
 	SuperuserSessions, Prepared                                            []string
 }
 
@@ -110,9 +110,6 @@ const sourceFactsSQL = `SELECT current_setting('server_version_num')::int AS ver
 	ARRAY(SELECT unnest(setconfig) FROM pg_db_role_setting WHERE setdatabase IN (0, d.oid)) AS settings,
 	ARRAY(SELECT ` + relationNameSQL + ` FROM ` + userRelationsSQL + ` WHERE relkind = 'm' ORDER BY 1) AS matviews,
 	ARRAY(SELECT ` + relationNameSQL + ` FROM ` + userRelationsSQL + ` WHERE relkind = 'r' AND NOT ` + hasUserDataSQL + ` ORDER BY 1) AS extensiontables,
-	ARRAY(SELECT format('ALTER %s %s OWNER TO %I;', upper(o.type), o.identity, rolname) FROM pg_depend m JOIN pg_extension e ON e.oid = m.refobjid
-		JOIN pg_shdepend s ON (s.dbid, s.classid, s.objid, s.deptype) = (d.oid, m.classid, m.objid, 'o') JOIN pg_roles r ON r.oid = s.refobjid, pg_identify_object(m.classid, m.objid, 0) o
-		WHERE m.deptype = 'e' AND r.oid <> extowner AND NOT rolsuper AND rolname !~ '` + providerRoles + `' AND NOT ` + excludedExtensionSQL + ` ORDER BY 1) AS extensionowners,
 	ARRAY(SELECT format('%I on %s', conname, contypid::regtype) FROM pg_constraint JOIN pg_namespace n ON n.oid = connamespace
 		WHERE contypid <> 0 AND NOT convalidated AND NOT ` + excludedSQL + ` ORDER BY 1) AS uncheckeddomains,
 	(SELECT json_object_agg(` + relationNameSQL + `, names) FROM ` + userRelationsSQL + ` JOIN (SELECT conrelid, string_agg(quote_ident(conname), ' and ' ORDER BY conname) AS names

@@ -65,5 +65,5 @@ func explainNames(ctx context.Context, source *pgx.Conn, err error) (Obstacle, b
 			names = append(names, strings.ToValidUTF8(string(object), "?"))
 		}
 	}
-	return Obstacle{"these names are not valid UTF-8: " + shortList(names), fixNames}, len(names) > 0
+	return Obstacle{Problem: "these names are not valid UTF-8: " + shortList(names), Fix: fixNames}, len(names) > 0
 }

@@ -22,13 +22,17 @@ func listLogins(ctx context.Context, source *pgx.Conn, roles []role) ([]string, 
 }
 
 // tryLogins starts a session with the settings of each role that can log in to the source.
-func tryLogins(ctx context.Context, source *pgx.Conn, target server, database string) (obstacles []Obstacle, err error) {
+func tryLogins(ctx context.Context, p pair, target server, database string) (obstacles []Obstacle, err error) {
+	source := p.source
 	c, _, err := readCarriedRoles(ctx, source)
 	if err != nil {
 		return nil, err
 	}
 	names, err := listLogins(ctx, source, c.roles)
 	if err != nil {
+		return nil, err
+	}
+	if obstacles, err = findExpired(ctx, p, names); err != nil {
 		return nil, err
 	}
 	var logins []logincheck.Login
@@ -48,7 +52,7 @@ func tryLogins(ctx context.Context, source *pgx.Conn, target server, database st
 		if f.Setting != "" && f.SQL() != "" {
 			f.Database, where = source.Config().Database, " on the source, or wherever it is set"
 		}
-		obstacles = append(obstacles, Obstacle{problem, f.Fix() + where})
+		obstacles = append(obstacles, Obstacle{Problem: problem, Fix: f.Fix() + where})
 	}
 	return obstacles, err
 }
@@ -84,7 +88,7 @@ func (s *session) proveLogins(ctx context.Context, p pair) error {
 		return err
 	}
 	st := s.store.state()
-	c, _, err := readCarriedRoles(ctx, p.source)
+	c, readable, err := readCarriedRoles(ctx, p.source)
 	if err != nil {
 		return err
 	}
@@ -94,7 +98,8 @@ func (s *session) proveLogins(ctx context.Context, p pair) error {
 	}
 	var r Report
 	r.judgeMemberships(sets)
-	obstacles, err := tryLogins(ctx, p.source, s.host.local(), st.Database)
+	r.judgePasswords(sets, st, readable)
+	obstacles, err := tryLogins(ctx, p, s.host.local(), st.Database)
 	if obstacles = append(r.Obstacles, obstacles...); err != nil || len(obstacles) == 0 {
 		return err
 	}

@@ -18,6 +18,7 @@ const minSourceMajor = 13
 type Obstacle struct {
 	Problem string `json:"problem"`
 	Fix     string `json:"fix"`
+	SQL     string `json:"sql,omitempty"` // the whole fix, if it is one statement for the source database
 }
 
 // Report is the result of a check.
@@ -31,7 +32,7 @@ type Report struct {
 }
 
 func (r *Report) refuse(problem, fix string) {
-	r.Obstacles = append(r.Obstacles, Obstacle{problem, fix})
+	r.Obstacles = append(r.Obstacles, Obstacle{Problem: problem, Fix: fix})
 }
 
 // note adds a note about names, if there are any.
@@ -235,11 +236,37 @@ func (r *Report) judgeReplication(spec Spec, f facts) {
 	}
 }
 
-func (r *Report) judgeTables(spec Spec, f facts) {
-	for _, t := range f.routes[keyless] {
-		r.refuse("table "+pretty(t.Name)+" has no replica identity, so the source would reject its updates and deletes once it is published",
-			"ALTER TABLE "+t.Name+" REPLICA IDENTITY FULL; or add a primary key")
+// judgeIdentities refuses tables without a replica identity, and names those whose changes apply slowly.
+func (r *Report) judgeIdentities(routes map[route][]table) {
+	var scanned, indexed []string
+	for _, t := range routes[keyless] {
+		o := Obstacle{Fix: t.identitySQL(), SQL: t.identitySQL(),
+			Problem: "table " + pretty(t.Name) + " has no replica identity, so the source would reject its updates and deletes once it is published"}
+		if t.UniqueIndex == "" {
+			o.Fix, scanned = o.Fix+" or add a primary key", append(scanned, t.Name)
+		}
+		r.Obstacles = append(r.Obstacles, o)
 	}
+	for _, t := range routes[replicated] {
+		switch {
+		case t.HasKey || t.HasPrimary:
+		case t.UniqueIndex != "":
+			indexed = append(indexed, t.identitySQL())
+		default:
+			scanned = append(scanned, t.Name)
+		}
+	}
+	const slow = "With REPLICA IDENTITY FULL, each replicated update or delete may scan its table here. "
+	if len(indexed) > 0 {
+		r.Notes = append(r.Notes, slow+"To avoid that, run this on the source before you start: "+strings.Join(indexed, " "))
+	}
+	if len(scanned) > 0 {
+		r.Notes = append(r.Notes, slow+"Add a primary key to those of these tables that are large and change often: "+shortList(scanned)+".")
+	}
+}
+
+func (r *Report) judgeTables(spec Spec, f facts) {
+	r.judgeIdentities(f.routes)
 	for _, t := range slices.Concat(f.routes[replicated], f.routes[keyless]) {
 		if owner, foreign := f.source.Unowned[t.Name]; foreign {
 			r.refuse("role "+pretty(f.source.User)+" cannot publish table "+pretty(t.Name)+", which belongs to "+pretty(owner),
@@ -337,6 +364,7 @@ func (r *Report) describeRoles(spec Spec, f facts) {
 		}
 	}
 	r.note("These roles exist in this cluster, and keep their passwords and attributes", kept)
+	r.note("Their passwords here may not be the source's, so the cutover waits until you set these again, after the start", f.roleSets.doubtfulPasswords(spec, f.passwordsReadable))
 	r.note("These attributes of theirs differ from the source's; change them here with ALTER ROLE if they should not", f.roleSets.changedAttributes())
 	r.note("These roles have BYPASSRLS here, so row-level security will not apply to them", bypassing)
 	r.note("These are superusers here but not on the source, so their members and SECURITY DEFINER functions gain rights", promoted)
@@ -376,9 +404,6 @@ func (r *Report) describeRest(f facts) {
 		r.Notes = append(r.Notes, "The jobs of pg_cron stay paused here until the cutover. Those for other databases stay paused after it.")
 	}
 	r.note("Extensions create these tables anew, so their rows are not copied", s.ExtensionTables)
-	if len(s.ExtensionOwners) > 0 {
-		r.Notes = append(r.Notes, "The objects of extensions belong to "+superuser+" here. To keep their owners, run this here after the cutover: "+strings.Join(s.ExtensionOwners, " "))
-	}
 	r.note("Privileges on these server settings are left out", s.SettingGrants)
 	r.note("Objects in these tablespaces move to the default tablespace", s.Tablespaces)
 	r.note("These subscriptions are left out; disable them before the cutover and create them here afterwards", s.Subscriptions)

@@ -113,7 +113,7 @@ func (t *transfer) rehearse(ctx context.Context, r *Report) (err error) {
 		return err
 	}
 	t.setStep("trying the logins")
-	obstacles, err := tryLogins(ctx, t.pair.source, t.target, t.Database)
+	obstacles, err := tryLogins(ctx, t.pair, t.target, t.Database)
 	if r.Obstacles = append(r.Obstacles, obstacles...); err != nil {
 		return err
 	}

@@ -149,7 +149,8 @@ func (r *Runner) start(ctx context.Context, q Request) (*Report, error) {
 			return st, underWay(st)
 		}
 		return state{Version: formatVersion, ID: newID(), Cluster: r.host.Cluster, Phase: PhaseCopying, Started: time.Now().UTC().Truncate(time.Second),
-			Spec: spec, Identity: f.identity, SourceBytes: f.source.Bytes, ClosedLimit: closedLimit(spec, f), Notes: report.Notes}, nil
+			Spec: spec, Identity: f.identity, SourceBytes: f.source.Bytes, ClosedLimit: closedLimit(spec, f), Notes: report.Notes,
+			KeptSalts: f.roleSets.keptSalts()}, nil
 	})
 }
 

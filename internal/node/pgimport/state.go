@@ -83,6 +83,9 @@ type state struct {
 	PlacedOID   uint32   `json:"placed_oid,omitempty"`   // the copy, once it has its final name
 	ReplacedOID uint32   `json:"replaced_oid,omitempty"` // the empty database that had that name
 
+	// KeptSalts has, by role, the salts of the cluster's own passwords at the start. See judgePasswords.
+	KeptSalts map[string]string `json:"kept_salts,omitempty"`
+
 	Subscribed  bool `json:"subscribed,omitempty"`
 	Unpublished bool `json:"unpublished,omitempty"` // the cutover has dropped the publication
 

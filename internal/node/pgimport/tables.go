@@ -50,6 +50,7 @@ type table struct {
 	HasKey        bool // a primary key or index is the replica identity
 	FullIdentity  bool
 	HasPrimary    bool
+	UniqueIndex   string            // quoted: the narrowest index that can be the replica identity, if any
 	LooseEquality bool              // a column can hold values that are equal but not identical
 	GeneratedKey  bool              // the replica identity includes a generated column that cannot be replicated
 	Triggers      map[string]string // that would fire for replicated rows: A for always, R for replicas only
@@ -63,6 +64,10 @@ const tablesSQL = `SELECT ` + relationNameSQL + ` AS name, a.columns, a.stored,
 	EXISTS (SELECT FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid WHERE prrelid = c.oid AND pubname = $1) AS published,
 	k.indkey IS NOT NULL AS haskey, relreplident = 'f' AS fullidentity,
 	EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisprimary AND indimmediate) AS hasprimary,
+	(SELECT quote_ident(x.relname) FROM pg_index i JOIN pg_class x ON x.oid = i.indexrelid WHERE i.indrelid = c.oid
+		AND i.indisunique AND i.indisvalid AND i.indimmediate AND i.indpred IS NULL AND i.indexprs IS NULL
+		AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attnum = ANY (i.indkey[0:i.indnkeyatts - 1]) AND (NOT attnotnull OR attgenerated <> ''))
+		ORDER BY i.indisprimary DESC, i.indnkeyatts, x.relname LIMIT 1) AS uniqueindex,
 	relreplident = 'f' AND EXISTS (SELECT FROM pg_attribute JOIN pg_type y ON y.oid = atttypid LEFT JOIN pg_collation l ON l.oid = attcollation
 		WHERE attrelid = c.oid AND attnum > 0 AND (NOT collisdeterministic OR NOT (typcategory IN ('B', 'D', 'E', 'I', 'V')
 			OR typname IN ('int2', 'int4', 'int8', 'oid', 'money', 'text', 'varchar', 'name', 'uuid', 'bytea')
@@ -108,6 +113,14 @@ func (t table) route(comparable bool) route {
 		return copiedAtCutover
 	}
 	return keyless
+}
+
+// identitySQL gives the table the best replica identity that needs no new index.
+func (t table) identitySQL() string {
+	if t.UniqueIndex != "" {
+		return "ALTER TABLE " + t.Name + " REPLICA IDENTITY USING INDEX " + t.UniqueIndex + ";"
+	}
+	return "ALTER TABLE " + t.Name + " REPLICA IDENTITY FULL;"
 }
 
 // routeTables groups tables by their route. c must not be in a transaction.

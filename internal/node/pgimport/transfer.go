@@ -273,6 +273,10 @@ func (t *transfer) finish(ctx context.Context, plan restorePlan) (notes []string
 			return nil, err
 		}
 	}
+	adopted, err := syncOwners(ctx, p)
+	if err != nil {
+		return nil, err
+	}
 	lost, err := syncPrivileges(ctx, p)
 	if err != nil {
 		return nil, err
@@ -301,6 +305,7 @@ func (t *transfer) finish(ctx context.Context, plan restorePlan) (notes []string
 	}
 	slices.Sort(t.untried)
 	r.note("The check constraints of these tables reject the rehearsal's sample, probably because they read other rows, so only the first copy tests them", t.untried)
+	r.note("These objects of extensions cannot keep their owners, and belong to "+superuser+" here", adopted)
 	r.note("These objects do not exist in this cluster's version, so their privileges are left out", lost)
 	r.note("These materialized views read foreign tables, so they stay empty until the cutover refreshes them", remote)
 	r.note("The options of these user mappings are unreadable; set them here after the first copy", unreadable)
@@ -313,15 +318,11 @@ func (r *Report) describeCopy(ctx context.Context, p pair) error {
 	const ownersSQL = `SELECT coalesce(json_object_agg(name, pg_get_userbyid(owner)), '{}') FROM ` + superuserObjectsSQL
 	const columnsSQL = `SELECT coalesce(json_object_agg(` + relationNameSQL + `, (SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute
 		WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped)), '{}') FROM ` + userRelationsSQL + ` WHERE c.oid IN (SELECT inhrelid FROM pg_inherits) AND relkind IN ('r', 'f')`
-	const extensionsSQL = `SELECT coalesce(json_object_agg(extname, (rolsuper AND NOT EXISTS (SELECT FROM pg_depend JOIN pg_proc p ON classid = p.tableoid AND objid = p.oid
-		JOIN pg_roles o ON o.oid = proowner WHERE refobjid = e.oid AND deptype = 'e' AND NOT o.rolsuper))::text), '{}')
-		FROM pg_extension e JOIN pg_roles r ON r.oid = extowner`
 	// findUndumped cannot see a change in the transaction that created the extension.
 	const functionsSQL = `SELECT coalesce(json_object_agg(format('%s (%s %s)', p.oid::regprocedure, extname, extversion), concat(provolatile, proisstrict, prosecdef, proconfig)), '{}')
 		FROM pg_proc p JOIN pg_depend ON classid = p.tableoid AND objid = p.oid AND deptype = 'e' JOIN pg_extension e ON e.oid = refobjid`
 	for _, x := range []struct{ sql, text string }{
 		{functionsSQL, "These functions of extensions have other attributes here, such as IMMUTABLE; if you altered them, repeat that as " + superuser + " before the cutover"},
-		{extensionsSQL, "These extensions belong to " + superuser + " here; their former owners keep their privileges, but cannot update or drop them"},
 		{ownersSQL, "Only a superuser may own these objects here, so they belong to " + superuser},
 		{columnsSQL, "These tables get their inherited columns first, which changes SELECT * and INSERT without a column list"},
 	} {
