@@ -232,7 +232,9 @@ func (st story) testDamage(t *testing.T, s *site) {
 				continue
 			}
 			if !strings.Contains(key, ".history") {
-				s.restoreFails(3, name)
+				if s.restoreFails(3, name); i == 1 {
+					s.restoreFails(3, "add --to-lsn")
+				}
 				continue
 			}
 			s.restores("abcdefg") // the second backup began on that timeline

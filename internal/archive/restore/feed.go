@@ -146,6 +146,9 @@ func (f *feed) download(ctx context.Context) error {
 		held = archive.SegmentData{Segment: s, Data: data}
 		return err
 	})
+	if archive.IsDamage(err) && f.lastRecord >= f.backup.EndLSN {
+		return fmt.Errorf("%w; to restore up to the damage, add --to-lsn %s", err, f.lastRecord)
+	}
 	if err != nil {
 		return err
 	}
