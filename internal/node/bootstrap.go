@@ -97,7 +97,10 @@ func (a *bootstrapper) inspect(d *cluster.Disk) error {
 		if d.Incarnation = a.inst.Incarnation(); d.Incarnation == 0 && (!a.first() || last.Version > 0) {
 			err = a.refuseForeignData()
 		}
-		if err := cmp.Or(err, recordOrigin(a.c)); err != nil {
+		if err != nil {
+			return err
+		}
+		if err := recordOrigin(a.c); err != nil {
 			return err
 		}
 	}
@@ -174,7 +177,11 @@ func (a *bootstrapper) awaitFounders(ctx context.Context) (change.Startup, error
 		others := a.askFounders(ctx)
 		choice, reason := change.DecideStartup(a.roster.Current(), others, self.Objection)
 		if choice == change.Bootstrap {
-			if err := cmp.Or(a.platform().CheckBootstrap(ctx), checkOwnArchiveUnused(ctx, a.c, a.first())); err != nil {
+			err := a.platform().CheckBootstrap(ctx)
+			if err == nil {
+				err = checkOwnArchiveUnused(ctx, a.c, a.first())
+			}
+			if err != nil {
 				choice, reason = change.DecideStartup(a.roster.Current(), others, err.Error())
 			} else {
 				choice, reason = change.DecideStartup(a.roster.Current(), others, "") // a member may have made contact

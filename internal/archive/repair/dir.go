@@ -204,8 +204,8 @@ func (d *Dir) Place(e pagelist.Entry) (kept int64, err error) {
 		Reserve(f, e.Size)
 		err = f.Truncate(e.Size)
 	}
-	if info.Mode().Perm() != 0o600 {
-		err = cmp.Or(err, f.Chmod(0o600))
+	if err == nil && info.Mode().Perm() != 0o600 {
+		err = f.Chmod(0o600)
 	}
 	return min(info.Size(), e.Size), cmp.Or(err, f.Close())
 }
@@ -216,7 +216,13 @@ func (d *Dir) PlaceLink(p pagelist.Path, target string) error {
 	defer d.mu.Unlock()
 	d.placed[p] = true
 	root := d.roots[p.Tablespace]
-	return cmp.Or(d.placeDir(pagelist.Path{Tablespace: p.Tablespace, Name: path.Dir(p.Name)}), root.RemoveAll(p.Name), root.Symlink(target, p.Name))
+	if err := d.placeDir(pagelist.Path{Tablespace: p.Tablespace, Name: path.Dir(p.Name)}); err != nil {
+		return err
+	}
+	if err := root.RemoveAll(p.Name); err != nil {
+		return err
+	}
+	return root.Symlink(target, p.Name)
 }
 
 // placeDir makes a directory and its parents. The caller holds d.mu.
@@ -232,7 +238,10 @@ func (d *Dir) placeDir(p pagelist.Path) error {
 	if info, err := root.Lstat(p.Name); err == nil && info.IsDir() {
 		return root.Chmod(p.Name, 0o700)
 	}
-	return cmp.Or(root.RemoveAll(p.Name), root.Mkdir(p.Name, 0o700))
+	if err := root.RemoveAll(p.Name); err != nil {
+		return err
+	}
+	return root.Mkdir(p.Name, 0o700)
 }
 
 // Prune removes what has not been placed.

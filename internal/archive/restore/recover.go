@@ -20,11 +20,17 @@ var ErrRecovery = errors.New("recovery failed")
 
 // recover replays the WAL, promotes, and stops the server.
 func (j *job) recover(ctx context.Context) error {
-	if err := cmp.Or(j.removeSourceState(), j.restoreConfigFiles(ctx)); err != nil {
+	if err := j.removeSourceState(); err != nil {
+		return err
+	}
+	if err := j.restoreConfigFiles(ctx); err != nil {
 		return err
 	}
 	configured, err := j.configure(ctx)
-	if err = cmp.Or(err, j.writeFile("recovery.signal", nil)); err == nil && j.Delta {
+	if err == nil {
+		err = j.writeFile("recovery.signal", nil)
+	}
+	if err == nil && j.Delta {
 		err = j.allowReplay(ctx)
 	}
 	limits, limitsErr := wal.ReadLimits(j.Dir)
@@ -71,7 +77,13 @@ func (j *job) recover(ctx context.Context) error {
 		return fmt.Errorf("adapt the memory settings to this host: %w", err)
 	}
 	j.addWarnings()
-	return cmp.Or(j.forgetDroppedTablespaces(), j.keepLimits(feed.lastLimits, configured), j.data.RemoveAll("backup_label.old"))
+	if err := j.forgetDroppedTablespaces(); err != nil {
+		return err
+	}
+	if err := j.keepLimits(feed.lastLimits, configured); err != nil {
+		return err
+	}
+	return j.data.RemoveAll("backup_label.old")
 }
 
 // replay runs PostgreSQL until it has promoted and stopped, and returns the last server. The

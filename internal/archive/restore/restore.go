@@ -191,7 +191,10 @@ func newJob(ctx context.Context, a *archive.Archive, c *archive.Catalog, o Optio
 }
 
 func (j *job) writeFile(name string, data []byte) error {
-	return cmp.Or(j.data.WriteFile(name, data, 0o600), j.install.Chown(j.data, name))
+	if err := j.data.WriteFile(name, data, 0o600); err != nil {
+		return err
+	}
+	return j.install.Chown(j.data, name)
 }
 
 func (j *job) note(format string, args ...any) {
@@ -220,9 +223,21 @@ func (j *job) fillWAL(ctx context.Context) error {
 	}
 	err := j.stream.Walk(ctx, start, end, func(s xlog.Segment, data []byte) error {
 		j.Progress.Report("fetching WAL", int64(s.End-start), int64(end-start))
-		return cmp.Or(j.writeFile("pg_wal/"+s.Name(), data), j.writeFile("pg_wal/archive_status/"+s.Name()+".done", nil))
+		if err := j.writeFile("pg_wal/"+s.Name(), data); err != nil {
+			return err
+		}
+		return j.writeFile("pg_wal/archive_status/"+s.Name()+".done", nil)
 	})
-	return cmp.Or(err, j.removeSourceState(), j.restoreConfigFiles(ctx), j.writeFile("standby.signal", nil))
+	if err != nil {
+		return err
+	}
+	if err := j.removeSourceState(); err != nil {
+		return err
+	}
+	if err := j.restoreConfigFiles(ctx); err != nil {
+		return err
+	}
+	return j.writeFile("standby.signal", nil)
 }
 
 // incarnationName is in the data directory of a cluster member.
@@ -232,7 +247,9 @@ const incarnationName = "holdfast.incarnation"
 // tablespace_map would make PostgreSQL link to the original directories.
 func (j *job) removeSourceState() (err error) {
 	for _, name := range []string{incarnationName, "tablespace_map", "standby.signal", "recovery.signal", "postmaster.pid", "postmaster.opts"} {
-		err = cmp.Or(err, j.data.RemoveAll(name))
+		if err == nil {
+			err = j.data.RemoveAll(name)
+		}
 	}
 	return err
 }

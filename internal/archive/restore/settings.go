@@ -1,7 +1,6 @@
 package restore
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -72,9 +71,16 @@ func (j *job) restoreConfigFiles(ctx context.Context) error {
 		if !filepath.IsLocal(name) {
 			return archive.Corrupt(stored.Key, fmt.Errorf("%q is outside the data directory", name))
 		}
-		err = cmp.Or(err, j.data.MkdirAll(path.Dir(name), 0o700), j.writeFile(name, text))
+		if err == nil {
+			err = j.data.MkdirAll(path.Dir(name), 0o700)
+		}
+		if err == nil {
+			err = j.writeFile(name, text)
+		}
 		for dir := path.Dir(name); dir != "."; dir = path.Dir(dir) {
-			err = cmp.Or(err, j.install.Chown(j.data, dir))
+			if err == nil {
+				err = j.install.Chown(j.data, dir)
+			}
 		}
 	}
 	return err
@@ -93,14 +99,23 @@ func (j *job) configure(ctx context.Context) (map[string]string, error) {
 		j.note("pg_hba.conf allows connections from this host only.")
 	}
 	kept := map[string]string{}
-	if err := cmp.Or(j.cleanConf(mainConf, kept, 0), j.cleanConf(autoConf, kept, 0), j.data.RemoveAll(agentConf)); err != nil {
+	if err := j.cleanConf(mainConf, kept, 0); err != nil {
+		return nil, err
+	}
+	if err := j.cleanConf(autoConf, kept, 0); err != nil {
+		return nil, err
+	}
+	if err := j.data.RemoveAll(agentConf); err != nil {
 		return nil, err
 	}
 	added := j.hostSettings(ctx, kept)
 	for name, value := range j.Settings {
 		kept[strings.ToLower(name)] = value
 	}
-	return kept, cmp.Or(j.overrideSettings(added), j.appendSettings(autoConf, j.Settings))
+	if err := j.overrideSettings(added); err != nil {
+		return kept, err
+	}
+	return kept, j.appendSettings(autoConf, j.Settings)
 }
 
 // cleanConf disables sourceSettings in a file and those it includes, and records
@@ -185,7 +200,9 @@ func (j *job) overrideSettings(settings map[string]string) error {
 		if _, set := auto[name]; set {
 			file = autoConf
 		}
-		err = cmp.Or(err, j.appendSettings(file, map[string]string{name: settings[name]}))
+		if err == nil {
+			err = j.appendSettings(file, map[string]string{name: settings[name]})
+		}
 	}
 	return err
 }
@@ -213,6 +230,14 @@ func AllowLocalAccess(in localpg.Install, data *os.Root, superusers ...string) e
 	}
 	// The md5 method uses SCRAM for a role that has a SCRAM password.
 	hba = append(hba, "local all all peer\nhost all all 127.0.0.1/32 md5\nhost all all ::1/128 md5\n"...)
-	return cmp.Or(data.WriteFile("pg_hba.conf", hba, 0o600), in.Chown(data, "pg_hba.conf"),
-		data.WriteFile("pg_ident.conf", ident, 0o600), in.Chown(data, "pg_ident.conf"))
+	if err := data.WriteFile("pg_hba.conf", hba, 0o600); err != nil {
+		return err
+	}
+	if err := in.Chown(data, "pg_hba.conf"); err != nil {
+		return err
+	}
+	if err := data.WriteFile("pg_ident.conf", ident, 0o600); err != nil {
+		return err
+	}
+	return in.Chown(data, "pg_ident.conf")
 }

@@ -214,8 +214,8 @@ func (p *planner) locateRecord(ctx context.Context) (stop xlog.LSN, err error) {
 		if err != nil || stop != 0 {
 			return stop, err
 		}
-		if end < limit && end < w.End {
-			gapErr = cmp.Or(gapErr, p.gapError(b, w.Gaps(b.BeginLSN)[0]))
+		if end < limit && end < w.End && gapErr == nil {
+			gapErr = p.gapError(b, w.Gaps(b.BeginLSN)[0])
 		}
 		limit = b.BeginLSN
 	}

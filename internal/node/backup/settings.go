@@ -92,7 +92,8 @@ func Check(ctx context.Context, c *config.Node, owner string, system uint64) err
 		}
 		return err
 	}
-	return errors.Join(c.At("archive.url", check(ArchiveOptions(c.Archive))), c.At("archive.copy_to", check(archive.Options{Options: c.Archive.CopyTo.Options})))
+	own := c.At("archive.url", check(ArchiveOptions(c.Archive)))
+	return errors.Join(own, c.At("archive.copy_to", check(archive.Options{Options: c.Archive.CopyTo.Options})))
 }
 
 // UsedError means that an archive holds a history that a new cluster would not continue.

@@ -105,7 +105,10 @@ func (rb *rebuilder) cloneFrom(ctx context.Context, upstream, from cluster.NodeI
 		if err := rb.removeData(); err != nil {
 			return err
 		}
-		if err := errors.Join(rb.removeOldCopies(plan, nil), rb.removeUnusedTablespaces()); err != nil {
+		if err := rb.removeOldCopies(plan, nil); err != nil {
+			return err
+		}
+		if err := rb.removeUnusedTablespaces(); err != nil {
 			return err
 		}
 	}
@@ -143,7 +146,13 @@ func (rb *rebuilder) cloneFrom(ctx context.Context, upstream, from cluster.NodeI
 // removeLeftovers removes the directories of interrupted clones.
 func (rb *rebuilder) removeLeftovers() error {
 	rb.killOrphanedBackups()
-	return errors.Join(rb.discardLinked(), rb.removeDirectory(rb.newDir()), rb.removeDirectory(rb.oldDir()))
+	if err := rb.discardLinked(); err != nil {
+		return err
+	}
+	if err := rb.removeDirectory(rb.newDir()); err != nil {
+		return err
+	}
+	return rb.removeDirectory(rb.oldDir())
 }
 
 // killOrphanedBackups kills pg_basebackup's WAL streamer, which outlives a killed agent.
@@ -413,7 +422,8 @@ func (rb *rebuilder) installClone(ctx context.Context, n cluster.Incarnation, pl
 			rb.log.Warn("cannot remove old data directory", "error", err)
 		}
 	}
-	if err := errors.Join(rb.removeOldCopies(plan, plan.all()), rb.removeUnusedTablespaces()); err != nil {
+	copiesErr := rb.removeOldCopies(plan, plan.all())
+	if err := errors.Join(copiesErr, rb.removeUnusedTablespaces()); err != nil {
 		rb.log.Warn("cannot remove old tablespaces", "error", err)
 	}
 	return nil

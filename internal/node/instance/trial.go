@@ -134,8 +134,16 @@ func (t trialServer) run(ctx context.Context) (problems []string, err error) {
 		return nil, err
 	}
 	pair, err := pki.SelfSigned(certRequest("holdfast-trial"))
-	if err := errors.Join(err, t.write(trialCertificate, string(pair.KeyPEM)+string(pair.CertPEM)),
-		t.write("postgresql.conf", t.configuration()), t.write("pg_hba.conf", trialRule)); err != nil {
+	if err != nil {
+		return nil, err
+	}
+	if err := t.write(trialCertificate, string(pair.KeyPEM)+string(pair.CertPEM)); err != nil {
+		return nil, err
+	}
+	if err := t.write("postgresql.conf", t.configuration()); err != nil {
+		return nil, err
+	}
+	if err := t.write("pg_hba.conf", trialRule); err != nil {
 		return nil, err
 	}
 	running, stop := context.WithCancel(ctx)

@@ -5,7 +5,6 @@ package pgimport
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -196,7 +195,10 @@ func (s *session) stopWrites(ctx context.Context, control *pgx.Conn, pairs []pai
 			if final.cronJobs, err = readCronJobs(ctx, p.source); err != nil {
 				return err
 			}
-			return errors.Join(confirmClosed(ctx, p.source, st.ClosedLimit), s.store.claim(ctx))
+			if err := confirmClosed(ctx, p.source, st.ClosedLimit); err != nil {
+				return err
+			}
+			return s.store.claim(ctx)
 		}},
 	}
 	for _, step := range steps {

@@ -118,7 +118,10 @@ func (t *transfer) rehearse(ctx context.Context, r *Report) (err error) {
 		return err
 	}
 	statements, err := openStatements(ctx, t.pair, t.Database, fence{})
-	if err = cmp.Or(err, execAll(ctx, t.pair.target, statements...)); err != nil || !t.sample {
+	if err == nil {
+		err = execAll(ctx, t.pair.target, statements...)
+	}
+	if err != nil || !t.sample {
 		return err
 	}
 	r.Notes = append(r.Notes, "The database is large, so the rehearsal copied only the first rows of each table.")
@@ -186,7 +189,10 @@ func (h *Host) startScratch(ctx context.Context, t *transfer) (_ *localpg.Server
 	defer closeConn(admin)
 	settings, err1 := column[string](ctx, admin, clusterSettingsSQL)
 	roles, _, err2 := readRoles(ctx, admin)
-	if err := cmp.Or(err1, err2, makeScratchDir(t.in, t.dir)); err != nil {
+	if err := cmp.Or(err1, err2); err != nil {
+		return nil, err
+	}
+	if err := makeScratchDir(t.in, t.dir); err != nil {
 		return nil, err
 	}
 	if _, err := localpg.Output(t.in.Command(ctx, t.dir, "initdb", "--no-sync", "--username", superuser, "--encoding=UTF8", "--locale=C", "--auth=trust", "data")); err != nil {

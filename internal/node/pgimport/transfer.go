@@ -3,7 +3,6 @@
 package pgimport
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -192,7 +191,10 @@ func (t *transfer) restore(ctx context.Context, batches []batch, flags ...string
 		if len(b.ids) == 0 {
 			continue
 		}
-		if err := errors.Join(dir.WriteFile(list, []byte(b.list()), 0o600), t.in.Chown(dir, list)); err != nil {
+		if err := dir.WriteFile(list, []byte(b.list()), 0o600); err != nil {
+			return err
+		}
+		if err := t.in.Chown(dir, list); err != nil {
 			return err
 		}
 		args := append([]string{"--dbname", conninfo.Format(params), "--no-password", "--exit-on-error", "--no-tablespaces", "--use-list", list}, flags...)
@@ -214,7 +216,10 @@ func (t *transfer) copyRows(ctx context.Context, snapshot string, tables []table
 	}
 	defer closeAll()
 	for _, p := range pairs {
-		if err := errors.Join(useSnapshot(ctx, p.source, snapshot), execAll(ctx, p.target, "SET synchronous_commit = off")); err != nil {
+		if err := useSnapshot(ctx, p.source, snapshot); err != nil {
+			return err
+		}
+		if err := execAll(ctx, p.target, "SET synchronous_commit = off"); err != nil {
 			return err
 		}
 		if t.sample {
@@ -258,7 +263,10 @@ func (t *transfer) finish(ctx context.Context, plan restorePlan) (notes []string
 	// With --quote-all-identifiers, pg_dump does not notice that initdb's comment was removed.
 	uncomment, err := column[string](ctx, p.source, `SELECT 'COMMENT ON SCHEMA public IS NULL' FROM pg_namespace WHERE nspname = 'public' AND oid < 16384
 		AND obj_description(oid, 'pg_namespace') IS NULL`)
-	if err = cmp.Or(err, execAll(ctx, p.target, uncomment...)); err != nil {
+	if err != nil {
+		return nil, err
+	}
+	if err = execAll(ctx, p.target, uncomment...); err != nil {
 		return nil, err
 	}
 	if err := syncSequences(ctx, p); err != nil {
@@ -374,5 +382,11 @@ func makeScratchDir(in localpg.Install, dir string) error {
 	}
 	defer parent.Close() //nolint:errcheck // a directory
 	name := filepath.Base(dir)
-	return errors.Join(parent.RemoveAll(name), parent.Mkdir(name, 0o700), in.Chown(parent, name))
+	if err := parent.RemoveAll(name); err != nil {
+		return err
+	}
+	if err := parent.Mkdir(name, 0o700); err != nil {
+		return err
+	}
+	return in.Chown(parent, name)
 }
