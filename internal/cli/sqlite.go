@@ -158,7 +158,10 @@ this command stays in the foreground as the primary, and takes the flags of "rep
 			})
 			if !foreground {
 				if p, err := sqlite.Promote(cmd.Context(), args[0], planned); err == nil {
-					return printResult(env, asJSON, p, printPromotion)
+					if err := printResult(env, asJSON, p, printPromotion); err != nil || p.Silence == "" {
+						return err
+					}
+					return withCode(exitBroken, errSilent)
 				} else if !errors.Is(err, sqlite.ErrNotRunning) {
 					return sqliteError(err)
 				}
@@ -192,6 +195,9 @@ func printPromotion(w io.Writer, p sqlite.Promotion) {
 			fmt.Fprint(w, "Make sure that its application is stopped. ")
 		}
 		fmt.Fprintln(w, "Its database file keeps those commits.")
+	}
+	if p.Silence != "" {
+		fmt.Fprintln(w, termtext.Clean("ALARM "+replica.AlarmApplication+": "+p.Silence))
 	}
 	if !p.Supervised {
 		fmt.Fprintln(w, "This host runs without --exec: start the application now.")

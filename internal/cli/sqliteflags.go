@@ -45,6 +45,7 @@ func (f *sqliteFlags) registerService(cmd *cobra.Command) {
 	f.registerLitestream(cmd)
 	flags := cmd.Flags()
 	flags.StringVar(&f.Exec, "exec", "", "shell `command` of the application, which runs only while this host is the primary")
+	flags.StringVar(&f.HealthURL, "health-url", "", "`URL` of the application's own health check, such as http://127.0.0.1:3000/up; the primary is healthy only while it answers")
 	flags.DurationVar(&f.Interval, "interval", 250*time.Millisecond, "time between uploads, and between a standby's polls")
 	flags.DurationVar(&f.MaxLag, "max-lag", 0, "raise an alarm above this lag (default: the interval plus 5s)")
 	flags.DurationVar(&f.Retention, "retention", 24*time.Hour, "how far back a restore can go; older epochs are deleted")
@@ -75,6 +76,9 @@ func (f *sqliteFlags) serviceOptions(env Env, path, location string) (o sqlite.O
 	if err := f.checkPeerAddress(); err != nil {
 		return o, err
 	}
+	if err := f.checkHealthURL(); err != nil {
+		return o, err
+	}
 	if f.Notify, err = loadNotify(f.notifyFile); err != nil {
 		return o, err
 	}
@@ -91,6 +95,19 @@ func (f *sqliteFlags) serviceOptions(env Env, path, location string) (o sqlite.O
 		}
 	}
 	return f.options(env, path, location)
+}
+
+func (f *sqliteFlags) checkHealthURL() error {
+	if f.HealthURL == "" {
+		return nil
+	}
+	if f.Exec == "" {
+		return errors.New("--health-url needs --exec")
+	}
+	if u, err := url.Parse(f.HealthURL); err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || u.User != nil {
+		return errors.New("--health-url is not an HTTP URL without a password: write it like http://127.0.0.1:3000/up")
+	}
+	return nil
 }
 
 func (f *sqliteFlags) checkPeerAddress() error {

@@ -51,11 +51,14 @@ var rules = notify.Rules{
 	replica.AlarmUnrestorable: rule(notify.Critical, "A restore may fail, so the hosts' files may be the only copies.",
 		"Keep the database files, and run `holdfast sqlite status --verify`. A running primary replaces damaged files in the bucket by itself."),
 	replica.AlarmNoPrimary: rule(notify.Critical, "The application is down, or its commits are not replicated. The bucket has everything up to the last upload.",
-		"Start the primary's host, or see in `holdfast sqlite status` why no standby takes over. A standby of `follow` needs `holdfast sqlite promote`."),
+		"Start the primary's host, or see in `holdfast sqlite status` why no standby takes over. A standby of `follow` needs `holdfast sqlite promote`.", replica.AlarmApplication),
 	replica.AlarmNoRole: rule(notify.Critical, "This host neither runs the application nor could take over. If no host reaches the bucket, the application is down on all of them. If this one was the primary, its file may have commits that the bucket lacks.",
 		"Keep its files, and fix the cause in the message. The host keeps trying."),
 	replica.AlarmUnwritable: rule(notify.Critical, "The application's commits fail, or are not replicated.",
 		"Free disk space, or find what changed the file. `holdfast sqlite run` hands over once a standby is ready."),
+	// It has waited already, and the process that sees it may be about to exit.
+	replica.AlarmApplication: rule(notify.Critical, "Nothing is lost, but the application does not serve.",
+		"Read the application's log. After a deploy, go back to the last version. A failover helps only if the cause is on one host."),
 	replica.AlarmWriteLock: rule(notify.Critical, "Nothing is lost, but no other commit succeeds.",
 		"End the process that the message names, unless it is a migration."),
 	replica.AlarmExclusive: rule(notify.Critical, "Nothing is lost, but that process cannot use the database.",
@@ -63,7 +66,7 @@ var rules = notify.Rules{
 	replica.AlarmWAL: rule(notify.Warning, "Nothing is lost. Queries slow down, and the disk may fill.",
 		"End the long read transaction."),
 	replica.AlarmFailover: rule(notify.Warning, "Nothing is lost. If the primary fails, the application stays down.",
-		"Fix each host's reason in `holdfast sqlite status`.", replica.AlarmNoPrimary, replica.AlarmLag, replica.AlarmUnrestorable),
+		"Fix each host's reason in `holdfast sqlite status`.", replica.AlarmNoPrimary, replica.AlarmLag, replica.AlarmUnrestorable, replica.AlarmApplication),
 	replica.AlarmStandby: rule(notify.Warning, "Nothing is lost. This standby's readers see old data, and it cannot take over.",
 		"Fix the cause in the message, and check the primary with `holdfast sqlite status`.", replica.AlarmNoPrimary, replica.AlarmUnrestorable),
 	replica.AlarmNotify: rule(notify.Warning, "This says nothing about it, but alarms may not reach you.",
@@ -71,7 +74,7 @@ var rules = notify.Rules{
 	kindReplicaDamaged: rule(notify.Critical, "The live database is safe, and holdfast uploads a new snapshot. Earlier restore points may be gone for good.",
 		"Run `holdfast sqlite status --verify` to see what can be restored. Find out what deleted or changed the files, such as a lifecycle rule or a cleanup job."),
 	kindStandbyDown: rule(notify.Warning, "Nothing is lost. There is one standby fewer.",
-		"Check the host, and start holdfast there. It rejoins by itself."),
+		"Check the host, and start holdfast there. It rejoins by itself.", replica.AlarmApplication),
 }
 
 func newFault(kind, host, source, text string) notify.Fault {
@@ -90,8 +93,8 @@ func primaryChange(p Promotion, host string) notify.Fault {
 		Text:     fmt.Sprintf("%s replaced %s as the primary, in epoch %d", host, p.OldHost, p.Epoch),
 		Severity: notify.Info, Meaning: "Nothing was lost.", Action: "If nobody planned this, read the old primary's log."}
 	if !p.crashed.IsZero() {
-		f.Text += ", because the application there exited with an error"
-		f.Severity, f.Action = notify.Warning, "Read the application's log on "+p.OldHost+". If it keeps failing, the hosts keep taking turns, and that is told every 10 minutes."
+		f.Text += ", because the application there ended with " + cmp.Or(p.exits.Error, "an error")
+		f.Severity, f.Action = notify.Warning, "Read the application's log on "+p.OldHost+"."
 		if p.Lossless {
 			f.Key = fmt.Sprint(kindPrimaryChanged, "/crash/", p.crashed.Truncate(crashLoopRepeat).Unix())
 		}
@@ -168,6 +171,7 @@ func (s situation) faults() (all []notify.Fault) {
 		case a.Name == replica.AlarmNotify, rules[a.Name].Action == "": // or of a later release, whose host tells it
 		case a.Name == replica.AlarmStandby && (s.leavesOutageToPrimary() || s.resuming && !s.cutOff()):
 		case s.mayBeOutage() && (a.Name == replica.AlarmStandby || a.Name == replica.AlarmLag):
+		case h.has(replica.AlarmApplication) && a.Name == replica.AlarmNoPrimary: // between two runs
 		case own:
 			all = append(all, hostFault(a.Name, s.self.Host, s.self.Node, a.Message))
 		case h.Role != rolePrimary && s.cutOff(): // what it read about the primary is old

@@ -155,6 +155,9 @@ func (m *monitor) fullHealth() Health {
 	if h.FailoverReady, h.FailoverReason = r.Ready, r.Reason; r.Alarm {
 		h.raise(replica.AlarmFailover, errors.New(r.Reason))
 	}
+	if h.looping {
+		h.FailoverReady, h.FailoverReason = false, replica.LoopReason
+	}
 	return h
 }
 

@@ -21,6 +21,7 @@ import (
 var alarmNames = []string{
 	replica.AlarmBucket, replica.AlarmLag, replica.AlarmUnrestorable, replica.AlarmNoPrimary, replica.AlarmStandby, replica.AlarmNoRole,
 	replica.AlarmUnwritable, replica.AlarmFailover, replica.AlarmExclusive, replica.AlarmWAL, replica.AlarmWriteLock, replica.AlarmNotify,
+	replica.AlarmApplication,
 }
 
 // Health is the body of /health.
@@ -34,11 +35,12 @@ type Health struct {
 	// On a primary, some standby would take over. On a standby, this one would.
 	FailoverReady  bool   `json:"failover_ready"`
 	FailoverReason string `json:"failover_ready_reason,omitempty"`
-	// WaitingFor says why a standby with a complete file and no alarm is not healthy yet.
+	// WaitingFor says why a host with a complete file and no alarm is not healthy yet.
 	WaitingFor string `json:"waiting_for,omitempty"`
 
 	ready    bool // a primary's first upload is verified, or a standby's file is complete
 	writable bool
+	looping  bool        // the application keeps exiting
 	primary  string      // the host that a standby follows
 	standbys standbyView // of a primary
 }

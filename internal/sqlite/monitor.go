@@ -127,7 +127,8 @@ func (m *monitor) run(ctx context.Context) {
 // report reads only memory, so neither the disk nor the application's transactions can delay a renewal.
 func (m *monitor) report() replica.Heartbeat {
 	beat := m.p.writer.heartbeat(m)
-	beat.Automatic = m.p.automatic
+	app := m.p.service.state(time.Now())
+	beat.Automatic, beat.Exits, beat.Unanswered = m.p.automatic, app.exits, app.starting
 	return beat
 }
 
@@ -323,6 +324,7 @@ func (m *monitor) health() Health {
 	now := time.Now()
 	h := m.healthAt(now)
 	m.files.amend(&h, now)
+	m.p.service.state(now).amend(&h)
 	return h
 }
 

@@ -58,6 +58,7 @@ type Options struct {
 	PeerAddress string        // of Listen, for other hosts; enables promises
 	StopTimeout time.Duration // from SIGTERM to SIGKILL
 	Exec        string        // shell command that runs while this host is the primary
+	HealthURL   string        // of the application; optional
 	Listen      string
 	Token       string // for /metrics
 	Notify      notify.Settings
@@ -185,7 +186,9 @@ func runLocked(ctx context.Context, o Options, role func(*node) error) (err erro
 		defer background(ctx, n.sendReports)()
 		defer background(ctx, n.tidy)()
 	}
-	return role(n)
+	err = role(n)
+	n.notices.tellCrashLoop(ctx)
+	return err
 }
 
 // checkGuard says at the start what could keep the application running without a lease.

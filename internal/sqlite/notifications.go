@@ -26,12 +26,13 @@ const (
 	notifyTestRoute = "/notify-test"
 	ledgerFile      = "notifications.json"
 
-	ledgerPoll  = 500 * time.Millisecond
-	idleRead    = 4 * time.Second // of the other hosts' records
-	activeRead  = 2 * time.Second // while this host sees a fault
-	idleListing = time.Minute
-	sameDamage  = time.Minute // the databases of a directory find it one by one
-	eventKept   = 3 * notify.Interval
+	ledgerPoll    = 500 * time.Millisecond
+	idleRead      = 4 * time.Second // of the other hosts' records
+	activeRead    = 2 * time.Second // while this host sees a fault
+	idleListing   = time.Minute
+	sameDamage    = time.Minute // the databases of a directory find it one by one
+	crashLoopWait = 4 * notify.Interval
+	eventKept     = 3 * notify.Interval
 )
 
 // notifications connect the notifier to a host, and share its ledger with the others through the
@@ -118,6 +119,24 @@ func (s *notifications) foundDamageAtStart(cause error) {
 }
 
 func (s *notifications) heardPrimary() { s.update(func() { s.asked = time.Now() }) }
+
+// tellCrashLoop delays the end of the process until somebody has told of its application's crash loop.
+// An application that exits at once would otherwise leave no time for that.
+func (s *notifications) tellCrashLoop(ctx context.Context) {
+	if s == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, crashLoopWait)
+	defer cancel()
+	isTold := func(p peer) bool {
+		return slices.ContainsFunc(p.Told, func(r notify.Record) bool { return r.Firing && r.Fault.Kind == replica.AlarmApplication })
+	}
+	_ = wait.Until(ctx, ledgerPoll, func() bool {
+		now := s.situation()
+		hasReceiver := slices.ContainsFunc(now.self.Receivers, func(to notify.Receiver) bool { return to.Channel != notify.ByPing })
+		return !now.health.has(replica.AlarmApplication) || !hasReceiver || isTold(peer{Notifier: now.self}) || slices.ContainsFunc(now.peers, isTold)
+	})
+}
 
 // amend adds the alarm about this host's own deliveries.
 func (s *notifications) amend(h *Health) {

@@ -84,7 +84,7 @@ func (s *standby) checkHandover(ctx context.Context, h replica.History, end repl
 	if err != nil || beat.Complete {
 		return err
 	}
-	harmless := []string{replica.AlarmWAL, replica.AlarmExclusive, replica.AlarmUnwritable} // every commit so far is replicated
+	harmless := []string{replica.AlarmWAL, replica.AlarmExclusive, replica.AlarmUnwritable, replica.AlarmApplication} // every commit so far is replicated
 	if alarms := slices.DeleteFunc(replica.PrimaryAlarms(old, beat), func(a replica.Alarm) bool { return slices.Contains(harmless, a.Name) }); len(alarms) > 0 {
 		return refuse("a planned handover could lose commits: %s. Fix that, or promote without --planned", alarms[0].Message)
 	}

@@ -23,8 +23,8 @@ const (
 	flushLimit   = time.Hour
 	restartDelay = time.Second
 
-	// After a planned handover, an application that fails within the probation gives the
-	// database back. The promotion is reported once it has survived the first part.
+	// After a planned handover, an application that fails within the probation gives the database back.
+	// The promotion is reported once it has survived the first part. Both count from its first answer to --health-url.
 	probation       = 3 * time.Second
 	probationReport = time.Second
 )
@@ -41,6 +41,7 @@ type primary struct {
 	db           *dbfile.DB
 	checkpointed int64 // the file's revision without its WAL, at the start
 	app          *process
+	service      appHealth
 	monitor      *monitor
 	keeper       *failover.Keeper
 	lease        *lease
@@ -64,8 +65,10 @@ type tenure struct {
 	epoch     *replica.Epoch
 	txid      uint64            // 0 for a new epoch
 	previous  replica.Heartbeat // of an epoch that resumes
+	exits     replica.Exits     // of the last primary's application
 	probation bool
-	ready     func() // called once writes are allowed
+	// ready is called once the application serves, or with the reason why it does not although it runs. It may be nil.
+	ready func(silence error)
 }
 
 func (n *node) openPrimary(ctx context.Context) (_ *primary, err error) {
@@ -90,7 +93,7 @@ func (n *node) openPrimary(ctx context.Context) (_ *primary, err error) {
 func (p *primary) run(ctx context.Context, t tenure) error {
 	defer func() {
 		p.app.kill()
-		p.reportHealth(starting)
+		p.reportHealth(p.healthAfterRun)
 		p.lease.end()
 		p.dir.releaseReserve()
 		p.litestream.kill()
@@ -98,22 +101,34 @@ func (p *primary) run(ctx context.Context, t tenure) error {
 			p.monitor.stop()
 		}
 	}()
+	p.service.update(func() { p.service.exits, p.service.checked = t.exits, p.HealthURL != "" })
 	if err := p.begin(ctx, t); err != nil {
 		return err
 	}
-	report, probationEnd := time.After(0), (<-chan time.Time)(nil)
-	if t.probation {
-		report, probationEnd = time.After(probationReport), time.After(probation)
-	} else if t.ready != nil {
-		t.ready()
+	var report, probationEnd, repair <-chan time.Time
+	serve := func() {
+		if t.probation {
+			report, probationEnd = time.After(probationReport), time.After(probation)
+		} else {
+			p.reportReady(t)
+		}
 	}
-	for repair := (<-chan time.Time)(nil); ; {
+	settled := newSignal()
+	if p.HealthURL == "" {
+		serve()
+	} else {
+		defer background(ctx, func(ctx context.Context) { p.watchApplication(ctx, settled) })()
+	}
+	for {
 		select {
+		case <-settled:
+			p.monitor.beatNow.send()
+			serve()
 		case <-ctx.Done():
 			p.dir.markStopping()
 			return p.shutDown(ending{})
 		case <-p.app.done():
-			return p.applicationEnded(ctx, probationEnd != nil, t)
+			return p.applicationEnded(ctx, t)
 		case next := <-p.monitor.successor:
 			return p.fence(next)
 		case <-p.lease.Done():
@@ -121,11 +136,9 @@ func (p *primary) run(ctx context.Context, t tenure) error {
 		case cause := <-p.monitor.unfit:
 			return p.resign(cause)
 		case <-report:
-			if t.probation {
-				t.ready()
-			}
+			p.reportReady(t)
 		case <-probationEnd:
-			probationEnd = nil
+			t.probation = false
 			p.monitor.update(func() { p.monitor.probation = false })
 			p.monitor.beatNow.send()
 		case <-p.litestream.done():
@@ -140,6 +153,19 @@ func (p *primary) run(ctx context.Context, t tenure) error {
 			repair = p.tryRepair()
 		}
 	}
+}
+
+func (p *primary) reportReady(t tenure) {
+	if t.ready != nil {
+		t.ready(p.service.state(time.Now()).silence)
+	}
+}
+
+// healthAfterRun keeps the alarm of a crash loop until the host has another role.
+func (p *primary) healthAfterRun() Health {
+	h := starting()
+	h.Alarms = p.service.state(time.Now()).exits.Alarms()
+	return h
 }
 
 // begin announces the primary, and starts Litestream and the application unless another host has a claim.
@@ -170,10 +196,13 @@ func (p *primary) begin(ctx context.Context, t tenure) error {
 	if err == nil {
 		err = p.startApplication()
 	}
+	if err == nil {
+		p.service.update(func() { p.service.running, p.service.started = true, time.Now() })
+	}
 	if err != nil { // no application has run, so nobody needs to wait for one
 		m.stop()
 		if t.txid == 0 && p.litestream == nil {
-			_ = p.writeLastHeartbeat(t.epoch, replica.Heartbeat{State: replica.Starting})
+			_ = p.writeLastHeartbeat(t.epoch, replica.Heartbeat{State: replica.Starting, Exits: t.exits})
 		} else if t.previous.State == replica.Stopped {
 			_ = p.writeLastHeartbeat(t.epoch, t.previous)
 		}
@@ -235,22 +264,24 @@ func (p *primary) leaseEnded() error {
 	return fmt.Errorf("stopped the application because the lease in %s could not be renewed for %s (%w): %s", p.replica.URL(), p.keeper.Lease, errLeaseEnded, cause.Error())
 }
 
-func (p *primary) applicationEnded(ctx context.Context, onProbation bool, t tenure) error {
+func (p *primary) applicationEnded(ctx context.Context, t tenure) error {
 	if p.lease.check(); p.lease.Err() != nil {
 		return p.leaseEnded()
 	}
 	p.dir.markStopping()
 	if p.app.err == nil || ctx.Err() != nil {
-		if t.probation {
-			t.ready()
+		if p.automatic && ctx.Err() == nil && time.Since(p.service.started) < briefRun { // as one does that goes into the background
+			p.service.ended(errors.New("exit status 0"))
 		}
+		p.reportReady(t)
 		return p.shutDown(ending{})
 	}
+	p.service.ended(p.app.err)
 	failure := fmt.Errorf("%w: %w", errApplication, p.app.err)
 	if !p.monitor.sawCommit() {
 		p.Log.Warn(`the application made no commit. If it reported "database is locked": ` + exclusiveHint)
 	}
-	if err := p.shutDown(ending{handBack: onProbation, crashed: true}); err != nil || !onProbation {
+	if err := p.shutDown(ending{handBack: t.probation, crashed: true}); err != nil || !t.probation {
 		return errors.Join(failure, err)
 	}
 	return errors.Join(fmt.Errorf("%w; the database goes back to the old primary", failure), p.disk.setAside(datedLabel()))

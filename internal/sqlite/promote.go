@@ -37,7 +37,10 @@ type Promotion struct {
 	Seconds    float64          `json:"seconds"`
 	Fenced     bool             `json:"fenced"`     // the old application is known to have stopped
 	Supervised bool             `json:"supervised"` // this host has started an application
+	// Silence says why that application, which runs, has not answered its health URL in time.
+	Silence string `json:"application_error,omitempty"`
 
+	exits     replica.Exits
 	probation bool
 	crashed   time.Time // when the old primary stopped, if that was because its application failed
 }
@@ -170,11 +173,21 @@ func (s *standby) runPromoted(ctx context.Context, e *replica.Epoch, result Prom
 		return err
 	}
 	defer p.writer.close()
-	return p.run(ctx, tenure{epoch: e, probation: result.probation, ready: sync.OnceFunc(func() {
-		s.Log.Info("promoted", "epoch", e.Number, "lossless", result.Lossless, "replicated_through", result.Through)
+	if !result.Lossless { // whatever becomes of the application
 		s.notices.promoted(result)
-		done(result)
-	})})
+	}
+	var once sync.Once
+	return p.run(ctx, tenure{epoch: e, exits: result.exits, probation: result.probation, ready: func(silence error) {
+		once.Do(func() {
+			if silence != nil {
+				result.Silence = silence.Error()
+			} else if result.Lossless && !result.exits.Looping() { // otherwise an alarm tells more
+				s.notices.promoted(result)
+			}
+			s.Log.Info("promoted", "epoch", e.Number, "lossless", result.Lossless, "replicated_through", result.Through)
+			done(result)
+		})
+	}})
 }
 
 // promote claims an epoch, drains the old one and starts the new one. The file is still a standby afterwards.
@@ -235,7 +248,7 @@ func (s *standby) drain(ctx context.Context, e *replica.Epoch, request promotion
 	}
 	result = Promotion{
 		Epoch: e.Number, Parent: end.Position, OldHost: old.Host, Through: end.Time(), Fenced: verdict == failover.Safe,
-		Supervised: s.Exec != "", probation: request.Planned && beat.Waiting && s.Exec != "",
+		Supervised: s.Exec != "", probation: request.Planned && beat.Waiting && s.Exec != "", exits: beat.Exits,
 	}
 	if beat.Crashed {
 		result.crashed = beat.Time

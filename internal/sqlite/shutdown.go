@@ -40,6 +40,7 @@ func (p *primary) fence(next *replica.Epoch) error {
 // shutDown stops the application, uploads its last commits and says so in the heartbeat.
 func (p *primary) shutDown(why ending) error {
 	p.monitor.update(func() { p.monitor.state = replica.Stopping })
+	p.service.ended(nil)
 	grace, patience := p.StopTimeout, flushTimeout
 	if why.unfit {
 		patience = resignFlush

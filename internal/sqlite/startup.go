@@ -144,12 +144,12 @@ func (n *node) replicateFile(ctx context.Context, h replica.History) error {
 	sameTerms := (e.beat.Promises != nil) == (n.PeerAddress != "") && (e.beat.Lease() == 0 || e.beat.Lease() >= p.keeper.Lease)
 	if resumable && sameTerms && p.writer.pinWAL(c, latest.TXID, func() {}) {
 		n.replica.ContinueAfter(c.Number, e.beat)
-		return p.run(ctx, tenure{epoch: c, txid: latest.TXID, previous: e.beat})
+		return p.run(ctx, tenure{epoch: c, txid: latest.TXID, previous: e.beat, exits: e.beat.Exits})
 	}
 	if c, err = n.nextEpoch(ctx, h, e.marker.Database, &e); err != nil {
 		return err
 	}
-	return p.run(ctx, tenure{epoch: c})
+	return p.run(ctx, tenure{epoch: c, exits: e.beat.Exits})
 }
 
 // gatherEvidence also returns the latest point, which is zero if the replica cannot be restored.

@@ -50,6 +50,7 @@ const (
 	AlarmExclusive    = "exclusive_locking"
 	AlarmWriteLock    = "write_locked"
 	AlarmWAL          = "wal_growing"
+	AlarmApplication  = "application_failing"
 	AlarmNotify       = "notify_failing"
 )
 
@@ -80,6 +81,9 @@ type Heartbeat struct {
 	Probation  bool `json:"probation,omitempty"`          // hands the database back if the application fails now
 	HandedBack bool `json:"handed_back,omitempty"`        // it did
 	Crashed    bool `json:"application_failed,omitempty"` // stopped because the application exited with an error
+
+	Exits      Exits `json:"application_exits,omitzero"`
+	Unanswered bool  `json:"application_starting,omitempty"` // it has yet to answer --health-url for the first time
 
 	Automatic bool      `json:"automatic,omitempty"` // the owner runs `holdfast sqlite run`
 	Resigned  bool      `json:"resigned,omitempty"`  // stopped because it could not work, and waits for a standby

@@ -84,6 +84,9 @@ func (r *Replica) Status(ctx context.Context, verify bool) (Status, error) {
 	if alive && beat.State == Running && h.Newest != e {
 		s.Alarms = append(s.Alarms, Alarm{AlarmNoPrimary, fmt.Sprintf("%s has claimed epoch %d, which stops this primary", h.Newest.Host, h.Newest.Number)})
 	}
+	if alive && beat.Unanswered {
+		s.Alarms = append(s.Alarms, Alarm{AlarmNoPrimary, fmt.Sprintf("the application on %s has not answered --health-url yet", e.Host)})
+	}
 	p, err := r.checkRestorable(ctx, e, beat, verify, &s)
 	if err != nil {
 		return s, err
@@ -147,6 +150,9 @@ func (s *Status) addHosts(e *Epoch, beat Heartbeat, alive bool, others []Sightin
 	r := Assess(e, beat, others)
 	if r.Ready && !s.Restorable { // a promotion may still work, but nothing proves it
 		r.Ready, r.Reason = false, "the replica cannot be restored"
+	}
+	if beat.Exits.Looping() {
+		r.Ready, r.Reason = false, LoopReason
 	}
 	s.Hosts, s.FailoverReady, s.FailoverReason = append([]Host{primary}, r.Hosts...), r.Ready, r.Reason
 	if r.Alarm {
@@ -233,5 +239,5 @@ func PrimaryAlarms(e *Epoch, beat Heartbeat) []Alarm {
 	default:
 		message = fmt.Sprintf("no heartbeat from %s for %s: it is down or cannot reach the bucket", e.Host, age)
 	}
-	return []Alarm{{AlarmNoPrimary, message}}
+	return append(beat.Exits.Alarms(), Alarm{AlarmNoPrimary, message})
 }
