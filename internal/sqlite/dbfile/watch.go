@@ -26,6 +26,7 @@ const (
 	indexSize      = 136
 
 	fingerprintSize = 1 << 20
+	lockRereads     = 10
 )
 
 // checkpointState changes with every checkpoint that writes to the database file.
@@ -109,17 +110,27 @@ func (d *DB) Writer() Transaction {
 }
 
 // ExclusiveLocker returns a process that is trying to use locking_mode=EXCLUSIVE, or 0. Such a connection
-// locks the database but not the WAL index, or holds the pending lock. Others do so only for an instant.
+// locks the database but not the WAL index, or holds the pending lock. Others do so only for an instant,
+// and a read of /proc/locks misses lines while locks come and go, so every one of several reads must agree.
 func (d *DB) ExclusiveLocker() int {
 	if _, err := d.WAL(); err != nil {
 		return 0
 	}
 	index, err := d.index.Stat()
-	table, tableErr := os.ReadFile("/proc/locks")
-	if err != nil || tableErr != nil {
+	if err != nil {
 		return 0
 	}
-	return exclusiveLocker(string(table), inode(d.file), inode(index), os.Getpid())
+	look := func() int {
+		table, _ := os.ReadFile("/proc/locks")
+		return exclusiveLocker(string(table), inode(d.file), inode(index), os.Getpid())
+	}
+	pid := look()
+	for i := 0; pid != 0 && i < lockRereads; i++ {
+		if time.Sleep(5 * time.Millisecond); look() != pid {
+			return 0
+		}
+	}
+	return pid
 }
 
 func inode(info os.FileInfo) uint64 { return info.Sys().(*syscall.Stat_t).Ino }

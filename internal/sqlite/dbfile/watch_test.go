@@ -1,10 +1,18 @@
 package dbfile
 
 import (
+	"context"
 	"errors"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"sync"
 	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 func TestOverwrittenFileIsNoticed(t *testing.T) {
@@ -27,6 +35,44 @@ func TestOverwrittenFileIsNoticed(t *testing.T) {
 	step("a backup", err, nil)
 	step("a restart of the WAL", errors.Join(d.Mark("db", 1), d.exec("PRAGMA wal_checkpoint(TRUNCATE)"), d.Mark("db", 1)), nil)
 	step("a copy", os.WriteFile(path, old, 0o600), ErrReplaced)
+}
+
+// The table of locks spans several reads here, and its lines keep moving.
+func TestBusyLockTableAccusesNobody(t *testing.T) {
+	sqlite3, path := testenv.Program(t, "sqlite3"), filepath.Join(t.TempDir(), "db")
+	d, err := Open(t.Context(), path)
+	check(t, err)
+	defer d.Close()
+	check(t, errors.Join(d.PrepareWrites(), d.Mark("db", 1)))
+	var others sync.WaitGroup
+	defer others.Wait()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	for range 30 {
+		shell := exec.CommandContext(ctx, sqlite3, "-cmd", "SELECT count(*) FROM _holdfast", path)
+		_, err := shell.StdinPipe()
+		check(t, err)
+		out, err := shell.StdoutPipe()
+		check(t, errors.Join(err, shell.Start()))
+		_, _ = out.Read(make([]byte, 1))
+		others.Go(func() { _ = shell.Wait() })
+	}
+	other, err := os.Create(path + ".other")
+	check(t, err)
+	defer other.Close()
+	others.Go(func() {
+		for ctx.Err() == nil {
+			for i := range int64(50) {
+				_ = unix.FcntlFlock(other.Fd(), unix.F_SETLK, &unix.Flock_t{Type: unix.F_WRLCK, Start: 2 * i, Len: 1})
+			}
+			_ = unix.FcntlFlock(other.Fd(), unix.F_SETLK, &unix.Flock_t{Type: unix.F_UNLCK})
+		}
+	})
+	for ctx.Err() == nil {
+		if pid := d.ExclusiveLocker(); pid != 0 && ctx.Err() == nil {
+			t.Fatalf("process %d is accused", pid)
+		}
+	}
 }
 
 const lockTable = `1: POSIX  ADVISORY  READ 10 fe:00:2 128 128
