@@ -17,6 +17,8 @@ const (
 	kindReplicaDamaged = "replica_damaged"
 )
 
+const plannedDeploy = "deploy"
+
 // The sources of faults, besides the nodes.
 const (
 	byPrimary = "(primary)" // its own alarms, which its heartbeats repeat
@@ -35,12 +37,21 @@ const (
 	crashLoopRepeat = 10 * time.Minute
 	// resumeGrace is how long a lag after a bucket outage counts as part of it. Litestream retries after a pause.
 	resumeGrace = 20 * time.Second
+	// deployLimit is how long a standby may be missing because of planned work.
+	deployLimit = 10 * time.Minute
 	// contactLimit is the time without an answer after which the bucket counts as down.
 	contactLimit = 8 * time.Second
 )
 
+// rule waits as the cluster's rules do, so that a cause and its symptoms are told together and a restart is not told at all.
 func rule(severity notify.Severity, meaning, action string, causes ...string) notify.Rule {
-	return notify.Rule{Severity: severity, Meaning: meaning, Action: action, Causes: causes, Global: true}
+	return notify.Rule{Severity: severity, Delay: notify.Gather, Meaning: meaning, Action: action, Causes: causes, Global: true}
+}
+
+// atOnce is for a fault that has waited already, or whose witness may be about to exit.
+func atOnce(r notify.Rule) notify.Rule {
+	r.Delay = 0
+	return r
 }
 
 var rules = notify.Rules{
@@ -56,9 +67,8 @@ var rules = notify.Rules{
 		"Keep its files, and fix the cause in the message. The host keeps trying."),
 	replica.AlarmUnwritable: rule(notify.Critical, "The application's commits fail, or are not replicated.",
 		"Free disk space, or find what changed the file. `holdfast sqlite run` hands over once a standby is ready."),
-	// It has waited already, and the process that sees it may be about to exit.
-	replica.AlarmApplication: rule(notify.Critical, "Nothing is lost, but the application does not serve.",
-		"Read the application's log. After a deploy, go back to the last version. A failover helps only if the cause is on one host."),
+	replica.AlarmApplication: atOnce(rule(notify.Critical, "Nothing is lost, but the application does not serve.",
+		"Read the application's log. After a deploy, go back to the last version. A failover helps only if the cause is on one host.")),
 	replica.AlarmWriteLock: rule(notify.Critical, "Nothing is lost, but no other commit succeeds.",
 		"End the process that the message names, unless it is a migration."),
 	replica.AlarmExclusive: rule(notify.Critical, "Nothing is lost, but that process cannot use the database.",
@@ -71,8 +81,8 @@ var rules = notify.Rules{
 		"Fix the cause in the message, and check the primary with `holdfast sqlite status`.", replica.AlarmNoPrimary, replica.AlarmUnrestorable),
 	replica.AlarmNotify: rule(notify.Warning, "This says nothing about it, but alarms may not reach you.",
 		"Fix the receiver, then run `holdfast notify test --sqlite DB` on that host."),
-	kindReplicaDamaged: rule(notify.Critical, "The live database is safe, and holdfast uploads a new snapshot. Earlier restore points may be gone for good.",
-		"Run `holdfast sqlite status --verify` to see what can be restored. Find out what deleted or changed the files, such as a lifecycle rule or a cleanup job."),
+	kindReplicaDamaged: atOnce(rule(notify.Critical, "The live database is safe, and holdfast uploads a new snapshot. Earlier restore points may be gone for good.",
+		"Run `holdfast sqlite status --verify` to see what can be restored. Find out what deleted or changed the files, such as a lifecycle rule or a cleanup job.")),
 	kindStandbyDown: rule(notify.Warning, "Nothing is lost. There is one standby fewer.",
 		"Check the host, and start holdfast there. It rejoins by itself.", replica.AlarmApplication),
 }
@@ -92,6 +102,9 @@ func primaryChange(p Promotion, host string) notify.Fault {
 	f := notify.Fault{Key: fmt.Sprint(kindPrimaryChanged, "/", p.Epoch), Kind: kindPrimaryChanged, Node: host, Event: true,
 		Text:     fmt.Sprintf("%s replaced %s as the primary, in epoch %d", host, p.OldHost, p.Epoch),
 		Severity: notify.Info, Meaning: "Nothing was lost.", Action: "If nobody planned this, read the old primary's log."}
+	if p.Lossless && p.crashed.IsZero() && !p.resigned {
+		f.Planned = plannedDeploy
+	}
 	if !p.crashed.IsZero() {
 		f.Text += ", because the application there ended with " + cmp.Or(p.exits.Error, "an error")
 		f.Severity, f.Action = notify.Warning, "Read the application's log on "+p.OldHost+"."
@@ -125,15 +138,16 @@ type peer struct {
 
 // situation is what one host knows when it decides what to tell. Its methods are pure.
 type situation struct {
-	self     replica.Notifier
-	health   Health
-	peers    []peer
-	inRole   time.Duration // in this role and epoch
-	writable time.Duration // without a break
-	noBucket time.Duration // since the bucket last answered
-	asked    bool          // the primary has just asked for a promise
-	resuming bool          // a bucket outage ended within resumeGrace
-	maxLag   time.Duration
+	self      replica.Notifier
+	health    Health
+	peers     []peer
+	inRole    time.Duration // in this role and epoch
+	writable  time.Duration // without a break
+	noBucket  time.Duration // since the bucket last answered
+	asked     bool          // the primary has just asked for a promise
+	deploying bool          // this host became the primary as planned within deployLimit
+	resuming  bool          // a bucket outage ended within resumeGrace
+	maxLag    time.Duration
 }
 
 func (s situation) observation() notify.Observation {
@@ -172,6 +186,8 @@ func (s situation) faults() (all []notify.Fault) {
 		case a.Name == replica.AlarmStandby && (s.leavesOutageToPrimary() || s.resuming && !s.cutOff()):
 		case s.mayBeOutage() && (a.Name == replica.AlarmStandby || a.Name == replica.AlarmLag):
 		case h.has(replica.AlarmApplication) && a.Name == replica.AlarmNoPrimary: // between two runs
+		case a.Name == replica.AlarmBucket && h.relayed && s.primaryTells():
+		case a.Name == replica.AlarmNoPrimary && s.resuming: // the heartbeat may be from before the outage
 		case own:
 			all = append(all, hostFault(a.Name, s.self.Host, s.self.Node, a.Message))
 		case h.Role != rolePrimary && s.cutOff(): // what it read about the primary is old
@@ -193,7 +209,29 @@ func (s situation) faults() (all []notify.Fault) {
 			}
 		}
 	}
+	for i, f := range all {
+		if s.followsFromDeploy(f) {
+			all[i].Severity, all[i].Planned = notify.Info, plannedDeploy
+			all[i].Action = "None, if this is a deploy or a reboot. It counts as a fault if it takes more than 10 minutes."
+		}
+	}
 	return append(all, s.undelivered()...)
+}
+
+// followsFromDeploy reports whether a fault is only about standbys that were stopped cleanly, or that catch up after a handover.
+func (s situation) followsFromDeploy(f notify.Fault) bool {
+	if f.Kind != replica.AlarmFailover && f.Kind != kindStandbyDown {
+		return false
+	}
+	concerned := slices.DeleteFunc(slices.Clone(s.health.standbys.sightings), func(host replica.Sighting) bool {
+		return f.Kind == kindStandbyDown && host.Node != f.Source
+	})
+	return slices.ContainsFunc(concerned, func(host replica.Sighting) bool {
+		if host.Role == replica.RoleStopped {
+			return s.self.Time.Sub(host.Time) < deployLimit
+		}
+		return s.deploying && host.Fresh && host.Epoch != s.health.Epoch
+	})
 }
 
 // mayBeOutage reports whether the bucket has been silent since this host's lag became an alarm,
@@ -206,9 +244,14 @@ func (s situation) mayBeOutage() bool {
 // leavesOutageToPrimary keeps every standby from telling of an outage, in which the hosts cannot
 // share their ledgers. The primary may be gone too, so that lasts only while it is heard, or for a while.
 func (s situation) leavesOutageToPrimary() bool {
-	return s.cutOff() && (s.asked || s.noBucket < outageHold) && slices.ContainsFunc(s.peers, func(p peer) bool {
+	return s.cutOff() && (s.asked || s.noBucket < outageHold) && s.primaryTells()
+}
+
+// primaryTells reports whether a primary that runs could tell of an outage itself.
+func (s situation) primaryTells() bool {
+	return slices.ContainsFunc(s.peers, func(p peer) bool {
 		reaches := slices.ContainsFunc(p.Receivers, func(to notify.Receiver) bool { return to.Channel != notify.ByPing && p.Undelivered()[to.Channel] == "" })
-		return p.Role == rolePrimary && reaches && p.Live(p.age-s.noBucket)
+		return p.Role == rolePrimary && reaches && (s.asked || p.Live(p.age-s.noBucket))
 	})
 }
 

@@ -40,6 +40,7 @@ type Health struct {
 
 	ready    bool // a primary's first upload is verified, or a standby's file is complete
 	writable bool
+	relayed  bool        // a standby has raised bucket_unreachable for a primary that it hears
 	looping  bool        // the application keeps exiting
 	primary  string      // the host that a standby follows
 	standbys standbyView // of a primary

@@ -93,6 +93,7 @@ type node struct {
 	claims     int  // made by this process
 	contacted  bool // the bucket has answered once
 
+	asked      atomic.Int64  // on clock, when the primary last asked for a promise; 0 if it never has
 	joined     atomic.Bool   // the bucket holds this host's database, so the host may report itself
 	reported   atomic.Bool   // the bucket has its report as a standby
 	fit        atomic.Bool   // as a standby, it could take over when it last checked

@@ -46,11 +46,11 @@ type notifications struct {
 	mu            sync.Mutex
 	others        map[string]heardPeer
 	contact       time.Time // when the bucket last answered
-	asked         time.Time // for a promise
 	role          string    // with its epoch
 	roleSince     time.Time
 	writableSince time.Time
 	outageAt      time.Time // when this host last knew of a bucket outage
+	handoverAt    time.Time // when this host last became the primary as planned
 	event         notify.Fault
 	eventAt       time.Time
 	damage        notify.Fault
@@ -99,7 +99,11 @@ func (s *notifications) run(ctx context.Context) {
 }
 
 func (s *notifications) promoted(p Promotion) {
-	s.update(func() { s.event, s.eventAt = primaryChange(p, s.dir.owner.Host), time.Now() })
+	s.update(func() {
+		if s.event, s.eventAt = primaryChange(p, s.dir.owner.Host), time.Now(); s.event.Planned != "" {
+			s.handoverAt = s.eventAt
+		}
+	})
 }
 
 func (s *notifications) foundDamage(cause error) {
@@ -117,8 +121,6 @@ func (s *notifications) foundDamageAtStart(cause error) {
 		s.foundDamage(cause)
 	}
 }
-
-func (s *notifications) heardPrimary() { s.update(func() { s.asked = time.Now() }) }
 
 // tellCrashLoop delays the end of the process until somebody has told of its application's crash loop.
 // An application that exits at once would otherwise leave no time for that.
@@ -155,7 +157,7 @@ func (s *notifications) record(role string) replica.Notifier {
 // situation also notes changes of the role, so it is called more often than faults are observed.
 func (s *notifications) situation() situation {
 	h, now := s.currentHealth(), time.Now()
-	current := situation{self: s.record(h.Role), health: h, maxLag: s.MaxLag}
+	current := situation{self: s.record(h.Role), health: h, maxLag: s.MaxLag, asked: s.hearsPrimary()}
 	s.update(func() {
 		if role := fmt.Sprint(h.Role, h.Epoch); role != s.role {
 			s.role, s.roleSince = role, now
@@ -163,7 +165,8 @@ func (s *notifications) situation() situation {
 		if s.writableSince = cmp.Or(s.writableSince, now); !h.writable {
 			s.writableSince = now
 		}
-		current.inRole, current.writable, current.noBucket, current.asked = now.Sub(s.roleSince), now.Sub(s.writableSince), now.Sub(s.contact), now.Sub(s.asked) < s.FenceAfter
+		current.inRole, current.writable, current.noBucket = now.Sub(s.roleSince), now.Sub(s.writableSince), now.Sub(s.contact)
+		current.deploying = now.Sub(s.handoverAt) < deployLimit
 		if current.cutOff() || current.health.has(replica.AlarmBucket) {
 			s.outageAt = now
 		}

@@ -52,7 +52,7 @@ func (n *node) answerPromise(body []byte) (promise []byte, status int) {
 	case r.Member != n.identity().Member():
 		return nil, http.StatusConflict
 	}
-	n.notices.heardPrimary()
+	n.asked.Store(int64(n.clock()))
 	switch n.observer.Promise(r.Epoch, n.fit.Load()) {
 	case failover.Promised:
 		return r.sign(replyPurpose, n.Token), http.StatusOK
@@ -61,6 +61,12 @@ func (n *node) answerPromise(body []byte) (promise []byte, status int) {
 	default:
 		return nil, http.StatusConflict
 	}
+}
+
+// hearsPrimary reports whether a primary keeps asking for promises, which shows that it runs.
+func (n *node) hearsPrimary() bool {
+	asked := failover.Instant(n.asked.Load())
+	return asked > 0 && n.clock()-asked < n.FenceAfter/2
 }
 
 func (n *node) servePromise(w http.ResponseWriter, r *http.Request) {

@@ -42,6 +42,7 @@ type Promotion struct {
 
 	exits     replica.Exits
 	probation bool
+	resigned  bool      // the old primary could not work
 	crashed   time.Time // when the old primary stopped, if that was because its application failed
 }
 
@@ -248,7 +249,7 @@ func (s *standby) drain(ctx context.Context, e *replica.Epoch, request promotion
 	}
 	result = Promotion{
 		Epoch: e.Number, Parent: end.Position, OldHost: old.Host, Through: end.Time(), Fenced: verdict == failover.Safe,
-		Supervised: s.Exec != "", probation: request.Planned && beat.Waiting && s.Exec != "", exits: beat.Exits,
+		Supervised: s.Exec != "", probation: request.Planned && beat.Waiting && s.Exec != "", exits: beat.Exits, resigned: beat.Resigned,
 	}
 	if beat.Crashed {
 		result.crashed = beat.Time

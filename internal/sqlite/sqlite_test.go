@@ -169,7 +169,7 @@ func TestStopWaitsForTheWholeGroup(t *testing.T) {
 }
 
 func FuzzPromiseRequest(f *testing.F) {
-	n := &node{Options: Options{Token: "secret", PeerAddress: "b:1"}, dir: &stateDir{owner: replica.Owner{Node: "b"}}}
+	n := &node{Options: Options{Token: "secret", PeerAddress: "b:1"}, dir: &stateDir{owner: replica.Owner{Node: "b"}}, clock: guard.Clock}
 	n.observer = failover.NewObserver(nil, guard.Clock, n.identity(), failover.MinLease)
 	want := map[string]int{}
 	for _, c := range []struct {

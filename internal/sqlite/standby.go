@@ -45,6 +45,7 @@ type standby struct {
 	failure  error
 	upstream []replica.Alarm
 	primary  string // the host whose alarms those are
+	stopped  bool   // it has said so
 	unfit    error  // why it could not be the primary
 	assessed time.Time
 
@@ -177,7 +178,13 @@ func (s *standby) health() Health {
 	if lag > s.MaxLag && s.claimed == 0 {
 		h.raise(replica.AlarmStandby, fmt.Errorf("not up to date for %s: %w", lag.Round(time.Second), cmp.Or(s.failure, errors.New("still downloading"))))
 	}
-	h.Alarms = append(h.Alarms, s.upstream...)
+	for _, a := range s.upstream {
+		if a.Name == replica.AlarmNoPrimary && !s.stopped && s.hearsPrimary() {
+			a = replica.Alarm{Name: replica.AlarmBucket, Message: fmt.Sprintf("the primary on %s runs, but its heartbeats do not reach the bucket", s.primary)}
+			h.relayed = true
+		}
+		h.Alarms = append(h.Alarms, a)
+	}
 	if lag > s.MaxLag && s.claimed > 0 && !h.has(replica.AlarmNoPrimary) { // it does not poll during a promotion
 		h.raise(replica.AlarmNoPrimary, fmt.Errorf("this host has claimed epoch %d and is taking over", s.claimed))
 	}
@@ -234,7 +241,7 @@ func (s *standby) survey(ctx context.Context) error {
 			s.attempts = 0
 		}
 		s.mu.Lock()
-		s.primary = h.Current.Host
+		s.primary, s.stopped = h.Current.Host, beat.State == replica.Stopped
 		s.upstream, s.uncounted = replica.PrimaryAlarms(h.Current, beat), uncounted(beat, s.identity().Member())
 		s.mu.Unlock()
 		if s.copy.usable() && h.Current.Number == s.dir.Position.Epoch {

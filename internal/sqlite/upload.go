@@ -139,6 +139,9 @@ func (u *uploader) supervise(ctx context.Context) {
 	var txid uint64
 	u.update(func() {
 		txid, u.uploading = u.txid, u.stall.waiting() && now.Sub(u.stall.since) > time.Second
+		if u.busy && now.Sub(u.last) > time.Second && errors.Is(u.syncErr, errNoLitestream) { // it was starting, and has taken this request
+			u.syncErr = nil
+		}
 		u.due = u.due || u.state == replica.Stopping // whoever stops us may not wait for the last upload
 	})
 	if !u.stall.waiting() {

@@ -32,6 +32,8 @@ type receiver struct {
 
 	mu     sync.Mutex
 	events []string // "STATE KIND"
+	loud   []string // those that are more than information
+	texts  string
 }
 
 func (s *site) receiver(more string) *receiver {
@@ -56,8 +58,18 @@ func (r *receiver) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 		defer r.mu.Unlock()
 		for _, e := range p.Events {
 			r.events = append(r.events, string(e.State)+" "+e.Kind)
+			if e.Severity != notify.Info {
+				r.loud = append(r.loud, string(e.State)+" "+e.Kind)
+			}
 		}
+		r.texts += p.Text
 	}
+}
+
+func (r *receiver) mentions(text string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return strings.Contains(r.texts, text)
 }
 
 func (r *receiver) received() []string {
@@ -195,6 +207,49 @@ func TestNotifyOfABucketOutageOnce(t *testing.T) {
 			r.hears("resolved " + kind)
 			r.heardOnly("firing "+kind, "resolved "+kind)
 		})
+	}
+}
+
+// The application serves throughout, also while only the standbys read the primary's old heartbeat.
+func TestOutageWithPromisesIsNoLossOfThePrimary(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	for name, pass := range map[string]func(*host, *http.Request) bool{
+		"silent":    func(h *host, _ *http.Request) bool { return h.swallow() },
+		"read-only": func(_ *host, r *http.Request) bool { return r.Method == http.MethodGet },
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := onS3(t, s3test.Start).fleet("app.db")
+			r := f.notifying("")
+			f.promises = true
+			f.start(3)
+			r.pinged()
+			for _, h := range f.hosts {
+				h.filter(func(r *http.Request) bool { return pass(h, r) })
+			}
+			time.Sleep(time.Minute)
+			for _, h := range f.hosts {
+				h.reconnect()
+			}
+			r.hears("resolved bucket_unreachable")
+			r.heardOnly("firing bucket_unreachable", "resolved bucket_unreachable")
+		})
+	}
+}
+
+func TestSlowDeployIsInformation(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onDirectory(t).fleet("app.db")
+	r := f.notifying("")
+	a := f.start(2)[0]
+	r.pinged()
+	a.stop()
+	r.hears("firing failover_not_ready")
+	f.launch(a)
+	r.hears("resolved failover_not_ready")
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if len(r.loud) > 0 {
+		t.Errorf("a deploy sent %q", r.loud)
 	}
 }
 
