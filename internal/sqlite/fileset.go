@@ -255,8 +255,8 @@ func (s *fileSet) checkMembers(kind scanKind) {
 			if f.halt(); f.db.Shared() {
 				s.update(func() { s.fault, failed = err, true })
 			} else {
-				f.Log.Warn("database was deleted, and the standbys delete it too; `holdfast sqlite restore --to-time` brings it back")
 				s.drop(f)
+				f.Log.Warn("database was deleted, and the standbys delete it too; `holdfast sqlite restore --to-time` brings it back")
 			}
 		}
 	}
@@ -305,12 +305,13 @@ func (s *fileSet) reopenedAs(f *member) string {
 	return ""
 }
 
+// drop unlists a member first, so that no check takes the removal of its files for a fault. The caller holds s.scanning.
 func (s *fileSet) drop(f *member) {
+	s.retire(f.current.Load().epoch.Number)
+	s.update(func() { delete(s.members, f.name) })
 	f.db.Release()
 	f.dir.close()
 	_ = os.RemoveAll(f.dir.path(""))
-	s.retire(f.current.Load().epoch.Number)
-	s.update(func() { delete(s.members, f.name) })
 }
 
 func (s *fileSet) retire(stream uint64) { s.update(func() { s.retired[stream] = time.Now() }) }

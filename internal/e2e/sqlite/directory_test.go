@@ -1,7 +1,10 @@
 package sqlite
 
 import (
+	"crypto/sha256"
+	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -148,4 +151,29 @@ func TestNewDatabaseIsMigratedUndisturbed(t *testing.T) {
 		return present(b.beside("new.db").db)
 	})
 	b.beside("new.db").receives("migrated")
+}
+
+// Removing a database's local state takes a while if that has many files.
+func TestRemovedDatabaseLeavesTheApplicationAlone(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onDirectory(t).fleet("app.db", "cache.db")
+	a := f.add()
+	gone := a.beside("gone.db").insert("g")
+	f.launch(a).healthy()
+	state := a.beside(fmt.Sprintf(".holdfast/files/%.12x-holdfast", sha256.Sum256([]byte("gone.db")))).db
+	f.check(exec.CommandContext(t.Context(), "sh", "-c", `cd "$0" && seq 60000 | xargs mkdir`, state).Run())
+	f.check(os.Remove(gone.db))
+	f.await("the removal", func() bool { return !present(state) })
+	f.commit()
+	if a.healthy(); strings.Count(a.output(), "application started") != 1 || strings.Contains(a.output(), "giving up") {
+		t.Error("the application was restarted")
+	}
+}
+
+func TestReplicaOfLitestreamsDirectoryMode(t *testing.T) {
+	a := onDirectory(t).host().insert("a")
+	level := filepath.Join(a.dir, "app.db/ltx/0")
+	a.check(os.MkdirAll(level, 0o700))
+	a.check(os.WriteFile(level+"/0000000000000001-0000000000000001.ltx", nil, 0o600))
+	a.run(1, "replicate to a new URL", "replicate", filepath.Dir(a.db), a.url, "--exec", "true")
 }

@@ -208,6 +208,9 @@ func (r *Replica) CheckUnused(ctx context.Context) error {
 		if strings.HasPrefix(o.Key, "epoch-") {
 			return fmt.Errorf("%w: %s holds %q but no epoch records; check its mount or lifecycle rules, or replicate to a new URL with --force", ErrDamaged, r.URL(), o.Key)
 		}
+		if strings.HasSuffix(o.Key, ".ltx") && !strings.Contains(o.Key, "/epoch-") {
+			return fmt.Errorf("%s is %w: it holds Litestream's replicas of several databases, such as %q; keep it for `litestream restore`, and replicate to a new URL", r.URL(), ErrFormat, o.Key)
+		}
 		if !strings.HasPrefix(o.Key, controlDir) {
 			return fmt.Errorf("%s is %w and already holds %q: give each database a prefix of its own", r.URL(), ErrFormat, o.Key)
 		}
