@@ -83,13 +83,19 @@ func TestDamagedIncrementNeverReachesTheStandby(t *testing.T) {
 }
 
 // The database grows, shrinks and changes its schema under one open reader.
-func TestReadersSeeWholeTransactions(t *testing.T) {
+func TestReadersSeeWholeTransactions(t *testing.T)          { readersSeeWholeTransactions(t, false) }
+func TestReadersSeeWholeTransactionsInWALMode(t *testing.T) { readersSeeWholeTransactions(t, true) }
+
+func readersSeeWholeTransactions(t *testing.T, wal bool) {
 	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)
 	a := s.host().exec("CREATE TABLE money (amount, padding)").replicate("--interval", "20ms").healthy()
 	b := s.host().follow("--interval", "20ms").healthy()
 	reader := b.open("ro")
 	defer func() { _ = reader.Close() }()
+	if wal {
+		defer transaction(b, "rw", "PRAGMA journal_mode=WAL; SELECT count(*) FROM t")()
+	}
 	for i := range 40 {
 		a.exec([]string{
 			"WITH n(i) AS (VALUES (-500) UNION ALL SELECT i+1 FROM n WHERE i < 500) INSERT INTO money SELECT i, randomblob(2000) FROM n",
@@ -111,4 +117,28 @@ func TestReadersSeeWholeTransactions(t *testing.T) {
 		t.Error("the standby's checksum drifted")
 	}
 	b.insert("new").has(values(reader))
+}
+
+// Rails sets the journal mode on each connection, also in a console that only reads.
+func TestConsoleOnAStandby(t *testing.T) {
+	s := onDirectory(t)
+	a := s.host().insert("a").replicate().healthy()
+	b := s.host().follow().healthy()
+	console := b.open("rw")
+	defer func() { _ = console.Close() }()
+	_, err := console.ExecContext(t.Context(), "PRAGMA journal_mode=WAL; SELECT count(*) FROM t")
+	s.check(err)
+	for _, value := range []string{"b", "c"} {
+		a.exec("CREATE TABLE " + value + " (x)").insert(value)
+		b.receives(value)
+		if got := values(console); got != a.rows() || strings.Contains(b.output(), "modified") {
+			t.Fatalf("the console reads %q, and the primary has %q", got, a.rows())
+		}
+	}
+	_, err = console.ExecContext(t.Context(), "INSERT INTO t (value) VALUES ('stray')")
+	s.check(err)
+	b.logged("was modified")
+	a.insert("d")
+	b.receives("d")
+	b.has("a b c d ")
 }

@@ -97,6 +97,7 @@ type Copy struct {
 	f       *os.File
 	seen    os.FileInfo // after the last update or verification
 	counter uint32      // the change counter of the update in progress
+	index   *os.File    // the -shm file, while its locks are held
 	held    bool        // by Hold
 }
 
@@ -123,12 +124,15 @@ func MakeCopy(path string) (uint64, error) {
 }
 
 // Close closes the file.
-func (c *Copy) Close() { _ = c.f.Close() }
+func (c *Copy) Close() {
+	c.Release()
+	_ = c.f.Close()
+}
 
 // Touched reports, without reading the file, whether another program may have changed it.
 func (c *Copy) Touched() bool {
 	now, err := os.Stat(c.path)
-	return err != nil || c.seen == nil || !os.SameFile(now, c.seen) || !now.ModTime().Equal(c.seen.ModTime()) || now.Size() != c.seen.Size()
+	return err != nil || c.seen == nil || !os.SameFile(now, c.seen) || !now.ModTime().Equal(c.seen.ModTime()) || now.Size() != c.seen.Size() || c.hasWAL()
 }
 
 // Replaced reports whether the path now names another file, or none.
@@ -137,15 +141,13 @@ func (c *Copy) Replaced() bool {
 	return err != nil || !isAt(info, c.path)
 }
 
-// Intact reads every page and reports whether the file is as the last update left it.
+// Intact reads every page and reports whether the data is as the last update left it.
 func (c *Copy) Intact() (ok bool, err error) {
 	if c.seen, err = c.f.Stat(); err != nil {
 		return false, err
 	}
-	var mode [1]byte
-	_, _ = c.f.ReadAt(mode[:], journalMode)
 	sum, err := checksumFrom(c.f, 0)
-	return sum == c.Sum && mode[0] == 1, err
+	return sum == c.Sum && !c.hasWAL(), err
 }
 
 // Apply applies LTX files that VerifyLTX has accepted, as one transaction. Any
@@ -211,7 +213,7 @@ func (c *Copy) Overwrite(source string, sum uint64) error {
 
 // adjustHeader turns the primary's database header into the standby's.
 func (c *Copy) adjustHeader(header []byte) {
-	copy(header[journalMode:], []byte{1, 1})
+	copy(header[journalMode:], []byte{c.mode(), c.mode()})
 	binary.BigEndian.PutUint32(header[changeCounter:], c.counter)
 	binary.BigEndian.PutUint32(header[validFor:], c.counter)
 	binary.BigEndian.PutUint32(header[schemaCookie:], be32(header[schemaCookie:])+c.SchemaOffset)
@@ -251,8 +253,12 @@ func (c *Copy) resize(size int64) error {
 // update runs change under SQLite's exclusive lock, and flushes after releasing it.
 func (c *Copy) update(change func() error) error {
 	err := c.lockExclusive()
+	touched := c.Touched()
 	if err == nil {
-		err = c.countChange(change, 1)
+		err = c.countChange(change, c.mode())
+	}
+	if err == nil && !touched { // our write must not hide that of another program
+		c.seen, err = c.f.Stat()
 	}
 	if !c.held {
 		c.Release()
@@ -260,32 +266,7 @@ func (c *Copy) update(change func() error) error {
 	if err != nil {
 		return err
 	}
-	if c.seen, err = c.f.Stat(); err != nil {
-		return err
-	}
 	return c.f.Sync()
-}
-
-// Hold locks readers out until Release or Close, so that none can delay an update. It
-// returns ErrLocked if a read transaction lasts longer than a second.
-func (c *Copy) Hold() error {
-	err := c.lockExclusive()
-	if c.held = err == nil; !c.held {
-		c.Release()
-	}
-	return err
-}
-
-// Locked reports whether another connection is in a transaction.
-func (c *Copy) Locked() bool {
-	probe := unix.Flock_t{Type: unix.F_WRLCK, Start: pendingByte, Len: 2 + sharedSize}
-	return unix.FcntlFlock(c.f.Fd(), unix.F_OFD_GETLK, &probe) != nil || probe.Type != unix.F_UNLCK
-}
-
-// Release lets readers in again.
-func (c *Copy) Release() {
-	c.held = false
-	_ = c.lock(unix.F_UNLCK, pendingByte, 2+sharedSize)
 }
 
 // SwitchToWAL makes a held file a WAL database, as a primary needs it. SQLite itself
@@ -294,7 +275,7 @@ func (c *Copy) SwitchToWAL() error {
 	if err := c.lockExclusive(); err != nil {
 		return err
 	}
-	return errors.Join(c.countChange(func() error { return nil }, 2), c.f.Sync())
+	return errors.Join(c.countChange(func() error { return nil }, walMode), c.f.Sync())
 }
 
 // countChange runs change, sets the journal mode and raises the change counter, which makes readers drop their page caches.
@@ -315,23 +296,6 @@ func (c *Copy) countChange(change func() error, mode byte) error {
 	binary.BigEndian.PutUint32(header[validFor:], c.counter)
 	_, err := c.f.WriteAt(header[:], 0)
 	return err
-}
-
-func (c *Copy) lockExclusive() error {
-	for deadline := time.Now().Add(readerGrace); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
-		err := c.lock(unix.F_WRLCK, pendingByte, 2)
-		if err == nil {
-			err = c.lock(unix.F_WRLCK, sharedFirst, sharedSize)
-		}
-		if !errors.Is(err, unix.EAGAIN) && !errors.Is(err, unix.EACCES) {
-			return err
-		}
-	}
-	return fmt.Errorf("%s is %w: end the long read transaction", c.path, ErrLocked)
-}
-
-func (c *Copy) lock(kind int16, start, length int64) error {
-	return unix.FcntlFlock(c.f.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: kind, Start: start, Len: length})
 }
 
 // InUse reports whether a connection has a WAL-mode database open.
