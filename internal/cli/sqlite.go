@@ -202,7 +202,7 @@ func printPromotion(w io.Writer, p sqlite.Promotion) {
 	if !p.Supervised {
 		fmt.Fprintln(w, "This host runs without --exec: start the application now.")
 	}
-	fmt.Fprintln(w, "New commits are protected once the first snapshot is uploaded; see `holdfast sqlite status`.")
+	fmt.Fprintln(w, "New commits are protected once `holdfast sqlite status` says healthy.")
 }
 
 func newSQLiteRestoreCmd(env Env) *cobra.Command {

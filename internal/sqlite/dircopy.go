@@ -217,10 +217,26 @@ func (c *directoryCopy) release() {
 	}
 }
 
-func (c *directoryCopy) makeWritable() error {
-	return cmp.Or(c.localCopy.makeWritable(), c.each(func(_ dbfile.Entry, m *standby) error {
-		return errors.Join(removeIfPresent(m.dir.path(stateFile)), m.copy.makeWritable())
-	}))
+// makeWritable gives the catalog no base, because an epoch's first catalog must name that epoch's streams.
+func (c *directoryCopy) makeWritable(replica.Position) (map[string]*base, error) {
+	if err := c.file.SwitchToWAL(); err != nil {
+		return nil, err
+	}
+	var mu sync.Mutex
+	bases := map[string]*base{}
+	err := c.each(func(e dbfile.Entry, m *standby) error {
+		if err := removeIfPresent(m.dir.path(stateFile)); err != nil {
+			return err
+		}
+		b, err := m.sealBase(replica.Base{Position: replica.Position{Epoch: e.Epoch, TXID: m.dir.Position.TXID}, Stream: e.Stream})
+		mu.Lock()
+		defer mu.Unlock()
+		if b != nil {
+			bases[e.Name] = b
+		}
+		return err
+	})
+	return bases, err
 }
 
 func (c *directoryCopy) close() {

@@ -50,7 +50,9 @@ type standbyCopy interface {
 	checkReaders() error
 	hold() error // locks readers out
 	release()
-	makeWritable() error
+	// makeWritable returns the bases of the files that have one, by their names in a directory or by "".
+	// at is the position of the held copy.
+	makeWritable(at replica.Position) (map[string]*base, error)
 	close()
 }
 
@@ -62,6 +64,7 @@ type writer interface {
 	check(m *monitor) error
 	pinWAL(e *replica.Epoch, txid uint64, beforeResume func()) bool
 	prepareEpoch(e *replica.Epoch, txid uint64) error
+	stageFirst(e *replica.Epoch, b *base) (increment []byte, err error)
 	heartbeat(m *monitor) replica.Heartbeat
 	// replicate runs m's uploads and checks until ctx ends.
 	replicate(ctx context.Context, m *monitor)
@@ -125,9 +128,16 @@ func (d localDisk) openWriter(ctx context.Context, p *primary) (_ writer, err er
 
 type localCopy struct{ *standby }
 
-func (c localCopy) usable() bool        { return c.file != nil && !c.torn }
-func (c localCopy) hold() error         { return c.file.Hold() }
-func (c localCopy) makeWritable() error { return c.file.SwitchToWAL() }
+func (c localCopy) usable() bool { return c.file != nil && !c.torn }
+func (c localCopy) hold() error  { return c.file.Hold() }
+
+func (c localCopy) makeWritable(at replica.Position) (map[string]*base, error) {
+	b, err := c.sealBase(replica.Base{Position: at})
+	if b == nil {
+		return nil, err
+	}
+	return map[string]*base{"": b}, nil
+}
 
 func (c localCopy) release() {
 	if c.file != nil {

@@ -102,11 +102,11 @@ func primaryChange(p Promotion, host string) notify.Fault {
 	f := notify.Fault{Key: fmt.Sprint(kindPrimaryChanged, "/", p.Epoch), Kind: kindPrimaryChanged, Node: host, Event: true,
 		Text:     fmt.Sprintf("%s replaced %s as the primary, in epoch %d", host, p.OldHost, p.Epoch),
 		Severity: notify.Info, Meaning: "Nothing was lost.", Action: "If nobody planned this, read the old primary's log."}
-	if p.Lossless && p.crashed.IsZero() && !p.resigned {
+	if p.Lossless && p.crashed.IsZero() && !p.last.Resigned {
 		f.Planned = plannedDeploy
 	}
 	if !p.crashed.IsZero() {
-		f.Text += ", because the application there ended with " + cmp.Or(p.exits.Error, "an error")
+		f.Text += ", because the application there ended with " + cmp.Or(p.last.Exits.Error, "an error")
 		f.Severity, f.Action = notify.Warning, "Read the application's log on "+p.OldHost+"."
 		if p.Lossless {
 			f.Key = fmt.Sprint(kindPrimaryChanged, "/crash/", p.crashed.Truncate(crashLoopRepeat).Unix())

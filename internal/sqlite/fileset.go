@@ -38,6 +38,7 @@ const (
 type fileSet struct {
 	monitor  *monitor // of the catalog
 	previous []replica.Stream
+	bases    map[string]*base // for the first stream of each promoted file
 	started  chan error
 
 	scanning           sync.Mutex

@@ -80,7 +80,7 @@ func (f *member) launchStream(m *monitor) error {
 	return nil
 }
 
-// changeStream begins with a snapshot. The catalog names the old stream until that is in the bucket.
+// changeStream begins with a snapshot, or with the base of a promoted file. The catalog names the old stream until that is in the bucket.
 func (f *member) changeStream() error {
 	old := f.monitor
 	if old != nil {
@@ -98,12 +98,15 @@ func (f *member) changeStream() error {
 	if err := f.writer.prepareEpoch(stream, 0); err != nil {
 		return err
 	}
+	m := newMonitor(f.primary, stream, 0, nil)
 	if old != nil {
 		old.stop()
 		f.set.retire(old.epoch.Number)
+	} else {
+		m.buildOn(f.set.bases[f.name])
 	}
 	f.leaving = false
-	if err = f.launchStream(newMonitor(f.primary, stream, 0, nil)); err == nil {
+	if err = f.launchStream(m); err == nil {
 		f.retry = nil
 	}
 	return err

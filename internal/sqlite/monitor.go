@@ -87,6 +87,9 @@ type monitor struct {
 	corruption, schemaErr                         error // of the database itself
 	unwritable                                    error
 
+	link   *link // until it is stored
+	linked bool  // the epoch or one of its streams may have a link
+
 	locked bool // Litestream's restart waits for the application's write transaction
 	usage  usage
 }
@@ -119,6 +122,7 @@ func (m *monitor) run(ctx context.Context) {
 	if m.p.PeerAddress != "" {
 		jobs.Go(func() { m.gatherPromises(renewals) })
 	}
+	jobs.Go(func() { m.copyBases(ctx) })
 	m.p.writer.replicate(ctx, m)
 	stop()
 	jobs.Wait()
@@ -128,7 +132,7 @@ func (m *monitor) run(ctx context.Context) {
 func (m *monitor) report() replica.Heartbeat {
 	beat := m.p.writer.heartbeat(m)
 	app := m.p.service.state(time.Now())
-	beat.Automatic, beat.Exits, beat.Unanswered = m.p.automatic, app.exits, app.starting
+	beat.Automatic, beat.Linked, beat.Exits, beat.Unanswered = m.p.automatic, m.isLinked(), app.exits, app.starting
 	return beat
 }
 

@@ -65,6 +65,7 @@ type tenure struct {
 	epoch     *replica.Epoch
 	txid      uint64            // 0 for a new epoch
 	previous  replica.Heartbeat // of an epoch that resumes
+	bases     map[string]*base  // of a new epoch; see standbyCopy.makeWritable
 	exits     replica.Exits     // of the last primary's application
 	probation bool
 	// ready is called once the application serves, or with the reason why it does not although it runs. It may be nil.
@@ -175,8 +176,10 @@ func (p *primary) begin(ctx context.Context, t tenure) error {
 	}
 	m := newMonitor(p, t.epoch, t.txid, t.previous.Verified)
 	if m.probation = t.probation; m.files != nil {
-		m.files.previous = t.previous.Streams
+		m.files.previous, m.files.bases = t.previous.Streams, t.bases
 	}
+	m.buildOn(t.bases[""])
+	m.linked = len(t.bases) > 0 || t.previous.Linked
 	next, err := p.keeper.Enter(ctx, t.epoch, func() replica.Heartbeat {
 		beat := m.report()
 		beat.Entering = true

@@ -40,9 +40,8 @@ type Promotion struct {
 	// Silence says why that application, which runs, has not answered its health URL in time.
 	Silence string `json:"application_error,omitempty"`
 
-	exits     replica.Exits
+	last      replica.Heartbeat // of the old primary
 	probation bool
-	resigned  bool      // the old primary could not work
 	crashed   time.Time // when the old primary stopped, if that was because its application failed
 }
 
@@ -162,12 +161,16 @@ func (s *standby) runPromoted(ctx context.Context, e *replica.Epoch, result Prom
 		s.promoted()
 	}
 	s.reportHealth(starting)
-	err := s.dir.save(state{Role: rolePrimary})
-	if err == nil {
-		err = s.copy.makeWritable()
+	at := s.dir.Position
+	if err := s.dir.save(state{Role: rolePrimary}); err != nil {
+		return err
 	}
+	bases, err := s.copy.makeWritable(at)
 	if s.copy.close(); err != nil {
 		return err
+	}
+	for _, b := range bases {
+		b.trusted = b.Trusted(result.last)
 	}
 	p, err := s.openPrimary(ctx)
 	if err != nil {
@@ -178,11 +181,11 @@ func (s *standby) runPromoted(ctx context.Context, e *replica.Epoch, result Prom
 		s.notices.promoted(result)
 	}
 	var once sync.Once
-	return p.run(ctx, tenure{epoch: e, exits: result.exits, probation: result.probation, ready: func(silence error) {
+	return p.run(ctx, tenure{epoch: e, bases: bases, exits: result.last.Exits, probation: result.probation, ready: func(silence error) {
 		once.Do(func() {
 			if silence != nil {
 				result.Silence = silence.Error()
-			} else if result.Lossless && !result.exits.Looping() { // otherwise an alarm tells more
+			} else if result.Lossless && !result.last.Exits.Looping() { // otherwise an alarm tells more
 				s.notices.promoted(result)
 			}
 			s.Log.Info("promoted", "epoch", e.Number, "lossless", result.Lossless, "replicated_through", result.Through)
@@ -249,7 +252,7 @@ func (s *standby) drain(ctx context.Context, e *replica.Epoch, request promotion
 	}
 	result = Promotion{
 		Epoch: e.Number, Parent: end.Position, OldHost: old.Host, Through: end.Time(), Fenced: verdict == failover.Safe,
-		Supervised: s.Exec != "", probation: request.Planned && beat.Waiting && s.Exec != "", exits: beat.Exits, resigned: beat.Resigned,
+		Supervised: s.Exec != "", probation: request.Planned && beat.Waiting && s.Exec != "", last: beat,
 	}
 	if beat.Crashed {
 		result.crashed = beat.Time

@@ -53,6 +53,9 @@ func (p *primary) shutDown(why ending) error {
 	p.dir.releaseReserve()
 	err := p.writer.flush(patience)
 	m := p.monitor
+	if err == nil && why == (ending{}) {
+		m.awaitCopies()
+	}
 	m.stop()
 	if err != nil {
 		p.litestream.kill()

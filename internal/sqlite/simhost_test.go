@@ -245,9 +245,16 @@ func (c simCopy) checkFile(bool) error          { return c.powered.Err() }
 func (c simCopy) canLead(context.Context) error { return nil }
 func (c simCopy) checkReaders() error           { return nil }
 func (c simCopy) hold() error                   { return nil }
-func (c simCopy) makeWritable() error           { return nil }
 func (c simCopy) release()                      {}
 func (c simCopy) close()                        {}
+
+// makeWritable has half of the promotions build on the bucket's files.
+func (c simCopy) makeWritable(at replica.Position) (map[string]*base, error) {
+	if c.upTo(1) == 0 {
+		return nil, nil
+	}
+	return map[string]*base{"": {Base: replica.Base{Position: at}}}, nil
+}
 
 func (c simCopy) advance(ctx context.Context, limit uint64) error {
 	for next := c.s.dir.Position; next.TXID < limit; {
@@ -330,6 +337,14 @@ func (w simWriter) prepareEpoch(e *replica.Epoch, txid uint64) error {
 	return w.powered.Err()
 }
 
+func (w simWriter) stageFirst(e *replica.Epoch, b *base) (increment []byte, _ error) {
+	w.do(func() {
+		w.staged.TXID = b.TXID
+		increment = w.stage(b.TXID).data
+	})
+	return increment, nil
+}
+
 func (w simWriter) heartbeat(m *monitor) replica.Heartbeat {
 	beat := replica.Heartbeat{Supervised: true, Period: m.timing.heartbeat.Seconds(), Poll: m.timing.poll.Seconds()}
 	m.update(func() { beat.State, beat.TXID, beat.Probation = m.state, m.txid, m.probation })
@@ -343,6 +358,10 @@ func (w simWriter) replicate(ctx context.Context, m *monitor) {
 	sampling := background(ctx, func(ctx context.Context) { every(ctx, 200*time.Millisecond, w.p.lease.check) })
 	defer sampling()
 	for pause := time.Duration(0); m.uploadNow.await(ctx, pause) && w.powered.Err() == nil; pause = simInterval {
+		if m.storeLink(ctx) != nil {
+			continue
+		}
+		m.update(func() { m.txid, m.audited = max(m.txid, m.uploaded), true })
 		var upload stagedUpload
 		w.do(func() { upload = w.stage(m.position()) })
 		if upload.data == nil {

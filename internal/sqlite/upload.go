@@ -102,9 +102,19 @@ func (u *uploader) start(ctx context.Context) {
 	u.cut, _ = u.p.db.WAL()
 	u.stall.began(now)
 	go func() {
-		txid, err := u.p.syncLitestream(ctx, true)
+		txid, err := u.request(ctx)
 		u.synced <- syncResult{now, txid, err}
 	}()
+}
+
+func (u *uploader) request(ctx context.Context) (txid uint64, err error) {
+	if u.p.litestreamPID.Load() == 0 { // a start that fails now must leave the epoch empty
+		return 0, errNoLitestream
+	}
+	if err := u.storeLink(ctx); err != nil {
+		return 0, err
+	}
+	return u.p.syncLitestream(ctx, true)
 }
 
 func (u *uploader) finish(r syncResult) {

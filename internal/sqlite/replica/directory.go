@@ -45,7 +45,10 @@ func StreamsDir(epoch uint64) string { return Dir(epoch) + "files/" }
 // Streams returns the part of the bucket under StreamsDir.
 func (r *Replica) Streams(epoch uint64) *Replica {
 	sub := func(b bucket.Bucket) bucket.Bucket { return bucket.Sub(b, StreamsDir(epoch)) }
-	return &Replica{Bucket: sub(r.Bucket), once: sub(r.once), plain: sub(r.plain), directory: r.directory, written: map[string]time.Time{}}
+	return &Replica{
+		Bucket: sub(r.Bucket), once: sub(r.once), plain: sub(r.plain), directory: r.directory, written: map[string]time.Time{},
+		root: r, epoch: epoch, prefix: StreamsDir(epoch),
+	}
 }
 
 // DeleteStream deletes a stream that no catalog within the retention names.

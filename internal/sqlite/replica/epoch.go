@@ -22,7 +22,9 @@ const (
 	formatVersion = 1
 	// directoryVersion is that of a directory's epochs, which earlier releases must refuse.
 	directoryVersion = 2
-	maxRecordSize    = 1 << 20
+	// linkedVersion is that of a heartbeat while its epoch has a link, which earlier releases cannot follow.
+	linkedVersion = 2
+	maxRecordSize = 1 << 20
 
 	controlDir = "holdfast/"
 	epochsDir  = controlDir + "epochs/"
@@ -46,6 +48,10 @@ type Replica struct {
 	plain     bucket.Bucket // for large objects
 	directory bool          // Litestream names its levels differently in a directory
 
+	root   *Replica // itself, unless it holds the streams of an epoch
+	epoch  uint64   // of those streams
+	prefix string   // of its keys in root
+
 	mu        sync.Mutex
 	written   map[string]time.Time // recently, by key
 	abandoned map[uint64]*Epoch
@@ -53,7 +59,9 @@ type Replica struct {
 
 // New returns the replica in an S3 bucket.
 func New(b bucket.Bucket) *Replica {
-	return &Replica{Bucket: impatient{b}, once: bucket.Once(b), plain: b, written: map[string]time.Time{}, abandoned: map[uint64]*Epoch{}}
+	r := &Replica{Bucket: impatient{b}, once: bucket.Once(b), plain: b, written: map[string]time.Time{}, abandoned: map[uint64]*Epoch{}}
+	r.root = r
+	return r
 }
 
 // Open returns the replica that o names. It sends no request.
@@ -69,7 +77,7 @@ func Open(ctx context.Context, o bucket.Options) (*Replica, error) {
 	return r, nil
 }
 
-// Position is a state of the database. TXIDs start at 1 in each epoch.
+// Position is a state of the database. TXIDs start at 1 in an epoch without a base.
 type Position struct {
 	Epoch uint64 `json:"epoch"`
 	TXID  uint64 `json:"txid"`
@@ -295,7 +303,7 @@ func (r *Replica) read(ctx context.Context, key string) (data []byte, err error)
 }
 
 type record interface {
-	Epoch | Heartbeat | Report | Notifier | rosterRecord
+	Epoch | Heartbeat | Report | Notifier | rosterRecord | Base
 }
 
 func readRecord[T record](ctx context.Context, r *Replica, key string) (record T, err error) {
@@ -306,10 +314,13 @@ func readRecord[T record](ctx context.Context, r *Replica, key string) (record T
 	var header struct {
 		Version   int
 		Directory bool
+		Linked    bool
 	}
 	err, newest := json.Unmarshal(data, &header), formatVersion
 	if header.Directory {
 		newest = directoryVersion
+	} else if header.Linked {
+		newest = linkedVersion
 	}
 	if err == nil && header.Version > newest {
 		return record, fmt.Errorf("%s is %w: it has format version %d; upgrade holdfast", r.URL(), ErrFormat, header.Version)

@@ -43,17 +43,12 @@ func (r *Replica) levels(epoch uint64) string {
 
 // Increment names the level 0 file that leads to p.
 func (r *Replica) Increment(p Position) File {
-	return File{Key: r.levels(p.Epoch) + "0/" + ltx.FormatFilename(ltx.TXID(p.TXID), ltx.TXID(p.TXID)), Min: p.TXID, Max: p.TXID}
+	return File{Key: r.fileKey(p.Epoch, 0, p.TXID, p.TXID), Min: p.TXID, Max: p.TXID}
 }
 
 // Increments lists the level 0 files after p. Litestream always keeps the last one.
 func (r *Replica) Increments(ctx context.Context, p Position) ([]File, error) {
 	return r.listFiles(ctx, r.levels(p.Epoch)+"0/", r.Increment(p).Key)
-}
-
-// Files lists an epoch's files by last TXID, then by level.
-func (r *Replica) Files(ctx context.Context, epoch uint64) ([]File, error) {
-	return r.listFiles(ctx, r.levels(epoch), "")
 }
 
 func (r *Replica) listFiles(ctx context.Context, prefix, after string) ([]File, error) {
@@ -65,8 +60,12 @@ func (r *Replica) listFiles(ctx context.Context, prefix, after string) ([]File, 
 			files = append(files, File{o.Key, uint64(first), uint64(last), level, o.Size, o.Modified})
 		}
 	}
-	slices.SortStableFunc(files, func(a, b File) int { return cmp.Compare(a.Max, b.Max) })
-	return files, err
+	return sortFiles(files), err
+}
+
+func sortFiles(files []File) []File {
+	slices.SortStableFunc(files, func(a, b File) int { return cmp.Or(cmp.Compare(a.Max, b.Max), cmp.Compare(a.Level, b.Level)) })
+	return files
 }
 
 // Header reads the header of f.

@@ -82,6 +82,8 @@ type Heartbeat struct {
 	HandedBack bool `json:"handed_back,omitempty"`        // it did
 	Crashed    bool `json:"application_failed,omitempty"` // stopped because the application exited with an error
 
+	Linked bool `json:"linked,omitempty"` // a restore may need the files of an earlier epoch
+
 	Exits      Exits `json:"application_exits,omitzero"`
 	Unanswered bool  `json:"application_starting,omitempty"` // it has yet to answer --health-url for the first time
 
@@ -158,6 +160,9 @@ func (r *Replica) ContinueAfter(epoch uint64, h Heartbeat) {
 func (r *Replica) WriteHeartbeat(ctx context.Context, epoch uint64, h Heartbeat, limit time.Duration) error {
 	key := heartbeatKey(epoch)
 	h.Version, h.Time, h.ID = formatVersion, time.Now().UTC(), rand.Text()
+	if h.Linked {
+		h.Version = linkedVersion
+	}
 	data, err := json.Marshal(h)
 	if err != nil {
 		return err

@@ -38,9 +38,18 @@ func (r *Replica) Prune(ctx context.Context, current *Epoch, cutoff time.Time) (
 	return deleted, nil
 }
 
-// oldestNeeded returns the newest epoch in e's history that started before cutoff and has data, or 0.
+// oldestNeeded returns the newest epoch in e's history that started before cutoff and has all its data, or 0.
 func (r *Replica) oldestNeeded(ctx context.Context, e *Epoch, cutoff time.Time) (n uint64, err error) {
-	for hasData := true; !hasData || e.Started.After(cutoff); {
+	for hasData := true; ; {
+		if hasData && !e.Started.After(cutoff) {
+			beat, err := r.Heartbeat(ctx, e)
+			if err != nil && !errors.Is(err, ErrDamaged) {
+				return 0, err
+			}
+			if err == nil && !beat.Linked {
+				return e.Number, nil
+			}
+		}
 		if e.Parent == nil {
 			return 0, nil
 		}
@@ -51,7 +60,6 @@ func (r *Replica) oldestNeeded(ctx context.Context, e *Epoch, cutoff time.Time) 
 			return 0, err
 		}
 	}
-	return e.Number, nil
 }
 
 func (r *Replica) deletePrefix(ctx context.Context, prefix string) error {

@@ -1,0 +1,156 @@
+package sqlite
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+// minBase is the size below which a snapshot costs less than the requests for a base.
+const minBase = 1 << 20
+
+// base is a position in the bucket that a promoted file equals, so that it needs no snapshot.
+type base struct {
+	replica.Base
+	seal    dbfile.Seal
+	trusted []replica.Verified // by the last primary
+}
+
+// link is what a monitor must store before Litestream can continue from a base.
+type link struct {
+	replica.Base
+	increment []byte
+}
+
+// sealBase turns a held standby into a primary's file. It returns nil if that needs a snapshot.
+func (s *standby) sealBase(at replica.Base) (*base, error) {
+	touched := s.file.Touched()
+	if err := s.file.SwitchToWAL(); err != nil {
+		return nil, err
+	}
+	if touched || at.Epoch == 0 || fileSize(s.Path) < minBase { // nothing fences plain Litestream
+		return nil, nil
+	}
+	seal, err := s.file.Seal()
+	if err != nil {
+		s.Log.Warn("uploading a snapshot", "reason", err)
+		return nil, nil
+	}
+	return &base{Base: at, seal: seal}, nil
+}
+
+// buildOn has a monitor that has not started begin its empty epoch with b. If that fails, it begins with a snapshot.
+func (m *monitor) buildOn(b *base) {
+	if b == nil {
+		return
+	}
+	increment, err := m.p.writer.stageFirst(m.epoch, b)
+	if err != nil {
+		m.p.Log.Warn("uploading a snapshot", "reason", err)
+		return
+	}
+	m.link, m.auditor = &link{b.Base, increment}, m.p.replica.Auditor(m.epoch.Number, b.trusted)
+	m.auditor.Inspect = m.inspect
+}
+
+// stageFirst gives Litestream the increment after b as its last local file, and pins the WAL until it has continued from there.
+func (p *primary) stageFirst(e *replica.Epoch, b *base) (increment []byte, err error) {
+	p.pinMu.Lock()
+	defer p.pinMu.Unlock()
+	defer func() {
+		if err != nil {
+			p.db.Unpin()
+			p.dir.removeStaging()
+		}
+	}()
+	if err := p.db.Pin(); err != nil {
+		return nil, err
+	}
+	if increment, err = p.db.FirstIncrement(b.seal, b.TXID+1); err != nil {
+		return nil, err
+	}
+	file := p.stagedFile(e.Number, b.TXID+1)
+	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
+		return nil, err
+	}
+	if err := os.WriteFile(file, increment, 0o600); err != nil {
+		return nil, err
+	}
+	p.pinnedAt = b.TXID + 1
+	return increment, nil
+}
+
+// storeLink does nothing once it has succeeded.
+func (m *monitor) storeLink(ctx context.Context) error {
+	var l *link
+	if m.update(func() { l = m.link }); l == nil {
+		return nil
+	}
+	ctx, cancel := m.connected(ctx)
+	defer cancel()
+	err := m.p.replica.Link(ctx, m.epoch.Number, l.Base, l.increment)
+	if errors.Is(err, replica.ErrDamaged) {
+		m.reportDamage(err)
+	}
+	if err != nil {
+		return fmt.Errorf("continue epoch %d: %w", l.Epoch, err)
+	}
+	m.update(func() { m.link, m.txid, m.uploaded, m.audited = nil, l.TXID, l.TXID+1, false })
+	m.auditNow.send()
+	return nil
+}
+
+func (m *monitor) isLinked() (linked bool) {
+	m.update(func() { linked = m.linked })
+	return linked
+}
+
+// copyBases makes the epoch independent of the earlier ones. It first lets the audits confirm those.
+func (m *monitor) copyBases(ctx context.Context) {
+	unconfirmed := func(m *monitor) (pending bool) {
+		m.update(func() { pending = m.txid == 0 || !m.audited })
+		return pending
+	}
+	for pause, backoff := time.Duration(0), time.Second; m.isLinked() && wait.Sleep(ctx, pause); {
+		listed, all := m.files.recorded(), []*monitor{m}
+		for _, f := range m.files.list() {
+			all = append(all, f.current.Load())
+		}
+		if pause = claimPoll; !listed || slices.ContainsFunc(all, unconfirmed) {
+			continue
+		}
+		err := copyEach(ctx, all)
+		if err == nil {
+			m.p.Log.Info("copied the earlier epoch's files inside the bucket", "epoch", m.epoch.Number)
+			m.update(func() { m.linked = false })
+			m.beatNow.send()
+		} else if ctx.Err() == nil {
+			m.p.Log.Warn("cannot copy the earlier epoch's files, so that epoch is kept", "error", err)
+			pause, backoff = backoff, min(2*backoff, prunePeriod)
+		}
+	}
+}
+
+func copyEach(ctx context.Context, all []*monitor) error {
+	for _, m := range all {
+		if err := m.p.replica.CopyBase(ctx, m.epoch.Number); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// awaitCopies gives a primary that stops a moment to leave a plain Litestream replica behind.
+func (m *monitor) awaitCopies() {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+	defer cancel()
+	_ = wait.Until(ctx, samplePeriod, func() bool { return !m.isLinked() }) // otherwise the next primary copies them
+}

@@ -1,0 +1,187 @@
+package replica
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/superfly/ltx"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+)
+
+// An epoch or a stream can begin with the files of an earlier one, its base, in place of a snapshot. It then
+// continues the base's TXIDs. A link stands for those files until the store has copied them. See DESIGN.md.
+
+// copyLevel takes the copies of increments, because Litestream compacts nothing out of it.
+const copyLevel = 3
+
+// Base is the content of a link.
+type Base struct {
+	Version int `json:"version"`
+	Position
+	Stream uint64 `json:"stream,omitempty"` // in a directory
+}
+
+// isLink reports whether f is a link. It has the name of a snapshot from transaction 0, which keeps Litestream from uploading one.
+func (f File) isLink() bool { return f.Min == 0 && f.Level == SnapshotLevel }
+
+func (r *Replica) fileKey(epoch uint64, level int, first, last uint64) string {
+	return fmt.Sprintf("%s%d/%s", r.levels(epoch), level, ltx.FormatFilename(ltx.TXID(first), ltx.TXID(last)))
+}
+
+// absolute returns a key that starts with a slash, and so means the same in a stream and outside it.
+func absolute(prefix, key string) string {
+	if strings.HasPrefix(key, "/") {
+		return key
+	}
+	return "/" + prefix + key
+}
+
+// Get also opens the files of a base.
+func (r *Replica) Get(ctx context.Context, key string) (io.ReadCloser, error) {
+	if key, ok := strings.CutPrefix(key, "/"); ok {
+		return r.root.Bucket.Get(ctx, key)
+	}
+	return r.Bucket.Get(ctx, key)
+}
+
+// Trusted returns the base's files that the heartbeat of its epoch has verified, for the auditor of a replica that links to it.
+func (b Base) Trusted(beat Heartbeat) (files []Verified) {
+	prefix, verified := "", beat.Verified
+	if b.Stream > 0 {
+		prefix, verified = StreamsDir(b.Epoch), nil
+	}
+	for _, s := range beat.Streams {
+		if s.Epoch == b.Epoch && s.Number == b.Stream {
+			verified = s.Verified
+		}
+	}
+	for _, v := range verified {
+		v.Key = absolute(prefix, v.Key)
+		files = append(files, v)
+	}
+	return files
+}
+
+// baseFiles leaves out what a former primary has uploaded after the base's last transaction.
+func (r *Replica) baseFiles(ctx context.Context, b Base) ([]File, error) {
+	source, number := r.root, b.Epoch
+	if b.Stream > 0 {
+		source, number = r.root.Streams(b.Epoch), b.Stream
+	}
+	files, err := source.Files(ctx, number)
+	files = slices.DeleteFunc(files, func(f File) bool { return f.Max > b.TXID })
+	for i := range files {
+		files[i].Key = absolute(source.prefix, files[i].Key)
+	}
+	return files, err
+}
+
+// basePlan returns the files that a restore of the base needs. The first one holds the whole database.
+func (r *Replica) basePlan(ctx context.Context, b Base) ([]File, error) {
+	for range 3 { // a listing can race with compaction
+		files, err := r.baseFiles(ctx, b)
+		if plan := cheapestPlan(files, b.TXID, downloadCost); err != nil || plan != nil {
+			return plan, err
+		}
+	}
+	return nil, fmt.Errorf("%w: files up to transaction %d of epoch %d are missing", ErrDamaged, b.TXID, b.Epoch)
+}
+
+// readLink reads a link of an epoch or a stream.
+func (r *Replica) readLink(ctx context.Context, epoch uint64, link File) (Base, error) {
+	b, err := readRecord[Base](ctx, r, link.Key)
+	if r != r.root {
+		epoch = r.epoch
+	}
+	if err == nil && b.Epoch >= epoch {
+		err = &DamagedFile{link, errors.New("not a link to an earlier epoch")}
+	}
+	return b, err
+}
+
+// Files lists an epoch's files by last TXID, then by level. They include those of its base.
+func (r *Replica) Files(ctx context.Context, epoch uint64) ([]File, error) {
+	for try := 0; ; try++ {
+		own, links, err := r.ownFiles(ctx, epoch)
+		if err != nil || len(links) == 0 || len(own) == 0 { // a link counts only with the increment that follows it
+			return own, err
+		}
+		b, err := r.readLink(ctx, epoch, links[0])
+		if errors.Is(err, bucket.ErrNotFound) && try == 0 { // the copy has just ended
+			continue
+		} else if err != nil {
+			return nil, err
+		}
+		inherited, err := r.baseFiles(ctx, b)
+		return sortFiles(append(inherited, own...)), err
+	}
+}
+
+func (r *Replica) ownFiles(ctx context.Context, epoch uint64) (own, links []File, err error) {
+	files, err := r.listFiles(ctx, r.levels(epoch), "")
+	for _, f := range files {
+		if f.isLink() {
+			links = append(links, f)
+		} else {
+			own = append(own, f)
+		}
+	}
+	return own, links, err
+}
+
+// Link begins an empty epoch with a base and the increment that follows it. It may be repeated.
+// The link may arrive even after an error, so the epoch must never get other contents.
+func (r *Replica) Link(ctx context.Context, epoch uint64, b Base, increment []byte) error {
+	plan, err := r.basePlan(ctx, b)
+	if err != nil {
+		return err
+	}
+	b.Version = formatVersion
+	if err := writeRecord(ctx, r, r.fileKey(epoch, SnapshotLevel, 0, plan[0].Max), &b); err != nil {
+		return err
+	}
+	return r.Put(ctx, r.Increment(Position{epoch, b.TXID + 1}).Key, bytes.NewReader(increment))
+}
+
+// CopyBase makes an epoch a plain Litestream replica, if it has a link. It continues an interrupted call.
+func (r *Replica) CopyBase(ctx context.Context, epoch uint64) error {
+	own, links, err := r.ownFiles(ctx, epoch)
+	if err != nil || len(links) == 0 {
+		return err
+	}
+	b, err := r.readLink(ctx, epoch, links[0])
+	if err != nil {
+		return err
+	}
+	plan, err := r.basePlan(ctx, b)
+	if err != nil {
+		return err
+	}
+	copies, request := errgroup.WithContext(ctx)
+	copies.SetLimit(parallelism / 2)
+	for _, f := range plan {
+		key := r.fileKey(epoch, copyLevel, f.Min, f.Max)
+		if f.Min == 1 {
+			key = r.fileKey(epoch, SnapshotLevel, f.Min, f.Max)
+		}
+		if !slices.ContainsFunc(own, func(copied File) bool { return copied.Key == key }) {
+			copies.Go(func() error { return bucket.Copy(request, r.root.plain, f.Key[1:], r.prefix+key) })
+		}
+	}
+	if err := copies.Wait(); err != nil {
+		return err
+	}
+	for _, link := range links {
+		if err := r.Delete(ctx, link.Key); err != nil {
+			return err
+		}
+	}
+	return nil
+}
