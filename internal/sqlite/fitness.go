@@ -22,9 +22,7 @@ const (
 	fitnessPoll   = 250 * time.Millisecond
 	probeSize     = 256 << 10
 	probeLimit    = 30 * time.Second // a disk that is only busy answers sooner
-	reserveFile   = "reserve"
 	reserveSize   = 32 << 20
-	reserveDir    = "reserve-inodes"
 	reserveInodes = 256
 	slowestUpload = 64 << 10        // bytes per second
 	resignFlush   = 2 * time.Second // without progress of the last upload
@@ -206,7 +204,7 @@ func (p *diskProbe) result(test func() error, rest, patience time.Duration) erro
 }
 
 func (d localDisk) writable() error {
-	if !d.dir.inPlace() || !exists(d.dir.path(controlSocket)) {
+	if !d.dir.inPlace() || !exists(d.dir.path(doorbellFile)) {
 		return fmt.Errorf("%s %w", d.dir.path(""), errStateLost)
 	}
 	return d.probe.result(func() error {
@@ -223,38 +221,38 @@ func (d localDisk) writable() error {
 
 // tryWrite takes some space and gives it back. Unlike statfs, that also sees quotas and a read-only disk.
 func (d *stateDir) tryWrite() error {
-	f, err := os.Create(d.path("probe"))
+	f, err := d.tempFile()
 	if err != nil {
 		return errors.Unwrap(err)
 	}
 	defer f.Close()
-	_ = os.Remove(f.Name())
 	if err = unix.Fallocate(int(f.Fd()), 0, 0, probeSize); errors.Is(err, unix.EOPNOTSUPP) {
 		_, err = f.Write(make([]byte, probeSize))
 	}
 	return err
 }
 
-// reserve sets space aside, so that the last commits can be uploaded from a full disk.
-func (d *stateDir) reserve() {
-	if f, err := os.Create(d.path(reserveFile)); err == nil {
-		_ = unix.Fallocate(int(f.Fd()), 0, 0, min(d.free()/16, reserveSize))
-		_ = f.Close()
-	}
-}
-
-// reserveInodes does the same for a disk that runs out of files: each database of a directory needs some.
-func (d *stateDir) reserveInodes() {
+// reserve sets space and some files aside, so that the last commits can be uploaded from a full disk.
+func (d *stateDir) reserve(files uint64) {
+	d.releaseReserve()
 	var disk unix.Statfs_t
-	if unix.Statfs(d.path(""), &disk) != nil || os.Mkdir(d.path(reserveDir), 0o700) != nil {
+	var limit unix.Rlimit
+	if unix.Statfs(d.path(""), &disk) != nil || unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) != nil {
 		return
 	}
-	for i := range min(disk.Ffree/8, reserveInodes) {
-		_ = os.WriteFile(d.path(fmt.Sprint(reserveDir, "/", i)), nil, 0o600)
+	for range 1 + min(disk.Ffree/8, limit.Cur/16, files) {
+		if f, err := d.tempFile(); err == nil {
+			d.reserved = append(d.reserved, f)
+		}
+	}
+	if len(d.reserved) > 0 {
+		_ = unix.Fallocate(int(d.reserved[0].Fd()), 0, 0, min(d.free()/16, reserveSize))
 	}
 }
 
 func (d *stateDir) releaseReserve() {
-	_ = os.Remove(d.path(reserveFile))
-	_ = os.RemoveAll(d.path(reserveDir))
+	for _, f := range d.reserved {
+		_ = f.Close()
+	}
+	d.reserved = nil
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -81,7 +80,7 @@ func (n *node) serve(ctx context.Context) (stop func(), err error) {
 		if !address.IP.IsLoopback() && n.Token == "" {
 			return nil, invalid("--listen %s is not a loopback address, so it needs --token-file", n.Listen)
 		}
-		if stopMonitoring, err = serveHTTP(ctx, "tcp", address.String(), n.monitoringRoutes()); err != nil {
+		if stopMonitoring, err = serveHTTP(ctx, address.String(), n.monitoringRoutes()); err != nil {
 			return nil, err
 		}
 	}
@@ -95,30 +94,37 @@ func (n *node) serve(ctx context.Context) (stop func(), err error) {
 		_ = json.NewEncoder(w).Encode(n.submitPromotion(r, request))
 	})
 	control.HandleFunc("POST "+notifyTestRoute, func(w http.ResponseWriter, r *http.Request) { _ = json.NewEncoder(w).Encode(n.testNotifications(r)) })
-	_ = os.Remove(n.dir.path(controlSocket))
-	stopControl, err := serveHTTP(ctx, "unix", socketPath(n.dir.handle, controlSocket), control)
+	stopControl, err := n.dir.serveControl(ctx, control)
 	if err != nil {
 		stopMonitoring()
-		return nil, fmt.Errorf("create %s: %w", n.dir.path(controlSocket), err)
+		return nil, fmt.Errorf("create the control file: %w", err)
 	}
 	stopLog := background(ctx, n.logAlarms)
 	return func() { stopLog(); stopControl(); stopMonitoring() }, nil
 }
 
-func serveHTTP(ctx context.Context, network, address string, routes http.Handler) (stop func(), err error) {
-	listener, err := new(net.ListenConfig).Listen(ctx, network, address)
+func serveHTTP(ctx context.Context, address string, routes http.Handler) (stop func(), err error) {
+	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", address)
 	if err != nil {
 		return nil, err
 	}
-	server := &http.Server{Handler: routes, ReadHeaderTimeout: requestTimeout, IdleTimeout: 2 * time.Minute}
+	server := newServer(routes)
 	go func() { _ = server.Serve(listener) }()
 	return func() {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
-		defer cancel()
-		_ = server.Shutdown(ctx)
-		_ = server.Close()
+		stopServer(ctx, server)
 		_ = listener.Close() // Serve may not have begun
 	}, nil
+}
+
+func newServer(routes http.Handler) *http.Server {
+	return &http.Server{Handler: routes, ReadHeaderTimeout: requestTimeout, IdleTimeout: 2 * time.Minute}
+}
+
+func stopServer(ctx context.Context, server *http.Server) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+	defer cancel()
+	_ = server.Shutdown(ctx)
+	_ = server.Close()
 }
 
 func (n *node) monitoringRoutes() http.Handler {

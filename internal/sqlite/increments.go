@@ -91,10 +91,9 @@ func (s *standby) download(ctx context.Context, first, count uint64) []increment
 			i, p := &all[n], replica.Position{Epoch: s.dir.Position.Epoch, TXID: first + n}
 			key := s.replica.Increment(p).Key
 			i.err = s.replica.Download(ctx, key, func(body io.Reader) (err error) {
-				if i.spool, err = os.Create(s.dir.path(fmt.Sprint("spool", n))); err != nil {
+				if i.spool, err = s.dir.tempFile(); err != nil {
 					return err
 				}
-				_ = os.Remove(i.spool.Name())
 				if i.size, err = io.Copy(i.spool, io.LimitReader(body, maxIncrement)); err != nil {
 					return err
 				}

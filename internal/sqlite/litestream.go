@@ -7,10 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"math"
-	"net"
-	"net/http"
 	"net/url"
 	"os"
 	"os/exec"
@@ -28,10 +25,7 @@ import (
 // InstallHint says how to get Litestream.
 const InstallHint = "install it with `go install github.com/benbjohnson/litestream/cmd/litestream@v0.5.18` or from litestream.io, then put it on the PATH or give --litestream"
 
-const (
-	minLitestreamPatch = 17
-	litestreamSocket   = "litestream.sock"
-)
+const minLitestreamPatch = 17
 
 // litestreamConfig is the part of litestream.yml that we set. It is written as JSON, a subset of YAML.
 type litestreamConfig struct {
@@ -166,8 +160,11 @@ func (n *node) syncLitestream(ctx context.Context, upload bool) (txid uint64, er
 		Error string `json:"error"`
 		TXID  uint64 `json:"replicated_txid"`
 	}
-	// A cancelled request could interrupt a checkpoint. This one ends with Litestream.
-	if err := postJSON(context.WithoutCancel(ctx), socketPath(n.dir.handle, litestreamSocket), "/sync", request, &reply); err != nil {
+	socket, err := n.dir.litestreamPath(ctx)
+	if err == nil { // a cancelled request could interrupt a checkpoint, so this one ends with Litestream
+		err = postJSON(context.WithoutCancel(ctx), socket, "/sync", request, &reply)
+	}
+	if err != nil {
 		return 0, fmt.Errorf("%w: %w", errNoLitestream, err)
 	}
 	if reply.Error != "" {
@@ -196,25 +193,4 @@ func (n *node) lastStaged(epoch uint64) (h ltx.Header) {
 		break
 	}
 	return h
-}
-
-// postJSON sends one request to a Unix socket.
-func postJSON[Request, Reply any](ctx context.Context, socket, route string, request Request, reply *Reply) error {
-	body, err := json.Marshal(request)
-	if err != nil {
-		return err
-	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://localhost"+route, bytes.NewReader(body))
-	if err != nil {
-		return err
-	}
-	transport := &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "unix", socket)
-	}}
-	resp, err := transport.RoundTrip(req)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = resp.Body.Close() }()
-	return json.NewDecoder(io.LimitReader(resp.Body, 1<<20)).Decode(reply)
 }

@@ -8,13 +8,11 @@ import (
 	"io/fs"
 	"maps"
 	"net/http"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
@@ -312,13 +310,8 @@ func SendTestNotification(ctx context.Context, path string) (results []notify.Re
 	if catalog := filepath.Join(filepath.Dir(resolved), hiddenDir, catalogName); exists(catalog + stateSuffix) { // a file of a replicated directory
 		resolved = catalog
 	}
-	dir, err := os.Open(resolved + stateSuffix)
-	if err == nil {
-		defer dir.Close()
-		err = postJSON(ctx, socketPath(dir, controlSocket), notifyTestRoute, struct{}{}, &results)
-	}
-	switch {
-	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
+	switch err = callControl(ctx, resolved, notifyTestRoute, struct{}{}, &results); {
+	case errors.Is(err, ErrNotRunning):
 		return nil, invalid("no `holdfast sqlite` process manages %s: start it, or test a file with --notify", path)
 	case errors.Is(err, fs.ErrPermission):
 		return nil, invalid("%w: run as the user of `holdfast sqlite`", err)

@@ -216,9 +216,11 @@ func (p *primary) begin(ctx context.Context, t tenure) error {
 // prepareEpoch readies the file and the state directory for a new epoch.
 func (p *primary) prepareEpoch(e *replica.Epoch, txid uint64) error {
 	if p.automatic && p.parent == nil {
-		if p.dir.reserve(); p.root != "" {
-			p.dir.reserveInodes()
+		var files uint64
+		if p.root != "" { // each database needs some
+			files = reserveInodes
 		}
+		p.dir.reserve(files)
 	}
 	if txid > 0 {
 		p.dir.removeInspections(e.Number)

@@ -7,9 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"net/http"
-	"os"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
@@ -17,7 +15,6 @@ import (
 )
 
 const (
-	controlSocket = "control.sock"
 	answerWait    = 2 * claimPoll // for a running primary to acknowledge a claim that it has seen
 	handoverLimit = 2*DefaultStopTimeout + flushTimeout + replica.HeartbeatTimeout
 	readerWait    = 30 * time.Second // for a read transaction on the standby, before anything is claimed
@@ -72,14 +69,8 @@ func Promote(ctx context.Context, path string, planned bool) (Promotion, error) 
 		return Promotion{}, err
 	}
 	var reply promotionReply
-	dir, err := os.Open(path + stateSuffix)
-	if err == nil {
-		defer dir.Close()
-		err = postJSON(ctx, socketPath(dir, controlSocket), "/promote", promotionRequest{Planned: planned}, &reply)
-	}
-	switch {
-	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
-		err = ErrNotRunning
+	switch err = callControl(ctx, path, "/promote", promotionRequest{Planned: planned}, &reply); {
+	case errors.Is(err, ErrNotRunning), errors.Is(err, ErrRefused):
 	case errors.Is(err, fs.ErrPermission):
 		err = invalid("%w: run as the user of `holdfast sqlite follow`", err)
 	case err != nil:

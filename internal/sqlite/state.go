@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -70,6 +71,10 @@ type stateDir struct {
 	owner    replica.Owner
 	place    string // the boot and the directory
 	stopping bool
+	reserved []*os.File
+
+	socketMu sync.Mutex
+	socket   *os.File // Litestream's
 }
 
 var (
@@ -116,7 +121,9 @@ func (d *stateDir) load(db string) (err error) {
 		return err
 	}
 	_ = os.Remove(d.path(stoppingFile))
-	d.releaseReserve()
+	for _, name := range []string{"reserve", "reserve-inodes"} { // of earlier releases
+		_ = os.RemoveAll(d.path(name))
+	}
 	d.place = string(fmt.Append(boot, st.Dev, st.Ino))
 	d.identify()
 	return atomicfile.SyncDir(filepath.Dir(db))
@@ -209,6 +216,22 @@ func (d *stateDir) close() {
 	_ = os.Remove(d.path(stoppingFile))
 	_ = os.Remove(d.handle.Name())
 	_ = d.handle.Close()
+	d.socketMu.Lock()
+	defer d.socketMu.Unlock()
+	_ = d.socket.Close()
+	d.socket = nil
+}
+
+// tempFile returns a file without a name, which no backup of the application's directory meets.
+func (d *stateDir) tempFile() (*os.File, error) {
+	f, err := os.OpenFile(d.path(""), unix.O_TMPFILE|os.O_RDWR, 0o600)
+	if !errors.Is(err, unix.EOPNOTSUPP) {
+		return f, err
+	}
+	if f, err = os.CreateTemp(d.path(""), "temp"); err == nil {
+		_ = os.Remove(f.Name())
+	}
+	return f, err
 }
 
 func (d *stateDir) markStopping() {
@@ -243,17 +266,12 @@ func (n *node) stateSize() (bytes int64) {
 		dir = filepath.Dir(n.Path)
 	}
 	_ = filepath.Walk(dir, func(_ string, info fs.FileInfo, _ error) error {
-		if info != nil && info.Mode().IsRegular() && info.Name() != reserveFile {
+		if info != nil && info.Mode().IsRegular() {
 			bytes += info.Size()
 		}
 		return nil
 	})
 	return bytes
-}
-
-// socketPath names a socket in dir within the 108 bytes that the kernel allows.
-func socketPath(dir *os.File, name string) string {
-	return fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), name)
 }
 
 // resolvePath follows symbolic links, as SQLite does when it names the WAL. For a directory it returns the catalog.
