@@ -299,6 +299,55 @@ func TestPlannedChangesLoseNothing(t *testing.T) {
 	})
 }
 
+// Epochs that build on earlier ones stay restorable, whenever their copies are interrupted and whatever is pruned.
+func TestHandoversKeepTheHistory(t *testing.T) {
+	continued := 0
+	each(t, seeds(4, 100), func(t *testing.T, seed uint64, w *world, primary *host) {
+		var r *replica.Replica
+		for range 6 {
+			primary.restart()
+			time.Sleep(w.upTo(3 * time.Second))
+			if writers := w.writers(); len(writers) > 0 && w.upTo(1) == 0 {
+				writers[0].powerOff()
+				writers[0].powerOn()
+			}
+			time.Sleep(30 * time.Second)
+			primary = w.only(t, seed)
+			w.do(func() { r = replica.New(primary.boot) })
+			h, err := r.History(t.Context())
+			check(t, err)
+			_, err = r.Prune(t.Context(), h.Current, time.Now().Add(-w.upTo(time.Minute)))
+			check(t, err)
+			for _, n := range keptEpochs(t, r, h.Current) {
+				if _, err := r.Resolve(t.Context(), n, time.Time{}); err != nil {
+					t.Fatalf("seed %d, epoch %d: %v", seed, n.Number, err)
+				}
+			}
+			if first, err := r.Increments(t.Context(), replica.Position{Epoch: h.Current.Number}); err == nil && first[0].Min > 1 {
+				continued++
+			}
+		}
+	})
+	if continued == 0 {
+		t.Error("no epoch had a base")
+	}
+}
+
+// keptEpochs returns the epochs with data in the history of e that are still in the bucket.
+func keptEpochs(t *testing.T, r *replica.Replica, e *replica.Epoch) (kept []*replica.Epoch) {
+	for hasData := true; e != nil; {
+		if hasData {
+			kept = append(kept, e)
+		}
+		if e.Parent == nil {
+			break
+		}
+		hasData = e.Parent.TXID > 0
+		e, _ = r.Epoch(t.Context(), e.Parent.Epoch)
+	}
+	return kept
+}
+
 func TestSlowBucketKeepsThePrimary(t *testing.T) {
 	each(t, 2, func(t *testing.T, seed uint64, w *world, _ *host) {
 		route(network{latency: 900 * time.Millisecond}, w.hosts...)

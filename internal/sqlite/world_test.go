@@ -223,8 +223,10 @@ func (b *boot) Delete(ctx context.Context, keys ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	return b.request(ctx, true, func() {
-		delete(b.objects, keys[0])
-		b.keys = slices.DeleteFunc(b.keys, func(key string) bool { return key == keys[0] })
+		for _, key := range keys {
+			delete(b.objects, key)
+		}
+		b.keys = slices.DeleteFunc(b.keys, func(key string) bool { return b.objects[key] == nil })
 	})
 }
 

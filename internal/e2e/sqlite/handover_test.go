@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/testutil/released"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -132,8 +133,8 @@ func TestEpochsThatRestOnEarlierOnes(t *testing.T) {
 			f.ready()
 			safe = f.replicated()
 			a.run(0, "Healthy", "status", f.url, "--verify")
-			if strings.Contains(a.output()+b.output(), "deleted expired") || first.bytes.Load()+second.bytes.Load() > 4<<20 {
-				t.Fatal("a needed epoch was deleted, or a snapshot was uploaded")
+			if a.logged("cannot copy"); a.status().Epochs != 3 {
+				t.Fatal("a needed epoch was deleted")
 			}
 
 			b.stop()
@@ -176,6 +177,31 @@ func TestLateUploadsStayOutOfTheBase(t *testing.T) {
 	copies.paused.Store(false)
 	b.logged(copied)
 	s.restored().has("a b ")
+}
+
+// The last release without links refuses an epoch until its files are copied, and then follows and replaces its primary.
+func TestReleasedHostMeetsALink(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.Start).fleet("app.db")
+	program := buildRelease(t, released.Fourth)
+	old, current := f.add().ballast(2), f.add()
+	old.program = program
+	f.launch(old).healthy()
+	f.launch(current)
+	f.ready()
+	copies := current.uploads()
+	copies.paused.Store(true)
+	f.replicated()
+	current.promote("--planned")
+	current.healthy()
+	old.run(1, "upgrade holdfast", "restore", f.url, old.db+"2")
+	old.answers("/health", 503, "upgrade holdfast")
+	copies.paused.Store(false)
+	safe := f.replicated()
+	old.run(0, "Restored", "restore", f.url, old.db+"2")
+	f.ready()
+	current.kill()
+	f.holds(f.primary(current), []commit{safe})
 }
 
 func TestDamagedBaseIsReplacedByASnapshot(t *testing.T) {

@@ -30,7 +30,6 @@ func (f *fleet) powerCut(h *host) (powerOn func()) {
 			state = h.beside(".holdfast/catalog.db-holdfast").db
 		}
 		if present(state) && os.Rename(state, state+".old") == nil {
-			_ = os.Remove(state + ".old/reserve")
 			_ = exec.CommandContext(f.Context(), "cp", "-a", state+".old", state).Run() // the disk may be full
 			_ = os.RemoveAll(state + ".old")
 		}
@@ -51,6 +50,25 @@ func transaction(h *host, mode, query string) (end func()) {
 var events = map[string]func(f *fleet, h *host) (undo func()){
 	"power cut": (*fleet).powerCut,
 	"deploy":    func(f *fleet, h *host) func() { h.stop(); f.launch(h); return nothing },
+	"deploy to all": func(f *fleet, _ *host) func() {
+		for _, h := range f.hosts {
+			h.stop()
+			f.launch(h)
+			f.commit()
+		}
+		return nothing
+	},
+	"failing application": func(f *fleet, h *host) func() { // a bad version, which is rolled back
+		h.stop()
+		f.command = func(h *host) string { return "timeout 2 " + f.application(h) + "; exit 7" }
+		f.launch(h)
+		f.command = nil
+		f.ready()
+		h.try("promote", f.path(h), "--planned")
+		h.exits(2, "exit status 7")
+		f.launch(h)
+		return nothing
+	},
 	"full disk": func(_ *fleet, h *host) func() { return h.fill() },
 	"stray writer": func(_ *fleet, h *host) func() {
 		transaction(h, "rwc", "PRAGMA journal_mode=WAL; CREATE TABLE IF NOT EXISTS cron (x); INSERT INTO cron VALUES (1)")()
@@ -109,7 +127,7 @@ func TestHistories(t *testing.T) {
 			random, names := rand.New(rand.NewPCG(seed, 45)), slices.Sorted(maps.Keys(events))
 			f := onS3(t, s3test.Start).fleet(fourFiles[:1+seed%2]...)
 			f.diskMB, f.promises = 64, seed/2%2 == 1
-			f.start(2 + random.IntN(2))
+			f.startLarge(2+random.IntN(2), min(int(seed%3), 1)*2) // large enough for a base, or not
 			for _, i := range random.Perm(len(names))[:6] {
 				f.suffer(names[i], random.IntN(2) == 0, time.Duration(random.IntN(6000))*time.Millisecond)
 			}
