@@ -31,17 +31,17 @@ type link struct {
 }
 
 // sealBase turns a held standby into a primary's file. It returns nil if that needs a snapshot.
-func (s *standby) sealBase(at replica.Base) (*base, error) {
-	touched := s.file.Touched()
-	if err := s.file.SwitchToWAL(); err != nil {
+func (c *fileCopy) sealBase(at replica.Base) (*base, error) {
+	touched := c.file.Touched()
+	if err := c.file.SwitchToWAL(); err != nil {
 		return nil, err
 	}
-	if touched || at.Epoch == 0 || fileSize(s.Path) < minBase { // nothing fences plain Litestream
+	if touched || at.Epoch == 0 || fileSize(c.Path) < minBase { // nothing fences plain Litestream
 		return nil, nil
 	}
-	seal, err := s.file.Seal()
+	seal, err := c.file.Seal()
 	if err != nil {
-		s.Log.Warn("uploading a snapshot", "reason", err)
+		c.Log.Warn("uploading a snapshot", "reason", err)
 		return nil, nil
 	}
 	return &base{Base: at, seal: seal}, nil

@@ -20,8 +20,10 @@ import (
 
 // directoryCopy is the standby of a directory. After each update of the catalog, it brings every database to its entry.
 type directoryCopy struct {
-	localCopy
-	members map[string]*standby
+	*fileCopy // of the catalog
+	*directory
+	standby *standby
+	members map[string]*fileCopy
 	entries []dbfile.Entry
 	read    replica.Position // of the catalog when entries were read
 
@@ -29,21 +31,21 @@ type directoryCopy struct {
 }
 
 func (c *directoryCopy) advance(ctx context.Context, limit uint64) error {
-	if err := c.localCopy.advance(ctx, limit); err != nil {
+	if err := c.fileCopy.advance(ctx, limit); err != nil {
 		return err
 	}
 	return c.follow(ctx)
 }
 
 func (c *directoryCopy) restore(ctx context.Context, database string, p replica.Point) error {
-	if err := c.localCopy.restore(ctx, database, p); err != nil {
+	if err := c.fileCopy.restore(ctx, database, p); err != nil {
 		return err
 	}
 	return c.follow(ctx)
 }
 
 // each runs f on all databases at once.
-func (c *directoryCopy) each(f func(e dbfile.Entry, m *standby) error) error {
+func (c *directoryCopy) each(f func(e dbfile.Entry, m *fileCopy) error) error {
 	var all errgroup.Group
 	all.SetLimit(parallelReads)
 	for _, e := range c.entries {
@@ -83,13 +85,13 @@ func (c *directoryCopy) readCatalog(ctx context.Context) (err error) {
 	return nil
 }
 
-func (c *directoryCopy) member(name string) (*standby, error) {
+func (c *directoryCopy) member(name string) (*fileCopy, error) {
 	if c.members[name] == nil {
 		n, err := c.openMember(name, 0)
 		if err != nil {
 			return nil, err
 		}
-		c.members[name] = newStandby(n)
+		c.members[name] = newFileCopy(n, func() {})
 	}
 	return c.members[name], nil
 }
@@ -113,10 +115,12 @@ func (c *directoryCopy) drop(name string) error {
 }
 
 // reached reports whether m has what its entry names. A member's state has the epoch in place of a database ID.
-func reached(e dbfile.Entry, m *standby) bool { return onStream(e, m) && m.dir.Position.TXID >= e.TXID }
+func reached(e dbfile.Entry, m *fileCopy) bool {
+	return onStream(e, m) && m.dir.Position.TXID >= e.TXID
+}
 
-func onStream(e dbfile.Entry, m *standby) bool {
-	return m.copy.usable() && m.dir.Database == fmt.Sprint(e.Epoch) && m.dir.Position.Epoch == e.Stream
+func onStream(e dbfile.Entry, m *fileCopy) bool {
+	return m.usable() && m.dir.Database == fmt.Sprint(e.Epoch) && m.dir.Position.Epoch == e.Stream
 }
 
 func (c *directoryCopy) follow(ctx context.Context) error {
@@ -126,11 +130,11 @@ func (c *directoryCopy) follow(ctx context.Context) error {
 	if err := c.readCatalog(ctx); err != nil {
 		return err
 	}
-	return c.each(func(e dbfile.Entry, m *standby) error {
+	return c.each(func(e dbfile.Entry, m *fileCopy) error {
 		if err := m.checkFile(false); err != nil || reached(e, m) {
 			return err
 		}
-		if m.useEpoch(e.Epoch); onStream(e, m) {
+		if c.useEpoch(m.database, e.Epoch); onStream(e, m) {
 			if err := m.advance(ctx, e.TXID); reached(e, m) || err != nil && !errors.Is(err, errGap) {
 				return err
 			}
@@ -139,7 +143,7 @@ func (c *directoryCopy) follow(ctx context.Context) error {
 	})
 }
 
-func (c *directoryCopy) restoreMember(ctx context.Context, e dbfile.Entry, m *standby) error {
+func (c *directoryCopy) restoreMember(ctx context.Context, e dbfile.Entry, m *fileCopy) error {
 	p, err := m.replica.Near(ctx, replica.Position{Epoch: e.Stream, TXID: e.TXID}, time.Time{})
 	if err != nil {
 		return err
@@ -156,16 +160,16 @@ func (c *directoryCopy) restoreMember(ctx context.Context, e dbfile.Entry, m *st
 		err = m.restore(ctx, fmt.Sprint(e.Epoch), p)
 	}
 	if err != nil {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.restores++
+		c.standby.mu.Lock()
+		defer c.standby.mu.Unlock()
+		c.standby.restores++
 		return fmt.Errorf("%s: %w", e.Name, err)
 	}
 	return nil
 }
 
 func (c *directoryCopy) checkFile(always bool) error {
-	return cmp.Or(c.localCopy.checkFile(always), c.each(func(_ dbfile.Entry, m *standby) error { return m.checkFile(always) }))
+	return cmp.Or(c.fileCopy.checkFile(always), c.each(func(_ dbfile.Entry, m *fileCopy) error { return m.checkFile(always) }))
 }
 
 // whole fails unless every database is where the catalog says.
@@ -173,7 +177,7 @@ func (c *directoryCopy) whole() error {
 	if !c.usable() || c.read != c.dir.Position {
 		return errors.New("its catalog is not restored yet")
 	}
-	return c.each(func(e dbfile.Entry, m *standby) error {
+	return c.each(func(e dbfile.Entry, m *fileCopy) error {
 		if !reached(e, m) {
 			return fmt.Errorf("%s is not restored yet", m.Path)
 		}
@@ -189,20 +193,20 @@ func (c *directoryCopy) canLead(ctx context.Context) error {
 			size, err = size+info.Size(), cmp.Or(err, mayWrite(m.Path))
 		}
 	}
-	return cmp.Or(err, c.makeRoom(ctx, size, "the first snapshots"), c.checkPrograms(ctx))
+	return cmp.Or(err, c.room(ctx, size, "the first snapshots"), c.checkPrograms(ctx))
 }
 
 func (c *directoryCopy) checkReaders() error {
 	if err := c.whole(); err != nil {
 		return err
 	}
-	return c.each(func(_ dbfile.Entry, m *standby) error { return m.copy.checkReaders() })
+	return c.each(func(_ dbfile.Entry, m *fileCopy) error { return m.checkReaders() })
 }
 
 func (c *directoryCopy) hold() error {
 	err := c.whole()
 	if err == nil {
-		err = cmp.Or(c.localCopy.hold(), c.each(func(_ dbfile.Entry, m *standby) error { return m.copy.hold() }))
+		err = cmp.Or(c.fileCopy.hold(), c.each(func(_ dbfile.Entry, m *fileCopy) error { return m.hold() }))
 	}
 	if err != nil {
 		c.release()
@@ -211,9 +215,9 @@ func (c *directoryCopy) hold() error {
 }
 
 func (c *directoryCopy) release() {
-	c.localCopy.release()
+	c.fileCopy.release()
 	for _, m := range c.members {
-		m.copy.release()
+		m.release()
 	}
 }
 
@@ -224,7 +228,7 @@ func (c *directoryCopy) makeWritable(replica.Position) (map[string]*base, error)
 	}
 	var mu sync.Mutex
 	bases := map[string]*base{}
-	err := c.each(func(e dbfile.Entry, m *standby) error {
+	err := c.each(func(e dbfile.Entry, m *fileCopy) error {
 		if err := removeIfPresent(m.dir.path(stateFile)); err != nil {
 			return err
 		}
@@ -240,7 +244,7 @@ func (c *directoryCopy) makeWritable(replica.Position) (map[string]*base, error)
 }
 
 func (c *directoryCopy) close() {
-	c.localCopy.close()
+	c.fileCopy.close()
 	for _, m := range c.members {
 		m.close()
 		m.dir.close()

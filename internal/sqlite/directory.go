@@ -40,8 +40,27 @@ func rootOf(path string) string {
 	return cmp.Or(root, "/")
 }
 
-// shown is the path that the user gave.
-func (n *node) shown() string { return cmp.Or(n.root, n.Path) }
+// directory is the databases under root, and their catalog.
+type directory struct {
+	root    string
+	catalog *database
+}
+
+// create creates the directory and its hidden part. undo removes what it has created, if that stays empty. d may be nil.
+func (d *directory) create() (undo func()) {
+	if d == nil {
+		return func() {}
+	}
+	hidden := filepath.Join(d.root, hiddenDir)
+	created := os.Mkdir(d.root, 0o777) == nil // the lock reports a failure
+	_ = os.Mkdir(hidden, 0o700)
+	return func() {
+		_ = os.Remove(filepath.Join(hidden, membersDir))
+		if _ = os.Remove(hidden); created {
+			_ = os.Remove(d.root)
+		}
+	}
+}
 
 // walk visits the files under root by their relative names. It skips what is hidden, and our own state.
 func walk(root string, deep bool, visit func(name string, e fs.DirEntry)) {
@@ -70,43 +89,43 @@ func candidates(root string, deep bool) (names []string) {
 }
 
 // databases returns the names of the databases in the directory. None of them may be open in this process.
-func (n *node) databases() []string {
-	return slices.DeleteFunc(candidates(n.root, true), func(name string) bool {
-		if info, err := os.Lstat(filepath.Join(n.root, name)); err != nil || !info.Mode().IsRegular() {
+func (d *directory) databases() []string {
+	return slices.DeleteFunc(candidates(d.root, true), func(name string) bool {
+		if info, err := os.Lstat(filepath.Join(d.root, name)); err != nil || !info.Mode().IsRegular() {
 			return true
 		}
-		return !isDatabase(filepath.Join(n.root, name))
+		return !isDatabase(filepath.Join(d.root, name))
 	})
 }
 
 // memberState is the path from which a member's state directory takes its name.
-func (n *node) memberState(name string) string {
-	return filepath.Join(n.root, hiddenDir, membersDir, fmt.Sprintf("%.12x", sha256.Sum256([]byte(name))))
+func (d *directory) memberState(name string) string {
+	return filepath.Join(d.root, hiddenDir, membersDir, fmt.Sprintf("%.12x", sha256.Sum256([]byte(name))))
 }
 
-// memberFile returns a node that can only work on one file of the directory.
-func (n *node) memberFile(name string) *node {
-	m := &node{Options: n.Options, parent: n, clock: n.clock}
-	m.Path, m.Exec, m.Log, m.disk = filepath.Join(n.root, name), "", n.Log.With("file", name), localDisk{m}
+// memberFile returns a database of the directory, without its state directory and its replica.
+func (d *directory) memberFile(name string) *database {
+	m := &database{Options: d.catalog.Options, shown: filepath.Join(d.root, name), home: d.root, room: d.catalog.room}
+	m.Path, m.Exec, m.Log = m.shown, "", m.Log.With("file", name)
 	return m
 }
 
 // openMember also locks the file's state directory, and points it at the streams of an epoch.
-func (n *node) openMember(name string, epoch uint64) (m *node, err error) {
-	m = n.memberFile(name)
-	m.useEpoch(epoch)
-	if err := os.MkdirAll(filepath.Dir(n.memberState(name)), 0o700); err != nil {
+func (d *directory) openMember(name string, epoch uint64) (m *database, err error) {
+	m = d.memberFile(name)
+	d.useEpoch(m, epoch)
+	if err := os.MkdirAll(filepath.Dir(d.memberState(name)), 0o700); err != nil {
 		return nil, err
 	}
-	if m.dir, err = lockStateDir(n.memberState(name)); errors.Is(err, errStateDamaged) { // it describes only a copy
-		_ = os.RemoveAll(n.memberState(name) + stateSuffix)
-		m.dir, err = lockStateDir(n.memberState(name))
+	if m.dir, err = lockStateDir(d.memberState(name)); errors.Is(err, errStateDamaged) { // it describes only a copy
+		_ = os.RemoveAll(d.memberState(name) + stateSuffix)
+		m.dir, err = lockStateDir(d.memberState(name))
 	}
 	return m, err
 }
 
-func (n *node) useEpoch(epoch uint64) {
-	n.replica, n.Bucket.URL = n.parent.replica.Streams(epoch), strings.TrimSuffix(n.parent.Bucket.URL, "/")+"/"+replica.StreamsDir(epoch)
+func (d *directory) useEpoch(m *database, epoch uint64) {
+	m.replica, m.Bucket.URL = d.catalog.replica.Streams(epoch), strings.TrimSuffix(d.catalog.Bucket.URL, "/")+"/"+replica.StreamsDir(epoch)
 }
 
 // streamOf returns what stands for an epoch in the marker and the replica of one file.
@@ -115,7 +134,10 @@ func streamOf(database, name string, stream uint64) *replica.Epoch {
 }
 
 // directoryDisk is a directory while it has no role.
-type directoryDisk struct{ localDisk }
+type directoryDisk struct {
+	localDisk
+	*directory
+}
 
 // present counts databases that holdfast has never seen, so that they are not replaced unasked.
 func (d directoryDisk) present() bool {
@@ -147,8 +169,8 @@ func (d directoryDisk) entries(ctx context.Context) ([]dbfile.Entry, error) {
 }
 
 // withMember runs f on the file of an entry.
-func (n *node) withMember(e dbfile.Entry, f func(m *node) error) error {
-	m, err := n.openMember(e.Name, e.Epoch)
+func (d *directory) withMember(e dbfile.Entry, f func(m *database) error) error {
+	m, err := d.openMember(e.Name, e.Epoch)
 	if err != nil {
 		return err
 	}
@@ -163,7 +185,7 @@ func (d directoryDisk) admitMembers(ctx context.Context, catalog evidence) error
 		if err != nil {
 			break
 		}
-		err = d.withMember(entry, func(m *node) error {
+		err = d.withMember(entry, func(m *database) error {
 			switch {
 			case d.Force && d.dir.Role == roleStandby && m.dir.Updating:
 				return refuse("%s is a torn standby: run without --force to restore it again", m.Path)
@@ -190,7 +212,7 @@ func (d directoryDisk) admitMembers(ctx context.Context, catalog evidence) error
 // recoverCatalog restores the catalog of a primary that has lost only that, so that admit can judge
 // its databases. They may have commits that the bucket lacks.
 func (n *node) recoverCatalog(ctx context.Context, h replica.History) error {
-	if n.root == "" || exists(n.Path) || n.dir.Role != rolePrimary || h.Current == nil || h.Current.Node != n.dir.Node || len(n.databases()) == 0 {
+	if n.directory == nil || exists(n.Path) || n.dir.Role != rolePrimary || h.Current == nil || h.Current.Node != n.dir.Node || len(n.directory.databases()) == 0 {
 		return nil
 	}
 	p, err := n.replica.Resolve(ctx, h.Current, time.Time{})
@@ -204,22 +226,22 @@ func (n *node) recoverCatalog(ctx context.Context, h replica.History) error {
 }
 
 // admitMember applies admit to one file. It returns errStale for one that only lost the end of its WAL.
-func (n *node) admitMember(ctx context.Context, entry dbfile.Entry, catalog evidence) error {
-	e := evidence{current: streamOf(catalog.marker.Database, entry.Name, entry.Stream), uploaded: entry.WAL, node: n.dir.Node}
+func (d *database) admitMember(ctx context.Context, entry dbfile.Entry, catalog evidence) error {
+	e := evidence{current: streamOf(catalog.marker.Database, entry.Name, entry.Stream), uploaded: entry.WAL, node: d.dir.Node}
 	e.beat = replica.Heartbeat{State: replica.Running, Revision: entry.Revision, Checkpoint: entry.Checkpoint, Complete: catalog.beat.Complete}
 	if catalog.current != nil && catalog.current.Node == catalog.node {
 		e.current.Node = e.node
 	}
-	if err := n.disk.inspect(ctx, &e); err != nil {
+	if err := d.inspect(ctx, &e); err != nil {
 		return err
 	}
 	v := admit(e)
 	if v == admitted || e.marker.Database == e.current.Database && e.marker.Epoch > entry.Stream { // its next stream had begun
 		return nil
 	}
-	p, err := n.replica.Near(ctx, replica.Position{Epoch: entry.Stream, TXID: entry.TXID}, time.Time{})
+	p, err := d.replica.Near(ctx, replica.Position{Epoch: entry.Stream, TXID: entry.TXID}, time.Time{})
 	if err == nil {
-		err = n.requireEqual(ctx, p)
+		err = d.requireEqual(ctx, p)
 	}
 	if errors.Is(err, ErrRefused) && v == truncated {
 		return classified{err, errStale}
@@ -228,10 +250,10 @@ func (n *node) admitMember(ctx context.Context, entry dbfile.Entry, catalog evid
 }
 
 // restoreEntry restores one database of a directory to a temporary file, and passes that to use.
-func (n *node) restoreEntry(ctx context.Context, e dbfile.Entry, at time.Time, use func(file string) error) (replica.Point, error) {
-	p, err := n.replica.Near(ctx, replica.Position{Epoch: e.Stream, TXID: e.TXID}, at)
+func (d *database) restoreEntry(ctx context.Context, e dbfile.Entry, at time.Time, use func(file string) error) (replica.Point, error) {
+	p, err := d.replica.Near(ctx, replica.Position{Epoch: e.Stream, TXID: e.TXID}, at)
 	if err == nil {
-		err = n.withRestored(ctx, p, use)
+		err = d.withRestored(ctx, p, use)
 	}
 	if err != nil {
 		return p, fmt.Errorf("%s: %w", e.Name, err)
@@ -239,11 +261,11 @@ func (n *node) restoreEntry(ctx context.Context, e dbfile.Entry, at time.Time, u
 	return p, nil
 }
 
-func (n *node) installMember(file string) error {
-	if err := os.MkdirAll(filepath.Dir(n.Path), 0o777); err != nil {
+func (d *database) installMember(file string) error {
+	if err := os.MkdirAll(filepath.Dir(d.Path), 0o777); err != nil {
 		return err
 	}
-	return n.install(file)
+	return d.install(file)
 }
 
 // stagedEnd also requires that the catalog names every database with its last commit.
@@ -252,8 +274,8 @@ func (d directoryDisk) stagedEnd(ctx context.Context) (replica.Position, bool) {
 	entries, err := d.entries(ctx)
 	for _, name := range d.databases() {
 		i := slices.IndexFunc(entries, func(e dbfile.Entry) bool { return e.Name == name })
-		ok = ok && err == nil && i >= 0 && d.withMember(entries[i], func(m *node) error {
-			if at, whole := m.disk.stagedEnd(ctx); !whole || at != (replica.Position{Epoch: entries[i].Stream, TXID: entries[i].TXID}) {
+		ok = ok && err == nil && i >= 0 && d.withMember(entries[i], func(m *database) error {
+			if at, whole := m.stagedEnd(ctx); !whole || at != (replica.Position{Epoch: entries[i].Stream, TXID: entries[i].TXID}) {
 				return errStale
 			}
 			return nil
@@ -288,5 +310,5 @@ func (d directoryDisk) remove(label string) (err error) {
 }
 
 func (d directoryDisk) openCopy(s *standby) standbyCopy {
-	return &directoryCopy{localCopy: localCopy{s}, members: map[string]*standby{}}
+	return &directoryCopy{fileCopy: newFileCopy(d.database, s.markUnready), directory: d.directory, standby: s, members: map[string]*fileCopy{}}
 }

@@ -1,10 +1,8 @@
 package sqlite
 
 import (
-	"cmp"
 	"context"
 	"fmt"
-	"os"
 	"slices"
 	"time"
 
@@ -42,6 +40,7 @@ type disk interface {
 type standbyCopy interface {
 	usable() bool
 	checkFile(always bool) error
+	lastVerified() time.Time // when checkFile last read every page
 	advance(ctx context.Context, limit uint64) error
 	restore(ctx context.Context, database string, p replica.Point) error
 	// canLead fails if this host lacks the space or the program to be the primary.
@@ -81,36 +80,9 @@ type localDisk struct{ *node }
 
 func (d localDisk) present() bool                   { return exists(d.Path) }
 func (d localDisk) inUse() bool                     { return dbfile.InUse(d.Path) }
-func (d localDisk) openCopy(s *standby) standbyCopy { return localCopy{s} }
+func (d localDisk) openCopy(s *standby) standbyCopy { return newFileCopy(d.database, s.markUnready) }
 
 func (localDisk) admitMembers(context.Context, evidence) error { return nil }
-
-func (d localDisk) inspect(ctx context.Context, e *evidence) error {
-	if e.current != nil && e.current.Node == d.dir.Node && hasForeignWAL(d.Path, e.beat.Checkpoint) {
-		return classified{refuse("%s was replaced by a stale copy, which %[1]s-wal would corrupt: move the -wal and -shm files away, or open the database once with sqlite3 if they were copied together", d.Path), errForeign}
-	}
-	db, err := dbfile.Open(ctx, d.Path)
-	if err != nil {
-		return err
-	}
-	defer db.Close()
-	e.marker, err = db.Marker()
-	e.empty = db.Empty()
-	e.wal, _ = db.WAL() // a file without a WAL proves nothing
-	return err
-}
-
-func (d localDisk) stagedEnd(ctx context.Context) (replica.Position, bool) {
-	db, err := dbfile.Open(ctx, d.Path)
-	if err != nil {
-		return replica.Position{}, false
-	}
-	defer db.Close()
-	marker, _ := db.Marker()
-	wal, _ := db.WAL()
-	staged := d.lastStaged(marker.Epoch)
-	return replica.Position{Epoch: marker.Epoch, TXID: uint64(staged.MaxTXID)}, staged.MaxTXID > 0 && dbfile.PositionOf(staged).Includes(wal)
-}
 
 func (d localDisk) remove(label string) error {
 	path := d.Path
@@ -120,48 +92,10 @@ func (d localDisk) remove(label string) error {
 	return removeDatabase(path)
 }
 
-func (d localDisk) openWriter(ctx context.Context, p *primary) (_ writer, err error) {
-	p.checkpointed, _ = dbfile.CheckpointedRevision(d.Path)
-	p.db, err = dbfile.Open(ctx, d.Path)
+func (localDisk) openWriter(ctx context.Context, p *primary) (_ writer, err error) {
+	p.checkpointed, _ = dbfile.CheckpointedRevision(p.Path)
+	p.db, err = dbfile.Open(ctx, p.Path)
 	return localWriter{p}, err
-}
-
-type localCopy struct{ *standby }
-
-func (c localCopy) usable() bool { return c.file != nil && !c.torn }
-func (c localCopy) hold() error  { return c.file.Hold() }
-
-func (c localCopy) makeWritable(at replica.Position) (map[string]*base, error) {
-	b, err := c.sealBase(replica.Base{Position: at})
-	if b == nil {
-		return nil, err
-	}
-	return map[string]*base{"": b}, nil
-}
-
-func (c localCopy) release() {
-	if c.file != nil {
-		c.file.Release()
-	}
-}
-
-func (c localCopy) canLead(ctx context.Context) error {
-	info, err := os.Stat(c.Path)
-	if err != nil {
-		return err
-	}
-	return cmp.Or(mayWrite(c.Path), c.makeRoom(ctx, info.Size(), "the first snapshot"), c.checkPrograms(ctx))
-}
-
-// checkReaders seldom waits again for a transaction that has outlasted one attempt, because that delays other readers.
-func (c localCopy) checkReaders() error {
-	if !c.file.Locked() {
-		c.readerErr = nil
-	} else if c.readerErr == nil || time.Since(c.readerCheck) > 10*time.Second {
-		c.readerErr, c.readerCheck = c.file.Hold(), time.Now()
-		c.file.Release()
-	}
-	return c.readerErr
 }
 
 type localWriter struct{ *primary }

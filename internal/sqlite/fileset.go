@@ -62,7 +62,7 @@ type waitingFile struct {
 }
 
 func newFileSet(m *monitor) *fileSet {
-	if m.p.root == "" {
+	if m.p.directory == nil || m.p.isMember() {
 		return nil
 	}
 	return &fileSet{
@@ -131,7 +131,7 @@ const (
 func (s *fileSet) scan(ctx context.Context, kind scanKind) {
 	s.scanning.Lock()
 	defer s.scanning.Unlock()
-	began, root := time.Now(), s.monitor.p.root
+	began, root := time.Now(), s.monitor.p.home
 	if s.checkMembers(kind); kind == scanRoutine && began.Before(s.nextScan) {
 		return
 	}
@@ -187,7 +187,7 @@ func writtenLately(path string) bool {
 
 // examine reports whether name is a database that has no member. It returns no info for a member's file, or for none.
 func (s *fileSet) examine(name string, members []*member) (info os.FileInfo, found bool, err error) {
-	path := filepath.Join(s.monitor.p.root, name)
+	path := filepath.Join(s.monitor.p.home, name)
 	// Opening a member's file, under any name, would drop this process's locks on it.
 	if info, err = os.Stat(path); err != nil || !info.Mode().IsRegular() || slices.ContainsFunc(members, func(f *member) bool { return f.name == name || f.db.Is(info) }) {
 		return nil, false, nil //nolint:nilerr // it was deleted since the listing
@@ -296,7 +296,7 @@ func (s *fileSet) checkReplacement(f *member, members []*member, final bool) err
 // reopenedAs returns the new name of a member's file, if a program has opened it there. That program
 // misses the commits in the WAL under the old name, and its own cannot be replicated.
 func (s *fileSet) reopenedAs(f *member) string {
-	root := s.monitor.p.root
+	root := s.monitor.p.home
 	for _, name := range slices.Concat(candidates(root, false), s.nested) {
 		path := filepath.Join(root, name)
 		if info, err := os.Lstat(path); err == nil && name != f.name && f.db.Is(info) && exists(path+"-wal") {

@@ -213,7 +213,7 @@ func (d localDisk) writable() error {
 			err = d.dir.tryWrite()
 		}
 		if err != nil {
-			return fmt.Errorf("cannot write to %s: %w", cmp.Or(d.root, filepath.Dir(d.Path)), err)
+			return fmt.Errorf("cannot write to %s: %w", d.home, err)
 		}
 		return nil
 	}, 3*fitnessPoll/2, 0)

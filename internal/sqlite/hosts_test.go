@@ -8,7 +8,7 @@ import (
 )
 
 func currentStandby() *standby {
-	s := &standby{node: &node{}, ready: true, current: time.Now(), assessed: time.Now()}
+	s := &standby{node: &node{database: &database{}}, ready: true, current: time.Now(), assessed: time.Now()}
 	s.automatic, s.MaxLag = true, time.Minute
 	return s
 }

@@ -32,11 +32,11 @@ type increment struct {
 
 // advance applies increments until it reaches limit or the next one does not exist.
 // The more it finds, the more it requests at once, so a slow bucket does not leave it behind.
-func (s *standby) advance(ctx context.Context, limit uint64) error {
+func (c *fileCopy) advance(ctx context.Context, limit uint64) error {
 	var batch []increment
 	var size int64
 	for found := uint64(0); ; {
-		next := s.dir.Position.TXID + uint64(len(batch)) + 1
+		next := c.dir.Position.TXID + uint64(len(batch)) + 1
 		count := min(max(found, 1), parallelReads)
 		if limit != unbounded {
 			count = min(max(limit+1, next)-next, parallelReads)
@@ -45,7 +45,7 @@ func (s *standby) advance(ctx context.Context, limit uint64) error {
 			count = min(count, 2)
 		}
 		var err error
-		for _, i := range s.download(ctx, next, count) {
+		for _, i := range c.download(ctx, next, count) {
 			if err = cmp.Or(err, i.err); err != nil {
 				_ = i.spool.Close()
 				continue
@@ -54,7 +54,7 @@ func (s *standby) advance(ctx context.Context, limit uint64) error {
 		}
 		last := err != nil || count == 0
 		if last || len(batch) >= batchFiles || size >= batchBytes {
-			if err := s.apply(batch); err != nil {
+			if err := c.apply(batch); err != nil {
 				return err
 			}
 			batch, size = nil, 0
@@ -68,7 +68,7 @@ func (s *standby) advance(ctx context.Context, limit uint64) error {
 }
 
 // apply applies a run of increments as one transaction, and closes them.
-func (s *standby) apply(batch []increment) error {
+func (c *fileCopy) apply(batch []increment) error {
 	var files []*io.SectionReader
 	for _, i := range batch {
 		defer i.spool.Close()
@@ -77,21 +77,21 @@ func (s *standby) apply(batch []increment) error {
 	if len(files) == 0 {
 		return nil
 	}
-	next := s.dir.state
+	next := c.dir.state
 	next.Position.TXID += uint64(len(files))
-	return s.update(next, func() error { return s.file.Apply(files) })
+	return c.update(next, func() error { return c.file.Apply(files) })
 }
 
 // download fetches count increments of the standby's epoch in parallel.
-func (s *standby) download(ctx context.Context, first, count uint64) []increment {
+func (c *fileCopy) download(ctx context.Context, first, count uint64) []increment {
 	all := make([]increment, count)
 	var requests sync.WaitGroup
 	for n := range count {
 		requests.Go(func() {
-			i, p := &all[n], replica.Position{Epoch: s.dir.Position.Epoch, TXID: first + n}
-			key := s.replica.Increment(p).Key
-			i.err = s.replica.Download(ctx, key, func(body io.Reader) (err error) {
-				if i.spool, err = s.dir.tempFile(); err != nil {
+			i, p := &all[n], replica.Position{Epoch: c.dir.Position.Epoch, TXID: first + n}
+			key := c.replica.Increment(p).Key
+			i.err = c.replica.Download(ctx, key, func(body io.Reader) (err error) {
+				if i.spool, err = c.dir.tempFile(); err != nil {
 					return err
 				}
 				if i.size, err = io.Copy(i.spool, io.LimitReader(body, maxIncrement)); err != nil {

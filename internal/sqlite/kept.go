@@ -2,7 +2,6 @@ package sqlite
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -39,38 +38,24 @@ var (
 
 func datedLabel() string { return "old-" + time.Now().UTC().Format("20060102T150405.000") }
 
-// setAside renames whatever exists of the database and its journals to DB.label.
-// SQLite would apply a leftover journal to the next file at the path.
-func (n *node) setAside(label string) error {
-	for _, suffix := range journalSuffixes {
-		if from, to := n.Path+suffix, n.Path+"."+label+suffix; exists(from) {
-			if err := renameNew(from, to); err != nil {
-				return err
-			}
-			n.Log.Warn("kept old file", "path", to)
-		}
-	}
-	return nil
-}
-
 func removeDatabase(path string) error {
 	return errors.Join(removeIfPresent(path), removeJournals(path))
 }
 
 // keptFiles returns the paths of the files that were set aside, by label.
 func (n *node) keptFiles() map[string][]string {
-	kept, dir := map[string][]string{}, cmp.Or(n.root, filepath.Dir(n.Path))
+	kept, dir, single := map[string][]string{}, n.home, n.directory == nil
 	visit := func(name string, e fs.DirEntry) {
 		m := keptName.FindStringSubmatch(name)
-		if m == nil || !e.Type().IsRegular() || n.root == "" && m[1] != filepath.Base(n.Path) {
+		if m == nil || !e.Type().IsRegular() || single && m[1] != filepath.Base(n.Path) {
 			return
 		}
 		// In a directory, a file of the application may have such a name too.
-		if path := filepath.Join(dir, m[1]+"."+m[2]); !slices.Contains(kept[m[2]], path) && (n.root == "" || m[3] != "" || isDatabase(path)) {
+		if path := filepath.Join(dir, m[1]+"."+m[2]); !slices.Contains(kept[m[2]], path) && (single || m[3] != "" || isDatabase(path)) {
 			kept[m[2]] = append(kept[m[2]], path)
 		}
 	}
-	if n.root != "" {
+	if !single {
 		walk(dir, true, visit)
 		return kept
 	}
@@ -100,9 +85,6 @@ func (n *node) discardCopies() (found bool) {
 
 // makeRoom frees size bytes for a standby if its own kept files are in the way.
 func (n *node) makeRoom(ctx context.Context, size int64, purpose string) error {
-	if n.parent != nil {
-		return n.parent.makeRoom(ctx, size, purpose)
-	}
 	if n.dir.free() >= size || !n.follows {
 		return n.requireSpace(size, purpose)
 	}
@@ -148,7 +130,7 @@ func (n *node) offload(ctx context.Context, path string) error {
 	if dbfile.InUse(path) {
 		return nil
 	}
-	name := n.dir.owner.Node + strings.TrimPrefix(path, cmp.Or(n.root, filepath.Dir(n.Path)))
+	name := n.dir.owner.Node + strings.TrimPrefix(path, n.home)
 	for _, suffix := range []string{"", "-wal", "-journal"} {
 		if exists(path + suffix) {
 			if err := n.upload(ctx, path+suffix, name+suffix); err != nil {

@@ -58,8 +58,8 @@ type litestreamConfig struct {
 	} `json:"dbs"`
 }
 
-func (n *node) checkLitestream(ctx context.Context) error {
-	out, err := exec.CommandContext(ctx, n.Litestream, "version").Output()
+func (o *Options) checkLitestream(ctx context.Context) error {
+	out, err := exec.CommandContext(ctx, o.Litestream, "version").Output()
 	if err != nil {
 		return invalid("cannot run Litestream: %w; %s", err, InstallHint)
 	}
@@ -67,28 +67,28 @@ func (n *node) checkLitestream(ctx context.Context) error {
 	version := strings.TrimPrefix(strings.TrimSpace(string(out)), "v")
 	_, _ = fmt.Sscanf(version, "0.5.%d", &patch)
 	if patch < minLitestreamPatch && !strings.HasPrefix(version, "(development build") {
-		return invalid("%s is version %.40q, but holdfast needs Litestream 0.5.%d or a later 0.5; %s", n.Litestream, version, minLitestreamPatch, InstallHint)
+		return invalid("%s is version %.40q, but holdfast needs Litestream 0.5.%d or a later 0.5; %s", o.Litestream, version, minLitestreamPatch, InstallHint)
 	}
 	return nil
 }
 
-func (n *node) litestreamConfig(epoch uint64) (c litestreamConfig) {
-	u, _ := url.Parse(n.Bucket.URL) // replica.Open has validated it
-	c.Logging.Level, c.DBs[0].Path = "warn", n.Path
+func (d *database) litestreamConfig(epoch uint64) (c litestreamConfig) {
+	u, _ := url.Parse(d.Bucket.URL) // replica.Open has validated it
+	c.Logging.Level, c.DBs[0].Path = "warn", d.Path
 	r := &c.DBs[0].Replica
 	r.Type, r.Path = u.Scheme, path.Join("/", u.Path, replica.Dir(epoch))
 	if u.Scheme == "s3" {
 		r.Bucket, r.Path = u.Host, r.Path[1:]
-		r.Endpoint, r.Region, r.PathStyle = n.Bucket.Endpoint, n.Bucket.Region, n.Bucket.PathStyle
+		r.Endpoint, r.Region, r.PathStyle = d.Bucket.Endpoint, d.Bucket.Region, d.Bucket.PathStyle
 	}
 	return c
 }
 
 // litestreamEnv makes Litestream use the credentials and certificates that we use.
-func (n *node) litestreamEnv() []string {
-	b, caFile := n.Bucket, n.Bucket.CAFile
+func (d *database) litestreamEnv() []string {
+	b, caFile := d.Bucket, d.Bucket.CAFile
 	env := []string{}
-	for _, entry := range n.Environ {
+	for _, entry := range d.Environ {
 		switch name, value, _ := strings.Cut(entry, "="); {
 		case name == "AWS_CA_BUNDLE": // the SDK cannot add it to Litestream's HTTP client
 			caFile = cmp.Or(caFile, value)
@@ -150,17 +150,17 @@ var errNoLitestream = errors.New("no answer from Litestream")
 
 // syncLitestream has Litestream copy every commit to a local file. With upload, it also
 // waits until all such files are in the bucket, and returns the last one's TXID.
-func (n *node) syncLitestream(ctx context.Context, upload bool) (txid uint64, err error) {
+func (d *database) syncLitestream(ctx context.Context, upload bool) (txid uint64, err error) {
 	request := struct {
 		Path    string `json:"path"`
 		Wait    bool   `json:"wait"`
 		Timeout int    `json:"timeout"`
-	}{n.Path, upload, 24 * 3600} // its default of 30 s would abort a large snapshot
+	}{d.Path, upload, 24 * 3600} // its default of 30 s would abort a large snapshot
 	var reply struct {
 		Error string `json:"error"`
 		TXID  uint64 `json:"replicated_txid"`
 	}
-	socket, err := n.dir.litestreamPath(ctx)
+	socket, err := d.dir.litestreamPath(ctx)
 	if err == nil { // a cancelled request could interrupt a checkpoint, so this one ends with Litestream
 		err = postJSON(context.WithoutCancel(ctx), socket, "/sync", request, &reply)
 	}
@@ -174,13 +174,13 @@ func (n *node) syncLitestream(ctx context.Context, upload bool) (txid uint64, er
 }
 
 // stagedFile is where Litestream keeps a transaction until it is uploaded and compacted.
-func (n *node) stagedFile(epoch, txid uint64) string {
-	return n.dir.path(replica.Dir(epoch) + "ltx/0/" + ltx.FormatFilename(ltx.TXID(txid), ltx.TXID(txid)))
+func (d *database) stagedFile(epoch, txid uint64) string {
+	return d.dir.path(replica.Dir(epoch) + "ltx/0/" + ltx.FormatFilename(ltx.TXID(txid), ltx.TXID(txid)))
 }
 
 // lastStaged returns the header of the last file that Litestream wrote locally, or the zero header.
-func (n *node) lastStaged(epoch uint64) (h ltx.Header) {
-	dir := n.dir.path(replica.Dir(epoch) + "ltx/0")
+func (d *database) lastStaged(epoch uint64) (h ltx.Header) {
+	dir := d.dir.path(replica.Dir(epoch) + "ltx/0")
 	entries, _ := os.ReadDir(dir)
 	for _, e := range slices.Backward(entries) {
 		if filepath.Ext(e.Name()) != ".ltx" {

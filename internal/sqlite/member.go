@@ -34,23 +34,23 @@ type member struct {
 // startMember opens a database and starts its Litestream. known is its entry in the catalog, if any.
 func (s *fileSet) startMember(ctx context.Context, name string, known dbfile.Entry) (_ *member, err error) {
 	parent := s.monitor.p
-	if info, err := os.Lstat(parent.memberFile(name).Path); err != nil {
+	if info, err := os.Lstat(parent.directory.memberFile(name).Path); err != nil {
 		return nil, err
 	} else if !info.Mode().IsRegular() || strings.ContainsAny(name, "?#%") {
 		return nil, errors.New("it must be a regular file whose name has no ?, # or %")
 	}
-	n, err := parent.openMember(name, s.monitor.epoch.Number)
+	n, err := parent.directory.openMember(name, s.monitor.epoch.Number)
 	if err != nil {
 		return nil, err
 	}
-	f := &member{primary: &primary{node: n, lease: parent.lease, keeper: parent.keeper}, set: s, name: name}
+	f := &member{primary: &primary{node: parent.node, database: n, lease: parent.lease, keeper: parent.keeper}, set: s, name: name}
 	f.replaceEpoch = f.changeStream
 	defer func() {
 		if err != nil {
 			f.close()
 		}
 	}()
-	if f.writer, err = n.disk.openWriter(ctx, f.primary); err != nil {
+	if f.writer, err = parent.disk.openWriter(ctx, f.primary); err != nil {
 		f.writer = nil
 		return nil, err
 	}

@@ -142,7 +142,7 @@ func (m *monitor) replicate(ctx context.Context) {
 	jobs.Go(func() { every(ctx, samplePeriod, m.p.db.CheckOverwritten) })
 	jobs.Go(func() { every(ctx, time.Second, m.tendDatabase) })
 	all := []func(context.Context){m.upload, m.verifyUploads, m.audit}
-	if m.p.parent == nil {
+	if !m.p.isMember() {
 		all = append(all, m.prune, m.publish, m.files.run)
 		jobs.Go(func() { every(ctx, samplePeriod, m.p.lease.check) })
 	}
@@ -343,7 +343,7 @@ func (m *monitor) healthAt(now time.Time) Health {
 	}
 	timeout := replica.Heartbeat{Period: m.timing.heartbeat.Seconds()}.Timeout()
 	expected := m.state == replica.Running || m.claimErr != nil || m.beatErr != nil // the heartbeats of a stopping primary end
-	if silence := max(now.Sub(m.confirmed), now.Sub(m.announced)); silence > timeout && expected && m.p.parent == nil {
+	if silence := max(now.Sub(m.confirmed), now.Sub(m.announced)); silence > timeout && expected && !m.p.isMember() {
 		h.raise(replica.AlarmBucket, cmp.Or(m.claimErr, m.beatErr, errors.New("the bucket does not answer")))
 	}
 	if m.unwritable != nil {

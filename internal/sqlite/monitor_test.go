@@ -29,13 +29,13 @@ func eventually(t *testing.T, what string, condition func() bool) {
 func TestRenewalsOutlastBlockedReads(t *testing.T) {
 	r, err := replica.Open(t.Context(), bucket.Options{URL: "file://" + t.TempDir()})
 	check(t, err)
-	n := &node{replica: r, clock: guard.Clock}
+	n := &node{database: &database{replica: r}, clock: guard.Clock}
 	n.Options = Options{Path: filepath.Join(t.TempDir(), "db"), Interval: time.Second, MaxLag: time.Second, Retention: time.Hour, FenceAfter: time.Second, Log: slog.New(slog.DiscardHandler)}
 	n.dir, err = lockStateDir(n.Path)
 	check(t, err)
 	defer n.dir.close()
 	n.disk = localDisk{n}
-	p := &primary{node: n, lease: newLease(func() failover.Instant { return 0 })} // a slow machine must not end it
+	p := &primary{node: n, database: n.database, lease: newLease(func() failover.Instant { return 0 })} // a slow machine must not end it
 	p.keeper = &failover.Keeper{Replica: r, Clock: n.clock, Lease: n.FenceAfter, Extend: p.lease.extend}
 	p.writer, err = n.disk.openWriter(t.Context(), p)
 	check(t, err)

@@ -75,16 +75,13 @@ type Options struct {
 	inherited state // of a state directory that was deleted
 }
 
-// node is the one process that manages a database file.
+// node is a host: the one process that manages a database file or a directory, in any role.
 type node struct {
-	Options
-	root    string // the directory whose catalog is at Path; empty for a single file
-	parent  *node  // of one database in a directory
-	dir     *stateDir
-	replica *replica.Replica
-	disk    disk
-	clock   failover.Clock
-	askPeer func(ctx context.Context, address string, request []byte) ([]byte, error)
+	*database            // the file, or the directory's catalog
+	directory *directory // nil for a single file
+	disk      disk
+	clock     failover.Clock
+	askPeer   func(ctx context.Context, address string, request []byte) ([]byte, error)
 
 	health     atomic.Pointer[func() Health] // of the current role
 	promotions chan promotionRequest
@@ -124,7 +121,7 @@ func Follow(ctx context.Context, o Options) error {
 	o.follows = true
 	return run(ctx, o, func(n *node) error {
 		if n.disk.present() && n.dir.Role == "" {
-			return refuse("%s exists and is not a standby: move it away, or choose another path", n.shown())
+			return refuse("%s exists and is not a standby: move it away, or choose another path", n.shown)
 		}
 		for {
 			start := n.follow
@@ -166,7 +163,7 @@ func runLocked(ctx context.Context, o Options, role func(*node) error) (err erro
 	if err := n.checkGuard(); err != nil {
 		return err
 	}
-	defer n.createRoot()()
+	defer n.directory.create()()
 	if err := n.lock(ctx); err != nil {
 		return err
 	}
@@ -220,13 +217,13 @@ func (n *node) lock(ctx context.Context) (err error) {
 			return err
 		}
 		if !logged {
-			n.Log.Info("waiting for another holdfast process to end", "path", n.shown())
+			n.Log.Info("waiting for another holdfast process to end", "path", n.shown)
 		}
 	}
 }
 
 func newNode(ctx context.Context, o Options) (n *node, err error) {
-	n = &node{Options: o, clock: guard.Clock, askPeer: postToPeer, tidyNow: newSignal(), promotions: make(chan promotionRequest)}
+	n = &node{database: &database{Options: o}, clock: guard.Clock, askPeer: postToPeer, tidyNow: newSignal(), promotions: make(chan promotionRequest)}
 	n.disk = localDisk{n}
 	if n.Path, err = resolvePath(o.Path); err != nil {
 		return nil, err
@@ -237,25 +234,12 @@ func newNode(ctx context.Context, o Options) (n *node, err error) {
 	if n.replica, err = replica.Open(ctx, n.Bucket); err != nil {
 		return nil, invalid("%w", err)
 	}
-	if n.root, n.replica.Layout = rootOf(n.Path), replica.SingleFile; n.root != "" {
-		n.disk, n.replica.Layout = directoryDisk{localDisk{n}}, replica.Directory
+	n.shown, n.home, n.room, n.replica.Layout = n.Path, filepath.Dir(n.Path), n.makeRoom, replica.SingleFile
+	if root := rootOf(n.Path); root != "" {
+		n.shown, n.home, n.directory = root, root, &directory{root, n.database}
+		n.disk, n.replica.Layout = directoryDisk{localDisk{n}, n.directory}, replica.Directory
 	}
 	return n, n.checkLitestream(ctx)
-}
-
-// createRoot creates a directory and its hidden part. undo removes what it has created, if that stays empty.
-func (n *node) createRoot() (undo func()) {
-	if n.root == "" {
-		return func() {}
-	}
-	created := os.Mkdir(n.root, 0o777) == nil // the lock reports a failure
-	_ = os.Mkdir(filepath.Dir(n.Path), 0o700)
-	return func() {
-		_ = os.Remove(filepath.Join(n.root, hiddenDir, membersDir))
-		if _ = os.Remove(filepath.Dir(n.Path)); created {
-			_ = os.Remove(n.root)
-		}
-	}
 }
 
 func (n *node) reportHealth(f func() Health) { n.health.Store(&f) }

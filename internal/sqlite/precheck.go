@@ -99,26 +99,17 @@ func (s *standby) checkHandover(ctx context.Context, h replica.History, end repl
 
 var programName = regexp.MustCompile(`^\s*(?:exec\s+)?([\w./][\w./+-]*)(?:\s|$)`)
 
-// checkPrograms fails if Litestream or the application could not start. A standby asks often, so it remembers the answer.
-func (s *standby) checkPrograms(ctx context.Context) error {
-	if time.Since(s.programsChecked) > 2*time.Second {
-		_, err := exec.LookPath(s.Litestream)
-		s.programsErr, s.programsChecked = cmp.Or(err, s.checkCommand(ctx)), time.Now()
-	}
-	return s.programsErr
-}
-
 // checkCommand finds a syntax error or a missing program in --exec without running it.
-func (n *node) checkCommand(ctx context.Context) error {
+func (o *Options) checkCommand(ctx context.Context) error {
 	shell := func(args ...string) error {
 		cmd := exec.CommandContext(ctx, "/bin/sh", args...)
-		cmd.Env = n.Environ
+		cmd.Env = o.Environ
 		return cmd.Run()
 	}
-	if shell("-n", "-c", n.Exec) != nil {
+	if shell("-n", "-c", o.Exec) != nil {
 		return refuse("--exec is not a valid shell command: fix it and restart the standby")
 	}
-	if m := programName.FindStringSubmatch(n.Exec); m != nil && shell("-c", `command -v "$0" && case $0 in */*) test -x "$0"; esac`, m[1]) != nil {
+	if m := programName.FindStringSubmatch(o.Exec); m != nil && shell("-c", `command -v "$0" && case $0 in */*) test -x "$0"; esac`, m[1]) != nil {
 		return refuse("--exec names %s, which this host cannot run: install it, or fix the command and restart the standby", m[1])
 	}
 	return nil

@@ -37,6 +37,7 @@ var (
 // primary supervises Litestream and the application.
 type primary struct {
 	*node
+	*database    // the host's own, or a member's
 	writer       writer
 	db           *dbfile.DB
 	checkpointed int64 // the file's revision without its WAL, at the start
@@ -73,7 +74,7 @@ type tenure struct {
 }
 
 func (n *node) openPrimary(ctx context.Context) (_ *primary, err error) {
-	p := &primary{node: n, lease: newLease(n.clock)}
+	p := &primary{node: n, database: n.database, lease: newLease(n.clock)}
 	p.replaceEpoch = p.changeEpoch
 	p.keeper = &failover.Keeper{Replica: n.replica, Clock: n.clock, Lease: max(n.FenceAfter, n.stretched), Member: n.identity().Member(), Extend: p.lease.extend, Shorten: p.lease.shorten}
 	if p.writer, err = n.disk.openWriter(ctx, p); err != nil {
@@ -89,6 +90,8 @@ func (n *node) openPrimary(ctx context.Context) (_ *primary, err error) {
 	}
 	return p, nil
 }
+
+func (p *primary) isMember() bool { return p.database != p.node.database }
 
 // run is the primary's main loop.
 func (p *primary) run(ctx context.Context, t tenure) error {
@@ -215,9 +218,9 @@ func (p *primary) begin(ctx context.Context, t tenure) error {
 
 // prepareEpoch readies the file and the state directory for a new epoch.
 func (p *primary) prepareEpoch(e *replica.Epoch, txid uint64) error {
-	if p.automatic && p.parent == nil {
+	if p.automatic && !p.isMember() {
 		var files uint64
-		if p.root != "" { // each database needs some
+		if p.directory != nil { // each database needs some
 			files = reserveInodes
 		}
 		p.dir.reserve(files)
@@ -241,7 +244,7 @@ func (p *primary) launch(m *monitor) error {
 	if err := p.writer.startLitestream(); err != nil {
 		return fmt.Errorf("start Litestream: %w", err)
 	}
-	p.Log.Info("replicating", "path", p.shown(), "url", p.replica.URL(), "epoch", m.epoch.Number, "litestream_pid", p.litestream.pid)
+	p.Log.Info("replicating", "path", p.shown, "url", p.replica.URL(), "epoch", m.epoch.Number, "litestream_pid", p.litestream.pid)
 	return nil
 }
 

@@ -112,7 +112,7 @@ func (n *node) submitPromotion(r *http.Request, request promotionRequest) promot
 	for r.Context().Err() == nil {
 		h := n.currentHealth()
 		if h.Role == rolePrimary {
-			return failedPromotion(refuse("%s is already the primary, in epoch %d", n.shown(), h.Epoch))
+			return failedPromotion(refuse("%s is already the primary, in epoch %d", n.shown, h.Epoch))
 		}
 		request.replaces = cmp.Or(request.replaces, h.Epoch)
 		select {

@@ -44,10 +44,10 @@ func (n *node) retire(ctx context.Context) error {
 			return ctx.Err()
 		}
 		if n.automatic { // the application has ended, and the host must not wait for a forgotten shell
-			n.Log.Warn("another program has the superseded file open, and must reconnect", "path", n.shown())
+			n.Log.Warn("another program has the superseded file open, and must reconnect", "path", n.shown)
 			return n.disk.setAside(datedLabel())
 		}
-		return refuse("%s is superseded, but a program still has it open: stop the application, then rejoin", n.shown())
+		return refuse("%s is superseded, but a program still has it open: stop the application, then rejoin", n.shown)
 	}
 	if !n.automatic || !n.fullyReplicated(ctx) {
 		return n.disk.setAside(datedLabel())

@@ -66,7 +66,7 @@ func (p *primary) shutDown(why ending) error {
 	checkpointed, otherWriter := p.writer.afterClose()
 	beat.Checkpoint = max(beat.Checkpoint, checkpointed)
 	if otherWriter {
-		p.Log.Warn("another program has the database open for writing; its later commits are not replicated", "path", p.shown())
+		p.Log.Warn("another program has the database open for writing; its later commits are not replicated", "path", p.shown)
 	}
 	if p.app != nil && p.app.survived { // no host may count this as a fence
 		beat.Supervised, err = false, cmp.Or(err, errors.New("a process of the application survived SIGKILL"))
@@ -78,7 +78,7 @@ func (p *primary) shutDown(why ending) error {
 		err = cmp.Or(err, errors.New("another program has it open"))
 	}
 	if err = cmp.Or(err, p.writeLastHeartbeat(m.epoch, beat)); err != nil {
-		return fmt.Errorf("the last commits may be only in %s; start again to upload them: %w", p.shown(), err)
+		return fmt.Errorf("the last commits may be only in %s; start again to upload them: %w", p.shown, err)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()

@@ -96,7 +96,7 @@ func (h *host) powerOn() {
 func (b *boot) run(owner replica.Owner) {
 	nowhere, _ := os.Open(os.DevNull)
 	defer nowhere.Close()
-	n := &node{replica: replica.New(b), disk: simDisk{b}, clock: b.clock, promotions: make(chan promotionRequest)}
+	n := &node{database: &database{replica: replica.New(b)}, disk: simDisk{b}, clock: b.clock, promotions: make(chan promotionRequest)}
 	n.Options = Options{Path: b.name, Interval: simInterval, MaxLag: time.Minute, FenceAfter: failover.MinLease, Exec: "application", automatic: true, Log: b.logger()}
 	if n.Stretch, n.askPeer = true, b.askPeer; b.promises {
 		n.PeerAddress, n.Token = b.name, "token"
@@ -243,6 +243,7 @@ type simCopy struct {
 func (c simCopy) usable() bool                  { return simDisk{c.boot}.present() && c.s.dir.Role == roleStandby }
 func (c simCopy) checkFile(bool) error          { return c.powered.Err() }
 func (c simCopy) canLead(context.Context) error { return nil }
+func (c simCopy) lastVerified() time.Time       { return time.Time{} }
 func (c simCopy) checkReaders() error           { return nil }
 func (c simCopy) hold() error                   { return nil }
 func (c simCopy) release()                      {}

@@ -103,7 +103,8 @@ func TestAlarmsWithinTenSeconds(t *testing.T) {
 	} {
 		for after, want := range map[time.Duration]bool{3 * time.Second: false, 10*time.Second - replica.HeartbeatInterval: true} {
 			now := start.Add(after)
-			m := newMonitor(&primary{keeper: &failover.Keeper{}, lease: newLease(guard.Clock), node: &node{Options: Options{MaxLag: 250*time.Millisecond + LagMargin}}}, &replica.Epoch{}, 1, nil)
+			d := &database{Options: Options{MaxLag: 250*time.Millisecond + LagMargin}}
+			m := newMonitor(&primary{keeper: &failover.Keeper{}, lease: newLease(guard.Clock), node: &node{database: d}, database: d}, &replica.Epoch{}, 1, nil)
 			m.audited, m.tracker.through, m.confirmed, m.announced = true, start, now, now
 			c.fault(m)
 			if h := m.healthAt(now); h.has(c.alarm) != want || h.healthy() == want {
@@ -135,7 +136,7 @@ func TestToken(t *testing.T) {
 	dir, err := lockStateDir(filepath.Join(t.TempDir(), "db"))
 	check(t, err)
 	defer dir.close()
-	n := &node{Options: Options{Token: "secret"}, replica: r, dir: dir}
+	n := &node{database: &database{Options: Options{Token: "secret"}, replica: r, dir: dir}}
 	n.reportHealth(starting)
 	get := func(route, token string) *httptest.ResponseRecorder {
 		w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(t.Context(), http.MethodGet, route, nil)
@@ -169,7 +170,7 @@ func TestStopWaitsForTheWholeGroup(t *testing.T) {
 }
 
 func FuzzPromiseRequest(f *testing.F) {
-	n := &node{Options: Options{Token: "secret", PeerAddress: "b:1"}, dir: &stateDir{owner: replica.Owner{Node: "b"}}, clock: guard.Clock}
+	n := &node{database: &database{Options: Options{Token: "secret", PeerAddress: "b:1"}, dir: &stateDir{owner: replica.Owner{Node: "b"}}}, clock: guard.Clock}
 	n.observer = failover.NewObserver(nil, guard.Clock, n.identity(), failover.MinLease)
 	want := map[string]int{}
 	for _, c := range []struct {

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"os"
 	"sync"
 	"time"
 
@@ -25,18 +24,13 @@ const (
 type standby struct {
 	*node
 	copy     standbyCopy
-	file     *dbfile.Copy // nil until there is one
-	torn     bool
 	promoted func()    // called when the file becomes the primary's; may be nil
 	limit    uint64    // the last TXID of the file's epoch that is part of the history
 	surveyed time.Time // when the epochs were last read
-	verified time.Time // when every page was last read
 	attempts int       // of automatic promotions since the primary was last alive
 	restores int       // failed in a row
 
-	deferred                     time.Time // since when it has left a promotion to fitter standbys
-	readerCheck, programsChecked time.Time
-	readerErr, programsErr       error
+	deferred time.Time // since when it has left a promotion to fitter standbys
 
 	mu       sync.Mutex
 	position replica.Position
@@ -59,13 +53,6 @@ func newStandby(n *node) *standby {
 	return s
 }
 
-func (s *standby) close() {
-	if s.file != nil {
-		s.file.Close()
-		s.file = nil
-	}
-}
-
 // follow runs a standby, and the primary that a promotion turns it into.
 func (n *node) follow(ctx context.Context) error {
 	s := newStandby(n)
@@ -76,7 +63,7 @@ func (n *node) follow(ctx context.Context) error {
 	}
 	n.stretched = 0
 	n.reportHealth(s.health)
-	n.Log.Info("following", "url", n.replica.URL(), "path", n.shown())
+	n.Log.Info("following", "url", n.replica.URL(), "path", n.shown)
 	advice, stopWatching := make(chan failover.Advice, 1), func() {}
 	if n.automatic {
 		stopWatching = background(ctx, func(ctx context.Context) { n.observer.Run(ctx, func(a failover.Advice) { offer(advice, a) }) })
@@ -147,7 +134,9 @@ func (s *standby) defers() bool {
 }
 
 // verifyOnce reads every page, unless that was just done.
-func (s *standby) verifyOnce() error { return s.copy.checkFile(time.Since(s.verified) > time.Minute) }
+func (s *standby) verifyOnce() error {
+	return s.copy.checkFile(time.Since(s.copy.lastVerified()) > time.Minute)
+}
 
 func (s *standby) record(began time.Time, err error) {
 	s.mu.Lock()
@@ -203,7 +192,7 @@ func (s *standby) history(ctx context.Context) (replica.History, error) {
 	}
 	// A plain Litestream replica has no ID, so its URL stands in.
 	if id := s.dir.Database; id != "" && id != h.Newest.Database || id == "" && s.dir.Source.URL != s.Bucket.URL {
-		return h, refuse("%s holds another database than the standby %s: check the URL, or move the file away", s.replica.URL(), s.shown())
+		return h, refuse("%s holds another database than the standby %s: check the URL, or move the file away", s.replica.URL(), s.shown)
 	}
 	return h, nil
 }
@@ -325,90 +314,4 @@ func (s *standby) catchUpDespite(ctx context.Context, e *replica.Epoch, damage e
 	}
 	p.Header.Timestamp = beat.Through.UnixMilli()
 	return p, nil
-}
-
-// checkFile verifies every page if asked to, or if another program may have changed the file.
-func (s *standby) checkFile(always bool) (err error) {
-	if !always && s.file != nil && !s.file.Touched() && (s.torn || !s.dir.Updating) {
-		return nil
-	}
-	if s.file != nil && s.file.Replaced() { // otherwise it keeps the lock of a promotion
-		s.close()
-	}
-	if s.torn = false; !exists(s.Path) || s.dir.Role != roleStandby {
-		return nil
-	}
-	if s.file == nil {
-		if s.file, err = dbfile.OpenCopy(s.Path, 0); err != nil {
-			return err
-		}
-	}
-	s.file.Sum, s.file.SchemaOffset = s.dir.Checksum, s.dir.SchemaOffset
-	intact, err := s.file.Intact()
-	switch {
-	case err != nil:
-		s.close()
-		return err
-	case intact:
-		s.verified = time.Now()
-		return s.setUpdating(false)
-	}
-	s.markUnready()
-	if s.torn = s.dir.Updating; s.torn {
-		s.Log.Warn("standby is torn by an interrupted update, restoring again")
-		return nil
-	}
-	s.Log.Error("standby was modified or damaged, restoring again; readers must open it read-only, and reconnect now")
-	s.close()
-	return errors.Join(removeDatabase(s.Path+"."+modifiedLabel), s.setAside(modifiedLabel))
-}
-
-func (s *standby) setUpdating(updating bool) error {
-	next := s.dir.state
-	if next.Updating, next.Source = updating, source(s.Bucket); next == s.dir.state {
-		return nil
-	}
-	return s.dir.save(next)
-}
-
-// update changes the file between two saves of the state, so that a crash is noticed.
-func (s *standby) update(next state, change func() error) error {
-	if err := s.setUpdating(true); err != nil {
-		return err
-	}
-	if err := change(); errors.Is(err, dbfile.ErrLocked) {
-		return errors.Join(err, s.setUpdating(s.torn))
-	} else if err != nil {
-		return err
-	}
-	s.torn, next.Updating, next.Checksum, next.SchemaOffset = false, false, s.file.Sum, s.file.SchemaOffset
-	return s.dir.save(next)
-}
-
-func (s *standby) restore(ctx context.Context, database string, p replica.Point) error {
-	s.markUnready()
-	s.dir.removeStaging()
-	return s.withRestored(ctx, p, func(file string) error {
-		sum, err := dbfile.MakeCopy(file)
-		if err := cmp.Or(err, s.checkFile(false)); err != nil {
-			return err
-		}
-		next := state{Role: roleStandby, Source: source(s.Bucket), Database: database, Position: p.Position, Checksum: sum}
-		if s.file != nil {
-			return s.update(next, func() error { return s.file.Overwrite(file, sum) })
-		}
-		// A reader that came early may have created an empty file.
-		if info, err := os.Stat(s.Path); err == nil && info.Size() == 0 {
-			_ = os.Remove(s.Path)
-		}
-		if err := s.dir.save(next); err != nil {
-			return err
-		}
-		if err := s.install(file); errors.Is(err, ErrRefused) { // the next poll sets it aside
-			return fmt.Errorf("another program created %s during the restore", s.Path)
-		} else if err != nil {
-			return err
-		}
-		return s.checkFile(true)
-	})
 }

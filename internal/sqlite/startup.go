@@ -26,7 +26,7 @@ var (
 
 func (n *node) supersededBy(e *replica.Epoch) error {
 	return refuse("%s is %w by epoch %d on %s. The file is kept, with any commits that were not replicated; `holdfast sqlite follow --rejoin` sets it aside and makes this host a standby",
-		n.shown(), errSuperseded, e.Number, e.Host)
+		n.shown, errSuperseded, e.Number, e.Host)
 }
 
 // replicate becomes the primary, unless another one is running.
@@ -51,7 +51,7 @@ func (n *node) tryReplicate(ctx context.Context) error {
 		if sum, err := dbfile.Checksum(n.Path); err != nil {
 			return err
 		} else if n.dir.Updating && sum != n.dir.Checksum {
-			return refuse("%s is a torn standby: run without --force to restore it again", n.shown())
+			return refuse("%s is a torn standby: run without --force to restore it again", n.shown)
 		}
 	case present && n.dir.Role != roleStandby:
 	case n.automatic && (present || h.Current != nil):
@@ -59,9 +59,9 @@ func (n *node) tryReplicate(ctx context.Context) error {
 	case present || h.Current != nil:
 		return n.restoreAndTakeOver(ctx, h)
 	case n.dir.Role != "" && !n.Force:
-		return refuse("%s is missing and %s is empty: check the URL, or give --force to start with an empty database", n.shown(), n.replica.URL())
+		return refuse("%s is missing and %s is empty: check the URL, or give --force to start with an empty database", n.shown, n.replica.URL())
 	default:
-		n.Log.Info("no replica to restore, creating an empty database", "path", n.shown())
+		n.Log.Info("no replica to restore, creating an empty database", "path", n.shown)
 		if err := n.disk.setAside(datedLabel()); err != nil {
 			return err
 		}
@@ -95,15 +95,15 @@ func (n *node) replicateFile(ctx context.Context, h replica.History) error {
 			return errEmptyFile
 		}
 		if e.marker.Database == "" && h.Current.Node == n.dir.Node {
-			return refuse("%s has lost its _holdfast table or is another database: if a migration dropped the table, give --force once; otherwise move the file away to restore the replica", n.shown())
+			return refuse("%s has lost its _holdfast table or is another database: if a migration dropped the table, give --force once; otherwise move the file away to restore the replica", n.shown)
 		}
-		err := refuse("%s holds another database than %s: check the URL, or move the file away to restore that database", n.replica.URL(), n.shown())
+		err := refuse("%s holds another database than %s: check the URL, or move the file away to restore that database", n.replica.URL(), n.shown)
 		if e.marker.Database == "" {
 			return classified{err, errForeign}
 		}
 		return err
 	case otherURL:
-		return refuse("%s was replicated to another URL than %s: check the URL, or give --force to replicate there from now on", n.shown(), n.replica.URL())
+		return refuse("%s was replicated to another URL than %s: check the URL, or give --force to replicate there from now on", n.shown, n.replica.URL())
 	case superseded:
 		n.joined.Store(true)
 		return n.supersededBy(h.Current)
@@ -188,25 +188,6 @@ func hasForeignWAL(path string, checkpointed int64) bool {
 	}
 	revision, err := dbfile.CheckpointedRevision(path) // fails on a half-done checkpoint, which the WAL repairs
 	return err == nil && revision < checkpointed
-}
-
-// requireEqual compares the file with a restore of p.
-func (n *node) requireEqual(ctx context.Context, p replica.Point) error {
-	different := refuse("%s differs from the replica in %s and may be a stale copy or another database: move it away to restore the replica, or give --force to make it the newest state",
-		n.shown(), n.replica.URL())
-	if p.TXID == 0 {
-		return different
-	}
-	return n.withRestored(ctx, p, func(file string) error {
-		want, err := dbfile.Checksum(file)
-		if err != nil {
-			return err
-		}
-		if got, err := dbfile.Checksum(n.Path); err != nil || got == want {
-			return err
-		}
-		return different
-	})
 }
 
 // requireDown watches the heartbeat of e until it has expired, and fails if the owner is running.

@@ -262,7 +262,7 @@ func (d *stateDir) removeStaging() {
 // stateSize returns the bytes in the state directories.
 func (n *node) stateSize() (bytes int64) {
 	dir := n.dir.path("")
-	if n.root != "" {
+	if n.directory != nil {
 		dir = filepath.Dir(n.Path)
 	}
 	_ = filepath.Walk(dir, func(_ string, info fs.FileInfo, _ error) error {

@@ -89,7 +89,7 @@ func (m *monitor) reportDamage(err error) {
 		}
 	})
 	if first {
-		cmp.Or(m.p.parent, m.p.node).notices.foundDamage(err)
+		m.p.notices.foundDamage(err)
 	}
 }
 
@@ -123,7 +123,7 @@ func (m *monitor) audit(ctx context.Context) {
 				m.txid = max(m.txid, result.TXID-1)
 			}
 		})
-		if m.p.parent == nil {
+		if !m.p.isMember() {
 			_ = m.p.replica.Publish(ctx, m.epoch) // the next audit tries again
 		}
 		if level := compactions.observe(result.Files, m.p.snapshotPeriod(), time.Now()); level > 0 && !starved {

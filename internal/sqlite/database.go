@@ -1,0 +1,142 @@
+package sqlite
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+)
+
+// database is one SQLite file with its state directory and its replica: a single
+// database, a directory's catalog or one of that directory's databases. It has no role.
+type database struct {
+	Options
+	dir     *stateDir
+	replica *replica.Replica
+
+	shown string // the path that the user gave
+	home  string // the application's directory
+	// room fails unless the disk has size bytes free, or its host can free them.
+	room func(ctx context.Context, size int64, purpose string) error
+}
+
+// setAside renames whatever exists of the database and its journals to DB.label.
+// SQLite would apply a leftover journal to the next file at the path.
+func (d *database) setAside(label string) error {
+	for _, suffix := range journalSuffixes {
+		if from, to := d.Path+suffix, d.Path+"."+label+suffix; exists(from) {
+			if err := renameNew(from, to); err != nil {
+				return err
+			}
+			d.Log.Warn("kept old file", "path", to)
+		}
+	}
+	return nil
+}
+
+// requireEqual compares the file with a restore of p.
+func (d *database) requireEqual(ctx context.Context, p replica.Point) error {
+	different := refuse("%s differs from the replica in %s and may be a stale copy or another database: move it away to restore the replica, or give --force to make it the newest state",
+		d.shown, d.replica.URL())
+	if p.TXID == 0 {
+		return different
+	}
+	return d.withRestored(ctx, p, func(file string) error {
+		want, err := dbfile.Checksum(file)
+		if err != nil {
+			return err
+		}
+		if got, err := dbfile.Checksum(d.Path); err != nil || got == want {
+			return err
+		}
+		return different
+	})
+}
+
+// withRestored restores p to a temporary file, checks it and passes it to use.
+func (d *database) withRestored(ctx context.Context, p replica.Point, use func(file string) error) error {
+	dir := d.dir.path("restore")
+	if err := errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700)); err != nil {
+		return err
+	}
+	defer func() { _ = os.RemoveAll(dir) }()
+	if err := d.room(ctx, databaseSize(p), "the restore"); err != nil {
+		return err
+	}
+	d.Log.Info("restoring", "epoch", p.Epoch, "txid", p.TXID, "bytes", databaseSize(p))
+	file, err := os.Create(filepath.Join(dir, "db"))
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	err = d.replica.Restore(ctx, p.Position, dbfile.NewImage(file), func(err error) {
+		d.Log.Warn("restoring from other files", "error", err)
+	})
+	if err != nil {
+		return err
+	}
+	flushed := make(chan error, 1)
+	go func() { flushed <- file.Sync() }()
+	warnings, err := dbfile.Check(ctx, file.Name())
+	if err != nil {
+		err = fmt.Errorf("check epoch %d, transaction %d: %w; try an earlier --to-time, or `litestream restore` to salvage it", p.Epoch, p.TXID, err)
+	}
+	if err := errors.Join(err, <-flushed); err != nil {
+		return err
+	}
+	for _, w := range warnings {
+		d.Log.Warn("an index differs from what holdfast's SQLite computes, as it can between versions; rebuild it if the application's own integrity_check fails", "detail", w)
+	}
+	return use(file.Name())
+}
+
+// requireSpace fails unless the database's disk has size bytes free.
+func (d *database) requireSpace(size int64, purpose string) error {
+	if free := d.dir.free(); free < size {
+		return fmt.Errorf("%w: %s needs %d kB in %s, and %d kB are free", unix.ENOSPC, purpose, size>>10, d.home, free>>10)
+	}
+	return nil
+}
+
+// install moves a restored file to the database's path, which must be free.
+func (d *database) install(file string) error {
+	if !exists(d.Path) {
+		if err := d.setAside(datedLabel()); err != nil {
+			return err
+		}
+	}
+	return renameNew(file, d.Path)
+}
+
+func (d *database) inspect(ctx context.Context, e *evidence) error {
+	if e.current != nil && e.current.Node == d.dir.Node && hasForeignWAL(d.Path, e.beat.Checkpoint) {
+		return classified{refuse("%s was replaced by a stale copy, which %[1]s-wal would corrupt: move the -wal and -shm files away, or open the database once with sqlite3 if they were copied together", d.Path), errForeign}
+	}
+	db, err := dbfile.Open(ctx, d.Path)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	e.marker, err = db.Marker()
+	e.empty = db.Empty()
+	e.wal, _ = db.WAL() // a file without a WAL proves nothing
+	return err
+}
+
+func (d *database) stagedEnd(ctx context.Context) (replica.Position, bool) {
+	db, err := dbfile.Open(ctx, d.Path)
+	if err != nil {
+		return replica.Position{}, false
+	}
+	defer db.Close()
+	marker, _ := db.Marker()
+	wal, _ := db.WAL()
+	staged := d.lastStaged(marker.Epoch)
+	return replica.Position{Epoch: marker.Epoch, TXID: uint64(staged.MaxTXID)}, staged.MaxTXID > 0 && dbfile.PositionOf(staged).Includes(wal)
+}
