@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
@@ -20,6 +22,7 @@ const minBase = 1 << 20
 // base is a position in the bucket that a promoted file equals, so that it needs no snapshot.
 type base struct {
 	replica.Base
+	size    int64
 	seal    dbfile.Seal
 	trusted []replica.Verified // by the last primary
 }
@@ -44,7 +47,29 @@ func (c *fileCopy) sealBase(at replica.Base) (*base, error) {
 		c.Log.Warn("uploading a snapshot", "reason", err)
 		return nil, nil
 	}
-	return &base{Base: at, seal: seal}, nil
+	return &base{Base: at, size: seal.Size(), seal: seal}, nil
+}
+
+// vetBases removes the bases that are worse than a snapshot. last is the old primary's last heartbeat.
+func (n *node) vetBases(ctx context.Context, bases map[string]*base, last replica.Heartbeat) {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second) // the application is waiting
+	defer cancel()
+	names := slices.Collect(maps.Keys(bases))
+	errs := make([]error, len(names))
+	var checks sync.WaitGroup
+	for i, name := range names {
+		b := bases[name]
+		b.trusted = b.Trusted(last)
+		checks.Go(func() { errs[i] = n.replica.CheckBase(ctx, b.Base, b.size) })
+	}
+	checks.Wait()
+	for i, err := range errs {
+		// A slow bucket is the worst time for a snapshot, but a chain of links that is not checked has no end.
+		if errors.Is(err, replica.ErrTooScattered) || errors.Is(err, replica.ErrDamaged) || err != nil && last.Linked {
+			n.Log.Info("uploading a snapshot", "reason", err)
+			delete(bases, names[i])
+		}
+	}
 }
 
 // buildOn has a monitor that has not started begin its empty epoch with b. If that fails, it begins with a snapshot.

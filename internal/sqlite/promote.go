@@ -160,9 +160,7 @@ func (s *standby) runPromoted(ctx context.Context, e *replica.Epoch, result Prom
 	if s.copy.close(); err != nil {
 		return err
 	}
-	for _, b := range bases {
-		b.trusted = b.Trusted(result.last)
-	}
+	s.vetBases(ctx, bases, result.last)
 	p, err := s.openPrimary(ctx)
 	if err != nil {
 		return err

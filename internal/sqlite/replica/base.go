@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"path"
 	"slices"
 	"strings"
 
@@ -18,8 +19,17 @@ import (
 // An epoch or a stream can begin with the files of an earlier one, its base, in place of a snapshot. It then
 // continues the base's TXIDs. A link stands for those files until the store has copied them. See DESIGN.md.
 
-// copyLevel takes the copies of increments, because Litestream compacts nothing out of it.
-const copyLevel = 3
+const (
+	// copyLevel takes the copies of increments, because Litestream compacts nothing out of it.
+	copyLevel = 3
+
+	maxLinks     = 8   // in a row
+	minScattered = 200 // files; a busy epoch needs nearly that many by itself
+	maxBaseFiles = 4000
+)
+
+// ErrTooScattered means that a base would make restores slow.
+var ErrTooScattered = errors.New("the earlier epochs have too many files")
 
 // Base is the content of a link.
 type Base struct {
@@ -92,6 +102,24 @@ func (r *Replica) basePlan(ctx context.Context, b Base) ([]File, error) {
 		}
 	}
 	return nil, fmt.Errorf("%w: files up to transaction %d of epoch %d are missing", ErrDamaged, b.TXID, b.Epoch)
+}
+
+// CheckBase returns ErrTooScattered or ErrDamaged if a snapshot of size bytes is the better start.
+func (r *Replica) CheckBase(ctx context.Context, b Base, size int64) error {
+	plan, err := r.basePlan(ctx, b)
+	if err == nil && scattered(plan, size) {
+		return ErrTooScattered
+	}
+	return err
+}
+
+// scattered bounds what one handover after another can pile up, because only a snapshot merges a base's files.
+func scattered(plan []File, size int64) bool {
+	replicas := map[string]bool{}
+	for _, f := range plan {
+		replicas[path.Dir(path.Dir(f.Key))] = true
+	}
+	return len(replicas) > maxLinks || int64(len(plan)) > min(max(size/requestCost, minScattered), maxBaseFiles)
 }
 
 // readLink reads a link of an epoch or a stream.
