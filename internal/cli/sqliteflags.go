@@ -70,8 +70,9 @@ func (f *sqliteFlags) serviceOptions(env Env, path, location string) (o sqlite.O
 	case f.StopTimeout < 0 || f.StopTimeout > time.Hour:
 		return o, errors.New("--stop-timeout must be between 0 and 1h")
 	}
-	if f.FenceAfter > 0 { // a renewal of the lease must not wait for the disk
+	if f.FenceAfter > 0 { // a renewal of the lease must wait for neither the disk nor a CPU
 		priority.LockProgram()
+		f.Precede = priority.Precede
 	}
 	if err := f.checkPeerAddress(); err != nil {
 		return o, err

@@ -53,12 +53,13 @@ type Options struct {
 	Interval    time.Duration // between uploads, and between a standby's polls
 	MaxLag      time.Duration // raises an alarm
 	Retention   time.Duration
-	FenceAfter  time.Duration // stop the application when the bucket is unreachable this long; 0 never
-	Stretch     bool          // FenceAfter is the default, which a slow bucket may lengthen
-	PeerAddress string        // of Listen, for other hosts; enables promises
-	StopTimeout time.Duration // from SIGTERM to SIGKILL
-	Exec        string        // shell command that runs while this host is the primary
-	HealthURL   string        // of the application; optional
+	FenceAfter  time.Duration       // stop the application when the bucket is unreachable this long; 0 never
+	Stretch     bool                // FenceAfter is the default, which a slow bucket may lengthen
+	PeerAddress string              // of Listen, for other hosts; enables promises
+	StopTimeout time.Duration       // from SIGTERM to SIGKILL
+	Exec        string              // shell command that runs while this host is the primary
+	Precede     func() (end func()) // see priority.Precede; optional
+	HealthURL   string              // of the application; optional
 	Listen      string
 	Token       string // for /metrics
 	Notify      notify.Settings

@@ -95,6 +95,9 @@ func (p *primary) isMember() bool { return p.database != p.node.database }
 
 // run is the primary's main loop.
 func (p *primary) run(ctx context.Context, t tenure) error {
+	if p.Precede != nil {
+		defer p.Precede()()
+	}
 	defer func() {
 		p.app.kill()
 		p.reportHealth(p.healthAfterRun)

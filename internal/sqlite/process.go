@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/procfs"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
+	"github.com/holdfast-db/holdfast/internal/sys/priority"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -65,6 +66,9 @@ func startProcess(cmd *exec.Cmd, lock *os.File) (*process, error) {
 		return nil, err
 	}
 	fmt.Fprintln(pipe, cmd.Process.Pid)
+	if levels, raised := priority.Current(); raised { // without privileges, uploads then come before the application
+		priority.Lower(cmd.Process.Pid, levels.Initial)
+	}
 	p := &process{pid: cmd.Process.Pid, exited: make(chan struct{})}
 	p.end = func(ctx context.Context, grace time.Duration) {
 		if grace <= 0 || !p.signalAndWait(ctx, syscall.SIGTERM, grace) {

@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/ltxfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/priority"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -133,8 +134,13 @@ func (m *monitor) audit(ctx context.Context) {
 	}
 }
 
-// inspect reads a snapshot back, and checks the database in it as a restore would.
-func (m *monitor) inspect(ctx context.Context, f replica.File, read func(ltxfile.Visitor) (ltx.Header, error)) error {
+// inspect reads a snapshot back, and checks the database in it as a restore would. It has no precedence over the application.
+func (m *monitor) inspect(ctx context.Context, f replica.File, read func(ltxfile.Visitor) (ltx.Header, error)) (err error) {
+	priority.Ordinary(func() { err = m.checkSnapshot(ctx, f, read) })
+	return err
+}
+
+func (m *monitor) checkSnapshot(ctx context.Context, f replica.File, read func(ltxfile.Visitor) (ltx.Header, error)) error {
 	m.mu.Lock()
 	due := m.inspected.IsZero() || f.Level == replica.SnapshotLevel && time.Since(m.inspected) > inspectPeriod
 	m.mu.Unlock()
@@ -189,7 +195,8 @@ func (m *monitor) prune(ctx context.Context) {
 			m.p.Log.Info("deleted expired epochs", "epochs", deleted)
 		}
 		if err == nil {
-			err = errors.Join(m.files.prune(ctx, time.Now().Add(-m.p.Retention)), m.p.replica.PruneReports(ctx, m.epoch.Node, !m.p.automatic || m.readiness().Ready))
+			err = m.files.prune(ctx, time.Now().Add(-m.p.Retention))
+			err = errors.Join(err, m.p.replica.PruneReports(ctx, m.epoch.Node, !m.p.automatic || m.readiness().Ready))
 		}
 		if err != nil && ctx.Err() == nil {
 			m.p.Log.Warn("cannot apply retention", "error", err)

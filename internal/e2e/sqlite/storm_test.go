@@ -1,14 +1,19 @@
 package sqlite
 
 import (
+	"context"
 	"fmt"
 	"os"
+	"os/exec"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/prometheus/procfs"
 
+	"github.com/holdfast-db/holdfast/internal/sys/priority"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -57,6 +62,48 @@ func TestBusyApplicationKeepsItsLease(t *testing.T) {
 		}
 	}
 	g.check(os.Remove(trigger))
+	g.settled()
+	if commits := g.commits(); commits[0].pid != commits[len(commits)-1].pid {
+		t.Error("the application was restarted")
+	}
+}
+
+// Other programs keep a host with a quarter of a CPU busy. Uploads may lag, but the application must stay.
+func TestBusyHostKeepsItsLease(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	if os.Geteuid() != 0 {
+		t.Skip("needs the right to raise a priority")
+	}
+	g := &group{site: onS3(t, s3test.Start), log: t.TempDir() + "/commits"}
+	g.check(os.WriteFile(g.log, nil, 0o600))
+	for range 2 {
+		h := g.host()
+		h.env = append(h.env, "COMMIT_LOG="+g.log)
+		g.hosts = append(g.hosts, h.automatic(h.writer()))
+	}
+	primary := g.settled()
+	ordinary := priority.Of(os.Getpid()).Nice
+	for _, h := range g.hosts {
+		for _, pid := range h.processes() {
+			p, _ := procfs.NewProc(pid)
+			name, _ := p.Comm()
+			args, _ := p.CmdLine()
+			guards := pid == h.cmd.Process.Pid || slices.Contains(args, "watchdog") || slices.Contains(args, "holdfast-guard")
+			if nice := priority.Of(pid).Nice; (nice < ordinary) != (guards && h == primary) {
+				t.Errorf("%s %q runs at nice %d", name, args, nice)
+			}
+		}
+	}
+	procs := testenv.LimitCPU(t, 250, primary.processes()...)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.StormLength())
+	defer cancel()
+	var hogs sync.WaitGroup
+	for range 100 {
+		hogs.Go(func() {
+			_ = exec.CommandContext(ctx, "/bin/sh", "-c", `echo $$ > "$0"; while :; do :; done`, procs).Run()
+		})
+	}
+	hogs.Wait()
 	g.settled()
 	if commits := g.commits(); commits[0].pid != commits[len(commits)-1].pid {
 		t.Error("the application was restarted")

@@ -20,6 +20,7 @@ import (
 	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast-db/holdfast/internal/sys/priority"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -40,8 +41,9 @@ func Clock() time.Duration {
 
 // order goes to the guard. The first one names the command.
 type order struct {
-	Command string        `json:"command,omitempty"`
-	Until   time.Duration `json:"until"`
+	Command string          `json:"command,omitempty"`
+	Until   time.Duration   `json:"until"`
+	Level   *priority.Level `json:"level,omitempty"` // of the application, if the guard has inherited a precedence
 }
 
 // event comes from the guard: first the application's process ID, then its end.
@@ -105,7 +107,11 @@ func Start(s Spec) (*Application, error) {
 	go a.reap(cmd)
 	var started event
 	decoder := json.NewDecoder(events)
-	if err = json.NewEncoder(orders).Encode(order{s.Command, s.Until}); err == nil {
+	first := order{Command: s.Command, Until: s.Until}
+	if levels, raised := priority.Current(); raised {
+		first.Level = &levels.Supervised
+	}
+	if err = json.NewEncoder(orders).Encode(first); err == nil {
 		err = decoder.Decode(&started)
 	}
 	if err == nil && started.PID == 0 {

@@ -79,11 +79,24 @@ func launch(o order, environ []string) (pid int, err error) {
 	if o.Until > 0 && Clock() >= o.Until {
 		return 0, errors.New("the lease has ended")
 	}
+	gate, open, err := os.Pipe()
+	if err != nil {
+		return 0, err
+	}
+	defer gate.Close()
+	defer open.Close()
 	// A new session, because a background group would be stopped for reading the terminal.
-	return syscall.ForkExec("/bin/sh", []string{"/bin/sh", "-c", o.Command}, &syscall.ProcAttr{
-		Env: environ, Files: []uintptr{0, 1, 2}, Sys: &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL},
+	pid, err = syscall.ForkExec("/bin/sh", []string{"/bin/sh", "-c", gatedShell, o.Command}, &syscall.ProcAttr{
+		Env: environ, Files: []uintptr{0, 1, 2, gate.Fd()}, Sys: &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL},
 	})
+	if err == nil && o.Level != nil {
+		priority.Lower(pid, *o.Level)
+	}
+	return pid, err
 }
+
+// gatedShell runs its first argument once descriptor 3 has closed, so that no child inherits the guard's precedence.
+const gatedShell = `read gate <&3; exec /bin/sh -c "$0" 3<&-`
 
 // awaitEnd returns when the orders end, or when the clock passes the last deadline.
 func awaitEnd(orders *json.Decoder, until time.Duration) {

@@ -35,6 +35,27 @@ func Raise(n Neighbours) Levels {
 	return l
 }
 
+// Precede is Raise for a process that needs its share of the CPU only until it calls end.
+func Precede() (end func()) {
+	l := Raise(Shared)
+	Renice(l.Own.Nice)
+	return func() { Renice(l.Initial.Nice) }
+}
+
+// Ordinary runs long work of this goroutine at the priority that the process had before Raise.
+// The Go runtime may wait for that thread, so it suits only a process whose deadlines are seconds.
+func Ordinary(work func()) {
+	if l, raised := Current(); raised {
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		thread := unix.Gettid()
+		before := Of(thread).Nice
+		_ = unix.Setpriority(unix.PRIO_PROCESS, thread, l.Initial.Nice)
+		defer func() { _ = unix.Setpriority(unix.PRIO_PROCESS, thread, before) }()
+	}
+	work()
+}
+
 // Of returns the level of a process.
 func Of(pid int) (l Level) {
 	if inverted, err := unix.Getpriority(unix.PRIO_PROCESS, pid); err == nil {

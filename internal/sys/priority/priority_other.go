@@ -13,3 +13,9 @@ func Renice(int) {}
 
 // LockProgram does nothing on this system.
 func LockProgram() {}
+
+// Precede does nothing on this system.
+func Precede() (end func()) { return func() {} }
+
+// Ordinary only runs work on this system.
+func Ordinary(work func()) { work() }
