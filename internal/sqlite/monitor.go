@@ -182,14 +182,16 @@ func (m *monitor) sample() {
 	m.sampling.Lock()
 	defer m.sampling.Unlock()
 	began, revision := time.Now(), m.p.db.Revision()
-	m.update(func() { m.reading = began })
+	var quiet bool
+	m.update(func() { m.reading, quiet = began, m.usage.writerIsQuiet() })
 	wal, err := m.p.db.WAL()
 	writer := m.p.db.Writer()
+	waits := quiet && waitsForHost(writer.PID)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.reading, m.walErr = time.Time{}, err
 	m.tracker.observe(wal, began)
-	m.usage.observeWriter(writer, wal, began)
+	m.usage.observeWriter(writer, wal, waits, began)
 	m.usage.observe(wal, began)
 	if err != nil {
 		return
@@ -354,6 +356,8 @@ func (m *monitor) healthAt(now time.Time) Health {
 		cause := errors.New("no error was reported")
 		if blocked > 0 {
 			cause = errors.New("a read of the database waits for the disk")
+		} else if now.Sub(m.starved) < lag {
+			cause = errors.New("the host's disk or memory is too busy for the uploads")
 		} else if m.txid == 0 {
 			cause = errors.New("the first snapshot is still being uploaded and verified")
 		}

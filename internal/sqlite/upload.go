@@ -168,7 +168,7 @@ func (u *uploader) supervise(ctx context.Context) {
 			}
 		})
 	}
-	if u.stall.starved(u.waitsForHost(), now) {
+	if u.stall.starved(waitsForHost(int(u.p.litestreamPID.Load())), now) {
 		u.update(func() { u.starved = now })
 	}
 	if wal, _ := u.p.db.WAL(); !u.staging && (wal.Salt == u.cut.Salt && wal.Frames-u.cut.Frames > stageFrames || wal.Salt != u.cut.Salt && wal.Frames > stageFrames) {
@@ -202,8 +202,8 @@ func (u *uploader) probe(ctx context.Context, name string) {
 }
 
 // waitsForHost reports whether a thread of Litestream is waiting for the disk or for memory.
-func (u *uploader) waitsForHost() bool {
-	threads, _ := procfs.AllThreads(int(u.p.litestreamPID.Load()))
+func waitsForHost(pid int) bool {
+	threads, _ := procfs.AllThreads(pid)
 	return slices.ContainsFunc(threads, func(thread procfs.Proc) bool {
 		stat, _ := thread.Stat()
 		return stat.State == "D"

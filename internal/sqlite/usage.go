@@ -33,19 +33,22 @@ type usage struct {
 	suspect, locker int // process IDs
 	locked          time.Time
 
-	writer         dbfile.Transaction
-	begun, written time.Time // when it was first seen, and last seen to write
+	writer               dbfile.Transaction
+	begun, written, seen time.Time // when it was first seen, last seen to write or to wait for the disk, and last seen
 }
 
 // observeWriter must precede observe, which records the last commit.
-func (u *usage) observeWriter(t dbfile.Transaction, wal dbfile.WALPosition, now time.Time) {
+func (u *usage) observeWriter(t dbfile.Transaction, wal dbfile.WALPosition, waits bool, now time.Time) {
 	if !u.writer.Open || t.PID != u.writer.PID || wal != u.last {
 		u.begun, u.written = now, now
-	} else if !t.Written.Equal(u.writer.Written) {
+	} else if waits || !t.Written.Equal(u.writer.Written) {
 		u.written = now
 	}
-	u.writer = t
+	u.writer, u.seen = t, now
 }
+
+// writerIsQuiet reports whether it is worth asking why the transaction writes nothing.
+func (u *usage) writerIsQuiet() bool { return u.writer.Open && u.seen.Sub(u.written) > time.Second }
 
 func (u *usage) observe(wal dbfile.WALPosition, now time.Time) {
 	if wal.Salt == 0 {
@@ -71,12 +74,12 @@ func (u *usage) raise(h *Health, now time.Time) {
 	if !u.large.IsZero() && now.Sub(u.large) > walAlarmAfter {
 		h.raise(replica.AlarmWAL, fmt.Errorf("the WAL has grown to %d pages, because a transaction blocks checkpoints: end the long read transaction", u.last.Frames))
 	}
-	if u.writer.Open && (now.Sub(u.written) > idleWriterAfter || now.Sub(u.begun) > busyWriterAfter) {
+	if u.writer.Open && (u.seen.Sub(u.written) > idleWriterAfter || u.seen.Sub(u.begun) > busyWriterAfter) {
 		holder := "a process"
 		if u.writer.PID > 0 {
 			holder = fmt.Sprint("process ", u.writer.PID)
 		}
-		h.raise(replica.AlarmWriteLock, fmt.Errorf("%s has held the write lock for %s, so no other commit succeeds: end its transaction unless it is meant to take that long", holder, now.Sub(u.begun).Round(time.Second)))
+		h.raise(replica.AlarmWriteLock, fmt.Errorf("%s has held the write lock for %s, so no other commit succeeds: end its transaction unless it is meant to take that long", holder, u.seen.Sub(u.begun).Round(time.Second)))
 	}
 	if u.locker != 0 && now.Sub(u.locked) < exclusiveMemory {
 		h.raise(replica.AlarmExclusive, fmt.Errorf(`process %d gets "database is locked": %s`, u.locker, exclusiveHint))

@@ -1,0 +1,33 @@
+package sqlite
+
+import (
+	"testing"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+)
+
+func TestASlowDiskIsNoLockHolder(t *testing.T) {
+	for name, c := range map[string]struct {
+		waits          bool
+		sampled, asked time.Duration
+		want           bool
+	}{
+		"idle in its transaction":  {false, 15 * time.Second, 15 * time.Second, true},
+		"waits for the disk":       {true, 15 * time.Second, 15 * time.Second, false},
+		"our own sample is stuck":  {false, time.Second, 15 * time.Second, false},
+		"waits for over a minute":  {true, 2 * time.Minute, 2 * time.Minute, true},
+		"idle for only a few secs": {false, 5 * time.Second, 5 * time.Second, false},
+	} {
+		var u usage
+		began := time.Now()
+		for d := time.Duration(0); d <= c.sampled; d += time.Second {
+			u.observeWriter(dbfile.Transaction{Open: true, PID: 7}, dbfile.WALPosition{}, c.waits && u.writerIsQuiet(), began.Add(d))
+		}
+		var h Health
+		if u.raise(&h, began.Add(c.asked)); h.has(replica.AlarmWriteLock) != c.want {
+			t.Errorf("%s: %v", name, h.Alarms)
+		}
+	}
+}
