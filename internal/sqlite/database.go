@@ -62,7 +62,10 @@ func (d *database) requireEqual(ctx context.Context, p replica.Point) error {
 // withRestored restores p to a temporary file, checks it and passes it to use.
 func (d *database) withRestored(ctx context.Context, p replica.Point, use func(file string) error) error {
 	dir := d.dir.path("restore")
-	if err := errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700)); err != nil {
+	if err := os.RemoveAll(dir); err != nil {
+		return err
+	}
+	if err := os.Mkdir(dir, 0o700); err != nil {
 		return err
 	}
 	defer func() { _ = os.RemoveAll(dir) }()

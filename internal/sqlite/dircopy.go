@@ -156,7 +156,10 @@ func (c *directoryCopy) restoreMember(ctx context.Context, e dbfile.Entry, m *fi
 	if m.dir.Role != roleStandby { // the file at its path never was a copy
 		err = m.setAside(datedLabel())
 	}
-	if err = cmp.Or(err, os.MkdirAll(filepath.Dir(m.Path), 0o777)); err == nil {
+	if err == nil {
+		err = os.MkdirAll(filepath.Dir(m.Path), 0o777)
+	}
+	if err == nil {
 		err = m.restore(ctx, fmt.Sprint(e.Epoch), p)
 	}
 	if err != nil {
@@ -169,7 +172,10 @@ func (c *directoryCopy) restoreMember(ctx context.Context, e dbfile.Entry, m *fi
 }
 
 func (c *directoryCopy) checkFile(always bool) error {
-	return cmp.Or(c.fileCopy.checkFile(always), c.each(func(_ dbfile.Entry, m *fileCopy) error { return m.checkFile(always) }))
+	if err := c.fileCopy.checkFile(always); err != nil {
+		return err
+	}
+	return c.each(func(_ dbfile.Entry, m *fileCopy) error { return m.checkFile(always) })
 }
 
 // whole fails unless every database is where the catalog says.
@@ -193,7 +199,13 @@ func (c *directoryCopy) canLead(ctx context.Context) error {
 			size, err = size+info.Size(), cmp.Or(err, mayWrite(m.Path))
 		}
 	}
-	return cmp.Or(err, c.room(ctx, size, "the first snapshots"), c.checkPrograms(ctx))
+	if err != nil {
+		return err
+	}
+	if err := c.room(ctx, size, "the first snapshots"); err != nil {
+		return err
+	}
+	return c.checkPrograms(ctx)
 }
 
 func (c *directoryCopy) checkReaders() error {
@@ -206,7 +218,10 @@ func (c *directoryCopy) checkReaders() error {
 func (c *directoryCopy) hold() error {
 	err := c.whole()
 	if err == nil {
-		err = cmp.Or(c.fileCopy.hold(), c.each(func(_ dbfile.Entry, m *fileCopy) error { return m.hold() }))
+		err = c.fileCopy.hold()
+		if err == nil {
+			err = c.each(func(_ dbfile.Entry, m *fileCopy) error { return m.hold() })
+		}
 	}
 	if err != nil {
 		c.release()

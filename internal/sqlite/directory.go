@@ -219,7 +219,10 @@ func (n *node) recoverCatalog(ctx context.Context, h replica.History) error {
 	if errors.Is(err, replica.ErrEmpty) || errors.Is(err, replica.ErrDamaged) {
 		return nil
 	}
-	if err = cmp.Or(err, removeJournals(n.Path)); err != nil {
+	if err != nil {
+		return err
+	}
+	if err = removeJournals(n.Path); err != nil {
 		return err
 	}
 	return n.withRestored(ctx, p, n.install)
@@ -296,7 +299,10 @@ func (d directoryDisk) setAside(label string) error {
 			return err
 		}
 	}
-	return errors.Join(os.RemoveAll(filepath.Join(d.root, hiddenDir, membersDir)), removeDatabase(d.Path))
+	if err := os.RemoveAll(filepath.Join(d.root, hiddenDir, membersDir)); err != nil {
+		return err
+	}
+	return removeDatabase(d.Path)
 }
 
 func (d directoryDisk) remove(label string) (err error) {

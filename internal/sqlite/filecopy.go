@@ -1,7 +1,6 @@
 package sqlite
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -53,7 +52,13 @@ func (c *fileCopy) canLead(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return cmp.Or(mayWrite(c.Path), c.room(ctx, info.Size(), "the first snapshot"), c.checkPrograms(ctx))
+	if err := mayWrite(c.Path); err != nil {
+		return err
+	}
+	if err := c.room(ctx, info.Size(), "the first snapshot"); err != nil {
+		return err
+	}
+	return c.checkPrograms(ctx)
 }
 
 // checkReaders seldom waits again for a transaction that has outlasted one attempt, because that delays other readers.
@@ -107,7 +112,10 @@ func (c *fileCopy) checkFile(always bool) (err error) {
 	}
 	c.Log.Error("standby was modified or damaged, restoring again; readers must open it read-only, and reconnect now")
 	c.close()
-	return errors.Join(removeDatabase(c.Path+"."+modifiedLabel), c.setAside(modifiedLabel))
+	if err := removeDatabase(c.Path + "." + modifiedLabel); err != nil {
+		return err
+	}
+	return c.setAside(modifiedLabel)
 }
 
 func (c *fileCopy) setUpdating(updating bool) error {
@@ -137,7 +145,10 @@ func (c *fileCopy) restore(ctx context.Context, database string, p replica.Point
 	c.dir.removeStaging()
 	return c.withRestored(ctx, p, func(file string) error {
 		sum, err := dbfile.MakeCopy(file)
-		if err := cmp.Or(err, c.checkFile(false)); err != nil {
+		if err != nil {
+			return err
+		}
+		if err := c.checkFile(false); err != nil {
 			return err
 		}
 		next := state{Role: roleStandby, Source: source(c.Bucket), Database: database, Position: p.Position, Checksum: sum}
@@ -164,7 +175,10 @@ func (c *fileCopy) restore(ctx context.Context, database string, p replica.Point
 func (c *fileCopy) checkPrograms(ctx context.Context) error {
 	if time.Since(c.programsChecked) > 2*time.Second {
 		_, err := exec.LookPath(c.Litestream)
-		c.programsErr, c.programsChecked = cmp.Or(err, c.checkCommand(ctx)), time.Now()
+		if err == nil {
+			err = c.checkCommand(ctx)
+		}
+		c.programsErr, c.programsChecked = err, time.Now()
 	}
 	return c.programsErr
 }

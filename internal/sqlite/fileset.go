@@ -372,7 +372,7 @@ func (s *fileSet) finish(ctx context.Context) (err error) {
 	}
 	s.scan(ctx, scanLast)
 	for _, f := range s.list() {
-		err = cmp.Or(err, f.finish())
+		err = errors.Join(err, f.finish())
 	}
 	s.update(func() {
 		for name, file := range s.waiting {

@@ -167,7 +167,10 @@ func (p *primary) resign(cause error) error {
 
 // abandonFile keeps whatever is left of a lost file from becoming the primary's again.
 func (n *node) abandonFile() error {
-	return errors.Join(n.disk.setAside(datedLabel()), n.becomeStandby())
+	if err := n.disk.setAside(datedLabel()); err != nil {
+		return err
+	}
+	return n.becomeStandby()
 }
 
 // diskProbe runs a test that may hang on the disk. It is safe for concurrent use.

@@ -1,7 +1,6 @@
 package sqlite
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -171,7 +170,13 @@ func (s *standby) assess(ctx context.Context) {
 		err = errors.New("its file is not restored yet")
 	}
 	if err == nil {
-		err = cmp.Or(s.disk.writable(), s.copy.checkReaders(), s.copy.canLead(ctx))
+		err = s.disk.writable()
+		if err == nil {
+			err = s.copy.checkReaders()
+		}
+		if err == nil {
+			err = s.copy.canLead(ctx)
+		}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -39,7 +39,10 @@ var (
 func datedLabel() string { return "old-" + time.Now().UTC().Format("20060102T150405.000") }
 
 func removeDatabase(path string) error {
-	return errors.Join(removeIfPresent(path), removeJournals(path))
+	if err := removeIfPresent(path); err != nil {
+		return err
+	}
+	return removeJournals(path)
 }
 
 // keptFiles returns the paths of the files that were set aside, by label.

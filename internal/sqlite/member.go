@@ -54,7 +54,10 @@ func (s *fileSet) startMember(ctx context.Context, name string, known dbfile.Ent
 		f.writer = nil
 		return nil, err
 	}
-	if err := errors.Join(removeIfPresent(n.dir.path(stateFile)), f.writer.prepareWrites()); err != nil {
+	if err := removeIfPresent(n.dir.path(stateFile)); err != nil {
+		return nil, err
+	}
+	if err := f.writer.prepareWrites(); err != nil {
 		return nil, err
 	}
 	stream := streamOf(s.monitor.epoch.Database, name, known.Stream)

@@ -56,7 +56,10 @@ func (s *standby) preparePromotion(ctx context.Context, request promotionRequest
 
 func (s *standby) tryPreparing(ctx context.Context, request promotionRequest) (replica.History, error) {
 	h, err := s.history(ctx)
-	if err := cmp.Or(err, s.copy.checkFile(false)); err != nil {
+	if err != nil {
+		return h, err
+	}
+	if err := s.copy.checkFile(false); err != nil {
 		return h, err
 	}
 	end, err := s.catchUp(ctx, h)

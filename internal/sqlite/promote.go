@@ -215,7 +215,10 @@ func (s *standby) promote(ctx context.Context, request promotionRequest) (e *rep
 func (s *standby) drain(ctx context.Context, e *replica.Epoch, request promotionRequest) (result Promotion, err error) {
 	claimed := s.clock()
 	h, err := s.history(ctx)
-	if err := cmp.Or(err, s.copy.checkFile(!request.Planned && !request.automatic)); err != nil { // overlaps with the wait for an answer
+	if err != nil {
+		return result, err
+	}
+	if err := s.copy.checkFile(!request.Planned && !request.automatic); err != nil { // overlaps with the wait for an answer
 		return result, err
 	}
 	if h.Current == nil || h.Newest.Number != e.Number {
@@ -226,7 +229,10 @@ func (s *standby) drain(ctx context.Context, e *replica.Epoch, request promotion
 		return result, err
 	}
 	beat, verdict, err := s.awaitHandover(ctx, e, old, claimed, request.patience)
-	if err := cmp.Or(err, s.copy.checkFile(false)); err != nil {
+	if err != nil {
+		return result, err
+	}
+	if err := s.copy.checkFile(false); err != nil {
 		return result, err
 	}
 	if request.automatic && verdict != failover.Safe {

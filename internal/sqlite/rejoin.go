@@ -91,5 +91,11 @@ func removeIfPresent(path string) error {
 }
 
 func removeJournals(db string) error {
-	return errors.Join(removeIfPresent(db+"-wal"), removeIfPresent(db+"-shm"), removeIfPresent(db+"-journal"))
+	if err := removeIfPresent(db + "-wal"); err != nil {
+		return err
+	}
+	if err := removeIfPresent(db + "-shm"); err != nil {
+		return err
+	}
+	return removeIfPresent(db + "-journal")
 }

@@ -108,7 +108,9 @@ func (p *primary) flush(patience time.Duration) error {
 	defer cancel()
 	marked := p.writer.inPlace()
 	if marked == nil {
-		marked = cmp.Or(p.monitor.files.finish(ctx), p.markEnd())
+		finished := p.monitor.files.finish(ctx)
+		ended := p.markEnd() // in any case
+		marked = cmp.Or(finished, ended)
 	} else if _, err := p.db.WAL(); err != nil || !errors.Is(marked, dbfile.ErrReplaced) {
 		return marked
 	}
