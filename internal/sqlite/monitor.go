@@ -354,11 +354,12 @@ func (m *monitor) healthAt(now time.Time) Health {
 	m.usage.raise(&h, now)
 	if lag > m.p.MaxLag {
 		cause := errors.New("no error was reported")
-		if blocked > 0 {
+		switch {
+		case blocked > 0:
 			cause = errors.New("a read of the database waits for the disk")
-		} else if now.Sub(m.starved) < lag {
+		case now.Sub(m.starved) < lag:
 			cause = errors.New("the host's disk or memory is too busy for the uploads")
-		} else if m.txid == 0 {
+		case m.txid == 0:
 			cause = errors.New("the first snapshot is still being uploaded and verified")
 		}
 		if cause = cmp.Or(m.walErr, m.claimErr, m.syncErr, m.verifyErr, cause); m.locked {
