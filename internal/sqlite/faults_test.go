@@ -138,6 +138,26 @@ func TestCrashLoopIsAWarningAndNoFlood(t *testing.T) {
 	}
 }
 
+func TestOnlyARecentCleanStopIsPlanned(t *testing.T) {
+	for name, c := range map[string]struct {
+		role string
+		ago  time.Duration
+		want notify.Severity
+	}{
+		"a deploy":             {replica.RoleStopped, time.Minute, notify.Info},
+		"one that never ended": {replica.RoleStopped, deployLimit, notify.Warning},
+		"a dead standby":       {roleStandby, time.Minute, notify.Warning},
+	} {
+		s := settled(rolePrimary)
+		withStandby(true, false, 0)(&s)
+		raised(replica.AlarmFailover)(&s)
+		s.health.standbys.sightings[0].Role, s.health.standbys.sightings[0].Time = c.role, s.self.Time.Add(-c.ago)
+		if got := s.faults(); len(got) != 1 || got[0].Severity != c.want {
+			t.Errorf("%s: %+v", name, got)
+		}
+	}
+}
+
 func TestLagAfterAnOutageIsPartOfIt(t *testing.T) {
 	s := settled(rolePrimary)
 	raised(replica.AlarmLag)(&s)

@@ -122,8 +122,9 @@ func (m *monitor) run(ctx context.Context) {
 	if m.p.PeerAddress != "" {
 		jobs.Go(func() { m.gatherPromises(renewals) })
 	}
-	jobs.Go(func() { m.copyBases(ctx) })
+	stopCopying := background(ctx, m.copyBases)
 	m.p.writer.replicate(ctx, m)
+	stopCopying()
 	stop()
 	jobs.Wait()
 }

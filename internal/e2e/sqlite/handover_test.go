@@ -94,7 +94,7 @@ func TestDeployUploadsLittle(t *testing.T) {
 					Lag  float64 `json:"lag_seconds"`
 					TXID int
 				}
-				asked := time.Now().UnixNano()
+				asked := time.Now().Add(-100 * time.Millisecond).UnixNano() // the lag knows of a commit only after a sample
 				_, body := b.get("/health")
 				return json.Unmarshal([]byte(body), &h) == nil && h.TXID > 0 && asked-int64(h.Lag*1e9) > first.at
 			})
@@ -202,6 +202,31 @@ func TestReleasedHostMeetsALink(t *testing.T) {
 	f.ready()
 	current.kill()
 	f.holds(f.primary(current), []commit{safe})
+}
+
+// The new epoch is then compacted as any other.
+func TestStoreThatRefusesCopies(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.Start).fleet("app.db")
+	hosts := f.startLarge(2, 2)
+	a, b := hosts[0], hosts[1]
+	var compacted atomic.Bool
+	b.filter(func(r *http.Request) bool {
+		if r.Header.Get("X-Amz-Copy-Source") != "" {
+			r.Header.Set("X-Amz-Copy-Source", "/missing/object")
+		}
+		if r.Method == http.MethodPut && strings.Contains(r.URL.Path, "/0001/") {
+			compacted.Store(true)
+		}
+		return true
+	})
+	a.stop()
+	b.logged(copied)
+	f.await("a compaction", compacted.Load)
+	if b.healthy().stop(); strings.Contains(b.output(), "compaction failed") {
+		t.Error("Litestream cannot compact the epoch")
+	}
+	f.restoredByLitestream().has(b.rows())
 }
 
 func TestDamagedBaseIsReplacedByASnapshot(t *testing.T) {
