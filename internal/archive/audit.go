@@ -233,10 +233,21 @@ func (u *Auditor) checkSegments(ctx context.Context, w *Stream, from, archived, 
 	return g.Wait()
 }
 
+// FaultyContents is the Reason of a backup whose objects are as they were stored.
+const FaultyContents = "intact, but what it holds failed verification"
+
+// IsFaultOfSource reports whether err is about a backup that was stored as its server had it.
+func IsFaultOfSource(err error) bool {
+	d, ok := errors.AsType[*DamageError](err)
+	return ok && d.Reason == FaultyContents
+}
+
 // checkBackup reads those files of the chain that were written after their backup finished. The
 // listing has shown that none is missing or has another size.
 func (u *Auditor) checkBackup(ctx context.Context, b Backup) error {
-	if v := b.Verification; v != nil && !v.OK {
+	if v := b.Verification; v != nil && !v.OK && len(v.Damage) == 0 {
+		return &DamageError{path.Dir(b.infoKey()), FaultyContents}
+	} else if v != nil && !v.OK {
 		return &DamageError{path.Dir(b.infoKey()), "unusable: it failed verification"}
 	}
 	for _, part := range b.Chain() {

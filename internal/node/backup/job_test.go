@@ -7,6 +7,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
+	"github.com/holdfast-db/holdfast/internal/config"
 )
 
 func TestVerifyLeavesSpaceForPostgres(t *testing.T) {
@@ -29,5 +30,16 @@ func TestVerifyStaysAboveTheKubeletsThreshold(t *testing.T) {
 	catalog := &archive.Catalog{Backups: []archive.Backup{{ID: "huge", Info: archive.Info{Size: 1 << 60}}}}
 	if _, err := s.verify(t.Context(), archive.Options{}, catalog, t.TempDir(), "huge", nil); !errors.Is(err, restore.ErrNoSpace) {
 		t.Errorf("got %v, want a refusal", err)
+	}
+}
+
+func TestCheckNeedsTheDirectoryOfAScheduledVerification(t *testing.T) {
+	dir := t.TempDir()
+	for scratch, want := range map[string]bool{dir: true, dir + "/missing": false} {
+		c := &config.Node{Cluster: "shop", Archive: config.Archive{VerifyEvery: "7d", VerifyDir: scratch}}
+		c.Archive.URL = "file://" + dir
+		if err := Check(t.Context(), c, "owner", 0); (err == nil) != want {
+			t.Errorf("%s: %v", scratch, err)
+		}
 	}
 }

@@ -96,6 +96,7 @@ func (s *Service) reports() []archive.Report {
 func auditLoss(before verdict, found archive.Audit) (text string, repaired bool) {
 	wasSound := !before.began.IsZero() && before.problem == nil
 	switch now := (verdict{problem: found.Problem}); {
+	case archive.IsFaultOfSource(found.Problem): // backup-verify-failed tells of it
 	case archive.IsDamage(found.Problem) && !archive.IsDamage(before.problem):
 		return fmt.Sprintf("the archive was found damaged: %v", found.Problem), false
 	case now.needsBackup() && wasSound:

@@ -21,6 +21,7 @@ func TestAuditLoss(t *testing.T) {
 		"backups deleted":   {sound, archive.Audit{Problem: archive.ErrNoBackup}, true, false},
 		"damage at a start": {verdict{}, archive.Audit{Problem: damage}, true, false},
 		"known damage":      {before: verdict{began: time.Now(), problem: damage}, found: archive.Audit{Problem: damage}},
+		"a broken index":    {before: sound, found: archive.Audit{Problem: &archive.DamageError{Key: "backup", Reason: archive.FaultyContents}}},
 		"uploaded again":    {sound, archive.Audit{Repaired: []string{"segment"}}, true, true},
 	} {
 		if text, repaired := auditLoss(c.before, c.found); (text != "") != c.lost || repaired != c.repaired {

@@ -93,6 +93,11 @@ func Check(ctx context.Context, c *config.Node, owner string, system uint64) err
 		return err
 	}
 	own := c.At("archive.url", check(ArchiveOptions(c.Archive)))
+	if p, _ := c.Archive.Policy(); c.Archive.URL != "" && (p.VerifyEvery > 0 || p.FullEvery > 0) {
+		if _, err := os.Stat(p.VerifyDir); err != nil {
+			own = errors.Join(own, c.At("archive.verify_dir", fmt.Errorf("%w: create that directory", err)))
+		}
+	}
 	return errors.Join(own, c.At("archive.copy_to", check(archive.Options{Options: c.Archive.CopyTo.Options})))
 }
 

@@ -102,7 +102,7 @@ func verificationError(v archive.Verification) error {
 	case v.OK:
 		return nil
 	case len(v.Damage) > 0:
-		v.Failure = v.Damage[0].Error()
+		return fmt.Errorf("backup %s failed verification: %w; see `holdfast backup verify`", v.Backup, v.Damage[0])
 	}
-	return fmt.Errorf("backup %s failed verification: %s; see `holdfast backup verify`", v.Backup, v.Failure)
+	return fmt.Errorf("backup %s failed verification although its objects are intact, so check the live database for the same fault: %s", v.Backup, v.Failure)
 }

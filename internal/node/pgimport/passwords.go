@@ -38,10 +38,10 @@ func (s roleSets) doubtfulPasswords(spec Spec, readable bool) (names []string) {
 	for _, want := range s.source {
 		have := s.onTarget[want.Name]
 		usesPassword := want.Login && (want.Password != "" || !readable)
-		if s.ours(want.Name) || !usesPassword || !have.usablePassword() || have.Password == want.Password {
+		if s.ours(want.Name) || !usesPassword || have.Password == want.Password || !have.usablePassword() && want.Password == "" {
 			continue
 		}
-		if want.Name == spec.Source.Params["user"] && spec.Source.Password != "" {
+		if want.Name == spec.Source.Params["user"] && spec.Source.Password != "" && have.usablePassword() {
 			if given, _ := postgres.SCRAMVerifier(spec.Source.Password, have.Password); given == have.Password { // an error leaves the doubt
 				continue
 			}
@@ -54,8 +54,8 @@ func (s roleSets) doubtfulPasswords(spec Spec, readable bool) (names []string) {
 // judgePasswords refuses the doubtful passwords that the user has not set since the start.
 func (r *Report) judgePasswords(s roleSets, st state, readable bool) {
 	for _, name := range s.doubtfulPasswords(st.Spec, readable) {
-		if s.onTarget[name].salt() == st.KeptSalts[name] {
-			r.refuse("role "+name+" has this cluster's own password, which may not be the one that it has on the source",
+		if have := s.onTarget[name]; !have.usablePassword() || have.salt() == st.KeptSalts[name] {
+			r.refuse("role "+name+" existed in this cluster, and may not have the password that it has on the source",
 				`on the primary, run \password `+pretty(ident(name))+" in psql, and enter the password that the application will use; it applies to all databases here")
 		}
 	}

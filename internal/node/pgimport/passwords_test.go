@@ -27,6 +27,7 @@ func TestKeptPasswordsBlockUntilTheyAreSet(t *testing.T) {
 		"the given password":      {"", own, "own", false, false},
 		"the same hash":           {own, own, "", true, false},
 		"no password on a source": {"", own, "", true, false},
+		"none in the cluster":     {hash("theirs"), "", "", true, true},
 		"set again":               {"", hash("own"), "", false, false},
 	} {
 		source := []role{{Name: "app", Login: true, Password: c.source}}
