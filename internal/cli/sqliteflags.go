@@ -45,7 +45,7 @@ func (f *sqliteFlags) registerService(cmd *cobra.Command) {
 	f.registerLitestream(cmd)
 	flags := cmd.Flags()
 	flags.StringVar(&f.Exec, "exec", "", "shell `command` of the application, which runs only while this host is the primary")
-	flags.StringVar(&f.HealthURL, "health-url", "", "`URL` of the application's own health check, such as http://127.0.0.1:3000/up; the primary is healthy only while it answers")
+	flags.StringVar(&f.HealthURL, "health-url", "", "`URL` at which the application answers when it is healthy")
 	flags.DurationVar(&f.Interval, "interval", 250*time.Millisecond, "time between uploads, and between a standby's polls")
 	flags.DurationVar(&f.MaxLag, "max-lag", 0, "raise an alarm above this lag (default: the interval plus 5s)")
 	flags.DurationVar(&f.Retention, "retention", 24*time.Hour, "how far back a restore can go; older epochs are deleted")
