@@ -1,6 +1,7 @@
 package priority
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -39,7 +40,12 @@ func Raise(n Neighbours) Levels {
 func Precede() (end func()) {
 	l := Raise(Shared)
 	Renice(l.Own.Nice)
-	return func() { Renice(l.Initial.Nice) }
+	ctx, cancel := context.WithCancel(context.Background())
+	go keepInUse(ctx)
+	return func() {
+		cancel()
+		Renice(l.Initial.Nice)
+	}
 }
 
 // Ordinary runs long work of this goroutine at the priority that the process had before Raise.
@@ -94,23 +100,6 @@ func eachThread(fn func(tid int)) {
 				done[thread.Name()], found = true, true
 				fn(tid)
 			}
-		}
-	}
-}
-
-// LockProgram keeps the pages of this program that are in use from being evicted when the page
-// cache thrashes. It needs CAP_IPC_LOCK, or an RLIMIT_MEMLOCK of the program's size.
-func LockProgram() {
-	const onFault = 1 // MLOCK_ONFAULT
-	program, err := os.Readlink("/proc/self/exe")
-	maps, _ := os.ReadFile("/proc/self/maps")
-	for line := range strings.Lines(string(maps)) {
-		var from, to uintptr
-		if _, scanErr := fmt.Sscanf(line, "%x-%x", &from, &to); err == nil && scanErr == nil && strings.HasSuffix(line, " "+program+"\n") {
-			if strings.Contains(line, " r-") { // what only the start has used need not stay
-				_, _, _ = unix.Syscall(unix.SYS_MADVISE, from, to-from, unix.MADV_DONTNEED)
-			}
-			_, _, _ = unix.Syscall(unix.SYS_MLOCK2, from, to-from, onFault)
 		}
 	}
 }
