@@ -1,6 +1,7 @@
 package guard
 
 import (
+	"bufio"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -34,9 +35,9 @@ func Serve(environ []string) error {
 	}
 	runtime.GOMAXPROCS(1)
 	runtime.LockOSThread() // the parent-death signal belongs to a thread
-	orders, events := json.NewDecoder(os.NewFile(ordersFD, "orders")), json.NewEncoder(os.NewFile(eventsFD, "events"))
-	var first order
-	if err := orders.Decode(&first); err != nil {
+	orders, events := bufio.NewReader(os.NewFile(ordersFD, "orders")), json.NewEncoder(os.NewFile(eventsFD, "events"))
+	first, err := readOrder(orders)
+	if err != nil {
 		return err
 	}
 	if first.Until > 0 { // the end of the lease must not wait for the disk
@@ -98,26 +99,41 @@ func launch(o order, environ []string) (pid int, err error) {
 // gatedShell runs its first argument once descriptor 3 has closed, so that no child inherits the guard's precedence.
 const gatedShell = `read gate <&3; exec /bin/sh -c "$0" 3<&-`
 
-// awaitEnd returns when the orders end, or when the clock passes the last deadline.
-func awaitEnd(orders *json.Decoder, until time.Duration) {
-	deadlines := make(chan time.Duration)
-	go func() {
-		defer close(deadlines)
-		for o := (order{}); orders.Decode(&o) == nil; {
-			deadlines <- o.Until
-		}
-	}()
-	var tick <-chan time.Time
-	if until > 0 {
-		tick = time.Tick(watchPeriod)
+func readOrder(orders *bufio.Reader) (o order, err error) {
+	line, err := orders.ReadBytes('\n')
+	if err != nil {
+		return o, err
 	}
-	for late, open := 0, true; open && late < 2; { // twice, so that waiting orders are read after a pause
-		select {
-		case until, open = <-deadlines:
-		case <-tick:
-			if late++; Clock() < until {
-				late = 0
+	err = json.Unmarshal(line, &o)
+	return o, err
+}
+
+// awaitEnd returns when the orders end, or when the clock has passed the last deadline and no order waits.
+// One thread does both, because on a busy host another one could be late with an order that has arrived.
+func awaitEnd(orders *bufio.Reader, until time.Duration) {
+	for {
+		expired, timeout := until > 0 && Clock() >= until, -1
+		if expired {
+			timeout = 0
+		} else if until > 0 {
+			timeout = int(watchPeriod.Milliseconds()) // poll does not count the time in suspend
+		}
+		waiting := orders.Buffered()
+		if waiting == 0 {
+			var err error
+			if waiting, err = unix.Poll([]unix.PollFd{{Fd: ordersFD, Events: unix.POLLIN}}, timeout); errors.Is(err, unix.EINTR) {
+				continue
 			}
 		}
+		if waiting <= 0 && expired {
+			return
+		} else if waiting <= 0 {
+			continue
+		}
+		o, err := readOrder(orders)
+		if err != nil {
+			return
+		}
+		until = o.Until
 	}
 }
