@@ -252,7 +252,7 @@ func (t *tracker) notice(to Receiver, e *episode) (n Notice, due bool) {
 		n.Changed = !due && e.Planned == "" && r.Changes < maxChanges && t.now.Sub(r.at) >= changeQuiet && t.now.Sub(e.gistSince) >= 2*endQuiet && e.gist() != r.Fault.gist()
 		return n, e.last.Equal(t.now) && (due || n.Changed)
 	}
-	return n, untold && t.now.Sub(e.lasted) < endQuiet // otherwise it is told with its end
+	return n, untold && e.lasted.Equal(t.now) // otherwise it is told with its end
 }
 
 // due returns what this host should send now: the most urgent incident first, and each cause before
