@@ -67,23 +67,23 @@ var rules = notify.Rules{
 		"Keep its files, and fix the cause in the message. The host keeps trying."),
 	replica.AlarmUnwritable: rule(notify.Critical, "The application's commits fail, or are not replicated.",
 		"Free disk space, or find what changed the file. `holdfast sqlite run` hands over once a standby is ready."),
-	replica.AlarmApplication: atOnce(rule(notify.Critical, "Nothing is lost, but the application does not serve.",
+	replica.AlarmApplication: atOnce(rule(notify.Critical, "This loses no commits, but the application does not serve.",
 		"Read the application's log. After a deploy, go back to the last version. A failover helps only if the cause is on one host.")),
-	replica.AlarmWriteLock: rule(notify.Critical, "Nothing is lost, but no other commit succeeds.",
+	replica.AlarmWriteLock: rule(notify.Critical, "This loses no commits, but no other commit succeeds.",
 		"End the process that the message names, unless it is a migration."),
-	replica.AlarmExclusive: rule(notify.Critical, "Nothing is lost, but that process cannot use the database.",
+	replica.AlarmExclusive: rule(notify.Critical, "This loses no commits, but that process cannot use the database.",
 		"Remove locking_mode=EXCLUSIVE from its settings."),
-	replica.AlarmWAL: rule(notify.Warning, "Nothing is lost. Queries slow down, and the disk may fill.",
+	replica.AlarmWAL: rule(notify.Warning, "This loses no commits. Queries slow down, and the disk may fill.",
 		"End the long read transaction."),
-	replica.AlarmFailover: rule(notify.Warning, "Nothing is lost. If the primary fails, the application stays down.",
+	replica.AlarmFailover: rule(notify.Warning, "This loses no commits. If the primary fails, the application stays down.",
 		"Fix each host's reason in `holdfast sqlite status`.", replica.AlarmNoPrimary, replica.AlarmLag, replica.AlarmUnrestorable, replica.AlarmApplication),
-	replica.AlarmStandby: rule(notify.Warning, "Nothing is lost. This standby's readers see old data, and it cannot take over.",
+	replica.AlarmStandby: rule(notify.Warning, "This loses no commits. This standby's readers see old data, and it cannot take over.",
 		"Fix the cause in the message, and check the primary with `holdfast sqlite status`.", replica.AlarmNoPrimary, replica.AlarmUnrestorable),
 	replica.AlarmNotify: rule(notify.Warning, "This says nothing about it, but alarms may not reach you.",
 		"Fix the receiver, then run `holdfast notify test --sqlite DB` on that host."),
 	kindReplicaDamaged: atOnce(rule(notify.Critical, "The live database is safe, and holdfast uploads a new snapshot. Earlier restore points may be gone for good.",
 		"Run `holdfast sqlite status --verify` to see what can be restored. Find out what deleted or changed the files, such as a lifecycle rule or a cleanup job.")),
-	kindStandbyDown: rule(notify.Warning, "Nothing is lost. There is one standby fewer.",
+	kindStandbyDown: rule(notify.Warning, "This loses no commits. There is one standby fewer.",
 		"Check the host, and start holdfast there. It rejoins by itself.", replica.AlarmApplication),
 }
 
@@ -145,6 +145,7 @@ type situation struct {
 	writable  time.Duration // without a break
 	noBucket  time.Duration // since the bucket last answered
 	asked     bool          // the primary has just asked for a promise
+	askedOnce bool          // it has done so at some time
 	deploying bool          // this host became the primary as planned within deployLimit
 	resuming  bool          // a bucket outage ended within resumeGrace
 	maxLag    time.Duration
@@ -183,6 +184,8 @@ func (s situation) faults() (all []notify.Fault) {
 	for _, a := range h.Alarms {
 		switch own := a.Name == replica.AlarmStandby || a.Name == replica.AlarmNoRole; {
 		case a.Name == replica.AlarmNotify, rules[a.Name].Action == "": // or of a later release, whose host tells it
+		case a.Name == replica.AlarmStandby && s.cutOff() && s.askedOnce && !s.asked:
+			all = append(all, newFault(replica.AlarmNoPrimary, h.primary, byBucket, "the primary has gone silent while the bucket is unreachable: no standby can take over, and the commits since the outage began may be only on its disk"))
 		case a.Name == replica.AlarmStandby && (s.leavesOutageToPrimary() || s.resuming && !s.cutOff()):
 		case s.mayBeOutage() && (a.Name == replica.AlarmStandby || a.Name == replica.AlarmLag):
 		case h.has(replica.AlarmApplication) && a.Name == replica.AlarmNoPrimary: // between two runs
@@ -331,8 +334,10 @@ func (s situation) unhealthy() string {
 	if h.Role != rolePrimary {
 		return "only the primary calls it"
 	}
+	planned := s.followsFromDeploy(notify.Fault{Kind: replica.AlarmFailover})
 	for _, a := range h.Alarms {
-		if a.Name != replica.AlarmWAL && a.Name != replica.AlarmNotify {
+		excused := a.Name == replica.AlarmFailover && planned
+		if a.Name != replica.AlarmWAL && a.Name != replica.AlarmNotify && !excused {
 			return a.Name + ": " + a.Message
 		}
 	}
@@ -346,6 +351,7 @@ func (s situation) unhealthy() string {
 		return "the primary has only just started"
 	case !h.standbys.known:
 		return "the standbys' reports have not been read yet"
+	case planned:
 	case slices.ContainsFunc(hosts, func(host replica.Sighting) bool { return host.Automatic }):
 		return h.standbys.reason
 	case len(hosts) > 0 && !slices.ContainsFunc(hosts, func(host replica.Sighting) bool { return s.trouble(host) == "" }):

@@ -33,22 +33,46 @@ func withStandby(automatic, fresh bool, lag float64) func(*situation) {
 	}
 }
 
+func stoppedStandby(ago time.Duration) func(*situation) {
+	return func(s *situation) {
+		withStandby(true, false, 0)(s)
+		raised(replica.AlarmFailover)(s)
+		host := &s.health.standbys.sightings[0]
+		s.self.Time = time.Now()
+		host.Role, host.Time = replica.RoleStopped, s.self.Time.Add(-ago)
+	}
+}
+
+func TestPrimaryThatDiesInABucketOutageIsTold(t *testing.T) {
+	s := settled(roleStandby)
+	s.noBucket, s.askedOnce, s.peers = 30*time.Second, true, []peer{notifyingPeer("a", rolePrimary, 30*time.Second)}
+	raised(replica.AlarmStandby)(&s)
+	if all := s.faults(); len(all) != 1 || all[0].Kind != replica.AlarmNoPrimary || all[0].Severity != notify.Critical {
+		t.Errorf("without requests for promises: %+v", all)
+	}
+	if s.asked = true; len(s.faults()) > 0 {
+		t.Errorf("while the primary asks: %+v", s.faults())
+	}
+}
+
 func TestPingNeedsProof(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*situation)
 		ping   bool
 	}{
-		"one host":             {func(*situation) {}, true},
-		"a ready standby":      {withStandby(true, true, 0), true},
-		"a silent standby":     {withStandby(true, false, 0), false},
-		"a follower":           {withStandby(false, true, 0), true},
-		"a silent follower":    {withStandby(false, false, 0), false},
-		"a lagging follower":   {withStandby(false, true, 100), false},
-		"unknown standbys":     {func(s *situation) { s.health.standbys.known = false }, false},
-		"a standby itself":     {func(s *situation) { s.health.Role = roleStandby }, false},
-		"no writes":            {func(s *situation) { s.health.writable = false }, false},
-		"no verified snapshot": {func(s *situation) { s.health.ready = false }, false},
-		"a crash loop":         {func(s *situation) { s.writable = time.Second }, false},
+		"one host":               {func(*situation) {}, true},
+		"a ready standby":        {withStandby(true, true, 0), true},
+		"a silent standby":       {withStandby(true, false, 0), false},
+		"a follower":             {withStandby(false, true, 0), true},
+		"a silent follower":      {withStandby(false, false, 0), false},
+		"a lagging follower":     {withStandby(false, true, 100), false},
+		"a reboot":               {stoppedStandby(time.Minute), true},
+		"a reboot that overruns": {stoppedStandby(deployLimit), false},
+		"unknown standbys":       {func(s *situation) { s.health.standbys.known = false }, false},
+		"a standby itself":       {func(s *situation) { s.health.Role = roleStandby }, false},
+		"no writes":              {func(s *situation) { s.health.writable = false }, false},
+		"no verified snapshot":   {func(s *situation) { s.health.ready = false }, false},
+		"a crash loop":           {func(s *situation) { s.writable = time.Second }, false},
 	} {
 		s := settled(rolePrimary)
 		if c.change(&s); (s.unhealthy() == "") != c.ping {

@@ -155,7 +155,7 @@ func (s *notifications) record(role string) replica.Notifier {
 // situation also notes changes of the role, so it is called more often than faults are observed.
 func (s *notifications) situation() situation {
 	h, now := s.currentHealth(), time.Now()
-	current := situation{self: s.record(h.Role), health: h, maxLag: s.MaxLag, asked: s.hearsPrimary()}
+	current := situation{self: s.record(h.Role), health: h, maxLag: s.MaxLag, asked: s.hearsPrimary(), askedOnce: s.asked.Load() > 0}
 	s.update(func() {
 		if role := fmt.Sprint(h.Role, h.Epoch); role != s.role {
 			s.role, s.roleSince = role, now

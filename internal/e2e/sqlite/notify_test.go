@@ -148,7 +148,10 @@ func TestNotifications(t *testing.T) {
 
 	a.stop()
 	r.hears("event primary_changed")
-	b.awaitStatus("ping WITHHELD")
+	b.await("the ping during a deploy", func() bool {
+		_, out, _ := b.try("status", b.url)
+		return strings.Contains(out, "failover_not_ready") && strings.Contains(out, "ping") && !strings.Contains(out, "ping WITHHELD")
+	})
 	b.await("the command", func() bool {
 		text, _ := os.ReadFile(written)
 		return strings.Contains(string(text), "Nothing was lost.")
@@ -284,6 +287,7 @@ func TestNotifyToASlowReceiverKeepsTheLease(t *testing.T) {
 	a.notifyTest(2, "command FAILED")
 	a.awaitStatus("webhook FAILING")
 	a.logged("alarm=failover_not_ready")
+	a.awaitStatus("ping WITHHELD")
 	r.slow.Store(false)
 	r.hears("firing failover_not_ready")
 	if strings.Count(a.output(), "application started") != 1 || !a.isPrimary() || r.pings.Load() > 0 {
