@@ -50,6 +50,8 @@ type Heartbeat struct {
 	// Unready is an alarm that this member would bring along as the primary. The agent adds it, for
 	// reports only.
 	Unready string `json:"Unready,omitempty"`
+	// HandingOver is View.HandingOver, added likewise. This member may be gone before the switchover is told.
+	HandingOver bool `json:"HandingOver,omitempty"`
 }
 
 // Sighting is a position that a member was seen to hold on disk. It is kept in

@@ -228,7 +228,7 @@ func (l *eventLoop) do(e cluster.Effect) {
 		l.work.Go(func() { l.tell(cluster.Done{ID: x.ID, OK: l.recovery.commit(l.ctx)}) })
 	case cluster.Send:
 		if hb, ok := x.Message.(cluster.Heartbeat); ok {
-			hb.Unready = l.status.readiness.unready
+			hb.Unready, hb.HandingOver = l.status.readiness.unready, l.obs.now().HandingOver
 			x.Message = hb
 		}
 		l.peers.Send(x.To, x.Message)

@@ -103,7 +103,7 @@ func (o *observations) recordEvent(e cluster.Event) {
 			if x.From == o.latest.ClusterState.Primary.Node && hb.Healthy {
 				o.journal.heard = time.Now()
 			}
-			if x.From == o.latest.ClusterState.Primary.Node && hb.Leading && hb.Draining {
+			if x.From == o.latest.ClusterState.Primary.Node && (hb.Leading && hb.Draining || hb.HandingOver) {
 				o.journal.announced = time.Now()
 			}
 		}

@@ -220,6 +220,18 @@ func TestRoutineWakesNobody(t *testing.T) {
 	t.Log(texts(messages))
 }
 
+// TestRemovingThePrimaryIsPlanned: the member that was asked for the switchover is gone before it is told.
+func TestRemovingThePrimaryIsPlanned(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	t.Parallel()
+	c := start(t, "a", "b", "c", "d")
+	c.Standbys()[0].MustRun("cluster", "leave", c.Primary().Name, "--yes")
+	time.Sleep(2 * notify.Gather)
+	if messages := c.settled(); len(messages) == 0 || slices.ContainsFunc(messages, func(m notify.Payload) bool { return m.Severity != notify.Info }) {
+		t.Errorf("it sent:\n%s", texts(messages))
+	}
+}
+
 // TestRandomFaults requires one message and one end for each of 30 faults. No fault is drawn more
 // than three times, since a fourth would count as flapping.
 func TestRandomFaults(t *testing.T) {

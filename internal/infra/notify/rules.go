@@ -49,7 +49,8 @@ func (rs Rules) Explains(cause, symptom Fault) bool {
 	if cause.Planned != "" {
 		return symptom.Planned != "" && (rs.causes(cause, symptom) || !cause.Event && !rs.causes(symptom, cause))
 	}
-	return rs.causes(cause, symptom)
+	plannedEvent := symptom.Event && symptom.Planned != ""
+	return !plannedEvent && rs.causes(cause, symptom)
 }
 
 func (rs Rules) causes(cause, symptom Fault) bool {

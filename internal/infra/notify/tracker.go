@@ -252,6 +252,10 @@ func (t *tracker) notice(to Receiver, e *episode) (n Notice, due bool) {
 		n.Changed = !due && e.Planned == "" && r.Changes < maxChanges && t.now.Sub(r.at) >= changeQuiet && t.now.Sub(e.gistSince) >= 2*endQuiet && e.gist() != r.Fault.gist()
 		return n, e.last.Equal(t.now) && (due || n.Changed)
 	}
+	if !t.sees(e) { // its source cannot be asked
+		n.Meaning = "As of " + e.last.UTC().Format(time.TimeOnly+" MST") + ", which may have changed: " + n.Meaning
+		untold = untold && e.Planned == ""
+	}
 	return n, untold && e.lasted.Equal(t.now) // otherwise it is told with its end
 }
 
