@@ -112,7 +112,13 @@ func primaryChange(p Promotion, host string) notify.Fault {
 			f.Key = fmt.Sprint(kindPrimaryChanged, "/crash/", p.crashed.Truncate(crashLoopRepeat).Unix())
 		}
 	}
-	if !p.Lossless {
+	switch {
+	case p.Lossless:
+	case p.last.OtherWriter && p.Parent.TXID >= p.last.TXID:
+		f.Severity = notify.Warning
+		f.Meaning = "The application's commits were all kept. Another program, such as a console, had the database open on " + p.OldHost + ". What it writes now reaches only that host's old file."
+		f.Action = "Close that program. If it has written since, take those rows from DB.old-TIME."
+	default:
 		f.Severity = notify.Critical
 		f.Meaning = "Commits after " + p.Through.UTC().Format("Jan 2 15:04:05 MST") + " may be missing. The old primary's file still has them."
 		f.Action = "Bring the old primary back, and take what you need from its file, which it renames to DB.old-TIME when it rejoins."

@@ -215,3 +215,12 @@ func TestLagAtTheStartOfAnOutageIsNotTold(t *testing.T) {
 		}
 	}
 }
+
+func TestAnOpenConsoleIsNoLossOfTheApplicationsCommits(t *testing.T) {
+	for reached, want := range map[uint64]notify.Severity{7: notify.Warning, 6: notify.Critical} {
+		p := Promotion{Fenced: true, Parent: replica.Position{TXID: reached}, last: replica.Heartbeat{TXID: 7, OtherWriter: true}}
+		if f := primaryChange(p, "b"); f.Severity != want {
+			t.Errorf("with transaction %d of 7: %+v", reached, f)
+		}
+	}
+}

@@ -72,6 +72,7 @@ func (p *primary) shutDown(why ending) error {
 		beat.Supervised, err = false, cmp.Or(err, errors.New("a process of the application survived SIGKILL"))
 	}
 	beat.State, beat.Complete = replica.Stopped, err == nil && !otherWriter && (beat.Supervised || !why.fenced)
+	beat.OtherWriter = otherWriter && err == nil && beat.Supervised
 	beat.Resigned, beat.Crashed = why.resigned, why.crashed
 	beat.Waiting, beat.Probation, beat.HandedBack = why.fenced, false, why.handBack && beat.Complete
 	if why.handBack && otherWriter {

@@ -82,6 +82,8 @@ type Heartbeat struct {
 	HandedBack bool `json:"handed_back,omitempty"`        // it did
 	Crashed    bool `json:"application_failed,omitempty"` // stopped because the application exited with an error
 
+	OtherWriter bool `json:"other_writer,omitempty"` // it would be complete, but another program has the file open for writing
+
 	Linked bool `json:"linked,omitempty"` // a restore may need the files of an earlier epoch
 
 	Exits      Exits `json:"application_exits,omitzero"`
