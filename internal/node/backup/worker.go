@@ -15,7 +15,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
-	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
@@ -111,7 +110,7 @@ func (s *Service) runWorker(ctx context.Context, o order, progress archive.Progr
 // watchPrograms shows that pg_verifybackup, replay and pg_amcheck are at work.
 func (s *Service) watchPrograms(ctx context.Context, worker int) {
 	for wait(ctx, 5*tickInterval, nil) {
-		moved := proc.BytesMovedBelow(worker)
+		moved := bytesMovedBelow(worker)
 		s.updateJob(OpVerify, func(j *Job) { j.ProgramsMB = moved >> 20 })
 	}
 }

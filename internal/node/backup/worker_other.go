@@ -6,3 +6,5 @@ import "syscall"
 
 // workerAttributes is unused: only Linux runs an agent.
 func workerAttributes() *syscall.SysProcAttr { return nil }
+
+func bytesMovedBelow(int) int64 { return 0 }
