@@ -157,7 +157,7 @@ func (c *Catalog) retainedBecause(r Retention, i int, now time.Time) string {
 	case !c.counts(b):
 		return "it is damaged or in doubt, and too few sound backups are newer"
 	case newer < r.Backups:
-		return fmt.Sprintf("keep is %d, and %d sound full backups are newer", r.Backups, newer)
+		return fmt.Sprintf("it is within keep, which is %d", r.Backups)
 	}
 	return "a restore to the start of keep_for needs it"
 }

@@ -72,7 +72,8 @@ Without --from, the default is the retention in node.yaml.`,
 				return archiveError(err)
 			}
 			return printResult(env, asJSON, plan, func(w io.Writer, p archive.PrunePlan) {
-				fmt.Fprintf(w, "%s %s.\n  Backups: %s\n  WAL segments: %d\nKept:\n", verb, units.Bytes(p.Bytes), cmp.Or(strings.Join(p.Delete, ", "), "none"), p.Segments)
+				fmt.Fprintf(w, "%s %s.\n  Backups: %s\n  WAL segments: %d\nKept: %s\n", verb, units.Bytes(p.Bytes),
+					cmp.Or(strings.Join(p.Delete, ", "), "none"), p.Segments, cmp.Or(strings.Join(p.Keep, ", "), "none"))
 				for _, id := range slices.Sorted(maps.Keys(p.KeptBecause)) {
 					fmt.Fprintf(w, "  %s: %s\n", id, p.KeptBecause[id])
 				}
