@@ -22,7 +22,7 @@ import (
 // uses block increments. The rest is as in BenchmarkBackupRestore.
 // It needs 2.4 times the database's size on disk, and 3.2 times for the repair.
 //
-//	HOLDFAST_BENCH_MB=25600 go test ./internal/archive -run '^$' -bench 'Size/holdfast|pgbackrest|page-check' -benchtime 1x -timeout 3h
+//	HOLDFAST_BENCH_MB=24576 go test ./internal/archive -run '^$' -bench 'Size/(holdfast|pgbackrest|page-check)' -benchtime 1x -timeout 3h
 //	HOLDFAST_BENCH_MB=10240 go test ./internal/archive -run '^$' -bench Size/repair -benchtime 1x -timeout 3h
 func BenchmarkSize(b *testing.B) {
 	p, gateway, newArchive, rows := benchServer(b)
