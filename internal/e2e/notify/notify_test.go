@@ -164,7 +164,7 @@ var faults = []fault{
 	},
 	func(c *fixture, n *clustertest.Node) (string, func()) {
 		var all []*pgx.Conn
-		for range 88 {
+		for range 84 { // over 90 % of the 92, and room for the agent, whose sessions come and go
 			all = append(all, c.session(n))
 		}
 		return "connections/" + n.Name, func() {
