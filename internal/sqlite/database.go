@@ -29,6 +29,14 @@ type database struct {
 // setAside renames whatever exists of the database and its journals to DB.label.
 // SQLite would apply a leftover journal to the next file at the path.
 func (d *database) setAside(label string) error {
+	if fenced, err := dbfile.Fence(d.Path); fenced { // open connections would go on with the renamed file
+		d.Log.Warn("another program has the old file open, and gets errors until it reconnects", "path", d.Path)
+		if err := os.Remove(d.Path + "-shm"); err != nil { // new ones may read the kept file
+			return err
+		}
+	} else if err != nil {
+		d.Log.Warn("another program has the old file open, and must reconnect: its writes reach only that file", "path", d.Path, "error", err)
+	}
 	for _, suffix := range journalSuffixes {
 		if from, to := d.Path+suffix, d.Path+"."+label+suffix; exists(from) {
 			if err := renameNew(from, to); err != nil {

@@ -148,6 +148,15 @@ func (d directoryDisk) inUse() bool {
 	return slices.ContainsFunc(d.databases(), func(name string) bool { return dbfile.InUse(filepath.Join(d.root, name)) })
 }
 
+func (d directoryDisk) fence() error {
+	var failures []error
+	for _, name := range d.databases() {
+		_, err := dbfile.Fence(filepath.Join(d.root, name))
+		failures = append(failures, err)
+	}
+	return errors.Join(failures...)
+}
+
 func (d directoryDisk) inspect(ctx context.Context, e *evidence) (err error) {
 	if e.empty = true; exists(d.Path) {
 		err = d.localDisk.inspect(ctx, e)

@@ -18,6 +18,8 @@ import (
 type disk interface {
 	present() bool
 	inUse() bool
+	// fence makes the transactions of other programs fail, until this host is the primary again.
+	fence() error
 	// writable fails if the disk is full, read-only or stuck, or if the state directory is gone.
 	writable() error
 	// inspect fills in what the file says about itself.
@@ -68,6 +70,7 @@ type writer interface {
 	// replicate runs m's uploads and checks until ctx ends.
 	replicate(ctx context.Context, m *monitor)
 	startLitestream() error
+	syncLitestream(ctx context.Context, upload bool) (txid uint64, err error)
 	spawn() (*process, error)
 	// flush gives up after patience without progress.
 	flush(patience time.Duration) error
@@ -83,6 +86,11 @@ func (d localDisk) inUse() bool                     { return dbfile.InUse(d.Path
 func (d localDisk) openCopy(s *standby) standbyCopy { return newFileCopy(d.database, s.markUnready) }
 
 func (localDisk) admitMembers(context.Context, evidence) error { return nil }
+
+func (d localDisk) fence() error {
+	_, err := dbfile.Fence(d.Path)
+	return err
+}
 
 func (d localDisk) remove(label string) error {
 	path := d.Path

@@ -95,6 +95,11 @@ func (w *hostWatch) sightings(now time.Time) (all []replica.Sighting) {
 	return all
 }
 
+// hasStandby reports whether another host was running when it last reported.
+func (w *hostWatch) hasStandby() bool {
+	return slices.ContainsFunc(w.sightings(time.Now()), func(s replica.Sighting) bool { return s.Role != replica.RoleStopped })
+}
+
 // watchHosts reads the other hosts' reports. Listings cost more than reads, so it looks for new hosts less often.
 func (m *monitor) watchHosts(ctx context.Context) {
 	var nodes []string

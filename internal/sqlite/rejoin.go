@@ -1,6 +1,7 @@
 package sqlite
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
@@ -37,19 +38,14 @@ func (n *node) rejoin(ctx context.Context) error {
 // retire sets the file of a former primary aside. With automatic failover each deployment does
 // that, so a file whose every commit is in the history replaces the last such file.
 func (n *node) retire(ctx context.Context) error {
-	briefly, cancel := context.WithTimeout(ctx, requestTimeout) // for a reader that comes and goes
-	defer cancel()
-	if wait.Until(briefly, 10*time.Millisecond, func() bool { return !n.disk.inUse() }) != nil {
-		if ctx.Err() != nil {
-			return ctx.Err()
+	if !n.automatic { // the application may be running
+		briefly, cancel := context.WithTimeout(ctx, requestTimeout) // for a reader that comes and goes
+		defer cancel()
+		if wait.Until(briefly, 10*time.Millisecond, func() bool { return !n.disk.inUse() }) != nil {
+			return cmp.Or(ctx.Err(), refuse("%s is superseded, but a program still has it open: stop the application, then rejoin", n.shown))
 		}
-		if n.automatic { // the application has ended, and the host must not wait for a forgotten shell
-			n.Log.Warn("another program has the superseded file open, and must reconnect", "path", n.shown)
-			return n.disk.setAside(datedLabel())
-		}
-		return refuse("%s is superseded, but a program still has it open: stop the application, then rejoin", n.shown)
 	}
-	if !n.automatic || !n.fullyReplicated(ctx) {
+	if !n.automatic || n.disk.fence() != nil || !n.fullyReplicated(ctx) {
 		return n.disk.setAside(datedLabel())
 	}
 	if err := n.disk.remove(replicatedLabel); err != nil {

@@ -40,6 +40,7 @@ func (p *primary) fence(next *replica.Epoch) error {
 // shutDown stops the application, uploads its last commits and says so in the heartbeat.
 func (p *primary) shutDown(why ending) error {
 	p.monitor.update(func() { p.monitor.state = replica.Stopping })
+	p.monitor.hostsNow.send() // a standby may have just restarted
 	p.service.ended(nil)
 	grace, patience := p.StopTimeout, flushTimeout
 	if why.unfit {
@@ -65,6 +66,9 @@ func (p *primary) shutDown(why ending) error {
 	p.writer.close()
 	checkpointed, otherWriter := p.writer.afterClose()
 	beat.Checkpoint = max(beat.Checkpoint, checkpointed)
+	if otherWriter && p.automatic && (why.fenced || p.hosts.hasStandby()) {
+		otherWriter = !p.fenceOthers(replica.Position{Epoch: m.epoch.Number, TXID: beat.TXID})
+	}
 	if otherWriter {
 		p.Log.Warn("another program has the database open for writing; its later commits are not replicated", "path", p.shown)
 	}
@@ -84,8 +88,23 @@ func (p *primary) shutDown(why ending) error {
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()
 	_ = p.replica.Publish(ctx, m.epoch) // after a very short run
+	if beat.Linked && why == (ending{}) && !p.hosts.hasStandby() {
+		p.Log.Warn("`litestream restore` cannot read this epoch until the next primary has copied its base; `holdfast sqlite restore` can", "epoch", m.epoch.Number)
+	}
 	p.Log.Info("stopped", "epoch", m.epoch.Number, "txid", beat.TXID, "complete", beat.Complete)
 	return nil
+}
+
+// fenceOthers keeps a program outside the application, such as a console, from writing to a file
+// that is about to be superseded. It reports whether the upload at verified has its last commit.
+func (p *primary) fenceOthers(verified replica.Position) bool {
+	if err := p.disk.fence(); err != nil {
+		p.Log.Warn("cannot keep another program from writing", "error", err)
+		return false
+	}
+	p.Log.Warn("another program has the database open; its queries fail until it reconnects on the primary", "path", p.shown)
+	end, whole := p.disk.stagedEnd(context.Background())
+	return whole && end == verified
 }
 
 // writeLastHeartbeat says that no application runs in e. A request that fails may still
@@ -124,7 +143,7 @@ func (p *primary) flush(patience time.Duration) error {
 		var damage error
 		m.update(func() { damage = m.damage })
 		through, moved := m.replicatedThrough()
-		done := !through.Before(began)
+		done := through.After(began)
 		if !done && time.Since(began) > patience && time.Since(moved) > patience {
 			break
 		}

@@ -114,7 +114,7 @@ func (u *uploader) request(ctx context.Context) (txid uint64, err error) {
 	if err := u.storeLink(ctx); err != nil {
 		return 0, err
 	}
-	return u.p.syncLitestream(ctx, true)
+	return u.p.writer.syncLitestream(ctx, true)
 }
 
 func (u *uploader) finish(r syncResult) {
@@ -174,7 +174,7 @@ func (u *uploader) supervise(ctx context.Context) {
 	if wal, _ := u.p.db.WAL(); !u.staging && (wal.Salt == u.cut.Salt && wal.Frames-u.cut.Frames > stageFrames || wal.Salt != u.cut.Salt && wal.Frames > stageFrames) {
 		u.staging, u.cut = true, wal
 		go func() {
-			_, _ = u.p.syncLitestream(ctx, false) // moves the commits to a local file, and checkpoints
+			_, _ = u.p.writer.syncLitestream(ctx, false) // moves the commits to a local file, and checkpoints
 			u.staged <- struct{}{}
 		}()
 	}

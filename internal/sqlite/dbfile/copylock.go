@@ -114,22 +114,12 @@ func (c *Copy) tryLock() error {
 // writeIndexHeader stores the header of the WAL index at the given offsets, with another
 // change counter. That makes readers drop their page caches.
 func (c *Copy) writeIndexHeader(offsets ...int64) {
-	var header [indexHeaderSize]byte
+	var header indexHeader
 	if _, err := c.index.ReadAt(header[:], 0); err != nil || header[indexIsInit] == 0 {
 		return // no connection has read a page through this index
 	}
-	order := binary.NativeEndian
-	order.PutUint32(header[indexChange:], rand.Uint32())
-	var a, b uint32
-	for i := 0; i < indexChecksum; i += 8 {
-		a += order.Uint32(header[i:]) + b
-		b += order.Uint32(header[i+4:]) + a
-	}
-	order.PutUint32(header[indexChecksum:], a)
-	order.PutUint32(header[indexChecksum+4:], b)
-	for _, offset := range offsets {
-		_, _ = c.index.WriteAt(header[:], offset) // the file has this size already
-	}
+	binary.NativeEndian.PutUint32(header[indexChange:], rand.Uint32())
+	_ = header.write(c.index, offsets...) // the file has this size already
 }
 
 func isBusy(err error) bool { return errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EACCES) }

@@ -42,7 +42,9 @@ type DB struct {
 	mu     sync.Mutex
 	conn   *sql.Conn
 	pinned bool
-	marked Marker // the last Mark, with the highest revision seen since
+	marked Marker   // the last Mark, with the highest revision seen since
+	fence  *os.File // the WAL index, if the database was fenced
+	fenced bool     // and still is
 
 	revision atomic.Int64
 
@@ -64,7 +66,7 @@ type Marker struct {
 	Revision int64 // grows at each start, stop and Litestream checkpoint
 }
 
-// Open opens or creates a database. It leaves the contents and the journal mode unchanged.
+// Open opens or creates a database. It leaves the contents, the journal mode and a fence unchanged.
 func Open(ctx context.Context, path string) (_ *DB, err error) {
 	// SQLite would treat a one-byte file as an empty database and overwrite it.
 	if info, err := os.Stat(path); err == nil && (!info.Mode().IsRegular() || info.Size() == 1) {
@@ -74,6 +76,11 @@ func Open(ctx context.Context, path string) (_ *DB, err error) {
 	if d.pool, err = connect(path, fmt.Sprintf("_pragma=busy_timeout(%d)&_pragma=wal_autocheckpoint(0)", busyTimeout.Milliseconds())); err != nil {
 		return nil, err
 	}
+	if d.fence, err = enterFence(path); err != nil {
+		d.Close()
+		return nil, err
+	}
+	d.fenced = d.fence != nil
 	if err := d.configure(ctx); err != nil {
 		d.Close()
 		return nil, explain(path, err)
@@ -109,6 +116,7 @@ func (d *DB) Close() {
 		_ = d.conn.Close()
 	}
 	_ = d.pool.Close()
+	d.leaveFence()
 	_ = d.index.Close()
 	_ = d.main.Close()
 }
@@ -221,6 +229,7 @@ func (d *DB) write(attempt func() error) error {
 	d.Unpin()
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	d.liftFence()
 	for deadline := time.Now().Add(busyTimeout); ; time.Sleep(10 * time.Millisecond) {
 		if err := attempt(); !errors.Is(err, ErrLocked) || time.Now().After(deadline) {
 			return err

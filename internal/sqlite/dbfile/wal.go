@@ -1,15 +1,14 @@
 package dbfile
 
 import (
-	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"os"
-	"time"
 
 	"github.com/superfly/ltx"
+	"golang.org/x/sys/unix"
 )
 
 // Sizes from SQLite's description of the WAL and WAL-index formats.
@@ -42,18 +41,47 @@ func (d *DB) WAL() (p WALPosition, err error) {
 	if err := d.checkInPlace(); err != nil {
 		return p, err
 	}
+	header, err := readIndexHeader(d.index)
+	if err != nil {
+		return p, err
+	}
+	return WALPosition{binary.BigEndian.Uint64(header[32:]), int64(binary.NativeEndian.Uint32(header[16:]))}, nil
+}
+
+// indexHeader is the start of the WAL index, which has two copies of it.
+type indexHeader [indexHeaderSize]byte
+
+// readIndexHeader waits for a writer that has updated only one of the copies.
+func readIndexHeader(index *os.File) (indexHeader, error) {
 	var data [2 * indexHeaderSize]byte
 	for range 20 {
-		if _, err := d.index.ReadAt(data[:], 0); err != nil && !errors.Is(err, io.EOF) {
-			return p, err
+		if _, err := index.ReadAt(data[:], 0); err != nil && !errors.Is(err, io.EOF) {
+			return indexHeader{}, err
 		}
-		// A writer updates the two copies one after the other. Byte 12 says that they are initialised.
-		if bytes.Equal(data[:indexHeaderSize], data[indexHeaderSize:]) && data[12] == 1 {
-			return WALPosition{binary.BigEndian.Uint64(data[32:]), int64(binary.NativeEndian.Uint32(data[16:]))}, nil
+		if header := indexHeader(data[:]); header == indexHeader(data[indexHeaderSize:]) && header[indexIsInit] == 1 {
+			return header, nil
 		}
-		time.Sleep(time.Millisecond)
+		_, _ = unix.Poll(nil, 1) // a simulated clock stands still while the caller holds a mutex
 	}
-	return p, fmt.Errorf("%s-shm has no valid header", d.path)
+	return indexHeader{}, fmt.Errorf("%s has no valid header", index.Name())
+}
+
+// write stores the header at the given offsets, with its checksum.
+func (h indexHeader) write(index *os.File, offsets ...int64) error {
+	order := binary.NativeEndian
+	var a, b uint32
+	for i := 0; i < indexChecksum; i += 8 {
+		a += order.Uint32(h[i:]) + b
+		b += order.Uint32(h[i+4:]) + a
+	}
+	order.PutUint32(h[indexChecksum:], a)
+	order.PutUint32(h[indexChecksum+4:], b)
+	for _, offset := range offsets {
+		if _, err := index.WriteAt(h[:], offset); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // checkInPlace fails with ErrReplaced unless the paths name the files that the connection uses. The caller holds d.indexMu.

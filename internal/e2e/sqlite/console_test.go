@@ -1,0 +1,95 @@
+package sqlite
+
+import (
+	"database/sql"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+// console is a connection outside the application that stays open, as that of `rails console` does.
+type console struct {
+	*host
+	db *sql.DB
+}
+
+func (h *host) console() console {
+	c := console{h, h.open("rw")}
+	h.Cleanup(func() { _ = c.db.Close() })
+	h.check(c.write("before"))
+	return c
+}
+
+func (c console) write(value string) error {
+	_, err := c.db.ExecContext(c.Context(), schema+"INSERT INTO t (value) VALUES (?)", value)
+	return err
+}
+
+func (c console) isFenced() {
+	c.Helper()
+	if err := c.write("lost"); err == nil {
+		c.Error("a write to the old file was acknowledged")
+	}
+	if rows := values(c.db); strings.Contains(rows, "before") {
+		c.Error("the console reads the old file")
+	}
+}
+
+func TestDeployWithAnOpenConsole(t *testing.T) {
+	for layout, files := range map[string][]string{"file": fourFiles[:1], "directory": fourFiles[:2]} {
+		t.Run(layout, func(t *testing.T) {
+			if layout != "file" {
+				testenv.SkipUnlessLong(t)
+			}
+			f := onDirectory(t).fleet(files...)
+			hosts := f.start(2)
+			a, b := hosts[0], hosts[1]
+			a.answers("/health", 200, `"failover_ready":true`)
+			console := a.console()
+			a.stop()
+			console.isFenced()
+			b.logged("lossless=true")
+			b.receives("before")
+
+			f.launch(a).receives(f.commit().value)
+			console.isFenced()
+			if kept, _ := filepath.Glob(a.db + ".old-*"); len(kept) > 0 {
+				t.Errorf("a file without commits of its own was kept: %q", kept)
+			}
+			// The console's own process would use the fenced index for that file.
+			read := exec.CommandContext(t.Context(), testenv.Program(t, "sqlite3"), a.db+".replicated", "SELECT value FROM t")
+			if rows, err := read.CombinedOutput(); !strings.Contains(string(rows), "before") {
+				t.Errorf("the kept file gives %q: %v", rows, err)
+			}
+		})
+	}
+}
+
+func TestConsoleWorksAgainWhenItsHostResumes(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onDirectory(t).fleet("app.db")
+	hosts := f.start(2)
+	a, b := hosts[0], hosts[1]
+	a.answers("/health", 200, `"failover_ready":true`)
+	console := a.console()
+	b.kill()
+	a.stop()
+	console.isFenced()
+	f.launch(a).healthy()
+	f.check(console.write("after"))
+	f.launch(b).receives("after")
+}
+
+func TestConsoleOutlastsARestartOfTheOnlyHost(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onDirectory(t).fleet("app.db")
+	a := f.launch(f.add()).healthy()
+	console := a.console()
+	a.stop()
+	f.check(console.write("meanwhile"))
+	f.launch(a).healthy().stop()
+	f.restored().receives("meanwhile")
+}
