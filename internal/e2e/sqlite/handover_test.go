@@ -1,18 +1,22 @@
 package sqlite
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -104,10 +108,39 @@ func TestDeployUploadsLittle(t *testing.T) {
 			if got := uploaded.bytes.Load(); got > int64(megabytes)<<20/20 {
 				t.Errorf("the new primary uploaded %d bytes", got)
 			}
+			if strings.Contains(b.output(), "litestream.sock") {
+				t.Error("the new primary blames Litestream's socket")
+			}
 			b.stop()
 			f.restoredByLitestream().has(b.rows())
 		})
 	}
+}
+
+// With this retention, Litestream takes its daily snapshot every minute, and deletes the one before a minute later.
+func TestSnapshotReplacesTheCopiedBase(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onDirectory(t).fleet("app.db")
+	f.flags = []string{"--retention", "1s"}
+	hosts := f.startLarge(2, 2)
+	a, b := hosts[0], hosts[1]
+	a.stop()
+	b.logged(copied)
+	snapshots := filepath.Join(f.dir, replica.Dir(2), "ltx", "9", "*.ltx")
+	base, _ := filepath.Glob(snapshots)
+	if len(base) != 1 {
+		t.Fatalf("snapshots after the copy: %q", base)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
+	defer cancel()
+	f.check(wait.Until(ctx, time.Second, func() bool {
+		all, _ := filepath.Glob(snapshots)
+		return !slices.Contains(all, base[0])
+	}))
+	if b.healthy().stop(); b.status().Epoch != 2 || strings.Contains(b.output(), "not_restorable") {
+		t.Error("the epoch was damaged")
+	}
+	f.restoredByLitestream().has(b.rows())
 }
 
 // No copy succeeds for a while, so each epoch rests on the one before.
@@ -139,6 +172,7 @@ func TestEpochsThatRestOnEarlierOnes(t *testing.T) {
 
 			b.stop()
 			a.stop()
+			a.run(3, "`litestream restore` fails", "status", f.url)
 			first.paused.Store(false)
 			f.launch(a).logged(copied) // a restart continues the copy
 			a.stop()

@@ -83,8 +83,8 @@ func (o Options) configureClient(c *s3.Options) {
 	c.HTTPSignerV4 = uncachedSigner{}
 	c.APIOptions = append(c.APIOptions, unsignAcceptEncoding)
 	if c.BaseEndpoint != nil {
-		// Without this header, Tigris may answer from a region that lacks a recent write. It may
-		// be reached under any name, and other stores ignore the header.
+		// Tigris once documented this header for consistent reads between regions. Nothing relies on
+		// it: the manual asks for a bucket type that promises them. Other stores ignore it.
 		c.APIOptions = append(c.APIOptions, smithyhttp.SetHeaderValue("X-Tigris-Consistent", "true"))
 	}
 	c.Retryer = retry.NewStandard(func(r *retry.StandardOptions) {

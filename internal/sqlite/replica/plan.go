@@ -147,7 +147,10 @@ func (r *Replica) Restore(ctx context.Context, p Position, image Image, skipped 
 			return err
 		}
 		plan := cheapestPlan(slices.DeleteFunc(files, func(f File) bool { return damaged[f.Key] }), p.TXID, downloadCost)
-		if plan == nil {
+		if plan == nil && vanished == 0 && len(damaged) == 0 { // a listing can race with compaction and pruning
+			vanished++
+			continue
+		} else if plan == nil {
 			break
 		}
 		if len(damaged) > 0 {

@@ -25,7 +25,8 @@ type Status struct {
 	Restorable bool      `json:"restorable"`  // the current epoch, up to its last upload
 	Lag        float64   `json:"lag_seconds"` // every older commit is in the bucket
 	Through    time.Time `json:"replicated_through,omitzero"`
-	ReplicaURL string    `json:"replica_url"` // for `litestream restore`
+	ReplicaURL string    `json:"replica_url"`      // for `litestream restore`
+	Linked     bool      `json:"linked,omitempty"` // which fails until the epoch has its own copy of the data
 	Epochs     int       `json:"epochs"`
 	Objects    int       `json:"objects"`
 	Bytes      int64     `json:"bytes"`
@@ -75,7 +76,7 @@ func (r *Replica) Status(ctx context.Context, verify bool) (Status, error) {
 		}
 	}
 	s := Status{
-		Host: e.Host, Epoch: e.Number, Lag: lag.Seconds(), Through: beat.Through, Epochs: len(h.Numbers),
+		Host: e.Host, Epoch: e.Number, Lag: lag.Seconds(), Through: beat.Through, Linked: beat.Linked, Epochs: len(h.Numbers),
 		ReplicaURL: strings.TrimSuffix(r.URL()+"/"+Dir(e.Number), "/"), Alarms: append([]Alarm{}, alarms...),
 	}
 	if e.Number > 0 {
