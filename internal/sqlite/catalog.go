@@ -27,9 +27,9 @@ type progress struct {
 // cut says that the catalog, as saved at one time, has every commit before another.
 type cut struct{ saved, through time.Time }
 
-// confirm records that the catalog's commits up to a time are in the bucket.
+// confirm records that the catalog's commits before a time are in the bucket. A coarse clock may give a later one the same time.
 func (p *progress) confirm(uploaded time.Time) {
-	for ; len(p.cuts) > 0 && !p.cuts[0].saved.After(uploaded); p.cuts = p.cuts[1:] {
+	for ; len(p.cuts) > 0 && p.cuts[0].saved.Before(uploaded); p.cuts = p.cuts[1:] {
 		p.through = later(p.through, p.cuts[0].through)
 	}
 }

@@ -411,7 +411,7 @@ func (s *fileSet) salvage(ctx context.Context, patience time.Duration) error {
 // uploaded reports whether the catalog in the bucket names every commit that members made before a time.
 func (s *fileSet) uploaded(members []*member, before time.Time) (done bool) {
 	for _, f := range members {
-		if through, _ := f.current.Load().replicatedThrough(); through.Before(before) {
+		if through, _ := f.current.Load().replicatedThrough(); !through.After(before) {
 			return false
 		}
 	}

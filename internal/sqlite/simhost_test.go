@@ -25,7 +25,7 @@ import (
 
 const (
 	simInterval = time.Second
-	commitEvery = 400 * time.Millisecond
+	commitEvery = 400*time.Millisecond + 1 // never at the same instant as one of holdfast's timers
 )
 
 // commit is an acknowledged transaction, and stands for the database up to it. nil is an empty database.
@@ -59,6 +59,7 @@ type files struct {
 	stagedAt dbfile.WALPosition
 	pending  stagedUpload
 	aside    map[string]image
+	root     string // of a directory, which replaces all the above
 }
 
 // boot is a host from power on to power off. Its fields are guarded by world.mu.
@@ -74,6 +75,10 @@ type boot struct {
 	terminate func() // SIGTERM
 	app       *lease // nil while no application runs
 	killed    time.Time
+
+	lastCommit      walGrowth
+	savedRoot       string // has what the power cut left, because the code of this boot goes on until it notices
+	console, fenced bool   // a program outside the application has the file open, and can no longer write
 }
 
 // powerOn runs `holdfast sqlite run` under a service manager that restarts it.
@@ -83,7 +88,7 @@ func (h *host) powerOn() {
 	var owner replica.Owner
 	h.do(func() {
 		h.boots, b.files = h.boots+1, h.boot.files
-		b.aside = maps.Clone(b.aside)
+		b.aside, b.root = maps.Clone(b.aside), cmp.Or(h.boot.savedRoot, b.root)
 		h.boot, owner = b, replica.Owner{Host: h.name, Node: h.name, Instance: fmt.Sprint(h.name, "/", h.boots)}
 	})
 	h.running.Go(func() {
@@ -107,11 +112,18 @@ func (b *boot) run(owner replica.Owner) {
 		b.change(func() { b.state = saved })
 		return cmp.Or(err, b.powered.Err())
 	}}
+	b.do(func() { n.dir.state = b.state })
+	if b.root != "" {
+		if err := b.useDirectory(n); err != nil {
+			panic(err)
+		}
+		defer n.dir.close()
+	}
 	ctx, terminate := context.WithCancel(b.powered)
 	defer terminate()
 	n.observer = failover.NewObserver(n.replica, b.clock, n.identity(), n.FenceAfter)
 	n.reportHealth(starting)
-	b.do(func() { n.dir.state, b.node, b.terminate, b.listening = b.state, n, terminate, true })
+	b.do(func() { b.node, b.terminate, b.listening = n, terminate, true })
 	defer b.do(func() { b.listening = false })
 	defer background(ctx, n.sendReports)()
 	if err := n.runAutomatic(ctx); err != nil && ctx.Err() == nil {
@@ -129,8 +141,13 @@ func (b *boot) logger() *slog.Logger {
 
 // powerOff may lose the commits since the last fsync.
 func (h *host) powerOff() {
+	var saved string
+	if h.scratch != "" {
+		saved = h.boot.saveDisk()
+	}
 	h.do(func() {
 		b := h.boot
+		b.savedRoot = saved
 		b.cut()
 		b.app = nil
 		for range h.random.IntN(min(b.unsynced, 3) + 1) {
@@ -183,6 +200,11 @@ func (d simDisk) writable() (err error) {
 	return err
 }
 
+func (d simDisk) fence() error {
+	d.change(func() { d.fenced = true })
+	return d.powered.Err()
+}
+
 func (d simDisk) admitMembers(context.Context, evidence) error { return nil }
 
 func (d simDisk) present() (exists bool) {
@@ -216,6 +238,7 @@ func (d simDisk) setAside(label string) error {
 			d.aside[label] = d.db
 		}
 		d.clear()
+		d.console = false
 	})
 	return d.powered.Err()
 }
@@ -286,10 +309,16 @@ type simWriter struct {
 	p *primary
 }
 
-func (w simWriter) check(*monitor) error      { return simDisk{w.boot}.writable() }
-func (w simWriter) inPlace() error            { return nil }
-func (w simWriter) startLitestream() error    { w.p.litestream = newSimProcess(func() {}); return nil }
-func (w simWriter) afterClose() (int64, bool) { return 0, false }
+func (w simWriter) check(*monitor) error   { return simDisk{w.boot}.writable() }
+func (w simWriter) inPlace() error         { return nil }
+func (w simWriter) startLitestream() error { w.p.litestream = newSimProcess(func() {}); return nil }
+
+func (simWriter) syncLitestream(context.Context, bool) (uint64, error) { return 0, errNoLitestream } // replicate uploads by itself
+
+func (w simWriter) afterClose() (_ int64, console bool) {
+	w.do(func() { console = w.console })
+	return 0, console
+}
 
 func newSimProcess(kill func()) *process {
 	p := &process{exited: make(chan struct{}), extend: func(time.Duration) {}}
@@ -299,7 +328,7 @@ func newSimProcess(kill func()) *process {
 
 func (w simWriter) prepareWrites() error {
 	w.change(func() {
-		if w.exists = true; w.wal.Salt == 0 {
+		if w.exists, w.fenced = true, false; w.wal.Salt == 0 {
 			w.wal.Salt = 1 + w.random.Uint64N(1<<62)
 		}
 	})
@@ -308,8 +337,11 @@ func (w simWriter) prepareWrites() error {
 
 // close checkpoints, as the last connection does, if everything is uploaded.
 func (w simWriter) close() {
+	if _, console := w.afterClose(); console { // which may commit meanwhile
+		time.Sleep(100 * time.Millisecond)
+	}
 	w.change(func() {
-		if w.stagedAt.Includes(w.wal) && w.random.IntN(2) == 0 {
+		if !w.console && w.stagedAt.Includes(w.wal) && w.random.IntN(2) == 0 {
 			w.wal, w.unsynced = dbfile.WALPosition{}, 0
 		}
 	})
@@ -420,47 +452,72 @@ func (w simWriter) flush(patience time.Duration) error {
 	return errors.New("the upload made no progress")
 }
 
-// spawn checks that no other application runs, and that the file has every replicated commit.
-func (w simWriter) spawn() (*process, error) {
-	w.change(func() {
-		for _, other := range w.hosts {
-			if other.boot.writing() {
-				w.violate("%s starts its application while that of %s writes", w.name, other.name)
-			}
-		}
-		epoch := w.p.monitor.epoch.Number
-		var previous uint64
-		if n := len(w.starts); n > 0 {
-			previous = w.starts[n-1].epoch
-		}
-		if epoch < previous {
-			w.violate("epoch %d runs after epoch %d", epoch, previous)
-		}
-		if w.p.lease.until == 0 {
-			w.violate("%s starts its application without a lease", w.name)
-		}
-		if !w.db.head.includes(w.replicated) {
-			w.violate("%s starts in epoch %d without the replicated commit %d", w.name, epoch, w.replicated.number)
-		}
-		w.app, w.killed, w.starts = w.p.lease, time.Time{}, append(w.starts, start{w.host, epoch, time.Now(), w.beats[fmt.Sprintf("holdfast/heartbeats/%010d.json", previous)]})
-	})
-	w.running.Go(func() {
-		for running := true; running && wait.Sleep(w.powered, commitEvery); {
-			w.do(func() {
-				if running = w.app == w.p.lease && w.writing(); running && !w.full {
-					w.db.head = &commit{parent: w.db.head, number: len(w.commits)}
-					w.commits, w.unsynced = append(w.commits, w.db.head), w.unsynced+1
-					w.wal.Frames++
+// commit adds a transaction to the file. The caller holds world.mu.
+func (b *boot) commit() {
+	b.db.head = &commit{parent: b.db.head, number: len(b.commits)}
+	b.commits, b.unsynced = append(b.commits, b.db.head), b.unsynced+1
+	b.wal.Frames++
+}
+
+// openConsole starts a program that commits now and then, whatever holdfast does, until its file is set aside.
+func (h *host) openConsole(pause time.Duration) {
+	var b *boot
+	h.do(func() { b, h.boot.console = h.boot, true })
+	h.running.Go(func() {
+		for open := true; open && wait.Sleep(b.powered, h.upTo(pause)); {
+			h.do(func() {
+				if open = b.console; open && !b.fenced {
+					b.commit()
 				}
 			})
 		}
 	})
+}
+
+// spawn checks that the file has every replicated commit.
+func (w simWriter) spawn() (*process, error) {
+	w.change(func() {
+		if !w.db.head.includes(w.replicated) {
+			w.violate("%s starts in epoch %d without the replicated commit %d", w.name, w.p.monitor.epoch.Number, w.replicated.number)
+		}
+	})
+	return w.startApplication(w.p, func() { w.do(w.commit) })
+}
+
+// startApplication checks that no other application runs, and then calls transact at its pace.
+func (b *boot) startApplication(p *primary, transact func()) (*process, error) {
+	b.change(func() {
+		for _, other := range b.hosts {
+			if other.boot.writing() {
+				b.violate("%s starts its application while that of %s writes", b.name, other.name)
+			}
+		}
+		epoch := p.monitor.epoch.Number
+		var previous uint64
+		if n := len(b.starts); n > 0 {
+			previous = b.starts[n-1].epoch
+		}
+		if epoch < previous {
+			b.violate("epoch %d runs after epoch %d", epoch, previous)
+		}
+		if p.lease.until == 0 {
+			b.violate("%s starts its application without a lease", b.name)
+		}
+		b.app, b.killed, b.starts = p.lease, time.Time{}, append(b.starts, start{b.host, epoch, time.Now(), b.beats[fmt.Sprintf("holdfast/heartbeats/%010d.json", previous)]})
+	})
+	b.running.Go(func() {
+		for running, full := true, false; running && wait.Sleep(b.powered, commitEvery); {
+			if b.do(func() { running, full = b.app == p.lease && b.writing(), b.full }); running && !full {
+				transact()
+			}
+		}
+	})
 	// A frozen holdfast kills nothing until it wakes.
 	return newSimProcess(func() {
-		w.do(func() {
-			if w.killed = time.Now(); w.frozen.After(w.killed) {
-				w.killed = w.frozen
+		b.do(func() {
+			if b.killed = time.Now(); b.frozen.After(b.killed) {
+				b.killed = b.frozen
 			}
 		})
-	}), w.powered.Err()
+	}), b.powered.Err()
 }

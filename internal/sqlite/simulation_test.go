@@ -12,7 +12,11 @@ import (
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
-var healthy = network{latency: 20 * time.Millisecond}
+var (
+	healthy       = network{latency: 20 * time.Millisecond}
+	withPromises  = setup{promises: true}
+	withDirectory = setup{directory: true}
+)
 
 // faults are the ways in which a route to the bucket breaks.
 var faults = []network{
@@ -39,13 +43,13 @@ func bubble(t *testing.T, seed uint64, f func(*testing.T)) {
 
 // each runs a scenario in a world whose primary has been running for a while.
 func each(t *testing.T, seeds uint64, scenario func(t *testing.T, seed uint64, w *world, primary *host)) {
-	eachWith(t, seeds, false, scenario)
+	eachWith(t, seeds, setup{}, scenario)
 }
 
-func eachWith(t *testing.T, seeds uint64, promises bool, scenario func(t *testing.T, seed uint64, w *world, primary *host)) {
+func eachWith(t *testing.T, seeds uint64, s setup, scenario func(t *testing.T, seed uint64, w *world, primary *host)) {
 	for seed := range seeds {
 		bubble(t, seed, func(t *testing.T) {
-			w := simulate(t, seed, 2+int(seed%2), promises)
+			w := simulate(t, seed, 2+int(seed%2), s)
 			time.Sleep(15*time.Second + w.upTo(2*time.Second))
 			scenario(t, seed, w, w.only(t, seed))
 			w.do(func() {
@@ -70,6 +74,10 @@ func (w *world) only(t *testing.T, seed uint64) *host {
 // checkCommits requires that every acknowledged commit is in some file,
 // and that every host has the history of the primary. The caller holds w.mu.
 func (w *world) checkCommits() {
+	if w.scratch != "" {
+		w.checkRows()
+		return
+	}
 	kept := map[*commit]bool{}
 	keep := func(c *commit) {
 		for ; c != nil && !kept[c]; c = c.parent {
@@ -96,7 +104,7 @@ func (w *world) checkCommits() {
 // lost counts the acknowledged commits that the primary lacks.
 func (w *world) lost(primary *host) (n int) {
 	w.do(func() {
-		n = len(w.commits)
+		n = len(w.commits) + w.lostRows(primary)
 		for c := primary.boot.db.head; c != nil; c = c.parent {
 			n--
 		}
@@ -144,8 +152,9 @@ func route(n network, hosts ...*host) {
 	}
 }
 
-func TestRandomFaults(t *testing.T)             { randomFaults(t, false) }
-func TestRandomFaultsWithPromises(t *testing.T) { randomFaults(t, true) }
+func TestRandomFaults(t *testing.T)             { randomFaults(t, seeds(10, 500), setup{}) }
+func TestRandomFaultsWithPromises(t *testing.T) { randomFaults(t, seeds(10, 500), withPromises) }
+func TestRandomFaultsInADirectory(t *testing.T) { randomFaults(t, seeds(1, 40), withDirectory) }
 
 func (w *world) heal() {
 	w.do(func() {
@@ -155,14 +164,17 @@ func (w *world) heal() {
 	})
 }
 
-func randomFaults(t *testing.T, promises bool) {
-	failovers := 0
-	eachWith(t, seeds(10, 500), promises, func(t *testing.T, seed uint64, w *world, _ *host) {
+func randomFaults(t *testing.T, seeds uint64, s setup) {
+	failovers, promises := 0, s.promises
+	eachWith(t, seeds, s, func(t *testing.T, seed uint64, w *world, _ *host) {
 		pick := func(n int) int { return int(w.upTo(time.Duration(n - 1))) }
 		for range 20 {
 			victim := w.hosts[pick(len(w.hosts))]
 			if writers := w.writers(); len(writers) > 0 && pick(2) == 0 {
 				victim = writers[0]
+			}
+			if s.directory {
+				w.changeDatabases(victim)
 			}
 			switch pick(15) {
 			case 0:
@@ -202,7 +214,7 @@ func randomFaults(t *testing.T, promises bool) {
 		w.only(t, seed)
 		failovers += len(w.history()) - 1
 	})
-	if t.Log(failovers, "starts after the first"); failovers < 25 {
+	if t.Log(failovers, "starts after the first"); 2*failovers < 5*int(seeds) {
 		t.Error("the faults are too mild to test anything")
 	}
 }
@@ -281,9 +293,17 @@ func TestHostsReturnFromAShortPowerCut(t *testing.T) {
 	})
 }
 
-func TestPlannedChangesLoseNothing(t *testing.T) {
-	each(t, seeds(4, 100), func(t *testing.T, seed uint64, w *world, primary *host) {
+func TestPlannedChangesLoseNothing(t *testing.T) { plannedChanges(t, seeds(4, 100), setup{}) }
+func TestPlannedChangesLoseNothingInADirectory(t *testing.T) {
+	plannedChanges(t, seeds(1, 20), withDirectory)
+}
+
+func plannedChanges(t *testing.T, seeds uint64, s setup) {
+	eachWith(t, seeds, s, func(t *testing.T, seed uint64, w *world, primary *host) {
 		for range 4 {
+			if s.directory {
+				w.changeDatabases(primary)
+			}
 			standby := w.hosts[(slices.Index(w.hosts, primary)+1)%len(w.hosts)]
 			if w.upTo(1) == 0 {
 				primary.restart()
@@ -297,6 +317,29 @@ func TestPlannedChangesLoseNothing(t *testing.T) {
 			t.Errorf("seed %d: %d commits lost in %d starts", seed, lost, len(w.history()))
 		}
 	})
+}
+
+// A console may commit between the last upload and its fence. The handover must then not count as complete.
+func TestDeploysWithAnOpenConsole(t *testing.T) {
+	complete := 0
+	each(t, seeds(12, 300), func(t *testing.T, seed uint64, w *world, primary *host) {
+		primary.openConsole([]time.Duration{20 * time.Second, 200 * time.Millisecond}[seed/2%2])
+		time.Sleep(w.upTo(2 * time.Second))
+		primary.restart()
+		time.Sleep(30 * time.Second)
+		successor := w.only(t, seed)
+		beat, err := replica.New(successor.boot).Heartbeat(t.Context(), &replica.Epoch{Number: w.history()[0].epoch})
+		check(t, err)
+		if beat.Complete {
+			complete++
+		}
+		if lost := w.lost(successor); lost > 0 && beat.Complete {
+			t.Errorf("seed %d: %d commits are missing after a complete handover", seed, lost)
+		}
+	})
+	if complete == 0 {
+		t.Error("no handover was complete")
+	}
 }
 
 // Epochs that build on earlier ones stay restorable, whenever their copies are interrupted and whatever is pruned.
@@ -406,7 +449,7 @@ func TestPrimaryWithAFullDiskHandsOver(t *testing.T) {
 }
 
 func TestPromisesRideOutAnOutage(t *testing.T) {
-	eachWith(t, seeds(6, 300), true, func(t *testing.T, seed uint64, w *world, primary *host) {
+	eachWith(t, seeds(6, 300), withPromises, func(t *testing.T, seed uint64, w *world, primary *host) {
 		route([]network{faults[0], faults[1], faults[3], {hang: true, writesOnly: true}, faults[5], faults[7]}[seed%6], w.hosts...)
 		time.Sleep(72 * time.Second)
 		route(healthy, w.hosts...)
@@ -419,7 +462,7 @@ func TestPromisesRideOutAnOutage(t *testing.T) {
 
 // The new host reaches the bucket, where the primary is silent, and has promised nothing.
 func TestNewHostDuringAnOutage(t *testing.T) {
-	eachWith(t, seeds(4, 100), true, func(t *testing.T, seed uint64, w *world, primary *host) {
+	eachWith(t, seeds(4, 100), withPromises, func(t *testing.T, seed uint64, w *world, primary *host) {
 		route(faults[1], w.hosts...)
 		time.Sleep(w.upTo(10 * time.Second))
 		newcomer := w.addHost(seed/2%2 == 0)
@@ -445,7 +488,7 @@ func TestNewHostDuringAnOutage(t *testing.T) {
 
 // The last heartbeat may be older than the roster, so only a claim shows a new host that it is not on it.
 func TestHostOutsideTheRosterClaimsOnlyOnce(t *testing.T) {
-	eachWith(t, 2, true, func(t *testing.T, seed uint64, w *world, primary *host) {
+	eachWith(t, 2, withPromises, func(t *testing.T, seed uint64, w *world, primary *host) {
 		others := slices.Clone(w.hosts)
 		route(faults[1], others...)
 		time.Sleep(time.Second)
@@ -474,7 +517,7 @@ func TestHostOutsideTheRosterClaimsOnlyOnce(t *testing.T) {
 }
 
 func TestPromisesDoNotPreventAFailover(t *testing.T) {
-	eachWith(t, seeds(6, 200), true, func(t *testing.T, seed uint64, w *world, primary *host) {
+	eachWith(t, seeds(6, 200), withPromises, func(t *testing.T, seed uint64, w *world, primary *host) {
 		limit := 8 * time.Second
 		if seed/2%2 == 0 {
 			primary.powerOff()
@@ -491,7 +534,7 @@ func TestPromisesDoNotPreventAFailover(t *testing.T) {
 
 // A standby that reaches the bucket says so, and the primary stops as soon as it would without promises.
 func TestPromisesDoNotAddToTheLossOfACutOffPrimary(t *testing.T) {
-	eachWith(t, seeds(8, 200), true, func(t *testing.T, seed uint64, w *world, primary *host) {
+	eachWith(t, seeds(8, 200), withPromises, func(t *testing.T, seed uint64, w *world, primary *host) {
 		route([]network{faults[0], faults[1], faults[3], {hang: true, writesOnly: true}}[seed/2%4], primary)
 		time.Sleep(failover.MinLease + 250*time.Millisecond) // the simulated primary checks its lease every 200 ms
 		if slices.Contains(w.writers(), primary) {
@@ -506,7 +549,7 @@ func TestPromisesDoNotAddToTheLossOfACutOffPrimary(t *testing.T) {
 
 // A standby that is first to notice the end of a pause must not take the primary for cut off.
 func TestPromisesRideOutPausesOfAnyLength(t *testing.T) {
-	eachWith(t, seeds(6, 300), true, func(t *testing.T, seed uint64, w *world, _ *host) {
+	eachWith(t, seeds(6, 300), withPromises, func(t *testing.T, seed uint64, w *world, _ *host) {
 		for range 6 {
 			route([]network{faults[0], faults[1], {hang: true, writesOnly: true}}[seed%3], w.hosts...)
 			time.Sleep(time.Second + w.upTo(5*time.Second))
@@ -520,7 +563,7 @@ func TestPromisesRideOutPausesOfAnyLength(t *testing.T) {
 }
 
 func TestStandbyThatCannotTakeOverKeepsPromising(t *testing.T) {
-	eachWith(t, seeds(2, 50), true, func(t *testing.T, seed uint64, w *world, primary *host) {
+	eachWith(t, seeds(2, 50), withPromises, func(t *testing.T, seed uint64, w *world, primary *host) {
 		w.do(func() {
 			for _, h := range w.hosts {
 				h.full = h != primary
@@ -551,7 +594,7 @@ func TestStandbyWithoutTheBucketStaysOne(t *testing.T) {
 // The negative control: the simulator must notice a clock that breaks the assumption.
 func TestSlowClockIsCaught(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := simulate(t, 1, 2, false)
+		w := simulate(t, 1, 2, setup{})
 		w.do(func() { w.hosts[0].rate = 0.5 })
 		route(faults[0], w.hosts[1])
 		time.Sleep(5 * time.Second)

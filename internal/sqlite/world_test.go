@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -16,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // The simulator runs the shipped role loop of Run in a synctest bubble. This file replaces
@@ -47,6 +49,12 @@ type world struct {
 	replicated *commit              // the last one that reached the bucket while its application ran
 	beats      map[string]time.Time // when a heartbeat last arrived, by key
 	violations []string
+
+	// Only a world with directories has these.
+	scratch   string
+	databases []string // that the application writes to
+	created   int
+	rows      []*row // by their IDs
 }
 
 type start struct {
@@ -71,12 +79,18 @@ type host struct {
 	boot    *boot
 }
 
-func simulate(t *testing.T, seed uint64, hosts int, promises bool) *world {
+// setup says how the hosts run.
+type setup struct{ promises, directory bool }
+
+func simulate(t *testing.T, seed uint64, hosts int, s setup) *world {
 	ctx, cancel := context.WithCancel(t.Context())
 	w := &world{began: time.Now(), ctx: ctx, random: rand.New(rand.NewPCG(seed, 1)), objects: map[string][]byte{}, beats: map[string]time.Time{}}
+	if s.directory {
+		w.scratch, w.databases = testenv.Memory(t), []string{"app.db", "queue.db"}
+	}
 	t.Cleanup(func() { cancel(); w.running.Wait(); time.Sleep(time.Minute) })
 	for range hosts {
-		w.addHost(promises)
+		w.addHost(s.promises)
 	}
 	return w
 }
@@ -85,6 +99,9 @@ func (w *world) addHost(promises bool) (h *host) {
 	w.do(func() {
 		h = &host{world: w, name: fmt.Sprint("host", len(w.hosts)), rate: 0.996 + 0.008*w.random.Float64(), promises: promises, network: healthy, peers: healthy}
 		h.boot = &boot{host: h, files: files{state: state{Node: h.name}, aside: map[string]image{}}}
+		if w.scratch != "" {
+			h.boot.root = filepath.Join(w.scratch, h.name)
+		}
 		w.hosts = append(w.hosts, h)
 	})
 	h.powerOn()

@@ -1,0 +1,232 @@
+package sqlite
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing/synctest"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+)
+
+// In a world with directories, each host has real SQLite files, and runs the shipped code for the catalog,
+// the members and their copies. Only Litestream and the application are replaced.
+
+// row is an acknowledged commit to one database of a directory.
+type row struct {
+	file      string
+	at        time.Time
+	run       *lease    // of its application
+	confirmed time.Time // when its primary first counted it as replicated
+	unsynced  bool      // a power cut took it from its disk
+	deleted   bool      // with its database
+}
+
+// realDisk is the shipped directoryDisk on a disk that can be full.
+type realDisk struct {
+	directoryDisk
+	b *boot
+}
+
+func (d realDisk) writable() error { return simDisk{d.b}.writable() }
+
+func (d realDisk) openCopy(s *standby) standbyCopy {
+	c := d.directoryDisk.openCopy(s).(*directoryCopy)
+	c.programsChecked = time.Now().Add(24 * time.Hour) // there are none
+	return c
+}
+
+func (d realDisk) openWriter(ctx context.Context, p *primary) (writer, error) {
+	_, err := d.directoryDisk.openWriter(ctx, p)
+	return realWriter{localWriter{p}, d.b}, err
+}
+
+// useDirectory gives n the host's files.
+func (b *boot) useDirectory(n *node) (err error) {
+	n.Path, n.shown, n.home, n.room = filepath.Join(b.root, hiddenDir, catalogName), b.root, b.root, n.makeRoom
+	n.directory, n.replica.Layout, n.Retention = &directory{b.root, n.database}, replica.Directory, time.Hour
+	n.disk = realDisk{directoryDisk{localDisk{n}, n.directory}, b}
+	n.directory.create()
+	if n.dir, err = lockStateDir(n.Path); err == nil {
+		n.dir.owner.Host = b.name
+	}
+	return err
+}
+
+// spawn requires every row that an earlier primary has counted as replicated.
+func (w realWriter) spawn() (*process, error) {
+	b, present := w.b, rowsIn(w.b.root, false)
+	b.change(func() {
+		for id, r := range b.rows {
+			if !r.confirmed.IsZero() && !r.deleted && !present[id] {
+				b.violate("%s starts in epoch %d without row %d of %s, committed after %s and replicated after %s", b.name, w.monitor.epoch.Number, id, r.file, r.at.Sub(b.began), r.confirmed.Sub(b.began))
+				break
+			}
+		}
+	})
+	return b.startApplication(w.primary, w.transact)
+}
+
+// transact commits a row to one of the databases, which it creates if need be.
+func (w realWriter) transact() {
+	b := w.b
+	var through time.Time
+	var id int
+	var name string
+	if h := w.currentHealth(); h.Role == rolePrimary && h.ready {
+		through = time.Now().Add(-replica.Seconds(h.Lag) - 2*samplePeriod) // the lag knows of a commit only after a sample
+	}
+	b.do(func() {
+		for _, r := range b.rows {
+			if r.confirmed.IsZero() && r.run == w.lease && r.at.Before(through) {
+				r.confirmed = time.Now()
+			}
+		}
+		id, name = len(b.rows), b.databases[b.random.IntN(len(b.databases))]
+	})
+	path := filepath.Join(b.root, name)
+	before := fileSize(path + "-wal")
+	statements := "CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY); INSERT INTO t VALUES (?);"
+	if name == "app.db" { // large enough for a base
+		statements += fmt.Sprintf("CREATE TABLE IF NOT EXISTS ballast AS SELECT zeroblob(%d);", minBase)
+	}
+	err := query(path, func(db *sql.DB) error {
+		_, err := db.ExecContext(context.Background(), "BEGIN IMMEDIATE;"+statements+"COMMIT", id)
+		return err
+	})
+	b.do(func() {
+		if err != nil {
+			b.violate("a commit to %s on %s failed: %v", name, b.name, err)
+			return
+		}
+		b.rows = append(b.rows, &row{file: name, at: time.Now(), run: w.lease})
+		b.lastCommit = walGrowth{b.rows[id], before, fileSize(path + "-wal")}
+	})
+}
+
+// walGrowth is what a commit added to its WAL file.
+type walGrowth struct {
+	row           *row
+	before, after int64
+}
+
+func query(path string, use func(*sql.DB) error) error {
+	db, err := sql.Open("sqlite", "file:"+path+"?_pragma=busy_timeout(5000)&_pragma=wal_autocheckpoint(0)&_pragma=synchronous(off)")
+	if err != nil {
+		return err
+	}
+	return errors.Join(use(db), db.Close())
+}
+
+// rowsIn returns the rows in a directory's databases, and optionally those in its kept files. It reads copies, because a host may have locked them.
+func rowsIn(root string, kept bool) map[int]bool {
+	present := map[int]bool{}
+	scratch, _ := os.MkdirTemp(filepath.Dir(root), "read")
+	defer func() { _ = os.RemoveAll(scratch) }()
+	entries, _ := os.ReadDir(root)
+	entries = slices.DeleteFunc(entries, func(e os.DirEntry) bool {
+		return e.IsDir() || strings.HasSuffix(e.Name(), "-shm") || !kept && keptName.MatchString(e.Name())
+	})
+	for _, e := range entries {
+		data, _ := os.ReadFile(filepath.Join(root, e.Name()))
+		_ = os.WriteFile(filepath.Join(scratch, e.Name()), data, 0o600)
+	}
+	for _, e := range entries {
+		if path := filepath.Join(scratch, e.Name()); isDatabase(path) {
+			_ = query(path, func(db *sql.DB) error { // a database without the table has no rows
+				var ids string
+				err := db.QueryRowContext(context.Background(), "SELECT group_concat(id, ' ') FROM t").Scan(&ids)
+				for field := range strings.FieldsSeq(ids) {
+					id, _ := strconv.Atoi(field)
+					present[id] = true
+				}
+				return err
+			})
+		}
+	}
+	return present
+}
+
+// saveDisk returns a copy of the directory as a power cut leaves it, which may lack the last commit.
+func (b *boot) saveDisk() string {
+	synctest.Wait()
+	image := fmt.Sprint(b.root, "+")
+	if err := os.CopyFS(image, os.DirFS(b.root)); err != nil && exists(b.root) {
+		panic(err)
+	}
+	b.do(func() {
+		if last := b.lastCommit; last.row != nil && last.before > 0 && b.random.IntN(2) == 0 {
+			if wal := filepath.Join(image, last.row.file+"-wal"); last.after > last.before && fileSize(wal) == last.after {
+				last.row.unsynced = os.Truncate(wal, last.before) == nil
+			}
+		}
+	})
+	return image
+}
+
+// changeDatabases has the application create a database, or delete its newest one if it runs on h. The next fault follows soon.
+func (w *world) changeDatabases(h *host) {
+	synctest.Wait()
+	w.do(func() {
+		switch last := len(w.databases) - 1; {
+		case last < 3 && w.random.IntN(2) == 0:
+			w.created++
+			w.databases = append(w.databases, fmt.Sprintf("tenant%d.db", w.created))
+		case last > 1 && h.boot.writing():
+			name := w.databases[last]
+			w.databases = w.databases[:last]
+			for _, r := range w.rows {
+				r.deleted = r.deleted || r.file == name
+			}
+			_ = removeDatabase(filepath.Join(h.boot.root, name))
+		}
+	})
+	time.Sleep(w.upTo(4 * time.Second))
+}
+
+// checkRows is checkCommits for directories. The caller holds w.mu.
+func (w *world) checkRows() {
+	kept := map[int]bool{}
+	primary := rowsIn(w.starts[len(w.starts)-1].host.boot.root, false)
+	for _, h := range w.hosts {
+		maps.Copy(kept, rowsIn(h.boot.root, true))
+		if h.boot.powered.Err() != nil || h.network != healthy {
+			continue
+		}
+		own := rowsIn(h.boot.root, false)
+		for id, r := range w.rows {
+			if own[id] != primary[id] && time.Since(r.at) > 10*time.Second {
+				w.violate("%s and the primary differ in row %d of %s", h.name, id, r.file)
+				break
+			}
+		}
+	}
+	for id, r := range w.rows {
+		if !kept[id] && !r.unsynced && !r.deleted {
+			w.violate("row %d of %s is in no file", id, r.file)
+			break
+		}
+	}
+}
+
+// lostRows counts the acknowledged rows that a host lacks. The caller holds w.mu.
+func (w *world) lostRows(h *host) (n int) {
+	if w.scratch == "" {
+		return 0
+	}
+	present := rowsIn(h.boot.root, false)
+	for id, r := range w.rows {
+		if !present[id] && !r.deleted {
+			n++
+		}
+	}
+	return n
+}
