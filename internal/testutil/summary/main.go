@@ -23,6 +23,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
+const progressPeriod = 30 * time.Second
+
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	code := run(ctx, os.Args[1:], os.Stdout)
@@ -33,8 +35,8 @@ func main() {
 func run(ctx context.Context, args []string, out io.Writer) int {
 	flags := flag.NewFlagSet("summary", flag.ContinueOnError)
 	suite := flags.String("suite", "", "long, vm or kubernetes: no test of this suite may be skipped")
-	gate := flags.Bool("gate", false, "require the tests that guard data")
-	optional := flags.String("optional", "", "programs that may be missing and tests that may be skipped, separated by spaces")
+	gate := flags.Bool("gate", false, "require the tests that guard data, and that no shared memory is left over")
+	optional := flags.String("optional", "", "programs that may be missing and tests that may be skipped, separated by spaces; * for all")
 	excused := flags.String("excused", "", "append the optional names that were needed to this file")
 	races := flags.String("races", "", "fail if the race detector has written a report into this directory")
 	log := flags.String("log", os.DevNull, "save the events of go test -json in this file")
@@ -69,6 +71,9 @@ func run(ctx context.Context, args []string, out io.Writer) int {
 	p := policy{suite: testenv.Suite(*suite), optional: strings.FieldsFunc(*optional, func(c rune) bool { return c == ' ' || c == ',' })}
 	if *gate {
 		p.guards = guards
+		for _, l := range leftovers(began) {
+			r.errors = append(r.errors, l.describe(r))
+		}
 	}
 	v := p.judge(r)
 	if *excused != "" {
@@ -95,13 +100,26 @@ func goTest(ctx context.Context, args []string, r *results, log io.Writer) error
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	lines := bufio.NewReader(io.TeeReader(pipe, log))
-	for err == nil {
-		var line []byte
-		line, err = lines.ReadBytes('\n')
-		r.addLine(line)
+	lines := make(chan []byte)
+	go func() {
+		defer close(lines)
+		for reader, err := bufio.NewReader(io.TeeReader(pipe, log)), error(nil); err == nil; {
+			var line []byte
+			line, err = reader.ReadBytes('\n')
+			lines <- line
+		}
+	}()
+	for began, tick := time.Now(), time.Tick(progressPeriod); ; {
+		select {
+		case <-tick:
+			fmt.Fprintln(r.out, r.progress(time.Since(began)))
+		case line, open := <-lines:
+			if !open {
+				return cmd.Wait()
+			}
+			r.addLine(line)
+		}
 	}
-	return cmd.Wait()
 }
 
 // printRaces prints the race detector's reports. An agent's race fails no test by itself.

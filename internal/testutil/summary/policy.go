@@ -85,7 +85,7 @@ func (p policy) judgeSkip(t *test, v *verdict) {
 	case testenv.Missing:
 		name, problem = t.detail, "a test "+t.message()
 	}
-	if slices.Contains(p.optional, name) {
+	if slices.Contains(p.optional, name) || slices.Contains(p.optional, "*") {
 		v.excused = append(v.excused, name)
 	} else {
 		v.problems = append(v.problems, fmt.Sprintf("%s (to do without it, add %s to OPTIONAL)", problem, name))

@@ -26,17 +26,23 @@ func (c *counts) add(t *test) {
 	}
 }
 
+func (r *results) count(include func(*test) bool) (c counts) {
+	for _, t := range r.tests {
+		if include(t) {
+			c.add(t)
+		}
+	}
+	return c
+}
+
 func (c counts) String() string {
 	return fmt.Sprintf("%d passed, %d failed, %d skipped", c.passed, c.failed, c.skipped)
 }
 
 func report(out io.Writer, r *results, v verdict, took time.Duration) {
-	all, endToEnd := counts{failed: len(r.errors)}, counts{}
-	for _, t := range r.tests {
-		if all.add(t); t.pkg == "e2e" || strings.HasPrefix(t.pkg, "e2e/") {
-			endToEnd.add(t)
-		}
-	}
+	all := r.count(func(*test) bool { return true })
+	all.failed += len(r.errors)
+	endToEnd := r.count(func(t *test) bool { return t.pkg == "e2e" || strings.HasPrefix(t.pkg, "e2e/") })
 	fmt.Fprintln(out)
 	printSkips(out, r.with(skipped))
 	if len(v.guarded) > 0 {

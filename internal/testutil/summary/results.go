@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -33,6 +34,8 @@ type test struct {
 	outcome   outcome
 	output    []string // dropped once the test has passed
 	subtests  []*test
+
+	began, ended time.Time // began is zero while it waits for its turn
 
 	kind   testenv.SkipKind // empty for a plain t.Skip
 	detail string           // the suite or the missing program
@@ -109,6 +112,17 @@ func (r *results) with(o outcome) (tests []*test) {
 		}
 	}
 	return tests
+}
+
+// progress says how far the run is, and what takes longest.
+func (r *results) progress(elapsed time.Duration) string {
+	line := fmt.Sprintf("after %s: %s", elapsed.Round(time.Second), r.count(func(*test) bool { return true }))
+	busy := slices.DeleteFunc(r.with(running), func(t *test) bool { return !t.topLevel() || t.began.IsZero() })
+	if len(busy) > 0 {
+		oldest := slices.MinFunc(busy, func(a, b *test) int { return a.began.Compare(b.began) })
+		line += fmt.Sprintf("; %d running, %s for %s", len(busy), oldest.id(), time.Since(oldest.began).Round(time.Second))
+	}
+	return line
 }
 
 // find returns a test, or the parent that was skipped or failed before it got there.
@@ -191,7 +205,11 @@ func (r *results) addToTest(pkg string, e event) {
 		fmt.Fprint(r.out, e.Output)
 		return
 	}
-	switch e.Action {
+	switch t.ended = time.Now(); e.Action {
+	case "run", "cont":
+		t.began = time.Now()
+	case "pause":
+		t.began = time.Time{}
 	case "output":
 		if !strings.HasPrefix(e.Output, "=== ") {
 			t.output = append(t.output, e.Output)

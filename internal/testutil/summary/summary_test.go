@@ -1,12 +1,16 @@
 package main
 
 import (
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 const samples = "./testdata/sample"
@@ -81,12 +85,42 @@ func TestGuards(t *testing.T) {
 		{"TestSkipMissing", "", false, false},
 		{"TestSkipMissing", "frob", true, false},
 		{"TestSkipMissing/sub", "frob", true, false},
+		{"TestSkipPlain", "*", true, false},
+		{"TestSkipLong", "*", false, false},
 	} {
 		v := policy{guards: []guard{{"rows", []string{"testutil/summary/testdata/sample." + c.test}}}, optional: strings.Fields(c.optional)}.judge(r)
 		if (len(v.problems) == 0) != c.passes || slices.Contains(v.guarded, "rows") != c.guarded || c.passes && (len(v.untested) == 0) != c.guarded {
 			t.Errorf("%+v: %+v", c, v)
 		}
 	}
+}
+
+func TestProgress(t *testing.T) {
+	r := newResults(io.Discard)
+	for _, event := range []string{`"run","Test":"TestA"`, `"pass","Test":"TestA"`, `"run","Test":"TestB"`, `"pause","Test":"TestB"`, `"run","Test":"TestC"`} {
+		r.addLine([]byte(`{"Package":"p","Action":` + event + "}"))
+	}
+	contains(t, r.progress(time.Minute), "after 1m0s: 1 passed, 0 failed, 0 skipped; 1 running, p.TestC for ")
+}
+
+func TestLeftovers(t *testing.T) {
+	began := time.Now()
+	id, err := unix.SysvShmGet(unix.IPC_PRIVATE, interlockSize, 0o600)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _, _ = unix.SysvShmCtl(id, unix.IPC_RMID, nil) }()
+	isListed := func(since time.Time) bool {
+		return slices.ContainsFunc(leftovers(since), func(l leftover) bool { return l.name == fmt.Sprint("System V segment ", id) })
+	}
+	if !isListed(began.Add(-time.Second)) || isListed(began.Add(time.Hour)) {
+		t.Error("a new segment is missing, or an old one is listed")
+	}
+	memory, err := unix.SysvShmAttach(id, 0, 0)
+	if err != nil || isListed(began.Add(-time.Second)) {
+		t.Error("a segment in use is listed:", err)
+	}
+	_ = unix.SysvShmDetach(memory)
 }
 
 // FuzzEvents: no output of go test makes the summary panic, or pass beside a failure.
