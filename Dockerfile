@@ -10,6 +10,8 @@ COPY cmd cmd
 COPY internal internal
 COPY packaging packaging
 ARG TARGETARCH
+# Some versions of Buildah, such as 1.33, replace this with their own platform below unless it is declared here.
+ARG TARGETPLATFORM
 ARG VERSION=dev
 RUN CGO_ENABLED=0 GOARCH=$TARGETARCH go build -trimpath -ldflags "-s -w -X main.version=$VERSION" -o /holdfast ./cmd/holdfast
 
