@@ -1,6 +1,7 @@
 package archtest
 
 import (
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -34,6 +35,21 @@ func TestManualLinks(t *testing.T) {
 				if _, err := os.Stat(target); err != nil || m[2] != "" && !hasHeading(target, m[2]) {
 					t.Errorf("%s: broken link %s", page, m[0][1:])
 				}
+			}
+		}
+	}
+}
+
+func TestContentsNameEveryPage(t *testing.T) {
+	contents, err := os.ReadFile("../../docs/README.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, pattern := range []string{"*.md", "*/*.md"} {
+		pages, _ := fs.Glob(os.DirFS("../../docs"), pattern)
+		for _, page := range pages {
+			if page != "README.md" && !strings.Contains(string(contents), "("+page+")") {
+				t.Errorf("docs/README.md lacks %s", page)
 			}
 		}
 	}
