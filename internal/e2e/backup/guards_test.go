@@ -228,10 +228,14 @@ func TestSwitchoverToACloneAfterAColdStart(t *testing.T) {
 	dir := filepath.Join(c.Dir, "archive")
 	c.add("archive", "url: file://"+dir)
 	c.Bootstrap()
-	c.awaitBackupAfter("")
+	first := c.awaitBackupAfter("").Archive.LastBackupID
 	primary, clone := c.Primary(), c.Standbys()[0]
 	c.must(os.Rename(dir, dir+".away"))
-	primary.Exec("postgres", "CREATE TABLE public.one ()", "SELECT pg_switch_wal()", "CREATE TABLE public.two ()", "SELECT pg_switch_wal()", "CHECKPOINT")
+	for _, table := range []string{"one", "two"} {
+		primary.Exec(clustertest.AppUser, "CREATE TABLE public."+table+" ()")
+		primary.Exec("postgres", "SELECT pg_switch_wal()")
+	}
+	primary.Exec("postgres", "CHECKPOINT")
 	clone.Kill()
 	c.Await("one synchronous standby", func(s api.Status) bool { return len(s.S) == 1 })
 	for _, n := range c.Nodes {
@@ -248,10 +252,14 @@ func TestSwitchoverToACloneAfterAColdStart(t *testing.T) {
 		}
 		return nil
 	})
+	clone.Exec(clustertest.AppUser, "CREATE TABLE public.three ()")
 	c.awaitArchived()
 	if list := clone.MustRun("backup", "list"); strings.Contains(list, "Gap") {
 		t.Errorf("the archive has a gap:\n%s", list)
 	}
+	// The first backup reaches the end only through the segments that the clone never had.
+	from := []string{"--from=file://" + filepath.Join(dir, clustertest.Name), "--backup", first}
+	c.must(c.restoreElsewhere(from, "SELECT count(*) = 3 FROM pg_tables WHERE tablename IN ('one', 'two', 'three')"))
 }
 
 // The command may come before the primary has noticed the loss.

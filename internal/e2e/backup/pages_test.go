@@ -461,7 +461,18 @@ func TestHangingReplay(t *testing.T) {
 	third.Kill()
 	third.Start()
 	c.Await("a new primary", func(s api.Status) bool { return s.Open && s.Primary != a.Name })
-	c.Primary().Exec(clustertest.AppUser, "TABLE public.u LIMIT 1")
+	c.Primary().Exec(clustertest.AppUser, "INSERT INTO public.u VALUES (100001)")
+	a.Start()
+	c.AwaitHealthy()
+	for _, n := range c.Nodes {
+		c.Eventually("every row on "+n.Name, func() error {
+			got, err := n.Query(clustertest.AppUser, "SELECT concat_ws(' ', count(*), count(DISTINCT generate_series), (SELECT count(*) FROM public.t)) FROM public.u")
+			if err == nil && got[0] != "100001 100001 0" {
+				err = fmt.Errorf("the counts are %s", got[0])
+			}
+			return err
+		})
+	}
 }
 
 func TestDamageOnSingleNode(t *testing.T) {
