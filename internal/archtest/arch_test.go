@@ -123,7 +123,7 @@ func TestProxyKnowsOnlyTheAPI(t *testing.T) {
 
 // TestLayers: shared libraries know no job, and clients do not link the agent.
 func TestLayers(t *testing.T) {
-	runsAgent := []string{"internal/cli", "internal/node/pod", "internal/node/localcluster", "internal/node/maintenance", "internal/testutil"}
+	runsAgent := []string{"internal/cli", "internal/node/pod", "internal/provision/localcluster", "internal/node/maintenance", "internal/testutil"}
 	shared := []string{"internal/postgres", "internal/infra", "internal/text", "internal/sys"}
 	in := func(path string, dirs []string) bool {
 		return slices.ContainsFunc(dirs, func(dir string) bool { return within(path, dir) })

@@ -145,7 +145,7 @@ func TestUnorderedStepsAreFound(t *testing.T) {
 }
 
 // playApplications open sessions as a user's program would, or report the settings that one gets.
-var playApplications = []string{"lab", "demo", "measure", "node/localcluster"}
+var playApplications = []string{"lab", "demo", "measure", "provision/localcluster"}
 
 // TestSessionsArePinned: only package pgsession logs in to Postgres.
 func TestSessionsArePinned(t *testing.T) {

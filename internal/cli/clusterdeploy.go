@@ -12,7 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/holdfast-db/holdfast/internal/node/deploy"
+	"github.com/holdfast-db/holdfast/internal/provision/deploy"
 )
 
 type clusterDeploy struct {

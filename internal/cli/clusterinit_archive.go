@@ -12,7 +12,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node/clustergen"
+	"github.com/holdfast-db/holdfast/internal/provision/clustergen"
 )
 
 // initArchiveFlags are the flags of `cluster init` that concern archives.

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node/clustergen"
+	"github.com/holdfast-db/holdfast/internal/provision/clustergen"
 )
 
 func newClusterJoinCmd(env Env) *cobra.Command {

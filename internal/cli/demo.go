@@ -17,8 +17,8 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/node/localcluster"
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/provision/localcluster"
 )
 
 func newClusterDemoCmd(env Env) *cobra.Command {

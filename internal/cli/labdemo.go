@@ -19,8 +19,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab"
 	"github.com/holdfast-db/holdfast/internal/lab/place/local"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
-	"github.com/holdfast-db/holdfast/internal/node/localcluster"
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/provision/localcluster"
 )
 
 const demoHelp = `Compare one Postgres on a network volume, asynchronous replication and a holdfast cluster.

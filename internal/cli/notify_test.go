@@ -21,10 +21,10 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/node/clustergen"
-	"github.com/holdfast-db/holdfast/internal/node/localcluster"
 	"github.com/holdfast-db/holdfast/internal/node/sdnotify"
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/provision/clustergen"
+	"github.com/holdfast-db/holdfast/internal/provision/localcluster"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 

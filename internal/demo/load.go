@@ -20,7 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/experiment"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 	pgsetup "github.com/holdfast-db/holdfast/internal/lab/setup/pg"
-	"github.com/holdfast-db/holdfast/internal/node/localcluster"
+	"github.com/holdfast-db/holdfast/internal/provision/localcluster"
 )
 
 const (

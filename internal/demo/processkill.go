@@ -13,7 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/experiment"
 	"github.com/holdfast-db/holdfast/internal/lab/history"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
-	"github.com/holdfast-db/holdfast/internal/node/localcluster"
+	"github.com/holdfast-db/holdfast/internal/provision/localcluster"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/holdfast-db/holdfast/internal/node/clustergen"
+	"github.com/holdfast-db/holdfast/internal/provision/clustergen"
 )
 
 const settingsPage = "docs/reference/postgres-settings.md"

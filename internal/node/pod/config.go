@@ -9,7 +9,7 @@ import (
 	"github.com/goccy/go-yaml"
 
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node/clustergen"
+	"github.com/holdfast-db/holdfast/internal/provision/clustergen"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 

@@ -21,8 +21,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/infra/remote"
-	"github.com/holdfast-db/holdfast/internal/node/clustergen"
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/provision/clustergen"
 )
 
 // Options describe a deployment.

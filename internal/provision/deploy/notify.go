@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/remote"
-	"github.com/holdfast-db/holdfast/internal/node/clustergen"
+	"github.com/holdfast-db/holdfast/internal/provision/clustergen"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 

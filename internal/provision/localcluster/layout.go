@@ -14,8 +14,8 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node"
-	"github.com/holdfast-db/holdfast/internal/node/clustergen"
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/provision/clustergen"
 )
 
 const (
