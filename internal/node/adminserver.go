@@ -15,36 +15,10 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
-
-// adminServer runs the commands that arrive on the admin socket or are forwarded by a peer.
-type adminServer struct {
-	*process
-	obs      *observations
-	store    *stateStore
-	client   *transport.Client
-	peers    *transport.Peers
-	inst     *instance.Instance
-	archive  *archiveLink
-	status   *reporter
-	reload   *reloader
-	imports  *pgimport.Runner
-	proxies  *proxyLink
-	recovery *recoverer
-	upgrade  *upgrader
-	images   *imageWatch
-	commands pendingCommands
-}
-
-// pathAccepted is answered with 200 once the agent has read the cluster state.
-const pathAccepted = "/accepted"
-
-// answerWithin bounds how long a person waits for the core.
-const answerWithin = 30 * time.Second
 
 // listen opens the admin socket.
 func (a *adminServer) listen() (func(), error) {
@@ -106,17 +80,4 @@ func (a *adminServer) listen() (func(), error) {
 	s := &http.Server{Handler: mux, ReadHeaderTimeout: transport.FirstByteTimeout}
 	a.work.Go(func() { _ = s.Serve(l) })
 	return func() { _ = s.Close() }, nil
-}
-
-func reply(w http.ResponseWriter, out any, err error) {
-	if err != nil {
-		code := http.StatusServiceUnavailable
-		if errors.Is(err, errConfig) {
-			code = http.StatusUnprocessableEntity
-		}
-		http.Error(w, err.Error(), code)
-		return
-	}
-	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(out)
 }

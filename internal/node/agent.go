@@ -8,40 +8,18 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"net"
 	"slices"
+	"strconv"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
-	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
-
-// Options configure the agent.
-type Options struct {
-	Config  *config.Node
-	Reread  func(context.Context) (*config.Node, error) // reads and checks the configuration anew; may be nil
-	BinDir  string                                      // of the PostgreSQL programs
-	Exe     string                                      // this program
-	Version string
-	OSUser  string // runs Postgres when the agent is root; empty otherwise
-	Log     *slog.Logger
-	Guard   func(stop bool)    // tells the process that outlives this one whether to stop Postgres then; may be nil
-	Calm    func(calm bool)    // tells whether the cluster is at rest, so that this process may be too; may be nil
-	Notify  func(state string) // tells the service manager: READY=1, WATCHDOG=1, STATUS=…; may be nil
-
-	Platform Platform // nil on a plain host
-
-	recovery *recoveryProgress
-}
-
-// ErrRefused marks a start that a safety check refused: nothing was touched.
-var ErrRefused = errors.New("refused")
 
 // agent assembles the parts. Each part owns its state and names the parts that it uses.
 type agent struct {
@@ -63,22 +41,6 @@ type agent struct {
 	admin    *adminServer
 	proxies  *proxyLink
 	upgrade  *upgrader
-}
-
-// errAgain restarts the agent within the same operating system process, because its disk has changed.
-var errAgain = errors.New("reinitialize the agent")
-
-// runSteps executes a list from package change, up to the first error. change.Restart is errAgain.
-func runSteps(ctx context.Context, steps []change.Step, do func(context.Context, change.Step) error) error {
-	for _, step := range steps {
-		if step == change.Restart {
-			return errAgain
-		}
-		if err := do(ctx, step); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // Run runs the agent until ctx ends. Postgres keeps running.
@@ -287,4 +249,27 @@ func (a *agent) disassemble() {
 
 func (a *agent) healthServer() *healthServer {
 	return &healthServer{process: a.process, obs: a.obs, store: a.store, status: a.status}
+}
+
+// UnguardedEnv names the environment variable that disables the guard process. It is
+// for supervisors that stop Postgres themselves, such as `cluster demo`.
+const UnguardedEnv = "HOLDFAST_UNGUARDED"
+
+func (a *agent) openLinkSet(ctx context.Context, of cluster.NodeID) (io.ReadCloser, error) {
+	return a.client.Download(ctx, of, pathLinkSet, linkSetStall)
+}
+
+// listenReplication serves postgres.replication_port until ctx ends.
+func (a *agent) listenReplication(ctx context.Context) error {
+	port := a.c.Postgres.ReplicationPort
+	if a.inst == nil || port == 0 {
+		return nil
+	}
+	host, _ := splitAddress(a.c.BindAddress(a.member.Postgres))
+	l, err := new(net.ListenConfig).Listen(ctx, "tcp", net.JoinHostPort(host, strconv.Itoa(port)))
+	if err != nil {
+		return a.c.At("postgres.replication_port", err)
+	}
+	a.work.Go(func() { a.inst.Gateway().Serve(ctx, l) })
+	return nil
 }

@@ -2,23 +2,15 @@ package node
 
 import (
 	"context"
-	"crypto/sha256"
-	"crypto/x509"
 	"encoding/json"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
-	"os"
-	"path/filepath"
-	"strconv"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
@@ -36,40 +28,6 @@ type archiveLink struct {
 	client  *transport.Client
 	inst    *instance.Instance // nil on a witness
 	backups *backup.Service    // likewise
-}
-
-// archiveOwner identifies a cluster by its CA's public key. A restored copy has another.
-func archiveOwner(c *config.Node) (string, error) {
-	id, err := pki.LoadIdentity(c.Identity)
-	if err != nil {
-		return "", err
-	}
-	block, _ := pem.Decode(id.CAPEM)
-	if block == nil {
-		return "", errors.New("ca.crt holds no certificate")
-	}
-	ca, err := x509.ParseCertificate(block.Bytes)
-	if err != nil {
-		return "", err
-	}
-	return fmt.Sprintf("%.16x", sha256.Sum256(ca.RawSubjectPublicKeyInfo)), nil
-}
-
-// CheckArchives reads the archives that c names. The agent starts without this check, because a
-// bucket outage must not keep the database down.
-func CheckArchives(ctx context.Context, c *config.Node) error {
-	owner, err := archiveOwner(c)
-	if self, _ := c.Self(); err != nil || self.Witness {
-		return err
-	}
-	control, noData := wal.ReadControl(c.Postgres.Data)
-	if noData != nil && firstOf(c) == c.Node {
-		err = c.At("from_archive", backup.CheckSource(ctx, c.FromArchive))
-	}
-	if f, _ := loadRelease(c); f.Release.System != "" { // the data directory may still be the old one
-		control.System, _ = strconv.ParseUint(f.Release.System, 10, 64)
-	}
-	return errors.Join(err, backup.Check(ctx, withArchiveName(c), owner, control.System))
 }
 
 func (a *archiveLink) assemble(inst *instance.Instance) error {
@@ -187,43 +145,9 @@ func (a *archiveLink) readWAL(ctx context.Context, h xlog.History, from, to wal.
 	return err
 }
 
-// restoreFirst creates the first data directory from from_archive, if that is set.
-func (a *archiveLink) restoreFirst(ctx context.Context) error {
-	from := a.c.FromArchive
-	if _, err := os.Stat(filepath.Join(a.c.Postgres.Data, "PG_VERSION")); err == nil || from.URL == "" {
-		return nil
-	}
-	err := a.backups.RestoreFirst(ctx, from, a.inst.TablespacePrefix(), func(p archive.Progress) {
-		a.obs.setStartup(fmt.Sprintf("%s is restoring %s: %s, %d of %d MB", a.self, from.URL, p.Phase, p.Done>>20, p.Total>>20))
-	})
-	return a.c.At("from_archive", err)
-}
-
 func (a *archiveLink) archiveStatus() backup.Status {
 	if a.backups == nil {
 		return backup.Status{}
 	}
 	return a.backups.Status()
-}
-
-func archiveMetrics(_ *reporter, l api.Local, m metrics) {
-	st := l.Archive
-	m.flag("archive_enabled", "1 if this node has archive.url or an archive_command.", st.URL != "" || st.Command)
-	if st.URL == "" {
-		return
-	}
-	m.flag("backup_running", "1 while this node takes a base backup.", st.Job != nil && st.Job.Op == backup.OpBackup)
-	if st.LagSeconds == nil {
-		return
-	}
-	unix := func(t time.Time) float64 { return float64(max(t.Unix(), 0)) }
-	m.value("archive_lag_seconds", "Age of the oldest write that is not in the archive yet.", *st.LagSeconds)
-	m.value("archive_lag_bytes", "WAL that the commit quorum holds and the archive does not.", float64(st.LagBytes))
-	m.value("archive_gaps", "Number of gaps in the retained WAL.", float64(st.Gaps))
-	m.value("backups", "Number of restorable base backups.", float64(st.Backups))
-	m.value("backup_last_timestamp_seconds", "Unix time at which the newest base backup finished; 0 if there is none.", unix(st.LastBackup))
-	m.value("backup_last_verified_timestamp_seconds", "Unix time of the last successful verification; 0 if there is none.", unix(st.LastVerified))
-	if st.CopyURL != "" {
-		m.value("archive_copy_timestamp_seconds", "Unix time up to which archive.copy_to is complete; 0 before the first copy.", unix(st.LastCopy))
-	}
 }

@@ -6,15 +6,19 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
+	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -269,4 +273,37 @@ func (a *bootstrapper) checkSystem(system string) {
 	}
 	a.cancel(fmt.Errorf("%w: %s belongs to another cluster (system identifier %s, expected %s): correct postgres.data. "+
 		"If the running cluster is the right one, move the directory away and keep it; this node then clones the primary", ErrRefused, a.c.Postgres.Data, have, system))
+}
+
+// checkOwnArchiveUnused objects to a bootstrap if the cluster's archive holds another history.
+//
+// An archive that cannot be read is no objection, because a bucket outage must not keep a database
+// down. The node that restores from_archive does wait: its own archive may have later commits.
+func checkOwnArchiveUnused(ctx context.Context, c *config.Node, first bool) error {
+	adopted, _ := wal.ReadControl(c.Postgres.Data) // zero without a data directory
+	err := backup.CheckUnused(ctx, c, adopted.System)
+	used, isUsed := errors.AsType[*backup.UsedError](err)
+	if !isUsed {
+		if first && c.FromArchive.URL != "" {
+			return err
+		}
+		return nil
+	}
+	owner, _ := archiveOwner(c)
+	switch {
+	case used.Owner != "" && used.Owner == owner:
+		return fmt.Errorf("%s holds this cluster's backups: start another member, or restore that URL with from_archive and another archive.url", used.URL)
+	case used.Owner == "" && !first: // only the first node knows whether it adopts that server
+		return nil
+	}
+	return err
+}
+
+// firstOf is the node that makes the cluster's first data directory.
+func firstOf(c *config.Node) string {
+	i := slices.IndexFunc(c.Members, func(m config.Member) bool { return !m.Witness && !m.Reader })
+	if i < 0 {
+		return ""
+	}
+	return c.Members[i].Name
 }

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"net/http"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -15,9 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/node/certrenew"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
-	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
 var (
@@ -160,21 +157,6 @@ func expiryWarning(certs []api.Certificate, now time.Time) string {
 	return strings.Join(warnings, "; ")
 }
 
-// withRenewal serves `holdfast cert renew`, whose client is not a member.
-func (h *hostServices) withRenewal(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path != certrenew.Path || transport.NodeOf(*r.TLS) != certrenew.AdminName {
-			next.ServeHTTP(w, r)
-			return
-		}
-		var err error
-		if r.Method == http.MethodPost {
-			err = h.installRenewal(io.LimitReader(r.Body, transport.MaxBody))
-		}
-		reply(w, h.roster.Current(), err)
-	})
-}
-
 func (h *hostServices) installRenewal(body io.Reader) error {
 	var r pki.Renewal
 	if err := json.NewDecoder(body).Decode(&r); err != nil {
@@ -186,10 +168,4 @@ func (h *hostServices) installRenewal(body io.Reader) error {
 	h.log.Info("certificates renewed")
 	h.certs.check()
 	return nil
-}
-
-func certificateMetrics(_ *reporter, l api.Local, m metrics) {
-	for _, c := range l.Certificates {
-		m.value("certificate_expiry_timestamp_seconds", "Unix time at which the certificate expires.", float64(c.Expires.Unix()), "kind", string(c.Kind))
-	}
 }

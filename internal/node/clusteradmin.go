@@ -7,13 +7,11 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
-	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 var fenceSteps = map[api.ClusterStep]func(*cluster.ClusterState){
@@ -112,11 +110,4 @@ func (a *adminServer) leave(ctx context.Context, s api.Status, q api.ClusterRequ
 		err = nil
 	}
 	return warning, err
-}
-
-// pollUntil waits until done is true or the time is up.
-func pollUntil(ctx context.Context, within time.Duration, done func() bool) {
-	ctx, cancel := context.WithTimeout(ctx, within)
-	defer cancel()
-	_ = wait.Until(ctx, 20*time.Millisecond, done)
 }

@@ -12,6 +12,9 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
 // checkpointWithin bounds the checkpoint before a switchover: without it the
@@ -160,3 +163,34 @@ func (p *pendingCommands) answer(x cluster.Answer) {
 		c.(chan<- cluster.Answer) <- x
 	}
 }
+
+// probeStandbys gives the core current results before it picks the target of a switchover.
+func (a *adminServer) probeStandbys(ctx context.Context) {
+	var all sync.WaitGroup
+	for _, s := range a.obs.now().ClusterState.S {
+		all.Go(func() { a.probeLink(ctx, a.peers, cluster.ProbeLink{To: s.Node, Postgres: true}) })
+	}
+	all.Wait()
+}
+
+// adminServer runs the commands that arrive on the admin socket or are forwarded by a peer.
+type adminServer struct {
+	*process
+	obs      *observations
+	store    *stateStore
+	client   *transport.Client
+	peers    *transport.Peers
+	inst     *instance.Instance
+	archive  *archiveLink
+	status   *reporter
+	reload   *reloader
+	imports  *pgimport.Runner
+	proxies  *proxyLink
+	recovery *recoverer
+	upgrade  *upgrader
+	images   *imageWatch
+	commands pendingCommands
+}
+
+// answerWithin bounds how long a person waits for the core.
+const answerWithin = 30 * time.Second

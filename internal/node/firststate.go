@@ -8,9 +8,9 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
-	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -126,13 +126,6 @@ func (a *bootstrapper) writeFirst(ctx context.Context, inc cluster.Incarnation) 
 	return nil
 }
 
-func modeOf(c *config.Node) cluster.Mode {
-	if c.Mode == config.ModeRequired {
-		return cluster.Required
-	}
-	return cluster.Preferred
-}
-
 // bootstrapZones applies cross_zone to the first cluster state.
 func (a *bootstrapper) bootstrapZones(r *cluster.ClusterState) error {
 	if a.c.CrossZone && r.CommonFormat < 1 {
@@ -159,4 +152,16 @@ func (a *bootstrapper) bootstrapFormat(ctx context.Context) int {
 		}
 	}
 	return format
+}
+
+// restoreFirst creates the first data directory from from_archive, if that is set.
+func (a *archiveLink) restoreFirst(ctx context.Context) error {
+	from := a.c.FromArchive
+	if _, err := os.Stat(filepath.Join(a.c.Postgres.Data, "PG_VERSION")); err == nil || from.URL == "" {
+		return nil
+	}
+	err := a.backups.RestoreFirst(ctx, from, a.inst.TablespacePrefix(), func(p archive.Progress) {
+		a.obs.setStartup(fmt.Sprintf("%s is restoring %s: %s, %d of %d MB", a.self, from.URL, p.Phase, p.Done>>20, p.Total>>20))
+	})
+	return a.c.At("from_archive", err)
 }

@@ -13,26 +13,14 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/rolehook"
 )
 
-// UnguardedEnv names the environment variable that disables the guard process. It is
-// for supervisors that stop Postgres themselves, such as `cluster demo`.
-const UnguardedEnv = "HOLDFAST_UNGUARDED"
-
 // This file is a process beside the agent that has nothing to do until the agent is
 // gone. Without one, nobody on the host would fence a primary that the others replace:
 // its clients would go on reading what is old, and wait for commits that never come.
-
-// guardPatience is for how long the next agent is waited for. The others have named
-// another primary by then.
-const guardPatience = 2 * time.Second
-
-// guardStop bounds the stop.
-const guardStop = 30 * time.Second
 
 // What the agent writes when it changes: whether its Postgres may go on without it.
 const (
@@ -173,36 +161,6 @@ func openOwn(path string) (f *os.File, err error) {
 	return nil, err
 }
 
-// stopNow stops Postgres while no agent manages it.
-func stopNow(ctx context.Context, o Options) error {
-	p, err := newProcess(o)
-	if err != nil {
-		return err
-	}
-	i, err := instance.New(p.instanceConfig())
-	if err != nil {
-		return err
-	}
-	done := make(chan cluster.Done, 1)
-	i.Begin(cluster.RejectClients{}, nil)
-	i.Begin(cluster.StopPostgres{ID: 1}, func(e cluster.Event) {
-		if d, ok := e.(cluster.Done); ok {
-			done <- d
-		}
-	})
-	ctx, cancel := context.WithTimeout(ctx, guardStop)
-	defer cancel()
-	select {
-	case d := <-done:
-		if !d.OK {
-			err = errors.New(d.Why)
-		}
-	case <-ctx.Done():
-		err = context.Cause(ctx)
-	}
-	return errors.Join(err, i.Close())
-}
-
 func stopAlone(ctx context.Context, o Options) error {
 	if bin, err := BinDir(ctx, o.Config); err == nil { // the guard outlives an upgrade
 		o.BinDir = bin
@@ -224,35 +182,5 @@ func (l *eventLoop) logGuardNote() {
 	}
 }
 
-// tellGuard says whether Postgres may go on if this agent is gone: not where others
-// would elect another primary.
-func (l *eventLoop) tellGuard(v cluster.View) {
-	stop := v.Primary && len(v.ClusterState.S) > 0 && !v.ClusterState.Paused
-	if l.o.Guard != nil && v.Known && (l.guarded == nil || stop != *l.guarded) {
-		l.guarded = &stop
-		l.o.Guard(stop)
-	}
-}
-
-// StopPostgres stops this host's Postgres cleanly. The agent must have exited.
-func StopPostgres(ctx context.Context, o Options, within time.Duration) error {
-	unlock, err := lockGuard(o.Config.Run)
-	if err != nil {
-		return err
-	}
-	defer unlock()
-	if there, _ := agentThere(ctx, o); there {
-		return errors.New("a supervisor has restarted the agent, so Postgres keeps running: stop the service first, then run this command again")
-	}
-	p, err := newProcess(o)
-	if err != nil {
-		return err
-	}
-	i, err := instance.New(p.instanceConfig())
-	if err != nil {
-		return err
-	}
-	err = i.StopCleanly(ctx, within)
-	err = errors.Join(err, i.Close())
-	return errors.Join(err, runOfflineHook(ctx, o, ""))
-}
+// pathAccepted is answered with 200 once the agent has read the cluster state.
+const pathAccepted = "/accepted"

@@ -3,7 +3,9 @@ package node
 import (
 	"context"
 	"errors"
+	"time"
 
+	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/diskusage"
@@ -42,10 +44,38 @@ func (h *hostServices) reload(c *config.Node) error {
 	return nil
 }
 
-// CheckHostServices reports errors in postgres.tls, hooks and notify. They do not keep an agent from starting.
-func CheckHostServices(c *config.Node) error {
-	if _, err := loadServerCertificate(c); err != nil {
-		return c.At("postgres.tls", err)
+func newDiskMonitor(p *process, inst *instance.Instance) *diskusage.Monitor {
+	m := &diskusage.Monitor{StateDir: p.c.State, Alarms: p.board, Log: p.log,
+		Cloning: func() bool { return inst != nil && inst.Copying() != nil }}
+	if !p.member.Witness {
+		m.DataDir = p.c.Postgres.Data
+		m.MeasureSavedWAL = func() (d diskusage.Directory) {
+			d.Path, d.Bytes = inst.SavedWAL()
+			return d
+		}
 	}
-	return errors.Join(rolehook.Check(c), c.CheckNotifyFiles())
+	return m
+}
+
+// hookStartGrace keeps a restarted agent from reporting its running primary as offline.
+const hookStartGrace = 10 * time.Second
+
+// hookRole returns the role for the hook, or last during a promotion or startup.
+func hookRole(last rolehook.Role, open bool, pg cluster.Postgres, agentAge time.Duration) rolehook.Role {
+	switch {
+	case open && pg.Running:
+		return rolehook.Primary
+	case pg.Running && !pg.Primary && pg.Upstream != "":
+		return rolehook.Replica
+	case last == rolehook.Replica && pg.Running, last == "" && agentAge < hookStartGrace:
+		return last
+	}
+	return rolehook.Offline
+}
+
+// observeRole runs on the event loop after each step.
+func (h *hostServices) observeRole(v observed) {
+	if !h.member.Witness {
+		h.hook.Observe(hookRole(h.hook.Role(), v.Open, v.pg, time.Since(h.start)), uint64(v.ClusterState.Epoch))
+	}
 }

@@ -1,7 +1,10 @@
 package node
 
 import (
-	"context"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/binary"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"path/filepath"
@@ -9,8 +12,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node/backup"
-	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/sys/statefile"
 )
 
@@ -68,19 +70,6 @@ func (p *process) marker() *statefile.File[databaseMarker] {
 	return &statefile.File[databaseMarker]{Path: filepath.Join(p.c.Identity, "bootstrapped.json")}
 }
 
-// rememberCluster stores what keeps this node from bootstrapping again. Neither file is required.
-func (p *process) rememberCluster() {
-	if err := p.lineage.save(); err != nil {
-		p.log.Warn("cannot save the cluster's lineage", "err", err)
-	}
-	if p.memberID != "" || p.earlierDatabase() != "" {
-		return
-	}
-	if err := p.marker().Save(databaseMarker{localFormat, founderID(p.ca, ""), originOf(p.c)}); err != nil {
-		p.log.Info("cannot record the bootstrap beside the certificate", "err", err)
-	}
-}
-
 // earlierDatabase returns why a blank node must not bootstrap, or "". A new from_archive is
 // the operator's decision to start over.
 func (p *process) earlierDatabase() string {
@@ -91,26 +80,28 @@ func (p *process) earlierDatabase() string {
 		"or restore with from_archive. To create an empty database instead, remove %s", p.self, p.marker().Path)
 }
 
-// checkOwnArchiveUnused objects to a bootstrap if the cluster's archive holds another history.
-//
-// An archive that cannot be read is no objection, because a bucket outage must not keep a database
-// down. The node that restores from_archive does wait: its own archive may have later commits.
-func checkOwnArchiveUnused(ctx context.Context, c *config.Node, first bool) error {
-	adopted, _ := wal.ReadControl(c.Postgres.Data) // zero without a data directory
-	err := backup.CheckUnused(ctx, c, adopted.System)
-	used, isUsed := errors.AsType[*backup.UsedError](err)
-	if !isUsed {
-		if first && c.FromArchive.URL != "" {
-			return err
-		}
-		return nil
+// founderID is the id that a node's voter has if it founds the cluster; the same
+// on every node, since all of them hold the authority's certificate.
+func founderID(ca []byte, node string) uint64 {
+	h := sha256.New()
+	h.Write(ca)
+	h.Write([]byte("\x00founder\x00" + node))
+	return max(1, binary.BigEndian.Uint64(h.Sum(nil))>>1)
+}
+
+// archiveOwner identifies a cluster by its CA's public key. A restored copy has another.
+func archiveOwner(c *config.Node) (string, error) {
+	id, err := pki.LoadIdentity(c.Identity)
+	if err != nil {
+		return "", err
 	}
-	owner, _ := archiveOwner(c)
-	switch {
-	case used.Owner != "" && used.Owner == owner:
-		return fmt.Errorf("%s holds this cluster's backups: start another member, or restore that URL with from_archive and another archive.url", used.URL)
-	case used.Owner == "" && !first: // only the first node knows whether it adopts that server
-		return nil
+	block, _ := pem.Decode(id.CAPEM)
+	if block == nil {
+		return "", errors.New("ca.crt holds no certificate")
 	}
-	return err
+	ca, err := x509.ParseCertificate(block.Bytes)
+	if err != nil {
+		return "", err
+	}
+	return fmt.Sprintf("%.16x", sha256.Sum256(ca.RawSubjectPublicKeyInfo)), nil
 }

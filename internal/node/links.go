@@ -9,12 +9,8 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
-
-// AlarmLinkBlocked is raised on a member that cannot connect to another one that is running.
-var AlarmLinkBlocked = alarm.Define("link-blocked")
 
 // probeLink tries new connections to a peer, and tells the core.
 func (p *process) probeLink(ctx context.Context, peers *transport.Peers, e cluster.ProbeLink) {
@@ -51,13 +47,4 @@ func (p *process) knock(ctx context.Context, address string, within time.Duratio
 		_ = c.Close()
 	}
 	return err
-}
-
-// probeStandbys gives the core current results before it picks the target of a switchover.
-func (a *adminServer) probeStandbys(ctx context.Context) {
-	var all sync.WaitGroup
-	for _, s := range a.obs.now().ClusterState.S {
-		all.Go(func() { a.probeLink(ctx, a.peers, cluster.ProbeLink{To: s.Node, Postgres: true}) })
-	}
-	all.Wait()
 }

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
@@ -266,4 +268,41 @@ func (l *eventLoop) doOnPostgres(e cluster.Effect) {
 	if l.inst == nil || !l.inst.Begin(e, l.tell) {
 		l.log.Error("unhandled effect", "effect", fmt.Sprintf("%T", e))
 	}
+}
+
+// tellGuard says whether Postgres may go on if this agent is gone: not where others
+// would elect another primary.
+func (l *eventLoop) tellGuard(v cluster.View) {
+	stop := v.Primary && len(v.ClusterState.S) > 0 && !v.ClusterState.Paused
+	if l.o.Guard != nil && v.Known && (l.guarded == nil || stop != *l.guarded) {
+		l.guarded = &stop
+		l.o.Guard(stop)
+	}
+}
+
+var alarmZoneDegraded = alarm.Define("zone-degraded")
+
+func (l *eventLoop) checkZones(v cluster.View) {
+	text := ""
+	if api.CrossZoneOf(v.ClusterState, v.Open, false) == api.CrossZoneDegraded {
+		text = "no synchronous standby in another zone: new commits would not survive the loss of the primary's zone"
+	}
+	l.board.Set(alarmZoneDegraded, text)
+}
+
+// wake signals a channel with a buffer of one and never blocks.
+func wake(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// soundDirectory returns the data directory that has run until now, unless it has known damage.
+// The page check forgets a directory of another version.
+func (a *agent) soundDirectory() cluster.Incarnation {
+	if a.inst.HasOtherMajor() || a.pages.damaged(a.self) {
+		return 0
+	}
+	return a.inst.Incarnation()
 }

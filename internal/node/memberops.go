@@ -2,18 +2,14 @@ package node
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
-	"net/http"
 	"net/url"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/latch"
-	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
 // memberOpWithin is shorter than the admin client's timeout.
@@ -83,16 +79,4 @@ func (a *adminServer) acknowledge(kind string) (text string, err error) {
 		}
 	}
 	return "", fmt.Errorf("the alarm %q cannot be acknowledged", kind)
-}
-
-// fromAdmin adapts a handler to the admin socket.
-func fromAdmin[In, Out any](serve func(context.Context, In) Out) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		var in In
-		if err := json.NewDecoder(io.LimitReader(r.Body, transport.MaxBody)).Decode(&in); err != nil {
-			reply(w, nil, err)
-			return
-		}
-		reply(w, serve(r.Context(), in), nil)
-	}
 }

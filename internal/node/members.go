@@ -3,7 +3,6 @@ package node
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -30,24 +29,12 @@ type memberSync struct {
 	meeting sync.Mutex // keeps a bootstrap from starting between a decision of meet and its effect
 }
 
-// Any certificate from the cluster's CA may use these two paths. All others need a member's.
-const (
-	pathMembers = "/members"
-	pathJoin    = "/join"
-)
-
 const (
 	// rosterInterval is how often silent members are sent the member list.
 	rosterInterval = time.Second
 	// removalLinger lets a `cluster leave` on the leaving node see its result.
 	removalLinger = 3 * time.Second
 )
-
-// errRemoved ends the agent of a node that is no longer a member.
-var errRemoved = errors.New("removed from the cluster")
-
-// errRemovedEarlier is errRemoved at a later start.
-var errRemovedEarlier = fmt.Errorf("%w earlier", errRemoved)
 
 // adopt switches to a committed membership if it is newer.
 func (ms *memberSync) adopt(m cluster.Membership) error {
@@ -74,34 +61,6 @@ func (ms *memberSync) endAsRemoved() {
 		return
 	}
 	ms.cancel(errRemoved)
-}
-
-// stopRemoved stops the Postgres of a removed node and returns the agent's last error.
-func stopRemoved(ctx context.Context, o Options, cause error) error {
-	err := refusal(change.NotMember(cluster.NodeID(o.Config.Node)))
-	if self, _ := o.Config.Self(); self.Witness {
-		return err
-	}
-	if err = errors.Join(err, stopNow(ctx, o)); errors.Is(cause, errRemovedEarlier) {
-		return err // a supervisor's restarts must not repeat the hook
-	}
-	return errors.Join(err, runOfflineHook(ctx, o, ""))
-}
-
-// refusal wraps a non-nil error in ErrRefused.
-func refusal(err error) error {
-	if err == nil {
-		return nil
-	}
-	return fmt.Errorf("%w: %w", ErrRefused, err)
-}
-
-// wake signals a channel with a buffer of one and never blocks.
-func wake(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }
 
 // run applies changes of the membership until ctx ends.

@@ -9,6 +9,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
 )
 
 // metricSources run at every scrape. They must not wait for I/O.
@@ -130,4 +131,79 @@ func postgresMetrics(_ *reporter, l api.Local, m metrics) {
 	if p.Primary {
 		m.value("lowered_commits", "Number of roles, databases and subscriptions with a lowered synchronous_commit; a failover may lose their commits.", float64(len(l.Lowered)))
 	}
+}
+
+func archiveMetrics(_ *reporter, l api.Local, m metrics) {
+	st := l.Archive
+	m.flag("archive_enabled", "1 if this node has archive.url or an archive_command.", st.URL != "" || st.Command)
+	if st.URL == "" {
+		return
+	}
+	m.flag("backup_running", "1 while this node takes a base backup.", st.Job != nil && st.Job.Op == backup.OpBackup)
+	if st.LagSeconds == nil {
+		return
+	}
+	unix := func(t time.Time) float64 { return float64(max(t.Unix(), 0)) }
+	m.value("archive_lag_seconds", "Age of the oldest write that is not in the archive yet.", *st.LagSeconds)
+	m.value("archive_lag_bytes", "WAL that the commit quorum holds and the archive does not.", float64(st.LagBytes))
+	m.value("archive_gaps", "Number of gaps in the retained WAL.", float64(st.Gaps))
+	m.value("backups", "Number of restorable base backups.", float64(st.Backups))
+	m.value("backup_last_timestamp_seconds", "Unix time at which the newest base backup finished; 0 if there is none.", unix(st.LastBackup))
+	m.value("backup_last_verified_timestamp_seconds", "Unix time of the last successful verification; 0 if there is none.", unix(st.LastVerified))
+	if st.CopyURL != "" {
+		m.value("archive_copy_timestamp_seconds", "Unix time up to which archive.copy_to is complete; 0 before the first copy.", unix(st.LastCopy))
+	}
+}
+
+func pageMetrics(_ *reporter, l api.Local, m metrics) {
+	st := l.Pages
+	if st == nil {
+		return
+	}
+	m.value("page_check_last_timestamp_seconds", "Unix time at which the last complete page check ended; 0 if this data directory has had none.", float64(max(st.Last.Ended.Unix(), 0)))
+	m.flag("page_check_running", "1 while this node checks its pages.", st.Running)
+	m.value("damaged_relations", "Number of relation files with known damage on this node.", float64(len(st.Damage)))
+	m.value("damage_found_total", "Damaged relation files that this node has ever found, including repaired ones.", float64(st.Found))
+}
+
+func readinessMetrics(r *reporter, l api.Local, m metrics) {
+	ready, _ := r.readiness.verdict()
+	m.flag("failover_ready", "1 if writes would resume automatically after the loss of the primary; `holdfast status` gives the reason for 0.", ready)
+	if l.Replay == nil {
+		return
+	}
+	m.value("commit_delay_seconds", "How long replay.throttle_commits delays each commit.", l.Replay.CommitDelay)
+	if l.Replay.Seconds != nil {
+		m.value("replay_backlog_seconds", "Time that this standby needs to replay the WAL that it has; absent if unknown.", *l.Replay.Seconds)
+	}
+}
+
+func diskMetrics(_ *reporter, l api.Local, m metrics) {
+	for _, v := range l.Disks {
+		m.value("disk_size_bytes", "Size of the file system, without the blocks reserved for root.", float64(v.Size), "volume", v.Name)
+		m.value("disk_free_bytes", "Space that Postgres can still use.", float64(v.Free), "volume", v.Name)
+		if v.DaysUntilFull != nil {
+			m.value("disk_until_full_seconds", "Forecast time until the file system is full; absent while usage is not growing.", *v.DaysUntilFull*86400, "volume", v.Name)
+		}
+	}
+}
+
+func certificateMetrics(_ *reporter, l api.Local, m metrics) {
+	for _, c := range l.Certificates {
+		m.value("certificate_expiry_timestamp_seconds", "Unix time at which the certificate expires.", float64(c.Expires.Unix()), "kind", string(c.Kind))
+	}
+}
+
+func hookMetrics(r *reporter, _ api.Local, m metrics) {
+	if r.host.hook != nil {
+		m.value("hook_failures_total", "Runs of the role-change hook that failed or timed out.", float64(r.host.hook.Failures()))
+	}
+}
+
+func zoneMetrics(_ *reporter, l api.Local, m metrics) {
+	m.flag("cross_zone_commits", "1 if commits wait for a standby outside the primary's zone.", l.ClusterState.CommitsLeaveZone())
+}
+
+func settingsMetrics(_ *reporter, l api.Local, m metrics) {
+	m.flag("pending_restart", "1 if a setting or an installed PostgreSQL version waits for a restart.", len(l.Settings.Pending()) > 0)
 }

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"log/slog"
 	"slices"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/faults"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // observed is the agent's latest knowledge of the cluster and of its own Postgres.
@@ -195,4 +197,15 @@ func (o *observations) activeAlarms() map[string]string {
 		}
 	}
 	return out
+}
+
+func acceptsWrites(v observed) bool {
+	return v.Open && v.pg.Running && v.pg.Primary && v.pg.AcceptsClients
+}
+
+// pollUntil waits until done is true or the time is up.
+func pollUntil(ctx context.Context, within time.Duration, done func() bool) {
+	ctx, cancel := context.WithTimeout(ctx, within)
+	defer cancel()
+	_ = wait.Until(ctx, 20*time.Millisecond, done)
 }

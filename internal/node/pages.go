@@ -149,14 +149,3 @@ func (p *pageLink) status() *pagecheck.Status {
 	}
 	return new(p.check.Status())
 }
-
-func pageMetrics(_ *reporter, l api.Local, m metrics) {
-	st := l.Pages
-	if st == nil {
-		return
-	}
-	m.value("page_check_last_timestamp_seconds", "Unix time at which the last complete page check ended; 0 if this data directory has had none.", float64(max(st.Last.Ended.Unix(), 0)))
-	m.flag("page_check_running", "1 while this node checks its pages.", st.Running)
-	m.value("damaged_relations", "Number of relation files with known damage on this node.", float64(len(st.Damage)))
-	m.value("damage_found_total", "Damaged relation files that this node has ever found, including repaired ones.", float64(st.Found))
-}

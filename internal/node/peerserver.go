@@ -3,7 +3,6 @@ package node
 import (
 	"context"
 	"crypto/tls"
-	"encoding/json"
 	"errors"
 	"io"
 	"log/slog"
@@ -12,21 +11,11 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/certrenew"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
-)
-
-// Requests that agents make of one another, as HTTP over the cluster's TLS.
-const (
-	pathFounding   = "/founding"
-	pathRead       = "/register/read"
-	pathPropose    = "/register/propose"
-	pathStatus     = "/status"
-	pathAttend     = "/attend"
-	pathCommand    = "/command"
-	pathCredential = "/credential"
 )
 
 // membersOnly rejects the requests of removed members, also on connections that are already open.
@@ -86,19 +75,17 @@ func (a *agent) listenPeers(m *transport.Mux, conf *tls.Config) (stop func()) {
 	return func() { _ = s.Close() }
 }
 
-// handle serves a peer's request with a JSON body and response.
-func handle[In, Out any](mux *http.ServeMux, path string, serve func(context.Context, cluster.Identity, In) (Out, error)) {
-	mux.HandleFunc("POST "+path, func(w http.ResponseWriter, r *http.Request) {
-		var in In
-		var out Out
-		err := json.NewDecoder(io.LimitReader(r.Body, transport.MaxBody)).Decode(&in)
-		if err == nil || errors.Is(err, io.EOF) { // some requests have no body
-			out, err = serve(r.Context(), transport.IdentityOf(r.TLS.PeerCertificates[0]), in)
+// withRenewal serves `holdfast cert renew`, whose client is not a member.
+func (h *hostServices) withRenewal(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != certrenew.Path || transport.NodeOf(*r.TLS) != certrenew.AdminName {
+			next.ServeHTTP(w, r)
+			return
 		}
-		reply(w, out, err)
+		var err error
+		if r.Method == http.MethodPost {
+			err = h.installRenewal(io.LimitReader(r.Body, transport.MaxBody))
+		}
+		reply(w, h.roster.Current(), err)
 	})
-}
-
-func infallible[In, Out any](serve func(context.Context, cluster.Identity, In) Out) func(context.Context, cluster.Identity, In) (Out, error) {
-	return func(ctx context.Context, from cluster.Identity, in In) (Out, error) { return serve(ctx, from, in), nil }
 }

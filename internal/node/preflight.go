@@ -2,13 +2,17 @@ package node
 
 import (
 	"context"
+	"errors"
 	"path/filepath"
-	"slices"
+	"strconv"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/rolehook"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 // CheckDirectory refuses a data directory that is not this node's, and touches
@@ -24,15 +28,6 @@ func CheckDirectory(ctx context.Context, o Options) error {
 	return refusal(checkOrigin(ctx, o.Config))
 }
 
-// firstOf is the node that makes the cluster's first data directory.
-func firstOf(c *config.Node) string {
-	i := slices.IndexFunc(c.Members, func(m config.Member) bool { return !m.Witness && !m.Reader })
-	if i < 0 {
-		return ""
-	}
-	return c.Members[i].Name
-}
-
 // InMemory reports whether a directory is, or would be, on a file system in memory.
 func InMemory(path string) bool {
 	var sf unix.Statfs_t
@@ -44,4 +39,54 @@ func InMemory(path string) bool {
 	}
 	const ramfs = 0x858458f6
 	return sf.Type == unix.TMPFS_MAGIC || sf.Type == ramfs
+}
+
+// CheckHost looks for what would keep this node's Postgres from working here, and
+// touches nothing.
+func CheckHost(ctx context.Context, o Options) []instance.Refusal {
+	c := o.Config
+	self, ok := c.Self()
+	if !ok || self.Witness {
+		return nil
+	}
+	host, port := splitAddress(c.BindAddress(self.Postgres))
+	release, _ := loadRelease(c) // Run reports an error
+	return instance.CheckHost(ctx, instance.Config{Major: release.Release.Major, BinDir: o.BinDir, DataDir: c.Postgres.Data, Address: host, Port: port, OSUser: o.OSUser, Reader: self.Reader,
+		Own: ownOf(c)})
+}
+
+// CheckFiles says why Postgres would not start with its configuration and data directory.
+func CheckFiles(ctx context.Context, o Options) error {
+	c := o.Config
+	self, _ := c.Self()
+	if self.Witness {
+		return nil
+	}
+	release, _ := loadRelease(c) // Run reports an error
+	return instance.CheckFiles(ctx, instance.Config{Major: release.Release.Major, Cluster: c.Cluster, Reader: self.Reader, BinDir: o.BinDir, DataDir: c.Postgres.Data, StateDir: c.State, RunDir: c.Run, OSUser: o.OSUser, Own: ownOf(c)})
+}
+
+// CheckArchives reads the archives that c names. The agent starts without this check, because a
+// bucket outage must not keep the database down.
+func CheckArchives(ctx context.Context, c *config.Node) error {
+	owner, err := archiveOwner(c)
+	if self, _ := c.Self(); err != nil || self.Witness {
+		return err
+	}
+	control, noData := wal.ReadControl(c.Postgres.Data)
+	if noData != nil && firstOf(c) == c.Node {
+		err = c.At("from_archive", backup.CheckSource(ctx, c.FromArchive))
+	}
+	if f, _ := loadRelease(c); f.Release.System != "" { // the data directory may still be the old one
+		control.System, _ = strconv.ParseUint(f.Release.System, 10, 64)
+	}
+	return errors.Join(err, backup.Check(ctx, withArchiveName(c), owner, control.System))
+}
+
+// CheckHostServices reports errors in postgres.tls, hooks and notify. They do not keep an agent from starting.
+func CheckHostServices(c *config.Node) error {
+	if _, err := loadServerCertificate(c); err != nil {
+		return c.At("postgres.tls", err)
+	}
+	return errors.Join(rolehook.Check(c), c.CheckNotifyFiles())
 }

@@ -205,3 +205,34 @@ func randomID() uint64 {
 	_, _ = crand.Read(b[:]) // never fails
 	return binary.BigEndian.Uint64(b[:])>>1 | 1
 }
+
+// Options configure the agent.
+type Options struct {
+	Config  *config.Node
+	Reread  func(context.Context) (*config.Node, error) // reads and checks the configuration anew; may be nil
+	BinDir  string                                      // of the PostgreSQL programs
+	Exe     string                                      // this program
+	Version string
+	OSUser  string // runs Postgres when the agent is root; empty otherwise
+	Log     *slog.Logger
+	Guard   func(stop bool)    // tells the process that outlives this one whether to stop Postgres then; may be nil
+	Calm    func(calm bool)    // tells whether the cluster is at rest, so that this process may be too; may be nil
+	Notify  func(state string) // tells the service manager: READY=1, WATCHDOG=1, STATUS=…; may be nil
+
+	Platform Platform // nil on a plain host
+
+	recovery *recoveryProgress
+}
+
+func ownOf(c *config.Node) instance.Own {
+	slots, _ := config.ParseBytes(c.Postgres.SlotCap) // 0 for config.SlotCapAuto
+	limit, _ := c.Replay.Limit()                      // was checked
+	return instance.Own{Settings: c.Postgres.Settings, HBA: c.Postgres.HBA, SlotCap: slots, MaxReplayDelay: limit, ThrottleCommits: c.Replay.ThrottleCommits}
+}
+
+func modeOf(c *config.Node) cluster.Mode {
+	if c.Mode == config.ModeRequired {
+		return cluster.Required
+	}
+	return cluster.Preferred
+}

@@ -52,3 +52,7 @@ func (p profile) timing(flush time.Duration, c config.Timing) cluster.Timing {
 		Handover: 10*unit + p.patience, BackupStop: 6*unit + p.patience,
 	}
 }
+
+// guardPatience is for how long the next agent is waited for. The others have named
+// another primary by then.
+const guardPatience = 2 * time.Second

@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"net"
 	"slices"
-	"strings"
-	"sync"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -20,12 +18,6 @@ import (
 
 // maxProxyCredentials keeps the cluster state small. Any number of proxies can share one.
 const maxProxyCredentials = 100
-
-// ProxyPlatform is a Platform that runs proxies of its own.
-type ProxyPlatform interface {
-	// ProxyToken returns their token, or "". It must not block.
-	ProxyToken() string
-}
 
 // proxyLink connects the proxy hub to the agent. It implements proxyhub.Source.
 type proxyLink struct {
@@ -48,10 +40,6 @@ func newProxyLink(a *agent, identity *pki.LiveIdentity) *proxyLink {
 	l.hub = proxyhub.New(l, identity.ProxyServerTLS(), a.log)
 	l.hub.Patience = profileOf(a.c).patience
 	return l
-}
-
-func acceptsWrites(v observed) bool {
-	return v.Open && v.pg.Running && v.pg.Primary && v.pg.AcceptsClients
 }
 
 // observe runs on the event loop after each step.
@@ -192,54 +180,4 @@ func changeProxies(all []cluster.ProxyCredential, q api.ProxyRequest) ([]cluster
 		return nil, fmt.Errorf("the cluster has %d credentials: revoke one, or let several proxies share a file", len(all))
 	}
 	return append(all, *q.Issue), nil
-}
-
-// drainedCommand runs a switchover or restart while the proxies hold their clients.
-func (l *proxyLink) drainedCommand(ctx context.Context, c cluster.Command, run func(context.Context, cluster.Command) (api.Reply, error)) (api.Reply, error) {
-	if !l.obs.now().Open { // the core refuses
-		return run(ctx, c)
-	}
-	began := time.Now()
-	end, unfinished, err := l.hub.Drain(ctx)
-	if err != nil {
-		return api.Reply{}, err
-	}
-	defer end()
-	if len(unfinished) > 0 && c.RequireDrain {
-		return api.Reply{Text: "not started, because " + strings.Join(unfinished, ", and ")}, nil
-	}
-	if len(unfinished) > 0 {
-		l.log.Warn("proxies did not drain", "proxies", strings.Join(unfinished, "; "))
-	} else if n := len(l.hub.Proxies()); n > 0 {
-		l.log.Info("drained the proxies", "count", n, "took", time.Since(began))
-	}
-	r, err := run(l.ctx, c) // the drain must outlast a client that goes away
-	for _, text := range unfinished {
-		r.Warnings = append(r.Warnings, text+"; its clients may see errors")
-	}
-	return r, err
-}
-
-// disconnect ends a role's pooled clients, and then its sessions on every member, which the unpooled clients are among.
-func (a *adminServer) disconnect(ctx context.Context, q api.DisconnectRequest) api.DisconnectReply {
-	s := a.status.cluster(ctx)
-	out := api.DisconnectReply{Role: q.Role}
-	out.Pooled, out.Unconfirmed = a.proxies.hub.Disconnect(ctx, q.Role, s.Proxies)
-	members := slices.DeleteFunc(s.Members, func(m api.Member) bool { return m.Postgres == "" })
-	replies := make([]api.MemberReply, len(members))
-	var all sync.WaitGroup
-	for i, m := range members {
-		all.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, answerWithin/3)
-			defer cancel()
-			replies[i] = a.onMember(ctx, api.MemberRequest{Node: cluster.NodeID(m.Node), Op: api.OpEndSessions, Role: q.Role})
-		})
-	}
-	all.Wait()
-	for _, r := range replies {
-		if out.Sessions, out.KnownRole = out.Sessions+r.Ended, out.KnownRole || r.KnowsRole; r.Error != "" {
-			out.Unconfirmed = append(out.Unconfirmed, "member "+r.Node+": "+r.Error)
-		}
-	}
-	return out
 }

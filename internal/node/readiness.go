@@ -1,14 +1,11 @@
 package node
 
 import (
-	"context"
 	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
-	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
 )
 
 // AlarmFailoverNotReady is raised on the primary and the Raft leader while a failover would fail.
@@ -77,25 +74,5 @@ func hasStandbys(r cluster.ClusterState) bool {
 	return false
 }
 
-func readinessMetrics(r *reporter, l api.Local, m metrics) {
-	ready, _ := r.readiness.verdict()
-	m.flag("failover_ready", "1 if writes would resume automatically after the loss of the primary; `holdfast status` gives the reason for 0.", ready)
-	if l.Replay == nil {
-		return
-	}
-	m.value("commit_delay_seconds", "How long replay.throttle_commits delays each commit.", l.Replay.CommitDelay)
-	if l.Replay.Seconds != nil {
-		m.value("replay_backlog_seconds", "Time that this standby needs to replay the WAL that it has; absent if unknown.", *l.Replay.Seconds)
-	}
-}
-
-// CheckFiles says why Postgres would not start with its configuration and data directory.
-func CheckFiles(ctx context.Context, o Options) error {
-	c := o.Config
-	self, _ := c.Self()
-	if self.Witness {
-		return nil
-	}
-	release, _ := loadRelease(c) // Run reports an error
-	return instance.CheckFiles(ctx, instance.Config{Major: release.Release.Major, Cluster: c.Cluster, Reader: self.Reader, BinDir: o.BinDir, DataDir: c.Postgres.Data, StateDir: c.State, RunDir: c.Run, OSUser: o.OSUser, Own: ownOf(c)})
-}
+// AlarmLinkBlocked is raised on a member that cannot connect to another one that is running.
+var AlarmLinkBlocked = alarm.Define("link-blocked")

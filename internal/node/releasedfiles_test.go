@@ -1,7 +1,6 @@
 package node
 
 import (
-	"os"
 	"path/filepath"
 	"reflect"
 	"slices"
@@ -14,7 +13,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/node/membership"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 )
@@ -75,27 +73,6 @@ func TestReleasedLineage(t *testing.T) {
 		}
 		if origin, found, err := originFile(c).Load(); !found || err != nil || origin != (storedOrigin{Format: 1}) {
 			t.Errorf("origin %+v (found %v, %v)", origin, found, err)
-		}
-	})
-}
-
-// Node a crashed after it had decided to yield to the cluster of b and c.
-func TestReleasedSetAsideIsFinished(t *testing.T) {
-	released.EachWith(t, "set-aside.json", func(t *testing.T, r released.Release) {
-		y := released.Decode[yieldError](t, r.Read(t, "set-aside.json"))
-		c := &config.Node{Node: "a", State: filepath.Dir(r.Copy(t, "set-aside.json")), Members: []config.Member{{Name: "a", Witness: true}}}
-		if err := os.WriteFile(filepath.Join(c.State, "system"), nil, 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if err := finishYield(t.Context(), Options{Config: c}); err != nil {
-			t.Fatal(err)
-		}
-		if _, err := os.Stat(filepath.Join(c.State, "state"+y.Suffix, "system")); err != nil {
-			t.Errorf("the state was not set aside: %v", err)
-		}
-		roster, err := membership.Load(c)
-		if lineage := loadLineage(c.State).get(); err != nil || len(roster.Current().Hosts) != 3 || lineage != y.Lineage || lineage.Born == 0 {
-			t.Errorf("members %+v, lineage %+v, %v", roster.Current(), lineage, err)
 		}
 	})
 }

@@ -35,9 +35,6 @@ func (r *reloader) config() *config.Node {
 	return cmp.Or(r.last, r.c)
 }
 
-// errConfig marks a configuration that was not taken: all goes on as before.
-var errConfig = errors.New("configuration rejected")
-
 // reload applies the current node.yaml.
 func (r *reloader) reload(ctx context.Context) (out api.Reload, err error) {
 	r.mu.Lock()
@@ -75,10 +72,4 @@ func (r *reloader) reload(ctx context.Context) (out api.Reload, err error) {
 	}
 	r.log.Info("configuration reloaded", "pending_postgres_restart", strings.Join(out.Postgres, ", "), "pending_agent_restart", strings.Join(out.Agent, ", "), "err", err)
 	return out, err
-}
-
-func ownOf(c *config.Node) instance.Own {
-	slots, _ := config.ParseBytes(c.Postgres.SlotCap) // 0 for config.SlotCapAuto
-	limit, _ := c.Replay.Limit()                      // was checked
-	return instance.Own{Settings: c.Postgres.Settings, HBA: c.Postgres.HBA, SlotCap: slots, MaxReplayDelay: limit, ThrottleCommits: c.Replay.ThrottleCommits}
 }

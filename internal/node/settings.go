@@ -117,7 +117,3 @@ func (a *adminServer) onDataMembers(ctx context.Context, s api.Status, q api.Mem
 	all.Wait()
 	return replies
 }
-
-func settingsMetrics(_ *reporter, l api.Local, m metrics) {
-	m.flag("pending_restart", "1 if a setting or an installed PostgreSQL version waits for a restart.", len(l.Settings.Pending()) > 0)
-}

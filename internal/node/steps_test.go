@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"reflect"
 	"slices"
 	"testing"
 	"time"
@@ -18,12 +17,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
-	"github.com/holdfast-db/holdfast/internal/node/membership"
-	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
-	"github.com/holdfast-db/holdfast/internal/sys/statefile"
-	"github.com/holdfast-db/holdfast/internal/testutil/released"
+	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -184,173 +179,6 @@ func (s *survivor) crashTwice(x image, resume func() []image, finish func(when s
 	}
 }
 
-// recoveryStart records one start of the agent.
-func (s *survivor) recoveryStart(kept *recoveryProgress) (images []image) {
-	s.agent(kept, func(a *agent) {
-		steps, err := a.recovery.plan()
-		succeed(s.t, err)
-		images = s.record(steps, a.recovery.do)
-	})
-	return images
-}
-
-// checkRecoveryEnds crashes a recovery at x, and checks which Raft log and member list remain.
-func (s *survivor) checkRecoveryEnds(x image, voter uint64, members cluster.Membership) {
-	s.crashTwice(x, func() []image { return s.recoveryStart(nil) }, func(when string) {
-		s.agent(nil, func(a *agent) {
-			unfinished := a.recovering.Load()
-			if provisional, err := a.recovery.resume(a.ctx, 0); provisional || unfinished != errors.Is(err, errAgain) || !unfinished && err != nil {
-				s.t.Fatalf("%s: provisional %t, %v", when, provisional, err)
-			}
-			held, err := quorum.Inspect(a.voterDir())
-			roster, rosterErr := membership.Load(a.c)
-			succeed(s.t, errors.Join(err, rosterErr))
-			if held.Voter != voter || !reflect.DeepEqual(roster.Current(), members) {
-				s.t.Errorf("%s: voter %d with %+v, want %d with %+v", when, held.Voter, roster.Current(), voter, members)
-			}
-			if present(a.storedRecovery().Path) || present(a.formerVoterDir()) {
-				s.t.Errorf("%s: files of the recovery remain", when)
-			}
-		})
-	})
-}
-
-func TestRecoveryInterruptedAfterEveryStep(t *testing.T) {
-	t.Parallel()
-	s := newSurvivor(t)
-	s.root = s.o.Config.State
-	before := s.capture("")
-	for name, standbys := range map[string][]cluster.Member{"provisional": {{Node: "b", Incarnation: 2}}, "final before the promotion": nil} {
-		t.Log(name)
-		s.restore(before)
-		last, progress := s.state, &recoveryProgress{stage: change.RecoveryConfirmed}
-		last.S = standbys
-		var images []image
-		s.agent(progress, func(a *agent) {
-			var d cluster.Done
-			succeed(t, a.recovery.run(a.ctx, cluster.InspectWAL{ID: 1}, &d))
-			progress.consent = change.ConsentFor(change.Survey{Self: "a", Last: last, Postgres: *d.Postgres})
-			a.recovery.saved = recoveryFile{content{State: last}, localFormat, a.roster.Current()}
-			succeed(t, os.MkdirAll(filepath.Join(a.formerVoterDir(), "of-an-earlier-recovery"), 0o700))
-			images = s.record(change.ConfirmRecovery(), a.recovery.do)
-		})
-		images = append(images, s.recoveryStart(progress)...)
-		var voter uint64
-		var members cluster.Membership
-		s.agent(progress, func(a *agent) {
-			provisional, err := a.recovery.resume(a.ctx, 0)
-			if succeed(t, err); provisional != (standbys != nil) {
-				t.Fatalf("provisional: %t", provisional)
-			} else if provisional {
-				images = append(images, s.record(change.CommitRecovery(cluster.Correct), a.recovery.do)...)
-			}
-			r, err := a.store.loadLogged()
-			succeed(t, err)
-			if voter, members = r.Nodes[0].Voter, r.Membership; voter == formerVoter || len(members.Hosts) != 1 || r.Primary != last.Primary {
-				t.Fatalf("recovered state %+v", r)
-			}
-		})
-		final := images[len(images)-1]
-		for _, x := range images[:len(images)-1] {
-			s.checkRecoveryEnds(x, formerVoter, s.state.Membership)
-		}
-		s.checkRecoveryEnds(final, voter, members)
-	}
-}
-
-// Version 0.2 revoked the members, and then overwrote the Raft log.
-func TestReleasedRecoveryIsRolledBack(t *testing.T) {
-	t.Parallel()
-	s := newSurvivor(t)
-	s.root = s.o.Config.State
-	path := filepath.Join(s.root, "recovery.json")
-	succeed(t, os.WriteFile(path, released.Second.Read(t, "recovery.json"), 0o600))
-	saved, _, err := (&statefile.File[content]{Path: path}).Load()
-	roster, rosterErr := membership.Load(s.o.Config)
-	former := saved.State.Membership
-	succeed(t, errors.Join(err, rosterErr, roster.Replace(former)))
-	confirmed := s.capture(change.SaveRecovery)
-	succeed(t, roster.Replace(cluster.Membership{Generation: former.Generation + 1, Version: former.Version + 1, Hosts: former.Hosts[:1]}))
-	revoked := s.capture(change.RevokeMembers)
-
-	s.checkRecoveryEnds(confirmed, formerVoter, former)
-	s.checkRecoveryEnds(revoked, 0, former)
-}
-
-func TestSetAsideInterruptedAfterEveryStep(t *testing.T) {
-	t.Parallel()
-	s := newSurvivor(t)
-	c := s.o.Config
-	s.startPostgres()
-	y := yielder{s.o, &yieldError{Format: localFormat, Suffix: setAsideSuffix + "1", Membership: s.state.Membership, Lineage: change.Lineage{Born: 5}}}
-	y.to.Membership.Version = 9
-	resume := func() []image {
-		if !present(filepath.Join(c.State, setAsideFile)) {
-			return nil
-		}
-		return s.record(change.ResumeSetAside(cluster.Correct), y.do)
-	}
-	for _, x := range s.record(change.SetAside(cluster.Correct), y.do) {
-		s.crashTwice(x, resume, func(when string) {
-			succeed(t, finishYield(t.Context(), s.o))
-			kept, err := quorum.Inspect(filepath.Join(c.State, "state"+y.to.Suffix, "register"))
-			if err != nil || kept.Voter != formerVoter || !present(filepath.Join(c.Postgres.Data+y.to.Suffix, "global", "pg_control")) {
-				t.Errorf("%s: the Raft log or the data was not kept: %+v, %v", when, kept, err)
-			}
-			s.agent(nil, func(a *agent) {
-				var d cluster.Disk
-				if err := a.startup.inspect(&d); err != nil || !change.IsBlank(d) || present(filepath.Join(c.State, setAsideFile)) {
-					t.Errorf("%s: not blank: %+v, %v", when, d, err)
-				}
-				if !reflect.DeepEqual(a.roster.Current(), y.to.Membership) || a.lineage.get() != y.to.Lineage {
-					t.Errorf("%s: members %+v, lineage %+v", when, a.roster.Current(), a.lineage.get())
-				}
-			})
-		})
-	}
-}
-
-// The crash comes between the rename of the data directory and the creation of an empty one.
-func TestSetAsideRepairsALinkedDataDirectory(t *testing.T) {
-	dir := t.TempDir()
-	link, target, suffix := filepath.Join(dir, "data"), filepath.Join(dir, "disk", "pg"), setAsideSuffix+"1"
-	succeed(t, errors.Join(os.MkdirAll(filepath.Join(target+suffix, "base"), 0o700), os.Symlink("disk/pg", link)))
-	succeed(t, instance.SetAside(link, suffix))
-	if entries, err := os.ReadDir(link); err != nil || len(entries) > 0 {
-		t.Errorf("the data directory has %v: %v", entries, err)
-	}
-	if found := instance.FindSetAside(link, setAsideSuffix); len(found) != 1 {
-		t.Errorf("the alarm names %v", found)
-	}
-}
-
-func TestReleaseSwitchInterruptedAfterEveryStep(t *testing.T) {
-	t.Parallel()
-	s := newSurvivor(t)
-	c, r := s.o.Config, s.state
-	r.Release, r.Primary.Incarnation = cluster.Release{Major: s.major, Bin: s.o.BinDir}, 99
-	converted := c.Postgres.Data + ".holdfast-upgrade"
-	s.link(c.Postgres.Data, converted)
-	incarnation := filepath.Join(converted, "holdfast.incarnation")
-	succeed(t, errors.Join(os.Remove(incarnation), os.WriteFile(incarnation, []byte("99\n"), 0o644)))
-	s.startPostgres()
-
-	x, err := newReleaseSwitch(t.Context(), &s.o, r)
-	succeed(t, err)
-	for _, crashed := range s.record(change.SwitchRelease(cluster.Correct), x.do) {
-		s.restore(crashed)
-		f, err := loadRelease(c)
-		if succeed(t, err); f.Release != r.Release { // the agent reads the cluster state again
-			restarts(t, switchRelease(t.Context(), &s.o, releaseChange{state: r}))
-		}
-		s.agent(nil, func(a *agent) {
-			if a.release.Release != r.Release || a.inst.Incarnation() != r.Primary.Incarnation {
-				t.Errorf("after %s: release %+v, incarnation %d", crashed.after, a.release.Release, a.inst.Incarnation())
-			}
-		})
-	}
-}
-
 func TestUnknownStepIsAnError(t *testing.T) {
 	o := Options{Config: &config.Node{}, recovery: &recoveryProgress{}}
 	for name, err := range map[string]error{
@@ -363,4 +191,31 @@ func TestUnknownStepIsAnError(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
+}
+
+// stoppedNode describes a node without data. Its hook appends each role to the file roles.
+func stoppedNode(t *testing.T) (o Options, roles string) {
+	t.Helper()
+	var err error
+	if o.BinDir, err = postgres.FindBinDir(os.Getenv("HOLDFAST_PG_BINDIR")); err != nil {
+		t.Skip(err)
+	}
+	if os.Geteuid() == 0 {
+		o.OSUser = "nobody"
+	}
+	dir := testenv.Memory(t)
+	o.Config, err = config.ParseNode("node.yaml", fmt.Appendf(nil, `
+cluster: orders
+node: a
+state: %[1]s/state
+run: %[1]s/run
+identity: %[1]s/etc
+members: [{name: a, address: "127.0.0.1:%[2]d", postgres: "127.0.0.1:%[3]d"}]
+postgres: {data: %[1]s/data}
+hooks: {on_role_change: [/bin/sh, -c, "echo $HOLDFAST_ROLE >>%[1]s/roles"]}
+`, dir, testenv.Port(t), testenv.Port(t)))
+	if err = errors.Join(err, os.Chmod(dir, 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	return o, filepath.Join(dir, "roles")
 }

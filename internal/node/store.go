@@ -4,9 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"crypto/sha256"
-	"encoding/binary"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"sync"
@@ -20,38 +17,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
-
-// content is the cluster state as Raft stores it.
-type content struct {
-	Format  int                  `json:"format,omitempty"` // see stateFormat
-	Cluster string               `json:"cluster"`
-	System  string               `json:"system"` // Postgres's system identifier, at the bootstrap; see cluster.Release
-	State   cluster.ClusterState `json:"register"`
-}
-
-// unpack decodes the cluster state. ok is false if it was never written.
-func unpack(v quorum.Value) (c content, ok bool, err error) {
-	if v.Version == 0 {
-		return c, false, nil
-	}
-	if err := json.Unmarshal(v.Data, &c); err != nil {
-		return c, false, fmt.Errorf("read the cluster state: %w", err)
-	}
-	if c.Format > stateFormat {
-		return c, false, fmt.Errorf("read the cluster state: written by a newer version of holdfast (format %d, supported %d): upgrade this node", c.Format, stateFormat)
-	}
-	c.State.Version, c.State.Epoch = v.Version, cluster.Epoch(v.Epoch)
-	return c, true, nil
-}
-
-// founderID is the id that a node's voter has if it founds the cluster; the same
-// on every node, since all of them hold the authority's certificate.
-func founderID(ca []byte, node string) uint64 {
-	h := sha256.New()
-	h.Write(ca)
-	h.Write([]byte("\x00founder\x00" + node))
-	return max(1, binary.BigEndian.Uint64(h.Sum(nil))>>1)
-}
 
 // stateStore reads and writes the cluster state: through the local Raft voter, or through a
 // peer's while there is none.
@@ -391,5 +356,18 @@ func (s *stateStore) close() {
 		if err := n.Close(); err != nil {
 			s.log.Warn("cannot close Raft voter", "err", err)
 		}
+	}
+}
+
+// rememberCluster stores what keeps this node from bootstrapping again. Neither file is required.
+func (p *process) rememberCluster() {
+	if err := p.lineage.save(); err != nil {
+		p.log.Warn("cannot save the cluster's lineage", "err", err)
+	}
+	if p.memberID != "" || p.earlierDatabase() != "" {
+		return
+	}
+	if err := p.marker().Save(databaseMarker{localFormat, founderID(p.ca, ""), originOf(p.c)}); err != nil {
+		p.log.Info("cannot record the bootstrap beside the certificate", "err", err)
 	}
 }

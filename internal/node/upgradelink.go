@@ -16,8 +16,6 @@ import (
 
 // This file carries the files with which standbys link their data in a major upgrade.
 
-const pathLinkSet = "/upgrade/files"
-
 // linkSetStall is how long a standby waits for the next bytes.
 const linkSetStall = 15 * time.Second
 
@@ -37,10 +35,6 @@ func (u *upgrader) serveLinkSet(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(w, f) // the set has its own checksum
 		_ = f.Close()
 	}
-}
-
-func (a *agent) openLinkSet(ctx context.Context, of cluster.NodeID) (io.ReadCloser, error) {
-	return a.client.Download(ctx, of, pathLinkSet, linkSetStall)
 }
 
 // flushReplay prepares a standby for a clean stop. If it fails, the standby may have to clone.

@@ -1,0 +1,62 @@
+package node
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+)
+
+// drainedCommand runs a switchover or restart while the proxies hold their clients.
+func (l *proxyLink) drainedCommand(ctx context.Context, c cluster.Command, run func(context.Context, cluster.Command) (api.Reply, error)) (api.Reply, error) {
+	if !l.obs.now().Open { // the core refuses
+		return run(ctx, c)
+	}
+	began := time.Now()
+	end, unfinished, err := l.hub.Drain(ctx)
+	if err != nil {
+		return api.Reply{}, err
+	}
+	defer end()
+	if len(unfinished) > 0 && c.RequireDrain {
+		return api.Reply{Text: "not started, because " + strings.Join(unfinished, ", and ")}, nil
+	}
+	if len(unfinished) > 0 {
+		l.log.Warn("proxies did not drain", "proxies", strings.Join(unfinished, "; "))
+	} else if n := len(l.hub.Proxies()); n > 0 {
+		l.log.Info("drained the proxies", "count", n, "took", time.Since(began))
+	}
+	r, err := run(l.ctx, c) // the drain must outlast a client that goes away
+	for _, text := range unfinished {
+		r.Warnings = append(r.Warnings, text+"; its clients may see errors")
+	}
+	return r, err
+}
+
+// disconnect ends a role's pooled clients, and then its sessions on every member, which the unpooled clients are among.
+func (a *adminServer) disconnect(ctx context.Context, q api.DisconnectRequest) api.DisconnectReply {
+	s := a.status.cluster(ctx)
+	out := api.DisconnectReply{Role: q.Role}
+	out.Pooled, out.Unconfirmed = a.proxies.hub.Disconnect(ctx, q.Role, s.Proxies)
+	members := slices.DeleteFunc(s.Members, func(m api.Member) bool { return m.Postgres == "" })
+	replies := make([]api.MemberReply, len(members))
+	var all sync.WaitGroup
+	for i, m := range members {
+		all.Go(func() {
+			ctx, cancel := context.WithTimeout(ctx, answerWithin/3)
+			defer cancel()
+			replies[i] = a.onMember(ctx, api.MemberRequest{Node: cluster.NodeID(m.Node), Op: api.OpEndSessions, Role: q.Role})
+		})
+	}
+	all.Wait()
+	for _, r := range replies {
+		if out.Sessions, out.KnownRole = out.Sessions+r.Ended, out.KnownRole || r.KnowsRole; r.Error != "" {
+			out.Unconfirmed = append(out.Unconfirmed, "member "+r.Node+": "+r.Error)
+		}
+	}
+	return out
+}

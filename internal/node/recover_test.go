@@ -1,0 +1,127 @@
+package node
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"reflect"
+	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/membership"
+	"github.com/holdfast-db/holdfast/internal/node/quorum"
+	"github.com/holdfast-db/holdfast/internal/sys/statefile"
+	"github.com/holdfast-db/holdfast/internal/testutil/released"
+)
+
+func TestRecoveryWithoutRaftLogKeepsSettings(t *testing.T) {
+	o, _ := stoppedNode(t)
+	p, err := newProcess(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	a := &recoverer{process: p, store: &stateStore{}}
+	if a.inst, err = instance.New(a.instanceConfig()); err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = a.inst.Close() }()
+	a.inst.SetClusterSettings(cluster.Settings{Revision: 3, HBA: []string{"host all all 10.0.0.0/8 reject"}})
+	if r := a.lastKnownState(); len(r.Settings.HBA) != 1 {
+		t.Errorf("settings %+v", r.Settings)
+	}
+}
+
+// recoveryStart records one start of the agent.
+func (s *survivor) recoveryStart(kept *recoveryProgress) (images []image) {
+	s.agent(kept, func(a *agent) {
+		steps, err := a.recovery.plan()
+		succeed(s.t, err)
+		images = s.record(steps, a.recovery.do)
+	})
+	return images
+}
+
+// checkRecoveryEnds crashes a recovery at x, and checks which Raft log and member list remain.
+func (s *survivor) checkRecoveryEnds(x image, voter uint64, members cluster.Membership) {
+	s.crashTwice(x, func() []image { return s.recoveryStart(nil) }, func(when string) {
+		s.agent(nil, func(a *agent) {
+			unfinished := a.recovering.Load()
+			if provisional, err := a.recovery.resume(a.ctx, 0); provisional || unfinished != errors.Is(err, errAgain) || !unfinished && err != nil {
+				s.t.Fatalf("%s: provisional %t, %v", when, provisional, err)
+			}
+			held, err := quorum.Inspect(a.voterDir())
+			roster, rosterErr := membership.Load(a.c)
+			succeed(s.t, errors.Join(err, rosterErr))
+			if held.Voter != voter || !reflect.DeepEqual(roster.Current(), members) {
+				s.t.Errorf("%s: voter %d with %+v, want %d with %+v", when, held.Voter, roster.Current(), voter, members)
+			}
+			if present(a.storedRecovery().Path) || present(a.formerVoterDir()) {
+				s.t.Errorf("%s: files of the recovery remain", when)
+			}
+		})
+	})
+}
+
+func TestRecoveryInterruptedAfterEveryStep(t *testing.T) {
+	t.Parallel()
+	s := newSurvivor(t)
+	s.root = s.o.Config.State
+	before := s.capture("")
+	for name, standbys := range map[string][]cluster.Member{"provisional": {{Node: "b", Incarnation: 2}}, "final before the promotion": nil} {
+		t.Log(name)
+		s.restore(before)
+		last, progress := s.state, &recoveryProgress{stage: change.RecoveryConfirmed}
+		last.S = standbys
+		var images []image
+		s.agent(progress, func(a *agent) {
+			var d cluster.Done
+			succeed(t, a.recovery.run(a.ctx, cluster.InspectWAL{ID: 1}, &d))
+			progress.consent = change.ConsentFor(change.Survey{Self: "a", Last: last, Postgres: *d.Postgres})
+			a.recovery.saved = recoveryFile{content{State: last}, localFormat, a.roster.Current()}
+			succeed(t, os.MkdirAll(filepath.Join(a.formerVoterDir(), "of-an-earlier-recovery"), 0o700))
+			images = s.record(change.ConfirmRecovery(), a.recovery.do)
+		})
+		images = append(images, s.recoveryStart(progress)...)
+		var voter uint64
+		var members cluster.Membership
+		s.agent(progress, func(a *agent) {
+			provisional, err := a.recovery.resume(a.ctx, 0)
+			if succeed(t, err); provisional != (standbys != nil) {
+				t.Fatalf("provisional: %t", provisional)
+			} else if provisional {
+				images = append(images, s.record(change.CommitRecovery(cluster.Correct), a.recovery.do)...)
+			}
+			r, err := a.store.loadLogged()
+			succeed(t, err)
+			if voter, members = r.Nodes[0].Voter, r.Membership; voter == formerVoter || len(members.Hosts) != 1 || r.Primary != last.Primary {
+				t.Fatalf("recovered state %+v", r)
+			}
+		})
+		final := images[len(images)-1]
+		for _, x := range images[:len(images)-1] {
+			s.checkRecoveryEnds(x, formerVoter, s.state.Membership)
+		}
+		s.checkRecoveryEnds(final, voter, members)
+	}
+}
+
+// Version 0.2 revoked the members, and then overwrote the Raft log.
+func TestReleasedRecoveryIsRolledBack(t *testing.T) {
+	t.Parallel()
+	s := newSurvivor(t)
+	s.root = s.o.Config.State
+	path := filepath.Join(s.root, "recovery.json")
+	succeed(t, os.WriteFile(path, released.Second.Read(t, "recovery.json"), 0o600))
+	saved, _, err := (&statefile.File[content]{Path: path}).Load()
+	roster, rosterErr := membership.Load(s.o.Config)
+	former := saved.State.Membership
+	succeed(t, errors.Join(err, rosterErr, roster.Replace(former)))
+	confirmed := s.capture(change.SaveRecovery)
+	succeed(t, roster.Replace(cluster.Membership{Generation: former.Generation + 1, Version: former.Version + 1, Hosts: former.Hosts[:1]}))
+	revoked := s.capture(change.RevokeMembers)
+
+	s.checkRecoveryEnds(confirmed, formerVoter, former)
+	s.checkRecoveryEnds(revoked, 0, former)
+}
