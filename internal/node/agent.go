@@ -17,6 +17,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/latch"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
@@ -24,23 +26,25 @@ import (
 // agent assembles the parts. Each part owns its state and names the parts that it uses.
 type agent struct {
 	*process
-	obs      *observations
-	peers    *transport.Peers
-	client   *transport.Client
-	store    *stateStore
-	inst     *instance.Instance // nil on a witness
-	archive  *archiveLink
-	pages    *pageLink
-	images   *imageWatch // nil on a witness
-	host     *hostServices
-	members  *memberSync
-	startup  *bootstrapper
-	recovery *recoverer
-	status   *reporter
-	reload   *reloader
-	admin    *adminServer
-	proxies  *proxyLink
-	upgrade  *upgrader
+	obs        *observations
+	peers      *transport.Peers
+	client     *transport.Client
+	store      *stateStore
+	inst       *instance.Instance // nil on a witness
+	archive    *archiveLink
+	pages      *pageLink
+	images     *imageWatch // nil on a witness
+	host       *hostServices
+	members    *memberSync
+	startup    *bootstrapper
+	recovery   *recoverer
+	status     *reporter
+	reload     *reloader
+	admin      *adminServer
+	proxies    *proxyLink
+	upgrade    *upgrader
+	imports    *pgimport.Runner
+	collations *collationWatch
 }
 
 // Run runs the agent until ctx ends. Postgres keeps running.
@@ -51,9 +55,9 @@ func Run(ctx context.Context, o Options) error {
 	if err := CheckDirectory(ctx, o); err != nil {
 		return err
 	}
-	o.recovery = &recoveryProgress{}
+	progress := &recoveryProgress{}
 	for {
-		err := runOnce(ctx, &o)
+		err := runOnce(ctx, &o, progress)
 		if y, ok := errors.AsType[*yieldError](err); ok {
 			err = yield(ctx, o, y)
 		}
@@ -70,7 +74,7 @@ func Run(ctx context.Context, o Options) error {
 }
 
 // runOnce runs one process. It leaves a reloaded configuration in o for the next.
-func runOnce(ctx context.Context, o *Options) error {
+func runOnce(ctx context.Context, o *Options, progress *recoveryProgress) error {
 	p, err := newProcess(*o)
 	if err != nil {
 		return err
@@ -99,21 +103,27 @@ func runOnce(ctx context.Context, o *Options) error {
 		p.work.Wait()
 		a.startup.close()
 	})
-	if err := a.assemble(mux, identity); err != nil {
+	if err := a.assemble(mux, identity, progress); err != nil {
 		return err
 	}
 	cleanups = append(cleanups, a.disassemble, func() { o.Config = a.reload.config() })
 	a.host.run(ctx)
 	a.work.Go(func() { a.proxies.hub.Serve(ctx, mux.Listen(transport.Proxies)) })
-	cleanups = append(cleanups, a.listenPeers(mux, identity.TLS()))
-	for _, listen := range []func() (func(), error){a.admin.listen, a.awaitGuard, a.healthServer().listen} {
-		stop, err := listen()
-		if err != nil {
-			return err
-		}
-		cleanups = append(cleanups, stop)
+	cleanups = append(cleanups, listenPeers(p, mux, identity.TLS(), a.host.certs, a.peerRoutes()))
+	stopAdmin, err := listenAdmin(p, a.adminRoutes())
+	if err != nil {
+		return err
 	}
-	a.work.Go(func() { a.status.notify.notifier.Run(ctx) })
+	cleanups = append(cleanups, stopAdmin)
+	if err := awaitGuard(p.c.Run); err != nil {
+		return err
+	}
+	stopHealth, err := listenHealth(p, a.obs, a.store, a.status)
+	if err != nil {
+		return err
+	}
+	cleanups = append(cleanups, stopHealth)
+	a.work.Go(func() { a.status.notify.run(ctx) })
 	if err := a.listenReplication(ctx); err != nil {
 		return err
 	}
@@ -123,31 +133,22 @@ func runOnce(ctx context.Context, o *Options) error {
 	}
 	a.peers.Handshake.Born, a.peers.Handshake.Joins = a.lineage.get().Born, a.roster.Current().JoinsOnly()
 	a.peers.Start(mux.Listen(transport.Messages))
-	control := Control{p, a.obs, a.store, a.inst, a.reload, make(chan struct{}, 1)}
+	ctl := control{p, a.obs, a.store, a.inst, a.reload, make(chan struct{}, 1)}
 	a.work.Go(func() { a.store.recordFormat(ctx, a.obs) })
 	a.work.Go(func() { a.members.run(ctx) })
 	if a.images != nil {
 		go a.images.run(ctx, disk.Promise) // the disk may hang
 	}
-	a.work.Go(func() { a.admin.imports.Run(ctx) })
+	a.work.Go(func() { a.imports.Run(ctx) })
 	a.work.Go(func() { a.upgrade.run(ctx) })
-	a.work.Go(func() { a.status.collations.run(ctx) })
+	a.work.Go(func() { a.collations.run(ctx) })
 	a.work.Go(func() { a.reload.watchNodeFile(ctx) })
-	a.work.Go(func() { a.platform().Run(ctx, control) })
-	return newEventLoop(a, control.roleWake).run(ctx, disk)
-}
-
-// awaitGuard waits for a guard that is stopping Postgres. The admin socket must be open.
-func (a *agent) awaitGuard() (func(), error) {
-	unlock, err := lockGuard(a.c.Run)
-	if err == nil {
-		unlock()
-	}
-	return func() {}, err
+	a.work.Go(func() { a.platform().Run(ctx, ctl) })
+	return newEventLoop(a, ctl.roleWake).run(ctx, disk)
 }
 
 // assemble creates the parts without starting them.
-func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
+func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity, progress *recoveryProgress) error {
 	p, conf := a.process, identity.TLS()
 	timers := profileOf(a.c).raftTimers()
 	flush, err := quorum.FlushTime(a.voterDir())
@@ -159,7 +160,7 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
 		a.log.Warn("slow fsync on the state disk; increasing timeouts", "flush", flush, "heartbeat", wide.Heartbeat)
 	}
 	a.timing = profileOf(a.c).timing(flush, a.c.Timing)
-	a.obs = newObservations(p)
+	a.obs = newObservations(a.self, a.c.State, a.board, a.log)
 	a.connect(mux, conf)
 	a.store = newStateStore(p, a.client, a.peers.Formats, 2*wide.Election)
 	ask := func(ctx context.Context) (cluster.Membership, []*api.Local, []error) { return a.status.askAll(ctx) }
@@ -187,23 +188,11 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
 	a.host, a.proxies = newHostServices(p, identity, a.inst), newProxyLink(a, identity)
 	a.reload = &reloader{process: p, host: a.host, inst: a.inst, archive: a.archive}
 	a.reload.rules.Store(new(append([]string{}, a.c.Postgres.HBA...)))
-	a.status = &reporter{process: p, reload: a.reload, store: a.store, obs: a.obs, client: a.client, inst: a.inst, archive: a.archive, host: a.host, proxies: a.proxies}
-	a.status.notify = newNotifications(p, a.status)
-	a.reload.notify = a.status.notify
-	a.members = &memberSync{process: p, obs: a.obs, store: a.store, client: a.client, peers: a.peers, inst: a.inst, changed: make(chan struct{}, 1)}
-	a.recovery = &recoverer{process: p, obs: a.obs, store: a.store, client: a.client, inst: a.inst, archive: a.archive}
-	a.startup = &bootstrapper{process: p, obs: a.obs, store: a.store, client: a.client, members: a.members, inst: a.inst, archive: a.archive, recovery: a.recovery}
-	a.admin = &adminServer{process: p, obs: a.obs, store: a.store, client: a.client, peers: a.peers, inst: a.inst, archive: a.archive,
-		status: a.status, reload: a.reload, recovery: a.recovery, proxies: a.proxies, images: a.images}
-	a.status.collations = &collationWatch{process: p, obs: a.obs, client: a.client, inst: a.inst}
-	a.admin.imports = newImporter(p, a.obs, a.client)
-	a.upgrade = &upgrader{process: p, obs: a.obs, store: a.store, client: a.client, status: a.status, inst: a.inst, archive: a.archive,
-		proxies: a.proxies, imports: a.admin.imports, reload: a.reload, tracker: change.UpgradeTracker{Silence: upgradeSilence, Overdue: upgradeOverdue}}
-	a.admin.upgrade, a.members.startup = a.upgrade, a.startup
+	a.assembleOperations(progress)
 	a.store.checkSystem = a.startup.checkSystem
 	a.store.open = func(voter uint64, fresh bool, founders []quorum.Voter) (*quorum.Node, error) {
 		if fresh { // from now on, a missing epoch file means that state was lost
-			if err := a.startup.promises.save(0); err != nil {
+			if err := a.startup.savePromise(0); err != nil {
 				return nil, err
 			}
 		}
@@ -214,6 +203,35 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
 		})
 	}
 	return nil
+}
+
+// assembleOperations creates the parts that report on the cluster and change it. A closure here
+// refers to a part that is created later.
+func (a *agent) assembleOperations(progress *recoveryProgress) {
+	p, backups, hub := a.process, a.archive.backups, a.proxies.hub
+	a.collations = newCollationWatch(p, a.obs, a.client, a.inst)
+	a.status = newReporter(p, a.obs, a.store, a.client, a.inst, Sources{
+		Backups: backups, Pages: a.pages.check, Disks: a.host.disks, Hook: a.host.hook, Proxies: hub,
+		Certificates: a.host.certs.list, Collations: a.collations.uses, OwnRules: a.reload.rules.Load,
+		RecoveryAbandoned: progress.lastAbandoned, Flushing: func() bool { return a.upgrade.flushing() },
+	})
+	a.reload.notify = a.status.notify
+	a.members = newMemberSync(p, a.obs, a.store, a.client, a.peers, a.inst, func() (change.Founder, bool) { return a.startup.founder() })
+	a.recovery = newRecoverer(p, a.obs, a.store, a.client, a.inst, backups, progress)
+	a.startup = newBootstrapper(p, a.obs, a.store, a.client, a.inst, backups, a.members, a.recovery)
+	var latches []*latch.Alarm
+	if !a.member.Witness {
+		latches = append(a.images.latches(), a.pages.check.RowsLost)
+	}
+	a.admin = newAdminServer(p, a.obs, a.store, a.client, a.inst, CommandParts{
+		Status: a.status, Recovery: a.recovery, Backups: backups, Proxies: hub, Latches: latches,
+		PeerFormats: a.peers.Formats, ProbeLink: a.probeLink, FlushArchive: a.archive.flushArchive,
+	})
+	a.imports = newImporter(p, a.obs, a.client)
+	a.upgrade = newUpgrader(p, a.obs, a.store, a.client, a.inst, UpgradeParts{
+		Status: a.status, Backups: backups, Proxies: hub, Imports: a.imports,
+		Config: a.reload.config, HasDamagedPages: a.pages.damaged, FlushArchive: a.archive.flushArchive,
+	})
 }
 
 func (a *agent) connect(mux *transport.Mux, conf *tls.Config) {
@@ -245,10 +263,6 @@ func (a *agent) disassemble() {
 			a.log.Warn("cannot close the Postgres manager", "err", err)
 		}
 	}
-}
-
-func (a *agent) healthServer() *healthServer {
-	return &healthServer{process: a.process, obs: a.obs, store: a.store, status: a.status}
 }
 
 // UnguardedEnv names the environment variable that disables the guard process. It is

@@ -2,6 +2,7 @@ package node
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -28,22 +29,25 @@ func TestUnknownIsNotEmpty(t *testing.T) {
 // TestSpare: a directory may go before there is another only while somebody alive beside
 // the primary has what was confirmed, or a person gave it up.
 func TestSpare(t *testing.T) {
-	b := cluster.Member{Node: "b", Incarnation: 2}
-	a := &rebuilds{&process{self: "c", timing: cluster.Timing{Suspect: time.Second}}, &observations{heartbeats: map[cluster.NodeID]heartbeat{}}}
-	a.obs.latest.ClusterState = cluster.ClusterState{Primary: cluster.Member{Node: "a", Incarnation: 1}, Nodes: []cluster.Node{{ID: "c"}}}
-	is := func(what string, want bool) {
-		t.Helper()
-		if a.mayDeleteFirst() != want {
-			t.Errorf("%s: %v", what, !want)
+	synctest.Test(t, func(t *testing.T) {
+		b := cluster.Member{Node: "b", Incarnation: 2}
+		a := &rebuilds{&process{self: "c", timing: cluster.Timing{Suspect: time.Second}}, newObservations("c", t.TempDir(), nil, nil)}
+		state := cluster.ClusterState{Primary: cluster.Member{Node: "a", Incarnation: 1}, Nodes: []cluster.Node{{ID: "c"}}}
+		is := func(what string, want bool) {
+			t.Helper()
+			a.obs.recordView(cluster.View{ClusterState: state})
+			if a.mayDeleteFirst() != want {
+				t.Errorf("%s: %v", what, !want)
+			}
 		}
-	}
-	is("the primary is alone", false)
-	a.obs.latest.ClusterState.S = []cluster.Member{b}
-	is("b was never heard", false)
-	a.obs.heartbeats["b"] = heartbeat{cluster.Heartbeat{Member: b}, time.Now()}
-	is("b is there", true)
-	a.obs.heartbeats["b"] = heartbeat{cluster.Heartbeat{Member: b}, time.Now().Add(-time.Minute)}
-	is("b is silent", false)
-	a.obs.latest.ClusterState.Nodes[0].Reinit = true
-	is("a person gave it up", true)
+		is("the primary is alone", false)
+		state.S = []cluster.Member{b}
+		is("b was never heard", false)
+		a.obs.recordEvent(cluster.Received{From: "b", Message: cluster.Heartbeat{Member: b}})
+		is("b is there", true)
+		time.Sleep(time.Minute)
+		is("b is silent", false)
+		state.Nodes[0].Reinit = true
+		is("a person gave it up", true)
+	})
 }

@@ -144,10 +144,3 @@ func (a *archiveLink) readWAL(ctx context.Context, h xlog.History, from, to wal.
 	}
 	return err
 }
-
-func (a *archiveLink) archiveStatus() backup.Status {
-	if a.backups == nil {
-		return backup.Status{}
-	}
-	return a.backups.Status()
-}

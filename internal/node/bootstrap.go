@@ -32,7 +32,7 @@ type bootstrapper struct {
 	members  *memberSync
 	recovery *recoverer
 	inst     *instance.Instance
-	archive  *archiveLink
+	backups  *backup.Service
 
 	promises       *promises
 	founderFormats map[string]int // what the other members announced
@@ -40,6 +40,14 @@ type bootstrapper struct {
 	mu        sync.Mutex
 	inspected *change.Founder // the disk as found at startup
 }
+
+// newBootstrapper returns a Bootstrapper. inst and backups are nil on a witness.
+func newBootstrapper(p *process, obs *observations, state *stateStore, client *transport.Client, inst *instance.Instance, backups *backup.Service, members *memberSync, rec *recoverer) *bootstrapper {
+	return &bootstrapper{process: p, obs: obs, store: state, client: client, inst: inst, backups: backups, members: members, recovery: rec}
+}
+
+// savePromise makes the minimum epoch durable. Run opens its file.
+func (a *bootstrapper) savePromise(e cluster.Epoch) error { return a.promises.save(e) }
 
 func (a *bootstrapper) close() {
 	if a != nil && a.promises != nil {
@@ -62,7 +70,7 @@ func (a *bootstrapper) run(ctx context.Context) (d cluster.Disk, err error) {
 	}
 	switch {
 	case a.memberID != "":
-		return d, a.join(ctx, d)
+		return d, a.members.join(ctx, d)
 	case !change.IsBlank(d):
 		return d, nil
 	}
@@ -110,7 +118,7 @@ func (a *bootstrapper) inspect(d *cluster.Disk) error {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.inspected = &change.Founder{Node: a.c.Node, Voter: d.Voter, Last: d.VoterIndex, Format: stateFormat, HasData: d.Incarnation != 0, Objection: a.earlierDatabase()}
+	a.inspected = &change.Founder{Node: a.c.Node, Voter: d.Voter, Last: d.VoterIndex, Format: stateFormat, HasData: d.Incarnation != 0, Objection: earlierDatabase(a.c, a.ca)}
 	return nil
 }
 
@@ -172,11 +180,8 @@ func (a *bootstrapper) awaitFounders(ctx context.Context) (change.Startup, error
 	self, _ := a.founder()
 	for told := ""; ; {
 		a.members.exchangeWithSilent(ctx)
-		for _, theirs := range a.members.askContacts(ctx) {
-			if change.BootstrappedWithout(a.ownHost().Identity, theirs.side(theirs.from)) {
-				return change.Wait, refusal(change.NotMember(a.self))
-			}
-			a.members.meet(theirs.from, theirs.rosterMessage)
+		if err := a.members.meetContacts(ctx); err != nil {
+			return change.Wait, err
 		}
 		others := a.askFounders(ctx)
 		choice, reason := change.DecideStartup(a.roster.Current(), others, self.Objection)
@@ -209,7 +214,7 @@ func (a *bootstrapper) awaitFounders(ctx context.Context) (change.Startup, error
 		told = reason
 		select {
 		case <-ctx.Done():
-		case <-a.members.changed:
+		case <-a.members.woken():
 		case <-time.After(pause):
 		}
 	}
@@ -244,11 +249,11 @@ func (a *bootstrapper) bootstrapRaft(id uint64) error {
 	for _, m := range a.c.Members {
 		all = append(all, quorum.Voter{ID: founderID(a.ca, m.Name), Address: m.Address})
 	}
-	a.members.meeting.Lock()
-	a.mu.Lock()
-	a.inspected.Voter = id
-	a.mu.Unlock()
-	a.members.meeting.Unlock()
+	a.members.betweenMeetings(func() {
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		a.inspected.Voter = id
+	})
 	if a.roster.Current().Version > 0 { // a list was adopted before the voter counted
 		return errAgain
 	}

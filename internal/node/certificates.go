@@ -2,9 +2,8 @@ package node
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
-	"io"
+	"log/slog"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -34,6 +33,7 @@ type certificates struct {
 	identity *pki.LiveIdentity
 	inst     *instance.Instance // nil on a witness
 	board    *alarm.Board
+	log      *slog.Logger
 	server   atomic.Pointer[pki.ServerCertificate]
 
 	mu        sync.Mutex
@@ -50,9 +50,9 @@ func loadServerCertificate(c *config.Node) (*pki.ServerCertificate, error) {
 }
 
 // newCertificates only raises an alarm for a bad postgres.tls, which must not keep a member down.
-func newCertificates(conf *config.Node, identity *pki.LiveIdentity, inst *instance.Instance, board *alarm.Board) *certificates {
+func newCertificates(conf *config.Node, identity *pki.LiveIdentity, inst *instance.Instance, board *alarm.Board, log *slog.Logger) *certificates {
 	server, err := loadServerCertificate(conf)
-	c := &certificates{identity: identity, inst: inst, board: board, serverErr: err}
+	c := &certificates{identity: identity, inst: inst, board: board, log: log, serverErr: err}
 	c.server.Store(server)
 	c.check()
 	return c
@@ -71,6 +71,16 @@ func (c *certificates) reload(conf *config.Node) error {
 	c.server.Store(server)
 	c.serverErr = nil
 	c.mu.Unlock()
+	c.check()
+	return nil
+}
+
+// install replaces this node's certificate with one from `holdfast cert renew`.
+func (c *certificates) install(r pki.Renewal) error {
+	if err := c.identity.Install(r); err != nil {
+		return err
+	}
+	c.log.Info("certificates renewed")
 	c.check()
 	return nil
 }
@@ -155,17 +165,4 @@ func expiryWarning(certs []api.Certificate, now time.Time) string {
 		}
 	}
 	return strings.Join(warnings, "; ")
-}
-
-func (h *hostServices) installRenewal(body io.Reader) error {
-	var r pki.Renewal
-	if err := json.NewDecoder(body).Decode(&r); err != nil {
-		return err
-	}
-	if err := h.certs.identity.Install(r); err != nil {
-		return err
-	}
-	h.log.Info("certificates renewed")
-	h.certs.check()
-	return nil
 }

@@ -2,16 +2,12 @@ package node
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
-	"net/http"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
 var fenceSteps = map[api.ClusterStep]func(*cluster.ClusterState){
@@ -19,22 +15,18 @@ var fenceSteps = map[api.ClusterStep]func(*cluster.ClusterState){
 	api.StepStartStandbys: change.StartStandbys, api.StepStartPrimary: change.StartPrimary,
 }
 
-func (a *adminServer) serveCluster(w http.ResponseWriter, r *http.Request) {
-	var q api.ClusterRequest
-	if err := json.NewDecoder(io.LimitReader(r.Body, transport.MaxBody)).Decode(&q); err != nil {
-		reply(w, nil, err)
-		return
-	}
+// serveCluster answers api.PathCluster.
+func (a *adminServer) serveCluster(ctx context.Context, q api.ClusterRequest) api.Reply {
 	var text string
 	var survey change.Survey
 	var err error
 	switch q.Step {
 	case api.StepCheckRecover:
-		text, survey, err = a.recovery.check(r.Context())
+		text, survey, err = a.parts.Recovery.check(ctx)
 	case api.StepRecover:
-		err = a.recovery.begin(r.Context(), q.Consent)
+		err = a.parts.Recovery.begin(ctx, q.Consent)
 	default:
-		text, err = a.clusterStep(r.Context(), q)
+		text, err = a.clusterStep(ctx, q)
 	}
 	out := replyOf(err)
 	if err == nil {
@@ -43,11 +35,11 @@ func (a *adminServer) serveCluster(w http.ResponseWriter, r *http.Request) {
 	if q.Step == api.StepCheckRecover && text != "" {
 		out.Consent = new(change.ConsentFor(survey))
 	}
-	reply(w, out, nil)
+	return out
 }
 
 func (a *adminServer) clusterStep(ctx context.Context, q api.ClusterRequest) (string, error) {
-	s := a.status.cluster(ctx)
+	s := a.parts.Status.cluster(ctx)
 	var edit func(*cluster.ClusterState) error
 	switch {
 	case !s.Majority():
@@ -60,7 +52,7 @@ func (a *adminServer) clusterStep(ctx context.Context, q api.ClusterRequest) (st
 		}
 	case fenceSteps[q.Step] != nil:
 		if q.Step == api.StepStopPrimary {
-			a.archive.flushArchive(ctx, s)
+			a.parts.FlushArchive(ctx, s)
 		}
 		edit = func(r *cluster.ClusterState) error { return refusal(change.Fence(r, fenceSteps[q.Step])) }
 	default:
@@ -97,7 +89,7 @@ func (a *adminServer) leave(ctx context.Context, s api.Status, q api.ClusterRequ
 		if warning, err = change.Leave(r, q.Node, present, a.roster.Current()); err != nil {
 			return refusal(err)
 		}
-		r.CommonFormat, _ = commonFormat(*r, a.peers.Formats()) // a dead member needs no upgrade to be removed
+		r.CommonFormat, _ = commonFormat(*r, a.parts.PeerFormats()) // a dead member needs no upgrade to be removed
 		switch {
 		case formatOf(*r) > r.CommonFormat: // update refuses
 			return nil

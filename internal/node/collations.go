@@ -30,6 +30,8 @@ const (
 	collationScanWithin = time.Minute
 	// collationRetry applies after a failed scan, and to asking the primary while it differs.
 	collationRetry = 2 * time.Second
+	// collationAskWithin bounds the wait for the primary's status.
+	collationAskWithin = 700 * time.Millisecond
 )
 
 // collationWatch compares this member's collation versions with the catalog's and the primary's.
@@ -50,6 +52,11 @@ type collationWatch struct {
 	nextScan time.Time
 	asked    cluster.NodeID
 	nextAsk  time.Time
+}
+
+// newCollationWatch returns a Watcher. inst is nil on a witness.
+func newCollationWatch(p *process, obs *observations, client *transport.Client, inst *instance.Instance) *collationWatch {
+	return &collationWatch{process: p, obs: obs, client: client, inst: inst}
 }
 
 func (w *collationWatch) uses() []collation.Use {
@@ -104,7 +111,7 @@ func (w *collationWatch) scan(ctx context.Context, pid int) {
 }
 
 func (w *collationWatch) ask(ctx context.Context, primary cluster.NodeID) {
-	ctx, cancel := context.WithTimeout(ctx, askWithin)
+	ctx, cancel := context.WithTimeout(ctx, collationAskWithin)
 	defer cancel()
 	var l api.Local
 	err := w.client.Post(ctx, primary, pathStatus, struct{}{}, &l)

@@ -12,8 +12,10 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
-	"github.com/holdfast-db/holdfast/internal/node/pgimport"
+	"github.com/holdfast-db/holdfast/internal/node/latch"
+	"github.com/holdfast-db/holdfast/internal/node/proxyhub"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
@@ -23,6 +25,41 @@ const checkpointWithin = 15 * time.Second
 
 // attendWithin is how long a switchover waits for standbys to hear of it.
 const attendWithin = 100 * time.Millisecond
+
+// answerWithin bounds how long a person waits for the core.
+const answerWithin = 30 * time.Second
+
+// adminServer runs the commands that arrive on the admin socket or are forwarded by a peer.
+type adminServer struct {
+	*process
+	obs      *observations
+	store    *stateStore
+	client   *transport.Client
+	inst     *instance.Instance // nil on a witness
+	parts    CommandParts
+	commands pendingCommands
+}
+
+// CommandParts are the other parts of the agent that commands use.
+type CommandParts struct {
+	Status   *reporter
+	Recovery *recoverer
+	Backups  *backup.Service // nil on a witness
+	Proxies  *proxyhub.Hub
+	Latches  []*latch.Alarm // the alarms that `holdfast acknowledge` ends
+
+	PeerFormats  func() map[cluster.NodeID]int            // as the connected agents announced them
+	ProbeLink    func(context.Context, cluster.ProbeLink) // gives the result to the core
+	FlushArchive func(context.Context, api.Status)        // adds a last commit to the archive
+}
+
+// newAdminServer returns a Runner.
+func newAdminServer(p *process, obs *observations, state *stateStore, client *transport.Client, inst *instance.Instance, parts CommandParts) *adminServer {
+	return &adminServer{process: p, obs: obs, store: state, client: client, inst: inst, parts: parts}
+}
+
+// deliver hands the core's answer to the command that waits for it. It never blocks.
+func (a *adminServer) deliver(x cluster.Answer) { a.commands.answer(x) }
 
 // command takes an admin command to whoever can carry it out, and waits for the
 // answer.
@@ -49,7 +86,7 @@ func (a *adminServer) command(ctx context.Context, c cluster.Command) (api.Reply
 	}
 	if a.inst != nil && (c.Kind == cluster.Switchover || c.Kind == cluster.Restart) {
 		if c.Kind == cluster.Switchover {
-			a.archive.backups.AwaitFirstUpload(ctx)
+			a.parts.Backups.AwaitFirstUpload(ctx)
 		}
 		if why := a.prepareShutdown(ctx); why != "" {
 			return api.Reply{Text: why}, nil
@@ -57,7 +94,7 @@ func (a *adminServer) command(ctx context.Context, c cluster.Command) (api.Reply
 		if c.Kind == cluster.Switchover {
 			a.probeStandbys(ctx)
 		}
-		return a.proxies.drainedCommand(ctx, c, func(ctx context.Context, c cluster.Command) (api.Reply, error) {
+		return a.drainedCommand(ctx, c, func(ctx context.Context, c cluster.Command) (api.Reply, error) {
 			a.alertStandbys(ctx)
 			return a.askCore(ctx, c)
 		})
@@ -127,7 +164,7 @@ func (a *adminServer) whoCan(ctx context.Context, c cluster.Command) cluster.Nod
 	case cluster.Switchover, cluster.Restart:
 		return a.obs.now().ClusterState.Primary.Node
 	case cluster.FailoverAllowDataLoss:
-		for _, m := range a.status.cluster(ctx).Members {
+		for _, m := range a.parts.Status.cluster(ctx).Members {
 			if m.Leads {
 				return cluster.NodeID(m.Node)
 			}
@@ -168,29 +205,7 @@ func (p *pendingCommands) answer(x cluster.Answer) {
 func (a *adminServer) probeStandbys(ctx context.Context) {
 	var all sync.WaitGroup
 	for _, s := range a.obs.now().ClusterState.S {
-		all.Go(func() { a.probeLink(ctx, a.peers, cluster.ProbeLink{To: s.Node, Postgres: true}) })
+		all.Go(func() { a.parts.ProbeLink(ctx, cluster.ProbeLink{To: s.Node, Postgres: true}) })
 	}
 	all.Wait()
 }
-
-// adminServer runs the commands that arrive on the admin socket or are forwarded by a peer.
-type adminServer struct {
-	*process
-	obs      *observations
-	store    *stateStore
-	client   *transport.Client
-	peers    *transport.Peers
-	inst     *instance.Instance
-	archive  *archiveLink
-	status   *reporter
-	reload   *reloader
-	imports  *pgimport.Runner
-	proxies  *proxyLink
-	recovery *recoverer
-	upgrade  *upgrader
-	images   *imageWatch
-	commands pendingCommands
-}
-
-// answerWithin bounds how long a person waits for the core.
-const answerWithin = 30 * time.Second

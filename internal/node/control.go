@@ -9,8 +9,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 )
 
-// Control is a Platform's access to the running agent.
-type Control struct {
+// control implements platform.Control.
+type control struct {
 	p        *process
 	obs      *observations
 	store    *stateStore
@@ -19,16 +19,13 @@ type Control struct {
 	roleWake chan struct{}
 }
 
-// RoleChanged signals a change of Leadership.
-func (c Control) RoleChanged() <-chan struct{} { return c.roleWake }
+func (c control) RoleChanged() <-chan struct{} { return c.roleWake }
 
-// Leadership returns the zero value on a standby.
-func (c Control) Leadership() Leadership {
+func (c control) Leadership() Leadership {
 	return leadershipOf(c.obs.now().View, c.p.self)
 }
 
-// Confirm succeeds if a linearizable read, begun after the call, finds no later primary than t's.
-func (c Control) Confirm(ctx context.Context, t Term) error {
+func (c control) Confirm(ctx context.Context, t Term) error {
 	ctx, cancel := context.WithTimeout(ctx, c.store.within)
 	defer cancel()
 	v, err := c.store.value(ctx)
@@ -42,8 +39,7 @@ func (c Control) Confirm(ctx context.Context, t Term) error {
 	return err
 }
 
-// Replicas returns the other members that are streaming and not about to stop.
-func (c Control) Replicas() (names []string) {
+func (c control) Replicas() (names []string) {
 	for _, n := range c.obs.now().ClusterState.Nodes {
 		hb := c.obs.heard(n.ID)
 		if !n.Witness && hb.Healthy && !hb.Leading && !hb.NotStreaming && !hb.Draining && time.Since(hb.at) < 2*c.p.timing.Suspect {
@@ -53,16 +49,13 @@ func (c Control) Replicas() (names []string) {
 	return names
 }
 
-// Alarms returns the agent's alarm board.
-func (c Control) Alarms() *alarm.Board { return c.p.board }
+func (c control) Alarms() *alarm.Board { return c.p.board }
 
-// Reload does what `holdfast config reload` does.
-func (c Control) Reload(ctx context.Context) error {
+func (c control) Reload(ctx context.Context) error {
 	_, err := c.reload.reload(ctx)
 	return err
 }
 
-// EnsureApp calls instance.Instance.EnsureApp. This node must be the primary.
-func (c Control) EnsureApp(ctx context.Context, app instance.App) error {
+func (c control) EnsureApp(ctx context.Context, app instance.App) error {
 	return c.inst.EnsureApp(ctx, app)
 }

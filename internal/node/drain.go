@@ -12,12 +12,12 @@ import (
 )
 
 // drainedCommand runs a switchover or restart while the proxies hold their clients.
-func (l *proxyLink) drainedCommand(ctx context.Context, c cluster.Command, run func(context.Context, cluster.Command) (api.Reply, error)) (api.Reply, error) {
-	if !l.obs.now().Open { // the core refuses
+func (a *adminServer) drainedCommand(ctx context.Context, c cluster.Command, run func(context.Context, cluster.Command) (api.Reply, error)) (api.Reply, error) {
+	if !a.obs.now().Open { // the core refuses
 		return run(ctx, c)
 	}
 	began := time.Now()
-	end, unfinished, err := l.hub.Drain(ctx)
+	end, unfinished, err := a.parts.Proxies.Drain(ctx)
 	if err != nil {
 		return api.Reply{}, err
 	}
@@ -26,11 +26,11 @@ func (l *proxyLink) drainedCommand(ctx context.Context, c cluster.Command, run f
 		return api.Reply{Text: "not started, because " + strings.Join(unfinished, ", and ")}, nil
 	}
 	if len(unfinished) > 0 {
-		l.log.Warn("proxies did not drain", "proxies", strings.Join(unfinished, "; "))
-	} else if n := len(l.hub.Proxies()); n > 0 {
-		l.log.Info("drained the proxies", "count", n, "took", time.Since(began))
+		a.log.Warn("proxies did not drain", "proxies", strings.Join(unfinished, "; "))
+	} else if n := len(a.parts.Proxies.Proxies()); n > 0 {
+		a.log.Info("drained the proxies", "count", n, "took", time.Since(began))
 	}
-	r, err := run(l.ctx, c) // the drain must outlast a client that goes away
+	r, err := run(a.ctx, c) // the drain must outlast a client that goes away
 	for _, text := range unfinished {
 		r.Warnings = append(r.Warnings, text+"; its clients may see errors")
 	}
@@ -39,9 +39,9 @@ func (l *proxyLink) drainedCommand(ctx context.Context, c cluster.Command, run f
 
 // disconnect ends a role's pooled clients, and then its sessions on every member, which the unpooled clients are among.
 func (a *adminServer) disconnect(ctx context.Context, q api.DisconnectRequest) api.DisconnectReply {
-	s := a.status.cluster(ctx)
+	s := a.parts.Status.cluster(ctx)
 	out := api.DisconnectReply{Role: q.Role}
-	out.Pooled, out.Unconfirmed = a.proxies.hub.Disconnect(ctx, q.Role, s.Proxies)
+	out.Pooled, out.Unconfirmed = a.parts.Proxies.Disconnect(ctx, q.Role, s.Proxies)
 	members := slices.DeleteFunc(s.Members, func(m api.Member) bool { return m.Postgres == "" })
 	replies := make([]api.MemberReply, len(members))
 	var all sync.WaitGroup

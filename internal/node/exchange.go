@@ -38,11 +38,15 @@ func (m rosterMessage) side(from cluster.Identity) change.Side {
 	return s
 }
 
-// ownRoster never has System without Lineage, which would pass for an older agent's message.
 func (ms *memberSync) ownRoster() rosterMessage {
-	m := rosterMessage{Membership: ms.roster.Current(), Lineage: ms.lineage.get()}
+	return newRosterMessage(ms.roster.Current(), ms.lineage.get(), ms.store.knownSystem())
+}
+
+// newRosterMessage never sets System without Lineage, which would pass for an older agent's message.
+func newRosterMessage(members cluster.Membership, l change.Lineage, system string) rosterMessage {
+	m := rosterMessage{Membership: members, Lineage: l}
 	if m.Lineage.Born != 0 {
-		m.System = ms.store.knownSystem()
+		m.System = system
 	}
 	return m
 }
@@ -90,7 +94,7 @@ func (ms *memberSync) serveRoster(_ context.Context, from cluster.Identity, thei
 func (ms *memberSync) meet(from cluster.Identity, theirs rosterMessage) {
 	ms.meeting.Lock()
 	defer ms.meeting.Unlock()
-	self, inspected := ms.startup.founder()
+	self, inspected := ms.founder()
 	if !inspected || theirs.Recovering || ms.recovering.Load() {
 		return
 	}
@@ -110,6 +114,25 @@ func (ms *memberSync) meet(from cluster.Identity, theirs rosterMessage) {
 		}
 		ms.cancel(errRemoved)
 	}
+}
+
+// betweenMeetings runs f while no decision about another agent's history is being made or carried out.
+func (ms *memberSync) betweenMeetings(f func()) {
+	ms.meeting.Lock()
+	defer ms.meeting.Unlock()
+	f()
+}
+
+// meetContacts compares histories with the platform's contacts, before a bootstrap. It refuses
+// if one of them belongs to a cluster that was bootstrapped without this node.
+func (ms *memberSync) meetContacts(ctx context.Context) error {
+	for _, theirs := range ms.askContacts(ctx) {
+		if change.BootstrappedWithout(ms.ownHost().Identity, theirs.side(theirs.from)) {
+			return refusal(change.NotMember(ms.self))
+		}
+		ms.meet(theirs.from, theirs.rosterMessage)
+	}
+	return nil
 }
 
 // newestRoster asks all peers for their member list.

@@ -67,7 +67,7 @@ func (a *bootstrapper) makeFirst(ctx context.Context) (cluster.Incarnation, erro
 		return 0, err
 	}
 	a.obs.setStartup(a.c.Node + " is initializing the first data directory; the other nodes will clone it")
-	if err := a.archive.restoreFirst(ctx); err != nil {
+	if err := a.restoreFirst(ctx); err != nil {
 		return 0, err
 	}
 	if _, err := os.Stat(filepath.Join(a.c.Postgres.Data, "PG_VERSION")); err == nil {
@@ -122,7 +122,7 @@ func (a *bootstrapper) writeFirst(ctx context.Context, inc cluster.Incarnation) 
 	if res.Outcome != quorum.Applied {
 		return errors.Join(fmt.Errorf("write the initial cluster state: outcome %s", res.Outcome), res.Err)
 	}
-	a.lineage.known.Store(new(change.LineageOf(r, system)))
+	a.lineage.set(change.LineageOf(r, system))
 	return nil
 }
 
@@ -155,7 +155,7 @@ func (a *bootstrapper) bootstrapFormat(ctx context.Context) int {
 }
 
 // restoreFirst creates the first data directory from from_archive, if that is set.
-func (a *archiveLink) restoreFirst(ctx context.Context) error {
+func (a *bootstrapper) restoreFirst(ctx context.Context) error {
 	from := a.c.FromArchive
 	if _, err := os.Stat(filepath.Join(a.c.Postgres.Data, "PG_VERSION")); err == nil || from.URL == "" {
 		return nil

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"net/http"
 	"os"
@@ -53,7 +54,7 @@ func Guard(ctx context.Context, o Options, input io.Reader) error {
 	if last != guardFence {
 		return nil
 	}
-	profile, busyPrimary := profileOf(o.Config), instance.WatchBusyPrimary(o.Config.Postgres.Data)
+	timers, busyPrimary := profileOf(o.Config), instance.WatchBusyPrimary(o.Config.Postgres.Data)
 	for away, taken, last := time.Duration(0), time.Duration(0), time.Now(); ; {
 		passed := min(time.Since(last), 4*guardLooks) // a machine that stood still kept everybody from coming
 		last = time.Now()
@@ -68,7 +69,7 @@ func Guard(ctx context.Context, o Options, input io.Reader) error {
 				return nil
 			}
 		case there: // perhaps it comes only to be refused, again and again
-		case away < profile.guardTimeout(), away < profile.timing(0, o.Config.Timing).SlowLimit() && busyPrimary(): // a new agent starts slowly there
+		case away < timers.guardTimeout(), away < timers.timing(0, o.Config.Timing).SlowLimit() && busyPrimary(): // a new agent starts slowly there
 			away += passed
 		default:
 			acted, err := actAlone(ctx, o)
@@ -141,6 +142,16 @@ func lockGuard(run string) (unlock func(), err error) {
 	return func() { _ = f.Close() }, nil
 }
 
+// awaitGuard waits for a guard that is stopping Postgres. The admin socket must be open.
+func awaitGuard(runDir string) error {
+	unlock, err := lockGuard(runDir)
+	if err != nil {
+		return err
+	}
+	unlock()
+	return nil
+}
+
 // openOwn opens a file of this user's in a directory of Postgres's user, who may have put
 // a link there, or a file that he keeps locked: that goes.
 func openOwn(path string) (f *os.File, err error) {
@@ -173,11 +184,11 @@ func stopAlone(ctx context.Context, o Options) error {
 
 func guardNote(state string) string { return filepath.Join(state, "guard.note") }
 
-// logGuardNote logs what was done since the last agent went.
-func (l *eventLoop) logGuardNote() {
-	path := guardNote(l.c.State)
+// logGuardNote logs that a guard has stopped Postgres since the last agent exited, if it has.
+func logGuardNote(stateDir string, log *slog.Logger) {
+	path := guardNote(stateDir)
 	if b, err := os.ReadFile(path); err == nil {
-		l.log.Warn(string(b))
+		log.Warn(string(b))
 		_ = os.Remove(path)
 	}
 }

@@ -9,9 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
-
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
@@ -25,10 +22,11 @@ type healthServer struct {
 	status *reporter
 }
 
-// listen opens what load balancers and monitoring ask. The health
+// listenHealth opens what load balancers and monitoring ask. The health
 // checks answer everybody by their status code and one word; /metrics and
 // /status need the token where others can reach the address.
-func (h *healthServer) listen() (func(), error) {
+func listenHealth(p *process, obs *observations, state *stateStore, rep *reporter) (stop func(), err error) {
+	h := &healthServer{process: p, obs: obs, store: state, status: rep}
 	if h.c.HTTPOff() {
 		return func() {}, nil
 	}
@@ -92,9 +90,7 @@ func (h *healthServer) public(token string) http.Handler {
 		})
 	}
 	mux.Handle("/status", guard(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { reply(w, h.status.cluster(r.Context()), nil) })))
-	reg := prometheus.NewRegistry()
-	reg.MustRegister(collector{h.status})
-	mux.Handle("/metrics", guard(promhttp.HandlerFor(reg, promhttp.HandlerOpts{})))
+	mux.Handle("/metrics", guard(h.status.metricsHandler()))
 	return mux
 }
 

@@ -22,14 +22,14 @@ type hostServices struct {
 }
 
 func newHostServices(p *process, identity *pki.LiveIdentity, inst *instance.Instance) *hostServices {
-	return &hostServices{p, newCertificates(p.c, identity, inst, p.board), newDiskMonitor(p, inst), rolehook.New(p.c, p.board, p.log)}
+	return &hostServices{p, newCertificates(p.c, identity, inst, p.board, p.log), newDiskMonitor(p, inst), rolehook.New(p.c, p.board, p.log)}
 }
 
 func (h *hostServices) run(ctx context.Context) {
 	h.work.Go(func() { h.certs.watch(ctx) })
 	h.work.Go(func() { h.hook.Run(ctx) })
 	go h.disks.Run(ctx)
-	go h.watchSetAside(ctx)
+	go watchSetAside(ctx, h.process)
 }
 
 // reload changes nothing if it returns an error.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/latch"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
@@ -20,15 +21,18 @@ type imageWatch struct {
 	*process
 	obs    *observations
 	found  atomic.Bool // a data directory was set aside
-	askAll askAll
+	askAll func(context.Context) (cluster.Membership, []*api.Local, []error)
 
 	wentBack, inDoubt *latch.Alarm
 }
 
-func newImageWatch(p *process, obs *observations, ask askAll) *imageWatch {
+func newImageWatch(p *process, obs *observations, ask func(context.Context) (cluster.Membership, []*api.Local, []error)) *imageWatch {
 	return &imageWatch{process: p, obs: obs, askAll: ask,
 		wentBack: latch.New(alarmWentBack, p.c.State, p.board, p.log), inDoubt: latch.New(alarmInDoubt, p.c.State, p.board, p.log)}
 }
+
+// latches returns the alarms that stay up until an operator acknowledges them.
+func (w *imageWatch) latches() []*latch.Alarm { return []*latch.Alarm{w.wentBack, w.inDoubt} }
 
 func (w *imageWatch) syncAlarms() {
 	w.wentBack.Sync()
@@ -77,7 +81,7 @@ func (w *imageWatch) run(ctx context.Context, promise cluster.Epoch) {
 			saved = s
 		}
 		if w.syncAlarms(); w.found.Swap(false) {
-			go w.watchSetAside(ctx)
+			go watchSetAside(ctx, w.process)
 		}
 	}
 }
@@ -96,11 +100,7 @@ func (w *imageWatch) LostConfirmed(history []cluster.Branch, end cluster.LSN) bo
 	return s.Member.Incarnation == v.pg.Incarnation && v.ClusterState.LostConfirmed(s, history, end)
 }
 
-func (w *imageWatch) SharesWAL(upstream cluster.NodeID) bool {
-	w.obs.mu.Lock()
-	defer w.obs.mu.Unlock()
-	return w.obs.streamed[w.self] && w.obs.streamed[upstream]
-}
+func (w *imageWatch) SharesWAL(upstream cluster.NodeID) bool { return w.obs.bothStreamed(upstream) }
 
 func (w *imageWatch) ownMember(v observed) cluster.Member {
 	return cluster.Member{Node: w.self, Incarnation: v.pg.Incarnation}

@@ -43,6 +43,6 @@ func newImporter(p *process, obs *observations, client *transport.Client) *pgimp
 	return pgimport.NewRunner(h)
 }
 
-func (a *adminServer) serveImport(ctx context.Context, _ cluster.Identity, q pgimport.Request) pgimport.Reply {
+func (a *agent) serveImport(ctx context.Context, _ cluster.Identity, q pgimport.Request) pgimport.Reply {
 	return a.imports.Serve(ctx, q)
 }

@@ -27,17 +27,17 @@ type joinResponse struct {
 
 // join makes a node with a certificate from `cluster join` a member. It retries until a
 // member accepts or refuses.
-func (a *bootstrapper) join(ctx context.Context, d cluster.Disk) error {
-	for said := ""; a.roster.Current().Version == 0; {
-		err := a.tryJoin(ctx, d)
+func (ms *memberSync) join(ctx context.Context, d cluster.Disk) error {
+	for said := ""; ms.roster.Current().Version == 0; {
+		err := ms.tryJoin(ctx, d)
 		if err == nil || errors.Is(err, ErrRefused) {
 			return err
 		}
 		if text := "waiting to join the cluster: " + err.Error(); text != said {
 			said = text
-			a.log.Info("waiting to join the cluster", "err", err)
-			a.o.Notify("STATUS=waiting to join the cluster")
-			a.obs.setStartup(text)
+			ms.log.Info("waiting to join the cluster", "err", err)
+			ms.o.Notify("STATUS=waiting to join the cluster")
+			ms.obs.setStartup(text)
 		}
 		select {
 		case <-ctx.Done():
@@ -48,20 +48,20 @@ func (a *bootstrapper) join(ctx context.Context, d cluster.Disk) error {
 	return nil
 }
 
-func (a *bootstrapper) tryJoin(ctx context.Context, d cluster.Disk) error {
-	m, err := a.members.newestRoster(ctx)
+func (ms *memberSync) tryJoin(ctx context.Context, d cluster.Disk) error {
+	m, err := ms.newestRoster(ctx)
 	if err != nil {
 		return err
 	}
-	switch change.DecideArrival(a.ownHost().Identity, d, m) {
+	switch change.DecideArrival(ms.ownHost().Identity, d, m) {
 	case change.RefuseRemoved:
-		return refusal(change.NotMember(a.self))
+		return refusal(change.NotMember(ms.self))
 	case change.AdoptList:
-		return a.members.adopt(m)
+		return ms.adopt(m)
 	case change.RefuseDisk:
-		return refusal(fmt.Errorf("%s belongs to an earlier member: move it and the data directory away, and keep them until the cluster is known to have all their commits", a.c.State))
+		return refusal(fmt.Errorf("%s belongs to an earlier member: move it and the data directory away, and keep them until the cluster is known to have all their commits", ms.c.State))
 	}
-	return a.members.requestJoin(ctx, m)
+	return ms.requestJoin(ctx, m)
 }
 
 // announceSelf publishes a changed address, zone or priority in this node's node.yaml.

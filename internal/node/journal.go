@@ -1,6 +1,7 @@
 package node
 
 import (
+	"path/filepath"
 	"slices"
 	"time"
 
@@ -36,7 +37,7 @@ func (j *journal) last() *api.Failover {
 // journalFile keeps the failovers across restarts: when all agents have been
 // restarted, somebody still wants to know about last night.
 func journalFile(dir string) *statefile.File[[]api.Failover] {
-	return localFile[[]api.Failover](dir, "failovers.json")
+	return &statefile.File[[]api.Failover]{Path: filepath.Join(dir, "failovers.json"), Format: 1}
 }
 
 func (j *journal) load(dir string) (err error) {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/testutil/released"
 )
 
 // TestJournalCounts: what is counted goes on where what is kept does not.
@@ -96,4 +97,14 @@ func TestJournalKept(t *testing.T) {
 	if err := torn.load(dir); err == nil || len(torn.all) != 0 {
 		t.Errorf("a torn file reads %+v, %v", torn.all, err)
 	}
+}
+
+// The state is node a's, after a switchover from a to b and a pause.
+func TestReleasedJournal(t *testing.T) {
+	released.Each(t, func(t *testing.T, release released.Release) {
+		var j journal
+		if err := j.load(release.Copy(t, "state")); err != nil || len(j.all) != 1 || j.all[0].From != "a" || j.all[0].To != "b" {
+			t.Errorf("failover history %+v, %v", j.all, err)
+		}
+	})
 }

@@ -16,19 +16,15 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/statefile"
 )
 
-// localFormat is the format of the agent's small JSON files.
-const localFormat = 1
-
-func localFile[T any](dir, name string) *statefile.File[T] {
-	return &statefile.File[T]{Path: filepath.Join(dir, name), Format: localFormat}
-}
-
 // lineageFile is the lineage of the cluster state that this node has seen. It is stored
 // because a learner has no Raft log.
 type lineageFile struct {
 	state string // the directory
 	known atomic.Pointer[change.Lineage]
 }
+
+// lineageFormat is the format of the files in this package.
+const lineageFormat = 1
 
 type storedLineage struct {
 	Format  int            `json:"format"`
@@ -51,11 +47,14 @@ func (f *lineageFile) get() (l change.Lineage) {
 	return l
 }
 
+// set changes the lineage in memory only.
+func (f *lineageFile) set(l change.Lineage) { f.known.Store(&l) }
+
 func (f *lineageFile) file() *statefile.File[storedLineage] {
-	return localFile[storedLineage](f.state, "lineage.json")
+	return &statefile.File[storedLineage]{Path: filepath.Join(f.state, "lineage.json"), Format: lineageFormat}
 }
 
-func (f *lineageFile) save() error { return f.file().Save(storedLineage{localFormat, f.get()}) }
+func (f *lineageFile) save() error { return f.file().Save(storedLineage{lineageFormat, f.get()}) }
 
 // databaseMarker is kept beside the certificate, where it outlives the loss of the data and
 // state directories.
@@ -65,19 +64,30 @@ type databaseMarker struct {
 	Origin string `json:"origin,omitempty"`
 }
 
-// marker checks no format, because a newer marker must still prevent a bootstrap.
-func (p *process) marker() *statefile.File[databaseMarker] {
-	return &statefile.File[databaseMarker]{Path: filepath.Join(p.c.Identity, "bootstrapped.json")}
+// markerFile checks no format, because a newer marker must still prevent a bootstrap.
+func markerFile(c *config.Node) *statefile.File[databaseMarker] {
+	return &statefile.File[databaseMarker]{Path: filepath.Join(c.Identity, "bootstrapped.json")}
+}
+
+// markBootstrapped records that this node has been in a running cluster with the CA certificate ca.
+func markBootstrapped(c *config.Node, ca []byte) error {
+	return markerFile(c).Save(databaseMarker{lineageFormat, founderID(ca, ""), originOf(c)})
 }
 
 // earlierDatabase returns why a blank node must not bootstrap, or "". A new from_archive is
 // the operator's decision to start over.
-func (p *process) earlierDatabase() string {
-	if m, found, err := p.marker().Load(); !found || err != nil || m.CA != founderID(p.ca, "") || originOf(p.c) != "" && originOf(p.c) != m.Origin {
+func earlierDatabase(c *config.Node, ca []byte) string {
+	m, found, err := markerFile(c).Load()
+	if !found || err != nil {
+		return ""
+	}
+	otherCA := m.CA != founderID(ca, "")
+	newOrigin := originOf(c) != "" && originOf(c) != m.Origin
+	if otherCA || newOrigin {
 		return ""
 	}
 	return fmt.Sprintf("%s has been a member of a running cluster, and its data and state directories are empty: mount them, start another member, "+
-		"or restore with from_archive. To create an empty database instead, remove %s", p.self, p.marker().Path)
+		"or restore with from_archive. To create an empty database instead, remove %s", c.Node, markerFile(c).Path)
 }
 
 // founderID is the id that a node's voter has if it founds the cluster; the same

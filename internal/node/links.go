@@ -13,36 +13,36 @@ import (
 )
 
 // probeLink tries new connections to a peer, and tells the core.
-func (p *process) probeLink(ctx context.Context, peers *transport.Peers, e cluster.ProbeLink) {
+func (a *agent) probeLink(ctx context.Context, e cluster.ProbeLink) {
 	result := cluster.LinkProbed{To: e.To}
 	var both sync.WaitGroup
-	both.Go(func() { result.Agent, result.Either = peers.Probe(ctx, e.To) })
-	if h, ok := p.roster.Current().Host(e.To); ok && e.Postgres {
-		result.Postgres = p.knock(ctx, h.Postgres, transport.DialTimeout) == nil
+	both.Go(func() { result.Agent, result.Either = a.peers.Probe(ctx, e.To) })
+	if h, ok := a.roster.Current().Host(e.To); ok && e.Postgres {
+		result.Postgres = a.knock(ctx, h.Postgres, transport.DialTimeout) == nil
 	}
 	both.Wait()
 	if ctx.Err() == nil {
-		p.tell(result)
+		a.tell(result)
 	}
 }
 
 // ping tells the core if a peer's kernel answers.
-func (p *process) ping(ctx context.Context, e cluster.Ping) {
-	h, ok := p.roster.Current().Host(e.To)
+func (a *agent) ping(ctx context.Context, e cluster.Ping) {
+	h, ok := a.roster.Current().Host(e.To)
 	if !ok {
 		return
 	}
-	switch err := p.knock(ctx, h.Address, p.timing.Suspect); {
+	switch err := a.knock(ctx, h.Address, a.timing.Suspect); {
 	case err == nil:
-		p.tell(cluster.Pinged{To: e.To})
-	case errors.Is(err, syscall.ECONNREFUSED) && e.Postgres && p.knock(ctx, h.Postgres, p.timing.Suspect) == nil:
-		p.tell(cluster.Pinged{To: e.To, AgentGone: true})
+		a.tell(cluster.Pinged{To: e.To})
+	case errors.Is(err, syscall.ECONNREFUSED) && e.Postgres && a.knock(ctx, h.Postgres, a.timing.Suspect) == nil:
+		a.tell(cluster.Pinged{To: e.To, AgentGone: true})
 	}
 }
 
 // knock opens a connection and closes it. Neither an agent nor Postgres logs one without data.
-func (p *process) knock(ctx context.Context, address string, within time.Duration) error {
-	c, err := (&net.Dialer{Timeout: within}).DialContext(ctx, "tcp", p.platform().Resolve(address))
+func (a *agent) knock(ctx context.Context, address string, within time.Duration) error {
+	c, err := (&net.Dialer{Timeout: within}).DialContext(ctx, "tcp", a.platform().Resolve(address))
 	if err == nil {
 		_ = c.Close()
 	}

@@ -47,7 +47,7 @@ func (l *eventLoop) run(ctx context.Context, disk cluster.Disk) error {
 	ticker := time.NewTimer(pulse.Next(time.Now(), l.timing.Heartbeat))
 	defer ticker.Stop()
 	l.o.Notify("READY=1")
-	l.logGuardNote()
+	logGuardNote(l.c.State, l.log)
 	for {
 		select {
 		case <-ctx.Done():
@@ -67,9 +67,9 @@ func (l *eventLoop) run(ctx context.Context, disk cluster.Disk) error {
 				l.fault, s = fault, l.step(s, cluster.AgentChecked{CannotStart: fault})
 			}
 			heard := s.Heartbeats()
-			l.status.readiness.update(l.self, s, heard, l.board)
+			l.status.updateReadiness(s, heard)
 			l.obs.updatePlans(heard)
-			l.status.overload.update(s, l.inst, l.board)
+			l.status.updateOverload(s)
 			if l.pace.updateIdle() { // a failover needs the disk for itself
 				l.obs.saveJournal()
 			}
@@ -133,7 +133,7 @@ func (l *eventLoop) step(s cluster.State, e cluster.Event) cluster.State {
 	s, effects := cluster.Step(s, e)
 	v := s.View()
 	if l.inst != nil && v.Known && v.ClusterState.Release != l.release.Release { // these effects would use the wrong programs
-		l.cancel(&releaseChange{v.ClusterState, l.soundDirectory()})
+		l.cancel(&releaseChange{state: v.ClusterState, sound: l.soundDirectory()})
 		return s
 	}
 	l.viewChanged(l.obs.recordView(v), v)
@@ -165,7 +165,7 @@ func (l *eventLoop) viewChanged(before, v cluster.View) {
 		l.inst.SetClusterSettings(v.ClusterState.Settings) // before an effect can start Postgres
 	}
 	if v.ClusterState.Membership.After(before.ClusterState.Membership) {
-		wake(l.members.changed)
+		l.members.wake()
 	}
 	if written || v.Phase != before.Phase || v.Leads != before.Leads || v.Recruited != before.Recruited {
 		l.pace.noteActivity()
@@ -230,17 +230,17 @@ func (l *eventLoop) do(e cluster.Effect) {
 		l.work.Go(func() { l.tell(cluster.Done{ID: x.ID, OK: l.recovery.commit(l.ctx)}) })
 	case cluster.Send:
 		if hb, ok := x.Message.(cluster.Heartbeat); ok {
-			hb.Unready, hb.HandingOver = l.status.readiness.unready, l.obs.now().HandingOver
+			hb.Unready, hb.HandingOver = l.status.unready(), l.obs.now().HandingOver
 			x.Message = hb
 		}
 		l.peers.Send(x.To, x.Message)
 	case cluster.ProbeLink:
-		l.work.Go(func() { l.probeLink(l.ctx, l.peers, x) })
+		l.work.Go(func() { l.probeLink(l.ctx, x) })
 	case cluster.Ping:
 		l.work.Go(func() { l.ping(l.ctx, x) })
 	case cluster.SavePromise:
 		l.work.Go(func() {
-			err := l.startup.promises.save(x.Epoch)
+			err := l.startup.savePromise(x.Epoch)
 			if err != nil {
 				l.log.Error("cannot persist the minimum epoch", "err", err)
 			}
@@ -249,7 +249,7 @@ func (l *eventLoop) do(e cluster.Effect) {
 	case cluster.Alarm:
 		l.obs.recordAlarm(x)
 	case cluster.Answer:
-		l.admin.commands.answer(x)
+		l.admin.deliver(x)
 	default:
 		l.doOnPostgres(e)
 	}

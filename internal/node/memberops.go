@@ -9,7 +9,6 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/node/latch"
 )
 
 // memberOpWithin is shorter than the admin client's timeout.
@@ -25,7 +24,7 @@ func (a *adminServer) onMember(ctx context.Context, q api.MemberRequest) (r api.
 	} else if err = a.client.Post(ctx, q.Node, api.PathMember, q, &r); err != nil {
 		if _, unheard := errors.AsType[*url.Error](err); unheard {
 			err = fmt.Errorf("the agent is unreachable (%s)", api.ShortError(err))
-		} else if a.peers.Formats()[q.Node] == 0 {
+		} else if a.parts.PeerFormats()[q.Node] == 0 {
 			err = errors.New("the agent is too old for this command: upgrade holdfast there")
 		}
 	}
@@ -73,7 +72,7 @@ func (a *adminServer) runMemberOp(ctx context.Context, q api.MemberRequest) (r a
 }
 
 func (a *adminServer) acknowledge(kind string) (text string, err error) {
-	for _, latched := range []*latch.Alarm{a.images.wentBack, a.images.inDoubt, a.archive.pages.check.RowsLost} {
+	for _, latched := range a.parts.Latches {
 		if latched.Name() == kind {
 			return latched.Acknowledge()
 		}

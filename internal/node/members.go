@@ -23,11 +23,27 @@ type memberSync struct {
 	client  *transport.Client
 	peers   *transport.Peers
 	inst    *instance.Instance
-	startup *bootstrapper
-	changed chan struct{} // wakes run
+	founder func() (f change.Founder, inspected bool) // this node's disk, as bootstrap found it
+	changed chan struct{}                             // wakes run
 
 	meeting sync.Mutex // keeps a bootstrap from starting between a decision of meet and its effect
 }
+
+// newMemberSync returns a Syncer. inst is nil on a witness. Run starts it.
+func newMemberSync(p *process, obs *observations, state *stateStore, client *transport.Client, peers *transport.Peers, inst *instance.Instance, founder func() (change.Founder, bool)) *memberSync {
+	return &memberSync{process: p, obs: obs, store: state, client: client, peers: peers, inst: inst, founder: founder, changed: make(chan struct{}, 1)}
+}
+
+// wake signals that the member list may have changed. It never blocks.
+func (ms *memberSync) wake() {
+	select {
+	case ms.changed <- struct{}{}:
+	default:
+	}
+}
+
+// woken receives the signals of Wake. Only a bootstrap may use it, before Run starts.
+func (ms *memberSync) woken() <-chan struct{} { return ms.changed }
 
 const (
 	// rosterInterval is how often silent members are sent the member list.
@@ -48,7 +64,7 @@ func (ms *memberSync) adopt(m cluster.Membership) error {
 		ms.client.SetPeers(names, addresses)
 		ms.peers.SetPeers(addresses)
 		ms.tell(cluster.PeersChanged{Peers: names})
-		wake(ms.changed)
+		ms.wake()
 	})
 }
 

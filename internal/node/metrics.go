@@ -1,10 +1,12 @@
 package node
 
 import (
+	"net/http"
 	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
@@ -25,6 +27,13 @@ var metricSources = []func(*reporter, api.Local, metrics){
 	hookMetrics,
 	zoneMetrics,
 	settingsMetrics,
+}
+
+// metricsHandler serves this node's metrics in the Prometheus format.
+func (r *reporter) metricsHandler() http.Handler {
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(collector{r})
+	return promhttp.HandlerFor(registry, promhttp.HandlerOpts{})
 }
 
 // metrics receives the samples of one scrape.
@@ -195,8 +204,8 @@ func certificateMetrics(_ *reporter, l api.Local, m metrics) {
 }
 
 func hookMetrics(r *reporter, _ api.Local, m metrics) {
-	if r.host.hook != nil {
-		m.value("hook_failures_total", "Runs of the role-change hook that failed or timed out.", float64(r.host.hook.Failures()))
+	if r.sources.Hook != nil {
+		m.value("hook_failures_total", "Runs of the role-change hook that failed or timed out.", float64(r.sources.Hook.Failures()))
 	}
 }
 

@@ -20,6 +20,9 @@ var alarmNotifyFailing = alarm.Define("notify-failing")
 // scrapeValid is how long one request for /metrics shows that somebody is watching.
 const scrapeValid = 10 * time.Minute
 
+// testTimeout bounds `holdfast notify test`.
+const testTimeout = 30 * time.Second
+
 // notifications connect the notifier to the cluster.
 type notifications struct {
 	*process
@@ -38,6 +41,9 @@ func newNotifications(p *process, status *reporter) *notifications {
 	n.configure(p.c.Notify)
 	return n
 }
+
+// run sends notifications until ctx ends.
+func (n *notifications) run(ctx context.Context) { n.notifier.Run(ctx) }
 
 func (n *notifications) configure(s notify.Settings) {
 	if n.notifier.Configure(s); s.Enabled() {
@@ -70,7 +76,7 @@ func (n *notifications) servePeerTest(ctx context.Context, _ cluster.Identity, _
 
 // serveTest has every member send a test, because any of them may be the last one left.
 func (n *notifications) serveTest(ctx context.Context, _ struct{}) []notify.Result {
-	ctx, cancel := context.WithTimeout(ctx, answerWithin)
+	ctx, cancel := context.WithTimeout(ctx, testTimeout)
 	defer cancel()
 	hosts := n.roster.Current().Hosts
 	results := make([][]notify.Result, len(hosts))

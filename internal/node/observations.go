@@ -50,8 +50,8 @@ type heartbeat struct {
 	at time.Time
 }
 
-func newObservations(p *process) *observations {
-	o := &observations{self: p.self, dir: p.c.State, log: p.log, board: p.board, journal: journal{self: p.self},
+func newObservations(self cluster.NodeID, stateDir string, board *alarm.Board, log *slog.Logger) *observations {
+	o := &observations{self: self, dir: stateDir, log: log, board: board, journal: journal{self: self},
 		heartbeats: map[cluster.NodeID]heartbeat{}, alarms: map[string]string{}, cleared: map[string]time.Time{}, streamed: map[cluster.NodeID]bool{}}
 	if err := o.journal.load(o.dir); err != nil {
 		o.log.Warn("cannot read failover history", "err", err)
@@ -70,6 +70,13 @@ func (o *observations) heard(id cluster.NodeID) heartbeat {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.heartbeats[id]
+}
+
+// bothStreamed reports whether this node and peer have each been at an end of a WAL stream.
+func (o *observations) bothStreamed(peer cluster.NodeID) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.streamed[o.self] && o.streamed[peer]
 }
 
 func (o *observations) setStartup(what string) {
@@ -199,7 +206,7 @@ func (o *observations) activeAlarms() map[string]string {
 	return out
 }
 
-func acceptsWrites(v observed) bool {
+func (v observed) acceptsWrites() bool {
 	return v.Open && v.pg.Running && v.pg.Primary && v.pg.AcceptsClients
 }
 

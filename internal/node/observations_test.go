@@ -9,14 +9,13 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/config"
 )
 
 // TestFailedRebuild: why a directory could not be copied is told as a warning, once,
 // and kept until a copy succeeds or the standby streams.
 func TestFailedRebuild(t *testing.T) {
 	var log bytes.Buffer
-	a := newObservations(&process{c: &config.Node{State: t.TempDir()}, log: slog.New(slog.NewTextHandler(&log, nil))})
+	a := newObservations("", t.TempDir(), nil, slog.New(slog.NewTextHandler(&log, nil)))
 	done := func(d cluster.Done) {
 		var err error
 		if !d.OK {

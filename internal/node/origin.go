@@ -25,7 +25,7 @@ type storedOrigin struct {
 }
 
 func originFile(c *config.Node) *statefile.File[storedOrigin] {
-	return localFile[storedOrigin](c.State, "origin.json")
+	return &statefile.File[storedOrigin]{Path: filepath.Join(c.State, "origin.json"), Format: lineageFormat}
 }
 
 // originOf describes from_archive and its target. It is empty if that is not set.
@@ -81,7 +81,7 @@ func recordOrigin(c *config.Node) error {
 	if found && (noData == nil || stored.Origin == originOf(c)) {
 		return nil
 	}
-	if err := originFile(c).Save(storedOrigin{localFormat, originOf(c)}); noData != nil {
+	if err := originFile(c).Save(storedOrigin{lineageFormat, originOf(c)}); noData != nil {
 		return err
 	}
 	return nil // a full disk must not keep an existing member down

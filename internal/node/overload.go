@@ -18,6 +18,9 @@ type overloadReport struct {
 	slow atomic.Pointer[[]cluster.NodeID]
 }
 
+// updateOverload runs at every tick of the event loop.
+func (r *reporter) updateOverload(s cluster.State) { r.overload.update(s, r.inst, r.board) }
+
 // update runs at every tick of the event loop.
 func (r *overloadReport) update(s cluster.State, inst *instance.Instance, board *alarm.Board) {
 	text, alarmText := "", ""

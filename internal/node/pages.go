@@ -20,7 +20,7 @@ type pageLink struct {
 	obs    *observations
 	client *transport.Client
 	check  *pagecheck.Service // nil on a witness
-	askAll askAll
+	askAll func(context.Context) (cluster.Membership, []*api.Local, []error)
 
 	seen map[cluster.NodeID]pageTrigger // used only by the event loop
 }
@@ -141,11 +141,4 @@ func (p *pageLink) doubts(ctx context.Context) map[cluster.NodeID]pagecheck.Peri
 		}
 	}
 	return periods
-}
-
-func (p *pageLink) status() *pagecheck.Status {
-	if p == nil || p.check == nil {
-		return nil
-	}
-	return new(p.check.Status())
 }

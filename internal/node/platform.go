@@ -5,6 +5,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
 )
 
 // Alarms that a Platform raises.
@@ -35,6 +36,24 @@ func (plainHost) Contacts() map[cluster.NodeID]string  { return nil }
 func (plainHost) CheckBootstrap(context.Context) error { return nil }
 func (plainHost) Run(context.Context, Control)         {}
 func (plainHost) PrimaryReady() bool                   { return true }
+
+// Control is a Platform's access to the running agent.
+type Control interface {
+	// RoleChanged signals a change of Leadership.
+	RoleChanged() <-chan struct{}
+	// Leadership returns the zero value on a standby.
+	Leadership() Leadership
+	// Confirm succeeds if a linearizable read, begun after the call, finds no later primary than t's.
+	Confirm(ctx context.Context, t Term) error
+	// Replicas returns the other members that are streaming and not about to stop.
+	Replicas() []string
+	// Alarms returns the agent's alarm board.
+	Alarms() *alarm.Board
+	// Reload does what `holdfast config reload` does.
+	Reload(ctx context.Context) error
+	// EnsureApp calls instance.Instance.EnsureApp. This node must be the primary.
+	EnsureApp(ctx context.Context, app instance.App) error
+}
 
 // Term identifies one primary's time in office.
 type Term struct {

@@ -69,15 +69,10 @@ func newProcess(o Options) (*process, error) {
 	if p.roster, err = membership.Load(p.c); err != nil {
 		p.log.Warn("cannot read the saved member list; using node.yaml until a peer sends it", "err", err)
 	}
-	if p.o.recovery == nil {
-		p.o.recovery = &recoveryProgress{}
-	}
 	if p.release, err = loadRelease(p.c); err != nil {
 		return nil, err
 	}
 	p.lineage = loadLineage(p.c.State)
-	_, noRecovery := os.Stat(p.storedRecovery().Path)
-	p.recovering.Store(noRecovery == nil)
 	if h, ok := p.roster.Current().Host(p.self); ok {
 		p.member.Reader = h.Reader // a recovery makes a read replica a full member
 	}
@@ -182,7 +177,6 @@ func (p *process) platform() Platform {
 	return p.o.Platform
 }
 
-// dialRaft is how voters reach one another.
 func nodeName(c *tls.Config) string {
 	if len(c.Certificates) == 0 || c.Certificates[0].Leaf == nil {
 		return ""
@@ -220,8 +214,6 @@ type Options struct {
 	Notify  func(state string) // tells the service manager: READY=1, WATCHDOG=1, STATUS=…; may be nil
 
 	Platform Platform // nil on a plain host
-
-	recovery *recoveryProgress
 }
 
 func ownOf(c *config.Node) instance.Own {

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/testutil/released"
 )
 
 func TestPromise(t *testing.T) {
@@ -57,4 +58,17 @@ func TestPromise(t *testing.T) {
 		}
 		_ = p.close()
 	}
+}
+
+// The state is node a's, after a switchover from a to b and a pause.
+func TestReleasedPromise(t *testing.T) {
+	released.Each(t, func(t *testing.T, release released.Release) {
+		p, found, err := openPromise(release.Copy(t, "state"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := p.close(); err != nil || !found || p.have != 2 {
+			t.Errorf("promised epoch %d (found %v, %v), want 2", p.have, found, err)
+		}
+	})
 }

@@ -36,7 +36,7 @@ type proxyLink struct {
 
 func newProxyLink(a *agent, identity *pki.LiveIdentity) *proxyLink {
 	l := &proxyLink{process: a.process, obs: a.obs, store: a.store, inst: a.inst, identity: identity}
-	l.blocked = func() bool { return a.status.readiness.blocked.Load() }
+	l.blocked = func() bool { return a.status.commitsBlocked() }
 	l.hub = proxyhub.New(l, identity.ProxyServerTLS(), a.log)
 	l.hub.Patience = profileOf(a.c).patience
 	return l
@@ -44,7 +44,7 @@ func newProxyLink(a *agent, identity *pki.LiveIdentity) *proxyLink {
 
 // observe runs on the event loop after each step.
 func (l *proxyLink) observe(v observed) {
-	if open := acceptsWrites(v); open != l.open || v.ClusterState.Version != l.version {
+	if open := v.acceptsWrites(); open != l.open || v.ClusterState.Version != l.version {
 		l.open, l.version = open, v.ClusterState.Version
 		l.hub.Changed()
 	}
@@ -120,7 +120,7 @@ func (l *proxyLink) Update() api.ProxyUpdate {
 		return u
 	}
 	u.Primary = string(v.ClusterState.Primary.Node)
-	if u.Open = u.Primary == l.c.Node && acceptsWrites(v); !u.Open {
+	if u.Open = u.Primary == l.c.Node && v.acceptsWrites(); !u.Open {
 		return u
 	}
 	local := api.Local{Postgres: v.pg, Alarms: l.obs.activeAlarms(), CommitsBlocked: l.blocked(), Unproven: l.inst.Unproven()}

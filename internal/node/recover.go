@@ -15,6 +15,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
@@ -27,15 +28,25 @@ import (
 // process: to replace the Raft log, and to run the core on it. Package change orders the steps.
 type recoverer struct {
 	*process
-	obs     *observations
-	store   *stateStore
-	client  *transport.Client
-	inst    *instance.Instance
-	archive *archiveLink
+	obs      *observations
+	store    *stateStore
+	client   *transport.Client
+	inst     *instance.Instance
+	backups  *backup.Service
+	progress *recoveryProgress
 
 	promise   cluster.Epoch        // at the start
 	saved     recoveryFile         // set by begin or plan
 	recovered cluster.ClusterState // set by change.InspectWAL
+}
+
+// newRecoverer returns a Recoverer, and sets p.Recovering if a recovery is not final. inst and
+// backups are nil on a witness.
+func newRecoverer(p *process, obs *observations, state *stateStore, client *transport.Client, inst *instance.Instance, backups *backup.Service, progress *recoveryProgress) *recoverer {
+	a := &recoverer{process: p, obs: obs, store: state, client: client, inst: inst, backups: backups, progress: progress}
+	_, err := os.Stat(a.storedRecovery().Path)
+	p.recovering.Store(err == nil)
+	return a
 }
 
 // recoveryProgress outlives errAgain, but not the operating system process.
@@ -60,13 +71,16 @@ type recoveryFile struct {
 	Roster  cluster.Membership `json:"roster,omitzero"`
 }
 
+// recoveryFormat is the value of File.Version.
+const recoveryFormat = 1
+
 // storedRecovery checks no format: that field belongs to the cluster state in it.
-func (p *process) storedRecovery() *statefile.File[recoveryFile] {
-	return &statefile.File[recoveryFile]{Path: filepath.Join(p.c.State, "recovery.json")}
+func (a *recoverer) storedRecovery() *statefile.File[recoveryFile] {
+	return &statefile.File[recoveryFile]{Path: filepath.Join(a.c.State, "recovery.json")}
 }
 
 // formerVoterDir holds the Raft log from before a provisional recovery.
-func (p *process) formerVoterDir() string { return p.voterDir() + ".before-recovery" }
+func (a *recoverer) formerVoterDir() string { return a.voterDir() + ".before-recovery" }
 
 // check says what a recovery from this node may lose. The text is empty if the cluster has
 // been recovered here, or is being recovered.
@@ -106,12 +120,12 @@ func (a *recoverer) begin(ctx context.Context, shown *change.Consent) error {
 	if a.recovering.Swap(true) {
 		return nil
 	}
-	a.saved = recoveryFile{content{formatOf(s.Last), a.c.Cluster, "", s.Last}, localFormat, a.roster.Current()}
+	a.saved = recoveryFile{content{formatOf(s.Last), a.c.Cluster, "", s.Last}, recoveryFormat, a.roster.Current()}
 	if err := runSteps(ctx, change.ConfirmRecovery(), a.do); !errors.Is(err, errAgain) {
 		a.recovering.Store(false)
 		return err
 	}
-	p := a.o.recovery
+	p := a.progress
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.stage, p.consent, p.abandoned = change.RecoveryConfirmed, change.ConsentFor(s), ""
@@ -162,14 +176,14 @@ func (a *recoverer) resume(ctx context.Context, promise cluster.Epoch) (provisio
 	if err != nil {
 		return false, err
 	}
-	stage := a.o.recovery.stage
+	stage := a.progress.stage
 	if stage == change.RecoveryConfirmed {
 		a.obs.setStartup("recovering the cluster from " + a.c.Node)
 	} else if slices.Contains(steps, change.ForgetRecovery) {
-		if a.o.recovery.lastAbandoned() == "" {
+		if a.progress.lastAbandoned() == "" {
 			a.abandon(errors.New("the agent stopped before it finished: run `holdfast cluster recover` again if it is still needed"))
 		}
-		a.log.Warn("rolling back an unfinished recovery", "why", a.o.recovery.lastAbandoned())
+		a.log.Warn("rolling back an unfinished recovery", "why", a.progress.lastAbandoned())
 	}
 	if err = runSteps(ctx, steps, a.do); err == nil || stage != change.RecoveryConfirmed {
 		return stage == change.RecoveryPrepared, err
@@ -182,7 +196,7 @@ func (a *recoverer) resume(ctx context.Context, promise cluster.Epoch) (provisio
 
 // plan reads what a recovery has left on disk, and returns the steps for this start.
 func (a *recoverer) plan() ([]change.Step, error) {
-	p := a.o.recovery // no request changes it while recovering is set
+	p := a.progress // no request changes it while recovering is set
 	f := change.RecoveryFacts{Members: a.roster.Current(), Stage: p.stage, Consent: p.consent}
 	_, err := os.Stat(a.formerVoterDir())
 	if f.FormerLog = err == nil; err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -201,7 +215,7 @@ func (a *recoverer) plan() ([]change.Step, error) {
 
 // abandon lets the consent expire. The next start rolls back.
 func (a *recoverer) abandon(why error) {
-	p := a.o.recovery
+	p := a.progress
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.stage, p.abandoned = change.RecoveryNone, why.Error()
@@ -223,7 +237,7 @@ func (a *recoverer) commit(ctx context.Context) (ok bool) {
 // do executes one step of a recovery or of its rollback.
 func (a *recoverer) do(ctx context.Context, step change.Step) error {
 	flushed := func(err error) error { return cmp.Or(err, atomicfile.SyncDir(a.c.State)) }
-	switch p := a.o.recovery; step {
+	switch p := a.progress; step {
 	case change.DiscardFormerLog:
 		return flushed(os.RemoveAll(a.formerVoterDir()))
 	case change.SaveRecovery:
@@ -299,7 +313,7 @@ func (a *recoverer) inspectWAL(ctx context.Context) error {
 	if err := change.CheckSurvivor(*d.Postgres); err != nil {
 		return err
 	}
-	a.o.recovery.postgres = *d.Postgres
+	a.progress.postgres = *d.Postgres
 	s := change.Survivor{Host: a.ownHost(), Voter: randomID(), Promise: a.promise, Postgres: *d.Postgres, Release: a.release.Release}
 	a.recovered = change.Recovered(a.saved.State, s, time.Now())
 	return nil

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"errors"
 	"os"
 	"path/filepath"
@@ -33,32 +34,39 @@ func TestRecoveryWithoutRaftLogKeepsSettings(t *testing.T) {
 	}
 }
 
+// withRecoverer assembles one run of the agent. Without kept, it is in a new operating system process.
+func withRecoverer(s *survivor, kept *recoveryProgress, use func(*recoverer)) {
+	s.agent(func(a *parts) {
+		use(newRecoverer(a.process, a.obs, a.store, a.client, a.inst, nil, cmp.Or(kept, &recoveryProgress{})))
+	})
+}
+
 // recoveryStart records one start of the agent.
-func (s *survivor) recoveryStart(kept *recoveryProgress) (images []image) {
-	s.agent(kept, func(a *agent) {
-		steps, err := a.recovery.plan()
-		succeed(s.t, err)
-		images = s.record(steps, a.recovery.do)
+func recoveryStart(t *testing.T, s *survivor, kept *recoveryProgress) (images []image) {
+	withRecoverer(s, kept, func(a *recoverer) {
+		steps, err := a.plan()
+		succeed(t, err)
+		images = s.record(steps, a.do)
 	})
 	return images
 }
 
 // checkRecoveryEnds crashes a recovery at x, and checks which Raft log and member list remain.
-func (s *survivor) checkRecoveryEnds(x image, voter uint64, members cluster.Membership) {
-	s.crashTwice(x, func() []image { return s.recoveryStart(nil) }, func(when string) {
-		s.agent(nil, func(a *agent) {
+func checkRecoveryEnds(t *testing.T, s *survivor, x image, voter uint64, members cluster.Membership) {
+	s.crashTwice(x, func() []image { return recoveryStart(t, s, nil) }, func(when string) {
+		withRecoverer(s, nil, func(a *recoverer) {
 			unfinished := a.recovering.Load()
-			if provisional, err := a.recovery.resume(a.ctx, 0); provisional || unfinished != errors.Is(err, errAgain) || !unfinished && err != nil {
-				s.t.Fatalf("%s: provisional %t, %v", when, provisional, err)
+			if provisional, err := a.resume(a.ctx, 0); provisional || unfinished != errors.Is(err, errAgain) || !unfinished && err != nil {
+				t.Fatalf("%s: provisional %t, %v", when, provisional, err)
 			}
 			held, err := quorum.Inspect(a.voterDir())
 			roster, rosterErr := membership.Load(a.c)
-			succeed(s.t, errors.Join(err, rosterErr))
+			succeed(t, errors.Join(err, rosterErr))
 			if held.Voter != voter || !reflect.DeepEqual(roster.Current(), members) {
-				s.t.Errorf("%s: voter %d with %+v, want %d with %+v", when, held.Voter, roster.Current(), voter, members)
+				t.Errorf("%s: voter %d with %+v, want %d with %+v", when, held.Voter, roster.Current(), voter, members)
 			}
 			if present(a.storedRecovery().Path) || present(a.formerVoterDir()) {
-				s.t.Errorf("%s: files of the recovery remain", when)
+				t.Errorf("%s: files of the recovery remain", when)
 			}
 		})
 	})
@@ -75,23 +83,23 @@ func TestRecoveryInterruptedAfterEveryStep(t *testing.T) {
 		last, progress := s.state, &recoveryProgress{stage: change.RecoveryConfirmed}
 		last.S = standbys
 		var images []image
-		s.agent(progress, func(a *agent) {
+		withRecoverer(s, progress, func(a *recoverer) {
 			var d cluster.Done
-			succeed(t, a.recovery.run(a.ctx, cluster.InspectWAL{ID: 1}, &d))
+			succeed(t, a.run(a.ctx, cluster.InspectWAL{ID: 1}, &d))
 			progress.consent = change.ConsentFor(change.Survey{Self: "a", Last: last, Postgres: *d.Postgres})
-			a.recovery.saved = recoveryFile{content{State: last}, localFormat, a.roster.Current()}
+			a.saved = recoveryFile{content{State: last}, recoveryFormat, a.roster.Current()}
 			succeed(t, os.MkdirAll(filepath.Join(a.formerVoterDir(), "of-an-earlier-recovery"), 0o700))
-			images = s.record(change.ConfirmRecovery(), a.recovery.do)
+			images = s.record(change.ConfirmRecovery(), a.do)
 		})
-		images = append(images, s.recoveryStart(progress)...)
+		images = append(images, recoveryStart(t, s, progress)...)
 		var voter uint64
 		var members cluster.Membership
-		s.agent(progress, func(a *agent) {
-			provisional, err := a.recovery.resume(a.ctx, 0)
+		withRecoverer(s, progress, func(a *recoverer) {
+			provisional, err := a.resume(a.ctx, 0)
 			if succeed(t, err); provisional != (standbys != nil) {
 				t.Fatalf("provisional: %t", provisional)
 			} else if provisional {
-				images = append(images, s.record(change.CommitRecovery(cluster.Correct), a.recovery.do)...)
+				images = append(images, s.record(change.CommitRecovery(cluster.Correct), a.do)...)
 			}
 			r, err := a.store.loadLogged()
 			succeed(t, err)
@@ -101,9 +109,9 @@ func TestRecoveryInterruptedAfterEveryStep(t *testing.T) {
 		})
 		final := images[len(images)-1]
 		for _, x := range images[:len(images)-1] {
-			s.checkRecoveryEnds(x, formerVoter, s.state.Membership)
+			checkRecoveryEnds(t, s, x, formerVoter, s.state.Membership)
 		}
-		s.checkRecoveryEnds(final, voter, members)
+		checkRecoveryEnds(t, s, final, voter, members)
 	}
 }
 
@@ -122,6 +130,12 @@ func TestReleasedRecoveryIsRolledBack(t *testing.T) {
 	succeed(t, roster.Replace(cluster.Membership{Generation: former.Generation + 1, Version: former.Version + 1, Hosts: former.Hosts[:1]}))
 	revoked := s.capture(change.RevokeMembers)
 
-	s.checkRecoveryEnds(confirmed, formerVoter, former)
-	s.checkRecoveryEnds(revoked, 0, former)
+	checkRecoveryEnds(t, s, confirmed, formerVoter, former)
+	checkRecoveryEnds(t, s, revoked, 0, former)
+}
+
+func TestUnknownRecoveryStepIsAnError(t *testing.T) {
+	if _, ok := errors.AsType[change.UnknownStepError]((&recoverer{process: &process{}}).do(t.Context(), change.MoveData)); !ok {
+		t.Error("a recovery accepts a step of another list")
+	}
 }

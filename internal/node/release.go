@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"path/filepath"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
@@ -22,14 +23,20 @@ type releaseFile struct {
 	Sound   cluster.Incarnation `json:"sound,omitempty"`   // this node's, unless it had damaged pages then
 }
 
+// releaseFormat is the value of File.Format.
+const releaseFormat = 1
+
 func storedRelease(c *config.Node) *statefile.File[releaseFile] {
-	return localFile[releaseFile](c.State, "postgres-version.json")
+	return &statefile.File[releaseFile]{Path: filepath.Join(c.State, "postgres-version.json"), Format: releaseFormat}
 }
 
 func loadRelease(c *config.Node) (releaseFile, error) {
 	f, _, err := storedRelease(c).Load()
 	return f, err
 }
+
+// save replaces the file in the state directory.
+func (f releaseFile) save(c *config.Node) error { return storedRelease(c).Save(f) }
 
 // ArchiveName returns the name of the archive that this member last knew the cluster to use.
 func ArchiveName(c *config.Node) string {

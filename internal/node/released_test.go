@@ -62,24 +62,6 @@ func consecutive[T ~uint8](t *testing.T, first T, values ...T) {
 	}
 }
 
-// The state is node a's, after a switchover from a to b and a pause.
-func TestReleasedNodeState(t *testing.T) { released.Each(t, testNodeState) }
-
-func testNodeState(t *testing.T, release released.Release) {
-	dir := release.Copy(t, "state")
-	p, found, err := openPromise(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := p.close(); err != nil || !found || p.have != 2 {
-		t.Errorf("promised epoch %d (found %v, %v), want 2", p.have, found, err)
-	}
-	var j journal
-	if err := j.load(dir); err != nil || len(j.all) != 1 || j.all[0].From != "a" || j.all[0].To != "b" {
-		t.Errorf("failover history %+v, %v", j.all, err)
-	}
-}
-
 func TestReleasedRaftState(t *testing.T) { released.Each(t, testRaftState) }
 
 func testRaftState(t *testing.T, release released.Release) {

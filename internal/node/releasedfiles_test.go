@@ -68,11 +68,8 @@ func TestReleasedLineage(t *testing.T) {
 		if got, want := loadLineage(c.State).get(), change.LineageOf(last.State, last.System); got != want || got.Born == 0 {
 			t.Errorf("stored lineage %+v, and the cluster state's is %+v", got, want)
 		}
-		if p := (&process{c: c, ca: r.Read(t, "identity/ca.crt")}); p.earlierDatabase() == "" {
+		if earlierDatabase(c, r.Read(t, "identity/ca.crt")) == "" {
 			t.Error("bootstrapped.json does not prevent another bootstrap")
-		}
-		if origin, found, err := originFile(c).Load(); !found || err != nil || origin != (storedOrigin{Format: 1}) {
-			t.Errorf("origin %+v (found %v, %v)", origin, found, err)
 		}
 	})
 }

@@ -41,7 +41,7 @@ type releaseSwitch struct {
 // newReleaseSwitch finds the programs of r, and changes nothing.
 func newReleaseSwitch(ctx context.Context, o *Options, r cluster.ClusterState) (_ releaseSwitch, err error) {
 	old, _ := loadRelease(o.Config)
-	f := releaseFile{Format: localFormat, Release: r.Release, Bins: map[int]string{}, Elected: r.Primary.Incarnation}
+	f := releaseFile{Format: releaseFormat, Release: r.Release, Bins: map[int]string{}, Elected: r.Primary.Incarnation}
 	maps.Copy(f.Bins, old.Bins)
 	if from := cmp.Or(old.Release.Major, r.Upgrade.From.Major); from != 0 && f.Bins[from] == "" {
 		f.Bins[from] = o.BinDir
@@ -63,7 +63,7 @@ func (s releaseSwitch) do(ctx context.Context, step change.Step) error {
 		return stopNow(ctx, *s.o)
 	case change.SaveRelease:
 		s.o.BinDir = s.bin
-		return storedRelease(s.o.Config).Save(s.next)
+		return s.next.save(s.o.Config)
 	}
 	return change.UnknownStepError{Step: step}
 }

@@ -29,10 +29,19 @@ func TestReleaseSwitchInterruptedAfterEveryStep(t *testing.T) {
 		if succeed(t, err); f.Release != r.Release { // the agent reads the cluster state again
 			restarts(t, switchRelease(t.Context(), &s.o, releaseChange{state: r}))
 		}
-		s.agent(nil, func(a *agent) {
+		s.agent(func(a *parts) {
 			if a.release.Release != r.Release || a.inst.Incarnation() != r.Primary.Incarnation {
 				t.Errorf("after %s: release %+v, incarnation %d", crashed.after, a.release.Release, a.inst.Incarnation())
 			}
 		})
+	}
+}
+
+func TestUnknownUpgradeStepIsAnError(t *testing.T) {
+	if _, ok := errors.AsType[change.UnknownStepError](releaseSwitch{}.do(t.Context(), change.MoveLog)); !ok {
+		t.Error("a release switch accepts a step of another list")
+	}
+	if _, ok := errors.AsType[change.UnknownStepError](new(upgrader).do(t.Context(), change.MoveLog, cluster.Upgrade{})); !ok {
+		t.Error("an upgrade accepts a step of another list")
 	}
 }

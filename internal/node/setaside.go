@@ -18,6 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/membership"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/statefile"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -25,6 +26,7 @@ var alarmSetAside = alarm.Define("data-set-aside")
 
 const (
 	setAsideFile   = "set-aside.json"
+	setAsideFormat = 1
 	setAsideSuffix = instance.SetAsideSuffix
 )
 
@@ -40,16 +42,20 @@ type yieldError struct {
 
 func (e *yieldError) Error() string { return "yield to the cluster of " + string(e.Peer) }
 
+func yieldFile(c *config.Node) *statefile.File[yieldError] {
+	return &statefile.File[yieldError]{Path: filepath.Join(c.State, setAsideFile), Format: setAsideFormat}
+}
+
 // yield turns this node into a blank member of the winning cluster, and returns errAgain.
 func yield(ctx context.Context, o Options, y *yieldError) error {
 	o.Log.Error("this node has another history than the cluster; setting its data aside and rejoining the cluster", "met", y.Peer)
-	y.Format, y.Suffix = localFormat, setAsideSuffix+time.Now().UTC().Format("20060102T150405Z")
+	y.Format, y.Suffix = setAsideFormat, setAsideSuffix+time.Now().UTC().Format("20060102T150405Z")
 	return runSteps(ctx, change.SetAside(cluster.Correct), yielder{o, y}.do)
 }
 
 // finishYield carries out setAsideFile, if there is one, before the agent starts.
 func finishYield(ctx context.Context, o Options) error {
-	y, found, err := localFile[yieldError](o.Config.State, setAsideFile).Load()
+	y, found, err := yieldFile(o.Config).Load()
 	if err != nil || !found {
 		return err
 	}
@@ -67,7 +73,7 @@ type yielder struct {
 
 // do executes one step. Every step can be repeated.
 func (y yielder) do(ctx context.Context, step change.Step) error {
-	c, saved := y.o.Config, localFile[yieldError](y.o.Config.State, setAsideFile)
+	c, saved := y.o.Config, yieldFile(y.o.Config)
 	self, _ := c.Self()
 	switch step {
 	case change.SaveYield:
@@ -93,9 +99,9 @@ func (y yielder) do(ctx context.Context, step change.Step) error {
 		roster, _ := membership.Load(c)
 		return roster.Replace(y.to.Membership)
 	case change.AdoptLineage:
-		lineage := loadLineage(c.State)
-		lineage.known.Store(&y.to.Lineage)
-		return lineage.save()
+		file := loadLineage(c.State)
+		file.set(y.to.Lineage)
+		return file.save()
 	case change.ForgetYield:
 		return errors.Join(os.Remove(saved.Path), atomicfile.SyncDir(c.State))
 	default:
@@ -131,7 +137,7 @@ func setStateAside(c *config.Node, suffix string) error {
 }
 
 // watchSetAside keeps an alarm raised while a data directory that was set aside exists.
-func (p *process) watchSetAside(ctx context.Context) {
+func watchSetAside(ctx context.Context, p *process) {
 	for !p.member.Witness {
 		found := instance.FindSetAside(p.c.Postgres.Data, setAsideSuffix)
 		if len(found) == 0 {

@@ -21,7 +21,7 @@ func TestSetAsideInterruptedAfterEveryStep(t *testing.T) {
 	s := newSurvivor(t)
 	c := s.o.Config
 	s.startPostgres()
-	y := yielder{s.o, &yieldError{Format: localFormat, Suffix: setAsideSuffix + "1", Membership: s.state.Membership, Lineage: change.Lineage{Born: 5}}}
+	y := yielder{s.o, &yieldError{Format: setAsideFormat, Suffix: setAsideSuffix + "1", Membership: s.state.Membership, Lineage: change.Lineage{Born: 5}}}
 	y.to.Membership.Version = 9
 	resume := func() []image {
 		if !present(filepath.Join(c.State, setAsideFile)) {
@@ -36,9 +36,9 @@ func TestSetAsideInterruptedAfterEveryStep(t *testing.T) {
 			if err != nil || kept.Voter != formerVoter || !present(filepath.Join(c.Postgres.Data+y.to.Suffix, "global", "pg_control")) {
 				t.Errorf("%s: the Raft log or the data was not kept: %+v, %v", when, kept, err)
 			}
-			s.agent(nil, func(a *agent) {
+			s.agent(func(a *parts) {
 				var d cluster.Disk
-				if err := a.startup.inspect(&d); err != nil || !change.IsBlank(d) || present(filepath.Join(c.State, setAsideFile)) {
+				if err := newBootstrapper(a.process, a.obs, a.store, a.client, a.inst, nil, nil, nil).inspect(&d); err != nil || !change.IsBlank(d) || present(filepath.Join(c.State, setAsideFile)) {
 					t.Errorf("%s: not blank: %+v, %v", when, d, err)
 				}
 				if !reflect.DeepEqual(a.roster.Current(), y.to.Membership) || a.lineage.get() != y.to.Lineage {
@@ -82,4 +82,10 @@ func TestReleasedSetAsideIsFinished(t *testing.T) {
 			t.Errorf("members %+v, lineage %+v, %v", roster.Current(), lineage, err)
 		}
 	})
+}
+
+func TestUnknownSetAsideStepIsAnError(t *testing.T) {
+	if _, ok := errors.AsType[change.UnknownStepError](yielder{o: Options{Config: &config.Node{}}}.do(t.Context(), change.MoveLog)); !ok {
+		t.Error("a move aside accepts a step of another list")
+	}
 }

@@ -15,7 +15,7 @@ import (
 )
 
 func (a *adminServer) serveSettings(ctx context.Context, q api.SettingsRequest) (out api.SettingsReply) {
-	s := a.status.cluster(ctx)
+	s := a.parts.Status.cluster(ctx)
 	v := a.obs.now()
 	before, known := v.ClusterState.Settings, v.Known
 	after := before

@@ -4,33 +4,55 @@ import (
 	"context"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/diskusage"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
+	"github.com/holdfast-db/holdfast/internal/node/proxyhub"
+	"github.com/holdfast-db/holdfast/internal/node/rolehook"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
+	"github.com/holdfast-db/holdfast/internal/postgres/collation"
 )
 
 // reporter produces the status of this node and of the cluster.
 type reporter struct {
+	notify *notifications
+
 	*process
 	obs       *observations
 	store     *stateStore
 	client    *transport.Client
-	inst      *instance.Instance
-	archive   *archiveLink
-	host      *hostServices
-	proxies   *proxyLink
-	reload    *reloader
-	notify    *notifications
+	inst      *instance.Instance // nil on a witness
+	sources   Sources
 	readiness readiness
 	overload  overloadReport
-	flushes   atomic.Int32 // running calls of upgrader.flushReplay
+}
 
-	collations *collationWatch
+// Sources are the other parts of the agent that a status describes. None may wait for I/O.
+type Sources struct {
+	Backups *backup.Service    // nil on a witness
+	Pages   *pagecheck.Service // nil on a witness
+	Disks   *diskusage.Monitor
+	Hook    *rolehook.Runner
+	Proxies *proxyhub.Hub
+
+	Certificates      func() []api.Certificate
+	Collations        func() []collation.Use
+	OwnRules          func() *[]string // postgres.hba in force
+	Flushing          func() bool      // a restartpoint for a major upgrade is running
+	RecoveryAbandoned func() string    // why the last recovery was rolled back
+}
+
+// newReporter returns a Reporter. Its Notifications are not running yet.
+func newReporter(p *process, obs *observations, state *stateStore, client *transport.Client, inst *instance.Instance, sources Sources) *reporter {
+	r := &reporter{process: p, obs: obs, store: state, client: client, inst: inst, sources: sources}
+	r.notify = newNotifications(p, r)
+	return r
 }
 
 // local returns this node's status. It never waits for I/O.
@@ -39,39 +61,39 @@ func (r *reporter) local() api.Local {
 	self, _ := v.ClusterState.Node(r.self)
 	l := api.Local{Node: r.self, Version: r.o.Version, Since: r.start, Known: v.Known, ClusterState: v.ClusterState, Leads: v.Leads, Voter: self.Voter,
 		Phase: v.Phase, Open: v.Open, Promise: v.Promise, Postgres: v.pg, Alarms: r.obs.activeAlarms(), Startup: v.startup, Failed: v.failed,
-		Archive: r.archive.archiveStatus(), Disks: r.host.disks.Volumes(), Certificates: r.host.certs.list()}
-	l.Recovering, l.RecoveryAbandoned = r.recovering.Load(), r.o.recovery.lastAbandoned()
+		Disks: r.sources.Disks.Volumes(), Certificates: r.sources.Certificates()}
+	l.Recovering, l.RecoveryAbandoned = r.recovering.Load(), r.sources.RecoveryAbandoned()
 	if !v.Known {
 		l.WithoutStateFor = time.Since(r.start)
 	}
 	l.AwaitsRaft, l.Busy = !r.store.votes(), v.Busy
-	l.Flushing = r.flushes.Load() > 0
+	l.Flushing = r.sources.Flushing()
 	l.Overloaded = r.overload.String()
 	l.CommitsBlocked = r.readiness.blocked.Load()
 	l.Failovers, l.Seen = r.obs.failovers()
 	l.Plans = r.obs.plans()
-	l.Proxies = r.proxies.hub.Proxies()
-	l.Pages, l.Uptime = r.archive.pages.status(), time.Since(r.start)
-	if r.archive.backups != nil {
-		l.Backups = r.archive.backups.Overview()
+	l.Proxies = r.sources.Proxies.Proxies()
+	l.Uptime = time.Since(r.start)
+	if r.sources.Pages != nil {
+		l.Pages = new(r.sources.Pages.Status())
+	}
+	if r.sources.Backups != nil {
+		l.Archive, l.Backups = r.sources.Backups.Status(), r.sources.Backups.Overview()
 	}
 	if r.notify != nil {
 		r.notify.describe(&l)
 	}
 	if r.inst != nil {
-		l.OwnRules = r.reload.rules.Load()
-		l.Crash, l.SavedWAL = r.inst.LastCrash(), r.host.disks.SavedWAL()
+		l.OwnRules = r.sources.OwnRules()
+		l.Crash, l.SavedWAL = r.inst.LastCrash(), r.sources.Disks.SavedWAL()
 		l.Lowered, l.Copying, l.Settings = r.inst.Lowered(), r.inst.Copying(), r.inst.SettingsStatus()
-		l.Collations, l.CatchUp, l.Replay = r.collations.uses(), r.inst.CatchingUp(), r.inst.Replay()
+		l.Collations, l.CatchUp, l.Replay = r.sources.Collations(), r.inst.CatchingUp(), r.inst.Replay()
 		if v.Open {
 			l.Unproven = r.inst.Unproven()
 		}
 	}
 	return l
 }
-
-// askAll is reporter.askAll, for the parts that the reporter uses itself.
-type askAll func(context.Context) (cluster.Membership, []*api.Local, []error)
 
 // askWithin bounds what status waits for a member that does not answer.
 const askWithin = 700 * time.Millisecond

@@ -17,6 +17,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -68,7 +70,7 @@ func newSurvivor(t *testing.T) *survivor {
 	s := &survivor{t: t, o: o, root: filepath.Dir(c.State), images: filepath.Dir(c.State) + ".images"}
 	succeed(t, os.Mkdir(s.images, 0o700))
 	t.Cleanup(func() { _ = errors.Join(stopNow(context.Background(), s.o), os.RemoveAll(s.images)) })
-	s.agent(nil, func(a *agent) {
+	s.agent(func(a *parts) {
 		inc, err := a.inst.Create(a.ctx)
 		succeed(t, err)
 		_, history, err := a.inst.Identity(a.ctx)
@@ -80,37 +82,77 @@ func newSurvivor(t *testing.T) *survivor {
 		s.state = change.FirstState(cluster.Member{Node: "a", Incarnation: inc}, history, []cluster.Node{{ID: "a", Voter: formerVoter}, {ID: "b", Voter: 8}}, cluster.Preferred, 1)
 		s.state.Membership = a.roster.Current()
 		s.state.Membership.Version, s.state.CommonFormat = 2, stateFormat
-		succeed(t, errors.Join(a.roster.Replace(s.state.Membership), a.recovery.writeRaftLog(a.ctx, s.state)))
+		succeed(t, a.roster.Replace(s.state.Membership))
+		a.writeRaftLog(t, s.state)
 	})
 	return s
 }
 
-// agent assembles one run of the agent for use. With nil, it is in a new operating system process.
-func (s *survivor) agent(kept *recoveryProgress, use func(*agent)) {
-	o := s.o
-	o.recovery = kept
-	p, err := newProcess(o)
+// parts are the lowest parts of one run of the agent. Raft is not running.
+type parts struct {
+	*process
+	obs    *observations
+	store  *stateStore
+	client *transport.Client
+	inst   *instance.Instance
+}
+
+// agent assembles one run of the agent for use.
+func (s *survivor) agent(use func(*parts)) {
+	p, err := newProcess(s.o)
 	succeed(s.t, err)
 	identity, err := p.loadIdentity()
 	succeed(s.t, err)
 	p.ctx, p.cancel = context.WithCancelCause(s.t.Context())
 	l, err := net.Listen("tcp", "127.0.0.1:0") // nobody connects
 	succeed(s.t, err)
-	a, mux := &agent{process: p}, transport.NewMux(l)
+	mux := transport.NewMux(l)
 	defer func() { _ = mux.Close() }()
-	succeed(s.t, a.assemble(mux, identity))
+	timers := profileOf(p.c).raftTimers()
+	p.timing = profileOf(p.c).timing(0, p.c.Timing)
+	names, addresses := p.peersOf(p.roster.Current())
+	a := &parts{process: p, obs: newObservations(p.self, p.c.State, p.board, p.log), client: transport.NewClient(p.self, names, addresses, identity.TLS())}
+	a.store = newStateStore(p, a.client, nil, 2*timers.Election)
+	a.store.open = func(voter uint64, fresh bool, founders []quorum.Voter) (*quorum.Node, error) {
+		return quorum.Open(quorum.Options{Dir: p.voterDir(), ID: voter, Fresh: fresh, Founders: founders, Address: p.member.Address,
+			Listener: mux.Listen(transport.Raft), TLS: identity.TLS(), Timers: timers, Reserve: quorum.DefaultReserve, Log: p.log})
+	}
+	a.inst, err = instance.New(p.instanceConfig())
+	succeed(s.t, err)
 	defer func() {
 		p.cancel(nil)
-		a.disassemble()
-		a.startup.close()
+		a.store.close()
+		_ = a.inst.Close()
 	}()
-	a.startup.promises, _, err = openPromise(p.c.State)
-	succeed(s.t, err)
 	use(a)
 }
 
+// writeRaftLog creates a Raft log that holds only r.
+func (a *parts) writeRaftLog(t *testing.T, r cluster.ClusterState) {
+	system, _, err := a.inst.Identity(a.ctx)
+	succeed(t, err)
+	data, err := pack(a.c.Cluster, system, r)
+	succeed(t, err)
+	n, err := a.store.open(formerVoter, true, []quorum.Voter{{ID: formerVoter, Address: a.member.Address}})
+	succeed(t, err)
+	res := n.Propose(a.ctx, quorum.Proposal{NextEpoch: uint64(r.Epoch), Data: data})
+	if succeed(t, errors.Join(res.Err, n.Close())); res.Outcome != quorum.Applied {
+		t.Fatalf("outcome %s", res.Outcome)
+	}
+}
+
 func (s *survivor) startPostgres() {
-	s.agent(nil, func(a *agent) { succeed(s.t, a.recovery.run(a.ctx, cluster.StartPrimary{ID: 1}, nil)) })
+	s.agent(func(a *parts) {
+		done := make(chan cluster.Done, 1)
+		a.inst.Begin(cluster.StartPrimary{ID: 1}, func(e cluster.Event) {
+			if d, ok := e.(cluster.Done); ok {
+				done <- d
+			}
+		})
+		if d := <-done; !d.OK {
+			s.t.Fatal(d.Why)
+		}
+	})
 	if !s.postgresRuns() {
 		s.t.Fatal("Postgres did not start")
 	}
@@ -176,20 +218,6 @@ func (s *survivor) crashTwice(x image, resume func() []image, finish func(when s
 	for _, y := range again {
 		s.restore(y)
 		finish(fmt.Sprintf("after %s, and then %s", x.after, y.after))
-	}
-}
-
-func TestUnknownStepIsAnError(t *testing.T) {
-	o := Options{Config: &config.Node{}, recovery: &recoveryProgress{}}
-	for name, err := range map[string]error{
-		"recovery":  (&recoverer{process: &process{o: o}}).do(t.Context(), change.MoveData),
-		"set-aside": yielder{o: o}.do(t.Context(), change.MoveLog),
-		"release":   releaseSwitch{}.do(t.Context(), change.MoveLog),
-		"upgrade":   new(upgrader).do(t.Context(), change.MoveLog, cluster.Upgrade{}),
-	} {
-		if _, ok := errors.AsType[change.UnknownStepError](err); !ok {
-			t.Errorf("%s: %v", name, err)
-		}
 	}
 }
 

@@ -176,7 +176,7 @@ func (s *stateStore) firstRead(c content) {
 		s.checkSystem(cmp.Or(c.State.Release.System, c.System))
 	}
 	if s.ctx.Err() == nil {
-		s.lineage.known.Store(new(change.LineageOf(c.State, c.System)))
+		s.lineage.set(change.LineageOf(c.State, c.System))
 		go s.rememberCluster() // the disk may hang
 	}
 }
@@ -192,7 +192,7 @@ func (s *stateStore) loadLogged() (cluster.ClusterState, error) {
 	v, err := quorum.LastValue(s.voterDir())
 	c, written, _ := unpack(v) // a read reports an unknown format
 	if written {
-		s.lineage.known.Store(new(change.LineageOf(c.State, c.System)))
+		s.lineage.set(change.LineageOf(c.State, c.System))
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -360,14 +360,14 @@ func (s *stateStore) close() {
 }
 
 // rememberCluster stores what keeps this node from bootstrapping again. Neither file is required.
-func (p *process) rememberCluster() {
-	if err := p.lineage.save(); err != nil {
-		p.log.Warn("cannot save the cluster's lineage", "err", err)
+func (s *stateStore) rememberCluster() {
+	if err := s.lineage.save(); err != nil {
+		s.log.Warn("cannot save the cluster's lineage", "err", err)
 	}
-	if p.memberID != "" || p.earlierDatabase() != "" {
+	if s.memberID != "" || earlierDatabase(s.c, s.ca) != "" {
 		return
 	}
-	if err := p.marker().Save(databaseMarker{localFormat, founderID(p.ca, ""), originOf(p.c)}); err != nil {
-		p.log.Info("cannot record the bootstrap beside the certificate", "err", err)
+	if err := markBootstrapped(s.c, s.ca); err != nil {
+		s.log.Info("cannot record the bootstrap beside the certificate", "err", err)
 	}
 }

@@ -46,7 +46,7 @@ func (a *recoverer) survey(ctx context.Context, members cluster.Membership, last
 // checkArchive completes a check that the members have passed. The recovered primary asks the
 // archive again before it writes there.
 func (a *recoverer) checkArchive(ctx context.Context, s change.Survey) (warning string, _ change.Survey, _ error) {
-	found := a.archive.backups.SurveyArchive(ctx)
+	found := a.backups.SurveyArchive(ctx)
 	if err := change.CheckArchive(found); err != nil {
 		return "", s, refusal(err)
 	}

@@ -7,15 +7,18 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
+	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgupgrade"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport"
+	"github.com/holdfast-db/holdfast/internal/node/proxyhub"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -35,15 +38,13 @@ const (
 // the command and without the primary.
 type upgrader struct {
 	*process
-	obs     *observations
-	store   *stateStore
-	client  *transport.Client
-	status  *reporter
-	inst    *instance.Instance // nil on a witness
-	archive *archiveLink
-	proxies *proxyLink
-	imports *pgimport.Runner
-	reload  *reloader
+	obs    *observations
+	store  *stateStore
+	client *transport.Client
+	inst   *instance.Instance // nil on a witness
+	parts  UpgradeParts
+
+	flushes atomic.Int32 // running calls of flushReplay
 
 	directory sync.Mutex // held while a check or a task uses the new data directory
 	clean     bool       // there is none; guarded by directory
@@ -58,6 +59,27 @@ type upgrader struct {
 	undrain    func()               // lets the proxies send transactions again
 	cancelTask context.CancelFunc
 }
+
+// UpgradeParts are the other parts of the agent that an upgrade uses.
+type UpgradeParts struct {
+	Status  *reporter
+	Backups *backup.Service // nil on a witness
+	Proxies *proxyhub.Hub
+	Imports *pgimport.Runner
+
+	Config          func() *config.Node // as last reloaded
+	HasDamagedPages func(cluster.NodeID) bool
+	FlushArchive    func(context.Context, api.Status) // adds a last commit to the archive
+}
+
+// newUpgrader returns an Upgrader. Run starts it.
+func newUpgrader(p *process, obs *observations, state *stateStore, client *transport.Client, inst *instance.Instance, parts UpgradeParts) *upgrader {
+	return &upgrader{process: p, obs: obs, store: state, client: client, inst: inst, parts: parts,
+		tracker: change.UpgradeTracker{Silence: upgradeSilence, Overdue: upgradeOverdue}}
+}
+
+// flushing reports whether this standby is running a restartpoint for an upgrade.
+func (u *upgrader) flushing() bool { return u.flushes.Load() > 0 }
 
 func (u *upgrader) run(ctx context.Context) {
 	for pause := upgradeStepEvery; wait.Sleep(ctx, pause); {
@@ -79,9 +101,9 @@ func (u *upgrader) run(ctx context.Context) {
 
 // facts asks every member.
 func (u *upgrader) facts(ctx context.Context) change.UpgradeFacts {
-	f := change.UpgradeFacts{Self: u.self, Now: time.Now(), Open: acceptsWrites(u.obs.now())}
+	f := change.UpgradeFacts{Self: u.self, Now: time.Now(), Open: u.obs.now().acceptsWrites()}
 	f.OffersLinks = u.inst != nil && u.inst.OffersLinks()
-	_, answers, _ := u.status.askAll(ctx)
+	_, answers, _ := u.parts.Status.askAll(ctx)
 	for _, l := range answers {
 		if l != nil && l.Known {
 			_, cannotLead := l.Alarms[cluster.AlarmCannotLead.String()]
@@ -142,7 +164,7 @@ func (u *upgrader) startTask(ctx context.Context, of cluster.Upgrade, task func(
 	u.work.Go(func() {
 		defer cancel()
 		converted, err := task(ctx)
-		result := change.TaskResult{Of: of, Converted: converted, Open: acceptsWrites(u.obs.now())}
+		result := change.TaskResult{Of: of, Converted: converted, Open: u.obs.now().acceptsWrites()}
 		if err != nil {
 			result.Failure = err.Error()
 		}
@@ -155,8 +177,8 @@ func (u *upgrader) startTask(ctx context.Context, of cluster.Upgrade, task func(
 func (u *upgrader) convert(ctx context.Context, c *instance.Conversion, t cluster.Timeline) (*change.Converted, error) {
 	u.directory.Lock()
 	defer u.directory.Unlock()
-	if u.archive.archiveStatus().URL != "" {
-		err := backup.Drain(ctx, upgradeDrain, func(q backup.Request) (backup.Response, error) { return u.archive.backups.Serve(ctx, q), nil })
+	if u.parts.Backups.Status().URL != "" {
+		err := backup.Drain(ctx, upgradeDrain, func(q backup.Request) (backup.Response, error) { return u.parts.Backups.Serve(ctx, q), nil })
 		if err != nil {
 			return nil, fmt.Errorf("the old archive is incomplete: %w", err)
 		}

@@ -26,7 +26,7 @@ func (u *upgrader) checkAndBegin(ctx context.Context, q api.UpgradeRequest) (out
 	switch {
 	case !filepath.IsAbs(q.Bin):
 		return out, fmt.Errorf("%q is not an absolute path", q.Bin)
-	case !acceptsWrites(v) && !v.ClusterState.Upgrade.Active():
+	case !v.acceptsWrites() && !v.ClusterState.Upgrade.Active():
 		return out, errors.New("the primary is not accepting writes: see `holdfast status`")
 	}
 	if err := u.checkCluster(ctx, v.ClusterState); err != nil {
@@ -99,7 +99,7 @@ func (u *upgrader) checkCluster(ctx context.Context, r cluster.ClusterState) err
 	if err := change.CheckUpgrade(r); err != nil {
 		return err
 	}
-	for _, m := range u.status.cluster(ctx).Members {
+	for _, m := range u.parts.Status.cluster(ctx).Members {
 		if !m.Answers {
 			return fmt.Errorf("%s is unreachable: start it, or remove it with `holdfast cluster leave %[1]s`", m.Node)
 		}
@@ -107,7 +107,7 @@ func (u *upgrader) checkCluster(ctx context.Context, r cluster.ClusterState) err
 			return fmt.Errorf("%s has damaged pages, and an upgrade replaces every standby with a clone of it: see `holdfast pages status`", m.Node)
 		}
 	}
-	if active, err := u.imports.Active(ctx); err != nil {
+	if active, err := u.parts.Imports.Active(ctx); err != nil {
 		return fmt.Errorf("cannot tell whether an import is running: %w", err)
 	} else if active {
 		return errors.New("an import is in progress: finish it with `holdfast import cutover`, or run `holdfast import abort`")
@@ -145,7 +145,7 @@ func (u *upgrader) checkMembers(ctx context.Context, r cluster.ClusterState, bin
 }
 
 func (u *upgrader) checkStandby(ctx context.Context, bin string) (m api.UpgradeMember) {
-	m.Node, m.Links = string(u.self), !u.archive.pages.damaged(u.self)
+	m.Node, m.Links = string(u.self), !u.parts.HasDamagedPages(u.self)
 	err := u.lockDirectory(ctx)
 	if err == nil {
 		defer u.directory.Unlock()
@@ -182,7 +182,7 @@ func checkCloneSpace(r cluster.ClusterState, members []api.UpgradeMember) (probl
 }
 
 func (u *upgrader) checkArchives(ctx context.Context, out *api.UpgradeReply) (problems []string) {
-	st, major := u.archive.archiveStatus(), out.Members[0].To
+	st, major := u.parts.Backups.Status(), out.Members[0].To
 	if st.URL == "" || major <= u.inst.Major() {
 		return nil
 	}
@@ -190,7 +190,7 @@ func (u *upgrader) checkArchives(ctx context.Context, out *api.UpgradeReply) (pr
 		problems = append(problems, "WAL archiving is failing, so the old archive would be incomplete: "+st.Error)
 	}
 	var err error
-	if out.Archive, err = backup.CheckEmpty(ctx, u.reload.config().Archive, cluster.UpgradedArchive(u.c.Cluster, major)); err != nil {
+	if out.Archive, err = backup.CheckEmpty(ctx, u.parts.Config().Archive, cluster.UpgradedArchive(u.c.Cluster, major)); err != nil {
 		problems = append(problems, err.Error())
 	}
 	return problems
@@ -199,8 +199,8 @@ func (u *upgrader) checkArchives(ctx context.Context, out *api.UpgradeReply) (pr
 // begin lets the proxies hold their clients, and stops the primary.
 func (u *upgrader) begin(checked change.Checked, to cluster.Release, c *instance.Conversion) (since uint64, err error) {
 	ctx := u.ctx // the upgrade outlasts the command
-	u.archive.flushArchive(ctx, u.status.cluster(ctx))
-	undrain, _, err := u.proxies.hub.Drain(ctx)
+	u.parts.FlushArchive(ctx, u.parts.Status.cluster(ctx))
+	undrain, _, err := u.parts.Proxies.Drain(ctx)
 	if err != nil {
 		return 0, err
 	}

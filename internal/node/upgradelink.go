@@ -42,8 +42,8 @@ func (u *upgrader) flushReplay(ctx context.Context) {
 	if u.inst == nil || !u.obs.now().pg.Running {
 		return
 	}
-	u.status.flushes.Add(1)
-	defer u.status.flushes.Add(-1)
+	u.flushes.Add(1)
+	defer u.flushes.Add(-1)
 	if err := u.inst.FlushReplay(ctx); err != nil && ctx.Err() == nil {
 		u.log.Warn("cannot run a restartpoint before the upgrade", "err", err)
 	}
