@@ -15,14 +15,14 @@ import (
 
 // listenAdmin serves routes on the admin socket until stop is called.
 func listenAdmin(p *process, routes http.Handler) (stop func(), err error) {
-	if err := os.MkdirAll(p.c.Run, 0o755); err != nil {
+	if err := os.MkdirAll(p.Config.Run, 0o755); err != nil {
 		return nil, fmt.Errorf("create the runtime directory: %w", err)
 	}
-	path := api.AdminSocket(p.c.Run)
+	path := api.AdminSocket(p.Config.Run)
 	d := net.Dialer{Timeout: time.Second}
-	if c, err := d.DialContext(p.ctx, "unix", path); err == nil {
+	if c, err := d.DialContext(p.Ctx, "unix", path); err == nil {
 		_ = c.Close()
-		return nil, fmt.Errorf("%w: another agent is using the runtime directory %s", ErrRefused, p.c.Run)
+		return nil, fmt.Errorf("%w: another agent is using the runtime directory %s", ErrRefused, p.Config.Run)
 	}
 	_ = os.Remove(path)
 	// Its mode is that of the socket before it has a name: a name in Postgres's user's
@@ -31,11 +31,11 @@ func listenAdmin(p *process, routes http.Handler) (stop func(), err error) {
 		var err error
 		return errors.Join(c.Control(func(fd uintptr) { err = syscall.Fchmod(int(fd), 0o600) }), err)
 	}}
-	l, err := lc.Listen(p.ctx, "unix", path)
+	l, err := lc.Listen(p.Ctx, "unix", path)
 	if err != nil {
 		return nil, fmt.Errorf("listen on the admin socket: %w", err)
 	}
 	s := &http.Server{Handler: routes, ReadHeaderTimeout: transport.FirstByteTimeout}
-	p.work.Go(func() { _ = s.Serve(l) })
+	p.Work.Go(func() { _ = s.Serve(l) })
 	return func() { _ = s.Close() }, nil
 }

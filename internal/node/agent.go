@@ -11,6 +11,7 @@ import (
 	"net"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
@@ -79,20 +80,20 @@ func runOnce(ctx context.Context, o *Options, progress *recoveryProgress) error 
 	if err != nil {
 		return err
 	}
-	identity, err := p.loadIdentity()
+	identity, err := p.LoadIdentity()
 	if err != nil {
 		return err
 	}
-	ctx, p.cancel = context.WithCancelCause(ctx)
-	p.ctx = ctx
+	ctx, p.Cancel = context.WithCancelCause(ctx)
+	p.Ctx = ctx
 	var cleanups []func()
 	defer func() {
-		p.cancel(nil)
+		p.Cancel(nil)
 		for _, cleanup := range slices.Backward(cleanups) {
 			cleanup()
 		}
 	}()
-	l, err := new(net.ListenConfig).Listen(ctx, "tcp", p.c.BindAddress(p.member.Address))
+	l, err := new(net.ListenConfig).Listen(ctx, "tcp", p.Config.BindAddress(p.Member.Address))
 	if err != nil {
 		return fmt.Errorf("listen for the other agents: %w", err)
 	}
@@ -100,22 +101,22 @@ func runOnce(ctx context.Context, o *Options, progress *recoveryProgress) error 
 	a := &agent{process: p}
 	cleanups = append(cleanups, func() {
 		_ = mux.Close()
-		p.work.Wait()
-		a.startup.close()
+		p.Work.Wait()
+		a.startup.Close()
 	})
 	if err := a.assemble(mux, identity, progress); err != nil {
 		return err
 	}
 	cleanups = append(cleanups, a.disassemble, func() { o.Config = a.reload.config() })
 	a.host.run(ctx)
-	a.work.Go(func() { a.proxies.hub.Serve(ctx, mux.Listen(transport.Proxies)) })
+	a.Work.Go(func() { a.proxies.hub.Serve(ctx, mux.Listen(transport.Proxies)) })
 	cleanups = append(cleanups, listenPeers(p, mux, identity.TLS(), a.host.certs, a.peerRoutes()))
 	stopAdmin, err := listenAdmin(p, a.adminRoutes())
 	if err != nil {
 		return err
 	}
 	cleanups = append(cleanups, stopAdmin)
-	if err := awaitGuard(p.c.Run); err != nil {
+	if err := awaitGuard(p.Config.Run); err != nil {
 		return err
 	}
 	stopHealth, err := listenHealth(p, a.obs, a.store, a.status)
@@ -123,55 +124,55 @@ func runOnce(ctx context.Context, o *Options, progress *recoveryProgress) error 
 		return err
 	}
 	cleanups = append(cleanups, stopHealth)
-	a.work.Go(func() { a.status.notify.run(ctx) })
+	a.Work.Go(func() { a.status.Notifications.Run(ctx) })
 	if err := a.listenReplication(ctx); err != nil {
 		return err
 	}
-	disk, err := a.startup.run(ctx)
+	disk, err := a.startup.Run(ctx)
 	if err != nil {
 		return err
 	}
-	a.peers.Handshake.Born, a.peers.Handshake.Joins = a.lineage.get().Born, a.roster.Current().JoinsOnly()
+	a.peers.Handshake.Born, a.peers.Handshake.Joins = a.Lineage.Get().Born, a.Roster.Current().JoinsOnly()
 	a.peers.Start(mux.Listen(transport.Messages))
 	ctl := control{p, a.obs, a.store, a.inst, a.reload, make(chan struct{}, 1)}
-	a.work.Go(func() { a.store.recordFormat(ctx, a.obs) })
-	a.work.Go(func() { a.members.run(ctx) })
+	a.Work.Go(func() { a.store.RecordFormat(ctx, a.obs) })
+	a.Work.Go(func() { a.members.Run(ctx) })
 	if a.images != nil {
-		go a.images.run(ctx, disk.Promise) // the disk may hang
+		go a.images.Run(ctx, disk.Promise) // the disk may hang
 	}
-	a.work.Go(func() { a.imports.Run(ctx) })
-	a.work.Go(func() { a.upgrade.run(ctx) })
-	a.work.Go(func() { a.collations.run(ctx) })
-	a.work.Go(func() { a.reload.watchNodeFile(ctx) })
-	a.work.Go(func() { a.platform().Run(ctx, ctl) })
+	a.Work.Go(func() { a.imports.Run(ctx) })
+	a.Work.Go(func() { a.upgrade.Run(ctx) })
+	a.Work.Go(func() { a.collations.Run(ctx) })
+	a.Work.Go(func() { a.reload.watchNodeFile(ctx) })
+	a.Work.Go(func() { a.Platform().Run(ctx, ctl) })
 	return newEventLoop(a, ctl.roleWake).run(ctx, disk)
 }
 
 // assemble creates the parts without starting them.
 func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity, progress *recoveryProgress) error {
 	p, conf := a.process, identity.TLS()
-	timers := profileOf(a.c).raftTimers()
-	flush, err := quorum.FlushTime(a.voterDir())
+	timers := profileOf(a.Config).RaftTimers()
+	flush, err := quorum.FlushTime(a.VoterDir())
 	if err != nil {
-		return fmt.Errorf("probe the disk of %s: %w", a.c.State, err)
+		return fmt.Errorf("probe the disk of %s: %w", a.Config.State, err)
 	}
 	wide := timers.Widen(flush)
 	if wide != timers {
-		a.log.Warn("slow fsync on the state disk; increasing timeouts", "flush", flush, "heartbeat", wide.Heartbeat)
+		a.Log.Warn("slow fsync on the state disk; increasing timeouts", "flush", flush, "heartbeat", wide.Heartbeat)
 	}
-	a.timing = profileOf(a.c).timing(flush, a.c.Timing)
-	a.obs = newObservations(a.self, a.c.State, a.board, a.log)
+	a.Timing = profileOf(a.Config).Timing(flush, a.Config.Timing)
+	a.obs = newObservations(a.Self, a.Config.State, a.Alarms, a.Log)
 	a.connect(mux, conf)
 	a.store = newStateStore(p, a.client, a.peers.Formats, 2*wide.Election)
-	ask := func(ctx context.Context) (cluster.Membership, []*api.Local, []error) { return a.status.askAll(ctx) }
+	ask := func(ctx context.Context) (cluster.Membership, []*api.Local, []error) { return a.status.AskAll(ctx) }
 	a.pages = &pageLink{process: p, obs: a.obs, client: a.client, askAll: ask}
 	a.archive = &archiveLink{process: p, obs: a.obs, client: a.client, pages: a.pages}
-	if !a.member.Witness {
-		c, rebuilds := a.instanceConfig(), &rebuilds{p, a.obs}
+	if !a.Member.Witness {
+		c, rebuilds := a.InstanceConfig(), &rebuilds{p, a.obs}
 		c.Credential, c.Spare, c.Remade, c.Seed = (&credentials{client: a.client}).get, rebuilds.mayDeleteFirst, rebuilds.done, a.archive.seed
 		c.Redundant, c.Suspect = rebuilds.isRedundant, a.pages.suspect
 		c.Repair = func(ctx context.Context, of cluster.NodeID, request io.Reader) (io.ReadCloser, error) {
-			return a.client.Stream(ctx, of, a.addressOf(of), pathRepair, request)
+			return a.client.Stream(ctx, of, a.AddressOf(of), pathRepair, request)
 		}
 		c.LogLine, c.ArchivedWAL = a.pages.observeLog, a.archive.readWAL
 		c.LinkSet, c.Zeroed = a.openLinkSet, a.pages.recordZeroed
@@ -187,19 +188,19 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity, progres
 	}
 	a.host, a.proxies = newHostServices(p, identity, a.inst), newProxyLink(a, identity)
 	a.reload = &reloader{process: p, host: a.host, inst: a.inst, archive: a.archive}
-	a.reload.rules.Store(new(append([]string{}, a.c.Postgres.HBA...)))
+	a.reload.rules.Store(new(append([]string{}, a.Config.Postgres.HBA...)))
 	a.assembleOperations(progress)
-	a.store.checkSystem = a.startup.checkSystem
-	a.store.open = func(voter uint64, fresh bool, founders []quorum.Voter) (*quorum.Node, error) {
+	a.store.CheckSystem = a.startup.CheckSystem
+	a.store.OpenVoter = func(voter uint64, fresh bool, founders []quorum.Voter) (*quorum.Node, error) {
 		if fresh { // from now on, a missing epoch file means that state was lost
-			if err := a.startup.savePromise(0); err != nil {
+			if err := a.startup.SavePromise(0); err != nil {
 				return nil, err
 			}
 		}
-		extra := a.store.extraTime()
+		extra := a.store.ExtraTime()
 		return quorum.Open(quorum.Options{
-			Dir: a.voterDir(), ID: voter, Fresh: fresh, Founders: founders, Address: a.member.Address, AddressOf: a.members.voterAddress, Listener: mux.Listen(transport.Raft),
-			Dial: a.dialRaft, IsMember: a.isMember, IsAt: a.isAt, TLS: conf, Timers: timers.Extend(extra), Eager: extra > 0, Flush: flush, Reserve: quorum.DefaultReserve, Log: a.log,
+			Dir: a.VoterDir(), ID: voter, Fresh: fresh, Founders: founders, Address: a.Member.Address, AddressOf: a.members.VoterAddress, Listener: mux.Listen(transport.Raft),
+			Dial: a.dialRaft, IsMember: a.IsMember, IsAt: a.IsAt, TLS: conf, Timers: timers.Extend(extra), Eager: extra > 0, Flush: flush, Reserve: quorum.DefaultReserve, Log: a.Log,
 		})
 	}
 	return nil
@@ -212,16 +213,16 @@ func (a *agent) assembleOperations(progress *recoveryProgress) {
 	a.collations = newCollationWatch(p, a.obs, a.client, a.inst)
 	a.status = newReporter(p, a.obs, a.store, a.client, a.inst, Sources{
 		Backups: backups, Pages: a.pages.check, Disks: a.host.disks, Hook: a.host.hook, Proxies: hub,
-		Certificates: a.host.certs.list, Collations: a.collations.uses, OwnRules: a.reload.rules.Load,
-		RecoveryAbandoned: progress.lastAbandoned, Flushing: func() bool { return a.upgrade.flushing() },
+		Certificates: a.host.certs.List, Collations: a.collations.Uses, OwnRules: a.reload.rules.Load,
+		RecoveryAbandoned: progress.LastAbandoned, Flushing: func() bool { return a.upgrade.Flushing() },
 	})
-	a.reload.notify = a.status.notify
-	a.members = newMemberSync(p, a.obs, a.store, a.client, a.peers, a.inst, func() (change.Founder, bool) { return a.startup.founder() })
+	a.reload.notify = a.status.Notifications
+	a.members = newMemberSync(p, a.obs, a.store, a.client, a.peers, a.inst, func() (change.Founder, bool) { return a.startup.Founder() })
 	a.recovery = newRecoverer(p, a.obs, a.store, a.client, a.inst, backups, progress)
 	a.startup = newBootstrapper(p, a.obs, a.store, a.client, a.inst, backups, a.members, a.recovery)
 	var latches []*latch.Alarm
-	if !a.member.Witness {
-		latches = append(a.images.latches(), a.pages.check.RowsLost)
+	if !a.Member.Witness {
+		latches = append(a.images.Latches(), a.pages.check.RowsLost)
 	}
 	a.admin = newAdminServer(p, a.obs, a.store, a.client, a.inst, CommandParts{
 		Status: a.status, Recovery: a.recovery, Backups: backups, Proxies: hub, Latches: latches,
@@ -235,19 +236,19 @@ func (a *agent) assembleOperations(progress *recoveryProgress) {
 }
 
 func (a *agent) connect(mux *transport.Mux, conf *tls.Config) {
-	order, addresses := a.peersOf(a.roster.Current())
-	a.client = transport.NewClient(a.self, order, addresses, conf)
-	a.peers = transport.NewPeers(a.self, addresses, conf, a.log, a.tell)
-	a.client.IsMember, a.peers.IsMember = a.isMember, a.isMember
-	a.client.Dial, a.peers.Resolve = a.peers.Dial, a.platform().Resolve
-	a.peers.Handshake = transport.Handshake{ProcessID: a.id, Since: a.start.UnixNano(), Format: stateFormat}
+	order, addresses := a.PeersOf(a.Roster.Current())
+	a.client = transport.NewClient(a.Self, order, addresses, conf)
+	a.peers = transport.NewPeers(a.Self, addresses, conf, a.Log, a.Tell)
+	a.client.IsMember, a.peers.IsMember = a.IsMember, a.IsMember
+	a.client.Dial, a.peers.Resolve = a.peers.Dial, a.Platform().Resolve
+	a.peers.Handshake = transport.Handshake{ProcessID: a.ID, Since: a.Started.UnixNano(), Format: stateFormat}
 	a.peers.AllowCallBacks(mux)
-	a.peers.OnCallBack = func() { a.checkLinks.Store(true) }
+	a.peers.OnCallBack = func() { a.CheckLinks.Store(true) }
 	a.peers.Accept = func(h transport.Handshake) bool {
-		return !a.lineage.get().Differs(change.Lineage{Born: h.Born}) && a.roster.Current().CompareJoins(h.Joins) == 0
+		return !a.Lineage.Get().Differs(change.Lineage{Born: h.Born}) && a.Roster.Current().CompareJoins(h.Joins) == 0
 	}
 	a.peers.OnDuplicate = func(by cluster.NodeID) {
-		a.cancel(fmt.Errorf("%w: %s reports that another agent named %s is already running: stop it, or give this host its own name and certificate", ErrRefused, by, a.self))
+		a.Cancel(fmt.Errorf("%w: %s reports that another agent named %s is already running: stop it, or give this host its own name and certificate", ErrRefused, by, a.Self))
 	}
 }
 
@@ -257,10 +258,10 @@ func (a *agent) dialRaft(ctx context.Context, address string) (net.Conn, error) 
 
 func (a *agent) disassemble() {
 	a.peers.Close()
-	a.store.close()
+	a.store.Close()
 	if a.inst != nil {
 		if err := a.inst.Close(); err != nil {
-			a.log.Warn("cannot close the Postgres manager", "err", err)
+			a.Log.Warn("cannot close the Postgres manager", "err", err)
 		}
 	}
 }
@@ -275,15 +276,18 @@ func (a *agent) openLinkSet(ctx context.Context, of cluster.NodeID) (io.ReadClos
 
 // listenReplication serves postgres.replication_port until ctx ends.
 func (a *agent) listenReplication(ctx context.Context) error {
-	port := a.c.Postgres.ReplicationPort
+	port := a.Config.Postgres.ReplicationPort
 	if a.inst == nil || port == 0 {
 		return nil
 	}
-	host, _ := splitAddress(a.c.BindAddress(a.member.Postgres))
+	host, _ := splitAddress(a.Config.BindAddress(a.Member.Postgres))
 	l, err := new(net.ListenConfig).Listen(ctx, "tcp", net.JoinHostPort(host, strconv.Itoa(port)))
 	if err != nil {
-		return a.c.At("postgres.replication_port", err)
+		return a.Config.At("postgres.replication_port", err)
 	}
-	a.work.Go(func() { a.inst.Gateway().Serve(ctx, l) })
+	a.Work.Go(func() { a.inst.Gateway().Serve(ctx, l) })
 	return nil
 }
+
+// linkSetStall is how long a standby waits for the next bytes.
+const linkSetStall = 15 * time.Second

@@ -31,11 +31,11 @@ func TestUnknownIsNotEmpty(t *testing.T) {
 func TestSpare(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := cluster.Member{Node: "b", Incarnation: 2}
-		a := &rebuilds{&process{self: "c", timing: cluster.Timing{Suspect: time.Second}}, newObservations("c", t.TempDir(), nil, nil)}
+		a := &rebuilds{&process{Self: "c", Timing: cluster.Timing{Suspect: time.Second}}, newObservations("c", t.TempDir(), nil, nil)}
 		state := cluster.ClusterState{Primary: cluster.Member{Node: "a", Incarnation: 1}, Nodes: []cluster.Node{{ID: "c"}}}
 		is := func(what string, want bool) {
 			t.Helper()
-			a.obs.recordView(cluster.View{ClusterState: state})
+			a.obs.RecordView(cluster.View{ClusterState: state})
 			if a.mayDeleteFirst() != want {
 				t.Errorf("%s: %v", what, !want)
 			}
@@ -43,7 +43,7 @@ func TestSpare(t *testing.T) {
 		is("the primary is alone", false)
 		state.S = []cluster.Member{b}
 		is("b was never heard", false)
-		a.obs.recordEvent(cluster.Received{From: "b", Message: cluster.Heartbeat{Member: b}})
+		a.obs.RecordEvent(cluster.Received{From: "b", Message: cluster.Heartbeat{Member: b}})
 		is("b is there", true)
 		time.Sleep(time.Minute)
 		is("b is silent", false)

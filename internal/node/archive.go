@@ -32,13 +32,13 @@ type archiveLink struct {
 
 func (a *archiveLink) assemble(inst *instance.Instance) error {
 	a.inst = inst
-	owner, err := archiveOwner(a.c)
+	owner, err := archiveOwner(a.Config)
 	a.backups = backup.New(backup.Options{
-		Cluster: a.release.Release.ArchiveName(a.c.Cluster), Predecessors: earlierArchives(a.c.Cluster, a.release.Release),
-		Self: a.self, Owner: owner, DataDir: a.inst.DataDir(), StateDir: a.c.State, BinDir: a.o.BinDir, OSUser: a.o.OSUser,
+		Cluster: a.Release.Release.ArchiveName(a.Config.Cluster), Predecessors: earlierArchives(a.Config.Cluster, a.Release.Release),
+		Self: a.Self, Owner: owner, DataDir: a.inst.DataDir(), StateDir: a.Config.State, BinDir: a.Options.BinDir, OSUser: a.Options.OSUser,
 		Damaged: a.pages.damaged, Suspect: a.pages.suspect, Doubts: a.pages.doubts, Zeroed: a.pages.check.ObserveZeroed, AwaitZeroed: a.pages.check.AwaitHints,
-		InPod: a.o.Platform != nil, Postgres: a.inst, State: a.backupState, Send: a.sendBackup, Alarms: a.board, Log: a.log,
-	}, a.c.Archive)
+		InPod: a.Options.Platform != nil, Postgres: a.inst, State: a.backupState, Send: a.sendBackup, Alarms: a.Alarms, Log: a.Log,
+	}, a.Config.Archive)
 	return err
 }
 
@@ -61,12 +61,12 @@ func withArchiveName(c *config.Node) *config.Node {
 }
 
 func (a *archiveLink) backupState() backup.State {
-	v := a.obs.now()
-	return backup.State{ClusterState: v.ClusterState, Open: v.Open, Postgres: v.pg}
+	v := a.obs.Latest()
+	return backup.State{ClusterState: v.ClusterState, Open: v.Open, Postgres: v.Postgres}
 }
 
 func (a *archiveLink) sendBackup(ctx context.Context, to cluster.NodeID, req backup.Request) (out backup.Response, err error) {
-	if to == a.self {
+	if to == a.Self {
 		return a.serveBackup(ctx, cluster.Identity{}, req), nil
 	}
 	err = a.client.Post(ctx, to, backup.Path, req, &out)

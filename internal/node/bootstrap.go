@@ -25,7 +25,7 @@ import (
 // bootstrapper takes a node to the point where the core can run. Package change decides
 // whether it bootstraps, joins or rejoins.
 type bootstrapper struct {
-	*process
+	proc     *process
 	obs      *observations
 	store    *stateStore
 	client   *transport.Client
@@ -43,124 +43,124 @@ type bootstrapper struct {
 
 // newBootstrapper returns a Bootstrapper. inst and backups are nil on a witness.
 func newBootstrapper(p *process, obs *observations, state *stateStore, client *transport.Client, inst *instance.Instance, backups *backup.Service, members *memberSync, rec *recoverer) *bootstrapper {
-	return &bootstrapper{process: p, obs: obs, store: state, client: client, inst: inst, backups: backups, members: members, recovery: rec}
+	return &bootstrapper{proc: p, obs: obs, store: state, client: client, inst: inst, backups: backups, members: members, recovery: rec}
 }
 
-// savePromise makes the minimum epoch durable. Run opens its file.
-func (a *bootstrapper) savePromise(e cluster.Epoch) error { return a.promises.save(e) }
+// SavePromise makes the minimum epoch durable. Run opens its file.
+func (b *bootstrapper) SavePromise(e cluster.Epoch) error { return b.promises.save(e) }
 
-func (a *bootstrapper) close() {
-	if a != nil && a.promises != nil {
-		_ = a.promises.close() // every write was flushed
+func (b *bootstrapper) Close() {
+	if b != nil && b.promises != nil {
+		_ = b.promises.close() // every write was flushed
 	}
 }
 
-// run returns what the disk holds once the node is a member.
-func (a *bootstrapper) run(ctx context.Context) (d cluster.Disk, err error) {
-	defer a.obs.setStartup("")
-	if a.promises, d.HasPromise, err = openPromise(a.c.State); err != nil {
+// Run returns what the disk holds once the node is a member.
+func (b *bootstrapper) Run(ctx context.Context) (d cluster.Disk, err error) {
+	defer b.obs.SetStartup("")
+	if b.promises, d.HasPromise, err = openPromise(b.proc.Config.State); err != nil {
 		return d, err
 	}
-	d.Promise = a.promises.have
-	if d.Recovering, err = a.recovery.resume(ctx, d.Promise); err != nil {
+	d.Promise = b.promises.epoch
+	if d.Recovering, err = b.recovery.Resume(ctx, d.Promise); err != nil {
 		return d, err
 	}
-	if err := a.inspect(&d); err != nil {
+	if err := b.Inspect(&d); err != nil {
 		return d, err
 	}
 	switch {
-	case a.memberID != "":
-		return d, a.members.join(ctx, d)
+	case b.proc.MemberID != "":
+		return d, b.members.Join(ctx, d)
 	case !change.IsBlank(d):
 		return d, nil
 	}
-	switch choice, err := a.awaitFounders(ctx); {
-	case err != nil || choice == change.Finish && a.first():
+	switch choice, err := b.awaitFounders(ctx); {
+	case err != nil || choice == change.Finish && b.IsFirstNode():
 		return d, err
 	case choice != change.Bootstrap:
-		return d, a.refuseForeignData()
+		return d, b.refuseForeignData()
 	}
-	d.Voter, d.HasVoter, d.HasPromise, d.VoterIndex = founderID(a.ca, a.c.Node), true, true, 1
-	if err := a.bootstrapRaft(d.Voter); err != nil || !a.first() {
+	d.Voter, d.HasVoter, d.HasPromise, d.VoterIndex = founderID(b.proc.CA, b.proc.Config.Node), true, true, 1
+	if err := b.bootstrapRaft(d.Voter); err != nil || !b.IsFirstNode() {
 		return d, err
 	}
-	d.Incarnation, err = a.firstWrite(ctx)
+	d.Incarnation, err = b.ensureInitialState(ctx)
 	return d, err
 }
 
-// inspect reads the Raft files and the data directory's identity.
-func (a *bootstrapper) inspect(d *cluster.Disk) error {
-	held, err := quorum.Inspect(a.voterDir())
+// Inspect reads the Raft files and the data directory's identity.
+func (b *bootstrapper) Inspect(d *cluster.Disk) error {
+	held, err := quorum.Inspect(b.proc.VoterDir())
 	if errors.Is(err, quorum.ErrDamaged) {
-		a.log.Error("Raft log is unreadable; moving it away and rejoining as a new voter", "err", err)
+		b.proc.Log.Error("Raft log is unreadable; moving it away and rejoining as a new voter", "err", err)
 		held = quorum.Held{}
-		_, err = quorum.PutAside(a.voterDir())
+		_, err = quorum.PutAside(b.proc.VoterDir())
 	}
 	if err != nil {
 		return err
 	}
 	d.Voter, d.HasVoter, d.VoterIndex = held.Voter, held.Voter != 0, held.Last
-	last, err := a.store.loadLogged()
+	last, err := b.store.LoadLogged()
 	if err != nil {
 		return err
 	}
 	d.Learners = last.Learners()
-	if a.inst != nil {
-		if d.Incarnation = a.inst.Incarnation(); d.Incarnation == 0 && (!a.first() || last.Version > 0) {
-			err = a.refuseForeignData()
+	if b.inst != nil {
+		if d.Incarnation = b.inst.Incarnation(); d.Incarnation == 0 && (!b.IsFirstNode() || last.Version > 0) {
+			err = b.refuseForeignData()
 		}
 		if err != nil {
 			return err
 		}
-		if err := recordOrigin(a.c); err != nil {
+		if err := recordOrigin(b.proc.Config); err != nil {
 			return err
 		}
 	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.inspected = &change.Founder{Node: a.c.Node, Voter: d.Voter, Last: d.VoterIndex, Format: stateFormat, HasData: d.Incarnation != 0, Objection: earlierDatabase(a.c, a.ca)}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.inspected = &change.Founder{Node: b.proc.Config.Node, Voter: d.Voter, Last: d.VoterIndex, Format: stateFormat, HasData: d.Incarnation != 0, Objection: earlierDatabase(b.proc.Config, b.proc.CA)}
 	return nil
 }
 
-// founder returns what this node tells a blank founder. ok is false until the disk has been inspected.
-func (a *bootstrapper) founder() (f change.Founder, ok bool) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.inspected == nil {
+// Founder returns what this node tells a blank founder. ok is false until the disk has been inspected.
+func (b *bootstrapper) Founder() (f change.Founder, ok bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.inspected == nil {
 		return f, false
 	}
-	return *a.inspected, true
+	return *b.inspected, true
 }
 
-// first reports whether this node creates the cluster's first data directory.
-func (a *bootstrapper) first() bool {
-	return firstOf(a.c) == a.c.Node && a.memberID == "" && a.roster.Current().Version == 0
+// IsFirstNode reports whether this node creates the cluster's first data directory.
+func (b *bootstrapper) IsFirstNode() bool {
+	return firstOf(b.proc.Config) == b.proc.Config.Node && b.proc.MemberID == "" && b.proc.Roster.Current().Version == 0
 }
 
 // refuseForeignData refuses a data directory that this agent did not create. A clone would replace it.
-func (a *bootstrapper) refuseForeignData() error {
-	if a.inst == nil {
+func (b *bootstrapper) refuseForeignData() error {
+	if b.inst == nil {
 		return nil
 	}
-	entries, err := os.ReadDir(a.c.Postgres.Data)
+	entries, err := os.ReadDir(b.proc.Config.Postgres.Data)
 	if errors.Is(err, os.ErrNotExist) || err == nil && len(entries) == 0 {
 		return nil
 	}
 	if err != nil {
 		return fmt.Errorf("inspect the data directory: %w", err)
 	}
-	return fmt.Errorf("%w: %s is not empty and was not created by this agent: move it away or change postgres.data; this node then clones the primary", ErrRefused, a.c.Postgres.Data)
+	return fmt.Errorf("%w: %s is not empty and was not created by this agent: move it away or change postgres.data; this node then clones the primary", ErrRefused, b.proc.Config.Postgres.Data)
 }
 
-// serveFounding answers pathFounding.
-func (a *bootstrapper) serveFounding(ctx context.Context, _ cluster.Identity, _ struct{}) (change.Founder, error) {
-	f, ok := a.founder()
+// ServeFounding answers pathFounding.
+func (b *bootstrapper) ServeFounding(ctx context.Context, _ cluster.Identity, _ struct{}) (change.Founder, error) {
+	f, ok := b.Founder()
 	if !ok {
 		return f, errors.New("local state has not been inspected yet")
 	}
-	f.Voter = cmp.Or(a.store.localVoter(), f.Voter)
-	f.Version = max(a.obs.now().ClusterState.Version, a.store.logged().Version)
-	if n := a.store.now(); n != nil && f.Version == 0 && f.Last > 1 {
+	f.Voter = cmp.Or(b.store.VoterID(), f.Voter)
+	f.Version = max(b.obs.Latest().ClusterState.Version, b.store.Logged().Version)
+	if n := b.store.Voter(); n != nil && f.Version == 0 && f.Last > 1 {
 		ctx, cancel := context.WithTimeout(ctx, peerRead)
 		defer cancel()
 		v, err := n.Read(ctx)
@@ -173,27 +173,27 @@ func (a *bootstrapper) serveFounding(ctx context.Context, _ cluster.Identity, _ 
 const blockedBootstrapRetry = 3 * time.Second
 
 // awaitFounders waits until a blank node may bootstrap, or has found a cluster to rejoin.
-func (a *bootstrapper) awaitFounders(ctx context.Context) (change.Startup, error) {
-	if len(a.client.Peers()) == 0 { // if the cluster has grown, its members make contact meanwhile
+func (b *bootstrapper) awaitFounders(ctx context.Context) (change.Startup, error) {
+	if len(b.client.Peers()) == 0 { // if the cluster has grown, its members make contact meanwhile
 		wait.Sleep(ctx, 2*rosterInterval)
 	}
-	self, _ := a.founder()
+	self, _ := b.Founder()
 	for told := ""; ; {
-		a.members.exchangeWithSilent(ctx)
-		if err := a.members.meetContacts(ctx); err != nil {
+		b.members.ExchangeWithSilent(ctx)
+		if err := b.members.MeetContacts(ctx); err != nil {
 			return change.Wait, err
 		}
-		others := a.askFounders(ctx)
-		choice, reason := change.DecideStartup(a.roster.Current(), others, self.Objection)
+		others := b.askFounders(ctx)
+		choice, reason := change.DecideStartup(b.proc.Roster.Current(), others, self.Objection)
 		if choice == change.Bootstrap {
-			err := a.platform().CheckBootstrap(ctx)
+			err := b.proc.Platform().CheckBootstrap(ctx)
 			if err == nil {
-				err = checkOwnArchiveUnused(ctx, a.c, a.first())
+				err = checkOwnArchiveUnused(ctx, b.proc.Config, b.IsFirstNode())
 			}
 			if err != nil {
-				choice, reason = change.DecideStartup(a.roster.Current(), others, err.Error())
+				choice, reason = change.DecideStartup(b.proc.Roster.Current(), others, err.Error())
 			} else {
-				choice, reason = change.DecideStartup(a.roster.Current(), others, "") // a member may have made contact
+				choice, reason = change.DecideStartup(b.proc.Roster.Current(), others, "") // a member may have made contact
 			}
 		}
 		pause := 200 * time.Millisecond
@@ -204,39 +204,39 @@ func (a *bootstrapper) awaitFounders(ctx context.Context) (change.Startup, error
 			return choice, nil
 		case choice == change.Refuse:
 			if pause = blockedBootstrapRetry; reason != told {
-				a.reportObjection(reason)
+				b.reportObjection(reason)
 			}
 		case reason != told:
-			a.log.Info("waiting for the other members to bootstrap or join the cluster", "missing", reason)
-			a.o.Notify("STATUS=waiting for " + reason + " to bootstrap the cluster")
-			a.obs.setStartup("waiting for these members to bootstrap or rejoin the cluster: " + reason)
+			b.proc.Log.Info("waiting for the other members to bootstrap or join the cluster", "missing", reason)
+			b.proc.Options.Notify("STATUS=waiting for " + reason + " to bootstrap the cluster")
+			b.obs.SetStartup("waiting for these members to bootstrap or rejoin the cluster: " + reason)
 		}
 		told = reason
 		select {
 		case <-ctx.Done():
-		case <-a.members.woken():
+		case <-b.members.Woken():
 		case <-time.After(pause):
 		}
 	}
 }
 
-func (a *bootstrapper) reportObjection(reason string) {
-	a.log.Error("not creating a new cluster", "err", reason)
-	a.o.Notify("STATUS=not creating a new cluster: see `holdfast status`")
-	a.obs.setStartup("not creating a new cluster: " + reason)
+func (b *bootstrapper) reportObjection(reason string) {
+	b.proc.Log.Error("not creating a new cluster", "err", reason)
+	b.proc.Options.Notify("STATUS=not creating a new cluster: see `holdfast status`")
+	b.obs.SetStartup("not creating a new cluster: " + reason)
 }
 
 // askFounders asks the other members in node.yaml what they hold.
-func (a *bootstrapper) askFounders(ctx context.Context) (others []change.Founder) {
-	a.founderFormats = map[string]int{}
-	for _, m := range a.c.Members {
-		if m.Name == a.c.Node {
+func (b *bootstrapper) askFounders(ctx context.Context) (others []change.Founder) {
+	b.founderFormats = map[string]int{}
+	for _, m := range b.proc.Config.Members {
+		if m.Name == b.proc.Config.Node {
 			continue
 		}
 		each, cancel := context.WithTimeout(ctx, time.Second)
 		f := change.Founder{Node: m.Name}
-		if f.Silent = api.ShortError(a.client.Post(each, cluster.NodeID(m.Name), pathFounding, struct{}{}, &f)); f.Silent == "" {
-			a.founderFormats[m.Name] = f.Format
+		if f.Silent = api.ShortError(b.client.Post(each, cluster.NodeID(m.Name), pathFounding, struct{}{}, &f)); f.Silent == "" {
+			b.founderFormats[m.Name] = f.Format
 		}
 		cancel()
 		others = append(others, f)
@@ -244,40 +244,40 @@ func (a *bootstrapper) askFounders(ctx context.Context) (others []change.Founder
 	return others
 }
 
-func (a *bootstrapper) bootstrapRaft(id uint64) error {
+func (b *bootstrapper) bootstrapRaft(id uint64) error {
 	var all []quorum.Voter
-	for _, m := range a.c.Members {
-		all = append(all, quorum.Voter{ID: founderID(a.ca, m.Name), Address: m.Address})
+	for _, m := range b.proc.Config.Members {
+		all = append(all, quorum.Voter{ID: founderID(b.proc.CA, m.Name), Address: m.Address})
 	}
-	a.members.betweenMeetings(func() {
-		a.mu.Lock()
-		defer a.mu.Unlock()
-		a.inspected.Voter = id
+	b.members.BetweenMeetings(func() {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		b.inspected.Voter = id
 	})
-	if a.roster.Current().Version > 0 { // a list was adopted before the voter counted
+	if b.proc.Roster.Current().Version > 0 { // a list was adopted before the voter counted
 		return errAgain
 	}
-	n, err := a.store.open(id, true, all)
+	n, err := b.store.OpenVoter(id, true, all)
 	if err != nil {
 		return err
 	}
-	a.obs.setStartup("")
-	a.store.take(n, id)
-	a.log.Info("bootstrapped Raft", "voter", id)
+	b.obs.SetStartup("")
+	b.store.UseVoter(n, id)
+	b.proc.Log.Info("bootstrapped Raft", "voter", id)
 	return nil
 }
 
-// checkSystem refuses a data directory whose system identifier is not the cluster's.
-func (a *bootstrapper) checkSystem(system string) {
-	if a.inst == nil || a.inst.Incarnation() == 0 || a.inst.HasOtherMajor() {
+// CheckSystem refuses a data directory whose system identifier is not the cluster's.
+func (b *bootstrapper) CheckSystem(system string) {
+	if b.inst == nil || b.inst.Incarnation() == 0 || b.inst.HasOtherMajor() {
 		return
 	}
-	have, _, err := a.inst.Identity(a.ctx)
+	have, _, err := b.inst.Identity(b.proc.Ctx)
 	if err != nil || system == "" || have == system {
 		return
 	}
-	a.cancel(fmt.Errorf("%w: %s belongs to another cluster (system identifier %s, expected %s): correct postgres.data. "+
-		"If the running cluster is the right one, move the directory away and keep it; this node then clones the primary", ErrRefused, a.c.Postgres.Data, have, system))
+	b.proc.Cancel(fmt.Errorf("%w: %s belongs to another cluster (system identifier %s, expected %s): correct postgres.data. "+
+		"If the running cluster is the right one, move the directory away and keep it; this node then clones the primary", ErrRefused, b.proc.Config.Postgres.Data, have, system))
 }
 
 // checkOwnArchiveUnused objects to a bootstrap if the cluster's archive holds another history.

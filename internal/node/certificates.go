@@ -58,8 +58,8 @@ func newCertificates(conf *config.Node, identity *pki.LiveIdentity, inst *instan
 	return c
 }
 
-// reload reads all files again. After an error nothing has changed.
-func (c *certificates) reload(conf *config.Node) error {
+// Reload reads all files again. After an error nothing has changed.
+func (c *certificates) Reload(conf *config.Node) error {
 	server, err := loadServerCertificate(conf)
 	if err != nil {
 		return conf.At("postgres.tls", err)
@@ -75,8 +75,8 @@ func (c *certificates) reload(conf *config.Node) error {
 	return nil
 }
 
-// install replaces this node's certificate with one from `holdfast cert renew`.
-func (c *certificates) install(r pki.Renewal) error {
+// Install replaces this node's certificate with one from `holdfast cert renew`.
+func (c *certificates) Install(r pki.Renewal) error {
 	if err := c.identity.Install(r); err != nil {
 		return err
 	}
@@ -85,7 +85,7 @@ func (c *certificates) install(r pki.Renewal) error {
 	return nil
 }
 
-func (c *certificates) watch(ctx context.Context) {
+func (c *certificates) Run(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -102,7 +102,7 @@ func (c *certificates) check() {
 	if c.inst != nil {
 		c.board.Set(alarmServerCert, c.updatePostgres())
 	}
-	c.board.Set(alarmCertExpiry, expiryWarning(c.list(), time.Now()))
+	c.board.Set(alarmCertExpiry, expiryWarning(c.List(), time.Now()))
 }
 
 // updatePostgres returns the text of alarmServerCert. The caller holds c.mu.
@@ -120,8 +120,8 @@ func (c *certificates) updatePostgres() (problem string) {
 	return problem
 }
 
-// list never waits for I/O.
-func (c *certificates) list() []api.Certificate {
+// List never waits for I/O.
+func (c *certificates) List() []api.Certificate {
 	if c == nil {
 		return nil
 	}

@@ -15,16 +15,16 @@ var fenceSteps = map[api.ClusterStep]func(*cluster.ClusterState){
 	api.StepStartStandbys: change.StartStandbys, api.StepStartPrimary: change.StartPrimary,
 }
 
-// serveCluster answers api.PathCluster.
-func (a *adminServer) serveCluster(ctx context.Context, q api.ClusterRequest) api.Reply {
+// ServeCluster answers api.PathCluster.
+func (a *adminServer) ServeCluster(ctx context.Context, q api.ClusterRequest) api.Reply {
 	var text string
 	var survey change.Survey
 	var err error
 	switch q.Step {
 	case api.StepCheckRecover:
-		text, survey, err = a.parts.Recovery.check(ctx)
+		text, survey, err = a.parts.Recovery.Check(ctx)
 	case api.StepRecover:
-		err = a.parts.Recovery.begin(ctx, q.Consent)
+		err = a.parts.Recovery.Begin(ctx, q.Consent)
 	default:
 		text, err = a.clusterStep(ctx, q)
 	}
@@ -39,7 +39,7 @@ func (a *adminServer) serveCluster(ctx context.Context, q api.ClusterRequest) ap
 }
 
 func (a *adminServer) clusterStep(ctx context.Context, q api.ClusterRequest) (string, error) {
-	s := a.parts.Status.cluster(ctx)
+	s := a.parts.Status.Cluster(ctx)
 	var edit func(*cluster.ClusterState) error
 	switch {
 	case !s.Majority():
@@ -48,7 +48,7 @@ func (a *adminServer) clusterStep(ctx context.Context, q api.ClusterRequest) (st
 		return a.leave(ctx, s, q)
 	case q.Step == api.StepSet:
 		edit = func(r *cluster.ClusterState) error {
-			return refusal(change.Set(r, q.Mode, q.K, q.CrossZone, a.roster.Current()))
+			return refusal(change.Set(r, q.Mode, q.K, q.CrossZone, a.proc.Roster.Current()))
 		}
 	case fenceSteps[q.Step] != nil:
 		if q.Step == api.StepStopPrimary {
@@ -63,12 +63,12 @@ func (a *adminServer) clusterStep(ctx context.Context, q api.ClusterRequest) (st
 
 // updateAndShow is stateStore.update, and returns once this node's status reflects the change.
 func (a *adminServer) updateAndShow(ctx context.Context, edit func(*cluster.ClusterState) error) error {
-	r, err := a.store.update(ctx, edit)
+	r, err := a.store.Update(ctx, edit)
 	if err != nil {
 		return err
 	}
-	a.tell(cluster.Applied{Version: r.Version, Epoch: r.Epoch})
-	pollUntil(ctx, updateWithin, func() bool { return a.obs.now().ClusterState.Version >= r.Version })
+	a.proc.Tell(cluster.Applied{Version: r.Version, Epoch: r.Epoch})
+	pollUntil(ctx, updateWithin, func() bool { return a.obs.Latest().ClusterState.Version >= r.Version })
 	return nil
 }
 
@@ -86,7 +86,7 @@ func (a *adminServer) leave(ctx context.Context, s api.Status, q api.ClusterRequ
 		}
 	}
 	err = a.updateAndShow(ctx, func(r *cluster.ClusterState) (err error) {
-		if warning, err = change.Leave(r, q.Node, present, a.roster.Current()); err != nil {
+		if warning, err = change.Leave(r, q.Node, present, a.proc.Roster.Current()); err != nil {
 			return refusal(err)
 		}
 		r.CommonFormat, _ = commonFormat(*r, a.parts.PeerFormats()) // a dead member needs no upgrade to be removed

@@ -37,7 +37,7 @@ const (
 // collationWatch compares this member's collation versions with the catalog's and the primary's.
 // The same scan finds the extensions, dictionaries and preloaded libraries that it lacks.
 type collationWatch struct {
-	*process
+	proc   *process
 	obs    *observations
 	client *transport.Client
 	inst   *instance.Instance
@@ -56,33 +56,33 @@ type collationWatch struct {
 
 // newCollationWatch returns a Watcher. inst is nil on a witness.
 func newCollationWatch(p *process, obs *observations, client *transport.Client, inst *instance.Instance) *collationWatch {
-	return &collationWatch{process: p, obs: obs, client: client, inst: inst}
+	return &collationWatch{proc: p, obs: obs, client: client, inst: inst}
 }
 
-func (w *collationWatch) uses() []collation.Use {
+func (w *collationWatch) Uses() []collation.Use {
 	if own := w.own.Load(); own != nil {
 		return *own
 	}
 	return nil
 }
 
-func (w *collationWatch) run(ctx context.Context) {
+func (w *collationWatch) Run(ctx context.Context) {
 	for w.inst != nil && pulse.Sleep(ctx, time.Second) {
 		if pid := w.inst.ServerPID(); pid != 0 && (pid != w.scanned || time.Now().After(w.nextScan)) {
 			w.scan(ctx, pid)
 		}
-		own, primary := w.uses(), w.obs.now().ClusterState.Primary.Node
-		if primary == w.self {
+		own, primary := w.Uses(), w.obs.Latest().ClusterState.Primary.Node
+		if primary == w.proc.Self {
 			w.primary = own
 		} else if len(own) > 0 && primary != "" && (primary != w.asked || time.Now().After(w.nextAsk)) {
 			w.ask(ctx, primary)
 		}
 		problem, text := judgeCollations(own, w.primary)
 		lack, lackText := judgeExtensions(w.lacking)
-		w.inst.ReportDependencies(cmp.Or(problem, lack, w.preload, w.board.Active()[instance.AlarmLoginsFail.String()]))
-		w.board.Set(instance.AlarmPreloadFails, w.preload)
-		w.board.Set(alarmCollationVersion, text)
-		w.board.Set(instance.AlarmExtensionMissing, lackText)
+		w.inst.ReportDependencies(cmp.Or(problem, lack, w.preload, w.proc.Alarms.Active()[instance.AlarmLoginsFail.String()]))
+		w.proc.Alarms.Set(instance.AlarmPreloadFails, w.preload)
+		w.proc.Alarms.Set(alarmCollationVersion, text)
+		w.proc.Alarms.Set(instance.AlarmExtensionMissing, lackText)
 	}
 }
 
@@ -94,8 +94,8 @@ func (w *collationWatch) scan(ctx context.Context, pid int) {
 	found, err := w.inst.Dependencies(ctx)
 	uses, pause := found.Collations, collationScanEvery
 	if err != nil {
-		w.log.Debug("cannot read the collation versions and extensions", "error", err)
-		uses, pause = append(uses, w.uses()...), collationRetry
+		w.proc.Log.Debug("cannot read the collation versions and extensions", "error", err)
+		uses, pause = append(uses, w.Uses()...), collationRetry
 		found.Preload = cmp.Or(found.Preload, w.preload)
 		for _, l := range w.lacking {
 			if !slices.Contains(found.Lacking, l) {
@@ -119,7 +119,7 @@ func (w *collationWatch) ask(ctx context.Context, primary cluster.NodeID) {
 		w.primary = l.Collations
 	}
 	w.asked, w.nextAsk = primary, time.Now().Add(collationScanEvery)
-	if _, _, differs := collation.Differs(w.uses(), w.primary); differs || err != nil {
+	if _, _, differs := collation.Differs(w.Uses(), w.primary); differs || err != nil {
 		w.nextAsk = time.Now().Add(collationRetry)
 	}
 }

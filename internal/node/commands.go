@@ -31,13 +31,13 @@ const answerWithin = 30 * time.Second
 
 // adminServer runs the commands that arrive on the admin socket or are forwarded by a peer.
 type adminServer struct {
-	*process
-	obs      *observations
-	store    *stateStore
-	client   *transport.Client
-	inst     *instance.Instance // nil on a witness
-	parts    CommandParts
-	commands pendingCommands
+	proc    *process
+	obs     *observations
+	store   *stateStore
+	client  *transport.Client
+	inst    *instance.Instance // nil on a witness
+	parts   CommandParts
+	pending pendingCommands
 }
 
 // CommandParts are the other parts of the agent that commands use.
@@ -53,19 +53,19 @@ type CommandParts struct {
 	FlushArchive func(context.Context, api.Status)        // adds a last commit to the archive
 }
 
-// newAdminServer returns a Runner.
+// newAdminServer returns an Admin.
 func newAdminServer(p *process, obs *observations, state *stateStore, client *transport.Client, inst *instance.Instance, parts CommandParts) *adminServer {
-	return &adminServer{process: p, obs: obs, store: state, client: client, inst: inst, parts: parts}
+	return &adminServer{proc: p, obs: obs, store: state, client: client, inst: inst, parts: parts}
 }
 
-// deliver hands the core's answer to the command that waits for it. It never blocks.
-func (a *adminServer) deliver(x cluster.Answer) { a.commands.answer(x) }
+// Deliver hands the core's answer to the command that waits for it. It never blocks.
+func (a *adminServer) Deliver(x cluster.Answer) { a.pending.answer(x) }
 
-// command takes an admin command to whoever can carry it out, and waits for the
+// Run takes an admin command to whoever can carry it out, and waits for the
 // answer.
-func (a *adminServer) command(ctx context.Context, c cluster.Command) (api.Reply, error) {
+func (a *adminServer) Run(ctx context.Context, c cluster.Command) (api.Reply, error) {
 	if !c.Forwarded {
-		if to := a.whoCan(ctx, c); to != "" && to != a.self {
+		if to := a.executorOf(ctx, c); to != "" && to != a.proc.Self {
 			c.Forwarded = true
 			var r api.Reply
 			err := a.client.Post(ctx, to, pathCommand, c, &r)
@@ -81,7 +81,7 @@ func (a *adminServer) command(ctx context.Context, c cluster.Command) (api.Reply
 	}
 	if a.inst != nil && c.Kind == cluster.Restart {
 		if err := a.inst.CheckRestart(ctx); err != nil {
-			return api.Reply{Text: fmt.Sprintf("Postgres on %s was not restarted: %v", a.self, err)}, nil
+			return api.Reply{Text: fmt.Sprintf("Postgres on %s was not restarted: %v", a.proc.Self, err)}, nil
 		}
 	}
 	if a.inst != nil && (c.Kind == cluster.Switchover || c.Kind == cluster.Restart) {
@@ -105,9 +105,9 @@ func (a *adminServer) command(ctx context.Context, c cluster.Command) (api.Reply
 // askCore gives a command to the core and waits for the answer.
 func (a *adminServer) askCore(ctx context.Context, c cluster.Command) (api.Reply, error) {
 	got := make(chan cluster.Answer, 1)
-	c.ID = a.commands.add(a.id, got)
-	defer a.commands.remove(c.ID)
-	a.tell(c)
+	c.ID = a.pending.add(a.proc.ID, got)
+	defer a.pending.remove(c.ID)
+	a.proc.Tell(c)
 	select {
 	case x := <-got:
 		return api.Reply{OK: x.OK, Unknown: x.Unknown, Text: x.Text, Announcement: x.Announcement}, nil
@@ -123,7 +123,7 @@ func (a *adminServer) askCore(ctx context.Context, c cluster.Command) (api.Reply
 // the shutdown checkpoint would take too long.
 func (a *adminServer) prepareShutdown(ctx context.Context) (why string) {
 	if err := a.inst.SwitchSegment(ctx); err != nil {
-		a.log.Info("WAL switch before shutdown failed", "err", err)
+		a.proc.Log.Info("WAL switch before shutdown failed", "err", err)
 	}
 	early, cancel := context.WithTimeout(ctx, checkpointWithin)
 	defer cancel()
@@ -133,9 +133,9 @@ func (a *adminServer) prepareShutdown(ctx context.Context) (why string) {
 			return fmt.Sprintf("not started: a checkpoint did not finish within %s, and writes would block during the shutdown checkpoint. Retry in a minute or under less write load", checkpointWithin)
 		}
 		if err != nil {
-			a.log.Info("checkpoint before shutdown failed", "err", err)
+			a.proc.Log.Info("checkpoint before shutdown failed", "err", err)
 		}
-		if err != nil || time.Since(began) < a.timing.BackupStop/2 { // the shutdown checkpoint will take as long
+		if err != nil || time.Since(began) < a.proc.Timing.BackupStop/2 { // the shutdown checkpoint will take as long
 			break
 		}
 	}
@@ -151,20 +151,20 @@ func (a *adminServer) alertStandbys(ctx context.Context) {
 		all.Go(func() {
 			var none struct{}
 			if err := a.client.Post(soon, id, pathAttend, struct{}{}, &none); err != nil {
-				a.log.Debug("cannot notify standby of planned shutdown", "node", id, "err", err)
+				a.proc.Log.Debug("cannot notify standby of planned shutdown", "node", id, "err", err)
 			}
 		})
 	}
 	all.Wait()
 }
 
-// whoCan is the node that a request is for; empty: any.
-func (a *adminServer) whoCan(ctx context.Context, c cluster.Command) cluster.NodeID {
+// executorOf is the node that a request is for; empty: any.
+func (a *adminServer) executorOf(ctx context.Context, c cluster.Command) cluster.NodeID {
 	switch c.Kind {
 	case cluster.Switchover, cluster.Restart:
-		return a.obs.now().ClusterState.Primary.Node
+		return a.obs.Latest().ClusterState.Primary.Node
 	case cluster.FailoverAllowDataLoss:
-		for _, m := range a.parts.Status.cluster(ctx).Members {
+		for _, m := range a.parts.Status.Cluster(ctx).Members {
 			if m.Leads {
 				return cluster.NodeID(m.Node)
 			}
@@ -175,7 +175,7 @@ func (a *adminServer) whoCan(ctx context.Context, c cluster.Command) cluster.Nod
 
 // noAnswer explains why the core has not answered a command.
 func (a *adminServer) noAnswer() string {
-	if why, on := a.obs.activeAlarms()[cluster.AlarmNoQuorum.String()]; on || !a.obs.now().Known {
+	if why, on := a.obs.ActiveAlarms()[cluster.AlarmNoQuorum.String()]; on || !a.obs.Latest().Known {
 		return "outcome unknown: " + cmp.Or(why, "the cluster state has not been read yet") + ". The command may still run once a majority of agents is back; see `holdfast status`"
 	}
 	return "timed out: the command may still run; see `holdfast status`"
@@ -204,7 +204,7 @@ func (p *pendingCommands) answer(x cluster.Answer) {
 // probeStandbys gives the core current results before it picks the target of a switchover.
 func (a *adminServer) probeStandbys(ctx context.Context) {
 	var all sync.WaitGroup
-	for _, s := range a.obs.now().ClusterState.S {
+	for _, s := range a.obs.Latest().ClusterState.S {
 		all.Go(func() { a.parts.ProbeLink(ctx, cluster.ProbeLink{To: s.Node, Postgres: true}) })
 	}
 	all.Wait()

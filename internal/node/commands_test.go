@@ -16,9 +16,9 @@ func TestUnheard(t *testing.T) {
 		t.Fatal(err)
 	}
 	_ = l.Close()
-	a := &adminServer{process: &process{self: "b"}, obs: newObservations("b", t.TempDir(), nil, nil), client: transport.NewClient("b", []cluster.NodeID{"a", "b"}, map[cluster.NodeID]string{"a": l.Addr().String()}, nil)}
-	a.obs.recordView(cluster.View{ClusterState: cluster.ClusterState{Primary: cluster.Member{Node: "a"}}})
-	_, err = a.command(t.Context(), cluster.Command{Kind: cluster.Switchover})
+	a := &adminServer{proc: &process{Self: "b"}, obs: newObservations("b", t.TempDir(), nil, nil), client: transport.NewClient("b", []cluster.NodeID{"a", "b"}, map[cluster.NodeID]string{"a": l.Addr().String()}, nil)}
+	a.obs.RecordView(cluster.View{ClusterState: cluster.ClusterState{Primary: cluster.Member{Node: "a"}}})
+	_, err = a.Run(t.Context(), cluster.Command{Kind: cluster.Switchover})
 	if err == nil || err.Error() != "this command must run on a, which is unreachable (connection refused)" {
 		t.Errorf("%v", err)
 	}

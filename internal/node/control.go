@@ -22,13 +22,13 @@ type control struct {
 func (c control) RoleChanged() <-chan struct{} { return c.roleWake }
 
 func (c control) Leadership() Leadership {
-	return leadershipOf(c.obs.now().View, c.p.self)
+	return leadershipOf(c.obs.Latest().View, c.p.Self)
 }
 
 func (c control) Confirm(ctx context.Context, t Term) error {
-	ctx, cancel := context.WithTimeout(ctx, c.store.within)
+	ctx, cancel := context.WithTimeout(ctx, c.store.Timeout)
 	defer cancel()
-	v, err := c.store.value(ctx)
+	v, err := c.store.ReadValue(ctx)
 	if err != nil {
 		return err
 	}
@@ -40,16 +40,16 @@ func (c control) Confirm(ctx context.Context, t Term) error {
 }
 
 func (c control) Replicas() (names []string) {
-	for _, n := range c.obs.now().ClusterState.Nodes {
-		hb := c.obs.heard(n.ID)
-		if !n.Witness && hb.Healthy && !hb.Leading && !hb.NotStreaming && !hb.Draining && time.Since(hb.at) < 2*c.p.timing.Suspect {
+	for _, n := range c.obs.Latest().ClusterState.Nodes {
+		hb := c.obs.LastHeartbeat(n.ID)
+		if !n.Witness && hb.Healthy && !hb.Leading && !hb.NotStreaming && !hb.Draining && time.Since(hb.At) < 2*c.p.Timing.Suspect {
 			names = append(names, string(n.ID))
 		}
 	}
 	return names
 }
 
-func (c control) Alarms() *alarm.Board { return c.p.board }
+func (c control) Alarms() *alarm.Board { return c.p.Alarms }
 
 func (c control) Reload(ctx context.Context) error {
 	_, err := c.reload.reload(ctx)

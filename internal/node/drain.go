@@ -13,7 +13,7 @@ import (
 
 // drainedCommand runs a switchover or restart while the proxies hold their clients.
 func (a *adminServer) drainedCommand(ctx context.Context, c cluster.Command, run func(context.Context, cluster.Command) (api.Reply, error)) (api.Reply, error) {
-	if !a.obs.now().Open { // the core refuses
+	if !a.obs.Latest().Open { // the core refuses
 		return run(ctx, c)
 	}
 	began := time.Now()
@@ -26,20 +26,20 @@ func (a *adminServer) drainedCommand(ctx context.Context, c cluster.Command, run
 		return api.Reply{Text: "not started, because " + strings.Join(unfinished, ", and ")}, nil
 	}
 	if len(unfinished) > 0 {
-		a.log.Warn("proxies did not drain", "proxies", strings.Join(unfinished, "; "))
+		a.proc.Log.Warn("proxies did not drain", "proxies", strings.Join(unfinished, "; "))
 	} else if n := len(a.parts.Proxies.Proxies()); n > 0 {
-		a.log.Info("drained the proxies", "count", n, "took", time.Since(began))
+		a.proc.Log.Info("drained the proxies", "count", n, "took", time.Since(began))
 	}
-	r, err := run(a.ctx, c) // the drain must outlast a client that goes away
+	r, err := run(a.proc.Ctx, c) // the drain must outlast a client that goes away
 	for _, text := range unfinished {
 		r.Warnings = append(r.Warnings, text+"; its clients may see errors")
 	}
 	return r, err
 }
 
-// disconnect ends a role's pooled clients, and then its sessions on every member, which the unpooled clients are among.
-func (a *adminServer) disconnect(ctx context.Context, q api.DisconnectRequest) api.DisconnectReply {
-	s := a.parts.Status.cluster(ctx)
+// Disconnect ends a role's pooled clients, and then its sessions on every member, which the unpooled clients are among.
+func (a *adminServer) Disconnect(ctx context.Context, q api.DisconnectRequest) api.DisconnectReply {
+	s := a.parts.Status.Cluster(ctx)
 	out := api.DisconnectReply{Role: q.Role}
 	out.Pooled, out.Unconfirmed = a.parts.Proxies.Disconnect(ctx, q.Role, s.Proxies)
 	members := slices.DeleteFunc(s.Members, func(m api.Member) bool { return m.Postgres == "" })
@@ -49,7 +49,7 @@ func (a *adminServer) disconnect(ctx context.Context, q api.DisconnectRequest) a
 		all.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, answerWithin/3)
 			defer cancel()
-			replies[i] = a.onMember(ctx, api.MemberRequest{Node: cluster.NodeID(m.Node), Op: api.OpEndSessions, Role: q.Role})
+			replies[i] = a.RunOnMember(ctx, api.MemberRequest{Node: cluster.NodeID(m.Node), Op: api.OpEndSessions, Role: q.Role})
 		})
 	}
 	all.Wait()

@@ -30,7 +30,7 @@ type rosterAnswer struct {
 	rosterMessage
 }
 
-func (m rosterMessage) side(from cluster.Identity) change.Side {
+func (m rosterMessage) Side(from cluster.Identity) change.Side {
 	s := change.Side{Identity: from, Lineage: m.Lineage, Members: m.Membership}
 	if s.Lineage.Born == 0 { // an older agent, whose cluster has no Origin
 		s.Lineage = change.LineageOf(cluster.ClusterState{}, m.System)
@@ -38,8 +38,8 @@ func (m rosterMessage) side(from cluster.Identity) change.Side {
 	return s
 }
 
-func (ms *memberSync) ownRoster() rosterMessage {
-	return newRosterMessage(ms.roster.Current(), ms.lineage.get(), ms.store.knownSystem())
+func (s *memberSync) ownRoster() rosterMessage {
+	return newRosterMessage(s.proc.Roster.Current(), s.proc.Lineage.Get(), s.store.SystemID())
 }
 
 // newRosterMessage never sets System without Lineage, which would pass for an older agent's message.
@@ -51,101 +51,101 @@ func newRosterMessage(members cluster.Membership, l change.Lineage, system strin
 	return m
 }
 
-// exchangeWithSilent compares lists with the peers that send no heartbeats, and with the hosts
+// ExchangeWithSilent compares lists with the peers that send no heartbeats, and with the hosts
 // that a recovery removed.
-func (ms *memberSync) exchangeWithSilent(ctx context.Context) {
-	ours := ms.ownRoster()
+func (s *memberSync) ExchangeWithSilent(ctx context.Context) {
+	ours := s.ownRoster()
 	silent := slices.DeleteFunc(slices.Clone(ours.Membership.Hosts), func(h cluster.Host) bool {
-		return h.Name == ms.self || time.Since(ms.obs.heard(h.Name).at) <= rosterInterval
+		return h.Name == s.proc.Self || time.Since(s.obs.LastHeartbeat(h.Name).At) <= rosterInterval
 	})
 	for _, h := range append(silent, change.FormerContacts(ours.Membership, time.Now())...) {
-		ms.work.Go(func() {
+		s.proc.Work.Go(func() {
 			q, theirs := ours, rosterMessage{}
 			q.Membership = change.ListFor(ours.Membership, h.Identity)
 			var err error
 			if ours.Membership.Version == 0 { // node.yaml has no member IDs
 				ctx, cancel := context.WithTimeout(ctx, 2*rosterInterval)
 				defer cancel()
-				err = ms.client.Post(ctx, h.Name, pathMembers, q, &theirs)
+				err = s.client.Post(ctx, h.Name, pathMembers, q, &theirs)
 			} else {
-				err = ms.client.PostOnce(ctx, h, 2*rosterInterval, pathMembers, q, &theirs)
+				err = s.client.PostOnce(ctx, h, 2*rosterInterval, pathMembers, q, &theirs)
 			}
 			if err == nil {
-				ms.meet(h.Identity, theirs)
+				s.meet(h.Identity, theirs)
 			}
 		})
 	}
 }
 
-// serveRoster answers pathMembers.
-func (ms *memberSync) serveRoster(_ context.Context, from cluster.Identity, theirs rosterMessage) rosterMessage {
-	if ms.recovering.Load() {
+// ServeMembers answers pathMembers.
+func (s *memberSync) ServeMembers(_ context.Context, from cluster.Identity, theirs rosterMessage) rosterMessage {
+	if s.proc.Recovering.Load() {
 		return rosterMessage{Recovering: true}
 	}
-	if change.Heeds(ms.ownRoster().side(ms.ownHost().Identity), theirs.side(from)) {
-		ms.meet(from, theirs)
+	if change.Heeds(s.ownRoster().Side(s.proc.OwnHost().Identity), theirs.Side(from)) {
+		s.meet(from, theirs)
 	}
-	ours := ms.ownRoster()
+	ours := s.ownRoster()
 	ours.Membership = change.ListFor(ours.Membership, from)
 	return ours
 }
 
 // meet carries out change.Meet.
-func (ms *memberSync) meet(from cluster.Identity, theirs rosterMessage) {
-	ms.meeting.Lock()
-	defer ms.meeting.Unlock()
-	self, inspected := ms.founder()
-	if !inspected || theirs.Recovering || ms.recovering.Load() {
+func (s *memberSync) meet(from cluster.Identity, theirs rosterMessage) {
+	s.meeting.Lock()
+	defer s.meeting.Unlock()
+	self, inspected := s.founder()
+	if !inspected || theirs.Recovering || s.proc.Recovering.Load() {
 		return
 	}
-	last := ms.store.logged()
-	m := change.Meeting{Ours: ms.ownRoster().side(ms.ownHost().Identity), Theirs: theirs.side(from), Logged: last.Membership,
-		HasVoter: self.Voter != 0, SoleVoter: ms.store.votesAlone(ms.ctx, last)}
+	last := s.store.Logged()
+	m := change.Meeting{Ours: s.ownRoster().Side(s.proc.OwnHost().Identity), Theirs: theirs.Side(from), Logged: last.Membership,
+		HasVoter: self.Voter != 0, SoleVoter: s.store.VotesAlone(s.proc.Ctx, last)}
 	switch change.Meet(m) {
 	case change.Adopt:
-		_ = ms.adopt(theirs.Membership) // run retries and logs a failed write
+		_ = s.adopt(theirs.Membership) // run retries and logs a failed write
 	case change.Yield:
-		ms.cancel(&yieldError{Peer: from.Name, Membership: theirs.Membership, Lineage: m.Theirs.Lineage})
+		s.proc.Cancel(&yieldError{Peer: from.Name, Membership: theirs.Membership, Lineage: m.Theirs.Lineage})
 	case change.Withdraw:
-		ms.log.Error("another cluster has this name and CA, and takes precedence", "met", from.Name)
+		s.proc.Log.Error("another cluster has this name and CA, and takes precedence", "met", from.Name)
 		theirs.Membership.Version = max(theirs.Membership.Version, 1) // so that it is stored
-		if err := ms.roster.Replace(theirs.Membership); err != nil {
-			ms.log.Error("cannot save the member list", "err", err)
+		if err := s.proc.Roster.Replace(theirs.Membership); err != nil {
+			s.proc.Log.Error("cannot save the member list", "err", err)
 		}
-		ms.cancel(errRemoved)
+		s.proc.Cancel(errRemoved)
 	}
 }
 
-// betweenMeetings runs f while no decision about another agent's history is being made or carried out.
-func (ms *memberSync) betweenMeetings(f func()) {
-	ms.meeting.Lock()
-	defer ms.meeting.Unlock()
+// BetweenMeetings runs f while no decision about another agent's history is being made or carried out.
+func (s *memberSync) BetweenMeetings(f func()) {
+	s.meeting.Lock()
+	defer s.meeting.Unlock()
 	f()
 }
 
-// meetContacts compares histories with the platform's contacts, before a bootstrap. It refuses
+// MeetContacts compares histories with the platform's contacts, before a bootstrap. It refuses
 // if one of them belongs to a cluster that was bootstrapped without this node.
-func (ms *memberSync) meetContacts(ctx context.Context) error {
-	for _, theirs := range ms.askContacts(ctx) {
-		if change.BootstrappedWithout(ms.ownHost().Identity, theirs.side(theirs.from)) {
-			return refusal(change.NotMember(ms.self))
+func (s *memberSync) MeetContacts(ctx context.Context) error {
+	for _, theirs := range s.askContacts(ctx) {
+		if change.BootstrappedWithout(s.proc.OwnHost().Identity, theirs.Side(theirs.from)) {
+			return refusal(change.NotMember(s.proc.Self))
 		}
-		ms.meet(theirs.from, theirs.rosterMessage)
+		s.meet(theirs.from, theirs.rosterMessage)
 	}
 	return nil
 }
 
 // newestRoster asks all peers for their member list.
-func (ms *memberSync) newestRoster(ctx context.Context) (newest cluster.Membership, err error) {
+func (s *memberSync) newestRoster(ctx context.Context) (newest cluster.Membership, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*transport.DialTimeout)
 	defer cancel()
-	peers := ms.client.Peers()
+	peers := s.client.Peers()
 	answers, errs := make([]rosterMessage, len(peers)), make([]error, len(peers))
 	var all sync.WaitGroup
 	for i, id := range peers {
-		all.Go(func() { errs[i] = ms.client.Post(ctx, id, pathMembers, rosterMessage{}, &answers[i]) })
+		all.Go(func() { errs[i] = s.client.Post(ctx, id, pathMembers, rosterMessage{}, &answers[i]) })
 	}
-	further := ms.askContacts(ctx)
+	further := s.askContacts(ctx)
 	all.Wait()
 	for _, x := range further {
 		answers, errs = append(answers, x.rosterMessage), append(errs, nil)
@@ -165,15 +165,15 @@ func (ms *memberSync) newestRoster(ctx context.Context) (newest cluster.Membersh
 
 // askContacts returns the member lists of those of the platform's contacts that belong to a cluster.
 // After a recovery, they may be the only members left.
-func (ms *memberSync) askContacts(ctx context.Context) (answers []rosterAnswer) {
+func (s *memberSync) askContacts(ctx context.Context) (answers []rosterAnswer) {
 	ctx, cancel := context.WithTimeout(ctx, 2*transport.DialTimeout)
 	defer cancel()
 	var all sync.WaitGroup
 	var mu sync.Mutex
-	for id, address := range ms.platform().Contacts() {
+	for id, address := range s.proc.Platform().Contacts() {
 		all.Go(func() {
 			var theirs rosterMessage
-			if ms.client.PostByName(ctx, id, address, pathMembers, rosterMessage{}, &theirs) == nil && (theirs.Membership.Version > 0 || theirs.Lineage.Born != 0) {
+			if s.client.PostByName(ctx, id, address, pathMembers, rosterMessage{}, &theirs) == nil && (theirs.Membership.Version > 0 || theirs.Lineage.Born != 0) {
 				mu.Lock()
 				defer mu.Unlock()
 				h, _ := theirs.Membership.Host(id)

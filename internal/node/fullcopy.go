@@ -9,7 +9,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
-func (a *adminServer) serveFullCopy(_ context.Context, _ cluster.Identity, full bool) (struct{}, error) {
+func (a *adminServer) ServeFullCopy(_ context.Context, _ cluster.Identity, full bool) (struct{}, error) {
 	if a.inst == nil {
 		return struct{}{}, errors.New("a witness has no Postgres")
 	}
@@ -19,8 +19,8 @@ func (a *adminServer) serveFullCopy(_ context.Context, _ cluster.Identity, full 
 // reinitInFull tells the member itself, so that the cluster state keeps its format.
 func (a *adminServer) reinitInFull(ctx context.Context, c cluster.Command) (api.Reply, error) {
 	set := func(full bool) (err error) {
-		if c.Node == a.self {
-			_, err = a.serveFullCopy(ctx, cluster.Identity{}, full)
+		if c.Node == a.proc.Self {
+			_, err = a.ServeFullCopy(ctx, cluster.Identity{}, full)
 			return err
 		}
 		return a.client.Post(ctx, c.Node, pathFullCopy, full, &struct{}{})

@@ -69,7 +69,7 @@ func Guard(ctx context.Context, o Options, input io.Reader) error {
 				return nil
 			}
 		case there: // perhaps it comes only to be refused, again and again
-		case away < timers.guardTimeout(), away < timers.timing(0, o.Config.Timing).SlowLimit() && busyPrimary(): // a new agent starts slowly there
+		case away < timers.GuardTimeout(), away < timers.Timing(0, o.Config.Timing).SlowLimit() && busyPrimary(): // a new agent starts slowly there
 			away += passed
 		default:
 			acted, err := actAlone(ctx, o)
@@ -178,7 +178,7 @@ func stopAlone(ctx context.Context, o Options) error {
 	}
 	err := stopNow(ctx, o)
 	// It has no log of its own: the next agent tells it. A full disk holds nothing up.
-	note := time.Now().UTC().Format(time.RFC3339) + " agent was down for at least " + profileOf(o.Config).guardTimeout().String() + " and another node may be primary: Postgres was stopped"
+	note := time.Now().UTC().Format(time.RFC3339) + " agent was down for at least " + profileOf(o.Config).GuardTimeout().String() + " and another node may be primary: Postgres was stopped"
 	return errors.Join(err, os.WriteFile(guardNote(o.Config.State), []byte(note), 0o600))
 }
 

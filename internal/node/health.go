@@ -16,7 +16,7 @@ import (
 
 // healthServer serves load balancers and monitoring.
 type healthServer struct {
-	*process
+	proc   *process
 	obs    *observations
 	store  *stateStore
 	status *reporter
@@ -26,21 +26,21 @@ type healthServer struct {
 // checks answer everybody by their status code and one word; /metrics and
 // /status need the token where others can reach the address.
 func listenHealth(p *process, obs *observations, state *stateStore, rep *reporter) (stop func(), err error) {
-	h := &healthServer{process: p, obs: obs, store: state, status: rep}
-	if h.c.HTTPOff() {
+	h := &healthServer{proc: p, obs: obs, store: state, status: rep}
+	if h.proc.Config.HTTPOff() {
 		return func() {}, nil
 	}
-	token, err := ReadToken(h.c.HTTP)
+	token, err := ReadToken(h.proc.Config.HTTP)
 	if err != nil {
 		return nil, err
 	}
 	var lc net.ListenConfig
-	l, err := lc.Listen(h.ctx, "tcp", h.c.HTTP.Listen)
+	l, err := lc.Listen(h.proc.Ctx, "tcp", h.proc.Config.HTTP.Listen)
 	if err != nil {
 		return nil, fmt.Errorf("listen on http.listen: %w", err)
 	}
 	s := &http.Server{Handler: h.public(token), ReadHeaderTimeout: transport.FirstByteTimeout}
-	h.work.Go(func() { _ = s.Serve(l) })
+	h.proc.Work.Go(func() { _ = s.Serve(l) })
 	return func() { _ = s.Close() }, nil
 }
 
@@ -72,7 +72,7 @@ func (h *healthServer) public(token string) http.Handler {
 		})
 	}
 	say("/primary", func() (bool, string) {
-		l := h.status.local()
+		l := h.status.Local()
 		return h.isPrimary() && l.RefusesClients() == "", h.word()
 	})
 	say("/replica", func() (bool, string) { return h.isReplica(), h.word() })
@@ -89,27 +89,29 @@ func (h *healthServer) public(token string) http.Handler {
 			next.ServeHTTP(w, r)
 		})
 	}
-	mux.Handle("/status", guard(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { reply(w, h.status.cluster(r.Context()), nil) })))
-	mux.Handle("/metrics", guard(h.status.metricsHandler()))
+	mux.Handle("/status", guard(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { reply(w, h.status.Cluster(r.Context()), nil) })))
+	mux.Handle("/metrics", guard(h.status.MetricsHandler()))
 	return mux
 }
 
 // alive says whether the core has taken a step lately.
-func (h *healthServer) alive(v observed) bool { return time.Since(v.steppedAt) < 10*h.timing.Heartbeat }
+func (h *healthServer) alive(v observed) bool {
+	return time.Since(v.SteppedAt) < 10*h.proc.Timing.Heartbeat
+}
 
 func (h *healthServer) isPrimary() bool {
-	v := h.obs.now()
-	return h.alive(v) && v.Open && v.pg.Running && v.pg.Primary && v.pg.AcceptsClients
+	v := h.obs.Latest()
+	return h.alive(v) && v.Open && v.Postgres.Running && v.Postgres.Primary && v.Postgres.AcceptsClients
 }
 
 func (h *healthServer) isReplica() bool {
-	v := h.obs.now()
-	return h.alive(v) && v.pg.Running && !v.pg.Primary && v.pg.Upstream != ""
+	v := h.obs.Latest()
+	return h.alive(v) && v.Postgres.Running && !v.Postgres.Primary && v.Postgres.Upstream != ""
 }
 
 func (h *healthServer) isHealthy() bool {
-	v := h.obs.now()
-	return h.alive(v) && v.Known && (h.member.Witness || v.pg.Running)
+	v := h.obs.Latest()
+	return h.alive(v) && v.Known && (h.proc.Member.Witness || v.Postgres.Running)
 }
 
 // stuckAfter is how long the event loop may stall before a supervisor should restart the agent.
@@ -117,29 +119,29 @@ const stuckAfter = 30 * time.Second
 
 // isLive is also true during a bootstrap, a clone and a loss of quorum, which a restart would not help.
 func (h *healthServer) isLive() bool {
-	v := h.obs.now()
-	return v.steppedAt.IsZero() || time.Since(v.steppedAt) < stuckAfter
+	v := h.obs.Latest()
+	return v.SteppedAt.IsZero() || time.Since(v.SteppedAt) < stuckAfter
 }
 
 // isReady reports whether this member does its whole job, so that another may be taken down.
 func (h *healthServer) isReady() bool {
 	switch {
-	case h.member.Witness:
+	case h.proc.Member.Witness:
 		return h.isHealthy()
 	case h.isPrimary():
-		return h.platform().PrimaryReady()
-	case !h.isReplica() || !h.store.votes():
+		return h.proc.Platform().PrimaryReady()
+	case !h.isReplica() || !h.store.Votes():
 		return false
 	}
-	v := h.obs.now()
+	v := h.obs.Latest()
 	r := v.ClusterState
-	return h.member.Reader || r.SameZoneSpare(h.self) || r.InS(cluster.Member{Node: h.self, Incarnation: v.pg.Incarnation})
+	return h.proc.Member.Reader || r.SameZoneSpare(h.proc.Self) || r.InS(cluster.Member{Node: h.proc.Self, Incarnation: v.Postgres.Incarnation})
 }
 
 // word is the role in one word.
 func (h *healthServer) word() string {
 	switch {
-	case h.member.Witness:
+	case h.proc.Member.Witness:
 		return "witness"
 	case h.isPrimary():
 		return "primary"

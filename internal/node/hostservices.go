@@ -22,12 +22,12 @@ type hostServices struct {
 }
 
 func newHostServices(p *process, identity *pki.LiveIdentity, inst *instance.Instance) *hostServices {
-	return &hostServices{p, newCertificates(p.c, identity, inst, p.board, p.log), newDiskMonitor(p, inst), rolehook.New(p.c, p.board, p.log)}
+	return &hostServices{p, newCertificates(p.Config, identity, inst, p.Alarms, p.Log), newDiskMonitor(p, inst), rolehook.New(p.Config, p.Alarms, p.Log)}
 }
 
 func (h *hostServices) run(ctx context.Context) {
-	h.work.Go(func() { h.certs.watch(ctx) })
-	h.work.Go(func() { h.hook.Run(ctx) })
+	h.Work.Go(func() { h.certs.Run(ctx) })
+	h.Work.Go(func() { h.hook.Run(ctx) })
 	go h.disks.Run(ctx)
 	go watchSetAside(ctx, h.process)
 }
@@ -37,7 +37,7 @@ func (h *hostServices) reload(c *config.Node) error {
 	if err := errors.Join(rolehook.Check(c), c.CheckNotifyFiles()); err != nil {
 		return err
 	}
-	if err := h.certs.reload(c); err != nil {
+	if err := h.certs.Reload(c); err != nil {
 		return err
 	}
 	h.hook.Configure(c.Hooks)
@@ -45,10 +45,10 @@ func (h *hostServices) reload(c *config.Node) error {
 }
 
 func newDiskMonitor(p *process, inst *instance.Instance) *diskusage.Monitor {
-	m := &diskusage.Monitor{StateDir: p.c.State, Alarms: p.board, Log: p.log,
+	m := &diskusage.Monitor{StateDir: p.Config.State, Alarms: p.Alarms, Log: p.Log,
 		Cloning: func() bool { return inst != nil && inst.Copying() != nil }}
-	if !p.member.Witness {
-		m.DataDir = p.c.Postgres.Data
+	if !p.Member.Witness {
+		m.DataDir = p.Config.Postgres.Data
 		m.MeasureSavedWAL = func() (d diskusage.Directory) {
 			d.Path, d.Bytes = inst.SavedWAL()
 			return d
@@ -75,7 +75,7 @@ func hookRole(last rolehook.Role, open bool, pg cluster.Postgres, agentAge time.
 
 // observeRole runs on the event loop after each step.
 func (h *hostServices) observeRole(v observed) {
-	if !h.member.Witness {
-		h.hook.Observe(hookRole(h.hook.Role(), v.Open, v.pg, time.Since(h.start)), uint64(v.ClusterState.Epoch))
+	if !h.Member.Witness {
+		h.hook.Observe(hookRole(h.hook.Role(), v.Open, v.Postgres, time.Since(h.Started)), uint64(v.ClusterState.Epoch))
 	}
 }

@@ -18,21 +18,21 @@ import (
 
 // imageWatch implements instance.Images.
 type imageWatch struct {
-	*process
-	obs    *observations
-	found  atomic.Bool // a data directory was set aside
-	askAll func(context.Context) (cluster.Membership, []*api.Local, []error)
+	proc     *process
+	obs      *observations
+	setAside atomic.Bool // a data directory was set aside
+	askAll   func(context.Context) (cluster.Membership, []*api.Local, []error)
 
 	wentBack, inDoubt *latch.Alarm
 }
 
 func newImageWatch(p *process, obs *observations, ask func(context.Context) (cluster.Membership, []*api.Local, []error)) *imageWatch {
-	return &imageWatch{process: p, obs: obs, askAll: ask,
-		wentBack: latch.New(alarmWentBack, p.c.State, p.board, p.log), inDoubt: latch.New(alarmInDoubt, p.c.State, p.board, p.log)}
+	return &imageWatch{proc: p, obs: obs, askAll: ask,
+		wentBack: latch.New(alarmWentBack, p.Config.State, p.Alarms, p.Log), inDoubt: latch.New(alarmInDoubt, p.Config.State, p.Alarms, p.Log)}
 }
 
-// latches returns the alarms that stay up until an operator acknowledges them.
-func (w *imageWatch) latches() []*latch.Alarm { return []*latch.Alarm{w.wentBack, w.inDoubt} }
+// Latches returns the alarms that stay up until an operator acknowledges them.
+func (w *imageWatch) Latches() []*latch.Alarm { return []*latch.Alarm{w.wentBack, w.inDoubt} }
 
 func (w *imageWatch) syncAlarms() {
 	w.wentBack.Sync()
@@ -48,47 +48,47 @@ const (
 
 var alarmWentBack = alarm.Define("data-went-back")
 
-// run records the confirmed position while this node is the primary. It raises an alarm if the data
+// Run records the confirmed position while this node is the primary. It raises an alarm if the data
 // directory is older than the last one, and no other member has brought those commits back.
 // It makes this node yield to a cluster whose Raft log has gone back behind promise.
-func (w *imageWatch) run(ctx context.Context, promise cluster.Epoch) {
+func (w *imageWatch) Run(ctx context.Context, promise cluster.Epoch) {
 	saved := w.confirmed()
-	f, err := os.OpenFile(filepath.Join(w.c.State, confirmedFile), os.O_CREATE|os.O_WRONLY, 0o600)
+	f, err := os.OpenFile(filepath.Join(w.proc.Config.State, confirmedFile), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {
-		w.log.Warn("cannot record the confirmed WAL position", "error", err)
+		w.proc.Log.Warn("cannot record the confirmed WAL position", "error", err)
 	}
 	defer f.Close()
 	w.syncAlarms()
 	var first cluster.Postgres // before it writes
-	pollUntil(ctx, time.Minute, func() bool { first = w.obs.now().pg; return saved.LSN == 0 || first.Exists && !first.AtLeast })
+	pollUntil(ctx, time.Minute, func() bool { first = w.obs.Latest().Postgres; return saved.LSN == 0 || first.Exists && !first.AtLeast })
 	wentBack := saved.LSN != 0 && !first.AtLeast && cluster.WentBack(saved, first)
 	for wait.Sleep(ctx, pulse.Next(time.Now(), time.Second)) {
-		v := w.obs.now()
-		if r := v.ClusterState; v.Known && v.pg.Exists && r.WentOnFromImages(w.ownMember(v), promise) && w.obs.heard(r.Primary.Node).Healthy {
+		v := w.obs.Latest()
+		if r := v.ClusterState; v.Known && v.Postgres.Exists && r.WentOnFromImages(w.ownMember(v), promise) && w.obs.LastHeartbeat(r.Primary.Node).Healthy {
 			if r.Membership.Version == 0 {
-				r.Membership = w.roster.Current()
+				r.Membership = w.proc.Roster.Current()
 			}
-			w.cancel(&yieldError{Peer: r.Primary.Node, Membership: r.Membership, Lineage: w.lineage.get()})
+			w.proc.Cancel(&yieldError{Peer: r.Primary.Node, Membership: r.Membership, Lineage: w.proc.Lineage.Get()})
 		}
-		if wentBack && (v.Open || v.pg.Upstream != "") {
+		if wentBack && (v.Open || v.Postgres.Upstream != "") {
 			if wentBack = false; v.ClusterState.GoesOnWithout(saved) {
 				w.wentBack.Raise(fmt.Sprintf("acknowledged commits from %s to at least %s on timeline %d are lost: the data directories came back from older images. "+
 					"Only the archive or a newer image can have them; see docs/cluster/images.md. %s", first.End.Text(), saved.LSN.Text(), saved.Timeline, w.wentBack.HowToEnd()))
 			}
 		}
-		if s, ok := v.ClusterState.Confirmed(v.pg); ok && v.Open && s != saved {
+		if s, ok := v.ClusterState.Confirmed(v.Postgres); ok && v.Open && s != saved {
 			_, _ = f.WriteAt(fmt.Appendf(nil, confirmedFields, uint64(s.Member.Incarnation), uint32(s.Timeline), uint64(s.LSN)), 0)
 			saved = s
 		}
-		if w.syncAlarms(); w.found.Swap(false) {
-			go watchSetAside(ctx, w.process)
+		if w.syncAlarms(); w.setAside.Swap(false) {
+			go watchSetAside(ctx, w.proc)
 		}
 	}
 }
 
 // confirmed returns the recorded position, or the zero value.
 func (w *imageWatch) confirmed() (s cluster.Sighting) {
-	text, _ := os.ReadFile(filepath.Join(w.c.State, confirmedFile))
+	text, _ := os.ReadFile(filepath.Join(w.proc.Config.State, confirmedFile))
 	if _, err := fmt.Sscanf(string(text), confirmedFields, &s.Member.Incarnation, &s.Timeline, &s.LSN); err != nil {
 		return cluster.Sighting{}
 	}
@@ -96,19 +96,19 @@ func (w *imageWatch) confirmed() (s cluster.Sighting) {
 }
 
 func (w *imageWatch) LostConfirmed(history []cluster.Branch, end cluster.LSN) bool {
-	s, v := w.confirmed(), w.obs.now()
-	return s.Member.Incarnation == v.pg.Incarnation && v.ClusterState.LostConfirmed(s, history, end)
+	s, v := w.confirmed(), w.obs.Latest()
+	return s.Member.Incarnation == v.Postgres.Incarnation && v.ClusterState.LostConfirmed(s, history, end)
 }
 
-func (w *imageWatch) SharesWAL(upstream cluster.NodeID) bool { return w.obs.bothStreamed(upstream) }
+func (w *imageWatch) SharesWAL(upstream cluster.NodeID) bool { return w.obs.BothStreamed(upstream) }
 
 func (w *imageWatch) ownMember(v observed) cluster.Member {
-	return cluster.Member{Node: w.self, Incarnation: v.pg.Incarnation}
+	return cluster.Member{Node: w.proc.Self, Incarnation: v.Postgres.Incarnation}
 }
 
 func (w *imageWatch) Synchronous() bool {
-	v := w.obs.now()
+	v := w.obs.Latest()
 	return v.ClusterState.InS(w.ownMember(v))
 }
 
-func (w *imageWatch) SetAside() { w.found.Store(true) }
+func (w *imageWatch) SetAside() { w.setAside.Store(true) }

@@ -17,16 +17,16 @@ import (
 
 // newImporter returns the part that runs `holdfast import`. On a witness it only forwards requests.
 func newImporter(p *process, obs *observations, client *transport.Client) *pgimport.Runner {
-	h := pgimport.Host{Cluster: p.c.Cluster, Self: string(p.self), BinDir: p.o.BinDir, OSUser: p.o.OSUser, RunDir: p.c.Run,
-		ServerLog: filepath.Join(p.c.State, "postgres.log"), Alarms: p.board, Log: p.log}
-	if _, port, err := net.SplitHostPort(p.member.Postgres); err == nil {
-		h.DataDir = p.c.Postgres.Data
+	h := pgimport.Host{Cluster: p.Config.Cluster, Self: string(p.Self), BinDir: p.Options.BinDir, OSUser: p.Options.OSUser, RunDir: p.Config.Run,
+		ServerLog: filepath.Join(p.Config.State, "postgres.log"), Alarms: p.Alarms, Log: p.Log}
+	if _, port, err := net.SplitHostPort(p.Member.Postgres); err == nil {
+		h.DataDir = p.Config.Postgres.Data
 		h.Port, _ = strconv.Atoi(port) // the configuration is validated
 	}
 	h.View = func() pgimport.View {
-		now := obs.now()
-		v := pgimport.View{Primary: string(now.ClusterState.Primary.Node), Epoch: uint64(now.ClusterState.Epoch), Open: now.Open && now.pg.Running}
-		for _, m := range p.roster.Current().Hosts {
+		now := obs.Latest()
+		v := pgimport.View{Primary: string(now.ClusterState.Primary.Node), Epoch: uint64(now.ClusterState.Epoch), Open: now.Open && now.Postgres.Running}
+		for _, m := range p.Roster.Current().Hosts {
 			if !m.Witness {
 				v.DataMembers = append(v.DataMembers, string(m.Name))
 			}

@@ -14,17 +14,17 @@ import (
 var alarmInDoubt = alarm.Define("commits-in-doubt")
 
 func (w *imageWatch) Unwitnessed(ctx context.Context, t cluster.Timeline) []string {
-	own := w.ownMember(w.obs.now())
-	for _, h := range w.roster.Current().Hosts { // a member that has seen this data directory on a later timeline
-		if slices.ContainsFunc(w.obs.heard(h.Name).Seen, func(s cluster.Sighting) bool { return s.Member == own && s.Timeline > t }) {
-			return []string{string(w.self)}
+	own := w.ownMember(w.obs.Latest())
+	for _, h := range w.proc.Roster.Current().Hosts { // a member that has seen this data directory on a later timeline
+		if slices.ContainsFunc(w.obs.LastHeartbeat(h.Name).Seen, func(s cluster.Sighting) bool { return s.Member == own && s.Timeline > t }) {
+			return []string{string(w.proc.Self)}
 		}
 	}
-	if s := w.confirmed(); s.Timeline != t || s.Member.Incarnation != w.obs.now().pg.Incarnation { // it was a standby
+	if s := w.confirmed(); s.Timeline != t || s.Member.Incarnation != w.obs.Latest().Postgres.Incarnation { // it was a standby
 		return nil
 	}
 	_, answers, _ := w.askAll(ctx)
-	return unwitnessed(w.self, answers)
+	return unwitnessed(w.proc.Self, answers)
 }
 
 // unwitnessed returns the standbys whose agents did not run from former's last heartbeat until the
@@ -50,10 +50,10 @@ func unwitnessed(former cluster.NodeID, answers []*api.Local) (names []string) {
 
 func (w *imageWatch) InDoubt(restarted []string, from, to cluster.LSN, dir string) {
 	text := fmt.Sprintf("%s had commits between %s and %s that the new primary lacks. No client saw them acknowledged, unless the disk of %s came back from an older image or lost flushed writes during the restart. "+
-		"If so, they are lost: their WAL is in %s; see docs/cluster/images.md", w.self, from.Text(), to.Text(), strings.Join(restarted, " or "), dir)
-	if restarted[0] == string(w.self) {
+		"If so, they are lost: their WAL is in %s; see docs/cluster/images.md", w.proc.Self, from.Text(), to.Text(), strings.Join(restarted, " or "), dir)
+	if restarted[0] == string(w.proc.Self) {
 		text = fmt.Sprintf("%s came back from an image with commits between %s and %s that the cluster lacks, and that may have been acknowledged. "+
-			"That image has them, and their WAL is in %s; see docs/cluster/images.md", w.self, from.Text(), to.Text(), dir)
+			"That image has them, and their WAL is in %s; see docs/cluster/images.md", w.proc.Self, from.Text(), to.Text(), dir)
 	}
 	w.inDoubt.Raise(text + ". " + w.inDoubt.HowToEnd())
 }

@@ -25,19 +25,19 @@ type joinResponse struct {
 	Membership cluster.Membership `json:"membership"`
 }
 
-// join makes a node with a certificate from `cluster join` a member. It retries until a
+// Join makes a node with a certificate from `cluster join` a member. It retries until a
 // member accepts or refuses.
-func (ms *memberSync) join(ctx context.Context, d cluster.Disk) error {
-	for said := ""; ms.roster.Current().Version == 0; {
-		err := ms.tryJoin(ctx, d)
+func (s *memberSync) Join(ctx context.Context, d cluster.Disk) error {
+	for said := ""; s.proc.Roster.Current().Version == 0; {
+		err := s.tryJoin(ctx, d)
 		if err == nil || errors.Is(err, ErrRefused) {
 			return err
 		}
 		if text := "waiting to join the cluster: " + err.Error(); text != said {
 			said = text
-			ms.log.Info("waiting to join the cluster", "err", err)
-			ms.o.Notify("STATUS=waiting to join the cluster")
-			ms.obs.setStartup(text)
+			s.proc.Log.Info("waiting to join the cluster", "err", err)
+			s.proc.Options.Notify("STATUS=waiting to join the cluster")
+			s.obs.SetStartup(text)
 		}
 		select {
 		case <-ctx.Done():
@@ -48,44 +48,44 @@ func (ms *memberSync) join(ctx context.Context, d cluster.Disk) error {
 	return nil
 }
 
-func (ms *memberSync) tryJoin(ctx context.Context, d cluster.Disk) error {
-	m, err := ms.newestRoster(ctx)
+func (s *memberSync) tryJoin(ctx context.Context, d cluster.Disk) error {
+	m, err := s.newestRoster(ctx)
 	if err != nil {
 		return err
 	}
-	switch change.DecideArrival(ms.ownHost().Identity, d, m) {
+	switch change.DecideArrival(s.proc.OwnHost().Identity, d, m) {
 	case change.RefuseRemoved:
-		return refusal(change.NotMember(ms.self))
+		return refusal(change.NotMember(s.proc.Self))
 	case change.AdoptList:
-		return ms.adopt(m)
+		return s.adopt(m)
 	case change.RefuseDisk:
-		return refusal(fmt.Errorf("%s belongs to an earlier member: move it and the data directory away, and keep them until the cluster is known to have all their commits", ms.c.State))
+		return refusal(fmt.Errorf("%s belongs to an earlier member: move it and the data directory away, and keep them until the cluster is known to have all their commits", s.proc.Config.State))
 	}
-	return ms.requestJoin(ctx, m)
+	return s.requestJoin(ctx, m)
 }
 
 // announceSelf publishes a changed address, zone or priority in this node's node.yaml.
-func (ms *memberSync) announceSelf(ctx context.Context) error {
-	if m := ms.roster.Current(); len(m.Hosts) > 1 {
-		return ms.requestJoin(ctx, m) // the local voter may be unreachable at its new address
+func (s *memberSync) announceSelf(ctx context.Context) error {
+	if m := s.proc.Roster.Current(); len(m.Hosts) > 1 {
+		return s.requestJoin(ctx, m) // the local voter may be unreachable at its new address
 	}
-	_, err := ms.store.update(ctx, func(r *cluster.ClusterState) error { return change.Join(r, ms.ownHost()) })
+	_, err := s.store.Update(ctx, func(r *cluster.ClusterState) error { return change.Join(r, s.proc.OwnHost()) })
 	return err
 }
 
 // requestJoin asks the members of m in turn.
-func (ms *memberSync) requestJoin(ctx context.Context, m cluster.Membership) error {
+func (s *memberSync) requestJoin(ctx context.Context, m cluster.Membership) error {
 	err := errNobody
 	for _, h := range m.Hosts {
-		if h.Address == ms.member.Address || h.Identity == ms.ownHost().Identity {
+		if h.Address == s.proc.Member.Address || h.Identity == s.proc.OwnHost().Identity {
 			continue
 		}
 		var r joinResponse
-		err = ms.client.PostOnce(ctx, h, 2*updateWithin, pathJoin, joinRequest{ms.c.Cluster, ms.c.Profile, ms.ownHost()}, &r)
+		err = s.client.PostOnce(ctx, h, 2*updateWithin, pathJoin, joinRequest{s.proc.Config.Cluster, s.proc.Config.Profile, s.proc.OwnHost()}, &r)
 		switch {
 		case err != nil:
 		case r.Reply.OK:
-			return ms.adopt(r.Membership)
+			return s.adopt(r.Membership)
 		case r.Reply.Unknown:
 			err = errors.New(r.Reply.Text)
 		default:
@@ -95,42 +95,42 @@ func (ms *memberSync) requestJoin(ctx context.Context, m cluster.Membership) err
 	return err
 }
 
-// serveJoin answers pathJoin. A certificate from the CA is the permission to join.
-func (ms *memberSync) serveJoin(ctx context.Context, from cluster.Identity, q joinRequest) joinResponse {
+// ServeJoin answers pathJoin. A certificate from the CA is the permission to join.
+func (s *memberSync) ServeJoin(ctx context.Context, from cluster.Identity, q joinRequest) joinResponse {
 	q.Host.Identity = from
-	if err := ms.checkJoin(ctx, q); err != nil {
+	if err := s.checkJoin(ctx, q); err != nil {
 		return joinResponse{Reply: replyOf(err)}
 	}
-	r, err := ms.store.update(ctx, func(r *cluster.ClusterState) error {
-		return refusal(change.Admit(r, q.Host, ms.roster.Current(), time.Now()))
+	r, err := s.store.Update(ctx, func(r *cluster.ClusterState) error {
+		return refusal(change.Admit(r, q.Host, s.proc.Roster.Current(), time.Now()))
 	})
 	if err != nil {
 		return joinResponse{Reply: replyOf(err)}
 	}
-	return joinResponse{replyOf(ms.adopt(r.Membership)), r.Membership}
+	return joinResponse{replyOf(s.adopt(r.Membership)), r.Membership}
 }
 
-func (ms *memberSync) checkJoin(ctx context.Context, q joinRequest) error {
+func (s *memberSync) checkJoin(ctx context.Context, q joinRequest) error {
 	ping := func(h cluster.Host) error {
-		return ms.client.PostOnce(ctx, h, 2*transport.DialTimeout, pathMembers, rosterMessage{}, &rosterMessage{})
+		return s.client.PostOnce(ctx, h, 2*transport.DialTimeout, pathMembers, rosterMessage{}, &rosterMessage{})
 	}
-	m := ms.roster.Current()
+	m := s.proc.Roster.Current()
 	old, _ := m.Host(q.Host.Name)
 	known := old.Identity == q.Host.Identity
 	switch {
-	case ms.recovering.Load():
-		return fmt.Errorf("%s is recovering the cluster", ms.self)
-	case ms.memberID != "" && m.Version == 0:
-		return fmt.Errorf("%s has not joined yet either", ms.self)
+	case s.proc.Recovering.Load():
+		return fmt.Errorf("%s is recovering the cluster", s.proc.Self)
+	case s.proc.MemberID != "" && m.Version == 0:
+		return fmt.Errorf("%s has not joined yet either", s.proc.Self)
 	case slices.Contains(m.Removed, q.Host.Identity):
 		return refusal(change.NotMember(q.Host.Name))
-	case q.Cluster != ms.c.Cluster || !known && q.Profile != ms.c.Profile:
-		return refusal(fmt.Errorf("node.yaml must have `cluster: %s` and `profile: %s`, like the other members", ms.c.Cluster, ms.c.Profile))
+	case q.Cluster != s.proc.Config.Cluster || !known && q.Profile != s.proc.Config.Profile:
+		return refusal(fmt.Errorf("node.yaml must have `cluster: %s` and `profile: %s`, like the other members", s.proc.Config.Cluster, s.proc.Config.Profile))
 	case known && old.Address != q.Host.Address && ping(old) == nil:
 		return refusal(fmt.Errorf("an agent named %s still runs at %s: stop it first", old.Name, old.Address))
 	}
 	if err := ping(q.Host); err != nil {
-		return fmt.Errorf("%s cannot reach this node at %s (%s): check the address and the firewall", ms.self, q.Host.Address, api.ShortError(err))
+		return fmt.Errorf("%s cannot reach this node at %s (%s): check the address and the firewall", s.proc.Self, q.Host.Address, api.ShortError(err))
 	}
 	return nil
 }

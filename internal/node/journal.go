@@ -15,23 +15,23 @@ const kept = 20
 
 // journal is what this node has seen of the changes of primary.
 type journal struct {
-	self  cluster.NodeID
-	all   []api.Failover
-	saved []api.Failover // as on disk
-	seen  int            // all that there were since the agent started
-	heard time.Time
+	self          cluster.NodeID
+	failovers     []api.Failover
+	saved         []api.Failover // as on disk
+	count         int            // all that there were since the agent started
+	lastHeartbeat time.Time
 
-	announced time.Time // when the primary was last known to be handing over
+	handoverAt time.Time // when the primary was last known to be handing over
 }
 
 // announcedFor is how long after that an election is taken for its switchover.
 const announcedFor = 2 * time.Second
 
 func (j *journal) last() *api.Failover {
-	if len(j.all) == 0 {
+	if len(j.failovers) == 0 {
 		return nil
 	}
-	return &j.all[len(j.all)-1]
+	return &j.failovers[len(j.failovers)-1]
 }
 
 // journalFile keeps the failovers across restarts: when all agents have been
@@ -41,23 +41,23 @@ func journalFile(dir string) *statefile.File[[]api.Failover] {
 }
 
 func (j *journal) load(dir string) (err error) {
-	j.all, _, err = journalFile(dir).Load()
-	j.all = j.all[:min(len(j.all), kept)]
-	j.saved = slices.Clone(j.all)
+	j.failovers, _, err = journalFile(dir).Load()
+	j.failovers = j.failovers[:min(len(j.failovers), kept)]
+	j.saved = slices.Clone(j.failovers)
 	return err
 }
 
 // unsaved is what is to be written, nil if it was.
 func (j *journal) unsaved() []api.Failover {
-	if slices.Equal(j.all, j.saved) {
+	if slices.Equal(j.failovers, j.saved) {
 		return nil
 	}
-	j.saved = slices.Clone(j.all)
+	j.saved = slices.Clone(j.failovers)
 	return j.saved
 }
 
-// saveJournal writes the journal in the background, since a disk may hang.
-func (o *observations) saveJournal() (done chan struct{}) {
+// SaveJournal writes the journal in the background, since a disk may hang.
+func (o *observations) SaveJournal() (done chan struct{}) {
 	done = make(chan struct{})
 	if !o.saving.TryLock() {
 		return done
@@ -80,31 +80,31 @@ func (o *observations) saveJournal() (done chan struct{}) {
 	return done
 }
 
-// see compares two views of the core.
-func (j *journal) see(before, after cluster.View, now time.Time) {
+// recordView compares two views of the core.
+func (j *journal) recordView(before, after cluster.View, now time.Time) {
 	old, r := before.ClusterState, after.ClusterState
 	if !before.Known || !after.Known {
 		return
 	}
 	if before.HandingOver {
-		j.announced = now
+		j.handoverAt = now
 	}
 	if r.Epoch > old.Epoch {
-		f := api.Failover{Epoch: r.Epoch, From: old.Primary.Node, Planned: now.Sub(j.announced) < announcedFor}
+		f := api.Failover{Epoch: r.Epoch, From: old.Primary.Node, Planned: now.Sub(j.handoverAt) < announcedFor}
 		if r.Electing() { // who learns of it when it is over has not seen when it was
 			f.Began = now
 			if f.From != j.self { // it does not hear itself
-				f.Silent = j.heard
+				f.Silent = j.lastHeartbeat
 			}
 		}
-		j.all = append(j.all, f)
-		if len(j.all) > kept {
-			j.all = append([]api.Failover(nil), j.all[1:]...)
+		j.failovers = append(j.failovers, f)
+		if len(j.failovers) > kept {
+			j.failovers = append([]api.Failover(nil), j.failovers[1:]...)
 		}
-		j.seen++
+		j.count++
 	}
 	f := j.last()
-	if f == nil || f.Epoch != r.Epoch || j.seen == 0 { // an earlier process's record stays as it is
+	if f == nil || f.Epoch != r.Epoch || j.count == 0 { // an earlier process's record stays as it is
 		return
 	}
 	if !r.Electing() && f.To == "" {
@@ -118,12 +118,12 @@ func (j *journal) see(before, after cluster.View, now time.Time) {
 	}
 }
 
-// did notes the effects that mark a phase.
-func (j *journal) did(e cluster.Effect, now time.Time) {
+// recordEffect notes the effects that mark a phase.
+func (j *journal) recordEffect(e cluster.Effect, now time.Time) {
 	if _, ok := e.(cluster.WriteRow); !ok {
 		return
 	}
-	if f := j.last(); f != nil && j.seen > 0 && f.Promoted.IsZero() {
+	if f := j.last(); f != nil && j.count > 0 && f.Promoted.IsZero() {
 		f.Promoted = now
 	}
 }

@@ -17,10 +17,10 @@ func TestJournalCounts(t *testing.T) {
 		view := func(e int) cluster.View {
 			return cluster.View{Known: true, ClusterState: cluster.ClusterState{Epoch: cluster.Epoch(e)}}
 		}
-		j.see(view(n), view(n+1), time.Now())
+		j.recordView(view(n), view(n+1), time.Now())
 	}
-	if j.seen != 2*kept || len(j.all) != kept {
-		t.Errorf("%d seen, %d kept", j.seen, len(j.all))
+	if j.count != 2*kept || len(j.failovers) != kept {
+		t.Errorf("%d seen, %d kept", j.count, len(j.failovers))
 	}
 }
 
@@ -31,13 +31,13 @@ func TestJournalLate(t *testing.T) {
 	}
 	at := func(s int) time.Time { return time.Unix(int64(s), 0) }
 	var saw, late journal
-	saw.see(view(1, 1, "a"), view(2, 1, "a"), at(10))
-	saw.see(view(2, 1, "a"), view(2, 2, "b"), at(11))
-	late.see(view(1, 1, "a"), view(2, 2, "b"), at(70))
-	if f := late.all[0]; f.To != "b" || !f.Began.IsZero() || !f.Named.IsZero() {
+	saw.recordView(view(1, 1, "a"), view(2, 1, "a"), at(10))
+	saw.recordView(view(2, 1, "a"), view(2, 2, "b"), at(11))
+	late.recordView(view(1, 1, "a"), view(2, 2, "b"), at(70))
+	if f := late.failovers[0]; f.To != "b" || !f.Began.IsZero() || !f.Named.IsZero() {
 		t.Errorf("late: %+v", f)
 	}
-	for _, answers := range [][]*api.Local{{{Node: "a", Failovers: late.all}, {Node: "b", Failovers: saw.all}}, {{Node: "a", Failovers: late.all}}} {
+	for _, answers := range [][]*api.Local{{{Node: "a", Failovers: late.failovers}, {Node: "b", Failovers: saw.failovers}}, {{Node: "a", Failovers: late.failovers}}} {
 		for _, p := range api.MergeFailovers(answers) {
 			if !p.At.Equal(at(10)) || p.Named == nil || *p.Named != 1000 {
 				t.Errorf("%+v", p)
@@ -52,12 +52,12 @@ func TestJournalOfFormer(t *testing.T) {
 		return cluster.View{Known: true, ClusterState: cluster.ClusterState{Epoch: epoch, Named: 1, Primary: cluster.Member{Node: "a"}}}
 	}
 	at := time.Unix(100, 0)
-	a, b := journal{self: "a", heard: at.Add(-time.Minute)}, journal{self: "b", heard: at.Add(-time.Second)}
+	a, b := journal{self: "a", lastHeartbeat: at.Add(-time.Minute)}, journal{self: "b", lastHeartbeat: at.Add(-time.Second)}
 	for _, j := range []*journal{&a, &b} {
-		j.see(view(1), view(2), at)
+		j.recordView(view(1), view(2), at)
 	}
-	if !a.all[0].Silent.IsZero() || !b.all[0].Silent.Equal(b.heard) {
-		t.Errorf("a says %v, b %v", a.all[0].Silent, b.all[0].Silent)
+	if !a.failovers[0].Silent.IsZero() || !b.failovers[0].Silent.Equal(b.lastHeartbeat) {
+		t.Errorf("a says %v, b %v", a.failovers[0].Silent, b.failovers[0].Silent)
 	}
 }
 
@@ -71,31 +71,31 @@ func TestJournalKept(t *testing.T) {
 	if err := first.load(dir); err != nil {
 		t.Fatal(err)
 	}
-	first.see(view(1, true), view(2, false), time.Unix(100, 0))
+	first.recordView(view(1, true), view(2, false), time.Unix(100, 0))
 	if err := journalFile(dir).Save(first.unsaved()); err != nil {
 		t.Fatal(err)
 	}
 	if again := first.unsaved(); again != nil {
 		t.Errorf("%+v would be written again", again)
 	}
-	if err := next.load(dir); err != nil || len(next.all) != 1 || next.unsaved() != nil {
+	if err := next.load(dir); err != nil || len(next.failovers) != 1 || next.unsaved() != nil {
 		t.Fatalf("read: %+v, %v", next, err)
 	}
-	next.see(view(2, false), view(2, true), time.Unix(900, 0))
-	next.did(cluster.WriteRow{}, time.Unix(900, 0))
-	if f := next.all[0]; f.Epoch != 2 || !f.Opened.IsZero() || !f.Promoted.IsZero() {
+	next.recordView(view(2, false), view(2, true), time.Unix(900, 0))
+	next.recordEffect(cluster.WriteRow{}, time.Unix(900, 0))
+	if f := next.failovers[0]; f.Epoch != 2 || !f.Opened.IsZero() || !f.Promoted.IsZero() {
 		t.Errorf("an earlier life's record became %+v", f)
 	}
-	next.see(view(2, true), view(3, false), time.Unix(1000, 0))
-	if len(next.all) != 2 || next.seen != 1 {
-		t.Errorf("%d kept, %d seen", len(next.all), next.seen)
+	next.recordView(view(2, true), view(3, false), time.Unix(1000, 0))
+	if len(next.failovers) != 2 || next.count != 1 {
+		t.Errorf("%d kept, %d seen", len(next.failovers), next.count)
 	}
 	if err := os.WriteFile(journalFile(dir).Path, []byte("[{"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	var torn journal
-	if err := torn.load(dir); err == nil || len(torn.all) != 0 {
-		t.Errorf("a torn file reads %+v, %v", torn.all, err)
+	if err := torn.load(dir); err == nil || len(torn.failovers) != 0 {
+		t.Errorf("a torn file reads %+v, %v", torn.failovers, err)
 	}
 }
 
@@ -103,8 +103,8 @@ func TestJournalKept(t *testing.T) {
 func TestReleasedJournal(t *testing.T) {
 	released.Each(t, func(t *testing.T, release released.Release) {
 		var j journal
-		if err := j.load(release.Copy(t, "state")); err != nil || len(j.all) != 1 || j.all[0].From != "a" || j.all[0].To != "b" {
-			t.Errorf("failover history %+v, %v", j.all, err)
+		if err := j.load(release.Copy(t, "state")); err != nil || len(j.failovers) != 1 || j.failovers[0].From != "a" || j.failovers[0].To != "b" {
+			t.Errorf("failover history %+v, %v", j.failovers, err)
 		}
 	})
 }

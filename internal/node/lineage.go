@@ -40,21 +40,21 @@ func loadLineage(state string) *lineageFile {
 	return f
 }
 
-func (f *lineageFile) get() (l change.Lineage) {
+func (f *lineageFile) Get() (l change.Lineage) {
 	if p := f.known.Load(); p != nil {
 		l = *p
 	}
 	return l
 }
 
-// set changes the lineage in memory only.
-func (f *lineageFile) set(l change.Lineage) { f.known.Store(&l) }
+// Set changes the lineage in memory only.
+func (f *lineageFile) Set(l change.Lineage) { f.known.Store(&l) }
 
 func (f *lineageFile) file() *statefile.File[storedLineage] {
 	return &statefile.File[storedLineage]{Path: filepath.Join(f.state, "lineage.json"), Format: lineageFormat}
 }
 
-func (f *lineageFile) save() error { return f.file().Save(storedLineage{lineageFormat, f.get()}) }
+func (f *lineageFile) Save() error { return f.file().Save(storedLineage{lineageFormat, f.Get()}) }
 
 // databaseMarker is kept beside the certificate, where it outlives the loss of the data and
 // state directories.

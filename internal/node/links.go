@@ -17,32 +17,32 @@ func (a *agent) probeLink(ctx context.Context, e cluster.ProbeLink) {
 	result := cluster.LinkProbed{To: e.To}
 	var both sync.WaitGroup
 	both.Go(func() { result.Agent, result.Either = a.peers.Probe(ctx, e.To) })
-	if h, ok := a.roster.Current().Host(e.To); ok && e.Postgres {
+	if h, ok := a.Roster.Current().Host(e.To); ok && e.Postgres {
 		result.Postgres = a.knock(ctx, h.Postgres, transport.DialTimeout) == nil
 	}
 	both.Wait()
 	if ctx.Err() == nil {
-		a.tell(result)
+		a.Tell(result)
 	}
 }
 
 // ping tells the core if a peer's kernel answers.
 func (a *agent) ping(ctx context.Context, e cluster.Ping) {
-	h, ok := a.roster.Current().Host(e.To)
+	h, ok := a.Roster.Current().Host(e.To)
 	if !ok {
 		return
 	}
-	switch err := a.knock(ctx, h.Address, a.timing.Suspect); {
+	switch err := a.knock(ctx, h.Address, a.Timing.Suspect); {
 	case err == nil:
-		a.tell(cluster.Pinged{To: e.To})
-	case errors.Is(err, syscall.ECONNREFUSED) && e.Postgres && a.knock(ctx, h.Postgres, a.timing.Suspect) == nil:
-		a.tell(cluster.Pinged{To: e.To, AgentGone: true})
+		a.Tell(cluster.Pinged{To: e.To})
+	case errors.Is(err, syscall.ECONNREFUSED) && e.Postgres && a.knock(ctx, h.Postgres, a.Timing.Suspect) == nil:
+		a.Tell(cluster.Pinged{To: e.To, AgentGone: true})
 	}
 }
 
 // knock opens a connection and closes it. Neither an agent nor Postgres logs one without data.
 func (a *agent) knock(ctx context.Context, address string, within time.Duration) error {
-	c, err := (&net.Dialer{Timeout: within}).DialContext(ctx, "tcp", a.platform().Resolve(address))
+	c, err := (&net.Dialer{Timeout: within}).DialContext(ctx, "tcp", a.Platform().Resolve(address))
 	if err == nil {
 		_ = c.Close()
 	}

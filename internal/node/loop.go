@@ -29,62 +29,62 @@ func newEventLoop(a *agent, roleWake chan struct{}) *eventLoop {
 }
 
 func (l *eventLoop) run(ctx context.Context, disk cluster.Disk) error {
-	cfg := cluster.Config{Self: l.self, Witness: l.member.Witness, Priority: l.member.Priority, Timing: l.timing}
-	cfg.Peers, _ = l.peersOf(l.roster.Current())
+	cfg := cluster.Config{Self: l.Self, Witness: l.Member.Witness, Priority: l.Member.Priority, Timing: l.Timing}
+	cfg.Peers, _ = l.PeersOf(l.Roster.Current())
 	s := l.step(cluster.New(cfg), l.pace.tick())
 	if l.inst != nil {
 		s = l.step(s, cluster.PagesChecked{Pages: l.pages.check.Pages()})
 	}
-	s = l.step(s, cluster.Started{ProcessID: l.id, Disk: disk, Fresh: randomID()})
+	s = l.step(s, cluster.Started{ProcessID: l.ID, Disk: disk, Fresh: randomID()})
 	if l.inst != nil {
-		l.work.Go(func() { l.inst.Watch(ctx, l.tell) })
-		l.work.Go(func() { l.archive.backups.Run(ctx) })
+		l.Work.Go(func() { l.inst.Watch(ctx, l.Tell) })
+		l.Work.Go(func() { l.archive.backups.Run(ctx) })
 		go l.pages.check.Run(ctx) // not waited for: its disk may hang
-		if l.startup.first() {
-			l.work.Go(func() { l.startup.firstLater(ctx, disk.Incarnation) })
+		if l.startup.IsFirstNode() {
+			l.Work.Go(func() { l.startup.ResumeInitialState(ctx, disk.Incarnation) })
 		}
 	}
-	ticker := time.NewTimer(pulse.Next(time.Now(), l.timing.Heartbeat))
+	ticker := time.NewTimer(pulse.Next(time.Now(), l.Timing.Heartbeat))
 	defer ticker.Stop()
-	l.o.Notify("READY=1")
-	logGuardNote(l.c.State, l.log)
+	l.Options.Notify("READY=1")
+	logGuardNote(l.Config.State, l.Log)
 	for {
 		select {
 		case <-ctx.Done():
 			return l.stop(context.Cause(ctx))
-		case e := <-l.events:
+		case e := <-l.Events:
 			if e = knownOnly(e); e != nil {
 				s = l.handle(s, e)
 			}
 		case <-ticker.C:
-			ticker.Reset(pulse.Next(time.Now(), l.timing.Heartbeat))
-			if l.checkLinks.Swap(false) {
+			ticker.Reset(pulse.Next(time.Now(), l.Timing.Heartbeat))
+			if l.CheckLinks.Swap(false) {
 				s = l.step(s, cluster.CheckLinks{})
 			}
 			s = l.step(s, l.pace.tick())
 			l.pace.prepareElection()
-			if fault := expiredCertificate(l.host.certs.list(), time.Now()); fault != l.fault {
+			if fault := expiredCertificate(l.host.certs.List(), time.Now()); fault != l.fault {
 				l.fault, s = fault, l.step(s, cluster.AgentChecked{CannotStart: fault})
 			}
 			heard := s.Heartbeats()
-			l.status.updateReadiness(s, heard)
-			l.obs.updatePlans(heard)
-			l.status.updateOverload(s)
+			l.status.UpdateReadiness(s, heard)
+			l.obs.UpdatePlans(heard)
+			l.status.UpdateOverload(s)
 			if l.pace.updateIdle() { // a failover needs the disk for itself
-				l.obs.saveJournal()
+				l.obs.SaveJournal()
 			}
-			l.o.Notify("WATCHDOG=1")
+			l.Options.Notify("WATCHDOG=1")
 		}
 	}
 }
 
 func (l *eventLoop) stop(cause error) error {
 	select {
-	case <-l.obs.saveJournal():
+	case <-l.obs.SaveJournal():
 	case <-time.After(200 * time.Millisecond): // the disk may hang
 	}
 	if _, switching := errors.AsType[*releaseChange](cause); !switching && !errors.Is(cause, errAgain) {
-		l.o.Notify("STOPPING=1")
+		l.Options.Notify("STOPPING=1")
 	}
 	if errors.Is(cause, context.Canceled) {
 		return nil
@@ -128,15 +128,15 @@ func knownOnly(e cluster.Event) cluster.Event {
 
 // step runs one step of the core and starts its effects.
 func (l *eventLoop) step(s cluster.State, e cluster.Event) cluster.State {
-	l.obs.recordEvent(e)
+	l.obs.RecordEvent(e)
 	l.pages.observe(e)
 	s, effects := cluster.Step(s, e)
 	v := s.View()
-	if l.inst != nil && v.Known && v.ClusterState.Release != l.release.Release { // these effects would use the wrong programs
-		l.cancel(&releaseChange{state: v.ClusterState, sound: l.soundDirectory()})
+	if l.inst != nil && v.Known && v.ClusterState.Release != l.Release.Release { // these effects would use the wrong programs
+		l.Cancel(&releaseChange{State: v.ClusterState, Sound: l.soundDirectory()})
 		return s
 	}
-	l.viewChanged(l.obs.recordView(v), v)
+	l.viewChanged(l.obs.RecordView(v), v)
 	for _, x := range effects {
 		l.do(x)
 	}
@@ -155,17 +155,17 @@ func (l *eventLoop) viewChanged(before, v cluster.View) {
 	if v.Open != before.Open && l.archive.backups != nil {
 		l.archive.backups.Wake()
 	}
-	if leadershipOf(v, l.self) != leadershipOf(before, l.self) {
+	if leadershipOf(v, l.Self) != leadershipOf(before, l.Self) {
 		wake(l.roleWake)
 	}
-	l.host.observeRole(l.obs.now())
-	l.proxies.observe(l.obs.now())
+	l.host.observeRole(l.obs.Latest())
+	l.proxies.observe(l.obs.Latest())
 	written := v.ClusterState.Version != before.ClusterState.Version
 	if l.inst != nil && v.Known && (!before.Known || written) {
 		l.inst.SetClusterSettings(v.ClusterState.Settings) // before an effect can start Postgres
 	}
 	if v.ClusterState.Membership.After(before.ClusterState.Membership) {
-		l.members.wake()
+		l.members.Wake()
 	}
 	if written || v.Phase != before.Phase || v.Leads != before.Leads || v.Recruited != before.Recruited {
 		l.pace.noteActivity()
@@ -210,46 +210,46 @@ func eventAttr(e cluster.Effect) slog.Attr {
 // do starts one effect.
 func (l *eventLoop) do(e cluster.Effect) {
 	if text := cluster.Describe(e); text != "" && l.worthLogging(e, text) {
-		l.log.Info(text, eventAttr(e))
+		l.Log.Info(text, eventAttr(e))
 	}
-	l.obs.recordEffect(e)
+	l.obs.RecordEffect(e)
 	switch x := e.(type) {
 	case cluster.ReadState:
-		l.store.read(x)
+		l.store.StartRead(x)
 	case cluster.Propose:
-		l.store.propose(x)
+		l.store.StartProposal(x)
 	case cluster.TransferLeadership:
-		if n, _ := l.obs.now().ClusterState.Node(x.To); x.To == "" || n.Voter != 0 {
-			l.store.transfer(n.Voter)
+		if n, _ := l.obs.Latest().ClusterState.Node(x.To); x.To == "" || n.Voter != 0 {
+			l.store.TransferLeadership(n.Voter)
 		}
 	case cluster.StartVoter:
-		l.store.startVoter(x)
+		l.store.StartVoter(x)
 	case cluster.ReplaceVoter:
-		l.store.replace(x)
+		l.store.ReplaceVoter(x)
 	case cluster.CommitRecovery:
-		l.work.Go(func() { l.tell(cluster.Done{ID: x.ID, OK: l.recovery.commit(l.ctx)}) })
+		l.Work.Go(func() { l.Tell(cluster.Done{ID: x.ID, OK: l.recovery.Commit(l.Ctx)}) })
 	case cluster.Send:
 		if hb, ok := x.Message.(cluster.Heartbeat); ok {
-			hb.Unready, hb.HandingOver = l.status.unready(), l.obs.now().HandingOver
+			hb.Unready, hb.HandingOver = l.status.Unready(), l.obs.Latest().HandingOver
 			x.Message = hb
 		}
 		l.peers.Send(x.To, x.Message)
 	case cluster.ProbeLink:
-		l.work.Go(func() { l.probeLink(l.ctx, x) })
+		l.Work.Go(func() { l.probeLink(l.Ctx, x) })
 	case cluster.Ping:
-		l.work.Go(func() { l.ping(l.ctx, x) })
+		l.Work.Go(func() { l.ping(l.Ctx, x) })
 	case cluster.SavePromise:
-		l.work.Go(func() {
-			err := l.startup.savePromise(x.Epoch)
+		l.Work.Go(func() {
+			err := l.startup.SavePromise(x.Epoch)
 			if err != nil {
-				l.log.Error("cannot persist the minimum epoch", "err", err)
+				l.Log.Error("cannot persist the minimum epoch", "err", err)
 			}
-			l.tell(cluster.Done{ID: x.ID, OK: err == nil})
+			l.Tell(cluster.Done{ID: x.ID, OK: err == nil})
 		})
 	case cluster.Alarm:
-		l.obs.recordAlarm(x)
+		l.obs.RecordAlarm(x)
 	case cluster.Answer:
-		l.admin.deliver(x)
+		l.admin.Deliver(x)
 	default:
 		l.doOnPostgres(e)
 	}
@@ -261,12 +261,12 @@ func (l *eventLoop) doOnPostgres(e cluster.Effect) {
 		if l.inst == nil {
 			break
 		}
-		if err := l.inst.SetChain(l.obs.now().ClusterState.Chain); err != nil { // it limits what a standby may restore
-			l.log.Error("cannot save timeline history", "err", err)
+		if err := l.inst.SetChain(l.obs.Latest().ClusterState.Chain); err != nil { // it limits what a standby may restore
+			l.Log.Error("cannot save timeline history", "err", err)
 		}
 	}
-	if l.inst == nil || !l.inst.Begin(e, l.tell) {
-		l.log.Error("unhandled effect", "effect", fmt.Sprintf("%T", e))
+	if l.inst == nil || !l.inst.Begin(e, l.Tell) {
+		l.Log.Error("unhandled effect", "effect", fmt.Sprintf("%T", e))
 	}
 }
 
@@ -274,9 +274,9 @@ func (l *eventLoop) doOnPostgres(e cluster.Effect) {
 // would elect another primary.
 func (l *eventLoop) tellGuard(v cluster.View) {
 	stop := v.Primary && len(v.ClusterState.S) > 0 && !v.ClusterState.Paused
-	if l.o.Guard != nil && v.Known && (l.guarded == nil || stop != *l.guarded) {
+	if l.Options.Guard != nil && v.Known && (l.guarded == nil || stop != *l.guarded) {
 		l.guarded = &stop
-		l.o.Guard(stop)
+		l.Options.Guard(stop)
 	}
 }
 
@@ -287,7 +287,7 @@ func (l *eventLoop) checkZones(v cluster.View) {
 	if api.CrossZoneOf(v.ClusterState, v.Open, false) == api.CrossZoneDegraded {
 		text = "no synchronous standby in another zone: new commits would not survive the loss of the primary's zone"
 	}
-	l.board.Set(alarmZoneDegraded, text)
+	l.Alarms.Set(alarmZoneDegraded, text)
 }
 
 // wake signals a channel with a buffer of one and never blocks.
@@ -301,7 +301,7 @@ func wake(c chan<- struct{}) {
 // soundDirectory returns the data directory that has run until now, unless it has known damage.
 // The page check forgets a directory of another version.
 func (a *agent) soundDirectory() cluster.Incarnation {
-	if a.inst.HasOtherMajor() || a.pages.damaged(a.self) {
+	if a.inst.HasOtherMajor() || a.pages.damaged(a.Self) {
 		return 0
 	}
 	return a.inst.Incarnation()

@@ -14,12 +14,12 @@ import (
 // memberOpWithin is shorter than the admin client's timeout.
 const memberOpWithin = 45 * time.Second
 
-// onMember runs a request here or forwards it.
-func (a *adminServer) onMember(ctx context.Context, q api.MemberRequest) (r api.MemberReply) {
+// RunOnMember runs a request here or forwards it.
+func (a *adminServer) RunOnMember(ctx context.Context, q api.MemberRequest) (r api.MemberReply) {
 	ctx, cancel := context.WithTimeout(ctx, memberOpWithin)
 	defer cancel()
 	var err error
-	if q.Node == a.self {
+	if q.Node == a.proc.Self {
 		r, err = a.runMemberOp(ctx, q)
 	} else if err = a.client.Post(ctx, q.Node, api.PathMember, q, &r); err != nil {
 		if _, unheard := errors.AsType[*url.Error](err); unheard {
@@ -34,9 +34,9 @@ func (a *adminServer) onMember(ctx context.Context, q api.MemberRequest) (r api.
 	return r
 }
 
-func (a *adminServer) serveMember(ctx context.Context, _ cluster.Identity, q api.MemberRequest) api.MemberReply {
-	q.Node = a.self
-	return a.onMember(ctx, q)
+func (a *adminServer) ServeMember(ctx context.Context, _ cluster.Identity, q api.MemberRequest) api.MemberReply {
+	q.Node = a.proc.Self
+	return a.RunOnMember(ctx, q)
 }
 
 func (a *adminServer) runMemberOp(ctx context.Context, q api.MemberRequest) (r api.MemberReply, err error) {
@@ -64,9 +64,9 @@ func (a *adminServer) runMemberOp(ctx context.Context, q api.MemberRequest) (r a
 		err = a.inst.Checkpoint(ctx)
 	case api.OpRestartStandby:
 		err = a.inst.RestartStandby(ctx)
-		a.obs.notePlan(api.PlanRestart)
+		a.obs.NotePlan(api.PlanRestart)
 	default:
-		err = fmt.Errorf("unknown operation %q: upgrade holdfast on %s", q.Op, a.self)
+		err = fmt.Errorf("unknown operation %q: upgrade holdfast on %s", q.Op, a.proc.Self)
 	}
 	return r, err
 }

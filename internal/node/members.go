@@ -17,7 +17,7 @@ import (
 
 // memberSync keeps the agent's connections and Postgres in step with the member list.
 type memberSync struct {
-	*process
+	proc    *process
 	obs     *observations
 	store   *stateStore
 	client  *transport.Client
@@ -31,19 +31,19 @@ type memberSync struct {
 
 // newMemberSync returns a Syncer. inst is nil on a witness. Run starts it.
 func newMemberSync(p *process, obs *observations, state *stateStore, client *transport.Client, peers *transport.Peers, inst *instance.Instance, founder func() (change.Founder, bool)) *memberSync {
-	return &memberSync{process: p, obs: obs, store: state, client: client, peers: peers, inst: inst, founder: founder, changed: make(chan struct{}, 1)}
+	return &memberSync{proc: p, obs: obs, store: state, client: client, peers: peers, inst: inst, founder: founder, changed: make(chan struct{}, 1)}
 }
 
-// wake signals that the member list may have changed. It never blocks.
-func (ms *memberSync) wake() {
+// Wake signals that the member list may have changed. It never blocks.
+func (s *memberSync) Wake() {
 	select {
-	case ms.changed <- struct{}{}:
+	case s.changed <- struct{}{}:
 	default:
 	}
 }
 
-// woken receives the signals of Wake. Only a bootstrap may use it, before Run starts.
-func (ms *memberSync) woken() <-chan struct{} { return ms.changed }
+// Woken receives the signals of Wake. Only a bootstrap may use it, before Run starts.
+func (s *memberSync) Woken() <-chan struct{} { return s.changed }
 
 const (
 	// rosterInterval is how often silent members are sent the member list.
@@ -53,68 +53,68 @@ const (
 )
 
 // adopt switches to a committed membership if it is newer.
-func (ms *memberSync) adopt(m cluster.Membership) error {
-	return ms.roster.Adopt(m, func(m cluster.Membership) {
-		if !m.Admits(ms.ownHost().Identity) {
-			ms.endAsRemoved()
+func (s *memberSync) adopt(m cluster.Membership) error {
+	return s.proc.Roster.Adopt(m, func(m cluster.Membership) {
+		if !m.Admits(s.proc.OwnHost().Identity) {
+			s.endAsRemoved()
 			return
 		}
-		names, addresses := ms.peersOf(m)
-		ms.log.Info("membership changed", "peers", names, "version", m.Version)
-		ms.client.SetPeers(names, addresses)
-		ms.peers.SetPeers(addresses)
-		ms.tell(cluster.PeersChanged{Peers: names})
-		ms.wake()
+		names, addresses := s.proc.PeersOf(m)
+		s.proc.Log.Info("membership changed", "peers", names, "version", m.Version)
+		s.client.SetPeers(names, addresses)
+		s.peers.SetPeers(addresses)
+		s.proc.Tell(cluster.PeersChanged{Peers: names})
+		s.Wake()
 	})
 }
 
-func (ms *memberSync) endAsRemoved() {
-	ms.log.Warn("this node was removed from the cluster; stopping")
-	ms.peers.SetPeers(nil)
-	v := ms.obs.now()
-	if n, listed := v.ClusterState.Node(ms.self); v.Known && !v.Primary && (!listed || n.Leaving) {
-		time.AfterFunc(removalLinger, func() { ms.cancel(errRemoved) })
+func (s *memberSync) endAsRemoved() {
+	s.proc.Log.Warn("this node was removed from the cluster; stopping")
+	s.peers.SetPeers(nil)
+	v := s.obs.Latest()
+	if n, listed := v.ClusterState.Node(s.proc.Self); v.Known && !v.Primary && (!listed || n.Leaving) {
+		time.AfterFunc(removalLinger, func() { s.proc.Cancel(errRemoved) })
 		return
 	}
-	ms.cancel(errRemoved)
+	s.proc.Cancel(errRemoved)
 }
 
-// run applies changes of the membership until ctx ends.
-func (ms *memberSync) run(ctx context.Context) {
+// Run applies changes of the membership until ctx ends.
+func (s *memberSync) Run(ctx context.Context) {
 	var enforced cluster.Membership
 	var warned time.Time
 	for {
 		tick := time.After(pulse.Next(time.Now(), rosterInterval))
-		if wait.Until(ctx, rosterInterval/20, func() bool { return !ms.recovering.Load() }) != nil {
+		if wait.Until(ctx, rosterInterval/20, func() bool { return !s.proc.Recovering.Load() }) != nil {
 			return
 		}
-		v := ms.obs.now()
-		pg := v.pg
-		err := ms.adopt(v.ClusterState.Membership)
-		if m := ms.roster.Current(); m.Version > 0 && m.Admits(ms.ownHost().Identity) {
+		v := s.obs.Latest()
+		pg := v.Postgres
+		err := s.adopt(v.ClusterState.Membership)
+		if m := s.proc.Roster.Current(); m.Version > 0 && m.Admits(s.proc.OwnHost().Identity) {
 			if slots := staleSlots(m, pg); pg.Running && (m.After(enforced) || len(slots) > 0) {
-				revokeErr := ms.inst.RevokeReplication(ctx, slots)
+				revokeErr := s.inst.RevokeReplication(ctx, slots)
 				if err = errors.Join(err, revokeErr); revokeErr == nil {
 					enforced = m
 				}
 			}
 			if v.Leads && len(m.Hosts) > len(v.ClusterState.Nodes) {
-				err = errors.Join(err, ms.revokeLeft(ctx))
+				err = errors.Join(err, s.revokeLeft(ctx))
 			}
-			if h, _ := m.Host(ms.self); h != ms.ownHost() {
-				err = errors.Join(err, ms.announceSelf(ctx))
+			if h, _ := m.Host(s.proc.Self); h != s.proc.OwnHost() {
+				err = errors.Join(err, s.announceSelf(ctx))
 			}
 		}
 		if err != nil && ctx.Err() == nil && time.Since(warned) > time.Minute {
 			warned = time.Now()
-			ms.log.Warn("cannot apply the membership yet", "err", err)
+			s.proc.Log.Warn("cannot apply the membership yet", "err", err)
 		}
-		ms.exchangeWithSilent(ctx)
+		s.ExchangeWithSilent(ctx)
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick:
-		case <-ms.changed:
+		case <-s.changed:
 		}
 	}
 }
@@ -131,12 +131,12 @@ func staleSlots(m cluster.Membership, pg cluster.Postgres) (names []string) {
 }
 
 // revokeLeft is the Raft leader's last step of a removal.
-func (ms *memberSync) revokeLeft(ctx context.Context) error {
-	n := ms.store.now()
+func (s *memberSync) revokeLeft(ctx context.Context) error {
+	n := s.store.Voter()
 	if n == nil {
 		return nil
 	}
-	_, err := ms.store.update(ctx, func(r *cluster.ClusterState) error {
+	_, err := s.store.Update(ctx, func(r *cluster.ClusterState) error {
 		voters, err := n.Voters(ctx)
 		if err != nil || !n.Status().Leads {
 			return err
@@ -151,11 +151,11 @@ func (ms *memberSync) revokeLeft(ctx context.Context) error {
 	return err
 }
 
-// voterAddress is where the roster has a voter's node; empty: it is nobody's.
-func (ms *memberSync) voterAddress(voter uint64) string {
-	for _, m := range ms.roster.Current().Hosts {
+// VoterAddress is where the roster has a voter's node; empty: it is nobody's.
+func (s *memberSync) VoterAddress(voter uint64) string {
+	for _, m := range s.proc.Roster.Current().Hosts {
 		id := m.Name
-		if n, _ := ms.obs.now().ClusterState.Node(id); n.Voter == voter || ms.obs.heard(id).Voter == voter || m.ID == "" && founderID(ms.ca, string(id)) == voter {
+		if n, _ := s.obs.Latest().ClusterState.Node(id); n.Voter == voter || s.obs.LastHeartbeat(id).Voter == voter || m.ID == "" && founderID(s.proc.CA, string(id)) == voter {
 			return m.Address
 		}
 	}

@@ -29,8 +29,8 @@ var metricSources = []func(*reporter, api.Local, metrics){
 	settingsMetrics,
 }
 
-// metricsHandler serves this node's metrics in the Prometheus format.
-func (r *reporter) metricsHandler() http.Handler {
+// MetricsHandler serves this node's metrics in the Prometheus format.
+func (r *reporter) MetricsHandler() http.Handler {
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(collector{r})
 	return promhttp.HandlerFor(registry, promhttp.HandlerOpts{})
@@ -73,12 +73,12 @@ func (collector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect reports the current values.
 func (c collector) Collect(ch chan<- prometheus.Metric) {
-	l := c.r.local()
-	if c.r.notify != nil {
-		c.r.notify.scrapedAt.Store(time.Now().Unix())
+	l := c.r.Local()
+	if c.r.Notifications != nil {
+		c.r.Notifications.scrapedAt.Store(time.Now().Unix())
 	}
 	for _, source := range metricSources {
-		source(c.r, l, metrics{cluster: c.r.c.Cluster, node: c.r.c.Node, samples: ch})
+		source(c.r, l, metrics{cluster: c.r.proc.Config.Cluster, node: c.r.proc.Config.Node, samples: ch})
 	}
 }
 

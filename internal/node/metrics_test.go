@@ -18,16 +18,16 @@ var alarmExample = alarm.Define("example")
 
 func TestAlarmReachesMetricsAndLog(t *testing.T) {
 	var log bytes.Buffer
-	p := &process{c: &config.Node{Cluster: "c", Node: "n", State: t.TempDir()}, board: alarm.NewBoard(slog.New(slog.NewTextHandler(&log, nil)))}
-	a := &reporter{process: p, store: &stateStore{}, obs: newObservations("n", p.c.State, p.board, nil), sources: Sources{Proxies: proxyhub.New(nil, nil, nil),
+	p := &process{Config: &config.Node{Cluster: "c", Node: "n", State: t.TempDir()}, Alarms: alarm.NewBoard(slog.New(slog.NewTextHandler(&log, nil)))}
+	a := &reporter{proc: p, store: &stateStore{}, obs: newObservations("n", p.Config.State, p.Alarms, nil), sources: Sources{Proxies: proxyhub.New(nil, nil, nil),
 		Certificates: func() []api.Certificate { return nil }, Flushing: func() bool { return false }, RecoveryAbandoned: func() string { return "" }}}
 	for _, step := range []struct{ text, value string }{{"", "0"}, {"first", "1"}, {"second", "1"}, {"", "0"}} {
-		a.board.Set(alarmExample, step.text)
-		if got := a.local().Alarms["example"]; got != step.text {
+		a.proc.Alarms.Set(alarmExample, step.text)
+		if got := a.Local().Alarms["example"]; got != step.text {
 			t.Errorf("status shows %q, want %q", got, step.text)
 		}
 		w := httptest.NewRecorder()
-		a.metricsHandler().ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", nil))
+		a.MetricsHandler().ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", nil))
 		if want := `holdfast_alarm{cluster="c",kind="example",node="n"} ` + step.value; !strings.Contains(w.Body.String(), want) {
 			t.Errorf("no %s in\n%s", want, w.Body)
 		}

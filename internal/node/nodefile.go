@@ -23,8 +23,8 @@ const (
 // watchNodeFile reports a node.yaml with which this node would not come back from a reboot. An edit
 // counts whether or not it was reloaded.
 func (r *reloader) watchNodeFile(ctx context.Context) {
-	file := r.c.File()
-	if r.inst == nil || r.o.Reread == nil || file == "" {
+	file := r.Config.File()
+	if r.inst == nil || r.Options.Reread == nil || file == "" {
 		return
 	}
 	var checked []byte

@@ -25,7 +25,7 @@ const testTimeout = 30 * time.Second
 
 // notifications connect the notifier to the cluster.
 type notifications struct {
-	*process
+	proc     *process
 	status   *reporter
 	notifier *notify.Notifier
 
@@ -35,17 +35,17 @@ type notifications struct {
 }
 
 func newNotifications(p *process, status *reporter) *notifications {
-	n := &notifications{process: p, status: status}
-	n.notifier = notify.New(notify.Options{Subject: p.c.Cluster, Host: p.c.Node, File: filepath.Join(p.c.State, "notifications.json"),
-		Observe: n.observe, OnFailure: func(text string) { p.board.Set(alarmNotifyFailing, text) }, Log: p.log}, p.c.Notify)
-	n.configure(p.c.Notify)
+	n := &notifications{proc: p, status: status}
+	n.notifier = notify.New(notify.Options{Subject: p.Config.Cluster, Host: p.Config.Node, File: filepath.Join(p.Config.State, "notifications.json"),
+		Observe: n.observe, OnFailure: func(text string) { p.Alarms.Set(alarmNotifyFailing, text) }, Log: p.Log}, p.Config.Notify)
+	n.Configure(p.Config.Notify)
 	return n
 }
 
-// run sends notifications until ctx ends.
-func (n *notifications) run(ctx context.Context) { n.notifier.Run(ctx) }
+// Run sends notifications until ctx ends.
+func (n *notifications) Run(ctx context.Context) { n.notifier.Run(ctx) }
 
-func (n *notifications) configure(s notify.Settings) {
+func (n *notifications) Configure(s notify.Settings) {
 	if n.notifier.Configure(s); s.Enabled() {
 		n.enabledAt.CompareAndSwap(nil, new(time.Now()))
 	} else {
@@ -67,25 +67,25 @@ func (n *notifications) describe(l *api.Local) {
 	l.Notify, l.Scraped = new(n.notifier.Report()), time.Since(time.Unix(n.scrapedAt.Load(), 0)) < scrapeValid
 }
 
-func (n *notifications) servePeerTest(ctx context.Context, _ cluster.Identity, _ struct{}) []notify.Result {
+func (n *notifications) ServePeerTest(ctx context.Context, _ cluster.Identity, _ struct{}) []notify.Result {
 	if results := n.notifier.Test(ctx); len(results) > 0 {
 		return results
 	}
-	return []notify.Result{{Host: n.c.Node, Skipped: "its node.yaml had no notify section at the last start or `holdfast config reload`"}}
+	return []notify.Result{{Host: n.proc.Config.Node, Skipped: "its node.yaml had no notify section at the last start or `holdfast config reload`"}}
 }
 
-// serveTest has every member send a test, because any of them may be the last one left.
-func (n *notifications) serveTest(ctx context.Context, _ struct{}) []notify.Result {
+// ServeTest has every member send a test, because any of them may be the last one left.
+func (n *notifications) ServeTest(ctx context.Context, _ struct{}) []notify.Result {
 	ctx, cancel := context.WithTimeout(ctx, testTimeout)
 	defer cancel()
-	hosts := n.roster.Current().Hosts
+	hosts := n.proc.Roster.Current().Hosts
 	results := make([][]notify.Result, len(hosts))
 	var all sync.WaitGroup
 	for i, h := range hosts {
 		all.Go(func() {
 			time.Sleep(time.Duration(i) * time.Second) // chat services accept one message a second
-			if h.Name == n.self {
-				results[i] = n.servePeerTest(ctx, cluster.Identity{}, struct{}{})
+			if h.Name == n.proc.Self {
+				results[i] = n.ServePeerTest(ctx, cluster.Identity{}, struct{}{})
 			} else if err := n.status.client.Post(ctx, h.Name, api.PathNotifyTest, struct{}{}, &results[i]); err != nil {
 				results[i] = []notify.Result{{Host: string(h.Name), Error: "the agent is unreachable or needs an upgrade (" + api.ShortError(err) + ")"}}
 			}

@@ -18,10 +18,10 @@ import (
 // observed is the agent's latest knowledge of the cluster and of its own Postgres.
 type observed struct {
 	cluster.View
-	pg        cluster.Postgres
-	steppedAt time.Time    // the core's last step
-	startup   string       // what the agent is doing before it can read the cluster state
-	failed    *api.Failure // the last rewind or clone, if it failed
+	Postgres  cluster.Postgres
+	SteppedAt time.Time    // the core's last step
+	Startup   string       // what the agent is doing before it can read the cluster state
+	Failed    *api.Failure // the last rewind or clone, if it failed
 }
 
 // observations lets the other parts read what the event loop has seen.
@@ -47,7 +47,7 @@ type observations struct {
 
 type heartbeat struct {
 	cluster.Heartbeat
-	at time.Time
+	At time.Time
 }
 
 func newObservations(self cluster.NodeID, stateDir string, board *alarm.Board, log *slog.Logger) *observations {
@@ -59,48 +59,48 @@ func newObservations(self cluster.NodeID, stateDir string, board *alarm.Board, l
 	return o
 }
 
-func (o *observations) now() observed {
+func (o *observations) Latest() observed {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.latest
 }
 
-// heard returns a peer's last heartbeat, or the zero value.
-func (o *observations) heard(id cluster.NodeID) heartbeat {
+// LastHeartbeat returns a peer's last heartbeat, or the zero value.
+func (o *observations) LastHeartbeat(id cluster.NodeID) heartbeat {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.heartbeats[id]
 }
 
-// bothStreamed reports whether this node and peer have each been at an end of a WAL stream.
-func (o *observations) bothStreamed(peer cluster.NodeID) bool {
+// BothStreamed reports whether this node and peer have each been at an end of a WAL stream.
+func (o *observations) BothStreamed(peer cluster.NodeID) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.streamed[o.self] && o.streamed[peer]
 }
 
-func (o *observations) setStartup(what string) {
+func (o *observations) SetStartup(what string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.latest.startup = what
+	o.latest.Startup = what
 }
 
-// recordEvent runs before the core sees e.
-func (o *observations) recordEvent(e cluster.Event) {
+// RecordEvent runs before the core sees e.
+func (o *observations) RecordEvent(e cluster.Event) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	switch x := e.(type) {
 	case cluster.PostgresSeen:
-		o.latest.pg = x.Postgres
+		o.latest.Postgres = x.Postgres
 		if x.Postgres.Upstream != "" || x.Postgres.AcceptsClients { // it recovered without a rebuild
-			o.latest.failed, o.failedOnce = nil, false
+			o.latest.Failed, o.failedOnce = nil, false
 			o.streamed[o.self], o.streamed[x.Postgres.Upstream] = true, true
 		}
 	case cluster.Done:
 		if x.Postgres != nil {
-			o.latest.pg = *x.Postgres
+			o.latest.Postgres = *x.Postgres
 		}
-		if !x.OK && x.Why != "" && (o.latest.failed == nil || o.failedID != x.ID) {
+		if !x.OK && x.Why != "" && (o.latest.Failed == nil || o.failedID != x.ID) {
 			o.log.Info("operation failed", "err", x.Why)
 		}
 	case cluster.Received:
@@ -110,72 +110,72 @@ func (o *observations) recordEvent(e cluster.Event) {
 				o.streamed[x.From] = true
 			}
 			if x.From == o.latest.ClusterState.Primary.Node && hb.Healthy {
-				o.journal.heard = time.Now()
+				o.journal.lastHeartbeat = time.Now()
 			}
 			if x.From == o.latest.ClusterState.Primary.Node && (hb.Leading && hb.Draining || hb.HandingOver) {
-				o.journal.announced = time.Now()
+				o.journal.handoverAt = time.Now()
 			}
 		}
 	}
 }
 
-// recordView stores the core's view after a step and returns the previous one.
-func (o *observations) recordView(v cluster.View) (before cluster.View) {
+// RecordView stores the core's view after a step and returns the previous one.
+func (o *observations) RecordView(v cluster.View) (before cluster.View) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	before, o.latest.View, o.latest.steppedAt = o.latest.View, v, time.Now()
-	o.journal.see(before, v, o.latest.steppedAt)
+	before, o.latest.View, o.latest.SteppedAt = o.latest.View, v, time.Now()
+	o.journal.recordView(before, v, o.latest.SteppedAt)
 	return before
 }
 
-func (o *observations) updatePlans(heard map[cluster.NodeID]cluster.Heartbeat) {
+func (o *observations) UpdatePlans(heard map[cluster.NodeID]cluster.Heartbeat) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.planLog.Update(o.self, o.latest.View, heard, time.Now())
 }
 
-// notePlan records work on this member that the core does not know of.
-func (o *observations) notePlan(kind api.PlanKind) {
+// NotePlan records work on this member that the core does not know of.
+func (o *observations) NotePlan(kind api.PlanKind) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.planLog.Note(kind, o.self, time.Now())
 }
 
-func (o *observations) plans() []api.Plan {
+func (o *observations) Plans() []api.Plan {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.planLog.Plans(time.Now())
 }
 
-func (o *observations) recordEffect(e cluster.Effect) {
+func (o *observations) RecordEffect(e cluster.Effect) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.journal.did(e, time.Now())
+	o.journal.recordEffect(e, time.Now())
 }
 
 // quickFailure is how soon a first rebuild may fail without being reported: its source may be starting.
 const quickFailure = 5 * time.Second
 
-func (o *observations) recordRebuild(id uint64, took time.Duration, err error) {
+func (o *observations) RecordRebuild(id uint64, took time.Duration, err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if err == nil {
-		o.latest.failed = nil
+		o.latest.Failed = nil
 	} else if o.failedOnce || took >= quickFailure {
-		o.latest.failed, o.failedID = &api.Failure{At: time.Now(), Why: strings.Join(strings.Fields(err.Error()), " ")}, id
+		o.latest.Failed, o.failedID = &api.Failure{At: time.Now(), Why: strings.Join(strings.Fields(err.Error()), " ")}, id
 		o.log.Warn("rewind or clone failed; retrying", "why", err)
 	}
 	o.failedOnce = err != nil
 }
 
-// failovers returns the recent failovers, and how many this process has seen.
-func (o *observations) failovers() ([]api.Failover, int) {
+// Failovers returns the recent failovers, and how many this process has seen.
+func (o *observations) Failovers() ([]api.Failover, int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return slices.Clone(o.journal.all), o.journal.seen
+	return slices.Clone(o.journal.failovers), o.journal.count
 }
 
-func (o *observations) recordAlarm(x cluster.Alarm) {
+func (o *observations) RecordAlarm(x cluster.Alarm) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	switch kind := x.Kind.String(); {
@@ -193,8 +193,8 @@ func (o *observations) recordAlarm(x cluster.Alarm) {
 // clearedAlarmShown is how long status shows an alarm of a finished election.
 const clearedAlarmShown = time.Hour
 
-// activeAlarms returns the alarms of the core and of the board.
-func (o *observations) activeAlarms() map[string]string {
+// ActiveAlarms returns the alarms of the core and of the board.
+func (o *observations) ActiveAlarms() map[string]string {
 	out := o.board.Active()
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -206,8 +206,8 @@ func (o *observations) activeAlarms() map[string]string {
 	return out
 }
 
-func (v observed) acceptsWrites() bool {
-	return v.Open && v.pg.Running && v.pg.Primary && v.pg.AcceptsClients
+func (v observed) AcceptsWrites() bool {
+	return v.Open && v.Postgres.Running && v.Postgres.Primary && v.Postgres.AcceptsClients
 }
 
 // pollUntil waits until done is true or the time is up.

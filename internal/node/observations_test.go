@@ -21,28 +21,28 @@ func TestFailedRebuild(t *testing.T) {
 		if !d.OK {
 			err = errors.New(d.Why)
 		}
-		a.recordRebuild(d.ID, time.Second, err)
-		a.recordEvent(d)
+		a.RecordRebuild(d.ID, time.Second, err)
+		a.RecordEvent(d)
 	}
 	done(cluster.Done{ID: 9, Why: "connection refused"})
-	if f := a.now().failed; f != nil {
+	if f := a.Latest().Failed; f != nil {
 		t.Errorf("a first attempt that failed at once, as when the primary starts: %+v", f)
 	}
 	done(cluster.Done{ID: 1, Why: "no space\n  left"})
-	if f := a.now().failed; f == nil || f.Why != "no space left" || f.At.IsZero() {
+	if f := a.Latest().Failed; f == nil || f.Why != "no space left" || f.At.IsZero() {
 		t.Errorf("kept: %+v", f)
 	}
 	if s := log.String(); strings.Count(s, "no space") != 1 || !strings.Contains(s, "level=WARN") {
 		t.Errorf("the log says\n%s", s)
 	}
 	done(cluster.Done{ID: 2, OK: true})
-	if f := a.now().failed; f != nil {
+	if f := a.Latest().Failed; f != nil {
 		t.Errorf("after a copy that succeeded: %+v", f)
 	}
 	done(cluster.Done{ID: 3, Why: "again"})
 	done(cluster.Done{ID: 4, Why: "again"})
-	a.recordEvent(cluster.PostgresSeen{Postgres: cluster.Postgres{Exists: true, Upstream: "a"}})
-	if f := a.now().failed; f != nil {
+	a.RecordEvent(cluster.PostgresSeen{Postgres: cluster.Postgres{Exists: true, Upstream: "a"}})
+	if f := a.Latest().Failed; f != nil {
 		t.Errorf("while it streams: %+v", f)
 	}
 }

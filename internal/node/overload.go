@@ -18,8 +18,8 @@ type overloadReport struct {
 	slow atomic.Pointer[[]cluster.NodeID]
 }
 
-// updateOverload runs at every tick of the event loop.
-func (r *reporter) updateOverload(s cluster.State) { r.overload.update(s, r.inst, r.board) }
+// UpdateOverload runs at every tick of the event loop.
+func (r *reporter) UpdateOverload(s cluster.State) { r.overload.update(s, r.inst, r.proc.Alarms) }
 
 // update runs at every tick of the event loop.
 func (r *overloadReport) update(s cluster.State, inst *instance.Instance, board *alarm.Board) {

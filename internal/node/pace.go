@@ -24,14 +24,14 @@ type pacer struct {
 
 func (p *pacer) tick() cluster.Tick {
 	p.ticked = time.Now()
-	return cluster.Tick{Now: p.ticked.Sub(p.start), Wall: time.Duration(p.ticked.UnixNano())}
+	return cluster.Tick{Now: p.ticked.Sub(p.Started), Wall: time.Duration(p.ticked.UnixNano())}
 }
 
 // prepareElection warms up Postgres for an election, once per silence of the primary.
 func (p *pacer) prepareElection() {
-	primary := p.obs.now().ClusterState.Primary.Node
-	heard := p.obs.heard(primary).at
-	if p.inst == nil || primary == p.self || heard.IsZero() || heard.Equal(p.preparedFor) || time.Since(heard) < p.timing.Suspect*2/5 {
+	primary := p.obs.Latest().ClusterState.Primary.Node
+	heard := p.obs.LastHeartbeat(primary).At
+	if p.inst == nil || primary == p.Self || heard.IsZero() || heard.Equal(p.preparedFor) || time.Since(heard) < p.Timing.Suspect*2/5 {
 		return
 	}
 	p.preparedFor = heard
@@ -50,7 +50,7 @@ func (p *pacer) noteActivity() {
 func (p *pacer) updateIdle() bool {
 	if idle := time.Since(p.activeAt) > idleAfter && (p.backups == nil || !p.backups.Busy()); idle != p.idle {
 		p.idle = idle
-		p.o.Calm(idle)
+		p.Options.Calm(idle)
 	}
 	return p.idle
 }
@@ -59,8 +59,8 @@ func (p *pacer) updateIdle() bool {
 // leader that is not the primary, where any delay is time without writes.
 func (p *pacer) tickBefore(e cluster.Event) bool {
 	_, first := e.(cluster.Leadership)
-	v := p.obs.now()
-	return first || v.Leads && (v.ClusterState.Electing() || v.ClusterState.Primary.Node != p.self) && time.Since(p.ticked) > p.timing.Heartbeat/10
+	v := p.obs.Latest()
+	return first || v.Leads && (v.ClusterState.Electing() || v.ClusterState.Primary.Node != p.Self) && time.Since(p.ticked) > p.Timing.Heartbeat/10
 }
 
 // tickAfter reports whether others wait for e: a newer cluster state, or the end of the
@@ -73,7 +73,7 @@ func (p *pacer) tickAfter(e cluster.Event) bool {
 		return x.LSN != 0
 	case cluster.Received:
 		hb, ok := x.Message.(cluster.Heartbeat)
-		return ok && hb.Version > p.obs.now().ClusterState.Version && time.Since(p.ticked) > time.Millisecond
+		return ok && hb.Version > p.obs.Latest().ClusterState.Version && time.Since(p.ticked) > time.Millisecond
 	}
 	return false
 }
@@ -82,5 +82,5 @@ func (p *pacer) tickAfter(e cluster.Event) bool {
 // the old primary waits for its position.
 func (p *pacer) streamEnded(e cluster.Event) bool {
 	x, ok := e.(cluster.PostgresSeen)
-	return ok && x.Postgres.Upstream == "" && p.obs.now().pg.Upstream != ""
+	return ok && x.Postgres.Upstream == "" && p.obs.Latest().Postgres.Upstream != ""
 }

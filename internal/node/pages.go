@@ -33,14 +33,14 @@ type pageTrigger struct {
 }
 
 func (p *pageLink) assemble(inst *instance.Instance) {
-	policy, _ := p.c.PageCheck.Policy() // validated by config
+	policy, _ := p.Config.PageCheck.Policy() // validated by config
 	p.seen = map[cluster.NodeID]pageTrigger{}
-	p.check = pagecheck.New(pagecheck.Options{Self: p.self, DataDir: inst.DataDir(), StateDir: p.c.State, Yield: inst.Yield,
+	p.check = pagecheck.New(pagecheck.Options{Self: p.Self, DataDir: inst.DataDir(), StateDir: p.Config.State, Yield: inst.Yield,
 		AsPostgres: func(read func() error) error {
 			return inst.AsPostgres(func() error { return priority.WithLowIO(read) })
 		},
-		Connect: inst.Connect, State: p.state, Send: p.send, Alarms: p.board, Log: p.log,
-		Report: func(x cluster.Pages) { p.tell(cluster.PagesChecked{Pages: x}) }}, policy)
+		Connect: inst.Connect, State: p.state, Send: p.send, Alarms: p.Alarms, Log: p.Log,
+		Report: func(x cluster.Pages) { p.Tell(cluster.PagesChecked{Pages: x}) }}, policy)
 }
 
 func (p *pageLink) configure(c config.PageCheck) {
@@ -58,7 +58,7 @@ func (p *pageLink) observe(e cluster.Event) {
 	var now pageTrigger
 	switch x := e.(type) {
 	case cluster.PostgresSeen:
-		of, now = p.self, pageTrigger{incarnation: x.Postgres.Incarnation, serving: x.Postgres.AcceptsClients || x.Postgres.Upstream != ""}
+		of, now = p.Self, pageTrigger{incarnation: x.Postgres.Incarnation, serving: x.Postgres.AcceptsClients || x.Postgres.Upstream != ""}
 	case cluster.Received:
 		if hb, ok := x.Message.(cluster.Heartbeat); ok {
 			of, now = x.From, pageTrigger{serving: isServing(hb), damage: hb.Pages.Case}
@@ -75,26 +75,26 @@ func isServing(hb cluster.Heartbeat) bool {
 }
 
 func (p *pageLink) state() pagecheck.State {
-	v := p.obs.now()
+	v := p.obs.Latest()
 	known := len(v.ClusterState.Nodes) > 0 // until then it would seem to have no peers to differ from
-	st := pagecheck.State{Timeline: v.ClusterState.Timeline, Chain: v.ClusterState.Chain, End: v.pg.End, Primary: v.Open, Running: known && v.pg.Running && !v.pg.Foreign}
-	if v.pg.Exists {
-		st.Incarnation = v.pg.Incarnation
+	st := pagecheck.State{Timeline: v.ClusterState.Timeline, Chain: v.ClusterState.Chain, End: v.Postgres.End, Primary: v.Open, Running: known && v.Postgres.Running && !v.Postgres.Foreign}
+	if v.Postgres.Exists {
+		st.Incarnation = v.Postgres.Incarnation
 	}
-	_, _, diverged := cluster.Locate(v.ClusterState.Chain, v.pg.History, v.pg.End)
-	st.Serving = st.Running && !diverged && (v.Open || v.pg.Upstream != "")
+	_, _, diverged := cluster.Locate(v.ClusterState.Chain, v.Postgres.History, v.Postgres.End)
+	st.Serving = st.Running && !diverged && (v.Open || v.Postgres.Upstream != "")
 	for _, n := range v.ClusterState.Nodes {
-		if hb := p.obs.heard(n.ID); n.ID == p.self {
-			st.Fenced = n.Fenced && !v.pg.Running && !v.Busy && !diverged
+		if hb := p.obs.LastHeartbeat(n.ID); n.ID == p.Self {
+			st.Fenced = n.Fenced && !v.Postgres.Running && !v.Busy && !diverged
 		} else if !n.Witness {
-			st.Peers = append(st.Peers, pagecheck.Peer{Node: n.ID, Case: hb.Pages.Case, Serving: isServing(hb.Heartbeat) && time.Since(hb.at) < 10*p.timing.Suspect})
+			st.Peers = append(st.Peers, pagecheck.Peer{Node: n.ID, Case: hb.Pages.Case, Serving: isServing(hb.Heartbeat) && time.Since(hb.At) < 10*p.Timing.Suspect})
 		}
 	}
 	return st
 }
 
 func (p *pageLink) send(ctx context.Context, to cluster.NodeID, req pagecheck.Request) (out pagecheck.Response, err error) {
-	if to == p.self {
+	if to == p.Self {
 		return p.serve(ctx, cluster.Identity{}, req), nil
 	}
 	err = p.client.Post(ctx, to, pagecheck.Path, req, &out)
@@ -121,15 +121,15 @@ func (p *pageLink) serveAdmin(ctx context.Context, req pagecheck.Request) pagech
 
 // suspect asks a member to check its pages soon.
 func (p *pageLink) suspect(node cluster.NodeID) {
-	go p.serveAdmin(p.ctx, pagecheck.Request{Op: pagecheck.OpSuspect, Node: node})
+	go p.serveAdmin(p.Ctx, pagecheck.Request{Op: pagecheck.OpSuspect, Node: node})
 }
 
 // damaged reports whether a member is known to have a damaged page.
 func (p *pageLink) damaged(node cluster.NodeID) bool {
-	if node == p.self {
+	if node == p.Self {
 		return p.check != nil && p.check.Pages().Damage != ""
 	}
-	return p.obs.heard(node).Pages.Damage != ""
+	return p.obs.LastHeartbeat(node).Pages.Damage != ""
 }
 
 func (p *pageLink) doubts(ctx context.Context) map[cluster.NodeID]pagecheck.Period {

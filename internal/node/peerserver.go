@@ -15,7 +15,7 @@ import (
 // membersOnly rejects the requests of removed members, also on connections that are already open.
 func membersOnly(p *process, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path != pathMembers && r.URL.Path != pathJoin && !p.isMember(r.TLS.PeerCertificates[0]) {
+		if r.URL.Path != pathMembers && r.URL.Path != pathJoin && !p.IsMember(r.TLS.PeerCertificates[0]) {
 			http.Error(w, "not a member of this cluster", http.StatusForbidden)
 			return
 		}
@@ -26,8 +26,8 @@ func membersOnly(p *process, next http.Handler) http.Handler {
 // listenPeers serves routes to the other agents until stop is called.
 func listenPeers(p *process, m *transport.Mux, conf *tls.Config, certs *certificates, routes http.Handler) (stop func()) {
 	s := &http.Server{Handler: withRenewal(p, certs, membersOnly(p, routes)), TLSConfig: conf, ReadHeaderTimeout: transport.FirstByteTimeout,
-		ConnContext: transport.WithConn, ErrorLog: slog.NewLogLogger(p.log.Handler(), slog.LevelDebug)}
-	p.work.Go(func() { _ = s.Serve(tls.NewListener(m.Listen(transport.Requests), conf)) })
+		ConnContext: transport.WithConn, ErrorLog: slog.NewLogLogger(p.Log.Handler(), slog.LevelDebug)}
+	p.Work.Go(func() { _ = s.Serve(tls.NewListener(m.Listen(transport.Requests), conf)) })
 	return func() { _ = s.Close() }
 }
 
@@ -42,7 +42,7 @@ func withRenewal(p *process, certs *certificates, next http.Handler) http.Handle
 		if r.Method == http.MethodPost {
 			err = installRenewal(certs, io.LimitReader(r.Body, transport.MaxBody))
 		}
-		reply(w, p.roster.Current(), err)
+		reply(w, p.Roster.Current(), err)
 	})
 }
 
@@ -51,5 +51,5 @@ func installRenewal(certs *certificates, body io.Reader) error {
 	if err := json.NewDecoder(body).Decode(&r); err != nil {
 		return err
 	}
-	return certs.install(r)
+	return certs.Install(r)
 }

@@ -18,11 +18,11 @@ import (
 // CheckDirectory refuses a data directory that is not this node's, and touches
 // nothing.
 func CheckDirectory(ctx context.Context, o Options) error {
-	p := &process{o: o, c: o.Config}
-	if p.member, _ = o.Config.Self(); p.member.Witness {
+	p := &process{Options: o, Config: o.Config}
+	if p.Member, _ = o.Config.Self(); p.Member.Witness {
 		return nil
 	}
-	if err := instance.CheckDirectory(ctx, p.instanceConfig(), firstOf(o.Config) == o.Config.Node); err != nil {
+	if err := instance.CheckDirectory(ctx, p.InstanceConfig(), firstOf(o.Config) == o.Config.Node); err != nil {
 		return refusal(err)
 	}
 	return refusal(checkOrigin(ctx, o.Config))

@@ -28,130 +28,130 @@ import (
 
 // process is what all parts of one run of the agent share. Its fields are set before they start.
 type process struct {
-	o        Options
-	c        *config.Node
-	self     cluster.NodeID
-	member   config.Member
-	memberID string // from this node's certificate; empty for an initial member
-	ca       []byte // the CA certificate that the cluster was created with
-	id       uint64 // random; its upper bits number this process's effects
-	start    time.Time
-	timing   cluster.Timing
-	log      *slog.Logger
-	board    *alarm.Board       // alarms raised outside the core
-	roster   *membership.Roster // the current members; c.Members may be outdated
-	lineage  *lineageFile
-	release  releaseFile
+	Options  Options
+	Config   *config.Node
+	Self     cluster.NodeID
+	Member   config.Member
+	MemberID string // from this node's certificate; empty for an initial member
+	CA       []byte // the CA certificate that the cluster was created with
+	ID       uint64 // random; its upper bits number this process's effects
+	Started  time.Time
+	Timing   cluster.Timing
+	Log      *slog.Logger
+	Alarms   *alarm.Board       // alarms raised outside the core
+	Roster   *membership.Roster // the current members; c.Members may be outdated
+	Lineage  *lineageFile
+	Release  releaseFile
 
-	recovering atomic.Bool // a recovery is not final: the member list is neither sent nor taken
-	checkLinks atomic.Bool // the core is to probe its links soon
+	Recovering atomic.Bool // a recovery is not final: the member list is neither sent nor taken
+	CheckLinks atomic.Bool // the core is to probe its links soon
 
-	ctx    context.Context
-	cancel context.CancelCauseFunc
-	work   sync.WaitGroup
-	events chan cluster.Event
+	Ctx    context.Context
+	Cancel context.CancelCauseFunc
+	Work   sync.WaitGroup
+	Events chan cluster.Event
 }
 
 func newProcess(o Options) (*process, error) {
-	p := &process{o: o, c: o.Config, self: cluster.NodeID(o.Config.Node), log: o.Log, start: time.Now(),
-		board: alarm.NewBoard(o.Log), events: make(chan cluster.Event, 1024), id: randomID()>>24 | 1<<39}
-	p.member, _ = o.Config.Self()
-	if p.o.Notify == nil {
-		p.o.Notify = func(string) {}
+	p := &process{Options: o, Config: o.Config, Self: cluster.NodeID(o.Config.Node), Log: o.Log, Started: time.Now(),
+		Alarms: alarm.NewBoard(o.Log), Events: make(chan cluster.Event, 1024), ID: randomID()>>24 | 1<<39}
+	p.Member, _ = o.Config.Self()
+	if p.Options.Notify == nil {
+		p.Options.Notify = func(string) {}
 	}
-	if p.o.Calm == nil {
-		p.o.Calm = func(bool) {}
+	if p.Options.Calm == nil {
+		p.Options.Calm = func(bool) {}
 	}
-	err := os.MkdirAll(p.voterDir(), 0o700)
+	err := os.MkdirAll(p.VoterDir(), 0o700)
 	if err != nil {
 		return nil, fmt.Errorf("create the state directory: %w", err)
 	}
-	if p.roster, err = membership.Load(p.c); err != nil {
-		p.log.Warn("cannot read the saved member list; using node.yaml until a peer sends it", "err", err)
+	if p.Roster, err = membership.Load(p.Config); err != nil {
+		p.Log.Warn("cannot read the saved member list; using node.yaml until a peer sends it", "err", err)
 	}
-	if p.release, err = loadRelease(p.c); err != nil {
+	if p.Release, err = loadRelease(p.Config); err != nil {
 		return nil, err
 	}
-	p.lineage = loadLineage(p.c.State)
-	if h, ok := p.roster.Current().Host(p.self); ok {
-		p.member.Reader = h.Reader // a recovery makes a read replica a full member
+	p.Lineage = loadLineage(p.Config.State)
+	if h, ok := p.Roster.Current().Host(p.Self); ok {
+		p.Member.Reader = h.Reader // a recovery makes a read replica a full member
 	}
 	return p, nil
 }
 
-// loadIdentity reads this node's certificate, and refuses that of another or a removed member.
-func (p *process) loadIdentity() (*pki.LiveIdentity, error) {
-	id, err := pki.LoadIdentity(p.c.Identity)
+// LoadIdentity reads this node's certificate, and refuses that of another or a removed member.
+func (p *process) LoadIdentity() (*pki.LiveIdentity, error) {
+	id, err := pki.LoadIdentity(p.Config.Identity)
 	if err != nil {
 		return nil, err
 	}
-	identity, err := pki.NewLiveIdentity(p.c.Identity, id)
+	identity, err := pki.NewLiveIdentity(p.Config.Identity, id)
 	if err != nil {
 		return nil, err
 	}
-	if n := nodeName(identity.TLS()); n != p.c.Node {
-		return nil, fmt.Errorf("%w: the certificate in %s is for node %q, but the configuration is for node %q", ErrRefused, p.c.Identity, n, p.c.Node)
+	if n := nodeName(identity.TLS()); n != p.Config.Node {
+		return nil, fmt.Errorf("%w: the certificate in %s is for node %q, but the configuration is for node %q", ErrRefused, p.Config.Identity, n, p.Config.Node)
 	}
-	p.memberID, p.ca = id.MemberID(), pki.OriginalCA(id.CAPEM)
-	if !p.roster.Current().Admits(p.ownHost().Identity) {
+	p.MemberID, p.CA = id.MemberID(), pki.OriginalCA(id.CAPEM)
+	if !p.Roster.Current().Admits(p.OwnHost().Identity) {
 		return nil, errRemovedEarlier
 	}
 	return identity, nil
 }
 
-// tell queues an event for the core.
-func (p *process) tell(e cluster.Event) {
+// Tell queues an event for the core.
+func (p *process) Tell(e cluster.Event) {
 	select {
-	case p.events <- e:
-	case <-p.ctx.Done():
+	case p.Events <- e:
+	case <-p.Ctx.Done():
 	}
 }
 
 // VoterDir returns the directory of a node's Raft files.
 func VoterDir(c *config.Node) string { return filepath.Join(c.State, "register") }
 
-func (p *process) voterDir() string { return VoterDir(p.c) }
+func (p *process) VoterDir() string { return VoterDir(p.Config) }
 
-// instanceConfig lacks the callbacks that only a running agent has.
-func (p *process) instanceConfig() instance.Config {
-	host, port := splitAddress(p.c.BindAddress(p.member.Postgres))
+// InstanceConfig lacks the callbacks that only a running agent has.
+func (p *process) InstanceConfig() instance.Config {
+	host, port := splitAddress(p.Config.BindAddress(p.Member.Postgres))
 	return instance.Config{
-		Cluster: p.c.Cluster, Self: p.self, BinDir: p.o.BinDir, DataDir: p.c.Postgres.Data, StateDir: p.c.State, RunDir: p.c.Run,
-		Major: p.release.Release.Major, Elected: p.release.Elected, Sound: p.release.Sound,
-		Address: host, Port: port, OSUser: p.o.OSUser, Reader: p.member.Reader, Own: ownOf(p.c), Patience: profileOf(p.c).patience,
+		Cluster: p.Config.Cluster, Self: p.Self, BinDir: p.Options.BinDir, DataDir: p.Config.Postgres.Data, StateDir: p.Config.State, RunDir: p.Config.Run,
+		Major: p.Release.Release.Major, Elected: p.Release.Elected, Sound: p.Release.Sound,
+		Address: host, Port: port, OSUser: p.Options.OSUser, Reader: p.Member.Reader, Own: ownOf(p.Config), Patience: profileOf(p.Config).Patience,
 		Peer: func(id cluster.NodeID) (instance.Endpoint, bool) {
-			m, ok := p.roster.Current().Host(id)
-			host, port := splitAddress(p.platform().Resolve(m.Postgres))
+			m, ok := p.Roster.Current().Host(id)
+			host, port := splitAddress(p.Platform().Resolve(m.Postgres))
 			return instance.Endpoint{Host: host, Port: port}, ok && !m.Witness
 		},
-		MemberIDs: p.memberIDs, Exe: p.o.Exe, Log: p.log, Alarms: p.board,
+		MemberIDs: p.memberIDs, Exe: p.Options.Exe, Log: p.Log, Alarms: p.Alarms,
 	}
 }
 
-func (p *process) addressOf(id cluster.NodeID) string {
-	h, _ := p.roster.Current().Host(id)
+func (p *process) AddressOf(id cluster.NodeID) string {
+	h, _ := p.Roster.Current().Host(id)
 	return h.Address
 }
 
-func (p *process) isMember(cert *x509.Certificate) bool {
-	return p.roster.Current().Admits(transport.IdentityOf(cert))
+func (p *process) IsMember(cert *x509.Certificate) bool {
+	return p.Roster.Current().Admits(transport.IdentityOf(cert))
 }
 
-// isAt implements quorum.Options.IsAt. An address from the Raft log may no longer be anybody's.
-func (p *process) isAt(address string, cert *x509.Certificate) bool {
-	return !slices.ContainsFunc(p.roster.Current().Hosts, func(h cluster.Host) bool {
+// IsAt implements quorum.Options.IsAt. An address from the Raft log may no longer be anybody's.
+func (p *process) IsAt(address string, cert *x509.Certificate) bool {
+	return !slices.ContainsFunc(p.Roster.Current().Hosts, func(h cluster.Host) bool {
 		return h.Address == address && h.Name != transport.IdentityOf(cert).Name
 	})
 }
 
-// ownHost is this node as its node.yaml and its certificate describe it.
-func (p *process) ownHost() cluster.Host { return membership.HostOf(p.member, p.memberID) }
+// OwnHost is this node as its node.yaml and its certificate describe it.
+func (p *process) OwnHost() cluster.Host { return membership.HostOf(p.Member, p.MemberID) }
 
-// peersOf returns the names and agent addresses of the other members.
-func (p *process) peersOf(m cluster.Membership) (names []cluster.NodeID, addresses map[cluster.NodeID]string) {
+// PeersOf returns the names and agent addresses of the other members.
+func (p *process) PeersOf(m cluster.Membership) (names []cluster.NodeID, addresses map[cluster.NodeID]string) {
 	addresses = map[cluster.NodeID]string{}
 	for _, h := range m.Hosts {
-		if h.Name != p.self {
+		if h.Name != p.Self {
 			names, addresses[h.Name] = append(names, h.Name), h.Address
 		}
 	}
@@ -160,21 +160,21 @@ func (p *process) peersOf(m cluster.Membership) (names []cluster.NodeID, address
 
 // memberIDs implements instance.Config.MemberIDs.
 func (p *process) memberIDs() map[cluster.NodeID]string {
-	if p.roster == nil || p.roster.Current().Version == 0 { // preflight checks have no roster
+	if p.Roster == nil || p.Roster.Current().Version == 0 { // preflight checks have no roster
 		return nil
 	}
 	ids := map[cluster.NodeID]string{}
-	for _, h := range p.roster.Current().Hosts {
+	for _, h := range p.Roster.Current().Hosts {
 		ids[h.Name] = h.ID
 	}
 	return ids
 }
 
-func (p *process) platform() Platform {
-	if p.o.Platform == nil {
+func (p *process) Platform() Platform {
+	if p.Options.Platform == nil {
 		return plainHost{}
 	}
-	return p.o.Platform
+	return p.Options.Platform
 }
 
 func nodeName(c *tls.Config) string {

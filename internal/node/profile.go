@@ -12,9 +12,9 @@ import (
 // profile is the source of every failure detection timer.
 type profile struct {
 	base quorum.Timers
-	// patience is added to each timer that takes silence for a failure. Heartbeats and
+	// Patience is added to each timer that takes silence for a failure. Heartbeats and
 	// retries keep their pace, so recovery is no slower once a failure is detected.
-	patience time.Duration
+	Patience time.Duration
 }
 
 // toleratedPause is how long any host may stand still under the profile `patient`.
@@ -26,30 +26,30 @@ func profileOf(c *config.Node) profile {
 		return profile{base: quorum.FastTimers()}
 	case config.ProfilePatient:
 		// Peers drop their connections to a paused host, and a dial may be pending when it resumes.
-		return profile{base: quorum.DefaultTimers(), patience: toleratedPause + transport.DialTimeout*3/2}
+		return profile{base: quorum.DefaultTimers(), Patience: toleratedPause + transport.DialTimeout*3/2}
 	}
 	return profile{base: quorum.DefaultTimers()}
 }
 
-func (p profile) raftTimers() quorum.Timers { return p.base.Extend(p.patience) }
+func (p profile) RaftTimers() quorum.Timers { return p.base.Extend(p.Patience) }
 
-// guardTimeout is how long a primary may run without an agent.
-func (p profile) guardTimeout() time.Duration { return guardPatience + p.patience }
+// GuardTimeout is how long a primary may run without an agent.
+func (p profile) GuardTimeout() time.Duration { return guardPatience + p.Patience }
 
-// timing returns the core's timers on a host where an fsync takes flush. Remove and Degrade
+// Timing returns the core's timers on a host where an fsync takes flush. Remove and Degrade
 // start after Suspect, and Grace after a failed probe, so they need no patience of their own.
-func (p profile) timing(flush time.Duration, c config.Timing) cluster.Timing {
+func (p profile) Timing(flush time.Duration, c config.Timing) cluster.Timing {
 	degrade, _ := time.ParseDuration(c.Degrade) // validated by config
 	remove, _ := time.ParseDuration(c.Remove)
-	unit, silence := p.base.Widen(flush).Heartbeat, p.raftTimers().Widen(flush).Heartbeat
+	unit, silence := p.base.Widen(flush).Heartbeat, p.RaftTimers().Widen(flush).Heartbeat
 	return cluster.Timing{
 		Heartbeat: p.base.Pulse(), // peers expect it, however slow this disk is
 		Suspect:   silence,
 		SelfFence: max(4*unit, 3*silence), // outlasts the loss of the Raft leader
 		Remove:    max(remove, 2*unit), Degrade: max(degrade, 2*unit),
-		Stall: 6*unit + p.patience,
+		Stall: 6*unit + p.Patience,
 		Veto:  4 * unit, Grace: 2 * unit, Steady: 2 * unit, Retry: unit,
-		Handover: 10*unit + p.patience, BackupStop: 6*unit + p.patience,
+		Handover: 10*unit + p.Patience, BackupStop: 6*unit + p.Patience,
 	}
 }
 

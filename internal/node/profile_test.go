@@ -15,7 +15,7 @@ func TestDefaultProfile(t *testing.T) {
 	const s, ms = time.Second, time.Millisecond
 	want := cluster.Timing{Heartbeat: 100 * ms, Suspect: 500 * ms, Stall: 3 * s, Veto: 2 * s, Grace: s, SelfFence: 2 * s, Remove: 2 * s,
 		Steady: s, Degrade: 10 * s, Retry: 500 * ms, Handover: 5 * s, BackupStop: 3 * s}
-	if got := profileOf(&config.Node{}).timing(0, config.Timing{Degrade: "10s", Remove: "2s"}); got != want {
+	if got := profileOf(&config.Node{}).Timing(0, config.Timing{Degrade: "10s", Remove: "2s"}); got != want {
 		t.Errorf("timing = %+v, want %+v", got, want)
 	}
 }
@@ -30,11 +30,11 @@ func TestPatientTimersOutlastPause(t *testing.T) {
 		t.Fatal(err)
 	}
 	p := profileOf(&config.Node{Profile: config.ProfilePatient})
-	raft, core := p.raftTimers(), p.timing(0, config.Timing{})
+	raft, core := p.RaftTimers(), p.Timing(0, config.Timing{})
 	for name, d := range map[string]time.Duration{
-		"Raft heartbeat": raft.Heartbeat, "Raft lease": raft.Lease, "suspect": core.Suspect, "probe": p.patience,
+		"Raft heartbeat": raft.Heartbeat, "Raft lease": raft.Lease, "suspect": core.Suspect, "probe": p.Patience,
 		"self-fence": core.SelfFence - core.Suspect/4, "handover": core.Handover, "shutdown": core.BackupStop,
-		"guard": p.guardTimeout(), "watchdog": watchdog / 2,
+		"guard": p.GuardTimeout(), "watchdog": watchdog / 2,
 	} {
 		if need := toleratedPause + transport.DialTimeout + core.Heartbeat; d <= need {
 			t.Errorf("%s is %v, want more than %v", name, d, need)

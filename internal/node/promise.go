@@ -23,10 +23,10 @@ const (
 
 // promises is the file, open.
 type promises struct {
-	mu   sync.Mutex
-	f    *os.File
-	have cluster.Epoch
-	next int64 // the slot to be written next
+	mu       sync.Mutex
+	f        *os.File
+	epoch    cluster.Epoch
+	nextSlot int64 // the slot to be written next
 }
 
 // openPromise opens the promise in dir; found says whether a whole one was there.
@@ -40,8 +40,8 @@ func openPromise(dir string) (_ *promises, found bool, err error) {
 	n, _ := f.ReadAt(buf, 0)
 	for slot := range int64(2) {
 		if b := buf[slot*promiseSlot:]; n >= int(slot*promiseSlot)+12 && crc32.ChecksumIEEE(b[:8]) == binary.BigEndian.Uint32(b[8:12]) {
-			if e := cluster.Epoch(binary.BigEndian.Uint64(b)); !found || e >= p.have {
-				p.have, p.next, found = e, 1-slot, true
+			if e := cluster.Epoch(binary.BigEndian.Uint64(b)); !found || e >= p.epoch {
+				p.epoch, p.nextSlot, found = e, 1-slot, true
 			}
 		}
 	}
@@ -62,17 +62,17 @@ func openPromise(dir string) (_ *promises, found bool, err error) {
 func (p *promises) save(e cluster.Epoch) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	e = max(e, p.have)
+	e = max(e, p.epoch)
 	var b [12]byte
 	binary.BigEndian.PutUint64(b[:], uint64(e))
 	binary.BigEndian.PutUint32(b[8:], crc32.ChecksumIEEE(b[:8]))
-	if _, err := p.f.WriteAt(b[:], p.next*promiseSlot); err != nil {
+	if _, err := p.f.WriteAt(b[:], p.nextSlot*promiseSlot); err != nil {
 		return fmt.Errorf("write the epoch file: %w", err)
 	}
 	if err := p.f.Sync(); err != nil {
 		return fmt.Errorf("flush the epoch file: %w", err)
 	}
-	p.have, p.next = e, 1-p.next
+	p.epoch, p.nextSlot = e, 1-p.nextSlot
 	return nil
 }
 

@@ -14,8 +14,8 @@ func TestPromise(t *testing.T) {
 	open := func(wantFound bool, want cluster.Epoch) *promises {
 		t.Helper()
 		p, found, err := openPromise(dir)
-		if err != nil || found != wantFound || p.have != want {
-			t.Fatalf("opened: found %v, epoch %d, %v; want %v, %d", found, p.have, err, wantFound, want)
+		if err != nil || found != wantFound || p.epoch != want {
+			t.Fatalf("opened: found %v, epoch %d, %v; want %v, %d", found, p.epoch, err, wantFound, want)
 		}
 		return p
 	}
@@ -53,8 +53,8 @@ func TestPromise(t *testing.T) {
 			t.Fatal(err)
 		}
 		p, found, err := openPromise(dir)
-		if err != nil || !found || p.have != 7 && p.have != 9 {
-			t.Fatalf("torn at byte %d: found %v, epoch %d, %v", cut, found, p.have, err)
+		if err != nil || !found || p.epoch != 7 && p.epoch != 9 {
+			t.Fatalf("torn at byte %d: found %v, epoch %d, %v", cut, found, p.epoch, err)
 		}
 		_ = p.close()
 	}
@@ -67,8 +67,8 @@ func TestReleasedPromise(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := p.close(); err != nil || !found || p.have != 2 {
-			t.Errorf("promised epoch %d (found %v, %v), want 2", p.have, found, err)
+		if err := p.close(); err != nil || !found || p.epoch != 2 {
+			t.Errorf("promised epoch %d (found %v, %v), want 2", p.epoch, found, err)
 		}
 	})
 }

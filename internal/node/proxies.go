@@ -36,27 +36,27 @@ type proxyLink struct {
 
 func newProxyLink(a *agent, identity *pki.LiveIdentity) *proxyLink {
 	l := &proxyLink{process: a.process, obs: a.obs, store: a.store, inst: a.inst, identity: identity}
-	l.blocked = func() bool { return a.status.commitsBlocked() }
-	l.hub = proxyhub.New(l, identity.ProxyServerTLS(), a.log)
-	l.hub.Patience = profileOf(a.c).patience
+	l.blocked = func() bool { return a.status.CommitsBlocked() }
+	l.hub = proxyhub.New(l, identity.ProxyServerTLS(), a.Log)
+	l.hub.Patience = profileOf(a.Config).Patience
 	return l
 }
 
 // observe runs on the event loop after each step.
 func (l *proxyLink) observe(v observed) {
-	if open := v.acceptsWrites(); open != l.open || v.ClusterState.Version != l.version {
+	if open := v.AcceptsWrites(); open != l.open || v.ClusterState.Version != l.version {
 		l.open, l.version = open, v.ClusterState.Version
 		l.hub.Changed()
 	}
 }
 
 func (l *proxyLink) State() cluster.ClusterState {
-	return l.withPlatformToken(l.obs.now().ClusterState)
+	return l.withPlatformToken(l.obs.Latest().ClusterState)
 }
 
 // withPlatformToken adds the credential of the platform's own proxies, which is not in Raft.
 func (l *proxyLink) withPlatformToken(s cluster.ClusterState) cluster.ClusterState {
-	if p, ok := l.platform().(ProxyPlatform); ok {
+	if p, ok := l.Platform().(ProxyPlatform); ok {
 		if token := p.ProxyToken(); token != "" {
 			s.Proxies = append(slices.Clip(s.Proxies), cluster.ProxyCredential{Name: "chart", TokenHash: api.HashProxyToken(token)})
 		}
@@ -65,9 +65,9 @@ func (l *proxyLink) withPlatformToken(s cluster.ClusterState) cluster.ClusterSta
 }
 
 func (l *proxyLink) Read(ctx context.Context) (cluster.ClusterState, error) {
-	ctx, cancel := context.WithTimeout(ctx, min(l.store.within, api.ProxyTimeout/3))
+	ctx, cancel := context.WithTimeout(ctx, min(l.store.Timeout, api.ProxyTimeout/3))
 	defer cancel()
-	v, err := l.store.value(ctx)
+	v, err := l.store.ReadValue(ctx)
 	if err != nil {
 		return cluster.ClusterState{}, err
 	}
@@ -94,7 +94,7 @@ func (l *proxyLink) Logins(ctx context.Context) (*api.ProxyLogins, error) {
 func (l *proxyLink) Rejects(from net.IP) bool { return l.inst != nil && l.inst.Rejects(from) }
 
 func (l *proxyLink) Full(ctx context.Context) bool {
-	if pg := l.obs.now().pg; l.inst == nil || !pg.Running {
+	if pg := l.obs.Latest().Postgres; l.inst == nil || !pg.Running {
 		return false
 	}
 	free, err := l.inst.HasFreeConnection(ctx)
@@ -102,11 +102,11 @@ func (l *proxyLink) Full(ctx context.Context) bool {
 }
 
 func (l *proxyLink) Update() api.ProxyUpdate {
-	v := l.obs.now()
-	u := api.ProxyUpdate{Members: l.roster.Current(), Resolved: map[string]string{}}
+	v := l.obs.Latest()
+	u := api.ProxyUpdate{Members: l.Roster.Current(), Resolved: map[string]string{}}
 	for _, h := range u.Members.Hosts {
 		for _, address := range []string{h.Address, h.Postgres} {
-			if to := l.platform().Resolve(address); to != address {
+			if to := l.Platform().Resolve(address); to != address {
 				u.Resolved[address] = to
 			}
 		}
@@ -120,18 +120,18 @@ func (l *proxyLink) Update() api.ProxyUpdate {
 		return u
 	}
 	u.Primary = string(v.ClusterState.Primary.Node)
-	if u.Open = u.Primary == l.c.Node && v.acceptsWrites(); !u.Open {
+	if u.Open = u.Primary == l.Config.Node && v.AcceptsWrites(); !u.Open {
 		return u
 	}
-	local := api.Local{Postgres: v.pg, Alarms: l.obs.activeAlarms(), CommitsBlocked: l.blocked(), Unproven: l.inst.Unproven()}
+	local := api.Local{Postgres: v.Postgres, Alarms: l.obs.ActiveAlarms(), CommitsBlocked: l.blocked(), Unproven: l.inst.Unproven()}
 	u.WritesFail = local.RefusesClients()
 	u.ServerRoots, u.ReplayLag, u.Replayed = l.inst.ServerRoots(), map[string]int64{}, map[string]uint64{}
 	for _, n := range v.ClusterState.Nodes {
-		hb := l.obs.heard(n.ID)
-		if n.Witness || hb.Replayed == 0 || time.Since(hb.at) > 2*l.timing.Suspect {
+		hb := l.obs.LastHeartbeat(n.ID)
+		if n.Witness || hb.Replayed == 0 || time.Since(hb.At) > 2*l.Timing.Suspect {
 			continue
 		}
-		u.ReplayLag[string(n.ID)] = max(int64(v.pg.End)-int64(hb.Replayed), 0)
+		u.ReplayLag[string(n.ID)] = max(int64(v.Postgres.End)-int64(hb.Replayed), 0)
 		u.Replayed[string(n.ID)] = uint64(hb.Replayed)
 		if hb.Healthy && !hb.Leading && !hb.NotStreaming && !hb.Draining && !n.Fenced && !n.Leaving && hb.Timeline == v.ClusterState.Timeline {
 			u.Streaming = append(u.Streaming, string(n.ID))
@@ -142,21 +142,21 @@ func (l *proxyLink) Update() api.ProxyUpdate {
 
 // serveAdmin issues, revokes and lists credentials.
 func (l *proxyLink) serveAdmin(ctx context.Context, q api.ProxyRequest) (out api.ProxyReply) {
-	state, err := l.store.update(ctx, func(s *cluster.ClusterState) (err error) {
+	state, err := l.store.Update(ctx, func(s *cluster.ClusterState) (err error) {
 		s.Proxies, err = changeProxies(s.Proxies, q)
 		return refusal(err)
 	})
 	if out.Reply = replyOf(err); err != nil {
 		return out
 	}
-	l.tell(cluster.Applied{Version: state.Version, Epoch: state.Epoch})
+	l.Tell(cluster.Applied{Version: state.Version, Epoch: state.Epoch})
 	for _, c := range state.Proxies {
 		out.Credentials = append(out.Credentials, api.ProxyCredential{Name: c.Name, Roles: c.Roles})
 	}
-	for _, h := range l.roster.Current().Hosts {
+	for _, h := range l.Roster.Current().Hosts {
 		out.Agents = append(out.Agents, h.Address)
 	}
-	out.Cluster, out.CA = l.c.Cluster, string(l.identity.CAPEM())
+	out.Cluster, out.CA = l.Config.Cluster, string(l.identity.CAPEM())
 	return out
 }
 

@@ -34,7 +34,7 @@ func (p tokenPlatform) ProxyToken() string { return p.token }
 
 func TestPlatformToken(t *testing.T) {
 	for token, want := range map[string]int{"": 0, "secret": 1} {
-		l := proxyLink{process: &process{o: Options{Platform: tokenPlatform{token: token}}}}
+		l := proxyLink{process: &process{Options: Options{Platform: tokenPlatform{token: token}}}}
 		if got := l.withPlatformToken(cluster.ClusterState{}).Proxies; len(got) != want || want == 1 && got[0].TokenHash != api.HashProxyToken(token) {
 			t.Errorf("token %q: %v", token, got)
 		}

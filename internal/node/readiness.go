@@ -28,16 +28,16 @@ type readiness struct {
 	since    time.Time   // of the current obstacle; used only by the event loop
 }
 
-// updateReadiness runs at every tick of the event loop.
-func (r *reporter) updateReadiness(s cluster.State, heard map[cluster.NodeID]cluster.Heartbeat) {
-	r.readiness.update(r.self, s, heard, r.board)
+// UpdateReadiness runs at every tick of the event loop.
+func (r *reporter) UpdateReadiness(s cluster.State, heard map[cluster.NodeID]cluster.Heartbeat) {
+	r.readiness.update(r.proc.Self, s, heard, r.proc.Alarms)
 }
 
-// unready returns this member's cluster.Heartbeat.Unready. Only the event loop may call it.
-func (r *reporter) unready() string { return r.readiness.unready }
+// Unready returns this member's cluster.Heartbeat.Unready. Only the event loop may call it.
+func (r *reporter) Unready() string { return r.readiness.unready }
 
-// commitsBlocked reports whether commits have long waited for standbys.
-func (r *reporter) commitsBlocked() bool { return r.readiness.blocked.Load() }
+// CommitsBlocked reports whether commits have long waited for standbys.
+func (r *reporter) CommitsBlocked() bool { return r.readiness.blocked.Load() }
 
 // update runs at every tick of the event loop.
 func (r *readiness) update(self cluster.NodeID, s cluster.State, heard map[cluster.NodeID]cluster.Heartbeat, board *alarm.Board) {

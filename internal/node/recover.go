@@ -27,7 +27,7 @@ import (
 // recoverer runs `cluster recover`. The agent restarts twice within its operating system
 // process: to replace the Raft log, and to run the core on it. Package change orders the steps.
 type recoverer struct {
-	*process
+	proc     *process
 	obs      *observations
 	store    *stateStore
 	client   *transport.Client
@@ -43,9 +43,9 @@ type recoverer struct {
 // newRecoverer returns a Recoverer, and sets p.Recovering if a recovery is not final. inst and
 // backups are nil on a witness.
 func newRecoverer(p *process, obs *observations, state *stateStore, client *transport.Client, inst *instance.Instance, backups *backup.Service, progress *recoveryProgress) *recoverer {
-	a := &recoverer{process: p, obs: obs, store: state, client: client, inst: inst, backups: backups, progress: progress}
+	a := &recoverer{proc: p, obs: obs, store: state, client: client, inst: inst, backups: backups, progress: progress}
 	_, err := os.Stat(a.storedRecovery().Path)
-	p.recovering.Store(err == nil)
+	p.Recovering.Store(err == nil)
 	return a
 }
 
@@ -58,7 +58,7 @@ type recoveryProgress struct {
 	abandoned string           // why the last recovery was rolled back
 }
 
-func (r *recoveryProgress) lastAbandoned() string {
+func (r *recoveryProgress) LastAbandoned() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.abandoned
@@ -75,29 +75,29 @@ type recoveryFile struct {
 const recoveryFormat = 1
 
 // storedRecovery checks no format: that field belongs to the cluster state in it.
-func (a *recoverer) storedRecovery() *statefile.File[recoveryFile] {
-	return &statefile.File[recoveryFile]{Path: filepath.Join(a.c.State, "recovery.json")}
+func (rec *recoverer) storedRecovery() *statefile.File[recoveryFile] {
+	return &statefile.File[recoveryFile]{Path: filepath.Join(rec.proc.Config.State, "recovery.json")}
 }
 
 // formerVoterDir holds the Raft log from before a provisional recovery.
-func (a *recoverer) formerVoterDir() string { return a.voterDir() + ".before-recovery" }
+func (rec *recoverer) formerVoterDir() string { return rec.proc.VoterDir() + ".before-recovery" }
 
-// check says what a recovery from this node may lose. The text is empty if the cluster has
+// Check says what a recovery from this node may lose. The text is empty if the cluster has
 // been recovered here, or is being recovered.
-func (a *recoverer) check(ctx context.Context) (warning string, s change.Survey, err error) {
-	if a.recovering.Load() {
+func (rec *recoverer) Check(ctx context.Context) (warning string, s change.Survey, err error) {
+	if rec.proc.Recovering.Load() {
 		return "", s, nil
 	}
-	if a.inst == nil {
+	if rec.inst == nil {
 		return "", s, refusal(errors.New("a witness has no data: recover on a member that runs Postgres"))
 	}
-	pollUntil(ctx, 2*time.Second, func() bool { return a.obs.now().pg.Exists }) // the agent may have just started
+	pollUntil(ctx, 2*time.Second, func() bool { return rec.obs.Latest().Postgres.Exists }) // the agent may have just started
 	for deadline := time.Now().Add(updateWithin); ; {
-		m := a.roster.Current()
-		s = a.survey(ctx, m, a.lastKnownState(), nil)
+		m := rec.proc.Roster.Current()
+		s = rec.survey(ctx, m, rec.lastKnownState(), nil)
 		switch err := change.CheckRecovery(s); {
 		case err == nil:
-			return a.checkArchive(ctx, s)
+			return rec.checkArchive(ctx, s)
 		case errors.Is(err, change.ErrHasQuorum) && m.Generation > 0 && len(m.Hosts) == 1:
 			return "", s, nil
 		case !errors.Is(err, change.ErrAlive) || time.Now().After(deadline) || !wait.Sleep(ctx, 200*time.Millisecond):
@@ -106,9 +106,9 @@ func (a *recoverer) check(ctx context.Context) (warning string, s change.Survey,
 	}
 }
 
-// begin starts a recovery. shown is what the operator confirmed; older clients send none.
-func (a *recoverer) begin(ctx context.Context, shown *change.Consent) error {
-	warning, s, err := a.check(ctx)
+// Begin starts a recovery. shown is what the operator confirmed; older clients send none.
+func (rec *recoverer) Begin(ctx context.Context, shown *change.Consent) error {
+	warning, s, err := rec.Check(ctx)
 	if err != nil || warning == "" {
 		return err
 	}
@@ -117,172 +117,172 @@ func (a *recoverer) begin(ctx context.Context, shown *change.Consent) error {
 			return refusal(err)
 		}
 	}
-	if a.recovering.Swap(true) {
+	if rec.proc.Recovering.Swap(true) {
 		return nil
 	}
-	a.saved = recoveryFile{content{formatOf(s.Last), a.c.Cluster, "", s.Last}, recoveryFormat, a.roster.Current()}
-	if err := runSteps(ctx, change.ConfirmRecovery(), a.do); !errors.Is(err, errAgain) {
-		a.recovering.Store(false)
+	rec.saved = recoveryFile{content{formatOf(s.Last), rec.proc.Config.Cluster, "", s.Last}, recoveryFormat, rec.proc.Roster.Current()}
+	if err := runSteps(ctx, change.ConfirmRecovery(), rec.do); !errors.Is(err, errAgain) {
+		rec.proc.Recovering.Store(false)
 		return err
 	}
-	p := a.progress
+	p := rec.progress
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.stage, p.consent, p.abandoned = change.RecoveryConfirmed, change.ConsentFor(s), ""
-	time.AfterFunc(200*time.Millisecond, func() { a.cancel(errAgain) }) // after the reply
+	time.AfterFunc(200*time.Millisecond, func() { rec.proc.Cancel(errAgain) }) // after the reply
 	return nil
 }
 
 // lastKnownState returns the end of the local Raft log, or the settings of node.yaml if that is lost.
-func (a *recoverer) lastKnownState() cluster.ClusterState {
-	r := a.store.logged()
+func (rec *recoverer) lastKnownState() cluster.ClusterState {
+	r := rec.store.Logged()
 	if r.Version == 0 {
-		r.WantK, r.Mode = a.c.K, modeOf(a.c)
-		if l := a.lineage.get(); l.HadData {
+		r.WantK, r.Mode = rec.proc.Config.K, modeOf(rec.proc.Config)
+		if l := rec.proc.Lineage.Get(); l.HadData {
 			r.Origin = l.Born
 		}
 	}
-	if m := a.roster.Current(); !r.Membership.After(m) {
+	if m := rec.proc.Roster.Current(); !r.Membership.After(m) {
 		r.Membership = m
 	}
-	if s := a.inst.ClusterSettings(); s.Revision > r.Settings.Revision {
+	if s := rec.inst.ClusterSettings(); s.Revision > r.Settings.Revision {
 		r.Settings = s
 	}
 	r.CommonFormat = stateFormat
 	return r
 }
 
-func (a *recoverer) warning(ctx context.Context, s change.Survey) string {
+func (rec *recoverer) warning(ctx context.Context, s change.Survey) string {
 	var others []string
 	for _, p := range s.Peers {
 		others = append(others, string(p.Name))
 	}
 	when, pg := "", s.Postgres
-	if at := a.inst.LastReplayedCommit(ctx); !at.IsZero() {
+	if at := rec.inst.LastReplayedCommit(ctx); !at.IsZero() {
 		when = " (last replayed commit: " + at.UTC().Format(time.RFC3339) + ")"
 	}
 	return fmt.Sprintf("%s will become the primary and only member of cluster %s.\n%s\n"+
 		"Everything written after %s on timeline %d%s will be lost.\n"+
 		"These members will be removed: %s. Make sure that they are off: if they are only cut off from %[1]s, they may still accept writes.",
-		a.self, a.c.Cluster, change.Exposure(s.Last, cluster.Member{Node: a.self, Incarnation: pg.Incarnation}),
+		rec.proc.Self, rec.proc.Config.Cluster, change.Exposure(s.Last, cluster.Member{Node: rec.proc.Self, Incarnation: pg.Incarnation}),
 		pg.End.Text(), change.TimelineOf(pg), when, cmp.Or(strings.Join(others, ", "), "none"))
 }
 
-// resume runs at every start of the agent. It returns errAgain after it has prepared or rolled
+// Resume runs at every start of the agent. It returns errAgain after it has prepared or rolled
 // back a recovery, and reports whether the core is to promote a provisional one.
-func (a *recoverer) resume(ctx context.Context, promise cluster.Epoch) (provisional bool, err error) {
-	a.promise = promise
-	steps, err := a.plan()
+func (rec *recoverer) Resume(ctx context.Context, promise cluster.Epoch) (provisional bool, err error) {
+	rec.promise = promise
+	steps, err := rec.plan()
 	if err != nil {
 		return false, err
 	}
-	stage := a.progress.stage
+	stage := rec.progress.stage
 	if stage == change.RecoveryConfirmed {
-		a.obs.setStartup("recovering the cluster from " + a.c.Node)
+		rec.obs.SetStartup("recovering the cluster from " + rec.proc.Config.Node)
 	} else if slices.Contains(steps, change.ForgetRecovery) {
-		if a.progress.lastAbandoned() == "" {
-			a.abandon(errors.New("the agent stopped before it finished: run `holdfast cluster recover` again if it is still needed"))
+		if rec.progress.LastAbandoned() == "" {
+			rec.abandon(errors.New("the agent stopped before it finished: run `holdfast cluster recover` again if it is still needed"))
 		}
-		a.log.Warn("rolling back an unfinished recovery", "why", a.progress.lastAbandoned())
+		rec.proc.Log.Warn("rolling back an unfinished recovery", "why", rec.progress.LastAbandoned())
 	}
-	if err = runSteps(ctx, steps, a.do); err == nil || stage != change.RecoveryConfirmed {
+	if err = runSteps(ctx, steps, rec.do); err == nil || stage != change.RecoveryConfirmed {
 		return stage == change.RecoveryPrepared, err
 	}
 	if !errors.Is(err, errAgain) {
-		a.abandon(err)
+		rec.abandon(err)
 	}
 	return false, cmp.Or(context.Cause(ctx), errAgain)
 }
 
 // plan reads what a recovery has left on disk, and returns the steps for this start.
-func (a *recoverer) plan() ([]change.Step, error) {
-	p := a.progress // no request changes it while recovering is set
-	f := change.RecoveryFacts{Members: a.roster.Current(), Stage: p.stage, Consent: p.consent}
-	_, err := os.Stat(a.formerVoterDir())
+func (rec *recoverer) plan() ([]change.Step, error) {
+	p := rec.progress // no request changes it while recovering is set
+	f := change.RecoveryFacts{Members: rec.proc.Roster.Current(), Stage: p.stage, Consent: p.consent}
+	_, err := os.Stat(rec.formerVoterDir())
 	if f.FormerLog = err == nil; err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	if saved, found, err := a.storedRecovery().Load(); err != nil {
+	if saved, found, err := rec.storedRecovery().Load(); err != nil {
 		return nil, err
 	} else if found {
 		if saved.Version == 0 {
 			saved.Roster = saved.State.Membership
 		}
-		a.saved, f.Saved = saved, &change.SavedRecovery{Last: saved.State, Members: saved.Roster, InPlace: saved.Version == 0}
+		rec.saved, f.Saved = saved, &change.SavedRecovery{Last: saved.State, Members: saved.Roster, InPlace: saved.Version == 0}
 	}
 	return change.ResumeRecovery(f), nil
 }
 
 // abandon lets the consent expire. The next start rolls back.
-func (a *recoverer) abandon(why error) {
-	p := a.progress
+func (rec *recoverer) abandon(why error) {
+	p := rec.progress
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.stage, p.abandoned = change.RecoveryNone, why.Error()
 }
 
-// commit carries out cluster.CommitRecovery.
-func (a *recoverer) commit(ctx context.Context) (ok bool) {
-	if !a.recovering.Load() {
+// Commit carries out cluster.CommitRecovery.
+func (rec *recoverer) Commit(ctx context.Context) (ok bool) {
+	if !rec.proc.Recovering.Load() {
 		return true
 	}
-	err := runSteps(ctx, change.CommitRecovery(cluster.Correct), a.do)
+	err := runSteps(ctx, change.CommitRecovery(cluster.Correct), rec.do)
 	if err != nil {
-		a.abandon(err)
-		a.cancel(errAgain)
+		rec.abandon(err)
+		rec.proc.Cancel(errAgain)
 	}
 	return err == nil
 }
 
 // do executes one step of a recovery or of its rollback.
-func (a *recoverer) do(ctx context.Context, step change.Step) error {
-	flushed := func(err error) error { return cmp.Or(err, atomicfile.SyncDir(a.c.State)) }
-	switch p := a.progress; step {
+func (rec *recoverer) do(ctx context.Context, step change.Step) error {
+	flushed := func(err error) error { return cmp.Or(err, atomicfile.SyncDir(rec.proc.Config.State)) }
+	switch p := rec.progress; step {
 	case change.DiscardFormerLog:
-		return flushed(os.RemoveAll(a.formerVoterDir()))
+		return flushed(os.RemoveAll(rec.formerVoterDir()))
 	case change.SaveRecovery:
-		return a.storedRecovery().Save(a.saved)
+		return rec.storedRecovery().Save(rec.saved)
 	case change.UnlinkCredential:
-		return a.run(ctx, cluster.UnlinkCredential{ID: 1}, nil)
+		return rec.runEffect(ctx, cluster.UnlinkCredential{ID: 1}, nil)
 	case change.StopPostgres:
-		return a.run(ctx, cluster.StopPostgres{ID: 2}, nil)
+		return rec.runEffect(ctx, cluster.StopPostgres{ID: 2}, nil)
 	case change.InspectWAL:
-		return a.inspectWAL(ctx)
+		return rec.inspectWAL(ctx)
 	case change.CheckConsent:
-		return cmp.Or(p.consent.Check(a.survey(ctx, a.saved.Roster, a.saved.State, &p.postgres)), ctx.Err())
+		return cmp.Or(p.consent.Check(rec.survey(ctx, rec.saved.Roster, rec.saved.State, &p.postgres)), ctx.Err())
 	case change.MoveLog:
-		return flushed(os.Rename(a.voterDir(), a.formerVoterDir()))
+		return flushed(os.Rename(rec.proc.VoterDir(), rec.formerVoterDir()))
 	case change.RevokeMembers:
-		return a.roster.Replace(a.recovered.Membership)
+		return rec.proc.Roster.Replace(rec.recovered.Membership)
 	case change.WriteLog:
-		return flushed(a.writeRaftLog(ctx, a.recovered))
+		return flushed(rec.writeRaftLog(ctx, rec.recovered))
 	case change.AwaitPromotion:
 		p.stage = change.RecoveryPrepared
 		return nil
 	case change.FinishRecovery:
-		if err := flushed(os.Remove(a.storedRecovery().Path)); err != nil {
+		if err := flushed(os.Remove(rec.storedRecovery().Path)); err != nil {
 			return err
 		}
-		a.log.Warn("recovered the cluster from this node", "from_timeline", change.TimelineOf(p.postgres), "lsn", p.postgres.End.Text())
+		rec.proc.Log.Warn("recovered the cluster from this node", "from_timeline", change.TimelineOf(p.postgres), "lsn", p.postgres.End.Text())
 		p.stage = change.RecoveryNone
-		a.recovering.Store(false)
+		rec.proc.Recovering.Store(false)
 		return nil
 	case change.RemoveLog:
-		return flushed(os.RemoveAll(a.voterDir()))
+		return flushed(os.RemoveAll(rec.proc.VoterDir()))
 	case change.RestoreLog:
-		return flushed(os.Rename(a.formerVoterDir(), a.voterDir()))
+		return flushed(os.Rename(rec.formerVoterDir(), rec.proc.VoterDir()))
 	case change.RestoreMembers:
-		return a.roster.Replace(a.saved.Roster)
+		return rec.proc.Roster.Replace(rec.saved.Roster)
 	case change.ForgetRecovery:
-		return flushed(os.Remove(a.storedRecovery().Path))
+		return flushed(os.Remove(rec.storedRecovery().Path))
 	}
 	return change.UnknownStepError{Step: step}
 }
 
-// run carries out an effect on Postgres before the core has started.
-func (a *recoverer) run(ctx context.Context, e cluster.Effect, result *cluster.Done) error {
+// runEffect carries out an effect on Postgres before the core has started.
+func (rec *recoverer) runEffect(ctx context.Context, e cluster.Effect, result *cluster.Done) error {
 	done := make(chan cluster.Done, 1)
-	a.inst.Begin(e, func(e cluster.Event) {
+	rec.inst.Begin(e, func(e cluster.Event) {
 		if d, ok := e.(cluster.Done); ok {
 			done <- d
 		}
@@ -302,9 +302,9 @@ func (a *recoverer) run(ctx context.Context, e cluster.Effect, result *cluster.D
 }
 
 // inspectWAL finds the end of the WAL, and derives the cluster state that elects this node there.
-func (a *recoverer) inspectWAL(ctx context.Context) error {
+func (rec *recoverer) inspectWAL(ctx context.Context) error {
 	var d cluster.Done
-	if err := a.run(ctx, cluster.InspectWAL{ID: 3}, &d); err != nil {
+	if err := rec.runEffect(ctx, cluster.InspectWAL{ID: 3}, &d); err != nil {
 		return err
 	}
 	if d.Postgres == nil || d.Postgres.AtLeast {
@@ -313,24 +313,24 @@ func (a *recoverer) inspectWAL(ctx context.Context) error {
 	if err := change.CheckSurvivor(*d.Postgres); err != nil {
 		return err
 	}
-	a.progress.postgres = *d.Postgres
-	s := change.Survivor{Host: a.ownHost(), Voter: randomID(), Promise: a.promise, Postgres: *d.Postgres, Release: a.release.Release}
-	a.recovered = change.Recovered(a.saved.State, s, time.Now())
+	rec.progress.postgres = *d.Postgres
+	s := change.Survivor{Host: rec.proc.OwnHost(), Voter: randomID(), Promise: rec.promise, Postgres: *d.Postgres, Release: rec.proc.Release.Release}
+	rec.recovered = change.Recovered(rec.saved.State, s, time.Now())
 	return nil
 }
 
 // writeRaftLog creates a Raft log that holds only r, whose only node is this one.
-func (a *recoverer) writeRaftLog(ctx context.Context, r cluster.ClusterState) error {
-	system, _, err := a.inst.Identity(ctx)
+func (rec *recoverer) writeRaftLog(ctx context.Context, r cluster.ClusterState) error {
+	system, _, err := rec.inst.Identity(ctx)
 	if err != nil {
 		return err
 	}
-	data, err := pack(a.c.Cluster, system, r)
+	data, err := pack(rec.proc.Config.Cluster, system, r)
 	if err != nil {
 		return err
 	}
 	voter := r.Nodes[0].Voter
-	n, err := a.store.open(voter, true, []quorum.Voter{{ID: voter, Address: a.member.Address}})
+	n, err := rec.store.OpenVoter(voter, true, []quorum.Voter{{ID: voter, Address: rec.proc.Member.Address}})
 	if err != nil {
 		return err
 	}

@@ -23,8 +23,8 @@ func TestRecoveryWithoutRaftLogKeepsSettings(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	a := &recoverer{process: p, store: &stateStore{}}
-	if a.inst, err = instance.New(a.instanceConfig()); err != nil {
+	a := &recoverer{proc: p, store: &stateStore{}}
+	if a.inst, err = instance.New(a.proc.InstanceConfig()); err != nil {
 		t.Fatal(err)
 	}
 	defer func() { _ = a.inst.Close() }()
@@ -36,8 +36,8 @@ func TestRecoveryWithoutRaftLogKeepsSettings(t *testing.T) {
 
 // withRecoverer assembles one run of the agent. Without kept, it is in a new operating system process.
 func withRecoverer(s *survivor, kept *recoveryProgress, use func(*recoverer)) {
-	s.agent(func(a *parts) {
-		use(newRecoverer(a.process, a.obs, a.store, a.client, a.inst, nil, cmp.Or(kept, &recoveryProgress{})))
+	s.Agent(func(a *parts) {
+		use(newRecoverer(a.Proc, a.Obs, a.Store, a.Client, a.Inst, nil, cmp.Or(kept, &recoveryProgress{})))
 	})
 }
 
@@ -46,21 +46,21 @@ func recoveryStart(t *testing.T, s *survivor, kept *recoveryProgress) (images []
 	withRecoverer(s, kept, func(a *recoverer) {
 		steps, err := a.plan()
 		succeed(t, err)
-		images = s.record(steps, a.do)
+		images = s.Record(steps, a.do)
 	})
 	return images
 }
 
 // checkRecoveryEnds crashes a recovery at x, and checks which Raft log and member list remain.
 func checkRecoveryEnds(t *testing.T, s *survivor, x image, voter uint64, members cluster.Membership) {
-	s.crashTwice(x, func() []image { return recoveryStart(t, s, nil) }, func(when string) {
+	s.CrashTwice(x, func() []image { return recoveryStart(t, s, nil) }, func(when string) {
 		withRecoverer(s, nil, func(a *recoverer) {
-			unfinished := a.recovering.Load()
-			if provisional, err := a.resume(a.ctx, 0); provisional || unfinished != errors.Is(err, errAgain) || !unfinished && err != nil {
+			unfinished := a.proc.Recovering.Load()
+			if provisional, err := a.Resume(a.proc.Ctx, 0); provisional || unfinished != errors.Is(err, errAgain) || !unfinished && err != nil {
 				t.Fatalf("%s: provisional %t, %v", when, provisional, err)
 			}
-			held, err := quorum.Inspect(a.voterDir())
-			roster, rosterErr := membership.Load(a.c)
+			held, err := quorum.Inspect(a.proc.VoterDir())
+			roster, rosterErr := membership.Load(a.proc.Config)
 			succeed(t, errors.Join(err, rosterErr))
 			if held.Voter != voter || !reflect.DeepEqual(roster.Current(), members) {
 				t.Errorf("%s: voter %d with %+v, want %d with %+v", when, held.Voter, roster.Current(), voter, members)
@@ -75,33 +75,33 @@ func checkRecoveryEnds(t *testing.T, s *survivor, x image, voter uint64, members
 func TestRecoveryInterruptedAfterEveryStep(t *testing.T) {
 	t.Parallel()
 	s := newSurvivor(t)
-	s.root = s.o.Config.State
-	before := s.capture("")
+	s.Root = s.Options.Config.State
+	before := s.Capture("")
 	for name, standbys := range map[string][]cluster.Member{"provisional": {{Node: "b", Incarnation: 2}}, "final before the promotion": nil} {
 		t.Log(name)
-		s.restore(before)
-		last, progress := s.state, &recoveryProgress{stage: change.RecoveryConfirmed}
+		s.Restore(before)
+		last, progress := s.State, &recoveryProgress{stage: change.RecoveryConfirmed}
 		last.S = standbys
 		var images []image
 		withRecoverer(s, progress, func(a *recoverer) {
 			var d cluster.Done
-			succeed(t, a.run(a.ctx, cluster.InspectWAL{ID: 1}, &d))
+			succeed(t, a.runEffect(a.proc.Ctx, cluster.InspectWAL{ID: 1}, &d))
 			progress.consent = change.ConsentFor(change.Survey{Self: "a", Last: last, Postgres: *d.Postgres})
-			a.saved = recoveryFile{content{State: last}, recoveryFormat, a.roster.Current()}
+			a.saved = recoveryFile{content{State: last}, recoveryFormat, a.proc.Roster.Current()}
 			succeed(t, os.MkdirAll(filepath.Join(a.formerVoterDir(), "of-an-earlier-recovery"), 0o700))
-			images = s.record(change.ConfirmRecovery(), a.do)
+			images = s.Record(change.ConfirmRecovery(), a.do)
 		})
 		images = append(images, recoveryStart(t, s, progress)...)
 		var voter uint64
 		var members cluster.Membership
 		withRecoverer(s, progress, func(a *recoverer) {
-			provisional, err := a.resume(a.ctx, 0)
+			provisional, err := a.Resume(a.proc.Ctx, 0)
 			if succeed(t, err); provisional != (standbys != nil) {
 				t.Fatalf("provisional: %t", provisional)
 			} else if provisional {
-				images = append(images, s.record(change.CommitRecovery(cluster.Correct), a.do)...)
+				images = append(images, s.Record(change.CommitRecovery(cluster.Correct), a.do)...)
 			}
-			r, err := a.store.loadLogged()
+			r, err := a.store.LoadLogged()
 			succeed(t, err)
 			if voter, members = r.Nodes[0].Voter, r.Membership; voter == formerVoter || len(members.Hosts) != 1 || r.Primary != last.Primary {
 				t.Fatalf("recovered state %+v", r)
@@ -109,7 +109,7 @@ func TestRecoveryInterruptedAfterEveryStep(t *testing.T) {
 		})
 		final := images[len(images)-1]
 		for _, x := range images[:len(images)-1] {
-			checkRecoveryEnds(t, s, x, formerVoter, s.state.Membership)
+			checkRecoveryEnds(t, s, x, formerVoter, s.State.Membership)
 		}
 		checkRecoveryEnds(t, s, final, voter, members)
 	}
@@ -119,23 +119,23 @@ func TestRecoveryInterruptedAfterEveryStep(t *testing.T) {
 func TestReleasedRecoveryIsRolledBack(t *testing.T) {
 	t.Parallel()
 	s := newSurvivor(t)
-	s.root = s.o.Config.State
-	path := filepath.Join(s.root, "recovery.json")
+	s.Root = s.Options.Config.State
+	path := filepath.Join(s.Root, "recovery.json")
 	succeed(t, os.WriteFile(path, released.Second.Read(t, "recovery.json"), 0o600))
 	saved, _, err := (&statefile.File[content]{Path: path}).Load()
-	roster, rosterErr := membership.Load(s.o.Config)
+	roster, rosterErr := membership.Load(s.Options.Config)
 	former := saved.State.Membership
 	succeed(t, errors.Join(err, rosterErr, roster.Replace(former)))
-	confirmed := s.capture(change.SaveRecovery)
+	confirmed := s.Capture(change.SaveRecovery)
 	succeed(t, roster.Replace(cluster.Membership{Generation: former.Generation + 1, Version: former.Version + 1, Hosts: former.Hosts[:1]}))
-	revoked := s.capture(change.RevokeMembers)
+	revoked := s.Capture(change.RevokeMembers)
 
 	checkRecoveryEnds(t, s, confirmed, formerVoter, former)
 	checkRecoveryEnds(t, s, revoked, 0, former)
 }
 
 func TestUnknownRecoveryStepIsAnError(t *testing.T) {
-	if _, ok := errors.AsType[change.UnknownStepError]((&recoverer{process: &process{}}).do(t.Context(), change.MoveData)); !ok {
+	if _, ok := errors.AsType[change.UnknownStepError]((&recoverer{proc: &process{}}).do(t.Context(), change.MoveData)); !ok {
 		t.Error("a recovery accepts a step of another list")
 	}
 }

@@ -35,8 +35,8 @@ func loadRelease(c *config.Node) (releaseFile, error) {
 	return f, err
 }
 
-// save replaces the file in the state directory.
-func (f releaseFile) save(c *config.Node) error { return storedRelease(c).Save(f) }
+// Save replaces the file in the state directory.
+func (f releaseFile) Save(c *config.Node) error { return storedRelease(c).Save(f) }
 
 // ArchiveName returns the name of the archive that this member last knew the cluster to use.
 func ArchiveName(c *config.Node) string {
@@ -51,10 +51,10 @@ func BinDir(ctx context.Context, c *config.Node) (string, error) {
 	if f.Release.Major == 0 {
 		return postgres.BinDirFor(c.Postgres.Bin, c.Postgres.Data)
 	}
-	return f.findPrograms(ctx, c)
+	return f.FindPrograms(ctx, c)
 }
 
-func (f releaseFile) findPrograms(ctx context.Context, c *config.Node) (string, error) {
+func (f releaseFile) FindPrograms(ctx context.Context, c *config.Node) (string, error) {
 	major := f.Release.Major
 	for _, dir := range []string{c.Postgres.Bin, f.Bins[major], f.Release.Bin} {
 		if _, err := os.Stat(dir); err != nil {

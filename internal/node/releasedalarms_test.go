@@ -15,7 +15,7 @@ import (
 
 func imageWatchIn(stateDir string) *imageWatch {
 	log := slog.New(slog.DiscardHandler)
-	return newImageWatch(&process{c: &config.Node{State: stateDir}, self: "a", log: log, board: alarm.NewBoard(log)}, &observations{}, nil)
+	return newImageWatch(&process{Config: &config.Node{State: stateDir}, Self: "a", Log: log, Alarms: alarm.NewBoard(log)}, &observations{}, nil)
 }
 
 // TestRecordCommitsInDoubt takes the steps that leave a release's files: see released.Record.
@@ -33,8 +33,8 @@ func TestReleasedAlarmFiles(t *testing.T) {
 			w := imageWatchIn(r.Copy(t, dir))
 			stopped, cancel := context.WithCancel(t.Context())
 			cancel()
-			w.run(stopped, 0)
-			if got, want := w.board.Active()[kind], string(r.Read(t, dir+"/"+kind)); got != want || want == "" {
+			w.Run(stopped, 0)
+			if got, want := w.proc.Alarms.Active()[kind], string(r.Read(t, dir+"/"+kind)); got != want || want == "" {
 				t.Errorf("the alarm %s is %q, want %q", kind, got, want)
 			}
 		})
@@ -45,7 +45,7 @@ func TestCommitsInDoubtAreToldWithoutADisk(t *testing.T) {
 	w := imageWatchIn(t.TempDir() + "/gone")
 	w.InDoubt([]string{"b"}, 0x3000000, 0x3000148, "aside")
 	w.syncAlarms()
-	if text := w.board.Active()["commits-in-doubt"]; !strings.Contains(text, "holdfast acknowledge commits-in-doubt") {
+	if text := w.proc.Alarms.Active()["commits-in-doubt"]; !strings.Contains(text, "holdfast acknowledge commits-in-doubt") {
 		t.Errorf("the alarm is %q", text)
 	}
 }

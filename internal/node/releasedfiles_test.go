@@ -65,7 +65,7 @@ func TestReleasedLineage(t *testing.T) {
 		c := &config.Node{State: r.Copy(t, "state"), Identity: r.Copy(t, "identity")}
 		states := releasedStates(t, r, "state")
 		last := states[len(states)-1]
-		if got, want := loadLineage(c.State).get(), change.LineageOf(last.State, last.System); got != want || got.Born == 0 {
+		if got, want := loadLineage(c.State).Get(), change.LineageOf(last.State, last.System); got != want || got.Born == 0 {
 			t.Errorf("stored lineage %+v, and the cluster state's is %+v", got, want)
 		}
 		if earlierDatabase(c, r.Read(t, "identity/ca.crt")) == "" {

@@ -12,22 +12,22 @@ import (
 
 // releaseChange ends a run of the agent that has read another release than its own.
 type releaseChange struct {
-	state cluster.ClusterState
-	sound cluster.Incarnation // see releaseFile.Sound
+	State cluster.ClusterState
+	Sound cluster.Incarnation // see releaseFile.Sound
 }
 
 func (e *releaseChange) Error() string {
-	return fmt.Sprintf("switch to PostgreSQL %d", e.state.Release.Major)
+	return fmt.Sprintf("switch to PostgreSQL %d", e.State.Release.Major)
 }
 
 // switchRelease stops Postgres, records the release for the next run, and returns errAgain.
 func switchRelease(ctx context.Context, o *Options, c releaseChange) error {
-	s, err := newReleaseSwitch(ctx, o, c.state)
+	s, err := newReleaseSwitch(ctx, o, c.State)
 	if err != nil {
 		return err
 	}
-	s.next.Sound = c.sound
-	o.Log.Info("switching to the cluster's PostgreSQL version", "major", c.state.Release.Major, "bin", s.bin)
+	s.next.Sound = c.Sound
+	o.Log.Info("switching to the cluster's PostgreSQL version", "major", c.State.Release.Major, "bin", s.bin)
 	return runSteps(ctx, change.SwitchRelease(cluster.Correct), s.do)
 }
 
@@ -48,7 +48,7 @@ func newReleaseSwitch(ctx context.Context, o *Options, r cluster.ClusterState) (
 	}
 	bin := o.BinDir
 	if r.Release.Major != 0 {
-		if bin, err = f.findPrograms(ctx, o.Config); err != nil {
+		if bin, err = f.FindPrograms(ctx, o.Config); err != nil {
 			return releaseSwitch{}, refusal(err)
 		}
 		f.Bins[r.Release.Major] = bin
@@ -63,7 +63,7 @@ func (s releaseSwitch) do(ctx context.Context, step change.Step) error {
 		return stopNow(ctx, *s.o)
 	case change.SaveRelease:
 		s.o.BinDir = s.bin
-		return s.next.save(s.o.Config)
+		return s.next.Save(s.o.Config)
 	}
 	return change.UnknownStepError{Step: step}
 }

@@ -13,25 +13,25 @@ import (
 func TestReleaseSwitchInterruptedAfterEveryStep(t *testing.T) {
 	t.Parallel()
 	s := newSurvivor(t)
-	c, r := s.o.Config, s.state
-	r.Release, r.Primary.Incarnation = cluster.Release{Major: s.major, Bin: s.o.BinDir}, 99
+	c, r := s.Options.Config, s.State
+	r.Release, r.Primary.Incarnation = cluster.Release{Major: s.Major, Bin: s.Options.BinDir}, 99
 	converted := c.Postgres.Data + ".holdfast-upgrade"
-	s.link(c.Postgres.Data, converted)
+	s.Link(c.Postgres.Data, converted)
 	incarnation := filepath.Join(converted, "holdfast.incarnation")
 	succeed(t, errors.Join(os.Remove(incarnation), os.WriteFile(incarnation, []byte("99\n"), 0o644)))
-	s.startPostgres()
+	s.StartPostgres()
 
-	x, err := newReleaseSwitch(t.Context(), &s.o, r)
+	x, err := newReleaseSwitch(t.Context(), &s.Options, r)
 	succeed(t, err)
-	for _, crashed := range s.record(change.SwitchRelease(cluster.Correct), x.do) {
-		s.restore(crashed)
+	for _, crashed := range s.Record(change.SwitchRelease(cluster.Correct), x.do) {
+		s.Restore(crashed)
 		f, err := loadRelease(c)
 		if succeed(t, err); f.Release != r.Release { // the agent reads the cluster state again
-			restarts(t, switchRelease(t.Context(), &s.o, releaseChange{state: r}))
+			restarts(t, switchRelease(t.Context(), &s.Options, releaseChange{State: r}))
 		}
-		s.agent(func(a *parts) {
-			if a.release.Release != r.Release || a.inst.Incarnation() != r.Primary.Incarnation {
-				t.Errorf("after %s: release %+v, incarnation %d", crashed.after, a.release.Release, a.inst.Incarnation())
+		s.Agent(func(a *parts) {
+			if a.Proc.Release.Release != r.Release || a.Inst.Incarnation() != r.Primary.Incarnation {
+				t.Errorf("after %s: release %+v, incarnation %d", crashed.After, a.Proc.Release.Release, a.Inst.Incarnation())
 			}
 		})
 	}

@@ -32,24 +32,24 @@ type reloader struct {
 func (r *reloader) config() *config.Node {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return cmp.Or(r.last, r.c)
+	return cmp.Or(r.last, r.Config)
 }
 
 // reload applies the current node.yaml.
 func (r *reloader) reload(ctx context.Context) (out api.Reload, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.o.Reread == nil {
+	if r.Options.Reread == nil {
 		return out, errors.New("this agent cannot reload its configuration: restart it")
 	}
-	next, err := r.o.Reread(ctx)
+	next, err := r.Options.Reread(ctx)
 	if err == nil {
-		err = r.trySettings(ctx, cmp.Or(r.last, r.c), next)
+		err = r.trySettings(ctx, cmp.Or(r.last, r.Config), next)
 	}
 	if err != nil {
 		return out, fmt.Errorf("%w: %w", errConfig, err)
 	}
-	if originOf(next) != originOf(cmp.Or(r.last, r.c)) { // the next start would refuse it
+	if originOf(next) != originOf(cmp.Or(r.last, r.Config)) { // the next start would refuse it
 		if err := checkOrigin(ctx, next); err != nil {
 			return out, fmt.Errorf("%w: %w", errConfig, err)
 		}
@@ -57,19 +57,19 @@ func (r *reloader) reload(ctx context.Context) (out api.Reload, err error) {
 	if err := r.host.reload(next); err != nil {
 		return out, fmt.Errorf("%w: %w", errConfig, err)
 	}
-	c := *r.c
+	c := *r.Config
 	c.Postgres.TLS, c.Hooks, c.Notify = next.Postgres.TLS, next.Hooks, next.Notify
 	c.Postgres.Settings, c.Postgres.HBA, c.Postgres.SlotCap = next.Postgres.Settings, next.Postgres.HBA, next.Postgres.SlotCap
 	c.Archive, c.FromArchive, c.PageCheck, c.Replay = next.Archive, next.FromArchive, next.PageCheck, next.Replay
 	out.Agent = c.Differs(next)
 	r.last = &c
 	r.rules.Store(new(append([]string{}, c.Postgres.HBA...)))
-	r.notify.configure(c.Notify)
+	r.notify.Configure(c.Notify)
 	if r.inst != nil {
 		r.archive.backups.Configure(c.Archive)
 		r.archive.pages.configure(c.PageCheck)
 		out.Postgres, err = r.inst.Renew(ctx, ownOf(&c))
 	}
-	r.log.Info("configuration reloaded", "pending_postgres_restart", strings.Join(out.Postgres, ", "), "pending_agent_restart", strings.Join(out.Agent, ", "), "err", err)
+	r.Log.Info("configuration reloaded", "pending_postgres_restart", strings.Join(out.Postgres, ", "), "pending_agent_restart", strings.Join(out.Agent, ", "), "err", err)
 	return out, err
 }

@@ -14,7 +14,7 @@ func (a *agent) serveRepair(w http.ResponseWriter, r *http.Request) {
 	}
 	transport.ServeStream(r)
 	if err := a.inst.ServeRepair(r.Context(), r.Body, flushingWriter{w}); err != nil {
-		a.log.Warn("cannot serve a repair", "member", transport.IdentityOf(r.TLS.PeerCertificates[0]).Name, "error", err)
+		a.Log.Warn("cannot serve a repair", "member", transport.IdentityOf(r.TLS.PeerCertificates[0]).Name, "error", err)
 	}
 }
 

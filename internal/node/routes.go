@@ -19,30 +19,30 @@ import (
 // peerRoutes returns the requests that this agent answers for the other agents.
 func (a *agent) peerRoutes() http.Handler {
 	mux := http.NewServeMux()
-	handle(mux, pathFounding, a.startup.serveFounding)
-	handle(mux, pathMembers, infallible(a.members.serveRoster))
-	handle(mux, pathJoin, infallible(a.members.serveJoin))
-	handle(mux, api.PathMember, infallible(a.admin.serveMember))
+	handle(mux, pathFounding, a.startup.ServeFounding)
+	handle(mux, pathMembers, infallible(a.members.ServeMembers))
+	handle(mux, pathJoin, infallible(a.members.ServeJoin))
+	handle(mux, api.PathMember, infallible(a.admin.ServeMember))
 	handle(mux, backup.Path, infallible(a.archive.serveBackup))
 	handle(mux, pagecheck.Path, infallible(a.pages.serve))
 	handle(mux, pgimport.Path, infallible(a.serveImport))
 	handle(mux, api.PathUpgrade, func(ctx context.Context, _ cluster.Identity, q api.UpgradeRequest) (api.UpgradeReply, error) {
-		return a.upgrade.serve(ctx, q), nil
+		return a.upgrade.Serve(ctx, q), nil
 	})
-	mux.HandleFunc("GET "+pathLinkSet, a.upgrade.serveLinkSet)
-	handle(mux, api.PathNotifyTest, infallible(a.status.notify.servePeerTest))
+	mux.HandleFunc("GET "+pathLinkSet, a.upgrade.ServeLinkSet)
+	handle(mux, api.PathNotifyTest, infallible(a.status.Notifications.ServePeerTest))
 	mux.HandleFunc("POST "+pathRepair, a.serveRepair)
-	handle(mux, pathFullCopy, a.admin.serveFullCopy)
-	handle(mux, pathRead, a.store.serveRead)
-	handle(mux, pathPropose, a.store.servePropose)
+	handle(mux, pathFullCopy, a.admin.ServeFullCopy)
+	handle(mux, pathRead, a.store.ServeRead)
+	handle(mux, pathPropose, a.store.ServePropose)
 	handle(mux, pathStatus, func(_ context.Context, _ cluster.Identity, req statusRequest) (api.Local, error) {
 		if !req.Routine {
-			a.checkLinks.Store(true)
+			a.CheckLinks.Store(true)
 		}
-		return a.status.local(), nil
+		return a.status.Local(), nil
 	})
 	handle(mux, pathCommand, func(ctx context.Context, _ cluster.Identity, c cluster.Command) (api.Reply, error) {
-		return a.admin.command(ctx, c)
+		return a.admin.Run(ctx, c)
 	})
 	handle(mux, pathAttend, func(context.Context, cluster.Identity, struct{}) (struct{}, error) {
 		if a.inst != nil {
@@ -62,9 +62,9 @@ func (a *agent) peerRoutes() http.Handler {
 // adminRoutes returns the requests that this agent answers on the admin socket.
 func (a *agent) adminRoutes() http.Handler {
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET /status", func(w http.ResponseWriter, r *http.Request) { reply(w, a.status.cluster(r.Context()), nil) })
+	mux.HandleFunc("GET /status", func(w http.ResponseWriter, r *http.Request) { reply(w, a.status.Cluster(r.Context()), nil) })
 	mux.HandleFunc("GET "+pathAccepted, func(w http.ResponseWriter, _ *http.Request) {
-		if !a.obs.now().Known {
+		if !a.obs.Latest().Known {
 			w.WriteHeader(http.StatusServiceUnavailable)
 		}
 	})
@@ -76,14 +76,14 @@ func (a *agent) adminRoutes() http.Handler {
 	})
 	mux.HandleFunc("POST "+backup.Path, a.archive.serveBackupAdmin)
 	mux.HandleFunc("POST "+pagecheck.Path, fromAdmin(a.pages.serveAdmin))
-	mux.HandleFunc("POST "+api.PathCluster, fromAdmin(a.admin.serveCluster))
-	mux.HandleFunc("POST "+api.PathSettings, fromAdmin(a.admin.serveSettings))
-	mux.HandleFunc("POST "+api.PathMember, fromAdmin(a.admin.onMember))
+	mux.HandleFunc("POST "+api.PathCluster, fromAdmin(a.admin.ServeCluster))
+	mux.HandleFunc("POST "+api.PathSettings, fromAdmin(a.admin.ServeSettings))
+	mux.HandleFunc("POST "+api.PathMember, fromAdmin(a.admin.RunOnMember))
 	mux.HandleFunc("POST "+pgimport.Path, fromAdmin(a.imports.Serve))
-	mux.HandleFunc("POST "+api.PathUpgrade, fromAdmin(a.upgrade.serve))
+	mux.HandleFunc("POST "+api.PathUpgrade, fromAdmin(a.upgrade.Serve))
 	mux.HandleFunc("POST "+api.PathProxies, fromAdmin(a.proxies.serveAdmin))
-	mux.HandleFunc("POST "+api.PathDisconnect, fromAdmin(a.admin.disconnect))
-	mux.HandleFunc("POST "+api.PathNotifyTest, fromAdmin(a.status.notify.serveTest))
+	mux.HandleFunc("POST "+api.PathDisconnect, fromAdmin(a.admin.Disconnect))
+	mux.HandleFunc("POST "+api.PathNotifyTest, fromAdmin(a.status.Notifications.ServeTest))
 	mux.HandleFunc("POST /command", func(w http.ResponseWriter, r *http.Request) {
 		var c cluster.Command
 		b, err := io.ReadAll(io.LimitReader(r.Body, transport.MaxBody))
@@ -92,7 +92,7 @@ func (a *agent) adminRoutes() http.Handler {
 		}
 		var out any
 		if err == nil {
-			out, err = a.admin.command(r.Context(), c)
+			out, err = a.admin.Run(r.Context(), c)
 		}
 		reply(w, out, err)
 	})

@@ -100,8 +100,8 @@ func (y yielder) do(ctx context.Context, step change.Step) error {
 		return roster.Replace(y.to.Membership)
 	case change.AdoptLineage:
 		file := loadLineage(c.State)
-		file.set(y.to.Lineage)
-		return file.save()
+		file.Set(y.to.Lineage)
+		return file.Save()
 	case change.ForgetYield:
 		return errors.Join(os.Remove(saved.Path), atomicfile.SyncDir(c.State))
 	default:
@@ -138,13 +138,13 @@ func setStateAside(c *config.Node, suffix string) error {
 
 // watchSetAside keeps an alarm raised while a data directory that was set aside exists.
 func watchSetAside(ctx context.Context, p *process) {
-	for !p.member.Witness {
-		found := instance.FindSetAside(p.c.Postgres.Data, setAsideSuffix)
+	for !p.Member.Witness {
+		found := instance.FindSetAside(p.Config.Postgres.Data, setAsideSuffix)
 		if len(found) == 0 {
-			p.board.Set(alarmSetAside, "")
+			p.Alarms.Set(alarmSetAside, "")
 			return
 		}
-		p.board.Set(alarmSetAside, "this node had another history than the cluster, as after a revert to disk images or a second bootstrap. Its commits are only in "+strings.Join(found, ", ")+
+		p.Alarms.Set(alarmSetAside, "this node had another history than the cluster, as after a revert to disk images or a second bootstrap. Its commits are only in "+strings.Join(found, ", ")+
 			": copy out what you need, then remove it; see docs/cluster/disaster-recovery.md")
 		if !wait.Sleep(ctx, 5*time.Second) {
 			return

@@ -19,30 +19,30 @@ import (
 func TestSetAsideInterruptedAfterEveryStep(t *testing.T) {
 	t.Parallel()
 	s := newSurvivor(t)
-	c := s.o.Config
-	s.startPostgres()
-	y := yielder{s.o, &yieldError{Format: setAsideFormat, Suffix: setAsideSuffix + "1", Membership: s.state.Membership, Lineage: change.Lineage{Born: 5}}}
+	c := s.Options.Config
+	s.StartPostgres()
+	y := yielder{s.Options, &yieldError{Format: setAsideFormat, Suffix: setAsideSuffix + "1", Membership: s.State.Membership, Lineage: change.Lineage{Born: 5}}}
 	y.to.Membership.Version = 9
 	resume := func() []image {
 		if !present(filepath.Join(c.State, setAsideFile)) {
 			return nil
 		}
-		return s.record(change.ResumeSetAside(cluster.Correct), y.do)
+		return s.Record(change.ResumeSetAside(cluster.Correct), y.do)
 	}
-	for _, x := range s.record(change.SetAside(cluster.Correct), y.do) {
-		s.crashTwice(x, resume, func(when string) {
-			succeed(t, finishYield(t.Context(), s.o))
+	for _, x := range s.Record(change.SetAside(cluster.Correct), y.do) {
+		s.CrashTwice(x, resume, func(when string) {
+			succeed(t, finishYield(t.Context(), s.Options))
 			kept, err := quorum.Inspect(filepath.Join(c.State, "state"+y.to.Suffix, "register"))
 			if err != nil || kept.Voter != formerVoter || !present(filepath.Join(c.Postgres.Data+y.to.Suffix, "global", "pg_control")) {
 				t.Errorf("%s: the Raft log or the data was not kept: %+v, %v", when, kept, err)
 			}
-			s.agent(func(a *parts) {
+			s.Agent(func(a *parts) {
 				var d cluster.Disk
-				if err := newBootstrapper(a.process, a.obs, a.store, a.client, a.inst, nil, nil, nil).inspect(&d); err != nil || !change.IsBlank(d) || present(filepath.Join(c.State, setAsideFile)) {
+				if err := newBootstrapper(a.Proc, a.Obs, a.Store, a.Client, a.Inst, nil, nil, nil).Inspect(&d); err != nil || !change.IsBlank(d) || present(filepath.Join(c.State, setAsideFile)) {
 					t.Errorf("%s: not blank: %+v, %v", when, d, err)
 				}
-				if !reflect.DeepEqual(a.roster.Current(), y.to.Membership) || a.lineage.get() != y.to.Lineage {
-					t.Errorf("%s: members %+v, lineage %+v", when, a.roster.Current(), a.lineage.get())
+				if !reflect.DeepEqual(a.Proc.Roster.Current(), y.to.Membership) || a.Proc.Lineage.Get() != y.to.Lineage {
+					t.Errorf("%s: members %+v, lineage %+v", when, a.Proc.Roster.Current(), a.Proc.Lineage.Get())
 				}
 			})
 		})
@@ -78,7 +78,7 @@ func TestReleasedSetAsideIsFinished(t *testing.T) {
 			t.Errorf("the state was not set aside: %v", err)
 		}
 		roster, err := membership.Load(c)
-		if lineage := loadLineage(c.State).get(); err != nil || len(roster.Current().Hosts) != 3 || lineage != y.Lineage || lineage.Born == 0 {
+		if lineage := loadLineage(c.State).Get(); err != nil || len(roster.Current().Hosts) != 3 || lineage != y.Lineage || lineage.Born == 0 {
 			t.Errorf("members %+v, lineage %+v, %v", roster.Current(), lineage, err)
 		}
 	})

@@ -14,9 +14,9 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgsettings"
 )
 
-func (a *adminServer) serveSettings(ctx context.Context, q api.SettingsRequest) (out api.SettingsReply) {
-	s := a.parts.Status.cluster(ctx)
-	v := a.obs.now()
+func (a *adminServer) ServeSettings(ctx context.Context, q api.SettingsRequest) (out api.SettingsReply) {
+	s := a.parts.Status.Cluster(ctx)
+	v := a.obs.Latest()
 	before, known := v.ClusterState.Settings, v.Known
 	after := before
 	var err error
@@ -41,7 +41,7 @@ func (a *adminServer) serveSettings(ctx context.Context, q api.SettingsRequest) 
 
 // changeSettings validates a change on the reachable members and stores exactly what they accepted.
 func (a *adminServer) changeSettings(ctx context.Context, s api.Status, q api.SettingsRequest) (before, after cluster.Settings, err error) {
-	r, err := a.store.updateAnytime(ctx, func(*cluster.ClusterState) error { return nil }) // a linearizable read
+	r, err := a.store.UpdateAnytime(ctx, func(*cluster.ClusterState) error { return nil }) // a linearizable read
 	if err != nil {
 		return before, after, err
 	}
@@ -55,7 +55,7 @@ func (a *adminServer) changeSettings(ctx context.Context, s api.Status, q api.Se
 	if err := a.trySettings(ctx, s, before, after, *q.Change); err != nil || q.DryRun {
 		return before, after, err
 	}
-	_, err = a.store.updateAnytime(ctx, func(r *cluster.ClusterState) error {
+	_, err = a.store.UpdateAnytime(ctx, func(r *cluster.ClusterState) error {
 		if !pgsettings.Equal(r.Settings, before) && !pgsettings.Equal(r.Settings, after) {
 			return refusal(errors.New("the settings were changed concurrently: check `holdfast config list` and run the command again"))
 		}
@@ -111,7 +111,7 @@ func (a *adminServer) onDataMembers(ctx context.Context, s api.Status, q api.Mem
 			continue
 		}
 		all.Go(func() {
-			replies[i] = a.onMember(ctx, api.MemberRequest{Node: cluster.NodeID(m.Node), Op: q.Op, Settings: q.Settings})
+			replies[i] = a.RunOnMember(ctx, api.MemberRequest{Node: cluster.NodeID(m.Node), Op: q.Op, Settings: q.Settings})
 		})
 	}
 	all.Wait()

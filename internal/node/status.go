@@ -21,9 +21,9 @@ import (
 
 // reporter produces the status of this node and of the cluster.
 type reporter struct {
-	notify *notifications
+	Notifications *notifications
 
-	*process
+	proc      *process
 	obs       *observations
 	store     *stateStore
 	client    *transport.Client
@@ -50,38 +50,38 @@ type Sources struct {
 
 // newReporter returns a Reporter. Its Notifications are not running yet.
 func newReporter(p *process, obs *observations, state *stateStore, client *transport.Client, inst *instance.Instance, sources Sources) *reporter {
-	r := &reporter{process: p, obs: obs, store: state, client: client, inst: inst, sources: sources}
-	r.notify = newNotifications(p, r)
+	r := &reporter{proc: p, obs: obs, store: state, client: client, inst: inst, sources: sources}
+	r.Notifications = newNotifications(p, r)
 	return r
 }
 
-// local returns this node's status. It never waits for I/O.
-func (r *reporter) local() api.Local {
-	v := r.obs.now()
-	self, _ := v.ClusterState.Node(r.self)
-	l := api.Local{Node: r.self, Version: r.o.Version, Since: r.start, Known: v.Known, ClusterState: v.ClusterState, Leads: v.Leads, Voter: self.Voter,
-		Phase: v.Phase, Open: v.Open, Promise: v.Promise, Postgres: v.pg, Alarms: r.obs.activeAlarms(), Startup: v.startup, Failed: v.failed,
+// Local returns this node's status. It never waits for I/O.
+func (r *reporter) Local() api.Local {
+	v := r.obs.Latest()
+	self, _ := v.ClusterState.Node(r.proc.Self)
+	l := api.Local{Node: r.proc.Self, Version: r.proc.Options.Version, Since: r.proc.Started, Known: v.Known, ClusterState: v.ClusterState, Leads: v.Leads, Voter: self.Voter,
+		Phase: v.Phase, Open: v.Open, Promise: v.Promise, Postgres: v.Postgres, Alarms: r.obs.ActiveAlarms(), Startup: v.Startup, Failed: v.Failed,
 		Disks: r.sources.Disks.Volumes(), Certificates: r.sources.Certificates()}
-	l.Recovering, l.RecoveryAbandoned = r.recovering.Load(), r.sources.RecoveryAbandoned()
+	l.Recovering, l.RecoveryAbandoned = r.proc.Recovering.Load(), r.sources.RecoveryAbandoned()
 	if !v.Known {
-		l.WithoutStateFor = time.Since(r.start)
+		l.WithoutStateFor = time.Since(r.proc.Started)
 	}
-	l.AwaitsRaft, l.Busy = !r.store.votes(), v.Busy
+	l.AwaitsRaft, l.Busy = !r.store.Votes(), v.Busy
 	l.Flushing = r.sources.Flushing()
 	l.Overloaded = r.overload.String()
 	l.CommitsBlocked = r.readiness.blocked.Load()
-	l.Failovers, l.Seen = r.obs.failovers()
-	l.Plans = r.obs.plans()
+	l.Failovers, l.Seen = r.obs.Failovers()
+	l.Plans = r.obs.Plans()
 	l.Proxies = r.sources.Proxies.Proxies()
-	l.Uptime = time.Since(r.start)
+	l.Uptime = time.Since(r.proc.Started)
 	if r.sources.Pages != nil {
 		l.Pages = new(r.sources.Pages.Status())
 	}
 	if r.sources.Backups != nil {
 		l.Archive, l.Backups = r.sources.Backups.Status(), r.sources.Backups.Overview()
 	}
-	if r.notify != nil {
-		r.notify.describe(&l)
+	if r.Notifications != nil {
+		r.Notifications.describe(&l)
 	}
 	if r.inst != nil {
 		l.OwnRules = r.sources.OwnRules()
@@ -106,9 +106,9 @@ type statusRequest struct {
 	Routine bool `json:"routine,omitempty"` // nobody is waiting, so the links need no new probe
 }
 
-// cluster asks every member and combines the answers.
-func (r *reporter) cluster(ctx context.Context) api.Status {
-	r.checkLinks.Store(true)
+// Cluster asks every member and combines the answers.
+func (r *reporter) Cluster(ctx context.Context) api.Status {
+	r.proc.CheckLinks.Store(true)
 	s, _ := r.assemble(ctx, statusRequest{})
 	return s
 }
@@ -116,7 +116,7 @@ func (r *reporter) cluster(ctx context.Context) api.Status {
 // assemble also returns the answers, in the order of the members.
 func (r *reporter) assemble(ctx context.Context, req statusRequest) (api.Status, []*api.Local) {
 	roster, answers, errs := r.ask(ctx, req)
-	s := api.Assemble(r.c.Cluster, r.c.Node, api.MembersOf(roster), answers, errs)
+	s := api.Assemble(r.proc.Config.Cluster, r.proc.Config.Node, api.MembersOf(roster), answers, errs)
 	s.FailoverReady, s.FailoverReason = r.readiness.verdict()
 	for _, m := range s.Members { // the primary or the Raft leader may see an obstacle that this member does not
 		if text := m.Alarms[AlarmFailoverNotReady.String()]; text != "" && s.FailoverReady && m.Node != s.Asked {
@@ -126,18 +126,18 @@ func (r *reporter) assemble(ctx context.Context, req statusRequest) (api.Status,
 			s.FailoverReady, s.FailoverReason = false, m.Node+": "+text
 		}
 	}
-	s.EstimateFailover(r.timing.Suspect)
+	s.EstimateFailover(r.proc.Timing.Suspect)
 	s.Removed = api.RemovedNames(roster)
 	return s, answers
 }
 
-// askAll returns the members, and for each its answer or why there is none.
-func (r *reporter) askAll(ctx context.Context) (cluster.Membership, []*api.Local, []error) {
+// AskAll returns the members, and for each its answer or why there is none.
+func (r *reporter) AskAll(ctx context.Context) (cluster.Membership, []*api.Local, []error) {
 	return r.ask(ctx, statusRequest{})
 }
 
 func (r *reporter) ask(ctx context.Context, req statusRequest) (cluster.Membership, []*api.Local, []error) {
-	roster := r.roster.Current()
+	roster := r.proc.Roster.Current()
 	answers := make([]*api.Local, len(roster.Hosts))
 	errs := make([]error, len(roster.Hosts))
 	var all sync.WaitGroup
@@ -150,8 +150,8 @@ func (r *reporter) ask(ctx context.Context, req statusRequest) (cluster.Membersh
 			ctx, cancel := context.WithTimeout(ctx, within)
 			defer cancel()
 			var l api.Local
-			if m.Name == r.self {
-				l = r.local()
+			if m.Name == r.proc.Self {
+				l = r.Local()
 			} else if errs[i] = r.client.Post(ctx, m.Name, pathStatus, req, &l); errs[i] != nil {
 				return
 			}

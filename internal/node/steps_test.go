@@ -47,12 +47,12 @@ func present(path string) bool {
 
 // survivor is node a, with a data directory and a Raft log. The other member, b, is down.
 type survivor struct {
-	t      *testing.T
-	o      Options
-	root   string // of the files in an image
-	images string
-	state  cluster.ClusterState // in its Raft log
-	major  int
+	t       *testing.T
+	Options Options
+	Root    string // of the files in an image
+	images  string
+	State   cluster.ClusterState // in its Raft log
+	Major   int
 }
 
 func newSurvivor(t *testing.T) *survivor {
@@ -67,84 +67,84 @@ func newSurvivor(t *testing.T) *survivor {
 	succeed(t, errors.Join(err, os.MkdirAll(c.Identity, 0o700)))
 	succeed(t, id.Save(c.Identity))
 
-	s := &survivor{t: t, o: o, root: filepath.Dir(c.State), images: filepath.Dir(c.State) + ".images"}
+	s := &survivor{t: t, Options: o, Root: filepath.Dir(c.State), images: filepath.Dir(c.State) + ".images"}
 	succeed(t, os.Mkdir(s.images, 0o700))
-	t.Cleanup(func() { _ = errors.Join(stopNow(context.Background(), s.o), os.RemoveAll(s.images)) })
-	s.agent(func(a *parts) {
-		inc, err := a.inst.Create(a.ctx)
+	t.Cleanup(func() { _ = errors.Join(stopNow(context.Background(), s.Options), os.RemoveAll(s.images)) })
+	s.Agent(func(a *parts) {
+		inc, err := a.Inst.Create(a.Proc.Ctx)
 		succeed(t, err)
-		_, history, err := a.inst.Identity(a.ctx)
+		_, history, err := a.Inst.Identity(a.Proc.Ctx)
 		succeed(t, err)
-		s.major = a.inst.Major()
+		s.Major = a.Inst.Major()
 		for _, template := range []string{"1", "4"} { // two thirds of the files in an image
 			succeed(t, os.RemoveAll(filepath.Join(c.Postgres.Data, "base", template)))
 		}
-		s.state = change.FirstState(cluster.Member{Node: "a", Incarnation: inc}, history, []cluster.Node{{ID: "a", Voter: formerVoter}, {ID: "b", Voter: 8}}, cluster.Preferred, 1)
-		s.state.Membership = a.roster.Current()
-		s.state.Membership.Version, s.state.CommonFormat = 2, stateFormat
-		succeed(t, a.roster.Replace(s.state.Membership))
-		a.writeRaftLog(t, s.state)
+		s.State = change.FirstState(cluster.Member{Node: "a", Incarnation: inc}, history, []cluster.Node{{ID: "a", Voter: formerVoter}, {ID: "b", Voter: 8}}, cluster.Preferred, 1)
+		s.State.Membership = a.Proc.Roster.Current()
+		s.State.Membership.Version, s.State.CommonFormat = 2, stateFormat
+		succeed(t, a.Proc.Roster.Replace(s.State.Membership))
+		a.writeRaftLog(t, s.State)
 	})
 	return s
 }
 
 // parts are the lowest parts of one run of the agent. Raft is not running.
 type parts struct {
-	*process
-	obs    *observations
-	store  *stateStore
-	client *transport.Client
-	inst   *instance.Instance
+	Proc   *process
+	Obs    *observations
+	Store  *stateStore
+	Client *transport.Client
+	Inst   *instance.Instance
 }
 
-// agent assembles one run of the agent for use.
-func (s *survivor) agent(use func(*parts)) {
-	p, err := newProcess(s.o)
+// Agent assembles one run of the agent for use.
+func (s *survivor) Agent(use func(*parts)) {
+	p, err := newProcess(s.Options)
 	succeed(s.t, err)
-	identity, err := p.loadIdentity()
+	identity, err := p.LoadIdentity()
 	succeed(s.t, err)
-	p.ctx, p.cancel = context.WithCancelCause(s.t.Context())
+	p.Ctx, p.Cancel = context.WithCancelCause(s.t.Context())
 	l, err := net.Listen("tcp", "127.0.0.1:0") // nobody connects
 	succeed(s.t, err)
 	mux := transport.NewMux(l)
 	defer func() { _ = mux.Close() }()
-	timers := profileOf(p.c).raftTimers()
-	p.timing = profileOf(p.c).timing(0, p.c.Timing)
-	names, addresses := p.peersOf(p.roster.Current())
-	a := &parts{process: p, obs: newObservations(p.self, p.c.State, p.board, p.log), client: transport.NewClient(p.self, names, addresses, identity.TLS())}
-	a.store = newStateStore(p, a.client, nil, 2*timers.Election)
-	a.store.open = func(voter uint64, fresh bool, founders []quorum.Voter) (*quorum.Node, error) {
-		return quorum.Open(quorum.Options{Dir: p.voterDir(), ID: voter, Fresh: fresh, Founders: founders, Address: p.member.Address,
-			Listener: mux.Listen(transport.Raft), TLS: identity.TLS(), Timers: timers, Reserve: quorum.DefaultReserve, Log: p.log})
+	timers := profileOf(p.Config).RaftTimers()
+	p.Timing = profileOf(p.Config).Timing(0, p.Config.Timing)
+	names, addresses := p.PeersOf(p.Roster.Current())
+	a := &parts{Proc: p, Obs: newObservations(p.Self, p.Config.State, p.Alarms, p.Log), Client: transport.NewClient(p.Self, names, addresses, identity.TLS())}
+	a.Store = newStateStore(p, a.Client, nil, 2*timers.Election)
+	a.Store.OpenVoter = func(voter uint64, fresh bool, founders []quorum.Voter) (*quorum.Node, error) {
+		return quorum.Open(quorum.Options{Dir: p.VoterDir(), ID: voter, Fresh: fresh, Founders: founders, Address: p.Member.Address,
+			Listener: mux.Listen(transport.Raft), TLS: identity.TLS(), Timers: timers, Reserve: quorum.DefaultReserve, Log: p.Log})
 	}
-	a.inst, err = instance.New(p.instanceConfig())
+	a.Inst, err = instance.New(p.InstanceConfig())
 	succeed(s.t, err)
 	defer func() {
-		p.cancel(nil)
-		a.store.close()
-		_ = a.inst.Close()
+		p.Cancel(nil)
+		a.Store.Close()
+		_ = a.Inst.Close()
 	}()
 	use(a)
 }
 
 // writeRaftLog creates a Raft log that holds only r.
 func (a *parts) writeRaftLog(t *testing.T, r cluster.ClusterState) {
-	system, _, err := a.inst.Identity(a.ctx)
+	system, _, err := a.Inst.Identity(a.Proc.Ctx)
 	succeed(t, err)
-	data, err := pack(a.c.Cluster, system, r)
+	data, err := pack(a.Proc.Config.Cluster, system, r)
 	succeed(t, err)
-	n, err := a.store.open(formerVoter, true, []quorum.Voter{{ID: formerVoter, Address: a.member.Address}})
+	n, err := a.Store.OpenVoter(formerVoter, true, []quorum.Voter{{ID: formerVoter, Address: a.Proc.Member.Address}})
 	succeed(t, err)
-	res := n.Propose(a.ctx, quorum.Proposal{NextEpoch: uint64(r.Epoch), Data: data})
+	res := n.Propose(a.Proc.Ctx, quorum.Proposal{NextEpoch: uint64(r.Epoch), Data: data})
 	if succeed(t, errors.Join(res.Err, n.Close())); res.Outcome != quorum.Applied {
 		t.Fatalf("outcome %s", res.Outcome)
 	}
 }
 
-func (s *survivor) startPostgres() {
-	s.agent(func(a *parts) {
+func (s *survivor) StartPostgres() {
+	s.Agent(func(a *parts) {
 		done := make(chan cluster.Done, 1)
-		a.inst.Begin(cluster.StartPrimary{ID: 1}, func(e cluster.Event) {
+		a.Inst.Begin(cluster.StartPrimary{ID: 1}, func(e cluster.Event) {
 			if d, ok := e.(cluster.Done); ok {
 				done <- d
 			}
@@ -159,7 +159,7 @@ func (s *survivor) startPostgres() {
 }
 
 func (s *survivor) postgresRuns() bool {
-	found, _ := filepath.Glob(filepath.Join(s.o.Config.Run, ".s.PGSQL.*[0-9]"))
+	found, _ := filepath.Glob(filepath.Join(s.Options.Config.Run, ".s.PGSQL.*[0-9]"))
 	for _, socket := range found {
 		if c, err := net.Dial("unix", socket); err == nil {
 			return c.Close() == nil
@@ -171,36 +171,36 @@ func (s *survivor) postgresRuns() bool {
 // image is the node's files as a crash after a step leaves them. Steps replace files and do not
 // edit them, so it consists of hard links.
 type image struct {
-	after change.Step
+	After change.Step
 	dir   string
 }
 
-func (s *survivor) link(from, to string) {
+func (s *survivor) Link(from, to string) {
 	if out, err := exec.Command("cp", "-al", from+"/.", to).CombinedOutput(); err != nil {
 		s.t.Fatalf("%v: %s", err, out)
 	}
 }
 
-func (s *survivor) capture(after change.Step) image {
+func (s *survivor) Capture(after change.Step) image {
 	dir, err := os.MkdirTemp(s.images, "")
 	succeed(s.t, err)
-	s.link(s.root, dir)
+	s.Link(s.Root, dir)
 	return image{after, dir}
 }
 
-func (s *survivor) restore(x image) {
-	succeed(s.t, os.RemoveAll(s.root))
-	s.link(x.dir, s.root)
+func (s *survivor) Restore(x image) {
+	succeed(s.t, os.RemoveAll(s.Root))
+	s.Link(x.dir, s.Root)
 }
 
-// record executes a list, and returns an image for each step.
-func (s *survivor) record(steps []change.Step, do func(context.Context, change.Step) error) (images []image) {
+// Record executes a list, and returns an image for each step.
+func (s *survivor) Record(steps []change.Step, do func(context.Context, change.Step) error) (images []image) {
 	err := runSteps(s.t.Context(), steps, func(ctx context.Context, step change.Step) error {
 		succeed(s.t, do(ctx, step))
 		if step == change.StopPostgres && s.postgresRuns() {
 			s.t.Fatal("Postgres still runs")
 		}
-		images = append(images, s.capture(step))
+		images = append(images, s.Capture(step))
 		return nil
 	})
 	if slices.Contains(steps, change.Restart) {
@@ -209,15 +209,15 @@ func (s *survivor) record(steps []change.Step, do func(context.Context, change.S
 	return images
 }
 
-// crashTwice calls finish on the files of x, and on those after each step that resume records from there.
-func (s *survivor) crashTwice(x image, resume func() []image, finish func(when string)) {
-	s.restore(x)
+// CrashTwice calls finish on the files of x, and on those after each step that resume records from there.
+func (s *survivor) CrashTwice(x image, resume func() []image, finish func(when string)) {
+	s.Restore(x)
 	again := resume()
-	s.restore(x)
-	finish("after " + string(x.after))
+	s.Restore(x)
+	finish("after " + string(x.After))
 	for _, y := range again {
-		s.restore(y)
-		finish(fmt.Sprintf("after %s, and then %s", x.after, y.after))
+		s.Restore(y)
+		finish(fmt.Sprintf("after %s, and then %s", x.After, y.After))
 	}
 }
 

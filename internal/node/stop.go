@@ -20,7 +20,7 @@ func stopNow(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	i, err := instance.New(p.instanceConfig())
+	i, err := instance.New(p.InstanceConfig())
 	if err != nil {
 		return err
 	}
@@ -58,7 +58,7 @@ func StopPostgres(ctx context.Context, o Options, within time.Duration) error {
 	if err != nil {
 		return err
 	}
-	i, err := instance.New(p.instanceConfig())
+	i, err := instance.New(p.InstanceConfig())
 	if err != nil {
 		return err
 	}

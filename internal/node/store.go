@@ -21,12 +21,12 @@ import (
 // stateStore reads and writes the cluster state: through the local Raft voter, or through a
 // peer's while there is none.
 type stateStore struct {
-	*process
+	proc        *process
 	client      *transport.Client
-	formats     func() map[cluster.NodeID]int // as the connected agents announced them
-	open        func(voter uint64, fresh bool, founders []quorum.Voter) (*quorum.Node, error)
-	checkSystem func(system string) // called after the first read
-	within      time.Duration       // bounds a read or a write
+	PeerFormats func() map[cluster.NodeID]int // as the connected agents announced them
+	OpenVoter   func(voter uint64, fresh bool, founders []quorum.Voter) (*quorum.Node, error)
+	CheckSystem func(system string) // called after the first read
+	Timeout     time.Duration       // bounds a read or a write
 	patience    atomic.Int64        // the time that the core has added to Raft's timeouts
 
 	running  context.Context
@@ -45,25 +45,25 @@ type stateStore struct {
 }
 
 func newStateStore(p *process, client *transport.Client, formats func() map[cluster.NodeID]int, within time.Duration) *stateStore {
-	s := &stateStore{process: p, client: client, formats: formats, within: within}
+	s := &stateStore{proc: p, client: client, PeerFormats: formats, Timeout: within}
 	s.running, s.end = context.WithCancel(context.Background())
 	return s
 }
 
 // refuseName ends an agent whose node.yaml has another cluster name than the cluster state.
 func (s *stateStore) refuseName(name string) {
-	s.cancel(fmt.Errorf("%w: this cluster is named %q, but the configuration says %q: correct `cluster:` in node.yaml", ErrRefused, name, s.c.Cluster))
+	s.proc.Cancel(fmt.Errorf("%w: this cluster is named %q, but the configuration says %q: correct `cluster:` in node.yaml", ErrRefused, name, s.proc.Config.Cluster))
 }
 
-// now returns the local voter, or nil.
-func (s *stateStore) now() *quorum.Node {
+// Voter returns the local voter, or nil.
+func (s *stateStore) Voter() *quorum.Node {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.voter
 }
 
-// take makes n this agent's voter, and tells what happens at it.
-func (s *stateStore) take(n *quorum.Node, id uint64) {
+// UseVoter makes n this agent's voter, and tells what happens at it.
+func (s *stateStore) UseVoter(n *quorum.Node, id uint64) {
 	s.mu.Lock()
 	s.voter, s.voterID = n, id
 	s.mu.Unlock()
@@ -77,17 +77,17 @@ func (s *stateStore) watch(n *quorum.Node) {
 	for {
 		select {
 		case l := <-n.Leadership():
-			s.tell(cluster.Leadership{Leads: l})
+			s.proc.Tell(cluster.Leadership{Leads: l})
 		case <-n.Changed():
-			last = s.applied(n, last)
+			last = s.reportApplied(n, last)
 		case <-tick.C:
-			tick.Reset(pulse.Next(time.Now(), s.timing.Retry))
-			last = s.applied(n, last)
+			tick.Reset(pulse.Next(time.Now(), s.proc.Timing.Retry))
+			last = s.reportApplied(n, last)
 			if last.Leads {
-				s.voters(n)
+				s.reportVoters(n)
 			}
 		case <-n.Closing():
-			s.tell(cluster.Leadership{})
+			s.proc.Tell(cluster.Leadership{})
 			return
 		case <-s.running.Done():
 			return
@@ -95,16 +95,16 @@ func (s *stateStore) watch(n *quorum.Node) {
 	}
 }
 
-func (s *stateStore) applied(n *quorum.Node, last quorum.Status) quorum.Status {
+func (s *stateStore) reportApplied(n *quorum.Node, last quorum.Status) quorum.Status {
 	now := n.Status()
 	if now.Value.Version != last.Value.Version || now.Last != last.Last {
-		s.tell(cluster.Applied{Version: now.Value.Version, Epoch: cluster.Epoch(now.Value.Epoch), Index: now.Last})
+		s.proc.Tell(cluster.Applied{Version: now.Value.Version, Epoch: cluster.Epoch(now.Value.Epoch), Index: now.Last})
 	}
 	return now
 }
 
-func (s *stateStore) voters(n *quorum.Node) {
-	ctx, cancel := context.WithTimeout(s.running, s.within)
+func (s *stateStore) reportVoters(n *quorum.Node) {
+	ctx, cancel := context.WithTimeout(s.running, s.Timeout)
 	defer cancel()
 	vs, err := n.Voters(ctx)
 	if err != nil {
@@ -114,31 +114,31 @@ func (s *stateStore) voters(n *quorum.Node) {
 	for _, v := range vs {
 		ids = append(ids, v.ID)
 	}
-	s.tell(cluster.Voters{IDs: ids})
+	s.proc.Tell(cluster.Voters{IDs: ids})
 }
 
-// value reads linearizably, by the own voter or through the first peer that can.
-func (s *stateStore) value(ctx context.Context) (quorum.Value, error) {
-	if n := s.now(); n != nil {
+// ReadValue reads linearizably, by the own voter or through the first peer that can.
+func (s *stateStore) ReadValue(ctx context.Context) (quorum.Value, error) {
+	if n := s.Voter(); n != nil {
 		return n.Read(ctx)
 	}
 	return s.readAtPeer(ctx)
 }
 
-func (s *stateStore) read(e cluster.ReadState) {
+func (s *stateStore) StartRead(e cluster.ReadState) {
 	s.requests.Go(func() {
-		ctx, cancel := context.WithTimeout(s.running, s.within+s.extraTime())
+		ctx, cancel := context.WithTimeout(s.running, s.Timeout+s.ExtraTime())
 		defer cancel()
 		done := cluster.ReadDone{ID: e.ID}
-		if v, err := s.value(ctx); err == nil {
+		if v, err := s.ReadValue(ctx); err == nil {
 			c, ok, err := s.unpackRead(v)
 			if err != nil {
-				s.log.Error("cannot read cluster state", "err", err)
+				s.proc.Log.Error("cannot read cluster state", "err", err)
 			}
-			if ok && err == nil && c.Cluster != s.c.Cluster {
+			if ok && err == nil && c.Cluster != s.proc.Config.Cluster {
 				s.refuseName(c.Cluster)
 			}
-			if done.OK = ok && err == nil && c.Cluster == s.c.Cluster; done.OK {
+			if done.OK = ok && err == nil && c.Cluster == s.proc.Config.Cluster; done.OK {
 				done.ClusterState = c.State
 				s.mu.Lock()
 				first := s.system == ""
@@ -149,7 +149,7 @@ func (s *stateStore) read(e cluster.ReadState) {
 				}
 			}
 		}
-		s.tell(done)
+		s.proc.Tell(done)
 	})
 }
 
@@ -172,27 +172,27 @@ func (s *stateStore) unpackRead(v quorum.Value) (c content, ok bool, err error) 
 }
 
 func (s *stateStore) firstRead(c content) {
-	if c.State.Release == s.release.Release { // otherwise the agent restarts first
-		s.checkSystem(cmp.Or(c.State.Release.System, c.System))
+	if c.State.Release == s.proc.Release.Release { // otherwise the agent restarts first
+		s.CheckSystem(cmp.Or(c.State.Release.System, c.System))
 	}
-	if s.ctx.Err() == nil {
-		s.lineage.set(change.LineageOf(c.State, c.System))
+	if s.proc.Ctx.Err() == nil {
+		s.proc.Lineage.Set(change.LineageOf(c.State, c.System))
 		go s.rememberCluster() // the disk may hang
 	}
 }
 
-// isForeign reports whether v belongs to another lineage than this node's, or to a fork of it.
-func (s *stateStore) isForeign(v quorum.Value) bool {
+// IsForeign reports whether v belongs to another lineage than this node's, or to a fork of it.
+func (s *stateStore) IsForeign(v quorum.Value) bool {
 	c, _, _ := unpack(v)
-	return s.lineage.get().Differs(change.LineageOf(c.State, c.System)) || s.roster.Current().CompareJoins(c.State.Membership) != 0
+	return s.proc.Lineage.Get().Differs(change.LineageOf(c.State, c.System)) || s.proc.Roster.Current().CompareJoins(c.State.Membership) != 0
 }
 
-// loadLogged reads the end of the Raft log before the voter starts.
-func (s *stateStore) loadLogged() (cluster.ClusterState, error) {
-	v, err := quorum.LastValue(s.voterDir())
+// LoadLogged reads the end of the Raft log before the voter starts.
+func (s *stateStore) LoadLogged() (cluster.ClusterState, error) {
+	v, err := quorum.LastValue(s.proc.VoterDir())
 	c, written, _ := unpack(v) // a read reports an unknown format
 	if written {
-		s.lineage.set(change.LineageOf(c.State, c.System))
+		s.proc.Lineage.Set(change.LineageOf(c.State, c.System))
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -200,9 +200,9 @@ func (s *stateStore) loadLogged() (cluster.ClusterState, error) {
 	return c.State, err
 }
 
-// logged returns the end of the local Raft log, which may be uncommitted or outdated.
-func (s *stateStore) logged() cluster.ClusterState {
-	if n := s.now(); n != nil {
+// Logged returns the end of the local Raft log, which may be uncommitted or outdated.
+func (s *stateStore) Logged() cluster.ClusterState {
+	if n := s.Voter(); n != nil {
 		v, _ := n.LastValue()
 		if c, written, _ := unpack(v); written {
 			return c.State
@@ -213,52 +213,52 @@ func (s *stateStore) logged() cluster.ClusterState {
 	return s.onDisk
 }
 
-// votes reports whether the local voter runs and is part of Raft, which then sends it the log.
-func (s *stateStore) votes() bool {
-	n := s.now()
+// Votes reports whether the local voter runs and is part of Raft, which then sends it the log.
+func (s *stateStore) Votes() bool {
+	n := s.Voter()
 	return n != nil && n.Status().Last > 0
 }
 
-// localVoter returns the ID of the running voter, or 0.
-func (s *stateStore) localVoter() uint64 {
+// VoterID returns the ID of the running voter, or 0.
+func (s *stateStore) VoterID() uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.voterID
 }
 
-// votesAlone reports whether the local Raft log has no other voter. last is its end.
-func (s *stateStore) votesAlone(ctx context.Context, last cluster.ClusterState) bool {
-	if n := s.now(); n != nil {
+// VotesAlone reports whether the local Raft log has no other voter. last is its end.
+func (s *stateStore) VotesAlone(ctx context.Context, last cluster.ClusterState) bool {
+	if n := s.Voter(); n != nil {
 		voters, err := n.Voters(ctx)
-		return err == nil && len(voters) == 1 && voters[0].ID == s.localVoter()
+		return err == nil && len(voters) == 1 && voters[0].ID == s.VoterID()
 	}
 	return len(last.Nodes) == 1 && last.Membership.Version == 0
 }
 
-// knownSystem is the system identifier of the cluster, empty before the first read.
-func (s *stateStore) knownSystem() string {
+// SystemID is the system identifier of the cluster, empty before the first read.
+func (s *stateStore) SystemID() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.system
 }
 
-func (s *stateStore) propose(e cluster.Propose) {
+func (s *stateStore) StartProposal(e cluster.Propose) {
 	s.requests.Go(func() {
 		done := cluster.ProposeDone{ID: e.ID}
-		defer func() { s.tell(done) }()
-		data, err := pack(s.c.Cluster, s.knownSystem(), e.Proposal.Next)
+		defer func() { s.proc.Tell(done) }()
+		data, err := pack(s.proc.Config.Cluster, s.SystemID(), e.Proposal.Next)
 		if err != nil {
-			s.log.Error("cannot encode cluster state update", "err", err)
+			s.proc.Log.Error("cannot encode cluster state update", "err", err)
 			return
 		}
-		ctx, cancel := context.WithTimeout(s.running, s.within+s.extraTime())
+		ctx, cancel := context.WithTimeout(s.running, s.Timeout+s.ExtraTime())
 		defer cancel()
 		p := quorum.Proposal{Epoch: uint64(e.Proposal.ExpectEpoch), Version: e.Proposal.Expect, NextEpoch: uint64(e.Proposal.Next.Epoch), Data: data}
-		res := s.put(ctx, p)
+		res := s.Propose(ctx, p)
 		c, ok, err := unpack(res.Value)
 		switch {
 		case res.Outcome == quorum.Unknown || err != nil || !ok:
-			s.log.Info("outcome of cluster state update is unknown", "why", e.Why, "err", errors.Join(res.Err, err))
+			s.proc.Log.Info("outcome of cluster state update is unknown", "why", e.Why, "err", errors.Join(res.Err, err))
 		case res.Outcome == quorum.Applied:
 			done.Outcome, done.ClusterState = cluster.Committed, c.State
 		default:
@@ -267,34 +267,34 @@ func (s *stateStore) propose(e cluster.Propose) {
 	})
 }
 
-func (s *stateStore) put(ctx context.Context, p quorum.Proposal) quorum.Result {
-	if n := s.now(); n != nil {
+func (s *stateStore) Propose(ctx context.Context, p quorum.Proposal) quorum.Result {
+	if n := s.Voter(); n != nil {
 		return n.Propose(ctx, p)
 	}
 	return s.proposeAtPeer(ctx, p)
 }
 
-func (s *stateStore) transfer(to uint64) {
-	n := s.now()
+func (s *stateStore) TransferLeadership(to uint64) {
+	n := s.Voter()
 	if n == nil {
 		return
 	}
 	s.requests.Go(func() {
-		ctx, cancel := context.WithTimeout(s.running, 2*s.within)
+		ctx, cancel := context.WithTimeout(s.running, 2*s.Timeout)
 		defer cancel()
 		if err := n.Transfer(ctx, to); err != nil {
-			s.log.Info("cannot transfer Raft leadership", "to", to, "err", err)
+			s.proc.Log.Info("cannot transfer Raft leadership", "to", to, "err", err)
 		}
 	})
 }
 
-func (s *stateStore) extraTime() time.Duration { return time.Duration(s.patience.Load()) }
+func (s *stateStore) ExtraTime() time.Duration { return time.Duration(s.patience.Load()) }
 
-// startVoter starts the local voter and retries until that works.
-func (s *stateStore) startVoter(e cluster.StartVoter) {
+// StartVoter starts the local voter and retries until that works.
+func (s *stateStore) StartVoter(e cluster.StartVoter) {
 	var patience time.Duration
 	if e.Patient {
-		patience = s.timing.RaftPatience()
+		patience = s.proc.Timing.RaftPatience()
 	}
 	s.patience.Store(int64(patience))
 	s.reopen(e.Voter, e.Fresh)
@@ -304,23 +304,23 @@ func (s *stateStore) startVoter(e cluster.StartVoter) {
 func (s *stateStore) reopen(id uint64, fresh bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.opening || s.voter != nil && s.voterID == id && s.openedWith == s.extraTime() {
+	if s.opening || s.voter != nil && s.voterID == id && s.openedWith == s.ExtraTime() {
 		return
 	}
 	old := s.voter
-	s.opening, s.voter, s.openedWith = true, nil, s.extraTime()
+	s.opening, s.voter, s.openedWith = true, nil, s.ExtraTime()
 	s.requests.Go(func() {
 		if old != nil {
 			_ = old.Close()
 		}
-		n, err := s.open(id, fresh, nil)
-		for ; err != nil; n, err = s.open(id, fresh, nil) {
-			s.log.Error("cannot start Raft voter", "voter", id, "err", err)
+		n, err := s.OpenVoter(id, fresh, nil)
+		for ; err != nil; n, err = s.OpenVoter(id, fresh, nil) {
+			s.proc.Log.Error("cannot start Raft voter", "voter", id, "err", err)
 			if !wait.Sleep(s.running, time.Second) {
 				return
 			}
 		}
-		s.take(n, id)
+		s.UseVoter(n, id)
 		s.mu.Lock()
 		s.opening = false
 		s.mu.Unlock()
@@ -330,44 +330,44 @@ func (s *stateStore) reopen(id uint64, fresh bool) {
 	})
 }
 
-func (s *stateStore) replace(e cluster.ReplaceVoter) {
-	n := s.now()
+func (s *stateStore) ReplaceVoter(e cluster.ReplaceVoter) {
+	n := s.Voter()
 	if n == nil {
 		return
 	}
 	s.requests.Go(func() {
-		ctx, cancel := context.WithTimeout(s.running, 2*s.within)
+		ctx, cancel := context.WithTimeout(s.running, 2*s.Timeout)
 		defer cancel()
 		var err error
 		if e.Old != 0 {
 			err = n.RemoveVoter(ctx, e.Old)
 		}
 		if err == nil && e.New != 0 {
-			err = n.AddVoter(ctx, quorum.Voter{ID: e.New, Address: s.addressOf(e.Node)})
+			err = n.AddVoter(ctx, quorum.Voter{ID: e.New, Address: s.proc.AddressOf(e.Node)})
 		}
-		s.log.Info("changing Raft membership", "remove", e.Old, "add", e.New, "of", e.Node, "err", err)
+		s.proc.Log.Info("changing Raft membership", "remove", e.Old, "add", e.New, "of", e.Node, "err", err)
 	})
 }
 
-func (s *stateStore) close() {
+func (s *stateStore) Close() {
 	s.end()
 	s.requests.Wait()
-	if n := s.now(); n != nil {
+	if n := s.Voter(); n != nil {
 		if err := n.Close(); err != nil {
-			s.log.Warn("cannot close Raft voter", "err", err)
+			s.proc.Log.Warn("cannot close Raft voter", "err", err)
 		}
 	}
 }
 
 // rememberCluster stores what keeps this node from bootstrapping again. Neither file is required.
 func (s *stateStore) rememberCluster() {
-	if err := s.lineage.save(); err != nil {
-		s.log.Warn("cannot save the cluster's lineage", "err", err)
+	if err := s.proc.Lineage.Save(); err != nil {
+		s.proc.Log.Warn("cannot save the cluster's lineage", "err", err)
 	}
-	if s.memberID != "" || earlierDatabase(s.c, s.ca) != "" {
+	if s.proc.MemberID != "" || earlierDatabase(s.proc.Config, s.proc.CA) != "" {
 		return
 	}
-	if err := markBootstrapped(s.c, s.ca); err != nil {
-		s.log.Info("cannot record the bootstrap beside the certificate", "err", err)
+	if err := markBootstrapped(s.proc.Config, s.proc.CA); err != nil {
+		s.proc.Log.Info("cannot record the bootstrap beside the certificate", "err", err)
 	}
 }

@@ -21,24 +21,24 @@ type answeredProposal struct {
 	Value   quorum.Value   `json:"Value"`
 }
 
-// serveRead answers pathRead.
-func (s *stateStore) serveRead(ctx context.Context, _ cluster.Identity, _ struct{}) (quorum.Value, error) {
-	n := s.now()
+// ServeRead answers pathRead.
+func (s *stateStore) ServeRead(ctx context.Context, _ cluster.Identity, _ struct{}) (quorum.Value, error) {
+	n := s.Voter()
 	if n == nil {
 		return quorum.Value{}, errNoVoter
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.within)
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
 	defer cancel()
 	return n.Read(ctx)
 }
 
-// servePropose answers pathPropose.
-func (s *stateStore) servePropose(ctx context.Context, _ cluster.Identity, p quorum.Proposal) (answeredProposal, error) {
-	n := s.now()
+// ServePropose answers pathPropose.
+func (s *stateStore) ServePropose(ctx context.Context, _ cluster.Identity, p quorum.Proposal) (answeredProposal, error) {
+	n := s.Voter()
 	if n == nil {
 		return answeredProposal{}, errNoVoter
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.within)
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
 	defer cancel()
 	res := n.Propose(ctx, p)
 	return answeredProposal{res.Outcome, res.Value}, nil
@@ -78,7 +78,7 @@ func (s *stateStore) findPeer(ctx context.Context) (cluster.NodeID, quorum.Value
 		err = s.client.Post(each, id, pathRead, struct{}{}, &v)
 		cancel()
 		switch {
-		case err == nil && !s.isForeign(v):
+		case err == nil && !s.IsForeign(v):
 			return id, v, nil
 		case err == nil:
 			err = fmt.Errorf("%s belongs to another cluster with this name", id)

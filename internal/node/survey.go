@@ -23,21 +23,21 @@ const surveyTimeout = 2 * time.Second
 
 // survey collects the facts for a recovery. stopped is this node's Postgres once the recovery
 // has stopped it, and nil before.
-func (a *recoverer) survey(ctx context.Context, members cluster.Membership, last cluster.ClusterState, stopped *cluster.Postgres) change.Survey {
-	hosts := slices.DeleteFunc(slices.Clone(members.Hosts), func(h cluster.Host) bool { return h.Name == a.self })
-	s := change.Survey{Self: a.self, Last: last, Peers: make([]change.Peer, len(hosts))}
+func (rec *recoverer) survey(ctx context.Context, members cluster.Membership, last cluster.ClusterState, stopped *cluster.Postgres) change.Survey {
+	hosts := slices.DeleteFunc(slices.Clone(members.Hosts), func(h cluster.Host) bool { return h.Name == rec.proc.Self })
+	s := change.Survey{Self: rec.proc.Self, Last: last, Peers: make([]change.Peer, len(hosts))}
 	var all sync.WaitGroup
 	for i, h := range hosts {
-		all.Go(func() { s.Peers[i] = a.surveyPeer(ctx, h, members) })
+		all.Go(func() { s.Peers[i] = rec.surveyPeer(ctx, h, members) })
 	}
 	if stopped == nil {
-		limited, cancel := context.WithTimeout(ctx, a.store.within)
+		limited, cancel := context.WithTimeout(ctx, rec.store.Timeout)
 		defer cancel()
-		_, err := a.store.value(limited)
-		s.Quorum, s.Voter = err == nil, a.store.localVoter()
+		_, err := rec.store.ReadValue(limited)
+		s.Quorum, s.Voter = err == nil, rec.store.VoterID()
 	}
 	all.Wait()
-	if s.Postgres = a.obs.now().pg; stopped != nil {
+	if s.Postgres = rec.obs.Latest().Postgres; stopped != nil {
 		s.Postgres = *stopped
 	}
 	return s
@@ -45,35 +45,35 @@ func (a *recoverer) survey(ctx context.Context, members cluster.Membership, last
 
 // checkArchive completes a check that the members have passed. The recovered primary asks the
 // archive again before it writes there.
-func (a *recoverer) checkArchive(ctx context.Context, s change.Survey) (warning string, _ change.Survey, _ error) {
-	found := a.backups.SurveyArchive(ctx)
+func (rec *recoverer) checkArchive(ctx context.Context, s change.Survey) (warning string, _ change.Survey, _ error) {
+	found := rec.backups.SurveyArchive(ctx)
 	if err := change.CheckArchive(found); err != nil {
 		return "", s, refusal(err)
 	}
 	s.Last.LastTimeline = max(s.Last.LastTimeline, found.Highest)
-	return strings.TrimSpace(a.warning(ctx, s) + "\n" + change.ArchiveExposure(found, s.Postgres)), s, nil
+	return strings.TrimSpace(rec.warning(ctx, s) + "\n" + change.ArchiveExposure(found, s.Postgres)), s, nil
 }
 
-func (a *recoverer) surveyPeer(ctx context.Context, h cluster.Host, ours cluster.Membership) change.Peer {
+func (rec *recoverer) surveyPeer(ctx context.Context, h cluster.Host, ours cluster.Membership) change.Peer {
 	p := change.Peer{Name: h.Name, Address: h.Postgres}
 	var list rosterMessage
 	var local api.Local
 	var disk change.Founder
 	var inspected bool
 	var all sync.WaitGroup
-	all.Go(func() { _ = a.client.PostOnce(ctx, h, surveyTimeout, pathMembers, rosterMessage{}, &list) })
-	all.Go(func() { p.Agent = a.client.PostOnce(ctx, h, surveyTimeout, pathStatus, struct{}{}, &local) == nil })
-	all.Go(func() { inspected = a.client.PostOnce(ctx, h, surveyTimeout, pathFounding, struct{}{}, &disk) == nil })
+	all.Go(func() { _ = rec.client.PostOnce(ctx, h, surveyTimeout, pathMembers, rosterMessage{}, &list) })
+	all.Go(func() { p.Agent = rec.client.PostOnce(ctx, h, surveyTimeout, pathStatus, struct{}{}, &local) == nil })
+	all.Go(func() { inspected = rec.client.PostOnce(ctx, h, surveyTimeout, pathFounding, struct{}{}, &disk) == nil })
 	all.Go(func() {
 		var v quorum.Value
-		p.Quorum = a.client.PostOnce(ctx, h, surveyTimeout, pathRead, struct{}{}, &v) == nil && v.Version > 0 && !a.store.isForeign(v)
+		p.Quorum = rec.client.PostOnce(ctx, h, surveyTimeout, pathRead, struct{}{}, &v) == nil && v.Version > 0 && !rec.store.IsForeign(v)
 	})
-	if h.Postgres != "" && h.Postgres != a.member.Postgres {
-		p.Listening = postgresListens(ctx, a.platform().Resolve(h.Postgres))
+	if h.Postgres != "" && h.Postgres != rec.proc.Member.Postgres {
+		p.Listening = postgresListens(ctx, rec.proc.Platform().Resolve(h.Postgres))
 	}
 	all.Wait()
 	p.Recovering = list.Recovering
-	p.MovedOn = list.Membership.After(ours) && !a.lineage.get().Differs(list.side(h.Identity).Lineage)
+	p.MovedOn = list.Membership.After(ours) && !rec.proc.Lineage.Get().Differs(list.Side(h.Identity).Lineage)
 	p.Postgres, p.Voter = local.Postgres, disk.Voter
 	p.Blank = inspected && p.Voter == 0 && !disk.HasData && !p.Postgres.Exists
 	if p.Listening && !p.Postgres.Running { // its agent has not polled yet, or does not manage that server

@@ -37,7 +37,7 @@ const (
 // upgrader carries out a major upgrade. Every agent runs one, so that the upgrade ends without
 // the command and without the primary.
 type upgrader struct {
-	*process
+	proc   *process
 	obs    *observations
 	store  *stateStore
 	client *transport.Client
@@ -74,16 +74,16 @@ type UpgradeParts struct {
 
 // newUpgrader returns an Upgrader. Run starts it.
 func newUpgrader(p *process, obs *observations, state *stateStore, client *transport.Client, inst *instance.Instance, parts UpgradeParts) *upgrader {
-	return &upgrader{process: p, obs: obs, store: state, client: client, inst: inst, parts: parts,
+	return &upgrader{proc: p, obs: obs, store: state, client: client, inst: inst, parts: parts,
 		tracker: change.UpgradeTracker{Silence: upgradeSilence, Overdue: upgradeOverdue}}
 }
 
-// flushing reports whether this standby is running a restartpoint for an upgrade.
-func (u *upgrader) flushing() bool { return u.flushes.Load() > 0 }
+// Flushing reports whether this standby is running a restartpoint for an upgrade.
+func (u *upgrader) Flushing() bool { return u.flushes.Load() > 0 }
 
-func (u *upgrader) run(ctx context.Context) {
+func (u *upgrader) Run(ctx context.Context) {
 	for pause := upgradeStepEvery; wait.Sleep(ctx, pause); {
-		v := u.obs.now()
+		v := u.obs.Latest()
 		u.mu.Lock()
 		tracking := !u.tracker.Idle()
 		u.mu.Unlock()
@@ -101,9 +101,9 @@ func (u *upgrader) run(ctx context.Context) {
 
 // facts asks every member.
 func (u *upgrader) facts(ctx context.Context) change.UpgradeFacts {
-	f := change.UpgradeFacts{Self: u.self, Now: time.Now(), Open: u.obs.now().acceptsWrites()}
+	f := change.UpgradeFacts{Self: u.proc.Self, Now: time.Now(), Open: u.obs.Latest().AcceptsWrites()}
 	f.OffersLinks = u.inst != nil && u.inst.OffersLinks()
-	_, answers, _ := u.parts.Status.askAll(ctx)
+	_, answers, _ := u.parts.Status.AskAll(ctx)
 	for _, l := range answers {
 		if l != nil && l.Known {
 			_, cannotLead := l.Alarms[cluster.AlarmCannotLead.String()]
@@ -118,23 +118,23 @@ func (u *upgrader) facts(ctx context.Context) change.UpgradeFacts {
 func (u *upgrader) step(ctx context.Context) {
 	f := u.facts(ctx)
 	var before cluster.ClusterState
-	r, err := u.store.tryUpdate(ctx, func(r *cluster.ClusterState) error {
+	r, err := u.store.TryUpdate(ctx, func(r *cluster.ClusterState) error {
 		before, *r = *r, r.Clone()
 		u.mu.Lock()
 		defer u.mu.Unlock()
 		return runSteps(ctx, u.tracker.Advance(r, f), func(ctx context.Context, step change.Step) error { return u.do(ctx, step, before.Upgrade) })
 	})
 	if _, unknown := errors.AsType[change.UnknownStepError](err); unknown {
-		u.cancel(err)
+		u.proc.Cancel(err)
 	}
 	if err != nil {
 		return
 	}
 	if r.Upgrade.Phase != before.Upgrade.Phase {
-		u.log.Info("major upgrade", "phase", r.Upgrade.Phase, "reason", r.Upgrade.Reason)
+		u.proc.Log.Info("major upgrade", "phase", r.Upgrade.Phase, "reason", r.Upgrade.Reason)
 	}
 	if r.Version != before.Version {
-		u.tell(cluster.Applied{Version: r.Version, Epoch: r.Epoch})
+		u.proc.Tell(cluster.Applied{Version: r.Version, Epoch: r.Epoch})
 	}
 }
 
@@ -161,10 +161,10 @@ func (u *upgrader) do(ctx context.Context, step change.Step, of cluster.Upgrade)
 func (u *upgrader) startTask(ctx context.Context, of cluster.Upgrade, task func(context.Context) (*change.Converted, error)) {
 	ctx, cancel := context.WithCancel(ctx)
 	u.cancelTask = cancel
-	u.work.Go(func() {
+	u.proc.Work.Go(func() {
 		defer cancel()
 		converted, err := task(ctx)
-		result := change.TaskResult{Of: of, Converted: converted, Open: u.obs.now().acceptsWrites()}
+		result := change.TaskResult{Of: of, Converted: converted, Open: u.obs.Latest().AcceptsWrites()}
 		if err != nil {
 			result.Failure = err.Error()
 		}
@@ -211,7 +211,7 @@ func (u *upgrader) discardLeftover(ctx context.Context) {
 	if !u.clean {
 		err := u.discard(ctx)
 		if u.clean = err == nil; err != nil {
-			u.log.Debug("cannot remove the leftover of an upgrade", "err", err)
+			u.proc.Log.Debug("cannot remove the leftover of an upgrade", "err", err)
 		}
 	}
 }
@@ -222,9 +222,9 @@ func (u *upgrader) discard(ctx context.Context) error {
 	if !found {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, u.store.within)
+	ctx, cancel := context.WithTimeout(ctx, u.store.Timeout)
 	defer cancel()
-	v, err := u.store.value(ctx)
+	v, err := u.store.ReadValue(ctx)
 	c, written, unreadable := unpack(v)
 	if err = cmp.Or(err, unreadable); err != nil {
 		return err
@@ -237,7 +237,7 @@ func (u *upgrader) discard(ctx context.Context) error {
 
 // abort asks for a rollback, and waits until it has begun.
 func (u *upgrader) abort(ctx context.Context) error {
-	state := func() cluster.Upgrade { return u.obs.now().ClusterState.Upgrade }
+	state := func() cluster.Upgrade { return u.obs.Latest().ClusterState.Upgrade }
 	if !state().RejectsClients() {
 		return errors.New("no upgrade can be rolled back: none is in progress, or the new version has admitted clients")
 	}
@@ -257,10 +257,10 @@ func (u *upgrader) abort(ctx context.Context) error {
 	return nil
 }
 
-// serve answers api.PathUpgrade.
-func (u *upgrader) serve(ctx context.Context, q api.UpgradeRequest) (out api.UpgradeReply) {
+// Serve answers api.PathUpgrade.
+func (u *upgrader) Serve(ctx context.Context, q api.UpgradeRequest) (out api.UpgradeReply) {
 	var err error
-	switch primary := u.obs.now().ClusterState.Primary.Node; {
+	switch primary := u.obs.Latest().ClusterState.Primary.Node; {
 	case q.Op == api.UpgradeAbort:
 		err = u.abort(ctx)
 	case q.Op == api.UpgradeCheckMember && u.inst != nil:
@@ -268,8 +268,8 @@ func (u *upgrader) serve(ctx context.Context, q api.UpgradeRequest) (out api.Upg
 	case q.Op == api.UpgradeFlushMember:
 		u.flushReplay(ctx)
 	case q.Op != api.UpgradeCheck && q.Op != api.UpgradeStart:
-		err = fmt.Errorf("%s does not support %q: upgrade holdfast there", u.self, q.Op)
-	case primary == u.self:
+		err = fmt.Errorf("%s does not support %q: upgrade holdfast there", u.proc.Self, q.Op)
+	case primary == u.proc.Self:
 		out, err = u.checkAndBegin(ctx, q)
 	case q.Forwarded || primary == "":
 		err = errors.New("the cluster has no primary: see `holdfast status`")

@@ -22,11 +22,11 @@ import (
 // checkAndBegin runs on the primary. It checks every member, and begins the upgrade if that is
 // asked for and nothing objects.
 func (u *upgrader) checkAndBegin(ctx context.Context, q api.UpgradeRequest) (out api.UpgradeReply, err error) {
-	v := u.obs.now()
+	v := u.obs.Latest()
 	switch {
 	case !filepath.IsAbs(q.Bin):
 		return out, fmt.Errorf("%q is not an absolute path", q.Bin)
-	case !v.acceptsWrites() && !v.ClusterState.Upgrade.Active():
+	case !v.AcceptsWrites() && !v.ClusterState.Upgrade.Active():
 		return out, errors.New("the primary is not accepting writes: see `holdfast status`")
 	}
 	if err := u.checkCluster(ctx, v.ClusterState); err != nil {
@@ -62,7 +62,7 @@ func (u *upgrader) checkAndBegin(ctx context.Context, q api.UpgradeRequest) (out
 			checked.Members = append(checked.Members, cluster.NodeID(m.Node))
 		}
 	}
-	err = cmp.Or(u.checkCluster(ctx, u.obs.now().ClusterState), ctx.Err())
+	err = cmp.Or(u.checkCluster(ctx, u.obs.Latest().ClusterState), ctx.Err())
 	if err == nil {
 		out.Since, err = u.begin(checked, to, conversion)
 		out.Unknown = err != nil && !errors.Is(err, ErrRefused)
@@ -78,7 +78,7 @@ func (u *upgrader) estimate(r cluster.ClusterState, members []api.UpgradeMember)
 	if r.CrossZone { // not just any will do
 		needed = len(standbys)
 	}
-	return api.EstimateDowntime(members[0], standbys, needed, profileOf(u.c).patience)
+	return api.EstimateDowntime(members[0], standbys, needed, profileOf(u.proc.Config).Patience)
 }
 
 // lockDirectory waits for another check, or for the removal of a leftover.
@@ -93,13 +93,13 @@ func (u *upgrader) lockDirectory(ctx context.Context) error {
 }
 
 func (u *upgrader) checkCluster(ctx context.Context, r cluster.ClusterState) error {
-	if format, behind := commonFormat(r, u.store.formats()); format < stateFormat {
+	if format, behind := commonFormat(r, u.store.PeerFormats()); format < stateFormat {
 		return fmt.Errorf("this needs the current version of holdfast on every member: upgrade and start %s first", strings.Join(behind, ", "))
 	}
 	if err := change.CheckUpgrade(r); err != nil {
 		return err
 	}
-	for _, m := range u.parts.Status.cluster(ctx).Members {
+	for _, m := range u.parts.Status.Cluster(ctx).Members {
 		if !m.Answers {
 			return fmt.Errorf("%s is unreachable: start it, or remove it with `holdfast cluster leave %[1]s`", m.Node)
 		}
@@ -117,7 +117,7 @@ func (u *upgrader) checkCluster(ctx context.Context, r cluster.ClusterState) err
 
 // checkMembers returns this node's result first.
 func (u *upgrader) checkMembers(ctx context.Context, r cluster.ClusterState, bin string, rehearse bool) (all []api.UpgradeMember, own *instance.Conversion) {
-	others := slices.DeleteFunc(slices.Clone(r.Nodes), func(n cluster.Node) bool { return n.Witness || n.ID == u.self })
+	others := slices.DeleteFunc(slices.Clone(r.Nodes), func(n cluster.Node) bool { return n.Witness || n.ID == u.proc.Self })
 	all = make([]api.UpgradeMember, 1+len(others))
 	var asked sync.WaitGroup
 	for i, n := range others {
@@ -131,7 +131,7 @@ func (u *upgrader) checkMembers(ctx context.Context, r cluster.ClusterState, bin
 			}
 		})
 	}
-	all[0].Node = string(u.self)
+	all[0].Node = string(u.proc.Self)
 	own, all[0].UpgradeCheck = u.inst.PrepareUpgrade(ctx, bin, rehearse)
 	asked.Wait()
 	for i := range all {
@@ -145,7 +145,7 @@ func (u *upgrader) checkMembers(ctx context.Context, r cluster.ClusterState, bin
 }
 
 func (u *upgrader) checkStandby(ctx context.Context, bin string) (m api.UpgradeMember) {
-	m.Node, m.Links = string(u.self), !u.parts.HasDamagedPages(u.self)
+	m.Node, m.Links = string(u.proc.Self), !u.parts.HasDamagedPages(u.proc.Self)
 	err := u.lockDirectory(ctx)
 	if err == nil {
 		defer u.directory.Unlock()
@@ -190,7 +190,7 @@ func (u *upgrader) checkArchives(ctx context.Context, out *api.UpgradeReply) (pr
 		problems = append(problems, "WAL archiving is failing, so the old archive would be incomplete: "+st.Error)
 	}
 	var err error
-	if out.Archive, err = backup.CheckEmpty(ctx, u.parts.Config().Archive, cluster.UpgradedArchive(u.c.Cluster, major)); err != nil {
+	if out.Archive, err = backup.CheckEmpty(ctx, u.parts.Config().Archive, cluster.UpgradedArchive(u.proc.Config.Cluster, major)); err != nil {
 		problems = append(problems, err.Error())
 	}
 	return problems
@@ -198,24 +198,24 @@ func (u *upgrader) checkArchives(ctx context.Context, out *api.UpgradeReply) (pr
 
 // begin lets the proxies hold their clients, and stops the primary.
 func (u *upgrader) begin(checked change.Checked, to cluster.Release, c *instance.Conversion) (since uint64, err error) {
-	ctx := u.ctx // the upgrade outlasts the command
-	u.parts.FlushArchive(ctx, u.parts.Status.cluster(ctx))
+	ctx := u.proc.Ctx // the upgrade outlasts the command
+	u.parts.FlushArchive(ctx, u.parts.Status.Cluster(ctx))
 	undrain, _, err := u.parts.Proxies.Drain(ctx)
 	if err != nil {
 		return 0, err
 	}
 	u.mu.Lock() // no step sees the new phase before the tracker knows who began it
 	defer u.mu.Unlock()
-	r, err := u.store.update(ctx, func(r *cluster.ClusterState) error {
+	r, err := u.store.Update(ctx, func(r *cluster.ClusterState) error {
 		return refusal(change.BeginUpgrade(r, checked, to))
 	})
 	if err != nil {
 		undrain()
 		return 0, err
 	}
-	u.log.Info("major upgrade", "phase", r.Upgrade.Phase, "from", u.inst.Major(), "to", to.Major)
+	u.proc.Log.Info("major upgrade", "phase", r.Upgrade.Phase, "from", u.inst.Major(), "to", to.Major)
 	u.conversion, u.undrain = c, undrain
 	u.tracker.Begin(r.Upgrade)
-	u.tell(cluster.Applied{Version: r.Version, Epoch: r.Epoch})
+	u.proc.Tell(cluster.Applied{Version: r.Version, Epoch: r.Epoch})
 	return r.Upgrade.Since, nil
 }

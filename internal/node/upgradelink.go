@@ -16,11 +16,8 @@ import (
 
 // This file carries the files with which standbys link their data in a major upgrade.
 
-// linkSetStall is how long a standby waits for the next bytes.
-const linkSetStall = 15 * time.Second
-
-// serveLinkSet answers 404 if there is none, as an earlier release does.
-func (u *upgrader) serveLinkSet(w http.ResponseWriter, r *http.Request) {
+// ServeLinkSet answers 404 if there is none, as an earlier release does.
+func (u *upgrader) ServeLinkSet(w http.ResponseWriter, r *http.Request) {
 	if u.inst == nil {
 		http.NotFound(w, r)
 		return
@@ -39,13 +36,13 @@ func (u *upgrader) serveLinkSet(w http.ResponseWriter, r *http.Request) {
 
 // flushReplay prepares a standby for a clean stop. If it fails, the standby may have to clone.
 func (u *upgrader) flushReplay(ctx context.Context) {
-	if u.inst == nil || !u.obs.now().pg.Running {
+	if u.inst == nil || !u.obs.Latest().Postgres.Running {
 		return
 	}
 	u.flushes.Add(1)
 	defer u.flushes.Add(-1)
 	if err := u.inst.FlushReplay(ctx); err != nil && ctx.Err() == nil {
-		u.log.Warn("cannot run a restartpoint before the upgrade", "err", err)
+		u.proc.Log.Warn("cannot run a restartpoint before the upgrade", "err", err)
 	}
 }
 
@@ -80,10 +77,10 @@ func (u *upgrader) discardLinkSet(ctx context.Context, r cluster.ClusterState) {
 		return
 	}
 	defer u.directory.Unlock()
-	if u.linkSetGone = !u.inst.HasLinkSet(); u.linkSetGone || change.NeedsLinkFiles(u.obs.now().ClusterState, u.facts(ctx), time.Since(u.admittedAt)) {
+	if u.linkSetGone = !u.inst.HasLinkSet(); u.linkSetGone || change.NeedsLinkFiles(u.obs.Latest().ClusterState, u.facts(ctx), time.Since(u.admittedAt)) {
 		return
 	}
 	if err := u.inst.DiscardLinkSet(ctx); err != nil {
-		u.log.Debug("cannot remove the files of an upgrade", "err", err)
+		u.proc.Log.Debug("cannot remove the files of an upgrade", "err", err)
 	}
 }
