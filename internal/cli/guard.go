@@ -13,9 +13,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/guard"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/pgversion"
+	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
@@ -38,7 +40,7 @@ func newNodeGuardCmd(env Env) *cobra.Command {
 				priority.WakePromptly()
 				go instance.LowerBusySessions(cmd.Context(), o.Config.Postgres.Data)
 			}
-			return infraError(node.Guard(cmd.Context(), o, env.Stdin))
+			return infraError(guard.Run(cmd.Context(), o, env.Stdin))
 		},
 	}
 	cmd.Flags().StringVar(&file, "config", "", "path to node.yaml")
@@ -60,18 +62,18 @@ func newNodeBackupCmd(env Env) *cobra.Command {
 }
 
 // stopOptions returns what is needed to stop Postgres, without the checks of a start.
-func stopOptions(ctx context.Context, env Env, file string) (node.Options, error) {
+func stopOptions(ctx context.Context, env Env, file string) (process.Options, error) {
 	c, err := loadNode(env, file)
 	if err != nil {
-		return node.Options{}, err
+		return process.Options{}, err
 	}
-	o := node.Options{Config: c, Version: env.Version, Log: slog.New(slog.DiscardHandler)}
+	o := process.Options{Config: c, Version: env.Version, Log: slog.New(slog.DiscardHandler)}
 	o.Reread = func(context.Context) (*config.Node, error) { return loadNode(env, file) }
 	if env.Root {
 		o.OSUser = c.Postgres.User
 	}
 	if self, _ := c.Self(); !self.Witness {
-		o.BinDir, err = node.BinDir(ctx, c)
+		o.BinDir, err = pgversion.BinDir(ctx, c)
 	}
 	return o, err
 }
@@ -93,5 +95,5 @@ func startGuard(exe, file string) (tell func(stop bool), err error) {
 		return nil, fmt.Errorf("start the guard: %w", err)
 	}
 	go func() { _ = cmd.Wait() }()
-	return func(stop bool) { _, _ = in.Write(node.Guarded(stop)) }, nil
+	return func(stop bool) { _, _ = in.Write(guard.Message(stop)) }, nil
 }

@@ -24,7 +24,11 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
+	"github.com/holdfast-db/holdfast/internal/node/pgversion"
+	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/sdnotify"
+	"github.com/holdfast-db/holdfast/internal/node/server"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
@@ -61,8 +65,8 @@ func newNodeCmd(env Env) *cobra.Command {
 }
 
 // nodeOptions checks what the configuration alone cannot say.
-func nodeOptions(ctx context.Context, env Env, c *config.Node) (node.Options, error) {
-	o := node.Options{Config: c, Version: env.Version}
+func nodeOptions(ctx context.Context, env Env, c *config.Node) (process.Options, error) {
+	o := process.Options{Config: c, Version: env.Version}
 	id, err := pki.LoadIdentity(c.Identity)
 	if errors.Is(err, os.ErrNotExist) {
 		err = fmt.Errorf("%w. Copy the whole directory %s from the output of `holdfast cluster init` here", err, c.Node)
@@ -77,7 +81,7 @@ func nodeOptions(ctx context.Context, env Env, c *config.Node) (node.Options, er
 	if err := checkCertificate(conf, c.Node, time.Now()); err != nil {
 		return o, c.At("identity", err)
 	}
-	if _, err := node.ReadToken(c.HTTP); err != nil {
+	if _, err := server.ReadToken(c.HTTP); err != nil {
 		return o, c.At("http.token", err)
 	}
 	if o.Exe, err = os.Executable(); err != nil {
@@ -87,7 +91,7 @@ func nodeOptions(ctx context.Context, env Env, c *config.Node) (node.Options, er
 	if self.Witness {
 		return o, nil
 	}
-	if o.BinDir, err = node.BinDir(ctx, c); err != nil {
+	if o.BinDir, err = pgversion.BinDir(ctx, c); err != nil {
 		return o, c.At("postgres.bin", err)
 	}
 	if err := checkRules(c); err != nil {
@@ -209,7 +213,7 @@ func agentRuns(ctx context.Context, c *config.Node) bool {
 	return err == nil
 }
 
-func runNode(ctx context.Context, env Env, c *config.Node, file string, debug bool, platform node.Platform) error {
+func runNode(ctx context.Context, env Env, c *config.Node, file string, debug bool, platform orchestrator.Platform) error {
 	neighbours := priority.Shared
 	if platform != nil {
 		neighbours = priority.Alone
@@ -248,7 +252,7 @@ func runNode(ctx context.Context, env Env, c *config.Node, file string, debug bo
 		}
 	}
 	err = node.Run(ctx, o)
-	if errors.Is(err, node.ErrRefused) {
+	if errors.Is(err, process.ErrRefused) {
 		return withCode(exitRefused, err)
 	}
 	if ctx.Err() != nil && err == nil {
@@ -257,7 +261,7 @@ func runNode(ctx context.Context, env Env, c *config.Node, file string, debug bo
 	return infraError(err)
 }
 
-// tuneRuntime sets the Go runtime up for an active agent, and returns node.Options.Calm.
+// tuneRuntime sets the Go runtime up for an active agent, and returns process.Options.Calm.
 func tuneRuntime() func(calm bool) {
 	const activeGC, calmGC = 300, 100 // a failover should not wait for the collector, and at rest memory counts
 	procs := runtime.GOMAXPROCS(0)

@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/maintenance"
+	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
 	"github.com/holdfast-db/holdfast/internal/node/pod"
 )
 
@@ -69,7 +70,7 @@ func runAsInit(ctx context.Context, env Env) error {
 
 func runPod(ctx context.Context, env Env, o pod.Options) error {
 	o.Log = slog.New(slog.NewTextHandler(env.Stderr, nil))
-	o.Agent = func(ctx context.Context, c *config.Node, p node.Platform) error {
+	o.Agent = func(ctx context.Context, c *config.Node, p orchestrator.Platform) error {
 		return runNode(ctx, env, c, o.Config, false, p)
 	}
 	if err := pod.Run(ctx, o); err != nil {

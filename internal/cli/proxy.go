@@ -20,9 +20,9 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
-	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/membership"
 	"github.com/holdfast-db/holdfast/internal/node/sdnotify"
+	"github.com/holdfast-db/holdfast/internal/node/server"
 	"github.com/holdfast-db/holdfast/internal/proxy"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
@@ -46,7 +46,7 @@ func newProxyCmd(env Env) *cobra.Command {
 				err = overrideProxy(o.Config, cmd.Flags())
 			}
 			if err == nil {
-				o.HTTPToken, err = node.ReadToken(o.Config.HTTP)
+				o.HTTPToken, err = server.ReadToken(o.Config.HTTP)
 			}
 			if err != nil {
 				return err

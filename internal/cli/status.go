@@ -16,11 +16,11 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
-	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/faults"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/status"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
@@ -234,7 +234,7 @@ func memberTable(members []api.Member, verbose bool) string {
 // statusAlarms lists each cause with its symptoms below it. The effects of planned work are no alarms.
 func statusAlarms(s api.Status) (lines []string) {
 	line := func(member, kind, text string) string {
-		if kind == node.AlarmFailoverNotReady.String() {
+		if kind == status.AlarmFailoverNotReady.String() {
 			text = strings.TrimSuffix(text, ": "+s.FailoverReason) // shown in the summary
 		}
 		return strings.TrimPrefix(fmt.Sprintf("%s: %s [%s]", member, text, kind), ": ")

@@ -16,11 +16,11 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/maintenance"
+	"github.com/holdfast-db/holdfast/internal/node/pgversion"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
@@ -270,6 +270,6 @@ func (u upgradeCmd) warnOfUnlogged(ctx context.Context, s api.Status) {
 	}
 }
 
-func archiveName(c *config.Node) string { return node.ArchiveName(c) }
+func archiveName(c *config.Node) string { return pgversion.ArchiveName(c) }
 
-func binDirOf(ctx context.Context, c *config.Node) (string, error) { return node.BinDir(ctx, c) }
+func binDirOf(ctx context.Context, c *config.Node) (string, error) { return pgversion.BinDir(ctx, c) }

@@ -17,66 +17,81 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/bootstrap"
+	"github.com/holdfast-db/holdfast/internal/node/commands"
+	"github.com/holdfast-db/holdfast/internal/node/depcheck"
+	"github.com/holdfast-db/holdfast/internal/node/guard"
+	"github.com/holdfast-db/holdfast/internal/node/images"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/latch"
+	"github.com/holdfast-db/holdfast/internal/node/membersync"
+	"github.com/holdfast-db/holdfast/internal/node/observe"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport"
+	"github.com/holdfast-db/holdfast/internal/node/process"
+	"github.com/holdfast-db/holdfast/internal/node/profile"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
+	"github.com/holdfast-db/holdfast/internal/node/recovery"
+	"github.com/holdfast-db/holdfast/internal/node/server"
+	"github.com/holdfast-db/holdfast/internal/node/setaside"
+	"github.com/holdfast-db/holdfast/internal/node/status"
+	"github.com/holdfast-db/holdfast/internal/node/store"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
+	"github.com/holdfast-db/holdfast/internal/node/upgrade"
 )
 
 // agent assembles the parts. Each part owns its state and names the parts that it uses.
 type agent struct {
-	*process
-	obs        *observations
+	*process.Process
+	obs        *observe.Observations
 	peers      *transport.Peers
 	client     *transport.Client
-	store      *stateStore
+	store      *store.Store
 	inst       *instance.Instance // nil on a witness
 	archive    *archiveLink
 	pages      *pageLink
-	images     *imageWatch // nil on a witness
+	images     *images.Watcher // nil on a witness
 	host       *hostServices
-	members    *memberSync
-	startup    *bootstrapper
-	recovery   *recoverer
-	status     *reporter
+	members    *membersync.Syncer
+	startup    *bootstrap.Bootstrapper
+	recovery   *recovery.Recoverer
+	status     *status.Reporter
 	reload     *reloader
-	admin      *adminServer
+	admin      *commands.Admin
 	proxies    *proxyLink
-	upgrade    *upgrader
+	upgrade    *upgrade.Upgrader
 	imports    *pgimport.Runner
-	collations *collationWatch
+	collations *depcheck.Watcher
 }
 
 // Run runs the agent until ctx ends. Postgres keeps running.
-func Run(ctx context.Context, o Options) error {
-	if err := finishYield(ctx, o); err != nil {
+func Run(ctx context.Context, o process.Options) error {
+	if err := setaside.Finish(ctx, o); err != nil {
 		return err
 	}
 	if err := CheckDirectory(ctx, o); err != nil {
 		return err
 	}
-	progress := &recoveryProgress{}
+	progress := &recovery.Progress{}
 	for {
 		err := runOnce(ctx, &o, progress)
-		if y, ok := errors.AsType[*yieldError](err); ok {
-			err = yield(ctx, o, y)
+		if y, ok := errors.AsType[*setaside.Yield](err); ok {
+			err = setaside.Begin(ctx, o, y)
 		}
-		if c, ok := errors.AsType[*releaseChange](err); ok {
-			err = switchRelease(ctx, &o, *c)
+		if c, ok := errors.AsType[*upgrade.ReleaseChange](err); ok {
+			err = upgrade.SwitchRelease(ctx, &o, *c)
 		}
 		switch {
-		case errors.Is(err, errRemoved):
-			return stopRemoved(ctx, o, err)
-		case !errors.Is(err, errAgain):
+		case errors.Is(err, process.ErrRemoved):
+			return guard.StopRemoved(ctx, o, err)
+		case !errors.Is(err, process.ErrRestart):
 			return err
 		}
 	}
 }
 
 // runOnce runs one process. It leaves a reloaded configuration in o for the next.
-func runOnce(ctx context.Context, o *Options, progress *recoveryProgress) error {
-	p, err := newProcess(*o)
+func runOnce(ctx context.Context, o *process.Options, progress *recovery.Progress) error {
+	p, err := process.New(*o)
 	if err != nil {
 		return err
 	}
@@ -98,7 +113,7 @@ func runOnce(ctx context.Context, o *Options, progress *recoveryProgress) error 
 		return fmt.Errorf("listen for the other agents: %w", err)
 	}
 	mux := transport.NewMux(l)
-	a := &agent{process: p}
+	a := &agent{Process: p}
 	cleanups = append(cleanups, func() {
 		_ = mux.Close()
 		p.Work.Wait()
@@ -110,16 +125,16 @@ func runOnce(ctx context.Context, o *Options, progress *recoveryProgress) error 
 	cleanups = append(cleanups, a.disassemble, func() { o.Config = a.reload.config() })
 	a.host.run(ctx)
 	a.Work.Go(func() { a.proxies.hub.Serve(ctx, mux.Listen(transport.Proxies)) })
-	cleanups = append(cleanups, listenPeers(p, mux, identity.TLS(), a.host.certs, a.peerRoutes()))
-	stopAdmin, err := listenAdmin(p, a.adminRoutes())
+	cleanups = append(cleanups, server.ListenPeers(p, mux, identity.TLS(), a.host.certs, a.peerRoutes()))
+	stopAdmin, err := server.ListenAdmin(p, a.adminRoutes())
 	if err != nil {
 		return err
 	}
 	cleanups = append(cleanups, stopAdmin)
-	if err := awaitGuard(p.Config.Run); err != nil {
+	if err := guard.Await(p.Config.Run); err != nil {
 		return err
 	}
-	stopHealth, err := listenHealth(p, a.obs, a.store, a.status)
+	stopHealth, err := server.ListenHealth(p, a.obs, a.store, a.status)
 	if err != nil {
 		return err
 	}
@@ -149,9 +164,9 @@ func runOnce(ctx context.Context, o *Options, progress *recoveryProgress) error 
 }
 
 // assemble creates the parts without starting them.
-func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity, progress *recoveryProgress) error {
-	p, conf := a.process, identity.TLS()
-	timers := profileOf(a.Config).RaftTimers()
+func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity, progress *recovery.Progress) error {
+	p, conf := a.Process, identity.TLS()
+	timers := profile.Of(a.Config).RaftTimers()
 	flush, err := quorum.FlushTime(a.VoterDir())
 	if err != nil {
 		return fmt.Errorf("probe the disk of %s: %w", a.Config.State, err)
@@ -160,23 +175,23 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity, progres
 	if wide != timers {
 		a.Log.Warn("slow fsync on the state disk; increasing timeouts", "flush", flush, "heartbeat", wide.Heartbeat)
 	}
-	a.Timing = profileOf(a.Config).Timing(flush, a.Config.Timing)
-	a.obs = newObservations(a.Self, a.Config.State, a.Alarms, a.Log)
+	a.Timing = profile.Of(a.Config).Timing(flush, a.Config.Timing)
+	a.obs = observe.New(a.Self, a.Config.State, a.Alarms, a.Log)
 	a.connect(mux, conf)
-	a.store = newStateStore(p, a.client, a.peers.Formats, 2*wide.Election)
+	a.store = store.New(p, a.client, a.peers.Formats, 2*wide.Election)
 	ask := func(ctx context.Context) (cluster.Membership, []*api.Local, []error) { return a.status.AskAll(ctx) }
-	a.pages = &pageLink{process: p, obs: a.obs, client: a.client, askAll: ask}
-	a.archive = &archiveLink{process: p, obs: a.obs, client: a.client, pages: a.pages}
+	a.pages = &pageLink{Process: p, obs: a.obs, client: a.client, askAll: ask}
+	a.archive = &archiveLink{Process: p, obs: a.obs, client: a.client, pages: a.pages}
 	if !a.Member.Witness {
 		c, rebuilds := a.InstanceConfig(), &rebuilds{p, a.obs}
 		c.Credential, c.Spare, c.Remade, c.Seed = (&credentials{client: a.client}).get, rebuilds.mayDeleteFirst, rebuilds.done, a.archive.seed
 		c.Redundant, c.Suspect = rebuilds.isRedundant, a.pages.suspect
 		c.Repair = func(ctx context.Context, of cluster.NodeID, request io.Reader) (io.ReadCloser, error) {
-			return a.client.Stream(ctx, of, a.AddressOf(of), pathRepair, request)
+			return a.client.Stream(ctx, of, a.AddressOf(of), transport.PathRepair, request)
 		}
 		c.LogLine, c.ArchivedWAL = a.pages.observeLog, a.archive.readWAL
 		c.LinkSet, c.Zeroed = a.openLinkSet, a.pages.recordZeroed
-		a.images = newImageWatch(p, a.obs, ask)
+		a.images = images.New(p, a.obs, ask)
 		c.Images = a.images
 		if a.inst, err = instance.New(c); err != nil {
 			return err
@@ -187,7 +202,7 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity, progres
 		}
 	}
 	a.host, a.proxies = newHostServices(p, identity, a.inst), newProxyLink(a, identity)
-	a.reload = &reloader{process: p, host: a.host, inst: a.inst, archive: a.archive}
+	a.reload = &reloader{Process: p, host: a.host, inst: a.inst, archive: a.archive}
 	a.reload.rules.Store(new(append([]string{}, a.Config.Postgres.HBA...)))
 	a.assembleOperations(progress)
 	a.store.CheckSystem = a.startup.CheckSystem
@@ -208,28 +223,28 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity, progres
 
 // assembleOperations creates the parts that report on the cluster and change it. A closure here
 // refers to a part that is created later.
-func (a *agent) assembleOperations(progress *recoveryProgress) {
-	p, backups, hub := a.process, a.archive.backups, a.proxies.hub
-	a.collations = newCollationWatch(p, a.obs, a.client, a.inst)
-	a.status = newReporter(p, a.obs, a.store, a.client, a.inst, Sources{
+func (a *agent) assembleOperations(progress *recovery.Progress) {
+	p, backups, hub := a.Process, a.archive.backups, a.proxies.hub
+	a.collations = depcheck.New(p, a.obs, a.client, a.inst)
+	a.status = status.New(p, a.obs, a.store, a.client, a.inst, status.Sources{
 		Backups: backups, Pages: a.pages.check, Disks: a.host.disks, Hook: a.host.hook, Proxies: hub,
 		Certificates: a.host.certs.List, Collations: a.collations.Uses, OwnRules: a.reload.rules.Load,
 		RecoveryAbandoned: progress.LastAbandoned, Flushing: func() bool { return a.upgrade.Flushing() },
 	})
 	a.reload.notify = a.status.Notifications
-	a.members = newMemberSync(p, a.obs, a.store, a.client, a.peers, a.inst, func() (change.Founder, bool) { return a.startup.Founder() })
-	a.recovery = newRecoverer(p, a.obs, a.store, a.client, a.inst, backups, progress)
-	a.startup = newBootstrapper(p, a.obs, a.store, a.client, a.inst, backups, a.members, a.recovery)
+	a.members = membersync.New(p, a.obs, a.store, a.client, a.peers, a.inst, func() (change.Founder, bool) { return a.startup.Founder() })
+	a.recovery = recovery.New(p, a.obs, a.store, a.client, a.inst, backups, progress)
+	a.startup = bootstrap.New(p, a.obs, a.store, a.client, a.inst, backups, a.members, a.recovery)
 	var latches []*latch.Alarm
 	if !a.Member.Witness {
 		latches = append(a.images.Latches(), a.pages.check.RowsLost)
 	}
-	a.admin = newAdminServer(p, a.obs, a.store, a.client, a.inst, CommandParts{
+	a.admin = commands.New(p, a.obs, a.store, a.client, a.inst, commands.Parts{
 		Status: a.status, Recovery: a.recovery, Backups: backups, Proxies: hub, Latches: latches,
 		PeerFormats: a.peers.Formats, ProbeLink: a.probeLink, FlushArchive: a.archive.flushArchive,
 	})
 	a.imports = newImporter(p, a.obs, a.client)
-	a.upgrade = newUpgrader(p, a.obs, a.store, a.client, a.inst, UpgradeParts{
+	a.upgrade = upgrade.New(p, a.obs, a.store, a.client, a.inst, upgrade.Parts{
 		Status: a.status, Backups: backups, Proxies: hub, Imports: a.imports,
 		Config: a.reload.config, HasDamagedPages: a.pages.damaged, FlushArchive: a.archive.flushArchive,
 	})
@@ -241,14 +256,14 @@ func (a *agent) connect(mux *transport.Mux, conf *tls.Config) {
 	a.peers = transport.NewPeers(a.Self, addresses, conf, a.Log, a.Tell)
 	a.client.IsMember, a.peers.IsMember = a.IsMember, a.IsMember
 	a.client.Dial, a.peers.Resolve = a.peers.Dial, a.Platform().Resolve
-	a.peers.Handshake = transport.Handshake{ProcessID: a.ID, Since: a.Started.UnixNano(), Format: stateFormat}
+	a.peers.Handshake = transport.Handshake{ProcessID: a.ID, Since: a.Started.UnixNano(), Format: store.Format}
 	a.peers.AllowCallBacks(mux)
 	a.peers.OnCallBack = func() { a.CheckLinks.Store(true) }
 	a.peers.Accept = func(h transport.Handshake) bool {
 		return !a.Lineage.Get().Differs(change.Lineage{Born: h.Born}) && a.Roster.Current().CompareJoins(h.Joins) == 0
 	}
 	a.peers.OnDuplicate = func(by cluster.NodeID) {
-		a.Cancel(fmt.Errorf("%w: %s reports that another agent named %s is already running: stop it, or give this host its own name and certificate", ErrRefused, by, a.Self))
+		a.Cancel(fmt.Errorf("%w: %s reports that another agent named %s is already running: stop it, or give this host its own name and certificate", process.ErrRefused, by, a.Self))
 	}
 }
 
@@ -271,7 +286,7 @@ func (a *agent) disassemble() {
 const UnguardedEnv = "HOLDFAST_UNGUARDED"
 
 func (a *agent) openLinkSet(ctx context.Context, of cluster.NodeID) (io.ReadCloser, error) {
-	return a.client.Download(ctx, of, pathLinkSet, linkSetStall)
+	return a.client.Download(ctx, of, transport.PathLinkSet, linkSetStall)
 }
 
 // listenReplication serves postgres.replication_port until ctx ends.
@@ -280,7 +295,7 @@ func (a *agent) listenReplication(ctx context.Context) error {
 	if a.inst == nil || port == 0 {
 		return nil
 	}
-	host, _ := splitAddress(a.Config.BindAddress(a.Member.Postgres))
+	host, _ := process.SplitAddress(a.Config.BindAddress(a.Member.Postgres))
 	l, err := new(net.ListenConfig).Listen(ctx, "tcp", net.JoinHostPort(host, strconv.Itoa(port)))
 	if err != nil {
 		return a.Config.At("postgres.replication_port", err)

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/observe"
+	"github.com/holdfast-db/holdfast/internal/node/process"
 )
 
 // TestUnknownIsNotEmpty: a look that could not read the WAL never reaches the core,
@@ -31,7 +33,7 @@ func TestUnknownIsNotEmpty(t *testing.T) {
 func TestSpare(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := cluster.Member{Node: "b", Incarnation: 2}
-		a := &rebuilds{&process{Self: "c", Timing: cluster.Timing{Suspect: time.Second}}, newObservations("c", t.TempDir(), nil, nil)}
+		a := &rebuilds{&process.Process{Self: "c", Timing: cluster.Timing{Suspect: time.Second}}, observe.New("c", t.TempDir(), nil, nil)}
 		state := cluster.ClusterState{Primary: cluster.Member{Node: "a", Incarnation: 1}, Nodes: []cluster.Node{{ID: "c"}}}
 		is := func(what string, want bool) {
 			t.Helper()

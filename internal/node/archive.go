@@ -14,6 +14,11 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/lineage"
+	"github.com/holdfast-db/holdfast/internal/node/observe"
+	"github.com/holdfast-db/holdfast/internal/node/pgversion"
+	"github.com/holdfast-db/holdfast/internal/node/process"
+	"github.com/holdfast-db/holdfast/internal/node/server"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
@@ -22,8 +27,8 @@ import (
 
 // archiveLink connects the backup service to the cluster.
 type archiveLink struct {
-	*process
-	obs     *observations
+	*process.Process
+	obs     *observe.Observations
 	pages   *pageLink
 	client  *transport.Client
 	inst    *instance.Instance // nil on a witness
@@ -32,7 +37,7 @@ type archiveLink struct {
 
 func (a *archiveLink) assemble(inst *instance.Instance) error {
 	a.inst = inst
-	owner, err := archiveOwner(a.Config)
+	owner, err := lineage.ArchiveOwner(a.Config)
 	a.backups = backup.New(backup.Options{
 		Cluster: a.Release.Release.ArchiveName(a.Config.Cluster), Predecessors: earlierArchives(a.Config.Cluster, a.Release.Release),
 		Self: a.Self, Owner: owner, DataDir: a.inst.DataDir(), StateDir: a.Config.State, BinDir: a.Options.BinDir, OSUser: a.Options.OSUser,
@@ -56,7 +61,7 @@ func earlierArchives(name string, r cluster.Release) (names []string) {
 // withArchiveName returns c with the name of its present archive in place of the cluster's.
 func withArchiveName(c *config.Node) *config.Node {
 	renamed := *c
-	renamed.Cluster = ArchiveName(c)
+	renamed.Cluster = pgversion.ArchiveName(c)
 	return &renamed
 }
 
@@ -101,11 +106,11 @@ func (a *archiveLink) askPrimaryBackup(ctx context.Context, req backup.Request) 
 func (a *archiveLink) serveBackupAdmin(w http.ResponseWriter, r *http.Request) {
 	var req backup.Request
 	if err := json.NewDecoder(io.LimitReader(r.Body, transport.MaxBody)).Decode(&req); err != nil {
-		reply(w, nil, err)
+		server.Reply(w, nil, err)
 		return
 	}
 	out, err := a.askPrimaryBackup(r.Context(), req)
-	reply(w, out, err)
+	server.Reply(w, out, err)
 }
 
 // ArchiveAfterStop uploads the rest of the WAL of a primary whose agent and Postgres have
@@ -114,7 +119,7 @@ func ArchiveAfterStop(ctx context.Context, c *config.Node, s api.Status) error {
 	if c.Archive.URL == "" {
 		return nil
 	}
-	owner, err := archiveOwner(c)
+	owner, err := lineage.ArchiveOwner(c)
 	if err != nil {
 		return err
 	}

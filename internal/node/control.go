@@ -7,13 +7,17 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/observe"
+	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
+	"github.com/holdfast-db/holdfast/internal/node/process"
+	"github.com/holdfast-db/holdfast/internal/node/store"
 )
 
-// control implements platform.Control.
+// control implements orchestrator.Control.
 type control struct {
-	p        *process
-	obs      *observations
-	store    *stateStore
+	p        *process.Process
+	obs      *observe.Observations
+	store    *store.Store
 	inst     *instance.Instance
 	reload   *reloader
 	roleWake chan struct{}
@@ -21,19 +25,19 @@ type control struct {
 
 func (c control) RoleChanged() <-chan struct{} { return c.roleWake }
 
-func (c control) Leadership() Leadership {
-	return leadershipOf(c.obs.Latest().View, c.p.Self)
+func (c control) Leadership() orchestrator.Leadership {
+	return orchestrator.LeadershipOf(c.obs.Latest().View, c.p.Self)
 }
 
-func (c control) Confirm(ctx context.Context, t Term) error {
+func (c control) Confirm(ctx context.Context, t orchestrator.Term) error {
 	ctx, cancel := context.WithTimeout(ctx, c.store.Timeout)
 	defer cancel()
 	v, err := c.store.ReadValue(ctx)
 	if err != nil {
 		return err
 	}
-	now, _, err := unpack(v)
-	if err == nil && termOf(now.State) != t {
+	now, _, err := store.Decode(v)
+	if err == nil && orchestrator.TermOf(now.State) != t {
 		err = errors.New("another primary was elected")
 	}
 	return err

@@ -7,6 +7,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/store"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
@@ -20,10 +21,10 @@ type credentials struct {
 
 // get returns the certificate for streaming from a member, or the previous one if it does not answer.
 func (a *credentials) get(ctx context.Context, of cluster.NodeID) (instance.Credential, error) {
-	ctx, cancel := context.WithTimeout(ctx, peerRead)
+	ctx, cancel := context.WithTimeout(ctx, store.PeerTimeout)
 	defer cancel()
 	var c instance.Credential
-	err := a.client.Post(ctx, of, pathCredential, struct{}{}, &c)
+	err := a.client.Post(ctx, of, transport.PathCredential, struct{}{}, &c)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if err == nil {

@@ -8,28 +8,32 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
+	"github.com/holdfast-db/holdfast/internal/node/certwatch"
 	"github.com/holdfast-db/holdfast/internal/node/diskusage"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/observe"
+	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/rolehook"
+	"github.com/holdfast-db/holdfast/internal/node/setaside"
 )
 
 // hostServices are the parts that take no part in cluster decisions.
 type hostServices struct {
-	*process
-	certs *certificates
+	*process.Process
+	certs *certwatch.Watcher
 	disks *diskusage.Monitor
 	hook  *rolehook.Runner
 }
 
-func newHostServices(p *process, identity *pki.LiveIdentity, inst *instance.Instance) *hostServices {
-	return &hostServices{p, newCertificates(p.Config, identity, inst, p.Alarms, p.Log), newDiskMonitor(p, inst), rolehook.New(p.Config, p.Alarms, p.Log)}
+func newHostServices(p *process.Process, identity *pki.LiveIdentity, inst *instance.Instance) *hostServices {
+	return &hostServices{p, certwatch.New(p.Config, identity, inst, p.Alarms, p.Log), newDiskMonitor(p, inst), rolehook.New(p.Config, p.Alarms, p.Log)}
 }
 
 func (h *hostServices) run(ctx context.Context) {
 	h.Work.Go(func() { h.certs.Run(ctx) })
 	h.Work.Go(func() { h.hook.Run(ctx) })
 	go h.disks.Run(ctx)
-	go watchSetAside(ctx, h.process)
+	go setaside.Watch(ctx, h.Process)
 }
 
 // reload changes nothing if it returns an error.
@@ -44,7 +48,7 @@ func (h *hostServices) reload(c *config.Node) error {
 	return nil
 }
 
-func newDiskMonitor(p *process, inst *instance.Instance) *diskusage.Monitor {
+func newDiskMonitor(p *process.Process, inst *instance.Instance) *diskusage.Monitor {
 	m := &diskusage.Monitor{StateDir: p.Config.State, Alarms: p.Alarms, Log: p.Log,
 		Cloning: func() bool { return inst != nil && inst.Copying() != nil }}
 	if !p.Member.Witness {
@@ -74,7 +78,7 @@ func hookRole(last rolehook.Role, open bool, pg cluster.Postgres, agentAge time.
 }
 
 // observeRole runs on the event loop after each step.
-func (h *hostServices) observeRole(v observed) {
+func (h *hostServices) observeRole(v observe.Snapshot) {
 	if !h.Member.Witness {
 		h.hook.Observe(hookRole(h.hook.Role(), v.Open, v.Postgres, time.Since(h.Started)), uint64(v.ClusterState.Epoch))
 	}

@@ -11,12 +11,14 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/observe"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport"
+	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
 // newImporter returns the part that runs `holdfast import`. On a witness it only forwards requests.
-func newImporter(p *process, obs *observations, client *transport.Client) *pgimport.Runner {
+func newImporter(p *process.Process, obs *observe.Observations, client *transport.Client) *pgimport.Runner {
 	h := pgimport.Host{Cluster: p.Config.Cluster, Self: string(p.Self), BinDir: p.Options.BinDir, OSUser: p.Options.OSUser, RunDir: p.Config.Run,
 		ServerLog: filepath.Join(p.Config.State, "postgres.log"), Alarms: p.Alarms, Log: p.Log}
 	if _, port, err := net.SplitHostPort(p.Member.Postgres); err == nil {

@@ -10,6 +10,11 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/certwatch"
+	"github.com/holdfast-db/holdfast/internal/node/guard"
+	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
+	"github.com/holdfast-db/holdfast/internal/node/process"
+	"github.com/holdfast-db/holdfast/internal/node/upgrade"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
@@ -25,7 +30,7 @@ type eventLoop struct {
 
 func newEventLoop(a *agent, roleWake chan struct{}) *eventLoop {
 	return &eventLoop{agent: a, logged: map[string]time.Time{}, roleWake: roleWake,
-		pace: pacer{process: a.process, obs: a.obs, inst: a.inst, backups: a.archive.backups}}
+		pace: pacer{Process: a.Process, obs: a.obs, inst: a.inst, backups: a.archive.backups}}
 }
 
 func (l *eventLoop) run(ctx context.Context, disk cluster.Disk) error {
@@ -35,7 +40,7 @@ func (l *eventLoop) run(ctx context.Context, disk cluster.Disk) error {
 	if l.inst != nil {
 		s = l.step(s, cluster.PagesChecked{Pages: l.pages.check.Pages()})
 	}
-	s = l.step(s, cluster.Started{ProcessID: l.ID, Disk: disk, Fresh: randomID()})
+	s = l.step(s, cluster.Started{ProcessID: l.ID, Disk: disk, Fresh: process.RandomID()})
 	if l.inst != nil {
 		l.Work.Go(func() { l.inst.Watch(ctx, l.Tell) })
 		l.Work.Go(func() { l.archive.backups.Run(ctx) })
@@ -47,7 +52,7 @@ func (l *eventLoop) run(ctx context.Context, disk cluster.Disk) error {
 	ticker := time.NewTimer(pulse.Next(time.Now(), l.Timing.Heartbeat))
 	defer ticker.Stop()
 	l.Options.Notify("READY=1")
-	logGuardNote(l.Config.State, l.Log)
+	guard.LogNote(l.Config.State, l.Log)
 	for {
 		select {
 		case <-ctx.Done():
@@ -63,7 +68,7 @@ func (l *eventLoop) run(ctx context.Context, disk cluster.Disk) error {
 			}
 			s = l.step(s, l.pace.tick())
 			l.pace.prepareElection()
-			if fault := expiredCertificate(l.host.certs.List(), time.Now()); fault != l.fault {
+			if fault := certwatch.Expired(l.host.certs.List(), time.Now()); fault != l.fault {
 				l.fault, s = fault, l.step(s, cluster.AgentChecked{CannotStart: fault})
 			}
 			heard := s.Heartbeats()
@@ -83,7 +88,7 @@ func (l *eventLoop) stop(cause error) error {
 	case <-l.obs.SaveJournal():
 	case <-time.After(200 * time.Millisecond): // the disk may hang
 	}
-	if _, switching := errors.AsType[*releaseChange](cause); !switching && !errors.Is(cause, errAgain) {
+	if _, switching := errors.AsType[*upgrade.ReleaseChange](cause); !switching && !errors.Is(cause, process.ErrRestart) {
 		l.Options.Notify("STOPPING=1")
 	}
 	if errors.Is(cause, context.Canceled) {
@@ -133,7 +138,7 @@ func (l *eventLoop) step(s cluster.State, e cluster.Event) cluster.State {
 	s, effects := cluster.Step(s, e)
 	v := s.View()
 	if l.inst != nil && v.Known && v.ClusterState.Release != l.Release.Release { // these effects would use the wrong programs
-		l.Cancel(&releaseChange{State: v.ClusterState, Sound: l.soundDirectory()})
+		l.Cancel(&upgrade.ReleaseChange{State: v.ClusterState, Sound: l.soundDirectory()})
 		return s
 	}
 	l.viewChanged(l.obs.RecordView(v), v)
@@ -155,7 +160,7 @@ func (l *eventLoop) viewChanged(before, v cluster.View) {
 	if v.Open != before.Open && l.archive.backups != nil {
 		l.archive.backups.Wake()
 	}
-	if leadershipOf(v, l.Self) != leadershipOf(before, l.Self) {
+	if orchestrator.LeadershipOf(v, l.Self) != orchestrator.LeadershipOf(before, l.Self) {
 		wake(l.roleWake)
 	}
 	l.host.observeRole(l.obs.Latest())

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
@@ -55,11 +56,11 @@ func (r *reloader) trySettings(ctx context.Context, now, next *config.Node) erro
 	if r.inst == nil || maps.Equal(now.Postgres.Settings, next.Postgres.Settings) && slices.Equal(now.Postgres.HBA, next.Postgres.HBA) {
 		return nil
 	}
-	err := r.inst.TryNodeConfig(ctx, ownOf(next))
+	err := r.inst.TryNodeConfig(ctx, process.OwnSettings(next))
 	if err == nil {
 		return nil
 	}
-	if already := r.inst.TryNodeConfig(ctx, ownOf(now)); already != nil && already.Error() == err.Error() {
+	if already := r.inst.TryNodeConfig(ctx, process.OwnSettings(now)); already != nil && already.Error() == err.Error() {
 		return nil
 	}
 	return fmt.Errorf("postgres.settings or postgres.hba: %w", err)

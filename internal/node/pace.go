@@ -6,13 +6,15 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/observe"
+	"github.com/holdfast-db/holdfast/internal/node/process"
 )
 
 // pacer decides when the event loop ticks early and when the process may idle. No safety
 // rests on it. Only the event loop uses it.
 type pacer struct {
-	*process
-	obs     *observations
+	*process.Process
+	obs     *observe.Observations
 	inst    *instance.Instance
 	backups *backup.Service
 

@@ -8,16 +8,19 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/commands"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/observe"
 	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
+	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
 // pageLink connects the page check to the cluster.
 type pageLink struct {
-	*process
-	obs    *observations
+	*process.Process
+	obs    *observe.Observations
 	client *transport.Client
 	check  *pagecheck.Service // nil on a witness
 	askAll func(context.Context) (cluster.Membership, []*api.Local, []error)
@@ -110,7 +113,7 @@ func (p *pageLink) serve(ctx context.Context, _ cluster.Identity, req pagecheck.
 
 // serveAdmin forwards a request to the member that it names.
 func (p *pageLink) serveAdmin(ctx context.Context, req pagecheck.Request) pagecheck.Response {
-	ctx, cancel := context.WithTimeout(ctx, memberOpWithin)
+	ctx, cancel := context.WithTimeout(ctx, commands.MemberTimeout)
 	defer cancel()
 	out, err := p.send(ctx, req.Node, req)
 	if err != nil {

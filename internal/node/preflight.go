@@ -10,22 +10,27 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/bootstrap"
+	"github.com/holdfast-db/holdfast/internal/node/certwatch"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/lineage"
+	"github.com/holdfast-db/holdfast/internal/node/pgversion"
+	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/rolehook"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 // CheckDirectory refuses a data directory that is not this node's, and touches
 // nothing.
-func CheckDirectory(ctx context.Context, o Options) error {
-	p := &process{Options: o, Config: o.Config}
+func CheckDirectory(ctx context.Context, o process.Options) error {
+	p := &process.Process{Options: o, Config: o.Config}
 	if p.Member, _ = o.Config.Self(); p.Member.Witness {
 		return nil
 	}
-	if err := instance.CheckDirectory(ctx, p.InstanceConfig(), firstOf(o.Config) == o.Config.Node); err != nil {
-		return refusal(err)
+	if err := instance.CheckDirectory(ctx, p.InstanceConfig(), bootstrap.FirstNode(o.Config) == o.Config.Node); err != nil {
+		return process.Refusal(err)
 	}
-	return refusal(checkOrigin(ctx, o.Config))
+	return process.Refusal(lineage.CheckOrigin(ctx, o.Config))
 }
 
 // InMemory reports whether a directory is, or would be, on a file system in memory.
@@ -43,41 +48,41 @@ func InMemory(path string) bool {
 
 // CheckHost looks for what would keep this node's Postgres from working here, and
 // touches nothing.
-func CheckHost(ctx context.Context, o Options) []instance.Refusal {
+func CheckHost(ctx context.Context, o process.Options) []instance.Refusal {
 	c := o.Config
 	self, ok := c.Self()
 	if !ok || self.Witness {
 		return nil
 	}
-	host, port := splitAddress(c.BindAddress(self.Postgres))
-	release, _ := loadRelease(c) // Run reports an error
+	host, port := process.SplitAddress(c.BindAddress(self.Postgres))
+	release, _ := pgversion.Load(c) // Run reports an error
 	return instance.CheckHost(ctx, instance.Config{Major: release.Release.Major, BinDir: o.BinDir, DataDir: c.Postgres.Data, Address: host, Port: port, OSUser: o.OSUser, Reader: self.Reader,
-		Own: ownOf(c)})
+		Own: process.OwnSettings(c)})
 }
 
 // CheckFiles says why Postgres would not start with its configuration and data directory.
-func CheckFiles(ctx context.Context, o Options) error {
+func CheckFiles(ctx context.Context, o process.Options) error {
 	c := o.Config
 	self, _ := c.Self()
 	if self.Witness {
 		return nil
 	}
-	release, _ := loadRelease(c) // Run reports an error
-	return instance.CheckFiles(ctx, instance.Config{Major: release.Release.Major, Cluster: c.Cluster, Reader: self.Reader, BinDir: o.BinDir, DataDir: c.Postgres.Data, StateDir: c.State, RunDir: c.Run, OSUser: o.OSUser, Own: ownOf(c)})
+	release, _ := pgversion.Load(c) // Run reports an error
+	return instance.CheckFiles(ctx, instance.Config{Major: release.Release.Major, Cluster: c.Cluster, Reader: self.Reader, BinDir: o.BinDir, DataDir: c.Postgres.Data, StateDir: c.State, RunDir: c.Run, OSUser: o.OSUser, Own: process.OwnSettings(c)})
 }
 
 // CheckArchives reads the archives that c names. The agent starts without this check, because a
 // bucket outage must not keep the database down.
 func CheckArchives(ctx context.Context, c *config.Node) error {
-	owner, err := archiveOwner(c)
+	owner, err := lineage.ArchiveOwner(c)
 	if self, _ := c.Self(); err != nil || self.Witness {
 		return err
 	}
 	control, noData := wal.ReadControl(c.Postgres.Data)
-	if noData != nil && firstOf(c) == c.Node {
+	if noData != nil && bootstrap.FirstNode(c) == c.Node {
 		err = c.At("from_archive", backup.CheckSource(ctx, c.FromArchive))
 	}
-	if f, _ := loadRelease(c); f.Release.System != "" { // the data directory may still be the old one
+	if f, _ := pgversion.Load(c); f.Release.System != "" { // the data directory may still be the old one
 		control.System, _ = strconv.ParseUint(f.Release.System, 10, 64)
 	}
 	return errors.Join(err, backup.Check(ctx, withArchiveName(c), owner, control.System))
@@ -85,7 +90,7 @@ func CheckArchives(ctx context.Context, c *config.Node) error {
 
 // CheckHostServices reports errors in postgres.tls, hooks and notify. They do not keep an agent from starting.
 func CheckHostServices(c *config.Node) error {
-	if _, err := loadServerCertificate(c); err != nil {
+	if _, err := certwatch.LoadServerCertificate(c); err != nil {
 		return c.At("postgres.tls", err)
 	}
 	return errors.Join(rolehook.Check(c), c.CheckNotifyFiles())

@@ -13,7 +13,12 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/observe"
+	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
+	"github.com/holdfast-db/holdfast/internal/node/process"
+	"github.com/holdfast-db/holdfast/internal/node/profile"
 	"github.com/holdfast-db/holdfast/internal/node/proxyhub"
+	"github.com/holdfast-db/holdfast/internal/node/store"
 )
 
 // maxProxyCredentials keeps the cluster state small. Any number of proxies can share one.
@@ -21,9 +26,9 @@ const maxProxyCredentials = 100
 
 // proxyLink connects the proxy hub to the agent. It implements proxyhub.Source.
 type proxyLink struct {
-	*process
-	obs      *observations
-	store    *stateStore
+	*process.Process
+	obs      *observe.Observations
+	store    *store.Store
 	inst     *instance.Instance
 	identity *pki.LiveIdentity
 	hub      *proxyhub.Hub
@@ -35,15 +40,15 @@ type proxyLink struct {
 }
 
 func newProxyLink(a *agent, identity *pki.LiveIdentity) *proxyLink {
-	l := &proxyLink{process: a.process, obs: a.obs, store: a.store, inst: a.inst, identity: identity}
+	l := &proxyLink{Process: a.Process, obs: a.obs, store: a.store, inst: a.inst, identity: identity}
 	l.blocked = func() bool { return a.status.CommitsBlocked() }
 	l.hub = proxyhub.New(l, identity.ProxyServerTLS(), a.Log)
-	l.hub.Patience = profileOf(a.Config).Patience
+	l.hub.Patience = profile.Of(a.Config).Patience
 	return l
 }
 
 // observe runs on the event loop after each step.
-func (l *proxyLink) observe(v observed) {
+func (l *proxyLink) observe(v observe.Snapshot) {
 	if open := v.AcceptsWrites(); open != l.open || v.ClusterState.Version != l.version {
 		l.open, l.version = open, v.ClusterState.Version
 		l.hub.Changed()
@@ -56,7 +61,7 @@ func (l *proxyLink) State() cluster.ClusterState {
 
 // withPlatformToken adds the credential of the platform's own proxies, which is not in Raft.
 func (l *proxyLink) withPlatformToken(s cluster.ClusterState) cluster.ClusterState {
-	if p, ok := l.Platform().(ProxyPlatform); ok {
+	if p, ok := l.Platform().(orchestrator.WithProxies); ok {
 		if token := p.ProxyToken(); token != "" {
 			s.Proxies = append(slices.Clip(s.Proxies), cluster.ProxyCredential{Name: "chart", TokenHash: api.HashProxyToken(token)})
 		}
@@ -71,7 +76,7 @@ func (l *proxyLink) Read(ctx context.Context) (cluster.ClusterState, error) {
 	if err != nil {
 		return cluster.ClusterState{}, err
 	}
-	c, _, err := unpack(v)
+	c, _, err := store.Decode(v)
 	return l.withPlatformToken(c.State), err
 }
 
@@ -144,9 +149,9 @@ func (l *proxyLink) Update() api.ProxyUpdate {
 func (l *proxyLink) serveAdmin(ctx context.Context, q api.ProxyRequest) (out api.ProxyReply) {
 	state, err := l.store.Update(ctx, func(s *cluster.ClusterState) (err error) {
 		s.Proxies, err = changeProxies(s.Proxies, q)
-		return refusal(err)
+		return process.Refusal(err)
 	})
-	if out.Reply = replyOf(err); err != nil {
+	if out.Reply = store.ReplyOf(err); err != nil {
 		return out
 	}
 	l.Tell(cluster.Applied{Version: state.Version, Epoch: state.Epoch})

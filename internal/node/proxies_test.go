@@ -5,6 +5,8 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
+	"github.com/holdfast-db/holdfast/internal/node/process"
 )
 
 func TestChangeProxies(t *testing.T) {
@@ -26,7 +28,7 @@ func TestChangeProxies(t *testing.T) {
 }
 
 type tokenPlatform struct {
-	plainHost
+	orchestrator.PlainHost
 	token string
 }
 
@@ -34,7 +36,7 @@ func (p tokenPlatform) ProxyToken() string { return p.token }
 
 func TestPlatformToken(t *testing.T) {
 	for token, want := range map[string]int{"": 0, "secret": 1} {
-		l := proxyLink{process: &process{Options: Options{Platform: tokenPlatform{token: token}}}}
+		l := proxyLink{Process: &process.Process{Options: process.Options{Platform: tokenPlatform{token: token}}}}
 		if got := l.withPlatformToken(cluster.ClusterState{}).Proxies; len(got) != want || want == 1 && got[0].TokenHash != api.HashProxyToken(token) {
 			t.Errorf("token %q: %v", token, got)
 		}

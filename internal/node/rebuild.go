@@ -5,12 +5,14 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/observe"
+	"github.com/holdfast-db/holdfast/internal/node/process"
 )
 
 // rebuilds answers the Postgres manager's questions during a rewind or clone.
 type rebuilds struct {
-	*process
-	obs *observations
+	*process.Process
+	obs *observe.Observations
 }
 
 // done records the result. It waits after a failure, because the core retries at once.

@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
+	"github.com/holdfast-db/holdfast/internal/node/store"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 )
@@ -26,8 +27,8 @@ func TestReleasedFields(t *testing.T) {
 	}
 	s.Add("introduction", reflect.TypeFor[transport.Handshake]())
 	s.Add("bootstrap", reflect.TypeFor[change.Founder]())
-	s.Add("state", reflect.TypeFor[content]())
-	s.Add("proposed", reflect.TypeFor[answeredProposal]())
+	s.Add("state", reflect.TypeFor[store.Record]())
+	s.Add("proposed", reflect.TypeFor[store.ProposeResponse]())
 	s.Add("credential", reflect.TypeFor[instance.Credential]())
 	s.Add("reply", reflect.TypeFor[api.Reply]())
 	s.Add("local", reflect.TypeFor[api.Local]())
@@ -75,7 +76,7 @@ func testRaftState(t *testing.T, release released.Release) {
 		t.Fatal(err)
 	}
 	p := lastProposal(t, dir, held.Last)
-	c, _, err := unpack(quorum.Value{Epoch: p.NextEpoch, Version: p.Version + 1, Data: p.Data})
+	c, _, err := store.Decode(quorum.Value{Epoch: p.NextEpoch, Version: p.Version + 1, Data: p.Data})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -13,28 +13,31 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/lineage"
+	"github.com/holdfast-db/holdfast/internal/node/pgversion"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
+	"github.com/holdfast-db/holdfast/internal/node/store"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 )
 
 // releasedStates returns each cluster state in a released Raft log. Today's code must keep all of
 // its values, and must not need a later format for them.
-func releasedStates(t *testing.T, r released.Release, stateDir string) (states []content) {
+func releasedStates(t *testing.T, r released.Release, stateDir string) (states []store.Record) {
 	t.Helper()
-	store, err := raftboltdb.NewBoltStore(filepath.Join(r.Copy(t, stateDir), "register", "raft.db"))
+	db, err := raftboltdb.NewBoltStore(filepath.Join(r.Copy(t, stateDir), "register", "raft.db"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer func() { _ = store.Close() }()
+	defer func() { _ = db.Close() }()
 	var entry raft.Log
-	for index := uint64(1); store.GetLog(index, &entry) == nil; index++ {
+	for index := uint64(1); db.GetLog(index, &entry) == nil; index++ {
 		if entry.Type != raft.LogCommand {
 			continue
 		}
 		p := released.Decode[quorum.Proposal](t, entry.Data)
-		released.Decode[content](t, p.Data)
-		c, _, err := unpack(quorum.Value{Epoch: p.NextEpoch, Version: p.Version + 1, Data: p.Data})
-		if format := formatOf(c.State); err != nil || format != c.Format {
+		released.Decode[store.Record](t, p.Data)
+		c, _, err := store.Decode(quorum.Value{Epoch: p.NextEpoch, Version: p.Version + 1, Data: p.Data})
+		if format := store.FormatOf(c.State); err != nil || format != c.Format {
 			t.Fatalf("entry %d has format %d and now needs %d: %v", index, c.Format, format, err)
 		}
 		states = append(states, c)
@@ -65,10 +68,10 @@ func TestReleasedLineage(t *testing.T) {
 		c := &config.Node{State: r.Copy(t, "state"), Identity: r.Copy(t, "identity")}
 		states := releasedStates(t, r, "state")
 		last := states[len(states)-1]
-		if got, want := loadLineage(c.State).Get(), change.LineageOf(last.State, last.System); got != want || got.Born == 0 {
+		if got, want := lineage.Load(c.State).Get(), change.LineageOf(last.State, last.System); got != want || got.Born == 0 {
 			t.Errorf("stored lineage %+v, and the cluster state's is %+v", got, want)
 		}
-		if earlierDatabase(c, r.Read(t, "identity/ca.crt")) == "" {
+		if lineage.EarlierDatabase(c, r.Read(t, "identity/ca.crt")) == "" {
 			t.Error("bootstrapped.json does not prevent another bootstrap")
 		}
 	})
@@ -102,11 +105,11 @@ func TestReleasedMajorUpgrade(t *testing.T) {
 			t.Errorf("phases %v, want %v", phases, want)
 		}
 		for phase, archive := range map[string]string{"cloning": "test-pg15", "rolled-back": "test", "done": "test-pg15"} {
-			released.Decode[releaseFile](t, r.Read(t, "upgrade/"+phase+"/postgres-version.json"))
+			released.Decode[pgversion.File](t, r.Read(t, "upgrade/"+phase+"/postgres-version.json"))
 			c := &config.Node{Cluster: "test", State: r.Copy(t, "upgrade/"+phase)}
-			f, err := loadRelease(c)
-			if err != nil || f.Release != entered[phase] || f.Bins[14] == "" || f.Bins[15] == "" || ArchiveName(c) != archive {
-				t.Errorf("%s: the node has %+v and the archive %s, the cluster %+v: %v", phase, f, ArchiveName(c), entered[phase], err)
+			f, err := pgversion.Load(c)
+			if err != nil || f.Release != entered[phase] || f.Bins[14] == "" || f.Bins[15] == "" || pgversion.ArchiveName(c) != archive {
+				t.Errorf("%s: the node has %+v and the archive %s, the cluster %+v: %v", phase, f, pgversion.ArchiveName(c), entered[phase], err)
 			}
 		}
 	})

@@ -12,19 +12,26 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/certrenew"
+	"github.com/holdfast-db/holdfast/internal/node/lineage"
 	"github.com/holdfast-db/holdfast/internal/node/membership"
+	"github.com/holdfast-db/holdfast/internal/node/membersync"
 	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport"
+	"github.com/holdfast-db/holdfast/internal/node/pgversion"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
+	"github.com/holdfast-db/holdfast/internal/node/recovery"
+	"github.com/holdfast-db/holdfast/internal/node/setaside"
+	"github.com/holdfast-db/holdfast/internal/node/store"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 )
 
 func TestReleasedRequests(t *testing.T) {
 	var s released.Schema
 	s.Add("command", reflect.TypeFor[cluster.Command]())
-	s.Add("join", reflect.TypeFor[joinRequest]())
-	s.Add("joined", reflect.TypeFor[joinResponse]())
-	s.Add("roster", reflect.TypeFor[rosterMessage]())
+	s.Add("join", reflect.TypeFor[membersync.JoinRequest]())
+	s.Add("joined", reflect.TypeFor[membersync.JoinResponse]())
+	s.Add("roster", reflect.TypeFor[membersync.Message]())
 	s.Add("member-request", reflect.TypeFor[api.MemberRequest]())
 	s.Add("member-reply", reflect.TypeFor[api.MemberReply]())
 	s.Add("cluster-request", reflect.TypeFor[api.ClusterRequest]())
@@ -42,19 +49,19 @@ func TestReleasedRequests(t *testing.T) {
 	s.Add("import-reply", reflect.TypeFor[pgimport.Reply]())
 	s.Add("renewal", reflect.TypeFor[pki.Renewal]())
 	released.Keeps(t, "fields/requests.txt", s.Fields)
-	released.Keeps(t, "peer-routes.txt", []string{pathFounding, pathRead, pathPropose, pathStatus, pathAttend, pathCommand,
-		pathCredential, pathMembers, pathJoin, api.PathMember, backup.Path, pgimport.Path, api.PathUpgrade, certrenew.Path,
-		pathRepair, pathFullCopy, pathLinkSet, pagecheck.Path})
+	released.Keeps(t, "peer-routes.txt", []string{transport.PathFounding, transport.PathRead, transport.PathPropose, transport.PathStatus, transport.PathAttend, transport.PathCommand,
+		transport.PathCredential, transport.PathMembers, transport.PathJoin, api.PathMember, backup.Path, pgimport.Path, api.PathUpgrade, certrenew.Path,
+		transport.PathRepair, transport.PathFullCopy, transport.PathLinkSet, pagecheck.Path})
 }
 
 func TestReleasedFileFields(t *testing.T) {
 	var s released.Schema
-	s.Add("recovery.json", reflect.TypeFor[recoveryFile]())
-	s.Add("set-aside.json", reflect.TypeFor[yieldError]())
-	s.Add("postgres-version.json", reflect.TypeFor[releaseFile]())
-	s.Add("lineage.json", reflect.TypeFor[storedLineage]())
-	s.Add("origin.json", reflect.TypeFor[storedOrigin]())
-	s.Add("bootstrapped.json", reflect.TypeFor[databaseMarker]())
+	s.Add("recovery.json", reflect.TypeFor[recovery.File]())
+	s.Add("set-aside.json", reflect.TypeFor[setaside.Yield]())
+	s.Add("postgres-version.json", reflect.TypeFor[pgversion.File]())
+	s.Add("lineage.json", reflect.TypeFor[lineage.Record]())
+	s.Add("origin.json", reflect.TypeFor[lineage.OriginRecord]())
+	s.Add("bootstrapped.json", reflect.TypeFor[lineage.BootstrapMarker]())
 	released.Keeps(t, "fields/files.txt", s.Fields)
 }
 
@@ -81,7 +88,7 @@ func testMembershipAndSettings(t *testing.T, release released.Release) {
 	for name, data := range map[string][]byte{
 		"Raft log": lastProposal(t, raftDir, held.Last).Data, "recovery.json": release.Read(t, "recovery.json"),
 	} {
-		var c content
+		var c store.Record
 		if err := json.Unmarshal(data, &c); err != nil {
 			t.Fatal(err)
 		}
@@ -91,11 +98,11 @@ func testMembershipAndSettings(t *testing.T, release released.Release) {
 			r.Settings.Revision != 1 || r.Settings.Values["work_mem"] != "12MB" || len(r.Settings.HBA) != 1 {
 			t.Errorf("%s: cluster state %+v", name, r)
 		}
-		if format := formatOf(r); format != c.Format {
+		if format := store.FormatOf(r); format != c.Format {
 			t.Errorf("%s: the unchanged state now needs format %d, which the release cannot read", name, format)
 		}
 	}
-	if f := released.Decode[recoveryFile](t, release.Read(t, "recovery.json")); release != released.Second {
+	if f := released.Decode[recovery.File](t, release.Read(t, "recovery.json")); release != released.Second {
 		if checkReleasedMembers(t, "the roster of recovery.json", f.Roster); f.Version != 1 {
 			t.Errorf("recovery.json has format %d", f.Version)
 		}

@@ -12,15 +12,18 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/lineage"
+	"github.com/holdfast-db/holdfast/internal/node/process"
+	"github.com/holdfast-db/holdfast/internal/node/status"
 )
 
 // reloader applies changes of node.yaml to a running agent.
 type reloader struct {
-	*process
+	*process.Process
 	host    *hostServices
 	inst    *instance.Instance
 	archive *archiveLink
-	notify  *notifications
+	notify  *status.Notifications
 
 	rules atomic.Pointer[[]string] // postgres.hba in force; status does not wait for mu
 
@@ -47,15 +50,15 @@ func (r *reloader) reload(ctx context.Context) (out api.Reload, err error) {
 		err = r.trySettings(ctx, cmp.Or(r.last, r.Config), next)
 	}
 	if err != nil {
-		return out, fmt.Errorf("%w: %w", errConfig, err)
+		return out, fmt.Errorf("%w: %w", process.ErrConfig, err)
 	}
-	if originOf(next) != originOf(cmp.Or(r.last, r.Config)) { // the next start would refuse it
-		if err := checkOrigin(ctx, next); err != nil {
-			return out, fmt.Errorf("%w: %w", errConfig, err)
+	if lineage.OriginOf(next) != lineage.OriginOf(cmp.Or(r.last, r.Config)) { // the next start would refuse it
+		if err := lineage.CheckOrigin(ctx, next); err != nil {
+			return out, fmt.Errorf("%w: %w", process.ErrConfig, err)
 		}
 	}
 	if err := r.host.reload(next); err != nil {
-		return out, fmt.Errorf("%w: %w", errConfig, err)
+		return out, fmt.Errorf("%w: %w", process.ErrConfig, err)
 	}
 	c := *r.Config
 	c.Postgres.TLS, c.Hooks, c.Notify = next.Postgres.TLS, next.Hooks, next.Notify
@@ -68,7 +71,7 @@ func (r *reloader) reload(ctx context.Context) (out api.Reload, err error) {
 	if r.inst != nil {
 		r.archive.backups.Configure(c.Archive)
 		r.archive.pages.configure(c.PageCheck)
-		out.Postgres, err = r.inst.Renew(ctx, ownOf(&c))
+		out.Postgres, err = r.inst.Renew(ctx, process.OwnSettings(&c))
 	}
 	r.Log.Info("configuration reloaded", "pending_postgres_restart", strings.Join(out.Postgres, ", "), "pending_agent_restart", strings.Join(out.Agent, ", "), "err", err)
 	return out, err

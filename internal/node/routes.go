@@ -10,47 +10,51 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/commands"
+	"github.com/holdfast-db/holdfast/internal/node/guard"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport"
+	"github.com/holdfast-db/holdfast/internal/node/server"
+	"github.com/holdfast-db/holdfast/internal/node/status"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
 // peerRoutes returns the requests that this agent answers for the other agents.
 func (a *agent) peerRoutes() http.Handler {
 	mux := http.NewServeMux()
-	handle(mux, pathFounding, a.startup.ServeFounding)
-	handle(mux, pathMembers, infallible(a.members.ServeMembers))
-	handle(mux, pathJoin, infallible(a.members.ServeJoin))
-	handle(mux, api.PathMember, infallible(a.admin.ServeMember))
-	handle(mux, backup.Path, infallible(a.archive.serveBackup))
-	handle(mux, pagecheck.Path, infallible(a.pages.serve))
-	handle(mux, pgimport.Path, infallible(a.serveImport))
-	handle(mux, api.PathUpgrade, func(ctx context.Context, _ cluster.Identity, q api.UpgradeRequest) (api.UpgradeReply, error) {
+	server.FromPeer(mux, transport.PathFounding, a.startup.ServeFounding)
+	server.FromPeer(mux, transport.PathMembers, server.Infallible(a.members.ServeMembers))
+	server.FromPeer(mux, transport.PathJoin, server.Infallible(a.members.ServeJoin))
+	server.FromPeer(mux, api.PathMember, server.Infallible(a.admin.ServeMember))
+	server.FromPeer(mux, backup.Path, server.Infallible(a.archive.serveBackup))
+	server.FromPeer(mux, pagecheck.Path, server.Infallible(a.pages.serve))
+	server.FromPeer(mux, pgimport.Path, server.Infallible(a.serveImport))
+	server.FromPeer(mux, api.PathUpgrade, func(ctx context.Context, _ cluster.Identity, q api.UpgradeRequest) (api.UpgradeReply, error) {
 		return a.upgrade.Serve(ctx, q), nil
 	})
-	mux.HandleFunc("GET "+pathLinkSet, a.upgrade.ServeLinkSet)
-	handle(mux, api.PathNotifyTest, infallible(a.status.Notifications.ServePeerTest))
-	mux.HandleFunc("POST "+pathRepair, a.serveRepair)
-	handle(mux, pathFullCopy, a.admin.ServeFullCopy)
-	handle(mux, pathRead, a.store.ServeRead)
-	handle(mux, pathPropose, a.store.ServePropose)
-	handle(mux, pathStatus, func(_ context.Context, _ cluster.Identity, req statusRequest) (api.Local, error) {
+	mux.HandleFunc("GET "+transport.PathLinkSet, a.upgrade.ServeLinkSet)
+	server.FromPeer(mux, api.PathNotifyTest, server.Infallible(a.status.Notifications.ServePeerTest))
+	mux.HandleFunc("POST "+transport.PathRepair, a.serveRepair)
+	server.FromPeer(mux, transport.PathFullCopy, a.admin.ServeFullCopy)
+	server.FromPeer(mux, transport.PathRead, a.store.ServeRead)
+	server.FromPeer(mux, transport.PathPropose, a.store.ServePropose)
+	server.FromPeer(mux, transport.PathStatus, func(_ context.Context, _ cluster.Identity, req status.Request) (api.Local, error) {
 		if !req.Routine {
 			a.CheckLinks.Store(true)
 		}
 		return a.status.Local(), nil
 	})
-	handle(mux, pathCommand, func(ctx context.Context, _ cluster.Identity, c cluster.Command) (api.Reply, error) {
+	server.FromPeer(mux, transport.PathCommand, func(ctx context.Context, _ cluster.Identity, c cluster.Command) (api.Reply, error) {
 		return a.admin.Run(ctx, c)
 	})
-	handle(mux, pathAttend, func(context.Context, cluster.Identity, struct{}) (struct{}, error) {
+	server.FromPeer(mux, transport.PathAttend, func(context.Context, cluster.Identity, struct{}) (struct{}, error) {
 		if a.inst != nil {
 			a.inst.Attend()
 		}
 		return struct{}{}, nil
 	})
-	handle(mux, pathCredential, func(_ context.Context, from cluster.Identity, _ struct{}) (instance.Credential, error) {
+	server.FromPeer(mux, transport.PathCredential, func(_ context.Context, from cluster.Identity, _ struct{}) (instance.Credential, error) {
 		if a.inst == nil {
 			return instance.Credential{}, errors.New("a witness has no Postgres")
 		}
@@ -62,28 +66,28 @@ func (a *agent) peerRoutes() http.Handler {
 // adminRoutes returns the requests that this agent answers on the admin socket.
 func (a *agent) adminRoutes() http.Handler {
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET /status", func(w http.ResponseWriter, r *http.Request) { reply(w, a.status.Cluster(r.Context()), nil) })
-	mux.HandleFunc("GET "+pathAccepted, func(w http.ResponseWriter, _ *http.Request) {
+	mux.HandleFunc("GET /status", func(w http.ResponseWriter, r *http.Request) { server.Reply(w, a.status.Cluster(r.Context()), nil) })
+	mux.HandleFunc("GET "+guard.PathAccepted, func(w http.ResponseWriter, _ *http.Request) {
 		if !a.obs.Latest().Known {
 			w.WriteHeader(http.StatusServiceUnavailable)
 		}
 	})
 	mux.HandleFunc("POST /reload", func(w http.ResponseWriter, r *http.Request) {
-		ctx, cancel := context.WithTimeout(r.Context(), answerWithin)
+		ctx, cancel := context.WithTimeout(r.Context(), commands.AnswerTimeout)
 		defer cancel()
 		out, err := a.reload.reload(ctx)
-		reply(w, out, err)
+		server.Reply(w, out, err)
 	})
 	mux.HandleFunc("POST "+backup.Path, a.archive.serveBackupAdmin)
-	mux.HandleFunc("POST "+pagecheck.Path, fromAdmin(a.pages.serveAdmin))
-	mux.HandleFunc("POST "+api.PathCluster, fromAdmin(a.admin.ServeCluster))
-	mux.HandleFunc("POST "+api.PathSettings, fromAdmin(a.admin.ServeSettings))
-	mux.HandleFunc("POST "+api.PathMember, fromAdmin(a.admin.RunOnMember))
-	mux.HandleFunc("POST "+pgimport.Path, fromAdmin(a.imports.Serve))
-	mux.HandleFunc("POST "+api.PathUpgrade, fromAdmin(a.upgrade.Serve))
-	mux.HandleFunc("POST "+api.PathProxies, fromAdmin(a.proxies.serveAdmin))
-	mux.HandleFunc("POST "+api.PathDisconnect, fromAdmin(a.admin.Disconnect))
-	mux.HandleFunc("POST "+api.PathNotifyTest, fromAdmin(a.status.Notifications.ServeTest))
+	mux.HandleFunc("POST "+pagecheck.Path, server.FromAdmin(a.pages.serveAdmin))
+	mux.HandleFunc("POST "+api.PathCluster, server.FromAdmin(a.admin.ServeCluster))
+	mux.HandleFunc("POST "+api.PathSettings, server.FromAdmin(a.admin.ServeSettings))
+	mux.HandleFunc("POST "+api.PathMember, server.FromAdmin(a.admin.RunOnMember))
+	mux.HandleFunc("POST "+pgimport.Path, server.FromAdmin(a.imports.Serve))
+	mux.HandleFunc("POST "+api.PathUpgrade, server.FromAdmin(a.upgrade.Serve))
+	mux.HandleFunc("POST "+api.PathProxies, server.FromAdmin(a.proxies.serveAdmin))
+	mux.HandleFunc("POST "+api.PathDisconnect, server.FromAdmin(a.admin.Disconnect))
+	mux.HandleFunc("POST "+api.PathNotifyTest, server.FromAdmin(a.status.Notifications.ServeTest))
 	mux.HandleFunc("POST /command", func(w http.ResponseWriter, r *http.Request) {
 		var c cluster.Command
 		b, err := io.ReadAll(io.LimitReader(r.Body, transport.MaxBody))
@@ -94,7 +98,7 @@ func (a *agent) adminRoutes() http.Handler {
 		if err == nil {
 			out, err = a.admin.Run(r.Context(), c)
 		}
-		reply(w, out, err)
+		server.Reply(w, out, err)
 	})
 	return mux
 }

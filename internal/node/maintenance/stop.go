@@ -18,6 +18,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/guard"
+	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -33,7 +35,7 @@ const (
 
 // StopNode prepares this host for a shutdown: it switches over if it can, then stops the agent
 // and Postgres. The agent goes first, because it would restart Postgres.
-func StopNode(ctx context.Context, o node.Options, progress io.Writer) error {
+func StopNode(ctx context.Context, o process.Options, progress io.Writer) error {
 	if _, err := os.Stat(o.Config.Run); errors.Is(err, fs.ErrNotExist) {
 		return nil // nothing has run since the host booted
 	}
@@ -60,7 +62,7 @@ func StopNode(ctx context.Context, o node.Options, progress io.Writer) error {
 	if self, _ := o.Config.Self(); self.Witness {
 		return nil
 	}
-	if err := node.StopPostgres(context.WithoutCancel(ctx), o, fastStopWithin); err != nil || last.Primary != o.Config.Node {
+	if err := guard.StopPostgres(context.WithoutCancel(ctx), o, fastStopWithin); err != nil || last.Primary != o.Config.Node {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, archiveWithin)

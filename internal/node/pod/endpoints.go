@@ -15,7 +15,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 
 	"github.com/holdfast-db/holdfast/internal/infra/kube"
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
 )
 
 // Annotations that name the term of an EndpointSlice's last writer.
@@ -48,11 +48,11 @@ type endpointPort struct {
 
 // route is where a primary wants a Service to lead.
 type route struct {
-	term      node.Term
+	term      orchestrator.Term
 	endpoints []endpoint
 }
 
-func (p *platform) routeTo(term node.Term, pods ...string) route {
+func (p *platform) routeTo(term orchestrator.Term, pods ...string) route {
 	r := route{term: term}
 	for _, name := range pods {
 		if x, ok := p.peers.get(name); ok {
@@ -66,7 +66,7 @@ func (p *platform) routeTo(term node.Term, pods ...string) route {
 // publish points a Service at r. The order fences a deposed primary: it reads the slice, confirms
 // its term with a Raft majority, and writes only if the slice is unchanged. A successor's write
 // therefore fails either the confirmation or the write, however long this process pauses.
-func (p *platform) publish(ctx context.Context, service string, r route, confirm func(context.Context, node.Term) error) error {
+func (p *platform) publish(ctx context.Context, service string, r route, confirm func(context.Context, orchestrator.Term) error) error {
 	ctx, cancel := context.WithTimeout(ctx, publishTimeout)
 	defer cancel()
 	slice, err := p.readSlice(ctx, service)

@@ -12,7 +12,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/client-go/dynamic"
 
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
 )
 
 // register is one API object with optimistic locking, for orders of events that the chart's tests
@@ -46,21 +46,23 @@ func TestDeposedPrimaryCannotPublish(t *testing.T) {
 	p := &platform{Options: Options{Log: slog.New(slog.DiscardHandler)},
 		api:   kubeAPI{slices: &register{}, services: &register{object: &unstructured.Unstructured{}}},
 		peers: &peers{byName: map[string]peer{"old": {IP: "192.0.2.1"}, "new": {IP: "192.0.2.2"}}}}
-	publish := func(pod string, term node.Term, confirm func() error) error {
-		return p.publish(t.Context(), "db-rw", p.routeTo(term, pod), func(context.Context, node.Term) error { return confirm() })
+	publish := func(pod string, term orchestrator.Term, confirm func() error) error {
+		return p.publish(t.Context(), "db-rw", p.routeTo(term, pod), func(context.Context, orchestrator.Term) error { return confirm() })
 	}
 	confirmed := func() error { return nil }
-	overtakenBy := func(term node.Term) func() error { return func() error { return publish("new", term, confirmed) } }
+	overtakenBy := func(term orchestrator.Term) func() error {
+		return func() error { return publish("new", term, confirmed) }
+	}
 	for _, step := range []struct {
 		name    string
-		term    node.Term
+		term    orchestrator.Term
 		confirm func() error
 	}{
-		{"pauses before it creates the slice", node.Term{Epoch: 1}, overtakenBy(node.Term{Epoch: 2})},
-		{"pauses, and the slice already has the successor's address", node.Term{Epoch: 3}, overtakenBy(node.Term{Epoch: 4})},
-		{"is not confirmed", node.Term{Epoch: 3}, func() error { return errors.New("deposed") }},
-		{"pauses during a recovery", node.Term{Epoch: 5}, overtakenBy(node.Term{Generation: 1, Epoch: 6})},
-		{"has a majority of the members that the recovery gave up", node.Term{Epoch: 99}, confirmed},
+		{"pauses before it creates the slice", orchestrator.Term{Epoch: 1}, overtakenBy(orchestrator.Term{Epoch: 2})},
+		{"pauses, and the slice already has the successor's address", orchestrator.Term{Epoch: 3}, overtakenBy(orchestrator.Term{Epoch: 4})},
+		{"is not confirmed", orchestrator.Term{Epoch: 3}, func() error { return errors.New("deposed") }},
+		{"pauses during a recovery", orchestrator.Term{Epoch: 5}, overtakenBy(orchestrator.Term{Generation: 1, Epoch: 6})},
+		{"has a majority of the members that the recovery gave up", orchestrator.Term{Epoch: 99}, confirmed},
 	} {
 		refused := publish("old", step.term, step.confirm)
 		slice, err := p.readSlice(t.Context(), "db-rw")

@@ -12,7 +12,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -79,7 +79,7 @@ func notifyOf(dir string, keys map[string]string) (s notify.Settings, err error)
 }
 
 // followNotify applies changes of the Secret. While it is invalid, the previous settings stay.
-func (p *platform) followNotify(ctx context.Context, agent node.Control) {
+func (p *platform) followNotify(ctx context.Context, agent orchestrator.Control) {
 	applied := p.config.Notify
 	for p.NotifyDir != "" {
 		next, err := readNotify(p.NotifyDir)
@@ -97,7 +97,7 @@ func (p *platform) followNotify(ctx context.Context, agent node.Control) {
 		if err != nil {
 			problem = "cannot use the Secret in notify.existingSecret: " + err.Error()
 		}
-		if agent.Alarms().Set(node.AlarmNotifySecret, problem); !wait.Sleep(ctx, 5*time.Second) {
+		if agent.Alarms().Set(orchestrator.AlarmNotifySecret, problem); !wait.Sleep(ctx, 5*time.Second) {
 			return
 		}
 	}

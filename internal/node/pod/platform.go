@@ -16,8 +16,8 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -28,7 +28,7 @@ const (
 	alarmAfter     = 3 * time.Second
 )
 
-// platform implements node.Platform.
+// platform implements platform.Platform.
 type platform struct {
 	Options
 	config *config.Node
@@ -147,7 +147,7 @@ func isBound(claim *unstructured.Unstructured) bool {
 	return name != ""
 }
 
-func (p *platform) Run(ctx context.Context, agent node.Control) {
+func (p *platform) Run(ctx context.Context, agent orchestrator.Control) {
 	var work sync.WaitGroup
 	work.Go(func() { p.maintainApp(ctx, agent) })
 	work.Go(func() { p.reloadSecrets(ctx, agent) })
@@ -162,18 +162,18 @@ type published struct {
 	at time.Time
 }
 
-func (p *platform) maintainServices(ctx context.Context, agent node.Control) {
+func (p *platform) maintainServices(ctx context.Context, agent orchestrator.Control) {
 	last := map[string]published{}
 	for working := time.Now(); ; {
 		pause := routeInterval
 		switch err := p.updateServices(ctx, agent, last); {
 		case err == nil:
 			working = time.Now()
-			agent.Alarms().Set(node.AlarmServiceUpdate, "")
+			agent.Alarms().Set(orchestrator.AlarmServiceUpdate, "")
 		case time.Since(working) < alarmAfter:
 			pause = retryInterval
 		default:
-			agent.Alarms().Set(node.AlarmServiceUpdate, err.Error())
+			agent.Alarms().Set(orchestrator.AlarmServiceUpdate, err.Error())
 		}
 		select {
 		case <-ctx.Done():
@@ -187,7 +187,7 @@ func (p *platform) maintainServices(ctx context.Context, agent node.Control) {
 // updateServices moves -rw as soon as this node is elected: a rejected client retries at once, but
 // one that is sent to a dead node waits for its timeout. -ro comes second, because kube-proxy
 // applies changes at most once a second.
-func (p *platform) updateServices(ctx context.Context, agent node.Control, last map[string]published) error {
+func (p *platform) updateServices(ctx context.Context, agent orchestrator.Control, last map[string]published) error {
 	lead := agent.Leadership()
 	if !lead.Elected {
 		p.routed.Store(false)

@@ -15,10 +15,10 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/maintenance"
+	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
 )
 
 // Options describe the pod. The chart supplies them.
@@ -36,7 +36,7 @@ type Options struct {
 	AppUser, AppDatabase, AppPasswordFile string
 
 	// Agent runs the agent until ctx ends, and leaves Postgres running.
-	Agent func(ctx context.Context, c *config.Node, p node.Platform) error
+	Agent func(ctx context.Context, c *config.Node, p orchestrator.Platform) error
 	// Output receives the Postgres log and the progress of a shutdown.
 	Output io.Writer
 	Log    *slog.Logger

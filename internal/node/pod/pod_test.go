@@ -14,7 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/process"
 )
 
 func check(t *testing.T, err error) {
@@ -130,7 +130,7 @@ func TestBootstrapsAlone(t *testing.T) {
 		_, c := testPod(t, "db-0")
 		expect(c, !single, !single)
 		expect(c, single, single)
-		check(t, errors.Join(os.MkdirAll(node.VoterDir(c), 0o700), os.WriteFile(node.VoterDir(c)+"/voter", nil, 0o600)))
+		check(t, errors.Join(os.MkdirAll(process.VoterDir(c), 0o700), os.WriteFile(process.VoterDir(c)+"/voter", nil, 0o600)))
 		expect(c, !single, single)
 		check(t, errors.Join(os.RemoveAll(c.State), os.Mkdir(c.Postgres.Data, 0o700)))
 		expect(c, !single, single)

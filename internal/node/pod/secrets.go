@@ -9,15 +9,15 @@ import (
 	"strings"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // maintainApp applies the application's Secret once in each term, and whenever it changes.
-func (p *platform) maintainApp(ctx context.Context, agent node.Control) {
+func (p *platform) maintainApp(ctx context.Context, agent orchestrator.Control) {
 	var applied instance.App
-	var appliedIn node.Term
+	var appliedIn orchestrator.Term
 	for wait.Sleep(ctx, time.Second) {
 		problem := ""
 		if lead := agent.Leadership(); lead.Open {
@@ -32,7 +32,7 @@ func (p *platform) maintainApp(ctx context.Context, agent node.Control) {
 				p.appReady.Store(true)
 			}
 		}
-		agent.Alarms().Set(node.AlarmAppRole, problem)
+		agent.Alarms().Set(orchestrator.AlarmAppRole, problem)
 	}
 }
 
@@ -45,9 +45,9 @@ func (p *platform) readApp() (instance.App, error) {
 	return instance.App{User: p.AppUser, Password: password, Database: p.AppDatabase}, err
 }
 
-var _ node.ProxyPlatform = (*platform)(nil)
+var _ orchestrator.WithProxies = (*platform)(nil)
 
-// ProxyToken implements node.ProxyPlatform. The kubelet keeps the file current, on tmpfs.
+// ProxyToken implements orchestrator.WithProxies. The kubelet keeps the file current, on tmpfs.
 func (p *platform) ProxyToken() string {
 	text, _ := os.ReadFile(filepath.Join(p.CADir, "proxy-token")) // an earlier chart has none
 	if token := strings.TrimSpace(string(text)); len(token) >= 16 {
@@ -57,7 +57,7 @@ func (p *platform) ProxyToken() string {
 }
 
 // reloadSecrets reloads the agent when the kubelet replaces a certificate or credentials file.
-func (p *platform) reloadSecrets(ctx context.Context, agent node.Control) {
+func (p *platform) reloadSecrets(ctx context.Context, agent orchestrator.Control) {
 	read := func() (all []byte) {
 		tls, archive := p.config.Postgres.TLS, p.config.Archive
 		for _, path := range []string{tls.Cert, tls.CA, archive.CredentialsFile, archive.CAFile} {

@@ -17,7 +17,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
@@ -141,7 +141,7 @@ func (v volume) bootstrapsAlone(single func() (bool, error)) (bool, error) {
 		return false, err
 	}
 	marker := v.path(singleFile)
-	if raft, _ := os.ReadDir(node.VoterDir(v.Node)); len(raft) > 0 || v.hasData() {
+	if raft, _ := os.ReadDir(process.VoterDir(v.Node)); len(raft) > 0 || v.hasData() {
 		_, err := os.Stat(marker)
 		if errors.Is(err, fs.ErrNotExist) {
 			return false, nil

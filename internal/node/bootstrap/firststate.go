@@ -1,0 +1,171 @@
+package bootstrap
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
+	"github.com/holdfast-db/holdfast/internal/node/lineage"
+	"github.com/holdfast-db/holdfast/internal/node/process"
+	"github.com/holdfast-db/holdfast/internal/node/quorum"
+	"github.com/holdfast-db/holdfast/internal/node/store"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+// ensureInitialState makes the first data directory and writes the first cluster
+// state, unless that has been done.
+func (b *Bootstrapper) ensureInitialState(ctx context.Context) (cluster.Incarnation, error) {
+	for {
+		each, cancel := context.WithTimeout(ctx, b.store.Timeout)
+		v, err := b.store.ReadValue(each)
+		cancel()
+		if err == nil && v.Version > 0 {
+			return b.inst.Incarnation(), nil
+		}
+		if err == nil {
+			inc, err := b.createFirstDirectory(ctx)
+			if err != nil {
+				return 0, err
+			}
+			if err := b.writeInitialState(ctx, inc); err == nil {
+				return inc, nil
+			}
+			b.proc.Log.Info("cannot write the initial cluster state yet", "err", err)
+		}
+		select {
+		case <-ctx.Done():
+			return 0, context.Cause(ctx)
+		case <-time.After(100 * time.Millisecond):
+		}
+	}
+}
+
+// ResumeInitialState is firstWrite for a first node whose bootstrap was interrupted. It restarts the
+// agent if it has created a data directory.
+func (b *Bootstrapper) ResumeInitialState(ctx context.Context, had cluster.Incarnation) {
+	if _, err := b.ensureInitialState(ctx); err != nil {
+		if ctx.Err() == nil {
+			b.proc.Cancel(err)
+		}
+		return
+	}
+	if b.inst.Incarnation() != had {
+		b.proc.Cancel(process.ErrRestart)
+	}
+}
+
+// createFirstDirectory initializes, restores or adopts the data directory.
+func (b *Bootstrapper) createFirstDirectory(ctx context.Context) (cluster.Incarnation, error) {
+	if inc := b.inst.Incarnation(); inc != 0 {
+		return inc, nil
+	}
+	defer b.obs.SetStartup("")
+	if err := b.awaitUnusedArchive(ctx); err != nil {
+		return 0, err
+	}
+	b.obs.SetStartup(b.proc.Config.Node + " is initializing the first data directory; the other nodes will clone it")
+	if err := b.restoreFirst(ctx); err != nil {
+		return 0, err
+	}
+	if _, err := os.Stat(filepath.Join(b.proc.Config.Postgres.Data, "PG_VERSION")); err == nil {
+		b.proc.Log.Info("adopting the data directory", "dir", b.proc.Config.Postgres.Data)
+		return b.inst.Adopt(ctx)
+	}
+	b.proc.Log.Info("initializing the data directory", "dir", b.proc.Config.Postgres.Data)
+	return b.inst.Create(ctx)
+}
+
+// awaitUnusedArchive repeats the check of awaitFounders. The other members may have bootstrapped Raft
+// without seeing the archive, and a bootstrap may resume long after it began.
+func (b *Bootstrapper) awaitUnusedArchive(ctx context.Context) error {
+	for told := ""; ; {
+		err := checkOwnArchiveUnused(ctx, b.proc.Config, true)
+		if err == nil {
+			return nil
+		}
+		if err.Error() != told {
+			told = err.Error()
+			b.reportObjection(told)
+		}
+		if !wait.Sleep(ctx, blockedBootstrapRetry) {
+			return context.Cause(ctx)
+		}
+	}
+}
+
+func (b *Bootstrapper) writeInitialState(ctx context.Context, inc cluster.Incarnation) error {
+	system, history, err := b.inst.Identity(ctx)
+	if err != nil {
+		return err
+	}
+	var nodes []cluster.Node
+	for _, m := range b.proc.Config.Members {
+		nodes = append(nodes, cluster.Node{ID: cluster.NodeID(m.Name), Voter: lineage.FounderID(b.proc.CA, m.Name), Witness: m.Witness, Reader: m.Reader})
+	}
+	r := change.FirstState(cluster.Member{Node: b.proc.Self, Incarnation: inc}, history, nodes, process.ModeOf(b.proc.Config), b.proc.Config.K)
+	if r.CommonFormat = b.bootstrapFormat(ctx); r.CommonFormat >= 2 && b.inst.Adopted() {
+		r.Origin = time.Now().UnixMicro()
+	}
+	if err := b.bootstrapZones(&r); err != nil {
+		return err
+	}
+	data, err := store.Encode(b.proc.Config.Cluster, system, r)
+	if err != nil {
+		return err
+	}
+	each, cancel := context.WithTimeout(ctx, b.store.Timeout)
+	defer cancel()
+	res := b.store.Propose(each, quorum.Proposal{NextEpoch: 1, Data: data})
+	if res.Outcome != quorum.Applied {
+		return errors.Join(fmt.Errorf("write the initial cluster state: outcome %s", res.Outcome), res.Err)
+	}
+	b.proc.Lineage.Set(change.LineageOf(r, system))
+	return nil
+}
+
+// bootstrapZones applies cross_zone to the first cluster state.
+func (b *Bootstrapper) bootstrapZones(r *cluster.ClusterState) error {
+	if b.proc.Config.CrossZone && r.CommonFormat < 1 {
+		b.proc.Log.Warn("cross-zone commits are off because a member runs an older version; upgrade it and run `holdfast cluster set --cross-zone`")
+		return nil
+	}
+	return change.SetCrossZone(r, b.proc.Config.CrossZone, b.proc.Roster.Current())
+}
+
+// bootstrapFormat returns the format that all initial members support.
+func (b *Bootstrapper) bootstrapFormat(ctx context.Context) int {
+	format := store.Format
+	for _, m := range b.proc.Config.Members {
+		f, known := b.founderFormats[m.Name]
+		if !known && m.Name != b.proc.Config.Node {
+			each, cancel := context.WithTimeout(ctx, 2*time.Second)
+			var answer change.Founder
+			_ = b.client.Post(each, cluster.NodeID(m.Name), transport.PathFounding, struct{}{}, &answer) // no answer counts as format 0
+			cancel()
+			f, known = answer.Format, true
+		}
+		if known {
+			format = min(format, f)
+		}
+	}
+	return format
+}
+
+// restoreFirst creates the first data directory from from_archive, if that is set.
+func (b *Bootstrapper) restoreFirst(ctx context.Context) error {
+	from := b.proc.Config.FromArchive
+	if _, err := os.Stat(filepath.Join(b.proc.Config.Postgres.Data, "PG_VERSION")); err == nil || from.URL == "" {
+		return nil
+	}
+	err := b.backups.RestoreFirst(ctx, from, b.inst.TablespacePrefix(), func(p archive.Progress) {
+		b.obs.SetStartup(fmt.Sprintf("%s is restoring %s: %s, %d of %d MB", b.proc.Self, from.URL, p.Phase, p.Done>>20, p.Total>>20))
+	})
+	return b.proc.Config.At("from_archive", err)
+}

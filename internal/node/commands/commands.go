@@ -1,0 +1,216 @@
+package commands
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/latch"
+	"github.com/holdfast-db/holdfast/internal/node/observe"
+	"github.com/holdfast-db/holdfast/internal/node/process"
+	"github.com/holdfast-db/holdfast/internal/node/proxyhub"
+	"github.com/holdfast-db/holdfast/internal/node/recovery"
+	"github.com/holdfast-db/holdfast/internal/node/status"
+	"github.com/holdfast-db/holdfast/internal/node/store"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
+)
+
+// checkpointTimeout bounds the checkpoint before a switchover: without it the
+// switchover only takes longer.
+const checkpointTimeout = 15 * time.Second
+
+// attendTimeout is how long a switchover waits for standbys to hear of it.
+const attendTimeout = 100 * time.Millisecond
+
+// AnswerTimeout bounds how long a person waits for the core.
+const AnswerTimeout = 30 * time.Second
+
+// Admin runs the commands that arrive on the admin socket or are forwarded by a peer.
+type Admin struct {
+	proc    *process.Process
+	obs     *observe.Observations
+	store   *store.Store
+	client  *transport.Client
+	inst    *instance.Instance // nil on a witness
+	parts   Parts
+	pending pendingCommands
+}
+
+// Parts are the other parts of the agent that commands use.
+type Parts struct {
+	Status   *status.Reporter
+	Recovery *recovery.Recoverer
+	Backups  *backup.Service // nil on a witness
+	Proxies  *proxyhub.Hub
+	Latches  []*latch.Alarm // the alarms that `holdfast acknowledge` ends
+
+	PeerFormats  func() map[cluster.NodeID]int            // as the connected agents announced them
+	ProbeLink    func(context.Context, cluster.ProbeLink) // gives the result to the core
+	FlushArchive func(context.Context, api.Status)        // adds a last commit to the archive
+}
+
+// New returns an Admin.
+func New(p *process.Process, obs *observe.Observations, state *store.Store, client *transport.Client, inst *instance.Instance, parts Parts) *Admin {
+	return &Admin{proc: p, obs: obs, store: state, client: client, inst: inst, parts: parts}
+}
+
+// Deliver hands the core's answer to the command that waits for it. It never blocks.
+func (a *Admin) Deliver(x cluster.Answer) { a.pending.answer(x) }
+
+// Run takes an admin command to whoever can carry it out, and waits for the
+// answer.
+func (a *Admin) Run(ctx context.Context, c cluster.Command) (api.Reply, error) {
+	if !c.Forwarded {
+		if to := a.executorOf(ctx, c); to != "" && to != a.proc.Self {
+			c.Forwarded = true
+			var r api.Reply
+			err := a.client.Post(ctx, to, transport.PathCommand, c, &r)
+			if _, unheard := errors.AsType[*url.Error](err); unheard {
+				err = fmt.Errorf("this command must run on %s, which is unreachable (%s)", to, api.ShortError(err))
+			}
+			return r, err
+		}
+	}
+	c.Forwarded = true // it is where it can be carried out
+	if c.Kind == cluster.Reinit && c.FullCopy {
+		return a.reinitInFull(ctx, c)
+	}
+	if a.inst != nil && c.Kind == cluster.Restart {
+		if err := a.inst.CheckRestart(ctx); err != nil {
+			return api.Reply{Text: fmt.Sprintf("Postgres on %s was not restarted: %v", a.proc.Self, err)}, nil
+		}
+	}
+	if a.inst != nil && (c.Kind == cluster.Switchover || c.Kind == cluster.Restart) {
+		if c.Kind == cluster.Switchover {
+			a.parts.Backups.AwaitFirstUpload(ctx)
+		}
+		if why := a.prepareShutdown(ctx); why != "" {
+			return api.Reply{Text: why}, nil
+		}
+		if c.Kind == cluster.Switchover {
+			a.probeStandbys(ctx)
+		}
+		return a.drainedCommand(ctx, c, func(ctx context.Context, c cluster.Command) (api.Reply, error) {
+			a.alertStandbys(ctx)
+			return a.askCore(ctx, c)
+		})
+	}
+	return a.askCore(ctx, c)
+}
+
+// askCore gives a command to the core and waits for the answer.
+func (a *Admin) askCore(ctx context.Context, c cluster.Command) (api.Reply, error) {
+	got := make(chan cluster.Answer, 1)
+	c.ID = a.pending.add(a.proc.ID, got)
+	defer a.pending.remove(c.ID)
+	a.proc.Tell(c)
+	select {
+	case x := <-got:
+		return api.Reply{OK: x.OK, Unknown: x.Unknown, Text: x.Text, Announcement: x.Announcement}, nil
+	case <-ctx.Done():
+		return api.Reply{}, context.Cause(ctx)
+	case <-time.After(AnswerTimeout):
+		return api.Reply{Unknown: true, Text: a.noAnswer()}, nil
+	}
+}
+
+// prepareShutdown shortens a switchover or restart: it runs a checkpoint, so that the shutdown
+// checkpoint has less to write. It returns a refusal if
+// the shutdown checkpoint would take too long.
+func (a *Admin) prepareShutdown(ctx context.Context) (why string) {
+	if err := a.inst.SwitchSegment(ctx); err != nil {
+		a.proc.Log.Info("WAL switch before shutdown failed", "err", err)
+	}
+	early, cancel := context.WithTimeout(ctx, checkpointTimeout)
+	defer cancel()
+	for began := time.Now(); ; began = time.Now() {
+		err := a.inst.Checkpoint(early)
+		if early.Err() != nil && ctx.Err() == nil {
+			return fmt.Sprintf("not started: a checkpoint did not finish within %s, and writes would block during the shutdown checkpoint. Retry in a minute or under less write load", checkpointTimeout)
+		}
+		if err != nil {
+			a.proc.Log.Info("checkpoint before shutdown failed", "err", err)
+		}
+		if err != nil || time.Since(began) < a.proc.Timing.BackupStop/2 { // the shutdown checkpoint will take as long
+			break
+		}
+	}
+	return ""
+}
+
+// alertStandbys makes the standbys poll faster for a moment.
+func (a *Admin) alertStandbys(ctx context.Context) {
+	soon, cancel := context.WithTimeout(ctx, attendTimeout)
+	defer cancel()
+	var all sync.WaitGroup
+	for _, id := range a.client.Peers() {
+		all.Go(func() {
+			var none struct{}
+			if err := a.client.Post(soon, id, transport.PathAttend, struct{}{}, &none); err != nil {
+				a.proc.Log.Debug("cannot notify standby of planned shutdown", "node", id, "err", err)
+			}
+		})
+	}
+	all.Wait()
+}
+
+// executorOf is the node that a request is for; empty: any.
+func (a *Admin) executorOf(ctx context.Context, c cluster.Command) cluster.NodeID {
+	switch c.Kind {
+	case cluster.Switchover, cluster.Restart:
+		return a.obs.Latest().ClusterState.Primary.Node
+	case cluster.FailoverAllowDataLoss:
+		for _, m := range a.parts.Status.Cluster(ctx).Members {
+			if m.Leads {
+				return cluster.NodeID(m.Node)
+			}
+		}
+	}
+	return ""
+}
+
+// noAnswer explains why the core has not answered a command.
+func (a *Admin) noAnswer() string {
+	if why, on := a.obs.ActiveAlarms()[cluster.AlarmNoQuorum.String()]; on || !a.obs.Latest().Known {
+		return "outcome unknown: " + cmp.Or(why, "the cluster state has not been read yet") + ". The command may still run once a majority of agents is back; see `holdfast status`"
+	}
+	return "timed out: the command may still run; see `holdfast status`"
+}
+
+// pendingCommands routes the core's answers to the requests that wait for them.
+type pendingCommands struct {
+	count   atomic.Uint64
+	waiting sync.Map // command ID to chan<- cluster.Answer
+}
+
+func (p *pendingCommands) add(processID uint64, answer chan<- cluster.Answer) (id uint64) {
+	id = processID<<20 | p.count.Add(1)&(1<<20-1)
+	p.waiting.Store(id, answer)
+	return id
+}
+
+func (p *pendingCommands) remove(id uint64) { p.waiting.Delete(id) }
+
+func (p *pendingCommands) answer(x cluster.Answer) {
+	if c, ok := p.waiting.LoadAndDelete(x.ID); ok {
+		c.(chan<- cluster.Answer) <- x
+	}
+}
+
+// probeStandbys gives the core current results before it picks the target of a switchover.
+func (a *Admin) probeStandbys(ctx context.Context) {
+	var all sync.WaitGroup
+	for _, s := range a.obs.Latest().ClusterState.S {
+		all.Go(func() { a.parts.ProbeLink(ctx, cluster.ProbeLink{To: s.Node, Postgres: true}) })
+	}
+	all.Wait()
+}

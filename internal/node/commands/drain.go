@@ -1,0 +1,62 @@
+package commands
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+)
+
+// drainedCommand runs a switchover or restart while the proxies hold their clients.
+func (a *Admin) drainedCommand(ctx context.Context, c cluster.Command, run func(context.Context, cluster.Command) (api.Reply, error)) (api.Reply, error) {
+	if !a.obs.Latest().Open { // the core refuses
+		return run(ctx, c)
+	}
+	began := time.Now()
+	end, unfinished, err := a.parts.Proxies.Drain(ctx)
+	if err != nil {
+		return api.Reply{}, err
+	}
+	defer end()
+	if len(unfinished) > 0 && c.RequireDrain {
+		return api.Reply{Text: "not started, because " + strings.Join(unfinished, ", and ")}, nil
+	}
+	if len(unfinished) > 0 {
+		a.proc.Log.Warn("proxies did not drain", "proxies", strings.Join(unfinished, "; "))
+	} else if n := len(a.parts.Proxies.Proxies()); n > 0 {
+		a.proc.Log.Info("drained the proxies", "count", n, "took", time.Since(began))
+	}
+	r, err := run(a.proc.Ctx, c) // the drain must outlast a client that goes away
+	for _, text := range unfinished {
+		r.Warnings = append(r.Warnings, text+"; its clients may see errors")
+	}
+	return r, err
+}
+
+// Disconnect ends a role's pooled clients, and then its sessions on every member, which the unpooled clients are among.
+func (a *Admin) Disconnect(ctx context.Context, q api.DisconnectRequest) api.DisconnectReply {
+	s := a.parts.Status.Cluster(ctx)
+	out := api.DisconnectReply{Role: q.Role}
+	out.Pooled, out.Unconfirmed = a.parts.Proxies.Disconnect(ctx, q.Role, s.Proxies)
+	members := slices.DeleteFunc(s.Members, func(m api.Member) bool { return m.Postgres == "" })
+	replies := make([]api.MemberReply, len(members))
+	var all sync.WaitGroup
+	for i, m := range members {
+		all.Go(func() {
+			ctx, cancel := context.WithTimeout(ctx, AnswerTimeout/3)
+			defer cancel()
+			replies[i] = a.RunOnMember(ctx, api.MemberRequest{Node: cluster.NodeID(m.Node), Op: api.OpEndSessions, Role: q.Role})
+		})
+	}
+	all.Wait()
+	for _, r := range replies {
+		if out.Sessions, out.KnownRole = out.Sessions+r.Ended, out.KnownRole || r.KnowsRole; r.Error != "" {
+			out.Unconfirmed = append(out.Unconfirmed, "member "+r.Node+": "+r.Error)
+		}
+	}
+	return out
+}

@@ -1,0 +1,234 @@
+package process
+
+import (
+	"context"
+	crand "crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/binary"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/infra/pki"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/lineage"
+	"github.com/holdfast-db/holdfast/internal/node/membership"
+	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
+	"github.com/holdfast-db/holdfast/internal/node/pgversion"
+	"github.com/holdfast-db/holdfast/internal/node/profile"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
+)
+
+// Process is what all parts of one run of the agent share. Its fields are set before they start.
+type Process struct {
+	Options  Options
+	Config   *config.Node
+	Self     cluster.NodeID
+	Member   config.Member
+	MemberID string // from this node's certificate; empty for an initial member
+	CA       []byte // the CA certificate that the cluster was created with
+	ID       uint64 // random; its upper bits number this process's effects
+	Started  time.Time
+	Timing   cluster.Timing
+	Log      *slog.Logger
+	Alarms   *alarm.Board       // alarms raised outside the core
+	Roster   *membership.Roster // the current members; c.Members may be outdated
+	Lineage  *lineage.File
+	Release  pgversion.File
+
+	Recovering atomic.Bool // a recovery is not final: the member list is neither sent nor taken
+	CheckLinks atomic.Bool // the core is to probe its links soon
+
+	Ctx    context.Context
+	Cancel context.CancelCauseFunc
+	Work   sync.WaitGroup
+	Events chan cluster.Event
+}
+
+func New(o Options) (*Process, error) {
+	p := &Process{Options: o, Config: o.Config, Self: cluster.NodeID(o.Config.Node), Log: o.Log, Started: time.Now(),
+		Alarms: alarm.NewBoard(o.Log), Events: make(chan cluster.Event, 1024), ID: RandomID()>>24 | 1<<39}
+	p.Member, _ = o.Config.Self()
+	if p.Options.Notify == nil {
+		p.Options.Notify = func(string) {}
+	}
+	if p.Options.Calm == nil {
+		p.Options.Calm = func(bool) {}
+	}
+	err := os.MkdirAll(p.VoterDir(), 0o700)
+	if err != nil {
+		return nil, fmt.Errorf("create the state directory: %w", err)
+	}
+	if p.Roster, err = membership.Load(p.Config); err != nil {
+		p.Log.Warn("cannot read the saved member list; using node.yaml until a peer sends it", "err", err)
+	}
+	if p.Release, err = pgversion.Load(p.Config); err != nil {
+		return nil, err
+	}
+	p.Lineage = lineage.Load(p.Config.State)
+	if h, ok := p.Roster.Current().Host(p.Self); ok {
+		p.Member.Reader = h.Reader // a recovery makes a read replica a full member
+	}
+	return p, nil
+}
+
+// LoadIdentity reads this node's certificate, and refuses that of another or a removed member.
+func (p *Process) LoadIdentity() (*pki.LiveIdentity, error) {
+	id, err := pki.LoadIdentity(p.Config.Identity)
+	if err != nil {
+		return nil, err
+	}
+	identity, err := pki.NewLiveIdentity(p.Config.Identity, id)
+	if err != nil {
+		return nil, err
+	}
+	if n := nodeName(identity.TLS()); n != p.Config.Node {
+		return nil, fmt.Errorf("%w: the certificate in %s is for node %q, but the configuration is for node %q", ErrRefused, p.Config.Identity, n, p.Config.Node)
+	}
+	p.MemberID, p.CA = id.MemberID(), pki.OriginalCA(id.CAPEM)
+	if !p.Roster.Current().Admits(p.OwnHost().Identity) {
+		return nil, ErrRemovedEarlier
+	}
+	return identity, nil
+}
+
+// Tell queues an event for the core.
+func (p *Process) Tell(e cluster.Event) {
+	select {
+	case p.Events <- e:
+	case <-p.Ctx.Done():
+	}
+}
+
+// VoterDir returns the directory of a node's Raft files.
+func VoterDir(c *config.Node) string { return filepath.Join(c.State, "register") }
+
+func (p *Process) VoterDir() string { return VoterDir(p.Config) }
+
+// InstanceConfig lacks the callbacks that only a running agent has.
+func (p *Process) InstanceConfig() instance.Config {
+	host, port := SplitAddress(p.Config.BindAddress(p.Member.Postgres))
+	return instance.Config{
+		Cluster: p.Config.Cluster, Self: p.Self, BinDir: p.Options.BinDir, DataDir: p.Config.Postgres.Data, StateDir: p.Config.State, RunDir: p.Config.Run,
+		Major: p.Release.Release.Major, Elected: p.Release.Elected, Sound: p.Release.Sound,
+		Address: host, Port: port, OSUser: p.Options.OSUser, Reader: p.Member.Reader, Own: OwnSettings(p.Config), Patience: profile.Of(p.Config).Patience,
+		Peer: func(id cluster.NodeID) (instance.Endpoint, bool) {
+			m, ok := p.Roster.Current().Host(id)
+			host, port := SplitAddress(p.Platform().Resolve(m.Postgres))
+			return instance.Endpoint{Host: host, Port: port}, ok && !m.Witness
+		},
+		MemberIDs: p.memberIDs, Exe: p.Options.Exe, Log: p.Log, Alarms: p.Alarms,
+	}
+}
+
+func (p *Process) AddressOf(id cluster.NodeID) string {
+	h, _ := p.Roster.Current().Host(id)
+	return h.Address
+}
+
+func (p *Process) IsMember(cert *x509.Certificate) bool {
+	return p.Roster.Current().Admits(transport.IdentityOf(cert))
+}
+
+// IsAt implements quorum.Options.IsAt. An address from the Raft log may no longer be anybody's.
+func (p *Process) IsAt(address string, cert *x509.Certificate) bool {
+	return !slices.ContainsFunc(p.Roster.Current().Hosts, func(h cluster.Host) bool {
+		return h.Address == address && h.Name != transport.IdentityOf(cert).Name
+	})
+}
+
+// OwnHost is this node as its node.yaml and its certificate describe it.
+func (p *Process) OwnHost() cluster.Host { return membership.HostOf(p.Member, p.MemberID) }
+
+// PeersOf returns the names and agent addresses of the other members.
+func (p *Process) PeersOf(m cluster.Membership) (names []cluster.NodeID, addresses map[cluster.NodeID]string) {
+	addresses = map[cluster.NodeID]string{}
+	for _, h := range m.Hosts {
+		if h.Name != p.Self {
+			names, addresses[h.Name] = append(names, h.Name), h.Address
+		}
+	}
+	return names, addresses
+}
+
+// memberIDs implements instance.Config.MemberIDs.
+func (p *Process) memberIDs() map[cluster.NodeID]string {
+	if p.Roster == nil || p.Roster.Current().Version == 0 { // preflight checks have no roster
+		return nil
+	}
+	ids := map[cluster.NodeID]string{}
+	for _, h := range p.Roster.Current().Hosts {
+		ids[h.Name] = h.ID
+	}
+	return ids
+}
+
+func (p *Process) Platform() orchestrator.Platform {
+	if p.Options.Platform == nil {
+		return orchestrator.PlainHost{}
+	}
+	return p.Options.Platform
+}
+
+func nodeName(c *tls.Config) string {
+	if len(c.Certificates) == 0 || c.Certificates[0].Leaf == nil {
+		return ""
+	}
+	return c.Certificates[0].Leaf.Subject.CommonName
+}
+
+func SplitAddress(s string) (string, int) {
+	host, port, err := net.SplitHostPort(s)
+	if err != nil {
+		return "", 0
+	}
+	p, _ := strconv.Atoi(port) // was checked
+	return host, p
+}
+
+// RandomID returns an odd number of 63 bits.
+func RandomID() uint64 {
+	var b [8]byte
+	_, _ = crand.Read(b[:]) // never fails
+	return binary.BigEndian.Uint64(b[:])>>1 | 1
+}
+
+// Options configure the agent.
+type Options struct {
+	Config  *config.Node
+	Reread  func(context.Context) (*config.Node, error) // reads and checks the configuration anew; may be nil
+	BinDir  string                                      // of the PostgreSQL programs
+	Exe     string                                      // this program
+	Version string
+	OSUser  string // runs Postgres when the agent is root; empty otherwise
+	Log     *slog.Logger
+	Guard   func(stop bool)    // tells the process that outlives this one whether to stop Postgres then; may be nil
+	Calm    func(calm bool)    // tells whether the cluster is at rest, so that this process may be too; may be nil
+	Notify  func(state string) // tells the service manager: READY=1, WATCHDOG=1, STATUS=…; may be nil
+
+	Platform orchestrator.Platform // nil on a plain host
+}
+
+func OwnSettings(c *config.Node) instance.Own {
+	slots, _ := config.ParseBytes(c.Postgres.SlotCap) // 0 for config.SlotCapAuto
+	limit, _ := c.Replay.Limit()                      // was checked
+	return instance.Own{Settings: c.Postgres.Settings, HBA: c.Postgres.HBA, SlotCap: slots, MaxReplayDelay: limit, ThrottleCommits: c.Replay.ThrottleCommits}
+}
+
+func ModeOf(c *config.Node) cluster.Mode {
+	if c.Mode == config.ModeRequired {
+		return cluster.Required
+	}
+	return cluster.Preferred
+}

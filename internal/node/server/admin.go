@@ -1,0 +1,42 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"syscall"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/process"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
+)
+
+// ListenAdmin serves routes on the admin socket until stop is called.
+func ListenAdmin(p *process.Process, routes http.Handler) (stop func(), err error) {
+	if err := os.MkdirAll(p.Config.Run, 0o755); err != nil {
+		return nil, fmt.Errorf("create the runtime directory: %w", err)
+	}
+	path := api.AdminSocket(p.Config.Run)
+	d := net.Dialer{Timeout: time.Second}
+	if c, err := d.DialContext(p.Ctx, "unix", path); err == nil {
+		_ = c.Close()
+		return nil, fmt.Errorf("%w: another agent is using the runtime directory %s", process.ErrRefused, p.Config.Run)
+	}
+	_ = os.Remove(path)
+	// Its mode is that of the socket before it has a name: a name in Postgres's user's
+	// directory may be another file's by the time that its mode is changed.
+	lc := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
+		var err error
+		return errors.Join(c.Control(func(fd uintptr) { err = syscall.Fchmod(int(fd), 0o600) }), err)
+	}}
+	l, err := lc.Listen(p.Ctx, "unix", path)
+	if err != nil {
+		return nil, fmt.Errorf("listen on the admin socket: %w", err)
+	}
+	s := &http.Server{Handler: routes, ReadHeaderTimeout: transport.FirstByteTimeout}
+	p.Work.Go(func() { _ = s.Serve(l) })
+	return func() { _ = s.Close() }, nil
+}

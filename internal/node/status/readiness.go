@@ -1,0 +1,89 @@
+package status
+
+import (
+	"sync/atomic"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
+)
+
+// AlarmFailoverNotReady is raised on the primary and the Raft leader while a failover would fail.
+var AlarmFailoverNotReady = alarm.Define("failover-not-ready")
+
+// notReadyAlarmAfter keeps a switchover or an agent restart from raising the alarm.
+const notReadyAlarmAfter = 5 * time.Second
+
+// blockedAfter is when a primary whose commits wait no longer counts as accepting writes. A load
+// balancer then ends its sessions, so the default timing.degrade passes first.
+const blockedAfter = 15 * time.Second
+
+const notReadyPrefix = "automatic failover is not ready: "
+
+// readiness holds the core's latest verdict on whether a failover would work.
+type readiness struct {
+	obstacle atomic.Pointer[string]
+	unready  string      // this member's cluster.Heartbeat.Unready; used only by the event loop
+	blocked  atomic.Bool // commits have been blocked for blockedAfter
+	since    time.Time   // of the current obstacle; used only by the event loop
+}
+
+// UpdateReadiness runs at every tick of the event loop.
+func (r *Reporter) UpdateReadiness(s cluster.State, heard map[cluster.NodeID]cluster.Heartbeat) {
+	r.readiness.update(r.proc.Self, s, heard, r.proc.Alarms)
+}
+
+// Unready returns this member's cluster.Heartbeat.Unready. Only the event loop may call it.
+func (r *Reporter) Unready() string { return r.readiness.unready }
+
+// CommitsBlocked reports whether commits have long waited for standbys.
+func (r *Reporter) CommitsBlocked() bool { return r.readiness.blocked.Load() }
+
+// update runs at every tick of the event loop.
+func (r *readiness) update(self cluster.NodeID, s cluster.State, heard map[cluster.NodeID]cluster.Heartbeat, board *alarm.Board) {
+	obstacle, v := s.FailoverObstacle(), s.View()
+	r.unready = alarm.Unready(board.Active())
+	verdict := obstacle
+	for _, m := range v.ClusterState.S { // these have alarms of their own
+		text := heard[m.Node].Unready
+		if m.Node == self {
+			text = r.unready
+		}
+		if verdict == "" && text != "" {
+			verdict = string(m.Node) + ": " + text
+		}
+	}
+	r.obstacle.Store(&verdict)
+	r.blocked.Store(s.StalledFor() >= blockedAfter)
+	text := ""
+	switch {
+	case obstacle == "" || !hasStandbys(v.ClusterState):
+		r.since = time.Time{}
+	case r.since.IsZero():
+		r.since = time.Now()
+	case time.Since(r.since) >= notReadyAlarmAfter && (v.Primary || v.Leads):
+		text = notReadyPrefix + obstacle
+	}
+	board.Set(AlarmFailoverNotReady, text)
+	board.Set(AlarmLinkBlocked, s.LinkFaults())
+}
+
+func (r *readiness) verdict() (ready bool, reason string) {
+	if p := r.obstacle.Load(); p != nil {
+		return *p == "", *p
+	}
+	return false, "the agent is starting"
+}
+
+// hasStandbys reports whether the cluster is meant to fail over at all.
+func hasStandbys(r cluster.ClusterState) bool {
+	for _, n := range r.Nodes {
+		if !n.Witness && !n.Reader && n.ID != r.Primary.Node {
+			return true
+		}
+	}
+	return false
+}
+
+// AlarmLinkBlocked is raised on a member that cannot connect to another one that is running.
+var AlarmLinkBlocked = alarm.Define("link-blocked")

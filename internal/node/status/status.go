@@ -1,0 +1,166 @@
+package status
+
+import (
+	"context"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/diskusage"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/observe"
+	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
+	"github.com/holdfast-db/holdfast/internal/node/process"
+	"github.com/holdfast-db/holdfast/internal/node/proxyhub"
+	"github.com/holdfast-db/holdfast/internal/node/rolehook"
+	"github.com/holdfast-db/holdfast/internal/node/store"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
+	"github.com/holdfast-db/holdfast/internal/postgres/collation"
+)
+
+// Reporter produces the status of this node and of the cluster.
+type Reporter struct {
+	Notifications *Notifications
+
+	proc      *process.Process
+	obs       *observe.Observations
+	store     *store.Store
+	client    *transport.Client
+	inst      *instance.Instance // nil on a witness
+	sources   Sources
+	readiness readiness
+	overload  overloadReport
+}
+
+// Sources are the other parts of the agent that a status describes. None may wait for I/O.
+type Sources struct {
+	Backups *backup.Service    // nil on a witness
+	Pages   *pagecheck.Service // nil on a witness
+	Disks   *diskusage.Monitor
+	Hook    *rolehook.Runner
+	Proxies *proxyhub.Hub
+
+	Certificates      func() []api.Certificate
+	Collations        func() []collation.Use
+	OwnRules          func() *[]string // postgres.hba in force
+	Flushing          func() bool      // a restartpoint for a major upgrade is running
+	RecoveryAbandoned func() string    // why the last recovery was rolled back
+}
+
+// New returns a Reporter. Its Notifications are not running yet.
+func New(p *process.Process, obs *observe.Observations, state *store.Store, client *transport.Client, inst *instance.Instance, sources Sources) *Reporter {
+	r := &Reporter{proc: p, obs: obs, store: state, client: client, inst: inst, sources: sources}
+	r.Notifications = newNotifications(p, r)
+	return r
+}
+
+// Local returns this node's status. It never waits for I/O.
+func (r *Reporter) Local() api.Local {
+	v := r.obs.Latest()
+	self, _ := v.ClusterState.Node(r.proc.Self)
+	l := api.Local{Node: r.proc.Self, Version: r.proc.Options.Version, Since: r.proc.Started, Known: v.Known, ClusterState: v.ClusterState, Leads: v.Leads, Voter: self.Voter,
+		Phase: v.Phase, Open: v.Open, Promise: v.Promise, Postgres: v.Postgres, Alarms: r.obs.ActiveAlarms(), Startup: v.Startup, Failed: v.Failed,
+		Disks: r.sources.Disks.Volumes(), Certificates: r.sources.Certificates()}
+	l.Recovering, l.RecoveryAbandoned = r.proc.Recovering.Load(), r.sources.RecoveryAbandoned()
+	if !v.Known {
+		l.WithoutStateFor = time.Since(r.proc.Started)
+	}
+	l.AwaitsRaft, l.Busy = !r.store.Votes(), v.Busy
+	l.Flushing = r.sources.Flushing()
+	l.Overloaded = r.overload.String()
+	l.CommitsBlocked = r.readiness.blocked.Load()
+	l.Failovers, l.Seen = r.obs.Failovers()
+	l.Plans = r.obs.Plans()
+	l.Proxies = r.sources.Proxies.Proxies()
+	l.Uptime = time.Since(r.proc.Started)
+	if r.sources.Pages != nil {
+		l.Pages = new(r.sources.Pages.Status())
+	}
+	if r.sources.Backups != nil {
+		l.Archive, l.Backups = r.sources.Backups.Status(), r.sources.Backups.Overview()
+	}
+	if r.Notifications != nil {
+		r.Notifications.describe(&l)
+	}
+	if r.inst != nil {
+		l.OwnRules = r.sources.OwnRules()
+		l.Crash, l.SavedWAL = r.inst.LastCrash(), r.sources.Disks.SavedWAL()
+		l.Lowered, l.Copying, l.Settings = r.inst.Lowered(), r.inst.Copying(), r.inst.SettingsStatus()
+		l.Collations, l.CatchUp, l.Replay = r.sources.Collations(), r.inst.CatchingUp(), r.inst.Replay()
+		if v.Open {
+			l.Unproven = r.inst.Unproven()
+		}
+	}
+	return l
+}
+
+// askTimeout bounds what status waits for a member that does not answer.
+const askTimeout = 700 * time.Millisecond
+
+// slowAskTimeout replaces it for a member that is known to be alive and slow.
+const slowAskTimeout = 6 * time.Second
+
+// Request is the body of pathStatus.
+type Request struct {
+	Routine bool `json:"routine,omitempty"` // nobody is waiting, so the links need no new probe
+}
+
+// Cluster asks every member and combines the answers.
+func (r *Reporter) Cluster(ctx context.Context) api.Status {
+	r.proc.CheckLinks.Store(true)
+	s, _ := r.assemble(ctx, Request{})
+	return s
+}
+
+// assemble also returns the answers, in the order of the members.
+func (r *Reporter) assemble(ctx context.Context, req Request) (api.Status, []*api.Local) {
+	roster, answers, errs := r.ask(ctx, req)
+	s := api.Assemble(r.proc.Config.Cluster, r.proc.Config.Node, api.MembersOf(roster), answers, errs)
+	s.FailoverReady, s.FailoverReason = r.readiness.verdict()
+	for _, m := range s.Members { // the primary or the Raft leader may see an obstacle that this member does not
+		if text := m.Alarms[AlarmFailoverNotReady.String()]; text != "" && s.FailoverReady && m.Node != s.Asked {
+			s.FailoverReady, s.FailoverReason = false, "as seen from "+m.Node+", "+strings.TrimPrefix(text, notReadyPrefix)
+		}
+		if text := alarm.Unready(m.Alarms); text != "" && s.FailoverReady && m.InS { // its next heartbeat will say so too
+			s.FailoverReady, s.FailoverReason = false, m.Node+": "+text
+		}
+	}
+	s.EstimateFailover(r.proc.Timing.Suspect)
+	s.Removed = api.RemovedNames(roster)
+	return s, answers
+}
+
+// AskAll returns the members, and for each its answer or why there is none.
+func (r *Reporter) AskAll(ctx context.Context) (cluster.Membership, []*api.Local, []error) {
+	return r.ask(ctx, Request{})
+}
+
+func (r *Reporter) ask(ctx context.Context, req Request) (cluster.Membership, []*api.Local, []error) {
+	roster := r.proc.Roster.Current()
+	answers := make([]*api.Local, len(roster.Hosts))
+	errs := make([]error, len(roster.Hosts))
+	var all sync.WaitGroup
+	for i, m := range roster.Hosts {
+		all.Go(func() {
+			within := askTimeout
+			if r.overload.isSlow(m.Name) {
+				within = slowAskTimeout
+			}
+			ctx, cancel := context.WithTimeout(ctx, within)
+			defer cancel()
+			var l api.Local
+			if m.Name == r.proc.Self {
+				l = r.Local()
+			} else if errs[i] = r.client.Post(ctx, m.Name, transport.PathStatus, req, &l); errs[i] != nil {
+				return
+			}
+			answers[i] = &l
+		})
+	}
+	all.Wait()
+	return roster, answers, errs
+}

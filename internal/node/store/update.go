@@ -1,0 +1,111 @@
+package store
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/observe"
+	"github.com/holdfast-db/holdfast/internal/node/process"
+	"github.com/holdfast-db/holdfast/internal/node/quorum"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
+)
+
+// RecordFormat keeps CommonFormat current while this node is the Raft leader.
+func (s *Store) RecordFormat(ctx context.Context, obs *observe.Observations) {
+	for pulse.Sleep(ctx, time.Second) {
+		v := obs.Latest()
+		if !v.Leads || !v.Open {
+			continue
+		}
+		if f, _ := CommonFormat(v.ClusterState, s.PeerFormats()); f != v.ClusterState.CommonFormat {
+			_, err := s.Update(ctx, func(*cluster.ClusterState) error { return nil })
+			s.proc.Log.Info("recording the state format that all members support", "format", f, "err", err)
+		}
+	}
+}
+
+// UpdateTimeout bounds the retries of update.
+const UpdateTimeout = 10 * time.Second
+
+// errRetryUpdate marks a failure of one attempt that the next may not meet.
+var errRetryUpdate = errors.New("cannot update the cluster state")
+
+// Update applies change to the current cluster state by compare-and-swap and
+// returns the result. change gets a private copy, may run several times and must be
+// idempotent. It must leave the epoch, the primary, the timelines, S and K to the core.
+//
+// The error wraps ErrRefused if the result needs a format that some member lacks.
+// An error from change is returned as it is. After any other, the outcome is unknown.
+func (s *Store) Update(ctx context.Context, change func(*cluster.ClusterState) error) (cluster.ClusterState, error) {
+	return s.UpdateAnytime(ctx, func(r *cluster.ClusterState) error {
+		if r.Electing() {
+			return fmt.Errorf("%w: an election is in progress", errRetryUpdate)
+		}
+		return change(r)
+	})
+}
+
+// UpdateAnytime is update for fields that no election reads. It does not wait for the end of one,
+// which may depend on this very change.
+func (s *Store) UpdateAnytime(ctx context.Context, change func(*cluster.ClusterState) error) (cluster.ClusterState, error) {
+	ctx, cancel := context.WithTimeout(ctx, UpdateTimeout)
+	defer cancel()
+	for {
+		r, err := s.TryUpdate(ctx, change)
+		if !errors.Is(err, errRetryUpdate) {
+			return r, err
+		}
+		select {
+		case <-ctx.Done():
+			return r, fmt.Errorf("%w; check `holdfast status` and run the command again", err)
+		case <-time.After(s.proc.Timing.Heartbeat):
+		}
+	}
+}
+
+func (s *Store) TryUpdate(ctx context.Context, change func(*cluster.ClusterState) error) (cluster.ClusterState, error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*s.Timeout)
+	defer cancel()
+	v, err := s.ReadValue(ctx)
+	if err != nil || v.Version == 0 {
+		return cluster.ClusterState{}, fmt.Errorf("%w: no Raft quorum", errRetryUpdate)
+	}
+	c, _, err := Decode(v)
+	if err != nil {
+		return c.State, err
+	}
+	r := c.State
+	before, _ := Encode(c.Cluster, c.System, r)
+	var behind []string
+	r.CommonFormat, behind = CommonFormat(r, s.PeerFormats())
+	if err := change(&r); err != nil {
+		return r, err
+	}
+	if FormatOf(r) > r.CommonFormat {
+		return r, fmt.Errorf("%w: this needs the current version of holdfast on every member: upgrade and start %s first", process.ErrRefused, strings.Join(behind, ", "))
+	}
+	data, err := Encode(c.Cluster, c.System, r)
+	if err != nil || bytes.Equal(data, before) {
+		return r, err
+	}
+	res := s.Propose(ctx, quorum.Proposal{Epoch: v.Epoch, Version: v.Version, NextEpoch: uint64(r.Epoch), Data: data})
+	if res.Outcome != quorum.Applied {
+		return r, fmt.Errorf("%w: outcome %s", errRetryUpdate, res.Outcome)
+	}
+	r.Version = res.Value.Version
+	return r, nil
+}
+
+// ReplyOf turns the result of update into the reply to an admin command.
+func ReplyOf(err error) api.Reply {
+	if err == nil {
+		return api.Reply{OK: true, Text: "done"}
+	}
+	return api.Reply{Unknown: !errors.Is(err, process.ErrRefused), Text: strings.TrimPrefix(err.Error(), process.ErrRefused.Error()+": ")}
+}
