@@ -25,7 +25,7 @@ type eventLoop struct {
 	logged   map[string]time.Time // see worthLogging
 	guarded  *bool                // what the guard was last told
 	fault    string               // the last AgentChecked
-	roleWake chan struct{}        // see Control.RoleChanged
+	roleWake chan struct{}        // see orchestrator.Control
 }
 
 func newEventLoop(a *agent, roleWake chan struct{}) *eventLoop {
@@ -186,7 +186,7 @@ func (l *eventLoop) worthLogging(e cluster.Effect, text string) bool {
 	switch x := e.(type) {
 	case cluster.Send, cluster.EnsureSlot, cluster.Follow:
 	case cluster.Alarm:
-		return !x.On // recordAlarm logs it
+		return !x.On // RecordAlarm logs it
 	default:
 		return true
 	}
@@ -275,8 +275,8 @@ func (l *eventLoop) doOnPostgres(e cluster.Effect) {
 	}
 }
 
-// tellGuard says whether Postgres may go on if this agent is gone: not where others
-// would elect another primary.
+// tellGuard tells the guard to stop Postgres after this agent exits, if the other members could then
+// elect another primary.
 func (l *eventLoop) tellGuard(v cluster.View) {
 	stop := v.Primary && len(v.ClusterState.S) > 0 && !v.ClusterState.Paused
 	if l.Options.Guard != nil && v.Known && (l.guarded == nil || stop != *l.guarded) {

@@ -20,8 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
-// CheckDirectory refuses a data directory that is not this node's, and touches
-// nothing.
+// CheckDirectory refuses a data directory that is not this node's. It changes nothing.
 func CheckDirectory(ctx context.Context, o process.Options) error {
 	p := &process.Process{Options: o, Config: o.Config}
 	if p.Member, _ = o.Config.Self(); p.Member.Witness {
@@ -46,8 +45,7 @@ func InMemory(path string) bool {
 	return sf.Type == unix.TMPFS_MAGIC || sf.Type == ramfs
 }
 
-// CheckHost looks for what would keep this node's Postgres from working here, and
-// touches nothing.
+// CheckHost returns what would keep this node's Postgres from working here. It changes nothing.
 func CheckHost(ctx context.Context, o process.Options) []instance.Refusal {
 	c := o.Config
 	self, ok := c.Self()

@@ -125,7 +125,8 @@ func (l *proxyLink) Update() api.ProxyUpdate {
 		return u
 	}
 	u.Primary = string(v.ClusterState.Primary.Node)
-	if u.Open = u.Primary == l.Config.Node && v.AcceptsWrites(); !u.Open {
+	u.Open = u.Primary == l.Config.Node && v.AcceptsWrites()
+	if !u.Open {
 		return u
 	}
 	local := api.Local{Postgres: v.Postgres, Alarms: l.obs.ActiveAlarms(), CommitsBlocked: l.blocked(), Unproven: l.inst.Unproven()}
@@ -151,7 +152,8 @@ func (l *proxyLink) serveAdmin(ctx context.Context, q api.ProxyRequest) (out api
 		s.Proxies, err = changeProxies(s.Proxies, q)
 		return process.Refusal(err)
 	})
-	if out.Reply = store.ReplyOf(err); err != nil {
+	out.Reply = store.ReplyOf(err)
+	if err != nil {
 		return out
 	}
 	l.Tell(cluster.Applied{Version: state.Version, Epoch: state.Epoch})

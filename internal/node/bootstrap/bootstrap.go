@@ -1,3 +1,5 @@
+// Package bootstrap takes a node from its disk to the point where the core can run: it creates a
+// cluster, joins one, or resumes as a member.
 package bootstrap
 
 import (
@@ -28,8 +30,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
-// Bootstrapper takes a node to the point where the core can run. Package change decides
-// whether it bootstraps, joins or rejoins.
+// Bootstrapper carries out the start that package change decides on.
 type Bootstrapper struct {
 	proc     *process.Process
 	obs      *observe.Observations
@@ -55,6 +56,7 @@ func New(p *process.Process, obs *observe.Observations, state *store.Store, clie
 // SavePromise makes the minimum epoch durable. Run opens its file.
 func (b *Bootstrapper) SavePromise(e cluster.Epoch) error { return b.promises.save(e) }
 
+// Close closes the file of the minimum epoch. b may be nil.
 func (b *Bootstrapper) Close() {
 	if b != nil && b.promises != nil {
 		_ = b.promises.close() // every write was flushed
@@ -80,17 +82,22 @@ func (b *Bootstrapper) Run(ctx context.Context) (d cluster.Disk, err error) {
 	case !change.IsBlank(d):
 		return d, nil
 	}
-	switch choice, err := b.awaitFounders(ctx); {
-	case err != nil || choice == change.Finish && b.IsFirstNode():
+	choice, err := b.awaitFounders(ctx)
+	switch {
+	case err != nil:
 		return d, err
+	case choice == change.Finish && b.IsFirstNode(): // the event loop calls ResumeInitialState
+		return d, nil
 	case choice != change.Bootstrap:
 		return d, b.refuseForeignData()
 	}
 	d.Voter, d.HasVoter, d.HasPromise, d.VoterIndex = lineage.FounderID(b.proc.CA, b.proc.Config.Node), true, true, 1
-	if err := b.bootstrapRaft(d.Voter); err != nil || !b.IsFirstNode() {
+	if err := b.bootstrapRaft(d.Voter); err != nil {
 		return d, err
 	}
-	d.Incarnation, err = b.ensureInitialState(ctx)
+	if b.IsFirstNode() {
+		d.Incarnation, err = b.ensureInitialState(ctx)
+	}
 	return d, err
 }
 
@@ -103,20 +110,21 @@ func (b *Bootstrapper) Inspect(d *cluster.Disk) error {
 		_, err = quorum.PutAside(b.proc.VoterDir())
 	}
 	if err != nil {
-		return err
+		return fmt.Errorf("inspect the Raft log: %w", err)
 	}
 	d.Voter, d.HasVoter, d.VoterIndex = held.Voter, held.Voter != 0, held.Last
 	last, err := b.store.LoadLogged()
 	if err != nil {
-		return err
+		return fmt.Errorf("read the end of the Raft log: %w", err)
 	}
 	d.Learners = last.Learners()
 	if b.inst != nil {
-		if d.Incarnation = b.inst.Incarnation(); d.Incarnation == 0 && (!b.IsFirstNode() || last.Version > 0) {
-			err = b.refuseForeignData()
-		}
-		if err != nil {
-			return err
+		d.Incarnation = b.inst.Incarnation()
+		mayAdoptData := b.IsFirstNode() && last.Version == 0
+		if d.Incarnation == 0 && !mayAdoptData {
+			if err := b.refuseForeignData(); err != nil {
+				return err
+			}
 		}
 		if err := lineage.RecordOrigin(b.proc.Config); err != nil {
 			return err
@@ -158,7 +166,7 @@ func (b *Bootstrapper) refuseForeignData() error {
 	return fmt.Errorf("%w: %s is not empty and was not created by this agent: move it away or change postgres.data; this node then clones the primary", process.ErrRefused, b.proc.Config.Postgres.Data)
 }
 
-// ServeFounding answers pathFounding.
+// ServeFounding answers transport.PathFounding.
 func (b *Bootstrapper) ServeFounding(ctx context.Context, _ cluster.Identity, _ struct{}) (change.Founder, error) {
 	f, ok := b.Founder()
 	if !ok {
@@ -184,7 +192,7 @@ func (b *Bootstrapper) awaitFounders(ctx context.Context) (change.Startup, error
 		wait.Sleep(ctx, 2*membersync.Interval)
 	}
 	self, _ := b.Founder()
-	for told := ""; ; {
+	for reported := ""; ; {
 		b.members.ExchangeWithSilent(ctx)
 		if err := b.members.MeetContacts(ctx); err != nil {
 			return change.Wait, err
@@ -209,15 +217,16 @@ func (b *Bootstrapper) awaitFounders(ctx context.Context) (change.Startup, error
 		case choice != change.Wait && choice != change.Refuse:
 			return choice, nil
 		case choice == change.Refuse:
-			if pause = blockedBootstrapRetry; reason != told {
+			pause = blockedBootstrapRetry
+			if reason != reported {
 				b.reportObjection(reason)
 			}
-		case reason != told:
+		case reason != reported:
 			b.proc.Log.Info("waiting for the other members to bootstrap or join the cluster", "missing", reason)
 			b.proc.Options.Notify("STATUS=waiting for " + reason + " to bootstrap the cluster")
 			b.obs.SetStartup("waiting for these members to bootstrap or rejoin the cluster: " + reason)
 		}
-		told = reason
+		reported = reason
 		select {
 		case <-ctx.Done():
 		case <-b.members.Woken():
@@ -241,7 +250,9 @@ func (b *Bootstrapper) askFounders(ctx context.Context) (others []change.Founder
 		}
 		each, cancel := context.WithTimeout(ctx, time.Second)
 		f := change.Founder{Node: m.Name}
-		if f.Silent = api.ShortError(b.client.Post(each, cluster.NodeID(m.Name), transport.PathFounding, struct{}{}, &f)); f.Silent == "" {
+		err := b.client.Post(each, cluster.NodeID(m.Name), transport.PathFounding, struct{}{}, &f)
+		f.Silent = api.ShortError(err)
+		if f.Silent == "" {
 			b.founderFormats[m.Name] = f.Format
 		}
 		cancel()
@@ -250,6 +261,7 @@ func (b *Bootstrapper) askFounders(ctx context.Context) (others []change.Founder
 	return others
 }
 
+// bootstrapRaft writes the first Raft entry, which lists all members of node.yaml, and starts the voter.
 func (b *Bootstrapper) bootstrapRaft(id uint64) error {
 	var all []quorum.Voter
 	for _, m := range b.proc.Config.Members {
@@ -265,7 +277,7 @@ func (b *Bootstrapper) bootstrapRaft(id uint64) error {
 	}
 	n, err := b.store.OpenVoter(id, true, all)
 	if err != nil {
-		return err
+		return fmt.Errorf("create the Raft log: %w", err)
 	}
 	b.obs.SetStartup("")
 	b.store.UseVoter(n, id)
@@ -310,7 +322,7 @@ func checkOwnArchiveUnused(ctx context.Context, c *config.Node, first bool) erro
 	return err
 }
 
-// FirstNode is the node that makes the cluster's first data directory.
+// FirstNode returns the member that creates the cluster's first data directory, or "".
 func FirstNode(c *config.Node) string {
 	i := slices.IndexFunc(c.Members, func(m config.Member) bool { return !m.Witness && !m.Reader })
 	if i < 0 {

@@ -19,8 +19,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
-// ensureInitialState makes the first data directory and writes the first cluster
-// state, unless that has been done.
+// ensureInitialState creates the first data directory and writes the initial cluster state, unless
+// that has been done. It retries until Raft has a quorum.
 func (b *Bootstrapper) ensureInitialState(ctx context.Context) (cluster.Incarnation, error) {
 	for {
 		each, cancel := context.WithTimeout(ctx, b.store.Timeout)
@@ -47,8 +47,8 @@ func (b *Bootstrapper) ensureInitialState(ctx context.Context) (cluster.Incarnat
 	}
 }
 
-// ResumeInitialState is firstWrite for a first node whose bootstrap was interrupted. It restarts the
-// agent if it has created a data directory.
+// ResumeInitialState completes an interrupted bootstrap on the first node, while the core runs. had is
+// the data directory at the start. The agent restarts if there is a new one.
 func (b *Bootstrapper) ResumeInitialState(ctx context.Context, had cluster.Incarnation) {
 	if _, err := b.ensureInitialState(ctx); err != nil {
 		if ctx.Err() == nil {
@@ -85,14 +85,14 @@ func (b *Bootstrapper) createFirstDirectory(ctx context.Context) (cluster.Incarn
 // awaitUnusedArchive repeats the check of awaitFounders. The other members may have bootstrapped Raft
 // without seeing the archive, and a bootstrap may resume long after it began.
 func (b *Bootstrapper) awaitUnusedArchive(ctx context.Context) error {
-	for told := ""; ; {
+	for reported := ""; ; {
 		err := checkOwnArchiveUnused(ctx, b.proc.Config, true)
 		if err == nil {
 			return nil
 		}
-		if err.Error() != told {
-			told = err.Error()
-			b.reportObjection(told)
+		if err.Error() != reported {
+			reported = err.Error()
+			b.reportObjection(reported)
 		}
 		if !wait.Sleep(ctx, blockedBootstrapRetry) {
 			return context.Cause(ctx)
@@ -110,7 +110,8 @@ func (b *Bootstrapper) writeInitialState(ctx context.Context, inc cluster.Incarn
 		nodes = append(nodes, cluster.Node{ID: cluster.NodeID(m.Name), Voter: lineage.FounderID(b.proc.CA, m.Name), Witness: m.Witness, Reader: m.Reader})
 	}
 	r := change.FirstState(cluster.Member{Node: b.proc.Self, Incarnation: inc}, history, nodes, process.ModeOf(b.proc.Config), b.proc.Config.K)
-	if r.CommonFormat = b.bootstrapFormat(ctx); r.CommonFormat >= 2 && b.inst.Adopted() {
+	r.CommonFormat = b.bootstrapFormat(ctx)
+	if r.CommonFormat >= 2 && b.inst.Adopted() {
 		r.Origin = time.Now().UnixMicro()
 	}
 	if err := b.bootstrapZones(&r); err != nil {

@@ -12,16 +12,15 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
 
-// promiseFile keeps the recruit's promise. It has its size from the beginning and
-// is written in place, so that a full disk cannot refuse it; of two slots, each in
-// a block of its own, only one is written at a time, so that a torn write leaves
-// the other.
+// The promise is the minimum epoch: a standby that was detached for an election follows no older
+// primary. Its file is preallocated and written in place, so that a full disk cannot refuse it.
+// It has two slots in separate blocks. Writes alternate, so that a torn write leaves the other slot.
 const (
 	promiseFile = "promise"
 	promiseSlot = 4096
 )
 
-// promises is the file, open.
+// promises is the open file.
 type promises struct {
 	mu       sync.Mutex
 	f        *os.File
@@ -29,7 +28,7 @@ type promises struct {
 	nextSlot int64 // the slot to be written next
 }
 
-// openPromise opens the promise in dir; found says whether a whole one was there.
+// openPromise opens or creates the file in dir. found reports whether it has a valid slot.
 func openPromise(dir string) (_ *promises, found bool, err error) {
 	f, err := os.OpenFile(filepath.Join(dir, promiseFile), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -39,13 +38,13 @@ func openPromise(dir string) (_ *promises, found bool, err error) {
 	buf := make([]byte, 2*promiseSlot)
 	n, _ := f.ReadAt(buf, 0)
 	for slot := range int64(2) {
-		if b := buf[slot*promiseSlot:]; n >= int(slot*promiseSlot)+12 && crc32.ChecksumIEEE(b[:8]) == binary.BigEndian.Uint32(b[8:12]) {
-			if e := cluster.Epoch(binary.BigEndian.Uint64(b)); !found || e >= p.epoch {
-				p.epoch, p.nextSlot, found = e, 1-slot, true
-			}
+		b := buf[slot*promiseSlot:]
+		valid := n >= int(slot*promiseSlot)+12 && crc32.ChecksumIEEE(b[:8]) == binary.BigEndian.Uint32(b[8:12])
+		if e := cluster.Epoch(binary.BigEndian.Uint64(b)); valid && (!found || e >= p.epoch) {
+			p.epoch, p.nextSlot, found = e, 1-slot, true
 		}
 	}
-	if !found { // its size first: zeros carry no checksum that fits
+	if !found { // allocate both slots; zeros have no valid checksum
 		if _, err := f.WriteAt(make([]byte, 2*promiseSlot), 0); err != nil {
 			_ = f.Close()
 			return nil, false, fmt.Errorf("allocate the epoch file: %w", err)
@@ -58,7 +57,7 @@ func openPromise(dir string) (_ *promises, found bool, err error) {
 	return p, found, nil
 }
 
-// save makes the promise durable. It never falls.
+// save makes the minimum epoch durable. It never lowers it.
 func (p *promises) save(e cluster.Epoch) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()

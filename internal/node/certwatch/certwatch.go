@@ -1,3 +1,4 @@
+// Package certwatch keeps the certificates of the agent and of Postgres current, and warns before they expire.
 package certwatch
 
 import (
@@ -28,7 +29,7 @@ const (
 	serverCertMargin = time.Minute
 )
 
-// Watcher keeps the agent's and Postgres's certificates current, and raises their alarms.
+// Watcher holds the certificates in use.
 type Watcher struct {
 	identity *pki.LiveIdentity
 	inst     *instance.Instance // nil on a witness
@@ -49,7 +50,8 @@ func LoadServerCertificate(c *config.Node) (*pki.ServerCertificate, error) {
 	return pki.LoadServerCertificate(files.Cert, files.Key, files.CA, time.Now())
 }
 
-// New only raises an alarm for a bad postgres.tls, which must not keep a member down.
+// New loads postgres.tls and checks all certificates once. A bad postgres.tls only raises an alarm,
+// because it must not keep a member down.
 func New(conf *config.Node, identity *pki.LiveIdentity, inst *instance.Instance, board *alarm.Board, log *slog.Logger) *Watcher {
 	server, err := LoadServerCertificate(conf)
 	c := &Watcher{identity: identity, inst: inst, board: board, log: log, serverErr: err}
@@ -85,6 +87,7 @@ func (c *Watcher) Install(r pki.Renewal) error {
 	return nil
 }
 
+// Run checks the certificates until ctx ends.
 func (c *Watcher) Run(ctx context.Context) {
 	for {
 		select {
@@ -120,7 +123,7 @@ func (c *Watcher) updatePostgres() (problem string) {
 	return problem
 }
 
-// List never waits for I/O.
+// List returns the expiry of each certificate. It never waits for I/O.
 func (c *Watcher) List() []api.Certificate {
 	if c == nil {
 		return nil

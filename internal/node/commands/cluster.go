@@ -64,7 +64,7 @@ func (a *Admin) clusterStep(ctx context.Context, q api.ClusterRequest) (string, 
 	return "", a.updateAndShow(ctx, edit)
 }
 
-// updateAndShow is stateStore.update, and returns once this node's status reflects the change.
+// updateAndShow is store.Store.Update, and returns once this node's status reflects the change.
 func (a *Admin) updateAndShow(ctx context.Context, edit func(*cluster.ClusterState) error) error {
 	r, err := a.store.Update(ctx, edit)
 	if err != nil {
@@ -94,7 +94,7 @@ func (a *Admin) leave(ctx context.Context, s api.Status, q api.ClusterRequest) (
 		}
 		r.CommonFormat, _ = store.CommonFormat(*r, a.parts.PeerFormats()) // a dead member needs no upgrade to be removed
 		switch {
-		case store.FormatOf(*r) > r.CommonFormat: // update refuses
+		case store.FormatOf(*r) > r.CommonFormat: // Update refuses
 			return nil
 		case q.Step == api.StepCheckLeave:
 			return errChecked

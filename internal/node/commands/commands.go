@@ -1,3 +1,4 @@
+// Package commands runs admin commands, on the member that can carry them out.
 package commands
 
 import (
@@ -24,15 +25,14 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
-// checkpointTimeout bounds the checkpoint before a switchover: without it the
-// switchover only takes longer.
+// AnswerTimeout bounds the wait for the core's answer to a command.
+const AnswerTimeout = 30 * time.Second
+
+// checkpointTimeout bounds the checkpoints before a switchover or restart.
 const checkpointTimeout = 15 * time.Second
 
-// attendTimeout is how long a switchover waits for standbys to hear of it.
+// attendTimeout bounds the notice to the standbys before a switchover or restart.
 const attendTimeout = 100 * time.Millisecond
-
-// AnswerTimeout bounds how long a person waits for the core.
-const AnswerTimeout = 30 * time.Second
 
 // Admin runs the commands that arrive on the admin socket or are forwarded by a peer.
 type Admin struct {
@@ -66,45 +66,50 @@ func New(p *process.Process, obs *observe.Observations, state *store.Store, clie
 // Deliver hands the core's answer to the command that waits for it. It never blocks.
 func (a *Admin) Deliver(x cluster.Answer) { a.pending.answer(x) }
 
-// Run takes an admin command to whoever can carry it out, and waits for the
-// answer.
+// Run carries out c here or forwards it to the member that can, and waits for the answer.
 func (a *Admin) Run(ctx context.Context, c cluster.Command) (api.Reply, error) {
 	if !c.Forwarded {
 		if to := a.executorOf(ctx, c); to != "" && to != a.proc.Self {
-			c.Forwarded = true
-			var r api.Reply
-			err := a.client.Post(ctx, to, transport.PathCommand, c, &r)
-			if _, unheard := errors.AsType[*url.Error](err); unheard {
-				err = fmt.Errorf("this command must run on %s, which is unreachable (%s)", to, api.ShortError(err))
-			}
-			return r, err
+			return a.forward(ctx, to, c)
 		}
 	}
-	c.Forwarded = true // it is where it can be carried out
-	if c.Kind == cluster.Reinit && c.FullCopy {
+	c.Forwarded = true // it has reached the member that runs it
+	stopsPrimary := c.Kind == cluster.Switchover || c.Kind == cluster.Restart
+	switch {
+	case c.Kind == cluster.Reinit && c.FullCopy:
 		return a.reinitInFull(ctx, c)
-	}
-	if a.inst != nil && c.Kind == cluster.Restart {
-		if err := a.inst.CheckRestart(ctx); err != nil {
-			return api.Reply{Text: fmt.Sprintf("Postgres on %s was not restarted: %v", a.proc.Self, err)}, nil
-		}
-	}
-	if a.inst != nil && (c.Kind == cluster.Switchover || c.Kind == cluster.Restart) {
-		if c.Kind == cluster.Switchover {
-			a.parts.Backups.AwaitFirstUpload(ctx)
-		}
-		if why := a.prepareShutdown(ctx); why != "" {
-			return api.Reply{Text: why}, nil
-		}
-		if c.Kind == cluster.Switchover {
-			a.probeStandbys(ctx)
-		}
-		return a.drainedCommand(ctx, c, func(ctx context.Context, c cluster.Command) (api.Reply, error) {
-			a.alertStandbys(ctx)
-			return a.askCore(ctx, c)
-		})
+	case stopsPrimary && a.inst != nil:
+		return a.switchOverOrRestart(ctx, c)
 	}
 	return a.askCore(ctx, c)
+}
+
+func (a *Admin) forward(ctx context.Context, to cluster.NodeID, c cluster.Command) (r api.Reply, err error) {
+	c.Forwarded = true
+	err = a.client.Post(ctx, to, transport.PathCommand, c, &r)
+	if _, unreachable := errors.AsType[*url.Error](err); unreachable {
+		err = fmt.Errorf("this command must run on %s, which is unreachable (%s)", to, api.ShortError(err))
+	}
+	return r, err
+}
+
+// switchOverOrRestart prepares Postgres, the proxies and the standbys, and then gives c to the core.
+func (a *Admin) switchOverOrRestart(ctx context.Context, c cluster.Command) (api.Reply, error) {
+	if c.Kind == cluster.Switchover {
+		a.parts.Backups.AwaitFirstUpload(ctx)
+	} else if err := a.inst.CheckRestart(ctx); err != nil {
+		return api.Reply{Text: fmt.Sprintf("Postgres on %s was not restarted: %v", a.proc.Self, err)}, nil
+	}
+	if why := a.prepareShutdown(ctx); why != "" {
+		return api.Reply{Text: why}, nil
+	}
+	if c.Kind == cluster.Switchover {
+		a.probeStandbys(ctx)
+	}
+	return a.drainedCommand(ctx, c, func(ctx context.Context, c cluster.Command) (api.Reply, error) {
+		a.alertStandbys(ctx)
+		return a.askCore(ctx, c)
+	})
 }
 
 // askCore gives a command to the core and waits for the answer.
@@ -123,9 +128,8 @@ func (a *Admin) askCore(ctx context.Context, c cluster.Command) (api.Reply, erro
 	}
 }
 
-// prepareShutdown shortens a switchover or restart: it runs a checkpoint, so that the shutdown
-// checkpoint has less to write. It returns a refusal if
-// the shutdown checkpoint would take too long.
+// prepareShutdown runs checkpoints, so that the shutdown checkpoint of a switchover or restart has
+// less to write. It returns a refusal if that checkpoint would still take too long.
 func (a *Admin) prepareShutdown(ctx context.Context) (why string) {
 	if err := a.inst.SwitchSegment(ctx); err != nil {
 		a.proc.Log.Info("WAL switch before shutdown failed", "err", err)
@@ -163,7 +167,7 @@ func (a *Admin) alertStandbys(ctx context.Context) {
 	all.Wait()
 }
 
-// executorOf is the node that a request is for; empty: any.
+// executorOf returns the member that must run c, or "" if any can.
 func (a *Admin) executorOf(ctx context.Context, c cluster.Command) cluster.NodeID {
 	switch c.Kind {
 	case cluster.Switchover, cluster.Restart:

@@ -37,7 +37,8 @@ func (a *Admin) drainedCommand(ctx context.Context, c cluster.Command, run func(
 	return r, err
 }
 
-// Disconnect ends a role's pooled clients, and then its sessions on every member, which the unpooled clients are among.
+// Disconnect ends a role's pooled clients, and then its sessions on every member.
+// The latter include the unpooled clients.
 func (a *Admin) Disconnect(ctx context.Context, q api.DisconnectRequest) api.DisconnectReply {
 	s := a.parts.Status.Cluster(ctx)
 	out := api.DisconnectReply{Role: q.Role}
@@ -54,7 +55,9 @@ func (a *Admin) Disconnect(ctx context.Context, q api.DisconnectRequest) api.Dis
 	}
 	all.Wait()
 	for _, r := range replies {
-		if out.Sessions, out.KnownRole = out.Sessions+r.Ended, out.KnownRole || r.KnowsRole; r.Error != "" {
+		out.Sessions += r.Ended
+		out.KnownRole = out.KnownRole || r.KnowsRole
+		if r.Error != "" {
 			out.Unconfirmed = append(out.Unconfirmed, "member "+r.Node+": "+r.Error)
 		}
 	}

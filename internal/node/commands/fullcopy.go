@@ -10,6 +10,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
+// ServeFullCopy sets whether this member's next rebuild copies every page.
 func (a *Admin) ServeFullCopy(_ context.Context, _ cluster.Identity, full bool) (struct{}, error) {
 	if a.inst == nil {
 		return struct{}{}, errors.New("a witness has no Postgres")

@@ -22,18 +22,20 @@ func (a *Admin) RunOnMember(ctx context.Context, q api.MemberRequest) (r api.Mem
 	if q.Node == a.proc.Self {
 		r, err = a.runMemberOp(ctx, q)
 	} else if err = a.client.Post(ctx, q.Node, api.PathMember, q, &r); err != nil {
-		if _, unheard := errors.AsType[*url.Error](err); unheard {
+		if _, unreachable := errors.AsType[*url.Error](err); unreachable {
 			err = fmt.Errorf("the agent is unreachable (%s)", api.ShortError(err))
 		} else if a.parts.PeerFormats()[q.Node] == 0 {
 			err = errors.New("the agent is too old for this command: upgrade holdfast there")
 		}
 	}
-	if r.Node = string(q.Node); err != nil {
+	r.Node = string(q.Node)
+	if err != nil {
 		r.Error = err.Error()
 	}
 	return r
 }
 
+// ServeMember runs a request that a peer has forwarded.
 func (a *Admin) ServeMember(ctx context.Context, _ cluster.Identity, q api.MemberRequest) api.MemberReply {
 	q.Node = a.proc.Self
 	return a.RunOnMember(ctx, q)

@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/store"
 )
 
+// ServeSettings lists or changes the cluster-wide Postgres settings.
 func (a *Admin) ServeSettings(ctx context.Context, q api.SettingsRequest) (out api.SettingsReply) {
 	s := a.parts.Status.Cluster(ctx)
 	v := a.obs.Latest()
@@ -28,7 +29,8 @@ func (a *Admin) ServeSettings(ctx context.Context, q api.SettingsRequest) (out a
 	case q.Change != nil:
 		before, after, err = a.changeSettings(ctx, s, q)
 	}
-	if out.Reply, out.Invalid = store.ReplyOf(err), errors.Is(err, process.ErrConfig); err != nil {
+	out.Reply, out.Invalid = store.ReplyOf(err), errors.Is(err, process.ErrConfig)
+	if err != nil {
 		return out
 	}
 	out.Changed, out.Previous = after.Revision != before.Revision, before.Values

@@ -1,3 +1,5 @@
+// Package depcheck checks that this host has the collations, extensions and libraries that its
+// databases depend on.
 package depcheck
 
 import (
@@ -46,7 +48,7 @@ type Watcher struct {
 
 	own atomic.Pointer[[]collation.Use]
 
-	// Used only by run.
+	// Used only by Run.
 	primary  []collation.Use
 	lacking  []extension.Lack
 	preload  string
@@ -61,6 +63,7 @@ func New(p *process.Process, obs *observe.Observations, client *transport.Client
 	return &Watcher{proc: p, obs: obs, client: client, inst: inst}
 }
 
+// Uses returns the collations that the last scan found. It never waits for I/O.
 func (w *Watcher) Uses() []collation.Use {
 	if own := w.own.Load(); own != nil {
 		return *own
@@ -68,6 +71,7 @@ func (w *Watcher) Uses() []collation.Use {
 	return nil
 }
 
+// Run scans and sets the alarms until ctx ends. On a witness it returns at once.
 func (w *Watcher) Run(ctx context.Context) {
 	for w.inst != nil && pulse.Sleep(ctx, time.Second) {
 		if pid := w.inst.ServerPID(); pid != 0 && (pid != w.scanned || time.Now().After(w.nextScan)) {
@@ -105,7 +109,8 @@ func (w *Watcher) scan(ctx context.Context, pid int) {
 			}
 		}
 	}
-	if w.lacking, w.preload = found.Lacking, found.Preload; len(w.lacking) > 0 || w.preload != "" { // somebody is waiting for the alarm to end
+	w.lacking, w.preload = found.Lacking, found.Preload
+	if len(w.lacking) > 0 || w.preload != "" { // somebody is waiting for the alarm to end
 		pause = retryInterval
 	}
 	w.own.Store(new(collation.Distinct(uses)))
@@ -129,7 +134,8 @@ func (w *Watcher) ask(ctx context.Context, primary cluster.NodeID) {
 // judgeCollations returns what keeps a member from replacing the primary, and the alarm's text.
 func judgeCollations(own, primary []collation.Use) (problem, alarmText string) {
 	if u, want, found := collation.Differs(own, primary); found {
-		if problem = fmt.Sprintf("it sorts text differently: %s has version %s here, and %s on the primary", u, u.Actual, want); u.Actual == collation.Unavailable {
+		problem = fmt.Sprintf("it sorts text differently: %s has version %s here, and %s on the primary", u, u.Actual, want)
+		if u.Actual == collation.Unavailable {
 			problem = fmt.Sprintf("%s is unavailable here", u)
 		}
 		return problem, "indexes can give wrong results on this member, because " + problem + ". Install the primary's locales, C library and ICU, and restart Postgres"

@@ -1,3 +1,7 @@
+// Package guard stops Postgres while no agent manages it.
+//
+// The guard is a child process that waits for the agent to exit. Without it, nobody would fence a
+// primary that the other members replace: its clients would read stale data, and their commits would hang.
 package guard
 
 import (
@@ -22,17 +26,14 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/rolehook"
 )
 
-// This file is a process beside the agent that has nothing to do until the agent is
-// gone. Without one, nobody on the host would fence a primary that the others replace:
-// its clients would go on reading what is old, and wait for commits that never come.
-
-// What the agent writes when it changes: whether its Postgres may go on without it.
+// The messages from the agent to the guard.
 const (
 	keepRunning   = 'k'
 	stopWithAgent = 's'
 )
 
-// Message is what to say to a guard's input.
+// Message returns what the agent writes to the guard's standard input. stop says whether the guard
+// must stop Postgres if the agent exits.
 func Message(stop bool) []byte {
 	if stop {
 		return []byte{stopWithAgent}
@@ -40,40 +41,34 @@ func Message(stop bool) []byte {
 	return []byte{keepRunning}
 }
 
-// Run reads what the agent last said until its input is closed, which is when
-// the agent is gone, however it went. Unless another one comes, it stops a Postgres that
-// should not go on alone.
+// Run is the guard process. It reads the agent's messages until input closes, which happens however
+// the agent exits. If the last message asked for it, Run then stops Postgres, unless a new agent
+// reads the cluster state in time.
 func Run(ctx context.Context, o process.Options, input io.Reader) error {
-	last := byte(keepRunning)
-	for b := make([]byte, 1); ; {
-		n, err := input.Read(b)
-		if n == 1 {
-			last = b[0]
-		}
-		if err != nil {
-			break
-		}
-	}
-	if last != stopWithAgent {
+	if lastMessage(input) != stopWithAgent {
 		return nil
 	}
-	timers, busyPrimary := profile.Of(o.Config), instance.WatchBusyPrimary(o.Config.Postgres.Data)
-	for away, taken, last := time.Duration(0), time.Duration(0), time.Now(); ; {
-		passed := min(time.Since(last), 4*pollInterval) // a machine that stood still kept everybody from coming
-		last = time.Now()
-		there, accepted := probeAgent(ctx, o)
+	timers, primaryIsBusy := profile.Of(o.Config), instance.WatchBusyPrimary(o.Config.Postgres.Data)
+	var absentFor, acceptedFor time.Duration
+	for lastPoll := time.Now(); ; {
+		elapsed := min(time.Since(lastPoll), 4*pollInterval) // no agent could start while the host was paused
+		lastPoll = time.Now()
+		running, accepted := probeAgent(ctx, o)
 		if !accepted {
-			taken = 0
+			acceptedFor = 0
 		}
 		switch {
-		case accepted: // it takes over, and its own guard soon knows what to do
-			away = 0
-			if taken += passed; taken > profile.GuardWait {
+		case accepted: // the new agent takes over, and soon instructs its own guard
+			absentFor = 0
+			acceptedFor += elapsed
+			if acceptedFor > profile.GuardWait {
 				return nil
 			}
-		case there: // perhaps it comes only to be refused, again and again
-		case away < timers.GuardTimeout(), away < timers.Timing(0, o.Config.Timing).SlowLimit() && busyPrimary(): // a new agent starts slowly there
-			away += passed
+		case running: // it may be in a crash loop
+		case absentFor < timers.GuardTimeout():
+			absentFor += elapsed
+		case absentFor < timers.Timing(0, o.Config.Timing).SlowLimit() && primaryIsBusy(): // an agent starts slowly on an overloaded host
+			absentFor += elapsed
 		default:
 			acted, err := fenceUnlessAgentRuns(ctx, o)
 			if acted || err != nil {
@@ -88,30 +83,44 @@ func Run(ctx context.Context, o process.Options, input io.Reader) error {
 	}
 }
 
-// pollInterval is how often a guard looks for the next agent.
+// lastMessage reads input to its end. Without a message, it returns keepRunning.
+func lastMessage(input io.Reader) byte {
+	last := byte(keepRunning)
+	for b := make([]byte, 1); ; {
+		n, err := input.Read(b)
+		if n == 1 {
+			last = b[0]
+		}
+		if err != nil {
+			return last
+		}
+	}
+}
+
+// pollInterval is how often the guard checks for a new agent.
 const pollInterval = 50 * time.Millisecond
 
-// fenceUnlessAgentRuns stops Postgres, unless an agent has come meanwhile.
+// fenceUnlessAgentRuns stops Postgres and runs the role hook, unless an agent has started meanwhile.
 func fenceUnlessAgentRuns(ctx context.Context, o process.Options) (acted bool, err error) {
 	unlock, err := lock(o.Config.Run)
 	if err != nil {
 		return false, err
 	}
 	defer unlock()
-	if there, _ := probeAgent(ctx, o); there {
+	if running, _ := probeAgent(ctx, o); running {
 		return false, nil
 	}
 	err = stopAndLeaveNote(ctx, o)
 	return true, errors.Join(err, runOfflineHook(ctx, o, rolehook.Primary))
 }
 
-// probeAgent says whether an agent answers, and whether it has read the cluster state: then it
-// is one of the cluster's.
-func probeAgent(ctx context.Context, o process.Options) (there, accepted bool) {
+// probeAgent reports whether an agent answers on the admin socket, and whether it has read the
+// cluster state.
+func probeAgent(ctx context.Context, o process.Options) (running, accepted bool) {
 	var d net.Dialer
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		c, err := d.DialContext(ctx, "unix", api.AdminSocket(o.Config.Run))
-		there = there || err == nil
+		running = running || err == nil
 		return c, err
 	}
 	cl := http.Client{Timeout: time.Second, Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
@@ -121,13 +130,13 @@ func probeAgent(ctx context.Context, o process.Options) (there, accepted bool) {
 	}
 	resp, err := cl.Do(req)
 	if err != nil {
-		return there, false
+		return running, false
 	}
-	return there, resp.Body.Close() == nil && resp.StatusCode == http.StatusOK
+	return running, resp.Body.Close() == nil && resp.StatusCode == http.StatusOK
 }
 
-// lock is held by a guard that acts. An agent answers first and takes it then: so
-// either the guard sees it, or it waits until the guard is done.
+// lock takes the lock that a guard holds while it stops Postgres. A new agent opens its admin socket
+// before it takes the lock. So either the guard sees the agent, or the agent waits for the guard.
 func lock(run string) (unlock func(), err error) {
 	f, err := openOwn(filepath.Join(run, "guard.lock"))
 	if err != nil {
@@ -155,8 +164,8 @@ func Await(runDir string) error {
 	return nil
 }
 
-// openOwn opens a file of this user's in a directory of Postgres's user, who may have put
-// a link there, or a file that he keeps locked: that goes.
+// openOwn opens a regular file that belongs to this user. The directory belongs to the Postgres user,
+// who may have put a link or a locked file there. openOwn replaces those.
 func openOwn(path string) (f *os.File, err error) {
 	for range 3 {
 		f, err = os.OpenFile(path, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
@@ -175,12 +184,13 @@ func openOwn(path string) (f *os.File, err error) {
 	return nil, err
 }
 
+// stopAndLeaveNote stops Postgres. The guard has no log, so it leaves a note for LogNote.
 func stopAndLeaveNote(ctx context.Context, o process.Options) error {
 	if bin, err := pgversion.BinDir(ctx, o.Config); err == nil { // the guard outlives an upgrade
 		o.BinDir = bin
 	}
 	err := StopNow(ctx, o)
-	// It has no log of its own: the next agent tells it. A full disk holds nothing up.
+	// The note comes second, so that a full disk cannot prevent the stop.
 	note := time.Now().UTC().Format(time.RFC3339) + " agent was down for at least " + profile.Of(o.Config).GuardTimeout().String() + " and another node may be primary: Postgres was stopped"
 	return errors.Join(err, os.WriteFile(notePath(o.Config.State), []byte(note), 0o600))
 }

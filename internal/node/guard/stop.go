@@ -12,7 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/rolehook"
 )
 
-// stopTimeout bounds the stop.
+// stopTimeout bounds StopNow.
 const stopTimeout = 30 * time.Second
 
 // StopNow stops Postgres while no agent manages it.
@@ -52,7 +52,7 @@ func StopPostgres(ctx context.Context, o process.Options, within time.Duration) 
 		return err
 	}
 	defer unlock()
-	if there, _ := probeAgent(ctx, o); there {
+	if running, _ := probeAgent(ctx, o); running {
 		return errors.New("a supervisor has restarted the agent, so Postgres keeps running: stop the service first, then run this command again")
 	}
 	p, err := process.New(o)

@@ -1,3 +1,4 @@
+// Package images detects acknowledged commits that were lost because disks were reverted to older images.
 package images
 
 import (
@@ -19,7 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
-// Watcher implements instance.Images.
+// Watcher implements instance.Images, which documents those methods.
 type Watcher struct {
 	proc     *process.Process
 	obs      *observe.Observations
@@ -29,6 +30,7 @@ type Watcher struct {
 	wentBack, inDoubt *latch.Alarm
 }
 
+// New returns a Watcher. ask returns the status of every member.
 func New(p *process.Process, obs *observe.Observations, ask func(context.Context) (cluster.Membership, []*api.Local, []error)) *Watcher {
 	return &Watcher{proc: p, obs: obs, askAll: ask,
 		wentBack: latch.New(alarmWentBack, p.Config.State, p.Alarms, p.Log), inDoubt: latch.New(alarmInDoubt, p.Config.State, p.Alarms, p.Log)}
@@ -52,7 +54,7 @@ const (
 var alarmWentBack = alarm.Define("data-went-back")
 
 // Run records the confirmed position while this node is the primary. It raises an alarm if the data
-// directory is older than the last one, and no other member has brought those commits back.
+// directory is older than that position, and no other member has brought those commits back.
 // It makes this node yield to a cluster whose Raft log has gone back behind promise.
 func (w *Watcher) Run(ctx context.Context, promise cluster.Epoch) {
 	saved := w.confirmed()
@@ -62,30 +64,51 @@ func (w *Watcher) Run(ctx context.Context, promise cluster.Epoch) {
 	}
 	defer f.Close()
 	w.syncAlarms()
-	var first cluster.Postgres // before it writes
-	observe.WaitFor(ctx, time.Minute, func() bool { first = w.obs.Latest().Postgres; return saved.LSN == 0 || first.Exists && !first.AtLeast })
-	wentBack := saved.LSN != 0 && !first.AtLeast && cluster.WentBack(saved, first)
+	var atStart cluster.Postgres // before Postgres writes new WAL
+	observe.WaitFor(ctx, time.Minute, func() bool {
+		atStart = w.obs.Latest().Postgres
+		endIsKnown := atStart.Exists && !atStart.AtLeast
+		return saved.LSN == 0 || endIsKnown
+	})
+	reverted := saved.LSN != 0 && !atStart.AtLeast && cluster.WentBack(saved, atStart)
 	for wait.Sleep(ctx, pulse.Next(time.Now(), time.Second)) {
 		v := w.obs.Latest()
-		if r := v.ClusterState; v.Known && v.Postgres.Exists && r.WentOnFromImages(w.ownMember(v), promise) && w.obs.LastHeartbeat(r.Primary.Node).Healthy {
-			if r.Membership.Version == 0 {
-				r.Membership = w.proc.Roster.Current()
-			}
-			w.proc.Cancel(&setaside.Yield{Peer: r.Primary.Node, Membership: r.Membership, Lineage: w.proc.Lineage.Get()})
-		}
-		if wentBack && (v.Open || v.Postgres.Upstream != "") {
-			if wentBack = false; v.ClusterState.GoesOnWithout(saved) {
-				w.wentBack.Raise(fmt.Sprintf("acknowledged commits from %s to at least %s on timeline %d are lost: the data directories came back from older images. "+
-					"Only the archive or a newer image can have them; see docs/cluster/images.md. %s", first.End.Text(), saved.LSN.Text(), saved.Timeline, w.wentBack.HowToEnd()))
-			}
+		w.yieldIfClusterReverted(v, promise)
+		serving := v.Open || v.Postgres.Upstream != ""
+		if reverted && serving {
+			reverted = false
+			w.reportLoss(v.ClusterState, saved, atStart.End)
 		}
 		if s, ok := v.ClusterState.Confirmed(v.Postgres); ok && v.Open && s != saved {
 			_, _ = f.WriteAt(fmt.Appendf(nil, confirmedFields, uint64(s.Member.Incarnation), uint32(s.Timeline), uint64(s.LSN)), 0)
 			saved = s
 		}
-		if w.syncAlarms(); w.setAside.Swap(false) {
+		w.syncAlarms()
+		if w.setAside.Swap(false) {
 			go setaside.Watch(ctx, w.proc)
 		}
+	}
+}
+
+// yieldIfClusterReverted ends this run of the agent if the other members were reverted to images,
+// and have a healthy primary.
+func (w *Watcher) yieldIfClusterReverted(v observe.Snapshot, promise cluster.Epoch) {
+	state := v.ClusterState
+	clusterReverted := v.Known && v.Postgres.Exists && state.WentOnFromImages(w.ownMember(v), promise)
+	if !clusterReverted || !w.obs.LastHeartbeat(state.Primary.Node).Healthy {
+		return
+	}
+	if state.Membership.Version == 0 {
+		state.Membership = w.proc.Roster.Current()
+	}
+	w.proc.Cancel(&setaside.Yield{Peer: state.Primary.Node, Membership: state.Membership, Lineage: w.proc.Lineage.Get()})
+}
+
+// reportLoss raises the alarm if the cluster lacks the commits between end and confirmed.
+func (w *Watcher) reportLoss(state cluster.ClusterState, confirmed cluster.Sighting, end cluster.LSN) {
+	if state.GoesOnWithout(confirmed) {
+		w.wentBack.Raise(fmt.Sprintf("acknowledged commits from %s to at least %s on timeline %d are lost: the data directories came back from older images. "+
+			"Only the archive or a newer image can have them; see docs/cluster/images.md. %s", end.Text(), confirmed.LSN.Text(), confirmed.Timeline, w.wentBack.HowToEnd()))
 	}
 }
 

@@ -41,7 +41,9 @@ func unwitnessed(former cluster.NodeID, answers []*api.Local) (names []string) {
 	}
 	for _, l := range others {
 		saw := func(f api.Failover) bool { return f.Epoch == epoch && (f.Began.IsZero() || !f.Silent.IsZero()) }
-		if n, ok := l.ClusterState.Node(l.Node); ok && !n.Witness && !n.Reader && !slices.ContainsFunc(l.Failovers, saw) {
+		n, listed := l.ClusterState.Node(l.Node)
+		isStandby := listed && !n.Witness && !n.Reader
+		if isStandby && !slices.ContainsFunc(l.Failovers, saw) {
 			names = append(names, string(l.Node))
 		}
 	}

@@ -1,3 +1,5 @@
+// Package lineage records which cluster this node's data comes from, so that the node neither
+// bootstraps a second cluster nor starts on the wrong data.
 package lineage
 
 import (
@@ -26,6 +28,7 @@ type File struct {
 // fileFormat is the format of the files in this package.
 const fileFormat = 1
 
+// Record is the content of lineage.json.
 type Record struct {
 	Format  int            `json:"format"`
 	Lineage change.Lineage `json:"lineage"`
@@ -40,6 +43,7 @@ func Load(state string) *File {
 	return f
 }
 
+// Get returns the zero value while the lineage is unknown.
 func (f *File) Get() (l change.Lineage) {
 	if p := f.known.Load(); p != nil {
 		l = *p
@@ -54,6 +58,7 @@ func (f *File) file() *statefile.File[Record] {
 	return &statefile.File[Record]{Path: filepath.Join(f.state, "lineage.json"), Format: fileFormat}
 }
 
+// Save writes the current lineage to disk.
 func (f *File) Save() error { return f.file().Save(Record{fileFormat, f.Get()}) }
 
 // BootstrapMarker is kept beside the certificate, where it outlives the loss of the data and
@@ -90,8 +95,8 @@ func EarlierDatabase(c *config.Node, ca []byte) string {
 		"or restore with from_archive. To create an empty database instead, remove %s", c.Node, markerFile(c).Path)
 }
 
-// FounderID is the id that a node's voter has if it founds the cluster; the same
-// on every node, since all of them hold the authority's certificate.
+// FounderID returns the Raft voter ID that a node has in a bootstrap. Every node computes the
+// same ID, because all of them hold the CA certificate.
 func FounderID(ca []byte, node string) uint64 {
 	h := sha256.New()
 	h.Write(ca)
@@ -111,7 +116,7 @@ func ArchiveOwner(c *config.Node) (string, error) {
 	}
 	ca, err := x509.ParseCertificate(block.Bytes)
 	if err != nil {
-		return "", err
+		return "", fmt.Errorf("parse ca.crt: %w", err)
 	}
 	return fmt.Sprintf("%.16x", sha256.Sum256(ca.RawSubjectPublicKeyInfo)), nil
 }

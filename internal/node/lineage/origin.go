@@ -74,15 +74,18 @@ func sourceSystemID(ctx context.Context, from config.FromArchive) uint64 {
 	return id.SystemID
 }
 
-// RecordOrigin runs after checkOrigin has passed.
+// RecordOrigin stores the configured from_archive, unless an earlier record describes the existing
+// data directory. CheckOrigin must have passed.
 func RecordOrigin(c *config.Node) error {
 	stored, found, _ := originFile(c).Load()
-	_, noData := os.Stat(filepath.Join(c.Postgres.Data, "PG_VERSION"))
-	if found && (noData == nil || stored.Origin == OriginOf(c)) {
+	_, err := os.Stat(filepath.Join(c.Postgres.Data, "PG_VERSION"))
+	hasData := err == nil
+	if found && (hasData || stored.Origin == OriginOf(c)) {
 		return nil
 	}
-	if err := originFile(c).Save(OriginRecord{fileFormat, OriginOf(c)}); noData != nil {
-		return err
+	err = originFile(c).Save(OriginRecord{fileFormat, OriginOf(c)})
+	if err != nil && !hasData { // a full disk must not keep an existing member down
+		return fmt.Errorf("record from_archive: %w", err)
 	}
-	return nil // a full disk must not keep an existing member down
+	return nil
 }

@@ -19,7 +19,7 @@ import (
 // This file compares member lists and lineages with other agents. Raft cannot do that,
 // because each side may reject the other.
 
-// Message is the request and the response of pathMembers.
+// Message is the request and the response of transport.PathMembers.
 type Message struct {
 	System     string             `json:"system,omitempty"`
 	Membership cluster.Membership `json:"membership"`
@@ -33,6 +33,7 @@ type answer struct {
 	Message
 }
 
+// Side returns the sender of m as change.Meet needs it.
 func (m Message) Side(from cluster.Identity) change.Side {
 	s := change.Side{Identity: from, Lineage: m.Lineage, Members: m.Membership}
 	if s.Lineage.Born == 0 { // an older agent, whose cluster has no Origin
@@ -80,7 +81,7 @@ func (s *Syncer) ExchangeWithSilent(ctx context.Context) {
 	}
 }
 
-// ServeMembers answers pathMembers.
+// ServeMembers answers transport.PathMembers.
 func (s *Syncer) ServeMembers(_ context.Context, from cluster.Identity, theirs Message) Message {
 	if s.proc.Recovering.Load() {
 		return Message{Recovering: true}
@@ -93,7 +94,7 @@ func (s *Syncer) ServeMembers(_ context.Context, from cluster.Identity, theirs M
 	return ours
 }
 
-// meet carries out change.Meet.
+// meet compares the history of another agent with ours, and carries out what change.Meet decides.
 func (s *Syncer) meet(from cluster.Identity, theirs Message) {
 	s.meeting.Lock()
 	defer s.meeting.Unlock()
@@ -106,7 +107,7 @@ func (s *Syncer) meet(from cluster.Identity, theirs Message) {
 		HasVoter: self.Voter != 0, SoleVoter: s.store.VotesAlone(s.proc.Ctx, last)}
 	switch change.Meet(m) {
 	case change.Adopt:
-		_ = s.adopt(theirs.Membership) // run retries and logs a failed write
+		_ = s.adopt(theirs.Membership) // Run retries and logs a failed write
 	case change.Yield:
 		s.proc.Cancel(&setaside.Yield{Peer: from.Name, Membership: theirs.Membership, Lineage: m.Theirs.Lineage})
 	case change.Withdraw:
@@ -176,7 +177,9 @@ func (s *Syncer) askContacts(ctx context.Context) (answers []answer) {
 	for id, address := range s.proc.Platform().Contacts() {
 		all.Go(func() {
 			var theirs Message
-			if s.client.PostByName(ctx, id, address, transport.PathMembers, Message{}, &theirs) == nil && (theirs.Membership.Version > 0 || theirs.Lineage.Born != 0) {
+			err := s.client.PostByName(ctx, id, address, transport.PathMembers, Message{}, &theirs)
+			inCluster := theirs.Membership.Version > 0 || theirs.Lineage.Born != 0
+			if err == nil && inCluster {
 				mu.Lock()
 				defer mu.Unlock()
 				h, _ := theirs.Membership.Host(id)

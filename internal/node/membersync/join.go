@@ -22,6 +22,7 @@ type JoinRequest struct {
 	Host    cluster.Host `json:"host"`
 }
 
+// JoinResponse answers a JoinRequest.
 type JoinResponse struct {
 	Reply      api.Reply          `json:"reply"`
 	Membership cluster.Membership `json:"membership"`
@@ -97,7 +98,7 @@ func (s *Syncer) requestJoin(ctx context.Context, m cluster.Membership) error {
 	return err
 }
 
-// ServeJoin answers pathJoin. A certificate from the CA is the permission to join.
+// ServeJoin answers transport.PathJoin. A certificate from the CA is the permission to join.
 func (s *Syncer) ServeJoin(ctx context.Context, from cluster.Identity, q JoinRequest) JoinResponse {
 	q.Host.Identity = from
 	if err := s.checkJoin(ctx, q); err != nil {
@@ -112,6 +113,7 @@ func (s *Syncer) ServeJoin(ctx context.Context, from cluster.Identity, q JoinReq
 	return JoinResponse{store.ReplyOf(s.adopt(r.Membership)), r.Membership}
 }
 
+// checkJoin returns why q cannot be accepted. The sender retries unless that is a refusal.
 func (s *Syncer) checkJoin(ctx context.Context, q JoinRequest) error {
 	ping := func(h cluster.Host) error {
 		return s.client.PostOnce(ctx, h, 2*transport.DialTimeout, transport.PathMembers, Message{}, &Message{})

@@ -1,3 +1,5 @@
+// Package membersync keeps this node's member list current, and settles which history wins when two
+// agents disagree.
 package membersync
 
 import (
@@ -28,7 +30,7 @@ type Syncer struct {
 	peers   *transport.Peers
 	inst    *instance.Instance
 	founder func() (f change.Founder, inspected bool) // this node's disk, as bootstrap found it
-	changed chan struct{}                             // wakes run
+	changed chan struct{}                             // wakes Run
 
 	meeting sync.Mutex // keeps a bootstrap from starting between a decision of meet and its effect
 }
@@ -72,11 +74,14 @@ func (s *Syncer) adopt(m cluster.Membership) error {
 	})
 }
 
+// endAsRemoved ends the agent of a node that the member list no longer admits.
 func (s *Syncer) endAsRemoved() {
 	s.proc.Log.Warn("this node was removed from the cluster; stopping")
 	s.peers.SetPeers(nil)
 	v := s.obs.Latest()
-	if n, listed := v.ClusterState.Node(s.proc.Self); v.Known && !v.Primary && (!listed || n.Leaving) {
+	n, listed := v.ClusterState.Node(s.proc.Self)
+	leftAsStandby := v.Known && !v.Primary && (!listed || n.Leaving)
+	if leftAsStandby {
 		time.AfterFunc(removalLinger, func() { s.proc.Cancel(process.ErrRemoved) })
 		return
 	}
@@ -155,11 +160,15 @@ func (s *Syncer) revokeLeft(ctx context.Context) error {
 	return err
 }
 
-// VoterAddress is where the roster has a voter's node; empty: it is nobody's.
+// VoterAddress returns the agent address of the member with this Raft voter ID, or "".
 func (s *Syncer) VoterAddress(voter uint64) string {
 	for _, m := range s.proc.Roster.Current().Hosts {
-		id := m.Name
-		if n, _ := s.obs.Latest().ClusterState.Node(id); n.Voter == voter || s.obs.LastHeartbeat(id).Voter == voter || m.ID == "" && lineage.FounderID(s.proc.CA, string(id)) == voter {
+		n, _ := s.obs.Latest().ClusterState.Node(m.Name)
+		if n.Voter == voter || s.obs.LastHeartbeat(m.Name).Voter == voter {
+			return m.Address
+		}
+		isInitialMember := m.ID == ""
+		if isInitialMember && lineage.FounderID(s.proc.CA, string(m.Name)) == voter {
 			return m.Address
 		}
 	}

@@ -10,21 +10,21 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/statefile"
 )
 
-// maxFailovers is how many failovers are remembered.
+// maxFailovers is how many failovers the journal keeps.
 const maxFailovers = 20
 
-// journal is what this node has seen of the changes of primary.
+// journal is the history of failovers and switchovers, as this node has seen them.
 type journal struct {
 	self          cluster.NodeID
 	failovers     []api.Failover
 	saved         []api.Failover // as on disk
-	count         int            // all that there were since the agent started
-	lastHeartbeat time.Time
+	count         int            // failovers since the agent started
+	lastHeartbeat time.Time      // of a healthy primary
 
 	handoverAt time.Time // when the primary was last known to be handing over
 }
 
-// handoverWindow is how long after that an election is taken for its switchover.
+// handoverWindow is how long after journal.handoverAt an election counts as a switchover.
 const handoverWindow = 2 * time.Second
 
 func (j *journal) last() *api.Failover {
@@ -34,8 +34,7 @@ func (j *journal) last() *api.Failover {
 	return &j.failovers[len(j.failovers)-1]
 }
 
-// journalFile keeps the failovers across restarts: when all agents have been
-// restarted, somebody still wants to know about last night.
+// journalFile keeps the failovers across restarts of all agents.
 func journalFile(dir string) *statefile.File[[]api.Failover] {
 	return &statefile.File[[]api.Failover]{Path: filepath.Join(dir, "failovers.json"), Format: 1}
 }
@@ -47,7 +46,7 @@ func (j *journal) load(dir string) (err error) {
 	return err
 }
 
-// unsaved is what is to be written, nil if it was.
+// unsaved returns the failovers if they differ from the file, and counts them as saved. Otherwise it returns nil.
 func (j *journal) unsaved() []api.Failover {
 	if slices.Equal(j.failovers, j.saved) {
 		return nil
@@ -80,7 +79,7 @@ func (o *Observations) SaveJournal() (done chan struct{}) {
 	return done
 }
 
-// recordView compares two views of the core.
+// recordView adds or completes a failover, given two successive views of the core.
 func (j *journal) recordView(before, after cluster.View, now time.Time) {
 	old, r := before.ClusterState, after.ClusterState
 	if !before.Known || !after.Known {
@@ -91,9 +90,9 @@ func (j *journal) recordView(before, after cluster.View, now time.Time) {
 	}
 	if r.Epoch > old.Epoch {
 		f := api.Failover{Epoch: r.Epoch, From: old.Primary.Node, Planned: now.Sub(j.handoverAt) < handoverWindow}
-		if r.Electing() { // who learns of it when it is over has not seen when it was
+		if r.Electing() { // a node that learns of it afterwards does not know its times
 			f.Began = now
-			if f.From != j.self { // it does not hear itself
+			if f.From != j.self { // a node gets no heartbeats from itself
 				f.Silent = j.lastHeartbeat
 			}
 		}
@@ -118,7 +117,7 @@ func (j *journal) recordView(before, after cluster.View, now time.Time) {
 	}
 }
 
-// recordEffect notes the effects that mark a phase.
+// recordEffect notes the time of the promotion, which the first write follows.
 func (j *journal) recordEffect(e cluster.Effect, now time.Time) {
 	if _, ok := e.(cluster.WriteRow); !ok {
 		return

@@ -1,3 +1,5 @@
+// Package observe keeps what the event loop has seen, so that other goroutines can read it.
+// The methods named Record are for the event loop and the Postgres manager.
 package observe
 
 import (
@@ -24,6 +26,11 @@ type Snapshot struct {
 	Failed    *api.Failure // the last rewind or clone, if it failed
 }
 
+// AcceptsWrites reports whether this node is the primary, and its Postgres admits clients.
+func (v Snapshot) AcceptsWrites() bool {
+	return v.Open && v.Postgres.Running && v.Postgres.Primary && v.Postgres.AcceptsClients
+}
+
 // Observations lets the other parts read what the event loop has seen.
 type Observations struct {
 	self  cluster.NodeID
@@ -41,15 +48,17 @@ type Observations struct {
 	streamed   map[cluster.NodeID]bool // seen at either end of a WAL stream
 	journal    journal
 	planLog    faults.PlanLog
-	failedID   uint64 // the effect of latest.failed
+	failedID   uint64 // the effect of latest.Failed
 	failedOnce bool
 }
 
+// Heartbeat is a heartbeat and the time of its arrival.
 type Heartbeat struct {
 	cluster.Heartbeat
 	At time.Time
 }
 
+// New loads the failover history from stateDir.
 func New(self cluster.NodeID, stateDir string, board *alarm.Board, log *slog.Logger) *Observations {
 	o := &Observations{self: self, dir: stateDir, log: log, board: board, journal: journal{self: self},
 		heartbeats: map[cluster.NodeID]Heartbeat{}, alarms: map[string]string{}, cleared: map[string]time.Time{}, streamed: map[cluster.NodeID]bool{}}
@@ -59,6 +68,7 @@ func New(self cluster.NodeID, stateDir string, board *alarm.Board, log *slog.Log
 	return o
 }
 
+// Latest returns the state after the last step of the core.
 func (o *Observations) Latest() Snapshot {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -79,6 +89,7 @@ func (o *Observations) BothStreamed(peer cluster.NodeID) bool {
 	return o.streamed[o.self] && o.streamed[peer]
 }
 
+// SetStartup sets what status shows until the core runs. "" clears it.
 func (o *Observations) SetStartup(what string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -100,22 +111,31 @@ func (o *Observations) RecordEvent(e cluster.Event) {
 		if x.Postgres != nil {
 			o.latest.Postgres = *x.Postgres
 		}
-		if !x.OK && x.Why != "" && (o.latest.Failed == nil || o.failedID != x.ID) {
+		alreadyLogged := o.latest.Failed != nil && o.failedID == x.ID
+		if !x.OK && x.Why != "" && !alreadyLogged {
 			o.log.Info("operation failed", "err", x.Why)
 		}
 	case cluster.Received:
 		if hb, ok := x.Message.(cluster.Heartbeat); ok {
-			o.heartbeats[x.From] = Heartbeat{hb, time.Now()}
-			if !hb.NotStreaming && !hb.Leading && hb.Received != 0 {
-				o.streamed[x.From] = true
-			}
-			if x.From == o.latest.ClusterState.Primary.Node && hb.Healthy {
-				o.journal.lastHeartbeat = time.Now()
-			}
-			if x.From == o.latest.ClusterState.Primary.Node && (hb.Leading && hb.Draining || hb.HandingOver) {
-				o.journal.handoverAt = time.Now()
-			}
+			o.recordHeartbeat(x.From, hb)
 		}
+	}
+}
+
+// recordHeartbeat requires o.mu.
+func (o *Observations) recordHeartbeat(from cluster.NodeID, hb cluster.Heartbeat) {
+	o.heartbeats[from] = Heartbeat{hb, time.Now()}
+	if !hb.NotStreaming && !hb.Leading && hb.Received != 0 {
+		o.streamed[from] = true
+	}
+	if from != o.latest.ClusterState.Primary.Node {
+		return
+	}
+	if hb.Healthy {
+		o.journal.lastHeartbeat = time.Now()
+	}
+	if hb.Leading && hb.Draining || hb.HandingOver {
+		o.journal.handoverAt = time.Now()
 	}
 }
 
@@ -128,6 +148,7 @@ func (o *Observations) RecordView(v cluster.View) (before cluster.View) {
 	return before
 }
 
+// UpdatePlans derives the planned work, such as a switchover, from the latest view and heartbeats.
 func (o *Observations) UpdatePlans(heard map[cluster.NodeID]cluster.Heartbeat) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -141,12 +162,14 @@ func (o *Observations) NotePlan(kind api.PlanKind) {
 	o.planLog.Note(kind, o.self, time.Now())
 }
 
+// Plans returns the current and recent planned work.
 func (o *Observations) Plans() []api.Plan {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.planLog.Plans(time.Now())
 }
 
+// RecordEffect runs before the event loop starts e.
 func (o *Observations) RecordEffect(e cluster.Effect) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -156,6 +179,7 @@ func (o *Observations) RecordEffect(e cluster.Effect) {
 // quickFailure is how soon a first rebuild may fail without being reported: its source may be starting.
 const quickFailure = 5 * time.Second
 
+// RecordRebuild takes the result of the rewind or clone with the effect ID id.
 func (o *Observations) RecordRebuild(id uint64, took time.Duration, err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -175,6 +199,7 @@ func (o *Observations) Failovers() ([]api.Failover, int) {
 	return slices.Clone(o.journal.failovers), o.journal.count
 }
 
+// RecordAlarm raises or clears an alarm of the core.
 func (o *Observations) RecordAlarm(x cluster.Alarm) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -206,11 +231,7 @@ func (o *Observations) ActiveAlarms() map[string]string {
 	return out
 }
 
-func (v Snapshot) AcceptsWrites() bool {
-	return v.Open && v.Postgres.Running && v.Postgres.Primary && v.Postgres.AcceptsClients
-}
-
-// WaitFor waits until done is true or the time is up.
+// WaitFor polls until done reports true, the time is up or ctx ends.
 func WaitFor(ctx context.Context, within time.Duration, done func() bool) {
 	ctx, cancel := context.WithTimeout(ctx, within)
 	defer cancel()

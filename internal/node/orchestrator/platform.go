@@ -1,3 +1,4 @@
+// Package orchestrator defines what the agent and an orchestrator such as Kubernetes may ask of each other.
 package orchestrator
 
 import (
@@ -29,6 +30,7 @@ type Platform interface {
 	PrimaryReady() bool
 }
 
+// PlainHost is the Platform of a host without an orchestrator.
 type PlainHost struct{}
 
 func (PlainHost) Resolve(address string) string        { return address }
@@ -61,6 +63,7 @@ type Term struct {
 	Epoch      cluster.Epoch
 }
 
+// TermOf returns the term of the last elected primary.
 func TermOf(r cluster.ClusterState) Term { return Term{r.Membership.Generation, r.Named} }
 
 // Leadership is what a node knows of its own term. A deposed primary may not know yet; see Confirm.
@@ -70,6 +73,7 @@ type Leadership struct {
 	Open    bool // it accepts writes
 }
 
+// LeadershipOf returns the zero value unless self is the elected primary.
 func LeadershipOf(v cluster.View, self cluster.NodeID) Leadership {
 	if !v.Primary || v.ClusterState.Primary.Node != self {
 		return Leadership{}

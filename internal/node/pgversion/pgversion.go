@@ -1,3 +1,4 @@
+// Package pgversion records which PostgreSQL major version this node runs, and finds its programs.
 package pgversion
 
 import (
@@ -30,6 +31,7 @@ func fileOf(c *config.Node) *statefile.File[File] {
 	return &statefile.File[File]{Path: filepath.Join(c.State, "postgres-version.json"), Format: Format}
 }
 
+// Load returns the zero value on a node that has never had a major upgrade.
 func Load(c *config.Node) (File, error) {
 	f, _, err := fileOf(c).Load()
 	return f, err
@@ -54,6 +56,8 @@ func BinDir(ctx context.Context, c *config.Node) (string, error) {
 	return f.FindPrograms(ctx, c)
 }
 
+// FindPrograms returns the directory with the programs of f.Release. It tries postgres.bin, the
+// directory used last, the one named in the upgrade, and then the usual places.
 func (f File) FindPrograms(ctx context.Context, c *config.Node) (string, error) {
 	major := f.Release.Major
 	for _, dir := range []string{c.Postgres.Bin, f.Bins[major], f.Release.Bin} {

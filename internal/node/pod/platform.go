@@ -28,7 +28,7 @@ const (
 	alarmAfter     = 3 * time.Second
 )
 
-// platform implements platform.Platform.
+// platform implements orchestrator.Platform.
 type platform struct {
 	Options
 	config *config.Node

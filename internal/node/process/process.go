@@ -1,3 +1,5 @@
+// Package process describes one run of the agent: its configuration, its identity and its lifetime.
+// It knows none of the agent's parts.
 package process
 
 import (
@@ -30,6 +32,22 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
+// Options configure the agent.
+type Options struct {
+	Config  *config.Node
+	Reread  func(context.Context) (*config.Node, error) // reads and checks the configuration anew; may be nil
+	BinDir  string                                      // of the PostgreSQL programs
+	Exe     string                                      // this program
+	Version string
+	OSUser  string // runs Postgres when the agent is root; empty otherwise
+	Log     *slog.Logger
+	Guard   func(stop bool)    // tells the guard whether to stop Postgres if this agent exits; may be nil
+	Calm    func(calm bool)    // tells whether the cluster is idle, so that this process may use less CPU and memory; may be nil
+	Notify  func(state string) // tells the service manager: READY=1, WATCHDOG=1, STATUS=…; may be nil
+
+	Platform orchestrator.Platform // nil on a plain host
+}
+
 // Process is what all parts of one run of the agent share. Its fields are set before they start.
 type Process struct {
 	Options  Options
@@ -43,7 +61,7 @@ type Process struct {
 	Timing   cluster.Timing
 	Log      *slog.Logger
 	Alarms   *alarm.Board       // alarms raised outside the core
-	Roster   *membership.Roster // the current members; c.Members may be outdated
+	Roster   *membership.Roster // the current members; Config.Members may be outdated
 	Lineage  *lineage.File
 	Release  pgversion.File
 
@@ -51,11 +69,12 @@ type Process struct {
 	CheckLinks atomic.Bool // the core is to probe its links soon
 
 	Ctx    context.Context
-	Cancel context.CancelCauseFunc
-	Work   sync.WaitGroup
-	Events chan cluster.Event
+	Cancel context.CancelCauseFunc // ends this run; the cause decides what the agent does next
+	Work   sync.WaitGroup          // the goroutines that the end of this run waits for
+	Events chan cluster.Event      // only the event loop receives; others call Tell
 }
 
+// New reads the state directory, and creates it if it is missing. The caller sets Ctx, Cancel and Timing.
 func New(o Options) (*Process, error) {
 	p := &Process{Options: o, Config: o.Config, Self: cluster.NodeID(o.Config.Node), Log: o.Log, Started: time.Now(),
 		Alarms: alarm.NewBoard(o.Log), Events: make(chan cluster.Event, 1024), ID: RandomID()>>24 | 1<<39}
@@ -114,9 +133,11 @@ func (p *Process) Tell(e cluster.Event) {
 // VoterDir returns the directory of a node's Raft files.
 func VoterDir(c *config.Node) string { return filepath.Join(c.State, "register") }
 
+// VoterDir returns the directory of this node's Raft files.
 func (p *Process) VoterDir() string { return VoterDir(p.Config) }
 
-// InstanceConfig lacks the callbacks that only a running agent has.
+// InstanceConfig returns the configuration of the Postgres manager, without the callbacks that
+// only a running agent has.
 func (p *Process) InstanceConfig() instance.Config {
 	host, port := SplitAddress(p.Config.BindAddress(p.Member.Postgres))
 	return instance.Config{
@@ -132,11 +153,13 @@ func (p *Process) InstanceConfig() instance.Config {
 	}
 }
 
+// AddressOf returns the agent address of a member, or "".
 func (p *Process) AddressOf(id cluster.NodeID) string {
 	h, _ := p.Roster.Current().Host(id)
 	return h.Address
 }
 
+// IsMember reports whether cert belongs to a current member.
 func (p *Process) IsMember(cert *x509.Certificate) bool {
 	return p.Roster.Current().Admits(transport.IdentityOf(cert))
 }
@@ -174,6 +197,7 @@ func (p *Process) memberIDs() map[cluster.NodeID]string {
 	return ids
 }
 
+// Platform never returns nil.
 func (p *Process) Platform() orchestrator.Platform {
 	if p.Options.Platform == nil {
 		return orchestrator.PlainHost{}
@@ -188,6 +212,7 @@ func nodeName(c *tls.Config) string {
 	return c.Certificates[0].Leaf.Subject.CommonName
 }
 
+// SplitAddress splits a validated host:port. It returns zero values for a witness, which has no Postgres address.
 func SplitAddress(s string) (string, int) {
 	host, port, err := net.SplitHostPort(s)
 	if err != nil {
@@ -204,28 +229,14 @@ func RandomID() uint64 {
 	return binary.BigEndian.Uint64(b[:])>>1 | 1
 }
 
-// Options configure the agent.
-type Options struct {
-	Config  *config.Node
-	Reread  func(context.Context) (*config.Node, error) // reads and checks the configuration anew; may be nil
-	BinDir  string                                      // of the PostgreSQL programs
-	Exe     string                                      // this program
-	Version string
-	OSUser  string // runs Postgres when the agent is root; empty otherwise
-	Log     *slog.Logger
-	Guard   func(stop bool)    // tells the process that outlives this one whether to stop Postgres then; may be nil
-	Calm    func(calm bool)    // tells whether the cluster is at rest, so that this process may be too; may be nil
-	Notify  func(state string) // tells the service manager: READY=1, WATCHDOG=1, STATUS=…; may be nil
-
-	Platform orchestrator.Platform // nil on a plain host
-}
-
+// OwnSettings returns the Postgres settings in node.yaml, as opposed to the cluster-wide ones.
 func OwnSettings(c *config.Node) instance.Own {
 	slots, _ := config.ParseBytes(c.Postgres.SlotCap) // 0 for config.SlotCapAuto
 	limit, _ := c.Replay.Limit()                      // was checked
 	return instance.Own{Settings: c.Postgres.Settings, HBA: c.Postgres.HBA, SlotCap: slots, MaxReplayDelay: limit, ThrottleCommits: c.Replay.ThrottleCommits}
 }
 
+// ModeOf returns the replication mode in node.yaml. It applies only while there is no cluster state.
 func ModeOf(c *config.Node) cluster.Mode {
 	if c.Mode == config.ModeRequired {
 		return cluster.Required

@@ -1,3 +1,4 @@
+// Package profile derives every failure detection timeout from the `profile` key of node.yaml.
 package profile
 
 import (
@@ -9,6 +10,10 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
+// GuardWait is how long a guard waits for the next agent. The other members have elected
+// another primary by then.
+const GuardWait = 2 * time.Second
+
 // Profile is the source of every failure detection timer.
 type Profile struct {
 	base quorum.Timers
@@ -17,9 +22,10 @@ type Profile struct {
 	Patience time.Duration
 }
 
-// toleratedPause is how long any host may stand still under the profile `patient`.
+// toleratedPause is how long any host may pause under the profile `patient`.
 const toleratedPause = 3 * time.Second
 
+// Of returns the profile that c names.
 func Of(c *config.Node) Profile {
 	switch c.Profile {
 	case config.ProfileFast:
@@ -31,6 +37,7 @@ func Of(c *config.Node) Profile {
 	return Profile{base: quorum.DefaultTimers()}
 }
 
+// RaftTimers returns Raft's timeouts, before any allowance for a slow disk.
 func (p Profile) RaftTimers() quorum.Timers { return p.base.Extend(p.Patience) }
 
 // GuardTimeout is how long a primary may run without an agent.
@@ -52,7 +59,3 @@ func (p Profile) Timing(flush time.Duration, c config.Timing) cluster.Timing {
 		Handover: 10*unit + p.Patience, BackupStop: 6*unit + p.Patience,
 	}
 }
-
-// GuardWait is for how long the next agent is waited for. The others have named
-// another primary by then.
-const GuardWait = 2 * time.Second

@@ -1,3 +1,4 @@
+// Package recovery carries out `holdfast cluster recover`, which makes one survivor the whole cluster.
 package recovery
 
 import (
@@ -39,7 +40,7 @@ type Recoverer struct {
 	progress *Progress
 
 	promise   cluster.Epoch        // at the start
-	saved     File                 // set by begin or plan
+	saved     File                 // set by Begin or plan
 	recovered cluster.ClusterState // set by change.InspectWAL
 }
 
@@ -52,7 +53,7 @@ func New(p *process.Process, obs *observe.Observations, state *store.Store, clie
 	return a
 }
 
-// Progress outlives errAgain, but not the operating system process.
+// Progress is the state of a recovery that outlives process.ErrRestart, but not the operating system process.
 type Progress struct {
 	mu        sync.Mutex
 	stage     change.RecoveryStage
@@ -61,6 +62,7 @@ type Progress struct {
 	abandoned string           // why the last recovery was rolled back
 }
 
+// LastAbandoned returns why the last recovery was rolled back, or "".
 func (r *Progress) LastAbandoned() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -98,12 +100,16 @@ func (rec *Recoverer) Check(ctx context.Context) (warning string, s change.Surve
 	for deadline := time.Now().Add(store.UpdateTimeout); ; {
 		m := rec.proc.Roster.Current()
 		s = rec.survey(ctx, m, rec.lastKnownState(), nil)
-		switch err := change.CheckRecovery(s); {
-		case err == nil:
+		err := change.CheckRecovery(s)
+		if err == nil {
 			return rec.checkArchive(ctx, s)
-		case errors.Is(err, change.ErrHasQuorum) && m.Generation > 0 && len(m.Hosts) == 1:
+		}
+		recoveredHere := m.Generation > 0 && len(m.Hosts) == 1
+		if errors.Is(err, change.ErrHasQuorum) && recoveredHere {
 			return "", s, nil
-		case !errors.Is(err, change.ErrAlive) || time.Now().After(deadline) || !wait.Sleep(ctx, 200*time.Millisecond):
+		}
+		mayPassSoon := errors.Is(err, change.ErrAlive) && !time.Now().After(deadline)
+		if !mayPassSoon || !wait.Sleep(ctx, 200*time.Millisecond) {
 			return "", s, process.Refusal(err)
 		}
 	}
@@ -155,6 +161,7 @@ func (rec *Recoverer) lastKnownState() cluster.ClusterState {
 	return r
 }
 
+// warning returns the text that the operator must confirm.
 func (rec *Recoverer) warning(ctx context.Context, s change.Survey) string {
 	var others []string
 	for _, p := range s.Peers {
@@ -171,7 +178,7 @@ func (rec *Recoverer) warning(ctx context.Context, s change.Survey) string {
 		pg.End.Text(), change.TimelineOf(pg), when, cmp.Or(strings.Join(others, ", "), "none"))
 }
 
-// Resume runs at every start of the agent. It returns errAgain after it has prepared or rolled
+// Resume runs at every start of the agent. It returns process.ErrRestart after it has prepared or rolled
 // back a recovery, and reports whether the core is to promote a provisional one.
 func (rec *Recoverer) Resume(ctx context.Context, promise cluster.Epoch) (provisional bool, err error) {
 	rec.promise = promise
@@ -188,7 +195,8 @@ func (rec *Recoverer) Resume(ctx context.Context, promise cluster.Epoch) (provis
 		}
 		rec.proc.Log.Warn("rolling back an unfinished recovery", "why", rec.progress.LastAbandoned())
 	}
-	if err = process.RunSteps(ctx, steps, rec.do); err == nil || stage != change.RecoveryConfirmed {
+	err = process.RunSteps(ctx, steps, rec.do)
+	if err == nil || stage != change.RecoveryConfirmed {
 		return stage == change.RecoveryPrepared, err
 	}
 	if !errors.Is(err, process.ErrRestart) {
@@ -199,15 +207,18 @@ func (rec *Recoverer) Resume(ctx context.Context, promise cluster.Epoch) (provis
 
 // plan reads what a recovery has left on disk, and returns the steps for this start.
 func (rec *Recoverer) plan() ([]change.Step, error) {
-	p := rec.progress // no request changes it while recovering is set
+	p := rec.progress // no request changes it while Process.Recovering is set
 	f := change.RecoveryFacts{Members: rec.proc.Roster.Current(), Stage: p.stage, Consent: p.consent}
 	_, err := os.Stat(rec.formerVoterDir())
-	if f.FormerLog = err == nil; err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("look for the Raft log from before a recovery: %w", err)
+	}
+	f.FormerLog = err == nil
+	saved, found, err := rec.storedRecovery().Load()
+	if err != nil {
 		return nil, err
 	}
-	if saved, found, err := rec.storedRecovery().Load(); err != nil {
-		return nil, err
-	} else if found {
+	if found {
 		if saved.Version == 0 {
 			saved.Roster = saved.State.Membership
 		}
@@ -239,7 +250,11 @@ func (rec *Recoverer) Commit(ctx context.Context) (ok bool) {
 
 // do executes one step of a recovery or of its rollback.
 func (rec *Recoverer) do(ctx context.Context, step change.Step) error {
-	flushed := func(err error) error { return cmp.Or(err, atomicfile.SyncDir(rec.proc.Config.State)) }
+	// flushed syncs the state directory even after a failed step, which may have changed a part of it.
+	flushed := func(stepErr error) error {
+		syncErr := atomicfile.SyncDir(rec.proc.Config.State)
+		return cmp.Or(stepErr, syncErr)
+	}
 	switch p := rec.progress; step {
 	case change.DiscardFormerLog:
 		return flushed(os.RemoveAll(rec.formerVoterDir()))
@@ -282,7 +297,7 @@ func (rec *Recoverer) do(ctx context.Context, step change.Step) error {
 	return change.UnknownStepError{Step: step}
 }
 
-// runEffect carries out an effect on Postgres before the core has started.
+// runEffect carries out an effect on Postgres before the core has started. result may be nil.
 func (rec *Recoverer) runEffect(ctx context.Context, e cluster.Effect, result *cluster.Done) error {
 	done := make(chan cluster.Done, 1)
 	rec.inst.Begin(e, func(e cluster.Event) {
@@ -326,7 +341,7 @@ func (rec *Recoverer) inspectWAL(ctx context.Context) error {
 func (rec *Recoverer) writeRaftLog(ctx context.Context, r cluster.ClusterState) error {
 	system, _, err := rec.inst.Identity(ctx)
 	if err != nil {
-		return err
+		return fmt.Errorf("read the system identifier: %w", err)
 	}
 	data, err := store.Encode(rec.proc.Config.Cluster, system, r)
 	if err != nil {
@@ -335,7 +350,7 @@ func (rec *Recoverer) writeRaftLog(ctx context.Context, r cluster.ClusterState) 
 	voter := r.Nodes[0].Voter
 	n, err := rec.store.OpenVoter(voter, true, []quorum.Voter{{ID: voter, Address: rec.proc.Member.Address}})
 	if err != nil {
-		return err
+		return fmt.Errorf("create the Raft log: %w", err)
 	}
 	res := n.Propose(ctx, quorum.Proposal{NextEpoch: uint64(r.Epoch), Data: data})
 	if res.Outcome != quorum.Applied {

@@ -21,7 +21,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
-// surveyTimeout is how long a member may take to show a sign of life.
+// surveyTimeout is how long a member may take to answer.
 const surveyTimeout = 2 * time.Second
 
 // survey collects the facts for a recovery. stopped is this node's Postgres once the recovery
@@ -40,7 +40,8 @@ func (rec *Recoverer) survey(ctx context.Context, members cluster.Membership, la
 		s.Quorum, s.Voter = err == nil, rec.store.VoterID()
 	}
 	all.Wait()
-	if s.Postgres = rec.obs.Latest().Postgres; stopped != nil {
+	s.Postgres = rec.obs.Latest().Postgres
+	if stopped != nil {
 		s.Postgres = *stopped
 	}
 	return s

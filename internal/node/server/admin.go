@@ -26,8 +26,8 @@ func ListenAdmin(p *process.Process, routes http.Handler) (stop func(), err erro
 		return nil, fmt.Errorf("%w: another agent is using the runtime directory %s", process.ErrRefused, p.Config.Run)
 	}
 	_ = os.Remove(path)
-	// Its mode is that of the socket before it has a name: a name in Postgres's user's
-	// directory may be another file's by the time that its mode is changed.
+	// The mode is set before the bind. The directory belongs to the Postgres user, who could
+	// replace the path with another file before a chmod.
 	lc := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
 		var err error
 		return errors.Join(c.Control(func(fd uintptr) { err = syscall.Fchmod(int(fd), 0o600) }), err)

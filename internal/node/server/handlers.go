@@ -1,3 +1,5 @@
+// Package server runs the agent's three HTTP servers, and decides who may use each: the admin socket,
+// the peer port and the health checks.
 package server
 
 import (
@@ -12,6 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
+// Reply sends out as JSON, or err as text. The status is 422 for a rejected configuration, and 503 for any other error.
 func Reply(w http.ResponseWriter, out any, err error) {
 	if err != nil {
 		code := http.StatusServiceUnavailable
@@ -50,6 +53,7 @@ func FromPeer[In, Out any](mux *http.ServeMux, path string, serve func(context.C
 	})
 }
 
+// Infallible adapts a handler that returns no error to FromPeer.
 func Infallible[In, Out any](serve func(context.Context, cluster.Identity, In) Out) func(context.Context, cluster.Identity, In) (Out, error) {
 	return func(ctx context.Context, from cluster.Identity, in In) (Out, error) { return serve(ctx, from, in), nil }
 }

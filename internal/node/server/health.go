@@ -26,9 +26,9 @@ type healthServer struct {
 	status *status.Reporter
 }
 
-// ListenHealth opens what load balancers and monitoring ask. The health
-// checks answer everybody by their status code and one word; /metrics and
-// /status need the token where others can reach the address.
+// ListenHealth serves load balancers and monitoring until stop is called. Anybody may use the
+// health checks, which answer with a status code and one word. /metrics and /status need the
+// token, if one is configured.
 func ListenHealth(p *process.Process, obs *observe.Observations, state *store.Store, rep *status.Reporter) (stop func(), err error) {
 	h := &healthServer{proc: p, obs: obs, store: state, status: rep}
 	if h.proc.Config.HTTPOff() {
@@ -48,7 +48,7 @@ func ListenHealth(p *process.Process, obs *observe.Observations, state *store.St
 	return func() { _ = s.Close() }, nil
 }
 
-// ReadToken reads the token that /metrics and /status need; empty: none.
+// ReadToken returns the token that /metrics and /status need, or "" if none is configured.
 func ReadToken(c config.HTTP) (string, error) {
 	if c.Token == "" {
 		return "", nil
@@ -98,14 +98,14 @@ func (h *healthServer) public(token string) http.Handler {
 	return mux
 }
 
-// alive says whether the core has taken a step lately.
+// alive reports whether the core has taken a step lately.
 func (h *healthServer) alive(v observe.Snapshot) bool {
 	return time.Since(v.SteppedAt) < 10*h.proc.Timing.Heartbeat
 }
 
 func (h *healthServer) isPrimary() bool {
 	v := h.obs.Latest()
-	return h.alive(v) && v.Open && v.Postgres.Running && v.Postgres.Primary && v.Postgres.AcceptsClients
+	return h.alive(v) && v.AcceptsWrites()
 }
 
 func (h *healthServer) isReplica() bool {
@@ -142,7 +142,7 @@ func (h *healthServer) isReady() bool {
 	return h.proc.Member.Reader || r.SameZoneSpare(h.proc.Self) || r.InS(cluster.Member{Node: h.proc.Self, Incarnation: v.Postgres.Incarnation})
 }
 
-// word is the role in one word.
+// word returns the role in one word.
 func (h *healthServer) word() string {
 	switch {
 	case h.proc.Member.Witness:

@@ -1,3 +1,5 @@
+// Package setaside moves this node's data and state out of the way when its history has lost to
+// another one, so that the node can rejoin the cluster. It deletes nothing.
 package setaside
 
 import (
@@ -33,8 +35,8 @@ const (
 	setAsideSuffix = instance.SetAsideSuffix
 )
 
-// Yield ends an agent whose history has lost to another. It is also the content of
-// setAsideFile, which makes the move resume after a crash.
+// Yield is the error that ends an agent whose history has lost to another. It is also the content of
+// set-aside.json, from which Finish resumes the move after a crash.
 type Yield struct {
 	Format     int                `json:"format"`
 	Suffix     string             `json:"suffix"`
@@ -49,14 +51,14 @@ func yieldFile(c *config.Node) *statefile.File[Yield] {
 	return &statefile.File[Yield]{Path: filepath.Join(c.State, fileName), Format: fileFormat}
 }
 
-// Begin turns this node into a blank member of the winning cluster, and returns errAgain.
+// Begin turns this node into a blank member of the winning cluster, and returns process.ErrRestart.
 func Begin(ctx context.Context, o process.Options, y *Yield) error {
 	o.Log.Error("this node has another history than the cluster; setting its data aside and rejoining the cluster", "met", y.Peer)
 	y.Format, y.Suffix = fileFormat, setAsideSuffix+time.Now().UTC().Format("20060102T150405Z")
 	return process.RunSteps(ctx, change.SetAside(cluster.Correct), mover{o, y}.do)
 }
 
-// Finish carries out setAsideFile, if there is one, before the agent starts.
+// Finish completes a move that a crash has interrupted, if there is one. It runs before the agent starts.
 func Finish(ctx context.Context, o process.Options) error {
 	y, found, err := yieldFile(o.Config).Load()
 	if err != nil || !found {
@@ -125,8 +127,9 @@ func setStateAside(c *config.Node, suffix string) error {
 	}
 	for _, e := range entries {
 		from, to := filepath.Join(c.State, e.Name()), filepath.Join(into, e.Name())
-		configured := slices.ContainsFunc([]string{c.Identity, c.Run, c.Postgres.Data}, func(dir string) bool { return strings.HasPrefix(dir+"/", from+"/") })
-		if configured || e.Name() == fileName || e.Name() == "lost+found" || strings.Contains(e.Name(), setAsideSuffix) {
+		holdsConfiguredDir := slices.ContainsFunc([]string{c.Identity, c.Run, c.Postgres.Data}, func(dir string) bool { return strings.HasPrefix(dir+"/", from+"/") })
+		belongsToMove := e.Name() == fileName || strings.Contains(e.Name(), setAsideSuffix)
+		if holdsConfiguredDir || belongsToMove || e.Name() == "lost+found" {
 			continue
 		}
 		if _, err := os.Lstat(to); err == nil { // created again since an interrupted attempt

@@ -30,7 +30,7 @@ type Notifications struct {
 	status   *Reporter
 	notifier *notify.Notifier
 
-	enabledAt atomic.Pointer[time.Time] // nil while nobody is to be told
+	enabledAt atomic.Pointer[time.Time] // nil while notifications are off
 	scrapedAt atomic.Int64
 	wasOpen   atomic.Bool
 }
@@ -46,8 +46,10 @@ func newNotifications(p *process.Process, status *Reporter) *Notifications {
 // Run sends notifications until ctx ends.
 func (n *Notifications) Run(ctx context.Context) { n.notifier.Run(ctx) }
 
+// Configure applies the notify section of node.yaml.
 func (n *Notifications) Configure(s notify.Settings) {
-	if n.notifier.Configure(s); s.Enabled() {
+	n.notifier.Configure(s)
+	if s.Enabled() {
 		n.enabledAt.CompareAndSwap(nil, new(time.Now()))
 	} else {
 		n.enabledAt.Store(nil)
@@ -68,6 +70,7 @@ func (n *Notifications) describe(l *api.Local) {
 	l.Notify, l.Scraped = new(n.notifier.Report()), time.Since(time.Unix(n.scrapedAt.Load(), 0)) < scrapeValid
 }
 
+// ServePeerTest sends a test message from this member.
 func (n *Notifications) ServePeerTest(ctx context.Context, _ cluster.Identity, _ struct{}) []notify.Result {
 	if results := n.notifier.Test(ctx); len(results) > 0 {
 		return results

@@ -25,7 +25,8 @@ func (r *Reporter) UpdateOverload(s cluster.State) { r.overload.update(s, r.inst
 func (r *overloadReport) update(s cluster.State, inst *instance.Instance, board *alarm.Board) {
 	text, alarmText := "", ""
 	if o, overloaded := s.Overload(); overloaded {
-		if text = termtext.Clean(describeOverload(o, inst.BusySessions())); o.Deposed || o.Kept || o.Lasting {
+		text = termtext.Clean(describeOverload(o, inst.BusySessions()))
+		if o.Deposed || o.Kept || o.Lasting {
 			alarmText = text
 		}
 	}

@@ -1,3 +1,4 @@
+// Package status reports on this node and on the cluster: as a status, as metrics and as notifications.
 package status
 
 import (
@@ -98,13 +99,13 @@ func (r *Reporter) Local() api.Local {
 	return l
 }
 
-// askTimeout bounds what status waits for a member that does not answer.
+// askTimeout bounds the wait for a member that does not answer.
 const askTimeout = 700 * time.Millisecond
 
 // slowAskTimeout replaces it for a member that is known to be alive and slow.
 const slowAskTimeout = 6 * time.Second
 
-// Request is the body of pathStatus.
+// Request is the body of transport.PathStatus.
 type Request struct {
 	Routine bool `json:"routine,omitempty"` // nobody is waiting, so the links need no new probe
 }

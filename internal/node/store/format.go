@@ -15,6 +15,38 @@ import (
 // understands. See "Adding fields to the cluster state" in DESIGN.md.
 const Format = 2
 
+// Record is the cluster state as Raft stores it.
+type Record struct {
+	Format  int                  `json:"format,omitempty"` // see Format
+	Cluster string               `json:"cluster"`
+	System  string               `json:"system"` // Postgres's system identifier, at the bootstrap; see cluster.Release
+	State   cluster.ClusterState `json:"register"`
+}
+
+// Encode encodes the cluster state. It refuses fields that some member would drop.
+func Encode(name, system string, r cluster.ClusterState) ([]byte, error) {
+	format := FormatOf(r)
+	if format > r.CommonFormat {
+		return nil, fmt.Errorf("the cluster state needs format %d, but not every member supports it", format)
+	}
+	return json.Marshal(Record{format, name, cmp.Or(r.Release.FirstSystem, system), r})
+}
+
+// Decode parses a value from Raft. ok is false if the cluster state was never written.
+func Decode(v quorum.Value) (c Record, ok bool, err error) {
+	if v.Version == 0 {
+		return c, false, nil
+	}
+	if err := json.Unmarshal(v.Data, &c); err != nil {
+		return c, false, fmt.Errorf("read the cluster state: %w", err)
+	}
+	if c.Format > Format {
+		return c, false, fmt.Errorf("read the cluster state: written by a newer version of holdfast (format %d, supported %d): upgrade this node", c.Format, Format)
+	}
+	c.State.Version, c.State.Epoch = v.Version, cluster.Epoch(v.Epoch)
+	return c, true, nil
+}
+
 // FormatOf returns the lowest format that can hold r.
 func FormatOf(r cluster.ClusterState) int {
 	base := cluster.ClusterState{
@@ -48,15 +80,6 @@ func sameJSON(a, b cluster.ClusterState) bool {
 	return errA == nil && errB == nil && bytes.Equal(x, y)
 }
 
-// Encode encodes the cluster state. It refuses fields that some member would drop.
-func Encode(name, system string, r cluster.ClusterState) ([]byte, error) {
-	format := FormatOf(r)
-	if format > r.CommonFormat {
-		return nil, fmt.Errorf("the cluster state needs format %d, but not every member supports it", format)
-	}
-	return json.Marshal(Record{format, name, cmp.Or(r.Release.FirstSystem, system), r})
-}
-
 // CommonFormat returns what r.CommonFormat should be, and the members that keep it
 // below this version's. A member that is not connected counts as recorded in r.
 func CommonFormat(r cluster.ClusterState, announced map[cluster.NodeID]int) (format int, behind []string) {
@@ -75,27 +98,4 @@ func CommonFormat(r cluster.ClusterState, announced map[cluster.NodeID]int) (for
 		format = max(format, FormatOf(r)) // fields in use cannot be taken back
 	}
 	return format, behind
-}
-
-// Record is the cluster state as Raft stores it.
-type Record struct {
-	Format  int                  `json:"format,omitempty"` // see stateFormat
-	Cluster string               `json:"cluster"`
-	System  string               `json:"system"` // Postgres's system identifier, at the bootstrap; see cluster.Release
-	State   cluster.ClusterState `json:"register"`
-}
-
-// Decode decodes the cluster state. ok is false if it was never written.
-func Decode(v quorum.Value) (c Record, ok bool, err error) {
-	if v.Version == 0 {
-		return c, false, nil
-	}
-	if err := json.Unmarshal(v.Data, &c); err != nil {
-		return c, false, fmt.Errorf("read the cluster state: %w", err)
-	}
-	if c.Format > Format {
-		return c, false, fmt.Errorf("read the cluster state: written by a newer version of holdfast (format %d, supported %d): upgrade this node", c.Format, Format)
-	}
-	c.State.Version, c.State.Epoch = v.Version, cluster.Epoch(v.Epoch)
-	return c, true, nil
 }

@@ -12,17 +12,19 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
+// ErrNoPeer means that there was no other member to ask.
 var ErrNoPeer = errors.New("no other member is reachable")
 
-// PeerTimeout leaves time for the next peer, should the first be gone.
+// PeerTimeout bounds a request to one peer, and leaves time to ask the next.
 const PeerTimeout = 400 * time.Millisecond
 
+// ProposeResponse is the response of transport.PathPropose.
 type ProposeResponse struct {
 	Outcome quorum.Outcome `json:"Outcome"`
 	Value   quorum.Value   `json:"Value"`
 }
 
-// ServeRead answers pathRead.
+// ServeRead answers transport.PathRead.
 func (s *Store) ServeRead(ctx context.Context, _ cluster.Identity, _ struct{}) (quorum.Value, error) {
 	n := s.Voter()
 	if n == nil {
@@ -33,7 +35,7 @@ func (s *Store) ServeRead(ctx context.Context, _ cluster.Identity, _ struct{}) (
 	return n.Read(ctx)
 }
 
-// ServePropose answers pathPropose.
+// ServePropose answers transport.PathPropose.
 func (s *Store) ServePropose(ctx context.Context, _ cluster.Identity, p quorum.Proposal) (ProposeResponse, error) {
 	n := s.Voter()
 	if n == nil {

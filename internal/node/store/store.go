@@ -1,3 +1,4 @@
+// Package store reads and writes the cluster state in Raft.
 package store
 
 import (
@@ -23,31 +24,37 @@ import (
 // Store reads and writes the cluster state: through the local Raft voter, or through a
 // peer's while there is none.
 type Store struct {
-	proc        *process.Process
-	client      *transport.Client
-	PeerFormats func() map[cluster.NodeID]int // as the connected agents announced them
-	OpenVoter   func(voter uint64, fresh bool, founders []quorum.Voter) (*quorum.Node, error)
-	CheckSystem func(system string) // called after the first read
-	Timeout     time.Duration       // bounds a read or a write
-	patience    atomic.Int64        // the time that the core has added to Raft's timeouts
+	// OpenVoter starts the local voter. founders is set only for a new Raft log.
+	OpenVoter func(voter uint64, fresh bool, founders []quorum.Voter) (*quorum.Node, error)
+	// CheckSystem is called with the cluster's system identifier after the first read.
+	CheckSystem func(system string)
+	// PeerFormats returns the formats that the connected agents have announced.
+	PeerFormats func() map[cluster.NodeID]int
+	// Timeout bounds a read or a write.
+	Timeout time.Duration
+
+	proc     *process.Process
+	client   *transport.Client
+	patience atomic.Int64 // see ExtraTime
 
 	running  context.Context
 	end      context.CancelFunc
 	requests sync.WaitGroup
-	lastRead atomic.Pointer[unpacked]
+	lastRead atomic.Pointer[decoded]
 
 	mu         sync.Mutex
 	voter      *quorum.Node
 	voterID    uint64
 	opening    bool
-	openedWith time.Duration // the voter's extraTime
+	openedWith time.Duration // the voter's ExtraTime
 	system     string
 	onDisk     cluster.ClusterState // the end of the Raft log at startup
 	lastPeer   cluster.NodeID       // answered the last read
 }
 
-func New(p *process.Process, client *transport.Client, formats func() map[cluster.NodeID]int, within time.Duration) *Store {
-	s := &Store{proc: p, client: client, PeerFormats: formats, Timeout: within}
+// New returns a Store without a voter. The caller sets OpenVoter and CheckSystem. timeout bounds a read or a write.
+func New(p *process.Process, client *transport.Client, formats func() map[cluster.NodeID]int, timeout time.Duration) *Store {
+	s := &Store{proc: p, client: client, PeerFormats: formats, Timeout: timeout}
 	s.running, s.end = context.WithCancel(context.Background())
 	return s
 }
@@ -64,7 +71,7 @@ func (s *Store) Voter() *quorum.Node {
 	return s.voter
 }
 
-// UseVoter makes n this agent's voter, and tells what happens at it.
+// UseVoter makes n the local voter, and starts reporting its changes to the core.
 func (s *Store) UseVoter(n *quorum.Node, id uint64) {
 	s.mu.Lock()
 	s.voter, s.voterID = n, id
@@ -72,6 +79,7 @@ func (s *Store) UseVoter(n *quorum.Node, id uint64) {
 	s.requests.Go(func() { s.watch(n) })
 }
 
+// watch reports the voter's leadership and progress to the core until the voter closes.
 func (s *Store) watch(n *quorum.Node) {
 	tick := time.NewTimer(0)
 	defer tick.Stop()
@@ -119,7 +127,7 @@ func (s *Store) reportVoters(n *quorum.Node) {
 	s.proc.Tell(cluster.Voters{IDs: ids})
 }
 
-// ReadValue reads linearizably, by the own voter or through the first peer that can.
+// ReadValue reads linearizably, through the local voter or else through a peer.
 func (s *Store) ReadValue(ctx context.Context) (quorum.Value, error) {
 	if n := s.Voter(); n != nil {
 		return n.Read(ctx)
@@ -127,48 +135,57 @@ func (s *Store) ReadValue(ctx context.Context) (quorum.Value, error) {
 	return s.readAtPeer(ctx)
 }
 
+// StartRead carries out cluster.ReadState in the background, and gives cluster.ReadDone to the core.
 func (s *Store) StartRead(e cluster.ReadState) {
 	s.requests.Go(func() {
 		ctx, cancel := context.WithTimeout(s.running, s.Timeout+s.ExtraTime())
 		defer cancel()
-		done := cluster.ReadDone{ID: e.ID}
-		if v, err := s.ReadValue(ctx); err == nil {
-			c, ok, err := s.unpackRead(v)
-			if err != nil {
-				s.proc.Log.Error("cannot read cluster state", "err", err)
-			}
-			if ok && err == nil && c.Cluster != s.proc.Config.Cluster {
-				s.refuseName(c.Cluster)
-			}
-			if done.OK = ok && err == nil && c.Cluster == s.proc.Config.Cluster; done.OK {
-				done.ClusterState = c.State
-				s.mu.Lock()
-				first := s.system == ""
-				s.system = c.System
-				s.mu.Unlock()
-				if first {
-					s.firstRead(c)
-				}
-			}
-		}
-		s.proc.Tell(done)
+		state, ok := s.readForCore(ctx)
+		s.proc.Tell(cluster.ReadDone{ID: e.ID, OK: ok, ClusterState: state})
 	})
 }
 
-// unpacked is a value and its content.
-type unpacked struct {
+// readForCore returns the cluster state, if it has been written and can be read.
+func (s *Store) readForCore(ctx context.Context) (_ cluster.ClusterState, ok bool) {
+	v, err := s.ReadValue(ctx)
+	if err != nil {
+		return cluster.ClusterState{}, false
+	}
+	c, written, err := s.decodeCached(v)
+	if err != nil {
+		s.proc.Log.Error("cannot read cluster state", "err", err)
+	}
+	if err != nil || !written {
+		return cluster.ClusterState{}, false
+	}
+	if c.Cluster != s.proc.Config.Cluster {
+		s.refuseName(c.Cluster)
+		return cluster.ClusterState{}, false
+	}
+	s.mu.Lock()
+	first := s.system == ""
+	s.system = c.System
+	s.mu.Unlock()
+	if first {
+		s.firstRead(c)
+	}
+	return c.State, true
+}
+
+// decoded is a value and its content.
+type decoded struct {
 	value   quorum.Value
 	content Record
 }
 
-// unpackRead is unpack for the core's reads, which nearly always return what the last one did.
+// decodeCached is Decode for the core's reads, which nearly always return what the last one did.
 // The core never changes a cluster state in place.
-func (s *Store) unpackRead(v quorum.Value) (c Record, ok bool, err error) {
+func (s *Store) decodeCached(v quorum.Value) (c Record, ok bool, err error) {
 	if last := s.lastRead.Load(); last != nil && last.value.Version == v.Version && last.value.Epoch == v.Epoch && bytes.Equal(last.value.Data, v.Data) {
 		return last.content, true, nil
 	}
 	if c, ok, err = Decode(v); ok {
-		s.lastRead.Store(&unpacked{v, c})
+		s.lastRead.Store(&decoded{v, c})
 	}
 	return c, ok, err
 }
@@ -237,13 +254,14 @@ func (s *Store) VotesAlone(ctx context.Context, last cluster.ClusterState) bool 
 	return len(last.Nodes) == 1 && last.Membership.Version == 0
 }
 
-// SystemID is the system identifier of the cluster, empty before the first read.
+// SystemID returns the cluster's system identifier. It is empty before the first read.
 func (s *Store) SystemID() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.system
 }
 
+// StartProposal carries out cluster.Propose in the background, and gives cluster.ProposeDone to the core.
 func (s *Store) StartProposal(e cluster.Propose) {
 	s.requests.Go(func() {
 		done := cluster.ProposeDone{ID: e.ID}
@@ -269,6 +287,7 @@ func (s *Store) StartProposal(e cluster.Propose) {
 	})
 }
 
+// Propose writes by compare-and-swap, through the local voter or else through a peer.
 func (s *Store) Propose(ctx context.Context, p quorum.Proposal) quorum.Result {
 	if n := s.Voter(); n != nil {
 		return n.Propose(ctx, p)
@@ -276,6 +295,7 @@ func (s *Store) Propose(ctx context.Context, p quorum.Proposal) quorum.Result {
 	return s.proposeAtPeer(ctx, p)
 }
 
+// TransferLeadership starts handing the Raft leadership to the voter to, or to any voter if that is 0.
 func (s *Store) TransferLeadership(to uint64) {
 	n := s.Voter()
 	if n == nil {
@@ -290,6 +310,7 @@ func (s *Store) TransferLeadership(to uint64) {
 	})
 }
 
+// ExtraTime returns what the core has added to Raft's timeouts for overloaded hosts.
 func (s *Store) ExtraTime() time.Duration { return time.Duration(s.patience.Load()) }
 
 // StartVoter starts the local voter and retries until that works.
@@ -306,7 +327,8 @@ func (s *Store) StartVoter(e cluster.StartVoter) {
 func (s *Store) reopen(id uint64, fresh bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.opening || s.voter != nil && s.voterID == id && s.openedWith == s.ExtraTime() {
+	upToDate := s.voter != nil && s.voterID == id && s.openedWith == s.ExtraTime()
+	if s.opening || upToDate {
 		return
 	}
 	old := s.voter
@@ -332,6 +354,7 @@ func (s *Store) reopen(id uint64, fresh bool) {
 	})
 }
 
+// ReplaceVoter starts a change of the Raft membership. The core sees the result in cluster.Voters.
 func (s *Store) ReplaceVoter(e cluster.ReplaceVoter) {
 	n := s.Voter()
 	if n == nil {
@@ -351,6 +374,7 @@ func (s *Store) ReplaceVoter(e cluster.ReplaceVoter) {
 	})
 }
 
+// Close ends all requests, waits for them, and stops the local voter.
 func (s *Store) Close() {
 	s.end()
 	s.requests.Wait()

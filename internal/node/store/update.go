@@ -30,10 +30,10 @@ func (s *Store) RecordFormat(ctx context.Context, obs *observe.Observations) {
 	}
 }
 
-// UpdateTimeout bounds the retries of update.
+// UpdateTimeout bounds the retries of Update.
 const UpdateTimeout = 10 * time.Second
 
-// errRetryUpdate marks a failure of one attempt that the next may not meet.
+// errRetryUpdate marks a failed attempt that is worth repeating.
 var errRetryUpdate = errors.New("cannot update the cluster state")
 
 // Update applies change to the current cluster state by compare-and-swap and
@@ -51,7 +51,7 @@ func (s *Store) Update(ctx context.Context, change func(*cluster.ClusterState) e
 	})
 }
 
-// UpdateAnytime is update for fields that no election reads. It does not wait for the end of one,
+// UpdateAnytime is Update for fields that no election reads. It does not wait for the end of one,
 // which may depend on this very change.
 func (s *Store) UpdateAnytime(ctx context.Context, change func(*cluster.ClusterState) error) (cluster.ClusterState, error) {
 	ctx, cancel := context.WithTimeout(ctx, UpdateTimeout)
@@ -69,6 +69,7 @@ func (s *Store) UpdateAnytime(ctx context.Context, change func(*cluster.ClusterS
 	}
 }
 
+// TryUpdate is one attempt of UpdateAnytime.
 func (s *Store) TryUpdate(ctx context.Context, change func(*cluster.ClusterState) error) (cluster.ClusterState, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*s.Timeout)
 	defer cancel()
@@ -102,7 +103,7 @@ func (s *Store) TryUpdate(ctx context.Context, change func(*cluster.ClusterState
 	return r, nil
 }
 
-// ReplyOf turns the result of update into the reply to an admin command.
+// ReplyOf turns the result of Update into the reply to an admin command.
 func ReplyOf(err error) api.Reply {
 	if err == nil {
 		return api.Reply{OK: true, Text: "done"}

@@ -1,14 +1,18 @@
 package transport
 
-// Requests that agents make of one another, as HTTP over the cluster's TLS.
+// The requests that agents make of one another, as HTTP over the cluster's TLS. Package api and the
+// services define more.
 const (
-	PathFounding   = "/founding"
+	PathFounding   = "/founding" // what a node's disk holds, before a bootstrap or a recovery
 	PathRead       = "/register/read"
 	PathPropose    = "/register/propose"
 	PathStatus     = "/status"
-	PathAttend     = "/attend"
+	PathAttend     = "/attend" // a switchover or restart is about to begin
 	PathCommand    = "/command"
-	PathCredential = "/credential"
+	PathCredential = "/credential" // a replication certificate
+	PathRepair     = "/repair"     // see package repair
+	PathFullCopy   = "/repair/full"
+	PathLinkSet    = "/upgrade/files" // the files with which a standby links its data in a major upgrade
 )
 
 // Any certificate from the cluster's CA may use these two paths. All others need a member's.
@@ -16,11 +20,3 @@ const (
 	PathMembers = "/members"
 	PathJoin    = "/join"
 )
-
-// Requests between agents that concern the repair of a data directory.
-const (
-	PathRepair   = "/repair" // see package repair
-	PathFullCopy = "/repair/full"
-)
-
-const PathLinkSet = "/upgrade/files"

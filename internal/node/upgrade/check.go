@@ -127,7 +127,8 @@ func (u *Upgrader) checkMembers(ctx context.Context, r cluster.ClusterState, bin
 		asked.Go(func() {
 			var out api.UpgradeReply
 			err := u.client.Post(ctx, n.ID, api.PathUpgrade, api.UpgradeRequest{Op: api.UpgradeCheckMember, Bin: bin}, &out)
-			if all[1+i].Node = string(n.ID); len(out.Members) == 1 {
+			all[1+i].Node = string(n.ID)
+			if len(out.Members) == 1 {
 				all[1+i] = out.Members[0]
 			} else {
 				all[1+i].Problems = []string{"the check did not run: " + cmp.Or(api.ShortError(err), out.Error)}
@@ -172,12 +173,13 @@ func promotable(r cluster.ClusterState, members []api.UpgradeMember) []api.Upgra
 	})
 }
 
-// checkCloneSpace refuses an upgrade that needs the keeper, if its clone might not fit. Whether it
-// can link instead is certain only after writes have stopped.
+// checkCloneSpace refuses an upgrade that needs the keeper, the standby that keeps the old data,
+// if its clone might not fit. Whether it can link instead is certain only after writes have stopped.
 func checkCloneSpace(r cluster.ClusterState, members []api.UpgradeMember) (problems []string) {
 	standbys := promotable(r, members)
+	needsKeeper := len(standbys) <= change.StandbysToAdmit(r) || r.CrossZone
 	for _, m := range standbys {
-		if (len(standbys) <= change.StandbysToAdmit(r) || r.CrossZone) && m.Size > 0 && !m.FitsTwice() {
+		if needsKeeper && m.Size > 0 && !m.FitsTwice() {
 			problems = append(problems, fmt.Sprintf("%s has %d MB free, and must keep its old data if it has to clone %d MB: free disk space, or add a standby", m.Node, m.Free>>20, m.Size>>20))
 		}
 	}

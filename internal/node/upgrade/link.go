@@ -65,9 +65,12 @@ func (u *Upgrader) checkpointAll(ctx context.Context, members []api.UpgradeMembe
 	}
 }
 
-// discardLinkSet removes the files once no standby will ask for them. Only run calls it.
+// discardLinkSet removes the files once no standby will ask for them. Only Run calls it.
 func (u *Upgrader) discardLinkSet(ctx context.Context, r cluster.ClusterState) {
-	if u.linkSetGone = u.linkSetGone && !r.Upgrade.Active(); u.linkSetGone || u.inst == nil {
+	if r.Upgrade.Active() {
+		u.linkSetGone = false
+	}
+	if u.linkSetGone || u.inst == nil {
 		return
 	}
 	if r.Upgrade.RejectsClients() || u.admittedAt.IsZero() {
@@ -77,7 +80,8 @@ func (u *Upgrader) discardLinkSet(ctx context.Context, r cluster.ClusterState) {
 		return
 	}
 	defer u.directory.Unlock()
-	if u.linkSetGone = !u.inst.HasLinkSet(); u.linkSetGone || change.NeedsLinkFiles(u.obs.Latest().ClusterState, u.facts(ctx), time.Since(u.admittedAt)) {
+	u.linkSetGone = !u.inst.HasLinkSet()
+	if u.linkSetGone || change.NeedsLinkFiles(u.obs.Latest().ClusterState, u.facts(ctx), time.Since(u.admittedAt)) {
 		return
 	}
 	if err := u.inst.DiscardLinkSet(ctx); err != nil {

@@ -13,17 +13,17 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/process"
 )
 
-// ReleaseChange ends a run of the agent that has read another release than its own.
+// ReleaseChange is the error that ends a run of the agent that has read another release than its own.
 type ReleaseChange struct {
 	State cluster.ClusterState
-	Sound cluster.Incarnation // see releaseFile.Sound
+	Sound cluster.Incarnation // see pgversion.File.Sound
 }
 
 func (e *ReleaseChange) Error() string {
 	return fmt.Sprintf("switch to PostgreSQL %d", e.State.Release.Major)
 }
 
-// SwitchRelease stops Postgres, records the release for the next run, and returns errAgain.
+// SwitchRelease stops Postgres, records the release for the next run, and returns process.ErrRestart.
 func SwitchRelease(ctx context.Context, o *process.Options, c ReleaseChange) error {
 	s, err := newReleaseSwitch(ctx, o, c.State)
 	if err != nil {

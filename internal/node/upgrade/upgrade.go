@@ -1,3 +1,4 @@
+// Package upgrade carries out the agent's side of a major upgrade of PostgreSQL.
 package upgrade
 
 import (
@@ -53,7 +54,7 @@ type Upgrader struct {
 	directory sync.Mutex // held while a check or a task uses the new data directory
 	clean     bool       // there is none; guarded by directory
 
-	// Only run uses these.
+	// Only Run uses these.
 	linkSetGone bool
 	admittedAt  time.Time // when this process last saw an upgrade reject clients, or else its start
 
@@ -85,13 +86,16 @@ func New(p *process.Process, obs *observe.Observations, state *store.Store, clie
 // Flushing reports whether this standby is running a restartpoint for an upgrade.
 func (u *Upgrader) Flushing() bool { return u.flushes.Load() > 0 }
 
+// Run advances an upgrade while there is one, and otherwise removes what the last one has left. It
+// returns when ctx ends.
 func (u *Upgrader) Run(ctx context.Context) {
 	for pause := stepInterval; wait.Sleep(ctx, pause); {
 		v := u.obs.Latest()
 		u.mu.Lock()
 		tracking := !u.tracker.Idle()
 		u.mu.Unlock()
-		if pause = time.Second; v.ClusterState.Upgrade.Active() || tracking {
+		pause = time.Second
+		if v.ClusterState.Upgrade.Active() || tracking {
 			pause = stepInterval
 			u.step(ctx)
 		} else if v.Known {
@@ -103,7 +107,7 @@ func (u *Upgrader) Run(ctx context.Context) {
 	}
 }
 
-// facts asks every member.
+// facts asks every member for its state.
 func (u *Upgrader) facts(ctx context.Context) change.UpgradeFacts {
 	f := change.UpgradeFacts{Self: u.proc.Self, Now: time.Now(), Open: u.obs.Latest().AcceptsWrites()}
 	f.OffersLinks = u.inst != nil && u.inst.OffersLinks()
@@ -214,13 +218,14 @@ func (u *Upgrader) discardLeftover(ctx context.Context) {
 	defer u.directory.Unlock()
 	if !u.clean {
 		err := u.discard(ctx)
-		if u.clean = err == nil; err != nil {
+		u.clean = err == nil
+		if err != nil {
 			u.proc.Log.Debug("cannot remove the leftover of an upgrade", "err", err)
 		}
 	}
 }
 
-// discard requires u.directory.
+// discard deletes the converted data directory, unless the cluster state still needs it. The caller holds u.directory.
 func (u *Upgrader) discard(ctx context.Context) error {
 	converted, found := u.inst.Conversion()
 	if !found {
@@ -253,9 +258,11 @@ func (u *Upgrader) abort(ctx context.Context) error {
 	})
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if u.tracker.WithdrawAbort(); state().Phase == cluster.UpgradeRollingBack {
+	u.tracker.WithdrawAbort()
+	if state().Phase == cluster.UpgradeRollingBack {
 		return errors.New("the rollback has begun, and waits for the standby with the old data: see `holdfast status`")
-	} else if state().Phase != cluster.UpgradeRolledBack {
+	}
+	if state().Phase != cluster.UpgradeRolledBack {
 		return fmt.Errorf("the upgrade is in phase %s and was not rolled back: that needs a Raft majority and a standby with the old data; see `holdfast status`", state().Phase)
 	}
 	return nil

@@ -1,3 +1,5 @@
+// Package nodetest gives tests of the agent's parts a stopped node with real files, and replays what
+// a crash after each step would leave of them.
 package nodetest
 
 import (
@@ -28,6 +30,33 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
+
+// StoppedNode describes a node without data. Its hook appends each role to the file roles.
+func StoppedNode(t *testing.T) (o process.Options, roles string) {
+	t.Helper()
+	var err error
+	if o.BinDir, err = postgres.FindBinDir(os.Getenv("HOLDFAST_PG_BINDIR")); err != nil {
+		t.Skip(err)
+	}
+	if os.Geteuid() == 0 {
+		o.OSUser = "nobody"
+	}
+	dir := testenv.Memory(t)
+	o.Config, err = config.ParseNode("node.yaml", fmt.Appendf(nil, `
+cluster: orders
+node: a
+state: %[1]s/state
+run: %[1]s/run
+identity: %[1]s/etc
+members: [{name: a, address: "127.0.0.1:%[2]d", postgres: "127.0.0.1:%[3]d"}]
+postgres: {data: %[1]s/data}
+hooks: {on_role_change: [/bin/sh, -c, "echo $HOLDFAST_ROLE >>%[1]s/roles"]}
+`, dir, testenv.Port(t), testenv.Port(t)))
+	if err = errors.Join(err, os.Chmod(dir, 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	return o, filepath.Join(dir, "roles")
+}
 
 const FormerVoter = 7
 
@@ -224,31 +253,4 @@ func (s *Survivor) CrashTwice(x Image, resume func() []Image, finish func(when s
 		s.Restore(y)
 		finish(fmt.Sprintf("after %s, and then %s", x.After, y.After))
 	}
-}
-
-// StoppedNode describes a node without data. Its hook appends each role to the file roles.
-func StoppedNode(t *testing.T) (o process.Options, roles string) {
-	t.Helper()
-	var err error
-	if o.BinDir, err = postgres.FindBinDir(os.Getenv("HOLDFAST_PG_BINDIR")); err != nil {
-		t.Skip(err)
-	}
-	if os.Geteuid() == 0 {
-		o.OSUser = "nobody"
-	}
-	dir := testenv.Memory(t)
-	o.Config, err = config.ParseNode("node.yaml", fmt.Appendf(nil, `
-cluster: orders
-node: a
-state: %[1]s/state
-run: %[1]s/run
-identity: %[1]s/etc
-members: [{name: a, address: "127.0.0.1:%[2]d", postgres: "127.0.0.1:%[3]d"}]
-postgres: {data: %[1]s/data}
-hooks: {on_role_change: [/bin/sh, -c, "echo $HOLDFAST_ROLE >>%[1]s/roles"]}
-`, dir, testenv.Port(t), testenv.Port(t)))
-	if err = errors.Join(err, os.Chmod(dir, 0o755)); err != nil {
-		t.Fatal(err)
-	}
-	return o, filepath.Join(dir, "roles")
 }
