@@ -42,7 +42,7 @@ func (s *Service) check(ctx context.Context, run *progress) error {
 			s.update(func(*savedState) { run.At = Cursor{Fork: f} })
 		}
 		for last := f < run.At.Fork; !last; {
-			if err := s.attend(ctx); err != nil {
+			if err := s.followHintsAndRecheck(ctx); err != nil {
 				return err
 			}
 			e, err := s.checkChunk(ctx, run.At, run)
@@ -51,13 +51,13 @@ func (s *Service) check(ctx context.Context, run *progress) error {
 			}
 			replaced := false
 			s.update(func(*savedState) {
-				run.At.Block, run.Done = run.At.Block+chunkBlocks, run.Done+int64(len(e.mine.Pages))*pageSize
-				replaced, s.failure = !s.proceeds(), ""
+				run.At.Block, run.Done = run.At.Block+chunkBlocks, run.Done+int64(len(e.local.Pages))*pageSize
+				replaced, s.failure = !s.checkContinues(), ""
 			})
 			if replaced {
 				return nil
 			}
-			last = e.isLast()
+			last = e.isLastChunk()
 			if time.Since(s.savedAt) > saveInterval {
 				s.publish()
 			}
@@ -124,18 +124,18 @@ func (s *Service) finish(ctx context.Context, run *progress) error {
 			}
 		}
 		if len(v.Covers) < len(run.Cases) { // spend at most half of the time on a peer that fails
-			s.coverAt = time.Now().Add(max(peerPause, time.Since(run.Began)))
+			s.peerDamageCheckAt = time.Now().Add(max(peerPause, time.Since(run.Began)))
 		}
 		s.Log.Info("page check finished", "read_mb", run.Done>>20, "damaged_relations", len(v.Findings))
 	})
 	return nil
 }
 
-// attend does what cannot wait for the end of a check: it follows hints and rechecks known damage.
-func (s *Service) attend(ctx context.Context) error {
-	defer s.following.Store(false)
+// followHintsAndRecheck does what cannot wait for the end of a check: it follows hints and rechecks known damage.
+func (s *Service) followHintsAndRecheck(ctx context.Context) error {
+	defer s.followingHint.Store(false)
 	for range len(s.hints) {
-		s.following.Store(true)
+		s.followingHint.Store(true)
 		if _, err := s.queryServer(ctx); err != nil {
 			return err
 		}
@@ -150,11 +150,11 @@ func (s *Service) attend(ctx context.Context) error {
 	return s.recheck(ctx)
 }
 
-// current returns the agent's state, unless the data directory cannot be checked now.
-func (s *Service) current() (st State, err error) {
+// checkableState returns the agent's state, unless the data directory cannot be checked now.
+func (s *Service) checkableState() (st State, err error) {
 	st = s.State()
 	s.update(func(v *savedState) {
-		if !st.Running || st.Incarnation != v.Of {
+		if !st.Running || st.Incarnation != v.Incarnation {
 			err = errNotRunning
 		}
 	})
@@ -163,15 +163,15 @@ func (s *Service) current() (st State, err error) {
 
 // checkChunk reads one chunk, and records its damage once that is confirmed.
 func (s *Service) checkChunk(ctx context.Context, at Cursor, run *progress) (e evidence, err error) {
-	st, err := s.current()
+	st, err := s.checkableState()
 	if err != nil {
 		return e, err
 	}
-	if e.mine, err = s.sample(ctx, at, run.Rate, false); err != nil {
+	if e.local, err = s.sample(ctx, at, run.Rate, false); err != nil {
 		return e, err
 	}
-	if e.shared, e.end = at.Fork == at.Fork.main() && !e.mine.Unlogged, st.End+endSlack; e.shared {
-		e.peers = s.compare(ctx, st, Request{From: at, Rate: run.Rate}, run)
+	if e.replicated, e.walEnd = at.Fork == at.Fork.main() && !e.local.Unlogged, st.End+endSlack; e.replicated {
+		e.peers = s.samplePeers(ctx, st, Request{From: at, Rate: run.Rate}, run)
 		s.readVisibility(at, &e)
 	}
 	if !e.hasProblem() || s.extendFinding(at, run) {
@@ -188,16 +188,16 @@ func (s *Service) checkChunk(ctx context.Context, at Cursor, run *progress) (e e
 // readVisibility notes the holes in a chunk that the visibility map contradicts. That needs no second member.
 func (s *Service) readVisibility(at Cursor, e *evidence) {
 	isHole := func(p page) bool { return p.State <= zeroed }
-	if !s.State().Primary || len(e.mine.Pages) == chunkBlocks && !slices.ContainsFunc(e.mine.Pages, isHole) {
+	if !s.State().Primary || len(e.local.Pages) == chunkBlocks && !slices.ContainsFunc(e.local.Pages, isHole) {
 		return
 	}
 	for i, set := range s.dir.visible(at.Fork, at.Block, s.server().Checksums) {
-		e.visible[i] = set && isHole(e.mine.page(i))
+		e.allVisible[i] = set && isHole(e.local.page(i))
 	}
 }
 
-// compare returns the peers' samples, and notes in run who had none.
-func (s *Service) compare(ctx context.Context, st State, req Request, run *progress) []sample {
+// samplePeers returns the peers' samples, and notes in run who had none.
+func (s *Service) samplePeers(ctx context.Context, st State, req Request, run *progress) []sample {
 	for i, p := range st.Peers {
 		st.Peers[i].Serving = p.Serving && st.Serving && (req.After != 0 || time.Now().After(s.pausedUntil[p.Node]))
 	}
@@ -217,54 +217,54 @@ func (s *Service) compare(ctx context.Context, st State, req Request, run *progr
 	return samples
 }
 
-// gather collects evidence that a truncation or a drop cannot falsify: the peers have replayed all
+// gatherEvidence collects evidence that a truncation or a drop cannot falsify: the peers have replayed all
 // that preceded the local read, and the relation still exists afterwards.
-func (s *Service) gather(ctx context.Context, at Cursor, run *progress) (e evidence, name string, err error) {
+func (s *Service) gatherEvidence(ctx context.Context, at Cursor, run *progress) (e evidence, name string, err error) {
 	if _, err := s.queryServer(ctx); err != nil {
 		return e, "", err
 	}
-	if e.mine, err = s.sample(ctx, at, run.Rate, true); err != nil {
+	if e.local, err = s.sample(ctx, at, run.Rate, true); err != nil {
 		return e, "", err
 	}
 	x, err := s.queryServer(ctx)
 	if err != nil {
 		return e, "", err
 	}
-	if e.end = x.end; e.end != 0 && at.Fork == at.Fork.main() {
-		e.peers = s.compare(ctx, s.State(), Request{From: at, Rate: run.Rate, After: e.end}, run)
+	if e.walEnd = x.end; e.walEnd != 0 && at.Fork == at.Fork.main() {
+		e.peers = s.samplePeers(ctx, s.State(), Request{From: at, Rate: run.Rate, After: e.walEnd}, run)
 	}
-	if name, e.shared, err = s.lookUp(ctx, at.Fork); err != nil {
+	if name, e.replicated, err = s.lookUp(ctx, at.Fork); err != nil {
 		return e, "", err
 	}
-	if e.shared = e.shared && !e.mine.Unlogged; e.shared {
+	if e.replicated = e.replicated && !e.local.Unlogged; e.replicated {
 		s.readVisibility(at, &e)
 	}
-	_, err = s.current()
+	_, err = s.checkableState()
 	return e, name, err
 }
 
 // confirm returns the first block of a chunk that is damaged in the same way in two reads. The
 // finding's Problem is empty if there is none.
 func (s *Service) confirm(ctx context.Context, at Cursor, run *progress) (Finding, evidence, error) {
-	before, _, err := s.gather(ctx, at, run)
+	before, _, err := s.gatherEvidence(ctx, at, run)
 	if !before.hasProblem() || err != nil {
 		return Finding{}, before, err
 	}
 	wait.Sleep(ctx, confirmPause)
-	if slices.Contains(before.visible[:], true) {
+	if slices.Contains(before.allVisible[:], true) {
 		if err := s.checkpoint(ctx); err != nil {
 			return Finding{}, before, err
 		}
 	}
-	e, name, err := s.gather(ctx, at, run)
+	e, name, err := s.gatherEvidence(ctx, at, run)
 	for i := 0; i < chunkBlocks && err == nil; i++ {
 		was, _ := before.judge(i)
-		if p, good := e.judge(i); p != "" && was != "" && e.mine.page(i) == before.mine.page(i) {
+		if p, good := e.judge(i); p != "" && was != "" && e.local.page(i) == before.local.page(i) {
 			s.keepCopies(at, e)
 			block := at.Block + uint32(i)
-			f := Finding{Relation: name, File: at.Fork, Block: block, Through: block, Problem: p, Page: e.mine.page(i)}
+			f := Finding{Relation: name, File: at.Fork, Block: block, Through: block, Problem: p, Page: e.local.page(i)}
 			if good >= 0 {
-				f.GoodKin = e.peers[good].page(i).Kin
+				f.SoundPageIdentity = e.peers[good].page(i).Identity
 			}
 			return f, e, nil
 		}
@@ -281,12 +281,12 @@ const (
 func (s *Service) keepCopies(at Cursor, e evidence) {
 	dir := filepath.Join(s.StateDir, keptDir)
 	kept, _ := os.ReadDir(dir)
-	for i, room := 0, maxKept-len(kept); (i+1)*pageSize <= len(e.mine.Data) && room > 0; i++ {
+	for i, room := 0, maxKept-len(kept); (i+1)*pageSize <= len(e.local.Data) && room > 0; i++ {
 		if p, _ := e.judge(i); p == Outvoted || p == Outdated || p == Disputed || p == Checksum {
 			name := fmt.Sprintf("%s.block-%d", strings.ReplaceAll(string(at.Fork), "/", "-"), at.Block+uint32(i))
 			err := os.MkdirAll(dir, 0o700)
 			if err == nil {
-				err = os.WriteFile(filepath.Join(dir, name), e.mine.Data[i*pageSize:][:pageSize], 0o600)
+				err = os.WriteFile(filepath.Join(dir, name), e.local.Data[i*pageSize:][:pageSize], 0o600)
 			}
 			if err != nil {
 				s.Log.Warn("cannot keep a copy of a damaged page", "error", err)
@@ -319,19 +319,19 @@ func (s *Service) extendFinding(at Cursor, run *progress) (done bool) {
 // record adds a finding, or replaces that of the same fork. New damage calls for a complete check.
 func (s *Service) record(f Finding) {
 	if st := s.State(); st.Primary {
-		f.Led, f.LedEnd = st.Timeline, st.End
+		f.PrimaryTimeline, f.PrimaryWALEnd = st.Timeline, st.End
 	}
 	s.update(func(v *savedState) {
 		if i := slices.IndexFunc(v.Findings, f.sameSubject); i >= 0 {
 			old := v.Findings[i]
-			f.Through, f.Found, f.Led, f.LedEnd = max(f.Through, old.Through), old.Found, old.Led, old.LedEnd
+			f.Through, f.Found, f.PrimaryTimeline, f.PrimaryWALEnd = max(f.Through, old.Through), old.Found, old.PrimaryTimeline, old.PrimaryWALEnd
 			v.Findings[i] = f
 			return
 		}
 		f.Found = time.Now()
-		v.Findings, v.Wanted = append(v.Findings, f), v.Wanted || !s.proceeds()
+		v.Findings, v.CheckRequested = append(v.Findings, f), v.CheckRequested || !s.checkContinues()
 		v.Found, v.Latest = v.Found+1, f
-		v.keepWatched(f)
+		v.rememberIfPrimary(f)
 		s.Log.Error("damaged page", "relation", f.Relation, "file", f.File, "block", f.Block, "problem", f.Problem)
 	})
 }
@@ -349,7 +349,7 @@ func (s *Service) recheck(ctx context.Context) error {
 		if f.Problem == Catalog {
 			continue
 		}
-		gone, err := s.isGone(ctx, f)
+		gone, err := s.damageIsGone(ctx, f)
 		if err != nil {
 			return err
 		}
@@ -364,23 +364,23 @@ func (s *Service) recheck(ctx context.Context) error {
 	return nil
 }
 
-// isGone reads the blocks of f again. If it finds other damage among them, it records that.
-func (s *Service) isGone(ctx context.Context, f Finding) (bool, error) {
+// damageIsGone reads the blocks of f again. If it finds other damage among them, it records that.
+func (s *Service) damageIsGone(ctx context.Context, f Finding) (bool, error) {
 	at := Cursor{f.File, f.Block - f.Block%chunkBlocks}
-	e, name, err := s.gather(ctx, at, &progress{})
+	e, name, err := s.gatherEvidence(ctx, at, &progress{})
 	if err != nil {
 		return false, err
 	}
-	if p, remains := e.remains(f, len(s.State().Peers)); remains {
+	if p, remains := e.stillDamaged(f, len(s.State().Peers)); remains {
 		f.Problem, f.Relation = p, name
 		s.record(f)
 		return false, nil
 	}
-	if st := s.State(); st.Timeline == f.Led { // otherwise checkWatched decides
-		if e.overwritten(f, st.Chain) {
-			s.noteOverwritten(f)
+	if st := s.State(); st.Timeline == f.PrimaryTimeline { // otherwise checkWatched decides
+		if e.showsOverwrite(f, st.Chain) {
+			s.raiseRowsLost(f)
 		}
-		s.unwatch(f)
+		s.forgetPrimaryFinding(f)
 	}
 	for ; at.Block <= f.Through; at.Block += chunkBlocks {
 		next, e, err := s.confirm(ctx, at, &progress{})
@@ -390,7 +390,7 @@ func (s *Service) isGone(ctx context.Context, f Finding) (bool, error) {
 		if err != nil || next.Problem != "" {
 			return false, err
 		}
-		if e.isLast() {
+		if e.isLastChunk() {
 			break
 		}
 	}

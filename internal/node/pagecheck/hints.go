@@ -54,7 +54,7 @@ func parseHint(line string) (at Cursor, suspect bool) {
 func (s *Service) ObserveLog(line string) {
 	at, suspect := parseHint(line)
 	if !suspect {
-		s.observeRefusal(line)
+		s.observeLoginFailure(line)
 		return
 	}
 	known := at.Fork == ""
@@ -76,12 +76,12 @@ func (s *Service) ObserveLog(line string) {
 // unknownName matches the refusal of a login. A zeroed page of a catalog causes no other error.
 var unknownName = regexp.MustCompile(`(?i)(?:FATAL|DETAIL):  (?:role|database) ".*" does not exist`)
 
-// observeRefusal has the first pages of pg_authid, pg_database and their indexes by name compared.
-func (s *Service) observeRefusal(line string) {
+// observeLoginFailure has the first pages of pg_authid, pg_database and their indexes by name compared.
+func (s *Service) observeLoginFailure(line string) {
 	due := unknownName.MatchString(line)
 	s.update(func(*savedState) {
-		if due = due && time.Since(s.refusalAt) > time.Minute; due {
-			s.refusalAt = time.Now()
+		if due = due && time.Since(s.loginFailureAt) > time.Minute; due {
+			s.loginFailureAt = time.Now()
 		}
 	})
 	if !due {
@@ -118,7 +118,7 @@ func (s *Service) ObserveZeroed(file string, block int64) {
 // RecordZeroed takes a zeroed block of a shared catalog that prevents logins, and so a check.
 func (s *Service) RecordZeroed(file string, block uint32) {
 	if f, _, ok := parseFile(file); ok {
-		s.adopt(s.State().Incarnation)
+		s.resetForDirectory(s.State().Incarnation)
 		s.record(Finding{Relation: "a catalog of roles or databases", File: f, Block: block, Through: block, Problem: Zeroed})
 		s.Wake()
 	}
@@ -128,5 +128,5 @@ func (s *Service) RecordZeroed(file string, block uint32) {
 func (s *Service) AwaitHints(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	_ = wait.Until(ctx, 20*time.Millisecond, func() bool { return len(s.hints) == 0 && !s.following.Load() })
+	_ = wait.Until(ctx, 20*time.Millisecond, func() bool { return len(s.hints) == 0 && !s.followingHint.Load() })
 }

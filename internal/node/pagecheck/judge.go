@@ -41,32 +41,32 @@ type sample struct {
 
 // evidence is all that is known about one chunk.
 type evidence struct {
-	mine  sample
+	local sample
 	peers []sample
-	// end is the end of the local WAL after the read, or 0 if that is unknown.
-	end cluster.LSN
-	// shared means that the relation exists, and that WAL gives every member the same pages.
-	shared bool
-	// visible is set on a primary; see dataDir.visible. The map is current only after a checkpoint.
-	visible [chunkBlocks]bool
+	// walEnd is the end of the local WAL after the read, or 0 if that is unknown.
+	walEnd cluster.LSN
+	// replicated means that the relation exists, and that WAL gives every member the same pages.
+	replicated bool
+	// allVisible is set on a primary; see dataDir.visible. The map is current only after a checkpoint.
+	allVisible [chunkBlocks]bool
 }
 
 // judge returns what is wrong with block i of the local chunk, or "". If a peer has the right
 // version, good is its index, and otherwise -1.
 func (e evidence) judge(i int) (p Problem, good int) {
-	mine := e.mine.page(i)
+	local := e.local.page(i)
 	var agree, differ int
 	newer := -1 // a peer with a later version of this very page
 	good = -1
 	for n, peer := range e.peers {
 		theirs := peer.page(i)
 		switch {
-		case !e.shared || theirs.State != valid || !theirs.Logged || theirs.LSN > e.mine.Redo: // it says nothing about our disk
-		case mine.State == valid && max(mine.LSN, theirs.LSN) > min(e.mine.Redo, peer.Redo): // either may be the later version
-		case mine.State == valid && mine.Content == theirs.Content:
+		case !e.replicated || theirs.State != valid || !theirs.Logged || theirs.LSN > e.local.Redo: // it says nothing about our disk
+		case local.State == valid && max(local.LSN, theirs.LSN) > min(e.local.Redo, peer.Redo): // either may be the later version
+		case local.State == valid && local.Content == theirs.Content:
 			agree++
-		case mine.State == valid && mine.Kin != 0 && mine.Kin == theirs.Kin && mine.LSN != theirs.LSN: // several members can lose one write
-			if theirs.LSN > mine.LSN && (newer < 0 || theirs.LSN > e.peers[newer].page(i).LSN) {
+		case local.State == valid && local.Identity != 0 && local.Identity == theirs.Identity && local.LSN != theirs.LSN: // several members can lose one write
+			if theirs.LSN > local.LSN && (newer < 0 || theirs.LSN > e.peers[newer].page(i).LSN) {
 				newer = n
 			}
 		case good < 0 || theirs.Content == e.peers[good].page(i).Content:
@@ -81,9 +81,9 @@ func (e evidence) judge(i int) (p Problem, good int) {
 		return Outdated, newer
 	case differ == 0 || agree >= differ:
 		return "", -1
-	case mine.State == absent:
+	case local.State == absent:
 		return Truncated, good
-	case mine.State == zeroed:
+	case local.State == zeroed:
 		return Zeroed, good
 	case differ > agree+1:
 		return Outvoted, good
@@ -93,20 +93,20 @@ func (e evidence) judge(i int) (p Problem, good int) {
 
 // localProblem is the part of judge that needs no other member.
 func (e evidence) localProblem(i int) Problem {
-	switch mine := e.mine.page(i); {
-	case e.mine.NoFile && e.shared && i == 0:
+	switch local := e.local.page(i); {
+	case e.local.NoFile && e.replicated && i == 0:
 		return Missing
-	case mine.State == badChecksum:
+	case local.State == badChecksum:
 		return Checksum
-	case mine.State == badHeader:
+	case local.State == badHeader:
 		return Header
-	case mine.State == unreadable:
+	case local.State == unreadable:
 		return Unreadable
-	case mine.State == cutOff, mine.State == absent && e.shared && e.visible[i]:
+	case local.State == cutOff, local.State == absent && e.replicated && e.allVisible[i]:
 		return Truncated
-	case mine.State == zeroed && e.shared && e.visible[i]:
+	case local.State == zeroed && e.replicated && e.allVisible[i]:
 		return Zeroed
-	case mine.State == valid && e.shared && e.end != 0 && mine.LSN > e.end:
+	case local.State == valid && e.replicated && e.walEnd != 0 && local.LSN > e.walEnd:
 		return Future
 	}
 	return ""
@@ -122,28 +122,28 @@ func (e evidence) hasProblem() bool {
 	return false
 }
 
-// isLast reports whether the fork ends within this chunk on every member.
-func (e evidence) isLast() bool {
+// isLastChunk reports whether the fork ends within this chunk on every member.
+func (e evidence) isLastChunk() bool {
 	for _, peer := range e.peers {
-		if e.shared && len(peer.Pages) == chunkBlocks {
+		if e.replicated && len(peer.Pages) == chunkBlocks {
 			return false
 		}
 	}
-	return len(e.mine.Pages) < chunkBlocks
+	return len(e.local.Pages) < chunkBlocks
 }
 
-// remains reports whether the block of f must still count as damaged, and why. The chunk is that
+// stillDamaged reports whether the block of f must still count as damaged, and why. The chunk is that
 // block's, and peers is the number of members that could have answered.
-func (e evidence) remains(f Finding, peers int) (Problem, bool) {
+func (e evidence) stillDamaged(f Finding, peers int) (Problem, bool) {
 	i := int(f.Block % chunkBlocks)
-	mine := e.mine.page(i)
-	if p, _ := e.judge(i); p != "" && mine == f.Page {
+	local := e.local.page(i)
+	if p, _ := e.judge(i); p != "" && local == f.Page {
 		return p, true
 	}
-	if !e.shared || mine.State == valid && mine != f.Page {
+	if !e.replicated || local.State == valid && local != f.Page {
 		return "", false
 	}
 	// Silence proves nothing, and neither do peers that have the same hole: they may be our clones.
-	agreed := slices.ContainsFunc(e.peers, func(p sample) bool { return p.page(i).State == mine.State && p.page(i).Content == mine.Content })
-	return f.Problem, peers > 0 && !agreed || f.Problem == Zeroed && mine.State == zeroed
+	agreed := slices.ContainsFunc(e.peers, func(p sample) bool { return p.page(i).State == local.State && p.page(i).Content == local.Content })
+	return f.Problem, peers > 0 && !agreed || f.Problem == Zeroed && local.State == zeroed
 }

@@ -15,41 +15,41 @@ import (
 
 var alarmRowsLost = alarm.Define("rows-lost")
 
-// overwritten reports whether the block of f, which is no longer damaged, was changed or cut off by
+// showsOverwrite reports whether the block of f, which is no longer damaged, was changed or cut off by
 // this member as the primary.
-func (e evidence) overwritten(f Finding, chain []cluster.Branch) bool {
-	if f.Led == 0 || !e.shared || f.File != f.File.main() || !slices.Contains([]Problem{Zeroed, Truncated, Missing, Outdated, Outvoted, Disputed}, f.Problem) {
+func (e evidence) showsOverwrite(f Finding, chain []cluster.Branch) bool {
+	if f.PrimaryTimeline == 0 || !e.replicated || f.File != f.File.main() || !slices.Contains([]Problem{Zeroed, Truncated, Missing, Outdated, Outvoted, Disputed}, f.Problem) {
 		return false
 	}
-	now := e.mine.page(int(f.Block % chunkBlocks))
-	later := slices.IndexFunc(chain, func(b cluster.Branch) bool { return b.Timeline > f.Led })
+	now := e.local.page(int(f.Block % chunkBlocks))
+	later := slices.IndexFunc(chain, func(b cluster.Branch) bool { return b.Timeline > f.PrimaryTimeline })
 	if now.State == absent { // the peers agree, so it was truncated through WAL
 		return later < 0
 	}
-	if f.GoodKin != 0 && f.GoodKin == now.Kin && f.Problem != Outdated { // Postgres had a good copy in its buffers
+	if f.SoundPageIdentity != 0 && f.SoundPageIdentity == now.Identity && f.Problem != Outdated { // Postgres had a good copy in its buffers
 		return false
 	}
-	return now.State == valid && now.LSN > f.LedEnd && (later < 0 || now.LSN <= chain[later].Fork)
+	return now.State == valid && now.LSN > f.PrimaryWALEnd && (later < 0 || now.LSN <= chain[later].Fork)
 }
 
-// keepWatched copies a finding that this member made as the primary to where a rebuild leaves it.
-func (v *savedState) keepWatched(f Finding) {
-	if f.Led != 0 && f.Problem != Catalog && len(v.Watched) < maxFindings {
-		v.Watched = append(v.Watched, f)
+// rememberIfPrimary copies a finding that this member made as the primary to where a rebuild leaves it.
+func (v *savedState) rememberIfPrimary(f Finding) {
+	if f.PrimaryTimeline != 0 && f.Problem != Catalog && len(v.FoundAsPrimary) < maxFindings {
+		v.FoundAsPrimary = append(v.FoundAsPrimary, f)
 	}
 }
 
-func (s *Service) unwatch(f Finding) {
-	s.update(func(v *savedState) { v.Watched = slices.DeleteFunc(v.Watched, f.sameSubject) })
+func (s *Service) forgetPrimaryFinding(f Finding) {
+	s.update(func(v *savedState) { v.FoundAsPrimary = slices.DeleteFunc(v.FoundAsPrimary, f.sameSubject) })
 }
 
-// checkWatched asks the other members what became of the pages that were damaged here, once one of
+// checkOverwritesAtPeers asks the other members what became of the pages that were damaged here, once one of
 // them has taken over. This member may be being rebuilt. It reports whether any is still unknown.
-func (s *Service) checkWatched(ctx context.Context, st State) (pending bool) {
+func (s *Service) checkOverwritesAtPeers(ctx context.Context, st State) (pending bool) {
 	var watched []Finding
-	s.update(func(v *savedState) { watched = slices.Clone(v.Watched) })
+	s.update(func(v *savedState) { watched = slices.Clone(v.FoundAsPrimary) })
 	for _, f := range watched {
-		later := slices.IndexFunc(st.Chain, func(b cluster.Branch) bool { return b.Timeline > f.Led })
+		later := slices.IndexFunc(st.Chain, func(b cluster.Branch) bool { return b.Timeline > f.PrimaryTimeline })
 		if later < 0 {
 			continue
 		}
@@ -59,19 +59,19 @@ func (s *Service) checkWatched(ctx context.Context, st State) (pending bool) {
 			pending = true
 			continue
 		}
-		if (evidence{mine: samples[0], shared: true}).overwritten(f, st.Chain) {
-			s.noteOverwritten(f)
+		if (evidence{local: samples[0], replicated: true}).showsOverwrite(f, st.Chain) {
+			s.raiseRowsLost(f)
 		}
-		s.unwatch(f)
+		s.forgetPrimaryFinding(f)
 	}
 	return pending
 }
 
-func (s *Service) noteOverwritten(f Finding) {
+func (s *Service) raiseRowsLost(f Finding) {
 	s.RowsLost.Raise(fmt.Sprintf("%s from block %d, for which use --to-time %s", f.Relation, f.Block, f.Found.UTC().Format(time.RFC3339)))
 }
 
-func (s *Service) describeOverwritten(relations string) string {
+func (s *Service) rowsLostText(relations string) string {
 	return fmt.Sprintf("%s wrote over damaged pages while it was the primary, so every member may lack their rows: %s. "+
 		"Compare with a branch from `holdfast branch create` before the retention removes it, or REINDEX an index. %s", s.Self, relations, s.RowsLost.HowToEnd())
 }

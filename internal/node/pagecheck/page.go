@@ -52,8 +52,8 @@ type page struct {
 	LSN   cluster.LSN `json:"l,omitempty"`
 	// Content is equal on all members that have the same version of the page.
 	Content uint32 `json:"c,omitempty"`
-	// Kin is equal for most versions of one heap page, and differs for other pages. It is 0 without checksums.
-	Kin uint32 `json:"k,omitempty"`
+	// Identity is equal for most versions of one heap page, and differs for other pages. It is 0 without checksums.
+	Identity uint32 `json:"k,omitempty"`
 	// Logged means that the page came from WAL or initdb, so every member gets it.
 	Logged bool `json:"w,omitempty"`
 }
@@ -73,13 +73,13 @@ func summarize(b []byte, block uint32, checksums bool) page {
 	heap := special == pageSize
 	btree := special == btreeSpecial && order.Uint16(b[pageSize-2:]) <= btreeMaxCycle && order.Uint16(b[pageSize-4:])&btreeNoItems == 0
 	if heap || btree {
-		p.Content, p.Kin = hashItems(b[:special], lower, upper, heap)
+		p.Content, p.Identity = hashItems(b[:special], lower, upper, heap)
 	}
 	if btree { // the links to its siblings
 		p.Content = crc32.Update(p.Content, castagnoli, b[special:special+8])
 	}
 	if !checksums {
-		p.Kin = 0
+		p.Identity = 0
 	}
 	p.Logged = p.LSN > 1 || (heap || btree) && lower > headerSize // an index build uses LSN 1 before it writes WAL
 	return p

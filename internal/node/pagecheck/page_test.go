@@ -70,7 +70,7 @@ func TestJudge(t *testing.T) {
 	lagging := sample{good.chunk, 550}
 	for _, c := range []struct {
 		name  string
-		mine  sample
+		local sample
 		peers []sample
 		want  Problem
 	}{
@@ -93,11 +93,11 @@ func TestJudge(t *testing.T) {
 		{"three versions", other, []sample{good, version(700, 3)}, Disputed},
 		{"of another cluster", version(9000, 2), nil, Future},
 	} {
-		e := evidence{mine: c.mine, peers: c.peers, end: 2 * redo, shared: true}
+		e := evidence{local: c.local, peers: c.peers, walEnd: 2 * redo, replicated: true}
 		if got, _ := e.judge(0); got != c.want {
 			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
 		}
-		if e.shared = false; e.localProblem(0) != "" {
+		if e.replicated = false; e.localProblem(0) != "" {
 			t.Errorf("%s: a dropped relation counts as damaged", c.name)
 		}
 	}
@@ -112,13 +112,13 @@ func TestDamageRemains(t *testing.T) {
 		e       evidence
 		remains bool
 	}{
-		{"peers are silent", Finding{Problem: Truncated}, evidence{mine: gone, shared: true}, true},
-		{"peers have the same hole", Finding{Problem: Zeroed, Page: zero.page(0)}, evidence{mine: zero, peers: []sample{zero}, shared: true}, true},
-		{"vacuum truncated it", Finding{Problem: Zeroed, Page: zero.page(0)}, evidence{mine: gone, peers: []sample{gone}, shared: true}, false},
-		{"repaired", Finding{Problem: Zeroed, Page: zero.page(0)}, evidence{mine: good, shared: true}, false},
-		{"dropped", Finding{Problem: Truncated}, evidence{mine: gone}, false},
+		{"peers are silent", Finding{Problem: Truncated}, evidence{local: gone, replicated: true}, true},
+		{"peers have the same hole", Finding{Problem: Zeroed, Page: zero.page(0)}, evidence{local: zero, peers: []sample{zero}, replicated: true}, true},
+		{"vacuum truncated it", Finding{Problem: Zeroed, Page: zero.page(0)}, evidence{local: gone, peers: []sample{gone}, replicated: true}, false},
+		{"repaired", Finding{Problem: Zeroed, Page: zero.page(0)}, evidence{local: good, replicated: true}, false},
+		{"dropped", Finding{Problem: Truncated}, evidence{local: gone}, false},
 	} {
-		if _, got := c.e.remains(c.was, 2); got != c.remains {
+		if _, got := c.e.stillDamaged(c.was, 2); got != c.remains {
 			t.Errorf("%s: remains is %t", c.name, got)
 		}
 	}
@@ -126,9 +126,9 @@ func TestDamageRemains(t *testing.T) {
 
 func TestOverwritten(t *testing.T) {
 	chain := []cluster.Branch{{Timeline: 1}, {Timeline: 2, Fork: 900}}
-	hole := Finding{Problem: Zeroed, Led: 1, LedEnd: 500}
+	hole := Finding{Problem: Zeroed, PrimaryTimeline: 1, PrimaryWALEnd: 500}
 	at := func(lsn cluster.LSN) evidence {
-		return evidence{mine: sample{chunk: chunk{Pages: []page{{State: valid, LSN: lsn, Kin: 7}}}}, shared: true}
+		return evidence{local: sample{chunk: chunk{Pages: []page{{State: valid, LSN: lsn, Identity: 7}}}}, replicated: true}
 	}
 	for _, c := range []struct {
 		name string
@@ -137,16 +137,16 @@ func TestOverwritten(t *testing.T) {
 		want bool
 	}{
 		{"reused", hole, at(600), true},
-		{"truncated by vacuum", Finding{Problem: Zeroed, Led: 2, LedEnd: 950}, evidence{shared: true}, true},
-		{"truncated by the next primary", hole, evidence{shared: true}, false},
+		{"truncated by vacuum", Finding{Problem: Zeroed, PrimaryTimeline: 2, PrimaryWALEnd: 950}, evidence{replicated: true}, true},
+		{"truncated by the next primary", hole, evidence{replicated: true}, false},
 		{"repaired", hole, at(400), false},
 		{"replayed from the next primary", hole, at(950), false},
 		{"on a standby", Finding{Problem: Zeroed}, at(600), false},
 		{"dropped", hole, evidence{}, false},
-		{"unreadable, so written from a buffer", Finding{Problem: Checksum, Led: 1, LedEnd: 500}, at(600), false},
-		{"written from a good buffer", Finding{Problem: Zeroed, Led: 1, LedEnd: 500, GoodKin: 7}, at(600), false},
+		{"unreadable, so written from a buffer", Finding{Problem: Checksum, PrimaryTimeline: 1, PrimaryWALEnd: 500}, at(600), false},
+		{"written from a good buffer", Finding{Problem: Zeroed, PrimaryTimeline: 1, PrimaryWALEnd: 500, SoundPageIdentity: 7}, at(600), false},
 	} {
-		if got := c.e.overwritten(c.f, chain); got != c.want {
+		if got := c.e.showsOverwrite(c.f, chain); got != c.want {
 			t.Errorf("%s: got %t", c.name, got)
 		}
 	}

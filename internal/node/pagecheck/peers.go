@@ -199,8 +199,8 @@ func (s *Service) askPeers(ctx context.Context, peers []Peer, req Request) (samp
 	return samples, silent
 }
 
-// openCases returns the damage of the running peers that covers lacks.
-func openCases(peers []Peer, covers []uint64) (cases map[cluster.NodeID]uint64) {
+// uncheckedPeerDamage returns the damage of the running peers that covers lacks.
+func uncheckedPeerDamage(peers []Peer, covers []uint64) (cases map[cluster.NodeID]uint64) {
 	cases = map[cluster.NodeID]uint64{}
 	for _, p := range peers {
 		if p.Serving && p.Case != 0 && !slices.Contains(covers, p.Case) {

@@ -36,7 +36,7 @@ func TestReleasedFindings(t *testing.T) {
 		if len(st.Damage) != 1 || st.Checks == 0 || st.Last.Bytes == 0 || st.Doubt.From.IsZero() {
 			t.Fatalf("status %+v", st)
 		}
-		if f := st.Damage[0]; f.Relation != "table public.t in database app" || f.Block != 3 || f.Led == 0 || problemTexts[f.Problem] == "" {
+		if f := st.Damage[0]; f.Relation != "table public.t in database app" || f.Block != 3 || f.PrimaryTimeline == 0 || problemTexts[f.Problem] == "" {
 			t.Errorf("finding %+v", f)
 		}
 		if p := s.Pages(); p.Of == 0 || p.Case == 0 || p.Damage == "" {

@@ -69,24 +69,24 @@ func (s *Service) checkFenced() error {
 func (s *Service) repairChunk(ctx context.Context, at Cursor, r *Repair) (last bool, err error) {
 	st := s.State()
 	var e evidence
-	if e.mine, err = s.sample(ctx, at, repairRate, false); err != nil {
+	if e.local, err = s.sample(ctx, at, repairRate, false); err != nil {
 		return false, err
 	}
-	if e.shared, e.end = at.Fork == at.Fork.main() && !e.mine.Unlogged, st.End; e.shared {
-		e.peers, _ = s.askPeers(ctx, st.Peers, Request{From: at, Rate: repairRate, Timeline: st.Timeline, After: e.mine.Redo, Checkpoint: e.mine.Redo, WithData: true})
-		e.peers = slices.DeleteFunc(e.peers, func(p sample) bool { return p.Redo < e.mine.Redo })
+	if e.replicated, e.walEnd = at.Fork == at.Fork.main() && !e.local.Unlogged, st.End; e.replicated {
+		e.peers, _ = s.askPeers(ctx, st.Peers, Request{From: at, Rate: repairRate, Timeline: st.Timeline, After: e.local.Redo, Checkpoint: e.local.Redo, WithData: true})
+		e.peers = slices.DeleteFunc(e.peers, func(p sample) bool { return p.Redo < e.local.Redo })
 	}
 	blocks, create := map[uint32][]byte{}, false
 	for i := range chunkBlocks {
 		switch p, good := e.judge(i); {
 		case p == "":
-		case at.Fork.isMap(), good < 0 && e.mine.page(i).State == cutOff && slices.ContainsFunc(e.peers, func(p sample) bool { return p.page(i).State == zeroed }):
+		case at.Fork.isMap(), good < 0 && e.local.page(i).State == cutOff && slices.ContainsFunc(e.peers, func(p sample) bool { return p.page(i).State == zeroed }):
 			blocks[at.Block+uint32(i)] = zeroPage[:]
 		case good >= 0 && len(e.peers[good].Data) >= (i+1)*pageSize:
 			blocks[at.Block+uint32(i)] = e.peers[good].Data[i*pageSize:][:pageSize]
 		case p == Missing && slices.ContainsFunc(e.peers, func(p sample) bool { return !p.NoFile && p.page(0).State <= zeroed }):
 			create = true
-		case slices.ContainsFunc(e.peers, func(p sample) bool { return p.page(i).State == valid && p.page(i).LSN > e.mine.Redo }):
+		case slices.ContainsFunc(e.peers, func(p sample) bool { return p.page(i).State == valid && p.page(i).LSN > e.local.Redo }):
 			// It has changed since, so replay will write all of it.
 		default:
 			r.Left++
@@ -102,5 +102,5 @@ func (s *Service) repairChunk(ctx context.Context, at Cursor, r *Repair) (last b
 		r.Replaced += len(blocks)
 		s.Log.Info("replaced damaged pages", "file", at.Fork, "from_block", at.Block, "pages", len(blocks))
 	}
-	return e.isLast(), nil
+	return e.isLastChunk(), nil
 }

@@ -77,21 +77,21 @@ const (
 
 // savedState is the content of stateName.
 type savedState struct {
-	Format int                 `json:"format"`
-	Of     cluster.Incarnation `json:"incarnation"`
-	Since  time.Time           `json:"since"` // when that data directory was first seen
-	Server server              `json:"server"`
+	Format      int                 `json:"format"`
+	Incarnation cluster.Incarnation `json:"incarnation"`
+	Since       time.Time           `json:"since"` // when that data directory was first seen
+	Server      server              `json:"server"`
 
-	Running *progress `json:"running,omitempty"`
-	Wanted  bool      `json:"wanted,omitempty"` // another check, whatever the schedule
-	Last    Result    `json:"last,omitzero"`
-	Covers  []uint64  `json:"covers,omitempty"`
-	CleanAt time.Time `json:"clean_at,omitzero"` // the beginning of the last check that had a peer, if there is one, and found nothing
+	Running        *progress `json:"running,omitempty"`
+	CheckRequested bool      `json:"wanted,omitempty"` // another check, whatever the schedule
+	Last           Result    `json:"last,omitzero"`
+	Covers         []uint64  `json:"covers,omitempty"`
+	CleanAt        time.Time `json:"clean_at,omitzero"` // the beginning of the last check that had a peer, if there is one, and found nothing
 
-	Findings []Finding `json:"findings,omitempty"`
-	Watched  []Finding `json:"watched,omitempty"`  // see keepWatched
-	Overflow bool      `json:"overflow,omitempty"` // there were more than maxFindings
-	Case     uint64    `json:"case,omitempty"`
+	Findings       []Finding `json:"findings,omitempty"`
+	FoundAsPrimary []Finding `json:"watched,omitempty"`  // see keepWatched
+	Overflow       bool      `json:"overflow,omitempty"` // there were more than maxFindings
+	Case           uint64    `json:"case,omitempty"`
 
 	History
 }
@@ -118,24 +118,24 @@ type Service struct {
 	limit limiter
 	wake  chan struct{}
 	hints chan Cursor
-	// following is set before a hint is taken, and until it has been followed.
-	following atomic.Bool
+	// followingHint is set before a hint is taken, and until it has been followed.
+	followingHint atomic.Bool
 
 	// Used only by Run.
-	recheckedAt, savedAt, coverAt time.Time
-	pausedUntil                   map[cluster.NodeID]time.Time
-	file                          statefile.File[json.RawMessage] // encoded under mu, and written without it
-	reported                      cluster.Pages
+	recheckedAt, savedAt, peerDamageCheckAt time.Time
+	pausedUntil                             map[cluster.NodeID]time.Time
+	file                                    statefile.File[json.RawMessage] // encoded under mu, and written without it
+	reported                                cluster.Pages
 
-	mu          sync.Mutex
-	config      config.PageCheckPolicy
-	saved       savedState
-	restart     *progress // requested by a user
-	suspected   bool
-	suspectedAt time.Time // when that last started a check
-	failure     string
-	refusalAt   time.Time // when a refused login last gave a hint
-	lastZeroed  Cursor
+	mu             sync.Mutex
+	config         config.PageCheckPolicy
+	saved          savedState
+	restart        *progress // requested by a user
+	suspected      bool
+	suspectedAt    time.Time // when that last started a check
+	failure        string
+	loginFailureAt time.Time // when a refused login last gave a hint
+	lastZeroed     Cursor
 }
 
 // New loads the stored state. The service has not started.
@@ -143,7 +143,7 @@ func New(o Options, c config.PageCheckPolicy) *Service {
 	s := &Service{Options: o, dir: dataDir{o.DataDir, o.AsPostgres}, config: c, wake: make(chan struct{}, 1), hints: make(chan Cursor, 16),
 		pausedUntil: map[cluster.NodeID]time.Time{}}
 	s.RowsLost = latch.New(alarmRowsLost, o.StateDir, o.Alarms, o.Log)
-	s.RowsLost.Describe = s.describeOverwritten
+	s.RowsLost.Describe = s.rowsLostText
 	s.file.Path = filepath.Join(o.StateDir, stateName)
 	text, found, err := s.file.Load()
 	if found && err == nil {
@@ -151,7 +151,7 @@ func New(o Options, c config.PageCheckPolicy) *Service {
 	}
 	if err != nil {
 		o.Log.Warn("cannot read the last page check; starting a new one", "error", err)
-		s.saved = savedState{Wanted: true}
+		s.saved = savedState{CheckRequested: true}
 	}
 	s.reported = s.Pages()
 	s.raiseAlarms()
@@ -163,7 +163,7 @@ func parseState(text []byte) (x savedState, err error) {
 		return x, err
 	}
 	invalid := func(f Finding) bool { return f.Problem != Catalog && !f.File.valid() }
-	if x.Format != stateFormat || slices.ContainsFunc(slices.Concat(x.Findings, x.Watched), invalid) || x.Running != nil && x.Running.At.Block%chunkBlocks != 0 {
+	if x.Format != stateFormat || slices.ContainsFunc(slices.Concat(x.Findings, x.FoundAsPrimary), invalid) || x.Running != nil && x.Running.At.Block%chunkBlocks != 0 {
 		return x, errors.New("unknown format")
 	}
 	return x, nil
@@ -191,7 +191,7 @@ func (s *Service) Suspect() {
 
 // CheckNext has the data directory that is being built checked as soon as it runs.
 func (s *Service) CheckNext() {
-	s.update(func(v *savedState) { v.Wanted = v.Wanted || s.config.Every > 0 })
+	s.update(func(v *savedState) { v.CheckRequested = v.CheckRequested || s.config.Every > 0 })
 }
 
 func (s *Service) update(change func(*savedState)) {
@@ -227,8 +227,8 @@ func (s *Service) start(ctx context.Context, rate int64) (n int, err error) {
 // Run works until ctx ends.
 func (s *Service) Run(ctx context.Context) {
 	for ctx.Err() == nil {
-		unknown := s.checkWatched(ctx, s.State())
-		pause, err := s.work(ctx)
+		unknown := s.checkOverwritesAtPeers(ctx, s.State())
+		pause, err := s.runDueWork(ctx)
 		if unknown || errors.Is(err, errNotRunning) && s.Status().Running {
 			pause = min(pause, retryInterval)
 		}
@@ -250,20 +250,20 @@ func (s *Service) Run(ctx context.Context) {
 	s.save()
 }
 
-// work does what is due, and returns the time until more may be.
-func (s *Service) work(ctx context.Context) (pause time.Duration, err error) {
+// runDueWork does what is due, and returns the time until more may be.
+func (s *Service) runDueWork(ctx context.Context) (pause time.Duration, err error) {
 	st := s.State()
-	s.adopt(st.Incarnation)
+	s.resetForDirectory(st.Incarnation)
 	if st.Incarnation == 0 || !st.Running {
 		return idleInterval, errNotRunning
 	}
 	if _, err := s.queryServer(ctx); err != nil { // pg_checksums may have run since
 		return retryInterval, err
 	}
-	if err := s.attend(ctx); err != nil {
+	if err := s.followHintsAndRecheck(ctx); err != nil {
 		return retryInterval, err
 	}
-	run, pause := s.due(st)
+	run, pause := s.nextCheck(st)
 	if run == nil {
 		return pause, nil
 	}
@@ -274,28 +274,28 @@ func (s *Service) work(ctx context.Context) (pause time.Duration, err error) {
 	return 0, nil
 }
 
-// adopt forgets what concerned a former data directory. One that replaces a damaged one is checked at once.
-func (s *Service) adopt(n cluster.Incarnation) {
+// resetForDirectory forgets what concerned a former data directory. One that replaces a damaged one is checked at once.
+func (s *Service) resetForDirectory(n cluster.Incarnation) {
 	s.update(func(v *savedState) {
-		if n != 0 && n != v.Of {
-			*v = savedState{Of: n, Since: time.Now(), Wanted: v.Wanted || v.Case != 0 || v.Running != nil, Watched: v.Watched, History: v.History}
+		if n != 0 && n != v.Incarnation {
+			*v = savedState{Incarnation: n, Since: time.Now(), CheckRequested: v.CheckRequested || v.Case != 0 || v.Running != nil, FoundAsPrimary: v.FoundAsPrimary, History: v.History}
 		}
 	})
 }
 
-// proceeds reports whether the unfinished check is to go on. Turning the schedule off suspends a
+// checkContinues reports whether the unfinished check is to go on. Turning the schedule off suspends a
 // routine one. The caller holds s.mu.
-func (s *Service) proceeds() bool {
+func (s *Service) checkContinues() bool {
 	run := s.saved.Running
 	return run != nil && s.restart == nil && (!run.Routine || s.config.Every > 0)
 }
 
-// due returns the check to run, or how long to wait.
-func (s *Service) due(st State) (run *progress, pause time.Duration) {
+// nextCheck returns the check to run, or how long to wait.
+func (s *Service) nextCheck(st State) (run *progress, pause time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	v, now := &s.saved, time.Now()
-	if s.proceeds() {
+	if s.checkContinues() {
 		return v.Running, 0
 	}
 	next := now.Add(idleInterval)
@@ -304,9 +304,9 @@ func (s *Service) due(st State) (run *progress, pause time.Duration) {
 			next = at
 		}
 	}
-	consider(s.restart != nil || v.Wanted || v.Overflow && len(v.Findings) == 0 || v.Last.Ended.After(now), now)
+	consider(s.restart != nil || v.CheckRequested || v.Overflow && len(v.Findings) == 0 || v.Last.Ended.After(now), now)
 	consider(s.suspected, s.suspectedAt.Add(suspicionPause))
-	consider(len(openCases(st.Peers, v.Covers)) > 0, s.coverAt)
+	consider(len(uncheckedPeerDamage(st.Peers, v.Covers)) > 0, s.peerDamageCheckAt)
 	routine := next.After(now)
 	consider(s.config.Every > 0 && v.Last.Ended.IsZero(), v.Since.Add(min(s.config.Every, firstCheckAfter)))
 	consider(s.config.Every > 0 && !v.Last.Ended.IsZero(), v.Last.Ended.Add(s.config.Every))
@@ -320,8 +320,8 @@ func (s *Service) due(st State) (run *progress, pause time.Duration) {
 	if s.suspected {
 		s.suspectedAt = now
 	}
-	run.Began, run.Routine, run.Cases = now, routine, openCases(st.Peers, nil)
-	v.Running, v.Wanted, s.restart, s.suspected = run, false, nil, false
+	run.Began, run.Routine, run.Cases = now, routine, uncheckedPeerDamage(st.Peers, nil)
+	v.Running, v.CheckRequested, s.restart, s.suspected = run, false, nil, false
 	return run, 0
 }
 
@@ -351,7 +351,7 @@ func (s *Service) publish() {
 func (s *Service) save() {
 	var text []byte
 	s.update(func(v *savedState) {
-		if v.Format = stateFormat; v.Of != 0 {
+		if v.Format = stateFormat; v.Incarnation != 0 {
 			text, _ = json.Marshal(v) // plain fields cannot fail
 		}
 	})
@@ -363,7 +363,7 @@ func (s *Service) save() {
 // Pages returns the present result for the decision core.
 func (s *Service) Pages() (p cluster.Pages) {
 	s.update(func(v *savedState) {
-		p = cluster.Pages{Of: v.Of, Case: v.Case, Covers: v.Covers}
+		p = cluster.Pages{Of: v.Incarnation, Case: v.Case, Covers: v.Covers}
 		if len(v.Findings) > 0 {
 			p.Damage = v.Findings[0].Relation
 		} else if v.Overflow {

@@ -17,18 +17,18 @@ var (
 
 // Finding is the first damaged block of one file of a relation.
 type Finding struct {
-	Relation string    `json:"relation"` // such as "table public.orders in database shop"
-	File     fork      `json:"file,omitempty"`
-	Block    uint32    `json:"block"`
-	Through  uint32    `json:"through"` // blocks up to the end of this one's chunk may be damaged too
-	Problem  Problem   `json:"problem"`
-	Detail   string    `json:"detail,omitempty"` // Postgres's error, for Catalog
-	Found    time.Time `json:"found"`
-	Page     page      `json:"page,omitzero"`
-	GoodKin  uint32    `json:"good_kin,omitempty"` // of a peer's good copy
+	Relation          string    `json:"relation"` // such as "table public.orders in database shop"
+	File              fork      `json:"file,omitempty"`
+	Block             uint32    `json:"block"`
+	Through           uint32    `json:"through"` // blocks up to the end of this one's chunk may be damaged too
+	Problem           Problem   `json:"problem"`
+	Detail            string    `json:"detail,omitempty"` // Postgres's error, for Catalog
+	Found             time.Time `json:"found"`
+	Page              page      `json:"page,omitzero"`
+	SoundPageIdentity uint32    `json:"good_kin,omitempty"` // of a peer's good copy
 	// If this member was the primary when it found the damage: its timeline, and the end of its WAL.
-	Led    cluster.Timeline `json:"led,omitempty"`
-	LedEnd cluster.LSN      `json:"led_end,omitempty"`
+	PrimaryTimeline cluster.Timeline `json:"led,omitempty"`
+	PrimaryWALEnd   cluster.LSN      `json:"led_end,omitempty"`
 }
 
 func (f Finding) sameSubject(g Finding) bool {
@@ -95,7 +95,7 @@ const overdueGrace = 10 * time.Minute
 func (s *Service) Status() (st Status) {
 	s.update(func(v *savedState) {
 		st = Status{Scheduled: s.config.Every > 0, NoChecksums: v.Server.Version != "" && !v.Server.Checksums, Last: v.Last,
-			Running: s.proceeds() || s.restart != nil, Error: s.failure, Damage: slices.Clone(v.Findings), More: v.Overflow, History: v.History}
+			Running: s.checkContinues() || s.restart != nil, Error: s.failure, Damage: slices.Clone(v.Findings), More: v.Overflow, History: v.History}
 		if v.Running != nil {
 			st.Done, st.Total = v.Running.Done, max(v.Running.Done, v.Running.Total)
 		}
@@ -103,7 +103,7 @@ func (s *Service) Status() (st Status) {
 		if !v.Last.Ended.IsZero() {
 			since = v.Last.Ended.Add(v.Last.Ended.Sub(v.Last.Began))
 		}
-		st.Overdue = st.Scheduled && v.Of != 0 && time.Since(since) > 2*s.config.Every+overdueGrace
+		st.Overdue = st.Scheduled && v.Incarnation != 0 && time.Since(since) > 2*s.config.Every+overdueGrace
 	})
 	return st
 }
