@@ -142,28 +142,28 @@ WHERE c.oid = pg_filenode_relation($1, $2) AND pg_relation_filepath(c.oid) = $3`
 
 // lookUp names the relation of f, and reports whether every member must have the same pages in it.
 // Where the catalog is damaged or closed, that is assumed.
-func (s *Service) lookUp(ctx context.Context, f fork) (name string, shared bool, err error) {
+func (s *Service) lookUp(ctx context.Context, f fork) (name string, replicated bool, err error) {
 	oid, tablespace, filenode := f.ids()
 	database := ""
 	err = s.withSession(ctx, func(ctx context.Context, c *pgx.Conn) error {
 		query := func(c *pgx.Conn) error {
-			return c.QueryRow(ctx, relationSQL, tablespace, filenode, f.main()).Scan(&name, &shared)
+			return c.QueryRow(ctx, relationSQL, tablespace, filenode, f.main()).Scan(&name, &replicated)
 		}
 		if oid == 0 {
 			return query(c)
 		}
 		var open bool
 		if err := c.QueryRow(ctx, "SELECT datname::text, datallowconn FROM pg_database WHERE oid = $1 AND datconnlimit <> -2", oid).Scan(&database, &open); err != nil || !open {
-			name, shared = "a relation", true
+			name, replicated = "a relation", true
 			return err
 		}
 		return inDatabase(ctx, c, database, query)
 	})
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
-		name, shared = "a file that no relation uses", false
+		name, replicated = "a file that no relation uses", false
 	case isDamage(err):
-		name, shared = "a system catalog or a relation that it names", true
+		name, replicated = "a system catalog or a relation that it names", true
 	case err != nil:
 		return "", false, fmt.Errorf("look up %s: %w", f, err)
 	}
@@ -175,5 +175,5 @@ func (s *Service) lookUp(ctx context.Context, f fork) (name string, shared bool,
 	if database != "" {
 		name += " in database " + database
 	}
-	return name, shared && f == f.main(), nil
+	return name, replicated && f.isMain(), nil
 }

@@ -51,8 +51,10 @@ func (s *Service) check(ctx context.Context, run *progress) error {
 			}
 			replaced := false
 			s.update(func(*savedState) {
-				run.At.Block, run.Done = run.At.Block+chunkBlocks, run.Done+int64(len(e.local.Pages))*pageSize
-				replaced, s.failure = !s.checkContinues(), ""
+				run.At.Block += chunkBlocks
+				run.Done += int64(len(e.local.Pages)) * pageSize
+				s.failure = ""
+				replaced = !s.checkContinues()
 			})
 			if replaced {
 				return nil
@@ -104,6 +106,7 @@ func (s *Service) checkCatalogs(ctx context.Context) ([]fork, error) {
 	return forks, nil
 }
 
+// finish records the result of a complete check, unless a user has asked for a new one meanwhile.
 func (s *Service) finish(ctx context.Context, run *progress) error {
 	if err := s.recheck(ctx); err != nil {
 		return err
@@ -114,10 +117,13 @@ func (s *Service) finish(ctx context.Context, run *progress) error {
 			return
 		}
 		v.Last = Result{Began: run.Began, Ended: time.Now(), Bytes: run.Done, NotCompared: run.Missed}
-		if len(v.Findings) == 0 && !run.Overflow && (len(run.Missed) == 0 || len(run.Missed) < peers) {
+		foundNothing := len(v.Findings) == 0 && !run.Overflow
+		wasCompared := len(run.Missed) == 0 || len(run.Missed) < peers
+		if foundNothing && wasCompared {
 			v.CleanAt = run.Began
 		}
-		v.Running, v.Overflow, v.Covers, v.Checks = nil, run.Overflow, nil, v.Checks+1
+		v.Running, v.Overflow, v.Covers = nil, run.Overflow, nil
+		v.Checks++
 		for _, node := range slices.Sorted(maps.Keys(run.Cases)) {
 			if !slices.Contains(run.Missed, node) {
 				v.Covers = append(v.Covers, run.Cases[node])
@@ -131,7 +137,8 @@ func (s *Service) finish(ctx context.Context, run *progress) error {
 	return nil
 }
 
-// followHintsAndRecheck does what cannot wait for the end of a check: it follows hints and rechecks known damage.
+// followHintsAndRecheck does the work that cannot wait for the end of a check: it reads the chunks
+// that hints name, and reads known damage again.
 func (s *Service) followHintsAndRecheck(ctx context.Context) error {
 	defer s.followingHint.Store(false)
 	for range len(s.hints) {
@@ -170,7 +177,9 @@ func (s *Service) checkChunk(ctx context.Context, at Cursor, run *progress) (e e
 	if e.local, err = s.sample(ctx, at, run.Rate, false); err != nil {
 		return e, err
 	}
-	if e.replicated, e.walEnd = at.Fork == at.Fork.main() && !e.local.Unlogged, st.End+endSlack; e.replicated {
+	e.replicated = at.Fork.isMain() && !e.local.Unlogged
+	e.walEnd = st.End + endSlack
+	if e.replicated {
 		e.peers = s.samplePeers(ctx, st, Request{From: at, Rate: run.Rate}, run)
 		s.readVisibility(at, &e)
 	}
@@ -188,7 +197,8 @@ func (s *Service) checkChunk(ctx context.Context, at Cursor, run *progress) (e e
 // readVisibility notes the holes in a chunk that the visibility map contradicts. That needs no second member.
 func (s *Service) readVisibility(at Cursor, e *evidence) {
 	isHole := func(p page) bool { return p.State <= zeroed }
-	if !s.State().Primary || len(e.local.Pages) == chunkBlocks && !slices.ContainsFunc(e.local.Pages, isHole) {
+	hasHole := len(e.local.Pages) != chunkBlocks || slices.ContainsFunc(e.local.Pages, isHole)
+	if !s.State().Primary || !hasHole {
 		return
 	}
 	for i, set := range s.dir.visible(at.Fork, at.Block, s.server().Checksums) {
@@ -199,7 +209,9 @@ func (s *Service) readVisibility(at Cursor, e *evidence) {
 // samplePeers returns the peers' samples, and notes in run who had none.
 func (s *Service) samplePeers(ctx context.Context, st State, req Request, run *progress) []sample {
 	for i, p := range st.Peers {
-		st.Peers[i].Serving = p.Serving && st.Serving && (req.After != 0 || time.Now().After(s.pausedUntil[p.Node]))
+		confirming := req.After != 0 // a confirmation also asks the peers that have lately failed
+		mayAsk := confirming || time.Now().After(s.pausedUntil[p.Node])
+		st.Peers[i].Serving = p.Serving && st.Serving && mayAsk
 	}
 	req.Timeline = st.Timeline
 	began := time.Now()
@@ -230,13 +242,15 @@ func (s *Service) gatherEvidence(ctx context.Context, at Cursor, run *progress) 
 	if err != nil {
 		return e, "", err
 	}
-	if e.walEnd = x.end; e.walEnd != 0 && at.Fork == at.Fork.main() {
+	e.walEnd = x.end
+	if e.walEnd != 0 && at.Fork.isMain() {
 		e.peers = s.samplePeers(ctx, s.State(), Request{From: at, Rate: run.Rate, After: e.walEnd}, run)
 	}
 	if name, e.replicated, err = s.lookUp(ctx, at.Fork); err != nil {
 		return e, "", err
 	}
-	if e.replicated = e.replicated && !e.local.Unlogged; e.replicated {
+	e.replicated = e.replicated && !e.local.Unlogged
+	if e.replicated {
 		s.readVisibility(at, &e)
 	}
 	_, err = s.checkableState()
@@ -259,7 +273,9 @@ func (s *Service) confirm(ctx context.Context, at Cursor, run *progress) (Findin
 	e, name, err := s.gatherEvidence(ctx, at, run)
 	for i := 0; i < chunkBlocks && err == nil; i++ {
 		was, _ := before.judge(i)
-		if p, good := e.judge(i); p != "" && was != "" && e.local.page(i) == before.local.page(i) {
+		p, good := e.judge(i)
+		damagedInBoth := p != "" && was != ""
+		if damagedInBoth && e.local.page(i) == before.local.page(i) {
 			s.keepCopies(at, e)
 			block := at.Block + uint32(i)
 			f := Finding{Relation: name, File: at.Fork, Block: block, Through: block, Problem: p, Page: e.local.page(i)}
@@ -278,10 +294,11 @@ const (
 	maxKept = 1024
 )
 
+// keepCopies saves the damaged pages of a chunk in keptDir.
 func (s *Service) keepCopies(at Cursor, e evidence) {
 	dir := filepath.Join(s.StateDir, keptDir)
 	kept, _ := os.ReadDir(dir)
-	for i, room := 0, maxKept-len(kept); (i+1)*pageSize <= len(e.local.Data) && room > 0; i++ {
+	for i, slots := 0, maxKept-len(kept); (i+1)*pageSize <= len(e.local.Data) && slots > 0; i++ {
 		if p, _ := e.judge(i); p == Outvoted || p == Outdated || p == Disputed || p == Checksum {
 			name := fmt.Sprintf("%s.block-%d", strings.ReplaceAll(string(at.Fork), "/", "-"), at.Block+uint32(i))
 			err := os.MkdirAll(dir, 0o700)
@@ -292,7 +309,7 @@ func (s *Service) keepCopies(at Cursor, e evidence) {
 				s.Log.Warn("cannot keep a copy of a damaged page", "error", err)
 				return
 			}
-			room--
+			slots--
 		}
 	}
 }
@@ -303,7 +320,8 @@ func (s *Service) extendFinding(at Cursor, run *progress) (done bool) {
 	s.update(func(v *savedState) {
 		if i := slices.IndexFunc(v.Findings, func(f Finding) bool { return f.File == at.Fork }); i >= 0 {
 			f := &v.Findings[i]
-			if done = at.Block+chunkBlocks > f.Block; at.Block > f.Through {
+			done = at.Block+chunkBlocks > f.Block
+			if at.Block > f.Through {
 				f.Through = at.Block
 			}
 		} else if len(v.Findings) >= maxFindings {
@@ -324,13 +342,18 @@ func (s *Service) record(f Finding) {
 	s.update(func(v *savedState) {
 		if i := slices.IndexFunc(v.Findings, f.sameSubject); i >= 0 {
 			old := v.Findings[i]
-			f.Through, f.Found, f.PrimaryTimeline, f.PrimaryWALEnd = max(f.Through, old.Through), old.Found, old.PrimaryTimeline, old.PrimaryWALEnd
+			f.Through, f.Found = max(f.Through, old.Through), old.Found
+			f.PrimaryTimeline, f.PrimaryWALEnd = old.PrimaryTimeline, old.PrimaryWALEnd
 			v.Findings[i] = f
 			return
 		}
 		f.Found = time.Now()
-		v.Findings, v.CheckRequested = append(v.Findings, f), v.CheckRequested || !s.checkContinues()
-		v.Found, v.Latest = v.Found+1, f
+		v.Findings = append(v.Findings, f)
+		if !s.checkContinues() {
+			v.CheckRequested = true
+		}
+		v.Found++
+		v.Latest = f
 		v.rememberIfPrimary(f)
 		s.Log.Error("damaged page", "relation", f.Relation, "file", f.File, "block", f.Block, "problem", f.Problem)
 	})
@@ -366,17 +389,17 @@ func (s *Service) recheck(ctx context.Context) error {
 
 // damageIsGone reads the blocks of f again. If it finds other damage among them, it records that.
 func (s *Service) damageIsGone(ctx context.Context, f Finding) (bool, error) {
-	at := Cursor{f.File, f.Block - f.Block%chunkBlocks}
+	at := f.chunk()
 	e, name, err := s.gatherEvidence(ctx, at, &progress{})
 	if err != nil {
 		return false, err
 	}
-	if p, remains := e.stillDamaged(f, len(s.State().Peers)); remains {
+	if p, damaged := e.stillDamaged(f, len(s.State().Peers)); damaged {
 		f.Problem, f.Relation = p, name
 		s.record(f)
 		return false, nil
 	}
-	if st := s.State(); st.Timeline == f.PrimaryTimeline { // otherwise checkWatched decides
+	if st := s.State(); st.Timeline == f.PrimaryTimeline { // otherwise checkOverwritesAtPeers decides
 		if e.showsOverwrite(f, st.Chain) {
 			s.raiseRowsLost(f)
 		}

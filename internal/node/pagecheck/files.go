@@ -63,6 +63,8 @@ func (f fork) main() fork {
 	return fork(dir + name)
 }
 
+func (f fork) isMain() bool { return f == f.main() }
+
 // isMap reports whether f is a free space map or a visibility map. Members differ in those, and
 // PostgreSQL rebuilds a zeroed page of them.
 func (f fork) isMap() bool {
@@ -94,7 +96,7 @@ func (d dataDir) forks(version string) (sizes map[fork]int64, err error) {
 		for _, dir := range dirs {
 			entries, err := os.ReadDir(filepath.Join(d.path, dir))
 			if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR) {
-				return err
+				return fmt.Errorf("list the relation files: %w", err)
 			}
 			for _, e := range entries {
 				if f, _, ok := parseFile(dir + "/" + e.Name()); ok {

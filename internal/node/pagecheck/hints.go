@@ -76,11 +76,13 @@ func (s *Service) ObserveLog(line string) {
 // unknownName matches the refusal of a login. A zeroed page of a catalog causes no other error.
 var unknownName = regexp.MustCompile(`(?i)(?:FATAL|DETAIL):  (?:role|database) ".*" does not exist`)
 
-// observeLoginFailure has the first pages of pg_authid, pg_database and their indexes by name compared.
+// observeLoginFailure queues hints for the first pages of pg_authid, pg_database and their name indexes,
+// at most once a minute.
 func (s *Service) observeLoginFailure(line string) {
 	due := unknownName.MatchString(line)
 	s.update(func(*savedState) {
-		if due = due && time.Since(s.loginFailureAt) > time.Minute; due {
+		due = due && time.Since(s.loginFailureAt) > time.Minute
+		if due {
 			s.loginFailureAt = time.Now()
 		}
 	})
@@ -100,11 +102,15 @@ func (s *Service) observeLoginFailure(line string) {
 // too, so it only says where to look. It never blocks.
 func (s *Service) ObserveZeroed(file string, block int64) {
 	f, first, ok := parseFile(file)
-	if !ok || f != f.main() {
+	if !ok || !f.isMain() {
 		return
 	}
 	at, repeated := Cursor{f, first + uint32(block-block%chunkBlocks)}, false
-	if s.update(func(*savedState) { repeated, s.lastZeroed = s.lastZeroed == at, at }); repeated {
+	s.update(func(*savedState) {
+		repeated = s.lastZeroed == at
+		s.lastZeroed = at
+	})
+	if repeated {
 		return
 	}
 	select {

@@ -51,48 +51,79 @@ type evidence struct {
 	allVisible [chunkBlocks]bool
 }
 
+// votes is how the peers' copies of one page compare with the local copy.
+type votes struct {
+	agree  int // peers with the same content
+	differ int // peers with the content of sound
+	sound  int // the index of a peer with other content, or -1
+	newer  int // the index of the peer with the latest version of the same page, or -1
+}
+
 // judge returns what is wrong with block i of the local chunk, or "". If a peer has the right
 // version, good is its index, and otherwise -1.
 func (e evidence) judge(i int) (p Problem, good int) {
-	local := e.local.page(i)
-	var agree, differ int
-	newer := -1 // a peer with a later version of this very page
-	good = -1
-	for n, peer := range e.peers {
-		theirs := peer.page(i)
-		switch {
-		case !e.replicated || theirs.State != valid || !theirs.Logged || theirs.LSN > e.local.Redo: // it says nothing about our disk
-		case local.State == valid && max(local.LSN, theirs.LSN) > min(e.local.Redo, peer.Redo): // either may be the later version
-		case local.State == valid && local.Content == theirs.Content:
-			agree++
-		case local.State == valid && local.Identity != 0 && local.Identity == theirs.Identity && local.LSN != theirs.LSN: // several members can lose one write
-			if theirs.LSN > local.LSN && (newer < 0 || theirs.LSN > e.peers[newer].page(i).LSN) {
-				newer = n
-			}
-		case good < 0 || theirs.Content == e.peers[good].page(i).Content:
-			good, differ = n, differ+1
-		}
-	}
+	local, v := e.local.page(i), e.countVotes(i)
 	if p := e.localProblem(i); p != "" {
-		return p, good
+		return p, v.sound
 	}
 	switch {
-	case newer >= 0:
-		return Outdated, newer
-	case differ == 0 || agree >= differ:
+	case v.newer >= 0:
+		return Outdated, v.newer
+	case v.differ == 0 || v.agree >= v.differ:
 		return "", -1
 	case local.State == absent:
-		return Truncated, good
+		return Truncated, v.sound
 	case local.State == zeroed:
-		return Zeroed, good
-	case differ > agree+1:
-		return Outvoted, good
+		return Zeroed, v.sound
+	case v.differ > v.agree+1:
+		return Outvoted, v.sound
 	}
-	return Disputed, good
+	return Disputed, v.sound
+}
+
+func (e evidence) countVotes(i int) votes {
+	local, v := e.local.page(i), votes{sound: -1, newer: -1}
+	for n, peer := range e.peers {
+		if !e.comparable(peer, i) {
+			continue
+		}
+		theirs := peer.page(i)
+		switch {
+		case local.State == valid && local.Content == theirs.Content:
+			v.agree++
+		case local.State == valid && local.isOtherVersionOf(theirs):
+			// The LSN decides and not the majority, because several members can lose the same write.
+			isLatest := v.newer < 0 || theirs.LSN > e.peers[v.newer].page(i).LSN
+			if theirs.LSN > local.LSN && isLatest {
+				v.newer = n
+			}
+		case v.sound < 0 || theirs.Content == e.peers[v.sound].page(i).Content:
+			v.sound = n
+			v.differ++
+		}
+	}
+	return v
+}
+
+// comparable reports whether the local disk must hold the same version of block i as peer has.
+func (e evidence) comparable(peer sample, i int) bool {
+	local, theirs := e.local.page(i), peer.page(i)
+	if !e.replicated || theirs.State != valid || !theirs.Logged {
+		return false
+	}
+	if theirs.LSN > e.local.Redo { // the local Postgres need not have written that version yet
+		return false
+	}
+	if local.State != valid {
+		return true
+	}
+	// After either redo point, either page may be the later version.
+	return max(local.LSN, theirs.LSN) <= min(e.local.Redo, peer.Redo)
 }
 
 // localProblem is the part of judge that needs no other member.
 func (e evidence) localProblem(i int) Problem {
+	mustHaveRows := e.replicated && e.allVisible[i]
 	switch local := e.local.page(i); {
 	case e.local.NoFile && e.replicated && i == 0:
 		return Missing
@@ -102,9 +133,9 @@ func (e evidence) localProblem(i int) Problem {
 		return Header
 	case local.State == unreadable:
 		return Unreadable
-	case local.State == cutOff, local.State == absent && e.replicated && e.allVisible[i]:
+	case local.State == cutOff, local.State == absent && mustHaveRows:
 		return Truncated
-	case local.State == zeroed && e.replicated && e.allVisible[i]:
+	case local.State == zeroed && mustHaveRows:
 		return Zeroed
 	case local.State == valid && e.replicated && e.walEnd != 0 && local.LSN > e.walEnd:
 		return Future
@@ -132,18 +163,21 @@ func (e evidence) isLastChunk() bool {
 	return len(e.local.Pages) < chunkBlocks
 }
 
-// stillDamaged reports whether the block of f must still count as damaged, and why. The chunk is that
-// block's, and peers is the number of members that could have answered.
+// stillDamaged reports whether the block of f must still count as damaged, and why. e describes
+// that block's chunk, and peers is the number of members that could have answered.
 func (e evidence) stillDamaged(f Finding, peers int) (Problem, bool) {
-	i := int(f.Block % chunkBlocks)
+	i := f.indexInChunk()
 	local := e.local.page(i)
 	if p, _ := e.judge(i); p != "" && local == f.Page {
 		return p, true
 	}
-	if !e.replicated || local.State == valid && local != f.Page {
+	rewritten := local.State == valid && local != f.Page
+	if !e.replicated || rewritten {
 		return "", false
 	}
-	// Silence proves nothing, and neither do peers that have the same hole: they may be our clones.
-	agreed := slices.ContainsFunc(e.peers, func(p sample) bool { return p.page(i).State == local.State && p.page(i).Content == local.Content })
-	return f.Problem, peers > 0 && !agreed || f.Problem == Zeroed && local.State == zeroed
+	if f.Problem == Zeroed && local.State == zeroed { // peers with the same hole may be clones of this member
+		return f.Problem, true
+	}
+	peerAgrees := slices.ContainsFunc(e.peers, func(p sample) bool { return p.page(i).State == local.State && p.page(i).Content == local.Content })
+	return f.Problem, peers > 0 && !peerAgrees // peers that do not answer prove nothing
 }

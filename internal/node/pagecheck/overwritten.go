@@ -10,56 +10,93 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 )
 
-// Postgres takes a zeroed or missing page for free space, and trusts an outdated or foreign one.
-// What a primary then writes there replaces the good copies on every member.
+// This file detects rows that a primary has lost by writing to a damaged page.
+//
+// Postgres treats a zeroed or missing page as free space, and it trusts an outdated or misplaced
+// one. When a primary writes to such a page, replication replaces the sound copies on all other
+// members. The page then looks sound everywhere, but its earlier rows are gone.
 
 var alarmRowsLost = alarm.Define("rows-lost")
 
-// showsOverwrite reports whether the block of f, which is no longer damaged, was changed or cut off by
-// this member as the primary.
-func (e evidence) showsOverwrite(f Finding, chain []cluster.Branch) bool {
-	if f.PrimaryTimeline == 0 || !e.replicated || f.File != f.File.main() || !slices.Contains([]Problem{Zeroed, Truncated, Missing, Outdated, Outvoted, Disputed}, f.Problem) {
-		return false
-	}
-	now := e.local.page(int(f.Block % chunkBlocks))
-	later := slices.IndexFunc(chain, func(b cluster.Branch) bool { return b.Timeline > f.PrimaryTimeline })
-	if now.State == absent { // the peers agree, so it was truncated through WAL
-		return later < 0
-	}
-	if f.SoundPageIdentity != 0 && f.SoundPageIdentity == now.Identity && f.Problem != Outdated { // Postgres had a good copy in its buffers
-		return false
-	}
-	return now.State == valid && now.LSN > f.PrimaryWALEnd && (later < 0 || now.LSN <= chain[later].Fork)
+// acceptedByPostgres reports whether Postgres uses a page with this problem without an error.
+func (p Problem) acceptedByPostgres() bool {
+	return slices.Contains([]Problem{Zeroed, Truncated, Missing, Outdated, Outvoted, Disputed}, p)
 }
 
-// rememberIfPrimary copies a finding that this member made as the primary to where a rebuild leaves it.
+// foundAsPrimary reports whether this member was the primary when it found the damage.
+func (f Finding) foundAsPrimary() bool { return f.PrimaryTimeline != 0 }
+
+// nextTimelineFork returns the LSN at which the next timeline forked from f.PrimaryTimeline.
+// forked is false while that timeline is still the newest.
+func (f Finding) nextTimelineFork(chain []cluster.Branch) (lsn cluster.LSN, forked bool) {
+	for _, b := range chain {
+		if b.Timeline > f.PrimaryTimeline {
+			return b.Fork, true
+		}
+	}
+	return 0, false
+}
+
+// showsOverwrite reports whether this member, as the primary, wrote to the damaged page of f or
+// truncated it away. e describes the chunk of f, in which that page is no longer damaged.
+func (e evidence) showsOverwrite(f Finding, chain []cluster.Branch) bool {
+	if !f.foundAsPrimary() || !f.Problem.acceptedByPostgres() {
+		return false
+	}
+	if !e.replicated || !f.File.isMain() {
+		return false
+	}
+	current := e.local.page(f.indexInChunk())
+	forkLSN, forked := f.nextTimelineFork(chain)
+	if current.State == absent {
+		// The peers lack the page too, so a primary truncated it. After a fork, that may have been
+		// the next primary, which had a sound copy.
+		return !forked
+	}
+	// Postgres may have had a sound copy in its buffers, and written that. An outdated page has the
+	// same identity as the sound one, so there the identity proves nothing.
+	sameAsSoundPage := f.SoundPageIdentity != 0 && f.SoundPageIdentity == current.Identity
+	if sameAsSoundPage && f.Problem != Outdated {
+		return false
+	}
+	writtenAfterFinding := current.State == valid && current.LSN > f.PrimaryWALEnd
+	writtenByLaterPrimary := forked && current.LSN > forkLSN
+	return writtenAfterFinding && !writtenByLaterPrimary
+}
+
+// rememberIfPrimary adds f to v.FoundAsPrimary, which outlasts a rebuild of the data directory.
 func (v *savedState) rememberIfPrimary(f Finding) {
-	if f.PrimaryTimeline != 0 && f.Problem != Catalog && len(v.FoundAsPrimary) < maxFindings {
+	if !f.foundAsPrimary() || f.Problem == Catalog {
+		return
+	}
+	if len(v.FoundAsPrimary) < maxFindings {
 		v.FoundAsPrimary = append(v.FoundAsPrimary, f)
 	}
 }
 
+// forgetPrimaryFinding is called once it is known whether the page of f was overwritten.
 func (s *Service) forgetPrimaryFinding(f Finding) {
 	s.update(func(v *savedState) { v.FoundAsPrimary = slices.DeleteFunc(v.FoundAsPrimary, f.sameSubject) })
 }
 
-// checkOverwritesAtPeers asks the other members what became of the pages that were damaged here, once one of
-// them has taken over. This member may be being rebuilt. It reports whether any is still unknown.
+// checkOverwritesAtPeers decides on the findings that this member made as the primary of an earlier
+// timeline. It reads the pages from a peer, because the local data directory may be in a rebuild.
+// pending reports that no peer answered for some finding.
 func (s *Service) checkOverwritesAtPeers(ctx context.Context, st State) (pending bool) {
-	var watched []Finding
-	s.update(func(v *savedState) { watched = slices.Clone(v.FoundAsPrimary) })
-	for _, f := range watched {
-		later := slices.IndexFunc(st.Chain, func(b cluster.Branch) bool { return b.Timeline > f.PrimaryTimeline })
-		if later < 0 {
+	var findings []Finding
+	s.update(func(v *savedState) { findings = slices.Clone(v.FoundAsPrimary) })
+	for _, f := range findings {
+		forkLSN, forked := f.nextTimelineFork(st.Chain)
+		if !forked { // damageIsGone decides from the local page
 			continue
 		}
-		fork := st.Chain[later].Fork
-		samples, _ := s.askPeers(ctx, st.Peers, Request{From: Cursor{f.File, f.Block - f.Block%chunkBlocks}, Timeline: st.Timeline, After: fork, Checkpoint: fork})
+		samples, _ := s.askPeers(ctx, st.Peers, Request{From: f.chunk(), Timeline: st.Timeline, After: forkLSN, Checkpoint: forkLSN})
 		if len(samples) == 0 {
 			pending = true
 			continue
 		}
-		if (evidence{local: samples[0], replicated: true}).showsOverwrite(f, st.Chain) {
+		atPeer := evidence{local: samples[0], replicated: true}
+		if atPeer.showsOverwrite(f, st.Chain) {
 			s.raiseRowsLost(f)
 		}
 		s.forgetPrimaryFinding(f)
@@ -67,10 +104,12 @@ func (s *Service) checkOverwritesAtPeers(ctx context.Context, st State) (pending
 	return pending
 }
 
+// raiseRowsLost adds the relation of f to the alarm, with a time to restore it from.
 func (s *Service) raiseRowsLost(f Finding) {
 	s.RowsLost.Raise(fmt.Sprintf("%s from block %d, for which use --to-time %s", f.Relation, f.Block, f.Found.UTC().Format(time.RFC3339)))
 }
 
+// rowsLostText returns the text of the alarm, given the entries from raiseRowsLost.
 func (s *Service) rowsLostText(relations string) string {
 	return fmt.Sprintf("%s wrote over damaged pages while it was the primary, so every member may lack their rows: %s. "+
 		"Compare with a branch from `holdfast branch create` before the retention removes it, or REINDEX an index. %s", s.Self, relations, s.RowsLost.HowToEnd())

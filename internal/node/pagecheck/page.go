@@ -58,6 +58,11 @@ type page struct {
 	Logged bool `json:"w,omitempty"`
 }
 
+// isOtherVersionOf reports whether p and q are the same heap page at different LSNs.
+func (p page) isOtherVersionOf(q page) bool {
+	return p.Identity != 0 && p.Identity == q.Identity && p.LSN != q.LSN
+}
+
 // summarize checks one block as PostgreSQL does when it reads it. It takes pageSize bytes.
 func summarize(b []byte, block uint32, checksums bool) page {
 	flags, lower, upper, special := order.Uint16(b[10:]), int(order.Uint16(b[12:])), int(order.Uint16(b[14:])), int(order.Uint16(b[16:]))
@@ -81,7 +86,8 @@ func summarize(b []byte, block uint32, checksums bool) page {
 	if !checksums {
 		p.Identity = 0
 	}
-	p.Logged = p.LSN > 1 || (heap || btree) && lower > headerSize // an index build uses LSN 1 before it writes WAL
+	hasItems := (heap || btree) && lower > headerSize
+	p.Logged = p.LSN > 1 || hasItems // an index build uses LSN 1 before it writes WAL
 	return p
 }
 
@@ -98,10 +104,12 @@ func hashItems(b []byte, lower, upper int, heap bool) (sum, first uint32) {
 		}
 		if heap {
 			header := b[start:]
-			if sum = crc32.Update(sum, castagnoli, header[:tupleXIDs]); order.Uint16(header[tupleMask:])&xminFrozen == xminFrozen {
+			sum = crc32.Update(sum, castagnoli, header[:tupleXIDs])
+			if order.Uint16(header[tupleMask:])&xminFrozen == xminFrozen {
 				sum++
 			}
-			if start = min(end, start+int(header[tupleHoff])); first == 0 {
+			start = min(end, start+int(header[tupleHoff]))
+			if first == 0 {
 				first = crc32.Update(order.Uint32(header), castagnoli, b[start:end])
 			}
 		}

@@ -113,21 +113,24 @@ func (s *Service) serveSample(ctx context.Context, req Request) (sample, error) 
 		}
 	}
 	x, err := s.sample(ctx, req.From, req.Rate, req.WithData)
-	if err == nil && x.Redo < req.Checkpoint {
-		if err = s.checkpoint(ctx); err == nil {
-			x, err = s.sample(ctx, req.From, req.Rate, req.WithData)
-		}
+	if err != nil || x.Redo >= req.Checkpoint {
+		return x, err
 	}
-	return x, err
+	if err := s.checkpoint(ctx); err != nil {
+		return x, fmt.Errorf("run a checkpoint: %w", err)
+	}
+	return s.sample(ctx, req.From, req.Rate, req.WithData)
 }
 
 // sample reads a chunk at the permitted rate.
 func (s *Service) sample(ctx context.Context, at Cursor, rate int64, withData bool) (x sample, err error) {
 	if err := s.dir.as(func() error {
-		control, err := wal.ReadControl(s.DataDir)
-		if x.Redo = control.Redo; err == nil {
-			x.chunk, err = s.dir.read(at.Fork, at.Block, s.server().Checksums, withData)
+		control, err := wal.ReadControl(s.DataDir) // before the pages: see sample.Redo
+		if err != nil {
+			return fmt.Errorf("read the redo point: %w", err)
 		}
+		x.Redo = control.Redo
+		x.chunk, err = s.dir.read(at.Fork, at.Block, s.server().Checksums, withData)
 		return err
 	}); err != nil {
 		return x, err
@@ -199,7 +202,7 @@ func (s *Service) askPeers(ctx context.Context, peers []Peer, req Request) (samp
 	return samples, silent
 }
 
-// uncheckedPeerDamage returns the damage of the running peers that covers lacks.
+// uncheckedPeerDamage returns the cases of the serving peers that are not in covers.
 func uncheckedPeerDamage(peers []Peer, covers []uint64) (cases map[cluster.NodeID]uint64) {
 	cases = map[cluster.NodeID]uint64{}
 	for _, p := range peers {

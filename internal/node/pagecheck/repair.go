@@ -38,7 +38,7 @@ func (s *Service) repair(ctx context.Context, from Cursor) (r Repair, err error)
 		if f.Problem == Catalog || f.File < from.Fork {
 			continue
 		}
-		at := Cursor{f.File, f.Block - f.Block%chunkBlocks}
+		at := f.chunk()
 		if f.File == from.Fork {
 			at.Block = max(at.Block, from.Block-from.Block%chunkBlocks)
 		}
@@ -58,7 +58,8 @@ func (s *Service) repair(ctx context.Context, from Cursor) (r Repair, err error)
 // checkFenced fails if Postgres could be writing.
 func (s *Service) checkFenced() error {
 	_, err := os.Stat(filepath.Join(s.DataDir, "postmaster.pid"))
-	if st := s.State(); !st.Fenced || st.Incarnation != s.Pages().Of || !errors.Is(err, fs.ErrNotExist) {
+	stoppedCleanly := errors.Is(err, fs.ErrNotExist)
+	if st := s.State(); !st.Fenced || st.Incarnation != s.Pages().Of || !stoppedCleanly {
 		return fmt.Errorf("pages can be repaired only after a clean stop, and without diverged WAL: run `holdfast fence %s` first", s.Self)
 	}
 	return nil
@@ -72,22 +73,30 @@ func (s *Service) repairChunk(ctx context.Context, at Cursor, r *Repair) (last b
 	if e.local, err = s.sample(ctx, at, repairRate, false); err != nil {
 		return false, err
 	}
-	if e.replicated, e.walEnd = at.Fork == at.Fork.main() && !e.local.Unlogged, st.End; e.replicated {
+	e.replicated = at.Fork.isMain() && !e.local.Unlogged
+	e.walEnd = st.End
+	if e.replicated {
 		e.peers, _ = s.askPeers(ctx, st.Peers, Request{From: at, Rate: repairRate, Timeline: st.Timeline, After: e.local.Redo, Checkpoint: e.local.Redo, WithData: true})
 		e.peers = slices.DeleteFunc(e.peers, func(p sample) bool { return p.Redo < e.local.Redo })
 	}
 	blocks, create := map[uint32][]byte{}, false
 	for i := range chunkBlocks {
-		switch p, good := e.judge(i); {
-		case p == "":
-		case at.Fork.isMap(), good < 0 && e.local.page(i).State == cutOff && slices.ContainsFunc(e.peers, func(p sample) bool { return p.page(i).State == zeroed }):
+		p, good := e.judge(i)
+		if p == "" {
+			continue
+		}
+		zeroedAtPeer := slices.ContainsFunc(e.peers, func(p sample) bool { return p.page(i).State == zeroed })
+		emptyAtPeer := slices.ContainsFunc(e.peers, func(p sample) bool { return !p.NoFile && p.page(0).State <= zeroed })
+		newerAtPeer := slices.ContainsFunc(e.peers, func(p sample) bool { return p.page(i).State == valid && p.page(i).LSN > e.local.Redo })
+		switch {
+		case at.Fork.isMap(), good < 0 && e.local.page(i).State == cutOff && zeroedAtPeer:
 			blocks[at.Block+uint32(i)] = zeroPage[:]
 		case good >= 0 && len(e.peers[good].Data) >= (i+1)*pageSize:
 			blocks[at.Block+uint32(i)] = e.peers[good].Data[i*pageSize:][:pageSize]
-		case p == Missing && slices.ContainsFunc(e.peers, func(p sample) bool { return !p.NoFile && p.page(0).State <= zeroed }):
+		case p == Missing && emptyAtPeer:
 			create = true
-		case slices.ContainsFunc(e.peers, func(p sample) bool { return p.page(i).State == valid && p.page(i).LSN > e.local.Redo }):
-			// It has changed since, so replay will write all of it.
+		case newerAtPeer:
+			// The page has changed since the redo point, so replay will write a full image of it.
 		default:
 			r.Left++
 		}
@@ -97,7 +106,7 @@ func (s *Service) repairChunk(ctx context.Context, at Cursor, r *Repair) (last b
 			return false, err
 		}
 		if err := s.dir.write(at.Fork, blocks, at.Block); err != nil {
-			return false, err
+			return false, fmt.Errorf("write the repaired pages: %w", err)
 		}
 		r.Replaced += len(blocks)
 		s.Log.Info("replaced damaged pages", "file", at.Fork, "from_block", at.Block, "pages", len(blocks))

@@ -85,13 +85,13 @@ type savedState struct {
 	Running        *progress `json:"running,omitempty"`
 	CheckRequested bool      `json:"wanted,omitempty"` // another check, whatever the schedule
 	Last           Result    `json:"last,omitzero"`
-	Covers         []uint64  `json:"covers,omitempty"`
+	Covers         []uint64  `json:"covers,omitempty"`  // see cluster.Pages
 	CleanAt        time.Time `json:"clean_at,omitzero"` // the beginning of the last check that had a peer, if there is one, and found nothing
 
 	Findings       []Finding `json:"findings,omitempty"`
-	FoundAsPrimary []Finding `json:"watched,omitempty"`  // see keepWatched
+	FoundAsPrimary []Finding `json:"watched,omitempty"`  // findings that may have been overwritten; see overwritten.go
 	Overflow       bool      `json:"overflow,omitempty"` // there were more than maxFindings
-	Case           uint64    `json:"case,omitempty"`
+	Case           uint64    `json:"case,omitempty"`     // identifies the present damage; 0 without any
 
 	History
 }
@@ -104,7 +104,7 @@ type progress struct {
 	Done     int64                     `json:"done"`
 	Total    int64                     `json:"total"`
 	Rate     int64                     `json:"rate,omitempty"`
-	Cases    map[cluster.NodeID]uint64 `json:"cases,omitempty"`
+	Cases    map[cluster.NodeID]uint64 `json:"cases,omitempty"`  // the peers' damage when the check began
 	Missed   []cluster.NodeID          `json:"missed,omitempty"` // peers that lacked a sample
 	Overflow bool                      `json:"overflow,omitempty"`
 }
@@ -163,7 +163,9 @@ func parseState(text []byte) (x savedState, err error) {
 		return x, err
 	}
 	invalid := func(f Finding) bool { return f.Problem != Catalog && !f.File.valid() }
-	if x.Format != stateFormat || slices.ContainsFunc(slices.Concat(x.Findings, x.FoundAsPrimary), invalid) || x.Running != nil && x.Running.At.Block%chunkBlocks != 0 {
+	badFinding := slices.ContainsFunc(slices.Concat(x.Findings, x.FoundAsPrimary), invalid)
+	badCursor := x.Running != nil && x.Running.At.Block%chunkBlocks != 0
+	if x.Format != stateFormat || badFinding || badCursor {
 		return x, errors.New("unknown format")
 	}
 	return x, nil
@@ -194,6 +196,7 @@ func (s *Service) CheckNext() {
 	s.update(func(v *savedState) { v.CheckRequested = v.CheckRequested || s.config.Every > 0 })
 }
 
+// update runs change under s.mu, which also guards the other fields that follow it.
 func (s *Service) update(change func(*savedState)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -227,16 +230,18 @@ func (s *Service) start(ctx context.Context, rate int64) (n int, err error) {
 // Run works until ctx ends.
 func (s *Service) Run(ctx context.Context) {
 	for ctx.Err() == nil {
-		unknown := s.checkOverwritesAtPeers(ctx, s.State())
+		overwritesPending := s.checkOverwritesAtPeers(ctx, s.State())
 		pause, err := s.runDueWork(ctx)
-		if unknown || errors.Is(err, errNotRunning) && s.Status().Running {
+		checkInterrupted := errors.Is(err, errNotRunning) && s.Status().Running
+		if overwritesPending || checkInterrupted {
 			pause = min(pause, retryInterval)
 		}
 		if ctx.Err() != nil {
 			break
 		}
 		s.update(func(*savedState) {
-			if s.failure = ""; err != nil {
+			s.failure = ""
+			if err != nil {
 				s.failure = err.Error()
 			}
 		})
@@ -278,7 +283,8 @@ func (s *Service) runDueWork(ctx context.Context) (pause time.Duration, err erro
 func (s *Service) resetForDirectory(n cluster.Incarnation) {
 	s.update(func(v *savedState) {
 		if n != 0 && n != v.Incarnation {
-			*v = savedState{Incarnation: n, Since: time.Now(), CheckRequested: v.CheckRequested || v.Case != 0 || v.Running != nil, FoundAsPrimary: v.FoundAsPrimary, History: v.History}
+			checkAtOnce := v.CheckRequested || v.Case != 0 || v.Running != nil
+			*v = savedState{Incarnation: n, Since: time.Now(), CheckRequested: checkAtOnce, FoundAsPrimary: v.FoundAsPrimary, History: v.History}
 		}
 	})
 }
@@ -304,7 +310,9 @@ func (s *Service) nextCheck(st State) (run *progress, pause time.Duration) {
 			next = at
 		}
 	}
-	consider(s.restart != nil || v.CheckRequested || v.Overflow && len(v.Findings) == 0 || v.Last.Ended.After(now), now)
+	consider(s.restart != nil || v.CheckRequested, now)
+	consider(v.Overflow && len(v.Findings) == 0, now) // the listed damage is gone, but there was more
+	consider(v.Last.Ended.After(now), now)            // the clock was set back
 	consider(s.suspected, s.suspectedAt.Add(suspicionPause))
 	consider(len(uncheckedPeerDamage(st.Peers, v.Covers)) > 0, s.peerDamageCheckAt)
 	routine := next.After(now)
@@ -314,48 +322,62 @@ func (s *Service) nextCheck(st State) (run *progress, pause time.Duration) {
 		consider(v.Case != 0, now.Add(recheckInterval))
 		return nil, next.Sub(now)
 	}
-	if run = s.restart; run == nil {
+	run = s.restart
+	if run == nil {
 		run = &progress{}
 	}
 	if s.suspected {
 		s.suspectedAt = now
 	}
 	run.Began, run.Routine, run.Cases = now, routine, uncheckedPeerDamage(st.Peers, nil)
-	v.Running, v.CheckRequested, s.restart, s.suspected = run, false, nil, false
+	v.Running, v.CheckRequested = run, false
+	s.restart, s.suspected = nil, false
 	return run, 0
 }
 
-// publish stores the state, and tells the core and the operator.
+// publish raises the alarms, reports a changed result to the core, and saves the state.
 func (s *Service) publish() {
-	s.update(func(v *savedState) {
-		if len(v.Findings) == 0 && !v.Overflow {
-			if v.Case = 0; !v.Doubt.From.IsZero() && v.Doubt.Until.IsZero() {
-				v.Doubt.Until = time.Now()
-			}
-		} else if v.Case == 0 {
-			v.Case = rand.Uint64() | 1
-			if from := cmp.Or(v.CleanAt, v.Since); from.After(v.Doubt.Until) { // otherwise the last period goes on
-				v.Doubt.From = from
-			}
-			v.Doubt.Until = time.Time{}
-		}
-	})
+	s.update((*savedState).updateCase)
 	s.raiseAlarms()
-	if p := s.Pages(); p.Of != s.reported.Of || p.Damage != s.reported.Damage || p.Case != s.reported.Case || !slices.Equal(p.Covers, s.reported.Covers) {
+	if p := s.Pages(); !samePages(p, s.reported) {
 		s.reported = p
 		s.Report(p)
 	}
 	s.save()
 }
 
+func samePages(a, b cluster.Pages) bool {
+	return a.Of == b.Of && a.Damage == b.Damage && a.Case == b.Case && slices.Equal(a.Covers, b.Covers)
+}
+
+// updateCase opens a case and a period of doubt when damage appears, and closes both when it is gone.
+func (v *savedState) updateCase() {
+	damaged := len(v.Findings) > 0 || v.Overflow
+	switch {
+	case !damaged:
+		v.Case = 0
+		if !v.Doubt.From.IsZero() && v.Doubt.Until.IsZero() {
+			v.Doubt.Until = time.Now()
+		}
+	case v.Case == 0:
+		v.Case = rand.Uint64() | 1
+		if from := cmp.Or(v.CleanAt, v.Since); from.After(v.Doubt.Until) { // otherwise the last period continues
+			v.Doubt.From = from
+		}
+		v.Doubt.Until = time.Time{}
+	}
+}
+
 func (s *Service) save() {
 	var text []byte
 	s.update(func(v *savedState) {
-		if v.Format = stateFormat; v.Incarnation != 0 {
+		v.Format = stateFormat
+		if v.Incarnation != 0 {
 			text, _ = json.Marshal(v) // plain fields cannot fail
 		}
 	})
-	if s.savedAt = time.Now(); text != nil {
+	s.savedAt = time.Now()
+	if text != nil {
 		s.file.Keep(text, s.Log)
 	}
 }

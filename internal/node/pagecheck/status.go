@@ -25,12 +25,19 @@ type Finding struct {
 	Detail            string    `json:"detail,omitempty"` // Postgres's error, for Catalog
 	Found             time.Time `json:"found"`
 	Page              page      `json:"page,omitzero"`
-	SoundPageIdentity uint32    `json:"good_kin,omitempty"` // of a peer's good copy
+	SoundPageIdentity uint32    `json:"good_kin,omitempty"` // page.Identity of a peer's sound copy
 	// If this member was the primary when it found the damage: its timeline, and the end of its WAL.
 	PrimaryTimeline cluster.Timeline `json:"led,omitempty"`
 	PrimaryWALEnd   cluster.LSN      `json:"led_end,omitempty"`
 }
 
+// chunk returns the start of the chunk that holds f.Block.
+func (f Finding) chunk() Cursor { return Cursor{f.File, f.Block - f.Block%chunkBlocks} }
+
+// indexInChunk returns the index of f.Block in its chunk.
+func (f Finding) indexInChunk() int { return int(f.Block % chunkBlocks) }
+
+// sameSubject reports whether f and g concern the same fork or the same catalog.
 func (f Finding) sameSubject(g Finding) bool {
 	return f.File == g.File && (f.File != "" || f.Relation == g.Relation)
 }
@@ -50,7 +57,7 @@ type Result struct {
 	NotCompared []cluster.NodeID `json:"not_compared,omitempty"` // members that did not answer for every page
 }
 
-// History outlasts a rebuild.
+// History is the part of the state that outlasts a rebuild.
 type History struct {
 	Checks int     `json:"checks"` // complete ones
 	Found  int     `json:"found"`  // findings
