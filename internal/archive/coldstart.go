@@ -2,6 +2,7 @@ package archive
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
@@ -9,62 +10,86 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
-// ColdStart is a commit that a cluster made soon after all its agents had started. If its hosts
-// came back from images, the history that they lost parts from theirs just before it.
+// ColdStart is the first commit after all agents of a cluster have started. If the hosts were reverted
+// to disk images, the lost history diverges from the new one just before this commit.
 type ColdStart struct {
 	Timeline xlog.Timeline `json:"timeline"`
 	End      xlog.LSN      `json:"end_lsn"` // of the commit record
 	Commit   time.Time     `json:"commit"`
 }
 
-// differsAtStarts reports whether the archive has other WAL where this history has a ColdStart.
-// It lists those segments itself, since x may begin after them.
-func (x *Index) differsAtStarts(ctx context.Context, own LocalWAL) (bool, error) {
+// conflictsAtColdStarts reports whether the archive holds another history at one of own.Starts.
+// That can show a revert to disk images after the primary has removed the WAL around it.
+func (x *Index) conflictsAtColdStarts(ctx context.Context, own LocalWAL) (bool, error) {
 	for _, start := range own.Starts {
-		fork := own.History.End(start.Timeline)
-		if start.End == 0 || start.End > fork {
-			continue
-		}
-		part, err := x.listSegment(ctx, wal.SegmentAt(start.Timeline, start.End-1, x.Identity.segmentSize()))
+		conflict, err := x.conflictsAt(ctx, own, start)
 		if err != nil {
-			return false, err
+			return false, fmt.Errorf("compare the WAL at the cold start at %s: %w", start.End, err)
 		}
-		pieces := slices.DeleteFunc(part.pieces(), func(p piece) bool { return p.digest == "" || p.end > fork })
-		if len(pieces) == 0 {
-			continue
-		}
-		r, err := part.comparePieces(ctx, own, pieces)
-		if err != nil || r == Conflict || r == Unknown && start.isMissingFrom(pieces) {
-			return err == nil, err
+		if conflict {
+			return true, nil
 		}
 	}
 	return false, nil
 }
 
-// isMissingFrom needs no WAL: the keys of its segment reach past it, and name only older commits.
-func (s ColdStart) isMissingFrom(pieces []piece) bool {
-	var last time.Time
-	for _, p := range pieces {
-		if p.end >= s.End {
-			last = later(last, p.lastCommit)
-		}
+// conflictsAt compares the segment that holds the commit of start. It lists that segment itself,
+// because x may begin after it.
+func (x *Index) conflictsAt(ctx context.Context, own LocalWAL, start ColdStart) (bool, error) {
+	timelineEnd := own.History.End(start.Timeline)
+	inOwnHistory := start.End != 0 && start.End <= timelineEnd
+	if !inOwnHistory {
+		return false, nil
 	}
-	return !last.IsZero() && last.Before(s.Commit)
+	listed, err := x.listSegment(ctx, wal.SegmentAt(start.Timeline, start.End-1, x.Identity.segmentSize()))
+	if err != nil {
+		return false, err
+	}
+	pieces := slices.DeleteFunc(listed.pieces(), func(p piece) bool { return p.digest == "" || p.end > timelineEnd })
+	if len(pieces) == 0 {
+		return false, nil
+	}
+	relation, err := listed.comparePieces(ctx, own, pieces)
+	if err != nil {
+		return false, err
+	}
+	if relation == Unknown { // the primary has removed the segment
+		return start.isMissingFrom(pieces), nil
+	}
+	return relation == Conflict, nil
 }
 
-// listSegment returns an index of the tails and the checksum of s.
-func (x *Index) listSegment(ctx context.Context, s xlog.Segment) (*Index, error) {
-	part := newIndex(x.archive, x.Identity)
-	sums, err := x.archive.Bucket.List(ctx, checksumDir+segmentPath(s), "")
-	for _, o := range sums {
-		part.addChecksum(o)
+// isMissingFrom reports whether the archived pieces of a segment lack the commit of s. It reads no
+// WAL: a piece that reaches past the commit would have a last commit at least as late.
+func (s ColdStart) isMissingFrom(pieces []piece) bool {
+	var lastCommit time.Time
+	for _, p := range pieces {
+		if p.end >= s.End {
+			lastCommit = later(lastCommit, p.lastCommit)
+		}
 	}
-	if err != nil || len(sums) > 0 {
-		return part, err
+	return !lastCommit.IsZero() && lastCommit.Before(s.Commit)
+}
+
+// listSegment returns an index that holds only s: its checksum if it is complete, or else its tails.
+func (x *Index) listSegment(ctx context.Context, s xlog.Segment) (*Index, error) {
+	listed := newIndex(x.archive, x.Identity)
+	checksums, err := x.archive.Bucket.List(ctx, checksumDir+segmentPath(s), "")
+	if err != nil {
+		return nil, fmt.Errorf("list the checksum of segment %s: %w", s.Name(), err)
+	}
+	for _, o := range checksums {
+		listed.addChecksum(o)
+	}
+	if len(checksums) > 0 {
+		return listed, nil
 	}
 	tails, err := x.archive.Bucket.List(ctx, tailDir+s.Name(), "")
-	for _, o := range tails {
-		part.addTail(o)
+	if err != nil {
+		return nil, fmt.Errorf("list the tails of segment %s: %w", s.Name(), err)
 	}
-	return part, err
+	for _, o := range tails {
+		listed.addTail(o)
+	}
+	return listed, nil
 }

@@ -7,6 +7,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"hash"
 	"io/fs"
 	"slices"
@@ -89,7 +90,8 @@ type piece struct {
 	lastCommit time.Time
 }
 
-// pieces returns them by timeline, and then by their end. Of a run it returns the last.
+// pieces returns the tails and complete segments, ordered by timeline and then by their end. Of a
+// folded run of segments, it returns only the last.
 func (x *Index) pieces() (all []piece) {
 	for _, s := range x.sortedEnds() {
 		e, first := x.entry(s), len(all)
@@ -119,50 +121,64 @@ func (x *Index) Tip() (t Tip) {
 // Compare finds out whether a primary has the archive's WAL. The index must reach back to the
 // primary's oldest segment, or to the archive's newest.
 func (x *Index) Compare(ctx context.Context, own LocalWAL) (c Comparison, err error) {
-	h := own.History
-	if x, err = x.unfoldForks(ctx, h); err != nil {
+	history := own.History
+	x, err = x.unfoldForks(ctx, history)
+	if err != nil {
 		return c, err
 	}
-	all := x.pieces()
-	if c.Tip = x.Tip(); len(all) == 0 {
+	pieces := x.pieces()
+	c.Tip = x.Tip()
+	if len(pieces) == 0 {
+		c.Relation = Empty
 		return c, nil
 	}
-	for _, b := range h {
+	for _, b := range history {
 		if b.Timeline <= c.Tip.Timeline {
 			c.Shared = b.Timeline
 		}
 	}
-	c.Relation = Conflict
-	if c.Tip.Timeline > h.Timeline() {
-		return c, nil
-	}
-	// A placeholder, or a lost file, says nothing.
-	if theirs, err := x.archive.ReadHistory(ctx, c.Shared); err != nil && !IsDamage(err) {
-		return c, err
-	} else if len(theirs) > 1 && !bytes.Equal(theirs.File(c.Shared), h.File(c.Shared)) {
-		return c, nil
-	}
-	if other, err := x.differsAtStarts(ctx, own); other || err != nil {
+	conflict, err := x.historiesConflict(ctx, own, c)
+	if err != nil || conflict {
+		c.Relation = Conflict
 		return c, err
 	}
-	fork := h.End(c.Shared)
-	var common, beyond []piece
-	for _, p := range all {
-		if p.end <= h.End(p.segment.Timeline) {
+	fork := history.End(c.Shared)
+	var common, afterFork []piece // what the primary's history includes, and what it has left behind
+	for _, p := range pieces {
+		if p.end <= history.End(p.segment.Timeline) {
 			common = append(common, p)
 		} else if p.segment.Timeline >= c.Shared {
-			beyond = append(beyond, p)
+			afterFork = append(afterFork, p)
 		}
 	}
-	if c.Relation, err = x.compareBytes(ctx, own, common, beyond, fork); err != nil || c.Relation == Conflict {
+	c.Relation, err = x.compareBytes(ctx, own, common, afterFork, fork)
+	if err != nil || c.Relation == Conflict {
 		return c, err
 	}
-	if c.Tip.Timeline != c.Shared || commitsAfterFork(own, common, beyond, fork) {
+	if c.Tip.Timeline != c.Shared || commitsAfterFork(own, common, afterFork, fork) {
 		c.Relation = Forked
 	}
 	return c, nil
 }
 
+// historiesConflict looks for a conflict in the timeline numbers, the timeline history file and the
+// cold starts. It uses c.Tip and c.Shared.
+func (x *Index) historiesConflict(ctx context.Context, own LocalWAL, c Comparison) (bool, error) {
+	if c.Tip.Timeline > own.History.Timeline() {
+		return true, nil
+	}
+	archived, err := x.archive.ReadHistory(ctx, c.Shared)
+	if err != nil && !IsDamage(err) {
+		return false, fmt.Errorf("read the history of timeline %d: %w", c.Shared, err)
+	}
+	hasAncestors := len(archived) > 1 // a placeholder or a lost file has none, and proves nothing
+	if hasAncestors && !bytes.Equal(archived.File(c.Shared), own.History.File(c.Shared)) {
+		return true, nil
+	}
+	return x.conflictsAtColdStarts(ctx, own)
+}
+
+// unfoldForks returns an index that lists the segment at each fork of h, and the one before it.
 func (x *Index) unfoldForks(ctx context.Context, h xlog.History) (*Index, error) {
 	var atForks []xlog.Segment
 	for _, b := range h[:len(h)-1] {
@@ -172,36 +188,45 @@ func (x *Index) unfoldForks(ctx context.Context, h xlog.History) (*Index, error)
 	return x.unfoldAt(ctx, atForks)
 }
 
-// compareBytes checks the last segment that both should have. WAL that has diverged stays different.
-func (x *Index) compareBytes(ctx context.Context, own LocalWAL, common, beyond []piece, fork xlog.LSN) (Relation, error) {
-	if len(beyond) > 0 && own.History.End(beyond[0].segment.Timeline) == fork && beyond[0].segment.Start < fork {
-		if r, err := x.comparePieces(ctx, own, []piece{{segment: beyond[0].segment, end: fork}}); err != nil || r == Conflict {
-			return r, err
+// compareBytes compares the last WAL that the archive and the primary should both have. That is
+// enough, because WAL that has diverged stays different.
+func (x *Index) compareBytes(ctx context.Context, own LocalWAL, common, afterFork []piece, fork xlog.LSN) (Relation, error) {
+	if len(afterFork) > 0 {
+		s := afterFork[0].segment
+		holdsFork := own.History.End(s.Timeline) == fork && s.Start < fork
+		if holdsFork {
+			relation, err := x.comparePieces(ctx, own, []piece{{segment: s, end: fork}})
+			if err != nil || relation == Conflict {
+				return relation, err
+			}
 		}
 	}
 	if len(common) == 0 {
 		return Unknown, nil
 	}
-	last := common[len(common)-1].segment
-	return x.comparePieces(ctx, own, common[slices.IndexFunc(common, func(p piece) bool { return p.segment == last }):])
+	lastSegment := common[len(common)-1].segment
+	first := slices.IndexFunc(common, func(p piece) bool { return p.segment == lastSegment })
+	return x.comparePieces(ctx, own, common[first:])
 }
 
-// comparePieces takes those of one segment. It downloads it only if the last has no digest.
+// comparePieces compares the pieces of one segment with the primary's WAL. It returns Contained,
+// Conflict or Unknown. It downloads the segment only if the last piece has no digest.
 func (x *Index) comparePieces(ctx context.Context, own LocalWAL, pieces []piece) (Relation, error) {
 	last := pieces[len(pieces)-1]
 	s := last.segment
 	local, err := own.Read(s.Start, last.end)
 	switch {
-	case errors.Is(err, fs.ErrNotExist) && own.Passed(s):
+	case errors.Is(err, fs.ErrNotExist) && own.Passed(s): // the primary has removed it
 		return Unknown, nil
-	case errors.Is(err, fs.ErrNotExist):
+	case errors.Is(err, fs.ErrNotExist): // the primary has never reached it
 		return Conflict, nil
 	case err != nil:
-		return Unknown, err
+		return Unknown, fmt.Errorf("read the local segment %s: %w", s.Name(), err)
 	}
 	var sum RunningDigest
 	for _, p := range pieces {
-		if got := sum.Add(local[sum.Length : p.end-s.Start]); p.digest != "" && p.digest != got {
+		localDigest := sum.Add(local[sum.Length : p.end-s.Start])
+		if p.digest != "" && p.digest != localDigest {
 			return Conflict, nil
 		}
 	}
@@ -212,32 +237,41 @@ func (x *Index) comparePieces(ctx context.Context, own LocalWAL, pieces []piece)
 	case IsDamage(err) || errors.Is(err, ErrEncrypted):
 		return Unknown, nil
 	case err != nil:
-		return Unknown, err
+		return Unknown, fmt.Errorf("read the archived segment %s: %w", s.Name(), err)
 	case !bytes.Equal(stored, local):
 		return Conflict, nil
 	}
 	return Contained, nil
 }
 
-// commitsAfterFork tells lost commits from the unfinished record that any failover may cut off.
-// A key has the time of the last commit before its end, which may also precede the fork.
-func commitsAfterFork(own LocalWAL, common, beyond []piece, fork xlog.LSN) bool {
-	if len(beyond) == 0 {
+// commitsAfterFork reports whether the archive has a commit after the fork. WAL after the fork does
+// not prove that, because any failover may cut off an unfinished record. Each piece has the time of
+// the last commit before its end, so that time is compared with the last commit before the fork.
+func commitsAfterFork(own LocalWAL, common, afterFork []piece, fork xlog.LSN) bool {
+	if len(afterFork) == 0 {
 		return false
 	}
-	var known time.Time
+	lastShared := lastCommitBeforeFork(own, common, afterFork[0], fork)
+	return slices.ContainsFunc(afterFork, func(p piece) bool { return p.lastCommit.After(lastShared) })
+}
+
+// lastCommitBeforeFork returns the latest commit time in the common pieces and in the primary's last
+// two segments before the fork. next is the first piece that ends after the fork.
+func lastCommitBeforeFork(own LocalWAL, common []piece, next piece, fork xlog.LSN) (last time.Time) {
 	for _, p := range common {
-		known = later(known, p.lastCommit)
+		last = later(last, p.lastCommit)
 	}
-	size := beyond[0].segment.Size()
+	size := next.segment.Size()
 	for end, n := fork, 0; n < 2 && end > size; n++ {
 		s := own.History.Segment(end-1, size)
-		if data, err := own.Read(s.Start, end); err == nil {
-			known = later(known, SegmentData{s, data}.lastCommit())
-		} else if n == 0 && beyond[0].segment.Start < fork {
-			known = later(known, beyond[0].lastCommit)
+		data, err := own.Read(s.Start, end)
+		if err == nil {
+			last = later(last, SegmentData{s, data}.lastCommit())
+		} else if n == 0 && next.segment.Start < fork {
+			// Without the segment at the fork, assume that the last commit of next precedes the fork.
+			last = later(last, next.lastCommit)
 		}
 		end = s.Start
 	}
-	return slices.ContainsFunc(beyond, func(p piece) bool { return p.lastCommit.After(known) })
+	return last
 }

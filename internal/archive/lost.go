@@ -25,38 +25,44 @@ func lostKey(t Tip) string {
 	return lostDir + fmt.Sprintf(lostFields, uint32(t.Timeline), uint64(t.End), toMicros(t.LastCommit))
 }
 
-// PutLost records that the cluster goes on without the last commits before t.
+// PutLost records that the cluster has lost the last commits before t.
 func (a *Archive) PutLost(ctx context.Context, t Tip) error { return a.putMarker(ctx, lostKey(t)) }
 
-// recordLost calls PutLost for each ancestor timeline that has commits beyond its fork and no
-// record. An archive that returns from an image can bring those under a running primary.
+// recordLost calls PutLost for each ancestor timeline that has commits after its fork and no record
+// yet. Such commits can appear under a running primary, if the archive is reverted to an image.
 func (x *Index) recordLost(ctx context.Context, own LocalWAL) error {
-	h := own.History
-	x, err := x.unfoldForks(ctx, h)
+	history := own.History
+	x, err := x.unfoldForks(ctx, history)
 	if err != nil {
 		return err
 	}
-	all := x.pieces()
-	common := slices.DeleteFunc(slices.Clone(all), func(p piece) bool { return p.end > h.End(p.segment.Timeline) })
-	for _, b := range h[:len(h)-1] {
-		tip, fork := Tip{Timeline: b.Timeline}, h.End(b.Timeline)
-		beyond := slices.DeleteFunc(slices.Clone(all), func(p piece) bool { return p.segment.Timeline != b.Timeline || p.end <= fork })
-		before := slices.DeleteFunc(slices.Clone(common), func(p piece) bool { return p.end > fork })
-		if !commitsAfterFork(own, before, beyond, fork) {
+	pieces := x.pieces()
+	common := slices.DeleteFunc(slices.Clone(pieces), func(p piece) bool { return p.end > history.End(p.segment.Timeline) })
+	for _, b := range history[:len(history)-1] {
+		fork := history.End(b.Timeline)
+		beforeFork := slices.DeleteFunc(slices.Clone(common), func(p piece) bool { return p.end > fork })
+		afterFork := slices.DeleteFunc(slices.Clone(pieces), func(p piece) bool { return p.segment.Timeline != b.Timeline || p.end <= fork })
+		if !commitsAfterFork(own, beforeFork, afterFork, fork) {
 			continue
 		}
-		for _, p := range beyond {
+		tip := Tip{Timeline: b.Timeline}
+		for _, p := range afterFork {
 			tip.End, tip.LastCommit = p.end, later(tip.LastCommit, p.lastCommit)
 		}
-		records, err := x.archive.Bucket.List(ctx, fmt.Sprintf("%s%08X-", lostDir, uint32(b.Timeline)), "")
-		if err == nil && len(records) == 0 {
-			err = x.archive.PutLost(ctx, tip)
-		}
-		if err != nil {
-			return err
+		if err := x.archive.putLostOnce(ctx, tip); err != nil {
+			return fmt.Errorf("record the lost commits of timeline %d: %w", b.Timeline, err)
 		}
 	}
 	return nil
+}
+
+// putLostOnce calls PutLost unless the timeline of t already has a record.
+func (a *Archive) putLostOnce(ctx context.Context, t Tip) error {
+	records, err := a.Bucket.List(ctx, fmt.Sprintf("%s%08X-", lostDir, uint32(t.Timeline)), "")
+	if err != nil || len(records) > 0 {
+		return err
+	}
+	return a.PutLost(ctx, t)
 }
 
 // parseLost returns the records that nobody has given up.
@@ -65,8 +71,12 @@ func parseLost(objects []bucket.Object) (lost []Tip) {
 	for _, key := range keys {
 		var t Tip
 		var micros int64
-		_, err := fmt.Sscanf(path.Base(key), lostFields, &t.Timeline, &t.End, &micros)
-		if t.LastCommit = fromMicros(micros); err == nil && !strings.HasSuffix(key, givenUpSuffix) && !slices.Contains(keys, lostKey(t)+givenUpSuffix) {
+		if _, err := fmt.Sscanf(path.Base(key), lostFields, &t.Timeline, &t.End, &micros); err != nil {
+			continue
+		}
+		t.LastCommit = fromMicros(micros)
+		givenUp := strings.HasSuffix(key, givenUpSuffix) || slices.Contains(keys, lostKey(t)+givenUpSuffix)
+		if !givenUp {
 			lost = append(lost, t)
 		}
 	}
@@ -76,7 +86,8 @@ func parseLost(objects []bucket.Object) (lost []Tip) {
 // WithoutLost returns the catalog as it is after GiveUp.
 func (c *Catalog) WithoutLost(t xlog.Timeline) (*Catalog, error) {
 	next := *c
-	if next.Lost = slices.DeleteFunc(slices.Clone(c.Lost), func(l Tip) bool { return l.Timeline == t }); len(next.Lost) == len(c.Lost) {
+	next.Lost = slices.DeleteFunc(slices.Clone(c.Lost), func(l Tip) bool { return l.Timeline == t })
+	if len(next.Lost) == len(c.Lost) {
 		return nil, fmt.Errorf("timeline %d has no lost commits: `holdfast backup list` shows those that do", t)
 	}
 	return &next, nil

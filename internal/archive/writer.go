@@ -34,12 +34,12 @@ func (d *Divergence) Error() string {
 // Is makes a Divergence match ErrDiverged.
 func (*Divergence) Is(target error) bool { return target == ErrDiverged }
 
-// Standing is what a cluster knows of its right to the archive. The zero value is that of a
-// cluster whose running agents have seen it write there.
+// Standing is what a cluster knows about its right to write to the archive. The zero value means
+// that a running agent has seen the cluster write there.
 type Standing struct {
-	Cold    bool          // no running agent has, so its disks may be images
-	Forced  xlog.Timeline // the newest that a person began with consent to lose commits
-	Refused *Divergence   // found earlier
+	Cold    bool          // no running agent has seen that, so the disks may be older images
+	Forced  xlog.Timeline // the newest timeline that an operator began with consent to lose commits
+	Refused *Divergence   // an earlier refusal
 }
 
 // Admission is what a primary does before its first write.
@@ -53,15 +53,19 @@ const (
 
 // Admit decides whether a primary may continue the archive.
 func (s Standing) Admit(c Comparison) Admission {
-	refused := s.Refused != nil
+	refusedEarlier := s.Refused != nil
+	mayBeImage := s.Cold || refusedEarlier
+	lossAccepted := s.Forced > c.Shared
 	switch {
 	case c.Relation == Empty:
 		return Admit
-	case c.Relation == Conflict, refused && (s.Refused.Rival || c.Relation == Unknown):
+	case c.Relation == Conflict:
 		return Refuse
-	case c.Relation == Forked && (s.Cold || refused) && s.Forced <= c.Shared:
+	case refusedEarlier && (s.Refused.Rival || c.Relation == Unknown): // nothing disproves the refusal
 		return Refuse
-	case c.Relation == Forked, s.Cold, refused:
+	case c.Relation == Forked && mayBeImage && !lossAccepted:
+		return Refuse
+	case c.Relation == Forked, mayBeImage:
 		return Ask
 	}
 	return Admit
