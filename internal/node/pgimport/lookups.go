@@ -11,14 +11,17 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// This file handles check constraints that call the user's functions, which may read other tables.
+// This file handles check constraints that call the user's functions. Such a function may look up
+// rows in other tables. The constraint then fails if those tables are still empty, or hold only the
+// sample of a rehearsal.
 
 // lookupsSQL is true if table c, or the domain of one of its columns, has such a constraint.
 const lookupsSQL = `c.oid IN (SELECT coalesce(attrelid, conrelid) FROM pg_constraint k
 	JOIN pg_depend ON classid = k.tableoid AND objid = k.oid AND refclassid = 'pg_proc'::regclass AND refobjid >= 16384
 	LEFT JOIN pg_attribute ON contypid <> 0 AND atttypid = contypid WHERE contype = 'c')`
 
-// wave orders the first copy. Extensions' tables come first, and those whose constraints may look up rows last.
+// wave returns the round of the first copy, from 0 to 2, in which t is filled. The tables of
+// extensions come first, and the tables whose constraints may look up rows come last.
 func (t table) wave() int {
 	switch {
 	case t.Extension:
@@ -29,20 +32,33 @@ func (t table) wave() int {
 	return 1
 }
 
-// rejectsRows reports whether an error can come from the rows that a sample lacks.
+// rejectsRows reports whether err can be caused by rows that a sample lacks. The SQLSTATE classes are
+// cardinality violation, data exception, constraint violation, object not in prerequisite state and PL/pgSQL error.
 func rejectsRows(err error) bool { return hasClass(err, "21", "22", "23", "55", "P0") }
 
-// blamesSample reports whether the target rejected a table's first rows although the source accepts them.
-func (t table) blamesSample(ctx context.Context, source *pgx.Conn, limit int, err error) bool {
-	e, ok := errors.AsType[*pgconn.PgError](err)
-	if !ok || limit == 0 || !t.Lookups || !rejectsRows(err) {
+// blamesSample reports whether copyErr arose only because a rehearsal copies a sample: the target
+// rejected the first limit rows of t, but they satisfy the same constraint on the source.
+// A limit of 0 means a full copy.
+func (t table) blamesSample(ctx context.Context, source *pgx.Conn, limit int, copyErr error) bool {
+	if limit == 0 || !t.Lookups {
 		return false
 	}
-	checks, err := column[string](ctx, source, `SELECT format('%I WHERE NOT (%s)', relname, pg_get_expr(conbin, conrelid))
-		FROM pg_constraint JOIN pg_class c ON c.oid = conrelid WHERE conrelid = $1::regclass AND conname = $2 AND contype = 'c'`, t.Name, e.ConstraintName)
-	if err != nil || len(checks) == 0 { // a domain's check, or a function that raised an error
-		return err == nil
+	pgErr, ok := errors.AsType[*pgconn.PgError](copyErr)
+	if !ok || !rejectsRows(copyErr) {
+		return false
 	}
-	results, err := source.PgConn().Exec(ctx, fmt.Sprintf("%sSELECT FROM (SELECT * FROM ONLY %s LIMIT %d) %s LIMIT 1", t.preludeSQL(), t.Name, limit, checks[0])).ReadAll()
-	return err == nil && len(results[len(results)-1].Rows) == 0
+	violationFilters, err := column[string](ctx, source, `SELECT format('%I WHERE NOT (%s)', relname, pg_get_expr(conbin, conrelid))
+		FROM pg_constraint JOIN pg_class c ON c.oid = conrelid WHERE conrelid = $1::regclass AND conname = $2 AND contype = 'c'`, t.Name, pgErr.ConstraintName)
+	if err != nil {
+		return false
+	}
+	if len(violationFilters) == 0 { // a domain's check failed or a function raised an error, so there is nothing to test
+		return true
+	}
+	findViolation := fmt.Sprintf("%sSELECT FROM (SELECT * FROM ONLY %s LIMIT %d) %s LIMIT 1", t.preludeSQL(), t.Name, limit, violationFilters[0])
+	results, err := source.PgConn().Exec(ctx, findViolation).ReadAll()
+	if err != nil {
+		return false
+	}
+	return len(results[len(results)-1].Rows) == 0
 }
