@@ -70,15 +70,15 @@ var onlyStandard = map[string][]string{
 
 // forbidden names what a subtree must never import from outside itself.
 var forbidden = map[string][]string{
-	"internal/lab":              {"internal/cluster", "internal/node", "internal/archive", "internal/sqlite", "internal/cli"},
+	"internal/lab":              {"internal/cluster", "internal/node", "internal/provision", "internal/archive", "internal/sqlite", "internal/cli"},
 	"internal/lab/report":       {"internal/lab/experiment", "internal/lab/setup", "internal/lab/place", "internal/lab/check", "internal/lab/history", "internal/cli"},
 	"internal/lab/disk":         {"internal/lab", "internal/cli"},
-	"internal/archive":          {"internal/node", "internal/lab", "internal/cli"},
-	"internal/proxy":            {"internal/lab", "internal/cli", "internal/archive"},
+	"internal/archive":          {"internal/node", "internal/provision", "internal/lab", "internal/cli"},
+	"internal/proxy":            {"internal/provision", "internal/lab", "internal/cli", "internal/archive"},
 	"internal/config":           {"internal/lab", "internal/cli"},
 	"internal/node/instance":    {"internal/node/quorum", "internal/lab", "internal/cli"},
 	"internal/node/quorum":      {"internal/cluster", "internal/node", "internal/lab", "internal/cli"},
-	"internal/measure/diagnose": {"internal/lab", "internal/cli", "internal/cluster", "internal/node", "internal/archive"},
+	"internal/measure/diagnose": {"internal/lab", "internal/cli", "internal/cluster", "internal/node", "internal/provision", "internal/archive"},
 }
 
 func TestImports(t *testing.T) {
@@ -123,7 +123,7 @@ func TestProxyKnowsOnlyTheAPI(t *testing.T) {
 
 // TestLayers: shared libraries know no job, and clients do not link the agent.
 func TestLayers(t *testing.T) {
-	runsAgent := []string{"internal/cli", "internal/node/pod", "internal/provision/localcluster", "internal/node/maintenance", "internal/testutil"}
+	runsAgent := []string{"internal/cli", "internal/provision/localcluster", "internal/node/maintenance", "internal/testutil"}
 	shared := []string{"internal/postgres", "internal/infra", "internal/text", "internal/sys"}
 	in := func(path string, dirs []string) bool {
 		return slices.ContainsFunc(dirs, func(dir string) bool { return within(path, dir) })
@@ -135,6 +135,62 @@ func TestLayers(t *testing.T) {
 			}
 			if in(p.ImportPath, shared) && within(i, "internal") && !in(i, shared) && i != module+"internal/cluster" {
 				t.Errorf("%s is shared and imports %s", p.ImportPath, i)
+			}
+		}
+	}
+}
+
+// agentLayers lists the packages that internal/node wires together, from the bottom up.
+// internal/node/DESIGN.md describes them in the same order.
+var agentLayers = [][]string{
+	{"profile", "pgversion", "lineage", "orchestrator", "observe", "certwatch"},
+	{"process"},
+	{"store", "guard", "depcheck"},
+	{"setaside", "status"},
+	{"membersync", "images", "upgrade", "server"},
+	{"recovery"},
+	{"bootstrap", "commands"},
+}
+
+// agentLayer returns the index of a package in agentLayers, or -1.
+func agentLayer(path string) int {
+	return slices.IndexFunc(agentLayers, func(layer []string) bool {
+		return slices.ContainsFunc(layer, func(name string) bool { return within(path, "internal/node/"+name) })
+	})
+}
+
+// TestAgentLayers: a part of the agent imports only lower parts, and the services in internal/node import none.
+func TestAgentLayers(t *testing.T) {
+	outside := []string{"internal/cli", "internal/node/pod", "internal/node/maintenance", "internal/testutil"} // they start, stop or configure an agent
+	found := 0
+	for _, p := range packages(t) {
+		if p.ImportPath == module+"internal/node" || slices.ContainsFunc(outside, func(dir string) bool { return within(p.ImportPath, dir) }) {
+			continue
+		}
+		own := agentLayer(p.ImportPath)
+		if own >= 0 {
+			found++
+		}
+		for _, i := range p.Imports {
+			if layer := agentLayer(i); layer >= 0 && layer >= own {
+				t.Errorf("%s imports %s, which is not below it: pass it a function from internal/node/assemble.go", p.ImportPath, i)
+			}
+		}
+	}
+	if listed := len(slices.Concat(agentLayers...)); found != listed {
+		t.Errorf("%d packages are listed, and %d exist", listed, found)
+	}
+}
+
+// TestAgentDoesNotProvision: only a pod, which writes its own node.yaml, uses the workstation's tools.
+func TestAgentDoesNotProvision(t *testing.T) {
+	for _, p := range packages(t) {
+		if !within(p.ImportPath, "internal/node") || within(p.ImportPath, "internal/node/pod") {
+			continue
+		}
+		for _, i := range p.Imports {
+			if within(i, "internal/provision") {
+				t.Errorf("%s imports %s, which runs on a workstation", p.ImportPath, i)
 			}
 		}
 	}
