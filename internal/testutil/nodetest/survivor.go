@@ -138,7 +138,7 @@ func (s *Survivor) Agent(use func(*Parts)) {
 	identity, err := p.LoadIdentity()
 	Must(s.t, err)
 	p.Ctx, p.Cancel = context.WithCancelCause(s.t.Context())
-	l, err := net.Listen("tcp", "127.0.0.1:0") // nobody connects
+	l, err := new(net.ListenConfig).Listen(p.Ctx, "tcp", "127.0.0.1:0") // nobody connects
 	Must(s.t, err)
 	mux := transport.NewMux(l)
 	defer func() { _ = mux.Close() }()
@@ -195,7 +195,7 @@ func (s *Survivor) StartPostgres() {
 func (s *Survivor) postgresRuns() bool {
 	found, _ := filepath.Glob(filepath.Join(s.Options.Config.Run, ".s.PGSQL.*[0-9]"))
 	for _, socket := range found {
-		if c, err := net.Dial("unix", socket); err == nil {
+		if c, err := new(net.Dialer).DialContext(s.t.Context(), "unix", socket); err == nil {
 			return c.Close() == nil
 		}
 	}
@@ -210,7 +210,7 @@ type Image struct {
 }
 
 func (s *Survivor) Link(from, to string) {
-	if out, err := exec.Command("cp", "-al", from+"/.", to).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(s.t.Context(), "cp", "-al", from+"/.", to).CombinedOutput(); err != nil {
 		s.t.Fatalf("%v: %s", err, out)
 	}
 }
