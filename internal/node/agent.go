@@ -4,287 +4,170 @@ package node
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
-	"io"
-	"log/slog"
 	"net"
 	"slices"
+	"strconv"
 
-	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/cluster/change"
-	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/infra/pki"
-	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/bootstrap"
+	"github.com/holdfast-db/holdfast/internal/node/commands"
+	"github.com/holdfast-db/holdfast/internal/node/depcheck"
+	"github.com/holdfast-db/holdfast/internal/node/guard"
+	"github.com/holdfast-db/holdfast/internal/node/images"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
-	"github.com/holdfast-db/holdfast/internal/node/quorum"
+	"github.com/holdfast-db/holdfast/internal/node/membersync"
+	"github.com/holdfast-db/holdfast/internal/node/observe"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport"
+	"github.com/holdfast-db/holdfast/internal/node/process"
+	"github.com/holdfast-db/holdfast/internal/node/recovery"
+	"github.com/holdfast-db/holdfast/internal/node/server"
+	"github.com/holdfast-db/holdfast/internal/node/setaside"
+	"github.com/holdfast-db/holdfast/internal/node/status"
+	"github.com/holdfast-db/holdfast/internal/node/store"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
+	"github.com/holdfast-db/holdfast/internal/node/upgrade"
 )
 
-// Options configure the agent.
-type Options struct {
-	Config  *config.Node
-	Reread  func(context.Context) (*config.Node, error) // reads and checks the configuration anew; may be nil
-	BinDir  string                                      // of the PostgreSQL programs
-	Exe     string                                      // this program
-	Version string
-	OSUser  string // runs Postgres when the agent is root; empty otherwise
-	Log     *slog.Logger
-	Guard   func(stop bool)    // tells the process that outlives this one whether to stop Postgres then; may be nil
-	Calm    func(calm bool)    // tells whether the cluster is at rest, so that this process may be too; may be nil
-	Notify  func(state string) // tells the service manager: READY=1, WATCHDOG=1, STATUS=…; may be nil
-
-	Platform Platform // nil on a plain host
-
-	recovery *recoveryProgress
-}
-
-// ErrRefused marks a start that a safety check refused: nothing was touched.
-var ErrRefused = errors.New("refused")
+// UnguardedEnv names the environment variable that disables the guard process. It is
+// for supervisors that stop Postgres themselves, such as `cluster demo`.
+const UnguardedEnv = "HOLDFAST_UNGUARDED"
 
 // agent assembles the parts. Each part owns its state and names the parts that it uses.
 type agent struct {
-	*process
-	obs      *observations
-	peers    *transport.Peers
-	client   *transport.Client
-	store    *stateStore
-	inst     *instance.Instance // nil on a witness
-	archive  *archiveLink
-	pages    *pageLink
-	images   *imageWatch // nil on a witness
-	host     *hostServices
-	members  *memberSync
-	startup  *bootstrapper
-	recovery *recoverer
-	status   *reporter
-	reload   *reloader
-	admin    *adminServer
-	proxies  *proxyLink
-	upgrade  *upgrader
-}
-
-// errAgain restarts the agent within the same operating system process, because its disk has changed.
-var errAgain = errors.New("reinitialize the agent")
-
-// runSteps executes a list from package change, up to the first error. change.Restart is errAgain.
-func runSteps(ctx context.Context, steps []change.Step, do func(context.Context, change.Step) error) error {
-	for _, step := range steps {
-		if step == change.Restart {
-			return errAgain
-		}
-		if err := do(ctx, step); err != nil {
-			return err
-		}
-	}
-	return nil
+	*process.Process
+	obs        *observe.Observations
+	peers      *transport.Peers
+	client     *transport.Client
+	store      *store.Store
+	inst       *instance.Instance // nil on a witness
+	archive    *archiveLink
+	pages      *pageLink
+	images     *images.Watcher // nil on a witness
+	host       *hostServices
+	members    *membersync.Syncer
+	startup    *bootstrap.Bootstrapper
+	recovery   *recovery.Recoverer
+	status     *status.Reporter
+	reload     *reloader
+	admin      *commands.Admin
+	proxies    *proxyLink
+	upgrade    *upgrade.Upgrader
+	imports    *pgimport.Runner
+	collations *depcheck.Watcher
 }
 
 // Run runs the agent until ctx ends. Postgres keeps running.
-func Run(ctx context.Context, o Options) error {
-	if err := finishYield(ctx, o); err != nil {
+func Run(ctx context.Context, o process.Options) error {
+	if err := setaside.Finish(ctx, o); err != nil {
 		return err
 	}
 	if err := CheckDirectory(ctx, o); err != nil {
 		return err
 	}
-	o.recovery = &recoveryProgress{}
+	progress := &recovery.Progress{}
 	for {
-		err := runOnce(ctx, &o)
-		if y, ok := errors.AsType[*yieldError](err); ok {
-			err = yield(ctx, o, y)
+		err := runOnce(ctx, &o, progress)
+		if y, ok := errors.AsType[*setaside.Yield](err); ok {
+			err = setaside.Begin(ctx, o, y)
 		}
-		if c, ok := errors.AsType[*releaseChange](err); ok {
-			err = switchRelease(ctx, &o, *c)
+		if c, ok := errors.AsType[*upgrade.ReleaseChange](err); ok {
+			err = upgrade.SwitchRelease(ctx, &o, *c)
 		}
 		switch {
-		case errors.Is(err, errRemoved):
-			return stopRemoved(ctx, o, err)
-		case !errors.Is(err, errAgain):
+		case errors.Is(err, process.ErrRemoved):
+			return guard.StopRemoved(ctx, o, err)
+		case !errors.Is(err, process.ErrRestart):
 			return err
 		}
 	}
 }
 
 // runOnce runs one process. It leaves a reloaded configuration in o for the next.
-func runOnce(ctx context.Context, o *Options) error {
-	p, err := newProcess(*o)
+func runOnce(ctx context.Context, o *process.Options, progress *recovery.Progress) error {
+	p, err := process.New(*o)
 	if err != nil {
 		return err
 	}
-	identity, err := p.loadIdentity()
+	identity, err := p.LoadIdentity()
 	if err != nil {
 		return err
 	}
-	ctx, p.cancel = context.WithCancelCause(ctx)
-	p.ctx = ctx
+	ctx, p.Cancel = context.WithCancelCause(ctx)
+	p.Ctx = ctx
 	var cleanups []func()
 	defer func() {
-		p.cancel(nil)
+		p.Cancel(nil)
 		for _, cleanup := range slices.Backward(cleanups) {
 			cleanup()
 		}
 	}()
-	l, err := new(net.ListenConfig).Listen(ctx, "tcp", p.c.BindAddress(p.member.Address))
+	l, err := new(net.ListenConfig).Listen(ctx, "tcp", p.Config.BindAddress(p.Member.Address))
 	if err != nil {
 		return fmt.Errorf("listen for the other agents: %w", err)
 	}
 	mux := transport.NewMux(l)
-	a := &agent{process: p}
+	a := &agent{Process: p}
 	cleanups = append(cleanups, func() {
 		_ = mux.Close()
-		p.work.Wait()
-		a.startup.close()
+		p.Work.Wait()
+		a.startup.Close()
 	})
-	if err := a.assemble(mux, identity); err != nil {
+	if err := a.assemble(mux, identity, progress); err != nil {
 		return err
 	}
 	cleanups = append(cleanups, a.disassemble, func() { o.Config = a.reload.config() })
 	a.host.run(ctx)
-	a.work.Go(func() { a.proxies.hub.Serve(ctx, mux.Listen(transport.Proxies)) })
-	cleanups = append(cleanups, a.listenPeers(mux, identity.TLS()))
-	for _, listen := range []func() (func(), error){a.admin.listen, a.awaitGuard, a.healthServer().listen} {
-		stop, err := listen()
-		if err != nil {
-			return err
-		}
-		cleanups = append(cleanups, stop)
+	a.Work.Go(func() { a.proxies.hub.Serve(ctx, mux.Listen(transport.Proxies)) })
+	cleanups = append(cleanups, server.ListenPeers(p, mux, identity.TLS(), a.host.certs, a.peerRoutes()))
+	stopAdmin, err := server.ListenAdmin(p, a.adminRoutes())
+	if err != nil {
+		return err
 	}
-	a.work.Go(func() { a.status.notify.notifier.Run(ctx) })
+	cleanups = append(cleanups, stopAdmin)
+	if err := guard.Await(p.Config.Run); err != nil {
+		return err
+	}
+	stopHealth, err := server.ListenHealth(p, a.obs, a.store, a.status)
+	if err != nil {
+		return err
+	}
+	cleanups = append(cleanups, stopHealth)
+	a.Work.Go(func() { a.status.Notifications.Run(ctx) })
 	if err := a.listenReplication(ctx); err != nil {
 		return err
 	}
-	disk, err := a.startup.run(ctx)
+	disk, err := a.startup.Run(ctx)
 	if err != nil {
 		return err
 	}
-	a.peers.Handshake.Born, a.peers.Handshake.Joins = a.lineage.get().Born, a.roster.Current().JoinsOnly()
+	a.peers.Handshake.Born, a.peers.Handshake.Joins = a.Lineage.Get().Born, a.Roster.Current().JoinsOnly()
 	a.peers.Start(mux.Listen(transport.Messages))
-	control := Control{p, a.obs, a.store, a.inst, a.reload, make(chan struct{}, 1)}
-	a.work.Go(func() { a.store.recordFormat(ctx, a.obs) })
-	a.work.Go(func() { a.members.run(ctx) })
+	ctl := control{p, a.obs, a.store, a.inst, a.reload, make(chan struct{}, 1)}
+	a.Work.Go(func() { a.store.RecordFormat(ctx, a.obs) })
+	a.Work.Go(func() { a.members.Run(ctx) })
 	if a.images != nil {
-		go a.images.run(ctx, disk.Promise) // the disk may hang
+		go a.images.Run(ctx, disk.Promise) // the disk may hang
 	}
-	a.work.Go(func() { a.admin.imports.Run(ctx) })
-	a.work.Go(func() { a.upgrade.run(ctx) })
-	a.work.Go(func() { a.status.collations.run(ctx) })
-	a.work.Go(func() { a.reload.watchNodeFile(ctx) })
-	a.work.Go(func() { a.platform().Run(ctx, control) })
-	return newEventLoop(a, control.roleWake).run(ctx, disk)
+	a.Work.Go(func() { a.imports.Run(ctx) })
+	a.Work.Go(func() { a.upgrade.Run(ctx) })
+	a.Work.Go(func() { a.collations.Run(ctx) })
+	a.Work.Go(func() { a.reload.watchNodeFile(ctx) })
+	a.Work.Go(func() { a.Platform().Run(ctx, ctl) })
+	return newEventLoop(a, ctl.roleWake).run(ctx, disk)
 }
 
-// awaitGuard waits for a guard that is stopping Postgres. The admin socket must be open.
-func (a *agent) awaitGuard() (func(), error) {
-	unlock, err := lockGuard(a.c.Run)
-	if err == nil {
-		unlock()
+// listenReplication serves postgres.replication_port until ctx ends.
+func (a *agent) listenReplication(ctx context.Context) error {
+	port := a.Config.Postgres.ReplicationPort
+	if a.inst == nil || port == 0 {
+		return nil
 	}
-	return func() {}, err
-}
-
-// assemble creates the parts without starting them.
-func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity) error {
-	p, conf := a.process, identity.TLS()
-	timers := profileOf(a.c).raftTimers()
-	flush, err := quorum.FlushTime(a.voterDir())
+	host, _ := process.SplitAddress(a.Config.BindAddress(a.Member.Postgres))
+	l, err := new(net.ListenConfig).Listen(ctx, "tcp", net.JoinHostPort(host, strconv.Itoa(port)))
 	if err != nil {
-		return fmt.Errorf("probe the disk of %s: %w", a.c.State, err)
+		return a.Config.At("postgres.replication_port", err)
 	}
-	wide := timers.Widen(flush)
-	if wide != timers {
-		a.log.Warn("slow fsync on the state disk; increasing timeouts", "flush", flush, "heartbeat", wide.Heartbeat)
-	}
-	a.timing = profileOf(a.c).timing(flush, a.c.Timing)
-	a.obs = newObservations(p)
-	a.connect(mux, conf)
-	a.store = newStateStore(p, a.client, a.peers.Formats, 2*wide.Election)
-	ask := func(ctx context.Context) (cluster.Membership, []*api.Local, []error) { return a.status.askAll(ctx) }
-	a.pages = &pageLink{process: p, obs: a.obs, client: a.client, askAll: ask}
-	a.archive = &archiveLink{process: p, obs: a.obs, client: a.client, pages: a.pages}
-	if !a.member.Witness {
-		c, rebuilds := a.instanceConfig(), &rebuilds{p, a.obs}
-		c.Credential, c.Spare, c.Remade, c.Seed = (&credentials{client: a.client}).get, rebuilds.mayDeleteFirst, rebuilds.done, a.archive.seed
-		c.Redundant, c.Suspect = rebuilds.isRedundant, a.pages.suspect
-		c.Repair = func(ctx context.Context, of cluster.NodeID, request io.Reader) (io.ReadCloser, error) {
-			return a.client.Stream(ctx, of, a.addressOf(of), pathRepair, request)
-		}
-		c.LogLine, c.ArchivedWAL = a.pages.observeLog, a.archive.readWAL
-		c.LinkSet, c.Zeroed = a.openLinkSet, a.pages.recordZeroed
-		a.images = newImageWatch(p, a.obs, ask)
-		c.Images = a.images
-		if a.inst, err = instance.New(c); err != nil {
-			return err
-		}
-		a.pages.assemble(a.inst)
-		if err := a.archive.assemble(a.inst); err != nil {
-			return err
-		}
-	}
-	a.host, a.proxies = newHostServices(p, identity, a.inst), newProxyLink(a, identity)
-	a.reload = &reloader{process: p, host: a.host, inst: a.inst, archive: a.archive}
-	a.reload.rules.Store(new(append([]string{}, a.c.Postgres.HBA...)))
-	a.status = &reporter{process: p, reload: a.reload, store: a.store, obs: a.obs, client: a.client, inst: a.inst, archive: a.archive, host: a.host, proxies: a.proxies}
-	a.status.notify = newNotifications(p, a.status)
-	a.reload.notify = a.status.notify
-	a.members = &memberSync{process: p, obs: a.obs, store: a.store, client: a.client, peers: a.peers, inst: a.inst, changed: make(chan struct{}, 1)}
-	a.recovery = &recoverer{process: p, obs: a.obs, store: a.store, client: a.client, inst: a.inst, archive: a.archive}
-	a.startup = &bootstrapper{process: p, obs: a.obs, store: a.store, client: a.client, members: a.members, inst: a.inst, archive: a.archive, recovery: a.recovery}
-	a.admin = &adminServer{process: p, obs: a.obs, store: a.store, client: a.client, peers: a.peers, inst: a.inst, archive: a.archive,
-		status: a.status, reload: a.reload, recovery: a.recovery, proxies: a.proxies, images: a.images}
-	a.status.collations = &collationWatch{process: p, obs: a.obs, client: a.client, inst: a.inst}
-	a.admin.imports = newImporter(p, a.obs, a.client)
-	a.upgrade = &upgrader{process: p, obs: a.obs, store: a.store, client: a.client, status: a.status, inst: a.inst, archive: a.archive,
-		proxies: a.proxies, imports: a.admin.imports, reload: a.reload, tracker: change.UpgradeTracker{Silence: upgradeSilence, Overdue: upgradeOverdue}}
-	a.admin.upgrade, a.members.startup = a.upgrade, a.startup
-	a.store.checkSystem = a.startup.checkSystem
-	a.store.open = func(voter uint64, fresh bool, founders []quorum.Voter) (*quorum.Node, error) {
-		if fresh { // from now on, a missing epoch file means that state was lost
-			if err := a.startup.promises.save(0); err != nil {
-				return nil, err
-			}
-		}
-		extra := a.store.extraTime()
-		return quorum.Open(quorum.Options{
-			Dir: a.voterDir(), ID: voter, Fresh: fresh, Founders: founders, Address: a.member.Address, AddressOf: a.members.voterAddress, Listener: mux.Listen(transport.Raft),
-			Dial: a.dialRaft, IsMember: a.isMember, IsAt: a.isAt, TLS: conf, Timers: timers.Extend(extra), Eager: extra > 0, Flush: flush, Reserve: quorum.DefaultReserve, Log: a.log,
-		})
-	}
+	a.Work.Go(func() { a.inst.Gateway().Serve(ctx, l) })
 	return nil
-}
-
-func (a *agent) connect(mux *transport.Mux, conf *tls.Config) {
-	order, addresses := a.peersOf(a.roster.Current())
-	a.client = transport.NewClient(a.self, order, addresses, conf)
-	a.peers = transport.NewPeers(a.self, addresses, conf, a.log, a.tell)
-	a.client.IsMember, a.peers.IsMember = a.isMember, a.isMember
-	a.client.Dial, a.peers.Resolve = a.peers.Dial, a.platform().Resolve
-	a.peers.Handshake = transport.Handshake{ProcessID: a.id, Since: a.start.UnixNano(), Format: stateFormat}
-	a.peers.AllowCallBacks(mux)
-	a.peers.OnCallBack = func() { a.checkLinks.Store(true) }
-	a.peers.Accept = func(h transport.Handshake) bool {
-		return !a.lineage.get().Differs(change.Lineage{Born: h.Born}) && a.roster.Current().CompareJoins(h.Joins) == 0
-	}
-	a.peers.OnDuplicate = func(by cluster.NodeID) {
-		a.cancel(fmt.Errorf("%w: %s reports that another agent named %s is already running: stop it, or give this host its own name and certificate", ErrRefused, by, a.self))
-	}
-}
-
-func (a *agent) dialRaft(ctx context.Context, address string) (net.Conn, error) {
-	return a.peers.Dial(ctx, address, transport.Raft)
-}
-
-func (a *agent) disassemble() {
-	a.peers.Close()
-	a.store.close()
-	if a.inst != nil {
-		if err := a.inst.Close(); err != nil {
-			a.log.Warn("cannot close the Postgres manager", "err", err)
-		}
-	}
-}
-
-func (a *agent) healthServer() *healthServer {
-	return &healthServer{process: a.process, obs: a.obs, store: a.store, status: a.status}
 }

@@ -3,31 +3,37 @@ package node
 import (
 	"context"
 	"errors"
+	"time"
 
+	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
+	"github.com/holdfast-db/holdfast/internal/node/certwatch"
 	"github.com/holdfast-db/holdfast/internal/node/diskusage"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/observe"
+	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/rolehook"
+	"github.com/holdfast-db/holdfast/internal/node/setaside"
 )
 
 // hostServices are the parts that take no part in cluster decisions.
 type hostServices struct {
-	*process
-	certs *certificates
+	*process.Process
+	certs *certwatch.Watcher
 	disks *diskusage.Monitor
 	hook  *rolehook.Runner
 }
 
-func newHostServices(p *process, identity *pki.LiveIdentity, inst *instance.Instance) *hostServices {
-	return &hostServices{p, newCertificates(p.c, identity, inst, p.board), newDiskMonitor(p, inst), rolehook.New(p.c, p.board, p.log)}
+func newHostServices(p *process.Process, identity *pki.LiveIdentity, inst *instance.Instance) *hostServices {
+	return &hostServices{p, certwatch.New(p.Config, identity, inst, p.Alarms, p.Log), newDiskMonitor(p, inst), rolehook.New(p.Config, p.Alarms, p.Log)}
 }
 
 func (h *hostServices) run(ctx context.Context) {
-	h.work.Go(func() { h.certs.watch(ctx) })
-	h.work.Go(func() { h.hook.Run(ctx) })
+	h.Work.Go(func() { h.certs.Run(ctx) })
+	h.Work.Go(func() { h.hook.Run(ctx) })
 	go h.disks.Run(ctx)
-	go h.watchSetAside(ctx)
+	go setaside.Watch(ctx, h.Process)
 }
 
 // reload changes nothing if it returns an error.
@@ -35,17 +41,45 @@ func (h *hostServices) reload(c *config.Node) error {
 	if err := errors.Join(rolehook.Check(c), c.CheckNotifyFiles()); err != nil {
 		return err
 	}
-	if err := h.certs.reload(c); err != nil {
+	if err := h.certs.Reload(c); err != nil {
 		return err
 	}
 	h.hook.Configure(c.Hooks)
 	return nil
 }
 
-// CheckHostServices reports errors in postgres.tls, hooks and notify. They do not keep an agent from starting.
-func CheckHostServices(c *config.Node) error {
-	if _, err := loadServerCertificate(c); err != nil {
-		return c.At("postgres.tls", err)
+func newDiskMonitor(p *process.Process, inst *instance.Instance) *diskusage.Monitor {
+	m := &diskusage.Monitor{StateDir: p.Config.State, Alarms: p.Alarms, Log: p.Log,
+		Cloning: func() bool { return inst != nil && inst.Copying() != nil }}
+	if !p.Member.Witness {
+		m.DataDir = p.Config.Postgres.Data
+		m.MeasureSavedWAL = func() (d diskusage.Directory) {
+			d.Path, d.Bytes = inst.SavedWAL()
+			return d
+		}
 	}
-	return errors.Join(rolehook.Check(c), c.CheckNotifyFiles())
+	return m
+}
+
+// hookStartGrace keeps a restarted agent from reporting its running primary as offline.
+const hookStartGrace = 10 * time.Second
+
+// hookRole returns the role for the hook, or last during a promotion or startup.
+func hookRole(last rolehook.Role, open bool, pg cluster.Postgres, agentAge time.Duration) rolehook.Role {
+	switch {
+	case open && pg.Running:
+		return rolehook.Primary
+	case pg.Running && !pg.Primary && pg.Upstream != "":
+		return rolehook.Replica
+	case last == rolehook.Replica && pg.Running, last == "" && agentAge < hookStartGrace:
+		return last
+	}
+	return rolehook.Offline
+}
+
+// observeRole runs on the event loop after each step.
+func (h *hostServices) observeRole(v observe.Snapshot) {
+	if !h.Member.Witness {
+		h.hook.Observe(hookRole(h.hook.Role(), v.Open, v.Postgres, time.Since(h.Started)), uint64(v.ClusterState.Epoch))
+	}
 }

@@ -9,55 +9,42 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
-// AlarmLinkBlocked is raised on a member that cannot connect to another one that is running.
-var AlarmLinkBlocked = alarm.Define("link-blocked")
-
 // probeLink tries new connections to a peer, and tells the core.
-func (p *process) probeLink(ctx context.Context, peers *transport.Peers, e cluster.ProbeLink) {
+func (a *agent) probeLink(ctx context.Context, e cluster.ProbeLink) {
 	result := cluster.LinkProbed{To: e.To}
 	var both sync.WaitGroup
-	both.Go(func() { result.Agent, result.Either = peers.Probe(ctx, e.To) })
-	if h, ok := p.roster.Current().Host(e.To); ok && e.Postgres {
-		result.Postgres = p.knock(ctx, h.Postgres, transport.DialTimeout) == nil
+	both.Go(func() { result.Agent, result.Either = a.peers.Probe(ctx, e.To) })
+	if h, ok := a.Roster.Current().Host(e.To); ok && e.Postgres {
+		result.Postgres = a.knock(ctx, h.Postgres, transport.DialTimeout) == nil
 	}
 	both.Wait()
 	if ctx.Err() == nil {
-		p.tell(result)
+		a.Tell(result)
 	}
 }
 
 // ping tells the core if a peer's kernel answers.
-func (p *process) ping(ctx context.Context, e cluster.Ping) {
-	h, ok := p.roster.Current().Host(e.To)
+func (a *agent) ping(ctx context.Context, e cluster.Ping) {
+	h, ok := a.Roster.Current().Host(e.To)
 	if !ok {
 		return
 	}
-	switch err := p.knock(ctx, h.Address, p.timing.Suspect); {
+	switch err := a.knock(ctx, h.Address, a.Timing.Suspect); {
 	case err == nil:
-		p.tell(cluster.Pinged{To: e.To})
-	case errors.Is(err, syscall.ECONNREFUSED) && e.Postgres && p.knock(ctx, h.Postgres, p.timing.Suspect) == nil:
-		p.tell(cluster.Pinged{To: e.To, AgentGone: true})
+		a.Tell(cluster.Pinged{To: e.To})
+	case errors.Is(err, syscall.ECONNREFUSED) && e.Postgres && a.knock(ctx, h.Postgres, a.Timing.Suspect) == nil:
+		a.Tell(cluster.Pinged{To: e.To, AgentGone: true})
 	}
 }
 
 // knock opens a connection and closes it. Neither an agent nor Postgres logs one without data.
-func (p *process) knock(ctx context.Context, address string, within time.Duration) error {
-	c, err := (&net.Dialer{Timeout: within}).DialContext(ctx, "tcp", p.platform().Resolve(address))
+func (a *agent) knock(ctx context.Context, address string, within time.Duration) error {
+	c, err := (&net.Dialer{Timeout: within}).DialContext(ctx, "tcp", a.Platform().Resolve(address))
 	if err == nil {
 		_ = c.Close()
 	}
 	return err
-}
-
-// probeStandbys gives the core current results before it picks the target of a switchover.
-func (a *adminServer) probeStandbys(ctx context.Context) {
-	var all sync.WaitGroup
-	for _, s := range a.obs.now().ClusterState.S {
-		all.Go(func() { a.probeLink(ctx, a.peers, cluster.ProbeLink{To: s.Node, Postgres: true}) })
-	}
-	all.Wait()
 }

@@ -54,7 +54,7 @@ func parseHint(line string) (at Cursor, suspect bool) {
 func (s *Service) ObserveLog(line string) {
 	at, suspect := parseHint(line)
 	if !suspect {
-		s.observeRefusal(line)
+		s.observeLoginFailure(line)
 		return
 	}
 	known := at.Fork == ""
@@ -76,12 +76,14 @@ func (s *Service) ObserveLog(line string) {
 // unknownName matches the refusal of a login. A zeroed page of a catalog causes no other error.
 var unknownName = regexp.MustCompile(`(?i)(?:FATAL|DETAIL):  (?:role|database) ".*" does not exist`)
 
-// observeRefusal has the first pages of pg_authid, pg_database and their indexes by name compared.
-func (s *Service) observeRefusal(line string) {
+// observeLoginFailure queues hints for the first pages of pg_authid, pg_database and their name indexes,
+// at most once a minute.
+func (s *Service) observeLoginFailure(line string) {
 	due := unknownName.MatchString(line)
 	s.update(func(*savedState) {
-		if due = due && time.Since(s.refusalAt) > time.Minute; due {
-			s.refusalAt = time.Now()
+		due = due && time.Since(s.loginFailureAt) > time.Minute
+		if due {
+			s.loginFailureAt = time.Now()
 		}
 	})
 	if !due {
@@ -100,11 +102,15 @@ func (s *Service) observeRefusal(line string) {
 // too, so it only says where to look. It never blocks.
 func (s *Service) ObserveZeroed(file string, block int64) {
 	f, first, ok := parseFile(file)
-	if !ok || f != f.main() {
+	if !ok || !f.isMain() {
 		return
 	}
 	at, repeated := Cursor{f, first + uint32(block-block%chunkBlocks)}, false
-	if s.update(func(*savedState) { repeated, s.lastZeroed = s.lastZeroed == at, at }); repeated {
+	s.update(func(*savedState) {
+		repeated = s.lastZeroed == at
+		s.lastZeroed = at
+	})
+	if repeated {
 		return
 	}
 	select {
@@ -118,7 +124,7 @@ func (s *Service) ObserveZeroed(file string, block int64) {
 // RecordZeroed takes a zeroed block of a shared catalog that prevents logins, and so a check.
 func (s *Service) RecordZeroed(file string, block uint32) {
 	if f, _, ok := parseFile(file); ok {
-		s.adopt(s.State().Incarnation)
+		s.resetForDirectory(s.State().Incarnation)
 		s.record(Finding{Relation: "a catalog of roles or databases", File: f, Block: block, Through: block, Problem: Zeroed})
 		s.Wake()
 	}
@@ -128,5 +134,5 @@ func (s *Service) RecordZeroed(file string, block uint32) {
 func (s *Service) AwaitHints(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	_ = wait.Until(ctx, 20*time.Millisecond, func() bool { return len(s.hints) == 0 && !s.following.Load() })
+	_ = wait.Until(ctx, 20*time.Millisecond, func() bool { return len(s.hints) == 0 && !s.followingHint.Load() })
 }

@@ -1,0 +1,65 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/observe"
+	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
+	"github.com/holdfast-db/holdfast/internal/node/process"
+	"github.com/holdfast-db/holdfast/internal/node/store"
+)
+
+// control implements orchestrator.Control.
+type control struct {
+	p        *process.Process
+	obs      *observe.Observations
+	store    *store.Store
+	inst     *instance.Instance
+	reload   *reloader
+	roleWake chan struct{}
+}
+
+func (c control) RoleChanged() <-chan struct{} { return c.roleWake }
+
+func (c control) Leadership() orchestrator.Leadership {
+	return orchestrator.LeadershipOf(c.obs.Latest().View, c.p.Self)
+}
+
+func (c control) Confirm(ctx context.Context, t orchestrator.Term) error {
+	ctx, cancel := context.WithTimeout(ctx, c.store.Timeout)
+	defer cancel()
+	v, err := c.store.ReadValue(ctx)
+	if err != nil {
+		return err
+	}
+	now, _, err := store.Decode(v)
+	if err == nil && orchestrator.TermOf(now.State) != t {
+		err = errors.New("another primary was elected")
+	}
+	return err
+}
+
+func (c control) Replicas() (names []string) {
+	for _, n := range c.obs.Latest().ClusterState.Nodes {
+		hb := c.obs.LastHeartbeat(n.ID)
+		if !n.Witness && hb.Healthy && !hb.Leading && !hb.NotStreaming && !hb.Draining && time.Since(hb.At) < 2*c.p.Timing.Suspect {
+			names = append(names, string(n.ID))
+		}
+	}
+	return names
+}
+
+func (c control) Alarms() *alarm.Board { return c.p.Alarms }
+
+func (c control) Reload(ctx context.Context) error {
+	_, err := c.reload.reload(ctx)
+	return err
+}
+
+func (c control) EnsureApp(ctx context.Context, app instance.App) error {
+	return c.inst.EnsureApp(ctx, app)
+}
