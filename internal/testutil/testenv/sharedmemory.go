@@ -1,6 +1,7 @@
 package testenv
 
 import (
+	"encoding/binary"
 	"fmt"
 	"os"
 	"regexp"
@@ -20,8 +21,26 @@ func SharedMemory(pid int) (release func()) {
 			if id, _ := strconv.Atoi(m[1]); m[2] == "/SYSV" {
 				_, _ = unix.SysvShmCtl(id, unix.IPC_RMID, nil)
 			} else {
-				_ = os.Remove(m[2])
+				removeDynamicSegment(m[2])
 			}
+		}
+	}
+}
+
+// controlMagic begins the segment in which Postgres lists its dynamic segments.
+const controlMagic = 0x9a503d32
+
+// removeDynamicSegment also removes those that a control segment lists, because no process need have them mapped.
+func removeDynamicSegment(path string) {
+	data, _ := os.ReadFile(path)
+	_ = os.Remove(path)
+	if len(data) < 16 || binary.NativeEndian.Uint32(data) != controlMagic {
+		return
+	}
+	// An entry begins with its segment's number. Its size differs between versions, but is a multiple of 8.
+	for rest := data[16:]; len(rest) >= 8; rest = rest[8:] {
+		if number := binary.NativeEndian.Uint32(rest); number != 0 {
+			_ = os.Remove(fmt.Sprint("/dev/shm/PostgreSQL.", number))
 		}
 	}
 }
