@@ -24,6 +24,8 @@ type database struct {
 	home  string // the application's directory
 	// room fails unless the disk has size bytes free, or its host can free them.
 	room func(ctx context.Context, size int64, purpose string) error
+	// strayWrite tells that another program has changed a standby's file, which is kept at path.
+	strayWrite func(path string)
 }
 
 // setAside renames whatever exists of the database and its journals to DB.label.

@@ -105,7 +105,7 @@ func (d *directory) memberState(name string) string {
 
 // memberFile returns a database of the directory, without its state directory and its replica.
 func (d *directory) memberFile(name string) *database {
-	m := &database{Options: d.catalog.Options, shown: filepath.Join(d.root, name), home: d.root, room: d.catalog.room}
+	m := &database{Options: d.catalog.Options, shown: filepath.Join(d.root, name), home: d.root, room: d.catalog.room, strayWrite: d.catalog.strayWrite}
 	m.Path, m.Exec, m.Log = m.shown, "", m.Log.With("file", name)
 	return m
 }
@@ -218,10 +218,11 @@ func (d directoryDisk) admitMembers(ctx context.Context, catalog evidence) error
 	return err
 }
 
-// recoverCatalog restores the catalog of a primary that has lost only that, so that admit can judge
+// recoverCatalog restores the catalog of the last primary if that has lost it, so that admit can judge
 // its databases. They may have commits that the bucket lacks.
 func (n *node) recoverCatalog(ctx context.Context, h replica.History) error {
-	if n.directory == nil || exists(n.Path) || n.dir.Role != rolePrimary || h.Current == nil || h.Current.Node != n.dir.Node || len(n.directory.databases()) == 0 {
+	lacksCatalog := n.directory != nil && !exists(n.Path) && n.dir.Role != roleStandby
+	if !lacksCatalog || n.Force || h.Current == nil || len(n.directory.databases()) == 0 {
 		return nil
 	}
 	p, err := n.replica.Resolve(ctx, h.Current, time.Time{})
@@ -231,10 +232,27 @@ func (n *node) recoverCatalog(ctx context.Context, h replica.History) error {
 	if err != nil {
 		return err
 	}
-	if err = removeJournals(n.Path); err != nil {
-		return err
-	}
-	return n.withRestored(ctx, p, n.install)
+	return n.withRestored(ctx, p, func(file string) error {
+		entries, err := dbfile.ReadCatalog(ctx, file)
+		if err != nil {
+			return err
+		}
+		wasPrimary := h.Current.Node == n.dir.Node || slices.ContainsFunc(entries, func(e dbfile.Entry) bool { return n.directory.continues(ctx, e) })
+		if !wasPrimary {
+			return nil
+		}
+		if err := removeJournals(n.Path); err != nil {
+			return err
+		}
+		return n.install(file)
+	})
+}
+
+// continues reports whether a database's WAL continues its last upload. Only the directory that made the upload has that WAL.
+func (d *directory) continues(ctx context.Context, entry dbfile.Entry) bool {
+	var e evidence
+	m := d.memberFile(entry.Name)
+	return exists(m.Path) && m.inspect(ctx, &e) == nil && e.wal.Includes(entry.WAL)
 }
 
 // admitMember applies admit to one file. It returns errStale for one that only lost the end of its WAL.

@@ -15,6 +15,7 @@ const (
 	kindStandbyDown    = "standby_down"
 	kindPrimaryChanged = "primary_changed"
 	kindReplicaDamaged = "replica_damaged"
+	kindStandbyChanged = "standby_modified"
 )
 
 const plannedDeploy = "deploy"
@@ -83,6 +84,8 @@ var rules = notify.Rules{
 		"Fix the receiver, then run `holdfast notify test --sqlite DB` on that host."),
 	kindReplicaDamaged: atOnce(rule(notify.Critical, "The live database is safe, and holdfast uploads a new snapshot. Earlier restore points may be gone for good.",
 		"Run `holdfast sqlite status --verify` to see what can be restored. Find out what deleted or changed the files, such as a lifecycle rule or a cleanup job.")),
+	kindStandbyChanged: atOnce(rule(notify.Warning, "What a program writes on a standby never reaches the database. Only the latest such file is kept.",
+		"Find the program, such as a cron job, and start it from --exec. Take the rows that you need from the kept file. If nothing has written, check the disk.")),
 	kindStandbyDown: rule(notify.Warning, "This loses no commits. There is one standby fewer.",
 		"Check the host, and start holdfast there. It rejoins by itself.", replica.AlarmApplication),
 }
@@ -136,6 +139,13 @@ func replicaDamage(host string, at time.Time, cause error) notify.Fault {
 	return f
 }
 
+// strayWrite is told once a day, because a cron job repeats it.
+func strayWrite(host, node, kept string, at time.Time) notify.Fault {
+	f := newFault(kindStandbyChanged, host, "", fmt.Sprintf("the standby's file on %s was changed by something other than holdfast, and is now %s", host, kept))
+	f.Key, f.Event = fmt.Sprint(kindStandbyChanged, "/", node, "/", at.UTC().Format(time.DateOnly)), true
+	return f
+}
+
 // peer is another host's record, and how old that is.
 type peer struct {
 	replica.Notifier
@@ -179,6 +189,15 @@ func (s situation) observation() notify.Observation {
 		}
 	}
 	return o
+}
+
+// hasYetToTell reports whether this host has an alarm and a receiver, and no host has told of that alarm.
+func (s situation) hasYetToTell(alarm string) bool {
+	hasTold := func(p peer) bool {
+		return slices.ContainsFunc(p.Told, func(r notify.Record) bool { return r.Firing && r.Fault.Kind == alarm })
+	}
+	hasReceiver := slices.ContainsFunc(s.self.Receivers, func(to notify.Receiver) bool { return to.Channel != notify.ByPing })
+	return s.health.has(alarm) && hasReceiver && !hasTold(peer{Notifier: s.self}) && !slices.ContainsFunc(s.peers, hasTold)
 }
 
 func (s situation) cutOff() bool {
@@ -229,6 +248,9 @@ func (s situation) faults() (all []notify.Fault) {
 
 // followsFromDeploy reports whether a fault is only about standbys that were stopped cleanly, or that catch up after a handover.
 func (s situation) followsFromDeploy(f notify.Fault) bool {
+	if f.Kind == replica.AlarmStandby && f.Source == s.self.Node {
+		return s.health.restoring && s.inRole < deployLimit && !s.cutOff()
+	}
 	if f.Kind != replica.AlarmFailover && f.Kind != kindStandbyDown {
 		return false
 	}

@@ -224,3 +224,17 @@ func TestAnOpenConsoleIsNoLossOfTheApplicationsCommits(t *testing.T) {
 		}
 	}
 }
+
+func TestDownloadOfAStandbyIsPlannedForAWhile(t *testing.T) {
+	for _, c := range []struct {
+		restoring bool
+		inRole    time.Duration
+		want      notify.Severity
+	}{{true, time.Minute, notify.Info}, {false, time.Minute, notify.Warning}, {true, time.Hour, notify.Warning}} {
+		s := situation{self: replica.Notifier{Host: "b", Node: "b"}, inRole: c.inRole}
+		s.health = Health{Role: roleStandby, restoring: c.restoring, Alarms: []replica.Alarm{{Name: replica.AlarmStandby}}}
+		if faults := s.faults(); len(faults) != 1 || faults[0].Severity != c.want {
+			t.Errorf("%+v: %+v", c, faults)
+		}
+	}
+}

@@ -110,8 +110,12 @@ func (c *fileCopy) checkFile(always bool) (err error) {
 		c.Log.Warn("standby is torn by an interrupted update, restoring again")
 		return nil
 	}
-	c.Log.Error("standby was modified or damaged, restoring again; readers must open it read-only, and reconnect now")
 	c.close()
+	if fileSize(c.Path) == 0 { // a reader that came early has created it
+		return removeDatabase(c.Path)
+	}
+	c.Log.Error("standby was modified or damaged, restoring again; readers must open it read-only, and reconnect now")
+	c.strayWrite(c.Path + "." + modifiedLabel)
 	if err := removeDatabase(c.Path + "." + modifiedLabel); err != nil {
 		return err
 	}

@@ -95,7 +95,7 @@ func (m *monitor) check() error {
 		}
 		bucketWorks = m.beatErr == nil && m.claimErr == nil && time.Since(m.announced) < 2*m.timing.heartbeat
 	})
-	if m.files != nil && !exists(m.p.Path) && m.files.inPlace() == nil { // the bucket has the catalog, and the databases are intact
+	if lostCatalog := m.files != nil && (lost != nil || !exists(m.p.Path)); lostCatalog && m.files.inPlace() == nil { // the bucket has it, and the databases are intact
 		lost = fmt.Errorf("%s %w", m.p.Path, errStateLost)
 	}
 	faults := []error{lost, m.p.disk.writable(), mayWrite(m.p.Path), m.uploadFault(bucketWorks), m.files.check(bucketWorks)}

@@ -95,9 +95,16 @@ func (w *hostWatch) sightings(now time.Time) (all []replica.Sighting) {
 	return all
 }
 
-// hasStandby reports whether another host was running when it last reported.
-func (w *hostWatch) hasStandby() bool {
-	return slices.ContainsFunc(w.sightings(time.Now()), func(s replica.Sighting) bool { return s.Role != replica.RoleStopped })
+// hasStandby reports whether another host may take over. It asks the bucket, because a deploy has just restarted the standbys.
+func (n *node) hasStandby() bool {
+	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
+	defer cancel()
+	nodes, err := n.replica.Nodes(ctx)
+	if err != nil {
+		return false
+	}
+	reports, _ := n.replica.Reports(ctx, nodes)
+	return slices.ContainsFunc(reports, func(r replica.Report) bool { return r.Node != n.dir.owner.Node && r.Role != replica.RoleStopped })
 }
 
 // watchHosts reads the other hosts' reports. Listings cost more than reads, so it looks for new hosts less often.

@@ -37,12 +37,13 @@ type Health struct {
 	// WaitingFor says why a host with a complete file and no alarm is not healthy yet.
 	WaitingFor string `json:"waiting_for,omitempty"`
 
-	ready    bool // a primary's first upload is verified, or a standby's file is complete
-	writable bool
-	relayed  bool        // a standby has raised bucket_unreachable for a primary that it hears
-	looping  bool        // the application keeps exiting
-	primary  string      // the host that a standby follows
-	standbys standbyView // of a primary
+	ready     bool // a primary's first upload is verified, or a standby's file is complete
+	writable  bool
+	restoring bool        // a standby downloads the whole database, and has met no error
+	relayed   bool        // a standby has raised bucket_unreachable for a primary that it hears
+	looping   bool        // the application keeps exiting
+	primary   string      // the host that a standby follows
+	standbys  standbyView // of a primary
 }
 
 func starting() Health { return Health{Role: roleStarting, FailoverReason: "it is starting"} }

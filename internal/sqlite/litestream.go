@@ -59,6 +59,8 @@ type litestreamConfig struct {
 }
 
 func (o *Options) checkLitestream(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute) // a host that is stopping may still have to save its state
+	defer cancel()
 	out, err := exec.CommandContext(ctx, o.Litestream, "version").Output()
 	if err != nil {
 		return invalid("cannot run Litestream: %w; %s", err, InstallHint)

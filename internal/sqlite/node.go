@@ -106,6 +106,7 @@ type node struct {
 func Replicate(ctx context.Context, o Options) error {
 	return run(ctx, o, func(n *node) error {
 		n.createDirectory()
+		n.notices.tellOutage(ctx)
 		return n.lead(ctx, n.replicate)
 	})
 }
@@ -225,7 +226,7 @@ func (n *node) lock(ctx context.Context) (err error) {
 
 func newNode(ctx context.Context, o Options) (n *node, err error) {
 	n = &node{database: &database{Options: o}, clock: guard.Clock, askPeer: postToPeer, tidyNow: newSignal(), promotions: make(chan promotionRequest)}
-	n.disk = localDisk{n}
+	n.disk, n.strayWrite = localDisk{n}, func(path string) { n.notices.foundStrayWrite(path) }
 	if n.Path, err = resolvePath(o.Path); err != nil {
 		return nil, err
 	}

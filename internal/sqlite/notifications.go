@@ -49,10 +49,14 @@ type notifications struct {
 	writableSince time.Time
 	outageAt      time.Time // when this host last knew of a bucket outage
 	handoverAt    time.Time // when this host last became the primary as planned
-	event         notify.Fault
-	eventAt       time.Time
-	damage        notify.Fault
 	damageAt      time.Time
+	events        map[string]event // the latest of each kind
+}
+
+// event is observed for a while, so that the notifier cannot miss it.
+type event struct {
+	notify.Fault
+	until time.Time
 }
 
 // heardPeer is a record, and when it was written by this host's clock.
@@ -66,7 +70,7 @@ func newNotifications(n *node) *notifications {
 		return nil
 	}
 	now := time.Now()
-	s := &notifications{node: n, started: now, contact: now, roleSince: now}
+	s := &notifications{node: n, started: now, contact: now, roleSince: now, events: map[string]event{}}
 	_, location, _ := strings.Cut(n.replica.URL(), "://")
 	parts := strings.Split(strings.Trim(location, "/"), "/")
 	s.notifier = notify.New(notify.Options{
@@ -98,16 +102,23 @@ func (s *notifications) run(ctx context.Context) {
 
 func (s *notifications) promoted(p Promotion) {
 	s.update(func() {
-		if s.event, s.eventAt = primaryChange(p, s.dir.owner.Host), time.Now(); s.event.Planned != "" {
-			s.handoverAt = s.eventAt
+		change, now := primaryChange(p, s.dir.owner.Host), time.Now()
+		if s.events[change.Kind] = (event{change, now.Add(eventKept)}); change.Planned != "" {
+			s.handoverAt = now
 		}
+	})
+}
+
+func (s *notifications) foundStrayWrite(kept string) {
+	s.update(func() {
+		s.events[kindStandbyChanged] = event{strayWrite(s.dir.owner.Host, s.dir.owner.Node, kept, time.Now()), time.Now().Add(time.Minute)}
 	})
 }
 
 func (s *notifications) foundDamage(cause error) {
 	s.update(func() {
 		if now := time.Now(); now.Sub(s.damageAt) >= sameDamage {
-			s.damage, s.damageAt = replicaDamage(s.dir.owner.Host, now, cause), now
+			s.events[kindReplicaDamaged], s.damageAt = event{replicaDamage(s.dir.owner.Host, now, cause), now.Add(sameDamage)}, now
 		}
 	})
 }
@@ -128,13 +139,25 @@ func (s *notifications) tellCrashLoop(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, crashLoopWait)
 	defer cancel()
-	isTold := func(p peer) bool {
-		return slices.ContainsFunc(p.Told, func(r notify.Record) bool { return r.Firing && r.Fault.Kind == replica.AlarmApplication })
+	_ = wait.Until(ctx, ledgerPoll, func() bool { return !s.situation().hasYetToTell(replica.AlarmApplication) })
+}
+
+// tellOutage keeps a primary that cannot start for lack of the bucket from exiting before it has told so.
+// It returns as soon as the bucket answers.
+func (s *notifications) tellOutage(ctx context.Context) {
+	if s == nil {
+		return
 	}
-	_ = wait.Until(ctx, ledgerPoll, func() bool {
-		now := s.situation()
-		hasReceiver := slices.ContainsFunc(now.self.Receivers, func(to notify.Receiver) bool { return to.Channel != notify.ByPing })
-		return !now.health.has(replica.AlarmApplication) || !hasReceiver || isTold(peer{Notifier: now.self}) || slices.ContainsFunc(now.peers, isTold)
+	ctx, cancel := context.WithTimeout(ctx, notify.Gather+crashLoopWait)
+	defer cancel()
+	defer s.reportHealth(starting)
+	_ = wait.Until(ctx, roleRetry, func() bool {
+		_, err := s.replica.Numbers(ctx)
+		if err == nil || s.permanent(err) {
+			return true
+		}
+		s.reportWaiting(err)
+		return !s.situation().hasYetToTell(replica.AlarmNoRole)
 	})
 }
 
@@ -179,11 +202,10 @@ func (s *notifications) situation() situation {
 func (s *notifications) observe(context.Context) notify.Observation {
 	o := s.situation().observation()
 	s.update(func() {
-		if time.Since(s.eventAt) < eventKept {
-			o.Faults = append(o.Faults, s.event)
-		}
-		if time.Since(s.damageAt) < sameDamage {
-			o.Faults = append(o.Faults, s.damage)
+		for _, kind := range slices.Sorted(maps.Keys(s.events)) {
+			if e := s.events[kind]; time.Now().Before(e.until) {
+				o.Faults = append(o.Faults, e.Fault)
+			}
 		}
 	})
 	return o

@@ -289,8 +289,8 @@ func (p *primary) applicationEnded(ctx context.Context, t tenure) error {
 	}
 	p.service.ended(p.app.err)
 	failure := fmt.Errorf("%w: %w", errApplication, p.app.err)
-	if !p.monitor.sawCommit() {
-		p.Log.Warn(`the application made no commit. If it reported "database is locked": ` + exclusiveHint)
+	if firstExit := !p.service.state(time.Now()).exits.Looping(); firstExit && !p.monitor.sawCommit() {
+		p.Log.Info(`the application exited before its first commit, and its own log says why. Only if that says "database is locked": ` + exclusiveHint)
 	}
 	if err := p.shutDown(ending{handBack: t.probation, crashed: true}); err != nil || !t.probation {
 		return errors.Join(failure, err)

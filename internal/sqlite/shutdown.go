@@ -40,7 +40,6 @@ func (p *primary) fence(next *replica.Epoch) error {
 // shutDown stops the application, uploads its last commits and says so in the heartbeat.
 func (p *primary) shutDown(why ending) error {
 	p.monitor.update(func() { p.monitor.state = replica.Stopping })
-	p.monitor.hostsNow.send() // a standby may have just restarted
 	p.service.ended(nil)
 	grace, patience := p.StopTimeout, flushTimeout
 	if why.unfit {
@@ -66,7 +65,7 @@ func (p *primary) shutDown(why ending) error {
 	p.writer.close()
 	checkpointed, otherWriter := p.writer.afterClose()
 	beat.Checkpoint = max(beat.Checkpoint, checkpointed)
-	if otherWriter && p.automatic && (why.fenced || p.hosts.hasStandby()) {
+	if otherWriter && p.automatic && (why.fenced || p.hasStandby()) {
 		otherWriter = !p.fenceOthers(replica.Position{Epoch: m.epoch.Number, TXID: beat.TXID})
 	}
 	if otherWriter {
@@ -88,7 +87,7 @@ func (p *primary) shutDown(why ending) error {
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()
 	_ = p.replica.Publish(ctx, m.epoch) // after a very short run
-	if beat.Linked && why == (ending{}) && !p.hosts.hasStandby() {
+	if beat.Linked && why == (ending{}) && !p.hasStandby() {
 		p.Log.Warn("`litestream restore` cannot read this epoch until the next primary has copied its base; `holdfast sqlite restore` can", "epoch", m.epoch.Number)
 	}
 	p.Log.Info("stopped", "epoch", m.epoch.Number, "txid", beat.TXID, "complete", beat.Complete)

@@ -53,6 +53,7 @@ func (d realDisk) openWriter(ctx context.Context, p *primary) (writer, error) {
 func (b *boot) useDirectory(n *node) (err error) {
 	n.Path, n.shown, n.home, n.room = filepath.Join(b.root, hiddenDir, catalogName), b.root, b.root, n.makeRoom
 	n.directory, n.replica.Layout, n.Retention = &directory{b.root, n.database}, replica.Directory, time.Hour
+	n.strayWrite = func(path string) { b.do(func() { b.violate("%s takes %s for modified", b.name, path) }) }
 	n.disk = realDisk{directoryDisk{localDisk{n}, n.directory}, b}
 	n.directory.create()
 	if n.dir, err = lockStateDir(n.Path); err == nil {

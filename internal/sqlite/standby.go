@@ -163,7 +163,7 @@ func (s *standby) health() Health {
 	defer s.mu.Unlock()
 	lag := time.Since(s.current)
 	h := Health{Role: roleStandby, Epoch: s.position.Epoch, TXID: s.position.TXID, Lag: lag.Seconds(), ready: s.ready, primary: s.primary}
-	h.WaitingFor = s.waitingFor()
+	h.WaitingFor, h.restoring = s.waitingFor(), !s.ready && s.failure == nil
 	if lag > s.MaxLag && s.claimed == 0 {
 		h.raise(replica.AlarmStandby, fmt.Errorf("not up to date for %s: %w", lag.Round(time.Second), cmp.Or(s.failure, errors.New("still downloading"))))
 	}

@@ -46,6 +46,9 @@ func (n *node) tryReplicate(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := n.recoverCatalog(ctx, h); err != nil {
+		return err
+	}
 	switch present := n.disk.present(); {
 	case present && n.dir.Role == roleStandby && n.Force:
 		if sum, err := dbfile.Checksum(n.Path); err != nil {

@@ -325,3 +325,29 @@ func TestNotifyBadInput(t *testing.T) {
 	a.once(1, "repeat", "--notify", s.receiver("  repeat: 1s\n").file)
 	a.replicate().healthy().notifyTest(1, "it runs without --notify")
 }
+
+func TestWriteToAStandbyIsTold(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := onDirectory(t)
+	r := s.receiver("")
+	s.host().insert("a").replicate("--notify", r.file).healthy()
+	b := s.host().follow("--notify", r.file).healthy().insert("stray")
+	r.hears("event standby_modified")
+	b.kept(".modified").has("a stray ")
+}
+
+func TestStartDuringAnOutageIsTold(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := onS3(t, s3test.Start)
+	r := s.receiver("")
+	a := s.host().insert("a").replicate("--notify", r.file).healthy()
+	a.stop()
+	a.disconnect()
+	a.replicate("--notify", r.file)
+	r.hears("firing no_role")
+	a.exits(2, "")
+	a.reconnect()
+	a.replicate("--notify", r.file).healthy()
+	r.hears("resolved no_role")
+	r.heardOnly("firing no_role", "resolved no_role")
+}

@@ -171,7 +171,9 @@ func (r *Replica) currentHeartbeat(ctx context.Context, e *Epoch) (beat Heartbea
 		return Seconds(beat.Period) <= HeartbeatInterval || beat.TXID == 0 && time.Since(began) < HeartbeatInterval
 	}
 	for beat = old; err == nil && beat.Alive() && beat.State != Starting && soon(); {
-		if beat.Stamp() != old.Stamp() {
+		// After a handover, the first upload is small and about to arrive.
+		awaitsUpload := beat.Linked && beat.TXID == 0 && time.Since(began) < beat.Timeout()-time.Second
+		if beat.Stamp() != old.Stamp() && !awaitsUpload {
 			// Both differences are within one host's clock.
 			if lag = Seconds(beat.Lag); lag > 0 && !beat.Through.IsZero() {
 				lag = max(lag, beat.Time.Sub(beat.Through)+time.Since(unchanged))
