@@ -2,6 +2,7 @@ package archive_test
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -141,8 +142,13 @@ func deposedPrimaryDoesNoHarm(t *testing.T, old *server) {
 	old.fill(2000)
 	old.shipped()
 	old.stopShipping()
-	old.startShipping(ship.Config{})
+	asked := make(chan struct{})
+	old.startShipping(ship.Config{AwaitConfirmed: func(ctx context.Context) { close(asked); <-ctx.Done() }})
 	eventually(t, "the old primary gives up", func() bool { return errors.Is(old.shipper.Status().Err, ship.ErrSuperseded) })
+	<-asked
+	old.stopShipping()
+	question, _ := p.store.ReadQuestion(t.Context())
+	equal(t, "took its successor's WAL for another history", old.shipper.Status().Diverged != nil || question.Refused, false)
 	p.restores("abcde")
 	p.holdfast(0, "To restore them, add --timeline 1", "restore", "--to", p.newPath(), "--to-time", afterX)
 }

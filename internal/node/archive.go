@@ -19,6 +19,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgversion"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/server"
+	"github.com/holdfast-db/holdfast/internal/node/store"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
@@ -31,6 +32,7 @@ type archiveLink struct {
 	obs     *observe.Observations
 	pages   *pageLink
 	client  *transport.Client
+	store   *store.Store
 	inst    *instance.Instance // nil on a witness
 	backups *backup.Service    // likewise
 }
@@ -42,7 +44,7 @@ func (a *archiveLink) assemble(inst *instance.Instance) error {
 		Cluster: a.Release.Release.ArchiveName(a.Config.Cluster), Predecessors: earlierArchives(a.Config.Cluster, a.Release.Release),
 		Self: a.Self, Owner: owner, DataDir: a.inst.DataDir(), StateDir: a.Config.State, BinDir: a.Options.BinDir, OSUser: a.Options.OSUser,
 		Damaged: a.pages.damaged, Suspect: a.pages.suspect, Doubts: a.pages.doubts, Zeroed: a.pages.check.ObserveZeroed, AwaitZeroed: a.pages.check.AwaitHints,
-		InPod: a.Options.Platform != nil, Postgres: a.inst, State: a.backupState, Send: a.sendBackup, Alarms: a.Alarms, Log: a.Log,
+		InPod: a.Options.Platform != nil, Postgres: a.inst, State: a.backupState, IsPrimary: a.isPrimary, Send: a.sendBackup, Alarms: a.Alarms, Log: a.Log,
 	}, a.Config.Archive)
 	return err
 }
@@ -68,6 +70,11 @@ func withArchiveName(c *config.Node) *config.Node {
 func (a *archiveLink) backupState() backup.State {
 	v := a.obs.Latest()
 	return backup.State{ClusterState: v.ClusterState, Open: v.Open, Postgres: v.Postgres}
+}
+
+func (a *archiveLink) isPrimary(ctx context.Context, epoch cluster.Epoch) bool {
+	now, err := readState(ctx, a.store)
+	return err == nil && now.Named == epoch
 }
 
 func (a *archiveLink) sendBackup(ctx context.Context, to cluster.NodeID, req backup.Request) (out backup.Response, err error) {

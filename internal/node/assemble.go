@@ -48,7 +48,7 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity, progres
 	a.store = store.New(p, a.client, a.peers.Formats, 2*wide.Election)
 	ask := func(ctx context.Context) (cluster.Membership, []*api.Local, []error) { return a.status.AskAll(ctx) }
 	a.pages = &pageLink{Process: p, obs: a.obs, client: a.client, askAll: ask}
-	a.archive = &archiveLink{Process: p, obs: a.obs, client: a.client, pages: a.pages}
+	a.archive = &archiveLink{Process: p, obs: a.obs, client: a.client, store: a.store, pages: a.pages}
 	if !a.Member.Witness {
 		c, rebuilds := a.InstanceConfig(), &rebuilds{p, a.obs}
 		c.Credential, c.Spare, c.Remade, c.Seed = (&credentials{client: a.client}).get, rebuilds.mayDeleteFirst, rebuilds.done, a.archive.seed

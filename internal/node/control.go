@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
@@ -30,17 +31,23 @@ func (c control) Leadership() orchestrator.Leadership {
 }
 
 func (c control) Confirm(ctx context.Context, t orchestrator.Term) error {
-	ctx, cancel := context.WithTimeout(ctx, c.store.Timeout)
-	defer cancel()
-	v, err := c.store.ReadValue(ctx)
-	if err != nil {
-		return err
-	}
-	now, _, err := store.Decode(v)
-	if err == nil && orchestrator.TermOf(now.State) != t {
+	now, err := readState(ctx, c.store)
+	if err == nil && orchestrator.TermOf(now) != t {
 		err = errors.New("another primary was elected")
 	}
 	return err
+}
+
+// readState is a linearizable read of the cluster state.
+func readState(ctx context.Context, s *store.Store) (cluster.ClusterState, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
+	defer cancel()
+	v, err := s.ReadValue(ctx)
+	if err != nil {
+		return cluster.ClusterState{}, err
+	}
+	now, _, err := store.Decode(v)
+	return now.State, err
 }
 
 func (c control) Replicas() (names []string) {

@@ -84,7 +84,11 @@ func (s *Shipper) Compare(ctx context.Context, a *archive.Archive) (archive.Rela
 // refuse records a divergence, and waits until another comparison is worth its listing.
 func (s *Shipper) refuse(ctx context.Context, d *archive.Divergence) {
 	first := s.Status().Diverged == nil
-	s.update(func(st *Status) { st.Admitted, st.Diverged = false, d })
+	s.update(func(st *Status) { st.Admitted = false })
+	if !s.confirmed(ctx) {
+		return
+	}
+	s.update(func(st *Status) { st.Diverged = d })
 	if first && !d.Rival {
 		if err := s.cfg.Archive.NoteRefusal(ctx); err != nil && ctx.Err() == nil {
 			s.cfg.Log.Warn("cannot note in the archive that this cluster has another history", "error", err)
@@ -95,6 +99,14 @@ func (s *Shipper) refuse(ctx context.Context, d *archive.Divergence) {
 			return
 		}
 	}
+}
+
+// confirmed waits for Config.AwaitConfirmed. A deposed primary's ctx ends first.
+func (s *Shipper) confirmed(ctx context.Context) bool {
+	if s.cfg.AwaitConfirmed != nil {
+		s.cfg.AwaitConfirmed(ctx)
+	}
+	return ctx.Err() == nil
 }
 
 // answer tells a primary that asks that the archive has a writer. last is what it saw before.

@@ -50,6 +50,9 @@ type Config struct {
 	CheckInterval time.Duration
 	// Standing is asked before the first write. Nil stands for the zero value.
 	Standing func(context.Context) archive.Standing
+	// AwaitConfirmed blocks until the cluster confirms that this is still its primary, or ctx ends.
+	// Until then, another history in the archive may be that of its successor. It may be nil.
+	AwaitConfirmed func(context.Context)
 	// Starts returns those that the cluster remembers. It may be nil.
 	Starts func() []archive.ColdStart
 	// Reports returns the damage that readers have found. It may be nil.
@@ -195,6 +198,9 @@ func (s *Shipper) Audit(ctx context.Context, thorough bool) (archive.Audit, erro
 	found, err := s.auditor.Run(ctx, st.Archived, st.Stored, thorough)
 	if errors.Is(found.Problem, archive.ErrOtherCluster) {
 		s.update(func(*Status) { s.doubt.Store(true) })
+		if !s.confirmed(ctx) {
+			return archive.Audit{}, ctx.Err()
+		}
 	}
 	return found, err
 }

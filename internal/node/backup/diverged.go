@@ -74,6 +74,15 @@ func (t *term) standing(ctx context.Context) archive.Standing {
 	return out
 }
 
+// awaitConfirmed implements ship.Config.AwaitConfirmed. After a planned stop, there may be no majority to ask.
+func (t *term) awaitConfirmed(ctx context.Context) {
+	for ask := t.service.IsPrimary; ask != nil && !t.stopped && !ask(ctx, t.epoch); {
+		if !tick(ctx, nil) {
+			return
+		}
+	}
+}
+
 // checkInterval is how often a writer looks whether another primary asks for the archive.
 func (c *settings) checkInterval() time.Duration {
 	return min(archive.WriterCheck, c.policy.CheckEvery)

@@ -51,6 +51,8 @@ type Options struct {
 
 	Postgres Postgres
 	State    func() State
+	// IsPrimary asks the Raft majority whether the primary is still that of the given epoch. It may be nil.
+	IsPrimary func(context.Context, cluster.Epoch) bool
 	// Send delivers a request to a member's Serve, which may be this one's.
 	Send   func(context.Context, cluster.NodeID, Request) (Response, error)
 	Alarms *alarm.Board
