@@ -16,8 +16,8 @@ import (
 // reportAbandoned tells the agent of clients' commits that a rebuild is about to discard, unless
 // they are known not to have been acknowledged.
 func (rb *rebuilder) reportAbandoned(ctx context.Context, rep wal.Report, chain []cluster.Branch) {
-	images := rb.cfg.Images
-	if images == nil || len(rep.History) == 0 || rep.SegSize == 0 || rb.rewindInterrupted() {
+	images := rb.agent.Images
+	if images == nil || len(rep.History) == 0 || rep.SegSize == 0 || rb.data.rewindInterrupted() {
 		return
 	}
 	fork, common, diverged := cluster.Locate(chain, rep.History, rep.End)

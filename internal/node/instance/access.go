@@ -29,6 +29,11 @@ type clientAccess struct {
 	rules        rulesCheck
 }
 
+// newClientAccess does no I/O.
+func newClientAccess(en *env, config *pgConfig, pm *postmaster) *clientAccess {
+	return &clientAccess{env: en, config: config, postmaster: pm}
+}
+
 // accessMode says who may connect.
 type accessMode uint8
 

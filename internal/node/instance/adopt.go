@@ -99,11 +99,11 @@ func (dd *dataDirectory) preserveSettings(ctx context.Context) error {
 }
 
 // checkAdopt refuses what cannot be adopted, before anything is touched.
-func (en *env) checkAdopt(ctx context.Context, dir string) error {
+func (dd *dataDirectory) checkAdopt(ctx context.Context, dir string) error {
 	if !exists(filepath.Join(dir, "PG_VERSION")) {
 		return fmt.Errorf("%s is not a Postgres data directory", dir)
 	}
-	if err := checkMajor(dir, en.cfg.BinDir, en.major); err != nil {
+	if err := checkMajor(dir, dd.cfg.BinDir, dd.major); err != nil {
 		return err
 	}
 	if all := proc.InDataDir(dir); slices.ContainsFunc(all, proc.Process.IsPostmaster) {
@@ -114,8 +114,8 @@ func (en *env) checkAdopt(ctx context.Context, dir string) error {
 	if err != nil {
 		return err
 	}
-	if uid := owner(info); uid != en.user.uid {
-		return notOwned(dir, info, en.user)
+	if uid := owner(info); uid != dd.user.uid {
+		return notOwned(dir, info, dd.user)
 	}
 	if at := distributionConf(dir); at != "" {
 		return fmt.Errorf("%s has %s as its data_directory, so pg_ctlcluster or postgresql@.service could start it outside the cluster. "+
@@ -136,22 +136,22 @@ func (en *env) checkAdopt(ctx context.Context, dir string) error {
 	if err := checkFreeSpace(dir); err != nil {
 		return err
 	}
-	if err := en.checkLayout(); err != nil {
+	if err := dd.checkLayout(); err != nil {
 		return err
 	}
-	if f := en.scanData(true); f.Linked {
+	if f := dd.scanData(true); f.Linked {
 		return errors.New(f.Text)
 	}
-	data, err := en.controlData(ctx)
+	data, err := dd.controlData(ctx)
 	if err != nil {
 		return err
 	}
 	if state := data["Database cluster state"]; state != "shut down" {
 		return fmt.Errorf("%s was not shut down cleanly (%q): start and stop Postgres once before adopting", dir, state)
 	}
-	if mode, err := en.effectiveSetting(ctx, "archive_mode"); err != nil {
+	if mode, err := dd.effectiveSetting(ctx, "archive_mode"); err != nil {
 		return err
-	} else if mode != "off" && !hasArchiver(en.cfg.Settings) {
+	} else if mode != "off" && !hasArchiver(dd.config.nodeConfig().Settings) {
 		return fmt.Errorf("%s archives WAL (archive_mode = %s), but node.yaml does not, so existing backups would receive no more WAL. "+
 			"Put its archive_command in postgres.settings on every node, or set archive_mode = off in its configuration", dir, mode)
 	}

@@ -13,8 +13,8 @@ type App struct{ User, Password, Database string }
 
 // EnsureApp creates the role and the database if they are missing, and sets the password if it
 // differs. It does not wait for standbys, so every new primary must repeat it.
-func (i *Instance) EnsureApp(ctx context.Context, app App) error {
-	return i.sessions.withNew(ctx, func(c *pgx.Conn) error {
+func (db *databases) EnsureApp(ctx context.Context, app App) error {
+	return db.sessions.withNew(ctx, func(c *pgx.Conn) error {
 		var hasRole, hasDatabase bool
 		var stored string
 		err := c.QueryRow(ctx, `SELECT count(*) > 0, coalesce(max(rolpassword), ''), EXISTS (SELECT FROM pg_database WHERE datname = $2)

@@ -24,7 +24,7 @@ func hasArchiver(settings map[string]string) bool {
 }
 
 // HasArchiveCommand reports whether the user has configured an archiver.
-func (i *Instance) HasArchiveCommand() bool { return hasArchiver(i.config.userConfig().Settings) }
+func (cf *pgConfig) HasArchiveCommand() bool { return hasArchiver(cf.userConfig().Settings) }
 
 // archiverText returns the lines of holdfast.conf that override archive_mode = off.
 func archiverText(settings map[string]string) (text string) {
@@ -65,10 +65,10 @@ func (pm *postmaster) serverEnv() []string {
 
 // QueueForArchiver marks a file in pg_wal as ready for archive_command. It returns
 // fs.ErrNotExist if the file is gone.
-func (i *Instance) QueueForArchiver(name string) error {
-	dir := filepath.Join(i.cfg.DataDir, "pg_wal")
+func (wf *walFiles) QueueForArchiver(name string) error {
+	dir := filepath.Join(wf.cfg.DataDir, "pg_wal")
 	status := filepath.Join(dir, "archive_status", name)
-	return i.user.as(func() error {
+	return wf.user.as(func() error {
 		if _, err := os.Stat(filepath.Join(dir, name)); err != nil {
 			return err
 		}

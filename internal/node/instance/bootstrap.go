@@ -138,7 +138,7 @@ func (dd *dataDirectory) prepare(ctx context.Context) error {
 	if err := dd.config.write(ssnBlockAll); err != nil {
 		return err
 	}
-	if err := dd.singleUser(ctx, rolesSQL); err != nil {
+	if err := singleUser(ctx, dd.env, rolesSQL); err != nil {
 		return fmt.Errorf("create roles: %w", err)
 	}
 	return nil

@@ -38,8 +38,8 @@ type CatchUp struct {
 }
 
 // CatchingUp returns the progress of a running catch-up, or nil.
-func (i *Instance) CatchingUp() *CatchUp {
-	if r := i.catchUp.current.Load(); r != nil && r.ctx.Err() == nil {
+func (cu *catchUp) CatchingUp() *CatchUp {
+	if r := cu.current.Load(); r != nil && r.ctx.Err() == nil {
 		return r.progress.Load()
 	}
 	return nil
@@ -56,9 +56,17 @@ type catchUp struct {
 	upstream   *upstreamState
 	postmaster *postmaster
 	walCache   *walCache
+	archive    ArchivedWALFunc // may be nil
 
 	current atomic.Pointer[catchUpRun] // outlasts the supervisors of one upstream
 	noSpool atomic.Bool                // none is left on disk
+}
+
+// newCatchUp does no I/O.
+func newCatchUp(en *env, seen *observations, walFiles *walFiles, peers *peerClient,
+	upstream *upstreamState, pm *postmaster, walCache *walCache, archive ArchivedWALFunc) *catchUp {
+	return &catchUp{env: en, observed: seen, walFiles: walFiles, peers: peers, upstream: upstream,
+		postmaster: pm, walCache: walCache, archive: archive}
 }
 
 // catchUpRun is one catch-up with one upstream.
@@ -66,7 +74,7 @@ type catchUpRun struct {
 	*catchUp
 	ctx      context.Context
 	spooler  *spooler
-	busyAt   atomic.Int64 // when replay last had WAL left, in nanoseconds since clockZero
+	busyAt   atomic.Int64 // when replay last had WAL left, in nanoseconds since processStart
 	refused  atomic.Bool  // the fetched WAL does not continue the local WAL
 	progress atomic.Pointer[CatchUp]
 
@@ -77,16 +85,16 @@ type catchUpRun struct {
 }
 
 // ensure starts a catch-up unless one runs or none is needed. seq names the calling supervisor.
-func (cu *catchUp) ensure(p fenceToken, seq uint64, x cluster.Follow, streaming bool) {
+func (cu *catchUp) ensure(unfenced context.Context, seq uint64, x cluster.Follow, streaming bool) {
 	old := cu.current.Load()
-	if old != nil || streaming && (cu.noSpool.Load() || !exists(cu.spoolRoot())) {
+	if old != nil || streaming && (cu.noSpool.Load() || !exists(spoolRoot(cu.env))) {
 		cu.noSpool.Store(old == nil)
 		return
 	}
-	ctx, cancel := context.WithCancel(p.ctx)
-	r := &catchUpRun{catchUp: cu, ctx: ctx, spooler: &spooler{env: cu.env, peers: cu.peers, walFiles: cu.walFiles,
+	ctx, cancel := context.WithCancel(unfenced)
+	r := &catchUpRun{catchUp: cu, ctx: ctx, spooler: &spooler{env: cu.env, archive: cu.archive, peers: cu.peers, walFiles: cu.walFiles,
 		spool: walSpool{cu.env, SlotName(x.Name)}, upstream: x.Upstream.Node}}
-	r.busyAt.Store(int64(time.Since(clockZero)))
+	r.busyAt.Store(int64(time.Since(processStart)))
 	if !cu.current.CompareAndSwap(nil, r) {
 		cancel()
 		return
@@ -110,7 +118,7 @@ func (cu *catchUp) mayHelp() bool {
 	if r == nil || r.ctx.Err() != nil {
 		return true // the supervisor starts one, and asks again
 	}
-	idle := time.Since(clockZero) - time.Duration(max(r.busyAt.Load(), r.spooler.fetchedAt.Load()))
+	idle := time.Since(processStart) - time.Duration(max(r.busyAt.Load(), r.spooler.fetchedAt.Load()))
 	return !r.spooler.hopeless.Load() && !r.refused.Load() && idle < catchUpPatience+cu.cfg.Patience
 }
 
@@ -150,7 +158,7 @@ func (r *catchUpRun) run(startSpooler func()) (done bool) {
 			continue
 		}
 		if replaying.End <= end {
-			r.busyAt.Store(int64(time.Since(clockZero)))
+			r.busyAt.Store(int64(time.Since(processStart)))
 		}
 		r.trim(h, end, size)
 		r.report(replaying, replaying.End > end)
@@ -207,7 +215,7 @@ func (r *catchUpRun) feed(h xlog.History, rep wal.Report, replaying wal.Segment)
 			return fmt.Errorf("put segment %s into pg_wal: %w", seg.Name(), err)
 		}
 		r.fed = seg.End
-		r.busyAt.Store(int64(time.Since(clockZero)))
+		r.busyAt.Store(int64(time.Since(processStart)))
 		r.upstream.fed.Store(true)
 	}
 	return nil
@@ -220,7 +228,7 @@ func (r *catchUpRun) checkContinues(h xlog.History, rep wal.Report, seg wal.Segm
 		return errors.New("the local WAL has diverged from the cluster's")
 	}
 	overlap := max(wal.LSN(rep.End), seg.Start) - seg.Start
-	theirs, err := readPrefix(r.spooler.spool.path(seg), max(overlap, pageSize))
+	theirs, err := readPrefix(r.spooler.spool.path(seg), max(overlap, wal.PageSize))
 	if err != nil {
 		return err
 	}
@@ -294,3 +302,6 @@ func writeHistories(dir string, h xlog.History, t cluster.Timeline) error {
 	}
 	return nil
 }
+
+// processStart is the origin for monotonic timestamps.
+var processStart = time.Now()

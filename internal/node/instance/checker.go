@@ -43,13 +43,14 @@ const (
 // would not. It has its own goroutine, so a poll never waits for it.
 type checker struct {
 	*env
-	config     *pgConfig
-	observed   *observations
-	data       *dataDirectory
-	postmaster *postmaster
-	sessions   *sessions
-	failures   *startFailures
-	work       *worker
+	config             *pgConfig
+	observed           *observations
+	data               *dataDirectory
+	postmaster         *postmaster
+	sessions           *sessions
+	failures           *startFailures
+	work               *worker
+	checkReplacedPages func()
 
 	nextConf, storedConf confCache // as a start would have it, and as it is on disk
 
@@ -74,8 +75,7 @@ type checker struct {
 		replayed cluster.LSN // when it last moved
 		movedAt  time.Time
 	}
-	slow              slowReplay
-	noReplacedPagesAt int64 // one more than pagesKept when their directory was last empty
+	slow slowReplay
 
 	mu           sync.Mutex
 	last         checkResult
@@ -87,11 +87,18 @@ type checker struct {
 	invalidConf bool
 }
 
+// newChecker does no I/O.
+func newChecker(en *env, config *pgConfig, seen *observations, data *dataDirectory, pm *postmaster,
+	ss *sessions, failures *startFailures, work *worker, checkReplacedPages func()) *checker {
+	return &checker{env: en, config: config, observed: seen, data: data, postmaster: pm,
+		sessions: ss, failures: failures, work: work, checkReplacedPages: checkReplacedPages}
+}
+
 // ReportNodeFile records why the agent or Postgres would not start with node.yaml as it is on disk, or nil.
-func (i *Instance) ReportNodeFile(err error) {
-	i.checker.mu.Lock()
-	defer i.checker.mu.Unlock()
-	i.checker.nodeFile = err
+func (ck *checker) ReportNodeFile(err error) {
+	ck.mu.Lock()
+	defer ck.mu.Unlock()
+	ck.nodeFile = err
 }
 
 func (ck *checker) nodeFileError() error {
@@ -137,14 +144,14 @@ func (ck *checker) run(ctx context.Context) {
 func (ck *checker) check(ctx context.Context, previous checkResult) (r checkResult) {
 	var invalid, edited, inherited, unportable string
 	var files dircheck.Finding
-	if ck.hasUsableData() {
+	if ck.data.hasUsableData() {
 		seen, s := ck.observed.last()
-		next := ck.probeOf(ck.nextConf.read(ck.env, &pgConfig{env: ck.env, own: ck.config.userConfig()}))
-		conf := next.conf
-		invalid, edited, files = errorText(ck.checkConfig(ctx, next, seen)), errorText(ck.checkEditedHBA()), ck.scan()
+		conf := ck.nextConf.read(ck.env, newPGConfig(ck.env, ck.config.userConfig()))
+		next := newStartProbe(ck.env, conf, ck.postmaster.runningPID())
+		invalid, edited, files = errorText(ck.checkConfig(ctx, next, seen)), errorText(checkEditedHBA(ck.env)), ck.scan()
 		ck.noteConf(conf, invalid == "")
-		if unportable = errorText(ck.checkPortable(conf)); s != nil {
-			ck.recordLayout()
+		if unportable = errorText(checkPortable(ck.env, conf)); s != nil {
+			ck.data.recordLayout()
 		}
 		if _, answeredAt := ck.observed.lastActivity(); s != nil && time.Since(answeredAt) < checkInterval {
 			if r.of = s; previous.of == s && ck.postmaster.current() == s {
@@ -190,17 +197,6 @@ func errorText(err error) string {
 	return err.Error()
 }
 
-// probe prepares a startProbe for a start with own.
-func (ck *checker) probe(own Own) startProbe { return ck.probeOf(ck.nextStart(own)) }
-
-func (ck *checker) probeOf(conf *confFiles) startProbe {
-	p := startProbe{env: ck.env, conf: conf}
-	if s := ck.postmaster.current(); s != nil {
-		p.running = s.PID
-	}
-	return p
-}
-
 // checkConfig says why Postgres would not start, or rejects its pg_hba.conf. It runs postgres when the
 // configuration or a file that it names has changed, and at intervals because the host may change too.
 func (ck *checker) checkConfig(ctx context.Context, next startProbe, seen cluster.Postgres) error {
@@ -214,7 +210,7 @@ func (ck *checker) checkConfig(ctx context.Context, next startProbe, seen cluste
 		}
 		p.digest, p.at, p.err = digest, time.Now(), err
 	}
-	err := cmp.Or(p.err, ck.checkValues(next.conf), next.checkSlots())
+	err := cmp.Or(p.err, next.checkWithoutServer())
 	if err == nil && seen.ReloadRejected {
 		return ck.rejectedRule(ctx)
 	}
@@ -253,7 +249,7 @@ func (ck *checker) query(ctx context.Context, sql string, args []any, dest ...an
 
 // scan checks the top of the data directory, and all of it as often as 0.2% of a CPU allows.
 func (ck *checker) scan() dircheck.Finding {
-	top := ck.scanData(false)
+	top := ck.data.scanData(false)
 	if top.Severity < dircheck.BreaksCopy && time.Now().After(ck.scanned.next) {
 		ck.scanned.finding, ck.scanned.next = dircheck.Finding{}, time.Now().Add(slowCheckInterval)
 		_ = ck.user.as(func() error {

@@ -27,8 +27,8 @@ func TestConfiguredLimits(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	en := &env{cfg: Config{DataDir: dir}}
-	if got, want := en.readConfFiles(nil).limits(), (wal.Limits{64, 8, 16, 0, 128}); got != want {
+	en := &env{cfg: envConfig{DataDir: dir}}
+	if got, want := readConfFiles(en, nil).limits(), (wal.Limits{64, 8, 16, 0, 128}); got != want {
 		t.Errorf("limits %v, want %v", got, want)
 	}
 }

@@ -23,14 +23,14 @@ import (
 const layoutName = "layout.json"
 
 // tablespaceVersion starts the name of the directory that this major version has in a tablespace.
-func (en *env) tablespaceVersion() string { return fmt.Sprintf("PG_%d_", en.major) }
+func (sa *stagingArea) tablespaceVersion() string { return fmt.Sprintf("PG_%d_", sa.major) }
 
 // recordLayout saves the data directory's layout if it has changed. It reports false, and
 // returns the saved one, if the directory has none.
-func (en *env) recordLayout() (l disklayout.Layout, current bool) {
-	path := filepath.Join(en.cfg.StateDir, layoutName)
+func (dd *dataDirectory) recordLayout() (l disklayout.Layout, current bool) {
+	path := filepath.Join(dd.cfg.StateDir, layoutName)
 	saved, _ := os.ReadFile(path)
-	l, err := disklayout.Read(en.cfg.DataDir)
+	l, err := disklayout.Read(dd.cfg.DataDir)
 	if err != nil {
 		l = disklayout.Layout{}
 		if json.Unmarshal(saved, &l) != nil || l.Format > disklayout.Format {
@@ -39,7 +39,7 @@ func (en *env) recordLayout() (l disklayout.Layout, current bool) {
 		return l, false
 	}
 	if text, _ := json.Marshal(l); !slices.Equal(text, saved) && (saved != nil || l.WAL != "" || len(l.Tablespaces)+len(l.Links) > 0) {
-		_ = en.writeDurable(path, text) // the next poll tries again
+		_ = dd.writeDurable(path, text) // the next poll tries again
 	}
 	return l, true
 }
@@ -69,7 +69,7 @@ func (p *clonePlan) all() []placement { return append([]placement{p.wal}, p.spac
 // planLayout keeps the WAL and each tablespace where this host has them. A tablespace that is
 // new here goes to its location on the upstream.
 func (rb *rebuilder) planLayout(ctx context.Context, c *pgx.Conn, b basis) (*clonePlan, error) {
-	old, current := rb.recordLayout()
+	old, current := rb.data.recordLayout()
 	p := &clonePlan{old: old}
 	known := append(slices.Collect(maps.Values(old.Tablespaces)), old.WAL)
 	if current {
@@ -77,7 +77,7 @@ func (rb *rebuilder) planLayout(ctx context.Context, c *pgx.Conn, b basis) (*clo
 	}
 	round := "-" + strconv.FormatInt(time.Now().UnixNano(), 36)
 	place := func(x *placement, location string) {
-		copies, err := disklayout.Copies(location, rb.tablespaceVersion())
+		copies, err := disklayout.Copies(location, rb.staging.tablespaceVersion())
 		if err == nil {
 			err = rb.user.as(func() error { return checkWritable(location) })
 		}
@@ -147,19 +147,19 @@ func (rb *rebuilder) deleteFirst(p *clonePlan, size int64) (first bool, err erro
 		disks[st.Dev] = cmp.Or(disks[st.Dev], &disk{path: path})
 		return disks[st.Dev]
 	}
-	diskOf("").clone, diskOf("").old = size-treeSize(rb.newDir()), treeSize(rb.cfg.DataDir) // a clone may be resumed
+	diskOf("").clone, diskOf("").old = size-treeSize(rb.staging.newDir()), treeSize(rb.cfg.DataDir) // a clone may be resumed
 	diskOf(p.wal.location).clone += p.walBytes
 	for _, x := range p.spaces {
 		diskOf("").clone -= x.size
 		diskOf(x.location).clone += x.size - treeSize(x.dir)
 	}
 	for _, location := range p.owned {
-		copies, _ := disklayout.Copies(location, rb.tablespaceVersion())
+		copies, _ := disklayout.Copies(location, rb.staging.tablespaceVersion())
 		for _, path := range copies {
 			diskOf(location).old += treeSize(path)
 		}
 	}
-	expendable := rb.rewindInterrupted() || rb.cfg.Spare != nil && rb.cfg.Spare()
+	expendable := rb.data.rewindInterrupted() || rb.agent.Spare != nil && rb.agent.Spare()
 	for _, d := range disks {
 		if d.free, err = freeSpaceFor(d.path); err != nil {
 			return false, err
@@ -207,7 +207,7 @@ func (rb *rebuilder) removeOldCopies(p *clonePlan, keep []placement) error {
 	return rb.user.as(func() (err error) {
 		for _, location := range p.owned {
 			if !slices.ContainsFunc(keep, func(x placement) bool { return x.location == location }) {
-				if err := disklayout.RemoveCopies(location, rb.tablespaceVersion()); err != nil {
+				if err := disklayout.RemoveCopies(location, rb.staging.tablespaceVersion()); err != nil {
 					return err
 				}
 			}
@@ -217,6 +217,6 @@ func (rb *rebuilder) removeOldCopies(p *clonePlan, keep []placement) error {
 }
 
 // settleLayout moves an installed clone's WAL and tablespaces out of their stages.
-func (en *env) settleLayout() error {
-	return en.user.as(func() error { return disklayout.Settle(en.cfg.DataDir, en.tablespaceVersion()) })
+func (sa *stagingArea) settleLayout() error {
+	return sa.user.as(func() error { return disklayout.Settle(sa.cfg.DataDir, sa.tablespaceVersion()) })
 }

@@ -27,17 +27,17 @@ type settingsCache struct {
 }
 
 // ClusterSettings returns the cluster-wide settings that this node last learned.
-func (i *Instance) ClusterSettings() cluster.Settings {
-	s, _ := i.config.shared.get()
+func (sr *settingsReporter) ClusterSettings() cluster.Settings {
+	s, _ := sr.config.shared.get()
 	return s
 }
 
-func (en *env) settingsCachePath() string {
+func settingsCachePath(en *env) string {
 	return filepath.Join(en.cfg.StateDir, "cluster-settings.json")
 }
 
 func (cs *clusterSettings) load(en *env) {
-	cache, _, err := (&statefile.File[settingsCache]{Path: en.settingsCachePath()}).Load()
+	cache, _, err := (&statefile.File[settingsCache]{Path: settingsCachePath(en)}).Load()
 	if cs.current = cache.Settings; err != nil {
 		en.log.Warn("cannot read cached cluster-wide settings; waiting for the cluster state", "error", err)
 	}
@@ -64,6 +64,15 @@ func (cs *clusterSettings) markSaved(s cluster.Settings) {
 	cs.unsaved = !pgsettings.Equal(cs.current, s)
 }
 
+// cacheShared writes the cluster-wide settings to the state directory.
+func (cf *pgConfig) cacheShared(s cluster.Settings) error {
+	b, err := json.Marshal(settingsCache{Format: 1, Settings: s})
+	if err != nil {
+		return err
+	}
+	return writePrivate(settingsCachePath(cf.env), b)
+}
+
 // with adds the cluster-wide settings and rules, which take precedence.
 func (o Own) with(s cluster.Settings) Own {
 	if s.Revision > 0 {
@@ -79,27 +88,24 @@ func (cf *pgConfig) userConfig() Own {
 }
 
 // SetClusterSettings makes every later start use s and queues a reload. It does not block.
-func (i *Instance) SetClusterSettings(s cluster.Settings) {
-	if i.config.shared.set(s) {
-		i.work.add(task{files: i.saveClusterSettings})
+func (sr *settingsReporter) SetClusterSettings(s cluster.Settings) {
+	if sr.config.shared.set(s) {
+		sr.work.add(task{files: sr.saveClusterSettings})
 	}
 }
 
 // saveClusterSettings runs on the worker. After a failure watchSettings queues it again.
-func (i *Instance) saveClusterSettings(context.Context) error {
-	s, _ := i.config.shared.get()
-	b, err := json.Marshal(settingsCache{Format: 1, Settings: s})
-	if err == nil {
-		err = writePrivate(i.settingsCachePath(), b)
-	}
-	if i.postmaster.current() != nil {
-		err = errors.Join(err, i.reloadConfig())
+func (sr *settingsReporter) saveClusterSettings(context.Context) error {
+	s, _ := sr.config.shared.get()
+	err := sr.config.cacheShared(s)
+	if sr.postmaster.current() != nil {
+		err = errors.Join(err, sr.reloadConfig())
 	}
 	if err != nil {
-		i.log.Error("cannot apply cluster-wide settings", "revision", s.Revision, "error", err)
+		sr.log.Error("cannot apply cluster-wide settings", "revision", s.Revision, "error", err)
 		return nil
 	}
-	i.config.shared.markSaved(s)
-	i.log.Info("applied cluster-wide settings", "revision", s.Revision)
+	sr.config.shared.markSaved(s)
+	sr.log.Info("applied cluster-wide settings", "revision", s.Revision)
 	return nil
 }

@@ -20,6 +20,11 @@ type commitAudit struct {
 	loweredOf *server
 }
 
+// newCommitAudit does no I/O.
+func newCommitAudit(en *env, pm *postmaster, ss *sessions) *commitAudit {
+	return &commitAudit{env: en, postmaster: pm, sessions: ss}
+}
+
 // loweredSQL lists roles, databases and subscriptions with a weakened synchronous_commit;
 // session settings are not visible. A subscription defaults to off and then confirms changes
 // that the next primary may lack. That of `holdfast import` confirms only replicated changes.

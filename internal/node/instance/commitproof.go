@@ -47,7 +47,7 @@ func (p *commitProof) missing(wroteAt, now time.Time) Unproven {
 }
 
 // Unproven is meaningful only on a primary that admits clients.
-func (i *Instance) Unproven() Unproven {
-	wroteAt, _ := i.observed.lastActivity()
-	return i.prober.proof.missing(wroteAt, time.Now())
+func (pb *prober) Unproven() Unproven {
+	wroteAt, _ := pb.observed.lastActivity()
+	return pb.proof.missing(wroteAt, time.Now())
 }

@@ -21,7 +21,7 @@ func (cc *confCache) read(en *env, next *pgConfig) *confFiles {
 	if c := cc.last.Load(); c != nil && sameOwn(c.next, next) && en.user.as(c.stamps.verify) == nil {
 		return c
 	}
-	c := en.readConfFiles(next)
+	c := readConfFiles(en, next)
 	cc.last.Store(c)
 	return c
 }

@@ -40,7 +40,7 @@ func TestConfCache(t *testing.T) {
 	for name, change := range changes {
 		t.Run(name, func(t *testing.T) {
 			var cache confCache
-			en := &env{cfg: Config{DataDir: dirs[name]}}
+			en := &env{cfg: envConfig{DataDir: dirs[name]}}
 			for deadline := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
 				first := cache.read(en, &pgConfig{env: en})
 				if first.values["work_mem"] != "8MB" || time.Now().After(deadline) {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -16,35 +15,35 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 )
 
-// CheckFiles says why Postgres would not start or a copy of its data directory would fail. Such errors
+// checkNextStart says why Postgres would not start or a copy of its data directory would fail. Such errors
 // do not keep the agent from starting, since its vote is needed. Without a data directory, it tries
 // the settings on an empty server.
-func CheckFiles(ctx context.Context, cfg Config) error {
+func checkNextStart(ctx context.Context, cfg envConfig, own Own) error {
 	u, err := lookupUser(cfg.OSUser)
 	if err != nil {
 		return err
 	}
-	en := &env{cfg: cfg, user: u, log: slog.New(slog.DiscardHandler)}
+	en := newEnv(ctx, cfg, u, nil)
 	if en.major, en.minor, err = en.version(ctx); err != nil {
 		return err
 	}
-	var shared clusterSettings
-	shared.load(en)
-	own := cfg.with(shared.current)
-	if en.hasUsableData() {
+	config := newPGConfig(en, own)
+	config.shared.load(en)
+	own, data := config.userConfig(), newDataDirectory(en, config)
+	if data.hasUsableData() {
 		running := 0
 		if all := slices.DeleteFunc(proc.InDataDir(cfg.DataDir), func(p proc.Process) bool { return !p.IsPostmaster() }); len(all) > 0 {
 			running = all[0].PID
 		}
-		if err := en.checkLayout(); err != nil {
+		if err := data.checkLayout(); err != nil {
 			return err
 		}
-		return en.checkFiles(ctx, startProbe{env: en, conf: en.nextStart(own), running: running}, dircheck.BreaksCopy)
+		return newStartProbe(en, nextStart(en, own), running).checkFiles(ctx, data, dircheck.BreaksCopy)
 	}
 	if len(own.Settings) == 0 {
 		return nil
 	}
-	problems, err := trialServer{env: en, own: own}.run(ctx)
+	problems, err := runTrial(ctx, en, own, false)
 	if len(problems) > 0 {
 		return errors.New(strings.Join(problems, "; "))
 	}
@@ -52,35 +51,37 @@ func CheckFiles(ctx context.Context, cfg Config) error {
 }
 
 // CheckRestart says why Postgres should not be restarted, or returns nil.
-func (i *Instance) CheckRestart(ctx context.Context) error {
-	if err := i.checkFiles(ctx, i.checker.probe(i.config.userConfig()), dircheck.BreaksServer); err != nil {
+func (ck *checker) CheckRestart(ctx context.Context) error {
+	next := newStartProbe(ck.env, nextStart(ck.env, ck.config.userConfig()), ck.postmaster.runningPID())
+	if err := next.checkFiles(ctx, ck.data, dircheck.BreaksServer); err != nil {
 		return err
 	}
-	return i.checker.rejectedRule(ctx)
+	return ck.rejectedRule(ctx)
 }
 
-func (en *env) checkFiles(ctx context.Context, next startProbe, least dircheck.Severity) error {
-	if f := en.scanData(true); f.Severity >= least {
+// checkFiles refuses a problem in the data directory that is at least that severe, and then probes a start.
+func (p startProbe) checkFiles(ctx context.Context, data *dataDirectory, least dircheck.Severity) error {
+	if f := data.scanData(true); f.Severity >= least {
 		return errors.New(f.Text)
 	}
-	return cmp.Or(next.parseAndRun(ctx), en.checkEditedHBA())
+	return cmp.Or(p.parseAndRun(ctx), checkEditedHBA(p.env))
 }
 
-func (en *env) hasUsableData() bool {
-	return exists(filepath.Join(en.cfg.DataDir, incarnationName)) && !en.rewindInterrupted() && !en.converting.Load() && !en.hasOtherMajor()
+func (dd *dataDirectory) hasUsableData() bool {
+	return exists(filepath.Join(dd.cfg.DataDir, incarnationName)) && !dd.rewindInterrupted() && !dd.converting.Load() && !dd.hasOtherMajor()
 }
 
-func (en *env) scanData(deep bool) (f dircheck.Finding) {
-	_ = en.user.as(func() error {
-		f = dircheck.Scan(en.cfg.DataDir, deep)
+func (dd *dataDirectory) scanData(deep bool) (f dircheck.Finding) {
+	_ = dd.user.as(func() error {
+		f = dircheck.Scan(dd.cfg.DataDir, deep)
 		return nil
 	})
 	return f
 }
 
 // parseConfig has Postgres read its configuration files as it does at a start.
-func (en *env) parseConfig(ctx context.Context) error {
-	c := en.command(ctx, "postgres", "-C", "port", "-D", en.cfg.DataDir, "-c", "data_directory="+en.cfg.DataDir,
+func (p startProbe) parseConfig(ctx context.Context) error {
+	c := p.command(ctx, "postgres", "-C", "port", "-D", p.cfg.DataDir, "-c", "data_directory="+p.cfg.DataDir,
 		"-c", "log_line_prefix=", "-c", "log_min_messages=warning", "-c", "log_destination=stderr", "-c", "lc_messages=C")
 	var stderr strings.Builder
 	c.Stderr = &stderr
@@ -91,13 +92,13 @@ func (en *env) parseConfig(ctx context.Context) error {
 }
 
 // checkValues finds settings that parse, but fail a start or every login.
-func (en *env) checkValues(c *confFiles) error {
+func (p startProbe) checkValues(c *confFiles) error {
 	if n, reserved := c.integer("max_connections", 100), reservedConnections+c.integer("reserved_connections", 0); n <= reserved {
 		return fmt.Errorf("max_connections is %d, but %d connections are reserved: raise it", n, reserved)
 	}
 	for _, setting := range []string{"shared_preload_libraries", "session_preload_libraries"} {
 		for name := range strings.SplitSeq(c.values[setting], ",") {
-			if name = strings.Trim(name, "\" \t"); name != "" && en.libraryMissing(name, c.values["dynamic_library_path"]) {
+			if name = strings.Trim(name, "\" \t"); name != "" && p.libraryMissing(name, c.values["dynamic_library_path"]) {
 				return fmt.Errorf("%s names %q, which is not installed: install it or remove it from the setting", setting, name)
 			}
 		}
@@ -113,8 +114,8 @@ func (en *env) checkValues(c *confFiles) error {
 var libraryDirs = []string{"lib", "lib/postgresql", "lib64", "lib64/pgsql", "lib64/postgresql"}
 
 // libraryMissing searches as Postgres does. It reports false if $libdir is unknown.
-func (en *env) libraryMissing(name, searchPath string) bool {
-	prefix := filepath.Dir(filepath.Dir(resolveSymlinks(filepath.Join(en.cfg.BinDir, "postgres"))))
+func (p startProbe) libraryMissing(name, searchPath string) bool {
+	prefix := filepath.Dir(filepath.Dir(resolveSymlinks(filepath.Join(p.cfg.BinDir, "postgres"))))
 	i := slices.IndexFunc(libraryDirs, func(dir string) bool { return exists(filepath.Join(prefix, dir, "plpgsql.so")) })
 	if i < 0 {
 		return false
@@ -125,7 +126,7 @@ func (en *env) libraryMissing(name, searchPath string) bool {
 	}
 	for _, path := range candidates {
 		if path = strings.Replace(path, "$libdir", filepath.Join(prefix, libraryDirs[i]), 1); !filepath.IsAbs(path) {
-			path = filepath.Join(en.cfg.DataDir, path)
+			path = filepath.Join(p.cfg.DataDir, path)
 		}
 		for _, suffix := range []string{"", ".so"} {
 			if info, err := os.Stat(path + suffix); err == nil && !info.IsDir() {
@@ -137,7 +138,7 @@ func (en *env) libraryMissing(name, searchPath string) bool {
 }
 
 // checkEditedHBA finds invalid rules that someone added to the generated pg_hba.conf files.
-func (en *env) checkEditedHBA() error {
+func checkEditedHBA(en *env) error {
 	generated := hbaText(accessOpen, nil, false)
 	for _, path := range []string{en.hbaPath(), filepath.Join(en.cfg.DataDir, "pg_hba.conf")} {
 		text, _ := en.readAsPostgres(path)

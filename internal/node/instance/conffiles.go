@@ -26,14 +26,14 @@ type confFiles struct {
 	budget int       // files left to read, which ends include cycles
 }
 
-func (en *env) newConfFiles(next *pgConfig) *confFiles {
+func newConfFiles(en *env, next *pgConfig) *confFiles {
 	return &confFiles{values: map[string]string{}, digest: sha256.New(), skip: en.cfg.RunDir, next: next, budget: 200, texts: map[string][]byte{}, stamps: newFileStamps()}
 }
 
 // readConfFiles reads the data directory's configuration, without the files on tmpfs. If next is not
 // nil, the result is that of a managed start with next.
-func (en *env) readConfFiles(next *pgConfig) *confFiles {
-	c := en.newConfFiles(next)
+func readConfFiles(en *env, next *pgConfig) *confFiles {
+	c := newConfFiles(en, next)
 	durable := ""
 	if next != nil {
 		durable = next.durableText(ssnBlockAll)
@@ -51,7 +51,7 @@ const autoConfName = "postgresql.auto.conf"
 
 // nextStart reads the configuration that a start would have with own, which includes the
 // cluster-wide settings.
-func (en *env) nextStart(own Own) *confFiles { return en.readConfFiles(&pgConfig{env: en, own: own}) }
+func nextStart(en *env, own Own) *confFiles { return readConfFiles(en, newPGConfig(en, own)) }
 
 func (c *confFiles) read(path string) {
 	if c.budget--; c.budget < 0 || filepath.Dir(path) == c.skip {

@@ -33,13 +33,17 @@ type pgConfig struct {
 	durSSN cluster.SSN // in the durable configuration
 }
 
+// newPGConfig returns the configuration for the user's settings. It does no I/O.
+func newPGConfig(en *env, own Own) *pgConfig {
+	return &pgConfig{env: en, own: own, durSSN: ssnBlockAll}
+}
+
 // The durable configuration denies writes and replication. It includes the permit, a file on
 // tmpfs that grants them. postgresql.conf belongs to the user except for its last line.
 const (
-	durableName    = "holdfast.conf"
-	permitName     = "permit.conf"
-	listenConfName = "place.conf"
-	includeLine    = "include = '" + durableName + "'"
+	durableName = "holdfast.conf"
+	permitName  = "permit.conf"
+	includeLine = "include = '" + durableName + "'"
 )
 
 // managedSetting is a setting that holdfast forces.
@@ -173,7 +177,7 @@ func (cf *pgConfig) durableText(ssn cluster.SSN) string {
 	}
 	slotCap := own.SlotCap
 	if slotCap <= 0 {
-		slotCap = slotCapFor(cf.walDiskSize())
+		slotCap = slotCapFor(walDiskSize(cf.env))
 	}
 	for _, m := range durableSettings(ssnText(cf.cfg.Cluster, ssn), slotCap, cf.cfg.Reader) {
 		if m.known(cf.major) {
@@ -181,8 +185,8 @@ func (cf *pgConfig) durableText(ssn cluster.SSN) string {
 		}
 	}
 	b.WriteString(archiverText(own.Settings))
-	for _, name := range []string{permitName, listenConfName} {
-		fmt.Fprintf(&b, "include_if_exists = %s\n", quoteValue(filepath.Join(cf.cfg.RunDir, name)))
+	for _, path := range []string{filepath.Join(cf.cfg.RunDir, permitName), cf.listenConfPath()} {
+		fmt.Fprintf(&b, "include_if_exists = %s\n", quoteValue(path))
 	}
 	return b.String()
 }

@@ -22,6 +22,11 @@ type conflictResolver struct {
 	since    time.Time // when replay reached that position, or was last checked
 }
 
+// newConflictResolver does no I/O.
+func newConflictResolver(en *env, config *pgConfig, pm *postmaster) *conflictResolver {
+	return &conflictResolver{env: en, config: config, postmaster: pm}
+}
+
 const (
 	// maxQueryDelay is max_standby_streaming_delay, at Postgres's default.
 	maxQueryDelay = 30 * time.Second

@@ -25,29 +25,29 @@ func (ck *checker) noteConf(c *confFiles, valid bool) {
 
 // ConfigFiles returns the configuration files in the data directory, by their paths in it. While
 // Postgres could not start with them, it returns the last ones with which it could, or none.
-func (i *Instance) ConfigFiles() map[string][]byte {
-	files, texts := map[string][]byte{}, i.checker.storedConf.read(i.env, nil).texts
-	i.checker.mu.Lock()
-	if i.checker.invalidConf {
-		texts = i.checker.validConf
+func (ck *checker) ConfigFiles() map[string][]byte {
+	files, texts := map[string][]byte{}, ck.storedConf.read(ck.env, nil).texts
+	ck.mu.Lock()
+	if ck.invalidConf {
+		texts = ck.validConf
 	}
-	i.checker.mu.Unlock()
+	ck.mu.Unlock()
 	for path, text := range texts {
-		if name, inside := i.inDataDir(path); inside && text != nil {
+		if name, inside := inDataDir(ck.env, path); inside && text != nil {
 			files[name] = text
 		}
 	}
 	return files
 }
 
-func (en *env) inDataDir(path string) (name string, inside bool) {
+func inDataDir(en *env, path string) (name string, inside bool) {
 	name, err := filepath.Rel(en.cfg.DataDir, path)
 	return name, err == nil && filepath.IsLocal(name)
 }
 
 // checkPortable refuses configuration that does not reach a clone. PostgreSQL copies only the data
 // directory, and skips symbolic links in it.
-func (en *env) checkPortable(c *confFiles) error {
+func checkPortable(en *env, c *confFiles) error {
 	const advice = "copy it into the data directory and include it by a relative path, or use include_if_exists for a file that each host provides"
 	required := map[string]bool{}
 	for path := range c.texts {
@@ -55,14 +55,14 @@ func (en *env) checkPortable(c *confFiles) error {
 	}
 	for _, x := range c.includes {
 		path := filepath.Join(filepath.Dir(x.file), x.value)
-		_, fromInside := en.inDataDir(x.file)
-		_, inside := en.inDataDir(path)
+		_, fromInside := inDataDir(en, x.file)
+		_, inside := inDataDir(en, path)
 		if required[path] = x.directive != "include_if_exists"; required[path] && fromInside && (!inside || filepath.IsAbs(x.value)) {
 			return fmt.Errorf("%s includes %s, which clones and backups do not get, so a new standby would not start: %s", x.file, x.value, advice)
 		}
 	}
 	for _, path := range slices.Sorted(maps.Keys(required)) {
-		if name, inside := en.inDataDir(path); required[path] && inside && throughLink(en.cfg.DataDir, name) {
+		if name, inside := inDataDir(en, path); required[path] && inside && throughLink(en.cfg.DataDir, name) {
 			return fmt.Errorf("%s is reached through a symbolic link, which clones and backups skip, so a new standby would lack it: replace the link with a copy", path)
 		}
 	}
@@ -81,6 +81,6 @@ func throughLink(dir, name string) bool {
 }
 
 // checkLayout refuses a data directory that cannot be cloned to another host or rebuilt as it is.
-func (en *env) checkLayout() error {
-	return cmp.Or(en.checkPortable(en.readConfFiles(nil)), disklayout.CheckMounts(resolveSymlinks(en.cfg.DataDir)))
+func (dd *dataDirectory) checkLayout() error {
+	return cmp.Or(checkPortable(dd.env, readConfFiles(dd.env, nil)), disklayout.CheckMounts(resolveSymlinks(dd.cfg.DataDir)))
 }

@@ -21,7 +21,10 @@ type Crash struct {
 }
 
 // LastCrash returns the latest crash since the agent started, or nil. It does not block.
-func (i *Instance) LastCrash() *Crash { return i.lastCrash.Load() }
+func (pm *postmaster) LastCrash() *Crash { return pm.lastCrash.Load() }
+
+// countOOMKills lets a later crash be attributed to the kernel. Call it every few seconds.
+func (pm *postmaster) countOOMKills() { pm.oomKills.poll() }
 
 // killedProcess matches the message of the postmaster's report.
 var killedProcess = regexp.MustCompile(`^LOG:  (?:00000: )?([\w "./-]{1,100}) \(PID (\d+)\) was terminated by signal (\d{1,2})\b`)
@@ -64,8 +67,8 @@ func (k kill) describe(recentOOMKill bool) string {
 
 // watchCrash records why s has exited, if that was a signal. exit gives its status, which is nil
 // unless s is the agent's child.
-func (en *env) watchCrash(s *server, exit <-chan *unix.WaitStatus) {
-	log := &logTail{path: en.logPath(), at: s.logOffset}
+func (pm *postmaster) watchCrash(s *server, exit <-chan *unix.WaitStatus) {
+	log := &logTail{path: pm.logPath(), at: s.logOffset}
 	if s.logOffset < 0 {
 		log.at = 0
 		log.lines() // skip what earlier servers have logged
@@ -87,9 +90,9 @@ func (en *env) watchCrash(s *server, exit <-chan *unix.WaitStatus) {
 			return
 		}
 	}
-	crash := &Crash{At: at, Text: k.describe(en.oomKills.poll())}
-	en.log.Error("Postgres crashed", "cause", crash.Text)
-	en.lastCrash.Store(crash)
+	crash := &Crash{At: at, Text: k.describe(pm.oomKills.poll())}
+	pm.log.Error("Postgres crashed", "cause", crash.Text)
+	pm.lastCrash.Store(crash)
 }
 
 // oomWatch follows the kernel's count of OOM kills, which includes those at a cgroup's limit. Only

@@ -28,6 +28,13 @@ type dataDirectory struct {
 	incarnation cluster.Incarnation
 }
 
+// newDataDirectory does no I/O.
+func newDataDirectory(en *env, config *pgConfig) *dataDirectory {
+	dd := &dataDirectory{env: en, config: config}
+	dd.status.read, dd.status.log = dd.readStatus, en.log
+	return dd
+}
+
 const incarnationName = "holdfast.incarnation"
 
 // currentIncarnation returns the incarnation that the agent last installed, or 0.
@@ -77,25 +84,25 @@ func (dd *dataDirectory) saveIncarnation(dir string, n cluster.Incarnation) erro
 const systemName = "system"
 
 // finishInstall completes the installation of a data directory that a crash interrupted.
-func (dd *dataDirectory) finishInstall() error {
-	next, err := readIncarnation(dd.pendingIncarnationPath())
-	if err == nil && next != 0 && !exists(dd.cfg.DataDir) && directoryIncarnation(dd.newDir()) == next {
-		err = errors.Join(os.Rename(dd.newDir(), dd.cfg.DataDir), atomicfile.SyncDir(filepath.Dir(dd.cfg.DataDir))) // crashed between two renames
+func (sa *stagingArea) finishInstall() error {
+	next, err := readIncarnation(sa.data.pendingIncarnationPath())
+	if err == nil && next != 0 && !exists(sa.cfg.DataDir) && directoryIncarnation(sa.newDir()) == next {
+		err = errors.Join(os.Rename(sa.newDir(), sa.cfg.DataDir), atomicfile.SyncDir(filepath.Dir(sa.cfg.DataDir))) // crashed between two renames
 	}
-	if err != nil || next == 0 || next != directoryIncarnation(dd.cfg.DataDir) {
+	if err != nil || next == 0 || next != directoryIncarnation(sa.cfg.DataDir) {
 		return err
 	}
-	dd.log.Info("resuming installation of the data directory")
-	if err := dd.settleLayout(); err != nil {
+	sa.log.Info("resuming installation of the data directory")
+	if err := sa.settleLayout(); err != nil {
 		return err
 	}
-	if err := dd.config.write(ssnBlockAll); err != nil {
+	if err := sa.config.write(ssnBlockAll); err != nil {
 		return err
 	}
-	if err := remove(dd.rewindMarkerPath()); err != nil { // it referred to the old directory
+	if err := remove(sa.data.rewindMarkerPath()); err != nil { // it referred to the old directory
 		return err
 	}
-	return dd.saveIncarnation(dd.cfg.DataDir, next)
+	return sa.data.saveIncarnation(sa.cfg.DataDir, next)
 }
 
 // readIncarnation reads an incarnation file. It returns 0 if the file is missing.
@@ -134,7 +141,7 @@ func (dd *dataDirectory) signalStandby() error {
 }
 
 func (dd *dataDirectory) readStatus() (dirStatus, error) {
-	v := dirStatus{shortage: dd.diskShortage()}
+	v := dirStatus{shortage: diskShortage(dd.cfg.DataDir)}
 	v.free, v.size, _ = diskSpace(filepath.Join(dd.cfg.DataDir, "pg_wal"))
 	var err error
 	if v.exists, err = checkExists(filepath.Join(dd.cfg.DataDir, "PG_VERSION")); err != nil || !v.exists {
@@ -182,4 +189,4 @@ func IsManaged(stateDir string) bool { return exists(filepath.Join(stateDir, "in
 const adoptedName = "adopted"
 
 // Adopted reports whether the first data directory was adopted or restored.
-func (i *Instance) Adopted() bool { return exists(filepath.Join(i.cfg.StateDir, adoptedName)) }
+func (dd *dataDirectory) Adopted() bool { return exists(filepath.Join(dd.cfg.StateDir, adoptedName)) }

@@ -69,7 +69,7 @@ func TestMakingGoesOn(t *testing.T) {
 	// Where names cannot be exchanged, it may end between two renames.
 	put(state("incarnation"), made^1)
 	put(state(pendingIncarnationName), made)
-	if err := os.Rename(b.cfg.DataDir, b.newDir()); err != nil {
+	if err := os.Rename(b.cfg.DataDir, b.staging.newDir()); err != nil {
 		t.Fatal(err)
 	}
 	if err := p.again("b"); err != nil || p.all["b"].Incarnation() != made || !exists(filepath.Join(b.cfg.DataDir, "PG_VERSION")) {
@@ -137,7 +137,7 @@ func TestCloneSparesOthers(t *testing.T) {
 			t.Errorf("%s is gone", f)
 		}
 	}
-	for _, dir := range []string{b.newDir(), b.oldDir()} {
+	for _, dir := range []string{b.staging.newDir(), b.staging.oldDir()} {
 		if exists(dir) {
 			t.Errorf("%s is left", dir)
 		}

@@ -17,8 +17,8 @@ import (
 var AlarmExtensionMissing = alarm.Define("extension-missing")
 
 // ServerPID returns the running postmaster's process ID, or 0.
-func (i *Instance) ServerPID() int {
-	if s := i.postmaster.current(); s != nil && s.managed {
+func (pm *postmaster) ServerPID() int {
+	if s := pm.current(); s != nil && s.managed {
 		return s.PID
 	}
 	return 0
@@ -32,8 +32,8 @@ type Dependencies struct {
 }
 
 // Dependencies reads every database. With an error, it returns those of the databases that it could read.
-func (i *Instance) Dependencies(ctx context.Context) (all Dependencies, err error) {
-	c, err := i.Connect(ctx)
+func (db *databases) Dependencies(ctx context.Context) (all Dependencies, err error) {
+	c, err := db.sessions.connect(ctx)
 	if err != nil {
 		return all, err
 	}
@@ -73,8 +73,8 @@ func (d *Dependencies) read(ctx context.Context, cfg *pgx.ConnConfig) error {
 }
 
 // ReportDependencies records why this member would serve its databases wrongly as the primary, or "".
-func (i *Instance) ReportDependencies(problem string) {
-	i.checker.mu.Lock()
-	defer i.checker.mu.Unlock()
-	i.checker.dependencies = problem
+func (ck *checker) ReportDependencies(problem string) {
+	ck.mu.Lock()
+	defer ck.mu.Unlock()
+	ck.dependencies = problem
 }

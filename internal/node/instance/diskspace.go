@@ -43,7 +43,7 @@ func freeSpaceFor(path string) (int64, error) {
 }
 
 // walDiskSize returns the size of the file system that has or will have pg_wal, or 0.
-func (en *env) walDiskSize() int64 {
+func walDiskSize(en *env) int64 {
 	for path := filepath.Join(en.cfg.DataDir, "pg_wal"); ; path = filepath.Dir(path) {
 		if _, size, err := diskSpace(path); err == nil || path == filepath.Dir(path) {
 			return size
@@ -92,9 +92,9 @@ type shortage struct {
 }
 
 // diskShortage returns the worst shortage of the data directory, the WAL and the tablespaces.
-func (en *env) diskShortage() (worst shortage) {
-	paths := []string{en.cfg.DataDir, filepath.Join(en.cfg.DataDir, "pg_wal")}
-	for i, path := range append(paths, dircheck.Tablespaces(en.cfg.DataDir)...) {
+func diskShortage(dataDir string) (worst shortage) {
+	paths := []string{dataDir, filepath.Join(dataDir, "pg_wal")}
+	for i, path := range append(paths, dircheck.Tablespaces(dataDir)...) {
 		var st unix.Statfs_t
 		if unix.Statfs(path, &st) != nil {
 			continue

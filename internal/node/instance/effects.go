@@ -50,7 +50,7 @@ func (i *Instance) Begin(e cluster.Effect, tell func(cluster.Event)) bool {
 	default:
 		return false
 	}
-	t.tell, t.order = tell, &i.monitor.order
+	t.tell, t.order = tell, i.order
 	i.work.add(t)
 	i.pollNow()
 	return true
@@ -85,10 +85,10 @@ func (i *Instance) standbyTask(e cluster.Effect) task {
 func (i *Instance) saveDurable(x cluster.SaveDurable) task {
 	return task{files: func(context.Context) error {
 		i.config.setDurableSSN(x.SSN)
-		if !exists(filepath.Join(i.cfg.DataDir, "PG_VERSION")) || i.data.currentIncarnation() == 0 || directoryIncarnation(i.cfg.DataDir) != i.data.currentIncarnation() || i.hasOtherMajor() {
+		if !exists(filepath.Join(i.cfg.DataDir, "PG_VERSION")) || i.data.currentIncarnation() == 0 || directoryIncarnation(i.cfg.DataDir) != i.data.currentIncarnation() || i.data.hasOtherMajor() {
 			return nil // missing or unmanaged; a new directory gets the configuration when it is created
 		}
-		if err := i.reloadConfig(); err != nil { // also updates a server left by the previous agent
+		if err := i.settings.reloadConfig(); err != nil { // also updates a server left by the previous agent
 			i.log.Error("cannot write Postgres configuration", "error", err)
 		}
 		return nil
@@ -136,8 +136,8 @@ func (i *Instance) stopPostgres(x cluster.StopPostgres, old *generation) task {
 // may still exit after a timeout was reported.
 func (i *Instance) shutdown(x cluster.Shutdown) task {
 	return task{id: x.ID, rest: func(ctx context.Context) cluster.Done {
-		took := stopwatch{last: time.Now()}
-		end, err := i.lifecycle.cleanShutdown(ctx, x.Within, &took)
+		took := newStopwatch()
+		end, err := i.lifecycle.cleanShutdown(ctx, x.Within, took)
 		d := i.doneWithPoll(ctx, err)
 		took.lap("poll")
 		i.log.Info("shutdown timings", took.args()...)
@@ -157,9 +157,7 @@ func (i *Instance) follow(x cluster.Follow) task {
 			err = i.follower.follow(ctx, p, x)
 		}
 		i.pollNow()
-		w := i.sessions.acquire(ctx)
-		defer i.sessions.release(w)
-		return doneWith(err, i.monitor.pollWith(ctx, w))
+		return doneWith(err, i.monitor.pollOnSpare(ctx))
 	}}
 }
 
@@ -181,7 +179,7 @@ func (i *Instance) promote(x cluster.Promote) task {
 				return i.doneWithPoll(ctx, err)
 			}
 			seen := i.observed.recordPromotion(i.postmaster.current(), h, x.Fork)
-			i.monitor.promotions.accept(seen.Incarnation, x.Timeline)
+			i.promotions.accept(seen.Incarnation, x.Timeline)
 			i.pollNow()
 			i.syncRep.verifyIfNeeded()
 			i.promoter.checkpointForRewind()
@@ -192,7 +190,7 @@ func (i *Instance) promote(x cluster.Promote) task {
 // acceptTimeline records that the observed timeline is the elected primary's own.
 func (i *Instance) acceptTimeline() {
 	if v, _ := i.observed.last(); len(v.History) > 0 {
-		i.monitor.promotions.accept(v.Incarnation, v.History[len(v.History)-1].Timeline)
+		i.promotions.accept(v.Incarnation, v.History[len(v.History)-1].Timeline)
 	}
 }
 

@@ -20,21 +20,21 @@ func externalRules(d accessMode) (rules string) {
 }
 
 // Gateway returns the gateway for this server's external replication clients.
-func (i *Instance) Gateway() *gateway.Gateway {
+func (rc *replicationCA) Gateway() *gateway.Gateway {
 	return &gateway.Gateway{
-		Postgres:         net.JoinHostPort(i.cfg.Address, strconv.Itoa(i.cfg.Port)),
-		ReservedPrefixes: []string{underscored(i.cfg.Cluster) + "_", ssnNobody},
-		Log:              i.log,
+		Postgres:         net.JoinHostPort(rc.cfg.Address, strconv.Itoa(rc.cfg.Port)),
+		ReservedPrefixes: []string{underscored(rc.cfg.Cluster) + "_", ssnNobody},
+		Log:              rc.log,
 		Certificate: func() (tls.Certificate, error) {
-			cert, certErr := i.readAsPostgres(i.certs.tlsPath("server.crt"))
-			key, keyErr := i.readAsPostgres(i.certs.tlsPath("server.key"))
+			cert, certErr := rc.readAsPostgres(rc.tlsPath("server.crt"))
+			key, keyErr := rc.readAsPostgres(rc.tlsPath("server.key"))
 			if err := errors.Join(certErr, keyErr); err != nil {
 				return tls.Certificate{}, err
 			}
 			return tls.X509KeyPair(cert, key)
 		},
 		ClientTLS: func() (*tls.Config, error) {
-			cred, err := i.certs.issueClient(i.cfg.Self)
+			cred, err := rc.issueClient(rc.cfg.Self)
 			if err != nil {
 				return nil, err
 			}

@@ -193,9 +193,7 @@ func TestShutIn(t *testing.T) {
 			p.exec("a", "INSERT INTO public.t (v) SELECT 'all' FROM generate_series(1, 1000)")
 			var end string
 			look := func() cluster.Postgres {
-				w := p.all["c"].sessions.acquire(t.Context())
-				defer p.all["c"].sessions.release(w)
-				return p.all["c"].monitor.pollWith(t.Context(), w)
+				return p.all["c"].monitor.pollOnSpare(t.Context())
 			}
 			p.until(func() error {
 				end = p.query("a", "SELECT flush_lsn::text FROM pg_stat_replication")
@@ -246,9 +244,7 @@ func TestOutOfReach(t *testing.T) {
 	p.do("a", func(id uint64) cluster.Effect { return cluster.Rewind{ID: id, Upstream: p.member("b")} })
 	killTree(p.all["b"])
 	look := func() cluster.Postgres {
-		w := p.all["a"].sessions.acquire(t.Context())
-		defer p.all["a"].sessions.release(w)
-		return p.all["a"].monitor.pollWith(t.Context(), w)
+		return p.all["a"].monitor.pollOnSpare(t.Context())
 	}
 	// What b wrote while its WAL was copied is not in the copy: a moment that cannot be aimed at.
 	const size = 16 << 20
@@ -292,8 +288,7 @@ func TestFollowAnother(t *testing.T) {
 		t.Fatal(err)
 	}
 	next := p.all["c"]
-	w := next.sessions.acquire(t.Context())
-	v := next.monitor.pollWith(t.Context(), w)
+	v := next.monitor.pollOnSpare(t.Context())
 	next.sessions.release(w)
 	if !v.Running || len(v.History) == 0 || v.End == 0 || v.Upstream != "" {
 		t.Errorf("after a restart of the agent it looks %+v", v)
@@ -359,7 +354,7 @@ func TestRecruitHardly(t *testing.T) {
 		t.Fatalf("%+v", report)
 	}
 	// Nobody comes back, though the primary lives, and though the permit says otherwise.
-	back := b.peers.streamConninfo(Endpoint{p.all["a"].cfg.Address, p.all["a"].cfg.Port}, MemberName("trial", p.member("b")), b.credentialPath)
+	back := b.peers.streamConninfo(Endpoint{p.all["a"].cfg.Address, p.all["a"].cfg.Port}, MemberName("trial", p.member("b")), b.peers.credentialPath)
 	if err := b.config.editPermit(func(g *permit) { g.PrimaryConninfo = back }); err != nil {
 		t.Fatal(err)
 	}
@@ -408,7 +403,7 @@ func TestFollowAndCut(t *testing.T) {
 	if d := <-answer; d.OK {
 		t.Fatal("a Follow of before the cut succeeded")
 	}
-	if exists(p.all["b"].credentialPath(clientKey)) {
+	if exists(p.all["b"].peers.credentialPath(clientKey)) {
 		t.Fatal("the credential is back")
 	}
 	p.exec("a", "INSERT INTO public.t (v) VALUES ('x')")
@@ -630,6 +625,7 @@ func TestCloneAnywhere(t *testing.T) {
 	p := newPeers(t, "a", "b")
 	b := p.all["b"]
 	b.cfg.DataDir = filepath.Join(filepath.Dir(b.cfg.DataDir), "not", "there", "yet")
+	b.env.cfg.DataDir = b.cfg.DataDir
 	p.begin("a", "b")
 	if !exists(filepath.Join(b.cfg.DataDir, "PG_VERSION")) {
 		t.Error("it is elsewhere")
@@ -652,7 +648,7 @@ func TestRecloneEnded(t *testing.T) {
 		}
 	})
 	p.until(func() error {
-		if !exists(filepath.Join(b.newDir(), "base")) {
+		if !exists(filepath.Join(b.staging.newDir(), "base")) {
 			return errNotYet
 		}
 		return nil
@@ -669,7 +665,7 @@ func TestRecloneEnded(t *testing.T) {
 		t.Fatalf("incarnation %d in the directory, %d in the state, %d before", directoryIncarnation(b.cfg.DataDir), b.Incarnation(), was)
 	}
 	p.follow("b", "a", 2)
-	for _, dir := range []string{b.newDir(), b.oldDir()} {
+	for _, dir := range []string{b.staging.newDir(), b.staging.oldDir()} {
 		if exists(dir) {
 			t.Errorf("%s is left", dir)
 		}

@@ -15,8 +15,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
-const pageSize = 8192
-
 // fetch copies WAL files from another detached standby. No walreceiver runs, so nothing is
 // acknowledged and the source's replay position does not matter.
 func (fo *follower) fetch(ctx context.Context, x cluster.FetchWAL) error {
@@ -33,11 +31,11 @@ func (fo *follower) fetch(ctx context.Context, x cluster.FetchWAL) error {
 	case mine.End >= x.Until:
 		return nil
 	}
-	at, ok := fo.cfg.Peer(x.From)
+	at, ok := fo.peers.address(x.From)
 	if !ok {
 		return fmt.Errorf("fetch WAL from %s: Postgres address unknown", x.From)
 	}
-	cred, err := fo.cfg.Credential(ctx, x.From)
+	cred, err := fo.peers.credential(ctx, x.From)
 	if err != nil {
 		return fmt.Errorf("get replication credential from %s: %w", x.From, err)
 	}
@@ -46,7 +44,7 @@ func (fo *follower) fetch(ctx context.Context, x cluster.FetchWAL) error {
 		return err
 	}
 	defer closeConn(c)
-	src := remoteWAL{c}
+	src := remoteWAL{conn: c}
 	theirs, err := src.histories(ctx)
 	if err != nil {
 		return fmt.Errorf("list WAL on %s: %w", x.From, err)
@@ -122,7 +120,7 @@ func (fo *follower) fetchAlong(ctx context.Context, src remoteWAL, mine wal.Repo
 		}
 		from, to := first, min(first+size, uint64(until))
 		if t == own && uint64(mine.End) > first {
-			from = uint64(mine.End) &^ (pageSize - 1)
+			from = uint64(mine.End) &^ (wal.PageSize - 1)
 		}
 		name := wal.NthSegment(t, n, size).Name()
 		b, err := src.read(ctx, name, int64(from-first), int64(to-from))
@@ -171,8 +169,8 @@ func writeSegmentFile(dir, name string, size, off uint64, b []byte, have uint64)
 				return err
 			}
 		}
-		if rest := len(b) % pageSize; rest != 0 {
-			b = append(b, make([]byte, pageSize-rest)...) // stale bytes must not seen like a continuation
+		if rest := len(b) % wal.PageSize; rest != 0 {
+			b = append(b, make([]byte, wal.PageSize-rest)...) // stale bytes must not seen like a continuation
 		}
 		if _, err := f.WriteAt(b, int64(off)); err != nil {
 			return err

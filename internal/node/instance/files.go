@@ -43,14 +43,13 @@ func (en *env) writeIfChanged(path, text string) error {
 	return en.writeDurable(path, []byte(text))
 }
 
-// inPostgresDir reports whether path is inside a directory of the Postgres user.
+// inPostgresDir reports whether path is inside a directory of the Postgres user: the data directory,
+// the runtime directory, or one of holdfast's directories beside the data directory.
 func (en *env) inPostgresDir(path string) bool {
-	for _, dir := range []string{en.cfg.DataDir, en.newDir(), en.oldDir(), en.spoolRoot(), en.cfg.RunDir} {
-		if strings.HasPrefix(path, dir+"/") {
-			return true
-		}
+	if rest, beside := strings.CutPrefix(path, en.cfg.DataDir+".holdfast-"); beside {
+		return strings.Contains(rest, "/")
 	}
-	return false
+	return strings.HasPrefix(path, en.cfg.DataDir+"/") || strings.HasPrefix(path, en.cfg.RunDir+"/")
 }
 
 // readAsPostgres reads a file as Postgres's user.

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"path/filepath"
 	"syscall"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -33,22 +32,31 @@ type follower struct {
 	fence fence
 }
 
+// newFollower does no I/O.
+func newFollower(en *env, config *pgConfig, seen *observations, walFiles *walFiles, peers *peerClient,
+	upstream *upstreamState, data *dataDirectory, pm *postmaster, ss *sessions,
+	clients *clientAccess, walCache *walCache, lc *lifecycle, catchUp *catchUp) *follower {
+	return &follower{env: en, config: config, observed: seen, walFiles: walFiles, peers: peers,
+		upstream: upstream, data: data, postmaster: pm, sessions: ss, access: clients,
+		walCache: walCache, lifecycle: lc, catchUp: catchUp}
+}
+
 // follow points the standby at x.Upstream and starts it if necessary.
 func (fo *follower) follow(ctx context.Context, p fenceToken, x cluster.Follow) error {
-	at, ok := fo.cfg.Peer(x.Upstream.Node)
+	at, ok := fo.peers.address(x.Upstream.Node)
 	if !ok {
 		return fmt.Errorf("follow %s: Postgres address unknown", x.Upstream.Node)
 	}
 	if err := fo.postmaster.requireNotPrimary(); err != nil {
 		return err
 	}
-	next := fo.peers.streamConninfo(at, MemberName(fo.cfg.Cluster, x.Name), fo.credentialPath)
+	next := fo.peers.streamConninfo(at, MemberName(fo.cfg.Cluster, x.Name), fo.peers.credentialPath)
 	if fo.isStartingToward(ctx, next) && !fo.upstreamRootsChanged(ctx, x.Upstream.Node) {
 		return nil
 	}
-	took := stopwatch{last: time.Now()}
+	took := newStopwatch()
 	defer func() { fo.log.Info("upstream change timings", took.args()...) }()
-	cred, err := fo.cfg.Credential(ctx, x.Upstream.Node)
+	cred, err := fo.peers.credential(ctx, x.Upstream.Node)
 	if err != nil {
 		return fmt.Errorf("get replication credential from %s: %w", x.Upstream.Node, err)
 	}
@@ -92,7 +100,7 @@ func (fo *follower) follow(ctx context.Context, p fenceToken, x cluster.Follow) 
 	fo.supervise(p, x, at, cred, func() { lacking(errLacksWAL) })
 	s := fo.postmaster.current()
 	if s == nil {
-		fo.lifecycle.failures.pause(ctx)
+		fo.lifecycle.pauseAfterFailures(ctx)
 		fo.awaitUpstream(ctx, at, cred, SlotName(x.Name))
 		took.lap("upstream")
 		if err := fo.lifecycle.startStandby(ctx, fo.walFiles.checkNotDiverged); err != nil {

@@ -60,7 +60,7 @@ func (fo *follower) supervise(p fenceToken, x cluster.Follow, at Endpoint, cred 
 		}
 		slot := SlotName(x.Name)
 		made, _ := fo.isStreaming(p.ctx)
-		fo.catchUp.ensure(p, seq, x, made)
+		fo.catchUp.ensure(p.ctx, seq, x, made)
 		waits := ""
 		for backoff := time.Duration(0); ; backoff = 300 * time.Millisecond {
 			if !wait.Sleep(p.ctx, backoff) || !fo.upstream.isCurrent(seq) {
@@ -75,7 +75,7 @@ func (fo *follower) supervise(p fenceToken, x cluster.Follow, at Endpoint, cred 
 				continue
 			}
 			s, ok := fo.isStreaming(p.ctx)
-			fo.catchUp.ensure(p, seq, x, s)
+			fo.catchUp.ensure(p.ctx, seq, x, s)
 			if was := waits; !ok { // not accepting connections yet
 				if waits = fo.postmaster.awaitedSegment(); waits != "" && waits == was {
 					fo.checkSegment(p.ctx, at, cred, waits)

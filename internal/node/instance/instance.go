@@ -107,10 +107,38 @@ type Config struct {
 	Alarms *alarm.Board `json:"-"`
 }
 
+func (c Config) environment() envConfig {
+	return envConfig{Cluster: c.Cluster, Self: c.Self, BinDir: c.BinDir, DataDir: c.DataDir, StateDir: c.StateDir, RunDir: c.RunDir,
+		ClusterMajor: c.Major, Address: c.Address, Port: c.Port, OSUser: c.OSUser, Reader: c.Reader, Patience: c.Patience, Exe: c.Exe,
+		MemberIDs: c.MemberIDs, Alarms: c.Alarms}
+}
+
+func (c Config) rebuildAgent() rebuildAgent {
+	return rebuildAgent{Sound: c.Sound, Spare: c.Spare, Redundant: c.Redundant, Suspect: c.Suspect, Repair: c.Repair,
+		LinkSet: c.LinkSet, Seed: c.Seed, ArchivedWAL: c.ArchivedWAL, Images: c.Images}
+}
+
+// CheckHost checks the server version, settings, pg_hba rules, port, data directory and disk space.
+func CheckHost(ctx context.Context, cfg Config) []Refusal {
+	return checkHost(ctx, cfg.environment(), cfg.Own)
+}
+
+// CheckDirectory refuses a data directory that this node did not create, unless mayAdopt allows it.
+func CheckDirectory(ctx context.Context, cfg Config, mayAdopt bool) error {
+	return checkDirectory(ctx, cfg.environment(), cfg.Own, mayAdopt)
+}
+
+// CheckFiles says why Postgres would not start or a copy of its data directory would fail.
+func CheckFiles(ctx context.Context, cfg Config) error {
+	return checkNextStart(ctx, cfg.environment(), cfg.Own)
+}
+
 // Instance is one node's Postgres. It routes effects to the parts that own the state. Methods
 // are safe for concurrent use, but Begin must be called from one goroutine.
 type Instance struct {
 	*env
+	cfg    Config
+	order  *eventOrder
 	cancel context.CancelCauseFunc
 	work   *worker
 
@@ -139,17 +167,17 @@ type Instance struct {
 	monitor    *monitor
 	prober     *prober
 	hostLoad   *loadWatch
+	staging    *stagingArea
+	throttle   *throttle
+	databases  *databases
+	upgrader   *upgrader
+	maintainer *maintainer
+	promotions *promotionWatch
 }
-
-// errClosed cancels running operations when the agent stops.
-var errClosed = errors.New("agent is stopping")
 
 // New loads the stored state and takes over a Postgres that an earlier agent left running. It
 // changes the data directory only to finish an interrupted bootstrap or clone.
 func New(cfg Config) (*Instance, error) {
-	if cfg.Log == nil {
-		cfg.Log = slog.New(slog.DiscardHandler)
-	}
 	if err := checkNames(cfg.Cluster, cfg.Self); err != nil {
 		return nil, err
 	}
@@ -171,8 +199,9 @@ func New(cfg Config) (*Instance, error) {
 		i.cancel(err)
 		return nil, err
 	}
-	i.monitor.promotions.load()
-	for _, step := range []func() error{i.releaseOldDirectory, i.installConversion, i.data.discardUnfinished, i.data.finishInstall} {
+	i.promotions.load()
+	installConversion := func() error { return i.staging.installConversion(cfg.Elected) }
+	for _, step := range []func() error{i.staging.releaseOldDirectory, installConversion, i.data.discardUnfinished, i.staging.finishInstall} {
 		if err := step(); err != nil {
 			i.cancel(err)
 			return nil, err
@@ -193,54 +222,52 @@ func New(cfg Config) (*Instance, error) {
 	return i, nil
 }
 
-// assemble wires the parts together without I/O or goroutines. Each part depends only on parts
-// above it.
+// assemble wires the parts together without I/O or goroutines.
 func assemble(cfg Config, user osUser) *Instance {
 	ctx, cancel := context.WithCancelCause(context.Background())
-	en := &env{cfg: cfg, log: cfg.Log, user: user, ctx: ctx, pollRequests: make(chan struct{}, 1)}
-	i := &Instance{env: en, cancel: cancel, work: newWorker(ctx, &en.wg)}
-	i.certs = &replicationCA{env: en}
-	i.config = &pgConfig{env: en, own: cfg.Own, durSSN: ssnBlockAll}
-	i.observed = &observations{env: en}
-	i.serverLog = &serverLog{env: en}
-	i.walFiles = &walFiles{env: en}
-	i.peers = &peerClient{env: en}
-	i.upstream = &upstreamState{env: en}
-	i.data = &dataDirectory{env: en, config: i.config}
-	i.postmaster = &postmaster{env: en, config: i.config}
-	i.sessions = &sessions{env: en, postmaster: i.postmaster}
-	i.access = &clientAccess{env: en, config: i.config, postmaster: i.postmaster}
-	i.walCache = &walCache{env: en, observed: i.observed, postmaster: i.postmaster}
-	i.syncRep = &syncReplication{env: en, config: i.config, observed: i.observed, postmaster: i.postmaster,
-		sessions: i.sessions, work: i.work}
-	i.settings = &settingsReporter{env: en, config: i.config, postmaster: i.postmaster, sessions: i.sessions}
-	i.audit = &commitAudit{env: en, postmaster: i.postmaster, sessions: i.sessions}
-	i.slots = &slotManager{env: en, config: i.config, postmaster: i.postmaster, sessions: i.sessions,
-		wanted: map[cluster.NodeID]cluster.Member{}}
-	failures := &startFailures{env: en, serverLog: i.serverLog}
-	i.lifecycle = &lifecycle{env: en, failures: failures, certs: i.certs, config: i.config, serverLog: i.serverLog,
-		walFiles: i.walFiles, upstream: i.upstream, data: i.data, postmaster: i.postmaster, sessions: i.sessions,
-		access: i.access, walCache: i.walCache}
-	i.catchUp = &catchUp{env: en, observed: i.observed, walFiles: i.walFiles, peers: i.peers, upstream: i.upstream,
-		postmaster: i.postmaster, walCache: i.walCache}
-	i.follower = &follower{env: en, config: i.config, observed: i.observed, walFiles: i.walFiles, peers: i.peers,
-		upstream: i.upstream, data: i.data, postmaster: i.postmaster, sessions: i.sessions, access: i.access,
-		walCache: i.walCache, lifecycle: i.lifecycle, catchUp: i.catchUp}
-	i.promoter = &promoter{env: en, config: i.config, serverLog: i.serverLog, walFiles: i.walFiles,
-		postmaster: i.postmaster, sessions: i.sessions, walCache: i.walCache, lifecycle: i.lifecycle}
-	i.rebuilder = &rebuilder{env: en, config: i.config, walFiles: i.walFiles, peers: i.peers,
-		upstream: i.upstream, data: i.data, postmaster: i.postmaster, walCache: i.walCache}
-	i.checker = &checker{env: en, config: i.config, observed: i.observed, data: i.data, postmaster: i.postmaster,
-		sessions: i.sessions, failures: failures, work: i.work}
-	i.monitor = &monitor{env: en, promotions: &promotionWatch{env: en}, checker: i.checker, observed: i.observed, walFiles: i.walFiles, upstream: i.upstream, data: i.data,
-		postmaster: i.postmaster, sessions: i.sessions, access: i.access, walCache: i.walCache, syncRep: i.syncRep,
-		audit: i.audit, slots: i.slots, catchUp: i.catchUp, conflicts: &conflictResolver{env: en, config: i.config, postmaster: i.postmaster}}
-	i.hostLoad = &loadWatch{env: en, postmaster: i.postmaster}
-	i.hostLoad.pacer.Competitors = i.hostLoad.competitors
-	i.prober = &prober{env: en, observed: i.observed, postmaster: i.postmaster, sessions: i.sessions, load: i.hostLoad, disk: &diskProbe{env: en}}
+	en := newEnv(ctx, cfg.environment(), user, cfg.Log)
+	i := &Instance{cfg: cfg, env: en, cancel: cancel, work: newWorker(ctx, &en.wg), order: &eventOrder{}, observed: &observations{}}
 
+	i.certs = &replicationCA{env: en}
+	i.config = newPGConfig(en, cfg.Own)
+	i.serverLog = &serverLog{env: en}
+	i.postmaster = newPostmaster(en, i.config)
+	i.access = newClientAccess(en, i.config, i.postmaster)
 	i.postmaster.onExit = i.access.writeClosed
-	i.data.status.read, i.data.status.log = i.data.readStatus, cfg.Log
+	i.sessions = newSessions(en, i.postmaster, []string{pollSQL, standbySQL, sendersSQL, epochRowSQL, flushedSQL})
+	i.peers = &peerClient{env: en, address: cfg.Peer, credential: cfg.Credential}
+	i.upstream = &upstreamState{env: en}
+	i.data = newDataDirectory(en, i.config)
+	i.staging = newStagingArea(en, i.config, i.data)
+	i.walFiles = &walFiles{env: en}
+	i.walCache = newWALCache(en, i.observed, i.postmaster)
+
+	failures := newStartFailures(en, i.serverLog)
+	i.lifecycle = newLifecycle(en, failures, i.certs, i.config, i.serverLog, i.walFiles, i.upstream, i.data, i.postmaster,
+		i.sessions, i.access, i.walCache)
+	i.syncRep = newSyncReplication(en, i.config, i.observed, i.postmaster, i.sessions, i.work)
+	i.audit = newCommitAudit(en, i.postmaster, i.sessions)
+	i.throttle = newThrottle(en, i.config, i.observed, i.postmaster, i.sessions)
+	i.slots = newSlotManager(en, i.config, i.postmaster, i.sessions)
+	i.catchUp = newCatchUp(en, i.observed, i.walFiles, i.peers, i.upstream, i.postmaster, i.walCache, cfg.ArchivedWAL)
+	i.follower = newFollower(en, i.config, i.observed, i.walFiles, i.peers, i.upstream, i.data, i.postmaster, i.sessions,
+		i.access, i.walCache, i.lifecycle, i.catchUp)
+	i.promoter = newPromoter(en, i.data, i.serverLog, i.walFiles, i.postmaster, i.sessions, i.walCache, i.lifecycle)
+	i.rebuilder = newRebuilder(en, i.config, i.walFiles, i.peers, i.upstream, i.data, i.postmaster, i.walCache, i.sessions,
+		i.catchUp, i.staging, cfg.rebuildAgent())
+
+	i.databases = newDatabases(en, i.sessions)
+	i.settings = newSettingsReporter(en, i.config, i.certs, i.data, i.postmaster, i.sessions, i.access, i.work)
+	i.upgrader = newUpgrader(en, i.config, i.postmaster, i.sessions, i.walCache, i.staging, i.databases, i.work)
+
+	i.maintainer = newMaintainer(en, i.config, i.observed, i.postmaster, i.sessions, newSlotKeeper(en, i.config, i.postmaster, i.certs, i.peers))
+	i.checker = newChecker(en, i.config, i.observed, i.data, i.postmaster, i.sessions, failures, i.work, i.rebuilder.checkReplacedPages)
+	i.promotions = newPromotionWatch(en, i.data)
+	i.monitor = newMonitor(en, i.promotions, i.checker, i.observed, i.walFiles, i.upstream, i.data, i.postmaster, i.sessions,
+		i.access, i.walCache, i.syncRep, i.audit, i.slots, i.catchUp, newConflictResolver(en, i.config, i.postmaster), i.order,
+		cfg.LogLine, cfg.Zeroed)
+	i.hostLoad = newLoadWatch(en, i.postmaster)
+	i.prober = newProber(en, i.observed, i.postmaster, i.sessions, i.hostLoad)
 	return i
 }
 
@@ -311,12 +338,10 @@ func (i *Instance) Watch(ctx context.Context, tell func(cluster.Event)) {
 	defer stop()
 	var wg sync.WaitGroup
 	wg.Go(func() { i.prober.run(ctx, tell) })
-	wg.Go(func() { newMaintainer(i).run(ctx) })
-	wg.Go(func() {
-		(&throttle{env: i.env, config: i.config, observed: i.observed, postmaster: i.postmaster, sessions: i.sessions}).run(ctx)
-	})
-	go i.serverLog.rotateLoop(ctx) // not waited for: its disk may hang
-	go i.watchSettings(ctx)
+	wg.Go(func() { i.maintainer.run(ctx) })
+	wg.Go(func() { i.throttle.run(ctx) })
+	go i.serverLog.rotateLoop(ctx, i.postmaster.countOOMKills) // not waited for: its disk may hang
+	go i.settings.watchSettings(ctx)
 	go i.checker.run(ctx) // likewise
 	go i.rebuilder.cleanUp()
 	i.monitor.run(ctx, tell)
@@ -324,10 +349,10 @@ func (i *Instance) Watch(ctx context.Context, tell func(cluster.Event)) {
 }
 
 // Identity returns the system identifier and the timeline history of the data directory.
-func (i *Instance) Identity(context.Context) (system string, history []cluster.Branch, err error) {
-	r, err := wal.Inspect(i.cfg.DataDir, wal.Options{})
+func (dd *dataDirectory) Identity(context.Context) (system string, history []cluster.Branch, err error) {
+	r, err := wal.Inspect(dd.cfg.DataDir, wal.Options{})
 	if err != nil {
-		return "", nil, fmt.Errorf("inspect data directory %s: %w", i.cfg.DataDir, err)
+		return "", nil, fmt.Errorf("inspect data directory %s: %w", dd.cfg.DataDir, err)
 	}
 	return strconv.FormatUint(r.System, 10), r.History, nil
 }

@@ -36,6 +36,15 @@ type lifecycle struct {
 	checkpointAt time.Time // when that checkpoint started
 }
 
+// newLifecycle does no I/O.
+func newLifecycle(en *env, failures *startFailures, ca *replicationCA, config *pgConfig,
+	serverLog *serverLog, walFiles *walFiles, upstream *upstreamState, data *dataDirectory,
+	pm *postmaster, ss *sessions, clients *clientAccess, walCache *walCache) *lifecycle {
+	return &lifecycle{env: en, failures: failures, certs: ca, config: config, serverLog: serverLog,
+		walFiles: walFiles, upstream: upstream, data: data, postmaster: pm, sessions: ss,
+		access: clients, walCache: walCache}
+}
+
 // prepare writes the files for a managed start: durable configuration, closed client access
 // and TLS certificates.
 func (lc *lifecycle) prepare(ctx context.Context) (err error) {
@@ -43,7 +52,7 @@ func (lc *lifecycle) prepare(ctx context.Context) (err error) {
 	if !exists(filepath.Join(lc.cfg.DataDir, "PG_VERSION")) {
 		return fmt.Errorf("%s is not a Postgres data directory", lc.cfg.DataDir)
 	}
-	if lc.rewindInterrupted() {
+	if lc.data.rewindInterrupted() {
 		return fmt.Errorf("an interrupted rewind left %s inconsistent: it must be recloned", lc.cfg.DataDir)
 	}
 	if err := lc.serverLog.rotate(); err != nil {
@@ -95,6 +104,9 @@ func (lc *lifecycle) launch(ctx context.Context) (*server, error) {
 	lc.failures.watch(s)
 	return s, nil
 }
+
+// pauseAfterFailures delays the start of a standby that keeps failing.
+func (lc *lifecycle) pauseAfterFailures(ctx context.Context) { lc.failures.pause(ctx) }
 
 // awaitReady waits until s answers or exits.
 func (lc *lifecycle) awaitReady(ctx context.Context, s *server) error {

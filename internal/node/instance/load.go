@@ -25,6 +25,13 @@ type loadWatch struct {
 	sampledAt time.Time
 }
 
+// newLoadWatch does no I/O.
+func newLoadWatch(en *env, pm *postmaster) *loadWatch {
+	lw := &loadWatch{env: en, postmaster: pm}
+	lw.pacer.Competitors = lw.competitors
+	return lw
+}
+
 // cpuLimit is read before the agent changes it. The Go runtime derives it from a cgroup's CPU limit.
 var cpuLimit = runtime.GOMAXPROCS(0)
 
@@ -88,18 +95,18 @@ func (en *env) patiently(d time.Duration) time.Duration {
 }
 
 // SetVerdicts passes on how the core judges the probes.
-func (i *Instance) SetVerdicts(v cluster.View) {
-	i.overloaded.Store(v.Overloaded)
-	i.prober.failing.Store(v.ProbeFails)
+func (pb *prober) SetVerdicts(v cluster.View) {
+	pb.overloaded.Store(v.Overloaded)
+	pb.failing.Store(v.ProbeFails)
 }
 
 // BusySessions names the sessions that were active during the last overload, or returns "".
-func (i *Instance) BusySessions() string {
-	if text := i.busySessions.Load(); text != nil {
+func (mt *maintainer) BusySessions() string {
+	if text := mt.busySessions.Load(); text != nil {
 		return *text
 	}
 	return ""
 }
 
 // Yield keeps the page check from using the agent's precedence over Postgres.
-func (i *Instance) Yield(ctx context.Context) { i.hostLoad.pacer.Yield(ctx) }
+func (lw *loadWatch) Yield(ctx context.Context) { lw.pacer.Yield(ctx) }

@@ -38,7 +38,7 @@ func (lc *lifecycle) startPrimary(ctx context.Context) error {
 		return fmt.Errorf("cannot log in to Postgres (%w): %w: promote a standby, or restore a backup", refused, err)
 	}
 	lc.log.Warn("cannot log in to Postgres, restoring access in single-user mode", "error", refused)
-	if err := lc.singleUser(ctx, catalog.UnlockSQL); err != nil {
+	if err := singleUser(ctx, lc.env, catalog.UnlockSQL); err != nil {
 		return err
 	}
 	return lc.start(ctx)
@@ -51,8 +51,8 @@ func (mo *monitor) hasZeroedCatalog(s *server) bool {
 		z, zeroed := errors.AsType[zeroedError](checkSharedCatalogs(mo.cfg.DataDir))
 		if s.zeroed.Store(&zeroed); zeroed {
 			mo.log.Error("this standby needs a rebuild", "error", z)
-			if mo.cfg.Zeroed != nil {
-				mo.cfg.Zeroed(z.file, z.block)
+			if mo.zeroed != nil {
+				mo.zeroed(z.file, z.block)
 			}
 		}
 	}
@@ -97,16 +97,16 @@ const catalogPage = 8192
 
 // singleUser runs statements, one per line, in the postgres database of a stopped server, and
 // creates that database if it is missing. Without statements it only performs crash recovery.
-func (en *env) singleUser(ctx context.Context, sql string) error {
-	err := en.singleUserIn(ctx, "postgres", sql)
+func singleUser(ctx context.Context, en *env, sql string) error {
+	err := singleUserIn(ctx, en, "postgres", sql)
 	if err == nil || !strings.Contains(err.Error(), `database "postgres"`) { // single-user mode has no SQLSTATEs; lc_messages is C
 		return err
 	}
 	if sql == "" {
-		return en.singleUserIn(ctx, "template0", "")
+		return singleUserIn(ctx, en, "template0", "")
 	}
-	if err := en.singleUserIn(ctx, "template0", "CREATE DATABASE postgres TEMPLATE template0\n"); err != nil {
+	if err := singleUserIn(ctx, en, "template0", "CREATE DATABASE postgres TEMPLATE template0\n"); err != nil {
 		return err
 	}
-	return en.singleUserIn(ctx, "postgres", sql)
+	return singleUserIn(ctx, en, "postgres", sql)
 }

@@ -64,8 +64,8 @@ var errSetAside = errors.New("the data directory has commits that the primary la
 // keepLostCommits sets the data directory aside, and returns errSetAside, if it has another history
 // than upstream. A node that only lacks WAL, or has some that was never confirmed, passes.
 func (rb *rebuilder) keepLostCommits(ctx context.Context, upstream cluster.NodeID) error {
-	images, rep := rb.cfg.Images, rb.walCache.lastReport()
-	if images == nil || len(rep.History) == 0 || rb.rewindInterrupted() || rb.hasOtherMajor() || !exists(filepath.Join(rb.cfg.DataDir, "PG_VERSION")) {
+	images, rep := rb.agent.Images, rb.walCache.lastReport()
+	if images == nil || len(rep.History) == 0 || rb.data.rewindInterrupted() || rb.data.hasOtherMajor() || !exists(filepath.Join(rb.cfg.DataDir, "PG_VERSION")) {
 		return nil
 	}
 	compare := func(rep wal.Report) walRelation {

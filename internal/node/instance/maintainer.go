@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -34,10 +35,11 @@ type maintainer struct {
 	observed   *observations
 	postmaster *postmaster
 	sessions   *sessions
+	slots      *slotKeeper
+
+	busySessions atomic.Pointer[string]
 
 	catalog       catalog.Repairer
-	logical       logicalSlots
-	xmins         xminReleaser
 	writable      writability
 	usage         usage.Watch
 	conn          *pgx.Conn
@@ -51,13 +53,12 @@ type maintainer struct {
 	namedOn       *server // whose sessions busySessions names
 }
 
-func newMaintainer(i *Instance) *maintainer {
-	return &maintainer{env: i.env, config: i.config, observed: i.observed, postmaster: i.postmaster, sessions: i.sessions,
-		catalog:  catalog.Repairer{Log: i.log},
-		writable: writability{board: i.cfg.Alarms},
-		usage:    usage.Watch{Alarms: i.cfg.Alarms, Connect: connectToInspect},
-		logical:  logicalSlots{env: i.env, config: i.config, postmaster: i.postmaster},
-		xmins:    xminReleaser{env: i.env, certs: i.certs, peers: i.peers}}
+// newMaintainer returns a maintainer that has not started.
+func newMaintainer(en *env, config *pgConfig, observed *observations, pm *postmaster, ss *sessions, keeper *slotKeeper) *maintainer {
+	return &maintainer{env: en, config: config, observed: observed, postmaster: pm, sessions: ss, slots: keeper,
+		catalog:  catalog.Repairer{Log: en.log},
+		writable: writability{board: en.cfg.Alarms},
+		usage:    usage.Watch{Alarms: en.cfg.Alarms, Connect: connectToInspect}}
 }
 
 func (mt *maintainer) run(ctx context.Context) {
@@ -65,7 +66,7 @@ func (mt *maintainer) run(ctx context.Context) {
 	for pulse.Sleep(ctx, maintainInterval) {
 		if s := mt.postmaster.current(); s == nil || !s.managed {
 			mt.disconnect()
-			mt.logical.report(nil, nil, nil)
+			mt.slots.clearAlarms()
 			mt.usage.Stopped()
 			mt.report(nil)
 			continue
@@ -140,7 +141,7 @@ func (mt *maintainer) round(ctx context.Context) error {
 	if f.primary {
 		errs = append(errs, mt.catalog.Repair(ctx, mt.conn))
 	}
-	errs = append(errs, mt.resetOverrides(ctx, loadedAt), mt.maintainSlots(ctx, f), mt.usage.Check(ctx, mt.conn, f.primary))
+	errs = append(errs, mt.resetOverrides(ctx, loadedAt), mt.slots.maintain(ctx, mt.conn, f), mt.usage.Check(ctx, mt.conn, f.primary))
 	if mt.sessions.logins.current() != defaultLogin {
 		if c, err := mt.sessions.connectAs(ctx, defaultLogin); err == nil {
 			errs = append(errs, mt.adopt(ctx, c), mt.evict(ctx))
@@ -160,15 +161,6 @@ func (mt *maintainer) nameBusySessions(ctx context.Context) {
 		mt.namedOn = s
 		mt.busySessions.Store(&text)
 	}
-}
-
-func (mt *maintainer) maintainSlots(ctx context.Context, f serverFacts) error {
-	slots, err := listMemberSlots(ctx, mt.conn)
-	if err != nil {
-		return err
-	}
-	err = mt.logical.maintain(ctx, mt.conn, f, slots)
-	return errors.Join(err, mt.xmins.maintain(ctx, slots, f.primary))
 }
 
 // connect moves the session to the current login. It keeps a live session if no login works,
@@ -200,7 +192,7 @@ func (mt *maintainer) adopt(ctx context.Context, c *pgx.Conn) error {
 		return err
 	}
 	mt.disconnect()
-	l := login{c.Config().User, c.Config().Database}
+	l := login{role: c.Config().User, database: c.Config().Database}
 	if l != mt.login && (l != defaultLogin || mt.login != login{}) {
 		mt.log.Warn("agent sessions changed their login", "role", l.role, "database", l.database)
 	}

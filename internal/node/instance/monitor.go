@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -29,13 +30,28 @@ type monitor struct {
 	slots      *slotManager
 	catchUp    *catchUp
 	conflicts  *conflictResolver
+	logLine    func(string)                    // may be nil
+	zeroed     func(file string, block uint32) // may be nil
 
-	order   eventOrder
+	order   *eventOrder
 	flushes flushTracker
+	details atomic.Pointer[pollDetails] // of the last poll that read them
 
 	mu         sync.Mutex
 	refusingAt time.Time // last scan by pollRefusing
 	receivedBy *server   // last server that received WAL while refusing connections
+}
+
+// newMonitor does no I/O.
+func newMonitor(en *env, promotions *promotionWatch, ck *checker, seen *observations,
+	walFiles *walFiles, upstream *upstreamState, data *dataDirectory, pm *postmaster,
+	ss *sessions, clients *clientAccess, walCache *walCache, sr *syncReplication,
+	audit *commitAudit, slots *slotManager, catchUp *catchUp, conflicts *conflictResolver,
+	order *eventOrder, logLine func(string), zeroed func(file string, block uint32)) *monitor {
+	return &monitor{env: en, promotions: promotions, checker: ck, observed: seen, walFiles: walFiles,
+		upstream: upstream, data: data, postmaster: pm, sessions: ss, access: clients,
+		walCache: walCache, syncRep: sr, audit: audit, slots: slots, catchUp: catchUp,
+		conflicts: conflicts, order: order, logLine: logLine, zeroed: zeroed}
 }
 
 const (
@@ -43,15 +59,13 @@ const (
 	busyInterval = 25 * time.Millisecond  // after an effect or a change
 	busyPeriod   = 1500 * time.Millisecond
 	fastInterval = 6 * time.Millisecond // while the core waits for a WAL position
-	fastPeriod   = 400 * time.Millisecond
 )
 
 // run polls and reports observations until ctx ends.
 func (mo *monitor) run(ctx context.Context, tell func(cluster.Event)) {
-	w := &pollSession{}
+	w := &pollSession{lease: &lease{}}
 	defer w.drop()
-	logs := &logTail{path: mo.logPath()}
-	logs.lines() // skip existing lines
+	logs := newLogTail(mo.env)
 	var told cluster.Postgres
 	var toldAt, busyTill, logsAt time.Time
 	timer := time.NewTimer(0)
@@ -60,14 +74,14 @@ func (mo *monitor) run(ctx context.Context, tell func(cluster.Event)) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-mo.pollRequests:
+		case <-mo.requestedPolls():
 			busyTill = time.Now().Add(busyPeriod)
 		case <-timer.C:
 		}
 		w.idle = time.Now().After(busyTill)
 		if w.filesAt != logsAt {
 			logsAt = w.filesAt
-			mo.syncRep.countCancelled(logs)
+			mo.readLog(logs)
 		}
 		ticket := mo.order.begin()
 		v := mo.pollWith(ctx, w)
@@ -88,7 +102,7 @@ func (mo *monitor) run(ctx context.Context, tell func(cluster.Event)) {
 			every = busyInterval
 			fresh = fresh || positionsChanged(told, v)
 		}
-		if int64(now.Sub(clockZero)) < mo.fastPollUntil.Load() {
+		if mo.pollsFast(now) {
 			every = fastInterval
 		}
 		if fresh || now.Sub(toldAt) >= idleInterval-busyInterval {
@@ -99,6 +113,16 @@ func (mo *monitor) run(ctx context.Context, tell func(cluster.Event)) {
 			told, toldAt = v, now
 		}
 		timer.Reset(every)
+	}
+}
+
+// readLog passes on the new lines of the server log.
+func (mo *monitor) readLog(t *logTail) {
+	for _, line := range t.lines() {
+		if mo.logLine != nil {
+			mo.logLine(line)
+		}
+		mo.syncRep.countCancelled(line)
 	}
 }
 
@@ -125,8 +149,8 @@ func positionsChanged(a, b cluster.Postgres) bool {
 
 // inspectWAL answers with the flushed and verified WAL of the data directory.
 func (mo *monitor) inspectWAL(ctx context.Context) cluster.Done {
-	w := mo.sessions.acquire(ctx)
-	defer mo.sessions.release(w)
+	w := mo.acquireSpare(ctx)
+	defer mo.sessions.release(w.lease)
 	seen := mo.pollWith(ctx, w)
 	if seen.Running && seen.Primary {
 		wait.Sleep(ctx, 25*time.Millisecond) // the core retries until the primary has stopped

@@ -15,9 +15,25 @@ const pollTimeout = 5 * time.Second
 
 // poll observes the instance on a new connection.
 func (mo *monitor) poll(ctx context.Context) cluster.Postgres {
-	w := &pollSession{}
+	w := &pollSession{lease: &lease{}}
 	defer w.drop()
 	return mo.pollWith(ctx, w)
+}
+
+// pollOnSpare observes the instance on the spare connection, which is quicker during a failover.
+func (mo *monitor) pollOnSpare(ctx context.Context) cluster.Postgres {
+	w := mo.acquireSpare(ctx)
+	defer mo.sessions.release(w.lease)
+	return mo.pollWith(ctx, w)
+}
+
+// acquireSpare returns the spare connection with the details of the last poll. The caller must release it.
+func (mo *monitor) acquireSpare(ctx context.Context) *pollSession {
+	w := &pollSession{lease: mo.sessions.acquire(ctx)}
+	if last := mo.details.Load(); last != nil && last.of == mo.postmaster.current() {
+		w.details, w.detailsAt = *last, time.Now() // run keeps them fresh
+	}
+	return w
 }
 
 // pollWith observes the instance through w and records the result.
@@ -173,7 +189,7 @@ func (mo *monitor) pollDetails(ctx context.Context, w *pollSession, s *server, p
 		return err
 	}
 	w.details, w.detailsAt = pollDetails{s, slots, rejected}, time.Now()
-	mo.sessions.spare.cacheDetails(w)
+	mo.details.Store(new(w.details))
 	return nil
 }
 
@@ -183,7 +199,7 @@ func (mo *monitor) pollStandby(ctx context.Context, x standbyRow, v *cluster.Pos
 	if s.streaming {
 		v.Upstream, v.Received = mo.upstream.nodeAt(x.host, x.port), cluster.LSN(x.writtenTo)
 	}
-	v.NeedsClone = mo.upstream.lacksWAL() || mo.rewindInterrupted()
+	v.NeedsClone = mo.upstream.lacksWAL() || mo.data.rewindInterrupted()
 	rep, _, err := mo.walCache.scanWithin(ctx, s, diskWait)
 	if err != nil {
 		return err
@@ -227,7 +243,7 @@ func (mo *monitor) pollRefusing(ctx context.Context, of *server, v cluster.Postg
 		v.End = v.Replayable // the tail may be partly written
 	}
 	mo.discountInterruptedRewind(&v)
-	v.NeedsClone = mo.upstream.lacksWAL() || mo.rewindInterrupted() || mo.walFiles.consistencyUnreachable(rep)
+	v.NeedsClone = mo.upstream.lacksWAL() || mo.data.rewindInterrupted() || mo.walFiles.consistencyUnreachable(rep)
 	v.Replayed = min(rep.Redo, rep.Replayable)
 	return v, true
 }
@@ -242,9 +258,9 @@ func (mo *monitor) pollStopped(ctx context.Context, v cluster.Postgres) cluster.
 		return v
 	}
 	v = mo.data.status.stopped(v)
-	v.NeedsClone = mo.upstream.lacksWAL() || mo.rewindInterrupted()
+	v.NeedsClone = mo.upstream.lacksWAL() || mo.data.rewindInterrupted()
 	rep, fresh, err := mo.walCache.scanWithin(ctx, serverWAL{}, diskWait)
-	if err != nil && fresh && !v.Primary && !mo.rewindInterrupted() && mo.data.lostControlFile() {
+	if err != nil && fresh && !v.Primary && !mo.data.rewindInterrupted() && mo.data.lostControlFile() {
 		return cluster.Postgres{NeedsClone: true, Headroom: v.Headroom} // it can neither start nor say what it holds
 	}
 	if err != nil || !fresh {
@@ -268,7 +284,7 @@ func (mo *monitor) pollStopped(ctx context.Context, v cluster.Postgres) cluster.
 // discountInterruptedRewind marks nothing as replayable after an interrupted rewind: the WAL
 // may seen intact, but the pages come from two servers.
 func (mo *monitor) discountInterruptedRewind(v *cluster.Postgres) {
-	if mo.rewindInterrupted() {
+	if mo.data.rewindInterrupted() {
 		v.Replayable = 0
 	}
 }

@@ -10,7 +10,6 @@ import (
 // observations holds the latest observation of Postgres, so that parts can read it without
 // depending on the monitor.
 type observations struct {
-	*env
 	progress walProgress
 	replay   replayWatch
 

@@ -25,6 +25,8 @@ import (
 // peerClient connects to other nodes' Postgres servers.
 type peerClient struct {
 	*env
+	address    func(cluster.NodeID) (Endpoint, bool)
+	credential func(ctx context.Context, of cluster.NodeID) (Credential, error)
 }
 
 // tlsConfig verifies the server by its CA alone. No other server has a certificate from that
@@ -56,11 +58,11 @@ func (c Credential) tlsConfig() (*tls.Config, error) {
 
 // resolve returns a node's Postgres address and a credential for it.
 func (pc *peerClient) resolve(ctx context.Context, node cluster.NodeID) (Endpoint, Credential, error) {
-	at, ok := pc.cfg.Peer(node)
+	at, ok := pc.address(node)
 	if !ok {
 		return at, Credential{}, fmt.Errorf("unknown Postgres address for %s", node)
 	}
-	cred, err := pc.cfg.Credential(ctx, node)
+	cred, err := pc.credential(ctx, node)
 	if err != nil {
 		return at, cred, fmt.Errorf("get replication credential from %s: %w", node, err)
 	}
@@ -232,17 +234,17 @@ func (pc *peerClient) toolConninfo(at Endpoint, dir, role, db, purpose string) s
 }
 
 // remoteWAL reads another node's pg_wal through its server.
-type remoteWAL struct{ c *pgx.Conn }
+type remoteWAL struct{ conn *pgx.Conn }
 
 func (s remoteWAL) read(ctx context.Context, name string, off, n int64) ([]byte, error) {
 	var b []byte
-	err := s.c.QueryRow(ctx, "SELECT pg_read_binary_file($1, $2, $3, true)", "pg_wal/"+name, off, n).Scan(&b)
+	err := s.conn.QueryRow(ctx, "SELECT pg_read_binary_file($1, $2, $3, true)", "pg_wal/"+name, off, n).Scan(&b)
 	return b, err
 }
 
 // histories returns the histories of the timelines that have WAL, newest first.
 func (s remoteWAL) histories(ctx context.Context) ([][]cluster.Branch, error) {
-	rows, err := s.c.Query(ctx, "SELECT pg_ls_dir('pg_wal', true, false)")
+	rows, err := s.conn.Query(ctx, "SELECT pg_ls_dir('pg_wal', true, false)")
 	if err != nil {
 		return nil, err
 	}

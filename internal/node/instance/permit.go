@@ -1,7 +1,6 @@
 package instance
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -163,28 +162,11 @@ func (cf *pgConfig) clearUpstream() error {
 	return nil
 }
 
-// markSyncVerified records that commits on s wait for standbys, unless the wanted SSN has
-// become empty. The record survives an agent restart, because verifying again would stall
-// clients.
-func (cf *pgConfig) markSyncVerified(within context.Context, s *server) error {
+// withWantedSSN calls fn with wantedSSN, which cannot change until fn returns. fn may use only tmpfs.
+func (cf *pgConfig) withWantedSSN(fn func(ssn string) error) error {
 	cf.mu.Lock()
 	defer cf.mu.Unlock()
-	if within.Err() != nil {
-		return context.Cause(within)
-	}
-	if cf.wantedSSNLocked() == "" {
-		return nil
-	}
-	s.syncVerified.Store(true)
-	return cf.writeVolatile(cf.syncVerifiedPath(), []byte(s.ID()))
-}
-
-// clearSyncVerified withdraws that record, because an empty SSN is or may have been in effect.
-func (cf *pgConfig) clearSyncVerified(s *server) error {
-	cf.mu.Lock()
-	defer cf.mu.Unlock()
-	s.syncVerified.Store(false)
-	return remove(cf.syncVerifiedPath())
+	return fn(cf.wantedSSNLocked())
 }
 
 // loadPermit reads the permit that the previous agent process left.

@@ -12,9 +12,8 @@ import (
 // pollSession is a connection and the results cached between polls. One goroutine uses it at a
 // time.
 type pollSession struct {
-	conn      *pgx.Conn
-	of        *server // the server that conn belongs to
-	idle      bool    // nothing has happened lately
+	*lease
+	idle      bool // nothing has happened lately
 	filesAt   time.Time
 	detailsAt time.Time
 	countAt   time.Time
@@ -41,13 +40,6 @@ func (w *pollSession) filesDue(now time.Time) bool {
 
 // idleFilesInterval is the time between file reads while idle.
 const idleFilesInterval = 500 * time.Millisecond
-
-func (w *pollSession) drop() {
-	if w.conn != nil {
-		closeConn(w.conn)
-		w.conn = nil
-	}
-}
 
 const pollSQL = `SELECT NOT pg_is_in_recovery(),
 	CASE WHEN pg_is_in_recovery() THEN 0 ELSE (pg_current_wal_flush_lsn() - '0/0')::bigint END,

@@ -36,6 +36,14 @@ type postmaster struct {
 
 	mu      sync.Mutex
 	blocked string // processes that delay a stop
+
+	lastCrash atomic.Pointer[Crash]
+	oomKills  oomWatch
+}
+
+// newPostmaster does no I/O.
+func newPostmaster(en *env, config *pgConfig) *postmaster {
+	return &postmaster{env: en, config: config}
 }
 
 // server is one postmaster process on the data directory.
@@ -53,6 +61,16 @@ type server struct {
 	zeroed atomic.Pointer[bool]         // see hasZeroedCatalog; nil until a login is refused
 }
 
+// hasExited does not block.
+func (s *server) hasExited() bool {
+	select {
+	case <-s.exited:
+		return true
+	default:
+		return false
+	}
+}
+
 // current returns the running server, or nil.
 func (pm *postmaster) current() *server {
 	pm.procMu.Lock()
@@ -62,15 +80,18 @@ func (pm *postmaster) current() *server {
 
 // currentLocked is current for a caller that holds procMu.
 func (pm *postmaster) currentLocked() *server {
-	if pm.srv == nil {
+	if pm.srv == nil || pm.srv.hasExited() {
 		return nil
 	}
-	select {
-	case <-pm.srv.exited:
-		return nil
-	default:
-		return pm.srv
+	return pm.srv
+}
+
+// runningPID returns the process ID of the running server, managed or not, or 0.
+func (pm *postmaster) runningPID() int {
+	if s := pm.current(); s != nil {
+		return s.PID
 	}
+	return 0
 }
 
 // launch forks the postmaster and does not wait for it to be ready. It checks ctx under
@@ -78,7 +99,7 @@ func (pm *postmaster) currentLocked() *server {
 // not touched under procMu.
 func (pm *postmaster) launch(ctx context.Context) (started *server, err error) {
 	walSync := pm.config.walSyncMethod() // reads the data directory, so call it before locking
-	limits := pm.startLimits()           // likewise
+	limits := startLimits(pm.env)        // likewise
 	ssn := pm.config.wantedSSN()
 	pm.procMu.Lock()
 	defer pm.procMu.Unlock()
@@ -147,7 +168,7 @@ func (pm *postmaster) launch(ctx context.Context) (started *server, err error) {
 	s := &server{Process: p, managed: true, exited: make(chan struct{}), logOffset: at}
 	s.limits.Store(limits)
 	if ssn != "" && ssn == pm.config.wantedSSN() { // an SSN set at startup needs no verification
-		if err := pm.config.markSyncVerified(pm.ctx, s); err != nil {
+		if err := pm.markSyncVerified(pm.ctx, s); err != nil {
 			pm.log.Warn("cannot mark synchronous replication as verified", "error", err)
 		}
 	}
@@ -392,4 +413,28 @@ func (pm *postmaster) receivers() []proc.Process {
 func isClient(p proc.Process) bool {
 	user, ok := p.ClientUser()
 	return ok && user != roleAgent && user != roleRescue && user != roleReplication && user != roleRewind
+}
+
+// markSyncVerified records that commits on s wait for standbys, unless the wanted SSN has
+// become empty. The record survives an agent restart, because verifying again would stall
+// clients.
+func (pm *postmaster) markSyncVerified(within context.Context, s *server) error {
+	return pm.config.withWantedSSN(func(ssn string) error {
+		if within.Err() != nil {
+			return context.Cause(within)
+		}
+		if ssn == "" {
+			return nil
+		}
+		s.syncVerified.Store(true)
+		return pm.writeVolatile(pm.syncVerifiedPath(), []byte(s.ID()))
+	})
+}
+
+// clearSyncVerified withdraws that record, because an empty SSN is or may have been in effect.
+func (pm *postmaster) clearSyncVerified(s *server) error {
+	return pm.config.withWantedSSN(func(string) error {
+		s.syncVerified.Store(false)
+		return remove(pm.syncVerifiedPath())
+	})
 }

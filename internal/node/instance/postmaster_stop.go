@@ -45,7 +45,7 @@ const killAfter = 6 * time.Second
 
 func (pm *postmaster) stop(ctx context.Context, x cluster.StopPostgres, old *generation) error {
 	ended := make(chan struct{})
-	go func() { old.busy.Wait(); close(ended) }()
+	go func() { old.wait(); close(ended) }()
 	within := fastStopTimeout
 	if x.Immediate {
 		within = 0

@@ -27,9 +27,9 @@ type Refusal struct {
 	Err error
 }
 
-// CheckHost checks the server version, settings, pg_hba rules, port, data directory and disk
+// checkHost checks the server version, settings, pg_hba rules, port, data directory and disk
 // space. It changes nothing.
-func CheckHost(ctx context.Context, cfg Config) []Refusal {
+func checkHost(ctx context.Context, cfg envConfig, own Own) []Refusal {
 	var out []Refusal
 	refuse := func(key string, err error) {
 		if err != nil {
@@ -38,10 +38,10 @@ func CheckHost(ctx context.Context, cfg Config) []Refusal {
 	}
 	u, err := lookupUser(cfg.OSUser)
 	refuse("postgres.user", err)
-	for _, p := range CheckSettings(cfg.Settings, cfg.Reader) {
+	for _, p := range CheckSettings(own.Settings, cfg.Reader) {
 		refuse("postgres.settings."+p.Name, fmt.Errorf("%s. %s", p.Why, p.Fix))
 	}
-	for n, rule := range cfg.HBA {
+	for n, rule := range own.HBA {
 		for _, p := range CheckHBA([]string{rule}) {
 			refuse("postgres.hba["+strconv.Itoa(n)+"]", fmt.Errorf("%s. %s", p.Why, p.Fix))
 		}
@@ -49,22 +49,24 @@ func CheckHost(ctx context.Context, cfg Config) []Refusal {
 	if real, err := filepath.EvalSymlinks(cfg.DataDir); err == nil {
 		cfg.DataDir = real
 	}
-	en := &env{cfg: cfg, user: u}
+	en := newEnv(ctx, cfg, u, nil)
+	config := newPGConfig(en, own)
+	data := newDataDirectory(en, config)
 	major, minor, err := en.version(ctx)
 	if err != nil {
 		refuse("postgres.bin", err)
 		return out
 	}
 	refuse("postgres.bin", CheckVersion(major, minor))
-	if !en.hasOtherMajor() {
+	if !data.hasOtherMajor() {
 		refuse("postgres.data", checkMajor(cfg.DataDir, cfg.BinDir, major))
 	}
-	if !exists(filepath.Join(cfg.DataDir, "PG_VERSION")) && !exists(en.newDir()) && !exists(en.oldDir()) { // leftovers of a clone are removed first
+	if !exists(filepath.Join(cfg.DataDir, "PG_VERSION")) && !newStagingArea(en, config, data).hasLeftovers() { // leftovers of a clone are removed first
 		refuse("postgres.data", checkFreeSpace(cfg.DataDir))
 	}
-	refuse("postgres.data", en.checkPath())
+	refuse("postgres.data", checkPath(en))
 	refuse("postgres.data", checkMount(cfg.DataDir))
-	rejected, _ := en.rejectedSettings(ctx, cfg.Settings) // otherwise Postgres validates them at startup
+	rejected, _ := rejectedSettings(ctx, en, own.Settings) // otherwise Postgres validates them at startup
 	for _, r := range rejected {
 		refuse("postgres.settings."+r.Name, fmt.Errorf("rejected by PostgreSQL: %s", r.Reason))
 	}
@@ -86,7 +88,7 @@ func checkMount(dir string) error {
 }
 
 // checkPath refuses a data directory that Postgres's user could not use.
-func (en *env) checkPath() error {
+func checkPath(en *env) error {
 	if !en.user.switches {
 		return nil
 	}
@@ -117,7 +119,7 @@ func notOwned(dir string, info os.FileInfo, u osUser) error {
 }
 
 // rejectedSettings returns the settings that the postgres binary cannot parse.
-func (en *env) rejectedSettings(ctx context.Context, settings map[string]string) ([]postgres.RejectedSetting, error) {
+func rejectedSettings(ctx context.Context, en *env, settings map[string]string) ([]postgres.RejectedSetting, error) {
 	if len(settings) == 0 {
 		return nil, nil
 	}
@@ -155,9 +157,9 @@ func checkPort(ctx context.Context, address string, port int) error {
 	return l.Close()
 }
 
-// CheckDirectory refuses a data directory that this node did not create. With mayAdopt it
+// checkDirectory refuses a data directory that this node did not create. With mayAdopt it
 // accepts an unmanaged one that can be adopted. It changes nothing.
-func CheckDirectory(ctx context.Context, cfg Config, mayAdopt bool) error {
+func checkDirectory(ctx context.Context, cfg envConfig, own Own, mayAdopt bool) error {
 	mine, err := readIncarnation(filepath.Join(cfg.StateDir, "incarnation"))
 	if err != nil {
 		return err
@@ -178,7 +180,7 @@ func CheckDirectory(ctx context.Context, cfg Config, mayAdopt bool) error {
 	if real, err := filepath.EvalSymlinks(dir); err == nil {
 		cfg.DataDir = real // as /proc names it
 	}
-	en := &env{cfg: cfg}
+	en := newEnv(ctx, cfg, osUser{}, nil)
 	if en.user, err = lookupUser(cfg.OSUser); err != nil {
 		return err
 	}
@@ -193,7 +195,7 @@ func CheckDirectory(ctx context.Context, cfg Config, mayAdopt bool) error {
 		if en.major, en.minor, err = en.version(ctx); err != nil {
 			return err
 		}
-		return en.checkAdopt(ctx, cfg.DataDir)
+		return newDataDirectory(en, newPGConfig(en, own)).checkAdopt(ctx, cfg.DataDir)
 	}
 	id, err := en.systemIdentifier(ctx)
 	if err != nil {
@@ -205,7 +207,7 @@ func CheckDirectory(ctx context.Context, cfg Config, mayAdopt bool) error {
 
 // checkSystemIdentifier refuses a data directory of another cluster. One of the same cluster
 // passes in any state, since a rebuild may have been interrupted.
-func checkSystemIdentifier(cfg Config) error {
+func checkSystemIdentifier(cfg envConfig) error {
 	b, err := os.ReadFile(filepath.Join(cfg.StateDir, systemName))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil

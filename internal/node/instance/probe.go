@@ -45,6 +45,12 @@ type prober struct {
 	loginOf *server
 }
 
+// newProber does no I/O.
+func newProber(en *env, seen *observations, pm *postmaster, ss *sessions, load *loadWatch) *prober {
+	return &prober{env: en, observed: seen, postmaster: pm, sessions: ss, load: load,
+		disk: &diskProbe{env: en}}
+}
+
 // run probes until ctx ends.
 func (pb *prober) run(ctx context.Context, tell func(cluster.Event)) {
 	for ctx.Err() == nil {
@@ -156,7 +162,7 @@ func (pb *prober) writeOnSpare(ctx context.Context, s *server) (wrote, timedOut 
 	defer end()
 	err := c.QueryRow(ctx, probeSQL).Scan(&wrote)
 	pb.countCommit(wrote, err)
-	pb.sessions.release(&pollSession{conn: c, of: s}) // an election may need it
+	pb.sessions.release(&lease{conn: c, of: s}) // an election may need it
 	return wrote, ctx.Err() != nil
 }
 

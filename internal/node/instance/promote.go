@@ -20,7 +20,7 @@ import (
 // promoter turns a detached standby into a primary.
 type promoter struct {
 	*env
-	config     *pgConfig
+	data       *dataDirectory
 	serverLog  *serverLog
 	walFiles   *walFiles
 	postmaster *postmaster
@@ -31,12 +31,19 @@ type promoter struct {
 	restartedFor cluster.LSN // the fork before which replay stood still
 }
 
+// newPromoter does no I/O.
+func newPromoter(en *env, data *dataDirectory, serverLog *serverLog, walFiles *walFiles, pm *postmaster,
+	ss *sessions, walCache *walCache, lc *lifecycle) *promoter {
+	return &promoter{env: en, data: data, serverLog: serverLog, walFiles: walFiles, postmaster: pm,
+		sessions: ss, walCache: walCache, lifecycle: lc}
+}
+
 // replayStallTimeout is how long replay may stand still before a promotion gives up.
 const replayStallTimeout = 30 * time.Second
 
 // promote replays to fork, starts timeline t and returns the new history. If the old primary raised
 // a limit just before it failed, the standby restarts with the new value first.
-func (pr *promoter) promote(ctx context.Context, w *pollSession, t cluster.Timeline, fork cluster.LSN) ([]cluster.Branch, error) {
+func (pr *promoter) promote(ctx context.Context, w *lease, t cluster.Timeline, fork cluster.LSN) ([]cluster.Branch, error) {
 	if !pr.postmaster.limitsTooLow() {
 		if h, err := pr.promoteOnce(ctx, w, t, fork); err == nil || !pr.postmaster.limitsTooLow() {
 			return h, err
@@ -49,8 +56,8 @@ func (pr *promoter) promote(ctx context.Context, w *pollSession, t cluster.Timel
 	return pr.promoteOnce(ctx, w, t, fork)
 }
 
-func (pr *promoter) promoteOnce(ctx context.Context, w *pollSession, t cluster.Timeline, fork cluster.LSN) ([]cluster.Branch, error) {
-	took := stopwatch{last: time.Now()}
+func (pr *promoter) promoteOnce(ctx context.Context, w *lease, t cluster.Timeline, fork cluster.LSN) ([]cluster.Branch, error) {
+	took := newStopwatch()
 	defer func() { pr.log.Info("promotion timings", took.args()...) }()
 	if pr.postmaster.current() == nil {
 		if err := pr.lifecycle.startStandby(ctx, func(wal.Report) error { return nil }); err != nil {
@@ -97,7 +104,7 @@ func (pr *promoter) promoteOnce(ctx context.Context, w *pollSession, t cluster.T
 	if err != nil {
 		return nil, err
 	}
-	if err := pr.lifecycle.data.signalStandby(); err != nil { // Postgres exits if it cannot remove the file
+	if err := pr.data.signalStandby(); err != nil { // Postgres exits if it cannot remove the file
 		return nil, err
 	}
 	if err := pr.endRecovery(ctx, w); err != nil {
@@ -110,13 +117,13 @@ func (pr *promoter) promoteOnce(ctx context.Context, w *pollSession, t cluster.T
 
 // replayTo waits until all up to fork is replayed, and refuses where WAL ends
 // elsewhere or cannot be replayed.
-func (pr *promoter) replayTo(ctx context.Context, w *pollSession, fork cluster.LSN) (wal.Report, error) {
+func (pr *promoter) replayTo(ctx context.Context, w *lease, fork cluster.LSN) (wal.Report, error) {
 	c, err := pr.sessions.ensureConn(ctx, w)
 	if err != nil {
 		// Postgres replays all local WAL before it ends recovery, so the files alone can decide.
 		pr.log.Warn("promoting without an SQL connection", "error", err)
 		if s := pr.postmaster.current(); s != nil { // its settings could not be checked either
-			if err := pr.config.clearSyncVerified(s); err != nil {
+			if err := pr.postmaster.clearSyncVerified(s); err != nil {
 				return wal.Report{}, err
 			}
 		}
@@ -195,7 +202,7 @@ func checkEndsAt(rep wal.Report, fork cluster.LSN) error {
 }
 
 // endRecovery tells the server to end recovery, as pg_ctl does, and waits until it has.
-func (pr *promoter) endRecovery(ctx context.Context, w *pollSession) error {
+func (pr *promoter) endRecovery(ctx context.Context, w *lease) error {
 	s := pr.postmaster.current()
 	if s == nil {
 		return errNotRunning
@@ -216,7 +223,7 @@ func (pr *promoter) endRecovery(ctx context.Context, w *pollSession) error {
 			if err == nil {
 				err = proc.Signal(s.Process, syscall.SIGUSR1)
 			}
-			if err != nil && !isClosed(s.exited) {
+			if err != nil && !s.hasExited() {
 				return fmt.Errorf("promote: %w", err)
 			}
 		}
@@ -237,7 +244,7 @@ func (pr *promoter) endRecovery(ctx context.Context, w *pollSession) error {
 
 // awaitOutOfRecovery waits until sessions see the promotion, shortly after pg_control shows
 // it.
-func (pr *promoter) awaitOutOfRecovery(ctx context.Context, w *pollSession) error {
+func (pr *promoter) awaitOutOfRecovery(ctx context.Context, w *lease) error {
 	waiting, end := context.WithTimeout(ctx, queryTimeout)
 	defer end()
 	c, err := pr.sessions.ensureConn(waiting, w)

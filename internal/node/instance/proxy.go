@@ -35,10 +35,10 @@ type PoolerRole struct {
 }
 
 // PoolerRoles returns the roles that can log in or have a password.
-func (i *Instance) PoolerRoles(ctx context.Context) (roles []PoolerRole, err error) {
+func (db *databases) PoolerRoles(ctx context.Context) (roles []PoolerRole, err error) {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
-	err = i.sessions.withSpare(ctx, func(c *pgx.Conn) error {
+	err = db.sessions.withSpare(ctx, func(c *pgx.Conn) error {
 		rows, _ := c.Query(ctx, poolerLoginsSQL) // CollectRows reports the error
 		roles, err = pgx.CollectRows(rows, pgx.RowToStructByPos[PoolerRole])
 		return err
@@ -47,10 +47,10 @@ func (i *Instance) PoolerRoles(ctx context.Context) (roles []PoolerRole, err err
 }
 
 // HasFreeConnection reports whether Postgres would admit another session of an ordinary role.
-func (i *Instance) HasFreeConnection(ctx context.Context) (free bool, err error) {
+func (db *databases) HasFreeConnection(ctx context.Context) (free bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
-	err = i.sessions.withSpare(ctx, func(c *pgx.Conn) error {
+	err = db.sessions.withSpare(ctx, func(c *pgx.Conn) error {
 		return c.QueryRow(ctx, `SELECT count(*) < current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
 			- coalesce(current_setting('reserved_connections', true)::int, 0) FROM pg_stat_activity WHERE backend_type = 'client backend'`).Scan(&free)
 	})
@@ -58,19 +58,19 @@ func (i *Instance) HasFreeConnection(ctx context.Context) (free bool, err error)
 }
 
 // EndSessions terminates a role's sessions over TCP, and waits until they are gone. known reports whether the role exists.
-func (i *Instance) EndSessions(ctx context.Context, role string) (ended int, known bool, err error) {
+func (db *databases) EndSessions(ctx context.Context, role string) (ended int, known bool, err error) {
 	if slices.Contains([]string{roleAgent, roleReplication, roleRewind, roleRescue}, role) {
 		return 0, true, fmt.Errorf("the role %s belongs to holdfast", role)
 	}
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	var pids []int32
-	err = i.sessions.withSpare(ctx, func(c *pgx.Conn) error {
+	err = db.sessions.withSpare(ctx, func(c *pgx.Conn) error {
 		return c.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_roles WHERE rolname::text = $1), ARRAY(SELECT pid FROM pg_stat_activity
 			WHERE usename::text = $1 AND backend_type = 'client backend' AND client_addr IS NOT NULL)`, role).Scan(&known, &pids)
 	})
 	for left := len(pids); err == nil && left > 0; {
-		err = i.sessions.withSpare(ctx, func(c *pgx.Conn) error {
+		err = db.sessions.withSpare(ctx, func(c *pgx.Conn) error {
 			return c.QueryRow(ctx, "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE pid = ANY($1) AND usename::text = $2", pids, role).Scan(&left)
 		})
 		if err == nil && left > 0 && !wait.Sleep(ctx, 20*time.Millisecond) {
@@ -84,14 +84,14 @@ func (i *Instance) EndSessions(ctx context.Context, role string) (ended int, kno
 func (i *Instance) ServerRoots() []byte { return i.certs.serverRoots() }
 
 // TrustsLocalTCP reports whether a user's rule admits TCP clients of this host without a password.
-func (i *Instance) TrustsLocalTCP() bool {
-	return slices.ContainsFunc(i.config.userConfig().HBA, hba.TrustsTCP)
+func (cf *pgConfig) TrustsLocalTCP() bool {
+	return slices.ContainsFunc(cf.userConfig().HBA, hba.TrustsTCP)
 }
 
 // Rejects reports whether the user's rules admit no client at all from an address.
-func (i *Instance) Rejects(from net.IP) bool {
-	rules := i.config.userConfig().HBA
-	if cached := i.config.networks.Load(); cached != nil && hba.MayAdmit(rules, from, *cached) {
+func (cf *pgConfig) Rejects(from net.IP) bool {
+	rules := cf.userConfig().HBA
+	if cached := cf.networks.Load(); cached != nil && hba.MayAdmit(rules, from, *cached) {
 		return false
 	}
 	addresses, err := net.InterfaceAddrs()
@@ -101,6 +101,6 @@ func (i *Instance) Rejects(from net.IP) bool {
 			own = append(own, network)
 		}
 	}
-	i.config.networks.Store(&own)
+	cf.networks.Store(&own)
 	return err == nil && !hba.MayAdmit(rules, from, own)
 }

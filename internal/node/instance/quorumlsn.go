@@ -17,7 +17,7 @@ func (i *Instance) Connect(ctx context.Context) (*pgx.Conn, error) { return i.se
 
 // QuorumLSN returns the end of this primary's WAL that the commit quorum has flushed, or 0
 // without a quorum. The quorum must have confirmed r's epoch.
-func (i *Instance) QuorumLSN(ctx context.Context, c *pgx.Conn, r cluster.ClusterState) (cluster.LSN, error) {
+func (sr *syncReplication) QuorumLSN(ctx context.Context, c *pgx.Conn, r cluster.ClusterState) (cluster.LSN, error) {
 	var local int64
 	var file, ssn string
 	var senders []walsender
@@ -35,7 +35,7 @@ func (i *Instance) QuorumLSN(ctx context.Context, c *pgx.Conn, r cluster.Cluster
 	if !strings.HasPrefix(file, fmt.Sprintf("%08X", uint32(r.Timeline))) {
 		return 0, fmt.Errorf("the server writes segment %s, which is not on timeline %d", file, r.Timeline)
 	}
-	return quorumLSN(i.cfg.Cluster, r, ssn, cluster.LSN(local), senders), nil
+	return quorumLSN(sr.cfg.Cluster, r, ssn, cluster.LSN(local), senders), nil
 }
 
 // quorumLSN satisfies both the SSN and the cluster state, which differ during a change.

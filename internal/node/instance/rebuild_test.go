@@ -49,7 +49,7 @@ func (p *peers) program(name cluster.NodeID, program, script string) (mend func(
 			p.t.Fatal(err)
 		}
 	}
-	was := i.cfg.BinDir
+	was := i.env.cfg.BinDir
 	all, _ := filepath.Glob(was + "/*")
 	for _, prog := range all {
 		if filepath.Base(prog) != program {
@@ -61,8 +61,8 @@ func (p *peers) program(name cluster.NodeID, program, script string) (mend func(
 	if err := os.WriteFile(filepath.Join(bin, program), []byte("#!/bin/sh\nreal="+filepath.Join(was, program)+"\n"+script), 0o755); err != nil {
 		p.t.Fatal(err)
 	}
-	i.cfg.BinDir = bin
-	return func() { i.cfg.BinDir = was }
+	i.env.cfg.BinDir = bin
+	return func() { i.env.cfg.BinDir = was }
 }
 
 // diverged is a primary b, and a dead a that led before it and wrote on.
@@ -148,7 +148,7 @@ func TestRecoveryBeforeRewind(t *testing.T) {
 		}
 		return nil
 	})
-	if a.rewindInterrupted() && recovers() {
+	if a.data.rewindInterrupted() && recovers() {
 		t.Error("it counts as half rewound, and would be copied anew")
 	}
 	if d := <-done; !d.OK {
@@ -172,7 +172,7 @@ func TestCloneTidies(t *testing.T) {
 	if d, _ := p.try("b", func(id uint64) cluster.Effect { return cluster.Reclone{ID: id, Upstream: p.member("a")} }); d.OK || !strings.Contains(d.Why, "postgres.bin") {
 		t.Errorf("a clone from another major: %+v", d)
 	}
-	if exists(b.newDir()) || exists(b.cfg.DataDir) {
+	if exists(b.staging.newDir()) || exists(b.cfg.DataDir) {
 		t.Error("it was begun")
 	}
 	b.major--
@@ -190,20 +190,20 @@ func TestTidy(t *testing.T) {
 	t.Parallel()
 	p := newPeers(t, "a")
 	a := p.all["a"]
-	for _, dir := range []string{a.newDir(), a.oldDir()} {
+	for _, dir := range []string{a.staging.newDir(), a.staging.oldDir()} {
 		if err := os.MkdirAll(filepath.Join(dir, "base"), 0o755); err != nil {
 			t.Fatal(err)
 		}
 	}
 	a.rebuilder.cleanUp()
-	if !exists(a.oldDir()) {
+	if !exists(a.staging.oldDir()) {
 		t.Fatal("a former directory went although there is no other")
 	}
 	if _, err := a.Create(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	a.rebuilder.cleanUp()
-	if exists(a.oldDir()) || exists(a.newDir()) {
+	if exists(a.staging.oldDir()) || exists(a.staging.newDir()) {
 		t.Error("what a clone left is still there")
 	}
 	if !exists(filepath.Join(a.cfg.DataDir, "PG_VERSION")) {
@@ -284,9 +284,7 @@ func startLacks(t *testing.T, early, late func(segment string) error) {
 	})
 	at := time.Now()
 	p.until(func() error { // it may have been answered before that was found
-		w := b.sessions.acquire(t.Context())
-		defer b.sessions.release(w)
-		if v := b.monitor.pollWith(t.Context(), w); !v.NeedsClone {
+		if v := b.monitor.pollOnSpare(t.Context()); !v.NeedsClone {
 			return errNotYet
 		}
 		return nil
@@ -348,7 +346,7 @@ func TestAstrayDoesNotStream(t *testing.T) {
 	w := &pollSession{}
 	defer w.drop()
 	for began := time.Now(); time.Since(began) < 2*time.Second; time.Sleep(5 * time.Millisecond) {
-		for _, s := range p.all["b"].monitor.pollWith(t.Context(), w).Senders {
+		for _, s := range p.all["b"].monitor.pollOnSpare(t.Context()).Senders {
 			if s.Member == p.member("a") && s.Flush > b.End {
 				t.Fatalf("its stream counts: %+v", s)
 			}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -12,6 +13,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -37,15 +39,43 @@ type rebuilder struct {
 	data       *dataDirectory
 	postmaster *postmaster
 	walCache   *walCache
+	sessions   *sessions
+	catchUp    *catchUp
+	staging    *stagingArea
+	agent      rebuildAgent
 
-	cloneMu       sync.Mutex // held during a clone or cleanup
+	// These require the staging area's lock.
 	saved         savedWAL
 	failedRepairs int // since the last clone that succeeded
 	link          linkProgress
 
+	pagesKept         atomic.Int64 // by repairs of this process
+	noReplacedPagesAt int64        // one more than pagesKept when their directory was last empty
+
 	mu      sync.Mutex
 	copying *Copy
 	timed   archive.ProgressFunc // sets copying.SecondsLeft
+}
+
+// newRebuilder does no I/O.
+func newRebuilder(en *env, config *pgConfig, walFiles *walFiles, peers *peerClient,
+	upstream *upstreamState, data *dataDirectory, pm *postmaster, walCache *walCache,
+	ss *sessions, catchUp *catchUp, area *stagingArea, agent rebuildAgent) *rebuilder {
+	return &rebuilder{env: en, config: config, walFiles: walFiles, peers: peers, upstream: upstream,
+		data: data, postmaster: pm, walCache: walCache, sessions: ss, catchUp: catchUp,
+		staging: area, agent: agent}
+}
+
+// rebuildAgent is what a rebuild asks of the rest of the agent. instance.Config describes the fields.
+type rebuildAgent struct {
+	Sound            cluster.Incarnation
+	Spare, Redundant func() bool
+	Suspect          func(cluster.NodeID)
+	Repair           func(ctx context.Context, of cluster.NodeID, request io.Reader) (io.ReadCloser, error)
+	LinkSet          LinkSetFunc
+	Seed             SeedFunc
+	ArchivedWAL      ArchivedWALFunc
+	Images           Images
 }
 
 // cloneSource is the server whose files a clone copies.
@@ -60,10 +90,10 @@ type cloneSource struct {
 // cloneFrom replaces the data directory with a base backup of from, which is upstream or one of
 // its standbys. The old one stays until the new one is complete, if both fit and it may be needed.
 func (rb *rebuilder) cloneFrom(ctx context.Context, upstream, from cluster.NodeID) error {
-	if err := wait.Until(ctx, 20*time.Millisecond, rb.cloneMu.TryLock); err != nil {
+	if err := wait.Until(ctx, 20*time.Millisecond, rb.staging.mu.TryLock); err != nil {
 		return err
 	}
-	defer rb.cloneMu.Unlock()
+	defer rb.staging.mu.Unlock()
 	at, cred, err := rb.peers.resolve(ctx, upstream)
 	if err != nil {
 		return err
@@ -88,7 +118,7 @@ func (rb *rebuilder) cloneFrom(ctx context.Context, upstream, from cluster.NodeI
 	if err := rb.postmaster.awaitOrphans(ctx); err != nil {
 		return err
 	}
-	rb.removeSpool()
+	rb.catchUp.removeSpool()
 	if err := rb.clearForClone(source.basis); err != nil {
 		return err
 	}
@@ -149,16 +179,16 @@ func (rb *rebuilder) removeLeftovers() error {
 	if err := rb.discardLinked(); err != nil {
 		return err
 	}
-	if err := rb.removeDirectory(rb.newDir()); err != nil {
+	if err := rb.staging.removeDirectory(rb.staging.newDir()); err != nil {
 		return err
 	}
-	return rb.removeDirectory(rb.oldDir())
+	return rb.staging.removeDirectory(rb.staging.oldDir())
 }
 
 // killOrphanedBackups kills pg_basebackup's WAL streamer, which outlives a killed agent.
 func (rb *rebuilder) killOrphanedBackups() {
 	for _, pid := range proc.PIDs() {
-		if p, name, ok := proc.ReadStat(pid); ok && name == "pg_basebackup" && strings.Contains(proc.Title(pid)+" ", " "+rb.newDir()+" ") {
+		if p, name, ok := proc.ReadStat(pid); ok && name == "pg_basebackup" && strings.Contains(proc.Title(pid)+" ", " "+rb.staging.newDir()+" ") {
 			_ = proc.Signal(p, syscall.SIGKILL)
 		}
 	}
@@ -167,10 +197,10 @@ func (rb *rebuilder) killOrphanedBackups() {
 // cleanUp removes leftovers of an earlier agent process. It does nothing during a clone, or if
 // the data directory is missing, since a leftover may be the only copy.
 func (rb *rebuilder) cleanUp() {
-	if !exists(filepath.Join(rb.cfg.DataDir, "PG_VERSION")) || !rb.cloneMu.TryLock() {
+	if !exists(filepath.Join(rb.cfg.DataDir, "PG_VERSION")) || !rb.staging.mu.TryLock() {
 		return
 	}
-	defer rb.cloneMu.Unlock()
+	defer rb.staging.mu.Unlock()
 	if err := rb.removeLeftovers(); err != nil {
 		rb.log.Warn("cannot remove leftovers of an earlier clone", "error", err)
 	}
@@ -178,7 +208,7 @@ func (rb *rebuilder) cleanUp() {
 
 // saveOldWAL saves the WAL that upstream may lack, from the directory that is being replaced.
 func (rb *rebuilder) saveOldWAL(ctx context.Context, upstream cluster.NodeID) error {
-	if !exists(filepath.Join(rb.cfg.DataDir, "pg_wal")) || rb.rewindInterrupted() || rb.hasOtherMajor() {
+	if !exists(filepath.Join(rb.cfg.DataDir, "pg_wal")) || rb.data.rewindInterrupted() || rb.data.hasOtherMajor() {
 		return nil // after a rewind the WAL is the source's; ours was saved before
 	}
 	rep, err := rb.walCache.scan(ctx, serverWAL{}, scanFlushed)
@@ -196,7 +226,7 @@ func (rb *rebuilder) saveOldWAL(ctx context.Context, upstream cluster.NodeID) er
 	if rb.saved.of == kept {
 		into = rb.saved.dir
 	}
-	images := rb.cfg.Images
+	images := rb.agent.Images
 	from := unsharedFrom(chain, rep, rb.compareWAL(ctx, upstream, rep), images != nil && images.SharesWAL(upstream))
 	if from >= rep.End {
 		return nil
@@ -290,14 +320,14 @@ func (n cloneSpace) oldFirst() (bool, error) {
 
 // removeData renames and then removes the data directory, so that a partial one is never used.
 func (rb *rebuilder) removeData() error {
-	if err := os.Rename(rb.cfg.DataDir, rb.oldDir()); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := os.Rename(rb.cfg.DataDir, rb.staging.oldDir()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return explainRenameError(err)
 	}
 	if err := atomicfile.SyncDir(filepath.Dir(rb.cfg.DataDir)); err != nil {
 		return err
 	}
 	rb.walCache.invalidate()
-	return rb.removeDirectory(rb.oldDir())
+	return rb.staging.removeDirectory(rb.staging.oldDir())
 }
 
 // explainRenameError explains why a data directory cannot be renamed.
@@ -312,7 +342,7 @@ func explainRenameError(err error) error {
 // upstream can release it as the backup proceeds. A standby provides a temporary slot instead.
 func (rb *rebuilder) baseBackup(ctx context.Context, source cloneSource, slot string, plan *clonePlan) error {
 	at, cred, of := source.at, source.cred, source.node
-	if err := rb.makeDir(rb.newDir(), 0o700); err != nil {
+	if err := rb.makeDir(rb.staging.newDir(), 0o700); err != nil {
 		return err
 	}
 	dir, err := rb.peers.writeToolCredential(cred, "clone")
@@ -320,7 +350,7 @@ func (rb *rebuilder) baseBackup(ctx context.Context, source cloneSource, slot st
 		return err
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
-	args := []string{"-D", rb.newDir(), "-c", "fast", "-X", "stream", "--progress", "--no-clean", "--no-password", "-d", rb.peers.toolConninfo(at, dir, roleReplication, "replication", "clone")}
+	args := []string{"-D", rb.staging.newDir(), "-c", "fast", "-X", "stream", "--progress", "--no-clean", "--no-password", "-d", rb.peers.toolConninfo(at, dir, roleReplication, "replication", "clone")}
 	if !source.standby {
 		args = append(args, "--slot", slot)
 	}
@@ -377,23 +407,23 @@ func (rb *rebuilder) installClone(ctx context.Context, n cluster.Incarnation, pl
 	}
 	text := []byte(strconv.FormatUint(uint64(n), 10) + "\n")
 	for name, b := range map[string][]byte{"standby.signal": nil, incarnationName: text} {
-		if err := rb.writeDurable(filepath.Join(rb.newDir(), name), b); err != nil {
+		if err := rb.writeDurable(filepath.Join(rb.staging.newDir(), name), b); err != nil {
 			return err
 		}
 	}
-	if err := rb.user.as(func() error { return plan.old.CopyLinks(rb.newDir()) }); err != nil {
+	if err := rb.user.as(func() error { return plan.old.CopyLinks(rb.staging.newDir()) }); err != nil {
 		return err
 	}
-	if err := rb.writeDurable(rb.pendingIncarnationPath(), text); err != nil {
+	if err := rb.writeDurable(rb.data.pendingIncarnationPath(), text); err != nil {
 		return err
 	}
-	err := unix.Renameat2(unix.AT_FDCWD, rb.newDir(), unix.AT_FDCWD, rb.cfg.DataDir, unix.RENAME_EXCHANGE)
+	err := unix.Renameat2(unix.AT_FDCWD, rb.staging.newDir(), unix.AT_FDCWD, rb.cfg.DataDir, unix.RENAME_EXCHANGE)
 	if errors.Is(err, fs.ErrNotExist) {
-		err = os.Rename(rb.newDir(), rb.cfg.DataDir)
+		err = os.Rename(rb.staging.newDir(), rb.cfg.DataDir)
 	} else if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOSYS) { // not every file system can exchange
-		if err = os.Rename(rb.cfg.DataDir, rb.oldDir()); err == nil {
-			if err = os.Rename(rb.newDir(), rb.cfg.DataDir); err != nil {
-				err = errors.Join(err, os.Rename(rb.oldDir(), rb.cfg.DataDir))
+		if err = os.Rename(rb.cfg.DataDir, rb.staging.oldDir()); err == nil {
+			if err = os.Rename(rb.staging.newDir(), rb.cfg.DataDir); err != nil {
+				err = errors.Join(err, os.Rename(rb.staging.oldDir(), rb.cfg.DataDir))
 			}
 		}
 	}
@@ -403,7 +433,7 @@ func (rb *rebuilder) installClone(ctx context.Context, n cluster.Incarnation, pl
 	if err := atomicfile.SyncDir(filepath.Dir(rb.cfg.DataDir)); err != nil {
 		return err
 	}
-	if err := rb.settleLayout(); err != nil {
+	if err := rb.staging.settleLayout(); err != nil {
 		return err
 	}
 	rb.walCache.invalidate()
@@ -411,14 +441,14 @@ func (rb *rebuilder) installClone(ctx context.Context, n cluster.Incarnation, pl
 	if err := rb.config.write(ssnBlockAll); err != nil {
 		return err
 	}
-	if err := remove(rb.rewindMarkerPath()); err != nil { // it referred to the old directory
+	if err := remove(rb.data.rewindMarkerPath()); err != nil { // it referred to the old directory
 		return err
 	}
 	if err := rb.data.saveIncarnation(rb.cfg.DataDir, n); err != nil {
 		return err
 	}
-	for _, dir := range []string{rb.newDir(), rb.oldDir()} {
-		if err := rb.removeDirectory(dir); err != nil {
+	for _, dir := range []string{rb.staging.newDir(), rb.staging.oldDir()} {
+		if err := rb.staging.removeDirectory(dir); err != nil {
 			rb.log.Warn("cannot remove old data directory", "error", err)
 		}
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 func releasedEnv(t *testing.T, r released.Release) *env {
-	return &env{cfg: Config{StateDir: r.Copy(t, "state")}, log: slog.New(slog.DiscardHandler)}
+	return &env{cfg: envConfig{StateDir: r.Copy(t, "state")}, log: slog.New(slog.DiscardHandler)}
 }
 
 func TestReleasedSettingsCache(t *testing.T) {

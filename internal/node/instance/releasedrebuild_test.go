@@ -19,7 +19,7 @@ import (
 // envWithoutData returns the environment of a node whose data directory does not exist.
 func envWithoutData(t *testing.T, stateDir string) *env {
 	log := slog.New(slog.DiscardHandler)
-	return &env{cfg: Config{StateDir: stateDir, DataDir: filepath.Join(t.TempDir(), "pg"), Alarms: alarm.NewBoard(log)}, log: log}
+	return &env{cfg: envConfig{StateDir: stateDir, DataDir: filepath.Join(t.TempDir(), "pg"), Alarms: alarm.NewBoard(log)}, log: log}
 }
 
 // TestRecordRebuildFiles takes the steps that leave a release's files: see released.Record.
@@ -32,10 +32,10 @@ func TestRecordRebuildFiles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	en.recordLayout()
+	newDataDirectory(en, nil).recordLayout()
 	keep := (&rebuilder{env: en}).keepEmptiedPages("b")
 	page := []byte(strings.Repeat("a page.\n", pagelist.PageSize/8))
-	if err := errors.Join(keep(pagelist.Path{Name: "base/5/16384"}, 7, page), (&Instance{env: en}).SetFullCopy(true)); err != nil {
+	if err := errors.Join(keep(pagelist.Path{Name: "base/5/16384"}, 7, page), (&rebuilder{env: en}).SetFullCopy(true)); err != nil {
 		t.Fatal(err)
 	}
 	released.RecordDir(t, "rebuild", en.cfg.StateDir, func(string) bool { return true })
@@ -47,13 +47,13 @@ func TestReleasedRebuildFiles(t *testing.T) {
 		en := envWithoutData(t, r.Copy(t, "rebuild"))
 		released.Decode[disklayout.Layout](t, r.Read(t, "rebuild/layout.json"))
 		want := disklayout.Layout{Format: 1, WAL: "/mnt/wal", Tablespaces: map[uint32]string{16400: "/mnt/fast"}, Links: map[string]string{"log": "/var/log/orders"}}
-		if got, current := en.recordLayout(); current || !reflect.DeepEqual(got, want) {
+		if got, current := newDataDirectory(en, nil).recordLayout(); current || !reflect.DeepEqual(got, want) {
 			t.Errorf("layout %+v (current %v), want %+v", got, current, want)
 		}
-		if !exists(en.fullCopyPath()) {
+		if !exists((&rebuilder{env: en}).fullCopyPath()) {
 			t.Error("the request for a full copy is not found")
 		}
-		(&checker{env: en}).checkReplacedPages()
+		(&rebuilder{env: en}).checkReplacedPages()
 		if text := en.cfg.Alarms.Active()["pages-replaced"]; !strings.Contains(text, "base-5-16384-block-7") {
 			t.Errorf("the alarm about replaced pages is %q", text)
 		}

@@ -14,24 +14,24 @@ import (
 
 // Renew applies user settings and pg_hba rules that passed CheckHost, without ending sessions.
 // It returns the settings that need a restart, if the server accepts connections.
-func (i *Instance) Renew(ctx context.Context, own Own) (waiting []string, err error) {
-	i.config.setUserConfig(own)
-	s := i.postmaster.current()
+func (sr *settingsReporter) Renew(ctx context.Context, own Own) (waiting []string, err error) {
+	sr.config.setUserConfig(own)
+	s := sr.postmaster.current()
 	if s == nil {
 		return nil, nil // they apply at the next start
 	}
 	var before time.Time
 	seen := func(c *pgx.Conn) error { return c.QueryRow(ctx, "SELECT pg_conf_load_time()").Scan(&before) }
-	closed := i.sessions.withNew(ctx, seen) != nil
+	closed := sr.sessions.withNew(ctx, seen) != nil
 	done := make(chan error, 1)
-	i.work.add(task{files: func(context.Context) error {
-		done <- i.reloadConfig()
+	sr.work.add(task{files: func(context.Context) error {
+		done <- sr.reloadConfig()
 		return nil
 	}})
 	select {
 	case err = <-done:
-	case <-i.ctx.Done():
-		err = context.Cause(i.ctx)
+	case <-sr.ctx.Done():
+		err = context.Cause(sr.ctx)
 	case <-ctx.Done():
 		err = context.Cause(ctx)
 	}
@@ -40,23 +40,23 @@ func (i *Instance) Renew(ctx context.Context, own Own) (waiting []string, err er
 	}
 	for at := before; !at.After(before) && err == nil; err = errors.Join(err, context.Cause(ctx)) {
 		wait.Sleep(ctx, 20*time.Millisecond)
-		err = i.sessions.withNew(ctx, func(c *pgx.Conn) error { // a new connection has the postmaster's settings
+		err = sr.sessions.withNew(ctx, func(c *pgx.Conn) error { // a new connection has the postmaster's settings
 			return c.QueryRow(ctx, "SELECT pg_conf_load_time()").Scan(&at)
 		})
 	}
-	return i.settings.report(ctx).PendingRestart, err
+	return sr.report(ctx).PendingRestart, err
 }
 
 // reloadConfig rewrites the configuration and pg_hba.conf and reloads a managed server. The
 // access mode does not change.
-func (i *Instance) reloadConfig() error {
-	if err := i.config.write(i.config.durableSSN()); err != nil {
+func (sr *settingsReporter) reloadConfig() error {
+	if err := sr.config.write(sr.config.durableSSN()); err != nil {
 		return err
 	}
-	s := i.postmaster.current()
+	s := sr.postmaster.current()
 	if s == nil || !s.managed {
 		return nil
 	}
-	err := i.access.refreshRules()
+	err := sr.access.refreshRules()
 	return errors.Join(err, proc.Signal(s.Process, syscall.SIGHUP))
 }

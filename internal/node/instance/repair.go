@@ -44,35 +44,35 @@ const repairTries = 3
 // probeSourceTimeout allows for a look at each of the source's files.
 const probeSourceTimeout = 2 * time.Minute
 
-func (en *env) fullCopyPath() string { return filepath.Join(en.cfg.StateDir, "full-copy") }
+func (rb *rebuilder) fullCopyPath() string { return filepath.Join(rb.cfg.StateDir, "full-copy") }
 
 // SetFullCopy says whether the next clone must copy everything. It survives a restart.
-func (i *Instance) SetFullCopy(full bool) error {
+func (rb *rebuilder) SetFullCopy(full bool) error {
 	if !full {
-		return remove(i.fullCopyPath())
+		return remove(rb.fullCopyPath())
 	}
-	return atomicfile.Options{}.Write(i.fullCopyPath(), []byte("the next clone copies everything\n"), 0o600)
+	return atomicfile.Options{}.Write(rb.fullCopyPath(), []byte("the next clone copies everything\n"), 0o600)
 }
 
 // ServeRepair answers another member's Config.Repair.
-func (i *Instance) ServeRepair(ctx context.Context, request io.Reader, response io.Writer) error {
+func (rb *rebuilder) ServeRepair(ctx context.Context, request io.Reader, response io.Writer) error {
 	checkScratch := func(bytes int64) error {
-		free, err := freeSpace(i.cfg.StateDir)
+		free, err := freeSpace(rb.cfg.StateDir)
 		if err == nil && free < 2*bytes+minFreeSpace {
-			err = fmt.Errorf("%s on %s has no room for %d MB of page digests", i.cfg.StateDir, i.cfg.Self, bytes>>20+1)
+			err = fmt.Errorf("%s on %s has no room for %d MB of page digests", rb.cfg.StateDir, rb.cfg.Self, bytes>>20+1)
 		}
 		return err
 	}
 	return repair.Source{
-		ScratchDir: i.cfg.StateDir, CheckScratch: checkScratch,
+		ScratchDir: rb.cfg.StateDir, CheckScratch: checkScratch,
 		Check: func() error {
-			if f := i.scanData(true); f.Linked || f.Severity == dircheck.BreaksCopy {
-				return fmt.Errorf("%s cannot be copied: %s", i.cfg.Self, f.Text)
+			if f := rb.data.scanData(true); f.Linked || f.Severity == dircheck.BreaksCopy {
+				return fmt.Errorf("%s cannot be copied: %s", rb.cfg.Self, f.Text)
 			}
-			return checkScratch(treeSize(filepath.Join(i.cfg.DataDir, "base")) / pagelist.PageSize * pagelist.HashSize)
+			return checkScratch(treeSize(filepath.Join(rb.cfg.DataDir, "base")) / pagelist.PageSize * pagelist.HashSize)
 		},
 		Server: func(ctx context.Context) (*pgx.ConnConfig, error) {
-			c, err := i.sessions.connect(ctx)
+			c, err := rb.sessions.connect(ctx)
 			if err != nil {
 				return nil, err
 			}
@@ -84,21 +84,23 @@ func (i *Instance) ServeRepair(ctx context.Context, request io.Reader, response 
 
 func (rb *rebuilder) exchangeWith(node cluster.NodeID) repair.Exchange {
 	return func(ctx context.Context, request io.Reader) (io.ReadCloser, error) {
-		return rb.cfg.Repair(ctx, node, request)
+		return rb.agent.Repair(ctx, node, request)
 	}
 }
 
-func (en *env) hasDataDir() bool { return exists(filepath.Join(en.cfg.DataDir, "PG_VERSION")) }
+func (dd *dataDirectory) hasDataDir() bool {
+	return exists(filepath.Join(dd.cfg.DataDir, "PG_VERSION"))
+}
 
 // chooseBasis decides whether a clone of source is a repair.
 func (rb *rebuilder) chooseBasis(ctx context.Context, source cluster.NodeID) (basis, error) {
 	found := fromDataDir
-	if leftover, _ := os.ReadDir(rb.newDir()); !rb.hasDataDir() && len(leftover) > 0 {
+	if leftover, _ := os.ReadDir(rb.staging.newDir()); !rb.data.hasDataDir() && len(leftover) > 0 {
 		found = fromLeftover
 	} else if majorIn(rb.cfg.DataDir) != rb.major {
 		return fromNothing, nil
 	}
-	if rb.cfg.Repair == nil || exists(rb.fullCopyPath()) {
+	if rb.agent.Repair == nil || exists(rb.fullCopyPath()) {
 		return fromNothing, nil
 	} else if rb.failedRepairs >= repairTries {
 		rb.log.Warn("repair failed repeatedly, copying everything")
@@ -121,10 +123,10 @@ func (rb *rebuilder) chooseBasis(ctx context.Context, source cluster.NodeID) (ba
 func (rb *rebuilder) clearForClone(b basis) error {
 	if b == fromLeftover {
 		rb.killOrphanedBackups()
-		if err := remove(rb.pendingIncarnationPath()); err != nil {
+		if err := remove(rb.data.pendingIncarnationPath()); err != nil {
 			return err
 		}
-		return rb.removeDirectory(rb.oldDir())
+		return rb.staging.removeDirectory(rb.staging.oldDir())
 	}
 	if err := rb.removeLeftovers(); err != nil {
 		return err
@@ -137,8 +139,8 @@ func (rb *rebuilder) clearForClone(b basis) error {
 
 // clearAfterFailure keeps a failed clone's files if they are all that the next attempt can start from.
 func (rb *rebuilder) clearAfterFailure(plan *clonePlan) error {
-	full := slices.ContainsFunc(plan.all(), func(x placement) bool { return isNearlyFull(x.dir) }) || isNearlyFull(rb.newDir())
-	if rb.cfg.Repair != nil && !rb.hasDataDir() && !full {
+	full := slices.ContainsFunc(plan.all(), func(x placement) bool { return isNearlyFull(x.dir) }) || isNearlyFull(rb.staging.newDir())
+	if rb.agent.Repair != nil && !rb.data.hasDataDir() && !full {
 		return nil
 	}
 	return rb.removeUnfinished(plan)
@@ -185,14 +187,14 @@ func (rb *rebuilder) gather(ctx context.Context, source cloneSource, plan *clone
 	if err := rb.makeStages(plan); err != nil || source.basis == fromLeftover {
 		return err
 	}
-	if plan.tight || rb.cfg.Redundant != nil && rb.cfg.Redundant() {
+	if plan.tight || rb.agent.Redundant != nil && rb.agent.Redundant() {
 		return rb.takeDataDir(plan)
 	}
 	rb.log.Info("repairing a local copy, because the data directory may be needed until then")
-	if err := rb.makeDir(rb.newDir(), 0o700); err != nil {
+	if err := rb.makeDir(rb.staging.newDir(), 0o700); err != nil {
 		return err
 	}
-	trees := map[string]string{rb.cfg.DataDir: rb.newDir()}
+	trees := map[string]string{rb.cfg.DataDir: rb.staging.newDir()}
 	var done, total int64
 	for _, x := range plan.spaces {
 		_, copies := rb.tablespaceOf(rb.cfg.DataDir, x.oid)
@@ -222,14 +224,14 @@ func (rb *rebuilder) tablespaceOf(dataDir string, oid uint32) (location string, 
 	if !filepath.IsAbs(location) {
 		return "", nil
 	}
-	copies, _ = disklayout.Copies(location, rb.tablespaceVersion())
-	return filepath.Clean(location), slices.DeleteFunc(copies, func(dir string) bool { return !strings.HasPrefix(filepath.Base(dir), rb.tablespaceVersion()) })
+	copies, _ = disklayout.Copies(location, rb.staging.tablespaceVersion())
+	return filepath.Clean(location), slices.DeleteFunc(copies, func(dir string) bool { return !strings.HasPrefix(filepath.Base(dir), rb.staging.tablespaceVersion()) })
 }
 
 // takeDataDir moves the data directory to newDir. From then on this node has none, to an agent of
 // any release. An empty one takes its place, because postgres.data may be a link to it.
 func (rb *rebuilder) takeDataDir(plan *clonePlan) error {
-	if err := os.Rename(rb.cfg.DataDir, rb.newDir()); err != nil {
+	if err := os.Rename(rb.cfg.DataDir, rb.staging.newDir()); err != nil {
 		return explainRenameError(err)
 	}
 	rb.walCache.invalidate()
@@ -237,7 +239,7 @@ func (rb *rebuilder) takeDataDir(plan *clonePlan) error {
 		return err
 	}
 	err := rb.user.as(func() error {
-		data, err := os.OpenRoot(rb.newDir())
+		data, err := os.OpenRoot(rb.staging.newDir())
 		if err != nil {
 			return err
 		}
@@ -245,7 +247,7 @@ func (rb *rebuilder) takeDataDir(plan *clonePlan) error {
 			return err
 		}
 		for _, x := range plan.spaces {
-			location, copies := rb.tablespaceOf(rb.newDir(), x.oid)
+			location, copies := rb.tablespaceOf(rb.staging.newDir(), x.oid)
 			for _, dir := range copies {
 				if slices.Contains(plan.owned, location) || rb.isUnusedTablespace(location) {
 					_ = os.Rename(dir, filepath.Join(x.dir, filepath.Base(dir))) // otherwise it is fetched again
@@ -311,7 +313,7 @@ func (rb *rebuilder) repairNewDir(ctx context.Context, source cloneSource, slot 
 	rb.log.Info("repairing the data directory", "source", source.node, "resumed", source.basis == fromLeftover)
 	return rb.user.as(func() (err error) {
 		roots := map[uint32]*os.Root{}
-		for _, x := range append([]placement{{dir: rb.newDir()}}, plan.spaces...) {
+		for _, x := range append([]placement{{dir: rb.staging.newDir()}}, plan.spaces...) {
 			if roots[x.oid], err = os.OpenRoot(x.dir); err != nil {
 				return err
 			}

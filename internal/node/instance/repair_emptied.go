@@ -21,22 +21,24 @@ const maxEmptiedPages = 4096
 
 var alarmPagesReplaced = alarm.Define("pages-replaced")
 
-func (en *env) replacedPagesDir() string { return filepath.Join(en.cfg.StateDir, "replaced-pages") }
+func (rb *rebuilder) replacedPagesDir() string {
+	return filepath.Join(rb.cfg.StateDir, "replaced-pages")
+}
 
 // checkReplacedPages keeps the alarm up until a user has removed the pages. It does no I/O while there are none.
-func (ck *checker) checkReplacedPages() {
-	kept := ck.pagesKept.Load()
-	if ck.noReplacedPagesAt == kept+1 {
+func (rb *rebuilder) checkReplacedPages() {
+	kept := rb.pagesKept.Load()
+	if rb.noReplacedPagesAt == kept+1 {
 		return
 	}
 	text := ""
-	if entries, _ := os.ReadDir(ck.replacedPagesDir()); len(entries) > 0 {
+	if entries, _ := os.ReadDir(rb.replacedPagesDir()); len(entries) > 0 {
 		text = fmt.Sprintf("a rebuild replaced %d of this member's pages with its source's zeros, which may be damage there. The former pages, such as %s, are in %s: check those tables for missing rows, then remove that directory",
-			len(entries), entries[len(entries)-1].Name(), ck.replacedPagesDir())
+			len(entries), entries[len(entries)-1].Name(), rb.replacedPagesDir())
 	} else {
-		ck.noReplacedPagesAt = kept + 1
+		rb.noReplacedPagesAt = kept + 1
 	}
-	ck.cfg.Alarms.Set(alarmPagesReplaced, text)
+	rb.cfg.Alarms.Set(alarmPagesReplaced, text)
 }
 
 // keepEmptiedPages returns repair.Steps.Emptied for one repair. The first page has the source check its own.
@@ -47,8 +49,8 @@ func (rb *rebuilder) keepEmptiedPages(source cluster.NodeID) func(pagelist.Path,
 			return nil
 		} else if saved == 1 {
 			rb.log.Warn("the source has zeros where this member had a page: keeping such pages, and checking the source", "source", source, "file", file.Name, "block", n, "dir", dir)
-			if rb.cfg.Suspect != nil {
-				rb.cfg.Suspect(source)
+			if rb.agent.Suspect != nil {
+				rb.agent.Suspect(source)
 			}
 			if err := os.MkdirAll(dir, 0o700); err != nil {
 				return err

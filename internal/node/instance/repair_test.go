@@ -48,7 +48,7 @@ func (t *tap) Read(p []byte) (int, error) {
 func newRepairs(t *testing.T, names ...cluster.NodeID) *repairs {
 	r := &repairs{peers: newPeers(t, names...), epoch: 1, redundant: true}
 	for _, i := range r.all {
-		i.cfg.Redundant, i.cfg.Repair = func() bool { return r.redundant }, r.exchange
+		i.rebuilder.agent.Redundant, i.rebuilder.agent.Repair = func() bool { return r.redundant }, r.exchange
 	}
 	return r
 }
@@ -197,7 +197,7 @@ func (r *repairs) wantUnusable(name cluster.NodeID) {
 	if d, _ := r.try(name, func(id uint64) cluster.Effect { return cluster.StartPrimary{ID: id} }); d.OK {
 		r.t.Fatal("the agent started the directory")
 	}
-	for _, dir := range []string{i.cfg.DataDir, i.newDir()} {
+	for _, dir := range []string{i.cfg.DataDir, i.staging.newDir()} {
 		if _, err := i.output(i.command(r.t.Context(), "pg_ctl", "start", "-D", dir)); err == nil || exists(dir+"/PG_VERSION") || exists(dir+"/global/pg_control") {
 			r.t.Fatalf("pg_ctl start in %s: %v", dir, err)
 		}
@@ -265,7 +265,7 @@ func TestRepair(t *testing.T) {
 	// The only other copy stays whole until its replacement is complete, and its WAL is saved.
 	r.redundant, was = false, b.Incarnation()
 	r.failToRepair("b", "a", cutAt(true, 1000))
-	if directoryIncarnation(b.cfg.DataDir) != was || !os.SameFile(before, r.inode("b")) || exists(b.newDir()) {
+	if directoryIncarnation(b.cfg.DataDir) != was || !os.SameFile(before, r.inode("b")) || exists(b.staging.newDir()) {
 		t.Fatal("want the old directory alone")
 	}
 	r.repair("b", "a")
@@ -327,10 +327,10 @@ func TestRepairCases(t *testing.T) {
 
 	t.Log("a clone is stopped near its end, and resumed")
 	c := r.all["c"]
-	if !r.cancelClone("c", "a", func() bool { return treeSize(filepath.Join(c.newDir(), "base")) > 30<<20 }) {
+	if !r.cancelClone("c", "a", func() bool { return treeSize(filepath.Join(c.staging.newDir(), "base")) > 30<<20 }) {
 		t.Fatal("the clone was not interrupted")
 	}
-	kept := treeSize(filepath.Join(c.newDir(), "base"))
+	kept := treeSize(filepath.Join(c.staging.newDir(), "base"))
 	r.traffic.Store(0)
 	if r.clone("c", "a"); kept < 30<<20 || r.traffic.Load() == 0 {
 		t.Errorf("%d bytes were kept, and the repair sent %d", kept, r.traffic.Load())
@@ -339,7 +339,7 @@ func TestRepairCases(t *testing.T) {
 
 	t.Log("a repair is stopped in each phase")
 	for _, phase := range []string{"", "reading the local files", "fetching the pages that differ", "flushing to disk"} {
-		if r.cancelClone("b", "a", func() bool { p := b.Copying(); return p != nil && p.Phase == phase }) && !b.hasDataDir() && !exists(b.newDir()+"/PG_VERSION") {
+		if r.cancelClone("b", "a", func() bool { p := b.Copying(); return p != nil && p.Phase == phase }) && !b.data.hasDataDir() && !exists(b.staging.newDir()+"/PG_VERSION") {
 			r.wantUnusable("b")
 		}
 	}
@@ -360,7 +360,7 @@ func TestRepairCases(t *testing.T) {
 		func() { r.check(c.SetFullCopy(true)) },
 		func() { c.rebuilder.failedRepairs = repairTries },
 		func() {
-			c.cfg.Repair = func(context.Context, cluster.NodeID, io.Reader) (io.ReadCloser, error) {
+			c.rebuilder.agent.Repair = func(context.Context, cluster.NodeID, io.Reader) (io.ReadCloser, error) {
 				return nil, errors.ErrUnsupported
 			}
 		},

@@ -144,13 +144,13 @@ type Replay struct {
 	CommitDelay float64 `json:"commit_delay_seconds,omitempty"`
 }
 
-// Replay returns the latest measurements. It does not block.
-func (i *Instance) Replay() *Replay {
-	r, meter := &Replay{CommitDelay: i.config.commitDelay().Seconds()}, i.observed.replay.current()
-	if seen, _ := i.observed.last(); seen.Running && !seen.Primary {
+// replayStatus returns the latest measurements. It does not block.
+func (ob *observations) replayStatus(commitDelay time.Duration) *Replay {
+	r, meter := &Replay{CommitDelay: commitDelay.Seconds()}, ob.replay.current()
+	if seen, _ := ob.last(); seen.Running && !seen.Primary {
 		if takes, known := meter.estimate(); known {
 			r.Seconds = new(takes.Round(time.Millisecond).Seconds())
-		} else if meter.backlog() > 0 && i.observed.replay.wasHeld() { // a promotion ends that query
+		} else if meter.backlog() > 0 && ob.replay.wasHeld() { // a promotion ends that query
 			r.Seconds = new(float64(meter.backlog()) / heldReplayRate)
 		}
 	}

@@ -28,7 +28,7 @@ const rebuildStopTimeout = 3 * time.Second
 
 // rewindTo saves diverged WAL and rewinds the data directory so that it can follow upstream.
 func (rb *rebuilder) rewindTo(ctx context.Context, upstream cluster.NodeID) error {
-	if rb.rewindInterrupted() {
+	if rb.data.rewindInterrupted() {
 		return errors.New("an earlier rewind was interrupted: the data directory must be recloned")
 	}
 	at, cred, err := rb.peers.resolve(ctx, upstream)
@@ -180,7 +180,7 @@ func (rb *rebuilder) sourceHistory(ctx context.Context, at Endpoint, cred Creden
 	if t == 1 {
 		return []cluster.Branch{{Timeline: 1}}, nil
 	}
-	b, err := remoteWAL{c}.read(ctx, wal.HistoryName(t), 0, 1<<20)
+	b, err := remoteWAL{conn: c}.read(ctx, wal.HistoryName(t), 0, 1<<20)
 	if err != nil {
 		return nil, err
 	}
@@ -225,12 +225,12 @@ func (rb *rebuilder) runRewind(ctx context.Context, at Endpoint, cred Credential
 		if err := remove(filepath.Join(rb.cfg.DataDir, "standby.signal")); err != nil {
 			return err
 		}
-		if err := rb.singleUser(ctx, ""); err != nil {
+		if err := singleUser(ctx, rb.env, ""); err != nil {
 			return errors.Join(fmt.Errorf("crash recovery before rewind: %w", err), rb.abortRewind(ctx, clean))
 		}
 	}
 	// From here on, an interruption corrupts the directory.
-	if err := writePrivate(rb.rewindMarkerPath(), []byte("a rewind did not end: clone this directory\n")); err != nil {
+	if err := writePrivate(rb.data.rewindMarkerPath(), []byte("a rewind did not end: clone this directory\n")); err != nil {
 		return err
 	}
 	if err := atomicfile.SyncDir(rb.cfg.StateDir); err != nil {
@@ -258,7 +258,7 @@ func (rb *rebuilder) runRewind(ctx context.Context, at Endpoint, cred Credential
 	if err := rb.data.signalStandby(); err != nil {
 		return err
 	}
-	return remove(rb.rewindMarkerPath())
+	return remove(rb.data.rewindMarkerPath())
 }
 
 // syncGracePeriod bounds how long abortRewind keeps flushing after cancellation.
@@ -283,5 +283,5 @@ func (rb *rebuilder) abortRewind(ctx context.Context, clean bool) error {
 	if err := rb.data.signalStandby(); err != nil {
 		return err
 	}
-	return remove(rb.rewindMarkerPath())
+	return remove(rb.data.rewindMarkerPath())
 }

@@ -81,15 +81,15 @@ func (rb *rebuilder) fetchFork(ctx context.Context, h xlog.History, fork wal.LSN
 	size, dir := wal.LSN(rep.SegSize), filepath.Join(rb.cfg.DataDir, "pg_wal")
 	from := fork.Floor(size)
 	to := from
-	for to <= fork+pageSize && !exists(filepath.Join(dir, h.Segment(to, size).Name())) {
+	for to <= fork+wal.PageSize && !exists(filepath.Join(dir, h.Segment(to, size).Name())) {
 		to += size
 	}
-	if to == from || rb.cfg.ArchivedWAL == nil {
+	if to == from || rb.agent.ArchivedWAL == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, catchUpPatience)
 	defer cancel()
-	return rb.cfg.ArchivedWAL(ctx, h, from, to, func(seg wal.Segment, data []byte) error {
+	return rb.agent.ArchivedWAL(ctx, h, from, to, func(seg wal.Segment, data []byte) error {
 		if !wal.StartsSegment(data, seg, rep.System) {
 			return fmt.Errorf("segment %s is of another cluster", seg.Name())
 		}

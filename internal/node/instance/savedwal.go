@@ -50,8 +50,8 @@ type savedWALNote struct {
 func (wf *walFiles) savedDir() string { return filepath.Join(wf.cfg.StateDir, "aside") }
 
 // SavedWAL returns the directory of the saved WAL, and measures it.
-func (i *Instance) SavedWAL() (dir string, bytes int64) {
-	dir = i.walFiles.savedDir()
+func (wf *walFiles) SavedWAL() (dir string, bytes int64) {
+	dir = wf.savedDir()
 	return dir, treeSize(dir)
 }
 

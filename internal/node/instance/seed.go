@@ -19,7 +19,7 @@ func (i *Instance) DataDir() string { return i.cfg.DataDir }
 func (i *Instance) AsPostgres(fn func() error) error { return i.user.as(fn) }
 
 // TablespacePrefix starts the path of every tablespace that the agent places.
-func (i *Instance) TablespacePrefix() string { return i.cfg.DataDir + tablespaceSuffix }
+func (sa *stagingArea) TablespacePrefix() string { return sa.cfg.DataDir + tablespaceSuffix }
 
 // fillNewDir repairs newDir, seeds it from the archive, or else takes a base backup. Only a member's
 // first directory is seeded, so a seed that turns out unusable is replaced by a clone.
@@ -27,7 +27,7 @@ func (rb *rebuilder) fillNewDir(ctx context.Context, upstream cluster.NodeID, sl
 	fill := func() error { return rb.baseBackup(ctx, source, slot, plan) }
 	if source.basis != fromNothing {
 		fill = func() error { return rb.repairNewDir(ctx, source, slot, plan) }
-	} else if rb.cfg.Seed != nil && rb.data.currentIncarnation() == 0 && plan.wal.dir == "" {
+	} else if rb.agent.Seed != nil && rb.data.currentIncarnation() == 0 && plan.wal.dir == "" {
 		seeded, err := rb.seed(ctx, upstream, slot, plan)
 		if seeded {
 			rb.log.Info("seeded the data directory from the archive")
@@ -50,7 +50,7 @@ func (rb *rebuilder) fillNewDir(ctx context.Context, upstream cluster.NodeID, sl
 }
 
 func (rb *rebuilder) seed(ctx context.Context, upstream cluster.NodeID, slot string, plan *clonePlan) (bool, error) {
-	if err := rb.makeDir(rb.newDir(), 0o700); err != nil {
+	if err := rb.makeDir(rb.staging.newDir(), 0o700); err != nil {
 		return false, err
 	}
 	prefix := rb.cfg.DataDir + tablespaceSuffix + strconv.FormatInt(time.Now().UnixNano(), 36) + "-"
@@ -60,10 +60,22 @@ func (rb *rebuilder) seed(ctx context.Context, upstream cluster.NodeID, slot str
 	}
 	var end cluster.LSN
 	err := rb.spoolDuring(ctx, upstream, slot, plan.size, func() (err error) {
-		end, err = rb.cfg.Seed(ctx, rb.newDir(), prefix, tablespaces, func(done, total int64) {
+		end, err = rb.agent.Seed(ctx, rb.staging.newDir(), prefix, tablespaces, func(done, total int64) {
 			rb.setCloneProgress(&Copy{From: upstream, Archive: true, Done: done, Total: total})
 		})
 		return err
 	})
 	return err == nil && end != 0, err
+}
+
+// spoolDuring keeps receiving WAL while fill copies size bytes from somewhere else than the
+// primary, whose slot would otherwise stand still.
+func (rb *rebuilder) spoolDuring(ctx context.Context, upstream cluster.NodeID, slot string, size int64, fill func() error) error {
+	reserved := func() int64 {
+		if c := rb.cloneProgress(); c != nil {
+			return max(size, c.Total) - c.Done
+		}
+		return size
+	}
+	return rb.catchUp.spoolWhile(ctx, upstream, slot, reserved, fill)
 }

@@ -18,10 +18,10 @@ const (
 
 // SwitchSegment starts a new WAL segment before a planned stop. Afterwards, standbys stream from
 // the beginning of the last segment, and no commit is acknowledged until one has caught up.
-func (i *Instance) SwitchSegment(ctx context.Context) error {
+func (sr *syncReplication) SwitchSegment(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, switchSegmentWait)
 	defer cancel()
-	return i.sessions.withNew(ctx, func(c *pgx.Conn) error {
+	return sr.sessions.withNew(ctx, func(c *pgx.Conn) error {
 		var end *int64 // of the segment; the padding up to there has to arrive too
 		err := c.QueryRow(ctx, `SELECT CASE WHEN (pg_current_wal_insert_lsn() - '0/0') % size > $1 THEN (ceil((pg_switch_wal() - '0/0') / size) * size)::bigint END
 			FROM (SELECT setting::bigint AS size FROM pg_settings WHERE name = 'wal_segment_size') AS segment`, switchSegmentAbove).Scan(&end)

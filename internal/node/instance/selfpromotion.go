@@ -15,11 +15,17 @@ import (
 // the cluster gave it. The WAL cannot: both may have the same number and fork.
 type promotionWatch struct {
 	*env
+	data *dataDirectory
 
 	mu   sync.Mutex
 	note timelineNote
 
 	saveMu sync.Mutex // held during I/O
+}
+
+// newPromotionWatch does no I/O.
+func newPromotionWatch(en *env, data *dataDirectory) *promotionWatch {
+	return &promotionWatch{env: en, data: data}
 }
 
 // timelineNote is the content of timeline.json in the state directory.
@@ -70,7 +76,7 @@ func (pw *promotionWatch) annotate(v *cluster.Postgres) {
 // leftRecovery relies on Postgres removing standby.signal before it writes to a new timeline.
 // A rewind removes the file too.
 func (pw *promotionWatch) leftRecovery() bool {
-	return !pw.rewindInterrupted() && !exists(filepath.Join(pw.cfg.DataDir, "standby.signal"))
+	return !pw.data.rewindInterrupted() && !exists(filepath.Join(pw.cfg.DataDir, "standby.signal"))
 }
 
 // accept records that the cluster has given timeline t to the directory.

@@ -15,18 +15,18 @@ import (
 
 // UpdateCertificates makes Postgres present the user's certificate, or a built-in one if that is
 // nil. It also extends the replication CA in its last year. Without a change it only reads tmpfs.
-func (i *Instance) UpdateCertificates(server *pki.ServerCertificate) error {
-	i.certs.server.Store(server)
-	err := i.certs.extendIfDue()
-	if s := i.postmaster.current(); s == nil || !s.managed || i.certs.serverFilesCurrent() {
+func (sr *settingsReporter) UpdateCertificates(server *pki.ServerCertificate) error {
+	sr.certs.server.Store(server)
+	err := sr.certs.extendIfDue()
+	if s := sr.postmaster.current(); s == nil || !s.managed || sr.certs.serverFilesCurrent() {
 		return err
 	}
-	defer i.postmaster.reload()
-	return errors.Join(err, i.certs.writeServerFiles())
+	defer sr.postmaster.reload()
+	return errors.Join(err, sr.certs.writeServerFiles())
 }
 
 // ReplicationCAExpiry returns when this node's replication CA expires.
-func (i *Instance) ReplicationCAExpiry() time.Time { return i.certs.ca.Load().NotAfter() }
+func (rc *replicationCA) ReplicationCAExpiry() time.Time { return rc.ca.Load().NotAfter() }
 
 // extendIfDue keeps the CA's key, so issued credentials stay valid.
 func (rc *replicationCA) extendIfDue() error {
@@ -102,7 +102,7 @@ func (rc *replicationCA) serverFilesCurrent() bool {
 
 // upstreamRootsChanged reports whether the stored credential may no longer verify the upstream.
 func (fo *follower) upstreamRootsChanged(ctx context.Context, upstream cluster.NodeID) bool {
-	cred, err := fo.cfg.Credential(ctx, upstream)
-	stored, readErr := fo.readAsPostgres(fo.credentialPath(serverRoot))
+	cred, err := fo.peers.credential(ctx, upstream)
+	stored, readErr := fo.readAsPostgres(fo.peers.credentialPath(serverRoot))
 	return err == nil && readErr == nil && !bytes.Equal(stored, cred.RootPEM)
 }

@@ -26,12 +26,12 @@ type serverLog struct {
 // maxLog is the size at which the log is rotated.
 var maxLog int64 = 64 << 20
 
-// rotateLoop keeps the log within its bounds while the server runs. It also counts OOM kills, which
-// thus need no timer of their own.
-func (lg *serverLog) rotateLoop(ctx context.Context) {
-	lg.oomKills.poll()
+// rotateLoop keeps the log within its bounds while the server runs. It also calls onTick, which
+// thus needs no timer of its own.
+func (lg *serverLog) rotateLoop(ctx context.Context, onTick func()) {
+	onTick()
 	for pulse.Sleep(ctx, rotateInterval) {
-		lg.oomKills.poll()
+		onTick()
 		if err := lg.rotate(); err != nil {
 			lg.log.Warn("cannot rotate Postgres log", "error", err)
 		}
@@ -96,6 +96,13 @@ type logTail struct {
 	path string
 	at   int64
 	rest string // incomplete last line
+}
+
+// newLogTail returns a tail that starts at the present end of the server log.
+func newLogTail(en *env) *logTail {
+	t := &logTail{path: en.logPath()}
+	t.lines()
+	return t
 }
 
 // lines returns what was added since the last call, whole lines only.

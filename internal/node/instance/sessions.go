@@ -21,10 +21,16 @@ import (
 // sessions opens the agent's connections to the local server.
 type sessions struct {
 	*env
-	postmaster *postmaster
+	postmaster  *postmaster
+	failoverSQL []string // prepared on the spare connection
 
 	spare  spareSession
 	logins loginState
+}
+
+// newSessions does no I/O.
+func newSessions(en *env, pm *postmaster, failoverSQL []string) *sessions {
+	return &sessions{env: en, postmaster: pm, failoverSQL: failoverSQL}
 }
 
 // errNotRunning is returned where a running Postgres is needed.

@@ -11,18 +11,23 @@ import (
 // spareSession is an idle connection for the steps of a failover, where a fork and cold caches
 // would add latency. The health probe replenishes it.
 type spareSession struct {
-	mu        sync.Mutex
-	conn      *pgx.Conn
-	of        *server
-	details   pollDetails // from the monitor's last poll
-	detailsAt time.Time
+	mu   sync.Mutex
+	conn *pgx.Conn
+	of   *server
 }
 
-// cacheDetails saves the monitor's slow-changing results for polls during a failover.
-func (x *spareSession) cacheDetails(w *pollSession) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	x.details, x.detailsAt = w.details, w.detailsAt
+// lease is a connection that its holder keeps across several steps. One goroutine uses it at a time.
+type lease struct {
+	conn *pgx.Conn // nil until it is needed
+	of   *server   // the server that conn belongs to
+}
+
+// drop closes the connection.
+func (w *lease) drop() {
+	if w.conn != nil {
+		closeConn(w.conn)
+		w.conn = nil
+	}
 }
 
 // take removes and returns the connection to s, or nil.
@@ -60,19 +65,14 @@ func (x *spareSession) has(s *server) bool {
 // drop closes the spare connection.
 func (x *spareSession) drop() { x.take(nil) }
 
-// acquire returns a pollSession that holds the spare connection if that still responds. The
+// acquire returns a lease that holds the spare connection if that still responds. The
 // caller must release it.
-func (ss *sessions) acquire(ctx context.Context) *pollSession {
-	w := &pollSession{}
+func (ss *sessions) acquire(ctx context.Context) *lease {
+	w := &lease{}
 	s := ss.postmaster.current()
 	if s == nil {
 		return w
 	}
-	ss.spare.mu.Lock()
-	if slow := ss.spare.details; slow.of == s {
-		w.details, w.detailsAt = slow, time.Now() // the monitor keeps them fresh
-	}
-	ss.spare.mu.Unlock()
 	c := ss.spare.take(s)
 	if c == nil {
 		return w
@@ -91,7 +91,7 @@ func (ss *sessions) acquire(ctx context.Context) *pollSession {
 const sparePingTimeout = 100 * time.Millisecond
 
 // release keeps w's connection as the spare, or closes it.
-func (ss *sessions) release(w *pollSession) {
+func (ss *sessions) release(w *lease) {
 	if w.conn == nil {
 		return
 	}
@@ -104,7 +104,7 @@ func (ss *sessions) release(w *pollSession) {
 }
 
 // ensureConn returns w's connection to the running server, opening one if needed.
-func (ss *sessions) ensureConn(ctx context.Context, w *pollSession) (*pgx.Conn, error) {
+func (ss *sessions) ensureConn(ctx context.Context, w *lease) (*pgx.Conn, error) {
 	s := ss.postmaster.current()
 	if s == nil {
 		return nil, errNotRunning
@@ -139,10 +139,10 @@ func (ss *sessions) offerSpare(ctx context.Context, c *pgx.Conn, s *server) {
 		return
 	}
 	ss.spare.drop()
-	for _, sql := range []string{pollSQL, standbySQL, sendersSQL, epochRowSQL, flushedSQL} {
+	for _, sql := range ss.failoverSQL {
 		if _, err := c.Prepare(ctx, sql, sql); err != nil {
 			break
 		}
 	}
-	ss.release(&pollSession{conn: c, of: s})
+	ss.release(&lease{conn: c, of: s})
 }

@@ -50,6 +50,10 @@ type settingsReporter struct {
 	config     *pgConfig
 	postmaster *postmaster
 	sessions   *sessions
+	access     *clientAccess
+	certs      *replicationCA
+	data       *dataDirectory
+	work       *worker
 
 	mu        sync.Mutex
 	last      SettingsStatus
@@ -58,46 +62,53 @@ type settingsReporter struct {
 	installed string // version of binary
 }
 
+// newSettingsReporter does no I/O.
+func newSettingsReporter(en *env, config *pgConfig, ca *replicationCA, data *dataDirectory, pm *postmaster,
+	ss *sessions, clients *clientAccess, work *worker) *settingsReporter {
+	return &settingsReporter{env: en, config: config, certs: ca, data: data, postmaster: pm, sessions: ss,
+		access: clients, work: work}
+}
+
 const settingsInterval = 10 * time.Second
 
 // watchSettings notices changes made outside holdfast, such as a package upgrade.
-func (i *Instance) watchSettings(ctx context.Context) {
+func (sr *settingsReporter) watchSettings(ctx context.Context) {
 	for wait.Sleep(ctx, settingsInterval) {
-		if _, unsaved := i.config.shared.get(); unsaved {
-			i.work.add(task{files: i.saveClusterSettings})
+		if _, unsaved := sr.config.shared.get(); unsaved {
+			sr.work.add(task{files: sr.saveClusterSettings})
 		}
-		i.settings.report(ctx)
+		sr.report(ctx)
 	}
 }
 
 // SettingsStatus returns the last result for the running server. It does not block.
-func (i *Instance) SettingsStatus() SettingsStatus {
-	s := i.postmaster.current()
-	i.settings.mu.Lock()
-	defer i.settings.mu.Unlock()
-	if s != i.settings.lastOf {
+func (sr *settingsReporter) SettingsStatus() SettingsStatus {
+	s := sr.postmaster.current()
+	sr.mu.Lock()
+	defer sr.mu.Unlock()
+	if s != sr.lastOf {
 		return SettingsStatus{}
 	}
-	return i.settings.last
+	return sr.last
 }
 
 // ReportSettings waits until the cluster-wide settings have reached revision, then queries Postgres.
-func (i *Instance) ReportSettings(ctx context.Context, revision uint64) (SettingsReport, error) {
+func (sr *settingsReporter) ReportSettings(ctx context.Context, revision uint64) (SettingsReport, error) {
 	limited, cancel := context.WithTimeout(ctx, 2*queryTimeout)
 	defer cancel()
 	err := wait.Until(limited, 20*time.Millisecond, func() bool {
-		s, unsaved := i.config.shared.get()
+		s, unsaved := sr.config.shared.get()
 		return revision == 0 || s.Revision >= revision && !unsaved
 	})
-	r := i.settings.report(ctx)
-	r.ConfFile = i.config.confFileSettings()
+	r := sr.report(ctx)
+	r.ConfFile = sr.config.confFileSettings()
 	return r, err
 }
 
 // confFileSettings returns the settings in postgresql.conf and its includes, except those that
 // holdfast replaces with values of its own.
 func (cf *pgConfig) confFileSettings() map[string]string {
-	c := cf.newConfFiles(cf)
+	c := newConfFiles(cf.env, cf)
 	_ = cf.user.as(func() error { // what cannot be read is not listed
 		c.read(filepath.Join(cf.cfg.DataDir, "postgresql.conf"))
 		return nil

@@ -26,6 +26,12 @@ type slotManager struct {
 	wanted map[cluster.NodeID]cluster.Member
 }
 
+// newSlotManager does no I/O.
+func newSlotManager(en *env, config *pgConfig, pm *postmaster, ss *sessions) *slotManager {
+	return &slotManager{env: en, config: config, postmaster: pm, sessions: ss,
+		wanted: map[cluster.NodeID]cluster.Member{}}
+}
+
 // ensure keeps a physical slot for a member and drops those of the node's earlier
 // incarnations. The latest request for a node wins.
 func (sm *slotManager) ensure(x cluster.EnsureSlot) task {

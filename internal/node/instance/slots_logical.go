@@ -132,8 +132,8 @@ func (cf *pgConfig) slotSync() slotSync {
 }
 
 // streamDatabase returns the dbname of primary_conninfo. Only slot synchronization uses it.
-func (en *env) streamDatabase() string {
-	if en.major >= slotSyncMajor {
+func (pc *peerClient) streamDatabase() string {
+	if pc.major >= slotSyncMajor {
 		return defaultLogin.database
 	}
 	return "replication"

@@ -38,7 +38,7 @@ func TestStandbySlots(t *testing.T) {
 	p.until(func() error {
 		w := &pollSession{}
 		defer w.drop()
-		for _, s := range p.all["b"].monitor.pollWith(t.Context(), w).Slots {
+		for _, s := range p.all["b"].monitor.pollOnSpare(t.Context()).Slots {
 			if s.Member == other && s.Kept > 0 && s.Kept <= 32<<20 {
 				return nil
 			}

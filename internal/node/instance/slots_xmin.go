@@ -80,9 +80,9 @@ func (xr *xminReleaser) release(ctx context.Context, slot string) error {
 	if err != nil {
 		return err
 	}
-	self, ok := xr.cfg.Peer(xr.cfg.Self)
+	self, ok := xr.peers.address(xr.cfg.Self)
 	if !ok {
-		self = Endpoint{xr.cfg.Address, xr.cfg.Port}
+		self = Endpoint{Host: xr.cfg.Address, Port: xr.cfg.Port}
 	}
 	feedback := [25]byte{'h'} // then the time, xmin and catalog_xmin with their epochs
 	return xr.peers.sendFeedback(ctx, self, cred, slot, feedback[:])

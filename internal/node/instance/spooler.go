@@ -42,13 +42,14 @@ type spooler struct {
 	*env
 	peers    *peerClient
 	walFiles *walFiles
+	archive  ArchivedWALFunc // may be nil
 	spool    walSpool
 	upstream cluster.NodeID
 	reserved func() int64 // disk space that a running copy still needs; may be nil
 
 	needed      atomic.Uint64 // the first position that is not in pg_wal; 0: where the slot stands
 	primaryEnd  atomic.Uint64
-	fetchedAt   atomic.Int64           // nanoseconds since clockZero
+	fetchedAt   atomic.Int64           // nanoseconds since processStart
 	fromArchive atomic.Bool            // the latest segment came from there
 	verified    atomic.Bool            // what an earlier spooler left may be used
 	hopeless    atomic.Bool            // the last attempt ended with ErrNoCatchUp
@@ -138,7 +139,7 @@ func (sp *spooler) step(ctx context.Context) (time.Duration, error) {
 	if sp.first == 0 || seg.End > p.end || !sp.hasRoom(seg) {
 		return spoolInterval, nil
 	}
-	switch head, err := sp.readPrimary(ctx, seg, pageSize); {
+	switch head, err := sp.readPrimary(ctx, seg, wal.PageSize); {
 	case err != nil:
 		return 0, err
 	case head == nil:
@@ -217,7 +218,7 @@ func (sp *spooler) readPrimary(ctx context.Context, seg wal.Segment, n wal.LSN) 
 	data := make([]byte, 0, n)
 	for len(data) < int(n) {
 		ctx, cancel := context.WithTimeout(ctx, spoolTimeout)
-		chunk, err := remoteWAL{sp.conn}.read(ctx, seg.Name(), int64(len(data)), min(spoolReadChunk, int64(n)-int64(len(data))))
+		chunk, err := remoteWAL{conn: sp.conn}.read(ctx, seg.Name(), int64(len(data)), min(spoolReadChunk, int64(n)-int64(len(data))))
 		cancel()
 		if err != nil {
 			return nil, fmt.Errorf("read segment %s on %s: %w", seg.Name(), sp.upstream, err)
@@ -232,14 +233,14 @@ func (sp *spooler) readPrimary(ctx context.Context, seg wal.Segment, n wal.LSN) 
 
 // fetchArchived fetches the segments from first up to the oldest that the primary has.
 func (sp *spooler) fetchArchived(ctx context.Context, p primaryWAL, first wal.Segment) error {
-	if sp.cfg.ArchivedWAL == nil {
+	if sp.archive == nil {
 		return fmt.Errorf("%w: %s has removed segment %s", ErrNoCatchUp, sp.upstream, first.Name())
 	}
 	to, err := sp.planArchived(ctx, p, first)
 	if err != nil {
 		return err
 	}
-	err = sp.cfg.ArchivedWAL(ctx, p.history, first.Start, to, func(seg wal.Segment, data []byte) error {
+	err = sp.archive(ctx, p.history, first.Start, to, func(seg wal.Segment, data []byte) error {
 		if seg == first {
 			sp.log.Info("catching up from the archive", "from", first.Name(), "wal_mb", uint64(to-first.Start)>>20)
 		}
@@ -286,7 +287,7 @@ func (sp *spooler) planArchived(ctx context.Context, p primaryWAL, first wal.Seg
 }
 
 func (sp *spooler) hasRoom(seg wal.Segment) bool {
-	free, err := freeSpaceFor(sp.spoolRoot())
+	free, err := freeSpaceFor(spoolRoot(sp.env))
 	if sp.reserved != nil {
 		free -= sp.reserved()
 	}
@@ -307,7 +308,7 @@ func (sp *spooler) store(p primaryWAL, seg wal.Segment, data []byte) error {
 	sp.next = seg.End
 	sp.hopeless.Store(false)
 	sp.failure.Store(nil)
-	sp.fetchedAt.Store(int64(time.Since(clockZero)))
+	sp.fetchedAt.Store(int64(time.Since(processStart)))
 	return nil
 }
 
@@ -328,23 +329,17 @@ func (sp *spooler) moveSlot(ctx context.Context, p primaryWAL) error {
 	return sp.peers.sendFeedback(ctx, sp.at, sp.cred, sp.spool.slot, update[:])
 }
 
-// spoolDuring keeps receiving WAL while fill copies size bytes from somewhere else than the
-// primary, whose slot would otherwise stand still.
-func (rb *rebuilder) spoolDuring(ctx context.Context, upstream cluster.NodeID, slot string, size int64, fill func() error) error {
-	sp := &spooler{env: rb.env, peers: rb.peers, walFiles: rb.walFiles, spool: walSpool{rb.env, slot}, upstream: upstream}
-	sp.reserved = func() int64 {
-		if c := rb.cloneProgress(); c != nil {
-			return max(size, c.Total) - c.Done
-		}
-		return size
-	}
+// spoolWhile keeps receiving WAL through slot while fill runs, and discards it if fill fails.
+// reserved returns the disk space that fill still needs.
+func (cu *catchUp) spoolWhile(ctx context.Context, upstream cluster.NodeID, slot string, reserved func() int64, fill func() error) error {
+	sp := &spooler{env: cu.env, peers: cu.peers, walFiles: cu.walFiles, archive: cu.archive, spool: walSpool{cu.env, slot}, upstream: upstream, reserved: reserved}
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
 	go func() { defer close(done); sp.run(ctx) }()
 	err := fill()
 	cancel()
 	if <-done; err != nil {
-		rb.removeSpool()
+		cu.removeSpool()
 	}
 	return err
 }

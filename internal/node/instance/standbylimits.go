@@ -28,21 +28,21 @@ func (c *confFiles) limits() (l wal.Limits) {
 
 // startLimits returns the limits for the next start. A standby needs at least those in pg_control.
 // A primary uses its configuration, except that it must be able to recover prepared transactions.
-func (en *env) startLimits() *serverLimits { return en.limitsFor(en.readConfFiles(nil)) }
+func startLimits(en *env) *serverLimits { return limitsFor(en, readConfFiles(en, nil)) }
 
-func (en *env) limitsFor(conf *confFiles) *serverLimits {
+func limitsFor(en *env, conf *confFiles) *serverLimits {
 	l := &serverLimits{values: conf.limits()}
 	recorded, _ := wal.ReadLimits(en.cfg.DataDir) // Postgres reports a damaged file itself
 	standby := exists(filepath.Join(en.cfg.DataDir, "standby.signal"))
 	for i, name := range wal.LimitNames {
-		if recorded[i] > l.values[i] && (standby || name == "max_prepared_transactions" && en.mayHavePrepared()) {
+		if recorded[i] > l.values[i] && (standby || name == "max_prepared_transactions" && mayHavePrepared(en)) {
 			l.values[i], l.inherited[i] = recorded[i], true
 		}
 	}
 	return l
 }
 
-func (en *env) mayHavePrepared() bool {
+func mayHavePrepared(en *env) bool {
 	files, _ := os.ReadDir(filepath.Join(en.cfg.DataDir, "pg_twophase"))
 	ctl, _ := wal.ReadControl(en.cfg.DataDir)
 	return len(files) > 0 || ctl.State != wal.ShutDown

@@ -26,6 +26,11 @@ type startFailures struct {
 	at    time.Time
 }
 
+// newStartFailures does no I/O.
+func newStartFailures(en *env, serverLog *serverLog) *startFailures {
+	return &startFailures{env: en, serverLog: serverLog}
+}
+
 func (sf *startFailures) record(why string) {
 	sf.mu.Lock()
 	defer sf.mu.Unlock()

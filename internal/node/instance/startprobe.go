@@ -17,6 +17,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/hostmemory"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
@@ -35,6 +36,11 @@ type startProbe struct {
 	light bool
 }
 
+// newStartProbe prepares a probe of conf. running is the process ID of the real postmaster, or 0.
+func newStartProbe(en *env, conf *confFiles, running int) startProbe {
+	return startProbe{env: en, conf: conf, running: running}
+}
+
 const probeStartTimeout = 30 * time.Second
 
 // probeDirs are what a postmaster and the contrib modules expect before recovery begins.
@@ -50,7 +56,7 @@ var errProbeFailed = errors.New("cannot check whether Postgres would start")
 
 // run returns why Postgres would not start, or nil.
 func (p startProbe) run(ctx context.Context) error {
-	if err := cmp.Or(p.checkValues(p.conf), p.checkSlots()); err != nil {
+	if err := p.checkWithoutServer(); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeStartTimeout)
@@ -82,6 +88,9 @@ func (p startProbe) run(ctx context.Context) error {
 	why := cmp.Or(probeError(log.String()), fmt.Sprint(exit))
 	return errors.New("Postgres would not start: " + strings.ReplaceAll(why, dir, p.cfg.DataDir)) //nolint:staticcheck // a name
 }
+
+// checkWithoutServer makes the checks that start no process.
+func (p startProbe) checkWithoutServer() error { return cmp.Or(p.checkValues(p.conf), p.checkSlots()) }
 
 // runExpendable is run for a process that may exhaust memory.
 func runExpendable(c *exec.Cmd) error {
@@ -178,7 +187,7 @@ func (p startProbe) postgres(ctx context.Context, dir string, first ...string) *
 		"listen_addresses": "", "port": "5432", "unix_socket_directories": ".", "cluster_name": "start-probe",
 		"log_line_prefix": "", "log_min_messages": "warning", "log_error_verbosity": "default", "lc_messages": "C",
 	})
-	args := slices.Concat(first, []string{"-D", dir}, p.limitsFor(p.conf).args())
+	args := slices.Concat(first, []string{"-D", dir}, limitsFor(p.env, p.conf).args())
 	for name, value := range options {
 		args = append(args, "-c", name+"="+value)
 	}
@@ -190,7 +199,7 @@ func (p startProbe) postgres(ctx context.Context, dir string, first ...string) *
 func (p startProbe) sharedMemory(ctx context.Context, dir string) int64 {
 	name, unit := "shared_memory_size", int64(1<<20)
 	if p.major < 15 {
-		name, unit = "shared_buffers", pageSize
+		name, unit = "shared_buffers", wal.PageSize
 	}
 	out, _ := p.output(p.postgres(ctx, dir, "-C", name)) // the probe itself reports the error
 	n, _ := strconv.ParseInt(strings.TrimSpace(string(out)), 10, 64)

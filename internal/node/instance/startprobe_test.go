@@ -32,13 +32,13 @@ func TestStartProbe(t *testing.T) {
 		{"unix_socket_group", "absent-group", "absent-group"},
 		{"lc_monetary", "xx_XX.UTF-8", "lc_monetary"},
 	} {
-		got := errorText(i.checker.probe(Own{Settings: map[string]string{c[0]: c[1]}}).run(t.Context()))
+		got := errorText(newStartProbe(i.env, nextStart(i.env, Own{Settings: map[string]string{c[0]: c[1]}}), i.postmaster.runningPID()).run(t.Context()))
 		if !strings.Contains(got, c[2]) || (got == "") != (c[2] == "") {
 			t.Errorf("%s = %s: got %q, want %q", c[0], c[1], got, c[2])
 		}
 	}
 	if !hostmemory.Read(os.DirFS("/"), 0, 0).HugePool {
-		if got := errorText(i.checker.probe(Own{Settings: map[string]string{"huge_pages": "on"}}).run(t.Context())); !strings.Contains(got, "huge pages") {
+		if got := errorText(newStartProbe(i.env, nextStart(i.env, Own{Settings: map[string]string{"huge_pages": "on"}}), i.postmaster.runningPID()).run(t.Context())); !strings.Contains(got, "huge pages") {
 			t.Errorf("huge_pages = on: got %q", got)
 		}
 	}

@@ -32,6 +32,13 @@ type syncReplication struct {
 	cancelled int        // commits that may have returned unreplicated
 }
 
+// newSyncReplication does no I/O.
+func newSyncReplication(en *env, config *pgConfig, seen *observations, pm *postmaster, ss *sessions,
+	work *worker) *syncReplication {
+	return &syncReplication{env: en, config: config, observed: seen, postmaster: pm, sessions: ss,
+		work: work}
+}
+
 var errSuperseded = errors.New("superseded by a later change")
 
 // ssnChange is one change of synchronous_standby_names in progress.
@@ -44,13 +51,22 @@ type ssnChange struct {
 	releaseWaiter context.CancelFunc // releases the latest duplicate request
 }
 
+func (c *ssnChange) hasEnded() bool {
+	select {
+	case <-c.ended:
+		return true
+	default:
+		return false
+	}
+}
+
 // pendingChange returns the running change to want, or nil. The core repeats slow requests;
 // restarting each time might never finish on a busy server.
 func (sr *syncReplication) pendingChange(want string) *ssnChange {
 	sr.mu.Lock()
 	defer sr.mu.Unlock()
 	r := sr.change
-	if r == nil || r.want != want || r.of != nil && isClosed(r.of.exited) || isClosed(r.ended) {
+	if r == nil || r.want != want || r.of != nil && r.of.hasExited() || r.hasEnded() {
 		return nil
 	}
 	return r
@@ -117,7 +133,7 @@ func (sr *syncReplication) changeTask(id uint64, run *ssnChange, within context.
 			s = sr.postmaster.current()
 			first := want
 			if s != nil && want == "" {
-				if err := sr.config.clearSyncVerified(s); err != nil {
+				if err := sr.postmaster.clearSyncVerified(s); err != nil {
 					return err
 				}
 			}
@@ -176,7 +192,7 @@ func (sr *syncReplication) apply(ctx, within context.Context, s *server, want st
 			if err := sr.canary(ctx); err != nil {
 				return err
 			}
-			if err := sr.config.markSyncVerified(within, s); err != nil {
+			if err := sr.postmaster.markSyncVerified(within, s); err != nil {
 				return err
 			}
 			ssn = want
@@ -226,7 +242,7 @@ func (sr *syncReplication) reloadAndWait(ctx context.Context, s *server, ssn str
 		if fresh {
 			sr.noteOverride(`""`)
 		}
-		if err := sr.config.clearSyncVerified(s); err != nil {
+		if err := sr.postmaster.clearSyncVerified(s); err != nil {
 			return false, err
 		}
 	}
@@ -277,7 +293,7 @@ func (sr *syncReplication) reloadAndWait(ctx context.Context, s *server, ssn str
 			again, due, repaired = time.Now(), time.Second, true
 			if overruled != "" && s.syncVerified.Load() {
 				sr.noteOverride(overruled)
-				if err := sr.config.clearSyncVerified(s); err != nil {
+				if err := sr.postmaster.clearSyncVerified(s); err != nil {
 					sr.log.Error("cannot mark synchronous replication as unverified", "error", err)
 				}
 			}

@@ -21,7 +21,7 @@ func (sr *syncReplication) enforce(s *server, shown string, primary bool) {
 	sr.mu.Lock()
 	run := sr.change
 	// Check for a running change first: until it ends, the permit may hold an intermediate SSN.
-	changing := run != nil && !isClosed(run.ended)
+	changing := run != nil && !run.hasEnded()
 	want := sr.config.wantedSSN()
 	calm := changing || shown == want || !s.managed
 	if calm {
@@ -38,7 +38,7 @@ func (sr *syncReplication) enforce(s *server, shown string, primary bool) {
 		return
 	}
 	if shown == "" || primary { // on a standby only an empty SSN disables waiting
-		if err := sr.config.clearSyncVerified(s); err != nil {
+		if err := sr.postmaster.clearSyncVerified(s); err != nil {
 			sr.log.Error("cannot mark synchronous replication as unverified", "error", err)
 		}
 	}
@@ -123,18 +123,12 @@ func (sr *syncReplication) noteOverride(shown string) {
 	sr.cancelled++
 }
 
-// countCancelled counts cancelled waits in the server log. Canary commits are not logged.
-// It also passes each line to Config.LogLine.
-func (sr *syncReplication) countCancelled(t *logTail) {
-	for _, line := range t.lines() {
-		if sr.cfg.LogLine != nil {
-			sr.cfg.LogLine(line)
-		}
-		if waitCancelled(line) {
-			sr.mu.Lock()
-			sr.cancelled++
-			sr.mu.Unlock()
-		}
+// countCancelled counts a line of the server log that shows a cancelled wait. Canary commits are not logged.
+func (sr *syncReplication) countCancelled(line string) {
+	if waitCancelled(line) {
+		sr.mu.Lock()
+		defer sr.mu.Unlock()
+		sr.cancelled++
 	}
 }
 

@@ -24,7 +24,7 @@ func (sr *syncReplication) verifyIfNeeded() bool {
 	if s == nil || !s.managed || s.syncVerified.Load() || want == "" {
 		return false
 	}
-	if run == nil || isClosed(run.ended) {
+	if run == nil || run.hasEnded() {
 		sr.reapply(s, want, run)
 	}
 	return true

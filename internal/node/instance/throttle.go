@@ -73,6 +73,11 @@ type throttle struct {
 	meters map[int32]replayMeter // by walsender
 }
 
+// newThrottle does no I/O.
+func newThrottle(en *env, config *pgConfig, seen *observations, pm *postmaster, ss *sessions) *throttle {
+	return &throttle{env: en, config: config, observed: seen, postmaster: pm, sessions: ss}
+}
+
 func (th *throttle) run(ctx context.Context) {
 	for every := time.Second; pulse.Sleep(ctx, every); {
 		own, delay := th.config.nodeConfig(), time.Duration(0)

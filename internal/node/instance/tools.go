@@ -102,9 +102,9 @@ func (en *env) version(ctx context.Context) (major, minor int, err error) {
 
 // singleUserIn runs statements, one per line, in single-user mode with local commits. It also
 // performs crash recovery.
-func (en *env) singleUserIn(ctx context.Context, database, sql string) error {
+func singleUserIn(ctx context.Context, en *env, database, sql string) error {
 	args := append([]string{"--single", "-D", en.cfg.DataDir}, agentSettings(en.major).SingleUserArgs()...)
-	args = append(args, en.startLimits().args()...)
+	args = append(args, startLimits(en).args()...)
 	// Keep all WAL: a following pg_rewind needs a checkpoint before the fork.
 	for _, kv := range []string{keepSetting + "=" + keepAll, "log_min_messages=warning", "log_destination=stderr", "logging_collector=off", "fsync=on",
 		"data_directory=" + en.cfg.DataDir, "hba_file=" + filepath.Join(en.cfg.DataDir, "pg_hba.conf"), "ident_file=" + filepath.Join(en.cfg.DataDir, "pg_ident.conf")} {

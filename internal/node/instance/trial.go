@@ -30,7 +30,7 @@ import (
 
 // TrySettings returns this host's objections to next as the cluster-wide settings. It leaves
 // the running server alone. An error means that the check could not be made.
-func (i *Instance) TrySettings(ctx context.Context, next cluster.Settings) (problems []string, err error) {
+func (sr *settingsReporter) TrySettings(ctx context.Context, next cluster.Settings) (problems []string, err error) {
 	for _, p := range append(CheckSettings(next.Values, false), CheckHBA(next.HBA)...) {
 		p.Name = pgsettings.Redact(p.Name)
 		problems = append(problems, p.String())
@@ -43,15 +43,15 @@ func (i *Instance) TrySettings(ctx context.Context, next cluster.Settings) (prob
 	if len(problems) > 0 {
 		return problems, nil
 	}
-	return i.tryStart(ctx, i.config.nodeConfig().with(next))
+	return sr.tryStart(ctx, sr.config.nodeConfig().with(next))
 }
 
 // TryNodeConfig says why Postgres would not start with next from node.yaml, or returns nil.
-func (i *Instance) TryNodeConfig(ctx context.Context, next Own) error {
-	if all := append(CheckSettings(next.Settings, i.cfg.Reader), CheckHBA(next.HBA)...); len(all) > 0 {
+func (sr *settingsReporter) TryNodeConfig(ctx context.Context, next Own) error {
+	if all := append(CheckSettings(next.Settings, sr.cfg.Reader), CheckHBA(next.HBA)...); len(all) > 0 {
 		return errors.New(pgsettings.Redact(all[0].String()))
 	}
-	problems, err := i.tryStart(ctx, next.with(i.ClusterSettings()))
+	problems, err := sr.tryStart(ctx, next.with(sr.ClusterSettings()))
 	if len(problems) > 0 {
 		return errors.New(strings.Join(problems, "; "))
 	}
@@ -59,37 +59,37 @@ func (i *Instance) TryNodeConfig(ctx context.Context, next Own) error {
 }
 
 // tryStart probes a start with own, and also logs in to an empty server if that can find more.
-func (i *Instance) tryStart(ctx context.Context, own Own) (problems []string, err error) {
-	rejected, err := i.rejectedSettings(ctx, own.Settings)
+func (sr *settingsReporter) tryStart(ctx context.Context, own Own) (problems []string, err error) {
+	rejected, err := rejectedSettings(ctx, sr.env, own.Settings)
 	for _, r := range rejected {
 		problems = append(problems, r.Reason)
 	}
 	if err != nil || len(problems) > 0 {
 		return problems, err
 	}
-	if !exists(commandLineSettings["ssl_key_file"](i.env)) { // no start since the host booted
-		if err := i.certs.writeServerFiles(); err != nil {
+	if !exists(commandLineSettings["ssl_key_file"](sr.env)) { // no start since the host booted
+		if err := sr.certs.writeServerFiles(); err != nil {
 			return nil, err
 		}
 	}
-	probed := i.hasUsableData()
+	probed := sr.data.hasUsableData()
 	if probed {
-		if err := i.checker.probe(own).run(ctx); errors.Is(err, errProbeFailed) {
+		if err := newStartProbe(sr.env, nextStart(sr.env, own), sr.postmaster.runningPID()).run(ctx); errors.Is(err, errProbeFailed) {
 			return nil, err
 		} else if err != nil {
 			return []string{err.Error()}, nil //nolint:nilerr // a rejected setting is the result
 		}
-		if !i.needsTrial(ctx, own) {
+		if !sr.needsTrial(ctx, own) {
 			return nil, nil
 		}
 	}
-	return trialServer{env: i.env, own: own, probed: probed}.run(ctx)
+	return runTrial(ctx, sr.env, own, probed)
 }
 
 // needsTrial reports whether next changes more than numbers, booleans and enums that a reload
 // applies. Parsing and a startProbe validate those completely.
-func (i *Instance) needsTrial(ctx context.Context, next Own) bool {
-	now := i.config.userConfig()
+func (sr *settingsReporter) needsTrial(ctx context.Context, next Own) bool {
+	now := sr.config.userConfig()
 	var changed []string
 	for name := range pgsettings.Merge(now.Settings, next.Settings) {
 		_, had := now.Settings[name]
@@ -98,7 +98,7 @@ func (i *Instance) needsTrial(ctx context.Context, next Own) bool {
 		}
 	}
 	var simple int
-	err := i.sessions.withNew(ctx, func(c *pgx.Conn) error {
+	err := sr.sessions.withNew(ctx, func(c *pgx.Conn) error {
 		return c.QueryRow(ctx, `SELECT count(*) FROM pg_settings WHERE name = ANY($1)
 			AND vartype <> 'string' AND context <> 'postmaster' AND name !~ '^ssl|[.]'`, changed).Scan(&simple)
 	})
@@ -112,6 +112,12 @@ type trialServer struct {
 	own    Own
 	probed bool // a startProbe has checked what depends on the real data directory
 	dir    string
+}
+
+// runTrial starts an empty server with own, logs in, and returns Postgres's objections. probed says that
+// a start probe has checked what depends on the real data directory.
+func runTrial(ctx context.Context, en *env, own Own, probed bool) (problems []string, err error) {
+	return trialServer{env: en, own: own, probed: probed}.run(ctx)
 }
 
 // trialRule admits the agent. Only root and the Postgres user can reach the socket.

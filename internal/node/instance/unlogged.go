@@ -18,17 +18,17 @@ WHERE relpersistence = 'u' AND relkind = 'r' AND ($1 OR (pg_stat_file(pg_relatio
 
 // UnloggedTables returns the unlogged tables that have rows, as database.schema.table. Standbys
 // and backups have none of those rows. A table that cannot be read at once counts.
-func (i *Instance) UnloggedTables(ctx context.Context) ([]string, error) {
-	return i.unloggedTables(ctx, false)
+func (db *databases) UnloggedTables(ctx context.Context) ([]string, error) {
+	return db.unloggedTables(ctx, false)
 }
 
 // AllUnloggedTables also returns the empty ones.
-func (i *Instance) AllUnloggedTables(ctx context.Context) ([]string, error) {
-	return i.unloggedTables(ctx, true)
+func (db *databases) AllUnloggedTables(ctx context.Context) ([]string, error) {
+	return db.unloggedTables(ctx, true)
 }
 
-func (i *Instance) unloggedTables(ctx context.Context, all bool) (tables []string, err error) {
-	c, err := i.Connect(ctx)
+func (db *databases) unloggedTables(ctx context.Context, all bool) (tables []string, err error) {
+	c, err := db.sessions.connect(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -24,7 +24,7 @@ import (
 // A Conversion is an empty data directory of a later major version beside the real one, which
 // pg_upgrade fills with hard links. The old directory stays usable until the new one is started.
 type Conversion struct {
-	old  *Instance
+	old  *upgrader
 	next *env // the new programs and directory
 	from pgupgrade.Facts
 
@@ -37,7 +37,7 @@ type Conversion struct {
 // sibling returns the environment of another data directory.
 func (en *env) sibling(dir, bin string, major int) *env {
 	cfg := en.cfg
-	cfg.BinDir, cfg.DataDir, cfg.Major = bin, dir, 0
+	cfg.BinDir, cfg.DataDir, cfg.ClusterMajor = bin, dir, 0
 	return &env{cfg: cfg, log: en.log, user: en.user, ctx: en.ctx, major: major}
 }
 
@@ -97,7 +97,7 @@ func (c *Conversion) carryConfig(into *env) error {
 	if err != nil {
 		return fmt.Errorf("carry the configuration over: %w", err)
 	}
-	return (&pgConfig{env: into, own: c.old.config.userConfig()}).write(ssnBlockAll)
+	return newPGConfig(into, c.old.config.userConfig()).write(ssnBlockAll)
 }
 
 // belongsToServer reports whether a path in a data directory is Postgres's or the agent's.
@@ -116,8 +116,8 @@ func (c *Conversion) job(from, to *env) (pgupgrade.Job, error) {
 	}
 	log := c.old.upgradeLogPath()
 	return pgupgrade.Job{Host: pgupgrade.Host{OSUser: to.user.name, AsPostgres: to.user.as, Command: to.command, Run: run},
-		Old: dir(from), New: dir(to), Facts: c.from, Sockets: c.old.upgradeSocketDir(), Copy: c.copies,
-		LogPath: log, Log: func(text string) { _ = writePrivate(log, []byte(text)) }}, c.old.makeDir(c.old.upgradeSocketDir(), 0o700)
+		Old: dir(from), New: dir(to), Facts: c.from, Sockets: c.old.staging.upgradeSocketDir(), Copy: c.copies,
+		LogPath: log, Log: func(text string) { _ = writePrivate(log, []byte(text)) }}, c.old.makeDir(c.old.staging.upgradeSocketDir(), 0o700)
 }
 
 // Converted describes a directory that pg_upgrade has filled.
@@ -165,14 +165,14 @@ func (c *Conversion) convert(ctx context.Context, t cluster.Timeline) (out Conve
 	if err := c.carryConfig(next); err != nil {
 		return out, err
 	}
-	if err := old.writeDurable(old.convertingPath(), nil); err != nil {
+	if err := old.writeDurable(old.staging.convertingPath(), nil); err != nil {
 		return out, err
 	}
 	old.converting.Store(true)
 	if err = job.Upgrade(ctx); err == nil {
 		_, err = job.Finish(ctx)
 	}
-	err = errors.Join(err, old.releaseOldDirectory())
+	err = errors.Join(err, old.staging.releaseOldDirectory())
 	old.walCache.invalidate()
 	old.converting.Store(false)
 	if err = cmp.Or(err, ctx.Err()); err == nil {
@@ -213,8 +213,8 @@ func (c *Conversion) setTimeline(ctx context.Context, t cluster.Timeline) error 
 }
 
 // Analyze gathers the planner's statistics, and grants holdfast's roles what the version adds.
-func (i *Instance) Analyze(ctx context.Context) error {
-	c, err := i.Connect(ctx)
+func (up *upgrader) Analyze(ctx context.Context) error {
+	c, err := up.sessions.connect(ctx)
 	if err != nil {
 		return err
 	}
@@ -222,16 +222,16 @@ func (i *Instance) Analyze(ctx context.Context) error {
 	if err := c.PgConn().Exec(ctx, "SET lock_timeout = 0;"+rolesSQL).Close(); err != nil {
 		return err
 	}
-	superuser, err := i.inspection(ctx)
+	superuser, err := up.inspection(ctx)
 	if err != nil {
 		return err
 	}
-	return pgupgrade.Analyze(ctx, superuser, i.major)
+	return pgupgrade.Analyze(ctx, superuser, up.major)
 }
 
 // inspection returns the configuration for agent sessions that visit each database.
-func (i *Instance) inspection(ctx context.Context) (*pgx.ConnConfig, error) {
-	c, err := i.Connect(ctx)
+func (up *upgrader) inspection(ctx context.Context) (*pgx.ConnConfig, error) {
+	c, err := up.sessions.connect(ctx)
 	if err != nil {
 		return nil, err
 	}

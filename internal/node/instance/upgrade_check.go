@@ -61,9 +61,9 @@ var plainPath = regexp.MustCompile(`^[\w@%+=:,./-]+$`)
 // PrepareUpgrade checks this member for an upgrade to the programs in bin, and leaves the
 // running server alone. The caller must call DiscardConversion before, and after unless it runs
 // the result. That is nil if there are problems, or if nothing was rehearsed.
-func (i *Instance) PrepareUpgrade(ctx context.Context, bin string, rehearse bool) (*Conversion, UpgradeCheck) {
-	c := &Conversion{old: i, next: i.sibling(i.upgradeDir(), bin, 0)}
-	check := UpgradeCheck{From: i.major}
+func (up *upgrader) PrepareUpgrade(ctx context.Context, bin string, rehearse bool) (*Conversion, UpgradeCheck) {
+	c := &Conversion{old: up, next: up.sibling(up.staging.upgradeDir(), bin, 0)}
+	check := UpgradeCheck{From: up.major}
 	err := c.checkPrograms(ctx)
 	if check.To = c.next.major; check.add(err) {
 		return nil, check
@@ -73,7 +73,7 @@ func (i *Instance) PrepareUpgrade(ctx context.Context, bin string, rehearse bool
 		return nil, check
 	}
 	check.Size = c.from.Size
-	if check.Free, err = freeSpaceFor(i.cfg.DataDir); check.add(cmp.Or(err, c.checkDisk(check.Free))) || check.add(c.initdb(ctx, c.next)) {
+	if check.Free, err = freeSpaceFor(up.cfg.DataDir); check.add(cmp.Or(err, c.checkDisk(check.Free))) || check.add(c.initdb(ctx, c.next)) {
 		return nil, check
 	}
 	c.checkObjects(&check)
@@ -179,7 +179,7 @@ func (c *Conversion) checkObjects(check *UpgradeCheck) {
 		check.Warnings = append(check.Warnings, "from version 16 on, CREATEROLE manages only roles on which it has the ADMIN option. "+
 			"To keep the present powers, run this afterwards as a superuser: "+strings.Join(grants, "; "))
 	}
-	if c.old.HasArchiveCommand() {
+	if c.old.config.HasArchiveCommand() {
 		check.Warnings = append(check.Warnings, "archive_command will get WAL of a new system identifier: prepare its repository, as with `pgbackrest stanza-upgrade`")
 	}
 }
@@ -207,14 +207,11 @@ func (c *Conversion) checkDatabase(d pgupgrade.Database, check *UpgradeCheck) {
 }
 
 func (c *Conversion) checkSettings(ctx context.Context, check *UpgradeCheck) (ok bool) {
-	own, running := c.old.config.userConfig(), 0
-	if s := c.old.postmaster.current(); s != nil {
-		running = s.PID
-	}
+	own := c.old.config.userConfig()
 	var problems []string
-	err := startProbe{env: c.next, conf: c.next.nextStart(own), running: running}.parseAndRun(ctx)
+	err := newStartProbe(c.next, nextStart(c.next, own), c.old.postmaster.runningPID()).parseAndRun(ctx)
 	if err == nil {
-		problems, err = trialServer{env: c.next, own: own, probed: true}.run(ctx)
+		problems, err = runTrial(ctx, c.next, own, true)
 	}
 	if err != nil {
 		problems = append(problems, strings.ReplaceAll(err.Error(), c.next.cfg.DataDir, c.old.cfg.DataDir))
@@ -262,7 +259,7 @@ func (c *Conversion) checkExtensions(ctx context.Context, check *UpgradeCheck) {
 func (c *Conversion) askNew(ctx context.Context, sql string) (map[string]string, error) {
 	file := filepath.Join(c.next.cfg.DataDir, "holdfast.answer")
 	defer func() { _ = os.Remove(file) }()
-	if err := c.next.singleUserIn(ctx, "postgres", "COPY ("+sql+") TO '"+file+"'\n"); err != nil {
+	if err := singleUserIn(ctx, c.next, "postgres", "COPY ("+sql+") TO '"+file+"'\n"); err != nil {
 		return nil, err
 	}
 	text, err := c.next.readAsPostgres(file)
@@ -296,7 +293,7 @@ func (c *Conversion) load(ctx context.Context, libraries []string) error {
 	for _, library := range libraries {
 		sql.WriteString("LOAD " + pgupgrade.Literal(library) + "\n")
 	}
-	if err := c.next.singleUserIn(ctx, "postgres", sql.String()); err != nil {
+	if err := singleUserIn(ctx, c.next, "postgres", sql.String()); err != nil {
 		return errors.New(lastLines(err.Error(), 1))
 	}
 	return nil

@@ -22,13 +22,13 @@ import (
 
 // This file installs and discards a Conversion's directory. Every step can be repeated after a crash.
 
-func (en *env) upgradeDir() string       { return en.cfg.DataDir + ".holdfast-upgrade" }
-func (en *env) rehearsalDir() string     { return en.upgradeDir() + "-check" }
-func (en *env) upgradeSocketDir() string { return filepath.Join(en.cfg.RunDir, "upgrade") }
-func (en *env) upgradeLogPath() string   { return filepath.Join(en.cfg.StateDir, "pg_upgrade.log") }
+func (sa *stagingArea) upgradeDir() string       { return sa.cfg.DataDir + ".holdfast-upgrade" }
+func (sa *stagingArea) rehearsalDir() string     { return sa.upgradeDir() + "-check" }
+func (sa *stagingArea) upgradeSocketDir() string { return filepath.Join(sa.cfg.RunDir, "upgrade") }
+func (up *upgrader) upgradeLogPath() string      { return filepath.Join(up.cfg.StateDir, "pg_upgrade.log") }
 
 // convertingPath exists while pg_upgrade may be using the data directory.
-func (en *env) convertingPath() string { return filepath.Join(en.cfg.StateDir, "converting") }
+func (sa *stagingArea) convertingPath() string { return filepath.Join(sa.cfg.StateDir, "converting") }
 
 // majorIn returns the major version of a data directory, or 0.
 func majorIn(dir string) int {
@@ -38,27 +38,27 @@ func majorIn(dir string) int {
 }
 
 // hasOtherMajor reports whether an upgrade, or its rollback, has left the data directory behind.
-func (en *env) hasOtherMajor() bool {
-	if en.cfg.Major == 0 {
+func (dd *dataDirectory) hasOtherMajor() bool {
+	if dd.cfg.ClusterMajor == 0 {
 		return false
 	}
-	have := majorIn(en.cfg.DataDir)
-	return have != 0 && have != en.cfg.Major
+	have := majorIn(dd.cfg.DataDir)
+	return have != 0 && have != dd.cfg.ClusterMajor
 }
 
 // HasOtherMajor reports whether the data directory waits to be replaced after an upgrade.
-func (i *Instance) HasOtherMajor() bool { return i.hasOtherMajor() }
+func (dd *dataDirectory) HasOtherMajor() bool { return dd.hasOtherMajor() }
 
 // releaseOldDirectory undoes what pg_upgrade did to the data directory.
-func (en *env) releaseOldDirectory() error {
-	if !exists(en.convertingPath()) {
+func (sa *stagingArea) releaseOldDirectory() error {
+	if !exists(sa.convertingPath()) {
 		return nil
 	}
-	if err := cmp.Or(stopServersIn(en.upgradeDir()), stopServersIn(en.cfg.DataDir)); err != nil {
+	if err := cmp.Or(stopServersIn(sa.upgradeDir()), stopServersIn(sa.cfg.DataDir)); err != nil {
 		return err
 	}
-	control := filepath.Join(en.cfg.DataDir, "global", "pg_control")
-	err := en.user.as(func() error {
+	control := filepath.Join(sa.cfg.DataDir, "global", "pg_control")
+	err := sa.user.as(func() error {
 		if exists(control) || !exists(control+".old") {
 			return nil
 		}
@@ -67,7 +67,7 @@ func (en *env) releaseOldDirectory() error {
 	if err != nil {
 		return err
 	}
-	return remove(en.convertingPath())
+	return remove(sa.convertingPath())
 }
 
 // stopServersIn stops a server that outlived pg_upgrade.
@@ -91,72 +91,72 @@ func stopServersIn(dir string) error {
 }
 
 // installConversion swaps in the directory that the cluster has elected. finishInstall does the rest.
-func (en *env) installConversion() error {
-	if en.cfg.Elected == 0 || directoryIncarnation(en.upgradeDir()) != en.cfg.Elected || majorIn(en.upgradeDir()) != en.major {
+func (sa *stagingArea) installConversion(elected cluster.Incarnation) error {
+	if elected == 0 || directoryIncarnation(sa.upgradeDir()) != elected || majorIn(sa.upgradeDir()) != sa.major {
 		return nil
 	}
-	en.log.Info("installing the upgraded data directory")
-	if err := en.writeDurable(en.pendingIncarnationPath(), fmt.Appendln(nil, uint64(en.cfg.Elected))); err != nil {
+	sa.log.Info("installing the upgraded data directory")
+	if err := sa.writeDurable(sa.data.pendingIncarnationPath(), fmt.Appendln(nil, uint64(elected))); err != nil {
 		return err
 	}
-	err := unix.Renameat2(unix.AT_FDCWD, en.upgradeDir(), unix.AT_FDCWD, en.cfg.DataDir, unix.RENAME_EXCHANGE)
+	err := unix.Renameat2(unix.AT_FDCWD, sa.upgradeDir(), unix.AT_FDCWD, sa.cfg.DataDir, unix.RENAME_EXCHANGE)
 	if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOSYS) || errors.Is(err, fs.ErrNotExist) { // not every file system can exchange
-		if err = os.Rename(en.cfg.DataDir, en.oldDir()); err == nil || errors.Is(err, fs.ErrNotExist) {
-			err = os.Rename(en.upgradeDir(), en.cfg.DataDir)
+		if err = os.Rename(sa.cfg.DataDir, sa.oldDir()); err == nil || errors.Is(err, fs.ErrNotExist) {
+			err = os.Rename(sa.upgradeDir(), sa.cfg.DataDir)
 		}
 	}
-	return cmp.Or(explainRenameError(err), atomicfile.SyncDir(filepath.Dir(en.cfg.DataDir)))
+	return cmp.Or(explainRenameError(err), atomicfile.SyncDir(filepath.Dir(sa.cfg.DataDir)))
 }
 
 // Conversion returns the incarnation in a leftover of an upgrade, which is 0 if it is unfinished.
-func (i *Instance) Conversion() (_ cluster.Incarnation, found bool) {
-	return directoryIncarnation(i.upgradeDir()), exists(i.upgradeDir())
+func (sa *stagingArea) Conversion() (_ cluster.Incarnation, found bool) {
+	return directoryIncarnation(sa.upgradeDir()), exists(sa.upgradeDir())
 }
 
 // DiscardConversion deletes an unused new directory, or the old one that it has replaced.
-func (i *Instance) DiscardConversion() error {
-	if !i.rebuilder.cloneMu.TryLock() { // a clone stages its WAL in the same place
+func (sa *stagingArea) DiscardConversion() error {
+	if !sa.mu.TryLock() { // a clone stages its WAL in the same place
 		return errors.New("a clone is in progress")
 	}
-	defer i.rebuilder.cloneMu.Unlock()
-	if err := stopServersIn(i.upgradeDir()); err != nil {
+	defer sa.mu.Unlock()
+	if err := stopServersIn(sa.upgradeDir()); err != nil {
 		return err
 	}
-	if err := i.discardRehearsal(); err != nil {
+	if err := sa.discardRehearsal(); err != nil {
 		return err
 	}
-	if layout, _ := disklayout.Read(i.cfg.DataDir); layout.WAL != "" {
-		if err := i.user.as(func() error { return disklayout.RemoveStages(i.cfg.DataDir, layout.WAL) }); err != nil {
+	if layout, _ := disklayout.Read(sa.cfg.DataDir); layout.WAL != "" {
+		if err := sa.user.as(func() error { return disklayout.RemoveStages(sa.cfg.DataDir, layout.WAL) }); err != nil {
 			return err
 		}
 	}
-	if major := majorIn(i.upgradeDir()); major != i.major {
-		if err := i.removeTablespaceCopies(i.cfg.DataDir, major); err != nil { // pg_upgrade may have died before it linked one
+	if major := majorIn(sa.upgradeDir()); major != sa.major {
+		if err := sa.removeTablespaceCopies(sa.cfg.DataDir, major); err != nil { // pg_upgrade may have died before it linked one
 			return err
 		}
 	}
-	if err := i.removeDirectory(i.upgradeDir()); err != nil {
+	if err := sa.removeDirectory(sa.upgradeDir()); err != nil {
 		return err
 	}
-	return os.RemoveAll(i.upgradeSocketDir())
+	return os.RemoveAll(sa.upgradeSocketDir())
 }
 
 // removeDirectory deletes a former data directory. Each major version has its own part of a
 // tablespace, which no clone of another replaces.
-func (en *env) removeDirectory(dir string) error {
-	if major := majorIn(dir); major != en.major {
-		if err := en.removeTablespaceCopies(dir, major); err != nil {
+func (sa *stagingArea) removeDirectory(dir string) error {
+	if major := majorIn(dir); major != sa.major {
+		if err := sa.removeTablespaceCopies(dir, major); err != nil {
 			return err
 		}
 	}
 	return os.RemoveAll(dir)
 }
 
-func (en *env) removeTablespaceCopies(dir string, major int) error {
-	if major == 0 || major == majorIn(en.cfg.DataDir) {
+func (sa *stagingArea) removeTablespaceCopies(dir string, major int) error {
+	if major == 0 || major == majorIn(sa.cfg.DataDir) {
 		return nil
 	}
-	return en.user.as(func() (err error) {
+	return sa.user.as(func() (err error) {
 		for _, path := range tablespaceCopies(dir, major) {
 			err = errors.Join(err, os.RemoveAll(path))
 		}

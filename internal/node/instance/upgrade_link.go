@@ -40,8 +40,8 @@ const (
 
 // FlushReplay lets a standby replay what it has received, and write that to its tables' files.
 // A shutdown is then quick and clean.
-func (i *Instance) FlushReplay(ctx context.Context) error {
-	err := i.sessions.withNew(ctx, func(c *pgx.Conn) error {
+func (lc *lifecycle) FlushReplay(ctx context.Context) error {
+	err := lc.sessions.withNew(ctx, func(c *pgx.Conn) error {
 		var target, last int64
 		err := c.QueryRow(ctx, "SELECT coalesce(pg_last_wal_receive_lsn() - '0/0', 0)::bigint").Scan(&target)
 		for movedAt := time.Now(); err == nil; wait.Sleep(ctx, 20*time.Millisecond) {
@@ -58,10 +58,10 @@ func (i *Instance) FlushReplay(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return i.lifecycle.checkpoint(ctx)
+	return lc.checkpoint(ctx)
 }
 
-// linkProgress is the rebuilder's memory of its attempts. It requires cloneMu.
+// linkProgress is the rebuilder's memory of its attempts. It requires the staging area's lock.
 type linkProgress struct {
 	of       cluster.Member // the upstream
 	failures int
@@ -73,13 +73,13 @@ var errInterrupted = errors.New("cannot reach the primary")
 // linkFrom reports whether it has replaced an old version's data directory. Without an error, the
 // caller clones otherwise.
 func (rb *rebuilder) linkFrom(ctx context.Context, upstream cluster.Member) (linked bool, err error) {
-	if rb.cfg.LinkSet == nil || !rb.hasOtherMajor() || majorIn(rb.cfg.DataDir) > rb.major {
+	if rb.agent.LinkSet == nil || !rb.data.hasOtherMajor() || majorIn(rb.cfg.DataDir) > rb.major {
 		return false, nil
 	}
-	if err := wait.Until(ctx, 20*time.Millisecond, rb.cloneMu.TryLock); err != nil {
+	if err := wait.Until(ctx, 20*time.Millisecond, rb.staging.mu.TryLock); err != nil {
 		return false, err
 	}
-	defer rb.cloneMu.Unlock()
+	defer rb.staging.mu.Unlock()
 	if rb.link.of != upstream {
 		rb.link = linkProgress{of: upstream}
 	} else if rb.link.failures >= linkTries {
@@ -103,7 +103,7 @@ func (rb *rebuilder) linkFrom(ctx context.Context, upstream cluster.Member) (lin
 	case err == nil:
 		rb.log.Info("linked the data directory to the new version", "took", time.Since(began))
 		return true, nil
-	case ctx.Err() != nil || !rb.hasOtherMajor():
+	case ctx.Err() != nil || !rb.data.hasOtherMajor():
 		return false, err
 	case errors.Is(err, errInterrupted) || c.IsClosed():
 		if rb.link.failures++; rb.link.failures < linkTries {
@@ -126,7 +126,7 @@ func (rb *rebuilder) linkWith(ctx context.Context, c *pgx.Conn, source cloneSour
 	if err := rb.discardLinked(); err != nil {
 		return err
 	}
-	body, err := rb.cfg.LinkSet(ctx, upstream.Node)
+	body, err := rb.agent.LinkSet(ctx, upstream.Node)
 	if errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("%s keeps no files for that", upstream.Node)
 	} else if err != nil {
@@ -160,12 +160,12 @@ func (rb *rebuilder) linkWith(ctx context.Context, c *pgx.Conn, source cloneSour
 		err = rb.copyLinkSlot(ctx, source, slot)
 	}
 	if err == nil {
-		err = os.Rename(rb.linkedDir(), rb.newDir())
+		err = os.Rename(rb.staging.linkedDir(), rb.staging.newDir())
 	}
 	if err == nil {
 		err = rb.installClone(ctx, n, plan)
 	}
-	if err != nil && rb.hasOtherMajor() { // the primary drops the slot when it sees another incarnation
+	if err != nil && rb.data.hasOtherMajor() { // the primary drops the slot when it sees another incarnation
 		err = errors.Join(err, rb.removeUnfinished(plan))
 	}
 	return err
@@ -189,28 +189,28 @@ func (rb *rebuilder) checkLink(source change.LinkSource, upstream cluster.Member
 		return err
 	}
 	own := stoppedAt(control, wal.ShutDownInRecovery)
-	own.Clean = own.Clean && !rb.rewindInterrupted() && !exists(filepath.Join(dir, "backup_label"))
+	own.Clean = own.Clean && !rb.data.rewindInterrupted() && !exists(filepath.Join(dir, "backup_label"))
 	return change.CheckLink(change.LinkFacts{Source: source, Upstream: upstream, Own: own,
-		Sound: rb.cfg.Sound != 0 && rb.cfg.Sound == directoryIncarnation(dir)})
+		Sound: rb.agent.Sound != 0 && rb.agent.Sound == directoryIncarnation(dir)})
 }
 
 // linkedDir shares its tables with the data directory, so nothing may write to them.
-func (en *env) linkedDir() string { return en.upgradeDir() + "-link" }
+func (sa *stagingArea) linkedDir() string { return sa.upgradeDir() + "-link" }
 
 // discardLinked removes an unfinished attempt. Its stages go with the next plan.
 func (rb *rebuilder) discardLinked() error {
-	if !exists(rb.linkedDir()) {
+	if !exists(rb.staging.linkedDir()) {
 		return nil
 	}
-	if err := stopServersIn(rb.linkedDir()); err != nil {
+	if err := stopServersIn(rb.staging.linkedDir()); err != nil {
 		return err
 	}
-	return os.RemoveAll(rb.linkedDir())
+	return os.RemoveAll(rb.staging.linkedDir())
 }
 
 // buildLinked fills linkedDir, and proves that it starts.
 func (rb *rebuilder) buildLinked(ctx context.Context, set *linkset.Set, plan *clonePlan) error {
-	t := linkset.Target{Old: rb.cfg.DataDir, OldMajor: majorIn(rb.cfg.DataDir), New: rb.linkedDir(), Elsewhere: map[string]string{"pg_wal": plan.wal.dir}}
+	t := linkset.Target{Old: rb.cfg.DataDir, OldMajor: majorIn(rb.cfg.DataDir), New: rb.staging.linkedDir(), Elsewhere: map[string]string{"pg_wal": plan.wal.dir}}
 	var spaces []uint32
 	for _, x := range plan.spaces {
 		spaces, t.Elsewhere[fmt.Sprint("pg_tblspc/", x.oid)] = append(spaces, x.oid), x.dir
@@ -235,14 +235,14 @@ func (rb *rebuilder) buildLinked(ctx context.Context, set *linkset.Set, plan *cl
 	if err = next.writeDurable(filepath.Join(t.New, "standby.signal"), nil); err != nil {
 		return err
 	}
-	if err = (&pgConfig{env: next, own: rb.config.userConfig()}).write(ssnBlockAll); err != nil {
+	if err = newPGConfig(next, rb.config.userConfig()).write(ssnBlockAll); err != nil {
 		return err
 	}
-	return next.tryStandby(ctx)
+	return tryStandby(ctx, next)
 }
 
 // tryStandby starts a standby that has no source of WAL, and so writes to no table.
-func (en *env) tryStandby(ctx context.Context) error {
+func tryStandby(ctx context.Context, en *env) error {
 	ctx, cancel := context.WithTimeout(ctx, trialStartTimeout)
 	defer cancel()
 	limits, err := wal.ReadLimits(en.cfg.DataDir)

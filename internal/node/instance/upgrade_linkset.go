@@ -24,7 +24,7 @@ import (
 const linkSlot = "holdfast_upgrade"
 
 // linkSetPath exists whenever linkSlot may. It is empty unless the set is complete.
-func (en *env) linkSetPath() string { return en.upgradeDir() + "-files" }
+func (sa *stagingArea) linkSetPath() string { return sa.upgradeDir() + "-files" }
 
 // LinkStandbys makes Run keep the files with which standbys can link their data.
 func (c *Conversion) LinkStandbys() { c.links = true }
@@ -64,10 +64,10 @@ func stoppedAt(c wal.Control, clean wal.State) change.Stopped {
 // keepLinkSet fails only if the new directory is unusable. Without a set, the standbys clone.
 func (c *Conversion) keepLinkSet(ctx context.Context, job pgupgrade.Job, files linkset.Before, source change.LinkSource) error {
 	old, next := c.old, c.next
-	if err := remove(old.linkSetPath()); err != nil {
+	if err := remove(old.staging.linkSetPath()); err != nil {
 		return err
 	}
-	f, err := os.OpenFile(old.linkSetPath(), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	f, err := os.OpenFile(old.staging.linkSetPath(), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
@@ -87,35 +87,35 @@ func (c *Conversion) keepLinkSet(ctx context.Context, job pgupgrade.Job, files l
 }
 
 // HasLinkSet reports whether DiscardLinkSet has work to do.
-func (i *Instance) HasLinkSet() bool { return exists(i.linkSetPath()) }
+func (up *upgrader) HasLinkSet() bool { return exists(up.staging.linkSetPath()) }
 
 // OffersLinks reports whether there is a set.
-func (i *Instance) OffersLinks() bool {
-	info, err := os.Lstat(i.linkSetPath())
+func (up *upgrader) OffersLinks() bool {
+	info, err := os.Lstat(up.staging.linkSetPath())
 	return err == nil && info.Size() > 0
 }
 
 // OpenLinkSet returns the set for a standby, or an error that wraps os.ErrNotExist.
-func (i *Instance) OpenLinkSet() (io.ReadCloser, error) {
-	if !i.OffersLinks() {
+func (up *upgrader) OpenLinkSet() (io.ReadCloser, error) {
+	if !up.OffersLinks() {
 		return nil, os.ErrNotExist
 	}
-	return os.OpenFile(i.linkSetPath(), os.O_RDONLY|syscall.O_NOFOLLOW, 0)
+	return os.OpenFile(up.staging.linkSetPath(), os.O_RDONLY|syscall.O_NOFOLLOW, 0)
 }
 
 // DiscardLinkSet releases the WAL and the files that were kept for standbys.
-func (i *Instance) DiscardLinkSet(ctx context.Context) error {
-	if i.postmaster.current() == nil {
+func (up *upgrader) DiscardLinkSet(ctx context.Context) error {
+	if up.postmaster.current() == nil {
 		return errors.New("the server is not running")
 	}
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
-	err := i.sessions.withNew(ctx, func(c *pgx.Conn) error {
+	err := up.sessions.withNew(ctx, func(c *pgx.Conn) error {
 		_, err := c.Exec(ctx, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1", linkSlot)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	return remove(i.linkSetPath())
+	return remove(up.staging.linkSetPath())
 }

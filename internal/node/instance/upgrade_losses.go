@@ -12,7 +12,7 @@ func (c *Conversion) checkLosses(ctx context.Context, check *UpgradeCheck) {
 		return
 	}
 	var err error
-	if check.Unlogged, err = c.old.UnloggedTables(ctx); err != nil {
+	if check.Unlogged, err = c.old.databases.UnloggedTables(ctx); err != nil {
 		check.add(fmt.Errorf("cannot list the unlogged tables: %w", err))
 	}
 	if c.from.CommitTimestamps {

@@ -26,24 +26,24 @@ type Rehearsed struct {
 	Notes        []string `json:"notes,omitempty"`         // about those indexes
 }
 
-func (en *env) rehearsalDirs() (from, to string) {
-	return filepath.Join(en.rehearsalDir(), "old"), filepath.Join(en.rehearsalDir(), "new")
+func (sa *stagingArea) rehearsalDirs() (from, to string) {
+	return filepath.Join(sa.rehearsalDir(), "old"), filepath.Join(sa.rehearsalDir(), "new")
 }
 
-func (en *env) discardRehearsal() error {
-	from, to := en.rehearsalDirs()
+func (sa *stagingArea) discardRehearsal() error {
+	from, to := sa.rehearsalDirs()
 	if err := stopServersIn(from); err != nil {
 		return err
 	}
 	if err := stopServersIn(to); err != nil {
 		return err
 	}
-	return os.RemoveAll(en.rehearsalDir())
+	return os.RemoveAll(sa.rehearsalDir())
 }
 
 // rehearse upgrades a copy of the primary's schema, exactly as Run would upgrade the real directory.
 func (c *Conversion) rehearse(ctx context.Context, superuser *pgx.ConnConfig, check *UpgradeCheck) {
-	defer func() { check.add(c.old.discardRehearsal()) }()
+	defer func() { check.add(c.old.staging.discardRehearsal()) }()
 	job, files, err := c.copySchema(ctx, superuser)
 	for tries := 1; errors.Is(err, pgupgrade.ErrSchemaChanged) && tries < 3; tries++ {
 		job, files, err = c.copySchema(ctx, superuser)
@@ -81,12 +81,12 @@ func (c *Conversion) rehearse(ctx context.Context, superuser *pgx.ConnConfig, ch
 
 func (c *Conversion) copySchema(ctx context.Context, superuser *pgx.ConnConfig) (job pgupgrade.Job, files int, err error) {
 	old := c.old
-	fromDir, toDir := old.rehearsalDirs()
+	fromDir, toDir := old.staging.rehearsalDirs()
 	from, to := old.sibling(fromDir, old.cfg.BinDir, old.major), old.sibling(toDir, c.next.cfg.BinDir, c.next.major)
-	if err := old.discardRehearsal(); err != nil {
+	if err := old.staging.discardRehearsal(); err != nil {
 		return job, 0, err
 	}
-	if err := old.makeDir(old.rehearsalDir(), 0o700); err != nil {
+	if err := old.makeDir(old.staging.rehearsalDir(), 0o700); err != nil {
 		return job, 0, err
 	}
 	if err := old.makeDir(fromDir, 0o700); err != nil {

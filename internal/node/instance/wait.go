@@ -2,20 +2,14 @@ package instance
 
 import "time"
 
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
-}
-
 // stopwatch records the duration of each step of an operation, for the log.
 type stopwatch struct {
 	last time.Time
 	all  []any
 }
+
+// newStopwatch returns a running stopwatch.
+func newStopwatch() *stopwatch { return &stopwatch{last: time.Now()} }
 
 func (l *stopwatch) lap(what string) {
 	now := time.Now()

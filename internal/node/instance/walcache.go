@@ -43,6 +43,11 @@ type walCache struct {
 	pollErr error
 }
 
+// newWALCache does no I/O.
+func newWALCache(en *env, seen *observations, pm *postmaster) *walCache {
+	return &walCache{env: en, observed: seen, postmaster: pm}
+}
+
 // serverWAL is the WAL status that a running standby reports.
 type serverWAL struct {
 	running    bool

@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 // sendersSQL reports 0 until a standby's first reply. Its positions are NULL then, and least()
@@ -88,7 +89,7 @@ func (x *flushTracker) end(s *server, flushed cluster.LSN, senders []cluster.Sen
 	if x.of != s {
 		x.of, x.flushed, x.senders = s, 0, map[cluster.Member]cluster.LSN{}
 	}
-	if flushed%pageSize != 0 || x.flushed == 0 {
+	if flushed%wal.PageSize != 0 || x.flushed == 0 {
 		x.flushed = flushed
 	}
 	end := x.flushed
@@ -97,7 +98,7 @@ func (x *flushTracker) end(s *server, flushed cluster.LSN, senders []cluster.Sen
 		if !w.Named || w.Flush == 0 { // no reply yet, and an earlier stream's position may be stale
 			continue
 		}
-		if w.Flush%pageSize != 0 {
+		if w.Flush%wal.PageSize != 0 {
 			x.senders[w.Member] = w.Flush
 		}
 		w.Flush = x.senders[w.Member]

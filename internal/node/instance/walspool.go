@@ -13,7 +13,7 @@ import (
 // directory, because it fills before a seeded one exists.
 const spoolSuffix = ".holdfast-wal"
 
-func (en *env) spoolRoot() string { return en.cfg.DataDir + spoolSuffix }
+func spoolRoot(en *env) string { return en.cfg.DataDir + spoolSuffix }
 
 // walSpool holds complete, flushed segments for one data directory. They are not in pg_wal, so no
 // report of this node counts them.
@@ -22,7 +22,7 @@ type walSpool struct {
 	slot string // names the incarnation
 }
 
-func (s walSpool) dir() string { return filepath.Join(s.spoolRoot(), s.slot) }
+func (s walSpool) dir() string { return filepath.Join(spoolRoot(s.env), s.slot) }
 
 func (s walSpool) path(seg wal.Segment) string { return filepath.Join(s.dir(), seg.Name()) }
 
@@ -30,7 +30,7 @@ func (s walSpool) has(seg wal.Segment) bool { return exists(s.path(seg)) }
 
 func (s walSpool) put(seg wal.Segment, data []byte) error {
 	if !exists(s.dir()) {
-		if err := s.makeDir(s.spoolRoot(), 0o700); err != nil {
+		if err := s.makeDir(spoolRoot(s.env), 0o700); err != nil {
 			return err
 		}
 		if err := s.makeDir(s.dir(), 0o700); err != nil {
@@ -52,13 +52,13 @@ func (s walSpool) remove(seg wal.Segment) error {
 // may write to the spool meanwhile.
 func (s walSpool) prune(size uint64, keep func(wal.Segment) bool) (last wal.Segment, err error) {
 	err = s.user.as(func() error {
-		others, err := os.ReadDir(s.spoolRoot())
+		others, err := os.ReadDir(spoolRoot(s.env))
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil
 		}
 		for _, e := range others {
 			if e.Name() != s.slot {
-				err = errors.Join(err, os.RemoveAll(filepath.Join(s.spoolRoot(), e.Name())))
+				err = errors.Join(err, os.RemoveAll(filepath.Join(spoolRoot(s.env), e.Name())))
 			}
 		}
 		entries, _ := os.ReadDir(s.dir()) // it may not exist yet
@@ -75,9 +75,9 @@ func (s walSpool) prune(size uint64, keep func(wal.Segment) bool) (last wal.Segm
 }
 
 // removeSpool removes all WAL that was received ahead of replay.
-func (en *env) removeSpool() {
-	if err := os.RemoveAll(en.spoolRoot()); err != nil {
-		en.log.Warn("cannot remove WAL that was received ahead of replay", "error", err)
+func (cu *catchUp) removeSpool() {
+	if err := os.RemoveAll(spoolRoot(cu.env)); err != nil {
+		cu.log.Warn("cannot remove WAL that was received ahead of replay", "error", err)
 	}
 }
 

@@ -50,6 +50,9 @@ type generation struct {
 	busy sync.WaitGroup // its long tasks, queued or running
 }
 
+// wait returns when the generation's long tasks have ended.
+func (g *generation) wait() { g.busy.Wait() }
+
 func newWorker(ctx context.Context, wg *sync.WaitGroup) *worker {
 	w := &worker{ctx: ctx, wg: wg, wake: make(chan struct{}, 1), long: make(chan struct{}, 1)}
 	w.gen = w.newGeneration(1)
@@ -217,3 +220,6 @@ func (o *eventOrder) reportOutcome(tell func()) {
 	o.n++
 	tell()
 }
+
+// errClosed cancels running operations when the agent stops.
+var errClosed = errors.New("agent is stopping")
