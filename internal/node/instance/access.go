@@ -3,7 +3,6 @@ package instance
 import (
 	"context"
 	"errors"
-	"fmt"
 	"os"
 	"strings"
 	"sync"
@@ -32,66 +31,6 @@ type clientAccess struct {
 // newClientAccess does no I/O.
 func newClientAccess(en *env, config *pgConfig, pm *postmaster) *clientAccess {
 	return &clientAccess{env: en, config: config, postmaster: pm}
-}
-
-// accessMode says who may connect.
-type accessMode uint8
-
-const (
-	accessClosed   accessMode = iota // the agent and replication
-	accessReadOnly                   // also clients, on a standby
-	accessOpen                       // also clients, on a primary
-)
-
-// String is part of the stored header of pg_hba.conf and must not change.
-func (d accessMode) String() string { return [...]string{"closed", "open for readers", "open"}[d] }
-
-// admitsClients reports whether clients may be connected to a server in the given role.
-func (d accessMode) admitsClients(primary bool) bool {
-	return d == accessOpen && primary || d == accessReadOnly && !primary
-}
-
-// The roles that holdfast creates in every cluster.
-const (
-	roleAgent       = "holdfast"             // superuser, over the local socket only
-	roleReplication = "holdfast_replication" // streams, by certificate only
-	roleRewind      = "holdfast_rewind"      // reads files for pg_rewind, by certificate only
-)
-
-const identMap = "holdfast"
-
-// hbaHeader returns the first line of pg_hba.conf. It is a stored format: a restarted or
-// upgraded agent reads the access mode from it.
-func hbaHeader(d accessMode) string {
-	return fmt.Sprintf("# Written by holdfast: changes here are lost. The door is %s.\n", d)
-}
-
-// hbaText renders pg_hba.conf. holdfast's rules come first, so no user rule can match its
-// roles or replication. With alone set, replication is rejected too.
-func hbaText(d accessMode, user []string, alone bool) string {
-	var b strings.Builder
-	b.WriteString(hbaHeader(d))
-	fmt.Fprintf(&b, "local all %s peer map=%s\n", roleAgent, identMap)
-	fmt.Fprintf(&b, "local all %s peer map=%s\n", roleRescue, identMap)
-	if !alone {
-		fmt.Fprintf(&b, "hostssl replication %s all cert map=%s\n", roleReplication, identMap)
-		fmt.Fprintf(&b, "hostssl postgres %s all cert map=%s\n", roleRewind, identMap)
-		fmt.Fprintf(&b, "hostssl postgres %s all cert map=%s\n", roleReplication, identMap) // slot synchronization
-		b.WriteString(externalRules(d))
-	}
-	ours := strings.Join([]string{roleAgent, roleReplication, roleRewind, roleRescue}, ",")
-	for _, how := range []string{"local %s %s reject\n", "host %s %s all reject\n"} {
-		fmt.Fprintf(&b, how, "replication", "all")
-		fmt.Fprintf(&b, how, "all", ours)
-	}
-	if d == accessClosed {
-		b.WriteString("local all all reject\nhost all all all reject\n")
-		return b.String()
-	}
-	for _, line := range user {
-		b.WriteString(strings.TrimRight(line, "\n") + "\n")
-	}
-	return b.String()
 }
 
 // storedMode returns the access mode that the previous agent process left.

@@ -140,11 +140,11 @@ func TestRules(t *testing.T) {
 	t.Parallel()
 	_, p := startedPrimary(t)
 	c := p.agent(t)
-	for n, rule := range append(instance.GoodRules(), instance.BadRules()...) {
+	for n, rule := range append(instance.GoodRules, instance.BadRules...) {
 		must(t, os.WriteFile(p.cfg.RunDir+"/pg_hba.conf", []byte(rule+"\n"), 0o644))
 		var why string
 		must(t, c.QueryRow(t.Context(), "SELECT coalesce(string_agg(error, '; '), '') FROM pg_hba_file_rules").Scan(&why))
-		if good := n < len(instance.GoodRules()); (why == "") != good {
+		if good := n < len(instance.GoodRules); (why == "") != good {
 			t.Errorf("%q: the server says %q", rule, why)
 		}
 	}

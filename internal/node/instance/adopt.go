@@ -160,7 +160,7 @@ func (dd *dataDirectory) checkAdopt(ctx context.Context, dir string) error {
 
 // distributionConf returns the Debian configuration file whose data directory is dir, or "".
 func distributionConf(dir string) string {
-	found, _ := filepath.Glob(distributionConfs)
+	found, _ := filepath.Glob(DistributionConfs)
 	want, err := os.Stat(dir)
 	for _, path := range found {
 		text, _ := os.ReadFile(path)
@@ -170,3 +170,25 @@ func distributionConf(dir string) string {
 	}
 	return ""
 }
+
+func notOwned(dir string, info os.FileInfo, u osUser) error {
+	return fmt.Errorf("%s is owned by user %d, but Postgres runs as %s: change postgres.user or run chown -R %s %s", dir, owner(info), u.name, u.name, dir)
+}
+
+// checkMajor refuses a data directory of another major version.
+func checkMajor(dir, bin string, major int) error {
+	version, err := os.ReadFile(filepath.Join(dir, "PG_VERSION"))
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	if v := strings.TrimSpace(string(version)); v != strconv.Itoa(major) {
+		return fmt.Errorf("%s was created by PostgreSQL %s, but %s contains version %d: point postgres.bin to version %s", dir, v, bin, major, v)
+	}
+	return nil
+}
+
+// DistributionConfs is where Debian's clusters have their settings. Tests change it.
+var DistributionConfs = "/etc/postgresql/*/*/postgresql.conf"

@@ -1,11 +1,7 @@
 package instance
 
 import (
-	"errors"
-	"os"
 	"os/user"
-	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -15,39 +11,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
-
-// hasArchiver reports whether the user's settings archive WAL. A command or a library turns
-// archive_mode on, unless it is set to off.
-func hasArchiver(settings map[string]string) bool {
-	mode := canonicalBool(settings["archive_mode"])
-	return mode == "on" || mode != "off" && (settings["archive_command"] != "" || settings["archive_library"] != "")
-}
-
-// HasArchiveCommand reports whether the user has configured an archiver.
-func (cf *pgConfig) HasArchiveCommand() bool { return hasArchiver(cf.userConfig().Settings) }
-
-// archiverText returns the lines of holdfast.conf that override archive_mode = off.
-func archiverText(settings map[string]string) (text string) {
-	if hasArchiver(settings) {
-		text = "archive_mode = 'on'\n"
-	}
-	if command := settings["archive_command"]; command != "" {
-		text += "archive_command = " + quoteValue(wrapArchiveCommand(command)) + "\n"
-	}
-	return text
-}
-
-// refusesDuplicates matches the start of the example in PostgreSQL's manual.
-var refusesDuplicates = regexp.MustCompile(`^\s*(?:test|\[) +! +-[fe] +("[^"]*"|'[^']*'|[^\s"'\\]+) +(?:\] *)?&&`)
-
-// wrapArchiveCommand closes the server's lock, which an asynchronous archiver would keep. It
-// also makes the manual's example accept a file that the previous primary already archived.
-func wrapArchiveCommand(command string) string {
-	if m := refusesDuplicates.FindStringSubmatch(command); m != nil {
-		command = strings.ReplaceAll("if test -s DEST; then case %f in *.history) exit 0;; esac; gzip -cdf <DEST | cmp - %p; exit; fi; ", "DEST", m[1]) + command
-	}
-	return "exec 3>&-; " + command
-}
 
 // serverEnv is the postmaster's environment. Backup tools live in /usr/local/bin and read
 // credentials from the home directory.
@@ -61,22 +24,6 @@ func (pm *postmaster) serverEnv() []string {
 		env = append(env, "HOME="+u.HomeDir, "USER="+u.Username)
 	}
 	return append(env, "PATH=/usr/local/bin:/usr/bin:/bin")
-}
-
-// QueueForArchiver marks a file in pg_wal as ready for archive_command. It returns
-// fs.ErrNotExist if the file is gone.
-func (wf *walFiles) QueueForArchiver(name string) error {
-	dir := filepath.Join(wf.cfg.DataDir, "pg_wal")
-	status := filepath.Join(dir, "archive_status", name)
-	return wf.user.as(func() error {
-		if _, err := os.Stat(filepath.Join(dir, name)); err != nil {
-			return err
-		}
-		if err := os.Rename(status+".done", status+".ready"); !errors.Is(err, os.ErrNotExist) {
-			return err
-		}
-		return os.WriteFile(status+".ready", nil, 0o600)
-	})
 }
 
 // archiverGrace is how long a finished shutdown waits for archive_command.

@@ -6,38 +6,11 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
-
-func TestSlotCapFollowsDisk(t *testing.T) {
-	const gb = 1 << 30
-	for disk, want := range map[int64]int64{0: gb, 2 * gb: gb, 20 * gb: 5 * gb, 60 * gb: 10 * gb, 1000*gb + 12345: 100 * gb} {
-		if got := slotCapFor(disk); got != want {
-			t.Errorf("a disk of %d GB gives %d bytes, want %d", disk/gb, got, want)
-		}
-	}
-}
-
-func TestWALCountsInSpaceCheck(t *testing.T) {
-	const mb, gb = 1 << 20, 1 << 30
-	for _, x := range []struct{ size, rate, want int64 }{
-		{gb, 0, 256 * mb}, {5000 * gb, 0, 250 * gb}, {500 * gb, 20 * mb, 50 * gb}, {500 * gb, 400 * mb, 250 * gb},
-	} {
-		if got := walDuringCopy(x.size, x.rate); got != x.want {
-			t.Errorf("%d MB at %d MB/s: %d MB, want %d", x.size/mb, x.rate/mb, got/mb, x.want/mb)
-		}
-	}
-	for _, x := range []struct {
-		spooled, free int64
-		want          bool
-	}{{0, 200 * mb, true}, {0, 140 * mb, false}, {200 * mb, 900 * mb, false}, {10 * gb, 11 * gb, true}, {11 * gb, 11 * gb, false}} {
-		if got := spoolHasRoom(x.spooled, 16*mb, x.free); got != x.want {
-			t.Errorf("%d MB spooled and %d MB free: room is %t", x.spooled/mb, x.free/mb, got)
-		}
-	}
-}
 
 // The spool holds the segment in which a stopped directory's WAL ends.
 func TestSpooledSegmentMustContinueLocalWAL(t *testing.T) {
@@ -45,7 +18,7 @@ func TestSpooledSegmentMustContinueLocalWAL(t *testing.T) {
 	p := newPeers(t, "a")
 	p.begin("a")
 	a := p.all["a"]
-	if err := a.postmaster.terminate(t.Context(), rebuildStopTimeout); err != nil {
+	if err := a.postmaster.terminate(t.Context(), 3*time.Second); err != nil {
 		t.Fatal(err)
 	}
 	rep, err := wal.Inspect(a.cfg.DataDir, wal.Options{})

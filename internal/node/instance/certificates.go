@@ -1,6 +1,8 @@
 package instance
 
 import (
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -27,9 +29,6 @@ type replicationCA struct {
 }
 
 const replicationCAFile = "replication-ca.crt"
-
-// peerPrefix starts the common name of every peer certificate.
-const peerPrefix = "holdfast-peer-"
 
 const certYears = 20
 
@@ -81,4 +80,39 @@ func (rc *replicationCA) issueClient(node cluster.NodeID) (Credential, error) {
 		return Credential{}, err
 	}
 	return Credential{CertPEM: pair.CertPEM, KeyPEM: pair.KeyPEM, RootPEM: rc.serverRoots()}, nil
+}
+
+// Credential is a client certificate for replication from one node's Postgres. RootPEM
+// verifies that server.
+type Credential struct {
+	CertPEM []byte `json:"CertPEM"`
+	KeyPEM  []byte `json:"KeyPEM"`
+	RootPEM []byte `json:"RootPEM"`
+}
+
+// tlsConfig verifies the server by its CA alone. No other server has a certificate from that
+// CA.
+func (c Credential) tlsConfig() (*tls.Config, error) {
+	cert, err := tls.X509KeyPair(c.CertPEM, c.KeyPEM)
+	if err != nil {
+		return nil, fmt.Errorf("parse replication credential: %w", err)
+	}
+	roots := x509.NewCertPool()
+	if !roots.AppendCertsFromPEM(c.RootPEM) {
+		return nil, errors.New("the replication credential has no CA certificate")
+	}
+	return &tls.Config{
+		MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{cert}, InsecureSkipVerify: true, // checked below
+		VerifyConnection: func(s tls.ConnectionState) error {
+			if len(s.PeerCertificates) == 0 {
+				return errors.New("the server presented no certificate")
+			}
+			between := x509.NewCertPool()
+			for _, c := range s.PeerCertificates[1:] {
+				between.AddCert(c)
+			}
+			_, err := s.PeerCertificates[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: between})
+			return err
+		},
+	}, nil
 }

@@ -348,3 +348,10 @@ func (ck *checker) restoreSignal(context.Context) error {
 	ck.log.Warn("standby.signal was removed, recreating it")
 	return ck.data.signalStandby()
 }
+
+// ReportDependencies records why this member would serve its databases wrongly as the primary, or "".
+func (ck *checker) ReportDependencies(problem string) {
+	ck.mu.Lock()
+	defer ck.mu.Unlock()
+	ck.dependencies = problem
+}

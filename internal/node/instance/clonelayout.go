@@ -3,7 +3,6 @@ package instance
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"maps"
 	"os"
@@ -18,31 +17,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/disklayout"
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 )
-
-// layoutName holds the last known layout, for a rebuild after the data directory is lost.
-const layoutName = "layout.json"
-
-// tablespaceVersion starts the name of the directory that this major version has in a tablespace.
-func (sa *stagingArea) tablespaceVersion() string { return fmt.Sprintf("PG_%d_", sa.major) }
-
-// recordLayout saves the data directory's layout if it has changed. It reports false, and
-// returns the saved one, if the directory has none.
-func (dd *dataDirectory) recordLayout() (l disklayout.Layout, current bool) {
-	path := filepath.Join(dd.cfg.StateDir, layoutName)
-	saved, _ := os.ReadFile(path)
-	l, err := disklayout.Read(dd.cfg.DataDir)
-	if err != nil {
-		l = disklayout.Layout{}
-		if json.Unmarshal(saved, &l) != nil || l.Format > disklayout.Format {
-			return disklayout.Layout{}, false
-		}
-		return l, false
-	}
-	if text, _ := json.Marshal(l); !slices.Equal(text, saved) && (saved != nil || l.WAL != "" || len(l.Tablespaces)+len(l.Links) > 0) {
-		_ = dd.writeDurable(path, text) // the next poll tries again
-	}
-	return l, true
-}
 
 // placement says where a clone puts its WAL or one tablespace.
 type placement struct {
@@ -216,7 +190,17 @@ func (rb *rebuilder) removeOldCopies(p *clonePlan, keep []placement) error {
 	})
 }
 
-// settleLayout moves an installed clone's WAL and tablespaces out of their stages.
-func (sa *stagingArea) settleLayout() error {
-	return sa.user.as(func() error { return disklayout.Settle(sa.cfg.DataDir, sa.tablespaceVersion()) })
+// walRate returns the bytes per second that a primary has written since its last checkpoint, or 0.
+// A short time counts as a minute, so that one burst is not taken for the rule.
+func walRate(ctx context.Context, c *pgx.Conn) (rate int64) {
+	_ = c.QueryRow(ctx, `SELECT ((pg_current_wal_lsn() - redo_lsn) / greatest(extract(epoch FROM now() - checkpoint_time), 60))::bigint
+		FROM pg_control_checkpoint()`).Scan(&rate)
+	return rate
+}
+
+// walDuringCopy estimates the WAL that a node stores while it copies size bytes. The upper bound
+// keeps a bulk load, which will end, from refusing a clone that fits.
+func walDuringCopy(size, rate int64) int64 {
+	const copyRate = 200 << 20 // bytes per second
+	return max(256<<20, size/20, min(size/copyRate*rate, size/2))
 }

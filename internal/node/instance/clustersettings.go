@@ -1,9 +1,7 @@
 package instance
 
 import (
-	"context"
 	"encoding/json"
-	"errors"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -24,12 +22,6 @@ type clusterSettings struct {
 type settingsCache struct {
 	Format   int              `json:"format"`
 	Settings cluster.Settings `json:"settings"`
-}
-
-// ClusterSettings returns the cluster-wide settings that this node last learned.
-func (sr *settingsReporter) ClusterSettings() cluster.Settings {
-	s, _ := sr.config.shared.get()
-	return s
 }
 
 func settingsCachePath(en *env) string {
@@ -85,27 +77,4 @@ func (o Own) with(s cluster.Settings) Own {
 func (cf *pgConfig) userConfig() Own {
 	s, _ := cf.shared.get()
 	return cf.nodeConfig().with(s)
-}
-
-// SetClusterSettings makes every later start use s and queues a reload. It does not block.
-func (sr *settingsReporter) SetClusterSettings(s cluster.Settings) {
-	if sr.config.shared.set(s) {
-		sr.work.add(task{files: sr.saveClusterSettings})
-	}
-}
-
-// saveClusterSettings runs on the worker. After a failure watchSettings queues it again.
-func (sr *settingsReporter) saveClusterSettings(context.Context) error {
-	s, _ := sr.config.shared.get()
-	err := sr.config.cacheShared(s)
-	if sr.postmaster.current() != nil {
-		err = errors.Join(err, sr.reloadConfig())
-	}
-	if err != nil {
-		sr.log.Error("cannot apply cluster-wide settings", "revision", s.Revision, "error", err)
-		return nil
-	}
-	sr.config.shared.markSaved(s)
-	sr.log.Info("applied cluster-wide settings", "revision", s.Revision)
-	return nil
 }

@@ -37,8 +37,8 @@ const loweredSQL = `SELECT CASE WHEN setrole <> 0 AND setdatabase <> 0 THEN form
 	UNION ALL SELECT format('subscription %s in database %s: %s', subname, datname, subsynccommit) FROM pg_subscription JOIN pg_database d ON d.oid = subdbid
 	WHERE subenabled AND subname !~ '^holdfast_import_' AND lower(subsynccommit) NOT IN ('on', 'true', 'yes', '1', 'remote_apply') ORDER BY 1`
 
-// auditInterval is long because the settings rarely change.
-var auditInterval = 10 * time.Second
+// AuditInterval is long because the settings rarely change. Tests shorten it.
+var AuditInterval = 10 * time.Second
 
 // refreshIfDue runs the audit in the background, because it reads tables and must not block a
 // poll. It skips the first interval of a new primary.
@@ -48,7 +48,7 @@ func (au *commitAudit) refreshIfDue(s *server) {
 	if au.loweredOf != s {
 		au.lowered, au.loweredAt, au.loweredOf = nil, time.Now(), s
 	}
-	if time.Since(au.loweredAt) < auditInterval || au.ctx.Err() != nil {
+	if time.Since(au.loweredAt) < AuditInterval || au.ctx.Err() != nil {
 		return
 	}
 	au.loweredAt = time.Now()

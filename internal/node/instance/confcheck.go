@@ -11,7 +11,6 @@ import (
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/dircheck"
-	"github.com/holdfast-db/holdfast/internal/node/instance/hba"
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 )
 
@@ -50,33 +49,12 @@ func checkNextStart(ctx context.Context, cfg envConfig, own Own) error {
 	return err
 }
 
-// CheckRestart says why Postgres should not be restarted, or returns nil.
-func (ck *checker) CheckRestart(ctx context.Context) error {
-	next := newStartProbe(ck.env, nextStart(ck.env, ck.config.userConfig()), ck.postmaster.runningPID())
-	if err := next.checkFiles(ctx, ck.data, dircheck.BreaksServer); err != nil {
-		return err
-	}
-	return ck.rejectedRule(ctx)
-}
-
 // checkFiles refuses a problem in the data directory that is at least that severe, and then probes a start.
 func (p startProbe) checkFiles(ctx context.Context, data *dataDirectory, least dircheck.Severity) error {
 	if f := data.scanData(true); f.Severity >= least {
 		return errors.New(f.Text)
 	}
 	return cmp.Or(p.parseAndRun(ctx), checkEditedHBA(p.env))
-}
-
-func (dd *dataDirectory) hasUsableData() bool {
-	return exists(filepath.Join(dd.cfg.DataDir, incarnationName)) && !dd.rewindInterrupted() && !dd.converting.Load() && !dd.hasOtherMajor()
-}
-
-func (dd *dataDirectory) scanData(deep bool) (f dircheck.Finding) {
-	_ = dd.user.as(func() error {
-		f = dircheck.Scan(dd.cfg.DataDir, deep)
-		return nil
-	})
-	return f
 }
 
 // parseConfig has Postgres read its configuration files as it does at a start.
@@ -135,21 +113,4 @@ func (p startProbe) libraryMissing(name, searchPath string) bool {
 		}
 	}
 	return true
-}
-
-// checkEditedHBA finds invalid rules that someone added to the generated pg_hba.conf files.
-func checkEditedHBA(en *env) error {
-	generated := hbaText(accessOpen, nil, false)
-	for _, path := range []string{en.hbaPath(), filepath.Join(en.cfg.DataDir, "pg_hba.conf")} {
-		text, _ := en.readAsPostgres(path)
-		for n, line := range strings.Split(string(text), "\n") {
-			if strings.Contains(generated, "\n"+line+"\n") || strings.Contains(line, "map="+identMap) || strings.HasSuffix(line, " reject") {
-				continue // generated, and not allowed as a user's rule
-			}
-			if why, _ := hba.Check(line); why != "" {
-				return fmt.Errorf("%s, line %d: %s. holdfast generates this file: put rules in postgres.hba and run `holdfast config reload`", path, n+1, why)
-			}
-		}
-	}
-	return nil
 }

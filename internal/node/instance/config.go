@@ -13,8 +13,10 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 // pgConfig owns the configuration files: the durable ones in the data directory and the permit
@@ -307,4 +309,59 @@ func (cf *pgConfig) setUserConfig(own Own) {
 	cf.ownMu.Lock()
 	defer cf.ownMu.Unlock()
 	cf.own = own
+}
+
+// Own is the user's Postgres configuration.
+type Own struct {
+	Settings map[string]string // see CheckSettings
+	HBA      []string          // pg_hba.conf rules that apply while client access is open; see CheckHBA
+	SlotCap  int64             // maximum WAL that a slot retains, in bytes; 0 sizes it from the disk
+
+	MaxReplayDelay  time.Duration // how long a promotion may wait for replay; 0 selects the default
+	ThrottleCommits bool          // a primary slows commits to keep standbys within that
+}
+
+func (o Own) replayLimit() time.Duration { return cmp.Or(o.MaxReplayDelay, 30*time.Second) }
+
+// walDiskSize returns the size of the file system that has or will have pg_wal, or 0.
+func walDiskSize(en *env) int64 {
+	for path := filepath.Join(en.cfg.DataDir, "pg_wal"); ; path = filepath.Dir(path) {
+		if _, size, err := diskSpace(path); err == nil || path == filepath.Dir(path) {
+			return size
+		}
+	}
+}
+
+// slotCapFor returns the default limit on the WAL that a slot retains: a tenth of the disk, or on a
+// small one a quarter, up to 10 GB. Whole gigabytes keep it steady where the size varies, as on ZFS.
+func slotCapFor(diskSize int64) int64 {
+	const gb = 1 << 30
+	return max(diskSize/10, min(diskSize/4, 10*gb), gb) / gb * gb
+}
+
+// maxQueryDelay is max_standby_streaming_delay, at Postgres's default.
+const maxQueryDelay = 30 * time.Second
+
+// agentSettings needs a superuser, so a role that is none fails to log in. A locked catalog must
+// not look like a hung disk.
+func agentSettings(major int) pgsession.Settings {
+	return pgsession.Superuser(major).With("application_name", agentApplication, "lock_timeout", "250ms")
+}
+
+// confFileSettings returns the settings in postgresql.conf and its includes, except those that
+// holdfast replaces with values of its own.
+func (cf *pgConfig) confFileSettings() map[string]string {
+	c := newConfFiles(cf.env, cf)
+	_ = cf.user.as(func() error { // what cannot be read is not listed
+		c.read(filepath.Join(cf.cfg.DataDir, "postgresql.conf"))
+		return nil
+	})
+	own, durable := cf.userConfig().Settings, cf.durableText(ssnBlockAll)
+	maps.DeleteFunc(c.values, func(name, value string) bool {
+		_, managed := managedProblem(name)
+		_, configured := own[name]
+		written := settingIn(durable, name)
+		return managed || !configured && written != "" && written != value
+	})
+	return c.values
 }

@@ -27,22 +27,7 @@ func newConflictResolver(en *env, config *pgConfig, pm *postmaster) *conflictRes
 	return &conflictResolver{env: en, config: config, postmaster: pm}
 }
 
-const (
-	// maxQueryDelay is max_standby_streaming_delay, at Postgres's default.
-	maxQueryDelay = 30 * time.Second
-	// heldReplayRate is assumed for WAL that a query holds up, whose rate cannot be measured. It is
-	// in bytes a second, and low enough for replay that reads most pages from disk.
-	heldReplayRate   = 2 << 20
-	conflictInterval = 20 * time.Millisecond
-)
-
-// maxHeldBacklog returns how many bytes of WAL queries may hold up, given replay.max_delay.
-func maxHeldBacklog(limit time.Duration) int64 {
-	return max(16<<20, int64(limit.Seconds()*heldReplayRate))
-}
-
-// replayIsHeldSQL selects the startup process, as s, while it waits for a query.
-const replayIsHeldSQL = `FROM pg_stat_activity s WHERE s.backend_type = 'startup' AND (s.wait_event_type IN ('Lock', 'BufferPin') OR s.wait_event LIKE 'RecoveryConflict%')`
+const conflictInterval = 20 * time.Millisecond
 
 // conflictsSQL ends the sessions that the startup process waits for. Postgres does not show who
 // holds a buffer pin, so conflicts other than locks end all transactions older than $1 ms.

@@ -1,44 +1,16 @@
 package instance
 
 import (
-	"cmp"
 	"fmt"
 	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
 	"slices"
-
-	"github.com/holdfast-db/holdfast/internal/node/instance/disklayout"
 )
 
 // confInclude is a directive in a configuration file.
 type confInclude struct{ file, directive, value string }
-
-func (ck *checker) noteConf(c *confFiles, valid bool) {
-	ck.mu.Lock()
-	defer ck.mu.Unlock()
-	if ck.invalidConf = !valid; valid {
-		ck.validConf = c.texts
-	}
-}
-
-// ConfigFiles returns the configuration files in the data directory, by their paths in it. While
-// Postgres could not start with them, it returns the last ones with which it could, or none.
-func (ck *checker) ConfigFiles() map[string][]byte {
-	files, texts := map[string][]byte{}, ck.storedConf.read(ck.env, nil).texts
-	ck.mu.Lock()
-	if ck.invalidConf {
-		texts = ck.validConf
-	}
-	ck.mu.Unlock()
-	for path, text := range texts {
-		if name, inside := inDataDir(ck.env, path); inside && text != nil {
-			files[name] = text
-		}
-	}
-	return files
-}
 
 func inDataDir(en *env, path string) (name string, inside bool) {
 	name, err := filepath.Rel(en.cfg.DataDir, path)
@@ -78,9 +50,4 @@ func throughLink(dir, name string) bool {
 		}
 	}
 	return false
-}
-
-// checkLayout refuses a data directory that cannot be cloned to another host or rebuilt as it is.
-func (dd *dataDirectory) checkLayout() error {
-	return cmp.Or(checkPortable(dd.env, readConfFiles(dd.env, nil)), disklayout.CheckMounts(resolveSymlinks(dd.cfg.DataDir)))
 }

@@ -1,20 +1,25 @@
 package instance
 
 import (
+	"cmp"
+	"context"
 	"crypto/rand"
 	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/instance/dircheck"
+	"github.com/holdfast-db/holdfast/internal/node/instance/disklayout"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
-	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 // dataDirectory creates and adopts the data directory and tracks its identity.
@@ -82,28 +87,6 @@ func (dd *dataDirectory) saveIncarnation(dir string, n cluster.Incarnation) erro
 
 // systemName holds the system identifier of the directory that the agent made last.
 const systemName = "system"
-
-// finishInstall completes the installation of a data directory that a crash interrupted.
-func (sa *stagingArea) finishInstall() error {
-	next, err := readIncarnation(sa.data.pendingIncarnationPath())
-	if err == nil && next != 0 && !exists(sa.cfg.DataDir) && directoryIncarnation(sa.newDir()) == next {
-		err = errors.Join(os.Rename(sa.newDir(), sa.cfg.DataDir), atomicfile.SyncDir(filepath.Dir(sa.cfg.DataDir))) // crashed between two renames
-	}
-	if err != nil || next == 0 || next != directoryIncarnation(sa.cfg.DataDir) {
-		return err
-	}
-	sa.log.Info("resuming installation of the data directory")
-	if err := sa.settleLayout(); err != nil {
-		return err
-	}
-	if err := sa.config.write(ssnBlockAll); err != nil {
-		return err
-	}
-	if err := remove(sa.data.rewindMarkerPath()); err != nil { // it referred to the old directory
-		return err
-	}
-	return sa.data.saveIncarnation(sa.cfg.DataDir, next)
-}
 
 // readIncarnation reads an incarnation file. It returns 0 if the file is missing.
 func readIncarnation(path string) (cluster.Incarnation, error) {
@@ -190,3 +173,86 @@ const adoptedName = "adopted"
 
 // Adopted reports whether the first data directory was adopted or restored.
 func (dd *dataDirectory) Adopted() bool { return exists(filepath.Join(dd.cfg.StateDir, adoptedName)) }
+
+// pendingIncarnationPath records the incarnation being installed, so that an agent can finish
+// after a crash.
+func (dd *dataDirectory) pendingIncarnationPath() string {
+	return filepath.Join(dd.cfg.StateDir, pendingIncarnationName)
+}
+
+const pendingIncarnationName = "incarnation.next"
+
+func (dd *dataDirectory) rewindMarkerPath() string {
+	return filepath.Join(dd.cfg.StateDir, "rewinding")
+}
+
+// rewindInterrupted reports whether an unfinished rewind left the data directory unusable.
+func (dd *dataDirectory) rewindInterrupted() bool { return exists(dd.rewindMarkerPath()) }
+
+func (dd *dataDirectory) hasDataDir() bool {
+	return exists(filepath.Join(dd.cfg.DataDir, "PG_VERSION"))
+}
+
+// majorIn returns the major version of a data directory, or 0.
+func majorIn(dir string) int {
+	b, _ := os.ReadFile(filepath.Join(dir, "PG_VERSION"))
+	major, _ := strconv.Atoi(strings.TrimSpace(string(b)))
+	return major
+}
+
+// hasOtherMajor reports whether an upgrade, or its rollback, has left the data directory behind.
+func (dd *dataDirectory) hasOtherMajor() bool {
+	if dd.cfg.ClusterMajor == 0 {
+		return false
+	}
+	have := majorIn(dd.cfg.DataDir)
+	return have != 0 && have != dd.cfg.ClusterMajor
+}
+
+func (dd *dataDirectory) hasUsableData() bool {
+	return exists(filepath.Join(dd.cfg.DataDir, incarnationName)) && !dd.rewindInterrupted() && !dd.converting.Load() && !dd.hasOtherMajor()
+}
+
+func (dd *dataDirectory) scanData(deep bool) (f dircheck.Finding) {
+	_ = dd.user.as(func() error {
+		f = dircheck.Scan(dd.cfg.DataDir, deep)
+		return nil
+	})
+	return f
+}
+
+// checkLayout refuses a data directory that cannot be cloned to another host or rebuilt as it is.
+func (dd *dataDirectory) checkLayout() error {
+	return cmp.Or(checkPortable(dd.env, readConfFiles(dd.env, nil)), disklayout.CheckMounts(resolveSymlinks(dd.cfg.DataDir)))
+}
+
+// layoutName holds the last known layout, for a rebuild after the data directory is lost.
+const layoutName = "layout.json"
+
+// recordLayout saves the data directory's layout if it has changed. It reports false, and
+// returns the saved one, if the directory has none.
+func (dd *dataDirectory) recordLayout() (l disklayout.Layout, current bool) {
+	path := filepath.Join(dd.cfg.StateDir, layoutName)
+	saved, _ := os.ReadFile(path)
+	l, err := disklayout.Read(dd.cfg.DataDir)
+	if err != nil {
+		l = disklayout.Layout{}
+		if json.Unmarshal(saved, &l) != nil || l.Format > disklayout.Format {
+			return disklayout.Layout{}, false
+		}
+		return l, false
+	}
+	if text, _ := json.Marshal(l); !slices.Equal(text, saved) && (saved != nil || l.WAL != "" || len(l.Tablespaces)+len(l.Links) > 0) {
+		_ = dd.writeDurable(path, text) // the next poll tries again
+	}
+	return l, true
+}
+
+// Identity returns the system identifier and the timeline history of the data directory.
+func (dd *dataDirectory) Identity(context.Context) (system string, history []cluster.Branch, err error) {
+	r, err := wal.Inspect(dd.cfg.DataDir, wal.Options{})
+	if err != nil {
+		return "", nil, fmt.Errorf("inspect data directory %s: %w", dd.cfg.DataDir, err)
+	}
+	return strconv.FormatUint(r.System, 10), r.History, nil
+}

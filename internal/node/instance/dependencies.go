@@ -16,14 +16,6 @@ import (
 // AlarmExtensionMissing is raised while Dependencies.Lacking is not empty.
 var AlarmExtensionMissing = alarm.Define("extension-missing")
 
-// ServerPID returns the running postmaster's process ID, or 0.
-func (pm *postmaster) ServerPID() int {
-	if s := pm.current(); s != nil && s.managed {
-		return s.PID
-	}
-	return 0
-}
-
 // Dependencies is what the databases need from their host.
 type Dependencies struct {
 	Collations []collation.Use  // on which indexes depend, with this server's versions
@@ -70,11 +62,4 @@ func (d *Dependencies) read(ctx context.Context, cfg *pgx.ConnConfig) error {
 	lacking, failed := extension.Lacking(ctx, c)
 	d.Lacking = append(d.Lacking, lacking...)
 	return cmp.Or(err, failed)
-}
-
-// ReportDependencies records why this member would serve its databases wrongly as the primary, or "".
-func (ck *checker) ReportDependencies(problem string) {
-	ck.mu.Lock()
-	defer ck.mu.Unlock()
-	ck.dependencies = problem
 }

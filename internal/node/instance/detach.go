@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"syscall"
 	"time"
 
@@ -31,30 +30,6 @@ func (fo *follower) unlinkCredential(context.Context) error {
 		return fmt.Errorf("remove replication credential: %w", err)
 	}
 	return nil
-}
-
-// receiverState classifies a child of the postmaster.
-type receiverState uint8
-
-const (
-	notReceiver receiverState = iota
-	receiver
-	untitled // forked, but has not set its title yet
-)
-
-// classifyReceiver classifies a process title. A child that still has the postmaster's title
-// may become anything.
-func classifyReceiver(title string) receiverState {
-	if !strings.HasPrefix(title, "postgres: ") {
-		if title == "" {
-			return notReceiver // exiting
-		}
-		return untitled
-	}
-	if proc.IsAuxiliary(title, "walreceiver") {
-		return receiver
-	}
-	return notReceiver
 }
 
 // stopReceivers terminates all walreceivers and waits for them to exit. The caller has cleared

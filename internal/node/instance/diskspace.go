@@ -1,11 +1,10 @@
 package instance
 
 import (
-	"context"
 	"fmt"
+	"io/fs"
 	"path/filepath"
 
-	"github.com/jackc/pgx/v5"
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/dircheck"
@@ -40,37 +39,6 @@ func freeSpaceFor(path string) (int64, error) {
 		path = filepath.Dir(path)
 	}
 	return freeSpace(path)
-}
-
-// walDiskSize returns the size of the file system that has or will have pg_wal, or 0.
-func walDiskSize(en *env) int64 {
-	for path := filepath.Join(en.cfg.DataDir, "pg_wal"); ; path = filepath.Dir(path) {
-		if _, size, err := diskSpace(path); err == nil || path == filepath.Dir(path) {
-			return size
-		}
-	}
-}
-
-// slotCapFor returns the default limit on the WAL that a slot retains: a tenth of the disk, or on a
-// small one a quarter, up to 10 GB. Whole gigabytes keep it steady where the size varies, as on ZFS.
-func slotCapFor(diskSize int64) int64 {
-	const gb = 1 << 30
-	return max(diskSize/10, min(diskSize/4, 10*gb), gb) / gb * gb
-}
-
-// walRate returns the bytes per second that a primary has written since its last checkpoint, or 0.
-// A short time counts as a minute, so that one burst is not taken for the rule.
-func walRate(ctx context.Context, c *pgx.Conn) (rate int64) {
-	_ = c.QueryRow(ctx, `SELECT ((pg_current_wal_lsn() - redo_lsn) / greatest(extract(epoch FROM now() - checkpoint_time), 60))::bigint
-		FROM pg_control_checkpoint()`).Scan(&rate)
-	return rate
-}
-
-// walDuringCopy estimates the WAL that a node stores while it copies size bytes. The upper bound
-// keeps a bulk load, which will end, from refusing a clone that fits.
-func walDuringCopy(size, rate int64) int64 {
-	const copyRate = 200 << 20 // bytes per second
-	return max(256<<20, size/20, min(size/copyRate*rate, size/2))
 }
 
 func checkFreeSpace(path string) error {
@@ -121,4 +89,23 @@ func shortageOf(st unix.Statfs_t, tablespace bool) shortage {
 		return shortage{fmt.Sprintf("%d MB", free>>20), full, none}
 	}
 	return shortage{}
+}
+
+func treeSize(dir string) int64 {
+	total := int64(0)
+	_ = filepath.WalkDir(dir, func(_ string, e fs.DirEntry, err error) error {
+		if err != nil {
+			return nil //nolint:nilerr // skip files that vanish
+		}
+		if st, err := e.Info(); err == nil && e.Type().IsRegular() {
+			total += st.Size()
+		}
+		return nil
+	})
+	return total
+}
+
+func isNearlyFull(dir string) bool {
+	free, err := freeSpace(dir)
+	return err == nil && free < minFreeSpace
 }

@@ -83,46 +83,37 @@ func (en *env) pollsFast(now time.Time) bool {
 	return int64(now.Sub(clockZero)) < en.fastPollUntil.Load()
 }
 
-// newDir is where a clone is built: beside the data directory, so that a rename installs it.
-// Its contents may be removed at any time.
-func (sa *stagingArea) newDir() string { return sa.cfg.DataDir + newSuffix }
-
-func (sa *stagingArea) oldDir() string { return sa.cfg.DataDir + oldSuffix }
-
-const (
-	newSuffix = ".holdfast-new"
-	oldSuffix = ".holdfast-old"
-)
-
 func (en *env) hbaPath() string { return filepath.Join(en.cfg.RunDir, "pg_hba.conf") }
 
 func (en *env) identPath() string { return filepath.Join(en.cfg.RunDir, "pg_ident.conf") }
 
 func (en *env) listenConfPath() string { return filepath.Join(en.cfg.RunDir, "place.conf") }
 
-func (pm *postmaster) startMarkerPath() string { return filepath.Join(pm.cfg.RunDir, "started") }
-
-func (pm *postmaster) syncVerifiedPath() string { return filepath.Join(pm.cfg.RunDir, "waits") }
-
-func (pm *postmaster) lockPath() string { return filepath.Join(pm.cfg.RunDir, "server.lock") }
-
 func (en *env) logPath() string { return filepath.Join(en.cfg.StateDir, "postgres.log") }
 
-func (pc *peerClient) credentialPath(name string) string {
-	return filepath.Join(pc.cfg.RunDir, credentialDir, name)
+// sibling returns the environment of another data directory.
+func (en *env) sibling(dir, bin string, major int) *env {
+	cfg := en.cfg
+	cfg.BinDir, cfg.DataDir, cfg.ClusterMajor = bin, dir, 0
+	return &env{cfg: cfg, log: en.log, user: en.user, ctx: en.ctx, major: major}
 }
 
-// pendingIncarnationPath records the incarnation being installed, so that an agent can finish
-// after a crash.
-func (dd *dataDirectory) pendingIncarnationPath() string {
-	return filepath.Join(dd.cfg.StateDir, pendingIncarnationName)
+// patiently returns a timeout for the host's present load.
+func (en *env) patiently(d time.Duration) time.Duration {
+	if en.overloaded.Load() {
+		return overloadedPatience * d
+	}
+	return d
 }
 
-const pendingIncarnationName = "incarnation.next"
+// overloadedPatience multiplies the agent's timeouts for its own sessions on an overloaded host.
+// Giving up and logging in again would only add to the load.
+const overloadedPatience = 10
 
-func (dd *dataDirectory) rewindMarkerPath() string {
-	return filepath.Join(dd.cfg.StateDir, "rewinding")
+// memberIDs returns nil if every initial member may replicate.
+func (en *env) memberIDs() map[cluster.NodeID]string {
+	if en.cfg.MemberIDs == nil {
+		return nil
+	}
+	return en.cfg.MemberIDs()
 }
-
-// rewindInterrupted reports whether an unfinished rewind left the data directory unusable.
-func (dd *dataDirectory) rewindInterrupted() bool { return exists(dd.rewindMarkerPath()) }

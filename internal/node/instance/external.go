@@ -9,16 +9,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/gateway"
 )
 
-// externalRules admit gateway.Role only for physical replication, and only with a certificate
-// that an agent holds. It can therefore connect through the gateway and nowhere else.
-func externalRules(d accessMode) (rules string) {
-	if d != accessClosed {
-		rules = "hostssl replication " + gateway.Role + " all scram-sha-256 clientcert=verify-ca\n" +
-			"local all " + gateway.Role + " reject\nhost all " + gateway.Role + " all reject\n"
-	}
-	return rules
-}
-
 // Gateway returns the gateway for this server's external replication clients.
 func (rc *replicationCA) Gateway() *gateway.Gateway {
 	return &gateway.Gateway{

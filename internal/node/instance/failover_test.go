@@ -3,9 +3,11 @@ package instance
 import (
 	"context"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -13,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -146,7 +149,7 @@ func TestSlotOfAFollower(t *testing.T) {
 // shutIn restarts standby so that it lets nobody in, while it streams from primary: it
 // starts from a checkpoint with a transaction under way that has too many parts to be
 // listed, and cannot tell what is visible until that has ended.
-func (p *peers) shutIn(standby, primary cluster.NodeID) {
+func shutIn(p *peers, standby, primary cluster.NodeID) {
 	p.t.Helper()
 	open, err := p.all[primary].sessions.connect(p.t.Context())
 	if err != nil {
@@ -168,18 +171,6 @@ func (p *peers) shutIn(standby, primary cluster.NodeID) {
 	}
 }
 
-// caughtUp waits until standby has replayed what primary has written by now.
-func (p *peers) caughtUp(standby, primary cluster.NodeID) {
-	p.t.Helper()
-	end := p.query(primary, "SELECT pg_current_wal_flush_lsn()::text")
-	p.until(func() error {
-		if p.query(standby, "SELECT (pg_last_wal_replay_lsn() >= '"+end+"')::text") != "true" {
-			return errNotYet
-		}
-		return nil
-	})
-}
-
 // TestShutIn: a standby that lets nobody in receives as any other one, and may be the
 // only one left. It is known what it holds, its settings are changed, and it is promoted,
 // whether it runs or has just been started.
@@ -189,7 +180,7 @@ func TestShutIn(t *testing.T) {
 		t.Run(fmt.Sprintf("stopped %v", stopped), func(t *testing.T) {
 			p := newPeers(t, "a", "c")
 			p.begin("a", "c")
-			p.shutIn("c", "a")
+			shutIn(p, "c", "a")
 			p.exec("a", "INSERT INTO public.t (v) SELECT 'all' FROM generate_series(1, 1000)")
 			var end string
 			look := func() cluster.Postgres {
@@ -280,8 +271,8 @@ func TestFollowAnother(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	p := newPeers(t, "a", "b", "c")
 	p.begin("a", "b", "c")
-	p.shutIn("c", "a")
-	if !p.all["c"].follower.isStartingToward(t.Context(), p.all["c"].config.permit.PrimaryConninfo) {
+	shutIn(p, "c", "a")
+	if !p.all["c"].follower.isStartingToward(t.Context(), p.all["c"].config.primaryConninfo()) {
 		t.Error("to follow the same upstream would begin anew")
 	}
 	if err := p.again("c"); err != nil { // and the agent's next life knows what it holds, though nobody is let in
@@ -289,11 +280,10 @@ func TestFollowAnother(t *testing.T) {
 	}
 	next := p.all["c"]
 	v := next.monitor.pollOnSpare(t.Context())
-	next.sessions.release(w)
 	if !v.Running || len(v.History) == 0 || v.End == 0 || v.Upstream != "" {
 		t.Errorf("after a restart of the agent it looks %+v", v)
 	}
-	if next.follower.isStartingToward(t.Context(), next.config.permit.PrimaryConninfo) {
+	if next.follower.isStartingToward(t.Context(), next.config.primaryConninfo()) {
 		t.Error("nobody looks after it in this life, and that is taken for granted")
 	}
 	killTree(p.all["a"])
@@ -413,58 +403,6 @@ func TestFollowAndCut(t *testing.T) {
 	}
 }
 
-// TestFetch: a recruit that holds less gets the rest from one that holds more,
-// whose primary is gone, and is then promoted. Nobody streams for it.
-func TestFetch(t *testing.T) {
-	t.Parallel()
-	for _, down := range []bool{false, true} {
-		t.Run(fmt.Sprintf("down=%v", down), func(t *testing.T) {
-			p := newPeers(t, "a", "b", "c")
-			p.begin("a", "b", "c")
-			p.recruit("b") // it stops receiving here
-			from := p.query("a", "SELECT pg_current_wal_lsn()::text")
-			stop := p.load("a")
-			p.until(func() error {
-				if p.query("a", "SELECT coalesce(max(flush_lsn) > '"+from+"'::pg_lsn + 2000000, false)::text FROM pg_stat_replication") != "true" {
-					return errNotYet
-				}
-				return nil
-			})
-			killTree(p.all["a"])
-			stop()
-			c, _ := p.recruit("c")
-			if down {
-				p.do("b", func(id uint64) cluster.Effect { return cluster.StopPostgres{ID: id, Immediate: true} })
-			}
-			b, _ := p.recruit("b")
-			if b.End+1<<20 > c.End {
-				t.Fatalf("b ends at %s, c at %s: that is no test", wal.Text(b.End), wal.Text(c.End))
-			}
-			resume := stallPolledScans(p.all["b"].walCache)
-			d, took := p.do("b", func(id uint64) cluster.Effect { return cluster.FetchWAL{ID: id, From: "c", Until: c.End} })
-			polled := p.all["b"].monitor.poll(t.Context())
-			resume()
-			if d.Postgres.AtLeast || polled.End != c.End {
-				t.Errorf("the fetch reports a lower bound (%v), or a later poll goes back to %s", d.Postgres.AtLeast, wal.Text(polled.End))
-			}
-			t.Logf("%d kB fetched in %v", (c.End-b.End)>>10, ms(took))
-			if d.Postgres.End != c.End || d.Postgres.Replayable != c.End {
-				t.Fatalf("b ends at %s now, c at %s", wal.Text(d.Postgres.End), wal.Text(c.End))
-			}
-			_, took = p.do("b", func(id uint64) cluster.Effect { return cluster.Promote{ID: id, Timeline: 3, Fork: c.End} })
-			t.Logf("promoted in %v", ms(took))
-			rows := p.query("b", "SELECT count(*)::text FROM public.t")
-			p.follow("c", "b", 3)
-			p.until(func() error {
-				if got := p.query("c", "SELECT count(*)::text FROM public.t"); got != rows {
-					return fmt.Errorf("c has %s rows, b %s", got, rows)
-				}
-				return nil
-			})
-		})
-	}
-}
-
 // TestAbandonedPromotion: what a promotion reserved, and did not use, is in
 // nobody's way.
 func TestAbandonedPromotion(t *testing.T) {
@@ -543,147 +481,12 @@ func unfinishedPromotion(t *testing.T, running bool) {
 	}
 }
 
-// TestForesee: what a standby holds was read by pg_waldump before a recruit's report
-// asks for it, if it was foreseen; what came later is read then.
-func TestForesee(t *testing.T) {
-	t.Parallel()
-	p := newPeers(t, "a", "b")
-	p.begin("a", "b")
-	b := p.all["b"]
-	AddUnusedSegments(t, b.cfg.DataDir)
-	held := func() walRange {
-		b.walCache.mu.Lock()
-		defer b.walCache.mu.Unlock()
-		return b.walCache.verified
-	}
-	caughtUp := func() (end cluster.LSN) {
-		t.Helper()
-		p.until(func() error {
-			end = p.all["a"].monitor.poll(t.Context()).End
-			if b.monitor.poll(t.Context()).End != end {
-				return errNotYet
-			}
-			return nil
-		})
-		return end
-	}
-	p.exec("a", "INSERT INTO public.t (v) SELECT 'x' FROM generate_series(1, 1000)")
-	end := caughtUp()
-	b.Foresee()
-	p.until(func() error {
-		if held().to != end {
-			return errNotYet
-		}
-		return nil
-	})
-	p.exec("a", "INSERT INTO public.t (v) VALUES ('y')")
-	end = caughtUp()
-	d, _ := p.recruit("b")
-	if d.End != end || d.Replayable != end || held().to != end {
-		t.Errorf("reports %d, replayable %d, read by pg_waldump to %d; the primary's ended at %d", d.End, d.Replayable, held().to, end)
-	}
-}
-
-// TestNeedsClone: an upstream that no longer has the WAL is noticed.
-func TestNeedsClone(t *testing.T) {
-	t.Parallel()
-	p := newPeers(t, "a", "b")
-	p.begin("a", "b")
-	p.do("b", func(id uint64) cluster.Effect { return cluster.StopPostgres{ID: id, Immediate: true} })
-	slot := SlotName(p.member("b"))
-	p.until(func() error {
-		if p.query("a", "SELECT coalesce(bool_or(active), false)::text FROM pg_replication_slots") != "false" {
-			return errNotYet
-		}
-		return nil
-	})
-	p.exec("a", "SELECT pg_drop_replication_slot('"+slot+"')")
-	for range 3 {
-		p.exec("a", "INSERT INTO public.t (v) VALUES ('x')")
-		p.exec("a", "SELECT pg_switch_wal()")
-		p.exec("a", "CHECKPOINT")
-	}
-	p.do("b", func(id uint64) cluster.Effect {
-		return cluster.Follow{ID: id, Upstream: p.member("a"), Epoch: 2, Name: p.member("b")}
-	})
-	p.until(func() error {
-		if !p.all["b"].upstream.lacksWAL() {
-			return errNotYet
-		}
-		return nil
-	})
-	p.clone("b", "a")
-	p.follow("b", "a", 2)
-	if d, _ := p.recruit("b"); d.NeedsClone {
-		t.Fatal("a new directory needs no clone")
-	}
-}
-
-// TestCloneAnywhere: a standby makes the directories above its own as the first node does.
-func TestCloneAnywhere(t *testing.T) {
-	t.Parallel()
-	p := newPeers(t, "a", "b")
-	b := p.all["b"]
-	b.cfg.DataDir = filepath.Join(filepath.Dir(b.cfg.DataDir), "not", "there", "yet")
-	b.env.cfg.DataDir = b.cfg.DataDir
-	p.begin("a", "b")
-	if !exists(filepath.Join(b.cfg.DataDir, "PG_VERSION")) {
-		t.Error("it is elsewhere")
-	}
-}
-
-// TestRecloneEnded: a clone that a stop ends leaves the old directory, and
-// nothing that the next attempt minds.
-func TestRecloneEnded(t *testing.T) {
-	t.Parallel()
-	p := newPeers(t, "a", "b")
-	p.begin("a", "b")
-	p.exec("a", "INSERT INTO public.t (v) SELECT repeat('x', 7000) FROM generate_series(1, 6000)")
-	b := p.all["b"]
-	was := b.Incarnation()
-	answer := make(chan cluster.Done, 1)
-	b.Begin(cluster.Reclone{ID: 1 << 40, Upstream: p.member("a"), Name: cluster.Member{Node: "b"}}, func(e cluster.Event) {
-		if d, ok := e.(cluster.Done); ok {
-			answer <- d
-		}
-	})
-	p.until(func() error {
-		if !exists(filepath.Join(b.staging.newDir(), "base")) {
-			return errNotYet
-		}
-		return nil
-	})
-	p.do("b", func(id uint64) cluster.Effect { return cluster.StopPostgres{ID: id, Immediate: true} })
-	if d := <-answer; d.OK {
-		t.Fatal("it was not ended")
-	}
-	if b.Incarnation() != was || directoryIncarnation(b.cfg.DataDir) != was {
-		t.Fatal("the old directory is gone")
-	}
-	p.clone("b", "a")
-	if b.Incarnation() == was || directoryIncarnation(b.cfg.DataDir) != b.Incarnation() {
-		t.Fatalf("incarnation %d in the directory, %d in the state, %d before", directoryIncarnation(b.cfg.DataDir), b.Incarnation(), was)
-	}
-	p.follow("b", "a", 2)
-	for _, dir := range []string{b.staging.newDir(), b.staging.oldDir()} {
-		if exists(dir) {
-			t.Errorf("%s is left", dir)
-		}
-	}
-	var n int
-	if err := p.all["a"].sessions.withNew(t.Context(), func(c *pgx.Conn) error {
-		return c.QueryRow(t.Context(), "SELECT count(*) FROM pg_replication_slots").Scan(&n)
-	}); err != nil || n != 1 {
-		t.Fatalf("%d slots at the primary, want the one in use: %v", n, err)
-	}
-}
-
 // TestReadersStay: a recruit that has replayed all keeps its readers' sessions; most
 // recruits only follow somebody else. Where replay may have to wait for them, they end.
 func TestReadersStay(t *testing.T) {
 	t.Parallel()
 	p := newPeers(t, "a", "b")
-	p.all["b"].config.own.HBA = []string{"local all all trust"}
+	p.all["b"].config.setUserConfig(Own{Settings: p.all["b"].cfg.Settings, HBA: []string{"local all all trust"}})
 	p.begin("a", "b")
 	p.exec("a", "CREATE ROLE app LOGIN")
 	p.caughtUp("b", "a")
@@ -702,9 +505,9 @@ func TestReadersStay(t *testing.T) {
 	if _, err := c.Exec(t.Context(), "SELECT 1"); err != nil {
 		t.Fatalf("nothing is left to replay, and a reader was ended: %v", err)
 	}
-	b.observed.mu.Lock()
-	b.observed.seen.End = b.observed.seen.Replayed + 1
-	b.observed.mu.Unlock()
+	behind, _ := b.observed.last()
+	behind.End = behind.Replayed + 1
+	b.observed.amend(behind)
 	b.follower.unblockReplay(t.Context(), b.postmaster.current().PID)
 	p.until(func() error {
 		if _, err := c.Exec(t.Context(), "SELECT 1"); err == nil {
@@ -714,20 +517,41 @@ func TestReadersStay(t *testing.T) {
 	})
 }
 
-// stallPolledScans makes every poll give up on its WAL scan, as on a busy host.
-func stallPolledScans(wc *walCache) (resume func()) {
-	stalled := make(chan struct{})
-	for taken := false; !taken; time.Sleep(time.Millisecond) {
-		wc.pollMu.Lock()
-		if taken = wc.busy == nil; taken {
-			wc.busy = stalled
+// TestSilentClient: somebody connected to a standby and says nothing. Until he does, his
+// process might become a walreceiver as well, but nobody is to wait for him.
+func TestSilentClient(t *testing.T) {
+	t.Parallel()
+	p := newPeers(t, "a", "b")
+	p.begin("a", "b")
+	b := p.all["b"]
+	s := b.postmaster.current()
+	p.until(func() error { // long after its start
+		if now, _ := proc.Read(s.PID); now.PID == 0 || p.query("b", "SELECT (now() - pg_postmaster_start_time() > '2 s')::text") != "true" {
+			return errNotYet
 		}
-		wc.pollMu.Unlock()
+		return nil
+	})
+	for range 3 {
+		c, err := net.Dial("tcp", net.JoinHostPort(b.cfg.Address, strconv.Itoa(b.cfg.Port)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer func() { _ = c.Close() }()
 	}
-	return func() {
-		wc.pollMu.Lock()
-		defer wc.pollMu.Unlock()
-		wc.busy = nil
-		close(stalled)
+	p.until(func() error { // their processes are there
+		n := 0
+		for _, c := range proc.Children(b.cfg.DataDir, s.PID) {
+			if classifyReceiver(c.Title) == untitled {
+				n++
+			}
+		}
+		if n < 3 {
+			return fmt.Errorf("%d silent clients", n)
+		}
+		return nil
+	})
+	_, took := p.recruit("b")
+	if took > receiverExitTimeout/2 || b.postmaster.current() != s {
+		t.Errorf("recruited after %v; its server was stopped for it: %v", took, b.postmaster.current() != s)
 	}
 }

@@ -1,16 +1,19 @@
 package instance
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"path/filepath"
 	"syscall"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // follower attaches a standby to its upstream and detaches it for an election.
@@ -194,4 +197,27 @@ func (fo *follower) removeReservedTimelines() error {
 		return nil
 	}
 	return fo.walFiles.removeUnusedHistories(h[len(h)-1].Timeline, true)
+}
+
+// sparseWALFor covers a promotion and the start of streaming from the new primary.
+const sparseWALFor = 3 * time.Second
+
+// endSparseWAL restores wal_init_zero, which is off while a running standby changes its upstream.
+// Otherwise it would fill the new timeline's first segment with zeros while all commits wait for it.
+// In return, its flushes allocate blocks until that segment is full.
+func (fo *follower) endSparseWAL() {
+	if !wait.Sleep(fo.ctx, sparseWALFor) {
+		return // the next agent finds it in the permit
+	}
+	if err := fo.config.editPermit(func(p *permit) { p.SparseWAL = false }); err != nil {
+		fo.log.Warn("cannot restore wal_init_zero", "error", err)
+	}
+	fo.postmaster.reload()
+}
+
+// upstreamRootsChanged reports whether the stored credential may no longer verify the upstream.
+func (fo *follower) upstreamRootsChanged(ctx context.Context, upstream cluster.NodeID) bool {
+	cred, err := fo.peers.credential(ctx, upstream)
+	stored, readErr := fo.readAsPostgres(fo.peers.credentialPath(serverRoot))
+	return err == nil && readErr == nil && !bytes.Equal(stored, cred.RootPEM)
 }

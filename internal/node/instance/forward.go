@@ -193,7 +193,7 @@ func (i *Instance) PrepareUpgrade(ctx context.Context, bin string, rehearse bool
 }
 
 // data
-func (i *Instance) HasOtherMajor() bool { return i.data.HasOtherMajor() }
+func (i *Instance) HasOtherMajor() bool { return i.data.hasOtherMajor() }
 
 // staging
 func (i *Instance) Conversion() (_ cluster.Incarnation, found bool) { return i.staging.Conversion() }
@@ -218,3 +218,18 @@ func (i *Instance) DiscardLinkSet(ctx context.Context) error { return i.upgrader
 
 // Replay returns the latest measurements of replay. It does not block.
 func (i *Instance) Replay() *Replay { return i.observed.replayStatus(i.config.commitDelay()) }
+
+// Connect opens an agent session, which the caller must close.
+func (i *Instance) Connect(ctx context.Context) (*pgx.Conn, error) { return i.sessions.connect(ctx) }
+
+// ServerRoots returns the CAs that verify this server's certificate, in PEM.
+func (i *Instance) ServerRoots() []byte { return i.certs.serverRoots() }
+
+// DataDir returns the data directory, with symbolic links resolved.
+func (i *Instance) DataDir() string { return i.cfg.DataDir }
+
+// AsPostgres runs fn with the file permissions of the Postgres user.
+func (i *Instance) AsPostgres(fn func() error) error { return i.user.as(fn) }
+
+// Major returns the major version of the programs that the instance runs.
+func (i *Instance) Major() int { return i.major }

@@ -4,7 +4,6 @@
 package instance
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,40 +11,12 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"strconv"
 	"sync"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
-	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
-
-// Endpoint is where a node's Postgres listens.
-type Endpoint struct {
-	Host string
-	Port int
-}
-
-// Credential is a client certificate for replication from one node's Postgres. RootPEM
-// verifies that server.
-type Credential struct {
-	CertPEM []byte `json:"CertPEM"`
-	KeyPEM  []byte `json:"KeyPEM"`
-	RootPEM []byte `json:"RootPEM"`
-}
-
-// Own is the user's Postgres configuration.
-type Own struct {
-	Settings map[string]string // see CheckSettings
-	HBA      []string          // pg_hba.conf rules that apply while client access is open; see CheckHBA
-	SlotCap  int64             // maximum WAL that a slot retains, in bytes; 0 sizes it from the disk
-
-	MaxReplayDelay  time.Duration // how long a promotion may wait for replay; 0 selects the default
-	ThrottleCommits bool          // a primary slows commits to keep standbys within that
-}
-
-func (o Own) replayLimit() time.Duration { return cmp.Or(o.MaxReplayDelay, 30*time.Second) }
 
 // Config is fixed for the lifetime of the agent. Own is only the initial value; see Renew.
 type Config struct {
@@ -271,18 +242,6 @@ func assemble(cfg Config, user osUser) *Instance {
 	return i
 }
 
-// resolveSymlinks resolves the symbolic links in the part of path that exists.
-func resolveSymlinks(path string) string {
-	real, err := filepath.EvalSymlinks(path)
-	if err == nil {
-		return real
-	}
-	if parent := filepath.Dir(path); parent != path {
-		return filepath.Join(resolveSymlinks(parent), filepath.Base(path))
-	}
-	return path
-}
-
 // load reads what earlier agent processes left in the state and runtime directories.
 func (i *Instance) load() error {
 	var err error
@@ -346,15 +305,6 @@ func (i *Instance) Watch(ctx context.Context, tell func(cluster.Event)) {
 	go i.rebuilder.cleanUp()
 	i.monitor.run(ctx, tell)
 	wg.Wait()
-}
-
-// Identity returns the system identifier and the timeline history of the data directory.
-func (dd *dataDirectory) Identity(context.Context) (system string, history []cluster.Branch, err error) {
-	r, err := wal.Inspect(dd.cfg.DataDir, wal.Options{})
-	if err != nil {
-		return "", nil, fmt.Errorf("inspect data directory %s: %w", dd.cfg.DataDir, err)
-	}
-	return strconv.FormatUint(r.System, 10), r.History, nil
 }
 
 // Incarnation identifies the data directory that the agent last created, or is 0.

@@ -69,44 +69,5 @@ func (lw *loadWatch) competitors() (runnable, cpus int) {
 	return l.Runnable, max(l.CPUs, 1)
 }
 
-// lowerServer takes a managed server below the agent. The postmaster keeps the agent's protection from
-// the OOM killer. It comes first, so that new children inherit its nice value.
-func lowerServer(dir string, postmaster int) {
-	levels, raised := priority.Current()
-	if !raised {
-		return
-	}
-	priority.Lower(postmaster, priority.Level{Nice: levels.Supervised.Nice, OOMScore: levels.Own.OOMScore})
-	for _, child := range proc.Children(dir, postmaster) {
-		priority.Lower(child.PID, levels.Supervised)
-	}
-}
-
-// overloadedPatience multiplies the agent's timeouts for its own sessions on an overloaded host.
-// Giving up and logging in again would only add to the load.
-const overloadedPatience = 10
-
-// patiently returns a timeout for the host's present load.
-func (en *env) patiently(d time.Duration) time.Duration {
-	if en.overloaded.Load() {
-		return overloadedPatience * d
-	}
-	return d
-}
-
-// SetVerdicts passes on how the core judges the probes.
-func (pb *prober) SetVerdicts(v cluster.View) {
-	pb.overloaded.Store(v.Overloaded)
-	pb.failing.Store(v.ProbeFails)
-}
-
-// BusySessions names the sessions that were active during the last overload, or returns "".
-func (mt *maintainer) BusySessions() string {
-	if text := mt.busySessions.Load(); text != nil {
-		return *text
-	}
-	return ""
-}
-
 // Yield keeps the page check from using the agent's precedence over Postgres.
 func (lw *loadWatch) Yield(ctx context.Context) { lw.pacer.Yield(ctx) }

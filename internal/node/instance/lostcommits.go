@@ -21,9 +21,6 @@ import (
 // If a majority of the members comes back from older images, a member that stayed may hold the
 // only copy of acknowledged commits. Following, rewinding and recloning would all destroy it.
 
-// SetAsideSuffix follows the name of a data directory that was set aside, and precedes the time.
-const SetAsideSuffix = ".set-aside-"
-
 // Images is what the agent knows about disks that went back in time.
 type Images interface {
 	// LostConfirmed reports whether this WAL has confirmed commits that the cluster lacks.
@@ -198,4 +195,19 @@ func streamWAL(ctx context.Context, c *pgconn.PgConn, t cluster.Timeline, from w
 		}
 	}
 	return data[:n], nil
+}
+
+// unsharedFrom returns where a node's WAL may begin to differ from its upstream's. compared is the
+// result of compareWAL, and streamed that of Images.SharesWAL. Without evidence, the newest WAL counts
+// as diverged: after a revert to disk images, equal timelines and positions prove nothing.
+func unsharedFrom(chain []cluster.Branch, rep wal.Report, compared walRelation, streamed bool) cluster.LSN {
+	shared, common, diverged := cluster.Locate(chain, rep.History, rep.End)
+	switch {
+	case common == 0 || compared.conflicts():
+	case streamed:
+		return shared.LSN
+	case compared == walFits || diverged:
+		return min(shared.LSN, rep.Replayable)
+	}
+	return rep.End - min(rep.End, savedMaxEach/2)
 }

@@ -25,6 +25,7 @@ const (
 	maintainTimeout  = time.Minute // CREATE DATABASE may wait for a checkpoint
 	evictPeriod      = 5 * time.Second
 	sqlAlarmAfter    = 5 * time.Second
+	reconnectPause   = 500 * time.Millisecond // after the first commit of a new primary
 )
 
 // maintainer undoes users' changes to what the cluster needs, and looks after slots. It reads
@@ -71,8 +72,8 @@ func (mt *maintainer) run(ctx context.Context) {
 			mt.report(nil)
 			continue
 		}
-		if wroteAt, _ := mt.observed.lastActivity(); time.Since(wroteAt) < probeInterval {
-			wait.Sleep(ctx, probeInterval) // leave the CPU to clients that reconnect to a new primary
+		if wroteAt, _ := mt.observed.lastActivity(); time.Since(wroteAt) < reconnectPause {
+			wait.Sleep(ctx, reconnectPause) // leave the CPU to clients that reconnect to a new primary
 		}
 		err := mt.round(ctx)
 		if mt.conn != nil && mt.conn.IsClosed() { // users terminated the session
@@ -101,14 +102,6 @@ func (mt *maintainer) report(err error) {
 		}
 	}
 	mt.cfg.Alarms.Set(AlarmAgentSQL, text)
-}
-
-// serverFacts describes the server at the start of a round.
-type serverFacts struct {
-	system       string
-	primary      bool
-	timeline     uint32 // being written or received; 0 without a stream
-	canSyncSlots bool
 }
 
 // factsSQL also lists fallback databases. Their names are ASCII, to be valid in every encoding.
@@ -247,4 +240,12 @@ func (mt *maintainer) resetOverrides(ctx context.Context, loadedAt time.Time) er
 	}
 	mt.loadedAt = loadedAt
 	return nil
+}
+
+// BusySessions names the sessions that were active during the last overload, or returns "".
+func (mt *maintainer) BusySessions() string {
+	if text := mt.busySessions.Load(); text != nil {
+		return *text
+	}
+	return ""
 }

@@ -2,6 +2,7 @@ package instance
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -293,4 +294,19 @@ func (mo *monitor) discountInterruptedRewind(v *cluster.Postgres) {
 func applyWALReport(v *cluster.Postgres, rep wal.Report) {
 	v.History, v.End, v.Replayable, v.ControlTimeline = rep.History, rep.End, rep.Replayable, rep.Timeline
 	v.Inconsistent = rep.MinRecovery > rep.End
+}
+
+// hasZeroedCatalog reports whether a standby refuses logins because of damage. The page check
+// cannot find that out, since it needs a login.
+func (mo *monitor) hasZeroedCatalog(s *server) bool {
+	if s.zeroed.Load() == nil {
+		z, zeroed := errors.AsType[zeroedError](checkSharedCatalogs(mo.cfg.DataDir))
+		if s.zeroed.Store(&zeroed); zeroed {
+			mo.log.Error("this standby needs a rebuild", "error", z)
+			if mo.zeroed != nil {
+				mo.zeroed(z.file, z.block)
+			}
+		}
+	}
+	return *s.zeroed.Load()
 }

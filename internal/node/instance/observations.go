@@ -84,3 +84,28 @@ func (ob *observations) lastActivity() (wroteAt, answeredAt time.Time) {
 	defer ob.mu.Unlock()
 	return ob.wroteAt, ob.answeredAt
 }
+
+// walProgress remembers when the sum of the polled WAL positions last advanced.
+type walProgress struct {
+	mu       sync.Mutex
+	position cluster.LSN
+	polledAt time.Time
+	after    time.Time // the last advance happened after this
+	seenAt   time.Time // and before this
+}
+
+func (w *walProgress) record(position cluster.LSN, now time.Time) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if position > w.position {
+		w.after, w.seenAt = w.polledAt, now
+	}
+	w.position, w.polledAt = position, now
+}
+
+// advanced reports whether an advance that certainly came after began was seen after reported.
+func (w *walProgress) advanced(began, reported time.Time) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.after.After(began) && w.seenAt.After(reported)
+}

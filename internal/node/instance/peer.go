@@ -2,9 +2,6 @@ package instance
 
 import (
 	"context"
-	"crypto/tls"
-	"crypto/x509"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -27,33 +24,6 @@ type peerClient struct {
 	*env
 	address    func(cluster.NodeID) (Endpoint, bool)
 	credential func(ctx context.Context, of cluster.NodeID) (Credential, error)
-}
-
-// tlsConfig verifies the server by its CA alone. No other server has a certificate from that
-// CA.
-func (c Credential) tlsConfig() (*tls.Config, error) {
-	cert, err := tls.X509KeyPair(c.CertPEM, c.KeyPEM)
-	if err != nil {
-		return nil, fmt.Errorf("parse replication credential: %w", err)
-	}
-	roots := x509.NewCertPool()
-	if !roots.AppendCertsFromPEM(c.RootPEM) {
-		return nil, errors.New("the replication credential has no CA certificate")
-	}
-	return &tls.Config{
-		MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{cert}, InsecureSkipVerify: true, // checked below
-		VerifyConnection: func(s tls.ConnectionState) error {
-			if len(s.PeerCertificates) == 0 {
-				return errors.New("the server presented no certificate")
-			}
-			between := x509.NewCertPool()
-			for _, c := range s.PeerCertificates[1:] {
-				between.AddCert(c)
-			}
-			_, err := s.PeerCertificates[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: between})
-			return err
-		},
-	}, nil
 }
 
 // resolve returns a node's Postgres address and a credential for it.
@@ -276,4 +246,22 @@ func (s remoteWAL) histories(ctx context.Context) ([][]cluster.Branch, error) {
 	}
 	slices.SortFunc(out, func(a, b []cluster.Branch) int { return int(b[len(b)-1].Timeline) - int(a[len(a)-1].Timeline) })
 	return out, nil
+}
+
+// Endpoint is where a node's Postgres listens.
+type Endpoint struct {
+	Host string
+	Port int
+}
+
+// streamDatabase returns the dbname of primary_conninfo. Only slot synchronization uses it.
+func (pc *peerClient) streamDatabase() string {
+	if pc.major >= slotSyncMajor {
+		return defaultLogin.database
+	}
+	return "replication"
+}
+
+func (pc *peerClient) credentialPath(name string) string {
+	return filepath.Join(pc.cfg.RunDir, credentialDir, name)
 }

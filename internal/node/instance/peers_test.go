@@ -330,3 +330,57 @@ func (p *peers) recruit(name cluster.NodeID) (cluster.Postgres, time.Duration) {
 func ms(d time.Duration) time.Duration { return d.Round(100 * time.Microsecond) }
 
 var errNotYet = errors.New("not yet")
+
+// again ends name's agent and begins its next life, as far as it is let.
+func (p *peers) again(name cluster.NodeID) error {
+	p.t.Helper()
+	i := p.all[name]
+	if err := i.Close(); err != nil {
+		p.t.Fatal(err)
+	}
+	if err := CheckDirectory(p.t.Context(), i.cfg, false); err != nil {
+		return err
+	}
+	next, err := New(i.cfg)
+	if err != nil {
+		return err
+	}
+	p.all[name] = next
+	p.t.Cleanup(func() { _ = next.Close() })
+	return nil
+}
+
+// caughtUp waits until standby has replayed what primary has written by now.
+func (p *peers) caughtUp(standby, primary cluster.NodeID) {
+	p.t.Helper()
+	end := p.query(primary, "SELECT pg_current_wal_flush_lsn()::text")
+	p.until(func() error {
+		if p.query(standby, "SELECT (pg_last_wal_replay_lsn() >= '"+end+"')::text") != "true" {
+			return errNotYet
+		}
+		return nil
+	})
+}
+
+// ScratchRoot returns the parent for test data directories: tmpfs if it is large
+// enough, since flushes dominate initdb and base backups, or "" for the default.
+func ScratchRoot() string {
+	if free, err := freeSpace("/dev/shm"); err == nil && free > 4<<30 {
+		return "/dev/shm"
+	}
+	return ""
+}
+
+// AddUnusedSegments adds zero-filled segments, as Postgres preallocates them. There are so many
+// that a directory listing almost surely begins with one.
+func AddUnusedSegments(t *testing.T, data string) {
+	t.Helper()
+	control, err := wal.Inspect(data, wal.Options{})
+	for n := uint64(0); n < 200 && err == nil; n++ {
+		file := filepath.Join(data, "pg_wal", wal.NthSegment(1, 1000+n, control.SegSize).Name())
+		err = errors.Join(os.WriteFile(file, nil, 0o644), os.Chmod(file, 0o644), os.Truncate(file, int64(control.SegSize)))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}

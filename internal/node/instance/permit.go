@@ -186,3 +186,18 @@ func (cf *pgConfig) primaryConninfo() string {
 	defer cf.mu.Unlock()
 	return cf.permit.PrimaryConninfo
 }
+
+// slotSync holds the permit's settings for slot synchronization.
+type slotSync struct {
+	Enabled bool   // sync_replication_slots
+	WaitFor string // synchronized_standby_slots
+}
+
+func (cf *pgConfig) slotSync() slotSync {
+	cf.mu.Lock()
+	defer cf.mu.Unlock()
+	return cf.permit.SlotSync
+}
+
+// slotSyncMajor is the first version that synchronizes logical slots to standbys.
+const slotSyncMajor = 17

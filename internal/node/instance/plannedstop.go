@@ -10,6 +10,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // CheckBinary refuses an installed Postgres that must not run this data directory.
@@ -55,4 +56,30 @@ func (lc *lifecycle) StopCleanly(ctx context.Context, within time.Duration) erro
 		err = errors.New("the server stopped without a shutdown checkpoint and will run crash recovery at its next start")
 	}
 	return err
+}
+
+// replayPatience is how long replay may stand still before FlushReplay gives up.
+const replayPatience = 3 * time.Second
+
+// FlushReplay lets a standby replay what it has received, and write that to its tables' files.
+// A shutdown is then quick and clean.
+func (lc *lifecycle) FlushReplay(ctx context.Context) error {
+	err := lc.sessions.withNew(ctx, func(c *pgx.Conn) error {
+		var target, last int64
+		err := c.QueryRow(ctx, "SELECT coalesce(pg_last_wal_receive_lsn() - '0/0', 0)::bigint").Scan(&target)
+		for movedAt := time.Now(); err == nil; wait.Sleep(ctx, 20*time.Millisecond) {
+			var replayed int64
+			if err = c.QueryRow(ctx, "SELECT (pg_last_wal_replay_lsn() - '0/0')::bigint").Scan(&replayed); replayed > last {
+				last, movedAt = replayed, time.Now()
+			}
+			if last >= target || time.Since(movedAt) > replayPatience {
+				break
+			}
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return lc.checkpoint(ctx)
 }

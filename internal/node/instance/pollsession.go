@@ -2,11 +2,15 @@ package instance
 
 import (
 	"context"
+	"path/filepath"
+	"strconv"
+	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 // pollSession is a connection and the results cached between polls. One goroutine uses it at a
@@ -84,4 +88,65 @@ func (w *pollSession) queueRoleQuery(b *pgx.Batch, a *pollResult) {
 		a.senders, err = pgx.CollectRows(r, scanSender)
 		return err
 	})
+}
+
+// flushTracker rounds flush positions down to record boundaries. A position on a page boundary
+// may be inside a record that is never completed, and a node seen there would later appear to
+// have lost WAL.
+type flushTracker struct {
+	mu      sync.Mutex
+	of      *server
+	flushed cluster.LSN
+	senders map[cluster.Member]cluster.LSN
+}
+
+// end returns the primary's end of WAL and adjusts senders in place: a position on a page
+// boundary keeps its previous value. Senders are sampled later than flushed, so they can raise
+// the result.
+func (x *flushTracker) end(s *server, flushed cluster.LSN, senders []cluster.Sender) cluster.LSN {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if x.of != s {
+		x.of, x.flushed, x.senders = s, 0, map[cluster.Member]cluster.LSN{}
+	}
+	if flushed%wal.PageSize != 0 || x.flushed == 0 {
+		x.flushed = flushed
+	}
+	end := x.flushed
+	for n := range senders {
+		w := &senders[n]
+		if !w.Named || w.Flush == 0 { // no reply yet, and an earlier stream's position may be stale
+			continue
+		}
+		if w.Flush%wal.PageSize != 0 {
+			x.senders[w.Member] = w.Flush
+		}
+		w.Flush = x.senders[w.Member]
+		end = max(end, w.Flush)
+	}
+	return end
+}
+
+// historyCache keeps the histories of timelines: a history file never changes.
+type historyCache map[cluster.Timeline][]cluster.Branch
+
+// of returns the history of the timeline in a WAL file name.
+func (h *historyCache) of(dir, walFile string) ([]cluster.Branch, error) {
+	n, err := strconv.ParseUint(walFile[:min(8, len(walFile))], 16, 32)
+	if err != nil {
+		return nil, err
+	}
+	tl := cluster.Timeline(n)
+	if b, ok := (*h)[tl]; ok {
+		return b, nil
+	}
+	b, err := readHistory(filepath.Join(dir, "pg_wal"), tl)
+	if err != nil {
+		return nil, err
+	}
+	if *h == nil {
+		*h = historyCache{}
+	}
+	(*h)[tl] = b
+	return b, nil
 }

@@ -19,6 +19,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
@@ -438,3 +439,84 @@ func (pm *postmaster) clearSyncVerified(s *server) error {
 		return remove(pm.syncVerifiedPath())
 	})
 }
+
+// limitsTooLow reports whether the last server, running or not, met WAL that it cannot replay with
+// its limits.
+func (pm *postmaster) limitsTooLow() bool {
+	pm.procMu.Lock()
+	s := pm.srv
+	pm.procMu.Unlock()
+	if s == nil || s.limits.Load() == nil {
+		return false
+	}
+	primary, _ := wal.ReadLimits(pm.cfg.DataDir)
+	need, _ := s.limits.Load().restartNeed(primary)
+	return need == cluster.RestartRequired
+}
+
+// stopSlotSync ends the slot synchronization worker. A promotion waits for it, and it may be
+// waiting for the dead primary.
+func (pm *postmaster) stopSlotSync(s *server) {
+	if !pm.config.slotSync().Enabled {
+		return
+	}
+	for _, p := range proc.Children(pm.cfg.DataDir, s.PID) {
+		if proc.IsAuxiliary(p.Title, "slotsync worker") {
+			_ = proc.Signal(p, syscall.SIGTERM)
+		}
+	}
+}
+
+// ServerPID returns the running postmaster's process ID, or 0.
+func (pm *postmaster) ServerPID() int {
+	if s := pm.current(); s != nil && s.managed {
+		return s.PID
+	}
+	return 0
+}
+
+// receiverState classifies a child of the postmaster.
+type receiverState uint8
+
+const (
+	notReceiver receiverState = iota
+	receiver
+	untitled // forked, but has not set its title yet
+)
+
+// classifyReceiver classifies a process title. A child that still has the postmaster's title
+// may become anything.
+func classifyReceiver(title string) receiverState {
+	if !strings.HasPrefix(title, "postgres: ") {
+		if title == "" {
+			return notReceiver // exiting
+		}
+		return untitled
+	}
+	if proc.IsAuxiliary(title, "walreceiver") {
+		return receiver
+	}
+	return notReceiver
+}
+
+// errNotRunning is returned where a running Postgres is needed.
+var errNotRunning = errors.New("postgres is not running")
+
+// lowerServer takes a managed server below the agent. The postmaster keeps the agent's protection from
+// the OOM killer. It comes first, so that new children inherit its nice value.
+func lowerServer(dir string, postmaster int) {
+	levels, raised := priority.Current()
+	if !raised {
+		return
+	}
+	priority.Lower(postmaster, priority.Level{Nice: levels.Supervised.Nice, OOMScore: levels.Own.OOMScore})
+	for _, child := range proc.Children(dir, postmaster) {
+		priority.Lower(child.PID, levels.Supervised)
+	}
+}
+
+func (pm *postmaster) lockPath() string { return filepath.Join(pm.cfg.RunDir, "server.lock") }
+
+func (pm *postmaster) startMarkerPath() string { return filepath.Join(pm.cfg.RunDir, "started") }
+
+func (pm *postmaster) syncVerifiedPath() string { return filepath.Join(pm.cfg.RunDir, "waits") }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -61,4 +62,19 @@ func listenerPID(ctx context.Context, path string) (pid int, ok bool) {
 		})
 	}
 	return pid, true
+}
+
+func socketPath(dir string, port int) string {
+	return filepath.Join(dir, ".s.PGSQL."+strconv.Itoa(port))
+}
+
+// socketOf reads where a server listens from postmaster.pid.
+func socketOf(dir string) (socket string, port int) {
+	data, _ := os.ReadFile(filepath.Join(dir, "postmaster.pid"))
+	lines := strings.Split(string(data), "\n")
+	if len(lines) > 4 {
+		port, _ = strconv.Atoi(strings.TrimSpace(lines[3]))
+		socket = strings.TrimSpace(lines[4])
+	}
+	return socket, port
 }

@@ -114,10 +114,6 @@ func checkPath(en *env) error {
 	return nil
 }
 
-func notOwned(dir string, info os.FileInfo, u osUser) error {
-	return fmt.Errorf("%s is owned by user %d, but Postgres runs as %s: change postgres.user or run chown -R %s %s", dir, owner(info), u.name, u.name, dir)
-}
-
 // rejectedSettings returns the settings that the postgres binary cannot parse.
 func rejectedSettings(ctx context.Context, en *env, settings map[string]string) ([]postgres.RejectedSetting, error) {
 	if len(settings) == 0 {
@@ -125,21 +121,6 @@ func rejectedSettings(ctx context.Context, en *env, settings map[string]string) 
 	}
 	check, err := postgres.CheckSettings(ctx, en.cfg.BinDir, en.user.name, settings)
 	return check.Rejected, err
-}
-
-// checkMajor refuses a data directory of another major version.
-func checkMajor(dir, bin string, major int) error {
-	version, err := os.ReadFile(filepath.Join(dir, "PG_VERSION"))
-	if errors.Is(err, os.ErrNotExist) {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	if v := strings.TrimSpace(string(version)); v != strconv.Itoa(major) {
-		return fmt.Errorf("%s was created by PostgreSQL %s, but %s contains version %d: point postgres.bin to version %s", dir, v, bin, major, v)
-	}
-	return nil
 }
 
 // checkPort refuses an address or a port that Postgres could not use.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
@@ -78,7 +79,7 @@ const busyDeviceRate = 128 << 10
 func (pb *prober) await(ctx context.Context, tell func(cluster.Event)) cluster.Probed {
 	began, faults := time.Now(), pb.postmasterActivity().Faults
 	outcome := make(chan cluster.Probed, 1)
-	go func() { outcome <- pb.probe(ctx) }()
+	go func() { outcome <- pb.Probe(ctx) }()
 	late := time.NewTimer(probeLateInterval)
 	defer late.Stop()
 	for reported, written := began, uint64(0); ; late.Reset(probeLateInterval) {
@@ -128,9 +129,9 @@ func (pb *prober) postmasterActivity() proc.Activity {
 	return proc.Activity{}
 }
 
-// probe commits locally on a new connection, or flushes a file if the server takes no writes.
+// Probe commits locally on a new connection, or flushes a file if the server takes no writes.
 // A standby that answers polls gets a new connection only occasionally.
-func (pb *prober) probe(ctx context.Context) cluster.Probed {
+func (pb *prober) Probe(ctx context.Context) cluster.Probed {
 	s := pb.postmaster.current()
 	if pb.locatedOf.Swap(s) != s {
 		pb.disk.locate()
@@ -238,4 +239,30 @@ func (pb *prober) probeOnce(ctx context.Context) (ok bool, err error) {
 	pb.loginAt, pb.loginOf = time.Now(), s
 	pb.mu.Unlock()
 	return wrote || pb.disk.works(ctx), nil
+}
+
+// SetVerdicts passes on how the core judges the probes.
+func (pb *prober) SetVerdicts(v cluster.View) {
+	pb.overloaded.Store(v.Overloaded)
+	pb.failing.Store(v.ProbeFails)
+}
+
+// refusal classifies a connection error as starting or stopping, neither of which is a probe
+// failure. It relies on the forced lc_messages = C.
+func refusal(err error) cluster.Refusal {
+	var pg *pgconn.PgError
+	switch {
+	case errors.Is(err, errNotListening):
+		return cluster.RefusesStarting
+	case !errors.As(err, &pg) || pg.Code != cannotConnectNow:
+		return cluster.RefusesNone
+	case strings.Contains(pg.Message, "shutting down"):
+		return cluster.RefusesStopping
+	}
+	return cluster.RefusesStarting
+}
+
+// isStorageError reports whether an SQLSTATE means a full disk, an I/O error or corruption.
+func isStorageError(code string) bool {
+	return code == "53100" || strings.HasPrefix(code, "58") || code == "XX001" || code == "XX002"
 }

@@ -12,8 +12,6 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/holdfast-db/holdfast/internal/cluster"
 )
 
 // diskProbe flushes a file in one background goroutine, so that a hung disk holds up only that.
@@ -138,29 +136,4 @@ func touch(path string) error {
 	}
 	_, err = f.WriteAt([]byte(strconv.FormatInt(time.Now().UnixNano(), 10)), 0)
 	return errors.Join(err, f.Sync(), f.Close())
-}
-
-// walProgress remembers when the sum of the polled WAL positions last advanced.
-type walProgress struct {
-	mu       sync.Mutex
-	position cluster.LSN
-	polledAt time.Time
-	after    time.Time // the last advance happened after this
-	seenAt   time.Time // and before this
-}
-
-func (w *walProgress) record(position cluster.LSN, now time.Time) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if position > w.position {
-		w.after, w.seenAt = w.polledAt, now
-	}
-	w.position, w.polledAt = position, now
-}
-
-// advanced reports whether an advance that certainly came after began was seen after reported.
-func (w *walProgress) advanced(began, reported time.Time) bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.after.After(began) && w.seenAt.After(reported)
 }

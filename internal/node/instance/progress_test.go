@@ -17,10 +17,3 @@ func TestProgress(t *testing.T) {
 		t.Errorf("complaints: %q", got)
 	}
 }
-
-func TestLastLines(t *testing.T) {
-	s := "one\n2026-12-17 10:22:31.862 GMT [1803] LOG:  invalid value for parameter \"work_mem\": \"2GG\"\n2026-12-17 10:22:31.862 GMT [1803] HINT:  Valid units are kB.\n"
-	if got := lastLines(s, 2); got != `LOG:  invalid value for parameter "work_mem": "2GG"; HINT:  Valid units are kB.` {
-		t.Error(got)
-	}
-}

@@ -3,13 +3,11 @@ package instance
 import (
 	"context"
 	"fmt"
-	"net"
 	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/holdfast-db/holdfast/internal/node/instance/hba"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -78,29 +76,4 @@ func (db *databases) EndSessions(ctx context.Context, role string) (ended int, k
 		}
 	}
 	return len(pids), known, err
-}
-
-// ServerRoots returns the CAs that verify this server's certificate, in PEM.
-func (i *Instance) ServerRoots() []byte { return i.certs.serverRoots() }
-
-// TrustsLocalTCP reports whether a user's rule admits TCP clients of this host without a password.
-func (cf *pgConfig) TrustsLocalTCP() bool {
-	return slices.ContainsFunc(cf.userConfig().HBA, hba.TrustsTCP)
-}
-
-// Rejects reports whether the user's rules admit no client at all from an address.
-func (cf *pgConfig) Rejects(from net.IP) bool {
-	rules := cf.userConfig().HBA
-	if cached := cf.networks.Load(); cached != nil && hba.MayAdmit(rules, from, *cached) {
-		return false
-	}
-	addresses, err := net.InterfaceAddrs()
-	var own []*net.IPNet
-	for _, a := range addresses {
-		if network, ok := a.(*net.IPNet); ok {
-			own = append(own, network)
-		}
-	}
-	cf.networks.Store(&own)
-	return err == nil && !hba.MayAdmit(rules, from, own)
 }

@@ -1,39 +1,15 @@
 package instance
 
 import (
-	"context"
 	"errors"
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
-	"time"
-
-	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
-
-func TestReceives(t *testing.T) {
-	for title, want := range map[string]receiverState{
-		"postgres: walreceiver ":                                  receiver,
-		"postgres: walreceiver streaming 0/3000148":               receiver,
-		"postgres: trial: walreceiver streaming 0/3000148":        receiver,
-		"postgres: a: b: walreceiver streaming 0/3000148":         receiver,
-		"postgres: prod: walsender rep 127.0.0.1(1) streaming":    notReceiver,
-		"postgres: startup recovering 000000010000000000000003":   notReceiver,
-		"postgres: walsender holdfast_replication 127.0.0.1(1) s": notReceiver,
-		"postgres: app app 127.0.0.1(4711) idle":                  notReceiver,
-		"/usr/lib/postgresql/15/bin/postgres -D /data":            untitled,
-		"": notReceiver,
-	} {
-		if got := classifyReceiver(title); got != want {
-			t.Errorf("%q is %d, want %d", title, got, want)
-		}
-	}
-}
 
 var chain = []cluster.Branch{{Epoch: 1, Timeline: 1}, {Epoch: 3, Timeline: 4, Fork: 0x3800000}, {Epoch: 7, Timeline: 9, Fork: 0x5000000}}
 
@@ -64,9 +40,9 @@ func TestMayRestore(t *testing.T) {
 
 func TestRestore(t *testing.T) {
 	run, state := t.TempDir(), t.TempDir()
-	i := assemble(Config{RunDir: run, StateDir: state}, osUser{})
+	wf := &walFiles{env: newEnv(t.Context(), envConfig{RunDir: run, StateDir: state}, osUser{}, nil)}
 	const good, beyond = "000000010000000000000002", "000000010000000000000003"
-	dir := filepath.Join(i.walFiles.savedDir(), "20260101T000000")
+	dir := filepath.Join(wf.savedDir(), "20260101T000000")
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -86,11 +62,11 @@ func TestRestore(t *testing.T) {
 	if err := Restore(run, state, good, target); !errors.Is(err, ErrNotRestored) {
 		t.Fatalf("the register's history is not known yet: %v", err)
 	}
-	if err := i.SetChain(chain); err != nil {
+	if err := wf.setChain(chain); err != nil {
 		t.Fatal(err)
 	}
-	i.env.cfg.Exe = "/opt/it's/holdfast"
-	if got, want := i.walFiles.restoreCommand(), `'/opt/it'\''s/holdfast' wal-restore --run-dir '`+run+`' --state-dir '`+state+`' %f "%p"`; got != want {
+	wf.cfg.Exe = "/opt/it's/holdfast"
+	if got, want := wf.restoreCommand(), `'/opt/it'\''s/holdfast' wal-restore --run-dir '`+run+`' --state-dir '`+state+`' %f "%p"`; got != want {
 		t.Fatalf("restore_command is %s, want %s", got, want)
 	}
 	if err := Restore(run, state, beyond, target); !errors.Is(err, ErrNotRestored) || exists(target) {
@@ -105,7 +81,7 @@ func TestRestore(t *testing.T) {
 	if err := os.Remove(filepath.Join(dir, good)); err != nil {
 		t.Fatal(err)
 	}
-	if got := i.walFiles.restoreCommand(); got != "" {
+	if got := wf.restoreCommand(); got != "" {
 		t.Fatalf("nothing that is kept may be restored, and restore_command is %s", got)
 	}
 	text, err := os.ReadFile(filepath.Join(run, forksName))
@@ -152,37 +128,16 @@ func TestWaldumpStop(t *testing.T) {
 	}
 }
 
-func TestContinues(t *testing.T) {
-	one, two := chain[:1], []cluster.Branch{{Timeline: 1}, {Timeline: 4, Fork: 100}}
-	for _, c := range []struct {
-		mine   []cluster.Branch
-		end    cluster.LSN
-		theirs []cluster.Branch
-		want   bool
-	}{
-		{[]cluster.Branch{{Timeline: 1}}, 50, []cluster.Branch{{Timeline: 1}}, true},
-		{[]cluster.Branch{{Timeline: 1}}, 100, two, true},
-		{[]cluster.Branch{{Timeline: 1}}, 101, two, false},
-		{two, 150, []cluster.Branch{{Timeline: 1}}, false},
-		{two, 150, []cluster.Branch{{Timeline: 1}, {Timeline: 4, Fork: 101}}, false},
-		{one, 150, nil, false},
-	} {
-		if got := continues(c.mine, c.end, c.theirs); got != c.want {
-			t.Errorf("%v to %d, then %v: %v", c.mine, c.end, c.theirs, got)
-		}
-	}
-}
-
 // TestReserve: whatever the files are called, they name ancestors only, and the
 // numbers below the new one are taken.
 func TestReserve(t *testing.T) {
 	dir := t.TempDir()
-	i := assemble(Config{DataDir: dir}, osUser{})
+	wf := &walFiles{env: newEnv(t.Context(), envConfig{DataDir: dir}, osUser{}, nil)}
 	if err := os.Mkdir(filepath.Join(dir, "pg_wal"), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	h := []cluster.Branch{{Timeline: 1}, {Timeline: 3, Fork: 0x100}, {Timeline: 5, Fork: 0x200}}
-	flushed, err := i.walFiles.reserveTimelines(h, 8)
+	flushed, err := wf.reserveTimelines(h, 8)
 	if err = errors.Join(err, flushed()); err != nil {
 		t.Fatal(err)
 	}
@@ -203,7 +158,7 @@ func TestReserve(t *testing.T) {
 	if exists(filepath.Join(dir, "pg_wal", wal.HistoryName(8))) {
 		t.Error("the new one's own is Postgres's to write")
 	}
-	if err := i.walFiles.removeUnusedHistories(5, true); err != nil {
+	if err := wf.removeUnusedHistories(5, true); err != nil {
 		t.Errorf("of a promotion that did not happen: %v", err)
 	}
 	left, _ := filepath.Glob(filepath.Join(dir, "pg_wal", "*"))
@@ -212,51 +167,12 @@ func TestReserve(t *testing.T) {
 	}
 }
 
-func TestFence(t *testing.T) {
-	var f fence
-	before := f.token(t.Context())
-	ctx, end := before.join(t.Context())
-	defer end()
-	if err := before.do(func() error { return nil }); err != nil {
-		t.Fatal(err)
-	}
-	f.raise(t.Context())
-	select {
-	case <-ctx.Done():
-	case <-time.After(patience):
-		t.Fatal("what was begun before goes on")
-	}
-	if !errors.Is(context.Cause(ctx), errCancelled) {
-		t.Fatalf("ended by %v", context.Cause(ctx))
-	}
-	if err := before.do(func() error { t.Error("it wrote"); return nil }); !errors.Is(err, errCancelled) {
-		t.Fatal(err)
-	}
-	if err := f.token(t.Context()).do(func() error { return nil }); err != nil {
-		t.Fatal(err)
-	}
-}
-
-// TestReason: a connection that fails names its cause, not what pgx was told.
-func TestReason(t *testing.T) {
-	_, err := pgx.Connect(t.Context(), "host=/nowhere port=1 user=x dbname=x sslmode=disable")
-	if got := connectCause(err).Error(); !strings.Contains(got, "no such file") || strings.Contains(got, "nowhere") {
-		t.Errorf("%v became %q", err, got)
-	}
-}
-
-func TestConninfo(t *testing.T) {
-	if got, want := conninfo("host", "a b", "x", `it's \`), `host='a b' x='it\'s \\'`; got != want {
-		t.Errorf("%s, want %s", got, want)
-	}
-}
-
 // TestAsideBounds: the oldest goes when there is too much, and segments come in
 // the order of their positions.
 func TestAsideBounds(t *testing.T) {
-	i := assemble(Config{StateDir: t.TempDir()}, osUser{})
+	wf := &walFiles{env: newEnv(t.Context(), envConfig{StateDir: t.TempDir()}, osUser{}, nil)}
 	for _, name := range []string{"1", "2", "3", "4"} {
-		dir := filepath.Join(i.walFiles.savedDir(), name)
+		dir := filepath.Join(wf.savedDir(), name)
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			t.Fatal(err)
 		}
@@ -268,10 +184,10 @@ func TestAsideBounds(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if _, err := i.walFiles.pruneSaved(); err != nil {
+	if _, err := wf.pruneSaved(); err != nil {
 		t.Fatal(err)
 	}
-	if left, _ := os.ReadDir(i.walFiles.savedDir()); len(left) != 3 || left[0].Name() != "2" {
+	if left, _ := os.ReadDir(wf.savedDir()); len(left) != 3 || left[0].Name() != "2" {
 		t.Fatalf("left: %v", left)
 	}
 	dir := t.TempDir()
@@ -286,46 +202,29 @@ func TestAsideBounds(t *testing.T) {
 	}
 }
 
-// TestOrder: a look that began before an operation ended is not told after it.
-func TestOrder(t *testing.T) {
-	var o eventOrder
-	var told []string
-	say := func(what string) func() { return func() { told = append(told, what) } }
-	early := o.begin()
-	if !o.reportPoll(early, say("look")) {
-		t.Error("nothing was newer")
+// A standby was promoted by hand in segment 7, and the cluster began its own timeline 2 later.
+func TestRestoreAfterManualPromotion(t *testing.T) {
+	dir := t.TempDir()
+	saved := filepath.Join(dir, "aside", "1")
+	const note = `{"End": "0/900100", "History": [{"Timeline": 1}, {"Timeline": 2, "Fork": 7340100}]}`
+	if err := errors.Join(os.MkdirAll(saved, 0o700), os.WriteFile(filepath.Join(saved, "note.json"), []byte(note), 0o600)); err != nil {
+		t.Fatal(err)
 	}
-	o.reportOutcome(say("promoted"))
-	if o.reportPoll(early, say("a standby")) {
-		t.Error("an older look was told")
-	}
-	if !o.reportPoll(o.begin(), say("a primary")) {
-		t.Error("a newer look was not")
-	}
-	if want := []string{"look", "promoted", "a primary"}; !slices.Equal(told, want) {
-		t.Errorf("told %q, want %q", told, want)
-	}
-}
-
-// TestWhole: a position at a page's border may lie within a record, and counts for
-// nothing that must be held.
-func TestWhole(t *testing.T) {
-	var x flushTracker
-	s := &server{}
-	b, c := cluster.Member{Node: "b", Incarnation: 1}, cluster.Member{Node: "c", Incarnation: 2}
-	look := func(s *server, flushed, ofB, ofC, end, wantB, wantC cluster.LSN) {
-		t.Helper()
-		senders := []cluster.Sender{{Member: b, Named: true, Flush: ofB}, {Named: false, Flush: 5 * wal.PageSize}, {Member: c, Named: true, Flush: ofC}}
-		if got := x.end(s, flushed, senders); got != end || senders[0].Flush != wantB || senders[2].Flush != wantC {
-			t.Errorf("flushed %d, b %d, c %d: end %d, b %d, c %d; want %d, %d, %d", flushed, ofB, ofC, got, senders[0].Flush, senders[2].Flush, end, wantB, wantC)
-		}
-		if senders[1].Flush != 5*wal.PageSize {
-			t.Error("a stranger's position was changed")
+	for _, chain := range []string{"1 0/0\n", "1 0/0\n2 0/800100\n"} {
+		for name, want := range map[string]error{
+			"000000010000000000000006": nil,
+			"000000010000000000000007": ErrNotRestored,
+			"000000020000000000000008": ErrNotRestored,
+			"00000002.history":         ErrNotRestored,
+		} {
+			err := errors.Join(os.WriteFile(filepath.Join(dir, forksName), []byte(chain), 0o600),
+				os.WriteFile(filepath.Join(saved, name), make([]byte, 1<<20), 0o600))
+			if err != nil {
+				t.Fatal(err)
+			}
+			if err := Restore(dir, dir, name, filepath.Join(dir, "target")); !errors.Is(err, want) {
+				t.Errorf("%s with history %q: got %v, want %v", name, chain, err, want)
+			}
 		}
 	}
-	look(s, 100, 90, 0, 100, 90, 0)
-	look(s, 2*wal.PageSize, 2*wal.PageSize, wal.PageSize, 100, 90, 0) // all at borders
-	look(s, 2*wal.PageSize+40, 2*wal.PageSize, 120, 2*wal.PageSize+40, 90, 120)
-	look(s, 2*wal.PageSize+40, 2*wal.PageSize+80, 120, 2*wal.PageSize+80, 2*wal.PageSize+80, 120) // b was asked later
-	look(&server{}, 3*wal.PageSize, 3*wal.PageSize, 130, 3*wal.PageSize, 0, 130)                  // another run: nothing is known yet
 }

@@ -12,9 +12,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
 
-// Connect opens an agent session, which the caller must close.
-func (i *Instance) Connect(ctx context.Context) (*pgx.Conn, error) { return i.sessions.connect(ctx) }
-
 // QuorumLSN returns the end of this primary's WAL that the commit quorum has flushed, or 0
 // without a quorum. The quorum must have confirmed r's epoch.
 func (sr *syncReplication) QuorumLSN(ctx context.Context, c *pgx.Conn, r cluster.ClusterState) (cluster.LSN, error) {

@@ -12,36 +12,14 @@ import (
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
-// TestOldFirst: a directory goes before its successor is there only if nobody may come
-// to need it.
-func TestOldFirst(t *testing.T) {
-	for _, c := range []struct {
-		cloneSpace
-		first bool
-		why   string
-	}{
-		{cloneSpace{free: 100 << 20, clone: 90 << 20, old: 90 << 20}, false, ""},
-		{cloneSpace{free: 100 << 20, clone: 90 << 20}, false, ""},
-		{cloneSpace{free: 50 << 20, clone: 90 << 20, old: 90 << 20, expendable: true}, true, ""},
-		{cloneSpace{free: 50 << 20, clone: 90 << 20, old: 90 << 20}, false, "holdfast reinit"},
-		{cloneSpace{free: 50 << 20, clone: 90 << 20, old: 40 << 20, expendable: true}, false, "free disk space"},
-		{cloneSpace{free: 50 << 20, clone: 90 << 20}, false, "free disk space"},
-	} {
-		first, err := c.oldFirst()
-		if first != c.first || (err != nil) != (c.why != "") || err != nil && !strings.Contains(err.Error(), c.why) {
-			t.Errorf("%+v: %v, %v", c.cloneSpace, first, err)
-		}
-	}
-}
-
 // failingRewind has a node's pg_rewind say something and fail.
-func (p *peers) failingRewind(name cluster.NodeID, says string) (mend func()) {
+func failingRewind(p *peers, name cluster.NodeID, says string) (mend func()) {
 	p.t.Helper()
-	return p.program(name, "pg_rewind", "echo 'pg_rewind: "+says+"' >&2\nexit 1\n")
+	return program(p, name, "pg_rewind", "echo 'pg_rewind: "+says+"' >&2\nexit 1\n")
 }
 
 // program has a node run a script in the place of one of PostgreSQL's programs, which is $real there.
-func (p *peers) program(name cluster.NodeID, program, script string) (mend func()) {
+func program(p *peers, name cluster.NodeID, program, script string) (mend func()) {
 	p.t.Helper()
 	i, bin := p.all[name], p.t.TempDir()
 	for _, dir := range []string{bin, filepath.Dir(bin)} { // what t.TempDir made
@@ -87,7 +65,7 @@ func TestRewindFails(t *testing.T) {
 	a := p.all["a"]
 	rewind := func(id uint64) cluster.Effect { return cluster.Rewind{ID: id, Upstream: p.member("b")} }
 
-	mend := p.failingRewind("a", "error: could not fetch remote file: server closed the connection unexpectedly")
+	mend := failingRewind(p, "a", "error: could not fetch remote file: server closed the connection unexpectedly")
 	d, _ := p.try("a", rewind)
 	mend()
 	if d.OK || d.Postgres.NeedsClone || !strings.Contains(d.Why, "closed the connection") {
@@ -96,7 +74,7 @@ func TestRewindFails(t *testing.T) {
 	if !exists(filepath.Join(a.cfg.DataDir, "standby.signal")) {
 		t.Error("whoever starts it gets a primary")
 	}
-	mend = p.failingRewind("a", "error: could not find previous WAL record at 0/55ABF20: invalid record length at 0/55ABF20: wanted 24, got 0")
+	mend = failingRewind(p, "a", "error: could not find previous WAL record at 0/55ABF20: invalid record length at 0/55ABF20: wanted 24, got 0")
 	d, _ = p.try("a", rewind)
 	mend()
 	if d.OK || !d.Postgres.NeedsClone {
@@ -108,7 +86,7 @@ func TestRewindFails(t *testing.T) {
 	p.do("a", func(id uint64) cluster.Effect { return cluster.StopPostgres{ID: id} })
 	p.do("a", func(id uint64) cluster.Effect { return cluster.StartPrimary{ID: id} })
 	killTree(a)
-	mend = p.failingRewind("a", "need to copy 5 MB (total source directory size is 30 MB)")
+	mend = failingRewind(p, "a", "need to copy 5 MB (total source directory size is 30 MB)")
 	d, _ = p.try("a", rewind)
 	mend()
 	if d.OK || !d.Postgres.NeedsClone || d.Postgres.Replayable != 0 {
@@ -134,7 +112,7 @@ func TestRecoveryBeforeRewind(t *testing.T) {
 			return strings.Contains(string(line), "--single") && strings.Contains(string(line), a.cfg.DataDir)
 		})
 	}
-	mend := p.program("a", "postgres", `case "$1" in --single) sleep 1;; esac`+"\nexec $real \"$@\"\n")
+	mend := program(p, "a", "postgres", `case "$1" in --single) sleep 1;; esac`+"\nexec $real \"$@\"\n")
 	defer mend()
 	done := make(chan cluster.Done, 1)
 	a.Begin(cluster.Rewind{ID: 1 << 20, Upstream: p.member("b")}, func(e cluster.Event) {
@@ -208,25 +186,6 @@ func TestTidy(t *testing.T) {
 	}
 	if !exists(filepath.Join(a.cfg.DataDir, "PG_VERSION")) {
 		t.Fatal("the directory itself is gone")
-	}
-}
-
-// TestStartsWithFullLog: a server starts although its log cannot be shortened.
-func TestStartsWithFullLog(t *testing.T) {
-	was := maxLog
-	maxLog = 1
-	t.Cleanup(func() { maxLog = was })
-	p := newPeers(t, "a")
-	a := p.all["a"]
-	if err := os.MkdirAll(filepath.Join(a.logPath()+".1", "in the way"), 0o755); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := a.Create(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	for range 2 { // the first one begins the log
-		p.do("a", func(id uint64) cluster.Effect { return cluster.StartPrimary{ID: id} })
-		p.do("a", func(id uint64) cluster.Effect { return cluster.StopPostgres{ID: id} })
 	}
 }
 
@@ -339,17 +298,63 @@ func TestAstrayDoesNotStream(t *testing.T) {
 		}
 	}
 	// Should one come about all the same, it does not count for long.
-	if err := os.Remove(filepath.Join(p.all["a"].cfg.RunDir, forksName)); err != nil {
+	if err := os.Remove(filepath.Join(p.all["a"].cfg.RunDir, "forks")); err != nil {
 		t.Fatal(err)
 	}
 	follow("a")
-	w := &pollSession{}
-	defer w.drop()
 	for began := time.Now(); time.Since(began) < 2*time.Second; time.Sleep(5 * time.Millisecond) {
 		for _, s := range p.all["b"].monitor.pollOnSpare(t.Context()).Senders {
 			if s.Member == p.member("a") && s.Flush > b.End {
 				t.Fatalf("its stream counts: %+v", s)
 			}
 		}
+	}
+}
+
+// TestRewindAfterCheckpoints: a primary dies under load, and both it and its successor have
+// made checkpoints by the time that it is rewound. Each removes WAL from before the fork,
+// which the rewind needs, or the start after it.
+func TestRewindAfterCheckpoints(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	t.Run("killed", func(t *testing.T) { rewindAfterCheckpoints(t, func(p *peers) { killTree(p.all["a"]) }) })
+	t.Run("stopped", func(t *testing.T) {
+		rewindAfterCheckpoints(t, func(p *peers) {
+			p.do("a", func(id uint64) cluster.Effect { return cluster.StopPostgres{ID: id} })
+		})
+	})
+}
+
+func rewindAfterCheckpoints(t *testing.T, end func(*peers)) {
+	p := newPeers(t, "a", "b")
+	p.begin("a", "b")
+	p.all["b"].Begin(cluster.EnsureSlot{Member: p.member("a")}, func(cluster.Event) {}) // as every member does
+	p.until(func() error {
+		if p.query("b", "SELECT count(*)::text FROM pg_replication_slots") != "1" {
+			return errNotYet
+		}
+		return nil
+	})
+	segments := func(on cluster.NodeID) { // about 20 MB of WAL
+		p.exec(on, "INSERT INTO public.t (v) SELECT repeat(md5(i::text), 60) FROM generate_series(1, 10000) i")
+	}
+	segments("a")
+	p.exec("a", "CHECKPOINT")
+	segments("a")
+	p.caughtUp("b", "a")
+	b, _ := p.recruit("b")
+	p.exec("a", "INSERT INTO public.t (v) VALUES ('nobody has this')")
+	end(p)
+	p.do("b", func(id uint64) cluster.Effect { return cluster.Promote{ID: id, Timeline: 2, Fork: b.End} })
+	p.do("b", func(id uint64) cluster.Effect { return cluster.SetSSN{ID: id, SSN: cluster.SSN{}} })
+	for range 3 { // and goes on writing while its WAL is copied
+		segments("b")
+		p.exec("b", "CHECKPOINT")
+	}
+	was := p.all["a"].Incarnation()
+	p.do("a", func(id uint64) cluster.Effect { return cluster.Rewind{ID: id, Upstream: p.member("b")} })
+	p.follow("a", "b", 2)
+	p.caughtUp("a", "b")
+	if n := p.query("a", "SELECT count(*)::text FROM public.t"); n != "50000" || p.all["a"].Incarnation() != was {
+		t.Errorf("%s rows on incarnation %d, want 50000 on %d", n, p.all["a"].Incarnation(), was)
 	}
 }

@@ -330,14 +330,6 @@ func (rb *rebuilder) removeData() error {
 	return rb.staging.removeDirectory(rb.staging.oldDir())
 }
 
-// explainRenameError explains why a data directory cannot be renamed.
-func explainRenameError(err error) error {
-	if errors.Is(err, unix.EBUSY) || errors.Is(err, unix.EXDEV) {
-		return fmt.Errorf("%w: the data directory is a mount point; set postgres.data to a subdirectory so that a clone can replace it", err)
-	}
-	return err
-}
-
 // baseBackup takes a flushed base backup into newDir. WAL streams through slot, so the
 // upstream can release it as the backup proceeds. A standby provides a temporary slot instead.
 func (rb *rebuilder) baseBackup(ctx context.Context, source cloneSource, slot string, plan *clonePlan) error {
@@ -381,10 +373,6 @@ func (rb *rebuilder) baseBackup(ctx context.Context, source cloneSource, slot st
 
 // skippedFile matches the warning after which pg_basebackup still reports success.
 var skippedFile = regexp.MustCompile(`skipping special file "(.*)"`)
-
-// tablespaceSuffix marks a tablespace beside the data directory, where it goes if it has no
-// location on this host.
-const tablespaceSuffix = ".holdfast-tablespace-"
 
 // removeUnusedTablespaces removes cloned tablespaces that no data directory references.
 func (rb *rebuilder) removeUnusedTablespaces() error {

@@ -1,7 +1,6 @@
 package instance
 
 import (
-	"log/slog"
 	"strconv"
 	"strings"
 	"testing"
@@ -9,23 +8,9 @@ import (
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 )
 
-func releasedEnv(t *testing.T, r released.Release) *env {
-	return &env{cfg: envConfig{StateDir: r.Copy(t, "state")}, log: slog.New(slog.DiscardHandler)}
-}
-
-func TestReleasedSettingsCache(t *testing.T) {
-	released.EachWith(t, "state/cluster-settings.json", func(t *testing.T, r released.Release) {
-		var cs clusterSettings
-		cs.load(releasedEnv(t, r))
-		if s, _ := cs.get(); s.Revision != 1 || s.Values["work_mem"] != "12MB" || len(s.HBA) != 1 {
-			t.Errorf("cached settings %+v", s)
-		}
-	})
-}
-
 func TestReleasedTimelineNote(t *testing.T) {
 	released.EachWith(t, "state/timeline.json", func(t *testing.T, r released.Release) {
-		pw := promotionWatch{env: releasedEnv(t, r)}
+		pw := promotionWatch{env: newEnv(t.Context(), envConfig{StateDir: r.Copy(t, "state")}, osUser{}, nil)}
 		pw.load()
 		incarnation := strings.TrimSpace(string(r.Read(t, "state/incarnation")))
 		if n := pw.note; n.Accepted != 2 || n.SelfPromoted != 0 || strconv.FormatUint(uint64(n.Incarnation), 10) != incarnation {

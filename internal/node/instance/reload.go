@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -59,4 +60,33 @@ func (sr *settingsReporter) reloadConfig() error {
 	}
 	err := sr.access.refreshRules()
 	return errors.Join(err, proc.Signal(s.Process, syscall.SIGHUP))
+}
+
+// ClusterSettings returns the cluster-wide settings that this node last learned.
+func (sr *settingsReporter) ClusterSettings() cluster.Settings {
+	s, _ := sr.config.shared.get()
+	return s
+}
+
+// SetClusterSettings makes every later start use s and queues a reload. It does not block.
+func (sr *settingsReporter) SetClusterSettings(s cluster.Settings) {
+	if sr.config.shared.set(s) {
+		sr.work.add(task{files: sr.saveClusterSettings})
+	}
+}
+
+// saveClusterSettings runs on the worker. After a failure watchSettings queues it again.
+func (sr *settingsReporter) saveClusterSettings(context.Context) error {
+	s, _ := sr.config.shared.get()
+	err := sr.config.cacheShared(s)
+	if sr.postmaster.current() != nil {
+		err = errors.Join(err, sr.reloadConfig())
+	}
+	if err != nil {
+		sr.log.Error("cannot apply cluster-wide settings", "revision", s.Revision, "error", err)
+		return nil
+	}
+	sr.config.shared.markSaved(s)
+	sr.log.Info("applied cluster-wide settings", "revision", s.Revision)
+	return nil
 }

@@ -88,10 +88,6 @@ func (rb *rebuilder) exchangeWith(node cluster.NodeID) repair.Exchange {
 	}
 }
 
-func (dd *dataDirectory) hasDataDir() bool {
-	return exists(filepath.Join(dd.cfg.DataDir, "PG_VERSION"))
-}
-
 // chooseBasis decides whether a clone of source is a repair.
 func (rb *rebuilder) chooseBasis(ctx context.Context, source cluster.NodeID) (basis, error) {
 	found := fromDataDir
@@ -155,11 +151,6 @@ func (rb *rebuilder) removeUnfinished(plan *clonePlan) error {
 		return err
 	}
 	return rb.removeUnusedTablespaces()
-}
-
-func isNearlyFull(dir string) bool {
-	free, err := freeSpace(dir)
-	return err == nil && free < minFreeSpace
 }
 
 // adoptStages gives the tablespaces of an interrupted attempt the names that p expects.

@@ -156,3 +156,15 @@ func (ob *observations) replayStatus(commitDelay time.Duration) *Replay {
 	}
 	return r
 }
+
+// heldReplayRate is assumed for WAL that a query holds up, whose rate cannot be measured. It is
+// in bytes a second, and low enough for replay that reads most pages from disk.
+const heldReplayRate = 2 << 20
+
+// maxHeldBacklog returns how many bytes of WAL queries may hold up, given replay.max_delay.
+func maxHeldBacklog(limit time.Duration) int64 {
+	return max(16<<20, int64(limit.Seconds()*heldReplayRate))
+}
+
+// replayIsHeldSQL selects the startup process, as s, while it waits for a query.
+const replayIsHeldSQL = `FROM pg_stat_activity s WHERE s.backend_type = 'startup' AND (s.wait_event_type IN ('Lock', 'BufferPin') OR s.wait_event LIKE 'RecoveryConflict%')`

@@ -185,3 +185,9 @@ func (wf *walFiles) canRestore() bool {
 		return err == nil && mayRestore(chain, filepath.Base(path), uint64(st.Size())) == nil && matchesChain(chain, path, uint64(st.Size()))
 	})
 }
+
+// parseLSN reads the X/X form.
+func parseLSN(s string) (cluster.LSN, error) {
+	l, err := wal.ParseLSN(s)
+	return cluster.LSN(l), err
+}

@@ -2,44 +2,12 @@ package instance
 
 import (
 	"context"
-	"slices"
-	"time"
+	"errors"
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/infra/pki"
 )
-
-// memberIDs returns nil if every initial member may replicate.
-func (en *env) memberIDs() map[cluster.NodeID]string {
-	if en.cfg.MemberIDs == nil {
-		return nil
-	}
-	return en.cfg.MemberIDs()
-}
-
-// peerCertName returns the common name of a member's replication certificates. It includes
-// the member ID, so the certificates of an earlier member of that name do not match.
-func peerCertName(node cluster.NodeID, id string) string {
-	if id == "" {
-		return peerPrefix + string(node)
-	}
-	return peerPrefix + string(node) + "." + id
-}
-
-// admittedPeers returns the certificate names that may replicate, as pg_ident.conf lists them.
-func (cf *pgConfig) admittedPeers() []string {
-	ids := cf.memberIDs()
-	if ids == nil {
-		return []string{"/^" + peerPrefix + "[a-z0-9-]+$"}
-	}
-	var names []string
-	for node, id := range ids {
-		names = append(names, peerCertName(node, id))
-	}
-	slices.Sort(names)
-	return names
-}
 
 // RevokeReplication makes a running server admit only the members in Config.MemberIDs. It
 // disconnects all others and drops the given slots, unless they are still in use.
@@ -61,13 +29,14 @@ func (sr *settingsReporter) RevokeReplication(ctx context.Context, slots []strin
 	})
 }
 
-// LastReplayedCommit returns the time of the last commit that a running standby has
-// replayed, or the zero time if that is unknown.
-func (db *databases) LastReplayedCommit(ctx context.Context) (at time.Time) {
-	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
-	defer cancel()
-	_ = db.sessions.withNew(ctx, func(c *pgx.Conn) error {
-		return c.QueryRow(ctx, "SELECT pg_last_xact_replay_timestamp() WHERE pg_is_in_recovery()").Scan(&at)
-	})
-	return at
+// UpdateCertificates makes Postgres present the user's certificate, or a built-in one if that is
+// nil. It also extends the replication CA in its last year. Without a change it only reads tmpfs.
+func (sr *settingsReporter) UpdateCertificates(server *pki.ServerCertificate) error {
+	sr.certs.server.Store(server)
+	err := sr.certs.extendIfDue()
+	if s := sr.postmaster.current(); s == nil || !s.managed || sr.certs.serverFilesCurrent() {
+		return err
+	}
+	defer sr.postmaster.reload()
+	return errors.Join(err, sr.certs.writeServerFiles())
 }

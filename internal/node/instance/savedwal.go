@@ -55,21 +55,6 @@ func (wf *walFiles) SavedWAL() (dir string, bytes int64) {
 	return dir, treeSize(dir)
 }
 
-// unsharedFrom returns where a node's WAL may begin to differ from its upstream's. compared is the
-// result of compareWAL, and streamed that of Images.SharesWAL. Without evidence, the newest WAL counts
-// as diverged: after a revert to disk images, equal timelines and positions prove nothing.
-func unsharedFrom(chain []cluster.Branch, rep wal.Report, compared walRelation, streamed bool) cluster.LSN {
-	shared, common, diverged := cluster.Locate(chain, rep.History, rep.End)
-	switch {
-	case common == 0 || compared.conflicts():
-	case streamed:
-		return shared.LSN
-	case compared == walFits || diverged:
-		return min(shared.LSN, rep.Replayable)
-	}
-	return rep.End - min(rep.End, savedMaxEach/2)
-}
-
 // save durably copies WAL from fork onwards into the state directory, oldest first. It returns
 // the location and whether everything fitted. A non-empty dir resumes an earlier attempt.
 func (wf *walFiles) save(ctx context.Context, n savedWALNote, rep wal.Report, fork cluster.LSN, dir string) (at string, whole bool, err error) {
@@ -213,4 +198,20 @@ func (wf *walFiles) moveToSaved(what, from string, names []string) error {
 		}
 	}
 	return nil
+}
+
+// QueueForArchiver marks a file in pg_wal as ready for archive_command. It returns
+// fs.ErrNotExist if the file is gone.
+func (wf *walFiles) QueueForArchiver(name string) error {
+	dir := filepath.Join(wf.cfg.DataDir, "pg_wal")
+	status := filepath.Join(dir, "archive_status", name)
+	return wf.user.as(func() error {
+		if _, err := os.Stat(filepath.Join(dir, name)); err != nil {
+			return err
+		}
+		if err := os.Rename(status+".done", status+".ready"); !errors.Is(err, os.ErrNotExist) {
+			return err
+		}
+		return os.WriteFile(status+".ready", nil, 0o600)
+	})
 }

@@ -12,15 +12,6 @@ import (
 // returns 0 and no error if there is no backup.
 type SeedFunc func(ctx context.Context, dir, tablespacePrefix string, tablespaces map[uint32]string, progress func(done, total int64)) (cluster.LSN, error)
 
-// DataDir returns the data directory, with symbolic links resolved.
-func (i *Instance) DataDir() string { return i.cfg.DataDir }
-
-// AsPostgres runs fn with the file permissions of the Postgres user.
-func (i *Instance) AsPostgres(fn func() error) error { return i.user.as(fn) }
-
-// TablespacePrefix starts the path of every tablespace that the agent places.
-func (sa *stagingArea) TablespacePrefix() string { return sa.cfg.DataDir + tablespaceSuffix }
-
 // fillNewDir repairs newDir, seeds it from the archive, or else takes a base backup. Only a member's
 // first directory is seeded, so a seed that turns out unusable is replaced by a clone.
 func (rb *rebuilder) fillNewDir(ctx context.Context, upstream cluster.NodeID, slot string, plan *clonePlan, source cloneSource) error {

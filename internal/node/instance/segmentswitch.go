@@ -31,19 +31,3 @@ func (sr *syncReplication) SwitchSegment(ctx context.Context) error {
 		return err
 	})
 }
-
-// sparseWALFor covers a promotion and the start of streaming from the new primary.
-const sparseWALFor = 3 * time.Second
-
-// endSparseWAL restores wal_init_zero, which is off while a running standby changes its upstream.
-// Otherwise it would fill the new timeline's first segment with zeros while all commits wait for it.
-// In return, its flushes allocate blocks until that segment is full.
-func (fo *follower) endSparseWAL() {
-	if !wait.Sleep(fo.ctx, sparseWALFor) {
-		return // the next agent finds it in the permit
-	}
-	if err := fo.config.editPermit(func(p *permit) { p.SparseWAL = false }); err != nil {
-		fo.log.Warn("cannot restore wal_init_zero", "error", err)
-	}
-	fo.postmaster.reload()
-}

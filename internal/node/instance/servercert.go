@@ -2,28 +2,13 @@ package instance
 
 import (
 	"bytes"
-	"context"
-	"errors"
 	"path/filepath"
 	"slices"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
-
-// UpdateCertificates makes Postgres present the user's certificate, or a built-in one if that is
-// nil. It also extends the replication CA in its last year. Without a change it only reads tmpfs.
-func (sr *settingsReporter) UpdateCertificates(server *pki.ServerCertificate) error {
-	sr.certs.server.Store(server)
-	err := sr.certs.extendIfDue()
-	if s := sr.postmaster.current(); s == nil || !s.managed || sr.certs.serverFilesCurrent() {
-		return err
-	}
-	defer sr.postmaster.reload()
-	return errors.Join(err, sr.certs.writeServerFiles())
-}
 
 // ReplicationCAExpiry returns when this node's replication CA expires.
 func (rc *replicationCA) ReplicationCAExpiry() time.Time { return rc.ca.Load().NotAfter() }
@@ -98,11 +83,4 @@ func (rc *replicationCA) serverFilesCurrent() bool {
 	}
 	certs, err := pki.ParseCertificates(certPEM)
 	return err == nil && ca.Signed(certs[0])
-}
-
-// upstreamRootsChanged reports whether the stored credential may no longer verify the upstream.
-func (fo *follower) upstreamRootsChanged(ctx context.Context, upstream cluster.NodeID) bool {
-	cred, err := fo.peers.credential(ctx, upstream)
-	stored, readErr := fo.readAsPostgres(fo.peers.credentialPath(serverRoot))
-	return err == nil && readErr == nil && !bytes.Equal(stored, cred.RootPEM)
 }

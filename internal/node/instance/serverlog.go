@@ -7,6 +7,8 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -135,9 +137,46 @@ func (t *logTail) lines() []string {
 	return parts[:len(parts)-1]
 }
 
-// waitCancelled reports whether a log line shows a commit that returned without a standby's
-// acknowledgement. A wait that ends with its session returns nothing to the client.
-func waitCancelled(line string) bool {
-	const message = "canceling wait for synchronous replication"
-	return strings.Contains(line, "WARNING:  "+message) || strings.Contains(line, "WARNING:  01000: "+message) // log_error_verbosity = verbose
+var (
+	startupFailed = regexp.MustCompile(`startup process \(PID (\d+)\) (?:exited with exit code 1|was terminated)`)
+	logLevel      = regexp.MustCompile(`\b(LOG|FATAL|PANIC|DETAIL|HINT):  `)
+)
+
+// sessionErrors end one connection and say nothing about the server's exit.
+var sessionErrors = []string{"the database system is ", "terminating ", "pg_hba.conf rejects", "could not connect to the primary"}
+
+// fatalIn returns the last fatal error in a server's log with the lines that explain it, or "". It
+// prefers the lines of a failed startup process, then those of pid.
+func fatalIn(log, pid string) string {
+	if m := startupFailed.FindStringSubmatch(log); m != nil {
+		pid = m[1]
+	}
+	byPID := pid != "" && strings.Contains(log, "["+pid+"]") // depends on log_line_prefix
+	var notes, found []string
+	explains := false
+	for line := range strings.Lines(log) {
+		m := logLevel.FindStringSubmatchIndex(line)
+		if m == nil || byPID && !strings.Contains(line, "["+pid+"]") {
+			continue
+		}
+		switch level, text := line[m[2]:m[3]], strings.TrimSpace(line[m[1]:]); {
+		case strings.HasPrefix(text, "skipping missing configuration file"), strings.HasPrefix(text, "starting PostgreSQL"):
+		case level == "LOG":
+			notes, explains = append(notes, text), false
+		case level == "DETAIL" || level == "HINT":
+			if explains {
+				found = append(found, text)
+			}
+		case slices.ContainsFunc(sessionErrors, func(s string) bool { return strings.Contains(text, s) }):
+			explains = false
+		default:
+			found, explains = []string{level + ":  " + text}, true
+			if causeIsLoggedFirst.MatchString(text) {
+				found = append(found, notes[max(0, len(notes)-2):]...)
+			}
+		}
+	}
+	return strings.Join(found, "; ")
 }
+
+var causeIsLoggedFirst = regexp.MustCompile(`contains errors|could not load .*hba|could not create any`)

@@ -5,16 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
-	"path/filepath"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
@@ -33,20 +28,8 @@ func newSessions(en *env, pm *postmaster, failoverSQL []string) *sessions {
 	return &sessions{env: en, postmaster: pm, failoverSQL: failoverSQL}
 }
 
-// errNotRunning is returned where a running Postgres is needed.
-var errNotRunning = errors.New("postgres is not running")
-
 // connectTimeout bounds a login.
 const connectTimeout = 3 * time.Second
-
-// agentApplication is the application_name of the agent's local sessions.
-const agentApplication = "holdfast"
-
-// agentSettings needs a superuser, so a role that is none fails to log in. A locked catalog must
-// not look like a hung disk.
-func agentSettings(major int) pgsession.Settings {
-	return pgsession.Superuser(major).With("application_name", agentApplication, "lock_timeout", "250ms")
-}
 
 const queryTimeout = 5 * time.Second
 
@@ -113,21 +96,6 @@ func (ss *sessions) exec(ctx context.Context, sql string, args ...any) error {
 	})
 }
 
-func socketPath(dir string, port int) string {
-	return filepath.Join(dir, ".s.PGSQL."+strconv.Itoa(port))
-}
-
-// socketOf reads where a server listens from postmaster.pid.
-func socketOf(dir string) (socket string, port int) {
-	data, _ := os.ReadFile(filepath.Join(dir, "postmaster.pid"))
-	lines := strings.Split(string(data), "\n")
-	if len(lines) > 4 {
-		port, _ = strconv.Atoi(strings.TrimSpace(lines[3]))
-		socket = strings.TrimSpace(lines[4])
-	}
-	return socket, port
-}
-
 func sqlState(err error) string {
 	var pg *pgconn.PgError
 	if errors.As(err, &pg) {
@@ -141,18 +109,3 @@ var errNotListening = errors.New("the server is not listening")
 
 // cannotConnectNow is the SQLSTATE of a server that is starting, recovering or stopping.
 const cannotConnectNow = "57P03"
-
-// refusal classifies a connection error as starting or stopping, neither of which is a probe
-// failure. It relies on the forced lc_messages = C.
-func refusal(err error) cluster.Refusal {
-	var pg *pgconn.PgError
-	switch {
-	case errors.Is(err, errNotListening):
-		return cluster.RefusesStarting
-	case !errors.As(err, &pg) || pg.Code != cannotConnectNow:
-		return cluster.RefusesNone
-	case strings.Contains(pg.Message, "shutting down"):
-		return cluster.RefusesStopping
-	}
-	return cluster.RefusesStarting
-}

@@ -14,11 +14,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
-
-// roleRescue is a second superuser, for when users have locked or dropped roleAgent.
-const roleRescue = "holdfast_rescue"
 
 // login is a role and a database for the agent's sessions, which work in any database.
 type login struct{ role, database string }
@@ -167,7 +165,10 @@ func (ss *sessions) loginWaits(l login) bool {
 	})
 }
 
-// isStorageError reports whether an SQLSTATE means a full disk, an I/O error or corruption.
-func isStorageError(code string) bool {
-	return code == "53100" || strings.HasPrefix(code, "58") || code == "XX001" || code == "XX002"
+// lockedOut reports whether sessions.connect found no usable login.
+func lockedOut(err error) bool { return roleRefused(err) || databaseRefused(err) }
+
+// connectToInspect opens a session in a user's database, which waits for nobody.
+func connectToInspect(ctx context.Context, like *pgx.Conn, database string) (*pgx.Conn, error) {
+	return pgsession.OpenIn(ctx, like.Config(), database, "application_name", inspectApplication, "lock_timeout", "100ms", "statement_timeout", "2s")
 }

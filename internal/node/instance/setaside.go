@@ -2,10 +2,13 @@ package instance
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/dircheck"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
@@ -53,22 +56,6 @@ func SetAside(dataDir, suffix string) error {
 	return replaceMoved(dataDir, suffix)
 }
 
-// resolveDanglingSymlinks is resolveSymlinks for a link whose target may be missing.
-func resolveDanglingSymlinks(path string) string {
-	for range 40 { // the kernel's limit
-		path = resolveSymlinks(path)
-		target, err := os.Readlink(path)
-		if err != nil {
-			break
-		}
-		if !filepath.IsAbs(target) {
-			target = filepath.Join(filepath.Dir(path), target)
-		}
-		path = filepath.Clean(target)
-	}
-	return path
-}
-
 // replaceMoved creates an empty data directory, because postgres.data may be a link to it.
 func replaceMoved(dataDir, suffix string) error {
 	info, err := os.Stat(dataDir + suffix)
@@ -95,3 +82,14 @@ func FindSetAside(dataDir, prefix string) (found []string) {
 	}
 	return found
 }
+
+// explainRenameError explains why a data directory cannot be renamed.
+func explainRenameError(err error) error {
+	if errors.Is(err, unix.EBUSY) || errors.Is(err, unix.EXDEV) {
+		return fmt.Errorf("%w: the data directory is a mount point; set postgres.data to a subdirectory so that a clone can replace it", err)
+	}
+	return err
+}
+
+// SetAsideSuffix follows the name of a data directory that was set aside, and precedes the time.
+const SetAsideSuffix = ".set-aside-"

@@ -4,9 +4,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-
-	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 )
 
 func TestCheckSettings(t *testing.T) {
@@ -46,35 +43,6 @@ func TestCheckSettings(t *testing.T) {
 	}
 }
 
-var goodRules = []string{"", "# a comment", "host app app 10.0.0.0/8 scram-sha-256", "local all all peer", `hostssl "replication" app all scram-sha-256`,
-	"host all all 10.0.0.0 255.0.0.0 scram-sha-256 # theirs", `host "my db" "app one",app samenet md5`, "hostssl all all ::/0 md5", "host app, other app .example.com scram-sha-256",
-	"hostnossl all all fd00:: ffff:: reject", "host all all 127.0.0.1/32 trust", "host all all ::1/128 trust", "host all all samehost trust", "local all all trust",
-	"host all all app-1.example.com scram-sha-256", "local all +group peer"}
-
-// badRules the server itself does not take.
-var badRules = []string{"nonsense a b c", "host all", "hostx all all all scram-sha-256", "host all all 10.0.0.0/33 scram-sha-256",
-	"host all all 10.0.0.0 scram-sha-256", "host all all 10.0.0.0 255.0.0.300 scram-sha-256", "host all all 10.0.0.300 255.0.0.0 scram-sha-256", "host all all fd00:: 255.0.0.0 scram-sha-256",
-	"host all all ::/129 scram-sha-256", "host all all al/l scram-sha-256", "host all all 10.0.0.0/8 scram-sha-265", "host all all 10.0.0.0/8", "host all all 10.0.0.0/8 scram-sha-256 map",
-	"host all all 10.0.0.0/8 scram-sha-256 map=x", "host all all 10.0.0.0/8 peer", "host all all 10.0.0.0/8 cert", "local all all peer nonsense=1", `host "all all all scram-sha-256`,
-	"host all all all scram-sha-256 clientcert=verify-ca", "host all all 10.0.0.0 255.0.255.0 scram-sha-256x"}
-
-// refusedRules are good for the server, and not for us.
-var refusedRules = []string{"host all all 10.0.0/8 scram-sha-256", "host all all all trust", "host all all 10.0.0.0/8 trust", "host all all samenet trust", "hostssl all postgres 0.0.0.0/0 trust", "host all all 127.0.0.0/1 trust", "host all app app.example.com trust",
-	`host replication"" all all scram-sha-256`, "local all app,@file peer", "include other.conf", "host all all all scram-sha-256\nhost all all all scram-sha-256",
-	"hostssl all all ::/0 cert map=x", "hostssl all all all cert", "local all all peer map=x", "hostssl all all 0.0.0.0/0 scram-sha-256 clientcert=verify-full",
-	"host replication all all scram-sha-256", "host app,replication all all scram-sha-256"}
-
-func TestCheckHBA(t *testing.T) {
-	if p := CheckHBA(goodRules); len(p) > 0 {
-		t.Errorf("refused: %v", p)
-	}
-	for _, rule := range slices.Concat(badRules, refusedRules) {
-		if p := CheckHBA([]string{rule}); len(p) != 1 || p[0].Why == "" || p[0].Fix == "" {
-			t.Errorf("%q: %v", rule, p)
-		}
-	}
-}
-
 func TestCheckVersion(t *testing.T) {
 	for _, v := range [][2]int{{13, 21}, {14, 18}, {15, 13}, {15, 18}, {16, 9}, {17, 5}, {18, 0}} {
 		if err := CheckVersion(v[0], v[1]); err != nil {
@@ -102,7 +70,7 @@ func TestConf(t *testing.T) {
 			t.Errorf("%q became %q the second time", c[1], got)
 		}
 	}
-	text, gone := withoutSettings("# kept\nwork_mem = '1MB'\nSynchronous_Standby_Names = ''\nfsync='off'\nmax_wal_senders = '2'\nmax_replication_slots = '40'\nwal_level = 'minimal'\n", assemble(Config{}, osUser{}).config.conflicts)
+	text, gone := withoutSettings("# kept\nwork_mem = '1MB'\nSynchronous_Standby_Names = ''\nfsync='off'\nmax_wal_senders = '2'\nmax_replication_slots = '40'\nwal_level = 'minimal'\n", newPGConfig(&env{}, Own{}).conflicts)
 	if text != "# kept\nwork_mem = '1MB'\nmax_replication_slots = '40'\n" || !slices.Equal(gone, []string{ssnSetting, "fsync", "max_wal_senders", "wal_level"}) {
 		t.Errorf("scrubbed to %q, without %v", text, gone)
 	}
@@ -115,92 +83,13 @@ func TestConf(t *testing.T) {
 	}
 }
 
-func TestProcessTitles(t *testing.T) {
-	for title, want := range map[string]string{
-		"postgres: app shop 10.0.0.1(4711) idle":                                "app",
-		"postgres: app shop [local] idle in transaction":                        "app",
-		"postgres: app shop fe80::1(4711) SELECT":                               "app",
-		"postgres: main: app shop [local] idle":                                 "app",
-		"postgres: startup shop [local] idle":                                   "startup",
-		"postgres: walsender holdfast_replication 10.0.0.2(9) streaming 0/3000": roleReplication,
-		"postgres: walsender app shop 10.0.0.2(9) START_REPLICATION":            "app",
-		"postgres: holdfast postgres [local] idle":                              roleAgent,
-		"postgres: checkpointer ":                                               "",
-		"postgres: main: walwriter ":                                            "",
-		"postgres: startup recovering 000000010000000000000001":                 "",
-		"postgres: autovacuum launcher ":                                        "",
-		"postgres: walreceiver streaming 0/3000148":                             "",
-		"/usr/lib/postgresql/15/bin/postgres -D /data -c port=5432":             "",
-	} {
-		p := proc.Process{Title: title}
-		if user, _ := p.ClientUser(); user != want {
-			t.Errorf("%q serves %q, want %q", title, user, want)
-		}
-		if want := want == "app" || want == "startup"; isClient(p) != want {
-			t.Errorf("%q: client %v", title, isClient(p))
-		}
-	}
-}
-
-func TestRecordEnd(t *testing.T) {
-	const seg = 16 << 20
-	for _, c := range []struct {
-		at   uint64
-		size int
-		want uint64
-	}{
-		{0x1000028, 114, 0x10000A0},
-		{0x1001F88, 114, 0x1002000},
-		{0x1001F90, 114, 0x1002018 + 8},
-		{0x1FFFFF0, 114, 0x2000028 + 104},
-		{0x1000028, 8192 * 2, 0x1000028 + 8192*2 + 2*shortHead},
-	} {
-		if got := recordEnd(cluster.LSN(c.at), c.size, seg); got != cluster.LSN(c.want) {
-			t.Errorf("a record of %d bytes at %X ends at %X, want %X", c.size, c.at, got, c.want)
-		}
-	}
-	if n, err := recordSize("rmgr: XLOG        len (rec/tot):    114/   114, tx:          0, lsn: 0/01000028, prev 0/0, desc: CHECKPOINT_SHUTDOWN redo"); err != nil || n != 114 {
-		t.Errorf("%d, %v", n, err)
-	}
-	for _, bad := range []string{"", "rmgr: XLOG len (rec/tot): 114/ 114, desc: CHECKPOINT_ONLINE", "len (rec/tot): x/y, CHECKPOINT_SHUTDOWN"} {
-		if _, err := recordSize(bad); err == nil {
-			t.Errorf("%q is taken for a shutdown checkpoint", bad)
-		}
-	}
-}
-
-func TestSenderProof(t *testing.T) {
-	p := newSenderBarrier()
-	if !p.update(nil) {
-		t.Error("without senders, all are proved")
-	}
-	p = newSenderBarrier()
-	row := func(pid int32, priority int32, wait string, sent int64) senderRow {
-		return senderRow{pid, priority, wait, sent}
-	}
-	if p.update([]senderRow{row(1, 1, "", 10), row(2, 0, "", 10), row(3, 1, "WalSenderMain", 10)}) {
-		t.Error("a busy sender of SSN is taken for proved")
-	}
-	if p.update([]senderRow{row(1, 1, "", 20), row(4, 1, "", 1)}) {
-		t.Error("one move may be of the round that began before the signal")
-	}
-	if !p.update([]senderRow{row(1, 1, "", 30), row(4, 1, "", 1)}) {
-		t.Error("two moves are a whole round, and a new sender read the new settings")
-	}
-	p = newSenderBarrier()
-	p.update([]senderRow{row(1, 1, "", 10)})
-	if !p.update(nil) {
-		t.Error("a sender that is gone releases nobody")
-	}
-}
-
 func TestForcedValuesAreAccepted(t *testing.T) {
 	settings := map[string]string{"fsync": "on", "synchronous_commit": "TRUE", "ssl": "1", "restart_after_crash": "No",
 		"password_encryption": "SCRAM-SHA-256", "wal_sender_timeout": "5s", "wal_level": "Logical"}
 	if p := CheckSettings(settings, false); len(p) > 0 {
 		t.Errorf("refused: %v", p)
 	}
-	conf := assemble(Config{DataDir: t.TempDir(), Own: Own{Settings: settings}}, osUser{}).config.durableText(ssnBlockAll)
+	conf := newPGConfig(&env{cfg: envConfig{DataDir: t.TempDir()}}, Own{Settings: settings}).durableText(ssnBlockAll)
 	if settingIn(conf, "wal_level") != "logical" || settingIn(conf, "ssl") != "" {
 		t.Errorf("holdfast.conf:\n%s", conf)
 	}

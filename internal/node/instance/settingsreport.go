@@ -2,7 +2,6 @@ package instance
 
 import (
 	"context"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -103,24 +102,6 @@ func (sr *settingsReporter) ReportSettings(ctx context.Context, revision uint64)
 	r := sr.report(ctx)
 	r.ConfFile = sr.config.confFileSettings()
 	return r, err
-}
-
-// confFileSettings returns the settings in postgresql.conf and its includes, except those that
-// holdfast replaces with values of its own.
-func (cf *pgConfig) confFileSettings() map[string]string {
-	c := newConfFiles(cf.env, cf)
-	_ = cf.user.as(func() error { // what cannot be read is not listed
-		c.read(filepath.Join(cf.cfg.DataDir, "postgresql.conf"))
-		return nil
-	})
-	own, durable := cf.userConfig().Settings, cf.durableText(ssnBlockAll)
-	maps.DeleteFunc(c.values, func(name, value string) bool {
-		_, managed := managedProblem(name)
-		_, configured := own[name]
-		written := settingIn(durable, name)
-		return managed || !configured && written != "" && written != value
-	})
-	return c.values
 }
 
 // settingsSQL ignores pending_restart for a setting that was added and removed again, since

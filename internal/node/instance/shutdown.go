@@ -154,9 +154,3 @@ func recordEnd(at cluster.LSN, size int, segment cluster.LSN) cluster.LSN {
 		}
 	}
 }
-
-// parseLSN reads the X/X form.
-func parseLSN(s string) (cluster.LSN, error) {
-	l, err := wal.ParseLSN(s)
-	return cluster.LSN(l), err
-}

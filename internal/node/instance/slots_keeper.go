@@ -31,3 +31,11 @@ func (k *slotKeeper) maintain(ctx context.Context, c *pgx.Conn, f serverFacts) e
 
 // clearAlarms withdraws the alarms about the slots of a server that has stopped.
 func (k *slotKeeper) clearAlarms() { k.logical.report(nil, nil, nil) }
+
+// serverFacts describes the server at the start of a round.
+type serverFacts struct {
+	system       string
+	primary      bool
+	timeline     uint32 // being written or received; 0 without a stream
+	canSyncSlots bool
+}

@@ -5,14 +5,12 @@ import (
 	"errors"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance/logical"
-	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 )
 
 var (
@@ -20,9 +18,6 @@ var (
 	alarmSlotStale    = alarm.Define("slot-stale")
 	alarmSlotUnsynced = alarm.Define("slot-unsynced")
 )
-
-// slotSyncMajor is the first version that synchronizes logical slots to standbys.
-const slotSyncMajor = 17
 
 // slotSyncPatience covers Postgres's longest pause between synchronizations, 30 s, several times.
 const slotSyncPatience = 2 * time.Minute
@@ -90,12 +85,6 @@ func (ls *logicalSlots) report(lost, stale, unsynced []string) {
 	set(alarmSlotUnsynced, unsynced, "a failover to this standby would lose logical slots", "they need a running consumer, and wal_level = logical and hot_standby_feedback = on here")
 }
 
-// slotSync holds the permit's settings for slot synchronization.
-type slotSync struct {
-	Enabled bool   // sync_replication_slots
-	WaitFor string // synchronized_standby_slots
-}
-
 // configure makes consumers of failover slots wait for the synchronous standbys, so that none
 // gets ahead of the next primary. Postgres waits for every listed slot, so the list follows the
 // SSN, which a dead standby leaves. A standby lists all members, to be safe when it is promoted.
@@ -123,31 +112,4 @@ func (ls *logicalSlots) configure(inUse bool, f serverFacts, physical []memberSl
 	}
 	ls.postmaster.reload()
 	return nil
-}
-
-func (cf *pgConfig) slotSync() slotSync {
-	cf.mu.Lock()
-	defer cf.mu.Unlock()
-	return cf.permit.SlotSync
-}
-
-// streamDatabase returns the dbname of primary_conninfo. Only slot synchronization uses it.
-func (pc *peerClient) streamDatabase() string {
-	if pc.major >= slotSyncMajor {
-		return defaultLogin.database
-	}
-	return "replication"
-}
-
-// stopSlotSync ends the slot synchronization worker. A promotion waits for it, and it may be
-// waiting for the dead primary.
-func (pm *postmaster) stopSlotSync(s *server) {
-	if !pm.config.slotSync().Enabled {
-		return
-	}
-	for _, p := range proc.Children(pm.cfg.DataDir, s.PID) {
-		if proc.IsAuxiliary(p.Title, "slotsync worker") {
-			_ = proc.Signal(p, syscall.SIGTERM)
-		}
-	}
 }

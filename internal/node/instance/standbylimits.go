@@ -86,17 +86,3 @@ func (l *serverLimits) lostAtRestart(configured wal.Limits) string {
 	return "this primary inherited higher limits than it is configured with; its next restart lowers " + strings.Join(changes, ", ") +
 		": keep them with `holdfast config set`, or run `holdfast restart`"
 }
-
-// limitsTooLow reports whether the last server, running or not, met WAL that it cannot replay with
-// its limits.
-func (pm *postmaster) limitsTooLow() bool {
-	pm.procMu.Lock()
-	s := pm.srv
-	pm.procMu.Unlock()
-	if s == nil || s.limits.Load() == nil {
-		return false
-	}
-	primary, _ := wal.ReadLimits(pm.cfg.DataDir)
-	need, _ := s.limits.Load().restartNeed(primary)
-	return need == cluster.RestartRequired
-}

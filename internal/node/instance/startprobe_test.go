@@ -32,13 +32,13 @@ func TestStartProbe(t *testing.T) {
 		{"unix_socket_group", "absent-group", "absent-group"},
 		{"lc_monetary", "xx_XX.UTF-8", "lc_monetary"},
 	} {
-		got := errorText(newStartProbe(i.env, nextStart(i.env, Own{Settings: map[string]string{c[0]: c[1]}}), i.postmaster.runningPID()).run(t.Context()))
+		got := textOf(newStartProbe(i.env, nextStart(i.env, Own{Settings: map[string]string{c[0]: c[1]}}), i.postmaster.runningPID()).run(t.Context()))
 		if !strings.Contains(got, c[2]) || (got == "") != (c[2] == "") {
 			t.Errorf("%s = %s: got %q, want %q", c[0], c[1], got, c[2])
 		}
 	}
 	if !hostmemory.Read(os.DirFS("/"), 0, 0).HugePool {
-		if got := errorText(newStartProbe(i.env, nextStart(i.env, Own{Settings: map[string]string{"huge_pages": "on"}}), i.postmaster.runningPID()).run(t.Context())); !strings.Contains(got, "huge pages") {
+		if got := textOf(newStartProbe(i.env, nextStart(i.env, Own{Settings: map[string]string{"huge_pages": "on"}}), i.postmaster.runningPID()).run(t.Context())); !strings.Contains(got, "huge pages") {
 			t.Errorf("huge_pages = on: got %q", got)
 		}
 	}
@@ -47,7 +47,7 @@ func TestStartProbe(t *testing.T) {
 		t.Errorf("config set max_wal_size=16: %v, %v", problems, err)
 	}
 	p.exec("a", "ALTER SYSTEM SET max_wal_size = 16")
-	if got := errorText(i.CheckRestart(t.Context())); !strings.Contains(got, "at least twice") {
+	if got := textOf(i.CheckRestart(t.Context())); !strings.Contains(got, "at least twice") {
 		t.Errorf("after ALTER SYSTEM: got %q", got)
 	}
 	if left, _ := filepath.Glob(filepath.Join(i.cfg.RunDir, "start-probe-*")); len(left) > 1 { // the checker's may be in use
@@ -68,7 +68,14 @@ func TestCheckBeforeTheFirstStart(t *testing.T) {
 		t.Errorf("a rule for TLS: %v", err)
 	}
 	cfg.Settings["ssl_ciphers"] = "absent"
-	if got := errorText(CheckFiles(t.Context(), cfg)); !strings.Contains(got, "cipher") {
+	if got := textOf(CheckFiles(t.Context(), cfg)); !strings.Contains(got, "cipher") {
 		t.Errorf("an unknown cipher: got %q", got)
 	}
+}
+
+func textOf(err error) string {
+	if err == nil {
+		return ""
+	}
+	return err.Error()
 }

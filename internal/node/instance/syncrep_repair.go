@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"syscall"
 	"time"
 
@@ -136,4 +137,11 @@ func (sr *syncReplication) cancelledWaits() int {
 	sr.mu.Lock()
 	defer sr.mu.Unlock()
 	return sr.cancelled
+}
+
+// waitCancelled reports whether a log line shows a commit that returned without a standby's
+// acknowledgement. A wait that ends with its session returns nothing to the client.
+func waitCancelled(line string) bool {
+	const message = "canceling wait for synchronous replication"
+	return strings.Contains(line, "WARNING:  "+message) || strings.Contains(line, "WARNING:  01000: "+message) // log_error_verbosity = verbose
 }

@@ -93,9 +93,6 @@ func TestThrottleIgnoresStandbysThatItCannotHelp(t *testing.T) {
 	if run(20, 1<<20) == 0 || state.step(m.now, time.Second, nil) != 0 {
 		t.Error("the delay does not return with replay, or stays without a standby")
 	}
-	if p := (permit{CommitDelay: 195 * time.Microsecond}); parsePermit(p.text()) != p {
-		t.Error("the next agent would not withdraw the delay")
-	}
 }
 
 func TestSlowReplayEndsOnlyWithProof(t *testing.T) {

@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -169,30 +168,6 @@ func (wf *walFiles) consistencyUnreachable(rep wal.Report) bool {
 	}
 	_, common, diverged := cluster.Locate(chain, h, rep.MinRecovery)
 	return common < len(chain) && (common == 0 || diverged) // otherwise chain may just be stale
-}
-
-// historyCache keeps the histories of timelines: a history file never changes.
-type historyCache map[cluster.Timeline][]cluster.Branch
-
-// of returns the history of the timeline in a WAL file name.
-func (h *historyCache) of(dir, walFile string) ([]cluster.Branch, error) {
-	n, err := strconv.ParseUint(walFile[:min(8, len(walFile))], 16, 32)
-	if err != nil {
-		return nil, err
-	}
-	tl := cluster.Timeline(n)
-	if b, ok := (*h)[tl]; ok {
-		return b, nil
-	}
-	b, err := readHistory(filepath.Join(dir, "pg_wal"), tl)
-	if err != nil {
-		return nil, err
-	}
-	if *h == nil {
-		*h = historyCache{}
-	}
-	(*h)[tl] = b
-	return b, nil
 }
 
 // readHistory reads a timeline's history file; the first timeline has none.

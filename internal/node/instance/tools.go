@@ -10,11 +10,13 @@ import (
 	"path/filepath"
 	"regexp"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
@@ -100,32 +102,6 @@ func (en *env) version(ctx context.Context) (major, minor int, err error) {
 	return major, minor, nil
 }
 
-// singleUserIn runs statements, one per line, in single-user mode with local commits. It also
-// performs crash recovery.
-func singleUserIn(ctx context.Context, en *env, database, sql string) error {
-	args := append([]string{"--single", "-D", en.cfg.DataDir}, agentSettings(en.major).SingleUserArgs()...)
-	args = append(args, startLimits(en).args()...)
-	// Keep all WAL: a following pg_rewind needs a checkpoint before the fork.
-	for _, kv := range []string{keepSetting + "=" + keepAll, "log_min_messages=warning", "log_destination=stderr", "logging_collector=off", "fsync=on",
-		"data_directory=" + en.cfg.DataDir, "hba_file=" + filepath.Join(en.cfg.DataDir, "pg_hba.conf"), "ident_file=" + filepath.Join(en.cfg.DataDir, "pg_ident.conf")} {
-		args = append(args, "-c", kv)
-	}
-	c := en.command(ctx, "postgres", append(args, database)...)
-	c.Stdin = strings.NewReader(sql)
-	var complaint bytes.Buffer
-	c.Stderr = &complaint
-	err := run(c)
-	for line := range strings.Lines(complaint.String()) {
-		if strings.Contains(line, "ERROR:") || strings.Contains(line, "FATAL:") {
-			return errors.New(strings.TrimSpace(line))
-		}
-	}
-	if err != nil {
-		return fmt.Errorf("postgres --single: %w: %s", err, lastLines(complaint.String(), 3))
-	}
-	return nil
-}
-
 // effectiveSetting asks postgres -C for a setting, so that includes count.
 func (en *env) effectiveSetting(ctx context.Context, name string) (string, error) {
 	out, err := en.output(en.command(ctx, "postgres", "-D", en.cfg.DataDir, "-c", "data_directory="+en.cfg.DataDir, "-C", name))
@@ -134,9 +110,6 @@ func (en *env) effectiveSetting(ctx context.Context, name string) (string, error
 	}
 	return strings.TrimSpace(string(out)), nil
 }
-
-// distributionConfs is where Debian's clusters have their settings.
-var distributionConfs = "/etc/postgresql/*/*/postgresql.conf"
 
 // controlData returns the output of pg_controldata by label.
 func (en *env) controlData(ctx context.Context) (map[string]string, error) {
@@ -164,4 +137,11 @@ func (en *env) systemIdentifier(ctx context.Context) (string, error) {
 		return "", fmt.Errorf("the control file of %s has no system identifier", en.cfg.DataDir)
 	}
 	return id, nil
+}
+
+// waldump runs pg_waldump on the segments from first to last. Without their names it would take the
+// segment size from any file in pg_wal, and fail if that is a preallocated one.
+func (en *env) waldump(ctx context.Context, first, last wal.Segment, flags ...string) ([]byte, error) {
+	args := slices.Concat(flags, []string{"-p", filepath.Join(en.cfg.DataDir, "pg_wal"), first.Name(), last.Name()})
+	return en.output(en.command(ctx, "pg_waldump", args...))
 }

@@ -5,12 +5,7 @@ import (
 	"fmt"
 
 	"github.com/jackc/pgx/v5"
-
-	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
-
-// inspectApplication names sessions that visit each database. The maintainer would end the agent's own there.
-const inspectApplication = "holdfast.inspect"
 
 const unloggedSQL = `SELECT format('%I.%I', nspname, relname), format('%I.%I.%I', current_database(), nspname, relname)
 FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
@@ -45,11 +40,6 @@ func (db *databases) unloggedTables(ctx context.Context, all bool) (tables []str
 		}
 	}
 	return tables, nil
-}
-
-// connectToInspect opens a session in a user's database, which waits for nobody.
-func connectToInspect(ctx context.Context, like *pgx.Conn, database string) (*pgx.Conn, error) {
-	return pgsession.OpenIn(ctx, like.Config(), database, "application_name", inspectApplication, "lock_timeout", "100ms", "statement_timeout", "2s")
 }
 
 func unloggedIn(ctx context.Context, like *pgx.Conn, database string, all bool) (tables []string, err error) {

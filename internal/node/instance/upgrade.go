@@ -34,16 +34,6 @@ type Conversion struct {
 	links  bool // some standby can link its files
 }
 
-// sibling returns the environment of another data directory.
-func (en *env) sibling(dir, bin string, major int) *env {
-	cfg := en.cfg
-	cfg.BinDir, cfg.DataDir, cfg.ClusterMajor = bin, dir, 0
-	return &env{cfg: cfg, log: en.log, user: en.user, ctx: en.ctx, major: major}
-}
-
-// Major returns the major version of the programs that the instance runs.
-func (i *Instance) Major() int { return i.major }
-
 // initdb creates a new directory with the old one's options and configuration.
 func (c *Conversion) initdb(ctx context.Context, next *env) error {
 	old := c.old

@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -25,29 +24,9 @@ import (
 func (sa *stagingArea) upgradeDir() string       { return sa.cfg.DataDir + ".holdfast-upgrade" }
 func (sa *stagingArea) rehearsalDir() string     { return sa.upgradeDir() + "-check" }
 func (sa *stagingArea) upgradeSocketDir() string { return filepath.Join(sa.cfg.RunDir, "upgrade") }
-func (up *upgrader) upgradeLogPath() string      { return filepath.Join(up.cfg.StateDir, "pg_upgrade.log") }
 
 // convertingPath exists while pg_upgrade may be using the data directory.
 func (sa *stagingArea) convertingPath() string { return filepath.Join(sa.cfg.StateDir, "converting") }
-
-// majorIn returns the major version of a data directory, or 0.
-func majorIn(dir string) int {
-	b, _ := os.ReadFile(filepath.Join(dir, "PG_VERSION"))
-	major, _ := strconv.Atoi(strings.TrimSpace(string(b)))
-	return major
-}
-
-// hasOtherMajor reports whether an upgrade, or its rollback, has left the data directory behind.
-func (dd *dataDirectory) hasOtherMajor() bool {
-	if dd.cfg.ClusterMajor == 0 {
-		return false
-	}
-	have := majorIn(dd.cfg.DataDir)
-	return have != 0 && have != dd.cfg.ClusterMajor
-}
-
-// HasOtherMajor reports whether the data directory waits to be replaced after an upgrade.
-func (dd *dataDirectory) HasOtherMajor() bool { return dd.hasOtherMajor() }
 
 // releaseOldDirectory undoes what pg_upgrade did to the data directory.
 func (sa *stagingArea) releaseOldDirectory() error {
@@ -177,4 +156,25 @@ func tablespaceCopies(dir string, major int) (paths []string) {
 		}
 	}
 	return paths
+}
+
+// linkedDir shares its tables with the data directory, so nothing may write to them.
+func (sa *stagingArea) linkedDir() string { return sa.upgradeDir() + "-link" }
+
+// linkSetPath exists whenever linkset.Slot may. It is empty unless the set is complete.
+func (sa *stagingArea) linkSetPath() string { return sa.upgradeDir() + "-files" }
+
+func (sa *stagingArea) rehearsalDirs() (from, to string) {
+	return filepath.Join(sa.rehearsalDir(), "old"), filepath.Join(sa.rehearsalDir(), "new")
+}
+
+func (sa *stagingArea) discardRehearsal() error {
+	from, to := sa.rehearsalDirs()
+	if err := stopServersIn(from); err != nil {
+		return err
+	}
+	if err := stopServersIn(to); err != nil {
+		return err
+	}
+	return os.RemoveAll(sa.rehearsalDir())
 }

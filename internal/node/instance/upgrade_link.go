@@ -28,8 +28,6 @@ import (
 type LinkSetFunc func(ctx context.Context, of cluster.NodeID) (io.ReadCloser, error)
 
 const (
-	// replayPatience is how long replay may stand still before FlushReplay gives up.
-	replayPatience = 3 * time.Second
 	// upstreamStartWait covers the start of the upgraded primary, which begins with this agent's.
 	upstreamStartWait = 10 * time.Second
 	// linkTries bounds the attempts that fail for a reason which may pass.
@@ -37,29 +35,6 @@ const (
 	// trialStartTimeout bounds the start of a linked directory, which has no WAL to replay.
 	trialStartTimeout = time.Minute
 )
-
-// FlushReplay lets a standby replay what it has received, and write that to its tables' files.
-// A shutdown is then quick and clean.
-func (lc *lifecycle) FlushReplay(ctx context.Context) error {
-	err := lc.sessions.withNew(ctx, func(c *pgx.Conn) error {
-		var target, last int64
-		err := c.QueryRow(ctx, "SELECT coalesce(pg_last_wal_receive_lsn() - '0/0', 0)::bigint").Scan(&target)
-		for movedAt := time.Now(); err == nil; wait.Sleep(ctx, 20*time.Millisecond) {
-			var replayed int64
-			if err = c.QueryRow(ctx, "SELECT (pg_last_wal_replay_lsn() - '0/0')::bigint").Scan(&replayed); replayed > last {
-				last, movedAt = replayed, time.Now()
-			}
-			if last >= target || time.Since(movedAt) > replayPatience {
-				break
-			}
-		}
-		return err
-	})
-	if err != nil {
-		return err
-	}
-	return lc.checkpoint(ctx)
-}
 
 // linkProgress is the rebuilder's memory of its attempts. It requires the staging area's lock.
 type linkProgress struct {
@@ -188,14 +163,11 @@ func (rb *rebuilder) checkLink(source change.LinkSource, upstream cluster.Member
 	if err != nil {
 		return err
 	}
-	own := stoppedAt(control, wal.ShutDownInRecovery)
+	own := linkset.StoppedAt(control, wal.ShutDownInRecovery)
 	own.Clean = own.Clean && !rb.data.rewindInterrupted() && !exists(filepath.Join(dir, "backup_label"))
 	return change.CheckLink(change.LinkFacts{Source: source, Upstream: upstream, Own: own,
 		Sound: rb.agent.Sound != 0 && rb.agent.Sound == directoryIncarnation(dir)})
 }
-
-// linkedDir shares its tables with the data directory, so nothing may write to them.
-func (sa *stagingArea) linkedDir() string { return sa.upgradeDir() + "-link" }
 
 // discardLinked removes an unfinished attempt. Its stages go with the next plan.
 func (rb *rebuilder) discardLinked() error {
@@ -277,7 +249,7 @@ func (rb *rebuilder) copyLinkSlot(ctx context.Context, on cloneSource, slot stri
 		return fmt.Errorf("%w: %w", errInterrupted, err)
 	}
 	defer closeConn(c)
-	if _, err := c.Exec(ctx, "SELECT pg_catalog.pg_copy_physical_replication_slot($1, $2)", linkSlot, slot); err != nil {
+	if _, err := c.Exec(ctx, "SELECT pg_catalog.pg_copy_physical_replication_slot($1, $2)", linkset.Slot, slot); err != nil {
 		return fmt.Errorf("reserve the WAL since the upgrade: %w", err)
 	}
 	return nil

@@ -20,12 +20,6 @@ import (
 
 // This file is the primary's part in linking its standbys. upgrade_link.go has theirs.
 
-// linkSlot retains the new version's WAL from its beginning, for standbys that link later.
-const linkSlot = "holdfast_upgrade"
-
-// linkSetPath exists whenever linkSlot may. It is empty unless the set is complete.
-func (sa *stagingArea) linkSetPath() string { return sa.upgradeDir() + "-files" }
-
 // LinkStandbys makes Run keep the files with which standbys can link their data.
 func (c *Conversion) LinkStandbys() { c.links = true }
 
@@ -43,7 +37,7 @@ func (c *Conversion) surveyForLinks() *linkOrigin {
 	old, o := c.old, &linkOrigin{}
 	report, err := wal.Inspect(old.cfg.DataDir, wal.Options{})
 	if err == nil {
-		o.stopped = stoppedAt(report.Control, wal.ShutDown)
+		o.stopped = linkset.StoppedAt(report.Control, wal.ShutDown)
 		o.stopped.End = report.End
 		err = old.user.as(func() (err error) {
 			o.files, err = linkset.Survey(old.cfg.DataDir, old.major)
@@ -55,10 +49,6 @@ func (c *Conversion) surveyForLinks() *linkOrigin {
 		return nil
 	}
 	return o
-}
-
-func stoppedAt(c wal.Control, clean wal.State) change.Stopped {
-	return change.Stopped{System: c.System, Clean: c.State == clean, Checkpoint: c.Checkpoint, Timeline: c.Timeline, End: c.MinRecovery, Checksums: c.Checksums}
 }
 
 // keepLinkSet fails only if the new directory is unusable. Without a set, the standbys clone.
@@ -75,7 +65,7 @@ func (c *Conversion) keepLinkSet(ctx context.Context, job pgupgrade.Job, files l
 	if err := atomicfile.SyncDir(filepath.Dir(f.Name())); err != nil {
 		return err
 	}
-	if err := job.PrepareForStandbys(ctx, linkSlot); err != nil {
+	if err := job.PrepareForStandbys(ctx, linkset.Slot); err != nil {
 		return err
 	}
 	err = old.user.as(func() error { return files.Write(f, next.cfg.DataDir, next.major, source) })
@@ -111,7 +101,7 @@ func (up *upgrader) DiscardLinkSet(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	err := up.sessions.withNew(ctx, func(c *pgx.Conn) error {
-		_, err := c.Exec(ctx, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1", linkSlot)
+		_, err := c.Exec(ctx, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1", linkset.Slot)
 		return err
 	})
 	if err != nil {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -24,21 +23,6 @@ type Rehearsed struct {
 	Copies       bool     `json:"copies,omitempty"`        // the upgrade copies the files, to rebuild indexes
 	ReindexBytes int64    `json:"reindex_bytes,omitempty"` // that this reads
 	Notes        []string `json:"notes,omitempty"`         // about those indexes
-}
-
-func (sa *stagingArea) rehearsalDirs() (from, to string) {
-	return filepath.Join(sa.rehearsalDir(), "old"), filepath.Join(sa.rehearsalDir(), "new")
-}
-
-func (sa *stagingArea) discardRehearsal() error {
-	from, to := sa.rehearsalDirs()
-	if err := stopServersIn(from); err != nil {
-		return err
-	}
-	if err := stopServersIn(to); err != nil {
-		return err
-	}
-	return os.RemoveAll(sa.rehearsalDir())
 }
 
 // rehearse upgrades a copy of the primary's schema, exactly as Run would upgrade the real directory.

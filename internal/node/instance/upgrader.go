@@ -1,5 +1,9 @@
 package instance
 
+import (
+	"path/filepath"
+)
+
 // upgrader checks and converts this member's data directory in a major upgrade.
 type upgrader struct {
 	*env
@@ -18,3 +22,5 @@ func newUpgrader(en *env, config *pgConfig, pm *postmaster, ss *sessions, walCac
 	return &upgrader{env: en, config: config, postmaster: pm, sessions: ss, walCache: walCache,
 		staging: area, databases: db, work: work}
 }
+
+func (up *upgrader) upgradeLogPath() string { return filepath.Join(up.cfg.StateDir, "pg_upgrade.log") }

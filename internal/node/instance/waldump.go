@@ -3,8 +3,6 @@ package instance
 import (
 	"context"
 	"fmt"
-	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -88,13 +86,6 @@ func (wc *walCache) runWaldump(ctx context.Context, d walRange) (at cluster.LSN,
 		return at, err
 	}
 	return 0, fmt.Errorf("read WAL from %s to %s: %w", wal.Text(d.from), wal.Text(d.to), err)
-}
-
-// waldump runs pg_waldump on the segments from first to last. Without their names it would take the
-// segment size from any file in pg_wal, and fail if that is a preallocated one.
-func (en *env) waldump(ctx context.Context, first, last wal.Segment, flags ...string) ([]byte, error) {
-	args := slices.Concat(flags, []string{"-p", filepath.Join(en.cfg.DataDir, "pg_wal"), first.Name(), last.Name()})
-	return en.output(en.command(ctx, "pg_waldump", args...))
 }
 
 // waldumpStop parses the position from "error in WAL record at 0/3000148: …".

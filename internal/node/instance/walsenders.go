@@ -2,12 +2,10 @@ package instance
 
 import (
 	"context"
-	"sync"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 // sendersSQL reports 0 until a standby's first reply. Its positions are NULL then, and least()
@@ -68,41 +66,4 @@ func (sr *syncReplication) terminateSenders(x cluster.EndSenders) task {
 		sr.pollNow()
 		return cluster.Done{OK: err == nil}
 	}}
-}
-
-// flushTracker rounds flush positions down to record boundaries. A position on a page boundary
-// may be inside a record that is never completed, and a node seen there would later appear to
-// have lost WAL.
-type flushTracker struct {
-	mu      sync.Mutex
-	of      *server
-	flushed cluster.LSN
-	senders map[cluster.Member]cluster.LSN
-}
-
-// end returns the primary's end of WAL and adjusts senders in place: a position on a page
-// boundary keeps its previous value. Senders are sampled later than flushed, so they can raise
-// the result.
-func (x *flushTracker) end(s *server, flushed cluster.LSN, senders []cluster.Sender) cluster.LSN {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	if x.of != s {
-		x.of, x.flushed, x.senders = s, 0, map[cluster.Member]cluster.LSN{}
-	}
-	if flushed%wal.PageSize != 0 || x.flushed == 0 {
-		x.flushed = flushed
-	}
-	end := x.flushed
-	for n := range senders {
-		w := &senders[n]
-		if !w.Named || w.Flush == 0 { // no reply yet, and an earlier stream's position may be stale
-			continue
-		}
-		if w.Flush%wal.PageSize != 0 {
-			x.senders[w.Member] = w.Flush
-		}
-		w.Flush = x.senders[w.Member]
-		end = max(end, w.Flush)
-	}
-	return end
 }

@@ -14,6 +14,8 @@ import (
 	"github.com/klauspost/compress/zstd"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
@@ -148,4 +150,12 @@ func extractFile(path string, from io.Reader, flushes *errgroup.Group) error {
 	}
 	flushes.Go(func() error { return cmp.Or(f.Sync(), f.Close()) })
 	return nil
+}
+
+// Slot retains the new version's WAL from its beginning, for standbys that link later.
+const Slot = "holdfast_upgrade"
+
+// StoppedAt describes a data directory by its pg_control. clean is the state after a shutdown in its role.
+func StoppedAt(c wal.Control, clean wal.State) change.Stopped {
+	return change.Stopped{System: c.System, Clean: c.State == clean, Checkpoint: c.Checkpoint, Timeline: c.Timeline, End: c.MinRecovery, Checksums: c.Checksums}
 }

@@ -1,10 +1,6 @@
 package instance
 
 import (
-	"os"
-	"os/exec"
-	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -41,18 +37,39 @@ func TestQuorumLSN(t *testing.T) {
 	}
 }
 
-func TestArchiveCommandAcceptsIdenticalFile(t *testing.T) {
-	for _, command := range []string{"test ! -f a-%f && cp %p a-%f", `[ ! -e "a %f.gz" ] && gzip <%p >"a %f.gz"`} {
-		dir := t.TempDir()
-		for i, contents := range []string{"same", "same", "other"} {
-			if err := os.WriteFile(filepath.Join(dir, "wal"), []byte(contents), 0o600); err != nil {
-				t.Fatal(err)
-			}
-			cmd := exec.CommandContext(t.Context(), "sh", "-c", strings.NewReplacer("%f", "01", "%p", "wal").Replace(wrapArchiveCommand(command)))
-			cmd.Dir = dir
-			if out, err := cmd.CombinedOutput(); (err == nil) != (contents == "same") {
-				t.Errorf("%s, run %d: %v %s", command, i+1, err, out)
-			}
+func TestWaitCancelled(t *testing.T) {
+	for line, want := range map[string]bool{
+		"2026-01-01 10:00:00 UTC [7] WARNING:  canceling wait for synchronous replication due to user request":                                         true,
+		"2026-01-01 10:00:00 UTC [7] WARNING:  canceling the wait for synchronous replication and terminating connection due to administrator command": false,
+		"2026-01-01 10:00:00 UTC [7] LOG:  canceling wait for synchronous replication":                                                                 false,
+	} {
+		if got := waitCancelled(line); got != want {
+			t.Errorf("%q: %t", line, got)
 		}
+	}
+}
+
+func TestSenderProof(t *testing.T) {
+	p := newSenderBarrier()
+	if !p.update(nil) {
+		t.Error("without senders, all are proved")
+	}
+	p = newSenderBarrier()
+	row := func(pid int32, priority int32, wait string, sent int64) senderRow {
+		return senderRow{pid, priority, wait, sent}
+	}
+	if p.update([]senderRow{row(1, 1, "", 10), row(2, 0, "", 10), row(3, 1, "WalSenderMain", 10)}) {
+		t.Error("a busy sender of SSN is taken for proved")
+	}
+	if p.update([]senderRow{row(1, 1, "", 20), row(4, 1, "", 1)}) {
+		t.Error("one move may be of the round that began before the signal")
+	}
+	if !p.update([]senderRow{row(1, 1, "", 30), row(4, 1, "", 1)}) {
+		t.Error("two moves are a whole round, and a new sender read the new settings")
+	}
+	p = newSenderBarrier()
+	p.update([]senderRow{row(1, 1, "", 10)})
+	if !p.update(nil) {
+		t.Error("a sender that is gone releases nobody")
 	}
 }

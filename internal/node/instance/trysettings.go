@@ -1,0 +1,90 @@
+package instance
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/pgsettings"
+)
+
+// TrySettings returns this host's objections to next as the cluster-wide settings. It leaves
+// the running server alone. An error means that the check could not be made.
+func (sr *settingsReporter) TrySettings(ctx context.Context, next cluster.Settings) (problems []string, err error) {
+	for _, p := range append(CheckSettings(next.Values, false), CheckHBA(next.HBA)...) {
+		p.Name = pgsettings.Redact(p.Name)
+		problems = append(problems, p.String())
+	}
+	for _, name := range []string{"pre_auth_delay", "post_auth_delay", "transaction_read_only", "transaction_isolation"} {
+		if _, ok := next.Values[name]; ok {
+			problems = append(problems, name+": it would disrupt the agent's connections on every member. "+fixRemove)
+		}
+	}
+	if len(problems) > 0 {
+		return problems, nil
+	}
+	return sr.tryStart(ctx, sr.config.nodeConfig().with(next))
+}
+
+// TryNodeConfig says why Postgres would not start with next from node.yaml, or returns nil.
+func (sr *settingsReporter) TryNodeConfig(ctx context.Context, next Own) error {
+	if all := append(CheckSettings(next.Settings, sr.cfg.Reader), CheckHBA(next.HBA)...); len(all) > 0 {
+		return errors.New(pgsettings.Redact(all[0].String()))
+	}
+	problems, err := sr.tryStart(ctx, next.with(sr.ClusterSettings()))
+	if len(problems) > 0 {
+		return errors.New(strings.Join(problems, "; "))
+	}
+	return err
+}
+
+// tryStart probes a start with own, and also logs in to an empty server if that can find more.
+func (sr *settingsReporter) tryStart(ctx context.Context, own Own) (problems []string, err error) {
+	rejected, err := rejectedSettings(ctx, sr.env, own.Settings)
+	for _, r := range rejected {
+		problems = append(problems, r.Reason)
+	}
+	if err != nil || len(problems) > 0 {
+		return problems, err
+	}
+	if !exists(commandLineSettings["ssl_key_file"](sr.env)) { // no start since the host booted
+		if err := sr.certs.writeServerFiles(); err != nil {
+			return nil, err
+		}
+	}
+	probed := sr.data.hasUsableData()
+	if probed {
+		if err := newStartProbe(sr.env, nextStart(sr.env, own), sr.postmaster.runningPID()).run(ctx); errors.Is(err, errProbeFailed) {
+			return nil, err
+		} else if err != nil {
+			return []string{err.Error()}, nil //nolint:nilerr // a rejected setting is the result
+		}
+		if !sr.needsTrial(ctx, own) {
+			return nil, nil
+		}
+	}
+	return runTrial(ctx, sr.env, own, probed)
+}
+
+// needsTrial reports whether next changes more than numbers, booleans and enums that a reload
+// applies. Parsing and a startProbe validate those completely.
+func (sr *settingsReporter) needsTrial(ctx context.Context, next Own) bool {
+	now := sr.config.userConfig()
+	var changed []string
+	for name := range pgsettings.Merge(now.Settings, next.Settings) {
+		_, had := now.Settings[name]
+		if !had || now.Settings[name] != next.Settings[name] {
+			changed = append(changed, name)
+		}
+	}
+	var simple int
+	err := sr.sessions.withNew(ctx, func(c *pgx.Conn) error {
+		return c.QueryRow(ctx, `SELECT count(*) FROM pg_settings WHERE name = ANY($1)
+			AND vartype <> 'string' AND context <> 'postmaster' AND name !~ '^ssl|[.]'`, changed).Scan(&simple)
+	})
+	return err != nil || simple < len(changed) || slices.ContainsFunc(next.HBA, func(rule string) bool { return !slices.Contains(now.HBA, rule) })
+}
