@@ -12,6 +12,8 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/certs"
+	"github.com/holdfast-db/holdfast/internal/node/instance/instancetest"
 )
 
 func (p *testNode) openDoor(t testing.TB) {
@@ -140,11 +142,11 @@ func TestRules(t *testing.T) {
 	t.Parallel()
 	_, p := startedPrimary(t)
 	c := p.agent(t)
-	for n, rule := range append(instance.GoodRules, instance.BadRules...) {
+	for n, rule := range append(instancetest.GoodRules, instancetest.BadRules...) {
 		must(t, os.WriteFile(p.cfg.RunDir+"/pg_hba.conf", []byte(rule+"\n"), 0o644))
 		var why string
 		must(t, c.QueryRow(t.Context(), "SELECT coalesce(string_agg(error, '; '), '') FROM pg_hba_file_rules").Scan(&why))
-		if good := n < len(instance.GoodRules); (why == "") != good {
+		if good := n < len(instancetest.GoodRules); (why == "") != good {
 			t.Errorf("%q: the server says %q", rule, why)
 		}
 	}
@@ -191,7 +193,7 @@ func TestRoles(t *testing.T) {
 	must(t, err)
 	other, err := q.Issue("b")
 	must(t, err)
-	replication := func(c instance.Credential, name, user string) error {
+	replication := func(c certs.Credential, name, user string) error {
 		conn, err := pgx.Connect(t.Context(), fmt.Sprintf("host=127.0.0.1 port=%d user=%s dbname=postgres replication=true ", p.cfg.Port, user)+n.credentialFiles(name, c))
 		if err == nil {
 			_ = conn.Close(t.Context())
@@ -204,11 +206,11 @@ func TestRoles(t *testing.T) {
 	if err := replication(mine, "mine", "postgres"); err == nil {
 		t.Error("it admits another role")
 	}
-	crossed := instance.Credential{CertPEM: other.CertPEM, KeyPEM: other.KeyPEM, RootPEM: mine.RootPEM}
+	crossed := certs.Credential{CertPEM: other.CertPEM, KeyPEM: other.KeyPEM, RootPEM: mine.RootPEM}
 	if err := replication(crossed, "crossed", "holdfast_replication"); err == nil {
 		t.Error("the credential of another node admits here")
 	}
-	if err := replication(instance.Credential{CertPEM: mine.CertPEM, KeyPEM: mine.KeyPEM, RootPEM: other.RootPEM}, "server", "holdfast_replication"); err == nil {
+	if err := replication(certs.Credential{CertPEM: mine.CertPEM, KeyPEM: mine.KeyPEM, RootPEM: other.RootPEM}, "server", "holdfast_replication"); err == nil {
 		t.Error("another node's server passes for this one")
 	}
 	if _, err := os.Stat(p.cfg.DataDir + "/server.key"); err == nil {

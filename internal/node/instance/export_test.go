@@ -3,6 +3,10 @@ package instance
 import (
 	"context"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
+	"github.com/holdfast-db/holdfast/internal/node/instance/syncrep"
 )
 
 // Probe is one write probe.
@@ -12,29 +16,23 @@ func (i *Instance) Probe(ctx context.Context) bool {
 
 // SetDistribution says where Debian's clusters have their settings.
 func SetDistribution(glob string) (undo func()) {
-	was := DistributionConfs
-	DistributionConfs = glob
-	return func() { DistributionConfs = was }
+	was := datadir.DistributionConfs
+	datadir.DistributionConfs = glob
+	return func() { datadir.DistributionConfs = was }
 }
 
 // SetLoweredEvery says how often a lowered synchronous_commit is looked for.
 func SetLoweredEvery(d time.Duration) (undo func()) {
-	was := AuditInterval
-	AuditInterval = d
-	return func() { AuditInterval = was }
+	was := syncrep.AuditInterval
+	syncrep.AuditInterval = d
+	return func() { syncrep.AuditInterval = was }
 }
 
 // IncludeLine is that of our settings in postgresql.conf.
-const IncludeLine = "include = '" + durableName + "'"
-
-// KeepOldWAL is what is done before a clone.
-func (i *Instance) KeepOldWAL(ctx context.Context) (whole bool, err error) {
-	err = i.rebuilder.saveOldWAL(ctx, "b")
-	return i.rebuilder.saved.complete, err
-}
+const IncludeLine = "include = '" + pgconf.DurableName + "'"
 
 // Waits says whether the running server's commits are known to wait where SSN says so.
 func (i *Instance) Waits() bool {
-	s := i.postmaster.current()
-	return s != nil && s.syncVerified.Load()
+	s := i.postmaster.Current()
+	return s != nil && s.SyncVerified.Load()
 }

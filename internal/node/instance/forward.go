@@ -10,11 +10,19 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
+	"github.com/holdfast-db/holdfast/internal/node/instance/catchup"
+	"github.com/holdfast-db/holdfast/internal/node/instance/conversion"
+	"github.com/holdfast-db/holdfast/internal/node/instance/databases"
 	"github.com/holdfast-db/holdfast/internal/node/instance/gateway"
+	"github.com/holdfast-db/holdfast/internal/node/instance/observed"
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
+	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
+	"github.com/holdfast-db/holdfast/internal/node/instance/probe"
+	"github.com/holdfast-db/holdfast/internal/node/instance/reconfig"
 )
 
 // databases
-func (i *Instance) EnsureApp(ctx context.Context, app App) error {
+func (i *Instance) EnsureApp(ctx context.Context, app databases.App) error {
 	return i.databases.EnsureApp(ctx, app)
 }
 
@@ -25,7 +33,7 @@ func (i *Instance) HasArchiveCommand() bool { return i.config.HasArchiveCommand(
 func (i *Instance) QueueForArchiver(name string) error { return i.walFiles.QueueForArchiver(name) }
 
 // catchUp
-func (i *Instance) CatchingUp() *CatchUp { return i.catchUp.CatchingUp() }
+func (i *Instance) CatchingUp() *catchup.Progress { return i.catchUp.CatchingUp() }
 
 // checker
 func (i *Instance) ReportNodeFile(err error) { i.checker.ReportNodeFile(err) }
@@ -37,7 +45,7 @@ func (i *Instance) ClusterSettings() cluster.Settings { return i.settings.Cluste
 func (i *Instance) SetClusterSettings(s cluster.Settings) { i.settings.SetClusterSettings(s) }
 
 // prober
-func (i *Instance) Unproven() Unproven { return i.prober.Unproven() }
+func (i *Instance) Unproven() probe.Unproven { return i.prober.Unproven() }
 
 // checker
 func (i *Instance) CheckRestart(ctx context.Context) error { return i.checker.CheckRestart(ctx) }
@@ -46,7 +54,7 @@ func (i *Instance) CheckRestart(ctx context.Context) error { return i.checker.Ch
 func (i *Instance) ConfigFiles() map[string][]byte { return i.checker.ConfigFiles() }
 
 // postmaster
-func (i *Instance) LastCrash() *Crash { return i.postmaster.LastCrash() }
+func (i *Instance) LastCrash() *postmaster.Crash { return i.postmaster.LastCrash() }
 
 // data
 func (i *Instance) Adopted() bool { return i.data.Adopted() }
@@ -55,7 +63,7 @@ func (i *Instance) Adopted() bool { return i.data.Adopted() }
 func (i *Instance) ServerPID() int { return i.postmaster.ServerPID() }
 
 // databases
-func (i *Instance) Dependencies(ctx context.Context) (all Dependencies, err error) {
+func (i *Instance) Dependencies(ctx context.Context) (all databases.Dependencies, err error) {
 	return i.databases.Dependencies(ctx)
 }
 
@@ -91,7 +99,7 @@ func (i *Instance) StopCleanly(ctx context.Context, within time.Duration) error 
 }
 
 // databases
-func (i *Instance) PoolerRoles(ctx context.Context) (roles []PoolerRole, err error) {
+func (i *Instance) PoolerRoles(ctx context.Context) (roles []databases.PoolerRole, err error) {
 	return i.databases.PoolerRoles(ctx)
 }
 
@@ -117,7 +125,7 @@ func (i *Instance) QuorumLSN(ctx context.Context, c *pgx.Conn, r cluster.Cluster
 }
 
 // settings
-func (i *Instance) Renew(ctx context.Context, own Own) (waiting []string, err error) {
+func (i *Instance) Renew(ctx context.Context, own pgconf.Own) (waiting []string, err error) {
 	return i.settings.Renew(ctx, own)
 }
 
@@ -154,13 +162,13 @@ func (i *Instance) UpdateCertificates(server *pki.ServerCertificate) error {
 }
 
 // certs
-func (i *Instance) ReplicationCAExpiry() time.Time { return i.certs.ReplicationCAExpiry() }
+func (i *Instance) ReplicationCAExpiry() time.Time { return i.certs.Expiry() }
 
 // settings
-func (i *Instance) SettingsStatus() SettingsStatus { return i.settings.SettingsStatus() }
+func (i *Instance) SettingsStatus() reconfig.SettingsStatus { return i.settings.SettingsStatus() }
 
 // settings
-func (i *Instance) ReportSettings(ctx context.Context, revision uint64) (SettingsReport, error) {
+func (i *Instance) ReportSettings(ctx context.Context, revision uint64) (reconfig.SettingsReport, error) {
 	return i.settings.ReportSettings(ctx, revision)
 }
 
@@ -170,7 +178,7 @@ func (i *Instance) TrySettings(ctx context.Context, next cluster.Settings) (prob
 }
 
 // settings
-func (i *Instance) TryNodeConfig(ctx context.Context, next Own) error {
+func (i *Instance) TryNodeConfig(ctx context.Context, next pgconf.Own) error {
 	return i.settings.TryNodeConfig(ctx, next)
 }
 
@@ -188,12 +196,12 @@ func (i *Instance) AllUnloggedTables(ctx context.Context) ([]string, error) {
 func (i *Instance) Analyze(ctx context.Context) error { return i.upgrader.Analyze(ctx) }
 
 // upgrader
-func (i *Instance) PrepareUpgrade(ctx context.Context, bin string, rehearse bool) (*Conversion, UpgradeCheck) {
+func (i *Instance) PrepareUpgrade(ctx context.Context, bin string, rehearse bool) (*conversion.Conversion, conversion.UpgradeCheck) {
 	return i.upgrader.PrepareUpgrade(ctx, bin, rehearse)
 }
 
 // data
-func (i *Instance) HasOtherMajor() bool { return i.data.hasOtherMajor() }
+func (i *Instance) HasOtherMajor() bool { return i.data.HasOtherMajor() }
 
 // staging
 func (i *Instance) Conversion() (_ cluster.Incarnation, found bool) { return i.staging.Conversion() }
@@ -217,19 +225,19 @@ func (i *Instance) OpenLinkSet() (io.ReadCloser, error) { return i.upgrader.Open
 func (i *Instance) DiscardLinkSet(ctx context.Context) error { return i.upgrader.DiscardLinkSet(ctx) }
 
 // Replay returns the latest measurements of replay. It does not block.
-func (i *Instance) Replay() *Replay { return i.observed.replayStatus(i.config.commitDelay()) }
+func (i *Instance) Replay() *observed.Replay { return i.observed.ReplayStatus(i.config.CommitDelay()) }
 
 // Connect opens an agent session, which the caller must close.
-func (i *Instance) Connect(ctx context.Context) (*pgx.Conn, error) { return i.sessions.connect(ctx) }
+func (i *Instance) Connect(ctx context.Context) (*pgx.Conn, error) { return i.sessions.Connect(ctx) }
 
 // ServerRoots returns the CAs that verify this server's certificate, in PEM.
-func (i *Instance) ServerRoots() []byte { return i.certs.serverRoots() }
+func (i *Instance) ServerRoots() []byte { return i.certs.ServerRoots() }
 
 // DataDir returns the data directory, with symbolic links resolved.
 func (i *Instance) DataDir() string { return i.cfg.DataDir }
 
 // AsPostgres runs fn with the file permissions of the Postgres user.
-func (i *Instance) AsPostgres(fn func() error) error { return i.user.as(fn) }
+func (i *Instance) AsPostgres(fn func() error) error { return i.env.User.As(fn) }
 
 // Major returns the major version of the programs that the instance runs.
-func (i *Instance) Major() int { return i.major }
+func (i *Instance) Major() int { return i.env.Major }

@@ -21,6 +21,10 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/certs"
+	"github.com/holdfast-db/holdfast/internal/node/instance/instancetest"
+	"github.com/holdfast-db/holdfast/internal/node/instance/peer"
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -63,7 +67,7 @@ func newNodes(t testing.TB) *nodes {
 	if n.user = systemUser(); n.user == "" && os.Geteuid() == 0 {
 		t.Skip("needs a user postgres or nobody: Postgres does not run as root")
 	}
-	n.dir, err = os.MkdirTemp(instance.ScratchRoot(), "hfpgnode") // short: a socket's path has 107 bytes
+	n.dir, err = os.MkdirTemp(instancetest.ScratchRoot(), "hfpgnode") // short: a socket's path has 107 bytes
 	must(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(n.dir) })
 	must(t, os.Chmod(n.dir, 0o755))
@@ -76,17 +80,17 @@ func (n *nodes) node(id cluster.NodeID, change ...func(*instance.Config)) *testN
 	base := filepath.Join(n.dir, string(id))
 	must(n.t, os.MkdirAll(filepath.Join(base, "home"), 0o755))
 	cfg := n.config(id, base, testenv.Port(n.t))
-	cfg.Peer = func(id cluster.NodeID) (instance.Endpoint, bool) {
+	cfg.Peer = func(id cluster.NodeID) (peer.Endpoint, bool) {
 		p := n.all[id]
 		if p == nil {
-			return instance.Endpoint{}, false
+			return peer.Endpoint{}, false
 		}
-		return instance.Endpoint{Host: p.cfg.Address, Port: p.cfg.Port}, true
+		return peer.Endpoint{Host: p.cfg.Address, Port: p.cfg.Port}, true
 	}
-	cfg.Credential = func(_ context.Context, of cluster.NodeID) (instance.Credential, error) {
+	cfg.Credential = func(_ context.Context, of cluster.NodeID) (certs.Credential, error) {
 		p := n.all[of]
 		if p == nil {
-			return instance.Credential{}, errors.New("nobody of that name")
+			return certs.Credential{}, errors.New("nobody of that name")
 		}
 		return p.Issue(id)
 	}
@@ -117,7 +121,7 @@ func (p *testNode) create(t testing.TB) {
 
 // template is where a data directory was made for the whole test process; TestMain removes it.
 var template = sync.OnceValues(func() (string, error) {
-	dir, err := os.MkdirTemp(instance.ScratchRoot(), "hfpgnode")
+	dir, err := os.MkdirTemp(instancetest.ScratchRoot(), "hfpgnode")
 	if err != nil {
 		return "", err
 	}
@@ -174,7 +178,7 @@ func systemUser() string {
 func (n *nodes) config(id cluster.NodeID, base string, port int) instance.Config {
 	return instance.Config{Cluster: clusterName, Self: id, BinDir: n.bin, DataDir: filepath.Join(base, "home", "data"),
 		StateDir: filepath.Join(base, "state"), RunDir: filepath.Join(base, "run"), Address: "127.0.0.1", Port: port, OSUser: n.user,
-		Own: instance.Own{Settings: map[string]string{"shared_buffers": "16MB", "dynamic_shared_memory_type": "mmap"},
+		Own: pgconf.Own{Settings: map[string]string{"shared_buffers": "16MB", "dynamic_shared_memory_type": "mmap"},
 			HBA: []string{"local all postgres trust", "host all postgres 127.0.0.1/32 trust"}}}
 }
 

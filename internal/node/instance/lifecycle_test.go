@@ -19,6 +19,8 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/instancetest"
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
 	"github.com/holdfast-db/holdfast/internal/testutil/standstill"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -278,7 +280,7 @@ func TestRenew(t *testing.T) {
 	c, err := p.client(t.Context())
 	must(t, err)
 	defer func() { _ = c.Close(context.Background()) }()
-	own := instance.Own{Settings: maps.Clone(p.cfg.Settings), HBA: append(slices.Clone(p.cfg.HBA), "host all app 127.0.0.1/32 trust")}
+	own := pgconf.Own{Settings: maps.Clone(p.cfg.Settings), HBA: append(slices.Clone(p.cfg.HBA), "host all app 127.0.0.1/32 trust")}
 	own.Settings["work_mem"], own.Settings["max_connections"] = "9MB", "123"
 	waiting, err := p.Renew(t.Context(), own)
 	must(t, err)
@@ -355,7 +357,7 @@ func TestShutdown(t *testing.T) {
 	p := newNodes(t).node("a")
 	p.create(t)
 	p.watch(t)
-	instance.AddUnusedSegments(t, p.cfg.DataDir)
+	instancetest.AddUnusedSegments(t, p.cfg.DataDir)
 	for range 2 {
 		p.startPrimary(t)
 		v := p.looks(t, "a primary", func(v cluster.Postgres) bool { return v.Running && v.Primary && v.End > 0 })

@@ -17,6 +17,8 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/certs"
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
 )
 
 // receiver is a pg_receivewal that calls itself like a member: to a primary it is
@@ -29,7 +31,7 @@ type receiver struct {
 
 // credentialFiles writes a credential where libpq finds it, and returns the
 // part of a conninfo that names it.
-func (n *nodes) credentialFiles(name string, c instance.Credential) string {
+func (n *nodes) credentialFiles(name string, c certs.Credential) string {
 	n.t.Helper()
 	dir := filepath.Join(n.dir, "cred-"+name)
 	must(n.t, os.MkdirAll(dir, 0o755))
@@ -48,11 +50,11 @@ func (n *nodes) receive(p *testNode, m cluster.Member) *receiver {
 	n.t.Helper()
 	c, err := p.Issue(m.Node)
 	must(n.t, err)
-	dir := filepath.Join(n.dir, "received-"+instance.SlotName(m))
+	dir := filepath.Join(n.dir, "received-"+pgname.Slot(m))
 	must(n.t, os.MkdirAll(dir, 0o777))
 	must(n.t, os.Chmod(dir, 0o777))
 	conninfo := fmt.Sprintf("host=%s port=%d user=holdfast_replication application_name=%s %s", p.cfg.Address, p.cfg.Port,
-		instance.MemberName(clusterName, m), n.credentialFiles(string(m.Node), c))
+		pgname.Member(clusterName, m), n.credentialFiles(string(m.Node), c))
 	r := &receiver{cmd: n.asPostgres("pg_receivewal", "-D", dir, "--synchronous", "--no-loop", "-s", "1", "-d", conninfo), done: make(chan struct{})}
 	r.cmd.Stderr = &r.said
 	must(n.t, r.cmd.Start())
@@ -274,7 +276,7 @@ func TestSSNSuperseded(t *testing.T) {
 	}
 	var shown string
 	must(t, p.ask(t, "SHOW synchronous_standby_names", &shown))
-	if !strings.Contains(shown, instance.MemberName(clusterName, memberC)) {
+	if !strings.Contains(shown, pgname.Member(clusterName, memberC)) {
 		t.Errorf("in force is %s", shown)
 	}
 }

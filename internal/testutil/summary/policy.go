@@ -20,7 +20,7 @@ var guards = []guard{
 	{"recovery", []string{"e2e/lifecycle.TestNoRecoveryBesideALivePrimary", "e2e/lifecycle.TestOldRecoveryIsRolledBack"}},
 	{"restore", []string{"e2e/backup.TestHistories", "archive.TestIncrementalBackups"}},
 	{"catch-up from the archive", []string{"e2e/backup.TestCatchUpFromArchive"}},
-	{"repair in place", []string{"node/instance.TestRepair", "archive.TestIncrementalBackups/delta"}},
+	{"repair in place", []string{"node/instance/rebuild.TestRepair", "archive.TestIncrementalBackups/delta"}},
 	{"import under load", []string{"e2e/importdb.TestImport", "e2e/importdb.TestApplicationSeesNoChange"}},
 	{"major upgrade", []string{"e2e/upgrade.TestUpgradeThenFailOverAndRestore", "e2e/upgrade.TestPrimaryLost/installing"}},
 	{"pooled switchover under load", []string{"e2e/proxy.TestProxy/switchover"}},

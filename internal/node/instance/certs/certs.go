@@ -1,0 +1,120 @@
+package certs
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/infra/pki"
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+)
+
+// CA is this node's own CA. Its Postgres accepts replication only with a
+// certificate from it, so a credential is valid for one node. It is stored outside the data
+// directory and is never cloned.
+type CA struct {
+	*pgenv.Env
+
+	ca      atomic.Pointer[pki.CA]
+	Server  atomic.Pointer[pki.ServerCertificate] // the user's own, or nil
+	filesMu sync.Mutex                            // held across writes to tmpfs
+}
+
+const replicationCAFile = "replication-ca.crt"
+
+const certYears = 20
+
+// Load reads the CA from the state directory, or creates it.
+func (rc *CA) Load() error {
+	certPath, keyPath := filepath.Join(rc.StateDir, replicationCAFile), filepath.Join(rc.StateDir, "replication-ca.key")
+	certPEM, certErr := os.ReadFile(certPath)
+	keyPEM, keyErr := os.ReadFile(keyPath)
+	for _, err := range []error{certErr, keyErr} {
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("read replication CA: %w", err)
+		}
+	}
+	if certErr == nil && keyErr == nil {
+		ca, err := pki.ParseCA(certPEM, keyPEM)
+		if err != nil {
+			return fmt.Errorf("replication CA is damaged (%w): remove replication-ca.* from the state directory to generate a new one", err)
+		}
+		rc.ca.Store(ca)
+		return nil
+	}
+	r := Request("holdfast-" + rc.Cluster + "-" + string(rc.Self) + "-authority")
+	ca, err := pki.NewCA(r.CommonName, r.NotBefore, r.NotAfter)
+	if err != nil {
+		return err
+	}
+	rc.ca.Store(ca)
+	// The certificate comes last: if it exists, the pair is complete.
+	if err := atomicfile.Write(keyPath, ca.KeyPEM, 0o600); err != nil {
+		return err
+	}
+	return atomicfile.Write(certPath, ca.CertPEM, 0o600)
+}
+
+// Request backdates the validity by a day to allow for clock skew.
+func Request(commonName string) pki.Request {
+	now := time.Now()
+	return pki.Request{CommonName: commonName, NotBefore: now.AddDate(0, 0, -1), NotAfter: now.AddDate(certYears, 0, 0)}
+}
+
+func (rc *CA) IssueClient(node cluster.NodeID) (Credential, error) {
+	if err := pgname.Check(rc.Cluster, node); err != nil {
+		return Credential{}, err
+	}
+	r := Request(pgname.PeerCert(node, rc.Members()[node]))
+	r.Client = true
+	pair, err := rc.ca.Load().Issue(r)
+	if err != nil {
+		return Credential{}, err
+	}
+	return Credential{CertPEM: pair.CertPEM, KeyPEM: pair.KeyPEM, RootPEM: rc.ServerRoots()}, nil
+}
+
+// Credential is a client certificate for replication from one node's Postgres. RootPEM
+// verifies that server.
+type Credential struct {
+	CertPEM []byte `json:"CertPEM"`
+	KeyPEM  []byte `json:"KeyPEM"`
+	RootPEM []byte `json:"RootPEM"`
+}
+
+// TLSConfig verifies the server by its CA alone. No other server has a certificate from that
+// CA.
+func (c Credential) TLSConfig() (*tls.Config, error) {
+	cert, err := tls.X509KeyPair(c.CertPEM, c.KeyPEM)
+	if err != nil {
+		return nil, fmt.Errorf("parse replication credential: %w", err)
+	}
+	roots := x509.NewCertPool()
+	if !roots.AppendCertsFromPEM(c.RootPEM) {
+		return nil, errors.New("the replication credential has no CA certificate")
+	}
+	return &tls.Config{
+		MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{cert}, InsecureSkipVerify: true, // checked below
+		VerifyConnection: func(s tls.ConnectionState) error {
+			if len(s.PeerCertificates) == 0 {
+				return errors.New("the server presented no certificate")
+			}
+			between := x509.NewCertPool()
+			for _, c := range s.PeerCertificates[1:] {
+				between.AddCert(c)
+			}
+			_, err := s.PeerCertificates[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: between})
+			return err
+		},
+	}, nil
+}

@@ -1,0 +1,86 @@
+package certs
+
+import (
+	"bytes"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/infra/pki"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+)
+
+// Expiry returns when this node's replication CA expires.
+func (rc *CA) Expiry() time.Time { return rc.ca.Load().NotAfter() }
+
+// ExtendIfDue keeps the CA's key, so issued credentials stay valid.
+func (rc *CA) ExtendIfDue() error {
+	ca, now := rc.ca.Load(), time.Now()
+	if ca.NotAfter().After(now.AddDate(1, 0, 0)) {
+		return nil
+	}
+	ca, err := ca.Extend(now.AddDate(certYears, 0, 0))
+	if err != nil {
+		return err
+	}
+	rc.ca.Store(ca) // even if it cannot be saved: the next agent extends it again
+	rc.Log.Info("replication CA renewed", "expires", ca.NotAfter())
+	return atomicfile.Write(filepath.Join(rc.StateDir, replicationCAFile), ca.CertPEM, 0o600)
+}
+
+// ServerRoots returns the CAs with which a standby verifies this server. The replication CA is
+// always among them, for a return to the built-in certificate. Clients of the replication roles
+// are verified by the replication CA alone.
+func (rc *CA) ServerRoots() []byte {
+	if s := rc.Server.Load(); s != nil {
+		return slices.Concat(rc.ca.Load().CertPEM, s.RootPEM)
+	}
+	return rc.ca.Load().CertPEM
+}
+
+func (rc *CA) serverPair() (pki.KeyPair, error) {
+	if s := rc.Server.Load(); s != nil {
+		return s.KeyPair, nil
+	}
+	r := Request("holdfast-server-" + rc.Cluster + "-" + string(rc.Self))
+	r.Server, r.Hosts = true, []string{rc.Address}
+	return rc.ca.Load().Issue(r)
+}
+
+func (rc *CA) tlsPath(name string) string {
+	return filepath.Join(rc.RunDir, "tls", name)
+}
+
+// WriteServerFiles puts the server's certificate on tmpfs, so that no base backup contains a key.
+func (rc *CA) WriteServerFiles() error {
+	rc.filesMu.Lock()
+	defer rc.filesMu.Unlock()
+	pair, err := rc.serverPair()
+	if err != nil {
+		return err
+	}
+	if err := rc.MakeDir(rc.tlsPath(""), 0o700); err != nil {
+		return err
+	}
+	if err := rc.WriteVolatile(rc.tlsPath("server.key"), pair.KeyPEM); err != nil {
+		return err
+	}
+	if err := rc.WriteVolatile(rc.tlsPath("server.crt"), pair.CertPEM); err != nil {
+		return err
+	}
+	return rc.WriteVolatile(rc.tlsPath("ca.crt"), rc.ca.Load().CertPEM)
+}
+
+// ServerFilesCurrent inspects the files, because an earlier agent may have written them.
+func (rc *CA) ServerFilesCurrent() bool {
+	ca := rc.ca.Load()
+	if caPEM, _ := rc.ReadAsPostgres(rc.tlsPath("ca.crt")); !bytes.Equal(caPEM, ca.CertPEM) {
+		return false
+	}
+	certPEM, _ := rc.ReadAsPostgres(rc.tlsPath("server.crt"))
+	if s := rc.Server.Load(); s != nil {
+		return bytes.Equal(certPEM, s.CertPEM)
+	}
+	certs, err := pki.ParseCertificates(certPEM)
+	return err == nil && ca.Signed(certs[0])
+}

@@ -1,0 +1,67 @@
+package databases
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
+	"github.com/holdfast-db/holdfast/internal/node/instance/session"
+	"github.com/holdfast-db/holdfast/internal/postgres/collation"
+	"github.com/holdfast-db/holdfast/internal/postgres/extension"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
+)
+
+// AlarmExtensionMissing is raised while Dependencies.Lacking is not empty.
+var AlarmExtensionMissing = alarm.Define("extension-missing")
+
+// Dependencies is what the databases need from their host.
+type Dependencies struct {
+	Collations []collation.Use  // on which indexes depend, with this server's versions
+	Lacking    []extension.Lack // extensions whose files are not here
+	Preload    string           // why the logins of a database or role fail
+}
+
+// Dependencies reads every database. With an error, it returns those of the databases that it could read.
+func (db *Databases) Dependencies(ctx context.Context) (all Dependencies, err error) {
+	c, err := db.sessions.Connect(ctx)
+	if err != nil {
+		return all, err
+	}
+	defer session.Close(c)
+	rows, _ := c.Query(ctx, "SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2 AND datname <> 'template1' ORDER BY 1")
+	databases, err := pgx.CollectRows(rows, pgx.RowTo[string])
+	if err != nil {
+		return all, err
+	}
+	all.Preload, err = extension.FailingPreload(ctx, c)
+	for _, database := range databases {
+		cfg := c.Config()
+		cfg.Database, cfg.RuntimeParams["application_name"] = database, pgname.InspectApplication
+		if failed := all.read(ctx, cfg); failed != nil && session.SQLState(failed) != "3D000" { // not just dropped
+			err = fmt.Errorf("database %s: %w", database, failed)
+		}
+	}
+	return all, err
+}
+
+func (d *Dependencies) read(ctx context.Context, cfg *pgx.ConnConfig) error {
+	c, err := pgsession.Open(ctx, cfg)
+	if collation.IsUnavailable(err) {
+		d.Collations = append(d.Collations, collation.Use{OID: collation.DefaultOID, Database: cfg.Database, Actual: collation.Unavailable})
+		return nil
+	} else if err != nil {
+		return err
+	}
+	defer session.Close(c)
+	uses, err := collation.Uses(ctx, c)
+	if err == nil {
+		d.Collations = append(d.Collations, uses...)
+	}
+	lacking, failed := extension.Lacking(ctx, c)
+	d.Lacking = append(d.Lacking, lacking...)
+	return cmp.Or(err, failed)
+}

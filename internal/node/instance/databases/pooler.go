@@ -1,0 +1,81 @@
+package databases
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
+	"github.com/holdfast-db/holdfast/internal/node/instance/session"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+// poolerLoginsSQL gives no verifier for a role that is, or can become, a superuser or a replication
+// role. An MD5 hash is left out too, because it is as good as the password.
+const poolerLoginsSQL = `WITH RECURSIVE privileged AS (
+		SELECT oid FROM pg_authid WHERE rolsuper OR rolreplication
+		UNION SELECT member FROM pg_auth_members JOIN privileged ON roleid = privileged.oid)
+	SELECT rolname::text, rolcanlogin, CASE WHEN excluded = '' THEN rolpassword ELSE '' END, excluded FROM pg_authid, LATERAL (SELECT CASE
+		WHEN oid IN (SELECT oid FROM privileged) THEN 'superusers, replication roles and their members can use only the direct port'
+		WHEN rolpassword IS NULL THEN 'the role has no password'
+		WHEN rolpassword NOT LIKE 'SCRAM-SHA-256$%' THEN 'its password is stored as MD5; set it again'
+		WHEN rolvaliduntil <= now() THEN 'its password has expired'
+		ELSE '' END AS excluded) e
+	WHERE rolcanlogin OR rolpassword IS NOT NULL`
+
+// PoolerRole is a role as a proxy's pool needs to know it.
+type PoolerRole struct {
+	Name     string
+	CanLogin bool
+	Verifier string // SCRAM
+	Excluded string // why there is no verifier
+}
+
+// PoolerRoles returns the roles that can log in or have a password.
+func (db *Databases) PoolerRoles(ctx context.Context) (roles []PoolerRole, err error) {
+	ctx, cancel := context.WithTimeout(ctx, session.QueryTimeout)
+	defer cancel()
+	err = db.sessions.WithSpare(ctx, func(c *pgx.Conn) error {
+		rows, _ := c.Query(ctx, poolerLoginsSQL) // CollectRows reports the error
+		roles, err = pgx.CollectRows(rows, pgx.RowToStructByPos[PoolerRole])
+		return err
+	})
+	return roles, err
+}
+
+// HasFreeConnection reports whether Postgres would admit another session of an ordinary role.
+func (db *Databases) HasFreeConnection(ctx context.Context) (free bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, session.QueryTimeout)
+	defer cancel()
+	err = db.sessions.WithSpare(ctx, func(c *pgx.Conn) error {
+		return c.QueryRow(ctx, `SELECT count(*) < current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
+			- coalesce(current_setting('reserved_connections', true)::int, 0) FROM pg_stat_activity WHERE backend_type = 'client backend'`).Scan(&free)
+	})
+	return free, err
+}
+
+// EndSessions terminates a role's sessions over TCP, and waits until they are gone. known reports whether the role exists.
+func (db *Databases) EndSessions(ctx context.Context, role string) (ended int, known bool, err error) {
+	if slices.Contains([]string{pgname.RoleAgent, pgname.RoleReplication, pgname.RoleRewind, pgname.RoleRescue}, role) {
+		return 0, true, fmt.Errorf("the role %s belongs to holdfast", role)
+	}
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	var pids []int32
+	err = db.sessions.WithSpare(ctx, func(c *pgx.Conn) error {
+		return c.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_roles WHERE rolname::text = $1), ARRAY(SELECT pid FROM pg_stat_activity
+			WHERE usename::text = $1 AND backend_type = 'client backend' AND client_addr IS NOT NULL)`, role).Scan(&known, &pids)
+	})
+	for left := len(pids); err == nil && left > 0; {
+		err = db.sessions.WithSpare(ctx, func(c *pgx.Conn) error {
+			return c.QueryRow(ctx, "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE pid = ANY($1) AND usename::text = $2", pids, role).Scan(&left)
+		})
+		if err == nil && left > 0 && !wait.Sleep(ctx, 20*time.Millisecond) {
+			err = fmt.Errorf("%d sessions did not end within 5 s", left)
+		}
+	}
+	return len(pids), known, err
+}

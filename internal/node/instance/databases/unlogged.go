@@ -1,0 +1,62 @@
+package databases
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/node/instance/session"
+)
+
+const unloggedSQL = `SELECT format('%I.%I', nspname, relname), format('%I.%I.%I', current_database(), nspname, relname)
+FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+WHERE relpersistence = 'u' AND relkind = 'r' AND ($1 OR (pg_stat_file(pg_relation_filepath(c.oid), true)).size > 0) ORDER BY 1`
+
+// UnloggedTables returns the unlogged tables that have rows, as database.schema.table. Standbys
+// and backups have none of those rows. A table that cannot be read at once counts.
+func (db *Databases) UnloggedTables(ctx context.Context) ([]string, error) {
+	return db.unloggedTables(ctx, false)
+}
+
+// AllUnloggedTables also returns the empty ones.
+func (db *Databases) AllUnloggedTables(ctx context.Context) ([]string, error) {
+	return db.unloggedTables(ctx, true)
+}
+
+func (db *Databases) unloggedTables(ctx context.Context, all bool) (tables []string, err error) {
+	c, err := db.sessions.Connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer session.Close(c)
+	rows, _ := c.Query(ctx, "SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1")
+	databases, err := pgx.CollectRows(rows, pgx.RowTo[string])
+	if err != nil {
+		return nil, err
+	}
+	for _, database := range databases {
+		found, err := unloggedIn(ctx, c, database, all)
+		if tables = append(tables, found...); err != nil && session.SQLState(err) != "3D000" { // not just dropped
+			return tables, fmt.Errorf("database %s: %w", database, err)
+		}
+	}
+	return tables, nil
+}
+
+func unloggedIn(ctx context.Context, like *pgx.Conn, database string, all bool) (tables []string, err error) {
+	c, err := session.ConnectToInspect(ctx, like, database)
+	if err != nil {
+		return nil, err
+	}
+	defer session.Close(c)
+	rows, _ := c.Query(ctx, unloggedSQL, all)
+	candidates, err := pgx.CollectRows(rows, pgx.RowToStructByPos[struct{ Quoted, Name string }])
+	for _, t := range candidates {
+		var hasRows bool
+		if all || c.QueryRow(ctx, "SELECT EXISTS (SELECT FROM ONLY "+t.Quoted+")").Scan(&hasRows) != nil || hasRows {
+			tables = append(tables, t.Name)
+		}
+	}
+	return tables, err
+}

@@ -1,0 +1,75 @@
+package hostload
+
+import (
+	"context"
+	"runtime"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
+	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
+	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
+	"github.com/holdfast-db/holdfast/internal/sys/priority"
+)
+
+// Watch samples how busy Postgres is.
+type Watch struct {
+	*pgenv.Env
+	postmaster *postmaster.Postmaster
+
+	pacer priority.Pacer
+
+	mu        sync.Mutex
+	last      cluster.Load
+	sampledAt time.Time
+}
+
+// New does no I/O.
+func New(en *pgenv.Env, pm *postmaster.Postmaster) *Watch {
+	lw := &Watch{Env: en, postmaster: pm}
+	lw.pacer.Competitors = lw.competitors
+	return lw
+}
+
+// cpuLimit is read before the agent changes it. The Go runtime derives it from a cgroup's CPU limit.
+var cpuLimit = runtime.GOMAXPROCS(0)
+
+// loadOf reads only /proc. It also returns the runnable processes.
+func loadOf(dir string, postmaster int) (cluster.Load, []int) {
+	runnable, blocked := proc.Waiting(dir, postmaster)
+	l := cluster.Load{CPUs: cpuLimit, Runnable: len(runnable), Blocked: blocked, RunQueue: proc.RunQueue()}
+	if allowed := new(unix.CPUSet); unix.SchedGetaffinity(postmaster, allowed) == nil {
+		l.CPUs = min(l.CPUs, allowed.Count())
+	}
+	return l, runnable
+}
+
+// cpuBoundFor is how long a sample that found the CPUs short is reused. It reads a file for each
+// process, which can take all the CPU time that the agent gets.
+const cpuBoundFor = 3 * time.Second
+
+func (lw *Watch) Sample() cluster.Load {
+	s := lw.postmaster.Current()
+	if s == nil {
+		return cluster.Load{}
+	}
+	lw.mu.Lock()
+	defer lw.mu.Unlock()
+	if lw.last.CPUBound() && time.Since(lw.sampledAt) < cpuBoundFor {
+		return lw.last
+	}
+	lw.last, _ = loadOf(lw.DataDir, s.PID)
+	lw.sampledAt = time.Now()
+	return lw.last
+}
+
+func (lw *Watch) competitors() (runnable, cpus int) {
+	l := lw.Sample()
+	return l.Runnable, max(l.CPUs, 1)
+}
+
+// Yield keeps the page check from using the agent's precedence over Postgres.
+func (lw *Watch) Yield(ctx context.Context) { lw.pacer.Yield(ctx) }

@@ -1,0 +1,119 @@
+package pgenv
+
+import (
+	"context"
+	"log/slog"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
+)
+
+// Config identifies one node's Postgres and says where its files are. instance.Config describes the fields.
+type Config struct {
+	Cluster                           string
+	Self                              cluster.NodeID
+	BinDir, DataDir, StateDir, RunDir string
+	ClusterMajor                      int // the cluster's version after a major upgrade, or 0
+	Address                           string
+	Port                              int
+	OSUser                            string
+	Reader                            bool
+	Patience                          time.Duration
+	Exe                               string
+	MemberIDs                         func() map[cluster.NodeID]string // may be nil
+	Alarms                            *alarm.Board                     // may be nil
+}
+
+// Env is the environment of one data directory: its paths, its programs, the Postgres user and the
+// agent's lifetime. It has no lock and refers to no other part.
+type Env struct {
+	Config
+	Log          *slog.Logger
+	User         User
+	Major, Minor int // version of the postgres binary
+
+	Lifetime   context.Context // cancelled when the agent stops
+	Background sync.WaitGroup  // goroutines that the agent waits for then
+
+	Converting atomic.Bool // pg_upgrade is starting and stopping servers on the data directory
+	Overloaded atomic.Bool // the core's verdict
+
+	pollRequests  chan struct{}
+	fastPollUntil atomic.Int64 // nanoseconds since clockZero
+}
+
+// New does no I/O, so the caller sets the version. A nil log discards messages.
+func New(lifetime context.Context, cfg Config, user User, log *slog.Logger) *Env {
+	if log == nil {
+		log = slog.New(slog.DiscardHandler)
+	}
+	return &Env{Config: cfg, Log: log, User: user, Lifetime: lifetime, pollRequests: make(chan struct{}, 1)}
+}
+
+// RequestedPolls receives a value after pollNow.
+func (en *Env) RequestedPolls() <-chan struct{} { return en.pollRequests }
+
+// PollNow asks the monitor to poll immediately.
+func (en *Env) PollNow() {
+	select {
+	case en.pollRequests <- struct{}{}:
+	default:
+	}
+}
+
+// clockZero is the origin for monotonic timestamps.
+var clockZero = time.Now()
+
+// PollFast asks the monitor to poll at its fastest rate, because the next step waits for a WAL
+// position.
+func (en *Env) PollFast() {
+	en.fastPollUntil.Store(int64(time.Since(clockZero) + fastPeriod))
+	en.PollNow()
+}
+
+// fastPeriod is how long one call of pollFast lasts.
+const fastPeriod = 400 * time.Millisecond
+
+// PollsFast reports whether pollFast still applies.
+func (en *Env) PollsFast(now time.Time) bool {
+	return int64(now.Sub(clockZero)) < en.fastPollUntil.Load()
+}
+
+func (en *Env) HBAPath() string { return filepath.Join(en.RunDir, "pg_hba.conf") }
+
+func (en *Env) IdentPath() string { return filepath.Join(en.RunDir, "pg_ident.conf") }
+
+func (en *Env) ListenConfPath() string { return filepath.Join(en.RunDir, "place.conf") }
+
+func (en *Env) LogPath() string { return filepath.Join(en.StateDir, "postgres.log") }
+
+// Sibling returns the environment of another data directory.
+func (en *Env) Sibling(dir, bin string, major int) *Env {
+	cfg := en.Config
+	cfg.BinDir, cfg.DataDir, cfg.ClusterMajor = bin, dir, 0
+	return &Env{Config: cfg, Log: en.Log, User: en.User, Lifetime: en.Lifetime, Major: major}
+}
+
+// Patiently returns a timeout for the host's present load.
+func (en *Env) Patiently(d time.Duration) time.Duration {
+	if en.Overloaded.Load() {
+		return overloadedPatience * d
+	}
+	return d
+}
+
+// overloadedPatience multiplies the agent's timeouts for its own sessions on an overloaded host.
+// Giving up and logging in again would only add to the load.
+const overloadedPatience = 10
+
+// Members returns the IDs of the members that may replicate, or nil if every initial member may.
+func (en *Env) Members() map[cluster.NodeID]string {
+	if en.MemberIDs == nil {
+		return nil
+	}
+	return en.MemberIDs()
+}

@@ -1,0 +1,53 @@
+package probe
+
+import (
+	"sync"
+	"time"
+)
+
+// commitProofAge is how long a commit counts as proof that the next one would succeed.
+const commitProofAge = 10 * time.Second
+
+// Unproven says why a primary has no recent proof of a commit.
+type Unproven string
+
+// The reasons. The zero value means that there is proof.
+const (
+	ProbesFail    Unproven = "probes-fail"    // Postgres or its disk hangs or fails
+	ProbesRefused Unproven = "probes-refused" // Postgres answers, but not with the agent's commit
+)
+
+// commitProof remembers the last commit that the prober saw.
+type commitProof struct {
+	mu      sync.Mutex
+	at      time.Time
+	failing bool
+}
+
+// record takes the judgement of a probe, and whether anything was committed during it.
+func (p *commitProof) record(healthy, committed bool, now time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.failing = !healthy; healthy && committed {
+		p.at = now
+	}
+}
+
+// missing also takes the time of the last commit that was no probe.
+func (p *commitProof) missing(wroteAt, now time.Time) Unproven {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch {
+	case min(now.Sub(p.at), now.Sub(wroteAt)) < commitProofAge:
+		return ""
+	case p.failing:
+		return ProbesFail
+	}
+	return ProbesRefused
+}
+
+// Unproven is meaningful only on a primary that admits clients.
+func (pb *Prober) Unproven() Unproven {
+	wroteAt, _ := pb.observed.LastActivity()
+	return pb.proof.missing(wroteAt, time.Now())
+}

@@ -1,0 +1,77 @@
+package rebuild
+
+import (
+	"bytes"
+	"cmp"
+	"regexp"
+	"strconv"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/cluster"
+)
+
+// Copy is the progress of a clone.
+type Copy struct {
+	From  cluster.NodeID `json:"from"`
+	Done  int64          `json:"done_bytes"`
+	Total int64          `json:"total_bytes"` // as pg_basebackup estimates it; 0: not known yet
+
+	Archive bool `json:"archive,omitempty"` // the data comes from the archive, and only later WAL from From
+
+	Phase       string `json:"phase,omitempty"`        // of a repair; Done and Total then count that phase
+	SecondsLeft int64  `json:"seconds_left,omitempty"` // an estimate, or 0
+}
+
+// CloneProgress returns the progress of the running clone, or nil.
+func (rb *Rebuilder) CloneProgress() *Copy {
+	rb.mu.Lock()
+	defer rb.mu.Unlock()
+	if rb.copying == nil {
+		return nil
+	}
+	c := *rb.copying
+	return &c
+}
+
+func (rb *Rebuilder) setCloneProgress(c *Copy) {
+	rb.mu.Lock()
+	defer rb.mu.Unlock()
+	if rb.copying = c; c == nil {
+		rb.timed = nil
+		return
+	} else if rb.timed == nil {
+		rb.timed = archive.ProgressFunc(func(p archive.Progress) { rb.copying.SecondsLeft = p.SecondsLeft }).Timed(time.Now)
+	}
+	rb.timed.Report(cmp.Or(c.Phase, strconv.FormatBool(c.Archive)), c.Done, c.Total)
+}
+
+var progressForm = regexp.MustCompile(`^\s*(\d+)/(\d+) kB \(`)
+
+// progress splits a tool's stderr into progress reports and other messages.
+type progress struct {
+	tell func(done, total int64)
+	line []byte
+	rest bytes.Buffer // everything except progress lines
+}
+
+func (p *progress) Write(b []byte) (int, error) {
+	p.line = append(p.line, b...)
+	for {
+		end := bytes.IndexAny(p.line, "\r\n")
+		if end < 0 {
+			return len(b), nil
+		}
+		line := p.line[:end+1]
+		p.line = p.line[end+1:]
+		if m := progressForm.FindSubmatch(line); m != nil {
+			done, _ := strconv.ParseInt(string(m[1]), 10, 64)
+			total, _ := strconv.ParseInt(string(m[2]), 10, 64)
+			p.tell(done<<10, max(total, done)<<10)
+			continue
+		}
+		p.rest.Write(line)
+	}
+}
+
+func (p *progress) messages() string { return p.rest.String() + string(p.line) }

@@ -1,0 +1,228 @@
+package reconfig
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/node/instance/access"
+	"github.com/holdfast-db/holdfast/internal/node/instance/certs"
+	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
+	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
+	"github.com/holdfast-db/holdfast/internal/node/instance/session"
+	"github.com/holdfast-db/holdfast/internal/node/instance/worker"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+// SettingsStatus is what `status` shows of a running server's configuration.
+type SettingsStatus struct {
+	PostgresVersion string   `json:"postgres_version,omitempty"`
+	PendingVersion  string   `json:"pending_postgres_version,omitempty"` // installed, if it differs
+	PendingRestart  []string `json:"pending_restart,omitempty"`
+	Overridden      []string `json:"overridden_settings,omitempty"` // cluster-wide, but ALTER SYSTEM wins
+}
+
+// Pending lists the settings and the version that wait for a restart.
+func (s SettingsStatus) Pending() []string {
+	if s.PendingVersion != "" {
+		return append([]string{"PostgreSQL " + s.PendingVersion}, s.PendingRestart...)
+	}
+	return s.PendingRestart
+}
+
+// SettingsReport describes a node's configuration. Started is zero if Postgres does not answer.
+type SettingsReport struct {
+	SettingsStatus
+	Started     time.Time         `json:"started,omitzero"`
+	Lowering    []string          `json:"lowering,omitempty"` // limits that a restart will lower
+	Settings    map[string]string `json:"settings,omitempty"` // from node.yaml
+	HBA         []string          `json:"hba,omitempty"`      // from node.yaml
+	AlterSystem map[string]string `json:"alter_system,omitempty"`
+	ConfFile    map[string]string `json:"postgresql_conf,omitempty"` // with its includes; a restore or an adoption brings these
+}
+
+// Manager compares the running server with its configuration and the installed binary.
+type Manager struct {
+	*pgenv.Env
+	config     *pgconf.Config
+	postmaster *postmaster.Postmaster
+	sessions   *session.Sessions
+	access     *access.Access
+	certs      *certs.CA
+	data       *datadir.Directory
+	work       *worker.Queue
+
+	mu        sync.Mutex
+	last      SettingsStatus
+	lastOf    *postmaster.Server
+	binary    os.FileInfo
+	installed string // version of binary
+}
+
+// New does no I/O.
+func New(en *pgenv.Env, config *pgconf.Config, ca *certs.CA, data *datadir.Directory, pm *postmaster.Postmaster,
+	ss *session.Sessions, clients *access.Access, work *worker.Queue) *Manager {
+	return &Manager{Env: en, config: config, certs: ca, data: data, postmaster: pm, sessions: ss,
+		access: clients, work: work}
+}
+
+const settingsInterval = 10 * time.Second
+
+// WatchSettings notices changes made outside holdfast, such as a package upgrade.
+func (sr *Manager) WatchSettings(ctx context.Context) {
+	for wait.Sleep(ctx, settingsInterval) {
+		if _, unsaved := sr.config.Shared.Get(); unsaved {
+			sr.work.Add(worker.Task{Files: sr.saveClusterSettings})
+		}
+		sr.report(ctx)
+	}
+}
+
+// SettingsStatus returns the last result for the running server. It does not block.
+func (sr *Manager) SettingsStatus() SettingsStatus {
+	s := sr.postmaster.Current()
+	sr.mu.Lock()
+	defer sr.mu.Unlock()
+	if s != sr.lastOf {
+		return SettingsStatus{}
+	}
+	return sr.last
+}
+
+// ReportSettings waits until the cluster-wide settings have reached revision, then queries Postgres.
+func (sr *Manager) ReportSettings(ctx context.Context, revision uint64) (SettingsReport, error) {
+	limited, cancel := context.WithTimeout(ctx, 2*session.QueryTimeout)
+	defer cancel()
+	err := wait.Until(limited, 20*time.Millisecond, func() bool {
+		s, unsaved := sr.config.Shared.Get()
+		return revision == 0 || s.Revision >= revision && !unsaved
+	})
+	r := sr.report(ctx)
+	r.ConfFile = sr.config.ConfFileSettings()
+	return r, err
+}
+
+// settingsSQL ignores pending_restart for a setting that was added and removed again, since
+// Postgres never clears the flag then.
+const settingsSQL = `WITH f AS MATERIALIZED (SELECT DISTINCT ON (lower(name)) lower(name) AS name, setting
+		FROM pg_file_settings WHERE name IS NOT NULL ORDER BY lower(name), seqno DESC)
+	SELECT s.name, s.setting, coalesce(f.setting, s.boot_val, ''),
+		pending_restart AND (f.name IS NOT NULL OR source = 'configuration file'), pg_is_in_recovery(), pg_postmaster_start_time()
+	FROM pg_settings s LEFT JOIN f USING (name)
+	WHERE pending_restart OR s.name LIKE 'max%' OR s.name IN ('server_version', 'wal_sync_method') ORDER BY 1`
+
+type settingRow struct {
+	Name, Running, Configured string
+	Pending, Standby          bool
+	Started                   time.Time
+}
+
+func (sr *Manager) report(ctx context.Context) SettingsReport {
+	ctx, cancel := context.WithTimeout(ctx, session.QueryTimeout)
+	defer cancel()
+	s, r := sr.postmaster.Current(), sr.fromFiles()
+	var all []settingRow
+	err := sr.sessions.WithNew(ctx, func(c *pgx.Conn) error {
+		rows, err := c.Query(ctx, settingsSQL)
+		if err == nil {
+			all, err = pgx.CollectRows(rows, pgx.RowToStructByPos[settingRow])
+		}
+		return err
+	})
+	if err != nil {
+		sr.Log.Debug("cannot check for a pending restart", "error", err)
+		return r
+	}
+	for _, row := range all {
+		switch {
+		case row.Name == "server_version":
+			r.Started = row.Started
+			r.PostgresVersion, _, _ = strings.Cut(row.Running, " ")
+		case row.Name == "wal_sync_method":
+			row.Pending = !strings.EqualFold(row.Running, sr.config.WALSyncMethod())
+		case row.Name == pgconf.DecodeBufferSetting: // an agent's upgrade brings its default, which is worth no restart
+			row.Pending = row.Pending && (sr.config.UserConfig().Settings[row.Name] != "" || r.AlterSystem[row.Name] != "" || pgconf.SettingIn(sr.config.PostgresqlConf(), row.Name) != "")
+		case slices.Contains(wal.LimitNames[:], row.Name):
+			change := sr.limitChange(row)
+			if row.Pending = change != 0; change < 0 {
+				r.Lowering = append(r.Lowering, row.Name)
+			}
+		}
+		if _, forced := pgconf.CommandLineSettings[row.Name]; row.Pending && !forced {
+			r.PendingRestart = append(r.PendingRestart, row.Name)
+		}
+	}
+	if v := sr.installedVersion(ctx); !strings.HasPrefix(r.PostgresVersion+"-", v+"-") { // vendors add suffixes
+		r.PendingVersion = v
+	}
+	sr.mu.Lock()
+	defer sr.mu.Unlock()
+	sr.last, sr.lastOf = r.SettingsStatus, s
+	return r
+}
+
+func (sr *Manager) fromFiles() SettingsReport {
+	own := sr.config.NodeConfig()
+	r := SettingsReport{Settings: own.Settings, HBA: own.HBA, AlterSystem: map[string]string{}}
+	auto, _ := sr.ReadAsPostgres(filepath.Join(sr.DataDir, "postgresql.auto.conf")) // optional
+	for line := range strings.Lines(string(auto)) {
+		if name, value := pgconf.ParseSetting(line); name != "" {
+			r.AlterSystem[name] = value
+		}
+	}
+	shared, _ := sr.config.Shared.Get()
+	for name, value := range shared.Values {
+		if other, ok := r.AlterSystem[name]; ok && other != value {
+			r.Overridden = append(r.Overridden, name)
+		}
+	}
+	slices.Sort(r.Overridden)
+	return r
+}
+
+// limitChange returns by how much a restart would change a limit. A standby never starts
+// below its primary's value.
+func (sr *Manager) limitChange(row settingRow) int64 {
+	running, _ := strconv.ParseInt(row.Running, 10, 64)
+	next, err := strconv.ParseInt(strings.TrimSpace(row.Configured), 0, 64)
+	if err != nil {
+		return 0
+	}
+	if row.Standby && next < running {
+		primary, _ := wal.ReadLimits(sr.DataDir)
+		next = max(next, int64(primary[slices.Index(wal.LimitNames[:], row.Name)]))
+	}
+	return next - running
+}
+
+// installedVersion returns the version of the postgres binary, or "" if it is unknown.
+func (sr *Manager) installedVersion(ctx context.Context) string {
+	info, err := os.Stat(filepath.Join(sr.BinDir, "postgres"))
+	if err != nil {
+		return ""
+	}
+	sr.mu.Lock()
+	known, version := sr.binary, sr.installed
+	sr.mu.Unlock()
+	if os.SameFile(known, info) && known.ModTime().Equal(info.ModTime()) {
+		return version
+	}
+	major, minor, err := sr.Version(ctx)
+	if err != nil {
+		return ""
+	}
+	sr.mu.Lock()
+	defer sr.mu.Unlock()
+	sr.binary, sr.installed = info, strconv.Itoa(major)+"."+strconv.Itoa(minor)
+	return sr.installed
+}

@@ -1,0 +1,3 @@
+package replslot
+
+var CreateMemberSlot = createMemberSlot
