@@ -85,6 +85,10 @@ const (
 	LinksDamaged                       // a standby links its files although some are known to be damaged
 	SlowIsDead                         // a silent or late host gets no more time for its other signs of life
 	RepeatsVainFailover                // an overloaded primary is replaced although that did not help the last time
+	DeletesLastCopy                    // a clone deletes the data directory to make space, although no other standby has the data
+	RepairsLastCopy                    // a repair works on the data directory itself, although no other standby has the data
+	SwapsUnrecorded                    // a new data directory is swapped in before its incarnation is saved
+	RewindUnmarked                     // pg_rewind writes to a data directory that is not marked as unusable
 	MutationEnd
 )
 

@@ -24,6 +24,7 @@ var mutationNames = [MutationEnd]string{
 	"damaged-promoted", "rebuild-from-unchecked",
 	"links-unwritten", "links-damaged",
 	"slow-is-dead", "repeats-vain-failover",
+	"deletes-last-copy", "repairs-last-copy", "swaps-unrecorded", "rewind-unmarked",
 }
 
 func (m Mutation) String() string {

@@ -24,6 +24,7 @@ func (n *node) startAgent() {
 	}
 	n.newProcess()
 	n.installConversion()
+	n.resumeRebuild()
 	n.startUp()
 }
 
@@ -33,7 +34,7 @@ func (n *node) newProcess() {
 	n.alive, n.born, n.skew, n.obsDue = true, n.w.now, 0, false
 	n.st, n.starting, n.requests, n.heardAt = cluster.State{}, true, map[uint64]func(cluster.Event){}, [8]ms{}
 	n.offline, n.disk.VoterIndex = false, uint64(len(n.voter.log))
-	n.job = newUpgradeJob(n.w.sch.Mutation)
+	n.job, n.heartbeats = newUpgradeJob(n.w.sch.Mutation), [8]cluster.Heartbeat{}
 }
 
 func (n *node) startCore() {
@@ -192,6 +193,9 @@ func (n *node) send(to cluster.NodeID, m cluster.Message) {
 					if o.alive && admitEachOther(n, o) && !o.lineage().Differs(n.lineage()) && o.roster.CompareJoins(n.joins) == 0 {
 						o.on(onAgent, 0, func() {
 							o.heardAt[n.i] = w.now
+							if hb, ok := m.(cluster.Heartbeat); ok {
+								o.heartbeats[n.i] = hb
+							}
 							o.deliver(cluster.Received{From: n.id, Message: m})
 						})
 					}
@@ -326,6 +330,7 @@ func (n *node) wipe() {
 	n.pg = postgres{instance: n.w.uid(), made: old.made}
 	n.loseState()
 	n.credD, n.upgradeState, n.yielding, n.whole = 0, upgradeState{}, nil, nil
+	n.stagingState = stagingState{crashes: n.crashes, hasArchive: n.hasArchive, lostCopyAt: n.w.now}
 }
 
 // restore puts a directory from an old backup in the place of the present one,

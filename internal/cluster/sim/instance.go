@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"cmp"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -322,100 +321,6 @@ func (n *node) source(x cluster.Member) *node {
 		return nil
 	}
 	return up
-}
-
-// copyFrom is longOp for what hangs while a server that is frozen keeps its
-// connections.
-func (n *node) copyFrom(m cluster.Member, id uint64, d ms, fn func() cluster.Done) {
-	gen := n.gen
-	var end func()
-	end = func() {
-		up := n.w.find(m.Node)
-		switch {
-		case n.gen != gen:
-			n.op(id, 1, true, func() cluster.Done { return cluster.Done{Why: "ended"} })
-		case up != nil && up.up && up.pg.running && up.still(onPG):
-			n.on(onHost, 200, end)
-		default:
-			n.longOp(id, 1, fn)
-		}
-	}
-	n.on(onHost, d, end)
-}
-
-func (n *node) rewind(x cluster.Rewind) {
-	p := &n.pg
-	n.halt()
-	p.noClone = true // half rewound is good for nothing
-	n.copyFrom(x.Upstream, x.ID, n.w.rnd.between(100, 800), func() cluster.Done {
-		up := n.source(x.Upstream)
-		if up == nil || !n.w.quiet && n.w.rnd.chance(0.15) {
-			p.noClone = up != nil
-			return n.withLook(false, "no source")
-		}
-		p.noClone = false
-		common := 0
-		for common < len(p.hist) && common < len(up.pg.hist) && p.hist[common] == up.pg.hist[common] {
-			common++
-		}
-		if common == 0 {
-			return n.withLook(false, "nothing in common")
-		}
-		end := len(p.wal)
-		if common < len(p.hist) {
-			end = min(end, int(p.hist[common].Fork))
-		}
-		if common < len(up.pg.hist) {
-			end = min(end, int(up.pg.hist[common].Fork))
-		}
-		n.w.discards(n, end)
-		p.truncate(end)
-		p.primaryD = false
-		p.controlTL = n.tl()
-		return n.withLook(true, "")
-	})
-}
-
-func (n *node) reclone(x cluster.Reclone) {
-	p := &n.pg
-	n.halt()
-	n.w.discards(n, 0)
-	if n.link(x) {
-		return
-	}
-	n.checkKeepsGoodPages(x)
-	if r := n.st.View().ClusterState; !r.Upgrade.RejectsClients() || r.MayDeleteBeforeClone(n.id, nil) {
-		n.w.checkKeepsOldData(n, false)
-		p.exists, p.wal, p.hist, p.durable, p.replayed = false, nil, nil, 0, 0
-	}
-	src := n.cloneSource(x)
-	n.job.cloning = src != nil
-	var s *sender
-	if src != nil && src.pg.primary {
-		s = &sender{name: x.Name, from: n.i, ssn: src.pg.pmSSN}
-		src.pg.senders = append(src.pg.senders, s)
-		n.backupStream(src, s)
-	}
-	n.copyFrom(x.From(), x.ID, n.w.rnd.between(300, 2000), func() cluster.Done {
-		if n.job.cloning = false; s != nil {
-			s.dead = true
-		}
-		up := n.cloneSource(x)
-		if up == nil || up != src || up.still(onPG) || n.cannotClone || cmp.Or(up.pg.major, firstMajor) != majorOf(n.version) {
-			return n.withLook(false, "no source")
-		}
-		n.w.checkKeepsOldData(n, true)
-		old := *p
-		n.pg = postgres{exists: true, durSSN: old.durSSN, permit: old.permit, instance: old.instance, cred: old.cred,
-			made: old.made + 1, major: up.pg.major, controlTL: up.pg.controlTL, pages: pageState{bad: up.pg.pages.bad}}
-		p.inc = cluster.Incarnation(n.w.uid())
-		for _, r := range up.pg.wal[:up.pg.durable] {
-			p.append(r)
-		}
-		p.durable, p.replayed = len(p.wal), len(p.wal)
-		n.disk.Incarnation, n.w.truth.cloned[n.i] = p.inc, true
-		return n.withLook(true, "")
-	})
 }
 
 // backupStream is pg_basebackup's WAL receiver: it confirms what it got, but

@@ -98,6 +98,17 @@ func (w *World) applyLifecycle(f Fault, n, at *node) bool {
 	case "no-clone":
 		n.cannotClone = true
 		w.after(f.For, func() { n.cannotClone = false })
+	case "crash-in-rebuilds":
+		n.crashes = true
+	case "tight-disk":
+		n.tightDisk = true
+		w.after(f.For, func() { n.tightDisk = false })
+	case "full-copy":
+		n.fullCopy = true
+	case "archive":
+		n.hasArchive = true
+	case "remove-wal":
+		n.removeWAL()
 	case "interrupt", "interrupt-agent": // its steps count once the earlier interruptions have happened
 		n.interruptions = append(n.interruptions, interruption{1 + f.To, f.For, f.What == "interrupt-agent"})
 	case "lose-majority": // all but n and, of more than three, one other

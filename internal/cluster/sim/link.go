@@ -67,40 +67,36 @@ func (n *node) soundDirectory() cluster.Incarnation {
 	return n.pg.inc
 }
 
-// link reports whether it answers x in place of a clone.
-func (n *node) link(x cluster.Reclone) bool {
-	p := &n.pg
-	if !n.otherMajor() || cmp.Or(p.major, firstMajor) > majorOf(n.version) || n.cannotClone {
-		return false
-	}
-	up := n.source(x.Upstream)
+// openLinkSet goes on with a clone if this standby cannot link.
+func (r *rebuild) openLinkSet(next func()) {
+	up := r.source(r.upstream)
 	if up == nil {
-		n.longOp(x.ID, 100, func() cluster.Done { return n.withLook(false, "no source") })
-		return true
+		r.copyFor(cluster.Member{}, 100, func() string { return "no source" }, next)
+		return
 	}
-	set := up.linkSet
-	if set == nil || change.CheckLink(change.LinkFacts{Source: set.source, Upstream: x.Upstream, Own: p.stopped(), Sound: n.sound != 0 && n.sound == p.inc, Mutation: n.w.sch.Mutation}) != nil {
-		return false
+	if r.set = up.linkSet; r.set != nil {
+		facts := change.LinkFacts{Source: r.set.source, Upstream: r.upstream, Own: r.pg.stopped(), Sound: r.sound != 0 && r.sound == r.pg.inc, Mutation: r.w.sch.Mutation}
+		if change.CheckLink(facts) == nil {
+			next()
+			return
+		}
 	}
-	n.copyFrom(x.Upstream, x.ID, n.w.lifecycleRnd.between(50, 600), func() cluster.Done {
-		if n.source(x.Upstream) != up || up.still(onPG) || n.diskFull || !p.exists {
-			return n.withLook(false, "no source")
-		}
-		n.w.checkKeepsOldData(n, true)
-		n.checkLinked(set)
-		old := *p
-		n.pg = postgres{exists: true, inc: cluster.Incarnation(n.w.uid()), durSSN: old.durSSN, permit: old.permit, instance: old.instance, cred: old.cred,
-			made: old.made + 1, major: majorOf(n.version), controlTL: set.wal[len(set.wal)-1].tl, pages: pageState{bad: old.pages.bad}}
-		for _, r := range set.wal {
-			p.append(r)
-		}
-		p.durable, p.replayed = len(p.wal), len(p.wal)
-		n.disk.Incarnation, n.w.truth.cloned[n.i] = p.inc, true
-		n.w.logf("%s: has linked its files", n.id)
-		n.w.Cover.Events["Linked"]++
-		return n.withLook(true, "")
-	})
-	return true
+	r.facts.After, r.facts.FailedLinks = "", change.LinkTries
+	r.checkKeepsGoodPages(r.reclone)
+	r.plan()
+}
+
+// linkFiles stages a directory of the new version that shares its tables with the old one.
+func (r *rebuild) linkFiles() (why string) {
+	up, wal := r.source(r.upstream), r.set.wal
+	if up == nil || r.diskFull || !r.pg.exists {
+		return "no source"
+	}
+	r.checkLinked(r.set)
+	r.stage(postgres{major: majorOf(r.version), controlTL: wal[len(wal)-1].tl, pages: pageState{bad: r.pg.pages.bad}}, wal)
+	r.w.logf("%s: has linked its files", r.node.id)
+	r.w.Cover.Events["Linked"]++
+	return ""
 }
 
 // checkLinked checks that a standby's tables are exactly those that pg_upgrade has linked.

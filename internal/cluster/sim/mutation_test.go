@@ -67,6 +67,9 @@ var stories = map[cluster.Mutation]story{
 	cluster.MovesRunningData:         staleFounderStory,
 	cluster.MembersMovedAside:        staleFounderStory,
 	cluster.YieldEndsEarly:           staleFounderStory,
+	cluster.DeletesLastCopy:          onlyCopyTightStory,
+	cluster.RepairsLastCopy:          onlyCopyStory,
+	cluster.SwapsUnrecorded:          onlyCopyStory,
 }
 
 // TestMutations proves that the simulator would notice each known mistake: every
@@ -87,6 +90,7 @@ func TestMutationSample(t *testing.T) {
 		"failover":  {cluster.NamingDropsX, cluster.QuorumOffByOne, cluster.NoRecruit, cluster.PriorityFirst, cluster.PromiseNotSynced, cluster.RemoveWithoutWait, cluster.DegradeBeforeCommit},
 		"recovery":  {cluster.RecoveryIgnoresLife, cluster.LogBeforeRevocation, cluster.FormerLogNotKept, cluster.FormerLogDiscardedEarly, cluster.RollbackAlwaysRemovesLog, cluster.RollbackEndsEarly},
 		"overload":  {cluster.SlowIsDead, cluster.RepeatsVainFailover},
+		"rebuild":   {cluster.DeletesLastCopy, cluster.RepairsLastCopy, cluster.SwapsUnrecorded, cluster.RewindUnmarked},
 		"set-aside": {cluster.LineageIgnored, cluster.YieldNotSaved, cluster.MovesRunningData, cluster.MembersMovedAside, cluster.YieldEndsEarly},
 		"upgrade":   {cluster.AdmitsBeforeCopy, cluster.ResultOutlivesPhase, cluster.ReleaseBeforeStop, cluster.LinksUnwritten, cluster.LinksDamaged},
 	} {

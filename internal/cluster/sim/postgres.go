@@ -24,6 +24,8 @@ type postgres struct {
 	lagging   bool // replay is held up
 	noReplay  int  // replay cannot apply this record, though it is intact; 0: none
 	noClone   bool // upstream lacks WAL that we need
+	marked    bool // as unusable, by a rewind
+	torn      bool // pg_rewind has written to it, and has not finished
 	primaryD  bool // the directory is a primary's: no standby.signal
 	controlTL cluster.Timeline
 	made      uint64 // counts directories
@@ -163,7 +165,7 @@ func (n *node) look() cluster.Postgres {
 		Foreign: p.foreign, AcceptsClients: p.open, History: hist, End: cluster.LSN(end), Replayed: cluster.LSN(min(p.replayed, end)),
 		Replayable: cluster.LSN(p.replayable(end)), ControlTimeline: p.controlTL,
 		Headroom: !n.diskFull && !n.dba.dataFull, DiskFull: n.diskFull || n.dba.dataFull, NoSpace: n.dba.dataFull, NeedsRestart: p.restart,
-		ReloadRejected: n.rejectLoad, NeedsClone: p.noClone, ShutdownBlocked: p.blocked, WaitsCancelled: p.cancels,
+		ReloadRejected: n.rejectLoad, NeedsClone: p.noClone || p.marked, ShutdownBlocked: p.blocked, WaitsCancelled: p.cancels,
 		Slots: slices.Clone(p.slots), SelfPromoted: p.endsSelfPromoted()}
 	if p.restart == cluster.RestartRequired {
 		v.Problem = "a limit is below the primary's"

@@ -29,12 +29,13 @@ type lifecycleState struct {
 	whole         []files        // see checkWhole
 
 	// In the agent's memory.
-	starting bool // the core is not running yet
-	offline  bool // nor is anything else but a list of steps
-	heardAt  [8]ms
-	joins    cluster.Membership // in its handshake
-	requests map[uint64]func(cluster.Event)
-	consent  consent
+	starting   bool // the core is not running yet
+	offline    bool // nor is anything else but a list of steps
+	heardAt    [8]ms
+	heartbeats [8]cluster.Heartbeat // the latest of each node
+	joins      cluster.Membership   // in its handshake
+	requests   map[uint64]func(cluster.Event)
+	consent    consent
 }
 
 // reinitialize restarts the agent within its operating system process.

@@ -85,7 +85,11 @@ func TestStandbysLink(t *testing.T) {
 }
 
 func TestCrashAfterEveryStep(t *testing.T) {
-	for _, s := range []story{recoveryStory, lonePrimaryStory, staleFounderStory, upgradeStory, standbyUpgradeStory, keeperLostStory, laggingStandbyStory, damagedStandbyStory, abortStory} {
+	crashAfterEveryStep(t, recoveryStory, lonePrimaryStory, staleFounderStory, upgradeStory, standbyUpgradeStory, keeperLostStory, laggingStandbyStory, damagedStandbyStory, abortStory)
+}
+
+func crashAfterEveryStep(t *testing.T, stories ...story) {
+	for _, s := range stories {
 		t.Run(s.name, func(t *testing.T) {
 			cover := NewCoverage()
 			for x := range s.crashes() {

@@ -12,7 +12,7 @@ import (
 // connect has the postmaster of a standby start a walreceiver if none is there.
 func (n *node) connect() {
 	p := &n.pg
-	if !p.running || p.primary || !p.upstream.set {
+	if !p.running || p.primary || !p.upstream.set || p.noClone {
 		return
 	}
 	for _, r := range p.recv {

@@ -158,6 +158,7 @@ type World struct {
 type node struct {
 	lifecycleState
 	upgradeState
+	stagingState
 
 	w       *World
 	i       int
