@@ -1,3 +1,5 @@
+// Package instancetest runs several instances with real servers on this machine, for the tests of their
+// parts.
 package instancetest
 
 import (
@@ -134,6 +136,7 @@ func (p *Peers) open(name cluster.NodeID, dir, run, address string) {
 	if err != nil {
 		p.T.Fatal(err)
 	}
+	cfg.DataDir = opened.DataDir() // without links
 	i := &Node{opened, opened.PartsForTest(), cfg}
 	p.All[name] = i
 	p.T.Cleanup(func() {

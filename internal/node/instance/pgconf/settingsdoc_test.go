@@ -16,7 +16,7 @@ type documentedSetting struct{ section, Value, note string }
 
 func DocumentedSettings(t *testing.T) map[string]documentedSetting {
 	t.Helper()
-	page, err := os.ReadFile("../../../" + SettingsPage)
+	page, err := os.ReadFile("../../../../" + SettingsPage)
 	if err != nil {
 		t.Fatal(err)
 	}
