@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"net"
 	"slices"
-	"strings"
-	"sync"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -15,23 +13,22 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/observe"
+	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
+	"github.com/holdfast-db/holdfast/internal/node/process"
+	"github.com/holdfast-db/holdfast/internal/node/profile"
 	"github.com/holdfast-db/holdfast/internal/node/proxyhub"
+	"github.com/holdfast-db/holdfast/internal/node/store"
 )
 
 // maxProxyCredentials keeps the cluster state small. Any number of proxies can share one.
 const maxProxyCredentials = 100
 
-// ProxyPlatform is a Platform that runs proxies of its own.
-type ProxyPlatform interface {
-	// ProxyToken returns their token, or "". It must not block.
-	ProxyToken() string
-}
-
 // proxyLink connects the proxy hub to the agent. It implements proxyhub.Source.
 type proxyLink struct {
-	*process
-	obs      *observations
-	store    *stateStore
+	*process.Process
+	obs      *observe.Observations
+	store    *store.Store
 	inst     *instance.Instance
 	identity *pki.LiveIdentity
 	hub      *proxyhub.Hub
@@ -43,32 +40,28 @@ type proxyLink struct {
 }
 
 func newProxyLink(a *agent, identity *pki.LiveIdentity) *proxyLink {
-	l := &proxyLink{process: a.process, obs: a.obs, store: a.store, inst: a.inst, identity: identity}
-	l.blocked = func() bool { return a.status.readiness.blocked.Load() }
-	l.hub = proxyhub.New(l, identity.ProxyServerTLS(), a.log)
-	l.hub.Patience = profileOf(a.c).patience
+	l := &proxyLink{Process: a.Process, obs: a.obs, store: a.store, inst: a.inst, identity: identity}
+	l.blocked = func() bool { return a.status.CommitsBlocked() }
+	l.hub = proxyhub.New(l, identity.ProxyServerTLS(), a.Log)
+	l.hub.Patience = profile.Of(a.Config).Patience
 	return l
 }
 
-func acceptsWrites(v observed) bool {
-	return v.Open && v.pg.Running && v.pg.Primary && v.pg.AcceptsClients
-}
-
 // observe runs on the event loop after each step.
-func (l *proxyLink) observe(v observed) {
-	if open := acceptsWrites(v); open != l.open || v.ClusterState.Version != l.version {
+func (l *proxyLink) observe(v observe.Snapshot) {
+	if open := v.AcceptsWrites(); open != l.open || v.ClusterState.Version != l.version {
 		l.open, l.version = open, v.ClusterState.Version
 		l.hub.Changed()
 	}
 }
 
 func (l *proxyLink) State() cluster.ClusterState {
-	return l.withPlatformToken(l.obs.now().ClusterState)
+	return l.withPlatformToken(l.obs.Latest().ClusterState)
 }
 
 // withPlatformToken adds the credential of the platform's own proxies, which is not in Raft.
 func (l *proxyLink) withPlatformToken(s cluster.ClusterState) cluster.ClusterState {
-	if p, ok := l.platform().(ProxyPlatform); ok {
+	if p, ok := l.Platform().(orchestrator.WithProxies); ok {
 		if token := p.ProxyToken(); token != "" {
 			s.Proxies = append(slices.Clip(s.Proxies), cluster.ProxyCredential{Name: "chart", TokenHash: api.HashProxyToken(token)})
 		}
@@ -77,13 +70,13 @@ func (l *proxyLink) withPlatformToken(s cluster.ClusterState) cluster.ClusterSta
 }
 
 func (l *proxyLink) Read(ctx context.Context) (cluster.ClusterState, error) {
-	ctx, cancel := context.WithTimeout(ctx, min(l.store.within, api.ProxyTimeout/3))
+	ctx, cancel := context.WithTimeout(ctx, min(l.store.Timeout, api.ProxyTimeout/3))
 	defer cancel()
-	v, err := l.store.value(ctx)
+	v, err := l.store.ReadValue(ctx)
 	if err != nil {
 		return cluster.ClusterState{}, err
 	}
-	c, _, err := unpack(v)
+	c, _, err := store.Decode(v)
 	return l.withPlatformToken(c.State), err
 }
 
@@ -106,7 +99,7 @@ func (l *proxyLink) Logins(ctx context.Context) (*api.ProxyLogins, error) {
 func (l *proxyLink) Rejects(from net.IP) bool { return l.inst != nil && l.inst.Rejects(from) }
 
 func (l *proxyLink) Full(ctx context.Context) bool {
-	if pg := l.obs.now().pg; l.inst == nil || !pg.Running {
+	if pg := l.obs.Latest().Postgres; l.inst == nil || !pg.Running {
 		return false
 	}
 	free, err := l.inst.HasFreeConnection(ctx)
@@ -114,11 +107,11 @@ func (l *proxyLink) Full(ctx context.Context) bool {
 }
 
 func (l *proxyLink) Update() api.ProxyUpdate {
-	v := l.obs.now()
-	u := api.ProxyUpdate{Members: l.roster.Current(), Resolved: map[string]string{}}
+	v := l.obs.Latest()
+	u := api.ProxyUpdate{Members: l.Roster.Current(), Resolved: map[string]string{}}
 	for _, h := range u.Members.Hosts {
 		for _, address := range []string{h.Address, h.Postgres} {
-			if to := l.platform().Resolve(address); to != address {
+			if to := l.Platform().Resolve(address); to != address {
 				u.Resolved[address] = to
 			}
 		}
@@ -132,18 +125,19 @@ func (l *proxyLink) Update() api.ProxyUpdate {
 		return u
 	}
 	u.Primary = string(v.ClusterState.Primary.Node)
-	if u.Open = u.Primary == l.c.Node && acceptsWrites(v); !u.Open {
+	u.Open = u.Primary == l.Config.Node && v.AcceptsWrites()
+	if !u.Open {
 		return u
 	}
-	local := api.Local{Postgres: v.pg, Alarms: l.obs.activeAlarms(), CommitsBlocked: l.blocked(), Unproven: l.inst.Unproven()}
+	local := api.Local{Postgres: v.Postgres, Alarms: l.obs.ActiveAlarms(), CommitsBlocked: l.blocked(), Unproven: l.inst.Unproven()}
 	u.WritesFail = local.RefusesClients()
 	u.ServerRoots, u.ReplayLag, u.Replayed = l.inst.ServerRoots(), map[string]int64{}, map[string]uint64{}
 	for _, n := range v.ClusterState.Nodes {
-		hb := l.obs.heard(n.ID)
-		if n.Witness || hb.Replayed == 0 || time.Since(hb.at) > 2*l.timing.Suspect {
+		hb := l.obs.LastHeartbeat(n.ID)
+		if n.Witness || hb.Replayed == 0 || time.Since(hb.At) > 2*l.Timing.Suspect {
 			continue
 		}
-		u.ReplayLag[string(n.ID)] = max(int64(v.pg.End)-int64(hb.Replayed), 0)
+		u.ReplayLag[string(n.ID)] = max(int64(v.Postgres.End)-int64(hb.Replayed), 0)
 		u.Replayed[string(n.ID)] = uint64(hb.Replayed)
 		if hb.Healthy && !hb.Leading && !hb.NotStreaming && !hb.Draining && !n.Fenced && !n.Leaving && hb.Timeline == v.ClusterState.Timeline {
 			u.Streaming = append(u.Streaming, string(n.ID))
@@ -154,21 +148,22 @@ func (l *proxyLink) Update() api.ProxyUpdate {
 
 // serveAdmin issues, revokes and lists credentials.
 func (l *proxyLink) serveAdmin(ctx context.Context, q api.ProxyRequest) (out api.ProxyReply) {
-	state, err := l.store.update(ctx, func(s *cluster.ClusterState) (err error) {
+	state, err := l.store.Update(ctx, func(s *cluster.ClusterState) (err error) {
 		s.Proxies, err = changeProxies(s.Proxies, q)
-		return refusal(err)
+		return process.Refusal(err)
 	})
-	if out.Reply = replyOf(err); err != nil {
+	out.Reply = store.ReplyOf(err)
+	if err != nil {
 		return out
 	}
-	l.tell(cluster.Applied{Version: state.Version, Epoch: state.Epoch})
+	l.Tell(cluster.Applied{Version: state.Version, Epoch: state.Epoch})
 	for _, c := range state.Proxies {
 		out.Credentials = append(out.Credentials, api.ProxyCredential{Name: c.Name, Roles: c.Roles})
 	}
-	for _, h := range l.roster.Current().Hosts {
+	for _, h := range l.Roster.Current().Hosts {
 		out.Agents = append(out.Agents, h.Address)
 	}
-	out.Cluster, out.CA = l.c.Cluster, string(l.identity.CAPEM())
+	out.Cluster, out.CA = l.Config.Cluster, string(l.identity.CAPEM())
 	return out
 }
 
@@ -192,54 +187,4 @@ func changeProxies(all []cluster.ProxyCredential, q api.ProxyRequest) ([]cluster
 		return nil, fmt.Errorf("the cluster has %d credentials: revoke one, or let several proxies share a file", len(all))
 	}
 	return append(all, *q.Issue), nil
-}
-
-// drainedCommand runs a switchover or restart while the proxies hold their clients.
-func (l *proxyLink) drainedCommand(ctx context.Context, c cluster.Command, run func(context.Context, cluster.Command) (api.Reply, error)) (api.Reply, error) {
-	if !l.obs.now().Open { // the core refuses
-		return run(ctx, c)
-	}
-	began := time.Now()
-	end, unfinished, err := l.hub.Drain(ctx)
-	if err != nil {
-		return api.Reply{}, err
-	}
-	defer end()
-	if len(unfinished) > 0 && c.RequireDrain {
-		return api.Reply{Text: "not started, because " + strings.Join(unfinished, ", and ")}, nil
-	}
-	if len(unfinished) > 0 {
-		l.log.Warn("proxies did not drain", "proxies", strings.Join(unfinished, "; "))
-	} else if n := len(l.hub.Proxies()); n > 0 {
-		l.log.Info("drained the proxies", "count", n, "took", time.Since(began))
-	}
-	r, err := run(l.ctx, c) // the drain must outlast a client that goes away
-	for _, text := range unfinished {
-		r.Warnings = append(r.Warnings, text+"; its clients may see errors")
-	}
-	return r, err
-}
-
-// disconnect ends a role's pooled clients, and then its sessions on every member, which the unpooled clients are among.
-func (a *adminServer) disconnect(ctx context.Context, q api.DisconnectRequest) api.DisconnectReply {
-	s := a.status.cluster(ctx)
-	out := api.DisconnectReply{Role: q.Role}
-	out.Pooled, out.Unconfirmed = a.proxies.hub.Disconnect(ctx, q.Role, s.Proxies)
-	members := slices.DeleteFunc(s.Members, func(m api.Member) bool { return m.Postgres == "" })
-	replies := make([]api.MemberReply, len(members))
-	var all sync.WaitGroup
-	for i, m := range members {
-		all.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, answerWithin/3)
-			defer cancel()
-			replies[i] = a.onMember(ctx, api.MemberRequest{Node: cluster.NodeID(m.Node), Op: api.OpEndSessions, Role: q.Role})
-		})
-	}
-	all.Wait()
-	for _, r := range replies {
-		if out.Sessions, out.KnownRole = out.Sessions+r.Ended, out.KnownRole || r.KnowsRole; r.Error != "" {
-			out.Unconfirmed = append(out.Unconfirmed, "member "+r.Node+": "+r.Error)
-		}
-	}
-	return out
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
+	"github.com/holdfast-db/holdfast/internal/node/store"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 )
@@ -26,8 +27,8 @@ func TestReleasedFields(t *testing.T) {
 	}
 	s.Add("introduction", reflect.TypeFor[transport.Handshake]())
 	s.Add("bootstrap", reflect.TypeFor[change.Founder]())
-	s.Add("state", reflect.TypeFor[content]())
-	s.Add("proposed", reflect.TypeFor[answeredProposal]())
+	s.Add("state", reflect.TypeFor[store.Record]())
+	s.Add("proposed", reflect.TypeFor[store.ProposeResponse]())
 	s.Add("credential", reflect.TypeFor[instance.Credential]())
 	s.Add("reply", reflect.TypeFor[api.Reply]())
 	s.Add("local", reflect.TypeFor[api.Local]())
@@ -62,24 +63,6 @@ func consecutive[T ~uint8](t *testing.T, first T, values ...T) {
 	}
 }
 
-// The state is node a's, after a switchover from a to b and a pause.
-func TestReleasedNodeState(t *testing.T) { released.Each(t, testNodeState) }
-
-func testNodeState(t *testing.T, release released.Release) {
-	dir := release.Copy(t, "state")
-	p, found, err := openPromise(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := p.close(); err != nil || !found || p.have != 2 {
-		t.Errorf("promised epoch %d (found %v, %v), want 2", p.have, found, err)
-	}
-	var j journal
-	if err := j.load(dir); err != nil || len(j.all) != 1 || j.all[0].From != "a" || j.all[0].To != "b" {
-		t.Errorf("failover history %+v, %v", j.all, err)
-	}
-}
-
 func TestReleasedRaftState(t *testing.T) { released.Each(t, testRaftState) }
 
 func testRaftState(t *testing.T, release released.Release) {
@@ -93,7 +76,7 @@ func testRaftState(t *testing.T, release released.Release) {
 		t.Fatal(err)
 	}
 	p := lastProposal(t, dir, held.Last)
-	c, _, err := unpack(quorum.Value{Epoch: p.NextEpoch, Version: p.Version + 1, Data: p.Data})
+	c, _, err := store.Decode(quorum.Value{Epoch: p.NextEpoch, Version: p.Version + 1, Data: p.Data})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -52,10 +52,15 @@ type page struct {
 	LSN   cluster.LSN `json:"l,omitempty"`
 	// Content is equal on all members that have the same version of the page.
 	Content uint32 `json:"c,omitempty"`
-	// Kin is equal for most versions of one heap page, and differs for other pages. It is 0 without checksums.
-	Kin uint32 `json:"k,omitempty"`
+	// Identity is equal for most versions of one heap page, and differs for other pages. It is 0 without checksums.
+	Identity uint32 `json:"k,omitempty"`
 	// Logged means that the page came from WAL or initdb, so every member gets it.
 	Logged bool `json:"w,omitempty"`
+}
+
+// isOtherVersionOf reports whether p and q are the same heap page at different LSNs.
+func (p page) isOtherVersionOf(q page) bool {
+	return p.Identity != 0 && p.Identity == q.Identity && p.LSN != q.LSN
 }
 
 // summarize checks one block as PostgreSQL does when it reads it. It takes pageSize bytes.
@@ -73,15 +78,16 @@ func summarize(b []byte, block uint32, checksums bool) page {
 	heap := special == pageSize
 	btree := special == btreeSpecial && order.Uint16(b[pageSize-2:]) <= btreeMaxCycle && order.Uint16(b[pageSize-4:])&btreeNoItems == 0
 	if heap || btree {
-		p.Content, p.Kin = hashItems(b[:special], lower, upper, heap)
+		p.Content, p.Identity = hashItems(b[:special], lower, upper, heap)
 	}
 	if btree { // the links to its siblings
 		p.Content = crc32.Update(p.Content, castagnoli, b[special:special+8])
 	}
 	if !checksums {
-		p.Kin = 0
+		p.Identity = 0
 	}
-	p.Logged = p.LSN > 1 || (heap || btree) && lower > headerSize // an index build uses LSN 1 before it writes WAL
+	hasItems := (heap || btree) && lower > headerSize
+	p.Logged = p.LSN > 1 || hasItems // an index build uses LSN 1 before it writes WAL
 	return p
 }
 
@@ -98,10 +104,12 @@ func hashItems(b []byte, lower, upper int, heap bool) (sum, first uint32) {
 		}
 		if heap {
 			header := b[start:]
-			if sum = crc32.Update(sum, castagnoli, header[:tupleXIDs]); order.Uint16(header[tupleMask:])&xminFrozen == xminFrozen {
+			sum = crc32.Update(sum, castagnoli, header[:tupleXIDs])
+			if order.Uint16(header[tupleMask:])&xminFrozen == xminFrozen {
 				sum++
 			}
-			if start = min(end, start+int(header[tupleHoff])); first == 0 {
+			start = min(end, start+int(header[tupleHoff]))
+			if first == 0 {
 				first = crc32.Update(order.Uint32(header), castagnoli, b[start:end])
 			}
 		}
