@@ -10,12 +10,10 @@ import (
 	"slices"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 )
-
-// reinitCheckRate is about the rate at which the rebuild itself reads the primary, in bytes a second.
-const reinitCheckRate = 300e6
 
 // checkBeforeReinit checks the primary's pages while the standbys can still be compared with it. The
 // agents then know of any damage, and choose another source or refuse.
@@ -23,14 +21,15 @@ func (c *pagesClient) checkBeforeReinit(ctx context.Context, s api.Status, targe
 	streams := func(m api.Member) bool { return m.State == api.StateStreaming }
 	checks := func(m api.Member) bool { return m.Node == s.Primary && m.Pages != nil }
 	hasData := func(m api.Member) bool { return m.Node == target && m.LSN != "" }
-	if !s.Open || !slices.ContainsFunc(s.Members, hasData) || !slices.ContainsFunc(s.Members, checks) {
+	check := change.SourceCheck{HasData: slices.ContainsFunc(s.Members, hasData), PrimaryOpen: s.Open, StandbyStreams: slices.ContainsFunc(s.Members, streams)}
+	if !check.Wanted() || !slices.ContainsFunc(s.Members, checks) {
 		return nil
-	} else if !slices.ContainsFunc(s.Members, streams) {
+	} else if !check.Possible() {
 		fmt.Fprintln(c.env.Stderr, "warning: the primary's pages were not checked, because no standby streams to compare them with")
 		return nil
 	}
 	fmt.Fprintf(c.env.Stderr, "Checking the pages of %s first, because %s may hold the only good copy of one. --no-check skips this.\n", s.Primary, target)
-	awaited, notStarted := c.start(ctx, s, cluster.NodeID(s.Primary), pagecheck.Request{Op: pagecheck.OpStart, Rate: reinitCheckRate})
+	awaited, notStarted := c.start(ctx, s, cluster.NodeID(s.Primary), pagecheck.Request{Op: pagecheck.OpStart, Rate: change.SourceCheckRate})
 	after, unfinished := c.await(ctx, awaited)
 	switch err := errors.Join(notStarted, unfinished); {
 	case ctx.Err() != nil:
@@ -52,9 +51,10 @@ func (c *pagesClient) needSoundSource(ctx context.Context, s api.Status, target 
 		} else if m.Node == s.Primary {
 			return nil
 		}
-		awaited, notStarted := c.start(ctx, s, cluster.NodeID(m.Node), pagecheck.Request{Op: pagecheck.OpStart, Rate: reinitCheckRate})
+		awaited, notStarted := c.start(ctx, s, cluster.NodeID(m.Node), pagecheck.Request{Op: pagecheck.OpStart, Rate: change.SourceCheckRate})
 		after, unfinished := c.await(ctx, awaited)
-		if notStarted == nil && unfinished == nil && slices.ContainsFunc(after.Members, func(x api.Member) bool { return x.Node == m.Node && x.Pages != nil && !x.Pages.Damaged() }) {
+		sound := slices.ContainsFunc(after.Members, func(x api.Member) bool { return x.Node == m.Node && x.Pages != nil && !x.Pages.Damaged() })
+		if (change.CheckedSource{Complete: notStarted == nil && unfinished == nil, Damaged: !sound}).Usable() {
 			return nil
 		}
 	}

@@ -220,20 +220,3 @@ func (m *machine) destroyConfirmed() {
 		m.emit(x)
 	}
 }
-
-// MayDeleteBeforeClone reports whether a node may delete its data directory before the clone
-// that replaces it is complete: an operator gave it up, or a live synchronous standby could
-// replace the primary without it. During an upgrade, the keeper could.
-func (r ClusterState) MayDeleteBeforeClone(self NodeID, alive func(Member) bool) bool {
-	n, _ := r.Node(self)
-	if u := r.Upgrade; u.RejectsClients() {
-		return u.Keeper.Node != "" && u.Keeper.Node != self
-	}
-	return n.Reinit || r.HasOtherCopy(self, alive)
-}
-
-// HasOtherCopy reports whether a live synchronous standby could replace the primary without self.
-// During an upgrade none could.
-func (r ClusterState) HasOtherCopy(self NodeID, alive func(Member) bool) bool {
-	return !r.Upgrade.RejectsClients() && slices.ContainsFunc(r.S, func(m Member) bool { return m.Node != self && m.Node != r.Primary.Node && alive(m) })
-}

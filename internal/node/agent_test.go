@@ -1,11 +1,13 @@
 package node
 
 import (
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 )
@@ -33,12 +35,13 @@ func TestUnknownIsNotEmpty(t *testing.T) {
 func TestSpare(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := cluster.Member{Node: "b", Incarnation: 2}
-		a := &rebuilds{&process.Process{Self: "c", Timing: cluster.Timing{Suspect: time.Second}}, observe.New("c", t.TempDir(), nil, nil)}
-		state := cluster.ClusterState{Primary: cluster.Member{Node: "a", Incarnation: 1}, Nodes: []cluster.Node{{ID: "c"}}}
+		a := &rebuilds{&process.Process{Self: "c", Timing: cluster.Timing{Suspect: time.Second}}, observe.New("c", t.TempDir(), nil, nil), nil}
+		state := cluster.ClusterState{Primary: cluster.Member{Node: "a", Incarnation: 1}, Nodes: []cluster.Node{{ID: "c"}, {ID: "b"}}}
 		is := func(what string, want bool) {
 			t.Helper()
 			a.obs.RecordView(cluster.View{ClusterState: state})
-			if a.mayDeleteFirst() != want {
+			steps, _ := change.PlanRebuild(change.RebuildFacts{After: change.MeasureSpace, Disks: []change.DiskSpace{{Free: 1, Old: 2, Needed: 2}}, Copies: a.copies()})
+			if slices.Contains(steps, change.DeleteData) != want {
 				t.Errorf("%s: %v", what, !want)
 			}
 		}

@@ -50,9 +50,9 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity, progres
 	a.pages = &pageLink{Process: p, obs: a.obs, client: a.client, askAll: ask}
 	a.archive = &archiveLink{Process: p, obs: a.obs, client: a.client, pages: a.pages}
 	if !a.Member.Witness {
-		c, rebuilds := a.InstanceConfig(), &rebuilds{p, a.obs}
-		c.Credential, c.Spare, c.Remade, c.Seed = (&credentials{client: a.client}).get, rebuilds.mayDeleteFirst, rebuilds.done, a.archive.seed
-		c.Redundant, c.Suspect = rebuilds.isRedundant, a.pages.suspect
+		c, rebuilds := a.InstanceConfig(), &rebuilds{p, a.obs, a.pages}
+		c.Credential, c.Copies, c.Remade, c.Seed = (&credentials{client: a.client}).get, rebuilds.copies, rebuilds.done, a.archive.seed
+		c.CheckSource, c.Suspect = rebuilds.checkSource, a.pages.suspect
 		c.Repair = func(ctx context.Context, of cluster.NodeID, request io.Reader) (io.ReadCloser, error) {
 			return a.client.Stream(ctx, of, a.AddressOf(of), transport.PathRepair, request)
 		}

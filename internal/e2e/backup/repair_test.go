@@ -120,6 +120,23 @@ func TestReinitKeepsTheOnlyGoodPage(t *testing.T) {
 	}
 }
 
+// A standby that needs a clone by itself does not copy damage that no check has found yet.
+func TestAutomaticRebuildChecksItsSource(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newPagesCluster(t, clustertest.Options{})
+	c.createTables("t1")
+	primary, n := c.Primary(), c.Standbys()[0]
+	c.damageRelation(primary, "public.t1", zeroBlock)
+	c.AwaitHealthy()
+	const former = "4503599627370497\n" // not the one that the agent has recorded
+	n.Kill()
+	c.must(os.WriteFile(filepath.Join(n.DataDir(), "holdfast.incarnation"), []byte(former), 0o600))
+	n.Start()
+	c.awaitLog(n, "has damaged pages, so it is not copied")
+	n.AwaitRebuild(former)
+	c.awaitRows(n, "t1")
+}
+
 // A rebuild that nobody checked for keeps the page that it empties, and the damage is found.
 func TestRepairKeepsAnEmptiedPage(t *testing.T) {
 	testenv.SkipUnlessLong(t)

@@ -219,21 +219,17 @@ func (i *Instance) rewind(x cluster.Rewind) worker.Task {
 		if err := i.rebuilder.KeepLostCommits(ctx, x.Upstream.Node); err != nil {
 			return err
 		}
-		return i.rebuilder.RewindTo(ctx, x.Upstream.Node)
+		return i.rebuilder.Rewind(ctx, x)
 	})
 }
 
-// reclone makes a new directory from a base backup. The old one stays where it is
-// until the new one is complete beside it, as long as there is space for both.
+// reclone replaces the data directory; see change.PlanRebuild.
 func (i *Instance) reclone(x cluster.Reclone) worker.Task {
 	return i.rebuildTask(x.ID, func(ctx context.Context) error {
 		if err := i.rebuilder.KeepLostCommits(ctx, x.Upstream.Node); err != nil && !errors.Is(err, rebuild.ErrSetAside) {
 			return err
 		}
-		if linked, err := i.rebuilder.LinkFrom(ctx, x.Upstream); linked || err != nil {
-			return err
-		}
-		return i.rebuilder.CloneFrom(ctx, x.Upstream.Node, x.From().Node)
+		return i.rebuilder.Reclone(ctx, x)
 	})
 }
 

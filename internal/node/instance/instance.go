@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance/access"
 	"github.com/holdfast-db/holdfast/internal/node/instance/catchup"
@@ -79,12 +80,11 @@ type Config struct {
 	MemberIDs func() map[cluster.NodeID]string `json:"-"`
 	// Credential requests a replication credential from another node's agent.
 	Credential func(ctx context.Context, of cluster.NodeID) (certs.Credential, error) `json:"-"`
-	// Spare reports whether the data directory may be removed before its clone is complete:
-	// another standby has all acknowledged commits, or an operator agreed. Nil means no.
-	Spare func() bool `json:"-"`
-	// Redundant reports whether another standby has all acknowledged commits, so that the data
-	// directory may be repaired in place. Nil means no.
-	Redundant func() bool `json:"-"`
+	// Copies tells a rebuild about the other members' data. Without it, no data directory is given up early.
+	Copies func() change.Copies `json:"-"`
+	// CheckSource checks a member's pages before an automatic rebuild copies it, and fails if it is no
+	// usable source. It may be nil.
+	CheckSource func(ctx context.Context, source cluster.NodeID) error `json:"-"`
 	// Suspect asks a member to check its pages soon. It may be nil, and does not block.
 	Suspect func(cluster.NodeID) `json:"-"`
 	// Repair calls ServeRepair on another node; see repair.Exchange. If it is nil, clones copy everything.
@@ -114,7 +114,7 @@ func (c Config) environment() pgenv.Config {
 }
 
 func (c Config) rebuildAgent() rebuild.Agent {
-	return rebuild.Agent{Sound: c.Sound, Spare: c.Spare, Redundant: c.Redundant, Suspect: c.Suspect, Repair: c.Repair,
+	return rebuild.Agent{Sound: c.Sound, Copies: c.Copies, CheckSource: c.CheckSource, Suspect: c.Suspect, Repair: c.Repair,
 		LinkSet: c.LinkSet, Seed: c.Seed, ArchivedWAL: c.ArchivedWAL, Images: c.Images}
 }
 
@@ -200,12 +200,9 @@ func New(cfg Config) (*Instance, error) {
 		return nil, err
 	}
 	i.promotions.Load()
-	installConversion := func() error { return i.staging.InstallConversion(cfg.Elected) }
-	for _, step := range []func() error{i.staging.ReleaseOldDirectory, installConversion, i.data.DiscardUnfinished, i.staging.FinishInstall} {
-		if err := step(); err != nil {
-			i.cancel(err)
-			return nil, err
-		}
+	if err := i.recover(); err != nil {
+		i.cancel(err)
+		return nil, err
 	}
 	i.env.Background.Go(i.work.Run)
 	i.postmaster.Discover()
@@ -238,9 +235,9 @@ func assemble(cfg Config, user pgenv.User) *Instance {
 	i.peers = &peer.Client{Env: en, EndpointOf: cfg.Peer, CredentialFrom: cfg.Credential}
 	i.upstream = &peer.Upstream{Env: en}
 	i.data = datadir.New(en, i.config)
-	i.staging = staging.New(en, i.config, i.data)
 	i.walFiles = &localwal.Files{Env: en}
 	i.walCache = localwal.NewCache(en, i.observed, i.postmaster)
+	i.staging = staging.New(en, i.config, i.data, i.walCache)
 
 	failures := lifecycle.NewStartFailures(en, i.serverLog)
 	i.lifecycle = lifecycle.New(en, failures, i.certs, i.config, i.serverLog, i.walFiles, i.upstream, i.data, i.postmaster,
@@ -297,6 +294,14 @@ func (i *Instance) load() error {
 	return nil
 }
 
+// recover finishes or discards what a crash has interrupted on the data directory.
+func (i *Instance) recover() error {
+	if err := i.data.DiscardUnfinished(); err != nil {
+		return err
+	}
+	return i.staging.Recover(i.cfg.Elected)
+}
+
 // closeTimeout bounds how long Close waits for operations on a hung disk.
 const closeTimeout = 5 * time.Second
 
@@ -331,7 +336,7 @@ func (i *Instance) Watch(ctx context.Context, tell func(cluster.Event)) {
 	go i.serverLog.RotateLoop(ctx, i.postmaster.CountOOMKills) // not waited for: its disk may hang
 	go i.settings.WatchSettings(ctx)
 	go i.checker.Run(ctx) // likewise
-	go i.rebuilder.CleanUp()
+	go i.staging.CleanUp()
 	i.monitor.Run(ctx, tell)
 	wg.Wait()
 }

@@ -1,3 +1,4 @@
+// Package catchup fetches WAL ahead of replay for a standby that cannot stream.
 package catchup
 
 import (
@@ -14,6 +15,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
 	"github.com/holdfast-db/holdfast/internal/node/instance/localwal"
 	"github.com/holdfast-db/holdfast/internal/node/instance/observed"
@@ -119,14 +121,14 @@ func (cu *Manager) Ensure(unfenced context.Context, seq uint64, x cluster.Follow
 	})
 }
 
-// MayHelp reports whether WAL that the upstream lacks may still arrive, so that no clone is needed.
-func (cu *Manager) MayHelp() bool {
+// Facts says how the running catch-up fares. If none runs, the supervisor starts one and asks again.
+func (cu *Manager) Facts() change.CatchUpFacts {
 	r := cu.current.Load()
 	if r == nil || r.ctx.Err() != nil {
-		return true // the supervisor starts one, and asks again
+		return change.CatchUpFacts{}
 	}
-	idle := time.Since(processStart) - time.Duration(max(r.busyAt.Load(), r.spooler.fetchedAt.Load()))
-	return !r.spooler.hopeless.Load() && !r.refused.Load() && idle < Patience+cu.Patience
+	activeAt := time.Duration(max(r.busyAt.Load(), r.spooler.fetchedAt.Load()))
+	return change.CatchUpFacts{Hopeless: r.spooler.hopeless.Load() || r.refused.Load(), Idle: time.Since(processStart) - activeAt, Patience: Patience + cu.Patience}
 }
 
 // Discard removes the spool of a standby that has become the primary. It does not block.

@@ -335,17 +335,12 @@ func (sp *spooler) moveSlot(ctx context.Context, p primaryWAL) error {
 	return sp.peers.SendFeedback(ctx, sp.at, sp.cred, sp.spool.slot, update[:])
 }
 
-// SpoolWhile keeps receiving WAL through slot while fill runs, and discards it if fill fails.
-// reserved returns the disk space that fill still needs.
-func (cu *Manager) SpoolWhile(ctx context.Context, upstream cluster.NodeID, slot string, reserved func() int64, fill func() error) error {
+// StartSpool receives WAL through slot until stop is called. reserved returns the disk space that
+// must stay free for a copy that is under way.
+func (cu *Manager) StartSpool(ctx context.Context, upstream cluster.NodeID, slot string, reserved func() int64) (stop func()) {
 	sp := &spooler{Env: cu.Env, peers: cu.peers, walFiles: cu.walFiles, archive: cu.archive, spool: walSpool{cu.Env, slot}, upstream: upstream, reserved: reserved}
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
 	go func() { defer close(done); sp.run(ctx) }()
-	err := fill()
-	cancel()
-	if <-done; err != nil {
-		cu.RemoveSpool()
-	}
-	return err
+	return func() { cancel(); <-done }
 }

@@ -162,14 +162,14 @@ func (c *Conversion) convert(ctx context.Context, t cluster.Timeline) (out Conve
 	if err := c.carryConfig(next); err != nil {
 		return out, err
 	}
-	if err := old.WriteDurable(old.staging.ConvertingPath(), nil); err != nil {
+	if err := old.staging.BeginConversion(); err != nil {
 		return out, err
 	}
 	old.Converting.Store(true)
 	if err = job.Upgrade(ctx); err == nil {
 		_, err = job.Finish(ctx)
 	}
-	err = errors.Join(err, old.staging.ReleaseOldDirectory())
+	err = errors.Join(err, old.staging.EndConversion())
 	old.walCache.Invalidate()
 	old.Converting.Store(false)
 	if err = cmp.Or(err, ctx.Err()); err == nil {

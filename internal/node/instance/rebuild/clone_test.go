@@ -1,6 +1,8 @@
 package rebuild_test
 
 import (
+	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"testing"
@@ -8,11 +10,11 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
 	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
 	"github.com/holdfast-db/holdfast/internal/node/instance/instancetest"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
-	"github.com/holdfast-db/holdfast/internal/node/instance/staging"
 )
 
 // TestCloneSparesOthers: a directory that a person moved aside beside the data stays,
@@ -39,7 +41,7 @@ func TestCloneSparesOthers(t *testing.T) {
 			t.Errorf("%s is gone", f)
 		}
 	}
-	for _, dir := range []string{b.Staging.NewDir(), b.Staging.OldDir()} {
+	for _, dir := range []string{b.Staging.NewDir(), b.Cfg.DataDir + ".holdfast-old"} {
 		if fileops.Exists(dir) {
 			t.Errorf("%s is left", dir)
 		}
@@ -66,7 +68,7 @@ func TestCloneWithTablespaces(t *testing.T) {
 		if n := p.Query("b", "SELECT count(*)::text FROM public.there"); n != "1000" {
 			t.Errorf("the copy has %s rows", n)
 		}
-		if all, _ := filepath.Glob(b.Cfg.DataDir + staging.TablespaceSuffix + "*"); len(all) != 1 {
+		if all, _ := filepath.Glob(b.TablespacePrefix() + "*"); len(all) != 1 {
 			t.Errorf("places of tablespaces: %v", all)
 		}
 	}
@@ -153,7 +155,7 @@ func TestRecloneEnded(t *testing.T) {
 		t.Fatalf("incarnation %d in the directory, %d in the state, %d before", datadir.IncarnationIn(b.Cfg.DataDir), b.Incarnation(), was)
 	}
 	p.Follow("b", "a", 2)
-	for _, dir := range []string{b.Staging.NewDir(), b.Staging.OldDir()} {
+	for _, dir := range []string{b.Staging.NewDir(), b.Cfg.DataDir + ".holdfast-old"} {
 		if fileops.Exists(dir) {
 			t.Errorf("%s is left", dir)
 		}
@@ -163,5 +165,31 @@ func TestRecloneEnded(t *testing.T) {
 		return c.QueryRow(t.Context(), "SELECT count(*) FROM pg_replication_slots").Scan(&n)
 	}); err != nil || n != 1 {
 		t.Fatalf("%d slots at the primary, want the one in use: %v", n, err)
+	}
+}
+
+// A source that fails the page check costs the member nothing. One that passes is not checked again.
+func TestSourceIsCheckedFirst(t *testing.T) {
+	t.Parallel()
+	p := instancetest.NewPeers(t, "a", "b")
+	p.Begin("a", "b")
+	b, checks, verdict := p.All["b"], 0, errors.New("a has damaged pages")
+	was, server := b.Incarnation(), b.Postmaster.Current()
+	agent := b.Rebuilder.Agent()
+	agent.Copies = func() change.Copies { return change.Copies{PrimaryOpen: true, StandbyStreams: true} }
+	agent.CheckSource = func(context.Context, cluster.NodeID) error { checks++; return verdict }
+	reclone := func() error { return b.Rebuilder.Reclone(t.Context(), cluster.Reclone{Upstream: p.Member("a")}) }
+
+	if err := reclone(); !errors.Is(err, verdict) || b.Incarnation() != was || b.Postmaster.Current() != server {
+		t.Fatalf("with a damaged source: %v; want the same directory and server", err)
+	}
+	verdict = nil
+	mend := program(p, "b", "pg_basebackup", "exit 1\n")
+	if err := reclone(); err == nil {
+		t.Fatal("the clone did not fail")
+	}
+	mend()
+	if err := reclone(); err != nil || checks != 2 || b.Incarnation() == was {
+		t.Errorf("after %d checks, want 2: %v", checks, err)
 	}
 }

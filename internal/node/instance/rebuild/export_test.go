@@ -5,6 +5,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
@@ -21,7 +22,7 @@ func (rb *Rebuilder) CompareWAL(ctx context.Context, upstream cluster.NodeID, re
 }
 
 // FailRepairs counts so many failed repairs that the next clone copies everything.
-func (rb *Rebuilder) FailRepairs() { rb.failedRepairs = repairTries }
+func (rb *Rebuilder) FailRepairs() { rb.failedRepairs = change.RepairTries }
 
 // SaveOldWAL is the step before a clone. It reports whether all of the WAL is saved.
 func (rb *Rebuilder) SaveOldWAL(ctx context.Context) (whole bool, err error) {
@@ -31,13 +32,13 @@ func (rb *Rebuilder) SaveOldWAL(ctx context.Context) (whole bool, err error) {
 
 // ReceiveWAL streams a standby's WAL into dir, as a repair does.
 func (rb *Rebuilder) ReceiveWAL(ctx context.Context, from cluster.NodeID, dir string, start basebackup.Start, end wal.LSN) error {
-	at, cred, err := rb.peers.Resolve(ctx, from)
+	source, err := rb.resolve(ctx, cluster.Member{Node: from})
 	if err != nil {
 		return err
 	}
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	w := &backupWAL{peers: rb.peers, source: cloneSource{at: at, cred: cred, standby: true}, dir: dir}
+	w := &backupWAL{peers: rb.peers, source: source, standby: true, dir: dir}
 	w.start(ctx, start, fail)
 	return w.finish(ctx, end)
 }

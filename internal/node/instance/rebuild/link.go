@@ -10,8 +10,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
@@ -37,8 +35,6 @@ type LinkSetFunc func(ctx context.Context, of cluster.NodeID) (io.ReadCloser, er
 const (
 	// upstreamStartWait covers the start of the upgraded primary, which begins with this agent's.
 	upstreamStartWait = 10 * time.Second
-	// linkTries bounds the attempts that fail for a reason which may pass.
-	linkTries = 4
 	// trialStartTimeout bounds the start of a linked directory, which has no WAL to replay.
 	trialStartTimeout = time.Minute
 )
@@ -52,105 +48,57 @@ type linkProgress struct {
 // errInterrupted marks a failure that another attempt may not meet.
 var errInterrupted = errors.New("cannot reach the primary")
 
-// LinkFrom reports whether it has replaced an old version's data directory. Without an error, the
+// tryLink reports whether it has replaced an old version's data directory. Without an error, the
 // caller clones otherwise.
-func (rb *Rebuilder) LinkFrom(ctx context.Context, upstream cluster.Member) (linked bool, err error) {
-	if rb.agent.LinkSet == nil || !rb.data.HasOtherMajor() || datadir.MajorIn(rb.DataDir) > rb.Major {
-		return false, nil
-	}
-	if err := wait.Until(ctx, 20*time.Millisecond, rb.staging.Mu.TryLock); err != nil {
-		return false, err
-	}
-	defer rb.staging.Mu.Unlock()
-	if rb.link.of != upstream {
-		rb.link = linkProgress{of: upstream}
-	} else if rb.link.failures >= linkTries {
-		return false, nil
-	}
-	at, cred, err := rb.peers.Resolve(ctx, upstream.Node)
-	if err != nil {
-		return false, err
-	}
-	var c *pgx.Conn
+func (a *attempt) tryLink(ctx context.Context) (linked bool, err error) {
 	err = wait.Retry(ctx, upstreamStartWait, 50*time.Millisecond, func() (err error) {
-		c, err = rb.peers.Dial(ctx, at, cred, false)
+		a.onPrimary, err = a.peers.Dial(ctx, a.upstream.at, a.upstream.cred, false)
 		return err
 	})
 	if err != nil {
 		return false, err
 	}
-	defer session.Close(c)
+	defer session.Close(a.onPrimary)
 	began := time.Now()
-	switch err = rb.linkWith(ctx, c, cloneSource{node: upstream.Node, at: at, cred: cred}, upstream); {
+	switch err = a.execute(ctx); {
 	case err == nil:
-		rb.Log.Info("linked the data directory to the new version", "took", time.Since(began))
+		a.Log.Info("linked the data directory to the new version", "took", time.Since(began))
 		return true, nil
-	case ctx.Err() != nil || !rb.data.HasOtherMajor():
+	case ctx.Err() != nil || !a.data.HasOtherMajor():
 		return false, err
-	case errors.Is(err, errInterrupted) || c.IsClosed():
-		if rb.link.failures++; rb.link.failures < linkTries {
+	case errors.Is(err, errInterrupted) || a.onPrimary.IsClosed():
+		if a.link.failures++; a.link.failures < change.LinkTries {
 			return false, fmt.Errorf("link the data directory: %w", err)
 		}
 	}
-	rb.link.failures = linkTries
-	rb.Log.Warn("cannot link the data directory, cloning instead", "reason", err)
+	a.link.failures = change.LinkTries
+	a.Log.Warn("cannot link the data directory, cloning instead", "reason", err)
 	return false, nil
 }
 
-// linkWith builds and installs the new directory. c is a session on the upstream.
-func (rb *Rebuilder) linkWith(ctx context.Context, c *pgx.Conn, source cloneSource, upstream cluster.Member) error {
-	if err := disklayout.CheckMounts(rb.DataDir); err != nil {
+// openLinkSet asks the primary for its files, and checks that they fit this data directory.
+func (a *attempt) openLinkSet(ctx context.Context) error {
+	if err := disklayout.CheckMounts(a.DataDir); err != nil {
 		return err
 	}
-	if err := staging.StopServersIn(rb.DataDir); err != nil {
+	if err := staging.StopServersIn(a.DataDir); err != nil {
 		return err
 	}
-	if err := rb.discardLinked(); err != nil {
+	if err := a.staging.DiscardLinked(); err != nil {
 		return err
 	}
-	body, err := rb.agent.LinkSet(ctx, upstream.Node)
+	body, err := a.agent.LinkSet(ctx, a.upstream.Node)
 	if errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("%s keeps no files for that", upstream.Node)
+		return fmt.Errorf("%s keeps no files for that", a.upstream.Node)
 	} else if err != nil {
 		return fmt.Errorf("%w: %w", errInterrupted, err)
 	}
-	defer body.Close() //nolint:errcheck // only read
-	set, err := linkset.Open(interruptible{body})
-	if err != nil {
+	a.deferred = append(a.deferred, func() { _ = body.Close() })
+	if a.linkSet, err = linkset.Open(interruptible{body}); err != nil {
 		return err
 	}
-	defer set.Close()
-	if err := rb.checkLink(set.Source, upstream); err != nil {
-		return err
-	}
-	n, err := datadir.NewIncarnation()
-	if err != nil {
-		return err
-	}
-	if err = rb.removeLeftovers(); err != nil {
-		return err
-	}
-	if err = rb.removeUnusedTablespaces(); err != nil {
-		return err
-	}
-	plan, err := rb.planLayout(ctx, c, fromNothing)
-	if err != nil {
-		return err
-	}
-	slot := pgname.Slot(cluster.Member{Node: rb.Self, Incarnation: n})
-	if err = rb.buildLinked(ctx, set, plan); err == nil {
-		err = rb.copyLinkSlot(ctx, source, slot)
-	}
-	if err == nil {
-		err = os.Rename(rb.staging.LinkedDir(), rb.staging.NewDir())
-	}
-	if err == nil {
-		err = rb.installClone(ctx, n, plan)
-	}
-	if err != nil && rb.data.HasOtherMajor() { // the primary drops the slot when it sees another incarnation
-		err = errors.Join(err, rb.removeUnfinished(plan))
-	}
-	return err
+	a.deferred = append(a.deferred, a.linkSet.Close)
+	return a.checkLink(a.linkSet.Source, a.upstream.Member)
 }
 
 // interruptible tells a broken connection from a damaged set.
@@ -176,45 +124,34 @@ func (rb *Rebuilder) checkLink(source change.LinkSource, upstream cluster.Member
 		Sound: rb.agent.Sound != 0 && rb.agent.Sound == datadir.IncarnationIn(dir)})
 }
 
-// discardLinked removes an unfinished attempt. Its stages go with the next plan.
-func (rb *Rebuilder) discardLinked() error {
-	if !fileops.Exists(rb.staging.LinkedDir()) {
-		return nil
-	}
-	if err := staging.StopServersIn(rb.staging.LinkedDir()); err != nil {
-		return err
-	}
-	return os.RemoveAll(rb.staging.LinkedDir())
-}
-
-// buildLinked fills linkedDir, and proves that it starts.
-func (rb *Rebuilder) buildLinked(ctx context.Context, set *linkset.Set, plan *clonePlan) error {
-	t := linkset.Target{Old: rb.DataDir, OldMajor: datadir.MajorIn(rb.DataDir), New: rb.staging.LinkedDir(), Elsewhere: map[string]string{"pg_wal": plan.wal.dir}}
+// linkFiles fills the staging area's LinkedDir, and proves that it starts.
+func (a *attempt) linkFiles(ctx context.Context) error {
+	t := linkset.Target{Old: a.DataDir, OldMajor: datadir.MajorIn(a.DataDir), New: a.staging.LinkedDir(), Elsewhere: map[string]string{"pg_wal": a.layout.WAL.Dir}}
 	var spaces []uint32
-	for _, x := range plan.spaces {
-		spaces, t.Elsewhere[fmt.Sprint("pg_tblspc/", x.oid)] = append(spaces, x.oid), x.dir
+	for _, x := range a.layout.Tablespaces {
+		spaces, t.Elsewhere[fmt.Sprint("pg_tblspc/", x.OID)] = append(spaces, x.OID), x.Dir
 	}
-	if slices.Sort(spaces); !slices.Equal(spaces, set.Tablespaces) {
+	if slices.Sort(spaces); !slices.Equal(spaces, a.linkSet.Tablespaces) {
 		return errors.New("a tablespace was created or dropped since the upgrade")
 	}
-	if err := rb.MakeDir(t.New, 0o700); err != nil {
+	if err := a.MakeDir(t.New, 0o700); err != nil {
 		return err
 	}
-	if err := rb.makeStages(plan); err != nil {
+	if err := a.staging.MakeStages(a.layout); err != nil {
 		return err
 	}
-	if err := rb.User.As(func() error { return set.Build(t) }); err != nil {
+	if err := a.User.As(func() error { return a.linkSet.Build(t) }); err != nil {
 		return err
 	}
-	next := rb.Sibling(t.New, rb.BinDir, rb.Major)
-	err := rb.User.As(func() error { return plan.old.CopyLinks(t.New) })
+	next := a.Sibling(t.New, a.BinDir, a.Major)
+	err := a.staging.CopyLinks(a.layout, t.New)
 	if err != nil {
 		return err
 	}
 	if err = next.WriteDurable(filepath.Join(t.New, "standby.signal"), nil); err != nil {
 		return err
 	}
-	if err = pgconf.New(next, rb.config.UserConfig()).Write(pgconf.BlockAll); err != nil {
+	if err = pgconf.New(next, a.config.UserConfig()).Write(pgconf.BlockAll); err != nil {
 		return err
 	}
 	return tryStandby(ctx, next)
@@ -247,17 +184,21 @@ func tryStandby(ctx context.Context, en *pgenv.Env) error {
 	return s.Stop()
 }
 
-// copyLinkSlot makes the upstream retain all WAL of the new version for slot.
-func (rb *Rebuilder) copyLinkSlot(ctx context.Context, on cloneSource, slot string) error {
+// reserveLinkWAL draws the new incarnation, and makes the primary retain all WAL of the new version
+// for it. The linked directory is then complete.
+func (a *attempt) reserveLinkWAL(ctx context.Context) (err error) {
+	if a.incarnation, err = datadir.NewIncarnation(); err != nil {
+		return err
+	}
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	c, err := rb.peers.DialAs(ctx, on.at, on.cred, pgname.RoleReplication, false)
+	c, err := a.peers.DialAs(ctx, a.upstream.at, a.upstream.cred, pgname.RoleReplication, false)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errInterrupted, err)
 	}
 	defer session.Close(c)
-	if _, err := c.Exec(ctx, "SELECT pg_catalog.pg_copy_physical_replication_slot($1, $2)", linkset.Slot, slot); err != nil {
+	if _, err := c.Exec(ctx, "SELECT pg_catalog.pg_copy_physical_replication_slot($1, $2)", linkset.Slot, a.slotOf(a.incarnation)); err != nil {
 		return fmt.Errorf("reserve the WAL since the upgrade: %w", err)
 	}
-	return nil
+	return a.staging.CompleteLinked()
 }

@@ -61,7 +61,7 @@ func (r walRelation) conflicts() bool { return r == walAhead || r == walDiffers 
 
 var ErrSetAside = errors.New("the data directory has commits that the primary lacks, and was set aside")
 
-// KeepLostCommits sets the data directory aside, and returns errSetAside, if it has another history
+// KeepLostCommits sets the data directory aside, and returns ErrSetAside, if it has another history
 // than upstream. A node that only lacks WAL, or has some that was never confirmed, passes.
 func (rb *Rebuilder) KeepLostCommits(ctx context.Context, upstream cluster.NodeID) error {
 	images, rep := rb.agent.Images, rb.walCache.LastReport()
@@ -83,11 +83,7 @@ func (rb *Rebuilder) KeepLostCommits(ctx context.Context, upstream cluster.NodeI
 	case found == walAhead && images.Synchronous(): // an election brings the commits back
 		return fmt.Errorf("%s has lost WAL that this standby has", upstream)
 	}
-	rb.upstream.Dismiss()
-	if err := rb.postmaster.Terminate(ctx, rebuildStopTimeout); err != nil {
-		return err
-	}
-	if err := rb.postmaster.AwaitOrphans(ctx); err != nil {
+	if err := rb.stopPostgres(ctx); err != nil {
 		return err
 	}
 	if now, err := rb.walCache.Scan(ctx, localwal.Status{}, localwal.ScanVerified); err == nil && (now.Replayable < rep.Replayable || !slices.Equal(now.History, rep.History)) && !compare(now).conflicts() {

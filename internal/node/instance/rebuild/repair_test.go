@@ -16,6 +16,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
 	"github.com/holdfast-db/holdfast/internal/node/instance/diskspace"
 	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
@@ -53,9 +54,18 @@ func (t *tap) Read(p []byte) (int, error) {
 func newRepairs(t *testing.T, names ...cluster.NodeID) *repairs {
 	r := &repairs{Peers: instancetest.NewPeers(t, names...), epoch: 1, redundant: true}
 	for _, i := range r.All {
-		i.Rebuilder.Agent().Redundant, i.Rebuilder.Agent().Repair = func() bool { return r.redundant }, r.exchange
+		i.Rebuilder.Agent().Copies, i.Rebuilder.Agent().Repair = r.copies, r.exchange
 	}
 	return r
+}
+
+// copies names a further synchronous standby while r.redundant is set.
+func (r *repairs) copies() (c change.Copies) {
+	if r.redundant {
+		c.Sound = []cluster.Member{{Node: "other", Incarnation: 1}}
+		c.State.S = c.Sound
+	}
+	return c
 }
 
 func (r *repairs) exchange(ctx context.Context, of cluster.NodeID, request io.Reader) (io.ReadCloser, error) {
@@ -239,7 +249,7 @@ func (r *repairs) cancelClone(name, from cluster.NodeID, reached func() bool) bo
 		}
 		cancel()
 	}()
-	return r.All[name].Rebuilder.CloneFrom(ctx, from, from) != nil
+	return r.All[name].Rebuilder.Reclone(ctx, cluster.Reclone{Upstream: r.Member(from)}) != nil
 }
 
 func TestRepair(t *testing.T) {

@@ -34,10 +34,11 @@ const (
 // backupWAL receives the WAL of a repair while that runs, as pg_basebackup -X stream does, so that
 // the source need not keep it. pg_receivewal cannot be told where to begin.
 type backupWAL struct {
-	peers  *peer.Client
-	source cloneSource
-	slot   string
-	dir    string
+	peers   *peer.Client
+	source  server
+	standby bool // the source is one
+	slot    string
+	dir     string
 
 	wg      sync.WaitGroup
 	stop    context.CancelFunc
@@ -86,7 +87,7 @@ func (w *backupWAL) receive(ctx context.Context, from basebackup.Start) error {
 	}
 	w.conn = c.PgConn()
 	defer func() { _ = w.conn.Conn().Close() }() // a streaming connection cannot be closed gracefully
-	if w.source.standby {
+	if w.standby {
 		w.slot = fmt.Sprint("repair_", w.conn.PID())
 		if _, err := w.conn.Exec(ctx, "CREATE_REPLICATION_SLOT "+w.slot+" TEMPORARY PHYSICAL RESERVE_WAL").ReadAll(); err != nil {
 			return err

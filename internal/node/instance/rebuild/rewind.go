@@ -33,72 +33,126 @@ import (
 // nodeLocalFiles are restored after pg_rewind overwrites them with the source's.
 var nodeLocalFiles = []string{"postgresql.conf", "postgresql.auto.conf", pgconf.DurableName, "pg_hba.conf", "pg_ident.conf", datadir.IncarnationName}
 
-// rebuildStopTimeout bounds the stop before a directory is rebuilt.
-const rebuildStopTimeout = 3 * time.Second
+// rewindState is what the steps of a rewind pass on.
+type rewindState struct {
+	local    wal.Report
+	history  []cluster.Branch // the primary's
+	fork     cluster.LSN
+	diverged bool
 
-// RewindTo saves diverged WAL and rewinds the data directory so that it can follow upstream.
-func (rb *Rebuilder) RewindTo(ctx context.Context, upstream cluster.NodeID) error {
-	if rb.data.RewindInterrupted() {
-		return errors.New("an earlier rewind was interrupted: the data directory must be recloned")
-	}
-	at, cred, err := rb.peers.Resolve(ctx, upstream)
-	if err != nil {
-		return err
-	}
-	rb.upstream.Dismiss()
-	if err := rb.postmaster.Terminate(ctx, rebuildStopTimeout); err != nil {
-		return err
-	}
-	if err := rb.postmaster.AwaitOrphans(ctx); err != nil {
-		return err
-	}
-	rep, err := rb.walCache.Scan(ctx, localwal.Status{}, localwal.ScanVerified)
-	if err != nil {
+	held          heldWAL
+	ownFiles      map[string][]byte // nodeLocalFiles
+	credentialDir string
+	overwritten   bool // pg_rewind has begun to write
+}
+
+func (r *rewindState) wasShutDown() bool {
+	return r.local.State == wal.ShutDown || r.local.State == wal.ShutDownInRecovery
+}
+
+// locateFork finds where the local WAL leaves the primary's history.
+func (a *attempt) locateFork(ctx context.Context) (err error) {
+	r := &a.rewind
+	if r.local, err = a.walCache.Scan(ctx, localwal.Status{}, localwal.ScanVerified); err != nil {
 		return err
 	}
 	// The slot usually exists. Without it the source's next checkpoint removes WAL from before the fork.
-	if err := rb.peers.CreateSlot(ctx, at, cred, pgname.Slot(cluster.Member{Node: rb.Self, Incarnation: rb.data.CurrentIncarnation()})); err != nil {
-		rb.Log.Info("cannot create replication slot on rewind source", "error", err)
+	if err := a.peers.CreateSlot(ctx, a.upstream.at, a.upstream.cred, a.oldSlot); err != nil {
+		a.Log.Info("cannot create replication slot on rewind source", "error", err)
 	}
-	theirs, err := rb.sourceHistory(ctx, at, cred)
-	if err != nil {
-		return fmt.Errorf("prepare %s for a rewind: %w", upstream, err)
+	if r.history, err = a.sourceHistory(ctx, a.upstream.at, a.upstream.cred); err != nil {
+		return fmt.Errorf("prepare %s for a rewind: %w", a.upstream.Node, err)
 	}
-	pos, common, diverged := cluster.Locate(theirs, rep.History, rep.End)
+	fork, common, diverged := cluster.Locate(r.history, r.local.History, r.local.End)
 	if common == 0 {
 		return errors.New("no timeline history in common with the primary")
 	}
-	if diverged {
-		rb.reportAbandoned(ctx, rep, theirs)
-		note := localwal.SavedNote{Why: "rewind", Member: rb.data.CurrentIncarnation(), Upstream: upstream}
-		if _, _, err := rb.walFiles.Save(ctx, note, rep, pos.LSN, ""); err != nil {
+	r.fork, r.diverged = fork.LSN, diverged
+	return nil
+}
+
+func (a *attempt) saveDivergedWAL(ctx context.Context) error {
+	r := &a.rewind
+	if !r.diverged {
+		return nil
+	}
+	a.reportAbandoned(ctx, r.local, r.history)
+	note := localwal.SavedNote{Why: "rewind", Member: a.data.CurrentIncarnation(), Upstream: a.upstream.Node}
+	_, _, err := a.walFiles.Save(ctx, note, r.local, r.fork, "")
+	return err
+}
+
+// prepareRewind keeps what pg_rewind would replace or delete, and writes its credential.
+func (a *attempt) prepareRewind() (err error) {
+	r := &a.rewind
+	r.held = a.holdWAL(r.local, r.fork)
+	a.deferred = append(a.deferred, r.held.close)
+	r.ownFiles = map[string][]byte{}
+	for _, name := range nodeLocalFiles {
+		b, err := a.ReadAsPostgres(filepath.Join(a.DataDir, name))
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err != nil {
 			return err
 		}
+		r.ownFiles[name] = b
 	}
-	held := rb.holdWAL(rep, pos.LSN)
-	defer held.close()
-	if err := rb.runRewind(ctx, at, cred, rep); err != nil {
+	if _, ok := r.ownFiles[datadir.IncarnationName]; !ok {
+		return errors.New("the data directory has no incarnation file and must be recloned")
+	}
+	if r.credentialDir, err = a.peers.WriteToolCredential(a.upstream.cred, "rewind"); err != nil {
 		return err
 	}
-	if err := rb.restoreWAL(held, rep.SegSize); err != nil {
-		rb.Log.Warn("cannot restore WAL that pg_rewind deleted", "error", err)
+	a.deferred = append(a.deferred, func() { _ = os.RemoveAll(r.credentialDir) })
+	a.walCache.Invalidate()
+	return nil
+}
+
+// recoverCrash replaces pg_rewind's own crash recovery, which would remove WAL that it needs.
+func (a *attempt) recoverCrash(ctx context.Context) error {
+	if a.rewind.wasShutDown() {
+		return nil
 	}
-	if diverged {
-		if err := rb.fetchFork(ctx, theirs, wal.LSN(pos.LSN), rep); err != nil {
-			rb.Log.Warn("cannot fetch the WAL at the fork from the archive", "error", err)
+	if err := fileops.Remove(filepath.Join(a.DataDir, "standby.signal")); err != nil {
+		return err
+	}
+	if err := postmaster.SingleUser(ctx, a.Env, ""); err != nil {
+		return fmt.Errorf("crash recovery before rewind: %w", err)
+	}
+	return nil
+}
+
+// markRewind flags the directory as unusable, because an interruption now corrupts it.
+func (a *attempt) markRewind() error {
+	if err := fileops.WritePrivate(a.data.RewindMarkerPath(), []byte("a rewind did not end: clone this directory\n")); err != nil {
+		return err
+	}
+	return atomicfile.SyncDir(a.StateDir)
+}
+
+// checkRewind completes the rewound directory's WAL, and checks that it can follow the primary.
+func (a *attempt) checkRewind(ctx context.Context) error {
+	r := &a.rewind
+	if err := a.restoreWAL(r.held, r.local.SegSize); err != nil {
+		a.Log.Warn("cannot restore WAL that pg_rewind deleted", "error", err)
+	}
+	if r.diverged {
+		if err := a.fetchFork(ctx, r.history, wal.LSN(r.fork), r.local); err != nil {
+			a.Log.Warn("cannot fetch the WAL at the fork from the archive", "error", err)
 		}
 	}
-	after, err := rb.walCache.ScanRewound(ctx)
+	after, err := a.walCache.ScanRewound(ctx)
 	if errors.Is(err, wal.ErrGone) {
-		rb.upstream.SetLacksWAL(true) // only a clone helps
+		a.following.SetLacksWAL(true) // only a clone helps
 	}
 	if err != nil {
 		return err
 	}
-	if _, _, still := cluster.Locate(theirs, after.History, after.End); still {
-		return fmt.Errorf("pg_rewind left timelines %s; the primary has %s", localwal.FormatTimelines(after.History), localwal.FormatTimelines(theirs))
+	if _, _, diverged := cluster.Locate(r.history, after.History, after.End); diverged {
+		return fmt.Errorf("pg_rewind left timelines %s; the primary has %s", localwal.FormatTimelines(after.History), localwal.FormatTimelines(r.history))
 	}
-	rb.awaitFlush(ctx, at, cred, after.End)
+	a.awaitFlush(ctx, a.upstream.at, a.upstream.cred, after.End)
 	return nil
 }
 
@@ -207,68 +261,27 @@ const rewindWrites = "need to copy"
 // checkpoint on its new timeline.
 const rewindNoCheckpoint = "could not find previous WAL record"
 
-// runRewind runs pg_rewind and restores nodeLocalFiles. A marker flags the directory as
-// unusable meanwhile.
-func (rb *Rebuilder) runRewind(ctx context.Context, at peer.Endpoint, cred certs.Credential, rep wal.Report) error {
-	kept := map[string][]byte{}
-	for _, name := range nodeLocalFiles {
-		b, err := rb.ReadAsPostgres(filepath.Join(rb.DataDir, name))
-		if errors.Is(err, fs.ErrNotExist) {
-			continue
-		}
-		if err != nil {
-			return err
-		}
-		kept[name] = b
-	}
-	if _, ok := kept[datadir.IncarnationName]; !ok {
-		return errors.New("the data directory has no incarnation file and must be recloned")
-	}
-	dir, err := rb.peers.WriteToolCredential(cred, "rewind")
+// runRewind runs pg_rewind and restores nodeLocalFiles.
+func (a *attempt) runRewind(ctx context.Context) error {
+	r := &a.rewind
+	source := a.peers.ToolConninfo(a.upstream.at, r.credentialDir, pgname.RoleRewind, "postgres", "rewind")
+	cmd := a.Command(ctx, "pg_rewind", "--progress", "-D", a.DataDir, "--source-server="+source)
+	stderr := &progress{tell: func(int64, int64) {}}
+	cmd.Dir, cmd.Stderr = r.credentialDir, stderr
+	err := pgenv.Run(cmd)
+	r.overwritten = err == nil || strings.Contains(stderr.messages(), rewindWrites)
 	if err != nil {
-		return err
-	}
-	defer func() { _ = os.RemoveAll(dir) }()
-	rb.walCache.Invalidate()
-	clean := rep.State == wal.ShutDown || rep.State == wal.ShutDownInRecovery
-	if !clean { // pg_rewind's own crash recovery would remove WAL that it needs
-		if err := fileops.Remove(filepath.Join(rb.DataDir, "standby.signal")); err != nil {
-			return err
+		if !r.overwritten && strings.Contains(stderr.messages(), rewindNoCheckpoint) {
+			a.following.SetLacksWAL(true)
 		}
-		if err := postmaster.SingleUser(ctx, rb.Env, ""); err != nil {
-			return errors.Join(fmt.Errorf("crash recovery before rewind: %w", err), rb.abortRewind(ctx, clean))
-		}
+		return pgenv.ToolError(cmd, err, stderr.messages())
 	}
-	// From here on, an interruption corrupts the directory.
-	if err := fileops.WritePrivate(rb.data.RewindMarkerPath(), []byte("a rewind did not end: clone this directory\n")); err != nil {
-		return err
-	}
-	if err := atomicfile.SyncDir(rb.StateDir); err != nil {
-		return err
-	}
-	cmd := rb.Command(ctx, "pg_rewind", "--progress", "-D", rb.DataDir, "--source-server="+rb.peers.ToolConninfo(at, dir, pgname.RoleRewind, "postgres", "rewind"))
-	cmd.Dir = dir
-	said := &progress{tell: func(int64, int64) {}}
-	cmd.Stderr = said
-	if err := pgenv.Run(cmd); err != nil {
-		err = pgenv.ToolError(cmd, err, said.messages())
-		if strings.Contains(said.messages(), rewindWrites) {
-			return err
-		}
-		if strings.Contains(said.messages(), rewindNoCheckpoint) {
-			rb.upstream.SetLacksWAL(true)
-		}
-		return errors.Join(err, rb.abortRewind(ctx, clean))
-	}
-	for name, b := range kept {
-		if err := rb.WriteDurable(filepath.Join(rb.DataDir, name), b); err != nil {
+	for name, b := range r.ownFiles {
+		if err := a.WriteDurable(filepath.Join(a.DataDir, name), b); err != nil {
 			return err
 		}
 	}
-	if err := rb.data.SignalStandby(); err != nil {
-		return err
-	}
-	return fileops.Remove(rb.data.RewindMarkerPath())
+	return a.data.SignalStandby()
 }
 
 // syncGracePeriod bounds how long abortRewind keeps flushing after cancellation.
@@ -276,22 +289,22 @@ const syncGracePeriod = 10 * time.Second
 
 // abortRewind makes the directory usable after pg_rewind failed without modifying it. It
 // flushes the result of crash recovery.
-func (rb *Rebuilder) abortRewind(ctx context.Context, clean bool) error {
-	rb.walCache.Invalidate()
-	if !clean {
+func (a *attempt) abortRewind(ctx context.Context) error {
+	a.walCache.Invalidate()
+	if !a.rewind.wasShutDown() {
 		asked := ctx
 		ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 		defer cancel()
 		defer context.AfterFunc(asked, func() { time.AfterFunc(syncGracePeriod, cancel) })()
-		if err := rb.postmaster.AwaitOrphans(ctx); err != nil {
+		if err := a.postmaster.AwaitOrphans(ctx); err != nil {
 			return err
 		}
-		if _, err := rb.Output(rb.Command(ctx, "initdb", "--sync-only", "-D", rb.DataDir)); err != nil {
+		if _, err := a.Output(a.Command(ctx, "initdb", "--sync-only", "-D", a.DataDir)); err != nil {
 			return err
 		}
 	}
-	if err := rb.data.SignalStandby(); err != nil {
+	if err := a.data.SignalStandby(); err != nil {
 		return err
 	}
-	return fileops.Remove(rb.data.RewindMarkerPath())
+	return fileops.Remove(a.data.RewindMarkerPath())
 }

@@ -171,20 +171,20 @@ func TestTidy(t *testing.T) {
 	t.Parallel()
 	p := instancetest.NewPeers(t, "a")
 	a := p.All["a"]
-	for _, dir := range []string{a.Staging.NewDir(), a.Staging.OldDir()} {
+	for _, dir := range []string{a.Staging.NewDir(), a.Cfg.DataDir + ".holdfast-old"} {
 		if err := os.MkdirAll(filepath.Join(dir, "base"), 0o755); err != nil {
 			t.Fatal(err)
 		}
 	}
-	a.Rebuilder.CleanUp()
-	if !fileops.Exists(a.Staging.OldDir()) {
+	a.Staging.CleanUp()
+	if !fileops.Exists(a.Cfg.DataDir + ".holdfast-old") {
 		t.Fatal("a former directory went although there is no other")
 	}
 	if _, err := a.Create(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	a.Rebuilder.CleanUp()
-	if fileops.Exists(a.Staging.OldDir()) || fileops.Exists(a.Staging.NewDir()) {
+	a.Staging.CleanUp()
+	if fileops.Exists(a.Cfg.DataDir+".holdfast-old") || fileops.Exists(a.Staging.NewDir()) {
 		t.Error("what a clone left is still there")
 	}
 	if !fileops.Exists(filepath.Join(a.Cfg.DataDir, "PG_VERSION")) {

@@ -1,83 +1,87 @@
+// Package staging owns the directories in which a new data directory is built, swaps one into
+// place, and removes what is left. change.PlanRebuild decides when. The paths are a stored format.
 package staging
 
 import (
-	"errors"
+	"context"
 	"fmt"
 	"os"
-	"path/filepath"
 	"sync"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
-	"github.com/holdfast-db/holdfast/internal/node/instance/disklayout"
 	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
+	"github.com/holdfast-db/holdfast/internal/node/instance/localwal"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
-	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
-// Area is the directories beside the data directory in which its replacement is built.
+// The staging directories are beside the data directory, so that a rename installs one. These
+// suffixes follow its name.
+const (
+	newSuffix        = ".holdfast-new"           // a clone, seed or repair; after an exchange, the old directory
+	oldSuffix        = ".holdfast-old"           // the old directory while it is deleted, or between two renames
+	tablespaceSuffix = ".holdfast-tablespace-"   // a tablespace that has no location on this host
+	upgradeSuffix    = ".holdfast-upgrade"       // what pg_upgrade fills
+	rehearsalSuffix  = ".holdfast-upgrade-check" // a rehearsal of that
+	linkedSuffix     = ".holdfast-upgrade-link"  // a standby's new version, until it has started once
+	linkSetSuffix    = ".holdfast-upgrade-files" // what the primary keeps for such standbys
+)
+
+// Area is the staging directories of one data directory.
 type Area struct {
 	*pgenv.Env
-	config *pgconf.Config
-	data   *datadir.Directory
+	config   *pgconf.Config
+	data     *datadir.Directory
+	walCache *localwal.Cache
 
-	Mu sync.Mutex // held during a clone or cleanup
+	mu sync.Mutex // held during a rebuild or a cleanup
 }
 
 // New does no I/O.
-func New(en *pgenv.Env, config *pgconf.Config, data *datadir.Directory) *Area {
-	return &Area{Env: en, config: config, data: data}
+func New(en *pgenv.Env, config *pgconf.Config, data *datadir.Directory, walCache *localwal.Cache) *Area {
+	return &Area{Env: en, config: config, data: data, walCache: walCache}
 }
 
-// HasLeftovers reports whether an interrupted clone has left a directory.
-func (sa *Area) HasLeftovers() bool {
-	return fileops.Exists(sa.NewDir()) || fileops.Exists(sa.OldDir())
+// Lock reserves the area for one rebuild.
+func (sa *Area) Lock(ctx context.Context) (unlock func(), err error) {
+	if err := wait.Until(ctx, 20*time.Millisecond, sa.mu.TryLock); err != nil {
+		return nil, err
+	}
+	return sa.mu.Unlock, nil
 }
 
-// NewDir is where a clone is built: beside the data directory, so that a rename installs it.
-// Its contents may be removed at any time.
+// NewDir is where a clone, seed or repair is built.
 func (sa *Area) NewDir() string { return sa.DataDir + newSuffix }
 
-func (sa *Area) OldDir() string { return sa.DataDir + oldSuffix }
+func (sa *Area) oldDir() string { return sa.DataDir + oldSuffix }
 
-const (
-	newSuffix = ".holdfast-new"
-	oldSuffix = ".holdfast-old"
-)
+// UpgradeDir is the directory of the new major version that pg_upgrade fills.
+func (sa *Area) UpgradeDir() string { return sa.DataDir + upgradeSuffix }
 
-// TablespaceSuffix marks a tablespace beside the data directory, where it goes if it has no
-// location on this host.
-const TablespaceSuffix = ".holdfast-tablespace-"
+// RehearsalDir holds the two directories of a rehearsal.
+func (sa *Area) RehearsalDir() string { return sa.DataDir + rehearsalSuffix }
+
+// LinkedDir shares its tables with the data directory, so nothing may write to them.
+func (sa *Area) LinkedDir() string { return sa.DataDir + linkedSuffix }
+
+// LinkSetPath exists whenever linkset.Slot may. It is empty unless the set is complete.
+func (sa *Area) LinkSetPath() string { return sa.DataDir + linkSetSuffix }
 
 // TablespacePrefix starts the path of every tablespace that the agent places.
-func (sa *Area) TablespacePrefix() string { return sa.DataDir + TablespaceSuffix }
+func (sa *Area) TablespacePrefix() string { return sa.DataDir + tablespaceSuffix }
 
-// TablespaceVersion starts the name of the directory that this major version has in a tablespace.
-func (sa *Area) TablespaceVersion() string { return fmt.Sprintf("PG_%d_", sa.Major) }
+// tablespaceVersion starts the name of the directory that this major version has in a tablespace.
+func (sa *Area) tablespaceVersion() string { return fmt.Sprintf("PG_%d_", sa.Major) }
 
-// SettleLayout moves an installed clone's WAL and tablespaces out of their stages.
-func (sa *Area) SettleLayout() error {
-	return sa.User.As(func() error { return disklayout.Settle(sa.DataDir, sa.TablespaceVersion()) })
+// HasUnfinished reports whether an interrupted attempt has left files in NewDir.
+func (sa *Area) HasUnfinished() bool {
+	entries, _ := os.ReadDir(sa.NewDir())
+	return len(entries) > 0
 }
 
-// FinishInstall completes the installation of a data directory that a crash interrupted.
-func (sa *Area) FinishInstall() error {
-	next, err := datadir.ReadIncarnation(sa.data.PendingIncarnationPath())
-	if err == nil && next != 0 && !fileops.Exists(sa.DataDir) && datadir.IncarnationIn(sa.NewDir()) == next {
-		err = errors.Join(os.Rename(sa.NewDir(), sa.DataDir), atomicfile.SyncDir(filepath.Dir(sa.DataDir))) // crashed between two renames
-	}
-	if err != nil || next == 0 || next != datadir.IncarnationIn(sa.DataDir) {
-		return err
-	}
-	sa.Log.Info("resuming installation of the data directory")
-	if err := sa.SettleLayout(); err != nil {
-		return err
-	}
-	if err := sa.config.Write(pgconf.BlockAll); err != nil {
-		return err
-	}
-	if err := fileops.Remove(sa.data.RewindMarkerPath()); err != nil { // it referred to the old directory
-		return err
-	}
-	return sa.data.SaveIncarnation(sa.DataDir, next)
+// HasLeftovers reports whether an interrupted rebuild has left a directory beside dataDir.
+func HasLeftovers(dataDir string) bool {
+	return fileops.Exists(dataDir+newSuffix) || fileops.Exists(dataDir+oldSuffix)
 }

@@ -4,14 +4,11 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
 	"syscall"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
@@ -23,16 +20,18 @@ import (
 
 // This file installs and discards a Conversion's directory. Every step can be repeated after a crash.
 
-func (sa *Area) UpgradeDir() string       { return sa.DataDir + ".holdfast-upgrade" }
-func (sa *Area) RehearsalDir() string     { return sa.UpgradeDir() + "-check" }
+// UpgradeSocketDir is where pg_upgrade's servers listen.
 func (sa *Area) UpgradeSocketDir() string { return filepath.Join(sa.RunDir, "upgrade") }
 
-// ConvertingPath exists while pg_upgrade may be using the data directory.
-func (sa *Area) ConvertingPath() string { return filepath.Join(sa.StateDir, "converting") }
+// convertingPath exists while pg_upgrade may be using the data directory.
+func (sa *Area) convertingPath() string { return filepath.Join(sa.StateDir, "converting") }
 
-// ReleaseOldDirectory undoes what pg_upgrade did to the data directory.
-func (sa *Area) ReleaseOldDirectory() error {
-	if !fileops.Exists(sa.ConvertingPath()) {
+// BeginConversion notes that pg_upgrade is about to use the data directory.
+func (sa *Area) BeginConversion() error { return sa.WriteDurable(sa.convertingPath(), nil) }
+
+// EndConversion undoes what pg_upgrade did to the data directory.
+func (sa *Area) EndConversion() error {
+	if !fileops.Exists(sa.convertingPath()) {
 		return nil
 	}
 	if err := cmp.Or(StopServersIn(sa.UpgradeDir()), StopServersIn(sa.DataDir)); err != nil {
@@ -48,7 +47,7 @@ func (sa *Area) ReleaseOldDirectory() error {
 	if err != nil {
 		return err
 	}
-	return fileops.Remove(sa.ConvertingPath())
+	return fileops.Remove(sa.convertingPath())
 }
 
 // StopServersIn stops a server that outlived pg_upgrade.
@@ -71,22 +70,16 @@ func StopServersIn(dir string) error {
 	}
 }
 
-// InstallConversion swaps in the directory that the cluster has elected. finishInstall does the rest.
-func (sa *Area) InstallConversion(elected cluster.Incarnation) error {
+// swapConversion swaps in the upgraded directory if the cluster has elected it.
+func (sa *Area) swapConversion(elected cluster.Incarnation) error {
 	if elected == 0 || datadir.IncarnationIn(sa.UpgradeDir()) != elected || datadir.MajorIn(sa.UpgradeDir()) != sa.Major {
 		return nil
 	}
 	sa.Log.Info("installing the upgraded data directory")
-	if err := sa.WriteDurable(sa.data.PendingIncarnationPath(), fmt.Appendln(nil, uint64(elected))); err != nil {
+	if err := sa.savePending(elected); err != nil {
 		return err
 	}
-	err := unix.Renameat2(unix.AT_FDCWD, sa.UpgradeDir(), unix.AT_FDCWD, sa.DataDir, unix.RENAME_EXCHANGE)
-	if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOSYS) || errors.Is(err, fs.ErrNotExist) { // not every file system can exchange
-		if err = os.Rename(sa.DataDir, sa.OldDir()); err == nil || errors.Is(err, fs.ErrNotExist) {
-			err = os.Rename(sa.UpgradeDir(), sa.DataDir)
-		}
-	}
-	return cmp.Or(datadir.ExplainRenameError(err), atomicfile.SyncDir(filepath.Dir(sa.DataDir)))
+	return sa.swap(sa.UpgradeDir())
 }
 
 // Conversion returns the incarnation in a leftover of an upgrade, which is 0 if it is unfinished.
@@ -96,10 +89,10 @@ func (sa *Area) Conversion() (_ cluster.Incarnation, found bool) {
 
 // DiscardConversion deletes an unused new directory, or the old one that it has replaced.
 func (sa *Area) DiscardConversion() error {
-	if !sa.Mu.TryLock() { // a clone stages its WAL in the same place
+	if !sa.mu.TryLock() { // a clone stages its WAL in the same place
 		return errors.New("a clone is in progress")
 	}
-	defer sa.Mu.Unlock()
+	defer sa.mu.Unlock()
 	if err := StopServersIn(sa.UpgradeDir()); err != nil {
 		return err
 	}
@@ -116,21 +109,10 @@ func (sa *Area) DiscardConversion() error {
 			return err
 		}
 	}
-	if err := sa.RemoveDirectory(sa.UpgradeDir()); err != nil {
+	if err := sa.removeDirectory(sa.UpgradeDir()); err != nil {
 		return err
 	}
 	return os.RemoveAll(sa.UpgradeSocketDir())
-}
-
-// RemoveDirectory deletes a former data directory. Each major version has its own part of a
-// tablespace, which no clone of another replaces.
-func (sa *Area) RemoveDirectory(dir string) error {
-	if major := datadir.MajorIn(dir); major != sa.Major {
-		if err := sa.removeTablespaceCopies(dir, major); err != nil {
-			return err
-		}
-	}
-	return os.RemoveAll(dir)
 }
 
 func (sa *Area) removeTablespaceCopies(dir string, major int) error {
@@ -160,16 +142,12 @@ func TablespaceCopies(dir string, major int) (paths []string) {
 	return paths
 }
 
-// LinkedDir shares its tables with the data directory, so nothing may write to them.
-func (sa *Area) LinkedDir() string { return sa.UpgradeDir() + "-link" }
-
-// LinkSetPath exists whenever linkset.Slot may. It is empty unless the set is complete.
-func (sa *Area) LinkSetPath() string { return sa.UpgradeDir() + "-files" }
-
+// RehearsalDirs returns the old and the new version's directory in a rehearsal.
 func (sa *Area) RehearsalDirs() (from, to string) {
 	return filepath.Join(sa.RehearsalDir(), "old"), filepath.Join(sa.RehearsalDir(), "new")
 }
 
+// DiscardRehearsal stops and removes a rehearsal.
 func (sa *Area) DiscardRehearsal() error {
 	from, to := sa.RehearsalDirs()
 	if err := StopServersIn(from); err != nil {

@@ -2,6 +2,7 @@ package standby
 
 import (
 	"context"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/instance/certs"
 	"github.com/holdfast-db/holdfast/internal/node/instance/peer"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
@@ -159,7 +161,8 @@ const undefinedFile = "58P01"
 
 // noteMissingWAL asks for a clone, unless a catch-up may still supply the WAL.
 func (fo *Follower) noteMissingWAL(err error) {
-	if fo.catchUp.MayHelp() {
+	steps, _ := change.PlanRebuild(change.RebuildFacts{Need: change.NeedsWAL, CatchUp: fo.catchUp.Facts()})
+	if !slices.Contains(steps, change.RequestClone) {
 		return
 	}
 	fo.Log.Warn("the upstream no longer has the WAL that this standby needs", "error", err)

@@ -56,8 +56,7 @@ func Host(ctx context.Context, cfg pgenv.Config, own pgconf.Own) []Refusal {
 		cfg.DataDir = real
 	}
 	en := pgenv.New(ctx, cfg, u, nil)
-	config := pgconf.New(en, own)
-	data := datadir.New(en, config)
+	data := datadir.New(en, pgconf.New(en, own))
 	major, minor, err := en.Version(ctx)
 	if err != nil {
 		refuse("postgres.bin", err)
@@ -67,7 +66,7 @@ func Host(ctx context.Context, cfg pgenv.Config, own pgconf.Own) []Refusal {
 	if !data.HasOtherMajor() {
 		refuse("postgres.data", datadir.CheckMajor(cfg.DataDir, cfg.BinDir, major))
 	}
-	if !fileops.Exists(filepath.Join(cfg.DataDir, "PG_VERSION")) && !staging.New(en, config, data).HasLeftovers() { // leftovers of a clone are removed first
+	if !fileops.Exists(filepath.Join(cfg.DataDir, "PG_VERSION")) && !staging.HasLeftovers(cfg.DataDir) { // leftovers of a clone are removed first
 		refuse("postgres.data", diskspace.CheckFree(cfg.DataDir))
 	}
 	refuse("postgres.data", checkPath(en))
