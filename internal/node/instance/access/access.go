@@ -1,3 +1,4 @@
+// Package access opens and closes client access, through pg_hba.conf and by ending sessions.
 package access
 
 import (
@@ -47,6 +48,7 @@ func (ac *Access) storedMode() pgconf.AccessMode {
 	return pgconf.AccessClosed
 }
 
+// CurrentMode returns the mode that pg_hba.conf was last written with.
 func (ac *Access) CurrentMode() pgconf.AccessMode {
 	ac.mu.Lock()
 	defer ac.mu.Unlock()
@@ -192,6 +194,7 @@ func (ac *Access) Enforce(s *postmaster.Server, primary bool, clients int) {
 	}
 }
 
+// Load takes over the mode that the previous agent process left.
 func (ac *Access) Load() {
 	ac.mu.Lock()
 	defer ac.mu.Unlock()

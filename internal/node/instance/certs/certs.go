@@ -1,3 +1,4 @@
+// Package certs keeps this node's replication CA, and issues the server's and the peers' certificates.
 package certs
 
 import (
@@ -71,6 +72,7 @@ func Request(commonName string) pki.Request {
 	return pki.Request{CommonName: commonName, NotBefore: now.AddDate(0, 0, -1), NotAfter: now.AddDate(certYears, 0, 0)}
 }
 
+// IssueClient returns a credential that lets node replicate from this Postgres only.
 func (rc *CA) IssueClient(node cluster.NodeID) (Credential, error) {
 	if err := pgname.Check(rc.Cluster, node); err != nil {
 		return Credential{}, err

@@ -1,3 +1,5 @@
+// Package checker looks for what a running Postgres tolerates, but its next start, promotion or rewind
+// would not.
 package checker
 
 import (
@@ -142,6 +144,7 @@ func (ck *Checker) Annotate(v *cluster.Postgres, s *postmaster.Server) {
 	}
 }
 
+// Run checks until ctx ends.
 func (ck *Checker) Run(ctx context.Context) {
 	var r checkResult
 	for pulse.Sleep(ctx, checkInterval) {

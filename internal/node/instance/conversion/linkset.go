@@ -20,7 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
-// This file is the primary's part in linking its standbys. upgrade_link.go has theirs.
+// This file is the primary's part in linking its standbys. rebuild/link.go has theirs.
 
 // LinkStandbys makes Run keep the files with which standbys can link their data.
 func (c *Conversion) LinkStandbys() { c.links = true }

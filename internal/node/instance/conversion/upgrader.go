@@ -1,3 +1,5 @@
+// Package conversion checks, rehearses and runs the conversion of a data directory to a later major
+// version.
 package conversion
 
 import (

@@ -1,3 +1,5 @@
+// Package databases answers the agent's questions about users' databases and roles, and creates an
+// application's.
 package databases
 
 import (

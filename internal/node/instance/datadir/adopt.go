@@ -20,7 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 )
 
-// Adopt implements Instance.Adopt.
+// Adopt takes over an existing, stopped data directory and keeps its unmanaged settings.
 func (dd *Directory) Adopt(ctx context.Context) (cluster.Incarnation, error) {
 	dir := dd.DataDir
 	if err := dd.CheckAdopt(ctx, dir); err != nil {
@@ -78,7 +78,7 @@ func withoutPathSettings(conf string) string {
 	return b.String()
 }
 
-// preserveSettings copies the effective minimumSettings, wal_level and wal_sync_method into
+// preserveSettings copies the effective pgconf.MinimumSettings, wal_level and wal_sync_method into
 // postgresql.conf, which clones inherit, and disables pathSettings. With too few slots or too
 // low a wal_level the server would not start.
 func (dd *Directory) preserveSettings(ctx context.Context) error {
@@ -175,6 +175,7 @@ func distributionConf(dir string) string {
 	return ""
 }
 
+// NotOwned returns the error for a directory that does not belong to the Postgres user.
 func NotOwned(dir string, info os.FileInfo, u pgenv.User) error {
 	return fmt.Errorf("%s is owned by user %d, but Postgres runs as %s: change postgres.user or run chown -R %s %s", dir, fileops.Owner(info), u.Name, u.Name, dir)
 }

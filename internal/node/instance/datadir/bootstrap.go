@@ -19,7 +19,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
-// Bootstrap implements Instance.Create.
+// Bootstrap initializes the data directory, which must be missing or empty. A failure leaves it empty.
 func (dd *Directory) Bootstrap(ctx context.Context) (cluster.Incarnation, error) {
 	dir := dd.DataDir
 	entries, err := os.ReadDir(dir)

@@ -1,3 +1,4 @@
+// Package datadir creates, adopts and sets aside the data directory, and tracks its incarnation and status.
 package datadir
 
 import (
@@ -117,6 +118,7 @@ func IncarnationIn(dir string) cluster.Incarnation {
 	return n
 }
 
+// SignalStandby makes the next start a standby's.
 func (dd *Directory) SignalStandby() error {
 	if err := fileops.Remove(filepath.Join(dd.DataDir, "recovery.signal")); err != nil {
 		return err
@@ -186,6 +188,7 @@ func (dd *Directory) PendingIncarnationPath() string {
 
 const PendingIncarnationName = "incarnation.next"
 
+// RewindMarkerPath exists while a rewind may have left the data directory unusable.
 func (dd *Directory) RewindMarkerPath() string {
 	return filepath.Join(dd.StateDir, "rewinding")
 }
@@ -193,6 +196,7 @@ func (dd *Directory) RewindMarkerPath() string {
 // RewindInterrupted reports whether an unfinished rewind left the data directory unusable.
 func (dd *Directory) RewindInterrupted() bool { return fileops.Exists(dd.RewindMarkerPath()) }
 
+// HasDataDir reports whether there is a data directory, in whatever state.
 func (dd *Directory) HasDataDir() bool {
 	return fileops.Exists(filepath.Join(dd.DataDir, "PG_VERSION"))
 }
@@ -213,10 +217,12 @@ func (dd *Directory) HasOtherMajor() bool {
 	return have != 0 && have != dd.ClusterMajor
 }
 
+// HasUsableData reports whether the data directory is managed, and these programs may start it.
 func (dd *Directory) HasUsableData() bool {
 	return fileops.Exists(filepath.Join(dd.DataDir, IncarnationName)) && !dd.RewindInterrupted() && !dd.Converting.Load() && !dd.HasOtherMajor()
 }
 
+// ScanData returns the worst problem with the directory's files. Without deep, it checks only the top.
 func (dd *Directory) ScanData(deep bool) (f dircheck.Finding) {
 	_ = dd.User.As(func() error {
 		f = dircheck.Scan(dd.DataDir, deep)

@@ -8,6 +8,7 @@ import (
 	"strconv"
 )
 
+// ZeroedError names a page of zeros in a shared catalog.
 type ZeroedError struct {
 	File  string
 	Block uint32

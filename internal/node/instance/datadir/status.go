@@ -69,6 +69,7 @@ func (d *StatusCache) Stopped(v cluster.Postgres) cluster.Postgres {
 	return v
 }
 
+// Shortage returns the worst shortage of disk space at the last read.
 func (d *StatusCache) Shortage() diskspace.Shortage {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -1,3 +1,4 @@
+// Package diskspace measures free disk space and says when it is short.
 package diskspace
 
 import (
@@ -26,6 +27,7 @@ func Free(path string) (int64, error) {
 	return free, err
 }
 
+// Stat returns the free and the total bytes of a path's file system.
 func Stat(path string) (free, size int64, err error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(path, &st); err != nil {
@@ -34,7 +36,7 @@ func Stat(path string) (free, size int64, err error) {
 	return int64(st.Bavail) * st.Bsize, int64(st.Blocks) * st.Bsize, nil
 }
 
-// FreeFor is freeSpace for a path that may not exist yet.
+// FreeFor is Free for a path that may not exist yet.
 func FreeFor(path string) (int64, error) {
 	for !fileops.Exists(path) && path != filepath.Dir(path) {
 		path = filepath.Dir(path)
@@ -42,6 +44,7 @@ func FreeFor(path string) (int64, error) {
 	return Free(path)
 }
 
+// CheckFree refuses a disk without space for a new data directory.
 func CheckFree(path string) error {
 	free, err := FreeFor(path)
 	if err != nil {
@@ -92,6 +95,7 @@ func shortageOf(st unix.Statfs_t, tablespace bool) Shortage {
 	return Shortage{}
 }
 
+// TreeSize returns the bytes in the regular files below dir.
 func TreeSize(dir string) int64 {
 	total := int64(0)
 	_ = filepath.WalkDir(dir, func(_ string, e fs.DirEntry, err error) error {
@@ -106,6 +110,7 @@ func TreeSize(dir string) int64 {
 	return total
 }
 
+// IsNearlyFull reports whether dir's disk has less than MinFree.
 func IsNearlyFull(dir string) bool {
 	free, err := Free(dir)
 	return err == nil && free < MinFree

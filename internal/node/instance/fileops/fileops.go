@@ -1,3 +1,5 @@
+// Package fileops has the file operations that package os lacks: durable removal, copying, and resolving
+// links to missing files.
 package fileops
 
 import (
@@ -21,6 +23,7 @@ func Remove(path string) error {
 	return atomicfile.SyncDir(filepath.Dir(path))
 }
 
+// Exists reports false after an I/O error too. It does not follow a symbolic link.
 func Exists(path string) bool {
 	_, err := os.Lstat(path)
 	return err == nil
@@ -77,6 +80,7 @@ func Copy(from, to string) error {
 	return os.Rename(part, to)
 }
 
+// Owner returns a file's user ID.
 func Owner(info fs.FileInfo) uint32 {
 	if st, ok := info.Sys().(*syscall.Stat_t); ok {
 		return st.Uid
@@ -96,7 +100,7 @@ func ResolveSymlinks(path string) string {
 	return path
 }
 
-// ResolveDanglingSymlinks is resolveSymlinks for a link whose target may be missing.
+// ResolveDanglingSymlinks is ResolveSymlinks for a link whose target may be missing.
 func ResolveDanglingSymlinks(path string) string {
 	for range 40 { // the kernel's limit
 		path = ResolveSymlinks(path)

@@ -1,3 +1,4 @@
+// Package hostload samples how busy Postgres is, and lowers the priority of sessions that starve the agent.
 package hostload
 
 import (
@@ -51,6 +52,7 @@ func loadOf(dir string, postmaster int) (cluster.Load, []int) {
 // process, which can take all the CPU time that the agent gets.
 const cpuBoundFor = 3 * time.Second
 
+// Sample returns the present load, or a recent one if the CPUs are short.
 func (lw *Watch) Sample() cluster.Load {
 	s := lw.postmaster.Current()
 	if s == nil {

@@ -1,3 +1,4 @@
+// Package lifecycle runs the sequences that start Postgres and shut it down cleanly.
 package lifecycle
 
 import (

@@ -45,6 +45,7 @@ func (sf *StartFailures) recordError(ctx context.Context, err error) {
 	}
 }
 
+// Clear ends the alarm, once the server stays up.
 func (sf *StartFailures) Clear() {
 	sf.mu.Lock()
 	defer sf.mu.Unlock()
@@ -52,6 +53,7 @@ func (sf *StartFailures) Clear() {
 	sf.Alarms.Set(AlarmStartFailed, "")
 }
 
+// Last returns why Postgres last failed to start, or "".
 func (sf *StartFailures) Last() string {
 	sf.mu.Lock()
 	defer sf.mu.Unlock()

@@ -29,7 +29,7 @@ type Cache struct {
 	observed   *observed.State
 	postmaster *postmaster.Postmaster
 
-	verifying atomic.Bool // verifyAhead is running
+	verifying atomic.Bool // VerifyAhead is running
 
 	mu         sync.Mutex // held during a scan, which may hang on the disk
 	stamp      string
@@ -68,7 +68,7 @@ const StandbySQL = `SELECT (coalesce(pg_last_wal_replay_lsn(), '0/0') - '0/0')::
 	coalesce(r.written_lsn - '0/0', 0)::bigint
 	FROM (SELECT) x LEFT JOIN pg_stat_wal_receiver r ON true`
 
-// StandbyRow is the row of standbySQL.
+// StandbyRow is the row of StandbySQL.
 type StandbyRow struct {
 	Status
 	Host      string // the upstream
@@ -76,6 +76,7 @@ type StandbyRow struct {
 	WrittenTo int64 // by the walreceiver, flushed or not
 }
 
+// Scan reads the result of StandbySQL.
 func (x *StandbyRow) Scan(r pgx.Row) error {
 	var replayed, received int64
 	err := r.Scan(&replayed, &received, &x.Recovering, &x.live, &x.Streaming, &x.Host, &x.Port, &x.WrittenTo)

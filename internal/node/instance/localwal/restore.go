@@ -18,7 +18,8 @@ import (
 // forksName is the file on tmpfs that holds the cluster's timeline history.
 const forksName = "forks"
 
-// SetChain implements Instance.SetChain.
+// SetChain records the cluster's timeline history from a linearizable read. No WAL is restored
+// between a reboot and the first call.
 func (wf *Files) SetChain(chain []cluster.Branch) error {
 	if len(chain) == 0 {
 		return nil

@@ -1,3 +1,4 @@
+// Package localwal reads this node's WAL, manages its timeline history files, and saves diverged WAL.
 package localwal
 
 import (
@@ -50,6 +51,7 @@ type SavedNote struct {
 	Read     string              `json:"Read"`
 }
 
+// SavedDir is where diverged WAL is saved.
 func (wf *Files) SavedDir() string { return filepath.Join(wf.StateDir, "aside") }
 
 // SavedWAL returns the directory of the saved WAL, and measures it.

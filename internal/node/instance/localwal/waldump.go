@@ -17,7 +17,8 @@ type walRange struct {
 	segSize  wal.LSN
 }
 
-// VerifyAhead implements Instance.Foresee.
+// VerifyAhead verifies a standby's WAL in the background when an election is likely. That is the
+// slowest step of its election report.
 func (wc *Cache) VerifyAhead() {
 	v, of := wc.observed.Last()
 	if of == nil || of != wc.postmaster.Current() || v.Primary || len(v.History) == 0 || !wc.verifying.CompareAndSwap(false, true) {

@@ -1,3 +1,4 @@
+// Package maintainer undoes users' changes to what the cluster needs, and runs the other periodic SQL.
 package maintainer
 
 import (
@@ -69,6 +70,7 @@ func New(en *pgenv.Env, config *pgconf.Config, observed *observed.State, pm *pos
 		usage:    usage.Watch{Alarms: en.Alarms, Connect: session.ConnectToInspect}}
 }
 
+// Run does a round every second until ctx ends.
 func (mt *Maintainer) Run(ctx context.Context) {
 	defer mt.disconnect()
 	for pulse.Sleep(ctx, maintainInterval) {
@@ -224,7 +226,7 @@ func (mt *Maintainer) evict(ctx context.Context) error {
 	return err
 }
 
-// resetOverrides undoes ALTER SYSTEM on managed settings after a reload. syncReplication repairs
+// resetOverrides undoes ALTER SYSTEM on managed settings after a reload. Package syncrep repairs
 // the SSN itself, because it has to know about the override.
 func (mt *Maintainer) resetOverrides(ctx context.Context, loadedAt time.Time) error {
 	if loadedAt.Equal(mt.loadedAt) {

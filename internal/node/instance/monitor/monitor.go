@@ -1,3 +1,4 @@
+// Package monitor polls Postgres and reports its state to the core.
 package monitor
 
 import (

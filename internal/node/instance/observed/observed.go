@@ -1,3 +1,4 @@
+// Package observed holds the last observation of Postgres, so that other parts can read it without polling.
 package observed
 
 import (
@@ -55,6 +56,7 @@ func (ob *State) Last() (cluster.Postgres, *postmaster.Server) {
 	return ob.seen, ob.seenOf
 }
 
+// Record stores the result of a poll of s, which is nil if no server runs.
 func (ob *State) Record(v cluster.Postgres, s *postmaster.Server) {
 	ob.mu.Lock()
 	defer ob.mu.Unlock()
@@ -68,18 +70,21 @@ func (ob *State) Amend(v cluster.Postgres) {
 	ob.seen = v
 }
 
+// RecordWrite notes that the agent has just committed an epoch row.
 func (ob *State) RecordWrite() {
 	ob.mu.Lock()
 	defer ob.mu.Unlock()
 	ob.wroteAt = time.Now()
 }
 
+// RecordAnswer notes that the server has just answered a poll.
 func (ob *State) RecordAnswer() {
 	ob.mu.Lock()
 	defer ob.mu.Unlock()
 	ob.answeredAt = time.Now()
 }
 
+// LastActivity returns when the agent last committed, and when a poll was last answered.
 func (ob *State) LastActivity() (wroteAt, answeredAt time.Time) {
 	ob.mu.Lock()
 	defer ob.mu.Unlock()
@@ -95,6 +100,7 @@ type walProgress struct {
 	seenAt   time.Time // and before this
 }
 
+// Record stores the result of a poll of s, which is nil if no server runs.
 func (w *walProgress) Record(position cluster.LSN, now time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

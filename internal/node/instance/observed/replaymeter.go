@@ -98,7 +98,7 @@ func (s *SlowReplay) Check(m ReplayMeter, limit time.Duration) string {
 	return s.why
 }
 
-// replayWatch is the local standby's replayMeter.
+// replayWatch is the local standby's ReplayMeter.
 type replayWatch struct {
 	mu     sync.Mutex
 	meter  ReplayMeter

@@ -1,3 +1,4 @@
+// Package peer connects to other members' Postgres, and records which one is the upstream.
 package peer
 
 import (
@@ -52,6 +53,7 @@ func (pc *Client) Dial(ctx context.Context, at Endpoint, cred certs.Credential, 
 	return pc.DialAs(ctx, at, cred, pgname.RoleRewind, false)
 }
 
+// DialAs is Dial for a given role.
 func (pc *Client) DialAs(ctx context.Context, at Endpoint, cred certs.Credential, role string, replication bool) (*pgx.Conn, error) {
 	cfg, err := pgsession.Config(role, "postgres", pgsession.AnyRole(pc.Major).With("application_name", pgname.Tool("agent", pc.Self)))
 	if err != nil {
@@ -211,6 +213,7 @@ func (pc *Client) ToolConninfo(at Endpoint, dir, role, db, purpose string) strin
 // RemoteWAL reads another node's pg_wal through its server.
 type RemoteWAL struct{ Conn *pgx.Conn }
 
+// Read returns up to n bytes of a file in pg_wal, or nil if it is missing.
 func (s RemoteWAL) Read(ctx context.Context, name string, off, n int64) ([]byte, error) {
 	var b []byte
 	err := s.Conn.QueryRow(ctx, "SELECT pg_read_binary_file($1, $2, $3, true)", "pg_wal/"+name, off, n).Scan(&b)
@@ -267,6 +270,7 @@ func (pc *Client) streamDatabase() string {
 	return "replication"
 }
 
+// CredentialPath returns one of the files that a walreceiver reads.
 func (pc *Client) CredentialPath(name string) string {
 	return filepath.Join(pc.RunDir, CredentialDir, name)
 }

@@ -24,7 +24,7 @@ type Upstream struct {
 	seq        uint64 // incremented by each follow, stop and rebuild
 	supervised uint64 // the seq that has a supervisor, or 0
 	leftAt     uint64 // the seq of the last stop, rebuild or change of upstream
-	endCatchUp func() // see onLeave; may be nil
+	endCatchUp func() // see OnLeave; may be nil
 
 	Fed atomic.Bool // a catch-up has added WAL since pollRefusing last read it
 }
@@ -92,6 +92,7 @@ func (up *Upstream) LacksWAL() bool {
 	return up.needsClone
 }
 
+// SetLacksWAL records whether only a clone can help. The next poll tells the core.
 func (up *Upstream) SetLacksWAL(v bool) {
 	up.mu.Lock()
 	was := up.needsClone
@@ -111,6 +112,7 @@ func (up *Upstream) EndSupervision(seq uint64) {
 	}
 }
 
+// IsCurrent reports whether supervisor seq still watches the present stream.
 func (up *Upstream) IsCurrent(seq uint64) bool {
 	up.mu.Lock()
 	defer up.mu.Unlock()
@@ -125,6 +127,7 @@ func (up *Upstream) BeginSupervision() (seq uint64) {
 	return up.seq
 }
 
+// IsSupervised reports whether the present stream has a supervisor.
 func (up *Upstream) IsSupervised() bool {
 	up.mu.Lock()
 	defer up.mu.Unlock()

@@ -18,7 +18,7 @@ type Cache struct {
 	last atomic.Pointer[Parsed] // no lock, which a hung disk would hold
 }
 
-// Read returns what en.readConfFiles(next) would.
+// Read returns what Read(en, next) would.
 func (cc *Cache) Read(en *pgenv.Env, next *Config) *Parsed {
 	if c := cc.last.Load(); c != nil && sameOwn(c.next, next) && en.User.As(c.stamps.verify) == nil {
 		return c

@@ -21,6 +21,7 @@ type Limits struct {
 	Inherited [len(wal.LimitNames)]bool // set on the command line, above the configured value
 }
 
+// Limits returns the configured values of wal.LimitNames.
 func (c *Parsed) Limits() (l wal.Limits) {
 	for i, name := range wal.LimitNames {
 		l[i] = c.Integer(name, defaultLimits[i])
@@ -32,6 +33,7 @@ func (c *Parsed) Limits() (l wal.Limits) {
 // A primary uses its configuration, except that it must be able to recover prepared transactions.
 func StartLimits(en *pgenv.Env) *Limits { return LimitsFor(en, Read(en, nil)) }
 
+// LimitsFor is StartLimits for another configuration.
 func LimitsFor(en *pgenv.Env, conf *Parsed) *Limits {
 	l := &Limits{Values: conf.Limits()}
 	recorded, _ := wal.ReadLimits(en.DataDir) // Postgres reports a damaged file itself

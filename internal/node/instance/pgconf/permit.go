@@ -124,7 +124,7 @@ func (cf *Config) WantedSSN() string {
 	return cf.wantedSSNLocked()
 }
 
-// wantedSSNLocked is wantedSSN for a caller that holds mu.
+// wantedSSNLocked is WantedSSN for a caller that holds mu.
 func (cf *Config) wantedSSNLocked() string {
 	if cf.permit.HasSSN {
 		return cf.permit.SSN
@@ -132,12 +132,14 @@ func (cf *Config) wantedSSNLocked() string {
 	return pgname.SSN(cf.Cluster, cf.durSSN)
 }
 
+// CommitDelay returns the permit's commit_delay.
 func (cf *Config) CommitDelay() time.Duration {
 	cf.mu.Lock()
 	defer cf.mu.Unlock()
 	return cf.permit.CommitDelay
 }
 
+// KeepsWAL reports whether the permit keeps all WAL through a shutdown.
 func (cf *Config) KeepsWAL() bool {
 	cf.mu.Lock()
 	defer cf.mu.Unlock()
@@ -165,7 +167,7 @@ func (cf *Config) ClearUpstream() error {
 	return nil
 }
 
-// WithWantedSSN calls fn with wantedSSN, which cannot change until fn returns. fn may use only tmpfs.
+// WithWantedSSN calls fn with WantedSSN, which cannot change until fn returns. fn may use only tmpfs.
 func (cf *Config) WithWantedSSN(fn func(ssn string) error) error {
 	cf.mu.Lock()
 	defer cf.mu.Unlock()
@@ -184,6 +186,7 @@ func (cf *Config) LoadPermit() error {
 	return nil
 }
 
+// PrimaryConninfo returns the permit's upstream, or "".
 func (cf *Config) PrimaryConninfo() string {
 	cf.mu.Lock()
 	defer cf.mu.Unlock()
@@ -196,6 +199,7 @@ type SlotSync struct {
 	WaitFor string // synchronized_standby_slots
 }
 
+// SlotSync returns the permit's settings for slot synchronization.
 func (cf *Config) SlotSync() SlotSync {
 	cf.mu.Lock()
 	defer cf.mu.Unlock()

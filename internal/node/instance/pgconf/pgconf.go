@@ -1,3 +1,4 @@
+// Package pgconf writes, reads and validates the configuration files of one Postgres.
 package pgconf
 
 import (
@@ -84,7 +85,7 @@ func durableSettings(ssn string, slotCap int64, reader bool) []managedSetting {
 		{name: "archive_mode", value: "off"}, // unless archiverText follows
 		{name: "listen_addresses"},           // managed starts set it on the command line
 	}
-	if !reader { // a read replica is never promoted, so its replay may lag; see also conflictResolver
+	if !reader { // a read replica is never promoted, so its replay may lag; see also standby.ConflictResolver
 		all = append(all, managedSetting{name: "max_standby_streaming_delay", value: MaxQueryDelay.String()}, managedSetting{name: "max_standby_archive_delay", value: "200ms"},
 			managedSetting{name: "recovery_min_apply_delay", value: "0"})
 	}
@@ -124,6 +125,7 @@ var CommandLineSettings = map[string]func(*pgenv.Env) string{
 	"data_directory":          func(en *pgenv.Env) string { return en.DataDir },
 }
 
+// NodeConfig returns the user's configuration in node.yaml.
 func (cf *Config) NodeConfig() Own {
 	cf.ownMu.Lock()
 	defer cf.ownMu.Unlock()
@@ -296,18 +298,21 @@ func (cf *Config) PostgresqlConf() string {
 	return string(text)
 }
 
+// DurableSSN returns the SSN that applies without a permit.
 func (cf *Config) DurableSSN() cluster.SSN {
 	cf.mu.Lock()
 	defer cf.mu.Unlock()
 	return cf.durSSN
 }
 
+// SetDurableSSN changes it from the next Write on.
 func (cf *Config) SetDurableSSN(ssn cluster.SSN) {
 	cf.mu.Lock()
 	defer cf.mu.Unlock()
 	cf.durSSN = ssn
 }
 
+// SetUserConfig replaces NodeConfig from the next Write on.
 func (cf *Config) SetUserConfig(own Own) {
 	cf.ownMu.Lock()
 	defer cf.ownMu.Unlock()
@@ -324,6 +329,7 @@ type Own struct {
 	ThrottleCommits bool          // a primary slows commits to keep standbys within that
 }
 
+// ReplayLimit returns replay.max_delay or its default.
 func (o Own) ReplayLimit() time.Duration { return cmp.Or(o.MaxReplayDelay, 30*time.Second) }
 
 // walDiskSize returns the size of the file system that has or will have pg_wal, or 0.

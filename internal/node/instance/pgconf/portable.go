@@ -14,6 +14,7 @@ import (
 // confInclude is a directive in a configuration file.
 type confInclude struct{ file, directive, value string }
 
+// InDataDir returns a path relative to the data directory, if it is inside.
 func InDataDir(en *pgenv.Env, path string) (name string, inside bool) {
 	name, err := filepath.Rel(en.DataDir, path)
 	return name, err == nil && filepath.IsLocal(name)

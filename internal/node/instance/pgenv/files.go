@@ -17,7 +17,7 @@ func (en *Env) WriteDurable(path string, data []byte) error {
 	return en.replaceFile(path, data, atomicfile.Options{})
 }
 
-// WriteVolatile is writeDurable without the flush, for tmpfs.
+// WriteVolatile is WriteDurable without the flush, for tmpfs.
 func (en *Env) WriteVolatile(path string, data []byte) error {
 	return en.replaceFile(path, data, atomicfile.Options{NoSync: true})
 }
@@ -33,6 +33,7 @@ func (en *Env) replaceFile(path string, data []byte, o atomicfile.Options) error
 	return o.Write(path, data, 0o600)
 }
 
+// WriteIfChanged is WriteDurable, unless the file already has this text.
 func (en *Env) WriteIfChanged(path, text string) error {
 	have, err := en.ReadAsPostgres(path)
 	if err == nil && string(have) == text {

@@ -23,6 +23,7 @@ type User struct {
 	Switches bool // the agent is root, and Postgres must not be
 }
 
+// LookupUser returns the user that Postgres runs as. An empty name means the agent's own.
 func LookupUser(name string) (User, error) {
 	self := os.Geteuid()
 	if name == "" {

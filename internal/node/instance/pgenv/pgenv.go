@@ -1,3 +1,4 @@
+// Package pgenv runs PostgreSQL's programs and accesses one data directory's files as the Postgres user.
 package pgenv
 
 import (
@@ -54,7 +55,7 @@ func New(lifetime context.Context, cfg Config, user User, log *slog.Logger) *Env
 	return &Env{Config: cfg, Log: log, User: user, Lifetime: lifetime, pollRequests: make(chan struct{}, 1)}
 }
 
-// RequestedPolls receives a value after pollNow.
+// RequestedPolls receives a value after PollNow.
 func (en *Env) RequestedPolls() <-chan struct{} { return en.pollRequests }
 
 // PollNow asks the monitor to poll immediately.
@@ -75,20 +76,24 @@ func (en *Env) PollFast() {
 	en.PollNow()
 }
 
-// fastPeriod is how long one call of pollFast lasts.
+// fastPeriod is how long one call of PollFast lasts.
 const fastPeriod = 400 * time.Millisecond
 
-// PollsFast reports whether pollFast still applies.
+// PollsFast reports whether PollFast still applies.
 func (en *Env) PollsFast(now time.Time) bool {
 	return int64(now.Sub(clockZero)) < en.fastPollUntil.Load()
 }
 
+// HBAPath is the pg_hba.conf of a managed server, on tmpfs.
 func (en *Env) HBAPath() string { return filepath.Join(en.RunDir, "pg_hba.conf") }
 
+// IdentPath is its pg_ident.conf.
 func (en *Env) IdentPath() string { return filepath.Join(en.RunDir, "pg_ident.conf") }
 
+// ListenConfPath repeats its listen settings.
 func (en *Env) ListenConfPath() string { return filepath.Join(en.RunDir, "place.conf") }
 
+// LogPath is the server log.
 func (en *Env) LogPath() string { return filepath.Join(en.StateDir, "postgres.log") }
 
 // Sibling returns the environment of another data directory.

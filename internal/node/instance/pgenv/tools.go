@@ -37,6 +37,7 @@ func (en *Env) Command(ctx context.Context, name string, args ...string) *exec.C
 	return c
 }
 
+// ToolEnv returns the environment of PostgreSQL's programs, with tmp as TMPDIR.
 func ToolEnv(tmp string) []string {
 	env := []string{"LC_ALL=C", "PATH=/usr/bin:/bin"}
 	if tmp != "" {
@@ -46,7 +47,7 @@ func ToolEnv(tmp string) []string {
 }
 
 // Run pins the thread while c runs: Pdeathsig fires when the starting thread exits, and
-// osUser.as may end a thread.
+// User.As may end a thread.
 func Run(c *exec.Cmd) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -70,6 +71,7 @@ func (en *Env) Output(c *exec.Cmd) ([]byte, error) {
 	return out.Bytes(), nil
 }
 
+// ToolError adds the program's name and the end of its stderr to err.
 func ToolError(c *exec.Cmd, err error, complaints string) error {
 	if complaints == "" {
 		return fmt.Errorf("%s: %w", filepath.Base(c.Path), err)
@@ -80,6 +82,7 @@ func ToolError(c *exec.Cmd, err error, complaints string) error {
 // logPrefix matches the default log_line_prefix.
 var logPrefix = regexp.MustCompile(`(?m)^\d{4}-\d\d-\d\d [\d:.]+ \S+ \[\d+\] `)
 
+// LastLines joins the last n lines of a log, without their prefixes.
 func LastLines(s string, n int) string {
 	lines := strings.Split(strings.TrimSpace(logPrefix.ReplaceAllString(s, "")), "\n")
 	return strings.Join(lines[max(0, len(lines)-n):], "; ")

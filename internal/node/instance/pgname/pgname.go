@@ -1,3 +1,4 @@
+// Package pgname defines the names by which Postgres knows members, slots, tools and holdfast's roles.
 package pgname
 
 import (
@@ -26,6 +27,7 @@ func Check(clusterName string, node cluster.NodeID) error {
 	return nil
 }
 
+// Underscored returns a name as it appears in application_name and in slot names.
 func Underscored(s string) string { return strings.ReplaceAll(s, "-", "_") }
 
 // Member returns the application_name of a member's stream.
@@ -33,7 +35,7 @@ func Member(clusterName string, m cluster.Member) string {
 	return Underscored(clusterName) + "_" + Slot(m)
 }
 
-// ParseMember is the reverse of MemberName; ok is false for every other name.
+// ParseMember is the reverse of Member; ok is false for every other name.
 func ParseMember(clusterName, name string) (m cluster.Member, ok bool) {
 	rest, ok := strings.CutPrefix(name, Underscored(clusterName)+"_")
 	if !ok {

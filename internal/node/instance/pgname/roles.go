@@ -11,7 +11,7 @@ const (
 	RoleRewind      = "holdfast_rewind"      // reads files for pg_rewind, by certificate only
 )
 
-// RoleRescue is a second superuser, for when users have locked or dropped roleAgent.
+// RoleRescue is a second superuser, for when users have locked or dropped RoleAgent.
 const RoleRescue = "holdfast_rescue"
 
 // AgentApplication is the application_name of the agent's local sessions.

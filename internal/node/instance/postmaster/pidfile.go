@@ -65,6 +65,7 @@ func listenerPID(ctx context.Context, path string) (pid int, ok bool) {
 	return pid, true
 }
 
+// SocketPath returns the Unix socket of a server that listens in dir.
 func SocketPath(dir string, port int) string {
 	return filepath.Join(dir, ".s.PGSQL."+strconv.Itoa(port))
 }

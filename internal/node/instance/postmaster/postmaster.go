@@ -1,3 +1,5 @@
+// Package postmaster starts, finds, signals and stops the Postgres process, and reads its log. It uses no
+// SQL connection.
 package postmaster
 
 import (
@@ -275,7 +277,7 @@ func (pm *Postmaster) Discover() {
 	}
 }
 
-// watchExit waits in the background for s to exit. onExit runs before another start is
+// watchExit waits in the background for s to exit. OnExit runs before another start is
 // possible.
 func (pm *Postmaster) watchExit(s *Server, pidfd int) {
 	exit := make(chan *unix.WaitStatus, 1)

@@ -39,13 +39,14 @@ func (pm *Postmaster) signalAll(s *Server, sig syscall.Signal) {
 // FastStopTimeout is when a fast stop becomes an immediate one.
 const FastStopTimeout = 5 * time.Second
 
-// cleanStopTimeout replaces fastStopTimeout where only a shutdown checkpoint will do.
+// cleanStopTimeout replaces FastStopTimeout where only a shutdown checkpoint will do.
 const cleanStopTimeout = 9 * time.Minute
 
 // killAfter is when an immediate stop escalates to SIGKILL, shortly after Postgres does so
 // itself.
 const killAfter = 6 * time.Second
 
+// Stop stops the server, and whatever the cancelled tasks of generation old have started.
 func (pm *Postmaster) Stop(ctx context.Context, x cluster.StopPostgres, old *worker.Generation) error {
 	ended := make(chan struct{})
 	go func() { old.Wait(); close(ended) }()
@@ -156,6 +157,7 @@ func describeBlockers(left []proc.Process) string {
 	return strings.Join(names[:min(len(names), 5)], ", ")
 }
 
+// SetBlocked records the processes that delay a stop, or "".
 func (pm *Postmaster) SetBlocked(by string) {
 	pm.mu.Lock()
 	changed := (pm.blocked == "") != (by == "")

@@ -1,3 +1,4 @@
+// Package probe checks that the server and its disk accept writes.
 package probe
 
 import (

@@ -77,7 +77,7 @@ func (sr *Manager) SetClusterSettings(s cluster.Settings) {
 	}
 }
 
-// saveClusterSettings runs on the worker. After a failure watchSettings queues it again.
+// saveClusterSettings runs on the worker. After a failure WatchSettings queues it again.
 func (sr *Manager) saveClusterSettings(context.Context) error {
 	s, _ := sr.config.Shared.Get()
 	err := sr.config.CacheShared(s)

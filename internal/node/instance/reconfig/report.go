@@ -1,3 +1,5 @@
+// Package reconfig tries and applies changed settings, rules and certificates, and reports what waits for a
+// restart.
 package reconfig
 
 import (

@@ -74,7 +74,7 @@ func (sr *Manager) tryStart(ctx context.Context, own pgconf.Own) (problems []str
 }
 
 // needsTrial reports whether next changes more than numbers, booleans and enums that a reload
-// applies. Parsing and a startProbe validate those completely.
+// applies. Parsing and a start probe validate those completely.
 func (sr *Manager) needsTrial(ctx context.Context, next pgconf.Own) bool {
 	now := sr.config.UserConfig()
 	var changed []string

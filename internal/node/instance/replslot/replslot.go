@@ -1,3 +1,4 @@
+// Package replslot maintains members' replication slots, and synchronizes logical slots to standbys.
 package replslot
 
 import (

@@ -30,7 +30,7 @@ type loginState struct {
 	mu        sync.Mutex
 	working   Login
 	databases []string // users' databases, the last resort
-	blocked   bool     // a login has waited for a lock since defaultLogin last worked
+	blocked   bool     // a login has waited for a lock since DefaultLogin last worked
 
 	refusal atomic.Pointer[lockout]
 }
@@ -85,7 +85,7 @@ func (ls *loginState) wasBlocked() bool {
 	return ls.blocked
 }
 
-// Connect opens an agent session with agentSettings and the given names and values. If the
+// Connect opens an agent session with pgconf.AgentSettings and the given names and values. If the
 // role or the database is unusable, it tries the others.
 func (ss *Sessions) Connect(ctx context.Context, params ...string) (*pgx.Conn, error) {
 	s := ss.postmaster.Current()

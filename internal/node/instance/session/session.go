@@ -1,3 +1,5 @@
+// Package session opens the agent's connections to the local server, even if users have locked its role or
+// database.
 package session
 
 import (
@@ -99,6 +101,7 @@ func (ss *Sessions) Exec(ctx context.Context, sql string, args ...any) error {
 	})
 }
 
+// SQLState returns the code of an error from Postgres, or "".
 func SQLState(err error) string {
 	var pg *pgconn.PgError
 	if errors.As(err, &pg) {

@@ -1,3 +1,4 @@
+// Package standby attaches a standby to its upstream, detaches it for an election, and promotes it.
 package standby
 
 import (

@@ -1,3 +1,5 @@
+// Package startcheck finds out whether Postgres would start on this host, and leaves a running server
+// alone.
 package startcheck
 
 import (

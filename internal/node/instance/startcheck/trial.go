@@ -37,7 +37,7 @@ import (
 type trialServer struct {
 	*pgenv.Env
 	own    pgconf.Own
-	probed bool // a startProbe has checked what depends on the real data directory
+	probed bool // a start probe has checked what depends on the real data directory
 	dir    string
 }
 

@@ -137,6 +137,7 @@ func (sr *Manager) CountCancelled(line string) {
 	}
 }
 
+// CancelledWaits counts the commits that may have returned without being replicated.
 func (sr *Manager) CancelledWaits() int {
 	sr.mu.Lock()
 	defer sr.mu.Unlock()

@@ -1,3 +1,4 @@
+// Package syncrep controls what commits on a primary wait for, and verifies that they do.
 package syncrep
 
 import (

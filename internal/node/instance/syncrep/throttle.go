@@ -83,6 +83,7 @@ func NewThrottle(en *pgenv.Env, config *pgconf.Config, seen *observed.State, pm 
 	return &Throttle{Env: en, config: config, observed: seen, postmaster: pm, sessions: ss}
 }
 
+// Run adjusts the delay until ctx ends.
 func (th *Throttle) Run(ctx context.Context) {
 	for every := time.Second; pulse.Sleep(ctx, every); {
 		own, delay := th.config.NodeConfig(), time.Duration(0)

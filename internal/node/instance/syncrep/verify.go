@@ -160,6 +160,7 @@ func (sr *Manager) oneCanary(ctx context.Context, watch *pgx.Conn) (seen bool, e
 	return seen, err
 }
 
+// CanaryTask answers once a test commit is seen to wait for standbys.
 func (sr *Manager) CanaryTask(id uint64) worker.Task {
 	return worker.Task{ID: id, Rest: func(ctx context.Context) cluster.Done {
 		if err := sr.canary(ctx); err != nil {

@@ -17,17 +17,18 @@ const SendersSQL = `SELECT pid, application_name, usename = 'holdfast_replicatio
 	state = 'streaming' AND coalesce(flush_lsn > sent_lsn, false), coalesce(least(coalesce(write_lsn, '0/0'), sent_lsn) - '0/0', 0)::bigint
 	FROM pg_stat_replication WHERE usename IS NOT NULL`
 
-// Walsender is one row of sendersSQL.
+// Walsender is one row of SendersSQL.
 type Walsender struct {
 	pid        int32
 	name       string
-	memberRole bool // connected as roleReplication
+	memberRole bool // connected as pgname.RoleReplication
 	streaming  bool
 	flush      int64
 	written    int64
 	diverged   bool // reports more than it was sent, so it has WAL of another timeline
 }
 
+// ScanSender reads one row of SendersSQL.
 func ScanSender(r pgx.CollectableRow) (x Walsender, err error) {
 	err = r.Scan(&x.pid, &x.name, &x.memberRole, &x.streaming, &x.flush, &x.diverged, &x.written)
 	return x, err

@@ -1,3 +1,4 @@
+// Package worker runs the tasks of effects in order, and cancels long ones when Postgres is stopped.
 package worker
 
 import (
@@ -53,6 +54,7 @@ type Generation struct {
 // Wait returns when the generation's long tasks have ended.
 func (g *Generation) Wait() { g.busy.Wait() }
 
+// NewQueue returns a queue that works until ctx ends. Its goroutines count in wg.
 func NewQueue(ctx context.Context, wg *sync.WaitGroup) *Queue {
 	w := &Queue{ctx: ctx, wg: wg, wake: make(chan struct{}, 1), long: make(chan struct{}, 1)}
 	w.gen = w.newGeneration(1)
@@ -89,6 +91,7 @@ func (w *Queue) Stop() *Generation {
 	return old
 }
 
+// Run runs the tasks until the queue's context has ended and none is left.
 func (w *Queue) Run() {
 	for {
 		w.mu.Lock()
