@@ -43,7 +43,7 @@ func TestStandbySlots(t *testing.T) {
 	})
 	p.Exec("b", "CHECKPOINT") // a slot is never advanced past the redo point
 	p.Until(func() error {
-		for _, s := range p.All["b"].Monitor.PollOnSpare(t.Context()).Slots {
+		for _, s := range p.All["b"].Monitor.Poll(t.Context()).Slots {
 			if s.Member == other && s.Kept > 0 && s.Kept <= 32<<20 {
 				return nil
 			}
