@@ -28,8 +28,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
-	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -48,16 +48,6 @@ type Node struct {
 	*instance.Instance
 	instance.Parts
 	Cfg instance.Config
-}
-
-// postgresBin skips where there is no Postgres.
-func postgresBin(t *testing.T) string {
-	t.Helper()
-	bin, err := postgres.FindBinDir(os.Getenv("HOLDFAST_PG_BINDIR"))
-	if err != nil {
-		t.Skip(err)
-	}
-	return bin
 }
 
 // postgresUser is whom Postgres runs as.
@@ -115,7 +105,7 @@ func (p *Peers) open(name cluster.NodeID, dir, run, address string) {
 			p.T.Fatal(err)
 		}
 	}
-	cfg := instance.Config{Cluster: "trial", Self: name, BinDir: postgresBin(p.T), DataDir: filepath.Join(dir, "data"),
+	cfg := instance.Config{Cluster: "trial", Self: name, BinDir: pgtest.BinDir(p.T), DataDir: filepath.Join(dir, "data"),
 		StateDir: filepath.Join(dir, "state"), RunDir: run, Address: address, Port: p.ports[name], OSUser: postgresUser(p.T),
 		Own: pgconf.Own{Settings: map[string]string{"shared_buffers": "32MB", "dynamic_shared_memory_type": "mmap", "max_connections": "20"}},
 		Peer: func(of cluster.NodeID) (peer.Endpoint, bool) {
@@ -396,7 +386,12 @@ func AddUnusedSegments(t *testing.T, data string) {
 	control, err := wal.Inspect(data, wal.Options{})
 	for n := uint64(0); n < 200 && err == nil; n++ {
 		file := filepath.Join(data, "pg_wal", wal.NthSegment(1, 1000+n, control.SegSize).Name())
-		err = errors.Join(os.WriteFile(file, nil, 0o644), os.Chmod(file, 0o644), os.Truncate(file, int64(control.SegSize)))
+		if err = os.WriteFile(file, nil, 0o644); err == nil {
+			err = os.Chmod(file, 0o644)
+		}
+		if err == nil {
+			err = os.Truncate(file, int64(control.SegSize))
+		}
 	}
 	if err != nil {
 		t.Fatal(err)

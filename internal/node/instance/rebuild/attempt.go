@@ -3,6 +3,7 @@ package rebuild
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -88,10 +89,29 @@ func (a *attempt) run(ctx context.Context, steps []change.Step) error {
 	for _, step := range steps {
 		a.facts.After = step
 		if err := a.step(ctx, step); err != nil {
+			if what := fileSteps[step]; what != "" {
+				return fmt.Errorf("%s: %w", what, err)
+			}
 			return err
 		}
 	}
 	return nil
+}
+
+// fileSteps says what the steps do whose errors would only name a file.
+var fileSteps = map[change.Step]string{
+	change.MarkRewind:     "mark the data directory for the rewind",
+	change.UnmarkRewind:   "unmark the rewound data directory",
+	change.ClearStaging:   "remove the files of an earlier attempt",
+	change.ResumeStaging:  "resume an earlier attempt",
+	change.DeleteData:     "remove the old data directory",
+	change.TakeData:       "move the data directory for the repair",
+	change.CopyData:       "copy the data directory for the repair",
+	change.SavePending:    "record the new data directory",
+	change.SwapData:       "swap the data directories",
+	change.SettleLayout:   "move the new WAL and tablespaces into place",
+	change.FinishInstall:  "install the new data directory",
+	change.DiscardStaging: "remove the unfinished data directory",
 }
 
 // cleanUp follows the failure of the step in a.facts.After.

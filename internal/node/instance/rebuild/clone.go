@@ -14,57 +14,12 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
 	"github.com/holdfast-db/holdfast/internal/node/instance/diskspace"
-	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
-	"github.com/holdfast-db/holdfast/internal/node/instance/localwal"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 	"github.com/holdfast-db/holdfast/internal/node/instance/staging"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 )
-
-// saveOldWAL saves the WAL that upstream may lack, from the directory that is being replaced.
-func (rb *Rebuilder) saveOldWAL(ctx context.Context, upstream cluster.NodeID) error {
-	if !fileops.Exists(filepath.Join(rb.DataDir, "pg_wal")) || rb.data.RewindInterrupted() || rb.data.HasOtherMajor() {
-		return nil // after a rewind the WAL is the source's; ours was saved before
-	}
-	rep, err := rb.walCache.Scan(ctx, localwal.Status{}, localwal.ScanFlushed)
-	if err != nil {
-		rb.Log.Warn("cannot read old WAL, recloning without saving it", "error", err)
-		return nil
-	}
-	kept := cluster.Sighting{Member: cluster.Member{Incarnation: rb.data.CurrentIncarnation()}, LSN: rep.End}
-	if rb.saved.of == kept && rb.saved.complete {
-		return nil // saved by an earlier attempt
-	}
-	chain, _ := rb.walFiles.Chain()
-	rb.reportAbandoned(ctx, rep, chain)
-	into := "" // resume if possible: more may fit now
-	if rb.saved.of == kept {
-		into = rb.saved.dir
-	}
-	images := rb.agent.Images
-	from := unsharedFrom(chain, rep, rb.compareWAL(ctx, upstream, rep), images != nil && images.SharesWAL(upstream))
-	if from >= rep.End {
-		return nil
-	}
-	dir, whole, err := rb.walFiles.Save(ctx, localwal.SavedNote{Why: "reclone", Member: rb.data.CurrentIncarnation(), Upstream: upstream}, rep, from, into)
-	rb.saved = savedWAL{of: kept, dir: dir, complete: whole && err == nil}
-	if err != nil {
-		if ctx.Err() != nil {
-			return err
-		}
-		rb.Log.Warn("cannot save old WAL before reclone", "error", err) // the disk may be full, which the clone fixes
-	}
-	return nil
-}
-
-// savedWAL records the progress of saveOldWAL across attempts.
-type savedWAL struct {
-	of       cluster.Sighting
-	dir      string
-	complete bool
-}
 
 // checkedSource is a source that has passed the page check for one data directory.
 type checkedSource struct {

@@ -195,18 +195,3 @@ func streamWAL(ctx context.Context, c *pgconn.PgConn, t cluster.Timeline, from w
 	}
 	return data[:n], nil
 }
-
-// unsharedFrom returns where a node's WAL may begin to differ from its upstream's. compared is the
-// result of compareWAL, and streamed that of Images.SharesWAL. Without evidence, the newest WAL counts
-// as diverged: after a revert to disk images, equal timelines and positions prove nothing.
-func unsharedFrom(chain []cluster.Branch, rep wal.Report, compared walRelation, streamed bool) cluster.LSN {
-	shared, common, diverged := cluster.Locate(chain, rep.History, rep.End)
-	switch {
-	case common == 0 || compared.conflicts():
-	case streamed:
-		return shared.LSN
-	case compared == walFits || diverged:
-		return min(shared.LSN, rep.Replayable)
-	}
-	return rep.End - min(rep.End, localwal.SavedMaxEach/2)
-}
