@@ -9,7 +9,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
 )
 
 func newConfigReloadCmd(env Env) *cobra.Command {
@@ -49,11 +49,11 @@ func newConfigReloadCmd(env Env) *cobra.Command {
 // checkRules refuses settings and rules that would break the promise.
 func checkRules(c *config.Node) error {
 	self, _ := c.Self()
-	for _, p := range instance.CheckSettings(c.Postgres.Settings, self.Reader) {
+	for _, p := range pgconf.CheckSettings(c.Postgres.Settings, self.Reader) {
 		return c.At("postgres.settings."+p.Name, fmt.Errorf("%s. %s", p.Why, p.Fix))
 	}
 	for i, rule := range c.Postgres.HBA {
-		for _, p := range instance.CheckHBA([]string{rule}) {
+		for _, p := range pgconf.CheckHBA([]string{rule}) {
 			return c.At(fmt.Sprintf("postgres.hba[%d]", i), fmt.Errorf("%s: %s", p.Why, p.Fix))
 		}
 	}

@@ -15,7 +15,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/reconfig"
 	"github.com/holdfast-db/holdfast/internal/node/pgsettings"
 )
 
@@ -189,7 +189,7 @@ func memberSettingsNotes(members []api.MemberReply) string {
 // settingsNotes groups members with the same pending or overridden settings.
 type settingsNotes struct{ rows memberRows }
 
-func (n *settingsNotes) add(member string, s instance.SettingsStatus) {
+func (n *settingsNotes) add(member string, s reconfig.SettingsStatus) {
 	if pending := s.Pending(); len(pending) > 0 {
 		n.rows.add(member, "pending restart for "+strings.Join(pending, ", "), "run `holdfast restart --rolling`")
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/guard"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/hostload"
 	"github.com/holdfast-db/holdfast/internal/node/pgversion"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
@@ -38,7 +38,7 @@ func newNodeGuardCmd(env Env) *cobra.Command {
 			}
 			if lowerSessions {
 				priority.WakePromptly()
-				go instance.LowerBusySessions(cmd.Context(), o.Config.Postgres.Data)
+				go hostload.LowerBusySessions(cmd.Context(), o.Config.Postgres.Data)
 			}
 			return infraError(guard.Run(cmd.Context(), o, env.Stdin))
 		},

@@ -19,7 +19,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/faults"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/maintainer"
 	"github.com/holdfast-db/holdfast/internal/node/status"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
@@ -144,7 +144,7 @@ func statusSummary(s api.Status) string {
 		state = "commits BLOCKED waiting for standbys"
 	case !s.Open:
 		state = "NOT accepting writes"
-	case s.PrimaryAlarm(instance.AlarmReadOnly.String()) != "":
+	case s.PrimaryAlarm(maintainer.AlarmReadOnly.String()) != "":
 		state = "READ-ONLY by default"
 	case s.Writes().Answer == api.No:
 		state = "running, but applications CANNOT WRITE"

@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/localwal"
 )
 
 // newWALRestoreCmd is what a standby's restore_command runs. Its exit code 1 tells
@@ -20,11 +20,11 @@ func newWALRestoreCmd(env Env) *cobra.Command {
 		Hidden: true,
 		Args:   wantArgs(2, 2),
 		RunE: func(_ *cobra.Command, args []string) error {
-			err := instance.Restore(runDir, stateDir, args[0], args[1])
+			err := localwal.Restore(runDir, stateDir, args[0], args[1])
 			if err == nil {
 				return nil
 			}
-			if err != instance.ErrNotRestored { //nolint:errorlint // the bare one: Postgres asks all the time
+			if err != localwal.ErrNotRestored { //nolint:errorlint // the bare one: Postgres asks all the time
 				fmt.Fprintf(env.Stderr, "holdfast: restore %s: %v\n", args[0], err)
 			}
 			return errSilent

@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/catchup"
 	"github.com/holdfast-db/holdfast/internal/node/lineage"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
 	"github.com/holdfast-db/holdfast/internal/node/pgversion"
@@ -145,7 +146,7 @@ func (a *archiveLink) seed(ctx context.Context, dir, tablespacePrefix string, ta
 func (a *archiveLink) readWAL(ctx context.Context, h xlog.History, from, to wal.LSN, visit func(wal.Segment, []byte) error) error {
 	err := a.backups.ReadWAL(ctx, h, from, to, visit)
 	if errors.Is(err, backup.ErrNotInArchive) {
-		return fmt.Errorf("%w: %w", instance.ErrNoCatchUp, err)
+		return fmt.Errorf("%w: %w", catchup.ErrNoCatchUp, err)
 	}
 	return err
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/databases"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
 	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
 	"github.com/holdfast-db/holdfast/internal/node/process"
@@ -60,6 +61,6 @@ func (c control) Reload(ctx context.Context) error {
 	return err
 }
 
-func (c control) EnsureApp(ctx context.Context, app instance.App) error {
+func (c control) EnsureApp(ctx context.Context, app databases.App) error {
 	return c.inst.EnsureApp(ctx, app)
 }

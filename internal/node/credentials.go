@@ -6,7 +6,7 @@ import (
 	"sync"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/certs"
 	"github.com/holdfast-db/holdfast/internal/node/store"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
@@ -16,20 +16,20 @@ type credentials struct {
 	client *transport.Client
 
 	mu   sync.Mutex
-	last map[cluster.NodeID]instance.Credential
+	last map[cluster.NodeID]certs.Credential
 }
 
 // get returns the certificate for streaming from a member, or the previous one if it does not answer.
-func (a *credentials) get(ctx context.Context, of cluster.NodeID) (instance.Credential, error) {
+func (a *credentials) get(ctx context.Context, of cluster.NodeID) (certs.Credential, error) {
 	ctx, cancel := context.WithTimeout(ctx, store.PeerTimeout)
 	defer cancel()
-	var c instance.Credential
+	var c certs.Credential
 	err := a.client.Post(ctx, of, transport.PathCredential, struct{}{}, &c)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if err == nil {
 		if a.last == nil {
-			a.last = map[cluster.NodeID]instance.Credential{}
+			a.last = map[cluster.NodeID]certs.Credential{}
 		}
 		a.last[of] = c
 		return c, nil

@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/bootstrap"
 	"github.com/holdfast-db/holdfast/internal/node/certwatch"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/startcheck"
 	"github.com/holdfast-db/holdfast/internal/node/lineage"
 	"github.com/holdfast-db/holdfast/internal/node/pgversion"
 	"github.com/holdfast-db/holdfast/internal/node/process"
@@ -46,7 +47,7 @@ func InMemory(path string) bool {
 }
 
 // CheckHost returns what would keep this node's Postgres from working here. It changes nothing.
-func CheckHost(ctx context.Context, o process.Options) []instance.Refusal {
+func CheckHost(ctx context.Context, o process.Options) []startcheck.Refusal {
 	c := o.Config
 	self, ok := c.Self()
 	if !ok || self.Witness {

@@ -13,7 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/certs"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/node/store"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
@@ -29,7 +29,7 @@ func TestReleasedFields(t *testing.T) {
 	s.Add("bootstrap", reflect.TypeFor[change.Founder]())
 	s.Add("state", reflect.TypeFor[store.Record]())
 	s.Add("proposed", reflect.TypeFor[store.ProposeResponse]())
-	s.Add("credential", reflect.TypeFor[instance.Credential]())
+	s.Add("credential", reflect.TypeFor[certs.Credential]())
 	s.Add("reply", reflect.TypeFor[api.Reply]())
 	s.Add("local", reflect.TypeFor[api.Local]())
 	s.Add("status", reflect.TypeFor[api.Status]())

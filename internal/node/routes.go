@@ -12,7 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/commands"
 	"github.com/holdfast-db/holdfast/internal/node/guard"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/certs"
 	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport"
 	"github.com/holdfast-db/holdfast/internal/node/server"
@@ -54,9 +54,9 @@ func (a *agent) peerRoutes() http.Handler {
 		}
 		return struct{}{}, nil
 	})
-	server.FromPeer(mux, transport.PathCredential, func(_ context.Context, from cluster.Identity, _ struct{}) (instance.Credential, error) {
+	server.FromPeer(mux, transport.PathCredential, func(_ context.Context, from cluster.Identity, _ struct{}) (certs.Credential, error) {
 		if a.inst == nil {
-			return instance.Credential{}, errors.New("a witness has no Postgres")
+			return certs.Credential{}, errors.New("a witness has no Postgres")
 		}
 		return a.inst.Issue(from.Name)
 	})

@@ -7,7 +7,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/reconfig"
 )
 
 // AdminSocket is where an agent with this runtime directory is asked by people on
@@ -107,5 +107,5 @@ type MemberReply struct {
 
 	Acknowledged string `json:"acknowledged,omitempty"` // the text of the alarm that OpAcknowledge ended
 
-	instance.SettingsReport
+	reconfig.SettingsReport
 }

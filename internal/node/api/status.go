@@ -10,7 +10,13 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/diskusage"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/catchup"
+	"github.com/holdfast-db/holdfast/internal/node/instance/lifecycle"
+	"github.com/holdfast-db/holdfast/internal/node/instance/observed"
+	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
+	"github.com/holdfast-db/holdfast/internal/node/instance/probe"
+	"github.com/holdfast-db/holdfast/internal/node/instance/rebuild"
+	"github.com/holdfast-db/holdfast/internal/node/instance/reconfig"
 	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 	"github.com/holdfast-db/holdfast/internal/postgres/collation"
 )
@@ -34,9 +40,9 @@ type Local struct {
 	Lowered      []string             `json:"lowered,omitempty"`   // see Status
 	Startup      string               `json:"beginning,omitempty"` // what it does before there is a cluster state to read, in words
 	Failed       *Failure             `json:"failed,omitempty"`    // see Member
-	Copying      *instance.Copy       `json:"copying,omitempty"`   // likewise
-	CatchUp      *instance.CatchUp    `json:"catch_up,omitempty"`  // likewise
-	Replay       *instance.Replay     `json:"replay,omitempty"`    // nil from an older agent
+	Copying      *rebuild.Copy        `json:"copying,omitempty"`   // likewise
+	CatchUp      *catchup.Progress    `json:"catch_up,omitempty"`  // likewise
+	Replay       *observed.Replay     `json:"replay,omitempty"`    // nil from an older agent
 
 	Busy              bool   `json:"busy,omitempty"`               // it is starting, stopping or rebuilding Postgres
 	Flushing          bool   `json:"flushing,omitempty"`           // it writes its pages before a major upgrade
@@ -48,17 +54,17 @@ type Local struct {
 	Overloaded string `json:"overloaded,omitempty"` // see Member
 	Plans      []Plan `json:"planned,omitempty"`
 
-	Crash    *instance.Crash     `json:"last_crash,omitempty"` // see Member
+	Crash    *postmaster.Crash   `json:"last_crash,omitempty"` // see Member
 	SavedWAL diskusage.Directory `json:"saved_wal,omitzero"`   // likewise
 
-	Unproven instance.Unproven `json:"commits_unproven,omitempty"` // why it is Open without a recent commit
+	Unproven probe.Unproven `json:"commits_unproven,omitempty"` // why it is Open without a recent commit
 
 	WithoutStateFor time.Duration `json:"without_state_ns,omitempty"` // how long it has run without Known
 
 	Disks        []diskusage.Volume `json:"disks,omitempty"`
 	Certificates []Certificate      `json:"certificates,omitempty"`
 
-	Settings instance.SettingsStatus `json:"settings,omitzero"`
+	Settings reconfig.SettingsStatus `json:"settings,omitzero"`
 	OwnRules *[]string               `json:"own_hba,omitempty"` // postgres.hba in its node.yaml; nil from an older agent
 
 	Pages *pagecheck.Status `json:"pages,omitempty"`
@@ -113,13 +119,13 @@ type Member struct {
 	Version     string              `json:"version,omitempty"`
 	Alarms      map[string]string   `json:"alarms,omitempty"`
 	Failed      *Failure            `json:"failed,omitempty"`   // its last attempt to make its directory from the primary's
-	Copying     *instance.Copy      `json:"copying,omitempty"`  // the copy that is under way
-	CatchUp     *instance.CatchUp   `json:"catch_up,omitempty"` // the WAL that it replays before it can stream
+	Copying     *rebuild.Copy       `json:"copying,omitempty"`  // the copy that is under way
+	CatchUp     *catchup.Progress   `json:"catch_up,omitempty"` // the WAL that it replays before it can stream
 
 	ReplaySeconds *float64 `json:"replay_seconds,omitempty"` // to replay the WAL that it has; nil if unknown
 	Overloaded    string   `json:"overloaded,omitempty"`     // what its host is short of, and which sessions are active
 
-	Crash    *instance.Crash     `json:"last_crash,omitempty"` // the last signal that stopped its Postgres since its agent started
+	Crash    *postmaster.Crash   `json:"last_crash,omitempty"` // the last signal that stopped its Postgres since its agent started
 	SavedWAL diskusage.Directory `json:"saved_wal,omitzero"`   // the diverged WAL that it keeps
 
 	Disks        []diskusage.Volume `json:"disks,omitempty"`
@@ -129,7 +135,7 @@ type Member struct {
 
 	Notify notify.Status `json:"notify,omitzero"`
 
-	instance.SettingsStatus
+	reconfig.SettingsStatus
 
 	noSpace bool
 }
@@ -213,7 +219,7 @@ func (s *Status) CheckNoFailover(restarted string) error {
 	}
 	cause := "See `holdfast status`"
 	for _, m := range s.Members {
-		if text := m.Alarms[instance.AlarmStartFailed.String()]; m.Node == restarted && text != "" {
+		if text := m.Alarms[lifecycle.AlarmStartFailed.String()]; m.Node == restarted && text != "" {
 			cause = text
 		}
 	}

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/rebuild"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write what status is now")
@@ -106,7 +106,7 @@ var troubles = map[string]func(*looked){
 	},
 	"standby-copies": func(l *looked) {
 		l.answers[2].Postgres = cluster.Postgres{}
-		l.answers[2].Copying = &instance.Copy{From: "a", Done: 3 << 30, Total: 12 << 30}
+		l.answers[2].Copying = &rebuild.Copy{From: "a", Done: 3 << 30, Total: 12 << 30}
 		l.register(func(r *cluster.ClusterState) { r.S = r.S[:1] })
 	},
 	"standby-blank": func(l *looked) {

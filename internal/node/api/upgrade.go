@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/conversion"
 )
 
 // PathUpgrade takes an UpgradeRequest, on the admin socket and between agents.
@@ -99,7 +99,7 @@ type UpgradeMember struct {
 	Node string `json:"node"`
 	// Links means that this standby expects to link its files: it has no known damage, and its agent can.
 	Links bool `json:"links,omitempty"`
-	instance.UpgradeCheck
+	conversion.UpgradeCheck
 }
 
 // Passed reports whether the check found no obstacle.

@@ -10,7 +10,9 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/databases"
+	"github.com/holdfast-db/holdfast/internal/node/instance/maintainer"
+	"github.com/holdfast-db/holdfast/internal/node/instance/probe"
 )
 
 // Answer has three values, because unknown is never good.
@@ -43,18 +45,18 @@ const lockedOutText = "Postgres refuses the primary's agent, which cannot see wh
 
 // AgentLockedOut reports whether the primary's agent takes commits for blocked while it cannot query Postgres.
 func (s *Status) AgentLockedOut() bool {
-	return !s.Electing && s.PrimaryAlarm(cluster.AlarmStalled.String()) != "" && s.PrimaryAlarm(instance.AlarmAgentSQL.String()) != ""
+	return !s.Electing && s.PrimaryAlarm(cluster.AlarmStalled.String()) != "" && s.PrimaryAlarm(maintainer.AlarmAgentSQL.String()) != ""
 }
 
 // WritesFail says why a primary that admits clients cannot commit, or returns "".
 func (l *Local) WritesFail() string {
-	if why := cmp.Or(l.Postgres.WritesFail(), l.Alarms[instance.AlarmLoginsFail.String()]); why != "" {
+	if why := cmp.Or(l.Postgres.WritesFail(), l.Alarms[maintainer.AlarmLoginsFail.String()]); why != "" {
 		return why
 	}
 	switch {
-	case l.Unproven == instance.ProbesFail:
+	case l.Unproven == probe.ProbesFail:
 		return "test commits time out or fail, so Postgres or its disk hangs"
-	case l.CommitsBlocked && l.Alarms[instance.AlarmAgentSQL.String()] != "":
+	case l.CommitsBlocked && l.Alarms[maintainer.AlarmAgentSQL.String()] != "":
 		return lockedOutText
 	case l.CommitsBlocked:
 		return "too few standbys acknowledge commits"
@@ -88,7 +90,7 @@ func (s *Status) Writes() Verdict {
 	if why := alarm.Blocking(s.primaryAlarms(), notify.Writes); why != "" {
 		return Verdict{No, why}
 	}
-	if s.PrimaryAlarm(instance.AlarmExtensionMissing.String()) != "" {
+	if s.PrimaryAlarm(databases.AlarmExtensionMissing.String()) != "" {
 		return Verdict{Unknown, "the primary lacks an extension's files, and statements that need them fail"}
 	}
 	if s.Unproven {

@@ -7,7 +7,8 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/catchup"
+	"github.com/holdfast-db/holdfast/internal/node/instance/rebuild"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
@@ -62,7 +63,7 @@ func (m Member) waiting(s *Status) string {
 	return "is not streaming: " + m.State.Label() + m.lastFailure()
 }
 
-func howFar(c instance.Copy) string {
+func howFar(c rebuild.Copy) string {
 	if c.Archive {
 		c.From = "the archive"
 	}
@@ -83,7 +84,7 @@ func howFar(c instance.Copy) string {
 	return text
 }
 
-func describeCatchUp(c instance.CatchUp) string {
+func describeCatchUp(c catchup.Progress) string {
 	text, left := "is replaying WAL before it streams", "not gaining on the primary yet"
 	if c.Archive {
 		text = "is catching up from the archive"

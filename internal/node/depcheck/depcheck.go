@@ -17,6 +17,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/databases"
+	"github.com/holdfast-db/holdfast/internal/node/instance/maintainer"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
@@ -85,10 +87,10 @@ func (w *Watcher) Run(ctx context.Context) {
 		}
 		problem, text := judgeCollations(own, w.primary)
 		lack, lackText := judgeExtensions(w.lacking)
-		w.inst.ReportDependencies(cmp.Or(problem, lack, w.preload, w.proc.Alarms.Active()[instance.AlarmLoginsFail.String()]))
-		w.proc.Alarms.Set(instance.AlarmPreloadFails, w.preload)
+		w.inst.ReportDependencies(cmp.Or(problem, lack, w.preload, w.proc.Alarms.Active()[maintainer.AlarmLoginsFail.String()]))
+		w.proc.Alarms.Set(maintainer.AlarmPreloadFails, w.preload)
 		w.proc.Alarms.Set(alarmCollationVersion, text)
-		w.proc.Alarms.Set(instance.AlarmExtensionMissing, lackText)
+		w.proc.Alarms.Set(databases.AlarmExtensionMissing, lackText)
 	}
 }
 

@@ -8,7 +8,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/databases"
 )
 
 type advice struct {
@@ -52,7 +52,7 @@ func fit(s api.Status, f notify.Fault) notify.Fault {
 	if a := singleAdvice[f.Kind]; oneCopy(s) {
 		f.Severity, f.Meaning, f.Action = cmp.Or(a.severity, f.Severity), cmp.Or(a.meaning, f.Meaning), cmp.Or(a.action, f.Action)
 	}
-	if f.Kind == instance.AlarmExtensionMissing.String() && f.Node == s.Primary {
+	if f.Kind == databases.AlarmExtensionMissing.String() && f.Node == s.Primary {
 		if f.Severity = notify.Critical; s.FailoverReady {
 			f.Action += " Until then, run `holdfast switchover`."
 		}

@@ -12,7 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
 	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 )
 
@@ -107,7 +107,7 @@ func TestUnreadArchiveIsToldOnlyAfterTheStart(t *testing.T) {
 func TestFailoverNamesTheKilledProcess(t *testing.T) {
 	now := time.Now()
 	for age, want := range map[time.Duration]bool{time.Second: true, time.Hour: false} {
-		s := api.Status{Members: []api.Member{{Node: "a", Crash: &instance.Crash{At: now.Add(-age), Text: "its server process was killed"}}}}
+		s := api.Status{Members: []api.Member{{Node: "a", Crash: &postmaster.Crash{At: now.Add(-age), Text: "its server process was killed"}}}}
 		if f := primaryChange(s, api.Phases{From: "a", To: "b", At: now}); strings.Contains(f.Text, "was killed") != want {
 			t.Errorf("%s after the crash: %s", age, f.Text)
 		}

@@ -19,7 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/hostload"
 	"github.com/holdfast-db/holdfast/internal/node/pgversion"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/profile"
@@ -48,7 +48,7 @@ func Run(ctx context.Context, o process.Options, input io.Reader) error {
 	if lastMessage(input) != stopWithAgent {
 		return nil
 	}
-	timers, primaryIsBusy := profile.Of(o.Config), instance.WatchBusyPrimary(o.Config.Postgres.Data)
+	timers, primaryIsBusy := profile.Of(o.Config), hostload.WatchBusyPrimary(o.Config.Postgres.Data)
 	var absentFor, acceptedFor time.Duration
 	for lastPoll := time.Now(); ; {
 		elapsed := min(time.Since(lastPoll), 4*pollInterval) // no agent could start while the host was paused

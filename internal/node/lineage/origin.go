@@ -13,7 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/statefile"
 )
@@ -53,7 +53,7 @@ func CheckOrigin(ctx context.Context, c *config.Node) error {
 	if err != nil {
 		return err
 	}
-	if !found && instance.IsManaged(c.State) { // an earlier release kept no record
+	if !found && datadir.IsManaged(c.State) { // an earlier release kept no record
 		if system := sourceSystemID(ctx, c.FromArchive); system == 0 || system == control.System {
 			return nil
 		}

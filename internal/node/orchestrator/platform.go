@@ -6,7 +6,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/databases"
 )
 
 // Alarms that a Platform raises.
@@ -54,7 +54,7 @@ type Control interface {
 	// Reload does what `holdfast config reload` does.
 	Reload(ctx context.Context) error
 	// EnsureApp calls instance.Instance.EnsureApp. This node must be the primary.
-	EnsureApp(ctx context.Context, app instance.App) error
+	EnsureApp(ctx context.Context, app databases.App) error
 }
 
 // Term identifies one primary's time in office.

@@ -9,14 +9,14 @@ import (
 	"strings"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/databases"
 	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // maintainApp applies the application's Secret once in each term, and whenever it changes.
 func (p *platform) maintainApp(ctx context.Context, agent orchestrator.Control) {
-	var applied instance.App
+	var applied databases.App
 	var appliedIn orchestrator.Term
 	for wait.Sleep(ctx, time.Second) {
 		problem := ""
@@ -36,13 +36,13 @@ func (p *platform) maintainApp(ctx context.Context, agent orchestrator.Control) 
 	}
 }
 
-func (p *platform) readApp() (instance.App, error) {
+func (p *platform) readApp() (databases.App, error) {
 	text, err := os.ReadFile(p.AppPasswordFile)
 	password := strings.TrimRight(string(text), "\r\n")
 	if err == nil && password == "" {
 		err = errors.New("the password in the application's Secret is empty")
 	}
-	return instance.App{User: p.AppUser, Password: password, Database: p.AppDatabase}, err
+	return databases.App{User: p.AppUser, Password: password, Database: p.AppDatabase}, err
 }
 
 var _ orchestrator.WithProxies = (*platform)(nil)

@@ -24,6 +24,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/peer"
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
 	"github.com/holdfast-db/holdfast/internal/node/lineage"
 	"github.com/holdfast-db/holdfast/internal/node/membership"
 	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
@@ -144,10 +146,10 @@ func (p *Process) InstanceConfig() instance.Config {
 		Cluster: p.Config.Cluster, Self: p.Self, BinDir: p.Options.BinDir, DataDir: p.Config.Postgres.Data, StateDir: p.Config.State, RunDir: p.Config.Run,
 		Major: p.Release.Release.Major, Elected: p.Release.Elected, Sound: p.Release.Sound,
 		Address: host, Port: port, OSUser: p.Options.OSUser, Reader: p.Member.Reader, Own: OwnSettings(p.Config), Patience: profile.Of(p.Config).Patience,
-		Peer: func(id cluster.NodeID) (instance.Endpoint, bool) {
+		Peer: func(id cluster.NodeID) (peer.Endpoint, bool) {
 			m, ok := p.Roster.Current().Host(id)
 			host, port := SplitAddress(p.Platform().Resolve(m.Postgres))
-			return instance.Endpoint{Host: host, Port: port}, ok && !m.Witness
+			return peer.Endpoint{Host: host, Port: port}, ok && !m.Witness
 		},
 		MemberIDs: p.memberIDs, Exe: p.Options.Exe, Log: p.Log, Alarms: p.Alarms,
 	}
@@ -230,10 +232,10 @@ func RandomID() uint64 {
 }
 
 // OwnSettings returns the Postgres settings in node.yaml, as opposed to the cluster-wide ones.
-func OwnSettings(c *config.Node) instance.Own {
+func OwnSettings(c *config.Node) pgconf.Own {
 	slots, _ := config.ParseBytes(c.Postgres.SlotCap) // 0 for config.SlotCapAuto
 	limit, _ := c.Replay.Limit()                      // was checked
-	return instance.Own{Settings: c.Postgres.Settings, HBA: c.Postgres.HBA, SlotCap: slots, MaxReplayDelay: limit, ThrottleCommits: c.Replay.ThrottleCommits}
+	return pgconf.Own{Settings: c.Postgres.Settings, HBA: c.Postgres.HBA, SlotCap: slots, MaxReplayDelay: limit, ThrottleCommits: c.Replay.ThrottleCommits}
 }
 
 // ModeOf returns the replication mode in node.yaml. It applies only while there is no cluster state.

@@ -8,7 +8,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/bootstrap"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/node/setaside"
 	"github.com/holdfast-db/holdfast/internal/testutil/nodetest"
@@ -19,7 +19,7 @@ func TestSetAsideInterruptedAfterEveryStep(t *testing.T) {
 	s := nodetest.NewSurvivor(t)
 	c := s.Options.Config
 	s.StartPostgres()
-	to := &setaside.Yield{Format: 1, Suffix: instance.SetAsideSuffix + "1", Membership: s.State.Membership, Lineage: change.Lineage{Born: 5}}
+	to := &setaside.Yield{Format: 1, Suffix: datadir.SetAsideSuffix + "1", Membership: s.State.Membership, Lineage: change.Lineage{Born: 5}}
 	do := setaside.Executor(s.Options, to)
 	to.Membership.Version = 9
 	resume := func() []nodetest.Image {

@@ -18,7 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/guard"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
 	"github.com/holdfast-db/holdfast/internal/node/lineage"
 	"github.com/holdfast-db/holdfast/internal/node/membership"
 	"github.com/holdfast-db/holdfast/internal/node/process"
@@ -32,7 +32,7 @@ var alarmSetAside = alarm.Define("data-set-aside")
 const (
 	fileName       = "set-aside.json"
 	fileFormat     = 1
-	setAsideSuffix = instance.SetAsideSuffix
+	setAsideSuffix = datadir.SetAsideSuffix
 )
 
 // Yield is the error that ends an agent whose history has lost to another. It is also the content of
@@ -93,7 +93,7 @@ func (y mover) do(ctx context.Context, step change.Step) error {
 		if self.Witness {
 			break
 		}
-		if err := instance.SetAside(c.Postgres.Data, y.to.Suffix); err != nil {
+		if err := datadir.SetAside(c.Postgres.Data, y.to.Suffix); err != nil {
 			return fmt.Errorf("set the data directory aside: %w", err)
 		}
 	case change.MoveState:
@@ -145,7 +145,7 @@ func setStateAside(c *config.Node, suffix string) error {
 // Watch keeps an alarm raised while a data directory that was set aside exists.
 func Watch(ctx context.Context, p *process.Process) {
 	for !p.Member.Witness {
-		found := instance.FindSetAside(p.Config.Postgres.Data, setAsideSuffix)
+		found := datadir.FindSetAside(p.Config.Postgres.Data, setAsideSuffix)
 		if len(found) == 0 {
 			p.Alarms.Set(alarmSetAside, "")
 			return

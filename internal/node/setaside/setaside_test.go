@@ -8,7 +8,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
 	"github.com/holdfast-db/holdfast/internal/node/lineage"
 	"github.com/holdfast-db/holdfast/internal/node/membership"
 	"github.com/holdfast-db/holdfast/internal/node/process"
@@ -21,11 +21,11 @@ func TestSetAsideRepairsALinkedDataDirectory(t *testing.T) {
 	dir := t.TempDir()
 	link, target, suffix := filepath.Join(dir, "data"), filepath.Join(dir, "disk", "pg"), setAsideSuffix+"1"
 	nodetest.Must(t, errors.Join(os.MkdirAll(filepath.Join(target+suffix, "base"), 0o700), os.Symlink("disk/pg", link)))
-	nodetest.Must(t, instance.SetAside(link, suffix))
+	nodetest.Must(t, datadir.SetAside(link, suffix))
 	if entries, err := os.ReadDir(link); err != nil || len(entries) > 0 {
 		t.Errorf("the data directory has %v: %v", entries, err)
 	}
-	if found := instance.FindSetAside(link, setAsideSuffix); len(found) != 1 {
+	if found := datadir.FindSetAside(link, setAsideSuffix); len(found) != 1 {
 		t.Errorf("the alarm names %v", found)
 	}
 }

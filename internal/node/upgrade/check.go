@@ -15,7 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
-	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/conversion"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/profile"
 	"github.com/holdfast-db/holdfast/internal/node/store"
@@ -42,7 +42,7 @@ func (u *Upgrader) checkAndBegin(ctx context.Context, q api.UpgradeRequest) (out
 	if err := u.discard(ctx); err != nil {
 		return out, err
 	}
-	var conversion *instance.Conversion
+	var conversion *conversion.Conversion
 	out.Members, conversion = u.checkMembers(ctx, v.ClusterState, q.Bin, q.Op == api.UpgradeStart || !q.NoRehearsal)
 	out.Problems = append(checkCloneSpace(v.ClusterState, out.Members), u.checkArchives(ctx, &out)...)
 	if q.Op == api.UpgradeStart && out.Passed() {
@@ -119,7 +119,7 @@ func (u *Upgrader) checkCluster(ctx context.Context, r cluster.ClusterState) err
 }
 
 // checkMembers returns this node's result first.
-func (u *Upgrader) checkMembers(ctx context.Context, r cluster.ClusterState, bin string, rehearse bool) (all []api.UpgradeMember, own *instance.Conversion) {
+func (u *Upgrader) checkMembers(ctx context.Context, r cluster.ClusterState, bin string, rehearse bool) (all []api.UpgradeMember, own *conversion.Conversion) {
 	others := slices.DeleteFunc(slices.Clone(r.Nodes), func(n cluster.Node) bool { return n.Witness || n.ID == u.proc.Self })
 	all = make([]api.UpgradeMember, 1+len(others))
 	var asked sync.WaitGroup
@@ -202,7 +202,7 @@ func (u *Upgrader) checkArchives(ctx context.Context, out *api.UpgradeReply) (pr
 }
 
 // begin lets the proxies hold their clients, and stops the primary.
-func (u *Upgrader) begin(checked change.Checked, to cluster.Release, c *instance.Conversion) (since uint64, err error) {
+func (u *Upgrader) begin(checked change.Checked, to cluster.Release, c *conversion.Conversion) (since uint64, err error) {
 	ctx := u.proc.Ctx // the upgrade outlasts the command
 	u.parts.FlushArchive(ctx, u.parts.Status.Cluster(ctx))
 	undrain, _, err := u.parts.Proxies.Drain(ctx)

@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/conversion"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgupgrade"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport"
@@ -60,8 +61,8 @@ type Upgrader struct {
 
 	mu         sync.Mutex
 	tracker    change.UpgradeTracker
-	conversion *instance.Conversion // of the last upgrade that this agent began
-	undrain    func()               // lets the proxies send transactions again
+	conversion *conversion.Conversion // of the last upgrade that this agent began
+	undrain    func()                 // lets the proxies send transactions again
 	cancelTask context.CancelFunc
 }
 
@@ -182,7 +183,7 @@ func (u *Upgrader) startTask(ctx context.Context, of cluster.Upgrade, task func(
 	})
 }
 
-func (u *Upgrader) convert(ctx context.Context, c *instance.Conversion, t cluster.Timeline) (*change.Converted, error) {
+func (u *Upgrader) convert(ctx context.Context, c *conversion.Conversion, t cluster.Timeline) (*change.Converted, error) {
 	u.directory.Lock()
 	defer u.directory.Unlock()
 	if u.parts.Backups.Status().URL != "" {
