@@ -106,7 +106,8 @@ func beginRebuild(f RebuildFacts) ([]Step, error) {
 	}
 	var steps []Step
 	if f.checksSource() {
-		steps = append(steps, CheckSource)
+		// The check may take hours. A standby that streamed meanwhile could become synchronous again.
+		steps = append(steps, StopPostgres, CheckSource)
 	}
 	if f.Method() == ByRepair {
 		return append(steps, ProbeSource), nil

@@ -104,6 +104,12 @@ func TestPlanRebuild(t *testing.T) {
 	}
 }
 
+func TestPostgresIsStoppedDuringTheCheck(t *testing.T) {
+	if steps, _ := PlanRebuild(standbyC()); !slices.Equal(steps, []Step{StopPostgres, CheckSource, ProbeSource}) {
+		t.Errorf("the rebuild begins with %v", steps)
+	}
+}
+
 func TestCleanUpAfterFailure(t *testing.T) {
 	for _, c := range []struct {
 		failed   Step

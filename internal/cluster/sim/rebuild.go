@@ -200,6 +200,7 @@ func (r *rebuild) instantStep(step change.Step) {
 		}
 	case change.DeleteData, change.TakeData:
 		r.w.checkKeepsOldData(r.node, false)
+		r.w.discards(r.node, 0)
 		r.giveUpData()
 		r.unfinished = step == change.TakeData
 	case change.CopyData:
@@ -243,6 +244,7 @@ func (r *rebuild) swap() bool {
 		return false
 	}
 	r.w.checkKeepsOldData(r.node, true)
+	r.w.discards(r.node, 0)
 	r.entitled = r.entitled && !r.pg.exists || r.w.hasOtherCopy(r.node)
 	r.pg.exists, r.swapping = false, true
 	if r.crashes && r.interrupted() {

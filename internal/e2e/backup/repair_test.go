@@ -120,17 +120,20 @@ func TestReinitKeepsTheOnlyGoodPage(t *testing.T) {
 	}
 }
 
-// A standby that needs a clone by itself does not copy damage that no check has found yet.
+// A standby that lacks WAL does not copy damage that no check has found yet.
 func TestAutomaticRebuildChecksItsSource(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := newPagesCluster(t, clustertest.Options{})
+	c := newCatchUpCluster(t, false, "--profile", "patient")
 	c.createTables("t1")
-	primary, n := c.Primary(), c.Standbys()[0]
-	c.damageRelation(primary, "public.t1", zeroBlock)
+	c.damageRelation(c.Primary(), "public.t1", zeroBlock)
 	c.AwaitHealthy()
-	const former = "4503599627370497\n" // not the one that the agent has recorded
+	n := c.Standbys()[0]
+	former := n.Incarnation()
 	n.Kill()
-	c.must(os.WriteFile(filepath.Join(n.DataDir(), "holdfast.incarnation"), []byte(former), 0o600))
+	c.churn(2)
+	missed := c.walEnd()
+	c.churn(8)
+	c.removeWAL(missed)
 	n.Start()
 	c.awaitLog(n, "has damaged pages, so it is not copied")
 	n.AwaitRebuild(former)

@@ -168,20 +168,20 @@ func TestRecloneEnded(t *testing.T) {
 	}
 }
 
-// A source that fails the page check costs the member nothing. One that passes is not checked again.
+// A source that fails the page check leaves the data directory alone. One that passes is not checked again.
 func TestSourceIsCheckedFirst(t *testing.T) {
 	t.Parallel()
 	p := instancetest.NewPeers(t, "a", "b")
 	p.Begin("a", "b")
 	b, checks, verdict := p.All["b"], 0, errors.New("a has damaged pages")
-	was, server := b.Incarnation(), b.Postmaster.Current()
+	was := b.Incarnation()
 	agent := b.Rebuilder.Agent()
 	agent.Copies = func() change.Copies { return change.Copies{PrimaryOpen: true, StandbyStreams: true} }
 	agent.CheckSource = func(context.Context, cluster.NodeID) error { checks++; return verdict }
 	reclone := func() error { return b.Rebuilder.Reclone(t.Context(), cluster.Reclone{Upstream: p.Member("a")}) }
 
-	if err := reclone(); !errors.Is(err, verdict) || b.Incarnation() != was || b.Postmaster.Current() != server {
-		t.Fatalf("with a damaged source: %v; want the same directory and server", err)
+	if err := reclone(); !errors.Is(err, verdict) || b.Incarnation() != was || !b.Data.HasUsableData() {
+		t.Fatalf("with a damaged source: %v; want the same directory", err)
 	}
 	verdict = nil
 	mend := program(p, "b", "pg_basebackup", "exit 1\n")
