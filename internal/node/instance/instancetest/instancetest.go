@@ -135,7 +135,7 @@ func (p *Peers) open(name cluster.NodeID, dir, run, address string) {
 			p.T.Error(err)
 		}
 		if p.T.Failed() {
-			out, _ := exec.Command("tail", "-n", "40", i.Env.LogPath()).Output()
+			out, _ := exec.CommandContext(context.Background(), "tail", "-n", "40", i.Env.LogPath()).Output()
 			p.T.Logf("log of %s:\n%s", name, out)
 		}
 	})
