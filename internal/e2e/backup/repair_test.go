@@ -120,6 +120,26 @@ func TestReinitKeepsTheOnlyGoodPage(t *testing.T) {
 	}
 }
 
+// A standby that lacks WAL does not copy damage that no check has found yet.
+func TestAutomaticRebuildChecksItsSource(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newCatchUpCluster(t, false, "--profile", "patient")
+	c.createTables("t1")
+	c.damageRelation(c.Primary(), "public.t1", zeroBlock)
+	c.AwaitHealthy()
+	n := c.Standbys()[0]
+	former := n.Incarnation()
+	n.Kill()
+	c.churn(2)
+	missed := c.walEnd()
+	c.churn(8)
+	c.removeWAL(missed)
+	n.Start()
+	c.awaitLog(n, "has damaged pages, so it is not copied")
+	n.AwaitRebuild(former)
+	c.awaitRows(n, "t1")
+}
+
 // A rebuild that nobody checked for keeps the page that it empties, and the damage is found.
 func TestRepairKeepsAnEmptiedPage(t *testing.T) {
 	testenv.SkipUnlessLong(t)

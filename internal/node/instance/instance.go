@@ -4,153 +4,91 @@
 package instance
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"log/slog"
 	"os"
 	"path/filepath"
-	"strconv"
 	"sync"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
-	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/node/instance/access"
+	"github.com/holdfast-db/holdfast/internal/node/instance/catchup"
+	"github.com/holdfast-db/holdfast/internal/node/instance/certs"
+	"github.com/holdfast-db/holdfast/internal/node/instance/checker"
+	"github.com/holdfast-db/holdfast/internal/node/instance/conversion"
+	"github.com/holdfast-db/holdfast/internal/node/instance/databases"
+	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
+	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
+	"github.com/holdfast-db/holdfast/internal/node/instance/hostload"
+	"github.com/holdfast-db/holdfast/internal/node/instance/lifecycle"
+	"github.com/holdfast-db/holdfast/internal/node/instance/localwal"
+	"github.com/holdfast-db/holdfast/internal/node/instance/maintainer"
+	"github.com/holdfast-db/holdfast/internal/node/instance/monitor"
+	"github.com/holdfast-db/holdfast/internal/node/instance/observed"
+	"github.com/holdfast-db/holdfast/internal/node/instance/peer"
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
+	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
+	"github.com/holdfast-db/holdfast/internal/node/instance/probe"
+	"github.com/holdfast-db/holdfast/internal/node/instance/rebuild"
+	"github.com/holdfast-db/holdfast/internal/node/instance/reconfig"
+	"github.com/holdfast-db/holdfast/internal/node/instance/replslot"
+	"github.com/holdfast-db/holdfast/internal/node/instance/session"
+	"github.com/holdfast-db/holdfast/internal/node/instance/staging"
+	"github.com/holdfast-db/holdfast/internal/node/instance/standby"
+	"github.com/holdfast-db/holdfast/internal/node/instance/syncrep"
+	"github.com/holdfast-db/holdfast/internal/node/instance/worker"
 )
-
-// Endpoint is where a node's Postgres listens.
-type Endpoint struct {
-	Host string
-	Port int
-}
-
-// Credential is a client certificate for replication from one node's Postgres. RootPEM
-// verifies that server.
-type Credential struct {
-	CertPEM []byte `json:"CertPEM"`
-	KeyPEM  []byte `json:"KeyPEM"`
-	RootPEM []byte `json:"RootPEM"`
-}
-
-// Own is the user's Postgres configuration.
-type Own struct {
-	Settings map[string]string // see CheckSettings
-	HBA      []string          // pg_hba.conf rules that apply while client access is open; see CheckHBA
-	SlotCap  int64             // maximum WAL that a slot retains, in bytes; 0 sizes it from the disk
-
-	MaxReplayDelay  time.Duration // how long a promotion may wait for replay; 0 selects the default
-	ThrottleCommits bool          // a primary slows commits to keep standbys within that
-}
-
-func (o Own) replayLimit() time.Duration { return cmp.Or(o.MaxReplayDelay, 30*time.Second) }
-
-// Config is fixed for the lifetime of the agent. Own is only the initial value; see Renew.
-type Config struct {
-	Cluster string
-	Self    cluster.NodeID
-	BinDir  string // PostgreSQL binaries
-	DataDir string
-	// Major is the cluster's version after a major upgrade, or 0. A data directory of another one
-	// counts as missing. Elected is the primary's directory at that change.
-	Major   int
-	Elected cluster.Incarnation
-	// Sound is this node's directory at that change, if it had no known damage. LinkSet may be nil.
-	Sound   cluster.Incarnation
-	LinkSet LinkSetFunc `json:"-"`
-	// StateDir holds the replication CA, the incarnation, the server log and saved WAL.
-	StateDir string
-	// RunDir is on tmpfs and holds what must not survive a reboot. It also holds
-	// sockets, so the path must be short.
-	RunDir  string
-	Address string // Postgres listens here, and on a socket in RunDir
-	Port    int
-	// OSUser runs Postgres when the agent is root. Otherwise empty, or the agent's own user.
-	OSUser string
-	Reader bool // a read replica: never promoted automatically, so queries may delay replay
-	// Patience is added to the timeouts of replication connections.
-	Patience time.Duration
-	Own
-	// Peer is where another node's Postgres listens.
-	Peer func(cluster.NodeID) (Endpoint, bool) `json:"-"`
-	// MemberIDs returns the members that may replicate, with their IDs. Nil admits every initial member.
-	MemberIDs func() map[cluster.NodeID]string `json:"-"`
-	// Credential requests a replication credential from another node's agent.
-	Credential func(ctx context.Context, of cluster.NodeID) (Credential, error) `json:"-"`
-	// Spare reports whether the data directory may be removed before its clone is complete:
-	// another standby has all acknowledged commits, or an operator agreed. Nil means no.
-	Spare func() bool `json:"-"`
-	// Redundant reports whether another standby has all acknowledged commits, so that the data
-	// directory may be repaired in place. Nil means no.
-	Redundant func() bool `json:"-"`
-	// Suspect asks a member to check its pages soon. It may be nil, and does not block.
-	Suspect func(cluster.NodeID) `json:"-"`
-	// Repair calls ServeRepair on another node; see repair.Exchange. If it is nil, clones copy everything.
-	Repair func(ctx context.Context, of cluster.NodeID, request io.Reader) (io.ReadCloser, error) `json:"-"`
-	// Images may be nil. No data directory is then set aside for its commits.
-	Images Images `json:"-"`
-	// Remade receives the outcome of a rewind or clone before the core does, unless it was cancelled.
-	Remade func(ctx context.Context, id uint64, took time.Duration, err error) `json:"-"`
-	Exe    string                                                              // this program, for restore_command
-	Log    *slog.Logger                                                        `json:"-"`
-	// Seed provides a new member's data without loading the primary. It may be nil.
-	Seed SeedFunc `json:"-"`
-	// ArchivedWAL provides WAL that the primary has removed. It may be nil.
-	ArchivedWAL ArchivedWALFunc `json:"-"`
-	// LogLine receives each new line of the server log, and must not block. It may be nil.
-	LogLine func(string) `json:"-"`
-	// Zeroed is told of a zeroed block that keeps the agent from logging in. It may be nil.
-	Zeroed func(file string, block uint32) `json:"-"`
-	// Alarms receives the alarms that the parts raise. It may be nil.
-	Alarms *alarm.Board `json:"-"`
-}
 
 // Instance is one node's Postgres. It routes effects to the parts that own the state. Methods
 // are safe for concurrent use, but Begin must be called from one goroutine.
 type Instance struct {
-	*env
+	env    *pgenv.Env
+	cfg    Config
+	order  *worker.EventOrder
 	cancel context.CancelCauseFunc
-	work   *worker
+	work   *worker.Queue
 
-	certs      *replicationCA
-	config     *pgConfig
-	observed   *observations
-	serverLog  *serverLog
-	walFiles   *walFiles
-	peers      *peerClient
-	upstream   *upstreamState
-	data       *dataDirectory
-	postmaster *postmaster
-	sessions   *sessions
-	access     *clientAccess
-	walCache   *walCache
-	syncRep    *syncReplication
-	settings   *settingsReporter
-	audit      *commitAudit
-	slots      *slotManager
-	lifecycle  *lifecycle
-	catchUp    *catchUp
-	follower   *follower
-	promoter   *promoter
-	rebuilder  *rebuilder
-	checker    *checker
-	monitor    *monitor
-	prober     *prober
-	hostLoad   *loadWatch
+	certs      *certs.CA
+	config     *pgconf.Config
+	observed   *observed.State
+	serverLog  *postmaster.Log
+	walFiles   *localwal.Files
+	peers      *peer.Client
+	upstream   *peer.Upstream
+	data       *datadir.Directory
+	postmaster *postmaster.Postmaster
+	sessions   *session.Sessions
+	access     *access.Access
+	walCache   *localwal.Cache
+	syncRep    *syncrep.Manager
+	settings   *reconfig.Manager
+	audit      *syncrep.CommitAudit
+	slots      *replslot.Manager
+	lifecycle  *lifecycle.Lifecycle
+	catchUp    *catchup.Manager
+	follower   *standby.Follower
+	promoter   *standby.Promoter
+	rebuilder  *rebuild.Rebuilder
+	checker    *checker.Checker
+	monitor    *monitor.Monitor
+	prober     *probe.Prober
+	hostLoad   *hostload.Watch
+	staging    *staging.Area
+	throttle   *syncrep.Throttle
+	databases  *databases.Databases
+	upgrader   *conversion.Upgrader
+	maintainer *maintainer.Maintainer
+	promotions *monitor.PromotionWatch
 }
-
-// errClosed cancels running operations when the agent stops.
-var errClosed = errors.New("agent is stopping")
 
 // New loads the stored state and takes over a Postgres that an earlier agent left running. It
 // changes the data directory only to finish an interrupted bootstrap or clone.
 func New(cfg Config) (*Instance, error) {
-	if cfg.Log == nil {
-		cfg.Log = slog.New(slog.DiscardHandler)
-	}
-	if err := checkNames(cfg.Cluster, cfg.Self); err != nil {
+	if err := pgname.Check(cfg.Cluster, cfg.Self); err != nil {
 		return nil, err
 	}
 	for what, path := range map[string]string{"data_dir": cfg.DataDir, "state_dir": cfg.StateDir, "run_dir": cfg.RunDir, "bin_dir": cfg.BinDir} {
@@ -158,11 +96,11 @@ func New(cfg Config) (*Instance, error) {
 			return nil, fmt.Errorf("%s is %q: use an absolute path", what, path)
 		}
 	}
-	if n := len(socketPath(cfg.RunDir, cfg.Port)); n > 107 {
+	if n := len(postmaster.SocketPath(cfg.RunDir, cfg.Port)); n > 107 {
 		return nil, fmt.Errorf("run_dir %s: the socket path would be %d bytes and the limit is 107: use a shorter directory", cfg.RunDir, n)
 	}
-	cfg.DataDir = resolveSymlinks(cfg.DataDir) // as /proc names it
-	u, err := lookupUser(cfg.OSUser)
+	cfg.DataDir = fileops.ResolveSymlinks(cfg.DataDir) // as /proc names it
+	u, err := pgenv.LookupUser(cfg.OSUser)
 	if err != nil {
 		return nil, err
 	}
@@ -171,115 +109,58 @@ func New(cfg Config) (*Instance, error) {
 		i.cancel(err)
 		return nil, err
 	}
-	i.monitor.promotions.load()
-	for _, step := range []func() error{i.releaseOldDirectory, i.installConversion, i.data.discardUnfinished, i.data.finishInstall} {
-		if err := step(); err != nil {
-			i.cancel(err)
-			return nil, err
-		}
+	i.promotions.Load()
+	if err := i.recover(); err != nil {
+		i.cancel(err)
+		return nil, err
 	}
-	i.wg.Go(i.work.run)
-	i.postmaster.discover()
-	if i.postmaster.current() == nil { // the server may have exited while no agent was running
-		i.access.writeClosed()
-		_ = os.Remove(i.listenConfPath())
+	i.env.Background.Go(i.work.Run)
+	i.postmaster.Discover()
+	if i.postmaster.Current() == nil { // the server may have exited while no agent was running
+		i.access.WriteClosed()
+		_ = os.Remove(i.env.ListenConfPath())
 	}
-	if i.postmaster.current() != nil && i.config.keepsWAL() { // the previous agent died just before stopping the server
-		if err := i.config.editPermit(func(p *permit) { p.KeepWAL = false }); err != nil {
-			i.log.Warn("cannot reset wal_keep_size", "error", err)
+	if i.postmaster.Current() != nil && i.config.KeepsWAL() { // the previous agent died just before stopping the server
+		if err := i.config.EditPermit(func(p *pgconf.Permit) { p.KeepWAL = false }); err != nil {
+			i.env.Log.Warn("cannot reset wal_keep_size", "error", err)
 		}
-		i.postmaster.reload()
+		i.postmaster.Reload()
 	}
 	return i, nil
-}
-
-// assemble wires the parts together without I/O or goroutines. Each part depends only on parts
-// above it.
-func assemble(cfg Config, user osUser) *Instance {
-	ctx, cancel := context.WithCancelCause(context.Background())
-	en := &env{cfg: cfg, log: cfg.Log, user: user, ctx: ctx, pollRequests: make(chan struct{}, 1)}
-	i := &Instance{env: en, cancel: cancel, work: newWorker(ctx, &en.wg)}
-	i.certs = &replicationCA{env: en}
-	i.config = &pgConfig{env: en, own: cfg.Own, durSSN: ssnBlockAll}
-	i.observed = &observations{env: en}
-	i.serverLog = &serverLog{env: en}
-	i.walFiles = &walFiles{env: en}
-	i.peers = &peerClient{env: en}
-	i.upstream = &upstreamState{env: en}
-	i.data = &dataDirectory{env: en, config: i.config}
-	i.postmaster = &postmaster{env: en, config: i.config}
-	i.sessions = &sessions{env: en, postmaster: i.postmaster}
-	i.access = &clientAccess{env: en, config: i.config, postmaster: i.postmaster}
-	i.walCache = &walCache{env: en, observed: i.observed, postmaster: i.postmaster}
-	i.syncRep = &syncReplication{env: en, config: i.config, observed: i.observed, postmaster: i.postmaster,
-		sessions: i.sessions, work: i.work}
-	i.settings = &settingsReporter{env: en, config: i.config, postmaster: i.postmaster, sessions: i.sessions}
-	i.audit = &commitAudit{env: en, postmaster: i.postmaster, sessions: i.sessions}
-	i.slots = &slotManager{env: en, config: i.config, postmaster: i.postmaster, sessions: i.sessions,
-		wanted: map[cluster.NodeID]cluster.Member{}}
-	failures := &startFailures{env: en, serverLog: i.serverLog}
-	i.lifecycle = &lifecycle{env: en, failures: failures, certs: i.certs, config: i.config, serverLog: i.serverLog,
-		walFiles: i.walFiles, upstream: i.upstream, data: i.data, postmaster: i.postmaster, sessions: i.sessions,
-		access: i.access, walCache: i.walCache}
-	i.catchUp = &catchUp{env: en, observed: i.observed, walFiles: i.walFiles, peers: i.peers, upstream: i.upstream,
-		postmaster: i.postmaster, walCache: i.walCache}
-	i.follower = &follower{env: en, config: i.config, observed: i.observed, walFiles: i.walFiles, peers: i.peers,
-		upstream: i.upstream, data: i.data, postmaster: i.postmaster, sessions: i.sessions, access: i.access,
-		walCache: i.walCache, lifecycle: i.lifecycle, catchUp: i.catchUp}
-	i.promoter = &promoter{env: en, config: i.config, serverLog: i.serverLog, walFiles: i.walFiles,
-		postmaster: i.postmaster, sessions: i.sessions, walCache: i.walCache, lifecycle: i.lifecycle}
-	i.rebuilder = &rebuilder{env: en, config: i.config, walFiles: i.walFiles, peers: i.peers,
-		upstream: i.upstream, data: i.data, postmaster: i.postmaster, walCache: i.walCache}
-	i.checker = &checker{env: en, config: i.config, observed: i.observed, data: i.data, postmaster: i.postmaster,
-		sessions: i.sessions, failures: failures, work: i.work}
-	i.monitor = &monitor{env: en, promotions: &promotionWatch{env: en}, checker: i.checker, observed: i.observed, walFiles: i.walFiles, upstream: i.upstream, data: i.data,
-		postmaster: i.postmaster, sessions: i.sessions, access: i.access, walCache: i.walCache, syncRep: i.syncRep,
-		audit: i.audit, slots: i.slots, catchUp: i.catchUp, conflicts: &conflictResolver{env: en, config: i.config, postmaster: i.postmaster}}
-	i.hostLoad = &loadWatch{env: en, postmaster: i.postmaster}
-	i.hostLoad.pacer.Competitors = i.hostLoad.competitors
-	i.prober = &prober{env: en, observed: i.observed, postmaster: i.postmaster, sessions: i.sessions, load: i.hostLoad, disk: &diskProbe{env: en}}
-
-	i.postmaster.onExit = i.access.writeClosed
-	i.data.status.read, i.data.status.log = i.data.readStatus, cfg.Log
-	return i
-}
-
-// resolveSymlinks resolves the symbolic links in the part of path that exists.
-func resolveSymlinks(path string) string {
-	real, err := filepath.EvalSymlinks(path)
-	if err == nil {
-		return real
-	}
-	if parent := filepath.Dir(path); parent != path {
-		return filepath.Join(resolveSymlinks(parent), filepath.Base(path))
-	}
-	return path
 }
 
 // load reads what earlier agent processes left in the state and runtime directories.
 func (i *Instance) load() error {
 	var err error
-	if i.major, i.minor, err = i.version(i.ctx); err != nil {
+	if i.env.Major, i.env.Minor, err = i.env.Version(i.env.Lifetime); err != nil {
 		return err
 	}
 	if err := os.MkdirAll(i.cfg.StateDir, 0o700); err != nil {
 		return err
 	}
-	if err := i.makeDir(i.cfg.RunDir, 0o755); err != nil {
+	if err := i.env.MakeDir(i.cfg.RunDir, 0o755); err != nil {
 		return err
 	}
-	if err := i.certs.load(); err != nil {
+	if err := i.certs.Load(); err != nil {
 		return err
 	}
-	if err := i.data.load(); err != nil {
+	if err := i.data.Load(); err != nil {
 		return err
 	}
-	if err := i.config.loadPermit(); err != nil {
+	if err := i.config.LoadPermit(); err != nil {
 		return err
 	}
-	i.config.shared.load(i.env)
-	i.access.load()
+	i.config.Shared.Load(i.env)
+	i.access.Load()
 	return nil
+}
+
+// recover finishes or discards what a crash has interrupted on the data directory.
+func (i *Instance) recover() error {
+	if err := i.data.DiscardUnfinished(); err != nil {
+		return err
+	}
+	return i.staging.Recover(i.cfg.Elected)
 }
 
 // closeTimeout bounds how long Close waits for operations on a hung disk.
@@ -287,10 +168,10 @@ const closeTimeout = 5 * time.Second
 
 // Close cancels running operations. Postgres keeps running.
 func (i *Instance) Close() error {
-	i.cancel(errClosed)
-	defer i.sessions.spare.drop()
+	i.cancel(worker.ErrClosed)
+	defer i.sessions.Spare.Drop()
 	ended := make(chan struct{})
-	go func() { i.wg.Wait(); close(ended) }()
+	go func() { i.env.Background.Wait(); close(ended) }()
 	select {
 	case <-ended:
 		return nil
@@ -299,84 +180,21 @@ func (i *Instance) Close() error {
 	}
 }
 
-// Attend makes Watch poll at its fastest rate for a moment, because a change is expected.
-func (i *Instance) Attend() { i.pollFast() }
-
 // Watch reports observations until ctx ends: a PostgresSeen right after a change and otherwise
 // every 100 ms (200 ms on a primary), and a Probed every 500 ms.
 func (i *Instance) Watch(ctx context.Context, tell func(cluster.Event)) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stop := context.AfterFunc(i.ctx, cancel)
+	stop := context.AfterFunc(i.env.Lifetime, cancel)
 	defer stop()
 	var wg sync.WaitGroup
-	wg.Go(func() { i.prober.run(ctx, tell) })
-	wg.Go(func() { newMaintainer(i).run(ctx) })
-	wg.Go(func() {
-		(&throttle{env: i.env, config: i.config, observed: i.observed, postmaster: i.postmaster, sessions: i.sessions}).run(ctx)
-	})
-	go i.serverLog.rotateLoop(ctx) // not waited for: its disk may hang
-	go i.watchSettings(ctx)
-	go i.checker.run(ctx) // likewise
-	go i.rebuilder.cleanUp()
-	i.monitor.run(ctx, tell)
+	wg.Go(func() { i.prober.Run(ctx, tell) })
+	wg.Go(func() { i.maintainer.Run(ctx) })
+	wg.Go(func() { i.throttle.Run(ctx) })
+	go i.serverLog.RotateLoop(ctx, i.postmaster.CountOOMKills) // not waited for: its disk may hang
+	go i.settings.WatchSettings(ctx)
+	go i.checker.Run(ctx) // likewise
+	go i.staging.CleanUp()
+	i.monitor.Run(ctx, tell)
 	wg.Wait()
-}
-
-// Identity returns the system identifier and the timeline history of the data directory.
-func (i *Instance) Identity(context.Context) (system string, history []cluster.Branch, err error) {
-	r, err := wal.Inspect(i.cfg.DataDir, wal.Options{})
-	if err != nil {
-		return "", nil, fmt.Errorf("inspect data directory %s: %w", i.cfg.DataDir, err)
-	}
-	return strconv.FormatUint(r.System, 10), r.History, nil
-}
-
-// Incarnation identifies the data directory that the agent last created, or is 0.
-func (i *Instance) Incarnation() cluster.Incarnation {
-	return i.data.currentIncarnation()
-}
-
-// Create initializes the data directory, which must be missing or empty. A failure leaves it
-// empty.
-func (i *Instance) Create(ctx context.Context) (cluster.Incarnation, error) {
-	return i.data.bootstrap(ctx)
-}
-
-// Adopt takes over an existing, stopped data directory and keeps its unmanaged settings.
-func (i *Instance) Adopt(ctx context.Context) (cluster.Incarnation, error) {
-	return i.data.adopt(ctx)
-}
-
-// Issue returns a credential that lets node replicate from this Postgres only.
-func (i *Instance) Issue(node cluster.NodeID) (Credential, error) {
-	return i.certs.issueClient(node)
-}
-
-// Checkpoint runs a checkpoint, which shortens a shutdown that follows.
-func (i *Instance) Checkpoint(ctx context.Context) error {
-	return i.lifecycle.checkpoint(ctx)
-}
-
-// SetChain records the cluster's timeline history from a linearizable read. No WAL is restored
-// between a reboot and the first call.
-func (i *Instance) SetChain(chain []cluster.Branch) error {
-	return i.walFiles.setChain(chain)
-}
-
-// Copying returns the progress of the running clone, or nil.
-func (i *Instance) Copying() *Copy {
-	return i.rebuilder.cloneProgress()
-}
-
-// Lowered lists the roles, databases and subscriptions on this primary whose
-// synchronous_commit lets a failover lose commits.
-func (i *Instance) Lowered() []string {
-	return i.audit.findings()
-}
-
-// Foresee verifies a standby's WAL in the background when an election is likely. That is the
-// slowest step of its election report.
-func (i *Instance) Foresee() {
-	i.walCache.verifyAhead()
 }
