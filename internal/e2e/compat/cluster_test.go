@@ -7,8 +7,6 @@ import (
 	"log"
 	"net/http"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -182,22 +180,7 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// buildReleased builds a release from git history, with today's Raft version.
 func buildReleased(t *testing.T, r released.Release) string {
 	t.Helper()
-	dir := filepath.Join(builds, string(r))
-	program := filepath.Join(dir, "holdfast")
-	if _, err := os.Stat(program); err == nil {
-		return program
-	}
-	output(t, exec.Command("bash", "-euo", "pipefail", "-c", `
-		mkdir -p "$1"
-		chmod 755 "$1" "$1/.."
-		git -C ../../.. archive "$2" | tar -x -C "$1"
-		cat ../../../go.sum >> "$1/go.sum"
-		cd "$1"
-		go mod edit -dropreplace github.com/hashicorp/go-metrics \
-			-require github.com/hashicorp/raft@v1.7.2 -require github.com/hashicorp/go-metrics@v0.5.4
-		CGO_ENABLED=0 go build -mod=mod -ldflags "-X main.version=$2" ./cmd/holdfast`, "bash", dir, string(r)))
-	return program
+	return r.Build(t, builds)
 }

@@ -1,0 +1,38 @@
+package released
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"testing"
+)
+
+// All returns the releases, oldest first.
+func All() []Release { return slices.Clone(all) }
+
+const buildScript = `
+	repository=$(git rev-parse --show-toplevel)
+	mkdir -p "$1"
+	chmod 755 "$1" "$1/.."
+	git -C "$repository" archive "$2" | tar -x -C "$1"
+	cat "$repository/go.sum" >> "$1/go.sum"
+	cd "$1"
+	go mod edit -dropreplace github.com/hashicorp/go-metrics \
+		-require github.com/hashicorp/raft@v1.7.2 -require github.com/hashicorp/go-metrics@v0.5.4
+	CGO_ENABLED=0 go build -mod=mod -ldflags "-X main.version=$2" ./cmd/holdfast`
+
+// Build builds the release from git history, with today's Raft version, and returns the program.
+// It reuses an earlier build in parent, which it makes readable for every user.
+func (r Release) Build(t testing.TB, parent string) string {
+	t.Helper()
+	dir := filepath.Join(parent, string(r))
+	program := filepath.Join(dir, "holdfast")
+	if _, err := os.Stat(program); err == nil {
+		return program
+	}
+	if out, err := exec.CommandContext(t.Context(), "bash", "-euo", "pipefail", "-c", buildScript, "bash", dir, string(r)).CombinedOutput(); err != nil {
+		t.Fatalf("build release %s: %v\n%s", r, err, out)
+	}
+	return program
+}
