@@ -1,0 +1,68 @@
+package history
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+)
+
+// damage-object deletes or truncates one of the newest objects of some kind.
+var _ = register(operation{name: "damage-object", kind: fault, weight: 4, roles: primaryOnly, claims: oldBackups, run: func(a *act) func() {
+	part := choose(a, "base/", "wals/", "holdfast/tail/", "holdfast/checksums/", "holdfast/backups/", "holdfast/increments/", "holdfast/settings/", "holdfast/identity.json", ".history")
+	a.damageArchive(part, func(b bucket.Bucket, newestFirst []string) {
+		key := newestFirst[min(a.pick(6), len(newestFirst)-1)]
+		truncate := choose(a, false, true)
+		if a.logf("damaging %s (truncated: %t)", key, truncate); !truncate {
+			must(b.Delete(a.ctx, key))
+		} else if body, err := b.Get(a.ctx, key); err == nil { // the primary may have deleted it
+			text, err := io.ReadAll(body)
+			must(errors.Join(err, body.Close()))
+			must(b.Put(a.ctx, key, bytes.NewReader(text[:len(text)/2])))
+		}
+	})
+	return nil
+}})
+
+// lose-tails deletes the newest parts of the unfinished WAL segment.
+var _ = register(operation{name: "lose-tails", kind: fault, roles: primaryOnly, claims: oldBackups, run: func(a *act) func() {
+	a.damageArchive("holdfast/tail/", func(b bucket.Bucket, newestFirst []string) {
+		must(b.Delete(a.ctx, newestFirst[:min(1+a.pick(8), len(newestFirst))]...))
+	})
+	return nil
+}})
+
+// lose-full-backup deletes the newest full backup as barman does, which knows of no increments.
+var _ = register(operation{name: "lose-full-backup", kind: fault, roles: primaryOnly, claims: oldBackups, run: func(a *act) func() {
+	a.damageArchive("base/", func(b bucket.Bucket, newestFirst []string) {
+		must((&archive.Archive{Bucket: b}).DeleteBackup(a.ctx, strings.Split(newestFirst[0], "/")[1]))
+	})
+	return nil
+}})
+
+// damageArchive calls damage with the keys that contain part, if there are any.
+func (a *act) damageArchive(part string, damage func(b bucket.Bucket, newestFirst []string)) {
+	options := a.server.Options("")
+	options.URL = a.archiveURL()
+	b, err := bucket.Open(a.ctx, options)
+	must(err)
+	objects, err := b.List(a.ctx, "", "")
+	must(err)
+	var keys []string
+	for _, o := range slices.Backward(objects) {
+		if strings.Contains(o.Key, part) {
+			keys = append(keys, o.Key)
+		}
+	}
+	if len(keys) == 0 {
+		a.logf("the archive has no %s", part)
+		return
+	}
+	a.points.giveUp(true)
+	damage(b, keys)
+	a.calendar.allowTimeToNotice()
+}

@@ -1,0 +1,299 @@
+// Package history runs randomized histories of work, planned operations and faults on a cluster of
+// the lab's hosts. See DESIGN.md.
+package history
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
+	"github.com/holdfast-db/holdfast/internal/lab/place"
+	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
+	"github.com/holdfast-db/holdfast/internal/testutil/standstill"
+	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+const clock = "15:04:05.000"
+
+// config is what a history runs with, besides its steps.
+type config struct {
+	binary string
+	env    []string
+}
+
+// history is one cluster, its clients, and what they have been told.
+type history struct {
+	*site
+	config
+	t    *testing.T
+	ctx  context.Context
+	stop context.CancelCauseFunc
+	dir  string // has the logs
+	log  *os.File
+
+	server             *s3test.Server
+	store, steadyStore *s3test.Hosted // the cluster uses the first
+	credentials        []byte
+	proxy              place.Process // nil while the members run an earlier release
+	newPGBin           string        // for a major upgrade
+	installation       atomic.Pointer[installation]
+	serial             atomic.Int64
+
+	writing     context.Context
+	stopWriting context.CancelFunc
+	writers     sync.WaitGroup
+
+	ledger   ledger
+	facts    facts
+	points   restorePoints
+	calendar calendar
+	inbox    *inbox
+	lastCalm time.Time // when the latest step without a fault ended
+	done     int       // steps
+}
+
+// resultsDir holds the logs of each failed history.
+const resultsDir = "../../../.test-results/history"
+
+// play runs the steps on a new cluster. It returns how many passed, and the failure with its evidence.
+func play(t *testing.T, c config, steps []step) (passed int, f *failure) {
+	if testing.Short() {
+		t.Skip("the lab takes longer than -short allows")
+	}
+	if os.Geteuid() != 0 {
+		t.Skip("the lab needs root for network namespaces and simulated disks")
+	}
+	h := newHistory(t, c, steps)
+	stood := standstill.Watch(t)
+	f = catch(func() {
+		h.logf("steps: %s", formatSteps(steps))
+		h.bootstrap()
+		h.settle()
+		for _, s := range steps {
+			h.logf("step %d: %s", h.done+1, s)
+			h.perform(s)
+			h.done++
+		}
+		h.finish()
+	})
+	h.stop(errors.New("the history has ended"))
+	h.writers.Wait()
+	if f == nil {
+		t.Cleanup(func() { _ = os.RemoveAll(h.dir) })
+		return h.done, nil
+	}
+	load, _ := os.ReadFile("/proc/loadavg")
+	f.text += fmt.Sprintf("\nThe load average is %.14s, and of the last minute the machine stood still for %s.\nLogs: %s\nReplay: make history STEPS='%s'",
+		load, stood(time.Now().Add(-time.Minute)).Round(time.Millisecond), h.dir, formatSteps(steps[:min(h.done+1, len(steps))]))
+	fmt.Fprintln(h.log, f)
+	h.keepEvidence()
+	return h.done, f
+}
+
+func newHistory(t *testing.T, c config, steps []step) *history {
+	h := &history{t: t, config: c, server: s3test.Start(t)}
+	h.binary = cmp.Or(c.binary, testbin.Build(t))
+	h.ctx, h.stop = context.WithCancelCause(t.Context())
+	h.writing, h.stopWriting = context.WithCancel(h.ctx)
+	h.store, h.steadyStore = h.server.Hosted(t, s3test.Behaviour{RewriteAcceptEncoding: true}), h.server.Hosted(t, s3test.Behaviour{})
+	h.inbox = &inbox{log: h.logf}
+
+	start := installation{prefix: "pg"}
+	var err error
+	if start.pgBin, err = postgres.FindBinDir(os.Getenv("HOLDFAST_PG_BINDIR")); err != nil {
+		t.Skip(err)
+	}
+	for _, s := range steps {
+		for _, a := range s.actions {
+			if start.release = cmp.Or(start.release, a.op.release); a.op == majorUpgrade {
+				h.newPGBin = testenv.PostgresMajor(t, newMajor)
+				start.pgBin = testenv.UpgradablePostgres(t, oldMajor, h.newPGBin)
+			}
+		}
+	}
+	h.installation.Store(&start)
+
+	if f := catch(h.openFiles); f != nil {
+		t.Fatal(f)
+	}
+	return h
+}
+
+func (h *history) openFiles() {
+	results, err := filepath.Abs(resultsDir)
+	must(err)
+	must(os.MkdirAll(results, 0o755))
+	h.dir, err = os.MkdirTemp(results, path.Base(h.t.Name())+"-")
+	must(err)
+	h.log = h.logFile("history.log")
+	h.credentials, err = os.ReadFile(h.server.CredentialsFile)
+	must(err)
+}
+
+func (h *history) logFile(name string) *os.File {
+	f, err := os.OpenFile(filepath.Join(h.dir, name), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+	must(err)
+	h.t.Cleanup(func() { _ = f.Close() })
+	return f
+}
+
+func (h *history) logf(format string, args ...any) {
+	line := time.Now().Format(clock) + " " + fmt.Sprintf(format, args...)
+	fmt.Fprintln(h.log, line)
+	if h.ctx.Err() == nil {
+		fmt.Fprintln(h.t.Output(), line)
+	}
+}
+
+func (h *history) next() int64 { return h.serial.Add(1) }
+
+// keepEvidence saves what only the hosts have. A host that is off or hangs is left out.
+func (h *history) keepEvidence() {
+	save := func(name string, text []byte) { _ = os.WriteFile(filepath.Join(h.dir, name), text, 0o644) }
+	save("messages.txt", fmt.Append(nil, h.inbox.all()))
+	if h.site == nil {
+		return
+	}
+	each(h.members(), func(m *member) {
+		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+		defer cancel()
+		for name, script := range map[string]string{
+			"postgres.log": "cat state/postgres.log",
+			"status.txt":   "holdfast status --verbose; holdfast status --json; ls -l . pg state",
+		} {
+			out, _ := m.Run(ctx, place.Cmd{Path: "/bin/sh", Args: []string{"-c", script}, Env: h.environment(m)})
+			save(m.Name()+"-"+name, out)
+		}
+	})
+}
+
+// perform runs one step, and then oracles 1 to 5.
+func (h *history) perform(s step) {
+	var acts []*act
+	for _, a := range s.actions {
+		acts = append(acts, &act{history: h, action: a, on: h.inRole(a.role), shared: len(s.actions) > 1, choices: a.variant})
+	}
+	if s.actions[0].lasting && len(acts) == 1 {
+		h.awaitSilence()
+	}
+	if s.hasFault() {
+		h.calendar.beginTrouble()
+	}
+	tested := false
+	if len(acts) == 1 {
+		tested = acts[0].performAlone(s.verdict)
+	} else {
+		h.performTogether(acts[0], acts[1])
+	}
+	if !h.calendar.troubled(since(time.Now())) {
+		h.lastCalm = time.Now()
+	}
+	if !tested {
+		h.testWhenGreen(s.verdict)
+	}
+	h.settle()
+}
+
+// settle waits for a healthy cluster, and checks what must hold between steps.
+func (h *history) settle() {
+	h.awaitHealthy()
+	h.awaitWrites()
+	h.calendar.endTrouble()
+	h.checkDurability()
+	h.checkQuiet()
+	h.markRestorePoint()
+}
+
+func (h *history) inRole(r role) *member {
+	p := h.primary()
+	switch standbys := h.others(p); r {
+	case firstStandby:
+		return standbys[0]
+	case lastStandby:
+		return standbys[len(standbys)-1]
+	}
+	return p
+}
+
+// performAlone tests the verdict before the undo, if it is green and the cluster has had time to know better.
+func (a *act) performAlone(v verdict) (tested bool) {
+	began := time.Now()
+	undo := a.op.run(a)
+	var key string
+	if a.lasting {
+		key = a.awaitTold(began)
+	}
+	a.hold()
+	if undo != nil && (a.lasting || a.op.kind != fault) {
+		tested = a.testIfGreen(v)
+	}
+	if undo != nil {
+		undo()
+	}
+	if secondFault := tested && v == failoverVerdict; a.lasting && !secondFault {
+		a.checkToldOnce(began, key)
+	}
+	return tested
+}
+
+// performTogether starts the second action shortly after the first. Neither waits for the other.
+func (h *history) performTogether(first, second *act) {
+	offsets := []time.Duration{0, 100 * time.Millisecond, 300 * time.Millisecond, time.Second, 3 * time.Second}
+	var both sync.WaitGroup
+	for a, offset := range map[*act]time.Duration{first: 0, second: offsets[first.variant%len(offsets)]} {
+		both.Go(func() {
+			if f := catch(func() { h.sleep(offset); a.performBeside() }); f != nil {
+				h.stop(f)
+			}
+		})
+	}
+	both.Wait()
+	if f, failed := errors.AsType[*failure](context.Cause(h.ctx)); failed {
+		panic(f)
+	}
+}
+
+// performBeside expects no notification, because the other action may hide or end the fault.
+func (a *act) performBeside() {
+	undo := a.op.run(a)
+	if a.lasting {
+		a.sleep(notify.Gather + notify.Interval)
+	}
+	if a.hold(); undo != nil {
+		undo()
+	}
+}
+
+// hold lets a fault last. The longer times outlast the failure detection, or let symptoms be told.
+func (a *act) hold() {
+	switch {
+	case a.lasting:
+		a.sleep(choose(a, 0, notify.Gather, 2*notify.Gather))
+	case a.op.kind == fault:
+		a.sleep(choose[time.Duration](a, 200, 500, 1000, 2000, 4000, 7000, 12000) * time.Millisecond)
+	}
+}
+
+// finish runs the checks that need the whole history.
+func (h *history) finish() {
+	h.logf("final checks")
+	h.checkArchive()
+	h.stopWriting()
+	h.writers.Wait()
+	h.checkEqualData()
+	h.sleep(time.Until(h.lastCalm.Add(toldWithin)))
+	h.awaitEnds()
+	h.checkQuiet()
+	h.checkLeftovers()
+}

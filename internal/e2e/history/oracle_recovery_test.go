@@ -1,0 +1,96 @@
+package history
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/node/api"
+)
+
+// lingeringAlarms report something that has happened, and end by themselves only after an hour.
+var lingeringAlarms = []string{"wait-cancelled", "amnesiac"}
+
+// awaitHealthy is oracle 5.
+func (h *history) awaitHealthy() {
+	h.sleep(time.Until(h.calendar.noticeDeadline()))
+	h.awaitWithHelp("a healthy cluster", func() error {
+		s, err := h.status()
+		if err != nil {
+			return err
+		}
+		if err := h.replicates(s); err != nil || h.installed().release != "" {
+			return err
+		}
+		for _, v := range verdicts {
+			if got := v.of(s); got.Answer != api.Yes {
+				return fmt.Errorf("the verdict on %s is %s: %s", v, got.Answer, got.Why)
+			}
+		}
+		if up := alarms(s, lingeringAlarms...); len(up) > 0 {
+			return fmt.Errorf("alarms are up: %q", up)
+		}
+		return nil
+	})
+}
+
+// replicates returns an error unless every member votes, and is the primary or its synchronous standby.
+func (h *history) replicates(s api.Status) error {
+	if want := len(h.members()); !s.Open || len(s.Members) != want {
+		return fmt.Errorf("open is %t with %d of %d members, waiting for %q", s.Open, len(s.Members), want, s.Waiting)
+	}
+	for _, m := range s.Members {
+		streams := m.InS && m.Follows == s.Primary && m.Timeline == s.Timeline && m.State == api.StateStreaming
+		if !m.Answers || !m.Voter || m.Node != s.Primary && !streams {
+			return fmt.Errorf("%s is %s (voter: %t, synchronous: %t), and the alarms are %q", m.Node, m.State.Label(), m.Voter, m.InS, alarms(s))
+		}
+	}
+	return nil
+}
+
+// selfHelp is how long a person lets the cluster try by itself.
+const selfHelp = 30 * time.Second
+
+// printedCommand matches the commands in status that lose no data and need no decision.
+var printedCommand = regexp.MustCompile("`holdfast ((?:acknowledge|reinit|restart|backup (?:create|verify))\\b[^`A-Z]*)`")
+
+// awaitWithHelp waits for a condition. If that takes long, it runs the commands that status prints.
+func (h *history) awaitWithHelp(what string, try func() error) {
+	err := h.poll(selfHelp, try)
+	if err == nil {
+		return
+	}
+	h.logf("still waiting for %s: %.600v", what, err)
+	followed := map[string]bool{}
+	h.await(recovery, what, func() error {
+		err := try()
+		if err != nil {
+			h.followStatus(followed)
+		}
+		return err
+	})
+}
+
+func (h *history) followStatus(followed map[string]bool) {
+	s, err := h.status()
+	if err != nil {
+		return
+	}
+	for _, match := range printedCommand.FindAllStringSubmatch(strings.Join(alarms(s, lingeringAlarms...), "\n"), -1) {
+		if command := match[1]; !followed[command] {
+			_, err := h.member(s.Asked).holdfast(confirmed(strings.Fields(command))...)
+			h.logf("as status says, ran `holdfast %s`: %v", command, err)
+			followed[command] = err == nil
+		}
+	}
+}
+
+// confirmed answers the question of a command that asks one.
+func confirmed(args []string) []string {
+	if slices.Contains([]string{"reinit", "restart", "switchover"}, args[0]) {
+		return append(args, "--yes")
+	}
+	return args
+}

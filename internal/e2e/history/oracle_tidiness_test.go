@@ -1,0 +1,142 @@
+package history
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/lab/place"
+)
+
+// digestTables returns one line for each table of a database, with a digest of its rows.
+const digestTables = `SELECT oid::regclass || ' ' || (xpath('//digest/text()', query_to_xml(
+	format('SELECT count(*) || '':'' || coalesce(sum(hashtextextended(t::text, 0)), 0) AS digest FROM %s t', oid::regclass), false, false, '')))[1]
+	FROM pg_class WHERE relkind = 'r' AND relpersistence = 'p' AND relnamespace = 'public'::regnamespace ORDER BY 1`
+
+// checkEqualData is the first half of oracle 6. The writers have stopped.
+func (h *history) checkEqualData() {
+	h.await(tidiness, "equal data", func() error {
+		h.awaitReplay()
+		p := h.primary()
+		want, err := h.digest(p)
+		if err != nil {
+			return err
+		}
+		for _, m := range h.others(p) {
+			if got, err := h.digest(m); err != nil || got != want {
+				return fmt.Errorf("the primary %s has\n%s\nand %s has (%v)\n%s", p.Name(), want, m.Name(), err, got)
+			}
+		}
+		return nil
+	})
+}
+
+func (h *history) digest(m *member) (string, error) {
+	all, err := h.query(m.login(dbaRole, "postgres"), "SELECT datname FROM pg_database WHERE datdba = 'app'::regrole ORDER BY 1")
+	for _, database := range strings.Fields(all) {
+		tables, err := h.query(m.login(dbaRole, database), digestTables)
+		if err != nil {
+			return "", err
+		}
+		all += "\n" + database + ":\n" + tables
+	}
+	return all, err
+}
+
+// checkLeftovers is the second half. A cleanup may take a little while.
+func (h *history) checkLeftovers() {
+	err := h.poll(selfHelp, func() error {
+		left := []error{h.leftProcesses(h.client, 0), leftDescriptors("the proxy", h.proxy, maxProxyDescriptors)}
+		for _, m := range h.members() {
+			left = append(left, h.leftProcesses(m, 1), h.leftSlots(m), h.leftFiles(m), leftDescriptors("the agent on "+m.Name(), m.process(), maxAgentDescriptors))
+		}
+		return errors.Join(left...)
+	})
+	if err != nil {
+		failf(tidiness, "%v", err)
+	}
+	logs, err := filepath.Glob(filepath.Join(h.dir, "*.log"))
+	must(err)
+	for _, name := range logs {
+		text, err := os.ReadFile(name)
+		if must(err); bytes.Contains(text, []byte("[running]:\n")) {
+			failf(tidiness, "%s has a Go stack trace", name)
+		}
+	}
+}
+
+// listProcesses prints the state and the arguments of each process of the host, except its own.
+const listProcesses = `for p in /proc/[0-9]*; do
+	[ $p = /proc/$$ ] || echo "$(cut -d' ' -f3 $p/stat) $(tr '\0' ' ' < $p/cmdline)"
+done 2>/dev/null`
+
+var (
+	postmasterProcess = regexp.MustCompile(`^\S+ \S*/postgres `)
+	expectedProcess   = regexp.MustCompile(`^\s*$|^\S+ (postgres: |\S*holdfast\S* (lab-host|node|proxy))`)
+)
+
+func (h *history) leftProcesses(on place.Host, wantServers int) error {
+	out, err := h.shell(on, listProcesses)
+	if err != nil {
+		return err
+	}
+	servers := 0
+	for line := range strings.Lines(out) {
+		if postmasterProcess.MatchString(line) {
+			servers++
+		} else if !expectedProcess.MatchString(line) {
+			return fmt.Errorf("%s has the process %s", on.Name(), line)
+		}
+	}
+	if servers != wantServers {
+		return fmt.Errorf("%s runs %d Postgres servers:\n%s", on.Name(), servers, out)
+	}
+	return nil
+}
+
+// leftSlots allows one slot for each other member, and one for the archive.
+func (h *history) leftSlots(m *member) error {
+	out, err := h.query(m.login(dbaRole, "postgres"), "SELECT slot_name FROM pg_replication_slots")
+	if slots := strings.Fields(out); len(slots) > len(h.members()) {
+		return fmt.Errorf("%s has the slots %q", m.Name(), slots)
+	}
+	return err
+}
+
+// leftFiles looks for staging directories beside the data directory and the tablespaces, and for scratch files.
+func (h *history) leftFiles(m *member) error {
+	out, err := h.shell(m, `find "$1" -maxdepth 3 \( -name '*.holdfast-*' -o -name 'holdfast-new*' \) -prune -print; ls -A /tmp`, m.DataDir())
+	if out != "" {
+		return fmt.Errorf("%s has the files %q", m.Name(), strings.Fields(out))
+	}
+	return err
+}
+
+// About twice what an idle agent of four members, and an idle proxy, have open.
+const maxAgentDescriptors, maxProxyDescriptors = 100, 40
+
+func leftDescriptors(whose string, p place.Process, limit int) error {
+	if p == nil {
+		return fmt.Errorf("%s does not run", whose)
+	}
+	dir := fmt.Sprintf("/proc/%d/fd", p.Pid())
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return fmt.Errorf("%s: %w", whose, err)
+	}
+	var targets []string
+	for _, e := range entries {
+		target, _ := os.Readlink(filepath.Join(dir, e.Name()))
+		if targets = append(targets, target); strings.HasSuffix(target, " (deleted)") {
+			return fmt.Errorf("%s holds %s open", whose, target)
+		}
+	}
+	if len(targets) > limit {
+		return fmt.Errorf("%s has %d descriptors open: %q", whose, len(targets), targets)
+	}
+	return nil
+}

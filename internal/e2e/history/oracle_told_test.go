@@ -1,0 +1,67 @@
+package history
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
+)
+
+// toldWithin is how long most faults take to be told, and how long a late duplicate may take.
+const toldWithin = notify.Gather + 2*notify.Interval
+
+// awaitEnds waits until the end of every fault is told. The end of one that flaps takes 15 minutes.
+func (h *history) awaitEnds() {
+	h.await(toldOnce, "the end of all that was told", func() error {
+		open := h.inbox.open()
+		for key, e := range open {
+			lingers := slices.Contains(lingeringAlarms, e.Kind) || slices.Contains(lingeringAlarms, open[e.Cause].Kind)
+			if !e.Flapping && !open[e.Cause].Flapping && !lingers {
+				return fmt.Errorf("%s is still open", key)
+			}
+		}
+		return nil
+	})
+}
+
+// awaitSilence waits until earlier steps can send nothing more, so that each message belongs to the next.
+func (h *history) awaitSilence() {
+	h.await(harness, "the messages of earlier faults", func() error {
+		if h.calendar.troubled(since(time.Now().Add(-toldWithin))) {
+			return errors.New("some may still come")
+		}
+		return nil
+	})
+	h.sleep(time.Until(h.lastCalm.Add(toldWithin)))
+	h.awaitEnds()
+}
+
+// awaitTold is the first half of oracle 4. It returns the fault's key.
+func (a *act) awaitTold(began time.Time) (key string) {
+	a.await(toldOnce, fmt.Sprintf("a message about %s on %s", a.op.tells, a.on.Name()), func() error {
+		open := a.inbox.open()
+		for _, kind := range a.op.tells {
+			for _, key = range []string{kind, kind + "/" + a.on.Name()} {
+				if _, told := open[key]; told {
+					return nil
+				}
+			}
+		}
+		return fmt.Errorf("got %v", a.inbox.since(began))
+	})
+	return key
+}
+
+// checkToldOnce is the second half: one message for the fault, and one for its end.
+func (a *act) checkToldOnce(began time.Time, key string) {
+	a.awaitHealthy()
+	a.awaitEnds()
+	if _, flaps := a.inbox.open()[key]; flaps || a.op.mayRepeat {
+		return
+	}
+	if messages := a.inbox.since(began); len(messages) != 2 || !messages[1].ends() {
+		failf(toldOnce, "want one message about %s and one about its end, got %v", key, messages)
+	}
+}

@@ -1,0 +1,29 @@
+package history
+
+import (
+	"fmt"
+	"strings"
+)
+
+const oldMajor, newMajor = 15, 18
+
+// major-upgrade is refused or rolled back beside some actions, and is then tried again.
+var majorUpgrade = register(operation{
+	name: "major-upgrade", kind: planned, weight: 2, claims: membership | nodeYAML | oldBackups | postgresVersion,
+	when:    func(s shape) bool { return !s.majorUpgraded },
+	reshape: func(s *shape) { s.majorUpgraded = true },
+	run: func(a *act) func() {
+		defer a.calendar.beginDowntime()()
+		a.try(func() error {
+			s, err := a.status()
+			if upgraded := strings.HasSuffix(s.Archive.URL, fmt.Sprint("-pg", newMajor)); err != nil || upgraded && !s.Upgrade.Active() {
+				return err
+			}
+			_, err = a.command("upgrade", "--bin", a.newPGBin, "--yes")
+			return err
+		})
+		a.points.giveUp(false)
+		a.reconfigure(func(i *installation) { i.pgBin = a.newPGBin })
+		return nil
+	},
+})

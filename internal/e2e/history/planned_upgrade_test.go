@@ -1,0 +1,39 @@
+package history
+
+import (
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/released"
+)
+
+// The operations upgrade-from-COMMIT start the cluster on a release, and upgrade it as the manual says.
+func init() {
+	for _, r := range released.All() {
+		register(operation{
+			name: "upgrade-from-" + string(r), kind: planned, roles: primaryOnly, release: r,
+			when: func(s shape) bool { return s.steps == 0 },
+			run:  upgradeHoldfast,
+		})
+	}
+}
+
+func upgradeHoldfast(a *act) func() {
+	upgrade := func(m *member) {
+		a.try(func() error {
+			_, err := a.run(m, a.binary, "node", "--config", m.etc("node.yaml"), "--check")
+			return err
+		})
+		m.restartAgent(a.binary)
+		a.awaitHealthy()
+		a.awaitWrites()
+	}
+	for _, m := range a.others(a.on) {
+		upgrade(m)
+	}
+	a.sleep(20 * time.Second)
+	a.holdfast("switchover", "--yes")
+	upgrade(a.on)
+	a.reconfigure(func(i *installation) { i.release = "" })
+	a.startProxy()
+	return nil
+}

@@ -1,0 +1,117 @@
+package history
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/released"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+// TestFixedHistory is part of `make test`. Its calm steps come first, so that their notifications
+// have time to arrive.
+func TestFixedHistory(t *testing.T) {
+	replay(t, "migration+incremental-backup:restore switchover+bulk-load:failover power-cut/standby+bucket-outage/2:restore")
+}
+
+// tours have every operation at least once. Each lasts until it is told, if it can.
+var tours = map[string]string{
+	"work": `dump migration/2 bulk-load mass-delete prepared-transaction:restore standby-report query-storm new-database new-role
+		object-setting tablespace alter-system:restore recycle-wal user-slot`,
+	"planned": `switchover reboot agent-restart rolling-restart config-set raise-limit:restore reinit cert-renew full-backup
+		incremental-backup verify branch prune:restore`,
+	"members":  "join:failover leave replace-host/standby import tablespace major-upgrade:restore",
+	"stops":    "fence/lasting cluster-stop/lasting",
+	"crashes":  "power-cut/5:restore power-cut-two power-cut-all:restore freeze/5 agent-freeze/5 agent-kill postgres-kill partition/15 disk-hang/6 lose-disk:failover",
+	"mistakes": "kill-sessions promote-standby primary-limit:failover",
+	"hosts":    "power-cut/2/lasting power-cut-two/2/lasting freeze/standby/lasting partition/lasting",
+	"settings": "read-only/2/lasting node-yaml-typo/2/lasting postgres-conf-typo/lasting unreadable-file/lasting",
+	"sessions": "long-transaction/2/lasting many-connections/2/lasting vacuum-off/2/lasting",
+	"archive": `bucket-outage/2/lasting:restore bucket-throttle/3:restore incremental-backup damage-object/5:restore damage-object:restore
+		lose-tails/3:restore incremental-backup lose-full-backup:restore`,
+	"pages":  "tablespace damage-page/1:restore damage-page/standby/2",
+	"images": "revert-host revert-all:restore second-writer second-writer/1:restore",
+}
+
+func init() {
+	for _, r := range released.All() {
+		tours["from-"+string(r)] = "upgrade-from-" + string(r) + ":failover incremental-backup:restore"
+	}
+}
+
+func TestTours(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	for _, name := range slices.Sorted(maps.Keys(tours)) {
+		t.Run(name, func(t *testing.T) { replay(t, tours[name]) })
+	}
+}
+
+func TestToursHaveEveryOperation(t *testing.T) {
+	missing := maps.Clone(operations)
+	for _, text := range tours {
+		for _, s := range mustParse(t, text) {
+			for _, a := range s.actions {
+				delete(missing, a.op.name)
+			}
+		}
+	}
+	for name := range missing {
+		t.Errorf("no tour has %s", name)
+	}
+}
+
+func mustParse(t *testing.T, text string) []step {
+	t.Helper()
+	steps, err := parseSteps(text)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return steps
+}
+
+func replay(t *testing.T, text string) {
+	if _, f := play(t, config{}, mustParse(t, text)); f != nil {
+		t.Error(f)
+	}
+}
+
+const historyLength = 10
+
+// TestHistories replays HOLDFAST_HISTORY_STEPS. Otherwise it draws histories for HOLDFAST_HISTORY_MINUTES,
+// and at least one, from HOLDFAST_HISTORY_SEED or a new seed on.
+func TestHistories(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	if text := os.Getenv("HOLDFAST_HISTORY_STEPS"); text != "" {
+		replay(t, text)
+		return
+	}
+	number := func(name string, otherwise uint64) uint64 {
+		n, err := strconv.ParseUint(cmp.Or(os.Getenv(name), fmt.Sprint(otherwise)), 10, 64)
+		if err != nil {
+			t.Fatalf("%s: %v", name, err)
+		}
+		return n
+	}
+	r := report{began: time.Now()}
+	end := r.began.Add(time.Duration(number("HOLDFAST_HISTORY_MINUTES", 0)) * time.Minute)
+	for seed := number("HOLDFAST_HISTORY_SEED", rand.Uint64N(1e9)); ; seed++ {
+		t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) {
+			steps := generate(seed, historyLength)
+			passed, f := play(t, config{}, steps)
+			if r.add(seed, steps[:min(passed+1, len(steps))], f); f != nil {
+				t.Errorf("seed %d: %v", seed, f)
+			}
+		})
+		if time.Now().After(end) {
+			break
+		}
+	}
+	r.print(t)
+}
