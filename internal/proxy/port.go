@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/proxy/pool"
+	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -57,6 +58,12 @@ func (p *proxy) accept(ctx context.Context, l net.Listener, serve func(net.Conn)
 		c, err := l.Accept()
 		if err == nil {
 			limitSilence(c)
+			if mutation.ProxyDropsClients.Active() {
+				time.AfterFunc(10*time.Second, func() { _ = c.Close() })
+			}
+			if mutation.ProxyLeaksDescriptors.Active() {
+				_, _ = unix.Open(os.DevNull, unix.O_RDONLY, 0)
+			}
 			p.work.Go(func() { serve(c) })
 		} else if errors.Is(err, net.ErrClosed) || !wait.Sleep(ctx, 50*time.Millisecond) { // out of descriptors
 			return

@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 )
 
 // Target is the point to restore. At most one field is set; none means the
@@ -72,6 +73,8 @@ func makePlan(ctx context.Context, c *archive.Catalog, o Options) (plan, error) 
 	stop := cmp.Or(o.Target.LSN, c.WAL.End)
 	switch {
 	case err != nil:
+	case mutation.RestoreStopsAtBackup.Active():
+		stop = p.backups[0].EndLSN
 	case !o.Target.Time.IsZero():
 		stop, err = p.locateTime(ctx)
 	case o.Target.Name != "" || o.Target.BeforeXID != 0:

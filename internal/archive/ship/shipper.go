@@ -14,6 +14,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 )
 
 // Source is the primary whose WAL is shipped. Its methods must honour ctx.
@@ -268,6 +269,9 @@ func (s *Shipper) advance(change func(*Status)) {
 	s.update(func(st *Status) {
 		change(st)
 		st.Stored = max(st.Stored, st.Archived)
+		if mutation.ArchiveOutageNeverEnds.Active() {
+			return
+		}
 		if recovered = st.Err != nil && st.Diverged == nil && st.Stored >= s.failedAt && st.Archived >= s.failedAt.Floor(s.size); recovered {
 			st.Err, st.FailingSince = nil, time.Time{}
 		}

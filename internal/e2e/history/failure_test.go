@@ -27,12 +27,13 @@ const (
 type failure struct {
 	oracle oracle
 	text   string
+	logs   string // the directory with the evidence
 }
 
 func (f *failure) Error() string { return "oracle " + string(f.oracle) + ": " + f.text }
 
 func failf(o oracle, format string, args ...any) {
-	panic(&failure{o, fmt.Sprintf(format, args...)})
+	panic(&failure{oracle: o, text: fmt.Sprintf(format, args...)})
 }
 
 func must(err error) {
@@ -47,7 +48,7 @@ func catch(f func()) (caught *failure) {
 		if r := recover(); r != nil {
 			var ok bool
 			if caught, ok = r.(*failure); !ok {
-				caught = &failure{harness, fmt.Sprintf("%v\n%s", r, debug.Stack())}
+				caught = &failure{oracle: harness, text: fmt.Sprintf("%v\n%s", r, debug.Stack())}
 			}
 		}
 	}()

@@ -26,21 +26,15 @@ import (
 
 const clock = "15:04:05.000"
 
-// config is what a history runs with, besides its steps.
-type config struct {
-	binary string
-	env    []string
-}
-
 // history is one cluster, its clients, and what they have been told.
 type history struct {
 	*site
-	config
-	t    *testing.T
-	ctx  context.Context
-	stop context.CancelCauseFunc
-	dir  string // has the logs
-	log  *os.File
+	binary string
+	t      *testing.T
+	ctx    context.Context
+	stop   context.CancelCauseFunc
+	dir    string // has the logs
+	log    *os.File
 
 	server             *s3test.Server
 	store, steadyStore *s3test.Hosted // the cluster uses the first
@@ -66,15 +60,19 @@ type history struct {
 // resultsDir holds the logs of each failed history.
 const resultsDir = "../../../.test-results/history"
 
-// play runs the steps on a new cluster. It returns how many passed, and the failure with its evidence.
-func play(t *testing.T, c config, steps []step) (passed int, f *failure) {
+// play runs the steps on a new cluster, by default of this checkout's build. It returns how many
+// passed, and the failure with its evidence.
+func play(t *testing.T, binary string, steps []step) (passed int, f *failure) {
 	if testing.Short() {
 		t.Skip("the lab takes longer than -short allows")
 	}
 	if os.Geteuid() != 0 {
 		t.Skip("the lab needs root for network namespaces and simulated disks")
 	}
-	h := newHistory(t, c, steps)
+	if err := allowPriorities(); err != nil {
+		t.Logf("Postgres will run at a low priority: %v", err)
+	}
+	h := newHistory(t, binary, steps)
 	stood := standstill.Watch(t)
 	f = catch(func() {
 		h.logf("steps: %s", formatSteps(steps))
@@ -93,17 +91,16 @@ func play(t *testing.T, c config, steps []step) (passed int, f *failure) {
 		t.Cleanup(func() { _ = os.RemoveAll(h.dir) })
 		return h.done, nil
 	}
-	load, _ := os.ReadFile("/proc/loadavg")
-	f.text += fmt.Sprintf("\nThe load average is %.14s, and of the last minute the machine stood still for %s.\nLogs: %s\nReplay: make history STEPS='%s'",
-		load, stood(time.Now().Add(-time.Minute)).Round(time.Millisecond), h.dir, formatSteps(steps[:min(h.done+1, len(steps))]))
+	f.logs = h.dir
+	f.text += fmt.Sprintf("\nThe load average is %.1f, and of the last minute the machine stood still for %s.\nLogs: %s\nReplay: make history STEPS='%s'",
+		loadAverage(), stood(time.Now().Add(-time.Minute)).Round(time.Millisecond), h.dir, formatSteps(steps[:min(h.done+1, len(steps))]))
 	fmt.Fprintln(h.log, f)
 	h.keepEvidence()
 	return h.done, f
 }
 
-func newHistory(t *testing.T, c config, steps []step) *history {
-	h := &history{t: t, config: c, server: s3test.Start(t)}
-	h.binary = cmp.Or(c.binary, testbin.Build(t))
+func newHistory(t *testing.T, binary string, steps []step) *history {
+	h := &history{t: t, binary: cmp.Or(binary, testbin.Build(t)), server: s3test.Start(t)}
 	h.ctx, h.stop = context.WithCancelCause(t.Context())
 	h.writing, h.stopWriting = context.WithCancel(h.ctx)
 	h.store, h.steadyStore = h.server.Hosted(t, s3test.Behaviour{RewriteAcceptEncoding: true}), h.server.Hosted(t, s3test.Behaviour{})
@@ -172,7 +169,7 @@ func (h *history) keepEvidence() {
 			"postgres.log": "cat state/postgres.log",
 			"status.txt":   "holdfast status --verbose; holdfast status --json; ls -l . pg state",
 		} {
-			out, _ := m.Run(ctx, place.Cmd{Path: "/bin/sh", Args: []string{"-c", script}, Env: h.environment(m)})
+			out, _ := m.Run(ctx, place.Cmd{Path: "/bin/sh", Args: []string{"-c", script}, Env: environment(m)})
 			save(m.Name()+"-"+name, out)
 		}
 	})

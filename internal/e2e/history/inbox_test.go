@@ -38,6 +38,12 @@ func (in *inbox) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	in.log("message from %s: %s", m.Sender, m.Title)
+	m.Events = slices.DeleteFunc(m.Events, func(e notify.PayloadEvent) bool {
+		return e.Kind == overloaded && (e.State == notify.Resolved || machineIsOverloaded())
+	})
+	if len(m.Events) == 0 {
+		return
+	}
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	in.messages = append(in.messages, m)

@@ -1,6 +1,7 @@
 package history
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path"
@@ -38,7 +39,7 @@ func (h *history) bootstrap() {
 	h.site = h.newSite("", h.inbox)
 	binary, profile := h.binary, "patient" // a busy machine must not cause failovers
 	if r := h.installed().release; r != "" {
-		if binary = r.Build(h.t, releaseDir(h.t)); r == released.First {
+		if binary = r.Build(h.t, buildDir(h.t)); r == released.First {
 			profile = "default" // it has no other slow one
 		}
 	}
@@ -126,7 +127,7 @@ func (h *history) startProxy() {
 	must(h.client.Put(h.ctx, "/tmp/proxy/proxy.yaml", []byte(file), 0o600))
 	log := h.logFile("proxy.log")
 	var err error
-	h.proxy, err = h.client.Start(h.ctx, place.Cmd{Path: h.binary, Dir: "/tmp/proxy", Env: h.environment(h.client), Stdout: log, Stderr: log,
+	h.proxy, err = h.client.Start(h.ctx, place.Cmd{Path: h.binary, Dir: "/tmp/proxy", Env: environment(h.client), Stdout: log, Stderr: log,
 		Args: []string{"proxy", "--config", "proxy.yaml", "--state", ".", "--pool", "--listen", "127.0.0.1:" + pooledPort, "--direct-listen", "127.0.0.1:" + unpooledPort}})
 	must(err)
 	h.await(recovery, "the proxy", func() error { _, err := h.query(h.pooledLogin(appDatabase), "SELECT 1"); return err })
@@ -134,10 +135,12 @@ func (h *history) startProxy() {
 	h.startWriter(unpooled, nil)
 }
 
-// releaseDir returns a directory that the hosts can read. Go's cache makes a second build short.
-func releaseDir(t *testing.T) string {
-	dir, err := os.MkdirTemp("/var/tmp", "holdfast-released-") // a host has a /tmp of its own
-	must(err)
+// buildDir returns a directory that the hosts can read. Go's cache makes a second build short.
+func buildDir(t *testing.T) string {
+	dir, err := os.MkdirTemp("/var/tmp", "holdfast-build-") // a host has a /tmp of its own
+	if err = cmp.Or(err, os.Chmod(dir, 0o755)); err != nil {
+		t.Fatal(err)
+	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	return dir
 }

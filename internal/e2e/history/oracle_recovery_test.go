@@ -13,6 +13,14 @@ import (
 // lingeringAlarms report something that has happened, and end by themselves only after an hour.
 var lingeringAlarms = []string{"wait-cancelled", "amnesiac"}
 
+// trueAlarms returns the alarms that a healthy cluster may rightly have.
+func trueAlarms() []string {
+	if machineIsOverloaded() {
+		return append([]string{overloaded}, lingeringAlarms...)
+	}
+	return lingeringAlarms
+}
+
 // awaitHealthy is oracle 5.
 func (h *history) awaitHealthy() {
 	h.sleep(time.Until(h.calendar.noticeDeadline()))
@@ -29,7 +37,7 @@ func (h *history) awaitHealthy() {
 				return fmt.Errorf("the verdict on %s is %s: %s", v, got.Answer, got.Why)
 			}
 		}
-		if up := alarms(s, lingeringAlarms...); len(up) > 0 {
+		if up := alarms(s, trueAlarms()...); len(up) > 0 {
 			return fmt.Errorf("alarms are up: %q", up)
 		}
 		return nil
@@ -78,7 +86,7 @@ func (h *history) followStatus(followed map[string]bool) {
 	if err != nil {
 		return
 	}
-	for _, match := range printedCommand.FindAllStringSubmatch(strings.Join(alarms(s, lingeringAlarms...), "\n"), -1) {
+	for _, match := range printedCommand.FindAllStringSubmatch(strings.Join(alarms(s, trueAlarms()...), "\n"), -1) {
 		if command := match[1]; !followed[command] {
 			_, err := h.member(s.Asked).holdfast(confirmed(strings.Fields(command))...)
 			h.logf("as status says, ran `holdfast %s`: %v", command, err)

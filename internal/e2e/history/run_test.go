@@ -77,7 +77,7 @@ func mustParse(t *testing.T, text string) []step {
 }
 
 func replay(t *testing.T, text string) {
-	if _, f := play(t, config{}, mustParse(t, text)); f != nil {
+	if _, f := play(t, "", mustParse(t, text)); f != nil {
 		t.Error(f)
 	}
 }
@@ -104,7 +104,7 @@ func TestHistories(t *testing.T) {
 	for seed := number("HOLDFAST_HISTORY_SEED", rand.Uint64N(1e9)); ; seed++ {
 		t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) {
 			steps := generate(seed, historyLength)
-			passed, f := play(t, config{}, steps)
+			passed, f := play(t, "", steps)
 			if r.add(seed, steps[:min(passed+1, len(steps))], f); f != nil {
 				t.Errorf("seed %d: %v", seed, f)
 			}

@@ -8,7 +8,6 @@ import (
 	"maps"
 	"net"
 	"net/http"
-	"os"
 	"path"
 	"slices"
 	"sync"
@@ -158,7 +157,7 @@ func (h *history) run(on place.Host, program string, args ...string) (string, er
 	ctx, cancel := context.WithTimeout(h.ctx, 2*patience)
 	defer cancel()
 	var stdout, stderr bytes.Buffer
-	_, err := on.Run(ctx, place.Cmd{Path: program, Args: args, Dir: "/tmp", Env: h.environment(on), Stdout: &stdout, Stderr: &stderr})
+	_, err := on.Run(ctx, place.Cmd{Path: program, Args: args, Dir: "/tmp", Env: environment(on), Stdout: &stdout, Stderr: &stderr})
 	if err != nil {
 		err = fmt.Errorf("%s %q on %s: %w\n%s%s", path.Base(program), args, on.Name(), err, &stdout, &stderr)
 	}
@@ -170,8 +169,8 @@ func (h *history) shell(on place.Host, script string, args ...string) (string, e
 	return h.run(on, "/bin/sh", append([]string{"-ec", script, "sh"}, args...)...)
 }
 
-func (h *history) environment(on place.Host) []string {
-	env := append([]string{"AWS_EC2_METADATA_DISABLED=true", "PGPASSWORD=" + password, "GORACE=" + os.Getenv("GORACE")}, h.env...)
+func environment(on place.Host) []string {
+	env := []string{"AWS_EC2_METADATA_DISABLED=true", "PGPASSWORD=" + password}
 	if on.DataDir() != "" {
 		env = append(env, "HOLDFAST_CONFIG="+on.DataDir()+"/etc/node.yaml")
 	}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
@@ -173,6 +174,11 @@ func (n *Notifier) step(ctx context.Context, now time.Time, o Observation) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	s := n.settings
+	if mutation.PlannedWorkWarns.Active() {
+		for i := range o.Faults {
+			o.Faults[i].Severity = Warning
+		}
+	}
 	if dropped := n.tracker.observe(now, o, s.Receivers()); dropped > 0 {
 		n.dropped += dropped
 		n.Log.Warn("gave up notifications that could not be delivered", "count", dropped)
@@ -184,6 +190,9 @@ func (n *Notifier) step(ctx context.Context, now time.Time, o Observation) {
 		}
 		n.sending[to] = true
 		go func() {
+			if mutation.MessagesAreSentTwice.Active() {
+				_, _ = s.send(ctx, to.Channel, message{n.Subject, n.Host, notices})
+			}
 			sent, err := s.send(ctx, to.Channel, message{n.Subject, n.Host, notices})
 			n.mu.Lock()
 			defer n.mu.Unlock()

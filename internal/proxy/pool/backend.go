@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
@@ -175,6 +176,9 @@ func (b *backend) authenticate(params map[string]string) error {
 	g := b.group
 	startup := map[string]string{"user": g.role, "database": g.database}
 	maps.Copy(startup, params)
+	if mutation.PoolCommitsAsynchronously.Active() {
+		startup["synchronous_commit"] = "off"
+	}
 	_ = b.SetDeadline(time.Now().Add(LoginTimeout))
 	err := b.send(&pgproto3.StartupMessage{ProtocolVersion: pgproto3.ProtocolVersion30, Parameters: startup})
 	for asked, nonce := false, rand.Text(); err == nil; {

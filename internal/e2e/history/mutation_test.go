@@ -1,0 +1,54 @@
+package history
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/sys/mutation"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+// TestOraclesCatchMutations builds holdfast with one deliberate bug at a time.
+func TestOraclesCatchMutations(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	for _, c := range []struct {
+		bug      mutation.Mutation
+		steps    string
+		caughtBy oracle
+		evidence string // a part of the failure's text
+	}{
+		{mutation.PoolCommitsAsynchronously, "power-cut power-cut power-cut power-cut power-cut", durability, "acknowledged writes are lost"},
+		{mutation.RestoreStopsAtBackup, "migration:restore", honesty, "a green verdict on restore"},
+		{mutation.PlannedWorkWarns, "switchover", quiet, "primary-changed"},
+		{mutation.ProxyDropsClients, "standby-report/1 standby-report/1", quiet, "the pooled client got"},
+		{mutation.MessagesAreSentTwice, "node-yaml-typo/lasting", toldOnce, "want one message"},
+		{mutation.ArchiveOutageNeverEnds, "bucket-outage/5", recovery, "the verdict on restore is no"},
+		{mutation.ProxyLeaksDescriptors, "query-storm/2", tidiness, "the proxy has"},
+	} {
+		t.Run(string(c.bug), func(t *testing.T) {
+			_, f := play(t, buildWith(t, c.bug), mustParse(t, c.steps))
+			if f == nil {
+				t.Fatal("no oracle caught it")
+			}
+			if f.oracle != c.caughtBy || !strings.Contains(f.text, c.evidence) {
+				t.Fatalf("want oracle %s with %q, got %v", c.caughtBy, c.evidence, f)
+			}
+			t.Log(f)
+			t.Cleanup(func() { _ = os.RemoveAll(f.logs) })
+		})
+	}
+}
+
+func buildWith(t *testing.T, bug mutation.Mutation) string {
+	const module = "github.com/holdfast-db/holdfast"
+	program := filepath.Join(buildDir(t), "holdfast")
+	build := exec.Command("go", "build", "-tags", "mutations", "-ldflags", "-s -w -X "+module+"/internal/sys/mutation.chosen="+string(bug), "-o", program, module+"/cmd/holdfast")
+	build.Env = append(os.Environ(), "CGO_ENABLED=0")
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("build with %s: %v\n%s", bug, err, out)
+	}
+	return program
+}

@@ -1,0 +1,5 @@
+//go:build !mutations
+
+package mutation
+
+const chosen = ""
