@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"os"
 	"runtime"
-
-	"golang.org/x/sys/unix"
 )
 
 // overloaded is the alarm of a host whose CPUs are far too busy. All hosts share this machine's
@@ -20,11 +18,4 @@ func loadAverage() (lastMinute float64) {
 	text, _ := os.ReadFile("/proc/loadavg") // unknown counts as idle
 	_, _ = fmt.Sscan(string(text), &lastMinute)
 	return lastMinute
-}
-
-// allowPriorities does what LimitNICE=-15 does for a service, for the hosts that start from now on.
-// Otherwise an agent without privileges lowers Postgres, which other programs then starve.
-func allowPriorities() error {
-	const limit = 20 + 15
-	return unix.Setrlimit(unix.RLIMIT_NICE, &unix.Rlimit{Cur: limit, Max: limit})
 }

@@ -76,7 +76,7 @@ func (s *site) address(port string) string { return net.JoinHostPort(s.client.Ad
 // newHost adds a host with an empty disk, which is no member yet. Hosts are named a, b, c, and so on.
 func (s *site) newHost() *member {
 	name := string(rune('a' + len(s.allHosts())))
-	hosts, err := s.place.Acquire(s.h.ctx, []place.HostSpec{{Name: name, Disk: place.LocalDisk, Seed: uint64(name[0])}})
+	hosts, err := s.place.Acquire(s.h.ctx, []place.HostSpec{{Name: name, Disk: "null"}}) // simulated, without added latency
 	must(err)
 	m := &member{Host: hosts[0], h: s.h, log: s.h.logFile(s.name + name + "-agent.log"), binary: s.h.binary}
 	s.mu.Lock()

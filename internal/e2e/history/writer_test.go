@@ -22,7 +22,7 @@ const (
 )
 
 const (
-	writeInterval = 40 * time.Millisecond
+	writeInterval = 80 * time.Millisecond
 	retryInterval = 300 * time.Millisecond
 )
 
