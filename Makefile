@@ -15,7 +15,7 @@ export CGO_ENABLED := 0
 export GOFLAGS := $(shell go env GOFLAGS) -trimpath
 
 .PHONY: dist release cross docs docs-check
-.PHONY: help build deps deps-test demo test test-all unit lint fuzz bench majors sim soak-sim soak clean
+.PHONY: help build deps deps-test demo test test-all unit lint fuzz bench history majors sim soak-sim soak clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -129,6 +129,11 @@ bench: build ## benchmark the simulated disk and the load client
 
 sim: ## the decision core: 10,000 simulated schedules and every mutation
 	go test -tags mutations -count=1 -timeout 30m ./internal/cluster/sim -run 'TestSim|TestKept|TestMutations|TestShrink' -schedules 10000 -v
+
+MINUTES ?= 60
+history: deps-test build ## random histories of work, operations and faults for MINUTES (needs root); one again: HISTORY=SEED or STEPS='…'
+	HOLDFAST_LONG=1 HOLDFAST_BIN=$(CURDIR)/$(BIN) HOLDFAST_HISTORY_MINUTES=$(if $(HISTORY),0,$(MINUTES)) HOLDFAST_HISTORY_SEED=$(HISTORY) HOLDFAST_HISTORY_STEPS='$(STEPS)' \
+	  go test -count=1 -timeout 0 -v -run '^TestHistories$$' ./internal/e2e/history
 
 majors: deps-test build ## test the agent on PostgreSQL 13, 14, 16, 17 and 18, or MAJORS="17 18"
 	@scripts/majors

@@ -507,33 +507,6 @@ func TestNoFalseDamage(t *testing.T) {
 	}
 }
 
-// damagePage is a step of a history: one member gets a damaged page, and the printed procedure or
-// the automatic rebuild must bring it back. Later restores must have the table's rows.
-func (h *history) damagePage() {
-	faults := []pageFault{flipBytes, zeroBlock, foreignBlock, garbageBlock, cutFile, removeFile}
-	n, fault := h.Nodes[h.random.IntN(len(h.Nodes))], h.random.IntN(len(faults))
-	h.t.Log("  ", n.Name, "fault", fault)
-	h.AwaitHealthy()
-	name := fmt.Sprint("paged", h.next())
-	h.createTables(name)
-	h.record(name, "SELECT count(*) = %s FROM public.%[2]s WHERE v = md5('%[2]s' || id)", tableRows, name)
-	h.damageRelation(n, "public."+name, faults[fault])
-	h.disturbed = time.Now()
-	if procedure := h.checkPages(3, "--rate", "500MB"); n == h.Primary() {
-		h.follow(procedure)
-	}
-	delete(h.facts, "ALTER SYSTEM") // its member may be rebuilt
-	h.awaitSound(name)
-}
-
-func TestPageDamageHistory(t *testing.T) {
-	testenv.SkipUnlessLong(t)
-	h := newHistory(t, 1)
-	h.addTablespace()
-	h.damagePage()
-	h.run(0)
-}
-
 // TestDamageWithoutChecksums also resumes a scheduled check, and joins a member beside the damaged primary.
 func TestDamageWithoutChecksums(t *testing.T) {
 	testenv.SkipUnlessLong(t)

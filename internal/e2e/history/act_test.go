@@ -11,9 +11,10 @@ import (
 type act struct {
 	*history
 	action
-	on      *member // the member that has the action's role
-	shared  bool    // another action runs at the same time
-	choices int     // what is left of the variant
+	on          *member   // the member that has the action's role
+	shared      bool      // another action runs at the same time
+	otherClaims resources // that action's
+	choices     int       // what is left of the variant
 }
 
 // pick returns a number below n, as the variant decides.

@@ -69,9 +69,6 @@ func play(t *testing.T, binary string, steps []step) (passed int, f *failure) {
 	if os.Geteuid() != 0 {
 		t.Skip("the lab needs root for network namespaces and simulated disks")
 	}
-	if err := allowPriorities(); err != nil {
-		t.Logf("Postgres will run at a low priority: %v", err)
-	}
 	h := newHistory(t, binary, steps)
 	stood := standstill.Watch(t)
 	f = catch(func() {
@@ -223,7 +220,8 @@ func (h *history) inRole(r role) *member {
 	return p
 }
 
-// performAlone tests the verdict before the undo, if it is green and the cluster has had time to know better.
+// performAlone tests the verdict before the undo too, if it is green. A brief fault may have gone
+// unnoticed so far, and a power cut cannot be repeated until the verdict has caught up.
 func (a *act) performAlone(v verdict) (tested bool) {
 	began := time.Now()
 	undo := a.op.run(a)
@@ -232,8 +230,8 @@ func (a *act) performAlone(v verdict) (tested bool) {
 		key = a.awaitTold(began)
 	}
 	a.hold()
-	if undo != nil && (a.lasting || a.op.kind != fault) {
-		tested = a.testIfGreen(v)
+	if briefFault := a.op.kind == fault && !a.lasting; undo != nil && (!briefFault || v != failoverVerdict) {
+		tested = a.testIfGreen(v) && !briefFault
 	}
 	if undo != nil {
 		undo()
@@ -247,6 +245,7 @@ func (a *act) performAlone(v verdict) (tested bool) {
 // performTogether starts the second action shortly after the first. Neither waits for the other.
 func (h *history) performTogether(first, second *act) {
 	offsets := []time.Duration{0, 100 * time.Millisecond, 300 * time.Millisecond, time.Second, 3 * time.Second}
+	first.otherClaims, second.otherClaims = second.op.claims, first.op.claims
 	var both sync.WaitGroup
 	for a, offset := range map[*act]time.Duration{first: 0, second: offsets[first.variant%len(offsets)]} {
 		both.Go(func() {

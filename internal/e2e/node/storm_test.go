@@ -1,9 +1,11 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -264,4 +266,14 @@ func (s *storm) endure(length time.Duration, inspect func()) {
 		s.t.Fatalf("%d acknowledged writes are lost", len(lost))
 	}
 	s.t.Logf("the longest gap between commits was %v, and a power cut cost %v", gap.Round(time.Millisecond), first.at.Sub(cut).Round(time.Millisecond))
+}
+
+// sharedArchive returns a directory that all hosts can write to.
+func sharedArchive(t *testing.T) string {
+	dir, err := os.MkdirTemp("/var/tmp", "holdfast-archive-") // the hosts share /var/tmp
+	if err = cmp.Or(err, os.Chmod(dir, 0o777)); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	return dir
 }

@@ -3,7 +3,6 @@ package notify
 import (
 	"bufio"
 	"fmt"
-	"math/rand/v2"
 	"net/http"
 	"os"
 	"os/exec"
@@ -12,8 +11,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/api"
@@ -118,73 +115,6 @@ func (p page) check(text string) {
 	}
 }
 
-// A fault returns its key and what ends it.
-type fault func(*fixture, *clustertest.Node) (key string, undo func())
-
-func (f *fixture) session(n *clustertest.Node) *pgx.Conn {
-	conn, err := pgx.Connect(f.t.Context(), n.SuperuserDSN(clustertest.AppUser))
-	f.must(err)
-	return conn
-}
-
-var faults = []fault{
-	func(_ *fixture, n *clustertest.Node) (string, func()) {
-		n.Kill()
-		return "member-down/" + n.Name, func() { n.Start() }
-	},
-	func(c *fixture, _ *clustertest.Node) (string, func()) {
-		lost := []*clustertest.Node{c.Primary(), c.Standbys()[0]}
-		lost[0].Kill()
-		lost[1].Kill()
-		return "no-majority", func() { lost[0].Start(); lost[1].Start() }
-	},
-	func(c *fixture, _ *clustertest.Node) (string, func()) {
-		n := c.Standbys()[0]
-		n.MustRun("fence", n.Name, "--yes")
-		return "standby-down/" + n.Name, func() { n.MustRun("unfence", n.Name) }
-	},
-	func(_ *fixture, n *clustertest.Node) (string, func()) {
-		n.MustRun("cluster", "stop")
-		return "no-writes", func() { n.MustRun("cluster", "start") }
-	},
-	func(_ *fixture, n *clustertest.Node) (string, func()) {
-		n.MustRun("config", "set", "default_transaction_read_only=on")
-		return "read-only/" + n.Name, func() { n.MustRun("config", "unset", "default_transaction_read_only") }
-	},
-	func(_ *fixture, n *clustertest.Node) (string, func()) {
-		n.EditConfig(func(text string) string { return text + "typo: 1\n" })
-		return "config-invalid/" + n.Name, func() { n.EditConfig(strings.NewReplacer("typo: 1\n", "").Replace) }
-	},
-	func(c *fixture, n *clustertest.Node) (string, func()) {
-		conn := c.session(n)
-		_, err := conn.Exec(c.t.Context(), "BEGIN")
-		c.must(err)
-		n.MustRun("config", "set", "holdfast.long_transaction=3s")
-		return "long-transaction/" + n.Name, func() { _ = conn.Close(c.t.Context()); n.MustRun("config", "unset", "holdfast.long_transaction") }
-	},
-	func(c *fixture, n *clustertest.Node) (string, func()) {
-		var all []*pgx.Conn
-		for range 84 { // over 90 % of the 92, and room for the agent, whose sessions come and go
-			all = append(all, c.session(n))
-		}
-		return "connections/" + n.Name, func() {
-			for _, conn := range all {
-				_ = conn.Close(c.t.Context())
-			}
-		}
-	},
-	func(c *fixture, _ *clustertest.Node) (string, func()) {
-		c.Primary().Exec(clustertest.AppUser, `CREATE TABLE public."<!channel>" WITH (autovacuum_enabled = off) AS SELECT generate_series(1, 120000)`, `DELETE FROM public."<!channel>"`)
-		return "vacuum-behind", func() { c.Primary().Exec(clustertest.AppUser, `DROP TABLE public."<!channel>"`) }
-	},
-	func(c *fixture, _ *clustertest.Node) (string, func()) {
-		c.must(os.Rename(c.archive, c.archive+".away"))
-		c.must(os.WriteFile(c.archive, nil, 0o600))
-		c.Primary().Exec(clustertest.AppUser, "CREATE TEMP TABLE t ()")
-		return "archive-failing", func() { c.must(os.Remove(c.archive)); c.must(os.Rename(c.archive+".away", c.archive)) }
-	},
-}
-
 func texts(messages []notify.Payload) (all string) {
 	for _, m := range messages {
 		all += m.Title + "\n" + m.Text + "\n\n"
@@ -229,33 +159,6 @@ func TestRemovingThePrimaryIsPlanned(t *testing.T) {
 	time.Sleep(2 * notify.Gather)
 	if messages := c.settled(); len(messages) == 0 || slices.ContainsFunc(messages, func(m notify.Payload) bool { return m.Severity != notify.Info }) {
 		t.Errorf("it sent:\n%s", texts(messages))
-	}
-}
-
-// TestRandomFaults requires one message and one end for each of 30 faults. No fault is drawn more
-// than three times, since a fourth would count as flapping.
-func TestRandomFaults(t *testing.T) {
-	testenv.SkipUnlessLong(t)
-	t.Parallel()
-	r := rand.New(rand.NewPCG(1, 0))
-	for round := range 3 {
-		order, nodes := r.Perm(len(faults)), r.Perm(len(faults))
-		t.Run(fmt.Sprint(round), func(t *testing.T) {
-			t.Parallel()
-			c := start(t)
-			for i, n := range order {
-				c.AwaitHealthy()
-				c.forget()
-				key, undo := faults[n](c, c.Nodes[nodes[i]%len(c.Nodes)])
-				t.Logf("%s was told after %s", key, c.awaitEvent("firing "+key).Round(time.Second))
-				time.Sleep(2 * notify.Gather) // for its symptoms to show
-				undo()
-				c.awaitEvent("resolved " + key)
-				if messages := c.settled(); len(messages) != 2 {
-					t.Errorf("%s sent %d messages:\n%s", key, len(messages), texts(messages))
-				}
-			}
-		})
 	}
 }
 

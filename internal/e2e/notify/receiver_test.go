@@ -110,12 +110,6 @@ func (f *fixture) settled() []notify.Payload {
 	return slices.Clone(f.messages)
 }
 
-func (f *fixture) forget() {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.messages, f.pings = nil, 0
-}
-
 // awaitEvent returns how long it waited.
 func (f *fixture) awaitEvent(want string) time.Duration {
 	f.t.Helper()

@@ -18,7 +18,7 @@ type guard struct {
 var guards = []guard{
 	{"failover", []string{"e2e/node.TestPrimaryLosesPower"}},
 	{"recovery", []string{"e2e/lifecycle.TestNoRecoveryBesideALivePrimary", "e2e/lifecycle.TestOldRecoveryIsRolledBack"}},
-	{"restore", []string{"e2e/backup.TestHistories", "archive.TestIncrementalBackups"}},
+	{"restore", []string{"e2e/history.TestFixedHistory", "archive.TestIncrementalBackups"}},
 	{"catch-up from the archive", []string{"e2e/backup.TestCatchUpFromArchive"}},
 	{"repair in place", []string{"node/instance.TestRepair", "archive.TestIncrementalBackups/delta"}},
 	{"import under load", []string{"e2e/importdb.TestImport", "e2e/importdb.TestApplicationSeesNoChange"}},
