@@ -107,9 +107,18 @@ func (h *history) leftSlots(m *member) error {
 	return err
 }
 
-// leftFiles looks for staging directories beside the data directory and the tablespaces, and for scratch files.
+// listLeftFiles prints scratch files, and staging directories beside the data directory and in the
+// tablespaces. A tablespace that the agent has put on the data disk may be in use, or dropped and empty.
+const listLeftFiles = `ls -A /tmp
+find "$1" -maxdepth 3 \( -name '*.holdfast-*' -o -name 'holdfast-new*' \) -prune -print | while read -r dir; do
+	case $dir in *.holdfast-tablespace-*)
+		if [ -z "$(ls -A "$dir")" ] || readlink "$1"/pg/pg_tblspc/* | grep -qxF "$dir"; then continue; fi
+	esac
+	echo "$dir"
+done`
+
 func (h *history) leftFiles(m *member) error {
-	out, err := h.shell(m, `find "$1" -maxdepth 3 \( -name '*.holdfast-*' -o -name 'holdfast-new*' \) -prune -print; ls -A /tmp`, m.DataDir())
+	out, err := h.shell(m, listLeftFiles, m.DataDir())
 	if out != "" {
 		return fmt.Errorf("%s has the files %q", m.Name(), strings.Fields(out))
 	}

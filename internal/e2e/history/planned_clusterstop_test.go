@@ -3,7 +3,7 @@ package history
 import "time"
 
 // cluster-stop stops Postgres everywhere. If it reports success, the archive has every commit.
-var _ = register(operation{name: "cluster-stop", kind: planned, claims: restarts, tells: []string{"no-writes"}, run: func(a *act) func() {
+var _ = register(operation{name: "cluster-stop", kind: planned, stopsMember: true, claims: restarts, tells: []string{"no-writes"}, run: func(a *act) func() {
 	url, endDowntime := a.archiveURL(), a.calendar.beginDowntime()
 	a.holdfast("cluster", "stop", "--yes")
 	stopped := since(time.Now())

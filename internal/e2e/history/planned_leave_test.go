@@ -3,7 +3,7 @@ package history
 import "slices"
 
 var _ = register(operation{
-	name: "leave", kind: planned, weight: 6, claims: membership,
+	name: "leave", kind: planned, stopsMember: true, weight: 6, claims: membership,
 	when:    func(s shape) bool { return s.members > initialMembers },
 	reshape: func(s *shape) { s.members-- },
 	run:     func(a *act) func() { a.leave(a.on); return nil },

@@ -9,7 +9,7 @@ const oldMajor, newMajor = 15, 18
 
 // major-upgrade is refused or rolled back beside some actions, and is then tried again.
 var majorUpgrade = register(operation{
-	name: "major-upgrade", kind: planned, weight: 2, claims: membership | nodeYAML | oldBackups | postgresVersion,
+	name: "major-upgrade", kind: planned, stopsMember: true, weight: 2, claims: membership | nodeYAML | oldBackups | postgresVersion,
 	when:    func(s shape) bool { return !s.majorUpgraded },
 	reshape: func(s *shape) { s.majorUpgraded = true },
 	run: func(a *act) func() {

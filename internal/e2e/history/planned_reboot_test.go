@@ -7,7 +7,7 @@ import (
 )
 
 // reboot does what the systemd unit does when its host shuts down.
-var _ = register(operation{name: "reboot", kind: planned, weight: 2, run: func(a *act) func() {
+var _ = register(operation{name: "reboot", kind: planned, stopsMember: true, weight: 2, run: func(a *act) func() {
 	agent := a.on.unsupervise()
 	if _, err := a.on.holdfast("node", "stop"); err != nil && !a.disturbed() {
 		failf(quiet, "%v", err)

@@ -1,6 +1,6 @@
 package history
 
-var _ = register(operation{name: "reinit", kind: planned, weight: 2, roles: standbysOnly, claims: aCopy | membership, run: func(a *act) func() {
+var _ = register(operation{name: "reinit", kind: planned, stopsMember: true, weight: 2, roles: standbysOnly, claims: aCopy | membership, run: func(a *act) func() {
 	flags := choose(a, []string{"--yes"}, []string{"--yes", "--full"})
 	a.try(func() error {
 		target := a.on

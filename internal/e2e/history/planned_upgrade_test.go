@@ -31,7 +31,7 @@ func upgradeHoldfast(a *act) func() {
 		upgrade(m)
 	}
 	a.sleep(20 * time.Second)
-	a.holdfast("switchover", "--yes")
+	a.holdfast("switchover")
 	upgrade(a.on)
 	a.reconfigure(func(i *installation) { i.release = "" })
 	a.startProxy()

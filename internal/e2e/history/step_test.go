@@ -70,11 +70,12 @@ type operation struct {
 	run func(*act) (undo func())
 
 	// tells lists the kinds of notification, one of which must arrive if the operation lasts.
-	tells      []string
-	mayRepeat  bool             // the manual allows duplicates of that notification
-	losesCopy  bool             // beside a second fault, that may be the only copy of a commit
-	anyRelease bool             // it works on a cluster that runs an earlier release
-	release    released.Release // the history starts on this release
+	tells       []string
+	mayRepeat   bool             // the manual allows duplicates of that notification
+	stopsMember bool             // two such stops at once may block commits, which the manual calls a fault
+	losesCopy   bool             // beside a second fault, that may be the only copy of a commit
+	anyRelease  bool             // it works on a cluster that runs an earlier release
+	release     released.Release // the history starts on this release
 }
 
 var operations = map[string]*operation{}
@@ -162,6 +163,9 @@ func (s step) String() string {
 }
 
 func (s step) hasFault() bool {
+	if len(s.actions) == 2 && s.actions[0].op.stopsMember && s.actions[1].op.stopsMember {
+		return true
+	}
 	return slices.ContainsFunc(s.actions, func(a action) bool { return a.op.kind == fault })
 }
 

@@ -110,17 +110,14 @@ func (f *fixture) settled() []notify.Payload {
 	return slices.Clone(f.messages)
 }
 
-// awaitEvent returns how long it waited.
-func (f *fixture) awaitEvent(want string) time.Duration {
+func (f *fixture) awaitEvent(want string) {
 	f.t.Helper()
-	began := time.Now()
 	f.Eventually(want, func() error {
 		if events, _ := f.received(); !slices.Contains(events, want) {
 			return fmt.Errorf("got %q", events)
 		}
 		return nil
 	})
-	return time.Since(began)
 }
 
 func (f *fixture) awaitPings(n int) {
