@@ -85,5 +85,6 @@ func printVerification(w io.Writer, v archive.Verification) {
 	}
 	if len(v.Damage) > 0 {
 		fmt.Fprintln(w, "Replace these objects from a copy, or take a new backup with `holdfast backup create`.")
+		fmt.Fprintln(w, "Damaged objects fail every verification until they are pruned. `holdfast backup prune --keep 1` prunes now, and gives up the restore points before the newest full backup.")
 	}
 }

@@ -29,7 +29,6 @@ var _ = register(operation{name: "damage-page", kind: fault, weight: 2, claims: 
 	a.adminOn(a.on, "CHECKPOINT")
 	a.on.shell(choose(a, pageFaults...), files...)
 
-	const exitDamaged = 3
 	procedure, err := a.command("pages", "check")
 	if exitCode(err) != exitDamaged {
 		failf(honesty, "`pages check` does not report the damage on %s: %v\n%s", a.on.Name(), err, procedure)

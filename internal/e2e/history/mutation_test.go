@@ -20,7 +20,7 @@ func TestOraclesCatchMutations(t *testing.T) {
 		caughtBy oracle
 		evidence string // a part of the failure's text
 	}{
-		{mutation.PoolCommitsAsynchronously, "power-cut power-cut power-cut power-cut power-cut", durability, "acknowledged writes are lost"},
+		{mutation.PoolCommitsAsynchronously, "partition/18", durability, "acknowledged writes are lost"},
 		{mutation.RestoreStopsAtBackup, "migration:restore", honesty, "a green verdict on restore"},
 		{mutation.PlannedWorkWarns, "switchover", quiet, "primary-changed"},
 		{mutation.ProxyDropsClients, "standby-report/1 standby-report/1", quiet, "the pooled client got"},
@@ -37,7 +37,7 @@ func TestOraclesCatchMutations(t *testing.T) {
 				t.Fatalf("want oracle %s with %q, got %v", c.caughtBy, c.evidence, f)
 			}
 			t.Log(f)
-			t.Cleanup(func() { _ = os.RemoveAll(f.logs) })
+			_ = os.RemoveAll(f.logs)
 		})
 	}
 }
