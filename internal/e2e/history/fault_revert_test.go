@@ -32,6 +32,7 @@ var _ = register(operation{name: "revert-all", kind: fault, roles: primaryOnly, 
 	each(a.members(), (*member).cutPower)
 	each(a.members(), func(m *member) { m.revert(images[m.Name()]) })
 	reverted := time.Now()
+	a.reverted = true
 	each(a.members(), (*member).boot)
 	if a.awaitWrites(); choose(a, false, true) {
 		a.holdfast("switchover", "--yes")

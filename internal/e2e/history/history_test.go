@@ -53,6 +53,7 @@ type history struct {
 	points   restorePoints
 	calendar calendar
 	inbox    *inbox
+	reverted bool      // all hosts have gone back to an image
 	lastCalm time.Time // when the latest step without a fault ended
 	done     int       // steps
 }
@@ -292,4 +293,5 @@ func (h *history) finish() {
 	h.awaitEnds()
 	h.checkQuiet()
 	h.checkLeftovers()
+	h.checkNoFalseLoss()
 }

@@ -65,3 +65,18 @@ func (a *act) checkToldOnce(began time.Time, key string) {
 		failf(toldOnce, "want one message about %s and one about its end, got %v", key, messages)
 	}
 }
+
+// lossAlarms say that commits are lost, and ask a person to choose a history.
+var lossAlarms = []string{"archive-diverged", "commits-lost", "data-went-back", "data-set-aside"}
+
+// checkNoFalseLoss requires that no other fault was told as a loss.
+func (h *history) checkNoFalseLoss() {
+	for _, m := range h.inbox.all() {
+		claimsLoss := func(e notify.PayloadEvent) bool {
+			return e.State == notify.Firing && slices.Contains(lossAlarms, e.Kind)
+		}
+		if !h.reverted && slices.ContainsFunc(m.Events, claimsLoss) {
+			failf(toldOnce, "no commit was lost, but this was sent: %s", m)
+		}
+	}
+}
