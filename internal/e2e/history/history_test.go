@@ -48,14 +48,15 @@ type history struct {
 	stopWriting context.CancelFunc
 	writers     sync.WaitGroup
 
-	ledger   ledger
-	facts    facts
-	points   restorePoints
-	calendar calendar
-	inbox    *inbox
-	reverted bool      // all hosts have gone back to an image
-	lastCalm time.Time // when the latest step without a fault ended
-	done     int       // steps
+	ledger    ledger
+	facts     facts
+	points    restorePoints
+	calendar  calendar
+	inbox     *inbox
+	failovers map[uint64]time.Time // by epoch
+	reverted  bool                 // all hosts have gone back to an image
+	lastCalm  time.Time            // when the latest step without a fault ended
+	done      int                  // steps
 }
 
 // resultsDir holds the logs of each failed history.
@@ -64,12 +65,7 @@ const resultsDir = "../../../.test-results/history"
 // play runs the steps on a new cluster, by default of this checkout's build. It returns how many
 // passed, and the failure with its evidence.
 func play(t *testing.T, binary string, steps []step) (passed int, f *failure) {
-	if testing.Short() {
-		t.Skip("the lab takes longer than -short allows")
-	}
-	if os.Geteuid() != 0 {
-		t.Skip("the lab needs root for network namespaces and simulated disks")
-	}
+	skipWithoutLab(t)
 	h := newHistory(t, binary, steps)
 	stood := standstill.Watch(t)
 	f = catch(func() {
@@ -97,8 +93,15 @@ func play(t *testing.T, binary string, steps []step) (passed int, f *failure) {
 	return h.done, f
 }
 
+func skipWithoutLab(t *testing.T) {
+	s3test.Program(t) // also skips under -short
+	if os.Geteuid() != 0 {
+		t.Skip("the lab needs root for network namespaces and simulated disks")
+	}
+}
+
 func newHistory(t *testing.T, binary string, steps []step) *history {
-	h := &history{t: t, binary: cmp.Or(binary, testbin.Build(t)), server: s3test.Start(t)}
+	h := &history{t: t, binary: cmp.Or(binary, testbin.Build(t)), server: s3test.Start(t), failovers: map[uint64]time.Time{}}
 	h.ctx, h.stop = context.WithCancelCause(t.Context())
 	h.writing, h.stopWriting = context.WithCancel(h.ctx)
 	h.store, h.steadyStore = h.server.Hosted(t, s3test.Behaviour{RewriteAcceptEncoding: true}), h.server.Hosted(t, s3test.Behaviour{})

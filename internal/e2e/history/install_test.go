@@ -37,7 +37,7 @@ func (h *history) pgProgram(name string) string { return filepath.Join(h.install
 // bootstrap creates the cluster as the manual does, and starts the clients.
 func (h *history) bootstrap() {
 	h.site = h.newSite("", h.inbox)
-	binary, profile := h.binary, "patient" // a busy machine must not cause failovers
+	binary, profile := currentBuild, "patient" // a busy machine must not cause failovers
 	if r := h.installed().release; r != "" {
 		if binary = r.Build(h.t, buildDir(h.t)); r == released.First {
 			profile = "default" // it has no other slow one
@@ -127,7 +127,7 @@ func (h *history) startProxy() {
 	must(h.client.Put(h.ctx, "/tmp/proxy/proxy.yaml", []byte(file), 0o600))
 	log := h.logFile("proxy.log")
 	var err error
-	h.proxy, err = h.client.Start(h.ctx, place.Cmd{Path: h.binary, Dir: "/tmp/proxy", Env: environment(h.client), Stdout: log, Stderr: log,
+	h.proxy, err = h.client.Start(h.ctx, place.Cmd{Path: currentBuild, Dir: "/tmp/proxy", Env: environment(h.client), Stdout: log, Stderr: log,
 		Args: []string{"proxy", "--config", "proxy.yaml", "--state", ".", "--pool", "--listen", "127.0.0.1:" + pooledPort, "--direct-listen", "127.0.0.1:" + unpooledPort}})
 	must(err)
 	h.await(recovery, "the proxy", func() error { _, err := h.query(h.pooledLogin(appDatabase), "SELECT 1"); return err })

@@ -1,23 +1,45 @@
 package history
 
 import (
+	"fmt"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 )
 
-// checkQuiet is oracle 3. A warning is excused only if a fault may have caused it. A member looks for
-// faults every notify.Interval, and gives their beginning in whole seconds.
+// checkQuiet is oracle 3. A warning is excused only if a fault may have caused it.
 func (h *history) checkQuiet() {
+	h.noteFailovers()
 	for _, m := range h.inbox.all() {
 		for _, e := range m.Events {
-			seen := period{e.Since.Add(-notify.Interval), e.Since.Add(time.Second)}
-			if e.Severity != notify.Info && e.State != notify.Resolved && !h.calendar.troubled(seen) {
-				failf(quiet, "%s began at %s, without a fault: %s", e.Key, e.Since.Format(time.TimeOnly), m)
+			if e.Severity != notify.Info && e.State != notify.Resolved && !h.calendar.troubled(h.beginning(e)) {
+				failf(quiet, "%s was seen at %s, without a fault: %s", e.Key, e.Since.Format(time.TimeOnly), m)
 			}
 		}
 	}
 	if failures := h.calendar.unexcusedErrors(); len(failures) > 0 {
 		failf(quiet, "without a fault, the pooled client got %q", failures)
+	}
+}
+
+// beginning returns when a fault began. A member looks for faults every notify.Interval, and gives
+// the time in whole seconds. It may learn of a failover much later, when a member that took part returns.
+func (h *history) beginning(e notify.PayloadEvent) period {
+	var epoch uint64
+	if _, err := fmt.Sscanf(e.Key, "primary-changed/%d/", &epoch); err == nil {
+		if at, known := h.failovers[epoch]; known {
+			return period{at, at.Add(time.Second)}
+		}
+	}
+	return period{e.Since.Add(-notify.Interval), e.Since.Add(time.Second)}
+}
+
+// noteFailovers remembers when each epoch began, which agents forget when they restart.
+func (h *history) noteFailovers() {
+	s, _ := h.status()
+	for _, f := range s.Failovers {
+		if _, known := h.failovers[f.Epoch]; !known {
+			h.failovers[f.Epoch] = f.At
+		}
 	}
 }

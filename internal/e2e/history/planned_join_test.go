@@ -18,7 +18,7 @@ var _ = register(operation{
 // join adds a member on a new host, and waits until it is a synchronous standby.
 func (a *act) join() {
 	m := a.newHost()
-	_, err := a.run(a.client, a.binary, "cluster", "join", initDir, "--node", m.Name()+"="+m.Addr())
+	_, err := a.run(a.client, currentBuild, "cluster", "join", initDir, "--node", m.Name()+"="+m.Addr())
 	must(err)
 	must(a.install(m))
 	m.enlist()

@@ -20,10 +20,10 @@ func init() {
 func upgradeHoldfast(a *act) func() {
 	upgrade := func(m *member) {
 		a.try(func() error {
-			_, err := a.run(m, a.binary, "node", "--config", m.etc("node.yaml"), "--check")
+			_, err := a.run(m, currentBuild, "node", "--config", m.etc("node.yaml"), "--check")
 			return err
 		})
-		m.restartAgent(a.binary)
+		m.restartAgent(currentBuild)
 		a.awaitHealthy()
 		a.awaitWrites()
 	}

@@ -61,7 +61,7 @@ func (r *report) print(t *testing.T) {
 	inStep, inHistory := r.unmet()
 	file, _ := filepath.Abs(filepath.Join(resultsDir, "never-met.txt"))
 	text := "Never at once:\n" + strings.Join(inStep, "\n") + "\n\nNever in one history:\n" + strings.Join(inHistory, "\n") + "\n"
-	if err := os.WriteFile(file, []byte(text), 0o644); err != nil && len(r.histories) > 0 {
+	if err := os.WriteFile(file, []byte(text), 0o644); err != nil {
 		t.Error(err)
 	}
 	t.Logf("%d histories with %d steps in %s; %d failed\n%s\n%d pairs of operations never ran at once, and %d never in one history: see %s",

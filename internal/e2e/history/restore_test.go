@@ -25,11 +25,11 @@ func (h *history) restore(url string, target []string, inspect func(login) error
 	name, port := fmt.Sprint("copy", n), fmt.Sprint(20000+n)
 	const dir = "--dir=/tmp/branches"
 	create := []string{"branch", "create", name, dir, "--port", port, "--pg-bin", h.installed().pgBin, "--wait", "0"}
-	if _, err := h.run(h.client, h.binary, slices.Concat(create, h.archiveFlags(url), target)...); err != nil {
+	if _, err := h.run(h.client, currentBuild, slices.Concat(create, h.archiveFlags(url), target)...); err != nil {
 		return err
 	}
 	verdict := inspect(login{"127.0.0.1:" + port, dbaRole, appDatabase})
-	_, err := h.run(h.client, h.binary, "branch", "drop", name, dir)
+	_, err := h.run(h.client, currentBuild, "branch", "drop", name, dir)
 	must(err)
 	return verdict
 }
@@ -110,12 +110,12 @@ func (h *history) checkArchive() {
 		return
 	}
 	from := h.archiveFlags(h.archiveURL())
-	out, err := h.run(h.client, h.binary, append([]string{"backup", "list", "--json"}, from...)...)
+	out, err := h.run(h.client, currentBuild, append([]string{"backup", "list", "--json"}, from...)...)
 	var listing struct{ Ranges, Gaps []json.RawMessage }
 	if err != nil || json.Unmarshal([]byte(out), &listing) != nil || len(listing.Ranges) != 1 || len(listing.Gaps) != 0 {
 		failf(honesty, "want one restorable range and no gap: %v\n%s", err, out)
 	}
-	if _, err := h.run(h.client, h.binary, append([]string{"backup", "verify", "--checksums-only"}, from...)...); err != nil {
+	if _, err := h.run(h.client, currentBuild, append([]string{"backup", "verify", "--checksums-only"}, from...)...); err != nil {
 		failf(honesty, "%v", err)
 	}
 }

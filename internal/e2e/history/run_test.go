@@ -92,6 +92,7 @@ func TestHistories(t *testing.T) {
 		replay(t, text)
 		return
 	}
+	skipWithoutLab(t)
 	number := func(name string, otherwise uint64) uint64 {
 		n, err := strconv.ParseUint(cmp.Or(os.Getenv(name), fmt.Sprint(otherwise)), 10, 64)
 		if err != nil {

@@ -21,6 +21,9 @@ const (
 	clusterName = "history"
 	password    = "test-only"
 
+	// currentBuild is how a host names the program under test, whose own directory it may be unable to enter.
+	currentBuild = "holdfast"
+
 	// The ports of the client host.
 	pooledPort       = "6432"
 	unpooledPort     = "6433"
@@ -78,7 +81,7 @@ func (s *site) newHost() *member {
 	name := string(rune('a' + len(s.allHosts())))
 	hosts, err := s.place.Acquire(s.h.ctx, []place.HostSpec{{Name: name, Disk: "null"}}) // simulated, without added latency
 	must(err)
-	m := &member{Host: hosts[0], h: s.h, log: s.h.logFile(s.name + name + "-agent.log"), binary: s.h.binary}
+	m := &member{Host: hosts[0], h: s.h, log: s.h.logFile(s.name + name + "-agent.log"), binary: currentBuild}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.hosts = append(s.hosts, m)
