@@ -2,10 +2,18 @@ package sim
 
 import "testing"
 
+// generateForMoreFaults is Generate without the storms, whose checks assume that load is the only fault.
+func generateForMoreFaults(seed uint64) Schedule {
+	if isStorm(seed) {
+		seed++
+	}
+	return Generate(seed)
+}
+
 // withDamagedPages is a generated schedule in which up to three members get a damaged page, and
 // the primary is lost around the time that they notice.
 func withDamagedPages(seed uint64) Schedule {
-	s, r := Generate(seed), random{s: ^seed}
+	s, r := generateForMoreFaults(seed), random{s: ^seed}
 	at := r.between(2000, 18000)
 	for range 1 + r.n(3) {
 		s.Faults = append(s.Faults, Fault{At: at + r.between(0, 1500), What: "damage-page", Node: r.n(s.Nodes)})

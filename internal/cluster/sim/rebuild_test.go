@@ -47,7 +47,7 @@ func TestCrashAfterEveryRebuildStep(t *testing.T) {
 
 // withRebuilds is a generated schedule in which members lack WAL or disk space, and crash during their rebuilds.
 func withRebuilds(seed uint64) Schedule {
-	s, r := Generate(seed), random{s: ^seed}
+	s, r := generateForMoreFaults(seed), random{s: ^seed}
 	for range 1 + r.n(3) {
 		at, node := r.between(2000, 18000), r.n(s.Nodes)
 		s.Faults = append(s.Faults,

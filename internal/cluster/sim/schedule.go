@@ -70,7 +70,7 @@ func Generate(seed uint64) Schedule {
 	if seed%21 == 2 {
 		return generateFirewall(seed)
 	}
-	if seed%21 == 9 {
+	if isStorm(seed) {
 		return generateStorm(seed)
 	}
 	r := random{s: seed}
@@ -163,6 +163,8 @@ func Generate(seed uint64) Schedule {
 	}
 	return s
 }
+
+func isStorm(seed uint64) bool { return seed%21 == 9 }
 
 // String writes the schedule so that Parse reads it back.
 func (s Schedule) String() string {
