@@ -67,16 +67,16 @@ func (m *machine) electStep() {
 	switch {
 	case m.prop.id != 0 || m.now < m.elect.nextAt:
 	case m.elect.force != nil && m.elect.forceFor == m.cluster.Epoch+1:
-		m.bump("forced failover")
+		m.raiseEpoch("forced failover")
 	case m.hinted():
-		m.bump("switchover to " + string(m.elect.hint))
+		m.raiseEpoch("switchover to " + string(m.elect.hint))
 	case m.suspects():
 		if m.cluster.Primary.Node == m.cfg.Self && !m.probeOK {
 			m.elect.nextAt = m.now + m.cfg.Timing.Retry
 			m.emit(TransferLeadership{}) // a write to the cluster state would hang on this disk too
 			return
 		}
-		m.bump("start election, primary is unresponsive")
+		m.raiseEpoch("start election, primary is unresponsive")
 	default:
 		if m.now-m.elect.named > m.cfg.Timing.Veto {
 			m.elect.tries = 0
@@ -193,8 +193,8 @@ func (m *machine) vetoed() bool {
 	return false
 }
 
-// bump ends the epoch: whoever led it can no longer change S.
-func (m *machine) bump(why string) {
+// raiseEpoch ends the epoch: whoever led it can no longer change S.
+func (m *machine) raiseEpoch(why string) {
 	m.elect.tries++
 	m.mark(MarkBump)
 	m.elect.nextAt = m.now + m.cfg.Timing.Retry*time.Duration(min(m.elect.tries, 4))
@@ -325,7 +325,7 @@ func (m *machine) decide() {
 		next.Named = next.Epoch
 		m.propose(propName, next, "re-elect the previous primary")
 	case name:
-		m.nameX(c)
+		m.proposePrimary(c)
 	case catchUp:
 		if m.elect.sentAt == m.now {
 			m.elect.reports = dropReports(m.elect.reports, func(r Report) bool { return r.Member == c.member }) // it will report anew
@@ -371,8 +371,8 @@ func (m *machine) unreported() string {
 	return strings.Join(names, ", ")
 }
 
-// nameX makes the chosen recruit primary on a timeline never used. S and k stay.
-func (m *machine) nameX(c choice) {
+// proposePrimary makes the chosen recruit primary on a timeline never used. S and k stay.
+func (m *machine) proposePrimary(c choice) {
 	next := m.named(c.member, c.chain, c.fork)
 	if c.adopted != 0 {
 		m.mark(MarkSelfPromoted)

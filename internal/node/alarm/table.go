@@ -8,7 +8,7 @@ import (
 )
 
 // This file is the one description of each alarm, and of the faults that are no member's alarm.
-// Tests compare the manual and alerts.yml with it.
+// Tests in e2e/ops/rules_test.go compare the manual and alerts.yml with it.
 
 // The faults that are no member's alarm.
 const (
