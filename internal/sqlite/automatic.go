@@ -2,11 +2,8 @@ package sqlite
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 	"time"
 
@@ -29,22 +26,10 @@ var errCopied = errors.New("the state directory is a copy of the primary's")
 // the application exits, or after an error that waiting cannot fix.
 func Run(ctx context.Context, o Options) error {
 	o.automatic, o.follows = true, true
-	for {
-		err := run(ctx, o, func(n *node) error {
-			n.createDirectory()
-			err := n.runAutomatic(ctx)
-			if o.inherited = n.dir.state; errors.Is(err, errCopied) {
-				o.inherited.Node = rand.Text()
-			} else if errors.Is(err, errStateLost) && wait.Sleep(ctx, restartDelay) { // a script may be about to put a directory there
-				_ = os.MkdirAll(filepath.Dir(n.Path), 0o750)
-			}
-			return err
-		})
-		if !errors.Is(err, errStateLost) && !errors.Is(err, errCopied) {
-			return err
-		}
-		o.Log.Warn("starting again", "reason", err)
-	}
+	return run(ctx, o, func(n *node) error {
+		n.createDirectory()
+		return n.runAutomatic(ctx)
+	})
 }
 
 func (n *node) runAutomatic(ctx context.Context) error {

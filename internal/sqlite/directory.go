@@ -218,11 +218,17 @@ func (d directoryDisk) admitMembers(ctx context.Context, catalog evidence) error
 	return err
 }
 
-// recoverCatalog restores the catalog of the last primary if that has lost it, so that admit can judge
+// recoverCatalog restores the catalog of a directory that has lost it, so that admit can judge
 // its databases. They may have commits that the bucket lacks.
 func (n *node) recoverCatalog(ctx context.Context, h replica.History) error {
 	lacksCatalog := n.directory != nil && !exists(n.Path) && n.dir.Role != roleStandby
-	if !lacksCatalog || n.Force || h.Current == nil || len(n.directory.databases()) == 0 {
+	if !lacksCatalog || n.Force || h.Current == nil {
+		return nil
+	}
+	names := n.directory.databases()
+	isReplicated := func(name string) bool { return n.directory.belongsTo(ctx, name, h.Current.Database) }
+	wasPrimary := len(names) > 0 && h.Current.Node == n.dir.Node
+	if !wasPrimary && !slices.ContainsFunc(names, isReplicated) {
 		return nil
 	}
 	p, err := n.replica.Resolve(ctx, h.Current, time.Time{})
@@ -233,14 +239,6 @@ func (n *node) recoverCatalog(ctx context.Context, h replica.History) error {
 		return err
 	}
 	return n.withRestored(ctx, p, func(file string) error {
-		entries, err := dbfile.ReadCatalog(ctx, file)
-		if err != nil {
-			return err
-		}
-		wasPrimary := h.Current.Node == n.dir.Node || slices.ContainsFunc(entries, func(e dbfile.Entry) bool { return n.directory.continues(ctx, e) })
-		if !wasPrimary {
-			return nil
-		}
 		if err := removeJournals(n.Path); err != nil {
 			return err
 		}
@@ -248,11 +246,10 @@ func (n *node) recoverCatalog(ctx context.Context, h replica.History) error {
 	})
 }
 
-// continues reports whether a database's WAL continues its last upload. Only the directory that made the upload has that WAL.
-func (d *directory) continues(ctx context.Context, entry dbfile.Entry) bool {
+// belongsTo reports whether a file's marker names it as a part of the given database.
+func (d *directory) belongsTo(ctx context.Context, name, database string) bool {
 	var e evidence
-	m := d.memberFile(entry.Name)
-	return exists(m.Path) && m.inspect(ctx, &e) == nil && e.wal.Includes(entry.WAL)
+	return d.memberFile(name).inspect(ctx, &e) == nil && e.marker.Database == streamOf(database, name, 0).Database
 }
 
 // admitMember applies admit to one file. It returns errStale for one that only lost the end of its WAL.

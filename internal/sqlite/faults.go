@@ -123,8 +123,8 @@ func primaryChange(p Promotion, host string) notify.Fault {
 		f.Action = "Close that program. If it has written since, take those rows from DB.old-TIME."
 	default:
 		f.Severity = notify.Critical
-		f.Meaning = "Commits after " + p.Through.UTC().Format("Jan 2 15:04:05 MST") + " may be missing. The old primary's file still has them."
-		f.Action = "Bring the old primary back, and take what you need from its file, which it renames to DB.old-TIME when it rejoins."
+		f.Meaning = "Commits after " + p.Through.UTC().Format("Jan 2 15:04:05 MST") + " may be missing. The old primary's file has them, unless it was deleted."
+		f.Action = "If that file still exists, take what you need from it. The old primary renames it to DB.old-TIME when it rejoins."
 	}
 	if !p.Fenced {
 		f.Action = "Make sure that the old primary's application is stopped. " + f.Action
@@ -193,11 +193,18 @@ func (s situation) observation() notify.Observation {
 
 // hasYetToTell reports whether this host has an alarm and a receiver, and no host has told of that alarm.
 func (s situation) hasYetToTell(alarm string) bool {
-	hasTold := func(p peer) bool {
-		return slices.ContainsFunc(p.Told, func(r notify.Record) bool { return r.Firing && r.Fault.Kind == alarm })
-	}
+	return s.health.has(alarm) && s.lacksRecord(func(r notify.Record) bool { return r.Firing && r.Fault.Kind == alarm })
+}
+
+// isUntold reports whether this host has a receiver, and no host has told of the event with this key.
+func (s situation) isUntold(key string) bool {
+	return s.lacksRecord(func(r notify.Record) bool { return r.Fault.Key == key })
+}
+
+func (s situation) lacksRecord(matches func(notify.Record) bool) bool {
+	hasTold := func(p peer) bool { return slices.ContainsFunc(p.Told, matches) }
 	hasReceiver := slices.ContainsFunc(s.self.Receivers, func(to notify.Receiver) bool { return to.Channel != notify.ByPing })
-	return s.health.has(alarm) && hasReceiver && !hasTold(peer{Notifier: s.self}) && !slices.ContainsFunc(s.peers, hasTold)
+	return hasReceiver && !hasTold(peer{Notifier: s.self}) && !slices.ContainsFunc(s.peers, hasTold)
 }
 
 func (s situation) cutOff() bool {

@@ -74,7 +74,7 @@ func (m *monitor) watchFitness(ctx, renewals context.Context, endRenewals func()
 		if cause != nil && !fitness.Resign(true, m.p.clock()) { // the decision needs current reports
 			m.hostsNow.send()
 		}
-		if cause != nil && m.p.automatic && fitness.Resign(m.readiness().Ready, m.p.clock()) {
+		if mayResign := m.p.automatic || errors.Is(cause, errStateLost); cause != nil && mayResign && fitness.Resign(m.readiness().Ready, m.p.clock()) {
 			offer(m.unfit, cause)
 			leaving = true
 		}

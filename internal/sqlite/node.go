@@ -5,6 +5,7 @@ package sqlite
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -20,6 +21,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Errors that callers tell apart with errors.Is.
@@ -142,9 +144,26 @@ func Follow(ctx context.Context, o Options) error {
 	})
 }
 
-// run holds the lock and serves requests while role runs.
+// run holds the lock and serves requests while role runs. If the state directory is deleted
+// meanwhile, it starts again with the state that it had.
 func run(ctx context.Context, o Options, role func(*node) error) error {
-	return eitherLayout(o, func(o Options) error { return runLocked(ctx, o, role) })
+	keepState := func(n *node) error {
+		err := role(n)
+		if o.inherited = n.dir.state; errors.Is(err, errCopied) {
+			o.inherited.Node = rand.Text()
+		} else if errors.Is(err, errStateLost) && wait.Sleep(ctx, restartDelay) { // a script may be about to put a directory there
+			_ = os.MkdirAll(filepath.Dir(n.Path), 0o750)
+		}
+		return err
+	}
+	for {
+		err := eitherLayout(o, func(o Options) error { return runLocked(ctx, o, keepState) })
+		if !errors.Is(err, errStateLost) && !errors.Is(err, errCopied) {
+			return err
+		}
+		o.Log.Warn("starting again", "reason", err)
+		o.Force = false // it was meant for the files of the first start
+	}
 }
 
 // eitherLayout calls f again with a directory if the path is free and the bucket turns out to hold one.
@@ -181,6 +200,7 @@ func runLocked(ctx context.Context, o Options, role func(*node) error) (err erro
 		return err
 	}
 	defer stop()
+	defer n.notices.tellEvents(ctx)
 	defer background(ctx, n.notices.run)()
 	if n.follows {
 		defer background(ctx, n.sendReports)()

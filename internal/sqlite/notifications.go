@@ -142,6 +142,21 @@ func (s *notifications) tellCrashLoop(ctx context.Context) {
 	_ = wait.Until(ctx, ledgerPoll, func() bool { return !s.situation().hasYetToTell(replica.AlarmApplication) })
 }
 
+// tellEvents delays the end of the process until its critical events have been told, because the next one will not know them.
+func (s *notifications) tellEvents(ctx context.Context) {
+	untold := func() bool {
+		now := s.situation()
+		return slices.ContainsFunc(s.recentEvents(), func(f notify.Fault) bool { return f.Severity == notify.Critical && now.isUntold(f.Key) })
+	}
+	if s == nil || !untold() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*notify.Interval)
+	defer cancel()
+	defer background(ctx, s.run)()
+	_ = wait.Until(ctx, claimPoll, func() bool { return !untold() })
+}
+
 // tellOutage keeps a primary that cannot start for lack of the bucket from exiting before it has told so.
 // It returns as soon as the bucket answers.
 func (s *notifications) tellOutage(ctx context.Context) {
@@ -201,14 +216,19 @@ func (s *notifications) situation() situation {
 
 func (s *notifications) observe(context.Context) notify.Observation {
 	o := s.situation().observation()
+	o.Faults = append(o.Faults, s.recentEvents()...)
+	return o
+}
+
+func (s *notifications) recentEvents() (all []notify.Fault) {
 	s.update(func() {
 		for _, kind := range slices.Sorted(maps.Keys(s.events)) {
 			if e := s.events[kind]; time.Now().Before(e.until) {
-				o.Faults = append(o.Faults, e.Fault)
+				all = append(all, e.Fault)
 			}
 		}
 	})
-	return o
+	return all
 }
 
 // gist is what the other hosts and status must learn at once. Ages and texts change all the time.

@@ -76,7 +76,7 @@ func (n *node) follow(ctx context.Context) error {
 		if errors.Is(err, ErrRefused) {
 			return err
 		}
-		if s.record(began, err); n.automatic && errors.Is(n.disk.writable(), errStateLost) {
+		if s.record(began, err); errors.Is(n.disk.writable(), errStateLost) {
 			return errStateLost
 		}
 		s.assess(ctx)

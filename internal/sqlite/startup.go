@@ -136,12 +136,15 @@ func (n *node) replicateFile(ctx context.Context, h replica.History) error {
 	if err := n.disk.admitMembers(ctx, e); err != nil {
 		return err
 	}
+	c := h.Current
+	if lostIdentity := n.dir.Role == "" && c != nil && c.Host == n.dir.owner.Host; lostIdentity {
+		_ = n.replica.ForgetHost(ctx, c.Node) // or this host would miss its former self as a standby
+	}
 	p, err := n.openPrimary(ctx)
 	if err != nil {
 		return err
 	}
 	defer p.writer.close()
-	c := h.Current
 	resumable := v == admitted && !n.Force && c != nil && c == h.Newest && c.Instance == n.dir.owner.Instance && latest.Epoch == c.Number && n.dir.Closing != c.Number
 	// A delayed heartbeat of the last run must not understate how long the application may run.
 	sameTerms := (e.beat.Promises != nil) == (n.PeerAddress != "") && (e.beat.Lease() == 0 || e.beat.Lease() >= p.keeper.Lease)

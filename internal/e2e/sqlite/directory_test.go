@@ -7,7 +7,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -177,45 +176,4 @@ func TestReplicaOfLitestreamsDirectoryMode(t *testing.T) {
 	a.check(os.MkdirAll(level, 0o700))
 	a.check(os.WriteFile(level+"/0000000000000001-0000000000000001.ltx", nil, 0o600))
 	a.run(1, "replicate to a new URL", "replicate", filepath.Dir(a.db), a.url, "--exec", "true")
-}
-
-// A deploy tool may delete the state while holdfast runs or stops, and in any order.
-func TestDirectoryOutlivesItsState(t *testing.T) {
-	for name, remove := range map[string]func(f *fleet, a *host, state string){
-		"while it is stopped": func(f *fleet, a *host, state string) {
-			a.kill()
-			f.check(os.RemoveAll(state))
-			f.launch(a)
-		},
-		"just before a restart": func(f *fleet, a *host, state string) {
-			f.check(os.Rename(state, filepath.Join(f.TempDir(), "state")))
-			a.logged("giving up the primary role")
-			f.check(a.cmd.Process.Signal(syscall.SIGTERM))
-			<-a.exited
-			f.launch(a)
-		},
-		"the catalog's index first": func(f *fleet, a *host, state string) {
-			f.check(os.Remove(filepath.Join(state, "catalog.db-shm")))
-			a.logged("giving up the primary role")
-			_ = os.Rename(state, filepath.Join(f.TempDir(), "state"))
-			f.await("a second start", func() bool { return strings.Count(a.output(), "application started") > 1 })
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			if name != "just before a restart" {
-				testenv.SkipUnlessLong(t)
-			}
-			f := onDirectory(t).fleet(fourFiles[:2]...)
-			f.flags = []string{"--interval", "3s"} // so that the bucket lacks some commits
-			a := f.launch(f.add()).healthy()
-			f.replicated()
-			f.commit()
-			remove(f, a, filepath.Join(filepath.Dir(a.db), ".holdfast"))
-			a.healthy()
-			f.holds(a, f.commits())
-			if kept, _ := filepath.Glob(a.db + ".old-*"); len(kept) > 0 {
-				t.Errorf("intact databases were set aside: %q", kept)
-			}
-		})
-	}
 }

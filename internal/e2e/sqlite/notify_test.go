@@ -351,3 +351,15 @@ func TestStartDuringAnOutageIsTold(t *testing.T) {
 	r.hears("resolved no_role")
 	r.heardOnly("firing no_role", "resolved no_role")
 }
+
+func TestLossIsToldDespiteARestart(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onDirectory(t).fleet("app.db")
+	r := f.notifying("")
+	a := f.launch(f.add()).healthy()
+	f.replicated()
+	f.check(os.Remove(a.db))
+	a.logged("lossless=false")
+	a.stop()
+	r.hears("event primary_changed")
+}

@@ -128,10 +128,15 @@ func (r *Replica) PruneReports(ctx context.Context, primary string, all bool) er
 		if report.Automatic && !all {
 			all = true
 		} else if err == nil && time.Since(report.Time) > reportExpiry {
-			err = r.Delete(ctx, hostKey(report.Node))
+			err = r.ForgetHost(ctx, report.Node)
 		}
 	}
 	return err
+}
+
+// ForgetHost deletes a host's report. A standby that still runs writes the next one.
+func (r *Replica) ForgetHost(ctx context.Context, node string) error {
+	return r.Delete(ctx, hostKey(node))
 }
 
 // Sighting is a report, and whether it was recently seen to change.
