@@ -85,7 +85,7 @@ var rules = notify.Rules{
 	kindReplicaDamaged: atOnce(rule(notify.Critical, "The live database is safe, and holdfast uploads a new snapshot. Earlier restore points may be gone for good.",
 		"Run `holdfast sqlite status --verify` to see what can be restored. Find out what deleted or changed the files, such as a lifecycle rule or a cleanup job.")),
 	kindStandbyChanged: atOnce(rule(notify.Warning, "What a program writes on a standby never reaches the database. Only the latest such file is kept.",
-		"Find the program, such as a cron job, and start it from --exec. Take the rows that you need from the kept file. If nothing has written, check the disk.")),
+		"Find the program, such as a cron job or a migration, and start it from --exec. Take the rows that you need from the kept file. If nothing has written, check the disk.")),
 	kindStandbyDown: rule(notify.Warning, "This loses no commits. There is one standby fewer.",
 		"Check the host, and start holdfast there. It rejoins by itself.", replica.AlarmApplication),
 }

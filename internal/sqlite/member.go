@@ -38,6 +38,8 @@ func (s *fileSet) startMember(ctx context.Context, name string, known dbfile.Ent
 		return nil, err
 	} else if !info.Mode().IsRegular() || strings.ContainsAny(name, "?#%") {
 		return nil, errors.New("it must be a regular file whose name has no ?, # or %")
+	} else if known.Name == "" && dbfile.HasDeletedWAL(parent.directory.memberFile(name).Path) {
+		return nil, errors.New("its -wal file was deleted while in use: restart the application")
 	}
 	n, err := parent.directory.openMember(name, s.monitor.epoch.Number)
 	if err != nil {

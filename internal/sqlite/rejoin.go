@@ -8,6 +8,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -46,12 +47,60 @@ func (n *node) retire(ctx context.Context) error {
 		}
 	}
 	if !n.automatic || n.disk.fence() != nil || !n.fullyReplicated(ctx) {
-		return n.disk.setAside(datedLabel())
+		label := datedLabel()
+		if path := n.changedSinceStop(ctx); path != "" {
+			n.strayWrite(path + "." + label)
+		}
+		return n.disk.setAside(label)
 	}
 	if err := n.disk.remove(replicatedLabel); err != nil {
 		return err
 	}
 	return n.disk.setAside(replicatedLabel)
+}
+
+// changedSinceStop returns a file that was written after this host's clean stop, as by a migration,
+// or "". The handover was told as lossless, so nobody knows of those commits.
+func (n *node) changedSinceStop(ctx context.Context) (path string) {
+	if n.notices == nil {
+		return ""
+	}
+	end, _ := n.disk.stagedEnd(ctx)
+	e, err := n.replica.Epoch(ctx, end.Epoch)
+	if err != nil || e == nil || e.Node != n.dir.Node {
+		return ""
+	}
+	if beat, err := n.replica.Heartbeat(ctx, e); err != nil || !beat.Complete {
+		return ""
+	}
+	compare := func(d *database) error {
+		if d.differsFromUpload(ctx) {
+			path = d.Path
+		}
+		return nil
+	}
+	if n.directory == nil {
+		_ = compare(n.database)
+		return path
+	}
+	entries, _ := dbfile.ReadCatalog(ctx, n.Path)
+	for _, entry := range entries {
+		_ = n.directory.withMember(entry, compare)
+	}
+	return path
+}
+
+// differsFromUpload compares the contents if the WAL does not tell, as after a reader's checkpoint.
+func (d *database) differsFromUpload(ctx context.Context) bool {
+	if !exists(d.Path) {
+		return false
+	}
+	end, whole := d.stagedEnd(ctx)
+	if whole || end.TXID == 0 {
+		return false
+	}
+	p, err := d.replica.Near(ctx, end, time.Time{})
+	return err == nil && errors.Is(d.requireEqual(ctx, p), ErrRefused)
 }
 
 // becomeStandby follows the removal of a primary's file. Whatever appears at its path from now on is not the database.

@@ -106,3 +106,20 @@ func TestReplicateAndFollowOutliveTheirState(t *testing.T) {
 	b.promote()
 	b.has("a during during after ")
 }
+
+// Opening such a database would begin a second WAL, and the application's commits would be lost.
+func TestNewDatabaseWithADeletedWALIsLeftAlone(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onDirectory(t).fleet(fourFiles[:2]...)
+	a := f.launch(f.add()).healthy()
+	outside := &host{site: f.site, db: filepath.Join(f.TempDir(), "new.db")}
+	db := outside.open("rwc")
+	_, err := db.ExecContext(f.Context(), "PRAGMA journal_mode=WAL; "+schema+"INSERT INTO t (value) VALUES ('kept')")
+	f.check(err)
+	added := a.beside("new.db")
+	f.check(os.Link(outside.db, added.db)) // without its WAL
+	a.logged("its -wal file was deleted")
+	f.check(db.Close())
+	a.logged("replicating file=new.db")
+	added.has("kept ")
+}

@@ -363,3 +363,30 @@ func TestLossIsToldDespiteARestart(t *testing.T) {
 	a.stop()
 	r.hears("event primary_changed")
 }
+
+func TestWriteAfterAHandoverIsTold(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	for name, files := range map[string][]string{"file": {"app.db"}, "directory": fourFiles[:2]} {
+		t.Run(name, func(t *testing.T) {
+			f := onDirectory(t).fleet(files...)
+			r := f.notifying("")
+			hosts := f.start(2)
+			a, b := hosts[0], hosts[1]
+			f.replicated()
+			a.stop()
+			a.exec("PRAGMA wal_checkpoint(TRUNCATE)")
+			f.await("b's promotion", b.isPrimary)
+			f.launch(a)
+			f.ready()
+			b.stop()
+			b.insert("migrated")
+			f.await("a's promotion", a.isPrimary)
+			f.launch(b)
+			r.hears("event standby_modified")
+			f.ready()
+			if n := len(slices.DeleteFunc(r.received(), func(e string) bool { return e != "event standby_modified" })); n != 1 {
+				t.Errorf("got %q, want one message about the write on b", r.received())
+			}
+		})
+	}
+}

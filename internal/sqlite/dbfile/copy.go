@@ -309,6 +309,23 @@ func InUse(path string) bool {
 	return unix.FcntlFlock(f.Fd(), unix.F_OFD_GETLK, &probe) != nil || probe.Type != unix.F_UNLCK
 }
 
+// HasDeletedWAL reports whether a connection uses a WAL that no longer has a name. It saves those
+// commits when it closes, unless another connection has begun a new WAL.
+func HasDeletedWAL(path string) bool {
+	if _, err := os.Lstat(path + "-wal"); !errors.Is(err, os.ErrNotExist) || !InUse(path) {
+		return false
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	const walMode = 2
+	var mode [1]byte
+	_, err = f.ReadAt(mode[:], journalMode)
+	return err == nil && mode[0] == walMode
+}
+
 // HasWriter is InUse without read-only connections. Where it cannot tell them apart, they count.
 func HasWriter(path string) bool {
 	if !InUse(path) {
