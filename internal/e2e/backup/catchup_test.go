@@ -372,3 +372,22 @@ func TestSeedKeepsSlot(t *testing.T) {
 	c.AwaitMembers("a", "b", "c", "d")
 	c.promoteAndCheck(d, incarnation)
 }
+
+// The first scan of much WAL takes longer than a poll waits.
+func TestSeedWithMuchWALIsKept(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s3 := s3test.Start(t)
+	c := newCatchUpCluster(t, false, s3Flags(s3, s3.Endpoint)...)
+	c.awaitBackupAfter("")
+	for range 7 {
+		c.churn(2)
+		c.awaitTrue(c.Primary(), "SELECT pg_current_wal_lsn() - restart_lsn < 32 << 20 FROM pg_replication_slots WHERE slot_name = 'holdfast_archive'")
+	}
+	d := c.AddNode("d")
+	c.StartJoin("d")
+	c.awaitLog(d, "seeded the data directory")
+	c.AwaitMembers("a", "b", "c", "d")
+	if n := strings.Count(c.log(d), "clone the data directory"); n != 1 {
+		t.Errorf("the new member was cloned %d times", n)
+	}
+}

@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
 	"github.com/holdfast-db/holdfast/internal/node/instance/rebuild"
 	"github.com/holdfast-db/holdfast/internal/node/instance/worker"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Begin starts an effect and reports whether it concerns the instance. It returns at once and
@@ -243,8 +244,17 @@ func (i *Instance) rebuildTask(id uint64, do func(context.Context) error) worker
 			i.cfg.Remade(ctx, id, time.Since(began), err)
 		}
 		i.data.Status.AwaitFresh(ctx)
+		if err == nil {
+			i.awaitWALScan(ctx)
+		}
 		return i.doneWithPoll(ctx, err)
 	}}
+}
+
+// awaitWALScan waits until a poll describes the WAL of a new data directory. A poll that times out
+// repeats what an earlier one saw, which may be the need for this rebuild.
+func (i *Instance) awaitWALScan(ctx context.Context) {
+	_ = wait.Until(ctx, datadir.DiskWait, func() bool { return i.postmaster.Current() != nil || !i.monitor.Poll(ctx).AtLeast })
 }
 
 // doneWithPoll returns an outcome with a fresh observation.

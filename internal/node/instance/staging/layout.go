@@ -68,7 +68,8 @@ func (sa *Area) PlanLayout(tablespaces []Placement, resume bool) (*Layout, error
 			x.location, x.Dir = location, disklayout.Stage(location, "")
 		case err == nil && slices.Contains(known, location) && !usedByAServer(location): // a data directory that was moved away may need them
 			x.location, x.Dir = location, disklayout.Stage(location, round)
-			sa.Log.Warn("keeping the files of an earlier data directory; delete them if it is not needed", "location", location, "first", copies[0])
+			sa.Log.Warn("keeping the files of an earlier data directory beside the new one's; if you delete them, leave the directory in use",
+				"location", location, "first", copies[0], "in_use", x.Dir)
 		default:
 			sa.Log.Warn("cannot use a location, cloning to the data disk instead", "location", location, "error", cmp.Or(err, errLocationInUse))
 		}
