@@ -73,7 +73,7 @@ func (m *machine) keepSlots() {
 			continue
 		}
 		i := slices.IndexFunc(m.pg.Slots, func(x Slot) bool { return x.Member == s && !x.Lost })
-		if i >= 0 {
+		if i >= 0 && !m.hasOutdatedSlot(s) {
 			if j := slices.Index(m.slots, s); j >= 0 {
 				m.slots = slices.Delete(slices.Clone(m.slots), j, j+1)
 			}
@@ -84,6 +84,18 @@ func (m *machine) keepSlots() {
 			m.emit(EnsureSlot{Member: s})
 		}
 	}
+}
+
+// hasOutdatedSlot reports whether a slot of another data directory of s's node can be dropped now.
+// A running clone has such a slot too, so the node must confirm that it runs on s's directory.
+func (m *machine) hasOutdatedSlot(s Member) bool {
+	if hb, alive := m.latest(s.Node); !alive || hb.Member != s || hb.Fetching {
+		return false
+	}
+	return slices.ContainsFunc(m.pg.Slots, func(x Slot) bool {
+		inUse := slices.ContainsFunc(m.pg.Senders, func(w Sender) bool { return w.Member == x.Member })
+		return x.Member.Node == s.Node && x.Member != s && !inUse
+	})
 }
 
 // SlotName is what a member's physical slot is called.

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"slices"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -62,7 +63,10 @@ func (n *node) doPG(e cluster.Effect) {
 			n.backupStream(n, s)
 		}
 	case cluster.EnsureSlot:
-		p.slots = append(p.slots, cluster.Slot{Name: cluster.SlotName(x.Member), Member: x.Member})
+		p.slots = slices.DeleteFunc(p.slots, func(s cluster.Slot) bool { return s.Member.Node == x.Member.Node && s.Member != p.busySlot })
+		if x.Member != p.busySlot {
+			p.slots = append(p.slots, cluster.Slot{Name: cluster.SlotName(x.Member), Member: x.Member})
+		}
 	case cluster.EndSenders:
 		for _, s := range p.senders {
 			if s.name == x.Member {

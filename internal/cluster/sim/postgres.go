@@ -58,6 +58,7 @@ type postgres struct {
 	waiting   []waiter
 	canaryID  uint64
 	slots     []cluster.Slot
+	busySlot  cluster.Member // whose slot cannot be dropped, because a walsender holds it
 	blocked   string
 	loads     uint64
 	cancels   int

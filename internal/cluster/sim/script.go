@@ -92,6 +92,14 @@ func (s *Script) do(cmd string, args []string) error {
 	case "check":
 		s.check()
 		return nil
+	case "slots":
+		n, err := s.node(args[0])
+		if err == nil {
+			for _, x := range n.pg.slots {
+				s.say("%s", x.Name)
+			}
+		}
+		return err
 	case "show-slots":
 		s.w.hideSlots = false
 		return nil
@@ -448,6 +456,10 @@ func (s *Script) lesser(what string, n, o *node) error {
 		n.on(onHost, 50, n.startAgent)
 	case "drop-slots":
 		n.pg.slots = nil
+	case "busy-slot":
+		o.pg.busySlot = cluster.Member{Node: n.id, Incarnation: n.pg.inc}
+	case "free-slot":
+		n.pg.busySlot = cluster.Member{}
 	case "heavy-slot":
 		n.pg.slots = append(n.pg.slots, cluster.Slot{Name: "unused", Kept: 3 << 30})
 	case "gap-in-slot":
