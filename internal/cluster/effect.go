@@ -167,6 +167,8 @@ type Reclone struct {
 	Source Member
 	// ForDamage means that the old directory could go on streaming.
 	ForDamage bool
+	// OnChain means that the cluster's history has all the WAL of the old directory.
+	OnChain bool
 }
 
 // From returns the member whose files are copied.
@@ -185,7 +187,8 @@ type FetchWAL struct {
 	Until LSN
 }
 
-// EnsureSlot keeps a physical slot for Member, with a cap on what it may hold back.
+// EnsureSlot keeps a physical slot for Member, with a cap on what it may hold back. It drops the
+// unused slots of the node's other incarnations.
 type EnsureSlot struct{ Member Member }
 
 // Archive streams the primary's WAL to the bucket, under a path that carries the

@@ -213,6 +213,9 @@ func (m *machine) destroyConfirmed() {
 	if id := m.begin(opReclone); id != 0 {
 		m.mark(MarkReclone)
 		x := Reclone{ID: id, Upstream: m.cluster.Primary, Name: Member{Node: m.cfg.Self}, ForDamage: m.needsRebuild() == rebuildNone}
+		if _, common, diverged := m.locateSelf(); m.pg.Exists && common != 0 {
+			x.OnChain = !diverged && !m.timelineClashes()
+		}
 		if source != x.Upstream {
 			x.Source = source
 		}

@@ -25,6 +25,7 @@ type attempt struct {
 	source   server // whose files are copied: the primary or a standby
 
 	oldSlot     string
+	onChain     bool // see cluster.Reclone
 	layout      *staging.Layout
 	size        int64               // of the databases
 	incarnation cluster.Incarnation // of the new directory
@@ -45,7 +46,7 @@ func (rb *Rebuilder) newAttempt(need change.RebuildNeed) *attempt {
 // newClone reads the facts that a new data directory depends on. The caller holds the staging area's lock.
 func (rb *Rebuilder) newClone(x cluster.Reclone, upstream server) *attempt {
 	a, major := rb.newAttempt(change.NeedsClone), datadir.MajorIn(rb.DataDir)
-	a.upstream, a.source = upstream, upstream
+	a.upstream, a.source, a.onChain = upstream, upstream, x.OnChain
 	f := &a.facts
 	f.ForDamage = x.ForDamage
 	f.HasData = rb.data.HasDataDir()

@@ -24,6 +24,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 	"github.com/holdfast-db/holdfast/internal/node/instance/staging"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
@@ -143,6 +144,8 @@ func (a *attempt) repairRoots(ctx context.Context, roots map[uint32]*os.Root) er
 	ctx, cancel := context.WithCancelCause(ctx)
 	stream := &backupWAL{peers: a.peers, source: source, standby: a.fromStandby(), slot: slot, dir: walDir}
 	defer func() { cancel(nil); stream.wg.Wait() }()
+	var replayFrom wal.LSN
+	keep := a.keepEmptiedPages(source.Node)
 	got, err := dir.Fetch(ctx, a.exchangeWith(source.Node), repair.Steps{
 		Read: func() error { // that may have taken long enough for the slot to be lost
 			if a.fromStandby() {
@@ -157,10 +160,16 @@ func (a *attempt) repairRoots(ctx context.Context, roots map[uint32]*os.Root) er
 			if len(start.Tablespaces) != len(a.layout.Tablespaces) || slices.ContainsFunc(start.Tablespaces, func(oid uint32) bool { return roots[oid] == nil }) {
 				return errors.New("its tablespaces have changed")
 			}
+			replayFrom = wal.LSN(start.LSN)
 			stream.start(ctx, start, cancel)
 			return nil
 		},
-		Emptied: a.keepEmptiedPages(source.Node),
+		Emptied: func(file pagelist.Path, n int64, page []byte) error {
+			if a.onChain && changedAfter(page, replayFrom) {
+				return nil // replay restores it from a full-page image
+			}
+			return keep(file, n, page)
+		},
 		Progress: func(p archive.Progress) {
 			a.setCloneProgress(&Copy{From: source.Node, Phase: p.Phase, Done: p.Done, Total: p.Total})
 		},

@@ -1,6 +1,7 @@
 package rebuild
 
 import (
+	"encoding/binary"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -10,6 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/pagelist"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
@@ -39,6 +41,13 @@ func (rb *Rebuilder) CheckReplacedPages() {
 		rb.noReplacedPagesAt = kept + 1
 	}
 	rb.Alarms.Set(alarmPagesReplaced, text)
+}
+
+// changedAfter reports whether the page's LSN is beyond lsn. A standby's backup may have zeros for such a
+// page, which it has replayed but not yet written.
+func changedAfter(page []byte, lsn wal.LSN) bool {
+	order := binary.NativeEndian
+	return wal.LSN(order.Uint32(page))<<32|wal.LSN(order.Uint32(page[4:])) > lsn
 }
 
 // keepEmptiedPages returns repair.Steps.Emptied for one repair. The first page has the source check its own.

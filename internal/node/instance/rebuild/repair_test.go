@@ -383,3 +383,33 @@ func TestRepairCases(t *testing.T) {
 	}
 	r.prove("c", "b")
 }
+
+// A standby's files have zeros for the new pages that it has replayed but not yet written.
+func TestRepairFromAStandbyThatHasNotWrittenAPage(t *testing.T) {
+	t.Parallel()
+	r := newRepairs(t, "a", "b", "c")
+	r.Begin("a", "b", "c")
+	kept := filepath.Join(r.All["c"].Cfg.StateDir, "replaced-pages")
+	for _, onChain := range []bool{true, false} {
+		r.Exec("b", "SELECT pg_wal_replay_resume()")
+		r.catchUp("b", "a")
+		r.Exec("b", "CHECKPOINT") // so that the backup finds no new restartpoint, which would write the pages
+		r.Exec("a", "INSERT INTO public.t (v) SELECT repeat('x', 1000) FROM generate_series(1, 30)")
+		r.catchUp("b", "a")
+		r.Exec("b", "SELECT pg_wal_replay_pause()")
+		r.Exec("a", "CHECKPOINT")
+		r.catchUp("c", "a")
+		r.Exec("c", "CHECKPOINT")
+		r.Do("c", func(id uint64) cluster.Effect {
+			return cluster.Reclone{ID: id, Upstream: r.Member("a"), Source: r.Member("b"), OnChain: onChain}
+		})
+		if fileops.Exists(kept) == onChain {
+			t.Errorf("with OnChain = %t, pages were kept: %t", onChain, onChain)
+		}
+		r.catchUp("c", "a")
+		const rows = "SELECT count(*)::text FROM public.t"
+		if got, want := r.Query("c", rows), r.Query("a", rows); got != want {
+			t.Fatalf("c has %s rows of %s", got, want)
+		}
+	}
+}
